@@ -16,8 +16,8 @@ import pytest
 
 _SERVE = "import trilith; trilith._serve_tests()"
 
-_ENDPOINTS = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_IAM", "AWS_ENDPOINT_URL_STS")
-_OF_OTHER_ACCOUNTS = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN")
+_ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL_IAM", "AWS_ENDPOINT_URL_STS")
+_CONFLICTING_AWS_VARIABLES = ("AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SESSION_TOKEN", "AWS_SECURITY_TOKEN")
 
 
 class Server:
@@ -51,7 +51,7 @@ class Server:
 
 
 @contextmanager
-def _running(*, like_minio: bool) -> Iterator[Server]:
+def _run_server(*, like_minio: bool) -> Iterator[Server]:
     """Start the server in a subprocess, and stop it when the context exits.
 
     The server exits when its standard input closes, so it also exits if pytest is killed.
@@ -88,7 +88,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 @pytest.fixture(scope="session")
 def trilith_server(pytestconfig: pytest.Config) -> Iterator[Server]:
     """A running Trilith server for the entire session. Use it for clients that outlive a single test."""
-    with _running(like_minio=pytestconfig.getini("trilith_like_minio")) as server:
+    with _run_server(like_minio=pytestconfig.getini("trilith_like_minio")) as server:
         yield server
 
 
@@ -96,9 +96,9 @@ def trilith_server(pytestconfig: pytest.Config) -> Iterator[Server]:
 def trilith_store(trilith_server: Server, monkeypatch: pytest.MonkeyPatch) -> Server:
     """An empty S3 store. During the test, the environment variables of the AWS SDKs point to this store."""
     trilith_server.reset()
-    for name in _OF_OTHER_ACCOUNTS:
+    for name in _CONFLICTING_AWS_VARIABLES:
         monkeypatch.delenv(name, raising=False)
-    variables = dict.fromkeys(_ENDPOINTS, trilith_server.endpoint) | {
+    variables = dict.fromkeys(_ENDPOINT_VARIABLES, trilith_server.endpoint) | {
         "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "false",
         "AWS_ACCESS_KEY_ID": trilith_server.access_key,
         "AWS_SECRET_ACCESS_KEY": trilith_server.secret_key,

@@ -64,7 +64,7 @@ class LocalCluster:
                 start_new_session=True,  # Ctrl-C reaches only the caller, which may need the store while it cleans up
             )
             try:
-                if not self._becomes_ready():
+                if not self._wait_until_ready():
                     output.seek(0)
                     raise RuntimeError(f"the cluster did not start: {output.read().decode(errors='replace').strip()}")
             except BaseException:
@@ -72,7 +72,7 @@ class LocalCluster:
                 raise
         return self
 
-    def _becomes_ready(self) -> bool:
+    def _wait_until_ready(self) -> bool:
         import json
         import time
 
@@ -106,19 +106,19 @@ def _serve(directory: str) -> None:
     import signal
     import threading
 
-    def end_with_caller() -> None:
+    def stop_when_caller_exits() -> None:
         os.read(0, 1)
         os.kill(os.getpid(), signal.SIGTERM)
 
     # Makes SIGTERM run the `finally` block until the supervisor installs its own handler.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        command = _command()
+        command = _load_cli()
         shape = ["--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0"]
         command(["init", *shape, "--", directory], standalone_mode=False)
         with Path(directory, "cluster.toml").open("a") as config:
             config.write(_LOCAL_SETTINGS)
-        threading.Thread(target=end_with_caller, daemon=True).start()
+        threading.Thread(target=stop_when_caller_exits, daemon=True).start()
         command(["up", "--", directory])
     finally:
         shutil.rmtree(directory, ignore_errors=True)
@@ -129,7 +129,7 @@ def _serve_tests() -> None:
     import gc
 
     gc.disable()  # speeds up the imports, which create little garbage
-    _put_on_path()
+    _add_packages_to_path()
     from api.testing.lazy_dataclasses import compile_methods_lazily
 
     compile_methods_lazily()
@@ -140,17 +140,17 @@ def _serve_tests() -> None:
 
 def main() -> None:
     """Run the `trilith` command."""
-    _command()()
+    _load_cli()()
 
 
-def _put_on_path() -> None:
+def _add_packages_to_path() -> None:
     """Put Trilith's packages first on the import path of this process and of its child processes."""
     sys.path.insert(0, _PACKAGES)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_PACKAGES, os.environ.get("PYTHONPATH"))))
 
 
-def _command() -> Callable[..., object]:
-    _put_on_path()
+def _load_cli() -> Callable[..., object]:
+    _add_packages_to_path()
     from api.cli.main import main as command
 
     return command

@@ -9,7 +9,7 @@ import sys
 import msgspec
 import trio
 
-from cluster import UnusedModule, import_lazily, import_with
+from cluster import UnusedModule, import_lazily, import_with_substitutes
 from cluster.memory import memory_budget
 
 # Quart and Hypercorn import 7 MiB of modules that Trilith does not use, for HTTP/2, websockets, templates, sessions,
@@ -37,22 +37,24 @@ _UNUSED = (
     "werkzeug.serving",
     "werkzeug.test",
 )
-import_with({one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one) for one in _UNUSED}, "quart_trio")
+import_with_substitutes(
+    {one: import_lazily(one) for one in _LAZY} | {one: UnusedModule(one) for one in _UNUSED}, "quart_trio"
+)
 
 # ruff: noqa: E402 - these imports need Quart
 from api.process import open_ports, run_role
 from api.runtime.server.connection_limits import tls_context
-from api.runtime.server.kept_ports import restart_if_kept
-from api.runtime.server.lifetime import tune_process
+from api.runtime.server.kept_ports import restart_if_ports_kept
+from api.runtime.server.lifetime import tune_memory_management
 from cluster.config import ApiConfig, Config, load
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity, read_cluster_key, read_credentials
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import allow_open_files, start_role
+from cluster.process import initialize_node, raise_open_files_limit
 
-FILES_KEPT = 256
+RESERVED_FILE_DESCRIPTORS = 256
 """The number of file descriptors reserved for uses other than clients and chunk transfers: connections to members, the
 log, certificates and Python itself."""
 
@@ -69,16 +71,16 @@ def main() -> RoleExit:
         "--insecure-listen", action="store_true", help="allow plain HTTP on addresses other than loopback"
     )
     parser.add_argument("--extra", nargs=3, type=int, help=argparse.SUPPRESS)
-    arguments = start_role("api", parser)
+    arguments = initialize_node("api", parser)
     if arguments.extra:
-        from api.extra_process import run_extra  # imported late to save memory in the main API process
+        from api.extra_process import run_extra_process  # imported late to save memory in the main API process
 
-        return trio.run(run_extra, *arguments.extra)
+        return trio.run(run_extra_process, *arguments.extra)
     log = get_logger("api")
     try:
-        config = fit_connections(load(arguments.config), allow_open_files())
+        config = limit_connections_to_open_files(load(arguments.config), raise_open_files_limit())
         set_proxy(config.outbound)
-        node = config.role(arguments.node)
+        node = config.node_named(arguments.node)
         if not isinstance(node, ApiConfig):
             raise Refused("BadConfig", f"{node.name} is not an API process; see [[api]] in {arguments.config}")
         node = msgspec.structs.replace(
@@ -98,27 +100,27 @@ def main() -> RoleExit:
     except (Refused, Unavailable) as error:
         log.error("refused_to_start", code=error.code, reason=error.message)
         return RoleExit.CONFIG
-    tune_process()
+    tune_memory_management()
     try:
         if (code := trio.run(run_role, config, node, me, credentials, cluster_key, ports)) == RoleExit.AGAIN:
-            restart_if_kept()
+            restart_if_ports_kept()
     except Exception:
         log.exception("failed")
         return RoleExit.INTERNAL
     return code
 
 
-def fit_connections(config: Config, files: int) -> Config:
+def limit_connections_to_open_files(config: Config, open_files_max: int) -> Config:
     """Limit client connections so that file descriptors remain for connections within the cluster.
 
     Otherwise idle clients could use up all descriptors, and the process could neither store objects nor refuse
     requests.
     """
-    own = FILES_KEPT + config.limits.chunk_connections_max * len(config.chunkd)
-    most = max(1, (files - own) // 2)  # the limit applies to each of the two ports
+    own = RESERVED_FILE_DESCRIPTORS + config.limits.chunk_connections_max * len(config.chunkd)
+    most = max(1, (open_files_max - own) // 2)  # the limit applies to each of the two ports
     if most >= memory_budget.connections_max(config.limits):
         return config
-    get_logger("api").warning("fewer_connections", connections_max=most, open_files_max=files)
+    get_logger("api").warning("fewer_connections", connections_max=most, open_files_max=open_files_max)
     return msgspec.structs.replace(config, limits=msgspec.structs.replace(config.limits, connections_max=most))
 
 

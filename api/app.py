@@ -12,21 +12,21 @@ from typing import Any
 import trio
 from quart import Blueprint
 
-from api.browsers import Browsers
+from api.browsers import BrowserMiddleware
 from api.core.access.authorizer import Authorizer
 from api.core.access.bearer import Authenticator
-from api.core.access.key_uses import KeyUses
+from api.core.access.key_uses import KeyUseReporter
 from api.core.access.keyring import Keyring
 from api.core.data.buffers import BufferPool
 from api.core.data.nodes import Nodes
 from api.core.data.reader import Reader
 from api.core.data.space import METADATA_SHARE
 from api.core.data.writer import Writer
-from api.core.events.notifications.buckets import Notifications
+from api.core.events.notifications.buckets import BucketNotifications
 from api.core.events.notifications.targets import Targets
 from api.core.kms.administration import KeyAdministration
 from api.core.kms.object_keys import ObjectKeys
-from api.core.kms.problems import KeyProblems
+from api.core.kms.problems import KeyHealthChecker
 from api.core.kms.service import KeyService
 from api.core.operations.access_control import build_access_control
 from api.core.operations.inventory.inventories import Inventories
@@ -36,38 +36,38 @@ from api.core.operations.permissions.accounts import Accounts
 from api.core.operations.permissions.bucket_access import BucketAccess
 from api.core.operations.permissions.links import Links as SharedLinks
 from api.core.operations.users import Users
-from api.key_files import KeyUpdates
+from api.key_files import KeyReloader
 from api.operator.access import access_blueprint
-from api.operator.app import SUBJECTS, operator_app
+from api.operator.app import ROUTE_PREFIXES, operator_app
 from api.operator.classes import classes_blueprint
 from api.operator.console.address import ConsoleAddress
-from api.operator.console.console import console_blueprint, is_console, port_error
-from api.operator.console.gate import Gate
+from api.operator.console.console import console_blueprint, is_console_path, operator_port_error_response
+from api.operator.console.gate import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
 from api.operator.console.links import Links
-from api.operator.console.offers import Offers
+from api.operator.console.offers import AllowedPages
 from api.operator.console.passwords import PasswordSignIn
-from api.operator.console.roles import Roles
+from api.operator.console.roles import RoleAssumer
 from api.operator.console.sessions import Sessions
-from api.operator.console.traffic import Traffic, traffic_blueprint
-from api.operator.console.zips.downloads import Zips
+from api.operator.console.traffic import TrafficSampler, traffic_blueprint
+from api.operator.console.zips.downloads import ZipDownloads
 from api.operator.declarations.routes import declarations_blueprint
 from api.operator.edges import edges_blueprint
-from api.operator.health import Health, PortApp, health_blueprint
+from api.operator.health import HealthChecker, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
 from api.operator.kms import kms_blueprint
 from api.operator.maintenance.routes import maintenance_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
-from api.operator.metrics.siblings import Siblings
+from api.operator.metrics.siblings import SiblingMetrics
 from api.operator.minio.admin.dialect import AdminDialect
-from api.operator.minio.admin.request import Components
+from api.operator.minio.admin.request import AdminComponents
 from api.operator.openapi import openapi_blueprint
-from api.operator.process import Process
+from api.operator.process import ApiProcessState
 from api.operator.quotas import quotas_blueprint
 from api.operator.settings import settings_blueprint
-from api.operator.status.handler import Status, status_blueprint
-from api.operator.status.host_checks import SurveyedHost
+from api.operator.status.handler import StatusReader, status_blueprint
+from api.operator.status.host_checks import StatusHealthChecks
 from api.operator.status.logs import logs_blueprint
 from api.operator.targets import notifications_blueprint, targets_blueprint
 from api.operator.trace.routes import trace_blueprint
@@ -75,30 +75,30 @@ from api.operator.users import users_blueprint
 from api.protocols.iam.composition import compose_iam
 from api.protocols.iam.external_users import ExternalUsers
 from api.protocols.iam.ldap.users import LdapUsers
-from api.protocols.origin.addresses import own_listener
-from api.protocols.origin.calls import POLLED, RegisterCalls
-from api.protocols.origin.chunks import Chunks
+from api.protocols.origin.addresses import public_listener
+from api.protocols.origin.calls import POLLED_PATHS, RegistryCallHandlers
+from api.protocols.origin.chunks import EdgeChunkServer
 from api.protocols.origin.gate import EdgeGate
-from api.protocols.origin.registry import Registry
+from api.protocols.origin.registry import EdgeRegistry
 from api.protocols.origin.tickets import Tickets
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.dialect import compose_native
+from api.protocols.rest.dialect import compose_rest
 from api.protocols.rest.errors import error_response
 from api.protocols.rest.inventory import InventoryHandlers
 from api.protocols.rest.jobs import JobHandlers
 from api.protocols.rest.links import LinkHandlers
 from api.protocols.s3.auth.authentication import SignatureAuthentication
-from api.protocols.s3.composition import S3, compose_s3
+from api.protocols.s3.composition import S3Service, compose_s3
 from api.protocols.s3.formats.regions import Regions
-from api.protocols.s3.signed_calls import SignedCalls
-from api.protocols.s3.visits import Visits
+from api.protocols.s3.signed_calls import RestSignatureAuthenticator
+from api.protocols.s3.visits import ShareLinkHandler
 from api.protocols.s3.website import WebsiteDialect
 from api.router import Router
 from api.runtime.admission.rates import RateLimiter
-from api.runtime.admission.request_slots import WAIT_S, Places
+from api.runtime.admission.request_slots import WAIT_S, RequestSlots
 from api.runtime.http.counters import RequestCounters
 from api.runtime.http.messages import Handler, Request, Response
-from api.runtime.http.networks import is_public
+from api.runtime.http.networks import is_public_address
 from api.runtime.http.ports import PortName
 from api.runtime.server.audit_log import AuditLog
 from api.runtime.server.connection_limits import Connections, ErrorResponse
@@ -107,7 +107,7 @@ from api.runtime.server.forwarded import TrustedProxies
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_limit import RequestLimit
 from api.runtime.server.request_log import request_ids
-from api.steward.replication.examination import check_route, examine
+from api.steward.replication.examination import check_route, examine_target
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
 from cluster.memory import memory_budget
@@ -133,7 +133,7 @@ class DataPath:
     operations: Operations
     keyring: Keyring
     sealer: Sealer
-    key_uses: KeyUses
+    key_uses: KeyUseReporter
     keys: KeyService
     authorizer: Authorizer
     ldap: LdapUsers
@@ -152,24 +152,24 @@ class ObjectApp(DataPath):
     request_limit: RequestLimit
     rates: RateLimiter
     router: Router
-    edges: Registry
+    edges: EdgeRegistry
     edge_gate: EdgeGate
-    s3: S3
+    s3: S3Service
     access: BucketAccess
-    key_updates: KeyUpdates
-    process: Process
+    key_updates: KeyReloader
+    process: ApiProcessState
     health: Callable[[PortName], Blueprint]
-    key_problems: KeyProblems
-    status: Status
+    key_problems: KeyHealthChecker
+    status: StatusReader
     audit: AuditLog
     counters: RequestCounters
     ids: Iterator[str]
     new_port: Callable[..., ObjectPort]
 
-    async def limit_requests(self) -> None:
+    async def adapt_request_limit(self) -> None:
         """Keep adjusting the limit on concurrent requests to the current load, until cancelled."""
         port, meta = self.object.port, self.meta
-        await self.request_limit.run(self.read_revision, lambda: port.in_flight, lambda: meta.patience_s)
+        await self.request_limit.run(self.read_revision, lambda: port.in_flight, lambda: meta.deadline_extension_s)
 
 
 @dataclass(frozen=True)
@@ -178,29 +178,31 @@ class Apps(ObjectApp):
 
     operator: PortApp
     operator_connections: Connections
-    siblings: Siblings
+    siblings: SiblingMetrics
     events: History
-    traffic: Traffic
+    traffic: TrafficSampler
 
 
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
     """Build and connect all components of one API process, without starting them."""
-    parts = _with_object_port(_data_path(config, me, root, cluster_key), config, name, root, cluster_key)
-    return _with_operator_port(parts, config, name, me)
+    parts = _add_object_port(_build_data_path(config, me, root, cluster_key), config, name, root, cluster_key)
+    return _add_operator_port(parts, config, name, me)
 
 
-def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> DataPath:
-    limits, scheme, commit_s = config.limits, Replicated(config.copies), _deadline_s(config)
+def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> DataPath:
+    limits, scheme, commit_s = config.limits, Replicated(config.copies), _metadata_deadline_s(config)
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
-    nodes.polls.is_sparing = True
+    nodes.polls.allows_skipping = True
     buffers = BufferPool(limits, wait_s=memory_budget.memory_wait_s(config.timings))
-    writer = Writer(nodes, meta, buffers, config, meta.inline_bytes)
+    writer = Writer(nodes, meta, buffers, config, meta.inline_bytes_max)
     reader = Reader(nodes, meta, buffers, config)
-    sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
+    sealer, key_uses = Sealer(cluster_key), KeyUseReporter(meta, commit_s)
     regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root.account_id)
-    keyring, keys, authorizer = build_access_control(meta, sealer, root, regions.of, external.open, key_uses)
-    operations = Operations.over(
+    keyring, keys, authorizer = build_access_control(
+        meta, sealer, root, regions.region_of, external.resolve_principal, key_uses
+    )
+    operations = Operations.build(
         meta,
         writer,
         reader,
@@ -221,14 +223,14 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
     )
 
 
-def _with_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
-    meta, operations, limits, deadline_s = data.meta, data.operations, config.limits, _deadline_s(config)
+def _add_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
+    meta, operations, limits, deadline_s = data.meta, data.operations, config.limits, _metadata_deadline_s(config)
     sealer, keyring = data.sealer, data.keyring
     cursors = Cursors(cluster_key, root.secret_key.encode())
-    key_updates = KeyUpdates(config, name, keyring, sealer, cursors)
+    key_updates = KeyReloader(config, name, keyring, sealer, cursors)
     accounts, has_acls = Accounts(meta, keyring.root), config.s3.new_buckets == "acls"
     access = BucketAccess(operations.buckets, data.authorizer, accounts, has_acls)
-    signed = SignedCalls(SignatureAuthentication(keyring, v2=False), limits.transaction_bytes_max)
+    signed = RestSignatureAuthenticator(SignatureAuthentication(keyring, v2=False), limits.transaction_bytes_max)
     jobs = JobHandlers(
         Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability), operations.snapshots, cursors
     )
@@ -238,46 +240,48 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         **LinkHandlers(links).routes(),
         **InventoryHandlers(Inventories(meta, data.authorizer, keyring, config.s3.like_minio)).routes(),
     }
-    native = compose_native(config, operations, access, Authenticator(keyring), cursors, signed, routes)
-    s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
+    native = compose_rest(config, operations, access, Authenticator(keyring), cursors, signed, routes)
+    s3 = compose_s3(config, name, operations, keyring, access, BucketNotifications(meta, sealer))
     iam = compose_iam(
         meta,
         keyring,
         sealer,
-        config.issuers(),
-        region=Regions(config.s3.region).of(None),
+        config.oidc_issuers(),
+        region=Regions(config.s3.region).region_of(None),
         ldap=data.ldap,
         like_minio=config.s3.like_minio,
     )
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     node = next(api for api in config.api if api.name == name)
-    process = Process(node, lambda: port.in_flight, lambda: len(connections.open))
-    key_problems = KeyProblems(data.keys)
-    status = Status(config, meta, data.nodes, process, key_problems, keyring.root)
-    targets, named_keys = Targets(meta, sealer, examine), KeyAdministration(meta, data.keys, key_problems)
+    process = ApiProcessState(node, lambda: port.in_flight, lambda: len(connections.open))
+    key_problems = KeyHealthChecker(data.keys)
+    status = StatusReader(config, meta, data.nodes, process, key_problems, keyring.root)
+    targets, named_keys = Targets(meta, sealer, examine_target), KeyAdministration(meta, data.keys, key_problems)
     admin = AdminDialect(
-        Components(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),
+        AdminComponents(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),
         data.buffers,
     )
-    visits = Visits(links, s3.dialect, config.s3.domains)
+    visits = ShareLinkHandler(links, s3.dialect, config.s3.domains)
     router = Router(native, s3.dialect, iam, admin, website, visits, config.s3.domains)
-    browsers = Browsers(router, config.s3, process.ports, operations.buckets)
-    edges = Registry(meta, deadline_s)
-    edge_calls = RegisterCalls(edges, config.cluster_id, data.nodes.space)
+    browsers = BrowserMiddleware(router, config.s3, process.ports, operations.buckets)
+    edges = EdgeRegistry(meta, deadline_s)
+    edge_calls = RegistryCallHandlers(edges, config.cluster_id, data.nodes.space)
 
     def route(request: Request) -> Awaitable[Response]:
-        if request.claimed and not request.edge and not is_public(request.client):
+        if request.claimed and not request.edge and not is_public_address(request.client):
             data.nodes.workers.unknown_proxy = request.client, trio.current_time()
         if request.method in ("GET", "HEAD"):
-            meta.expect_read(request.request_id)
+            meta.prepare_read(request.request_id)
         return browsers.handle(request)
 
-    edge_gate = EdgeGate(_with_server(route), edges, Chunks(meta, data.reader, Tickets(sealer)), edge_calls)
+    edge_gate = EdgeGate(
+        _with_server_wide_options(route), edges, EdgeChunkServer(meta, data.reader, Tickets(sealer)), edge_calls
+    )
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(
         config.audit,
-        config.place(config.audit.directory),
+        config.unresolved_path(config.audit.directory),
         name,
         wait_resumed=data.nodes.space.wait_resumed,
         base=config.base,
@@ -287,28 +291,28 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     proxies = TrustedProxies(config.s3.trusted_proxies, like_minio=config.s3.like_minio)
 
     def new_port(handler: Handler, errors: ErrorResponse, **options: Any) -> ObjectPort:
-        options |= {"audit": audit.note, "origin": proxies.origin, "counters": counters, "spans": spans}
-        return ObjectPort(logins.slowed(handler), errors, limits, ids, deadline_s=deadline_s, **options)
+        options |= {"audit": audit.record_request, "origin": proxies.origin, "counters": counters, "spans": spans}
+        return ObjectPort(logins.with_login_delay(handler), errors, limits, ids, deadline_s=deadline_s, **options)
 
     connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
-    connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting
-    places = Places(
+    connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting_requests + edges.waiting
+    request_slots = RequestSlots(
         limits,
         lambda: limit.requests_max,
         connections.waiting,
-        wait_s=memory_budget.wait_s(WAIT_S),
+        wait_s=memory_budget.scaled_wait_s(WAIT_S),
         connections=connections.open,
     )
-    data.nodes.workers.limited = places.rates.reached
-    port = new_port(edge_gate.handle, router.error, admit=edge_gate.admit, polled=POLLED, places=places)
-    checks = Health(config, meta, data.nodes, process, SurveyedHost(config, status))
+    data.nodes.workers.limited = request_slots.rates.reached
+    port = new_port(edge_gate.handle, router.error, admit=edge_gate.admit, polled=POLLED_PATHS, places=request_slots)
+    checks = HealthChecker(config, meta, data.nodes, process, StatusHealthChecks(config, status))
     health = partial(health_blueprint, checks, ids, config, process)
     return ObjectApp(
         **vars(data),
         object=PortApp(port, health("object"), browsers.is_s3),
         connections=connections,
         request_limit=limit,
-        rates=places.rates,
+        rates=request_slots.rates,
         router=router,
         edges=edges,
         edge_gate=edge_gate,
@@ -326,19 +330,23 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     )
 
 
-def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
+def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     status, key_problems = parts.status, parts.key_problems
-    events, traffic = History(status.sample, is_settled=status.is_settled), Traffic(parts.counters, nodes)
+    events, traffic = History(status.poll, is_settled=status.can_skip_poll), TrafficSampler(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
-    siblings = Siblings(
+    siblings = SiblingMetrics(
         config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)
     )
-    router.admin.read_metrics = siblings.all
+    router.admin.read_metrics = siblings.read_all
     metrics = Metrics(config, name, status, siblings)
-    links = Links(config.s3.public_url, parts.process.ports, Regions(config.s3.region).of(None), config.cluster_id)
+    links = Links(
+        config.s3.public_url, parts.process.ports, Regions(config.s3.region).region_of(None), config.cluster_id
+    )
     blueprints = [
-        edges_blueprint(meta, config, lambda: own_listener(config, name, parts.process.ports["object"]), status.read),
+        edges_blueprint(
+            meta, config, lambda: public_listener(config, name, parts.process.ports["object"]), status.read
+        ),
         access_blueprint(parts.access, meta, config.oidc),
         classes_blueprint(meta, config),
         declarations_blueprint(meta, config, parts.sealer, keyring.root, keyring.root_key),
@@ -350,8 +358,8 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
         trace_blueprint(nodes, config),
-        targets_blueprint(Targets(meta, parts.sealer, examine), config.limits),
-        notifications_blueprint(Notifications(meta, parts.sealer), config.limits),
+        targets_blueprint(Targets(meta, parts.sealer, examine_target), config.limits),
+        notifications_blueprint(BucketNotifications(meta, parts.sealer), config.limits),
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
 
@@ -359,16 +367,16 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     # instance is built on first use.
     more = [history_blueprint(events, name), traffic_blueprint(traffic, name), settings_blueprint(config)]
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
-    subjects = SUBJECTS | {b"events": (), b"traffic": (), b"settings": ()}
+    subjects = ROUTE_PREFIXES | {b"events": (), b"traffic": (), b"settings": ()}
     behind_gate = cache(partial(operator_app, authenticator, administrators, blueprints + more, subjects))
-    zips = Zips(router.native.handle, config.limits, _deadline_s(config))
-    gate = Gate(
+    zips = ZipDownloads(router.native.handle, config.limits, _metadata_deadline_s(config))
+    gate = ApiGateway(
         router.native.handle,
         lambda request: behind_gate().respond(request),
         router.s3.handle,
         router.iam.handle,
         zips,
-        Offers(authenticator, parts.authorizer),
+        AllowedPages(authenticator, parts.authorizer),
     )
     sessions = Sessions(
         meta,
@@ -379,16 +387,16 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         config.timings.console_session_s,
         ConsoleAddress(config.s3.console_url),
     )
-    roles = Roles(meta, router.iam.handle, parts.sealer, keyring.root)
-    issuers = IssuerSignIn(config.issuers(), roles, sessions, parts.sealer)
+    roles = RoleAssumer(meta, router.iam.handle, parts.sealer, keyring.root)
+    issuers = IssuerSignIn(config.oidc_issuers(), roles, sessions, parts.sealer)
     blueprints.append(console_blueprint(sessions, issuers, PasswordSignIn(parts.ldap, sessions), gate, links))
 
     async def is_exempt(request: Request) -> bool:
-        return is_console(request.path) or await metrics.has_token(request)
+        return is_console_path(request.path) or await metrics.has_valid_token(request)
 
-    app = operator_app(authenticator, administrators, blueprints, SUBJECTS, is_exempt)
-    places = Places(config.limits, rates=parts.rates)
-    port = parts.new_port(_with_server(app.respond), port_error, places=places)
+    app = operator_app(authenticator, administrators, blueprints, ROUTE_PREFIXES, is_exempt)
+    request_slots = RequestSlots(config.limits, rates=parts.rates)
+    port = parts.new_port(_with_server_wide_options(app.respond), operator_port_error_response, places=request_slots)
     connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
     return Apps(
@@ -401,11 +409,11 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     )
 
 
-def _deadline_s(config: Config) -> float:
+def _metadata_deadline_s(config: Config) -> float:
     return METADATA_SHARE * config.timings.metadata_deadline_s
 
 
-def _with_server(handler: Handler) -> Handler:
+def _with_server_wide_options(handler: Handler) -> Handler:
     """Wrap a handler so that it also answers `OPTIONS *`, which addresses the server itself (RFC 9110 9.3.7)."""
 
     async def options() -> Response:

@@ -17,14 +17,23 @@ import trio
 
 from api.app import Apps, compose
 from api.operator.extras.counts import Counts
-from api.operator.extras.messages import OF_PUBLIC_PORT, PASSED_MAX, REPORT_S, Reply, Report, Setup, receive, send
+from api.operator.extras.messages import (
+    CONNECTIONS_PER_MESSAGE_MAX,
+    FROM_PUBLIC_PORT,
+    REPORT_S,
+    ExtraProcessReport,
+    ExtraProcessSetup,
+    ReportReply,
+    receive,
+    send,
+)
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import TIMEOUT_S
 from api.process import GRACEFUL_SHARE, start_services
 from api.runtime.server.certificates import Certificate
-from api.runtime.server.lifetime import begin_shutdown, tune_process
+from api.runtime.server.lifetime import begin_shutdown, tune_memory_management
 from api.runtime.server.server import serve
-from api.runtime.server.sockets import Arrival, Listener
+from api.runtime.server.sockets import AcceptedConnection, Listener
 from api.runtime.workers.worker import run_workers
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import RoleExit
@@ -36,30 +45,30 @@ from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.outside_proxy import set_proxy
 from cluster.process import release_memory
-from cluster.rpc.catch_up import catch_up
+from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.rpc.streams import Connection
 from cluster.tasks import move_on_after_running
 
-_START_S = 30.0
+_START_TIMEOUT_S = 30.0
 """The startup timeout. An extra process exits if it has not reached the metadata members within this time."""
 
-_DISKS_S = 3.0
+_DISK_WAIT_S = 3.0
 """How long startup waits for chunk daemons that do not respond."""
 
 _log = get_logger("api")
 
 
-async def run_extra(number: int, channel_fd: int, link_fd: int) -> RoleExit:
+async def run_extra_process(number: int, channel_fd: int, link_fd: int) -> RoleExit:
     """Serve until the main API process closes the socket over which it passes connections, then finish the open
     requests."""
     structlog.contextvars.bind_contextvars(extra=number)
     with closing(Connection(socket.socket(fileno=link_fd))) as link:
         try:
-            setup = await receive(link, Setup)
+            setup = await receive(link, ExtraProcessSetup)
             memory_budget.own_bytes = setup.budget_bytes
             set_proxy(setup.config.outbound)
-            tune_process()
-            extra = _Extra(setup, socket.socket(fileno=channel_fd), link)
+            tune_memory_management()
+            extra = _ExtraProcess(setup, socket.socket(fileno=channel_fd), link)
         except trio.BrokenResourceError:
             return RoleExit.DONE
         except Refused as error:
@@ -69,7 +78,7 @@ async def run_extra(number: int, channel_fd: int, link_fd: int) -> RoleExit:
     return RoleExit.DONE
 
 
-class _Channel(Listener):
+class _PassedConnectionListener(Listener):
     """A listener that receives its client connections from the main API process, as file descriptors.
 
     It calls `stop` when the main process closes the socket.
@@ -81,20 +90,20 @@ class _Channel(Listener):
         super().__init__(channel, tls)
         self._stop = stop
 
-    def arrivals(self, most: int) -> list[Arrival]:
-        found: list[Arrival] = []
+    def accept_pending(self, most: int) -> list[AcceptedConnection]:
+        found: list[AcceptedConnection] = []
         with suppress(BlockingIOError):
             while len(found) < most:
-                origin, passed, _, _ = socket.recv_fds(self.socket, 1, PASSED_MAX)
+                origin, passed, _, _ = socket.recv_fds(self.socket, 1, CONNECTIONS_PER_MESSAGE_MAX)
                 if not origin:
                     self._stop()
                     break
-                tls = self.public_tls if origin == OF_PUBLIC_PORT else self.tls
+                tls = self.public_tls if origin == FROM_PUBLIC_PORT else self.tls
                 found += [(socket.socket(fileno=descriptor), tls) for descriptor in passed]
         return found
 
 
-class _Question:
+class _MetricsRequest:
     """A request for the metrics of the entire node. If `due` is set, the next report to the main process includes
     it."""
 
@@ -103,44 +112,44 @@ class _Question:
         self.metrics: ProcessMetrics | None = None
 
 
-class _Extra:
+class _ExtraProcess:
     """The state and main loop of an extra API process.
 
     The constructor raises Refused (BadKeys) if the TLS certificate or a key is invalid.
     """
 
-    def __init__(self, setup: Setup, channel: socket.socket, link: Connection) -> None:
+    def __init__(self, setup: ExtraProcessSetup, channel: socket.socket, link: Connection) -> None:
         config, node = setup.config, setup.node
         self._config, self._link = config, link
         tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
-        self._channel = _Channel(channel, tls, self._stop)
+        self._channel = _PassedConnectionListener(channel, tls, self._stop)
         self._public_files = [str(config.path(config.identity.tls) / name) for name in (CERTIFICATE, KEY)]
-        self._apps = apps = _compose(setup)
+        self._apps = apps = _compose_like_main_process(setup)
         apps.router.admin.read_metrics = self._read_metrics
-        self._stopping, self._asked = trio.Event(), _Question()
+        self._stopping, self._metrics_request = trio.Event(), _MetricsRequest()
         self._is_terminated = False
         self._cpu_s = self._loop_cpu_s = 0.0
 
     async def run(self, number: int) -> None:
         apps, config, nodes = self._apps, self._config, self._apps.nodes
         apps.key_updates.name += f"{EXTRA_MARK}{number}"
-        await catch_up(config, nodes.me)
+        await catch_up_key_registry(config, nodes.me)
         async with trio.open_nursery() as services:
-            services.cancel_scope.relative_deadline = _START_S
+            services.cancel_scope.relative_deadline = _START_TIMEOUT_S
             await start_services(services, apps, config, nodes.me)
             await services.start(apps.key_updates.run, nodes.workers)
             await apps.process.bucket_made.wait()
-            with trio.move_on_after(_DISKS_S):
-                await nodes.wait_answered()
+            with trio.move_on_after(_DISK_WAIT_S):
+                await nodes.wait_for_first_status()
             services.cancel_scope.deadline = math.inf
             # A trace may be running, and the first status arrived before any relay was usable.
             nodes.traced.unpark_all()
             services.start_soon(allow_idling, config)
             services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)
-            services.start_soon(apps.limit_requests)
-            services.start_soon(apps.operations.feeds.end_waits, self._stopping)
-            services.start_soon(self._note_signals)
-            services.start_soon(self._keep_reporting)
+            services.start_soon(apps.adapt_request_limit)
+            services.start_soon(apps.operations.feeds.cancel_waits_on_stop, self._stopping)
+            services.start_soon(self._record_signals)
+            services.start_soon(self._report_periodically)
             release_memory()
             port = apps.object, [self._channel], apps.connections, apps.ids
             await serve("own", *port, stopping=self._stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s)
@@ -154,7 +163,7 @@ class _Extra:
         if not self._stopping.is_set():
             begin_shutdown(self._stopping, self._config.timings.shutdown_s)
 
-    async def _note_signals(self) -> None:
+    async def _record_signals(self) -> None:
         """Record SIGTERM and SIGINT without stopping.
 
         The main process coordinates the shutdown, because it may still be passing connections to this process.
@@ -163,7 +172,7 @@ class _Extra:
             async for _ in signals:
                 self._is_terminated = True
 
-    async def _keep_reporting(self) -> None:
+    async def _report_periodically(self) -> None:
         self._loop_cpu_s = time.thread_time()
         certificate, key = self._public_files
         while True:
@@ -171,34 +180,34 @@ class _Extra:
             if self._channel.public_tls is None and os.path.exists(certificate):  # noqa: ASYNC240
                 with suppress(Refused):  # without the certificate, the main process serves the public port itself
                     self._channel.public_tls = Certificate(certificate, key).context
-            self._asked, asked = _Question(), self._asked
+            self._metrics_request, metrics_request = _MetricsRequest(), self._metrics_request
             with suppress(trio.BrokenResourceError):
-                await send(self._link, self._next_report(wants_metrics=asked.due.is_set()))
-                reply = await receive(self._link, Reply)
-                asked.metrics = reply.metrics
+                await send(self._link, self._next_report(wants_metrics=metrics_request.due.is_set()))
+                reply = await receive(self._link, ReportReply)
+                metrics_request.metrics = reply.metrics
                 if reply.surplus is not None:
                     self._apps.connections.surplus = reply.surplus
-            asked.answered.set()
+            metrics_request.answered.set()
             with trio.move_on_after(REPORT_S):
-                await self._asked.due.wait()
+                await self._metrics_request.due.wait()
 
     async def _read_metrics(self) -> dict[str, ProcessMetrics | None]:
         """Send a report to the main process immediately, and return the metrics of the entire node from its reply."""
-        (asked := self._asked).due.set()
+        (metrics_request := self._metrics_request).due.set()
         with move_on_after_running(TIMEOUT_S):
-            await asked.answered.wait()
-        return {self._apps.process.name: asked.metrics}
+            await metrics_request.answered.wait()
+        return {self._apps.process.name: metrics_request.metrics}
 
-    def _next_report(self, *, wants_metrics: bool) -> Report:
+    def _next_report(self, *, wants_metrics: bool) -> ExtraProcessReport:
         apps, cpu_s, loop_cpu_s = self._apps, time.process_time(), time.thread_time()
-        report = Report(
+        report = ExtraProcessReport(
             metrics=apps.siblings.read(),
             workers=apps.nodes.workers.encode(),
             cpu_s=cpu_s - self._cpu_s,
             loop_cpu_s=loop_cpu_s - self._loop_cpu_s,
-            active=apps.connections.active(),
+            active=apps.connections.count_active(),
             has_public_certificate=self._channel.public_tls is not None,
-            is_dispensable=not apps.connections.open and apps.audit.is_settled,
+            is_dispensable=not apps.connections.open and apps.audit.is_flushed,
             is_terminated=self._is_terminated,
             wants_metrics=wants_metrics,
         )
@@ -207,7 +216,7 @@ class _Extra:
         return report
 
 
-def _compose(setup: Setup) -> Apps:
+def _compose_like_main_process(setup: ExtraProcessSetup) -> Apps:
     """Build the components of an extra process, so that clients and other nodes see it as the main API process."""
     config, name = setup.config, setup.node.name
     apps = compose(config, name, load_identity(config, name), setup.credentials, setup.cluster_key)

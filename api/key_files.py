@@ -12,11 +12,11 @@ import trio
 from api.core.access.keyring import Keyring
 from api.protocols.rest.cursors import Cursors
 from api.runtime.workers.states import WorkerStates
-from api.runtime.workers.worker import Worker, note_error, run_workers
+from api.runtime.workers.worker import Worker, record_error, run_workers
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials, read_cluster_keys, read_credentials
-from cluster.local.key_files import Versions, note_loaded, read_accepted, versions
+from cluster.local.key_files import Versions, key_file_versions, read_accepted_secrets, record_loaded_keys
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 
@@ -26,7 +26,7 @@ CHECK_S = 2.0
 _log = get_logger("access")
 
 
-class KeyUpdates:
+class KeyReloader:
     """Keeps the keys of an API process up to date."""
 
     def __init__(self, config: Config, name: str, keyring: Keyring, sealer: Sealer, cursors: Cursors) -> None:
@@ -36,7 +36,7 @@ class KeyUpdates:
         self._sealer = sealer
         self._cursors = cursors
         self._cluster_keys: tuple[bytes, ...] = ()
-        self._noted: Versions = ()
+        self._recorded_versions: Versions = ()
 
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Watch the key files and reload them when they change, until cancelled.
@@ -44,30 +44,30 @@ class KeyUpdates:
         The task counts as started after the first attempt to read the files. If a file is missing or invalid, the
         current keys stay in use.
         """
-        await self._note(())
+        await self._record_loaded_versions(())
         with suppress(Refused):  # the worker below retries immediately
-            await self._step()
+            await self._reload_keys()
         task_status.started()
-        worker = Worker("key_files", self._step, CHECK_S, log=partial(_log.warning, "keys_not_replaced"))
+        worker = Worker("key_files", self._reload_keys, CHECK_S, log=partial(_log.warning, "keys_not_replaced"))
         await run_workers([worker], self._config.timings, states)
 
-    async def _step(self) -> float:
-        found, root, accepted, cluster_keys = await trio.to_thread.run_sync(_read, self._config)
+    async def _reload_keys(self) -> float:
+        found, root, accepted, cluster_keys = await trio.to_thread.run_sync(_read_key_files, self._config)
         if self._keyring.replace_root(root, accepted):
             _log.info("root_key_replaced", accepted=len({root.secret_key, *accepted}))
         self._cursors.replace(*cluster_keys, root.secret_key.encode())
         if cluster_keys != self._cluster_keys:
-            self._sealer.replace(*cluster_keys)
+            self._sealer.replace_keys(*cluster_keys)
             self._cluster_keys = cluster_keys
             _log.info("cluster_keys_read", keys=len(cluster_keys))
-        if found != self._noted:
-            await self._note(found)
-            self._noted = found
+        if found != self._recorded_versions:
+            await self._record_loaded_versions(found)
+            self._recorded_versions = found
         if self._keyring.undecryptable:
-            await self._try_again(self._keyring.undecryptable)
+            await self._retry_decryption(self._keyring.undecryptable)
         return CHECK_S
 
-    async def _try_again(self, access_key: str) -> None:
+    async def _retry_decryption(self, access_key: str) -> None:
         """Retry to decrypt the secret of an access key.
 
         The status keeps reporting the failure until the cluster key decrypts the secret, or the access key is removed.
@@ -75,19 +75,19 @@ class KeyUpdates:
         try:
             await self._keyring.find(access_key, deadline=trio.current_time() + CHECK_S)
         except TrilithError as error:
-            note_error(error, "requests are refused")
+            record_error(error, "requests are refused")
         else:
             self._keyring.undecryptable = ""
 
-    async def _note(self, used: Versions) -> None:
+    async def _record_loaded_versions(self, used: Versions) -> None:
         try:
-            await trio.to_thread.run_sync(note_loaded, self._config, self.name, used)
+            await trio.to_thread.run_sync(record_loaded_keys, self._config, self.name, used)
         except OSError as error:  # the process can still serve, but commands that rotate keys wait for this record
             _log.warning("key_versions_not_noted", reason=str(error))
 
 
-def _read(config: Config) -> tuple[Versions, Credentials, tuple[str, ...], tuple[bytes, ...]]:
-    found = versions(config)  # read before the keys, so that the next check finds any later change
+def _read_key_files(config: Config) -> tuple[Versions, Credentials, tuple[str, ...], tuple[bytes, ...]]:
+    found = key_file_versions(config)  # read before the keys, so that the next check finds any later change
     root = read_credentials(config.path(config.identity.credentials))
-    accepted = tuple(one.secret_key for one in read_accepted(config, time.time()))
+    accepted = tuple(one.secret_key for one in read_accepted_secrets(config, time.time()))
     return found, root, accepted, read_cluster_keys(config.path(config.identity.cluster_key)).all

@@ -16,21 +16,26 @@ import trio
 from api.app import Apps, compose
 from api.core.access.call import Call
 from api.core.access.principal import Principal
-from api.core.data.relay import Topic
+from api.core.data.relay import RelayTopic
 from api.core.data.worker_reports import publish_workers
 from api.operator.extras.load import wait_until_busy
 from api.operator.status.hosts import joining_address
-from api.operator.trace.recorder import Recorder
+from api.operator.trace.recorder import TraceRecorder
 from api.runtime.admission.rates import BURST_S
 from api.runtime.server.certificates import Certificate
-from api.runtime.server.kept_ports import close_unused, keep_ports, restart_if_kept, was_restarted
-from api.runtime.server.lifetime import await_signal, begin_shutdown
-from api.runtime.server.public_port import closed_port, open_public_port
+from api.runtime.server.kept_ports import (
+    close_unused_inherited_sockets,
+    keep_ports_open,
+    restart_if_ports_kept,
+    was_restarted,
+)
+from api.runtime.server.lifetime import await_shutdown_signal, begin_shutdown
+from api.runtime.server.public_port import open_public_port, public_port_error
 from api.runtime.server.server import serve
 from api.runtime.server.sockets import Listener, address_of, bind
 from api.runtime.workers.worker import Worker, run_workers
 from api.steward.host_sync.follower import HostSync
-from api.steward.host_sync.restart_order import STEADY_S, wait_for_turn
+from api.steward.host_sync.restart_order import HEALTHY_AFTER_S, wait_for_restart_turn
 from api.steward.host_sync.restarts import is_outdated, wait_until_outdated
 from api.steward.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from cluster.config import ApiConfig, Config
@@ -38,12 +43,12 @@ from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.idle import allow_idling
-from cluster.local.first_layout import began_as_server
+from cluster.local.first_layout import was_created_as_server
 from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
-from cluster.ports import check_exposure
+from cluster.ports import refuse_insecure_listen
 from cluster.process import EXTRAS_VARIABLE, notify_ready
-from cluster.rpc.catch_up import catch_up
+from cluster.rpc.catch_up import catch_up_key_registry
 from metaraft.protocol.model import DEFAULT_BUCKET, Replicated
 
 _log = get_logger("api")
@@ -67,16 +72,16 @@ def open_ports(config: Config, node: ApiConfig, *, shared: bool) -> Ports:
     MinIO's drives is unfinished. No socket stays open after an error.
     """
 
-    def shares(which: Callable[[ApiConfig], str]) -> bool:
+    def is_shared(which: Callable[[ApiConfig], str]) -> bool:
         listen = which(node)
         return shared or (not listen.endswith(":0") and sum(which(other) == listen for other in config.api) > 1)
 
     refuse_unfinished_takeover(config)
     for listen in (node.object_listen, node.operator_listen):
-        check_exposure(node, listen)
+        refuse_insecure_listen(node, listen)
     with ExitStack() as undo:
-        object_socket = undo.enter_context(bind(node.object_listen, shared=shares(lambda api: api.object_listen)))
-        operator_socket = bind(node.operator_listen, shared=shares(lambda api: api.operator_listen))
+        object_socket = undo.enter_context(bind(node.object_listen, shared=is_shared(lambda api: api.object_listen)))
+        operator_socket = bind(node.operator_listen, shared=is_shared(lambda api: api.operator_listen))
         undo.pop_all()
     return Ports(object_socket, operator_socket)
 
@@ -88,9 +93,9 @@ async def run_role(
     stopping, shutdown_s = trio.Event(), config.timings.shutdown_s
     is_terminated = restarts = False
 
-    async def await_end(task_status: trio.TaskStatus[None]) -> None:
+    async def await_termination(task_status: trio.TaskStatus[None]) -> None:
         nonlocal is_terminated
-        await await_signal(stopping, shutdown_s, task_status=task_status)
+        await await_shutdown_signal(stopping, shutdown_s, task_status=task_status)
         is_terminated = True
 
     async def await_restart(task_status: trio.TaskStatus[None]) -> None:
@@ -98,18 +103,18 @@ async def run_role(
         with trio.open_signal_receiver(signal.SIGURG) as requests:
             task_status.started()
             if was_restarted() and is_outdated(config):  # a restart was requested while this process was starting
-                keep_ports()
-                restart_if_kept()
+                keep_ports_open()
+                restart_if_ports_kept()
             await anext(requests)
         _log.info("stopping", reason="a restart was requested")
         restarts = True
-        keep_ports()
+        keep_ports_open()
         begin_shutdown(stopping, shutdown_s)
 
     async with trio.open_nursery() as nursery:
         await nursery.start(await_restart)
-        await nursery.start(await_end)
-        await catch_up(config, me)
+        await nursery.start(await_termination)
+        await catch_up_key_registry(config, me)
         nursery.start_soon(allow_idling, config)
         code = await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
@@ -133,22 +138,24 @@ async def run_api(
     tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
     extras: trio.abc.AsyncResource | None = None
 
-    async def follow_load() -> None:
+    async def scale_with_load() -> None:
         nonlocal extras
         cores = await wait_until_busy(apps.connections)
         from api.operator.extras.counts import Counts  # imported late to save memory on an idle server
-        from api.operator.extras.pool import Pool
+        from api.operator.extras.pool import ExtraProcessPool
 
         if not stopping.is_set():
             counts = Counts(apps.counters, apps.connections, apps.rates)
-            metrics, on_crash = apps.siblings.read, apps.writer.note_crash
-            extras = Pool(config, node, credentials, cluster_key, apps.process, counts, workers, metrics, on_crash)
+            metrics, on_crash = apps.siblings.read, apps.writer.record_crash
+            extras = ExtraProcessPool(
+                config, node, credentials, cluster_key, apps.process, counts, workers, metrics, on_crash
+            )
             apps.siblings.read = extras.metrics
             await extras.run(cores)
 
     async def restart() -> None:
         nonlocal code
-        await _prepare_restart(config, apps)
+        await _wait_for_settings_restart(config, apps)
         code = RoleExit.AGAIN
         begin_shutdown(stopping, config.timings.shutdown_s)
 
@@ -159,7 +166,7 @@ async def run_api(
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
         await _start_periodic_work(services, apps, config)
-        services.start_soon(apps.operations.feeds.end_waits, stopping)
+        services.start_soon(apps.operations.feeds.cancel_waits_on_stop, stopping)
         async with trio.open_nursery() as serving:
             start = partial(
                 serve, ids=apps.ids, stopping=stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s
@@ -173,10 +180,10 @@ async def run_api(
             )
             _log.info("ready", object=object_url, operator=operator_url, pid=os.getpid())
             notify_ready()
-            services.start_soon(_note_healthy, apps)
+            services.start_soon(_mark_serving_when_ready, apps)
             services.start_soon(restart)
             if os.environ.get(EXTRAS_VARIABLE):
-                services.start_soon(follow_load)
+                services.start_soon(scale_with_load)
             await stopping.wait()
             if extras is not None:
                 serving.start_soon(extras.aclose)
@@ -187,14 +194,14 @@ async def run_api(
     return code
 
 
-async def _prepare_restart(config: Config, apps: Apps) -> None:
+async def _wait_for_settings_restart(config: Config, apps: Apps) -> None:
     """Wait until the settings have changed and it is this process's turn to restart."""
     await wait_until_outdated(config, apps.nodes.workers)
-    await wait_for_turn(config, apps.nodes)
+    await wait_for_restart_turn(config, apps.nodes)
     _log.info("stopping", reason="the settings have changed")
     # A single server keeps its ports open, because no other process accepts its connections.
     if os.environ.get(EXTRAS_VARIABLE):
-        keep_ports()
+        keep_ports_open()
 
 
 async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Config) -> None:
@@ -206,14 +213,14 @@ async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Confi
         services.start_soon(sampler.run)
     if config.alerts.webhook:
         # Imported late to save memory in a cluster without a webhook.
-        from api.operator.alerts.announcer import announce
+        from api.operator.alerts.announcer import send_alerts
 
-        services.start_soon(announce, config, apps.nodes, apps.status.read, apps.process.bucket_made)
-    services.start_soon(apps.limit_requests)
+        services.start_soon(send_alerts, config, apps.nodes, apps.status.read, apps.process.bucket_made)
+    services.start_soon(apps.adapt_request_limit)
     services.start_soon(_close_unused_ports)
 
 
-async def _note_healthy(apps: Apps) -> None:
+async def _mark_serving_when_ready(apps: Apps) -> None:
     """Set the phase to `serving` once this process has reached the metadata and listens on all its ports.
 
     In a rolling restart, this allows the next API process to restart.
@@ -221,15 +228,15 @@ async def _note_healthy(apps: Apps) -> None:
     await apps.process.bucket_made.wait()
     workers = apps.nodes.workers
     while workers.phase == "starting":
-        await trio.sleep(STEADY_S)
-        if not closed_port(workers):
+        await trio.sleep(HEALTHY_AFTER_S)
+        if not public_port_error(workers):
             workers.phase = "serving"
 
 
 async def _close_unused_ports() -> None:
     """Close the sockets inherited from before a restart that this process has not reused. Works without a quorum."""
-    await trio.sleep(STEADY_S)  # leaves time to reopen the public ports
-    close_unused()
+    await trio.sleep(HEALTHY_AFTER_S)  # leaves time to reopen the public ports
+    close_unused_inherited_sockets()
 
 
 async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: NodeIdentity) -> None:
@@ -242,17 +249,17 @@ async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: 
         await nursery.start(HostSync(config, apps.meta, me).run, apps.nodes.workers)
     for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
         await nursery.start(service.run)
-    for task in (apps.reader.notes, apps.audit, apps.keys, apps.siblings):
+    for task in (apps.reader.read_notifier, apps.audit, apps.keys, apps.siblings):
         nursery.start_soon(task.run)
-    recorder = Recorder(apps.nodes, (apps.object.port, apps.operator.port), lambda: len(apps.process.extras))
+    recorder = TraceRecorder(apps.nodes, (apps.object.port, apps.operator.port), lambda: len(apps.process.extras))
     nursery.start_soon(recorder.run)
-    nursery.start_soon(apps.rates.run, Topic(apps.nodes, "rates", BURST_S).exchange)
-    step, log = partial(_make_default_bucket, apps, config), partial(_log.info, "default_bucket_not_made")
+    nursery.start_soon(apps.rates.run, RelayTopic(apps.nodes, "rates", BURST_S).exchange)
+    step, log = partial(_create_default_bucket, apps, config), partial(_log.info, "default_bucket_not_made")
     worker = Worker("default_bucket", step, config.timings.reconnect_s, log=log)
     nursery.start_soon(run_workers, [worker], config.timings, apps.nodes.workers)
 
 
-async def _make_default_bucket(apps: Apps, config: Config) -> float:
+async def _create_default_bucket(apps: Apps, config: Config) -> float:
     """Create the bucket `default` if it does not exist. Return infinity, so that the worker does not run again."""
     buckets, deadline = apps.operations.buckets, trio.current_time() + config.timings.metadata_deadline_s
     call = Call(Principal(apps.keyring.root, "root"), deadline, next(apps.ids))
@@ -260,7 +267,7 @@ async def _make_default_bucket(apps: Apps, config: Config) -> float:
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
     # A server starts without a bucket, as MinIO does.
-    if found is None and not (began_as_server(config) or apps.nodes.is_extra):
+    if found is None and not (was_created_as_server(config) or apps.nodes.is_extra):
         # Uses replicas, because the disks available for erasure coding are not known yet.
         with suppress_refused("BucketAlreadyExists"):
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))

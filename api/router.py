@@ -21,24 +21,24 @@ from typing import Protocol
 
 from hypercorn.typing import HTTPScope
 
-from api.core.operations.permissions.links import PARAMETER
+from api.core.operations.permissions.links import LINK_PARAMETER
 from api.operator.minio.admin.dialect import AdminDialect
 from api.protocols.iam.dialect import is_query_request
 from api.protocols.rest.routes import TRANSACTIONS
 from api.protocols.s3.auth.signature import is_signed
-from api.protocols.s3.formats.multipart_form import is_form
+from api.protocols.s3.formats.multipart_form import is_multipart_form
 from api.protocols.s3.protocol.address import bucket_of_host
 from api.protocols.s3.website import WebsiteDialect
 from api.runtime.http.messages import Request, Response
 from cluster.errors import TrilithError
 
-_NATIVE_SCHEMES = frozenset({"basic", "bearer", "trilith"})
-_LINK = f"{PARAMETER}=".encode()
+_REST_AUTH_SCHEMES = frozenset({"basic", "bearer", "trilith"})
+_LINK = f"{LINK_PARAMETER}=".encode()
 
-_NATIVE_PATHS = frozenset({b"objects", b"buckets"})
+_REST_PATH_PREFIXES = frozenset({b"objects", b"buckets"})
 """The first path segments of the REST API's routes."""
 
-_CUT_HEAD_CODES = frozenset({"RequestHeadTooLarge", "RequestTargetTooLong"})
+_TRUNCATED_HEAD_CODES = frozenset({"RequestHeadTooLarge", "RequestTargetTooLong"})
 """The error codes for a request whose headers were not read completely.
 
 These errors use the S3 format, because S3 SDKs send their credentials last, so the credentials may be in the unread
@@ -79,13 +79,13 @@ class Router:
 
     def handle(self, request: Request) -> Awaitable[Response]:
         """Pass a request to the protocol that it belongs to, and return the response."""
-        return self._dialect(request.method, request.path, request.query, request.headers).handle(request)
+        return self._select_dialect(request.method, request.path, request.query, request.headers).handle(request)
 
     def error(self, error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
         """Return the error response for a request that failed outside its handler, in the format of its protocol."""
-        method, path, headers = scope["method"], scope["raw_path"], _headers(scope)
-        is_cut = error.code in _CUT_HEAD_CODES and "authorization" not in headers
-        dialect = self.s3 if is_cut else self._dialect(method, path, scope["query_string"], headers)
+        method, path, headers = scope["method"], scope["raw_path"], _decode_headers(scope)
+        is_cut = error.code in _TRUNCATED_HEAD_CODES and "authorization" not in headers
+        dialect = self.s3 if is_cut else self._select_dialect(method, path, scope["query_string"], headers)
         return dialect.error(error, request_id, method, path)
 
     def is_s3(self, scope: HTTPScope) -> bool:
@@ -93,46 +93,48 @@ class Router:
 
         That is the case if its host name contains a bucket or a website, if it is signed, or if it is a CORS preflight.
         """
-        headers = _headers(scope)
+        headers = _decode_headers(scope)
         is_preflight = scope["method"] == "OPTIONS" and "origin" in headers
-        return is_preflight or self._is_s3(scope["query_string"], headers) or self.names_website(headers)
+        return is_preflight or self._is_s3(scope["query_string"], headers) or self.is_website_host(headers)
 
-    def is_of_bucket(self, headers: Mapping[str, str]) -> bool:
+    def is_bucket_or_website_host(self, headers: Mapping[str, str]) -> bool:
         """Return whether the Host header addresses a single bucket, in virtual-hosted style or as a website."""
-        return self._names_bucket(headers) or self.names_website(headers)
+        return self._is_bucket_host(headers) or self.is_website_host(headers)
 
-    def names_website(self, headers: Mapping[str, str]) -> bool:
+    def is_website_host(self, headers: Mapping[str, str]) -> bool:
         """Return whether the Host header is a name under which a bucket is served as a website."""
-        return self._website.bucket_of(headers.get("host", "")) is not None
+        return self._website.bucket_for_host(headers.get("host", "")) is not None
 
     def _is_s3(self, query: bytes, headers: Mapping[str, str]) -> bool:
-        return is_signed(headers.get("authorization", ""), query) or self._names_bucket(headers)
+        return is_signed(headers.get("authorization", ""), query) or self._is_bucket_host(headers)
 
-    def _names_bucket(self, headers: Mapping[str, str]) -> bool:
+    def _is_bucket_host(self, headers: Mapping[str, str]) -> bool:
         return bucket_of_host(headers.get("host", ""), self._domains) is not None
 
-    def _dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
+    def _select_dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
         signed = is_signed(headers.get("authorization", ""), query)
-        if not signed and self.names_website(headers):
+        if not signed and self.is_website_host(headers):
             return self._website
         if _LINK in query and not signed and method != "OPTIONS":
             return self._visits
-        if is_query_request(method, path, query, headers) and not self._names_bucket(headers):
+        if is_query_request(method, path, query, headers) and not self._is_bucket_host(headers):
             return self.iam
-        if path == TRANSACTIONS and not self._names_bucket(headers):
+        if path == TRANSACTIONS and not self._is_bucket_host(headers):
             return self.native
-        if path[:7] == b"/minio/" and self.admin.serves(path, headers, names_bucket=self._names_bucket(headers)):
+        if path[:7] == b"/minio/" and self.admin.is_admin_request(
+            path, headers, names_bucket=self._is_bucket_host(headers)
+        ):
             return self.admin
-        if signed or self._names_bucket(headers):
+        if signed or self._is_bucket_host(headers):
             return self.s3
         scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()
-        return self.native if scheme in _NATIVE_SCHEMES or _is_challenged(method, path, headers) else self.s3
+        return self.native if scheme in _REST_AUTH_SCHEMES or _needs_auth_challenge(method, path, headers) else self.s3
 
 
-def _is_challenged(method: str, path: bytes, headers: Mapping[str, str]) -> bool:
+def _needs_auth_challenge(method: str, path: bytes, headers: Mapping[str, str]) -> bool:
     """Return whether the REST API should answer this request with a 401 challenge if it has no credentials."""
     first, _, rest = path[1:].partition(b"/")
-    if first not in _NATIVE_PATHS:
+    if first not in _REST_PATH_PREFIXES:
         return False
     match method:
         case "DELETE" | "GET" | "PUT":
@@ -140,11 +142,11 @@ def _is_challenged(method: str, path: bytes, headers: Mapping[str, str]) -> bool
         case "HEAD":  # HEAD /objects is S3's HeadBucket of a bucket with that name
             return rest != b""
         case "POST":
-            return not is_form(headers.get("content-type", ""))
+            return not is_multipart_form(headers.get("content-type", ""))
         case _:
             return False
 
 
-def _headers(scope: HTTPScope) -> dict[str, str]:
+def _decode_headers(scope: HTTPScope) -> dict[str, str]:
     """Return the request's headers as a dictionary. Also works for an incomplete or malformed request."""
     return {name.decode("latin-1"): value.decode("latin-1") for name, value in scope["headers"]}

@@ -15,8 +15,8 @@ import click
 import msgspec
 import trio
 
-from api.cli.options import Size
-from api.client.terminal import print_json, reporting_errors, say, unwrap_interrupt
+from api.cli.options import SizeType
+from api.client.terminal import exit_on_error, print_json, print_message, unwrap_interrupt
 from chaos.bench import (
     access_checks,
     against_limits,
@@ -44,27 +44,27 @@ from chaos.bench import (
 from chaos.bench.cpu_profile import CAUSES, Profiler
 from chaos.bench.large import run as large
 from chaos.bench.large.steps import STEPS
-from chaos.bench.machine_limits import python_text
+from chaos.bench.machine_limits import describe_python
 from chaos.bench.minio import other_stores, tables
 from chaos.bench.minio.stores import ROLES
 from chaos.bench.minio.workloads import WORKLOADS, build_client
-from chaos.bench.scaling import Row, Scaling
-from chaos.harness.programs import output_of
-from chaos.harness.termination import Terminated, interrupted_once, unless_terminated
+from chaos.bench.scaling import ScalingBenchmark, ScalingResult
+from chaos.harness.programs import run_program
+from chaos.harness.termination import Terminated, raise_on_first_interrupt, run_until_sigterm
 from chaos.sim import many_disks, repair_time
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
-from cluster.log import quiet
+from cluster.log import log_only_errors
 from cluster.text import human_bytes
 
 DIMENSIONS = {"keys": "keys", "daemons": "chunk daemons", "apis": "API processes", "sizes": "object size"}
 """The dimensions that `trilith chaos scaling` can vary, each with the heading of its table's first column."""
 
-_COUNT = click.IntRange(min=1)
-_SECONDS = click.FloatRange(min=0, min_open=True)
+_POSITIVE_INT = click.IntRange(min=1)
+_POSITIVE_SECONDS = click.FloatRange(min=0, min_open=True)
 
 
-class _Steps(click.ParamType[tuple[int, ...]]):
+class _PositiveIntList(click.ParamType[tuple[int, ...]]):
     """A click parameter type for a comma-separated list of positive integers or sizes."""
 
     name = "list"
@@ -73,13 +73,15 @@ class _Steps(click.ParamType[tuple[int, ...]]):
         self._item = item
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> tuple[int, ...]:
-        return tuple(_COUNT.convert(self._item.convert(text, param, ctx), param, ctx) for text in value.split(","))
+        return tuple(
+            _POSITIVE_INT.convert(self._item.convert(text, param, ctx), param, ctx) for text in value.split(",")
+        )
 
 
-def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int], default: str) -> Callable[[F], F]:
+def _dimension_option[F: Callable[..., None]](name: str, item: click.ParamType[int], default: str) -> Callable[[F], F]:
     return click.option(
         f"--{name}",
-        type=_Steps(item),
+        type=_PositiveIntList(item),
         default=default,
         show_default=True,
         help=f"Comma-separated values to measure for the dimension `{name}`.",
@@ -104,15 +106,15 @@ def _temporary_folder(parent: Path | None) -> Iterator[Path]:
         yield Path(name)
 
 
-def _benchmark(measure: Callable[..., None]) -> Callable[..., None]:
+def _with_benchmark_options(measure: Callable[..., None]) -> Callable[..., None]:
     """Decorate a benchmark command with the options `--folder` and `--json`, and pass it a temporary `folder`."""
 
     @_folder_option
     @_results_option
-    @reporting_errors()
+    @exit_on_error()
     @functools.wraps(measure)
     def run(folder: Path | None, **options: object) -> None:
-        quiet()
+        log_only_errors()
         with _temporary_folder(folder) as temporary:
             measure(folder=temporary, **options)
 
@@ -132,38 +134,42 @@ def _benchmark(measure: Callable[..., None]) -> Callable[..., None]:
     is_flag=True,
     help="Compare a cluster of three hosts (network namespaces) with a cluster on one machine.",
 )
-@_benchmark
+@_with_benchmark_options
 def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, json_file: Path | None) -> None:
     """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
     report: object
     if on_hosts and against is not None:
         raise click.UsageError("--hosts and --against cannot be combined.")
-    click.echo(python_text())
+    click.echo(describe_python())
     if on_hosts:
         report = hosts.run(folder, seconds=seconds, say=click.echo)
     elif against is None:
         report = trio.run(functools.partial(against_limits.run, folder, seconds=seconds, say=click.echo))
     else:
         report = trio.run(functools.partial(comparison.run, folder, url=against, seconds=seconds, say=click.echo))
-    _save(report, json_file)
+    _save_json_report(report, json_file)
 
 
 @click.command("minio")
 @click.argument("rows", nargs=-1, type=click.Choice(list(WORKLOADS)))
 @click.option("--table", "only", type=click.Choice(list(tables.TABLES)), help="Measure only this table.")
 @click.option(
-    "--rounds", type=_COUNT, default=tables.Table.rounds, show_default=True, help="Number of rounds for each table row."
+    "--rounds",
+    type=_POSITIVE_INT,
+    default=tables.BenchmarkTable.rounds,
+    show_default=True,
+    help="Number of rounds for each table row.",
 )
 @click.option(
     "--seconds",
-    type=_SECONDS,
-    default=tables.Table.seconds,
+    type=_POSITIVE_SECONDS,
+    default=tables.BenchmarkTable.seconds,
     show_default=True,
     help="Duration of each round, in seconds.",
 )
 @click.option("--perf", is_flag=True, help="Also profile Trilith with `perf`, and group its CPU time by cause.")
-@interrupted_once()
-@_benchmark
+@raise_on_first_interrupt()
+@_with_benchmark_options
 def compare_with_minio(
     rows: tuple[str, ...],
     only: str | None,
@@ -189,50 +195,58 @@ def compare_with_minio(
             "the benchmark on three hosts uses network namespaces, which need root; run it as root, "
             "or use --table server",
         )
-    version = output_of("minio", "--version").splitlines()[0]
+    version = run_program("minio", "--version").splitlines()[0]
     client, profiler = build_client(folder.resolve()), Profiler(folder) if perf else None
-    others = other_stores.versions() if only in (None, "others") else []
-    click.echo("\n".join([python_text(), version, *others]))
+    others = other_stores.read_store_versions() if only in (None, "others") else []
+    click.echo("\n".join([describe_python(), version, *others]))
     report = {}
     for name, table in tables.TABLES.items():
         if only in (None, name) and (workloads := [one for one in table.workloads if one in rows or not rows]):
             chosen = replace(table, workloads=workloads, rounds=rounds, seconds=seconds)
             report[name] = _print_minio_table(folder, chosen, client, profiler)
-            _save(report, json_file)
+            _save_json_report(report, json_file)
 
 
-def _print_minio_table(folder: Path, table: tables.Table, client: Path, profiler: Profiler | None) -> list[tables.Row]:
-    rows: list[tables.Row] = []
+def _print_minio_table(
+    folder: Path, table: tables.BenchmarkTable, client: Path, profiler: Profiler | None
+) -> list[tables.WorkloadResult]:
+    rows: list[tables.WorkloadResult] = []
 
-    def done(row: tables.Row) -> None:
+    def print_row(row: tables.WorkloadResult) -> None:
         rows.append(row)
         ours = row.trilith
         rates = ours.per_s, *(one for other in row.others for one in (other.per_s, ours.per_s / other.per_s))
         figures = *rates, ours.cpu_ms, *(other.cpu_ms for other in row.others), *ours.cpu_ms_by_role.values()
-        _print_row(row.workload, row.clients, *(f"{one:,.{(one < 100) + (one < 10)}f}" for one in figures))
+        _print_table_row(row.workload, row.clients, *(f"{one:,.{(one < 100) + (one < 10)}f}" for one in figures))
 
     click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms per operation.\n")
     rates = [one for name in table.others for one in (f"{name} per s", "ratio")]
     times = [f"{name} CPU" for name in ("Trilith", *table.others)]
-    _print_head("workload", "clients", "Trilith per s", *rates, *times, *ROLES)
-    tables.run(folder, table, client, profiler, done)
+    _print_table_header("workload", "clients", "Trilith per s", *rates, *times, *ROLES)
+    tables.run(folder, table, client, profiler, print_row)
     if profiler is not None:
         click.echo("\nTrilith's CPU time by cause:\n")
-        _print_head("workload", *CAUSES)
+        _print_table_header("workload", *CAUSES)
         for row in rows:
-            _print_row(row.workload, *(f"{100 * share:.0f} %" for share in row.causes.values()))
+            _print_table_row(row.workload, *(f"{100 * share:.0f} %" for share in row.causes.values()))
     return rows
 
 
 @click.command()
 @click.argument("dimensions", nargs=-1, type=click.Choice(list(DIMENSIONS)))
-@click.option("--seconds", type=_SECONDS, default=8.0, show_default=True, help="Duration of each workload, in seconds.")
-@_steps_option("keys", click.INT, "1000,10000,100000,1000000,10000000")
-@_steps_option("daemons", click.INT, "3,6,12")
-@_steps_option("apis", click.INT, "1,2,4")
-@_steps_option("sizes", Size(), "1K,64K,1M,64M,1G,5G,50G")
 @click.option(
-    "--object-mib", type=_COUNT, default=8, show_default=True, help="Object size in MiB for the dimension `daemons`."
+    "--seconds", type=_POSITIVE_SECONDS, default=8.0, show_default=True, help="Duration of each workload, in seconds."
+)
+@_dimension_option("keys", click.INT, "1000,10000,100000,1000000,10000000")
+@_dimension_option("daemons", click.INT, "3,6,12")
+@_dimension_option("apis", click.INT, "1,2,4")
+@_dimension_option("sizes", SizeType(), "1K,64K,1M,64M,1G,5G,50G")
+@click.option(
+    "--object-mib",
+    type=_POSITIVE_INT,
+    default=8,
+    show_default=True,
+    help="Object size in MiB for the dimension `daemons`.",
 )
 @click.option(
     "--multipart-above-mib",
@@ -241,7 +255,7 @@ def _print_minio_table(folder: Path, table: tables.Table, client: Path, profiler
     show_default=True,
     help="In the dimension `sizes`, use multipart uploads for objects larger than this many MiB.",
 )
-@_benchmark
+@_with_benchmark_options
 def scaling(
     dimensions: tuple[str, ...],
     seconds: float,
@@ -260,32 +274,34 @@ def scaling(
     processes. If three copies of an object size do not fit on the disk, the benchmark stores one copy. If one copy does
     not fit either, it skips that size.
     """
-    report: dict[str, list[Row]] = {}
+    report: dict[str, list[ScalingResult]] = {}
 
-    def done(dimension: str, row: Row) -> None:
+    def report_row(dimension: str, row: ScalingResult) -> None:
         report.setdefault(dimension, []).append(row)
-        _print_row(human_bytes(row.step) if dimension == "sizes" else f"{row.step:,}", *_scaling_cells(row))
-        _save(report, json_file)
+        _print_table_row(
+            human_bytes(row.step) if dimension == "sizes" else f"{row.step:,}", *_format_scaling_cells(row)
+        )
+        _save_json_report(report, json_file)
 
     for dimension in dimensions or DIMENSIONS:
-        _print_head(DIMENSIONS[dimension], *_SCALING_COLUMNS)
-        run = Scaling(folder, seconds, functools.partial(done, dimension))
+        _print_table_header(DIMENSIONS[dimension], *_SCALING_COLUMNS)
+        run = ScalingBenchmark(folder, seconds, functools.partial(report_row, dimension))
         match dimension:
             case "keys":
-                trio.run(run.keys, keys)
+                trio.run(run.measure_key_counts, keys)
             case "daemons":
-                trio.run(run.daemons, daemons, object_mib * MIB)
+                trio.run(run.measure_daemon_counts, daemons, object_mib * MIB)
             case "apis":
-                trio.run(run.apis, apis)
+                trio.run(run.measure_api_counts, apis)
             case _:
-                trio.run(run.sizes, sizes, multipart_above_mib * MIB)
+                trio.run(run.measure_object_sizes, sizes, multipart_above_mib * MIB)
         click.echo()
 
 
 _SCALING_COLUMNS = ("workload", "clients", "throughput", "p50 ms", "p99 ms", "server CPU", "peak memory MiB", "note")
 
 
-def _scaling_cells(row: Row) -> Sequence[object]:
+def _format_scaling_cells(row: ScalingResult) -> Sequence[object]:
     figure = row.figure
     if figure is None or figure.cpu_ms is None:
         return (*["-"] * (len(_SCALING_COLUMNS) - 1), row.note)
@@ -300,92 +316,96 @@ def _scaling_cells(row: Row) -> Sequence[object]:
 @click.command("disks")
 @click.option(
     "--disks",
-    type=_Steps(click.IntRange(min=3)),
+    type=_PositiveIntList(click.IntRange(min=3)),
     default="3,30,300",
     show_default=True,
     help="Comma-separated numbers of disks to measure.",
 )
 @click.option(
     "--objects",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=3000,
     show_default=True,
     help="Number of objects to store. Each object has one chunk.",
 )
 @_results_option
-@reporting_errors()
+@exit_on_error()
 def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) -> None:
     """Measure the cost of requests and background work in a cluster with many simulated disks."""
-    report = [many_disks.run(count, objects) for count in disks]
-    _print_head("work", "per", "disks", "CPU ms", "calls to daemons", "metadata bytes read")
+    report = [many_disks.measure_costs(count, objects) for count in disks]
+    _print_table_header("work", "per", "disks", "CPU ms", "calls to daemons", "metadata bytes read")
     for costs in zip(*report, strict=True):
         for cost in costs:
             figures = f"{cost.cpu_ms:.3f}", f"{cost.calls:,.2f}", f"{cost.metadata_bytes:,.0f}"
-            _print_row(cost.work, cost.unit, cost.disks, *figures)
-    _save(report, json_file)
+            _print_table_row(cost.work, cost.unit, cost.disks, *figures)
+    _save_json_report(report, json_file)
 
 
 @click.command("repair-time")
 @click.option(
     "--disks",
-    type=_Steps(click.IntRange(min=9)),
+    type=_PositiveIntList(click.IntRange(min=9)),
     default="12,72,300",
     show_default=True,
     help="Comma-separated numbers of disks to measure.",
 )
 @click.option(
     "--files",
-    type=_Steps(click.IntRange(min=100)),
+    type=_PositiveIntList(click.IntRange(min=100)),
     default="20000",
     show_default=True,
     help="Comma-separated numbers of files per disk to measure.",
 )
 @click.option("--coded", is_flag=True, help="Store large objects with 4+2 erasure coding instead of three replicas.")
 @_results_option
-@reporting_errors()
+@exit_on_error()
 def measure_repair_time(disks: tuple[int, ...], files: tuple[int, ...], coded: bool, json_file: Path | None) -> None:
     """Measure in simulated time how long the repair of a lost hard disk takes under client load."""
     report = []
-    _print_head(
+    _print_table_header(
         "disks", "files", "first copy after (s)", "files per s", "hours for 14 TB", "GET p99 ms", "PUT p99 ms", "busy"
     )
     for count in disks:
         for size in files:
-            report.append(found := repair_time.run(count, size, coded=coded))
+            report.append(found := repair_time.measure_repair_time(count, size, coded=coded))
             times = f"{found.first_copy_s:.1f}", f"{found.files_per_s:,.0f}", f"{found.hours:.1f}"
             p99 = (f"{before:.0f} → {found.p99_during_ms[kind]:.0f}" for kind, before in found.p99_before_ms.items())
             busy = ", ".join(f"{kind} {100 * share:.0f} %" for kind, share in found.busy.items())
-            _print_row(count, f"{size:,}", *times, *p99, busy)
-    _save(report, json_file)
+            _print_table_row(count, f"{size:,}", *times, *p99, busy)
+    _save_json_report(report, json_file)
 
 
 @click.command("stalls")
 @click.argument("scenarios", nargs=-1, type=click.Choice(list(stalls.SCENARIOS)))
 @click.option(
-    "--seconds", type=_SECONDS, default=10.0, show_default=True, help="Duration of the scenario `idle`, in seconds."
+    "--seconds",
+    type=_POSITIVE_SECONDS,
+    default=10.0,
+    show_default=True,
+    help="Duration of the scenario `idle`, in seconds.",
 )
 @click.option(
     "--objects",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=5000,
     show_default=True,
     help="Number of objects that the scenario `garbage` deletes.",
 )
 @click.option(
     "--database-mib",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=300,
     show_default=True,
     help="Database size in MiB for the scenario `snapshot`.",
 )
 @click.option(
     "--repair-mib",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=1024,
     show_default=True,
     help="Amount of data in MiB that the scenario `repair` copies.",
 )
-@_benchmark
+@_with_benchmark_options
 def measure_stalls(
     scenarios: tuple[str, ...],
     seconds: float,
@@ -401,20 +421,22 @@ def measure_stalls(
     runs. The "longest gap" is the longest time in which no request completed. The "disk stall" is the slowest sync of a
     separate test file during the scenario. Fails if the measured period does not cover all of the background work.
     """
-    report: list[stalls.Stall] = []
+    report: list[stalls.StallResult] = []
 
-    def done(stall: stalls.Stall) -> None:
+    def report_stall(stall: stalls.StallResult) -> None:
         report.append(stall)
         figure = stall.figure
         numbers = (figure.p50_ms, figure.p99_ms, figure.p99_ms / figure.p50_ms, stall.put_p99_ms, stall.get_p99_ms)
         cells = (f"{number:,.1f}" for number in (*numbers, stall.slowest_ms, stall.gap_ms, stall.disk_ms, stall.work_s))
-        _print_row(figure.name, f"{figure.per_s:,.0f}", *cells, f"{stall.amount:,} {stall.unit}" if stall.unit else "-")
-        _save(report, json_file)
+        _print_table_row(
+            figure.name, f"{figure.per_s:,.0f}", *cells, f"{stall.amount:,} {stall.unit}" if stall.unit else "-"
+        )
+        _save_json_report(report, json_file)
 
     latencies = ("p50 ms", "p99 ms", "p99/p50", "PUT p99 ms", "GET p99 ms", "slowest ms", "longest gap ms")
-    _print_head("scenario", "requests/s", *latencies, "disk stall ms", "seconds", "work")
-    sizes = stalls.Sizes(seconds, objects, database_mib * MIB, repair_mib * MIB)
-    trio.run(stalls.run, folder, scenarios or list(stalls.SCENARIOS), sizes, done)
+    _print_table_header("scenario", "requests/s", *latencies, "disk stall ms", "seconds", "work")
+    sizes = stalls.ScenarioSizes(seconds, objects, database_mib * MIB, repair_mib * MIB)
+    trio.run(stalls.run, folder, scenarios or list(stalls.SCENARIOS), sizes, report_stall)
 
 
 @click.command("upkeep")
@@ -422,7 +444,7 @@ def measure_stalls(
 @click.option(
     "--objects", type=click.IntRange(min=100), default=10_000, show_default=True, help="Number of objects to store."
 )
-@_benchmark
+@_with_benchmark_options
 def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_file: Path | None) -> None:
     """Measure the disk usage of small objects, and how fast they are repaired and freed.
 
@@ -433,89 +455,99 @@ def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_fil
     phases = phases or upkeep.PHASES
     if "syncs" in phases and shutil.which("strace") is None:
         raise click.ClickException("strace is not installed")
-    report = trio.run(upkeep.run, folder, phases, objects, say)
+    report = trio.run(upkeep.run, folder, phases, objects, print_message)
     print_json(report)
-    _save(report, json_file)
+    _save_json_report(report, json_file)
 
 
 @click.command("overwrites")
-@click.option("--seconds", type=_SECONDS, default=1200.0, show_default=True, help="Duration of the run, in seconds.")
-@_benchmark
+@click.option(
+    "--seconds", type=_POSITIVE_SECONDS, default=1200.0, show_default=True, help="Duration of the run, in seconds."
+)
+@_with_benchmark_options
 def measure_overwrites(seconds: float, folder: Path, json_file: Path | None) -> None:
     """Measure whether disk usage, database size and memory level off while objects are overwritten.
 
     16 clients overwrite 2,000 objects of 5 to 200 KiB, and garbage is kept for ten seconds. Exits with 1 if one of
     these sizes still grows in the last third of the run. Logs and caches need several minutes to reach their limits.
     """
-    report = trio.run(overwrites.run, folder, seconds, say)
+    report = trio.run(overwrites.run, folder, seconds, print_message)
     print_json(report)
-    _save(report, json_file)
+    _save_json_report(report, json_file)
     if report.growing:
         raise click.ClickException(f"these sizes were still growing at the end of the run: {', '.join(report.growing)}")
 
 
-def _measure_setting(subject: bucket_settings.Subject, text: str) -> click.Command:
-    @click.command(subject.setting, help=text)
+def _make_bucket_setting_command(subject: bucket_settings.SettingBenchmark, help_text: str) -> click.Command:
+    @click.command(subject.setting, help=help_text)
     @click.option(
-        "--rounds", type=_COUNT, default=5, show_default=True, help="Number of rounds for each bucket and workload."
+        "--rounds",
+        type=_POSITIVE_INT,
+        default=5,
+        show_default=True,
+        help="Number of rounds for each bucket and workload.",
     )
     @click.option(
-        "--seconds", type=_SECONDS, default=1.0, show_default=True, help="Duration of each round, in seconds."
+        "--seconds", type=_POSITIVE_SECONDS, default=1.0, show_default=True, help="Duration of each round, in seconds."
     )
-    @_benchmark
+    @_with_benchmark_options
     def measure(rounds: int, seconds: float, folder: Path, json_file: Path | None) -> None:
-        report: list[bucket_settings.Cost] = []
+        report: list[bucket_settings.ModeResult] = []
 
-        def done(cost: bucket_settings.Cost) -> None:
+        def report_cost(cost: bucket_settings.ModeResult) -> None:
             report.append(cost)
-            _print_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
-            _save(report, json_file)
+            _print_table_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
+            _save_json_report(report, json_file)
 
-        _print_head("workload", subject.setting, "requests/s", "rate vs. plain bucket", "server CPU ms")
-        trio.run(functools.partial(bucket_settings.run, folder, subject, rounds=rounds, seconds=seconds, done=done))
+        _print_table_header("workload", subject.setting, "requests/s", "rate vs. plain bucket", "server CPU ms")
+        trio.run(
+            functools.partial(bucket_settings.run, folder, subject, rounds=rounds, seconds=seconds, done=report_cost)
+        )
 
     return measure
 
 
 @click.command("coding")
-@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Object size in MiB.")
+@click.option("--object-mib", type=_POSITIVE_INT, default=64, show_default=True, help="Object size in MiB.")
 @click.option(
-    "--rounds", type=_COUNT, default=3, show_default=True, help="Number of rounds for each bucket and workload."
+    "--rounds", type=_POSITIVE_INT, default=3, show_default=True, help="Number of rounds for each bucket and workload."
 )
-@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds.")
+@click.option(
+    "--seconds", type=_POSITIVE_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds."
+)
 @click.option("--hosts", "on_hosts", is_flag=True, help="Run on three hosts (network namespaces) with two disks each.")
-@_benchmark
+@_with_benchmark_options
 def measure_coding(
     object_mib: int, rounds: int, seconds: float, on_hosts: bool, folder: Path, json_file: Path | None
 ) -> None:
     """Compare 4+2 erasure coding with three replicas, for PUT, GET and degraded GET."""
-    report: list[coding.Cost] = []
+    report: list[coding.SchemeResult] = []
 
-    def done(cost: coding.Cost) -> None:
+    def report_cost(cost: coding.SchemeResult) -> None:
         report.append(cost)
-        _print_row(cost.workload, cost.scheme, f"{cost.mb_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.0f}")
-        _save(report, json_file)
+        _print_table_row(cost.workload, cost.scheme, f"{cost.mb_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.0f}")
+        _save_json_report(report, json_file)
 
-    _print_head("workload", "scheme", "MB/s", "rate vs. 3 copies", "server CPU ms")
-    coding.run(folder, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=done)
+    _print_table_header("workload", "scheme", "MB/s", "rate vs. 3 copies", "server CPU ms")
+    coding.run(folder, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=report_cost)
 
 
 @click.command("distance")
-@click.option("--object-mib", type=_COUNT, default=256, show_default=True, help="Object size in MiB.")
+@click.option("--object-mib", type=_POSITIVE_INT, default=256, show_default=True, help="Object size in MiB.")
 @click.option(
     "--round-trip-ms",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=20,
     show_default=True,
     help="Round-trip time between the hosts, in milliseconds.",
 )
-@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Number of downloads.")
+@click.option("--rounds", type=_POSITIVE_INT, default=5, show_default=True, help="Number of downloads.")
 @click.option(
     "--checkout",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
     help="Run the servers from this source checkout, for example of another release.",
 )
-@_benchmark
+@_with_benchmark_options
 def measure_distance(
     object_mib: int, round_trip_ms: int, rounds: int, checkout: Path | None, folder: Path, json_file: Path | None
 ) -> None:
@@ -528,23 +560,29 @@ def measure_distance(
     size, round_trip_s = object_mib * MIB, round_trip_ms / 1000
     rates = distance.run(folder, source=checkout, size=size, round_trip_s=round_trip_s, rounds=rounds)
     click.echo(f"MB/s: {', '.join(f'{rate:.0f}' for rate in rates)}; median {median(rates):.0f}")
-    _save(rates, json_file)
+    _save_json_report(rates, json_file)
 
 
 @click.command("edge")
-@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Object size in MiB.")
+@click.option("--object-mib", type=_POSITIVE_INT, default=64, show_default=True, help="Object size in MiB.")
 @click.option(
-    "--link-mbit", type=_COUNT, default=100, show_default=True, help="Bandwidth of the link to the origin, in Mbit/s."
+    "--link-mbit",
+    type=_POSITIVE_INT,
+    default=100,
+    show_default=True,
+    help="Bandwidth of the link to the origin, in Mbit/s.",
 )
 @click.option(
     "--clients",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=100,
     show_default=True,
     help="Number of clients that concurrently request the same uncached object.",
 )
-@click.option("--rounds", type=_COUNT, default=41, show_default=True, help="Number of downloads from each cache.")
-@_benchmark
+@click.option(
+    "--rounds", type=_POSITIVE_INT, default=41, show_default=True, help="Number of downloads from each cache."
+)
+@_with_benchmark_options
 def measure_edge(
     object_mib: int, link_mbit: int, clients: int, rounds: int, folder: Path, json_file: Path | None
 ) -> None:
@@ -554,30 +592,30 @@ def measure_edge(
     root, iproute2 and nginx.
     """
     speed = edge.run(folder, object_mib * MIB, link_mbit, clients, rounds)
-    _print_head("download", "MB/s", "speedup over origin", "rate vs. nginx")
+    _print_table_header("download", "MB/s", "speedup over origin", "rate vs. nginx")
     for source, rate in speed.mb_s.items():
         ratios = f"{rate / speed.mb_s[edge.ORIGIN]:.1f}", f"{rate / speed.mb_s[edge.NGINX]:.0%}"
-        _print_row(source, f"{rate:,.1f}", *ratios)
+        _print_table_row(source, f"{rate:,.1f}", *ratios)
     click.echo(f"\n{clients} concurrent downloads of an uncached object took {speed.crowd_s:.1f} s, ", nl=False)
     click.echo(f"and the link to the origin carried {speed.crowd_transfers:.2f} times the object's size\n")
-    rates = edge_eviction.hit_rates()
-    _print_head("eviction", "hits", "hits after a scan", "hits during a scan")
+    rates = edge_eviction.simulate_hit_rates()
+    _print_table_header("eviction", "hits", "hits after a scan", "hits during a scan")
     for one in rates:
-        _print_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
+        _print_table_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
     memory = {size: trio.run(edge_eviction.index_bytes_per_gib, folder / "none", size) for size in (8 * MIB, MIB, 8192)}
     click.echo()
-    _print_head("chunk size", "index memory per GiB")
+    _print_table_header("chunk size", "index memory per GiB")
     for size, used in memory.items():
-        _print_row(human_bytes(size), human_bytes(used))
-    _save({"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}, json_file)
+        _print_table_row(human_bytes(size), human_bytes(used))
+    _save_json_report({"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}, json_file)
 
 
-def _print_head(*columns: str) -> None:
-    _print_row(*columns)
+def _print_table_header(*columns: str) -> None:
+    _print_table_row(*columns)
     click.echo("|---" * len(columns) + "|")
 
 
-def _print_row(*cells: object) -> None:
+def _print_table_row(*cells: object) -> None:
     click.echo(f"| {' | '.join(map(str, cells))} |")
 
 
@@ -591,17 +629,17 @@ def _print_row(*cells: object) -> None:
 )
 @click.option(
     "--rounds",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=100,
     show_default=True,
     help="Number of single events whose delay is measured. The cost of PUTs is measured with ten times as many PUTs.",
 )
-@_benchmark
+@_with_benchmark_options
 def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Path | None) -> None:
     """Measure the delay, throughput and cost of event notifications to a webhook."""
-    report = trio.run(functools.partial(notifications.run, folder, backlog=backlog, rounds=rounds, say=say))
+    report = trio.run(functools.partial(notifications.run, folder, backlog=backlog, rounds=rounds, say=print_message))
     print_json(report)
-    _save(report, json_file)
+    _save_json_report(report, json_file)
 
 
 @click.command("mirrors")
@@ -611,23 +649,25 @@ def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Pa
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="A folder on a second drive, in which to create the cluster's disks.",
 )
-@click.option("--objects", type=_COUNT, default=10_000, show_default=True, help="Number of PUTs in each round.")
+@click.option("--objects", type=_POSITIVE_INT, default=10_000, show_default=True, help="Number of PUTs in each round.")
 @click.option(
-    "--rounds", type=_COUNT, default=10, show_default=True, help="Number of rounds, with and without mirrors."
+    "--rounds", type=_POSITIVE_INT, default=10, show_default=True, help="Number of rounds, with and without mirrors."
 )
-@_benchmark
+@_with_benchmark_options
 def measure_mirrors(disks: Path, objects: int, rounds: int, folder: Path, json_file: Path | None) -> None:
     """Measure how much metadata mirrors slow down small PUTs."""
     with _temporary_folder(disks) as other:
-        report = trio.run(functools.partial(mirrors.run, folder, other, puts=objects, rounds=rounds, say=say))
+        report = trio.run(functools.partial(mirrors.run, folder, other, puts=objects, rounds=rounds, say=print_message))
     print_json(report)
-    _save(report, json_file)
+    _save_json_report(report, json_file)
 
 
 @click.command("snapshots")
-@click.option("--objects", type=_COUNT, default=100_000, show_default=True, help="Number of objects in the bucket.")
+@click.option(
+    "--objects", type=_POSITIVE_INT, default=100_000, show_default=True, help="Number of objects in the bucket."
+)
 @click.option("--object-kib", type=click.IntRange(1, 1024), default=5, show_default=True, help="Object size in KiB.")
-@_benchmark
+@_with_benchmark_options
 def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Path | None) -> None:
     """Measure creating, restoring and deleting a bucket snapshot, and its overhead for writes and listings.
 
@@ -636,9 +676,11 @@ def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Pa
     """
     if shutil.which("rclone") is None:
         raise click.ClickException("rclone is not installed")
-    report = trio.run(functools.partial(snapshots.run, folder, objects=objects, size=1024 * object_kib, say=say))
+    report = trio.run(
+        functools.partial(snapshots.run, folder, objects=objects, size=1024 * object_kib, say=print_message)
+    )
     print_json(report)
-    _save(report, json_file)
+    _save_json_report(report, json_file)
     sys.exit(0 if report.is_correct else 1)
 
 
@@ -650,7 +692,7 @@ def measure_overload(seconds: float) -> None:
         trio.run(functools.partial(overload.run, folder, seconds=seconds, say=click.echo))
 
 
-def _source_tree(_context: click.Context, _option: click.Parameter, folder: Path | None) -> Path | None:
+def _validate_source_tree(_context: click.Context, _option: click.Parameter, folder: Path | None) -> Path | None:
     if folder is not None and not (folder / "trilith.py").is_file():
         raise click.UsageError(f"{folder} is not a source tree of Trilith")
     return folder
@@ -659,7 +701,7 @@ def _source_tree(_context: click.Context, _option: click.Parameter, folder: Path
 _release_option = click.option(
     "--release",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
-    callback=_source_tree,
+    callback=_validate_source_tree,
     help="The source tree of another release to compare with.",
 )
 
@@ -674,13 +716,13 @@ _release_option = click.option(
 )
 @click.option(
     "--connections",
-    type=_COUNT,
+    type=_POSITIVE_INT,
     default=1000,
     show_default=True,
     help="Number of connections that the busy user opens.",
 )
 @click.option(
-    "--seconds", type=_SECONDS, default=10.0, show_default=True, help="Duration of each scenario, in seconds."
+    "--seconds", type=_POSITIVE_SECONDS, default=10.0, show_default=True, help="Duration of each scenario, in seconds."
 )
 def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: int, seconds: float) -> None:
     """Measure the latency of a single client while another user overloads the server.
@@ -695,14 +737,16 @@ def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: i
 
 @click.command("leader")
 @_release_option
-@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds.")
-@reporting_errors()
+@click.option(
+    "--seconds", type=_POSITIVE_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds."
+)
+@exit_on_error()
 def measure_leader(release: Path | None, seconds: float) -> None:
     """Measure the leader's CPU time per PUT and per listing, and the cost of range reads.
 
     The range reads compare a large multipart object with a small object. Needs root.
     """
-    quiet()
+    log_only_errors()
     with _temporary_folder(None) as folder:
         leader.run(folder, release, seconds, click.echo)
 
@@ -710,11 +754,11 @@ def measure_leader(release: Path | None, seconds: float) -> None:
 @click.command("saturation")
 @click.argument("workloads", nargs=-1, type=click.Choice(saturation.WORKLOADS))
 @_release_option
-@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Number of rounds for each workload.")
+@click.option("--rounds", type=_POSITIVE_INT, default=5, show_default=True, help="Number of rounds for each workload.")
 @click.option(
-    "--commands", type=_COUNT, default=8000, show_default=True, help="Number of metadata commands in each round."
+    "--commands", type=_POSITIVE_INT, default=8000, show_default=True, help="Number of metadata commands in each round."
 )
-@_benchmark
+@_with_benchmark_options
 def measure_saturation(
     workloads: tuple[str, ...], release: Path | None, rounds: int, commands: int, folder: Path, json_file: Path | None
 ) -> None:
@@ -725,15 +769,15 @@ def measure_saturation(
     """
     costs = saturation.run(folder, release, workloads or saturation.WORKLOADS, rounds, commands)
     by_case = {(cost.workload, cost.is_release, cost.is_cold): cost for cost in costs}
-    _print_head(
+    _print_table_header(
         "workload", "version", "code path", "leader µs", "follower µs", "leader CPU vs. release", "leader CPU vs. warm"
     )
     for (workload, is_release, is_cold), cost in by_case.items():
         bases = by_case.get((workload, True, is_cold)), by_case[workload, is_release, False]
         ratios = ("-" if base is None or base is cost else f"{cost.ratio_to(base):.2f}" for base in bases)
         times = f"{median(cost.leader_us):.0f}", f"{median(cost.follower_us):.0f}"
-        _print_row(workload, "release" if is_release else "this", "cold" if is_cold else "warm", *times, *ratios)
-    _save(costs, json_file)
+        _print_table_row(workload, "release" if is_release else "this", "cold" if is_cold else "warm", *times, *ratios)
+    _save_json_report(costs, json_file)
 
 
 @click.command("listings")
@@ -743,7 +787,9 @@ def measure_saturation(
 def measure_listings(few: int, many: int, rounds: int) -> None:
     """Compare the latency of listing pages in a large and a small bucket."""
     with _temporary_folder(None) as folder:
-        for line in trio.run(functools.partial(listings.run, folder, few=few, many=many, rounds=rounds, say=say)):
+        for line in trio.run(
+            functools.partial(listings.run, folder, few=few, many=many, rounds=rounds, say=print_message)
+        ):
             click.echo(line)
 
 
@@ -758,7 +804,7 @@ def measure_listings(few: int, many: int, rounds: int) -> None:
 @click.option("--seconds", default=1.0, show_default=True, help="Duration of each round, in seconds.")
 def measure_access_checks(rounds: int, seconds: float) -> None:
     """Compare small GETs by root and by a user with a policy of 20 statements."""
-    quiet()
+    log_only_errors()
     with _temporary_folder(None) as folder:
         for cost in trio.run(functools.partial(access_checks.run, folder, rounds=rounds, seconds=seconds)):
             click.echo(str(cost))
@@ -779,11 +825,13 @@ def measure_access_checks(rounds: int, seconds: float) -> None:
 @_results_option
 def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
     """Measure member start times with a large database, and commit latency during a Raft snapshot."""
-    measure = functools.partial(large_database.run, size=mib << 20, tail=tail_mib << 20, seconds=seconds, say=say)
+    measure = functools.partial(
+        large_database.run, size=mib << 20, tail=tail_mib << 20, seconds=seconds, say=print_message
+    )
     with _temporary_folder(folder) as temporary:
         report = trio.run(measure, temporary / "c")
     print_json(report)
-    _save(report, json_file)
+    _save_json_report(report, json_file)
 
 
 @click.command("replacement")
@@ -802,8 +850,8 @@ def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file
 @_folder_option
 def measure_replacement(mib: int, object_bytes: int, release: Path | None, folder: Path | None) -> None:
     """Measure the replacement of a member with a large database."""
-    quiet()
-    measure = functools.partial(replacement.run, size=mib << 20, object_bytes=object_bytes, say=say)
+    log_only_errors()
+    measure = functools.partial(replacement.run, size=mib << 20, object_bytes=object_bytes, say=print_message)
     for source in (None, release) if release else (None,):
         with _temporary_folder(folder) as temporary:
             print_json({str(source or "this"): trio.run(functools.partial(measure, temporary / "c", source=source))})
@@ -814,12 +862,12 @@ def measure_replacement(mib: int, object_bytes: int, release: Path | None, folde
 @click.argument("steps", nargs=-1, type=click.Choice(["build", *STEPS]))
 @click.option(
     "--objects",
-    type=_Steps(click.IntRange(min=1000)),
+    type=_PositiveIntList(click.IntRange(min=1000)),
     default="1000000,10000000",
     show_default=True,
     help="Comma-separated object counts. One cluster is built for each count.",
 )
-@reporting_errors()
+@exit_on_error()
 def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]) -> None:
     """Build large clusters in FOLDER, and measure maintenance tasks on them.
 
@@ -827,32 +875,32 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
     on the drive. The memory of each of the three members is limited to a quarter of its database size, which needs
     root. Run the same command again to resume an interrupted run. The clusters are kept in FOLDER.
     """
-    quiet()
+    log_only_errors()
     folder.mkdir(parents=True, exist_ok=True)
 
     async def run_all() -> list[large.Results]:
-        return [await large.run(folder / f"{count}-objects", count, steps or STEPS, say) for count in objects]
+        return [await large.run(folder / f"{count}-objects", count, steps or STEPS, print_message) for count in objects]
 
     try:
         with unwrap_interrupt():
-            found = trio.run(unless_terminated, run_all)
+            found = trio.run(run_until_sigterm, run_all)
     except Terminated:
         raise click.Abort from None
     for one in found:
         sizes = f"a database of {human_bytes(one.database_bytes)}, and {human_bytes(one.memory_bytes)} of memory"
         click.echo(f"\n{one.objects:,} objects, {sizes} for each member:\n")
-        _print_head("step", "seconds", "µs per object", "CPU µs", "PUTs", "failed", "growth", "written")
+        _print_table_header("step", "seconds", "µs per object", "CPU µs", "PUTs", "failed", "growth", "written")
         for name, cost in one.costs.items():
             times = (f"{1e6 * seconds / cost.objects:,.1f}" for seconds in (cost.seconds, cost.cpu_s))
             puts = cost.puts + (cost.objects if name == "write" else 0)
             sizes_for_put = (human_bytes(size // max(1, puts)) for size in (cost.grown_bytes, cost.written_bytes))
-            _print_row(name, f"{cost.seconds:,.0f}", *times, f"{puts:,}", cost.failed_puts, *sizes_for_put)
+            _print_table_row(name, f"{cost.seconds:,.0f}", *times, f"{puts:,}", cost.failed_puts, *sizes_for_put)
     click.echo(
         "\nThe column `growth` is the database growth per PUT, and `written` is the bytes that a member wrote per PUT."
     )
 
 
-def _save(report: object, file: Path | None) -> None:
+def _save_json_report(report: object, file: Path | None) -> None:
     if file is not None:
         file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
 
@@ -869,8 +917,10 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_coding,
     measure_distance,
     measure_edge,
-    _measure_setting(bucket_settings.ENCRYPTION, "Compare PUT and GET with and without server-side encryption."),
-    _measure_setting(
+    _make_bucket_setting_command(
+        bucket_settings.ENCRYPTION, "Compare PUT and GET with and without server-side encryption."
+    ),
+    _make_bucket_setting_command(
         bucket_settings.COMPRESSION, "Measure the overhead of bucket compression for incompressible data."
     ),
     measure_notifications,

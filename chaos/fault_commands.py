@@ -18,25 +18,25 @@ import click
 import msgspec
 import trio
 
-from api.client.terminal import print_json, say, unwrap_interrupt
+from api.client.terminal import print_json, print_message, unwrap_interrupt
 from chaos.combined import run as combined
-from chaos.crash.search import Recording, search
+from chaos.crash.search import Recording, check_crash_states
 from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses
-from chaos.faults.disk_errors import Fault
-from chaos.faults.harness import Extent, RunOptions
-from chaos.harness.termination import Terminated, unless_terminated
+from chaos.faults.disk_errors import SyscallFault
+from chaos.faults.harness import RunLength, RunOptions
+from chaos.harness.termination import Terminated, run_until_sigterm
 from chaos.load import run_log
-from chaos.load.run_log import Run
-from cluster.log import quiet
+from chaos.load.run_log import RunResult
+from cluster.log import log_only_errors
 
 DEFAULT_FAULTS = 20
 
-type Inject = Callable[..., Awaitable[Run]]
+type FaultInjector = Callable[..., Awaitable[RunResult]]
 """A function that injects faults and returns the result of the run. Its arguments are the cluster's folder, the target,
-and the keywords `seed`, `clients`, `say` and the command's own options."""
+and the keywords `seed`, `clients`, `print_message` and the command's own options."""
 
 
-def _common_options[F: Callable[..., object]](command: F) -> F:
+def _add_common_options[F: Callable[..., object]](command: F) -> F:
     """Decorate a fault injection command with the options `--ledger`, `--clients` and `--seed`."""
     for option in (
         click.option(
@@ -56,40 +56,40 @@ def _common_options[F: Callable[..., object]](command: F) -> F:
     return command
 
 
-def drawn_seed(seed: int | None) -> int:
+def choose_seed(seed: int | None) -> int:
     """Print and return `seed`, or a random seed if it is None."""
     drawn = secrets.randbits(32) if seed is None else seed
-    say(f"seed {drawn}")
+    print_message(f"seed {drawn}")
     return drawn
 
 
-def _faults(name: str, targets: Sequence[str]) -> Callable[[Inject], click.Command]:
+def _fault_command(name: str, targets: Sequence[str]) -> Callable[[FaultInjector], click.Command]:
     """Return a decorator that turns a fault injection function into the click command `name`, with a TARGET
     argument."""
 
-    def command(inject: Inject) -> click.Command:
+    def make_command(inject: FaultInjector) -> click.Command:
         @click.command(name)
         @click.argument("target", type=click.Choice(targets))
-        @_common_options
+        @_add_common_options
         @functools.wraps(inject)
         def run(target: str, seed: int | None, file: Path | None, **options: Any) -> None:
-            drawn = drawn_seed(seed)
-            _run(name, file, lambda folder: inject(folder, target, seed=drawn, say=say, **options))
+            drawn = choose_seed(seed)
+            _run_and_report(name, file, lambda folder: inject(folder, target, seed=drawn, say=print_message, **options))
 
         return run
 
-    return command
+    return make_command
 
 
-def _extent(many: str) -> Callable[[Inject], Inject]:
+def _add_run_length_options(count_option: str) -> Callable[[FaultInjector], FaultInjector]:
     """Return a decorator that adds the options that limit the length of a run: a number of faults, and `--minutes`.
 
     The decorated function receives both limits in its argument `extent`.
     """
 
-    def add(inject: Inject) -> Inject:
+    def add_options(inject: FaultInjector) -> FaultInjector:
         @click.option(
-            f"--{many}",
+            f"--{count_option}",
             "count",
             type=int,
             help=f"Number of faults to inject (default: {DEFAULT_FAULTS}, or unlimited with --minutes).",
@@ -100,26 +100,28 @@ def _extent(many: str) -> Callable[[Inject], Inject]:
             help="Stop after this many minutes, unless the requested number of faults is reached first.",
         )
         @functools.wraps(inject)
-        def limited(*arguments: Any, count: int | None, minutes: float | None, **options: Any) -> Awaitable[Run]:
+        def inject_with_limits(
+            *arguments: Any, count: int | None, minutes: float | None, **options: Any
+        ) -> Awaitable[RunResult]:
             faults = DEFAULT_FAULTS if count is None and minutes is None else count
-            return inject(*arguments, extent=Extent(faults, minutes), **options)
+            return inject(*arguments, extent=RunLength(faults, minutes), **options)
 
-        return limited
+        return inject_with_limits
 
-    return add
+    return add_options
 
 
-def _run(what: str, file: Path | None, inject: Callable[[Path], Awaitable[Run]]) -> None:
+def _run_and_report(what: str, file: Path | None, inject: Callable[[Path], Awaitable[RunResult]]) -> None:
     """Run `inject` in a new temporary folder, print the result, and exit with 1 if there was a violation.
 
     Raises click.Abort on SIGTERM.
     """
-    quiet()  # hides log warnings, which the injected faults would cause
+    log_only_errors()  # hides log warnings, which the injected faults would cause
     folder = Path(tempfile.mkdtemp(prefix=f"trilith-{what}-"))
     keep = True
     try:
         with unwrap_interrupt():
-            run = trio.run(unless_terminated, functools.partial(inject, folder / "c"))
+            run = trio.run(run_until_sigterm, functools.partial(inject, folder / "c"))
         keep = bool(run.violations or run.lost)
     except Terminated:
         keep = False
@@ -129,17 +131,17 @@ def _run(what: str, file: Path | None, inject: Callable[[Path], Awaitable[Run]])
         raise
     finally:
         if keep:
-            say(f"the cluster's folder is kept for inspection: {folder}")
+            print_message(f"the cluster's folder is kept for inspection: {folder}")
         else:
             shutil.rmtree(folder)
     if file is not None:
-        run_log.append(file, run)
+        run_log.append_run(file, run)
     print_json(run)
-    say(run_log.text(run_log.sums([run])[0]))
+    print_message(run_log.format_summary(run_log.summarize_runs([run])[0]))
     sys.exit(1 if keep else 0)
 
 
-def _seconds(_context: click.Context, _option: click.Parameter, text: str) -> tuple[float, ...]:
+def _parse_seconds_list(_context: click.Context, _option: click.Parameter, text: str) -> tuple[float, ...]:
     try:
         found = tuple(float(part) for part in text.split(","))
     except ValueError as error:
@@ -149,9 +151,9 @@ def _seconds(_context: click.Context, _option: click.Parameter, text: str) -> tu
     return found
 
 
-@_faults("kill", kills.TARGETS)
-@_extent("kills")
-async def kill(folder: Path, target: str, **options: Any) -> Run:
+@_fault_command("kill", kills.TARGETS)
+@_add_run_length_options("kills")
+async def kill(folder: Path, target: str, **options: Any) -> RunResult:
     """Kill processes with `kill -9` under load.
 
     Checks that no acknowledged write is lost and all responses are consistent. Exits with 1 on a violation.
@@ -159,16 +161,16 @@ async def kill(folder: Path, target: str, **options: Any) -> Run:
     return await kills.run(folder, target, **options)
 
 
-@_faults("pause", pauses.TARGETS)
+@_fault_command("pause", pauses.TARGETS)
 @click.option(
     "--seconds",
     default="1,5,30",
     show_default=True,
-    callback=_seconds,
+    callback=_parse_seconds_list,
     help="Comma-separated pause durations in seconds, which are used in rotation.",
 )
-@_extent("times")
-async def pause(folder: Path, target: str, **options: Any) -> Run:
+@_add_run_length_options("times")
+async def pause(folder: Path, target: str, **options: Any) -> RunResult:
     """Pause processes for some seconds (SIGSTOP) under load.
 
     Checks that a leader serves no stale data when it resumes. Exits with 1 on a violation.
@@ -176,16 +178,16 @@ async def pause(folder: Path, target: str, **options: Any) -> Run:
     return await pauses.run(folder, target, **options)
 
 
-@_faults("net", partitions.TARGETS)
+@_fault_command("net", partitions.TARGETS)
 @click.option(
     "--seconds",
     default="2,8",
     show_default=True,
-    callback=_seconds,
+    callback=_parse_seconds_list,
     help="Minimum and maximum duration of a fault in seconds, separated by a comma.",
 )
-@_extent("faults")
-async def net(folder: Path, target: str, *, seconds: tuple[float, ...], **options: Any) -> Run:
+@_add_run_length_options("faults")
+async def net(folder: Path, target: str, *, seconds: tuple[float, ...], **options: Any) -> RunResult:
     """Inject network faults between members under load. Exits with 1 on a violation.
 
     \b
@@ -201,10 +203,10 @@ async def net(folder: Path, target: str, *, seconds: tuple[float, ...], **option
     return await partitions.run(folder, target, seconds=(min(seconds), max(seconds)), **options)
 
 
-@_faults("clock", clocks.TARGETS)
+@_fault_command("clock", clocks.TARGETS)
 @click.option("--seconds", default=3.0, show_default=True, help="How long a clock stays wrong, in seconds.")
-@_extent("jumps")
-async def clock(folder: Path, target: str, **options: Any) -> Run:
+@_add_run_length_options("jumps")
+async def clock(folder: Path, target: str, **options: Any) -> RunResult:
     """Shift the wall clocks of members by an hour or by 15 minutes, under load. Exits with 1 on a violation.
 
     \b
@@ -216,10 +218,10 @@ async def clock(folder: Path, target: str, **options: Any) -> Run:
     return await clocks.run(folder, target, **options)
 
 
-@_faults("fsync", disk_errors.TARGETS)
+@_fault_command("fsync", disk_errors.TARGETS)
 @click.option(
     "--call",
-    type=click.Choice(disk_errors.CALLS),
+    type=click.Choice(disk_errors.DISK_SYSCALLS),
     default="fdatasync",
     show_default=True,
     help="The system call to fail.",
@@ -233,16 +235,18 @@ async def clock(folder: Path, target: str, **options: Any) -> Run:
 @click.option(
     "--last", default=50, show_default=True, help="The highest N for which the Nth system call is made to fail."
 )
-async def fsync(folder: Path, target: str, *, call: str, error: str, first: int, last: int, **options: Any) -> Run:
+async def fsync(
+    folder: Path, target: str, *, call: str, error: str, first: int, last: int, **options: Any
+) -> RunResult:
     """Make a member's Nth fdatasync, or another system call, fail under load.
 
     Injects one failure for each N from --first to --last. Checks that the member exits, the cluster keeps serving, and
     no acknowledged write is lost. Needs strace. Exits with 1 on a violation.
     """
-    return await disk_errors.run(folder, target, Fault(call, error, first, last), **options)
+    return await disk_errors.run(folder, target, SyscallFault(call, error, first, last), **options)
 
 
-@_faults("disk-full", full_disks.TARGETS)
+@_fault_command("disk-full", full_disks.TARGETS)
 @click.option(
     "--file-system",
     type=click.Choice(full_disks.FILE_SYSTEMS),
@@ -250,8 +254,8 @@ async def fsync(folder: Path, target: str, *, call: str, error: str, first: int,
     show_default=True,
     help="The type of file system to fill. btrfs needs root and btrfs-progs.",
 )
-@_extent("times")
-async def disk_full(folder: Path, target: str, **options: Any) -> Run:
+@_add_run_length_options("times")
+async def disk_full(folder: Path, target: str, **options: Any) -> RunResult:
     """Completely fill the disk of one member or of all members under load, and then free the space.
 
     With one full disk, checks that writes continue. With all disks full, checks that writes that need more space are
@@ -261,18 +265,18 @@ async def disk_full(folder: Path, target: str, **options: Any) -> Run:
     return await full_disks.run(folder, target, **options)
 
 
-def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) -> list[str]:
+def _parse_fault_kinds(_context: click.Context, _option: click.Parameter, text: str | None) -> list[str]:
     """Parse the option `--faults` into a list of fault kinds. The default is all kinds that this machine supports."""
     if text is None:
-        refused = {kind: reason for kind in combined.KINDS if (reason := combined.unavailable(kind))}
+        refused = {kind: reason for kind in combined.FAULT_KINDS if (reason := combined.unavailable_reason(kind))}
         for kind, reason in refused.items():
-            say(f"skipping faults of the kind {kind}: {reason}")
-        return [kind for kind in combined.KINDS if kind not in refused]
+            print_message(f"skipping faults of the kind {kind}: {reason}")
+        return [kind for kind in combined.FAULT_KINDS if kind not in refused]
     kinds = list(dict.fromkeys(text.split(",")))
     for kind in kinds:
-        if kind not in combined.KINDS:
-            raise click.BadParameter(f"{kind!r} is not one of {', '.join(combined.KINDS)}")
-        if reason := combined.unavailable(kind):
+        if kind not in combined.FAULT_KINDS:
+            raise click.BadParameter(f"{kind!r} is not one of {', '.join(combined.FAULT_KINDS)}")
+        if reason := combined.unavailable_reason(kind):
             raise click.BadParameter(f"faults of the kind {kind} cannot be injected on this machine: {reason}")
     return kinds
 
@@ -282,7 +286,7 @@ def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) 
 @click.option(
     "--faults",
     "kinds",
-    callback=_kinds,
+    callback=_parse_fault_kinds,
     help="Comma-separated kinds of faults to inject (default: all that this machine supports).",
 )
 @click.option("--pauses", default=1.0, show_default=True, help="Multiply the pauses between faults by this factor.")
@@ -292,7 +296,7 @@ def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) 
     default=0.0,
     help="Seconds between two operations of a client (default: none).",
 )
-@_common_options
+@_add_common_options
 def run_all(
     seed: int | None, file: Path | None, kinds: list[str], minutes: float, pauses: float, interval: float, clients: int
 ) -> None:
@@ -313,22 +317,22 @@ def run_all(
     wipe       the disk of a chunk daemon is emptied, and replaced
     node       a chunk daemon is added, then one is drained and removed
     """
-    options = RunOptions(seed=drawn_seed(seed), clients=clients, interval_s=interval, say=say)
-    _run("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, **options))
+    options = RunOptions(seed=choose_seed(seed), clients=clients, interval_s=interval, say=print_message)
+    _run_and_report("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, **options))
 
 
 @click.command()
 @click.option("--minutes", default=2.0, show_default=True, help="How long to inject faults, in minutes.")
 @click.option("--pauses", default=1.0, show_default=True, help="Multiply the pauses between faults by this factor.")
-@_common_options
+@_add_common_options
 def transfers(seed: int | None, file: Path | None, minutes: float, pauses: float, clients: int) -> None:
     """Move money between objects with transactions, while processes are killed and members are cut off.
 
     Checks that the total balance is the same in every snapshot, and that the history is strictly serializable. Exits
     with 1 on a violation.
     """
-    options = RunOptions(seed=drawn_seed(seed), clients=clients, say=say)
-    _run("transfers", file, lambda folder: combined.run_transfers(folder, minutes, pauses, **options))
+    options = RunOptions(seed=choose_seed(seed), clients=clients, say=print_message)
+    _run_and_report("transfers", file, lambda folder: combined.run_transfers(folder, minutes, pauses, **options))
 
 
 @click.command("crash-states")
@@ -351,11 +355,11 @@ def crash_states(operations: int, subsets: int, seed: int | None, states: int | 
     Records a member's system calls, and simulates a crash after each call: with all unsynced data, with none of it,
     with each single piece missing, and with random subsets. Needs strace. Exits with 1 on a violation.
     """
-    drawn = drawn_seed(seed)
+    drawn = choose_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-crash-") as name:
         recording = Recording(Path(name), operations)
-        recording.make()
-        report = search(recording, subsets=subsets, seed=drawn, states_max=states, say=say)
+        recording.record_workload()
+        report = check_crash_states(recording, subsets=subsets, seed=drawn, states_max=states, say=print_message)
     print_json(report)
     sys.exit(1 if report.violations else 0)
 
@@ -369,11 +373,11 @@ def show_ledger(file: Path, as_json: bool) -> None:
     Exits with 1 if any run had a violation or lost a write.
     """
     try:
-        totals = run_log.sums(run_log.load(file))
+        totals = run_log.summarize_runs(run_log.load_runs(file))
     except ValueError as error:
         raise click.ClickException(str(error)) from error
     for total in totals:
-        click.echo(msgspec.json.encode(total).decode() if as_json else run_log.text(total))
+        click.echo(msgspec.json.encode(total).decode() if as_json else run_log.format_summary(total))
     sys.exit(1 if any(total.violations or total.lost for total in totals) else 0)
 
 

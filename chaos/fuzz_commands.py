@@ -14,21 +14,21 @@ import click
 import msgspec
 import trio
 
-from api.client.terminal import say, unwrap_interrupt
-from chaos.fault_commands import drawn_seed
+from api.client.terminal import print_message, unwrap_interrupt
+from chaos.fault_commands import choose_seed
 from chaos.fuzz.frames import FrameFuzzer
 from chaos.fuzz.minio_drives import DriveFuzzer
 from chaos.fuzz.requests import RequestFuzzer
 from chaos.fuzz.run import DEADLINE_S, Fuzzer, run
-from chaos.fuzz.servers import RoleServers
-from chaos.harness.processes import Roles
-from cluster.local.create import Shape
+from chaos.fuzz.servers import MonitoredServers
+from chaos.harness.processes import ClusterProcesses
+from cluster.local.create import ClusterOptions
 
 CONNECTIONS = 8
 """The number of concurrent connections of a fuzzer. It is enough to keep the servers busy while some requests wait for
 the disk."""
 
-DELAY_S = 0.001
+FAILED_LOGIN_DELAY_S = 0.001
 """The servers' delay after a failed authentication. With the default delay, the fuzzer's connections would spend most
 of their time waiting."""
 
@@ -42,7 +42,7 @@ def fuzz() -> None:
     """
 
 
-def _options[F: Callable[..., object]](command: F) -> F:
+def _add_fuzz_options[F: Callable[..., object]](command: F) -> F:
     """Decorate a fuzzing command with the options `--cases` and `--seed`."""
     for option in (
         click.option(
@@ -63,63 +63,69 @@ def _options[F: Callable[..., object]](command: F) -> F:
 
 
 @fuzz.command("requests")
-@_options
+@_add_fuzz_options
 def fuzz_requests(cases: int, seed: int | None) -> None:
     """Send corrupt HTTP requests for all APIs to the object port and the operator port."""
-    _fuzz(_requests, cases, seed, with_api=True)
+    _run_fuzzer(_make_request_fuzzer, cases, seed, with_api=True)
 
 
 @fuzz.command("documents")
-@_options
+@_add_fuzz_options
 def fuzz_documents(cases: int, seed: int | None) -> None:
     """Send S3 requests with corrupt XML bodies."""
-    _fuzz(functools.partial(_requests, documents=True), cases, seed, with_api=True)
+    _run_fuzzer(functools.partial(_make_request_fuzzer, documents=True), cases, seed, with_api=True)
 
 
 @fuzz.command("frames")
-@_options
+@_add_fuzz_options
 def fuzz_frames(cases: int, seed: int | None) -> None:
     """Send corrupt RPC frames to a metadata member and to chunk daemons."""
-    _fuzz(lambda roles, seed: FrameFuzzer(roles.config, seed), cases, seed, with_api=False)
+    _run_fuzzer(lambda roles, seed: FrameFuzzer(roles.config, seed), cases, seed, with_api=False)
 
 
 @fuzz.command("minio")
 @click.argument("folders", nargs=-1, required=True, type=click.Path(exists=True, file_okay=False, path_type=Path))
-@_options
+@_add_fuzz_options
 def fuzz_minio(folders: tuple[Path, ...], cases: int, seed: int | None) -> None:
     """Fuzz `trilith import minio` with corrupt MinIO files.
 
     FOLDERS are the drives of a small MinIO deployment. Only a temporary copy of them is modified. Set the same
     environment variables as for that MinIO.
     """
-    drawn = drawn_seed(seed)
+    drawn = choose_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-fuzz-") as name, unwrap_interrupt():
         copies = [shutil.copytree(folder, Path(name, str(number))) for number, folder in enumerate(folders)]
         fuzzer = DriveFuzzer(copies, os.environ, drawn)
-        report = trio.run(functools.partial(run, fuzzer, fuzzer, cases=cases, seed=drawn, say=say))
-    click.echo(report.text())
+        report = trio.run(functools.partial(run, fuzzer, fuzzer, cases=cases, seed=drawn, say=print_message))
+    click.echo(report.format_text())
     sys.exit(1 if report.fault else 0)
 
 
-def _requests(roles: Roles, seed: int, *, documents: bool = False) -> RequestFuzzer:
+def _make_request_fuzzer(roles: ClusterProcesses, seed: int, *, documents: bool = False) -> RequestFuzzer:
     return RequestFuzzer(roles.access(), roles.access(operator=True), seed, documents=documents)
 
 
-def _fuzz(make: Callable[[Roles, int], Fuzzer[Any]], cases: int, seed: int | None, *, with_api: bool) -> None:
-    drawn = drawn_seed(seed)
+def _run_fuzzer(
+    make_fuzzer: Callable[[ClusterProcesses, int], Fuzzer[Any]], cases: int, seed: int | None, *, with_api: bool
+) -> None:
+    drawn = choose_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-fuzz-") as name, unwrap_interrupt():
-        roles = Roles(Path(name, "c"), Shape(members=1, chunkds=2))
-        timings = msgspec.structs.replace(roles.config.timings, metadata_deadline_s=DEADLINE_S, failed_login_s=DELAY_S)
+        roles = ClusterProcesses(Path(name, "c"), ClusterOptions(members=1, chunkds=2))
+        timings = msgspec.structs.replace(
+            roles.config.timings, metadata_deadline_s=DEADLINE_S, failed_login_s=FAILED_LOGIN_DELAY_S
+        )
         roles.configure(msgspec.structs.replace(roles.config, timings=timings))
-        servers = RoleServers(roles, ["meta-1", "chunk-1", "chunk-2", *(["api-1"] if with_api else [])])
+        servers = MonitoredServers(roles, ["meta-1", "chunk-1", "chunk-2", *(["api-1"] if with_api else [])])
         try:
             servers.start()
             if with_api:
                 roles.wait_cluster_ready()
-            fuzzer = make(roles, drawn)
-            start = functools.partial(run, fuzzer, servers, cases=cases, seed=drawn, connections=CONNECTIONS, say=say)
+            fuzzer = make_fuzzer(roles, drawn)
+            start = functools.partial(
+                run, fuzzer, servers, cases=cases, seed=drawn, connections=CONNECTIONS, say=print_message
+            )
             report = trio.run(start)
         finally:
-            roles.end()
-    click.echo(report.text())
+            roles.stop_all()
+    click.echo(report.format_text())
     sys.exit(1 if report.fault else 0)

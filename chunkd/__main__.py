@@ -19,21 +19,21 @@ from chunkd.prepare import prepare_replacement
 from chunkd.protocol.messages import DiskState
 from chunkd.server import ChunkServer, DiskGone
 from chunkd.store import layout
-from chunkd.store.health import Health
+from chunkd.store.health import DiskHealth
 from chunkd.store.store import Store
-from cluster.config import FILE_NAME, ChunkdConfig, Config, load, refuse_missing
+from cluster.config import FILE_NAME, ChunkdConfig, Config, check_folder_available, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.idle import allow_idling
-from cluster.local.hints import replace_disk
+from cluster.local.hints import replace_disk_command
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import keep_freed_memory, notify_ready, start_role, use_one_heap
-from cluster.rpc.catch_up import catch_up
-from cluster.tasks import leaves
+from cluster.process import initialize_node, keep_freed_memory, notify_ready, use_single_malloc_arena
+from cluster.rpc.catch_up import catch_up_key_registry
+from cluster.tasks import leaf_exceptions
 
-LISTED_S = 0.05
+CHUNK_LISTING_WAIT_S = 0.05
 """How long the daemon waits at startup for its chunks to be listed, so that a small disk reports the right chunk count
 from the start."""
 
@@ -44,53 +44,53 @@ def main() -> int:
     """Run the chunk daemon named on the command line, and return the exit code."""
     parser = argparse.ArgumentParser(prog="python -m chunkd", description="Run one chunk daemon of a Trilith cluster.")
     parser.add_argument("--prepare", action="store_true", help="format an empty folder as a disk, and exit")
-    options = start_role("chunkd", parser)
+    options = initialize_node("chunkd", parser)
     try:
         config = load(options.config)
         set_proxy(config.outbound)
-        node = config.role(options.node)
+        node = config.node_named(options.node)
         if not isinstance(node, ChunkdConfig):
             raise Refused("WrongRole", f"{options.node} is not a chunk daemon in {options.config}")
-        refuse_missing(node)
+        check_folder_available(node)
         if options.prepare:
-            _prepare(node, config)
+            _prepare_disk(node, config)
         else:
-            keep_memory()
+            configure_malloc()
             trio.run(run, node, config)
     except Exception as error:  # noqa: BLE001 - each error becomes an exit code and a log line
-        return _explain(error)
+        return _log_fatal_error(error)
     return RoleExit.DONE
 
 
-def _prepare(node: ChunkdConfig, config: Config) -> None:
+def _prepare_disk(node: ChunkdConfig, config: Config) -> None:
     """Format the node's first disk, or a replacement disk, which gets a new id.
 
     For a replacement, also ask the supervisor to start the node, in case the supervisor has stopped restarting it.
-    Raises the same errors as `layout.prepare`.
+    Raises the same errors as `layout.format_disk`.
     """
     # Late import: it takes 20 ms, and a daemon does not need it.
-    from cluster.local.supervisor import RUN_NAME, ask_to_start
+    from cluster.local.supervisor import RUN_NAME, request_start
 
     directory = config.path(node.directory)
     # The config file has a temporary name while the cluster is being created.
     if not Path(config.base, FILE_NAME).exists():
-        layout.prepare(directory, config.cluster_id, node.disk_id)
+        layout.format_disk(directory, config.cluster_id, node.disk_id)
         return
     disk_id = prepare_replacement(config, node)
-    _log.info("prepared", folder=str(directory), disk=disk_id, next=replace_disk(node.name, config.base))
-    ask_to_start(Path(config.base, RUN_NAME), node.name)
+    _log.info("prepared", folder=str(directory), disk=disk_id, next=replace_disk_command(node.name, config.base))
+    request_start(Path(config.base, RUN_NAME), node.name)
 
 
 async def run(node: ChunkdConfig, config: Config) -> None:
     """Serve until SIGTERM or SIGINT."""
     me = load_identity(config, node.name)
-    await catch_up(config, me)
+    await catch_up_key_registry(config, me)
     store = await trio.to_thread.run_sync(open_store, node, config)
     try:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async with trio.open_nursery() as nursery:
                 server = ChunkServer(store, node, config, me)
-                await trio.to_thread.run_sync(store.wait_loaded, LISTED_S)
+                await trio.to_thread.run_sync(store.wait_loaded, CHUNK_LISTING_WAIT_S)
                 listening = await nursery.start(server.run)
                 state, reason, total, free = store.state()
                 _log.info(
@@ -122,7 +122,7 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
     that replaces the disk.
     """
 
-    def changed(state: DiskState, reason: str) -> None:
+    def log_state_change(state: DiskState, reason: str) -> None:
         (_log.info if state == "ok" else _log.error)("disk_state", state=state, reason=reason)
 
     try:
@@ -133,26 +133,27 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
             node=node.name,
             limits=config.limits,
             timings=config.timings,
-            health=Health(changed),
+            health=DiskHealth(log_state_change),
         )
     except Refused as error:
         if error.code != "NoDisk":
             raise
         raise Refused(
             error.code,
-            f"{error.message} To replace the disk with a new, empty one, run {replace_disk(node.name, config.base)}",
+            f"{error.message} To replace the disk with a new, empty one, run "
+            f"{replace_disk_command(node.name, config.base)}",
         ) from error
 
 
-def keep_memory() -> None:
+def configure_malloc() -> None:
     """Configure malloc to keep freed buffers for reuse, and to use one heap for all threads."""
     keep_freed_memory()
-    use_one_heap()  # otherwise each thread that has run a compaction keeps its own 4 MiB
+    use_single_malloc_arena()  # otherwise each thread that has run a compaction keeps its own 4 MiB
 
 
-def _explain(error: Exception) -> int:
+def _log_fatal_error(error: Exception) -> int:
     """Log the error that stopped the process, and return the matching exit code."""
-    errors = list(leaves(error))
+    errors = list(leaf_exceptions(error))
     for kind, event, code in (
         (Refused, "refused", RoleExit.CONFIG),
         (DiskGone, "disk_gone", RoleExit.AGAIN),

@@ -19,13 +19,13 @@ from pathlib import Path
 import msgspec
 
 from chunkd.store import layout as folder
-from chunkd.store.contents import live_names, restore_trash
+from chunkd.store.contents import live_chunk_names, restore_trash
 from chunkd.store.layout import Layout
 from cluster.disk import Disk, lock_folder
 from cluster.errors import Refused
 
 
-class Adopted(msgspec.Struct, frozen=True):
+class AdoptedDisk(msgspec.Struct, frozen=True):
     """The result of adopting a disk: its id, its previous cluster, its number of replicas, and how many of those
     replicas were restored from its trash."""
 
@@ -35,16 +35,16 @@ class Adopted(msgspec.Struct, frozen=True):
     taken_back: int = 0
 
 
-def look(directory: Path, disk: Disk | None = None) -> Adopted:
+def describe_disk(directory: Path, disk: Disk | None = None) -> AdoptedDisk:
     """Describe the disk in a folder without changing anything.
 
     Raises Refused (NoDisk, BadFormat) if the folder is not a valid disk, and OSError if it cannot be read.
     """
     found = folder.read_format(directory)
-    return Adopted(found.disk_id, found.cluster_id, _count(disk or Disk(), Layout(directory)))
+    return AdoptedDisk(found.disk_id, found.cluster_id, _count_chunks(disk or Disk(), Layout(directory)))
 
 
-def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted:
+def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> AdoptedDisk:
     """Assign the disk to the given cluster, and return a description that has the disk's previous cluster id. A disk
     that already belongs to the cluster is left unchanged.
 
@@ -63,14 +63,14 @@ def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted
         found = folder.read_format(directory)  # read again under the lock, in case the format changed
         taken_back = 0
         if found.cluster_id != cluster_id:
-            folder.mend(disk, layout)
+            folder.repair_layout(disk, layout)
             taken_back = restore_trash(directory, disk)
             disk.sync_filesystem(directory)
             folder.write_format(disk, layout, cluster_id, found.disk_id)
-        return Adopted(found.disk_id, found.cluster_id, _count(disk, layout), taken_back)
+        return AdoptedDisk(found.disk_id, found.cluster_id, _count_chunks(disk, layout), taken_back)
     finally:
         disk.close(lock)
 
 
-def _count(disk: Disk, layout: Layout) -> int:
-    return sum(1 for _ in live_names(layout.root, disk))
+def _count_chunks(disk: Disk, layout: Layout) -> int:
+    return sum(1 for _ in live_chunk_names(layout.root, disk))

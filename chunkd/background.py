@@ -12,18 +12,18 @@ from itertools import batched
 import msgspec
 
 from chunkd.protocol import messages
-from chunkd.protocol.budget_timeout import WAIT_SHARE, part_of
-from chunkd.protocol.chunk_format import PIECE_BYTES, invalid
+from chunkd.protocol.budget_timeout import WAIT_SHARE, partial_deadline
+from chunkd.protocol.chunk_format import PIECE_BYTES, chunk_mismatch_reason
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.hash_lists import HashLists
-from chunkd.protocol.host_ceiling import Direction, host_ceiling
+from chunkd.protocol.hash_lists import HashListCache
+from chunkd.protocol.host_ceiling import Direction, host_bandwidth_limiter
 from chunkd.protocol.pieces import piece_buffer
-from chunkd.requests import check_disk, chunk_name, chunk_names, covered_range, decode
-from chunkd.store.seen_revisions import Name
+from chunkd.requests import check_disk_id, chunk_name, chunk_names, covered_range, decode_request
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
-from chunkd.store.writer import NewChunk
-from chunkd.threads import Threads
-from cluster.config import ChunkdConfig, Config, address
+from chunkd.store.writer import UnverifiedChunk
+from chunkd.threads import StoreThreads
+from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Request, TransferStream
@@ -40,7 +40,9 @@ _encode = msgspec.msgpack.Encoder().encode
 class BackgroundTransfers:
     """Handles the background (repair) transfers into and out of one store."""
 
-    def __init__(self, store: Store, node: ChunkdConfig, config: Config, me: NodeIdentity, threads: Threads) -> None:
+    def __init__(
+        self, store: Store, node: ChunkdConfig, config: Config, me: NodeIdentity, threads: StoreThreads
+    ) -> None:
         self._store = store
         self._node = node
         self._config = config
@@ -59,35 +61,35 @@ class BackgroundTransfers:
 
     async def copy_from(self, request: Request) -> bytes:
         """Handle COPY_FROM: fetch one chunk from another daemon and store it."""
-        body = decode(request, messages.CopyRequest)
-        check_disk(self._node, self._store, body.disk_id)
+        body = decode_request(request, messages.CopyRequest)
+        check_disk_id(self._node, self._store, body.disk_id)
         name = chunk_name(request, body.chunk_id)
-        source = self._source(body.source, body.address)
-        async with self._budget.transfer("in", request.deadline) as until:
+        source = self._source_client(body.source, body.address)
+        async with self._budget.admit_transfer("in", request.deadline) as until:
             data, hashes = await source.fetch(name[1], deadline=until, trace_id=request.trace_id, space=name[0])
-            await self._threads.in_turn(self._write, name, data, hashes, body.seen, until=until)
+            await self._threads.run_background(self._write_chunk, name, data, hashes, body.seen, until=until)
         return b""
 
     async def copy_many(self, request: Request) -> bytes:
         """Handle COPY_MANY: fetch a batch of chunks from another daemon, store them, and return each chunk's error."""
-        body = decode(request, messages.CopyManyRequest)
-        check_disk(self._node, self._store, body.disk_id)
+        body = decode_request(request, messages.CopyManyRequest)
+        check_disk_id(self._node, self._store, body.disk_id)
         names = chunk_names(request, body.ids)
-        source = self._source(body.source, body.address)
-        async with self._budget.transfer("in", request.deadline) as until:
+        source = self._source_client(body.source, body.address)
+        async with self._budget.admit_transfer("in", request.deadline) as until:
             found = await source.fetch_many(body.ids, deadline=until, space=request.space)
             pairs = zip(names, found, strict=True)
-            chunks = [NewChunk(name, *one) for name, one in pairs if not isinstance(one, TrilithError)]
+            chunks = [UnverifiedChunk(name, *one) for name, one in pairs if not isinstance(one, TrilithError)]
             stored = iter(await self._put_many(chunks, body.seen, until))
         errors = [one if isinstance(one, TrilithError) else next(stored) for one in found]
         return _encode([None if error is None else error.to_wire() for error in errors])
 
-    async def _put_many(self, chunks: Sequence[NewChunk], seen: int, until: float) -> list[TrilithError | None]:
+    async def _put_many(self, chunks: Sequence[UnverifiedChunk], seen: int, until: float) -> list[TrilithError | None]:
         errors: list[TrilithError | None] = []
         per_turn = messages.BATCH_CHUNKS_MAX if self._store.packs.is_enabled else FILES_PER_TURN
         try:
             for some in batched(chunks, per_turn, strict=False):
-                errors += await self._threads.in_turn(self._store.put_many, some, seen, until=until)
+                errors += await self._threads.run_background(self._store.put_many, some, seen, until=until)
         except Unavailable as error:
             errors += [error] * (len(chunks) - len(errors))
         return errors
@@ -95,37 +97,39 @@ class BackgroundTransfers:
     async def put(self, request: Request, stream: TransferStream, body: messages.PutRequest) -> None:
         """Handle a PUT with `background` set: receive and store a chunk within the disk's budget."""
         name = chunk_name(request, body.chunk_id)
-        if reason := invalid(body.chunk_id, body.length, body.hashes):
+        if reason := chunk_mismatch_reason(body.chunk_id, body.length, body.hashes):
             raise Refused("ChunkMismatch", reason)
         data = piece_buffer(body.length)  # uses no physical memory until it is written to
         if is_eager := body.length <= messages.EAGER_BYTES_MAX:
             await stream.receive_raw_into(data)
-        async with self._budget.transfer("in", request.deadline) as until:
-            await self._pass_ceiling(stream, "in", body.length, until)
+        async with self._budget.admit_transfer("in", request.deadline) as until:
+            await self._wait_for_bandwidth(stream, "in", body.length, until)
             if not is_eager:
                 await stream.send_response(_encode(messages.PutResponse(needed=True)))
                 await stream.receive_raw_into(data)
-            await self._threads.in_turn(self._write, name, data, body.hashes, body.seen, until=until)
+            await self._threads.run_background(self._write_chunk, name, data, body.hashes, body.seen, until=until)
         await stream.send_response(b"")
 
-    def _write(self, name: Name, data: memoryview, hashes: bytes, seen: int) -> None:
+    def _write_chunk(self, name: ChunkName, data: memoryview, hashes: bytes, seen: int) -> None:
         # Keep repair data from evicting client data from the page cache.
         self._store.put(name, data, hashes, seen, len(data) < PIECE_BYTES)
 
-    def _source(self, name: str, where: str) -> ChunkClient:
+    def _source_client(self, name: str, where: str) -> ChunkClient:
         """Return the client for another daemon, at the address `where`, or at the configured address if `where` is
         empty.
 
         With TLS, the client only connects to a peer whose certificate has this name. Raises Refused if the name is not
         another chunk daemon (UnknownNode) or the address is invalid (BadAddress).
         """
-        found = ChunkdConfig(name=name, disk_id="", listen=where, directory="") if where else self._config.role(name)
+        found = (
+            ChunkdConfig(name=name, disk_id="", listen=where, directory="") if where else self._config.node_named(name)
+        )
         if not isinstance(found, ChunkdConfig) or name == self._node.name:
             raise Refused("UnknownNode", f"cannot copy from {name}: it is not another chunk daemon")
         known = self._sources.get(name)
-        if known is None or known.address != address(found.dial or found.listen, self._config.base):
+        if known is None or known.address != parse_address(found.dial or found.listen, self._config.base):
             # No hash list cache, since each chunk is read once.
-            self._sources[name] = ChunkClient(found, self._config, self._me, HashLists(0))
+            self._sources[name] = ChunkClient(found, self._config, self._me, HashListCache(0))
             if known is not None:
                 known.close()
         return self._sources[name]
@@ -135,15 +139,15 @@ class BackgroundTransfers:
     async def get(self, request: Request, stream: TransferStream, body: messages.GetRequest) -> None:
         """Handle a GET with `background` set: read and send a range of a chunk within the disk's budget."""
         name = chunk_name(request, body.chunk_id)
-        async with self._budget.transfer("out", request.deadline) as until:
-            response, data, fault = await self._threads.in_turn(self._read, name, body, until=until)
-            await self._pass_ceiling(stream, "out", len(data), until)
+        async with self._budget.admit_transfer("out", request.deadline) as until:
+            response, data, fault = await self._threads.run_background(self._read_range, name, body, until=until)
+            await self._wait_for_bandwidth(stream, "out", len(data), until)
             await stream.send_response(_encode(response), data)
         if fault is not None:
             raise fault
 
-    def _read(
-        self, name: Name, body: messages.GetRequest
+    def _read_range(
+        self, name: ChunkName, body: messages.GetRequest
     ) -> tuple[messages.GetResponse, memoryview, TrilithError | None]:
         """Read a range of a chunk, and return the response, the data and the read error, if any.
 
@@ -162,25 +166,25 @@ class BackgroundTransfers:
 
     async def get_many(self, request: Request, stream: TransferStream) -> None:
         """Handle GET_MANY: read a batch of chunks within the disk's budget, and send them."""
-        names = chunk_names(request, decode(request, messages.GetManyRequest).ids)
+        names = chunk_names(request, decode_request(request, messages.GetManyRequest).ids)
         found: list[messages.BatchEntry] = []
         data = bytearray()
-        async with self._budget.transfer("out", request.deadline) as until:
+        async with self._budget.admit_transfer("out", request.deadline) as until:
             # Stop reading early, because the receiving daemon needs the remaining time to write the chunks.
-            reading_until = part_of(until, WAIT_SHARE)
+            reading_until = partial_deadline(until, WAIT_SHARE)
             try:
                 for some in batched(names, READS_PER_TURN, strict=False):
-                    found += await self._threads.in_turn(self._read_many, some, data, until=reading_until)
+                    found += await self._threads.run_background(self._read_many, some, data, until=reading_until)
             except Unavailable as error:
                 found += [messages.BatchEntry(error=error.to_wire())] * (len(names) - len(found))
             size = sum(entry.length for entry in found)
-            await self._pass_ceiling(stream, "out", size, until)
+            await self._wait_for_bandwidth(stream, "out", size, until)
             await stream.send_response(_encode(found), memoryview(data)[:size])
 
-    def _read_many(self, names: Sequence[Name], data: bytearray) -> list[messages.BatchEntry]:
-        return [self._append(name, data) for name in names]
+    def _read_many(self, names: Sequence[ChunkName], data: bytearray) -> list[messages.BatchEntry]:
+        return [self._append_chunk(name, data) for name in names]
 
-    def _append(self, name: Name, data: bytearray) -> messages.BatchEntry:
+    def _append_chunk(self, name: ChunkName, data: bytearray) -> messages.BatchEntry:
         try:
             with closing(self._store.open_chunk(name)) as chunk:
                 if len(data) + chunk.length > messages.BATCH_BYTES_MAX:
@@ -194,6 +198,6 @@ class BackgroundTransfers:
         data += content
         return messages.BatchEntry(chunk.length, chunk.hashes)
 
-    async def _pass_ceiling(self, stream: TransferStream, direction: Direction, size: int, until: float) -> None:
+    async def _wait_for_bandwidth(self, stream: TransferStream, direction: Direction, size: int, until: float) -> None:
         if not stream.passes_files:
-            await host_ceiling(self._config).wait(direction, size, until)
+            await host_bandwidth_limiter(self._config).wait(direction, size, until)

@@ -16,16 +16,16 @@ from contextlib import asynccontextmanager, contextmanager
 
 import trio
 
-from chunkd.protocol.budget_timeout import BEGIN_SHARE, WAIT_SHARE, give_up_at, part_of
+from chunkd.protocol.budget_timeout import BEGIN_SHARE, WAIT_SHARE, give_up_at, partial_deadline
 from chunkd.protocol.host_ceiling import Direction
 from cluster.errors import Unavailable
 from cluster.idle import may_sleep
 from cluster.limits import CHUNK_BYTES
 from cluster.memory import memory_budget
 
-SHARE = 0.25
+BACKGROUND_SHARE = 0.25
 
-AVERAGED_S = 1.0
+AVERAGING_WINDOW_S = 1.0
 """The time window over which the clients' waiting time is averaged."""
 
 TRANSFERS_MAX = 8
@@ -39,13 +39,13 @@ STALLED_S = 20.0
 """The disk counts as stalled if one time slice of background work takes this long."""
 
 
-class Budget:
+class DiskBudget:
     """Schedules the background work of one disk, so that it does not slow down client requests."""
 
     def __init__(self) -> None:
         self._turns = trio.StrictFIFOLock()
-        self._most = memory_budget.count(4 * CHUNK_BYTES, TRANSFERS_MAX)
-        self._transfers = {"in": trio.Semaphore(self._most), "out": trio.Semaphore(self._most)}
+        self._transfers_max = memory_budget.scaled_count(4 * CHUNK_BYTES, TRANSFERS_MAX)
+        self._transfers = {"in": trio.Semaphore(self._transfers_max), "out": trio.Semaphore(self._transfers_max)}
         self._turn_began = math.inf
         self._rest_until = self._yield_until = -math.inf
         self._clients = 0
@@ -56,10 +56,10 @@ class Budget:
     @property
     def has_transfers(self) -> bool:
         """Whether background transfers are running."""
-        return any(free.value < self._most for free in self._transfers.values())
+        return any(free.value < self._transfers_max for free in self._transfers.values())
 
     @contextmanager
-    def client(self) -> Iterator[None]:
+    def client_waiting(self) -> Iterator[None]:
         """Record that a client is waiting for the disk for the duration of the `with` block."""
         self.add_client()
         try:
@@ -72,7 +72,7 @@ class Budget:
         """Whether the drive has been unused for so long that routine work should not wake it (`cluster.idle`)."""
         return not self._clients and not self.has_transfers and may_sleep(self._used_at)
 
-    def note_use(self) -> None:
+    def record_use(self) -> None:
         """Record that the drive was just used, and is therefore awake."""
         self._used_at = trio.current_time()
 
@@ -92,20 +92,20 @@ class Budget:
                 self._no_clients.unpark_all()
 
     @asynccontextmanager
-    async def transfer(self, direction: Direction, deadline: float) -> AsyncIterator[float]:
+    async def admit_transfer(self, direction: Direction, deadline: float) -> AsyncIterator[float]:
         """Admit a background transfer, and yield the time until which the transfer may wait for the disk.
 
         Raises Unavailable if the transfer cannot start in time (Overloaded) or the disk hangs (DiskStalled).
         """
-        free, until = self._transfers[direction], part_of(deadline, WAIT_SHARE)
-        self._check_progress()
+        free, until = self._transfers[direction], partial_deadline(deadline, WAIT_SHARE)
+        self._check_not_stalled()
         if free.statistics().tasks_waiting >= WAITING_MAX:
             raise Unavailable(
                 "Overloaded",
                 f"the disk is overloaded: {WAITING_MAX} background transfers are waiting",
                 retry_after_s=1.0,
             )
-        with give_up_at(part_of(deadline, BEGIN_SHARE)):
+        with give_up_at(partial_deadline(deadline, BEGIN_SHARE)):
             await free.acquire()
         try:
             yield until
@@ -113,7 +113,7 @@ class Budget:
             free.release()
 
     @asynccontextmanager
-    async def turn(self, until: float = math.inf) -> AsyncIterator[None]:
+    async def take_turn(self, until: float = math.inf) -> AsyncIterator[None]:
         """Reserve the disk for one time slice of background work.
 
         Raises Unavailable (Overloaded) if the time slice does not start by `until`.
@@ -122,7 +122,7 @@ class Budget:
             await self._turns.acquire()
         try:
             with give_up_at(until):
-                await self._rest()
+                await self._yield_to_clients()
             self._turn_began, waited_s = trio.current_time(), self._clients_waited_s()
             try:
                 yield
@@ -131,7 +131,7 @@ class Budget:
         finally:
             self._turns.release()
 
-    async def _rest(self) -> None:
+    async def _yield_to_clients(self) -> None:
         if trio.current_time() < self._rest_until:
             await trio.sleep_until(self._rest_until)
         with trio.move_on_at(self._yield_until):
@@ -140,14 +140,16 @@ class Budget:
 
     def _end_turn(self, waited_s: float) -> None:
         now, began = trio.current_time(), self._turn_began
-        self._rest_until = min(max(self._rest_until, began - AVERAGED_S) + waited_s / SHARE, now + STALLED_S)
-        self._yield_until = min(began + (now - began) / SHARE, now + STALLED_S)
+        self._rest_until = min(
+            max(self._rest_until, began - AVERAGING_WINDOW_S) + waited_s / BACKGROUND_SHARE, now + STALLED_S
+        )
+        self._yield_until = min(began + (now - began) / BACKGROUND_SHARE, now + STALLED_S)
         self._turn_began = math.inf
 
     def _clients_waited_s(self) -> float:
         """Return the total time since startup during which at least one client was waiting for the disk."""
         return self._clients_s + (trio.current_time() - self._clients_since if self._clients else 0.0)
 
-    def _check_progress(self) -> None:
+    def _check_not_stalled(self) -> None:
         if (took_s := trio.current_time() - self._turn_began) >= STALLED_S:
             raise Unavailable("DiskStalled", f"the disk is stalled: an I/O call has not returned for {took_s:.0f} s")

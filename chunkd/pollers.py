@@ -15,7 +15,7 @@ from cluster.config import ChunkdConfig, Config
 from cluster.local.listed_hosts import LISTED_VARIABLE
 from cluster.rpc.server import Peer
 
-LAST_REPORT_S = 60.0
+LAST_REPORT_KEPT_S = 60.0
 """How long the last worker report of a disconnected process is still forwarded. The report may list alerts that the
 process has just sent."""
 
@@ -34,7 +34,7 @@ class Pollers:
         self._stopped: dict[str, Peer] = {}
         self._first_poll_at: float | None = None
 
-    def note_connection(self, peer: Peer, is_open: bool) -> None:
+    def record_connection(self, peer: Peer, is_open: bool) -> None:
         """Record that a connection opened or closed. A process counts as gone as soon as its connection closes."""
         if not is_open:
             self._polled_at.pop(peer, None)
@@ -43,11 +43,11 @@ class Pollers:
 
     def worker_reports(self, now: float) -> list[WorkerReport]:
         """Return the latest worker report of each process. The report of a disconnected process has an infinite age."""
-        self._gone = {name: last for name, last in self._gone.items() if now - last[0] < LAST_REPORT_S}
+        self._gone = {name: last for name, last in self._gone.items() if now - last[0] < LAST_REPORT_KEPT_S}
         gone = [WorkerReport(name, math.inf, workers) for name, (_, workers) in self._gone.items()]
         return gone + [WorkerReport(peer.name, now - at, workers) for peer, (at, workers) in self._workers.items()]
 
-    def note_poll(self, peer: Peer, now: float, workers: bytes = b"", *, is_last: bool = False) -> PollerReport:
+    def record_poll(self, peer: Peer, now: float, workers: bytes = b"", *, is_last: bool = False) -> PollerReport:
         """Record a status poll, and return the `PollerReport` to include in the response."""
         if is_last:
             self._stopped[peer.name] = peer

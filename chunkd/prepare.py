@@ -27,7 +27,7 @@ def prepare_first_disk(directory: Path, cluster_id: str, *, only_check: bool = F
         if only_check:
             layout.require_empty(directory)
         else:
-            layout.prepare(directory, cluster_id, disk_id)
+            layout.format_disk(directory, cluster_id, disk_id)
         return disk_id
     if found.cluster_id != cluster_id:
         raise Refused("OtherCluster", f"{directory} is a disk of cluster {found.cluster_id}")
@@ -37,8 +37,8 @@ def prepare_first_disk(directory: Path, cluster_id: str, *, only_check: bool = F
 def prepare_replacement(config: Config, node: ChunkdConfig) -> str:
     """Format a replacement disk for a daemon, and return the new disk id.
 
-    Raises the same errors as `layout.prepare`.
+    Raises the same errors as `layout.format_disk`.
     """
     disk_id = secrets.token_hex(DISK_ID_BYTES)
-    layout.prepare(config.path(node.directory), config.cluster_id, disk_id, node.name)
+    layout.format_disk(config.path(node.directory), config.cluster_id, disk_id, node.name)
     return disk_id

@@ -18,8 +18,8 @@ import trio
 from outcome import Outcome, Value
 
 from chunkd.store.store import Store
-from chunkd.store.writer import NewChunk
-from chunkd.threads import Threads
+from chunkd.store.writer import UnverifiedChunk
+from chunkd.threads import StoreThreads
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
@@ -31,7 +31,7 @@ WAIT_S = 0.01
 BYTES_MAX = 4 * MIB
 """A group of this many bytes accepts no additional put, because its writes already take longer than its syncs."""
 
-REMEMBERED_S = 0.05
+UPLOAD_COUNT_TTL_S = 0.05
 """How long after its last put the upload count reported by an API process stays valid."""
 
 _log = get_logger("chunkd")
@@ -41,7 +41,7 @@ type OnEnd = Callable[[TrilithError | None], None]
 
 class _Group:
     def __init__(self) -> None:
-        self.chunks: list[NewChunk] = []
+        self.chunks: list[UnverifiedChunk] = []
         self.size = 0
         self.on_ends: list[OnEnd] = []
         self.seen = 0  # highest `seen` of the puts; for the other chunks it only delays deletion
@@ -53,14 +53,14 @@ class _Group:
 class PutGroups:
     """Batches concurrent puts of one kind into groups that share a thread and their syncs."""
 
-    def __init__(self, store: Store, threads: Threads) -> None:
+    def __init__(self, store: Store, threads: StoreThreads) -> None:
         self._store = store
         self._threads = threads
         self._guard = threading.Lock()  # protects `_group` and its contents; never held during disk access
         self._group: _Group | None = None
         self._uploads: dict[str, tuple[int, float]] = {}  # API process -> (upload count, expiry time)
 
-    async def put(self, chunk: NewChunk, seen: int, peer: str, uploads: int) -> None:
+    async def put(self, chunk: UnverifiedChunk, seen: int, peer: str, uploads: int) -> None:
         """Store a chunk as part of a group, and wait for the result even if cancelled.
 
         Raises WouldBlock if no thread is free, and the errors of `Store.put`.
@@ -70,16 +70,16 @@ class PutGroups:
         if error := await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED):
             raise error
 
-    def put_nowait(self, chunk: NewChunk, seen: int, peer: str, uploads: int, on_end: OnEnd) -> None:
+    def put_nowait(self, chunk: UnverifiedChunk, seen: int, peer: str, uploads: int, on_end: OnEnd) -> None:
         """Start storing a chunk as part of a group. `on_end` is called later with the error or None.
 
         Raises WouldBlock if no thread is free.
         """
-        wanted = self._wanted(peer, uploads)
+        wanted = self._target_group_size(peer, uploads)
         with self._guard:
             if (group := self._group) is None:
                 group = _Group()
-                self._threads.start_write(partial(self._write, group), partial(_end, group))
+                self._threads.start_write(partial(self._write_group, group), partial(_report_results, group))
                 self._group = group
             group.chunks.append(chunk)
             group.on_ends.append(on_end)
@@ -91,16 +91,16 @@ class PutGroups:
             group.is_filled = True
             group.filling.release()
 
-    def _wanted(self, peer: str, uploads: int) -> int:
+    def _target_group_size(self, peer: str, uploads: int) -> int:
         now = trio.current_time()
         self._uploads = {other: entry for other, entry in self._uploads.items() if entry[1] > now}
         if uploads > 1:  # ignore a single upload: one client may alternate between API processes
-            self._uploads[peer] = uploads, now + REMEMBERED_S
+            self._uploads[peer] = uploads, now + UPLOAD_COUNT_TTL_S
         else:
             self._uploads.pop(peer, None)
         return min(PUTS_MAX, sum(count for count, _ in self._uploads.values()) // 3)
 
-    def _write(self, group: _Group) -> list[TrilithError | None]:
+    def _write_group(self, group: _Group) -> list[TrilithError | None]:
         group.filling.acquire(timeout=WAIT_S)
         with self._guard:
             if self._group is group:
@@ -111,7 +111,7 @@ class PutGroups:
             group.chunks.clear()  # unmap shared memory in this thread, before the clients may reuse it
 
 
-def _end(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
+def _report_results(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
     try:
         errors = result.unwrap()
     except Exception as failure:  # noqa: BLE001 - the failing requests end here

@@ -9,7 +9,7 @@ from collections import deque
 from itertools import takewhile
 from typing import NamedTuple
 
-from chunkd.protocol.messages import RELAY_KEPT_S, Relayed, RelayPage, RelayRequest
+from chunkd.protocol.messages import RELAY_KEPT_S, RelayedMessage, RelayPage, RelayRequest
 from cluster.limits import MIB
 
 BYTES_MAX = 16 * MIB
@@ -52,14 +52,14 @@ class Relay:
         newer = takewhile(lambda one: one.number > after, reversed(self._messages)) if request.topic else ()
         found, size, last = [], 0, self._last
         for one in reversed([one for one in newer if one.topic == request.topic]):
-            found.append(Relayed(one.sender, now - one.at, one.body))
+            found.append(RelayedMessage(one.sender, now - one.at, one.body))
             size += len(one.body) + _OVERHEAD_BYTES
             if size > PAGE_BYTES:
                 last = one.number
                 break
         return RelayPage(self._boot, last, found, has_gap, more=last < self._last)
 
-    def has(self, topic: str, now: float) -> bool:
+    def has_messages(self, topic: str, now: float) -> bool:
         """Return whether a topic has a recent message."""
         self._trim(now)
         return any(one.topic == topic for one in self._messages)

@@ -2,19 +2,19 @@
 
 import msgspec
 
-from chunkd.protocol.chunk_format import cover
+from chunkd.protocol.chunk_format import covering_block_range
 from chunkd.protocol.messages import GetRequest
 from chunkd.store.layout import SPACE_MAX
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from cluster.config import ChunkdConfig
 from cluster.errors import Refused
 from cluster.rpc.server import Request
 
 
-def decode[T](request: Request, kind: type[T]) -> T:
+def decode_request[T](request: Request, kind: type[T]) -> T:
     """Decode a request's body as `kind`. Raises Refused (BadRequest) if the body is malformed."""
-    return request.decoded(lambda body: msgspec.msgpack.decode(body, type=kind))
+    return request.decode_body(lambda body: msgspec.msgpack.decode(body, type=kind))
 
 
 def space_of(request: Request) -> int:
@@ -24,16 +24,16 @@ def space_of(request: Request) -> int:
     return request.space
 
 
-def chunk_name(request: Request, chunk_id: bytes) -> Name:
+def chunk_name(request: Request, chunk_id: bytes) -> ChunkName:
     return space_of(request), chunk_id
 
 
-def chunk_names(request: Request, ids: tuple[bytes, ...]) -> list[Name]:
+def chunk_names(request: Request, ids: tuple[bytes, ...]) -> list[ChunkName]:
     space = space_of(request)
     return [(space, chunk_id) for chunk_id in ids]
 
 
-def check_disk(node: ChunkdConfig, store: Store, expected: bytes | None) -> None:
+def check_disk_id(node: ChunkdConfig, store: Store, expected: bytes | None) -> None:
     """Check that the daemon has the disk that the caller expects. Raises Refused (WrongDisk) otherwise."""
     if expected is not None and expected != store.disk_id:
         raise Refused(
@@ -52,4 +52,4 @@ def covered_range(body: GetRequest, chunk_length: int) -> tuple[int, int]:
             "BadRange",
             f"the range of {length} bytes at offset {body.offset} is not within a chunk of {chunk_length} bytes",
         )
-    return cover(body.offset, length, chunk_length)
+    return covering_block_range(body.offset, length, chunk_length)

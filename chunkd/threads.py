@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 import trio
 from outcome import Outcome
 
-from chunkd.budget import Budget
+from chunkd.budget import DiskBudget
 from cluster.errors import Unavailable
 from cluster.tasks import in_thread
 
@@ -23,7 +23,7 @@ WRITE_THREADS = 24
 groups."""
 
 
-class Threads:
+class StoreThreads:
     """Runs calls to the store in threads.
 
     A call that has started is awaited even after a cancellation, so that its result (an open file) is never lost. An
@@ -31,7 +31,7 @@ class Threads:
     """
 
     def __init__(self) -> None:
-        self.budget = Budget()
+        self.budget = DiskBudget()
         self._background = trio.Semaphore(1)
         self._reads = trio.Semaphore(READ_THREADS)
         self._listings = trio.Semaphore(READ_THREADS)
@@ -58,7 +58,7 @@ class Threads:
     def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._reads, call, *arguments)
 
-    def listing[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
+    def run_listing[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._listings, call, *arguments)
 
     def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
@@ -70,39 +70,39 @@ class Threads:
             self.write_began_at = time.monotonic()
         return _in_thread(self._writes, begin)
 
-    def start_write[T](self, call: Callable[[], T], take: Callable[[Outcome[T]], None]) -> None:
+    def start_write[T](self, call: Callable[[], T], on_outcome: Callable[[Outcome[T]], None]) -> None:
         """Start a client write in a thread, without a task that waits for it.
 
-        `take` is called with the outcome on the event loop, and must not raise. Raises WouldBlock if all write threads
-        are busy.
+        `on_outcome` is called with the outcome on the event loop, and must not raise. Raises WouldBlock if all write
+        threads are busy.
         """
 
-        def end(result: Outcome[T]) -> None:
+        def on_thread_done(result: Outcome[T]) -> None:
             self._writes.release()
             self.client_writes.remove(began)
             self.budget.remove_client()
-            take(result)
+            on_outcome(result)
 
         if not self.can_write:
             raise trio.WouldBlock
         token = trio.lowlevel.current_trio_token()
-        trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(end, result))
+        trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(on_thread_done, result))
         self._writes.acquire_nowait()
         self.write_began_at = began = time.monotonic()
         self.client_writes.append(began)
         self.budget.add_client()
 
-    async def in_turn[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
+    async def run_background[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
         """Run background work in a thread, within one time slice of the disk's budget. Raises the errors of
-        `Budget.turn`."""
-        async with self.budget.turn(until):
+        `DiskBudget.take_turn`."""
+        async with self.budget.take_turn(until):
             return await _in_thread(self._background, call, *arguments)
 
 
 class ClientThreads:
     """Runs store calls that a client is waiting for, in the daemon's threads. Background work yields to these calls."""
 
-    def __init__(self, threads: Threads) -> None:
+    def __init__(self, threads: StoreThreads) -> None:
         self._threads = threads
 
     @property
@@ -110,13 +110,13 @@ class ClientThreads:
         return self._threads.can_write
 
     async def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
-        with self._threads.budget.client():
+        with self._threads.budget.client_waiting():
             return await self._threads.read(call, *arguments)
 
     async def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
         self._threads.client_writes.append(began := time.monotonic())
         try:
-            with self._threads.budget.client():
+            with self._threads.budget.client_waiting():
                 return await self._threads.write(call, *arguments)
         finally:
             self._threads.client_writes.remove(began)

@@ -19,12 +19,12 @@ from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.pieces import piece_buffer
 from chunkd.put_groups import PutGroups
-from chunkd.requests import check_disk, chunk_name, covered_range, decode
+from chunkd.requests import check_disk_id, chunk_name, covered_range, decode_request
 from chunkd.store.reader import FileChunk, OpenChunk
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
-from chunkd.store.writer import ChunkWriter, NewChunk
-from chunkd.threads import ClientThreads, Threads
+from chunkd.store.writer import ChunkWriter, UnverifiedChunk
+from chunkd.threads import ClientThreads, StoreThreads
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
@@ -47,7 +47,7 @@ class Transfers:
     """Handles the clients' puts and gets for one store. `count` is the number of running transfers."""
 
     def __init__(
-        self, store: Store, node: ChunkdConfig, config: Config, threads: Threads, background: BackgroundTransfers
+        self, store: Store, node: ChunkdConfig, config: Config, threads: StoreThreads, background: BackgroundTransfers
     ) -> None:
         self.count = 0
         self._gets = 0
@@ -62,19 +62,19 @@ class Transfers:
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
-        self._large_bytes = memory_budget.count(16 * MIB, messages.PUT_PIECE_BYTES // MIB) * MIB
-        self._large_left = memory_budget.count(4 * self._large_bytes, 2 * self._limits.transfers_max)
+        self._large_bytes = memory_budget.scaled_count(16 * MIB, messages.PUT_PIECE_BYTES // MIB) * MIB
+        self._large_left = memory_budget.scaled_count(4 * self._large_bytes, 2 * self._limits.transfers_max)
         self._buffers: list[memoryview] = []
         # Limit the mapped shared memory: a stalled disk keeps it mapped even after the client has given up and
         # allocated a replacement.
-        self._mappable_bytes = memory_budget.size(1 / 2, self._limits.transfers_max * CHUNK_BYTES, CHUNK_BYTES)
+        self._mappable_bytes = memory_budget.scaled_bytes(1 / 2, self._limits.transfers_max * CHUNK_BYTES, CHUNK_BYTES)
 
     async def drain(self) -> None:
         """Refuse new transfers, and wait a limited time for the running transfers to finish."""
         with move_on_after_running(self._config.timings.shutdown_s * DRAIN_SHARE):
-            await self.wait_ended()
+            await self.wait_all_finished()
 
-    async def wait_ended(self) -> None:
+    async def wait_all_finished(self) -> None:
         """Refuse new transfers, and wait for all running transfers to finish."""
         self._draining = True
         while self.count:
@@ -82,40 +82,40 @@ class Transfers:
 
     async def put(self, request: Request, stream: TransferStream) -> None:
         """Handle PUT: receive a chunk over a transfer stream, and store it."""
-        body = decode(request, messages.PutRequest)
-        check_disk(self._node, self._store, body.disk_id)
+        body = decode_request(request, messages.PutRequest)
+        check_disk_id(self._node, self._store, body.disk_id)
         if body.background:
             await self._background.put(request, stream, body)
             return
         name = chunk_name(request, body.chunk_id)
-        with self._counted():
+        with self._counting_transfer():
             if body.length <= messages.EAGER_BYTES_MAX:
-                await self._put_at_once(stream, name, body, request.peer.name)
+                await self._put_in_one_piece(stream, name, body, request.peer.name)
                 await stream.send_response(b"")
                 return
             if body.is_sent and self._large_left and body.length <= self._large_bytes:
-                await self._put_at_once(stream, name, body, request.peer.name)
+                await self._put_in_one_piece(stream, name, body, request.peer.name)
                 await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
-            writer = await self._threads.write(self._store.begin, name, body.length, body.hashes, body.seen)
+            writer = await self._threads.write(self._store.begin_put, name, body.length, body.hashes, body.seen)
             if writer is None:
                 await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
             writer.cached = body.cached
             try:
                 await stream.send_response(_encode(messages.PutResponse(needed=True)))
-                await self._receive(stream, writer, body.seen)
+                await self._receive_chunk(stream, writer, body.seen)
             finally:
                 await self._discard(writer)
             await stream.send_response(b"")
 
     def put_small_nowait(self, request: Request, reply: Reply) -> None:
         """Handle PUT_SMALL by adding the chunk to a group of puts. Raises WouldBlock if no thread is free."""
-        name, body = self._small_put(request)
-        self._check_room()
-        on_end = partial(self._end_call, reply, 0)
+        name, body = self._decode_small_put(request)
+        self._check_admission()
+        on_end = partial(self._finish_call, reply, 0)
         self._small.put_nowait(
-            NewChunk(name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end
+            UnverifiedChunk(name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end
         )
         self.count += 1
 
@@ -124,10 +124,10 @@ class Transfers:
 
         If the put would have to wait, raises Unavailable (FileNotTaken) instead of holding on to that memory.
         """
-        body = decode(request, messages.SharedPutRequest)
-        check_disk(self._node, self._store, body.disk_id)
+        body = decode_request(request, messages.SharedPutRequest)
+        check_disk_id(self._node, self._store, body.disk_id)
         name, size = chunk_name(request, body.chunk_id), body.length
-        self._check_room()
+        self._check_admission()
         if not 0 < size <= CHUNK_BYTES or (body.data and size % BLOCK_BYTES):
             raise Refused(
                 "BadMemory",
@@ -139,14 +139,17 @@ class Transfers:
                 FILE_NOT_TAKEN, "the daemon cannot accept a chunk in shared memory now; send the bytes instead"
             )
         data = memoryview(map_passed_file(request.file, size, body.offset))
-        chunk, on_end = NewChunk(name, data, body.hashes, body.cached, body.data), partial(self._end_call, reply, size)
+        chunk, on_end = (
+            UnverifiedChunk(name, data, body.hashes, body.cached, body.data),
+            partial(self._finish_call, reply, size),
+        )
         self._large.put_nowait(chunk, body.seen, request.peer.name, body.uploads, on_end)
         self._mappable_bytes -= size
         self.count += 1
 
-    def _end_call(self, reply: Reply, mapped_bytes: int, error: TrilithError | None) -> None:
+    def _finish_call(self, reply: Reply, mapped_bytes: int, error: TrilithError | None) -> None:
         self._mappable_bytes += mapped_bytes
-        self._note_ended()
+        self._record_transfer_finished()
         if error is None:
             reply.ok(b"")
         else:
@@ -154,63 +157,65 @@ class Transfers:
 
     async def put_small(self, request: Request) -> bytes:
         """Handle PUT_SMALL as a single write, outside a group of puts."""
-        name, body = self._small_put(request)
-        with self._counted():
+        name, body = self._decode_small_put(request)
+        with self._counting_transfer():
             await self._threads.write(self._store.put, name, body.data, body.hashes, body.seen)
         return b""
 
-    def _small_put(self, request: Request) -> tuple[Name, messages.SmallPutRequest]:
-        body = decode(request, messages.SmallPutRequest)
-        check_disk(self._node, self._store, body.disk_id)
-        _check_small(len(body.data))
+    def _decode_small_put(self, request: Request) -> tuple[ChunkName, messages.SmallPutRequest]:
+        body = decode_request(request, messages.SmallPutRequest)
+        check_disk_id(self._node, self._store, body.disk_id)
+        _check_call_size(len(body.data))
         return chunk_name(request, body.chunk_id), body
 
-    async def _put_at_once(self, stream: TransferStream, name: Name, body: messages.PutRequest, peer: str) -> None:
+    async def _put_in_one_piece(
+        self, stream: TransferStream, name: ChunkName, body: messages.PutRequest, peer: str
+    ) -> None:
         """Receive a chunk that fits into one buffer, and store it in one thread call."""
         cached = body.cached or body.length <= messages.EAGER_BYTES_MAX
-        with self._buffer(is_direct=not cached) as buffer:
+        with self._borrow_buffer(is_direct=not cached) as buffer:
             piece = buffer[: body.length]
             await stream.receive_raw_into(piece)
             try:
-                await self._large.put(NewChunk(name, piece, body.hashes, cached), body.seen, peer, body.uploads)
+                await self._large.put(UnverifiedChunk(name, piece, body.hashes, cached), body.seen, peer, body.uploads)
             except trio.WouldBlock:
                 await self._threads.write(self._store.put, name, piece, body.hashes, body.seen, cached)
 
-    async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
+    async def _receive_chunk(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
         """Receive a chunk piece by piece, and hash and write each piece in a thread. The kernel keeps receiving during
         the writes."""
-        with self._buffer(is_direct=not writer.cached) as buffer:
+        with self._borrow_buffer(is_direct=not writer.cached) as buffer:
             left = writer.length
             while left > len(buffer):
                 await stream.receive_raw_into(buffer)
                 await self._threads.write(writer.write, buffer)
                 left -= len(buffer)
             await stream.receive_raw_into(buffer[:left])
-            await self._threads.write(self._write_last, writer, buffer[:left], seen)
+            await self._threads.write(self._write_last_piece, writer, buffer[:left], seen)
 
-    def _write_last(self, writer: ChunkWriter, piece: memoryview, seen: int) -> None:
+    def _write_last_piece(self, writer: ChunkWriter, piece: memoryview, seen: int) -> None:
         writer.write(piece)
-        self._store.finish(writer, seen)
+        self._store.finish_put(writer, seen)
 
     async def _discard(self, writer: ChunkWriter) -> None:
         """Clean up after a put. This is shielded from cancellation, since it takes no longer than removing one file."""
         if not writer.open:
-            self._store.discard(writer)
+            self._store.discard_writer(writer)
             return
         with trio.CancelScope(shield=True):
-            await self._threads.write(self._store.discard, writer)
+            await self._threads.write(self._store.discard_writer, writer)
 
     async def get(self, request: Request, stream: TransferStream) -> None:
         """Handle GET: send a range of a chunk, or pass its open file to a local reader."""
-        body = decode(request, messages.GetRequest)
+        body = decode_request(request, messages.GetRequest)
         if body.background:
             await self._background.get(request, stream, body)
             return
-        with self._counted(is_get=True), closing(await self._open(request, body)) as chunk:
+        with self._counting_transfer(is_get=True), closing(await self._open_chunk(request, body)) as chunk:
             start, stop = covered_range(body, chunk.length)
             hashes = chunk.hashes if body.with_hashes else b""
             if not (isinstance(chunk, FileChunk) and body.as_file and stream.passes_files):
-                await self._send(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
+                await self._send_range(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
                 return
             await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, as_file=True)))
             await stream.send_file(chunk.descriptor)
@@ -218,36 +223,42 @@ class Transfers:
     def get_small_nowait(self, request: Request, reply: Reply) -> None:
         """Handle GET_SMALL without blocking if the chunk is packed and in the page cache. Raises WouldBlock for any
         other chunk."""
-        body = decode(request, messages.GetRequest)
-        self._check_room(is_get=True)
+        body = decode_request(request, messages.GetRequest)
+        self._check_admission(is_get=True)
         chunk = self._store.packs.open_nowait(chunk_name(request, body.chunk_id))
         if chunk is None:
             raise trio.WouldBlock
         start, stop = covered_range(body, chunk.length)
         hashes = chunk.hashes if body.with_hashes else b""
-        reply.ok(_encode(messages.SmallGetResponse(chunk.length, hashes, chunk.data[start:stop], chunk.place)))
+        reply.ok(_encode(messages.SmallGetResponse(chunk.length, hashes, chunk.data[start:stop], chunk.location)))
 
     async def get_small(self, request: Request) -> bytes:
         """Handle GET_SMALL for any chunk, reading in a thread if necessary."""
-        body = decode(request, messages.GetRequest)
-        with self._counted(is_get=True), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
+        body = decode_request(request, messages.GetRequest)
+        with (
+            self._counting_transfer(is_get=True),
+            closing(await self._open_chunk(request, body)) as chunk,
+            self._borrow_buffer() as buffer,
+        ):
             start, stop = covered_range(body, chunk.length)
-            _check_small(stop - start)
+            _check_call_size(stop - start)
             view = buffer[: stop - start]
             if not chunk.read_nowait(view, start):
                 await self._threads.read(chunk.read_into, view, start)
             return _encode(messages.SmallGetResponse(chunk.length, chunk.hashes if body.with_hashes else b"", view))
 
-    async def _open(self, request: Request, body: messages.GetRequest) -> OpenChunk:
+    async def _open_chunk(self, request: Request, body: messages.GetRequest) -> OpenChunk:
         name = chunk_name(request, body.chunk_id)
         if (chunk := self._store.open_nowait(name)) is not None:
             return chunk
         return await self._threads.read(self._store.open_chunk, name)
 
-    async def _send(self, stream: TransferStream, response: bytes, chunk: OpenChunk, start: int, stop: int) -> None:
+    async def _send_range(
+        self, stream: TransferStream, response: bytes, chunk: OpenChunk, start: int, stop: int
+    ) -> None:
         """Send a range of a chunk. Cached bytes are read directly, and other bytes in a thread, with read-ahead."""
         read_ahead = False
-        with self._buffer() as buffer:
+        with self._borrow_buffer() as buffer:
             step = min(PIECE_BYTES, len(buffer))
             for offset in range(start, stop, step):
                 view = buffer[: min(step, stop - offset)]
@@ -261,19 +272,19 @@ class Transfers:
                 await (stream.send_raw(view) if stream.responded else stream.send_response(response, view))
 
     @contextmanager
-    def _counted(self, *, is_get: bool = False) -> Iterator[None]:
+    def _counting_transfer(self, *, is_get: bool = False) -> Iterator[None]:
         """Count a transfer as running for the duration of the `with` block. Raises Unavailable (Overloaded,
         ShuttingDown) if it cannot be admitted."""
-        self._check_room(is_get=is_get)
+        self._check_admission(is_get=is_get)
         self.count += 1
         self._gets += is_get
         try:
             yield
         finally:
             self._gets -= is_get
-            self._note_ended()
+            self._record_transfer_finished()
 
-    def _check_room(self, *, is_get: bool = False) -> None:
+    def _check_admission(self, *, is_get: bool = False) -> None:
         if self._draining:
             raise Unavailable("ShuttingDown", "the daemon is shutting down")
         if not is_get and self._all_threads.stalled_s > self._config.timings.transfer_idle_s / 2:
@@ -287,14 +298,14 @@ class Transfers:
                 limit={"transfers_max": self._limits.transfers_max},
             )
 
-    def _note_ended(self) -> None:
+    def _record_transfer_finished(self) -> None:
         self.count -= 1
         if self._draining:
             self._transfer_ended.set()
             self._transfer_ended = trio.Event()
 
     @contextmanager
-    def _buffer(self, *, is_direct: bool = False) -> Iterator[memoryview]:
+    def _borrow_buffer(self, *, is_direct: bool = False) -> Iterator[memoryview]:
         """Yield a buffer for a transfer: a large buffer from the pool, or a small one if the memory budget allows no
         more large ones.
 
@@ -316,6 +327,6 @@ class Transfers:
             self._buffers.append(buffer)
 
 
-def _check_small(size: int) -> None:
+def _check_call_size(size: int) -> None:
     if size > messages.CALL_BYTES_MAX:
         raise Refused("BadRequest", f"a call may carry at most {messages.CALL_BYTES_MAX} bytes of a chunk, not {size}")

@@ -10,34 +10,36 @@ from pathlib import Path
 
 import trio
 
-from chunkd.store.health import Health
+from chunkd.store.health import DiskHealth
 from chunkd.store.layout import Layout, replace_file
-from chunkd.store.under_replicated import ShortChunks
-from chunkd.threads import Threads
+from chunkd.store.under_replicated import UnderReplicatedChunks
+from chunkd.threads import StoreThreads
 from cluster.disk import Disk
-from cluster.lost_reports import SHORT_NAME
+from cluster.lost_reports import UNDER_REPLICATED_FLAG_NAME
 
 
-class ShortFlag:
+class UnderReplicatedFlag:
     """Maintains the flag file that shows that under-replicated chunks were reported.
 
     The file is written in the background, so that a daemon whose drive hangs or is full still accepts reports.
     """
 
-    def __init__(self, short: ShortChunks, directory: Path, health: Health, threads: Threads) -> None:
-        self._short = short
+    def __init__(
+        self, under_replicated: UnderReplicatedChunks, directory: Path, health: DiskHealth, threads: StoreThreads
+    ) -> None:
+        self._under_replicated = under_replicated
         self._layout = Layout(directory)
-        self._file = directory / SHORT_NAME
+        self._file = directory / UNDER_REPLICATED_FLAG_NAME
         self._health = health
         self._threads = threads
         self._changed = trio.Event()
         self._saving = trio.Lock()
         self._folder_ns = 0
         self._may_be_foreign = False
-        self._known = self._version()
-        short.add((), dropped=self._known is not None)
+        self._known = self._file_version()
+        under_replicated.add((), dropped=self._known is not None)
 
-    def note_change(self, *, of_folder: bool = False) -> None:
+    def record_change(self, *, of_folder: bool = False) -> None:
         """Schedule an update of the flag file, because the reports have changed or, with `of_folder`, the disk's folder
         has."""
         self._may_be_foreign |= of_folder
@@ -61,33 +63,33 @@ class ShortFlag:
     async def save(self) -> None:
         """Create or remove the flag file if it does not match the reports, provided that the disk accepts writes."""
         async with self._saving:
-            if self._may_be_foreign or self._is_due:
+            if self._may_be_foreign or self._needs_update:
                 self._may_be_foreign = False
-                found = await self._threads.read(self._version)
-                self._short.add((), dropped=found not in (None, self._known))
+                found = await self._threads.read(self._file_version)
+                self._under_replicated.add((), dropped=found not in (None, self._known))
                 self._known = found
-            if self._is_due:
-                await self._threads.write(self._write, self._known is None)
+            if self._needs_update:
+                await self._threads.write(self._write_or_remove, self._known is None)
 
     @property
-    def _is_due(self) -> bool:
-        is_wanted = len(self._short) > 0 or self._short.awaits_count
+    def _needs_update(self) -> bool:
+        is_wanted = len(self._under_replicated) > 0 or self._under_replicated.needs_replica_scan
         return is_wanted != (self._known is not None) and self._health.state == "ok"
 
-    def _version(self) -> tuple[int, int] | None:
+    def _file_version(self) -> tuple[int, int] | None:
         with suppress(OSError):
             found = self._file.lstat()
             return found.st_ino, found.st_mtime_ns
         return None
 
-    def _write(self, is_wanted: bool) -> None:
+    def _write_or_remove(self, is_wanted: bool) -> None:
         disk = Disk()
         try:
             if is_wanted:
                 replace_file(disk, self._layout, self._file, ())
                 disk.sync_directory(self._layout.root)
-                self._known = self._version()
-            elif self._version() in (None, self._known):
+                self._known = self._file_version()
+            elif self._file_version() in (None, self._known):
                 with suppress(FileNotFoundError):
                     # No sync needed: if the file reappears, it only causes an extra replica scan.
                     disk.unlink(self._file)

@@ -6,34 +6,34 @@ from collections.abc import Callable
 import trio
 
 from chunkd.store.store import Store
-from chunkd.threads import Threads
+from chunkd.threads import StoreThreads
 from cluster.errors import Unavailable
 from cluster.log import get_logger
 
-UPKEEP_S = 60.0
+MAINTENANCE_INTERVAL_S = 60.0
 """How often the daemon empties the trash and checks its packs and folders for changes."""
 
-GATHER_S = 0.2
+COMPACTION_DELAY_S = 0.2
 """Compaction waits this long after a deletion, so that it does not copy records that the next call will delete."""
 
-GRACE_S = 600.0
+STARTUP_GRACE_S = 600.0
 """For this long after startup, a disk that has a trash and enough free space erases nothing. The disk may be part of an
 old copy of a cluster whose metadata still needs deleted chunks (`chunkd.store.undelete`)."""
 
 _log = get_logger("chunkd")
 
 
-class Upkeep:
+class StoreMaintenance:
     """Runs the background maintenance of one store. `close_sources` closes the idle connections to other daemons."""
 
-    def __init__(self, store: Store, threads: Threads, close_sources: Callable[[], None]) -> None:
+    def __init__(self, store: Store, threads: StoreThreads, close_sources: Callable[[], None]) -> None:
         self._close_sources = close_sources
         self._store = store
         self._threads = threads
         self._woken = trio.Event()
-        self._is_low = False
+        self._is_nearly_full = False
         self._became_low = trio.Event()
-        self._grace_until = trio.current_time() + min(GRACE_S, store.packs.table.trash_s)
+        self._grace_until = trio.current_time() + min(STARTUP_GRACE_S, store.packs.table.trash_s)
 
     async def run(self) -> None:
         """Run the maintenance tasks until cancelled."""
@@ -41,36 +41,36 @@ class Upkeep:
             nursery.start_soon(self._compact_forever)
             while True:
                 await self._empty_trash()
-                await self._pause()
+                await self._wait_for_next_round()
                 self.wake_compaction()
                 await self._update_tables()
 
-    async def _pause(self) -> None:
+    async def _wait_for_next_round(self) -> None:
         """Wait until the next maintenance round. A sleeping drive is skipped, unless it is low on space or has a pack
         table to save."""
         while True:
-            with trio.move_on_after(UPKEEP_S):
+            with trio.move_on_after(MAINTENANCE_INTERVAL_S):
                 await self._became_low.wait()
             self._became_low = trio.Event()
             self._close_sources()
-            if self._is_low or self._store.packs.is_save_due or not self._threads.budget.is_asleep:
+            if self._is_nearly_full or self._store.packs.is_save_due or not self._threads.budget.is_asleep:
                 return
 
-    def note_space(self, *, is_low: bool) -> None:
+    def record_space_state(self, *, is_nearly_full: bool) -> None:
         """Record whether the disk is nearly full, and start maintenance immediately when it becomes so.
 
         This is urgent because the disk does not report `full` while its trash has files.
         """
-        if is_low and not self._is_low:
+        if is_nearly_full and not self._is_nearly_full:
             self._became_low.set()
-        self._is_low = is_low
+        self._is_nearly_full = is_nearly_full
 
     def wake_compaction(self) -> None:
         """Wake the compaction task, because records may have expired."""
         self._woken.set()
 
     async def _may_erase(self) -> bool:
-        return trio.current_time() >= self._grace_until or await self._threads.read(self._store.is_low)
+        return trio.current_time() >= self._grace_until or await self._threads.read(self._store.is_low_on_space)
 
     async def _empty_trash(self) -> None:
         try:
@@ -81,9 +81,9 @@ class Upkeep:
 
     async def _update_tables(self) -> None:
         try:
-            await self._threads.write(self._store.upkeep)
-            with trio.move_on_after(UPKEEP_S):
-                while await self._threads.in_turn(self._store.relist):
+            await self._threads.write(self._store.run_maintenance)
+            with trio.move_on_after(MAINTENANCE_INTERVAL_S):
+                while await self._threads.run_background(self._store.relist_stale_folder):
                     pass
         except Unavailable as error:
             _log.error("chunks_not_listed", reason=error.message)
@@ -91,10 +91,10 @@ class Upkeep:
     async def _compact_forever(self) -> None:
         while True:
             await self._woken.wait()
-            await trio.sleep(GATHER_S)
+            await trio.sleep(COMPACTION_DELAY_S)
             self._woken = trio.Event()
             try:
-                while await self._may_erase() and await self._threads.in_turn(self._store.compact):
+                while await self._may_erase() and await self._threads.run_background(self._store.compact):
                     pass
             except Unavailable as error:
                 _log.error("compaction_failed", reason=error.message)

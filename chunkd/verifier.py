@@ -4,7 +4,7 @@ Rules:
 * All three kinds of verification run in time slices (turns) of the disk's budget (`chunkd.budget`).
 * After startup, the headers of chunk files are compared with the files' sizes, which finds truncated files.
 * A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
-* Within `REMEMBERED_S`, reads cause at most one verification of each replica, and at most
+* Within `REVERIFY_AFTER_S`, reads cause at most one verification of each replica, and at most
   `limits.verified_after_read_max` verifications in total. Additional replicas are left to the scrub. A restart forgets
   which replicas were verified.
 """
@@ -19,27 +19,27 @@ from pathlib import Path
 import trio
 
 from chunkd.protocol.messages import Verdict, VerifierStatus
-from chunkd.store.scrub import IDLE_S, TURN_S, Scrub
-from chunkd.store.seen_revisions import Name
+from chunkd.store.scrub import STEP_WAIT_S_MAX, TURN_S, Scrub
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
-from chunkd.threads import Threads
+from chunkd.threads import StoreThreads
 from cluster.config import Config
 from cluster.errors import Unavailable
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 
-REST_AFTER_READ = 9.0
+PAUSE_FACTOR = 9.0
 """The pause after each time slice that verifies recently read replicas, as a multiple of the slice's duration. It is
 needed because the disk budget is not aware of clients that read from the page cache."""
 
-REMEMBERED_S = 86_400.0
+REVERIFY_AFTER_S = 86_400.0
 """After a read has caused a replica to be verified, more reads do not cause another verification for this long (one
 day)."""
 
 BATCH = 1000
 """Maximum number of recently read replicas that are verified in one time slice."""
 
-MEASURED_S = 10.0
+TRUNCATION_CHECK_S = 10.0
 """Total disk time spent searching for truncated files after startup. The scrub covers the files that this search does
 not reach."""
 
@@ -49,7 +49,7 @@ _log = get_logger("chunkd")
 class Verifier:
     """Runs all routine verification of one disk. `scrub` is None until `run` has read the saved scrub position."""
 
-    def __init__(self, store: Store, directory: Path, config: Config, threads: Threads) -> None:
+    def __init__(self, store: Store, directory: Path, config: Config, threads: StoreThreads) -> None:
         self.scrub: Scrub | None = None
         self._store = store
         self._directory = directory
@@ -57,36 +57,36 @@ class Verifier:
         self._after_read_max = memory_budget.verified_after_read_max(config.limits)
         self._threads = threads
         self._counts = VerifierStatus()
-        self._queue: deque[Name] = deque()
-        self._waiting: set[Name] = set()  # queued or being verified, minus the chunks deleted since
+        self._queue: deque[ChunkName] = deque()
+        self._waiting: set[ChunkName] = set()  # queued or being verified, minus the chunks deleted since
         # When each replica was verified after a read, oldest first.
-        self._verified_at: OrderedDict[Name, float] = OrderedDict()
+        self._verified_at: OrderedDict[ChunkName, float] = OrderedDict()
         self._queued = trio.Event()
 
     async def run(self) -> None:
         """Scrub, and verify the replicas that were read, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._scrub_forever)
-            nursery.start_soon(self._find_cut_files)
-            nursery.start_soon(self._verify_read_forever)
+            nursery.start_soon(self._find_truncated_files)
+            nursery.start_soon(self._verify_after_reads_forever)
 
     def status(self) -> VerifierStatus:
         """Return the verification statistics since the daemon started."""
         self._counts.waiting = len(self._waiting)
         if self.scrub is not None:
-            self._counts.scrub_per_s = self.scrub.pace.per_s
+            self._counts.scrub_per_s = self.scrub.pace.measured_rate_per_s
             self._counts.scrub_late_s = max(0, int(self.scrub.pace.late_s))
         return self._counts
 
-    async def verify(self, names: Sequence[Name]) -> list[Verdict]:
+    async def verify(self, names: Sequence[ChunkName]) -> list[Verdict]:
         """Verify replicas for one time slice, and return the verdicts for a prefix of `names`, which has at least one
         replica. Raises Unavailable."""
-        return (await self._threads.in_turn(self._verify_some, names))[0]
+        return (await self._threads.run_background(self._verify_for_one_turn, names))[0]
 
-    def note_read(self, names: Iterable[Name]) -> None:
+    def queue_after_read(self, names: Iterable[ChunkName]) -> None:
         """Queue for verification the chunks that clients have read, from any disk, unless they were verified
         recently."""
-        old = trio.current_time() - REMEMBERED_S
+        old = trio.current_time() - REVERIFY_AFTER_S
         while next(iter(self._verified_at.values()), old + 1) <= old:
             self._verified_at.popitem(last=False)
         for name in names:
@@ -99,73 +99,76 @@ class Verifier:
             self._waiting.add(name)
             self._queued.set()
 
-    def note_deleted(self, names: Iterable[Name]) -> None:
+    def record_deleted(self, names: Iterable[ChunkName]) -> None:
         """Record that these replicas are being deleted, so that they are not reported as missing."""
         self._waiting.difference_update(names)
 
     async def _scrub_forever(self) -> None:
         self.scrub = scrub = await self._threads.read(Scrub, self._store, self._verify, self._directory, self._scrub_s)
-        wait_s = min(IDLE_S, self._scrub_s / 4)
+        wait_s = min(STEP_WAIT_S_MAX, self._scrub_s / 4)
         while True:
             await trio.sleep(wait_s)
             # `wait_s` is 0 while the scrub catches up; it is then not postponed.
             if wait_s and self._threads.budget.is_asleep and scrub.postpone():
-                wait_s = min(IDLE_S, self._scrub_s / 100)
+                wait_s = min(STEP_WAIT_S_MAX, self._scrub_s / 100)
                 continue
             try:
-                wait_s = await self._threads.in_turn(scrub.step, self._threads.budget.has_transfers)
+                wait_s = await self._threads.run_background(scrub.step, self._threads.budget.has_transfers)
             except Unavailable as error:
                 _log.warning("scrub_interrupted", reason=error.message)
-                wait_s = IDLE_S
+                wait_s = STEP_WAIT_S_MAX
 
-    async def _find_cut_files(self) -> None:
+    async def _find_truncated_files(self) -> None:
         while self._store.is_loading:  # noqa: ASYNC110 - loading runs in a thread, which has no event to wait on
             await trio.sleep(1)
-        names, left_s = self._files(), MEASURED_S if self._store.count > self._store.packs.table.count else 0
+        names, left_s = (
+            self._chunk_files(),
+            TRUNCATION_CHECK_S if self._store.count > self._store.packs.table.count else 0,
+        )
         try:
-            while left_s > 0 and (took_s := await self._threads.in_turn(self._measure_some, names)):
+            while left_s > 0 and (took_s := await self._threads.run_background(self._check_file_sizes, names)):
                 left_s -= took_s
-                await trio.sleep(REST_AFTER_READ * took_s)
+                await trio.sleep(PAUSE_FACTOR * took_s)
         except Unavailable as error:
             _log.warning("verification_interrupted", reason=error.message)
 
-    async def _verify_read_forever(self) -> None:
+    async def _verify_after_reads_forever(self) -> None:
         while True:
             await self._queued.wait()
             self._queued = trio.Event()
             while self._queue:
                 try:
-                    await trio.sleep(REST_AFTER_READ * await self._verify_read())
+                    await trio.sleep(PAUSE_FACTOR * await self._verify_queued())
                 except Unavailable as error:
                     _log.warning("verification_interrupted", reason=error.message)
-                    await trio.sleep(IDLE_S)
+                    await trio.sleep(STEP_WAIT_S_MAX)
 
-    async def _verify_read(self) -> float:
+    async def _verify_queued(self) -> float:
         """Verify queued replicas for one time slice, and return its duration. Raises Unavailable."""
         names = [*islice(self._queue, BATCH)]
-        verdicts, took_s = await self._threads.in_turn(self._verify_some, names)
+        verdicts, took_s = await self._threads.run_background(self._verify_for_one_turn, names)
         for verdict in verdicts:
             name = self._queue.popleft()
             self._counts.after_read += 1
             if verdict != "missing":
                 self._verified_at[name] = trio.current_time()
             elif name in self._waiting:
-                self._store.note_missing(name)
+                self._store.record_missing(name)
             self._waiting.discard(name)
         return took_s
 
     # ---- methods that run in the background thread
 
-    def _files(self) -> Iterator[Name]:
+    def _chunk_files(self) -> Iterator[ChunkName]:
         """Yield the names of all chunk files, visiting the folders in random order so that each start covers different
         files."""
         for space, first in product(self._store.spaces(), random.sample(range(256), 256)):
             after = bytes([first])
-            while ids := self._store.file_page(space, after, BATCH, first):
+            while ids := self._store.list_file_page(space, after, BATCH, first):
                 yield from ((space, chunk_id) for chunk_id in ids)
                 after = ids[-1]
 
-    def _measure_some(self, names: Iterator[Name]) -> float | None:
+    def _check_file_sizes(self, names: Iterator[ChunkName]) -> float | None:
         """Check files for truncation or header damage for one time slice. Return its duration, or None after the last
         file."""
         began = time.monotonic()
@@ -176,7 +179,7 @@ class Verifier:
                 return took_s
         return None
 
-    def _verify_some(self, names: Sequence[Name]) -> tuple[list[Verdict], float]:
+    def _verify_for_one_turn(self, names: Sequence[ChunkName]) -> tuple[list[Verdict], float]:
         """Verify replicas until one time slice has passed, and return their verdicts and the elapsed time."""
         began = time.monotonic()
         verdicts: list[Verdict] = []
@@ -186,12 +189,12 @@ class Verifier:
                 break
         return verdicts, time.monotonic() - began
 
-    def _verify(self, name: Name) -> Verdict:
+    def _verify(self, name: ChunkName) -> Verdict:
         """Verify one replica, update the statistics, and return the verdict. Raises Unavailable (Loading,
         Overloaded)."""
         errors = self._store.health.errors
         try:
-            verdict = self._store.report(name)
+            verdict = self._store.verify_and_quarantine(name)
         except Unavailable as error:
             if error.code in ("Loading", "Overloaded"):
                 raise

@@ -11,11 +11,11 @@ from types import ModuleType
 from typing import Any
 
 
-class _Later(ModuleType):
+class _LazyModule(ModuleType):
     """A placeholder for a module. The module is imported when one of its names is first used."""
 
     def __getattr__(self, name: str) -> Any:
-        if sys.modules.get(self.__name__) is self:  # the placeholder is still installed by `import_with`
+        if sys.modules.get(self.__name__) is self:  # the placeholder is still installed by `import_with_substitutes`
             del sys.modules[self.__name__]
         value = vars(self)[name] = getattr(importlib.import_module(self.__name__), name)
         return value
@@ -35,16 +35,16 @@ class UnusedModule(ModuleType):
 
 def import_lazily(name: str) -> ModuleType:
     """Return a placeholder that imports the module `name` on first use."""
-    return _Later(name)
+    return _LazyModule(name)
 
 
-def import_with(others: Mapping[str, ModuleType | None], name: str) -> None:
-    """Import the module `name`, replacing some of its dependencies with the substitutes in `others`.
+def import_with_substitutes(substitutes: Mapping[str, ModuleType | None], name: str) -> None:
+    """Import the module `name`, replacing some of its dependencies with the substitutes in `substitutes`.
 
-    `others` maps module names to substitutes. A substitute of None makes the module appear not to be installed. Modules
-    that are already imported are not replaced.
+    `substitutes` maps module names to substitutes. A substitute of None makes the module appear not to be installed.
+    Modules that are already imported are not replaced.
     """
-    replaced = {other: module for other, module in others.items() if other not in sys.modules}
+    replaced = {other: module for other, module in substitutes.items() if other not in sys.modules}
     sys.modules.update(replaced)  # type: ignore[arg-type] # None makes an import fail
     try:
         importlib.import_module(name)

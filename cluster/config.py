@@ -19,18 +19,18 @@ from urllib.parse import urlsplit
 import msgspec
 
 from cluster.errors import Refused
-from cluster.host_files import OWN_FILES, is_server_folder
+from cluster.host_files import TOP_LEVEL_FILES, is_server_folder
 from cluster.ldap import LdapConfig
-from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
+from cluster.limits import RENAMED_SETTINGS, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
 from cluster.oidc import JWKS_URL, OidcConfig, invalid_oidc
 from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size
-from cluster.work_folder import HOME_LINK, RUN_NAME, home_of, is_work_folder
+from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, persistent_folder_of
 
 FORMAT = 1
 """The format version of `cluster.toml`. Files with another version are refused."""
 
-CODING = re.compile(r"auto|([0-9]{1,2})\+([0-9]{1,2})")
+CODING_PATTERN = re.compile(r"auto|([0-9]{1,2})\+([0-9]{1,2})")
 """The syntax of an erasure coding setting: `DATA+PARITY` fragment counts, or `auto`."""
 
 FILE_NAME = "cluster.toml"
@@ -38,7 +38,7 @@ FILE_NAME = "cluster.toml"
 PLAN_SUFFIX = ".replacing"
 """The suffix of the plan file that is stored next to a member's folder while the member is being replaced or added."""
 
-MISSING = "missing"
+MISSING_FOLDER = "missing"
 """The placeholder directory for nodes whose folder is unavailable.
 
 `trilith server` sets a node's folder to `missing/NAME` while none of the responding folders on its command line
@@ -308,16 +308,16 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     def path(self, text: str) -> Path:
         """Resolve a path from `cluster.toml` to an absolute path."""
-        return self.place(text).resolve()
+        return self.unresolved_path(text).resolve()
 
-    def place(self, text: str) -> Path:
+    def unresolved_path(self, text: str) -> Path:
         """Return the absolute form of a path from `cluster.toml` without resolving symbolic links, so no drive is read.
 
         A work folder contains only settings, keys and sockets, so other paths lead through its link to the cluster
         folder.
         """
         own = Path(self.base, text)
-        if not is_work_folder(self.base) or text.partition("/")[0] in (*OWN_FILES, "tls", RUN_NAME, self.run):
+        if not is_work_folder(self.base) or text.partition("/")[0] in (*TOP_LEVEL_FILES, "tls", RUN_NAME, self.run):
             return own
         return own if os.path.isabs(text) or os.path.isfile(own) else Path(self.base, HOME_LINK, text)
 
@@ -337,14 +337,14 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     @property
     def home(self) -> str:
         """The persistent cluster folder, for messages and large files. Differs from `base` if that is a work folder."""
-        return home_of(self.base)
+        return persistent_folder_of(self.base)
 
     @property
     def is_taking_over(self) -> bool:
         """Whether a takeover from MinIO has started but has not copied all data yet."""
         return bool(self.takeover and not self.takeover.finished)
 
-    def shown(self, text: str) -> Path:
+    def display_path(self, text: str) -> Path:
         """Return a path from `cluster.toml` as messages show it: under the cluster folder, never under a work
         folder."""
         return Path(self.home, text)
@@ -378,7 +378,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
             )
         return ""
 
-    def issuers(self) -> tuple[OidcConfig, ...]:
+    def oidc_issuers(self) -> tuple[OidcConfig, ...]:
         """Return the `oidc` sections with absolute file paths.
 
         Symbolic links are not resolved, because Kubernetes updates a mounted file by changing its link.
@@ -386,9 +386,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return tuple(
             msgspec.structs.replace(
                 each,
-                ca_file=each.ca_file and str(self.place(each.ca_file)),
-                token_file=each.token_file and str(self.place(each.token_file)),
-                client_secret_file=each.client_secret_file and str(self.place(each.client_secret_file)),
+                ca_file=each.ca_file and str(self.unresolved_path(each.ca_file)),
+                token_file=each.token_file and str(self.unresolved_path(each.token_file)),
+                client_secret_file=each.client_secret_file and str(self.unresolved_path(each.client_secret_file)),
             )
             for each in self.oidc
         )
@@ -398,7 +398,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """All processes: members, chunk daemons, APIs, stewards."""
         return (*self.member, *self.chunkd, *self.api, *self.steward)
 
-    def role(self, name: str) -> "NodeConfig":
+    def node_named(self, name: str) -> "NodeConfig":
         """Return the configuration of the node with this name.
 
         Raises Refused (UnknownNode) if there is no such node; the message lists the existing names.
@@ -411,9 +411,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         raise Refused("UnknownNode", f"no node is called {name!r} in {FILE_NAME}; the nodes are: {known}")
 
 
-def refuse_missing(node: MemberConfig | ChunkdConfig) -> None:
+def check_folder_available(node: MemberConfig | ChunkdConfig) -> None:
     """Check that a node has a folder in which it can run or be replaced. Raises Refused (BadFolder) otherwise."""
-    if node.directory == f"{MISSING}/{node.name}":
+    if node.directory == f"{MISSING_FOLDER}/{node.name}":
         advice = "pass that folder to `trilith server`, or pass an empty drive instead"
         raise Refused(
             "BadFolder",
@@ -421,7 +421,7 @@ def refuse_missing(node: MemberConfig | ChunkdConfig) -> None:
         )
 
 
-def address(text: str, base: str = "") -> Address:
+def parse_address(text: str, base: str = "") -> Address:
     """Parse `unix:PATH` or `tcp:HOST:PORT`. Raises Refused (BadAddress)."""
     scheme, _, rest = text.partition(":")
     if scheme == "unix" and rest:
@@ -453,7 +453,7 @@ def load(file: Path) -> Config:
             "BadConfig",
             f"{file}: format is {raw.get('format')!r}; this version of Trilith supports only format {FORMAT}",
         )
-    return checked(raw | {"base": str(file.resolve().parent)}, file)
+    return validate_config(raw | {"base": str(file.resolve().parent)}, file)
 
 
 def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
@@ -464,9 +464,9 @@ def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
         raise Refused("BadConfig", f"{file} is not TOML: {error}") from error
 
 
-def checked(raw: dict[str, Any], file: Path) -> Config:
+def validate_config(raw: dict[str, Any], file: Path) -> Config:
     """Convert the values read from `file` to a validated configuration. Raises Refused (BadConfig) if invalid."""
-    reason = _use_present_names(raw) or unknown_key(raw, Config, "") or _use_numbers(raw)
+    reason = _rename_old_keys(raw) or find_unknown_key(raw, Config, "") or _convert_units(raw)
     try:
         config = msgspec.convert(raw, Config)
     except msgspec.ValidationError as error:
@@ -493,7 +493,7 @@ def invalid(config: Config) -> str | None:
         return reason
     if config.founding_level < 1:
         return f"founding_level is {config.founding_level}; it must be at least 1"
-    if config.coded and not CODING.fullmatch(config.coded):
+    if config.coded and not CODING_PATTERN.fullmatch(config.coded):
         return f"`coded` is {config.coded!r}; it must be auto, or data and parity fragments such as 4+2"
     if config.copies < 1:
         return f"copies is {config.copies}; it must be at least 1"
@@ -529,7 +529,7 @@ def _invalid_addresses(config: Config) -> str | None:
         addresses = () if isinstance(node, ApiConfig | StewardConfig) else (node.listen, node.dial or node.listen)
         for text in addresses:
             try:
-                address(text, config.base)
+                parse_address(text, config.base)
             except Refused as error:
                 return f"{node.name}: {error.message}"
     return None
@@ -602,21 +602,21 @@ def _is_http_url(text: str) -> bool:
     return text.startswith(("http://", "https://")) and has_address and is_encoded
 
 
-def _use_present_names(raw: dict[str, Any]) -> str | None:
+def _rename_old_keys(raw: dict[str, Any]) -> str | None:
     """Replace the old names of renamed keys in `raw`. Return an error message if a key appears under both names."""
-    for section, names in RENAMED.items():
+    for section, names in RENAMED_SETTINGS.items():
         given = raw.get(section)
         if not isinstance(given, dict):
             continue
-        for former, present in names.items():
-            if former in given:
-                if present in given:
-                    return f"{section}.{former} is the old name of {section}.{present}; set only one of them"
-                given[present] = given.pop(former)
+        for old_name, current_name in names.items():
+            if old_name in given:
+                if current_name in given:
+                    return f"{section}.{old_name} is the old name of {section}.{current_name}; set only one of them"
+                given[current_name] = given.pop(old_name)
     return None
 
 
-def _use_numbers(raw: dict[str, Any]) -> str | None:
+def _convert_units(raw: dict[str, Any]) -> str | None:
     """Convert the sizes and durations with units in `raw` to numbers.
 
     The name of a key determines whether it is a size or a duration. Returns an error message if a value cannot be
@@ -643,7 +643,7 @@ def _use_numbers(raw: dict[str, Any]) -> str | None:
     return None
 
 
-def unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) -> str | None:
+def find_unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) -> str | None:
     """Return an error message for the first key that `struct` does not define, suggesting the closest valid key."""
     fields = {field.name: field.type for field in msgspec.structs.fields(struct)}
     for key, value in raw.items():
@@ -654,21 +654,21 @@ def unknown_key(raw: dict[str, Any], struct: type[msgspec.Struct], where: str) -
             near = difflib.get_close_matches(key, known, n=1)
             hint = f"did you mean {near[0]!r}?" if near else f"valid keys are: {', '.join(known)}"
             return f"unknown key {where + key!r}; {hint}"
-        inner = _struct_of(fields[key])
+        inner = _find_struct_type(fields[key])
         items = value if isinstance(value, list) else [value]
         for item in items:
             if inner is not None and isinstance(item, dict):
-                found = unknown_key(item, inner, f"{where}{key}.")
+                found = find_unknown_key(item, inner, f"{where}{key}.")
                 if found is not None:
                     return found
     return None
 
 
-def _struct_of(hint: Any) -> type[msgspec.Struct] | None:
+def _find_struct_type(hint: Any) -> type[msgspec.Struct] | None:
     """Return the struct in a field's type annotation: the type itself, or a struct inside a union or container."""
     if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
         return hint
-    return next(filter(None, map(_struct_of, getattr(hint, "__args__", ()))), None)
+    return next(filter(None, map(_find_struct_type, getattr(hint, "__args__", ()))), None)
 
 
 def dump(config: Config) -> str:

@@ -5,14 +5,14 @@ both in a BaseExceptionGroup, which is not a subclass of Exception. The cancel s
 that group, and the error propagates without having reached a handler.
 """
 
-from cluster.errors import EndsProcess
-from cluster.installed import ProgramReplaced
+from cluster.errors import FatalProcessError
+from cluster.installed import VersionReplaced
 from cluster.log import get_logger
 
 _log = get_logger("server")
 
 
-def contain(
+def contain_error(
     error: BaseException, event: str = "connection_failed", expected: tuple[type[Exception], ...] = (), **fields: object
 ) -> None:
     """Handle an error that `except BaseException` caught while serving one connection or call.
@@ -21,12 +21,12 @@ def contain(
     than this connection: cancellations, interrupts, EndsProcess and ProgramReplaced.
     """
     group = error if isinstance(error, BaseExceptionGroup) else BaseExceptionGroup("", [error])
-    own, rest = group.split(_is_own)
+    own, rest = group.split(_is_connection_error)
     if own is not None and (unexpected := own.split(expected)[1]) is not None:
         _log.error(event, **fields, exc_info=unexpected if group is error else error)
     if rest is not None:
         raise rest if group is error else error
 
 
-def _is_own(error: BaseException) -> bool:
-    return isinstance(error, Exception) and not isinstance(error, (ExceptionGroup, EndsProcess, ProgramReplaced))
+def _is_connection_error(error: BaseException) -> bool:
+    return isinstance(error, Exception) and not isinstance(error, (ExceptionGroup, FatalProcessError, VersionReplaced))

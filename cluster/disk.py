@@ -21,7 +21,7 @@ from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import fcntl, libc
 
-FULL = (errno.ENOSPC, errno.EDQUOT)
+DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 """The errno values for a full disk and for an exceeded quota."""
 
 _NO_FALLOCATE = (errno.EOPNOTSUPP, errno.ENOSYS)
@@ -46,7 +46,7 @@ class Disk:
 
     # Operations on folders and file names
 
-    def names(self, directory: StrPath) -> list[str]:
+    def list_directory(self, directory: StrPath) -> list[str]:
         """Return the names of a folder's entries, in arbitrary order."""
         return os.listdir(directory)
 
@@ -97,11 +97,11 @@ class Disk:
         finally:
             self.close(fd)
 
-    def free(self, directory: Path) -> int:
+    def available_bytes(self, directory: Path) -> int:
         """Return the free space of the folder's file system, in bytes."""
         return free_bytes(directory)
 
-    def space(self, path: Path) -> tuple[int, int]:
+    def total_and_free_bytes(self, path: Path) -> tuple[int, int]:
         """Return the (total, free) bytes of the file system. Free is 0 if no inodes are left for new files."""
         found = os.statvfs(path)
         return found.f_blocks * found.f_frsize, 0 if _lacks_inodes(found) else found.f_bavail * found.f_frsize
@@ -159,12 +159,13 @@ class Disk:
         """Open a file for reading if the kernel has its whole path in memory, and raise BlockingIOError otherwise.
         Linux before 5.12 raises another OSError."""
         how = struct.pack("3Q", os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK, 0, _RESOLVE_CACHED)
-        return checked(libc.syscall(_OPENAT2, _AT_FDCWD, path, how, ctypes.c_size_t(len(how))))
+        return check_libc_result(libc.syscall(_OPENAT2, _AT_FDCWD, path, how, ctypes.c_size_t(len(how))))
 
     def read_nowait(self, fd: int, view: memoryview, offset: int) -> int:
         """Read only from the page cache. May return fewer bytes than the file has.
 
-        Raises BlockingIOError if the disk would have to be read. Always raises it if `READS_CACHE` is False.
+        Raises BlockingIOError if the disk would have to be read. Always raises it if `SUPPORTS_CACHE_ONLY_READS` is
+        False.
         """
         try:
             return os.preadv(fd, [view], offset, _RWF_NOWAIT)
@@ -184,7 +185,7 @@ class Disk:
             for start in range(offset, offset + length, MIB):
                 write_all(self, fd, bytes(min(MIB, offset + length - start)), start)
 
-    def punch(self, fd: int, offset: int, length: int) -> None:
+    def punch_hole(self, fd: int, offset: int, length: int) -> None:
         """Punch a hole: free a range of a file, which then reads as zeros. Does nothing if the file system lacks
         support."""
         allocate(fd, offset, length, _PUNCH_HOLE)
@@ -234,7 +235,7 @@ class Disk:
         return os.urandom(length)
 
 
-class ReadingDisk(Disk):
+class ReadOnlyDisk(Disk):
     """A `Disk` that opens all files read-only, for use on a read-only file system."""
 
     def open(self, path: Path) -> int:
@@ -319,7 +320,7 @@ def is_read_only(path: Path) -> bool:
     return is_refused or bool(os.statvfs(path).f_flag & os.ST_RDONLY)
 
 
-def inode_shortage(directory: Path) -> str:
+def describe_inode_shortage(directory: Path) -> str:
     """Return an error message if the folder's file system has too few free inodes, or the empty string otherwise."""
     if not _lacks_inodes(found := os.statvfs(directory)):
         return ""
@@ -366,7 +367,7 @@ def lock_file(path: Path, *, busy: Exception | None = None) -> int:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if is_named(path, fd):
+            if is_same_file(path, fd):
                 return fd
         except OSError as error:
             os.close(fd)
@@ -399,7 +400,7 @@ def lock_folder(folder: Path, *, busy: Exception | None = None) -> int:
     return fd
 
 
-def is_named(path: Path, fd: int) -> bool:
+def is_same_file(path: Path, fd: int) -> bool:
     """Return whether `path` still refers to the open file `fd`."""
     try:
         return os.path.samestat(path.stat(), os.fstat(fd))
@@ -407,7 +408,7 @@ def is_named(path: Path, fd: int) -> bool:
         return False
 
 
-def checked(result: int) -> int:
+def check_libc_result(result: int) -> int:
     """Return the result of a call to the C library, or raise OSError if the result is negative. The library must be
     loaded with `use_errno`."""
     if result < 0:
@@ -421,11 +422,11 @@ def _read_nowait_by_libc(fd: int, view: memoryview, offset: int) -> int:
         raise BlockingIOError(errno.EAGAIN, "the C library has no preadv2")
     memory = (ctypes.c_char * 0).from_buffer(view)
     vector = (ctypes.c_size_t * 2)(ctypes.addressof(memory), view.nbytes)
-    return checked(_preadv2(fd, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT))
+    return check_libc_result(_preadv2(fd, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT))
 
 
 _sync_file_range = getattr(libc, "sync_file_range", None)
 _preadv2 = getattr(libc, "preadv64v2", None)
 
-READS_CACHE = hasattr(os, "RWF_NOWAIT") or _preadv2 is not None
+SUPPORTS_CACHE_ONLY_READS = hasattr(os, "RWF_NOWAIT") or _preadv2 is not None
 """Whether this system supports non-blocking reads that are served only from the page cache (RWF_NOWAIT)."""

@@ -23,7 +23,7 @@ UNDECODABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 deep nesting causes RecursionError."""
 
 
-class EndsProcess(Exception):
+class FatalProcessError(Exception):
     """A fatal error after which the process must exit. Servers never treat it as the failure of a single connection."""
 
 
@@ -116,7 +116,7 @@ class suppress_unavailable(suppress_refused):  # noqa: N801
 
 
 @contextmanager
-def refused_as(code: str, new_code: str, message: str = "") -> Iterator[None]:
+def translate_refusal(code: str, new_code: str, message: str = "") -> Iterator[None]:
     """Translate a Refused error with `code` into one with `new_code`.
 
     The new error has no details. It keeps the original message unless `message` is given.

@@ -16,13 +16,13 @@ import trio
 HELD_PER_FREE = 8
 """The largest ratio of one caller's share to the free amount. A single caller can get eight ninths of a resource."""
 
-ADVANCING_S = 40.0
+QUEUE_WAIT_S_MAX = 40.0
 """The longest time that a task waits in a queue that is making progress. Clients time out after 60 s."""
 
-OWN_WORK = ""
+BACKGROUND_CALLER = ""
 """The caller id of background work that belongs to no request. This caller may use an entire resource."""
 
-current_caller = ContextVar("caller", default=OWN_WORK)
+current_caller = ContextVar("caller", default=BACKGROUND_CALLER)
 """The caller on whose behalf the current task runs. Tasks that a request starts inherit the value."""
 
 _RECHECK_S = 1.0
@@ -31,7 +31,7 @@ _RECHECK_S = 1.0
 
 def is_within_share(caller: str, held: int, free: int) -> bool:
     """Return whether a caller that holds the amount `held` of a resource may acquire more, given the `free` amount."""
-    return free > 0 and (held < HELD_PER_FREE * free or caller == OWN_WORK)
+    return free > 0 and (held < HELD_PER_FREE * free or caller == BACKGROUND_CALLER)
 
 
 class FairQueue[T]:
@@ -55,7 +55,7 @@ class FairQueue[T]:
         if items:
             self.callers[caller] = items
 
-    def first(self) -> tuple[str, T]:
+    def next_to_serve(self) -> tuple[str, T]:
         """Return the caller that holds the least, and that caller's oldest item. The queue must not be empty."""
         caller = next((one for one in self.callers if one not in self._held), None)
         if caller is None:
@@ -63,7 +63,7 @@ class FairQueue[T]:
         return caller, next(iter(self.callers[caller]))
 
 
-class FairSlots:
+class FairSemaphore:
     """A semaphore that limits each caller's share, and serves the waiting caller with the fewest slots first.
 
     `most` returns the total number of slots. `idle` returns the number of acquired slots that do not count against the
@@ -78,32 +78,32 @@ class FairSlots:
         self.waiting = FairQueue[trio.Event](self.held)
         self._served_at = -inf  # when the last waiting task got a slot
 
-    def take_nowait(self, caller: str, most: int | None = None) -> bool:
+    def acquire_nowait(self, caller: str, most: int | None = None) -> bool:
         """Acquire a slot without waiting, and return whether that succeeded. `most` overrides the total for this
         call."""
         most = self.most() if most is None else most
-        if caller in self.waiting.callers or (2 * self.taken >= most and not self._has_room(caller, most)):
+        if caller in self.waiting.callers or (2 * self.taken >= most and not self._may_acquire(caller, most)):
             return False
         self.held[caller] = self.held.get(caller, 0) + 1
         self.taken += 1
         return True
 
-    async def take(self, caller: str, deadline: float, *, follows_queue: bool = False) -> bool:
+    async def acquire(self, caller: str, deadline: float, *, follows_queue: bool = False) -> bool:
         """Wait for a slot, and return False if the deadline passes first. A cancelled call holds no slot.
 
-        With `follows_queue`, the timeout restarts whenever another task gets a slot, up to `ADVANCING_S` in total.
+        With `follows_queue`, the timeout restarts whenever another task gets a slot, up to `QUEUE_WAIT_S_MAX` in total.
         """
         granted, began = trio.Event(), trio.current_time()
         wait_s = deadline - began
         self.waiting.add(caller, granted)
         try:
-            self._grant()
+            self._grant_to_waiters()
             while not granted.is_set() and (now := trio.current_time()) < deadline:
                 with trio.move_on_at(min(deadline, now + _RECHECK_S)):
                     await granted.wait()
-                self._grant()
+                self._grant_to_waiters()
                 if follows_queue:
-                    deadline = max(deadline, min(self._served_at + wait_s, began + ADVANCING_S))
+                    deadline = max(deadline, min(self._served_at + wait_s, began + QUEUE_WAIT_S_MAX))
         except BaseException:
             if granted.is_set():
                 self.release(caller)
@@ -119,16 +119,16 @@ class FairSlots:
         if left := self.held.pop(caller) - 1:
             self.held[caller] = left
         if self.waiting.length:
-            self._grant()
+            self._grant_to_waiters()
 
-    def _has_room(self, caller: str, most: int) -> bool:
+    def _may_acquire(self, caller: str, most: int) -> bool:
         busy = max(0, self.taken - self._idle())
         return is_within_share(caller, min(busy, self.held.get(caller, 0)), most - busy)
 
-    def _grant(self) -> None:
+    def _grant_to_waiters(self) -> None:
         while self.waiting.length:
-            caller, granted = self.waiting.first()
-            if not self._has_room(caller, self.most()):
+            caller, granted = self.waiting.next_to_serve()
+            if not self._may_acquire(caller, self.most()):
                 return
             self.waiting.remove(caller, granted)
             self.held[caller] = self.held.get(caller, 0) + 1

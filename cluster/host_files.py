@@ -28,7 +28,7 @@ LAYOUT_FILE = "layout.json"
 """The file that records the size of a server and any resize in progress (`cluster.local.server_layout`)."""
 
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
-AUTHORITY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
+CA_KEY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
 
 
 class HostFile(NamedTuple):
@@ -53,7 +53,7 @@ HOST_FILES = (
     HostFile("credentials.json.accepted", is_set_aside=True, shared_as=ROOT_KEY),
     HostFile("credentials.json", is_needed=True, in_setup=True, is_set_aside=True, shared_as=ROOT_KEY),
     HostFile(RETIRED_FILE, in_setup=True),
-    HostFile("tls/ca.key", shared_as=AUTHORITY),
+    HostFile("tls/ca.key", shared_as=CA_KEY),
     HostFile("tls/public-ca.key", in_setup=True, shared_as=CERTIFICATE),
     HostFile("tls/public-ca.pem", in_setup=True, shared_as=CERTIFICATE),
     HostFile("tls/public.key", in_setup=True, shared_as=CERTIFICATE),
@@ -74,7 +74,7 @@ HOST_FILES = (
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),  # moved last: it marks the folder as a cluster
 )
 
-OWN_FILES = tuple(one.name for one in HOST_FILES if "/" not in one.name)
+TOP_LEVEL_FILES = tuple(one.name for one in HOST_FILES if "/" not in one.name)
 """The names of the host files that are not in the `tls` folder."""
 
 

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cluster import import_lazily
-from cluster.config import Config, NodeConfig, TcpAddress, address, role_of
+from cluster.config import Config, NodeConfig, TcpAddress, parse_address, role_of
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
@@ -42,10 +42,10 @@ else:  # imported lazily, because nodes on Unix sockets have no certificates
     serialization = import_lazily("cryptography.hazmat.primitives.serialization")
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
-_VALID = timedelta(days=20 * 365)
+_CERTIFICATE_LIFETIME = timedelta(days=20 * 365)
 """The lifetime of certificates. It is long because nodes run for years, and renewals are easily forgotten."""
 
-AUTHORITY_NAME = "Trilith cluster"
+CA_NAME_PREFIX = "Trilith cluster"
 """The prefix of the common name of a cluster's CA. The cluster id follows it."""
 
 OPERATOR_NAME = "operator"
@@ -83,9 +83,9 @@ class NodeIdentity:
     files: KeyFiles | None = None
     run: Path | None = None
 
-    def renewed(self) -> NodeIdentity:
+    def with_current_keys(self) -> NodeIdentity:
         """Return the identity to use for a new connection, with new TLS contexts if the key files have changed."""
-        return self if self.files is None else self.files.renew(self)
+        return self if self.files is None else self.files.reload_if_changed(self)
 
 
 class KeyFiles:
@@ -98,12 +98,12 @@ class KeyFiles:
     def __init__(self, folder: Path, name: str, *, seen: bool = True) -> None:
         self.folder = folder
         self._name = name
-        self._seen = self._versions() if seen else [None, None, None]
+        self._seen = self._file_versions() if seen else [None, None, None]
         self._renewed: NodeIdentity | None = None
 
-    def renew(self, identity: NodeIdentity) -> NodeIdentity:
+    def reload_if_changed(self, identity: NodeIdentity) -> NodeIdentity:
         """Return `identity` with TLS contexts that are built from the current key files."""
-        seen = self._versions()
+        seen = self._file_versions()
         if seen != self._seen:
             # Imported lazily: the logging module takes half of a command's startup time, and commands write no log.
             from cluster.log import get_logger
@@ -111,7 +111,7 @@ class KeyFiles:
             log = get_logger("identity")
             self._seen = seen
             try:
-                found = tls_identity(self.folder, identity.cluster_id, self._name)
+                found = load_tls_identity(self.folder, identity.cluster_id, self._name)
             except Refused as error:
                 log.warning("certificate_not_renewed", reason=error.message)
             else:
@@ -123,7 +123,7 @@ class KeyFiles:
             identity, server_context=self._renewed.server_context, client_context=self._renewed.client_context
         )
 
-    def _versions(self) -> list[tuple[int, int] | None]:
+    def _file_versions(self) -> list[tuple[int, int] | None]:
         return [file_version(self.folder / file) for file in ("ca.pem", f"{self._name}.pem", f"{self._name}.key")]
 
 
@@ -155,17 +155,17 @@ class Credentials(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_
 def load_identity(config: Config, name: str) -> NodeIdentity:
     """Load the identity of a configured node.
 
-    The TLS files are read if any node uses TCP. Otherwise `renewed` reads them once they exist, because a
+    The TLS files are read if any node uses TCP. Otherwise `with_current_keys` reads them once they exist, because a
     single-machine cluster can get certificates while it runs.
 
     Raises Refused (BadKeys) if a file is missing or invalid.
     """
-    if not speaks_tcp(config):
+    if not uses_tcp(config):
         found = NodeIdentity(
             config.cluster_id, name, files=KeyFiles(config.path(config.identity.tls), name, seen=False)
         )
     else:
-        found = tls_identity(config.path(config.identity.tls), config.cluster_id, name)
+        found = load_tls_identity(config.path(config.identity.tls), config.cluster_id, name)
     role = next((role_of(node) for node in config.nodes if node.name == name), "")
     return replace(found, role=role, run=config.path(config.run))
 
@@ -173,15 +173,15 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
 def operator_identity(config: Config) -> NodeIdentity:
     """Return the identity for a command that an operator runs on a host of the cluster.
 
-    With TCP, the command borrows the identity of the node that `operator_name` selects. Raises Refused (BadKeys) if
-    this host has no usable node keys.
+    With TCP, the command borrows the identity of the node that `choose_operator_node` selects. Raises Refused (BadKeys)
+    if this host has no usable node keys.
     """
-    if not speaks_tcp(config):
+    if not uses_tcp(config):
         return NodeIdentity(config.cluster_id, OPERATOR_NAME)
-    return tls_identity(config.path(config.identity.tls), config.cluster_id, operator_name(config))
+    return load_tls_identity(config.path(config.identity.tls), config.cluster_id, choose_operator_node(config))
 
 
-def operator_name(config: Config) -> str:
+def choose_operator_node(config: Config) -> str:
     """Return the name of a node whose keys are on this host, for an operator's command to use.
 
     Members and stewards are preferred, because some RPC methods accept only them. Chunk daemons come last, because most
@@ -198,21 +198,21 @@ def operator_name(config: Config) -> str:
     raise Refused("BadKeys", f"{folder} contains no node keys; run this command on a host of the cluster")
 
 
-def speaks_tcp(config: Config) -> bool:
+def uses_tcp(config: Config) -> bool:
     """Return whether any node uses TCP, in which case all nodes have TLS keys."""
     texts = [text for member in config.member for text in (member.listen, member.dial or member.listen)]
     texts += [text for node in config.chunkd for text in (node.listen, node.dial or node.listen)]
-    return any(isinstance(address(text, config.base), TcpAddress) for text in texts)
+    return any(isinstance(parse_address(text, config.base), TcpAddress) for text in texts)
 
 
-def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
+def load_tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
     """Load a node's identity from `NAME.pem`, `NAME.key` and `ca.pem` in a folder.
 
     Raises Refused (BadKeys) if a file is unusable, or if other users can read the key.
     """
     key = folder / f"{name}.key"
     try:
-        if _is_exposed(key, 0o077):
+        if _has_loose_permissions(key, 0o077):
             raise Refused("BadKeys", f"{key} can be read by others; its mode must be 0600")
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # this mode verifies the server's name
@@ -258,10 +258,10 @@ def make_ca(folder: Path, cluster_id: str) -> None:
     if (folder / "ca.key").exists():
         return
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, f"{AUTHORITY_NAME} {cluster_id}"[:64])])
+    name = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, f"{CA_NAME_PREFIX} {cluster_id}"[:64])])
     certificate = sign_certificate(name, name, key.public_key(), key, is_ca=True)
     write_file(folder / "ca.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
-    write_file(folder / "ca.key", _pem(key), 0o600)
+    write_file(folder / "ca.key", _private_key_pem(key), 0o600)
 
 
 def make_node_certificate(
@@ -277,14 +277,14 @@ def make_node_certificate(
     if not renew and (folder / f"{name}.pem").exists() and (folder / f"{name}.key").exists():
         return
     key = ec.generate_private_key(ec.SECP256R1())
-    certificate = certify(folder, name, role, key.public_key())
+    certificate = issue_node_certificate(folder, name, role, key.public_key())
     if announce is not None:
         announce(certificate)
-    write_file(folder / f"{name}.key", _pem(key), 0o600)
+    write_file(folder / f"{name}.key", _private_key_pem(key), 0o600)
     write_file(folder / f"{name}.pem", certificate, 0o644)
 
 
-def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) -> bytes:
+def issue_node_certificate(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) -> bytes:
     """Return a PEM certificate for a node's public key, signed by the folder's CA.
 
     Raises Refused (BadName) for an invalid name, and Refused (NoAuthority) if the folder has no usable CA.
@@ -313,7 +313,7 @@ def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) 
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def has_authority(folder: Path) -> bool:
+def has_ca_key(folder: Path) -> bool:
     """Return whether a folder contains the private key that matches its `ca.pem`."""
     try:
         key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
@@ -322,16 +322,16 @@ def has_authority(folder: Path) -> bool:
         return False
 
 
-def make_key() -> tuple[bytes, bytes]:
+def make_key_pair() -> tuple[bytes, bytes]:
     """Generate a key pair for a certificate, and return the private and the public key in PEM format."""
     key = ec.generate_private_key(ec.SECP256R1())
-    return _pem(key), key.public_key().public_bytes(
+    return _private_key_pem(key), key.public_key().public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
 
 
 def read_public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
-    """Parse a PEM public key that `make_key` generated. Raises Refused (BadKeys) unless it is a P-256 key."""
+    """Parse a PEM public key that `make_key_pair` generated. Raises Refused (BadKeys) unless it is a P-256 key."""
     try:
         key = serialization.load_pem_public_key(pem)
     except (ValueError, exceptions.UnsupportedAlgorithm) as error:
@@ -341,13 +341,13 @@ def read_public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
     return key
 
 
-def self_signed(name: str, *extensions: x509.ExtensionType) -> tuple[bytes, bytes]:
+def make_self_signed_certificate(name: str, *extensions: x509.ExtensionType) -> tuple[bytes, bytes]:
     """Return a new self-signed certificate and its private key, both PEM. Clients must know the certificate in
     advance."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
     certificate = sign_certificate(subject, subject, key.public_key(), key, *extensions)
-    return certificate.public_bytes(serialization.Encoding.PEM), _pem(key)
+    return certificate.public_bytes(serialization.Encoding.PEM), _private_key_pem(key)
 
 
 def invalid_key(key: Credentials) -> str | None:
@@ -384,7 +384,7 @@ def write_credentials(path: Path, credentials: Credentials) -> None:
     write_file(path, msgspec.json.format(msgspec.json.encode(credentials), indent=2) + b"\n", 0o600)
 
 
-def _is_exposed(file: Path, bits: int) -> bool:
+def _has_loose_permissions(file: Path, bits: int) -> bool:
     """Return whether a file has any of the permission `bits`, although its owner could remove them.
 
     A read-only file system, or a network share with fixed modes, therefore does not count. Raises OSError.
@@ -405,7 +405,7 @@ def read_credentials(path: Path) -> Credentials:
     file's content.
     """
     try:
-        if _is_exposed(path, 0o077):
+        if _has_loose_permissions(path, 0o077):
             raise Refused("NoKeys", f"{path} can be read by others; its mode must be 0600")
         found = decode_json(path.read_bytes(), Credentials)
     except OSError as error:
@@ -426,7 +426,7 @@ def read_token(path: Path) -> str:
     world-readable. The message never quotes the file's content.
     """
     try:
-        if _is_exposed(path, 0o007):  # group access is allowed, for metrics scrapers
+        if _has_loose_permissions(path, 0o007):  # group access is allowed, for metrics scrapers
             raise Refused("BadToken", f"{path} can be read by all users; its mode must be 0600 or 0640")
         token = decode_text(path.read_bytes()).strip()
     except FileNotFoundError:
@@ -498,7 +498,7 @@ def read_cluster_keys(path: Path) -> ClusterKeys:
     the file's content.
     """
     try:
-        if _is_exposed(path, 0o077):
+        if _has_loose_permissions(path, 0o077):
             raise Refused("NoClusterKey", f"{path} can be read by others; its mode must be 0600")
         return ClusterKeys.decode(decode_text(path.read_bytes()))
     except FileNotFoundError as error:
@@ -524,7 +524,7 @@ def sign_certificate(
     issuer_key: ec.EllipticCurvePrivateKey,
     *extensions: x509.ExtensionType,
     is_ca: bool = False,
-    valid: timedelta = _VALID,
+    valid: timedelta = _CERTIFICATE_LIFETIME,
 ) -> x509.Certificate:
     """Return a signed certificate for `key` with the given extensions. It passes the strict checks of RFC 5280."""
     now = datetime.now(UTC)
@@ -558,7 +558,7 @@ def sign_certificate(
     return builder.sign(issuer_key, hashes.SHA256())
 
 
-def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def _private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

@@ -1,12 +1,14 @@
 """Aligns the wake-ups of periodic tasks, and makes them rare in an idle process. A wake-up costs more than most steps.
 
-A process is **idle** once nothing has called `note_activity` for `QUIET_S`. Activity means a change of the metadata, of
-the cluster's files or of the clock, or an unhealthy node. No guarantee depends on whether a process is idle.
+A process is **idle** once nothing has called `record_activity` for `IDLE_AFTER_S`. Activity means a change of the
+metadata, of the cluster's files or of the clock, or an unhealthy node. No guarantee depends on whether a process is
+idle.
 
-A process is **asleep** once nothing has called `note_use` for `AWAKE_S`, except in the first minutes after midnight
-UTC, when lifecycle rules are due anyway. Use means a change of the metadata or of the cluster's files. A sleeping
-process postpones routine work and opens no file on a data drive, not even a cached one. A member keeps in memory the
-few database pages that polls read. A hard drive can therefore spin down, even if the kernel reclaims its caches.
+A process is **asleep** once nothing has called `record_drive_use` for `SLEEP_AFTER_S`, except in the first minutes
+after midnight UTC, when lifecycle rules are due anyway. Use means a change of the metadata or of the cluster's files. A
+sleeping process postpones routine work and opens no file on a data drive, not even a cached one. A member keeps in
+memory the few database pages that polls read. A hard drive can therefore spin down, even if the kernel reclaims its
+caches.
 
 Short sleeps drift towards the full and half seconds of the wall clock. The polls of all hosts therefore coincide, and
 share their wake-ups, their packets and the Raft rounds that confirm their reads.
@@ -23,27 +25,27 @@ import trio
 from trio.lowlevel import ParkingLot
 
 from cluster.config import FILE_NAME, Config
-from cluster.process import keep_mapped_pages, release_memory
+from cluster.process import release_memory, set_database_pages_locked
 
 TICK_S = 2
 """How often an idle process wakes up. It must be below the 3 s after which a silent chunk daemon is suspect."""
 
-QUIET_S = 3.5
+IDLE_AFTER_S = 3.5
 """The time without activity after which a process is idle.
 
 It is longer than a tick, so that other processes notice the activity of a member.
 """
 
-DOZE_S = 30
+IDLE_CHECK_INTERVAL_S = 30
 """How often an idle process checks for scheduled work that has become due."""
 
-AWAKE_S = 65.0
+SLEEP_AFTER_S = 65.0
 """The time without drive use after which a process sleeps.
 
 It is over a minute, so that every task with a one-minute period runs once while the drives still spin.
 """
 
-NIGHT_S = 600.0
+AWAKE_AFTER_MIDNIGHT_S = 600.0
 """How long processes stay awake after midnight UTC. It covers several runs of the rarest task, the orphan sweep."""
 
 DRIFT_SHARE_MAX = 0.2
@@ -51,7 +53,7 @@ DRIFT_SHARE_MAX = 0.2
 
 
 @dataclass(slots=True)
-class _Process:
+class _IdleState:
     active_at: float = math.inf
     may_idle: bool = False
     is_idle: bool = False
@@ -61,7 +63,7 @@ class _Process:
     dozing: ParkingLot = field(default_factory=ParkingLot)
 
 
-_process = _Process()
+_process = _IdleState()
 
 
 def is_idle() -> bool:
@@ -75,7 +77,7 @@ def is_asleep() -> bool:
 
 def may_sleep(used_at: float) -> bool:
     """Return whether a drive that was last used at `used_at` (event loop time) should be allowed to spin down."""
-    return trio.current_time() >= used_at + AWAKE_S and time.time() % 86_400 >= NIGHT_S
+    return trio.current_time() >= used_at + SLEEP_AFTER_S and time.time() % 86_400 >= AWAKE_AFTER_MIDNIGHT_S
 
 
 async def wait_awake() -> None:
@@ -89,7 +91,7 @@ def idle_since() -> float:
     return _process.active_at if _process.is_idle else math.inf
 
 
-def note_activity() -> None:
+def record_activity() -> None:
     """Record activity, which returns all periodic tasks to their normal intervals. Call it on the event loop."""
     _process.active_at = math.inf  # `allow_idling` replaces this with the current time
     if _process.is_idle:
@@ -98,7 +100,7 @@ def note_activity() -> None:
         _process.dozing.unpark_all()
 
 
-def note_use() -> None:
+def record_drive_use() -> None:
     """Record that the drives are in use, which wakes a sleeping process. Call it on the event loop.
 
     Other activity, such as a stall of an overloaded machine, must not spin up the drives.
@@ -111,7 +113,7 @@ def tick_number() -> int:
     return int(time.time() / TICK_S + 0.1)
 
 
-async def tick(seconds: float, *, ticks: int = 1) -> None:
+async def sleep_until_poll(seconds: float, *, ticks: int = 1) -> None:
     """Sleep between the polls of a task that must keep running while the process is idle.
 
     In an idle process, a short sleep lasts until the next tick whose number is a multiple of `ticks`.
@@ -121,23 +123,24 @@ async def tick(seconds: float, *, ticks: int = 1) -> None:
             if _process.is_idle:
                 await _process.ticking.park()
     else:
-        await trio.sleep(_aligned(seconds))
+        await trio.sleep(_align_duration(seconds))
 
 
-async def doze(seconds: float) -> None:
+async def sleep_while_idle(seconds: float) -> None:
     """Sleep between the runs of a task that has work only after activity.
 
-    In an idle process, the sleep lasts until the next activity, but at most `DOZE_S` (or `seconds`, if that is longer).
+    In an idle process, the sleep lasts until the next activity, but at most `IDLE_CHECK_INTERVAL_S` (or `seconds`, if
+    that is longer).
     """
-    due = trio.current_time() + _aligned(seconds)
-    if _process.is_idle and seconds < DOZE_S:
+    due = trio.current_time() + _align_duration(seconds)
+    if _process.is_idle and seconds < IDLE_CHECK_INTERVAL_S:
         await _process.dozing.park()
     await trio.sleep_until(due)
 
 
-def _aligned(seconds: float) -> float:
+def _align_duration(seconds: float) -> float:
     """Return a sleep duration, adjusted so that the sleep ends closer to other sleeps of the same length."""
-    if not (_process.may_idle and 0.25 < seconds < DOZE_S):
+    if not (_process.may_idle and 0.25 < seconds < IDLE_CHECK_INTERVAL_S):
         return seconds
     grid_s = 0.5 if round(2 * seconds) % 2 else 1.0 if seconds % TICK_S else TICK_S
     late_s, drift_s_max = math.remainder(time.time() + seconds, grid_s), DRIFT_SHARE_MAX * seconds
@@ -157,26 +160,26 @@ async def allow_idling(config: Config) -> None:
             boot_minute = (time.time() - time.monotonic()) // 60  # changes if the clock is set or after a suspend
             if (stamps := [boot_minute, *map(_modified_ns, paths)]) != seen:
                 seen = stamps
-                note_use()
-                note_activity()
-            if (now := trio.current_time()) > due + QUIET_S - TICK_S:  # a stalled process may have missed activity
-                note_activity()
+                record_drive_use()
+                record_activity()
+            if (now := trio.current_time()) > due + IDLE_AFTER_S - TICK_S:  # a stalled process may have missed activity
+                record_activity()
             _process.active_at = min(_process.active_at, now)
-            was_idle, _process.is_idle = _process.is_idle, now >= _process.active_at + QUIET_S
+            was_idle, _process.is_idle = _process.is_idle, now >= _process.active_at + IDLE_AFTER_S
             _process.used_at = min(_process.used_at, now)
             _process.is_asleep = may_sleep(_process.used_at)
             if keeps_pages != _process.is_asleep:
-                keep_mapped_pages(keeps_pages := _process.is_asleep)
+                set_database_pages_locked(keeps_pages := _process.is_asleep)
             if _process.is_idle and not was_idle:
                 release_memory()
             _process.ticking.unpark_all()
             if now >= doze_at:
-                doze_at = now + DOZE_S - (time.time() + 0.5) % DOZE_S
+                doze_at = now + IDLE_CHECK_INTERVAL_S - (time.time() + 0.5) % IDLE_CHECK_INTERVAL_S
                 _process.dozing.unpark_all()
     finally:
         _process.may_idle = False
-        note_use()
-        note_activity()
+        record_drive_use()
+        record_activity()
 
 
 def _modified_ns(path: str) -> int:

@@ -12,34 +12,34 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import NoReturn
 
-REPLACED = "another version was installed, so this process restarts"
+VERSION_REPLACED_MESSAGE = "another version was installed, so this process restarts"
 
-_OWN = "cluster"  # represents all five Trilith packages, which are installed together
+_OWN_PACKAGE = "cluster"  # represents all five Trilith packages, which are installed together
 _INSTALL_S = 120  # how long a restart waits for an installation to finish
 
 
-class ProgramReplaced(Exception):
+class VersionReplaced(Exception):
     """An import was refused because another version was installed after this process started.
 
     This is not an ImportError, which callers would mistake for a missing optional library.
     """
 
 
-class _Guard:
+class _ImportGuard:
     """An import hook in `sys.meta_path` that calls `restart` if a package was reinstalled. It loads no modules."""
 
     def __init__(self, restart: Callable[[], NoReturn]) -> None:
         self.restart = restart
         self._times: dict[str, int] = {}
-        self.note_packages()
+        self.record_packages()
 
-    def note_packages(self) -> None:
+    def record_packages(self) -> None:
         packages = {name for name in [*sys.modules] if "." not in name} - sys.stdlib_module_names
         self._times = {name: found for name in packages if (found := _installed_at(name)) is not None} | self._times
 
     def find_spec(self, name: str, _path: object, _target: object = None) -> None:
         if (package := name.partition(".")[0]) not in sys.stdlib_module_names:
-            for one in (_OWN, package):
+            for one in (_OWN_PACKAGE, package):
                 if (found := _installed_at(one)) is not None and self._times.setdefault(one, found) != found:
                     self.restart()
 
@@ -47,19 +47,19 @@ class _Guard:
         return any(_installed_at(name) not in (None, found) for name, found in [*self._times.items()])
 
 
-def is_replaced() -> bool:
+def is_version_replaced() -> bool:
     """Return whether another version was installed since this process started. Always False without `guard_imports`."""
-    return any(one.is_replaced() for one in _guards())
+    return any(one.is_replaced() for one in _installed_guards())
 
 
-def note_packages() -> None:
+def record_packages() -> None:
     """Record the installation times of all imported packages in the import guard. Call it before forking."""
-    for one in _guards():
-        one.note_packages()
+    for one in _installed_guards():
+        one.record_packages()
 
 
-def _guards() -> list[_Guard]:
-    return [one for one in sys.meta_path if isinstance(one, _Guard)]
+def _installed_guards() -> list[_ImportGuard]:
+    return [one for one in sys.meta_path if isinstance(one, _ImportGuard)]
 
 
 def _installed_at(package: str) -> int | None:
@@ -77,38 +77,38 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
     Passing None removes the hook.
     """
     if restart is None:
-        sys.meta_path[:] = [one for one in sys.meta_path if not isinstance(one, _Guard)]
-    elif inherited := _guards():  # after a fork, scanning all modules would copy shared memory pages
+        sys.meta_path[:] = [one for one in sys.meta_path if not isinstance(one, _ImportGuard)]
+    elif inherited := _installed_guards():  # after a fork, scanning all modules would copy shared memory pages
         inherited[0].restart = restart
     else:
-        sys.meta_path.insert(0, _Guard(restart))
+        sys.meta_path.insert(0, _ImportGuard(restart))
 
 
 @contextmanager
 def restarting_if_replaced() -> Iterator[None]:
     """Restart this process, after stopping its children, if an import would mix two installed versions.
 
-    Such an import raises ProgramReplaced, so that the children shut down cleanly. `execute_again` then restarts the
+    Such an import raises ProgramReplaced, so that the children shut down cleanly. `reexec_process` then restarts the
     process. The pid file stays valid, so `trilith down` can find the process throughout.
     """
 
     def refuse() -> NoReturn:
-        raise ProgramReplaced(REPLACED)
+        raise VersionReplaced(VERSION_REPLACED_MESSAGE)
 
     variables = {**os.environ}
     guard_imports(refuse)
     try:
         yield
-    except* ProgramReplaced:
+    except* VersionReplaced:
         with suppress(OSError):
-            print(REPLACED, file=sys.stderr, flush=True)  # noqa: T201 - logging has already shut down
+            print(VERSION_REPLACED_MESSAGE, file=sys.stderr, flush=True)  # noqa: T201 - logging has already shut down
         os.environ.update(variables)
-        execute_again()
+        reexec_process()
     finally:
         guard_imports(None)
 
 
-def execute_again() -> NoReturn:
+def reexec_process() -> NoReturn:
     """Execute this process's command line again under the same pid, as soon as the new installation works."""
     import subprocess  # imported lazily to save memory in every node
 

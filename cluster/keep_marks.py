@@ -11,11 +11,11 @@ from cluster.disk import sync_directory
 from cluster.mirror_folders import MIRRORS
 
 
-def is_kept(disk: Path, cluster_id: str) -> bool:
+def has_keep_mark(disk: Path, cluster_id: str) -> bool:
     return any((disk / MIRRORS).glob(f"{cluster_id}.*.keep"))
 
 
-def set_mark(disk: Path, cluster_id: str, slot: int) -> None:
+def set_keep_mark(disk: Path, cluster_id: str, slot: int) -> None:
     """Create the marker file that stops a disk's chunk daemon from erasing data. Raises OSError if that fails."""
     (disk / MIRRORS).mkdir(mode=0o700, exist_ok=True)
     (disk / MIRRORS / f"{cluster_id}.{slot}.keep").touch(0o600)
@@ -23,12 +23,12 @@ def set_mark(disk: Path, cluster_id: str, slot: int) -> None:
     sync_directory(disk)
 
 
-def clear_marks(disk: Path, cluster_id: str, but: Iterable[int] = ()) -> None:
-    """Remove the keep markers of all clusters from a disk, except those of this cluster's slots in `but`.
+def clear_keep_marks(disk: Path, cluster_id: str, except_slots: Iterable[int] = ()) -> None:
+    """Remove the keep markers of all clusters from a disk, except those of this cluster's slots in `except_slots`.
 
     Raises OSError if a marker cannot be removed.
     """
-    kept = {f"{cluster_id}.{slot}.keep" for slot in but}
+    kept = {f"{cluster_id}.{slot}.keep" for slot in except_slots}
     for mark in (disk / MIRRORS).glob("*.keep"):
         if mark.name not in kept:
             mark.unlink(missing_ok=True)

@@ -40,7 +40,7 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
         found = re.search(_COMPARISON, self.user_filter)
         return found[1] if found else ""
 
-    def login_in(self, value: str) -> str:
+    def extract_login(self, value: str) -> str:
         """Return the login name in a value of `name_attribute`.
 
         Removes the text that the filter adds around the name, such as the domain in `(mail=%s@example.com)`.
@@ -51,8 +51,8 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
 
     def policies_of(self, dns: Iterable[str]) -> tuple[str, ...]:
         """Return the names of the policies that are assigned to the groups and users with these DNs."""
-        own = set(map(comparable, dns))
-        return tuple(sorted({name for dn, names in self.policies.items() if comparable(dn) in own for name in names}))
+        own = set(map(normalize_dn, dns))
+        return tuple(sorted({name for dn, names in self.policies.items() if normalize_dn(dn) in own for name in names}))
 
     def invalid(self) -> str | None:
         """Return the reason why the section is invalid, or None. Without `urls`, sign-in is off and nothing is
@@ -77,7 +77,7 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
         return next((reason for reason, holds in rules.items() if self.urls and not holds), None)
 
 
-def comparable(dn: str) -> tuple[str, ...]:
+def normalize_dn(dn: str) -> tuple[str, ...]:
     """Split a DN into parts, normalized for comparison: ignoring letter case, spaces and escapes (RFC 4514)."""
     encoded = re.sub(
         r"\\([0-9A-Fa-f]{2})|\\([ -~])", lambda found: "%" + (found[1] or f"{ord(found[2]):x}"), dn.replace("%", "%25")

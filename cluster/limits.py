@@ -145,7 +145,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     part_bytes_min: int = 5 * MIB  # smallest size of any part but the last (S3: multipart upload limits)
     upload_stragglers_max: int = 4  # per upload: stored chunks whose last replica is still pending
 
-    def is_low(self, total_bytes: int, free_bytes: int) -> bool:
+    def is_low_on_space(self, total_bytes: int, free_bytes: int) -> bool:
         """Return whether a disk is so low on free space that commands that need space must be refused."""
         return free_bytes < self.free_bytes_min or free_bytes * 100 < total_bytes * self.free_percent_min
 
@@ -163,7 +163,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         full chunk, or that at which members on the same disk refuse commands that need space.
         """
         free_bytes = free_bytes * 4 // 5
-        return free_bytes < self.disk_reserve_bytes + CHUNK_BYTES or self.is_low(total_bytes, free_bytes)
+        return free_bytes < self.disk_reserve_bytes + CHUNK_BYTES or self.is_low_on_space(total_bytes, free_bytes)
 
 
 class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -201,7 +201,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     space_age_s: float = 1.0  # how long an API process may cache the revision and the disk list
 
 
-RENAMED = {
+RENAMED_SETTINGS = {
     "limits": {
         "copy_bytes_per_s": "snapshot_bytes_per_s",
         "room_bytes": "preallocate_bytes",

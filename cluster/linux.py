@@ -44,7 +44,7 @@ def require_linux() -> None:
         )
 
 
-def report_refused_calls_as_missing() -> None:
+def report_blocked_syscalls_as_enosys() -> None:
     """Make glibc fall back to older system calls if a seccomp profile blocks the newer ones.
 
     Call this before starting any thread. Docker before 20.10.10 returns EPERM for unknown calls, but glibc falls back
@@ -55,10 +55,10 @@ def report_refused_calls_as_missing() -> None:
         # With these arguments, a call that reaches the kernel does nothing.
         refused = [one for one in newer if libc.syscall(one, -1, 0, 0, 0, 0) < 0 and ctypes.get_errno() == errno.EPERM]
         if refused:
-            fail_calls(refused, errno.ENOSYS)
+            make_syscalls_fail(refused, errno.ENOSYS)
 
 
-def fail_calls(numbers: list[int], code: int) -> None:
+def make_syscalls_fail(numbers: list[int], code: int) -> None:
     """Install a seccomp(2) filter that makes these system calls fail with the errno `code`.
 
     The filter applies to this thread and to all threads and processes that it starts. Does nothing without seccomp.
@@ -67,6 +67,6 @@ def fail_calls(numbers: list[int], code: int) -> None:
     for number in numbers:
         steps += (_JUMP_IF_EQUAL, 0, 1, number), (_RETURN, 0, 0, _FAIL | code)
     steps.append((_RETURN, 0, 0, _ALLOW))
-    program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
+    bpf_program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
     libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-    libc.prctl(_PR_SET_SECCOMP, _MODE_FILTER, struct.pack("HP", len(steps), ctypes.addressof(program)), 0, 0)
+    libc.prctl(_PR_SET_SECCOMP, _MODE_FILTER, struct.pack("HP", len(steps), ctypes.addressof(bpf_program)), 0, 0)

@@ -14,11 +14,11 @@ import sys
 from collections.abc import MutableMapping
 from typing import Any, TextIO, cast
 
-from cluster import import_lazily, import_with
+from cluster import import_lazily, import_with_substitutes
 
 logging.logAsyncioTasks = False  # type: ignore[attr-defined] # otherwise structlog's first record imports asyncio
 # structlog imports two large modules that Trilith does not need: rich for colours, and asyncio.
-import_with({"rich": None, "asyncio": import_lazily("asyncio")}, "structlog")
+import_with_substitutes({"rich": None, "asyncio": import_lazily("asyncio")}, "structlog")
 
 import structlog  # noqa: E402
 from structlog.typing import FilteringBoundLogger  # noqa: E402
@@ -36,18 +36,18 @@ def configure(role: str, node: str) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True, key="time"),
             structlog.processors.format_exc_info,
-            _fence,
-            structlog.processors.JSONRenderer(serializer=_dump),
+            _redact_and_truncate,
+            structlog.processors.JSONRenderer(serializer=_encode_json),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(20),
-        logger_factory=_to_stderr,
+        logger_factory=_make_stderr_logger,
         cache_logger_on_first_use=False,
     )
     structlog.contextvars.clear_contextvars()
     structlog.contextvars.bind_contextvars(role=role, node=node)
 
 
-def redirect(file: TextIO) -> None:
+def redirect_to_file(file: TextIO) -> None:
     """Send the log to a file."""
     structlog.configure(logger_factory=lambda *_: LineLogger(file))
 
@@ -57,7 +57,7 @@ def get_logger(part: str) -> FilteringBoundLogger:
     return cast(FilteringBoundLogger, structlog.get_logger(part=part))
 
 
-def _fence(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+def _redact_and_truncate(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
     for name, value in event.items():
         lower = name.lower()
         if any(word in lower for word in _SECRET_NAMES):
@@ -67,7 +67,7 @@ def _fence(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> Mutab
     return event
 
 
-def _dump(event: Any, **_ignored: Any) -> str:
+def _encode_json(event: Any, **_ignored: Any) -> str:
     try:
         return json.dumps(event, default=str, skipkeys=True, allow_nan=False)
     except ValueError:  # the event contains NaN or a circular reference
@@ -88,7 +88,7 @@ class LineLogger:
         self._in_memory = isinstance(getattr(file, "buffer", None), io.BytesIO)
         self._is_pipe = not self._in_memory and _is_pipe(file)
         self._never_blocks = file is not None and self._is_pipe and not os.get_blocking(file.fileno())
-        self._cut = b""  # a pending newline that terminates a partly written line
+        self._pending_newline = b""  # a pending newline that terminates a partly written line
 
     def msg(self, line: str | bytes) -> None:
         """Write a line."""
@@ -106,18 +106,18 @@ class LineLogger:
             return
 
     def _write_to_pipe(self, descriptor: int, line: bytes) -> None:
-        text = self._cut + line
+        text = self._pending_newline + line
         if self._never_blocks:  # the supervisor's log pipe is non-blocking
-            self._cut = b"\n" * (os.write(descriptor, text) < len(text))
+            self._pending_newline = b"\n" * (os.write(descriptor, text) < len(text))
             return
         poll = select.poll()
         poll.register(descriptor, select.POLLOUT)
         for start in range(0, len(text), select.PIPE_BUF):
             if not poll.poll(0):
-                self._cut = b"\n" if start else self._cut
+                self._pending_newline = b"\n" if start else self._pending_newline
                 return
             os.write(descriptor, text[start : start + select.PIPE_BUF])
-        self._cut = b""
+        self._pending_newline = b""
 
     debug = info = warning = error = critical = exception = msg
 
@@ -130,13 +130,14 @@ def _is_pipe(file: TextIO | None) -> bool:
         return False
 
 
-def _to_stderr(*_ignored: Any) -> LineLogger:
+def _make_stderr_logger(*_ignored: Any) -> LineLogger:
     return LineLogger(sys.stderr)
 
 
-structlog.configure(logger_factory=_to_stderr)  # keeps logs off standard output even before `configure` is called
+# Keeps logs off standard output even before `configure` is called.
+structlog.configure(logger_factory=_make_stderr_logger)
 
 
-def quiet() -> None:
+def log_only_errors() -> None:
     """Log only errors. Commands use this, because connection events belong only in the logs of nodes."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))

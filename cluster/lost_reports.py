@@ -9,20 +9,20 @@ import trio
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.tasks import move_on_after_running
-from cluster.twin_files import has_format
+from cluster.twin_files import has_format_file
 
-SHORT_NAME = "short"
+UNDER_REPLICATED_FLAG_NAME = "short"
 
 
-async def flag_disks(config: Config, wait_s: float) -> None:
+async def flag_disks_under_replicated(config: Config, wait_s: float) -> None:
     """Create the under-replicated flag file on each disk of this host, waiting at most `wait_s` for slow disks."""
     with move_on_after_running(wait_s):
         async with trio.open_nursery() as nursery:
             for folder in dict.fromkeys(config.path(node.directory) for node in config.chunkd):
-                nursery.start_soon(partial(trio.to_thread.run_sync, _flag, folder, abandon_on_cancel=True))
+                nursery.start_soon(partial(trio.to_thread.run_sync, _write_flag, folder, abandon_on_cancel=True))
 
 
-def _flag(folder: Path) -> None:
+def _write_flag(folder: Path) -> None:
     with suppress(OSError):
-        if has_format(folder):
-            write_file(folder / SHORT_NAME, b"")
+        if has_format_file(folder):
+            write_file(folder / UNDER_REPLICATED_FLAG_NAME, b"")

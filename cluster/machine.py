@@ -11,11 +11,13 @@ from pathlib import Path
 _PROCESS = Path("/proc/self")
 
 
-def cores() -> float:
+def available_cores() -> float:
     """Return the number of cores that this process may use, or its CPU quota if that is lower."""
     found = float(os.process_cpu_count() or 1)
-    for group in _groups("cpu"):
-        words = _words(group, "cpu.max") or _words(group, "cpu.cfs_quota_us") + _words(group, "cpu.cfs_period_us")
+    for group in _cgroup_folders("cpu"):
+        words = _read_cgroup_values(group, "cpu.max") or _read_cgroup_values(
+            group, "cpu.cfs_quota_us"
+        ) + _read_cgroup_values(group, "cpu.cfs_period_us")
         if len(words) == 2 and words[0].isdecimal():  # `max` and -1 mean no quota
             found = min(found, int(words[0]) / int(words[1]))
     return found
@@ -23,12 +25,12 @@ def cores() -> float:
 
 def whole_cores() -> int:
     """Return the available cores rounded up, which is how many threads or processes can compute in parallel."""
-    return math.ceil(cores())
+    return math.ceil(available_cores())
 
 
 def memory_bytes() -> int:
     """Return the cgroup memory limit if there is one, and otherwise the machine's memory."""
-    return memory_limit() or _installed_bytes()
+    return memory_limit() or _physical_memory_bytes()
 
 
 def memory_limit() -> int | None:
@@ -37,62 +39,62 @@ def memory_limit() -> int | None:
     `memory.high` counts as a limit, because the kernel throttles processes above it almost to a halt.
     """
     found: list[str] = []
-    for group in _groups("memory"):
-        found += _words(group, "memory.max") + _words(group, "memory.high")
+    for group in _cgroup_folders("memory"):
+        found += _read_cgroup_values(group, "memory.max") + _read_cgroup_values(group, "memory.high")
         # Cgroup v1 also reports the limits of ancestors that are not visible.
-        if own := _words(group, "memory.limit_in_bytes"):
-            found += [*own, _statistics(group).get("hierarchical_memory_limit", "")]
-    return min((int(word) for word in found if word.isdecimal() and int(word) < _installed_bytes()), default=None)
+        if own := _read_cgroup_values(group, "memory.limit_in_bytes"):
+            found += [*own, _read_memory_stat(group).get("hierarchical_memory_limit", "")]
+    return min((int(word) for word in found if word.isdecimal() and int(word) < _physical_memory_bytes()), default=None)
 
 
-def held_bytes() -> int:
+def unreclaimable_bytes() -> int:
     """Return the memory of this process's cgroup that the kernel cannot reclaim without swap."""
-    facts = next(filter(None, map(_statistics, _groups("memory"))), {})
-    return sum(int(facts.get(name, 0)) for name in ("rss", "anon", "shmem", "sock"))
+    statistics = next(filter(None, map(_read_memory_stat, _cgroup_folders("memory"))), {})
+    return sum(int(statistics.get(name, 0)) for name in ("rss", "anon", "shmem", "sock"))
 
 
-def is_memory_used_up() -> bool:
+def is_memory_nearly_exhausted() -> bool:
     """Return whether little memory is left for the page cache, which also holds the executable code."""
-    available = re.search(r"MemAvailable: *(\d+)", _text(_PROCESS.with_name("meminfo")))
-    is_machine_full = available is not None and 1024 * int(available[1]) < 0.1 * _installed_bytes()
-    return is_machine_full or held_bytes() > 0.75 * (memory_limit() or math.inf)
+    available = re.search(r"MemAvailable: *(\d+)", _read_text_or_empty(_PROCESS.with_name("meminfo")))
+    is_machine_full = available is not None and 1024 * int(available[1]) < 0.1 * _physical_memory_bytes()
+    return is_machine_full or unreclaimable_bytes() > 0.75 * (memory_limit() or math.inf)
 
 
-def _statistics(group: Path) -> dict[str, str]:
-    words = _words(group, "memory.stat")
+def _read_memory_stat(group: Path) -> dict[str, str]:
+    words = _read_cgroup_values(group, "memory.stat")
     return dict(zip(words[::2], words[1::2], strict=False))
 
 
-def _installed_bytes() -> int:
+def _physical_memory_bytes() -> int:
     return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 
-def _groups(controller: str) -> Iterator[Path]:
+def _cgroup_folders(controller: str) -> Iterator[Path]:
     """Yield the folders of this process's cgroup and of all its visible ancestors, for one controller."""
-    entries = (line.split(":", 2) for line in _text(_PROCESS / "cgroup").splitlines())
+    entries = (line.split(":", 2) for line in _read_text_or_empty(_PROCESS / "cgroup").splitlines())
     paths = {name: Path(path) for _, names, path in entries for name in names.split(",")}
     kind, own = ("cgroup", paths[controller]) if controller in paths else ("cgroup2", paths.get(""))
     if own is None:
         return
-    for line in _text(_PROCESS / "mountinfo").split("\n"):
+    for line in _read_text_or_empty(_PROCESS / "mountinfo").split("\n"):
         mount, is_of_kind, options = line.partition(f" - {kind} ")
         if is_of_kind and (kind == "cgroup2" or controller in options.split(",")):
-            root, place = map(_unescaped, mount.split(" ")[3:5])
+            root, mount_point = map(_unescape_mount_path, mount.split(" ")[3:5])
             if own.is_relative_to(root) and ".." not in (inner := own.relative_to(root)).parts:
-                yield from (place / one for one in (inner, *inner.parents))
+                yield from (mount_point / one for one in (inner, *inner.parents))
             else:  # a container's own cgroup, if it was mounted in another cgroup namespace
-                yield place
+                yield mount_point
 
 
-def _unescaped(field: str) -> Path:
+def _unescape_mount_path(field: str) -> Path:
     return Path(re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), field))
 
 
-def _words(group: Path, name: str) -> list[str]:
-    return _text(group / name).split()
+def _read_cgroup_values(group: Path, name: str) -> list[str]:
+    return _read_text_or_empty(group / name).split()
 
 
-def _text(file: Path) -> str:
+def _read_text_or_empty(file: Path) -> str:
     with suppress(OSError):
         return os.fsdecode(file.read_bytes())
     return ""

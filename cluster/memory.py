@@ -17,7 +17,7 @@ ROLES_VARIABLE = "TRILITH_HOST_ROLES"
 """Environment variable in which the supervisor lists the roles of all its processes."""
 
 STARTED_SHARE = 0.9
-"""The fraction of their idle memory (`rest_bytes`) that processes use before their first request (measured)."""
+"""The fraction of their idle memory (`idle_bytes`) that processes use before their first request (measured)."""
 
 _SHARED_BYTES = 48 * MIB
 """The memory of the supervisor and of the modules that its forks share (measured)."""
@@ -29,51 +29,51 @@ _KERNEL_BYTES = 12 * MIB
 """The memory reserved for page tables and for the code that is being executed."""
 
 
-class _Role(NamedTuple):
-    rest_bytes: int  # memory of an idle process that has served some requests (measured)
+class _RoleMemory(NamedTuple):
+    idle_bytes: int  # memory of an idle process that has served some requests (measured)
     weight: int
 
 
 _ROLES = {
-    "api": _Role(48 * MIB, 20),
-    "api.steward": _Role(16 * MIB, 4),
-    "chunkd": _Role(14 * MIB, 4),
-    "metaraft": _Role(20 * MIB, 1),
-    "edge": _Role(8 * MIB, 20),
+    "api": _RoleMemory(48 * MIB, 20),
+    "api.steward": _RoleMemory(16 * MIB, 4),
+    "chunkd": _RoleMemory(14 * MIB, 4),
+    "metaraft": _RoleMemory(20 * MIB, 1),
+    "edge": _RoleMemory(8 * MIB, 20),
 }
 
 _BYTES_PER_WEIGHT_MIN = 2 * MIB
 """The minimum memory budget per unit of role weight. The buffers at their minimum sizes exceed a smaller budget."""
 
 
-def rest_bytes(roles: Iterable[str]) -> int:
+def idle_bytes(roles: Iterable[str]) -> int:
     """Return the memory that a host with these roles uses while idle."""
-    return _SHARED_BYTES + sum(_ROLES[role].rest_bytes for role in roles)
+    return _SHARED_BYTES + sum(_ROLES[role].idle_bytes for role in roles)
 
 
-def needed_bytes(roles: Sequence[str]) -> int:
+def minimum_limit_bytes(roles: Sequence[str]) -> int:
     """Return the lowest memory limit that these roles stay within under load, rounded up to 32 MiB."""
-    needed = rest_bytes(roles) + _COMMAND_BYTES + _BYTES_PER_WEIGHT_MIN * _weight(roles)
+    needed = idle_bytes(roles) + _COMMAND_BYTES + _BYTES_PER_WEIGHT_MIN * _total_weight(roles)
     return needed + -needed % (32 * MIB)
 
 
-def shortage(limit: int, roles: Sequence[str]) -> str:
+def describe_memory_shortage(limit: int, roles: Sequence[str]) -> str:
     """Return a warning if the memory limit is too low for these roles, or the empty string otherwise."""
-    if limit >= (needed := needed_bytes(roles)):
+    if limit >= (needed := minimum_limit_bytes(roles)):
         return ""
     return (
-        f"the memory limit of {limit // MIB} MiB is too low: this host uses about {rest_bytes(roles) // MIB} MiB when "
+        f"the memory limit of {limit // MIB} MiB is too low: this host uses about {idle_bytes(roles) // MIB} MiB when "
         f"idle, and needs {needed // MIB} MiB under load; raise the limit of its container or service"
     )
 
 
-def announce_roles(roles: Iterable[str]) -> None:
+def export_host_roles(roles: Iterable[str]) -> None:
     """Export the roles of this host's processes to the environment, for the processes that start later."""
     if os.environ.get(ROLES_VARIABLE) != (text := " ".join(roles)):
         os.environ[ROLES_VARIABLE] = text
 
 
-def _weight(roles: Iterable[str]) -> int:
+def _total_weight(roles: Iterable[str]) -> int:
     return sum(_ROLES[role].weight for role in roles)
 
 
@@ -87,39 +87,39 @@ class MemoryBudget:
     roles: Sequence[str] = ()
     host_bytes = own_bytes = math.inf
 
-    def adopt(self, role: str) -> None:
+    def configure_for_role(self, role: str) -> None:
         """Read the memory limit and compute this process's share. Without a supervisor, the process gets all of it."""
         self.limit = machine.memory_limit()
         if self.limit is not None:
             announced = [one for one in os.environ.get(ROLES_VARIABLE, "").split() if one in _ROLES]
             self.roles = announced if role in announced else [role]
-            left = max(0, self.limit - rest_bytes(self.roles) - _COMMAND_BYTES)
+            left = max(0, self.limit - idle_bytes(self.roles) - _COMMAND_BYTES)
             # The margin is for `autojoin`, for TLS between hosts, and for restarted processes, which share no modules.
             self.host_bytes = left - min(96 * MIB, max(0, left - 128 * MIB) // 2)
-            self.own_bytes = self.host_bytes * _weight([role]) // _weight(self.roles)
+            self.own_bytes = self.host_bytes * _total_weight([role]) // _total_weight(self.roles)
 
-    def size(self, share: float, most: int, least: int = 0) -> int:
+    def scaled_bytes(self, share: float, most: int, least: int = 0) -> int:
         """Return the fraction `share` of this process's budget in bytes, clamped between `least` and `most`."""
         return int(max(least, min(most, share * self.own_bytes)))
 
-    def count(self, each_bytes: int, most: int, least: int = 1) -> int:
+    def scaled_count(self, each_bytes: int, most: int, least: int = 1) -> int:
         """Return how many times `each_bytes` fits into this process's budget, clamped between `least` and `most`."""
-        return self.size(1 / each_bytes, most, least)
+        return self.scaled_bytes(1 / each_bytes, most, least)
 
-    def socket_bytes(self, number: int) -> int | None:
+    def socket_buffer_bytes(self, number: int) -> int | None:
         """Return the socket buffer size, in each direction, for the n-th open connection.
 
         None leaves the kernel's default, which is several MiB. cgroup v2 counts these buffers against the memory limit.
         """
-        least = self.size(1 / (4 * number), 128 * KIB, 64 * KIB)
-        size = self.size(1 / (16 * number), MIB, least)
+        least = self.scaled_bytes(1 / (4 * number), 128 * KIB, 64 * KIB)
+        size = self.scaled_bytes(1 / (16 * number), MIB, least)
         return size if size < MIB else None
 
-    def has_room(self, size: int) -> bool:
+    def can_allocate(self, size: int) -> bool:
         """Return whether `size` more bytes fit under the memory limit right now. For rare work outside the budget."""
-        return self.limit is None or machine.held_bytes() + size + _KERNEL_BYTES <= self.limit
+        return self.limit is None or machine.unreclaimable_bytes() + size + _KERNEL_BYTES <= self.limit
 
-    def wait_s(self, usual_s: float) -> float:
+    def scaled_wait_s(self, usual_s: float) -> float:
         """Return how long a request may wait for a buffer or a slot.
 
         The wait is longer with little memory, because an ordinary burst then causes a long queue.
@@ -129,33 +129,35 @@ class MemoryBudget:
     # Limits that scale with the memory budget, unless the configuration sets them.
 
     def transfer_memory_bytes_max(self, limits: Limits) -> int:
-        return _set_or(limits.transfer_memory_bytes_max, self.size(1 / 2, 256 * MIB, 3 * CHUNK_BYTES) // MIB * MIB)
+        return _configured_or(
+            limits.transfer_memory_bytes_max, self.scaled_bytes(1 / 2, 256 * MIB, 3 * CHUNK_BYTES) // MIB * MIB
+        )
 
     def stalled_bytes_max(self, limits: Limits) -> int:
-        return _set_or(limits.stalled_bytes_max, self.size(1 / 8, 256 * MIB, 4 * MIB))
+        return _configured_or(limits.stalled_bytes_max, self.scaled_bytes(1 / 8, 256 * MIB, 4 * MIB))
 
     def connections_max(self, limits: Limits) -> int:
-        return _set_or(limits.connections_max, self.count(256 * KIB, 4096, 640))
+        return _configured_or(limits.connections_max, self.scaled_count(256 * KIB, 4096, 640))
 
     def zips_max(self, limits: Limits) -> int:
-        return _set_or(limits.zips_max, self.count(128 * MIB, 8, 2))
+        return _configured_or(limits.zips_max, self.scaled_count(128 * MIB, 8, 2))
 
     def zip_entries_max(self, limits: Limits) -> int:
-        return _set_or(limits.zip_entries_max, self.count(8 * KIB, 50_000, 5000))
+        return _configured_or(limits.zip_entries_max, self.scaled_count(8 * KIB, 50_000, 5000))
 
     def verified_after_read_max(self, limits: Limits) -> int:
-        return _set_or(limits.verified_after_read_max, self.count(2 * KIB, 100_000, 5000))
+        return _configured_or(limits.verified_after_read_max, self.scaled_count(2 * KIB, 100_000, 5000))
 
     def journal_cache_bytes(self, limits: Limits) -> int:
-        return _set_or(limits.journal_cache_bytes, self.size(1 / 2, 16 * MIB, MIB))
+        return _configured_or(limits.journal_cache_bytes, self.scaled_bytes(1 / 2, 16 * MIB, MIB))
 
     def memory_wait_s(self, timings: Timings) -> float:
-        return _set_or(timings.memory_wait_s, self.wait_s(5.0))
+        return _configured_or(timings.memory_wait_s, self.scaled_wait_s(5.0))
 
 
-def _set_or[T](configured: T | None, automatic: T) -> T:
+def _configured_or[T](configured: T | None, automatic: T) -> T:
     return automatic if configured is None else configured
 
 
 memory_budget = MemoryBudget()
-"""The memory budget of this process. It is unlimited until the node calls `adopt`."""
+"""The memory budget of this process. It is unlimited until the node calls `configure_for_role`."""

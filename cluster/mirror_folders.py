@@ -55,20 +55,20 @@ class MirrorFolder(NamedTuple):
             shutil.rmtree(self.rename(is_partial=True).path)
 
 
-class _Format(msgspec.Struct, frozen=True):
+class _DiskIdentity(msgspec.Struct, frozen=True):
     """The part of a disk's format file that identifies it (`chunkd.store.layout`)."""
 
     cluster_id: str
     disk_id: str
 
 
-def own_disk_id(disk: Path, cluster_id: str) -> str:
+def verified_disk_id(disk: Path, cluster_id: str) -> str:
     """Return the id of the disk in a folder, verifying that it belongs to this cluster and so may be modified.
 
     Raises Unavailable (NoDisk) if it does not, and OSError if the disk cannot be read.
     """
     with suppress(FileNotFoundError, NotADirectoryError, *UNDECODABLE):
-        found = read_twins(disk / FORMAT_NAME, lambda text: msgspec.json.decode(text, type=_Format))
+        found = read_twins(disk / FORMAT_NAME, lambda text: msgspec.json.decode(text, type=_DiskIdentity))
         if found.cluster_id == cluster_id:
             return found.disk_id
     raise Unavailable("NoDisk", f"{disk} is not a disk of this cluster, or is not mounted")

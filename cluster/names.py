@@ -12,36 +12,36 @@ import time
 SLOW_S = 0.5
 """The duration from which a name lookup counts as slow: a quarter of the connect timeout."""
 
-AGAIN_S = 1.0
+REFRESH_INTERVAL_S = 1.0
 """The minimum interval between two background lookups of the same name."""
 
 _answers: dict[str, tuple[float, list[str] | None]] = {}  # when the lookup began, and its answer if it was slow
 _repeated_at: dict[str, float] = {}
 
 
-def addresses_of(name: str) -> list[str]:
+def resolve_host(name: str) -> list[str]:
     """Return the IP addresses of a host name, or an empty list if it does not resolve.
 
     Blocks, unless the last lookup was slow, in which case the cached answer is returned.
     """
     _, known = _answers.get(name, (0.0, None))
     if known is None:
-        return _look_up(name)
-    if (now := time.monotonic()) >= _repeated_at.get(name, 0.0) + AGAIN_S:
+        return _resolve_and_cache(name)
+    if (now := time.monotonic()) >= _repeated_at.get(name, 0.0) + REFRESH_INTERVAL_S:
         _repeated_at[name] = now
-        threading.Thread(target=_look_up, args=(name,), daemon=True).start()
+        threading.Thread(target=_resolve_and_cache, args=(name,), daemon=True).start()
     return known
 
 
-def is_slow(name: str) -> bool:
+def was_lookup_slow(name: str) -> bool:
     """Return whether the last lookup of a host name was slow."""
     return name in _answers and _answers[name][1] is not None
 
 
-def _look_up(name: str) -> list[str]:
+def _resolve_and_cache(name: str) -> list[str]:
     began = time.monotonic()
     try:
-        found = [str(place[0]) for *_, place in socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)]
+        found = [str(socket_address[0]) for *_, socket_address in socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)]
     except (OSError, UnicodeError):
         found = []
     if name not in _answers or _answers[name][0] <= began:

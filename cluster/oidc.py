@@ -48,12 +48,12 @@ class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
         return f"OidcConfig(issuer={self.issuer!r}, audiences={self.audiences!r})"
 
     @property
-    def gives_policies(self) -> bool:
+    def assigns_policies_directly(self) -> bool:
         """Whether the issuer's users get policies directly, without assuming a role."""
         return bool(self.policies or self.policy_claim)
 
 
-def role_name(client_id: str) -> str:
+def minio_role_name(client_id: str) -> str:
     """Return the pseudo role name with which MinIO clients request the `policies` of an OIDC client."""
     digest = hashlib.sha1(client_id.encode(), usedforsecurity=False).digest()
     return base64.urlsafe_b64encode(digest).decode().rstrip("=")
@@ -72,7 +72,7 @@ def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
             return f"oidc.audiences of {each.issuer!r} must name at least one audience"
         if reason := _invalid_policies(each, issuers) or _invalid_sign_in(each):
             return reason
-    names = [each.issuer for each in issuers if not each.gives_policies]
+    names = [each.issuer for each in issuers if not each.assigns_policies_directly]
     return (
         None
         if len({*names}) == len(names)
@@ -83,12 +83,12 @@ def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
 def _invalid_policies(oidc: OidcConfig, issuers: tuple[OidcConfig, ...]) -> str | None:
     if sum(map(bool, (oidc.roles, oidc.policies, oidc.policy_claim))) > 1:
         return f"{oidc.issuer!r} can have only one of oidc.roles, oidc.policies and oidc.policy_claim"
-    if not oidc.gives_policies:
+    if not oidc.assigns_policies_directly:
         is_meant = oidc.discovery_url or oidc.user_info
         return "oidc.discovery_url and oidc.user_info need oidc.policies or oidc.policy_claim" if is_meant else None
     if oidc.discovery_url and not _ISSUER.fullmatch(oidc.discovery_url):
         return f"oidc.discovery_url is {oidc.discovery_url!r}; it must be https://HOST/PATH"
-    if sum(each.gives_policies and not {*each.audiences}.isdisjoint(oidc.audiences) for each in issuers) > 1:
+    if sum(each.assigns_policies_directly and not {*each.audiences}.isdisjoint(oidc.audiences) for each in issuers) > 1:
         return f"two [[oidc]] sections give policies to the same audience of {oidc.issuer!r}"
     return None
 
@@ -101,6 +101,6 @@ def _invalid_sign_in(oidc: OidcConfig) -> str | None:
         return f"oidc.client_id {oidc.client_id!r} must also be one of oidc.audiences"
     if not oidc.discovery_url and not JWKS_URL.fullmatch(oidc.issuer):
         return f"oidc.issuer is {oidc.issuer!r}; for sign-in it must begin with https://, or http://127.0.0.1"
-    if not (oidc.roles or oidc.gives_policies) or not all(map(_ROLE_NAME.fullmatch, oidc.roles)):
+    if not (oidc.roles or oidc.assigns_policies_directly) or not all(map(_ROLE_NAME.fullmatch, oidc.roles)):
         return f'oidc.roles of {oidc.issuer!r} must have the names of the roles that users get, such as ["admins"]'
     return None

@@ -16,7 +16,7 @@ import msgspec
 
 from cluster.errors import Refused
 
-_FORM = "http://[USER:PASSWORD@]HOST:PORT"
+_PROXY_URL_FORM = "http://[USER:PASSWORD@]HOST:PORT"
 """The form of a proxy URL. Messages show this instead of the actual URL, which may contain a password."""
 
 
@@ -34,7 +34,11 @@ class OutboundConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
         """Return the reason why the section is invalid, or None if it is valid."""
         if self.ca_folder and not self.ca_folder.startswith("/"):
             return "outbound.ca_folder must begin with /"
-        return f"outbound.proxy must be like {_FORM}" if self.proxy and _parsed(self.proxy) is None else None
+        return (
+            f"outbound.proxy must be like {_PROXY_URL_FORM}"
+            if self.proxy and _parse_proxy_url(self.proxy) is None
+            else None
+        )
 
 
 class Proxy(NamedTuple):
@@ -59,7 +63,7 @@ def set_proxy(settings: OutboundConfig) -> None:
     _settings = settings
 
 
-def further_authorities() -> list[str]:
+def additional_ca_files() -> list[str]:
     """Return the paths of the CA certificates in `outbound.ca_folder`, or an empty list if the folder is missing."""
     with contextlib.suppress(OSError), os.scandir(_settings.ca_folder) as entries:
         return sorted(entry.path for entry in entries if entry.is_file())
@@ -70,12 +74,12 @@ def proxy_url(url: str) -> str | None:
     """Return the configured proxy URL for a service: empty if `no_proxy` exempts it, and None if no proxy is set."""
     if not _settings.proxy:
         return None
-    return "" if _is_exempt(url, ",".join(_settings.no_proxy)) else _settings.proxy
+    return "" if _bypasses_proxy(url, ",".join(_settings.no_proxy)) else _settings.proxy
 
 
 def proxy_for(url: str) -> Proxy | None:
     """Return the configured proxy for a service, or None for a direct connection."""
-    return _parsed(proxy_url(url) or "")
+    return _parse_proxy_url(proxy_url(url) or "")
 
 
 def environment_proxy_for(url: str) -> Proxy | None:
@@ -87,14 +91,14 @@ def environment_proxy_for(url: str) -> Proxy | None:
 
     scheme, variables = urlsplit(url).scheme, getproxies_environment()
     address = variables.get(scheme) or variables.get("all")
-    if not address or _is_exempt(url, variables.get("no", "")):
+    if not address or _bypasses_proxy(url, variables.get("no", "")):
         return None
-    if (proxy := _parsed(address if "://" in address else f"http://{address}")) is None:
-        raise Refused("BadProxy", f"the variable {scheme}_proxy or all_proxy is not {_FORM}")
+    if (proxy := _parse_proxy_url(address if "://" in address else f"http://{address}")) is None:
+        raise Refused("BadProxy", f"the variable {scheme}_proxy or all_proxy is not {_PROXY_URL_FORM}")
     return proxy
 
 
-def _parsed(address: str) -> Proxy | None:
+def _parse_proxy_url(address: str) -> Proxy | None:
     with contextlib.suppress(ValueError):
         proxy = urlsplit(address)
         if proxy.scheme == "http" and proxy.hostname and proxy.hostname.encode("idna"):
@@ -104,7 +108,7 @@ def _parsed(address: str) -> Proxy | None:
     return None
 
 
-def _is_exempt(url: str, no_proxy: str) -> bool:
+def _bypasses_proxy(url: str, no_proxy: str) -> bool:
     """Return whether `no_proxy` matches the URL: by `*`, by host name, by parent domain or by network."""
     host, port = urlsplit(url).hostname or "", urlsplit(url).port
     for entry in no_proxy.lower().replace(",", " ").split():

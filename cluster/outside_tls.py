@@ -9,7 +9,7 @@ import os
 import ssl
 import sys
 
-from cluster.outside_proxy import further_authorities
+from cluster.outside_proxy import additional_ca_files
 
 _BUNDLE_VARIABLES = ("CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE")
 """The environment variables that specify additional CA bundles. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
@@ -22,7 +22,7 @@ _SYSTEM_BUNDLES = (
 """The locations of the system's CA bundle. A Python from conda or uv has its own OpenSSL, which may not find it."""
 
 
-def outside_context(ca_file: str | None = None) -> ssl.SSLContext:
+def outbound_tls_context(ca_file: str | None = None) -> ssl.SSLContext:
     """Return a TLS client context that verifies the server's certificate and name. Blocks, because it reads files.
 
     With `ca_file`, only the CAs in that file are trusted. Otherwise the CAs come from the system, the usual environment
@@ -33,7 +33,7 @@ def outside_context(ca_file: str | None = None) -> ssl.SSLContext:
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a trusted certificate need not be a root
     if not ca_file:
-        bundles = {os.environ.get(name, "") for name in _BUNDLE_VARIABLES} | {*further_authorities()}
+        bundles = {os.environ.get(name, "") for name in _BUNDLE_VARIABLES} | {*additional_ca_files()}
         if not os.environ.get("SSL_CERT_FILE"):
             bundles.update(["/etc/ssl/cert.pem"] if sys.platform == "darwin" else _SYSTEM_BUNDLES)
         for bundle in filter(None, bundles):

@@ -23,7 +23,7 @@ from cluster.limits import MIB
 ONE_CACHE_BYTES_MIN = MIB
 """The smallest chunk that only one disk keeps in its page cache. Smaller chunks are cached with every replica."""
 
-_PERSON = b"trilith place v1"
+_HASH_PERSONALIZATION = b"trilith place v1"
 _SCALE = 2.0**53
 
 _unpack = struct.Struct(">Q").unpack
@@ -61,7 +61,12 @@ class Placement[D: Disk]:
         weighted = sorted((disk for disk in disks if disk.weight > 0), key=lambda disk: disk.disk_id)
         self._shares_drives = any(disk.drive for disk in weighted)
         self._keyed = [
-            (disk, blake2b(key=disk.seat or disk.disk_id, digest_size=8, person=_PERSON, usedforsecurity=False))
+            (
+                disk,
+                blake2b(
+                    key=disk.seat or disk.disk_id, digest_size=8, person=_HASH_PERSONALIZATION, usedforsecurity=False
+                ),
+            )
             for disk in weighted
         ]
 
@@ -98,7 +103,7 @@ class Placement[D: Disk]:
         return order
 
 
-def cached_at(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> bytes | None:
+def choose_caching_disk(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> bytes | None:
     """Return the id of the one disk that keeps a chunk in its page cache, and that readers prefer.
 
     None means that all replicas are cached. Filling the cache takes most of the CPU time of a large write, and caching
@@ -109,6 +114,6 @@ def cached_at(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> by
     return max(holders, key=lambda disk_id: blake2b(chunk_id + disk_id, digest_size=8).digest(), default=None)
 
 
-def place[D: Disk](chunk_id: bytes, disks: Iterable[D]) -> list[D]:
+def rank_disks[D: Disk](chunk_id: bytes, disks: Iterable[D]) -> list[D]:
     """Return the disks in order of preference for a single chunk. See `Placement.order`."""
     return Placement(disks).order(chunk_id)

@@ -32,8 +32,8 @@ KEPT_PORTS_VARIABLE = "TRILITH_KEPT_PORTS"
 """The environment variable that passes inherited listening sockets to an API process, as JSON: address to
 descriptor."""
 
-HOST_PORT = 9010
-HOST_PORTS = 70
+FIRST_NODE_PORT = 9010
+NODE_PORT_COUNT = 70
 """The number of node ports. A multi-host cluster uses the fixed range 9010 to 9079, so that firewalls can allow it."""
 
 INVITATION_PORT = 9029
@@ -59,7 +59,7 @@ def with_host(listen: str, host: str) -> str:
     return join_listen(host, parse_listen(listen)[1])
 
 
-def listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.SocketKind, int, Any]:
+def resolve_listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.SocketKind, int, Any]:
     """Resolve a listen address. For `localhost`, prefer 127.0.0.1, which most clients use. Raises OSError on
     failure."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -67,27 +67,27 @@ def listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.S
     return family, kind, protocol, address
 
 
-def socket_for(host: str, port: int) -> tuple[socket.socket, Any]:
+def make_listen_socket(host: str, port: int) -> tuple[socket.socket, Any]:
     """Return a new socket and the address to bind it to. Raises OSError if the host does not resolve.
 
     `::` means all IPv6 and IPv4 addresses, or only IPv4 addresses if the kernel has no IPv6.
     """
     if host == "::" and not socket.has_dualstack_ipv6():
         host = "0.0.0.0"  # noqa: S104
-    family, kind, protocol, address = listen_address(host, port)
+    family, kind, protocol, address = resolve_listen_address(host, port)
     made = socket.socket(family, kind, protocol)
     if host == "::":
         made.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)  # overrides net.ipv6.bindv6only
     return made, address
 
 
-def plain_address(address: tuple[Any, ...]) -> tuple[str, int]:
+def unmap_ipv4_address(address: tuple[Any, ...]) -> tuple[str, int]:
     """Return the host and port of a socket address, converting an IPv4-mapped address (`::ffff:10.0.0.1`) to IPv4."""
     host, port = address[:2]
     return host[7:] if host[:7] == "::ffff:" and "." in host else host, port
 
 
-def check_exposure(node: ApiConfig, listen: str) -> None:
+def refuse_insecure_listen(node: ApiConfig, listen: str) -> None:
     """Check that a listener would not let keys cross a network unencrypted. Raises Refused (InsecureListen)
     otherwise."""
     host, _ = parse_listen(listen)
@@ -108,9 +108,9 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def host_of(place: Address) -> str:
+def routable_host_of(location: Address) -> str:
     """Return the host of a node address, or the empty string for a Unix socket or a loopback address."""
-    return place.host if isinstance(place, TcpAddress) and not is_loopback(place.host) else ""
+    return location.host if isinstance(location, TcpAddress) and not is_loopback(location.host) else ""
 
 
 def require_reachable_name(host: str) -> None:
@@ -120,14 +120,14 @@ def require_reachable_name(host: str) -> None:
     does on many systems.
     """
     try:
-        place = listen_address(host, 0)[3][0]
+        location = resolve_listen_address(host, 0)[3][0]
     except OSError:
         return
-    found = ipaddress.ip_address(place.partition("%")[0])
+    found = ipaddress.ip_address(location.partition("%")[0])
     if found.is_unspecified:
         raise Refused("BadAddress", f"other hosts cannot connect to {host}: use one address of this host")
     if found.is_loopback:
-        what = "a loopback address of this host" if host == place else f"{place} on this host (/etc/hosts)"
+        what = "a loopback address of this host" if host == location else f"{location} on this host (/etc/hosts)"
         raise Refused("BadAddress", f"{host} is {what}, which others cannot reach: use its address in the network")
 
 
@@ -140,12 +140,12 @@ def own_addresses() -> list[str]:
     return [host for host in found if not is_loopback(host)] or ["127.0.0.1"]
 
 
-def all_addresses(host: str) -> str:
+def wildcard_address(host: str) -> str:
     """Return the wildcard address of the same family as a host's address. A host name gets the IPv4 wildcard."""
     return "::" if ":" in host else "0.0.0.0"  # noqa: S104
 
 
-def reachable(listen: str) -> str:
+def local_dial_address(listen: str) -> str:
     """Return the `HOST:PORT` at which a local client reaches a listen address. A wildcard becomes 127.0.0.1."""
     host, port = parse_listen(listen)
     return join_listen("127.0.0.1" if host in ("0.0.0.0", "::") else host, port)  # noqa: S104 - many hosts lack ::1
@@ -176,7 +176,7 @@ class EarlyPort:
         """Start listening if possible. A failure is ignored here, because `reserved_ports` reports it later."""
         self.listen, self.socket = "", None
         if port and _bind_error(host, port) is None:
-            self.socket, address = socket_for(host, port)
+            self.socket, address = make_listen_socket(host, port)
             try:
                 for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT):
                     self.socket.setsockopt(socket.SOL_SOCKET, option, 1)
@@ -205,26 +205,28 @@ def reserved_ports(apis: Sequence[ApiConfig], early: EarlyPort | None = None) ->
     """
     for api in apis:
         for listen in (api.object_listen, api.operator_listen):
-            check_exposure(api, listen)
+            refuse_insecure_listen(api, listen)
     if early is not None and early.listen not in [api.object_listen for api in apis[:1]]:
         early.close()
     with contextlib.ExitStack() as stack:
 
         @functools.cache
         def reserve(purpose: str, listen: str) -> str:
-            return _hold(listen, stack, is_own=purpose == "object" and early is not None and listen == early.listen)
+            return _reserve_port(
+                listen, stack, is_own=purpose == "object" and early is not None and listen == early.listen
+            )
 
         yield {
             api.name: (reserve("object", api.object_listen), reserve("operator", api.operator_listen)) for api in apis
         }
 
 
-def _hold(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
+def _reserve_port(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
     host, port = parse_listen(listen)
     try:
         if port and not is_own and (error := _bind_error(host, port)):  # SO_REUSEPORT would hide a conflict
             raise error
-        held, address = socket_for(host, port)
+        held, address = make_listen_socket(host, port)
         stack.enter_context(held)
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         try:
@@ -243,7 +245,7 @@ def _hold(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
     return join_listen(host, held.getsockname()[1])
 
 
-def free_ports(count: int) -> list[int]:
+def free_loopback_ports(count: int) -> list[int]:
     """Return free loopback ports below the ephemeral range, so that no outgoing connection takes them later.
 
     Raises Refused (NoFreePorts) if there are not enough.
@@ -260,14 +262,15 @@ def free_ports(count: int) -> list[int]:
     raise Refused("NoFreePorts", f"fewer than {count} free ports were found from {candidates[0]} to {candidates[-1]}")
 
 
-def host_ports(host: str, count: int, reserved: Collection[int] = (), *, invites: bool = False) -> list[int]:
-    """Return the first `count` free ports from `HOST_PORT` on at an address of this host, skipping `reserved` ports.
+def free_node_ports(host: str, count: int, reserved: Collection[int] = (), *, invites: bool = False) -> list[int]:
+    """Return the first `count` free ports from `FIRST_NODE_PORT` on at an address of this host, skipping `reserved`
+    ports.
 
     Raises Refused (BadAddress) if this host cannot listen on that address, and Refused (NoFreePorts) if too few are
     free.
     """
     found: list[int] = []
-    for port in range(HOST_PORT, HOST_PORT + HOST_PORTS):
+    for port in range(FIRST_NODE_PORT, FIRST_NODE_PORT + NODE_PORT_COUNT):
         if port in reserved or (port == INVITATION_PORT and not invites):
             continue
         error = _bind_error(host, port)
@@ -278,17 +281,19 @@ def host_ports(host: str, count: int, reserved: Collection[int] = (), *, invites
         if len(found) == count:
             return found
     raise Refused(
-        "NoFreePorts", f"fewer than {count} ports of {host} are free from {HOST_PORT} to {HOST_PORT + HOST_PORTS - 1}"
+        "NoFreePorts",
+        f"fewer than {count} ports of {host} are free from {FIRST_NODE_PORT} to "
+        f"{FIRST_NODE_PORT + NODE_PORT_COUNT - 1}",
     )
 
 
-def is_taken(place: Address) -> bool:
+def is_address_in_use(location: Address) -> bool:
     """Return whether a process is listening at this local address."""
-    if isinstance(place, TcpAddress):
-        error = _bind_error(place.host, place.port)
+    if isinstance(location, TcpAddress):
+        error = _bind_error(location.host, location.port)
         return error is not None and error.errno == errno.EADDRINUSE
     with socket.socket(socket.AF_UNIX) as probe:
-        return len(place.path.encode()) <= UNIX_PATH_BYTES_MAX and probe.connect_ex(place.path) == 0
+        return len(location.path.encode()) <= UNIX_PATH_BYTES_MAX and probe.connect_ex(location.path) == 0
 
 
 def _bind_error(host: str, port: int) -> OSError | None:
@@ -297,7 +302,7 @@ def _bind_error(host: str, port: int) -> OSError | None:
     The probe omits SO_REUSEPORT, so a shared port also counts as in use.
     """
     try:
-        probe, address = socket_for(host, port)
+        probe, address = make_listen_socket(host, port)
         with probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             probe.bind(address)

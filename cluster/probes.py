@@ -27,13 +27,13 @@ class WatchedFiles:
         for path in paths:
             with suppress(OSError):
                 self._descriptors.append(os.open(path, os.O_PATH | os.O_CLOEXEC))
-                versions[path] = _version(path)
+                versions[path] = _stat_signature(path)
         self._versions = versions or None
 
     def have_changed(self) -> bool:
         """Return whether a path was written, replaced or mounted over since `watch`. True if nothing is watched."""
         with suppress(OSError):
-            return self._versions is None or any(_version(path) != one for path, one in self._versions.items())
+            return self._versions is None or any(_stat_signature(path) != one for path, one in self._versions.items())
         return True
 
     def close(self) -> None:
@@ -43,9 +43,9 @@ class WatchedFiles:
                 os.close(descriptor)
 
 
-def _version(path: Path) -> object:
-    facts = path.stat()
-    return facts.st_dev, facts.st_ino, facts.st_mtime_ns, facts.st_ctime_ns, facts.st_size
+def _stat_signature(path: Path) -> object:
+    info = path.stat()
+    return info.st_dev, info.st_ino, info.st_mtime_ns, info.st_ctime_ns, info.st_size
 
 
 def probe_for_writes(file: Path) -> None:

@@ -16,19 +16,19 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-from cluster.disk import checked
+from cluster.disk import check_libc_result
 from cluster.exit_codes import RoleExit
-from cluster.installed import REPLACED, guard_imports
+from cluster.installed import VERSION_REPLACED_MESSAGE, guard_imports
 from cluster.limits import GIB, MIB
-from cluster.linux import libc, report_refused_calls_as_missing, resource
+from cluster.linux import libc, report_blocked_syscalls_as_enosys, resource
 from cluster.log import configure, get_logger
 from cluster.memory import memory_budget
-from cluster.work_folder import identity_of
+from cluster.work_folder import folder_identity
 
 if TYPE_CHECKING:  # not imported at run time: most importers are commands, which use click
     from argparse import ArgumentParser, Namespace
 
-FAULTS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGILL", "SIGFPE"))
+CRASH_SIGNALS = tuple(one for one in signal.Signals if one.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGILL", "SIGFPE"))
 """The signals that indicate a crash. They are selected by name, because Windows lacks SIGBUS."""
 
 _PR_SET_PDEATHSIG = 1
@@ -46,29 +46,29 @@ EXTRAS_VARIABLE = "TRILITH_EXTRA_PROCESSES"
 """Environment variable in which the supervisor allows its only API process to start extra processes under load."""
 
 
-def start_role(role: str, parser: "ArgumentParser") -> "Namespace":
+def initialize_node(role: str, parser: "ArgumentParser") -> "Namespace":
     """Parse a node's command line, which always has `--config` and `--node`, and set up its logging and limits."""
     parser.add_argument("--config", required=True, type=Path, metavar="FILE", help="cluster.toml")
     parser.add_argument("--node", required=True, metavar="NAME", help="the node's name in cluster.toml")
     options = parser.parse_args()
-    report_refused_calls_as_missing()
+    report_blocked_syscalls_as_enosys()
     configure(role, options.node)
-    allow_open_files()
-    guard_imports(_restart_role)
-    adopt_memory_limit("api.steward" if role == "steward" else role)
+    raise_open_files_limit()
+    guard_imports(_exit_for_restart)
+    apply_memory_limit("api.steward" if role == "steward" else role)
     return options
 
 
-def _restart_role() -> NoReturn:
+def _exit_for_restart() -> NoReturn:
     """Exit immediately so that the supervisor restarts this node, which is safe for every role.
 
     Raising an exception instead could be mistaken for a failure of the work that triggered the import.
     """
-    get_logger("process").warning("program_replaced", reason=REPLACED)
+    get_logger("process").warning("program_replaced", reason=VERSION_REPLACED_MESSAGE)
     os._exit(RoleExit.AGAIN)
 
 
-def end_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
+def make_parent_death_hook(number: int = signal.SIGTERM) -> Callable[[], None]:
     """Return a `preexec_fn` that makes the child receive the signal `number` when this thread exits.
 
     The C function that it calls is looked up before the fork.
@@ -76,22 +76,22 @@ def end_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
     prctl = libc.prctl
     parent = os.getpid()
 
-    def tie() -> None:
+    def set_death_signal() -> None:
         prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
         if os.getppid() != parent:  # the parent died between fork and prctl
             os._exit(1)
 
-    return tie
+    return set_death_signal
 
 
-def allow_open_files() -> int:
+def raise_open_files_limit() -> int:
     """Raise the open file limit to the hard limit and return it. The usual 1,024 are too few for a server."""
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     return most
 
 
-def reuse_buffers() -> None:
+def enable_buffer_reuse() -> None:
     """Make glibc reuse freed buffers of several MiB from now on, instead of faulting their pages in each time.
 
     glibc raises its thresholds automatically when a larger block is freed (mallopt(3), M_MMAP_THRESHOLD).
@@ -99,11 +99,11 @@ def reuse_buffers() -> None:
     bytes(8 << 20)
 
 
-def adopt_memory_limit(role: str) -> None:
+def apply_memory_limit(role: str) -> None:
     """Set this process's memory budget. If the budget is small, also limit how much freed memory malloc retains."""
-    memory_budget.adopt(role)
+    memory_budget.configure_for_role(role)
     if memory_budget.host_bytes < GIB:
-        use_one_heap()
+        use_single_malloc_arena()
         keep_freed_memory()
 
 
@@ -112,14 +112,14 @@ def keep_freed_memory() -> None:
 
     New pages cost a page fault per 4 KiB, which is up to ten times the cost of copying the data.
     """
-    kept = memory_budget.size(1 / 16, 64 * MIB, MIB)
+    kept = memory_budget.scaled_bytes(1 / 16, 64 * MIB, MIB)
     with contextlib.suppress(AttributeError):  # C libraries other than glibc lack mallopt
         mallopt = libc.mallopt
         for option, value in ((_M_MMAP_THRESHOLD, kept // 2), (_M_TRIM_THRESHOLD, kept), (_M_TOP_PAD, kept // 16)):
             mallopt(option, value)
 
 
-def use_one_heap() -> None:
+def use_single_malloc_arena() -> None:
     """Make all threads share one malloc arena, because `release_memory` cannot shrink per-thread arenas
     (mallopt(3))."""
     with contextlib.suppress(AttributeError):  # C libraries other than glibc lack mallopt
@@ -132,7 +132,7 @@ def release_memory() -> None:
         libc.malloc_trim(0)
 
 
-def keep_mapped_pages(keeps: bool) -> None:
+def set_database_pages_locked(keeps: bool) -> None:
     """Start or stop locking in memory the metadata database pages that this process reads.
 
     With the pages locked, polls read no drive even if the kernel reclaims its caches. Without CAP_IPC_LOCK, only the
@@ -163,7 +163,7 @@ def notify_ready() -> None:
             os.close(int(descriptor))
 
 
-def start_time(pid: int) -> int | None:
+def process_start_time(pid: int) -> int | None:
     """Return a process's start time in clock ticks since boot, or None if it does not exist or is a zombie."""
     fields = _stat_fields(pid)
     return None if not fields or fields[0] in (b"Z", b"X") else int(fields[19])
@@ -180,25 +180,28 @@ def _stat_fields(pid: int) -> list[bytes]:
 
 def write_pid(file: Path, pid: int) -> None:
     """Write the pid file of a running process, atomically and without a sync."""
-    for noted, text in ((_since(file), f"{pid} {start_time(pid) or 0} {identity_of(file.parent)}"), (file, f"{pid}")):
-        temporary = noted.with_name(f"{noted.name}.tmp")
+    for target, text in (
+        (_start_time_file(file), f"{pid} {process_start_time(pid) or 0} {folder_identity(file.parent)}"),
+        (file, f"{pid}"),
+    ):
+        temporary = target.with_name(f"{target.name}.tmp")
         temporary.write_text(f"{text}\n")
-        temporary.replace(noted)
+        temporary.replace(target)
 
 
 def read_pid(file: Path) -> int | None:
     """Return the pid in a pid file, or None if that process has exited or the file was copied from another folder."""
     try:
-        noted = file.read_text()
-        if " " not in noted:  # older releases wrote the start time into the pid file itself
-            pid, noted = noted.strip(), _since(file).read_text()
-            if noted.split()[:1] != [pid]:  # the two files are being rewritten
+        content = file.read_text()
+        if " " not in content:  # older releases wrote the start time into the pid file itself
+            pid, content = content.strip(), _start_time_file(file).read_text()
+            if content.split()[:1] != [pid]:  # the two files are being rewritten
                 return None
-        words = noted.split()
+        words = content.split()
         number, since = map(int, words[:2])
-        if start_time(number) != since:
+        if process_start_time(number) != since:
             return None
-        is_own = words[2] == identity_of(file.parent) if words[2:] else not _uses_other_folder(number, file)
+        is_own = words[2] == folder_identity(file.parent) if words[2:] else not _uses_other_folder(number, file)
     except (FileNotFoundError, ValueError):
         return None
     return number if is_own else None
@@ -216,10 +219,10 @@ def _uses_other_folder(pid: int, file: Path) -> bool:
 def remove_pid(file: Path) -> None:
     """Remove a pid file, if it exists."""
     file.unlink(missing_ok=True)
-    _since(file).unlink(missing_ok=True)
+    _start_time_file(file).unlink(missing_ok=True)
 
 
-def _since(file: Path) -> Path:
+def _start_time_file(file: Path) -> Path:
     return file.with_suffix(".since")
 
 
@@ -230,16 +233,16 @@ def open_pidfd(pid: int) -> int:
     """
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
-    return checked(libc.syscall(_PIDFD_OPEN, pid, 0))
+    return check_libc_result(libc.syscall(_PIDFD_OPEN, pid, 0))
 
 
-class OtherProcess:
+class ExternalProcess:
     """A handle for a process that is not a child of this one. It works without pidfds, which need Linux 5.3."""
 
     def __init__(self, pid: int) -> None:
-        self._pid, self._since = pid, start_time(pid)
+        self._pid, self._since = pid, process_start_time(pid)
 
-    def has_ended(self) -> bool:
+    def has_exited(self) -> bool:
         """Return whether the process has exited and closed its files. A zombie keeps them until its last thread
         exits."""
         fields = _stat_fields(self._pid)
@@ -248,13 +251,13 @@ class OtherProcess:
     def send_signal(self, number: signal.Signals) -> bool:
         """Send a signal, and return False if the process has already exited. Raises PermissionError if not allowed."""
         with contextlib.suppress(ProcessLookupError):
-            if not self.has_ended():
+            if not self.has_exited():
                 os.kill(self._pid, number)
                 return True
         return False
 
 
-def find_process(file: Path) -> OtherProcess | None:
+def find_process(file: Path) -> ExternalProcess | None:
     """Return a handle for the running process that a pid file refers to, or None."""
     pid = read_pid(file)
-    return None if pid is None else OtherProcess(pid)
+    return None if pid is None else ExternalProcess(pid)

@@ -44,7 +44,7 @@ _MARK_CONTEXT = "trilith 2026 secret mark v1"
 
 
 @dataclass(frozen=True, slots=True)
-class FormerKey:
+class PreviousKey:
     """A cluster key that stopped encrypting at the time `since`, but still decrypts."""
 
     key: bytes = field(repr=False)
@@ -62,48 +62,54 @@ class ClusterKeys:
 
     current: bytes = field(repr=False)
     next: bytes | None = field(default=None, repr=False)
-    former: tuple[FormerKey, ...] = ()
+    previous: tuple[PreviousKey, ...] = ()
 
     @property
     def all(self) -> tuple[bytes, ...]:
         """All keys, starting with the current key."""
-        return (self.current, *(() if self.next is None else (self.next,)), *(former.key for former in self.former))
+        return (
+            self.current,
+            *(() if self.next is None else (self.next,)),
+            *(previous.key for previous in self.previous),
+        )
 
-    def switched(self, now: datetime) -> "ClusterKeys":
+    def with_next_key_activated(self, now: datetime) -> "ClusterKeys":
         """Return the keys after the next key has replaced the current key."""
         assert self.next is not None, "there must be a next key to switch to"
-        return ClusterKeys(self.next, None, (FormerKey(self.current, now), *self.former))
+        return ClusterKeys(self.next, None, (PreviousKey(self.current, now), *self.previous))
 
     def encode(self) -> bytes:
         """Return the keys in the format of `cluster.key`."""
         lines = [self.current.hex()]
         if self.next is not None:
             lines.append(f"{self.next.hex()} next")
-        lines += [f"{former.key.hex()} former {former.since.isoformat(timespec='seconds')}" for former in self.former]
+        lines += [
+            f"{previous.key.hex()} former {previous.since.isoformat(timespec='seconds')}" for previous in self.previous
+        ]
         return "".join(f"{line}\n" for line in lines).encode()
 
     @classmethod
     def decode(cls, text: str) -> "ClusterKeys":
         """Parse the content of `cluster.key`. Raises ValueError if it is invalid; the message never includes a key."""
         with contextlib.suppress(ValueError):
-            return cls(_key(text))  # a file with a single key may have white space within the key
+            return cls(_parse_key(text))  # a file with a single key may have white space within the key
         first, *others = text.splitlines()
-        found = cls(_key(first))
+        found = cls(_parse_key(first))
         for line in others:
             match line.split():
                 case []:
                     pass
                 case [key, "next"] if found.next is None:
-                    found = replace(found, next=_key(key))
+                    found = replace(found, next=_parse_key(key))
                 case [key, "former", since]:
-                    former = FormerKey(_key(key), datetime.fromisoformat(since).astimezone(UTC))
-                    found = replace(found, former=(*found.former, former))
+                    previous = PreviousKey(_parse_key(key), datetime.fromisoformat(since).astimezone(UTC))
+                    found = replace(found, previous=(*found.previous, previous))
                 case _:
                     raise ValueError("each additional line of cluster.key must be a key marked `next` or `former`")
         return found
 
 
-def _key(text: str) -> bytes:
+def _parse_key(text: str) -> bytes:
     try:
         key = bytes.fromhex(text)
     except ValueError:
@@ -136,7 +142,7 @@ class DerivedKey:
         """The AES-GCM cipher. Created on first use, so that a cluster without secrets does not load the library."""
         return aead.AESGCM(self._key)
 
-    def mark(self, secret: str) -> bytes:
+    def keyed_hash(self, secret: str) -> bytes:
         return blake3(secret.encode(), key=self.mark_key).digest(16)
 
 
@@ -144,9 +150,9 @@ class Sealer:
     """Encrypts secrets with the first of its cluster keys, and decrypts with all of them."""
 
     def __init__(self, *keys: bytes) -> None:
-        self.replace(*keys)
+        self.replace_keys(*keys)
 
-    def replace(self, *keys: bytes) -> None:
+    def replace_keys(self, *keys: bytes) -> None:
         """Replace the cluster keys. The first key encrypts from now on."""
         self._derived = [DerivedKey(key) for key in keys]
 
@@ -165,35 +171,35 @@ class Sealer:
         Raises Corrupt (WrongClusterKey) if none of the keys encrypted it, and Corrupt (BadSeal) if it is damaged.
         """
         if len(sealed) < _TEXT_AT + _TAG_BYTES or not sealed.startswith(VERSION):
-            raise _bad(access_key, "has an unknown format")
+            raise _bad_seal_error(access_key, "has an unknown format")
         key = next((key for key in self._keys if sealed.startswith(key.head)), None)
         if key is None:
-            raise wrong_cluster_key(f"the secret of access key {access_key[:128]!r}")
+            raise wrong_cluster_key_error(f"the secret of access key {access_key[:128]!r}")
         try:
             secret = key.cipher.decrypt(sealed[_NONCE_AT:_TEXT_AT], sealed[_TEXT_AT:], access_key.encode())
         except exceptions.InvalidTag:
-            raise _bad(access_key, "is corrupt, or belongs to another access key") from None
+            raise _bad_seal_error(access_key, "is corrupt, or belongs to another access key") from None
         return secret.decode()
 
     def is_current(self, sealed: bytes) -> bool:
         """Return whether a secret was encrypted with the current cluster key."""
         return sealed.startswith(self._keys[0].head)
 
-    def mark(self, secret: str) -> bytes:
+    def keyed_hash(self, secret: str) -> bytes:
         """Return a keyed hash for comparing secrets. Without the cluster key, the hash does not help to guess the
         secret."""
-        return self._keys[0].mark(secret)
+        return self._keys[0].keyed_hash(secret)
 
-    def has_mark(self, secret: str, mark: bytes) -> bool:
+    def matches_keyed_hash(self, secret: str, mark: bytes) -> bool:
         """Return whether `mark` is the keyed hash of the secret under any of the cluster keys."""
-        return any(hmac.compare_digest(key.mark(secret), mark) for key in self._keys)
+        return any(hmac.compare_digest(key.keyed_hash(secret), mark) for key in self._keys)
 
 
-def wrong_cluster_key(what: str) -> Corrupt:
+def wrong_cluster_key_error(what: str) -> Corrupt:
     """Return the error for an intact secret whose cluster key this host lacks. Clients get status 503."""
     remedy = "copy the right cluster.key to this host, from another host or from your own copy"
     return Corrupt("WrongClusterKey", f"{what} was encrypted with another cluster key than this host has; {remedy}")
 
 
-def _bad(access_key: str, why: str) -> Corrupt:
+def _bad_seal_error(access_key: str, why: str) -> Corrupt:
     return Corrupt("BadSeal", f"the secret of access key {access_key[:128]!r} cannot be used: it {why}")

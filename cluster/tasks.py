@@ -14,7 +14,7 @@ _STEP_S = 0.5
 
 
 @asynccontextmanager
-async def open_tasks() -> AsyncIterator[trio.Nursery]:
+async def open_unwrapping_nursery() -> AsyncIterator[trio.Nursery]:
     """Open a nursery that re-raises a TrilithError or OSError of its block unwrapped, after cancelling the tasks."""
     failure: TrilithError | OSError | None = None
     async with trio.open_nursery() as nursery:
@@ -28,7 +28,7 @@ async def open_tasks() -> AsyncIterator[trio.Nursery]:
 
 
 @asynccontextmanager
-async def open_calls() -> AsyncIterator[trio.Nursery]:
+async def open_first_error_nursery() -> AsyncIterator[trio.Nursery]:
     """Open a nursery that re-raises the first TrilithError of its block or tasks, instead of an exception group.
 
     The group is raised unchanged if it contains other kinds of exceptions. An outside cancellation takes precedence,
@@ -40,11 +40,11 @@ async def open_calls() -> AsyncIterator[trio.Nursery]:
     except BaseExceptionGroup as errors:
         if errors.split((TrilithError, trio.Cancelled))[1] is not None:
             raise
-        raise next(leaves(errors.subgroup(trio.Cancelled) or errors)) from None
+        raise next(leaf_exceptions(errors.subgroup(trio.Cancelled) or errors)) from None
 
 
 @contextmanager
-def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
+def repeat_in_thread(step: Callable[[], object], interval_s: float) -> Iterator[None]:
     """Call `step` every `interval_s` in a background thread, while the context is active."""
     ended = threading.Event()
 
@@ -61,16 +61,16 @@ def repeating(step: Callable[[], object], interval_s: float) -> Iterator[None]:
         thread.join()
 
 
-def leaves(error: BaseException) -> Iterator[BaseException]:
+def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
     """Yield the individual exceptions in a nested exception group, or the exception itself if it is not a group."""
     if isinstance(error, BaseExceptionGroup):
         for inner in error.exceptions:
-            yield from leaves(inner)
+            yield from leaf_exceptions(inner)
     else:
         yield error
 
 
-def running_time(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
+def split_into_waits(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
     """Yield short wait durations that add up to `seconds`, for a timeout that ignores time spent frozen.
 
     A frozen process, as in a paused container, loses only one step. A single long wait would expire as soon as the
@@ -83,7 +83,7 @@ def running_time(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
 
 async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
     """Cancel a scope after `seconds`, not counting time during which this process is frozen."""
-    for wait_s in running_time(seconds, min(_STEP_S, seconds / 5)):
+    for wait_s in split_into_waits(seconds, min(_STEP_S, seconds / 5)):
         await trio.sleep(wait_s)
     scope.cancel()
 
@@ -96,11 +96,11 @@ def move_on_after_running(seconds: float, *, shield: bool = False) -> Iterator[t
     """
     scope, timing = trio.CancelScope(shield=shield), trio.CancelScope()
 
-    async def count() -> None:
+    async def run_timer() -> None:
         with timing:
             await cancel_after(scope, seconds)
 
-    trio.lowlevel.spawn_system_task(count)  # a nursery would put the block's errors into a group
+    trio.lowlevel.spawn_system_task(run_timer)  # a nursery would put the block's errors into a group
     try:
         with scope:
             yield scope
@@ -124,7 +124,7 @@ async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
     return await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)  # type: ignore[no-any-return]
 
 
-async def take_token(limiter: trio.CapacityLimiter) -> None:
+async def acquire_token(limiter: trio.CapacityLimiter) -> None:
     """Acquire a token of the limiter, without yielding to the event loop if one is free."""
     try:
         limiter.acquire_nowait()
@@ -134,7 +134,7 @@ async def take_token(limiter: trio.CapacityLimiter) -> None:
 
 async def in_limited_thread[*A, T](limiter: trio.CapacityLimiter, call: Callable[[*A], T], *arguments: *A) -> T:
     """Run a function with `in_thread` while holding a token of the limiter."""
-    await take_token(limiter)
+    await acquire_token(limiter)
     try:
         return await in_thread(call, *arguments)
     finally:

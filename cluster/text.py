@@ -35,7 +35,7 @@ def decode_text(raw: bytes) -> str:
     return raw.decode("utf-16" if raw.startswith(_UTF_16) else "utf-8-sig")
 
 
-def in_utf_8(document: bytes) -> bytes:
+def to_utf_8(document: bytes) -> bytes:
     """Convert JSON or XML to UTF-8 without a byte-order mark. An unknown encoding is returned unchanged."""
     try:
         text = decode_text(document)
@@ -68,15 +68,17 @@ def decode_json[T](raw: bytes, shape: type[T]) -> T:
     try:
         value = msgspec.json.decode(text, type=shape)
         # Msgspec would silently accept repeated fields.
-        json.loads(text, object_pairs_hook=unique_fields, parse_int=str)
+        json.loads(text, object_pairs_hook=reject_repeated_fields, parse_int=str)
     except msgspec.ValidationError as error:
         raise ValueError(str(error)) from None
     except UNDECODABLE as error:
-        raise NotJson(_AT_BYTE.sub(lambda match: f" (line {_line(text, int(match[1]))})", str(error))) from None
+        raise NotJson(
+            _AT_BYTE.sub(lambda match: f" (line {_line_number_at(text, int(match[1]))})", str(error))
+        ) from None
     return value
 
 
-def unique_fields[T](pairs: list[tuple[str, T]]) -> dict[str, T]:
+def reject_repeated_fields[T](pairs: list[tuple[str, T]]) -> dict[str, T]:
     """Build a dict from JSON fields, raising ValueError for a repeated one. An `object_pairs_hook` for `json.loads`."""
     found = dict(pairs)
     if len(found) < len(pairs):
@@ -92,7 +94,7 @@ def printable_json(document: bytes) -> bytes:
     """
     if document.isascii() and b"\x7f" not in document:
         return document
-    return _BEYOND_ASCII.sub(_escaped, document.decode("utf-8-sig")).encode()
+    return _BEYOND_ASCII.sub(_escape_if_unprintable, document.decode("utf-8-sig")).encode()
 
 
 def plural(count: int, one: str, many: str = "") -> str:
@@ -101,7 +103,7 @@ def plural(count: int, one: str, many: str = "") -> str:
     return f"{count} {one if count == 1 else many or one + 's'}"
 
 
-def counted(count: int, one: str, many: str = "") -> str:
+def plural_with_commas(count: int, one: str, many: str = "") -> str:
     """Format a count with thousands separators and a singular or plural noun, such as `12,500 objects`."""
     return f"{count:,} {one if count == 1 else many or one + 's'}"
 
@@ -149,9 +151,9 @@ def parse_seconds(text: str) -> float | None:
     return float(Fraction(match[1]) * (Fraction(1, 1000) if unit == "ms" else _SECONDS[unit[0]]))
 
 
-def _escaped(match: re.Match[str]) -> str:
+def _escape_if_unprintable(match: re.Match[str]) -> str:
     return match[0] if match[0].isprintable() else json.dumps(match[0])[1:-1]
 
 
-def _line(text: bytes, position: int) -> int:
+def _line_number_at(text: bytes, position: int) -> int:
     return text.count(b"\n", 0, position) + 1

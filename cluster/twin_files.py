@@ -21,19 +21,19 @@ FORMAT_NAME = "format"
 _BLANKS = bytes.maketrans(b"01", b" \t")
 
 
-def twins(path: Path) -> tuple[Path, Path]:
+def twin_paths(path: Path) -> tuple[Path, Path]:
     """Return the paths of both copies of a file, in the order in which they are read and written."""
     return path, path.with_name(f"{path.name}.copy")
 
 
-def has_format(folder: Path | str) -> bool:
+def has_format_file(folder: Path | str) -> bool:
     """Return whether a folder contains either copy of a disk's format file, valid or not."""
-    return any(map(os.path.exists, twins(Path(folder, FORMAT_NAME))))
+    return any(map(os.path.exists, twin_paths(Path(folder, FORMAT_NAME))))
 
 
 def disks_below(folder: Path) -> list[Path]:
     """Return the subfolders that contain a disk's format file, sorted by name."""
-    return sorted(filter(has_format, folder.glob("*")))
+    return sorted(filter(has_format_file, folder.glob("*")))
 
 
 def encode_line(text: bytes) -> bytes:
@@ -58,16 +58,16 @@ def read_twins[T](path: Path, parse: Callable[[bytes], T]) -> T:
     try:
         return parse(decode_line(path.read_bytes()))
     except (FileNotFoundError, NotADirectoryError):
-        return parse(decode_line(twins(path)[1].read_bytes()))
+        return parse(decode_line(twin_paths(path)[1].read_bytes()))
     except (OSError, *UNDECODABLE):
         with suppress(FileNotFoundError):
-            return parse(decode_line(twins(path)[1].read_bytes()))
+            return parse(decode_line(twin_paths(path)[1].read_bytes()))
         raise
 
 
 def differing_twins(path: Path, text: bytes) -> list[Path]:
     """Return the paths of the copies that do not contain this text with its checksum."""
-    return [one for one in twins(path) if not _has_content(one, encode_line(text))]
+    return [one for one in twin_paths(path) if not _has_content(one, encode_line(text))]
 
 
 def _has_content(path: Path, content: bytes) -> bool:

@@ -20,13 +20,13 @@ class UnusableFile(OSError):
     """The file is readable, but unsuitable as input: too large, not text, or with too many lines."""
 
     def __init__(self, file: str | Path, reason: str) -> None:
-        super().__init__(errno.EINVAL, reason, name_of(file))
+        super().__init__(errno.EINVAL, reason, input_file_name(file))
 
     def __str__(self) -> str:
         return f"{self.filename}: {self.strerror}"
 
 
-def name_of(file: str | Path) -> str:
+def input_file_name(file: str | Path) -> str:
     """Return the name by which messages refer to an input file."""
     return "standard input" if file == "-" else str(file)
 
@@ -67,5 +67,5 @@ def read_required[T: (str, bytes)](read: Callable[[str], T], file: str, what: st
     """Read a file with `read_text` or `read_bytes`. Raises Refused (EmptyFile) if it has only white space."""
     content = read(file)
     if not content.strip():
-        raise Refused("EmptyFile", f"{name_of(file)} has no {what} in it")
+        raise Refused("EmptyFile", f"{input_file_name(file)} has no {what} in it")
     return content

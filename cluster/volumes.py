@@ -42,12 +42,12 @@ def volume_of(folder: Path) -> Volume:
     """Return the file system and drive that contain a folder. Blocks; call it in a thread."""
     with suppress(OSError, KeyError):
         boot = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
-        found = volume_of_mount(_mounts()[_mount_id(folder)], Path("/sys"))
+        found = volume_of_mount(_read_mounts()[_mount_id(folder)], Path("/sys"))
         return Volume(f"{boot}/{found.file_system}", f"{boot}/{found.drive}")
     return Volume()
 
 
-def rotates(folder: Path) -> bool | None:
+def is_on_spinning_drive(folder: Path) -> bool | None:
     """Return whether a folder is on a spinning drive, or None if that is unknown, as for a pool or a network share.
 
     The virtual drives of virtio and Xen report themselves as rotational, but never spin down. Blocks; call it in a
@@ -60,26 +60,26 @@ def rotates(folder: Path) -> bool | None:
     return None
 
 
-def depth_of(folder: Path) -> int:
+def depth_in_file_system(folder: Path) -> int:
     """Return a folder's depth below the root of its file system: 0 for an entire drive, even in a container.
 
     Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
     """
     with suppress(KeyError):  # a chroot does not list its own mount
-        root, point = _mounts()[_mount_id(folder)].split(" ")[3:5]
+        root, point = _read_mounts()[_mount_id(folder)].split(" ")[3:5]
         return len(Path(root).parts) - 1 + len(folder.resolve().parts) - len(Path(point).parts)
     return len(folder.parts) - 1
 
 
-def mount_of(folder: Path) -> str:
+def describe_mount(folder: Path) -> str:
     """Describe the mount that contains a folder, as its root within the file system and its mount point.
 
     Another drive mounted in the same way yields the same text. Raises OSError if the folder cannot be opened. Blocks.
     """
-    return " ".join(_mounts().get(_mount_id(folder), "").split(" ")[3:5])
+    return " ".join(_read_mounts().get(_mount_id(folder), "").split(" ")[3:5])
 
 
-def has_aborted(folder: Path) -> bool:
+def has_file_system_aborted(folder: Path) -> bool:
     """Return whether a folder's file system has shut down after an error, even if it is still mounted `rw`. Blocks."""
     with suppress(OSError):
         device = folder.stat().st_dev
@@ -89,25 +89,25 @@ def has_aborted(folder: Path) -> bool:
     return False
 
 
-def is_in_memory(folder: Path) -> bool:
+def is_on_tmpfs(folder: Path) -> bool:
     """Return whether a folder is on tmpfs, whose files count against the memory limit. Blocks, and may raise
     OSError."""
-    return " - tmpfs " in _mounts().get(_mount_id(folder), "")
+    return " - tmpfs " in _read_mounts().get(_mount_id(folder), "")
 
 
 def has_local_cache(folder: Path) -> bool:
     """Return whether a folder's file system is known to serve cached files without any I/O. Blocks."""
     with suppress(OSError, KeyError):
-        return _mounts()[_mount_id(folder)].partition(" - ")[2].startswith(("ext4 ", "xfs ", "btrfs ", "f2fs "))
+        return _read_mounts()[_mount_id(folder)].partition(" - ")[2].startswith(("ext4 ", "xfs ", "btrfs ", "f2fs "))
     return False
 
 
-def is_on_own_drive(folder: Path) -> bool:
+def is_on_local_file_system(folder: Path) -> bool:
     """Return whether a folder is on a local file system, which only one kernel can mount at a time.
 
     Raises OSError if the folder cannot be opened. Blocks; call it in a thread.
     """
-    kind = _mounts().get(_mount_id(folder), "").partition(" - ")[2].partition(" ")[0]
+    kind = _read_mounts().get(_mount_id(folder), "").partition(" - ")[2].partition(" ")[0]
     return kind in (
         "ext2",
         "ext3",
@@ -145,19 +145,19 @@ def volume_of_mount(line: str, sysfs: Path) -> Volume:
     devices = [sysfs / "dev/block" / number]
     if source.startswith("/dev/"):  # btrfs reports a virtual device number, so also try the source
         devices.append(sysfs / "class/block" / Path(source).resolve().name)
-    return Volume(number, next((_drive(device) for device in devices if device.exists()), number))
+    return Volume(number, next((_underlying_drive(device) for device in devices if device.exists()), number))
 
 
-def _drive(device: Path) -> str:
+def _underlying_drive(device: Path) -> str:
     """Return the name of the single drive below a block device, or the device's own name if it spans several drives."""
     device = device.resolve()
     if (device / "partition").exists():
-        return _drive(device.parent)
-    below = {_drive(lower) for lower in device.glob("slaves/*")}
+        return _underlying_drive(device.parent)
+    below = {_underlying_drive(lower) for lower in device.glob("slaves/*")}
     return below.pop() if len(below) == 1 else device.name
 
 
-def _mounts() -> dict[str, str]:
+def _read_mounts() -> dict[str, str]:
     lines = Path("/proc/self/mountinfo").read_text(errors="replace").split("\n")
     return {line.partition(" ")[0]: line for line in lines}
 
@@ -177,9 +177,9 @@ def _mount_id_by_path(folder: Path) -> str:
     Returns the empty string if no mount is listed above the folder.
     """
     path, found = folder.resolve(), ""
-    mounts = [line.split(" ") for line in _mounts().values() if line]
-    for place in (*reversed(path.parents), path):
-        point = "".join(f"\\{ord(one):03o}" if one in " \t\n\\" else one for one in str(place))
+    mounts = [line.split(" ") for line in _read_mounts().values() if line]
+    for ancestor in (*reversed(path.parents), path):
+        point = "".join(f"\\{ord(one):03o}" if one in " \t\n\\" else one for one in str(ancestor))
         for number, parent, _, _, its_point, *_ in mounts:
             if its_point == point and found in ("", parent):  # a mount with another parent is hidden by a later mount
                 found = number

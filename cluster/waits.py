@@ -14,7 +14,7 @@ import msgspec
 
 from cluster.disk import Disk
 from cluster.linux import resource
-from cluster.machine import is_memory_used_up
+from cluster.machine import is_memory_nearly_exhausted
 
 WINDOW_S = 15.0
 """The minimum length of the time window over which a `Pressure` is measured."""
@@ -23,7 +23,7 @@ FAULTS_PER_S_MIN = 5
 """The lowest rate of major page faults that indicates memory pressure. Running new code causes fewer."""
 
 _SYNCS = 64
-_EXAMINED_S = 0.01  # faster syncs skip the kernel's CPU counters, which would slow them
+_SLOW_SYNC_S = 0.01  # faster syncs skip the kernel's CPU counters, which would slow them
 _RECENT_S = 300.0
 
 
@@ -39,7 +39,7 @@ class Pressure(msgspec.Struct, frozen=True, array_like=True):
     faults_per_s: float = 0.0
 
     @property
-    def lacks_processor(self) -> bool:
+    def is_cpu_starved(self) -> bool:
         """Whether the thread is starved of CPU. Some waiting is normal, because the processes of a host wake each
         other."""
         return self.waiting > max(0.2, self.running)
@@ -62,20 +62,20 @@ class PressureGauge:
                     (new - old) / (now - last[0]) for new, old in zip(self._last, last, strict=True)
                 )
                 self._pressure = Pressure(
-                    running, waiting, faults * (faults >= FAULTS_PER_S_MIN and is_memory_used_up())
+                    running, waiting, faults * (faults >= FAULTS_PER_S_MIN and is_memory_nearly_exhausted())
                 )
         return self._pressure
 
 
-class UsualSync(NamedTuple):
+class TypicalSyncTimes(NamedTuple):
     """The typical duration of a sync, split into CPU time and drive time.
 
-    `whole_s` is the median duration, and `processor_s` is the median time in which the thread runs or waits for a CPU.
+    `total_s` is the median duration, and `processor_s` is the median time in which the thread runs or waits for a CPU.
     `drive_s` is the remainder. Busy CPUs sometimes delay the file system's threads too, so `drive_s` is taken from the
     faster syncs.
     """
 
-    whole_s: float = 0.0
+    total_s: float = 0.0
     processor_s: float = 0.0
     drive_s: float = 0.0
 
@@ -88,17 +88,17 @@ class SyncTimes:
         self._ended_at = 0.0
         self._recent = deque[tuple[float, float, float]](maxlen=_SYNCS)
 
-    def usual(self) -> UsualSync:
+    def typical(self) -> TypicalSyncTimes:
         """Return the typical duration of recent syncs. All values are zero if too few were timed."""
         recent = self._recent.copy()
         if len(recent) < _SYNCS // 2 or time.perf_counter() > self._ended_at + _RECENT_S:
-            return UsualSync()
-        whole, processor, drive = map(sorted, zip(*recent, strict=True))
-        return UsualSync(whole[len(recent) // 2], processor[len(recent) // 2], drive[len(recent) // 4])
+            return TypicalSyncTimes()
+        total, processor, drive = map(sorted, zip(*recent, strict=True))
+        return TypicalSyncTimes(total[len(recent) // 2], processor[len(recent) // 2], drive[len(recent) // 4])
 
-    def timed(self, sync: Callable[[], None], shares: int = 1) -> None:
+    def time_sync(self, sync: Callable[[], None], shares: int = 1) -> None:
         """Call `sync` and record its duration. `shares` is the number of individual syncs that this call replaces."""
-        before = _processor_times() if self.last_s > _EXAMINED_S else ()
+        before = _processor_times() if self.last_s > _SLOW_SYNC_S else ()
         began = time.perf_counter()
         sync()
         self._ended_at = ended = time.perf_counter()
@@ -114,7 +114,7 @@ class TimedDisk(Disk):
         self._times = times
 
     def fdatasync(self, fd: int) -> None:
-        self._times.timed(partial(super().fdatasync, fd))
+        self._times.time_sync(partial(super().fdatasync, fd))
 
 
 def _processor_times() -> tuple[float, ...]:

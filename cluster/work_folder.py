@@ -22,7 +22,7 @@ from typing import Literal
 import msgspec
 
 from cluster.errors import UNDECODABLE
-from cluster.host_files import OWN_FILES
+from cluster.host_files import TOP_LEVEL_FILES
 from cluster.linux import fcntl
 
 RUN_NAME = "run"
@@ -74,7 +74,7 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
         return min(self.nodes, default="layout")
 
     @property
-    def with_remedy(self) -> str:
+    def text_with_remedy(self) -> str:
         return ". ".join(filter(None, (self.text, self.remedy)))
 
 
@@ -94,7 +94,7 @@ def server_folders(base: str | Path) -> list[ServerFolder]:
     return []
 
 
-def roots(uid: int) -> list[Path]:
+def work_folder_roots(uid: int) -> list[Path]:
     """Return the possible parent folders of a user's work folders, in order of preference.
 
     systemd may give a service a private /tmp that commands cannot see, and it empties a user's /dev/shm at logout.
@@ -106,15 +106,15 @@ def roots(uid: int) -> list[Path]:
 
 def is_private(folder: Path, uid: int) -> bool:
     """Return whether only this user can enter the folder. Does not follow a link. Raises OSError if it is missing."""
-    facts = folder.lstat()
-    return facts.st_uid == uid and not facts.st_mode & 0o077
+    info = folder.lstat()
+    return info.st_uid == uid and not info.st_mode & 0o077
 
 
-def identity_of(folder: Path) -> str:
+def folder_identity(folder: Path) -> str:
     """Return a folder's device and inode as a string, which survives a rename but differs for a copy. Raises
     OSError."""
-    facts = folder.stat()
-    return f"{facts.st_dev}-{facts.st_ino}"
+    info = folder.stat()
+    return f"{info.st_dev}-{info.st_ino}"
 
 
 def path_key(folder: Path) -> str:
@@ -126,21 +126,21 @@ def is_work_folder(folder: str | Path) -> bool:
     return Path(folder).parent.name.startswith(_PREFIX)
 
 
-def live_folder(folder: Path) -> Path:
+def active_folder(folder: Path) -> Path:
     """Return the work folder of the host that is running on this folder, or the folder itself if there is none."""
     try:
-        key, owner = identity_of(folder), folder.stat().st_uid
+        key, owner = folder_identity(folder), folder.stat().st_uid
     except OSError:
         key, owner = path_key(folder), 0
-    for uid in chain({os.geteuid(), owner}, _users_on(folder)):
-        for root in roots(uid):
+    for uid in chain({os.geteuid(), owner}, _possible_host_users(folder)):
+        for root in work_folder_roots(uid):
             with suppress(OSError):
                 if is_private(root, uid) and is_supervised(root / key):
                     return (root / key).resolve()
     return folder
 
 
-def _users_on(folder: Path) -> Iterator[int]:
+def _possible_host_users(folder: Path) -> Iterator[int]:
     """If this process is root, yield the ids of other users who may be running a host on this folder.
 
     Such a user need not own the volume, as with Kubernetes' fsGroup or a mapped NFS user.
@@ -148,12 +148,12 @@ def _users_on(folder: Path) -> Iterator[int]:
     if os.geteuid() == 0:
         with suppress(OSError, ValueError):
             yield (folder / RUN_NAME).stat().st_uid
-            with open(folder / RUN_NAME / PID_FILE, "rb") as noted:
-                pid = int(noted.readline(16))
+            with open(folder / RUN_NAME / PID_FILE, "rb") as pid_file:
+                pid = int(pid_file.readline(16))
             yield os.stat(f"/proc/{pid}").st_uid
 
 
-def home_of(folder: str) -> str:
+def persistent_folder_of(folder: str) -> str:
     """Return the persistent cluster folder behind a work folder. Any other folder is returned unchanged."""
     if is_work_folder(folder):
         with suppress(OSError):  # the host may have just stopped
@@ -171,11 +171,11 @@ def is_supervised(folder: Path) -> bool:
     return False
 
 
-def own_names(folder: Path) -> list[str]:
+def host_file_names(folder: Path) -> list[str]:
     """Return the relative paths of the small host files that a cluster folder may contain. Raises OSError."""
     with suppress(FileNotFoundError, NotADirectoryError), os.scandir(folder / "tls") as found:
-        return [*OWN_FILES, *(f"tls/{one.name}" for one in found if not one.name.endswith((".new", ".lock")))]
-    return [*OWN_FILES]
+        return [*TOP_LEVEL_FILES, *(f"tls/{one.name}" for one in found if not one.name.endswith((".new", ".lock")))]
+    return [*TOP_LEVEL_FILES]
 
 
 def read_findings(run: Path) -> list[FolderFinding]:

@@ -23,39 +23,45 @@ from pathlib import Path
 import lmdb
 import trio
 
-from cluster.config import FILE_NAME, Config, MemberConfig, load, refuse_missing
-from cluster.disk import FULL
+from cluster.config import FILE_NAME, Config, MemberConfig, check_folder_available, load
+from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.idle import allow_idling
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import notify_ready, start_role, use_one_heap
-from cluster.rpc.catch_up import catch_up
-from cluster.tasks import leaves
+from cluster.process import initialize_node, notify_ready, use_single_malloc_arena
+from cluster.rpc.catch_up import catch_up_key_registry
+from cluster.tasks import leaf_exceptions
 from cluster.work_folder import server_folders
-from metaraft.backup.restore import prepare_from
+from metaraft.backup.restore import restore_member_from_backup
 from metaraft.raft.log import LostEntries
-from metaraft.repair.start import is_lone, mended_files, note_start, note_stop, request_mending
-from metaraft.server.crash_marker import check_last_crash, note_crash
+from metaraft.repair.start import (
+    has_single_member,
+    record_clean_stop,
+    record_member_start,
+    repair_files_before_start,
+    request_repair,
+)
+from metaraft.server.crash_marker import check_last_crash, enable_crash_marker
 from metaraft.server.member import Member
-from metaraft.server.membership_sync import SlotLost, SlotRemoved
-from metaraft.server.peer_histories import IsFork
-from metaraft.server.unwritable import passing_fault, serve_reads
+from metaraft.server.membership_sync import MemberRemoved, MemberRetired
+from metaraft.server.peer_histories import ForkDetected
+from metaraft.server.unwritable import find_transient_drive_fault, run_read_only_member
 from metaraft.snapshot.install import RestartToInstall
 from metaraft.state.machine import UnknownMeaning
-from metaraft.storage.applier import DiskFailed, failing_disk
+from metaraft.storage.applier import DiskFailed, translate_disk_errors
 from metaraft.storage.database import Store
 from metaraft.storage.divergence import StateDiverged
-from metaraft.storage.filesystem import unsafe_when_full
-from metaraft.storage.member_folder import initial_membership, prepare, store_directory
+from metaraft.storage.filesystem import describe_full_disk_risk
+from metaraft.storage.member_folder import create_member_files, initial_membership, store_directory
 from metaraft.storage.quarantine import CORRUPTION_CODES, quarantine
 
 DRAIN_S = 2.0
 """How long the member waits for commands in progress after SIGTERM. The value is not measured."""
 
-LOST = frozenset({"NoJournal", "NoStore"})
+LOST_FOLDER_CODES = frozenset({"NoJournal", "NoStore"})
 """The error codes that mean that the member's folder was lost or was never prepared."""
 
 _log = get_logger("metaraft")
@@ -72,28 +78,28 @@ def main() -> int:
     parser.add_argument(
         "--snapshot", type=Path, metavar="FILE", help="with --prepare: fill the new database from this snapshot file"
     )
-    options = start_role("metaraft", parser)
+    options = initialize_node("metaraft", parser)
     if options.snapshot is not None and not options.prepare:
         parser.error("--snapshot can only be used together with --prepare")
     config = None
     try:
         config = load(options.config)
         set_proxy(config.outbound)
-        node = config.role(options.node)
+        node = config.node_named(options.node)
         if not isinstance(node, MemberConfig):
             raise Refused("WrongRole", f"{options.node} is not a metadata member in {options.config}")
-        refuse_missing(node)
+        check_folder_available(node)
         if options.prepare:
-            with failing_disk():
-                _prepare(options.snapshot, config, node)
+            with translate_disk_errors():
+                _create_member_files(options.snapshot, config, node)
         elif options.check:
-            with failing_disk():
-                check(config, node)
+            with translate_disk_errors():
+                verify_database(config, node)
         else:
-            use_one_heap()
+            use_single_malloc_arena()
             return _serve(config, node)
     except Exception as error:  # noqa: BLE001 - every error is turned into an exit code and a log line
-        return _explain(error, options.node, config)
+        return _log_exit_reason(error, options.node, config)
     return RoleExit.DONE
 
 
@@ -101,24 +107,27 @@ def _serve(config: Config, node: MemberConfig) -> int:
     """Run the member and return its exit code. If its drive rejects writes, fall back to serving only reads."""
     with contextlib.ExitStack() as held:
         try:
-            with failing_disk():
-                held.enter_context(mended_files(config, node))
-            return _start(config, node)
+            with translate_disk_errors():
+                held.enter_context(repair_files_before_start(config, node))
+            return _check_crash_and_run(config, node)
         except Exception as error:
-            damage = _damage_in(error)
-            if damage and _restarts_to_mend(config, node, damage):
+            damage = _describe_damage(error)
+            if damage and _request_repair_on_restart(config, node, damage):
                 return RoleExit.AGAIN
-            if damage or (fault := passing_fault(error, config, node, is_lone=is_lone(config))) is None:
+            if (
+                damage
+                or (fault := find_transient_drive_fault(error, config, node, is_lone=has_single_member(config))) is None
+            ):
                 raise
-        return trio.run(serve_reads, node, config, fault)
+        return trio.run(run_read_only_member, node, config, fault)
 
 
-def _damage_in(error: Exception) -> str:
+def _describe_damage(error: Exception) -> str:
     """Return the damage to the member's files that the error reports, or the empty string if it reports none.
 
     An error from a repair that has just failed also yields the empty string.
     """
-    for failure in leaves(error):
+    for failure in leaf_exceptions(error):
         match failure.__cause__ if isinstance(failure, DiskFailed) else None:
             case Corrupt(code=code) if code != "NotMended":
                 return str(failure)
@@ -131,41 +140,41 @@ def _damage_in(error: Exception) -> str:
     return ""
 
 
-def _restarts_to_mend(config: Config, node: MemberConfig, damage: str) -> bool:
-    if restarts := is_lone(config) and request_mending(config.path(node.directory), damage):
+def _request_repair_on_restart(config: Config, node: MemberConfig, damage: str) -> bool:
+    if restarts := has_single_member(config) and request_repair(config.path(node.directory), damage):
         _log.error("damage_found", reason=f"{damage}. {node.name} will restart and repair its files")
     return restarts
 
 
-def _start(config: Config, node: MemberConfig) -> int:
+def _check_crash_and_run(config: Config, node: MemberConfig) -> int:
     folder = config.path(node.directory)
     checking = [sys.executable, "-P", "-m", "metaraft", *sys.argv[1:], "--check"]
-    advice = _start_again(node.name, config)
-    with failing_disk():
+    advice = _restart_advice(node.name, config)
+    with translate_disk_errors():
         code = check_last_crash(folder, store_directory(config, node), checking, advice)
-    if code == RoleExit.DISK and _restarts_to_mend(config, node, "the member's process has crashed"):
+    if code == RoleExit.DISK and _request_repair_on_restart(config, node, "the member's process has crashed"):
         return RoleExit.AGAIN
     if code == RoleExit.DONE:
-        note_crash(folder)
+        enable_crash_marker(folder)
         trio.run(run, node, config)
     return code
 
 
-def _prepare(snapshot: Path | None, config: Config, node: MemberConfig) -> None:
+def _create_member_files(snapshot: Path | None, config: Config, node: MemberConfig) -> None:
     made = Path(config.base, FILE_NAME)
     if made.exists():  # `cluster.toml` gets this name only once the cluster has been created
         raise Refused(
             "ClusterExists",
             f"the cluster configured in {made} already has its members. If the files of {node.name} are lost: "
-            + _remedy(node.name, config),
+            + _replacement_advice(node.name, config),
         )
     if snapshot is None:
-        prepare(config, node)
+        create_member_files(config, node)
     else:
-        prepare_from(snapshot, config, node)
+        restore_member_from_backup(snapshot, config, node)
 
 
-def check(config: Config, node: MemberConfig) -> None:
+def verify_database(config: Config, node: MemberConfig) -> None:
     """Verify all rows of a stopped member's database, and quarantine the database if it is corrupt.
 
     Slow and blocking. Raises Refused if the database is missing (NoStore), open in another process (StoreInUse) or from
@@ -188,15 +197,15 @@ def check(config: Config, node: MemberConfig) -> None:
 async def run(node: MemberConfig, config: Config) -> None:
     """Run the member until the process receives SIGTERM or SIGINT."""
     me = load_identity(config, node.name)
-    await catch_up(config, me)
-    unsafe = unsafe_when_full(store_directory(config, node))
+    await catch_up_key_registry(config, me)
+    unsafe = describe_full_disk_risk(store_directory(config, node))
     if unsafe:
         reason = f"{unsafe}: if the drive fills up, this member may be able to serve only reads"
         _log.warning("unsafe_file_system", folder=node.directory, reason=reason)
-    with failing_disk():
+    with translate_disk_errors():
         member = await trio.to_thread.run_sync(Member, config, node, me)
     folder = config.path(node.directory)
-    member.mirror.serve_mending(await trio.to_thread.run_sync(note_start, folder))
+    member.mirror.enable_repair_support(await trio.to_thread.run_sync(record_member_start, folder))
     gc.freeze()  # keeps the garbage collector from rescanning objects that last for the whole process
     gc.set_threshold(20_000, 20, 50)
     try:
@@ -215,14 +224,14 @@ async def run(node: MemberConfig, config: Config) -> None:
         member.close()
     journal, store = member.journal, member.store
     synced = store.applied if journal.dirty else journal.last_index
-    note_stop(folder, last_index=synced, applied=store.applied, used_bytes=store.used_bytes)
+    record_clean_stop(folder, last_index=synced, applied=store.applied, used_bytes=store.used_bytes)
 
 
-def _explain(error: Exception, name: str, config: Config | None) -> int:
+def _log_exit_reason(error: Exception, name: str, config: Config | None) -> int:
     """Log why the process exits and what the operator must do, and return the exit code."""
-    errors = list(leaves(error))
+    errors = list(leaf_exceptions(error))
     reason = "; ".join(map(str, errors))
-    replace, is_alone = _remedy(name, config), config is not None and is_lone(config)
+    replace, is_alone = _replacement_advice(name, config), config is not None and has_single_member(config)
     untrusted = (
         "This member's files cannot be trusted, so it must not vote or serve requests: "
         "keep its folder for inspection, check the disk, then "
@@ -233,18 +242,18 @@ def _explain(error: Exception, name: str, config: Config | None) -> int:
     def has(kind: type[Exception]) -> bool:
         return any(isinstance(one, kind) for one in errors)
 
-    if has(SlotLost):
+    if has(MemberRetired):
         remove = f"Run `trilith member remove {name}` on this host to remove the member from cluster.toml"
         advice = (
             remove
-            if has(SlotRemoved)
+            if has(MemberRemoved)
             else f"This is expected if the member was moved to another host. If that host is lost: {replace}"
         )
         _log.critical("retired", reason=f"{reason}. {advice}")
         return RoleExit.CONFIG
     for kind, event, advice in (
         (
-            IsFork,
+            ForkDetected,
             "fork_found",
             f"The member's files were not changed. To let this host rejoin the other hosts, {replace}",
         ),
@@ -254,7 +263,7 @@ def _explain(error: Exception, name: str, config: Config | None) -> int:
         if has(kind):
             _log.critical(event, reason=f"{reason}. {advice}")
             return RoleExit.DISK
-    if any(isinstance(one, DiskFailed) and getattr(one.__cause__, "errno", None) in FULL for one in errors):
+    if any(isinstance(one, DiskFailed) and getattr(one.__cause__, "errno", None) in DISK_FULL_ERRNOS for one in errors):
         _log.critical(
             "disk_full",
             reason=f"{reason}. {name} restarts automatically, and serves requests again once the drive has free space",
@@ -262,7 +271,7 @@ def _explain(error: Exception, name: str, config: Config | None) -> int:
         return RoleExit.INTERNAL
     if has(DiskFailed):
         corrupt = any(isinstance(one.__cause__, Corrupt) for one in errors)
-        _log.critical("disk_failed", reason=f"{reason}. {untrusted if corrupt else _start_again(name, config)}")
+        _log.critical("disk_failed", reason=f"{reason}. {untrusted if corrupt else _restart_advice(name, config)}")
         return RoleExit.DISK
     if all(isinstance(one, RestartToInstall) for one in errors):
         _log.info("ending", reason=str(errors[0]))
@@ -280,7 +289,7 @@ def _explain(error: Exception, name: str, config: Config | None) -> int:
             lost = f". Mount the member's drive; if the drive is lost or was replaced, {replace}"
         for one in errors:
             code = getattr(one, "code", "")
-            _log.error("refused", code=code, reason=f"{one}{lost if code in LOST else ''}")
+            _log.error("refused", code=code, reason=f"{one}{lost if code in LOST_FOLDER_CODES else ''}")
         return RoleExit.CONFIG
     _log.critical("failed", exc_info=error)
     return RoleExit.INTERNAL
@@ -291,12 +300,12 @@ def _is_replaced_by_server(config: Config | None) -> bool:
 
     That is the case for one of several members of a server with several folders (`api.host.folders.monitor`).
     """
-    return config is not None and not is_lone(config) and len(server_folders(config.base)) > 1
+    return config is not None and not has_single_member(config) and len(server_folders(config.base)) > 1
 
 
-def _remedy(name: str, config: Config | None) -> str:
+def _replacement_advice(name: str, config: Config | None) -> str:
     """Return the advice on how to bring back a member whose files are unusable."""
-    if config is not None and is_lone(config):
+    if config is not None and has_single_member(config):
         return "run `trilith recover DIRECTORY` to recover the remaining data"
     return (
         "wait until the server has replaced the member"
@@ -305,10 +314,10 @@ def _remedy(name: str, config: Config | None) -> str:
     )
 
 
-def _start_again(name: str, config: Config | None) -> str:
+def _restart_advice(name: str, config: Config | None) -> str:
     if _is_replaced_by_server(config):
         return f"The server restarts or replaces {name} once its drive works again"
-    return f"Check the disk and start {name} again; if the disk is unreliable, {_remedy(name, config)}"
+    return f"Check the disk and start {name} again; if the disk is unreliable, {_replacement_advice(name, config)}"
 
 
 if __name__ == "__main__":

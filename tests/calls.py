@@ -34,7 +34,7 @@ class TaskCalls(trio.abc.Instrument):
     def after_task_step(self, _task):
         self._thread = None
 
-    def note_start(self, code, _offset):
+    def record_start(self, code, _offset):
         if self._thread == threading.get_ident() and sys._getframe(2).f_code.co_filename.startswith(PRODUCT):
             self.calls[code.co_filename.removeprefix(ROOT), code.co_qualname] += 1
 
@@ -43,7 +43,7 @@ class TaskCalls(trio.abc.Instrument):
 def counting(task_name):
     counter, monitoring, tool = TaskCalls(task_name), sys.monitoring, sys.monitoring.PROFILER_ID
     monitoring.use_tool_id(tool, "calls")
-    monitoring.register_callback(tool, monitoring.events.PY_START, counter.note_start)
+    monitoring.register_callback(tool, monitoring.events.PY_START, counter.record_start)
     monitoring.set_events(tool, monitoring.events.PY_START)
     trio.lowlevel.add_instrument(counter)
     try:

@@ -136,11 +136,11 @@ class FaultyDisk(Disk):
         super().unlink(path)
 
     @override
-    def free(self, directory: Path) -> int:
-        return super().free(directory) if self.free_bytes is None else self.free_bytes
+    def available_bytes(self, directory: Path) -> int:
+        return super().available_bytes(directory) if self.free_bytes is None else self.free_bytes
 
     @override
-    def space(self, path: Path) -> tuple[int, int]:
+    def total_and_free_bytes(self, path: Path) -> tuple[int, int]:
         self._call("space", path)
-        total, free = super().space(path)
+        total, free = super().total_and_free_bytes(path)
         return total, free if self.free_bytes is None else self.free_bytes

@@ -129,15 +129,15 @@ def _may_fork(words, forks_servers):
 
 def _fork_or_exec(*given, forks_servers=True):
     """The arguments are those of `_posixsubprocess.fork_exec`."""
-    args, _, _, kept, cwd, variables, stdin, _, _, stdout, _, stderr, _, errors, *further = given
-    _, new_session, group, gid, gids, uid, umask, first_step = further[:8]
+    args, _, _, kept, cwd, variables, stdin, _, _, stdout, _, stderr, _, errors, *additional = given
+    _, new_session, group, gid, gids, uid, umask, first_step = additional[:8]
     words, network = [*map(os.fsdecode, args)], "/proc/thread-self/ns/net"
     if words[:3] == ["ip", "netns", "exec"] and not Path("/etc/netns", words[3]).exists():
         words, network = words[4:], f"/run/netns/{words[3]}"
     if not (_may_fork(words, forks_servers) and _server.owner == os.getpid()):
         return _fork_exec(*given)
     environment = dict(os.environ if variables is None else (os.fsdecode(one).split("=", 1) for one in variables))
-    is_tied = getattr(first_step, "__qualname__", "").startswith("end_with_parent.")
+    is_tied = getattr(first_step, "__qualname__", "").startswith("make_parent_death_hook.")
     if (first_step and not is_tied) or (gid, gids, uid) != (None,) * 3 or _context(environment) != _server.context:
         return _fork_exec(*given)
     descriptors = {number: number if own < 0 else own for number, own in enumerate((stdin, stdout, stderr))}

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from cluster.config import FILE_NAME
-from cluster.local.create import Shape, create
-from cluster.ports import free_ports
+from cluster.local.create import ClusterOptions, initialize_cluster
+from cluster.ports import free_loopback_ports
 
 PATIENT = {
     "election_timeout_min_s": 2.5,
@@ -23,7 +23,7 @@ PATIENT = {
 }
 
 
-def be_patient(folder, **timings):
+def use_long_timeouts(folder, **timings):
     """Replace the timings of a configuration by the patient ones and these others. It may be an old release's."""
     rest = re.sub(r"\[timings\][^\[]*", "", (folder / FILE_NAME).read_text())
     with (folder / FILE_NAME).open("w") as file:
@@ -34,9 +34,9 @@ def be_patient(folder, **timings):
 
 def patient(folder, shape=None, **timings):
     """Create a patient cluster on free ports, and return its folder: for `Roles`, `LocalCluster` or a run of faults."""
-    port, admin_port = free_ports(2)
-    create(folder, replace(shape or Shape(), port=port, admin_port=admin_port))
-    be_patient(folder, **timings)
+    port, admin_port = free_loopback_ports(2)
+    initialize_cluster(folder, replace(shape or ClusterOptions(), port=port, admin_port=admin_port))
+    use_long_timeouts(folder, **timings)
     return folder
 
 
@@ -46,6 +46,6 @@ def steward_stopped(cluster):
 
     With a `horizon_s` of seconds, the steward deletes the first chunks of a slow upload as orphans.
     """
-    cluster.command("node", "stop", "steward-1", "--dir", str(cluster.folder))
+    cluster.run_command("node", "stop", "steward-1", "--dir", str(cluster.folder))
     yield
-    cluster.command("node", "start", "steward-1", "--dir", str(cluster.folder))
+    cluster.run_command("node", "start", "steward-1", "--dir", str(cluster.folder))

@@ -12,13 +12,13 @@ from collections.abc import Callable
 
 import trio
 
-from cluster.process import OtherProcess
+from cluster.process import ExternalProcess
 
-PATIENCE_S = 120.0
+TIMEOUT_S = 120.0
 """The timeout for what must happen, on a busy machine."""
 
 
-async def until(look: Callable, accept: Callable = bool, *, timeout_s: float = PATIENCE_S):
+async def until(look: Callable, accept: Callable = bool, *, timeout_s: float = TIMEOUT_S):
     """Poll `look`, which may return an awaitable. Raises TimeoutError with the last value."""
     began = time.monotonic()
     while True:
@@ -34,7 +34,7 @@ def block_until(
     look: Callable,
     accept: Callable = bool,
     *,
-    timeout_s: float = PATIENCE_S,
+    timeout_s: float = TIMEOUT_S,
     retried: tuple[type[Exception], ...] = (),
     logs: Callable[[], str] = str,
 ):
@@ -59,11 +59,11 @@ def _pause_s(began: float, timeout_s: float, seen: object, logs: Callable = str)
 
 def kill(pids):
     """Kill processes so that none sees the end of another, and wait until they have released their locks and ports."""
-    processes = [*map(OtherProcess, pids)]
+    processes = [*map(ExternalProcess, pids)]
     for number in (signal.SIGSTOP, signal.SIGKILL):
         for process in processes:
             process.send_signal(number)
-    block_until(lambda: all(process.has_ended() for process in processes))
+    block_until(lambda: all(process.has_exited() for process in processes))
 
 
 def remove_in_use(folder):

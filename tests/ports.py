@@ -1,8 +1,8 @@
 """A pytest plugin that gives each test process on this machine its own ports and its own loopback addresses.
 
-`cluster.ports.free_ports` draws among the ports that are free at that moment. Among them are the ports of a cluster
-that is created but not started, and of a process that a test has stopped. With this plugin no two workers draw the
-same port, also if they belong to different runs, and a worker draws a port again only after all its others.
+`cluster.ports.free_loopback_ports` draws among the ports that are free at that moment. Among them are the ports of a
+cluster that is created but not started, and of a process that a test has stopped. With this plugin no two workers draw
+the same port, also if they belong to different runs, and a worker draws a port again only after all its others.
 """
 
 import contextlib
@@ -52,7 +52,9 @@ class PortsInTurn:
 def move_to_own_ports(folder: Path) -> None:
     """Move the TCP nodes of a new cluster to this worker's ports: `trilith init` as a process draws among all ports."""
     file = folder / FILE_NAME
-    file.write_text(re.sub(r"(?<=tcp:127\.0\.0\.1:)\d+", lambda _: str(ports.free_ports(1)[0]), file.read_text()))
+    file.write_text(
+        re.sub(r"(?<=tcp:127\.0\.0\.1:)\d+", lambda _: str(ports.free_loopback_ports(1)[0]), file.read_text())
+    )
 
 
 def pytest_configure() -> None:

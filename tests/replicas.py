@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, encode_header, hash_blocks
 from chunkd.store.layout import DEFAULT_SPACE, Layout
-from chunkd.store.pack_format import HEAD_BYTES, MARKER, Fate, decode_head
+from chunkd.store.pack_format import MARKER, RECORD_HEADER_BYTES, MarkKind, decode_record_header
 from chunkd.store.pack_reader import pack_ids, read_marks
 from chunkd.store.store import Store
 from cluster.disk import Disk
@@ -22,7 +22,7 @@ OPEN_STORES: dict[Path, Store] = {}
 """The stores of the daemons in this process, by their folders."""
 
 _FILES = {"live": "space-1/??/*", "trashed": "trash/*/*"}
-_FATES = {"live": None, "trashed": Fate.TRASHED}
+_FATES = {"live": None, "trashed": MarkKind.TRASHED}
 
 
 class Place(NamedTuple):
@@ -98,7 +98,7 @@ class Replica(NamedTuple):
 
     @property
     def _file(self) -> Path:
-        return Layout(self.disk).chunk((DEFAULT_SPACE, bytes.fromhex(self.name)))
+        return Layout(self.disk).chunk_path((DEFAULT_SPACE, bytes.fromhex(self.name)))
 
 
 def replicas_on(disk: Path, state: str = "live") -> list[Replica]:
@@ -151,8 +151,10 @@ def _records(disk: Path, state: str) -> dict[str, Place]:
 
 def _records_of_pack(layout: Layout, pack, state: str) -> Iterator[tuple[str, Place]]:
     fates = {mark.record: mark.fate for mark in read_marks(Disk(), layout, pack)}
-    data = (path := layout.pack(pack)).read_bytes()
+    data = (path := layout.pack_path(pack)).read_bytes()
     for at in (marker.start() for marker in re.finditer(MARKER, data)):
-        if (head := decode_head(pack, at, data[at : at + HEAD_BYTES])) and fates.get(head[0]) == _FATES[state]:
+        if (head := decode_record_header(pack, at, data[at : at + RECORD_HEADER_BYTES])) and fates.get(
+            head[0]
+        ) == _FATES[state]:
             record = head[0]
             yield record.name[1].hex(), Place(path, at, record.end - record.length, record.length)

@@ -16,7 +16,7 @@ import pytest
 import trio
 import trio.testing
 
-from api.runtime.server.lifetime import tune_process
+from api.runtime.server.lifetime import tune_memory_management
 
 STEP_S = 0.05
 """The most that the clock advances between two readings, besides trio's wait for I/O: half a heartbeat of Raft."""
@@ -163,4 +163,4 @@ def pytest_runtest_call(item: pytest.Item) -> Iterator[None]:
 
 def pytest_collection_finish() -> None:
     """Manage memory as the servers do. The garbage collector would else pause for a second to examine the tests."""
-    tune_process()
+    tune_memory_management()

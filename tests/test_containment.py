@@ -11,24 +11,24 @@ from structlog.testing import capture_logs
 from api.edge.cache import fills
 from api.host import waiting_port
 from api.host.joining.autojoin import WaitingPort
-from api.host.joining.exchange import InvitationServer, connected, fingerprint, make_context
-from api.host.joining.protocol import Joined, Noted, Token
+from api.host.joining.exchange import InvitationServer, connect_to_invitation, fingerprint, make_tls_context
+from api.host.joining.protocol import Acknowledged, JoinCompleted, JoinToken
 from api.migration.minio.takeover import steps as takeover
-from api.operator.metrics.siblings import Siblings
+from api.operator.metrics.siblings import SiblingMetrics
 from api.protocols.s3.protocol.long_responses import LongResponses
 from api.runtime.server import server as http_server
 from api.runtime.server.connection_limits import ClientGone, Connections
 from api.runtime.server.sockets import bind
 from cluster.config import UnixAddress
-from cluster.containment import contain
+from cluster.containment import contain_error
 from cluster.errors import OutcomeUnknown, Unavailable
-from cluster.identity import NodeIdentity, self_signed
-from cluster.installed import ProgramReplaced
-from cluster.ports import free_ports
+from cluster.identity import NodeIdentity, make_self_signed_certificate
+from cluster.installed import VersionReplaced
+from cluster.ports import free_loopback_ports
 from cluster.rpc.server import Service
 from cluster.rpc.sockets import dial
 from metaraft.raft.log import BrokenInvariant
-from metaraft.rows.cold_pages import ColdPages
+from metaraft.rows.cold_pages import PageFaultTracker
 from metaraft.server.member import Member
 from metaraft.storage.applier import DiskFailed
 from tests.api.edge.running_edge import running_edge
@@ -80,12 +80,12 @@ async def responses_to_two_requests(port):
     return found
 
 
-@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, BrokenInvariant, DiskFailed, ProgramReplaced])
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, BrokenInvariant, DiskFailed, VersionReplaced])
 def test_what_must_end_the_process_passes_alone_and_in_a_group(kind):
     with logged(), pytest.raises(kind):
-        contain(kind())
+        contain_error(kind())
     with logged("connection_failed"), pytest.RaisesGroup(kind, flatten_subgroups=True):
-        contain(BaseExceptionGroup("", [KeyError(), BaseExceptionGroup("", [kind(), ValueError()])]))
+        contain_error(BaseExceptionGroup("", [KeyError(), BaseExceptionGroup("", [kind(), ValueError()])]))
 
 
 @BOTH
@@ -101,7 +101,9 @@ async def test_a_request_that_fails_while_the_server_stops_does_not_fail_the_ser
 
 
 @BOTH
-@pytest.mark.parametrize("step", [(http_server, "tcp_connection"), (Connections, "refusal")], ids=["open", "admit"])
+@pytest.mark.parametrize(
+    "step", [(http_server, "tcp_connection"), (Connections, "check_new_connection")], ids=["open", "admit"]
+)
 async def test_a_connection_that_fails_before_its_first_request_is_closed_alone(by, step, monkeypatch):
     monkeypatch.setattr(*step, failing_once(getattr(*step)))
     with logged("connection_failed"):
@@ -175,9 +177,9 @@ async def test_a_message_that_meets_a_broken_member_ends_the_server(error):
 async def test_a_command_that_fails_after_its_prefetch_does_not_end_the_member(monkeypatch):
     async with running_cluster(members=3) as cluster:
         assert (await cluster.put("/objects/k", b"first")).status == 201
-        monkeypatch.setattr(ColdPages, "has_faults", True)
-        monkeypatch.setattr("metaraft.server.member.needs_rehearsal", lambda _: True)
-        monkeypatch.setattr(Member, "_accept", failing_once(Member._accept))
+        monkeypatch.setattr(PageFaultTracker, "has_recent_faults", True)
+        monkeypatch.setattr("metaraft.server.member.needs_prefetch_dry_run", lambda _: True)
+        monkeypatch.setattr(Member, "_admit_command", failing_once(Member._admit_command))
         with logged("handler_failed"):
             await until(lambda: cluster.put("/objects/k", b"second"), lambda response: response.status < 300)
 
@@ -194,10 +196,10 @@ async def test_a_fetch_that_fails_does_not_end_the_edge(monkeypatch, tmp_path):
 
 async def test_a_process_goes_on_sharing_its_metrics(monkeypatch):
     me, found = NodeIdentity("cluster", "api-1"), []
-    siblings = Siblings(None, me, failing_once(lambda: "metrics"))
+    siblings = SiblingMetrics(None, me, failing_once(lambda: "metrics"))
     with short_folder() as folder, logged("connection_failed"):
         monkeypatch.setattr(siblings, "_names", ("api-2",))
-        monkeypatch.setattr(siblings, "_address", lambda name: UnixAddress(f"{folder}/{name}"))
+        monkeypatch.setattr(siblings, "_socket_address", lambda name: UnixAddress(f"{folder}/{name}"))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(siblings.run)
             await until((folder / "api-1").exists)
@@ -214,26 +216,26 @@ async def test_an_invitation_stays_open():
         return noted()
 
     async def ask():
-        async with connected(token) as connection:
-            return await connection.request(Joined("host"))
+        async with connect_to_invitation(token) as connection:
+            return await connection.request(JoinCompleted("host"))
 
-    certificate, key = self_signed("invitation")
-    [listener], noted = await trio.open_tcp_listeners(0, host="127.0.0.1"), failing_once(Noted)
-    token = Token("127.0.0.1", listener.socket.getsockname()[1], fingerprint(certificate), bytes(16), 2**32 - 1)
+    certificate, key = make_self_signed_certificate("invitation")
+    [listener], noted = await trio.open_tcp_listeners(0, host="127.0.0.1"), failing_once(Acknowledged)
+    token = JoinToken("127.0.0.1", listener.socket.getsockname()[1], fingerprint(certificate), bytes(16), 2**32 - 1)
     with logged("connection_failed"):
         async with listener, trio.open_nursery() as nursery:
             nursery.start_soon(
-                InvitationServer(token, make_context(certificate, key), respond).run, listener, trio.Event()
+                InvitationServer(token, make_tls_context(certificate, key), respond).run, listener, trio.Event()
             )
             with pytest.raises((Unavailable, OutcomeUnknown)):
                 await ask()
-            assert await ask() == Noted()
+            assert await ask() == Acknowledged()
             nursery.cancel_scope.cancel()
 
 
 async def test_a_host_without_a_cluster_goes_on_responding(monkeypatch):
-    monkeypatch.setattr(waiting_port, "response_to", failing_once(waiting_port.response_to))
-    [port] = free_ports(1)
+    monkeypatch.setattr(waiting_port, "build_waiting_response", failing_once(waiting_port.build_waiting_response))
+    [port] = free_loopback_ports(1)
     with logged("connection_failed"):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(WaitingPort().run, f"127.0.0.1:{port}")
@@ -243,10 +245,10 @@ async def test_a_host_without_a_cluster_goes_on_responding(monkeypatch):
 
 
 async def test_the_ports_of_a_takeover_go_on_responding(monkeypatch):
-    monkeypatch.setattr(waiting_port, "response_to", failing_once(waiting_port.response_to))
+    monkeypatch.setattr(waiting_port, "build_waiting_response", failing_once(waiting_port.build_waiting_response))
     monkeypatch.setattr(waiting_port, "_CONNECTIONS_MAX", 1)
     with bind("127.0.0.1:0", shared=False) as bound, logged("connection_failed"):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(takeover._serve, [bound], None, b"\0")
+            nursery.start_soon(takeover._serve_503_responses, [bound], None, b"\0")
             assert await responses_to_two_requests(bound.getsockname()[1]) == [b"", b"503"]
             nursery.cancel_scope.cancel()

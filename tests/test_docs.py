@@ -10,7 +10,7 @@ import pytest
 
 from api.cli.monitoring.commands import ALERTS
 from cluster.config import Config
-from cluster.limits import GIB, KIB, MIB, RENAMED, Limits, Timings
+from cluster.limits import GIB, KIB, MIB, RENAMED_SETTINGS, Limits, Timings
 from metaraft.rows.schema import LEVEL
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -129,8 +129,8 @@ def test_each_section_of_the_configuration_is_described_with_all_its_keys(field:
     assert [key for key in kind.__struct_encode_fields__ if f"`{key}`" not in first_cells] == []
 
 
-def test_configuration_page_has_every_former_name() -> None:
-    rows = [f"| `{former}` | `{name}` |" for names in RENAMED.values() for former, name in names.items()]
+def test_configuration_page_has_every_previous_name() -> None:
+    rows = [f"| `{previous}` | `{name}` |" for names in RENAMED_SETTINGS.values() for previous, name in names.items()]
     assert [row for row in rows if row not in CONFIGURATION] == []
 
 

@@ -37,15 +37,15 @@ def test_a_fork_has_the_output_and_the_exit_code_of_an_executed_command(line, wo
 
 def test_a_fork_forks_the_programs_that_it_starts(folder):  # noqa: F811
     with LocalCluster(patient(folder)) as cluster:
-        killed = cluster.signal("chunk-1", signal.SIGKILL)
+        killed = cluster.send_signal("chunk-1", signal.SIGKILL)
         restarted = cluster.wait_until(lambda: (pid := cluster.pid("chunk-1")) != killed and pid)
-        cluster.wait_until(cluster.all_up)
+        cluster.wait_until(cluster.are_all_nodes_up)
         assert all(map(is_fork, (cluster.pid("supervisor"), restarted)))
 
 
 def test_a_fork_has_its_own_start_time_so_it_restarts_only_once_for_a_setting(folder):  # noqa: F811
     with LocalCluster(patient(folder)) as cluster:
-        done = cluster.command("settings", "set", "s3.region=eu-west-1", "--dir", str(folder))
+        done = cluster.run_command("settings", "set", "s3.region=eu-west-1", "--dir", str(folder))
     assert done.stdout == "changed s3.region\n"
 
 

@@ -15,7 +15,7 @@ def test_workers_share_all_ports_and_repeat_none() -> None:
 
 
 def test_a_port_that_is_not_bound_yet_is_not_drawn_again() -> None:
-    drawn = [port for _ in range(500) for port in ports.free_ports(1)]
+    drawn = [port for _ in range(500) for port in ports.free_loopback_ports(1)]
     assert len(set(drawn)) == len(drawn)
 
 

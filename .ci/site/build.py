@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 import yaml
 
-from api.cli.commands import SECTIONS
+from api.cli.commands import HELP_SECTIONS
 from api.cli.main import main
 from tests.clients.environments import environment, node_modules
 
@@ -53,7 +53,7 @@ def add_commands(docs):
     root = click.Context(main, info_name="trilith")
     index = ["# All commands", *paragraphs(main.help), *options(root), *paragraphs(main.epilog)]
     nav = [{"Overview": "cli/index.md"}]
-    for title, section in SECTIONS.items():
+    for title, section in HELP_SECTIONS.items():
         rows = []
         for name in section:
             context = click.Context(main.get_command(root, name), root, name)

@@ -2,18 +2,18 @@
 
 from collections.abc import Sequence
 
-from api.cli.output import table
+from api.cli.output import format_table
 from api.operator.schema import ClassFacts
 from cluster.text import human_bytes, plural
 
 
-def class_table(classes: Sequence[ClassFacts]) -> list[str]:
+def format_class_table(classes: Sequence[ClassFacts]) -> list[str]:
     """Return the lines of the storage class table: a heading, then one line for each class."""
-    rows = [("class", "scheme", "content", "used", "usable", "may be lost", "disks"), *map(_cells, classes)]
-    return table(rows).splitlines()
+    rows = [("class", "scheme", "content", "used", "usable", "may be lost", "disks"), *map(_class_row, classes)]
+    return format_table(rows).splitlines()
 
 
-def _cells(one: ClassFacts) -> tuple[str, ...]:
+def _class_row(one: ClassFacts) -> tuple[str, ...]:
     lost = plural(one.survives_disks, "disk") + (" or a zone" if one.survives_zone else "")
     lost += ", but disks share drives" if one.shares_drives else ""
     return (

@@ -6,24 +6,24 @@ The module of a command is imported only when the command runs, so that a small 
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import CommandGroup
 
 
-class Lazy(NamedTuple):
-    """A command that is imported on first use. `source` is the argument for `grammar.load`, and `summary` is the
-    command's line in `trilith --help`."""
+class LazyCommand(NamedTuple):
+    """A command that is imported on first use. `source` is the argument for `grammar.load_command`, and `summary` is
+    the command's line in `trilith --help`."""
 
     source: str
     summary: str = ""
 
 
-type Entry = Lazy | Verbs
+type CommandEntry = LazyCommand | CommandGroup
 
 
-def _group(text: str, sources: Mapping[str, str], old_names: Mapping[str, str] = {}) -> Verbs:
+def _command_group(text: str, sources: Mapping[str, str], old_names: Mapping[str, str] = {}) -> CommandGroup:
     """Build a command group whose subcommands come from several modules. The first line of `text` is the group's
     summary in `trilith --help`."""
-    return Verbs(help=text, sources=sources, old_names=old_names)
+    return CommandGroup(help=text, sources=sources, old_names=old_names)
 
 
 _HOST = {
@@ -120,115 +120,124 @@ trilith backup get /mnt/backup photos/cat.jpg --into photos
 trilith backup restore /mnt/backup /srv/new --cluster-key-file cluster.key
 
 A full backup contains everything except cluster.key. Without --full, a backup is one file with only the metadata."""
-_backup = _group(_BACKUP_HELP, _BACKUP, {"save": "add"})
+_backup = _command_group(_BACKUP_HELP, _BACKUP, {"save": "add"})
 
-SECTIONS: dict[str, dict[str, Entry]] = {
+HELP_SECTIONS: dict[str, dict[str, CommandEntry]] = {
     "Start here": {
-        "up": Lazy(".local.up:up", "Run a cluster on this host; the first start creates it."),
-        "server": Lazy(".minio_server.command:server", "Run a cluster with MinIO's arguments and environment."),
-        "status": Lazy(".local.status:status", "Show the health of hosts and disks, and what to do."),
-        "bucket": _group(_BUCKET_HELP, _BUCKET),
-        "ls": Lazy(".objects.buckets:ls", "List buckets, or the objects of a bucket."),
-        "cp": Lazy(".objects.copy:cp", "Upload, download or copy files and folders."),
-        "rm": Lazy(".objects.objects:rm", "Delete objects."),
-        "sync": Lazy(".objects.sync:sync", "Synchronize a folder and a bucket, copying only changes."),
-        "share": Lazy(".users.share:share", "Share an object or folder with people without an access key."),
-        "user": Lazy(".users.users:user", "List, add and remove users, and set their permissions."),
+        "up": LazyCommand(".local.up:up", "Run a cluster on this host; the first start creates it."),
+        "server": LazyCommand(".minio_server.command:server", "Run a cluster with MinIO's arguments and environment."),
+        "status": LazyCommand(".local.status:status", "Show the health of hosts and disks, and what to do."),
+        "bucket": _command_group(_BUCKET_HELP, _BUCKET),
+        "ls": LazyCommand(".objects.buckets:ls", "List buckets, or the objects of a bucket."),
+        "cp": LazyCommand(".objects.copy:cp", "Upload, download or copy files and folders."),
+        "rm": LazyCommand(".objects.objects:rm", "Delete objects."),
+        "sync": LazyCommand(".objects.sync:sync", "Synchronize a folder and a bucket, copying only changes."),
+        "share": LazyCommand(".users.share:share", "Share an object or folder with people without an access key."),
+        "user": LazyCommand(".users.users:user", "List, add and remove users, and set their permissions."),
         "backup": _backup,
-        "down": Lazy(".local.up:down", "Stop the cluster on this host."),
+        "down": LazyCommand(".local.up:down", "Stop the cluster on this host."),
     },
     "Objects": {
-        "put": Lazy(".objects.objects:put", "Upload a file, a folder or standard input."),
-        "get": Lazy(".objects.objects:get", "Download an object, an old version or a folder."),
-        "cat": Lazy(".objects.objects:cat", "Print an object."),
-        "mv": Lazy(".jobs.move:mv", "Rename an object or a folder, without copying it."),
-        "stat": Lazy(".objects.objects:stat", "Show the metadata of an object."),
-        "find": Lazy(".objects.search:find", "Find objects by name, size, age, tags or metadata."),
-        "du": Lazy(".objects.search:du", "Show the number and the total size of objects."),
-        "tag": Lazy(".objects.settings:tag", "Show, set and remove the tags of objects and buckets."),
-        "transact": Lazy(".transact:transact", "Change several objects in one atomic transaction."),
-        "thaw": Lazy(".objects.thaw:thaw", "Make an archived object readable for a number of days."),
-        "uploads": Lazy(".objects.uploads:uploads", "List and remove unfinished uploads."),
-        "job": Lazy(".jobs.job:job", "Monitor and cancel restores, clones and large renames."),
+        "put": LazyCommand(".objects.objects:put", "Upload a file, a folder or standard input."),
+        "get": LazyCommand(".objects.objects:get", "Download an object, an old version or a folder."),
+        "cat": LazyCommand(".objects.objects:cat", "Print an object."),
+        "mv": LazyCommand(".jobs.move:mv", "Rename an object or a folder, without copying it."),
+        "stat": LazyCommand(".objects.objects:stat", "Show the metadata of an object."),
+        "find": LazyCommand(".objects.search:find", "Find objects by name, size, age, tags or metadata."),
+        "du": LazyCommand(".objects.search:du", "Show the number and the total size of objects."),
+        "tag": LazyCommand(".objects.settings:tag", "Show, set and remove the tags of objects and buckets."),
+        "transact": LazyCommand(".transact:transact", "Change several objects in one atomic transaction."),
+        "thaw": LazyCommand(".objects.thaw:thaw", "Make an archived object readable for a number of days."),
+        "uploads": LazyCommand(".objects.uploads:uploads", "List and remove unfinished uploads."),
+        "job": LazyCommand(".jobs.job:job", "Monitor and cancel restores, clones and large renames."),
     },
     "Bucket features": {
-        "lifecycle": Lazy(".objects.lifecycle:lifecycle", "Expire or move objects and old versions by age."),
-        "inventory": Lazy(".objects.inventory:inventory", "Write lists of a bucket's objects as CSV."),
-        "lock": Lazy(".objects.locks:lock", "Protect objects from deletion."),
-        "website": Lazy(".objects.website:website", "Publish a folder as a website."),
-        "cors": Lazy(".objects.settings:cors", "Allow web pages on other sites to access a bucket (CORS)."),
-        "watch": Lazy(".objects.watch:watch", "Print the changes of a bucket as they happen."),
-        "notification": Lazy(".events.notify:notification", "Send the events of a bucket to a webhook or a broker."),
-        "replication": Lazy(".objects.replication:replication", "Keep a copy of a bucket in another store."),
-        "target": Lazy(".events.targets:target", "Manage the destinations of notifications and replication."),
+        "lifecycle": LazyCommand(".objects.lifecycle:lifecycle", "Expire or move objects and old versions by age."),
+        "inventory": LazyCommand(".objects.inventory:inventory", "Write lists of a bucket's objects as CSV."),
+        "lock": LazyCommand(".objects.locks:lock", "Protect objects from deletion."),
+        "website": LazyCommand(".objects.website:website", "Publish a folder as a website."),
+        "cors": LazyCommand(".objects.settings:cors", "Allow web pages on other sites to access a bucket (CORS)."),
+        "watch": LazyCommand(".objects.watch:watch", "Print the changes of a bucket as they happen."),
+        "notification": LazyCommand(
+            ".events.notify:notification", "Send the events of a bucket to a webhook or a broker."
+        ),
+        "replication": LazyCommand(".objects.replication:replication", "Keep a copy of a bucket in another store."),
+        "target": LazyCommand(".events.targets:target", "Manage the destinations of notifications and replication."),
     },
     "Users and access": {
-        "login": Lazy(".login:login", "Save a cluster's URL and your access key on this machine."),
-        "profile": Lazy(".login:profile", "List, choose and remove the profiles of `trilith login`."),
-        "group": Lazy(".users.groups:group", "Manage groups of users that share permissions."),
-        "key": Lazy(".users.keys:key", "Manage the access keys of users and of root."),
-        "ldap": Lazy(".users.ldap:ldap", "Test the LDAP directory that authenticates users."),
-        "policy": Lazy(".users.policies:policy", "Attach and set policies; explain who may do what."),
-        "kms": Lazy(".users.kms:kms", "Manage the keys that encrypt objects."),
+        "login": LazyCommand(".login:login", "Save a cluster's URL and your access key on this machine."),
+        "profile": LazyCommand(".login:profile", "List, choose and remove the profiles of `trilith login`."),
+        "group": LazyCommand(".users.groups:group", "Manage groups of users that share permissions."),
+        "key": LazyCommand(".users.keys:key", "Manage the access keys of users and of root."),
+        "ldap": LazyCommand(".users.ldap:ldap", "Test the LDAP directory that authenticates users."),
+        "policy": LazyCommand(".users.policies:policy", "Attach and set policies; explain who may do what."),
+        "kms": LazyCommand(".users.kms:kms", "Manage the keys that encrypt objects."),
     },
     "Hosts and disks": {
-        "init": Lazy(".local.up:init", "Create a cluster without starting it."),
-        "service": Lazy(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
-        "host": _group(_HOST_HELP, _HOST),
-        "join": Lazy(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
-        "autojoin": Lazy(".hosts.join:autojoin", "Run a host that forms a cluster with others automatically."),
-        "disk": _group(_DISK_HELP, _DISK),
-        "edge": _group(_EDGE_HELP, _EDGE),
-        "class": Lazy(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
+        "init": LazyCommand(".local.up:init", "Create a cluster without starting it."),
+        "service": LazyCommand(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
+        "host": _command_group(_HOST_HELP, _HOST),
+        "join": LazyCommand(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
+        "autojoin": LazyCommand(".hosts.join:autojoin", "Run a host that forms a cluster with others automatically."),
+        "disk": _command_group(_DISK_HELP, _DISK),
+        "edge": _command_group(_EDGE_HELP, _EDGE),
+        "class": LazyCommand(".disks.classes:main", "Define storage classes, such as a set of slower disks."),
     },
     "Maintenance": {
-        "recover": Lazy(".metadata.recover:recover", "Rebuild a cluster from its surviving drives."),
-        "resume": Lazy(".metadata.resume:resume", "Resume the background work that a restore has paused."),
-        "settings": Lazy(".settings.settings:settings", "Show and change the settings of all hosts."),
-        "certificate": Lazy(".settings.certificate:certificate", "Replace the TLS certificate that clients see."),
-        "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
-        "apply": Lazy(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
-        "export": Lazy(".declarations.commands:export", "Print a file for `apply`, or copy all data to another store."),
-        "import": _group("Copy buckets and users from another S3 store.", _IMPORT),
-        "alert": Lazy(".monitoring.alerts:alert", "Test the webhook that receives the cluster's alerts."),
-        "logs": Lazy(".monitoring.logs:logs", "Print the logs of all hosts."),
-        "report": Lazy(".monitoring.report:report", "Write one file for a bug report, without secrets."),
-        "trace": Lazy(".monitoring.trace:trace", "Print the requests of all hosts as they complete."),
-        "metrics": Lazy(".monitoring.commands:metrics", "Print the configuration for Prometheus and Grafana."),
-        "level": Lazy(".metadata.level:level", "Show the feature level, or raise it after an upgrade."),
-        "clock": Lazy(".metadata.clock:clock", "Show or confirm the clock that object retention uses."),
-        "cluster-key": Lazy(".users.cluster_key:cluster_key", "Replace the key that encrypts all other keys."),
-        "process": _group(
+        "recover": LazyCommand(".metadata.recover:recover", "Rebuild a cluster from its surviving drives."),
+        "resume": LazyCommand(".metadata.resume:resume", "Resume the background work that a restore has paused."),
+        "settings": LazyCommand(".settings.settings:settings", "Show and change the settings of all hosts."),
+        "certificate": LazyCommand(
+            ".settings.certificate:certificate", "Replace the TLS certificate that clients see."
+        ),
+        "check": LazyCommand(".check.command:check", "Verify that the disks have all objects, and repair them."),
+        "apply": LazyCommand(".declarations.commands:apply", "Set up buckets, users, keys and targets from a file."),
+        "export": LazyCommand(
+            ".declarations.commands:export", "Print a file for `apply`, or copy all data to another store."
+        ),
+        "import": _command_group("Copy buckets and users from another S3 store.", _IMPORT),
+        "alert": LazyCommand(".monitoring.alerts:alert", "Test the webhook that receives the cluster's alerts."),
+        "logs": LazyCommand(".monitoring.logs:logs", "Print the logs of all hosts."),
+        "report": LazyCommand(".monitoring.report:report", "Write one file for a bug report, without secrets."),
+        "trace": LazyCommand(".monitoring.trace:trace", "Print the requests of all hosts as they complete."),
+        "metrics": LazyCommand(".monitoring.commands:metrics", "Print the configuration for Prometheus and Grafana."),
+        "level": LazyCommand(".metadata.level:level", "Show the feature level, or raise it after an upgrade."),
+        "clock": LazyCommand(".metadata.clock:clock", "Show or confirm the clock that object retention uses."),
+        "cluster-key": LazyCommand(".users.cluster_key:cluster_key", "Replace the key that encrypts all other keys."),
+        "process": _command_group(
             "Restart, stop and start individual processes of this host.\n\n`trilith status` shows the names of the "
             "processes.",
             _PROCESS,
         ),
-        "member": Lazy(".metadata.member:member", "Manage the members, the processes that store the metadata."),
+        "member": LazyCommand(".metadata.member:member", "Manage the members, the processes that store the metadata."),
     },
     "Tools": {
-        "completion": Lazy(".shell.completion:completion", "Print a shell completion script."),
-        "man": Lazy(".shell.man:man", "Print the manual page."),
-        "openapi": Lazy(".openapi:openapi", "Print the OpenAPI document of an API."),
+        "completion": LazyCommand(".shell.completion:completion", "Print a shell completion script."),
+        "man": LazyCommand(".shell.man:man", "Print the manual page."),
+        "openapi": LazyCommand(".openapi:openapi", "Print the OpenAPI document of an API."),
         # `api` must not import `chaos`, so the command is referenced only by name.
-        "chaos": Lazy("chaos.__main__:main", "Inject faults, simulate and measure (for developers)."),
+        "chaos": LazyCommand("chaos.__main__:main", "Inject faults, simulate and measure (for developers)."),
     },
 }
 
-LISTED = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
+LISTED_COMMANDS = {name: entry for section in HELP_SECTIONS.values() for name, entry in section.items()}
 
-PREDECESSORS: dict[str, Entry] = {
-    "mb": Lazy(_BUCKET["add"]),
-    "rb": Lazy(_BUCKET["remove"]),
-    "versioning": Lazy(".objects.buckets:versioning"),
-    "node": _group(
+LEGACY_COMMANDS: dict[str, CommandEntry] = {
+    "mb": LazyCommand(_BUCKET["add"]),
+    "rb": LazyCommand(_BUCKET["remove"]),
+    "versioning": LazyCommand(".objects.buckets:versioning"),
+    "node": _command_group(
         "The previous name of `trilith disk`, `trilith process` and `trilith host add`.",
         _DISK | _PROCESS | {"add": ".disks.add:add", "invite": ".hosts.invite:invite"},
     ),
     "snapshot": _backup,
-    "notify": Lazy(".events.notify:notify"),
-    "replicate": Lazy(".objects.replication:replicate"),
+    "notify": LazyCommand(".events.notify:notify"),
+    "replicate": LazyCommand(".objects.replication:replicate"),
 }
 """Commands of earlier releases that newer commands have replaced. They still work, but the help does not list them."""
 
-INTERNAL: dict[str, Entry] = {"chart-job": Lazy(".hosts.chart_job:chart_job"), "mc": Lazy(".minio_server.mc:mc")}
+INTERNAL_COMMANDS: dict[str, CommandEntry] = {
+    "chart-job": LazyCommand(".hosts.chart_job:chart_job"),
+    "mc": LazyCommand(".minio_server.mc:mc"),
+}
 """Commands that only Trilith's own deployment files run. The help does not list them."""

@@ -9,10 +9,10 @@ import click
 
 _SYNONYMS = {"ls": "list", "rm": "remove"}
 _FIRST_VERBS = ("list", "show", "add", "set", "remove")
-_SENTENCE_MAX = 200
+_SUMMARY_LENGTH_MAX = 200
 
 
-def load(source: str) -> click.Command:
+def load_command(source: str) -> click.Command:
     """Import and return the click command that `source` specifies as MODULE:NAME. A MODULE with a leading dot is
     relative to `api.cli`."""
     module, _, name = source.partition(":")
@@ -21,11 +21,11 @@ def load(source: str) -> click.Command:
     return found
 
 
-class Verbs(click.Group):
+class CommandGroup(click.Group):
     """A command group such as `trilith user`. The help lists the common subcommands (verbs) first, and the group
     accepts `ls` and `rm` for `list` and `remove`.
 
-    * `sources` maps additional verbs to arguments of `load`. Each is imported only when it is needed.
+    * `sources` maps additional verbs to arguments of `load_command`. Each is imported only when it is needed.
     * `old_names` maps the hidden old names of verbs to their current names.
     * `unlisted` has commands that work here, but that the help lists elsewhere.
     """
@@ -43,7 +43,7 @@ class Verbs(click.Group):
         self._synonyms = {name: verb for name, verb in {**_SYNONYMS, **old_names}.items() if name not in sources}
         self._unlisted = unlisted
 
-    def other_names(self) -> list[str]:
+    def hidden_names(self) -> list[str]:
         """Return the aliases and hidden commands that the group may accept but does not list in its help."""
         return [*self._synonyms, *self._unlisted]
 
@@ -56,17 +56,20 @@ class Verbs(click.Group):
         """Return the subcommand with this name or alias, and import it if necessary. Return None if there is none."""
         verb = self._synonyms.get(cmd_name, cmd_name)
         if verb in self._sources:
-            return load(self._sources[verb])
+            return load_command(self._sources[verb])
         return self.commands.get(verb) or self._unlisted.get(verb)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of subcommands with their complete summaries, which click would truncate to one line."""
         with formatter.section("Commands"):
             formatter.write_dl(
-                [(verb, command.get_short_help_str(_SENTENCE_MAX)) for verb, command in self._listed(ctx)]
+                [
+                    (verb, command.get_short_help_str(_SUMMARY_LENGTH_MAX))
+                    for verb, command in self._visible_commands(ctx)
+                ]
             )
 
-    def _listed(self, ctx: click.Context) -> list[tuple[str, click.Command]]:
+    def _visible_commands(self, ctx: click.Context) -> list[tuple[str, click.Command]]:
         found = ((verb, self.get_command(ctx, verb)) for verb in self.list_commands(ctx))
         return [(verb, command) for verb, command in found if command is not None and not command.hidden]
 
@@ -78,12 +81,12 @@ class Verbs(click.Group):
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:
-            verbs = ", ".join(verb for verb, _ in self._listed(ctx))
+            verbs = ", ".join(verb for verb, _ in self._visible_commands(ctx))
             message = f"No such command {error.command_name!r}. The commands of `{ctx.command_path}` are: {verbs}."
             raise click.exceptions.NoSuchCommand(error.command_name, message, ctx=ctx) from None
 
 
-def variant(base: click.Command, text: str, *parameters: str | click.Parameter, **fixed: Any) -> click.Command:
+def command_variant(base: click.Command, text: str, *parameters: str | click.Parameter, **fixed: Any) -> click.Command:
     """Return a new command that invokes `base`, but has its own help `text` and its own `parameters`.
 
     A string in `parameters` selects the parameter of `base` with that name. The options --dir, --endpoint and --json
@@ -99,17 +102,17 @@ def variant(base: click.Command, text: str, *parameters: str | click.Parameter, 
     return click.Command(base.name, callback=run, params=chosen, help=text)
 
 
-class Renamed(click.Option):
+class RenamedOption(click.Option):
     """An option that also accepts its previous name as a hidden alias. Help, completion and errors show only the
     current name."""
 
     def __init__(self, *args: Any, old_name: str, **others: Any) -> None:
         super().__init__(*args, **others)
-        self.formerly = old_name
+        self.old_name = old_name
 
     def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
         """Register both the current and the previous name with the parser."""
-        listed, self.opts = self.opts, [*self.opts, self.formerly]
+        listed, self.opts = self.opts, [*self.opts, self.old_name]
         try:
             super().add_to_parser(parser, ctx)
         finally:

@@ -11,4 +11,4 @@ def describe_lag(link: LinkState) -> str:
         states.append(
             f"{plural(link.waiting, 'version')} ({human_bytes(link.waiting_bytes)}) and {link.lag_s:,.0f} s behind"
         )
-    return ", ".join(states + link.shortfalls) or ("no versions pending" if link.error else "up to date")
+    return ", ".join(states + link.problem_descriptions) or ("no versions pending" if link.error else "up to date")

@@ -10,15 +10,15 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import CommandGroup
 from api.cli.options import TEXT, json_option, yes_option
-from api.cli.output import confirm, print_json, say, table
+from api.cli.output import confirm, format_table, print_json, print_message
 from api.client import profiles
-from api.client.certificate_authority import fetch_authority
-from api.client.endpoint import Access, checked_keys, profile_in_use, require_endpoints, with_environment_keys
+from api.client.certificate_authority import fetch_ca_certificate
+from api.client.endpoint import Access, profile_in_use, require_endpoints, validate_keys, with_environment_keys
 from api.client.http import Client
 from api.client.ports import find_port, read_ports
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.ports import is_loopback
 from cluster.typed_files import read_secret, read_text
@@ -55,39 +55,41 @@ def login(
     first, *others = require_endpoints(url)
     if pin is not None and (ca or not first.startswith("https:")):
         raise click.UsageError("--pin needs a URL with https://, and excludes --ca")
-    name = name or profiles.by_option() or re.sub(r"[^a-z0-9.]+", "-", urlsplit(first).hostname or "").strip("-")
-    file = profiles.file_of(name)
+    name = name or profiles.name_from_option() or re.sub(r"[^a-z0-9.]+", "-", urlsplit(first).hostname or "").strip("-")
+    file = profiles.profile_file(name)
     _confirm_plain_http([first, *others, *(require_endpoints(operator_endpoint) if operator_endpoint else ())], yes=yes)
     access = Access(first, "", "", fallbacks=tuple(others), confirmed=False)
-    authority = _authority(access, pin, ca or os.environ.get("AWS_CA_BUNDLE"))
+    ca_pem = _choose_trusted_ca(access, pin, ca or os.environ.get("AWS_CA_BUNDLE"))
     with tempfile.NamedTemporaryFile(delete_on_close=False) as trusted:
-        trusted.write(authority)
+        trusted.write(ca_pem)
         trusted.close()  # on Windows, OpenSSL cannot open a file that is still open here
-        access = replace(access, ca_file=trusted.name if authority else None)
-        objects = _with_keys(find_port(access, "object"), access_key, secret_key_file)
+        access = replace(access, ca_file=trusted.name if ca_pem else None)
+        objects = _add_credentials(find_port(access, "object"), access_key, secret_key_file)
         # A valid key may lack the permission to list buckets.
         with Client(objects) as client, suppress_refused("AccessDenied"):
             client.call("GET", "/buckets", query={"limit": "1"})
-        operator = _operator_endpoints(access, operator_endpoint)
+        operator = _find_operator_endpoints(access, operator_endpoint)
     found = profiles.Profile(objects.endpoints, objects.access_key, objects.secret_key, objects.session_token, operator)
-    profiles.save(name, found, authority)
-    click.echo(f"saved the profile {name} in {shown(str(file))}")
+    profiles.save(name, found, ca_pem)
+    click.echo(f"saved the profile {name} in {escape_for_terminal(str(file))}")
     if operator:
         click.echo(f"the console is at {operator[0]}")
-    _use(name)
+    _set_default_profile(name)
 
 
 def _confirm_plain_http(urls: list[str], *, yes: bool) -> None:
     """Warn and ask for confirmation if a non-loopback URL uses plain HTTP. Raises Refused (NotConfirmed) if the user
     declines."""
     if plain := [url for url in map(urlsplit, urls) if url.scheme == "http" and not is_loopback(url.hostname or "")]:
-        places = shown(", ".join(url.geturl() for url in plain))
-        say(f"warning: later commands connect unencrypted to {places}, so others can read and change the responses")
+        url_list = escape_for_terminal(", ".join(url.geturl() for url in plain))
+        print_message(
+            f"warning: later commands connect unencrypted to {url_list}, so others can read and change the responses"
+        )
         if not yes:
             confirm("nothing was sent; use https://", option="on a network that you trust, --yes")
 
 
-def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
+def _choose_trusted_ca(access: Access, pin: str | None, ca: str | None) -> bytes:
     """Return the CA certificates to trust, as PEM. An empty result selects the system's trust store.
 
     Raises Refused if the cluster's CA does not match `pin` (WrongCertificate), or if the user does not accept the CA
@@ -97,7 +99,7 @@ def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
         return b""
     if pin is None and ca:
         return read_text(ca).encode()
-    offer = fetch_authority(access.endpoints)
+    offer = fetch_ca_certificate(access.endpoints)
     if pin is not None:
         if offer is None:
             raise Refused(
@@ -109,18 +111,18 @@ def _authority(access: Access, pin: str | None, ca: str | None) -> bytes:
     elif offer is None:
         return b""
     else:
-        say(f"The cluster has issued its own certificate. Its pin is\n  {offer.pin}")
-        say("Continue only if `trilith certificate list` on a host shows the same pin.")
+        print_message(f"The cluster has issued its own certificate. Its pin is\n  {offer.pin}")
+        print_message("Continue only if `trilith certificate list` on a host shows the same pin.")
         confirm("the certificate was not accepted", option="--pin")
-    return offer.authority
+    return offer.certificate
 
 
-def _with_keys(access: Access, access_key: str | None, secret_key_file: str | None) -> Access:
+def _add_credentials(access: Access, access_key: str | None, secret_key_file: str | None) -> Access:
     """Return `access` with the credentials from the options, the environment or a prompt. Raises Refused (NoKeys) if
     none are available."""
     if not (access_key or secret_key_file) and any(map(os.environ.get, ("AWS_ACCESS_KEY_ID", "AWS_PROFILE"))):
         found = with_environment_keys(access.endpoint, "`trilith login` without --access-key")
-        say(f"using the access key {found.access_key} from the environment")
+        print_message(f"using the access key {found.access_key} from the environment")
         return replace(
             access, access_key=found.access_key, secret_key=found.secret_key, session_token=found.session_token
         )
@@ -128,10 +130,10 @@ def _with_keys(access: Access, access_key: str | None, secret_key_file: str | No
         raise Refused("NoKeys", "without a terminal, give --access-key and --secret-key-file")
     name = access_key or click.prompt("Access key", err=True)
     secret = read_secret(secret_key_file) if secret_key_file else click.prompt("Secret key", hide_input=True, err=True)
-    return checked_keys(replace(access, access_key=name.strip(), secret_key=secret.strip()), "the key")
+    return validate_keys(replace(access, access_key=name.strip(), secret_key=secret.strip()), "the key")
 
 
-def _operator_endpoints(access: Access, given: str | None) -> tuple[str, ...]:
+def _find_operator_endpoints(access: Access, given: str | None) -> tuple[str, ...]:
     """Return the URLs of the operator port, or an empty tuple if the port was not found.
 
     Raises Refused (TwoClusters) if `given` belongs to another cluster, and Unavailable if a port does not respond.
@@ -149,21 +151,21 @@ def _operator_endpoints(access: Access, given: str | None) -> tuple[str, ...]:
         reason = "the cluster does not advertise its operator port; give the URL with --operator-endpoint"
     except Unavailable as error:
         reason = error.message
-    say(f"warning: only commands for buckets and objects work, because {shown(reason)}")
+    print_message(f"warning: only commands for buckets and objects work, because {escape_for_terminal(reason)}")
     return ()
 
 
-def _use(name: str) -> None:
+def _set_default_profile(name: str) -> None:
     profiles.set_default(name)
     if profile_in_use() != name:
         option = shlex.join(("trilith", "--profile", name))
-        say(
+        print_message(
             "warning: ./data or an environment variable takes precedence over the default profile; in this shell, "
             f"use `{option}`"
         )
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def profile() -> None:
     """List, choose and remove the profiles of `trilith login`.
 
@@ -175,7 +177,7 @@ def profile() -> None:
 @json_option
 def list_profiles(as_json: bool) -> None:
     """List the profiles, without their secret keys."""
-    found, default = {name: profiles.read(name) for name in profiles.names()}, profiles.default()
+    found, default = {name: profiles.read(name) for name in profiles.profile_names()}, profiles.default_name()
     if as_json:
         public = ("endpoints", "operator_endpoints", "access_key")
         fields = {name: {field: getattr(one, field) for field in public} for name, one in found.items()}
@@ -184,16 +186,16 @@ def list_profiles(as_json: bool) -> None:
         rows = [
             (name, ",".join(one.endpoints), one.access_key, "yes" * (name == default)) for name, one in found.items()
         ]
-        click.echo(table([("name", "endpoints", "access key", "default"), *rows]))
+        click.echo(format_table([("name", "endpoints", "access key", "default"), *rows]))
     else:
-        say("there are no profiles; `trilith login URL` creates one")
+        print_message("there are no profiles; `trilith login URL` creates one")
 
 
 @profile.command()
 @click.argument("name")
 def use(name: str) -> None:
     """Make the profile NAME the default."""
-    _use(name)
+    _set_default_profile(name)
     click.echo(f"the default profile is {name}")
 
 

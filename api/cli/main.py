@@ -10,8 +10,15 @@ from typing import Any, cast
 import click
 from click.shell_completion import CompletionItem
 
-from api.cli.commands import INTERNAL, LISTED, PREDECESSORS, SECTIONS, Entry, Lazy
-from api.cli.grammar import load
+from api.cli.commands import (
+    HELP_SECTIONS,
+    INTERNAL_COMMANDS,
+    LEGACY_COMMANDS,
+    LISTED_COMMANDS,
+    CommandEntry,
+    LazyCommand,
+)
+from api.cli.grammar import load_command
 
 _EPILOG = """`trilith COMMAND --help` explains a command. `ls` and `rm` are short for `list` and `remove`. Commands
 that print results accept --json, and commands that can preview their changes accept --plan.
@@ -19,7 +26,7 @@ that print results accept --json, and commands that can preview their changes ac
 Exit codes: 0 done, 1 refused, 2 usage, 3 not found, 4 not authorised, 5 unavailable (did not happen), 6 outcome
 unknown, 7 corrupt, 8 incomplete."""
 
-_OTHER_NAMES = {
+_SUGGESTED_COMMANDS = {
     **dict.fromkeys(("delete", "remove", "del"), "rm"),
     **dict.fromkeys(("upload", "store"), "put"),
     **dict.fromkeys(("download", "fetch"), "get"),
@@ -47,14 +54,14 @@ _OTHER_NAMES = {
 }
 """Maps command names from other tools to the comma-separated `trilith` commands to suggest instead."""
 
-_BEFORE_SERVER = ("certs-dir", "S", "config-dir", "C", "quiet", "json", "anonymous", "compat", "no-compat")
+_MINIO_GLOBAL_OPTIONS = ("certs-dir", "S", "config-dir", "C", "quiet", "json", "anonymous", "compat", "no-compat")
 
 
-def _summary(entry: Entry) -> str:
-    return entry.summary if isinstance(entry, Lazy) else (entry.help or "").partition("\n")[0]
+def _command_summary(entry: CommandEntry) -> str:
+    return entry.summary if isinstance(entry, LazyCommand) else (entry.help or "").partition("\n")[0]
 
 
-class _Commands(click.Group):
+class _RootGroup(click.Group):
     """The top-level command group. It imports each command of `api.cli.commands` only when that command is used."""
 
     def main(self, *args: Any, **others: Any) -> Any:
@@ -70,70 +77,74 @@ class _Commands(click.Group):
         """Parse the arguments, and accept MinIO's container command lines: a leading `minio`, and options before
         `server`."""
         args = args[1:] if args[:1] == ["minio"] else args
-        if "server" in args and args[0].startswith("-") and args[0].lstrip("-").partition("=")[0] in _BEFORE_SERVER:
+        if (
+            "server" in args
+            and args[0].startswith("-")
+            and args[0].lstrip("-").partition("=")[0] in _MINIO_GLOBAL_OPTIONS
+        ):
             args.insert(0, args.pop(args.index("server")))
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> object:
-        from api.client.terminal import reporting_errors
+        from api.client.terminal import exit_on_error
         from cluster.errors import Refused
-        from cluster.linux import report_refused_calls_as_missing
+        from cluster.linux import report_blocked_syscalls_as_enosys
 
-        report_refused_calls_as_missing()
+        report_blocked_syscalls_as_enosys()
         arguments = [*ctx.args]
-        with reporting_errors():
+        with exit_on_error():
             try:
                 return super().invoke(ctx)
             except Refused as error:
                 if error.code != "NeedsShell":
                     raise
-                from api.cli.needed_shell import with_hosts
+                from api.cli.needed_shell import add_host_hint
 
-                raise with_hosts(error, [ctx.invoked_subcommand or "", *arguments]) from None
+                raise add_host_hint(error, [ctx.invoked_subcommand or "", *arguments]) from None
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
-        return list(LISTED)
+        return list(LISTED_COMMANDS)
 
     def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name == "chaos" and sys.platform != "linux":  # the chaos modules cannot be imported on other platforms
             from cluster.linux import require_linux
 
             any_words = {"ignore_unknown_options": True, "allow_extra_args": True}
-            return click.Command(cmd_name, any_words, require_linux, help=_summary(LISTED[cmd_name]))
-        entry = LISTED.get(cmd_name) or PREDECESSORS.get(cmd_name) or INTERNAL.get(cmd_name)
-        return load(entry.source) if isinstance(entry, Lazy) else entry
+            return click.Command(cmd_name, any_words, require_linux, help=_command_summary(LISTED_COMMANDS[cmd_name]))
+        entry = LISTED_COMMANDS.get(cmd_name) or LEGACY_COMMANDS.get(cmd_name) or INTERNAL_COMMANDS.get(cmd_name)
+        return load_command(entry.source) if isinstance(entry, LazyCommand) else entry
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the list of commands, grouped by task, without importing them."""
-        width = max(map(len, LISTED))
-        for title, section in SECTIONS.items():
+        width = max(map(len, LISTED_COMMANDS))
+        for title, section in HELP_SECTIONS.items():
             with formatter.section(title):
-                formatter.write_dl([(name.ljust(width), _summary(entry)) for name, entry in section.items()])
+                formatter.write_dl([(name.ljust(width), _command_summary(entry)) for name, entry in section.items()])
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
         """Return the shell completions for a command name, without importing the commands."""
-        names = sorted(name for name in LISTED if name.startswith(incomplete))
-        found = [CompletionItem(name, help=_summary(LISTED[name])) for name in names]
+        names = sorted(name for name in LISTED_COMMANDS if name.startswith(incomplete))
+        found = [CompletionItem(name, help=_command_summary(LISTED_COMMANDS[name])) for name in names]
         return found + click.Command.shell_complete(self, ctx, incomplete)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command for `args`. For an unknown name, raise NoSuchCommand with a suggestion."""
-        if args[0] == "host" and self._runs_a_host(ctx, args[1:]):
+        if args[0] == "host" and self._is_legacy_autojoin(ctx, args[1:]):
             return "host", self.get_command(ctx, "autojoin"), args[1:]
         try:
             return super().resolve_command(ctx, args)
         except click.exceptions.NoSuchCommand as error:  # click would suggest only commands that are already imported
             name = error.command_name
-            if name in _OTHER_NAMES:
-                meant = " or ".join(map(repr, _OTHER_NAMES[name].split(", ")))
+            if name in _SUGGESTED_COMMANDS:
+                meant = " or ".join(map(repr, _SUGGESTED_COMMANDS[name].split(", ")))
                 raise click.exceptions.NoSuchCommand(
                     name, f"No such command {name!r}. Did you mean {meant}?", ctx=ctx
                 ) from None
             raise click.exceptions.NoSuchCommand(name, possibilities=self.list_commands(ctx), ctx=ctx) from None
 
-    def _runs_a_host(self, ctx: click.Context, args: list[str]) -> bool:
+    def _is_legacy_autojoin(self, ctx: click.Context, args: list[str]) -> bool:
         """Return whether `trilith host` with these arguments means `autojoin`, whose previous name was `host`.
 
         The folder argument of `autojoin` may have the same name as a subcommand of `host`. In a container,
@@ -147,7 +158,7 @@ class _Commands(click.Group):
         return not args or verbs.get_command(ctx, args[0]) is None or os.path.isdir(args[0])
 
 
-@click.group(cls=_Commands, epilog=_EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
+@click.group(cls=_RootGroup, epilog=_EPILOG, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="trilith")
 @click.option("--profile", metavar="NAME", help="Use this profile, saved by `trilith login` (or TRILITH_PROFILE).")
 def main(profile: str | None) -> None:

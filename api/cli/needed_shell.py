@@ -4,36 +4,36 @@ import shlex
 from collections.abc import Sequence
 
 from api.client.http import Client, decode
-from api.client.ports import find_operator
+from api.client.ports import find_operator_access
 from api.operator.schema import HostFacts, StatusFacts
 from cluster.errors import Refused, TrilithError
 
-_OF_ONE_HOST = frozenset({"disk", "node", "process", "down", "up", "service"})
+_HOST_LOCAL_COMMANDS = frozenset({"disk", "node", "process", "down", "up", "service"})
 """Commands that act on the host where they run."""
 
 
-def with_hosts(refusal: Refused, words: Sequence[str]) -> Refused:
+def add_host_hint(refusal: Refused, words: Sequence[str]) -> Refused:
     """Return the NeedsShell error with the hosts on which to run the command line `words`.
 
     The error is returned unchanged if the cluster status cannot be read with the profile's key.
     """
     try:
-        with Client(find_operator(None, None), attempts=1) as client:
+        with Client(find_operator_access(None, None), attempts=1) as client:
             hosts = decode(client.call("GET", "/status"), StatusFacts).hosts
     except TrilithError:
         return refusal
     if own := [one for one in hosts if not {*one.members, *one.disks, *one.services}.isdisjoint(words)]:
-        where = _places(own)
+        where = _format_hosts(own)
     elif len(hosts) == 1:
-        where = _places(hosts)
-    elif words[0] in _OF_ONE_HOST:
-        where = f"the affected host, one of: {_places(hosts)}"
+        where = _format_hosts(hosts)
+    elif words[0] in _HOST_LOCAL_COMMANDS:
+        where = f"the affected host, one of: {_format_hosts(hosts)}"
     else:
-        where = f"any of {_places([one for one in hosts if one.state != 'down'])}"
+        where = f"any of {_format_hosts([one for one in hosts if one.state != 'down'])}"
     return Refused(refusal.code, f"{refusal.message}. Run it on {where}") if hosts else refusal
 
 
-def _places(hosts: Sequence[HostFacts]) -> str:
+def _format_hosts(hosts: Sequence[HostFacts]) -> str:
     return ", ".join(
         (one.name or "the cluster's only host") + (f" (--dir {shlex.quote(one.folder)})" if one.folder else "")
         for one in hosts

@@ -3,7 +3,7 @@
 import click
 import msgspec
 
-from api.cli.options import NamedCluster, dir_option, takes_cluster
+from api.cli.options import SelectedCluster, dir_option, pass_selected_cluster
 
 
 @click.command()
@@ -12,8 +12,8 @@ from api.cli.options import NamedCluster, dir_option, takes_cluster
 @click.option(
     "--endpoint", help="URL of that API's port. Credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY."
 )
-@takes_cluster
-def openapi(api: str, cluster: NamedCluster) -> None:
+@pass_selected_cluster
+def openapi(api: str, cluster: SelectedCluster) -> None:
     """Print the OpenAPI document of an API.
 
     You can generate clients from the document. It comes from the running cluster, so it describes the version that the
@@ -25,5 +25,5 @@ def openapi(api: str, cluster: NamedCluster) -> None:
     """
     with cluster.client() if api == "rest" else cluster.operator() as client:
         if api == "rest":
-            client.learn_server()  # an earlier release would treat a signed request for this path as an S3 request
-        click.echo(msgspec.json.format(b"".join(client.call("GET", "/openapi.json").pieces())))
+            client.calibrate_signer()  # an earlier release would treat a signed request for this path as an S3 request
+        click.echo(msgspec.json.format(b"".join(client.call("GET", "/openapi.json").iter_pieces())))

@@ -7,15 +7,15 @@ from typing import Any, NamedTuple
 
 import click
 
-from api.cli.grammar import Renamed
+from api.cli.grammar import RenamedOption
 from api.cli.shell.names import complete_folder
-from api.client.endpoint import existing_directory, find
+from api.client.endpoint import existing_cluster_directory, find_access
 from api.client.http import Client
-from api.client.names import Name, parse, with_key, without_scheme
-from api.client.ports import find_operator
+from api.client.names import Name, parse_name, parse_name_with_key, without_scheme
+from api.client.ports import find_operator_access
 from api.client.value_warnings import prefix_warning, size_warning
 from cluster.config import FILE_NAME, Config, load
-from cluster.local.hosts import refuse_copy
+from cluster.local.hosts import refuse_copied_folder
 from cluster.text import parse_seconds, parse_size
 from cluster.typed_files import read_bytes, read_required
 
@@ -28,12 +28,12 @@ def dir_option[F: Callable[..., Any]](
     return click.option("--dir", name, shell_complete=complete_folder, help=text)
 
 
-def _note_json(context: click.Context, _option: click.Parameter, as_json: bool) -> bool:
-    context.meta["as_json"] = as_json  # lets `reporting_errors` print errors as JSON too
+def _remember_json_flag(context: click.Context, _option: click.Parameter, as_json: bool) -> bool:
+    context.meta["as_json"] = as_json  # lets `exit_on_error` print errors as JSON too
     return as_json
 
 
-json_option = click.option("--json", "as_json", is_flag=True, callback=_note_json, help="Print JSON.")
+json_option = click.option("--json", "as_json", is_flag=True, callback=_remember_json_flag, help="Print JSON.")
 plan_option = click.option(
     "--plan", "--dry-run", "-n", is_flag=True, help="Print what would happen, and change nothing."
 )
@@ -47,7 +47,7 @@ def version_option[F: Callable[..., Any]](
     text: str = "Use this version instead of the current one.",
 ) -> Callable[[F], F]:
     """Return the option --version-id, which sets the parameter `version`."""
-    return click.option("--version-id", "version", cls=Renamed, old_name="--version", metavar="ID", help=text)
+    return click.option("--version-id", "version", cls=RenamedOption, old_name="--version", metavar="ID", help=text)
 
 
 def with_options[F](function: F, options: Sequence[Callable[[F], F]]) -> F:
@@ -57,32 +57,32 @@ def with_options[F](function: F, options: Sequence[Callable[[F], F]]) -> F:
     return function
 
 
-def refuse_version_of_many(version: str | None, *, recursive: bool) -> None:
+def refuse_version_with_recursive(version: str | None, *, recursive: bool) -> None:
     """Check that --version-id is not combined with --recursive, and raise click.UsageError if it is."""
     if recursive and version is not None:
         raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
 
 
-def object_or_prefix(name: str, version: str | None, *, recursive: bool) -> Name:
+def parse_object_or_prefix(name: str, version: str | None, *, recursive: bool) -> Name:
     """Parse a BUCKET/KEY argument: as a prefix with --recursive, and otherwise as one object or version."""
-    refuse_version_of_many(version, recursive=recursive)
-    return parse(name) if recursive else with_key(name, version)
+    refuse_version_with_recursive(version, recursive=recursive)
+    return parse_name(name) if recursive else parse_name_with_key(name, version)
 
 
-def config_of(directory: str | None) -> Config:
+def load_cluster_config(directory: str | None) -> Config:
     """Load the cluster configuration from the folder in --dir, and continue as the Unix user who owns the cluster.
 
     Raises Refused if the configuration is missing or invalid (BadConfig), the folder is a copy (CopiedFolder), or its
     files have the wrong owner (WrongOwner).
     """
-    folder = existing_directory(directory)
+    folder = existing_cluster_directory(directory)
     # Imported here because the module works only on Linux.
-    from cluster.local.owner import act_as_owner, refuse_files_of_root
+    from cluster.local.owner import act_as_owner, refuse_root_owned_files
 
     act_as_owner(folder)
-    refuse_files_of_root(folder)
+    refuse_root_owned_files(folder)
     config = load(folder / FILE_NAME)
-    refuse_copy(config)
+    refuse_copied_folder(config)
     return config
 
 
@@ -93,7 +93,7 @@ def warn(warning: str) -> None:
         click.echo(f"warning: {warning}", err=True)
 
 
-class Size(click.ParamType[int]):
+class SizeType(click.ParamType[int]):
     """A click type for a number of bytes, such as 16777216, 16M or 16MiB."""
 
     name = "size"
@@ -107,7 +107,7 @@ class Size(click.ParamType[int]):
         return size
 
 
-class Duration(click.ParamType[int]):
+class DurationType(click.ParamType[int]):
     """A click type for a duration in seconds, such as 90s, 15m, 12h, 30d or 2 weeks. If `never` is set, the word
     "never" is accepted and means 0."""
 
@@ -128,7 +128,7 @@ class Duration(click.ParamType[int]):
         return int(seconds)
 
 
-class Text(click.ParamType[str]):
+class TextType(click.ParamType[str]):
     """A click type for text that must be valid UTF-8, because a command line can contain arbitrary bytes."""
 
     name = "text"
@@ -142,7 +142,7 @@ class Text(click.ParamType[str]):
         return value
 
 
-class Prefix(Text):
+class PrefixType(TextType):
     """A click type for the key prefix that a rule or a job selects."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
@@ -151,10 +151,10 @@ class Prefix(Text):
         return prefix
 
 
-TEXT, PREFIX = Text(), Prefix()
+TEXT, PREFIX = TextType(), PrefixType()
 
 
-class Bucket(Text):
+class BucketType(TextType):
     """A click type for a bucket name, written as photos, s3://photos or s3://photos/."""
 
     name = "bucket"
@@ -167,7 +167,7 @@ class Bucket(Text):
         return bucket
 
 
-BUCKET = Bucket()
+BUCKET = BucketType()
 
 
 def directory_argument(*, required: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -191,7 +191,7 @@ def directory_argument(*, required: bool = False) -> Callable[[Callable[..., Non
     return decorate
 
 
-class NamedCluster(NamedTuple):
+class SelectedCluster(NamedTuple):
     """The running cluster that --dir and --endpoint select. Its clients are closed when the command finishes."""
 
     directory: str | None
@@ -199,39 +199,39 @@ class NamedCluster(NamedTuple):
 
     def client(self) -> Client:
         """Open a client for the object port. Raises Refused if no cluster or no credentials are found."""
-        return click.get_current_context().with_resource(Client(find(*self)))
+        return click.get_current_context().with_resource(Client(find_access(*self)))
 
     def operator(self) -> Client:
         """Open a client for the operator port. Raises Refused if no cluster or no credentials are found."""
-        return click.get_current_context().with_resource(Client(find_operator(*self)))
+        return click.get_current_context().with_resource(Client(find_operator_access(*self)))
 
 
-def reaches_cluster[**P, R](function: Callable[P, R], port: str = "the object port") -> Callable[P, R]:
+def cluster_connection_options[**P, R](function: Callable[P, R], port: str = "the object port") -> Callable[P, R]:
     """Add the options --dir, --endpoint and --json to a command that connects to a running cluster."""
     return dir_option("a local cluster")(endpoint_option(port)(json_option(function)))
 
 
-def takes_cluster(function: Callable[..., None]) -> Callable[..., None]:
-    """Decorate a command so that it receives its options --dir and --endpoint as one `NamedCluster`, in the parameter
-    `cluster`."""
+def pass_selected_cluster(function: Callable[..., None]) -> Callable[..., None]:
+    """Decorate a command so that it receives its options --dir and --endpoint as one `SelectedCluster`, in the
+    parameter `cluster`."""
 
     @functools.wraps(function)
     def run(*arguments: Any, directory: str | None, endpoint: str | None, **others: Any) -> None:
-        function(*arguments, cluster=NamedCluster(directory, endpoint), **others)
+        function(*arguments, cluster=SelectedCluster(directory, endpoint), **others)
 
     return run
 
 
 def uses_object_port(function: Callable[..., None]) -> Callable[..., None]:
     """Add --dir, --endpoint and --json to a command that uses the object port. The command receives a
-    `NamedCluster`."""
-    return reaches_cluster(takes_cluster(function))
+    `SelectedCluster`."""
+    return cluster_connection_options(pass_selected_cluster(function))
 
 
 def uses_operator_port(function: Callable[..., None]) -> Callable[..., None]:
     """Add --dir, --endpoint and --json to a command that uses the operator port. The command receives a
-    `NamedCluster`."""
-    return reaches_cluster(takes_cluster(function), "the object port or the operator port")
+    `SelectedCluster`."""
+    return cluster_connection_options(pass_selected_cluster(function), "the object port or the operator port")
 
 
 def endpoint_option[F: Callable[..., Any]](port: str = "the object port or the operator port") -> Callable[[F], F]:

@@ -6,21 +6,29 @@ from collections.abc import Iterator, Sequence
 
 import click
 
-from api.client.progress import shown
-from api.client.terminal import exit_code, meter, print_json, say
+from api.client.progress import escape_for_terminal
+from api.client.terminal import exit_code, print_json, print_message, progress_meter
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
 from cluster.volumes import Capacity
 
-__all__ = ["Skipped", "confirm", "describe_space", "meter", "print_json", "say", "table"]
+__all__ = [
+    "SkippedObjects",
+    "confirm",
+    "describe_space",
+    "format_table",
+    "print_json",
+    "print_message",
+    "progress_meter",
+]
 
-_ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
+_PER_OBJECT_ERROR_CODES = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
 """The codes of Unavailable errors that affect only one object, so that a command can skip it. After other errors, such
 as NoQuorum, the next object would fail too."""
 
 
-class Skipped:
+class SkippedObjects:
     """The objects that a command skipped after an error, while it continued with the other objects."""
 
     def __init__(self, what: str = "could not be transferred") -> None:
@@ -28,12 +36,12 @@ class Skipped:
         self.errors: dict[str, TrilithError] = {}
 
     @contextlib.contextmanager
-    def errors_of(self, name: str) -> Iterator[None]:
+    def skip_on_error(self, name: str) -> Iterator[None]:
         """Catch and record an error that affects only the object `name`. Other errors propagate."""
         try:
             yield
         except TrilithError as error:
-            if isinstance(error, Unavailable) and error.code not in _ONE_OBJECT:
+            if isinstance(error, Unavailable) and error.code not in _PER_OBJECT_ERROR_CODES:
                 raise
             if exit_code(error) == CommandExit.UNAUTHORISED and error.code != "AccessDenied":
                 raise
@@ -43,12 +51,12 @@ class Skipped:
         """Return the name, error code and message of each skipped object, for JSON output."""
         return [{"name": name, "code": error.code, "message": error.message} for name, error in self.errors.items()]
 
-    def finish(self) -> None:
+    def exit_if_any(self) -> None:
         """If any objects were skipped, list their errors on standard error and exit with INCOMPLETE."""
         if self.errors:
-            say(f"trilith: {len(self.errors)} {self._what}:")
+            print_message(f"trilith: {len(self.errors)} {self._what}:")
             for name, error in self.errors.items():
-                say(f"  {shown(name)}: {error.code}: {shown(error.message)}")
+                print_message(f"  {escape_for_terminal(name)}: {error.code}: {escape_for_terminal(error.message)}")
             sys.exit(CommandExit.INCOMPLETE)
 
 
@@ -64,9 +72,9 @@ def confirm(otherwise: str = "nothing was changed", *, option: str = "--yes") ->
     raise Refused("NotConfirmed", f"{otherwise}; {option} skips this confirmation")
 
 
-def table(rows: Sequence[Sequence[str]]) -> str:
+def format_table(rows: Sequence[Sequence[str]]) -> str:
     """Format the rows as text with aligned columns."""
-    cells = [[*map(shown, row)] for row in rows]
+    cells = [[*map(escape_for_terminal, row)] for row in rows]
     widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
     return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in cells)
 

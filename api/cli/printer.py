@@ -7,8 +7,8 @@ import click
 from msgspec.structs import replace
 
 from api.cli.options import json_option
-from api.cli.output import confirm, print_json, say
-from api.client.progress import shown
+from api.cli.output import confirm, print_json, print_message
+from api.client.progress import escape_for_terminal
 from api.operator.admin.action import Observer, Plan
 from api.operator.admin.schema import DiskOutcome
 
@@ -22,25 +22,25 @@ class Printer(Observer):
         self.outcome = DiskOutcome(lines=())
         self.warning_prefix = "warning"
 
-    def line(self, text: str) -> None:
+    def result_line(self, text: str) -> None:
         self.outcome = replace(self.outcome, lines=(*self.outcome.lines, text))
         if not self.as_json:
-            click.echo(shown(text))
+            click.echo(escape_for_terminal(text))
 
-    def note(self, text: str) -> None:
-        say(text)
+    def notice(self, text: str) -> None:
+        print_message(text)
 
     def warn(self, plan: Plan) -> None:
         self.outcome = replace(self.outcome, risk=plan.risk, warnings=plan.warnings)
         for warning in plan.warnings:
-            say(f"{self.warning_prefix}: {shown(warning)}")
+            print_message(f"{self.warning_prefix}: {escape_for_terminal(warning)}")
 
     def confirm(self) -> None:
         if not self.is_confirmed:
             confirm()
 
 
-def takes_printer(function: Callable[..., None]) -> Callable[..., None]:
+def pass_printer(function: Callable[..., None]) -> Callable[..., None]:
     """Decorate a command so that it receives a `Printer` as `printer`, and add the option --json, which prints the
     outcome in the operator API's JSON format."""
 

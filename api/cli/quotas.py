@@ -4,16 +4,16 @@ from collections.abc import Callable
 
 import click
 
-from api.cli.options import Size
-from api.client.progress import shown
+from api.cli.options import SizeType
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
 from cluster.text import human_bytes, plural
 
-_NONE = 0
+_NO_LIMIT = 0
 """The parsed value of `none`, which removes a limit."""
 
 
-class _Limit(click.ParamType[int]):
+class _LimitType(click.ParamType[int]):
     """A click type for a limit: a number of at least `least`, or the word `none`. `rule` is the error message for a
     smaller number."""
 
@@ -24,18 +24,18 @@ class _Limit(click.ParamType[int]):
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Return the limit, or 0 for `none`."""
         if value.strip().lower() == "none":
-            return _NONE
+            return _NO_LIMIT
         limit = self._number.convert(value, param, ctx)
         if limit < self._least:
             self.fail(f"{self._rule}; `none` removes it", param, ctx)
         return limit
 
 
-def takes_quota[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def quota_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --quota and --quota-objects to a command. The command passes them to `quota_body`."""
-    size = click.option("--quota", type=_Limit(Size()), help="Maximum total size, such as 500GiB, or none.")
+    size = click.option("--quota", type=_LimitType(SizeType()), help="Maximum total size, such as 500GiB, or none.")
     count = click.option(
-        "--quota-objects", type=_Limit(click.INT), help="Maximum number of objects, counting all versions, or none."
+        "--quota-objects", type=_LimitType(click.INT), help="Maximum number of objects, counting all versions, or none."
     )
     return size(count(function))
 
@@ -57,25 +57,29 @@ def describe_quota(quota: QuotaEntry) -> str:
     if quota.objects_max:
         share = 100 * quota.objects // quota.objects_max
         limits.append(f"{quota.objects:,} of {quota.objects_max:,} objects ({share} %)")
-    return f"quota{f' of all buckets of {shown(quota.name)}' if quota.kind == 'user' else ''}: {', '.join(limits)}"
+    return (
+        f"quota{f' of all buckets of {escape_for_terminal(quota.name)}' if quota.kind == 'user' else ''}: "
+        f"{', '.join(limits)}"
+    )
 
 
-def takes_rates[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Add the options --limit-requests and --limit-bytes to a command. The command passes them to `rates_body`."""
-    number = _Limit(click.INT, "a rate limit must be above 0")
-    amount = _Limit(Size(), f"a rate limit must be at least {human_bytes(RATE_BYTES_MIN)}", RATE_BYTES_MIN)
+def rate_limit_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Add the options --limit-requests and --limit-bytes to a command. The command passes them to
+    `rate_limits_body`."""
+    number = _LimitType(click.INT, "a rate limit must be above 0")
+    amount = _LimitType(SizeType(), f"a rate limit must be at least {human_bytes(RATE_BYTES_MIN)}", RATE_BYTES_MIN)
     requests = click.option("--limit-requests", type=number, help="Maximum requests per second, or none.")
     size = click.option("--limit-bytes", type=amount, help="Maximum bytes per second, such as 50MiB, or none.")
     return requests(size(function))
 
 
-def rates_body(limit_requests: int | None, limit_bytes: int | None) -> dict[str, int | None]:
+def rate_limits_body(limit_requests: int | None, limit_bytes: int | None) -> dict[str, int | None]:
     """Return the request fields that change rate limits. The result is empty if no option was given."""
     given = {"requests_per_s": limit_requests, "bytes_per_s": limit_bytes}
     return {name: value or None for name, value in given.items() if value is not None}
 
 
-def describe_rates(rates: RateLimits) -> str:
+def describe_rate_limits(rates: RateLimits) -> str:
     """Format the rate limits as one line."""
     limits = [plural(rates.requests_per_s, "request")] if rates.requests_per_s else []
     limits += [human_bytes(rates.bytes_per_s)] if rates.bytes_per_s else []

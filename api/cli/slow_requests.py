@@ -10,7 +10,7 @@ from api.operator.schema import LateFailure
 from cluster.errors import OutcomeUnknown, Unavailable, WireError, from_wire
 
 
-def post_slow[T](
+def post_long_running[T](
     access: Access,
     path: str,
     body: msgspec.Struct,

@@ -10,13 +10,13 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from api.cli.output import say
-from api.client.progress import shown
+from api.cli.output import print_message
+from api.client.progress import escape_for_terminal
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from cluster.text import parse_seconds
 
-EXAMPLES = '"2h ago", 14:30, "yesterday 18:00" or 2026-12-26T14:30:00Z'
+TIME_EXAMPLES = '"2h ago", 14:30, "yesterday 18:00" or 2026-12-26T14:30:00Z'
 
 _SPAN = re.compile(r"[0-9.]+\s*[a-z]+", re.ASCII)
 _AGO = re.compile(rf"(?P<spans>{_SPAN.pattern}(?:\s*{_SPAN.pattern})*)(?:\s+ago)?", re.ASCII)
@@ -34,32 +34,36 @@ _LOCAL_DATE = re.compile(r"[0-9]{1,2}[./][0-9]{1,2}[./][0-9]{2,4}\b.*")
 _CHARS_MAX = 100
 
 
-def read_time(typed: str, *, takes_day: bool = False) -> int | None:
+def read_time(typed: str, *, allows_date_only: bool = False) -> int | None:
     """Parse a time relative to this machine's clock; see `parse_time`. Unless the time was written in UTC, print how it
     was interpreted to standard error."""
-    time_ms = parse_time(typed, datetime.now(UTC).timestamp(), takes_day=takes_day)
+    time_ms = parse_time(typed, datetime.now(UTC).timestamp(), allows_date_only=allows_date_only)
     if time_ms is not None and (not typed.endswith("Z") or parse_iso_ms(typed) != time_ms):
-        say(f"{shown(typed)} is {iso_time(time_ms)}")
+        print_message(f"{escape_for_terminal(typed)} is {iso_time(time_ms)}")
     return time_ms
 
 
-def read_end(option: str, typed: str) -> int:
+def read_future_time(option: str, typed: str) -> int:
     """Parse the value of an option that specifies a future time. The value must begin with a date, because `2h` would
     mean two hours ago."""
-    time_ms = read_time(typed, takes_day=True) if re.match(r"\s*[0-9]{4}-?[0-9]{2}-?[0-9]{2}(?![0-9])", typed) else None
+    time_ms = (
+        read_time(typed, allows_date_only=True)
+        if re.match(r"\s*[0-9]{4}-?[0-9]{2}-?[0-9]{2}(?![0-9])", typed)
+        else None
+    )
     if time_ms is None:
         raise click.UsageError(f"{option} {typed!r} is not a time such as 2040-01-31 or 2040-01-31T12:00:00Z")
     return time_ms
 
 
-def parse_time(typed: str, now_s: float, *, takes_day: bool = False) -> int | None:
+def parse_time(typed: str, now_s: float, *, allows_date_only: bool = False) -> int | None:
     """Parse a time, and return it in milliseconds since the epoch, or None if the text does not look like a time. With
-    `takes_day`, a date without a time means the start of that day.
+    `allows_date_only`, a date without a time means the start of that day.
 
     Raises Refused (InvalidTime) if the text looks like a time, but is invalid or ambiguous.
     """
     text = " ".join(typed.split())
-    if takes_day and re.fullmatch(_DAY, text.lower()):
+    if allows_date_only and re.fullmatch(_DAY, text.lower()):
         text += " 00:00"
     lower = text.lower()
     if len(text) > _CHARS_MAX:
@@ -69,55 +73,59 @@ def parse_time(typed: str, now_s: float, *, takes_day: bool = False) -> int | No
     if re.fullmatch(r"[0-9]{8}T[0-9]{4,6}Z", text):
         return parse_iso_ms(text)
     if clock := _CLOCK.fullmatch(text):
-        return round(1000 * _of_clock(clock, now_s))
+        return round(1000 * _clock_time_to_unix(clock, now_s))
     if ago := _AGO.fullmatch(re.sub(r"^an? ", "1 ", lower)):
         if re.search(r"[0-9] ?M(?![A-Za-z])", text):
-            raise _invalid(text, "may mean minutes or months; write min, or a number of days")
+            raise _invalid_time_error(text, "may mean minutes or months; write min, or a number of days")
         spans = [parse_seconds(span) for span in _SPAN.findall(ago["spans"])]
         if None in spans:
             return None
         if (time_s := now_s - sum(span or 0 for span in spans)) < 0:
-            raise _invalid(text, "is before 1970")
+            raise _invalid_time_error(text, "is before 1970")
         return round(1000 * time_s)
     if re.fullmatch(_DAY, lower):
-        raise _invalid(text, f'is a whole day; add the time, as in "{text} 00:00" or "{text} 23:59:59"')
+        raise _invalid_time_error(text, f'is a whole day; add the time, as in "{text} 00:00" or "{text} 23:59:59"')
     if _LOCAL_DATE.fullmatch(text):
-        raise _invalid(text, 'may begin with the day or with the month; write the year first, as in "2026-12-26 14:30"')
+        raise _invalid_time_error(
+            text, 'may begin with the day or with the month; write the year first, as in "2026-12-26 14:30"'
+        )
     return None
 
 
-def _of_clock(given: re.Match[str], now_s: float) -> float:
+def _clock_time_to_unix(given: re.Match[str], now_s: float) -> float:
     """Return the Unix time for a matched time of day, with an optional date and time zone."""
     text, name = given[0], given["zone"]
-    zone = None if name is None else _zone(name)
+    zone = None if name is None else _parse_time_zone(name)
     today = datetime.fromtimestamp(now_s, UTC).astimezone(zone).date()
     try:
-        at = datetime.combine(_day(given["day"], today), _time_of_day(given), zone)
+        at = datetime.combine(_parse_day(given["day"], today), _parse_time_of_day(given), zone)
         moments = [at.replace(fold=fold).timestamp() for fold in (0, 1)]
         shown = [datetime.fromtimestamp(moment, UTC).astimezone(zone) for moment in moments]
     except (ValueError, OverflowError, OSError) as error:  # Windows has no local time before 1970
-        raise _invalid(text, f"is not a valid time: {error}") from None
+        raise _invalid_time_error(text, f"is not a valid time: {error}") from None
     if moments[0] > moments[1]:
-        raise _invalid(text, "did not exist, because the clocks were put forward then")
+        raise _invalid_time_error(text, "did not exist, because the clocks were put forward then")
     if name is not None and zone is None:
         # An abbreviation such as CST has several meanings, so it is accepted only if this machine's zone uses it.
         moments = [each.timestamp() for each in shown if each.tzname() == name.upper()]
         if not moments:
-            raise _invalid(text, f"has the unknown or ambiguous zone {name}; write UTC, +01:00 or Europe/Berlin")
+            raise _invalid_time_error(
+                text, f"has the unknown or ambiguous zone {name}; write UTC, +01:00 or Europe/Berlin"
+            )
     if moments[0] != moments[-1]:
         first, second = (each.isoformat() for each in shown)
-        raise _invalid(text, f"happened twice, because the clocks were put back; write {first} or {second}")
+        raise _invalid_time_error(text, f"happened twice, because the clocks were put back; write {first} or {second}")
     if given["day"] is None and moments[0] > now_s:
-        raise _invalid(text, f'is later today; for the previous day, write "yesterday {text}"')
+        raise _invalid_time_error(text, f'is later today; for the previous day, write "yesterday {text}"')
     return moments[0]
 
 
-def _day(text: str | None, today: date) -> date:
+def _parse_day(text: str | None, today: date) -> date:
     days_ago = {"today": 0, "yesterday": 1}.get((text or "today").lower())
     return date.fromisoformat(text or "") if days_ago is None else today - timedelta(days=days_ago)
 
 
-def _time_of_day(given: re.Match[str]) -> time:
+def _parse_time_of_day(given: re.Match[str]) -> time:
     hour = int(given["hour"])
     if given["half"]:
         if not 1 <= hour <= 12:
@@ -127,7 +135,7 @@ def _time_of_day(given: re.Match[str]) -> time:
     return time(hour, int(given["minute"] or 0), int(given["second"] or 0), 1000 * milliseconds)
 
 
-def _zone(name: str) -> tzinfo | None:
+def _parse_time_zone(name: str) -> tzinfo | None:
     """Return the time zone for a UTC offset or a tz database name, or None for any other name."""
     if name.upper() in ("Z", "UTC", "GMT"):
         return UTC
@@ -140,5 +148,5 @@ def _zone(name: str) -> tzinfo | None:
         return None
 
 
-def _invalid(text: str, reason: str) -> Refused:
+def _invalid_time_error(text: str, reason: str) -> Refused:
     return Refused("InvalidTime", f"{text!r} {reason}")

@@ -5,10 +5,10 @@ from typing import BinaryIO
 import click
 import msgspec
 
-from api.cli.options import NamedCluster, uses_object_port
+from api.cli.options import SelectedCluster, uses_object_port
 from api.cli.output import print_json
 from api.client.http import decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.transactions_schema import PATH, TransactionDone
 from cluster.text import plural
 
@@ -16,7 +16,7 @@ from cluster.text import plural
 @click.command()
 @click.argument("file", type=click.File("rb"))
 @uses_object_port
-def transact(file: BinaryIO, cluster: NamedCluster, as_json: bool) -> None:
+def transact(file: BinaryIO, cluster: SelectedCluster, as_json: bool) -> None:
     """Change several objects in one atomic transaction.
 
     FILE contains up to 100 operations in JSON; `-` is standard input. The operations are put, copy, rename, delete, tag
@@ -33,5 +33,7 @@ def transact(file: BinaryIO, cluster: NamedCluster, as_json: bool) -> None:
         print_json(msgspec.to_builtins(done))
         return
     for result in done.results:
-        click.echo(f"{result.op:<6}  {shown(f'{result.bucket}/{result.key}')}  {result.etag or ''}".rstrip())
+        click.echo(
+            f"{result.op:<6}  {escape_for_terminal(f'{result.bucket}/{result.key}')}  {result.etag or ''}".rstrip()
+        )
     click.echo(f"committed {plural(len(done.results), 'operation')}")

@@ -10,7 +10,7 @@ from cluster.exit_codes import CommandExit
 
 assert sys.platform == "win32"
 
-_OUTPUTS, _VIRTUAL_TERMINAL = (-11, -12), 4  # constants from winbase.h and consoleapi.h
+_STD_OUTPUT_HANDLES, _VIRTUAL_TERMINAL = (-11, -12), 4  # constants from winbase.h and consoleapi.h
 
 _CLEANUP_S = 3.0
 """How long an interrupted command may take to clean up before the process is terminated."""
@@ -23,14 +23,14 @@ def prepare_console() -> None:
         if isinstance(stream, TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors="backslashreplace")
     kernel, mode = ctypes.windll.kernel32, ctypes.c_uint()
-    for handle in map(kernel.GetStdHandle, _OUTPUTS):
+    for handle in map(kernel.GetStdHandle, _STD_OUTPUT_HANDLES):
         if kernel.GetConsoleMode(handle, ctypes.byref(mode)):
             kernel.SetConsoleMode(handle, mode.value | _VIRTUAL_TERMINAL)
-    kernel.SetConsoleCtrlHandler(_end_soon, True)
+    kernel.SetConsoleCtrlHandler(_exit_after_cleanup_timeout, True)
 
 
 @ctypes.WINFUNCTYPE(ctypes.c_int, ctypes.c_uint)
-def _end_soon(_event: int) -> bool:
+def _exit_after_cleanup_timeout(_event: int) -> bool:
     """Handle Ctrl-C by starting a timer that terminates the process. On Windows, Ctrl-C does not interrupt a wait for a
     socket or a lock, so KeyboardInterrupt could be delayed for minutes."""
     timer = threading.Timer(_CLEANUP_S, os._exit, [CommandExit.INTERRUPTED])

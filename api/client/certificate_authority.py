@@ -8,34 +8,34 @@ from dataclasses import dataclass
 from api.client.endpoint import Access
 from api.client.http import Client, unverified_context
 from cluster.errors import Refused
-from cluster.local.public import AUTHORITY_PATH, pin_of
+from cluster.local.public import CA_URL_PATH, key_pin_of
 
-_AUTHORITY_BYTES_MAX = 64 * 1024
+_CA_BYTES_MAX = 64 * 1024
 
 
 @dataclass(frozen=True)
-class Offer:
+class OfferedCa:
     """A CA certificate (PEM) that a server offered. It is authentic if the server's key `pin` matches the cluster's."""
 
-    authority: bytes
+    certificate: bytes
     pin: str
 
 
-def fetch_authority(endpoints: Sequence[str]) -> Offer | None:
+def fetch_ca_certificate(endpoints: Sequence[str]) -> OfferedCa | None:
     """Download the CA certificate that the server offers, without verifying the server, or return None if it has none.
 
     Raises Unavailable if the server cannot be reached.
     """
-    with _Unverified(Access(endpoints[0], "", "", fallbacks=tuple(endpoints[1:]))) as client:
+    with _UnverifiedClient(Access(endpoints[0], "", "", fallbacks=tuple(endpoints[1:]))) as client:
         try:
-            response = client.call("GET", AUTHORITY_PATH, presigned=True)
+            response = client.call("GET", CA_URL_PATH, presigned=True)
         except Refused:
             return None
-        response.body_bytes_max = _AUTHORITY_BYTES_MAX
-        return Offer(response.body(), pin_of(client.certificate))
+        response.body_bytes_max = _CA_BYTES_MAX
+        return OfferedCa(response.body(), key_pin_of(client.certificate))
 
 
-class _Unverified(Client):
+class _UnverifiedClient(Client):
     """A client that accepts any server certificate, and keeps the certificate (DER) of its latest connection."""
 
     certificate = b""
@@ -43,8 +43,8 @@ class _Unverified(Client):
     def tls_context(self) -> ssl.SSLContext:
         return unverified_context()
 
-    def _connected(self) -> http.client.HTTPConnection:
-        connection = super()._connected()
+    def _ensure_connected(self) -> http.client.HTTPConnection:
+        connection = super()._ensure_connected()
         assert isinstance(connection.sock, ssl.SSLSocket), "a CA certificate can be fetched only from an HTTPS endpoint"
         self.certificate = connection.sock.getpeercert(True) or b""
         return connection

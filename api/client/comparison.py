@@ -8,20 +8,20 @@ from typing import BinaryIO
 import msgspec
 
 from api.client import listings, objects
-from api.client.encryption import is_as_asked
+from api.client.encryption import matches_requested_encryption
 from api.client.http import PIECE_BYTES, Client
-from api.client.names import Name, as_folder
+from api.client.names import Name, with_trailing_slash
 from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import MIB
 
-_LONG_BYTES = 64 * MIB
+_LARGE_FILE_BYTES = 64 * MIB
 
-_OTHER_KEY = ("InvalidRequest", "WrongCustomerKey")
+_WRONG_KEY_CODES = ("InvalidRequest", "WrongCustomerKey")
 """The error codes that indicate that an object is not encrypted with the client's SSE-C key."""
 
 
-def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]:
+def make_object_lookup(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]:
     """Return a function that looks up an object under the prefix `target`. Raises Refused (NoSuchBucket).
 
     The function returns None for a missing object, and for every object if the user may not list keys.
@@ -30,7 +30,9 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
     request, because the bucket may have far more objects than the caller looks up.
     """
     try:
-        page = next(listings.objects(client, Name(target.bucket, as_folder(target.key)), checked=True))
+        page = next(
+            listings.list_object_pages(client, Name(target.bucket, with_trailing_slash(target.key)), checked=True)
+        )
     except Refused as error:
         if error.code != "AccessDenied":
             raise
@@ -40,14 +42,14 @@ def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]
     def find(name: Name) -> ObjectEntry | None:
         if not page.cursor:
             return there.get(name.key)
-        with suppress_refused("NoSuchKey", "AccessDenied", *_OTHER_KEY):
+        with suppress_refused("NoSuchKey", "AccessDenied", *_WRONG_KEY_CODES):
             return msgspec.convert(objects.stat(client, name, checked=True), ObjectEntry)
         return None
 
     return find
 
 
-def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
+def has_same_content(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
     """Return whether an object has the same content as a file. Reads the entire file if the sizes match.
 
     Returns False if the object is unreadable, has no checksum, was replaced since it was listed, or lacks the client's
@@ -60,15 +62,19 @@ def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) ->
     crc: str | None = None
     if entry.sha256 is None or client.encryption:  # listings omit the CRC, encrypted checksums and encryption
         try:
-            facts = objects.stat(client, Name(bucket, entry.key))
+            metadata = objects.stat(client, Name(bucket, entry.key))
         except Refused as error:
-            if error.code not in _OTHER_KEY:
+            if error.code not in _WRONG_KEY_CODES:
                 raise
             return False
-        crc = facts.get("crc64nvme")
-        if crc is None or facts["etag"] != entry.etag or not is_as_asked(client.encryption, facts.get("encryption")):
+        crc = metadata.get("crc64nvme")
+        if (
+            crc is None
+            or metadata["etag"] != entry.etag
+            or not matches_requested_encryption(client.encryption, metadata.get("encryption"))
+        ):
             return False
-    if entry.size > _LONG_BYTES:
+    if entry.size > _LARGE_FILE_BYTES:
         client.close()  # the server would close the idle connection while the file is read
     with file.open("rb") as opened:
         if crc is not None:

@@ -43,12 +43,12 @@ def customer_key_headers(file: Path, *, of_source: bool = False) -> dict[str, st
     return {f"{prefix}-customer-{name}": value for name, value in values.items()}
 
 
-def without_key(headers: Mapping[str, str]) -> dict[str, str]:
+def without_customer_key(headers: Mapping[str, str]) -> dict[str, str]:
     """Return the headers without the SSE-C key, so that they can be stored. The key's MD5 still identifies the key."""
     return {name: value for name, value in headers.items() if not name.endswith("-customer-key")}
 
 
-def is_as_asked(headers: Mapping[str, str], stored: Mapping[str, str] | None) -> bool:
+def matches_requested_encryption(headers: Mapping[str, str], stored: Mapping[str, str] | None) -> bool:
     """Return whether an object's encryption, given as `stored`, matches what the headers request."""
     if _SSE not in headers:
         return f"{_SSE}-customer-key" not in headers or stored == {"mode": "SSE-C"}
@@ -58,7 +58,7 @@ def is_as_asked(headers: Mapping[str, str], stored: Mapping[str, str] | None) ->
     return stored == {"mode": "SSE-KMS", "key": key.rpartition("/")[2]}
 
 
-def require_encryption(client: Client, bucket: str) -> None:
+def require_encryption_support(client: Client, bucket: str) -> None:
     """Check that the server supports encryption, if the client requests it.
 
     Raises Refused (NotImplemented) if the server's release would ignore the headers.

@@ -30,16 +30,16 @@ from urllib.parse import urlsplit
 import click
 
 from api.client import known_clusters, profiles
-from api.client.progress import shown
-from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, load
+from api.client.progress import escape_for_terminal
+from cluster.config import FILE_NAME, Config, Identity, TcpAddress, load, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.linux import IS_LINUX, require_linux
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hints import start
+from cluster.local.hints import start_command
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
 from cluster.typed_files import UnusableFile, read_text
-from cluster.work_folder import home_of, is_work_folder, live_folder, own_names
+from cluster.work_folder import active_folder, host_file_names, is_work_folder, persistent_folder_of
 
 DEFAULT_DIRECTORY = "./data"
 
@@ -48,7 +48,7 @@ _KEY = re.compile(r"[!-9;-~]+")  # printable ASCII except space and the colon, w
 _SECRET = re.compile(r"(?! )[^\x00-\x1f\x7f\ud800-\udfff]+(?<! )")
 _KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
-_WHERE_KEYS_ARE = (
+_KEY_ADVICE = (
     "`trilith user add NAME` on a host of the cluster creates a key, and the root key is in credentials.json there"
 )
 
@@ -90,18 +90,18 @@ class Access:
         return f"Access(endpoint={self.endpoint!r}, access_key={self.access_key!r})"
 
 
-def directory_of(option: str | None) -> Path:
+def cluster_directory(option: str | None) -> Path:
     """Return the local cluster folder that `--dir`, TRILITH_DIR or the default specifies.
 
     Raises Refused (NeedsShell) if the user has selected a profile, and Refused (NeedsLinux) on other systems.
     """
-    if name := profiles.by_option() if option else profiles.requested():
-        raise _needs_shell(name)
+    if name := profiles.name_from_option() if option else profiles.requested_name():
+        raise _needs_shell_error(name)
     require_linux()
     return cluster_folder(Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY))
 
 
-def existing_directory(option: str | None) -> Path:
+def existing_cluster_directory(option: str | None) -> Path:
     """Return the folder of an existing local cluster, for a command that needs one.
 
     If no folder is specified, this is the only cluster that the user has started or that a service runs, or the only
@@ -113,11 +113,11 @@ def existing_directory(option: str | None) -> Path:
     context = click.get_current_context(silent=True)
     # Cached, because the command may switch to another user.
     chosen = context.meta.setdefault("folders", {}) if context else {}
-    chosen[option] = chosen.get(option) or _chosen_directory(option)
-    folder = live_folder(chosen[option])
+    chosen[option] = chosen.get(option) or _choose_directory(option)
+    folder = active_folder(chosen[option])
     _require_access(folder)
     if is_work_folder(folder) and context is not None:
-        context.call_on_close(partial(_store_changes, folder, _versions(folder)))
+        context.call_on_close(partial(_wait_for_changes_stored, folder, _host_file_versions(folder)))
     return folder
 
 
@@ -126,42 +126,48 @@ def _require_access(folder: Path) -> None:
         for name in (FILE_NAME, Identity().credentials):
             (folder / name).open("rb").close()
     except PermissionError:
-        from cluster.local.owner import refuse_files_of_root, wrong_user
+        from cluster.local.owner import refuse_root_owned_files, wrong_user_error
 
-        refuse_files_of_root(folder)
-        raise wrong_user(folder) from None
+        refuse_root_owned_files(folder)
+        raise wrong_user_error(folder) from None
     except OSError:
         return  # the command reports this error itself if it needs the file
 
 
-def _versions(folder: Path) -> list[tuple[int, int] | None]:
+def _host_file_versions(folder: Path) -> list[tuple[int, int] | None]:
     from cluster.identity import file_version  # imported lazily, because --endpoint does not need it
 
-    return [file_version(folder / name) for name in own_names(folder)]
+    return [file_version(folder / name) for name in host_file_names(folder)]
 
 
-def _store_changes(folder: Path, before: object) -> None:
-    if _versions(folder) != before and folder.exists() and not isinstance(sys.exception(), TrilithError | OSError):
+def _wait_for_changes_stored(folder: Path, before: object) -> None:
+    if (
+        _host_file_versions(folder) != before
+        and folder.exists()
+        and not isinstance(sys.exception(), TrilithError | OSError)
+    ):
         from cluster.local.supervisor import wait_until_stored  # imported lazily: slow to import, and seldom needed
 
         if folder.stat().st_uid == os.geteuid():  # for another user's folder, the changes are not this command's
             wait_until_stored(folder)
 
 
-def _chosen_directory(option: str | None) -> Path:
-    if option or _has_folder():
-        return directory_of(option)
-    if name := profiles.requested() or profiles.default():
-        raise _needs_shell(name)
-    folder = directory_of(None)
-    started = known_clusters.with_services()
+def _choose_directory(option: str | None) -> Path:
+    if option or _has_default_folder():
+        return cluster_directory(option)
+    if name := profiles.requested_name() or profiles.default_name():
+        raise _needs_shell_error(name)
+    folder = cluster_directory(None)
+    started = known_clusters.remembered_and_service_clusters()
     if len(started) > 1 and len(running := [*filter(_is_running, started)]) == 1:
         started = running
     if len(started) > 1:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
         raise Refused("WhichCluster", f"you have started several clusters; add {choices}, or set TRILITH_DIR")
     if started:
-        say_once(f"using the cluster in {shown(str(started[0]))} (use --dir or TRILITH_DIR to select another)")
+        print_once(
+            f"using the cluster in {escape_for_terminal(str(started[0]))} (use --dir or TRILITH_DIR to select another)"
+        )
     return started[0] if started else folder
 
 
@@ -171,12 +177,12 @@ def _is_running(folder: Path) -> bool:
     from cluster.process import read_pid
 
     try:
-        return read_pid(live_folder(folder) / RUN_NAME / PID_FILE) is not None
+        return read_pid(active_folder(folder) / RUN_NAME / PID_FILE) is not None
     except (OSError, Refused):
         return True
 
 
-def _has_folder() -> bool:
+def _has_default_folder() -> bool:
     """Return whether TRILITH_DIR is set or `./data` has a cluster.
 
     Outside Linux, `./data` is ignored, because it can only be a container's volume.
@@ -185,14 +191,14 @@ def _has_folder() -> bool:
     return bool(os.environ.get("TRILITH_DIR")) or (IS_LINUX and os.path.exists(default / FILE_NAME))
 
 
-def _needs_shell(profile: str) -> Refused:
+def _needs_shell_error(profile: str) -> Refused:
     return Refused(
         "NeedsShell",
         f"this command needs a shell on a cluster host and the cluster's folder; it cannot use the profile {profile}",
     )
 
 
-def say_once(text: str) -> None:
+def print_once(text: str) -> None:
     """Print a line on standard error, at most once per command."""
     context = click.get_current_context(silent=True)
     if context is not None and text not in (said := context.meta.setdefault(__name__, set())):
@@ -200,44 +206,48 @@ def say_once(text: str) -> None:
         click.echo(text, err=True)
 
 
-def find(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
+def find_access(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
     """Return the endpoint and keys that a command should use.
 
     This sends no request, so a URL stays as it was given; `api.client.ports` derives the operator port from it. Raises
     Refused (TwoClusters, BadEndpoint, NoKeys, ...) for bad options, and Unavailable (NotRunning) if the local cluster
     is down.
     """
-    if (remote := find_remote(directory, endpoint, operator=operator)) is not None:
+    if (remote := find_remote_access(directory, endpoint, operator=operator)) is not None:
         return remote
-    if not (IS_LINUX or directory or _has_folder()):
+    if not (IS_LINUX or directory or _has_default_folder()):
         raise Refused("NoProfile", "no cluster is specified; run `trilith login URL`, or use --endpoint")
     may_be_exported = not (directory or operator)
-    folder = existing_directory(directory)
+    folder = existing_cluster_directory(directory)
     try:
         endpoints = read_endpoints(folder)
     except Unavailable as error:
         with suppress(Refused, OSError):
             refuse_unfinished_takeover(load(folder / FILE_NAME))
         if error.code == "NotRunning" and (advice := _advice_while_supervised(folder)):
-            raise Unavailable(error.code, f"no cluster is ready in {home_of(str(folder))}; {advice}") from None
+            raise Unavailable(
+                error.code, f"no cluster is ready in {persistent_folder_of(str(folder))}; {advice}"
+            ) from None
         raise
     endpoint = endpoints.operator if operator else endpoints.object
     refuse_unfinished_takeover(config := load(folder / FILE_NAME))
-    access = local(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
+    access = local_root_access(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
     if may_be_exported and any(os.environ.get(name) for name in (*_KEY_VARIABLES, "AWS_PROFILE")):
-        url, source = _exported_endpoint(must_exist=False)
-        if url and _leads_to(url.partition(",")[0], endpoint, config):
+        url, source = _endpoint_from_environment(must_exist=False)
+        if url and _refers_to_cluster(url.partition(",")[0], endpoint, config):
             access = replace(with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate)
         elif not url and os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access.access_key):
-            say_once(f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}")
+            print_once(
+                f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}"
+            )
     return replace(access, directory=folder, is_internal=False)
 
 
-def find_remote(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
+def find_remote_access(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
     """Return the endpoint and keys of a remote cluster, or None if the command should use a local cluster folder."""
     if (context := click.get_current_context(silent=True)) and isinstance(context.obj, Access):
         return context.obj  # set from an `mc` alias
-    options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.by_option() or None}
+    options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.name_from_option() or None}
     if len(given := [name for name, value in options.items() if value is not None]) > 1:
         raise Refused("TwoClusters", f"{' and '.join(given)} each select a cluster; give only one of them")
     if directory:
@@ -245,37 +255,37 @@ def find_remote(directory: str | None, endpoint: str | None, *, operator: bool =
     if endpoint is not None:
         return with_environment_keys(endpoint, "--endpoint")
     if name := profile_in_use():
-        return _of_profile(name, operator=operator)
-    if _has_folder() or (operator and known_clusters.known() and not profiles.default()):
+        return _access_from_profile(name, operator=operator)
+    if _has_default_folder() or (operator and known_clusters.remembered_clusters() and not profiles.default_name()):
         return None
-    url, source = _exported_endpoint(must_exist=not operator)
+    url, source = _endpoint_from_environment(must_exist=not operator)
     return replace(with_environment_keys(url, source), confirmed=False) if url else None
 
 
 def profile_in_use() -> str:
     """Return the name of the profile that a command without --dir and --endpoint uses, or the empty string."""
-    if name := profiles.requested():
+    if name := profiles.requested_name():
         return name
-    name = "" if _has_folder() else profiles.default()
-    return name if name and not _exported_endpoint()[0] else ""
+    name = "" if _has_default_folder() else profiles.default_name()
+    return name if name and not _endpoint_from_environment()[0] else ""
 
 
-def _of_profile(name: str, *, operator: bool) -> Access:
+def _access_from_profile(name: str, *, operator: bool) -> Access:
     profile = profiles.read(name)
-    if not profiles.requested():
+    if not profiles.requested_name():
         if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", profile.access_key):
-            say_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
-        elif len(profiles.names()) > 1 or known_clusters.known():
-            say_once(f"using the profile {name} (use --profile or --dir to select another cluster)")
+            print_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
+        elif len(profiles.profile_names()) > 1 or known_clusters.remembered_clusters():
+            print_once(f"using the profile {name} (use --profile or --dir to select another cluster)")
     first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
-    ca_file = str(profiles.authority_file(name)) if profile.has_authority else None
+    ca_file = str(profiles.ca_file(name)) if profile.has_authority else None
     access = Access(first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token)
-    return checked_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
+    return validate_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
 
 
 def how_to_start(folder: Path) -> str:
     """Return advice for the case that the API of the cluster in `folder` does not respond."""
-    return _advice_while_supervised(folder) or f"{start(Path(home_of(str(folder))))} starts it"
+    return _advice_while_supervised(folder) or f"{start_command(Path(persistent_folder_of(str(folder))))} starts it"
 
 
 def _advice_while_supervised(folder: Path) -> str | None:
@@ -288,7 +298,7 @@ def _advice_while_supervised(folder: Path) -> str | None:
 
     with suppress(OSError, Refused):
         if read_pid(folder / RUN_NAME / PID_FILE) is not None:
-            config, quoted = load(folder / FILE_NAME), shlex.quote(home_of(str(folder)))
+            config, quoted = load(folder / FILE_NAME), shlex.quote(persistent_folder_of(str(folder)))
             for api in config.api:
                 if (config.path(config.run) / f"{api.name}{STOPPED_SUFFIX}").exists():
                     return f"{api.name} was stopped, and `trilith process start {api.name} --dir {quoted}` starts it"
@@ -296,7 +306,7 @@ def _advice_while_supervised(folder: Path) -> str | None:
     return None
 
 
-def _exported_endpoint(*, must_exist: bool = True) -> tuple[str, str]:
+def _endpoint_from_environment(*, must_exist: bool = True) -> tuple[str, str]:
     """Return the S3 endpoint that the environment specifies, or the empty string, and the name of its source.
 
     Raises Refused (NoProfile) if the AWS profile cannot be read and `must_exist` is set.
@@ -305,14 +315,14 @@ def _exported_endpoint(*, must_exist: bool = True) -> tuple[str, str]:
         if url := os.environ.get(source):
             return url, source
     try:
-        return _read_profile().get("endpoint_url", ""), "endpoint_url of AWS_PROFILE"
+        return _read_aws_profile().get("endpoint_url", ""), "endpoint_url of AWS_PROFILE"
     except Refused:
         if must_exist:
             raise
         return "", ""
 
 
-def _leads_to(url: str, endpoint: str, config: Config) -> bool:
+def _refers_to_cluster(url: str, endpoint: str, config: Config) -> bool:
     """Return whether a URL refers to the local cluster at `endpoint`, through any of its hosts or domain names."""
     try:
         given = urlsplit(require_endpoint(url))
@@ -321,19 +331,19 @@ def _leads_to(url: str, endpoint: str, config: Config) -> bool:
     host = given.hostname or ""
     if host in config.s3.domains and not host.endswith("localhost"):
         return True
-    if config.s3.public_url and _place(url) == _place(config.s3.public_url):
+    if config.s3.public_url and _host_and_port(url) == _host_and_port(config.s3.public_url):
         return True
-    members = (address(member.dial or member.listen, config.base) for member in config.member)
+    members = (parse_address(member.dial or member.listen, config.base) for member in config.member)
     hosts = {*(each.host for each in members if isinstance(each, TcpAddress)), *config.s3.domains}
-    return _place(url)[1] == _place(endpoint)[1] and (host in hosts or is_this_host(host))
+    return _host_and_port(url)[1] == _host_and_port(endpoint)[1] and (host in hosts or is_this_host(host))
 
 
-def _place(url: str) -> tuple[str | None, int]:
+def _host_and_port(url: str) -> tuple[str | None, int]:
     parts = urlsplit(url)
     return parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
 
 
-def local(config: Config, endpoint: str) -> Access:
+def local_root_access(config: Config, endpoint: str) -> Access:
     """Return the settings for connecting to a cluster on this machine with the root key.
 
     Raises Refused (NoKeys) if the root key is unusable, and Refused (BadCertificate) if the TLS certificate is.
@@ -350,7 +360,7 @@ def local(config: Config, endpoint: str) -> Access:
             certificate = ssl.PEM_cert_to_DER_cert(first)
         except (OSError, ValueError) as error:
             raise Refused("BadCertificate", f"{file} does not contain a certificate: {error}") from error
-    return checked_keys(
+    return validate_keys(
         Access(endpoint, keys.access_key, keys.secret_key, certificate=certificate, is_internal=True), "the root key"
     )
 
@@ -388,14 +398,14 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
     values = {name: os.environ.get(name, "") for name in _KEY_VARIABLES}
     profile: dict[str, str] = {}
     if not any(values.values()):
-        profile = _read_profile()
+        profile = _read_aws_profile()
         values = {name: profile.get(name.lower(), "") for name in _KEY_VARIABLES}
     missing = [name for name, value in values.items() if not value]
     if missing:
         also = " (nor in the profile of AWS_PROFILE)" if profile else ""
         raise Refused(
             "NoKeys",
-            f"{source} needs the keys in the environment; not set: {', '.join(missing)}{also}; {_WHERE_KEYS_ARE}",
+            f"{source} needs the keys in the environment; not set: {', '.join(missing)}{also}; {_KEY_ADVICE}",
         )
     ca_file = os.environ.get("AWS_CA_BUNDLE") or profile.get("ca_bundle") or None
     access_key, secret_key = values.values()
@@ -403,10 +413,10 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
     if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
         token = ""  # the token was left over from other credentials
     access = Access(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
-    return checked_keys(access, " or ".join(_KEY_VARIABLES))
+    return validate_keys(access, " or ".join(_KEY_VARIABLES))
 
 
-def _read_profile() -> dict[str, str]:
+def _read_aws_profile() -> dict[str, str]:
     """Return the settings of the profile AWS_PROFILE from the AWS CLI's files. Empty if that variable is not set.
 
     Raises Refused (NoProfile) if a file is invalid or the profile does not exist.
@@ -437,7 +447,7 @@ def _read_profile() -> dict[str, str]:
     return found
 
 
-def checked_keys(access: Access, source: str) -> Access:
+def validate_keys(access: Access, source: str) -> Access:
     """Check that the keys can be sent in a request, and return `access`.
 
     Raises Refused (NoKeys) otherwise, with their `source` in the message.

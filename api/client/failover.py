@@ -12,7 +12,7 @@ from typing import NamedTuple
 CONNECT_S = 2.0
 """The timeout for connecting to a server, including the TLS handshake, before the next server is tried."""
 
-LOST_S = 15
+LOST_HOST_TIMEOUT_S = 15
 """How long a client with several servers waits for a TCP acknowledgement before it abandons a connection."""
 
 
@@ -27,7 +27,7 @@ class Server(NamedTuple):
 _failed_at: dict[Server, float] = {}
 
 
-def note_failure(server: Server) -> None:
+def record_failure(server: Server) -> None:
     """Record that a server has failed, so that all other servers are tried before it."""
     _failed_at[server] = time.monotonic()
 
@@ -57,12 +57,12 @@ def connect_any(
             try:
                 connected = connect(server, wait_s)
             except OSError as error:
-                errors[server] = _explained(error)
-                note_failure(server)
+                errors[server] = _explain_tls_error(error)
+                record_failure(server)
                 continue
             connected.settimeout(timeout_s)
             if len(servers) > 1:
-                _detect_lost_host(connected)
+                _enable_keepalive(connected)
             return server, connected
     first = next(iter(errors.values()))
     if len(set(map(str, errors.values()))) == 1:
@@ -70,15 +70,16 @@ def connect_any(
     raise OSError("; ".join(f"{one.address} port {one.port}: {error}" for one, error in errors.items())) from first
 
 
-def _explained(error: OSError) -> OSError:
+def _explain_tls_error(error: OSError) -> OSError:
     """Replace OpenSSL's errors for a non-TLS response, which vary by version, with a clear message."""
     if getattr(error, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         return OSError("the port does not serve TLS; if it serves plain HTTP, use a URL that begins with http://")
     return error
 
 
-def limit_sending(connected: socket.socket | None, *, is_patient: bool) -> None:
-    """Set a timeout of `LOST_S` for unacknowledged data on a connection to one of several servers, unless `is_patient`.
+def set_send_timeout(connected: socket.socket | None, *, waits_indefinitely: bool) -> None:
+    """Set a timeout of `LOST_HOST_TIMEOUT_S` for unacknowledged data on a connection to one of several servers, unless
+    `waits_indefinitely`.
 
     Keepalive does not work while data is waiting to be sent. However, this timeout also aborts an upload that a healthy
     server is delaying, for example for a rate limit.
@@ -86,13 +87,15 @@ def limit_sending(connected: socket.socket | None, *, is_patient: bool) -> None:
     if connected is None:  # another thread has closed the client
         return
     if hasattr(socket, "TCP_USER_TIMEOUT") and connected.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE):
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0 if is_patient else 1000 * LOST_S)
+        connected.setsockopt(
+            socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0 if waits_indefinitely else 1000 * LOST_HOST_TIMEOUT_S
+        )
 
 
-def _detect_lost_host(connected: socket.socket) -> None:
+def _enable_keepalive(connected: socket.socket) -> None:
     """Enable TCP keepalive, which distinguishes a host that lost power from a server that is only slow to respond."""
     connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    options = {"TCP_KEEPIDLE": LOST_S // 3, "TCP_KEEPINTVL": LOST_S // 3, "TCP_KEEPCNT": 2}
+    options = {"TCP_KEEPIDLE": LOST_HOST_TIMEOUT_S // 3, "TCP_KEEPINTVL": LOST_HOST_TIMEOUT_S // 3, "TCP_KEEPCNT": 2}
     options["TCP_KEEPALIVE"] = options["TCP_KEEPIDLE"]  # the name of TCP_KEEPIDLE on macOS
     for name, value in options.items():
         if hasattr(socket, name):

@@ -27,7 +27,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from api.client.endpoint import Access, how_to_start
-from api.client.failover import Server, connect_any, limit_sending, note_failure
+from api.client.failover import Server, connect_any, record_failure, set_send_timeout
 from api.client.signing import Signer
 from api.protocols.rest.schema import ErrorBody
 from api.runtime.http.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
@@ -35,7 +35,7 @@ from api.runtime.outbound.retry_after import retry_after_s
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.outside_proxy import Proxy
-from cluster.outside_tls import outside_context
+from cluster.outside_tls import outbound_tls_context
 from cluster.ports import is_loopback
 
 PIECE_BYTES = 1024 * 1024
@@ -73,7 +73,7 @@ class Response:
         """The delay in seconds that the Retry-After header requests, or None."""
         return retry_after_s(self.headers.get("Retry-After", ""))
 
-    def pieces(self) -> Iterator[bytes]:
+    def iter_pieces(self) -> Iterator[bytes]:
         """Yield the body in pieces. Raises Unavailable (BrokenBody) if it is truncated."""
         while True:
             try:
@@ -93,7 +93,7 @@ class Response:
         Raises Unavailable (BadAnswer) if it exceeds `body_bytes_max`, and Corrupt (BadAnswer) if decryption fails.
         """
         pieces, size = [], 0
-        for piece in self.pieces():
+        for piece in self.iter_pieces():
             pieces.append(piece)
             if (size := size + len(piece)) > self.body_bytes_max:
                 raise Unavailable("BadAnswer", f"the response has more than {self.body_bytes_max} bytes")
@@ -102,14 +102,14 @@ class Response:
         except ValueError:
             raise Corrupt("BadAnswer", "the response was changed on its way from the server") from None
 
-    def arrived(self) -> bytes:
+    def read_available(self) -> bytes:
         """Return the next bytes of a streamed body as soon as any arrive. Empty if the stream has ended or broken."""
         try:
             return self._response.read1(PIECE_BYTES)
         except (http.client.HTTPException, OSError):
             return b""
 
-    def beginning(self, bytes_max: int) -> bytes:
+    def read_prefix(self, bytes_max: int) -> bytes:
         """Return up to `bytes_max` bytes from the start of the body, or no bytes if reading fails."""
         try:
             return self._response.read(bytes_max)
@@ -211,23 +211,32 @@ class Client:
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
         for attempt in itertools.count(1):
-            is_patient = body is not None and not (repeatable and attempt == 1 < self._attempts)
+            waits_indefinitely = body is not None and not (repeatable and attempt == 1 < self._attempts)
             try:
-                return self._attempt(
-                    partial(self._once, method, target, sent, body, size, is_patient=is_patient, presigned=presigned),
+                return self._send_with_adaptation(
+                    partial(
+                        self._send_once,
+                        method,
+                        target,
+                        sent,
+                        body,
+                        size,
+                        waits_indefinitely=waits_indefinitely,
+                        presigned=presigned,
+                    ),
                     may_resend=repeatable or body is None,
                 )
             except (Unavailable, OutcomeUnknown) as error:
                 self.close()
                 if self._server is not None:
-                    note_failure(self._server)
+                    record_failure(self._server)
                 if isinstance(error, OutcomeUnknown):
                     unknown, repeatable = error, repeatable and idempotent
-                if attempt >= self.attempts_for(error) or not repeatable or status_of(error) == "507":
+                if attempt >= self.max_attempts_for(error) or not repeatable or http_status_of(error) == "507":
                     raise unknown or error from None
                 self.pause(attempt, error.retry_after_s)
             except Refused as error:
-                if not status_of(error):  # after a response, `_once` has already decided whether to close
+                if not http_status_of(error):  # after a response, `_send_once` has already decided whether to close
                     self.close()
                 if unknown is not None:  # the earlier attempt may have succeeded, and even caused this refusal
                     raise OutcomeUnknown(
@@ -241,20 +250,20 @@ class Client:
                 raise
         raise AssertionError("the last attempt must return or raise")
 
-    def learn_server(self) -> None:
+    def calibrate_signer(self) -> None:
         """Send a harmless request to adapt signing to the server's clock and release, before a non-repeatable
         request."""
         with suppress_refused("AccessDenied"):
             self.call("GET", "/buckets", query={"limit": "1"}).body()
 
-    def _attempt(self, send: Callable[[], Response], *, may_resend: bool) -> Response:
+    def _send_with_adaptation(self, send: Callable[[], Response], *, may_resend: bool) -> Response:
         """Send a request, and send it again if the server needs another form of authentication."""
         for _ in range(_ADAPTATIONS_MAX * may_resend):
-            with contextlib.suppress(_Adapted):
+            with contextlib.suppress(_SignerAdapted):
                 return send()
         try:
             return send()
-        except _Adapted as adapted:
+        except _SignerAdapted as adapted:
             raise adapted.args[0] from None
 
     def _headers_for(self, method: str, given: dict[str, str], *, presigned: bool) -> dict[str, str]:
@@ -263,35 +272,37 @@ class Client:
         _refuse_bad_headers(sent)
         if method not in ("GET", "HEAD"):
             sent.setdefault("amz-sdk-invocation-id" if presigned else "Idempotency-Key", secrets.token_hex(16))
-        return sent | {"Host": _host_of(self._access.endpoint)} if presigned else sent
+        return sent | {"Host": _host_header(self._access.endpoint)} if presigned else sent
 
-    def attempts_for(self, error: TrilithError) -> int:
+    def max_attempts_for(self, error: TrilithError) -> int:
         """Return the maximum number of attempts for a request that fails with this error.
 
         A remote machine that refuses connections gets one more retry, which outlasts the failover of a floating IP
         address.
         """
-        may_move = isinstance(error.__cause__, ConnectionRefusedError) and not is_loopback(_place_of(self.endpoint)[0])
+        may_move = isinstance(error.__cause__, ConnectionRefusedError) and not is_loopback(
+            _host_and_port(self.endpoint)[0]
+        )
         return self._attempts + (may_move and self._attempts > 1)
 
     def pause(self, attempt: int, retry_after_s: float | None = None) -> None:
         """Back off before the next attempt."""
-        backoff_s = _BACKOFF.after(attempt + 1)
+        backoff_s = _BACKOFF.delay_after(attempt + 1)
         self._pause(backoff_s if retry_after_s is None else min(self.retry_after_s_max, retry_after_s))
 
     @property
     def host(self) -> str:
         """The value of the Host header."""
-        return _host_of(self.endpoint)
+        return _host_header(self.endpoint)
 
     def _scheme_advice(self) -> str:
         """Return a hint to try https:// for a remote http:// endpoint. A TLS port drops plain requests without a
         response."""
-        if urlsplit(self.endpoint).scheme != "http" or is_loopback(_place_of(self.endpoint)[0]):
+        if urlsplit(self.endpoint).scheme != "http" or is_loopback(_host_and_port(self.endpoint)[0]):
             return ""
         return f"; if {self.host} serves TLS, its URL must begin with https://"
 
-    def _once(
+    def _send_once(
         self,
         method: str,
         target: str,
@@ -299,12 +310,12 @@ class Client:
         body: Callable[[], UploadSource] | None,
         size: int | None,
         *,
-        is_patient: bool,
+        waits_indefinitely: bool,
         presigned: bool,
     ) -> Response:
         try:
-            connection = self._connected()
-            limit_sending(connection.sock, is_patient=is_patient)
+            connection = self._ensure_connected()
+            set_send_timeout(connection.sock, waits_indefinitely=waits_indefinitely)
             line, has_body = target, body is not None and size != 0
             sent, key = (headers, None) if presigned else self._authenticate(method, target, headers, has_body=has_body)
             # Only plain HTTP is rewritten; HTTPS goes through a CONNECT tunnel.
@@ -312,7 +323,7 @@ class Client:
                 line, sent = f"http://{self.host}{target}", sent | self._proxy.headers
             connection.putrequest(method, line, skip_host=True, skip_accept_encoding=True)
             for name, value in (
-                {"Host": self.host} | sent | _framing(method, 0 if body is None else size, key)
+                {"Host": self.host} | sent | _framing_headers(method, 0 if body is None else size, key)
             ).items():
                 connection.putheader(name, value)
             connection.endheaders()
@@ -322,12 +333,12 @@ class Client:
             message = f"{', '.join(self._access.endpoints)} cannot be reached{through}: {error}{way_out}"
             raise Unavailable("CannotConnect", message) from error
         lost: BaseException | None = None
-        whole = True
+        is_body_complete = True
         if body is not None:
             try:
-                whole = _send(connection, body(), size, key)
-            except _Lost as error:
-                whole, lost = False, error.__cause__
+                is_body_complete = _send_body(connection, body(), size, key)
+            except _ConnectionLost as error:
+                is_body_complete, lost = False, error.__cause__
             except Refused:  # raised by the upload source, which may be another server
                 self.close()
                 raise
@@ -336,16 +347,16 @@ class Client:
             received = connection.getresponse()
         except (OSError, http.client.HTTPException) as error:
             message = f"the connection was lost before the response: {lost or error!r}{self._scheme_advice()}"
-            if method in ("GET", "HEAD") or not whole:  # an incomplete body is never stored
+            if method in ("GET", "HEAD") or not is_body_complete:  # an incomplete body is never stored
                 raise Unavailable("ConnectionLost", message) from error
             raise OutcomeUnknown("ConnectionLost", message) from error
         response = Response(received, key)
         if response.status >= 300:
-            refusal = self.error_of(method, target, response)
+            refusal = self.error_from_response(method, target, response)
             if body is not None or not received.isclosed():  # either side may have unread bytes
                 self.close()
             if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt(self.endpoint, response.headers):
-                raise _Adapted(refusal)
+                raise _SignerAdapted(refusal)
             raise refusal
         return response
 
@@ -360,16 +371,16 @@ class Client:
         if self._access.certificate is not None:
             return unverified_context()
         try:
-            return outside_context(self._access.ca_file)
+            return outbound_tls_context(self._access.ca_file)
         except OSError as error:
             raise Refused(
                 "BadAuthorities", f"the CA certificates in {self._access.ca_file!r} cannot be used: {error}"
             ) from error
 
-    def error_of(self, method: str, target: str, response: Response) -> TrilithError:
+    def error_from_response(self, method: str, target: str, response: Response) -> TrilithError:
         """Convert an error response to an exception. A body in none of Trilith's formats comes from a proxy or other
         server."""
-        raw = response.beginning(_ERROR_BYTES_MAX)
+        raw = response.read_prefix(_ERROR_BYTES_MAX)
         body: ErrorBody | None
         try:
             body = msgspec.json.decode(raw, type=ErrorBody)
@@ -387,7 +398,9 @@ class Client:
         if body is None:
             text = raw[:200].decode("utf-8", "replace").strip()
             message = f"{method} {path} was answered with {status}{': ' + text if text else ''}"
-            return _by_status(method, status)(_STATUS_CODES.get(status, f"Http{status}"), message, detail=detail)
+            return _error_class_for_status(method, status)(
+                _STATUS_CODES.get(status, f"Http{status}"), message, detail=detail
+            )
         if body.request_id:
             detail["request_id"] = body.request_id
         kind: type[TrilithError] = Refused
@@ -396,15 +409,15 @@ class Client:
         elif status in (503, 507):
             kind = Unavailable
         elif status >= 500 and status != 501:  # 501 is a refusal: LevelTooLow or NotImplemented
-            kind = _by_status(method, status) if body.code == "InternalError" else Corrupt
+            kind = _error_class_for_status(method, status) if body.code == "InternalError" else Corrupt
         message = body.message or f"{method} {path} was answered with {status}"
         return kind(body.code, message, detail=detail, retry_after_s=response.retry_after_s)
 
-    def _connected(self) -> http.client.HTTPConnection:
+    def _ensure_connected(self) -> http.client.HTTPConnection:
         if self._connection is not None and self._connection.sock is not None:
             return self._connection
         proxy = None if self._proxy is None else (self._proxy.host, self._proxy.port)
-        named = [Server(url, *(proxy or _place_of(url))) for url in self._access.endpoints]
+        named = [Server(url, *(proxy or _host_and_port(url))) for url in self._access.endpoints]
         self._connection = connection = http.client.HTTPConnection("")
         connection.auto_open = 0  # no automatic reconnect, because only `_connect` verifies the server
         self._server, connection.sock = connect_any(named, self._connect, self._timeout_s)
@@ -413,8 +426,8 @@ class Client:
             connection.close()
             raise ConnectionAbortedError("another thread has closed the client")
         if not (self._access.confirmed or self.endpoint in self._confirmed):
-            self._confirm(connection)
-            return self._connected()  # the server may have closed the connection after its response
+            self._confirm_is_trilith(connection)
+            return self._ensure_connected()  # the server may have closed the connection after its response
         return connection
 
     def _connect(self, server: Server, timeout_s: float) -> socket.socket:
@@ -423,7 +436,7 @@ class Client:
         Raises OSError if that fails, Refused (WrongCertificate) for an unexpected key, and Refused (BadAuthorities) for
         a bad CA file.
         """
-        host, port = _place_of(server.endpoint)
+        host, port = _host_and_port(server.endpoint)
         context = self.tls_context() if urlsplit(server.endpoint).scheme == "https" else None
         plain = http.client.HTTPConnection(server.address, server.port, timeout=timeout_s)
         if context is not None and self._proxy is not None:
@@ -445,7 +458,7 @@ class Client:
             )
         return secure
 
-    def _confirm(self, connection: http.client.HTTPConnection) -> None:
+    def _confirm_is_trilith(self, connection: http.client.HTTPConnection) -> None:
         """Check with an unauthenticated request that the server is Trilith. Raises Refused (NotTrilith) otherwise."""
         connection.request("GET", "/", headers={"Host": self.host})
         response = connection.getresponse()
@@ -479,37 +492,37 @@ def _has_same_key(known: bytes, shown: bytes) -> bool:
         return False
 
 
-def _place_of(endpoint: str) -> tuple[str, int]:
+def _host_and_port(endpoint: str) -> tuple[str, int]:
     url = urlsplit(endpoint)
     return url.hostname or "", url.port or _DEFAULT_PORTS[url.scheme]
 
 
-def _host_of(endpoint: str) -> str:
-    name, port = _place_of(endpoint)
+def _host_header(endpoint: str) -> str:
+    name, port = _host_and_port(endpoint)
     host = f"[{name}]" if ":" in name else name if name.isascii() else name.encode("idna").decode()
     return host if port == _DEFAULT_PORTS[urlsplit(endpoint).scheme] else f"{host}:{port}"
 
 
-class _Adapted(Exception):
+class _SignerAdapted(Exception):
     """The server refused a signature, and the signer has adjusted, so a retry may work. The argument is the refusal."""
 
 
-class _Lost(Exception):
+class _ConnectionLost(Exception):
     """The connection failed while a body was being sent, as opposed to a failure to read the source."""
 
 
-def _framing(method: str, size: int | None, key: RequestKey | None) -> dict[str, str]:
+def _framing_headers(method: str, size: int | None, key: RequestKey | None) -> dict[str, str]:
     if size is None:
         return {"Transfer-Encoding": "chunked"}
     return {"Content-Length": str(size + TAG_BYTES * bool(key))} if size or method in ("PUT", "POST") else {}
 
 
-def _send(
+def _send_body(
     connection: http.client.HTTPConnection, source: UploadSource, size: int | None, key: RequestKey | None
 ) -> bool:
     """Send a request body, and return False if the server responded before it was complete.
 
-    Raises `_Lost` if the connection fails, and Refused if the source is unreadable or has shrunk.
+    Raises `_ConnectionLost` if the connection fails, and Refused if the source is unreadable or has shrunk.
     """
     left, encryptor = size, None if key is None else key.cipher().encryptor()
 
@@ -517,7 +530,7 @@ def _send(
         try:
             connection.send(b"%x\r\n%b\r\n" % (len(piece), piece) if size is None else piece)
         except OSError as error:
-            raise _Lost from error
+            raise _ConnectionLost from error
 
     while left is None or left > 0:
         try:
@@ -564,7 +577,7 @@ def _refuse_bad_headers(headers: dict[str, str]) -> None:
             raise Refused("InvalidHeader", f"{name} {value!r} has characters that are not allowed in a header")
 
 
-def status_of(error: TrilithError) -> str:
+def http_status_of(error: TrilithError) -> str:
     """Return the HTTP status of the response that caused an error, or the empty string if there was no response."""
     return (error.detail or {}).get("status", "")
 
@@ -573,7 +586,7 @@ _XML_MESSAGE = re.compile(rb"<Message>([^<]*)</Message>")
 _STATUS_CODES = {401: "Unauthorized", 403: "AccessDenied", 404: "NotFound"}
 
 
-def _by_status(method: str, status: int) -> type[TrilithError]:
+def _error_class_for_status(method: str, status: int) -> type[TrilithError]:
     """Return the error class for a response of which only the HTTP status is known."""
     if status < 500:
         return Refused

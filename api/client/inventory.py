@@ -16,7 +16,7 @@ def inventory_path(bucket: str, name: str) -> str:
     return f"{bucket_path(bucket)}/inventories/{quote(name, safe='')}"
 
 
-def inventories(client: Client, bucket: str) -> list[InventoryEntry]:
+def list_inventories(client: Client, bucket: str) -> list[InventoryEntry]:
     """Return all inventory configurations of a bucket."""
     return decode(client.call("GET", f"{bucket_path(bucket)}/inventories"), InventoryList).inventories
 
@@ -26,8 +26,8 @@ def find_inventory(client: Client, bucket: str, name: str) -> InventoryEntry:
     return decode(client.call("GET", inventory_path(bucket, name)), InventoryEntry)
 
 
-def make_report(client: Client, bucket: str, name: str, note: Callable[[InventoryEntry], None]) -> ReportEntry:
-    """Start an inventory report, wait for it, and return it. `note` is called with each progress update.
+def make_report(client: Client, bucket: str, name: str, on_progress: Callable[[InventoryEntry], None]) -> ReportEntry:
+    """Start an inventory report, wait for it, and return it. `on_progress` is called with each progress update.
 
     A report that is already running reflects an older state, so this first waits for that report to finish. Raises
     Refused (ReportFailed) if the report fails.
@@ -38,7 +38,7 @@ def make_report(client: Client, bucket: str, name: str, note: Callable[[Inventor
         if started is not None and entry.last is not None and entry.last.id >= started.id:
             return entry.last
         if entry.running is not None:
-            note(entry)
+            on_progress(entry)
             time.sleep(POLL_S)
         elif started is not None:
             raise Refused("ReportFailed", entry.error or "the inventory was changed before the report was complete")

@@ -14,7 +14,7 @@ from api.client.resume_state import state_folder
 from cluster.config import FILE_NAME
 
 
-def remember(folder: Path, same: Collection[Path] = ()) -> None:
+def remember_cluster(folder: Path, same: Collection[Path] = ()) -> None:
     """Remember a cluster folder, and forget the folders that are gone or that belong to the `same` cluster.
 
     Does nothing for an account without a home folder, such as a service account.
@@ -30,7 +30,7 @@ def remember(folder: Path, same: Collection[Path] = ()) -> None:
         (links / hashlib.sha256(os.fsencode(folder)).hexdigest()[:32]).symlink_to(folder)
 
 
-def known() -> list[Path]:
+def remembered_clusters() -> list[Path]:
     """Return the remembered folders that still contain a cluster."""
     with suppress(OSError, RuntimeError):  # RuntimeError means that there is no home folder
         links = (state_folder() / "clusters").iterdir()
@@ -38,15 +38,15 @@ def known() -> list[Path]:
     return []
 
 
-def with_services() -> list[Path]:
+def remembered_and_service_clusters() -> list[Path]:
     """Return the remembered cluster folders together with those of systemd services.
 
     A service whose folder this user cannot access is included only if there is no other cluster.
     """
-    from cluster.local.services import services  # imported lazily to save memory in the supervisor
+    from cluster.local.services import installed_services  # imported lazily to save memory in the supervisor
 
-    folders = {one.folder.resolve() for one in services()}
-    usable = {*known(), *(one for one in folders if os.access(one / FILE_NAME, os.R_OK))}
+    folders = {one.folder.resolve() for one in installed_services()}
+    usable = {*remembered_clusters(), *(one for one in folders if os.access(one / FILE_NAME, os.R_OK))}
     closed = (
         one
         for one in folders

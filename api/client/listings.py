@@ -20,39 +20,43 @@ from api.runtime.http.content_check import CHECK_CONTENT
 LIST_PAGE = 1000
 
 
-def buckets(client: Client) -> Iterator[BucketEntry]:
+def list_buckets(client: Client) -> Iterator[BucketEntry]:
     """Yield all buckets in order of name."""
-    for page in pages(client, "/buckets", BucketPage, {"limit": str(LIST_PAGE)}):
+    for page in iter_pages(client, "/buckets", BucketPage, {"limit": str(LIST_PAGE)}):
         yield from page.buckets
 
 
-def objects(client: Client, name: Name, delimiter: str = "", *, checked: bool = False) -> Iterator[ObjectPage]:
+def list_object_pages(
+    client: Client, name: Name, delimiter: str = "", *, checked: bool = False
+) -> Iterator[ObjectPage]:
     """Yield the listing pages of the objects under the prefix `name`. With `checked`, unreadable objects are
     flagged."""
     headers = CHECK_CONTENT if checked else None
-    return pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name, delimiter), headers)
+    return iter_pages(
+        client, bucket_path(name.bucket) + "/objects", ObjectPage, _listing_query(name, delimiter), headers
+    )
 
 
-def keys(client: Client, name: Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
+def list_objects(client: Client, name: Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
     """Yield all objects under the prefix `name`."""
-    for page in objects(client, name, checked=checked):
+    for page in list_object_pages(client, name, checked=checked):
         yield from page.objects
 
 
 def first_key(client: Client, name: Name) -> str | None:
     """Return the first key under the prefix `name`, or None if there is none."""
-    found = pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name) | {"limit": "1"})
+    found = iter_pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _listing_query(name) | {"limit": "1"})
     return next((entry.key for page in found for entry in page.objects), None)
 
 
-def versions(client: Client, name: Name, delimiter: str = "") -> Iterator[VersionPage]:
+def list_version_pages(client: Client, name: Name, delimiter: str = "") -> Iterator[VersionPage]:
     """Yield the listing pages of the object versions under the prefix `name`, with each key's newest version first."""
-    return pages(client, bucket_path(name.bucket) + "/versions", VersionPage, _query(name, delimiter))
+    return iter_pages(client, bucket_path(name.bucket) + "/versions", VersionPage, _listing_query(name, delimiter))
 
 
-def uploads(client: Client, name: Name) -> Iterator[UploadEntry]:
+def list_uploads(client: Client, name: Name) -> Iterator[UploadEntry]:
     """Yield all multipart uploads in progress under the prefix `name`."""
-    for page in pages(client, uploads_path(name.bucket), UploadPage, _query(name)):
+    for page in iter_pages(client, uploads_path(name.bucket), UploadPage, _listing_query(name)):
         yield from page.uploads
 
 
@@ -62,7 +66,7 @@ class Paged(Protocol):
     cursor: str | None
 
 
-def pages[P: Paged](
+def iter_pages[P: Paged](
     client: Client, path: str, shape: type[P], query: dict[str, str], headers: dict[str, str] | None = None
 ) -> Iterator[P]:
     """Yield all pages of a listing, following the cursor. Empty query parameters are omitted."""
@@ -74,5 +78,5 @@ def pages[P: Paged](
         cursor = page.cursor
 
 
-def _query(name: Name, delimiter: str = "") -> dict[str, str]:
+def _listing_query(name: Name, delimiter: str = "") -> dict[str, str]:
     return {"limit": str(LIST_PAGE), "prefix": name.key, "delimiter": delimiter}

@@ -15,15 +15,15 @@ from typing import Any, BinaryIO
 import msgspec
 
 from api.client import objects, resume_state
-from api.client.encryption import without_key
+from api.client.encryption import without_customer_key
 from api.client.endpoint import Access
 from api.client.http import Client, decode
-from api.client.listings import LIST_PAGE, pages
+from api.client.listings import LIST_PAGE, iter_pages
 from api.client.names import Name
-from api.client.parts import ATTEMPTS, JOBS, Sender, Upload, etag_of_parts, part_bytes_for, pieces
+from api.client.parts import ATTEMPTS, JOBS, PartUploader, Upload, etag_of_parts, part_bytes_for, split_into_parts
 from api.client.paths import bucket_path, upload_path, uploads_path
-from api.client.progress import Meter
-from api.client.resume_state import ResumeFile, State
+from api.client.progress import ProgressMeter
+from api.client.resume_state import ResumeFile, UploadState
 from api.protocols.rest.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, suppress_refused
 from cluster.limits import MIB
@@ -34,7 +34,7 @@ LARGE_BYTES = 64 * MIB
 A smaller file needs fewer requests as a single PUT, and can be sent again within seconds.
 """
 
-_GONE = ("NoSuchUpload", "NoSuchBucket")
+_UPLOAD_GONE_CODES = ("NoSuchUpload", "NoSuchBucket")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,17 +55,17 @@ def put_file(
     client: Client,
     file: Path,
     target: Name,
-    meter: Meter,
+    meter: ProgressMeter,
     headers: dict[str, str],
     options: UploadOptions,
-    note: Callable[[str], None],
+    notify: Callable[[str], None],
 ) -> dict[str, Any]:
     """Upload a file: in parts if it is larger than LARGE_BYTES, and otherwise with a single request."""
     if file.is_file() and file.stat().st_size > LARGE_BYTES:
-        stored = put_parts(access, file, target, meter, headers, options, note)
+        stored = put_parts(access, file, target, meter, headers, options, notify)
         if stored["resumed_parts"] and _is_unreadable(access, target):
-            note(f"the cluster has lost parts from the interrupted upload, so {file} was stored again")
-            return put_parts(access, file, target, meter, headers, options, note)
+            notify(f"the cluster has lost parts from the interrupted upload, so {file} was stored again")
+            return put_parts(access, file, target, meter, headers, options, notify)
         return stored
     return objects.put_file(client, file, target, meter, headers)
 
@@ -80,102 +80,104 @@ def put_parts(
     access: Access,
     file: Path,
     target: Name,
-    meter: Meter,
+    meter: ProgressMeter,
     headers: dict[str, str],
     options: UploadOptions,
-    note: Callable[[str], None],
+    notify: Callable[[str], None],
 ) -> dict[str, Any]:
     """Upload a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
 
-    Raises Refused (FileChanged, QuotaExceeded) and the errors of `Client.call`, after calling `note` with advice for
+    Raises Refused (FileChanged, QuotaExceeded) and the errors of `Client.call`, after calling `notify` with advice for
     the user. The upload then remains and can be resumed. It is aborted instead if the file has changed, if resuming is
     off, or if a quota is full, because its parts would keep the quota full.
     """
     with (
         file.open("rb") as opened,
-        _open_state(access.endpoint, target, file, note) as kept,
+        _open_state(access.endpoint, target, file, notify) as resume_file,
         Client(access, attempts=ATTEMPTS) as client,
     ):
-        resumes = options.resume and kept is not None
-        facts = os.fstat(opened.fileno())
+        resumes = options.resume and resume_file is not None
+        info = os.fstat(opened.fileno())
         described = {"Content-Type": objects.content_type(file.name), **headers}
-        state = State(
+        state = UploadState(
             endpoint=access.endpoint,
             bucket=target.bucket,
             key=target.key,
             file=os.fsencode(os.path.realpath(file)).decode(errors="replace"),
-            headers=described | without_key(client.encryption) | client.storage_class,
-            size=facts.st_size,
-            mtime_ns=facts.st_mtime_ns,
+            headers=described | without_customer_key(client.encryption) | client.storage_class,
+            size=info.st_size,
+            mtime_ns=info.st_mtime_ns,
             upload_id="",
-            part_bytes=part_bytes_for(facts.st_size, options.part_bytes),
+            part_bytes=part_bytes_for(info.st_size, options.part_bytes),
         )
-        upload = None if kept is None else _resumed(client, kept, target, state, options)
+        upload = None if resume_file is None else _find_resumable_upload(client, resume_file, target, state, options)
         if upload is None:
-            _require_room(client, target, facts.st_size)
-            upload = _begin(client, target, described, state.part_bytes)
-            if kept is not None and resumes:
-                kept.write(msgspec.structs.replace(state, upload_id=upload.upload_id))
-        wanted = pieces(facts.st_size, upload.part_bytes)
+            _require_quota(client, target, info.st_size)
+            upload = _begin_upload(client, target, described, state.part_bytes)
+            if resume_file is not None and resumes:
+                resume_file.write(msgspec.structs.replace(state, upload_id=upload.upload_id))
+        wanted = split_into_parts(info.st_size, upload.part_bytes)
         client.close()  # the server would close the idle connection while the parts are stored
-        sender = Sender(access, opened.fileno(), upload, meter)
-        meter.start(target.key, facts.st_size)
+        sender = PartUploader(access, opened.fileno(), upload, meter)
+        meter.start(target.key, info.st_size)
         try:
             sender.run(wanted, options.jobs)
-            _refuse_changed(file, opened, facts)
-            stored = _complete(client, upload, sender.etags)
+            _refuse_changed_file(file, opened, info)
+            stored = _complete_upload(client, upload, sender.etags)
         except BaseException as error:
-            if resumes and not _is_final(error):
-                note(f"{len(sender.etags)} of {len(wanted)} parts are stored; run the same command again to continue")
+            if resumes and not _prevents_resume(error):
+                notify(f"{len(sender.etags)} of {len(wanted)} parts are stored; run the same command again to continue")
             else:
-                _abandon(client, kept, upload, note)
+                _abandon_upload(client, resume_file, upload, notify)
             raise
-        if kept is not None:
-            kept.clear()
-        _verify(stored, upload, sender.etags, facts.st_size)
+        if resume_file is not None:
+            resume_file.clear()
+        _verify_stored_object(stored, upload, sender.etags, info.st_size)
         return stored | {"parts": len(wanted), "resumed_parts": sender.resumed}
 
 
 @contextlib.contextmanager
-def _open_state(endpoint: str, target: Name, file: Path, note: Callable[[str], None]) -> Iterator[ResumeFile | None]:
+def _open_state(endpoint: str, target: Name, file: Path, notify: Callable[[str], None]) -> Iterator[ResumeFile | None]:
     """Open the file that stores the upload's resume state. Yields None if that file cannot be created."""
     with contextlib.ExitStack() as stack:
         try:
-            kept = stack.enter_context(resume_state.open_state(endpoint, target, file))
+            resume_file = stack.enter_context(resume_state.open_resume_file(endpoint, target, file))
         except (OSError, RuntimeError) as error:  # pathlib raises RuntimeError if there is no home directory
-            note(f"an upload of {file} cannot be resumed, because its state cannot be stored: {error}")
-            kept = None
-        yield kept
+            notify(f"an upload of {file} cannot be resumed, because its state cannot be stored: {error}")
+            resume_file = None
+        yield resume_file
 
 
-def _resumed(client: Client, kept: ResumeFile, target: Name, now: State, options: UploadOptions) -> Upload | None:
+def _find_resumable_upload(
+    client: Client, resume_file: ResumeFile, target: Name, now: UploadState, options: UploadOptions
+) -> Upload | None:
     """Return the interrupted upload if it still exists and the file is unchanged. Otherwise abort it and return
     None."""
-    before = kept.read()
+    before = resume_file.read()
     if before is None:
         return None
     part_bytes = before.part_bytes if options.part_bytes is None else now.part_bytes
     same = before == msgspec.structs.replace(now, upload_id=before.upload_id, part_bytes=part_bytes)
     if same and options.resume:
-        there = _parts(client, target, before.upload_id)
+        there = _list_parts(client, target, before.upload_id)
         if there is not None:
             return Upload(target, before.upload_id, before.part_bytes, there)
     else:
-        abort(client, target, before.upload_id)
-    kept.clear()
+        abort_upload(client, target, before.upload_id)
+    resume_file.clear()
     return None
 
 
-def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry] | None:
+def _list_parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry] | None:
     """Return the parts that the server has for an upload, by number, or None if the upload is gone."""
     query = {"key": target.key, "limit": str(LIST_PAGE)}
-    with suppress_refused(*_GONE):
-        found = pages(client, upload_path(target.bucket, upload_id), UploadMetadata, query)
+    with suppress_refused(*_UPLOAD_GONE_CODES):
+        found = iter_pages(client, upload_path(target.bucket, upload_id), UploadMetadata, query)
         return {part.number: part for page in found for part in page.parts}
     return None
 
 
-def _require_room(client: Client, target: Name, size: int) -> None:
+def _require_quota(client: Client, target: Name, size: int) -> None:
     """Check that the file fits within all quotas. Raises Refused (QuotaExceeded) otherwise."""
     try:
         quotas = decode(client.call("GET", f"{bucket_path(target.bucket)}/quota"), QuotaList).quotas
@@ -188,52 +190,54 @@ def _require_room(client: Client, target: Name, size: int) -> None:
             raise Refused("QuotaExceeded", message)
 
 
-def _begin(client: Client, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
+def _begin_upload(client: Client, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
     response = client.call("POST", uploads_path(target.bucket), query={"key": target.key}, headers=headers)
     return Upload(target, decode(response, UploadEntry).upload_id, part_bytes, {})
 
 
-def _complete(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:
+def _complete_upload(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:
     parts = [{"number": number, "etag": etags[number]} for number in sorted(etags)]
     body = msgspec.json.encode({"parts": parts})
     path = upload_path(upload.target.bucket, upload.upload_id)
     return decode(client.send_json("POST", path, body, {"key": upload.target.key}), dict[str, Any])
 
 
-def _verify(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], size: int) -> None:
+def _verify_stored_object(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], size: int) -> None:
     """Check that the stored object's size and ETag match the uploaded parts. Raises Corrupt (BadDigest) otherwise."""
     etag = etag_of_parts([etags[number] for number in sorted(etags)])
     if (stored.get("size"), stored.get("etag")) != (size, etag):
         raise Corrupt("BadDigest", f"{upload.target}: the stored bytes differ from those sent; delete the object")
 
 
-def _refuse_changed(file: Path, opened: BinaryIO, before: os.stat_result) -> None:
+def _refuse_changed_file(file: Path, opened: BinaryIO, before: os.stat_result) -> None:
     now = os.fstat(opened.fileno())
     if (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
         raise Refused("FileChanged", f"{file} changed while it was being uploaded")
 
 
-def _is_final(error: BaseException) -> bool:
+def _prevents_resume(error: BaseException) -> bool:
     return isinstance(error, Refused) and error.code in ("FileChanged", "QuotaExceeded")
 
 
-def _abandon(client: Client, kept: ResumeFile | None, upload: Upload, note: Callable[[str], None]) -> None:
-    if kept is not None:
-        kept.clear()
+def _abandon_upload(
+    client: Client, resume_file: ResumeFile | None, upload: Upload, notify: Callable[[str], None]
+) -> None:
+    if resume_file is not None:
+        resume_file.clear()
     try:
-        if abort(client, upload.target, upload.upload_id):
-            note("the upload was aborted")
+        if abort_upload(client, upload.target, upload.upload_id):
+            notify("the upload was aborted")
     except TrilithError as error:
-        note(f"the upload {upload.upload_id} could not be aborted: {error.message}")
+        notify(f"the upload {upload.upload_id} could not be aborted: {error.message}")
 
 
-def abort(client: Client, target: Name, upload_id: str) -> bool:
+def abort_upload(client: Client, target: Name, upload_id: str) -> bool:
     """Abort a multipart upload. Returns False if it did not exist."""
     try:
         client.call("DELETE", upload_path(target.bucket, upload_id), query={"key": target.key}).body()
-    # OutcomeUnknown with a code in `_GONE` means that an earlier attempt may have aborted the upload.
+    # OutcomeUnknown with a code in `_UPLOAD_GONE_CODES` means that an earlier attempt may have aborted the upload.
     except (Refused, OutcomeUnknown) as error:
-        if error.code not in _GONE:
+        if error.code not in _UPLOAD_GONE_CODES:
             raise
         return False
     return True

@@ -45,7 +45,7 @@ def without_scheme(text: str) -> str:
     return text.removeprefix("trilith://").removeprefix("s3://")
 
 
-def parse(text: str) -> Name:
+def parse_name(text: str) -> Name:
     """Split `bucket/key` at the first slash. Raises click.UsageError if the bucket is missing."""
     bucket, _, key = without_scheme(text).partition("/")
     if not bucket:
@@ -53,15 +53,15 @@ def parse(text: str) -> Name:
     return Name(bucket, key)
 
 
-def with_key(text: str, version: str | None = None) -> Name:
+def parse_name_with_key(text: str, version: str | None = None) -> Name:
     """Parse `bucket/key` and attach `version`. Raises click.UsageError if the bucket or the key is missing."""
-    name = parse(text)
+    name = parse_name(text)
     if not name.key:
         raise click.UsageError(f"{text!r} does not specify a key; write BUCKET/KEY")
     return Name(name.bucket, name.key, version)
 
 
-def target_for(name: Name, source: str) -> Name:
+def copy_destination(name: Name, source: str) -> Name:
     """Return the destination of a copy. A destination that ends in a slash gets the source's base name appended."""
     if name.key and not name.key.endswith("/"):
         return name
@@ -71,12 +71,12 @@ def target_for(name: Name, source: str) -> Name:
     return Name(name.bucket, name.key + last)
 
 
-def as_folder(prefix: str) -> str:
+def with_trailing_slash(prefix: str) -> str:
     """Return the prefix with a trailing slash, unless it is empty."""
     return prefix + "/" if prefix and not prefix.endswith("/") else prefix
 
 
-def relative_to(prefix: str, key: str) -> str:
+def relative_key(prefix: str, key: str) -> str:
     """Return the part of `key` after the last slash of `prefix`, which is its relative name as in `cp -r`."""
     return key[prefix.rfind("/") + 1 :]
 
@@ -104,13 +104,13 @@ def is_file_name(name: str) -> bool:
     return name not in ("", ".", "..") and "\0" not in name and len(name.encode()) <= 255
 
 
-def file_for(folder: Path, key: str, prefix: str, folders: Container[Path] = ()) -> Path:
+def local_file_for_key(folder: Path, key: str, prefix: str, folders: Container[Path] = ()) -> Path:
     """Return the path below `folder` to which a key that was found under `prefix` is downloaded.
 
     Raises Refused (UnsafeKey) if the key cannot be a file there. That includes a file whose path is one of the
     `folders` that other keys need, such as `a` next to `a/b`.
     """
-    parts = relative_to(prefix, key).split("/")
+    parts = relative_key(prefix, key).split("/")
     if not all(map(is_file_name, parts)):
         raise Refused(
             "UnsafeKey",
@@ -126,10 +126,10 @@ def file_for(folder: Path, key: str, prefix: str, folders: Container[Path] = ())
     return file
 
 
-def folders_for(folder: Path, keys: Iterable[str], prefix: str) -> set[Path]:
+def local_folders_for_keys(folder: Path, keys: Iterable[str], prefix: str) -> set[Path]:
     """Return all parent folders that downloading these keys requires. Unsafe keys are ignored."""
     found: set[Path] = set()
     for key in keys:
         with contextlib.suppress(Refused):
-            found.update(file_for(folder, key, prefix).parents)
+            found.update(local_file_for_key(folder, key, prefix).parents)
     return found

@@ -19,13 +19,13 @@ from typing import Any, BinaryIO, cast
 from api.client.http import ATTEMPTS, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from api.runtime.http.content_check import CHECK_CONTENT
 from cluster.disk import sync_file
 from cluster.errors import Corrupt, Refused, Unavailable
 
 
-def put_file(client: Client, file: Path, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
+def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, headers: dict[str, str]) -> dict[str, Any]:
     """Upload a regular file in one request, using the size that it has when it is opened."""
     if file.is_dir():
         raise Refused("NotAFile", f"{file} is a folder; add -r to store all files in it")
@@ -33,28 +33,28 @@ def put_file(client: Client, file: Path, target: Name, meter: Meter, headers: di
         raise Refused("NoSuchFile" if not file.exists() else "NotAFile", f"{file} is not a file that can be read")
     with file.open("rb") as opened:
         size = os.fstat(opened.fileno()).st_size
-        sources: list[_Metered] = []
+        sources: list[_MeteredSource] = []
 
-        def source() -> "_Metered":
+        def source() -> "_MeteredSource":
             opened.seek(0)
             meter.start(target.key, size)
-            sources[:] = [_Metered(opened.read, meter)]
+            sources[:] = [_MeteredSource(opened.read, meter)]
             return sources[0]
 
         sent = {"Content-Type": content_type(file.name), **headers}
         response = client.call("PUT", object_path(target), headers=sent, body=source, size=size)
-        return _verified(decode(response, dict[str, Any]), sources[0], target)
+        return _verify_upload(decode(response, dict[str, Any]), sources[0], target)
 
 
 def content_type(name: str) -> str:
     """Guess the content type from a file's name."""
-    kind, encoding = _guesser()(name)
+    kind, encoding = _content_type_guesser()(name)
     # A .tar.gz file must not get the type of tar.
     return kind if kind is not None and encoding is None else "application/octet-stream"
 
 
 @cache
-def _guesser() -> Callable[[str], tuple[str | None, str | None]]:
+def _content_type_guesser() -> Callable[[str], tuple[str | None, str | None]]:
     """Return the function that guesses content types from file names.
 
     It ignores the Windows registry, where programs store wrong types such as text/plain for `.js`.
@@ -62,28 +62,28 @@ def _guesser() -> Callable[[str], tuple[str | None, str | None]]:
     return mimetypes.MimeTypes().guess_file_type if sys.platform == "win32" else mimetypes.guess_file_type
 
 
-def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
+def put_stream(client: Client, target: Name, meter: ProgressMeter, headers: dict[str, str]) -> dict[str, Any]:
     """Upload standard input, whose length is unknown. The request is not retried."""
-    client.learn_server()
+    client.calibrate_signer()
     meter.start(target.key, None)
     # Use read1, which does not wait until a slow pipe has filled the buffer.
-    source = _Metered(cast(BufferedReader, sys.stdin.buffer).read1, meter)
+    source = _MeteredSource(cast(BufferedReader, sys.stdin.buffer).read1, meter)
     sent = {"Content-Type": "application/octet-stream", **headers}
     response = client.call("PUT", object_path(target), headers=sent, body=lambda: source, repeatable=False)
-    return _verified(decode(response, dict[str, Any]), source, target)
+    return _verify_upload(decode(response, dict[str, Any]), source, target)
 
 
-def _verified(stored: dict[str, Any], sent: "_Metered", target: Name) -> dict[str, Any]:
+def _verify_upload(stored: dict[str, Any], sent: "_MeteredSource", target: Name) -> dict[str, Any]:
     """Check the stored object's SHA-256 against the bytes sent, and return `stored`. Raises Corrupt (BadDigest)."""
     if stored.get("sha256") not in (None, sent.sha256.hexdigest()):
         raise Corrupt("BadDigest", f"{target}: the bytes stored are not those that were sent; delete the object")
     return stored
 
 
-class _Metered:
+class _MeteredSource:
     """An upload source that hashes the bytes read and reports them to a progress meter."""
 
-    def __init__(self, read: Callable[[int], bytes], meter: Meter) -> None:
+    def __init__(self, read: Callable[[int], bytes], meter: ProgressMeter) -> None:
         self._read = read
         self._meter = meter
         self.sha256 = hashlib.sha256()
@@ -95,7 +95,7 @@ class _Metered:
         return piece
 
 
-def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
+def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter) -> int:
     """Download an object to a temporary file, check and sync it, and rename it to `file`. Returns the size.
 
     Symbolic links are followed; a special file (/dev/null, a named pipe) is written to and not replaced.
@@ -104,14 +104,14 @@ def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
         raise Refused("NotAFile", f"{file} is a folder; specify the path of a file")
     if file.exists() and not file.is_file():
         with file.open("wb") as special:
-            return _fetch(client, source, special, meter)
+            return _download(client, source, special, meter)
     file = Path(os.path.realpath(file))
     file.parent.mkdir(parents=True, exist_ok=True)
     # Avoid `mkstemp`, which on Windows retries almost endlessly in a folder that it may not write to.
     temporary, mode = file.with_name(f".trilith-{os.urandom(8).hex()}"), 0o600 if file.exists() else 0o666
     try:
         with open(temporary, "xb", opener=partial(os.open, mode=mode)) as opened:
-            size = _fetch_again(client, source, opened, meter)
+            size = _download_with_retries(client, source, opened, meter)
             opened.flush()
             if sys.platform != "win32" and file.exists():
                 os.fchmod(opened.fileno(), file.stat().st_mode & 0o777)
@@ -124,18 +124,18 @@ def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
     return size
 
 
-def get_stream(client: Client, source: Name, meter: Meter) -> int:
+def get_stream(client: Client, source: Name, meter: ProgressMeter) -> int:
     """Download an object to standard output. A wrong checksum raises Corrupt only after the bytes were written."""
-    size = _fetch(client, source, sys.stdout.buffer, meter)
+    size = _download(client, source, sys.stdout.buffer, meter)
     sys.stdout.buffer.flush()
     return size
 
 
-def _fetch_again(client: Client, source: Name, sink: BinaryIO, meter: Meter) -> int:
+def _download_with_retries(client: Client, source: Name, sink: BinaryIO, meter: ProgressMeter) -> int:
     """Download an object to `sink`, restarting from the beginning if the connection fails midway."""
     for attempt in range(1, ATTEMPTS):
         try:
-            return _fetch(client, source, sink, meter)
+            return _download(client, source, sink, meter)
         except Unavailable as error:
             client.close()
             if error.code != "BrokenBody":
@@ -143,26 +143,26 @@ def _fetch_again(client: Client, source: Name, sink: BinaryIO, meter: Meter) -> 
             client.pause(attempt)
             sink.seek(0)
             sink.truncate()
-    return _fetch(client, source, sink, meter)
+    return _download(client, source, sink, meter)
 
 
-def _fetch(client: Client, source: Name, sink: BinaryIO, meter: Meter) -> int:
+def _download(client: Client, source: Name, sink: BinaryIO, meter: ProgressMeter) -> int:
     response = client.call("GET", object_path(source), query=version_query(source))
     length = response.headers.get("Content-Length", "")
     meter.start(source.key, int(length) if length.isdigit() else None)
-    check = _Check(response)
+    check = _DownloadChecksum(response)
     size = 0
-    for piece in response.pieces():
+    for piece in response.iter_pieces():
         check.update(piece)
         sink.write(piece)
         size += len(piece)
         meter.add(len(piece))
-    if not check.holds():
+    if not check.matches():
         raise Corrupt("BadDigest", f"{source}: the bytes received do not match the object's checksum")
     return size
 
 
-class _Check:
+class _DownloadChecksum:
     """Verifies a download against the checksum that the response declares: SHA-256 or CRC-64/NVME."""
 
     def __init__(self, response: Response) -> None:
@@ -183,7 +183,7 @@ class _Check:
         elif self._sha256:
             self._hasher.update(piece)
 
-    def holds(self) -> bool:
+    def matches(self) -> bool:
         """Return whether the bytes match the declared checksum. True if none was declared."""
         if self._crc:
             return self._crc == f"{self._value:016x}"

@@ -17,7 +17,7 @@ from api.client.endpoint import Access
 from api.client.http import PIECE_BYTES, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import part_path
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from api.protocols.rest.schema import PartEntry
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
@@ -39,7 +39,7 @@ They span about 35 s, which is enough for a killed server to restart, because th
 """
 
 
-class Piece(NamedTuple):
+class PartRange(NamedTuple):
     """The byte range of a file that forms one part of an upload."""
 
     number: int
@@ -49,37 +49,37 @@ class Piece(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """A multipart upload in progress. `there` holds the parts that the server already has, by number."""
+    """A multipart upload in progress. `existing_parts` holds the parts that the server already has, by number."""
 
     target: Name
     upload_id: str
     part_bytes: int
-    there: Mapping[int, PartEntry]
+    existing_parts: Mapping[int, PartEntry]
 
 
-def part_bytes_for(size: int, asked: int | None) -> int:
-    """Return the part size for a file of `size` bytes: `asked` if given, or else a default that suits the size.
+def part_bytes_for(size: int, requested: int | None) -> int:
+    """Return the part size for a file of `size` bytes: `requested` if given, or else a default that suits the size.
 
-    Raises Refused (InvalidArgument) if `asked` is outside the limits.
+    Raises Refused (InvalidArgument) if `requested` is outside the limits.
     """
     least = -(-size // UPLOAD_PARTS_MAX)
-    if asked is None:
+    if requested is None:
         return max(PART_BYTES, -(-least // MIB) * MIB)
     least = max(PART_BYTES_MIN, least)
-    if not least <= asked <= PART_BYTES_MAX:
+    if not least <= requested <= PART_BYTES_MAX:
         raise Refused(
             "InvalidArgument",
-            f"parts of {asked} bytes are not possible for a file of {size} bytes; "
+            f"parts of {requested} bytes are not possible for a file of {size} bytes; "
             f"the part size must be {least} to {PART_BYTES_MAX}",
             limit={"part_bytes_min": least, "part_bytes_max": PART_BYTES_MAX},
         )
-    return asked
+    return requested
 
 
-def pieces(size: int, part_bytes: int) -> list[Piece]:
+def split_into_parts(size: int, part_bytes: int) -> list[PartRange]:
     """Split a file into the byte ranges of its parts. The last part may be smaller."""
     starts = range(0, size, part_bytes)
-    return [Piece(number, start, min(part_bytes, size - start)) for number, start in enumerate(starts, 1)]
+    return [PartRange(number, start, min(part_bytes, size - start)) for number, start in enumerate(starts, 1)]
 
 
 def etag_of_parts(etags: Sequence[str]) -> str:
@@ -87,34 +87,34 @@ def etag_of_parts(etags: Sequence[str]) -> str:
     return f"{hashlib.md5(bytes.fromhex(''.join(etags)), usedforsecurity=False).hexdigest()}-{len(etags)}"
 
 
-class Sender:
+class PartUploader:
     """Uploads the parts of one multipart upload from an open file.
 
     `etags` has the ETag of each stored part. `resumed` counts the parts that the server already had. Both are also
     valid after a failure.
     """
 
-    def __init__(self, access: Access, descriptor: int, upload: Upload, meter: Meter) -> None:
+    def __init__(self, access: Access, descriptor: int, upload: Upload, meter: ProgressMeter) -> None:
         self._access = access
         self._descriptor = descriptor
         self._upload = upload
         self._meter = meter
         self._stopping = threading.Event()
         self._lock = threading.Lock()
-        self._waiting: Iterator[Piece] = iter(())
+        self._waiting: Iterator[PartRange] = iter(())
         self._clients: list[Client] = []
         self._failure: BaseException | None = None
         self.etags: dict[int, str] = {}
         self.resumed = 0
 
-    def run(self, wanted: Sequence[Piece], jobs: int) -> None:
+    def run(self, wanted: Sequence[PartRange], jobs: int) -> None:
         """Upload all parts with `jobs` threads, and raise the first error. All threads have exited when this
         returns."""
         self._waiting = iter(wanted)
         threads = min(jobs, len(wanted))
         with ThreadPoolExecutor(threads, thread_name_prefix="part") as pool:
             try:
-                running = {pool.submit(self._work) for _ in range(threads)}
+                running = {pool.submit(self._run_worker) for _ in range(threads)}
                 while running and self._failure is None:  # short waits, because Windows delays Ctrl-C
                     running = wait(running, 0.5, FIRST_EXCEPTION).not_done
             finally:
@@ -122,13 +122,13 @@ class Sender:
         if self._failure is not None:
             raise self._failure
 
-    def _work(self) -> None:
+    def _run_worker(self) -> None:
         with Client(self._access, attempts=ATTEMPTS, pause=self._pause) as client:
             with self._lock:
                 self._clients.append(client)
             try:
-                while (piece := self._next()) is not None:
-                    etag = self._store(client, piece)
+                while (piece := self._next_part()) is not None:
+                    etag = self._ensure_part_stored(client, piece)
                     with self._lock:
                         self.etags[piece.number] = etag
             except BaseException as error:
@@ -136,13 +136,13 @@ class Sender:
                     self._failure = self._failure or error
                 raise
 
-    def _next(self) -> Piece | None:
+    def _next_part(self) -> PartRange | None:
         with self._lock:
             return next(self._waiting, None)
 
     def _pause(self, seconds: float) -> None:
         if self._stopping.wait(seconds):
-            raise _Stopped
+            raise _UploadStopped
 
     def _stop(self) -> None:
         self._stopping.set()
@@ -150,42 +150,42 @@ class Sender:
             for client in self._clients:
                 client.interrupt()
 
-    def _store(self, client: Client, piece: Piece) -> str:
+    def _ensure_part_stored(self, client: Client, piece: PartRange) -> str:
         """Upload a part unless the server already has it, and return its ETag."""
-        known = self._upload.there.get(piece.number)
+        known = self._upload.existing_parts.get(piece.number)
         if known is not None and known.size == piece.size:
-            reading = self._reading(piece)
+            reading = self._open_part_reader(piece)
             while reading.read(PIECE_BYTES):
                 pass
-            if reading.is_stored_as(known):
+            if reading.matches_part(known):
                 with self._lock:
                     self.resumed += 1
                 return known.etag
-            reading.take_back()
-        return self._send(client, piece)
+            reading.undo_progress()
+        return self._upload_part(client, piece)
 
-    def _send(self, client: Client, piece: Piece) -> str:
-        readings: list[_Reading] = []
+    def _upload_part(self, client: Client, piece: PartRange) -> str:
+        readings: list[_PartReader] = []
 
-        def source() -> "_Reading":
-            for former in readings:
-                former.take_back()
-            readings[:] = [self._reading(piece)]
+        def source() -> "_PartReader":
+            for previous in readings:
+                previous.undo_progress()
+            readings[:] = [self._open_part_reader(piece)]
             return readings[0]
 
         target = self._upload.target
         path = part_path(target.bucket, self._upload.upload_id, piece.number)
         response = client.call("PUT", path, query={"key": target.key}, body=source, size=piece.size)
         stored, sent = decode(response, PartEntry), readings[0]
-        if stored.size != piece.size or not sent.is_stored_as(stored, has_md5=_has_md5(response)):
+        if stored.size != piece.size or not sent.matches_part(stored, has_md5=_is_etag_md5(response)):
             raise Corrupt("BadDigest", f"part {piece.number} of {target} was not stored as it was sent")
         return stored.etag
 
-    def _reading(self, piece: Piece) -> "_Reading":
-        return _Reading(self._descriptor, piece, self._meter, self._stopping)
+    def _open_part_reader(self, piece: PartRange) -> "_PartReader":
+        return _PartReader(self._descriptor, piece, self._meter, self._stopping)
 
 
-def _has_md5(response: Response) -> bool:
+def _is_etag_md5(response: Response) -> bool:
     """Return whether the ETag in a response is an MD5, which is not the case with SSE-KMS and SSE-C."""
     headers, name = response.headers, "x-amz-server-side-encryption"
     return headers.get(name) != "aws:kms" and f"{name}-customer-algorithm" not in headers
@@ -202,14 +202,14 @@ def _read_at(descriptor: int, size: int, offset: int) -> bytes:
     return os.pread(descriptor, size, offset)
 
 
-class _Stopped(Exception):
+class _UploadStopped(Exception):
     """Raised in a worker thread to abort it when the upload is being stopped."""
 
 
-class _Reading:
+class _PartReader:
     """Reads the bytes of one part from the file, hashing them and reporting progress."""
 
-    def __init__(self, descriptor: int, piece: Piece, meter: Meter, stopping: threading.Event) -> None:
+    def __init__(self, descriptor: int, piece: PartRange, meter: ProgressMeter, stopping: threading.Event) -> None:
         self._descriptor = descriptor
         self._at, self._stop = piece.offset, piece.offset + piece.size
         self._meter = meter
@@ -221,7 +221,7 @@ class _Reading:
     def read(self, size: int, /) -> bytes:
         """Return the next bytes, or no bytes at the end of the part or of the file."""
         if self._stopping.is_set():
-            raise _Stopped
+            raise _UploadStopped
         data = _read_at(self._descriptor, min(size, self._stop - self._at), self._at)
         self._at += len(data)
         self.md5.update(data)
@@ -230,7 +230,7 @@ class _Reading:
         self._meter.add(len(data))
         return data
 
-    def is_stored_as(self, part: PartEntry, *, has_md5: bool = False) -> bool:
+    def matches_part(self, part: PartEntry, *, has_md5: bool = False) -> bool:
         """Return whether a part on the server matches the bytes that were read.
 
         The ETag is compared only if the part has no SHA-256, or if `has_md5` says that the ETag is an MD5.
@@ -238,7 +238,7 @@ class _Reading:
         is_md5 = part.etag == self.md5.hexdigest()
         return is_md5 if part.sha256 is None else part.sha256 == self.sha256.hexdigest() and (is_md5 or not has_md5)
 
-    def take_back(self) -> None:
+    def undo_progress(self) -> None:
         """Subtract the bytes read from the progress meter, because they will be read again."""
         self._meter.add(-self._counted)
         self._counted = 0

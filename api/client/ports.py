@@ -7,8 +7,8 @@ the cluster reports. A port is therefore used only after it has identified itsel
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from api.client.endpoint import Access, find, find_remote
-from api.client.http import ATTEMPTS, Client, decode, status_of
+from api.client.endpoint import Access, find_access, find_remote_access
+from api.client.http import ATTEMPTS, Client, decode, http_status_of
 from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.ports import join_listen
@@ -25,17 +25,17 @@ _ADVICE = {
 }
 
 
-def find_operator(directory: str | None, endpoint: str | None) -> Access:
+def find_operator_access(directory: str | None, endpoint: str | None) -> Access:
     """Return the connection settings for the operator port, given a command's `--dir` and `--endpoint`.
 
-    Raises the errors of `find` and `find_port`.
+    Raises the errors of `find_access` and `find_port`.
     """
-    return find_remote_operator(directory, endpoint) or find(directory, None, operator=True)
+    return find_remote_operator_access(directory, endpoint) or find_access(directory, None, operator=True)
 
 
-def find_remote_operator(directory: str | None, endpoint: str | None) -> Access | None:
+def find_remote_operator_access(directory: str | None, endpoint: str | None) -> Access | None:
     """Return the connection settings for a remote operator port, or None if the command should use a local folder."""
-    remote = find_remote(directory, endpoint, operator=True)
+    remote = find_remote_access(directory, endpoint, operator=True)
     return None if remote is None else find_port(remote, "operator")
 
 
@@ -77,7 +77,7 @@ def read_ports(access: Access, attempts: int = ATTEMPTS) -> PortsDocument | None
     except Corrupt:
         return None
     except Refused as error:
-        if not status_of(error):
+        if not http_status_of(error):
             raise
         return None
 

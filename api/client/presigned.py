@@ -38,10 +38,11 @@ def presigned_link(
     if name.version is not None:
         parameters["versionId"] = name.version
     path = f"/{quote(name.bucket, safe='')}/{quote(name.key, safe='/')}"
-    return f"{url.scheme}://{host}{_sent_path(name)}?{presign(access, method, host, path, parameters, now, expires_s)}"
+    query = presign(access, method, host, path, parameters, now, expires_s)
+    return f"{url.scheme}://{host}{_browser_safe_path(name)}?{query}"
 
 
-def _sent_path(name: Name) -> str:
+def _browser_safe_path(name: Name) -> str:
     """Return an object's URL path in a form that browsers do not normalize.
 
     Browsers remove the segments `.` and `..`, unless the slashes around these segments are encoded.

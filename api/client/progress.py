@@ -6,14 +6,14 @@ if TYPE_CHECKING:
     from rich.progress import Progress  # takes 40 ms to import, and is seldom needed
 
 
-def shown(text: str) -> str:
+def escape_for_terminal(text: str) -> str:
     """Escape unprintable characters, so that the text is safe to show on one line of a terminal."""
     if text.isprintable():
         return text
     return "".join(sign if sign.isprintable() else sign.encode("unicode_escape").decode() for sign in text)
 
 
-class Meter:
+class ProgressMeter:
     """Reports transferred bytes, or another count, to a progress bar. Does nothing if there is no bar."""
 
     def __init__(self, progress: "Progress | None") -> None:
@@ -28,7 +28,7 @@ class Meter:
     def start(self, name: str, total: int | None) -> None:
         """Reset the progress bar for a new file or a new attempt."""
         if self._progress is not None and self._task is not None:
-            self._progress.reset(self._task, description=shown(name), total=total)
+            self._progress.reset(self._task, description=escape_for_terminal(name), total=total)
 
     def add(self, count: int) -> None:
         """Advance the progress bar by `count`."""

@@ -22,7 +22,7 @@ from cluster.errors import UNDECODABLE, Refused
 _BYTES_MAX = 1 << 20
 
 
-class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class UploadState(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The saved state of an unfinished upload: its id, the file's size and time at the start, and the object's
     headers."""
 
@@ -43,16 +43,16 @@ class ResumeFile:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
 
-    def read(self) -> State | None:
+    def read(self) -> UploadState | None:
         """Return the stored state, or None if the file is empty or invalid."""
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         raw = os.read(self._descriptor, _BYTES_MAX)
         try:
-            return msgspec.json.decode(raw, type=State)
+            return msgspec.json.decode(raw, type=UploadState)
         except UNDECODABLE:
             return None
 
-    def write(self, state: State) -> None:
+    def write(self, state: UploadState) -> None:
         """Store the state durably."""
         self.clear()
         os.lseek(self._descriptor, 0, os.SEEK_SET)
@@ -70,20 +70,20 @@ def state_folder() -> Path:
     return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "trilith"
 
 
-def folder() -> Path:
+def uploads_folder() -> Path:
     """Return the folder with the resume files of all unfinished uploads."""
     return state_folder() / "uploads"
 
 
 @contextlib.contextmanager
-def open_state(endpoint: str, target: Name, file: Path) -> Iterator[ResumeFile]:
+def open_resume_file(endpoint: str, target: Name, file: Path) -> Iterator[ResumeFile]:
     """Open and lock the resume file for the upload of `file` to `target`.
 
     Raises Refused (UploadUnderWay) if another process is using it, and OSError if it cannot be created.
     """
-    facts = (endpoint, target.bucket, target.key, os.fsencode(os.path.realpath(file)))
-    name = hashlib.sha256(msgspec.msgpack.encode(facts)).hexdigest()[:32]
-    path = folder() / f"{name}.json"
+    identity = (endpoint, target.bucket, target.key, os.fsencode(os.path.realpath(file)))
+    name = hashlib.sha256(msgspec.msgpack.encode(identity)).hexdigest()[:32]
+    path = uploads_folder() / f"{name}.json"
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     message = f"{file} is being stored as {target} by another process, which has locked {path}"
     descriptor = lock_file(path, busy=Refused("UploadUnderWay", message))

@@ -18,7 +18,7 @@ from api.client.endpoint import Access
 from api.client.http import Client, Response
 from api.protocols.s3.auth.signer import DEFAULT_REGION, sign_headers
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.errors import LOCKED
+from api.protocols.s3.protocol.errors import OBJECT_LOCKED_MESSAGE
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 
 _ERROR_BYTES_MAX = 64 * 1024
@@ -49,7 +49,7 @@ class S3Client(Client):
         """The key that signs the requests."""
         return self._access.access_key
 
-    def rest(self) -> Client:
+    def rest_client(self) -> Client:
         """Return a client for Trilith's REST API at the same endpoint, with the same keys."""
         return Client(self._access)
 
@@ -81,14 +81,14 @@ class S3Client(Client):
         sent |= sign_headers(self._access, method, target, covered, time.time(), self._service, self._region)
         return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
 
-    def error_of(self, method: str, target: str, response: Response) -> TrilithError:
+    def error_from_response(self, method: str, target: str, response: Response) -> TrilithError:
         """Convert an S3 error response to an exception.
 
         The error's detail has the `method`, and any `reason`, `lock`, `region` and `endpoint` from the response.
         """
-        raw = response.beginning(_ERROR_BYTES_MAX)
+        raw = response.read_prefix(_ERROR_BYTES_MAX)
         try:
-            node = xml.parse(raw, root_of(raw))
+            node = xml.parse(raw, guess_root_element(raw))
             node = node.find("Error") or node  # IAM wraps the error in another element
         except Refused:
             node = xml.Node("Error")
@@ -97,31 +97,34 @@ class S3Client(Client):
         reason = node.value("Message") or f"status {response.status}"
         message = f"{method} {path}: {reason}"
         detail = {"status": str(response.status), "method": method, "reason": reason}
-        if code == "AccessDenied" and reason.startswith(LOCKED):  # S3 has no separate error code for an object lock
-            detail["lock"] = reason.removeprefix(LOCKED)
+        # S3 has no separate error code for an object lock.
+        if code == "AccessDenied" and reason.startswith(OBJECT_LOCKED_MESSAGE):
+            detail["lock"] = reason.removeprefix(OBJECT_LOCKED_MESSAGE)
         if _REGION.fullmatch(region := response.headers.get("x-amz-bucket-region") or node.value("Region") or ""):
             detail["region"] = region
         location = response.headers.get("Location", "").partition("//")[2].partition("/")[0]
         if endpoint := node.value("Endpoint") or location:
             detail["endpoint"] = endpoint
             message += f" (the response refers to the endpoint {endpoint})"
-        return _kind(method, response.status, code)(code, message, detail=detail, retry_after_s=response.retry_after_s)
+        return _error_class(method, response.status, code)(
+            code, message, detail=detail, retry_after_s=response.retry_after_s
+        )
 
-    def headers(self, method: str, path: str, **options: Any) -> Message:
+    def call_for_headers(self, method: str, path: str, **options: Any) -> Message:
         """Send a request, discard the response's body, and return its headers."""
         response = self.call(method, path, **options)
         response.body()
         return response.headers
 
-    def document(self, path: str, query: dict[str, str]) -> xml.Node:
+    def get_xml(self, path: str, query: dict[str, str]) -> xml.Node:
         """Send a GET and parse its XML response. Raises Corrupt (BadAnswer) if the response is not valid XML."""
         raw = self.call("GET", path, query=query).body()
         try:
-            return xml.parse(raw, root_of(raw))
+            return xml.parse(raw, guess_root_element(raw))
         except Refused as error:
             raise Corrupt("BadAnswer", f"the response to GET {path} cannot be read: {error.message}") from error
 
-    def send(
+    def send_bytes(
         self, method: str, path: str, body: bytes, query: dict[str, str], headers: Mapping[str, str] | None = None
     ) -> Response:
         """Send a request with a small in-memory body, whose SHA-256 is included in the signature."""
@@ -129,12 +132,12 @@ class S3Client(Client):
         return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(body), size=len(body))
 
 
-def reason_of(error: TrilithError) -> str:
+def server_reason_of(error: TrilithError) -> str:
     """Return the server's reason for an error, without the method and path that the error's message begins with."""
     return (error.detail or {}).get("reason", error.message)
 
 
-def path_of(bucket: str, key: str = "") -> str:
+def s3_path(bucket: str, key: str = "") -> str:
     """Return the S3 path of a bucket or an object, percent-encoded as the signature requires."""
     return f"/{quote(bucket, safe='')}" + (f"/{quote(key, safe='/')}" if key else "")
 
@@ -147,7 +150,7 @@ def forwarded_header(name: str, value: str) -> tuple[str, str]:
     return _QUOTED + name, quote(value)
 
 
-def root_of(document: bytes) -> str:
+def guess_root_element(document: bytes) -> str:
     """Guess the name of an XML document's root element by a simple search. `xml.parse` then verifies the name."""
     start = 0
     while (start := document.find(b"<", start)) >= 0:
@@ -158,7 +161,7 @@ def root_of(document: bytes) -> str:
     return ""
 
 
-def _kind(method: str, status: int, code: str) -> type[TrilithError]:
+def _error_class(method: str, status: int, code: str) -> type[TrilithError]:
     if status in (408, 429) or code in _TRANSIENT:
         return Unavailable
     if status < 500 or status == 501:
@@ -171,5 +174,5 @@ def _kind(method: str, status: int, code: str) -> type[TrilithError]:
 def call_iam(client: S3Client, action: str, **parameters: str) -> xml.Node:
     """Call an action of the IAM API, and return the parsed XML response."""
     body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()
-    answer = client.send("POST", "/", body, {}, {"content-type": "application/x-www-form-urlencoded"}).body()
-    return xml.parse(answer, root_of(answer))
+    answer = client.send_bytes("POST", "/", body, {}, {"content-type": "application/x-www-form-urlencoded"}).body()
+    return xml.parse(answer, guess_root_element(answer))

@@ -7,10 +7,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from email.message import Message
 from urllib.parse import quote, urlencode
 
-from api.client.http import Response, status_of
-from api.client.s3 import S3Client, path_of
-from api.protocols.s3.formats.locks import BYPASS, HOLD, MODE, UNTIL, write_hold, write_retention
-from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, lack_in
+from api.client.http import Response, http_status_of
+from api.client.s3 import S3Client, s3_path
+from api.protocols.s3.formats.locks import BYPASS, HOLD, MODE, UNTIL, write_legal_hold, write_retention
+from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_originals_unsupported
 from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -25,13 +25,15 @@ _RETENTION_MS_MIN = 60_000
 """The shortest remaining retention that is copied. A store refuses a date that has passed by its own clock."""
 
 
-def why_no_originals(client: S3Client, bucket: str) -> str:
+def why_original_headers_unsupported(client: S3Client, bucket: str) -> str:
     """Return the reason why a Trilith target would refuse or ignore the `ORIGINAL` and `QUIET` headers from this
     client.
 
     Returns the empty string if it accepts them.
     """
-    return lack_in(client.headers("HEAD", path_of(bucket), headers={KEEPS_ORIGINALS: "?"}).get(KEEPS_ORIGINALS))
+    return why_originals_unsupported(
+        client.call_for_headers("HEAD", s3_path(bucket), headers={KEEPS_ORIGINALS: "?"}).get(KEEPS_ORIGINALS)
+    )
 
 
 def begin_upload(client: S3Client, path: str, headers: dict[str, str]) -> str:
@@ -40,11 +42,11 @@ def begin_upload(client: S3Client, path: str, headers: dict[str, str]) -> str:
     return xml.parse(response, "InitiateMultipartUploadResult").value("UploadId") or ""
 
 
-def stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int, str, int]]:
+def list_stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int, str, int]]:
     """Yield the number, ETag and size of each stored part of a multipart upload."""
     after = "0"
     while True:
-        page = client.document(path, {"uploadId": upload, "part-number-marker": after})
+        page = client.get_xml(path, {"uploadId": upload, "part-number-marker": after})
         for part in page.all("Part"):
             number, size = (int(part.value(name) or 0) for name in ("PartNumber", "Size"))
             yield number, (part.value("ETag") or "").strip('"'), size
@@ -68,7 +70,9 @@ def complete_upload(
     client: S3Client, path: str, upload: str, parts: Iterable[str], headers: Mapping[str, str]
 ) -> tuple[Response, str]:
     """Complete an upload from `part_element`s. Returns the response and the object's ETag."""
-    response = client.send("POST", path, xml.document("CompleteMultipartUpload", parts), {"uploadId": upload}, headers)
+    response = client.send_bytes(
+        "POST", path, xml.document("CompleteMultipartUpload", parts), {"uploadId": upload}, headers
+    )
     answer = response.body()
     if b"<Error>" in answer:  # a slow completion reports its error with status 200
         raise Unavailable(
@@ -94,17 +98,17 @@ def md5_header(md5: bytes) -> dict[str, str]:
 
 
 def put_document(
-    client: S3Client, path: str, query: dict[str, str], document: bytes, more: Mapping[str, str] = {}
+    client: S3Client, path: str, query: dict[str, str], document: bytes, extra_headers: Mapping[str, str] = {}
 ) -> None:
     """PUT the XML document of an object's tags, retention or legal hold, whichever `query` selects.
 
-    `more` has additional headers. A Content-MD5 is added, because S3 requires it for each of these requests.
+    `extra_headers` has additional headers. A Content-MD5 is added, because S3 requires it for each of these requests.
     """
-    headers = md5_header(hashlib.md5(document, usedforsecurity=False).digest()) | dict(more)
-    client.send("PUT", path, document, query, headers).body()
+    headers = md5_header(hashlib.md5(document, usedforsecurity=False).digest()) | dict(extra_headers)
+    client.send_bytes("PUT", path, document, query, headers).body()
 
 
-def lock_in(headers: Message) -> Lock:
+def lock_from_headers(headers: Message) -> Lock:
     """Parse the object lock in the headers of a GET or HEAD response. A legal hold that is OFF counts as none.
 
     Raises Corrupt (BadAnswer) if the retention headers are invalid.
@@ -118,48 +122,58 @@ def lock_in(headers: Message) -> Lock:
     return Lock(Retention("GOVERNANCE" if mode == "GOVERNANCE" else "COMPLIANCE", until_ms), hold)
 
 
-def lasting_lock(lock: Lock, now_ms: float) -> Lock:
+def unexpired_lock(lock: Lock, now_ms: float) -> Lock:
     """Return the parts of an object lock that still apply to a new copy: an unexpired retention, and an active hold."""
     lasts = lock.retention is not None and lock.retention.until_ms > now_ms + _RETENTION_MS_MIN
     return Lock(lock.retention if lasts else None, lock.hold or None)
 
 
-def raise_lock(
-    client: S3Client, path: str, which: dict[str, str], present: Lock, wanted: Lock, more: Mapping[str, str] = {}
+def strengthen_lock(
+    client: S3Client,
+    path: str,
+    version_query: dict[str, str],
+    current: Lock,
+    wanted: Lock,
+    extra_headers: Mapping[str, str] = {},
 ) -> bool:
-    """Strengthen the object lock of the copy that the query `which` selects, and return whether the lock changed.
+    """Strengthen the object lock of the copy that the query `version_query` selects, and return whether the lock
+    changed.
 
-    `present` is the copy's current lock. The copy gets the later date and the stricter mode of the unexpired
+    `current` is the copy's current lock. The copy gets the later date and the stricter mode of the unexpired
     retentions. Its legal hold is lifted only if `wanted.hold` is False. A hold is set first and lifted last, so that a
     refused retention leaves the copy protected.
     """
     now_ms = time.time() * 1000
-    old, new = (lasting_lock(lock, now_ms).retention for lock in (present, wanted))
+    old, new = (unexpired_lock(lock, now_ms).retention for lock in (current, wanted))
     if old is not None and new is not None:
         new = Retention(old.mode if old.mode == "COMPLIANCE" else new.mode, max(old.until_ms, new.until_ms))
-    changes_hold = wanted.hold not in (None, bool(present.hold))
+    changes_hold = wanted.hold not in (None, bool(current.hold))
     if changes_hold and wanted.hold:
-        put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=True), more)
+        put_document(client, path, version_query | {"legal-hold": ""}, write_legal_hold(hold=True), extra_headers)
     if new is not None and new != old:
         # Send the bypass header only for a change from GOVERNANCE to COMPLIANCE. For other changes, it could shorten a
         # retention that this key may not read.
-        shown = present.retention
-        bypass = shown is not None and shown.until_ms > now_ms and shown.mode == "GOVERNANCE" != new.mode
+        current_retention = current.retention
+        bypass = (
+            current_retention is not None
+            and current_retention.until_ms > now_ms
+            and current_retention.mode == "GOVERNANCE" != new.mode
+        )
         try:
             put_document(
                 client,
                 path,
-                which | {"retention": ""},
+                version_query | {"retention": ""},
                 write_retention(new),
-                {**more, BYPASS: "true"} if bypass else more,
+                {**extra_headers, BYPASS: "true"} if bypass else extra_headers,
             )
         except Refused as error:
-            if not bypass or status_of(error) not in ("400", "403"):
+            if not bypass or http_status_of(error) not in ("400", "403"):
                 raise
             need = (
                 "a change from GOVERNANCE to COMPLIANCE needs the permission s3:BypassGovernanceRetention at the target"
             )
             raise Refused(error.code, f"{need}: {error.message}", detail=error.detail) from error
     if changes_hold and not wanted.hold:
-        put_document(client, path, which | {"legal-hold": ""}, write_hold(hold=False), more)
+        put_document(client, path, version_query | {"legal-hold": ""}, write_legal_hold(hold=False), extra_headers)
     return changes_hold or new not in (None, old)

@@ -4,22 +4,22 @@ from collections.abc import Iterator
 from urllib.parse import urlencode
 
 from api.client.http import Client, decode
-from api.client.listings import LIST_PAGE, objects
+from api.client.listings import LIST_PAGE, list_object_pages
 from api.client.names import Name
 from api.client.paths import bucket_path
 from api.protocols.rest.schema import SearchPage
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
-from metaraft.protocol.search import Filter, Matcher
+from metaraft.protocol.search import Filter, FilterMatcher
 
 
-def search(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
+def search_objects(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
     """Yield the result pages of a search for the objects under the prefix `name` that match a filter.
 
     If the server runs an older release, this function lists the remaining objects and filters them itself. A listing
     has neither tags nor metadata, so a filter on those then raises Refused (LevelTooLow).
     """
-    path, query, last = bucket_path(name.bucket) + "/search", _query(name, wanted), ""
+    path, query, last = bucket_path(name.bucket) + "/search", _search_query(name, wanted), ""
     try:
         while True:  # not `listings.pages`, which would drop an empty pattern from the query
             yield (page := decode(client.call("GET", path, query=query), SearchPage))
@@ -31,8 +31,8 @@ def search(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
             raise
         if wanted.tags or wanted.metadata:
             raise Refused("LevelTooLow", "a search by tags or metadata needs a newer Trilith on all hosts") from None
-        accepts = Matcher(wanted).accepts_entry
-        for listed in objects(client, name):
+        accepts = FilterMatcher(wanted).accepts_entry
+        for listed in list_object_pages(client, name):
             found = [
                 one
                 for one in listed.objects
@@ -41,7 +41,7 @@ def search(client: Client, name: Name, wanted: Filter) -> Iterator[SearchPage]:
             yield SearchPage(found, 0, listed.cursor)
 
 
-def _query(name: Name, wanted: Filter) -> dict[str, str]:
+def _search_query(name: Name, wanted: Filter) -> dict[str, str]:
     given = {
         "limit": LIST_PAGE,
         "prefix": name.key or None,

@@ -9,11 +9,11 @@ import secrets
 import time
 from email.message import Message
 
-from api.client.endpoint import Access, say_once
-from api.runtime.http.signatures import CHALLENGE, SECRET_SUFFIX, SERVER_TIME, Claim, Content, RequestKey
+from api.client.endpoint import Access, print_once
+from api.runtime.http.signatures import CHALLENGE, SECRET_SUFFIX, SERVER_TIME, Content, RequestKey, SignedFields
 from cluster.errors import Refused
 
-SEND_SECRET = "TRILITH_SEND_SECRET"  # noqa: S105 - a variable name, not a secret
+SEND_SECRET_VARIABLE = "TRILITH_SEND_SECRET"  # noqa: S105 - a variable name, not a secret
 
 
 class Signer:
@@ -22,7 +22,7 @@ class Signer:
     def __init__(self, access: Access) -> None:
         self._access = access
         self._has_tls = access.endpoint.lower().startswith("https:")  # all endpoints use the same scheme
-        self._ahead_s = 0.0
+        self._clock_offset_s = 0.0
         self._earlier_releases: set[str] = set()
 
     def sign(
@@ -36,7 +36,9 @@ class Signer:
             pair = f"{access.access_key}:{access.secret_key}".encode().decode("latin-1")  # http.client writes Latin-1
             return sent | {"Authorization": f"Bearer {pair}"}, None
         content: Content = "none" if not has_body else "plain" if self._has_tls or access.is_internal else "encrypted"
-        claim = Claim(access.access_key, int(time.time() + self._ahead_s), secrets.token_hex(16), content, (*sent,))
+        claim = SignedFields(
+            access.access_key, int(time.time() + self._clock_offset_s), secrets.token_hex(16), content, (*sent,)
+        )
         key = RequestKey(access.secret_key, claim.nonce)
         sent |= {name: key.encrypt(sent[name].encode()).hex() for name in sent if name.endswith(SECRET_SUFFIX)}
         sent["Authorization"] = claim.authorization(claim.signature(access.secret_key, method, target, sent))
@@ -48,16 +50,16 @@ class Signer:
         Raises Refused (EarlierRelease) if the server needs the secret key itself, and sending it would be unsafe.
         """
         if (server_time := refusal.get(SERVER_TIME, "")[:12]).isdecimal():
-            self._ahead_s = int(server_time) - time.time()
+            self._clock_offset_s = int(server_time) - time.time()
             return True
         challenges = ",".join(refusal.get_all("WWW-Authenticate", []))
         if 'realm="trilith"' not in challenges or CHALLENGE in challenges:
             return False
         if not self._has_tls:
             reason = f"{endpoint} responds like an earlier release, which needs the secret key itself"
-            if not (self._access.directory or self._access.is_internal) and os.environ.get(SEND_SECRET) != "1":
-                advice = f"use https:// or --dir on a host, or set {SEND_SECRET}=1 on a network that you trust"
+            if not (self._access.directory or self._access.is_internal) and os.environ.get(SEND_SECRET_VARIABLE) != "1":
+                advice = f"use https:// or --dir on a host, or set {SEND_SECRET_VARIABLE}=1 on a network that you trust"
                 raise Refused("EarlierRelease", f"{reason}; the key was not sent; {advice}")
-            say_once(f"warning: {reason}; sending it without TLS")
+            print_once(f"warning: {reason}; sending it without TLS")
         self._earlier_releases.add(endpoint)
         return True

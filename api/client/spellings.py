@@ -13,7 +13,7 @@ from pathlib import Path
 from cluster.errors import Refused
 
 
-class Spellings:
+class NameCollisionGuard:
     """Detects name collisions among the paths that one command writes below a folder."""
 
     def __init__(self, folder: Path) -> None:
@@ -30,9 +30,9 @@ class Spellings:
         path = self._folder
         for name in file.relative_to(self._folder).parts:
             path /= name
-            first = self._claimed.get(composed := _composed(str(path)))
+            first = self._claimed.get(composed := _to_nfc(str(path)))
             with suppress(PermissionError):  # a folder may be writable but not listable
-                if first != name and os.path.lexists(path) and not self._is_own(path, first):
+                if first != name and os.path.lexists(path) and not self._is_listed_as_spelled(path, first):
                     raise Refused(
                         "UnsafeKey",
                         f"{path} exists in another spelling, which this file system treats as the same name; "
@@ -40,7 +40,7 @@ class Spellings:
                     )
             self._claimed.setdefault(composed, name)
 
-    def _is_own(self, path: Path, first: str | None) -> bool:
+    def _is_listed_as_spelled(self, path: Path, first: str | None) -> bool:
         """Return whether an existing path is listed under its own name, as opposed to being an alias of another file.
 
         `first` is the same name in another Unicode form, if an earlier key has claimed it. Without such a key, any
@@ -49,15 +49,15 @@ class Spellings:
         folder = str(path.parent)
         if first is not None:
             return {first, path.name} <= {*os.listdir(folder)}
-        if _composed(path.name) not in self._listed.get(folder, ()):
-            self._listed[folder] = {*map(_composed, os.listdir(folder))}
-        return _composed(path.name) in self._listed[folder]
+        if _to_nfc(path.name) not in self._listed.get(folder, ()):
+            self._listed[folder] = {*map(_to_nfc, os.listdir(folder))}
+        return _to_nfc(path.name) in self._listed[folder]
 
 
-def folded(path: Path) -> str:
+def fold_case_and_unicode(path: Path) -> str:
     """Return a string that is equal for paths that differ only in case or in Unicode form."""
-    return _composed(str(path)).casefold()
+    return _to_nfc(str(path)).casefold()
 
 
-def _composed(text: str) -> str:
+def _to_nfc(text: str) -> str:
     return unicodedata.normalize("NFC", text)

@@ -15,13 +15,13 @@ from typing import Any
 import click
 import msgspec
 
-from api.client.progress import Meter, shown
+from api.client.progress import ProgressMeter, escape_for_terminal
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import printable_json
 
 
-def say(text: str) -> None:
+def print_message(text: str) -> None:
     """Print a message to standard error, ignoring the error if that stream is closed."""
     with contextlib.suppress(OSError):
         click.echo(text, err=True)
@@ -34,10 +34,10 @@ def print_result(text: str) -> None:
 
 
 @contextlib.contextmanager
-def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
+def progress_meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[ProgressMeter]:
     """Show a progress bar on standard error, if that is a terminal. Without `in_bytes` it shows a plain number."""
     if quiet or sys.stderr is None or not sys.stderr.isatty():
-        yield Meter(None)
+        yield ProgressMeter(None)
         return
     from rich.console import Console
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
@@ -49,7 +49,7 @@ def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
     with Progress(
         *columns, console=Console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
     ) as progress:
-        yield Meter(progress)
+        yield ProgressMeter(progress)
 
 
 def print_json(value: Any) -> None:
@@ -57,18 +57,18 @@ def print_json(value: Any) -> None:
     try:
         document = msgspec.json.encode(value)
     except UnicodeEncodeError:
-        document = msgspec.json.encode(_as_utf8(msgspec.to_builtins(value)))
+        document = msgspec.json.encode(_escape_invalid_utf8(msgspec.to_builtins(value)))
     click.echo(printable_json(msgspec.json.format(document)))
 
 
-def _as_utf8(value: Any) -> Any:
+def _escape_invalid_utf8(value: Any) -> Any:
     match value:
         case str():
             return value.encode(errors=sys.getfilesystemencodeerrors()).decode(errors="backslashreplace")
         case dict():
-            return {_as_utf8(name): _as_utf8(each) for name, each in value.items()}
+            return {_escape_invalid_utf8(name): _escape_invalid_utf8(each) for name, each in value.items()}
         case list() | tuple():
-            return [_as_utf8(each) for each in value]
+            return [_escape_invalid_utf8(each) for each in value]
         case _:
             return value
 
@@ -108,7 +108,7 @@ def exit_code(error: TrilithError | OSError) -> CommandExit:
 
 
 @contextlib.contextmanager
-def reporting_errors(*, as_json: bool = False) -> Iterator[None]:
+def exit_on_error(*, as_json: bool = False) -> Iterator[None]:
     """Turn errors into a message and an exit code. With `as_json` or `--json`, also print the error as JSON."""
     try:
         try:
@@ -136,7 +136,7 @@ def _is_closed_pipe(error: Exception) -> bool:
     return is_invalid and stat.S_ISFIFO(os.fstat(1).st_mode)
 
 
-_WAYS_OUT = {
+_ADVICE_BY_CODE = {
     "CursorExpired": "use `--since start` to begin with the oldest change that the feed still has",
     "FeedOff": "run `trilith bucket set NAME --feed` to enable the change feed",
     "NoSuchBucket": "`trilith ls` lists your buckets, and `trilith bucket add NAME` creates one",
@@ -150,14 +150,17 @@ def print_error(error: TrilithError | OSError, *, as_json: bool = False) -> None
     if isinstance(error, OSError):
         if as_json:
             print_json({"error": {"kind": "refused", "code": type(error).__name__, "message": str(error)}})
-        say(f"trilith: {shown(str(error))}")
+        print_message(f"trilith: {escape_for_terminal(str(error))}")
         return
     request_id = (error.detail or {}).get("request_id")
     if as_json:
-        facts = {"kind": error.kind, "code": error.code, "message": error.message, "request_id": request_id}
-        print_json({"error": facts})
-    way_out = f"; {_WAYS_OUT[error.code]}" if error.code in _WAYS_OUT else ""
-    say(f"trilith: {error.code}: {shown(error.message)}{way_out}{f' (request {request_id})' if request_id else ''}")
+        fields = {"kind": error.kind, "code": error.code, "message": error.message, "request_id": request_id}
+        print_json({"error": fields})
+    way_out = f"; {_ADVICE_BY_CODE[error.code]}" if error.code in _ADVICE_BY_CODE else ""
+    print_message(
+        f"trilith: {error.code}: "
+        f"{escape_for_terminal(error.message)}{way_out}{f' (request {request_id})' if request_id else ''}"
+    )
 
 
 def print_line(text: str) -> None:

@@ -6,13 +6,13 @@ Another process, such as `trilith up --detach`, starts this module.
 import os
 import sys
 
-from api.client.terminal import reporting_errors
-from api.host.run import run
+from api.client.terminal import exit_on_error
+from api.host.run import run_host
 from api.host.spec import APPLY_VARIABLE, HostSpec
-from cluster.linux import report_refused_calls_as_missing
+from cluster.linux import report_blocked_syscalls_as_enosys
 
 
-def line_of_any_release(spec: HostSpec) -> list[str]:
+def portable_up_command(spec: HostSpec) -> list[str]:
     """Return the `trilith up` command line that starts this existing host again, in any release.
 
     Release 0.3 and earlier lack this module, so the supervisor executes this command line after another release has
@@ -32,9 +32,9 @@ def line_of_any_release(spec: HostSpec) -> list[str]:
 
 
 if __name__ == "__main__":
-    report_refused_calls_as_missing()
-    with reporting_errors():
+    report_blocked_syscalls_as_enosys()
+    with exit_on_error():
         given = HostSpec.decode(sys.argv[1])
-        sys.orig_argv = line_of_any_release(given)
+        sys.orig_argv = portable_up_command(given)
         os.environ.pop(APPLY_VARIABLE, None)  # the spec alone selects the file to apply, also after a re-exec
-        run(given)
+        run_host(given)

@@ -13,44 +13,45 @@ from typing import IO
 
 import trio
 
-from api.client.endpoint import local
+from api.client.endpoint import local_root_access
 from api.client.http import Client, decode
-from api.client.terminal import say
-from api.host.folders.folder_set import HANG_S
-from api.host.foreground import READY_S
+from api.client.terminal import print_message
+from api.host.folders.folder_set import HANG_TIMEOUT_S
+from api.host.foreground import READY_TIMEOUT_S
 from api.host.spec import APPLY_VARIABLE, HostSpec
 from cluster.config import FILE_NAME, load
 from cluster.disk import free_bytes
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import file_version
 from cluster.limits import MIB, Timings
-from cluster.local.address import own_servers
+from cluster.local.address import find_local_servers
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
-from cluster.local.exits import ends_within
-from cluster.local.hosts import is_open_to_hosts, own_host, read_change
+from cluster.local.exits import exits_within
+from cluster.local.hosts import is_open_to_hosts, own_host_address, read_address_change
 from cluster.local.listed_hosts import AUTOJOIN_FILE
-from cluster.local.public import advice_for, has_authority
-from cluster.local.role_logs import last_entry
+from cluster.local.public import has_public_ca, name_constraint_advice
+from cluster.local.role_logs import parse_last_line
 from cluster.local.shown_log import DETACHED_VARIABLE
-from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, already_running
-from cluster.process import OtherProcess, find_process, read_pid
-from cluster.work_folder import home_of, is_supervised, live_folder
+from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, already_running_error
+from cluster.process import ExternalProcess, find_process, read_pid
+from cluster.work_folder import active_folder, is_supervised, persistent_folder_of
 
-_STATUS_S = 10.0  # how long `trilith down` waits for the cluster status
-_NOT_KNOWN = "it is not known whether the cluster can keep working without this host"
+_STATUS_TIMEOUT_S = 10.0  # how long `trilith down` waits for the cluster status
+_UNKNOWN_IMPACT_WARNING = "it is not known whether the cluster can keep working without this host"
 
 
 def start_detached(spec: HostSpec) -> None:
     """Start the supervisor in a new session, and wait for its endpoints file. Ctrl-C during the wait terminates it.
 
     Raises CalledProcessError with the supervisor's output if the supervisor exits. Raises Refused (AlreadyRunning) if
-    the host runs already, and Unavailable (NotReady) if the start takes longer than `READY_S`.
+    the host runs already, and Unavailable (NotReady) if the start takes longer than `READY_TIMEOUT_S`.
     """
     folder = spec.folder
     spec = replace(spec, apply_file=spec.apply_file or os.environ.get(APPLY_VARIABLE) or None)
-    if is_supervised(live_folder(folder)):  # refuse now, before the output file of a running supervisor is overwritten
-        raise already_running(folder)
-    with _output_file(folder) as sink:
+    # Refuse now, before the output file of a running supervisor is overwritten.
+    if is_supervised(active_folder(folder)):
+        raise already_running_error(folder)
+    with _open_output_file(folder) as sink:
         process = subprocess.Popen(  # noqa: S603 - runs Trilith itself
             spec.command(),
             stdin=subprocess.DEVNULL,
@@ -59,10 +60,10 @@ def start_detached(spec: HostSpec) -> None:
             env=os.environ | {DETACHED_VARIABLE: "1"},
             start_new_session=True,
         )
-        deadline = time.monotonic() + READY_S
+        deadline = time.monotonic() + READY_TIMEOUT_S
         try:
             while time.monotonic() < deadline and process.poll() is None:
-                live = live_folder(folder)
+                live = active_folder(folder)
                 if read_pid(live / RUN_NAME / PID_FILE) == process.pid and (live / ENDPOINTS_FILE).exists():
                     return
                 time.sleep(0.05)
@@ -75,12 +76,12 @@ def start_detached(spec: HostSpec) -> None:
         raise subprocess.CalledProcessError(process.returncode, "up", text)
     raise Unavailable(
         "NotReady",
-        f"the cluster is not ready after {READY_S:.0f} s and still starting; `trilith down {folder}` stops it; "
+        f"the cluster is not ready after {READY_TIMEOUT_S:.0f} s and still starting; `trilith down {folder}` stops it; "
         f"logs are in {folder / RUN_NAME}{': ' + text if text else ''}",
     )
 
 
-def _output_file(folder: Path) -> IO[bytes]:
+def _open_output_file(folder: Path) -> IO[bytes]:
     """Open the file that receives the output of a detached supervisor, or a temporary file if the drive is full or
     read-only."""
     with contextlib.suppress(OSError):
@@ -94,30 +95,36 @@ def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, det
     """Record a new address for this host, or new addresses of its peers, if any are given.
 
     If the host is running, wait until it has restarted with the new addresses, and return True. Raises Refused if
-    `record_change` rejects an address, and Unavailable (NotReady) if the restart takes too long.
+    `record_address_change` rejects an address, and Unavailable (NotReady) if the restart takes too long.
     """
     if new is None and not peers:
         return False
     config, pid_file = load(folder / FILE_NAME), folder / RUN_NAME / PID_FILE
     if read_pid(pid_file) == os.getpid():  # the supervisor has re-executed itself with its original options
         return False
-    if not peers and new == (own_servers(config)[0] or own_host(config)) and read_change(config) is None:
+    if (
+        not peers
+        and new == (find_local_servers(config)[0] or own_host_address(config))
+        and read_address_change(config) is None
+    ):
         return False
-    from api.host.new_address import record_change  # imported late, to save megabytes of the supervisor's memory
+    from api.host.new_address import (
+        record_address_change,  # imported late, to save megabytes of the supervisor's memory
+    )
 
     started = file_version(pid_file)
-    is_news = record_change(config, new, peers)
-    if is_news and new and config.s3.public_listen:
-        if not has_authority(tls := config.path(config.identity.tls)):
-            say(
+    has_changed = record_address_change(config, new, peers)
+    if has_changed and new and config.s3.public_listen:
+        if not has_public_ca(tls := config.path(config.identity.tls)):
+            print_message(
                 f"if clients connect directly to {new}, add that name to your certificate and install it with "
                 "`trilith certificate set`"
             )
-        elif advice := advice_for(tls, [new]):
-            say(advice)
-    deadline = time.monotonic() + READY_S
-    while (is_news or detach) and read_pid(pid_file) is not None:
-        if (not is_news or file_version(pid_file) != started) and (folder / ENDPOINTS_FILE).exists():
+        elif advice := name_constraint_advice(tls, [new]):
+            print_message(advice)
+    deadline = time.monotonic() + READY_TIMEOUT_S
+    while (has_changed or detach) and read_pid(pid_file) is not None:
+        if (not has_changed or file_version(pid_file) != started) and (folder / ENDPOINTS_FILE).exists():
             return True
         if time.monotonic() > deadline:
             raise Unavailable("NotReady", f"this host has not restarted yet; logs are in {pid_file.parent}")
@@ -131,8 +138,8 @@ def refuse_if_running(folder: Path) -> None:
     Raises Refused (AlreadyRunning) otherwise, with a message that points to the command that adds a disk to a running
     cluster.
     """
-    if is_supervised(live_folder(folder)):
-        error = already_running(folder)
+    if is_supervised(active_folder(folder)):
+        error = already_running_error(folder)
         raise Refused(error.code, f"{error.message}; to add a disk to a running cluster, use `trilith disk add`")
 
 
@@ -141,19 +148,21 @@ def warning_before_stop(folder: Path) -> str:
 
     A cluster without a leader serves nothing anyway, so it gets no warning.
     """
-    if not _is_for_hosts(folder):
+    if not _is_multi_host_folder(folder):
         return ""
     from api.operator.schema import StatusFacts  # imported late, to save the supervisor's memory
 
     try:
-        with Client(local(load(folder / FILE_NAME), read_endpoints(folder).operator), timeout_s=_STATUS_S) as client:
+        with Client(
+            local_root_access(load(folder / FILE_NAME), read_endpoints(folder).operator), timeout_s=_STATUS_TIMEOUT_S
+        ) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
     except (TrilithError, OSError):
-        return _NOT_KNOWN if is_supervised(live_folder(folder)) else ""
+        return _UNKNOWN_IMPACT_WARNING if is_supervised(active_folder(folder)) else ""
     if len(facts.hosts) == 1 or facts.leader is None:
         return ""
     if (host := facts.own_host) is None or host.needed is None:
-        return _NOT_KNOWN
+        return _UNKNOWN_IMPACT_WARNING
     return host.needed and f"the cluster needs this host: {host.needed}"
 
 
@@ -164,29 +173,29 @@ def stop_cluster(folder: Path) -> str:
     that did not shut down cleanly. Raises Unavailable (StillRunning) if the supervisor does not exit, or cannot be
     reached.
     """
-    if (supervisor := find_process(pid_file := _awaited_pid_file(folder))) is None:
+    if (supervisor := find_process(pid_file := _wait_for_pid_file(folder))) is None:
         return ""
-    timeout_s, autojoin = 3 * _shutdown_s(folder) + 10, _find_autojoin(folder)
-    with _forced_stops(logs := Path(home_of(str(pid_file.parent.parent)), RUN_NAME)) as forced:
+    timeout_s, autojoin = 3 * _shutdown_timeout_s(folder) + 10, _find_autojoin_process(folder)
+    with _collect_forced_stops(logs := Path(persistent_folder_of(str(pid_file.parent.parent)), RUN_NAME)) as forced:
         supervisor.send_signal(signal.SIGTERM)
         for name, process in (("the supervisor", supervisor), ("`trilith autojoin`", autojoin)):
-            if process is not None and not trio.run(ends_within, process, timeout_s):
+            if process is not None and not trio.run(exits_within, process, timeout_s):
                 raise Unavailable("StillRunning", f"{name} has not exited after {timeout_s:.0f} s; see {logs}")
     for name in forced:
-        say(f"warning: {name} did not shut down cleanly, and was killed; see {logs / name}.log")
-    if _is_for_hosts(folder):
+        print_message(f"warning: {name} did not shut down cleanly, and was killed; see {logs / name}.log")
+    if _is_multi_host_folder(folder):
         return f"the nodes of this host in {folder} have stopped; other hosts are not stopped"
     return f"the cluster in {folder} has stopped"
 
 
-def _find_autojoin(folder: Path) -> OtherProcess | None:
+def _find_autojoin_process(folder: Path) -> ExternalProcess | None:
     with contextlib.suppress(OSError):  # the drive has failed
         return find_process(folder / RUN_NAME / AUTOJOIN_FILE)
     return None
 
 
 @contextlib.contextmanager
-def _forced_stops(logs: Path) -> Iterator[list[str]]:
+def _collect_forced_stops(logs: Path) -> Iterator[list[str]]:
     """Yield a list that, after the context exits, names the processes that had to be killed during the context.
 
     The names come from the supervisor's log, so the list stays empty if the drive of that log is not writable.
@@ -197,16 +206,16 @@ def _forced_stops(logs: Path) -> Iterator[list[str]]:
     yield names
     with contextlib.suppress(OSError), (logs / LOG_FILE).open("rb") as log:
         log.seek(size)
-        names += [str(one["node"]) for one in map(last_entry, log) if one.get("event") == STOP_FORCED]
+        names += [str(one["node"]) for one in map(parse_last_line, log) if one.get("event") == STOP_FORCED]
 
 
-def _awaited_pid_file(folder: Path) -> Path:
+def _wait_for_pid_file(folder: Path) -> Path:
     """Return the path of the supervisor's pid file.
 
     A supervisor locks its folder a moment before it writes that file, so wait for the file if the folder is locked.
     """
-    deadline = time.monotonic() + 2 * HANG_S
-    while is_supervised(live := live_folder(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
+    deadline = time.monotonic() + 2 * HANG_TIMEOUT_S
+    while is_supervised(live := active_folder(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
         if time.monotonic() > deadline:
             cause = "it runs in another container or on another host, or it is still starting and waiting for a drive"
             raise Unavailable("StillRunning", f"a process uses {folder}, and cannot be stopped from here: {cause}")
@@ -214,14 +223,14 @@ def _awaited_pid_file(folder: Path) -> Path:
     return live / RUN_NAME / PID_FILE
 
 
-def _is_for_hosts(folder: Path) -> bool:
+def _is_multi_host_folder(folder: Path) -> bool:
     try:
         return is_open_to_hosts(load(folder / FILE_NAME))
     except Refused:
         return False
 
 
-def _shutdown_s(folder: Path) -> float:
+def _shutdown_timeout_s(folder: Path) -> float:
     """Return the configured `shutdown_s`, or the default if the configuration is invalid, so that stopping still
     works."""
     try:
@@ -230,9 +239,9 @@ def _shutdown_s(folder: Path) -> float:
         return Timings().shutdown_s
 
 
-def wait_until(condition: Callable[[], bool], patience_s: float, pause_s: float = 0.05) -> bool:
+def wait_until(condition: Callable[[], bool], timeout_s: float, pause_s: float = 0.05) -> bool:
     """Poll the condition, and return whether it was met in time. Time in which the machine is frozen is not counted."""
-    deadline = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     while not condition():
         if (left_s := deadline - time.monotonic()) < 0:
             return False

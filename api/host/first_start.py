@@ -14,15 +14,15 @@ from api.host.spec import HostSpec
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import ACCESS_KEY, Credentials
-from cluster.local.api_processes import note_automatic
-from cluster.local.create import create
+from cluster.local.api_processes import record_automatic_api_count
+from cluster.local.create import initialize_cluster
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_open_to_hosts
-from cluster.local.public import AUTHORITY_PATH, CERTIFICATE, has_authority, key_pin, names_of
+from cluster.local.public import CA_URL_PATH, CERTIFICATE, certificate_names, has_public_ca, key_pin
 from cluster.local.restored import refuse_unfinished_recovery
-from cluster.local.supervisor import RUN_NAME, locked
+from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
-from cluster.ports import all_addresses, is_loopback, join_listen, listens_on_all_addresses, parse_listen
+from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen, wildcard_address
 from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
@@ -33,29 +33,31 @@ _ACCESS_KEY = re.compile(r"((?![/:,=])[!-~]){3,128}")  # excludes the four separ
 def create_cluster(spec: HostSpec) -> Config:
     """Create a cluster without starting it. Raises Refused if the folder has data, or if another process uses it."""
     refuse_minio_data([spec.folder, *spec.disks])
-    with locked(spec.folder / RUN_NAME):
+    with hold_supervisor_lock(spec.folder / RUN_NAME):
         refuse_unfinished_recovery(spec.folder)
-        return create_locked(spec)
+        return create_cluster_in_locked_folders(spec)
 
 
-def create_locked(spec: HostSpec, key: Credentials | None = None, *, forks: bool = False, **fields: Any) -> Config:
+def create_cluster_in_locked_folders(
+    spec: HostSpec, key: Credentials | None = None, *, forks: bool = False, **fields: Any
+) -> Config:
     """Create a cluster in folders that the caller has already locked. `key` overrides the root key of `spec`.
 
-    `cluster.local.create.create` documents the other arguments and the errors.
+    `cluster.local.create.initialize_cluster` documents the other arguments and the errors.
     """
-    shape = replace(spec.shape(), root_key=key or root_key(spec.root_key_file))
-    made = create(spec.folder, shape, forks=forks, **fields)
+    shape = replace(spec.shape(), root_key=key or read_root_key(spec.root_key_file))
+    made = initialize_cluster(spec.folder, shape, forks=forks, **fields)
     if not spec.is_server or len(spec.folders) > 1:
-        note_automatic(made, None if spec.apis else shape.apis)
+        record_automatic_api_count(made, None if spec.apis else shape.apis)
     return made
 
 
-def means_address(host: str) -> bool:
+def is_external_address(host: str) -> bool:
     """Return whether other hosts can use this name or address, which excludes wildcard and loopback addresses."""
     return host not in ("0.0.0.0", "::") and not is_loopback(host)  # noqa: S104 - only compared, never bound
 
 
-def root_key(file: Path | None) -> Credentials | None:
+def read_root_key(file: Path | None) -> Credentials | None:
     """Return the root key from `file` or from the environment, or None if neither specifies one.
 
     Raises Refused (NoKeys) if the key is not valid.
@@ -70,10 +72,10 @@ def root_key(file: Path | None) -> Credentials | None:
         found = Credentials(*values)
     else:
         return None
-    return checked_root_key(found, str(file or " and ".join(ROOT_VARIABLES)))
+    return validate_root_key(found, str(file or " and ".join(ROOT_VARIABLES)))
 
 
-def checked_root_key(found: Credentials, source: str) -> Credentials:
+def validate_root_key(found: Credentials, source: str) -> Credentials:
     """Validate a root key, and return it. Raises Refused (NoKeys) if it is invalid; the message never quotes the
     key."""
     secret = found.secret_key
@@ -114,7 +116,7 @@ def https_settings(config: Config, host: str) -> dict[str, object]:
 
     If `trilith server` serves the console to other machines, the settings enable HTTPS for the console too.
     """
-    values: dict[str, object] = {"s3.public_listen": all_addresses(host)}
+    values: dict[str, object] = {"s3.public_listen": wildcard_address(host)}
     if plain_port_warning(config):
         with suppress(Unavailable):
             if listens_on_all_addresses(urlsplit(read_endpoints(Path(config.base)).operator).port or 0):
@@ -148,7 +150,7 @@ def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
     )
 
 
-def _certified_name(folder: Path) -> str:
+def _name_in_certificate(folder: Path) -> str:
     """Return a host name that clients can verify against this host's certificate.
 
     This is the machine's host name if the certificate lists it, and otherwise the certificate's first name, as in a
@@ -157,7 +159,7 @@ def _certified_name(folder: Path) -> str:
     own, names = socket.gethostname(), []
     if os.path.exists(folder / CERTIFICATE):
         with suppress(Refused, OSError, ValueError):
-            names = [name for name in names_of(folder) if not name.startswith("*")]
+            names = [name for name in certificate_names(folder) if not name.startswith("*")]
     return own if own in names or not names else names[0]
 
 
@@ -167,13 +169,13 @@ def advice_for_clients(config: Config, host: str) -> str:
     The result is empty if the host does not serve other machines. `host` is this host's address, if it has one.
     """
     url, folder = config.s3.public_url, config.path(config.identity.tls)
-    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _certified_name(folder))):
+    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _name_in_certificate(folder))):
         return ""
     lines = [f"Clients connect to {url}{f', or to {direct}' if url != direct else ''}" if url else f"Clients: {direct}"]
-    if has_authority(folder):
+    if has_public_ca(folder):
         lines += [
             "The cluster has issued its own certificate. To trust it, run this on each client:",
-            f"curl -fsSk --pinnedpubkey {key_pin(folder)} {direct}{AUTHORITY_PATH} -o trilith-ca.pem"
+            f"curl -fsSk --pinnedpubkey {key_pin(folder)} {direct}{CA_URL_PATH} -o trilith-ca.pem"
             ' && export AWS_CA_BUNDLE="$PWD/trilith-ca.pem"',
             f"To use the trilith command on another machine: trilith login {url or direct} --pin {key_pin(folder)}",
         ]

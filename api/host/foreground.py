@@ -15,48 +15,48 @@ from typing import Any, Literal
 import trio
 from msgspec.structs import replace
 
-from api.client.endpoint import local
+from api.client.endpoint import local_root_access
 from api.client.http import Client, decode
-from api.client.terminal import say
+from api.client.terminal import print_message
 from api.host import readiness
 from api.host.folders.folder_set import FolderSet
-from api.host.folders.monitor import SCAN_S, FolderMonitor
-from cluster.config import FILE_NAME, Config, UnixAddress, address
+from api.host.folders.monitor import SCAN_INTERVAL_S, FolderMonitor
+from cluster.config import FILE_NAME, Config, UnixAddress, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.identity import read_cluster_key
-from cluster.local.address import PENDING, lost_address
+from cluster.local.address import ADDRESS_CHANGE_PENDING_MESSAGE, lost_address
 from cluster.local.create import ensure_private_folder
-from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, Missing, write_endpoints
-from cluster.local.hints import program
-from cluster.local.hosts import AddressChange, is_open_to_hosts, pending_change
+from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, NotReadyReasons, write_endpoints
+from cluster.local.hints import trilith_executable
+from cluster.local.hosts import AddressChange, is_open_to_hosts, pending_address_change
 from cluster.local.log_pipe import LogPipe
 from cluster.local.shown_log import BackgroundWriter
 from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
 from cluster.local.takeover import outer_folder
-from cluster.log import configure, redirect
+from cluster.log import configure, redirect_to_file
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 from cluster.process import release_memory
 
-READY_S = 120.0  # a slower start prints a warning, but continues
-_STATUS_S = 5.0  # timeout of one status request
-_PUBLISH_S = 45.0  # how long a host with a quorum waits until its new address is stored
+READY_TIMEOUT_S = 120.0  # a slower start prints a warning, but continues
+_STATUS_TIMEOUT_S = 5.0  # timeout of one status request
+_PUBLISH_TIMEOUT_S = 45.0  # how long a host with a quorum waits until its new address is stored
 _POLL_S = 0.1
 _RECHECK_S = 2.0  # poll interval until ready; the same as for `trilith status --watch`
 
-CONTACT_S = 5.0
+PEER_DISCOVERY_S = 5.0
 """How long a starting host waits to discover the nodes of other hosts.
 
 cluster.toml omits their chunk daemons and may have old addresses of members, so an API process reads both from the
 members, which takes two or three seconds.
 """
 
-MIRRORS_S = 30.0
+MIRRORS_TIMEOUT_S = 30.0
 """How long a host that is otherwise ready waits for the first metadata mirrors of its members. Allows for slow
 machines."""
 
-type Step = Callable[[Config, Endpoints], None]
+type StartupStep = Callable[[Config, Endpoints], None]
 """A startup task that needs the running cluster, such as creating buckets.
 
 It runs in a thread as soon as the cluster accepts writes, before the host counts as ready or healthy. If it raises
@@ -69,8 +69,8 @@ def socket_folders(config: Config) -> Iterator[None]:
     """Create private folders for the nodes' Unix sockets. On exit, remove the folders that are outside the cluster's
     folder."""
     listens = [member.listen for member in config.member] + [chunkd.listen for chunkd in config.chunkd]
-    places = {address(listen, config.base) for listen in listens}
-    folders = {Path(place.path).parent for place in places if isinstance(place, UnixAddress)}
+    addresses = {parse_address(listen, config.base) for listen in listens}
+    folders = {Path(endpoint.path).parent for endpoint in addresses if isinstance(endpoint, UnixAddress)}
     for folder in folders:
         ensure_private_folder(folder)
     try:
@@ -83,37 +83,40 @@ def socket_folders(config: Config) -> Iterator[None]:
 
 
 class _HostAddress:
-    """Tracks changes of this host's address while its processes are running. `whole` lists the nodes of all hosts."""
+    """Tracks changes of this host's address while its processes are running. `cluster_config` lists the nodes of all
+    hosts."""
 
-    def __init__(self, whole: Config, change: AddressChange | None) -> None:
-        self.left_out = readiness.left_out(whole)
-        self._whole = whole
+    def __init__(self, cluster_config: Config, change: AddressChange | None) -> None:
+        self.left_out = readiness.nodes_with_lost_address(cluster_config)
+        self._cluster_config = cluster_config
         self._change = change
         self._failure = ""
-        self._patient_until = trio.current_time() + _PUBLISH_S
+        self._publish_deadline = trio.current_time() + _PUBLISH_TIMEOUT_S
 
     async def publish(self) -> None:
         if self._change is not None:
             # Imported late, to save megabytes of the supervisor's memory.
-            from api.host.new_address import complete_change
+            from api.host.new_address import finish_address_change
 
-            await complete_change(self._whole, self._change, self._note_failure)
+            await finish_address_change(self._cluster_config, self._change, self._record_failure)
             self._change = None
 
-    def _note_failure(self, cause: str) -> None:
+    def _record_failure(self, cause: str) -> None:
         self._failure = cause
 
     async def wait_changed(self) -> None:
         """Wait until a command has recorded a new address for this host, or until the host has its lost address
         again."""
         # Poll in any case, because the cluster may open to other hosts later.
-        pause_s = SCAN_S / 2 if is_open_to_hosts(self._whole) else SCAN_S
-        while pending_change(self._whole) in (None, self._change):
+        pause_s = SCAN_INTERVAL_S / 2 if is_open_to_hosts(self._cluster_config) else SCAN_INTERVAL_S
+        while pending_address_change(self._cluster_config) in (None, self._change):
             await trio.sleep(_RECHECK_S if self.left_out else pause_s)
-            if self.left_out and not await trio.to_thread.run_sync(lost_address, self._whole, abandon_on_cancel=True):
+            if self.left_out and not await trio.to_thread.run_sync(
+                lost_address, self._cluster_config, abandon_on_cancel=True
+            ):
                 return
 
-    def added_to(self, found: Missing | str | None) -> Missing | str | None:
+    def with_pending_address(self, found: NotReadyReasons | str | None) -> NotReadyReasons | str | None:
         """Return the readiness result `found`, extended by an address change that the cluster has not stored yet.
 
         A host is not ready until the cluster has stored its address.
@@ -121,12 +124,16 @@ class _HostAddress:
         if self._change is None or isinstance(found, str):
             return found
         if found is not None and not found.serves:
-            return replace(found, cluster=f"{found.cluster}\n  {PENDING}".strip())
+            return replace(found, cluster=f"{found.cluster}\n  {ADDRESS_CHANGE_PENDING_MESSAGE}".strip())
         text = f"the cluster does not know the new address yet{self._failure and ': '}{self._failure}"
-        return text if trio.current_time() < self._patient_until else Missing(True, found.nodes if found else {}, text)
+        return (
+            text
+            if trio.current_time() < self._publish_deadline
+            else NotReadyReasons(True, found.nodes if found else {}, text)
+        )
 
 
-type Next = Literal["stop", "restart", "execute"]
+type NextAction = Literal["stop", "restart", "execute"]
 """What the host does after its nodes have stopped.
 
 `restart` starts the nodes again, with another address or from a work folder. `execute` re-executes the server's command
@@ -134,32 +141,34 @@ line, which SIGUSR2 requests (`api.operator.minio.admin.service`).
 """
 
 
-async def run(
+async def run_nodes(
     supervisor: Supervisor,
-    whole: Config,
+    cluster_config: Config,
     config: Config,
     folders: FolderSet,
     change: AddressChange | None,
-    steps: Sequence[Step],
-) -> Next:
+    steps: Sequence[StartupStep],
+) -> NextAction:
     """Run this host's nodes until SIGINT, SIGTERM or SIGHUP, and publish a pending `change` of its address.
 
-    `config` lists the nodes of this host, and `whole` the nodes of all hosts. A stop signal overrides any reason for a
-    restart, even if the signal arrives later. Raises the error of a startup step, and Unavailable (StartFailed,
-    CannotServe) if the nodes cannot serve.
+    `config` lists the nodes of this host, and `cluster_config` the nodes of all hosts. A stop signal overrides any
+    reason for a restart, even if the signal arrives later. Raises the error of a startup step, and Unavailable
+    (StartFailed, CannotServe) if the nodes cannot serve.
     """
-    own, again = _HostAddress(whole, change), False
+    own, again = _HostAddress(cluster_config, change), False
     received: set[int] = set()
     failure: TrilithError | None = None
     must_move = False
-    with trio.open_signal_receiver(*_signals(is_server=folders.is_server and not config.is_taking_over)) as signals:
-        async with _own_log(config), trio.open_nursery() as draining, supervisor.running():
+    with trio.open_signal_receiver(
+        *_handled_signals(is_server=folders.is_server and not config.is_taking_over)
+    ) as signals:
+        async with _supervisor_log(config), trio.open_nursery() as draining, supervisor.running():
             async with trio.open_nursery() as nursery:
 
                 async def announce() -> None:
                     nonlocal failure
                     try:
-                        await _announce(supervisor, config, own, [*steps])
+                        await _report_startup(supervisor, config, own, [*steps])
                     except (TrilithError, OSError) as error:
                         failure = error if isinstance(error, TrilithError) else Unavailable("StartFailed", str(error))
                         nursery.cancel_scope.cancel()
@@ -173,7 +182,7 @@ async def run(
                 async def monitor() -> None:
                     nonlocal again, failure, must_move
                     try:
-                        await FolderMonitor(folders, supervisor, whole).run()
+                        await FolderMonitor(folders, supervisor, cluster_config).run()
                         again = must_move = True
                     except TrilithError as error:
                         failure = error
@@ -192,17 +201,17 @@ async def run(
             )
             again = again and not received
             if not config.is_taking_over:
-                say(f"restarting {reason}" if again else "stopping")
+                print_message(f"restarting {reason}" if again else "stopping")
             if not again:
                 notify("STOPPING=1")
 
             async def drain() -> None:
                 async for number in signals:
                     received.add(number)
-                    say(f"{signal.Signals(number).name}: still stopping")
+                    print_message(f"{signal.Signals(number).name}: still stopping")
 
             draining.start_soon(drain)
-            await supervisor.end()
+            await supervisor.stop_all()
             draining.cancel_scope.cancel()
     if failure is not None:
         raise failure
@@ -211,117 +220,122 @@ async def run(
     return "restart" if again else "stop"
 
 
-def _signals(*, is_server: bool) -> list[signal.Signals]:
+def _handled_signals(*, is_server: bool) -> list[signal.Signals]:
     ending = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     return [one for one in ending if signal.getsignal(one) is not signal.SIG_IGN] + [signal.SIGUSR2] * is_server
 
 
 @contextlib.asynccontextmanager
-async def _own_log(config: Config) -> AsyncIterator[None]:
+async def _supervisor_log(config: Config) -> AsyncIterator[None]:
     pipe = LogPipe()
-    async with pipe.written_to(lambda: Path(config.home, RUN_NAME, LOG_FILE)):
+    async with pipe.forwarding_to_file(lambda: Path(config.home, RUN_NAME, LOG_FILE)):
         # The file descriptor is already open, so this does not block.
         with open(pipe.open(), "w", closefd=False) as file:  # noqa: ASYNC230
             configure("supervisor", "supervisor")
-            redirect(file)
+            redirect_to_file(file)
             yield
 
 
-async def _announce(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[Step]) -> None:
+async def _report_startup(supervisor: Supervisor, config: Config, own: _HostAddress, steps: list[StartupStep]) -> None:
     """Run the startup steps, and report the outcome of the start. If the host is not ready, report each change until it
     is."""
     starting = config.path(config.run) / STARTING_FILE
-    logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_S, math.inf
+    logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_TIMEOUT_S, math.inf
 
-    async def take_steps(found: Missing | None) -> None:
-        while steps and (found is None or (found.serves and found.cluster in ("", readiness.JOINING))):
+    async def run_startup_steps(found: NotReadyReasons | None) -> None:
+        while steps and (found is None or (found.serves and found.cluster in ("", readiness.HOSTS_JOINING_MESSAGE))):
             await trio.to_thread.run_sync(steps.pop(0), config, supervisor.endpoints, abandon_on_cancel=True)
 
     if steps:
         with contextlib.suppress(OSError):  # a host with a full disk must start too
             starting.touch()
     while True:
-        if config.api and {api.name for api in config.api} <= supervisor.given_up:
+        if config.api and {api.name for api in config.api} <= supervisor.stopped_names:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
-        found, patience_s = await _examine(supervisor, config, own.left_out)
-        if not isinstance(found := own.added_to(found), str):
+        found, timeout_s = await _check_readiness(supervisor, config, own.left_out)
+        if not isinstance(found := own.with_pending_address(found), str):
             waits_since = min(waits_since, trio.current_time())
-            if trio.current_time() >= waits_since + patience_s:
+            if trio.current_time() >= waits_since + timeout_s:
                 break
         elif trio.current_time() > late_at:
             late_at = math.inf
-            say(f"not ready after {READY_S:.0f} s, still trying: {found}; logs are in {logs}")
+            print_message(f"not ready after {READY_TIMEOUT_S:.0f} s, still trying: {found}; logs are in {logs}")
             notify(f"STATUS={found}")
         await trio.sleep(_POLL_S)
-    await take_steps(found)
+    await run_startup_steps(found)
     starting.unlink(missing_ok=True)
-    _report(supervisor, found, config)
+    _report_readiness(supervisor, found, config)
     release_memory()
     while found is not None:
         await trio.sleep(_RECHECK_S)
-        latest, _ = await _examine(supervisor, config, own.left_out)
-        if not isinstance(latest := own.added_to(latest), str) and latest != found:
-            await take_steps(found := latest)
+        latest, _ = await _check_readiness(supervisor, config, own.left_out)
+        if not isinstance(latest := own.with_pending_address(latest), str) and latest != found:
+            await run_startup_steps(found := latest)
             with contextlib.suppress(OSError):  # a full disk or a closed terminal must not stop a running cluster
-                _report(supervisor, found, config)
+                _report_readiness(supervisor, found, config)
 
 
-async def _examine(
+async def _check_readiness(
     supervisor: Supervisor, config: Config, left_out: dict[str, str]
-) -> tuple[Missing | str | None, float]:
+) -> tuple[NotReadyReasons | str | None, float]:
     """Check whether the host is ready. Returns the result, and how many seconds to wait for a better result.
 
     The result is None if the host is ready, a text if something is still starting, and otherwise what is missing.
     """
-    own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failed
-    if supervisor.starting:
-        return f"{', '.join(sorted(supervisor.starting))} not up", 0
+    own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failures
+    if supervisor.starting_names:
+        return f"{', '.join(sorted(supervisor.starting_names))} not up", 0
     if all(api.name in failed for api in config.api):  # only an API process can report the state of the cluster
         serves = not config.api and not left_out and bool(own - failed.keys())
-        return Missing(serves, failed) if failed else None, 0
+        return NotReadyReasons(serves, failed) if failed else None, 0
 
-    def request_status() -> readiness.Facts:
+    def request_status() -> readiness.StatusJson:
         # The keys are read each time: a host that was down may receive a new root key while it starts.
-        with Client(local(config, supervisor.endpoints.operator), timeout_s=_STATUS_S) as client:
+        with Client(local_root_access(config, supervisor.endpoints.operator), timeout_s=_STATUS_TIMEOUT_S) as client:
             return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
 
     try:
         facts = await trio.to_thread.run_sync(request_status, abandon_on_cancel=True)
     except TrilithError as error:
         return error.message, 0
-    found = readiness.awaited(facts, own, failed) or readiness.missing(facts, own, failed)
+    found = readiness.startup_wait_reason(facts, own, failed) or readiness.find_missing(facts, own, failed)
     if found is None and readiness.lacks_mirrors(facts, own):
-        return None, MIRRORS_S
-    return found, CONTACT_S * readiness.may_find_more(facts, own)
+        return None, MIRRORS_TIMEOUT_S
+    return found, PEER_DISCOVERY_S * readiness.may_discover_more_nodes(facts, own)
 
 
-def _report(supervisor: Supervisor, found: Missing | None, config: Config) -> None:
+def _report_readiness(supervisor: Supervisor, found: NotReadyReasons | None, config: Config) -> None:
     """Write the endpoints file, notify systemd, and print the outcome."""
     write_endpoints(Path(config.base), endpoints := replace(supervisor.endpoints, missing=found))
     supervisor.changed.set()
     # `systemctl start` waits for this, and a script may start the next host only afterwards.
     if readiness.exit_code(found) is not CommandExit.UNAVAILABLE:
         notify("READY=1")
-    notify(f"STATUS={' '.join(readiness.describe(found).split()) if found else ''}")
+    notify(f"STATUS={' '.join(readiness.describe_missing(found).split()) if found else ''}")
     if found is not None:
-        say(readiness.describe(found))
+        print_message(readiness.describe_missing(found))
     elif config.api:
-        objects, operator = objects_shown(config, endpoints.object), operator_shown(config, endpoints.operator)
+        objects, operator = (
+            display_object_url(config, endpoints.object),
+            display_operator_url(config, endpoints.operator),
+        )
         home, outer = Path(config.home), outer_folder(Path(config.home))
         folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
-        say(welcome(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.is_server))
+        print_message(
+            ready_message(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.is_server)
+        )
     else:
-        say(f"This host's nodes are running: {', '.join(node.name for node in config.nodes)}")
+        print_message(f"This host's nodes are running: {', '.join(node.name for node in config.nodes)}")
     if config.is_server and config.api and (found is None or found.serves):
         # Scripts written for MinIO wait for these lines. Some MinIO releases print them to standard error, and others
         # to standard output.
-        say(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
+        print_message(f"API: {endpoints.object}\nWebUI: {endpoints.operator}")
         with contextlib.suppress(OSError):
             if not os.path.sameopenfile(1, 2):
                 BackgroundWriter(1).write(f"S3-API: {endpoints.object}\nConsole: {endpoints.operator}\n".encode())
 
 
-def objects_shown(config: Config, url: str) -> str:
+def display_object_url(config: Config, url: str) -> str:
     """Return the URL of the object port as it is shown to the user.
 
     `s3.public_listen` opens the port to other machines, but only with TLS.
@@ -329,20 +343,22 @@ def objects_shown(config: Config, url: str) -> str:
     return _with_public_port(config, config.api[0].object_listen, url)
 
 
-def operator_shown(config: Config, url: str) -> str:
+def display_operator_url(config: Config, url: str) -> str:
     """Return the URL of the operator port as it is shown to the user."""
     return (
-        _with_public_port(config, config.api[0].operator_listen, url) if config.s3.public_operator else as_listened(url)
+        _with_public_port(config, config.api[0].operator_listen, url)
+        if config.s3.public_operator
+        else display_listen_url(url)
     )
 
 
 def _with_public_port(config: Config, listen: str, url: str) -> str:
     if config.s3.public_listen and not is_loopback(config.s3.public_listen) and is_loopback(parse_listen(listen)[0]):
         return f"{url} (HTTPS for other machines)"
-    return as_listened(url)
+    return display_listen_url(url)
 
 
-def as_listened(url: str) -> str:
+def display_listen_url(url: str) -> str:
     """Return a URL from `endpoints.json` as it is shown to the user, with the address on which the port really listens.
 
     That file has a loopback address even for a port that listens on all addresses.
@@ -354,12 +370,12 @@ def as_listened(url: str) -> str:
     return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
 
 
-def welcome(
+def ready_message(
     folder: Path, logs: Path, objects: str, operator: str, operator_url: str, *, has_bucket: bool = True
 ) -> str:
     """Return the message that is printed when the host is ready: its endpoints, its files, and example commands."""
     where = "" if (named := outer_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
-    command = _shortest(program())
+    command = _shortest_path_form(trilith_executable())
     first = "" if has_bucket else f"\n  {command} bucket add default{where}"
     return f"""Trilith is ready.
   objects   {objects}
@@ -373,26 +389,26 @@ Try:{first}
   {command} get default/hello.txt -{where}"""
 
 
-def _shortest(path: str) -> str:
+def _shortest_path_form(path: str) -> str:
     return min(os.path.relpath(path), path, key=len)
 
 
-def check_startable(whole: Config, config: Config) -> None:
+def check_startable(cluster_config: Config, config: Config) -> None:
     """Check that the configuration has an API process, and that this host has nodes and valid keys.
 
-    `config` lists this host's nodes, and `whole` the nodes of all hosts. Raises Refused if the check fails.
+    `config` lists this host's nodes, and `cluster_config` the nodes of all hosts. Raises Refused if the check fails.
     """
-    if not whole.api:
+    if not cluster_config.api:
         raise Refused(
             "BadConfig",
-            f"the configuration in {whole.base} has no [[api]] process, so no client could reach the cluster",
+            f"the configuration in {cluster_config.base} has no [[api]] process, so no client could reach the cluster",
         )
     if not config.nodes:
         raise Refused(
             "NoNodesHere",
-            f"none of the nodes in {whole.base} has an address of this host; to assign a node to this host, "
+            f"none of the nodes in {cluster_config.base} has an address of this host; to assign a node to this host, "
             f"set its `host` in {FILE_NAME} to this host's name",
         )
     if config.api:
-        local(config, "http:")  # only checks that the root key can be read
+        local_root_access(config, "http:")  # only checks that the root key can be read
         read_cluster_key(config.path(config.identity.cluster_key))

@@ -10,14 +10,14 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from api.client.terminal import say
+from api.client.terminal import print_message
 from cluster.config import Config, MemberConfig
 from cluster.disk import Disk, sync_directory
 from cluster.errors import Refused
 from cluster.local.hosts import local_nodes_only
 from cluster.local.sections import Document, edit_config
-from metaraft.members.folders import incarnation_of, lock_journal, set_aside
-from metaraft.storage.filesystem import write_in_place
+from metaraft.members.folders import lock_journal, move_folder_aside, read_folder_incarnation
+from metaraft.storage.filesystem import disable_copy_on_write
 
 
 def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
@@ -26,12 +26,12 @@ def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
     Returns the new configuration. Raises Refused (AlreadyRunning, FolderNotEmpty) if a member is running or its new
     path is taken, and OSError if copying fails.
     """
-    places = [Path(folder).resolve() for folder in folders]
+    targets = [Path(folder).resolve() for folder in folders]
     for node in local_nodes_only(config).member:
         old = config.path(node.directory)
-        if old.parent not in places and incarnation_of(old):
+        if old.parent not in targets and read_folder_incarnation(old):
             used = [config.path(other.directory).parent for other in config.member]
-            config = _move(config, node, min(places, key=used.count) / node.name)
+            config = _move_member_folder(config, node, min(targets, key=used.count) / node.name)
     return config
 
 
@@ -45,34 +45,34 @@ def separate_members(config: Config, folders: Sequence[Path]) -> Config:
         members = [config.path(other.directory) for other in config.member]
         used = [one.parent for one in members]
         free = [folder for folder in folders if folder not in used]
-        if free and used.count(config.path(node.directory).parent) > 1 and all(map(incarnation_of, members)):
-            config = _move(config, node, free[0] / node.name, hides_old=True)
+        if free and used.count(config.path(node.directory).parent) > 1 and all(map(read_folder_incarnation, members)):
+            config = _move_member_folder(config, node, free[0] / node.name, hides_old=True)
     return config
 
 
-def _move(config: Config, node: MemberConfig, new: Path, *, hides_old: bool = False) -> Config:
+def _move_member_folder(config: Config, node: MemberConfig, new: Path, *, hides_old: bool = False) -> Config:
     def change(document: Document) -> None:
         next(section for section in document["member"] if section["name"] == node.name)["directory"] = str(new)
 
     old, partial = config.path(node.directory), new.with_name(f"{new.name}.moving")
-    if new.exists() and incarnation_of(new) != incarnation_of(old):
+    if new.exists() and read_folder_incarnation(new) != read_folder_incarnation(old):
         raise Refused("FolderNotEmpty", f"{new} exists, and is not the member {node.name} of this cluster")
     if (lock := lock_journal(old)) is None:
         raise Refused("AlreadyRunning", f"a process is using {old}; stop it first")
     with lock:
-        say(f"moving {node.name} to {new}")
+        print_message(f"moving {node.name} to {new}")
         if new.exists():
             new.rename(partial)
         shutil.rmtree(partial, ignore_errors=True)
         partial.mkdir(mode=0o700, parents=True)
         with suppress(OSError):  # if this fails, the member warns at each start
-            write_in_place(partial)
+            disable_copy_on_write(partial)
         own = [path for path in old.iterdir() if path.is_file() or path.name in ("journal", "store")]
         for path in own:
             (shutil.copytree if path.is_dir() else shutil.copy2)(path, partial / path.name)
         Disk().sync_filesystem(partial)
         if hides_old:  # a server refuses to start if two folders contain the same member
-            old = set_aside(old) or old
+            old = move_folder_aside(old) or old
             own = [old / path.name for path in own]
         partial.rename(new)
         sync_directory(new.parent)

@@ -15,22 +15,31 @@ from pathlib import Path
 
 import msgspec
 
-from api.steward.host_sync.registration import require_authority
+from api.steward.host_sync.registration import require_ca_key
 from chunkd.prepare import prepare_first_disk
-from cluster.config import CHUNK_DAEMON, ChunkdConfig, Config, MemberConfig, TcpAddress, UnixAddress, address, invalid
+from cluster.config import (
+    CHUNK_DAEMON,
+    ChunkdConfig,
+    Config,
+    MemberConfig,
+    TcpAddress,
+    UnixAddress,
+    invalid,
+    parse_address,
+)
 from cluster.errors import Refused
-from cluster.identity import make_node_certificate, speaks_tcp
+from cluster.identity import make_node_certificate, uses_tcp
 from cluster.local.create import socket_folder
-from cluster.local.hosts import local_nodes_only, moved_to
-from cluster.local.sections import add_section
-from cluster.local.weights import drive_bytes, weight_for
-from cluster.ports import free_ports, host_of, host_ports, is_taken
-from cluster.twin_files import has_format
+from cluster.local.hosts import local_nodes_only, moved_member_address
+from cluster.local.sections import add_chunkd_section
+from cluster.local.weights import drive_bytes, weight_for_size
+from cluster.ports import free_loopback_ports, free_node_ports, is_address_in_use, routable_host_of
+from cluster.twin_files import has_format_file
 
-_NAME = "chunk-"
+_NAME_PREFIX = "chunk-"
 
 
-def plan_node(
+def plan_chunk_daemon(
     config: Config,
     name: str | None = None,
     *,
@@ -53,15 +62,15 @@ def plan_node(
     """
     names = {node.name for node in config.nodes} | {*(taken or ())}
     if name is None:
-        free = (each for number in count(1) if (each := f"{_NAME}{number}") not in names)
+        free = (each for number in count(1) if (each := f"{_NAME_PREFIX}{number}") not in names)
         name = next(each for each in free if taken is not None or not os.path.lexists(config.path(each)))
     elif name in names:
         raise Refused("NameTaken", f"the name {name} is taken by a current or removed node; choose another name")
     local = local_nodes_only(config)
-    neighbours = _neighbours(config)
+    neighbours = _local_storage_nodes(config)
     if weight is None:
         scale = scale or [(one.weight, drive_bytes(config.path(one.directory))) for one in local.chunkd]
-        weight = weight_for(drive_bytes(config.path(directory or name)), scale)
+        weight = weight_for_size(drive_bytes(config.path(directory or name)), scale)
     node = ChunkdConfig(
         name=name,
         disk_id=secrets.token_hex(16),
@@ -72,14 +81,14 @@ def plan_node(
     )
     own, dialled = free_addresses(config, name) if listen is None else (listen, "")
     node = msgspec.structs.replace(node, listen=own, dial=dialled)
-    node = msgspec.structs.replace(node, zone=_zone(config, local, node, zones or {}) if zone is None else zone)
+    node = msgspec.structs.replace(node, zone=_default_zone(config, local, node, zones or {}) if zone is None else zone)
     reason = invalid(msgspec.structs.replace(config, chunkd=(*config.chunkd, node)))
     if reason is not None:
         raise Refused("BadConfig", reason)
-    place = address(own, config.base)
-    if isinstance(place, TcpAddress) and not place.port:
+    endpoint = parse_address(own, config.base)
+    if isinstance(endpoint, TcpAddress) and not endpoint.port:
         raise Refused("BadAddress", f"{own} has no port; specify one, so that other nodes can connect to {name}")
-    if isinstance(place, TcpAddress) and not speaks_tcp(config):
+    if isinstance(endpoint, TcpAddress) and not uses_tcp(config):
         raise Refused("BadAddress", "this cluster was created with --transport unix, and has no keys for TCP")
     return node
 
@@ -89,60 +98,62 @@ def free_addresses(config: Config, name: str) -> tuple[str, str]:
 
     Raises Refused: BadAddress if the host has no node to copy the address from, and NoFreePorts if no port is free.
     """
-    if not (neighbours := _neighbours(config)):
+    if not (neighbours := _local_storage_nodes(config)):
         raise Refused(
             "BadAddress",
             "this host has no member or chunk daemon yet whose address could be used; specify --socket tcp:HOST:PORT",
         )
-    return _addresses(config, neighbours, name)
+    return _choose_addresses(config, neighbours, name)
 
 
-def _neighbours(config: Config) -> list[MemberConfig | ChunkdConfig]:
+def _local_storage_nodes(config: Config) -> list[MemberConfig | ChunkdConfig]:
     local = local_nodes_only(config)
-    return [*local.chunkd, *(_here(config, node) for node in local.member)]
+    return [*local.chunkd, *(_with_current_address(config, node) for node in local.member)]
 
 
-def _here(config: Config, node: MemberConfig) -> MemberConfig:
+def _with_current_address(config: Config, node: MemberConfig) -> MemberConfig:
     """Return the configuration of a local member with its current address, which differs from cluster.toml if it has
     moved."""
-    moved = moved_to(config, node)
+    moved = moved_member_address(config, node)
     return msgspec.structs.replace(node, listen=moved, dial="") if moved else node
 
 
-def _shared_host(config: Config, node: MemberConfig | ChunkdConfig) -> str:
+def _external_host(config: Config, node: MemberConfig | ChunkdConfig) -> str:
     """Return the host name or IP address at which other hosts reach a node, or "" if only this machine can reach it."""
-    return host_of(address(node.dial or node.listen, config.base))
+    return routable_host_of(parse_address(node.dial or node.listen, config.base))
 
 
-def _zone(config: Config, local: Config, node: ChunkdConfig, registered: Mapping[str, str]) -> str:
+def _default_zone(config: Config, local: Config, node: ChunkdConfig, registered: Mapping[str, str]) -> str:
     """Return the default zone of a new daemon: the zone of its host, or a zone of its own in a single-machine
     cluster."""
-    host = _shared_host(config, node)
+    host = _external_host(config, node)
     if not host and local.chunkd == config.chunkd:
-        return re.sub(f"^{_NAME}", "zone-", node.name)
+        return re.sub(f"^{_NAME_PREFIX}", "zone-", node.name)
     if local.chunkd:
         return registered.get(local.chunkd[0].name, local.chunkd[0].zone)
     return host or node.host
 
 
-def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig], name: str) -> tuple[str, str]:
+def _choose_addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig], name: str) -> tuple[str, str]:
     """Choose the `listen` and `dial` addresses of a new node on the same host as the `neighbours`."""
     neighbour = neighbours[0]
-    listen = address(neighbour.listen, config.base)
+    listen = parse_address(neighbour.listen, config.base)
     # A single-machine cluster that was later opened to other hosts.
-    if _shared_host(config, neighbour) and not host_of(listen):
-        return _addresses(
+    if _external_host(config, neighbour) and not routable_host_of(listen):
+        return _choose_addresses(
             config, [msgspec.structs.replace(one, listen=one.dial or one.listen, dial="") for one in neighbours], name
         )
     if isinstance(listen, UnixAddress):
         return f"unix:{socket_folder(Path(config.base), config.cluster_id)}/{name}.sock", ""
-    if not _shared_host(config, neighbour):
-        port = next(port for port in free_ports(8) if not is_taken(TcpAddress(listen.host, port)))
+    if not _external_host(config, neighbour):
+        port = next(port for port in free_loopback_ports(8) if not is_address_in_use(TcpAddress(listen.host, port)))
     else:
         # Avoid their ports, even if their processes are stopped.
-        places = [address(other.listen, config.base) for other in neighbours]
-        [port] = host_ports(listen.host, 1, [place.port for place in places if isinstance(place, TcpAddress)])
-    dialled = address(neighbour.dial, config.base) if neighbour.dial else None
+        addresses = [parse_address(other.listen, config.base) for other in neighbours]
+        [port] = free_node_ports(
+            listen.host, 1, [endpoint.port for endpoint in addresses if isinstance(endpoint, TcpAddress)]
+        )
+    dialled = parse_address(neighbour.dial, config.base) if neighbour.dial else None
     return str(TcpAddress(listen.host, port)), (
         str(TcpAddress(dialled.host, port)) if isinstance(dialled, TcpAddress) else ""
     )
@@ -150,7 +161,7 @@ def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig]
 
 def has_disk(config: Config, node: ChunkdConfig) -> bool:
     """Return whether the folder of a planned node is already formatted as a disk."""
-    return has_format(config.path(node.directory))
+    return has_format_file(config.path(node.directory))
 
 
 def add_node(
@@ -165,10 +176,10 @@ def add_node(
     Unavailable (ConfigInUse) if another command is editing cluster.toml.
     """
     claim_folder(config, node, in_use, only_check=True)
-    if speaks_tcp(config):
-        _certify(config, node.name)
+    if uses_tcp(config):
+        _issue_certificate(config, node.name)
     node = msgspec.structs.replace(node, disk_id=claim_folder(config, node, in_use))
-    return add_section(config.base, node), node
+    return add_chunkd_section(config.base, node), node
 
 
 def claim_folder(
@@ -193,11 +204,11 @@ def claim_folder(
     return disk_id
 
 
-def _certify(config: Config, name: str) -> None:
+def _issue_certificate(config: Config, name: str) -> None:
     folder = config.path(config.identity.tls)
     try:
         if not (folder / f"{name}.pem").exists():
-            require_authority(config)
+            require_ca_key(config)
         make_node_certificate(folder, name, CHUNK_DAEMON)  # this host's API process or steward registers the key
     except Refused as error:
         if error.code != "NoAuthority":

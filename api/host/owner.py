@@ -7,7 +7,7 @@ from pathlib import Path
 
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME
-from cluster.local.accounts import was_root
+from cluster.local.accounts import started_as_root
 from cluster.local.owner import act_as_owner
 from cluster.local.waiting import refuse_waiting_host
 
@@ -25,14 +25,19 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     is_repeated = serves and os.path.exists(folder / FILE_NAME)
     for named in (*(() if is_repeated else spec.disks), *spec.member_dir):
         prepare_folder(folder, Path(named))
-    if was_root():
-        from cluster.local.sudo import give_up_root, readable  # imported late, to save the supervisor's memory
+    if started_as_root():
+        from cluster.local.sudo import (  # imported late, to save the supervisor's memory
+            drop_root_permanently,
+            readable_input_path,
+        )
 
         if public := spec.public:
-            public = replace(public, certificate=readable(public.certificate), key=readable(public.key))
-        spec = replace(spec, public=public, root_key_file=readable(spec.root_key_file))
+            public = replace(
+                public, certificate=readable_input_path(public.certificate), key=readable_input_path(public.key)
+            )
+        spec = replace(spec, public=public, root_key_file=readable_input_path(spec.root_key_file))
         if serves:
-            give_up_root()
+            drop_root_permanently()
     return spec
 
 
@@ -43,8 +48,8 @@ def prepare_folder(cluster: Path, folder: Path, *, plan: bool = False) -> None:
     With `plan`, nothing is changed. Raises Refused (BadFolder, WrongOwner) or OSError if they cannot.
     """
     from cluster.local.services import refuse_outside_sandbox  # imported late, to save the supervisor's memory
-    from cluster.local.sudo import provide_folder
+    from cluster.local.sudo import give_folder_to_owner
 
     refuse_outside_sandbox(cluster, folder)
     if not plan:
-        provide_folder(folder)
+        give_folder_to_owner(folder)

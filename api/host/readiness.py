@@ -10,34 +10,34 @@ from typing import Any
 from cluster.config import Config
 from cluster.exit_codes import CommandExit
 from cluster.limits import MIB
-from cluster.local.address import address_advice, own_servers
-from cluster.local.endpoints import Missing
-from cluster.local.hints import other_cluster
+from cluster.local.address import address_advice, find_local_servers
+from cluster.local.endpoints import NotReadyReasons
+from cluster.local.hints import other_cluster_advice
 
-type Facts = dict[str, Any]
+type StatusJson = dict[str, Any]
 """The decoded JSON response to `GET /status`."""
 
-_UNREGISTERED = "disks and the default bucket are not registered yet"
-JOINING = "not all hosts have joined yet; `trilith status` lists them"
-_FORK = "has run on its own"
-_UNWRITABLE = ("DriveReadOnly", "DriveHangs")
-_SMALL_BYTES = 32 * MIB  # a mirror of this size takes a few seconds
-_UNUSABLE = ("failed", "read_only", "new_disk")
+_UNREGISTERED_MESSAGE = "disks and the default bucket are not registered yet"
+HOSTS_JOINING_MESSAGE = "not all hosts have joined yet; `trilith status` lists them"
+_FORK_MARKER = "has run on its own"
+_UNWRITABLE_CODES = ("DriveReadOnly", "DriveHangs")
+_SMALL_DATABASE_BYTES = 32 * MIB  # a mirror of this size takes a few seconds
+_UNUSABLE_DISK_STATES = ("failed", "read_only", "new_disk")
 
 
-def left_out(whole: Config) -> dict[str, str]:
+def nodes_with_lost_address(cluster_config: Config) -> dict[str, str]:
     """Return, by node name, why members and disks of this folder are not started because the host has lost their
     address."""
-    names, advice = [node.name for node in own_servers(whole)[1]], address_advice(whole)
+    names, advice = [node.name for node in find_local_servers(cluster_config)[1]], address_advice(cluster_config)
     return dict.fromkeys(names, f"{', '.join(names)}: not started, because {advice}") if advice else {}
 
 
-def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str | None:
+def startup_wait_reason(facts: StatusJson, own: Collection[str], failed: Collection[str]) -> str | None:
     """Return what a starting host should still wait for, or None.
 
     It waits only for things that need neither an operator nor another host.
     """
-    nodes = _up(facts)
+    nodes = _is_up_by_node(facts)
     if down := sorted(name for name, up in nodes.items() if not up and name in own and name not in failed):
         return f"{', '.join(down)} not up"
     voters = [member["up"] for member in facts["members"] if not member.get("joining")]
@@ -46,62 +46,70 @@ def awaited(facts: Facts, own: Collection[str], failed: Collection[str]) -> str 
     if facts["leader"] is None:
         return "no leader yet"
     is_refused = any(
-        member.get("refusal") in _UNWRITABLE for member in facts["members"] if member["name"] == facts["leader"]
+        member.get("refusal") in _UNWRITABLE_CODES for member in facts["members"] if member["name"] == facts["leader"]
     )
-    return None if facts["ready"] or is_refused or nodes.keys() & failed else _UNREGISTERED
+    return None if facts["ready"] or is_refused or nodes.keys() & failed else _UNREGISTERED_MESSAGE
 
 
-def may_find_more(facts: Facts, own: Collection[str]) -> bool:
+def may_discover_more_nodes(facts: StatusJson, own: Collection[str]) -> bool:
     """Return whether the status lacks a node or a quorum that the API process may simply not have contacted yet."""
-    is_blocked = facts["state"] == "unavailable" and not _is_forming(facts)
-    return is_blocked or not all(up or name in own for name, up in _up(facts).items())
+    is_blocked = facts["state"] == "unavailable" and not _is_cluster_forming(facts)
+    return is_blocked or not all(up or name in own for name, up in _is_up_by_node(facts).items())
 
 
-def lacks_mirrors(facts: Facts, own: Collection[str]) -> bool:
+def lacks_mirrors(facts: StatusJson, own: Collection[str]) -> bool:
     """Return whether a member of this host is about to write its mirror, and its database is small enough to wait for
     that."""
-    small = (one for one in facts["members"] if one["name"] in own and one.get("database_bytes", 0) <= _SMALL_BYTES)
+    small = (
+        one for one in facts["members"] if one["name"] in own and one.get("database_bytes", 0) <= _SMALL_DATABASE_BYTES
+    )
     mirrors = [one.get("mirror") or {} for one in small]
     return any(one.get("is_undecided") or one.get("state") == "starting" for one in mirrors)
 
 
-def missing(facts: Facts, own: Collection[str], failed: Mapping[str, str]) -> Missing | None:
+def find_missing(facts: StatusJson, own: Collection[str], failed: Mapping[str, str]) -> NotReadyReasons | None:
     """Return what keeps this host from being ready, or None if it is ready.
 
     `own` lists the supervised nodes, and `failed` has the reason for each node of this host that is not running.
     """
-    up = _up(facts)
+    up = _is_up_by_node(facts)
     others = [up[name] for name in up if name not in own]
     nodes = {name: why for name, why in failed.items() if not up.get(name)}  # a member may have moved to another host
     for disk in facts["chunkds"]:
-        if disk["name"] in own and disk["state"] in _UNUSABLE:
+        if disk["name"] in own and disk["state"] in _UNUSABLE_DISK_STATES:
             nodes[disk["name"]] = f"{disk['name']} has the state {disk['state']}: {disk['reason']}"
     for member in facts["members"]:
-        if member["name"] in own and member["name"] != facts["leader"] and member.get("refusal") in _UNWRITABLE:
+        if member["name"] in own and member["name"] != facts["leader"] and member.get("refusal") in _UNWRITABLE_CODES:
             nodes[member["name"]] = f"{member['name']}: {member['shortage']}"
-    nodes |= _closed_ports(facts, own)
+    nodes |= _public_port_errors(facts, own)
     if foreign := [member["host"] for member in facts["members"] if member.get("is_foreign")]:
-        return Missing(facts["leader"] is not None, nodes, other_cluster(foreign[0]), False)
+        return NotReadyReasons(facts["leader"] is not None, nodes, other_cluster_advice(foreign[0]), False)
     if facts["leader"] is None:
         down = ", ".join(member["name"] for member in facts["members"] if not member["up"])
         cluster = "no quorum: " + (f"no response from {down}" if down else "the members have elected no leader")
         for one in facts.get("findings", ()):
             if (one["subject"], one["severity"]) == ("members", "advice") and one["command"]:
                 cluster += f"\n  {one['text']}: `{one['command']}`"
-            elif one["subject"] == "members" and _FORK in one["text"]:
+            elif one["subject"] == "members" and _FORK_MARKER in one["text"]:
                 cluster += f"\n  {one['text']}" + f": `{one['command']}`" * bool(one["command"])
     elif facts["state"] == "unavailable":
         cluster = facts["reasons"][0]
     else:
-        cluster = "" if facts["ready"] or others else _UNREGISTERED
+        cluster = "" if facts["ready"] or others else _UNREGISTERED_MESSAGE
     if not nodes and not cluster:
-        return Missing(True, {}, JOINING, waits_for_hosts=True) if _awaits_joins(facts) else None
-    reads = any(map(_is_read, facts["chunkds"]))
+        return (
+            NotReadyReasons(True, {}, HOSTS_JOINING_MESSAGE, waits_for_hosts=True)
+            if _is_waiting_for_joins(facts)
+            else None
+        )
+    reads = any(map(_serves_reads, facts["chunkds"]))
     serves = facts["leader"] is not None and reads and all(name in own for name in nodes)
-    return Missing(serves, nodes, cluster, _is_forming(facts) or (bool(others) and not (serves and all(others))))
+    return NotReadyReasons(
+        serves, nodes, cluster, _is_cluster_forming(facts) or (bool(others) and not (serves and all(others)))
+    )
 
 
-def exit_code(found: Missing | None) -> CommandExit:
+def exit_code(found: NotReadyReasons | None) -> CommandExit:
     """Return the exit code of a start command.
 
     Hosts start one after the other, so a host that only waits for other hosts counts as a success.
@@ -111,7 +119,7 @@ def exit_code(found: Missing | None) -> CommandExit:
     return CommandExit.INCOMPLETE if found.serves else CommandExit.UNAVAILABLE
 
 
-def describe(found: Missing) -> str:
+def describe_missing(found: NotReadyReasons) -> str:
     """Return a heading, followed by one line for each thing that is missing.
 
     The heading avoids the word "ready", because scripts look for that word.
@@ -126,7 +134,7 @@ def describe(found: Missing) -> str:
     return "\n  ".join(filter(None, (heading, *dict.fromkeys(found.nodes.values()), found.cluster)))
 
 
-def _closed_ports(facts: Facts, own: Collection[str]) -> dict[str, str]:
+def _public_port_errors(facts: StatusJson, own: Collection[str]) -> dict[str, str]:
     return {
         one["process"]: f"{one['process']} does not listen for other machines: {one['error']}"
         for one in facts.get("workers", ())
@@ -134,19 +142,19 @@ def _closed_ports(facts: Facts, own: Collection[str]) -> dict[str, str]:
     }
 
 
-def _is_read(disk: Facts) -> bool:
+def _serves_reads(disk: StatusJson) -> bool:
     """Return whether a disk serves reads. A failed disk still serves the chunks that its daemon has found."""
     has_chunks = disk["state"] != "failed" or disk.get("chunks") or disk.get("loading")
     return bool(disk["up"] and disk["state"] != "new_disk" and has_chunks)
 
 
-def _is_forming(facts: Facts) -> bool:
+def _is_cluster_forming(facts: StatusJson) -> bool:
     """Return whether the cluster has fewer disks than copies, as is normal until more hosts have joined the first
     host."""
     return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
 
 
-def _awaits_joins(facts: Facts) -> bool:
+def _is_waiting_for_joins(facts: StatusJson) -> bool:
     """Return whether a host is joining, or is listed for `autojoin` and has not joined yet.
 
     The only other transient (`passing`) finding about hosts is for a host that is down, and that finding has a `cause`.
@@ -155,5 +163,5 @@ def _awaits_joins(facts: Facts) -> bool:
     return any(one["subject"] == "hosts" and one.get("passing") and not one.get("cause") for one in findings)
 
 
-def _up(facts: Facts) -> dict[str, bool]:
+def _is_up_by_node(facts: StatusJson) -> dict[str, bool]:
     return {node["name"]: node["up"] for kind in ("members", "chunkds") for node in facts[kind]}

@@ -8,20 +8,20 @@ import time
 
 import trio
 
-from api.client.terminal import say
+from api.client.terminal import print_message
 from api.core.data.nodes import Nodes
 from api.core.data.worker_reports import ClusterWorkers, read_workers
-from api.host.session import operate
+from api.host.session import run_with_cluster
 from api.steward.host_sync.restart_order import ROUND_S, STALLED_S
 from cluster.config import Config
 from cluster.errors import OutcomeUnknown
-from cluster.local.hints import status
+from cluster.local.hints import status_command
 from cluster.local.hosts import is_open_to_hosts
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient
 
 
-class Restarts:
+class RestartWaiter:
     """Waits for the API processes and stewards to apply a change of settings.
 
     Create it before the change: it records which processes are running, because a process is not visible while it
@@ -34,7 +34,9 @@ class Restarts:
         names = [node.name for node in config.api] + [node.name for node in config.steward]
         self._running = {name for name in names if read_pid(run / f"{name}.pid")}
         if is_open_to_hosts(config):
-            self._running |= operate(config, lambda _meta, nodes: read_workers(nodes, is_command=True)).phases.keys()
+            self._running |= run_with_cluster(
+                config, lambda _meta, nodes: read_workers(nodes, is_command=True)
+            ).phases.keys()
 
     def wait(self, *, without: set[str]) -> None:
         """Wait until all processes except those in `without` use the change, and print the names of any that cannot
@@ -44,22 +46,22 @@ class Restarts:
         """
         self._running -= without
         if not self._running:
-            say("each process will use the change after its next start")
+            print_message("each process will use the change after its next start")
             return
-        say("waiting until the API processes use the change; they restart one after another if they must")
-        found = operate(self._config, self._follow)
+        print_message("waiting until the API processes use the change; they restart one after another if they must")
+        found = run_with_cluster(self._config, self._poll_until_applied)
         if found.unsupervised:
-            say(
+            print_message(
                 f"the change is not yet in use by {', '.join(sorted(found.unsupervised))}: restart them yourself, "
                 "because `trilith up` did not start them"
             )
         if earlier := sorted(self._running - found.settings_checked_at.keys()):
-            say(
+            print_message(
                 f"the change was not confirmed by {', '.join(earlier)}, because earlier releases do not report their "
                 "restarts"
             )
 
-    async def _follow(self, _meta: MetaClient, nodes: Nodes) -> ClusterWorkers:
+    async def _poll_until_applied(self, _meta: MetaClient, nodes: Nodes) -> ClusterWorkers:
         began = trio.current_time()
         deadline, done = began + STALLED_S, set[str]()
         while True:
@@ -67,7 +69,7 @@ class Restarts:
             # Recomputed each time, in case the wall clock is adjusted.
             changed_at = time.time() - (trio.current_time() - began)
             awaited = self._running | found.settings_checked_at.keys()
-            settled = {name for name in awaited if _is_settled(found, name, changed_at)}
+            settled = {name for name in awaited if _is_done_restarting(found, name, changed_at)}
             if settled == awaited:
                 return found
             if settled - done:
@@ -76,12 +78,12 @@ class Restarts:
                 raise OutcomeUnknown(
                     "RestartsStalled",
                     f"the change is stored, but after {STALLED_S:.0f} s it is not in use by "
-                    f"{', '.join(sorted(awaited - settled))}; {status(self._config.base)} shows why",
+                    f"{', '.join(sorted(awaited - settled))}; {status_command(self._config.base)} shows why",
                 )
             await trio.sleep(ROUND_S)
 
 
-def _is_settled(found: ClusterWorkers, name: str, changed_at: float) -> bool:
+def _is_done_restarting(found: ClusterWorkers, name: str, changed_at: float) -> bool:
     """Return whether there is no need to wait for a process any longer.
 
     That is the case if the process is serving, and either uses the change or cannot restart or report automatically.

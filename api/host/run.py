@@ -17,49 +17,49 @@ from pathlib import Path
 import trio
 
 from api.client import known_clusters
-from api.client.terminal import say
+from api.client.terminal import print_message
 from api.host import foreground
-from api.host.first_start import advice_for_clients, create_locked, root_key
+from api.host.first_start import advice_for_clients, create_cluster_in_locked_folders, read_root_key
 from api.host.folders.folder_set import FolderSet
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, Config, load, role_of
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.identity import read_credentials
-from cluster.installed import ProgramReplaced, restarting_if_replaced
-from cluster.local.address import address_advice, apply_change
-from cluster.local.api_processes import fit_apis
-from cluster.local.create import STEWARD_NAME, require_shared_maps
+from cluster.installed import VersionReplaced, restarting_if_replaced
+from cluster.local.address import address_advice, apply_address_change
+from cluster.local.api_processes import adjust_api_count
+from cluster.local.create import STEWARD_NAME, require_shared_mmap
 from cluster.local.endpoints import Endpoints
-from cluster.local.first_layout import note_first_layout
+from cluster.local.first_layout import record_first_layout
 from cluster.local.hosts import (
-    has_moved,
+    has_server_folder_moved,
     is_open_to_hosts,
     local_nodes_only,
-    note_location,
-    own_host,
-    pending_change,
-    refuse_copy,
+    own_host_address,
+    pending_address_change,
+    record_folder_location,
+    refuse_copied_folder,
 )
-from cluster.local.owner import refuse_files_of_root
+from cluster.local.owner import refuse_root_owned_files
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
 from cluster.local.shown_log import unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor
 from cluster.local.takeover import refuse_unchecked_takeover, refuse_unfinished_takeover
 from cluster.local.waiting import refuse_waiting_host
 from cluster.machine import memory_limit
-from cluster.memory import STARTED_SHARE, rest_bytes, shortage
+from cluster.memory import STARTED_SHARE, describe_memory_shortage, idle_bytes
 from cluster.ports import EarlyPort, join_listen, parse_listen, reserved_ports
 from cluster.process import EXTRAS_VARIABLE
-from cluster.tasks import leaves
+from cluster.tasks import leaf_exceptions
 from cluster.work_folder import is_work_folder
 
 
-def run(
+def run_host(
     spec: HostSpec,
-    steps: Sequence[foreground.Step] = (),
+    steps: Sequence[foreground.StartupStep] = (),
     folders: FolderSet | None = None,
     early: EarlyPort | None = None,
-) -> foreground.Next:
+) -> foreground.NextAction:
     """Run a host until a signal arrives, and create its cluster first if there is none.
 
     The `steps` run as soon as the cluster accepts writes. A caller that has prepared the host's files passes its open
@@ -82,7 +82,9 @@ def open_folders(spec: HostSpec, create: Callable[[FolderSet], object] | None = 
     # A server's paths are not resolved, because a drive may hang.
     paths = spec.folders if spec.is_server else [spec.folder.resolve()]
     with FolderSet(paths, is_server=spec.is_server, check=partial(_check_folder, spec)) as folders:
-        folders.open(partial(create, folders) if create else partial(create_locked, spec, forks=True))
+        folders.open(
+            partial(create, folders) if create else partial(create_cluster_in_locked_folders, spec, forks=True)
+        )
         yield folders
 
 
@@ -103,14 +105,14 @@ def _check_folder(spec: HostSpec, folder: Path) -> None:
     Raises Refused if root, another start or an unfinished recovery has left the folder unusable, or if the folder is a
     copy whose paths still lead to the original's drives.
     """
-    refuse_files_of_root(folder)
+    refuse_root_owned_files(folder)
     refuse_waiting_host(folder)
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):
         config = load(folder / FILE_NAME)
         if not spec.is_server or is_open_to_hosts(config):  # a single-machine server corrects its paths automatically
-            refuse_copy(config)
-        if not spec.is_server and has_moved(config):
+            refuse_copied_folder(config)
+        if not spec.is_server and has_server_folder_moved(config):
             message = (
                 f"{folder} is a folder of a server that was moved or copied; start it with `trilith server` and all "
                 "of its folders"
@@ -119,17 +121,17 @@ def _check_folder(spec: HostSpec, folder: Path) -> None:
         if not spec.is_server:
             refuse_unchecked_takeover(config)
     if spec.is_server and (folder / FILE_NAME).exists() and any(folder.glob("meta-*/store")):
-        require_shared_maps(folder)
+        require_shared_mmap(folder)
 
 
 @restarting_if_replaced()
 def _run_with_restarts(
-    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step], early: EarlyPort
-) -> foreground.Next:
+    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.StartupStep], early: EarlyPort
+) -> foreground.NextAction:
     """Run the host's nodes, and restart them when the host gets another address or must switch to a work folder."""
     is_first = True
     try:
-        while (then := _run_roles(spec, folders, steps, early, forks=is_first)) == "restart":
+        while (then := _run_nodes_once(spec, folders, steps, early, forks=is_first)) == "restart":
             # The root key file may have been deleted since the first start.
             is_first, spec = False, replace(spec, root_key_file=None)
             folders.refresh()
@@ -137,11 +139,11 @@ def _run_with_restarts(
                 folders.use_work_folder()
             (folders.base / RUN_NAME / PID_FILE).touch()  # commands detect the restart by this file's modification time
     finally:
-        with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
-            folders.refresh(marks=True)
-        with contextlib.suppress(OSError, TrilithError, ProgramReplaced):
+        with contextlib.suppress(OSError, TrilithError, VersionReplaced):
+            folders.refresh(new_generation=True)
+        with contextlib.suppress(OSError, TrilithError, VersionReplaced):
             _stop_requested_work(folders.base)
-    say("stopped")
+    print_message("stopped")
     return then
 
 
@@ -152,66 +154,68 @@ def _stop_requested_work(folder: Path) -> None:
     """
     if any((folder / RUN_NAME).glob("requested-*")):
         # Imported late, because it is slow to import.
-        from api.operator.admin.requested_work import KINDS, RequestedWork
+        from api.operator.admin.requested_work import KINDS, BackgroundProcess
 
         for kind in KINDS:
-            RequestedWork(load(folder / FILE_NAME), kind).stop()
+            BackgroundProcess(load(folder / FILE_NAME), kind).stop()
 
 
-def _run_roles(
-    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.Step], early: EarlyPort, *, forks: bool
-) -> foreground.Next:
+def _run_nodes_once(
+    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.StartupStep], early: EarlyPort, *, forks: bool
+) -> foreground.NextAction:
     """Start the nodes of this host once, and supervise them. With `forks`, they are forked from this process."""
     folder = folders.base
-    if change := pending_change(stored := load(folder / FILE_NAME)):
-        apply_change(stored, change)
+    if change := pending_address_change(stored := load(folder / FILE_NAME)):
+        apply_address_change(stored, change)
     follows_load = spec.is_server and spec.apis is None
-    whole = _config(folder, spec, follows_load=follows_load)
-    config = local_nodes_only(whole)
+    cluster_config = _load_config_for_spec(folder, spec, follows_load=follows_load)
+    config = local_nodes_only(cluster_config)
     os.environ[EXTRAS_VARIABLE] = "1" if follows_load and len(config.api) == 1 else ""
-    refuse_unfinished_takeover(whole)
-    if whole.is_taking_over:  # no steward: it would expire objects, which a repeated import would miss
+    refuse_unfinished_takeover(cluster_config)
+    if cluster_config.is_taking_over:  # no steward: it would expire objects, which a repeated import would miss
         config = replace(config, steward=())
-    if advice := address_advice(whole):
-        say(advice)
-    if warning := whole.sign_in_warning:
-        say(f"warning: {warning}")
-    foreground.check_startable(whole, config)
+    if advice := address_advice(cluster_config):
+        print_message(advice)
+    if warning := cluster_config.sign_in_warning:
+        print_message(f"warning: {warning}")
+    foreground.check_startable(cluster_config, config)
     _check_memory(config)
     if not folders.keeps_copies:  # only for `trilith up`; a server uses just the folders that it is given
-        note_location(whole)
+        record_folder_location(cluster_config)
     with contextlib.suppress(OSError):  # a host must also start on a full drive
-        note_first_layout(whole)
-    known_clusters.remember(folders.home, [one.path for one in folders.folders])
+        record_first_layout(cluster_config)
+    known_clusters.remember_cluster(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice and not (folder / JOINING_FILE).exists():
-        say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
-    if not whole.steward:
-        say(_without_steward(whole))
+        print_message(
+            "no member and no chunk daemon has an address of this host; if one was just added, start this again"
+        )
+    if not cluster_config.steward:
+        print_message(_missing_steward_advice(cluster_config))
     with reserved_ports(config.api, early) as ports, foreground.socket_folders(config):
         listening = tuple(replace(api, object_listen=ports[api.name][0]) for api in config.api)
-        if for_clients := advice_for_clients(replace(whole, api=listening), own_host(whole)):
-            say(for_clients)
-        supervisor = Supervisor(config, say=say, ports=ports, early=early)
+        if for_clients := advice_for_clients(replace(cluster_config, api=listening), own_host_address(cluster_config)):
+            print_message(for_clients)
+        supervisor = Supervisor(config, say=print_message, ports=ports, early=early)
         if forks:
             supervisor.fork_children()
         unblock_stderr()  # must come after the forks, because it starts threads
         try:
-            return trio.run(foreground.run, supervisor, whole, config, folders, change, steps)
+            return trio.run(foreground.run_nodes, supervisor, cluster_config, config, folders, change, steps)
         except* (OSError, TrilithError) as errors:
-            raise next(leaves(errors)) from errors
+            raise next(leaf_exceptions(errors)) from errors
 
 
 def _check_memory(config: Config) -> None:
     """Warn if the memory limit is low. Raises Refused (TooLittleMemory) if it is too low for the processes to start."""
     limit, roles = memory_limit(), [role_of(node) for node in config.nodes]
-    if limit is not None and (text := shortage(limit, roles)):
+    if limit is not None and (text := describe_memory_shortage(limit, roles)):
         text += ", or start fewer API processes with --apis" if len(config.api) > 1 else ""
-        if limit < STARTED_SHARE * rest_bytes(roles):
+        if limit < STARTED_SHARE * idle_bytes(roles):
             raise Refused("TooLittleMemory", text)
-        say(f"warning: {text}")
+        print_message(f"warning: {text}")
 
 
-def _without_steward(config: Config) -> str:
+def _missing_steward_advice(config: Config) -> str:
     """Return advice for a configuration that has no steward because an older release wrote it."""
     keys = f", and run `trilith process cert {STEWARD_NAME}`" if config.member[0].listen.startswith("tcp:") else ""
     return (
@@ -220,14 +224,14 @@ def _without_steward(config: Config) -> str:
     )
 
 
-def _config(folder: Path, spec: HostSpec, *, follows_load: bool) -> Config:
+def _load_config_for_spec(folder: Path, spec: HostSpec, *, follows_load: bool) -> Config:
     """Load the configuration, and apply the start options in `spec` to it.
 
     Ports, listen addresses and the number of API processes may differ at each start, and chunk daemons may be added.
     Raises Refused (ShapeFixed) if the spec requests any other change.
     """
-    config = _with_chunkds(load(folder / FILE_NAME), spec.chunkds)
-    _check_first_start(config, spec)
+    config = _add_chunk_daemons(load(folder / FILE_NAME), spec.chunkds)
+    _check_creation_options(config, spec)
     if spec.member_dir:
         from api.host.member_dirs import spread_members  # imported late, to save megabytes of the supervisor's memory
 
@@ -240,12 +244,12 @@ def _config(folder: Path, spec: HostSpec, *, follows_load: bool) -> Config:
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
     if spec.transport not in (None, made_with):
         raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}, which cannot be changed")
-    config = fit_apis(config, spec.apis, follows_load=follows_load)
+    config = adjust_api_count(config, spec.apis, follows_load=follows_load)
     apis = tuple(
         replace(
             api,
-            object_listen=_listen(api.object_listen, spec.listen, spec.port),
-            operator_listen=_listen(api.operator_listen, spec.admin_listen, spec.admin_port),
+            object_listen=_override_listen_address(api.object_listen, spec.listen, spec.port),
+            operator_listen=_override_listen_address(api.operator_listen, spec.admin_listen, spec.admin_port),
             insecure_listen=api.insecure_listen or spec.insecure_listen,
         )
         for api in config.api
@@ -253,7 +257,7 @@ def _config(folder: Path, spec: HostSpec, *, follows_load: bool) -> Config:
     return replace(config, api=apis)
 
 
-def _check_first_start(config: Config, spec: HostSpec) -> None:
+def _check_creation_options(config: Config, spec: HostSpec) -> None:
     """Check that the options that only apply to a new cluster agree with the existing cluster.
 
     A system service repeats these options at each start. Raises Refused (ShapeFixed) if they request something that the
@@ -272,24 +276,24 @@ def _check_first_start(config: Config, spec: HostSpec) -> None:
             "this cluster was made without --public-url; use `trilith certificate` to open it to other machines",
         )
     if spec.copies not in (None, config.copies):
-        say(f"--copies applies only to a new cluster; this one has {config.copies} (see `trilith settings`)")
-    key = root_key(spec.root_key_file)
+        print_message(f"--copies applies only to a new cluster; this one has {config.copies} (see `trilith settings`)")
+    key = read_root_key(spec.root_key_file)
     if key is not None and key != read_credentials(config.path(config.identity.credentials)):
-        say(
+        print_message(
             "the given root key applies only to a new cluster; this cluster keeps the root key in "
             f"{config.identity.credentials}"
         )
 
 
-def _with_chunkds(config: Config, count: int | None) -> Config:
+def _add_chunk_daemons(config: Config, count: int | None) -> Config:
     """Add chunk daemons until there are `count`, and return the resulting configuration."""
-    present = len(config.chunkd)
-    if count is None or count == present:
+    current = len(config.chunkd)
+    if count is None or count == current:
         return config
-    if count < present:
+    if count < current:
         raise Refused(
             "ShapeFixed",
-            f"this cluster has {present} chunk daemons, and --chunkds {count} cannot remove any. Start it without "
+            f"this cluster has {current} chunk daemons, and --chunkds {count} cannot remove any. Start it without "
             "this option, move a disk's chunks to the others with `trilith disk drain NAME`, "
             "and then run `trilith disk remove NAME`",
         )
@@ -298,14 +302,17 @@ def _with_chunkds(config: Config, count: int | None) -> Config:
             "ShapeFixed",
             "this cluster has several hosts: start it, and run `trilith disk add` on the host of each new daemon",
         )
-    from api.host.new_node import add_node, plan_node  # imported late, to save megabytes of the supervisor's memory
+    from api.host.new_node import (  # imported late, to save megabytes of the supervisor's memory
+        add_node,
+        plan_chunk_daemon,
+    )
 
-    for _ in range(count - present):
-        config, node = add_node(config, plan_node(config))
-        say(f"added {node.name}")
+    for _ in range(count - current):
+        config, node = add_node(config, plan_chunk_daemon(config))
+        print_message(f"added {node.name}")
     return config
 
 
-def _listen(configured: str, host: str | None, port: int | None) -> str:
+def _override_listen_address(configured: str, host: str | None, port: int | None) -> str:
     old_host, old_port = parse_listen(configured)
     return join_listen(old_host if host is None else host, old_port if port is None else port)

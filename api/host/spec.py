@@ -10,8 +10,8 @@ from typing import Literal, Self
 
 import msgspec
 
-from cluster.local.api_processes import default_apis
-from cluster.local.create import Shape
+from cluster.local.api_processes import default_api_count
+from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess
 from cluster.ports import require_reachable_name
 
@@ -59,29 +59,34 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_server(self) -> bool:
         return self.layout == "server"
 
-    def shape(self) -> Shape:
+    def shape(self) -> ClusterOptions:
         """Return the processes and addresses of a new cluster, without its root key.
 
         Raises Refused (BadAddress) if other hosts could not reach `address`.
         """
         if self.address is not None:
             require_reachable_name(self.address)
-        members, chunkds, disks, member_dir = Shape.members, Shape.chunkds, self.disks, self.member_dir
+        members, chunkds, disks, member_dir = (
+            ClusterOptions.members,
+            ClusterOptions.chunkds,
+            self.disks,
+            self.member_dir,
+        )
         if self.is_server:
             members, chunkds = 3 if len(self.folders) >= 3 else 1, len(self.folders)
         if len(self.folders) > 1:
             disks = tuple(str(folder / f"chunk-{number}") for number, folder in enumerate(self.folders, 1))
             member_dir = tuple(map(str, self.folders))
-        return Shape(
+        return ClusterOptions(
             members=self.members or members,
             chunkds=len(disks) or self.chunkds or (1 if self.address else chunkds),
-            apis=self.apis or (1 if self.is_server else default_apis()),
+            apis=self.apis or (1 if self.is_server else default_api_count()),
             copies=self.copies,
-            transport="tcp" if self.address else self.transport or Shape.transport,
-            listen=self.listen or Shape.listen,
-            port=Shape.port if self.port is None else self.port,
-            admin_listen=self.admin_listen or Shape.admin_listen,
-            admin_port=Shape.admin_port if self.admin_port is None else self.admin_port,
+            transport="tcp" if self.address else self.transport or ClusterOptions.transport,
+            listen=self.listen or ClusterOptions.listen,
+            port=ClusterOptions.port if self.port is None else self.port,
+            admin_listen=self.admin_listen or ClusterOptions.admin_listen,
+            admin_port=ClusterOptions.admin_port if self.admin_port is None else self.admin_port,
             insecure_listen=self.insecure_listen,
             address=self.address or "",
             disks=disks,

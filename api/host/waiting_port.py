@@ -11,15 +11,15 @@ from html import escape
 
 import trio
 
-from cluster.containment import contain
+from cluster.containment import contain_error
 from cluster.limits import KIB
 
 _HEAD_BYTES_MAX = 64 * KIB
 _CONNECTIONS_MAX = 256  # additional connections wait in the kernel
-_CONNECTION_S = 10.0
+_CONNECTION_TIMEOUT_S = 10.0
 
 
-async def serve_waiting(
+async def serve_while_waiting(
     bound: socket.socket, reason: Callable[[], str], retry_s: int, tls: ssl.SSLContext | None = None
 ) -> None:
     """Answer requests on a listening socket with 503 and the current `reason` until cancelled, and then close the
@@ -30,17 +30,17 @@ async def serve_waiting(
 
     async def serve(plain: trio.SocketStream) -> None:
         try:
-            with plain.socket, trio.move_on_after(_CONNECTION_S):
+            with plain.socket, trio.move_on_after(_CONNECTION_TIMEOUT_S):
                 await answer(plain)
-        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the errors that must propagate
-            contain(error, expected=(trio.BrokenResourceError,))
+        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the errors that must propagate
+            contain_error(error, expected=(trio.BrokenResourceError,))
         free.release()
 
     async def answer(plain: trio.SocketStream) -> None:
         stream, head = trio.SSLStream(plain, tls, server_side=True, https_compatible=True) if tls else plain, b""
         while b"\r\n\r\n" not in head and len(head) < _HEAD_BYTES_MAX and (more := await stream.receive_some()):
             head += more
-        await stream.send_all(response_to(head, reason(), retry_s))
+        await stream.send_all(build_waiting_response(head, reason(), retry_s))
         await plain.send_eof()
         while await plain.receive_some():  # closing with an unread body would reset the connection
             pass
@@ -52,7 +52,7 @@ async def serve_waiting(
             nursery.start_soon(serve, await listener.accept())
 
 
-def response_to(head: bytes, reason: str, retry_s: int) -> bytes:
+def build_waiting_response(head: bytes, reason: str, retry_s: int) -> bytes:
     """Return the complete HTTP response for the head of a request. Does no I/O."""
     method, _, rest = head.partition(b" ")
     is_signed = b"\nauthorization:" in rest.lower()  # in a signed request, the health path would be an object key

@@ -21,10 +21,10 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.core.access.call import Call
 from api.core.access.check import Check
-from api.core.access.identities import identity_of
-from api.core.access.new_policies import parse_new
-from api.core.access.policies.actions import ACTIONS, PAST_ACTIONS, action_of, matching_actions
-from api.core.access.policies.condition_keys import provider_of
+from api.core.access.identities import principal_with_policies
+from api.core.access.new_policies import parse_new_policy
+from api.core.access.policies.actions import ACTIONS, PAST_ACTIONS, action_for_operation, expand_action_pattern_strictly
+from api.core.access.policies.condition_keys import provider_name
 from api.core.access.policies.decision import Caller
 from api.core.access.policies.document import Policy, parse
 from api.core.access.policies.faults import PolicyFault
@@ -35,8 +35,8 @@ from api.core.operations.commits import read
 from api.core.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operator.adapter import request
 from api.operator.schema import Explanation, PolicyChecked
-from api.protocols.rest.bodies import read_whole
-from api.protocols.rest.headers import known_parameters
+from api.protocols.rest.bodies import read_small_body
+from api.protocols.rest.headers import reject_unknown_parameters
 from api.runtime.http.messages import parse_query
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
@@ -57,19 +57,19 @@ from metaraft.protocol.iam.queries import (
 
 def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[OidcConfig, ...]) -> Blueprint:
     """Return the routes that validate policies and explain authorization decisions."""
-    providers = [provider_of(each.issuer) for each in issuers]
+    providers = [provider_name(each.issuer) for each in issuers]
     blueprint = Blueprint("access", __name__, url_prefix="/access")
 
     @blueprint.post("/check")
     @described(action="trilith:ReadUsers", body=dict[str, Any], returns=PolicyChecked, query=("bucket", "kind"))
     async def check_policy() -> ResponseReturnValue:
         """Validate the policy in the request body as a user policy, a bucket policy, or the trust policy of a role."""
-        call, query, document = request.call(), request.parameters("bucket", "kind"), await _document()
-        kind = _kind(query)
+        call, query, document = request.call(), request.parameters("bucket", "kind"), await _read_policy_body()
+        kind = _policy_kind(query)
         if kind == "bucket":
             policy = await access.check_policy(query["bucket"], document, call, request.context())
         else:
-            policy = await _parse(meta, document, kind)
+            policy = await _parse_user_or_trust_policy(meta, document, kind)
         return jsonify(PolicyChecked(len(policy.statements), tuple(lint(policy, kind, providers))))
 
     @blueprint.post("/explain")
@@ -85,24 +85,28 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
         call, query = request.call(), parse_query(request.query_string)
         conditions = {name.lower(): value for name, value in query.items() if ":" in name}
         own = {name: value for name, value in query.items() if ":" not in name}
-        known_parameters(own, "user", "access_key", "action", "resource")
-        check = _check_of(own.get("action", ""), own.get("resource", ""), request.context(conditions))
-        document = await _document()
+        reject_unknown_parameters(own, "user", "access_key", "action", "resource")
+        check = _build_authorization_check(own.get("action", ""), own.get("resource", ""), request.context(conditions))
+        document = await _read_policy_body()
         policy = parse(document, "bucket", check.bucket) if document else None
-        caller, note = await _of_user(meta, own, call) if "user" in own else (await _of_key(meta, own, call), "")
+        caller, remark = (
+            await _caller_for_user(meta, own, call)
+            if "user" in own
+            else (await _caller_for_access_key(meta, own, call), "")
+        )
         if isinstance(caller, str):
             return jsonify(Explanation(allowed=False, reason=f"denied: {caller}"))
         decision = await access.authorizer.explain(caller, check, call, policy)
-        return jsonify(Explanation(decision.allowed, str(decision), note))
+        return jsonify(Explanation(decision.allowed, str(decision), remark))
 
     return blueprint
 
 
-async def _document() -> bytes:
-    return await read_whole(request.message, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
+async def _read_policy_body() -> bytes:
+    return await read_small_body(request.message, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
 
 
-async def _of_user(meta: Metadata, query: Mapping[str, str], call: Call) -> tuple[Caller, str]:
+async def _caller_for_user(meta: Metadata, query: Mapping[str, str], call: Call) -> tuple[Caller, str]:
     """Return a caller that simulates an unrestricted access key of the user in `query`, and a remark for the response.
 
     The remark is empty unless the user has no usable access key.
@@ -114,20 +118,20 @@ async def _of_user(meta: Metadata, query: Mapping[str, str], call: Call) -> tupl
         )
     try:
         listed = await read(meta, ListAccessKeys(Entity("user", "", name)), call)
-        found = await _identity(meta, listed, call)
+        found = await _read_user_identity(meta, listed, call)
     except Refused as error:
         if error.code != "NoSuchEntity":
             raise
         if name == "root":
             return Principal(call.principal.name, "root").caller, ""
         raise Refused("NoSuchUser", f"there is no user {name[:80]!r}") from None
-    note = ""
-    if all(map(_unusable, listed.keys)):
-        note = f"the user {name!r} has no usable access key; this result applies to a newly created key"
-    return replace(identity_of(found).caller, key_policy=None), note
+    remark = ""
+    if all(map(_why_key_unusable, listed.keys)):
+        remark = f"the user {name!r} has no usable access key; this result applies to a newly created key"
+    return replace(principal_with_policies(found).caller, key_policy=None), remark
 
 
-async def _of_key(meta: Metadata, query: Mapping[str, str], call: Call) -> Caller | str:
+async def _caller_for_access_key(meta: Metadata, query: Mapping[str, str], call: Call) -> Caller | str:
     """Return the caller for the `access_key` in `query`, or the reason why every request with that key is refused."""
     access_key = query.get("access_key")
     if access_key is None:
@@ -135,10 +139,10 @@ async def _of_key(meta: Metadata, query: Mapping[str, str], call: Call) -> Calle
     if access_key == call.principal.name:  # the principal name of every administrator is the root access key
         return Principal(access_key, "root").caller
     found = await read(meta, GetIdentity(access_key), call)
-    return _unusable(found.key) or identity_of(found).caller
+    return _why_key_unusable(found.key) or principal_with_policies(found).caller
 
 
-async def _identity(meta: Metadata, listed: AccessKeysFound, call: Call) -> IdentityFound:
+async def _read_user_identity(meta: Metadata, listed: AccessKeysFound, call: Call) -> IdentityFound:
     """Return the user and all policies that apply to it, in the form of a `GetIdentity` result.
 
     `GetIdentity` needs an access key, so the policies of a user without keys are read one by one.
@@ -148,36 +152,36 @@ async def _identity(meta: Metadata, listed: AccessKeysFound, call: Call) -> Iden
     user = listed.user
     entity = Entity("user", user.account, user.name)
     found = await read(meta, GetEntity(entity), call)
-    policies = await _policies(meta, entity, found, call)
+    policies = await _read_entity_policies(meta, entity, found, call)
     for group in found.groups:
         source = Entity("group", group.account, group.name)
-        policies += await _policies(meta, source, await read(meta, GetEntity(source), call), call)
-    boundary = None if found.boundary is None else await _managed(meta, entity, found.boundary, call)
+        policies += await _read_entity_policies(meta, source, await read(meta, GetEntity(source), call), call)
+    boundary = None if found.boundary is None else await _read_managed_policy(meta, entity, found.boundary, call)
     return IdentityFound(AccessKey("", user.name, b""), user, tuple(policies), boundary, 0)
 
 
-async def _policies(meta: Metadata, source: Entity, found: EntityFound, call: Call) -> list[AppliedPolicy]:
+async def _read_entity_policies(meta: Metadata, source: Entity, found: EntityFound, call: Call) -> list[AppliedPolicy]:
     inline = [
         AppliedPolicy(name, (await read(meta, GetPolicyDocument(source, name), call)).document, source)
         for name in found.inline
     ]
-    return inline + [await _managed(meta, source, policy, call) for policy in found.attached]
+    return inline + [await _read_managed_policy(meta, source, policy, call) for policy in found.attached]
 
 
-async def _managed(meta: Metadata, source: Entity, policy: ManagedPolicy, call: Call) -> AppliedPolicy:
+async def _read_managed_policy(meta: Metadata, source: Entity, policy: ManagedPolicy, call: Call) -> AppliedPolicy:
     managed = Entity("policy", policy.account, policy.name)
     found = await read(meta, GetPolicyDocument(managed), call)
     return AppliedPolicy(policy.name, found.document, source, managed)
 
 
-def _unusable(key: AccessKey) -> str:
+def _why_key_unusable(key: AccessKey) -> str:
     """Return the reason why an access key cannot be used, or the empty string if it is usable."""
     if not key.active:
         return "the access key is inactive"
     return "the access key has expired" if 0 < key.expires_ms <= time.time() * 1000 else ""
 
 
-def _kind(query: Mapping[str, str]) -> Kind:
+def _policy_kind(query: Mapping[str, str]) -> Kind:
     """Return the kind of policy (bucket, identity or trust) that the query parameters select.
 
     Raises Refused (InvalidArgument) if `kind` is not `trust`, or is combined with `bucket`.
@@ -192,9 +196,9 @@ def _kind(query: Mapping[str, str]) -> Kind:
     return "trust"
 
 
-async def _parse(meta: AccessMetadata, document: bytes, kind: Kind) -> Policy:
+async def _parse_user_or_trust_policy(meta: AccessMetadata, document: bytes, kind: Kind) -> Policy:
     try:
-        return await parse_new(meta, document, kind)
+        return await parse_new_policy(meta, document, kind)
     except Refused as error:
         if kind == "trust" or (error.detail or {}).get("element") != "Principal":
             raise
@@ -204,13 +208,13 @@ async def _parse(meta: AccessMetadata, document: bytes, kind: Kind) -> Policy:
         raise Refused(error.code, f"{error.message}; {hint}") from None
 
 
-def _check_of(action: str, resource: str, context: Context) -> Check:
+def _build_authorization_check(action: str, resource: str, context: Context) -> Check:
     """Return the authorization check for an S3 action on a resource.
 
     Raises Refused (InvalidArgument) unless `action` is exactly one S3 action and `resource` has the form that it needs.
     """
     try:
-        actions = matching_actions(action if ":" in action else action_of(action))
+        actions = expand_action_pattern_strictly(action if ":" in action else action_for_operation(action))
     except PolicyFault as fault:
         raise Refused("InvalidArgument", f"invalid action: {fault}") from None
     name = next(iter(actions), "")

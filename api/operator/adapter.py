@@ -21,10 +21,10 @@ from quart_trio.wrappers import TrioRequest, TrioResponse
 from werkzeug.datastructures import Headers
 from werkzeug.routing import BaseConverter, MapAdapter, RuleFactory
 
-from api.core.access.authorization_state import Authority
+from api.core.access.authorization_state import AuthorizationState
 from api.core.access.call import Call
-from api.core.access.principal import ANONYMOUS, Context, common_facts
-from api.protocols.rest.headers import known_parameters
+from api.core.access.principal import ANONYMOUS, Context, common_condition_keys
+from api.protocols.rest.headers import reject_unknown_parameters
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.signatures import ENCRYPTED, RequestKey
 
@@ -55,13 +55,13 @@ class OperatorRequest(TrioRequest):
         )
         del self.body  # Quart's body is never filled, so `get_data` would wait forever
         self.message = message
-        self._authority = Authority[Call]()
+        self._authorization_state = AuthorizationState[Call]()
 
     def parameters(self, *known: str) -> dict[str, str]:
         """Return the query parameters. Raises Refused (InvalidArgument) if a parameter is repeated or not in
         `known`."""
         query = parse_query(self.message.query)
-        known_parameters(query, *known)
+        reject_unknown_parameters(query, *known)
         return query
 
     def call(self, idempotency: str | None = None) -> Call:
@@ -75,14 +75,16 @@ class OperatorRequest(TrioRequest):
             message.deadline,
             message.request_id,
             idempotency,
-            authority=self._authority,
+            authority=self._authorization_state,
             notes=message.notes,
             administers=self.administers,
         )
 
     def context(self, conditions: dict[str, str] | None = None) -> Context:
         """Return the context in which policy conditions are evaluated. `conditions` replace or add condition keys."""
-        return Context(self.message.client, lambda: common_facts(self.message, time.time()) | (conditions or {}))
+        return Context(
+            self.message.client, lambda: common_condition_keys(self.message, time.time()) | (conditions or {})
+        )
 
 
 request = cast("OperatorRequest", quart.request)
@@ -97,7 +99,7 @@ class OperatorResponse(TrioResponse):
     source = Response(200)
 
 
-def to_quart(source: Response) -> OperatorResponse:
+def to_quart_response(source: Response) -> OperatorResponse:
     """Wrap one of the project's own responses so that a Quart view can return it. A stream is passed on unread."""
     response = OperatorResponse(source.body, source.status, Headers(source.headers))
     response.source = source
@@ -118,19 +120,19 @@ class LazyMap(QuartMap):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._waiting: list[RuleFactory] = []
+        self._pending_rules: list[RuleFactory] = []
 
     def add(self, rulefactory: RuleFactory) -> None:
-        self._waiting.append(rulefactory)
+        self._pending_rules.append(rulefactory)
 
     def update(self) -> None:
         """Compile the pending routes. Werkzeug calls this method before it matches or lists routes."""
-        while self._waiting:
-            super().add(self._waiting.pop(0))
+        while self._pending_rules:
+            super().add(self._pending_rules.pop(0))
         super().update()
 
 
-class _Name(BaseConverter):
+class _NameConverter(BaseConverter):
     """The URL converter `<name:x>`, which matches one path segment, possibly empty, and percent-decodes it.
 
     Valid names are ASCII, so a segment that is not UTF-8 is simply not found.
@@ -143,20 +145,20 @@ class _Name(BaseConverter):
         return unquote(value.encode("latin-1"))
 
 
-class _Rest(BaseConverter):
+class _RestOfPathConverter(BaseConverter):
     """The URL converter `<rest:x>`, which matches the rest of the path and leaves it percent-encoded."""
 
     regex = ".*"
     part_isolating = False
 
 
-class _Subpath(BaseConverter):
+class _SubpathConverter(BaseConverter):
     """The URL converter `<subpath:x>`, which matches the rest of the path if it is empty or begins with a slash."""
 
     regex = "(?:/.*)?"
 
 
-class _Json(JSONProvider):
+class _MsgspecJsonProvider(JSONProvider):
     def dumps(self, obj: Any, **_options: Any) -> str:
         return msgspec.json.encode(obj).decode()
 
@@ -164,7 +166,7 @@ class _Json(JSONProvider):
 class AdaptedQuart(QuartTrio):
     """A Quart application whose entry point is `respond`."""
 
-    json_provider_class = _Json
+    json_provider_class = _MsgspecJsonProvider
     response_class = OperatorResponse
     url_map_class = LazyMap  # type: ignore[assignment]  # LazyMap accepts the same keywords
     url_rule_class = _ExactRule  # type: ignore[assignment]  # _ExactRule accepts the same keywords
@@ -177,7 +179,7 @@ class AdaptedQuart(QuartTrio):
         super().__init__(__name__, static_folder=None)
         self.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
         self.url_map.merge_slashes = False
-        self.url_map.converters |= {"name": _Name, "rest": _Rest, "subpath": _Subpath}
+        self.url_map.converters |= {"name": _NameConverter, "rest": _RestOfPathConverter, "subpath": _SubpathConverter}
 
     async def respond(self, message: Request) -> Response:
         """Dispatch a request to its view and return the response. An exception without an error handler propagates."""

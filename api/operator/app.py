@@ -9,17 +9,17 @@ from collections.abc import Awaitable, Callable, Iterable
 from quart import Blueprint
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
-from api.core.access.administrators import Administrators
+from api.core.access.administrators import AdminAuthorizer
 from api.core.access.bearer import Authenticator
-from api.operator.adapter import AdaptedQuart, OperatorResponse, request, to_quart
-from api.protocols.rest.errors import error_response, no_route
+from api.operator.adapter import AdaptedQuart, OperatorResponse, request, to_quart_response
+from api.protocols.rest.errors import error_response, no_route_error
 from api.runtime.http.messages import Request
 from api.runtime.openapi.operations import ANY_KEY, operation_of
 from cluster.errors import TrilithError
 
-type Subjects = dict[bytes, tuple[bytes, ...]]
+type RoutePrefixes = dict[bytes, tuple[bytes, ...]]
 
-SUBJECTS: Subjects = {
+ROUTE_PREFIXES: RoutePrefixes = {
     b"access": (b"/access/",),
     b"backups": (b"/backups/",),
     b"checks": (b"/checks",),
@@ -48,9 +48,9 @@ suggests for an unknown path that starts with the segment.
 
 def operator_app(
     authenticator: Authenticator,
-    administrators: Administrators,
+    administrators: AdminAuthorizer,
     blueprints: Iterable[Blueprint],
-    subjects: Subjects,
+    route_prefixes: RoutePrefixes,
     is_exempt: Callable[[Request], Awaitable[bool]] | None = None,
 ) -> AdaptedQuart:
     """Build the operator API application. `is_exempt` selects the requests that do not authenticate with an access
@@ -64,29 +64,29 @@ def operator_app(
         message = request.message
         if is_exempt is not None and await is_exempt(message):
             return
-        request.principal, request.message, request.key = await authenticator.sender(message)
-        request.principal.note(message.notes)
+        request.principal, request.message, request.key = await authenticator.authenticate_request(message)
+        request.principal.add_to_log_fields(message.notes)
         operation = operation_of(app.view_functions.get(request.endpoint or ""))
         action = "" if operation is None else operation.action
         if action != ANY_KEY or request.principal.kind == "anonymous":
             await administrators.require(action, request.call(), request.context())
             request.administers = True
-        if (subject := _subject(message)) in subjects:
+        if (subject := _first_path_segment(message)) in route_prefixes:
             message.notes.operation, message.notes.user = f"operator:{subject.decode()}", request.principal.display_name
 
     @app.errorhandler(NotFound)
     @app.errorhandler(MethodNotAllowed)
     @app.errorhandler(TrilithError)
-    async def refuse(error: Exception) -> OperatorResponse:
+    async def respond_with_error(error: Exception) -> OperatorResponse:
         message = request.message
         if not isinstance(error, TrilithError):
             methods = error.valid_methods if isinstance(error, MethodNotAllowed) else None
-            prefixes = subjects.get(_subject(message), [b"/" + subject for subject in subjects])
-            error = no_route(message, methods or (), prefixes)
-        return to_quart(error_response(error, message.request_id))
+            prefixes = route_prefixes.get(_first_path_segment(message), [b"/" + subject for subject in route_prefixes])
+            error = no_route_error(message, methods or (), prefixes)
+        return to_quart_response(error_response(error, message.request_id))
 
     return app
 
 
-def _subject(message: Request) -> bytes:
+def _first_path_segment(message: Request) -> bytes:
     return message.path[1:].partition(b"/")[0]

@@ -5,13 +5,13 @@ from typing import Annotated
 import msgspec
 from quart import Blueprint, ResponseReturnValue
 
-from api.operator.users import begin, read_body
+from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described
-from cluster.config import CODING, Config
+from cluster.config import CODING_PATTERN, Config
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
-from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
+from metaraft.protocol.model import COPIES_MAX, ErasureCoded, Replicated, Scheme
 
 type _DiskId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}$", max_length=32)]
 
@@ -40,9 +40,11 @@ def classes_blueprint(meta: Metadata, config: Config) -> Blueprint:
     @described(body=NewClass, status=201)
     async def add_class() -> ResponseReturnValue:
         """Add a storage class."""
-        call, body = begin("trilith:AddClass"), await read_body(NewClass, config.limits)
+        call, body = begin_request("trilith:AddClass"), await read_body(NewClass, config.limits)
         call.notes.resource = f"/classes/{body.name}"
-        command = AddClass(body.name, _scheme(body, config), tuple(map(bytes.fromhex, body.disks)), body.archive)
+        command = AddClass(
+            body.name, _requested_scheme(body, config), tuple(map(bytes.fromhex, body.disks)), body.archive
+        )
         await meta.commit(command, deadline=call.deadline)
         return "", 201
 
@@ -50,7 +52,7 @@ def classes_blueprint(meta: Metadata, config: Config) -> Blueprint:
     @described(body=ClassChange, status=204)
     async def change_class(name: str) -> ResponseReturnValue:
         """Replace the disks of a storage class. Disks that are left out return to the class STANDARD."""
-        call, body = begin("trilith:SetClassDisks"), await read_body(ClassChange, config.limits)
+        call, body = begin_request("trilith:SetClassDisks"), await read_body(ClassChange, config.limits)
         await meta.commit(SetClassDisks(name, tuple(map(bytes.fromhex, body.disks))), deadline=call.deadline)
         return "", 204
 
@@ -58,21 +60,21 @@ def classes_blueprint(meta: Metadata, config: Config) -> Blueprint:
     @described(status=204)
     async def remove_class(name: str) -> ResponseReturnValue:
         """Remove a storage class that has no objects."""
-        await meta.commit(RemoveClass(name), deadline=begin("trilith:RemoveClass").deadline)
+        await meta.commit(RemoveClass(name), deadline=begin_request("trilith:RemoveClass").deadline)
         return "", 204
 
     return blueprint
 
 
-def _scheme(body: NewClass, config: Config) -> Scheme:
+def _requested_scheme(body: NewClass, config: Config) -> Scheme:
     if body.coded is None:
         return Replicated(body.copies or config.copies)
     if body.copies is not None:
         raise Refused(
             "InvalidArgument", "a storage class can have either a number of copies or erasure coding, not both"
         )
-    if (match := CODING.fullmatch(body.coded)) is None or body.coded == "auto":
+    if (match := CODING_PATTERN.fullmatch(body.coded)) is None or body.coded == "auto":
         raise Refused(
             "InvalidArgument", f"`coded` is {body.coded[:40]!r}; it must be an erasure coding scheme such as 4+2"
         )
-    return Coded(int(match[1]), int(match[2]))
+    return ErasureCoded(int(match[1]), int(match[2]))

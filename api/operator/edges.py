@@ -8,12 +8,18 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.core.operations.commits import commit
 from api.operator.adapter import NO_STORE
 from api.operator.schema import StatusFacts
-from api.operator.users import begin, read_body
-from api.protocols.origin.addresses import ORIGINS_MAX, Listener, check_origin, own_certificates, token_origins
-from api.protocols.origin.facts import edge_facts
+from api.operator.users import begin_request, read_body
+from api.protocols.origin.addresses import (
+    ORIGINS_MAX,
+    ObjectPortListener,
+    certificate_to_trust,
+    check_origin,
+    token_origins,
+)
+from api.protocols.origin.facts import describe_edges
 from api.protocols.origin.registry import read_edges
 from api.protocols.origin.schema import EdgeAdded, EdgeList, NewEdge
-from api.protocols.origin.token import Token, digest_of, new_secret
+from api.protocols.origin.token import EdgeToken, hash_secret, new_secret
 from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import Refused
@@ -23,7 +29,10 @@ from metaraft.protocol.commands.edges import AddEdge, RemoveEdge
 
 
 def edges_blueprint(
-    meta: Metadata, config: Config, listener: Callable[[], Listener], status: Callable[[], Awaitable[StatusFacts]]
+    meta: Metadata,
+    config: Config,
+    listener: Callable[[], ObjectPortListener],
+    status: Callable[[], Awaitable[StatusFacts]],
 ) -> Blueprint:
     """Return the routes that list, register and remove edges."""
     blueprint = Blueprint("edges", __name__)
@@ -32,30 +41,30 @@ def edges_blueprint(
     @described(action="trilith:ReadStatus", returns=EdgeList)
     async def list_edges() -> ResponseReturnValue:
         """List all edges, each with its latest status report."""
-        found = await read_edges(MetaCalls(meta, until=begin("admin:ListEdges").deadline))
-        return jsonify(EdgeList(edge_facts(found))), NO_STORE
+        found = await read_edges(MetaCalls(meta, until=begin_request("admin:ListEdges").deadline))
+        return jsonify(EdgeList(describe_edges(found))), NO_STORE
 
     @blueprint.post("/edges")
     @described(body=NewEdge, returns=EdgeAdded, status=201)
     async def add_edge() -> ResponseReturnValue:
         """Register an edge, and return its token."""
-        call, body = begin("admin:AddEdge"), await read_body(NewEdge, config.limits)
+        call, body = begin_request("admin:AddEdge"), await read_body(NewEdge, config.limits)
         call.notes.resource = f"/edges/{body.name}"
         token = await new_token(body)
         # This commit has no idempotency key: a retried request generates a different secret, so it must not receive the
         # result of the first attempt.
-        await commit(meta, AddEdge(token.name, digest_of(token.secret)), call)
-        return jsonify(EdgeAdded(token.name, token.text(), token.origins)), 201, NO_STORE
+        await commit(meta, AddEdge(token.name, hash_secret(token.secret)), call)
+        return jsonify(EdgeAdded(token.name, token.to_text(), token.origins)), 201, NO_STORE
 
     @blueprint.delete("/edges/<name:name>")
     @described()
     async def remove_edge(name: str) -> ResponseReturnValue:
         """Remove an edge. Its token is rejected from the next request on."""
-        call = begin("admin:RemoveEdge")
-        await commit(meta, RemoveEdge(name), call, call.commit_key("RemoveEdge", "", "", name))
+        call = begin_request("admin:RemoveEdge")
+        await commit(meta, RemoveEdge(name), call, call.idempotency_key("RemoveEdge", "", "", name))
         return "", 204
 
-    async def new_token(body: NewEdge) -> Token:
+    async def new_token(body: NewEdge) -> EdgeToken:
         if len(body.origins) > ORIGINS_MAX:
             raise Refused(
                 "InvalidArgument",
@@ -67,7 +76,7 @@ def edges_blueprint(
             facts = await status()
             hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
             origins, is_fixed = await trio.to_thread.run_sync(token_origins, own, hosts)
-        certificates = await trio.to_thread.run_sync(own_certificates, own.authority or own.chain)
-        return Token(body.name, new_secret(), origins, certificates, is_fixed)
+        certificates = await trio.to_thread.run_sync(certificate_to_trust, own.ca_certificate or own.chain)
+        return EdgeToken(body.name, new_secret(), origins, certificates, is_fixed)
 
     return blueprint

@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
-from api.operator.kept_file import KeptFile
+from api.operator.kept_file import BestEffortJsonFile
 from api.operator.schema import GrowthFacts, StatusFacts
 from cluster.config import Config
 from cluster.errors import TrilithError
@@ -23,13 +23,13 @@ from metaraft.protocol.queries.buckets import ListBuckets
 SAMPLE_S = 300.0
 """The interval between two samples."""
 
-KEPT_EVERY_S = 6 * 3600
-KEPT_MAX = 5
+RETAINED_SAMPLE_INTERVAL_S = 6 * 3600
+RETAINED_SAMPLES_MAX = 5
 
 BUCKETS_MAX = 1000
 """The maximum number of bucket sizes in a sample. Only the largest buckets are recorded."""
 
-NAMED_MAX = 5
+REPORTED_BUCKETS_MAX = 5
 
 MEASURED_S_MIN = 6 * 3600
 """The minimum measuring time for a forecast, because an initial upload says nothing about the following days."""
@@ -38,7 +38,7 @@ FORECAST_S_MAX = 1000 * 86400
 """The longest time for which a full drive is forecast. Over a longer time, log files alone would fill any drive."""
 
 
-class Sample(msgspec.Struct, frozen=True):
+class UsageSample(msgspec.Struct, frozen=True):
     """The total and used bytes of all drives, and the size of each bucket, at the Unix time `at_s`."""
 
     at_s: float
@@ -47,20 +47,20 @@ class Sample(msgspec.Struct, frozen=True):
     buckets: dict[str, int]
 
 
-class Growth:
+class GrowthTracker:
     """Samples the space usage for the API process `name`, stores the samples, and computes the growth rate."""
 
     def __init__(self, config: Config, name: str, meta: MetaCalls) -> None:
         self._meta = meta
-        self._file = KeptFile(config, f"{name}.growth.json", list[Sample])
-        self._kept: list[Sample] = []
-        self._latest: Sample | None = None
+        self._file = BestEffortJsonFile(config, f"{name}.growth.json", list[UsageSample])
+        self._kept: list[UsageSample] = []
+        self._latest: UsageSample | None = None
         self._due_at = -math.inf
 
     async def maybe_sample(self, facts: StatusFacts) -> None:
         """Take a sample if one is due and all disks have reported their space. Never raises."""
-        space, is_whole = facts.capacity, facts.leader and all(one.bytes_total for one in facts.chunkds)
-        if space is None or not is_whole or trio.current_time() < self._due_at:
+        space, is_complete = facts.capacity, facts.leader and all(one.bytes_total for one in facts.chunkds)
+        if space is None or not is_complete or trio.current_time() < self._due_at:
             return
         with suppress(TrilithError):
             if self._latest and is_asleep():
@@ -70,35 +70,37 @@ class Growth:
                 sizes = {name: usage.bytes for name, usage in usages.items()}
             self._due_at = trio.current_time() + SAMPLE_S
             largest = dict(heapq.nlargest(BUCKETS_MAX, sizes.items(), key=lambda pair: pair[1]))
-            sample = Sample(time.time(), space.bytes_total, space.bytes_total - space.bytes_free, largest)
-            self._kept, self._latest = kept_after(self._kept or await self._file.read() or [], sample), sample
+            sample = UsageSample(time.time(), space.bytes_total, space.bytes_total - space.bytes_free, largest)
+            self._kept, self._latest = samples_to_retain(self._kept or await self._file.read() or [], sample), sample
             if sample is not self._kept[0] and not is_asleep():
                 await self._file.write(self._kept)
 
-    def facts(self, room_bytes: int | None) -> GrowthFacts | None:
+    def facts(self, free_bytes: int | None) -> GrowthFacts | None:
         """Return the growth rate and the forecast, or None until there are two samples."""
-        return None if self._latest is None else growth_between(self._kept[0], self._latest, room_bytes)
+        return None if self._latest is None else growth_between(self._kept[0], self._latest, free_bytes)
 
 
-def kept_after(kept: list[Sample], new: Sample) -> list[Sample]:
+def samples_to_retain(kept: list[UsageSample], new: UsageSample) -> list[UsageSample]:
     """Return the samples to retain after the sample `new` was taken.
 
     The measurement starts over if the total size of the drives has changed, or if the clock was set back.
     """
     kept = [one for one in kept if one.at_s < new.at_s and math.isclose(one.total, new.total, rel_tol=0.01)]
-    return kept if kept and new.at_s < kept[-1].at_s + KEPT_EVERY_S else [*kept, new][-KEPT_MAX:]
+    return (
+        kept if kept and new.at_s < kept[-1].at_s + RETAINED_SAMPLE_INTERVAL_S else [*kept, new][-RETAINED_SAMPLES_MAX:]
+    )
 
 
-def growth_between(old: Sample, new: Sample, room_bytes: int | None) -> GrowthFacts | None:
+def growth_between(old: UsageSample, new: UsageSample, free_bytes: int | None) -> GrowthFacts | None:
     """Return the growth between two samples, or None if they are less than `SAMPLE_S` apart."""
     if (span_s := new.at_s - old.at_s) < SAMPLE_S:
         return None
     unlisted = min(old.buckets.values()) if len(old.buckets) == BUCKETS_MAX else 0
     grown = {name: size - old.buckets.get(name, unlisted) for name, size in new.buckets.items()}
-    fastest = heapq.nlargest(NAMED_MAX, (name for name in grown if grown[name] > 0), key=grown.__getitem__)
+    fastest = heapq.nlargest(REPORTED_BUCKETS_MAX, (name for name in grown if grown[name] > 0), key=grown.__getitem__)
     per_s = (new.used - old.used) / span_s
     full_in_s = None
-    if span_s >= MEASURED_S_MIN and room_bytes is not None and room_bytes < per_s * FORECAST_S_MAX:
-        full_in_s = int(room_bytes / per_s)
+    if span_s >= MEASURED_S_MIN and free_bytes is not None and free_bytes < per_s * FORECAST_S_MAX:
+        full_in_s = int(free_bytes / per_s)
     buckets = {name: int(86400 * grown[name] / span_s) for name in fastest}
     return GrowthFacts(int(span_s), int(86400 * per_s), full_in_s, buckets)

@@ -33,18 +33,18 @@ from quart_trio import QuartTrio
 
 from api.core.data.nodes import Nodes
 from api.operator.adapter import LazyMap
-from api.operator.process import Process
+from api.operator.process import ApiProcessState
 from api.protocols.rest.errors import error_response
 from api.runtime.http import messages
 from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
 from api.runtime.server.exchanges import Exchange, asgi_send
 from api.runtime.server.port import ObjectPort
-from api.runtime.server.public_port import closed_port
+from api.runtime.server.public_port import public_port_error
 from api.runtime.server.request_log import RequestLog
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.endpoints import FAILED_FILE, STARTING_FILE
-from cluster.local.public import AUTHORITY, AUTHORITY_PATH, has_authority
+from cluster.local.public import CA_CERTIFICATE, CA_URL_PATH, has_public_ca
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated, SpaceInfo
 
@@ -55,10 +55,10 @@ PROBE_S = 3.0
 _STARTING_POLL_S = 0.05
 
 CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
-PATHS = (*CHECKS, b"/minio/health/status", AUTHORITY_PATH.encode(), PORTS_PATH.encode())
+PATHS = (*CHECKS, b"/minio/health/status", CA_URL_PATH.encode(), PORTS_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
-_NEEDED = "this host cannot be stopped safely; see `trilith host list`"
+_CANNOT_STOP_REASON = "this host cannot be stopped safely; see `trilith host list`"
 """The generic reason of a failed maintenance check. The specific reason may contain a bucket name, which must not be
 revealed to an unauthenticated client."""
 
@@ -79,18 +79,20 @@ class PortApp(QuartTrio):
 
     def serve(self, exchange: Exchange) -> Awaitable[None]:
         """Serve one request."""
-        if exchange.path in PATHS and self._is_check(scope := exchange.scope):
-            return self._check(scope, asgi_send(exchange))
+        if exchange.path in PATHS and self._is_health_check(scope := exchange.scope):
+            return self._serve_health_check(scope, asgi_send(exchange))
         return self.port.serve(exchange)
 
     def __call__(self, scope: Any, receive: Any, send: Any) -> Coroutine[Any, Any, None]:
         """Serve one request of an ASGI server."""
-        return self._check(scope, send) if self._is_check(scope) else self.port(scope, receive, send)
+        return (
+            self._serve_health_check(scope, send) if self._is_health_check(scope) else self.port(scope, receive, send)
+        )
 
-    def _is_check(self, scope: HTTPScope) -> bool:
+    def _is_health_check(self, scope: HTTPScope) -> bool:
         return scope["raw_path"] in PATHS and scope["method"] in _METHODS and not self._is_s3(scope)
 
-    async def _check(self, scope: Any, send: Any) -> None:
+    async def _serve_health_check(self, scope: Any, send: Any) -> None:
         with suppress(ClientDisconnectedError):  # a monitor that disconnects early is not a server error
             # Never let Quart read the body of a health check: it would buffer all of it, regardless of
             # MAX_CONTENT_LENGTH.
@@ -100,17 +102,19 @@ class PortApp(QuartTrio):
 class HostChecks(Protocol):
     """The health checks that need the state of all hosts. `api.operator.status.host_checks` implements them."""
 
-    async def trouble(self) -> str | None: ...
+    async def why_not_ok(self) -> str | None: ...
 
     async def may_stop(self) -> bool: ...
 
-    async def catching_up(self) -> str | None: ...
+    async def why_catching_up(self) -> str | None: ...
 
 
-class Health:
+class HealthChecker:
     """Evaluates the health checks. While `STARTING_FILE` exists, a check waits for up to `PROBE_S` and then fails."""
 
-    def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, host: HostChecks) -> None:
+    def __init__(
+        self, config: Config, meta: MetaClient, nodes: Nodes, process: ApiProcessState, host: HostChecks
+    ) -> None:
         self._starting: Path | None = config.path(config.run) / STARTING_FILE
         self._failed = config.path(config.run) / FAILED_FILE
         self.host = host
@@ -123,7 +127,7 @@ class Health:
         self._found: SpaceInfo | str = "not known yet"
         self._refusal: str | None = None
 
-    async def failure(self, check: str) -> str | None:
+    async def failure_reason(self, check: str) -> str | None:
         """Return the reason why a health check fails, or None if it passes."""
         with trio.move_on_after(PROBE_S):  # wait for startup, because a monitor may tolerate only a few failures
             # Another process removes the file.
@@ -136,28 +140,28 @@ class Health:
             return "the metadata or all disks have failed; see `trilith status`"
         if check == "live":
             return None
-        if reason := closed_port(self._nodes.workers, "object"):
+        if reason := public_port_error(self._nodes.workers, "object"):
             return f"the port for other machines is closed ({reason.partition(':')[0]})"
         if check == "status":
-            return await self.host.trouble()
+            return await self.host.why_not_ok()
         if check == "ready" and not self._process.bucket_made.is_set():
             return "this process has not reached a quorum of members since it started"
-        found = await self._space()
+        found = await self._read_space_cached()
         if isinstance(found, str):
             return found
         if check == "read":
             return None if self._nodes.up() else "this process cannot reach any disk"
-        return await self._write_failure(found)
+        return await self._why_writes_fail(found)
 
-    async def _write_failure(self, space: SpaceInfo) -> str | None:
-        if too_few := self._nodes.too_few(space, self._scheme):
+    async def _why_writes_fail(self, space: SpaceInfo) -> str | None:
+        if too_few := self._nodes.too_few_disks_error(space, self._scheme):
             return f"{too_few.message} ({too_few.code})"
         async with self._lock:
             if self._refusal is None:
-                self._refusal = await self._meta.leader_refusal()
+                self._refusal = await self._meta.leader_refusal_code()
             return f"the metadata members do not accept writes ({self._refusal})" if self._refusal else None
 
-    async def _space(self) -> SpaceInfo | str:
+    async def _read_space_cached(self) -> SpaceInfo | str:
         """Return the registered disks, cached for `CACHE_S`, or the reason why the metadata is unavailable."""
         async with self._lock:
             if (now := trio.current_time()) - self._read_at > CACHE_S:
@@ -169,7 +173,9 @@ class Health:
             return self._found
 
 
-def health_blueprint(health: Health, ids: Iterator[str], config: Config, process: Process, port: PortName) -> Blueprint:
+def health_blueprint(
+    health: HealthChecker, ids: Iterator[str], config: Config, process: ApiProcessState, port: PortName
+) -> Blueprint:
     """Return the routes of a port that need no authentication. `ids` yields request ids."""
     tls = config.path(config.identity.tls)
     blueprint, log = Blueprint("health", __name__), RequestLog()
@@ -181,29 +187,29 @@ def health_blueprint(health: Health, ids: Iterator[str], config: Config, process
         try:
             messages.parse_headers(request.scope["headers"])  # refuses ambiguous headers, as all other routes do
             if check in ("cluster", "read") and request.args.get("maintenance") == "true":
-                code, reason = 412, None if await health.host.may_stop() else _NEEDED
+                code, reason = 412, None if await health.host.may_stop() else _CANNOT_STOP_REASON
             else:
-                code, reason = 503, await health.failure(check)
+                code, reason = 503, await health.failure_reason(check)
                 if reason is None and check == "read" and request.args.get("caught-up") == "true":
-                    reason = await health.host.catching_up()
+                    reason = await health.host.why_catching_up()
             if reason:
                 found = messages.Response(code, (("x-unhealthy", reason), ("retry-after", "1")))
         except TrilithError as error:
             found = error_response(error, request_id)
         if found.status != 200:  # monitors poll constantly, so successes are not logged
             path, seconds = request.path.encode(), trio.current_time() - began
-            log.request(request_id, request.method, path, found.status, len(found.body), seconds, found.error_code)
+            log.log_request(request_id, request.method, path, found.status, len(found.body), seconds, found.error_code)
         return Response(found.body, found.status, {"x-request-id": request_id, **dict(found.headers)})
 
-    @blueprint.get(AUTHORITY_PATH)
-    async def authority() -> Response:
+    @blueprint.get(CA_URL_PATH)
+    async def get_ca_certificate() -> Response:
         """Return the certificate of the CA that issued the cluster's TLS certificate for clients."""
-        if not has_authority(tls):
+        if not has_public_ca(tls):
             return Response("this cluster has issued no certificate for clients\n", 404, content_type="text/plain")
-        return Response((tls / AUTHORITY).read_bytes(), content_type="application/x-pem-file")
+        return Response((tls / CA_CERTIFICATE).read_bytes(), content_type="application/x-pem-file")
 
     @blueprint.get(PORTS_PATH)
-    async def ports() -> Response:
+    async def get_ports() -> Response:
         document = msgspec.json.encode(PortsDocument(config.cluster_id, port, process.ports))
         headers = {"cache-control": "no-store"}
         # Lets the console probe for the object port across origins.

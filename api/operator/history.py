@@ -1,4 +1,4 @@
-"""Derives recent cluster events from changes of the status, which this API process polls every `STEP_S`.
+"""Derives recent cluster events from changes of the status, which this API process polls every `POLL_INTERVAL_S`.
 
 The events are kept in memory, so each process has only the events since it started. A change that is undone between two
 polls is missed.
@@ -15,12 +15,12 @@ from quart import Blueprint, ResponseReturnValue
 
 from api.operator.schema import RepairFacts, StatusFacts
 from api.runtime.openapi.operations import described
-from cluster.idle import doze, idle_since
+from cluster.idle import idle_since, sleep_while_idle
 
-STEP_S = 5
+POLL_INTERVAL_S = 5
 """The polling interval. Each poll costs one call to each member and one query (not measured)."""
 
-SETTLED_STEP_S = 300
+IDLE_POLL_INTERVAL_S = 300
 """The polling interval of an idle process while the status is stable. A node failure wakes the process."""
 
 EVENTS_MAX = 100
@@ -77,7 +77,7 @@ class History:
         self._nodes: dict[str, str] = {}
         self._leader_term = 0
         self._is_repairing = False
-        self._made: tuple[int, int] | None = None
+        self._repair_totals: tuple[int, int] | None = None
 
     def recent(self) -> list[Event]:
         """Return the recent events, newest first."""
@@ -87,13 +87,13 @@ class History:
         """Poll until cancelled."""
         while True:
             polled_at = trio.current_time()
-            await doze(STEP_S)
-            while self._may_skip(polled_at):
-                await doze(0)
+            await sleep_while_idle(POLL_INTERVAL_S)
+            while self._may_skip_poll(polled_at):
+                await sleep_while_idle(0)
             await self.poll()
 
-    def _may_skip(self, polled_at: float) -> bool:
-        is_current = max(idle_since(), trio.current_time() - SETTLED_STEP_S) < polled_at
+    def _may_skip_poll(self, polled_at: float) -> bool:
+        is_current = max(idle_since(), trio.current_time() - IDLE_POLL_INTERVAL_S) < polled_at
         return is_current and self._health == "ok" and self._is_settled()
 
     async def poll(self) -> None:
@@ -102,7 +102,7 @@ class History:
         The first poll records only node faults.
         """
         facts = await self._read()
-        changes = [*self._of_nodes(facts), *self._of_leader(facts), *self._of_repair(facts.repair)]
+        changes = [*self._node_changes(facts), *self._leader_changes(facts), *self._repair_changes(facts.repair)]
         before, self._health = self._health, facts.state
         if before is None:
             changes = [(kind, text) for kind, text in changes if kind in ("node_down", "node_full", "node_failed")]
@@ -112,7 +112,7 @@ class History:
             self._recent.appendleft(Event(int(1000 * self._now()), kind, text))
             self.counts[kind] += 1
 
-    def _of_nodes(self, facts: StatusFacts) -> Iterator[_Change]:
+    def _node_changes(self, facts: StatusFacts) -> Iterator[_Change]:
         before, self._nodes = self._nodes, {}
         for name, state, reason in _node_states(facts):
             self._nodes[name] = state if state in _NODE_STATES else before.get(name, "")
@@ -120,18 +120,18 @@ class History:
                 kind, words = _NODE_STATES[state]
                 yield kind, f"{name} {words}: {reason}" if reason else f"{name} {words}"
 
-    def _of_leader(self, facts: StatusFacts) -> Iterator[_Change]:
+    def _leader_changes(self, facts: StatusFacts) -> Iterator[_Change]:
         for member in facts.members:
             if member.name == facts.leader and member.term > self._leader_term:
                 self._leader_term = member.term
                 yield "leader_changed", f"{member.name} is the leader of term {member.term}"
 
-    def _of_repair(self, repair: RepairFacts | None) -> Iterator[_Change]:
+    def _repair_changes(self, repair: RepairFacts | None) -> Iterator[_Change]:
         if repair is None:  # the repair progress is unknown without a leader
             return
-        before, self._made = self._made, (repair.made, repair.made_bytes)
+        before, self._repair_totals = self._repair_totals, (repair.made, repair.made_bytes)
         # Detects a repair that began and ended between two polls.
-        has_progressed = repair.made > 0 and before not in (None, self._made)
+        has_progressed = repair.made > 0 and before not in (None, self._repair_totals)
         if not self._is_repairing and (has_progressed or (repair.left and repair.step != "done")):
             self._is_repairing = True
             yield "repair_begun", "A repair has started"

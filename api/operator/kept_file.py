@@ -19,7 +19,7 @@ from cluster.work_folder import server_folders
 _WAIT_S = 2.0
 
 
-class KeptFile[T]:
+class BestEffortJsonFile[T]:
     """A best-effort JSON file. The process works without it, so no method raises an error or waits long for a drive."""
 
     def __init__(self, config: Config, name: str, shape: type[T]) -> None:
@@ -34,7 +34,7 @@ class KeptFile[T]:
             newest = max(filter(os.path.exists, files), key=os.path.getmtime, default=files[0])
             return msgspec.json.decode(newest.read_bytes(), type=self._shape)
 
-        await self._access(load)
+        await self._run_file_operation(load)
         return self._stored
 
     async def write(self, value: T) -> None:
@@ -46,9 +46,9 @@ class KeptFile[T]:
             return value
 
         if value and value != self._stored:
-            await self._access(store)
+            await self._run_file_operation(store)
 
-    async def _access(self, call: Callable[[list[Path]], T]) -> None:
+    async def _run_file_operation(self, call: Callable[[list[Path]], T]) -> None:
         folders = [one.path for one in server_folders(self._config.base) if one.works] or [self._config.home]
         files = [Path(folder, self._config.run, self._name) for folder in folders]
         with trio.move_on_after(_WAIT_S), suppress(OSError, *UNDECODABLE):

@@ -12,7 +12,7 @@ from cluster.config import ApiConfig
 from cluster.ports import parse_listen
 
 
-class Process:
+class ApiProcessState:
     """The state of this API process. `in_flight` and `connections` return the current request and connection counts."""
 
     def __init__(self, node: ApiConfig, in_flight: Callable[[], int], connections: Callable[[], int]) -> None:

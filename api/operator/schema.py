@@ -8,7 +8,7 @@ from typing import Any, Literal, Self
 
 import msgspec
 
-from api.core.access.permissions import Grant, Right
+from api.core.access.permissions import BucketPermission, Grant
 from api.core.operations.replication.states import LinkState
 from api.protocols.origin.schema import EdgeFacts
 from api.protocols.rest.schema import QuotaEntry, RateLimits
@@ -58,7 +58,7 @@ class Finding(msgspec.Struct, frozen=True):
         return self.severity not in ("advice", "fact")
 
     @property
-    def line(self) -> str:
+    def text_with_command(self) -> str:
         """The text of the finding, followed by the suggested command if there is one."""
         return f"{self.text}; run `{self.command}`{self.host and ' on '}{self.host}" if self.command else self.text
 
@@ -357,7 +357,7 @@ class RepairFacts(msgspec.Struct):
         return self.left_bytes > 0 or not self.left
 
     @property
-    def is_counting(self) -> bool:
+    def is_scanning(self) -> bool:
         """Whether a replica scan is in progress."""
         return self.step == "counting" and self.checked not in (0, self.chunks)
 
@@ -379,7 +379,7 @@ class BacklogFacts(msgspec.Struct):
     oldest_s: int | None = None
 
     @classmethod
-    def of(
+    def with_time_estimate(
         cls,
         work: str,
         unit: str,
@@ -645,7 +645,7 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     expires: str | None = None
     description: str = ""
     buckets: tuple[str, ...] = ()
-    rights: tuple[Right, ...] = ()
+    rights: tuple[BucketPermission, ...] = ()
     grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
     policy: dict[str, Any] | None = None
     external: str = ""
@@ -675,7 +675,7 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
 
     buckets: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    rights: tuple[Right, ...] | msgspec.UnsetType = msgspec.UNSET
+    rights: tuple[BucketPermission, ...] | msgspec.UnsetType = msgspec.UNSET
     grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
     own_account: bool | msgspec.UnsetType = msgspec.UNSET
 
@@ -684,8 +684,8 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError(
                 "own_account cannot be set to true for an existing user; only a new user can get its own account"
             )
-        lacks_rights = self.grants is msgspec.UNSET and msgspec.UNSET in (self.buckets, self.rights)
-        if lacks_rights and self.own_account is msgspec.UNSET:
+        lacks_permissions = self.grants is msgspec.UNSET and msgspec.UNSET in (self.buckets, self.rights)
+        if lacks_permissions and self.own_account is msgspec.UNSET:
             raise ValueError("the body must contain either `buckets` and `rights`, or `grants`")
 
 

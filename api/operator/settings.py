@@ -4,7 +4,7 @@ from quart import Blueprint, ResponseReturnValue
 
 from api.runtime.openapi.operations import described
 from cluster.config import Config
-from cluster.local.shown_settings import shown_settings
+from cluster.local.shown_settings import redact_settings
 
 
 def settings_blueprint(config: Config) -> Blueprint:
@@ -14,7 +14,7 @@ def settings_blueprint(config: Config) -> Blueprint:
     @blueprint.get("/settings")
     @described()
     async def list_settings() -> ResponseReturnValue:
-        changed = [*shown_settings(config, with_defaults=False)]
-        return {"values": shown_settings(config, with_defaults=True), "changed": changed}
+        changed = [*redact_settings(config, with_defaults=False)]
+        return {"values": redact_settings(config, with_defaults=True), "changed": changed}
 
     return blueprint

@@ -1,7 +1,7 @@
 """Operator API routes that manage users and access keys.
 
 * `GET /users?after=&limit=&details=` lists users by name, with their access keys. `details=true` adds permissions,
-  expiry and last use (see `read_details`).
+  expiry and last use (see `read_user_details`).
 * `POST /users` adds a user (201). The body is `{name, id?, display_name?, email?, own_account?}` plus the fields of a
   key.
 * `PUT /users/{name}` replaces the user's permissions (204). The body is `{buckets, rights}`, or `{own_account: false}`.
@@ -24,9 +24,9 @@ import msgspec
 from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.core.access.call import Call
-from api.core.access.external import LDAP_PATH, is_stand_in, shown_in
+from api.core.access.external import LDAP_PATH, is_stand_in, name_from_stand_in_path
 from api.core.access.identities import user_arn
-from api.core.access.permissions import POLICY_NAME, Grant, Rights, rights_in, rights_of
+from api.core.access.permissions import POLICY_NAME, Grant, Permissions, merge_grants, parse_permissions_policy
 from api.core.operations.commits import read
 from api.core.operations.quotas import all_quotas
 from api.core.operations.users import NewKey, NewUser, Users
@@ -42,9 +42,9 @@ from api.operator.schema import (
     UserEntry,
     UserPage,
 )
-from api.protocols.rest.bodies import read_whole
+from api.protocols.rest.bodies import read_small_body
 from api.protocols.rest.descriptions import quota_entry, rate_limits
-from api.protocols.rest.headers import idempotency_key, page_limit
+from api.protocols.rest.headers import idempotency_key, parse_page_limit
 from api.runtime.http.messages import parse_query
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from api.runtime.openapi.operations import described
@@ -73,55 +73,63 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     @described(action="trilith:ReadUsers", returns=UserPage[DetailedUserEntry], query=("limit", "after", "details"))
     async def list_users() -> ResponseReturnValue:
         """List one page of users, sorted by name."""
-        call = begin("iam:ListUsers", "limit", "after", "details")
-        return jsonify(await _page(users, meta, parse_query(request.query_string), call)), NO_STORE
+        call = begin_request("iam:ListUsers", "limit", "after", "details")
+        return jsonify(await _read_user_page(users, meta, parse_query(request.query_string), call)), NO_STORE
 
     @blueprint.post("/users")
     @described(action="trilith:ManageUsers", body=UserBody, returns=KeyAdded, status=201)
     async def add_user() -> ResponseReturnValue:
         """Add a user with its first key."""
-        call, body = begin("iam:CreateUser"), await read_body(UserBody, limits)
+        call, body = begin_request("iam:CreateUser"), await read_body(UserBody, limits)
         call.notes.resource = f"/users/{body.name}"
-        rights = _rights(body)
-        new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights, body.own_account)
+        permissions = _requested_permissions(body)
+        new = NewUser(
+            body.name, _new_key(body, None), body.id, body.display_name, body.email, permissions, body.own_account
+        )
         user, key = await users.add(new, call)
         added = {"name": user.name, "id": user.canonical_id, "display_name": user.display_name, "email": user.email}
-        return _key_added(key, new.key, rights, **added, arn=user_arn(user))
+        return _key_added_response(key, new.key, permissions, **added, arn=user_arn(user))
 
     @blueprint.put("/users/<name:name>")
     @described(action="trilith:ManageUsers", body=UserChange)
     async def change_user(name: str) -> ResponseReturnValue:
         """Replace the permissions of a user on buckets."""
-        call, body = begin("iam:PutUserPolicy"), await read_body(UserChange, limits)
-        only_moves = body.own_account is False and not _grants(body)
-        warning = await users.set_rights(name, None if only_moves else rights_of(*_grants(body)), call)
+        call, body = begin_request("iam:PutUserPolicy"), await read_body(UserChange, limits)
+        only_moves = body.own_account is False and not _requested_grants(body)
+        warning = await users.set_permissions(
+            name, None if only_moves else merge_grants(*_requested_grants(body)), call
+        )
         return "", 204, {"x-warning": warning} if warning else {}
 
     @blueprint.delete("/users/<name:name>")
     @described(action="trilith:ManageUsers")
     async def remove_user(name: str) -> ResponseReturnValue:
         """Remove a user and its access keys. The user's buckets are not deleted."""
-        await users.remove(name, begin("iam:DeleteUser"))
+        await users.remove(name, begin_request("iam:DeleteUser"))
         return "", 204
 
     @blueprint.post("/users/<name:name>/keys")
     @described(action="trilith:ManageUsers", body=KeyBody | None, returns=KeyAdded, status=201)
     async def add_key(name: str) -> ResponseReturnValue:
         """Add an access key to a user."""
-        call, body = begin("iam:CreateAccessKey"), await read_body(KeyBody, limits)
-        rights = _rights(body)
-        new = _new_key(body, rights)
+        call, body = begin_request("iam:CreateAccessKey"), await read_body(KeyBody, limits)
+        permissions = _requested_permissions(body)
+        new = _new_key(body, permissions)
         key = await users.add_key(name, new, call)
         call.notes.resource = f"/users/{name}/keys/{key.access_key}"
-        warning = None if rights is None else await _warning(users, name, key.access_key, rights, call)
-        return _key_added(key, new, rights, user=name, warning=warning)
+        warning = (
+            None
+            if permissions is None
+            else await _missing_permissions_warning(users, name, key.access_key, permissions, call)
+        )
+        return _key_added_response(key, new, permissions, user=name, warning=warning)
 
     @blueprint.put("/keys/<name:access_key>")
     @described(action="trilith:ManageUsers", body=KeyChange)
     async def change_key(access_key: str) -> ResponseReturnValue:
         """Activate or deactivate an access key, or change its expiry."""
-        call, change = begin("iam:UpdateAccessKey"), await read_body(KeyChange, limits)
-        expires_ms = None if change.expires is msgspec.UNSET else _expires_ms(change.expires)
+        call, change = begin_request("iam:UpdateAccessKey"), await read_body(KeyChange, limits)
+        expires_ms = None if change.expires is msgspec.UNSET else _parse_expiry_ms(change.expires)
         await users.change_key(access_key, call, active=change.active, expires_ms=expires_ms)
         return "", 204
 
@@ -129,13 +137,13 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     @described(action="trilith:ManageUsers")
     async def remove_key(access_key: str) -> ResponseReturnValue:
         """Remove an access key."""
-        await users.remove_key(access_key, begin("iam:DeleteAccessKey"))
+        await users.remove_key(access_key, begin_request("iam:DeleteAccessKey"))
         return "", 204
 
     return blueprint
 
 
-def begin(action: str, *parameters: str) -> Call:
+def begin_request(action: str, *parameters: str) -> Call:
     """Record the request's action for the audit log, and return the request's `Call`.
 
     Raises Refused (InvalidArgument) if the request has a query parameter that is not in `parameters`.
@@ -148,7 +156,7 @@ def begin(action: str, *parameters: str) -> Call:
 
 async def read_body[T: msgspec.Struct](shape: type[T], limits: Limits) -> T:
     """Read the JSON body of the request and decode it as `shape`. Raises Refused (EntityTooLarge, MalformedJSON)."""
-    raw = await read_whole(request.message, limits.json_body_bytes_max)
+    raw = await read_small_body(request.message, limits.json_body_bytes_max)
     try:
         return decode_json(raw or b"{}", shape)
     except ValueError as error:
@@ -158,10 +166,10 @@ async def read_body[T: msgspec.Struct](shape: type[T], limits: Limits) -> T:
         ) from None
 
 
-async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call: Call) -> UserPage[UserEntry]:
+async def _read_user_page(users: Users, meta: AccessMetadata, query: dict[str, str], call: Call) -> UserPage[UserEntry]:
     if query.get("details", "false") not in ("true", "false"):
         raise Refused("InvalidArgument", f"details is {query['details'][:40]!r}; it must be true or false")
-    found = await users.list(query.get("after", ""), page_limit(query, LIST_LIMIT_MAX), call)
+    found = await users.list(query.get("after", ""), parse_page_limit(query, LIST_LIMIT_MAX), call)
     detailed, more, keys = query.get("details") == "true", found.more, 0
     entries: list[UserEntry] = []
     limits = await all_quotas(MetaCalls(meta, until=call.deadline)) if detailed else []
@@ -176,16 +184,18 @@ async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call:
         if entries and keys > KEYS_MAX:
             more = True
             break
-        details = await read_details(meta, user, access_keys, call)
+        details = await read_user_details(meta, user, access_keys, call)
         rates = rate_limits(user.rates) if user.rates else msgspec.UNSET
         entries.append(DetailedUserEntry(*facts, *details, quotas.get(user.name), rates))
     return UserPage(entries, entries[-1].name if more and entries else None)
 
 
-async def _warning(users: Users, name: str, access_key: str, rights: Rights, call: Call) -> str | None:
+async def _missing_permissions_warning(
+    users: Users, name: str, access_key: str, permissions: Permissions, call: Call
+) -> str | None:
     """Return a warning if a new key has permissions that its user lacks, or None if the key can use all of them."""
     try:
-        lacking = await users.lacking_rights(access_key, rights, call, request.context())
+        lacking = await users.missing_permissions(access_key, permissions, call, request.context())
     except TrilithError as error:  # do not fail: the key already exists, and only this response has its secret
         return f"could not check that the user {name} has these permissions: {error.code}"
     if not lacking:
@@ -197,32 +207,38 @@ async def _warning(users: Users, name: str, access_key: str, rights: Rights, cal
     )
 
 
-def _rights(body: KeyBody) -> Rights | None:
+def _requested_permissions(body: KeyBody) -> Permissions | None:
     """Return the permissions that the body specifies, or None if it sets no restriction.
 
     An empty list of grants is rejected, so that it is never mistaken for no restriction.
     """
-    grants = _grants(body)
-    return rights_of(*grants) if grants or body.grants is not msgspec.UNSET else None
+    grants = _requested_grants(body)
+    return merge_grants(*grants) if grants or body.grants is not msgspec.UNSET else None
 
 
-def _grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:
+def _requested_grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:
     first = (Grant(body.buckets or (), body.rights or ()),) if body.buckets or body.rights else ()
     return (*first, *(body.grants or ()))
 
 
-def _new_key(body: KeyBody, rights: Rights | None) -> NewKey:
-    if body.policy is not None and rights is not None:
+def _new_key(body: KeyBody, permissions: Permissions | None) -> NewKey:
+    if body.policy is not None and permissions is not None:
         raise Refused(
             "InvalidArgument", "a key can be restricted either by buckets and permissions or by a policy, not both"
         )
     policy = "" if body.policy is None else msgspec.json.encode(body.policy).decode()
     return NewKey(
-        body.access_key, body.secret_key, _expires_ms(body.expires), body.description, rights, policy, body.external
+        body.access_key,
+        body.secret_key,
+        _parse_expiry_ms(body.expires),
+        body.description,
+        permissions,
+        policy,
+        body.external,
     )
 
 
-def _expires_ms(text: str | None) -> int:
+def _parse_expiry_ms(text: str | None) -> int:
     """Parse the expiry time of a key into Unix milliseconds. Return 0 (never) for None.
 
     Raises Refused (InvalidArgument) if the text is not an ISO 8601 time in the future.
@@ -237,25 +253,28 @@ def _expires_ms(text: str | None) -> int:
     return expires_ms
 
 
-def _key_added(key: Credentials, new: NewKey, rights: Rights | None, **fields: str | None) -> ResponseReturnValue:
+def _key_added_response(
+    key: Credentials, new: NewKey, permissions: Permissions | None, **fields: str | None
+) -> ResponseReturnValue:
     """Build the 201 response for a new access key. It contains the secret only if the server generated it."""
     added = KeyAdded(
         access_key=key.access_key,
         secret_key=key.secret_key if new.secret_key is None else None,
         expires=iso_time(new.expires_ms) if new.expires_ms else None,
-        rights=None if rights is None else str(rights),
+        rights=None if permissions is None else str(permissions),
         **fields,
     )
     return jsonify(added), 201, NO_STORE
 
 
-async def read_details(
+async def read_user_details(
     meta: AccessMetadata, user: User, access_keys: tuple[str, ...], call: Call
 ) -> tuple[tuple[str, ...] | None, tuple[KeyDetails, ...], tuple[Grant, ...]]:
-    """Read the `rights`, `keys` and `grants` for a `DetailedUserEntry`. Keys that were just removed are skipped."""
+    """Read the `permissions`, `keys` and `grants` for a `DetailedUserEntry`. Keys that were just removed are
+    skipped."""
     keys: list[KeyDetails] = []
     grants: tuple[Grant, ...] = ()
-    rights = None if user.account else ("all in its own account",)
+    permissions = None if user.account else ("all in its own account",)
     for access_key in access_keys:
         try:
             if not meta.access_revision:  # members at feature level 1 may not support policies
@@ -269,26 +288,26 @@ async def read_details(
         keys.append(_key_details(found.key))
         if user.account:
             limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
-            rights = (*map(_in_words, found.policies), *limit)
-            grants = _own_grants(found.policies)
+            permissions = (*map(_describe_policy, found.policies), *limit)
+            grants = _grants_of_inline_policy(found.policies)
     # An LDAP or OpenID user has permissions without a key, and gets policies from the provider.
     if is_stand_in(user.name):
         source = "directory" if user.path.startswith(LDAP_PATH) else "issuer"
-        own = rights or (("its attached policies",) if user.attached else ())
-        rights = (f"what the {source} grants to {shown_in(user.path)}", *own)
-    return rights, tuple(keys), grants
+        own = permissions or (("its attached policies",) if user.attached else ())
+        permissions = (f"what the {source} grants to {name_from_stand_in_path(user.path)}", *own)
+    return permissions, tuple(keys), grants
 
 
-def _own_grants(policies: tuple[AppliedPolicy, ...]) -> tuple[Grant, ...]:
+def _grants_of_inline_policy(policies: tuple[AppliedPolicy, ...]) -> tuple[Grant, ...]:
     own = (policy for policy in policies if (policy.name, policy.source.kind) == (POLICY_NAME, "user"))
-    rights = next((rights_in(policy.document) for policy in own), None)
-    return () if rights is None else rights.grants
+    permissions = next((parse_permissions_policy(policy.document) for policy in own), None)
+    return () if permissions is None else permissions.grants
 
 
-def _in_words(policy: AppliedPolicy) -> str:
-    rights = rights_in(policy.document)
-    if rights is not None:
-        return str(rights)
+def _describe_policy(policy: AppliedPolicy) -> str:
+    permissions = parse_permissions_policy(policy.document)
+    if permissions is not None:
+        return str(permissions)
     source = f" of group {policy.source.name}" if policy.source.kind == "group" else ""
     return f"policy {policy.name}{source}"
 
@@ -301,5 +320,5 @@ def _key_details(key: AccessKey) -> KeyDetails:
         iso_time(key.expires_ms) if key.expires_ms else None,
         None if key.used is None else iso_time(key.used.used_ms),
         key.description,
-        str(rights_in(key.policy) or "restricted by its own policy") if key.policy else None,
+        str(parse_permissions_policy(key.policy) or "restricted by its own policy") if key.policy else None,
     )

@@ -17,7 +17,7 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import start_role
+from cluster.process import initialize_node
 
 
 def main() -> RoleExit:
@@ -25,12 +25,12 @@ def main() -> RoleExit:
     parser = argparse.ArgumentParser(
         prog="python -P -m api.steward", description="Run one steward (background worker process) of a Trilith cluster."
     )
-    arguments = start_role("steward", parser)
+    arguments = initialize_node("steward", parser)
     log = get_logger("steward")
     try:
         config = load(arguments.config)
         set_proxy(config.outbound)
-        node = config.role(arguments.node)
+        node = config.node_named(arguments.node)
         if not isinstance(node, StewardConfig):
             raise Refused("BadConfig", f"{node.name} is not a steward; see [[steward]] in {arguments.config}")
         me = load_identity(config, node.name)

@@ -13,7 +13,7 @@ from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 
 
-def access_control(
+def build_steward_access_control(
     config: Config, meta: AccessMetadata, sealer: Sealer, root: str
 ) -> tuple[Keyring, KeyService, Authorizer]:
     """Build the same access control objects that an API process uses, for the root account with the id `root`."""
@@ -22,4 +22,4 @@ def access_control(
     except Refused:  # this host has no API; the root secret is only needed for root's temporary credentials
         root_key = Credentials(root, random_credentials().secret_key)
     regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root_key.account_id)
-    return build_access_control(meta, sealer, root_key, regions.of, external.open)
+    return build_access_control(meta, sealer, root_key, regions.region_of, external.resolve_principal)

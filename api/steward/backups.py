@@ -15,9 +15,9 @@ import trio
 
 from api.runtime.workers.worker import Worker
 from cluster.config import Config
-from cluster.local.hosts import own_host
+from cluster.local.hosts import own_host_address
 from cluster.log import get_logger
-from cluster.process import end_with_parent
+from cluster.process import make_parent_death_hook
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, RETRY_MS_MAX, BackupRecord
@@ -29,13 +29,13 @@ ROOT = "trilith-backup"
 POLL_S = 5.0
 """How often a steward checks for backup runs that are due."""
 
-AFTER_FAILURE_S = 20.0
-WITHOUT_FOLDER_S = 120.0
+DELAY_AFTER_FAILURE_S = 20.0
+DELAY_WITHOUT_FOLDER_S = 120.0
 """How long a host that lacks the destination folder leaves a due backup to the other hosts. The shorter
-`AFTER_FAILURE_S` applies to a host whose last run failed, and to the host of the last successful run, which then
+`DELAY_AFTER_FAILURE_S` applies to a host whose last run failed, and to the host of the last successful run, which then
 reports the missing folder."""
 
-UPKEEP_S = 120.0
+MAINTENANCE_RETRY_S = 120.0
 """The initial delay before failed maintenance of a backup destination is retried. The delay grows with the age of the
 failure, up to an hour."""
 
@@ -55,29 +55,29 @@ class ScheduledBackups:
         self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
 
     def worker(self) -> Worker:
-        return Worker("backups", self._step, POLL_S)
+        return Worker("backups", self._start_due_backups, POLL_S)
 
-    async def _step(self) -> float:
-        found = await self._meta.read_or(ListBackups(), BackupsFound())
+    async def _start_due_backups(self) -> float:
+        found = await self._meta.read_or_default(ListBackups(), BackupsFound())
         for record in found.records:
             is_idle = record.running is None and record.destination not in self._busy
             if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
                 self._busy.add(record.destination)
-                self._nursery.start_soon(self._attempt, record, (found.now_ms - record.due_ms) / 1000)
+                self._nursery.start_soon(self._attempt_backup, record, (found.now_ms - record.due_ms) / 1000)
             elif is_idle and self._is_upkeep_due(record, found.now_ms):
                 self._busy.add(record.destination)
                 self._upkeep_ms[record.destination] = found.now_ms
-                self._nursery.start_soon(self._attempt, record, 0.0)
+                self._nursery.start_soon(self._attempt_backup, record, 0.0)
         return POLL_S
 
     def _is_upkeep_due(self, record: BackupRecord, now_ms: int) -> bool:
-        if record.good is None or not record.needs_upkeep:
+        if record.good is None or not record.needs_cleanup_retry:
             return False
         last_ms = max(record.good.ended_ms, self._upkeep_ms.get(record.destination, 0))
-        return now_ms - last_ms >= min(RETRY_MS_MAX, max(1000 * UPKEEP_S, last_ms - record.good.ended_ms))
+        return now_ms - last_ms >= min(RETRY_MS_MAX, max(1000 * MAINTENANCE_RETRY_S, last_ms - record.good.ended_ms))
 
-    async def _attempt(self, record: BackupRecord, late_s: float) -> None:
-        run = partial(self._run, record, late_s)
+    async def _attempt_backup(self, record: BackupRecord, late_s: float) -> None:
+        run = partial(self._run_backup_process, record, late_s)
         try:
             await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
         except (OSError, subprocess.CalledProcessError) as error:
@@ -87,29 +87,31 @@ class ScheduledBackups:
             await trio.sleep(RETRY_MS / 1000)
         self._busy.remove(record.destination)
 
-    def _run(self, record: BackupRecord, late_s: float) -> None:
+    def _run_backup_process(self, record: BackupRecord, late_s: float) -> None:
         """Run the backup process and wait for it, unless this host should still leave the run to other hosts.
 
         Blocks; call it in a thread. The process is terminated when that thread exits.
         """
         assert record.schedule is not None
-        if late_s >= delay_s(record, host_name(self._config)):
-            words = (self._config.base, record.destination, str(record.schedule.keep))
-            command = [sys.executable, "-P", "-m", "api.host.backup", *words]
+        if late_s >= start_delay_s(record, host_name(self._config)):
+            arguments = (self._config.base, record.destination, str(record.schedule.keep))
+            command = [sys.executable, "-P", "-m", "api.host.backup", *arguments]
             # The command runs this package's own backup module.
-            subprocess.check_output(command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=end_with_parent())  # noqa: S603
+            subprocess.check_output(  # noqa: S603
+                command, stderr=subprocess.STDOUT, errors="replace", preexec_fn=make_parent_death_hook()
+            )
 
 
 def host_name(config: Config) -> str:
     """Return the name under which this host is recorded in a backup run. In a cluster of several hosts, that is its
     name in the status. Blocks; call it in a thread."""
-    return own_host(config) or socket.gethostname()
+    return own_host_address(config) or socket.gethostname()
 
 
-def delay_s(record: BackupRecord, host: str) -> float:
+def start_delay_s(record: BackupRecord, host: str) -> float:
     """Return how long this host should leave a due backup to the other hosts. Blocks if the destination's file system
     hangs."""
     if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, ROOT)):
         has_lost_it = record.good is not None and record.good.host == host
-        return AFTER_FAILURE_S if has_lost_it else WITHOUT_FOLDER_S
-    return AFTER_FAILURE_S if record.failed is not None and record.failed.host == host else 0.0
+        return DELAY_AFTER_FAILURE_S if has_lost_it else DELAY_WITHOUT_FOLDER_S
+    return DELAY_AFTER_FAILURE_S if record.failed is not None and record.failed.host == host else 0.0

@@ -16,14 +16,14 @@ from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
+from metaraft.protocol.commands.bucket_snapshots import MaintainSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 
 POLL_S = 2.0
 """How often the steward checks for buckets with snapshot work that is due."""
 
 
-class SnapshotTending:
+class SnapshotMaintenance:
     """The steward's worker that takes scheduled bucket snapshots and frees the versions that have expired from them."""
 
     def __init__(self, meta: Metadata, timings: Timings) -> None:
@@ -44,14 +44,14 @@ class SnapshotTending:
         pause_s = max(POLL_S, 10 * (trio.current_time() - began))
         until = trio.current_time() + pause_s
         while due:
-            due = [bucket for bucket in due if await self._tend(bucket, epoch)]
+            due = [bucket for bucket in due if await self._maintain_bucket(bucket, epoch)]
             if trio.current_time() >= until:
                 return 0.0
         return until - trio.current_time()
 
-    async def _tend(self, bucket: str, epoch: int) -> bool:
+    async def _maintain_bucket(self, bucket: str, epoch: int) -> bool:
         """Commit one snapshot maintenance command for a bucket, and return whether the bucket has more to free."""
         with suppress_refused("NoSuchBucket"):
             async with throttled(SLEEP_PER_COMMAND):
-                return (await self._meta.commit(TendSnapshots(bucket, epoch))).more
+                return (await self._meta.commit(MaintainSnapshots(bucket, epoch))).more
         return False

@@ -6,7 +6,7 @@ from cluster.identity import file_version, read_cluster_keys
 from cluster.sealing import DerivedKey, Sealer
 
 
-class FileSealer(Sealer):
+class ReloadingSealer(Sealer):
     """A sealer that reloads the cluster keys whenever their file changes, at the cost of one `stat` per use.
 
     So `trilith cluster-key` need not wait for stewards, and a steward without the file still does all work that needs
@@ -22,6 +22,6 @@ class FileSealer(Sealer):
         # Stat before reading the keys, so that the next use detects any later change.
         version = file_version(self._file)
         if version is None or version != self._version:
-            self.replace(*read_cluster_keys(self._file).all)
+            self.replace_keys(*read_cluster_keys(self._file).all)
             self._version = version
         return super()._keys

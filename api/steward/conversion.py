@@ -1,6 +1,6 @@
 """Converts the objects of a bucket after the bucket's redundancy scheme or encryption has changed.
 
-Each `Convert` command moves a bounded number of chunk references to the bucket's new scheme. The command stores a
+Each `ConvertChunks` command moves a bounded number of chunk references to the bucket's new scheme. The command stores a
 cursor, from which another steward can continue. Conversion moves no data. Afterwards, repair
 (`api.steward.repair.reconciler`) creates the missing replicas and drops the surplus replicas. Versions whose data must
 be rewritten are only queued here, for `api.steward.rewrites`.
@@ -16,13 +16,13 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.commands.chunks import ConvertChunks
 
 POLL_S = 2.0
 """How often the steward checks if there is something to convert."""
 
-REFERENCES = 1000
-"""Number of chunk references that one `Convert` command moves. It is the most that the metadata allows."""
+REFERENCES_PER_COMMAND = 1000
+"""Number of chunk references that one `ConvertChunks` command moves. It is the most that the metadata allows."""
 
 _log = get_logger("steward")
 
@@ -49,7 +49,7 @@ class BucketConversion:
         references, more = 0, True
         while more:
             async with throttled():
-                done = await self._meta.commit(Convert(REFERENCES, epoch))
+                done = await self._meta.commit(ConvertChunks(REFERENCES_PER_COMMAND, epoch))
             references += done.references
             more = done.more
         if references:

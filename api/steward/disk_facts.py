@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import trio
 
-from api.core.data.layout import grouped
+from api.core.data.layout import group_by
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use
 from cluster.errors import TrilithError, suppress_refused
@@ -20,7 +20,7 @@ from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
 
-async def align_disks(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) -> None:
+async def sync_disk_attributes(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) -> None:
     """Synchronize each disk's capacity and drive label between the metadata and the last status of its daemon.
 
     Raises the errors of the metadata client.
@@ -43,17 +43,17 @@ async def align_disks(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) -> None:
         else:
             with suppress(TrilithError):  # the next step tries again
                 await node.set_capacity(disk.capacity, deadline=meta.deadline())
-    for change in changes + drive_changes(disks, drives):
+    for change in changes + drive_label_changes(disks, drives):
         with suppress_refused("NoSuchDisk"):
             await meta.commit(change)
 
 
-def drive_changes(disks: Collection[Disk], drives: Mapping[bytes, str]) -> list[ChangeDisk]:
+def drive_label_changes(disks: Collection[Disk], drives: Mapping[bytes, str]) -> list[ChangeDisk]:
     """Return the commands that update the disks' drive labels. `drives` has the system's name for the drive of each
     disk that responds. Does no I/O."""
     if len(drives) < len(disks):  # keep the labels, so that no chunk moves merely because a disk is down
         return []
-    groups = grouped(disks, lambda disk: (disk.zone, drives[disk.disk_id] or disk.disk_id)).values()
+    groups = group_by(disks, lambda disk: (disk.zone, drives[disk.disk_id] or disk.disk_id)).values()
     # With one drive per zone, the zones already separate the drives.
     has_choice = len(groups) > len({disk.zone for disk in disks})
     changes = []

@@ -13,14 +13,14 @@ import trio
 
 from api.core.data.nodes import Nodes, NodeState
 from api.runtime.workers.worker import Worker
-from api.steward.disk_facts import align_disks
+from api.steward.disk_facts import sync_disk_attributes
 from chunkd.protocol.failure_detector import DOWN_S
 from cluster.errors import suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.commands.disks import NoteDown
+from metaraft.protocol.commands.disks import RecordDiskDown
 
 _log = get_logger("steward")
 
@@ -39,12 +39,12 @@ class DownDisks:
 
     async def _step(self, epoch: int) -> float:
         with suppress_refused("LevelTooLow"):  # at level 1 the metadata cannot store that a disk is down
-            await self.note(epoch)
+            await self.record_state_changes(epoch)
         return self._timings.reconnect_s
 
-    async def note(self, epoch: int) -> None:
-        """Record each disk that has gone down or come back, then call `align_disks`. Raises the errors of the metadata
-        client."""
+    async def record_state_changes(self, epoch: int) -> None:
+        """Record each disk that has gone down or come back, then call `sync_disk_attributes`. Raises the errors of the
+        metadata client."""
         space = await self._nodes.space.read()
         states = {state.disk_id: state for state in self._nodes.status()}
         now = trio.current_time()
@@ -60,19 +60,24 @@ class DownDisks:
                 since, is_down = state.responded_at, state.liveness == "down"
             if is_down and disk.down_since_ms is None:
                 silent_ms = int((now - since) * 1000)
-                await self._commit(NoteDown(disk.disk_id, self._meta.client.state_time_ms - silent_ms, epoch))
+                await self._commit(RecordDiskDown(disk.disk_id, self._meta.client.state_time_ms - silent_ms, epoch))
                 _log.warning("disk_down", node=disk.node, disk=disk.disk_id.hex())
-            elif state is not None and state.liveness == "up" and disk.down_since_ms is not None and _serves(state):
-                await self._commit(NoteDown(disk.disk_id, None, epoch))
+            elif (
+                state is not None
+                and state.liveness == "up"
+                and disk.down_since_ms is not None
+                and _is_serving_disk(state)
+            ):
+                await self._commit(RecordDiskDown(disk.disk_id, None, epoch))
                 _log.info("disk_returned", node=disk.node, disk=disk.disk_id.hex())
-        await align_disks(self._meta, self._nodes, space)
+        await sync_disk_attributes(self._meta, self._nodes, space)
 
-    async def _commit(self, command: NoteDown) -> None:
+    async def _commit(self, command: RecordDiskDown) -> None:
         with suppress_refused("NoSuchDisk"):  # the disk was removed in the meantime
             await self._meta.commit(command)
 
 
-def _serves(state: NodeState) -> bool:
+def _is_serving_disk(state: NodeState) -> bool:
     """Return whether the daemon has reported that it serves this disk, and that the disk has not failed."""
     status = state.status
     return status is not None and status.disk_id == state.disk_id and status.state != "failed"

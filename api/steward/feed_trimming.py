@@ -22,14 +22,14 @@ POLL_S = 2.0
 """How often the steward checks whether change feeds need trimming."""
 
 
-def allowances(feeds: Sequence[FeedState], cap_bytes: int) -> list[int]:
+def allowed_bytes_per_feed(feeds: Sequence[FeedState], cap_bytes: int) -> list[int]:
     """Return how many bytes each feed may keep, so that together they stay within `cap_bytes`."""
-    backlogs = _shares([state.backlog_bytes for state in feeds], cap_bytes)
-    histories = _shares([state.stored.bytes - state.backlog_bytes for state in feeds], cap_bytes - sum(backlogs))
+    backlogs = _fair_shares([state.backlog_bytes for state in feeds], cap_bytes)
+    histories = _fair_shares([state.stored.bytes - state.backlog_bytes for state in feeds], cap_bytes - sum(backlogs))
     return [backlog + history for backlog, history in zip(backlogs, histories, strict=True)]
 
 
-def _shares(sizes: Sequence[int], total: int) -> list[int]:
+def _fair_shares(sizes: Sequence[int], total: int) -> list[int]:
     """Cap all sizes at the highest common limit at which their sum fits into `total` (max-min fairness)."""
     for count, size in enumerate(sorted(sizes)):
         limit = total // (len(sizes) - count)
@@ -55,9 +55,9 @@ class FeedTrimming:
         began = trio.current_time()
         feeds = await read_feeds(self._meta)
         is_behind = False
-        for state, allowed in zip(feeds, allowances(feeds, self._cap_bytes), strict=True):
+        for state, allowed in zip(feeds, allowed_bytes_per_feed(feeds, self._cap_bytes), strict=True):
             is_over = state.stored.bytes > allowed
-            if is_over or state.feed.full or self._has_outdated(state):
+            if is_over or state.feed.full or self._has_outdated_entries(state):
                 # Changes that the feed has recorded since it was listed are left to the next step.
                 excess = state.feed.bytes - allowed if is_over else 0
                 command = TrimFeed(state.feed.bucket_id, self._retention_ms, excess, epoch)
@@ -65,7 +65,7 @@ class FeedTrimming:
         elapsed_s = trio.current_time() - began
         return elapsed_s if is_behind else max(self._poll_s, 10 * elapsed_s)
 
-    def _has_outdated(self, state: FeedState) -> bool:
+    def _has_outdated_entries(self, state: FeedState) -> bool:
         """Return whether a feed has changes or subscriptions that are not needed any more. The retention time may be
         exceeded by 1%, so that changes are deleted in batches."""
         oldest, is_needed = state.stored.oldest, state.backlog_bytes == state.stored.bytes

@@ -16,17 +16,17 @@ from api.runtime.workers.throttle import throttled
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import CountGarbage
 
-RATE_S = 120.0
+RATE_WINDOW_S = 120.0
 """The time window over which the deletion rate is averaged. It starts no earlier than the current round."""
 
 PAUSE_PER_COUNT = 10
 """The pause after counting a garbage backlog of several pages, as a multiple of the time that the counting took."""
 
-TIMES_MAX = 1000
+DUE_TIMES_MAX = 1000
 """Maximum number of remembered times at which garbage became due. At this limit, every second entry is dropped."""
 
 
-class Backlog:
+class GarbageBacklog:
     """Keeps the garbage statistics in `workers.garbage` up to date. They are None while the leader runs a release that
     cannot count garbage."""
 
@@ -39,34 +39,34 @@ class Backlog:
         self._progress = deque[tuple[float, int]]()  # (time, value of `_removed` at that time)
         self._count_at = -math.inf
 
-    def note_due(self, revision: int) -> None:
+    def record_due(self, revision: int) -> None:
         """Record that the chunks that lost their last reference before `revision` are now due for deletion."""
-        if len(self._due) >= TIMES_MAX:
+        if len(self._due) >= DUE_TIMES_MAX:
             del self._due[1::2]
         self._due.append((revision, trio.current_time()))
-        self.note_removed(0)
+        self.record_removed(0)
 
-    def note_removed(self, chunks: int) -> None:
+    def record_removed(self, chunks: int) -> None:
         """Record that this many chunks were deleted from all their disks, and update the deletion rate."""
         now = trio.current_time()
         self._removed += chunks
         self._progress.append((now, self._removed))
-        while len(self._progress) > 2 and self._progress[1][0] <= now - RATE_S:
+        while len(self._progress) > 2 and self._progress[1][0] <= now - RATE_WINDOW_S:
             self._progress.popleft()
         since, before = self._progress[0]
         self._state.per_s = (self._removed - before) / (now - since) if now > since else 0.0
         self._state.chunks = max(0, self._state.chunks - chunks)
 
-    def note_round_ended(self) -> None:
+    def record_round_ended(self) -> None:
         """Reset the deletion rate, because nothing is deleted until the next round."""
         self._progress.clear()
         self._state.per_s = 0.0
 
-    async def count(self, skipped_disks: list[bytes]) -> None:
+    async def count_due_garbage(self, skipped_disks: list[bytes]) -> None:
         """Count the garbage that is due for deletion. A large backlog is counted less often; in between, only its age
         is updated."""
         due, began, state = self._due[-1][0], trio.current_time(), self._state
-        if (first := await self._meta.read_or(CountGarbage(due), None)) is None:
+        if (first := await self._meta.read_or_default(CountGarbage(due), None)) is None:
             self._workers.garbage = None
             return
         self._workers.garbage, state.skipped_disks = state, skipped_disks

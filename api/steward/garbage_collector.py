@@ -47,11 +47,11 @@ from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use
 from api.core.operations.lifecycle.stored import RulesCache
 from api.runtime.workers.throttle import throttled
-from api.runtime.workers.worker import Worker, note_postponed, note_round
-from api.steward.garbage_backlog import Backlog
-from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, Skipped, send_horizon
-from api.steward.garbage_round import Rest, Round, Tally
-from api.steward.horizon import SAMPLES, Horizon, period_s
+from api.runtime.workers.worker import Worker, record_postponed, record_round_completed
+from api.steward.garbage_backlog import GarbageBacklog
+from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, SkippedGarbage, send_horizon
+from api.steward.garbage_round import GarbageRound, RoundTally, Throttle
+from api.steward.horizon import ROUNDS_PER_HORIZON, Horizon, round_period_s
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.idle import idle_since, is_asleep
 from cluster.limits import Timings
@@ -59,22 +59,22 @@ from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.backups import ReportBackup
-from metaraft.protocol.commands.chunks import Dereference, MarkGarbage, garbage_cursor
+from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences, garbage_cursor
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import CountGarbage, GetSpace
 from metaraft.protocol.queries.uploads import ListStaleUploads
 
-REFERENCES = 200
+REFERENCES_PER_COMMAND = 200
 """Number of chunk references that one command removes. It is low because all other commands wait meanwhile: over 100 ms
 for 1,000 references (measured)."""
 
-MARKED = 300
+MARKED_PER_COMMAND = 300
 """Number of chunks that one `MarkGarbage` command returns. The result is stored, and takes about 100 bytes per
 chunk."""
 
-CHUNK_S = 0.0001
+APPLY_S_PER_CHUNK = 0.0001
 """Estimated time that a member needs to remove one reference, or to mark and drop one chunk. Pauses are computed from
 this time, because the measured duration of a commit is mostly the wait for the log."""
 
@@ -90,8 +90,8 @@ class GarbageCollector:
         self._horizon = horizon
         self._timings = timings
         self._rules = RulesCache(timings.lifecycle_day_s)
-        self._skipped = Skipped()
-        self._backlog = Backlog(self._meta, nodes.workers)
+        self._skipped = SkippedGarbage()
+        self._backlog = GarbageBacklog(self._meta, nodes.workers)
         self._registered: set[bytes] = set()
         self._marked_to: int | None = None  # all garbage below this revision has been marked at least once
         self._mark_all_at = -math.inf
@@ -103,12 +103,12 @@ class GarbageCollector:
         """Return the garbage collection worker for the lease with this epoch. Its first round starts immediately."""
         self._began = self._mark_all_at = -math.inf
         self._marked_to = self._nodes.workers.garbage = None
-        return Worker("garbage_collection", partial(self._step, epoch), period_s(self._timings, nearly_full=True))
+        return Worker("garbage_collection", partial(self._step, epoch), round_period_s(self._timings, nearly_full=True))
 
-    async def step_in_pause(self) -> None:
+    async def step_while_paused(self) -> None:
         """Send the daemons the current horizon while garbage collection is paused, so that they can forget old
         acknowledgements and their memory does not grow."""
-        if (horizon := self._horizon.at(self._meta.client.state_time_ms)) > self._sent_in_pause:
+        if (horizon := self._horizon.revision_at(self._meta.client.state_time_ms)) > self._sent_in_pause:
             self._sent_in_pause = horizon
             await send_horizon(self._nodes.responding(), horizon, self._meta.deadline())
 
@@ -121,17 +121,17 @@ class GarbageCollector:
         if now >= self._began + round_s and not self._may_find_work(now):
             return round_s
         if now >= self._began + round_s:
-            tally = Tally()
+            tally = RoundTally()
             self._began = -math.inf  # a round that fails stays due
             try:
-                await self.round(epoch, tally)
+                await self.run_round(epoch, tally)
                 self._began = now
             finally:
                 if tally.uploads or tally.references or tally.deleted:
                     _log.info("gc_round_done", epoch=epoch, **msgspec.structs.asdict(tally))
         elif self._skipped.failed:
-            note_postponed()
-        return min(self._began + round_s - trio.current_time(), period_s(self._timings, nearly_full=True))
+            record_postponed()
+        return min(self._began + round_s - trio.current_time(), round_period_s(self._timings, nearly_full=True))
 
     def _may_find_work(self, now: float) -> bool:
         """Return whether a round could find work. This avoids needless rounds, since each round writes to the log.
@@ -152,9 +152,9 @@ class GarbageCollector:
         return is_active or is_due or bool(self._skipped.cursors)
 
     def _period_s(self) -> float:
-        return period_s(self._timings, nearly_full=self._horizon.nearly_full)
+        return round_period_s(self._timings, nearly_full=self._horizon.nearly_full)
 
-    async def round(self, epoch: int, tally: Tally) -> None:
+    async def run_round(self, epoch: int, tally: RoundTally) -> None:
         """Run one round of garbage collection, and count its work in `tally`.
 
         The round ends when all its tasks have finished. Until then it restarts the tasks in each period, so that a long
@@ -164,36 +164,36 @@ class GarbageCollector:
         error does not undo the work before it.
         """
         async with trio.open_nursery() as nursery:
-            round_ = Round(nursery, epoch, tally)
+            round_ = GarbageRound(nursery, epoch, tally)
             queues = DeletionQueues(self._meta, self._nodes, self._timings, round_, self._skipped, self._backlog)
             while not await self._run_period(round_, queues):
                 if not self._skipped.failed:
-                    note_round()
-        self._backlog.note_round_ended()
+                    record_round_completed()
+        self._backlog.record_round_ended()
         if round_.error is not None:
             self._mark_all_at = -math.inf  # the deletion queues are lost, so all garbage must be marked again
             raise round_.error
-        await self._count()
+        await self._count_backlog()
 
-    async def _run_period(self, round_: Round, queues: DeletionQueues) -> bool:
+    async def _run_period(self, round_: GarbageRound, queues: DeletionQueues) -> bool:
         """Start all tasks of a round, and return whether they finished within one period."""
         self._skipped.failed.clear()
-        rest = Rest(round_s := self._period_s())
+        throttle = Throttle(round_s := self._period_s())
         with trio.move_on_after(round_s):
-            round_.start("dereference", partial(self._dereference, round_), rest)
+            round_.start("dereference", partial(self._dereference, round_), throttle)
             # Dereference before marking. Marking raises the revision, so the next sample of the horizon then covers the
             # removed references.
             with trio.move_on_after(round_s / 4):
                 await round_.wait_until(lambda: "dereference" not in round_.running)
-            round_.start("horizon", partial(self._advance, round_, queues), rest)
-            queues.drop_deleted(rest)
+            round_.start("horizon", partial(self._advance_horizon, round_, queues), throttle)
+            queues.drop_deleted(throttle)
             await round_.wait_until(lambda: not round_.running)
             return True
         return False
 
     # ---- uploads and references
 
-    async def _abort_abandoned(self, epoch: int, tally: Tally) -> None:
+    async def _abort_abandoned_uploads(self, epoch: int, tally: RoundTally) -> None:
         """Abort abandoned multipart uploads.
 
         An upload's age counts from its creation, not from its last part, as with AbortIncompleteMultipartUpload in S3.
@@ -201,20 +201,22 @@ class GarbageCollector:
         """
         clock = (await self._meta.read(GetSpace())).space.clock
         state_ms = self._meta.client.state_time_ms
-        now_ms = state_ms if clock is None else clock.for_expiry.earliest_ms(state_ms)
+        now_ms = state_ms if clock is None else clock.for_expiry.earliest_now_ms(state_ms)
         if not now_ms:
             return
         made_before_ms = now_ms - int(self._timings.upload_abandoned_s * 1000)
         async for found in self._meta.pages(ListStaleUploads(made_before_ms), throttled):
             for bucket, key, upload_id in found.uploads:
                 async with throttled():
-                    tally.uploads += await self._abort(AbortUpload(bucket, key, upload_id, made_before_ms, epoch))
+                    tally.uploads += await self._abort_upload(
+                        AbortUpload(bucket, key, upload_id, made_before_ms, epoch)
+                    )
 
-    async def _abort(self, command: AbortUpload) -> bool:
+    async def _abort_upload(self, command: AbortUpload) -> bool:
         try:
             lifecycle = (await self._meta.read(GetBucket(command.bucket))).bucket.lifecycle
             rules = await self._rules.get(self._meta.read, command.bucket, lifecycle)
-            if rules is not None and rules.upload(command.key, 0) is not None:
+            if rules is not None and rules.upload_expiration(command.key, 0) is not None:
                 return False
             await self._meta.commit(msgspec.structs.replace(command, lifecycle=lifecycle))
         except (Refused, Corrupt) as error:
@@ -225,18 +227,18 @@ class GarbageCollector:
             raise
         return True
 
-    async def _dereference(self, round_: Round, rest: Rest) -> None:
-        await self._abort_abandoned(round_.epoch, round_.tally)
+    async def _dereference(self, round_: GarbageRound, throttle: Throttle) -> None:
+        await self._abort_abandoned_uploads(round_.epoch, round_.tally)
         while True:
-            done = await self._meta.commit(Dereference(REFERENCES, round_.epoch))
+            done = await self._meta.commit(ReleaseChunkReferences(REFERENCES_PER_COMMAND, round_.epoch))
             round_.tally.references += done.references
             if not done.more:
                 return
-            await rest.after(REFERENCES * CHUNK_S)
+            await throttle.pause_after(REFERENCES_PER_COMMAND * APPLY_S_PER_CHUNK)
 
     # ---- chunks
 
-    async def _advance(self, round_: Round, queues: DeletionQueues, rest: Rest) -> None:
+    async def _advance_horizon(self, round_: GarbageRound, queues: DeletionQueues, throttle: Throttle) -> None:
         """Choose the next horizon (the revision below which garbage may be deleted), and start the tasks that depend on
         it.
 
@@ -244,27 +246,28 @@ class GarbageCollector:
         continue the work of the previous steward.
         """
         space = await self._nodes.space.read(since=trio.current_time())
-        horizon = max(space.horizon, self._horizon.at(self._meta.client.state_time_ms))
-        due = min([horizon, *await self._holds()])  # a backup that starts later cannot hold garbage below this horizon
+        horizon = max(space.horizon, self._horizon.revision_at(self._meta.client.state_time_ms))
+        # A backup that starts later cannot hold garbage below this horizon.
+        due = min([horizon, *await self._backup_hold_revisions()])
         if self._marked_to is None:
             self._marked_to = min(space.horizon, due)
         self._registered = {disk.disk_id for disk in disks_in_use(space)}
-        self._skipped.note_revisions(horizon, space.revision)
-        self._backlog.note_due(due)
+        self._skipped.record_revisions(horizon, space.revision)
+        self._backlog.record_due(due)
         idle = [node for node in self._nodes.responding() if node.disk_id not in round_.running]
-        round_.start("send", lambda _: send_horizon(idle, space.horizon, self._meta.deadline()), rest)
-        round_.start("count", lambda _: self._count(), rest)
+        round_.start("send", lambda _: send_horizon(idle, space.horizon, self._meta.deadline()), throttle)
+        round_.start("count", lambda _: self._count_backlog(), throttle)
         if "mark" in round_.running:  # marking may take hours; raise the horizon anyway, or the daemons' memory grows
             await self._meta.commit(MarkGarbage(horizon, 1, garbage_cursor(horizon), round_.epoch))
-        round_.start("mark", partial(self._mark_new, round_, queues, horizon, due), rest)
+        round_.start("mark", partial(self._mark_new_garbage, round_, queues, horizon, due), throttle)
 
-    async def _count(self) -> None:
-        await self._backlog.count(sorted(self._registered & self._skipped.cursors.keys()))
+    async def _count_backlog(self) -> None:
+        await self._backlog.count_due_garbage(sorted(self._registered & self._skipped.cursors.keys()))
 
-    async def _holds(self) -> list[int]:
+    async def _backup_hold_revisions(self) -> list[int]:
         """Return for each running full backup the revision from which it keeps garbage from being deleted. Fail the
         backups that retain garbage while a disk is nearly full."""
-        found, holds = await self._meta.read_or(ListBackups(), BackupsFound()), []
+        found, holds = await self._meta.read_or_default(ListBackups(), BackupsFound()), []
         full = next((node.name for node in self._nodes.status() if node.nearly_full), None)
         message = (
             f"the backup was stopped because the disk of {full} is nearly full, "
@@ -282,54 +285,65 @@ class GarbageCollector:
                 _log.warning("backup_hold_ended", destination=record.destination, node=full)
         return holds
 
-    async def _mark_new(self, round_: Round, queues: DeletionQueues, horizon: int, due: int, rest: Rest) -> None:
+    async def _mark_new_garbage(
+        self, round_: GarbageRound, queues: DeletionQueues, horizon: int, due: int, throttle: Throttle
+    ) -> None:
         """Raise the horizon, mark the garbage that has become due, and start marking previously skipped garbage
         again."""
         marked_to = self._marked_to or 0
         await self._maybe_mark_all(marked_to)
-        skipped = {} if "mark again" in round_.running else self._take_skipped(queues)
-        cursor = await self._mark_page(round_, queues, horizon, garbage_cursor(marked_to), rest)
+        skipped = {} if "mark again" in round_.running else self._pop_skipped_cursors(queues)
+        cursor = await self._mark_page(round_, queues, horizon, garbage_cursor(marked_to), throttle)
         if skipped:  # start only after the first page, so that these deletions use the new horizon
-            round_.start("mark again", partial(self._mark_again, round_, queues, skipped, marked_to), rest)
+            round_.start(
+                "mark again", partial(self._mark_skipped_garbage, round_, queues, skipped, marked_to), throttle
+            )
         while cursor is not None:
-            cursor = await self._mark_page(round_, queues, horizon, cursor, rest)
+            cursor = await self._mark_page(round_, queues, horizon, cursor, throttle)
         self._marked_to = max(marked_to, due)
 
     async def _maybe_mark_all(self, marked_to: int) -> None:
         if trio.current_time() >= self._mark_all_at:
-            self._mark_all_at = trio.current_time() + SAMPLES * period_s(self._timings, nearly_full=False)
-            found = await self._meta.read_or(CountGarbage(marked_to), None)
+            self._mark_all_at = trio.current_time() + ROUNDS_PER_HORIZON * round_period_s(
+                self._timings, nearly_full=False
+            )
+            found = await self._meta.read_or_default(CountGarbage(marked_to), None)
             if found is None or found.chunks:
-                self._skipped.note(ALL_DISKS, b"")
+                self._skipped.record_skipped(ALL_DISKS, b"")
 
-    def _take_skipped(self, queues: DeletionQueues) -> dict[bytes, bytes]:
+    def _pop_skipped_cursors(self, queues: DeletionQueues) -> dict[bytes, bytes]:
         """Remove and return the cursors of the skipped garbage that can be deleted now. The garbage of a removed disk
         is included, because marking alone frees it."""
         cursors = self._skipped.cursors
-        return {disk_id: cursors.pop(disk_id) for disk_id in cursors.keys() - self._unusable(queues)}
+        return {disk_id: cursors.pop(disk_id) for disk_id in cursors.keys() - self._unusable_disks(queues)}
 
-    def _unusable(self, queues: DeletionQueues) -> set[bytes]:
-        return self._registered - queues.usable().keys()
+    def _unusable_disks(self, queues: DeletionQueues) -> set[bytes]:
+        return self._registered - queues.usable_daemons().keys()
 
-    async def _mark_again(
-        self, round_: Round, queues: DeletionQueues, skipped: dict[bytes, bytes], marked_to: int, rest: Rest
+    async def _mark_skipped_garbage(
+        self,
+        round_: GarbageRound,
+        queues: DeletionQueues,
+        skipped: dict[bytes, bytes],
+        marked_to: int,
+        throttle: Throttle,
     ) -> None:
         cursor: bytes | None = min(skipped.values())
         while cursor is not None:
-            if skipped.keys() <= self._unusable(queues):
+            if skipped.keys() <= self._unusable_disks(queues):
                 for disk_id, first in skipped.items():
-                    self._skipped.note(disk_id, max(first, cursor))
+                    self._skipped.record_skipped(disk_id, max(first, cursor))
                 return
-            cursor = await self._mark_page(round_, queues, marked_to, cursor, rest)
+            cursor = await self._mark_page(round_, queues, marked_to, cursor, throttle)
 
     async def _mark_page(
-        self, round_: Round, queues: DeletionQueues, before: int, cursor: bytes, rest: Rest
+        self, round_: GarbageRound, queues: DeletionQueues, before: int, cursor: bytes, throttle: Throttle
     ) -> bytes | None:
         """Mark one page of the garbage older than revision `before`, and queue it for deletion. Wait until the queues
         need more, and return the next page's cursor."""
-        page = await self._meta.commit(MarkGarbage(before, MARKED, cursor, round_.epoch))
-        disks = queues.add(page, cursor, rest)
+        page = await self._meta.commit(MarkGarbage(before, MARKED_PER_COMMAND, cursor, round_.epoch))
+        disks = queues.add(page, cursor, throttle)
         if page.cursor is not None:
-            await rest.after(MARKED * CHUNK_S)
+            await throttle.pause_after(MARKED_PER_COMMAND * APPLY_S_PER_CHUNK)
             await round_.wait_until(lambda: queues.needs_more(disks))
         return page.cursor

@@ -14,20 +14,20 @@ from typing import NamedTuple
 import trio
 
 from api.core.data.nodes import Nodes
-from api.runtime.workers.worker import note_error
-from api.steward.garbage_backlog import Backlog
-from api.steward.garbage_round import Rest, Round
+from api.runtime.workers.worker import record_error
+from api.steward.garbage_backlog import GarbageBacklog
+from api.steward.garbage_round import GarbageRound, Throttle
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
 from cluster.limits import Timings
 from cluster.log import get_logger
-from cluster.tasks import open_calls
+from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.chunks import DropGarbage, DropHolder
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import GarbageChunk, GarbageMarked
 
-DELETED = 100
+DELETED_PER_CALL = 100
 """Number of replicas deleted in one call to a daemon. That takes about two seconds for files on a spinning disk."""
 
 QUEUED_MIN = 300
@@ -36,28 +36,28 @@ QUEUED_MIN = 300
 QUEUED_MAX = 3000
 """Maximum number of replicas in the deletion queue of one disk (about 1 MB of memory)."""
 
-DROPPED = 300
+DROPPED_PER_COMMAND = 300
 """Number of chunks in one `DropGarbage` command, which is as many as one `MarkGarbage` returns."""
 
-DROPPED_SINGLY = 50
+CONCURRENT_DROPS_MAX = 50
 """Number of concurrent `DropHolder` commands, which replace `DropGarbage` below feature level 4."""
 
 ALL_DISKS = b""
-"""A placeholder disk id in `Skipped`, for garbage that must be marked again regardless of which disks are up."""
+"""A placeholder disk id in `SkippedGarbage`, for garbage that must be marked again regardless of which disks are up."""
 
 _log = get_logger("steward")
 
 type _Row = tuple[Scheme, bytes]
 
 
-class Mark(NamedTuple):
+class MarkedPage(NamedTuple):
     """The horizon that a `MarkGarbage` returned, and the cursor that it was given."""
 
     horizon: int
     cursor: bytes
 
 
-class Skipped:
+class SkippedGarbage:
     """Remembers where marking must restart for replicas that were marked as garbage but not deleted.
 
     `failed` has the disks that get no more calls in this period, and `errors` has the last error code of each disk.
@@ -70,22 +70,22 @@ class Skipped:
         self._revision = 0
         self._kept: tuple[bytes, int] | None = None  # (cursor, newest revision at the first refused deletion)
 
-    def note(self, disk_id: bytes, cursor: bytes) -> None:
+    def record_skipped(self, disk_id: bytes, cursor: bytes) -> None:
         """Record that a disk has undeleted garbage after this cursor."""
         self.cursors[disk_id] = min(cursor, self.cursors.get(disk_id, cursor))
 
-    def note_kept(self, cursor: bytes) -> None:
+    def record_refused_deletion(self, cursor: bytes) -> None:
         """Record that a daemon refused to delete garbage after this cursor. It may keep refusing until the horizon has
         passed the current revision."""
         first, revision = self._kept or (cursor, self._revision)
         self._kept = min(first, cursor), revision
 
-    def note_revisions(self, horizon: int, newest: int) -> None:
+    def record_revisions(self, horizon: int, newest: int) -> None:
         """Record the current horizon and revision, and schedule refused deletions again once the horizon has advanced
         far enough."""
         self._revision = newest
         if self._kept is not None and horizon > self._kept[1]:
-            self.note(ALL_DISKS, self._kept[0])
+            self.record_skipped(ALL_DISKS, self._kept[0])
             self._kept = None
 
 
@@ -94,7 +94,13 @@ class DeletionQueues:
     disk's id."""
 
     def __init__(
-        self, meta: MetaCalls, nodes: Nodes, timings: Timings, round_: Round, skipped: Skipped, backlog: Backlog
+        self,
+        meta: MetaCalls,
+        nodes: Nodes,
+        timings: Timings,
+        round_: GarbageRound,
+        skipped: SkippedGarbage,
+        backlog: GarbageBacklog,
     ) -> None:
         self._meta = meta
         self._nodes = nodes
@@ -102,28 +108,28 @@ class DeletionQueues:
         self._round = round_
         self._skipped = skipped
         self._backlog = backlog
-        self._queues = defaultdict[bytes, dict[_Row, Mark]](dict)
+        self._queues = defaultdict[bytes, dict[_Row, MarkedPage]](dict)
         # (horizon, row) -> disks that have deleted the chunk.
         self._deleted: dict[tuple[int, _Row], tuple[bytes, ...]] = {}
 
-    def usable(self) -> dict[bytes, ChunkClient]:
+    def usable_daemons(self) -> dict[bytes, ChunkClient]:
         """Return the daemons that can currently delete chunks, by disk id."""
         return {node.disk_id: node for node in self._nodes.responding() if node.disk_id not in self._skipped.failed}
 
-    def add(self, page: GarbageMarked, cursor: bytes, rest: Rest) -> set[bytes]:
+    def add(self, page: GarbageMarked, cursor: bytes, throttle: Throttle) -> set[bytes]:
         """Queue the replicas of a page of marked garbage, and return the usable disks that the page lists. A replica is
         skipped if its disk is not usable or its queue is full."""
-        usable, mark = self.usable(), Mark(page.horizon, cursor)
+        usable, mark = self.usable_daemons(), MarkedPage(page.horizon, cursor)
         for chunk in page.chunks:
             row = chunk.scheme, chunk.chunk_id
             for disk_id in chunk.holders:
                 if disk_id in usable and len(queue := self._queues[disk_id]) < QUEUED_MAX:
                     queue.setdefault(row, mark)
                 else:
-                    self._skip(disk_id, mark)
+                    self._skip_replica(disk_id, mark)
         named = usable.keys() & {disk_id for chunk in page.chunks for disk_id in chunk.holders}
         for disk_id in sorted(named):
-            self._round.start(disk_id, partial(self._empty_queue, usable[disk_id]), rest)
+            self._round.start(disk_id, partial(self._empty_queue, usable[disk_id]), throttle)
         return named
 
     def needs_more(self, disks: set[bytes]) -> bool:
@@ -132,15 +138,15 @@ class DeletionQueues:
         shortest = min((len(self._queues[disk_id]) for disk_id in disks), default=0)
         return shortest < QUEUED_MIN and len(self._deleted) < QUEUED_MAX
 
-    def drop_deleted(self, rest: Rest) -> None:
+    def drop_deleted(self, throttle: Throttle) -> None:
         """Start removing the replicas that were deleted so far from their chunks' metadata rows."""
-        self._round.start("drop", self._drop, rest)
+        self._round.start("drop", self._drop_deleted_replicas, throttle)
 
-    def _skip(self, disk_id: bytes, mark: Mark) -> None:
-        self._skipped.note(disk_id, mark.cursor)
+    def _skip_replica(self, disk_id: bytes, mark: MarkedPage) -> None:
+        self._skipped.record_skipped(disk_id, mark.cursor)
         self._round.tally.waiting += 1
 
-    async def _empty_queue(self, node: ChunkClient, rest: Rest) -> None:
+    async def _empty_queue(self, node: ChunkClient, throttle: Throttle) -> None:
         queue = self._queues[node.disk_id]
         while queue:
             began = trio.current_time()
@@ -148,34 +154,36 @@ class DeletionQueues:
                 await self._delete(node, queue, *next_batch(queue))
                 self._skipped.errors.pop(node.disk_id, None)
             except TrilithError as error:
-                self._note_failure(node, error)
+                self._record_failure(node, error)
                 while queue:
-                    self._skip(node.disk_id, queue.popitem()[1])
+                    self._skip_replica(node.disk_id, queue.popitem()[1])
             self._round.notify()
-            if len(self._deleted) >= DROPPED or not any(self._queues.values()):
-                self.drop_deleted(rest)
-            await rest.after(trio.current_time() - began)
+            if len(self._deleted) >= DROPPED_PER_COMMAND or not any(self._queues.values()):
+                self.drop_deleted(throttle)
+            await throttle.pause_after(trio.current_time() - began)
 
-    async def _delete(self, node: ChunkClient, queue: dict[_Row, Mark], horizon: int, rows: list[_Row]) -> None:
+    async def _delete(self, node: ChunkClient, queue: dict[_Row, MarkedPage], horizon: int, rows: list[_Row]) -> None:
         deadline = trio.current_time() + self._timings.request_deadline_s
-        results = await self._nodes.freeing.delete(node, [chunk_id for _, chunk_id in rows], horizon, deadline=deadline)
+        results = await self._nodes.deletion_guard.delete(
+            node, [chunk_id for _, chunk_id in rows], horizon, deadline=deadline
+        )
         for row, is_gone in zip(rows, results, strict=True):
             mark = queue.pop(row)
             if is_gone:
                 self._deleted[horizon, row] = (*self._deleted.get((horizon, row), ()), node.disk_id)
                 self._round.tally.deleted += 1
             else:
-                self._skipped.note_kept(mark.cursor)
+                self._skipped.record_refused_deletion(mark.cursor)
                 self._round.tally.kept += 1
 
-    def _note_failure(self, node: ChunkClient, error: TrilithError) -> None:
+    def _record_failure(self, node: ChunkClient, error: TrilithError) -> None:
         if self._skipped.errors.get(node.disk_id) != error.code:
             _log.warning("chunks_not_deleted", node=node.name, code=error.code, reason=error.message)
         self._skipped.errors[node.disk_id] = error.code
         self._skipped.failed.add(node.disk_id)
-        note_error(error, node.name)
+        record_error(error, node.name)
 
-    async def _drop(self, _rest: Rest) -> None:
+    async def _drop_deleted_replicas(self, _throttle: Throttle) -> None:
         """Remove the deleted replicas from their chunks' metadata rows. This task does not pause, because the pauses of
         marking already account for its work."""
         by_horizon = defaultdict[int, list[GarbageChunk]](list)
@@ -184,25 +192,25 @@ class DeletionQueues:
         self._deleted.clear()
         self._round.notify()
         for horizon, chunks in by_horizon.items():
-            for batch in batched(chunks, DROPPED, strict=False):
-                await self._commit(DropGarbage(horizon, batch, self._round.epoch))
+            for batch in batched(chunks, DROPPED_PER_COMMAND, strict=False):
+                await self._commit_drop(DropGarbage(horizon, batch, self._round.epoch))
 
-    async def _commit(self, drop: DropGarbage) -> None:
+    async def _commit_drop(self, drop: DropGarbage) -> None:
         with suppress_refused("LevelTooLow"):
-            self._backlog.note_removed((await self._meta.commit(drop)).removed)
+            self._backlog.record_removed((await self._meta.commit(drop)).removed)
             return
         replicas = ((chunk.scheme, chunk.chunk_id, disk_id) for chunk in drop.chunks for disk_id in chunk.holders)
-        for batch in batched(replicas, DROPPED_SINGLY, strict=False):
-            async with open_calls() as nursery:
+        for batch in batched(replicas, CONCURRENT_DROPS_MAX, strict=False):
+            async with open_first_error_nursery() as nursery:
                 for replica in batch:
                     nursery.start_soon(self._meta.commit, DropHolder(*replica, drop.horizon, drop.epoch))
 
 
-def next_batch(queue: dict[_Row, Mark]) -> tuple[int, list[_Row]]:
+def next_batch(queue: dict[_Row, MarkedPage]) -> tuple[int, list[_Row]]:
     """Return the horizon of the first replica in a queue, and a batch of the leading replicas that share this
     horizon."""
     horizon = next(iter(queue.values())).horizon
-    return horizon, list(takewhile(lambda row: queue[row].horizon == horizon, islice(queue, DELETED)))
+    return horizon, list(takewhile(lambda row: queue[row].horizon == horizon, islice(queue, DELETED_PER_CALL)))
 
 
 async def send_horizon(nodes: list[ChunkClient], horizon: int, deadline: float) -> None:

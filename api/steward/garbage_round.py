@@ -6,11 +6,11 @@ import msgspec
 import trio
 
 from api.runtime.workers.throttle import SLEEP_PER_STEP
-from api.runtime.workers.worker import note_progress
+from api.runtime.workers.worker import record_progress
 from cluster.errors import TrilithError
 
 
-class Tally(msgspec.Struct):
+class RoundTally(msgspec.Struct):
     """Counts the work of one garbage collection round.
 
     Replicas count as `deleted`, as `kept` because they were put or renewed too recently, or as `waiting` for a daemon
@@ -24,7 +24,7 @@ class Tally(msgspec.Struct):
     waiting: int = 0
 
 
-class Rest:
+class Throttle:
     """Throttles a garbage collection task by pausing after each step.
 
     The pause shrinks from three times the step's work to zero within `period_s`. By then new work is due, so a task
@@ -35,22 +35,22 @@ class Rest:
         self._period_s = period_s
         self._until = trio.current_time() + period_s
 
-    async def after(self, work_s: float) -> None:
+    async def pause_after(self, work_s: float) -> None:
         """Pause after a step that kept a member or a disk busy for `work_s` seconds."""
         left_s = max(0.0, self._until - trio.current_time())
         pause_s = min(left_s, SLEEP_PER_STEP * work_s * left_s / self._period_s)
-        note_progress(pause_s)
+        record_progress(pause_s)
         await trio.sleep(pause_s)
 
 
-type Task = Callable[[Rest], Awaitable[None]]
+type Task = Callable[[Throttle], Awaitable[None]]
 
 
-class Round:
+class GarbageRound:
     """The tasks of one garbage collection round, at most one per name. The first TrilithError of a task cancels all
     tasks, and is stored in `error`."""
 
-    def __init__(self, nursery: trio.Nursery, epoch: int, tally: Tally) -> None:
+    def __init__(self, nursery: trio.Nursery, epoch: int, tally: RoundTally) -> None:
         self.epoch = epoch
         self.tally = tally
         self.error: TrilithError | None = None
@@ -59,12 +59,12 @@ class Round:
         self._next: dict[Hashable, Task] = {}
         self._waiting = trio.lowlevel.ParkingLot()
 
-    def start(self, name: Hashable, task: Task, rest: Rest) -> None:
+    def start(self, name: Hashable, task: Task, throttle: Throttle) -> None:
         """Start a task. If a task of that name is running, the new task runs after it and inherits its throttle."""
         self._next[name] = task
         if name not in self.running:
             self.running.add(name)
-            self._nursery.start_soon(self._run, name, rest)
+            self._nursery.start_soon(self._run_tasks, name, throttle)
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
         """Wait for a condition, which is checked whenever a task ends or calls `notify`."""
@@ -75,10 +75,10 @@ class Round:
         """Wake the tasks in `wait_until`."""
         self._waiting.unpark_all()
 
-    async def _run(self, name: Hashable, rest: Rest) -> None:
+    async def _run_tasks(self, name: Hashable, throttle: Throttle) -> None:
         try:
             while task := self._next.pop(name, None):
-                await task(rest)
+                await task(throttle)
         except TrilithError as error:
             self.error = self.error or error
             self._nursery.cancel_scope.cancel()

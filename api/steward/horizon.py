@@ -15,10 +15,10 @@ from operator import itemgetter
 
 from cluster.limits import Timings
 
-SAMPLES = 60
+ROUNDS_PER_HORIZON = 60
 """Number of garbage collection rounds per `timings.horizon_s`."""
 
-SAMPLES_FULL = 12
+ROUNDS_PER_HORIZON_NEARLY_FULL = 12
 """Number of garbage collection rounds and revision samples per `timings.horizon_full_s`, while a disk is nearly
 full."""
 
@@ -26,19 +26,22 @@ PERIOD_S_MIN = 1.0
 """Shortest time between two rounds of garbage collection, however short the horizon is."""
 
 
-def full_s(timings: Timings) -> float:
+def nearly_full_horizon_s(timings: Timings) -> float:
     """Return the seconds by which the garbage collection horizon trails the newest revision while a disk is nearly
     full."""
     return min(timings.horizon_s, timings.horizon_full_s)
 
 
-def period_s(timings: Timings, *, nearly_full: bool) -> float:
+def round_period_s(timings: Timings, *, nearly_full: bool) -> float:
     """Return the seconds from the start of one round of garbage collection to the next.
 
     Revision samples are always taken at the shorter period of a nearly full disk.
     """
-    period = timings.horizon_s / SAMPLES
-    return max(PERIOD_S_MIN, min(period, full_s(timings) / SAMPLES_FULL) if nearly_full else period)
+    period = timings.horizon_s / ROUNDS_PER_HORIZON
+    return max(
+        PERIOD_S_MIN,
+        min(period, nearly_full_horizon_s(timings) / ROUNDS_PER_HORIZON_NEARLY_FULL) if nearly_full else period,
+    )
 
 
 class Horizon:
@@ -57,7 +60,7 @@ class Horizon:
         """Whether a disk was nearly full at the last sample."""
         return self._full_since_ms is not None
 
-    def note(self, state_time_ms: int, revision: int, *, nearly_full: bool = False) -> None:
+    def add_sample(self, state_time_ms: int, revision: int, *, nearly_full: bool = False) -> None:
         """Add a sample of the newest revision. State times are estimates, so a time earlier than the last sample's is
         raised to match it."""
         if self._samples:
@@ -70,7 +73,7 @@ class Horizon:
         while len(self._samples) > 1 and self._samples[1][0] <= state_time_ms - self._behind_ms:
             self._samples.popleft()  # the next sample is already old enough to serve as the horizon
 
-    def at(self, state_time_ms: int) -> int:
+    def revision_at(self, state_time_ms: int) -> int:
         """Return the newest sampled revision that is old enough to be the horizon, or 0 if there is none."""
         until_ms = state_time_ms - self._behind_ms
         if self._full_since_ms is not None and self._full_since_ms <= state_time_ms - self._full_behind_ms:

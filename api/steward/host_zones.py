@@ -15,47 +15,49 @@ from functools import partial
 import msgspec
 
 from api.core.data.coding.bucket_schemes import schemes_in_use
-from api.core.data.layout import grouped
+from api.core.data.layout import group_by
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, host_of_disk
 from api.runtime.workers.worker import Worker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.classes import new_shortage
+from metaraft.protocol.classes import describe_new_disk_shortage
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import ChangeDisk
-from metaraft.protocol.model import Coded, Disk, Scheme
+from metaraft.protocol.model import Disk, ErasureCoded, Scheme
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
-BLOCKED_S = 10.0
+BLOCKED_RETRY_S = 10.0
 """How long to wait before checking again if merging the zones would stop writes. It is long because each check lists
 all buckets."""
 
 _log = get_logger("steward")
 
 
-def merging_worker(meta: Metadata, nodes: Nodes, timings: Timings) -> Worker:
-    return Worker("host_zones", partial(_step, MetaCalls(meta, timings), nodes, timings), BLOCKED_S)
+def zone_merging_worker(meta: Metadata, nodes: Nodes, timings: Timings) -> Worker:
+    return Worker(
+        "host_zones", partial(_merge_zones_if_safe, MetaCalls(meta, timings), nodes, timings), BLOCKED_RETRY_S
+    )
 
 
-async def _step(meta: MetaCalls, nodes: Nodes, timings: Timings) -> float:
+async def _merge_zones_if_safe(meta: MetaCalls, nodes: Nodes, timings: Timings) -> float:
     space = await nodes.space.read()
     disks = disks_in_use(space)
-    if not (merged := merged_disks(disks)):
+    if not (merged := disks_with_merged_zones(disks)):
         return timings.reconnect_s
     schemes = [*await schemes_in_use(meta)]
-    if stops_writes([*schemes, *(one.storage_class.scheme for one in space.classes.values())], disks, merged):
-        return BLOCKED_S
+    if would_stop_writes([*schemes, *(one.storage_class.scheme for one in space.classes.values())], disks, merged):
+        return BLOCKED_RETRY_S
     for disk in merged:
         await meta.commit(ChangeDisk(disk.disk_id, zone=disk.zone))
         _log.info("zone_merged", node=disk.node, zone=disk.zone)
     return timings.reconnect_s
 
 
-def merged_disks(disks: Collection[Disk]) -> list[Disk]:
+def disks_with_merged_zones(disks: Collection[Disk]) -> list[Disk]:
     """Return the disks whose zone must change to their host's zone, with the new zone set. Does no I/O."""
-    hosts = grouped(disks, host_of_disk)
+    hosts = group_by(disks, host_of_disk)
     if len(hosts) < 2 or "" in hosts:
         return []
     return [
@@ -67,11 +69,11 @@ def merged_disks(disks: Collection[Disk]) -> list[Disk]:
     ]
 
 
-def stops_writes(schemes: Iterable[Scheme], disks: Collection[Disk], merged: Iterable[Disk]) -> bool:
+def would_stop_writes(schemes: Iterable[Scheme], disks: Collection[Disk], merged: Iterable[Disk]) -> bool:
     """Return whether merging the zones would leave too few disks to write one of the schemes in full, either
     immediately or once the cluster has three zones. Does no I/O."""
     after = [*({disk.disk_id: disk for disk in (*disks, *merged)}).values()]
-    coming = [Disk(bytes([n]), "", f" {n}", 1) for n in range(ZONES_MIN - Zones.of(after).count)]
+    coming = [Disk(bytes([n]), "", f" {n}", 1) for n in range(ZONES_MIN - Zones.from_disks(after).count)]
     # Plain replicas outside a storage class need no check: they can be written as long as two zones accept them.
-    demanding = [scheme for scheme in schemes if scheme.pool or isinstance(scheme, Coded)]
-    return new_shortage(demanding, disks, [*after, *coming]) is not None
+    demanding = [scheme for scheme in schemes if scheme.pool or isinstance(scheme, ErasureCoded)]
+    return describe_new_disk_shortage(demanding, disks, [*after, *coming]) is not None

@@ -10,7 +10,7 @@ import trio
 
 from api.core.data.reader import Reader
 from api.core.data.writer import Writer
-from api.runtime.workers.worker import Worker, note_progress
+from api.runtime.workers.worker import Worker, record_progress
 from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -24,14 +24,14 @@ _BACKOFF_S_MAX = 10.0
 
 
 class InventoryReports:
-    """The steward's worker that writes inventory reports. It sleeps until `note_due` wakes it."""
+    """The steward's worker that writes inventory reports. It sleeps until `wake_if_due` wakes it."""
 
     def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, writer: Writer, reader: Reader) -> None:
         self._meta = MetaCalls(meta, config.timings)
         self._parts = config, meta, sealer, writer, reader
         self._due = trio.Event()
 
-    def note_due(self, due_ms: int | None) -> None:
+    def wake_if_due(self, due_ms: int | None) -> None:
         """Wake the worker if `due_ms`, the time of the next inventory, has been reached."""
         if due_ms is not None and due_ms <= time.time() * 1000:
             self._due.set()
@@ -41,14 +41,14 @@ class InventoryReports:
         return Worker("inventory", partial(self._step, epoch), _BACKOFF_S_MAX)
 
     async def _step(self, epoch: int) -> float:
-        note_progress(_WAIT_S)
+        record_progress(_WAIT_S)
         with trio.move_on_after(_WAIT_S):
             await self._due.wait()
-        if self._due.is_set() and not await self.take_turns(epoch):
+        if self._due.is_set() and not await self.advance_due_inventories(epoch):
             self._due = trio.Event()
         return 0.0
 
-    async def take_turns(self, epoch: int) -> bool:
+    async def advance_due_inventories(self, epoch: int) -> bool:
         """Run one step of each inventory that is due, and return whether any made progress."""
         pages, now_ms = await self._meta.all_pages(ListInventories()), int(time.time() * 1000)
         due = [(bucket, one) for page in pages for bucket, one in page.inventories if one.is_due(now_ms)]
@@ -58,6 +58,6 @@ class InventoryReports:
 
         steps, has_advanced = ReportSteps(*self._parts, epoch), False
         for bucket, inventory in due:
-            has_advanced |= await steps.take(bucket, inventory)
-            note_progress()
+            has_advanced |= await steps.run_next_step(bucket, inventory)
+            record_progress()
         return has_advanced

@@ -8,23 +8,23 @@ import time
 from contextlib import suppress
 
 from api.core.access.keyring import Keyring
-from api.core.data.readability import Readability
+from api.core.data.readability import ReadabilityChecker
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import maybe_commit
-from api.core.operations.jobs.actors import Acting, act_as, decode_actor
-from api.core.operations.jobs.batches import Batch, Batches
-from api.steward.access_control import access_control
+from api.core.operations.jobs.actors import CallWithContext, act_as, decode_actor
+from api.core.operations.jobs.batches import Batch, BatchPlanner
+from api.steward.access_control import build_steward_access_control
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
 from cluster.sealing import Sealer
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.jobs import AdvanceJob, SetJobState
 from metaraft.protocol.jobs import BucketJob
 
-_FINAL = frozenset(
+_FATAL_ERROR_CODES = frozenset(
     {"AccessDenied", "InvalidCredentials", "ExpiredToken", "NoSuchBucket", "NoSuchSnapshot", "OutsideHistory"}
 )
 """The error codes that fail a job permanently. After any other error, the job waits and is retried."""
@@ -32,53 +32,56 @@ _FINAL = frozenset(
 _log = get_logger("steward")
 
 
-class JobTurns:
+class JobBatchRunner:
     """Executes the batches of jobs. Use an instance only briefly, because it does not detect that the root key is
     replaced."""
 
-    def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, readability: Readability) -> None:
+    def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, readability: ReadabilityChecker) -> None:
         self._readability = readability
         self._config = config
         self._meta = MetaCalls(meta, config.timings)
         self._sealer = sealer
-        self._deciders: dict[str, tuple[Keyring, Batches]] = {}
-        self._ahead: dict[tuple[int, str], tuple[Acting, Batch]] = {}  # batches planned in advance, by (job id, cursor)
+        self._planners: dict[str, tuple[Keyring, BatchPlanner]] = {}
+        # Batches planned in advance, by (job id, cursor).
+        self._planned_ahead: dict[tuple[int, str], tuple[CallWithContext, Batch]] = {}
 
-    async def turn(self, job: BucketJob, epoch: int) -> bool:
+    async def run_next_batch(self, job: BucketJob, epoch: int) -> bool:
         """Execute one batch of a job, and advance its cursor. Return whether the next batch can follow immediately.
 
         An error is recorded in the job instead of raised, so that it does not stop the other jobs.
         """
         try:
-            return await self._advance(job, epoch)
+            return await self._commit_next_batch(job, epoch)
         except TrilithError as error:
             if error.code == "StaleSteward":
                 raise
             reason = f"{error.code}: {error.message}"
             if error.code not in ("JobChanged", "NoSuchJob") and reason != job.error:
                 _log.warning("job_stopped", job=job.job_id, code=error.code, reason=error.message)
-                command = SetJobState(job.job_id, "failed" if error.code in _FINAL else "running", reason, epoch)
+                command = SetJobState(
+                    job.job_id, "failed" if error.code in _FATAL_ERROR_CODES else "running", reason, epoch
+                )
                 await self._meta.commit(command)
             return False
 
-    async def _advance(self, job: BucketJob, epoch: int) -> bool:
-        decided = self._ahead.pop((job.job_id, job.cursor), None)
-        acting, batch = decided or await self._decide(job, job.cursor)
+    async def _commit_next_batch(self, job: BucketJob, epoch: int) -> bool:
+        decided = self._planned_ahead.pop((job.job_id, job.cursor), None)
+        acting, batch = decided or await self._plan_batch(job, job.cursor)
         command = AdvanceJob(
             job.job_id,
             job.is_checking,
             job.cursor,
             batch.until,
             batch.steps,
-            owner=acting.call.owner_in(job.scope.to_bucket),
+            owner=acting.call.object_owner_in(job.scope.to_bucket),
             skipped=tuple(batch.skipped),
             unchanged=batch.unchanged,
             kept=len(batch.kept),
             epoch=epoch,
         )
-        async with open_tasks() as nursery:
+        async with open_unwrapping_nursery() as nursery:
             if batch.until is not None:
-                nursery.start_soon(self._decide_ahead, job, batch.until)
+                nursery.start_soon(self._plan_batch_ahead, job, batch.until)
             done = await maybe_commit(self._meta.client, command, acting.call, None)
         if done is None:  # the access rules have changed, so the batch must be planned again
             return True
@@ -88,23 +91,23 @@ class JobTurns:
             _log.info("job_ended", job=job.job_id, state=done.job.state, changed=counts.changed, skipped=counts.skipped)
         return done.job.state == "running"
 
-    async def _decide(self, job: BucketJob, after: str) -> tuple[Acting, Batch]:
+    async def _plan_batch(self, job: BucketJob, after: str) -> tuple[CallWithContext, Batch]:
         actor = decode_actor(job.starter.actor)
-        keyring, batches = self._decider(actor.root)
+        keyring, batches = self._planner_for(actor.root)
         acting = await act_as(actor, keyring, time.time(), self._meta.deadline(), f"{job.job_id:016x}")
         if job.scope.kind == "rename":
-            await batches.require_folders(job.scope, acting)
-        return acting, await batches.decide(job.scope, job.base, after, acting)
+            await batches.authorize_rename_prefixes(job.scope, acting)
+        return acting, await batches.plan_batch(job.scope, job.base, after, acting)
 
-    async def _decide_ahead(self, job: BucketJob, after: str) -> None:
+    async def _plan_batch_ahead(self, job: BucketJob, after: str) -> None:
         """Plan the next batch while the members apply the current one. Its commit checks that the permissions and keys
         are unchanged."""
         with suppress(TrilithError):  # the next batch is then planned again, which reports the error
-            self._ahead[job.job_id, after] = await self._decide(job, after)
+            self._planned_ahead[job.job_id, after] = await self._plan_batch(job, after)
 
-    def _decider(self, root: str) -> tuple[Keyring, Batches]:
-        if root not in self._deciders:
+    def _planner_for(self, root: str) -> tuple[Keyring, BatchPlanner]:
+        if root not in self._planners:
             meta = self._meta.client
-            keyring, keys, authorizer = access_control(self._config, meta, self._sealer, root)
-            self._deciders[root] = keyring, Batches(meta, authorizer, ObjectKeys(meta, keys), self._readability)
-        return self._deciders[root]
+            keyring, keys, authorizer = build_steward_access_control(self._config, meta, self._sealer, root)
+            self._planners[root] = keyring, BatchPlanner(meta, authorizer, ObjectKeys(meta, keys), self._readability)
+        return self._planners[root]

@@ -15,7 +15,7 @@ import trio
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
 from cluster.errors import Refused, TrilithError, suppress_refused
-from cluster.idle import doze, idle_since, is_idle
+from cluster.idle import idle_since, is_idle, sleep_while_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -23,14 +23,14 @@ from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import ShareGranted
-from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, REST_LEVEL, REST_MS_MAX, Share
+from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, STEWARD_REST_LEVEL, STEWARD_REST_MS_MAX, Share
 
-RENEW_S = STEWARD_LEASE_MS / 1000 / 3
+RENEW_INTERVAL_S = STEWARD_LEASE_MS / 1000 / 3
 """How often the lease is renewed, so that two renewals may fail before it expires. A process that waits for the lease
 retries at the same interval."""
 
-IDLE_RENEW_S = 300.0
-"""How often an idle steward renews its extended lease: a third of the longest extension (`REST_MS_MAX`).
+IDLE_RENEW_INTERVAL_S = 300.0
+"""How often an idle steward renews its extended lease: a third of the longest extension (`STEWARD_REST_MS_MAX`).
 
 The only steward of a cluster renews just at midnight while it is idle, so a power failure loses the state time that has
 passed since the last command.
@@ -51,7 +51,7 @@ _log = get_logger("steward")
 
 
 @dataclass(frozen=True, slots=True)
-class _Run:
+class _EpochRun:
     """The running work under one epoch of the lease or of a share, with the means to stop it."""
 
     epoch: int
@@ -78,11 +78,11 @@ class StewardLease:
         self._meta = MetaCalls(meta, timings)
         self._timings = timings
         self._states = states
-        self._leading: _Run | None = None
-        self._sharing: _Run | None = None
+        self._leading: _EpochRun | None = None
+        self._sharing: _EpochRun | None = None
         self._share = NO_SHARE
         self._has_stopped = trio.Event()
-        self._logged = ""
+        self._last_logged_code = ""
 
     async def hold(self, work: Work, share_workers: ShareWorkers | None = None) -> None:
         """Run `work(epoch)` while this process holds the lease, and the `share_workers` of each share that it is
@@ -94,7 +94,7 @@ class StewardLease:
         async with trio.open_nursery() as nursery:
             while True:
                 self._has_stopped, leading, sharing = trio.Event(), self._leading, self._sharing
-                share, rest_ms, quiet_since = self._share, self._rest_ms(), idle_since()
+                share, rest_ms, quiet_since = self._share, self._idle_extension_ms(), idle_since()
                 try:
                     granted = await self._renew(rest_ms, takes_share=share_workers is not None)
                 except TrilithError as error:
@@ -103,34 +103,39 @@ class StewardLease:
                         await trio.sleep(self._timings.reconnect_s)
                         continue
                     granted = ShareGranted(0, NO_SHARE)
-                self._follow_lease(nursery, leading, granted.lease_epoch, work)
+                self._update_lease_work(nursery, leading, granted.lease_epoch, work)
                 if share_workers is not None:
-                    self._follow_share(nursery, sharing, granted, share_workers)
+                    self._update_share_work(nursery, sharing, granted, share_workers)
                 rests = bool(rest_ms) and granted.share == share and idle_since() == quiet_since
                 is_kept = rests or granted.share.slices == ALL_SLICES
                 await self._wait_for_renewal(may_doze=is_kept and not granted.must_stop)
 
-    def _rest_ms(self) -> int | None:
+    def _idle_extension_ms(self) -> int | None:
         """Return the lease extension that an idle steward requests, in milliseconds, or None if it does not apply.
 
         The only steward of a cluster requests none: no other process waits for its lease, and an extension would delay
         its restart.
         """
-        if not is_idle() or self._level() < REST_LEVEL or self._sharing is None or self._share.slices == ALL_SLICES:
+        if (
+            not is_idle()
+            or self._level() < STEWARD_REST_LEVEL
+            or self._sharing is None
+            or self._share.slices == ALL_SLICES
+        ):
             return None
-        return REST_MS_MAX if trio.current_time() >= idle_since() + REST_AFTER_S else 0
+        return STEWARD_REST_MS_MAX if trio.current_time() >= idle_since() + REST_AFTER_S else 0
 
     async def _wait_for_renewal(self, *, may_doze: bool) -> None:
         # Commit a renewal just after midnight: restores from an archive expire at midnight, and readers see only the
         # time of the last command.
         day_s, now_s = self._timings.lifecycle_day_s, self._meta.client.state_time_ms / 1000
         after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
-        with trio.move_on_after(RENEW_S):
+        with trio.move_on_after(RENEW_INTERVAL_S):
             await self._has_stopped.wait()
-        idle_s = math.inf if self._share.slices == ALL_SLICES else IDLE_RENEW_S
+        idle_s = math.inf if self._share.slices == ALL_SLICES else IDLE_RENEW_INTERVAL_S
         with trio.move_on_after(idle_s), trio.move_on_at(after_midnight):
             while may_doze and is_idle() and not self._has_stopped.is_set():
-                await doze(0)
+                await sleep_while_idle(0)
 
     async def _renew(self, rest_ms: int | None, *, takes_share: bool) -> ShareGranted:
         epoch = 0 if self._leading is None else self._leading.epoch
@@ -145,26 +150,26 @@ class StewardLease:
         return ShareGranted(epoch, Share(epoch))
 
     def _log_failure(self, code: str, reason: str) -> None:
-        if code != self._logged and self._leading is None:
+        if code != self._last_logged_code and self._leading is None:
             _log.info("lease_not_acquired", code=code, reason=reason)
-        elif code != self._logged:
+        elif code != self._last_logged_code:
             _log.info("lease_not_renewed", code=code, reason=reason)
-        self._logged = code
+        self._last_logged_code = code
 
     # ---- the lease
 
-    def _follow_lease(self, nursery: trio.Nursery, run: _Run | None, epoch: int, work: Work) -> None:
+    def _update_lease_work(self, nursery: trio.Nursery, run: _EpochRun | None, epoch: int, work: Work) -> None:
         """Start or cancel the lease's work to match the result of a renewal. `run` is the work that was running when
         the renewal began."""
         if epoch:
-            self._logged = ""
+            self._last_logged_code = ""
         if run is None and epoch:
-            self._leading = _Run(epoch)
-            nursery.start_soon(self._lead, self._leading, work)
+            self._leading = _EpochRun(epoch)
+            nursery.start_soon(self._run_lease_work, self._leading, work)
         elif run is not None and run.epoch != epoch:
             run.scope.cancel()
 
-    async def _lead(self, run: _Run, work: Work) -> None:
+    async def _run_lease_work(self, run: _EpochRun, work: Work) -> None:
         _log.info("lease_acquired", epoch=run.epoch)
         with run.scope:
             await work(run.epoch)
@@ -173,14 +178,16 @@ class StewardLease:
 
     # ---- the share of the slices
 
-    def _follow_share(self, nursery: trio.Nursery, run: _Run | None, granted: ShareGranted, make: ShareWorkers) -> None:
+    def _update_share_work(
+        self, nursery: trio.Nursery, run: _EpochRun | None, granted: ShareGranted, make: ShareWorkers
+    ) -> None:
         """Start or stop the share's workers to match the result of a renewal. `run` is the work that was running when
         the renewal began."""
         self._share = share = granted.share
         if run is None:
             if share.slices:
                 _log.info("slices_acquired", slices=share.slices.bit_count(), epoch=share.epoch)
-                self._sharing = _Run(share.epoch)
+                self._sharing = _EpochRun(share.epoch)
                 nursery.start_soon(self._work_on_share, self._sharing, make(share))
         elif run.epoch != share.epoch:
             _log.warning("slices_lost", epoch=run.epoch)
@@ -188,8 +195,8 @@ class StewardLease:
         elif granted.must_stop:
             run.must_stop.set()
 
-    async def _work_on_share(self, run: _Run, workers: Sequence[Worker]) -> None:
-        async def stop_in_order() -> None:
+    async def _work_on_share(self, run: _EpochRun, workers: Sequence[Worker]) -> None:
+        async def stop_gracefully() -> None:
             await run.must_stop.wait()
             for worker in workers:
                 await worker.finish()
@@ -197,7 +204,7 @@ class StewardLease:
 
         with run.scope:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(stop_in_order)
+                nursery.start_soon(stop_gracefully)
                 await run_workers(workers, self._timings, self._states)
                 nursery.cancel_scope.cancel()
         self._sharing = None

@@ -2,7 +2,8 @@
 classes.
 
 Rules take effect at midnight, so each bucket is scanned once a day, and also when its rules are set. Each step of a
-scan stores its cursor with its last `Expire` command, so another steward continues there and no restart repeats a scan.
+scan stores its cursor with its last `ApplyExpiries` command, so another steward continues there and no restart repeats
+a scan.
 
 The holder of the lease runs the first step of each scan. From feature level 6 on, that step divides the rest into key
 ranges. Each range belongs to a slice, and the steward with that slice scans it.
@@ -20,16 +21,16 @@ from functools import partial
 import msgspec
 import trio
 
-from api.core.operations.lifecycle.scan import divide, next_step
+from api.core.operations.lifecycle.scan import scan_next_step, split_scan
 from api.core.operations.lifecycle.stored import RulesCache, due_scans
 from api.runtime.workers.throttle import throttled
-from api.runtime.workers.worker import Worker, note_error
+from api.runtime.workers.worker import Worker, record_error
 from cluster.errors import Corrupt, Refused
 from cluster.limits import KIB, Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.lifecycle import RANGES_LEVEL, Expire, Expiry, ScanStep, slice_of_range
+from metaraft.protocol.commands.lifecycle import SCAN_RANGES_LEVEL, ApplyExpiries, Expiry, ScanStep, slice_of_scan_range
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.lifecycle import LifecycleScan
 from metaraft.protocol.slices import Share
@@ -41,7 +42,7 @@ SHARE_POLL_S_MAX = 30.0
 """Longest interval between a steward's checks for key ranges to scan. A steward with less than a quarter of the work
 checks less often than `POLL_S`."""
 
-EXPIRIES = 100
+EXPIRIES_PER_COMMAND = 100
 """Maximum number of expirations in one command. Other writes wait while it is applied: 3.5 ms (measured)."""
 
 SLEEP_PER_COMMAND = 0.4
@@ -52,8 +53,8 @@ nothing. A steward with only part of the slices pauses longer, so that all stewa
 """
 
 _COMMAND_BYTES = 512 * KIB
-"""Size limit of one `Expire` command. With long keys and many tags, a command reaches it before it has `EXPIRIES`
-expirations."""
+"""Size limit of one `ApplyExpiries` command. With long keys and many tags, a command reaches it before it has
+`EXPIRIES_PER_COMMAND` expirations."""
 
 _log = get_logger("steward")
 
@@ -92,10 +93,10 @@ class Expiration:
 
     async def _step(self, held: int | Share, poll_s: float) -> float:
         until = trio.current_time() + poll_s
-        await self.work(held, until)
+        await self.run_due_scans(held, until)
         return until - trio.current_time()
 
-    async def work(self, held: int | Share, until: float = math.inf) -> None:
+    async def run_due_scans(self, held: int | Share, until: float = math.inf) -> None:
         """Advance the lifecycle scans that are due, until they are complete or divided into ranges, or the time `until`
         is reached.
 
@@ -108,51 +109,53 @@ class Expiration:
         for bucket, scan in sorted(found.due, key=lambda one: 0 if one[1].cursor is None else one[1].rows):
             queue = first if scan.first and scan.cursor is not None else daily
             if isinstance(held, Share):
-                queue.extend(_ranges_in(held, bucket, scan))
+                queue.extend(_ranges_in_share(held, bucket, scan))
             elif not scan.ranges:
                 queue.append(_Scan(bucket, scan.began_ms if scan.cursor else found.passed_ms, scan.cursor or b""))
         share = held if isinstance(held, Share) else Share(held)
         while first or daily:
             for queue in filter(None, (first, daily)):
                 next_scan = queue.popleft()
-                if await self._turn(next_scan, found.passed_ms, share):
+                if await self._try_scan_step(next_scan, found.passed_ms, share):
                     queue.append(next_scan)
             if trio.current_time() >= until:
                 return
 
-    async def _turn(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
+    async def _try_scan_step(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
         """Run one step of a scan, and return whether the scan continues. Errors that affect only this bucket are not
         raised, so that they do not stop the other scans."""
         try:
-            return await self._advance(scan, passed_ms, share)
+            return await self._run_scan_step(scan, passed_ms, share)
         except Refused as error:
             if error.code not in ("RulesChanged", "NoSuchBucket"):
                 raise
         except Corrupt as error:
             if error.code != "UnreadableSetting":
                 raise
-            note_error(error, f"bucket {scan.bucket.name}")
+            record_error(error, f"bucket {scan.bucket.name}")
             if scan.bucket.lifecycle not in self._unreadable:
                 self._unreadable.add(scan.bucket.lifecycle)
                 _log.error("lifecycle_rules_unreadable", bucket=scan.bucket.name)
         return False
 
-    async def _advance(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
+    async def _run_scan_step(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
         name, lifecycle = scan.bucket.name, scan.bucket.lifecycle
         async with throttled():
             rules = await self._cache.get(self._meta.read, name, lifecycle)
             if rules is None:
                 return False
-            step = await next_step(self._meta.read, name, rules, scan.cursor, passed_ms)
+            step = await scan_next_step(self._meta.read, name, rules, scan.cursor, passed_ms)
         ranges: tuple[bytes, ...] = ()
-        if step.cursor is not None and scan.number is None and self._level() >= RANGES_LEVEL:
-            ranges = await divide(self._meta.read, name, rules, step.cursor)
+        if step.cursor is not None and scan.number is None and self._level() >= SCAN_RANGES_LEVEL:
+            ranges = await split_scan(self._meta.read, name, rules, step.cursor)
         done = ScanStep(scan.began_ms, step.rows, step.cursor, step.locked, ranges)
-        batches = list(_batches(due.expiry for due in step.due))
+        batches = list(_command_batches(due.expiry for due in step.due))
         for batch in batches:
             progress = done if batch is batches[-1] else None
             async with throttled(SLEEP_PER_COMMAND / share.fraction):
-                await self._meta.commit(Expire(name, lifecycle, tuple(batch), progress, share.epoch, scan.number))
+                await self._meta.commit(
+                    ApplyExpiries(name, lifecycle, tuple(batch), progress, share.epoch, scan.number)
+                )
         if step.cursor is None:
             if scan.number is None:
                 _log.info("lifecycle_scan_done", bucket=name)
@@ -163,19 +166,19 @@ class Expiration:
         return not ranges
 
 
-def _ranges_in(share: Share, bucket: Bucket, scan: LifecycleScan) -> Iterator[_Scan]:
+def _ranges_in_share(share: Share, bucket: Bucket, scan: LifecycleScan) -> Iterator[_Scan]:
     for number, cursor in enumerate(scan.ranges):
-        if cursor is not None and share.has(slice_of_range(bucket.bucket_id, number, len(scan.ranges))):
+        if cursor is not None and share.has_slice(slice_of_scan_range(bucket.bucket_id, number, len(scan.ranges))):
             yield _Scan(bucket, scan.began_ms, cursor, number)
 
 
-def _batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:
+def _command_batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:
     """Split expirations into one batch per command. Yields at least one batch, because the last command stores the
     cursor."""
     batch: list[Expiry] = []
     size = 0
     for expiry in expiries:
-        if len(batch) == EXPIRIES or size > _COMMAND_BYTES:
+        if len(batch) == EXPIRIES_PER_COMMAND or size > _COMMAND_BYTES:
             yield batch
             batch, size = [], 0
         batch.append(expiry)

@@ -8,15 +8,15 @@ from pathlib import Path
 
 import trio
 
-from api.runtime.workers.tasks import PrepareMember, run_task
-from cluster.config import Config, address
+from api.runtime.workers.tasks import PrepareMember, run_task_in_subprocess
+from cluster.config import Config, parse_address
 from cluster.errors import TrilithError
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.local.hosts import is_this_host
-from cluster.local.supervisor import RUN_NAME, ask_to_start
+from cluster.local.supervisor import RUN_NAME, request_start
 from cluster.log import get_logger
-from cluster.ports import host_of
-from metaraft.protocol.addresses import added_member
+from cluster.ports import routable_host_of
+from metaraft.protocol.addresses import added_member_config
 from metaraft.protocol.client import MEMBERSHIP_POLL_S, MetaClient
 
 _log = get_logger("steward")
@@ -27,26 +27,26 @@ async def start_new_members(config: Config, meta: MetaClient) -> None:
     incarnation of a member is tried once."""
     seen: set[str] = set()
     while True:
-        await doze(MEMBERSHIP_POLL_S)
+        await sleep_while_idle(MEMBERSHIP_POLL_S)
         for slot, assignment in meta.membership.assignments.items():
             if assignment.joining and assignment.incarnation not in seen:
                 seen.add(assignment.incarnation)
-                name = added_member(slot, assignment.address).name
-                if await trio.to_thread.run_sync(_is_missing_here, config, name, assignment.address):
-                    await _create(config, name, assignment.incarnation)
+                name = added_member_config(slot, assignment.address).name
+                if await trio.to_thread.run_sync(_is_missing_on_this_host, config, name, assignment.address):
+                    await _create_member(config, name, assignment.incarnation)
 
 
-def _is_missing_here(config: Config, name: str, listen: str) -> bool:
+def _is_missing_on_this_host(config: Config, name: str, listen: str) -> bool:
     """Return whether a member belongs on this host and has not been created yet. A file like `NAME.replacing` shows
     that a command on this host has taken care of it. Blocks; call it in a thread."""
-    host = host_of(address(listen, config.base))
+    host = routable_host_of(parse_address(listen, config.base))
     return bool(host) and is_this_host(host) and not any(Path(config.home).glob(f"{name}.*"))
 
 
-async def _create(config: Config, name: str, incarnation: str) -> None:
+async def _create_member(config: Config, name: str, incarnation: str) -> None:
     try:
-        await run_task(config, PrepareMember(name, incarnation))
-        ask_to_start(Path(config.base, RUN_NAME), name)
+        await run_task_in_subprocess(config, PrepareMember(name, incarnation))
+        request_start(Path(config.base, RUN_NAME), name)
     except (TrilithError, OSError) as error:
         _log.error("member_not_created", member=name, reason=str(error))
     else:

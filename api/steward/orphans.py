@@ -28,12 +28,12 @@ from itertools import batched, islice
 
 import trio
 
-from api.core.data.layout import grouped
+from api.core.data.layout import group_by
 from api.core.data.locations import find_replicas
 from api.core.data.nodes import Nodes
 from api.runtime.workers.throttle import throttled
-from api.runtime.workers.worker import Worker, note_error
-from api.steward.horizon import full_s, period_s
+from api.runtime.workers.worker import Worker, record_error
+from api.steward.horizon import nearly_full_horizon_s, round_period_s
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.idle import is_asleep
@@ -44,10 +44,10 @@ from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.chunks import SurplusReplica
 from metaraft.protocol.queries.chunks import FindOrphans
 
-PAGE = 500
+PAGE_CHUNKS = 500
 """Number of chunks checked in one step of a sweep. A step takes a few milliseconds on the daemon and on the leader."""
 
-HORIZONS = 4
+SWEEP_INTERVAL_HORIZONS = 4
 """Interval between the sweeps of a disk, in multiples of `timings.horizon_s`.
 
 An orphan younger than the horizon is not deleted anyway. A nearly full disk is swept again after
@@ -67,7 +67,7 @@ _IDS = 2**256
 _log = get_logger("steward")
 
 
-def sweep_parts(nodes: Nodes) -> int:
+def sweep_part_count(nodes: Nodes) -> int:
     """Return how many sweeps it takes to cover all chunk ids. The number is a power of two, and depends on the disk
     with the most replicas."""
     replicas = max((node.status.chunks for node in nodes.status() if node.status is not None), default=0)
@@ -89,38 +89,45 @@ class OrphanSweep:
     def worker(self) -> Worker:
         """Return the sweep worker for a steward that has just acquired the lease."""
         self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
-        return Worker("orphans", self._step, full_s(self._timings), delay_s=full_s(self._timings))
+        return Worker(
+            "orphans",
+            self._sweep_due_disks,
+            nearly_full_horizon_s(self._timings),
+            delay_s=nearly_full_horizon_s(self._timings),
+        )
 
-    def dropped_worker(self) -> Worker:
-        """Return the worker that deletes the replicas passed to `note_dropped`. It needs no lease."""
-        return Worker("surplus", self._delete_dropped, full_s(self._timings))
+    def surplus_worker(self) -> Worker:
+        """Return the worker that deletes the replicas passed to `schedule_deletion`. It needs no lease."""
+        return Worker("surplus", self._delete_surplus_replicas, nearly_full_horizon_s(self._timings))
 
-    def note_dropped(self, replicas: Iterable[SurplusReplica]) -> None:
+    def schedule_deletion(self, replicas: Iterable[SurplusReplica]) -> None:
         """Schedule surplus replicas for deletion once the horizon has passed the current revision, if they are still
         orphans then."""
-        due = trio.current_time() + self._timings.horizon_s + 3 * period_s(self._timings, nearly_full=False)
+        due = trio.current_time() + self._timings.horizon_s + 3 * round_period_s(self._timings, nearly_full=False)
         self._dropped.extend((due, replica) for replica in islice(replicas, DROPPED_MAX - len(self._dropped)))
 
-    async def _delete_dropped(self) -> float:
+    async def _delete_surplus_replicas(self) -> float:
         """Delete the scheduled surplus replicas that are due, trying each only once. The sweeps find what is left, and
         report a disk that keeps failing."""
         due = []
         while self._dropped and self._dropped[0][0] <= trio.current_time() and not is_asleep():
             due.append(self._dropped.popleft()[1])
-        by_disk = grouped(due, lambda replica: replica.disk_id)
+        by_disk = group_by(due, lambda replica: replica.disk_id)
         for node in self._nodes.responding():
             with suppress(TrilithError):
-                if deleted := await self._delete_named(node, (one.chunk_id for one in by_disk.get(node.disk_id, ()))):
+                if deleted := await self._delete_orphans_in_batches(
+                    node, (one.chunk_id for one in by_disk.get(node.disk_id, ()))
+                ):
                     _log.info("orphans_deleted", node=node.name, replicas=deleted)
-        return full_s(self._timings)
+        return nearly_full_horizon_s(self._timings)
 
-    async def _step(self) -> float:
+    async def _sweep_due_disks(self) -> float:
         """Sweep the disks that are nearly full or whose last sweep failed, or all disks if the regular sweep is due."""
         disks = {node.disk_id for node in self._nodes.status() if node.nearly_full} | self._failed
         self._failed = set()
         is_due = trio.current_time() >= self._due and not is_asleep()
         if is_due:
-            self._due = trio.current_time() + HORIZONS * self._timings.horizon_s
+            self._due = trio.current_time() + SWEEP_INTERVAL_HORIZONS * self._timings.horizon_s
         for node in self._nodes.responding():
             if not is_due and node.disk_id not in disks:
                 continue
@@ -129,48 +136,48 @@ class OrphanSweep:
                     _log.info("orphans_deleted", node=node.name, replicas=deleted)
             except TrilithError as error:
                 _log.warning("orphan_sweep_failed", node=node.name, code=error.code, reason=error.message)
-                note_error(error, node.name)
+                record_error(error, node.name)
                 self._failed.add(node.disk_id)
-        return full_s(self._timings)
+        return nearly_full_horizon_s(self._timings)
 
     async def sweep(self, node: ChunkClient) -> int:
         """Sweep the next part of a disk for orphans, and return how many replicas were deleted.
 
         Raises the errors of the daemon and of the metadata client.
         """
-        status, width = self._nodes.last_status(node), _IDS // sweep_parts(self._nodes)
+        status, width = self._nodes.last_status(node), _IDS // sweep_part_count(self._nodes)
         quarantined = [] if status is None else [replica.chunk_id for replica in status.bad]
-        deleted = await self._delete_named(node, quarantined)  # `list` omits quarantined replicas
-        turn = int(self._meta.client.state_time_ms / 1000 / (HORIZONS * self._timings.horizon_s))
+        deleted = await self._delete_orphans_in_batches(node, quarantined)  # `list` omits quarantined replicas
+        turn = int(self._meta.client.state_time_ms / 1000 / (SWEEP_INTERVAL_HORIZONS * self._timings.horizon_s))
         start = self._positions.get(node.disk_id, turn * width) % _IDS // width * width
         after, last, more = (start - 1).to_bytes(32) if start else b"", (start + width - 1).to_bytes(32), True
         while more and after < last:
             async with throttled():
-                ids, more = await node.list(after, PAGE, deadline=self._meta.deadline())
+                ids, more = await node.list(after, PAGE_CHUNKS, deadline=self._meta.deadline())
                 if ids:
                     after = ids[-1]
                     deleted += await self._delete_orphans(node, ids)
         self._positions[node.disk_id] = start + width
         return deleted
 
-    async def _delete_named(self, node: ChunkClient, ids: Iterable[bytes]) -> int:
+    async def _delete_orphans_in_batches(self, node: ChunkClient, ids: Iterable[bytes]) -> int:
         deleted = 0
-        for batch in batched(ids, PAGE, strict=False):
+        for batch in batched(ids, PAGE_CHUNKS, strict=False):
             async with throttled():
                 deleted += await self._delete_orphans(node, batch)
         return deleted
 
     async def _delete_orphans(self, node: ChunkClient, ids: tuple[bytes, ...]) -> int:
         found = await self._meta.read(FindOrphans(node.disk_id, ids))
-        kept = await self._short(found.needed) if found.needed else set()
+        kept = await self._under_replicated_chunks(found.needed) if found.needed else set()
         chunk_ids = [chunk_id for chunk_id in found.chunk_ids if chunk_id not in kept]
         if not chunk_ids:
             return 0
         # Deleting a page of chunks takes seconds on a spinning disk.
         deadline = trio.current_time() + self._timings.request_deadline_s
-        return sum(await self._nodes.freeing.delete(node, chunk_ids, found.horizon, deadline=deadline))
+        return sum(await self._nodes.deletion_guard.delete(node, chunk_ids, found.horizon, deadline=deadline))
 
-    async def _short(self, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> set[bytes]:
+    async def _under_replicated_chunks(self, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> set[bytes]:
         """Return the chunks in `needed` that have too few replicas on the disks that the metadata lists for them."""
         wanted = {
             node: [chunk_id for chunk_id, (_, holders) in needed.items() if node.disk_id in holders]

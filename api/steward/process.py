@@ -15,23 +15,23 @@ from api.core.data.nodes import Nodes
 from api.core.data.reader import Reader
 from api.core.data.space import PAUSE_POLL_S
 from api.core.data.writer import Writer
-from api.core.events.notifications.delivery import Deliveries
+from api.core.events.notifications.delivery import NotificationDelivery
 from api.core.kms.object_keys import ObjectKeys
 from api.core.kms.service import KeyService
-from api.core.operations.object_reads import Reads
+from api.core.operations.object_reads import ObjectReads
 from api.runtime.workers.states import WorkerStates
-from api.runtime.workers.worker import Worker, note_paused, run_workers
+from api.runtime.workers.worker import Worker, record_paused, run_workers
 from api.steward.backups import ScheduledBackups
-from api.steward.bucket_snapshots import SnapshotTending
-from api.steward.cluster_keys import FileSealer
+from api.steward.bucket_snapshots import SnapshotMaintenance
+from api.steward.cluster_keys import ReloadingSealer
 from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDisks
 from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
-from api.steward.horizon import Horizon, full_s, period_s
+from api.steward.horizon import Horizon, nearly_full_horizon_s, round_period_s
 from api.steward.host_sync.follower import HostSync
 from api.steward.host_sync.restarts import wait_until_outdated
-from api.steward.host_zones import merging_worker
+from api.steward.host_zones import zone_merging_worker
 from api.steward.inventory import InventoryReports
 from api.steward.jobs import jobs_worker
 from api.steward.lease import StewardLease
@@ -50,12 +50,12 @@ from cluster.config import Config, StewardConfig
 from cluster.errors import TrilithError
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity
-from cluster.idle import DOZE_S, allow_idling, is_idle
+from cluster.idle import IDLE_CHECK_INTERVAL_S, allow_idling, is_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.process import notify_ready
-from cluster.rpc.catch_up import catch_up
+from cluster.rpc.catch_up import catch_up_key_registry
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient, TimedMetadata
 from metaraft.protocol.commands.steward import Touch
@@ -82,13 +82,13 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
-            await catch_up(config, me)
+            await catch_up_key_registry(config, me)
             meta: MetaClient = await nursery.start(work)
             _log.info("ready", pid=os.getpid())
             notify_ready()
             timings = config.timings  # short periods are used for experiments, which need a steward that never idles
             periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
-            if min(periods) > 10 * DOZE_S:
+            if min(periods) > 10 * IDLE_CHECK_INTERVAL_S:
                 nursery.start_soon(allow_idling, config)
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
@@ -116,22 +116,22 @@ async def run_steward(
     """
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
-    nodes.freeing.members = meta.status
-    keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
+    nodes.deletion_guard.members = meta.status
+    keys = KeyService(meta, ReloadingSealer(config.path(config.identity.cluster_key)))
     buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(config.timings))
     object_keys = ObjectKeys(meta, keys)
     reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)
-    replication = partial(replication_worker, config, meta, Reads(meta, reader, object_keys), keys.sealer)
+    replication = partial(replication_worker, config, meta, ObjectReads(meta, reader, object_keys), keys.sealer)
     content = StoredContent(reader, writer, buffers, object_keys, config.timings)
     rewriting = partial(rewriting_worker, meta, nodes, content, config)
     reports = InventoryReports(config, meta, keys.sealer, writer, reader)
     for_lease: list[Callable[[int], Worker]] = [
-        partial(jobs_worker, config, meta, keys.sealer, reader.readability, reports.note_due),
-        lambda epoch: _pausable(reports.worker(epoch), nodes),
+        partial(jobs_worker, config, meta, keys.sealer, reader.readability, reports.wake_if_due),
+        lambda epoch: _pause_after_restore(reports.worker(epoch), nodes),
     ]
     for_share: list[Callable[[Share], Worker]] = [
-        lambda share: _pausable(replication(share), nodes),
-        lambda share: _pausable(rewriting(share), nodes),
+        lambda share: _pause_after_restore(replication(share), nodes),
+        lambda share: _pause_after_restore(rewriting(share), nodes),
     ]
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
@@ -140,22 +140,24 @@ async def run_steward(
         await nursery.start(nodes.run)
         await nursery.start(reader.run)
         await nursery.start(writer.run)
-        nursery.start_soon(reader.notes.run)
+        nursery.start_soon(reader.read_notifier.run)
         nursery.start_soon(start_new_members, config, meta)
         nursery.start_soon(report_removed_disks, config, nodes)
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
-        backups = _pausable(ScheduledBackups(config, meta, nursery).worker(), nodes)
+        backups = _pause_after_restore(ScheduledBackups(config, meta, nursery).worker(), nodes)
         nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)
         task_status.started(meta)
         if watch_settings is not None:
             nursery.start_soon(watch_settings, nodes.workers)
         with working or trio.CancelScope():
-            await maintain(config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share)
+            await run_maintenance_workers(
+                config, node.name, meta, nodes, keys, for_lease=for_lease, for_share=for_share
+            )
         await writer.finish()
         nursery.cancel_scope.cancel()
 
 
-async def maintain(
+async def run_maintenance_workers(
     config: Config,
     name: str,
     meta: TimedMetadata,
@@ -171,16 +173,16 @@ async def maintain(
     """
     timings = config.timings
     # Poll less often: only API processes must detect a new trace immediately.
-    nodes.polls.is_sparing, nodes.polls.idle_ticks = True, 2
-    horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
+    nodes.polls.allows_skipping, nodes.polls.idle_ticks = True, 2
+    horizon = Horizon(int(timings.horizon_s * 1000), int(nearly_full_horizon_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
     orphans = OrphanSweep(meta, nodes, timings)
     reconciler = Reconciler(
-        meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.note_dropped, is_shared=True
+        meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.schedule_deletion, is_shared=True
     )
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
     expiration = Expiration(meta, timings, lambda: nodes.space.level)
-    deliveries = Deliveries(config, meta, FileSealer(config.path(config.identity.cluster_key)))
+    deliveries = NotificationDelivery(config, meta, ReloadingSealer(config.path(config.identity.cluster_key)))
     subscriptions = Subscriptions(meta, timings, deliveries.open_handler)
     feed_trimming = FeedTrimming(meta, config.limits, timings)
     down_disks = DownDisks(meta, nodes, timings)
@@ -188,59 +190,65 @@ async def maintain(
     async def work(epoch: int) -> None:
         workers = [
             down_disks.worker(epoch),
-            merging_worker(meta, nodes, timings),
-            _pausable(orphans.worker(), nodes),
+            zone_merging_worker(meta, nodes, timings),
+            _pause_after_restore(orphans.worker(), nodes),
             *reconciler.workers(epoch),
             conversion.worker(epoch),
-            _pausable(expiration.worker(epoch), nodes),
-            _pausable(subscriptions.worker(epoch), nodes),
+            _pause_after_restore(expiration.worker(epoch), nodes),
+            _pause_after_restore(subscriptions.worker(epoch), nodes),
             feed_trimming.worker(epoch),
-            _pausable(SnapshotTending(meta, timings).worker(epoch), nodes),
-            _pausable(garbage.worker(epoch), nodes, garbage.step_in_pause),
+            _pause_after_restore(SnapshotMaintenance(meta, timings).worker(epoch), nodes),
+            _pause_after_restore(garbage.worker(epoch), nodes, garbage.step_while_paused),
             *(worker(epoch) for worker in for_lease),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
-        nodes.polls.is_sparing, nodes.workers.epoch = False, epoch
+        nodes.polls.allows_skipping, nodes.workers.epoch = False, epoch
         try:
             await run_workers(workers, timings, nodes.workers)
         finally:
-            nodes.polls.is_sparing, nodes.workers.epoch = True, 0
+            nodes.polls.allows_skipping, nodes.workers.epoch = True, 0
 
     def share_workers(share: Share) -> list[Worker]:
-        scans = reconciler.share_worker(share), _pausable(expiration.share_worker(share), nodes)
+        scans = reconciler.share_worker(share), _pause_after_restore(expiration.share_worker(share), nodes)
         return [*scans, *(worker(share) for worker in for_share)]
 
     # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
-    sampling = Worker("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
+    sampling = Worker(
+        "horizon", partial(_sample_revision, horizon, meta, nodes, timings), round_period_s(timings, nearly_full=True)
+    )
     async with trio.open_nursery() as nursery:
         await nursery.start(deliveries.run)
-        nursery.start_soon(run_workers, [sampling, _pausable(orphans.dropped_worker(), nodes)], timings, nodes.workers)
+        nursery.start_soon(
+            run_workers, [sampling, _pause_after_restore(orphans.surplus_worker(), nodes)], timings, nodes.workers
+        )
         await StewardLease(name, meta, timings, nodes.workers, lambda: nodes.space.level).hold(work, share_workers)
 
 
-def _pausable(worker: Worker, nodes: Nodes, in_pause: Callable[[], Awaitable[None]] | None = None) -> Worker:
+def _pause_after_restore(
+    worker: Worker, nodes: Nodes, while_paused: Callable[[], Awaitable[None]] | None = None
+) -> Worker:
     """Wrap a worker so that it does nothing until a restored cluster is resumed. Use it for workers that contact other
     systems or delete data.
 
-    While the cluster is paused, `in_pause` is called instead of the worker's step.
+    While the cluster is paused, `while_paused` is called instead of the worker's step.
     """
 
     async def step() -> float:
         is_paused = await nodes.space.is_paused()
-        note_paused(is_paused=is_paused)
-        if is_paused and in_pause is not None:
-            await in_pause()
+        record_paused(is_paused=is_paused)
+        if is_paused and while_paused is not None:
+            await while_paused()
         return PAUSE_POLL_S if is_paused else await worker.step()
 
     return replace(worker, step=step)
 
 
-async def _sample(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> float:
+async def _sample_revision(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> float:
     """Add the newest revision to the samples of the horizon, and return the seconds until the next sample."""
     began = trio.current_time()
     space = await nodes.space.read(since=began)
     nearly_full = any(node.nearly_full for node in nodes.status())
     if nearly_full != horizon.nearly_full:
         _log.info("disk_nearly_full" if nearly_full else "no_disk_nearly_full")
-    horizon.note(meta.state_time_ms, space.revision, nearly_full=nearly_full)
-    return began + period_s(timings, nearly_full=True) - trio.current_time()
+    horizon.add_sample(meta.state_time_ms, space.revision, nearly_full=nearly_full)
+    return began + round_period_s(timings, nearly_full=True) - trio.current_time()

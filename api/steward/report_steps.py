@@ -17,28 +17,33 @@ from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.buckets import Buckets
 from api.core.operations.commits import Commits
 from api.core.operations.inventory.configuration import decode_configuration
-from api.core.operations.inventory.files import Lines, data_name, manifest_name, manifests, md5_of
-from api.core.operations.inventory.permissions import encryption_of, require_report
-from api.core.operations.jobs.actors import Acting, act_as, decode_actor
+from api.core.operations.inventory.files import CsvFormatter, data_file_name, manifest_files, manifest_name, md5_of
+from api.core.operations.inventory.permissions import authorize_report, report_encryption
+from api.core.operations.jobs.actors import CallWithContext, act_as, decode_actor
 from api.core.operations.objects import Objects
-from api.core.operations.values import Description, NewObject
+from api.core.operations.values import NewObject, ObjectDescription
 from api.protocols.s3.protocol.checksums import HEADERS
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.digests import ExpectedDigests
-from api.runtime.http.messages import WholeBody
+from api.runtime.http.messages import InMemoryBody
 from api.runtime.workers.throttle import throttled
-from api.steward.access_control import access_control
+from api.steward.access_control import build_steward_access_control
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.sealing import Sealer
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.commands.inventory import AdvanceReport, FailReport, FinishReport, StartReport
-from metaraft.protocol.inventory import Inventory, Position, Report, ReportFile
+from metaraft.protocol.commands.inventory import (
+    AdvanceInventoryReport,
+    FailInventoryReport,
+    FinishInventoryReport,
+    StartInventoryReport,
+)
+from metaraft.protocol.inventory import Inventory, InventoryReportRow, Position, ReportFile
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.queries.inventory import GetReportFiles
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ListObjects, ListVersions
@@ -56,7 +61,7 @@ _SLEEP_PER_PAGE = 1.0
 """The pause after each listing page, as a multiple of its duration. The listing thus runs half of the time, because a
 large bucket must be finished before its next report is due."""
 
-_OVERTAKEN = ("ReportChanged", "ReportRunning", "NoSuchInventory")
+_CONCURRENT_CHANGE_CODES = ("ReportChanged", "ReportRunning", "NoSuchInventory")
 """The error codes which mean that a client changed the inventory configuration during the step."""
 
 _log = get_logger("steward")
@@ -73,7 +78,7 @@ class ReportSteps:
     reader: Reader
     epoch: int
 
-    async def take(self, bucket: Bucket, inventory: Inventory) -> bool:
+    async def run_next_step(self, bucket: Bucket, inventory: Inventory) -> bool:
         """Execute the next step of an inventory's report, and return whether it succeeded.
 
         An error is recorded in the inventory instead of raised, so that it does not stop the other inventories.
@@ -81,17 +86,19 @@ class ReportSteps:
         meta, report = MetaCalls(self.meta, self.config.timings), inventory.running
         try:
             if report is None:
-                await meta.commit(StartReport(bucket.name, inventory.name, if_due=True, epoch=self.epoch))
+                await meta.commit(StartInventoryReport(bucket.name, inventory.name, if_due=True, epoch=self.epoch))
             else:
-                await _Step(self, bucket, inventory, report).take()
+                await _ReportStep(self, bucket, inventory, report).run()
         except TrilithError as error:
             if error.code == "StaleSteward":
                 raise
-            if error.code not in _OVERTAKEN:
+            if error.code not in _CONCURRENT_CHANGE_CODES:
                 revision, reason = 0 if report is None else report.revision, f"{error.code}: {error.message}"
-                with suppress_refused("NoSuchBucket", *_OVERTAKEN):
+                with suppress_refused("NoSuchBucket", *_CONCURRENT_CHANGE_CODES):
                     is_final = isinstance(error, Refused)
-                    await meta.commit(FailReport(bucket.name, inventory.name, revision, reason, is_final, self.epoch))
+                    await meta.commit(
+                        FailInventoryReport(bucket.name, inventory.name, revision, reason, is_final, self.epoch)
+                    )
                     _log.warning(
                         "report_failed", bucket=bucket.name, id=inventory.name, code=error.code, reason=error.message
                     )
@@ -99,40 +106,44 @@ class ReportSteps:
         return True
 
 
-class _Step:
+class _ReportStep:
     """One step of a running inventory report: writes the next data file, or the manifests."""
 
-    def __init__(self, steps: ReportSteps, bucket: Bucket, inventory: Inventory, report: Report) -> None:
+    def __init__(self, steps: ReportSteps, bucket: Bucket, inventory: Inventory, report: InventoryReportRow) -> None:
         config, meta = steps.config, steps.meta
         self._meta, self._epoch = MetaCalls(meta, config.timings), steps.epoch
         self._bucket, self._report = bucket, report
         self._names = bucket.name, inventory.name, report.revision
-        self._given = decode_configuration(inventory.definition.configuration)
+        self._configuration = decode_configuration(inventory.definition.configuration)
         self._actor = decode_actor(inventory.definition.starter.actor)
-        self._keyring, self._keys, self._authorizer = access_control(config, meta, steps.sealer, self._actor.root)
+        self._keyring, self._keys, self._authorizer = build_steward_access_control(
+            config, meta, steps.sealer, self._actor.root
+        )
         commits = Commits(meta, trio.current_time, config.timings.metadata_deadline_s)
         buckets = Buckets(meta, bucket.scheme, trio.current_time)
         self._objects = Objects(meta, buckets, steps.writer, steps.reader, commits, ObjectKeys(meta, self._keys))
 
-    async def take(self) -> None:
-        async with open_tasks() as nursery:
+    async def run(self) -> None:
+        async with open_unwrapping_nursery() as nursery:
             await nursery.start(self._keys.run)
-            await (self._finish() if self._report.after is None else self._add_file(self._report.after))
+            await (self._write_manifests() if self._report.after is None else self._add_file(self._report.after))
             nursery.cancel_scope.cancel()
 
     async def _add_file(self, after: Position) -> None:
-        acting = await self._acting()
+        acting = await self._act_as_starter()
         # Check the permissions before the expensive listing.
-        await require_report(self._authorizer, self._bucket.name, self._given, acting)
-        rules = await self._authorizer.check(self._bucket.name, acting.call, lambda _: None)
-        lines = Lines(self._given, self._bucket, rules, self._authorizer.owner_of, _algorithm_of)
-        content, objects, until = await self._listed(lines, after)
+        await authorize_report(self._authorizer, self._bucket.name, self._configuration, acting)
+        rules = await self._authorizer.check_bucket_rules(self._bucket.name, acting.call, lambda _: None)
+        lines = CsvFormatter(
+            self._configuration, self._bucket, rules, self._authorizer.owner_of, _checksum_algorithm_of
+        )
+        content, objects, until = await self._build_next_file(lines, after)
         file = ReportFile(md5_of(content), len(content), objects) if objects else None
         if file is not None:
-            await self._store(data_name(self._report, file), "application/gzip", content)
-        await self._meta.commit(AdvanceReport(*self._names, after, until, file, self._epoch))
+            await self._store_report_object(data_file_name(self._report, file), "application/gzip", content)
+        await self._meta.commit(AdvanceInventoryReport(*self._names, after, until, file, self._epoch))
 
-    async def _listed(self, lines: Lines, after: Position) -> tuple[bytes, int, Position | None]:
+    async def _build_next_file(self, lines: CsvFormatter, after: Position) -> tuple[bytes, int, Position | None]:
         """List the objects for the next report file. Return the file's compressed content, its number of lines, and the
         listing position after it."""
         buffer, objects = io.BytesIO(), 0
@@ -140,51 +151,51 @@ class _Step:
         with gzip.GzipFile(fileobj=buffer, mode="wb", compresslevel=3, mtime=0) as file:
             for _ in range(FILE_PAGES_MAX):
                 async with throttled(_SLEEP_PER_PAGE):
-                    entries, until = await self._page(after)
-                    file.write("".join(map(lines.line, entries)).encode())
+                    entries, until = await self._list_page(after)
+                    file.write("".join(map(lines.format_line, entries)).encode())
                 objects += len(entries)
                 if until is None or buffer.tell() >= FILE_BYTES:
                     break
                 after = until
         return buffer.getvalue(), objects, until
 
-    async def _page(self, after: Position) -> tuple[tuple[ListedObject | ListedVersion, ...], Position | None]:
-        alias, prefix = alias_of(self._bucket, Point(revision=self._report.revision)), self._given.prefix
-        if self._given.has_versions:
+    async def _list_page(self, after: Position) -> tuple[tuple[ListedObject | ListedVersion, ...], Position | None]:
+        alias, prefix = alias_of(self._bucket, Point(revision=self._report.revision)), self._configuration.prefix
+        if self._configuration.includes_versions:
             query = ListVersions(alias, prefix, "", *after, limit=PAGE_OBJECTS, with_attributes=True)
             versions = await self._meta.read(query)
             return versions.versions, versions.next_after
         found = await self._meta.read(ListObjects(alias, prefix, "", after[0], PAGE_OBJECTS, with_attributes=True))
         return found.objects, None if found.next_after is None else (found.next_after, None)
 
-    async def _finish(self) -> None:
-        bucket, given, report = self._bucket.name, self._given, self._report
+    async def _write_manifests(self) -> None:
+        bucket, configuration, report = self._bucket.name, self._configuration, self._report
         files = (await self._meta.read(GetReportFiles(*self._names))).files
-        for name, content_type, content in manifests(bucket, given, report, files):
-            await self._store(name, content_type, content)
-        manifest = f"{given.target.name}/{given.folder(bucket)}{manifest_name(report)}"
-        await self._meta.commit(FinishReport(*self._names, manifest, self._epoch))
-        _log.info("report_made", bucket=bucket, id=given.id, objects=report.objects, files=report.files)
+        for name, content_type, content in manifest_files(bucket, configuration, report, files):
+            await self._store_report_object(name, content_type, content)
+        manifest = f"{configuration.target.name}/{configuration.report_prefix(bucket)}{manifest_name(report)}"
+        await self._meta.commit(FinishInventoryReport(*self._names, manifest, self._epoch))
+        _log.info("report_made", bucket=bucket, id=configuration.id, objects=report.objects, files=report.files)
 
-    async def _store(self, name: str, content_type: str, content: bytes) -> None:
-        given, acting = self._given, await self._acting()
-        await require_report(self._authorizer, self._bucket.name, given, acting, name)
+    async def _store_report_object(self, name: str, content_type: str, content: bytes) -> None:
+        configuration, acting = self._configuration, await self._act_as_starter()
+        await authorize_report(self._authorizer, self._bucket.name, configuration, acting, name)
         await self._objects.put(
-            given.target.name,
-            given.folder(self._bucket.name) + name,
-            NewObject(Description(content_type, {}, {}), encryption=encryption_of(given)),
-            WholeBody(content),
+            configuration.target.name,
+            configuration.report_prefix(self._bucket.name) + name,
+            NewObject(ObjectDescription(content_type, {}, {}), encryption=report_encryption(configuration)),
+            InMemoryBody(content),
             size=len(content),
             expected=ExpectedDigests(),
             condition=NO_CONDITION,
             call=acting.call,
         )
 
-    async def _acting(self) -> Acting:
+    async def _act_as_starter(self) -> CallWithContext:
         return await act_as(
             self._actor, self._keyring, time.time(), self._meta.deadline(), f"{self._report.revision:016x}"
         )
 
 
-def _algorithm_of(version: Version) -> str | None:
+def _checksum_algorithm_of(version: Version) -> str | None:
     return next((name for name in version.checksums if name in HEADERS), None)

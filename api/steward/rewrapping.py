@@ -9,13 +9,13 @@ import trio
 
 from api.core.access.call import Call
 from api.core.access.principal import Principal
-from api.core.kms.material import opens
+from api.core.kms.material import can_decrypt_key
 from api.core.kms.registry import read_keys
 from api.core.kms.service import KeyService
-from api.core.kms.vault import version_in
-from api.core.kms.vault_state import add_samples, notes_of
+from api.core.kms.vault import ciphertext_key_version
+from api.core.kms.vault_state import add_samples, read_shared_state
 from api.runtime.workers.throttle import throttled
-from api.runtime.workers.worker import Worker, note_error, note_postponed
+from api.runtime.workers.worker import Worker, record_error, record_postponed
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -23,7 +23,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.named_keys import Rewrap, RewrapKeys
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
+from metaraft.protocol.queries.named_keys import ALL_KEY_VERSIONS, FindOutdatedKeys
 
 POLL_S = 2.0
 """How often the steward checks for rotated keys."""
@@ -35,7 +35,7 @@ RENEW_S = 60.0
 """How often Vault tokens are renewed. A token whose lifetime is less than three times this interval is renewed more
 often."""
 
-PARALLEL = 8
+CONCURRENT_REWRAPS = 8
 """Number of object keys that are rewrapped concurrently, which matters for keys that Vault wraps."""
 
 _STEWARD = Principal("steward", "root")
@@ -54,64 +54,66 @@ class Rewrapping:
 
     def workers(self, epoch: int) -> list[Worker]:
         return [
-            Worker("rewrapping", lambda: self.step(epoch), RETRY_S),
-            Worker("vault_tokens", self.renew, RENEW_S),
-            Worker("vault_samples", self.sample, RETRY_S),
+            Worker("rewrapping", lambda: self.rewrap_if_due(epoch), RETRY_S),
+            Worker("vault_tokens", self.renew_vault_tokens, RENEW_S),
+            Worker("vault_samples", self.add_missing_samples, RETRY_S),
         ]
 
-    async def step(self, epoch: int) -> float:
+    async def rewrap_if_due(self, epoch: int) -> float:
         """Run one rewrapping scan if objects still use older versions of an enabled key. Return the seconds until the
         next check."""
         async with throttled():
             listed = await read_keys(self._meta)
-        due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated]
+        due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated_count]
         newest = {key.key_id: key.versions[0].number for key in due}
         if not due:
             return POLL_S
         if newest == self._failed[0] and trio.current_time() < self._failed[1]:
-            note_postponed()
-        elif count := await self._scan(dict(newest), epoch):
+            record_postponed()
+        elif count := await self._rewrap_outdated_keys(dict(newest), epoch):
             _log.info("keys_rewrapped", keys=[key.name for key in due[:10]], objects=count)
         else:
             self._failed = newest, trio.current_time() + RETRY_S
         return POLL_S
 
-    async def renew(self) -> float:
+    async def renew_vault_tokens(self) -> float:
         """Renew each Vault token once, and return the seconds until the next renewal."""
         renewed, wait_s = set(), RENEW_S
         for one in await read_keys(self._meta):
             if one.key is None or one.key.vault is None:
                 continue
             try:
-                if (vault := await self._keys.vault(one.name, one.key.vault)) not in renewed:
+                if (vault := await self._keys.vault_client(one.name, one.key.vault)) not in renewed:
                     renewed.add(vault)
-                    wait_s = min(wait_s, max(1.0, await vault.renew() / 3))
+                    wait_s = min(wait_s, max(1.0, await vault.renew_token() / 3))
             except TrilithError as error:
                 _log.warning("vault_token_not_renewed", key=one.name, code=error.code, reason=error.message)
-                note_error(error, f"key {one.name}")
+                record_error(error, f"key {one.name}")
         return wait_s
 
-    async def sample(self) -> float:
+    async def add_missing_samples(self) -> float:
         """Store a sample (one wrapped object key) for each Vault key version that lacks one because an earlier release
         added it."""
         sealer, lacking = self._keys.sealer, {}
         for one in await read_keys(self._meta):
-            if one.key is None or one.key.vault is None or not opens(sealer, one.key):
+            if one.key is None or one.key.vault is None or not can_decrypt_key(sealer, one.key):
                 continue
-            if one.used_versions - dict(notes_of(sealer, one.key).samples).keys():
+            if one.used_versions - dict(read_shared_state(sealer, one.key).samples).keys():
                 lacking[one.key.key_id] = one.key
         if not lacking:
             return RETRY_S
         oldest: dict[str, dict[int, bytes]] = {key_id: {} for key_id in lacking}
-        async for page in self._meta.pages(FindOutdatedKeys(dict.fromkeys(lacking, ALL_VERSIONS)), throttled):
+        async for page in self._meta.pages(FindOutdatedKeys(dict.fromkeys(lacking, ALL_KEY_VERSIONS)), throttled):
             for wrapped in (encryption.key for encryption in page.rows.values()):
                 found = oldest[wrapped.key_id]
-                found[wrapped.version] = min(found.get(wrapped.version, wrapped.sealed), wrapped.sealed, key=version_in)
+                found[wrapped.version] = min(
+                    found.get(wrapped.version, wrapped.sealed), wrapped.sealed, key=ciphertext_key_version
+                )
         for key_id, key in lacking.items():
             await add_samples(self._meta, sealer, key, oldest[key_id])
         return RETRY_S
 
-    async def _scan(self, newest: dict[str, int], epoch: int) -> int:
+    async def _rewrap_outdated_keys(self, newest: dict[str, int], epoch: int) -> int:
         """Rewrap the object keys that use a key version older than the one in `newest`, and return how many were
         rewrapped. A key that fails is removed from `newest`."""
         cursor: bytes | None = b""
@@ -130,7 +132,7 @@ class Rewrapping:
 
         async def work() -> None:
             for row, encryption in waiting:
-                old = encryption.by_named_key
+                old = encryption.key_wrapped_by_named_key
                 if old is None or old.key_id not in newest:
                     continue
                 try:
@@ -144,9 +146,9 @@ class Rewrapping:
                     rewraps.append(Rewrap(row, old, new))
 
         async with trio.open_nursery() as nursery:
-            for _ in range(PARALLEL):
+            for _ in range(CONCURRENT_REWRAPS):
                 nursery.start_soon(work)
         for name, error in errors.items():
             _log.warning("keys_not_rewrapped", key=name, code=error.code, reason=error.message)
-            note_error(error, f"key {name}")
+            record_error(error, f"key {name}")
         return tuple(rewraps)

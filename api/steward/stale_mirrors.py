@@ -12,12 +12,12 @@ import trio
 from api.core.data.nodes import Nodes
 from cluster.config import Config
 from cluster.errors import TrilithError
-from cluster.keep_marks import clear_marks
+from cluster.keep_marks import clear_keep_marks
 from cluster.local.hosts import local_nodes_only
 from cluster.log import get_logger
-from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
-from cluster.node_keys.host_keys import reloaded
-from metaraft.protocol.addresses import local_slots
+from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
+from cluster.node_keys.host_keys import reload_config
+from metaraft.protocol.addresses import local_member_slots
 from metaraft.protocol.client import MetaClient
 
 INTERVAL_S = 60.0
@@ -30,26 +30,26 @@ async def remove_stale_mirrors(config: Config, meta: MetaClient, nodes: Nodes) -
     while True:
         await trio.sleep(INTERVAL_S)
         try:
-            await remove_once(config, meta, nodes)
+            await remove_stale_mirrors_once(config, meta, nodes)
         except (TrilithError, OSError) as error:
             _log.warning("mirror_not_removed", reason=str(error))
 
 
-async def remove_once(config: Config, meta: MetaClient, nodes: Nodes) -> None:
+async def remove_stale_mirrors_once(config: Config, meta: MetaClient, nodes: Nodes) -> None:
     """Remove this host's stale metadata mirrors, provided that each member has an up-to-date mirror or needs none, and
     that no recovery may need them."""
 
-    def find() -> list[MirrorFolder]:
+    def find_mirrors() -> list[MirrorFolder]:
         found: list[MirrorFolder] = []
-        if not local_slots(config, meta.membership):
-            for node in local_nodes_only(reloaded(config)).chunkd:
+        if not local_member_slots(config, meta.membership):
+            for node in local_nodes_only(reload_config(config)).chunkd:
                 with suppress(TrilithError, OSError):  # skip an unreadable disk; the status reports it
-                    own_disk_id(disk := config.place(node.directory), config.cluster_id)
-                    clear_marks(disk, config.cluster_id)
+                    verified_disk_id(disk := config.unresolved_path(node.directory), config.cluster_id)
+                    clear_keep_marks(disk, config.cluster_id)
                     found += mirror_folders(disk)
         return found
 
-    folders = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
+    folders = await trio.to_thread.run_sync(find_mirrors, abandon_on_cancel=True)
     if not folders or (await nodes.space.read(since=trio.current_time())).paused:
         return
     mirrors = [member.mirror for member in await meta.status()]

@@ -4,13 +4,13 @@ from functools import partial
 
 import trio
 
-from api.core.feed.follower import Follower, OpenHandler
+from api.core.feed.follower import FeedFollower, OpenHandler
 from api.core.feed.watch import SUBSCRIPTIONS, FeedWatch
-from api.runtime.workers.worker import Worker, note_error, note_round
+from api.runtime.workers.worker import Worker, record_error, record_round_completed
 from cluster.errors import TrilithError
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.limits import Timings
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.feed import SubscriptionId
@@ -40,15 +40,15 @@ class Subscriptions:
         return Worker("subscriptions", partial(self._follow_all, epoch), POLL_S)
 
     async def _follow_all(self, epoch: int) -> float:
-        running: dict[SubscriptionId, tuple[Follower, trio.CancelScope]] = {}
+        running: dict[SubscriptionId, tuple[FeedFollower, trio.CancelScope]] = {}
         stopped: dict[SubscriptionId, trio.Event] = {}
 
-        async def follow(name: SubscriptionId, follower: Follower, scope: trio.CancelScope) -> None:
+        async def follow(name: SubscriptionId, follower: FeedFollower, scope: trio.CancelScope) -> None:
             with scope:
                 await follower.run(self._open_handler)
             stopped.pop(name).set()
 
-        async with open_tasks() as nursery:
+        async with open_unwrapping_nursery() as nursery:
             while True:
                 try:
                     pages = await self._meta.all_pages(ListFeeds(configs=True))
@@ -56,7 +56,7 @@ class Subscriptions:
                     if not running:
                         raise
                     # Keep the followers running, so that they do not lose unsaved progress.
-                    note_error(error, "all feeds")
+                    record_error(error, "all feeds")
                     await trio.sleep(self._timings.reconnect_s)
                     continue
                 feeds = [feed for page in pages for feed in page.feeds]
@@ -67,7 +67,7 @@ class Subscriptions:
                 }
                 for name, (follower, scope) in list(running.items()):
                     if name in wanted and wanted[name][1].generation == follower.generation:
-                        follower.skip(wanted[name][1].progress.cursor)
+                        follower.skip_to(wanted[name][1].progress.cursor)
                     else:
                         scope.cancel()
                         del running[name]
@@ -75,13 +75,13 @@ class Subscriptions:
                     if name in stopped:  # wait for the old follower: deliveries of two generations must not overlap
                         await stopped[name].wait()
                     running[name] = (
-                        Follower(self._meta.client, self._watch, self._timings, epoch, *wanted[name]),
+                        FeedFollower(self._meta.client, self._watch, self._timings, epoch, *wanted[name]),
                         trio.CancelScope(),
                     )
                     stopped[name] = trio.Event()
                     nursery.start_soon(follow, name, *running[name])
-                note_round()
-                await doze(PAUSE_S if feeds else POLL_S)
+                record_round_completed()
+                await sleep_while_idle(PAUSE_S if feeds else POLL_S)
                 if feeds:
                     with trio.move_on_after(WATCH_S):
                         await self._watch.wait(SUBSCRIPTIONS, pages[0].revision)

@@ -49,27 +49,27 @@ from cluster.config import (
 )
 from cluster.disk import Disk, StrPath
 from cluster.limits import GIB, MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
-from cluster.local.first_layout import began_as_server
+from cluster.local.first_layout import was_created_as_server
 from cluster.log import configure
-from cluster.process import allow_open_files
+from cluster.process import raise_open_files_limit
 from metaraft.protocol.model import DEFAULT_BUCKET
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
-from metaraft.storage.member_folder import prepare
+from metaraft.storage.member_folder import create_member_files
 
 _START_S = 120
 """The startup timeout of a store."""
 
-_STEWARD_AFTER_S = 0.3
+_STEWARD_DELAY_S = 0.3
 """The delay before a store's steward starts. Most tests finish before they need any background work."""
 
 
 def main(*, like_minio: bool) -> None:
     """Serve stores until standard input closes or contains a non-empty line. Prints the URLs and keys of each store."""
     signal.alarm(_START_S)
-    _make_stores_cheap()
+    _speed_up_stores()
     configure("api", "api-1")
-    allow_open_files()
+    raise_open_files_limit()
     ports, key = (
         Ports(bind("127.0.0.1:0", shared=False), bind("127.0.0.1:0", shared=False)),
         identity.random_credentials(),
@@ -80,15 +80,17 @@ def main(*, like_minio: bool) -> None:
     # The paths of the Unix sockets inside it have a length limit.
     is_short = len(os.fsencode(tempfile.gettempdir())) < UNIX_PATH_BYTES_MAX - 40
     with tempfile.TemporaryDirectory(prefix="trilith-", dir=None if is_short else "/tmp") as parent:  # noqa: S108
-        trio.run(_run_stores, (_config(f"{parent}/{number}", like_minio=like_minio) for number in count()), key, ports)
+        trio.run(
+            _run_stores, (_build_config(f"{parent}/{number}", like_minio=like_minio) for number in count()), key, ports
+        )
 
 
-def _make_stores_cheap() -> None:
+def _speed_up_stores() -> None:
     """Speed up the creation of stores by disabling fsync and caching the machine's resource limits.
 
     Syncing is unnecessary, because no store outlives its process.
     """
-    vars(machine).update(cores=cache(machine.cores), memory_limit=cache(machine.memory_limit))
+    vars(machine).update(available_cores=cache(machine.available_cores), memory_limit=cache(machine.memory_limit))
     os.fsync = os.fdatasync = lambda fd: None
     vars(lmdb).update(open=partial(lmdb.open, sync=False))
 
@@ -111,7 +113,7 @@ class _ScratchDisk(Disk):
 
 def _new_chunk_store(config: Config, node: ChunkdConfig) -> Store:
     folder, disk = config.path(node.directory), _ScratchDisk()
-    layout.prepare(folder, config.cluster_id, node.disk_id, disk=disk)
+    layout.format_disk(folder, config.cluster_id, node.disk_id, disk=disk)
     return Store(
         folder,
         cluster_id=config.cluster_id,
@@ -122,7 +124,7 @@ def _new_chunk_store(config: Config, node: ChunkdConfig) -> Store:
     )
 
 
-def _config(folder: str, *, like_minio: bool) -> Config:
+def _build_config(folder: str, *, like_minio: bool) -> Config:
     new_id = partial(secrets.token_hex, 16)
     return Config(
         format=FORMAT,
@@ -142,7 +144,7 @@ def _config(folder: str, *, like_minio: bool) -> Config:
     )
 
 
-class _NoWait(random.Random):
+class _ZeroTimeoutRandom(random.Random):
     """A random source that makes the election timeout zero, for a member that is the only candidate."""
 
     def uniform(self, a: float, b: float) -> float:
@@ -158,10 +160,10 @@ async def _run_stores(configs: Iterator[Config], key: identity.Credentials, port
             await turn.acquire()
             await _open_ports(services, apps, ports)
             services.start_soon(_run_steward, config)
-            _announce(key, ports)
+            _print_urls_and_keys(key, ports)
             stores.start_soon(run_next)
             while (goes_on := await _wait_for_line()) and not _was_used(apps):
-                _announce(key, ports)
+                _print_urls_and_keys(key, ports)
         if not goes_on:
             stores.cancel_scope.cancel()
         turn.release()
@@ -181,10 +183,10 @@ async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator
     config.path(FILE_NAME).write_text(dump(config))
     identity.write_credentials(config.path(config.identity.credentials), key)
     identity.make_cluster_key(key_file)
-    prepare(config, node)
+    create_member_files(config, node)
     apps = compose(config, "api-1", me("api-1"), key, identity.read_cluster_key(key_file))
     with (
-        closing(Member(config, node, me(node.name), random=_NoWait())) as member,
+        closing(Member(config, node, me(node.name), random=_ZeroTimeoutRandom())) as member,
         closing(_new_chunk_store(config, disk)) as chunks,
     ):
         async with trio.open_nursery() as nursery:
@@ -196,7 +198,7 @@ async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator
             nursery.cancel_scope.cancel()
 
 
-def _announce(key: identity.Credentials, ports: Ports) -> None:
+def _print_urls_and_keys(key: identity.Credentials, ports: Ports) -> None:
     signal.alarm(0)
     urls = [f"http://{address_of(one)}" for one in (ports.object, ports.operator)]
     os.write(1, json.dumps([*urls, key.access_key, key.secret_key]).encode() + b"\n")
@@ -219,7 +221,7 @@ async def _wait_until_empty(apps: Apps, config: Config) -> None:
     # There is no event to wait for.
     while not all(one.registered and one.status for one in apps.nodes.status()):  # noqa: ASYNC110
         await trio.sleep(0.001)
-    if not began_as_server(config):
+    if not was_created_as_server(config):
         call = Call(Principal(apps.keyring.root, "root"), trio.current_time() + _START_S, next(apps.ids))
         await apps.operations.buckets.delete(DEFAULT_BUCKET, call)
 
@@ -234,7 +236,7 @@ async def _open_ports(nursery: trio.Nursery, apps: Apps, ports: Ports) -> None:
 
 
 async def _run_steward(config: Config) -> None:
-    await trio.sleep(_STEWARD_AFTER_S)
+    await trio.sleep(_STEWARD_DELAY_S)
     from api.steward.process import run_steward
 
     (node,) = config.steward

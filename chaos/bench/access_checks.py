@@ -12,9 +12,17 @@ import trio
 
 from api.client.endpoint import Access
 from api.core.access.permissions import POLICY_NAME
-from api.operator.admin.action import connected
-from chaos.bench.servers import Servers
-from chaos.bench.throughput import Operation, Target, content, getter, send, send_json, timed
+from api.operator.admin.action import connect_to_cluster
+from chaos.bench.servers import ServerProcesses
+from chaos.bench.throughput import (
+    Operation,
+    TargetBucket,
+    make_get_clients,
+    measure_throughput,
+    send_checked,
+    send_json,
+    unique_content,
+)
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB
 from metaraft.protocol.iam.commands import SetInlinePolicy
@@ -29,7 +37,7 @@ _KEY = f"{STATEMENTS - 1}/object"
 
 
 @dataclass
-class Cost:
+class CallerTotals:
     """The totals over all rounds for one user. `cpu_s` is the CPU time of all server processes."""
 
     caller: str
@@ -43,21 +51,24 @@ class Cost:
         return f"{self.caller:<26} {rate:>7.0f} requests/s  {cpu_ms:>6.2f} ms of CPU per request"
 
 
-async def run(folder: Path, *, rounds: int, seconds: float) -> list[Cost]:
+async def run(folder: Path, *, rounds: int, seconds: float) -> list[CallerTotals]:
     """Start a new cluster in `folder`, run `rounds` rounds of GETs as root and as a restricted user, and return the
     totals for each."""
     cluster = LocalCluster(folder / "cluster")
     async with cluster.running():
-        target = Target(cluster.access(), s3=True)
-        await send(target.connection(), "PUT", target.path(_KEY), content(KIB))
+        target = TargetBucket(cluster.access(), s3=True)
+        await send_checked(target.new_connection(), "PUT", target.path(_KEY), unique_content(KIB))
         target.close()
-        costs = [Cost("root", cluster.access()), Cost(f"user with {STATEMENTS} statements", await _add_user(cluster))]
-        servers = Servers.of(cluster)
+        costs = [
+            CallerTotals("root", cluster.access()),
+            CallerTotals(f"user with {STATEMENTS} statements", await _add_user(cluster)),
+        ]
+        servers = ServerProcesses.from_cluster(cluster)
         for cost in costs:
-            await _round(replace(cost), servers, seconds)  # warm-up round, not included in the results
+            await _run_round(replace(cost), servers, seconds)  # warm-up round, not included in the results
         for number in range(rounds):
             for cost in reversed(costs) if number % 2 else costs:
-                await _round(cost, servers, seconds)
+                await _run_round(cost, servers, seconds)
     return costs
 
 
@@ -69,32 +80,32 @@ async def _add_user(cluster: LocalCluster) -> Access:
         for number in range(STATEMENTS)
     ]
     document = msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
-    async with connected(cluster.config) as (meta, _):
+    async with connect_to_cluster(cluster.config) as (meta, _):
         deadline = trio.current_time() + 60
         account = (await meta.read(GetIdentity(key["access_key"]), deadline=deadline)).user.account
         await meta.commit(SetInlinePolicy(Entity("user", account, "reader"), POLICY_NAME, document), deadline=deadline)
     return replace(cluster.access(), access_key=key["access_key"], secret_key=key["secret_key"])
 
 
-async def _round(cost: Cost, servers: Servers, seconds: float) -> None:
+async def _run_round(cost: CallerTotals, servers: ServerProcesses, seconds: float) -> None:
     """Run one round of GETs, and add its requests, duration and CPU time to `cost`.
 
-    This function counts the requests itself, because `timed` excludes the warm-up requests while the CPU time includes
-    them.
+    This function counts the requests itself, because `measure_throughput` excludes the warm-up requests while the CPU
+    time includes them.
     """
-    target = Target(cost.access, s3=True)
+    target = TargetBucket(cost.access, s3=True)
 
-    def make(client: int) -> Operation:
-        get = getter(target, [_KEY], KIB)(client)
+    def make_client(client: int) -> Operation:
+        get = make_get_clients(target, [_KEY], KIB)(client)
 
-        async def counted() -> None:
+        async def get_and_count() -> None:
             await get()
             cost.requests += 1
 
-        return counted
+        return get_and_count
 
     began, cpu_s = trio.current_time(), servers.cpu_s()
-    await timed(cost.caller, CLIENTS, KIB, seconds, make)
+    await measure_throughput(cost.caller, CLIENTS, KIB, seconds, make_client)
     cost.took_s += trio.current_time() - began
     cost.cpu_s += servers.cpu_s() - cpu_s
     target.close()

@@ -12,69 +12,79 @@ import msgspec
 import trio
 
 from chaos.bench import comparison
-from chaos.bench.machine_limits import Machine, measure
-from chaos.bench.servers import Servers
-from chaos.bench.throughput import SMALL_BYTES, Figure, Target, getter, metadata, putter, timed
+from chaos.bench.machine_limits import MachineLimits, measure_machine_limits
+from chaos.bench.servers import ServerProcesses
+from chaos.bench.throughput import (
+    SMALL_BYTES,
+    Measurement,
+    TargetBucket,
+    make_get_clients,
+    make_put_clients,
+    measure_metadata_operations,
+    measure_throughput,
+)
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import MIB
 
 LARGE_BYTES = 64 * MIB
 """The size of the objects in the large-object workloads of the REST API."""
 
-_READS = frozenset({"GET", "HEAD", "list", "read"})
+_READ_SCENARIO_WORDS = frozenset({"GET", "HEAD", "list", "read"})
 """The words that identify a read-only scenario when they occur in its name."""
 
 
 class Report(msgspec.Struct, kw_only=True):
     """The results of a benchmark run: the machine's limits, and the measurements of each scenario."""
 
-    machine: Machine
-    figures: list[Figure]
+    machine: MachineLimits
+    figures: list[Measurement]
 
 
 async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> Report:
     """Measure the machine's limits, then benchmark a new cluster in `folder`. Raises RuntimeError if a request
     fails."""
-    report = Report(machine=await trio.to_thread.run_sync(measure, folder), figures=[])
-    say(_machine_text(report.machine))
+    report = Report(machine=await trio.to_thread.run_sync(measure_machine_limits, folder), figures=[])
+    say(_format_machine_limits(report.machine))
 
-    def done(figure: Figure, size: int) -> None:
-        figure.ratio = ratio(figure, size, report.machine)
+    def report_figure(figure: Measurement, size: int) -> None:
+        figure.ratio = describe_ratio_to_limit(figure, size, report.machine)
         report.figures.append(figure)
-        say(_figure_text(figure))
+        say(_format_figure(figure))
 
-    cluster = LocalCluster.for_machine(folder / "cluster")
+    cluster = LocalCluster.with_default_api_count(folder / "cluster")
     async with cluster.running():
-        servers = Servers.of(cluster)
+        servers = ServerProcesses.from_cluster(cluster)
         say("S3 API")
         store = comparison.Store(cluster.access(), s3=True)
-        await comparison.store_listed(store)
+        await comparison.store_keys_to_list(store)
         for name, clients, size, workload in comparison.WORKLOADS:
-            done(await timed(f"S3 {name}", clients, size, seconds, workload(store, size), servers), size)
+            report_figure(
+                await measure_throughput(f"S3 {name}", clients, size, seconds, workload(store, size), servers), size
+            )
             store.close()
         say("REST API")
-        rest = Target(cluster.access())
+        rest = TargetBucket(cluster.access())
         small: list[str] = []
         large: list[str] = []
         for name, clients, size, length, make in (
-            ("PUT 4 KiB", 1, SMALL_BYTES, 1, putter(rest, "one", SMALL_BYTES, [])),
-            ("PUT 4 KiB", 16, SMALL_BYTES, 1, putter(rest, "small", SMALL_BYTES, small)),
-            ("GET 4 KiB", 16, SMALL_BYTES, 1, getter(rest, small, SMALL_BYTES)),
-            ("PUT 64 MiB", 4, LARGE_BYTES, 3, putter(rest, "large", LARGE_BYTES, large)),
-            ("GET 64 MiB", 4, LARGE_BYTES, 2, getter(rest, large, LARGE_BYTES)),
+            ("PUT 4 KiB", 1, SMALL_BYTES, 1, make_put_clients(rest, "one", SMALL_BYTES, [])),
+            ("PUT 4 KiB", 16, SMALL_BYTES, 1, make_put_clients(rest, "small", SMALL_BYTES, small)),
+            ("GET 4 KiB", 16, SMALL_BYTES, 1, make_get_clients(rest, small, SMALL_BYTES)),
+            ("PUT 64 MiB", 4, LARGE_BYTES, 3, make_put_clients(rest, "large", LARGE_BYTES, large)),
+            ("GET 64 MiB", 4, LARGE_BYTES, 2, make_get_clients(rest, large, LARGE_BYTES)),
         ):
-            done(await timed(name, clients, size, length * seconds, make, servers), size)
+            report_figure(await measure_throughput(name, clients, size, length * seconds, make, servers), size)
             rest.close()
         say("metadata")
-        for figure in await metadata(cluster.config, seconds, servers):
-            done(figure, 0)
+        for figure in await measure_metadata_operations(cluster.config, seconds, servers):
+            report_figure(figure, 0)
     return report
 
 
-def ratio(figure: Figure, size: int, machine: Machine) -> str:
+def describe_ratio_to_limit(figure: Measurement, size: int, machine: MachineLimits) -> str:
     """Return a text that compares a scenario's result with the relevant limit of the machine. `size` is the object
     size."""
-    if _READS.intersection(figure.name.split()):
+    if _READ_SCENARIO_WORDS.intersection(figure.name.split()):
         if size >= MIB:
             return f"{figure.mb_s / machine.loopback_mb_s:.0%} of a loopback transfer"
         return f"{figure.per_s / machine.loopback_round_trips_per_s:.2%} of loopback round trips"
@@ -87,7 +97,7 @@ def ratio(figure: Figure, size: int, machine: Machine) -> str:
     return f"{figure.per_s * machine.fdatasync_4k_p50_ms / 1e3:.2f} per fdatasync time"
 
 
-def _machine_text(machine: Machine) -> str:
+def _format_machine_limits(machine: MachineLimits) -> str:
     return (
         f"machine: {machine.cores} cores; fdatasync of 4 KiB p50 {machine.fdatasync_4k_p50_ms} ms,"
         f" p99 {machine.fdatasync_4k_p99_ms} ms; memory copy {machine.memory_copy_mb_s} MB/s,"
@@ -97,7 +107,7 @@ def _machine_text(machine: Machine) -> str:
     )
 
 
-def _figure_text(figure: Figure) -> str:
+def _format_figure(figure: Measurement) -> str:
     return (
         f"{figure.name:<23} {figure.clients:>3} clients  {figure.per_s:>9.1f}/s  {figure.mb_s:>7.1f} MB/s"
         f"  p50 {figure.p50_ms:>8.2f} ms  p99 {figure.p99_ms:>8.2f} ms  CPU {figure.cpu_ms:>7.2f} ms  {figure.ratio}"

@@ -16,24 +16,24 @@ from typing import Self
 import msgspec
 import trio
 
-from chaos.bench.throughput import Target, content, send
-from chaos.harness.processes import Roles
+from chaos.bench.throughput import TargetBucket, send_checked, unique_content
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import Config
 from metaraft.protocol.model import DEFAULT_BUCKET, Bucket, Version
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
-from metaraft.rows.schema import APPLIED_KEY, version_key, versions_key
+from metaraft.rows.schema import APPLIED_KEY, version_key, versions_prefix
 from metaraft.state.counters import Counters
-from metaraft.state.versions import Place, newest_version, place_of
+from metaraft.state.versions import ObjectLocation, locate_object, newest_version
 from metaraft.storage.database import Store
-from metaraft.storage.inspect import Applied, hash_bytes, read_applied
+from metaraft.storage.inspect import AppliedRow, read_applied, set_hash_to_bytes
 from metaraft.storage.member_folder import open_journal, store_directory
 
 OBJECT_BYTES = 64
 """The size of each loaded object. The content is stored in the metadata, so ten million objects of 4 KiB would need
 over 40 GB on each member."""
 
-BATCH = 100_000
+KEYS_PER_TRANSACTION = 100_000
 """The number of keys inserted in one database transaction."""
 
 
@@ -54,14 +54,14 @@ class BulkLoad:
         self.keys = 1
 
     @classmethod
-    async def begin(cls, roles: Roles) -> Self:
+    async def begin(cls, roles: ClusterProcesses) -> Self:
         """Start a new cluster, store the first object, stop the cluster, and make a working copy of its database."""
         async with roles.running():
-            target = Target(roles.access(), s3=True)
-            await send(target.connection(), "PUT", target.path(loaded_key(0)), content(OBJECT_BYTES))
+            target = TargetBucket(roles.access(), s3=True)
+            await send_checked(target.new_connection(), "PUT", target.path(loaded_key(0)), unique_content(OBJECT_BYTES))
             target.close()
         load = cls(roles.config)
-        await trio.to_thread.run_sync(load._copy_newest)
+        await trio.to_thread.run_sync(load._copy_newest_database)
         return load
 
     @property
@@ -69,21 +69,21 @@ class BulkLoad:
         """The size of the working copy's database file."""
         return (self._directory / DATA_FILE).stat().st_size
 
-    def grow(self, keys: int) -> None:
+    def grow_to(self, keys: int) -> None:
         """Add keys until the database contains `keys` keys."""
-        for numbers in batched(range(self.keys, keys), BATCH, strict=False):
+        for numbers in batched(range(self.keys, keys), KEYS_PER_TRANSACTION, strict=False):
             with self.transaction() as rows:
-                _clone_first(Counters(rows), numbers)
+                _clone_first_object(Counters(rows), numbers)
             self.keys += len(numbers)
 
-    def install(self) -> None:
+    def install_on_members(self) -> None:
         """Copy the working database to every member, and reset each member's Raft log to start after the highest index
         of any member."""
         with ExitStack() as stack:
             journals = [stack.enter_context(closing(open_journal(self._config, one))) for one in self._config.member]
             index, term = 1 + max(one.last_index for one in journals), 1 + max(one.term for one in journals)
             with self.transaction() as rows:
-                rows.note(APPLIED_KEY, encode_row(Applied(index, hash_bytes(rows.set_hash), term)))
+                rows.put_local(APPLIED_KEY, encode_row(AppliedRow(index, set_hash_to_bytes(rows.set_hash), term)))
             for member, journal in zip(self._config.member, journals, strict=True):
                 file = store_directory(self._config, member) / DATA_FILE
                 shutil.copyfile(self._directory / DATA_FILE, file)
@@ -97,7 +97,7 @@ class BulkLoad:
         """Delete the working copy of the database."""
         shutil.rmtree(self._directory)
 
-    def _copy_newest(self) -> None:
+    def _copy_newest_database(self) -> None:
         """Copy the member database with the highest applied index, because a follower may have stopped before the last
         commit."""
         config = self._config
@@ -117,31 +117,31 @@ class BulkLoad:
         with closing(environment), environment.begin(write=True) as txn:
             rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbRows(txn, 0)).set_hash, "big"))
             yield rows
-            applied = msgspec.structs.replace(read_applied(rows), set_hash=hash_bytes(rows.set_hash))
-            rows.note(APPLIED_KEY, encode_row(applied))
+            applied = msgspec.structs.replace(read_applied(rows), set_hash=set_hash_to_bytes(rows.set_hash))
+            rows.put_local(APPLIED_KEY, encode_row(applied))
 
 
-def first_version(counters: Counters) -> tuple[Bucket, Version]:
+def read_first_version(counters: Counters) -> tuple[Bucket, Version]:
     """Return the default bucket and the version of its first object, which was stored through the S3 API."""
     bucket = counters.bucket(DEFAULT_BUCKET)
     assert isinstance(bucket, Bucket)
-    place = place_of(bucket, loaded_key(0))
-    assert isinstance(place, Place)
-    first = newest_version(counters, place)
+    location = locate_object(bucket, loaded_key(0))
+    assert isinstance(location, ObjectLocation)
+    first = newest_version(counters, location)
     assert first is not None, "the first object is missing from the database although its PUT was acknowledged"
     return bucket, first.version
 
 
-def _clone_first(counters: Counters, numbers: tuple[int, ...]) -> None:
+def _clone_first_object(counters: Counters, numbers: tuple[int, ...]) -> None:
     """Insert a copy of the first object under the key for each number.
 
     Writes the same rows as `metaraft.state.versions.add_version` does for new keys with inline content, but skips its
     checks.
     """
-    bucket, first = first_version(counters)
+    bucket, first = read_first_version(counters)
     for number in numbers:
-        version = msgspec.structs.replace(first, revision=counters.revise(bucket.space))
-        versions = versions_key(bucket.space, bucket.bucket_id, loaded_key(number).encode())
+        version = msgspec.structs.replace(first, revision=counters.next_revision(bucket.space))
+        versions = versions_prefix(bucket.space, bucket.bucket_id, loaded_key(number).encode())
         counters.rows.insert(version_key(versions, version.revision), encode_row(version))
     counters.add_usage(bucket, first.owner, first.size * len(numbers), len(numbers))
     counters.flush()

@@ -14,13 +14,20 @@ from statistics import median
 import msgspec
 import trio
 
-from chaos.bench.hosts import CLIENT_HOST, HOSTS, three_hosts
-from chaos.bench.servers import Servers
-from chaos.bench.throughput import Figure, Target, getter, putter, send_json, timed_whole
+from chaos.bench.hosts import CLIENT_HOST, HOSTS, running_three_hosts
+from chaos.bench.servers import ServerProcesses
+from chaos.bench.throughput import (
+    Measurement,
+    TargetBucket,
+    make_get_clients,
+    make_put_clients,
+    measure_slow_operations,
+    send_json,
+)
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.namespaces import connected_hosts, entered
+from chaos.harness.namespaces import connected_hosts, in_host_namespace
 from chunkd.protocol.failure_detector import DOWN_S
-from cluster.local.api_processes import default_apis
+from cluster.local.api_processes import default_api_count
 
 SCHEMES: dict[str, dict[str, object]] = {"3 copies": {"copies": 3}, "4+2": {"coded": "4+2"}}
 CLIENTS = 4
@@ -29,7 +36,7 @@ _SETTLE_S = 1.0
 """The pause after each round, which lets the last replicas of that round's writes be stored."""
 
 
-class Cost(msgspec.Struct):
+class SchemeResult(msgspec.Struct):
     """The medians over all rounds for one workload and redundancy scheme.
 
     `ratio` is the throughput divided by the throughput with three replicas on healthy disks. `cpu_ms` is the CPU time
@@ -43,22 +50,24 @@ class Cost(msgspec.Struct):
     cpu_ms: float
 
 
-def run(folder: Path, *, on_hosts: bool, size: int, rounds: int, seconds: float, done: Callable[[Cost], None]) -> None:
+def run(
+    folder: Path, *, on_hosts: bool, size: int, rounds: int, seconds: float, done: Callable[[SchemeResult], None]
+) -> None:
     """Benchmark a new cluster in `folder` with objects of `size` bytes, and call `done` with each result. Blocks."""
     with ExitStack() as stack:
         if on_hosts:
             stack.enter_context(connected_hosts(len(HOSTS)))
-            hosts = stack.enter_context(three_hosts(folder, disks=2))
-            stack.enter_context(entered(CLIENT_HOST))
+            hosts = stack.enter_context(running_three_hosts(folder, disks=2))
+            stack.enter_context(in_host_namespace(CLIENT_HOST))
             parts = [hosts[host] for host in sorted(HOSTS, key=lambda host: host != CLIENT_HOST)]
         else:
-            options = "--apis", str(default_apis()), "--chunkds", "6"
+            options = "--apis", str(default_api_count()), "--chunkds", "6"
             parts = [stack.enter_context(LocalCluster(folder / "cluster", *options))]
-        trio.run(partial(_measure, parts, size, rounds, seconds, done))
+        trio.run(partial(_measure_schemes, parts, size, rounds, seconds, done))
 
 
-async def _measure(
-    parts: Sequence[LocalCluster], size: int, rounds: int, seconds: float, done: Callable[[Cost], None]
+async def _measure_schemes(
+    parts: Sequence[LocalCluster], size: int, rounds: int, seconds: float, on_result: Callable[[SchemeResult], None]
 ) -> None:
     """Run the PUT, GET and degraded GET workloads.
 
@@ -66,53 +75,57 @@ async def _measure(
     are paused for the degraded reads.
     """
     await parts[0].wait_all_up()
-    targets = {scheme: await _bucket(parts[0], number, scheme) for number, scheme in enumerate(SCHEMES)}
+    targets = {scheme: await _create_bucket(parts[0], number, scheme) for number, scheme in enumerate(SCHEMES)}
     stored: dict[str, list[str]] = {scheme: [] for scheme in SCHEMES}
-    servers = Servers(tuple(pid for part in parts for pid in Servers.of(part).pids))
+    servers = ServerProcesses(tuple(pid for part in parts for pid in ServerProcesses.from_cluster(part).pids))
 
-    async def turn(method: str, scheme: str) -> Figure:
+    async def run_round(method: str, scheme: str) -> Measurement:
         target, keys = targets[scheme], stored[scheme]
-        make = putter(target, method, size, keys) if method == "PUT" else getter(target, keys, size)
-        figure = await timed_whole(method, size, seconds, [*map(make, range(CLIENTS))], servers)
+        make = make_put_clients(target, method, size, keys) if method == "PUT" else make_get_clients(target, keys, size)
+        figure = await measure_slow_operations(method, size, seconds, [*map(make, range(CLIENTS))], servers)
         target.close()
         del keys[:-CLIENTS]  # few keys, so reads hit the page cache, where decoding has the largest relative cost
         await trio.sleep(min(_SETTLE_S, seconds))
         return figure
 
-    async def compare(method: str) -> list[Figure]:
+    async def compare_schemes(method: str) -> list[Measurement]:
         """Measure and report both schemes for one HTTP method, and return the results of the rounds with three
         replicas."""
         for scheme in SCHEMES:  # warm-up round that allocates buffers; not included in the results
-            await turn(method, scheme)
-        figures: dict[str, list[Figure]] = {scheme: [] for scheme in SCHEMES}
+            await run_round(method, scheme)
+        figures: dict[str, list[Measurement]] = {scheme: [] for scheme in SCHEMES}
         for number in range(rounds):
             for scheme in [*SCHEMES][:: -1 if number % 2 else 1]:
-                figures[scheme].append(await turn(method, scheme))
+                figures[scheme].append(await run_round(method, scheme))
         for scheme, own in figures.items():
-            done(_cost(method, scheme, own, figures["3 copies"]))
+            on_result(_summarize_rounds(method, scheme, own, figures["3 copies"]))
         return figures["3 copies"]
 
-    await compare("PUT")
-    healthy = await compare("GET")
+    await compare_schemes("PUT")
+    healthy = await compare_schemes("GET")
     paused = [node.name for node in parts[-1].config.chunkd][-2:]
     try:
         for name in paused:
-            parts[-1].signal(name, signal.SIGSTOP)
+            parts[-1].send_signal(name, signal.SIGSTOP)
         await trio.sleep(DOWN_S)
-        await turn("GET", "4+2")  # warm-up round that loads the parity fragments into the page cache
-        done(_cost("degraded GET", "4+2", [await turn("GET", "4+2") for _ in range(rounds)], healthy))
+        await run_round("GET", "4+2")  # warm-up round that loads the parity fragments into the page cache
+        on_result(
+            _summarize_rounds("degraded GET", "4+2", [await run_round("GET", "4+2") for _ in range(rounds)], healthy)
+        )
     finally:
         for name in paused:
-            parts[-1].signal(name, signal.SIGCONT)
+            parts[-1].send_signal(name, signal.SIGCONT)
 
 
-async def _bucket(cluster: LocalCluster, number: int, scheme: str) -> Target:
+async def _create_bucket(cluster: LocalCluster, number: int, scheme: str) -> TargetBucket:
     name = f"scheme-{number}"
     await send_json(cluster.access(), "PUT", f"/buckets/{name}", SCHEMES[scheme])
-    return Target(cluster.access(), name, s3=True)
+    return TargetBucket(cluster.access(), name, s3=True)
 
 
-def _cost(workload: str, scheme: str, figures: list[Figure], replicas: list[Figure]) -> Cost:
+def _summarize_rounds(
+    workload: str, scheme: str, figures: list[Measurement], replicas: list[Measurement]
+) -> SchemeResult:
     ratio = median(own.mb_s / other.mb_s for own, other in zip(figures, replicas, strict=True))
     rate, cpu_ms = median(one.mb_s for one in figures), median(one.cpu_ms or 0 for one in figures)
-    return Cost(workload, scheme, rate, round(ratio, 3), cpu_ms)
+    return SchemeResult(workload, scheme, rate, round(ratio, 3), cpu_ms)

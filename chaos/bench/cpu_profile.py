@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from subprocess import PIPE
 
-from chaos.harness.programs import output_of
+from chaos.harness.programs import run_program
 from cluster.errors import Refused
 
 CAUSES = ("Python", "kernel", "TLS", "MD5", "SHA-256", "BLAKE3", "copies", "other")
@@ -48,12 +48,12 @@ class Profiler:
         self._file = folder / "perf.data"
         self._record = "perf", "record", "--event=cpu-clock", "--no-buildid", f"--output={self._file}"
         self._pids = ""
-        self._unnamed: dict[str, str] = {}
+        self._causes_by_address: dict[str, str] = {}
         for cause, loop in _LOOPS.items():
-            output_of(*self._record, "--freq=10000", "--", sys.executable, "-I", "-S", "-c", _PRELUDE + loop)
-            for place, count in self._samples().items():
-                if count >= _LOOP_SAMPLES_MIN and re.match(r"lib(c|crypto)\.\S+ 0x", place):
-                    self._unnamed[place] = cause
+            run_program(*self._record, "--freq=10000", "--", sys.executable, "-I", "-S", "-c", _PRELUDE + loop)
+            for location, count in self._read_samples().items():
+                if count >= _LOOP_SAMPLES_MIN and re.match(r"lib(c|crypto)\.\S+ 0x", location):
+                    self._causes_by_address[location] = cause
 
     @contextmanager
     def recording(self, pids: Iterable[int]) -> Iterator[None]:
@@ -72,13 +72,13 @@ class Profiler:
         if perf.returncode:
             raise Refused("ProgramFailed", f"perf exited with code {perf.returncode}: {error.strip()}")
 
-    def shares(self) -> dict[str, float]:
+    def cpu_shares_by_cause(self) -> dict[str, float]:
         """Return each cause's share of the CPU time in the last recording."""
-        return shares_of(self._samples(f"--pid={self._pids}"), self._unnamed)
+        return compute_cause_shares(self._read_samples(f"--pid={self._pids}"), self._causes_by_address)
 
-    def _samples(self, *filters: str) -> Counter[str]:
+    def _read_samples(self, *filters: str) -> Counter[str]:
         options = "--stdio", "--quiet", "--sort=pid,dso,symbol", "--fields=sample,dso,symbol", "--field-separator=;"
-        return parse_report(output_of("perf", "report", f"--input={self._file}", *options, *filters))
+        return parse_report(run_program("perf", "report", f"--input={self._file}", *options, *filters))
 
 
 def parse_report(report: str) -> Counter[str]:
@@ -92,15 +92,16 @@ def parse_report(report: str) -> Counter[str]:
     return samples
 
 
-def shares_of(samples: Counter[str], unnamed: Mapping[str, str]) -> dict[str, float]:
-    """Return each cause's share of the samples. `unnamed` maps address blocks without symbols to their causes.
+def compute_cause_shares(samples: Counter[str], causes_by_address: Mapping[str, str]) -> dict[str, float]:
+    """Return each cause's share of the samples. `causes_by_address` maps address blocks without symbols to their
+    causes.
 
     Raises Refused (ProgramFailed) if there are no kernel samples, which happens when `perf` does not run as root.
     """
     counts: Counter[str] = Counter()
-    for place, count in samples.items():
-        matching = (cause for cause, pattern in _PATTERNS.items() if re.search(pattern, place, re.IGNORECASE))
-        counts[unnamed.get(place) or next(matching, "other")] += count
+    for location, count in samples.items():
+        matching = (cause for cause, pattern in _PATTERNS.items() if re.search(pattern, location, re.IGNORECASE))
+        counts[causes_by_address.get(location) or next(matching, "other")] += count
     if not counts["kernel"]:
         raise Refused("ProgramFailed", "perf recorded no time in the kernel; run the profile as root")
     return {cause: counts[cause] / counts.total() for cause in CAUSES}

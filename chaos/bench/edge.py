@@ -26,7 +26,7 @@ from awscrt.checksums import crc32c
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.namespaces import address_of, connected_hosts, entered, ip, name_of
+from chaos.harness.namespaces import connected_hosts, host_address, in_host_namespace, namespace_name, run_ip_command
 from chaos.harness.signing import Signer
 from cluster.errors import Refused
 from cluster.limits import MIB
@@ -38,10 +38,10 @@ block by its hash."""
 
 _RESTARTS = 5
 
-_FAR, _NEAR = 1, 2
+_ORIGIN_HOST, _EDGE_HOST = 1, 2
 _EDGE, _PROXY = "127.0.0.1:9100", "127.0.0.1:9200"  # the namespace is new, so these ports are free
 
-_NGINX = """
+_NGINX_CONFIG = """
 daemon off; user root; worker_processes auto; pid {folder}/pid; error_log stderr;
 events {{}}
 http {{
@@ -60,7 +60,7 @@ http {{
 """
 
 
-class Speed(msgspec.Struct):
+class EdgeSpeeds(msgspec.Struct):
     """The results of the edge benchmark.
 
     `mb_s` maps each download source to the rate of a single download; for a cache, this is a median. The `crowd_`
@@ -74,7 +74,7 @@ class Speed(msgspec.Struct):
     crowd_transfers: float
 
 
-def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> Speed:
+def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> EdgeSpeeds:
     """Run the edge benchmark with objects of `size` bytes. Raises Refused if nginx or network namespaces are
     unavailable."""
     nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
@@ -82,59 +82,59 @@ def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> S
         raise Refused("NoNginx", "this benchmark needs nginx")
     with ExitStack() as stack:
         stack.enter_context(connected_hosts(2))
-        stack.enter_context(entered(_FAR))
-        listen = ("--s3-listen", address_of(_FAR), "--insecure-listen")
+        stack.enter_context(in_host_namespace(_ORIGIN_HOST))
+        listen = ("--s3-listen", host_address(_ORIGIN_HOST), "--insecure-listen")
         cluster = stack.enter_context(LocalCluster(folder / "cluster", *listen))
         access, origin = cluster.access(), urlsplit(cluster.access().endpoint).netloc
-        checksums = {key: _upload(access, origin, key, size) for key in ("one", "crowd")}
+        checksums = {key: _upload_random_object(access, origin, key, size) for key in ("one", "crowd")}
         token = msgspec.json.decode(
-            cluster.command("edge", "add", "near", "--dir", str(cluster.folder), "--json").stdout
+            cluster.run_command("edge", "add", "near", "--dir", str(cluster.folder), "--json").stdout
         )
         limit = ("root", "tbf", "rate", f"{link_mbit}mbit", "burst", "128kb", "latency", "50ms")
-        ip("netns", "exec", name_of(_FAR), "tc", "qdisc", "add", "dev", "lan", *limit)
+        run_ip_command("netns", "exec", namespace_name(_ORIGIN_HOST), "tc", "qdisc", "add", "dev", "lan", *limit)
 
-        stack.enter_context(entered(_NEAR))
+        stack.enter_context(in_host_namespace(_EDGE_HOST))
         edge = [sys.executable, "-P", "-m", "api.cli.main", "edge", "run", str(folder / "edge"), "--port", "9100"]
-        new_edge = partial(_server, edge, _EDGE, folder / "edge.log", TRILITH_EDGE_TOKEN=token["token"])
-        (folder / "nginx.conf").write_text(_NGINX.format(folder=folder, listen=_PROXY, origin=origin))
-        stack.enter_context(_server([nginx, "-c", str(folder / "nginx.conf")], _PROXY, folder / "nginx.log"))
+        new_edge = partial(_running_server, edge, _EDGE, folder / "edge.log", TRILITH_EDGE_TOKEN=token["token"])
+        (folder / "nginx.conf").write_text(_NGINX_CONFIG.format(folder=folder, listen=_PROXY, origin=origin))
+        stack.enter_context(_running_server([nginx, "-c", str(folder / "nginx.conf")], _PROXY, folder / "nginx.log"))
 
-        def rate(host: str, checksum: int | None = None) -> float:
-            return size / _download(access, host, "one", checksum) / 1e6
+        def measure_mb_s(host: str, checksum: int | None = None) -> float:
+            return size / _time_download(access, host, "one", checksum) / 1e6
 
         with new_edge():
-            mb_s = {ORIGIN: rate(origin, checksums["one"]), MISS: rate(_EDGE, checksums["one"])}
-            rate(_PROXY, checksums["one"])
-            turns = [(rate(_EDGE), rate(_PROXY)) for _ in range(rounds)]
+            mb_s = {ORIGIN: measure_mb_s(origin, checksums["one"]), MISS: measure_mb_s(_EDGE, checksums["one"])}
+            measure_mb_s(_PROXY, checksums["one"])
+            turns = [(measure_mb_s(_EDGE), measure_mb_s(_PROXY)) for _ in range(rounds)]
             mb_s |= {HIT: median(own for own, _ in turns), NGINX: median(other for _, other in turns)}
-            before = _sent_bytes()
-            crowd_s = _crowd(access, clients, checksums["crowd"])
-            transfers = (_sent_bytes() - before) / size
+            before = _origin_sent_bytes()
+            crowd_s = _time_concurrent_downloads(access, clients, checksums["crowd"])
+            transfers = (_origin_sent_bytes() - before) / size
         restarted = []
         for _ in range(min(rounds, _RESTARTS)):
             with new_edge():
-                _download(access, _EDGE, "crowd", None)  # warm-up: a new process is slow on its first request
-                restarted.append(rate(_EDGE))
-        return Speed(mb_s | {RESTARTED: median(restarted)}, crowd_s, transfers)
+                _time_download(access, _EDGE, "crowd", None)  # warm-up: a new process is slow on its first request
+                restarted.append(measure_mb_s(_EDGE))
+        return EdgeSpeeds(mb_s | {RESTARTED: median(restarted)}, crowd_s, transfers)
 
 
-def _crowd(access: Access, clients: int, checksum: int) -> float:
+def _time_concurrent_downloads(access: Access, clients: int, checksum: int) -> float:
     """Download one uncached object with `clients` concurrent clients, and return the seconds until the last client
     finishes."""
     start = threading.Barrier(clients)
 
     def download(_number: int) -> float:
         start.wait()
-        return _download(access, _EDGE, "crowd", checksum)
+        return _time_download(access, _EDGE, "crowd", checksum)
 
     with ThreadPoolExecutor(clients) as threads:
         return max(threads.map(download, range(clients)))
 
 
 @contextmanager
-def _server(line: list[str], address: str, log: Path, **variables: str) -> Iterator[None]:
+def _running_server(command: list[str], address: str, log: Path, **variables: str) -> Iterator[None]:
     host, _, port = address.partition(":")
-    with log.open("wb") as file, subprocess.Popen(line, stderr=file, env=os.environ | variables) as process:  # noqa: S603
+    with log.open("wb") as file, subprocess.Popen(command, stderr=file, env=os.environ | variables) as process:  # noqa: S603
         try:
             while True:
                 with socket.socket() as probe:
@@ -149,9 +149,11 @@ def _server(line: list[str], address: str, log: Path, **variables: str) -> Itera
 
 
 @contextmanager
-def _request(access: Access, host: str, key: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
+def _signed_request(
+    access: Access, host: str, key: str, body: bytes | None = None
+) -> Iterator[http.client.HTTPResponse]:
     method, path = "GET" if body is None else "PUT", f"/default/{key}"
-    lines = Signer(access.access_key, access.secret_key, host).headers(method, path, None).splitlines()
+    lines = Signer(access.access_key, access.secret_key, host).signature_headers(method, path, None).splitlines()
     with closing(http.client.HTTPConnection(host, timeout=120)) as connection:
         connection.request(method, path, body, dict(line.split(": ", 1) for line in lines))
         response = connection.getresponse()
@@ -160,17 +162,17 @@ def _request(access: Access, host: str, key: str, body: bytes | None = None) -> 
         yield response
 
 
-def _upload(access: Access, host: str, key: str, size: int) -> int:
+def _upload_random_object(access: Access, host: str, key: str, size: int) -> int:
     """Store random bytes, and return their checksum."""
     body = os.urandom(size)
-    with _request(access, host, key, body):
+    with _signed_request(access, host, key, body):
         return crc32c(body)
 
 
-def _download(access: Access, host: str, key: str, checksum: int | None) -> float:
+def _time_download(access: Access, host: str, key: str, checksum: int | None) -> float:
     """Download an object, verify `checksum` if it is given, and return the elapsed seconds."""
     buffer, found, began = memoryview(bytearray(MIB)), 0, time.perf_counter()
-    with _request(access, host, key) as response:
+    with _signed_request(access, host, key) as response:
         while count := response.readinto(buffer):
             if checksum is not None:
                 found = crc32c(buffer[:count], found)
@@ -179,6 +181,8 @@ def _download(access: Access, host: str, key: str, checksum: int | None) -> floa
     return time.perf_counter() - began
 
 
-def _sent_bytes() -> int:
-    (link,) = msgspec.json.decode(ip("-n", name_of(_FAR), "-json", "-stats", "link", "show", "lan"))
+def _origin_sent_bytes() -> int:
+    (link,) = msgspec.json.decode(
+        run_ip_command("-n", namespace_name(_ORIGIN_HOST), "-json", "-stats", "link", "show", "lan")
+    )
     return int(link["stats64"]["tx"]["bytes"])

@@ -13,7 +13,7 @@ import msgspec
 
 from api.edge.cache.fifo import S3Fifo
 from api.edge.cache.files import block_set
-from api.edge.cache.store import Store
+from api.edge.cache.store import CacheStore
 from chunkd.protocol.chunk_format import block_count
 from cluster.limits import GIB
 
@@ -31,7 +31,7 @@ class HitRate(msgspec.Struct):
     during_scan: float
 
 
-def hit_rates(*, objects: int = 100_000, cached: int = 10_000, requests: int = 300_000) -> list[HitRate]:
+def simulate_hit_rates(*, objects: int = 100_000, cached: int = 10_000, requests: int = 300_000) -> list[HitRate]:
     """Simulate the S3-FIFO and LRU eviction policies, and return their hit rates.
 
     The requests for `objects` equally sized objects follow Zipf's law with exponent 1. A scan reads the same number of
@@ -43,7 +43,7 @@ def hit_rates(*, objects: int = 100_000, cached: int = 10_000, requests: int = 3
     def measure(policy: str, request: Callable[[bytes], bool]) -> HitRate:
         random = Random(1)
 
-        def rate(count: int, *, is_scanned: bool = False) -> float:
+        def measure_hit_rate(count: int, *, is_scanned: bool = False) -> float:
             hits = 0
             for number, name in enumerate(random.choices(names, cum_weights=weights, k=count)):
                 hits += request(name)
@@ -51,21 +51,21 @@ def hit_rates(*, objects: int = 100_000, cached: int = 10_000, requests: int = 3
                     request(b"second scan %d" % number)
             return round(hits / count, 3)
 
-        rate(requests)
-        steady = rate(requests)
+        measure_hit_rate(requests)
+        steady = measure_hit_rate(requests)
         for number in range(objects):
             request(b"scan %d" % number)
-        return HitRate(policy, steady, rate(cached), rate(requests, is_scanned=True))
+        return HitRate(policy, steady, measure_hit_rate(cached), measure_hit_rate(requests, is_scanned=True))
 
-    return [measure("S3-FIFO", _s3_fifo(cached)), measure("LRU", _lru(cached))]
+    return [measure("S3-FIFO", _make_s3_fifo_cache(cached)), measure("LRU", _make_lru_cache(cached))]
 
 
-def _s3_fifo(capacity: int) -> Callable[[bytes], bool]:
+def _make_s3_fifo_cache(capacity: int) -> Callable[[bytes], bool]:
     fifo = S3Fifo()
 
     def request(name: bytes) -> bool:
         if name in fifo:
-            fifo.use(name)
+            fifo.record_hit(name)
             return True
         fifo.put(name, 1)
         for _ in fifo.evict(capacity):
@@ -75,7 +75,7 @@ def _s3_fifo(capacity: int) -> Callable[[bytes], bool]:
     return request
 
 
-def _lru(capacity: int) -> Callable[[bytes], bool]:
+def _make_lru_cache(capacity: int) -> Callable[[bytes], bool]:
     cached: OrderedDict[bytes, bool] = OrderedDict()
 
     def request(name: bytes) -> bool:
@@ -98,7 +98,7 @@ async def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 2
     gc.collect()
     tracemalloc.start()
     try:
-        store = Store(folder, chunks * max(chunk_bytes, 1 << 16))
+        store = CacheStore(folder, chunks * max(chunk_bytes, 1 << 16))
         for _ in range(2 * chunks):
             chunk = store.hold(random.randbytes(32), chunk_bytes)
             store.set_blocks(chunk, block_set(0, count))

@@ -21,7 +21,7 @@ import trio
 
 from api.client.endpoint import Access
 from api.client.http import Client
-from chaos.bench.throughput import SMALL_BYTES, Figure
+from chaos.bench.throughput import SMALL_BYTES, Measurement
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.signing import Signer
@@ -41,13 +41,13 @@ PAUSE_S = 0.005
 P99_SHARE_MAX = 0.2
 
 
-class Outcome(msgspec.Struct):
+class FairnessResult(msgspec.Struct):
     """The results of one fairness scenario.
 
     `single` has the single client's latencies, including retries, and `refused` is the number of its failed attempts.
     """
 
-    single: Figure
+    single: Measurement
     refused: int
     busy_per_s: float
     busy_refused: int
@@ -67,13 +67,13 @@ async def run(
     Returns True if the current code never refused the single client, and that client's p99 latency was at most
     `P99_SHARE_MAX` times its p99 latency on `other`.
     """
-    is_fair, own = True, dict[str, Outcome]()
+    is_fair, own = True, dict[str, FairnessResult]()
     for source in (None, other) if other else (None,):
         cluster = LocalCluster(folder / ("other" if source else "own"), source=source)
         async with cluster.running():
             busy, single = [await _add_user(cluster, name) for name in ("busy", "single")]
             for load in loads:
-                found = await _measure(busy, single, load, connections, seconds)
+                found = await _measure_single_client(busy, single, load, connections, seconds)
                 if source is None:
                     own[load], is_fair = found, is_fair and not found.refused
                     say(f"{load}: {found}")
@@ -98,7 +98,9 @@ async def _add_user(cluster: LocalCluster, name: str) -> Access:
     return access
 
 
-async def _measure(busy: Access, single: Access, load: str, connections: int, seconds: float) -> Outcome:
+async def _measure_single_client(
+    busy: Access, single: Access, load: str, connections: int, seconds: float
+) -> FairnessResult:
     order = msgspec.json.encode((busy.endpoint, busy.secret_key, load, connections, WARM_UP_S + seconds))
     connection, latencies, counts = Connection(single, s3=True), list[float](), Counter[str]()
     requests = (("GET", "small", b""), ("GET", "chunked", b""), ("PUT", "new", bytes(SMALL_BYTES)))
@@ -110,16 +112,21 @@ async def _measure(busy: Access, single: Access, load: str, connections: int, se
         until = trio.current_time() + seconds
         while (began := trio.current_time()) < until:
             method, key, body = requests[len(latencies) % len(requests)]
-            while not await _attempt(connection, method, f"/single/{key}", body, counts):
+            while not await _try_request(connection, method, f"/single/{key}", body, counts):
                 pass  # retries immediately, because a pause would count as latency
             latencies.append(trio.current_time() - began)
             await trio.sleep(PAUSE_S)
         done, refused = msgspec.json.decode(await process.stdout.receive_some())
     connection.close_nowait()
-    return Outcome(Figure.of(load, 1, 0, latencies, seconds), counts["refused"], done / (WARM_UP_S + seconds), refused)
+    return FairnessResult(
+        Measurement.from_latencies(load, 1, 0, latencies, seconds),
+        counts["refused"],
+        done / (WARM_UP_S + seconds),
+        refused,
+    )
 
 
-async def _attempt(connection: Connection, method: str, path: str, body: bytes, counts: Counter[str]) -> bool:
+async def _try_request(connection: Connection, method: str, path: str, body: bytes, counts: Counter[str]) -> bool:
     """Send a request once, and return whether it succeeded. Raises RuntimeError for any error status other than 503."""
     # A body given as a list is sent without hashing or copying.
     status, sent = 503, [body] if len(body) > SMALL_BYTES else body
@@ -134,7 +141,7 @@ async def _attempt(connection: Connection, method: str, path: str, body: bytes, 
 async def _slow_put(access: Access, path: str, counts: Counter[str]) -> None:
     """Upload an object at 64 KiB a second, until the server closes the connection."""
     host = access.endpoint.removeprefix("http://")
-    signature = Signer(access.access_key, access.secret_key, host).headers("PUT", path, None, "")
+    signature = Signer(access.access_key, access.secret_key, host).signature_headers("PUT", path, None, "")
     head = f"PUT {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {1024 * MIB}\r\n{signature}\r\n"
     name, _, port = host.rpartition(":")
     with suppress(OSError, trio.BrokenResourceError):
@@ -146,7 +153,7 @@ async def _slow_put(access: Access, path: str, counts: Counter[str]) -> None:
     counts["refused"] += 1
 
 
-async def _be_busy(endpoint: str, secret: str, load: str, connections: int, seconds: float) -> None:
+async def _run_busy_user(endpoint: str, secret: str, load: str, connections: int, seconds: float) -> None:
     """Generate the busy user's load for `seconds`. This is the main function of a subprocess.
 
     Writes a space character to stdout when it starts, and the numbers of completed and refused requests when it
@@ -160,7 +167,7 @@ async def _be_busy(endpoint: str, secret: str, load: str, connections: int, seco
         while True:
             if load == "slow-put":
                 await _slow_put(access, f"/busy/{key}", counts)
-            elif await _attempt(connection, "PUT" if body else "GET", f"/busy/{key}", body, counts):
+            elif await _try_request(connection, "PUT" if body else "GET", f"/busy/{key}", body, counts):
                 continue
             await trio.sleep(random.uniform(1, 1.5))
 
@@ -175,4 +182,4 @@ async def _be_busy(endpoint: str, secret: str, load: str, connections: int, seco
 if __name__ == "__main__":
     _, _files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (_files_max, _files_max))
-    trio.run(_be_busy, *msgspec.json.decode(sys.stdin.buffer.read()))
+    trio.run(_run_busy_user, *msgspec.json.decode(sys.stdin.buffer.read()))

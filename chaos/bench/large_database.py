@@ -23,12 +23,12 @@ from pathlib import Path
 import msgspec
 import trio
 
-from chaos.bench.throughput import Figure, connected_to_members, time_commits
-from chaos.harness.processes import Roles
-from cluster.config import Config, MemberConfig, address
+from chaos.bench.throughput import Measurement, connected_to_members, time_commits
+from chaos.harness.processes import ClusterProcesses
+from cluster.config import Config, MemberConfig, parse_address
 from cluster.identity import NodeIdentity
 from cluster.limits import KIB
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.rpc.server import Channel
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import AnyCommand
@@ -48,16 +48,16 @@ from metaraft.storage.member_folder import open_journal, store_directory
 INLINE_BYTES = 4 * KIB
 """The size of each object, which is the largest size that is stored in the metadata by default."""
 
-BATCH = 400
+OBJECTS_PER_ENTRY = 400
 """The number of objects in each log entry."""
 
-STARTED_S_MAX = 300.0
+START_TIMEOUT_S = 300.0
 TERM = 1
 
 _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
 
 
-class Restart(msgspec.Struct, kw_only=True):
+class RestartResult(msgspec.Struct, kw_only=True):
     """The measurements of one restart of killed members.
 
     `answered_s` is the time until the first commit, and `applied_s` the time until all logs are applied. `terms` is the
@@ -81,18 +81,18 @@ class Report(msgspec.Struct, kw_only=True):
     rows: int
     tail_mib: float
     tail_entries: int
-    restarts: list[Restart] = []
-    figures: list[Figure] = []
+    restarts: list[RestartResult] = []
+    figures: list[Measurement] = []
     copy_made_s: float = 0.0
     copy_sent_mib_s: float = 0.0
 
 
 async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callable[[str], None]) -> Report:
     """Create a cluster in `folder` and run the benchmark. Stops the processes afterwards, but keeps the folder."""
-    roles = Roles(folder, Shape(members=3, chunkds=1))
+    roles = ClusterProcesses(folder, ClusterOptions(members=3, chunkds=1))
     config = roles.config
     began = time.monotonic()
-    database_bytes, rows, entries = await trio.to_thread.run_sync(write_members, config, size, tail)
+    database_bytes, rows, entries = await trio.to_thread.run_sync(write_member_files, config, size, tail)
     took_s = time.monotonic() - began
     say(f"{database_bytes / 2**20:.0f} MiB, {rows} rows and {entries} log entries created in {took_s:.0f} s")
     report = Report(
@@ -101,34 +101,34 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
     try:
         async with connected_to_members(config) as client:
             names = [member.name for member in config.member]
-            await _start(roles, client, report, "two members, with unapplied log entries", names[:2], say)
-            await _start(roles, client, report, "two members, with the log already applied", names[:2], say)
-            await _start(roles, client, report, "third member, with unapplied log entries", names[2:], say)
-            await _start(roles, client, report, "all members, with a truncated log", names, say)
+            await _measure_restart(roles, client, report, "two members, with unapplied log entries", names[:2], say)
+            await _measure_restart(roles, client, report, "two members, with the log already applied", names[:2], say)
+            await _measure_restart(roles, client, report, "third member, with unapplied log entries", names[2:], say)
+            await _measure_restart(roles, client, report, "all members, with a truncated log", names, say)
             leader = await leader_slot(client)
             followers = [member.name for member in config.member if member.slot != leader]
-            await _start(roles, client, report, "one follower", followers[:1], say)
-            await _time_snapshots(config, client, report, seconds, say)
+            await _measure_restart(roles, client, report, "one follower", followers[:1], say)
+            await _time_commits_during_snapshots(config, client, report, seconds, say)
     finally:
-        await trio.to_thread.run_sync(roles.end)
+        await trio.to_thread.run_sync(roles.stop_all)
     return report
 
 
 # ---- databases and journals
 
 
-def write_members(config: Config, size: int, tail: int, object_bytes: int = INLINE_BYTES) -> tuple[int, int, int]:
+def write_member_files(config: Config, size: int, tail: int, object_bytes: int = INLINE_BYTES) -> tuple[int, int, int]:
     """Write the database and the journal of every member.
 
     Returns the database's size in bytes, its number of rows, and the number of unapplied log entries.
     """
     first, *others = config.member
     store = Store.open(store_directory(config, first), cluster_id=config.cluster_id, limits=config.limits)
-    entries = _objects(object_bytes)
-    while store.facts().used_bytes < size:
+    entries = _generate_object_entries(object_bytes)
+    while store.summarize().used_bytes < size:
         store.apply([next(entries)])
     store.sync()
-    facts = store.facts()
+    facts = store.summarize()
     store.close()
     for other in others:
         shutil.copyfile(store_directory(config, first) / DATA_FILE, store_directory(config, other) / DATA_FILE)
@@ -141,26 +141,26 @@ def write_members(config: Config, size: int, tail: int, object_bytes: int = INLI
     )
 
 
-def _objects(size: int) -> Iterator[Entry]:
+def _generate_object_entries(size: int) -> Iterator[Entry]:
     """Yield log entries that fill a database: first a bucket, then batches of objects.
 
     Each object adds 1.5 rows on average. Each entry advances the state time by one second, so that few idempotency
     results are retained.
     """
-    yield Entry(1, TERM, _batch(1, 1000, [CreateBucket("fill", "owner", Replicated(3))]))
+    yield Entry(1, TERM, _encode_batch(1, 1000, [CreateBucket("fill", "owner", Replicated(3))]))
     index = 1
     while True:
         index += 1
-        names = (f"{index:08}/{number:04}" for number in range(BATCH))
-        yield Entry(index, TERM, _batch(index, 1000 * index, [_object(name, size) for name in names]))
+        names = (f"{index:08}/{number:04}" for number in range(OBJECTS_PER_ENTRY))
+        yield Entry(index, TERM, _encode_batch(index, 1000 * index, [_make_put_command(name, size) for name in names]))
 
 
-def _object(name: str, size: int) -> PutObject:
+def _make_put_command(name: str, size: int) -> PutObject:
     content = (name.encode() * size)[:size]
     return PutObject("fill", 1, name, size, "", "text/plain", Inline(content))
 
 
-def _batch(index: int, time_ms: int, commands: Sequence[AnyCommand]) -> bytes:
+def _encode_batch(index: int, time_ms: int, commands: Sequence[AnyCommand]) -> bytes:
     envelopes = [
         encode(Envelope(1, 1, index.to_bytes(8) + at.to_bytes(8), time_ms, command))
         for at, command in enumerate(commands)
@@ -180,7 +180,7 @@ def _write_journal(config: Config, member: MemberConfig, applied: int, tail: int
     size, index = 0, applied
     while size < tail:
         index += 1
-        data = _batch(index, 1000 * applied + index - applied, [Touch()])
+        data = _encode_batch(index, 1000 * applied + index - applied, [Touch()])
         journal.add(index, TERM, data)
         size += len(data) + 40
         if index % 10_000 == 0:
@@ -193,8 +193,13 @@ def _write_journal(config: Config, member: MemberConfig, applied: int, tail: int
 # ---- member restarts
 
 
-async def _start(
-    roles: Roles, client: MetaClient, report: Report, name: str, members: list[str], say: Callable[[str], None]
+async def _measure_restart(
+    roles: ClusterProcesses,
+    client: MetaClient,
+    report: Report,
+    name: str,
+    members: list[str],
+    say: Callable[[str], None],
 ) -> None:
     """Kill the given members if they are running, start them, and add the measured start times to `report`."""
     term = max((status.term for status in await client.status()), default=0) if report.restarts else TERM
@@ -205,13 +210,15 @@ async def _start(
     for member in members:
         roles.start(member, wait=False)
     resident = 0
-    with trio.fail_after(STARTED_S_MAX):
-        await client.commit(Touch(), deadline=trio.current_time() + STARTED_S_MAX)
+    with trio.fail_after(START_TIMEOUT_S):
+        await client.commit(Touch(), deadline=trio.current_time() + START_TIMEOUT_S)
         answered = trio.current_time() - began
-        while not _all_applied(found := [status for status in await client.status() if status.name in roles.processes]):
+        while not _have_all_members_applied(
+            found := [status for status in await client.status() if status.name in roles.processes]
+        ):
             resident = max(resident, *(roles.resident_bytes(member) for member in members))
             await trio.sleep(0.05)
-    done = Restart(
+    done = RestartResult(
         name=name,
         answered_s=round(answered, 2),
         applied_s=round(trio.current_time() - began, 2),
@@ -222,7 +229,7 @@ async def _start(
     say(msgspec.json.encode(done).decode())
 
 
-def _all_applied(found: list[MemberStatus]) -> bool:
+def _have_all_members_applied(found: list[MemberStatus]) -> bool:
     commit = max(status.commit for status in found)
     return all(status.role != "unreachable" and status.applied >= commit > 0 for status in found)
 
@@ -237,16 +244,16 @@ async def leader_slot(client: MetaClient) -> int:
 # ---- commits during a snapshot
 
 
-async def _time_snapshots(
+async def _time_commits_during_snapshots(
     config: Config, client: MetaClient, report: Report, seconds: float, say: Callable[[str], None]
 ) -> None:
-    def done(figure: Figure) -> None:
+    def report_figure(figure: Measurement) -> None:
         if report.figures:
             figure.ratio = f"p99 is {figure.p99_ms / report.figures[0].p99_ms:.2f} times the p99 without a snapshot"
         report.figures.append(figure)
         say(msgspec.json.encode(figure).decode())
 
-    done(await time_commits("commit 200 B", client, seconds))
+    report_figure(await time_commits("commit 200 B", client, seconds))
     reader = SnapshotReader(config, await leader_slot(client))
     async with trio.open_nursery() as nursery:
         await nursery.start(reader.channel.run)
@@ -255,8 +262,8 @@ async def _time_snapshots(
         await reader.read()
         report.copy_made_s = round(trio.current_time() - began, 1)
         nursery.start_soon(reader.read_repeatedly)
-        done(await time_commits("... sending a snapshot", client, seconds))
-        report.copy_sent_mib_s = round(reader.sent / 2**20 / (trio.current_time() - began), 1)
+        report_figure(await time_commits("... sending a snapshot", client, seconds))
+        report.copy_sent_mib_s = round(reader.received_bytes / 2**20 / (trio.current_time() - began), 1)
         nursery.cancel_scope.cancel()
 
 
@@ -267,22 +274,22 @@ class SnapshotReader:
         target = next(member for member in config.member if member.slot == leader)
         me = next(member for member in config.member if member.slot != leader)
         self.channel = Channel(
-            address(target.dial or target.listen, config.base),
+            parse_address(target.dial or target.listen, config.base),
             target.name,
             SERVICE,
             NodeIdentity(config.cluster_id, me.name),
             config.limits,
             config.timings,
         )
-        self.sent = 0
+        self.received_bytes = 0
 
     async def read(self) -> None:
         """Request a snapshot, and read all of it."""
         snapshot = _decode_snapshot(await self._request(Method.SNAPSHOT_OFFER, SnapshotRequest(1, takes_batches=True)))
         for number in itertools.count():
             batch = await self._request(Method.SNAPSHOT_READ, SnapshotPiece(snapshot.blake3, number, 1))
-            self.sent += len(batch)
-            if msgspec.msgpack.decode(batch, type=batches.Batch).is_last:
+            self.received_bytes += len(batch)
+            if msgspec.msgpack.decode(batch, type=batches.RowBatch).is_last:
                 break
         await self._request(Method.SNAPSHOT_DONE, SnapshotPiece(snapshot.blake3))
 

@@ -17,22 +17,22 @@ from statistics import median
 
 import trio
 
-from chaos.bench.hosts import HOSTS, three_hosts
-from chaos.bench.servers import Servers
+from chaos.bench.hosts import HOSTS, running_three_hosts
+from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import (
     SMALL_BYTES,
     MakeClient,
     Operation,
-    Target,
+    TargetBucket,
     connected_to_members,
-    content,
-    for_each,
-    putter,
-    send,
-    timed,
+    for_each_concurrently,
+    make_put_clients,
+    measure_throughput,
+    send_checked,
+    unique_content,
 )
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.namespaces import connected_hosts, entered
+from chaos.harness.namespaces import connected_hosts, in_host_namespace
 from cluster.config import Config
 from cluster.limits import KIB, MIB
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload
@@ -47,7 +47,7 @@ PARTS, PART_BYTES, RANGE_BYTES = 2560, 5 * MIB, 64 * KIB
 _COPIERS = 128
 _WAIT_S = 60.0
 
-_THREADS: dict[str, Callable[[list[float]], float]] = {
+_THREAD_AGGREGATES: dict[str, Callable[[list[float]], float]] = {
     "the leader's busiest thread": max,
     "all of the leader's threads": sum,
 }
@@ -65,66 +65,74 @@ def run(folder: Path, release: Path | None, seconds: float, say: Callable[[str],
     leader changes.
     """
     with connected_hosts(2 * len(HOSTS)), ExitStack() as stop:
-        sites = [_Site(stop.enter_context(three_hosts(folder)))]
+        sites = [_ThreeHostCluster(stop.enter_context(running_three_hosts(folder)))]
         if release:
             others = [host + len(HOSTS) for host in HOSTS]
-            sites.append(_Site(stop.enter_context(three_hosts(folder, source=release, on=others))))
+            sites.append(
+                _ThreeHostCluster(stop.enter_context(running_three_hosts(folder, source=release, host_numbers=others)))
+            )
         for site in sites:
-            site.call(_store_page)
+            site.run_on_follower(_store_page_of_keys)
         for name in (PUT, PAGE):
-            rounds = [[site.costs_ms(name, seconds) for site in sites] for _ in range(ROUNDS)]
-            for where, combine in _THREADS.items():
+            rounds = [[site.measure_leader_cpu_ms(name, seconds) for site in sites] for _ in range(ROUNDS)]
+            for where, combine in _THREAD_AGGREGATES.items():
                 own, *other = (median(map(combine, of_site)) for of_site in zip(*rounds, strict=True))
                 beside = f", which is {own / other[0]:.2f} times the other release's {other[0]:.3f} ms" if other else ""
                 say(f"{name}: {own:.3f} ms of CPU time in {where}{beside}")
-        ratio = sites[0].call(partial(_range_ratio, sites[0].follower.config, sites[0].servers, 2 * seconds))
+        ratio = sites[0].run_on_follower(
+            partial(_measure_range_cost_ratio, sites[0].follower.config, sites[0].servers, 2 * seconds)
+        )
         say(
             f"{RANGE}: on an object with {PARTS:,} parts, the servers need {ratio:.2f} times as much CPU time as on "
             "an object with one part"
         )
 
 
-class _Site:
+class _ThreeHostCluster:
     """A running cluster of three hosts, with its leader's process and the follower host on which the clients run."""
 
     def __init__(self, hosts: dict[int, LocalCluster]) -> None:
-        with entered(min(hosts)):
-            self._leader = hosts[min(hosts)].leader()
+        with in_host_namespace(min(hosts)):
+            self._leader = hosts[min(hosts)].wait_for_leader()
         pids = {host: cluster.pid(self._leader) for host, cluster in hosts.items()}
         self._pid = next(filter(None, pids.values()))
         self._host = next(host for host, pid in pids.items() if pid is None)
         self._prefixes = (f"put-{number}" for number in count())
         self.follower = hosts[self._host]
-        self.servers = Servers(tuple(pid for cluster in hosts.values() for pid in Servers.of(cluster).pids))
+        self.servers = ServerProcesses(
+            tuple(pid for cluster in hosts.values() for pid in ServerProcesses.from_cluster(cluster).pids)
+        )
 
-    def call[T](self, work: Callable[[Target], Awaitable[T]]) -> T:
+    def run_on_follower[T](self, work: Callable[[TargetBucket], Awaitable[T]]) -> T:
         """Run `work` as a client on the follower's host, and return its result. Raises RuntimeError if the leader has
         changed."""
 
-        async def with_target() -> T:
-            with closing(Target(self.follower.access(), s3=True)) as target:
+        async def run_with_target() -> T:
+            with closing(TargetBucket(self.follower.access(), s3=True)) as target:
                 return await work(target)
 
-        with entered(self._host):
-            result = trio.run(with_target)
-            if self.follower.leader() != self._leader:
+        with in_host_namespace(self._host):
+            result = trio.run(run_with_target)
+            if self.follower.wait_for_leader() != self._leader:
                 raise RuntimeError("another member has become the leader during the measurement")
         return result
 
-    def costs_ms(self, name: str, seconds: float) -> list[float]:
+    def measure_leader_cpu_ms(self, name: str, seconds: float) -> list[float]:
         """Run one round of the named workload, and return the CPU milliseconds per request for each of the leader's
         threads."""
 
-        async def measure(target: Target) -> list[float]:
+        async def measure(target: TargetBucket) -> list[float]:
             if name == PAGE:
-                return await _costs_ms(self._pid, seconds, [_lister(target) for _ in range(LISTERS)])
-            make = putter(target, next(self._prefixes), SMALL_BYTES, [])
-            return await _costs_ms(self._pid, seconds, [make(client) for client in range(CLIENTS)])
+                return await _measure_thread_cpu_ms(
+                    self._pid, seconds, [_make_list_operation(target) for _ in range(LISTERS)]
+                )
+            make = make_put_clients(target, next(self._prefixes), SMALL_BYTES, [])
+            return await _measure_thread_cpu_ms(self._pid, seconds, [make(client) for client in range(CLIENTS)])
 
-        return self.call(measure)
+        return self.run_on_follower(measure)
 
 
-def threads_ns(pid: int) -> Counter[str]:
+def thread_cpu_times_ns(pid: int) -> Counter[str]:
     """Return the CPU time in nanoseconds that each thread of a process has used (Linux, scheduler/sched-stats)."""
     found = Counter[str]()
     for thread in Path(f"/proc/{pid}/task").iterdir():
@@ -133,8 +141,8 @@ def threads_ns(pid: int) -> Counter[str]:
     return found
 
 
-async def _costs_ms(pid: int, seconds: float, operations: list[Operation]) -> list[float]:
-    done, before, until = 0, threads_ns(pid), trio.current_time() + seconds
+async def _measure_thread_cpu_ms(pid: int, seconds: float, operations: list[Operation]) -> list[float]:
+    done, before, until = 0, thread_cpu_times_ns(pid), trio.current_time() + seconds
 
     async def repeat(operation: Operation) -> None:
         nonlocal done
@@ -145,27 +153,31 @@ async def _costs_ms(pid: int, seconds: float, operations: list[Operation]) -> li
     async with trio.open_nursery() as nursery:
         for operation in operations:
             nursery.start_soon(repeat, operation)
-    return [used_ns / done / 1e6 for used_ns in (threads_ns(pid) - before).values()]
+    return [used_ns / done / 1e6 for used_ns in (thread_cpu_times_ns(pid) - before).values()]
 
 
-def _lister(target: Target) -> Operation:
-    connection = target.connection()
+def _make_list_operation(target: TargetBucket) -> Operation:
+    connection = target.new_connection()
 
     async def list_page() -> None:
-        await send(connection, "GET", f"/{target.bucket}?list-type=2&prefix=listed%2F")
+        await send_checked(connection, "GET", f"/{target.bucket}?list-type=2&prefix=listed%2F")
 
     return list_page
 
 
-async def _store_page(target: Target) -> None:
+async def _store_page_of_keys(target: TargetBucket) -> None:
     paths = (target.path(f"listed/{number}") for number in range(PAGE_KEYS))
-    await for_each(target, paths, lambda connection, path: send(connection, "PUT", path, content(SMALL_BYTES)))
+    await for_each_concurrently(
+        target, paths, lambda connection, path: send_checked(connection, "PUT", path, unique_content(SMALL_BYTES))
+    )
 
 
-async def _range_ratio(config: Config, servers: Servers, seconds: float, target: Target) -> float:
-    def reader(key: str, parts: int) -> MakeClient:
+async def _measure_range_cost_ratio(
+    config: Config, servers: ServerProcesses, seconds: float, target: TargetBucket
+) -> float:
+    def make_range_clients(key: str, parts: int) -> MakeClient:
         def make(_client: int) -> Operation:
-            connection = target.connection()
+            connection = target.new_connection()
 
             async def read() -> None:
                 first = RANGE_BYTES * random.randrange(parts * PART_BYTES // RANGE_BYTES)
@@ -180,16 +192,18 @@ async def _range_ratio(config: Config, servers: Servers, seconds: float, target:
 
         return make
 
-    await send(target.connection(), "PUT", target.path("small"), content(PART_BYTES))
-    await _assemble(config, target.bucket, "large", "small")
+    await send_checked(target.new_connection(), "PUT", target.path("small"), unique_content(PART_BYTES))
+    await _create_object_from_copies(config, target.bucket, "large", "small")
     costs = Counter[str]()
     for key, parts in [("small", 1), ("large", PARTS), ("large", PARTS), ("small", 1)]:
-        figure = await timed(RANGE, CLIENTS, RANGE_BYTES, seconds / 4, reader(key, parts), servers)
+        figure = await measure_throughput(
+            RANGE, CLIENTS, RANGE_BYTES, seconds / 4, make_range_clients(key, parts), servers
+        )
         costs[key] += round(1000 * (figure.cpu_ms or 0))
     return costs["large"] / costs["small"]
 
 
-async def _assemble(config: Config, bucket: str, key: str, source: str) -> None:
+async def _create_object_from_copies(config: Config, bucket: str, key: str, source: str) -> None:
     """Create a multipart object from `PARTS` copies of the object `source`.
 
     Sends the commands directly to the metadata members, because the S3 API would read each copied part.

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import trio
 
-from chaos.bench.throughput import connected_to_members, duration_s, send
+from chaos.bench.throughput import connected_to_members, measure_duration_s, send_checked
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import Config
@@ -30,30 +30,32 @@ _FOLDERS = 10
 common prefixes."""
 
 
-def key_of(number: int, keys: int, folders: int = _FOLDERS) -> str:
+def numbered_key(number: int, keys: int, folders: int = _FOLDERS) -> str:
     """Return the key with this number, out of `keys` keys that are spread evenly over the folders. Keys sort by their
     numbers."""
     return f"{number * folders // keys}/{number:010d}"
 
 
-async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) -> None:
+async def create_filled_bucket(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) -> None:
     """Create a bucket that contains `keys` empty objects."""
     async with connected_to_members(config) as client:
         await client.commit(
             CreateBucket(name=bucket, owner="root", scheme=Replicated(config.copies)), deadline=trio.current_time() + 30
         )
         found = await client.read(GetBucket(name=bucket), deadline=trio.current_time() + 30)
-        await write_objects(client, found.bucket, (key_of(number, keys, folders) for number in range(keys)))
+        await write_objects(client, found.bucket, (numbered_key(number, keys, folders) for number in range(keys)))
 
 
 async def write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str], tags: Mapping[str, str] = {}) -> None:
     """Write an empty object for each key directly to the metadata, with many concurrent commands."""
     async with trio.open_nursery() as loaders:
         for _ in range(_LOADERS):
-            loaders.start_soon(_write_objects, client, bucket, keys, dict(tags))
+            loaders.start_soon(_write_objects_sequentially, client, bucket, keys, dict(tags))
 
 
-async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str], tags: dict[str, str]) -> None:
+async def _write_objects_sequentially(
+    client: MetaClient, bucket: Bucket, keys: Iterator[str], tags: dict[str, str]
+) -> None:
     for key in keys:
         content_type, body = "binary/octet-stream", Inline(b"")
         command = PutObject(
@@ -62,9 +64,9 @@ async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]
         await client.commit(command, deadline=trio.current_time() + 60)
 
 
-def pages(keys: int) -> dict[str, str]:
+def page_queries(keys: int) -> dict[str, str]:
     """Return the query string for each kind of listing page, for a bucket with `keys` keys."""
-    middle = quote(key_of(keys // 2, keys), safe="")
+    middle = quote(numbered_key(keys // 2, keys), safe="")
     return {
         "first page": "list-type=2&max-keys=1000",
         "page in the middle": f"list-type=2&max-keys=1000&start-after={middle}",
@@ -79,16 +81,18 @@ async def run(folder: Path, *, few: int, many: int, rounds: int, say: Callable[[
     async with cluster.running():
         for bucket, keys in (("few", few), ("many", many)):
             began = trio.current_time()
-            await load(cluster.config, bucket, keys)
+            await create_filled_bucket(cluster.config, bucket, keys)
             say(f"{keys} keys loaded in {trio.current_time() - began:.0f} s")
         connection = Connection(cluster.access(), s3=True)
-        return [await _compare(connection, kind, few, many, rounds) for kind in pages(few)]
+        return [await _compare_page_latency(connection, kind, few, many, rounds) for kind in page_queries(few)]
 
 
-async def _compare(connection: Connection, kind: str, few: int, many: int, rounds: int) -> str:
+async def _compare_page_latency(connection: Connection, kind: str, few: int, many: int, rounds: int) -> str:
     took: dict[str, list[float]] = {"few": [], "many": []}
     for _ in range(rounds):
         for bucket, keys in (("few", few), ("many", many)):
-            took[bucket].append(await duration_s(send(connection, "GET", f"/{bucket}?{pages(keys)[kind]}")))
+            took[bucket].append(
+                await measure_duration_s(send_checked(connection, "GET", f"/{bucket}?{page_queries(keys)[kind]}"))
+            )
     few_ms, many_ms = (1000 * statistics.median(took[bucket]) for bucket in ("few", "many"))
     return f"{kind:<22} {round(few_ms, 2):>8} ms  {round(many_ms, 2):>8} ms  ratio {round(many_ms / few_ms, 2)}"

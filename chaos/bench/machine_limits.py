@@ -22,11 +22,11 @@ from blake3 import blake3
 from cluster.limits import KIB, MIB
 
 SYNC_PAUSE_S = 0.01
-"""The pause between the writes of `slowest_sync_s`. It is long enough to add little load, and short enough to miss
-little of a stall."""
+"""The pause between the writes of `measure_slowest_sync_s`. It is long enough to add little load, and short enough to
+miss little of a stall."""
 
 
-class Machine(msgspec.Struct, kw_only=True):
+class MachineLimits(msgspec.Struct, kw_only=True):
     """The measured hardware limits of the machine, in milliseconds and MB/s (10^6 bytes)."""
 
     cores: int
@@ -41,7 +41,7 @@ class Machine(msgspec.Struct, kw_only=True):
     loopback_round_trips_per_s: float
 
 
-def python_text() -> str:
+def describe_python() -> str:
     """Describe the Python interpreter that runs the cluster, and whether it reports profile-guided optimization.
 
     Debian's Python does not report its optimization.
@@ -51,28 +51,28 @@ def python_text() -> str:
     return f"Python {platform.python_version()} in {sys.base_prefix}, which {reports} profile-guided optimization"
 
 
-def measure(folder: Path) -> Machine:
+def measure_machine_limits(folder: Path) -> MachineLimits:
     """Measure the machine's hardware limits, with temporary files in `folder`. Takes about ten seconds."""
     with tempfile.TemporaryDirectory(dir=folder, prefix=".machine-") as name:
-        syncs = _fdatasync_times(Path(name, "journal"))
-        writers = _three_writers(Path(name))
+        syncs = _measure_fdatasync_times(Path(name, "journal"))
+        writers = _measure_three_writers_mb_s(Path(name))
     data = os.urandom(64 * MIB)
     target = bytearray(len(data))
-    return Machine(
+    return MachineLimits(
         cores=os.cpu_count() or 1,
         fdatasync_4k_p50_ms=round(syncs[len(syncs) // 2] * 1e3, 3),
         fdatasync_4k_p99_ms=round(syncs[len(syncs) * 99 // 100] * 1e3, 3),
-        memory_copy_mb_s=_rate(lambda: target.__setitem__(slice(None), data), len(data)),
-        md5_mb_s=_rate(lambda: hashlib.md5(data, usedforsecurity=False), len(data)),
-        sha256_mb_s=_rate(lambda: hashlib.sha256(data), len(data)),
-        blake3_mb_s=_rate(lambda: blake3(data), len(data)),
+        memory_copy_mb_s=_measure_mb_s(lambda: target.__setitem__(slice(None), data), len(data)),
+        md5_mb_s=_measure_mb_s(lambda: hashlib.md5(data, usedforsecurity=False), len(data)),
+        sha256_mb_s=_measure_mb_s(lambda: hashlib.sha256(data), len(data)),
+        blake3_mb_s=_measure_mb_s(lambda: blake3(data), len(data)),
         three_synced_writers_mb_s=round(writers, 1),
         loopback_mb_s=round(loopback_exchanges_per_s(8 * MIB, count=128) * 8 * MIB / 1e6, 1),
         loopback_round_trips_per_s=round(loopback_exchanges_per_s(4 * KIB, count=10_000), 1),
     )
 
 
-def slowest_sync_s(folder: Path, stop: threading.Event) -> float:
+def measure_slowest_sync_s(folder: Path, stop: threading.Event) -> float:
     """Repeatedly write and sync 4 KiB in `folder` until `stop` is set, and return the longest time that this took.
 
     Writes at least once.
@@ -120,12 +120,12 @@ def loopback_exchanges_per_s(size: int, *, count: int) -> float:
         return count / (time.perf_counter() - began)
 
 
-def _rate(work: Callable[[], object], size: int) -> float:
+def _measure_mb_s(work: Callable[[], object], size: int) -> float:
     work()
     return round(size / statistics.median(timeit.repeat(work, number=1, repeat=3)) / 1e6, 1)
 
 
-def _fdatasync_times(file: Path) -> list[float]:
+def _measure_fdatasync_times(file: Path) -> list[float]:
     """Append 4 KiB to a file 300 times, and return the sorted durations in seconds of the fdatasync after each
     append."""
     times = []
@@ -141,7 +141,7 @@ def _fdatasync_times(file: Path) -> list[float]:
     return sorted(times)
 
 
-def _three_writers(folder: Path) -> float:
+def _measure_three_writers_mb_s(folder: Path) -> float:
     """Measure the write rate with three replicas, in MB/s of content.
 
     Three threads each write the same 256 MiB, as fsynced files of 8 MiB.

@@ -14,13 +14,13 @@ from pathlib import Path
 import msgspec
 import trio
 
-from chaos.bench.throughput import Target, content, duration_s, for_each, send
+from chaos.bench.throughput import TargetBucket, for_each_concurrently, measure_duration_s, send_checked, unique_content
 from chaos.harness.http_client import Connection
-from chaos.harness.local_cluster import NO_STATE, LocalCluster
+from chaos.harness.local_cluster import NO_USER_STATE_ENV, LocalCluster
 from cluster.errors import Refused
 from cluster.limits import KIB
 from cluster.local.settings import change_settings
-from metaraft.mirror.drive import device_of
+from metaraft.mirror.drive import device_id_of
 from metaraft.mirror.keeper import INTERVAL_S
 
 
@@ -40,22 +40,24 @@ async def run(folder: Path, disks: Path, *, puts: int, rounds: int, say: Callabl
 
     Raises Refused (SameDrive) if both folders are on the same drive.
     """
-    if device_of(folder.parent) == device_of(disks.parent):
+    if device_id_of(folder.parent) == device_id_of(disks.parent):
         raise Refused(
             "SameDrive", "--disks must be on a different drive from --folder, because otherwise no mirror is written"
         )
-    mirrored = await trio.to_thread.run_sync(partial(_create, folder / "a", disks / "a", is_mirrored=True))
-    plain = await trio.to_thread.run_sync(partial(_create, folder / "b", disks / "b", is_mirrored=False))
+    mirrored = await trio.to_thread.run_sync(partial(_create_cluster, folder / "a", disks / "a", is_mirrored=True))
+    plain = await trio.to_thread.run_sync(partial(_create_cluster, folder / "b", disks / "b", is_mirrored=False))
     times: dict[LocalCluster, list[float]] = {mirrored: [], plain: []}
 
-    def is_current() -> bool:
+    def are_mirrors_current() -> bool:
         return all(one["mirror"] and one["mirror"]["state"] == "current" for one in mirrored.status()["members"])
 
     async with mirrored.running(), plain.running():
-        await trio.to_thread.run_sync(mirrored.wait_until, is_current)
+        await trio.to_thread.run_sync(mirrored.wait_until, are_mirrors_current)
         for number in range(rounds):
             for cluster in (mirrored, plain) if number % 2 else (plain, mirrored):
-                times[cluster].append(await duration_s(_put(cluster, range(number * puts, (number + 1) * puts))))
+                times[cluster].append(
+                    await measure_duration_s(_put_objects(cluster, range(number * puts, (number + 1) * puts)))
+                )
                 await trio.sleep(INTERVAL_S)  # waits for the last mirror write, which would slow the other cluster
             say(f"{puts:,} PUTs: {times[mirrored][-1]:.2f} s with mirrors, {times[plain][-1]:.2f} s without")
     return Report(
@@ -65,19 +67,19 @@ async def run(folder: Path, disks: Path, *, puts: int, rounds: int, say: Callabl
     )
 
 
-def _create(folder: Path, disks: Path, *, is_mirrored: bool) -> LocalCluster:
+def _create_cluster(folder: Path, disks: Path, *, is_mirrored: bool) -> LocalCluster:
     cluster, options = LocalCluster(folder), ["--apis", "1", "--port", "0", "--admin-port", "0"]
     for name in "123":
         (disks / name).mkdir(parents=True)
         options += ("--disk", str(disks / name))
-    cluster.command("init", str(folder), *options, env=os.environ | NO_STATE)
+    cluster.run_command("init", str(folder), *options, env=os.environ | NO_USER_STATE_ENV)
     change_settings(cluster.config, {"mirror.enabled": is_mirrored}, write=True)
     return cluster
 
 
-async def _put(cluster: LocalCluster, keys: range) -> None:
+async def _put_objects(cluster: LocalCluster, keys: range) -> None:
     async def put(connection: Connection, key: int) -> None:
-        await send(connection, "PUT", target.path(f"{key:08d}"), content(KIB))
+        await send_checked(connection, "PUT", target.path(f"{key:08d}"), unique_content(KIB))
 
-    with closing(Target(cluster.access(), s3=True)) as target:
-        await for_each(target, keys, put)
+    with closing(TargetBucket(cluster.access(), s3=True)) as target:
+        await for_each_concurrently(target, keys, put)

@@ -14,14 +14,14 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.operator.admin.action import connected
+from api.operator.admin.action import connect_to_cluster
 from chaos.bench.listings import write_objects
-from chaos.bench.servers import Servers
-from chaos.bench.throughput import duration_s, send
+from chaos.bench.servers import ServerProcesses
+from chaos.bench.throughput import measure_duration_s, send_checked
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import private_bytes
-from chaos.harness.webhook import Posted, Webhook, subscribe
+from chaos.harness.processes import private_memory_bytes
+from chaos.harness.webhook import Webhook, WebhookRequest, subscribe_to_bucket_events
 from cluster.limits import MIB
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.feeds import SwitchFeed
@@ -48,17 +48,17 @@ class Report(msgspec.Struct, kw_only=True):
     steward_cpu_us_per_event: int
 
 
-class _Arrivals:
+class _EventArrivals:
     """Records the time at which the first event for each object key arrived at the webhook."""
 
     def __init__(self) -> None:
         self.times: dict[str, float] = {}
 
-    def note(self, posted: Posted) -> int:
+    def record_event(self, posted: WebhookRequest) -> int:
         self.times.setdefault(posted.json["Records"][0]["s3"]["object"]["key"], trio.current_time())
         return 200
 
-    async def wait_for(self, count: int) -> None:
+    async def wait_for_count(self, count: int) -> None:
         with trio.fail_after(_WAIT_S_MAX):
             while len(self.times) < count:  # noqa: ASYNC110 - polling does not affect the recorded arrival times
                 await trio.sleep(0.01)
@@ -66,27 +66,27 @@ class _Arrivals:
 
 async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], None]) -> Report:
     """Run the notification benchmark on a new cluster in `folder`."""
-    cluster, arrivals = LocalCluster(folder), _Arrivals()
-    webhook = Webhook(arrivals.note)
-    async with cluster.running(), connected(cluster.config) as (meta, _), trio.open_nursery() as nursery:
+    cluster, arrivals = LocalCluster(folder), _EventArrivals()
+    webhook = Webhook(arrivals.record_event)
+    async with cluster.running(), connect_to_cluster(cluster.config) as (meta, _), trio.open_nursery() as nursery:
         await nursery.start(webhook.run)
         client = Connection(cluster.access(), s3=True)
         for bucket in ("plain", "fed", "notified"):
-            await _put(client, f"/{bucket}", b"")
+            await _time_put(client, f"/{bucket}", b"")
         await meta.commit(SwitchFeed("fed", on=True), deadline=trio.current_time() + 30)
         say("measuring small PUTs with and without a change feed")
-        plain, fed = await _put_times(client, 10 * rounds)
+        plain, fed = await _median_put_times(client, 10 * rounds)
         say("measuring the delay of single events")
-        await subscribe(Connection(cluster.access(operator=True)), "notified", webhook)
-        delay_s = await _delay(client, arrivals, rounds)
+        await subscribe_to_bucket_events(Connection(cluster.access(operator=True)), "notified", webhook)
+        delay_s = await _measure_event_delay(client, arrivals, rounds)
         say(f"measuring a backlog of {backlog:,} events")
         arrivals.times.clear()
         webhook.is_down = True
         steward = cluster.pid("steward-1") or 0
-        memory = await _memory(meta, steward, backlog)
-        cpu_s, webhook.is_down = Servers((steward,)).cpu_s(), False
-        await arrivals.wait_for(backlog)
-        cpu_s = Servers((steward,)).cpu_s() - cpu_s
+        memory = await _measure_steward_memory(meta, steward, backlog)
+        cpu_s, webhook.is_down = ServerProcesses((steward,)).cpu_s(), False
+        await arrivals.wait_for_count(backlog)
+        cpu_s = ServerProcesses((steward,)).cpu_s() - cpu_s
         nursery.cancel_scope.cancel()
     # Drops the first and last 10 %, which include retry backoff.
     times = sorted(arrivals.times.values())[backlog // 10 : -backlog // 10]
@@ -101,32 +101,34 @@ async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], N
     )
 
 
-async def _put(client: Connection, path: str, body: bytes = _BODY) -> float:
-    return await duration_s(send(client, "PUT", path, body))
+async def _time_put(client: Connection, path: str, body: bytes = _BODY) -> float:
+    return await measure_duration_s(send_checked(client, "PUT", path, body))
 
 
-async def _put_times(client: Connection, rounds: int) -> tuple[float, float]:
-    pairs = [(await _put(client, f"/plain/{key}"), await _put(client, f"/fed/{key}")) for key in range(rounds)]
+async def _median_put_times(client: Connection, rounds: int) -> tuple[float, float]:
+    pairs = [
+        (await _time_put(client, f"/plain/{key}"), await _time_put(client, f"/fed/{key}")) for key in range(rounds)
+    ]
     return statistics.median(plain for plain, _ in pairs), statistics.median(fed for _, fed in pairs)
 
 
-async def _delay(client: Connection, arrivals: _Arrivals, rounds: int) -> float:
+async def _measure_event_delay(client: Connection, arrivals: _EventArrivals, rounds: int) -> float:
     """Return the median time from the acknowledgement of a PUT to the arrival of its event, on an idle cluster."""
     delays = []
     for key in range(rounds):
         await trio.sleep(_IDLE_S)
-        await _put(client, f"/notified/{key}")
+        await _time_put(client, f"/notified/{key}")
         acknowledged = trio.current_time()
-        await arrivals.wait_for(key + 1)
+        await arrivals.wait_for_count(key + 1)
         delays.append(arrivals.times[str(key)] - acknowledged)
     return statistics.median(delays)
 
 
-async def _memory(meta: MetaClient, steward: int, backlog: int) -> dict[int, float]:
+async def _measure_steward_memory(meta: MetaClient, steward: int, backlog: int) -> dict[int, float]:
     bucket = (await meta.read(GetBucket("notified"), deadline=trio.current_time() + 30)).bucket
     memory = {}
     for start, stop in ((0, backlog // 4), (backlog // 4, backlog)):
         await write_objects(meta, bucket, (f"{key:010d}" for key in range(start, stop)))
         await trio.sleep(_SETTLE_S)
-        memory[stop] = round(private_bytes(steward) / MIB, 1)
+        memory[stop] = round(private_memory_bytes(steward) / MIB, 1)
     return memory

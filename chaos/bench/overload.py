@@ -14,17 +14,17 @@ import trio
 from api.client.endpoint import Access
 from api.client.names import Name
 from api.client.paths import object_path
-from chaos.bench.throughput import SMALL_BYTES, Operation, timed
+from chaos.bench.throughput import SMALL_BYTES, Operation, measure_throughput
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.harness.local_cluster import LocalCluster
 
 CLIENTS = 64
 """The usual number of clients. In measurements, more clients did not raise the throughput."""
 
-FACTOR = 10
+OVERLOAD_FACTOR = 10
 
 
-class _Clients:
+class _RetryingClients:
     """Creates clients that retry like the AWS SDKs, and counts their refused requests and the connections that closed
     without a response."""
 
@@ -33,7 +33,7 @@ class _Clients:
         self._stored: list[int] = []  # the numbers in the keys of the objects stored so far
         self.refused = self.broken = 0
 
-    def make(self, _client: int, method: str) -> Operation:
+    def make_client(self, _client: int, method: str) -> Operation:
         """Return the operation of one client, which stores a new object for PUT, or reads a random object for GET."""
         connection = Connection(self._access)
 
@@ -41,7 +41,7 @@ class _Clients:
             number = random.choice(self._stored) if method == "GET" else random.getrandbits(64)
             path = object_path(Name("default", f"overload/{number}"))
             body = b"" if method == "GET" else random.randbytes(SMALL_BYTES)
-            while (response := await self._send(connection, method, path, body)) is None:
+            while (response := await self._try_request(connection, method, path, body)) is None:
                 pass
             if response.status >= 300:
                 raise RuntimeError(f"{method} returned {response.status}: {response.body!r}")
@@ -50,7 +50,7 @@ class _Clients:
 
         return request
 
-    async def _send(self, connection: Connection, method: str, path: str, body: bytes) -> Response | None:
+    async def _try_request(self, connection: Connection, method: str, path: str, body: bytes) -> Response | None:
         """Send a request once and return the response. If the request must be retried, wait for the retry delay and
         return None."""
         try:
@@ -72,24 +72,24 @@ async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> No
     """Run the overload benchmark for PUT and GET on a new cluster in `folder`."""
     cluster = LocalCluster(folder / "cluster")
     async with cluster.running():
-        clients = _Clients(cluster.access())
+        clients = _RetryingClients(cluster.access())
         for method in ("PUT", "GET"):
-            say(await _compare(cluster, clients, method, seconds))
+            say(await _compare_with_overload(cluster, clients, method, seconds))
 
 
-async def _compare(cluster: LocalCluster, clients: _Clients, method: str, seconds: float) -> str:
+async def _compare_with_overload(cluster: LocalCluster, clients: _RetryingClients, method: str, seconds: float) -> str:
     """Measure `method` under normal load and under overload, and return a summary line.
 
     The line has both throughputs, and the latency, refusals, broken connections and elections under overload.
     """
     term = cluster.status()["term"]
-    make = partial(clients.make, method=method)
-    usual = await timed(method, CLIENTS, SMALL_BYTES, seconds, make)
+    make = partial(clients.make_client, method=method)
+    usual = await measure_throughput(method, CLIENTS, SMALL_BYTES, seconds, make)
     clients.refused = clients.broken = 0
-    overloaded = await timed(method, FACTOR * CLIENTS, SMALL_BYTES, 2 * seconds, make)
+    overloaded = await measure_throughput(method, OVERLOAD_FACTOR * CLIENTS, SMALL_BYTES, 2 * seconds, make)
     return (
         f"{method} {SMALL_BYTES // 1024} KiB: {usual.per_s:.0f}/s with {CLIENTS} clients, {overloaded.per_s:.0f}/s "
-        f"({overloaded.per_s / usual.per_s:.0%}) with {FACTOR * CLIENTS}; p99 {overloaded.p99_ms:.0f} ms, "
+        f"({overloaded.per_s / usual.per_s:.0%}) with {OVERLOAD_FACTOR * CLIENTS}; p99 {overloaded.p99_ms:.0f} ms, "
         f"{clients.refused} refused with SlowDown, {clients.broken} connections broken, "
         f"{cluster.status()['term'] - term} elections"
     )

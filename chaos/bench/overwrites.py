@@ -11,9 +11,9 @@ from statistics import median
 import msgspec
 import trio
 
-from chaos.bench.throughput import Target, content, for_each, send
+from chaos.bench.throughput import TargetBucket, for_each_concurrently, send_checked, unique_content
 from chaos.bench.upkeep import file_sizes
-from chaos.harness.processes import Roles, private_bytes
+from chaos.harness.processes import ClusterProcesses, private_memory_bytes
 from cluster.limits import KIB, MIB
 from metaraft.rows.lmdb import DATA_FILE
 
@@ -46,30 +46,34 @@ class Report(msgspec.Struct):
 
 async def run(folder: Path, seconds: float, say: Callable[[str], None]) -> Report:
     """Overwrite objects on a new cluster in `folder`. Raises RuntimeError if a request fails."""
-    roles, random, puts = Roles(folder), Random(0), itertools.count()
+    roles, random, puts = ClusterProcesses(folder), Random(0), itertools.count()
     timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0, compacted_pack_s=0)
     roles.configure(msgspec.structs.replace(roles.config, timings=timings))
     samples: list[dict[str, int]] = []
 
     async def overwrite() -> None:
-        with closing(Target(roles.access(), s3=True)) as target:
+        with closing(TargetBucket(roles.access(), s3=True)) as target:
             paths = (target.path(f"k{number % OBJECTS}") for number in puts)
-            await for_each(target, paths, lambda to, path: send(to, "PUT", path, content(random.randint(5, 200) * KIB)))
+            await for_each_concurrently(
+                target,
+                paths,
+                lambda to, path: send_checked(to, "PUT", path, unique_content(random.randint(5, 200) * KIB)),
+            )
 
     async with roles.running(), trio.open_nursery() as nursery:
         nursery.start_soon(overwrite)
         began = trio.current_time()
         for number in range(1, SAMPLES + 1):
             await trio.sleep_until(began + seconds * number / SAMPLES)
-            samples.append(sizes := await trio.to_thread.run_sync(_sizes, roles))
+            samples.append(sizes := await trio.to_thread.run_sync(_sample_sizes, roles))
             if number % 10 == 0:
                 say(f"{trio.current_time() - began:.0f} s: {sizes['disks'] // MIB} MiB on the disks")
         puts_per_s = next(puts) / (trio.current_time() - began)
         nursery.cancel_scope.cancel()
-    return judge(samples, round(puts_per_s))
+    return evaluate_growth(samples, round(puts_per_s))
 
 
-def judge(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
+def evaluate_growth(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
     """Build the report from samples of the sizes in bytes. The number of samples must be a multiple of three."""
     thirds = list(itertools.batched(samples, len(samples) // 3, strict=True))
     peaks = {name: [round(max(one[name] for one in third) / MIB, 1) for third in thirds] for name in samples[0]}
@@ -83,12 +87,12 @@ def _is_growing(thirds: list[list[int]]) -> bool:
     return max(last) > PEAK_GROWTH_MAX * peak or (max(last) > GROWTH_MAX * peak and median(last) > GROWTH_MAX * usual)
 
 
-def _sizes(roles: Roles) -> dict[str, int]:
+def _sample_sizes(roles: ClusterProcesses) -> dict[str, int]:
     config = roles.config
     members = [config.path(member.directory) for member in config.member]
     return {
         "disks": sum(sum(file_sizes(config.path(node.directory))) for node in config.chunkd),
         "database": max(file.stat().st_size for member in members for file in member.rglob(DATA_FILE)),
         "folder of a member": max(sum(file_sizes(member)) for member in members),
-        **{f"memory of {name}": private_bytes(process.pid) for name, process in roles.processes.items()},
+        **{f"memory of {name}": private_memory_bytes(process.pid) for name, process in roles.processes.items()},
     }

@@ -9,26 +9,28 @@ from functools import partial
 import trio
 
 from api.core.data.nodes import Nodes
-from chaos.bench.throughput import Target, content, for_each, send
+from chaos.bench.throughput import TargetBucket, for_each_concurrently, send_checked, unique_content
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import CHUNK_DAEMON, FILE_NAME
 from cluster.local.supervisor import role_command
 
 POLL_S = 0.1
 
 
-async def store_objects(target: Target, nodes: Nodes, sizes: Sequence[int]) -> list[str]:
+async def store_objects(target: TargetBucket, nodes: Nodes, sizes: Sequence[int]) -> list[str]:
     """Store objects of one chunk each, wait until every chunk daemon has all of them, and return their URL paths."""
     paths = {target.path(target.new_key("chunked")): size for size in sizes}
-    await for_each(target, paths, lambda connection, path: send(connection, "PUT", path, content(paths[path])))
+    await for_each_concurrently(
+        target, paths, lambda connection, path: send_checked(connection, "PUT", path, unique_content(paths[path]))
+    )
     with trio.move_on_after(60):
         await wait_for_replicas(nodes, len(paths) * len(nodes.status()))
         return list(paths)
     raise RuntimeError(f"only {await count_replicas(nodes)} replicas of {len(paths)} chunks were stored within 60 s")
 
 
-async def replace_disk(roles: Roles) -> None:
+async def replace_disk(roles: ClusterProcesses) -> None:
     """Replace the disk of the first chunk daemon with an empty disk, as docs/disks.md describes."""
     node = roles.config.chunkd[0]
     directory = roles.config.path(node.directory)
@@ -39,7 +41,7 @@ async def replace_disk(roles: Roles) -> None:
     await trio.run_process(prepare, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     roles.start(node.name, wait=False)
     await trio.to_thread.run_sync(roles.wait_ready, node.name)
-    replace = partial(LocalCluster(roles.folder).command, "node", "replace", node.name, "--dir", str(roles.folder))
+    replace = partial(LocalCluster(roles.folder).run_command, "node", "replace", node.name, "--dir", str(roles.folder))
     await trio.to_thread.run_sync(replace)
 
 

@@ -20,12 +20,12 @@ import msgspec
 import trio
 
 from chaos.bench.large_database import leader_slot
-from chaos.bench.leader import threads_ns
+from chaos.bench.leader import thread_cpu_times_ns
 from chaos.bench.throughput import connected_to_members
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import KIB, Timings
-from cluster.local.create import Shape, create
-from cluster.ports import free_ports
+from cluster.local.create import ClusterOptions, initialize_cluster
+from cluster.ports import free_loopback_ports
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
@@ -48,12 +48,12 @@ _SCHEME = Replicated(3)
 _DISKS = [Disk(bytes([number]) * 16, f"disk-{number}", f"zone-{number}", 1) for number in (1, 2, 3)]
 _WAIT_S = 120.0
 # Long timeouts avoid elections on a busy machine.
-_PATIENT = Timings(election_timeout_min_s=3, election_timeout_max_s=6, leader_fallback_s=6)
+_LONG_TIMEOUTS = Timings(election_timeout_min_s=3, election_timeout_max_s=6, leader_fallback_s=6)
 
-_ON_ONE_PATH = """
+_FORCE_CODE_PATH_SCRIPT = """
 import runpy, sys
-from metaraft.rows.cold_pages import ColdPages
-ColdPages.has_faults = sys.argv[1] == "cold"
+from metaraft.rows.cold_pages import PageFaultTracker
+PageFaultTracker.has_recent_faults = sys.argv[1] == "cold"
 del sys.argv[: sys.argv.index("-m") + 1]
 runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 """
@@ -64,7 +64,7 @@ single slow page fault on a busy machine would switch a member to the cold path.
 """
 
 
-class Cost(msgspec.Struct, frozen=True):
+class CommandCpuTimes(msgspec.Struct, frozen=True):
     """The CPU time per command in each round, summed over all threads, for the leader and for one follower."""
 
     workload: str
@@ -73,26 +73,30 @@ class Cost(msgspec.Struct, frozen=True):
     leader_us: list[float] = []
     follower_us: list[float] = []
 
-    def ratio_to(self, other: "Cost") -> float:
+    def ratio_to(self, other: "CommandCpuTimes") -> float:
         """Return the ratio of this leader's CPU time to the leader's CPU time in `other`, as the median over all
         rounds."""
         return median(own / others for own, others in zip(self.leader_us, other.leader_us, strict=True))
 
 
-def run(folder: Path, release: Path | None, workloads: Sequence[str], rounds: int, count: int) -> list[Cost]:
+def run(folder: Path, release: Path | None, workloads: Sequence[str], rounds: int, count: int) -> list[CommandCpuTimes]:
     """Run the benchmark on the current code and on the source tree `release`, with `count` commands per round.
 
     Raises RuntimeError if a member does not start or the leader changes. The errors of `MetaClient.commit` propagate.
     """
     with ExitStack() as stop:
-        sites = [_Site(folder, source, is_cold) for source in {None: 0, release: 0} for is_cold in (False, True)]
+        sites = [
+            _MembersOnlyCluster(folder, source, is_cold)
+            for source in {None: 0, release: 0}
+            for is_cold in (False, True)
+        ]
         for site in sites:
-            stop.callback(site.roles.end)
+            stop.callback(site.roles.stop_all)
             site.start()
-        return trio.run(_measure, sites, workloads, rounds, count)
+        return trio.run(_measure_all_rounds, sites, workloads, rounds, count)
 
 
-def puts(bucket: str, keys: Iterable[str], random: Random) -> list[AnyCommand]:
+def make_put_commands(bucket: str, keys: Iterable[str], random: Random) -> list[AnyCommand]:
     """Return a PutObject command for each key. Each command writes an object with one new chunk, as an API process
     would."""
 
@@ -115,7 +119,7 @@ def puts(bucket: str, keys: Iterable[str], random: Random) -> list[AnyCommand]:
     return [*map(put, keys)]
 
 
-def first_commands() -> Iterator[AnyCommand]:
+def setup_commands() -> Iterator[AnyCommand]:
     """Yield the commands that register the disks and create the buckets."""
     yield from map(RegisterDisk, _DISKS)
     yield from (CreateBucket(name, _OWNER, _SCHEME) for name in _BUCKET_IDS)
@@ -123,16 +127,18 @@ def first_commands() -> Iterator[AnyCommand]:
     yield SetLifecycle("versioned", b"no steward reads these rules")
 
 
-def _round(workload: str, count: int, random: Random) -> tuple[list[AnyCommand], list[AnyCommand]]:
+def _make_round_commands(workload: str, count: int, random: Random) -> tuple[list[AnyCommand], list[AnyCommand]]:
     """Return two lists for one round of a workload: the commands that prepare the round, and the commands to
     measure."""
     keys = [random.randbytes(31).hex() for _ in range(count)]
     bucket = "versioned" if workload == "versioned-put" else "plain"
-    before = [] if workload == "put" else puts(bucket, keys, random)
-    return before, [DeleteObject(bucket, key) for key in keys] if workload == "delete" else puts(bucket, keys, random)
+    before = [] if workload == "put" else make_put_commands(bucket, keys, random)
+    return before, [DeleteObject(bucket, key) for key in keys] if workload == "delete" else make_put_commands(
+        bucket, keys, random
+    )
 
 
-class _Site:
+class _MembersOnlyCluster:
     """A benchmark cluster in which only the three metadata members run."""
 
     client: MetaClient
@@ -141,12 +147,12 @@ class _Site:
         self.is_release, self.is_cold = source is not None, is_cold
         path = "cold" if is_cold else "warm"
         folder /= f"{'release' if source else 'own'}-{path}"
-        port, admin_port = free_ports(2)
-        shape = Shape(chunkds=1, transport="tcp", port=port, admin_port=admin_port)
-        create(folder, shape, founding_level=_LEVEL, timings=_PATIENT)
-        self.roles = Roles(folder)
+        port, admin_port = free_loopback_ports(2)
+        shape = ClusterOptions(chunkds=1, transport="tcp", port=port, admin_port=admin_port)
+        initialize_cluster(folder, shape, founding_level=_LEVEL, timings=_LONG_TIMEOUTS)
+        self.roles = ClusterProcesses(folder)
         self._wrap = ["env", f"PYTHONPATH={source}"] if source else []
-        self._wrap += [sys.executable, "-P", "-c", _ON_ONE_PATH, path]
+        self._wrap += [sys.executable, "-P", "-c", _FORCE_CODE_PATH_SCRIPT, path]
 
     def start(self) -> None:
         for member in self.roles.config.member:
@@ -172,33 +178,37 @@ class _Site:
                     return
                 await trio.sleep(0.1)
 
-    async def measure(self, commands: Sequence[AnyCommand], cost: Cost) -> None:
+    async def measure_round(self, commands: Sequence[AnyCommand], cost: CommandCpuTimes) -> None:
         """Commit the commands as one round, and append the leader's and the followers' CPU time per command to
         `cost`."""
         leader = await leader_slot(self.client)
         pids = {member.slot: self.roles.processes[member.name].pid for member in self.roles.config.member}
-        before = {slot: threads_ns(pid) for slot, pid in pids.items()}
+        before = {slot: thread_cpu_times_ns(pid) for slot, pid in pids.items()}
         await self.commit(commands)
-        used_us = {slot: (threads_ns(pid) - before[slot]).total() / 1000 / len(commands) for slot, pid in pids.items()}
+        used_us = {
+            slot: (thread_cpu_times_ns(pid) - before[slot]).total() / 1000 / len(commands) for slot, pid in pids.items()
+        }
         if self.client.leader != leader:
             raise RuntimeError("another member has become the leader during the measurement")
         cost.leader_us.append(used_us.pop(leader))
         cost.follower_us.append(median(used_us.values()))
 
 
-async def _measure(sites: list[_Site], workloads: Sequence[str], rounds: int, count: int) -> list[Cost]:
+async def _measure_all_rounds(
+    sites: list[_MembersOnlyCluster], workloads: Sequence[str], rounds: int, count: int
+) -> list[CommandCpuTimes]:
     random = Random(1)
-    costs = {(name, site): Cost(name, site.is_release, site.is_cold) for name in workloads for site in sites}
+    costs = {(name, site): CommandCpuTimes(name, site.is_release, site.is_cold) for name in workloads for site in sites}
     async with AsyncExitStack() as stop:
-        warming = _round("put", count, random)[1]
+        warming = _make_round_commands("put", count, random)[1]
         for site in sites:
             site.client = await stop.enter_async_context(connected_to_members(site.roles.config))
-            await site.commit(first_commands(), in_flight=1)
+            await site.commit(setup_commands(), in_flight=1)
             await site.commit(warming)
         for name in [name for name in workloads for _ in range(rounds)]:
-            before, commands = _round(name, count, random)
+            before, commands = _make_round_commands(name, count, random)
             for site in sites:
                 await site.commit(before)
             for site in random.sample(sites, len(sites)):
-                await site.measure(commands, costs[name, site])
+                await site.measure_round(commands, costs[name, site])
     return [*costs.values()]

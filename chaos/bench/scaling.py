@@ -22,26 +22,26 @@ import trio
 from api.client.paths import bucket_path
 from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, loaded_key
 from chaos.bench.comparison import upload_in_parts
-from chaos.bench.servers import Servers
+from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import (
     SMALL_BYTES,
-    Figure,
     MakeClient,
-    Streamed,
-    Target,
-    content,
-    fetch,
-    getter,
-    putter,
-    send,
+    Measurement,
+    StreamedContent,
+    TargetBucket,
+    fetch_and_discard,
+    make_get_clients,
+    make_put_clients,
+    measure_slow_operations,
+    measure_throughput,
+    send_checked,
     send_json,
-    timed,
-    timed_whole,
+    unique_content,
 )
 from chaos.harness.http_client import Connection
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import GIB, LIST_LIMIT_MAX, MIB, Limits
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.text import human_bytes
 
 PART_BYTES_MAX = GIB
@@ -50,7 +50,7 @@ TIMEOUT_S = 7200.0
 """The timeout of one request. It is long enough to read 50 GiB at 8 MB/s."""
 
 
-class Row(msgspec.Struct, kw_only=True):
+class ScalingResult(msgspec.Struct, kw_only=True):
     """The result of one workload at one step of a dimension, with objects of `size` bytes.
 
     `private_mib` is the peak private memory of all server processes together. A skipped step has no `figure`, and
@@ -59,13 +59,13 @@ class Row(msgspec.Struct, kw_only=True):
 
     step: int
     size: int
-    figure: Figure | None = None
+    figure: Measurement | None = None
     private_mib: float = 0
     note: str = ""
 
 
 @dataclass(frozen=True)
-class Scaling:
+class ScalingBenchmark:
     """Runs the scaling benchmarks in `folder`, each workload for `seconds`, and passes each result to `done`.
 
     The methods raise RuntimeError if a request fails.
@@ -73,85 +73,97 @@ class Scaling:
 
     folder: Path
     seconds: float
-    done: Callable[[Row], None]
+    done: Callable[[ScalingResult], None]
 
-    async def keys(self, steps: Sequence[int]) -> None:
+    async def measure_key_counts(self, steps: Sequence[int]) -> None:
         """Measure a bucket with each number of keys in `steps`. The reads run first, because PUTs add keys.
 
         After each start, a member scrubs its rows with 5 % of a core. With many keys, this scrub is part of the
         measured CPU time.
         """
-        with self._new_cluster(Shape()) as roles:
+        with self._new_cluster(ClusterOptions()) as roles:
             load = await BulkLoad.begin(roles)
             for keys in sorted(set(steps)):
                 began, before = trio.current_time(), load.keys
-                await trio.to_thread.run_sync(load.grow, keys)
+                await trio.to_thread.run_sync(load.grow_to, keys)
                 rate = (keys - before) / (trio.current_time() - began)
                 note = f"loaded {rate:,.0f} keys/s; {load.file_bytes / keys:,.0f} bytes per key"
-                await trio.to_thread.run_sync(load.install)
-                async with _serving(roles) as target:
+                await trio.to_thread.run_sync(load.install_on_members)
+                async with _running_target(roles) as target:
                     for name, size, request in _KEY_WORKLOADS:
-                        await self._timed(roles, keys, name, 16, size, _at_random(target, keys, request), note)
+                        await self._measure_workload(
+                            roles, keys, name, 16, size, _make_random_key_clients(target, keys, request), note
+                        )
                         note = ""
 
-    async def daemons(self, steps: Sequence[int], size: int) -> None:
+    async def measure_daemon_counts(self, steps: Sequence[int], size: int) -> None:
         """Measure PUT and GET of large objects with each number of chunk daemons in `steps`."""
         for count in steps:
-            await self._put_and_get(count, Shape(chunkds=count), 8, size)
+            await self._measure_put_and_get(count, ClusterOptions(chunkds=count), 8, size)
 
-    async def apis(self, steps: Sequence[int]) -> None:
+    async def measure_api_counts(self, steps: Sequence[int]) -> None:
         """Measure PUT and GET of small objects with each number of API processes in `steps`. The processes share one
         port."""
         for count in steps:
-            await self._put_and_get(count, Shape(apis=count), 64, SMALL_BYTES)
+            await self._measure_put_and_get(count, ClusterOptions(apis=count), 64, SMALL_BYTES)
 
-    async def sizes(self, steps: Sequence[int], multipart_above: int) -> None:
+    async def measure_object_sizes(self, steps: Sequence[int], multipart_above: int) -> None:
         """Measure one client that writes and then reads objects of each size in `steps`. It writes at least one object
         per size."""
         for size in steps:
             total, _, free = shutil.disk_usage(self.folder)
-            copies = next((copies for copies in (3, 1) if fits(copies * size, total, free)), None)
+            copies = next((copies for copies in (3, 1) if fits_on_disk(copies * size, total, free)), None)
             if copies is None:
                 note = f"skipped: even one copy would leave the disk nearly full; {human_bytes(free)} are free"
-                self.done(Row(step=size, size=size, note=note))
+                self.done(ScalingResult(step=size, size=size, note=note))
                 continue
-            with self._new_cluster(Shape()) as roles:
-                async with _serving(roles) as target:
-                    await self._write_and_read(roles, target, size, copies, multipart_above)
+            with self._new_cluster(ClusterOptions()) as roles:
+                async with _running_target(roles) as target:
+                    await self._measure_one_object_size(roles, target, size, copies, multipart_above)
 
     @contextmanager
-    def _new_cluster(self, shape: Shape) -> Iterator[Roles]:
+    def _new_cluster(self, shape: ClusterOptions) -> Iterator[ClusterProcesses]:
         """Yield a new cluster that is not started yet, and delete its folder when the context exits."""
         with TemporaryDirectory(dir=self.folder, prefix="") as name:
-            yield Roles(Path(name), shape)
+            yield ClusterProcesses(Path(name), shape)
 
-    async def _put_and_get(self, step: int, shape: Shape, clients: int, size: int) -> None:
+    async def _measure_put_and_get(self, step: int, shape: ClusterOptions, clients: int, size: int) -> None:
         stored: list[str] = []
         with self._new_cluster(shape) as roles:
-            async with _serving(roles) as target:
+            async with _running_target(roles) as target:
                 for method, make in (
-                    ("PUT", putter(target, "new", size, stored)),
-                    ("GET", getter(target, stored, size)),
+                    ("PUT", make_put_clients(target, "new", size, stored)),
+                    ("GET", make_get_clients(target, stored, size)),
                 ):
-                    await self._timed(roles, step, f"{method} {human_bytes(size)}", clients, size, make)
+                    await self._measure_workload(roles, step, f"{method} {human_bytes(size)}", clients, size, make)
 
-    async def _timed(
-        self, roles: Roles, step: int, name: str, clients: int, size: int, make: MakeClient, note: str = ""
+    async def _measure_workload(
+        self, roles: ClusterProcesses, step: int, name: str, clients: int, size: int, make: MakeClient, note: str = ""
     ) -> None:
-        servers = Servers.of(roles)
-        await self._row(servers, step, size, note, timed(name, clients, size, self.seconds, make, servers))
+        servers = ServerProcesses.from_cluster(roles)
+        await self._measure_and_report(
+            servers, step, size, note, measure_throughput(name, clients, size, self.seconds, make, servers)
+        )
 
-    async def _row(self, servers: Servers, step: int, size: int, note: str, measure: Awaitable[Figure]) -> None:
-        async with servers.memory_peak() as peak:
+    async def _measure_and_report(
+        self, servers: ServerProcesses, step: int, size: int, note: str, measure: Awaitable[Measurement]
+    ) -> None:
+        async with servers.track_memory_peak() as peak:
             figure = await measure
-        self.done(Row(step=step, size=size, figure=figure, private_mib=round(peak.private_bytes / MIB, 1), note=note))
+        self.done(
+            ScalingResult(
+                step=step, size=size, figure=figure, private_mib=round(peak.private_bytes / MIB, 1), note=note
+            )
+        )
 
-    async def _write_and_read(self, roles: Roles, target: Target, size: int, copies: int, multipart_above: int) -> None:
+    async def _measure_one_object_size(
+        self, roles: ClusterProcesses, target: TargetBucket, size: int, copies: int, multipart_above: int
+    ) -> None:
         await send_json(roles.access(), "PUT", bucket_path("sizes"), {"copies": copies})
         target.bucket = "sizes"
-        connection, servers = target.connection(), Servers.of(roles)
-        await send(connection, "PUT", target.path("warm-up"), Streamed(min(size, MIB)))
-        await fetch(connection, "GET", target.path("warm-up"), min(size, MIB))
+        connection, servers = target.new_connection(), ServerProcesses.from_cluster(roles)
+        await send_checked(connection, "PUT", target.path("warm-up"), StreamedContent(min(size, MIB)))
+        await fetch_and_discard(connection, "GET", target.path("warm-up"), min(size, MIB))
         stored: list[str] = []
 
         async def write() -> None:
@@ -159,22 +171,30 @@ class Scaling:
             if size > multipart_above:
                 await upload_in_parts(connection, stored[-1], size, min(multipart_above, PART_BYTES_MAX))
             else:
-                await send(connection, "PUT", stored[-1], Streamed(size))
+                await send_checked(connection, "PUT", stored[-1], StreamedContent(size))
 
         async def read() -> None:
-            await fetch(connection, "GET", random.choice(stored), size)
+            await fetch_and_discard(connection, "GET", random.choice(stored), size)
 
-        def has_room() -> bool:
+        def has_free_space() -> bool:
             total, _, free = shutil.disk_usage(self.folder)
-            return fits(copies * size, total, free)
+            return fits_on_disk(copies * size, total, free)
 
         note = "" if copies == 3 else "one copy: three copies do not fit on the disk"
         name = "multipart" if size > multipart_above else "PUT"
-        await self._row(servers, size, size, note, timed_whole(name, size, self.seconds, [write], servers, has_room))
-        await self._row(servers, size, size, note, timed_whole("GET", size, self.seconds, [read], servers))
+        await self._measure_and_report(
+            servers,
+            size,
+            size,
+            note,
+            measure_slow_operations(name, size, self.seconds, [write], servers, has_free_space),
+        )
+        await self._measure_and_report(
+            servers, size, size, note, measure_slow_operations("GET", size, self.seconds, [read], servers)
+        )
 
 
-def fits(size: int, total_bytes: int, free_bytes: int) -> bool:
+def fits_on_disk(size: int, total_bytes: int, free_bytes: int) -> bool:
     """Return whether `size` more bytes of replicas fit on a disk without making it nearly full.
 
     Adds 1 % for checksums and metadata.
@@ -183,46 +203,46 @@ def fits(size: int, total_bytes: int, free_bytes: int) -> bool:
 
 
 @asynccontextmanager
-async def _serving(roles: Roles) -> AsyncIterator[Target]:
+async def _running_target(roles: ClusterProcesses) -> AsyncIterator[TargetBucket]:
     async with roles.running():
-        with closing(Target(roles.access(), s3=True, timeout_s=TIMEOUT_S)) as target:
+        with closing(TargetBucket(roles.access(), s3=True, timeout_s=TIMEOUT_S)) as target:
             yield target
 
 
 # ---- requests at a random position among the loaded keys
 
-type _Request = Callable[[Target, Connection, int], Awaitable[None]]
+type _Request = Callable[[TargetBucket, Connection, int], Awaitable[None]]
 """A function that sends one request. Its arguments are the target bucket, a connection and the number of loaded
 keys."""
 
 
-def _at_random(target: Target, keys: int, request: _Request) -> MakeClient:
-    return lambda _client: partial(request, target, target.connection(), keys)
+def _make_random_key_clients(target: TargetBucket, keys: int, request: _Request) -> MakeClient:
+    return lambda _client: partial(request, target, target.new_connection(), keys)
 
 
-async def _read(method: str, target: Target, connection: Connection, keys: int) -> None:
-    await fetch(connection, method, target.path(loaded_key(random.randrange(keys))), OBJECT_BYTES)
+async def _read_random_key(method: str, target: TargetBucket, connection: Connection, keys: int) -> None:
+    await fetch_and_discard(connection, method, target.path(loaded_key(random.randrange(keys))), OBJECT_BYTES)
 
 
-async def _list_page(target: Target, connection: Connection, keys: int) -> None:
+async def _list_random_page(target: TargetBucket, connection: Connection, keys: int) -> None:
     expected = min(keys, LIST_LIMIT_MAX)
     first = random.randint(0, keys - expected)
     after = quote(loaded_key(first - 1), safe="") if first else ""
-    page = await send(connection, "GET", f"/{target.bucket}?list-type=2&start-after={after}")
+    page = await send_checked(connection, "GET", f"/{target.bucket}?list-type=2&start-after={after}")
     if f"<KeyCount>{expected}</KeyCount>".encode() not in page.body:
         raise RuntimeError(
             f"the listing page that starts after {after!r} does not contain the expected {expected} keys"
         )
 
 
-async def _put_between(target: Target, connection: Connection, keys: int) -> None:
+async def _put_between_loaded_keys(target: TargetBucket, connection: Connection, keys: int) -> None:
     key = f"{loaded_key(random.randrange(keys))}-{secrets.token_hex(8)}"
-    await send(connection, "PUT", target.path(key), content(SMALL_BYTES))
+    await send_checked(connection, "PUT", target.path(key), unique_content(SMALL_BYTES))
 
 
 _KEY_WORKLOADS: tuple[tuple[str, int, _Request], ...] = (
-    (f"GET {OBJECT_BYTES} B", OBJECT_BYTES, partial(_read, "GET")),
-    ("HEAD", 0, partial(_read, "HEAD")),
-    (f"list {LIST_LIMIT_MAX:,} keys", 0, _list_page),
-    ("PUT 4 KiB", SMALL_BYTES, _put_between),
+    (f"GET {OBJECT_BYTES} B", OBJECT_BYTES, partial(_read_random_key, "GET")),
+    ("HEAD", 0, partial(_read_random_key, "HEAD")),
+    (f"list {LIST_LIMIT_MAX:,} keys", 0, _list_random_page),
+    ("PUT 4 KiB", SMALL_BYTES, _put_between_loaded_keys),
 )

@@ -10,22 +10,22 @@ from typing import Self
 import trio
 
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import Roles, private_bytes
+from chaos.harness.processes import ClusterProcesses, private_memory_bytes
 
-SAMPLE_S = 0.05
+SAMPLE_INTERVAL_S = 0.05
 """The interval between memory samples. Sampling is necessary because the kernel records no peak that excludes mapped
 files."""
 
 
 @dataclass
-class Peak:
+class MemoryPeak:
     """The highest memory usage sampled so far."""
 
     private_bytes: int = 0
 
 
 @dataclass(frozen=True)
-class Servers:
+class ServerProcesses:
     """A set of server processes, such as members, chunk daemons, API processes and stewards.
 
     The methods raise OSError if one of the processes has exited.
@@ -34,9 +34,9 @@ class Servers:
     pids: tuple[int, ...]
 
     @classmethod
-    def of(cls, cluster: LocalCluster | Roles) -> Self:
+    def from_cluster(cls, cluster: LocalCluster | ClusterProcesses) -> Self:
         """Return the server processes of a running cluster."""
-        if isinstance(cluster, Roles):
+        if isinstance(cluster, ClusterProcesses):
             return cls(tuple(process.pid for process in cluster.processes.values()))
         return cls(tuple(pid for node in cluster.config.nodes if (pid := cluster.pid(node.name)) is not None))
 
@@ -58,14 +58,14 @@ class Servers:
         return sum(int(ticks) for fields in stats for ticks in fields[11:15]) / os.sysconf("SC_CLK_TCK")
 
     @asynccontextmanager
-    async def memory_peak(self) -> AsyncIterator[Peak]:
+    async def track_memory_peak(self) -> AsyncIterator[MemoryPeak]:
         """Track the peak of the processes' total private memory while the context is active."""
-        peak = Peak()
+        peak = MemoryPeak()
 
         async def sample() -> None:
             while True:
-                peak.private_bytes = max(peak.private_bytes, sum(map(private_bytes, self.pids)))
-                await trio.sleep(SAMPLE_S)
+                peak.private_bytes = max(peak.private_bytes, sum(map(private_memory_bytes, self.pids)))
+                await trio.sleep(SAMPLE_INTERVAL_S)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sample)

@@ -19,15 +19,15 @@ from typing import Any
 import msgspec
 import trio
 
-from chaos.bench.throughput import Target, content, duration_s, for_each
+from chaos.bench.throughput import TargetBucket, for_each_concurrently, measure_duration_s, unique_content
 from chaos.harness.http_client import Connection, Response
-from chaos.harness.local_cluster import NO_STATE, LocalCluster
+from chaos.harness.local_cluster import NO_USER_STATE_ENV, LocalCluster
 
 SNAPSHOTS = 10
 _COMPARED_KEYS = 1000
-_TURN_KEYS = 100
-_SPOILED_BYTES = 16
-_DELETED_AT_ONCE = 1000
+_KEYS_PER_ROUND = 100
+_OVERWRITE_BYTES = 16
+_DELETE_BATCH_KEYS = 1000
 _LISTINGS = 50
 _ATTEMPTS = 10
 _SETTLED_S = 120
@@ -66,32 +66,37 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
     """Run the snapshot benchmark on a new cluster in `folder`. Needs rclone."""
     cluster = LocalCluster(folder)
     ports = ("--apis", "1", "--port", "0", "--admin-port", "0")
-    await trio.to_thread.run_sync(partial(cluster.command, "init", str(folder), *ports, env=os.environ | NO_STATE))
+    await trio.to_thread.run_sync(
+        partial(cluster.run_command, "init", str(folder), *ports, env=os.environ | NO_USER_STATE_ENV)
+    )
     cluster.set_timings(horizon_s=5.0, horizon_full_s=5.0, trash_s=0.0, compacted_pack_s=0.0)
     async with cluster.running():
-        bench = _Bench(cluster, size)
-        bucket, keys = await bench.new_bucket("undone"), [f"{number % 100}/{number:08d}" for number in range(objects)]
+        bench = _SnapshotBenchmark(cluster, size)
+        bucket, keys = (
+            await bench.create_bucket("undone"),
+            [f"{number % 100}/{number:08d}" for number in range(objects)],
+        )
         say(f"writing {objects:,} objects")
-        sums = await bench.put(bucket, keys)
-        snapshot_s, alias = await bench.snapshot(bucket, "good")
+        sums = await bench.put_objects(bucket, keys)
+        snapshot_s, alias = await bench.create_snapshot(bucket, "good")
         say("overwriting and deleting the objects")
-        await bench.put(bucket, keys, size=_SPOILED_BYTES)
-        await bench.delete(bucket, keys)
+        await bench.put_objects(bucket, keys, size=_OVERWRITE_BYTES)
+        await bench.delete_objects(bucket, keys)
         say("reading the snapshot with rclone")
         alias_is_equal, chunks_held = (
-            await bench.sums(alias) == sums,
-            await bench.collected(cluster.config.copies * objects),
+            await bench.download_md5_sums(alias) == sums,
+            await bench.wait_for_garbage_collection(cluster.config.copies * objects),
         )
         say("restoring")
-        restore_s, before_s, during_s = await bench.restore(bucket, "good", objects)
-        restored_is_equal = await bench.sums(bucket.bucket) == sums
+        restore_s, before_s, during_s = await bench.measure_restore(bucket, "good", objects)
+        restored_is_equal = await bench.download_md5_sums(bucket.bucket) == sums
         say("removing the objects and the snapshots")
-        await bench.delete(bucket, keys)
-        space_back_s = await duration_s(bench.free(bucket))
-        chunks_left = await bench.chunks()
-        checked = await trio.to_thread.run_sync(partial(cluster.command, "check", str(folder), check=False))
+        await bench.delete_objects(bucket, keys)
+        space_back_s = await measure_duration_s(bench.delete_snapshots_and_wait(bucket))
+        chunks_left = await bench.count_replicas()
+        checked = await trio.to_thread.run_sync(partial(cluster.run_command, "check", str(folder), check=False))
         say(f"measuring writes and listings in a bucket with {SNAPSHOTS} snapshots")
-        write_ratio, listing_ratio = await bench.ratios(min(objects, _COMPARED_KEYS))
+        write_ratio, listing_ratio = await bench.measure_snapshot_overhead(min(objects, _COMPARED_KEYS))
     return Report(
         objects=objects,
         snapshot_ms=round(1000 * snapshot_s, 1),
@@ -109,7 +114,9 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
     )
 
 
-async def _send(connection: Connection, method: str, path: str, body: bytes = b"", headers: str = "") -> Response:
+async def _send_with_retries(
+    connection: Connection, method: str, path: str, body: bytes = b"", headers: str = ""
+) -> Response:
     """Send a request that must succeed, and return the response.
 
     A 503 is retried, so that one stall does not abort a long run. Raises RuntimeError if the request fails.
@@ -125,7 +132,7 @@ async def _send(connection: Connection, method: str, path: str, body: bytes = b"
     return response
 
 
-class _Bench:
+class _SnapshotBenchmark:
     """The steps of the snapshot benchmark. Object requests use the S3 API, and all other requests use the REST API."""
 
     def __init__(self, cluster: LocalCluster, size: int) -> None:
@@ -133,45 +140,47 @@ class _Bench:
         self._size = size
         self._access = cluster.access()
 
-    async def _call(self, method: str, path: str, body: object = None) -> Any:
+    async def _call_rest_api(self, method: str, path: str, body: object = None) -> Any:
         connection = Connection(self._access)  # a new connection, because the server closes idle ones during long steps
-        response = await _send(connection, method, path, b"" if body is None else msgspec.json.encode(body))
+        response = await _send_with_retries(
+            connection, method, path, b"" if body is None else msgspec.json.encode(body)
+        )
         connection.close_nowait()
         return msgspec.json.decode(response.body or b"null")
 
-    async def new_bucket(self, name: str) -> Target:
-        await self._call("PUT", f"/buckets/{name}")
-        return Target(self._cluster.access(), name, s3=True)
+    async def create_bucket(self, name: str) -> TargetBucket:
+        await self._call_rest_api("PUT", f"/buckets/{name}")
+        return TargetBucket(self._cluster.access(), name, s3=True)
 
-    async def put(self, bucket: Target, keys: Iterable[str], size: int = 0) -> dict[str, str]:
+    async def put_objects(self, bucket: TargetBucket, keys: Iterable[str], size: int = 0) -> dict[str, str]:
         """Write new content to each key, and return the MD5 of the content by key."""
         sums: dict[str, str] = {}
 
         async def put(connection: Connection, key: str) -> None:
-            body = content(size or self._size)
+            body = unique_content(size or self._size)
             assert isinstance(body, bytes), "the benchmark's objects must be small enough to be generated in one piece"
             sums[key] = hashlib.md5(body, usedforsecurity=False).hexdigest()
-            await _send(connection, "PUT", bucket.path(key), body)
+            await _send_with_retries(connection, "PUT", bucket.path(key), body)
 
-        await for_each(bucket, keys, put)
+        await for_each_concurrently(bucket, keys, put)
         bucket.close()
         return sums
 
-    async def delete(self, bucket: Target, keys: Iterable[str]) -> None:
-        connection = bucket.connection()
-        for some in itertools.batched(keys, _DELETED_AT_ONCE, strict=False):
+    async def delete_objects(self, bucket: TargetBucket, keys: Iterable[str]) -> None:
+        connection = bucket.new_connection()
+        for some in itertools.batched(keys, _DELETE_BATCH_KEYS, strict=False):
             body = f"<Delete>{''.join(f'<Object><Key>{key}</Key></Object>' for key in some)}</Delete>".encode()
             md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
-            await _send(connection, "POST", f"/{bucket.bucket}?delete=", body, f"Content-MD5: {md5}\r\n")
+            await _send_with_retries(connection, "POST", f"/{bucket.bucket}?delete=", body, f"Content-MD5: {md5}\r\n")
         bucket.close()
 
-    async def snapshot(self, bucket: Target, label: str) -> tuple[float, str]:
+    async def create_snapshot(self, bucket: TargetBucket, label: str) -> tuple[float, str]:
         """Create a bucket snapshot, and return the request's duration in seconds and the snapshot's bucket alias."""
         began = trio.current_time()
-        taken = await self._call("POST", f"/buckets/{bucket.bucket}/snapshots", {"label": label})
+        taken = await self._call_rest_api("POST", f"/buckets/{bucket.bucket}/snapshots", {"label": label})
         return trio.current_time() - began, taken["alias"]
 
-    async def sums(self, bucket: str) -> dict[str, str]:
+    async def download_md5_sums(self, bucket: str) -> dict[str, str]:
         """Download all objects of a bucket with rclone, and return their MD5 by key."""
         access = self._cluster.access()
         remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": access.endpoint}
@@ -182,7 +191,7 @@ class _Bench:
         listed = (await trio.run_process(line, capture_stdout=True, env=environment)).stdout.decode()
         return {key: digest for digest, key in map(str.split, listed.splitlines())}
 
-    async def restore(self, bucket: Target, label: str, objects: int) -> tuple[float, float, float]:
+    async def measure_restore(self, bucket: TargetBucket, label: str, objects: int) -> tuple[float, float, float]:
         """Restore the bucket to the snapshot `label`.
 
         Returns the duration of the restore, and the median latency of a small PUT before and during the restore, in
@@ -192,69 +201,73 @@ class _Bench:
 
         async def write() -> float:
             await trio.sleep(0.02)
-            return await duration_s(_send(writer, "PUT", "/default/other", b"x"))
+            return await measure_duration_s(_send_with_retries(writer, "PUT", "/default/other", b"x"))
 
         before, during = [await write() for _ in range(20)], []
         began = trio.current_time()
-        job = await self._call("POST", jobs, {"kind": "restore", "to": label})
+        job = await self._call_rest_api("POST", jobs, {"kind": "restore", "to": label})
         with trio.fail_after(_WAIT_S_MAX):
             while job["state"] == "running":
                 during.append(await write())
-                job = await self._call("GET", f"{jobs}/{job['id']}")
+                job = await self._call_rest_api("GET", f"{jobs}/{job['id']}")
         if job["counts"]["created"] != objects:
             raise RuntimeError(f"the restore job did not recreate all objects: {job}")
         return trio.current_time() - began, statistics.median(before), statistics.median(during)
 
-    async def chunks(self) -> int:
+    async def count_replicas(self) -> int:
         status = await trio.to_thread.run_sync(self._cluster.status)
         return sum(disk["chunks"] for disk in status["chunkds"])
 
-    async def collected(self, expected: int) -> int:
+    async def wait_for_garbage_collection(self, expected: int) -> int:
         """Wait until the number of replicas falls to `expected` or stays unchanged for `_SETTLED_S` seconds, and return
         that number."""
-        counts = [await self.chunks()]
+        counts = [await self.count_replicas()]
         while counts[-1] > expected and counts[-_SETTLED_S:].count(counts[-1]) < _SETTLED_S:
             await trio.sleep(1)
-            counts.append(await self.chunks())
+            counts.append(await self.count_replicas())
         return counts[-1]
 
-    async def free(self, bucket: Target) -> None:
+    async def delete_snapshots_and_wait(self, bucket: TargetBucket) -> None:
         """Delete all snapshots of the bucket, and wait until garbage collection has deleted all chunks."""
         path = f"/buckets/{bucket.bucket}/snapshots"
-        for snapshot in (await self._call("GET", path))["snapshots"]:
-            await self._call("DELETE", f"{path}/{snapshot['label']}")
+        for snapshot in (await self._call_rest_api("GET", path))["snapshots"]:
+            await self._call_rest_api("DELETE", f"{path}/{snapshot['label']}")
         with trio.move_on_after(_WAIT_S_MAX):  # no chunk is deleted for minutes, until all references are removed
-            while await self.chunks():  # noqa: ASYNC110 - polls the state of other processes
+            while await self.count_replicas():  # noqa: ASYNC110 - polls the state of other processes
                 await trio.sleep(1)
 
-    async def ratios(self, count: int) -> tuple[float, float]:
+    async def measure_snapshot_overhead(self, count: int) -> tuple[float, float]:
         """Return how many times longer writes and listings take in a bucket with snapshots than in a bucket without.
 
         Each timed write replaces a version that a snapshot must keep.
         """
-        plain, kept = await self.new_bucket("plain"), await self.new_bucket("kept")
+        plain, kept = await self.create_bucket("plain"), await self.create_bucket("kept")
         keys, writes = [f"{number:08d}" for number in range(count)], []
         for number in range(2 * SNAPSHOTS):
             if number:
-                await self.snapshot(kept, f"s{number}")
+                await self.create_snapshot(kept, f"s{number}")
             if number > SNAPSHOTS:
-                await self._call("DELETE", f"/buckets/kept/snapshots/s{number - SNAPSHOTS}")
-            for turn, at in enumerate(range(0, count, _TURN_KEYS)):
-                ratio = await _ratio(partial(self.put, keys=keys[at : at + _TURN_KEYS]), plain, kept, number + turn)
+                await self._call_rest_api("DELETE", f"/buckets/kept/snapshots/s{number - SNAPSHOTS}")
+            for turn, at in enumerate(range(0, count, _KEYS_PER_ROUND)):
+                ratio = await _measure_duration_ratio(
+                    partial(self.put_objects, keys=keys[at : at + _KEYS_PER_ROUND]), plain, kept, number + turn
+                )
                 writes += [ratio] * (number >= SNAPSHOTS)
-        connection = plain.connection()
+        connection = plain.new_connection()
 
-        async def page(bucket: Target) -> None:
-            await _send(connection, "GET", f"/{bucket.bucket}?list-type=2")
+        async def list_page(bucket: TargetBucket) -> None:
+            await _send_with_retries(connection, "GET", f"/{bucket.bucket}?list-type=2")
 
-        listings = [await _ratio(page, plain, kept, turn) for turn in range(_LISTINGS)]
+        listings = [await _measure_duration_ratio(list_page, plain, kept, turn) for turn in range(_LISTINGS)]
         return statistics.median(writes), statistics.median(listings)
 
 
-async def _ratio(act: Callable[[Target], Awaitable[object]], plain: Target, kept: Target, turn: int) -> float:
-    """Return the duration of `act` on the bucket `kept` divided by its duration on the bucket `plain`.
+async def _measure_duration_ratio(
+    action: Callable[[TargetBucket], Awaitable[object]], plain: TargetBucket, kept: TargetBucket, turn: int
+) -> float:
+    """Return the duration of `action` on the bucket `kept` divided by its duration on the bucket `plain`.
 
     The order of the two calls alternates with `turn`.
     """
-    took = {one.bucket: await duration_s(act(one)) for one in ((plain, kept) if turn % 2 else (kept, plain))}
+    took = {one.bucket: await measure_duration_s(action(one)) for one in ((plain, kept) if turn % 2 else (kept, plain))}
     return took[kept.bucket] / took[plain.bucket]

@@ -21,15 +21,23 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from api.operator.admin.action import connected
+from api.operator.admin.action import connect_to_cluster
 from chaos.bench.bulk_load import BulkLoad
 from chaos.bench.large_database import SnapshotReader, leader_slot
-from chaos.bench.machine_limits import slowest_sync_s
+from chaos.bench.machine_limits import measure_slowest_sync_s
 from chaos.bench.replicas import POLL_S, count_replicas, replace_disk, store_objects, wait_for_replicas
-from chaos.bench.throughput import SMALL_BYTES, Figure, Target, for_each, getter, putter, send
-from chaos.harness.processes import Roles
+from chaos.bench.throughput import (
+    SMALL_BYTES,
+    Measurement,
+    TargetBucket,
+    for_each_concurrently,
+    make_get_clients,
+    make_put_clients,
+    send_checked,
+)
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import CHUNK_BYTES, MIB
-from cluster.local.create import STEWARD_NAME, Shape
+from cluster.local.create import STEWARD_NAME, ClusterOptions
 from metaraft.protocol.queries.chunks import GetSpace
 
 CLIENTS = 16
@@ -43,7 +51,7 @@ WORK_S_MAX = 900.0
 
 
 @dataclass(frozen=True)
-class Sizes:
+class ScenarioSizes:
     """The amount of work in each scenario.
 
     `seconds` is the duration of the idle scenario. In every scenario, the clients warm up for a quarter of that time.
@@ -55,7 +63,7 @@ class Sizes:
     repair_bytes: int
 
 
-class Request(NamedTuple):
+class TimedRequest(NamedTuple):
     """A successful request, with its start and end time on trio's clock."""
 
     method: str
@@ -63,7 +71,7 @@ class Request(NamedTuple):
     ended: float
 
 
-class Work(NamedTuple):
+class CompletedWork(NamedTuple):
     """A completed run of background work: its start and end time on trio's clock, and the amount of work done."""
 
     began: float
@@ -72,14 +80,14 @@ class Work(NamedTuple):
     unit: str
 
 
-class Stall(msgspec.Struct, kw_only=True):
+class StallResult(msgspec.Struct, kw_only=True):
     """The request latencies during one kind of background work.
 
     `gap_ms` is the longest time in which no request completed. `disk_ms` is the slowest sync of a separate test file on
     the same drive during the work.
     """
 
-    figure: Figure
+    figure: Measurement
     put_p99_ms: float
     get_p99_ms: float
     slowest_ms: float
@@ -90,24 +98,30 @@ class Stall(msgspec.Struct, kw_only=True):
     unit: str
 
 
-type DoWork = Callable[[], Awaitable[Work]]
-type Scenario = Callable[[Roles, Sizes], AbstractAsyncContextManager[DoWork]]
+type DoWork = Callable[[], Awaitable[CompletedWork]]
+type Scenario = Callable[[ClusterProcesses, ScenarioSizes], AbstractAsyncContextManager[DoWork]]
 """A context manager factory that starts the cluster, prepares background work, and yields a function that performs the
 work. No work happens before that function is called."""
 
 
-async def run(folder: Path, names: Sequence[str], sizes: Sizes, done: Callable[[Stall], None]) -> None:
-    """Run the named `SCENARIOS` in `folder`, and call `done` with each result. Raises RuntimeError if a request or the
-    background work fails."""
+async def run(
+    folder: Path, names: Sequence[str], sizes: ScenarioSizes, on_result: Callable[[StallResult], None]
+) -> None:
+    """Run the named `SCENARIOS` in `folder`, and call `on_result` with each result. Raises RuntimeError if a request or
+    the background work fails."""
     for name in names:
         with TemporaryDirectory(dir=folder, prefix="") as own:
-            roles = Roles(Path(own), Shape())
+            roles = ClusterProcesses(Path(own), ClusterOptions())
             async with SCENARIOS[name](roles, sizes) as do_work:
-                with closing(Target(roles.access(), s3=True)) as target:
-                    done(evaluate(name, *await _under_load(target, do_work, roles.folder, sizes.seconds / 4)))
+                with closing(TargetBucket(roles.access(), s3=True)) as target:
+                    on_result(
+                        summarize_latencies(
+                            name, *await _run_work_under_load(target, do_work, roles.folder, sizes.seconds / 4)
+                        )
+                    )
 
 
-def evaluate(name: str, requests: Sequence[Request], work: Work, disk_s: float) -> Stall:
+def summarize_latencies(name: str, requests: Sequence[TimedRequest], work: CompletedWork, disk_s: float) -> StallResult:
     """Compute the latency statistics of all requests that overlap the background work.
 
     Raises RuntimeError if the clients did not run from the start of the work to its end.
@@ -118,11 +132,11 @@ def evaluate(name: str, requests: Sequence[Request], work: Work, disk_s: float) 
     took_s = work.ended - work.began
     ends = sorted(one.ended for one in during if one.ended <= work.ended)
 
-    def figure_of(*methods: str) -> Figure:
+    def figure_of(*methods: str) -> Measurement:
         latencies = [one.ended - one.began for one in during if one.method in methods]
-        return Figure.of(name, CLIENTS, SMALL_BYTES, latencies or [0.0], took_s)
+        return Measurement.from_latencies(name, CLIENTS, SMALL_BYTES, latencies or [0.0], took_s)
 
-    return Stall(
+    return StallResult(
         figure=figure_of("PUT", "GET"),
         put_p99_ms=figure_of("PUT").p99_ms,
         get_p99_ms=figure_of("GET").p99_ms,
@@ -135,24 +149,27 @@ def evaluate(name: str, requests: Sequence[Request], work: Work, disk_s: float) 
     )
 
 
-async def _under_load(
-    target: Target, do_work: DoWork, folder: Path, warm_up_s: float
-) -> tuple[list[Request], Work, float]:
+async def _run_work_under_load(
+    target: TargetBucket, do_work: DoWork, folder: Path, warm_up_s: float
+) -> tuple[list[TimedRequest], CompletedWork, float]:
     """Run the background work under client load.
 
     Returns the requests, the completed work, and the slowest sync of a test file in `folder` during the work.
     """
-    requests: list[Request] = []
+    requests: list[TimedRequest] = []
     stored: list[str] = []
-    work: Work | None = None
+    work: CompletedWork | None = None
 
     async def client(number: int) -> None:
-        put, get = putter(target, "small", SMALL_BYTES, stored)(number), getter(target, stored, SMALL_BYTES)(number)
+        put, get = (
+            make_put_clients(target, "small", SMALL_BYTES, stored)(number),
+            make_get_clients(target, stored, SMALL_BYTES)(number),
+        )
         while work is None:  # exits without cancellation, because the last request may be the slowest
             for method, operation in (("PUT", put), ("GET", get)):
                 began = trio.current_time()
                 await operation()
-                requests.append(Request(method, began, trio.current_time()))
+                requests.append(TimedRequest(method, began, trio.current_time()))
 
     async with trio.open_nursery() as nursery:
         for number in range(CLIENTS):
@@ -160,7 +177,7 @@ async def _under_load(
         gc.freeze()  # a full Python GC run would pause the clients for 50 to 80 ms (measured)
         await trio.sleep(warm_up_s)
         with ThreadPoolExecutor(1) as pool, trio.move_on_after(WORK_S_MAX):
-            disk_s = pool.submit(slowest_sync_s, folder, stop := threading.Event())
+            disk_s = pool.submit(measure_slowest_sync_s, folder, stop := threading.Event())
             try:
                 work = await do_work()
             finally:
@@ -176,18 +193,18 @@ async def _under_load(
 
 
 @asynccontextmanager
-async def _idle(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
-    async def wait() -> Work:
+async def _idle_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> AsyncIterator[DoWork]:
+    async def wait() -> CompletedWork:
         began = trio.current_time()
         await trio.sleep(sizes.seconds)
-        return Work(began, trio.current_time(), 0, "")
+        return CompletedWork(began, trio.current_time(), 0, "")
 
     async with roles.running():
         yield wait
 
 
 @asynccontextmanager
-async def _garbage(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
+async def _garbage_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> AsyncIterator[DoWork]:
     """Prepare the garbage collection scenario.
 
     The measured work starts when the steward removes the references of deleted objects, and ends when no daemon stores
@@ -195,48 +212,50 @@ async def _garbage(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
     """
     timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S)
     roles.configure(msgspec.structs.replace(roles.config, timings=timings))
-    async with roles.running(), connected(roles.config) as (_, nodes):
+    async with roles.running(), connect_to_cluster(roles.config) as (_, nodes):
         roles.kill(STEWARD_NAME, signal.SIGSTOP)
-        with closing(Target(roles.access(), s3=True)) as target:
+        with closing(TargetBucket(roles.access(), s3=True)) as target:
             paths = await store_objects(target, nodes, [2 * roles.config.limits.inline_bytes] * sizes.garbage_objects)
-            await for_each(target, paths, lambda connection, path: send(connection, "DELETE", path))
+            await for_each_concurrently(
+                target, paths, lambda connection, path: send_checked(connection, "DELETE", path)
+            )
 
-        async def collect() -> Work:
+        async def collect() -> CompletedWork:
             replicas = await count_replicas(nodes)
-            _require_untouched(replicas, len(paths) * roles.config.copies)
+            _check_work_not_started(replicas, len(paths) * roles.config.copies)
             began = trio.current_time()
             roles.kill(STEWARD_NAME, signal.SIGCONT)
             await wait_for_replicas(nodes, 0)
-            return Work(began, trio.current_time(), replicas, "replicas deleted")
+            return CompletedWork(began, trio.current_time(), replicas, "replicas deleted")
 
         yield collect
 
 
 @asynccontextmanager
-async def _snapshot(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
+async def _snapshot_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> AsyncIterator[DoWork]:
     """Prepare the snapshot scenario, in which the leader creates one Raft snapshot and sends it, as it would to a
     lagging member."""
     load = await BulkLoad.begin(roles)
     while (missing := sizes.database_bytes - load.file_bytes) > 0:
         # A key needs less than 500 bytes in the database.
-        await trio.to_thread.run_sync(load.grow, load.keys + max(1000, missing // 500))
-    await trio.to_thread.run_sync(load.install)
-    async with roles.running(), connected(roles.config) as (meta, _), trio.open_nursery() as nursery:
+        await trio.to_thread.run_sync(load.grow_to, load.keys + max(1000, missing // 500))
+    await trio.to_thread.run_sync(load.install_on_members)
+    async with roles.running(), connect_to_cluster(roles.config) as (meta, _), trio.open_nursery() as nursery:
         reader = SnapshotReader(roles.config, await leader_slot(meta))
         await nursery.start(reader.channel.run)
         await reader.channel.wait_connected()
 
-        async def create_and_send() -> Work:
+        async def create_and_send() -> CompletedWork:
             began = trio.current_time()
             await reader.read()
-            return Work(began, trio.current_time(), round(reader.sent / MIB), "MiB created and sent")
+            return CompletedWork(began, trio.current_time(), round(reader.received_bytes / MIB), "MiB created and sent")
 
         yield create_and_send
         nursery.cancel_scope.cancel()
 
 
 @asynccontextmanager
-async def _repair(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
+async def _repair_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> AsyncIterator[DoWork]:
     """Prepare the repair scenario.
 
     The measured work starts with the first copy to a replaced disk, and ends when that disk has all chunks. The
@@ -245,35 +264,40 @@ async def _repair(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
     chunks = -(-sizes.repair_bytes // CHUNK_BYTES)
     async with roles.running():
         roles.kill(STEWARD_NAME, signal.SIGSTOP)
-        async with connected(roles.config) as (_, nodes):
-            with closing(Target(roles.access(), s3=True)) as target:
+        async with connect_to_cluster(roles.config) as (_, nodes):
+            with closing(TargetBucket(roles.access(), s3=True)) as target:
                 await store_objects(target, nodes, [CHUNK_BYTES] * chunks)
         await replace_disk(roles)
-        async with connected(roles.config) as (meta, nodes):
+        async with connect_to_cluster(roles.config) as (meta, nodes):
             complete = chunks * roles.config.copies
 
-            async def has_begun() -> bool:
+            async def has_repair_begun() -> bool:
                 progress = (await meta.read(GetSpace(), deadline=trio.current_time() + 30)).space.repair
                 is_restoring = progress is not None and progress.step == "restoring"
                 return is_restoring or await count_replicas(nodes) > complete - chunks
 
-            async def restore() -> Work:
-                _require_untouched(await count_replicas(nodes), complete - chunks)
+            async def restore() -> CompletedWork:
+                _check_work_not_started(await count_replicas(nodes), complete - chunks)
                 began = trio.current_time()
                 roles.kill(STEWARD_NAME, signal.SIGCONT)
-                while not await has_begun():
+                while not await has_repair_begun():
                     began = trio.current_time()
                     await trio.sleep(POLL_S)
                 await wait_for_replicas(nodes, complete)
-                return Work(began, trio.current_time(), chunks * CHUNK_BYTES // MIB, "MiB copied")
+                return CompletedWork(began, trio.current_time(), chunks * CHUNK_BYTES // MIB, "MiB copied")
 
             yield restore
 
 
-SCENARIOS: dict[str, Scenario] = {"idle": _idle, "garbage": _garbage, "snapshot": _snapshot, "repair": _repair}
+SCENARIOS: dict[str, Scenario] = {
+    "idle": _idle_scenario,
+    "garbage": _garbage_scenario,
+    "snapshot": _snapshot_scenario,
+    "repair": _repair_scenario,
+}
 
 
-def _require_untouched(replicas: int, expected: int) -> None:
+def _check_work_not_started(replicas: int, expected: int) -> None:
     if replicas != expected:
         raise RuntimeError(
             f"the background work started before the measurement: there are {replicas} replicas instead of {expected}"

@@ -19,7 +19,7 @@ import trio
 from api.client.endpoint import Access
 from api.client.names import Name
 from api.client.paths import object_path
-from chaos.bench.servers import Servers
+from chaos.bench.servers import ServerProcesses
 from chaos.harness.http_client import Connection, Response
 from cluster.config import Config
 from cluster.identity import load_identity
@@ -35,11 +35,11 @@ type MakeClient = Callable[[int], Operation]
 """A function that takes a client number, prepares that client, and returns the operation that the client repeats."""
 
 
-class UsedUp(Exception):
+class WorkloadExhausted(Exception):
     """Raised by a benchmark operation that has no objects left to work on. Its client then stops."""
 
 
-class Figure(msgspec.Struct, kw_only=True):
+class Measurement(msgspec.Struct, kw_only=True):
     """The result of a benchmark scenario: operations per second, MB/s of content (10^6 bytes) and latencies in
     milliseconds.
 
@@ -57,7 +57,7 @@ class Figure(msgspec.Struct, kw_only=True):
     cpu_ms: float | None = None
 
     @classmethod
-    def of(
+    def from_latencies(
         cls, name: str, clients: int, size: int, latencies: Sequence[float], took_s: float, cpu_s: float | None = None
     ) -> Self:
         """Compute the result of a scenario from the latencies of its operations, in seconds. `latencies` must not be
@@ -75,9 +75,9 @@ class Figure(msgspec.Struct, kw_only=True):
         )
 
 
-async def timed(
-    name: str, clients: int, size: int, seconds: float, make: MakeClient, servers: Servers | None = None
-) -> Figure:
+async def measure_throughput(
+    name: str, clients: int, size: int, seconds: float, make: MakeClient, servers: ServerProcesses | None = None
+) -> Measurement:
     """Measure `clients` concurrent clients for `seconds`, after a warm-up. Each client has one request in flight at a
     time.
 
@@ -89,12 +89,12 @@ async def timed(
     operations = [make(client) for client in range(clients)]
     running = clients
 
-    def clocks() -> tuple[float, float]:
+    def read_wall_and_cpu_time() -> tuple[float, float]:
         return trio.current_time(), 0.0 if servers is None else servers.cpu_s()
 
     async def client_loop(operation: Operation) -> None:
         nonlocal running
-        with suppress(UsedUp):
+        with suppress(WorkloadExhausted):
             while True:
                 began = trio.current_time()
                 await operation()
@@ -103,7 +103,7 @@ async def timed(
         if not running:
             nursery.cancel_scope.cancel()
 
-    async def rounds_for(duration_s: float) -> None:
+    async def wait_for_full_rounds(duration_s: float) -> None:
         before = len(latencies)
         await trio.sleep(duration_s)
         rounds = max(1, math.ceil((len(latencies) - before) / clients))
@@ -111,57 +111,61 @@ async def timed(
         while len(latencies) < before + rounds * clients:  # noqa: ASYNC110
             await trio.sleep(0.002)
 
-    first = warm = clocks()
+    first = warm = read_wall_and_cpu_time()
     warm_up = 0  # number of operations completed during the warm-up
     async with trio.open_nursery() as nursery:
         for operation in operations:
             nursery.start_soon(client_loop, operation)
-        await rounds_for(seconds / 4)
-        warm, warm_up = clocks(), len(latencies)
-        await rounds_for(seconds)
+        await wait_for_full_rounds(seconds / 4)
+        warm, warm_up = read_wall_and_cpu_time(), len(latencies)
+        await wait_for_full_rounds(seconds)
         nursery.cancel_scope.cancel()
     if not latencies:
         raise RuntimeError(f"the workload {name} completed no operation, because it has no objects to work on")
     if len(latencies) == warm_up:
         warm, warm_up = first, 0
-    took_s, cpu_s = (now - then for now, then in zip(clocks(), warm, strict=True))
-    return Figure.of(name, clients, size, latencies[warm_up:], took_s, None if servers is None else cpu_s)
+    took_s, cpu_s = (now - then for now, then in zip(read_wall_and_cpu_time(), warm, strict=True))
+    return Measurement.from_latencies(
+        name, clients, size, latencies[warm_up:], took_s, None if servers is None else cpu_s
+    )
 
 
-async def timed_whole(
+async def measure_slow_operations(
     name: str,
     size: int,
     seconds: float,
     operations: Sequence[Operation],
-    servers: Servers,
+    servers: ServerProcesses,
     may_repeat: Callable[[], bool] = lambda: True,
-) -> Figure:
+) -> Measurement:
     """Measure slow operations by repeating each in its own client, and letting every started operation finish.
 
-    Unlike `timed`, this neither discards nor cancels an operation. An operation may take minutes, and counting a few
-    operations within a fixed time would yield only multiples of the number of clients.
+    Unlike `measure_throughput`, this neither discards nor cancels an operation. An operation may take minutes, and
+    counting a few operations within a fixed time would yield only multiples of the number of clients.
     """
     latencies: list[float] = []
     began, cpu_s = trio.current_time(), servers.cpu_s()
 
     async def client_loop(operation: Operation) -> None:
         while not latencies or (trio.current_time() < began + seconds and may_repeat()):
-            latencies.append(await duration_s(operation()))
+            latencies.append(await measure_duration_s(operation()))
 
     async with trio.open_nursery() as nursery:
         for operation in operations:
             nursery.start_soon(client_loop, operation)
-    return Figure.of(name, len(operations), size, latencies, trio.current_time() - began, servers.cpu_s() - cpu_s)
+    return Measurement.from_latencies(
+        name, len(operations), size, latencies, trio.current_time() - began, servers.cpu_s() - cpu_s
+    )
 
 
-async def duration_s(work: Awaitable[object]) -> float:
+async def measure_duration_s(work: Awaitable[object]) -> float:
     began = trio.current_time()
     await work
     return trio.current_time() - began
 
 
 @dataclass
-class Target:
+class TargetBucket:
     """The bucket that a benchmark uses, through the REST API or the S3 API, together with the open connections to
     it."""
 
@@ -172,7 +176,7 @@ class Target:
     _connections: list[Connection] = field(default_factory=list)
     _numbers: Iterator[int] = field(default_factory=itertools.count)
 
-    def connection(self) -> Connection:
+    def new_connection(self) -> Connection:
         """Return a new connection, which stays open until `close` is called."""
         self._connections.append(Connection(self.access, s3=self.s3, timeout_s=self.timeout_s))
         return self._connections[-1]
@@ -192,12 +196,12 @@ class Target:
 
 
 @cache
-def _pool(size: int) -> bytes:
+def _cached_random_bytes(size: int) -> bytes:
     return random.randbytes(size)
 
 
 @dataclass(frozen=True)
-class Streamed:
+class StreamedContent:
     """Object content of any size, generated from one reused buffer. Each MiB begins with random bytes, so that nothing
     is deduplicated."""
 
@@ -207,21 +211,21 @@ class Streamed:
         return self.size
 
     def __iter__(self) -> Iterator[memoryview]:
-        buffer = bytearray(_pool(min(self.size, MIB)))
+        buffer = bytearray(_cached_random_bytes(min(self.size, MIB)))
         for at in range(0, self.size, MIB):
             buffer[:16] = os.urandom(16)
             yield memoryview(buffer)[: self.size - at]
 
 
-def content(size: int) -> bytes | Streamed:
+def unique_content(size: int) -> bytes | StreamedContent:
     """Return unique object content of `size` bytes.
 
     Content of up to 1 MiB is returned as bytes, so that the S3 signature covers it. Larger content is streamed.
     """
-    return os.urandom(16) + _pool(MIB)[16:size] if size <= MIB else Streamed(size)
+    return os.urandom(16) + _cached_random_bytes(MIB)[16:size] if size <= MIB else StreamedContent(size)
 
 
-async def send(connection: Connection, method: str, path: str, body: bytes | Streamed = b"") -> Response:
+async def send_checked(connection: Connection, method: str, path: str, body: bytes | StreamedContent = b"") -> Response:
     """Send a request and return the response. Raises RuntimeError if the status is 300 or higher."""
     response = await connection.request(method, path, body=body, size=len(body))
     if response.status >= 300:
@@ -234,11 +238,13 @@ async def send_json(access: Access, method: str, path: str, value: object = None
 
     Raises RuntimeError if the status is 300 or higher.
     """
-    with closing(Target(access)) as target:
-        return await send(target.connection(), method, path, b"" if value is None else msgspec.json.encode(value))
+    with closing(TargetBucket(access)) as target:
+        return await send_checked(
+            target.new_connection(), method, path, b"" if value is None else msgspec.json.encode(value)
+        )
 
 
-async def fetch(connection: Connection, method: str, path: str, size: int) -> None:
+async def fetch_and_discard(connection: Connection, method: str, path: str, size: int) -> None:
     """GET or HEAD an object, and discard its content. Raises RuntimeError unless the status is 200 and a GET returns
     `size` bytes."""
     response = await connection.request(method, path, count_only=True)
@@ -246,61 +252,65 @@ async def fetch(connection: Connection, method: str, path: str, size: int) -> No
         raise RuntimeError(f"{method} {path} returned status {response.status} with {response.size} bytes")
 
 
-async def for_each[T](target: Target, items: Iterable[T], act: Callable[[Connection, T], Awaitable[object]]) -> None:
-    """Call `act` for each item, concurrently on 16 connections."""
+async def for_each_concurrently[T](
+    target: TargetBucket, items: Iterable[T], action: Callable[[Connection, T], Awaitable[object]]
+) -> None:
+    """Call `action` for each item, concurrently on 16 connections."""
     left = iter(items)
 
     async def work(connection: Connection) -> None:
         for item in left:
-            await act(connection, item)
+            await action(connection, item)
 
     async with trio.open_nursery() as nursery:
         for _ in range(16):
-            nursery.start_soon(work, target.connection())
+            nursery.start_soon(work, target.new_connection())
 
 
-def putter(target: Target, name: str, size: int, stored: list[str]) -> MakeClient:
+def make_put_clients(target: TargetBucket, name: str, size: int, stored: list[str]) -> MakeClient:
     """Return a factory for clients that PUT new objects, and append each acknowledged key to `stored`."""
 
-    def make(_client: int) -> Operation:
-        connection = target.connection()
+    def make_client(_client: int) -> Operation:
+        connection = target.new_connection()
 
         async def put() -> None:
             key = target.new_key(name)
-            await send(connection, "PUT", target.path(key), content(size))
+            await send_checked(connection, "PUT", target.path(key), unique_content(size))
             stored.append(key)
 
         return put
 
-    return make
+    return make_client
 
 
-def getter(target: Target, stored: list[str], size: int, method: str = "GET") -> MakeClient:
+def make_get_clients(target: TargetBucket, stored: list[str], size: int, method: str = "GET") -> MakeClient:
     """Return a factory for clients that GET or HEAD random keys from `stored`."""
 
-    def make(client: int) -> Operation:
-        connection = target.connection()
+    def make_client(client: int) -> Operation:
+        connection = target.new_connection()
         rng = random.Random(client)
 
         async def get() -> None:
-            await fetch(connection, method, target.path(rng.choice(stored)), size)
+            await fetch_and_discard(connection, method, target.path(rng.choice(stored)), size)
 
         return get
 
-    return make
+    return make_client
 
 
-async def time_commits(name: str, client: MetaClient, seconds: float, servers: Servers | None = None) -> Figure:
+async def time_commits(
+    name: str, client: MetaClient, seconds: float, servers: ServerProcesses | None = None
+) -> Measurement:
     """Measure the commits of 200-byte metadata commands, with 64 commands in flight."""
     command = Touch(padding=bytes(160))
 
     async def commit() -> None:
         await client.commit(command, deadline=trio.current_time() + 30)
 
-    return await timed(name, 64, 200, seconds, lambda _: commit, servers)
+    return await measure_throughput(name, 64, 200, seconds, lambda _: commit, servers)
 
 
-async def metadata(config: Config, seconds: float, servers: Servers) -> list[Figure]:
+async def measure_metadata_operations(config: Config, seconds: float, servers: ServerProcesses) -> list[Measurement]:
     """Measure commits and linearizable reads that are sent directly to the metadata members."""
 
     async def read() -> None:
@@ -309,7 +319,7 @@ async def metadata(config: Config, seconds: float, servers: Servers) -> list[Fig
     async with connected_to_members(config) as client:
         return [
             await time_commits("commit 200 B", client, seconds, servers),
-            await timed("linear. read", 64, 0, seconds, lambda _: read, servers),
+            await measure_throughput("linear. read", 64, 0, seconds, lambda _: read, servers),
         ]
 
 

@@ -15,22 +15,28 @@ from typing import Self
 import msgspec
 import trio
 
-from api.operator.admin.action import connected
+from api.operator.admin.action import connect_to_cluster
 from chaos.bench.replicas import replace_disk, store_objects, wait_for_replicas
 from chaos.bench.stalls import HORIZON_S, WORK_S_MAX
-from chaos.bench.throughput import Target, duration_s, fetch, for_each, send
-from chaos.harness.processes import Roles
+from chaos.bench.throughput import (
+    TargetBucket,
+    fetch_and_discard,
+    for_each_concurrently,
+    measure_duration_s,
+    send_checked,
+)
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import KIB
 from cluster.local.create import STEWARD_NAME
 
 PHASES = ("repair", "free", "syncs")
 
-_RETURNED_SHARE = 0.8
+_FREED_SPACE_SHARE = 0.8
 _TRACED_OBJECTS_MAX = 5000
 _SPACE_POLL_S = 0.5
 
 
-class Pace(msgspec.Struct):
+class TaskSpeed(msgspec.Struct):
     """The duration of a background task.
 
     `times_fill` is the task's rate divided by the rate at which the clients stored the same objects.
@@ -40,7 +46,7 @@ class Pace(msgspec.Struct):
     times_fill: float
 
     @classmethod
-    def of(cls, seconds: float, fill_s: float) -> Self:
+    def from_durations(cls, seconds: float, fill_s: float) -> Self:
         """Return the result for a task that took `seconds` on objects that the clients stored in `fill_s` seconds."""
         return cls(round(seconds, 2), round(fill_s / seconds, 2))
 
@@ -57,9 +63,9 @@ class Report(msgspec.Struct, omit_defaults=True):
     fill_s: float
     files_per_object: float
     space_ratio: float
-    repair: Pace | None = None
-    deletion: Pace | None = None
-    space_back: Pace | None = None
+    repair: TaskSpeed | None = None
+    deletion: TaskSpeed | None = None
+    space_back: TaskSpeed | None = None
     syncs_per_replica: float | None = None
 
 
@@ -69,89 +75,97 @@ async def run(folder: Path, phases: Collection[str], objects: int, say: Callable
     Raises RuntimeError if a request fails, and trio.TooSlowError if the background work does not finish in time.
     """
     sizes = Random(0).choices(range(5 * KIB, 200 * KIB + 1), k=objects)
-    roles = Roles(folder / "a")
+    roles = ClusterProcesses(folder / "a")
     timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0, compacted_pack_s=0)
     roles.configure(msgspec.structs.replace(roles.config, timings=timings))
     async with roles.running():
         say(f"storing {objects:,} objects")
-        stored, fill_s = await _fill(roles, sizes)
-        disks = await trio.to_thread.run_sync(_file_sizes, roles)
+        stored, fill_s = await _store_and_time_objects(roles, sizes)
+        disks = await trio.to_thread.run_sync(_file_sizes_by_disk, roles)
         files, space = sum(map(len, disks)) / objects, max(map(sum, disks)) / sum(sizes)
         report = Report(objects, round(fill_s, 2), round(files, 4), round(space, 3))
         if "repair" in phases:
             say("replacing a disk")
-            report.repair = Pace.of(await _repair(roles, objects), fill_s)
+            report.repair = TaskSpeed.from_durations(await _measure_repair_s(roles, objects), fill_s)
         if "free" in phases:
             say("deleting 90 % of the objects")
-            report.deletion, report.space_back = await _free(roles, stored, fill_s)
+            report.deletion, report.space_back = await _measure_space_reclaim(roles, stored, fill_s)
     if "syncs" in phases:
         say("counting the syncs of the chunk daemons")
-        report.syncs_per_replica = round(await _syncs_per_replica(folder, sizes[:_TRACED_OBJECTS_MAX]), 3)
+        report.syncs_per_replica = round(await _measure_syncs_per_replica(folder, sizes[:_TRACED_OBJECTS_MAX]), 3)
     return report
 
 
-async def _fill(roles: Roles, sizes: Sequence[int]) -> tuple[dict[str, int], float]:
+async def _store_and_time_objects(roles: ClusterProcesses, sizes: Sequence[int]) -> tuple[dict[str, int], float]:
     """Store objects of the given sizes. Return their sizes by URL path, and the seconds until all replicas were
     stored."""
-    async with connected(roles.config) as (_, nodes):
-        with closing(Target(roles.access(), s3=True)) as target:
+    async with connect_to_cluster(roles.config) as (_, nodes):
+        with closing(TargetBucket(roles.access(), s3=True)) as target:
             began = trio.current_time()
             paths = await store_objects(target, nodes, sizes)
             return dict(zip(paths, sizes, strict=True)), trio.current_time() - began
 
 
-async def _repair(roles: Roles, objects: int) -> float:
+async def _measure_repair_s(roles: ClusterProcesses, objects: int) -> float:
     roles.kill(STEWARD_NAME, signal.SIGSTOP)
     await replace_disk(roles)
-    return await _continue_steward(roles, objects)
+    return await _resume_steward_and_wait(roles, objects)
 
 
-async def _free(roles: Roles, stored: dict[str, int], fill_s: float) -> tuple[Pace, Pace]:
+async def _measure_space_reclaim(
+    roles: ClusterProcesses, stored: dict[str, int], fill_s: float
+) -> tuple[TaskSpeed, TaskSpeed]:
     """Delete 90 % of the objects, and measure the time until their chunks are deleted and until the space is freed.
 
     Afterwards, checks that the remaining objects can be read.
     """
 
     async def used_bytes() -> int:
-        return sum(map(sum, await trio.to_thread.run_sync(_file_sizes, roles)))
+        return sum(map(sum, await trio.to_thread.run_sync(_file_sizes_by_disk, roles)))
 
-    kept, goal_bytes = list(stored)[::10], (1 - _RETURNED_SHARE) * await used_bytes()
+    kept, goal_bytes = list(stored)[::10], (1 - _FREED_SPACE_SHARE) * await used_bytes()
     roles.kill(STEWARD_NAME, signal.SIGSTOP)
-    with closing(Target(roles.access(), s3=True)) as target:
-        await for_each(target, stored.keys() - kept, lambda connection, path: send(connection, "DELETE", path))
-        deletion_s = await _continue_steward(roles, len(kept))
+    with closing(TargetBucket(roles.access(), s3=True)) as target:
+        await for_each_concurrently(
+            target, stored.keys() - kept, lambda connection, path: send_checked(connection, "DELETE", path)
+        )
+        deletion_s = await _resume_steward_and_wait(roles, len(kept))
         deleted_at = trio.current_time()
         with trio.fail_after(WORK_S_MAX):
             while await used_bytes() > goal_bytes:  # noqa: ASYNC110 - polls the state of other processes
                 await trio.sleep(_SPACE_POLL_S)
         space_s = deletion_s + trio.current_time() - deleted_at
-        await for_each(target, kept, lambda connection, path: fetch(connection, "GET", path, stored[path]))
-    return Pace.of(deletion_s, fill_s * (1 - len(kept) / len(stored))), Pace.of(space_s, fill_s * _RETURNED_SHARE)
+        await for_each_concurrently(
+            target, kept, lambda connection, path: fetch_and_discard(connection, "GET", path, stored[path])
+        )
+    return TaskSpeed.from_durations(deletion_s, fill_s * (1 - len(kept) / len(stored))), TaskSpeed.from_durations(
+        space_s, fill_s * _FREED_SPACE_SHARE
+    )
 
 
-async def _continue_steward(roles: Roles, objects: int) -> float:
+async def _resume_steward_and_wait(roles: ClusterProcesses, objects: int) -> float:
     """Resume the steward, and return the seconds until the disks store the replicas of exactly `objects` objects."""
-    async with connected(roles.config) as (_, nodes):
+    async with connect_to_cluster(roles.config) as (_, nodes):
         roles.kill(STEWARD_NAME, signal.SIGCONT)
         with trio.fail_after(WORK_S_MAX):
-            return await duration_s(wait_for_replicas(nodes, objects * roles.config.copies))
+            return await measure_duration_s(wait_for_replicas(nodes, objects * roles.config.copies))
 
 
-async def _syncs_per_replica(folder: Path, sizes: Sequence[int]) -> float:
-    traces = {node.name: folder / f"{node.name}.trace" for node in Roles(folder / "b").config.chunkd}
+async def _measure_syncs_per_replica(folder: Path, sizes: Sequence[int]) -> float:
+    traces = {node.name: folder / f"{node.name}.trace" for node in ClusterProcesses(folder / "b").config.chunkd}
     tracing = ["strace", "-D", "-f", "--seccomp-bpf", "--trace=fsync,fdatasync", "-o"]
-    roles = Roles(folder / "b", wrap={name: [*tracing, str(trace)] for name, trace in traces.items()})
+    roles = ClusterProcesses(folder / "b", wrap={name: [*tracing, str(trace)] for name, trace in traces.items()})
 
-    def syncs() -> int:
+    def count_syncs() -> int:
         return sum(trace.read_bytes().count(b"sync(") for trace in traces.values())
 
     async with roles.running():
-        before = syncs()
-        await _fill(roles, sizes)
-        return (syncs() - before) / (len(sizes) * roles.config.copies)
+        before = count_syncs()
+        await _store_and_time_objects(roles, sizes)
+        return (count_syncs() - before) / (len(sizes) * roles.config.copies)
 
 
-def _file_sizes(roles: Roles) -> list[list[int]]:
+def _file_sizes_by_disk(roles: ClusterProcesses) -> list[list[int]]:
     """Return the allocated size in bytes of every file, as one list for each disk."""
     return [file_sizes(roles.config.path(node.directory)) for node in roles.config.chunkd]
 

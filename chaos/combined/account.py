@@ -5,9 +5,9 @@ from pathlib import Path
 
 import msgspec
 
-from chaos.combined.site import Fault, Site
+from chaos.combined.site import ClusterUnderTest, InjectedFault
 from chaos.load.history import Operation
-from chaos.load.linearizability import check_key
+from chaos.load.linearizability import check_key_history
 from cluster.text import plural
 
 HISTORY_FILE = "history.json"
@@ -18,11 +18,11 @@ KEYS_MAX = 3
 VIOLATIONS_MAX = 5
 OPERATIONS_MAX = 12
 FAULTS_MAX = 12
-AROUND_S = 10.0
+FAULT_WINDOW_S = 10.0
 """The report lists only the faults that ended at most this many seconds before the violating operation began."""
 
 
-def write(folder: Path, site: Site, began: float) -> None:
+def write_violation_report(folder: Path, site: ClusterUnderTest, began: float) -> None:
     """Write the history file and the violation report into `folder`.
 
     `began` is the time at which fault injection started, on the same clock as the history.
@@ -37,14 +37,16 @@ def write(folder: Path, site: Site, began: float) -> None:
         f"{violations}, {plural(run.lost, 'lost write')}. Times are seconds since the first fault.",
         "",
         *(f"* {text[:300]}" for text in history.violations[:VIOLATIONS_MAX]),
-        *describe_keys(history.operations, site.faults, began),
+        *describe_nonlinearizable_keys(history.operations, site.faults, began),
         "",
         f"All operations: {HISTORY_FILE}. Logs: {folder.name}/{site.roles.folder.name}/run.",
     ]
     (folder / ACCOUNT_FILE).write_text("\n".join(lines) + "\n")
 
 
-def describe_keys(operations: dict[str, list[Operation]], faults: Sequence[Fault], began: float) -> list[str]:
+def describe_nonlinearizable_keys(
+    operations: dict[str, list[Operation]], faults: Sequence[InjectedFault], began: float
+) -> list[str]:
     """Return report lines for the first few keys whose history is not linearizable.
 
     For each key, the lines show the operations up to the first impossible response, and the faults around that time.
@@ -52,42 +54,43 @@ def describe_keys(operations: dict[str, list[Operation]], faults: Sequence[Fault
     lines: list[str] = []
     found = 0
     for key, all_of_key in operations.items():
-        if found == KEYS_MAX or check_key(all_of_key) == "linearizable":
+        if found == KEYS_MAX or check_key_history(all_of_key) == "linearizable":
             continue
         found += 1
-        last = first_impossible(all_of_key)
+        last = find_first_impossible_operation(all_of_key)
         end = last.end or last.begin
         before = [operation for operation in all_of_key if operation.begin <= end]
         before.sort(key=lambda operation: operation.end or operation.begin)
         lines += ["", f"{key}: the last of these responses is impossible after the earlier operations"]
-        lines += [f"  {_operation(operation, began)}" for operation in before[-OPERATIONS_MAX:]]
-        near = [fault for fault in faults if fault.begin <= end and (fault.end or end) >= last.begin - AROUND_S]
+        lines += [f"  {_format_operation(operation, began)}" for operation in before[-OPERATIONS_MAX:]]
+        near = [fault for fault in faults if fault.begin <= end and (fault.end or end) >= last.begin - FAULT_WINDOW_S]
         lines += ["  faults around that time:"]
         lines += [
-            f"    {_span(fault.begin, fault.end, began)} {fault.kind} {fault.what}" for fault in near[-FAULTS_MAX:]
+            f"    {_format_time_span(fault.begin, fault.end, began)} {fault.kind} {fault.what}"
+            for fault in near[-FAULTS_MAX:]
         ]
     return lines
 
 
-def first_impossible(operations: Sequence[Operation]) -> Operation:
+def find_first_impossible_operation(operations: Sequence[Operation]) -> Operation:
     """Return the first operation whose response contradicts the earlier operations. The key's history must be
     non-linearizable."""
-    ended = sorted((operation for operation in operations if operation.end is not None), key=_end)
+    ended = sorted((operation for operation in operations if operation.end is not None), key=_end_time)
     low, high = 0, len(ended) - 1
     while low < high:
         middle = (low + high) // 2
-        if check_key(_until(operations, _end(ended[middle]))) == "linearizable":
+        if check_key_history(_history_as_of(operations, _end_time(ended[middle]))) == "linearizable":
             low = middle + 1
         else:
             high = middle
     return ended[low]
 
 
-def _end(operation: Operation) -> float:
+def _end_time(operation: Operation) -> float:
     return operation.begin if operation.end is None else operation.end
 
 
-def _until(operations: Sequence[Operation], moment: float) -> list[Operation]:
+def _history_as_of(operations: Sequence[Operation], moment: float) -> list[Operation]:
     """Return the history as it was known at time `moment`. A write whose response came later has an unknown outcome."""
     known = []
     for operation in operations:
@@ -98,13 +101,14 @@ def _until(operations: Sequence[Operation], moment: float) -> list[Operation]:
     return known
 
 
-def _operation(operation: Operation, began: float) -> str:
+def _format_operation(operation: Operation, began: float) -> str:
     value = {"put": f" {operation.value}", "get": f" returned {operation.value or 'nothing'}"}.get(operation.kind, "")
     condition = "" if operation.expected is None else f" if the value is {operation.expected or 'none'}"
     return (
-        f"{_span(operation.begin, operation.end, began)} client {operation.client}: {operation.kind}{value}{condition}"
+        f"{_format_time_span(operation.begin, operation.end, began)} client {operation.client}: "
+        f"{operation.kind}{value}{condition}"
     )
 
 
-def _span(begin: float, end: float | None, began: float) -> str:
+def _format_time_span(begin: float, end: float | None, began: float) -> str:
     return f"{begin - began:8.3f} to {'unknown ' if end is None else f'{end - began:8.3f}'}"

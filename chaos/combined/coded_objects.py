@@ -12,30 +12,30 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import object_path
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import ClientSite
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.model import CODED_BYTES_MIN, Coded
+from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded
 
-SCHEME = Coded(2, 2)
+SCHEME = ErasureCoded(2, 2)
 """The erasure coding of the bucket. It needs all four initial disks of the cluster, so during any disk fault the writer
 must put two fragments on one disk."""
 
-PERMANENT = 10
-CHANGING = 10
-"""`PERMANENT` is the number of objects that are stored before the first fault and never deleted. `CHANGING` is the
-number of additional objects, where each new object replaces the oldest."""
+PERMANENT_OBJECTS = 10
+ROTATING_OBJECTS = 10
+"""`PERMANENT_OBJECTS` is the number of objects that are stored before the first fault and never deleted.
+`ROTATING_OBJECTS` is the number of additional objects, where each new object replaces the oldest."""
 
 _PAUSE_S = 1.0
 
 
-class CodedObjects:
+class ErasureCodingWorkload:
     """Writes, reads and verifies the objects of an erasure-coded bucket. Each key is written only once."""
 
     bucket = "coded"
 
-    def __init__(self, site: ClientSite) -> None:
+    def __init__(self, site: WorkloadCluster) -> None:
         self._site = site
         self._connection = Connection(site.access())
         self._random = Random(f"{site.seed} {self.bucket}")
@@ -43,20 +43,22 @@ class CodedObjects:
 
     async def store(self) -> None:
         """Create the bucket, and store the permanent objects."""
-        deadline = trio.current_time() + RECOVERED_S_MAX
+        deadline = trio.current_time() + RECOVERY_TIMEOUT_S
         await self._site.meta.commit(CreateBucket(self.bucket, "root", SCHEME), deadline=deadline)
-        for number in range(PERMANENT):
+        for number in range(PERMANENT_OBJECTS):
             await self._put(number)
-        assert len(self._bodies) == PERMANENT, "all initial PUTs must succeed, because no fault has been injected yet"
+        assert len(self._bodies) == PERMANENT_OBJECTS, (
+            "all initial PUTs must succeed, because no fault has been injected yet"
+        )
 
     async def run(self) -> None:
         """Store, read and delete objects until cancelled."""
-        for number in itertools.count(PERMANENT):
+        for number in itertools.count(PERMANENT_OBJECTS):
             with suppress(ConnectionFailed):
                 await self._put(number)
             with suppress(ConnectionFailed):
-                await self._read_range()
-            for target in [*self._bodies][PERMANENT:-CHANGING]:
+                await self._check_random_range()
+            for target in [*self._bodies][PERMANENT_OBJECTS:-ROTATING_OBJECTS]:
                 del self._bodies[target]
                 with suppress(ConnectionFailed):
                     await self._connection.request("DELETE", target)
@@ -66,7 +68,7 @@ class CodedObjects:
         """Verify the content of all objects, and then all their fragments. Records a violation for any difference."""
         self._connection.close_nowait()  # `run` may have been cancelled in the middle of a request
         failure = "no erasure-coded object could be read"
-        with trio.move_on_after(RECOVERED_S_MAX):
+        with trio.move_on_after(RECOVERY_TIMEOUT_S):
             for target, body in self._bodies.items():
                 failure = f"the erasure-coded object {target} is lost or has wrong content"
                 while await self._read(target) != body:  # noqa: ASYNC110 - the cluster may still be recovering
@@ -76,24 +78,26 @@ class CodedObjects:
             failure = f"trilith check --read: {output.decode()}" if code else ""
         self._connection.close_nowait()
         if failure:
-            self._site.violation(failure)
+            self._site.record_violation(failure)
 
-    def _content(self, size: int) -> bytes:
+    def _generate_content(self, size: int) -> bytes:
         return self._random.randbytes(size)
 
     async def _put(self, number: int) -> None:
         target = object_path(Name(self.bucket, str(number)))
-        body = self._content(self._random.randrange(CODED_BYTES_MIN, 2 * CODED_BYTES_MIN))
+        body = self._generate_content(self._random.randrange(CODED_BYTES_MIN, 2 * CODED_BYTES_MIN))
         if (await self._connection.request("PUT", target, body=body)).status < 300:
             self._bodies[target] = body
             self._site.count(f"{self.bucket} writes")
 
-    async def _read_range(self) -> None:
+    async def _check_random_range(self) -> None:
         target, body = self._random.choice([*self._bodies.items()])
         first, last = sorted(self._random.sample(range(len(body)), 2))
         response = await self._connection.request("GET", target, headers=f"Range: bytes={first}-{last}\r\n")
         if response.status == 404 or (response.status < 300 and response.body != body[first : last + 1]):
-            self._site.violation(f"bytes {first} to {last} of the erasure-coded object {target} are missing or wrong")
+            self._site.record_violation(
+                f"bytes {first} to {last} of the erasure-coded object {target} are missing or wrong"
+            )
 
     async def _read(self, target: str) -> bytes | None:
         with suppress(ConnectionFailed):

@@ -8,17 +8,17 @@ from contextlib import suppress
 
 import trio
 
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.coded_objects import CodedObjects
-from chaos.combined.rewritten_objects import CHANGE_S, SCHEMES
-from chaos.load.contents import json_logs
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.coded_objects import ErasureCodingWorkload
+from chaos.combined.rewritten_objects import CHANGE_INTERVAL_S, SCHEMES
+from chaos.load.contents import generate_json_logs
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.buckets import SetCompression, SetScheme
 from metaraft.protocol.compression import Compression
 from metaraft.protocol.queries.buckets import GetBucket
 
 
-class CompressedObjects(CodedObjects):
+class CompressionWorkload(ErasureCodingWorkload):
     """Writes, reads and verifies the objects of a bucket while its compression setting changes."""
 
     bucket = "compressed"
@@ -35,28 +35,30 @@ class CompressedObjects(CodedObjects):
             nursery.start_soon(super().run)
             for command in itertools.cycle(changes):
                 with suppress(TrilithError):
-                    await self._site.meta.commit(command, deadline=trio.current_time() + CHANGE_S)
+                    await self._site.meta.commit(command, deadline=trio.current_time() + CHANGE_INTERVAL_S)
                     self._site.count("changes of a compressing bucket")
-                await trio.sleep(CHANGE_S)
+                await trio.sleep(CHANGE_INTERVAL_S)
 
     async def check(self) -> None:
         """Wait until all objects are compressed, and then verify their content."""
-        with trio.move_on_after(RECOVERED_S_MAX) as waited:
-            while not await self._is_compressed():  # noqa: ASYNC110 - polls the steward's progress
+        with trio.move_on_after(RECOVERY_TIMEOUT_S) as waited:
+            while not await self._compress_and_check_done():  # noqa: ASYNC110 - polls the steward's progress
                 await trio.sleep(1)
         if waited.cancelled_caught:
-            self._site.violation(f"the bucket {self.bucket} is still not compressed after {RECOVERED_S_MAX:.0f} s")
+            self._site.record_violation(
+                f"the bucket {self.bucket} is still not compressed after {RECOVERY_TIMEOUT_S:.0f} s"
+            )
         await super().check()
 
-    def _content(self, size: int) -> bytes:
+    def _generate_content(self, size: int) -> bytes:
         """Return content of which a quarter is random bytes and the rest is compressible JSON.
 
         The random part fills at least one compression frame, which is then stored uncompressed.
         """
-        return self._random.randbytes(size // 4) + json_logs(self._random, size - size // 4)
+        return self._random.randbytes(size // 4) + generate_json_logs(self._random, size - size // 4)
 
-    async def _is_compressed(self) -> bool:
-        meta, deadline = self._site.meta, trio.current_time() + CHANGE_S
+    async def _compress_and_check_done(self) -> bool:
+        meta, deadline = self._site.meta, trio.current_time() + CHANGE_INTERVAL_S
         with suppress(TrilithError):
             await meta.commit(self._COMPRESS, deadline=deadline)
             found = await meta.read(GetBucket(self.bucket), deadline=deadline)

@@ -16,8 +16,8 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import TIMINGS, ClientSite
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.site import TIMINGS, WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 SMALL_BYTES, LARGE_BYTES = 5000, 6000
@@ -29,16 +29,16 @@ _RULE = {"Filter": {"ObjectSizeLessThan": LARGE_BYTES}, "Status": "Enabled", "Ex
 _RETRY_S = 0.5
 
 
-class ExpiringObjects:
+class ExpirationWorkload:
     """Writes objects under a lifecycle expiration rule, and verifies that exactly the right objects expire."""
 
-    def __init__(self, site: ClientSite) -> None:
+    def __init__(self, site: WorkloadCluster) -> None:
         self._site = site
         self._random = Random(site.seed)
         self._connection = Connection(site.access())
         self._expected: dict[str, int] = {}  # expected GET status, for each key whose writes were all acknowledged
 
-    async def set_rule(self) -> None:
+    async def create_bucket_with_rule(self) -> None:
         """Create the bucket and set its lifecycle rule."""
         for path, body in (("", b""), ("/lifecycle", msgspec.json.encode(_RULE))):
             response = await self._connection.request("PUT", bucket_path(_BUCKET) + path, body=body)
@@ -58,21 +58,21 @@ class ExpiringObjects:
         otherwise."""
         self._connection.close_nowait()  # `run` may have been cancelled in the middle of a request
         left = dict(self._expected)
-        with trio.move_on_after(RECOVERED_S_MAX):
+        with trio.move_on_after(RECOVERY_TIMEOUT_S):
             for key, expected in self._expected.items():
                 # Polls until the steward has applied the lifecycle rule to this key.
                 while (status := await self._send("GET", key)) not in (expected, 404):  # noqa: ASYNC110
                     await trio.sleep(_RETRY_S)
                 if status != expected:
-                    self._site.violation(
+                    self._site.record_violation(
                         f"{_BUCKET}/{key} was expired, although it had been overwritten with an object that the "
                         "lifecycle rule does not match"
                     )
                 del left[key]
         self._connection.close_nowait()
         if left:
-            self._site.violation(
-                f"after {RECOVERED_S_MAX:.0f} s, {_BUCKET}/{min(left)} has not expired as the lifecycle rule "
+            self._site.record_violation(
+                f"after {RECOVERY_TIMEOUT_S:.0f} s, {_BUCKET}/{min(left)} has not expired as the lifecycle rule "
                 "requires, or cannot be read"
             )
 

@@ -18,10 +18,10 @@ import trio
 from api.client.paths import bucket_path
 from api.protocols.s3.formats.originals import ORIGINAL, original_header
 from api.runtime.http.timestamps import iso_time
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import ClientSite
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
-from metaraft.protocol.originals import NULL, Original
+from metaraft.protocol.originals import NULL_VERSION_ID, OriginalAttributes
 
 SNAPSHOTS = 10
 
@@ -38,37 +38,39 @@ _RULE = {
 _PAUSE_S = 0.5
 
 
-class _Version(NamedTuple):
+class _ImportedVersion(NamedTuple):
     """An object version to import: its original id, date and ETag, and its content. An empty `body` means a delete
     marker."""
 
-    original: Original
+    original: OriginalAttributes
     body: bytes
 
 
-class ImportedObjects:
+class ImportWorkload:
     """Imports object versions with preassigned ids and dates, and verifies them at the end."""
 
-    def __init__(self, site: ClientSite) -> None:
+    def __init__(self, site: WorkloadCluster) -> None:
         self._site = site
         self._random = Random(f"{site.seed} imported")
-        self._versions: dict[str, list[_Version]] = {}  # versions of each completely imported key, oldest first
+        self._versions: dict[str, list[_ImportedVersion]] = {}  # versions of each completely imported key, oldest first
 
-    async def set_rule(self) -> None:
+    async def create_bucket_with_rule(self) -> None:
         """Create the versioned bucket and set its lifecycle rule."""
-        await self._send("PUT", _PATH)
-        await self._send("PUT", f"{_PATH}/versioning", b'{"versioning": "enabled"}')
-        response = await self._send("PUT", f"{_PATH}/lifecycle", msgspec.json.encode(_RULE))
+        await self._send_with_retries("PUT", _PATH)
+        await self._send_with_retries("PUT", f"{_PATH}/versioning", b'{"versioning": "enabled"}')
+        response = await self._send_with_retries("PUT", f"{_PATH}/lifecycle", msgspec.json.encode(_RULE))
         assert response.status < 300, response.body
 
     async def run(self) -> None:
         """Import the version history of one key after another, until cancelled."""
         for number in itertools.count():
-            key, (oldest, *newer) = f"{number:06d}", self._history()
+            key, (oldest, *newer) = f"{number:06d}", self._generate_versions()
             # A delayed retry must not recreate the version after it has expired.
             await self._write(key, oldest, "if-none-match: *\r\n")
             if number < SNAPSHOTS:
-                await self._send("POST", f"{_PATH}/snapshots", msgspec.json.encode({"label": f"with-{key}"}))
+                await self._send_with_retries(
+                    "POST", f"{_PATH}/snapshots", msgspec.json.encode({"label": f"with-{key}"})
+                )
             for version in (*newer, self._random.choice(newer)):
                 await self._write(key, version)
             self._versions[key] = [oldest, *newer]
@@ -78,13 +80,13 @@ class ImportedObjects:
     async def check(self) -> None:
         """Verify the versions of all imported keys. Records a violation for any difference."""
         for key, versions in self._versions.items():
-            with trio.move_on_after(RECOVERED_S_MAX) as scope:
+            with trio.move_on_after(RECOVERY_TIMEOUT_S) as scope:
                 await self._check_key(key, *versions)
             if scope.cancelled_caught:
-                self._site.violation(f"{_BUCKET}/{key} cannot be read, or its oldest version has not expired")
+                self._site.record_violation(f"{_BUCKET}/{key} cannot be read, or its oldest version has not expired")
                 return
 
-    def _history(self) -> list[_Version]:
+    def _generate_versions(self) -> list[_ImportedVersion]:
         """Generate four versions for one key, oldest first.
 
         Their ids are `null` and the id formats of another store, of Trilith at feature level 5, and of Trilith at
@@ -93,44 +95,50 @@ class ImportedObjects:
         random = self._random
         revision = f"{random.randrange(1000):016x}"
         ids = random.sample(
-            [f"id-{random.randbytes(9).hex()}", revision + random.randbytes(8).hex(), revision, NULL], 4
+            [f"id-{random.randbytes(9).hex()}", revision + random.randbytes(8).hex(), revision, NULL_VERSION_ID], 4
         )
         sizes = [_EXPIRING_BYTES, *random.sample((0, 100, 5000), 3)]
         return [
-            _Version(
-                Original(one, _DATE_MS + random.randrange(10**6), f"e{size}" if size else ""), random.randbytes(size)
+            _ImportedVersion(
+                OriginalAttributes(one, _DATE_MS + random.randrange(10**6), f"e{size}" if size else ""),
+                random.randbytes(size),
             )
             for one, size in zip(ids, sizes, strict=True)
         ]
 
-    async def _write(self, key: str, version: _Version, headers: str = "") -> None:
+    async def _write(self, key: str, version: _ImportedVersion, headers: str = "") -> None:
         headers += f"{ORIGINAL}: {original_header(version.original)[ORIGINAL]}\r\n"
-        response = await self._send("PUT" if version.body else "DELETE", f"/{_BUCKET}/{key}", version.body, headers)
-        if response.status >= 300 or response.headers.get("x-amz-version-id", NULL) != version.original.version_id:
-            self._site.violation(f"the import of {key} as {version.original} returned {response.body!r}")
+        response = await self._send_with_retries(
+            "PUT" if version.body else "DELETE", f"/{_BUCKET}/{key}", version.body, headers
+        )
+        if (
+            response.status >= 300
+            or response.headers.get("x-amz-version-id", NULL_VERSION_ID) != version.original.version_id
+        ):
+            self._site.record_violation(f"the import of {key} as {version.original} returned {response.body!r}")
 
-    async def _check_key(self, key: str, oldest: _Version, *newer: _Version) -> None:
+    async def _check_key(self, key: str, oldest: _ImportedVersion, *newer: _ImportedVersion) -> None:
         # Waits for the steward to expire the version.
         while (await self._read(_BUCKET, key, oldest)).status != 404:  # noqa: ASYNC110
             await trio.sleep(_PAUSE_S)
-        page = msgspec.json.decode((await self._send("GET", f"{_PATH}/versions?prefix={key}")).body)
+        page = msgspec.json.decode((await self._send_with_retries("GET", f"{_PATH}/versions?prefix={key}")).body)
         listed = [(one["version_id"], one["created"], one.get("etag") or "") for one in reversed(page["versions"])]
         if listed != [(one.version_id, iso_time(one.created_ms), one.etag) for one, _ in newer]:
-            self._site.violation(f"the versions of {_BUCKET}/{key} differ from the imported versions: {listed}")
+            self._site.record_violation(f"the versions of {_BUCKET}/{key} differ from the imported versions: {listed}")
         readable = [(_BUCKET, version) for version in newer if version.body]
         if int(key) < SNAPSHOTS:
-            found = await self._send("GET", f"{_PATH}/alias?at=with-{key}")
+            found = await self._send_with_retries("GET", f"{_PATH}/alias?at=with-{key}")
             readable.append((msgspec.json.decode(found.body)["alias"], oldest))
         for bucket, version in readable:
             if (await self._read(bucket, key, version)).body != version.body:
-                self._site.violation(
+                self._site.record_violation(
                     f"{bucket}/{key} does not return the imported content for the version {version.original}"
                 )
 
-    async def _read(self, bucket: str, key: str, version: _Version) -> Response:
-        return await self._send("GET", f"/{bucket}/{key}?versionId={version.original.version_id}")
+    async def _read(self, bucket: str, key: str, version: _ImportedVersion) -> Response:
+        return await self._send_with_retries("GET", f"/{bucket}/{key}?versionId={version.original.version_id}")
 
-    async def _send(self, method: str, target: str, body: bytes = b"", headers: str = "") -> Response:
+    async def _send_with_retries(self, method: str, target: str, body: bytes = b"", headers: str = "") -> Response:
         """Send an S3 or REST request, and retry it until the response has a status below 500."""
         while True:
             connection = Connection(self._site.access(), s3=not target.startswith(_PATH))

@@ -11,8 +11,8 @@ import trio
 
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import ClientSite
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 OBJECTS = 20
@@ -28,10 +28,10 @@ _SETTINGS = {
 _PAUSE_S = 0.5
 
 
-class LockedObjects:
+class ObjectLockWorkload:
     """Stores object versions under object lock, tries to delete them, and verifies that they survive."""
 
-    def __init__(self, site: ClientSite) -> None:
+    def __init__(self, site: WorkloadCluster) -> None:
         self._site = site
         self._connection = Connection(site.access())
         self._bodies: dict[str, bytes] = {}  # expected content by the URL of the version
@@ -53,21 +53,21 @@ class LockedObjects:
         for target in itertools.cycle(self._bodies):
             with suppress(ConnectionFailed):
                 if (await self._connection.request("DELETE", f"{target}&bypass=true")).status < 300:
-                    self._site.violation(f"{target} was deleted although its retention period had not ended")
+                    self._site.record_violation(f"{target} was deleted although its retention period had not ended")
             await trio.sleep(_PAUSE_S)
 
     async def check(self) -> None:
         """Verify the content of all locked versions. Records a violation if a version is lost or wrong."""
         self._connection.close_nowait()  # `run` may have been cancelled in the middle of a request
         left = dict(self._bodies)
-        with trio.move_on_after(RECOVERED_S_MAX):
+        with trio.move_on_after(RECOVERY_TIMEOUT_S):
             for target, body in self._bodies.items():
                 while await self._read(target) != body:  # noqa: ASYNC110 - the cluster may still be recovering
                     await trio.sleep(_PAUSE_S)
                 del left[target]
         self._connection.close_nowait()
         if left:
-            self._site.violation(f"the locked object version {next(iter(left))} is lost or has wrong content")
+            self._site.record_violation(f"the locked object version {next(iter(left))} is lost or has wrong content")
 
     async def _read(self, target: str) -> bytes | None:
         with suppress(ConnectionFailed):

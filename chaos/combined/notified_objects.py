@@ -17,7 +17,7 @@ from api.client.endpoint import Access
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from chaos.harness.http_client import Connection, ConnectionFailed
-from chaos.harness.webhook import Posted, Webhook, subscribe
+from chaos.harness.webhook import Webhook, WebhookRequest, subscribe_to_bucket_events
 
 _BUCKET = "notified"
 _KEYS = 4
@@ -26,18 +26,18 @@ _KEYS = 4
 _RETRY_S = 0.2
 
 
-class NotifiedObjects:
+class NotificationWorkload:
     """Writes objects, receives their events on a webhook, and verifies the deliveries.
 
-    The webhook listens on `host`, and rejects a share `rejected` of all requests.
+    The webhook listens on `host`, and rejects a share `rejected_share` of all requests.
     """
 
-    def __init__(self, access: Access, seed: int, rejected: float = 0.01, host: str = "127.0.0.1") -> None:
-        self.webhook = Webhook(self._respond, host)
+    def __init__(self, access: Access, seed: int, rejected_share: float = 0.01, host: str = "127.0.0.1") -> None:
+        self.webhook = Webhook(self._handle_webhook_request, host)
         self.acknowledged = 0
         self._access = access
         self._random = Random(seed)
-        self._rejected = rejected
+        self._rejected_share = rejected_share
         self._sent: set[str] = set()
         self._awaited: set[str] = set()
         self._written: dict[str, list[str]] = defaultdict(list)  # the ETags of acknowledged writes, by key
@@ -45,7 +45,7 @@ class NotifiedObjects:
         self._arrived: dict[str, dict[str, str]] = defaultdict(dict)
 
     @property
-    def arrived(self) -> int:
+    def received_event_count(self) -> int:
         """The number of distinct events that the webhook has accepted."""
         return sum(map(len, self._arrived.values()))
 
@@ -56,7 +56,7 @@ class NotifiedObjects:
         response = await connection.request("PUT", bucket_path(_BUCKET))
         connection.close_nowait()
         assert response.status < 300, response.body
-        await subscribe(Connection(operator), _BUCKET, self.webhook)
+        await subscribe_to_bucket_events(Connection(operator), _BUCKET, self.webhook)
 
     async def write(self, writer: int, interval_s: float = 0.0) -> None:
         """Repeatedly overwrite the keys that belong to this writer, until cancelled."""
@@ -73,10 +73,10 @@ class NotifiedObjects:
         with trio.move_on_after(timeout_s):
             while self._awaited:  # noqa: ASYNC110 - polls only once, at the end of a run
                 await trio.sleep(_RETRY_S)
-        for violation in self._violations():
+        for violation in self._find_violations():
             report(violation)
 
-    def _violations(self) -> Iterator[str]:
+    def _find_violations(self) -> Iterator[str]:
         if self._awaited:
             yield f"the events of {len(self._awaited)} acknowledged writes in {_BUCKET} have not arrived"
         for key, arrived in self._arrived.items():
@@ -100,8 +100,8 @@ class NotifiedObjects:
                 return True
         return False
 
-    def _respond(self, posted: Posted) -> int:
-        if self._random.random() < self._rejected:
+    def _handle_webhook_request(self, posted: WebhookRequest) -> int:
+        if self._random.random() < self._rejected_share:
             return 503
         for record in posted.json.get("Records", ()):
             changed = record["s3"]["object"]

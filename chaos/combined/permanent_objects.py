@@ -14,10 +14,10 @@ import trio
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from api.core.data.space import disks_in_use
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import Site
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.site import ClusterUnderTest
 from chaos.harness.http_client import Connection, ConnectionFailed
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetHolders
 
@@ -34,15 +34,15 @@ COPIES = 3
 SHARE_ERROR_MAX = 0.1
 """The largest allowed relative difference between a disk's number of replicas and the mean."""
 
-type Request = Callable[[Connection, str], Awaitable[bool]]
+type KeyRequest = Callable[[Connection, str], Awaitable[bool]]
 """A function that sends the request for one key, and returns whether it succeeded."""
 
 _BUCKET = "permanent"
 _CLIENTS = 16
-_STORED_S_MAX = 600.0
+_STORE_TIMEOUT_S = 600.0
 """The timeout for storing all objects. No fault is injected during that time, but the machine may be busy."""
 
-_READ_S_MAX = 120.0
+_READ_TIMEOUT_S = 120.0
 _RETRY_S = 0.5
 _POLL_S = 2.0
 
@@ -50,7 +50,7 @@ _POLL_S = 2.0
 class PermanentObjects:
     """Stores single-chunk objects before the faults, and verifies their content and their distribution afterwards."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ClusterUnderTest) -> None:
         self._site = site
         rng = Random(site.harness.run.seed)
         self._bodies = {f"{number:05d}": rng.randbytes(OBJECT_BYTES) for number in range(OBJECTS)}
@@ -66,7 +66,7 @@ class PermanentObjects:
             response = await connection.request("PUT", object_path(Name(_BUCKET, key)), body=self._bodies[key])
             return response.status < 300
 
-        failed = await self._each(put, _STORED_S_MAX)
+        failed = await self._request_all_keys(put, _STORE_TIMEOUT_S)
         assert not failed, f"{len(failed)} objects could not be stored before the first fault"
 
     async def check(self) -> None:
@@ -77,19 +77,20 @@ class PermanentObjects:
             response = await connection.request("GET", object_path(Name(_BUCKET, key)))
             return response.status == 200 and response.body == self._bodies[key]
 
-        if wrong := await self._each(get, _READ_S_MAX):
-            self._site.violation(f"{len(wrong)} of {OBJECTS} unchanged objects are lost or wrong: {wrong[:5]}")
+        if wrong := await self._request_all_keys(get, _READ_TIMEOUT_S):
+            self._site.record_violation(f"{len(wrong)} of {OBJECTS} unchanged objects are lost or wrong: {wrong[:5]}")
             return
         shares: Mapping[str, int] = {}
-        with trio.move_on_after(RECOVERED_S_MAX):
-            while not are_equal(shares := await self._shares()):  # noqa: ASYNC110 - the steward moves replicas
+        with trio.move_on_after(RECOVERY_TIMEOUT_S):
+            # The steward moves replicas.
+            while not is_evenly_distributed(shares := await self._count_replicas_by_disk()):  # noqa: ASYNC110
                 await trio.sleep(_POLL_S)
             return
-        self._site.violation(
-            f"after {RECOVERED_S_MAX:.0f} s the replicas are still not spread evenly over the disks: {shares}"
+        self._site.record_violation(
+            f"after {RECOVERY_TIMEOUT_S:.0f} s the replicas are still not spread evenly over the disks: {shares}"
         )
 
-    async def _each(self, request: Request, seconds: float) -> list[str]:
+    async def _request_all_keys(self, request: KeyRequest, seconds: float) -> list[str]:
         """Send a request for each object, with retries for up to `seconds`. Return the keys whose request never
         succeeded."""
         left = dict.fromkeys(self._bodies)
@@ -113,20 +114,20 @@ class PermanentObjects:
                         nursery.start_soon(client, keys)
         return list(left)
 
-    async def _shares(self) -> dict[str, int]:
+    async def _count_replicas_by_disk(self) -> dict[str, int]:
         """Return how many of these objects' replicas each disk in use stores according to the metadata, by the name of
         its daemon."""
-        ids = [name_chunk(body)[0] for body in self._bodies.values()]
+        ids = [compute_id_and_hashes(body)[0] for body in self._bodies.values()]
         shares: Counter[bytes] = Counter()
         for some in batched(ids, 1000, strict=False):
             query = GetHolders(Replicated(COPIES), some)
-            found = await self._site.meta.read(query, deadline=trio.current_time() + _READ_S_MAX)
+            found = await self._site.meta.read(query, deadline=trio.current_time() + _READ_TIMEOUT_S)
             shares.update(disk_id for chunk in found.chunks.values() for disk_id in chunk.holders)
         space = await self._site.nodes.space.read(since=trio.current_time())
         return {disk.node: shares[disk.disk_id] for disk in disks_in_use(space)}
 
 
-def are_equal(shares: Mapping[str, int]) -> bool:
+def is_evenly_distributed(shares: Mapping[str, int]) -> bool:
     """Return whether the disks together store all replicas, and no disk differs from the mean by more than
     `SHARE_ERROR_MAX`."""
     mean = OBJECTS * COPIES / len(shares)

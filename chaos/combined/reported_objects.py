@@ -14,10 +14,10 @@ import msgspec
 import trio
 
 from api.client.inventory import inventory_path
-from api.client.names import Name, parse
+from api.client.names import Name, parse_name
 from api.client.paths import bucket_path, object_path
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import ClientSite
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.site import WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 
 _BUCKET = "reported"
@@ -33,11 +33,11 @@ _CONFIGURATION = {
 _PAUSE_S = 0.5
 
 
-class ReportedObjects:
+class InventoryWorkload:
     """Writes objects, requests inventory reports, and verifies each report. The keys sort in the order in which they
     were sent."""
 
-    def __init__(self, site: ClientSite) -> None:
+    def __init__(self, site: WorkloadCluster) -> None:
         self._site = site
         self._connection = Connection(site.access())
         self._keys = (f"in/{number:08d}" for number in itertools.count())
@@ -52,40 +52,40 @@ class ReportedObjects:
     async def run(self) -> None:
         """Write objects, and request and verify inventory reports, until cancelled."""
         while True:
-            await self._compare_report()
+            await self._request_and_verify_report()
 
     async def check(self) -> None:
         """Request and verify a final inventory report. Records a violation if the report does not complete in time."""
         self._connection.close_nowait()
-        with trio.move_on_after(RECOVERED_S_MAX) as waited:
-            await self._compare_report()
+        with trio.move_on_after(RECOVERY_TIMEOUT_S) as waited:
+            await self._request_and_verify_report()
         self._connection.close_nowait()
         if waited.cancelled_caught:
-            self._site.violation(
-                f"no new inventory report of the bucket {_BUCKET} completed within {RECOVERED_S_MAX:.0f} s"
+            self._site.record_violation(
+                f"no new inventory report of the bucket {_BUCKET} completed within {RECOVERY_TIMEOUT_S:.0f} s"
             )
 
-    async def _compare_report(self) -> None:
+    async def _request_and_verify_report(self) -> None:
         while (started := await self._send("POST", f"{_INVENTORY}/reports")).status != 202:
             await self._write()
         needed, first_later = set(self._acknowledged), next(self._keys)
-        while (state := await self._json(_INVENTORY))["running"]:
+        while (state := await self._get_json(_INVENTORY))["running"]:
             await self._write()
         if state["error"]:
-            self._site.violation(f"an inventory report of the bucket {_BUCKET} failed: {state['error']}")
+            self._site.record_violation(f"an inventory report of the bucket {_BUCKET} failed: {state['error']}")
         # A delayed request may have started another report.
         elif state["last"]["id"] == msgspec.json.decode(started.body)["id"]:
-            listed = await self._keys_in(state["last"]["manifest"])
+            listed = await self._read_report_keys(state["last"]["manifest"])
             if listed != sorted(set(listed)) or not needed <= set(listed) or max(listed, default="") > first_later:
-                self._site.violation(
+                self._site.record_violation(
                     f"the inventory report {state['last']['manifest']} does not match the bucket's state at the start "
                     "of the report"
                 )
             self._site.count("inventory reports")
 
-    async def _keys_in(self, manifest: str) -> list[str]:
+    async def _read_report_keys(self, manifest: str) -> list[str]:
         keys: list[str] = []
-        for file in (await self._json(object_path(parse(manifest))))["files"]:
+        for file in (await self._get_json(object_path(parse_name(manifest))))["files"]:
             content = await self._get(object_path(Name(_BUCKET, file["key"])))
             keys += [key for _, key in csv.reader(gzip.decompress(content).decode().splitlines())]
         return keys
@@ -96,7 +96,7 @@ class ReportedObjects:
             self._acknowledged.add(key)
         await trio.sleep(_PAUSE_S)
 
-    async def _json(self, path: str) -> Any:
+    async def _get_json(self, path: str) -> Any:
         return msgspec.json.decode(await self._get(path))
 
     async def _get(self, path: str) -> bytes:

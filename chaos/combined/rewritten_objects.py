@@ -11,38 +11,38 @@ import msgspec
 import trio
 
 from api.client.paths import bucket_path
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.coded_objects import SCHEME, CodedObjects
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.coded_objects import SCHEME, ErasureCodingWorkload
 from cluster.errors import TrilithError
-from metaraft.protocol.classes import STANDARD, class_name
+from metaraft.protocol.classes import STANDARD, storage_class_name
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import CODED_BYTES_MIN, Parts, Replicated, Scheme
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.rewrites import goal_of
+from metaraft.protocol.rewrites import storage_goal
 
-CLASS = "STANDARD_IA"
+STORAGE_CLASS = "STANDARD_IA"
 """The storage class to which the lifecycle rule moves objects. It shares the disks of STANDARD, because the test
 cluster has too few disks for two pools."""
 
-MOVED_ABOVE = 3 * CODED_BYTES_MIN // 2
+TRANSITION_ABOVE_BYTES = 3 * CODED_BYTES_MIN // 2
 """The size above which the lifecycle rule moves an object to the other storage class. Half of all objects are
 larger."""
 
 SCHEMES: tuple[Scheme, ...] = (Replicated(3), SCHEME)
 
-CHANGE_S = 15.0
+CHANGE_INTERVAL_S = 15.0
 """The time between two changes of the bucket's redundancy scheme. Faults often keep a rewrite from finishing within
 this time."""
 
 _RULE = {
-    "Filter": {"ObjectSizeGreaterThan": MOVED_ABOVE},
+    "Filter": {"ObjectSizeGreaterThan": TRANSITION_ABOVE_BYTES},
     "Status": "Enabled",
-    "Transitions": [{"Date": "2020-01-01", "StorageClass": CLASS}],
+    "Transitions": [{"Date": "2020-01-01", "StorageClass": STORAGE_CLASS}],
 }
 
 
-class RewrittenObjects(CodedObjects):
+class RewriteWorkload(ErasureCodingWorkload):
     """Writes, reads and verifies the objects of a bucket while their redundancy scheme and storage class change."""
 
     bucket = "rewritten"
@@ -50,7 +50,7 @@ class RewrittenObjects(CodedObjects):
     async def store(self) -> None:
         """Store the permanent objects, and create the storage class and the lifecycle rule."""
         await super().store()
-        await self._site.meta.commit(AddClass(CLASS, SCHEME), deadline=trio.current_time() + RECOVERED_S_MAX)
+        await self._site.meta.commit(AddClass(STORAGE_CLASS, SCHEME), deadline=trio.current_time() + RECOVERY_TIMEOUT_S)
         path = f"{bucket_path(self.bucket)}/lifecycle"
         response = await self._connection.request("PUT", path, body=msgspec.json.encode(_RULE))
         assert response.status < 300, response.body
@@ -61,31 +61,36 @@ class RewrittenObjects(CodedObjects):
             nursery.start_soon(super().run)
             for scheme in itertools.cycle(SCHEMES):
                 with suppress(TrilithError):
-                    deadline = trio.current_time() + CHANGE_S
+                    deadline = trio.current_time() + CHANGE_INTERVAL_S
                     await self._site.meta.commit(SetScheme(self.bucket, scheme), deadline=deadline)
                     self._site.count("changes of a scheme")
-                await trio.sleep(CHANGE_S)
+                await trio.sleep(CHANGE_INTERVAL_S)
 
     async def check(self) -> None:
         """Wait until every object has the expected storage class and redundancy scheme, and then verify all objects."""
-        with trio.move_on_after(RECOVERED_S_MAX) as waited:
+        with trio.move_on_after(RECOVERY_TIMEOUT_S) as waited:
             for target in self._bodies:
-                while not await self._is_settled(target.rpartition("/")[2]):  # noqa: ASYNC110 - waits for the steward
+                # Waits for the steward.
+                while not await self._is_rewrite_complete(target.rpartition("/")[2]):  # noqa: ASYNC110
                     await trio.sleep(1)
         if waited.cancelled_caught:
-            self._site.violation(
-                f"after {RECOVERED_S_MAX:.0f} s, {target} still has the wrong storage class or redundancy scheme"
+            self._site.record_violation(
+                f"after {RECOVERY_TIMEOUT_S:.0f} s, {target} still has the wrong storage class or redundancy scheme"
             )
         await super().check()
 
-    async def _is_settled(self, key: str) -> bool:
+    async def _is_rewrite_complete(self, key: str) -> bool:
         try:
-            found = await self._site.meta.read(GetObject(self.bucket, key), deadline=trio.current_time() + CHANGE_S)
+            found = await self._site.meta.read(
+                GetObject(self.bucket, key), deadline=trio.current_time() + CHANGE_INTERVAL_S
+            )
         except TrilithError:
             return False
         version = found.version
         assert isinstance(version.body, Parts), (
             "an object that was stored by a single PUT must have a body of the type Parts"
         )
-        has_class = class_name(version) == (CLASS if version.size > MOVED_ABOVE else STANDARD)
-        return has_class and all(map(goal_of(found.bucket, version).has, version.body.parts))
+        has_class = storage_class_name(version) == (
+            STORAGE_CLASS if version.size > TRANSITION_ABOVE_BYTES else STANDARD
+        )
+        return has_class and all(map(storage_goal(found.bucket, version).has_target_scheme, version.body.parts))

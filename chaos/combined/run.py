@@ -15,43 +15,43 @@ import msgspec
 import trio
 
 from chaos.combined import account, faults, losses
-from chaos.combined.backups import Backups
-from chaos.combined.checks import RECOVERED_S_MAX, compare_usage, wait_recovered
-from chaos.combined.coded_objects import CodedObjects
-from chaos.combined.compressed_objects import CompressedObjects
-from chaos.combined.encrypted_objects import EncryptedObjects
-from chaos.combined.expiring_objects import ExpiringObjects
-from chaos.combined.faults import Inject
-from chaos.combined.imported_objects import ImportedObjects
-from chaos.combined.locked_objects import LockedObjects
-from chaos.combined.nodes import change_nodes
-from chaos.combined.notified_objects import NotifiedObjects
+from chaos.combined.backups import BackupWorkload
+from chaos.combined.checks import RECOVERY_TIMEOUT_S, check_usage_matches_listing, wait_recovered
+from chaos.combined.coded_objects import ErasureCodingWorkload
+from chaos.combined.compressed_objects import CompressionWorkload
+from chaos.combined.encrypted_objects import EncryptionWorkload
+from chaos.combined.expiring_objects import ExpirationWorkload
+from chaos.combined.faults import InjectFault
+from chaos.combined.imported_objects import ImportWorkload
+from chaos.combined.locked_objects import ObjectLockWorkload
+from chaos.combined.nodes import add_or_remove_daemon
+from chaos.combined.notified_objects import NotificationWorkload
 from chaos.combined.permanent_objects import PermanentObjects
-from chaos.combined.replicated_objects import ReplicatedObjects
-from chaos.combined.reported_objects import ReportedObjects
-from chaos.combined.rewritten_objects import RewrittenObjects
-from chaos.combined.shared_contents import SharedContents
-from chaos.combined.site import APIS, Site
-from chaos.combined.watched_objects import WatchedObjects
+from chaos.combined.replicated_objects import ReplicationWorkload
+from chaos.combined.reported_objects import InventoryWorkload
+from chaos.combined.rewritten_objects import RewriteWorkload
+from chaos.combined.shared_contents import SharedChunksWorkload
+from chaos.combined.site import APIS, ClusterUnderTest
+from chaos.combined.watched_objects import ChangeFeedWorkload
 from chaos.faults.harness import RunOptions, check_history
 from chaos.load import run_log
-from chaos.load.bank import ACCOUNTS, Bank
-from chaos.load.run_log import Run
+from chaos.load.bank import ACCOUNTS, BankWorkload
+from chaos.load.run_log import RunResult
 
-KINDS: Mapping[str, tuple[Inject, float]] = {
-    "kill": (faults.kill, 3),
-    "pause": (faults.pause, 3),
-    "partition": (faults.partition, 4),
-    "slow": (faults.slow, 4),
-    "disk": (faults.disk, 6),
-    "rot": (losses.rot, 3),
-    "clock": (faults.clock, 4),
-    "wipe": (losses.wipe, 10),
-    "node": (change_nodes, 5),
+FAULT_KINDS: Mapping[str, tuple[InjectFault, float]] = {
+    "kill": (faults.inject_kill, 3),
+    "pause": (faults.inject_pause, 3),
+    "partition": (faults.inject_partition, 4),
+    "slow": (faults.inject_slow_links, 4),
+    "disk": (faults.inject_disk_error, 6),
+    "rot": (losses.inject_bit_rot, 3),
+    "clock": (faults.inject_clock_jump, 4),
+    "wipe": (losses.inject_disk_wipe, 10),
+    "node": (add_or_remove_daemon, 5),
 }
 """For each kind of fault, the function that injects it and the longest pause in seconds between two such faults."""
 
-NOTIFIED_S = 0.2
+NOTIFIED_WRITE_INTERVAL_S = 0.2
 """The pause between two writes that cause a notification."""
 
 BANK_CLIENTS = 2
@@ -63,16 +63,16 @@ FIRST_WRITES = 100
 FIRST_WRITES_S_MAX = 120.0
 """The number of acknowledged writes to wait for before the first fault, and the timeout for that wait."""
 
-RESUMED_S_MAX = 30.0
+WRITE_RESUME_TIMEOUT_S = 30.0
 """How long to wait for an acknowledged write after a fault, before injecting the next fault of that kind. The wait is
 limited because faults of other kinds may still block writes."""
 
-FAULT_S_MAX = 2500.0
+FAULT_TIMEOUT_S = 2500.0
 """The timeout after which a fault counts as stuck. It allows for the slowest fault, which waits for repairs and then
 for a disk replacement."""
 
 
-def unavailable(kind: str) -> str | None:
+def unavailable_reason(kind: str) -> str | None:
     """Return the reason why this machine cannot inject faults of this kind, or None if it can."""
     if kind != "disk":
         return None
@@ -85,33 +85,33 @@ def unavailable(kind: str) -> str | None:
 
 async def run(
     folder: Path, kinds: Sequence[str], minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]
-) -> Run:
+) -> RunResult:
     """Inject faults of the given kinds into a new cluster in `folder`, and check the cluster afterwards.
 
     `pauses` multiplies the pauses between faults, for slow machines. After a violation, the history and a report are
     written next to `folder`.
     """
-    async with Site.running(folder, ",".join(kinds), **options) as site:
+    async with ClusterUnderTest.running(folder, ",".join(kinds), **options) as site:
         harness, interval_s = site.harness, site.harness.interval_s
-        permanent, shared = PermanentObjects(site), SharedContents(site)
-        expiring, locked = ExpiringObjects(site), LockedObjects(site)
-        watched, reported = WatchedObjects(site), ReportedObjects(site)
+        permanent, shared = PermanentObjects(site), SharedChunksWorkload(site)
+        expiring, locked = ExpirationWorkload(site), ObjectLockWorkload(site)
+        watched, reported = ChangeFeedWorkload(site), InventoryWorkload(site)
         await reported.store()
-        await watched.switch_on()
-        encrypted, replicated = EncryptedObjects(site), ReplicatedObjects(site)
-        await replicated.set_rule()
+        await watched.create_bucket_with_feed()
+        encrypted, replicated = EncryptionWorkload(site), ReplicationWorkload(site)
+        await replicated.set_up_replication()
         await permanent.store()
         await encrypted.store()
-        await expiring.set_rule()
+        await expiring.create_bucket_with_rule()
         await locked.store()
-        await (imported := ImportedObjects(site)).set_rule()
-        large = CodedObjects(site), RewrittenObjects(site), CompressedObjects(site)
+        await (imported := ImportWorkload(site)).create_bucket_with_rule()
+        large = ErasureCodingWorkload(site), RewriteWorkload(site), CompressionWorkload(site)
         for bucket in large:
             await bucket.store()
-        bank, backups = await _open_bank(site), Backups(site, site.directory.parent / "backup")
+        bank, backups = await _open_bank(site), BackupWorkload(site, site.directory.parent / "backup")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(site.watch)
-            notified = NotifiedObjects(site.roles.access(), harness.run.seed)
+            nursery.start_soon(site.restart_crashed_processes)
+            notified = NotificationWorkload(site.roles.access(), harness.run.seed)
             await notified.prepare(nursery, site.roles.access(operator=True))
             async with trio.open_nursery() as loading:
                 loading.start_soon(harness.load.run, interval_s)
@@ -119,111 +119,111 @@ async def run(
                 for client in (expiring, locked, imported, *large):
                     loading.start_soon(client.run)
                 loading.start_soon(encrypted.run)
-                loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
+                loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_WRITE_INTERVAL_S))
                 loading.start_soon(watched.run)
                 loading.start_soon(reported.run)
                 loading.start_soon(replicated.run)
                 loading.start_soon(backups.run)
                 loading.start_soon(bank.run, BANK_CLIENTS, max(interval_s, BANK_INTERVAL_S))
-                began = await _inject(site, kinds, minutes, pauses)
+                began = await _inject_faults(site, kinds, minutes, pauses)
                 loading.cancel_scope.cancel()
             harness.say("waiting for the cluster to recover")
             await wait_recovered(site)
             await reported.check()  # comes first, because a running inventory report would change the usage
-            await compare_usage(site)
+            await check_usage_matches_listing(site)
             for objects in (permanent, shared, expiring, locked, imported, *large, encrypted, backups):
                 await objects.check()
-            await notified.check(RECOVERED_S_MAX, site.violation)
+            await notified.check(RECOVERY_TIMEOUT_S, site.record_violation)
             await watched.check()
-            await replicated.check(RECOVERED_S_MAX)
+            await replicated.check(RECOVERY_TIMEOUT_S)
             await _check_bank(site, bank)
             await check_history(harness)
             nursery.cancel_scope.cancel()
-        return _conclude(site, folder, began, minutes)
+        return _finish_run(site, folder, began, minutes)
 
 
-async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]) -> Run:
+async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]) -> RunResult:
     """Run the money transfer workload (`chaos.load.bank`) on a new cluster, while injecting kills and partitions.
 
     The chunk daemons get no faults, so that more faults hit the processes that decide transactions.
     """
     kinds = ("kill", "partition")
-    async with Site.running(folder, ",".join(kinds), **options) as site, trio.open_nursery() as nursery:
+    async with ClusterUnderTest.running(folder, ",".join(kinds), **options) as site, trio.open_nursery() as nursery:
         harness, found = site.harness, site.harness.run
-        nursery.start_soon(site.watch)
-        bank, first_term = await _open_bank(site), (await harness.members.leader()).term
+        nursery.start_soon(site.restart_crashed_processes)
+        bank, first_term = await _open_bank(site), (await harness.members.wait_for_leader()).term
         async with trio.open_nursery() as loading:
             loading.start_soon(bank.run, found.clients, harness.interval_s)
-            with site.reserved(site.daemons):
-                began = await _inject(site, kinds, minutes, pauses)
+            with site.reserving(site.daemon_names):
+                began = await _inject_faults(site, kinds, minutes, pauses)
             loading.cancel_scope.cancel()
         harness.say("waiting for the cluster to recover")
         await wait_recovered(site)
         await _check_bank(site, bank)
         await check_history(harness)
         found.command, found.operations, found.keys = "transfers", len(bank.history), len(ACCOUNTS)
-        found.count("terms", (await harness.members.leader()).term - first_term)
+        found.increment_count("terms", (await harness.members.wait_for_leader()).term - first_term)
         nursery.cancel_scope.cancel()
-    return _conclude(site, folder, began, minutes)
+    return _finish_run(site, folder, began, minutes)
 
 
-async def _open_bank(site: Site) -> Bank:
+async def _open_bank(site: ClusterUnderTest) -> BankWorkload:
     accesses = [site.roles.access(api=number) for number in range(APIS)]
-    bank = Bank(accesses, site.harness.run.seed, site.harness.load.progress)
-    await bank.open()
+    bank = BankWorkload(accesses, site.harness.run.seed, site.harness.load.progress)
+    await bank.create_accounts()
     return bank
 
 
-async def _check_bank(site: Site, bank: Bank) -> None:
+async def _check_bank(site: ClusterUnderTest, bank: BankWorkload) -> None:
     """Check the money transfers. After a violation, write their history next to the cluster's folder."""
     for violation in await bank.check():
-        site.violation(violation)
+        site.record_violation(violation)
     site.harness.run.counts.update(bank.counts)
     if site.harness.load.history.violations:
         (site.roles.folder.parent / account.TRANSFERS_FILE).write_bytes(msgspec.json.encode(bank.history))
 
 
-async def _inject(site: Site, kinds: Sequence[str], minutes: float, pauses: float) -> float:
+async def _inject_faults(site: ClusterUnderTest, kinds: Sequence[str], minutes: float, pauses: float) -> float:
     """Wait for the first acknowledged writes, inject faults for `minutes`, and return the time at which the faults
     began."""
     progress = site.harness.load.progress
     with trio.move_on_after(FIRST_WRITES_S_MAX):
-        while progress.acknowledged < FIRST_WRITES:
-            await progress.acknowledged_since(trio.current_time())
+        while progress.acknowledged_count < FIRST_WRITES:
+            await progress.wait_for_write_begun_after(trio.current_time())
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
         for kind in kinds:
-            nursery.start_soon(_repeat, site, kind, began + 60 * minutes, pauses)
+            nursery.start_soon(_inject_repeatedly, site, kind, began + 60 * minutes, pauses)
     return began
 
 
-def _conclude(site: Site, folder: Path, began: float, minutes: float) -> Run:
+def _finish_run(site: ClusterUnderTest, folder: Path, began: float, minutes: float) -> RunResult:
     """Add the fault counts and timings to the run's result, write a report if there was a violation, and return the
     result."""
     found = site.harness.run
     found.faults = len(site.faults)
     for fault in site.faults:
-        found.count(fault.kind)
-    found.sample(run_log.GAP, site.harness.load.progress.gap(began, began + 60 * minutes))
+        found.increment_count(fault.kind)
+    found.add_sample(run_log.GAP_SAMPLE, site.harness.load.progress.longest_gap_s(began, began + 60 * minutes))
     found.seconds = round(trio.current_time() - began, 1)
     if found.violations or found.lost:
-        account.write(folder.parent, site, began)
+        account.write_violation_report(folder.parent, site, began)
     return found
 
 
-async def _repeat(site: Site, kind: str, until: float, pauses: float) -> None:
+async def _inject_repeatedly(site: ClusterUnderTest, kind: str, until: float, pauses: float) -> None:
     """Inject faults of one kind, one after another, until the time `until`."""
-    inject, pause_s_max = KINDS[kind]
+    inject, pause_s_max = FAULT_KINDS[kind]
     rng = Random(f"{site.harness.run.seed} {kind}")
     while True:
         await trio.sleep(rng.uniform(0.2, pause_s_max) * pauses)
         if trio.current_time() > until:
             return
-        if site.overdue:
+        if site.overdue_commands:
             continue
-        with trio.move_on_after(FAULT_S_MAX) as waited:
+        with trio.move_on_after(FAULT_TIMEOUT_S) as waited:
             await inject(site, rng)
         if waited.cancelled_caught:
-            site.violation(f"a fault of the kind {kind} did not finish within {FAULT_S_MAX:.0f} s")
-        with trio.move_on_after(RESUMED_S_MAX):
-            await site.harness.load.progress.acknowledged_since(trio.current_time())
+            site.record_violation(f"a fault of the kind {kind} did not finish within {FAULT_TIMEOUT_S:.0f} s")
+        with trio.move_on_after(WRITE_RESUME_TIMEOUT_S):
+            await site.harness.load.progress.wait_for_write_begun_after(trio.current_time())

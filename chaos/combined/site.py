@@ -19,21 +19,21 @@ import trio
 
 from api.client.endpoint import Access
 from api.core.data.nodes import Nodes
-from api.operator.admin.action import connected
-from chaos.combined.corruption import Damage
-from chaos.faults.harness import Harness, RunOptions, clock_commands, running
-from chaos.harness.network import Network
-from chaos.harness.processes import Roles
+from api.operator.admin.action import connect_to_cluster
+from chaos.combined.corruption import CorruptedReplica
+from chaos.faults.harness import Harness, RunOptions, adjustable_clock_wrappers, running_harness
+from chaos.harness.network import ProxiedCluster
+from chaos.harness.processes import ClusterProcesses
 from chaos.load.load import FULL_MIX, PART_BYTES, UPLOAD_S_MAX
 from chunkd.store.contents import Replica
-from cluster.local.create import Shape
-from cluster.ports import free_ports
+from cluster.local.create import ClusterOptions
+from cluster.ports import free_loopback_ports
 from metaraft.protocol.client import MetaClient, Metadata
 
 CHUNKDS = 4
 APIS = 2
 
-OUT_MAX = {"member": 1, "chunkd": 2, "api": 1, "steward": 1}
+FAULTY_PROCESSES_MAX = {"member": 1, "chunkd": 2, "api": 1, "steward": 1}
 """The maximum number of processes of each kind that may have a fault at the same time, so that the others can keep
 serving."""
 
@@ -71,7 +71,7 @@ With these values, a dozen processes on two busy cores keep a stable leader, gar
 the steward searches for orphans and missing replicas twice a minute.
 """
 
-WATCH_S = 0.2
+EXIT_POLL_S = 0.2
 
 RETRY_S = 1.0
 RETRIES_MIN = 60
@@ -80,7 +80,7 @@ RETRIES_MIN = 60
 
 
 @dataclass(eq=False)
-class Fault:
+class InjectedFault:
     """An injected fault, with its start and end time on the same clock as the operation history."""
 
     kind: str
@@ -89,9 +89,9 @@ class Fault:
     end: float | None = None
 
 
-class ClientSite(Protocol):
-    """The interface that the workloads in this package need from a cluster. It is implemented by `Site` and by the
-    simulated cluster in `chaos.sim.whole`."""
+class WorkloadCluster(Protocol):
+    """The interface that the workloads in this package need from a cluster. It is implemented by `ClusterUnderTest` and
+    by the simulated cluster in `chaos.sim.whole`."""
 
     @property
     def seed(self) -> int: ...
@@ -110,26 +110,26 @@ class ClientSite(Protocol):
 
     def count(self, what: str) -> None: ...
 
-    def violation(self, text: str) -> None: ...
+    def record_violation(self, text: str) -> None: ...
 
     async def run_command(self, *arguments: str) -> tuple[int, bytes]: ...
 
 
 @dataclass
-class Site:
+class ClusterUnderTest:
     """The running cluster under test, with its client load and the faults injected so far."""
 
-    harness: Harness[Network]
+    harness: Harness[ProxiedCluster]
     meta: MetaClient
     nodes: Nodes
-    faults: list[Fault] = field(default_factory=list)
-    damaged: set[Damage] = field(default_factory=set)
+    faults: list[InjectedFault] = field(default_factory=list)
+    corrupted_replicas: set[CorruptedReplica] = field(default_factory=set)
     disk_lock: trio.Lock = field(default_factory=trio.Lock)
     """The lock that a fault holds while it checks that destroying replicas is safe, and while it destroys them."""
     wipes_left: float = math.inf
     """The number of disks that may still be wiped. It is limited during a drain, because repairing lost replicas has
     priority over the drain."""
-    overdue: int = 0
+    overdue_commands: int = 0
     """The number of operator commands that have used half of their timeout. No new fault starts while this is above
     0."""
     _busy: Counter[Hashable] = field(default_factory=Counter)
@@ -139,30 +139,30 @@ class Site:
     @asynccontextmanager
     async def running(cls, folder: Path, target: str, **options: Unpack[RunOptions]) -> AsyncIterator[Self]:
         """Create and run a new cluster in `folder` for the duration of the context."""
-        shape = Shape(transport="tcp", chunkds=CHUNKDS, apis=APIS)
-        network = Network(folder, shape, options["seed"], chunkds=True, wrap=clock_commands(folder))
-        _configure(network)
+        shape = ClusterOptions(transport="tcp", chunkds=CHUNKDS, apis=APIS)
+        network = ProxiedCluster(folder, shape, options["seed"], chunkds=True, wrap=adjustable_clock_wrappers(folder))
+        _configure_cluster(network)
         async with (
-            running(network, "run", target, large=True, mix=FULL_MIX, **options) as harness,
-            connected(network.config) as (meta, nodes),
+            running_harness(network, "run", target, large=True, mix=FULL_MIX, **options) as harness,
+            connect_to_cluster(network.config) as (meta, nodes),
         ):
             yield cls(harness, meta, nodes)
 
     @property
-    def roles(self) -> Network:
+    def roles(self) -> ProxiedCluster:
         """The cluster's processes and the network links between them."""
         return self.harness.cluster
 
     @property
-    def daemons(self) -> list[str]:
+    def daemon_names(self) -> list[str]:
         """The names of the chunk daemons."""
         return [node.name for node in self.roles.config.chunkd]
 
-    def folder(self, name: str) -> Path:
+    def node_folder(self, name: str) -> Path:
         """Return the folder of the member or chunk daemon with this name."""
         return self.roles.folder / name
 
-    # ---- the `ClientSite` interface
+    # ---- the `WorkloadCluster` interface
 
     @property
     def seed(self) -> int:
@@ -176,42 +176,42 @@ class Site:
         return self.roles.access(operator=operator, api=api)
 
     def disks(self) -> list[Path]:
-        return [*map(self.folder, self.daemons)]
+        return [*map(self.node_folder, self.daemon_names)]
 
     def count(self, what: str) -> None:
-        self.harness.run.count(what)
+        self.harness.run.increment_count(what)
 
     # ---- tracking which processes and links have a fault
 
-    def idle[T: Hashable](self, parts: Sequence[T]) -> list[T]:
+    def without_faults[T: Hashable](self, parts: Sequence[T]) -> list[T]:
         """Return the process names or links in `parts` that currently have no fault and are not reserved."""
         return [part for part in parts if not self._busy[part]]
 
-    def victims(self) -> list[str]:
+    def fault_candidates(self) -> list[str]:
         """Return the names of the processes into which a new fault may be injected now."""
         config = self.roles.config
         found: list[str] = []
-        for kind, out_max in OUT_MAX.items():
+        for kind, out_max in FAULTY_PROCESSES_MAX.items():
             names = [node.name for node in getattr(config, kind)]
-            idle = self.idle(names)
+            idle = self.without_faults(names)
             if len(names) - len(idle) < out_max:
                 found += idle
         return [name for name in found if trio.current_time() >= self._rests_until.get(name, 0)]
 
     @contextmanager
-    def fault(self, kind: str, what: str, parts: Sequence[Hashable]) -> Iterator[None]:
+    def recording_fault(self, kind: str, description: str, parts: Sequence[Hashable]) -> Iterator[None]:
         """Record a fault of the given processes or links, which lasts until the context exits."""
-        found = Fault(kind, what, trio.current_time())
+        found = InjectedFault(kind, description, trio.current_time())
         self.faults.append(found)
         try:
-            with self.reserved(parts):
+            with self.reserving(parts):
                 yield
         finally:
             found.end = trio.current_time()
-            self.harness.say(f"{kind}: {what}, {found.end - found.begin:.1f} s")
+            self.harness.say(f"{kind}: {description}, {found.end - found.begin:.1f} s")
 
     @contextmanager
-    def reserved(self, parts: Sequence[Hashable]) -> Iterator[None]:
+    def reserving(self, parts: Sequence[Hashable]) -> Iterator[None]:
         """Prevent new faults on the given processes or links until the context exits."""
         self._busy.update(parts)
         try:
@@ -221,21 +221,21 @@ class Site:
             stewards = {node.name for node in self.roles.config.steward}
             self._rests_until |= dict.fromkeys(stewards.intersection(parts), trio.current_time() + STEWARD_REST_S)
 
-    def violation(self, text: str) -> None:
+    def record_violation(self, text: str) -> None:
         """Record that the cluster broke a guarantee."""
-        self.harness.violation(text)
+        self.harness.record_violation(text)
 
-    async def watch(self) -> None:
+    async def restart_crashed_processes(self) -> None:
         """Restart each process that exits without an injected fault, and record that exit as a violation. Runs until
         cancelled."""
         while True:
-            for name in self.idle(list(self.roles.processes)):
+            for name in self.without_faults(list(self.roles.processes)):
                 code = self.roles.processes[name].poll()
                 if code is not None:
-                    self.violation(f"{name} exited unexpectedly with code {code}; see its log")
-                    with self.fault("restart", name, [name]):
+                    self.record_violation(f"{name} exited unexpectedly with code {code}; see its log")
+                    with self.recording_fault("restart", name, [name]):
                         await self.harness.restart(name)
-            await trio.sleep(WATCH_S)
+            await trio.sleep(EXIT_POLL_S)
 
     async def run_command(self, *arguments: str) -> tuple[int, bytes]:
         """Run `trilith` with these arguments, and return its exit code and its combined output."""
@@ -243,7 +243,7 @@ class Site:
         done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False)
         return done.returncode, done.stdout + done.stderr
 
-    async def repeat_node_command(self, *arguments: str, within_s: float, done_if: bytes | None = None) -> bool:
+    async def retry_node_command(self, *arguments: str, within_s: float, done_if: bytes | None = None) -> bool:
         """Retry `trilith node ...` until it succeeds or its output contains `done_if`, and return whether it did.
 
         Records a violation on timeout. No new fault starts in the second half of the timeout, because continuous faults
@@ -260,26 +260,28 @@ class Site:
                     return True
                 await trio.sleep(pause_s)
                 pause_s = min(2 * pause_s, max(RETRY_S, within_s / RETRIES_MIN))
-        self.violation(f"`trilith node {' '.join(arguments)}` kept failing for {within_s:.0f} s: {output.decode()}")
+        self.record_violation(
+            f"`trilith node {' '.join(arguments)}` kept failing for {within_s:.0f} s: {output.decode()}"
+        )
         return False
 
     async def _suspend_faults(self, after_s: float) -> None:
         await trio.sleep(after_s)
         self.harness.say("suspending new faults until the pending `trilith node` command succeeds")
-        self.harness.run.count("suspensions")
-        self.overdue += 1
+        self.harness.run.increment_count("suspensions")
+        self.overdue_commands += 1
         try:
             await trio.sleep_forever()
         finally:
-            self.overdue -= 1
+            self.overdue_commands -= 1
 
-    def unrepaired(self) -> list[Replica]:
+    def undetected_corrupt_replicas(self) -> list[Replica]:
         """Return the replicas that were corrupted and that their daemons have not detected yet."""
-        self.damaged = {damage for damage in self.damaged if damage.is_unnoticed()}
-        return [damage.replica for damage in self.damaged]
+        self.corrupted_replicas = {damage for damage in self.corrupted_replicas if damage.is_undetected()}
+        return [damage.replica for damage in self.corrupted_replicas]
 
 
-async def poll(condition: Callable[[], bool], seconds: float) -> bool:
+async def wait_for_condition(condition: Callable[[], bool], seconds: float) -> bool:
     """Wait up to `seconds` for a condition to become true, and return whether it is true."""
     with trio.move_on_after(seconds):
         while not condition():  # noqa: ASYNC110 - the condition depends on other processes
@@ -287,10 +289,10 @@ async def poll(condition: Callable[[], bool], seconds: float) -> bool:
     return condition()
 
 
-def _configure(roles: Roles) -> None:
+def _configure_cluster(roles: ClusterProcesses) -> None:
     """Configure short timings and a small minimum part size, and give each API process its own ports."""
     config = roles.config
-    ports = iter(free_ports(2 * APIS))
+    ports = iter(free_loopback_ports(2 * APIS))
     apis = tuple(
         msgspec.structs.replace(
             api, object_listen=f"127.0.0.1:{next(ports)}", operator_listen=f"127.0.0.1:{next(ports)}"

@@ -16,8 +16,8 @@ import trio
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from api.protocols.rest.schema import ChangeEntry, ChangePage
-from chaos.combined.checks import RECOVERED_S_MAX
-from chaos.combined.site import APIS, ClientSite
+from chaos.combined.checks import RECOVERY_TIMEOUT_S
+from chaos.combined.site import APIS, WorkloadCluster
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 
 KEYS = 20
@@ -26,11 +26,11 @@ _BUCKET = "watched"
 _PAUSE_S = 0.2
 
 
-class WatchedObjects:
+class ChangeFeedWorkload:
     """Writes objects, reads the bucket's change feed, and verifies the feed. Each write has unique content, so its ETag
     identifies it."""
 
-    def __init__(self, site: ClientSite) -> None:
+    def __init__(self, site: WorkloadCluster) -> None:
         self._site = site
         self._random = Random(site.seed)
         self._writing = Connection(site.access())
@@ -40,7 +40,7 @@ class WatchedObjects:
         self._changes: list[ChangeEntry] = []
         self._cursor = "start"
 
-    async def switch_on(self) -> None:
+    async def create_bucket_with_feed(self) -> None:
         """Create the bucket and enable its change feed."""
         for path, body in (("", b""), ("/feed", b'{"feed": true}')):
             response = await self._writing.request("PUT", bucket_path(_BUCKET) + path, body=body)
@@ -57,21 +57,21 @@ class WatchedObjects:
         """Read the rest of the change feed, and compare it with the writes and the bucket's objects. Records a
         violation on a difference."""
         stored: dict[str, str] = {}
-        with trio.move_on_after(RECOVERED_S_MAX) as waited:
+        with trio.move_on_after(RECOVERY_TIMEOUT_S) as waited:
             while await self._read_page(wait_s=0) is not False:
                 pass
             for key in map(str, range(KEYS)):
                 # Retries until the cluster responds.
-                while (found := await self._send(self._writing, "HEAD", _path(key))).status not in (200, 404):  # noqa: ASYNC110
+                while (found := await self._send(self._writing, "HEAD", _object_path(key))).status not in (200, 404):  # noqa: ASYNC110
                     await trio.sleep(_PAUSE_S)
                 stored |= {key: found.headers["etag"].strip('"')} if found.status == 200 else {}
         for connection in (self._writing, *self._watching):
             connection.close_nowait()
-        fault = "cannot be read" if waited.cancelled_caught else self._fault(stored)
+        fault = "cannot be read" if waited.cancelled_caught else self._find_feed_problem(stored)
         if fault is not None:
-            self._site.violation(f"the change feed of the bucket {_BUCKET} {fault}")
+            self._site.record_violation(f"the change feed of the bucket {_BUCKET} {fault}")
 
-    def _fault(self, stored: dict[str, str]) -> str | None:
+    def _find_feed_problem(self, stored: dict[str, str]) -> str | None:
         written = [change.etag for change in self._changes if change.kind == "put"]
         acknowledged = set(self._acknowledged)
         if wrong := [etag for etag, count in Counter(written).items() if count > 1 or etag not in self._sent]:
@@ -88,7 +88,7 @@ class WatchedObjects:
     async def _write(self) -> None:
         for number in itertools.count():
             await trio.sleep(_PAUSE_S * self._random.random())
-            path, body = _path(str(self._random.randrange(KEYS))), b"%d" % number
+            path, body = _object_path(str(self._random.randrange(KEYS))), b"%d" % number
             if self._random.random() < 0.2:
                 await self._send(self._writing, "DELETE", path)
                 continue
@@ -119,5 +119,5 @@ class WatchedObjects:
         return Response()
 
 
-def _path(key: str) -> str:
+def _object_path(key: str) -> str:
     return object_path(Name(_BUCKET, key))

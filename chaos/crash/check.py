@@ -14,13 +14,13 @@ import msgspec
 from cluster.config import Config, load
 from cluster.errors import TrilithError
 from metaraft.journal.journal import Journal
-from metaraft.raft.core import Core
+from metaraft.raft.core import RaftCore
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.storage.database import Store
 
 
-class Step(msgspec.Struct, frozen=True, array_like=True):
+class ReferenceEntry(msgspec.Struct, frozen=True, array_like=True):
     """A log entry of the recorded member, and the set hash of the database rows after applying that entry."""
 
     index: int
@@ -29,7 +29,7 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
     set_hash: str
 
 
-class Found(msgspec.Struct, frozen=True):
+class RecoveredState(msgspec.Struct, frozen=True):
     """The state that a member recovered from a crashed folder, or the reason why it failed.
 
     `last` is the index of the last log entry, and `applied` is the applied index before the log was replayed. `error`
@@ -44,7 +44,7 @@ class Found(msgspec.Struct, frozen=True):
     signal: int = 0
 
 
-def find_loss(found: Found, acknowledged: Step, slot: int) -> str:
+def describe_lost_state(found: RecoveredState, acknowledged: ReferenceEntry, slot: int) -> str:
     """Describe what the recovered member has lost, or return the empty string if it has lost nothing.
 
     `acknowledged` is the last entry that the member in `slot` acknowledged as the leader. The member's term and its
@@ -65,7 +65,7 @@ def find_loss(found: Found, acknowledged: Step, slot: int) -> str:
     return ""
 
 
-def check(folder: Path, config: Config, steps: dict[int, Step]) -> Found:
+def check_recovery(folder: Path, config: Config, steps: dict[int, ReferenceEntry]) -> RecoveredState:
     """Recover a single member from `folder`, and compare its log and rows with the reference `steps`. Modifies the
     folder."""
     node = config.member[0]
@@ -82,33 +82,35 @@ def check(folder: Path, config: Config, steps: dict[int, Step]) -> Found:
         stack.callback(store.close)
         scrubbed = store.verify_rows()
         if scrubbed.set_hash != steps[scrubbed.applied].set_hash:
-            return Found(error=f"the database rows at log index {scrubbed.applied} differ from the recorded run")
+            return RecoveredState(
+                error=f"the database rows at log index {scrubbed.applied} differ from the recorded run"
+            )
         last, before = journal.last_index, store.applied
         term, voted_for = journal.term, journal.voted_for
         for entry in journal.entries(journal.first_index, last + 1, 1 << 40):
             step = steps.get(entry.index)
             if step is None or (step.term, step.data) != (entry.term, entry.data):
-                return Found(error=f"log entry {entry.index} differs from the recorded run")
-        committed = _committed(journal, store.applied, config)
+                return RecoveredState(error=f"log entry {entry.index} differs from the recorded run")
+        committed = _elect_and_commit(journal, store.applied, config)
         if committed > store.applied:
             store.apply(journal.entries(store.applied + 1, committed + 1, 1 << 40))
         if store.applied <= last:
-            return Found(
+            return RecoveredState(
                 error=f"the member is the leader, but has committed its log only up to index {store.applied} of {last}"
             )
-        if store.facts().set_hash != steps[last].set_hash:
-            return Found(
+        if store.summarize().set_hash != steps[last].set_hash:
+            return RecoveredState(
                 error=f"the database rows differ from the recorded run after applying the log up to index {last}"
             )
-        return Found(last=last, applied=before, term=term, voted_for=voted_for)
+        return RecoveredState(last=last, applied=before, term=term, voted_for=voted_for)
 
 
-def _committed(journal: Journal, applied: int, config: Config) -> int:
+def _elect_and_commit(journal: Journal, applied: int, config: Config) -> int:
     """Run Raft until the single member is elected and has committed its first new entry, and return the commit
     index."""
     now = 0.0
     member = config.member[0]
-    core = Core(
+    core = RaftCore(
         slot=member.slot,
         incarnation=member.incarnation,
         membership=Membership({member.slot: SlotAssignment(member.incarnation)}),
@@ -131,15 +133,16 @@ def _committed(journal: Journal, applied: int, config: Config) -> int:
 
 
 def main() -> None:
-    """Read one folder name per line from stdin, check it, and print the result as one line of JSON (a `Found`)."""
+    """Read one folder name per line from stdin, check it, and print the result as one line of JSON (a
+    `RecoveredState`)."""
     config = load(Path(sys.argv[1]))
-    listed = msgspec.msgpack.decode(Path(sys.argv[2]).read_bytes(), type=list[Step])
+    listed = msgspec.msgpack.decode(Path(sys.argv[2]).read_bytes(), type=list[ReferenceEntry])
     steps = {step.index: step for step in listed}
     for line in sys.stdin:
         try:
-            found = check(Path(line.rstrip("\n")), config, steps)
+            found = check_recovery(Path(line.rstrip("\n")), config, steps)
         except (TrilithError, BrokenInvariant, OSError, AssertionError) as error:
-            found = Found(error=f"{type(error).__name__} {getattr(error, 'code', '')}: {error}")
+            found = RecoveredState(error=f"{type(error).__name__} {getattr(error, 'code', '')}: {error}")
         print(msgspec.json.encode(found).decode(), flush=True)  # noqa: T201
 
 

@@ -27,14 +27,15 @@ class Write:
 
 
 @dataclass(frozen=True, slots=True)
-class Size:
-    """A change that sets a file's size. With `least`, the file is only extended with zeros and never truncated."""
+class Resize:
+    """A change that sets a file's size. With `extend_only`, the file is only extended with zeros and never
+    truncated."""
 
     size: int
-    least: bool = False
+    extend_only: bool = False
 
 
-type Change = Write | Size
+type Change = Write | Resize
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ type NameChange = Link | Rename
 
 
 @dataclass(slots=True)
-class _Pending[T]:
+class _UnsyncedChange[T]:
     number: int
     change: T
 
@@ -66,12 +67,12 @@ class _Pending[T]:
 class _File:
     durable: bytearray = field(default_factory=bytearray)
     cached: bytearray = field(default_factory=bytearray)
-    pending: list[_Pending[Change]] = field(default_factory=list)
+    pending: list[_UnsyncedChange[Change]] = field(default_factory=list)
     version: int = 0  # incremented whenever the durable content changes
 
 
 @dataclass(frozen=True)
-class Choice:
+class CrashOutcome:
     """The outcome of a crash: which unsynced changes survive.
 
     `kept` has the numbers of the surviving changes. `torn` is the number of a partly written change, and how many of
@@ -82,14 +83,14 @@ class Choice:
     torn: tuple[int, int] | None = None
 
 
-class Files:
+class FileSystemModel:
     """A model of all files below a folder, which tracks their durable state and their unsynced changes."""
 
     def __init__(self, contents: dict[PurePath, bytes]) -> None:
         self._files: list[_File] = []
         self._names: dict[PurePath, int] = {}
         self._durable_names: dict[PurePath, int] = {}
-        self._pending_names: list[_Pending[NameChange]] = []
+        self._pending_names: list[_UnsyncedChange[NameChange]] = []
         self._names_version = 0
         self._number = 0
         for path, content in contents.items():
@@ -98,7 +99,7 @@ class Files:
             self._names[path] = self._durable_names[path] = file
 
     @property
-    def now(self) -> int:
+    def last_change_number(self) -> int:
         """The number of the latest change. Read it when a sync begins, and pass it to `sync` when the sync returns."""
         return self._number
 
@@ -114,27 +115,27 @@ class Files:
     def create(self, path: PurePath) -> None:
         """Create an empty file under a new name."""
         file = self._new_file()
-        self._name(Link(path, file))
+        self._record_name_change(Link(path, file))
 
     def write(self, path: PurePath, offset: int, data: bytes) -> None:
         """Model a write, as one change for each page that it touches."""
         end = offset + len(data)
         while offset < end:
             stop = min(end, (offset // PAGE_BYTES + 1) * PAGE_BYTES)
-            self._change(path, Write(offset, data[: stop - offset]))
+            self._record_content_change(path, Write(offset, data[: stop - offset]))
             data, offset = data[stop - offset :], stop
 
-    def resize(self, path: PurePath, size: int, *, least: bool = False) -> None:
-        """Model ftruncate(2), or fallocate(2) if `least` is true."""
-        self._change(path, Size(size, least))
+    def resize(self, path: PurePath, size: int, *, extend_only: bool = False) -> None:
+        """Model ftruncate(2), or fallocate(2) if `extend_only` is true."""
+        self._record_content_change(path, Resize(size, extend_only))
 
     def rename(self, path: PurePath, new: PurePath) -> None:
         """Model rename(2)."""
-        self._name(Rename(path, new))
+        self._record_name_change(Rename(path, new))
 
     def unlink(self, path: PurePath) -> None:
         """Model unlink(2)."""
-        self._name(Link(path, None))
+        self._record_name_change(Link(path, None))
 
     def sync(self, path: PurePath, since: int) -> None:
         """Model a completed fsync of a file or folder, which makes its changes up to the number `since` durable."""
@@ -143,13 +144,13 @@ class Files:
             if file.pending and file.pending[0].number <= since:
                 file.version += 1
             while file.pending and file.pending[0].number <= since:
-                _apply(file.durable, file.pending.pop(0).change)
+                _apply_content_change(file.durable, file.pending.pop(0).change)
             return
         done = [
             pending for pending in self._pending_names if pending.change.path.parent == path and pending.number <= since
         ]
         for pending in done:
-            _apply_name(self._durable_names, pending.change)
+            _apply_name_change(self._durable_names, pending.change)
             self._pending_names.remove(pending)
         self._names_version += bool(done)
 
@@ -157,34 +158,34 @@ class Files:
         self._files.append(_File())
         return len(self._files) - 1
 
-    def _change(self, path: PurePath, change: Change) -> None:
+    def _record_content_change(self, path: PurePath, change: Change) -> None:
         self._number += 1
         file = self._files[self._names[path]]
-        _apply(file.cached, change)
-        file.pending.append(_Pending(self._number, change))
+        _apply_content_change(file.cached, change)
+        file.pending.append(_UnsyncedChange(self._number, change))
 
-    def _name(self, change: NameChange) -> None:
+    def _record_name_change(self, change: NameChange) -> None:
         self._number += 1
-        _apply_name(self._names, change)
-        self._pending_names.append(_Pending(self._number, change))
+        _apply_name_change(self._names, change)
+        self._pending_names.append(_UnsyncedChange(self._number, change))
 
     # ---- crashes
 
-    def choices(self, random: Random, subsets: int) -> Iterator[Choice]:
+    def crash_outcomes(self, random: Random, subsets: int) -> Iterator[CrashOutcome]:
         """Yield crash outcomes for the current unsynced changes.
 
         The outcomes keep all changes, none, all but each single change, and `subsets` random subsets. Half of the
         random subsets include a torn write.
         """
-        changes = self._pending()
+        changes = self._unsynced_changes()
         everything = frozenset(changes)
-        yield Choice(everything)
+        yield CrashOutcome(everything)
         if not changes:
             return
-        yield Choice(frozenset())
+        yield CrashOutcome(frozenset())
         if len(changes) > 1:
             for number in changes:
-                yield Choice(everything - {number})
+                yield CrashOutcome(everything - {number})
         writes = sorted(number for number, change in changes.items() if _can_tear(change))
         for index in range(subsets if len(changes) > 1 or writes else 0):
             kept = frozenset(number for number in changes if random.random() < 0.5)
@@ -195,36 +196,36 @@ class Files:
                 assert isinstance(change, Write)
                 sectors = (len(change.data) - 1) // SECTOR_BYTES
                 torn = (number, random.randint(1, sectors) * SECTOR_BYTES - change.offset % SECTOR_BYTES)
-            yield Choice(kept, torn)
+            yield CrashOutcome(kept, torn)
 
-    def identity(self, choice: Choice) -> object:
+    def state_key(self, outcome: CrashOutcome) -> object:
         """Return a hashable key for the file state after a crash with this outcome.
 
         The key consists of the versions of the durable content and the outcome, so it can be compared across different
         points of the recording.
         """
         files = tuple((number, file.version) for number, file in enumerate(self._files) if file.version)
-        return self._names_version, files, choice
+        return self._names_version, files, outcome
 
-    def after(self, choice: Choice) -> dict[PurePath, bytes]:
+    def contents_after_crash(self, outcome: CrashOutcome) -> dict[PurePath, bytes]:
         """Return the content of every file after a crash with this outcome."""
         names = dict(self._durable_names)
         for pending in self._pending_names:
-            if pending.number in choice.kept:
-                _apply_name(names, pending.change)
-        return {path: self._content(self._files[file], choice) for path, file in names.items()}
+            if pending.number in outcome.kept:
+                _apply_name_change(names, pending.change)
+        return {path: self._content_after_crash(self._files[file], outcome) for path, file in names.items()}
 
-    def _content(self, file: _File, choice: Choice) -> bytes:
+    def _content_after_crash(self, file: _File, outcome: CrashOutcome) -> bytes:
         content = bytearray(file.durable)
         for pending in file.pending:
             change = pending.change
-            if choice.torn is not None and choice.torn[0] == pending.number and isinstance(change, Write):
-                _apply(content, Write(change.offset, change.data[: choice.torn[1]]))
-            elif pending.number in choice.kept:
-                _apply(content, change)
+            if outcome.torn is not None and outcome.torn[0] == pending.number and isinstance(change, Write):
+                _apply_content_change(content, Write(change.offset, change.data[: outcome.torn[1]]))
+            elif pending.number in outcome.kept:
+                _apply_content_change(content, change)
         return bytes(content)
 
-    def _pending(self) -> dict[int, Change | NameChange]:
+    def _unsynced_changes(self) -> dict[int, Change | NameChange]:
         found: dict[int, Change | NameChange] = {pending.number: pending.change for pending in self._pending_names}
         for file in self._files:
             found |= {pending.number: pending.change for pending in file.pending}
@@ -235,18 +236,18 @@ def _can_tear(change: Change | NameChange) -> bool:
     return isinstance(change, Write) and (change.offset % SECTOR_BYTES) + len(change.data) > 2 * SECTOR_BYTES
 
 
-def _apply(content: bytearray, change: Change) -> None:
+def _apply_content_change(content: bytearray, change: Change) -> None:
     match change:
         case Write(offset, data):
             content.extend(bytes(max(0, offset + len(data) - len(content))))
             content[offset : offset + len(data)] = data
-        case Size(size, least):
+        case Resize(size, least):
             if not least:
                 del content[size:]
             content.extend(bytes(max(0, size - len(content))))
 
 
-def _apply_name(names: dict[PurePath, int], change: NameChange) -> None:
+def _apply_name_change(names: dict[PurePath, int], change: NameChange) -> None:
     match change:
         case Link(path, None):
             names.pop(path, None)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path, PurePath
 
-CALLS = (
+TRACED_CALLS = (
     "openat,lseek,write,writev,pwrite64,pwritev,pwritev2,ftruncate,fallocate,fdatasync,fsync,msync,sync_file_range,"
     "rename,renameat,renameat2,unlink,unlinkat,link,linkat,symlink,symlinkat,truncate,copy_file_range,sendfile"
 )
@@ -23,7 +23,7 @@ STRING_BYTES_MAX = 1 << 24
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class SystemCall:
     """The start or the end (if `ended`) of a system call.
 
     `argument` is the text between the parentheses in strace's output, with strings in hex.
@@ -37,19 +37,19 @@ class Call:
 
 
 @dataclass(frozen=True, slots=True)
-class Acknowledged:
+class Acknowledgement:
     """The event that the client received the acknowledgement of an operation."""
 
     operation: int
 
 
 _LINE = re.compile(r"^(\d+) +(.*)$")
-_WHOLE = re.compile(r"^(\w+)\((.*)\) += (-?\d+)", re.DOTALL)
-_BEGUN = re.compile(r"^(\w+)\((.*) <unfinished \.\.\.>$", re.DOTALL)
-_RESUMED = re.compile(r"^<\.\.\. (\w+) resumed>(.*)\) += (-?\d+)", re.DOTALL)
+_COMPLETE_CALL = re.compile(r"^(\w+)\((.*)\) += (-?\d+)", re.DOTALL)
+_UNFINISHED_CALL = re.compile(r"^(\w+)\((.*) <unfinished \.\.\.>$", re.DOTALL)
+_RESUMED_CALL = re.compile(r"^<\.\.\. (\w+) resumed>(.*)\) += (-?\d+)", re.DOTALL)
 
 
-def calls(record: Path) -> Iterator[Call]:
+def parse_calls(record: Path) -> Iterator[SystemCall]:
     """Parse the output of `strace -f -y -xx`, and yield one event for the start and one for the end of each system
     call."""
     begun: dict[int, tuple[str, str]] = {}
@@ -59,18 +59,18 @@ def calls(record: Path) -> Iterator[Call]:
             if found is None:
                 raise ValueError(f"{record}: {line[:200]!r} is not a line of strace output")
             thread, rest = int(found[1]), found[2]
-            if complete := _WHOLE.match(rest):
-                yield Call(thread, complete[1], complete[2], 0, ended=False)
-                yield Call(thread, complete[1], complete[2], int(complete[3]), ended=True)
-            elif unfinished := _BEGUN.match(rest):
+            if complete := _COMPLETE_CALL.match(rest):
+                yield SystemCall(thread, complete[1], complete[2], 0, ended=False)
+                yield SystemCall(thread, complete[1], complete[2], int(complete[3]), ended=True)
+            elif unfinished := _UNFINISHED_CALL.match(rest):
                 begun[thread] = unfinished[1], unfinished[2]
-                yield Call(thread, unfinished[1], unfinished[2], 0, ended=False)
-            elif resumed := _RESUMED.match(rest):
+                yield SystemCall(thread, unfinished[1], unfinished[2], 0, ended=False)
+            elif resumed := _RESUMED_CALL.match(rest):
                 name, argument = begun.pop(thread)
-                yield Call(thread, name, argument + resumed[2], int(resumed[3]), ended=True)
+                yield SystemCall(thread, name, argument + resumed[2], int(resumed[3]), ended=True)
 
 
-def strings(argument: str) -> list[bytes]:
+def parse_string_arguments(argument: str) -> list[bytes]:
     """Return the decoded strings in a system call's arguments. Raises ValueError if strace truncated a string."""
     found = re.findall(r'"((?:\\x[0-9a-f]{2})*)"(\.\.\.)?', argument)
     if any(more for _, more in found):
@@ -78,13 +78,13 @@ def strings(argument: str) -> list[bytes]:
     return [_unhex(text) for text, _ in found]
 
 
-def path_of(argument: str) -> PurePath | None:
+def parse_descriptor_path(argument: str) -> PurePath | None:
     """Return the path of the file descriptor that is a system call's first argument, or None if there is none."""
     found = re.match(r"-?\w+<((?:\\x[0-9a-f]{2}|[^>\\])*)>", argument)
-    return PurePath(_text(found[1])) if found else None
+    return PurePath(_decode_path(found[1])) if found else None
 
 
-def numbers(argument: str) -> list[int]:
+def parse_integer_arguments(argument: str) -> list[int]:
     """Return the integers among a system call's arguments. The first integer is the file descriptor."""
     flat = re.sub(r'"[^"]*"|<[^>]*>|\[.*\]|\{.*\}', "", argument)
     return [int(part) for part in (piece.strip() for piece in flat.split(",")) if re.fullmatch(r"-?\d+", part)]
@@ -94,5 +94,5 @@ def _unhex(text: str) -> bytes:
     return bytes.fromhex(text.replace("\\x", ""))
 
 
-def _text(text: str) -> str:
+def _decode_path(text: str) -> str:
     return _unhex(text).decode() if text.startswith("\\x") else text

@@ -20,8 +20,8 @@ from cluster.errors import Refused
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits
 from cluster.local.supervisor import role_command
-from cluster.log import quiet
-from cluster.process import end_with_parent
+from cluster.log import log_only_errors
+from cluster.process import make_parent_death_hook
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
@@ -32,17 +32,17 @@ CLIENTS = 3
 DEADLINE_S = 60.0
 
 
-def key_of(operation: int) -> bytes:
+def idempotency_key_of(operation: int) -> bytes:
     """Return the idempotency key for an operation number. The key identifies the operation in the log."""
     return operation.to_bytes(16, "big")
 
 
-def operation_of(key: bytes) -> int:
+def operation_number_of(key: bytes) -> int:
     """Return the operation number that an idempotency key encodes."""
     return int.from_bytes(key, "big")
 
 
-def command_of(operation: int, bucket_id: int) -> AnyCommand:
+def make_command(operation: int, bucket_id: int) -> AnyCommand:
     """Return the metadata command for an operation number.
 
     Most commands are PUTs of various sizes to a few keys. The others are deletes and bucket settings.
@@ -70,15 +70,19 @@ async def run(config: Config, operations: int, marks: int) -> None:
     async def write(bucket_id: int, remaining: Iterator[int]) -> None:
         for operation in remaining:
             with contextlib.suppress(Refused):  # a refused command is also recorded in the log
-                await client.commit(command_of(operation, bucket_id), key=key_of(operation), deadline=deadline())
+                await client.commit(
+                    make_command(operation, bucket_id), key=idempotency_key_of(operation), deadline=request_deadline()
+                )
             os.write(marks, b"%d\n" % operation)
 
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
-        created = await client.commit(CreateBucket("b", "o", Replicated(3)), key=key_of(1), deadline=deadline())
+        created = await client.commit(
+            CreateBucket("b", "o", Replicated(3)), key=idempotency_key_of(1), deadline=request_deadline()
+        )
         os.write(marks, b"1\n")
         for part in (range(2, pause_after + 1), range(pause_after + 1, operations + 1)):
-            await wait_truncated(client, config.limits)
+            await wait_for_log_truncation(client, config.limits)
             remaining = iter(part)
             async with trio.open_nursery() as writers:
                 for _ in range(CLIENTS):
@@ -86,7 +90,7 @@ async def run(config: Config, operations: int, marks: int) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def wait_truncated(client: MetaClient, limits: Limits) -> None:
+async def wait_for_log_truncation(client: MetaClient, limits: Limits) -> None:
     """Wait until the member has truncated its log to at most two segments. Raises trio.TooSlowError on timeout."""
     with trio.fail_after(DEADLINE_S):
         while True:
@@ -96,7 +100,7 @@ async def wait_truncated(client: MetaClient, limits: Limits) -> None:
             await trio.sleep(0.05)
 
 
-def deadline() -> float:
+def request_deadline() -> float:
     """Return the deadline for a request that is sent now."""
     return trio.current_time() + DEADLINE_S
 
@@ -106,10 +110,10 @@ def main() -> None:
     config_file, operations, marks = sys.argv[1:]
     descriptor = os.open(marks, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     config = load(Path(config_file))
-    quiet()
+    log_only_errors()
     command = role_command("metaraft", Path(config_file), config.member[0].name)
     # preexec_fn only calls prctl, and the command is trusted.
-    with subprocess.Popen(command, stderr=subprocess.DEVNULL, preexec_fn=end_with_parent()) as member:  # noqa: PLW1509, S603
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL, preexec_fn=make_parent_death_hook()) as member:  # noqa: PLW1509, S603
         try:
             trio.run(run, config, int(operations), descriptor)
         finally:

@@ -5,7 +5,7 @@ A wrong clock may affect only timestamps. The run checks the following:
 * There is no election, and writes do not stop.
 * State time (the metadata's clock) never runs backwards, and never advances by more than twice the elapsed time.
 * A later write never has an earlier timestamp, unless the leader's clock was far ahead and has been corrected
-  (`metaraft.protocol.clock.Clock.date_ms`).
+  (`metaraft.protocol.clock.Clock.write_timestamp_ms`).
 """
 
 from collections.abc import Sequence
@@ -19,18 +19,26 @@ from typing import Unpack
 import trio
 
 from api.protocols.rest.schema import ObjectEntry
-from chaos.faults.harness import JUMPS_S, Extent, Harness, RunOptions, clock_commands, run_rounds, running
-from chaos.harness.members import led_by
-from chaos.harness.processes import Roles
+from chaos.faults.harness import (
+    CLOCK_JUMPS_S,
+    Harness,
+    RunLength,
+    RunOptions,
+    adjustable_clock_wrappers,
+    run_rounds,
+    running_harness,
+)
+from chaos.harness.members import find_majority_leader
+from chaos.harness.processes import ClusterProcesses
 from chaos.load.reading import list_objects
-from chaos.load.run_log import Run
+from chaos.load.run_log import RunResult
 from metaraft.protocol.messages import MemberStatus
 
 TARGETS = ("one", "all", "strobe", "restart")
 
 STROBE_S = 0.1
 POLL_S = 0.05  # interval between two checks of the leader's state time
-SEEN_MS_MIN = 800_000  # a clock skew this large can only come from an injected jump
+JUMP_SKEW_MS_MIN = 800_000  # a clock skew this large can only come from an injected jump
 
 SLACK_MS = 1500
 """The allowed error of state time (the metadata's clock) across a leader change.
@@ -40,7 +48,9 @@ take time too.
 """
 
 
-async def run(folder: Path, target: str, extent: Extent, *, seconds: float, **options: Unpack[RunOptions]) -> Run:
+async def run(
+    folder: Path, target: str, extent: RunLength, *, seconds: float, **options: Unpack[RunOptions]
+) -> RunResult:
     """Shift the wall clocks of members in a new cluster in `folder`, for `seconds` per fault.
 
     The targets are:
@@ -49,32 +59,32 @@ async def run(folder: Path, target: str, extent: Extent, *, seconds: float, **op
     * `strobe`: the clock of one member or of all members jumps every 100 ms.
     * `restart`: one member or all members restart with a clock that stays wrong.
     """
-    roles, began = Roles(folder, wrap=clock_commands(folder)), datetime.now(UTC)
-    async with running(roles, "clock", target, **options) as harness, trio.open_nursery() as nursery:
-        nursery.start_soon(_check_state_time, harness)
-        found = await run_rounds(harness, extent, partial(_inject, harness, seconds))
+    roles, began = ClusterProcesses(folder, wrap=adjustable_clock_wrappers(folder)), datetime.now(UTC)
+    async with running_harness(roles, "clock", target, **options) as harness, trio.open_nursery() as nursery:
+        nursery.start_soon(_monitor_state_time, harness)
+        found = await run_rounds(harness, extent, partial(_inject_clock_fault, harness, seconds))
         objects = await list_objects(roles.access(), harness.load.bucket)
         found.violations += (
             ["the bucket's objects could not be listed after the clock faults"]
             if objects is None
-            else wrong_order(objects, began)
+            else find_timestamp_order_violations(objects, began)
         )
         nursery.cancel_scope.cancel()
     return found
 
 
-async def _inject(harness: Harness[Roles], seconds: float, number: int) -> float:
+async def _inject_clock_fault(harness: Harness[ClusterProcesses], seconds: float, number: int) -> float:
     """Inject one clock fault, wait for recovery, and return the time at which the fault began.
 
     The fault is a jump and a jump back, a series of such jumps, or a restart with a wrong clock.
     """
-    leader, target = await harness.rest(0.3, 1.0), harness.run.target
-    jump_s, everyone = JUMPS_S[number % len(JUMPS_S)], list(harness.members.names.values())
+    leader, target = await harness.sleep_and_get_leader(0.3, 1.0), harness.run.target
+    jump_s, everyone = CLOCK_JUMPS_S[number % len(CLOCK_JUMPS_S)], list(harness.members.names.values())
     names = everyone if target == "all" or number % 4 == 3 else [everyone[number % len(everyone)]]
     began = trio.current_time()
     match target:
         case "restart":
-            async with harness.killed(names):
+            async with harness.killing(names):
                 harness.set_clocks(names, jump_s)
             await trio.sleep(seconds)
         case "strobe":
@@ -85,56 +95,56 @@ async def _inject(harness: Harness[Roles], seconds: float, number: int) -> float
         case _:
             harness.set_clocks(names, jump_s)
             await trio.sleep(seconds)
-            if names != everyone and abs((await harness.members.leader()).skew_ms) >= SEEN_MS_MIN:
-                harness.run.count("jumps seen by the leader")
+            if names != everyone and abs((await harness.members.wait_for_leader()).skew_ms) >= JUMP_SKEW_MS_MIN:
+                harness.run.increment_count("jumps seen by the leader")
             harness.set_clocks(names, 0)
             await trio.sleep(seconds)
-    await harness.writes_resumed(began)
+    await harness.wait_for_writes_to_resume(began)
     await harness.wait_recovered()
     ended = trio.current_time()
     if target != "restart":
-        harness.run.sample("terms", await harness.terms_since(leader))
-    harness.run.sample("served_share", harness.load.progress.served(began, ended))
+        harness.run.add_sample("terms", await harness.terms_since(leader))
+    harness.run.add_sample("served_share", harness.load.progress.available_share(began, ended))
     harness.say(f"{number + 1}: clock fault `{target}`, shifted by {jump_s:+g} s on {', '.join(names)}")
     return began
 
 
-type _Poll = tuple[float, float, MemberStatus]
+type _LeaderPoll = tuple[float, float, MemberStatus]
 """One poll of the leader: the time of the request, the time of the response, and the leader's status. The status was
 taken between those two times."""
 
 
-async def _check_state_time(harness: Harness[Roles]) -> None:
+async def _monitor_state_time(harness: Harness[ClusterProcesses]) -> None:
     """Check until cancelled that the leader's state time never runs backwards, and never runs faster than twice the
     real time."""
-    before: _Poll | None = None
+    before: _LeaderPoll | None = None
     while True:
         sent = trio.current_time()
-        leader = led_by(await harness.members.statuses(), len(harness.members.names))
+        leader = find_majority_leader(await harness.members.statuses(), len(harness.members.names))
         if leader is not None:
             now = (sent, trio.current_time(), leader)
             if before is not None:
-                _compare_state_time(harness, before, now)
+                _check_state_time_step(harness, before, now)
             before = now
         await trio.sleep(POLL_S)
 
 
-def _compare_state_time(harness: Harness[Roles], before: _Poll, now: _Poll) -> None:
+def _check_state_time_step(harness: Harness[ClusterProcesses], before: _LeaderPoll, now: _LeaderPoll) -> None:
     passed_ms = (now[1] - before[0]) * 1000
     advanced_ms = now[2].state_time_ms - before[2].state_time_ms
     slack_ms = 1 if now[2].term == before[2].term else SLACK_MS
     if advanced_ms < -slack_ms:
-        harness.violation(
+        harness.record_violation(
             f"the metadata's clock (state time) ran backwards by {-advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"
         )
     # A jump ahead is allowed after a restart of all members, because the first leader then starts from its own clock.
     if advanced_ms > 2 * passed_ms + slack_ms and harness.run.target != "restart":
-        harness.violation(
+        harness.record_violation(
             f"the metadata's clock (state time) jumped ahead by {advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"
         )
 
 
-def wrong_order(objects: Sequence[ObjectEntry], began: datetime) -> list[str]:
+def find_timestamp_order_violations(objects: Sequence[ObjectEntry], began: datetime) -> list[str]:
     """Return a violation message for each object that has an earlier timestamp than the object written before it.
 
     One kind of backward step is allowed: from the timestamp of a clock that was far ahead to a timestamp after `began`,
@@ -145,5 +155,5 @@ def wrong_order(objects: Sequence[ObjectEntry], began: datetime) -> list[str]:
     return [
         f"{later} has an earlier timestamp than {earlier}, although it was written later"
         for (before, earlier), (after, later) in pairwise(dated)
-        if after < before and not began <= after <= before - timedelta(milliseconds=SEEN_MS_MIN)
+        if after < before and not began <= after <= before - timedelta(milliseconds=JUMP_SKEW_MS_MIN)
     ]

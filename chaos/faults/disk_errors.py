@@ -21,23 +21,23 @@ from typing import Unpack
 
 import trio
 
-from chaos.faults.harness import Extent, FaultSkipped, Harness, RunOptions, run_rounds, running
-from chaos.harness.processes import Roles
-from chaos.load.run_log import Run
+from chaos.faults.harness import FaultSkipped, Harness, RunLength, RunOptions, run_rounds, running_harness
+from chaos.harness.processes import ClusterProcesses
+from chaos.load.run_log import RunResult
 from cluster.exit_codes import RoleExit
 
 TARGETS = ("leader", "follower")
 
-CALLS = ("fdatasync", "fsync", "pwrite64", "writev", "fallocate", "ftruncate", "rename")
+DISK_SYSCALLS = ("fdatasync", "fsync", "pwrite64", "writev", "fallocate", "ftruncate", "rename")
 """The system calls with which the journal and the database write to the disk."""
 
-REACHED_S = 30.0
+CALL_TIMEOUT_S = 30.0
 """How long to wait for a serving member to make the Nth call. If it has not made the call by then, it will not make it
 under this load."""
 
 
 @dataclass(frozen=True)
-class Fault:
+class SyscallFault:
     """The system call to fail, the error that it returns, and the range of N. Each round fails the Nth call for one
     N."""
 
@@ -47,15 +47,17 @@ class Fault:
     last: int
 
 
-async def run(folder: Path, target: str, fault: Fault, **options: Unpack[RunOptions]) -> Run:
+async def run(folder: Path, target: str, fault: SyscallFault, **options: Unpack[RunOptions]) -> RunResult:
     """Make the Nth system call of a member fail, for each N in the fault's range, in a new cluster in `folder`.
 
     Raises RuntimeError, possibly inside an exception group, if strace is unavailable or no call failed.
     """
     if shutil.which("strace") is None:
         raise RuntimeError("strace is needed: apt-get install strace")
-    async with running(Roles(folder), f"{fault.call} {fault.error}", target, **options) as harness:
-        found = await run_rounds(harness, Extent(fault.last - fault.first + 1), partial(_inject, harness, fault))
+    async with running_harness(ClusterProcesses(folder), f"{fault.call} {fault.error}", target, **options) as harness:
+        found = await run_rounds(
+            harness, RunLength(fault.last - fault.first + 1), partial(_inject_syscall_failure, harness, fault)
+        )
     if not found.faults and not found.violations:
         raise RuntimeError(
             f"no failure was injected: the member never made {fault.call} calls number {fault.first} to {fault.last}"
@@ -63,18 +65,18 @@ async def run(folder: Path, target: str, fault: Fault, **options: Unpack[RunOpti
     return found
 
 
-def tracer_of(pid: int) -> int:
+def tracer_pid_of(pid: int) -> int:
     """Return the pid of the process that traces `pid`, or 0 if it is not traced (TracerPid in proc(5))."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("TracerPid:"))
 
 
-async def wait_ended(
+async def wait_for_member_exit(
     process: subprocess.Popen[bytes],
     *,
-    serves: Callable[[], bool],
+    is_serving: Callable[[], bool],
     traced: Callable[[], bool],
-    reached_s: float = REACHED_S,
+    reached_s: float = CALL_TIMEOUT_S,
 ) -> bool:
     """Wait until a member exits because of the injected failure, and return True.
 
@@ -83,7 +85,7 @@ async def wait_ended(
     """
     until = math.inf
     while process.poll() is None:
-        if until == math.inf and serves():
+        if until == math.inf and is_serving():
             until = trio.current_time() + reached_s
         if until < math.inf and not traced() and process.poll() is None:
             raise RuntimeError(
@@ -96,7 +98,9 @@ async def wait_ended(
 
 
 @asynccontextmanager
-async def fail_calls(pid: int, calls: Sequence[str], error: str, when: str) -> AsyncIterator[subprocess.Popen[bytes]]:
+async def failing_system_calls(
+    pid: int, calls: Sequence[str], error: str, when: str
+) -> AsyncIterator[subprocess.Popen[bytes]]:
     """Make system calls of a running process fail while the context is active, and yield the strace process.
 
     `when` selects which calls fail, in the syntax of strace(1).
@@ -114,18 +118,18 @@ async def fail_calls(pid: int, calls: Sequence[str], error: str, when: str) -> A
             await trio.to_thread.run_sync(tracer.wait)
 
 
-async def _inject(harness: Harness[Roles], fault: Fault, number: int) -> float:
+async def _inject_syscall_failure(harness: Harness[ClusterProcesses], fault: SyscallFault, number: int) -> float:
     """Make one system call of a member fail, check that the member exits, and restart the member.
 
     Returns the time of the failure. Raises FaultSkipped if the member never made the call.
     """
     roles, call, nth = harness.cluster, fault.call, fault.first + number
-    leader = (await harness.members.leader()).name
-    [victim] = harness.victims(harness.run.target, leader, number)
-    ended = partial(wait_ended, serves=lambda: bool(roles.log_entries(victim, "ready")))
+    leader = (await harness.members.wait_for_leader()).name
+    [victim] = harness.choose_victims(harness.run.target, leader, number)
+    ended = partial(wait_for_member_exit, is_serving=lambda: bool(roles.log_entries(victim, "ready")))
     if victim == leader:
         process = roles.processes[victim]
-        async with fail_calls(process.pid, (call,), fault.error, str(nth)) as tracer:
+        async with failing_system_calls(process.pid, (call,), fault.error, str(nth)) as tracer:
             reached = await ended(process, traced=lambda: tracer.poll() is None)
     else:
         await trio.to_thread.run_sync(roles.stop, victim)
@@ -133,20 +137,20 @@ async def _inject(harness: Harness[Roles], fault: Fault, number: int) -> float:
         tracing = ["strace", "-f", "-q", "-D", f"--trace={call}", injection, "-o", "/dev/null"]
         roles.start(victim, wait=False, wrap=tracing)
         process = roles.processes[victim]
-        reached = await ended(process, traced=lambda: tracer_of(process.pid) != 0)
+        reached = await ended(process, traced=lambda: tracer_pid_of(process.pid) != 0)
     failed = trio.current_time()
     if reached:
         code, logged = process.returncode, roles.log_entries(victim, "disk_failed")
         if code != RoleExit.DISK or len(logged) != 1:
-            harness.violation(
+            harness.record_violation(
                 f"{victim} did not exit as expected after {call} call number {nth} failed: exit code {code}, "
                 f"log entries {logged}"
             )
-        harness.run.count("members that ended")
-        await harness.writes_resumed(failed)
+        harness.run.increment_count("members that ended")
+        await harness.wait_for_writes_to_resume(failed)
     else:
         await trio.to_thread.run_sync(roles.stop, victim)
-        harness.run.count("calls not reached")
+        harness.run.increment_count("calls not reached")
     await harness.restart(victim)
     await harness.wait_recovered()
     harness.say(

@@ -32,23 +32,23 @@ import trio
 from api.client.names import Name
 from api.client.paths import object_path
 from api.client.terminal import unwrap_interrupt
-from chaos.faults.harness import Extent, Harness, run_rounds, running
+from chaos.faults.harness import Harness, RunLength, run_rounds, running_harness
 from chaos.harness.http_client import Connection, ConnectionFailed
-from chaos.harness.processes import Roles
-from chaos.harness.termination import Terminated, unless_terminated
-from chaos.load.run_log import Run
+from chaos.harness.processes import ClusterProcesses
+from chaos.harness.termination import Terminated, run_until_sigterm
+from chaos.load.run_log import RunResult
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.identity import operator_identity
 from cluster.limits import MIB
-from metaraft.members.operator import connected
-from metaraft.raft.membership import LAG_MAX
-from metaraft.storage.filesystem import write_in_place
+from metaraft.members.operator import connect_to_members
+from metaraft.raft.membership import LAG_ENTRIES_MAX
+from metaraft.storage.filesystem import disable_copy_on_write
 
 TARGETS = ("one", "all")
 
 FILE_SYSTEMS = ("tmpfs", "btrfs")
 
-NOT_MOUNTED = 3
+MOUNT_FAILED_EXIT_CODE = 3
 """The exit code of the subprocess if it cannot mount the test file systems."""
 
 DISK_BYTES = {"tmpfs": 160 * MIB, "btrfs": 320 * MIB}
@@ -77,13 +77,13 @@ _LIMITS = {
 async def run(
     folder: Path,
     target: str,
-    extent: Extent,
+    extent: RunLength,
     *,
     seed: int,
     clients: int = 16,
     file_system: str = "tmpfs",
     say: Callable[[str], None],
-) -> Run:
+) -> RunResult:
     """Repeatedly fill and free the disks of a new cluster in `folder`, in a subprocess with its own mount namespace.
 
     Raises subprocess.CalledProcessError if the subprocess fails.
@@ -105,7 +105,7 @@ async def run(
         await _terminate(process)
     if code != 0:
         raise subprocess.CalledProcessError(code, program)
-    return msgspec.json.decode(report.read_bytes(), type=Run)
+    return msgspec.json.decode(report.read_bytes(), type=RunResult)
 
 
 async def _terminate(process: trio.Process) -> None:
@@ -120,65 +120,65 @@ async def _terminate(process: trio.Process) -> None:
 
 
 @dataclass
-class _Disks:
+class _SmallFileSystems:
     """The small test file systems that are mounted on the folders of some members."""
 
-    places: list[Path]
+    mount_points: list[Path]
     file_system: str
 
     def mount(self) -> None:
-        for place in self.places:
-            _copy(place, _beside(place, "aside"))
-            self._mount_at(place)
-            write_in_place(place)  # turns off copy-on-write on btrfs, as is done for a new member
-            _copy(_beside(place, "aside"), place)
-            shutil.rmtree(_beside(place, "aside"))
+        for mount_point in self.mount_points:
+            _copy_tree(mount_point, _sibling_path(mount_point, "aside"))
+            self._mount_at(mount_point)
+            disable_copy_on_write(mount_point)  # turns off copy-on-write on btrfs, as is done for a new member
+            _copy_tree(_sibling_path(mount_point, "aside"), mount_point)
+            shutil.rmtree(_sibling_path(mount_point, "aside"))
 
-    def _mount_at(self, place: Path) -> None:
+    def _mount_at(self, mount_point: Path) -> None:
         size = DISK_BYTES[self.file_system]
         if self.file_system == "tmpfs":
-            _run("mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "none", place)
+            _run_command("mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "none", mount_point)
             return
-        image = _beside(place, "img")
+        image = _sibling_path(mount_point, "img")
         with image.open("wb") as file:
             file.truncate(size)
-        _run("mkfs.btrfs", "--quiet", image)
-        _run("mount", "-o", "loop", image, place)
+        _run_command("mkfs.btrfs", "--quiet", image)
+        _run_command("mount", "-o", "loop", image, mount_point)
 
     def unmount(self) -> None:
-        self.empty()
-        for place in self.places:
-            _copy(place, _beside(place, "aside"))
-            _run("umount", place)
-            _beside(place, "img").unlink(missing_ok=True)
-            shutil.rmtree(place)
-            _beside(place, "aside").rename(place)
+        self.free_space()
+        for mount_point in self.mount_points:
+            _copy_tree(mount_point, _sibling_path(mount_point, "aside"))
+            _run_command("umount", mount_point)
+            _sibling_path(mount_point, "img").unlink(missing_ok=True)
+            shutil.rmtree(mount_point)
+            _sibling_path(mount_point, "aside").rename(mount_point)
 
     def fill(self) -> None:
-        for place in self.places:
-            with (place / "ballast").open("ab") as file:
-                _allocate_all(file.fileno(), place)
+        for mount_point in self.mount_points:
+            with (mount_point / "ballast").open("ab") as file:
+                _allocate_all_free_space(file.fileno(), mount_point)
 
-    def empty(self) -> None:
-        for place in self.places:
-            (place / "ballast").unlink(missing_ok=True)
-
-
-def _beside(place: Path, suffix: str) -> Path:
-    return place.with_name(f"{place.name}.{suffix}")
+    def free_space(self) -> None:
+        for mount_point in self.mount_points:
+            (mount_point / "ballast").unlink(missing_ok=True)
 
 
-def _copy(source: Path, target: Path) -> None:
+def _sibling_path(mount_point: Path, suffix: str) -> Path:
+    return mount_point.with_name(f"{mount_point.name}.{suffix}")
+
+
+def _copy_tree(source: Path, target: Path) -> None:
     target.mkdir(mode=0o700, exist_ok=True)
-    _run("cp", "-a", f"{source}/.", target)
+    _run_command("cp", "-a", f"{source}/.", target)
 
 
-def _run(*command: str | Path) -> None:
+def _run_command(*command: str | Path) -> None:
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)  # noqa: S603
 
 
-def _allocate_all(file: int, place: Path) -> None:
-    facts = os.statvfs(place)
+def _allocate_all_free_space(file: int, mount_point: Path) -> None:
+    facts = os.statvfs(mount_point)
     size = facts.f_bavail * facts.f_frsize
     while size >= facts.f_frsize:
         try:
@@ -187,98 +187,102 @@ def _allocate_all(file: int, place: Path) -> None:
             size //= 2
 
 
-def _create(folder: Path, target: str, file_system: str) -> tuple[Roles, _Disks]:
+def _create_cluster(folder: Path, target: str, file_system: str) -> tuple[ClusterProcesses, _SmallFileSystems]:
     """Create the cluster, and mount small file systems on the folders of one member or of all members."""
-    roles = Roles(folder)
+    roles = ClusterProcesses(folder)
     limits = msgspec.structs.replace(roles.config.limits, **_LIMITS)
     roles.configure(msgspec.structs.replace(roles.config, limits=limits))
     members = roles.config.member if target == "all" else roles.config.member[-1:]
-    disks = _Disks([roles.config.path(member.directory) for member in members], file_system)
+    disks = _SmallFileSystems([roles.config.path(member.directory) for member in members], file_system)
     disks.mount()
     return roles, disks
 
 
-async def _run_mounted(roles: Roles, disks: _Disks, target: str, extent: Extent, seed: int, clients: int) -> Run:
+async def _run_rounds_and_unmount(
+    roles: ClusterProcesses, disks: _SmallFileSystems, target: str, extent: RunLength, seed: int, clients: int
+) -> RunResult:
     try:
-        async with running(roles, "full disk", target, seed=seed, clients=clients, say=_say) as harness:
-            fills = _Fills(harness, roles, disks)
-            return await run_rounds(harness, extent, fills.fill_all if target == "all" else fills.fill_one)
+        async with running_harness(
+            roles, "full disk", target, seed=seed, clients=clients, say=_print_progress
+        ) as harness:
+            fills = _FullDiskInjector(harness, roles, disks)
+            return await run_rounds(harness, extent, fills.fill_all_disks if target == "all" else fills.fill_one_disk)
     finally:
         disks.unmount()
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     print(text, file=sys.stderr, flush=True)  # noqa: T201 - the parent process reads this output
 
 
 @dataclass
-class _Fills:
-    harness: Harness[Roles]
-    roles: Roles
-    disks: _Disks
+class _FullDiskInjector:
+    harness: Harness[ClusterProcesses]
+    roles: ClusterProcesses
+    disks: _SmallFileSystems
 
-    async def fill_one(self, number: int) -> float | None:
+    async def fill_one_disk(self, number: int) -> float | None:
         """Fill the disk of one member, write until that member falls behind, free the space, and wait until it catches
         up."""
         harness, config, pids = self.harness, self.roles.config, self._pids()
         connection, slot = Connection(self.roles.access()), config.member[-1].slot
-        async with connected(config, operator_identity(config)) as operator:
+        async with connect_to_members(config, operator_identity(config)) as operator:
 
             async def write_until(what: str, is_reached: Callable[[int], bool]) -> float:
                 since = trio.current_time()
                 with trio.move_on_after(BEHIND_S_MAX) as waited:
-                    while (lag := (await operator.leader()).lacking.get(slot)) is None or not is_reached(lag):
-                        await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
+                    while (lag := (await operator.wait_for_leader()).lacking.get(slot)) is None or not is_reached(lag):
+                        await self._wait_for_status(connection, "PUT", {200, 201}, RESUMED_S_MAX)
                 if waited.cancelled_caught:
-                    self.harness.violation(f"the member in slot {slot} did not {what} within {BEHIND_S_MAX} s")
+                    self.harness.record_violation(f"the member in slot {slot} did not {what} within {BEHIND_S_MAX} s")
                 return trio.current_time() - since
 
             try:
-                await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
+                await self._wait_for_status(connection, "PUT", {200, 201}, RESUMED_S_MAX)
                 if number % 2 == 0:
                     # If the leader transfer fails, this round fills a follower's disk.
                     with suppress(Unavailable, OutcomeUnknown):
-                        await operator.move(slot)
+                        await operator.transfer_leadership(slot)
                 began = trio.current_time()
                 self.disks.fill()
-                behind = await write_until("fall behind", lambda lag: lag > 4 * LAG_MAX)
-                self.disks.empty()
-                resumed = await write_until("catch up", lambda lag: lag <= LAG_MAX)
+                behind = await write_until("fall behind", lambda lag: lag > 4 * LAG_ENTRIES_MAX)
+                self.disks.free_space()
+                resumed = await write_until("catch up", lambda lag: lag <= LAG_ENTRIES_MAX)
             finally:
                 connection.close_nowait()
-        harness.run.sample("resumed_s", resumed)
-        await self._check_running(pids)
+        harness.run.add_sample("resumed_s", resumed)
+        await self._check_no_process_exited(pids)
         harness.say(
             f"{number + 1}: the member fell behind {behind:.2f} s after its disk was filled, "
             f"and caught up {resumed:.2f} s after the space was freed"
         )
         return began
 
-    async def fill_all(self, number: int) -> float | None:
+    async def fill_all_disks(self, number: int) -> float | None:
         """Fill the disks of all members, check which requests are refused, free the space, and check that writes
         resume."""
         harness = self.harness
         pids = self._pids()
         connection = Connection(self.roles.access())
         try:
-            await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
+            await self._wait_for_status(connection, "PUT", {200, 201}, RESUMED_S_MAX)
             began = trio.current_time()
             self.disks.fill()
-            refused = await self._expect(connection, "PUT", {507}, REFUSED_S_MAX)
-            await self._expect(connection, "GET", {200}, REFUSED_S_MAX)
+            refused = await self._wait_for_status(connection, "PUT", {507}, REFUSED_S_MAX)
+            await self._wait_for_status(connection, "GET", {200}, REFUSED_S_MAX)
             await trio.sleep(FULL_S_MIN)
-            read = await self._expect(connection, "GET", {200}, 1.0)
-            deleted = await self._expect(connection, "DELETE", {204}, REFUSED_S_MAX)
+            read = await self._wait_for_status(connection, "GET", {200}, 1.0)
+            deleted = await self._wait_for_status(connection, "DELETE", {204}, REFUSED_S_MAX)
             deletes = await self._delete_until_refused()
-            await self._expect(connection, "GET", {404}, REFUSED_S_MAX)
-            self.disks.empty()
-            resumed = await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
+            await self._wait_for_status(connection, "GET", {404}, REFUSED_S_MAX)
+            self.disks.free_space()
+            resumed = await self._wait_for_status(connection, "PUT", {200, 201}, RESUMED_S_MAX)
         finally:
             connection.close_nowait()
-        harness.run.sample("refused_s", refused)
-        harness.run.sample("resumed_s", resumed)
-        harness.run.sample("deletes_taken", deletes)
-        await self._check_running(pids)
+        harness.run.add_sample("refused_s", refused)
+        harness.run.add_sample("resumed_s", resumed)
+        harness.run.add_sample("deletes_taken", deletes)
+        await self._check_no_process_exited(pids)
         harness.say(
             f"{number + 1}: with full disks, a write was refused after {refused:.2f} s, a read took {read:.2f} s, a "
             f"delete took {deleted:.2f} s, and {deletes} more deletes succeeded; "
@@ -286,11 +290,11 @@ class _Fills:
         )
         return began
 
-    async def _check_running(self, pids: dict[str, int]) -> None:
+    async def _check_no_process_exited(self, pids: dict[str, int]) -> None:
         ended = [name for name, process in self.roles.processes.items() if process.poll() is not None]
         if ended or pids != self._pids():
-            self.harness.violation(f"these processes exited while the disk was full: {ended}")
-        await self.harness.members.wait_up()
+            self.harness.record_violation(f"these processes exited while the disk was full: {ended}")
+        await self.harness.members.wait_until_all_follow_leader()
 
     def _pids(self) -> dict[str, int]:
         return {name: process.pid for name, process in self.roles.processes.items()}
@@ -322,12 +326,14 @@ class _Fills:
                 for client in range(DELETE_CLIENTS):
                     nursery.start_soon(delete, client)
         if waited.cancelled_caught:
-            self.harness.violation(
+            self.harness.record_violation(
                 f"deletes were not refused within {DELETES_S_MAX} s: {succeeded} succeeded; last response: {last}"
             )
         return succeeded
 
-    async def _expect(self, connection: Connection, method: str, statuses: set[int], longest_s: float) -> float:
+    async def _wait_for_status(
+        self, connection: Connection, method: str, statuses: set[int], longest_s: float
+    ) -> float:
         """Repeat a request until it returns one of `statuses`, and return the elapsed seconds. Records a violation on
         timeout."""
         began = trio.current_time()
@@ -342,10 +348,10 @@ class _Fills:
             last = f"{response.status} {response.body[:200]!r}"
             if response.status in statuses:
                 return trio.current_time() - began
-            if response.status == 507 and len(self.disks.places) == 1:
+            if response.status == 507 and len(self.disks.mount_points) == 1:
                 break
             await trio.sleep(0.05)
-        self.harness.violation(
+        self.harness.record_violation(
             f"{method} did not return a status in {sorted(statuses)} within {longest_s} s; last response: {last}"
         )
         return longest_s
@@ -358,16 +364,17 @@ def main() -> None:
     """
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     folder, target, extent_json, seed, clients, file_system, report = sys.argv[1:]
-    extent = msgspec.json.decode(extent_json, type=Extent)
+    extent = msgspec.json.decode(extent_json, type=RunLength)
     try:
-        roles, disks = _create(Path(folder), target, file_system)
+        roles, disks = _create_cluster(Path(folder), target, file_system)
     except subprocess.CalledProcessError as error:
-        _say(str(error))
-        sys.exit(NOT_MOUNTED)
+        _print_progress(str(error))
+        sys.exit(MOUNT_FAILED_EXIT_CODE)
     try:
         with unwrap_interrupt():
             run = trio.run(
-                unless_terminated, partial(_run_mounted, roles, disks, target, extent, int(seed), int(clients))
+                run_until_sigterm,
+                partial(_run_rounds_and_unmount, roles, disks, target, extent, int(seed), int(clients)),
             )
     except (Terminated, KeyboardInterrupt):
         sys.exit(1)

@@ -17,23 +17,23 @@ from typing import Any, NotRequired, TypedDict, Unpack
 
 import trio
 
-from chaos.harness.clock_offset import Offset, command
+from chaos.harness.clock_offset import ClockOffset, clock_offset_command
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.members import RECOVERY_S_MAX, Members
-from chaos.harness.processes import Roles
+from chaos.harness.members import RECOVERY_TIMEOUT_S, MemberConnections
+from chaos.harness.processes import ClusterProcesses
 from chaos.load import run_log, verdict
-from chaos.load.load import MIX, Load
-from chaos.load.run_log import Run
-from cluster.local.create import Shape
+from chaos.load.load import MIX, ClientLoad
+from chaos.load.run_log import RunResult
+from cluster.local.create import ClusterOptions
 from metaraft.protocol.messages import MemberStatus
 
-JUMPS_S = (3600.0, -3600.0, 900.0, -900.0)
+CLOCK_JUMPS_S = (3600.0, -3600.0, 900.0, -900.0)
 """The offsets in seconds by which clock faults shift a wall clock."""
 
 MISSED_MAX = 20
 """The number of consecutive faults that may miss their target before the run fails."""
 
-FAULT_S_MAX = 300.0
+FAULT_TIMEOUT_S = 300.0
 """The timeout after which a fault counts as stuck. It allows for the slowest fault, which includes a pause and several
 waits of up to a minute."""
 
@@ -42,14 +42,14 @@ _DIRECT_CLIENT = -2  # the client number that the history uses for reads sent di
 
 
 @dataclass(frozen=True)
-class Extent:
+class RunLength:
     """The length of a run: a number of faults or of minutes, whichever is reached first. At least one of the two is
     set."""
 
     faults: int | None = None
     minutes: float | None = None
 
-    def reached(self, faults: int, seconds: float) -> bool:
+    def is_reached(self, faults: int, seconds: float) -> bool:
         """Return whether a run with this many faults and elapsed seconds has reached one of its limits."""
         return (self.faults is not None and faults >= self.faults) or (
             self.minutes is not None and seconds >= self.minutes * 60
@@ -71,7 +71,7 @@ class FaultSkipped(Exception):
     repeated."""
 
 
-type Inject = Callable[[int], Awaitable[float | None]]
+type InjectRound = Callable[[int], Awaitable[float | None]]
 """A function that injects the fault with the given number (from 0), and waits for full recovery.
 
 It returns the time at which the fault began, or None if the fault missed its target. It may raise FaultSkipped after
@@ -80,60 +80,61 @@ the recovery.
 
 
 @dataclass
-class Harness[C: LocalCluster | Roles]:
+class Harness[C: LocalCluster | ClusterProcesses]:
     """A running cluster with its client load and the result of the run, and methods to inject faults.
 
-    A `LocalCluster` has a supervisor that restarts processes. With `Roles`, the harness restarts them itself.
+    A `LocalCluster` has a supervisor that restarts processes. With `ClusterProcesses`, the harness restarts them
+    itself.
     """
 
     cluster: C
-    members: Members
-    load: Load
+    members: MemberConnections
+    load: ClientLoad
     interval_s: float
-    run: Run
+    run: RunResult
     random: random.Random
     say: Callable[[str], None]
 
     # ---- faults
 
     @asynccontextmanager
-    async def killed(self, names: Sequence[str]) -> AsyncIterator[bool]:
+    async def killing(self, names: Sequence[str]) -> AsyncIterator[bool]:
         """Kill processes with SIGKILL, and wait at the end of the context until they run again.
 
         Yields False if one of the processes was not running.
         """
-        pids = {name: self.signal(name, signal.SIGKILL) for name in names}
+        pids = {name: self.send_signal(name, signal.SIGKILL) for name in names}
         yield None not in pids.values()
-        cluster: LocalCluster | Roles = self.cluster
-        if isinstance(cluster, Roles):
+        cluster: LocalCluster | ClusterProcesses = self.cluster
+        if isinstance(cluster, ClusterProcesses):
             await self.restart(*names)
         else:
-            with trio.fail_after(RECOVERY_S_MAX):
+            with trio.fail_after(RECOVERY_TIMEOUT_S):
                 # Polls the pid files until the supervisor has restarted each process.
                 while any(cluster.pid(name) in (None, pid) for name, pid in pids.items()):  # noqa: ASYNC110
                     await trio.sleep(0.05)
 
     @contextmanager
-    def paused(self, name: str) -> Iterator[bool]:
+    def pausing(self, name: str) -> Iterator[bool]:
         """Pause a process with SIGSTOP while the context is active. Yields False if the process was not running."""
         try:
-            yield self.signal(name, signal.SIGSTOP) is not None
+            yield self.send_signal(name, signal.SIGSTOP) is not None
         finally:
-            self.signal(name, signal.SIGCONT)
+            self.send_signal(name, signal.SIGCONT)
 
     def set_clocks(self, names: Sequence[str], seconds: float) -> None:
         """Set the wall clocks of the named members to the real time plus `seconds`.
 
-        The members must have been started with `clock_commands`.
+        The members must have been started with `adjustable_clock_wrappers`.
         """
         for name in names:
-            Offset(_clock_file(self.cluster.folder, name)).set(seconds)
+            ClockOffset(_clock_file(self.cluster.folder, name)).set(seconds)
 
-    def signal(self, name: str, number: signal.Signals) -> int | None:
+    def send_signal(self, name: str, number: signal.Signals) -> int | None:
         """Send a signal to the named process. Return its pid, or None if it is not running."""
-        cluster: LocalCluster | Roles = self.cluster
+        cluster: LocalCluster | ClusterProcesses = self.cluster
         if isinstance(cluster, LocalCluster):
-            return cluster.signal(name, number)
+            return cluster.send_signal(name, number)
         process = cluster.processes[name]
         process.send_signal(number)
         return process.pid if process.returncode is None else None
@@ -143,8 +144,8 @@ class Harness[C: LocalCluster | Roles]:
 
         Records a violation if a process does not become ready.
         """
-        roles: LocalCluster | Roles = self.cluster
-        assert isinstance(roles, Roles)
+        roles: LocalCluster | ClusterProcesses = self.cluster
+        assert isinstance(roles, ClusterProcesses)
         for name in names:
             await trio.to_thread.run_sync(roles.processes[name].wait)
             roles.start(name, wait=False)
@@ -152,16 +153,16 @@ class Harness[C: LocalCluster | Roles]:
             try:
                 await trio.to_thread.run_sync(roles.wait_ready, name)
             except RuntimeError as error:
-                self.violation(str(error))
+                self.record_violation(str(error))
 
     # ---- before and after a fault
 
-    async def rest(self, shortest_s: float, longest_s: float) -> MemberStatus:
+    async def sleep_and_get_leader(self, shortest_s: float, longest_s: float) -> MemberStatus:
         """Sleep for a random time between the two limits, and return the current leader's status."""
         await trio.sleep(self.random.uniform(shortest_s, longest_s))
-        return await self.members.leader()
+        return await self.members.wait_for_leader()
 
-    def victims(self, kind: str, leader: str, number: int) -> list[str]:
+    def choose_victims(self, kind: str, leader: str, number: int) -> list[str]:
         """Return the names of the nodes that fault `number` hits.
 
         For the kind `all`, these are all nodes. For other kinds, successive faults rotate through the nodes of that
@@ -178,38 +179,38 @@ class Harness[C: LocalCluster | Roles]:
         }[kind]
         return [names[number % len(names)]]
 
-    async def writes_resumed(self, since: float) -> float:
+    async def wait_for_writes_to_resume(self, since: float) -> float:
         """Wait until a write that began after the time `since` is acknowledged, and return the seconds elapsed since
         that time."""
-        await self.load.progress.acknowledged_since(since)
+        await self.load.progress.wait_for_write_begun_after(since)
         return trio.current_time() - since
 
     async def wait_recovered(self) -> None:
         """Wait until all processes are up and all members follow one leader. Raises trio.TooSlowError on timeout."""
         if isinstance(self.cluster, LocalCluster):
             await self.cluster.wait_all_up()
-        await self.members.wait_up()
+        await self.members.wait_until_all_follow_leader()
 
     async def terms_since(self, leader: MemberStatus) -> int:
         """Return the number of Raft terms that have begun since the status `leader` was taken."""
-        return (await self.members.leader()).term - leader.term
+        return (await self.members.wait_for_leader()).term - leader.term
 
-    def violation(self, text: str) -> None:
+    def record_violation(self, text: str) -> None:
         """Record that the cluster broke a guarantee."""
         self.say(text)
         self.load.history.violations.append(text)
 
-    async def read_from(self, slot: int, key: str, *, timeout_s: float) -> bool:
+    async def read_from_member(self, slot: int, key: str, *, timeout_s: float) -> bool:
         """Read a key directly from one member, whether or not it is the leader, and add the result to the history.
 
         Returns False if the member did not serve the read.
         """
-        etag = self.members.etag(slot, self.load.bucket, key, timeout_s=timeout_s)
+        etag = self.members.read_etag(slot, self.load.bucket, key, timeout_s=timeout_s)
         return await self.load.record_read(key, _DIRECT_CLIENT, etag)
 
 
 @asynccontextmanager
-async def running[C: LocalCluster | Roles](
+async def running_harness[C: LocalCluster | ClusterProcesses](
     cluster: C,
     command: str,
     target: str,
@@ -220,30 +221,30 @@ async def running[C: LocalCluster | Roles](
 ) -> AsyncIterator[Harness[C]]:
     """Start a cluster, yield a harness for it, and stop the cluster when the context exits.
 
-    `command` and `target` label the run in its result. `large` and `mix` are passed to `Load`.
+    `command` and `target` label the run in its result. `large` and `mix` are passed to `ClientLoad`.
     """
     seed, clients = options["seed"], options.get("clients", 16)
-    async with cluster.running(), Members.connected(cluster.config) as members:
+    async with cluster.running(), MemberConnections.connected(cluster.config) as members:
         accesses = [cluster.access()]
-        if isinstance(cluster, Roles):
+        if isinstance(cluster, ClusterProcesses):
             accesses += [cluster.access(api=number) for number in range(1, len(cluster.config.api))]
-        load = Load(*accesses, clients=clients, keys=_KEYS, seed=seed, large=large, mix=mix)
-        run = run_log.begun(command, target, seed=seed, clients=clients)
+        load = ClientLoad(*accesses, clients=clients, keys=_KEYS, seed=seed, large=large, mix=mix)
+        run = run_log.new_run_result(command, target, seed=seed, clients=clients)
         yield Harness(cluster, members, load, options.get("interval_s", 0.0), run, random.Random(seed), options["say"])
 
 
-def clock_commands(folder: Path) -> dict[str, list[str]]:
-    """Return a command prefix for each member that makes its wall clock adjustable. Pass the result to `Roles` as
-    `wrap`."""
-    names = [f"meta-{number}" for number in range(1, Shape.members + 1)]
-    return {name: command(_clock_file(folder, name)) for name in names}
+def adjustable_clock_wrappers(folder: Path) -> dict[str, list[str]]:
+    """Return a command prefix for each member that makes its wall clock adjustable. Pass the result to
+    `ClusterProcesses` as `wrap`."""
+    names = [f"meta-{number}" for number in range(1, ClusterOptions.members + 1)]
+    return {name: clock_offset_command(_clock_file(folder, name)) for name in names}
 
 
 def _clock_file(folder: Path, name: str) -> Path:
     return folder.parent / f"clock-{name}"
 
 
-async def run_rounds(harness: Harness[Any], extent: Extent, inject: Inject) -> Run:
+async def run_rounds(harness: Harness[Any], extent: RunLength, inject: InjectRound) -> RunResult:
     """Inject faults under load until `extent` is reached, then read all keys, check the history, and return the result.
 
     If the cluster does not recover or accepts no more writes, the run stops with a violation.
@@ -254,20 +255,22 @@ async def run_rounds(harness: Harness[Any], extent: Extent, inject: Inject) -> R
     async with trio.open_nursery() as nursery:
         nursery.start_soon(load.run, harness.interval_s)
         try:
-            while not extent.reached(len(rounds), trio.current_time() - began):
-                with trio.fail_after(FAULT_S_MAX):
-                    await load.progress.acknowledged_since(trio.current_time())
+            while not extent.is_reached(len(rounds), trio.current_time() - began):
+                with trio.fail_after(FAULT_TIMEOUT_S):
+                    await load.progress.wait_for_write_begun_after(trio.current_time())
                     rounds.append(await inject_until_hit(inject, len(rounds), run))
         except trio.TooSlowError:
-            harness.violation(
+            harness.record_violation(
                 f"fault {len(rounds) + 1}: the cluster did not recover or accept writes before the timeout"
             )
         stopped = trio.current_time()
         nursery.cancel_scope.cancel()
     stops = [*(start for start, _ in rounds[1:]), stopped]
-    gaps = [load.progress.gap(start, stop) for (start, fault), stop in zip(rounds, stops, strict=True) if fault]
+    gaps = [
+        load.progress.longest_gap_s(start, stop) for (start, fault), stop in zip(rounds, stops, strict=True) if fault
+    ]
     run.faults = len(gaps)
-    run.samples[run_log.GAP] = [round(gap, 4) for gap in gaps]
+    run.samples[run_log.GAP_SAMPLE] = [round(gap, 4) for gap in gaps]
     await check_history(harness)
     run.seconds = round(trio.current_time() - began, 1)
     return run
@@ -280,17 +283,17 @@ async def check_history(harness: Harness[Any]) -> None:
     """
     load, run = harness.load, harness.run
     harness.say(f"reading {len(load.history.operations)} keys, and checking the history")
-    await load.read_back()
-    await _compare_members(harness)
-    run.acknowledged_writes = load.progress.acknowledged
+    await load.read_back_all_keys()
+    await _check_members_agree(harness)
+    run.acknowledged_writes = load.progress.acknowledged_count
     run.operations = sum(len(operations) for operations in load.history.operations.values())
     run.keys = len(load.history.operations)
     run.outcomes = dict(sorted(load.history.counts.items()))
-    run.lost = verdict.lost(load)
+    run.lost = verdict.count_lost_writes(load)
     run.violations = verdict.find_violations(load)
 
 
-async def inject_until_hit(inject: Inject, number: int, run: Run) -> tuple[float, bool]:
+async def inject_until_hit(inject: InjectRound, number: int, run: RunResult) -> tuple[float, bool]:
     """Repeat a fault until it hits its target. Return the time at which it began, and False if it was skipped.
 
     Raises RuntimeError after `MISSED_MAX` misses.
@@ -303,14 +306,14 @@ async def inject_until_hit(inject: Inject, number: int, run: Run) -> tuple[float
             return began, False
         if moment is not None:
             return moment, True
-        run.count("missed")
+        run.increment_count("missed")
     raise RuntimeError(f"{MISSED_MAX} faults in a row missed their target")
 
 
-async def _compare_members(harness: Harness[Any]) -> None:
+async def _check_members_agree(harness: Harness[Any]) -> None:
     """Check that all members reach the same log index with the same rows. The load must have stopped."""
     try:
-        if not await harness.members.wait_equal():
-            harness.violation("members that have applied the same log have different database rows")
+        if not await harness.members.wait_and_compare_rows():
+            harness.record_violation("members that have applied the same log have different database rows")
     except trio.TooSlowError:
-        harness.violation("the members did not reach the same log index, although all writes had stopped")
+        harness.record_violation("the members did not reach the same log index, although all writes had stopped")

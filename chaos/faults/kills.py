@@ -10,9 +10,9 @@ from typing import Unpack
 
 import trio
 
-from chaos.faults.harness import Extent, Harness, RunOptions, run_rounds, running
+from chaos.faults.harness import Harness, RunLength, RunOptions, run_rounds, running_harness
 from chaos.harness.local_cluster import LocalCluster
-from chaos.load.run_log import SILENCE, Run
+from chaos.load.run_log import SILENCE_SAMPLE, RunResult
 
 KINDS = ("leader", "follower", "chunkd", "api", "all")
 
@@ -21,29 +21,29 @@ TARGETS = (*KINDS, "each")
 
 
 async def run(
-    folder: Path, target: str, extent: Extent, *, large: bool | None = None, **options: Unpack[RunOptions]
-) -> Run:
+    folder: Path, target: str, extent: RunLength, *, large: bool | None = None, **options: Unpack[RunOptions]
+) -> RunResult:
     """Repeatedly kill processes of a new cluster in `folder`.
 
     `large` is passed to `Load`. By default it is true unless the target is the leader or a follower.
     """
     large = target not in ("leader", "follower") if large is None else large
-    async with running(LocalCluster(folder), "kill", target, large=large, **options) as harness:
-        return await run_rounds(harness, extent, partial(_inject, harness))
+    async with running_harness(LocalCluster(folder), "kill", target, large=large, **options) as harness:
+        return await run_rounds(harness, extent, partial(_inject_kill, harness))
 
 
-async def _inject(harness: Harness[LocalCluster], number: int) -> float | None:
-    leader, target = await harness.rest(0.3, 1.5), harness.run.target
+async def _inject_kill(harness: Harness[LocalCluster], number: int) -> float | None:
+    leader, target = await harness.sleep_and_get_leader(0.3, 1.5), harness.run.target
     nth, kind = divmod(number, len(KINDS)) if target == "each" else (number, KINDS.index(target))
-    victims = harness.victims(KINDS[kind], leader.name, nth)
-    async with harness.killed(victims) as is_hit:
+    victims = harness.choose_victims(KINDS[kind], leader.name, nth)
+    async with harness.killing(victims) as is_hit:
         killed = trio.current_time()
-        silence = await harness.writes_resumed(killed)
+        silence = await harness.wait_for_writes_to_resume(killed)
     await harness.wait_recovered()
     terms = await harness.terms_since(leader)
     if not is_hit or (leader.name in victims and terms == 0):
         return None
-    harness.run.sample(SILENCE, silence)
-    harness.run.sample("terms", terms)
+    harness.run.add_sample(SILENCE_SAMPLE, silence)
+    harness.run.add_sample("terms", terms)
     harness.say(f"{number + 1}: killed {', '.join(victims)}; writes resumed after {silence:.2f} s")
     return killed

@@ -8,7 +8,7 @@ _SIZES = (0, 1, 1, 4, 30)
 _REPEATS = (1, 2, 40)
 
 
-def damage(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
+def mutate_bytes(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
     """Return `data` with a few random mutations.
 
     Each mutation deletes a span, repeats it, flips bits in it, or replaces it with a token or with random bytes.
@@ -31,14 +31,14 @@ def damage(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
     return data
 
 
-def cut(random: Random, data: bytes, most: int = 4) -> list[bytes]:
+def split_randomly(random: Random, data: bytes, most: int = 4) -> list[bytes]:
     """Split `data` at random positions into at most `most` non-empty pieces."""
-    places = sorted(random.randrange(len(data) + 1) for _ in range(random.randrange(most)))
-    pieces = [data[start:stop] for start, stop in zip([0, *places], [*places, len(data)], strict=True)]
+    positions = sorted(random.randrange(len(data) + 1) for _ in range(random.randrange(most)))
+    pieces = [data[start:stop] for start, stop in zip([0, *positions], [*positions, len(data)], strict=True)]
     return [piece for piece in pieces if piece]
 
 
-def shorter(data: bytes) -> Iterator[bytes]:
+def shorter_variants(data: bytes) -> Iterator[bytes]:
     """Yield shorter variants of `data` for shrinking a failing input: without each half, then without each quarter, and
     so on."""
     size = len(data)

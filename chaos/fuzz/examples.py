@@ -16,7 +16,7 @@ from api.protocols.iam.protocol.responses import VERSIONS
 from api.protocols.iam.sts import credentials
 from api.protocols.s3.protocol.operations import BY_NAME, OPERATIONS, Operation
 
-type Login = Literal["s3", "iam", "sts", "bearer", "none"]
+type AuthMethod = Literal["s3", "iam", "sts", "bearer", "none"]
 
 POLICY = json.dumps(
     {
@@ -66,10 +66,26 @@ DOCUMENTS: Mapping[str, str] = {
 }
 """A valid XML body for each S3 operation that has a body."""
 
-_TEXTS = ("", "1", "-1", "key", "a/b", "0" * 30, "x" * 1100, "é\u202e", "\0", "%", "&<>\"'", "true", "null", "url", "*")
+_UNUSUAL_VALUES = (
+    "",
+    "1",
+    "-1",
+    "key",
+    "a/b",
+    "0" * 30,
+    "x" * 1100,
+    "é\u202e",
+    "\0",
+    "%",
+    "&<>\"'",
+    "true",
+    "null",
+    "url",
+    "*",
+)
 """Unusual values that are tried for any parameter or header."""
 
-_KNOWN = {
+_VALID_VALUES = {
     "content-encoding": "gzip",
     "content-md5": "1B2M2Y8AsgTpgAmY7PhCfg==",
     "content-type": "text/plain; charset=utf-8",
@@ -137,7 +153,7 @@ _ACTIONS: dict[str, tuple[Literal["iam", "sts"], tuple[str, ...]]] = {
 _LISTS = {"Tags": ("Tags.member.1.Key", "Tags.member.1.Value"), "TagKeys": ("TagKeys.member.1",)}
 
 _USER = '{"name": "amy", "display_name": "Amy", "email": "amy@example.org", "rights": []}'
-_NATIVE = (
+_REST_REQUESTS = (
     *(("PUT", "/objects/KEY", "content"), ("GET", "/objects/KEY", ""), ("HEAD", "/objects/KEY", "")),
     *(("DELETE", "/objects/gone", ""), ("GET", "/objects?prefix=k&limit=2", ""), ("GET", "/buckets", "")),
     *(("PUT", "/buckets/BUCKET", '{"copies": 1}'), ("GET", "/buckets/BUCKET", ""), ("DELETE", "/buckets/spare", "")),
@@ -153,7 +169,7 @@ _NATIVE = (
     ("POST", "/buckets/BUCKET/uploads/UPLOAD?key=KEY", '{"parts": [{"number": 1, "etag": "ETAG"}]}'),
     ("DELETE", "/buckets/BUCKET/uploads/UPLOAD?key=gone", ""),
 )
-_OPERATOR = (
+_OPERATOR_REQUESTS = (
     *(("GET", "/status", ""), ("GET", "/minio/health/live", ""), ("GET", "/none", "")),
     *(("GET", "/users?details=true&limit=2", ""), ("POST", "/users", _USER), ("DELETE", "/users/amy", "")),
     *(("PUT", "/users/amy", '{"rights": []}'), ("POST", "/users/amy/keys", '{"buckets": ["BUCKET"]}')),
@@ -164,7 +180,7 @@ _OPERATOR = (
 
 
 @dataclass(frozen=True, slots=True)
-class Example:
+class ExampleRequest:
     """An HTTP request for the fuzzer to mutate. `login` selects how the request is authenticated."""
 
     method: str
@@ -172,18 +188,18 @@ class Example:
     query: str = ""
     headers: tuple[tuple[str, str], ...] = ()
     body: bytes = b""
-    login: Login = "s3"
+    login: AuthMethod = "s3"
 
-    def filled(self, words: Mapping[str, str]) -> "Example":
-        """Return a copy of the request with each placeholder replaced by its value in `words`."""
+    def with_placeholders_filled(self, placeholders: Mapping[str, str]) -> "ExampleRequest":
+        """Return a copy of the request with each placeholder replaced by its value in `placeholders`."""
 
         def fill(text: str) -> str:
-            for word, value in words.items():
+            for word, value in placeholders.items():
                 text = text.replace(word, value)
             return text
 
         body = self.body
-        for word, value in words.items():
+        for word, value in placeholders.items():
             body = body.replace(word.encode(), value.encode())
         headers = tuple((name, fill(value)) for name, value in self.headers)
         return replace(self, path=fill(self.path), query=fill(self.query), headers=headers, body=body)
@@ -192,73 +208,76 @@ class Example:
 _SUPPORTED = [operation for operation in OPERATIONS if operation.support == "full" and operation.name != "PostObject"]
 
 
-def random_example(random: Random, *, is_operator: bool) -> Example:
+def random_request(random: Random, *, is_operator: bool) -> ExampleRequest:
     """Return a request for a random operation of the object port, or of the operator port if `is_operator` is true."""
     chance = random.random()
     if chance < 0.65 and not is_operator:
-        return s3_example(random, random.choice(_SUPPORTED if chance < 0.6 else OPERATIONS))
+        return random_s3_request(random, random.choice(_SUPPORTED if chance < 0.6 else OPERATIONS))
     if chance < 0.8 and not is_operator:
-        return _iam_example(random)
-    method, target, body = random.choice(_OPERATOR if is_operator else _NATIVE)
+        return _random_iam_request(random)
+    method, target, body = random.choice(_OPERATOR_REQUESTS if is_operator else _REST_REQUESTS)
     path, _, query = target.partition("?")
-    return Example(method, path, query, (), body.encode(), "bearer")
+    return ExampleRequest(method, path, query, (), body.encode(), "bearer")
 
 
-def document_example(random: Random) -> Example:
+def random_xml_request(random: Random) -> ExampleRequest:
     """Return a request for a random S3 operation that has an XML body."""
-    return s3_example(random, BY_NAME[random.choice(list(DOCUMENTS))], most=0)
+    return random_s3_request(random, BY_NAME[random.choice(list(DOCUMENTS))], optional_max=0)
 
 
-def s3_example(random: Random, operation: Operation, most: int = 3) -> Example:
-    """Return a request for an S3 operation, with at most `most` optional parameters and at most `most` optional
-    headers."""
+def random_s3_request(random: Random, operation: Operation, optional_max: int = 3) -> ExampleRequest:
+    """Return a request for an S3 operation, with at most `optional_max` optional parameters and at most `optional_max`
+    optional headers."""
     path = {"service": "/", "bucket": "/BUCKET", "object": "/BUCKET/KEY"}[operation.target]
     if operation.name in ("CreateBucket", "DeleteBucket"):
         path = "/spare"
-    more = random.sample(operation.parameters, min(len(operation.parameters), random.randint(0, most)))
-    query = {name: _KNOWN.get(name, "") for name in operation.query} | dict(operation.values)
-    query |= {name: _value(random, name) for name in more}
+    more = random.sample(operation.parameters, min(len(operation.parameters), random.randint(0, optional_max)))
+    query = {name: _VALID_VALUES.get(name, "") for name in operation.query} | dict(operation.values)
+    query |= {name: _random_parameter_value(random, name) for name in more}
     optional = [name.replace("*", "a") for name in operation.understood]
-    names = (*operation.headers, *random.sample(optional, min(len(optional), random.randint(0, most))))
-    headers = {name: _KNOWN.get(name, "") if name in operation.headers else _value(random, name) for name in names}
+    names = (*operation.headers, *random.sample(optional, min(len(optional), random.randint(0, optional_max))))
+    headers = {
+        name: _VALID_VALUES.get(name, "") if name in operation.headers else _random_parameter_value(random, name)
+        for name in names
+    }
     body = DOCUMENTS.get(operation.name, "").encode()
     if operation.name == "PutBucketPolicy":
         body = POLICY.encode()
     elif operation.name in ("PutObject", "UploadPart"):
         body = b"content" * random.choice((0, 1, 1, 20, 1000, 12_000))
     text = "&".join(f"{name}={quote(value, safe='')}" if value else name for name, value in query.items())
-    return Example(operation.method, path, text, tuple(headers.items()), body)
+    return ExampleRequest(operation.method, path, text, tuple(headers.items()), body)
 
 
-def _value(random: Random, name: str) -> str:
-    known = _KNOWN.get(name)
-    return known if known is not None and random.random() < 0.7 else random.choice(_TEXTS)
+def _random_parameter_value(random: Random, name: str) -> str:
+    known = _VALID_VALUES.get(name)
+    return known if known is not None and random.random() < 0.7 else random.choice(_UNUSUAL_VALUES)
 
 
-def _iam_example(random: Random) -> Example:
+def _random_iam_request(random: Random) -> ExampleRequest:
     action, (service, parameters) = random.choice(list(_ACTIONS.items()))
     given = {"Action": action, "Version": VERSIONS[service]}
     for parameter in parameters:
         if random.random() < 0.8:
             for name in _LISTS.get(parameter, (parameter,)):
-                given[name] = _IAM_VALUES.get(name, "a") if random.random() < 0.9 else random.choice(_TEXTS)
+                given[name] = _IAM_VALUES.get(name, "a") if random.random() < 0.9 else random.choice(_UNUSUAL_VALUES)
     if action == "CreateRole":
         given["AssumeRolePolicyDocument"] = TRUST_POLICY
     form = "&".join(f"{name}={quote(value, safe='')}" for name, value in given.items())
-    return Example(
+    return ExampleRequest(
         "POST", "/", "", (("content-type", "application/x-www-form-urlencoded"),), form.encode(), login=service
     )
 
 
-def form_fields(random: Random) -> dict[str, str]:
+def random_form_fields(random: Random) -> dict[str, str]:
     """Return random fields for a browser upload form (S3 POST Object), without the policy and the signature."""
     fields = {"key": "new/${filename}", "acl": "private", "success_action_status": "201", "x-amz-meta-a": "b"}
     fields |= {"tagging": _TAGS, "content-type": "text/plain", "x-amz-checksum-crc32": "AAAAAA=="}
     kept = {name: value for name, value in fields.items() if name == "key" or random.random() < 0.5}
-    return {name: value if random.random() < 0.9 else random.choice(_TEXTS) for name, value in kept.items()}
+    return {name: value if random.random() < 0.9 else random.choice(_UNUSUAL_VALUES) for name, value in kept.items()}
 
 
-def encoded_policy(bucket: str, fields: Mapping[str, str], expiration: str) -> str:
+def encode_form_policy(bucket: str, fields: Mapping[str, str], expiration: str) -> str:
     """Return the base64-encoded policy of an upload form that allows exactly these fields."""
     conditions = [{"bucket": bucket}, *({name: value} for name, value in fields.items())]
     return base64.b64encode(json.dumps({"expiration": expiration, "conditions": conditions}).encode()).decode()

@@ -22,16 +22,16 @@ import trio
 from xxhash import xxh64_intdigest
 
 from api.client.parts import etag_of_parts
-from api.client.s3 import path_of
-from api.migration.importing.direct import VERIFIED
+from api.client.s3 import s3_path
+from api.migration.importing.direct import VERIFIED_HEADER
 from api.migration.importing.listing import Version
 from api.migration.importing.source_settings import read_settings
 from api.migration.minio.drives.client import DriveClient
-from api.migration.minio.drives.files import SYSTEM
+from api.migration.minio.drives.files import MINIO_SYSTEM_FOLDER
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
-from chaos.fuzz.damage import damage
-from chaos.fuzz.run import Sent
+from chaos.fuzz.damage import mutate_bytes
+from chaos.fuzz.run import BatchOutcome
 from cluster.errors import UNDECODABLE, Corrupt, TrilithError, suppress_refused
 from cluster.limits import KIB
 
@@ -69,7 +69,7 @@ _VALUES: tuple[object, ...] = (
 )
 
 
-class Case(NamedTuple):
+class CorruptFileCase(NamedTuple):
     """One fuzz input: the path of a file relative to the drives, and its corrupt content by drive number."""
 
     path: str
@@ -85,22 +85,22 @@ class DriveFuzzer:
 
     def __init__(self, folders: Sequence[Path], variables: Mapping[str, str], seed: int) -> None:
         self._folders, self._variables, self._seed = folders, variables, seed
-        self._subjects = dict(_subjects(Volume(folders, variables), folders[0]))
+        self._subjects = dict(_list_fuzzable_files(Volume(folders, variables), folders[0]))
         self._paths = sorted(self._subjects)
-        self._expected = {subject: self._read(*subject) for subject in {*self._subjects.values()}}
+        self._expected = {subject: self._read_as_import(*subject) for subject in {*self._subjects.values()}}
 
-    def faults(self) -> list[str]:
+    def collect_failures(self) -> list[str]:
         """Return no failures, because `send` already detects all of them."""
         return []
 
-    def memory(self) -> dict[str, int]:
+    def memory_by_process(self) -> dict[str, int]:
         """Return the peak memory of this process."""
         return {"the fuzzer process": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB}
 
     async def prepare(self, number: int) -> None:
         """Do nothing, because the cases need no preparation."""
 
-    def case(self, number: int) -> Case:
+    def generate_case(self, number: int) -> CorruptFileCase:
         """Generate a case that corrupts one file in the same way on one drive or on all drives."""
         random = Random(f"{self._seed} {number}")
         path, seed, is_forged = random.choice(self._paths), random.random(), random.random() < 0.5
@@ -108,33 +108,35 @@ class DriveFuzzer:
         contents = {}
         for at in holders if is_forged or random.random() < 0.5 else [random.choice(holders)]:
             raw = (self._folders[at] / path).read_bytes()
-            contents[at] = _forged(Random(seed), raw) if is_forged else damage(Random(seed), raw, _TOKENS)
-        return Case(path, contents, is_forged or (path.startswith(SYSTEM) and not path.endswith("xl.meta")))
+            contents[at] = _forge_file(Random(seed), raw) if is_forged else mutate_bytes(Random(seed), raw, _TOKENS)
+        return CorruptFileCase(
+            path, contents, is_forged or (path.startswith(MINIO_SYSTEM_FOLDER) and not path.endswith("xl.meta"))
+        )
 
-    async def send(self, cases: Sequence[Case]) -> Sent:
+    async def send(self, cases: Sequence[CorruptFileCase]) -> BatchOutcome:
         """Apply each case, and read the object or the settings that the corrupt file belongs to."""
-        sent = Sent()
+        sent = BatchOutcome()
         for case in cases:
             await trio.lowlevel.checkpoint()
             try:
-                with self._applied(case):
-                    sent.responses[self._judge(case)] += 1
+                with self._corrupt_files_installed(case):
+                    sent.responses[self._check_case(case)] += 1
             except Exception:  # noqa: BLE001 - any exception is a failure to report
                 sent.fault = traceback.format_exc()
         return sent
 
-    def smaller(self, case: Case) -> Iterator[Case]:
+    def simpler_variants(self, case: CorruptFileCase) -> Iterator[CorruptFileCase]:
         """Yield variants of the case that each leave one more drive intact."""
         for at in case.contents:
             yield case._replace(contents={other: raw for other, raw in case.contents.items() if other != at})
 
-    def show(self, case: Case) -> str:
+    def describe_case(self, case: CorruptFileCase) -> str:
         """Describe a case by the file's path and its corrupt contents."""
         return repr(case)
 
-    def _judge(self, case: Case) -> str:
+    def _check_case(self, case: CorruptFileCase) -> str:
         subject = self._subjects[case.path]
-        if (found := self._read(*subject)) == self._expected[subject]:
+        if (found := self._read_as_import(*subject)) == self._expected[subject]:
             return "equal"
         if not case.is_forged:
             assert len(case.contents) > 1 or len(self._folders) == 1, (
@@ -144,7 +146,7 @@ class DriveFuzzer:
         return "reported" if found is None else "changed"
 
     @contextlib.contextmanager
-    def _applied(self, case: Case) -> Iterator[None]:
+    def _corrupt_files_installed(self, case: CorruptFileCase) -> Iterator[None]:
         with contextlib.ExitStack() as stack:
             for at, raw in case.contents.items():
                 file = self._folders[at] / case.path
@@ -152,18 +154,18 @@ class DriveFuzzer:
                 file.write_bytes(raw)
             yield
 
-    def _read(self, bucket: str, key: str) -> object:
+    def _read_as_import(self, bucket: str, key: str) -> object:
         """Read an object's versions, a bucket's settings, or a part of `.minio.sys`, as an import would.
 
         Returns None if the reader reports corruption.
         """
         with contextlib.suppress(TrilithError):
             client = DriveClient(volume := Volume(self._folders, self._variables))
-            if (bucket, key) == (SYSTEM, "users"):
+            if (bucket, key) == (MINIO_SYSTEM_FOLDER, "users"):
                 plan = plan_users(volume, "")
                 return None if plan.export.unreadable else plan.export
-            if bucket == SYSTEM:
-                return volume.config(), volume.buckets()
+            if bucket == MINIO_SYSTEM_FOLDER:
+                return volume.read_config(), volume.buckets()
             if not key:
                 return volume.bucket_settings(bucket), read_settings(client, bucket)
             return [(one.version_id, verified_md5(client, bucket, one)) for one in client.versions(bucket, key)]
@@ -177,36 +179,40 @@ def verified_md5(client: DriveClient, bucket: str, version: Version) -> str | No
     """
     if version.damage:
         raise Corrupt("Unreadable", version.damage)
-    path, which = path_of(bucket, version.key), {"versionId": version.version_id}
+    path, which = s3_path(bucket, version.key), {"versionId": version.version_id}
     while not version.marker:
         queries = [which]
         with suppress_refused("InvalidPartNumber"):
             count = int(client.call("HEAD", path, query=which | {"partNumber": "1"}).headers["x-amz-mp-parts-count"])
             queries = [which | {"partNumber": str(number + 1)} for number in range(count)]
         answers = [client.call("GET", path, query=query) for query in queries]
-        bodies = [b"".join(answer.pieces()) for answer in answers]
-        whole, *parts = (hashlib.md5(body, usedforsecurity=False).hexdigest() for body in (b"".join(bodies), *bodies))
-        if VERIFIED in answers[0].headers or version.etag in (whole, etag_of_parts(parts)):
+        bodies = [b"".join(answer.iter_pieces()) for answer in answers]
+        md5, *parts = (hashlib.md5(body, usedforsecurity=False).hexdigest() for body in (b"".join(bodies), *bodies))
+        if VERIFIED_HEADER in answers[0].headers or version.etag in (md5, etag_of_parts(parts)):
             client.call("GET", path, query=which | {"tagging": ""})
-            return whole
-        if not client.read_differently(bucket, version):
+            return md5
+        if not client.try_other_shards(bucket, version):
             raise Corrupt("ChecksumMismatch", "the content does not match its ETag")
     return None
 
 
-def _subjects(volume: Volume, folder: Path) -> Iterator[tuple[str, tuple[str, str]]]:
-    """Yield each file to fuzz on one drive, with the bucket and key for which `DriveFuzzer._read` reads that file."""
-    places = {f"{SYSTEM}/{name}": (SYSTEM, "") for name in ("format.json", "pool.bin", "config/config.json")}
-    places[f"{SYSTEM}/config/iam"] = SYSTEM, "users"
+def _list_fuzzable_files(volume: Volume, folder: Path) -> Iterator[tuple[str, tuple[str, str]]]:
+    """Yield each file to fuzz on one drive, with the bucket and key for which `DriveFuzzer._read_as_import` reads that
+    file."""
+    resources_by_path = {
+        f"{MINIO_SYSTEM_FOLDER}/{name}": (MINIO_SYSTEM_FOLDER, "")
+        for name in ("format.json", "pool.bin", "config/config.json")
+    }
+    resources_by_path[f"{MINIO_SYSTEM_FOLDER}/config/iam"] = MINIO_SYSTEM_FOLDER, "users"
     for bucket in volume.buckets():
-        places[f"{SYSTEM}/buckets/{bucket}/.metadata.bin"] = bucket, ""
-        for name, versions, _ in volume.drives.keys(bucket):
+        resources_by_path[f"{MINIO_SYSTEM_FOLDER}/buckets/{bucket}/.metadata.bin"] = bucket, ""
+        for name, versions, _ in volume.drives.walk_keys(bucket):
             if sum(part.stored_bytes for one in versions for part in one.parts) <= _OBJECT_BYTES_MAX:
-                paths = [f"{bucket}/{name}/xl.meta", f"{SYSTEM}/buckets/{bucket}/{name}/fs.json"]
+                paths = [f"{bucket}/{name}/xl.meta", f"{MINIO_SYSTEM_FOLDER}/buckets/{bucket}/{name}/fs.json"]
                 paths += [shard.path for one in versions if "etag" in one.metadata for shard in one.shards]
-                places |= dict.fromkeys(paths, (bucket, name))
-    for place, subject in places.items():
-        for file in filter(Path.is_file, [folder / place, *(folder / place).rglob("*")]):
+                resources_by_path |= dict.fromkeys(paths, (bucket, name))
+    for relative_path, subject in resources_by_path.items():
+        for file in filter(Path.is_file, [folder / relative_path, *(folder / relative_path).rglob("*")]):
             yield str(file.relative_to(folder)), subject
 
 
@@ -227,30 +233,30 @@ def pack_xl_meta(items: list[Any], inline: bytes) -> bytes:
     return b"XL2 \1\0\3\0\xc6" + len(raw).to_bytes(4) + raw + b"\xce" + xxh64_intdigest(raw).to_bytes(8)[4:] + inline
 
 
-def _forged(random: Random, raw: bytes) -> bytes:
+def _forge_file(random: Random, raw: bytes) -> bytes:
     with contextlib.suppress(*UNDECODABLE):
         if raw.startswith(b"XL2 \1\0\3\0"):
             items, inline = unpack_xl_meta(raw)
             at = random.choice([*range(3), *[*range(4, len(items), 2)] * 30])
-            return pack_xl_meta([*items[:at], _changed(random, items[at]), *items[at + 1 :]], inline)
+            return pack_xl_meta([*items[:at], _mutate_value(random, items[at]), *items[at + 1 :]], inline)
         if raw.startswith(b"\1\0\1\0"):
-            return raw[:4] + msgspec.msgpack.encode(_changed(random, msgspec.msgpack.decode(raw[4:])))
-        return msgspec.json.encode(_changed(random, msgspec.json.decode(raw)))
-    return damage(random, raw, _TOKENS)
+            return raw[:4] + msgspec.msgpack.encode(_mutate_value(random, msgspec.msgpack.decode(raw[4:])))
+        return msgspec.json.encode(_mutate_value(random, msgspec.json.decode(raw)))
+    return mutate_bytes(random, raw, _TOKENS)
 
 
-def _changed(random: Random, value: Any) -> Any:
+def _mutate_value(random: Random, value: Any) -> Any:
     """Return a copy of a decoded value with one random change, usually in a deeply nested element."""
     if value and isinstance(value, (dict, list)) and random.random() < 0.95:
-        places = sorted(value) if isinstance(value, dict) else range(len(value))
-        weights = [8 if isinstance(value[place], dict) else 1 for place in places]
-        [place], copy = random.choices(places, weights), value.copy()
-        copy[place] = _changed(random, value[place])
+        keys = sorted(value) if isinstance(value, dict) else range(len(value))
+        weights = [8 if isinstance(value[key], dict) else 1 for key in keys]
+        [key], copy = random.choices(keys, weights), value.copy()
+        copy[key] = _mutate_value(random, value[key])
         if random.random() < 0.05:
-            del copy[place]
+            del copy[key]
         return copy
     if isinstance(value, bytes) and random.random() < 0.7:
-        return damage(random, value, _TOKENS)
+        return mutate_bytes(random, value, _TOKENS)
     if isinstance(value, str) and random.random() < 0.6:
-        return damage(random, value.encode(), _TOKENS).decode("latin-1")
+        return mutate_bytes(random, value.encode(), _TOKENS).decode("latin-1")
     return random.choice(_VALUES)

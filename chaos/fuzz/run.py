@@ -11,37 +11,37 @@ from typing import Protocol
 import trio
 
 from cluster.limits import KIB, MIB
-from cluster.text import counted
+from cluster.text import plural_with_commas
 
-WARM_SHARE = 0.25
+WARM_UP_SHARE = 0.25
 """The share of the cases that count as warm-up, during which caches fill. Memory growth is measured after them."""
 
 DEADLINE_S = 60.0
 """The servers' deadline for metadata requests. It is long, so that a busy machine causes no 503."""
 
-ANSWER_S = 2 * DEADLINE_S
+RESPONSE_TIMEOUT_S = 2 * DEADLINE_S
 """The time without a response after which a server counts as hung."""
 
 _SAMPLES = 200
 _SHRINK_S = 600.0
 """The time limit for shrinking a failing input. It is long, because each attempt that hangs a server takes
-`ANSWER_S`."""
+`RESPONSE_TIMEOUT_S`."""
 
 _SHOWN_MAX = 4000
 
 
-class Servers(Protocol):
+class ServerMonitor(Protocol):
     """The interface through which a fuzz run monitors the servers under test."""
 
-    def faults(self) -> list[str]:
+    def collect_failures(self) -> list[str]:
         """Return the server failures since the last call: process exits, critical log entries and tracebacks."""
 
-    def memory(self) -> dict[str, int]:
+    def memory_by_process(self) -> dict[str, int]:
         """Return the private memory in bytes of each server process, by name."""
 
 
 @dataclass
-class Sent:
+class BatchOutcome:
     """The outcome of sending a batch of cases: the number of responses of each kind, and a description of the failure
     in `fault`, if any."""
 
@@ -56,21 +56,21 @@ class Fuzzer[C](Protocol):
         """Create the resources that the next cases refer to. Called before each case whose `number` is a multiple of
         `PREPARE_EVERY`."""
 
-    def case(self, number: int) -> C:
+    def generate_case(self, number: int) -> C:
         """Generate the test case with this number. The same seed and number always produce the same case."""
 
-    async def send(self, cases: Sequence[C]) -> Sent:
+    async def send(self, cases: Sequence[C]) -> BatchOutcome:
         """Send cases on one connection, and wait for the responses."""
 
-    def smaller(self, case: C) -> Iterator[C]:
+    def simpler_variants(self, case: C) -> Iterator[C]:
         """Yield simpler variants of a failing case, the simplest first."""
 
-    def show(self, case: C) -> str:
+    def describe_case(self, case: C) -> str:
         """Describe a case in enough detail that it can be sent again."""
 
 
 PREPARE_EVERY = 1000
-BATCH = 20
+CASES_PER_CONNECTION = 20
 """The number of cases that are sent on one connection."""
 
 
@@ -87,17 +87,17 @@ class Report:
     fault: str = ""
     smallest: list[str] = field(default_factory=list)
 
-    def text(self) -> str:
+    def format_text(self) -> str:
         """Format the result as human-readable text."""
         responses = ", ".join(f"{name} {count:,}" for name, count in sorted(self.responses.items()))
-        cases = counted(self.cases, "case")
+        cases = plural_with_commas(self.cases, "case")
         lines = [
             f"seed {self.seed}: {cases} in {self.seconds:.0f} s, {self.cases / self.seconds:,.0f}/s",
             f"responses: {responses}",
         ]
         for name, samples in self.memory.items():
             quarters = [samples[(len(samples) - 1) * quarter // 4][1] / MIB for quarter in range(5)]
-            slope = self.slope(name) * 1000 / KIB
+            slope = self.memory_growth_per_case(name) * 1000 / KIB
             lines.append(
                 f"memory of {name} from the beginning to the end: {', '.join(f'{size:.1f}' for size in quarters)} MiB; "
                 f"{slope:+.2f} KiB per 1,000 cases after the first quarter"
@@ -106,15 +106,15 @@ class Report:
             lines += [f"FAULT: {self.fault}", "smallest input:", *self.smallest]
         return "\n".join(lines)
 
-    def slope(self, name: str) -> float:
+    def memory_growth_per_case(self, name: str) -> float:
         """Return the memory growth of the named process in bytes per case, after the warm-up."""
-        samples = [sample for sample in self.memory[name] if sample[0] >= WARM_SHARE * self.cases]
+        samples = [sample for sample in self.memory[name] if sample[0] >= WARM_UP_SHARE * self.cases]
         return linear_regression(*zip(*samples, strict=True)).slope if len(dict(samples)) > 1 else 0.0
 
 
 async def run[C](
     fuzzer: Fuzzer[C],
-    servers: Servers,
+    servers: ServerMonitor,
     *,
     cases: int,
     seed: int,
@@ -123,24 +123,29 @@ async def run[C](
 ) -> Report:
     """Send up to `cases` test cases, stopping at the first failure, and return the report. `say` prints progress."""
     report = Report(cases, seed)
-    numbers = iter(range(0, cases, BATCH))
+    numbers = iter(range(0, cases, CASES_PER_CONNECTION))
     latest: dict[int, list[C]] = {}
-    began, interval = time.monotonic(), max(BATCH, cases // _SAMPLES // BATCH * BATCH)
+    began, interval = (
+        time.monotonic(),
+        max(CASES_PER_CONNECTION, cases // _SAMPLES // CASES_PER_CONNECTION * CASES_PER_CONNECTION),
+    )
     done = found_by = 0
 
-    def measure() -> None:
-        for name, size in servers.memory().items():
+    def sample_memory() -> None:
+        for name, size in servers.memory_by_process().items():
             report.memory.setdefault(name, []).append((done, size))
 
-    async def work(worker: int) -> None:
+    async def send_batches(worker: int) -> None:
         nonlocal done, found_by
         for first in numbers:
             if first and first % PREPARE_EVERY == 0:
                 await fuzzer.prepare(first)
-            batch = latest[worker] = [fuzzer.case(number) for number in range(first, min(first + BATCH, cases))]
+            batch = latest[worker] = [
+                fuzzer.generate_case(number) for number in range(first, min(first + CASES_PER_CONNECTION, cases))
+            ]
             sent = await fuzzer.send(batch)
             report.responses += sent.responses
-            faults = servers.faults()
+            faults = servers.collect_failures()
             if sent.fault or faults:
                 found_by = worker
                 report.fault = report.fault or sent.fault or faults[0]
@@ -148,60 +153,60 @@ async def run[C](
                 return
             done += len(batch)
             if done % interval < len(batch):
-                measure()
-                say(f"{counted(done, 'case')} after {time.monotonic() - began:.0f} s")
+                sample_memory()
+                say(f"{plural_with_commas(done, 'case')} after {time.monotonic() - began:.0f} s")
 
-    measure()
+    sample_memory()
     await fuzzer.prepare(0)
     async with trio.open_nursery() as nursery:
         for worker in range(connections):
-            nursery.start_soon(work, worker)
+            nursery.start_soon(send_batches, worker)
     report.seconds = time.monotonic() - began
-    measure()
+    sample_memory()
     if report.fault:
         report.cases = done
-        say(f"found a failure after {counted(done, 'case')}: {report.fault}")
+        say(f"found a failure after {plural_with_commas(done, 'case')}: {report.fault}")
         batches = [latest.pop(found_by), *latest.values()]
-        smallest = await _smallest(fuzzer, servers, batches)
-        report.smallest = [fuzzer.show(case)[:_SHOWN_MAX] for case in smallest]
+        smallest = await _shrink_failing_cases(fuzzer, servers, batches)
+        report.smallest = [fuzzer.describe_case(case)[:_SHOWN_MAX] for case in smallest]
     return report
 
 
-async def _smallest[C](fuzzer: Fuzzer[C], servers: Servers, batches: list[list[C]]) -> list[C]:
+async def _shrink_failing_cases[C](fuzzer: Fuzzer[C], servers: ServerMonitor, batches: list[list[C]]) -> list[C]:
     """Shrink a failure to the fewest and smallest cases that still reproduce it, within a time limit.
 
     Returns the first batch if no batch reproduces the failure.
     """
     smallest = batches[0]
 
-    async def fails(cases: Sequence[C]) -> bool:
+    async def reproduces_failure(cases: Sequence[C]) -> bool:
         nonlocal smallest
         sent = await fuzzer.send(cases)
-        failed = bool(servers.faults() or sent.fault)
+        failed = bool(servers.collect_failures() or sent.fault)
         if failed:
             smallest = list(cases)
         return failed
 
     with trio.move_on_after(_SHRINK_S):
         for batch in batches:
-            if await fails(batch):
+            if await reproduces_failure(batch):
                 for case in batch:
                     fewer = [other for other in smallest if other is not case]
                     if fewer:
-                        await fails(fewer)
-                for place in range(len(smallest)):
-                    while await _fails_smaller(fuzzer, smallest, place, fails):
+                        await reproduces_failure(fewer)
+                for index in range(len(smallest)):
+                    while await _try_simpler_variants(fuzzer, smallest, index, reproduces_failure):
                         pass
                 break
     return smallest
 
 
-async def _fails_smaller[C](
-    fuzzer: Fuzzer[C], cases: list[C], place: int, fails: Callable[[Sequence[C]], Awaitable[bool]]
+async def _try_simpler_variants[C](
+    fuzzer: Fuzzer[C], cases: list[C], index: int, reproduces_failure: Callable[[Sequence[C]], Awaitable[bool]]
 ) -> bool:
-    """Return whether the failure still occurs when the case at index `place` is replaced by one of its simpler
+    """Return whether the failure still occurs when the case at index `index` is replaced by one of its simpler
     variants."""
-    for smaller in fuzzer.smaller(cases[place]):
-        if await fails([*cases[:place], smaller, *cases[place + 1 :]]):
+    for smaller in fuzzer.simpler_variants(cases[index]):
+        if await reproduces_failure([*cases[:index], smaller, *cases[index + 1 :]]):
             return True
     return False

@@ -15,9 +15,9 @@ from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     EMPTY_SHA256,
     Scope,
+    compute_signature,
+    derive_signing_key,
     format_timestamp,
-    signature,
-    signing_key,
     string_to_sign,
 )
 
@@ -25,54 +25,60 @@ CHUNKED = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 CHUNKED_WITH_TRAILER = f"{CHUNKED}-TRAILER"
 UNSIGNED_CHUNKED = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
 
-_key = lru_cache(signing_key)
+_cached_signing_key = lru_cache(derive_signing_key)
 
 
-class Signature:
+class RequestSigner:
     """Signs one request with the current time, for the service `s3`, `iam` or `sts`."""
 
     def __init__(self, access: Access, service: str) -> None:
         now = time.time()
         self.timestamp = format_timestamp(now)
         self._scope = Scope(self.timestamp[:8], "us-east-1", service)
-        self._key = _key(access.secret_key, self._scope)
+        self._key = _cached_signing_key(access.secret_key, self._scope)
         self.credential = f"{access.access_key}/{self._scope}"
-        self._last = ""
+        self._previous_signature = ""
 
-    def authorization(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str], payload: str) -> str:
+    def authorization_header(
+        self, method: str, path: bytes, query: bytes, headers: Mapping[str, str], payload: str
+    ) -> str:
         """Return the value of the Authorization header, with all of `headers` signed."""
         names = sorted(headers)
         canonical = (
             f"{method}\n{canonical_paths(path)[0]}\n{canonical_queries(query)[0]}\n"
             f"{canonical_headers(headers, names)}\n{';'.join(names)}\n{payload}"
         )
-        self._last = signature(self._key, string_to_sign(self.timestamp, self._scope, canonical))
-        return f"{ALGORITHM} Credential={self.credential}, SignedHeaders={';'.join(names)}, Signature={self._last}"
+        self._previous_signature = compute_signature(self._key, string_to_sign(self.timestamp, self._scope, canonical))
+        return (
+            f"{ALGORITHM} Credential={self.credential}, SignedHeaders={';'.join(names)}, "
+            f"Signature={self._previous_signature}"
+        )
 
-    def text(self, text: str) -> str:
+    def sign_text(self, text: str) -> str:
         """Return the signature of a string, such as the policy of an upload form."""
-        return signature(self._key, text)
+        return compute_signature(self._key, text)
 
-    def chunked(self, body: bytes, payload: str, size: int, trailer: str) -> bytes:
+    def encode_aws_chunked(self, body: bytes, payload: str, size: int, trailer: str) -> bytes:
         """Encode `body` in aws-chunked framing, in chunks of `size` bytes.
 
-        Call `authorization` first, because the chunk signatures are chained to the request's signature.
+        Call `authorization_header` first, because the chunk signatures are chained to the request's signature.
         """
         found = bytearray()
         for start in (*range(0, len(body), size), len(body)):
             chunk = body[start : start + size]
             signed = ""
             if payload != UNSIGNED_CHUNKED:
-                signed = f";chunk-signature={self._next('PAYLOAD', EMPTY_SHA256, chunk)}"
+                signed = f";chunk-signature={self._next_chunk_signature('PAYLOAD', EMPTY_SHA256, chunk)}"
             found += f"{len(chunk):x}{signed}\r\n".encode() + chunk + (b"\r\n" if chunk else b"")
         if payload != CHUNKED:
             found += f"{trailer}\r\n".encode()
         if payload == CHUNKED_WITH_TRAILER:
-            found += f"x-amz-trailer-signature:{self._next('TRAILER', '', f'{trailer}\n'.encode())}\r\n".encode()
+            signed = self._next_chunk_signature("TRAILER", "", f"{trailer}\n".encode())
+            found += f"x-amz-trailer-signature:{signed}\r\n".encode()
         return bytes(found + b"\r\n")
 
-    def _next(self, kind: str, first: str, data: bytes) -> str:
+    def _next_chunk_signature(self, kind: str, first: str, data: bytes) -> str:
         digests = f"{first}\n{hashlib.sha256(data).hexdigest()}".lstrip("\n")
-        text = f"{ALGORITHM}-{kind}\n{self.timestamp}\n{self._scope}\n{self._last}\n{digests}"
-        self._last = signature(self._key, text)
-        return self._last
+        text = f"{ALGORITHM}-{kind}\n{self.timestamp}\n{self._scope}\n{self._previous_signature}\n{digests}"
+        self._previous_signature = compute_signature(self._key, text)
+        return self._previous_signature

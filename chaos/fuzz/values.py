@@ -13,7 +13,7 @@ _TEXTS = (
     *("bucket", "bucket", "other", "key", "key", "key/a", "root", "amy", "Enabled", "chunk-1", "chunk-2", "meta-1"),
     *("", "/", "\0", "é\U0001f600", "x" * 1024, "0" * 32, "{}", "text/plain", "us-east-1"),
 )
-_NAMED: dict[str, Sequence[Any]] = {
+_VALUES_BY_FIELD_NAME: dict[str, Sequence[Any]] = {
     "bucket": ("bucket",),
     "canonical_id": ("id-1", "id-2"),
     "content_type": ("text/plain",),
@@ -35,24 +35,24 @@ _SIMPLE: dict[type[inspect.Type], Sequence[Any]] = {
 }
 
 
-class Values:
+class RandomValueGenerator:
     """Generates random values of `msgspec` types, with a limit on the nesting depth."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
 
-    def of(self, kind: Any) -> Any:
+    def generate(self, kind: Any) -> Any:
         """Return a random value that `msgspec` encodes as the type `kind`."""
-        return self._value(_known(kind), 0)
+        return self._generate_value(_cached_type_info(kind), 0)
 
-    def _value(self, kind: inspect.Type, depth: int) -> Any:
+    def _generate_value(self, kind: inspect.Type, depth: int) -> Any:
         random = self._random
         match kind:
             case inspect.StructType():
                 fields = [field for field in kind.fields if field.required or random.random() < 0.5]
-                return kind.cls(**{field.name: self._field(field, depth + 1) for field in fields})
+                return kind.cls(**{field.name: self._generate_field(field, depth + 1) for field in fields})
             case inspect.UnionType():
-                return self._value(random.choice(kind.types), depth)
+                return self._generate_value(random.choice(kind.types), depth)
             case inspect.IntType():
                 low = kind.ge if kind.ge is not None else -(1 << 63)
                 high = kind.le if kind.le is not None else (1 << 64) - 1
@@ -65,25 +65,32 @@ class Values:
             case inspect.LiteralType():
                 return random.choice(kind.values)
             case inspect.VarTupleType() | inspect.ListType():
-                return tuple(self._value(kind.item_type, depth + 1) for _ in range(self._length(depth)))
+                return tuple(self._generate_value(kind.item_type, depth + 1) for _ in range(self._random_length(depth)))
             case inspect.TupleType():
-                return tuple(self._value(item, depth + 1) for item in kind.item_types)
+                return tuple(self._generate_value(item, depth + 1) for item in kind.item_types)
             case inspect.DictType():
                 keys, values = kind.key_type, kind.value_type
-                return {self._value(keys, depth): self._value(values, depth + 1) for _ in range(self._length(depth))}
+                return {
+                    self._generate_value(keys, depth): self._generate_value(values, depth + 1)
+                    for _ in range(self._random_length(depth))
+                }
             case _:
                 return random.choice(_SIMPLE[type(kind)])
 
-    def _field(self, field: inspect.Field, depth: int) -> Any:
-        named = _NAMED.get(field.name, ()) if isinstance(field.type, inspect.StrType) else ()
-        return self._random.choice(named) if named and self._random.random() < 0.8 else self._value(field.type, depth)
+    def _generate_field(self, field: inspect.Field, depth: int) -> Any:
+        named = _VALUES_BY_FIELD_NAME.get(field.name, ()) if isinstance(field.type, inspect.StrType) else ()
+        return (
+            self._random.choice(named)
+            if named and self._random.random() < 0.8
+            else self._generate_value(field.type, depth)
+        )
 
-    def _length(self, depth: int) -> int:
+    def _random_length(self, depth: int) -> int:
         return 0 if depth > 6 else self._random.choice(_LENGTHS)
 
 
 @cache
-def _known(kind: Any) -> inspect.Type:
+def _cached_type_info(kind: Any) -> inspect.Type:
     return inspect.type_info(kind)
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 _OFFSET = struct.Struct("<q")
 
 
-class Offset:
+class ClockOffset:
     """The offset of a process's wall clock, shared with the test through a memory-mapped file."""
 
     def __init__(self, file: Path) -> None:
@@ -34,7 +34,7 @@ class Offset:
         _OFFSET.pack_into(self._map, 0, round(seconds * 1e9))
 
 
-def shift(offset: Offset) -> None:
+def shift_wall_clock(offset: ClockOffset) -> None:
     """Patch `time.time` and `time.time_ns` in this process so that they add `offset`."""
     true_ns = time.time_ns
 
@@ -45,7 +45,7 @@ def shift(offset: Offset) -> None:
     time.time = lambda: time_ns() / 1e9
 
 
-def command(file: Path) -> list[str]:
+def clock_offset_command(file: Path) -> list[str]:
     """Return the command prefix that runs a node with the clock offset stored in `file`."""
     return [sys.executable, "-P", "-m", "chaos.harness.clock_offset", str(file)]
 
@@ -53,7 +53,7 @@ def command(file: Path) -> list[str]:
 def main() -> None:
     """Shift the wall clock, and run the Python module that the rest of the command line specifies."""
     file, *line = sys.argv[1:]
-    shift(Offset(Path(file)))
+    shift_wall_clock(ClockOffset(Path(file)))
     at = line.index("-m") + 1
     sys.argv = line[at:]
     runpy.run_module(line[at], run_name="__main__", alter_sys=True)

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
-from chaos.harness.namespaces import address_of, entered, ip
+from chaos.harness.namespaces import host_address, in_host_namespace, run_ip_command
 
 _DEVICE = "delayed"
 _TUNSETIFF = 0x400454CA
@@ -30,28 +30,28 @@ _IDLE_S = 0.1
 
 
 @contextmanager
-def delayed(hosts: Collection[int], round_trip_s: float) -> Iterator[None]:
+def added_network_delay(hosts: Collection[int], round_trip_s: float) -> Iterator[None]:
     """Add `round_trip_s` to each round trip between the hosts while the context is active. Existing connections stay
     open."""
     with ExitStack() as stack:
         devices: dict[bytes, int] = {}
         for host in hosts:
-            with entered(host):
-                device = devices[socket.inet_aton(address_of(host))] = os.open("/dev/net/tun", os.O_RDWR)
+            with in_host_namespace(host):
+                device = devices[socket.inet_aton(host_address(host))] = os.open("/dev/net/tun", os.O_RDWR)
                 stack.callback(os.close, device)
                 fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", _DEVICE.encode(), _FLAGS))
                 fcntl.ioctl(device, _TUNSETOFFLOAD, _OFFLOADS)
-                ip("link", "set", _DEVICE, "txqueuelen", "10000", "up")
+                run_ip_command("link", "set", _DEVICE, "txqueuelen", "10000", "up")
                 for other in set(hosts) - {host}:
-                    ip("address", "add", address_of(host), "peer", address_of(other), "dev", _DEVICE)
+                    run_ip_command("address", "add", host_address(host), "peer", host_address(other), "dev", _DEVICE)
         stop = threading.Event()
-        forwarding = stack.enter_context(ThreadPoolExecutor()).submit(_forward, devices, round_trip_s / 2, stop)
+        forwarding = stack.enter_context(ThreadPoolExecutor()).submit(_forward_packets, devices, round_trip_s / 2, stop)
         stack.callback(forwarding.result)
         stack.callback(stop.set)
         yield
 
 
-def _forward(devices: dict[bytes, int], delay_s: float, stop: threading.Event) -> None:
+def _forward_packets(devices: dict[bytes, int], delay_s: float, stop: threading.Event) -> None:
     packets: deque[tuple[float, bytes]] = deque()
     while not stop.is_set():
         wait_s = max(0.0, packets[0][0] - time.monotonic()) if packets else _IDLE_S

@@ -16,7 +16,7 @@ from chaos.harness.signing import Signer
 
 _READ_BYTES = 256 * 1024
 
-_DROPPED = memoryview(bytearray(1024 * 1024))
+_DISCARD_BUFFER = memoryview(bytearray(1024 * 1024))
 """A scratch buffer that all connections share for response bodies that are only counted. Its content is never read."""
 
 _ENDED_EARLY = "the connection ended before the response was complete"
@@ -26,7 +26,7 @@ class ConnectionFailed(Exception):
     """The connection failed or timed out before the complete response was received."""
 
 
-class NotSent(ConnectionFailed):
+class RequestNotSent(ConnectionFailed):
     """The connection could not be opened, so the request was certainly not sent."""
 
 
@@ -119,7 +119,7 @@ class Connection:
         """
         length = len(body) if isinstance(body, bytes) else size
         if self._signer is not None:
-            headers += self._signer.headers(method, path, body if isinstance(body, bytes) else None, headers)
+            headers += self._signer.signature_headers(method, path, body if isinstance(body, bytes) else None, headers)
         head = f"{method} {path} HTTP/1.1\r\n{self._head}Content-Length: {length}\r\n{headers}\r\n".encode()
         try:
             with trio.fail_after(self._timeout_s):
@@ -144,7 +144,7 @@ class Connection:
             try:
                 self._stream = await trio.open_tcp_stream(self._host, self._port)
             except OSError as error:
-                raise NotSent(f"cannot connect to {self._host}:{self._port}: {error!r}") from error
+                raise RequestNotSent(f"cannot connect to {self._host}:{self._port}: {error!r}") from error
         return self._stream
 
     async def _receive(self, stream: trio.SocketStream, parsed: _ResponseParser, *, count_only: bool) -> Response:
@@ -154,7 +154,7 @@ class Connection:
                 raise ConnectionFailed(_ENDED_EARLY)
             parsed.parser.feed_data(data)
             if count_only and parsed.body_bytes_left:
-                await _count_body(stream, parsed)
+                await _discard_and_count_body(stream, parsed)
         if parsed.close:
             self.close_nowait()
         return parsed.response
@@ -166,10 +166,10 @@ class Connection:
             self._stream = None
 
 
-async def _count_body(stream: trio.SocketStream, parsed: _ResponseParser) -> None:
+async def _discard_and_count_body(stream: trio.SocketStream, parsed: _ResponseParser) -> None:
     """Receive and count the rest of a body, bypassing the parser, which would copy each piece into a new object."""
     while left := parsed.body_bytes_left:
-        count = await stream.socket.recv_into(_DROPPED[:left])
+        count = await stream.socket.recv_into(_DISCARD_BUFFER[:left])
         if not count:
             raise ConnectionFailed(_ENDED_EARLY)
         parsed.response.size += count

@@ -16,17 +16,17 @@ from typing import Any, Self
 
 import trio
 
-from api.client.endpoint import Access, find
+from api.client.endpoint import Access, find_access
 from api.client.http import Client, decode
-from chaos.harness.members import RECOVERY_S_MAX
+from chaos.harness.members import RECOVERY_TIMEOUT_S
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.local.api_processes import default_apis
+from cluster.local.api_processes import default_api_count
 from cluster.local.sections import edit_config
 from cluster.process import read_pid
 
-NO_STATE = {"XDG_STATE_HOME": os.devnull}
+NO_USER_STATE_ENV = {"XDG_STATE_HOME": os.devnull}
 """Environment variables that keep a test cluster out of the user's state directory, so that the user's own `trilith`
 commands do not find it."""
 
@@ -44,15 +44,15 @@ class LocalCluster:
         self._options = ("--apis", "1", *options)  # a later `--apis` in `options` overrides this default
 
     @classmethod
-    def for_machine(cls, folder: Path) -> Self:
+    def with_default_api_count(cls, folder: Path) -> Self:
         """Return a cluster with as many API processes as `trilith up` starts by default on this machine."""
-        return cls(folder, "--apis", str(default_apis()))
+        return cls(folder, "--apis", str(default_api_count()))
 
     def __enter__(self) -> Self:
         try:
             self.up()
         except KeyboardInterrupt:
-            self.command("down", str(self.folder), check=False)
+            self.run_command("down", str(self.folder), check=False)
             raise
         return self
 
@@ -70,12 +70,12 @@ class LocalCluster:
             yield
         except BaseException:
             with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(partial(self.command, "down", str(self.folder), check=False))
+                await trio.to_thread.run_sync(partial(self.run_command, "down", str(self.folder), check=False))
             raise
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self.down)
 
-    def command(self, *arguments: str, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
+    def run_command(self, *arguments: str, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
         """Run `trilith` with these arguments, and return the completed process with its output."""
         line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
         if self._source is not None:
@@ -89,14 +89,14 @@ class LocalCluster:
         Succeeds even if some nodes failed to start.
         """
         line = ("up", str(self.folder), "--detach", "--port", "0", "--admin-port", "0", *self._options)
-        done = self.command(*line, check=False, env=os.environ | NO_STATE)
+        done = self.run_command(*line, check=False, env=os.environ | NO_USER_STATE_ENV)
         if done.returncode not in (CommandExit.OK, CommandExit.INCOMPLETE):
-            self.command("down", str(self.folder), check=False)  # the cluster may still be starting
-            raise RuntimeError(f"the cluster did not start: {done.stderr}{self.logs()}")
+            self.run_command("down", str(self.folder), check=False)  # the cluster may still be starting
+            raise RuntimeError(f"the cluster did not start: {done.stderr}{self.log_tails()}")
 
     def down(self) -> None:
         """Stop the cluster gracefully."""
-        self.command("down", str(self.folder))
+        self.run_command("down", str(self.folder))
 
     @property
     def config(self) -> Config:
@@ -105,7 +105,7 @@ class LocalCluster:
 
     def access(self, *, operator: bool = False) -> Access:
         """Return the root key and the endpoint of the object port, or of the operator port if `operator` is true."""
-        return find(str(self.folder), None, operator=operator)
+        return find_access(str(self.folder), None, operator=operator)
 
     def status(self) -> dict[str, Any]:
         """Return the response of `/status` on the operator port. Raises Unavailable if the API does not respond."""
@@ -116,7 +116,7 @@ class LocalCluster:
         """Return the pid of the named node, or None if it is not running."""
         return read_pid(self.folder / "run" / f"{name}.pid")
 
-    def signal(self, name: str, number: signal.Signals = signal.SIGKILL) -> int | None:
+    def send_signal(self, name: str, number: signal.Signals = signal.SIGKILL) -> int | None:
         """Send a signal to a node's process. Return its pid, or None if it is not running."""
         pid = self.pid(name)
         if pid is None:
@@ -127,7 +127,7 @@ class LocalCluster:
             return None
         return pid
 
-    def leader(self, *, timeout_s: float = 30.0) -> str:
+    def wait_for_leader(self, *, timeout_s: float = 30.0) -> str:
         """Wait until the cluster has a leader, and return the leader's name. Raises TimeoutError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while True:
@@ -135,7 +135,7 @@ class LocalCluster:
                 if (found := self.status()["leader"]) is not None:
                     return str(found)
             if time.monotonic() > deadline:
-                raise TimeoutError(f"the cluster has no leader after {timeout_s} s{self.logs()}")
+                raise TimeoutError(f"the cluster has no leader after {timeout_s} s{self.log_tails()}")
             time.sleep(0.05)
 
     def wait_until[T](self, condition: Callable[[], T], *, timeout_s: float = 90.0) -> T:
@@ -144,11 +144,11 @@ class LocalCluster:
         deadline = time.monotonic() + timeout_s
         while not (found := condition()):
             if time.monotonic() > deadline:
-                raise TimeoutError(f"the condition is still false after {timeout_s} s{self.logs()}")
+                raise TimeoutError(f"the condition is still false after {timeout_s} s{self.log_tails()}")
             time.sleep(0.2)  # polls slowly, because most conditions request the status from every node
         return found
 
-    def all_up(self) -> bool:
+    def are_all_nodes_up(self) -> bool:
         """Return whether the API reports all members and chunk daemons as up."""
         try:
             status = self.status()
@@ -158,13 +158,13 @@ class LocalCluster:
 
     async def wait_all_up(self) -> None:
         """Wait until all members and chunk daemons are up. Raises trio.TooSlowError on timeout."""
-        with trio.fail_after(RECOVERY_S_MAX):
+        with trio.fail_after(RECOVERY_TIMEOUT_S):
             while True:
-                if await trio.to_thread.run_sync(self.all_up):
+                if await trio.to_thread.run_sync(self.are_all_nodes_up):
                     return
                 await trio.sleep(0.05)
 
-    def logs(self, *, bytes_max: int = 3000) -> str:
+    def log_tails(self, *, bytes_max: int = 3000) -> str:
         """Return the last `bytes_max` characters of each log, for use in the message of a failed test."""
         return "".join(
             f"\n--- {file.name}\n{file.read_text(errors='replace')[-bytes_max:]}"
@@ -173,11 +173,11 @@ class LocalCluster:
 
     def set_limits(self, **values: int | float) -> None:
         """Change limits in cluster.toml, effective from the next start."""
-        self._replace("limits", values)
+        self._update_config_section("limits", values)
 
     def set_timings(self, **values: float) -> None:
         """Change timings in cluster.toml, effective from the next start."""
-        self._replace("timings", values)
+        self._update_config_section("timings", values)
 
-    def _replace(self, section: str, values: dict[str, Any]) -> None:
+    def _update_config_section(self, section: str, values: dict[str, Any]) -> None:
         edit_config(str(self.folder), lambda document: document.setdefault(section, {}).update(values))

@@ -12,7 +12,7 @@ from typing import Self
 import msgspec
 import trio
 
-from cluster.config import Config, address
+from cluster.config import Config, parse_address
 from cluster.errors import TrilithError
 from cluster.identity import load_identity
 from cluster.rpc.server import Channel
@@ -26,7 +26,7 @@ from metaraft.protocol.results import Failed
 
 _STATUS_TIMEOUT_S = 1.0
 
-RECOVERY_S_MAX = 60.0
+RECOVERY_TIMEOUT_S = 60.0
 """The timeout for the cluster to recover from a fault. It is long enough for a busy machine."""
 
 _NOT_AFTER_MS = 60_000
@@ -34,7 +34,7 @@ _NOT_AFTER_MS = 60_000
 _decode_response: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
 
-class Members:
+class MemberConnections:
     """Direct RPC connections to each metadata member of a cluster."""
 
     def __init__(self, config: Config) -> None:
@@ -43,7 +43,7 @@ class Members:
         self.names = {member.slot: member.name for member in config.member}
         self._channels = {
             member.slot: Channel(
-                address(member.listen, config.base), member.name, SERVICE, me, config.limits, config.timings
+                parse_address(member.listen, config.base), member.name, SERVICE, me, config.limits, config.timings
             )
             for member in config.member
         }
@@ -84,39 +84,39 @@ class Members:
                 nursery.start_soon(add, slot)
         return [found[slot] for slot in sorted(found)]
 
-    async def leader(self) -> MemberStatus:
+    async def wait_for_leader(self) -> MemberStatus:
         """Wait until a majority follows one leader, and return that leader's status. Raises trio.TooSlowError on
         timeout."""
-        with trio.fail_after(RECOVERY_S_MAX):
+        with trio.fail_after(RECOVERY_TIMEOUT_S):
             while True:
-                found = led_by(await self.statuses(), len(self.names))
+                found = find_majority_leader(await self.statuses(), len(self.names))
                 if found is not None:
                     return found
                 await trio.sleep(0.02)
 
-    async def wait_up(self) -> None:
+    async def wait_until_all_follow_leader(self) -> None:
         """Wait until all members respond and follow the same leader. Raises trio.TooSlowError on timeout."""
-        with trio.fail_after(RECOVERY_S_MAX):
+        with trio.fail_after(RECOVERY_TIMEOUT_S):
             while True:
                 found = await self.statuses()
-                leader = led_by(found, len(self.names))
+                leader = find_majority_leader(found, len(self.names))
                 if leader is not None and [status.leader for status in found] == [leader.slot] * len(self.names):
                     return
                 await trio.sleep(0.05)
 
-    async def wait_equal(self) -> bool:
+    async def wait_and_compare_rows(self) -> bool:
         """Wait until all members have applied the same log index, and return whether their rows are equal.
 
         The load must have stopped. Raises trio.TooSlowError on timeout.
         """
-        with trio.fail_after(RECOVERY_S_MAX):
+        with trio.fail_after(RECOVERY_TIMEOUT_S):
             while True:
                 found = await self.statuses()
                 if len(found) == len(self.names) and len({status.applied for status in found}) == 1:
                     return len({status.set_hash for status in found}) == 1
                 await trio.sleep(0.05)
 
-    async def etag(self, slot: int, bucket: str, key: str, *, timeout_s: float) -> str | None:
+    async def read_etag(self, slot: int, bucket: str, key: str, *, timeout_s: float) -> str | None:
         """Read an object's ETag directly from the member in `slot`. Return None if the object does not exist.
 
         Raises TrilithError if the member does not serve the read.
@@ -131,7 +131,7 @@ class Members:
             case other:
                 raise ValueError(f"{self.names[slot]} returned {other} for a read of {key!r}")
 
-    async def commits(self, slot: int, *, timeout_s: float) -> bool:
+    async def try_commit(self, slot: int, *, timeout_s: float) -> bool:
         """Send a no-op command directly to the member in `slot`, and return whether the member acknowledges it."""
         status = await self.status(slot)
         if status is None:
@@ -144,13 +144,13 @@ class Members:
         return True
 
 
-def led_by(statuses: list[MemberStatus], slots: int) -> MemberStatus | None:
+def find_majority_leader(statuses: list[MemberStatus], member_count: int) -> MemberStatus | None:
     """Return the status of the leader that a majority of members, including itself, follows in its term, or None if
     there is none."""
     for leader in statuses:
         if leader.role != "leader":
             continue
         followers = [other for other in statuses if (other.term, other.leader) == (leader.term, leader.slot)]
-        if len(followers) > slots // 2:
+        if len(followers) > member_count // 2:
             return leader
     return None

@@ -11,7 +11,7 @@ _ROOT = Path("/sys/fs/cgroup")
 
 
 @contextmanager
-def memory_group(name: str, bytes_max: int) -> Iterator[list[str]]:
+def memory_limited_cgroup(name: str, bytes_max: int) -> Iterator[list[str]]:
     """Create a cgroup with a memory limit, and yield the command prefix that runs a command in it.
 
     All such commands must exit before the context exits. Raises Refused (NoCgroups) if the cgroup cannot be created.

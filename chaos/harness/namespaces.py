@@ -10,17 +10,17 @@ from pathlib import Path
 from cluster.errors import Refused
 
 
-def ip(*arguments: str) -> str:
-    """Run `ip`, and return its output."""
+def run_ip_command(*arguments: str) -> str:
+    """Run `run_ip_command`, and return its output."""
     return subprocess.run(["ip", *arguments], check=True, capture_output=True, text=True).stdout  # noqa: S603, S607
 
 
-def name_of(host: int) -> str:
+def namespace_name(host: int) -> str:
     """Return the name of a host's network namespace. Host 0 is the switch."""
     return f"trilith-{os.getpid()}-{host}"
 
 
-def address_of(host: int) -> str:
+def host_address(host: int) -> str:
     """Return the IP address of a simulated host."""
     return f"10.99.0.{host}"
 
@@ -36,33 +36,47 @@ def connected_hosts(count: int) -> Iterator[None]:
     try:
         for host in (0, *hosts):
             try:
-                ip("netns", "add", name_of(host))
+                run_ip_command("netns", "add", namespace_name(host))
             except (subprocess.CalledProcessError, FileNotFoundError) as error:
                 reason = getattr(error, "stderr", error)
                 raise Refused("NoNamespaces", f"network namespaces need root and iproute2: {reason}") from error
-            made.append(name_of(host))
-            ip("-n", name_of(host), "link", "set", "lo", "up")
-        ip("-n", name_of(0), "link", "add", "switch", "type", "bridge")
-        ip("-n", name_of(0), "link", "set", "switch", "up")
+            made.append(namespace_name(host))
+            run_ip_command("-n", namespace_name(host), "link", "set", "lo", "up")
+        run_ip_command("-n", namespace_name(0), "link", "add", "switch", "type", "bridge")
+        run_ip_command("-n", namespace_name(0), "link", "set", "switch", "up")
         for host in hosts:
-            ends = ("add", "lan", "netns", name_of(host), "type", "veth", "peer", f"port{host}", "netns", name_of(0))
-            ip("link", *ends)
-            ip("-n", name_of(0), "link", "set", f"port{host}", "master", "switch", "up")
-            ip("-n", name_of(host), "address", "add", f"{address_of(host)}/24", "dev", "lan")
-            ip("-n", name_of(host), "link", "set", "lan", "up")
+            ends = (
+                "add",
+                "lan",
+                "netns",
+                namespace_name(host),
+                "type",
+                "veth",
+                "peer",
+                f"port{host}",
+                "netns",
+                namespace_name(0),
+            )
+            run_ip_command("link", *ends)
+            run_ip_command("-n", namespace_name(0), "link", "set", f"port{host}", "master", "switch", "up")
+            run_ip_command("-n", namespace_name(host), "address", "add", f"{host_address(host)}/24", "dev", "lan")
+            run_ip_command("-n", namespace_name(host), "link", "set", "lan", "up")
         yield
     finally:
         for name in made:
-            ip("netns", "delete", name)
+            run_ip_command("netns", "delete", name)
 
 
 @contextmanager
-def entered(host: int) -> Iterator[None]:
+def in_host_namespace(host: int) -> Iterator[None]:
     """Run the current thread in a host's network namespace while the context is active.
 
     Threads and processes that it starts inherit the namespace.
     """
-    with Path("/proc/thread-self/ns/net").open("rb") as own, Path("/run/netns", name_of(host)).open("rb") as other:
+    with (
+        Path("/proc/thread-self/ns/net").open("rb") as own,
+        Path("/run/netns", namespace_name(host)).open("rb") as other,
+    ):
         os.setns(other, os.CLONE_NEWNET)
         try:
             yield

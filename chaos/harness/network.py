@@ -16,13 +16,13 @@ from pathlib import Path
 import msgspec
 import trio
 
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from chaos.harness.proxy import Proxy
-from cluster.config import ChunkdConfig, MemberConfig, TcpAddress, address, dump
-from cluster.local.create import Shape
-from cluster.ports import free_ports
+from cluster.config import ChunkdConfig, MemberConfig, TcpAddress, dump, parse_address
+from cluster.local.create import ClusterOptions
+from cluster.ports import free_loopback_ports
 
-type Change = Callable[[Proxy], None]
+type LinkFault = Callable[[Proxy], None]
 """A function that starts a fault on a link. `Proxy.heal` ends the fault."""
 
 
@@ -31,21 +31,21 @@ def hold_one_way(link: Proxy) -> None:
     link.forward.hold()
 
 
-def _slow(delay_s: float, bytes_per_s: float, link: Proxy) -> None:
+def _slow_down_link(delay_s: float, bytes_per_s: float, link: Proxy) -> None:
     for flow in (link.forward, link.back):
         flow.delay_s, flow.bytes_per_s = delay_s, bytes_per_s
 
 
-BREAKS: Mapping[str, Change] = {"held": Proxy.hold, "cut": Proxy.cut}
+LINK_BREAKS: Mapping[str, LinkFault] = {"held": Proxy.hold, "cut": Proxy.cut}
 
-SLOW: Mapping[str, Change] = {
-    "50 ms": partial(_slow, 0.05, math.inf),
-    "200 ms": partial(_slow, 0.2, math.inf),
-    "64 KiB/s": partial(_slow, 0.0, 65536.0),
+LINK_SLOWDOWNS: Mapping[str, LinkFault] = {
+    "50 ms": partial(_slow_down_link, 0.05, math.inf),
+    "200 ms": partial(_slow_down_link, 0.2, math.inf),
+    "64 KiB/s": partial(_slow_down_link, 0.0, 65536.0),
 }
 
 
-class Network(Roles):
+class ProxiedCluster(ClusterProcesses):
     """The processes of a cluster that uses TCP, with a proxy on each link to a member.
 
     With `chunkds`, the links from the API processes to the chunk daemons have proxies too. `config` contains the nodes'
@@ -53,7 +53,13 @@ class Network(Roles):
     """
 
     def __init__(
-        self, folder: Path, shape: Shape, seed: int, *, chunkds: bool = False, wrap: dict[str, list[str]] | None = None
+        self,
+        folder: Path,
+        shape: ClusterOptions,
+        seed: int,
+        *,
+        chunkds: bool = False,
+        wrap: dict[str, list[str]] | None = None,
     ) -> None:
         super().__init__(folder, shape, wrap=wrap)
         self.members = [member.name for member in self.config.member]
@@ -61,14 +67,14 @@ class Network(Roles):
         pairs = [pair for pair in itertools.product(self.members + self.apis, self.members) if pair[0] != pair[1]]
         if chunkds:
             pairs += itertools.product(self.apis, [node.name for node in self.config.chunkd])
-        self._ports, rng = dict(zip(pairs, free_ports(len(pairs)), strict=True)), random.Random(seed)
-        self.links = {pair: Proxy(port, self._port(pair[1]), rng) for pair, port in self._ports.items()}
+        self._ports, rng = dict(zip(pairs, free_loopback_ports(len(pairs)), strict=True)), random.Random(seed)
+        self.links = {pair: Proxy(port, self._listen_port(pair[1]), rng) for pair, port in self._ports.items()}
         """The proxy of each link, by the names of the connecting node and the listening node."""
 
-    def _port(self, name: str) -> int:
-        node = self.config.role(name)
+    def _listen_port(self, name: str) -> int:
+        node = self.config.node_named(name)
         assert isinstance(node, MemberConfig | ChunkdConfig)
-        found = address(node.listen, self.config.base)
+        found = parse_address(node.listen, self.config.base)
         assert isinstance(found, TcpAddress)
         return found.port
 
@@ -85,7 +91,7 @@ class Network(Roles):
                 )
                 for nodes in (self.config.member, self.config.chunkd)
             )
-            self.files[source] = file = self.folder / f"cluster-{source}.toml"
+            self.config_files[source] = file = self.folder / f"cluster-{source}.toml"
             file.write_text(dump(msgspec.structs.replace(self.config, member=members, chunkd=daemons)))
         async with trio.open_nursery() as nursery:
             for link in self.links.values():
@@ -97,7 +103,7 @@ class Network(Roles):
                     self.heal()
             nursery.cancel_scope.cancel()
 
-    def between(self, ones: Iterable[str], others: Iterable[str]) -> list[Proxy]:
+    def links_between(self, ones: Iterable[str], others: Iterable[str]) -> list[Proxy]:
         """Return all links between two groups of nodes, in both directions."""
         ones, others = list(ones), list(others)
         pairs = {*itertools.product(ones, others), *itertools.product(others, ones)}
@@ -105,11 +111,11 @@ class Network(Roles):
 
     def links_of(self, name: str, *, with_apis: bool) -> list[Proxy]:
         """Return the links between a node and all members, and also the API processes if `with_apis` is true."""
-        return self.between([name], self.members + self.apis if with_apis else self.members)
+        return self.links_between([name], self.members + self.apis if with_apis else self.members)
 
-    def connected(self, one: str, other: str) -> bool:
+    def are_connected(self, one: str, other: str) -> bool:
         """Return whether two members can communicate in both directions."""
-        return self.links[one, other].open and self.links[other, one].open
+        return self.links[one, other].is_open and self.links[other, one].is_open
 
     def heal(self) -> None:
         """Remove the faults from all links."""

@@ -23,13 +23,13 @@ from api.client.http import Client, decode
 from cluster import identity
 from cluster.config import FILE_NAME, Config, dump, load, role_of
 from cluster.errors import Unavailable
-from cluster.local.create import Shape, create
+from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.supervisor import role_command
-from cluster.ports import free_ports
-from cluster.process import end_with_parent
+from cluster.ports import free_loopback_ports
+from cluster.process import make_parent_death_hook
 
 
-def private_bytes(pid: int) -> int:
+def private_memory_bytes(pid: int) -> int:
     """Return the resident memory of a process without its mapped files (statm in proc(5)).
 
     Pages that are shared with forked processes are counted in full.
@@ -38,30 +38,35 @@ def private_bytes(pid: int) -> int:
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
 
 
-def proportional_bytes(pid: int) -> int:
+def proportional_memory_bytes(pid: int) -> int:
     """Return the anonymous memory of a process, with each shared page divided among the processes that share it.
 
-    Unlike with `private_bytes`, a sum over forked processes counts each page once (smaps_rollup in proc(5)).
+    Unlike with `private_memory_bytes`, a sum over forked processes counts each page once (smaps_rollup in proc(5)).
     """
     words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
     return int(words[words.index("Pss_Anon:") + 1]) * 1024
 
 
-class Roles:
+class ClusterProcesses:
     """A context manager that starts and stops all processes of the cluster in `folder`, without a supervisor.
 
     If the folder has no cluster yet, one is created on free ports.
     """
 
-    def __init__(self, folder: Path, shape: Shape | None = None, *, wrap: dict[str, list[str]] | None = None) -> None:
+    def __init__(
+        self, folder: Path, shape: ClusterOptions | None = None, *, wrap: dict[str, list[str]] | None = None
+    ) -> None:
         self.folder = folder
         if (folder / FILE_NAME).exists():
             self.config: Config = load(folder / FILE_NAME)
         else:
-            port, admin_port = free_ports(2)
-            self.config = create(folder, dataclasses.replace(shape or Shape(), port=port, admin_port=admin_port))
+            port, admin_port = free_loopback_ports(2)
+            self.config = initialize_cluster(
+                folder, dataclasses.replace(shape or ClusterOptions(), port=port, admin_port=admin_port)
+            )
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.files: dict[str, Path] = {}  # configuration file by node name, for nodes that do not use cluster.toml
+        # Configuration file by node name, for nodes that do not use cluster.toml.
+        self.config_files: dict[str, Path] = {}
         self._wrap = wrap or {}
         self._starts = itertools.count(1)
         (folder / "run").mkdir(mode=0o700, exist_ok=True)
@@ -72,20 +77,20 @@ class Roles:
         (self.folder / FILE_NAME).write_text(dump(config))
 
     @property
-    def _names(self) -> list[str]:
+    def _node_names(self) -> list[str]:
         return [node.name for node in self.config.nodes]  # not cached, because callers may add nodes before the start
 
     def __enter__(self) -> Self:
         try:
-            self._start(self._names)
-            self._wait_up(self._names)
+            self._start_nodes(self._node_names)
+            self._wait_until_ready(self._node_names)
         except BaseException:
-            self.end()
+            self.stop_all()
             raise
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.end()
+        self.stop_all()
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -95,14 +100,14 @@ class Roles:
         started it exits.
         """
         try:
-            self._start(self._names)
-            await trio.to_thread.run_sync(self._wait_up, self._names)
+            self._start_nodes(self._node_names)
+            await trio.to_thread.run_sync(self._wait_until_ready, self._node_names)
             yield
         finally:
             with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(self.end)
+                await trio.to_thread.run_sync(self.stop_all)
 
-    def end(self) -> None:
+    def stop_all(self) -> None:
         """Stop all processes that are still running."""
         for process in self.processes.values():
             if process.poll() is None:
@@ -123,8 +128,8 @@ class Roles:
     def start(self, name: str, *, wait: bool = True, wrap: Sequence[str] = ()) -> None:
         """Start the process of one node. `wrap` is a command prefix, such as strace, that runs the node's command
         line."""
-        file = self.files.get(name, self.folder / FILE_NAME)
-        command = role_command(role_of(self.config.role(name)), file, name)
+        file = self.config_files.get(name, self.folder / FILE_NAME)
+        command = role_command(role_of(self.config.node_named(name)), file, name)
         log_file = self.log_file(name)
         if log_file.exists():
             log_file.rename(f"{log_file}.{next(self._starts)}")
@@ -135,7 +140,8 @@ class Roles:
                 stdout=log,
                 stderr=log,
                 process_group=0,
-                preexec_fn=end_with_parent(),  # noqa: PLW1509 - only calls prctl, which is resolved before the fork
+                # Only calls prctl, which is resolved before the fork.
+                preexec_fn=make_parent_death_hook(),  # noqa: PLW1509
             )
         if wait:
             self.wait_ready(name)
@@ -150,19 +156,19 @@ class Roles:
                 raise RuntimeError(f"{name} {what}: {self.log_file(name).read_text()[-3000:]}")
             time.sleep(0.02)
 
-    def restore(self) -> None:
+    def restart_and_resume_all(self) -> None:
         """Restart the processes that have exited, resume the paused ones, and wait until all nodes are up."""
         dead = [name for name, process in self.processes.items() if process.poll() is not None]
         for name in set(self.processes).difference(dead):
             self.kill(name, signal.SIGCONT)
-        self._start(dead)
-        self._wait_up(dead)
+        self._start_nodes(dead)
+        self._wait_until_ready(dead)
 
-    def _start(self, names: Sequence[str]) -> None:
+    def _start_nodes(self, names: Sequence[str]) -> None:
         for name in names:
             self.start(name, wait=False)
 
-    def _wait_up(self, names: Sequence[str]) -> None:
+    def _wait_until_ready(self, names: Sequence[str]) -> None:
         for name in names:
             self.wait_ready(name)
         self.wait_cluster_ready()

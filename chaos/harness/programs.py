@@ -6,7 +6,7 @@ from pathlib import Path
 from cluster.errors import Refused
 
 
-def output_of(program: str, *arguments: str | Path) -> str:
+def run_program(program: str, *arguments: str | Path) -> str:
     """Run a program from the PATH, and return its standard output.
 
     Raises Refused with the code NoProgram if the program is not installed, or ProgramFailed if it fails.

@@ -17,24 +17,24 @@ import trio
 PIECE_BYTES = 64 * 1024
 _PIECES_WAITING = 64  # queue length per direction; a full queue blocks the sender
 
-type Damage = Literal["flip", "truncate", "duplicate"]
+type CorruptionKind = Literal["flip", "truncate", "duplicate"]
 
-DAMAGES: tuple[Damage, ...] = ("flip", "truncate", "duplicate")
+CORRUPTION_KINDS: tuple[CorruptionKind, ...] = ("flip", "truncate", "duplicate")
 
 
 @dataclass
-class Damaged:
+class InjectedCorruption:
     """Tracks one injected corruption of a stream.
 
     `done` is set when the corrupt piece has been sent, and `dropped` is set when its connection has closed.
     """
 
-    kind: Damage
+    kind: CorruptionKind
     done: trio.Event = field(default_factory=trio.Event)
     dropped: trio.Event = field(default_factory=trio.Event)
 
 
-class Flow:
+class LinkDirection:
     """The fault settings for one direction of a link. They apply to all connections on that link."""
 
     def __init__(self, rng: random.Random) -> None:
@@ -43,10 +43,10 @@ class Flow:
         self._rng = rng
         self._open = trio.Event()
         self._open.set()
-        self._damage: Damaged | None = None
+        self._damage: InjectedCorruption | None = None
 
     @property
-    def open(self) -> bool:
+    def is_open(self) -> bool:
         """Whether data passes in this direction, however slowly."""
         return self._open.is_set()
 
@@ -61,16 +61,16 @@ class Flow:
         self._damage = None
         self._open.set()
 
-    def damage(self, kind: Damage) -> Damaged:
+    def corrupt_next_piece(self, kind: CorruptionKind) -> InjectedCorruption:
         """Corrupt the next piece of data that passes, and return an object that tracks this corruption."""
-        self._damage = Damaged(kind)
+        self._damage = InjectedCorruption(kind)
         return self._damage
 
-    async def forward_piece(self, data: bytes, due: float) -> tuple[bytes, Damaged | None]:
+    async def forward_piece(self, data: bytes, due: float) -> tuple[bytes, InjectedCorruption | None]:
         """Wait until a piece of data may pass, and return the bytes to send.
 
-        If `damage` was called, the bytes are corrupted, and the object that tracks the corruption is returned with
-        them.
+        If `corrupt_next_piece` was called, the bytes are corrupted, and the object that tracks the corruption is
+        returned with them.
         """
         await trio.sleep_until(due)
         await self._open.wait()
@@ -79,14 +79,14 @@ class Flow:
         if damaged is None:
             return data, None
         damaged.done.set()
-        return _corrupted(data, damaged.kind, self._rng), damaged
+        return _corrupt_bytes(data, damaged.kind, self._rng), damaged
 
 
-def _corrupted(data: bytes, kind: Damage, rng: random.Random) -> bytes:
+def _corrupt_bytes(data: bytes, kind: CorruptionKind, rng: random.Random) -> bytes:
     match kind:
         case "flip":
-            place = rng.randrange(len(data))
-            return data[:place] + bytes([data[place] ^ 1 << rng.randrange(8)]) + data[place + 1 :]
+            index = rng.randrange(len(data))
+            return data[:index] + bytes([data[index] ^ 1 << rng.randrange(8)]) + data[index + 1 :]
         case "truncate":
             return data[: rng.randrange(1, len(data))] if len(data) > 1 else b""
         case "duplicate":
@@ -97,8 +97,8 @@ class Proxy:
     """A TCP proxy for one link, which listens on `port` of 127.0.0.1 and forwards to the port `target`."""
 
     def __init__(self, port: int, target: int, rng: random.Random) -> None:
-        self.forward = Flow(rng)
-        self.back = Flow(rng)
+        self.forward = LinkDirection(rng)
+        self.back = LinkDirection(rng)
         self._port = port
         self._target = target
         self._is_cut = False
@@ -109,9 +109,9 @@ class Proxy:
         await trio.serve_tcp(self._serve, self._port, host="127.0.0.1", task_status=task_status)
 
     @property
-    def open(self) -> bool:
+    def is_open(self) -> bool:
         """Whether data passes in both directions."""
-        return not self._is_cut and self.forward.open and self.back.open
+        return not self._is_cut and self.forward.is_open and self.back.is_open
 
     def hold(self) -> None:
         """Hold back all data in both directions until `heal` is called."""
@@ -130,36 +130,42 @@ class Proxy:
         self.forward.heal()
         self.back.heal()
 
-    async def _serve(self, near: trio.SocketStream) -> None:
+    async def _serve(self, client_stream: trio.SocketStream) -> None:
         """Forward one connection until either side closes it or the link is cut."""
-        damaged: list[Damaged] = []
+        damaged: list[InjectedCorruption] = []
         try:
             with trio.CancelScope() as scope:
                 self._connections.add(scope)
                 if self._is_cut:
                     scope.cancel()
-                await self._join(near, damaged, scope)
+                await self._connect_and_forward(client_stream, damaged, scope)
         finally:
             self._connections.discard(scope)
-            _reset(near)
+            _close_with_reset(client_stream)
             for each in damaged:
                 each.dropped.set()
 
-    async def _join(self, near: trio.SocketStream, damaged: list[Damaged], scope: trio.CancelScope) -> None:
+    async def _connect_and_forward(
+        self, client_stream: trio.SocketStream, damaged: list[InjectedCorruption], scope: trio.CancelScope
+    ) -> None:
         try:
-            far = await trio.open_tcp_stream("127.0.0.1", self._target)
+            target_stream = await trio.open_tcp_stream("127.0.0.1", self._target)
         except OSError:  # the target node is not running
             return
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_pump, near, far, self.forward, damaged, scope)
-                nursery.start_soon(_pump, far, near, self.back, damaged, scope)
+                nursery.start_soon(_forward_one_direction, client_stream, target_stream, self.forward, damaged, scope)
+                nursery.start_soon(_forward_one_direction, target_stream, client_stream, self.back, damaged, scope)
         finally:
-            _reset(far)
+            _close_with_reset(target_stream)
 
 
-async def _pump(
-    source: trio.SocketStream, sink: trio.SocketStream, flow: Flow, damaged: list[Damaged], scope: trio.CancelScope
+async def _forward_one_direction(
+    source: trio.SocketStream,
+    sink: trio.SocketStream,
+    flow: LinkDirection,
+    damaged: list[InjectedCorruption],
+    scope: trio.CancelScope,
 ) -> None:
     """Forward data in one direction of a connection.
 
@@ -167,7 +173,7 @@ async def _pump(
     """
     into, out_of = trio.open_memory_channel[tuple[float, bytes]](_PIECES_WAITING)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_receive, source, flow, into)
+        nursery.start_soon(_receive_into_queue, source, flow, into)
         with suppress(trio.BrokenResourceError):
             async for due, piece in out_of:
                 data, damage = await flow.forward_piece(piece, due)
@@ -178,14 +184,16 @@ async def _pump(
         scope.cancel()
 
 
-async def _receive(source: trio.SocketStream, flow: Flow, into: trio.MemorySendChannel[tuple[float, bytes]]) -> None:
+async def _receive_into_queue(
+    source: trio.SocketStream, flow: LinkDirection, into: trio.MemorySendChannel[tuple[float, bytes]]
+) -> None:
     async with into:
         with suppress(trio.BrokenResourceError):
             while data := await source.receive_some(PIECE_BYTES):
                 await into.send((trio.current_time() + flow.delay_s, bytes(data)))
 
 
-def _reset(stream: trio.SocketStream) -> None:
+def _close_with_reset(stream: trio.SocketStream) -> None:
     """Close a socket with a TCP reset, so that the peer sees a failure instead of a normal close (SO_LINGER in
     tcp(7))."""
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))

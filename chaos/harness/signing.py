@@ -23,7 +23,7 @@ class Signer:
         self._host = host
         self._now = now
 
-    def headers(self, method: str, target: str, body: bytes | None = b"", more: str = "") -> str:
+    def signature_headers(self, method: str, target: str, body: bytes | None = b"", more: str = "") -> str:
         """Return the header lines that sign a request, each ending in CRLF. The Host header is not included.
 
         The signature covers the SHA-256 of `body`, as with most clients over HTTP. If `body` is None, the payload is
@@ -43,7 +43,7 @@ class Signer:
         canonical = f"{method}\n{path}\n{query}\n{lines}\n{signed}\n{payload}"
         scope = f"{timestamp[:8]}/{_REGION}/s3/aws4_request"
         text = f"AWS4-HMAC-SHA256\n{timestamp}\n{scope}\n{hashlib.sha256(canonical.encode()).hexdigest()}"
-        signature = hmac.digest(_day_key(self._secret_key, timestamp[:8]), text.encode(), "sha256").hex()
+        signature = hmac.digest(_derive_signing_key(self._secret_key, timestamp[:8]), text.encode(), "sha256").hex()
         return (
             f"Authorization: AWS4-HMAC-SHA256 Credential={self._access_key}/{scope}, SignedHeaders={signed}, "
             f"Signature={signature}\r\nx-amz-content-sha256: {payload}\r\nx-amz-date: {timestamp}\r\n"
@@ -51,7 +51,7 @@ class Signer:
 
 
 @lru_cache(maxsize=16)
-def _day_key(secret_key: str, date: str) -> bytes:
+def _derive_signing_key(secret_key: str, date: str) -> bytes:
     key = f"AWS4{secret_key}".encode()
     for part in (date, _REGION, "s3", "aws4_request"):
         key = hmac.digest(key, part.encode(), "sha256")

@@ -11,8 +11,8 @@ class Terminated(Exception):
     """Raised if this process receives SIGTERM before the run has finished."""
 
 
-async def unless_terminated[T](conduct: Callable[[], Awaitable[T]]) -> T:
-    """Run `conduct` and return its result. On SIGTERM, cancel it and raise Terminated."""
+async def run_until_sigterm[T](task: Callable[[], Awaitable[T]]) -> T:
+    """Run `task` and return its result. On SIGTERM, cancel it and raise Terminated."""
 
     async def cancel_on_sigterm() -> None:
         with trio.open_signal_receiver(signal.SIGTERM) as signals:
@@ -21,14 +21,14 @@ async def unless_terminated[T](conduct: Callable[[], Awaitable[T]]) -> T:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(cancel_on_sigterm)
-        result = await conduct()
+        result = await task()
         nursery.cancel_scope.cancel()
         return result
     raise Terminated
 
 
 @contextmanager
-def interrupted_once() -> Iterator[None]:
+def raise_on_first_interrupt() -> Iterator[None]:
     """Turn the first Ctrl-C or SIGTERM into KeyboardInterrupt, and ignore later signals so that they cannot disturb the
     cleanup.
 

@@ -13,7 +13,7 @@ from chaos.harness.http_client import Connection
 
 
 @dataclass(slots=True)
-class Posted:
+class WebhookRequest:
     """An HTTP request that the webhook received. Header names are in lower case."""
 
     path: str = ""
@@ -31,7 +31,7 @@ class Webhook:
     While `is_down` is true, it closes each connection without responding.
     """
 
-    def __init__(self, respond: Callable[[Posted], int], host: str = "127.0.0.1") -> None:
+    def __init__(self, respond: Callable[[WebhookRequest], int], host: str = "127.0.0.1") -> None:
         self._host = host
         self.respond = respond
         self.is_down = False
@@ -47,7 +47,7 @@ class Webhook:
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         self.connections += 1
-        requests = _Requests()
+        requests = _RequestCollector()
         parser = httptools.HttpRequestParser(requests)
         with suppress(trio.BrokenResourceError):
             while (data := await stream.receive_some()) and not self.is_down:
@@ -57,28 +57,28 @@ class Webhook:
                     await stream.send_all(b"HTTP/1.1 %d -\r\nContent-Length: 0\r\n\r\n" % status)
 
 
-class _Requests:
+class _RequestCollector:
     """Collects complete HTTP requests from the callbacks of the httptools parser."""
 
     def __init__(self) -> None:
-        self.complete: list[Posted] = []
-        self._present = Posted()
+        self.complete: list[WebhookRequest] = []
+        self._current = WebhookRequest()
 
     def on_url(self, url: bytes) -> None:
-        self._present.path += url.decode()
+        self._current.path += url.decode()
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        self._present.headers[name.decode().lower()] = value.decode()
+        self._current.headers[name.decode().lower()] = value.decode()
 
     def on_body(self, body: bytes) -> None:
-        self._present.body += body
+        self._current.body += body
 
     def on_message_complete(self) -> None:
-        self.complete.append(self._present)
-        self._present = Posted()
+        self.complete.append(self._current)
+        self._current = WebhookRequest()
 
 
-async def subscribe(operator: Connection, bucket: str, webhook: Webhook) -> None:
+async def subscribe_to_bucket_events(operator: Connection, bucket: str, webhook: Webhook) -> None:
     """Configure a bucket to send its ObjectCreated events to a webhook, through a target that is named after the
     bucket."""
     rule = {"id": "new", "target": bucket, "events": ["s3:ObjectCreated:*"]}

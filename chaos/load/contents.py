@@ -14,7 +14,7 @@ _HEAD = struct.Struct(">16sQQ")  # digest of the key, body number, size
 
 
 @dataclass(frozen=True, slots=True)
-class Body:
+class BodySpec:
     """The parameters from which all bytes of an object body are generated. The body's header encodes them.
 
     No two bodies of a run have the same `number`.
@@ -24,7 +24,7 @@ class Body:
     number: int
     size: int
 
-    def make(self) -> bytes:
+    def generate_bytes(self) -> bytes:
         """Generate the bytes of the body."""
         mark = hashlib.blake2b(self.key.encode(), digest_size=16).digest()
         head = _HEAD.pack(mark, self.number, self.size)
@@ -36,7 +36,7 @@ class Body:
         return head + filler
 
 
-def json_logs(rng: random.Random, size: int) -> bytes:
+def generate_json_logs(rng: random.Random, size: int) -> bytes:
     """Return `size` bytes of JSON lines that resemble the access log of a web service."""
     text, time_ms = bytearray(), rng.randrange(10**12, 2 * 10**12)
     while len(text) < size:
@@ -52,20 +52,20 @@ def json_logs(rng: random.Random, size: int) -> bytes:
     return bytes(text[:size])
 
 
-class Contents:
+class ContentRegistry:
     """A registry of all object contents that the clients have sent, by key and ETag."""
 
     def __init__(self) -> None:
         self._values: dict[str, dict[str, int]] = {}
-        self._bodies: dict[str, Body] = {}
+        self._bodies: dict[str, BodySpec] = {}
         self._made = 0
 
-    def new_body(self, key: str, size: int) -> Body:
+    def new_body(self, key: str, size: int) -> BodySpec:
         """Return a new unique body for a key. Register it with `add` before any client can read it."""
         self._made += 1
-        return Body(key, self._made, max(size, _HEAD.size))
+        return BodySpec(key, self._made, max(size, _HEAD.size))
 
-    def add(self, key: str, etag: str, body: Body) -> int:
+    def add(self, key: str, etag: str, body: BodySpec) -> int:
         """Register that `body` may be written to `key`, and return the number of this value."""
         self._bodies[etag] = body
         return self.add_copy(key, etag)
@@ -75,7 +75,7 @@ class Contents:
         values = self._values.setdefault(key, {})
         return values.setdefault(etag, len(values) + 1)
 
-    def value(self, key: str, etag: str) -> int | None:
+    def value_number(self, key: str, etag: str) -> int | None:
         """Return the number of the key's value with this ETag, or None if that value was never sent to the key."""
         return self._values.get(key, {}).get(etag)
 
@@ -83,12 +83,12 @@ class Contents:
         """Return the size of the registered body with this ETag."""
         return self._bodies[etag].size
 
-    def invalid(self, etag: str, data: bytes, first: int = 0, last: int | None = None) -> str | None:
+    def describe_mismatch(self, etag: str, data: bytes, first: int = 0, last: int | None = None) -> str | None:
         """Compare `data` with the bytes `first` to `last` (inclusive) of a registered body.
 
         Returns a description of the difference, or None if they are equal.
         """
-        expected = self._bodies[etag].make()[first : None if last is None else last + 1]
+        expected = self._bodies[etag].generate_bytes()[first : None if last is None else last + 1]
         if data == expected:
             return None
         if len(data) != len(expected):

@@ -18,20 +18,20 @@ from chaos.harness.http_client import Connection, Response
 _LATE_ERROR = re.compile(rb"<\?xml[^>]*>\s*<Error>\s*<Code>(\w+)")
 
 
-class Page(NamedTuple):
+class ListingPage(NamedTuple):
     """One page of an object listing, with the ETag of each key."""
 
     etags: dict[str, str]
     has_more: bool
 
 
-class Native:
+class RestDialect:
     """Builds requests and parses responses for the REST API."""
 
     def __init__(self, bucket: str) -> None:
         self._bucket = bucket
 
-    def connection(self, access: Access) -> Connection:
+    def new_connection(self, access: Access) -> Connection:
         return Connection(access)
 
     def object_path(self, key: str) -> str:
@@ -43,13 +43,13 @@ class Native:
     def uploads_path(self, key: str) -> str:
         return f"{paths.uploads_path(self._bucket)}?key={quote(key, safe='')}"
 
-    def upload_id(self, body: bytes) -> str:
+    def parse_upload_id(self, body: bytes) -> str:
         return str(msgspec.json.decode(body)["upload_id"])
 
     def part_path(self, key: str, upload_id: str, number: int) -> str:
         return f"{paths.part_path(self._bucket, upload_id, number)}?key={quote(key, safe='')}"
 
-    def completion(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
+    def completion_request(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
         """Return the path and the body of the request that completes a multipart upload whose parts have the MD5s
         `digests`."""
         return f"{paths.upload_path(self._bucket, upload_id)}?key={quote(key, safe='')}", b""
@@ -57,25 +57,25 @@ class Native:
     def listing_path(self, prefix: str) -> str:
         return f"{paths.bucket_path(self._bucket)}/objects?prefix={quote(prefix, safe='')}"
 
-    def page(self, body: bytes) -> Page:
+    def parse_listing_page(self, body: bytes) -> ListingPage:
         page = msgspec.json.decode(body, type=ObjectPage)
-        return Page({entry.key: entry.etag for entry in page.objects}, page.cursor is not None)
+        return ListingPage({entry.key: entry.etag for entry in page.objects}, page.cursor is not None)
 
-    def is_unmet(self, response: Response) -> bool:
+    def is_precondition_failed(self, response: Response) -> bool:
         """Return whether a conditional write was refused because its precondition was false."""
         return response.status == 412
 
-    def settled(self, response: Response) -> Response:
+    def with_final_status(self, response: Response) -> Response:
         """Return the response with the status that reflects its final outcome. For the REST API, the response is
         unchanged."""
         return response
 
 
-class S3(Native):
+class S3Dialect(RestDialect):
     """Builds requests and parses responses for the S3 API."""
 
     @override
-    def connection(self, access: Access) -> Connection:
+    def new_connection(self, access: Access) -> Connection:
         return Connection(access, s3=True)
 
     @override
@@ -91,7 +91,7 @@ class S3(Native):
         return f"{self.object_path(key)}?uploads="
 
     @override
-    def upload_id(self, body: bytes) -> str:
+    def parse_upload_id(self, body: bytes) -> str:
         return fromstring(body).findtext("{*}UploadId", "")  # noqa: S314 - our own server
 
     @override
@@ -99,7 +99,7 @@ class S3(Native):
         return f"{self.object_path(key)}?partNumber={number}&uploadId={upload_id}"
 
     @override
-    def completion(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
+    def completion_request(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
         part = "<Part><PartNumber>{}</PartNumber><ETag>{}</ETag></Part>"
         parts = "".join(part.format(number, digest.hex()) for number, digest in enumerate(digests, 1))
         body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>"
@@ -110,18 +110,18 @@ class S3(Native):
         return f"/{self._bucket}?list-type=2&prefix={quote(prefix, safe='')}"
 
     @override
-    def page(self, body: bytes) -> Page:
+    def parse_listing_page(self, body: bytes) -> ListingPage:
         root = fromstring(body)  # noqa: S314 - our own server
         entries = root.iterfind("{*}Contents")
         etags = {one.findtext("{*}Key", ""): one.findtext("{*}ETag", "").strip('"') for one in entries}
-        return Page(etags, root.findtext("{*}IsTruncated") == "true")
+        return ListingPage(etags, root.findtext("{*}IsTruncated") == "true")
 
     @override
-    def is_unmet(self, response: Response) -> bool:
+    def is_precondition_failed(self, response: Response) -> bool:
         return response.status == 412 or b"<Code>NoSuchKey<" in response.body
 
     @override
-    def settled(self, response: Response) -> Response:
+    def with_final_status(self, response: Response) -> Response:
         """Return the response with the status that reflects its final outcome.
 
         In S3, a slow copy or multipart completion responds with 200 first, and may then report an error in the body.

@@ -12,7 +12,7 @@ from typing import Literal
 
 ABSENT = 0
 
-type Kind = Literal["put", "delete", "get", "refused"]
+type OperationKind = Literal["put", "delete", "get", "refused"]
 
 
 @dataclass(slots=True, eq=False)
@@ -24,7 +24,7 @@ class Operation:
     other than `expected`, and changed nothing.
     """
 
-    kind: Kind
+    kind: OperationKind
     key: str
     value: int
     begin: float
@@ -42,14 +42,14 @@ class History:
     violations: list[str] = field(default_factory=list)
     counts: Counter[str] = field(default_factory=Counter)
 
-    def begin(
-        self, kind: Kind, key: str, value: int, now: float, client: int, expected: int | None = None
+    def begin_operation(
+        self, kind: OperationKind, key: str, value: int, now: float, client: int, expected: int | None = None
     ) -> Operation:
         """Record the start of a request."""
         operation = Operation(kind, key, value, now, None, client, expected)
         self.operations.setdefault(key, []).append(operation)
         return operation
 
-    def forget(self, operation: Operation) -> None:
+    def discard_operation(self, operation: Operation) -> None:
         """Remove an operation that certainly had no effect and returned nothing."""
         self.operations[operation.key].remove(operation)

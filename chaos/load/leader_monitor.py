@@ -12,20 +12,20 @@ from itertools import pairwise
 
 import trio
 
-from chaos.harness.members import Members
+from chaos.harness.members import MemberConnections
 from chaos.load.history import History
 from metaraft.protocol.messages import MemberStatus
 
 POLL_S = 0.03
 
-type Connected = Callable[[str, str], bool]
+type ConnectivityCheck = Callable[[str, str], bool]
 """A function that returns whether two named members can communicate in both directions."""
 
 
 class LeaderMonitor:
     """Polls all members for their Raft role. Records a violation in the history if one term has two leaders."""
 
-    def __init__(self, members: Members, history: History, connected: Connected) -> None:
+    def __init__(self, members: MemberConnections, history: History, connected: ConnectivityCheck) -> None:
         self._members = members
         self._history = history
         self._connected = connected
@@ -40,26 +40,28 @@ class LeaderMonitor:
             statuses = await self._members.statuses()
             self._times.append(trio.current_time())
             self._samples.append(
-                has_leader(statuses, self._connected, len(names)) if could_have_leader(names, self._connected) else None
+                has_working_leader(statuses, self._connected, len(names))
+                if could_have_leader(names, self._connected)
+                else None
             )
             for status in statuses:
                 if status.role == "leader" and self._leaders.setdefault(status.term, status.slot) != status.slot:
                     self._history.violations.append(f"Raft term {status.term} has two leaders")
             await trio.sleep(POLL_S)
 
-    def times(self, start: float, stop: float) -> tuple[float, float]:
+    def seconds_with_and_without_leader(self, start: float, stop: float) -> tuple[float, float]:
         """Return the seconds with and without a working leader between the times `start` and `stop`.
 
         Each sample counts until the next sample.
         """
         first, last = bisect_left(self._times, start), bisect_right(self._times, stop)
         sums = {True: 0.0, False: 0.0, None: 0.0}
-        for place, (sampled, following) in enumerate(pairwise([*self._times[first:last], stop]), first):
-            sums[self._samples[place]] += following - sampled
+        for index, (sampled, following) in enumerate(pairwise([*self._times[first:last], stop]), first):
+            sums[self._samples[index]] += following - sampled
         return sums[True], sums[False]
 
 
-def has_leader(statuses: Sequence[MemberStatus], connected: Connected, members: int) -> bool:
+def has_working_leader(statuses: Sequence[MemberStatus], connected: ConnectivityCheck, members: int) -> bool:
     """Return whether there is a leader that a majority follows in its term and can communicate with."""
     return any(
         sum(
@@ -73,6 +75,6 @@ def has_leader(statuses: Sequence[MemberStatus], connected: Connected, members: 
     )
 
 
-def could_have_leader(names: Sequence[str], connected: Connected) -> bool:
+def could_have_leader(names: Sequence[str], connected: ConnectivityCheck) -> bool:
     """Return whether any member can communicate with a majority, counting itself."""
     return any(1 + sum(connected(one, other) for other in names if other != one) > len(names) // 2 for one in names)

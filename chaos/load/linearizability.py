@@ -28,9 +28,9 @@ STATES_MAX = 500_000
 _BLIND = -1  # placeholder value for unacknowledged puts whose value nobody observed
 
 
-def check_key(operations: Sequence[Operation], *, states_max: int = STATES_MAX) -> Verdict:
+def check_key_history(operations: Sequence[Operation], *, states_max: int = STATES_MAX) -> Verdict:
     """Check whether the operations on one key are linearizable. The key is assumed to have no object at the start."""
-    ordered = sorted(_relevant(operations), key=lambda operation: operation.begin)
+    ordered = sorted(_relevant_operations(operations), key=lambda operation: operation.begin)
     ends = [math.inf if operation.end is None else operation.end for operation in ordered]
     must = sum(1 << index for index, operation in enumerate(ordered) if operation.end is not None)
     seen: set[tuple[int, int]] = set()
@@ -48,7 +48,7 @@ def check_key(operations: Sequence[Operation], *, states_max: int = STATES_MAX) 
     return "violated"
 
 
-def _relevant(operations: Sequence[Operation]) -> list[Operation]:
+def _relevant_operations(operations: Sequence[Operation]) -> list[Operation]:
     """Return the operations without the unacknowledged puts that cannot affect the result.
 
     The remaining blind puts (see the module's docstring) get the value `_BLIND`.

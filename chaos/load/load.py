@@ -13,11 +13,11 @@ from collections.abc import Awaitable, Mapping
 import trio
 
 from api.client.endpoint import Access
-from chaos.harness.http_client import Connection, ConnectionFailed, NotSent, Response
-from chaos.load.contents import Contents
-from chaos.load.dialects import Native, Page
+from chaos.harness.http_client import Connection, ConnectionFailed, RequestNotSent, Response
+from chaos.load.contents import ContentRegistry
+from chaos.load.dialects import ListingPage, RestDialect
 from chaos.load.history import ABSENT, History, Operation
-from chaos.load.recovery_time import Progress
+from chaos.load.recovery_time import WriteTimeline
 from cluster.errors import TrilithError
 
 OPS_PER_KEY_MAX = 60
@@ -52,7 +52,7 @@ _PAUSE_S = 0.02  # pause after a retryable error
 _READ_BACK_S = 60.0  # the final read of all keys gives up after this long without any response
 
 
-async def next_tick(interval_s: float) -> None:
+async def sleep_until_next_tick(interval_s: float) -> None:
     """Sleep until the next multiple of `interval_s`, or return immediately if it is 0.
 
     All clients wake up together, so that their requests overlap even under light load.
@@ -61,7 +61,7 @@ async def next_tick(interval_s: float) -> None:
         await trio.sleep(interval_s - trio.current_time() % interval_s)
 
 
-class Load:
+class ClientLoad:
     """Runs `clients` concurrent clients, each of which sends one request at a time to a random API process.
 
     With `large`, some bodies have many blocks and a few have several chunks. Without it, nearly all the work is on the
@@ -77,10 +77,10 @@ class Load:
         bucket: str = "default",
         large: bool = True,
         mix: Mapping[str, float] = MIX,
-        dialect: type[Native] = Native,
+        dialect: type[RestDialect] = RestDialect,
     ) -> None:
         self.history = History()
-        self.progress = Progress()
+        self.progress = WriteTimeline()
         self.bucket = bucket
         self._accesses = accesses
         self._clients = clients
@@ -93,9 +93,9 @@ class Load:
         self._groups: dict[str, list[str]] = {}
         self._keys = [self._new_key() for _ in range(keys)]
         self._used: dict[str, int] = {}
-        self._contents = Contents()
-        self._saw: dict[str, tuple[str, int]] = {}  # by key, the ETag and value number that a client saw last
-        self._last_read = 0.0  # time at which `read_back` last read a key
+        self._contents = ContentRegistry()
+        self._last_seen: dict[str, tuple[str, int]] = {}  # by key, the ETag and value number that a client saw last
+        self._last_read = 0.0  # time at which `read_back_all_keys` last read a key
 
     def _new_key(self) -> str:
         group = f"load/{self._run}/{self._created // _GROUP:06d}/"
@@ -108,13 +108,13 @@ class Load:
         """Run all clients until cancelled. Each client starts at most one operation per `interval_s`."""
         async with trio.open_nursery() as nursery:
             for client in range(self._clients):
-                nursery.start_soon(self._client, client, interval_s)
+                nursery.start_soon(self._run_client, client, interval_s)
 
-    async def _client(self, client: int, interval_s: float) -> None:
-        connections = [self._dialect.connection(access) for access in self._accesses]
+    async def _run_client(self, client: int, interval_s: float) -> None:
+        connections = [self._dialect.new_connection(access) for access in self._accesses]
         try:
             while True:
-                await next_tick(interval_s)
+                await sleep_until_next_tick(interval_s)
                 key = self._choose_key()
                 connection = self._random.choice(connections)
                 match self._random.choices(list(self._mix), list(self._mix.values()))[0]:
@@ -129,7 +129,7 @@ class Load:
                     case "copy":
                         await self._copy(connection, key, client)
                     case "upload":
-                        await self._upload(connection, key, client)
+                        await self._upload_multipart(connection, key, client)
                     case kind:
                         await self._put(connection, key, client, kind)
         finally:
@@ -137,11 +137,11 @@ class Load:
                 connection.close_nowait()
 
     def _choose_key(self) -> str:
-        place = self._random.randrange(len(self._keys))
-        key = self._keys[place]
+        index = self._random.randrange(len(self._keys))
+        key = self._keys[index]
         self._used[key] = self._used.get(key, 0) + 1
         if self._used[key] >= OPS_PER_KEY_MAX:
-            self._keys[place] = self._new_key()
+            self._keys[index] = self._new_key()
         return key
 
     def keys_in_use(self) -> list[str]:
@@ -150,31 +150,31 @@ class Load:
 
     # ---- writes
 
-    def _size(self) -> int:
+    def _random_size(self) -> int:
         size = self._random.randint(*self._random.choices(list(_SIZES), list(_SIZES.values()))[0])
         return size if self._large else min(size, 65536)
 
     async def _put(self, connection: Connection, key: str, client: int, kind: str) -> None:
-        body = self._contents.new_body(key, self._size())
-        data = body.make()
+        body = self._contents.new_body(key, self._random_size())
+        data = body.generate_bytes()
         etag = _md5(data).hex()
         value = self._contents.add(key, etag, body)
         expected, headers = None, ""
         if kind == "create":
             expected, headers = ABSENT, "If-None-Match: *\r\n"
-        elif kind == "replace" and key in self._saw:
-            there, expected = self._saw[key]
-            headers = f'If-Match: "{there}"\r\n'
-        operation = self.history.begin("put", key, value, trio.current_time(), client, expected)
+        elif kind == "replace" and key in self._last_seen:
+            last_etag, expected = self._last_seen[key]
+            headers = f'If-Match: "{last_etag}"\r\n'
+        operation = self.history.begin_operation("put", key, value, trio.current_time(), client, expected)
         what = "PUT if" if headers else "PUT"
         response = await self._send(connection, what, "PUT", self._path(key), data, headers, operation)
-        if self._end_write(operation, what, response):
-            self._saw[key] = (etag, value)
+        if self._record_write_outcome(operation, what, response):
+            self._last_seen[key] = (etag, value)
 
     async def _delete(self, connection: Connection, key: str, client: int) -> None:
-        operation = self.history.begin("delete", key, ABSENT, trio.current_time(), client)
+        operation = self.history.begin_operation("delete", key, ABSENT, trio.current_time(), client)
         response = await self._send(connection, "DELETE", "DELETE", self._path(key), operation=operation)
-        self._end_write(operation, "DELETE", response)
+        self._record_write_outcome(operation, "DELETE", response)
 
     async def _copy(self, connection: Connection, key: str, client: int) -> None:
         """Copy a random other key to `key`, on the condition that the source still has the value seen last.
@@ -182,70 +182,70 @@ class Load:
         The response therefore also counts as a read of the source.
         """
         source = self._random.choice(self._keys)
-        if source == key or source not in self._saw:
+        if source == key or source not in self._last_seen:
             return
-        etag, expected = self._saw[source]
+        etag, expected = self._last_seen[source]
         value = self._contents.add_copy(key, etag)
         now = trio.current_time()
-        read = self.history.begin("get", source, expected, now, client)
-        write = self.history.begin("put", key, value, now, client)
+        read = self.history.begin_operation("get", source, expected, now, client)
+        write = self.history.begin_operation("put", key, value, now, client)
         headers = self._dialect.copy_headers(source, etag)
         lines = "".join(f"{name}: {text}\r\n" for name, text in headers.items())
         response = await self._send(connection, "COPY", "PUT", self._path(key), headers=lines, operation=write)
         if response is not None and response.status in (404, 412):
-            self.history.forget(write)
+            self.history.discard_operation(write)
             read.end = trio.current_time()
             if response.status == 404:
                 read.value = ABSENT
             else:
                 read.kind, read.expected = "refused", expected
-        elif self._end_write(write, "COPY", response):
+        elif self._record_write_outcome(write, "COPY", response):
             read.end = write.end
-            self._saw[key] = (etag, value)
+            self._last_seen[key] = (etag, value)
         else:
-            self.history.forget(read)
+            self.history.discard_operation(read)
 
-    async def _upload(self, connection: Connection, key: str, client: int) -> None:
+    async def _upload_multipart(self, connection: Connection, key: str, client: int) -> None:
         """Write an object with a multipart upload, without retries. An interrupted upload is left for garbage
         collection."""
         began = trio.current_time()
         size = self._random.randint(0, PARTS_MAX - 1) * PART_BYTES + self._random.randint(1, PART_BYTES)
         body = self._contents.new_body(key, size)
-        data = body.make()
+        data = body.generate_bytes()
         pieces = [data[first : first + PART_BYTES] for first in range(0, len(data), PART_BYTES)]
         digests = [_md5(piece) for piece in pieces]
         etag = f"{_md5(b''.join(digests)).hex()}-{len(pieces)}"
         response = await self._send(connection, "POST upload", "POST", self._dialect.uploads_path(key))
-        if response is None or not self._succeeded(response, f"POST upload {key}"):
+        if response is None or not self._check_success(response, f"POST upload {key}"):
             return
-        upload_id = self._dialect.upload_id(response.body)
+        upload_id = self._dialect.parse_upload_id(response.body)
         for number, piece in enumerate(pieces, 1):
             path = self._dialect.part_path(key, upload_id, number)
             response = await self._send(connection, "PUT part", "PUT", path, piece)
-            if response is None or not self._succeeded(response, f"PUT part {number} of {key}"):
+            if response is None or not self._check_success(response, f"PUT part {number} of {key}"):
                 return
         if trio.current_time() > began + UPLOAD_S_MAX:  # the cluster may abort such an old upload as abandoned
             return
         value = self._contents.add(key, etag, body)
-        operation = self.history.begin("put", key, value, trio.current_time(), client)
-        path, parts = self._dialect.completion(key, upload_id, digests)
+        operation = self.history.begin_operation("put", key, value, trio.current_time(), client)
+        path, parts = self._dialect.completion_request(key, upload_id, digests)
         response = await self._send(connection, "POST parts", "POST", path, parts, operation=operation)
-        if self._end_write(operation, "POST parts", response):
-            self._saw[key] = (etag, value)
+        if self._record_write_outcome(operation, "POST parts", response):
+            self._last_seen[key] = (etag, value)
 
-    def _end_write(self, operation: Operation, what: str, response: Response | None) -> bool:
+    def _record_write_outcome(self, operation: Operation, what: str, response: Response | None) -> bool:
         """Record the outcome of a write in the history, and return whether the write was acknowledged."""
         if response is None:
             return False
         if response.status < 300:
             operation.end = trio.current_time()
-            self.progress.note(operation.begin, operation.end)
+            self.progress.record_write(operation.begin, operation.end)
             return True
-        if self._dialect.is_unmet(response) and operation.expected is not None:
+        if self._dialect.is_precondition_failed(response) and operation.expected is not None:
             operation.kind, operation.end = "refused", trio.current_time()
         elif response.status not in (503, 507) or b"OutcomeUnknown" not in response.body:
-            self.history.forget(operation)  # this response guarantees that the write had no effect
-            self._succeeded(response, f"{what} {operation.key}")
+            self.history.discard_operation(operation)  # this response guarantees that the write had no effect
+            self._check_success(response, f"{what} {operation.key}")
         return False
 
     # ---- requests
@@ -269,11 +269,13 @@ class Load:
         If the request was never sent, `operation` is removed from the history.
         """
         try:
-            response = self._dialect.settled(await connection.request(method, path, body=body, headers=headers))
+            response = self._dialect.with_final_status(
+                await connection.request(method, path, body=body, headers=headers)
+            )
         except ConnectionFailed as error:
             self.history.counts[f"{what} broken"] += 1
-            if operation is not None and isinstance(error, NotSent):
-                self.history.forget(operation)
+            if operation is not None and isinstance(error, RequestNotSent):
+                self.history.discard_operation(operation)
             await trio.sleep(_PAUSE_S)
             return None
         self.history.counts[f"{what} {response.status}"] += 1
@@ -281,7 +283,7 @@ class Load:
             await trio.sleep(_PAUSE_S)
         return response
 
-    def _succeeded(self, response: Response, what: str) -> bool:
+    def _check_success(self, response: Response, what: str) -> bool:
         """Return whether a request succeeded. Records a violation for any error other than 503 or 507."""
         if response.status >= 300 and response.status not in (503, 507):
             self.history.violations.append(f"{what}: {response.status} {response.body[:300]!r}")
@@ -291,7 +293,7 @@ class Load:
 
     async def _get(self, connection: Connection, key: str, client: int, span: tuple[int, int] | None = None) -> None:
         """Read an object, or its inclusive byte range `span`, and record the result in the history."""
-        operation = self.history.begin("get", key, ABSENT, trio.current_time(), client)
+        operation = self.history.begin_operation("get", key, ABSENT, trio.current_time(), client)
         what, headers = "GET", ""
         if span is not None:
             what, headers = "GET range", f"Range: bytes={span[0]}-{span[1]}\r\n"
@@ -300,18 +302,18 @@ class Load:
             operation.end = trio.current_time()
         elif response is not None and response.status == (200 if span is None else 206):
             etag = response.headers.get("etag", "").strip('"')
-            if self._end_read(operation, what, etag):
-                self._saw[key] = (etag, operation.value)
-                if invalid := self._contents.invalid(etag, response.body, *(span or ())):
+            if self._record_read_result(operation, what, etag):
+                self._last_seen[key] = (etag, operation.value)
+                if invalid := self._contents.describe_mismatch(etag, response.body, *(span or ())):
                     self.history.violations.append(f"{what} {key}: {invalid}")
         else:
-            self.history.forget(operation)
+            self.history.discard_operation(operation)
             # 416 is allowed, because a smaller object may have replaced this one.
             if response is not None and (span is None or response.status != 416):
-                self._succeeded(response, f"{what} {key}")
+                self._check_success(response, f"{what} {key}")
 
     async def _get_range(self, connection: Connection, key: str, client: int) -> None:
-        size = self._contents.size(self._saw[key][0]) if key in self._saw else PART_BYTES
+        size = self._contents.size(self._last_seen[key][0]) if key in self._last_seen else PART_BYTES
         first = self._random.randrange(size)
         await self._get(connection, key, client, (first, self._random.randint(first, size)))
 
@@ -319,22 +321,22 @@ class Load:
         """List the group of keys that share a prefix with `key`, and record the listing as a read of each of them."""
         group = key[: key.rindex("/") + 1]
         now = trio.current_time()
-        reads = [self.history.begin("get", each, ABSENT, now, client) for each in self._groups[group]]
-        page = await self._page(connection, group)
+        reads = [self.history.begin_operation("get", each, ABSENT, now, client) for each in self._groups[group]]
+        page = await self._fetch_listing_page(connection, group)
         found = {} if page is None else page.etags
         if unknown := found.keys() - set(self._groups[group]):
             self.history.violations.append(f"LIST {group} returned keys that were never written: {sorted(unknown)}")
         for operation in reads:
             if page is None or (page.has_more and operation.key not in found):
-                self.history.forget(operation)  # no response, or the page ended before this key
+                self.history.discard_operation(operation)  # no response, or the page ended before this key
             else:
-                self._end_read(operation, "LIST", found.get(operation.key))
+                self._record_read_result(operation, "LIST", found.get(operation.key))
 
-    async def _page(self, connection: Connection, prefix: str) -> Page | None:
+    async def _fetch_listing_page(self, connection: Connection, prefix: str) -> ListingPage | None:
         response = await self._send(connection, "LIST", "GET", self._dialect.listing_path(prefix))
-        if response is None or not self._succeeded(response, f"LIST {prefix}"):
+        if response is None or not self._check_success(response, f"LIST {prefix}"):
             return None
-        return self._dialect.page(response.body)
+        return self._dialect.parse_listing_page(response.body)
 
     def record_listing(self, began: float, found: Mapping[str, str]) -> None:
         """Add a listing of all objects to the history, as a read of every key.
@@ -344,30 +346,32 @@ class Load:
         if unknown := found.keys() - self.history.operations.keys():
             self.history.violations.append(f"LIST returned keys that were never written: {sorted(unknown)}")
         for key in list(self.history.operations):
-            self._end_read(self.history.begin("get", key, ABSENT, began, -1), "LIST", found.get(key))
+            self._record_read_result(
+                self.history.begin_operation("get", key, ABSENT, began, -1), "LIST", found.get(key)
+            )
 
     async def record_read(self, key: str, client: int, etag_of: Awaitable[str | None]) -> bool:
         """Await a read of a key that the caller performs, and add its result to the history.
 
         `etag_of` yields the ETag, or None if there is no object. Returns False if it raises TrilithError.
         """
-        operation = self.history.begin("get", key, ABSENT, trio.current_time(), client)
+        operation = self.history.begin_operation("get", key, ABSENT, trio.current_time(), client)
         try:
             etag = await etag_of
         except TrilithError:
-            self.history.forget(operation)
+            self.history.discard_operation(operation)
             return False
-        self._end_read(operation, "READ", etag)
+        self._record_read_result(operation, "READ", etag)
         return True
 
-    def _end_read(self, operation: Operation, method: str, etag: str | None) -> bool:
+    def _record_read_result(self, operation: Operation, method: str, etag: str | None) -> bool:
         """Record `etag` as the result of a read, where None means that there is no object.
 
         If that ETag was never written to the key, records a violation and returns False.
         """
-        value = ABSENT if etag is None else self._contents.value(operation.key, etag)
+        value = ABSENT if etag is None else self._contents.value_number(operation.key, etag)
         if value is None:
-            self.history.forget(operation)
+            self.history.discard_operation(operation)
             self.history.violations.append(
                 f"{method} {operation.key} returned the ETag {etag}, which was never written to this key"
             )
@@ -375,17 +379,17 @@ class Load:
         operation.value, operation.end = value, trio.current_time()
         return True
 
-    async def read_back(self) -> None:
+    async def read_back_all_keys(self) -> None:
         """Read every key a final time, with retries, to check that all acknowledged writes still exist."""
         limiter = trio.CapacityLimiter(8)
         self._last_read = trio.current_time()
         async with trio.open_nursery() as nursery:
             for key in list(self.history.operations):
-                nursery.start_soon(self._read_back, key, limiter)
+                nursery.start_soon(self._read_back_key, key, limiter)
 
-    async def _read_back(self, key: str, limiter: trio.CapacityLimiter) -> None:
+    async def _read_back_key(self, key: str, limiter: trio.CapacityLimiter) -> None:
         async with limiter:
-            connection = self._dialect.connection(self._accesses[0])
+            connection = self._dialect.new_connection(self._accesses[0])
             while trio.current_time() - self._last_read < _READ_BACK_S:
                 before = len(self.history.operations[key])
                 await self._get(connection, key, -1)

@@ -15,7 +15,7 @@ from itertools import pairwise
 import trio
 
 
-class Progress:
+class WriteTimeline:
     """The start and end times of all acknowledged writes of a run, in the order of their acknowledgements."""
 
     def __init__(self) -> None:
@@ -25,11 +25,11 @@ class Progress:
         self._changed = trio.Event()
 
     @property
-    def acknowledged(self) -> int:
+    def acknowledged_count(self) -> int:
         """The number of acknowledged writes so far."""
         return len(self._ends)
 
-    def note(self, begin: float, end: float) -> None:
+    def record_write(self, begin: float, end: float) -> None:
         """Record a write that was acknowledged just now."""
         self._begins.append(begin)
         self._ends.append(end)
@@ -37,33 +37,33 @@ class Progress:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def acknowledged_since(self, moment: float) -> None:
+    async def wait_for_write_begun_after(self, moment: float) -> None:
         """Wait until a write that began after `moment` is acknowledged."""
         while self._newest <= moment:
             await self._changed.wait()
 
-    def gap(self, start: float, stop: float) -> float:
+    def longest_gap_s(self, start: float, stop: float) -> float:
         """Return the longest time without an acknowledged write between the times `start` and `stop`."""
         inside = self._ends[bisect_left(self._ends, start) : bisect_right(self._ends, stop)]
         edges = [start, *inside, stop]
         return max(later - earlier for earlier, later in pairwise(edges))
 
-    def served(self, start: float, stop: float, slot_s: float = 0.25) -> float:
-        """Divide the time from `start` to `stop` into intervals of `slot_s`, and return the share of intervals with an
-        acknowledged write."""
+    def available_share(self, start: float, stop: float, interval_s: float = 0.25) -> float:
+        """Divide the time from `start` to `stop` into intervals of `interval_s`, and return the share of intervals with
+        an acknowledged write."""
         inside = self._ends[bisect_left(self._ends, start) : bisect_right(self._ends, stop)]
-        slots = max(1, int((stop - start) / slot_s))
-        return len({place for end in inside if (place := int((end - start) / slot_s)) < slots}) / slots
+        slots = max(1, int((stop - start) / interval_s))
+        return len({index for end in inside if (index := int((end - start) / interval_s)) < slots}) / slots
 
-    def latency(self, start: float, stop: float, share: float) -> float | None:
-        """Return the quantile `share` of the latencies of the acknowledged writes that began between `start` and
+    def latency_quantile(self, start: float, stop: float, quantile: float) -> float | None:
+        """Return the quantile `quantile` of the latencies of the acknowledged writes that began between `start` and
         `stop`.
 
         Returns None if there are no such writes.
         """
         took = sorted(
-            self._ends[place] - self._begins[place]
-            for place in range(bisect_left(self._ends, start), len(self._ends))
-            if start <= self._begins[place] <= stop
+            self._ends[index] - self._begins[index]
+            for index in range(bisect_left(self._ends, start), len(self._ends))
+            if start <= self._begins[index] <= stop
         )
-        return took[min(len(took) - 1, int(len(took) * share))] if took else None
+        return took[min(len(took) - 1, int(len(took) * quantile))] if took else None

@@ -1,7 +1,7 @@
 """The ledger of fault injection runs: a file with one line of JSON per run, and summaries over these runs.
 
 A single run is short, but a claim such as "300 kills" needs many runs, on different days and commits. Each run appends
-its complete samples, because quantiles cannot be added up. `sums` combines them.
+its complete samples, because quantiles cannot be added up. `summarize_runs` combines them.
 """
 
 import datetime
@@ -16,15 +16,15 @@ import msgspec
 
 from cluster.text import plural
 
-SILENCE = "silence_s"
+SILENCE_SAMPLE = "silence_s"
 """The name of the sample that holds the seconds from each fault until the acknowledgement of a write that began after
 the fault."""
 
-GAP = "gap_s"
+GAP_SAMPLE = "gap_s"
 """The name of the sample that holds the longest time without an acknowledged write between each fault and the next."""
 
 
-class Run(msgspec.Struct, kw_only=True):
+class RunResult(msgspec.Struct, kw_only=True):
     """The result of one fault injection run.
 
     The name of each entry in `samples` ends in its unit. `counts` are event counters, which a summary adds up. `busy`
@@ -52,17 +52,17 @@ class Run(msgspec.Struct, kw_only=True):
     counts: dict[str, int] = {}
     samples: dict[str, list[float]] = {}
 
-    def sample(self, name: str, value: float) -> None:
+    def add_sample(self, name: str, value: float) -> None:
         """Add a value to the named sample, rounded to four decimal places."""
         self.samples.setdefault(name, []).append(round(value, 4))
 
-    def count(self, what: str, more: int = 1) -> int:
+    def increment_count(self, what: str, more: int = 1) -> int:
         """Increase a counter, and return its new value."""
         self.counts[what] = found = self.counts.get(what, 0) + more
         return found
 
 
-class Sample(msgspec.Struct, kw_only=True):
+class SampleQuantiles(msgspec.Struct, kw_only=True):
     """The quantiles of one sample.
 
     `rare` is the 99th percentile, and `worst` is the maximum. For a sample whose name ends in `_share`, low values are
@@ -75,7 +75,7 @@ class Sample(msgspec.Struct, kw_only=True):
     worst: float
 
 
-class Sum(msgspec.Struct, kw_only=True):
+class RunSummary(msgspec.Struct, kw_only=True):
     """The summary of all runs that have the same command and target."""
 
     command: str
@@ -88,18 +88,18 @@ class Sum(msgspec.Struct, kw_only=True):
     lost: int
     violations: int
     counts: dict[str, int]
-    samples: dict[str, Sample]
+    samples: dict[str, SampleQuantiles]
 
 
-_decode = msgspec.json.Decoder(Run).decode
+_decode = msgspec.json.Decoder(RunResult).decode
 
 
-def begun(command: str, target: str, *, seed: int, clients: int) -> Run:
+def new_run_result(command: str, target: str, *, seed: int, clients: int) -> RunResult:
     """Return an empty result record for a run that starts now."""
-    return Run(
+    return RunResult(
         date=datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         version=version("trilith"),
-        commit=_commit(),
+        commit=_current_git_commit(),
         cores=os.cpu_count() or 1,
         busy=round(os.getloadavg()[0], 2),
         command=command,
@@ -109,7 +109,7 @@ def begun(command: str, target: str, *, seed: int, clients: int) -> Run:
     )
 
 
-def _commit() -> str:
+def _current_git_commit() -> str:
     here = Path(__file__).resolve().parent
     try:
         # Uses git from the PATH.
@@ -119,7 +119,7 @@ def _commit() -> str:
     return found.stdout.decode().strip() if found.returncode == 0 else ""
 
 
-def append(file: Path, run: Run) -> None:
+def append_run(file: Path, run: RunResult) -> None:
     """Append a run to the ledger file, and fsync the file, because the run may have taken an hour."""
     with file.open("ab") as ledger:
         ledger.write(msgspec.json.encode(run) + b"\n")
@@ -127,7 +127,7 @@ def append(file: Path, run: Run) -> None:
         os.fsync(ledger.fileno())
 
 
-def load(file: Path) -> list[Run]:
+def load_runs(file: Path) -> list[RunResult]:
     """Return all runs in a ledger file. Raises OSError if it cannot be read, and ValueError with the line number if a
     line is invalid."""
     found = []
@@ -139,22 +139,22 @@ def load(file: Path) -> list[Run]:
     return found
 
 
-def sums(runs: Iterable[Run]) -> list[Sum]:
+def summarize_runs(runs: Iterable[RunResult]) -> list[RunSummary]:
     """Return one summary for each combination of command and target, in order of first appearance."""
-    groups = defaultdict[tuple[str, str], list[Run]](list)
+    groups = defaultdict[tuple[str, str], list[RunResult]](list)
     for run in runs:
         groups[run.command, run.target].append(run)
-    return [_sum(group) for group in groups.values()]
+    return [_summarize_group(group) for group in groups.values()]
 
 
-def _sum(runs: Sequence[Run]) -> Sum:
+def _summarize_group(runs: Sequence[RunResult]) -> RunSummary:
     counts = Counter[str]()
     samples = defaultdict[str, list[float]](list)
     for run in runs:
         counts.update(run.counts)
         for name, values in run.samples.items():
             samples[name] += values
-    return Sum(
+    return RunSummary(
         command=runs[0].command,
         target=runs[0].target,
         runs=len(runs),
@@ -165,18 +165,18 @@ def _sum(runs: Sequence[Run]) -> Sum:
         lost=sum(run.lost for run in runs),
         violations=sum(len(run.violations) for run in runs),
         counts=dict(counts),
-        samples={name: sample(name, values) for name, values in samples.items() if values},
+        samples={name: compute_quantiles(name, values) for name, values in samples.items() if values},
     )
 
 
-def sample(name: str, values: Sequence[float]) -> Sample:
+def compute_quantiles(name: str, values: Sequence[float]) -> SampleQuantiles:
     """Compute the quantiles of a sample. `values` must not be empty."""
     ordered = sorted(values, reverse=name.endswith("_share"))  # sorted from best to worst
     at = [ordered[max(0, -(-len(ordered) * percent // 100) - 1)] for percent in (50, 99)]
-    return Sample(count=len(ordered), p50=at[0], rare=at[1], worst=ordered[-1])
+    return SampleQuantiles(count=len(ordered), p50=at[0], rare=at[1], worst=ordered[-1])
 
 
-def text(total: Sum) -> str:
+def format_summary(total: RunSummary) -> str:
     """Format a summary of runs as human-readable text."""
     faults = plural(total.faults, "fault")
     lines = [

@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
-FIRST = 0
+INITIAL_VALUE = 0
 """The value number that each key has before the history begins."""
 
-type Value = tuple[str, int]
+type KeyValue = tuple[str, int]
 """A pair of a key and the number of one of its values."""
 
 
@@ -39,23 +39,23 @@ class Transaction:
     end: float | None = None
     reads: dict[str, int] = field(default_factory=dict)
     writes: dict[str, int] = field(default_factory=dict)
-    outdated: Value | None = None
+    outdated: KeyValue | None = None
 
 
-class _Impossible(Exception):
+class _NotSerializable(Exception):
     """Raised if no serial order can explain the history. The message gives the reason."""
 
 
-def contradiction(history: Sequence[Transaction]) -> str | None:
+def find_serializability_violation(history: Sequence[Transaction]) -> str | None:
     """Return the reason why a history is not strictly serializable, or None if it is."""
     writers = {value: one for one in history for value in one.writes.items()}
     order: TopologicalSorter[Transaction | float] = TopologicalSorter()
     try:
-        done = happened(history)
-        for earlier, later in (*_by_values(done, writers), *_by_times(done)):
+        done = effective_transactions(history)
+        for earlier, later in (*_data_dependencies(done, writers), *_real_time_dependencies(done)):
             order.add(later, earlier)
         order.prepare()
-    except _Impossible as error:
+    except _NotSerializable as error:
         return str(error)
     except CycleError as error:
         cycle = [one for one in error.args[1][1:] if isinstance(one, Transaction)]
@@ -66,7 +66,7 @@ def contradiction(history: Sequence[Transaction]) -> str | None:
     return None
 
 
-def happened(history: Sequence[Transaction]) -> list[Transaction]:
+def effective_transactions(history: Sequence[Transaction]) -> list[Transaction]:
     """Return the transactions that got a response, and the unanswered transactions whose writes were observed."""
     unknown = {value: one for one in history if one.end is None for value in one.writes.items()}
     found = [one for one in history if one.end is not None]
@@ -79,33 +79,33 @@ def happened(history: Sequence[Transaction]) -> list[Transaction]:
     return found
 
 
-def _by_values(
-    done: Sequence[Transaction], writers: Mapping[Value, Transaction]
+def _data_dependencies(
+    done: Sequence[Transaction], writers: Mapping[KeyValue, Transaction]
 ) -> Iterator[tuple[Transaction, Transaction]]:
     """Yield the (earlier, later) pairs of transactions that follow from the values they read and wrote.
 
     Each value is first written, then read, then replaced, and only then can a condition on it fail.
     """
-    replacers: dict[Value, Transaction] = {}
+    replacers: dict[KeyValue, Transaction] = {}
     for one in done:
         for key in one.writes:
             if (other := replacers.setdefault((key, one.reads[key]), one)) is not one:
-                raise _Impossible(f"two transactions replaced the same value of {key}: {[other, one]}")
+                raise _NotSerializable(f"two transactions replaced the same value of {key}: {[other, one]}")
     for one in done:
         for value in one.reads.items():
             if value in writers:
                 yield writers[value], one
-            elif value[1] != FIRST:
-                raise _Impossible(f"{one} read the value {value}, whose write was refused or never sent")
+            elif value[1] != INITIAL_VALUE:
+                raise _NotSerializable(f"{one} read the value {value}, whose write was refused or never sent")
             if replacers.get(value, one) is not one:
                 yield one, replacers[value]
         if one.outdated is not None:
             if one.outdated not in replacers:
-                raise _Impossible(f"{one} was refused, although its condition was true the entire time")
+                raise _NotSerializable(f"{one} was refused, although its condition was true the entire time")
             yield replacers[one.outdated], one
 
 
-def _by_times(done: Sequence[Transaction]) -> Iterator[tuple[Transaction | float, Transaction | float]]:
+def _real_time_dependencies(done: Sequence[Transaction]) -> Iterator[tuple[Transaction | float, Transaction | float]]:
     """Yield (earlier, later) pairs that order each transaction before all transactions that began after it ended.
 
     The pairs go through a chain of all end times, so their number is linear in the number of transactions.
@@ -115,5 +115,5 @@ def _by_times(done: Sequence[Transaction]) -> Iterator[tuple[Transaction | float
     for one in done:
         if one.end is not None:
             yield one, one.end
-        if place := bisect_left(ends, one.begin):
-            yield ends[place - 1], one
+        if index := bisect_left(ends, one.begin):
+            yield ends[index - 1], one

@@ -18,7 +18,7 @@ from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome, simulate
 from cluster.text import plural
 
-FAULT = "fault: "
+FAULT_PREFIX = "fault: "
 
 
 class Tally(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -76,11 +76,11 @@ def run(
 
 def failure_report(outcome: Outcome, transcript: Transcript) -> str:
     """Format an invariant violation together with the last events before it."""
-    lines = [f"seed {outcome.seed} ({outcome.size} {outcome.nodes}):", *transcript.last()]
+    lines = [f"seed {outcome.seed} ({outcome.size} {outcome.nodes}):", *transcript.recent_lines()]
     return "\n".join([*lines, f"seed {outcome.seed} violated {outcome.broken}"])
 
 
-def side_by_side(
+def run_in_parallel(
     first: int, last: int, jobs: int, options: list[str], echo: Callable[[str], None], simulator: str = "sim"
 ) -> Tally:
     """Run the seeds from `first` to `last` in several processes, and return the combined results.
@@ -107,10 +107,10 @@ def side_by_side(
         if not output:
             raise RuntimeError(f"a simulator process exited with code {process.returncode} and printed no result")
         tallies.append(_decode(output))
-    return together(tallies)
+    return sum_tallies(tallies)
 
 
-def together(tallies: Iterable[Tally]) -> Tally:
+def sum_tallies(tallies: Iterable[Tally]) -> Tally:
     """Return the sum of several tallies."""
     tallies = list(tallies)
     counts: Counter[str] = Counter()
@@ -130,24 +130,26 @@ def together(tallies: Iterable[Tally]) -> Tally:
     )
 
 
-def encoded(tally: Tally) -> bytes:
+def encode_tally(tally: Tally) -> bytes:
     """Encode the tally as one JSON line for the `--tally` file."""
     return _encode(tally) + b"\n"
 
 
-def summed(file: Path) -> Tally:
+def sum_tally_file(file: Path) -> Tally:
     """Read a file with one JSON tally per line, and return the sum of the tallies."""
-    return together(_decode(line) for line in file.read_bytes().splitlines())
+    return sum_tallies(_decode(line) for line in file.read_bytes().splitlines())
 
 
-def report(tally: Tally) -> str:
+def format_report(tally: Tally) -> str:
     """Format the tally as a readable report."""
-    faults = {name.removeprefix(FAULT): count for name, count in tally.counts.items() if name.startswith(FAULT)}
+    faults = {
+        name.removeprefix(FAULT_PREFIX): count for name, count in tally.counts.items() if name.startswith(FAULT_PREFIX)
+    }
     rate = f", {tally.seeds / tally.cpu_s:.2f} seeds per second of one core" if tally.cpu_s else ""
     seeds = plural(tally.seeds, "seed")
     lines = [
         f"{seeds} ({tally.first_seed} to {tally.last_seed}), {tally.virtual_hours:.2f} virtual hours{rate}",
-        *(f"{count:>9} {name}" for name, count in tally.counts.items() if not name.startswith(FAULT)),
+        *(f"{count:>9} {name}" for name, count in tally.counts.items() if not name.startswith(FAULT_PREFIX)),
         f"{sum(faults.values()):>9} faults: " + ", ".join(f"{count} {name}" for name, count in faults.items()),
         f"{len(tally.broken):>9} violations" + "".join(f"\n  seed {seed}: {how}" for seed, how in tally.broken.items()),
     ]

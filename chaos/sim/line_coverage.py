@@ -25,21 +25,21 @@ PARTS = {
 _ROOT = Path(__file__).parents[2]
 
 
-def record_into(lines: dict[str, list[int]]) -> None:
+def record_executed_lines(lines: dict[str, list[int]]) -> None:
     """Start recording each executed line number in `lines`, under the relative path of its file."""
     monitoring, prefix = sys.monitoring, f"{_ROOT}/"
 
-    def note(code: CodeType, line: int) -> object:
+    def on_line(code: CodeType, line: int) -> object:
         if code.co_filename.startswith(prefix):
             lines.setdefault(code.co_filename.removeprefix(prefix), []).append(line)
         return monitoring.DISABLE
 
     monitoring.use_tool_id(monitoring.COVERAGE_ID, "trilith")
-    monitoring.register_callback(monitoring.COVERAGE_ID, monitoring.events.LINE, note)
+    monitoring.register_callback(monitoring.COVERAGE_ID, monitoring.events.LINE, on_line)
     monitoring.set_events(monitoring.COVERAGE_ID, monitoring.events.LINE)
 
 
-def table(executed: Mapping[str, set[int]]) -> str:
+def coverage_table(executed: Mapping[str, set[int]]) -> str:
     """Return a Markdown table with the share of executed lines in each part of the product."""
     rows = ["| part | lines | executed |", "|---|---|---|"]
     for part, patterns in PARTS.items():

@@ -13,20 +13,20 @@ import msgspec
 import trio
 
 from api.core.data.nodes import Nodes
-from api.core.data.writer import Stored
+from api.core.data.writer import StoredBody
 from api.steward.garbage_collector import GarbageCollector
-from api.steward.garbage_round import Tally
+from api.steward.garbage_round import RoundTally
 from api.steward.horizon import Horizon
 from api.steward.orphans import OrphanSweep
-from api.steward.process import maintain
+from api.steward.process import run_maintenance_workers
 from api.steward.repair.reconciler import Reconciler
 from chaos.sim.chunks.client import SimulatedClient
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.contents import CHUNK_BYTES
 from chaos.sim.chunks.daemon import Daemon, Disk
-from chaos.sim.chunks.damage import Damage
+from chaos.sim.chunks.damage import DamageInjector
 from chaos.sim.chunks.invariants import InvariantChecker
-from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
@@ -59,12 +59,12 @@ class Cost(msgspec.Struct, kw_only=True):
 
 
 class _CountingClient(SimulatedClient):
-    async def _deliver[T](self, message: Callable[[], T], deadline: float, repeated: float = 0) -> T:
+    async def _deliver[T](self, message: Callable[[], T], deadline: float, duplicate_probability: float = 0) -> T:
         self._world.counts["calls"] += 1
-        return await super()._deliver(message, deadline, repeated)
+        return await super()._deliver(message, deadline, duplicate_probability)
 
 
-class _CountingState(State):
+class _CountingState(SimulatedMetadata):
     def answer(self, query: AnyQuery) -> QueryResult:
         found = super().answer(query)
         self._world.counts["metadata bytes"] += len(msgspec.msgpack.encode(found))
@@ -86,13 +86,13 @@ class Site:
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings())
 
     @asynccontextmanager
-    async def process(self, name: str) -> AsyncIterator[tuple[MetadataClient, Nodes, trio.Nursery]]:
+    async def start_process(self, name: str) -> AsyncIterator[tuple[MetadataClient, Nodes, trio.Nursery]]:
         """Start an API process or a steward, and yield its metadata client, daemon clients and nursery once it has
         polled all daemons."""
         process, config = Process(self.world, name), self.world.config
         meta = MetadataClient(self.world, process, self.state)
-        nodes = _CountingClient.to_all(self.world, process, self.daemons, meta)
-        nodes.polls.is_sparing = True
+        nodes = _CountingClient.connect_to_all(self.world, process, self.daemons, meta)
+        nodes.polls.allows_skipping = True
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
             await nodes.wait_registered()
@@ -101,19 +101,19 @@ class Site:
             nursery.cancel_scope.cancel()
 
 
-def simulated(disks: int, play: Callable[[Site], Awaitable[None]]) -> None:
+def run_on_simulated_site(disks: int, play: Callable[[Site], Awaitable[None]]) -> None:
     """Run `play` in virtual time on a new simulated cluster with `disks` disks."""
     world = World(0, Transcript(), VirtualClock())
     run_world(world, lambda _nursery: play(Site(world, disks)))
 
 
-def run(disks: int, objects: int) -> list[Cost]:
+def measure_costs(disks: int, objects: int) -> list[Cost]:
     """Measure all costs in a cluster with `disks` disks and `objects` objects of one chunk each.
 
     Raises RuntimeError if a pass of the steward leaves work undone.
     """
     costs: list[Cost] = []
-    simulated(disks, lambda site: _Measurement(site, objects, costs).run())
+    run_on_simulated_site(disks, lambda site: _Measurement(site, objects, costs).run())
     return costs
 
 
@@ -124,26 +124,26 @@ class _Measurement:
         self._costs = costs
 
     async def run(self) -> None:
-        async with self._site.process("api") as (meta, nodes, nursery):
-            with self._measuring("idle API process", "second", IDLE_S):
+        async with self._site.start_process("api") as (meta, nodes, nursery):
+            with self._measure("idle API process", "second", IDLE_S):
                 await trio.sleep(IDLE_S)
-            await self._requests(meta, nodes, nursery)
-        async with self._site.process("steward") as (meta, nodes, _):
-            await self._passes(meta, nodes)
-        async with self._site.process("steward") as (meta, nodes, nursery):
-            nursery.start_soon(maintain, self._site.world.config, "steward", meta, nodes)
+            await self._measure_requests(meta, nodes, nursery)
+        async with self._site.start_process("steward") as (meta, nodes, _):
+            await self._measure_steward_passes(meta, nodes)
+        async with self._site.start_process("steward") as (meta, nodes, nursery):
+            nursery.start_soon(run_maintenance_workers, self._site.world.config, "steward", meta, nodes)
             await trio.sleep(IDLE_S / 2)
-            with self._measuring("idle steward", "second", IDLE_S):
+            with self._measure("idle steward", "second", IDLE_S):
                 await trio.sleep(IDLE_S)
 
-    async def _requests(self, meta: MetadataClient, nodes: Nodes, nursery: trio.Nursery) -> None:
+    async def _measure_requests(self, meta: MetadataClient, nodes: Nodes, nursery: trio.Nursery) -> None:
         world = self._site.world
-        uploader = Uploader(world, nodes, meta, Damage(InvariantChecker(world), {}))
+        uploader = Uploader(world, nodes, meta, DamageInjector(InvariantChecker(world), {}))
         await nursery.start(uploader.run)
         bucket = (await _commit(meta, CreateBucket("b", "owner", SCHEME))).bucket
 
         async def put(key: str) -> None:
-            def build(stored: Stored) -> PutObject:
+            def build(stored: StoredBody) -> PutObject:
                 return PutObject("b", bucket.bucket_id, key, CHUNK_BYTES, "", "", stored.body, chunks=stored.chunks())
 
             await uploader.upload([world.random.randbytes(32)], SCHEME, build)
@@ -151,32 +151,35 @@ class _Measurement:
         async def get(key: str) -> None:
             found = await meta.read(GetObject("b", key), deadline=trio.current_time() + 30)
             for chunk_id, holders in found.holders.items():
-                await nodes.for_get(holders)[0].have([chunk_id], deadline=trio.current_time() + 30)
+                await nodes.read_candidates(holders)[0].has_chunks([chunk_id], deadline=trio.current_time() + 30)
 
         for work, request in (("PUT", put), ("GET", get)):
-            with self._measuring(work, "request", len(self._keys)):
+            with self._measure(work, "request", len(self._keys)):
                 await self._for_all_keys(request)
         await trio.sleep(1)  # lets the late acknowledgements arrive
 
-    async def _passes(self, meta: MetadataClient, nodes: Nodes) -> None:
+    async def _measure_steward_passes(self, meta: MetadataClient, nodes: Nodes) -> None:
         timings, chunks = self._site.world.config.timings, len(self._keys)
         epoch = (await _commit(meta, AcquireLease("steward", 0))).epoch
         reconciler = Reconciler(meta, nodes, timings)
-        with self._measuring("check of all replicas", "chunk", chunks):
-            found = await reconciler.count(epoch)
-        _require(found.chunks == chunks and not found.to_do, f"the replica scan returned an unexpected result: {found}")
-        with self._measuring("search for orphans", "chunk", chunks):
+        with self._measure("check of all replicas", "chunk", chunks):
+            found = await reconciler.scan_replicas(epoch)
+        _require(
+            found.chunks == chunks and not found.remaining_work,
+            f"the replica scan returned an unexpected result: {found}",
+        )
+        with self._measure("search for orphans", "chunk", chunks):
             for node in nodes.up():
                 await OrphanSweep(meta, nodes, timings).sweep(node)
         await self._for_all_keys(lambda key: _commit(meta, DeleteObject("b", key)))
-        horizon, tally = Horizon(0), Tally()
+        horizon, tally = Horizon(0), RoundTally()
         collector = GarbageCollector(meta, nodes, horizon, timings)
-        with self._measuring("garbage collection", "chunk", chunks):
+        with self._measure("garbage collection", "chunk", chunks):
             for name in ("first", "second"):  # the first round only removes the references
                 # Creates a later revision, so that the horizon can advance.
                 await _commit(meta, CreateBucket(name, "owner", SCHEME))
-                horizon.note(meta.state_time_ms, self._site.state.revision())
-                await collector.round(epoch, tally)
+                horizon.add_sample(meta.state_time_ms, self._site.state.revision())
+                await collector.run_round(epoch, tally)
         _require(tally.deleted == SCHEME.n * chunks, f"garbage collection did not delete all replicas: {tally}")
 
     async def _for_all_keys(self, request: Callable[[str], Awaitable[object]], clients: int = 64) -> None:
@@ -191,7 +194,7 @@ class _Measurement:
                 nursery.start_soon(client)
 
     @contextmanager
-    def _measuring(self, work: str, unit: str, units: float) -> Iterator[None]:
+    def _measure(self, work: str, unit: str, units: float) -> Iterator[None]:
         counts = self._site.world.counts
         counts.clear()
         began = time.process_time()
@@ -211,6 +214,6 @@ async def _commit[R](meta: MetadataClient, command: Command[R]) -> R:
     return await meta.commit(command, deadline=trio.current_time() + 30)
 
 
-def _require(holds: bool, otherwise: str) -> None:
-    if not holds:
-        raise RuntimeError(otherwise)
+def _require(condition: bool, message: str) -> None:
+    if not condition:
+        raise RuntimeError(message)

@@ -11,16 +11,16 @@ import msgspec
 import trio
 
 from api.core.data.nodes import Nodes
-from api.steward.process import maintain
-from api.steward.repair.repair import COMMIT_S
+from api.steward.process import run_maintenance_workers
+from api.steward.repair.repair import COMMIT_INTERVAL_S
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.daemon import Daemon, Disk
-from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.world import Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate_chunks import run_world
-from chaos.sim.speeds.clients import Installation, TimedChunkClient, TimedMetadataClient, decoding_without_bytes
-from chaos.sim.speeds.contents import CODED, DISK_FILES, REPLICATED, PaddedRows, fill
+from chaos.sim.speeds.clients import SimulatedSite, TimedChunkClient, TimedMetadataClient, decoding_without_bytes
+from chaos.sim.speeds.contents import CODED_MIX, DISK_FILES, REPLICATED_MIX, PaddedRows, fill_cluster
 from chaos.sim.speeds.hardware import Device, Drive, Host
 from chaos.sim.speeds.load import Load
 from cluster.identity import NodeIdentity
@@ -60,10 +60,10 @@ class RepairTime(msgspec.Struct, kw_only=True):
     link_wait_ms_max: float
 
 
-def run(disks: int, files: int, *, coded: bool) -> RepairTime:
+def measure_repair_time(disks: int, files: int, *, coded: bool) -> RepairTime:
     """Simulate the loss of one disk, and measure its repair. Raises RuntimeError if the repair gets stuck."""
     world = World(0, Transcript(), VirtualClock())
-    loss = _Loss(world, disks, files, coded=coded)
+    loss = _DiskLossRun(world, disks, files, coded=coded)
     with decoding_without_bytes():
         run_world(world, loss.play)
     if loss.result is None:
@@ -73,12 +73,12 @@ def run(disks: int, files: int, *, coded: bool) -> RepairTime:
     return loss.result
 
 
-class _Loss:
+class _DiskLossRun:
     def __init__(self, world: World, disks: int, files: int, *, coded: bool) -> None:
         self.result: RepairTime | None = None
         self._world = world
         self._files = files
-        self._mix = CODED if coded else REPLICATED
+        self._mix = CODED_MIX if coded else REPLICATED_MIX
         self._hosts = [Host() for _ in range(max(3, disks // HOST_DISKS))]
         self._daemons: list[Daemon] = []
         drives = {}
@@ -89,8 +89,8 @@ class _Loss:
             drives[node.name] = Drive(self._hosts[host])
         configured = tuple(daemon.node for daemon in self._daemons)
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(), limits=Limits())
-        self._site = Installation(drives, PaddedRows(), self._note_added)
-        self._state = State(world, lambda _keys, _command: None, rows=self._site.rows)
+        self._site = SimulatedSite(drives, PaddedRows(), self._record_copy)
+        self._state = SimulatedMetadata(world, lambda _keys, _command: None, rows=self._site.rows)
         self._lacking: set[bytes] = set()
         self._added_at: list[float] = []
 
@@ -103,7 +103,7 @@ class _Loss:
         for number, host in enumerate(self._hosts):
             nursery.start_soon(self._run_steward, Process(world, f"steward{number}"), host)
         await trio.sleep(SETTLE_S)
-        survivors = self._by_host([*site.drives.values()])
+        survivors = self._group_by_host([*site.drives.values()])
         del survivors[0][0]
         load = Load(survivors, self._mix, site.members, Random(world.seed))
         nursery.start_soon(load.run)
@@ -111,7 +111,7 @@ class _Loss:
 
         lost.stop()
         await operator.commit(RemoveDisk(lost.disk.disk_id))
-        site.sizes |= fill(site.rows, self._by_host(self._daemons), self._mix, self._files, world.random)
+        site.sizes |= fill_cluster(site.rows, self._group_by_host(self._daemons), self._mix, self._files, world.random)
         self._lacking.update(lost.disk.replicas)
         await self._measure(load)
 
@@ -122,18 +122,18 @@ class _Loss:
         the repair.
         """
         lost_at, before = trio.current_time(), load.take_p99_ms()
-        if not await self._until_added(1):
+        if not await self._wait_for_copies(1):
             return
         load.take_p99_ms()
         first_at, busy_s = self._added_at[0], self._busy_s()
-        if not await self._until_added(files := len(self._added_at) + len(self._lacking)):
+        if not await self._wait_for_copies(files := len(self._added_at) + len(self._lacking)):
             return
-        # The first copies started `COMMIT_S` before they were committed.
-        took_s = trio.current_time() - first_at + COMMIT_S
+        # The first copies started `COMMIT_INTERVAL_S` before they were committed.
+        took_s = trio.current_time() - first_at + COMMIT_INTERVAL_S
         links = [link for host in self._hosts for link in (host.inbound, host.outbound)]
         self.result = RepairTime(
             disks=len(self._daemons),
-            coded=self._mix is CODED,
+            coded=self._mix is CODED_MIX,
             files=files,
             first_copy_s=first_at - lost_at,
             files_per_s=files / took_s,
@@ -144,7 +144,7 @@ class _Loss:
             link_wait_ms_max=1000 * max(link.wait_s_max for link in links),
         )
 
-    async def _until_added(self, count: int) -> bool:
+    async def _wait_for_copies(self, count: int) -> bool:
         began = trio.current_time()
         while len(self._added_at) < count:
             if trio.current_time() > max([began, *self._added_at[-1:]]) + STUCK_S:
@@ -152,7 +152,7 @@ class _Loss:
             await trio.sleep(0.05)
         return True
 
-    def _note_added(self, chunk_id: bytes) -> None:
+    def _record_copy(self, chunk_id: bytes) -> None:
         if chunk_id in self._lacking:
             self._lacking.remove(chunk_id)
             self._added_at.append(trio.current_time())
@@ -166,7 +166,7 @@ class _Loss:
         }
         return {kind: sum(one.busy_s for one in some) / len(some) for kind, some in kinds.items()}
 
-    def _by_host[T](self, of_disks: Sequence[T]) -> list[list[T]]:
+    def _group_by_host[T](self, of_disks: Sequence[T]) -> list[list[T]]:
         return [[*of_disks[host :: len(self._hosts)]] for host in range(len(self._hosts))]
 
     async def _run_steward(self, process: Process, host: Host) -> None:
@@ -177,4 +177,4 @@ class _Loss:
         nodes = Nodes(clients, meta, world.config, NodeIdentity(world.config.cluster_id, process.name))
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
-            await maintain(world.config, process.name, meta, nodes)
+            await run_maintenance_workers(world.config, process.name, meta, nodes)

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 
-def put(file: Path, name: str, text: str) -> None:
+def replace_section(file: Path, name: str, text: str) -> None:
     """Replace the generated section `name` of a page with `text`. Raises ValueError if the page has no such section."""
     begin, end = f"<!-- {name}: produced, do not edit -->\n", f"\n<!-- end of {name} -->"
     page = file.read_text()

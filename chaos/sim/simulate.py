@@ -12,7 +12,7 @@ from chaos.sim.cluster.world import START_S, World
 from chaos.sim.faults.schedule import SCENARIOS, Faults
 from chaos.sim.oracle.invariants import Violation
 
-CALM_S = 1.5
+WARM_UP_S = 1.5
 """How long a cluster runs before the first fault."""
 
 FAULTS_S = 10.0
@@ -51,16 +51,16 @@ def run_with_faults(cluster: Cluster, seconds: float, scenarios: Sequence[str] =
     world, faults = cluster.world, Faults(cluster, scenarios)
 
     def run() -> None:
-        world.run(CALM_S)
-        faults.begin()
+        world.run(WARM_UP_S)
+        faults.start_injecting()
         world.run(seconds)
-        faults.end()
+        faults.stop_injecting()
         cluster.heal_and_check()
 
-    return outcome_of(cluster, run)
+    return run_to_outcome(cluster, run)
 
 
-def outcome_of(cluster: Cluster, run: Callable[[], None]) -> Outcome:
+def run_to_outcome(cluster: Cluster, run: Callable[[], None]) -> Outcome:
     """Call `run`, which drives the cluster, and return the outcome. A Violation from `run` becomes part of the
     outcome."""
     world, broken = cluster.world, ""

@@ -19,28 +19,28 @@ from chaos.sim.cluster.environment import TAIL_BYTES, TAIL_BYTES_MAX
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import World
 from chaos.sim.oracle.invariants import Violation
-from chaos.sim.simulate import Outcome, outcome_of
+from chaos.sim.simulate import Outcome, run_to_outcome
 from cluster.limits import KIB
-from metaraft.snapshot.log_retention import Allowance
+from metaraft.snapshot.log_retention import RetentionLimits
 
 STEP_S = 5.0
 """The length of each phase. It is long enough for clients to write more than the retained log tail, and for two log
 compactions."""
 
-PATIENCE_S = 30.0
+TIMEOUT_S = 30.0
 
-_KEEPING = Allowance(TAIL_BYTES, TAIL_BYTES_MAX, TAIL_BYTES_MAX)
-_CRAMPED = Allowance(TAIL_BYTES, TAIL_BYTES, TAIL_BYTES)
+_LARGE_ALLOWANCE = RetentionLimits(TAIL_BYTES, TAIL_BYTES_MAX, TAIL_BYTES_MAX)
+_SMALL_ALLOWANCE = RetentionLimits(TAIL_BYTES, TAIL_BYTES, TAIL_BYTES)
 
 
 def simulate_absence(seed: int) -> Outcome:
     """Run one seed of the absent-member simulation. A violation is returned in the outcome, not raised."""
     cluster = Cluster(World(seed, Transcript()), 3, scripted=True)
     cluster.limits = replace(cluster.limits, journal_segment_bytes=2 * KIB, append_bytes_max=64 * KIB)
-    return outcome_of(cluster, _Absence(cluster).run)
+    return run_to_outcome(cluster, _AbsenceScenario(cluster).run)
 
 
-class _Absence:
+class _AbsenceScenario:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._counts = cluster.checker.counts
@@ -52,52 +52,58 @@ class _Absence:
         self._cluster.heal_and_check()
 
     def _return_by_log(self) -> None:
-        self._allow(_KEEPING)
-        self._expect("no leader is elected", lambda: self._cluster.leader() is not None)
-        self._away.end(power_cut=False)
+        self._set_allowance(_LARGE_ALLOWANCE)
+        self._expect_within("no leader is elected", lambda: self._cluster.agreed_leader() is not None)
+        self._away.kill(power_cut=False)
         self._cluster.world.run(STEP_S)
         for member in self._others:
-            member.end(power_cut=False)
+            member.kill(power_cut=False)
             member.start()
         self._cluster.world.run(STEP_S)
-        last_index = self._cluster.checker.twins[self._away.slot].last_index
-        if any(process.journal.first_index > last_index for process in self._cluster.running()):
+        last_index = self._cluster.checker.journal_models[self._away.slot].last_index
+        if any(process.journal.first_index > last_index for process in self._cluster.running_processes()):
             raise Violation("retention", "a member has dropped log entries that the absent member still needs")
         self._away.start()
-        self._expect_return(snapshots=0)
+        self._expect_catch_up(snapshots=0)
 
     def _return_by_snapshot(self) -> None:
-        self._away.end(power_cut=False)
-        self._allow(_CRAMPED)
+        self._away.kill(power_cut=False)
+        self._set_allowance(_SMALL_ALLOWANCE)
         self._cluster.world.run(STEP_S)
-        self._expect_cut("the log is retained beyond the retention allowance")
-        self._allow(_KEEPING)
-        self._expect_cut("the log is retained for a member that needs a snapshot anyway")
-        self._allow(_CRAMPED)
+        self._expect_log_compaction("the log is retained beyond the retention allowance")
+        self._set_allowance(_LARGE_ALLOWANCE)
+        self._expect_log_compaction("the log is retained for a member that needs a snapshot anyway")
+        self._set_allowance(_SMALL_ALLOWANCE)
         self._cluster.verify_extra_s = 2 * STEP_S
         self._away.start()
-        self._expect("no snapshot was created for the returning member", lambda: self._counts["snapshots made"] > 0)
-        self._expect_cut("a slow snapshot transfer retains more log than the limit allows", 2 * STEP_S)
-        self._allow(_KEEPING)
-        self._expect_return(snapshots=1)
+        self._expect_within(
+            "no snapshot was created for the returning member", lambda: self._counts["snapshots made"] > 0
+        )
+        self._expect_log_compaction("a slow snapshot transfer retains more log than the limit allows", 2 * STEP_S)
+        self._set_allowance(_LARGE_ALLOWANCE)
+        self._expect_catch_up(snapshots=1)
         if not self._counts["snapshots begun by followers"]:
             raise Violation("retention", "only the leader sent snapshots, although a follower was up to date")
 
-    def _allow(self, allowance: Allowance) -> None:
+    def _set_allowance(self, allowance: RetentionLimits) -> None:
         self._cluster.allowances = dict.fromkeys(self._cluster.slots, allowance)
 
-    def _expect_cut(self, otherwise: str, seconds: float = PATIENCE_S) -> None:
+    def _expect_log_compaction(self, failure_message: str, seconds: float = TIMEOUT_S) -> None:
         checker = self._cluster.checker
         index = len(checker.committed)
-        self._expect(otherwise, lambda: all(checker.twins[one.slot].first > index for one in self._others), seconds)
+        self._expect_within(
+            failure_message,
+            lambda: all(checker.journal_models[one.slot].first > index for one in self._others),
+            seconds,
+        )
 
-    def _expect_return(self, *, snapshots: int) -> None:
+    def _expect_catch_up(self, *, snapshots: int) -> None:
         checker = self._cluster.checker
-        twin = checker.twins[self._away.slot]
-        self._expect("the returning member does not catch up", lambda: twin.last_index >= len(checker.committed))
+        twin = checker.journal_models[self._away.slot]
+        self._expect_within("the returning member does not catch up", lambda: twin.last_index >= len(checker.committed))
         if (installed := self._counts["snapshots installed"]) != snapshots:
             raise Violation("retention", f"the returning member installed {installed} snapshots instead of {snapshots}")
 
-    def _expect(self, otherwise: str, holds: Callable[[], bool], seconds: float = PATIENCE_S) -> None:
-        if not self._cluster.wait(seconds, holds):
-            raise Violation("retention", otherwise)
+    def _expect_within(self, failure_message: str, condition: Callable[[], bool], seconds: float = TIMEOUT_S) -> None:
+        if not self._cluster.run_until(seconds, condition):
+            raise Violation("retention", failure_message)

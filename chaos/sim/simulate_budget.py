@@ -18,33 +18,33 @@ from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.world import World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_chunks import outcome_of, run_seed
+from chaos.sim.simulate_chunks import build_outcome, run_seed
 from chaos.sim.speeds.hardware import LINK_BYTES_PER_S, SEEK_S, Drive, Host, read_s
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Timings
 
 SECONDS = 20.0
 DEADLINE_S = 2.0
-COPIES = 24
+CONCURRENT_COPIES = 24
 """The number of concurrent copies. It is more than a busy disk can serve before their deadline."""
 
 
 def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the disk budget simulation. A violation is returned in the outcome, not raised."""
     world = World(seed, transcript or Transcript(), VirtualClock())
-    run_seed(world, lambda _nursery: _play(world))
-    return outcome_of(world, COPIES, "disks")
+    run_seed(world, lambda _nursery: _run_scenario(world))
+    return build_outcome(world, CONCURRENT_COPIES, "disks")
 
 
-async def _play(world: World) -> None:
-    if (share := await _copy_from(world, [Drive(Host())])) < 0.95:
+async def _run_scenario(world: World) -> None:
+    if (share := await _measure_copy_share(world, [Drive(Host())])) < 0.95:
         world.fail("idle disk", f"background work got only {share:.0%} of an idle disk's time")
     for clients, pause_s in ((2, 0.0), (1, 0.001)):
         drive = Drive(Host())
         async with trio.open_nursery() as nursery:
             for _ in range(clients):
                 nursery.start_soon(_read_forever, world, drive, pause_s)
-            if not 0.15 <= (share := await _copy_from(world, [drive])) <= 0.27:
+            if not 0.15 <= (share := await _measure_copy_share(world, [drive])) <= 0.27:
                 world.fail(
                     "quarter",
                     f"background work got {share:.0%} of the disk's time with {clients} clients, "
@@ -52,12 +52,12 @@ async def _play(world: World) -> None:
                 )
             nursery.cancel_scope.cancel()
     host = Host(LINK_BYTES_PER_S / 10)
-    await _copy_from(world, [Drive(host) for _ in range(12)])
+    await _measure_copy_share(world, [Drive(host) for _ in range(12)])
     if host.outbound.wait_s_max > Timings().heartbeat_s:
         world.fail("ceiling", f"a heartbeat would wait {host.outbound.wait_s_max:.2f} s for the network link")
 
 
-async def _copy_from(world: World, sources: Sequence[Drive]) -> float:
+async def _measure_copy_share(world: World, sources: Sequence[Drive]) -> float:
     """Copy from the sources to idle disks for `SECONDS`, and return the share of the first source's time that the
     copies got."""
 
@@ -71,7 +71,7 @@ async def _copy_from(world: World, sources: Sequence[Drive]) -> float:
 
     with trio.move_on_after(SECONDS):
         async with trio.open_nursery() as nursery:
-            for _ in range(COPIES):
+            for _ in range(CONCURRENT_COPIES):
                 nursery.start_soon(copy_forever, Drive(Host()))
     return sources[0].background_s / SECONDS
 

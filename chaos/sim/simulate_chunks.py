@@ -23,7 +23,7 @@ from chaos.sim.chunks.world import World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from metaraft.protocol import model
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 
 OPERATIONS = 20_000
 """The number of client operations in one seed. They take about three virtual minutes."""
@@ -36,7 +36,7 @@ It is long because a daemon that has failed often is avoided for up to ten minut
 
 CHECK_S = 10.0
 
-CODINGS = (Coded(4, 2), Coded(2, 1), Coded(3, 2))
+CODINGS = (ErasureCoded(4, 2), ErasureCoded(2, 1), ErasureCoded(3, 2))
 
 
 def simulate(
@@ -50,42 +50,42 @@ def simulate(
     world = World(seed, transcript or Transcript(), VirtualClock(), stripes)
     cluster = Cluster(world, world.random.randint(6, 7) if coded else world.random.randint(4, 6))
     with patch.object(model, "CODED_BYTES_MIN", 0):  # so that even small parts are erasure-coded
-        run_seed(world, partial(_play, cluster, operations))
-    return outcome_of(world, len(cluster.checker.registered), "disks")
+        run_seed(world, partial(_run_scenario, cluster, operations))
+    return build_outcome(world, len(cluster.checker.registered), "disks")
 
 
-async def _play(cluster: Cluster, operations: int, nursery: trio.Nursery) -> None:
+async def _run_scenario(cluster: Cluster, operations: int, nursery: trio.Nursery) -> None:
     world, operator, faults = cluster.world, Operator(cluster), Faults(cluster)
     await nursery.start(operator.run)
-    world.operations = operations
+    world.operations_left = operations
     nursery.start_soon(cluster.run)
     world.is_faulty = True
     async with trio.open_nursery() as changes:
         changes.start_soon(operator.change_nodes)
         changes.start_soon(operator.change_copies)
         changes.start_soon(faults.inject)
-        while world.operations:  # noqa: ASYNC110 - polls in virtual time
+        while world.operations_left:  # noqa: ASYNC110 - polls in virtual time
             await trio.sleep(CHECK_S)
         world.is_faulty = False
-        faults.end()
+        faults.undo_faults()
         changes.cancel_scope.deadline = trio.current_time() + SETTLE_S
     if changes.cancel_scope.cancelled_caught:
         world.fail("convergence", "the operator's last command still fails long after the faults have stopped")
-    while world.late:  # noqa: ASYNC110 - polls in virtual time
+    while world.late_messages:  # noqa: ASYNC110 - polls in virtual time
         await trio.sleep(CHECK_S)
     cluster.checker.check_all()
-    cluster.checker.check_counts(cluster.state.rows)
+    cluster.checker.check_reference_counts(cluster.state.rows)
     until = trio.current_time() + SETTLE_S
-    while (reason := cluster.checker.unsettled(cluster.state.rows)) is not None:
+    while (reason := cluster.checker.unsettled_reason(cluster.state.rows)) is not None:
         if trio.current_time() >= until:
             world.fail("convergence", reason)
         await trio.sleep(CHECK_S)
-    cluster.checker.check_counts(cluster.state.rows)
+    cluster.checker.check_reference_counts(cluster.state.rows)
 
 
-def outcome_of(world: World, size: int, nodes: str) -> Outcome:
+def build_outcome(world: World, size: int, nodes: str) -> Outcome:
     counts = dict(sorted(world.counts.items()))
-    return Outcome(world.seed, size, world.clock.current_time(), 0, counts, world.broken, nodes)
+    return Outcome(world.seed, size, world.clock.current_time(), 0, counts, world.violation, nodes)
 
 
 def run_seed(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> None:
@@ -94,7 +94,7 @@ def run_seed(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> N
         run_world(world, play)
     except* Exception as errors:  # noqa: BLE001 - a failed assertion in the product or in the simulator
         world.trace("!!", "{}", "".join(traceback.format_exception(errors)))
-        world.broken = world.broken or f"no crash: {errors.exceptions[0]!r}"
+        world.violation = world.violation or f"no crash: {errors.exceptions[0]!r}"
 
 
 def run_world(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> None:
@@ -110,11 +110,11 @@ def run_world(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> 
             world.clock.stop()
 
     cheap_sleeps = patch.multiple(trio, sleep=world.clock.sleep, sleep_until=world.clock.sleep_until)
-    with _deterministic(world.seed), _logging_to(world.transcript), cheap_sleeps:
+    with _deterministic_runtime(world.seed), _logging_to(world.transcript), cheap_sleeps:
         trio.run(main, clock=world.clock)
 
 
-async def _without_thread[T](function: Callable[..., T], *arguments: object, **_options: object) -> T:
+async def _run_without_thread[T](function: Callable[..., T], *arguments: object, **_options: object) -> T:
     """Replace `trio.to_thread.run_sync` with a direct call, because a real thread would finish at a different virtual
     time in each run."""
     await trio.lowlevel.checkpoint()
@@ -122,7 +122,7 @@ async def _without_thread[T](function: Callable[..., T], *arguments: object, **_
 
 
 @contextmanager
-def _deterministic(seed: int) -> Iterator[None]:
+def _deterministic_runtime(seed: int) -> Iterator[None]:
     """Make trio and the product deterministic during the context: seed their random sources, and start no threads."""
     core: Any = trio._core._run
     before, state = core._ALLOW_DETERMINISTIC_SCHEDULING, random.getstate()
@@ -132,7 +132,7 @@ def _deterministic(seed: int) -> Iterator[None]:
     try:
         with (
             patch("os.urandom", random.Random(f"urandom {seed}").randbytes),
-            patch("trio.to_thread.run_sync", _without_thread),
+            patch("trio.to_thread.run_sync", _run_without_thread),
         ):
             yield
     finally:

@@ -23,10 +23,10 @@ from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import ClockedState, ClockedWorld
 from chaos.sim.lifecycle.workload import BUCKETS, KEYS, Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import begin_fault, run_clients, simulate_with
+from chaos.sim.simulate_lifecycle import begin_fault, run_clients, simulate_with_clocks
 from cluster.errors import TrilithError
 from cluster.limits import GIB, KIB, Limits
-from metaraft.check.feeds import wrong_feed_rows
+from metaraft.check.feeds import find_feed_errors
 from metaraft.protocol import targets as stored
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions
@@ -50,10 +50,12 @@ type _Targets = dict[tuple[str, str], Target]
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the change feed simulator. A violation is returned in the outcome, not raised."""
-    return simulate_with(partial(_play, Limits(feed_bytes_max=(4 * KIB, GIB)[seed % 2])), seed, operations, transcript)
+    return simulate_with_clocks(
+        partial(_run_scenario, Limits(feed_bytes_max=(4 * KIB, GIB)[seed % 2])), seed, operations, transcript
+    )
 
 
-async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> None:
+async def _run_scenario(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> None:
     state = ClockedState(world)
     checker = FeedChecker(world, state.rows)
     state.watchers.append(checker.watch)
@@ -63,16 +65,16 @@ async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> N
     targets = await _subscribe(world, meta, checker)
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]
     for steward in stewards:
-        nursery.start_soon(steward.run, partial(_maintain, world, state, limits, targets))
-    await run_clients(world, workload.run_client, partial(_inject, world, state, meta, stewards, targets))
+        nursery.start_soon(steward.run, partial(_run_steward, world, state, limits, targets))
+    await run_clients(world, workload.run_client, partial(_inject_faults, world, state, meta, stewards, targets))
     for seconds_left in reversed(range(SETTLE_S)):
         await trio.sleep(1)
-        missing = [(name, change) for name, target in targets.items() if (change := target.missing())]
+        missing = [(name, change) for name, target in targets.items() if (change := target.first_missing_change())]
         if not missing:
             break
         if not seconds_left:
             world.fail("delivery", f"a change was never delivered to its target: {missing[0]}")
-    for fault in wrong_feed_rows(state.rows, DEFAULT_SPACE):
+    for fault in find_feed_errors(state.rows, DEFAULT_SPACE):
         world.fail("feed", fault)
 
 
@@ -86,7 +88,7 @@ async def _subscribe(world: ClockedWorld, meta: MetaCalls, checker: FeedChecker)
     return targets
 
 
-async def _maintain(
+async def _run_steward(
     world: ClockedWorld, state: ClockedState, limits: Limits, targets: _Targets, process: Process
 ) -> None:
     meta = MetadataClient(world, process, state)
@@ -96,7 +98,7 @@ async def _maintain(
     await lease.hold(lambda epoch: run_workers([part.worker(epoch) for part in parts], _TIMINGS))
 
 
-async def _inject(
+async def _inject_faults(
     world: ClockedWorld, state: ClockedState, meta: MetaCalls, stewards: list[Process], targets: _Targets
 ) -> None:
     random = world.random
@@ -110,7 +112,7 @@ async def _inject(
         elif kind == "target down":
             targets[bucket, name].down_until = now + random.uniform(0, 20)
         elif kind == "key rejected":
-            targets[bucket, name].rejected = random.choice(KEYS)
+            targets[bucket, name].rejected_key = random.choice(KEYS)
         elif kind == "replay":
             with suppress(TrilithError):
                 found = (await meta.read(GetFeed(bucket))).state

@@ -22,10 +22,10 @@ from chaos.sim.lifecycle.locks import LockChecker
 from chaos.sim.lifecycle.metadata import TEN_YEARS_MS, ClockedState, ClockedWorld
 from chaos.sim.lifecycle.workload import BUCKETS, Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_chunks import outcome_of, run_seed
+from chaos.sim.simulate_chunks import build_outcome, run_seed
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.queries.lifecycle import ScansFound
+from metaraft.protocol.queries.lifecycle import LifecycleScansFound
 from metaraft.protocol.queries.objects import VersionsFound
 from metaraft.rows.schema import LEVEL
 
@@ -47,17 +47,19 @@ type Play = Callable[[ClockedWorld, trio.Nursery], Awaitable[None]]
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the lifecycle simulator. A violation is returned in the outcome, not raised."""
-    return simulate_with(_play, seed, operations, transcript)
+    return simulate_with_clocks(_run_scenario, seed, operations, transcript)
 
 
-def simulate_with(play: Play, seed: int, operations: int, transcript: Transcript | None, stewards: int = 2) -> Outcome:
+def simulate_with_clocks(
+    play: Play, seed: int, operations: int, transcript: Transcript | None, stewards: int = 2
+) -> Outcome:
     """Run `play` for one seed in a `ClockedWorld`, whose leader can have a wrong clock, and return the outcome."""
     world = ClockedWorld(seed, transcript or Transcript(), VirtualClock())
-    world.operations = operations
+    world.operations_left = operations
     # Small steps, so that a scan also stops between the versions of one key.
     with patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3]):
         run_seed(world, partial(play, world))
-    return outcome_of(world, stewards, "stewards")
+    return build_outcome(world, stewards, "stewards")
 
 
 async def run_clients(world: World, client: Task, *disturbances: Task) -> None:
@@ -84,7 +86,7 @@ def begin_fault(world: World, kind: str, stewards: list[Process]) -> None:
         world.random.choice(stewards).paused_until = trio.current_time() + world.random.uniform(0, 15)
 
 
-async def _play(world: ClockedWorld, nursery: trio.Nursery) -> None:
+async def _run_scenario(world: ClockedWorld, nursery: trio.Nursery) -> None:
     state = ClockedState(world)
     checker = LifecycleChecker(world, state.rows, state.revision)
     state.watchers += [checker.watch, LockChecker(world, state.rows).watch]
@@ -92,19 +94,19 @@ async def _play(world: ClockedWorld, nursery: trio.Nursery) -> None:
     await workload.create_buckets()
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]
     for steward in stewards:
-        nursery.start_soon(steward.run, partial(_maintain, world, state))
-    await run_clients(world, workload.run_client, partial(_inject, world, state, stewards))
+        nursery.start_soon(steward.run, partial(_run_steward, world, state))
+    await run_clients(world, workload.run_client, partial(_inject_faults, world, state, stewards))
     world.ahead_ms = 0
     for days_left in reversed(range(SETTLE_DAYS)):
         await trio.sleep(_DAY_S)
-        overdue = next(filter(None, map(checker.overdue, BUCKETS)), None)
+        overdue = next(filter(None, map(checker.find_overdue, BUCKETS)), None)
         if overdue is None:
             return
         if not days_left:
             world.fail("convergence", overdue)
 
 
-async def _maintain(world: ClockedWorld, state: ClockedState, process: Process) -> None:
+async def _run_steward(world: ClockedWorld, state: ClockedState, process: Process) -> None:
     meta = _StewardClient(world, process, state)
     expiration = Expiration(meta, _TIMINGS, lambda: LEVEL)
     await StewardLease(process.name, meta, _TIMINGS).hold(
@@ -119,14 +121,14 @@ class _StewardClient(MetadataClient):
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A:
         """Run a query. While faults are injected, sometimes return the result late or with a wrong time."""
         found: Any = await super().read(query, deadline=deadline, trace_id=trace_id)
-        if isinstance(found, VersionsFound) and self._world.disturbed(0.2):
+        if isinstance(found, VersionsFound) and self._world.fault_chance(0.2):
             await trio.sleep(_DAY_S * self._world.random.random())
-        if isinstance(found, ScansFound) and self._world.disturbed(0.05):
+        if isinstance(found, LifecycleScansFound) and self._world.fault_chance(0.05):
             found = replace(found, passed_ms=found.passed_ms + self._world.random.choice((DAY_MS, TEN_YEARS_MS)))
         return cast(A, found)
 
 
-async def _inject(world: ClockedWorld, state: ClockedState, stewards: list[Process]) -> None:
+async def _inject_faults(world: ClockedWorld, state: ClockedState, stewards: list[Process]) -> None:
     """Inject faults until cancelled.
 
     Each seed uses only some kinds of faults, because a date from a wrong clock keeps an object from expiring for the

@@ -17,22 +17,22 @@ from unittest.mock import patch
 import trio
 from msgspec.structs import replace
 
-from api.core.data.writer import Stored
-from api.steward.process import maintain
+from api.core.data.writer import StoredBody
+from api.steward.process import run_maintenance_workers
 from api.steward.repair import scanner
 from chaos.sim.chunks.client import SimulatedClient
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.contents import CHUNK_BYTES, POOL, stripes_of
 from chaos.sim.chunks.daemon import Daemon, Disk
-from chaos.sim.chunks.damage import Damage
+from chaos.sim.chunks.damage import DamageInjector
 from chaos.sim.chunks.invariants import InvariantChecker
-from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import LIMITS, TIMINGS, Process, World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.many_disks import Site
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_chunks import outcome_of, run_seed
+from chaos.sim.simulate_chunks import build_outcome, run_seed
 from cluster.errors import Unavailable
 from metaraft.protocol import model
 from metaraft.protocol.command_and_query import Command
@@ -41,9 +41,9 @@ from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.steward import ReportRepair, ReportSlices
-from metaraft.protocol.model import Coded, RepairProgress, Replicated, SpaceInfo
+from metaraft.protocol.model import ErasureCoded, RepairProgress, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import ChunksFound, GetSpace, ListChunks, ListedChunk, SpaceFound
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.slices import slice_of_chunk
 
 DISKS = 18
@@ -54,27 +54,31 @@ FILES = 2400
 CHUNKS_PER_S = 2
 """The cluster's limit on the repair rate. It is so low that a repair lasts several times `horizon_s`."""
 
-AHEAD_MAX = 8
+OUT_OF_ORDER_MAX = 8
 """The number of non-urgent files that a steward may repair before one of its urgent files.
 
 The stewards share the rate limit evenly, so the repair order holds only within each steward.
 """
 
-PATIENCE_S = 600.0
+TIMEOUT_S = 600.0
 
 
 def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the disk repair simulation. A violation is returned in the outcome, not raised."""
-    world = World(seed, transcript or Transcript(), VirtualClock(), stripes_of(Coded(4, 2)) if seed % 2 else None)
+    world = World(
+        seed, transcript or Transcript(), VirtualClock(), stripes_of(ErasureCoded(4, 2)) if seed % 2 else None
+    )
     with patch.object(model, "CODED_BYTES_MIN", 0), patch.multiple(scanner, PAGE_MAX=60, SAMPLED_MAX=0):
-        run_seed(world, lambda nursery: _Story(world).play(nursery))
-    return outcome_of(world, DISKS, "disks")
+        run_seed(world, lambda nursery: _RepairScenario(world).play(nursery))
+    return build_outcome(world, DISKS, "disks")
 
 
 class _WatchedClient(MetadataClient):
     """A metadata client that passes each command to `watch` after the command is committed."""
 
-    def __init__(self, world: World, process: Process, state: State, watch: Callable[[Command[Any]], None]) -> None:
+    def __init__(
+        self, world: World, process: Process, state: SimulatedMetadata, watch: Callable[[Command[Any]], None]
+    ) -> None:
         super().__init__(world, process, state)
         self._watch = watch
 
@@ -84,7 +88,7 @@ class _WatchedClient(MetadataClient):
         return result
 
 
-class _Story:
+class _RepairScenario:
     def __init__(self, world: World) -> None:
         self._world = world
         self._site = Site(world, DISKS)
@@ -92,8 +96,8 @@ class _Story:
         world.config = replace(world.config, timings=TIMINGS, limits=limits)
         self._operator = MetadataClient(world, Process(world, "operator"), self._site.state)
         self._stewards = [Process(world, f"steward{number}") for number in range(STEWARDS)]
-        self._made = Counter[str]()  # files that each steward has repaired since the last disk loss
-        self._wanted: set[bytes] = set()  # files that the current repair has yet to recreate
+        self._repaired_by_steward = Counter[str]()  # files that each steward has repaired since the last disk loss
+        self._missing_files: set[bytes] = set()  # files that the current repair has yet to recreate
         self._urgent: set[bytes] = set()  # missing files of the chunks that lack at least two files
         self._first_urgent: set[bytes] = set()  # the urgent files at the time of the disk loss
         self._ahead = Counter[str]()  # non-urgent files that each steward repaired while urgent files were waiting
@@ -101,9 +105,9 @@ class _Story:
         self._progress = RepairProgress(b"", "counting", 0, 0)
 
     async def play(self, nursery: trio.Nursery) -> None:
-        await self._fill()
+        await self._fill_disks()
         for process in self._stewards:
-            nursery.start_soon(process.run, self._maintain)
+            nursery.start_soon(process.run, self._run_steward)
         await trio.sleep(20)  # lets the stewards divide the work
         # The first three daemons are in different zones.
         first, second, third, fourth = [*self._site.daemons.values()][:4]
@@ -116,16 +120,19 @@ class _Story:
         files, daemon.disk = {*daemon.disk.replicas}, Disk(self._world.random.randbytes(16))
         daemon.start()
         await self._commit(ReplaceDisk(old.disk_id, replace(old, disk_id=daemon.disk.disk_id), ()))
-        self._wanted, began = {*files}, trio.current_time()
-        await self._until(lambda: bool(self._made))
-        short = self._space().under_replicated
+        self._missing_files, began = {*files}, trio.current_time()
+        await self._wait_until(lambda: bool(self._repaired_by_steward))
+        under_replicated = self._space().under_replicated
         self._require(
             "copy first",
             "the stewards scanned all chunks before they made the first copy",
-            holds=short is not None and short.chunks is None,
+            holds=under_replicated is not None and under_replicated.chunks is None,
         )
-        await self._until(lambda: not self._wanted)
-        took_s, shares = trio.current_time() - began, [self._made[one.name] / len(files) for one in self._stewards]
+        await self._wait_until(lambda: not self._missing_files)
+        took_s, shares = (
+            trio.current_time() - began,
+            [self._repaired_by_steward[one.name] / len(files) for one in self._stewards],
+        )
         self._require(
             "ceiling",
             f"the repair exceeded its rate limit: {len(files)} files took only {took_s:.0f} s",
@@ -143,7 +150,7 @@ class _Story:
             "too many files were repaired onto the replacement disk, instead of being spread over all disks",
             holds=len(daemon.disk.replicas) < len(files) / 4,
         )
-        await self._until(lambda: self._progress.step == "done")
+        await self._wait_until(lambda: self._progress.step == "done")
         self._require(
             "placement",
             "the replacement disk lacks some of its files after the repair has finished",
@@ -151,38 +158,38 @@ class _Story:
         )
 
     async def _lose_two_disks(self, first: Daemon, second: Daemon) -> None:
-        await self._remove(first)
-        self._wanted = self._lacking(1)
-        files = len(self._wanted)
-        await self._until(lambda: len(self._wanted) < 0.9 * files)
+        await self._remove_disk(first)
+        self._missing_files = self._missing_file_ids(1)
+        files = len(self._missing_files)
+        await self._wait_until(lambda: len(self._missing_files) < 0.9 * files)
         scan = self._progress.scan
         self._world.random.choice(self._stewards).kill()
         await trio.sleep(20)
-        self._wanted.clear()
-        await self._remove(second)
-        self._urgent = self._first_urgent = self._lacking(2)
-        files = len(self._urgent) + AHEAD_MAX * STEWARDS
-        await self._until(lambda: self._made.total() >= files and not self._urgent)
+        self._missing_files.clear()
+        await self._remove_disk(second)
+        self._urgent = self._first_urgent = self._missing_file_ids(2)
+        files = len(self._urgent) + OUT_OF_ORDER_MAX * STEWARDS
+        await self._wait_until(lambda: self._repaired_by_steward.total() >= files and not self._urgent)
         now = self._progress.scan
         self._require(
             "progress",
             "the search for lost files restarted from the beginning",
             holds=bool(scan and now and scan.number == now.number),
         )
-        await self._until(lambda: self._progress.step == "done")
+        await self._wait_until(lambda: self._progress.step == "done")
 
     async def _lose_file(self, daemon: Daemon) -> None:
         """Make a file vanish from a disk whose daemon does not respond, and wait for its repair.
 
-        If a replica scan overlooks the loss, the check of the "done" report in `_watch` detects that.
+        If a replica scan overlooks the loss, the check of the "done" report in `_check_command` detects that.
         """
         with patch.object(daemon, "have", side_effect=Unavailable("DeadlineExceeded", "the disk is busy")):
-            held = (file for chunk in self._chunks() for file in chunk.files if daemon.disk.disk_id in file.holders)
+            held = (file for chunk in self._all_chunks() for file in chunk.files if daemon.disk.disk_id in file.holders)
             del daemon.disk.replicas[next(held).chunk_id]
-            await self._until(lambda: self._progress.unanswered == (daemon.name,))
-        await self._until(lambda: self._progress.step == "done")
+            await self._wait_until(lambda: self._progress.unanswered == (daemon.name,))
+        await self._wait_until(lambda: self._progress.step == "done")
 
-    def _watch(self, steward: str, command: Command[Any]) -> None:
+    def _check_command(self, steward: str, command: Command[Any]) -> None:
         match command:
             case AddHolders(chunks=chunks):
                 seen = min(ack.seen for one in chunks for ack in one.acks)
@@ -191,8 +198,8 @@ class _Story:
                     "a repair copy was committed after the garbage collection horizon had passed it",
                     holds=seen >= self._space().horizon,
                 )
-                self._made[steward] += sum(len(one.acks) for one in chunks)
-                self._wanted.difference_update(one.chunk_id for one in chunks)
+                self._repaired_by_steward[steward] += sum(len(one.acks) for one in chunks)
+                self._missing_files.difference_update(one.chunk_id for one in chunks)
                 if self._urgent:
                     self._check_order(steward, {one.chunk_id for one in chunks})
             case ReportSlices(slices=slices):
@@ -205,16 +212,16 @@ class _Story:
                     self._require(
                         "status",
                         "the repair is reported as done, but a chunk still lacks files",
-                        holds=not self._lacking(1),
+                        holds=not self._missing_file_ids(1),
                     )
 
     def _check_order(self, steward: str, made: set[bytes]) -> None:
-        is_in_order = made.isdisjoint(self._urgent) or self._ahead[steward] <= AHEAD_MAX
+        is_in_order = made.isdisjoint(self._urgent) or self._ahead[steward] <= OUT_OF_ORDER_MAX
         self._require(
             "order", "less urgent chunks were repaired before the chunks that lack two files", holds=is_in_order
         )
         self._ahead[steward] += len(made - self._first_urgent)
-        self._urgent = self._lacking(2)
+        self._urgent = self._missing_file_ids(2)
 
     def _check_cursor(self, scan: int, number: int | None, *, has_ended: bool) -> None:
         if not has_ended:
@@ -225,24 +232,24 @@ class _Story:
             )
         elif self._progress.scan is not None and scan == self._progress.scan.number:
             self._ended.add((scan, number))
-            is_done = all(slice_of_chunk(name) != number for name in self._wanted)
+            is_done = all(slice_of_chunk(name) != number for name in self._missing_files)
             self._require(
                 "cursor", f"slice {number} was reported as finished before all its files were repaired", holds=is_done
             )
 
-    def _lacking(self, files_min: int) -> set[bytes]:
+    def _missing_file_ids(self, files_min: int) -> set[bytes]:
         """Return the ids of the missing replicas or fragments of all chunks that lack at least `files_min` files."""
         stored = {daemon.disk.disk_id: daemon.disk.replicas for daemon in self._site.daemons.values()}
         found = set[bytes]()
-        for chunk in self._chunks():
+        for chunk in self._all_chunks():
             there = {
                 file.chunk_id: [one for one in file.holders if file.chunk_id in stored[one]] for file in chunk.files
             }
-            if redundancy(chunk.scheme, [*there.values()]).lacking >= files_min:
+            if chunk_redundancy(chunk.scheme, [*there.values()]).lacking >= files_min:
                 found.update(name for name, disks in there.items() if len(disks) < chunk.copies)
         return found
 
-    def _chunks(self) -> Iterator[ListedChunk]:
+    def _all_chunks(self) -> Iterator[ListedChunk]:
         cursor: bytes | None = b""
         while cursor is not None:
             page = self._site.state.answer(ListChunks(cursor))
@@ -255,15 +262,15 @@ class _Story:
         assert isinstance(found, SpaceFound)
         return found.space
 
-    async def _fill(self) -> None:
+    async def _fill_disks(self) -> None:
         world = self._world
         scheme = Replicated(3) if world.stripes is None else world.stripes.scheme
-        async with self._site.process("api") as (meta, nodes, nursery):
-            uploader = Uploader(world, nodes, meta, Damage(InvariantChecker(world), {}))
+        async with self._site.start_process("api") as (meta, nodes, nursery):
+            uploader = Uploader(world, nodes, meta, DamageInjector(InvariantChecker(world), {}))
             await nursery.start(uploader.run)
             bucket = (await self._commit(CreateBucket("b", "owner", scheme))).bucket
 
-            def build(ids: Sequence[bytes], stored: Stored) -> PutObject:
+            def build(ids: Sequence[bytes], stored: StoredBody) -> PutObject:
                 size = CHUNK_BYTES * len(ids)
                 return PutObject("b", bucket.bucket_id, ids[0].hex(), size, "", "", stored.body, chunks=stored.chunks())
 
@@ -271,23 +278,23 @@ class _Story:
                 await uploader.upload(ids, scheme, partial(build, ids))
             await trio.sleep(1)  # lets the late acknowledgements arrive
 
-    async def _maintain(self, process: Process) -> None:
-        meta = _WatchedClient(self._world, process, self._site.state, partial(self._watch, process.name))
-        nodes = SimulatedClient.to_all(self._world, process, self._site.daemons, meta)
+    async def _run_steward(self, process: Process) -> None:
+        meta = _WatchedClient(self._world, process, self._site.state, partial(self._check_command, process.name))
+        nodes = SimulatedClient.connect_to_all(self._world, process, self._site.daemons, meta)
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
-            await maintain(self._world.config, process.name, meta, nodes)
+            await run_maintenance_workers(self._world.config, process.name, meta, nodes)
 
-    async def _remove(self, daemon: Daemon) -> None:
+    async def _remove_disk(self, daemon: Daemon) -> None:
         daemon.stop()
         await self._commit(RemoveDisk(daemon.disk.disk_id))
-        self._made.clear()
+        self._repaired_by_steward.clear()
 
     async def _commit[R](self, command: Command[R]) -> R:
-        return await self._operator.commit(command, deadline=trio.current_time() + PATIENCE_S)
+        return await self._operator.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
-    async def _until(self, holds: Callable[[], bool]) -> None:
-        deadline = trio.current_time() + PATIENCE_S
+    async def _wait_until(self, holds: Callable[[], bool]) -> None:
+        deadline = trio.current_time() + TIMEOUT_S
         while not holds():
             self._require(
                 "convergence",
@@ -296,6 +303,6 @@ class _Story:
             )
             await trio.sleep(0.5)
 
-    def _require(self, invariant: str, otherwise: str, *, holds: bool) -> None:
+    def _require(self, invariant: str, message: str, *, holds: bool) -> None:
         if not holds:
-            self._world.fail(invariant, otherwise)
+            self._world.fail(invariant, message)

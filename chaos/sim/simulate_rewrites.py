@@ -18,7 +18,7 @@ from api.core.data.buffers import BufferPool
 from api.core.data.nodes import Nodes
 from api.core.data.writer import Writer
 from api.runtime.workers.worker import Worker, run_workers
-from api.steward.bucket_snapshots import SnapshotTending
+from api.steward.bucket_snapshots import SnapshotMaintenance
 from api.steward.conversion import BucketConversion
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon
@@ -39,7 +39,7 @@ from chaos.sim.rewrites.invariants import CheckedState
 from chaos.sim.rewrites.replays import ReplayingClient
 from chaos.sim.rewrites.workload import Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import Play, begin_fault, run_clients, simulate_with
+from chaos.sim.simulate_lifecycle import Play, begin_fault, run_clients, simulate_with_clocks
 from cluster.limits import MIB
 from cluster.memory import memory_budget
 from metaraft.protocol.calls import MetaCalls
@@ -60,40 +60,42 @@ _LATE_S = 10
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the rewrite simulator. A violation is returned in the outcome, not raised."""
-    return _simulate(partial(_play, CheckedState, Workload), seed, operations, transcript)
+    return _simulate(partial(_run_scenario, CheckedState, Workload), seed, operations, transcript)
 
 
 def simulate_bucket_snapshots(
     seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None
 ) -> Outcome:
     """Run one seed of the rewrite simulator with buckets that also have snapshots and a history."""
-    return _simulate(partial(_play, SnapshotState, SnapshotWorkload), seed, operations, transcript)
+    return _simulate(partial(_run_scenario, SnapshotState, SnapshotWorkload), seed, operations, transcript)
 
 
 def _simulate(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
     # So that rewriting a part takes several commands.
     with patch.object(version, "staged_references_max", lambda _scheme: 1):
-        return simulate_with(play, seed, operations, transcript)
+        return simulate_with_clocks(play, seed, operations, transcript)
 
 
-async def _play(state: type[CheckedState], clients_of: type[Workload], world: World, nursery: trio.Nursery) -> None:
+async def _run_scenario(
+    state: type[CheckedState], workload_class: type[Workload], world: World, nursery: trio.Nursery
+) -> None:
     cluster = _Cluster(world, state)
-    async with cluster.connected(Process(world, "api")) as (meta, nodes, content):
-        workload = clients_of(world, MetaCalls(meta, TIMINGS), content)
+    async with cluster.connect(Process(world, "api")) as (meta, nodes, content):
+        workload = workload_class(world, MetaCalls(meta, TIMINGS), content)
         await nodes.wait_registered()
         await workload.create_buckets()
         for steward in cluster.stewards:
-            nursery.start_soon(steward.run, cluster.maintain)
-        await run_clients(world, workload.run_client, cluster.inject, *workload.operators())
+            nursery.start_soon(steward.run, cluster.run_steward)
+        await run_clients(world, workload.run_client, cluster.inject_faults, *workload.operator_tasks())
         await trio.sleep(_LATE_S)
         await workload.finish()
-    cluster.state.check_counts()
+    cluster.state.check_reference_counts()
     until = trio.current_time() + SETTLE_S
-    while reason := cluster.state.unsettled():
+    while reason := cluster.state.unsettled_reason():
         if trio.current_time() > until:
             world.fail("convergence", reason)
         await trio.sleep(10)
-    cluster.state.check_counts()
+    cluster.state.check_reference_counts()
 
 
 class _Cluster:
@@ -112,11 +114,11 @@ class _Cluster:
         world.config = replace(world.config, chunkd=tuple(nodes), limits=replace(LIMITS, repair_bytes_per_s=20 * MIB))
 
     @asynccontextmanager
-    async def connected(self, process: Process) -> AsyncIterator[tuple[MetadataClient, Nodes, SimulatedContent]]:
+    async def connect(self, process: Process) -> AsyncIterator[tuple[MetadataClient, Nodes, SimulatedContent]]:
         """Connect a process to the cluster, and yield its metadata client, daemon clients and content writer."""
         world, config = self._world, self._world.config
         meta = ReplayingClient(world, process, self.state)
-        nodes = SimulatedClient.to_all(world, process, self.daemons, meta)
+        nodes = SimulatedClient.connect_to_all(world, process, self.daemons, meta)
         buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(TIMINGS))
         writer = Writer(nodes, meta, buffers, config)
         async with trio.open_nursery() as nursery:
@@ -125,18 +127,18 @@ class _Cluster:
             yield meta, nodes, SimulatedContent(world, writer, buffers, self._ciphertexts)
             nursery.cancel_scope.cancel()
 
-    async def maintain(self, process: Process) -> None:
+    async def run_steward(self, process: Process) -> None:
         """Run one steward with its workers until cancelled."""
-        async with self.connected(process) as (meta, nodes, content):
+        async with self.connect(process) as (meta, nodes, content):
             horizon = Horizon(int(1000 * TIMINGS.horizon_s))
 
             async def sample() -> float:
-                horizon.note(meta.state_time_ms, (await nodes.space.read(since=trio.current_time())).revision)
+                horizon.add_sample(meta.state_time_ms, (await nodes.space.read(since=trio.current_time())).revision)
                 return 1.0
 
             orphans = OrphanSweep(meta, nodes, TIMINGS)
             repair = Reconciler(
-                meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.note_dropped
+                meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.schedule_deletion
             )
 
             def workers(epoch: int) -> list[Worker]:
@@ -144,9 +146,9 @@ class _Cluster:
                     Worker("horizon", sample, 1.0),
                     BucketConversion(meta, nodes, TIMINGS, repair.check_soon).worker(epoch),
                     GarbageCollector(meta, nodes, horizon, TIMINGS).worker(epoch),
-                    SnapshotTending(meta, TIMINGS).worker(epoch),
+                    SnapshotMaintenance(meta, TIMINGS).worker(epoch),
                     orphans.worker(),
-                    orphans.dropped_worker(),
+                    orphans.surplus_worker(),
                     *repair.workers(epoch),
                 ]
 
@@ -156,7 +158,7 @@ class _Cluster:
             lease = StewardLease(process.name, meta, TIMINGS)
             await lease.hold(lambda epoch: run_workers(workers(epoch), TIMINGS), share_workers)
 
-    async def inject(self) -> None:
+    async def inject_faults(self) -> None:
         """Inject faults until cancelled."""
         world, random = self._world, self._world.random
         while True:

@@ -12,9 +12,9 @@ from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process, World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import begin_fault, simulate_with
+from chaos.sim.simulate_lifecycle import begin_fault, simulate_with_clocks
 from chaos.sim.slices.invariants import CheckedState
-from chaos.sim.slices.steward import EARLIER, FAILING, KEYS_PER_S, run_steward
+from chaos.sim.slices.steward import FAILING_STEWARD, KEYS_PER_S, OLD_RELEASE_STEWARD, run_steward
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
@@ -23,8 +23,8 @@ from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.replication import ListLinks
-from metaraft.protocol.queries.slices import ListShares
-from metaraft.protocol.replication import Link, Route, Rules
+from metaraft.protocol.queries.slices import ListStewardShares
+from metaraft.protocol.replication import Link, ReplicationRoute, ReplicationRuleSet
 from metaraft.protocol.slices import SLICES_LEVEL
 from metaraft.protocol.targets import Target
 
@@ -37,15 +37,15 @@ SETTLE_S = 60
 """The time within which the stewards' shares must become fair. It covers a pause, a lease timeout and several
 handovers."""
 
-_STEWARDS = (EARLIER, FAILING, "steward1", "steward2")
+_STEWARDS = (OLD_RELEASE_STEWARD, FAILING_STEWARD, "steward1", "steward2")
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the slice simulator. A violation is returned in the outcome, not raised."""
-    return simulate_with(_play, seed, operations, transcript, len(_STEWARDS))
+    return simulate_with_clocks(_run_scenario, seed, operations, transcript, len(_STEWARDS))
 
 
-async def _play(world: World, nursery: trio.Nursery) -> None:
+async def _run_scenario(world: World, nursery: trio.Nursery) -> None:
     state, random = CheckedState(world), world.random
     meta = MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS)
     link = await _fill_backlog(meta)
@@ -54,8 +54,8 @@ async def _play(world: World, nursery: trio.Nursery) -> None:
         nursery.start_soon(steward.run, partial(run_steward, world, state, link.link_id))
         await trio.sleep(random.uniform(0, 5))
     await meta.commit(RaiseLevel(SLICES_LEVEL))
-    world.is_faulty, until = True, trio.current_time() + 10 * world.operations
-    while world.operations and trio.current_time() < until:
+    world.is_faulty, until = True, trio.current_time() + 10 * world.operations_left
+    while world.operations_left and trio.current_time() < until:
         await trio.sleep(random.uniform(0, 20))
         begin_fault(world, kind := random.choice(("kill", "pause", "no leader")), stewards)
         if kind == "no leader":
@@ -69,20 +69,25 @@ async def _fill_backlog(meta: MetaCalls) -> Link:
     await meta.commit(CreateBucket("data", "root", Replicated(3)))
     await meta.commit(SetVersioning("data", "enabled"))
     await meta.commit(SetTarget(Target("far", "s3", "http://127.0.0.1", bucket="data")))
-    await meta.commit(SetReplication("data", Rules(b"rules", ("far",), (Route("far", markers=True),))))
+    await meta.commit(
+        SetReplication("data", ReplicationRuleSet(b"rules", ("far",), (ReplicationRoute("far", markers=True),)))
+    )
     for key in range(KEYS):
         await meta.commit(DeleteObject("data", str(key)))
-    return await _link(meta)
+    return await _read_link(meta)
 
 
-async def _link(meta: MetaCalls) -> Link:
+async def _read_link(meta: MetaCalls) -> Link:
     [(link, _)] = (await meta.read(ListLinks())).links
     return link
 
 
 async def _check_settled(world: World, state: CheckedState, meta: MetaCalls) -> None:
-    shares = (await meta.read(ListShares())).shares or {}
-    if sorted(share.slices.bit_count() for share in shares.values()) != [21, 21, 22] or state.lease_holder == EARLIER:
+    shares = (await meta.read(ListStewardShares())).shares or {}
+    if (
+        sorted(share.slices.bit_count() for share in shares.values()) != [21, 21, 22]
+        or state.lease_holder == OLD_RELEASE_STEWARD
+    ):
         world.fail(
             "convergence",
             f"the slices are not divided fairly, or the earlier release holds the lease: holder {state.lease_holder}, "
@@ -91,7 +96,7 @@ async def _check_settled(world: World, state: CheckedState, meta: MetaCalls) -> 
     state.sent, began = [], trio.current_time()
     for _ in range(SETTLE_S):
         await trio.sleep(1)
-        if (error := (await _link(meta)).error) != f"no route (on {FAILING})":
+        if (error := (await _read_link(meta)).error) != f"no route (on {FAILING_STEWARD})":
             world.fail("obstacles", f"the replication link reports {error!r} instead of the failing steward's error")
     if len(set(state.sent)) < KEYS:
         world.fail("convergence", f"only the keys {sorted(set(state.sent))} were replicated")

@@ -103,12 +103,16 @@ class Request(msgspec.Struct, frozen=True):
             raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
         layout = layouts[self.seed % len(layouts)]
 
-        def some(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
+        def pick_from(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
             if {*self.choices} - {layout, GROWTH}:
                 return [name for name in table if name in self.choices]
             return rng.sample([name for name in table if layout in table[name]], rng.choice(numbers))
 
-        faults, features, disasters = some(FAULTS, 1, 2, 3, 4, 5), some(FEATURES, 0, 1, 1, 2), some(DISASTERS, 0, 1)
+        faults, features, disasters = (
+            pick_from(FAULTS, 1, 2, 3, 4, 5),
+            pick_from(FEATURES, 0, 1, 1, 2),
+            pick_from(DISASTERS, 0, 1),
+        )
         if GROWTH in self.choices or (not self.choices and layout == FOUR_DRIVES and rng.random() < 0.25):
             faults, features = ([one for one in names if one not in _NEED_FOUR_DRIVES] for names in (faults, features))
             faults.append(GROWTH)
@@ -149,7 +153,7 @@ class Result(msgspec.Struct, frozen=True):
         last = ["Last events before the violation:", *self.last] if self.last else []
         return "\n".join([head, *last, end]) if self.broken else head
 
-    def tally(self) -> Tally:
+    def to_tally(self) -> Tally:
         broken = {str(self.seed): self.broken} if self.broken else {}
         digests = {str(self.seed): self.digest} if self.digest else {}
         return Tally(self.seed, self.seed, 1, self.virtual_s / 3600, self.cpu_s, self.counts, broken, digests)
@@ -166,7 +170,7 @@ def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Reque
     waiting = iter(requests)
     running: dict[IO[bytes], tuple[IO[bytes], Request]] = {}
 
-    def begin(given: IO[bytes], results: IO[bytes]) -> None:
+    def send_next_request(given: IO[bytes], results: IO[bytes]) -> None:
         if (request := next(waiting, None)) is not None:
             given.write(msgspec.json.encode(request) + b"\n")
             given.flush()
@@ -179,11 +183,11 @@ def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Reque
             stack.enter_context(process)
             assert process.stdin is not None
             assert process.stdout is not None
-            begin(process.stdin, process.stdout)
+            send_next_request(process.stdin, process.stdout)
         while running:
             results = select([*running], [], [])[0][0]
             given, request = running.pop(results)
             if not (line := results.readline()):
                 raise RuntimeError("the simulator process exited without a result")
             yield request, msgspec.json.decode(line, type=Result)
-            begin(given, results)
+            send_next_request(given, results)

@@ -19,13 +19,13 @@ WAIT_SHARE = 0.8
 last disk I/O."""
 
 
-def part_of(deadline: float, share: float) -> float:
+def partial_deadline(deadline: float, share: float) -> float:
     """Return the time at which the fraction `share` of the time from now to `deadline` will have passed."""
     now = trio.current_time()
     return now + share * (deadline - now)
 
 
-def no_budget() -> Unavailable:
+def budget_exhausted_error() -> Unavailable:
     """Return the error for a background transfer that gave up waiting for disk time or bandwidth."""
     return Unavailable(
         "Overloaded",
@@ -40,4 +40,4 @@ def give_up_at(until: float) -> Iterator[None]:
     with trio.move_on_at(until) as waiting:
         yield
     if waiting.cancelled_caught:
-        raise no_budget()
+        raise budget_exhausted_error()

@@ -13,16 +13,23 @@ Rules:
 from contextlib import suppress
 from pathlib import Path
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, block_count, cover, decode_header, first_wrong, invalid
+from chunkd.protocol.chunk_format import (
+    DATA_OFFSET,
+    block_count,
+    chunk_mismatch_reason,
+    covering_block_range,
+    decode_header,
+    first_corrupt_block,
+)
 from chunkd.protocol.fingerprints import fingerprints_of
-from chunkd.protocol.hash_lists import HashLists
+from chunkd.protocol.hash_lists import HashListCache
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES
 from cluster.volumes import has_local_cache
 
 
-def offered_folder(folder: Path) -> bytes:
+def folder_for_cached_reads(folder: Path) -> bytes:
     """Return the disk's path for use by `CachedFiles`, or empty bytes if the file system, the kernel or a sandbox does
     not allow direct reads from the page cache. Blocks; call it in a thread."""
     if not has_local_cache(folder):
@@ -39,7 +46,7 @@ def offered_folder(folder: Path) -> bytes:
 class CachedFiles:
     """Reads the chunk files and packs of one local disk (`chunkd.store.layout`) from the page cache."""
 
-    def __init__(self, folder: bytes, hash_lists: HashLists) -> None:
+    def __init__(self, folder: bytes, hash_lists: HashListCache) -> None:
         self._disk = Disk()
         self._folder = folder
         self._hash_lists = hash_lists
@@ -57,7 +64,7 @@ class CachedFiles:
             fd = self._open(space, chunk_id)
             try:
                 chunk_bytes, hashes = self._hash_lists.get(chunk_id) or self._read_header(fd, chunk_id)
-                start, stop = cover(offset, length, chunk_bytes)
+                start, stop = covering_block_range(offset, length, chunk_bytes)
                 blocks = buffer[: stop - start]
                 if offset + length > stop or self._disk.read_nowait(fd, blocks, DATA_OFFSET + start) < len(blocks):
                     return None
@@ -68,7 +75,7 @@ class CachedFiles:
         first, known = start // BLOCK_BYTES, self._hash_lists.fingerprints
         found = None if is_encrypted else fingerprints_of(blocks)
         if found != known.get(chunk_id, first, first + block_count(len(blocks))):
-            if first_wrong(blocks, hashes, first) is not None:
+            if first_corrupt_block(blocks, hashes, first) is not None:
                 return None
             if found is not None:
                 known.add(chunk_id, chunk_bytes, first, found)
@@ -76,29 +83,29 @@ class CachedFiles:
 
     def read_packed(self, chunk_id: bytes, offset: int, length: int) -> memoryview | None:
         """Read and verify a range of a packed chunk. Return None on a cache miss."""
-        place, known = self._hash_lists.place_of(chunk_id), self._hash_lists.get(chunk_id)
-        if place is None or known is None or offset + length > known[0]:
+        location, known = self._hash_lists.location_of(chunk_id), self._hash_lists.get(chunk_id)
+        if location is None or known is None or offset + length > known[0]:
             return None
-        start, stop = cover(offset, length, known[0])
+        start, stop = covering_block_range(offset, length, known[0])
         blocks = memoryview(bytearray(stop - start))
         try:
-            fd = self._disk.open_nowait(place[0])
+            fd = self._disk.open_nowait(location[0])
             try:
-                size = self._disk.read_nowait(fd, blocks, place[1] + start)
+                size = self._disk.read_nowait(fd, blocks, location[1] + start)
             finally:
                 self._disk.close(fd)
         except OSError:
             return None
-        if size < len(blocks) or first_wrong(blocks, known[1], start // BLOCK_BYTES) is not None:
+        if size < len(blocks) or first_corrupt_block(blocks, known[1], start // BLOCK_BYTES) is not None:
             return None
         return blocks[offset - start : offset - start + length]
 
-    def note_packed(self, chunk_id: bytes, number: int, salt: bytes, offset: int) -> None:
+    def record_pack_location(self, chunk_id: bytes, number: int, salt: bytes, offset: int) -> None:
         """Remember where a packed chunk is stored, as reported in the `place` field of a `SmallGetResponse`."""
         path = b"%b/packs/%08x-%b.pack" % (self._folder, number, salt.hex().encode())
-        self._hash_lists.note_place(chunk_id, (path, offset))
+        self._hash_lists.record_location(chunk_id, (path, offset))
 
-    def has(self, space: int, chunk_id: bytes, offset: int) -> bool:
+    def is_cached(self, space: int, chunk_id: bytes, offset: int) -> bool:
         """Return whether the chunk's byte at `offset` is in the page cache."""
         try:
             fd = self._open(space, chunk_id)
@@ -116,7 +123,7 @@ class CachedFiles:
     def _read_header(self, fd: int, chunk_id: bytes) -> tuple[int, bytes]:
         header = memoryview(bytearray(DATA_OFFSET))
         length, hashes = decode_header(bytes(header[: self._disk.read_nowait(fd, header, 0)]))
-        if (reason := invalid(chunk_id, length, hashes)) is not None:
+        if (reason := chunk_mismatch_reason(chunk_id, length, hashes)) is not None:
             raise Corrupt("BadHeader", reason)
         self._hash_lists.add(chunk_id, length, hashes)
         return length, hashes

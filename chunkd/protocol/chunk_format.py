@@ -57,14 +57,14 @@ def chunk_id(length: int, hashes: bytes) -> bytes:
     return hasher.update(hashes).digest()
 
 
-def name_chunk(data: Buffer) -> tuple[bytes, bytes]:
+def compute_id_and_hashes(data: Buffer) -> tuple[bytes, bytes]:
     """Compute the id and the hash list of a chunk from its bytes."""
     view = memoryview(data)
     hashes = hash_blocks(view)
     return chunk_id(len(view), hashes), hashes
 
 
-def invalid(name: bytes, length: int, hashes: bytes) -> str | None:
+def chunk_mismatch_reason(name: bytes, length: int, hashes: bytes) -> str | None:
     """Check that a chunk id, a length and a hash list belong together. Return the reason if they do not, or None."""
     if len(name) != ID_BYTES:
         return f"a chunk id must be {ID_BYTES} bytes long, not {len(name)}"
@@ -80,7 +80,7 @@ def invalid(name: bytes, length: int, hashes: bytes) -> str | None:
     return None
 
 
-def first_wrong(data: Buffer, hashes: bytes, first_block: int) -> int | None:
+def first_corrupt_block(data: Buffer, hashes: bytes, first_block: int) -> int | None:
     """Return the index of the first block that does not match the hash list, or None if all match.
 
     `data` consists of complete blocks, starting at block `first_block`. Only the chunk's last block may be shorter.
@@ -95,7 +95,7 @@ def first_wrong(data: Buffer, hashes: bytes, first_block: int) -> int | None:
     raise AssertionError("each block matches its hash, but the comparison of the entire hash list failed")
 
 
-def cover(offset: int, length: int, chunk_length: int) -> tuple[int, int]:
+def covering_block_range(offset: int, length: int, chunk_length: int) -> tuple[int, int]:
     """Return the (start, stop) byte offsets of the complete blocks that cover a range of a chunk."""
     start = offset // BLOCK_BYTES * BLOCK_BYTES
     return start, min(block_count(offset + length) * BLOCK_BYTES, chunk_length)
@@ -110,7 +110,8 @@ def encode_header(length: int, hashes: bytes) -> bytes:
 def decode_header(data: bytes) -> tuple[int, bytes]:
     """Parse the first `DATA_OFFSET` bytes of a chunk file, and return (length, hash list).
 
-    Raises Corrupt (BadHeader) if the header is malformed. Use `invalid` to check that the result matches a chunk id.
+    Raises Corrupt (BadHeader) if the header is malformed. Use `chunk_mismatch_reason` to check that the result matches
+    a chunk id.
     """
     if len(data) != DATA_OFFSET:
         raise Corrupt("BadHeader", f"the chunk header is truncated: it has {len(data)} of {DATA_OFFSET} bytes")
@@ -130,7 +131,7 @@ PIECE_BYTES = MIB
 keeps few buffers in memory."""
 
 
-def whole_blocks(buffer: memoryview) -> memoryview:
+def truncate_to_blocks(buffer: memoryview) -> memoryview:
     """Return the buffer, truncated to a multiple of the block size."""
     assert len(buffer) >= BLOCK_BYTES, "the buffer must hold at least one block"
     return buffer[: len(buffer) // BLOCK_BYTES * BLOCK_BYTES]

@@ -14,25 +14,31 @@ import trio
 from outcome import Error, Outcome
 
 from chunkd.protocol import messages
-from chunkd.protocol.budget_timeout import BEGIN_SHARE, no_budget, part_of
+from chunkd.protocol.budget_timeout import BEGIN_SHARE, budget_exhausted_error, partial_deadline
 from chunkd.protocol.cached_files import CachedFiles
-from chunkd.protocol.chunk_format import PIECE_BYTES, cover, first_wrong, invalid, whole_blocks
-from chunkd.protocol.hash_lists import HashLists
-from chunkd.protocol.host_ceiling import Direction, host_ceiling
+from chunkd.protocol.chunk_format import (
+    PIECE_BYTES,
+    chunk_mismatch_reason,
+    covering_block_range,
+    first_corrupt_block,
+    truncate_to_blocks,
+)
+from chunkd.protocol.hash_lists import HashListCache
+from chunkd.protocol.host_ceiling import Direction, host_bandwidth_limiter
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict, WorkerReport
 from chunkd.protocol.pieces import (
     ChunkSource,
-    GivenBytes,
-    PassedFile,
-    Pieces,
-    SentBytes,
-    corrupt_block,
-    idempotent,
+    PassedFileSource,
+    ResponseSource,
+    StreamSource,
+    VerifiedPieces,
+    as_retryable_error,
+    corrupt_block_error,
+    idempotent_call,
     piece_buffer,
-    repeatable,
 )
-from cluster.config import ChunkdConfig, Config, UnixAddress, address
-from cluster.disk import READS_CACHE
+from cluster.config import ChunkdConfig, Config, UnixAddress, parse_address
+from cluster.disk import SUPPORTS_CACHE_ONLY_READS
 from cluster.errors import (
     UNDECODABLE,
     Corrupt,
@@ -51,7 +57,7 @@ from cluster.rpc.client import FILE_NOT_TAKEN, Call
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.transfer import OnBytes
 
-__all__ = ["ChunkClient", "ChunkStat", "NewFile", "NodeStatus", "Pieces", "Verdict"]
+__all__ = ["ChunkClient", "ChunkStat", "ChunkToPut", "NodeStatus", "Verdict", "VerifiedPieces"]
 
 AS_FILE_BYTES_MIN = 256 * KIB
 """A read must be longer than this to request the daemon's open file instead of the bytes. For shorter ranges, passing
@@ -59,13 +65,13 @@ the file descriptor costs more than sending the bytes (measured)."""
 
 type Bools = list[bool]
 
-type WholeChunk = tuple[memoryview, bytes]
+type VerifiedChunk = tuple[memoryview, bytes]
 """The verified bytes and the hash list of a chunk."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class NewFile(NamedTuple):
+class ChunkToPut(NamedTuple):
     """A replica or a fragment to store, with the fields that `ChunkClient.put` describes."""
 
     chunk_id: bytes
@@ -85,8 +91,8 @@ class ChunkClient:
     `on_this_host` is true if the daemon was reached through a Unix socket, and so can read chunks from this process's
     shared memory.
 
-    `disk_id` is the disk that the daemon is expected to have. If the daemon has another disk, it refuses `put`, `have`,
-    `renew` and `delete` (WrongDisk); `on_disk` returns a client for that disk.
+    `disk_id` is the disk that the daemon is expected to have. If the daemon has another disk, it refuses `put`,
+    `has_chunks`, `renew` and `delete` (WrongDisk); `for_disk` returns a client for that disk.
 
     A call with `background` set waits for the disk's budget and for the bandwidth ceilings of both hosts. If that takes
     too long, it raises Unavailable (Overloaded), which does not indicate a disk fault.
@@ -101,39 +107,41 @@ class ChunkClient:
     its folder in the last `status` response on the current connection."""
 
     def __init__(
-        self, node: ChunkdConfig, config: Config, me: NodeIdentity, hash_lists: HashLists | None = None
+        self, node: ChunkdConfig, config: Config, me: NodeIdentity, hash_lists: HashListCache | None = None
     ) -> None:
         self._node, self._config, self._me = node, config, me
         self.name = node.name
         self.disk_id = bytes.fromhex(node.disk_id)
         self.zone = node.zone or node.host
         self.weight = node.weight
-        self._hash_lists = HashLists() if hash_lists is None else hash_lists
+        self._hash_lists = HashListCache() if hash_lists is None else hash_lists
         self._buffers: list[memoryview] = []
-        self._buffers_max = memory_budget.count(16 * PIECE_BYTES, config.limits.chunk_connections_max, 0)
-        self.address = dial = address(node.dial or node.listen, config.base)
-        self.published = dial
+        self._buffers_max = memory_budget.scaled_count(16 * PIECE_BYTES, config.limits.chunk_connections_max, 0)
+        self.address = dial = parse_address(node.dial or node.listen, config.base)
+        self.published_address = dial
         """The address at which other daemons reach this daemon. It differs from `address` if the cluster was opened to
         other hosts after this process started."""
         self.on_this_host = isinstance(dial, UnixAddress)
         self.connections = 0
         self._call_bytes_max = 0  # size limit for chunk data sent in a call, on the current connection
-        self._taken_bytes_max = 0  # the largest PUT_SMALL that the daemon has accepted on this connection
-        self._takes_memory = False  # true if the daemon is local and has not rejected PUT_SHARED
-        self._channel = Channel(dial, node.name, "chunkd", me, config.limits, config.timings, self._changed)
+        self._accepted_bytes_max = 0  # the largest PUT_SMALL that the daemon has accepted on this connection
+        self._accepts_shared_memory = False  # true if the daemon is local and has not rejected PUT_SHARED
+        self._channel = Channel(
+            dial, node.name, "chunkd", me, config.limits, config.timings, self._on_connection_change
+        )
         self._pool = TransferPool(dial, node.name, "chunkd", me, config.limits, config.timings)
 
-    def _changed(self, connected: bool) -> None:
+    def _on_connection_change(self, connected: bool) -> None:
         self.connections += connected
         self._call_bytes_max = (
             min(messages.CALL_BYTES_MAX, self._config.limits.frame_bytes_max // 2) if connected else 0
         )
-        self._taken_bytes_max = 0
-        self._takes_memory = self._channel.is_local
+        self._accepted_bytes_max = 0
+        self._accepts_shared_memory = self._channel.is_local
         self.cached_files = None
         self.on_this_host |= self._channel.is_local
 
-    def on_disk(self, disk_id: bytes) -> "ChunkClient":
+    def for_disk(self, disk_id: bytes) -> "ChunkClient":
         """Return a client for the same daemon that expects the disk `disk_id`."""
         node = msgspec.structs.replace(self._node, disk_id=disk_id.hex())
         return ChunkClient(node, self._config, self._me, self._hash_lists)
@@ -193,21 +201,21 @@ class ChunkClient:
         if tail and length <= messages.EAGER_BYTES_MAX:
             view, tail, file = memoryview(b"".join((view, tail))), b"", None
         if background:
-            await self._pass_ceiling("out", length, deadline)
+            await self._wait_for_bandwidth("out", length, deadline)
         elif 0 < length <= self._call_bytes_max:
             small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view, uploads)
             if await self._call_small(Method.PUT_SMALL, small, length, deadline, trace_id, space) is not None:
-                self._taken_bytes_max = max(self._taken_bytes_max, min(length, self._call_bytes_max))
+                self._accepted_bytes_max = max(self._accepted_bytes_max, min(length, self._call_bytes_max))
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
-        elif file is not None and self._takes_memory:
-            shared = self._shared_request(
-                NewFile(chunk_id, hashes, view, tail, file, file_offset, cached), seen, uploads
+        elif file is not None and self._accepts_shared_memory:
+            shared = self._shared_put_request(
+                ChunkToPut(chunk_id, hashes, view, tail, file, file_offset, cached), seen, uploads
             )
-            if await self._call_shared(shared, file, deadline, trace_id, space):
+            if await self._put_shared(shared, file, deadline, trace_id, space):
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
-        is_sent = length <= messages.SENT_BYTES_MAX and not background
+        is_sent = length <= messages.SEND_WITHOUT_WAITING_BYTES_MAX and not background
         body = messages.PutRequest(
             chunk_id,
             length,
@@ -219,26 +227,26 @@ class ChunkClient:
             is_sent=is_sent,
             uploads=uploads,
         )
-        with trio.move_on_at(deadline), idempotent():
+        with trio.move_on_at(deadline), idempotent_call():
             async with self._pool.open() as stream:
                 if length <= messages.EAGER_BYTES_MAX:
-                    await self._request(stream, Method.PUT, body, deadline, trace_id, space, view)
-                    await stream.receive_response(patient=background)
+                    await self._send_request(stream, Method.PUT, body, deadline, trace_id, space, view)
+                    await stream.receive_response(waits_until_deadline=background)
                 elif is_sent:
-                    await self._request(stream, Method.PUT, body, deadline, trace_id, space, view)
+                    await self._send_request(stream, Method.PUT, body, deadline, trace_id, space, view)
                     await stream.send_raw(tail)
-                    if (await self._response(stream, messages.PutResponse, patient=False)).needed:
+                    if (await self._receive_response(stream, messages.PutResponse, long_timeout=False)).needed:
                         await stream.receive_response()
                 else:
-                    await self._request(stream, Method.PUT, body, deadline, trace_id, space)
-                    await self._send_if_needed(stream, view, tail, patient=background)
+                    await self._send_request(stream, Method.PUT, body, deadline, trace_id, space)
+                    await self._send_if_needed(stream, view, tail, long_timeout=background)
             self._hash_lists.add(chunk_id, length, hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
 
     def maybe_put_nowait(
         self,
-        new: NewFile,
+        new: ChunkToPut,
         on_end: Callable[[TrilithError | None], None],
         *,
         seen: int,
@@ -255,60 +263,60 @@ class ChunkClient:
         must send the bytes with `put`.
         """
         chunk_id, hashes, length, caller = new.chunk_id, new.hashes, len(new.data) + len(new.tail), current_caller.get()
-        if length <= self._taken_bytes_max:
+        if length <= self._accepted_bytes_max:
             data = memoryview(b"".join((new.data, new.tail))) if new.tail else new.data
             request = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, data, uploads)
             method, file = Method.PUT_SMALL, None
             deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
-        elif length > messages.CALL_BYTES_MAX and new.file is not None and self._takes_memory:
-            method, file, request = Method.PUT_SHARED, new.file, self._shared_request(new, seen, uploads)
+        elif length > messages.CALL_BYTES_MAX and new.file is not None and self._accepts_shared_memory:
+            method, file, request = Method.PUT_SHARED, new.file, self._shared_put_request(new, seen, uploads)
         else:
             return None
-        if not self._pool.slots.take_nowait(caller):
+        if not self._pool.slots.acquire_nowait(caller):
             return None
 
-        def take(response: Outcome[bytes]) -> None:
+        def on_response(response: Outcome[bytes]) -> None:
             self._pool.slots.release(caller)
             if isinstance(response, Error):
                 assert isinstance(response.error, TrilithError), "a call can only fail with a TrilithError"
-                on_end(response.error if file is None else self._shared_error(response.error))
+                on_end(response.error if file is None else self._translate_shared_put_error(response.error))
             else:
                 self._hash_lists.add(chunk_id, length, hashes)
                 on_end(None)
 
         try:
             return self._channel.start_call(
-                method, _encode(request), take, deadline=deadline, trace_id=trace_id, space=space, file=file
+                method, _encode(request), on_response, deadline=deadline, trace_id=trace_id, space=space, file=file
             )
         except TrilithError:
             self._pool.slots.release(caller)
             return None
 
-    def _shared_request(self, new: NewFile, seen: int, uploads: int) -> messages.SharedPutRequest:
-        place = new.file_offset, len(new.data)
+    def _shared_put_request(self, new: ChunkToPut, seen: int, uploads: int) -> messages.SharedPutRequest:
+        memory_range = new.file_offset, len(new.data)
         return messages.SharedPutRequest(
-            new.chunk_id, new.hashes, seen, self.disk_id, memoryview(new.tail), uploads, *place, new.cached
+            new.chunk_id, new.hashes, seen, self.disk_id, memoryview(new.tail), uploads, *memory_range, new.cached
         )
 
-    def _shared_error(self, error: TrilithError) -> TrilithError:
+    def _translate_shared_put_error(self, error: TrilithError) -> TrilithError:
         """Translate the error of a PUT_SHARED call. If the daemon's release lacks the method, stop using shared memory
         and return FileNotTaken."""
         if error.code != "NoSuchMethod":
             return error
-        self._takes_memory = False
+        self._accepts_shared_memory = False
         return Unavailable(FILE_NOT_TAKEN, error.message)
 
-    async def _call_shared(
+    async def _put_shared(
         self, request: messages.SharedPutRequest, file: int, deadline: float, trace_id: str, space: int
     ) -> bool:
         """Call PUT_SHARED. Return True if the daemon stored the chunk, and False if the bytes must be sent instead."""
-        caller = await self._pool.take_slot(deadline)
+        caller = await self._pool.acquire_slot(deadline)
         try:
-            if not self._takes_memory:  # the connection changed while this task waited for a slot
+            if not self._accepts_shared_memory:  # the connection changed while this task waited for a slot
                 return False
             await self._send(Method.PUT_SHARED, request, deadline, trace_id, space, file)
         except TrilithError as error:
-            if self._shared_error(error).code != FILE_NOT_TAKEN:
+            if self._translate_shared_put_error(error).code != FILE_NOT_TAKEN:
                 raise
             return False
         finally:
@@ -322,27 +330,29 @@ class ChunkClient:
 
         Returns the response, or None if the daemon's release does not support such a call and a transfer must be used.
         """
-        caller = await self._pool.take_slot(deadline)
+        caller = await self._pool.acquire_slot(deadline)
         deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:
             return await self._send(method, body, deadline, trace_id, space)
         except Refused as error:
             if error.code == "NoSuchMethod":
                 self._call_bytes_max = 0
-            elif error.code == "BadRequest" and size > messages.EARLIER_CALL_BYTES_MAX:
-                self._call_bytes_max = min(self._call_bytes_max, messages.EARLIER_CALL_BYTES_MAX)
+            elif error.code == "BadRequest" and size > messages.LEGACY_CALL_BYTES_MAX:
+                self._call_bytes_max = min(self._call_bytes_max, messages.LEGACY_CALL_BYTES_MAX)
             else:
                 raise
             return None
         finally:
             self._pool.slots.release(caller)
 
-    async def _send_if_needed(self, stream: TransferStream, view: memoryview, tail: bytes, *, patient: bool) -> None:
-        if (await self._response(stream, messages.PutResponse, patient=patient)).needed:
+    async def _send_if_needed(
+        self, stream: TransferStream, view: memoryview, tail: bytes, *, long_timeout: bool
+    ) -> None:
+        if (await self._receive_response(stream, messages.PutResponse, long_timeout=long_timeout)).needed:
             for start in range(0, len(view), messages.PUT_PIECE_BYTES):
                 await stream.send_raw(view[start : start + messages.PUT_PIECE_BYTES])
             await stream.send_raw(tail)
-            await stream.receive_response(patient=patient)
+            await stream.receive_response(waits_until_deadline=long_timeout)
 
     @asynccontextmanager
     async def get(
@@ -357,8 +367,8 @@ class ChunkClient:
         buffer: memoryview | None = None,
         background: bool = False,
         on_bytes: OnBytes | None = None,
-    ) -> AsyncGenerator[Pieces]:
-        """Read a range of a chunk, and yield an iterator over its verified pieces (see `Pieces`).
+    ) -> AsyncGenerator[VerifiedPieces]:
+        """Read a range of a chunk, and yield an iterator over its verified pieces (see `VerifiedPieces`).
 
         If a `buffer` of at least one block is given, the pieces are stored in it, so the last piece stays valid after
         the context exits. The context may be exited at any point. `on_bytes` counts the bytes of a transfer before they
@@ -368,14 +378,16 @@ class ChunkClient:
         Unavailable.
         """
         if background:
-            await self._pass_ceiling("in", length, deadline)
+            await self._wait_for_bandwidth("in", length, deadline)
         elif (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is not None:
             data, start, hashes = blocks
-            buffer = memoryview(bytearray(len(data))) if buffer is None else whole_blocks(buffer)
+            buffer = memoryview(bytearray(len(data))) if buffer is None else truncate_to_blocks(buffer)
             wanted = offset, offset + length
-            yield Pieces(GivenBytes(data, start), self.name, chunk_id, hashes, buffer, wanted, start + len(data))
+            yield VerifiedPieces(
+                ResponseSource(data, start), self.name, chunk_id, hashes, buffer, wanted, start + len(data)
+            )
             return
-        async with self._open(
+        async with self._open_range(
             chunk_id, offset, length, deadline, trace_id, space, buffer, background, on_bytes
         ) as pieces:
             yield pieces
@@ -392,8 +404,8 @@ class ChunkClient:
         if (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is None:
             return None
         data, start, hashes = blocks
-        if (wrong := first_wrong(data, hashes, start // BLOCK_BYTES)) is not None:
-            raise corrupt_block(chunk_id, wrong, self.name)
+        if (wrong := first_corrupt_block(data, hashes, start // BLOCK_BYTES)) is not None:
+            raise corrupt_block_error(chunk_id, wrong, self.name)
         return data[offset - start : offset - start + length]
 
     async def _get_blocks(
@@ -401,7 +413,7 @@ class ChunkClient:
     ) -> tuple[memoryview, int, bytes] | None:
         """Fetch the blocks that cover a range with a single call. Return the unverified blocks, their offset and the
         verified hash list, or None if the range needs a streaming transfer."""
-        start, stop = cover(offset, length, CHUNK_BYTES)
+        start, stop = covering_block_range(offset, length, CHUNK_BYTES)
         if not 0 < stop - start <= self._call_bytes_max:
             return None
         known = self._hash_lists.get(chunk_id)
@@ -409,61 +421,63 @@ class ChunkClient:
         if (body := await self._call_small(Method.GET_SMALL, request, stop - start, deadline, trace_id, space)) is None:
             return None
         found = self._decode(body, messages.SmallGetResponse)
-        whole, hashes = self._checked(chunk_id, known, found, offset, offset + length)
-        stop = min(stop, whole)
+        chunk_length, hashes = self._verify_header(chunk_id, known, found, offset, offset + length)
+        stop = min(stop, chunk_length)
         if len(found.data) != stop - start:
             raise Unavailable(
                 "BadAnswer", f"{self.name} sent {len(found.data)} bytes, but {stop - start} were expected"
             )
         if self.cached_files is not None and found.place is not None:
-            self.cached_files.note_packed(chunk_id, *found.place)
+            self.cached_files.record_pack_location(chunk_id, *found.place)
         return found.data, start, hashes
 
-    async def fetch(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> WholeChunk:
+    async def fetch(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> VerifiedChunk:
         """Read an entire chunk of unknown length as background work.
 
         Raises the same errors as `get`.
         """
         body = messages.GetRequest(chunk_id, 0, None, with_hashes=True, background=True)
-        with idempotent():
+        with idempotent_call():
             async with self._pool.open() as stream:
-                await self._request(stream, Method.GET, body, deadline, trace_id, space)
-                found = await self._response(stream, messages.GetResponse, patient=True)
+                await self._send_request(stream, Method.GET, body, deadline, trace_id, space)
+                found = await self._receive_response(stream, messages.GetResponse, long_timeout=True)
                 if not 0 < found.length <= CHUNK_BYTES:
                     raise Corrupt(
                         "BadHeader",
                         f"{self.name} reports an invalid length of {found.length} bytes for chunk {chunk_id.hex()}",
                     )
-                data = await self._receive_whole(stream, found.length)
-        if error := self._fault(chunk_id, data, found.hashes):
+                data = await self._receive_throttled(stream, found.length)
+        if error := self._find_corruption(chunk_id, data, found.hashes):
             raise error
         return data, found.hashes
 
     async def fetch_many(
         self, ids: Sequence[bytes], *, deadline: float, space: int = 1
-    ) -> Sequence[WholeChunk | TrilithError]:
+    ) -> Sequence[VerifiedChunk | TrilithError]:
         """Read a batch of entire chunks as background work. For each id, return the chunk or the error that it caused.
 
         A daemon of an earlier release refuses the call (NoSuchMethod).
         """
-        with idempotent():
+        with idempotent_call():
             async with self._pool.open() as stream:
-                await self._request(stream, Method.GET_MANY, messages.GetManyRequest(tuple(ids)), deadline, "", space)
-                entries = await self._response(stream, list[messages.BatchEntry], patient=True)
+                await self._send_request(
+                    stream, Method.GET_MANY, messages.GetManyRequest(tuple(ids)), deadline, "", space
+                )
+                entries = await self._receive_response(stream, list[messages.BatchEntry], long_timeout=True)
                 size = sum(entry.length for entry in entries)
                 if len(entries) != len(ids) or size > messages.BATCH_BYTES_MAX:
                     raise Unavailable(
                         "BadAnswer", f"{self.name} sent an invalid batch of {len(entries)} chunks with {size} bytes"
                     )
-                rest = await self._receive_whole(stream, size)
-        found: list[WholeChunk | TrilithError] = []
+                rest = await self._receive_throttled(stream, size)
+        found: list[VerifiedChunk | TrilithError] = []
         for chunk_id, entry in zip(ids, entries, strict=True):
             data, rest = rest[: entry.length], rest[entry.length :]
-            error = from_wire(entry.error) if entry.error else self._fault(chunk_id, data, entry.hashes)
+            error = from_wire(entry.error) if entry.error else self._find_corruption(chunk_id, data, entry.hashes)
             found.append(error or (data, entry.hashes))
         return found
 
-    async def _receive_whole(self, stream: TransferStream, size: int) -> memoryview:
+    async def _receive_throttled(self, stream: TransferStream, size: int) -> memoryview:
         """Receive `size` bytes into a new buffer, then wait for the host's bandwidth ceiling.
 
         The wait comes after the bytes, because the sender gives up on a receiver that does not read.
@@ -471,21 +485,21 @@ class ChunkClient:
         data = piece_buffer(max(1, size))[:size]
         await stream.receive_raw_into(data)
         if not stream.passes_files:
-            await host_ceiling(self._config).wait("in", size, stream.deadline)
+            await host_bandwidth_limiter(self._config).wait("in", size, stream.deadline)
         return data
 
-    def _fault(self, chunk_id: bytes, data: memoryview, hashes: bytes) -> Corrupt | None:
-        if reason := invalid(chunk_id, len(data), hashes):
+    def _find_corruption(self, chunk_id: bytes, data: memoryview, hashes: bytes) -> Corrupt | None:
+        if reason := chunk_mismatch_reason(chunk_id, len(data), hashes):
             return Corrupt("BadHeader", f"{self.name}: {reason}")
-        wrong = first_wrong(data, hashes, 0)
-        return None if wrong is None else corrupt_block(chunk_id, wrong, self.name)
+        wrong = first_corrupt_block(data, hashes, 0)
+        return None if wrong is None else corrupt_block_error(chunk_id, wrong, self.name)
 
-    async def _pass_ceiling(self, direction: Direction, size: int, deadline: float) -> None:
+    async def _wait_for_bandwidth(self, direction: Direction, size: int, deadline: float) -> None:
         if not self.on_this_host:
-            await host_ceiling(self._config).wait(direction, size, part_of(deadline, BEGIN_SHARE))
+            await host_bandwidth_limiter(self._config).wait(direction, size, partial_deadline(deadline, BEGIN_SHARE))
 
     @asynccontextmanager
-    async def _open(
+    async def _open_range(
         self,
         chunk_id: bytes,
         offset: int,
@@ -496,43 +510,47 @@ class ChunkClient:
         own: memoryview | None,
         background: bool,
         on_bytes: OnBytes | None,
-    ) -> AsyncGenerator[Pieces]:
+    ) -> AsyncGenerator[VerifiedPieces]:
         async with AsyncExitStack() as transfer:
 
             async def request(body: messages.GetRequest) -> tuple[TransferStream, messages.GetResponse]:
-                with idempotent():
+                with idempotent_call():
                     stream = await transfer.enter_async_context(self._pool.open())
-                    await self._request(stream, Method.GET, body, deadline, trace_id, space)
-                    return stream, await self._response(stream, messages.GetResponse, patient=background)
+                    await self._send_request(stream, Method.GET, body, deadline, trace_id, space)
+                    return stream, await self._receive_response(stream, messages.GetResponse, long_timeout=background)
 
             async def request_rest(start: int) -> ChunkSource:
-                return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0], on_bytes)
+                return StreamSource(
+                    (await request(messages.GetRequest(chunk_id, start, end - start, False)))[0], on_bytes
+                )
 
             known = self._hash_lists.get(chunk_id)
-            as_file = READS_CACHE and length > AS_FILE_BYTES_MIN
+            as_file = SUPPORTS_CACHE_ONLY_READS and length > AS_FILE_BYTES_MIN
             body = messages.GetRequest(chunk_id, offset, length, known is None, as_file, background=background)
             stream, found = await request(body)
-            source: ChunkSource = SentBytes(stream, on_bytes)
+            source: ChunkSource = StreamSource(stream, on_bytes)
             if found.as_file:
-                with idempotent():
-                    source = PassedFile(await stream.receive_file(), request_rest)
+                with idempotent_call():
+                    source = PassedFileSource(await stream.receive_file(), request_rest)
             unread = 0
             try:
                 if found.as_file:
                     await transfer.aclose()  # frees the connection for other transfers
                 until = offset + length
-                whole, hashes = self._checked(chunk_id, known, found, offset, until)
-                start, end = cover(offset, until - offset, whole)
-                with self._buffer(end - start) if own is None else nullcontext(whole_blocks(own)) as buffer:
-                    pieces = Pieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end)
+                chunk_length, hashes = self._verify_header(chunk_id, known, found, offset, until)
+                start, end = covering_block_range(offset, until - offset, chunk_length)
+                with (
+                    self._borrow_buffer(end - start) if own is None else nullcontext(truncate_to_blocks(own)) as buffer
+                ):
+                    pieces = VerifiedPieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end)
                     try:
                         yield pieces
                     finally:
-                        unread = pieces.left
+                        unread = pieces.bytes_left
             finally:
-                source.end(unread)
+                source.release(unread)
 
-    def _checked(
+    def _verify_header(
         self,
         chunk_id: bytes,
         known: tuple[int, bytes] | None,
@@ -545,7 +563,7 @@ class ChunkClient:
         Raises Corrupt (BadHeader) if they do not match the chunk id, or the chunk does not contain the range.
         """
         if known is None:
-            reason = invalid(chunk_id, found.length, found.hashes)
+            reason = chunk_mismatch_reason(chunk_id, found.length, found.hashes)
             if reason is not None:
                 raise Corrupt("BadHeader", f"{self.name}: {reason}")
             known = found.length, found.hashes
@@ -558,9 +576,11 @@ class ChunkClient:
             raise Corrupt("BadHeader", text)
         return known
 
-    async def have(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> Bools:
+    async def has_chunks(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> Bools:
         """Return for each id whether the daemon stores the chunk durably. The chunks' bytes are not read."""
-        return await self._results(Method.HAVE, messages.HaveRequest(tuple(ids), self.disk_id), deadline, "", space)
+        return await self._call_for_results(
+            Method.HAVE, messages.HasChunksRequest(tuple(ids), self.disk_id), deadline, "", space
+        )
 
     async def undelete(self, ids: Sequence[bytes], *, deadline: float) -> Bools:
         """Restore the deleted chunks whose bytes are still on the disk, and return for each id whether the chunk
@@ -568,7 +588,9 @@ class ChunkClient:
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
         """
-        return await self._results(Method.UNDELETE, messages.HaveRequest(tuple(ids), self.disk_id), deadline)
+        return await self._call_for_results(
+            Method.UNDELETE, messages.HasChunksRequest(tuple(ids), self.disk_id), deadline
+        )
 
     async def stat(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> ChunkStat:
         """Return a chunk's verified length and hash list.
@@ -576,7 +598,7 @@ class ChunkClient:
         Raises Refused (NoSuchChunk) if the daemon lacks the chunk, and Corrupt (BadHeader) if its header is invalid.
         """
         stat = await self._call(Method.STAT, messages.ChunkRequest(chunk_id), ChunkStat, deadline, trace_id, space)
-        reason = invalid(chunk_id, stat.length, stat.hashes)
+        reason = chunk_mismatch_reason(chunk_id, stat.length, stat.hashes)
         if reason is not None:
             raise Corrupt("BadHeader", f"{self.name}: {reason}")
         return stat
@@ -587,24 +609,24 @@ class ChunkClient:
         """Have the daemon acknowledge existing chunks again at revision `seen`, which protects them from garbage
         collection. Return False for each missing chunk."""
         body = messages.RenewRequest(tuple(ids), seen, self.disk_id)
-        return await self._results(Method.RENEW, body, deadline, trace_id, space)
+        return await self._call_for_results(Method.RENEW, body, deadline, trace_id, space)
 
     async def delete(self, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Bools:
         """Delete each chunk whose acknowledgements all had `seen < horizon`. Return False for each chunk that was kept
         because it was put or renewed later.
 
-        Raises Unavailable (RevisionUnknown) if `present` has not been called since the daemon started.
+        Raises Unavailable (RevisionUnknown) if `send_current_revision` has not been called since the daemon started.
         """
         body = messages.DeleteRequest(tuple(ids), horizon, self.disk_id)
-        return await self._results(Method.DELETE, body, deadline)
+        return await self._call_for_results(Method.DELETE, body, deadline)
 
-    async def present(self, boot: bytes, revision: int, level: int = 0, *, deadline: float) -> None:
+    async def send_current_revision(self, boot: bytes, revision: int, level: int = 0, *, deadline: float) -> None:
         """Send the daemon the current metadata revision and the feature level.
 
         The revision must have been read after `status` returned this `boot` id. It replaces the `seen` revisions that
         the daemon lost when it restarted. Raises Refused (StaleBoot) if the daemon has restarted again since.
         """
-        await self._send(Method.PRESENT, messages.PresentRequest(boot, revision, level), deadline)
+        await self._send(Method.PRESENT, messages.CurrentRevisionRequest(boot, revision, level), deadline)
 
     async def set_capacity(self, bytes_max: int, *, deadline: float) -> None:
         """Durably limit the total size of the disk's chunk files; 0 means no limit. When a limit is first set, the
@@ -616,7 +638,7 @@ class ChunkClient:
         page = await self._call(Method.LIST, messages.ListRequest(after, limit), messages.ChunkPage, deadline)
         return page.ids, page.more
 
-    async def files(self, ids: Sequence[bytes], *, deadline: float) -> tuple[ReplicaFile | None, ...]:
+    async def replica_files(self, ids: Sequence[bytes], *, deadline: float) -> tuple[ReplicaFile | None, ...]:
         """Return the size and age of each replica, or None for a missing replica.
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
@@ -629,7 +651,7 @@ class ChunkClient:
 
         Raises the errors of `get` on the source and of `put` on this daemon, and Refused (UnknownNode).
         """
-        body = messages.CopyRequest(chunk_id, source.name, seen, self.disk_id, str(source.published))
+        body = messages.CopyRequest(chunk_id, source.name, seen, self.disk_id, str(source.published_address))
         await self._send(Method.COPY_FROM, body, deadline)
 
     async def copy_many(
@@ -645,7 +667,7 @@ class ChunkClient:
             except TrilithError as error:
                 if error.code != "NoSuchMethod":  # NoSuchMethod means that either daemon runs an earlier release
                     return [error] * len(ids)
-        until = part_of(deadline, BEGIN_SHARE)
+        until = partial_deadline(deadline, BEGIN_SHARE)
         errors: list[TrilithError | None] = []
         for chunk_id in ids:
             try:
@@ -655,18 +677,18 @@ class ChunkClient:
                 errors.append(error)
             if trio.current_time() >= until:
                 break
-        return errors + [no_budget()] * (len(ids) - len(errors))
+        return errors + [budget_exhausted_error()] * (len(ids) - len(errors))
 
     async def _copy_batch(
         self, ids: Sequence[bytes], source: "ChunkClient", seen: int, deadline: float
     ) -> Sequence[TrilithError | None]:
-        body = messages.CopyManyRequest(tuple(ids), source.name, seen, self.disk_id, str(source.published))
+        body = messages.CopyManyRequest(tuple(ids), source.name, seen, self.disk_id, str(source.published_address))
         errors = await self._call(Method.COPY_MANY, body, list[WireError | None], deadline)
         if len(errors) != len(ids):
             raise Unavailable("BadAnswer", f"{self.name} returned {len(errors)} results for {len(ids)} chunks")
         return [None if error is None else from_wire(error) for error in errors]
 
-    async def report(
+    async def report_corrupt(
         self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1, background: bool = False
     ) -> Verdict:
         """Report a replica that seems corrupt. The daemon verifies it, and the result is `good`, `bad` (the replica was
@@ -686,29 +708,30 @@ class ChunkClient:
             raise Unavailable("BadAnswer", f"{self.name} returned {len(found)} verdicts for {len(ids)} chunks")
         return found
 
-    async def note_read(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> None:
+    async def report_reads(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> None:
         """Report chunks that clients have read, so that the daemon verifies its replicas of them later.
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
         """
         await self._send(Method.NOTE_READ, messages.VerifyRequest(tuple(ids), self.disk_id), deadline, "", space)
 
-    async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
+    async def report_under_replicated(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
         """Report under-replicated chunks, which the daemon need not store itself. `dropped` means that the caller had
         to discard additional reports.
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
         """
-        await self._send(Method.NOTE_SHORT, messages.NoteShortRequest(tuple(ids), dropped), deadline)
+        await self._send(Method.NOTE_SHORT, messages.ReportUnderReplicatedRequest(tuple(ids), dropped), deadline)
 
-    async def next_short(
-        self, done: Sequence[bytes] = (), *, counted: int = 0, deadline: float
+    async def next_under_replicated(
+        self, done: Sequence[bytes] = (), *, dropped_before_scan: int = 0, deadline: float
     ) -> tuple[tuple[bytes, ...], bool]:
         """Return the oldest chunks that were reported as under-replicated, and whether more follow.
 
-        The daemon first forgets the chunks in `done`. For `counted`, see `messages.NextShortRequest`.
+        The daemon first forgets the chunks in `done`. For `dropped_before_scan`, see
+        `messages.NextUnderReplicatedRequest`.
         """
-        body = messages.NextShortRequest(tuple(done), counted)
+        body = messages.NextUnderReplicatedRequest(tuple(done), dropped_before_scan)
         page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline)
         return page.ids, page.more
 
@@ -737,7 +760,7 @@ class ChunkClient:
         return await self._call(Method.RELAY, request, messages.RelayPage, deadline)
 
     async def logs(self, wanted: bytes, *, deadline: float) -> bytes:
-        """Fetch logs from the daemon's host (see `cluster.rpc.logs.send_logs`).
+        """Fetch logs from the daemon's host (see `cluster.rpc.logs.search_logs_as_json`).
 
         A daemon of an earlier release refuses the call (NoSuchMethod).
         """
@@ -745,15 +768,15 @@ class ChunkClient:
 
     # ---- sending requests and decoding responses
 
-    async def _results(
+    async def _call_for_results(
         self,
         method: Method,
-        body: messages.HaveRequest | messages.RenewRequest | messages.DeleteRequest,
+        body: messages.HasChunksRequest | messages.RenewRequest | messages.DeleteRequest,
         deadline: float,
         trace_id: str = "",
         space: int = 1,
     ) -> Bools:
-        found = (await self._call(method, body, messages.Results, deadline, trace_id, space)).results
+        found = (await self._call(method, body, messages.ChunkResults, deadline, trace_id, space)).results
         if len(found) != len(body.ids):
             raise Unavailable("BadAnswer", f"{self.name} returned {len(found)} results for {len(body.ids)} chunks")
         return [*found]
@@ -777,9 +800,9 @@ class ChunkClient:
                 method, _encode(body), deadline=deadline, trace_id=trace_id, space=space, file=file
             )
         except OutcomeUnknown as error:
-            raise repeatable(error) from error
+            raise as_retryable_error(error) from error
 
-    async def _request(
+    async def _send_request(
         self,
         stream: TransferStream,
         method: Method,
@@ -794,8 +817,8 @@ class ChunkClient:
             method, _encode(body), remaining_s=remaining_s, trace_id=trace_id, space=space, raw=raw
         )
 
-    async def _response[T](self, stream: TransferStream, kind: type[T], *, patient: bool) -> T:
-        return self._decode(await stream.receive_response(patient=patient), kind)
+    async def _receive_response[T](self, stream: TransferStream, kind: type[T], *, long_timeout: bool) -> T:
+        return self._decode(await stream.receive_response(waits_until_deadline=long_timeout), kind)
 
     def _decode[T](self, body: bytes, kind: type[T]) -> T:
         try:
@@ -804,7 +827,7 @@ class ChunkClient:
             raise Unavailable("BadAnswer", f"{self.name} sent an invalid response: {error}") from error
 
     @contextmanager
-    def _buffer(self, size: int) -> Generator[memoryview]:
+    def _borrow_buffer(self, size: int) -> Generator[memoryview]:
         """Yield a buffer of `size` bytes, but at most `PIECE_BYTES`. Buffers of that maximum size are reused."""
         if size < PIECE_BYTES:
             yield memoryview(bytearray(size))

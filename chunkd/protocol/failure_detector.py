@@ -8,7 +8,7 @@
 | returned | it responds again after it was down; others are preferred until its probation period has passed |
 
 The probation period doubles each time a daemon goes down again, so that a flapping daemon is not relied on. It is reset
-once the daemon has been up for `FORGET_S`.
+once the daemon has been up for `PROBATION_RESET_S`.
 """
 
 from typing import Literal
@@ -17,7 +17,7 @@ SUSPECT_S = 3.0
 DOWN_S = 10.0
 PROBATION_MIN_S = 5.0
 PROBATION_MAX_S = 600.0
-FORGET_S = 3600.0
+PROBATION_RESET_S = 3600.0
 """How long a daemon must stay up before its probation period is reset. None of these times is measured; they assume
 that a daemon is polled every second and restarts within a few seconds."""
 
@@ -32,10 +32,10 @@ class FailureDetector:
         self._up_since = now
         self._probation_s = 0.0
 
-    def note_response(self, now: float) -> None:
+    def record_response(self, now: float) -> None:
         """Record that the daemon responded at the time `now`."""
         if now - self.responded_at >= DOWN_S:
-            if self.responded_at - self._up_since >= FORGET_S:
+            if self.responded_at - self._up_since >= PROBATION_RESET_S:
                 self._probation_s = 0.0
             self._probation_s = min(max(PROBATION_MIN_S, 2 * self._probation_s), PROBATION_MAX_S)
             self._up_since = now

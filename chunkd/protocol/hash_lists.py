@@ -14,22 +14,22 @@ OVERHEAD_BYTES = 352
 """Memory overhead of a cache entry, excluding its hashes (measured). For a small chunk it is eleven times the size of
 the hashes."""
 
-PLACE_BYTES = 256
+LOCATION_BYTES = 256
 """Memory used by one cached chunk location with a path of typical length (measured)."""
 
-type Place = tuple[bytes, int]
+type PackedChunkLocation = tuple[bytes, int]
 """The location of a packed chunk: the path of its pack, and the offset of the chunk's first byte in the pack."""
 
 
-class HashLists:
+class HashListCache:
     """LRU cache of verified hash lists by chunk id, with the `fingerprints` of blocks. May be shared by all clients."""
 
     def __init__(self, bytes_max: int = HASH_LISTS_BYTES_MAX) -> None:
-        self._bytes_max = memory_budget.size(1 / 32, bytes_max)
+        self._bytes_max = memory_budget.scaled_bytes(1 / 32, bytes_max)
         self.fingerprints = Fingerprints(self._bytes_max // 2)
         self._bytes = 0
         self._lists: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
-        self._places: dict[bytes, Place] = {}  # only for chunks whose hash lists are cached
+        self._locations: dict[bytes, PackedChunkLocation] = {}  # only for chunks whose hash lists are cached
 
     def get(self, chunk_id: bytes) -> tuple[int, bytes] | None:
         """Return the cached (length, hash list) of a chunk, or None."""
@@ -42,22 +42,22 @@ class HashLists:
         """Cache a hash list that was verified against the chunk's id."""
         if chunk_id not in self._lists:
             self._lists[chunk_id] = length, hashes
-            self._grow(len(hashes) + OVERHEAD_BYTES)
+            self._add_size_and_evict(len(hashes) + OVERHEAD_BYTES)
 
-    def place_of(self, chunk_id: bytes) -> Place | None:
+    def location_of(self, chunk_id: bytes) -> PackedChunkLocation | None:
         """Return the location from which a packed chunk was last read, or None. Compaction may have moved the chunk
         since."""
-        return self._places.get(chunk_id)
+        return self._locations.get(chunk_id)
 
-    def note_place(self, chunk_id: bytes, place: Place) -> None:
+    def record_location(self, chunk_id: bytes, location: PackedChunkLocation) -> None:
         """Cache the location of a packed chunk for as long as its hash list is cached."""
         if chunk_id in self._lists:
-            is_new = chunk_id not in self._places
-            self._places[chunk_id] = place
-            self._grow(PLACE_BYTES * is_new)
+            is_new = chunk_id not in self._locations
+            self._locations[chunk_id] = location
+            self._add_size_and_evict(LOCATION_BYTES * is_new)
 
-    def _grow(self, size: int) -> None:
+    def _add_size_and_evict(self, size: int) -> None:
         self._bytes += size
         while self._bytes > self._bytes_max:
             oldest, (_, hashes) = self._lists.popitem(last=False)
-            self._bytes -= len(hashes) + OVERHEAD_BYTES + (PLACE_BYTES if self._places.pop(oldest, None) else 0)
+            self._bytes -= len(hashes) + OVERHEAD_BYTES + (LOCATION_BYTES if self._locations.pop(oldest, None) else 0)

@@ -15,7 +15,7 @@ from typing import Literal
 
 import trio
 
-from chunkd.protocol.budget_timeout import no_budget
+from chunkd.protocol.budget_timeout import budget_exhausted_error
 from cluster.config import Config
 from cluster.log import get_logger
 
@@ -37,7 +37,7 @@ _FILE_BYTES = 16
 _log = get_logger("chunkd")
 
 
-class HostCeiling:
+class HostBandwidthLimiter:
     """Limits the repair bandwidth of one host. All processes that use the `shared` memory must use the same `clock`."""
 
     def __init__(
@@ -56,20 +56,20 @@ class HostCeiling:
         wait_s = self._free_at[index] - now
         if not 0 < wait_s <= 2 * AHEAD_S_MAX:
             wait_s = 0.0
-        if wait_s > (patience_s := max(0.0, min(until - trio.current_time(), AHEAD_S_MAX))):
-            await trio.sleep(patience_s)
-            raise no_budget()
+        if wait_s > (timeout_s := max(0.0, min(until - trio.current_time(), AHEAD_S_MAX))):
+            await trio.sleep(timeout_s)
+            raise budget_exhausted_error()
         self._free_at[index] = now + wait_s + min(size / self._bytes_per_s, AHEAD_S_MAX)
         await trio.sleep(wait_s)
 
 
-def host_ceiling(config: Config) -> HostCeiling:
+def host_bandwidth_limiter(config: Config) -> HostBandwidthLimiter:
     """Return this host's bandwidth limiter for repair traffic."""
-    return _open(config.path(config.run) / FILE_NAME, config.limits.repair_host_bytes_per_s)
+    return _open_limiter(config.path(config.run) / FILE_NAME, config.limits.repair_host_bytes_per_s)
 
 
 @cache
-def _open(file: Path, bytes_per_s: int) -> HostCeiling:
+def _open_limiter(file: Path, bytes_per_s: int) -> HostBandwidthLimiter:
     shared = None
     try:
         with os.fdopen(os.open(file, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as opened:
@@ -77,7 +77,7 @@ def _open(file: Path, bytes_per_s: int) -> HostCeiling:
             shared = mmap.mmap(opened.fileno(), _FILE_BYTES)
     except OSError as error:
         _log.warning("repair_ceiling_not_shared", reason=str(error))
-    return HostCeiling(bytes_per_s or LINK_SHARE * link_bytes_per_s(), shared)
+    return HostBandwidthLimiter(bytes_per_s or LINK_SHARE * link_bytes_per_s(), shared)
 
 
 def link_bytes_per_s(interfaces: Path = Path("/sys/class/net")) -> float:

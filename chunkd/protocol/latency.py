@@ -7,7 +7,7 @@ import trio
 _LATENCY_MIN_S = 0.001
 """The lowest latency assumed for a daemon. It also applies to a daemon without a measurement."""
 
-_NEW_SHARE = 0.2
+_NEW_SAMPLE_WEIGHT = 0.2
 _HALF_LIFE_S = 10.0
 """Half-life of a measured latency. It decays so that a node that was slow once is tried again."""
 
@@ -25,7 +25,7 @@ class LatencyEstimate:
         """Add a measured time to first byte to the moving average."""
         now = trio.current_time()
         known = self.first_byte_s(now)
-        self._first_byte_s = known + _NEW_SHARE * (first_byte_s - known)
+        self._first_byte_s = known + _NEW_SAMPLE_WEIGHT * (first_byte_s - known)
         self._at = now
 
     @property
@@ -33,7 +33,7 @@ class LatencyEstimate:
         """Whether more than three quarters of the connections to the node are in use."""
         return self.in_flight * 4 > self._connections_max * 3
 
-    def cost(self, now: float) -> float:
+    def expected_wait_s(self, now: float) -> float:
         """Return the expected time to first byte of an additional read, in seconds."""
         return (1 + self.in_flight) * max(self.first_byte_s(now), _LATENCY_MIN_S)
 

@@ -33,7 +33,7 @@ from cluster.volumes import Volume
 EAGER_BYTES_MAX = 256 * KIB
 """In a PUT, chunks up to this size are sent with the request. Repair and earlier releases send such PUTs."""
 
-SENT_BYTES_MAX = 3 * MIB
+SEND_WITHOUT_WAITING_BYTES_MAX = 3 * MIB
 """A chunk up to this size is sent without waiting for the daemon to request it. That saves a round trip and a thread
 call, but wastes the transfer if the daemon already has the chunk."""
 
@@ -43,7 +43,7 @@ PUT_PIECE_BYTES = 4 * MIB
 CALL_BYTES_MAX = 256 * KIB
 """Maximum bytes of chunk data in one call. The limit is low because other calls on the connection wait behind it."""
 
-EARLIER_CALL_BYTES_MAX = 128 * KIB
+LEGACY_CALL_BYTES_MAX = 128 * KIB
 """The limit on chunk data per call in earlier releases. Their daemons refuse a larger call (BadRequest)."""
 
 IDS_MAX = 10_000
@@ -192,7 +192,7 @@ class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):
     place: tuple[Count, bytes, Count] | None = None
 
 
-class HaveRequest(msgspec.Struct, frozen=True, array_like=True):
+class HasChunksRequest(msgspec.Struct, frozen=True, array_like=True):
     """Request to check which of these chunks exist. For UNDELETE, the daemon first restores the deleted chunks whose
     bytes are still on the disk."""
 
@@ -219,7 +219,7 @@ class DeleteRequest(msgspec.Struct, frozen=True, array_like=True):
     disk_id: bytes
 
 
-class Results(msgspec.Struct, frozen=True, array_like=True):
+class ChunkResults(msgspec.Struct, frozen=True, array_like=True):
     """Response with one boolean for each requested chunk id, in order."""
 
     results: tuple[bool, ...]
@@ -309,7 +309,7 @@ class Verdicts(msgspec.Struct, frozen=True, array_like=True):
     verdicts: tuple[Verdict, ...]
 
 
-class PresentRequest(msgspec.Struct, frozen=True, array_like=True):
+class CurrentRevisionRequest(msgspec.Struct, frozen=True, array_like=True):
     """Sends a daemon the current metadata revision and the feature level. The revision was read after a status response
     with this boot id."""
 
@@ -346,7 +346,7 @@ class CapacityRequest(msgspec.Struct, frozen=True, array_like=True):
     disk_id: bytes
 
 
-class NoteShortRequest(msgspec.Struct, frozen=True, array_like=True):
+class ReportUnderReplicatedRequest(msgspec.Struct, frozen=True, array_like=True):
     """Reports under-replicated chunks, whose ids the daemon keeps for the steward. `dropped` means that the writer had
     more such chunks than it could remember."""
 
@@ -354,7 +354,7 @@ class NoteShortRequest(msgspec.Struct, frozen=True, array_like=True):
     dropped: bool
 
 
-class NextShortRequest(msgspec.Struct, frozen=True, array_like=True):
+class NextUnderReplicatedRequest(msgspec.Struct, frozen=True, array_like=True):
     """Request for the oldest chunks reported as under-replicated. The daemon first forgets the ids in `done`, and
     responds with a `ChunkPage`.
 
@@ -395,7 +395,7 @@ class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
     after: Count = 0
 
 
-class Relayed(msgspec.Struct, frozen=True, array_like=True):
+class RelayedMessage(msgspec.Struct, frozen=True, array_like=True):
     """A relayed message, which the process `sender` published `age_s` seconds ago."""
 
     sender: str
@@ -409,7 +409,7 @@ class RelayPage(msgspec.Struct, frozen=True, array_like=True):
 
     boot: bytes
     last: int
-    messages: list[Relayed]
+    messages: list[RelayedMessage]
     has_gap: bool
     more: bool
 
@@ -526,7 +526,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """The disk's capacity limit in bytes, or 0 for the entire drive. None if the daemon's release does not report
     it."""
     drive_s: float = 0.0
-    """The typical duration of a sync on the daemon's drive (`cluster.waits.UsualSync`), or 0 if unknown."""
+    """The typical duration of a sync on the daemon's drive (`cluster.waits.TypicalSyncTimes`), or 0 if unknown."""
     folder: bytes = b""
     """The folder in which readers on the daemon's host can read its files directly (`chunkd.protocol.cached_files`).
     Empty if they must request every read from the daemon."""

@@ -12,7 +12,7 @@ from typing import Protocol
 
 import trio
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, first_wrong
+from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, first_corrupt_block
 from cluster.disk import Disk
 from cluster.errors import Corrupt, OutcomeUnknown, Unavailable
 from cluster.limits import BLOCK_BYTES
@@ -25,11 +25,11 @@ class ChunkSource(Protocol):
     async def read_into(self, view: memoryview, offset: int) -> None:
         """Fill `view` with the chunk's bytes from `offset`. Each call continues where the previous call ended."""
 
-    def end(self, unread: int) -> None:
+    def release(self, unread: int) -> None:
         """Release the source after the last read. `unread` bytes of the range were not read."""
 
 
-class SentBytes:
+class StreamSource:
     """A chunk source that receives the bytes from the daemon over a transfer stream."""
 
     def __init__(self, stream: TransferStream, on_bytes: OnBytes | None) -> None:
@@ -38,16 +38,16 @@ class SentBytes:
 
     async def read_into(self, view: memoryview, _offset: int) -> None:
         """Fill `view` with the next bytes from the stream."""
-        with idempotent():
+        with idempotent_call():
             await self._stream.receive_raw_into(view, self._on_bytes)
 
-    def end(self, unread: int) -> None:
+    def release(self, unread: int) -> None:
         """Close the stream if many bytes remain unread."""
         if unread > PIECE_BYTES:
             self._stream.close()  # a new connection is cheaper than reading the rest
 
 
-class GivenBytes:
+class ResponseSource:
     """A chunk source for bytes that arrived in the daemon's response. They begin at chunk offset `start`."""
 
     def __init__(self, data: memoryview, start: int) -> None:
@@ -59,11 +59,11 @@ class GivenBytes:
         at = offset - self._start
         view[:] = self._data[at : at + len(view)]
 
-    def end(self, unread: int) -> None:
+    def release(self, unread: int) -> None:
         """Do nothing, because this source holds no resources."""
 
 
-class PassedFile:
+class PassedFileSource:
     """A chunk source that reads from the open file that the daemon passed. If bytes are not in the page cache,
     `request_rest` has the daemon send the rest of the range."""
 
@@ -88,14 +88,14 @@ class PassedFile:
         except OSError:  # if this is a disk fault, the daemon will detect and report it
             return False
 
-    def end(self, unread: int) -> None:
+    def release(self, unread: int) -> None:
         """Close the file, and release the fallback source if there is one."""
         self._disk.close(self._fd)
         if self._rest is not None:
-            self._rest.end(unread)
+            self._rest.release(unread)
 
 
-class Pieces:
+class VerifiedPieces:
     """An async iterator over the verified bytes of a range, in pieces of up to `PIECE_BYTES`. The pieces are stored
     consecutively in the buffer, and wrap around to its start when it is full.
 
@@ -121,10 +121,10 @@ class Pieces:
         self._from, self._until = wanted
         self._first = self._next = self._from // BLOCK_BYTES * BLOCK_BYTES
         self._end = end
-        self._wrong: Corrupt | None = None
+        self._corruption: Corrupt | None = None
 
     @property
-    def left(self) -> int:
+    def bytes_left(self) -> int:
         """The number of bytes that have not been read yet."""
         return self._end - self._next
 
@@ -132,8 +132,8 @@ class Pieces:
         return self
 
     async def __anext__(self) -> memoryview:
-        if self._wrong is not None:
-            raise self._wrong
+        if self._corruption is not None:
+            raise self._corruption
         if self._next >= self._end:
             raise StopAsyncIteration
         start = self._next
@@ -141,16 +141,16 @@ class Pieces:
         await self._source.read_into(view, start)
         self._next = stop = start + len(view)
         # Inline at 0.4 ms per MiB; a thread costs more (measured).
-        wrong = first_wrong(view, self._hashes, start // BLOCK_BYTES)
+        wrong = first_corrupt_block(view, self._hashes, start // BLOCK_BYTES)
         if wrong is not None:
-            self._wrong = corrupt_block(self._chunk_id, wrong, self._peer)
+            self._corruption = corrupt_block_error(self._chunk_id, wrong, self._peer)
             stop = wrong * BLOCK_BYTES
             if stop <= max(start, self._from):
-                raise self._wrong
+                raise self._corruption
         return view[max(start, self._from) - start : min(stop, self._until) - start]
 
 
-def corrupt_block(chunk_id: bytes, block: int, peer: str) -> Corrupt:
+def corrupt_block_error(chunk_id: bytes, block: int, peer: str) -> Corrupt:
     """Return the error for a block that does not match its hash."""
     return Corrupt(
         "ChunkCorrupt",
@@ -165,14 +165,14 @@ def piece_buffer(size: int = PIECE_BYTES) -> memoryview:
 
 
 @contextmanager
-def idempotent() -> Generator[None]:
+def idempotent_call() -> Generator[None]:
     """Convert OutcomeUnknown to Unavailable, because the enclosed call is idempotent and safe to retry."""
     try:
         yield
     except OutcomeUnknown as error:
-        raise repeatable(error) from error
+        raise as_retryable_error(error) from error
 
 
-def repeatable(error: OutcomeUnknown) -> Unavailable:
+def as_retryable_error(error: OutcomeUnknown) -> Unavailable:
     """Return the Unavailable error that replaces OutcomeUnknown for an idempotent call, which is safe to retry."""
     return Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail)

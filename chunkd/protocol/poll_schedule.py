@@ -13,12 +13,12 @@ from collections.abc import Callable
 
 import trio
 
-from cluster.idle import TICK_S, is_idle, note_activity, tick, tick_number
+from cluster.idle import TICK_S, is_idle, record_activity, sleep_until_poll, tick_number
 
 POLLS_MAX = 16
 """Maximum number of healthy daemons polled per interval. With 300 disks, each is then polled within 20 s."""
 
-IDLE_TURN_S = 3.25 * TICK_S
+IDLE_POLL_INTERVAL_S = 3.25 * TICK_S
 """Longest interval between an idle process's polls of one daemon, rounded up to the next tick. It is short enough
 because a daemon forgets a process only after 10 s."""
 
@@ -27,11 +27,11 @@ class PollSchedule[N]:
     """Schedules the status polls of the daemons round-robin.
 
     `skip` returns whether a daemon's poll may be skipped, and if so counts that poll as answered. An active process
-    skips no poll until `is_sparing` is set.
+    skips no poll until `allows_skipping` is set.
     """
 
     def __init__(self, interval_s: float, skip: Callable[[N], bool]) -> None:
-        self.is_sparing = False
+        self.allows_skipping = False
         self.idle_ticks = 1
         self._interval_s = interval_s
         self._skip = skip
@@ -41,29 +41,29 @@ class PollSchedule[N]:
     async def run(self) -> None:
         """Trigger the polls that are due at each interval, until cancelled."""
         while True:
-            await tick(self._interval_s)
-            if self.is_sparing and len(self._waiting) > POLLS_MAX * IDLE_TURN_S:
-                note_activity()  # with this many daemons, the active schedule polls less often than the idle one
-            overdue, turns = trio.current_time() - IDLE_TURN_S, int(tick_number() % self.idle_ticks == 0)
+            await sleep_until_poll(self._interval_s)
+            if self.allows_skipping and len(self._waiting) > POLLS_MAX * IDLE_POLL_INTERVAL_S:
+                record_activity()  # with this many daemons, the active schedule polls less often than the idle one
+            overdue, turns = trio.current_time() - IDLE_POLL_INTERVAL_S, int(tick_number() % self.idle_ticks == 0)
             for position, (node, (turn, polled_at)) in enumerate(self._waiting.items()):
                 is_due = (position < turns or polled_at < overdue) if is_idle() else position < POLLS_MAX
                 if not self._may_skip(node) or is_due:
                     turn.set()
 
     def _may_skip(self, node: N) -> bool:
-        return (self.is_sparing or is_idle()) and self._skip(node)
+        return (self.allows_skipping or is_idle()) and self._skip(node)
 
-    def round_s(self, daemons: int) -> float:
+    def round_duration_s(self, daemons: int) -> float:
         """Return how long it takes to poll each of `daemons` daemons once."""
         return self._interval_s * (1 + daemons // POLLS_MAX)
 
-    async def wait_turn(self, node: N, began: float) -> None:
+    async def wait_until_due(self, node: N, began: float) -> None:
         """Wait until the next poll of a daemon is due. Call this after each poll, with the poll's start time as
         `began`."""
         if node in self._awaited:
             self._awaited.pop(node).set()
         if not (is_skipped := is_idle() and self._skip(node)):
-            await tick(max(0.0, began + self._interval_s - trio.current_time()))
+            await sleep_until_poll(max(0.0, began + self._interval_s - trio.current_time()))
         if is_skipped or self._may_skip(node):
             self._waiting[node] = (turn := trio.Event()), began
             try:

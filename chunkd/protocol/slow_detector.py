@@ -8,13 +8,13 @@ delays. The rules are cautious because each chunk that skips a daemon gets a rep
 
 import math
 
-MARGIN = 4.0
-FLOOR_S = 0.25
-"""A put is slow if it takes at least this much longer than the fastest put of the chunk, and also `MARGIN` times as
-long (not measured)."""
+SLOW_FACTOR = 4.0
+SLOW_EXTRA_S_MIN = 0.25
+"""A put is slow if it takes at least this much longer than the fastest put of the chunk, and also `SLOW_FACTOR` times
+as long (not measured)."""
 
 SLOW_PUTS = 3
-PASSED_OVER_S = 30.0
+AVOID_SLOW_DAEMON_S = 30.0
 """How long a slow daemon is avoided. Afterwards it receives puts again, and one more slow put restarts this period."""
 
 
@@ -25,9 +25,9 @@ class SlowDetector:
         self._slow_puts = 0
         self._slow_at = -math.inf
 
-    def note_put(self, now: float, took_s: float, fastest_s: float, *, complete: bool) -> None:
+    def record_put(self, now: float, took_s: float, fastest_s: float, *, complete: bool) -> None:
         """Record the duration of a put. If `complete` is false, the put was cancelled and would have taken longer."""
-        if took_s < max(MARGIN * fastest_s, fastest_s + FLOOR_S):
+        if took_s < max(SLOW_FACTOR * fastest_s, fastest_s + SLOW_EXTRA_S_MIN):
             if complete:
                 self._slow_puts = 0
         elif now - took_s >= self._slow_at:
@@ -36,4 +36,4 @@ class SlowDetector:
 
     def is_slow(self, now: float) -> bool:
         """Return whether the daemon currently counts as slow, so that puts should prefer other daemons."""
-        return self._slow_puts >= SLOW_PUTS and now < self._slow_at + PASSED_OVER_S
+        return self._slow_puts >= SLOW_PUTS and now < self._slow_at + AVOID_SLOW_DAEMON_S

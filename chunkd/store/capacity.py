@@ -17,12 +17,12 @@ from pathlib import Path
 import msgspec
 
 from chunkd.protocol.messages import Count
-from chunkd.store.layout import Layout, replace_twins, spaces
-from cluster.disk import Disk, inode_shortage, write_file
+from chunkd.store.layout import Layout, list_spaces, replace_twins
+from cluster.disk import Disk, describe_inode_shortage, write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.mirror_folders import MIRRORS
 from cluster.text import human_bytes
-from cluster.twin_files import read_twins, twins
+from cluster.twin_files import read_twins, twin_paths
 from cluster.volumes import volume_of
 
 
@@ -30,7 +30,7 @@ class Capacity:
     """Tracks the space used by one disk against its optional capacity limit. All methods block and are thread-safe.
 
     `bytes_max` is the capacity, or 0 for no limit. `volume_space` has the total and free bytes of the file system at
-    the last call of `space`.
+    the last call of `total_and_free_bytes`.
     """
 
     def __init__(self, disk: Disk, layout: Layout) -> None:
@@ -41,15 +41,15 @@ class Capacity:
         self._layout = layout
         self._used_bytes = 0
         self._saved_bytes = 0
-        self._unmeasured: set[Path] = set()  # the folders that `measure` has not read yet
-        self._changed_bytes = 0  # size changes in already measured folders since `measure` began
+        self._unmeasured: set[Path] = set()  # the folders that `measure_used_bytes` has not read yet
+        self._changed_bytes = 0  # size changes in already measured folders since `measure_used_bytes` began
         self._mirrors = (-1, -1, 0)  # (second of the measurement, free space at that time, bytes in mirrors)
         self._guard = threading.Lock()
         self._setting = threading.Lock()
         self._measuring = threading.Lock()
 
     def load(self) -> None:
-        """Load the stored capacity, if there is one. Call `measure` afterwards.
+        """Load the stored capacity, if there is one. Call `measure_used_bytes` afterwards.
 
         Raises Refused (BadFormat) if both copies of the capacity file are corrupt, and OSError.
         """
@@ -66,19 +66,19 @@ class Capacity:
         with suppress(OSError, ValueError):
             self._used_bytes = self._saved_bytes = int(self._layout.used.read_bytes())
 
-    def mend(self) -> None:
+    def repair_capacity_file(self) -> None:
         """Replace a missing or damaged copy of the stored capacity. Raises OSError."""
         with self._setting:
-            if any(map(self._disk.exists, twins(self._layout.capacity))):
+            if any(map(self._disk.exists, twin_paths(self._layout.capacity))):
                 replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % self.bytes_max)
 
-    def measure(self) -> Iterator[None]:
+    def measure_used_bytes(self) -> Iterator[None]:
         """Add up the sizes of the disk's files if a capacity is set, yielding after each file. Raises OSError."""
         with self._measuring:
             if not self.bytes_max:
                 return
             layout = self._layout
-            parents = layout.trash, *map(layout.space, spaces(self._disk, layout))
+            parents = layout.trash, *map(layout.space_path, list_spaces(self._disk, layout))
             folders = [layout.packs, layout.quarantine, *(one for parent in parents for one in parent.glob("*/"))]
             with self._guard:
                 self._unmeasured, self._changed_bytes = set(folders), 0
@@ -92,7 +92,7 @@ class Capacity:
             with self._guard:
                 self._used_bytes = found + self._changed_bytes
 
-    def save_used(self) -> None:
+    def save_used_bytes(self) -> None:
         """Save the number of used bytes, which the next start uses until it has measured the files."""
         if self.bytes_max and (used := self._used_bytes) != self._saved_bytes:
             with suppress(OSError):
@@ -104,12 +104,12 @@ class Capacity:
         with self._setting:
             replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % bytes_max)
             is_first, self.bytes_max = not self.bytes_max, bytes_max
-            for _ in self.measure() if is_first else ():
+            for _ in self.measure_used_bytes() if is_first else ():
                 pass
 
-    def space(self) -> tuple[int, int]:
+    def total_and_free_bytes(self) -> tuple[int, int]:
         """Return the disk's total and free bytes, taking its capacity into account. Raises OSError."""
-        total, free = self.volume_space = self._disk.space(self._layout.root)
+        total, free = self.volume_space = self._disk.total_and_free_bytes(self._layout.root)
         if bytes_max := self.bytes_max:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
@@ -118,7 +118,7 @@ class Capacity:
         """Return a message that explains why the disk is full, given its free and reserved bytes."""
         root = self._layout.root
         with suppress(OSError):
-            if inodes := inode_shortage(root):
+            if inodes := describe_inode_shortage(root):
                 return inodes
         return (
             f"{root} has {human_bytes(free)} free, and {human_bytes(reserve)} are reserved (limits.disk_reserve_bytes)"
@@ -130,26 +130,26 @@ class Capacity:
         if not self.bytes_max:
             self._disk.rename(source, target)
             return
-        size, replaced = self._size(source), self._size(target)
+        size, replaced = self._counted_size(source), self._counted_size(target)
         self._disk.rename(source, target)
-        self._add(target, size - replaced)
-        self._add(source, 0 if is_new else -size)
+        self._add_used_bytes(target, size - replaced)
+        self._add_used_bytes(source, 0 if is_new else -size)
 
     def erase(self, path: Path) -> None:
         """Delete a file, and subtract its size from the used bytes."""
-        size = self._size(path)
+        size = self._counted_size(path)
         self._disk.unlink(path)
-        self._add(path, -size)
+        self._add_used_bytes(path, -size)
 
     @contextmanager
-    def resizing(self, path: Path) -> Iterator[None]:
+    def tracking_size_change(self, path: Path) -> Iterator[None]:
         """Update the used bytes by how much the file's size changes within the `with` block."""
         before = file_size(path) if self.bytes_max else None
         try:
             yield
         finally:
             if before is not None:
-                self._add(path, file_size(path) - before)
+                self._add_used_bytes(path, file_size(path) - before)
 
     def _mirror_bytes(self) -> int:
         second, free = int(time.monotonic()), self.volume_space[1]
@@ -158,10 +158,10 @@ class Capacity:
             self._mirrors = second, free, sum(map(file_size, self._layout.root.glob(f"{MIRRORS}/*/*")))
         return self._mirrors[2]
 
-    def _size(self, path: Path) -> int:
+    def _counted_size(self, path: Path) -> int:
         return file_size(path) if self.bytes_max else 0
 
-    def _add(self, path: Path, count: int) -> None:
+    def _add_used_bytes(self, path: Path, count: int) -> None:
         with self._guard:
             self._used_bytes += count
             if count and path.parent not in self._unmeasured:

@@ -18,10 +18,10 @@ from dataclasses import dataclass
 from itertools import islice
 
 from chunkd.protocol.messages import PackUsage
-from chunkd.store.pack_format import Mark, Record, valid_content
+from chunkd.store.pack_format import Mark, Record, verified_content
 from chunkd.store.pack_reader import PackContents, PackFile
 from chunkd.store.pack_table import Pack
-from chunkd.store.pack_writer import Chunk
+from chunkd.store.pack_writer import ChunkToPack
 from chunkd.store.packs import Packs
 from chunkd.store.trash import HOUR_S, is_expired
 from cluster.errors import Unavailable
@@ -29,7 +29,7 @@ from cluster.limits import MIB
 from cluster.log import get_logger
 
 EXPIRED_SHARE = 0.5
-EXPIRED_SHARE_LOW = 0.1
+EXPIRED_SHARE_NEARLY_FULL = 0.1
 """On a nearly full disk, a pack is compacted once this fraction of it has expired. Otherwise `EXPIRED_SHARE`
 applies."""
 
@@ -52,7 +52,7 @@ _log = get_logger("chunkd")
 
 
 @dataclass
-class _Job:
+class _CompactionJob:
     pack: Pack
     size: int
     contents: PackContents
@@ -71,34 +71,38 @@ class Compaction:
         self._packs = packs
         self._folder = packs.folder
         self._table = packs.table
-        self._job: _Job | None = None
+        self._job: _CompactionJob | None = None
         self._retries: dict[int, tuple[float, float, str]] = {}  # pack number -> (failure time, retry delay, error)
-        self._failed_when_low: set[int] = set()
+        self._failed_when_nearly_full: set[int] = set()
         self._emptied: set[int] = set()  # packs whose live records were copied in the first pass
-        self._done = 0
+        self._compacted_count = 0
         self._usage = PackUsage()
         self._usage_until = self._idle_until = 0.0
 
-    def usage(self, *, is_low: bool = False) -> PackUsage:
+    def usage(self, *, is_nearly_full: bool = False) -> PackUsage:
         """Return the pack statistics for the daemon's status."""
         if time.monotonic() >= self._usage_until:
-            self._usage, self._usage_until = self._sum_up(is_low=is_low), self._next_look()
+            self._usage, self._usage_until = self._compute_usage(is_nearly_full=is_nearly_full), self._next_scan_time()
         return self._usage
 
-    def _next_look(self) -> float:
+    def _next_scan_time(self) -> float:
         """Return the time until which the result of a scan of all packs may be reused.
 
         Many processes poll the status, so the result is cached for a time that grows with the number of packs.
         """
         return time.monotonic() + len(self._table.packs) // 100 / 10
 
-    def _sum_up(self, *, is_low: bool) -> PackUsage:
+    def _compute_usage(self, *, is_nearly_full: bool) -> PackUsage:
         with self._table.guard:
             packs = self._table.packs
             errors = (
                 error
                 for number, (_, _, error) in self._retries.copy().items()
-                if number in packs and (is_low or not (number in self._failed_when_low or self._rests(packs[number])))
+                if number in packs
+                and (
+                    is_nearly_full
+                    or not (number in self._failed_when_nearly_full or self._awaits_second_pass(packs[number]))
+                )
             )
             return PackUsage(
                 packs=len(packs),
@@ -106,16 +110,16 @@ class Compaction:
                 bytes=sum(pack.size for pack in packs.values()),
                 trash_bytes=sum(sum(pack.trash.values()) for pack in packs.values()),
                 expired_bytes=sum(pack.expired_bytes for pack in packs.values()),
-                compactions=self._done,
+                compactions=self._compacted_count,
                 error=next(filter(None, errors), ""),
             )
 
-    def is_due(self, *, is_low: bool) -> bool:
+    def is_due(self, *, is_nearly_full: bool) -> bool:
         """Return whether there is compaction work for `step` to do."""
         if not self._packs.is_loaded or self._folder.health.state != "ok" or time.monotonic() < self._idle_until:
             return False
-        if self._job is None and self._choose(is_low=is_low) is None:
-            self._idle_until = self._next_look()
+        if self._job is None and self._choose_pack(is_nearly_full=is_nearly_full) is None:
+            self._idle_until = self._next_scan_time()
             return False
         return True
 
@@ -124,30 +128,30 @@ class Compaction:
 
         A failure is logged and reported by `usage`. Blocks; call it in a thread.
         """
-        with self._folder.changing:
-            while self._failed_when_low and not is_low:
-                self._retries.pop(self._failed_when_low.pop(), None)
-            if not self.is_due(is_low=is_low):
+        with self._folder.change_lock:
+            while self._failed_when_nearly_full and not is_low:
+                self._retries.pop(self._failed_when_nearly_full.pop(), None)
+            if not self.is_due(is_nearly_full=is_low):
                 return False
             job, following = self._job, None
-            pack = job.pack if job else self._choose(is_low=is_low)
+            pack = job.pack if job else self._choose_pack(is_nearly_full=is_low)
             if pack is not None and self._table.packs.get(pack.id.number) is pack:
                 try:
-                    following = self._continue(job or self._begin(pack), is_low=is_low)
+                    following = self._continue_job(job or self._begin_job(pack), is_nearly_full=is_low)
                 except (OSError, Unavailable) as error:
                     _log.error("compaction_failed", pack=str(pack.id), reason=str(error))
-                    self._postpone(pack, f"pack {pack.id}: {error}")
+                    self._schedule_retry(pack, f"pack {pack.id}: {error}")
                     if is_low:
-                        self._failed_when_low.add(pack.id.number)
+                        self._failed_when_nearly_full.add(pack.id.number)
             self._job = following
             return True
 
-    def _choose(self, *, is_low: bool) -> Pack | None:
+    def _choose_pack(self, *, is_nearly_full: bool) -> Pack | None:
         table, now = self._table, self._table.wall()
-        share = EXPIRED_SHARE_LOW if is_low else EXPIRED_SHARE
+        share = EXPIRED_SHARE_NEARLY_FULL if is_nearly_full else EXPIRED_SHARE
 
-        def gain(pack: Pack) -> int:
-            return pack.expired_bytes + (sum(pack.trash.values()) if is_low else 0)
+        def reclaimable_bytes(pack: Pack) -> int:
+            return pack.expired_bytes + (sum(pack.trash.values()) if is_nearly_full else 0)
 
         def is_overdue(pack: Pack) -> bool:
             return pack.expired_hour is not None and pack.expired_hour * HOUR_S + table.trash_s + OVERDUE_S <= now
@@ -155,78 +159,88 @@ class Compaction:
         # Ignore a failure time in the future, which occurs after the clock was set back.
         waiting = {number for number, (at, wait_s, _) in self._retries.copy().items() if at <= now < at + wait_s}
         with table.guard:
-            table.expire()
+            table.expire_trash()
             packs = [pack for number, pack in table.packs.items() if number not in waiting]
-            packs = [pack for pack in packs if is_low or not self._rests(pack)]
+            packs = [pack for pack in packs if is_nearly_full or not self._awaits_second_pass(pack)]
             if emptied := [pack for pack in packs if pack.id.number in self._emptied]:
                 return min(emptied, key=lambda pack: pack.id)
-            if due := [pack for pack in packs if gain(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)]:
-                return max(due, key=lambda pack: (not is_low and is_overdue(pack), gain(pack)))
+            if due := [
+                pack
+                for pack in packs
+                if reclaimable_bytes(pack) >= max(1, share * pack.record_bytes) or is_overdue(pack)
+            ]:
+                return max(due, key=lambda pack: (not is_nearly_full and is_overdue(pack), reclaimable_bytes(pack)))
             if failed := [pack for pack in packs if self._retries.get(pack.id.number, ("",))[-1]]:
                 return failed[0]  # retry even if it is not due, because only a new attempt clears the error
             small = [pack for pack in packs if pack.size < SMALL_BYTES and pack is not self._packs.writer.open_pack]
-            return min(small, key=lambda pack: pack.size) if len(small) > SMALL_PACKS_MAX and not is_low else None
+            return (
+                min(small, key=lambda pack: pack.size) if len(small) > SMALL_PACKS_MAX and not is_nearly_full else None
+            )
 
-    def _begin(self, pack: Pack) -> _Job:
+    def _begin_job(self, pack: Pack) -> _CompactionJob:
         self._packs.writer.close(pack)
-        contents, deleted = self._packs.loader.read(pack)
+        contents, deleted = self._packs.loader.load_pack(pack)
         records = deque(contents.records)
-        is_first = pack.id.number not in self._emptied and (self._is_kept(pack) or not deleted.keys() >= {*records})
-        return _Job(pack, pack.size, contents, records, deleted, pack.log_bytes, contents.has_unreadable, is_first)
+        is_first = pack.id.number not in self._emptied and (
+            self._is_within_retention(pack) or not deleted.keys() >= {*records}
+        )
+        return _CompactionJob(
+            pack, pack.size, contents, records, deleted, pack.log_bytes, contents.has_unreadable, is_first
+        )
 
-    def _rests(self, pack: Pack) -> bool:
+    def _awaits_second_pass(self, pack: Pack) -> bool:
         """Return whether the pack is waiting between its first and second compaction pass."""
-        return pack.id.number in self._emptied and self._is_kept(pack)
+        return pack.id.number in self._emptied and self._is_within_retention(pack)
 
-    def _is_kept(self, pack: Pack) -> bool:
+    def _is_within_retention(self, pack: Pack) -> bool:
         is_needed = self._kept_s > 0 and any(target != pack.id for target in pack.moved_to)
         return is_needed and not is_expired(pack.moved_hour, self._kept_s, self._table.wall())
 
-    def _continue(self, job: _Job, *, is_low: bool) -> _Job | None:
+    def _continue_job(self, job: _CompactionJob, *, is_nearly_full: bool) -> _CompactionJob | None:
         """Copy the next records of the pack being compacted. Return the job if it is not finished, and otherwise
         None."""
         if job.pack.size != job.size:  # another program has changed the pack
             return None
         try:
-            self._copy_some(job, is_low=is_low)
+            self._copy_next_records(job, is_low=is_nearly_full)
         except Unavailable as error:
             if error.code != "DiskFull":
                 raise
-            self._punch(job)
-            self._copy_some(job, is_low=True)
+            self._punch_deleted_records(job)
+            self._copy_next_records(job, is_low=True)
         if job.records:
             return job
         number = job.pack.id.number
-        self._done += number not in self._emptied and not job.must_stay
-        if not is_low and (job.is_first_pass or self._is_kept(job.pack)):
+        self._compacted_count += number not in self._emptied and not job.must_stay
+        if not is_nearly_full and (job.is_first_pass or self._is_within_retention(job.pack)):
             self._emptied.add(number)
             if not job.must_stay:
                 self._retries.pop(number, None)
         elif job.must_stay:
-            self._punch(job)
+            self._punch_deleted_records(job)
             # On a retry, repair has already had time to replace the corrupt record.
             is_repeated = number in self._retries
-            self._postpone(job.pack, f"pack {job.pack.id} has a damaged record" if is_repeated else "")
+            self._schedule_retry(job.pack, f"pack {job.pack.id} has a damaged record" if is_repeated else "")
         else:
             self._folder.remove(job.pack)
             self._retries.pop(number, None)
             self._emptied.discard(number)
         return None
 
-    def _copy_some(self, job: _Job, *, is_low: bool) -> None:
+    def _copy_next_records(self, job: _CompactionJob, *, is_low: bool) -> None:
         self._read_new_marks(job)
         folder, pack = self._folder, job.pack
-        room = min(STEP_BYTES, folder.disk.free(folder.layout.root) // 2)
-        chunks: list[Chunk] = []
+        bytes_left = min(STEP_BYTES, folder.disk.available_bytes(folder.layout.root) // 2)
+        chunks: list[ChunkToPack] = []
         handled = 0
-        with PackFile(folder.disk, folder.layout.pack(pack.id)) as file:
+        with PackFile(folder.disk, folder.layout.pack_path(pack.id)) as file:
             for record in islice(job.records, STEP_RECORDS):
                 mark = job.deleted.get(record)
-                if mark is None or (not is_low and not job.is_first_pass and self._is_wanted_trash(mark)):
-                    if (room := room - record.size) < 0 and handled:
+                if mark is None or (not is_low and not job.is_first_pass and self._is_trash_to_keep(mark)):
+                    if (bytes_left := bytes_left - record.size) < 0 and handled:
                         break
-                    if content := valid_content(record, file.read(record.offset, record.size)):
-                        chunks.append(Chunk(record.name, *content, mark.hour if mark else None))
+                    if content := verified_content(record, file.read(record.offset, record.size)):
+                        chunks.append(ChunkToPack(record.name, *content, mark.hour if mark else None))
                     elif mark is None:
                         self._packs.quarantine(record)
                         job.must_stay = True
@@ -237,15 +251,15 @@ class Compaction:
             job.records.popleft()
         folder.write_marks()
 
-    def _is_wanted_trash(self, mark: Mark) -> bool:
+    def _is_trash_to_keep(self, mark: Mark) -> bool:
         return self._table.is_trash(mark) and self._table.find(mark.record.name) is None
 
-    def _read_new_marks(self, job: _Job) -> None:
-        marks = self._folder.marks(job.pack, min(job.log_bytes, job.pack.log_bytes))
+    def _read_new_marks(self, job: _CompactionJob) -> None:
+        marks = self._folder.read_marks(job.pack, min(job.log_bytes, job.pack.log_bytes))
         job.deleted |= {mark.record: mark for mark in marks if mark.is_deletion}
         job.log_bytes = job.pack.log_bytes
 
-    def _punch(self, job: _Job) -> None:
+    def _punch_deleted_records(self, job: _CompactionJob) -> None:
         self._read_new_marks(job)
         records = job.contents.records
         if job.contents.has_unreadable:  # a gap between records may be an unreadable record rather than padding
@@ -253,9 +267,9 @@ class Compaction:
         else:
             ends = [record.offset for record in records[1:]] + [job.size]
         ranges = ((record.offset, end) for record, end in zip(records, ends, strict=False) if record in job.deleted)
-        self._folder.punch(job.pack, ranges)
+        self._folder.punch_holes(job.pack, ranges)
 
-    def _postpone(self, pack: Pack, error: str) -> None:
+    def _schedule_retry(self, pack: Pack, error: str) -> None:
         before = self._retries.get(pack.id.number)
         wait_s = min(2 * before[1], 24 * HOUR_S) if before else RETRY_S
         self._retries[pack.id.number] = self._table.wall(), wait_s, error

@@ -8,10 +8,10 @@ from typing import Literal, NamedTuple
 
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.store.capacity import file_size
-from chunkd.store.layout import Layout, chunk_names, make_space, parse_flat, replace_file
-from chunkd.store.pack_format import Fate, PackId, encode_mark, is_intact
-from chunkd.store.pack_reader import PackFile, pack_ids, read_contents, read_marks
-from chunkd.store.seen_revisions import Name
+from chunkd.store.layout import Layout, chunk_names, create_space_folders, parse_flat_file_name, replace_file
+from chunkd.store.pack_format import MarkKind, PackId, encode_mark, is_intact
+from chunkd.store.pack_reader import PackFile, pack_ids, read_marks, read_pack_contents
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk
 
 type State = Literal["live", "trashed", "quarantined"]
@@ -20,7 +20,7 @@ type State = Literal["live", "trashed", "quarantined"]
 class Replica(NamedTuple):
     """A stored chunk. Its header begins at `start` of the file `path`, and its `length` bytes begin at `offset`."""
 
-    name: Name
+    name: ChunkName
     state: State
     path: Path
     start: int
@@ -32,32 +32,32 @@ class Replica(NamedTuple):
         return self.path.suffix == ".pack"
 
 
-def replicas(directory: Path, disk: Disk | None = None) -> Iterator[Replica]:
+def list_replicas(directory: Path, disk: Disk | None = None) -> Iterator[Replica]:
     """Yield all replicas on a disk, without changing anything. A chunk may occur several times.
 
     If the disk's daemon is running, a chunk that is being moved may be missed. Raises OSError.
     """
     disk, layout = disk or Disk(), Layout(directory)
     for name in chunk_names(disk, layout):
-        yield _file(name, "live", layout.chunk(name))
-    yield from _flat_files(disk, layout.quarantine, "quarantined")
+        yield _file_replica(name, "live", layout.chunk_path(name))
+    yield from _replicas_in_folder(disk, layout.quarantine, "quarantined")
     yield from _trashed_files(disk, layout)
-    yield from _packed(disk, layout)
+    yield from _packed_replicas(disk, layout)
 
 
-def live_names(directory: Path, disk: Disk | None = None) -> Iterator[Name]:
-    """Yield the names of the chunks that are neither deleted nor quarantined. Unlike `replicas`, this needs no `stat`
-    for each file."""
+def live_chunk_names(directory: Path, disk: Disk | None = None) -> Iterator[ChunkName]:
+    """Yield the names of the chunks that are neither deleted nor quarantined. Unlike `list_replicas`, this needs no
+    `stat` for each file."""
     disk, layout = disk or Disk(), Layout(directory)
     yield from chunk_names(disk, layout)
-    yield from (one.name for one in _packed(disk, layout) if one.state == "live")
+    yield from (one.name for one in _packed_replicas(disk, layout) if one.state == "live")
 
 
 def replicas_in_pack(disk: Disk, layout: Layout, pack: PackId) -> Iterator[Replica]:
     """Yield the replicas in one pack. Raises OSError."""
-    states: dict[Fate | None, State] = {None: "live", Fate.TRASHED: "trashed", Fate.CORRUPT: "quarantined"}
-    path, fates = layout.pack(pack), {mark.record: mark.fate for mark in read_marks(disk, layout, pack)}
-    for record in read_contents(disk, layout, pack, path.stat().st_size).records:
+    states: dict[MarkKind | None, State] = {None: "live", MarkKind.TRASHED: "trashed", MarkKind.CORRUPT: "quarantined"}
+    path, fates = layout.pack_path(pack), {mark.record: mark.fate for mark in read_marks(disk, layout, pack)}
+    for record in read_pack_contents(disk, layout, pack, path.stat().st_size).records:
         if state := states.get(fates.get(record)):
             yield Replica(record.name, state, path, record.offset, record.end - record.length, record.length)
 
@@ -71,14 +71,16 @@ def restore_trash(directory: Path, disk: Disk | None = None) -> int:
     """
     disk, layout = disk or Disk(), Layout(directory)
     files = list(_trashed_files(disk, layout))
-    wanted = {one.name for one in files} | {one.name for one in _packed(disk, layout) if one.state == "trashed"}
-    wanted.difference_update(live_names(directory, disk))
+    wanted = {one.name for one in files} | {
+        one.name for one in _packed_replicas(disk, layout) if one.state == "trashed"
+    }
+    wanted.difference_update(live_chunk_names(directory, disk))
     count = len(wanted)
     for file in files:
         if file.name in wanted:
             wanted.remove(file.name)
-            make_space(disk, layout, file.name[0])
-            disk.rename(file.path, layout.chunk(file.name))
+            create_space_folders(disk, layout, file.name[0])
+            disk.rename(file.path, layout.chunk_path(file.name))
     if disk.exists(layout.table):  # the saved pack table lacks the deleted chunks, so it must be rebuilt
         disk.unlink(layout.table)
         disk.sync_directory(layout.packs)
@@ -87,38 +89,38 @@ def restore_trash(directory: Path, disk: Disk | None = None) -> int:
     return count - len(wanted)
 
 
-def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[Name]) -> None:
+def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[ChunkName]) -> None:
     """Undelete the intact records in a pack whose names are in `wanted`, by removing their marks from the pack's log.
     Their names are removed from `wanted`."""
     marks, restored = read_marks(disk, layout, pack), set()
-    with PackFile(disk, layout.pack(pack)) as file:
+    with PackFile(disk, layout.pack_path(pack)) as file:
         for record in sorted(mark.record for mark in marks):
             if record.name in wanted and is_intact(pack, record, file.read(record.offset, record.size)):
                 wanted.remove(record.name)
                 restored.add(record)
     if restored:
         kept = b"".join(encode_mark(pack, mark) for mark in marks if mark.record not in restored)
-        replace_file(disk, layout, layout.pack(pack, ".log"), [kept])
+        replace_file(disk, layout, layout.pack_path(pack, ".log"), [kept])
 
 
-def _file(name: Name, state: State, path: Path) -> Replica:
+def _file_replica(name: ChunkName, state: State, path: Path) -> Replica:
     return Replica(name, state, path, 0, DATA_OFFSET, max(0, file_size(path) - DATA_OFFSET))
 
 
-def _flat_files(disk: Disk, folder: Path, state: State) -> Iterator[Replica]:
+def _replicas_in_folder(disk: Disk, folder: Path, state: State) -> Iterator[Replica]:
     with suppress(FileNotFoundError, NotADirectoryError):
-        for text in disk.names(folder):
-            if name := parse_flat(text):
-                yield _file(name, state, folder / text)
+        for text in disk.list_directory(folder):
+            if name := parse_flat_file_name(text):
+                yield _file_replica(name, state, folder / text)
 
 
 def _trashed_files(disk: Disk, layout: Layout) -> Iterator[Replica]:
     with suppress(FileNotFoundError):
-        for hour in disk.names(layout.trash):
-            yield from _flat_files(disk, layout.trash / hour, "trashed")
+        for hour in disk.list_directory(layout.trash):
+            yield from _replicas_in_folder(disk, layout.trash / hour, "trashed")
 
 
-def _packed(disk: Disk, layout: Layout) -> Iterator[Replica]:
+def _packed_replicas(disk: Disk, layout: Layout) -> Iterator[Replica]:
     for pack in pack_ids(disk, layout):
         with suppress(FileNotFoundError):  # the pack was removed by compaction in the meantime
             yield from replicas_in_pack(disk, layout, pack)

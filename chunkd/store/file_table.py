@@ -1,5 +1,5 @@
-"""Keeps the ids of the chunks that are stored as files in memory, so that `have` and `page` need not read large
-folders.
+"""Keeps the ids of the chunks that are stored as files in memory, so that `has_files` and `list_page` need not read
+large folders.
 
 The cached ids of a folder are trusted only while the folder's modification time is the same as after this process last
 changed it. So a file that another program deletes or adds is detected immediately. A folder that is small, has changed
@@ -15,14 +15,14 @@ from itertools import islice
 
 from chunkd.protocol.chunk_format import ID_BYTES
 from chunkd.store.layout import Layout, chunk_folders, chunk_ids
-from chunkd.store.seen_revisions import Name
-from chunkd.store.sorted_entries import ids_after, locate
+from chunkd.store.seen_revisions import ChunkName
+from chunkd.store.sorted_entries import ids_after, locate_entry
 from cluster.disk import Disk
 
 SMALL_FILES_MAX = 100
 """A folder with at most this many files is looked up directly, because the kernel keeps such folders in its cache."""
 
-RELIST_S = 86_400.0
+RELIST_INTERVAL_S = 86_400.0
 """How often large folders are listed again. This is needed because two changes within milliseconds may leave the same
 modification time."""
 
@@ -45,10 +45,10 @@ class _Folder:
 
     def has(self, chunk_id: bytes) -> bool:
         with self.guard:
-            return bool(self.ids[locate(self.ids, ID_BYTES, chunk_id)])
+            return bool(self.ids[locate_entry(self.ids, ID_BYTES, chunk_id)])
 
     def set(self, chunk_id: bytes, *, exists: bool) -> None:
-        self.ids[locate(self.ids, ID_BYTES, chunk_id)] = chunk_id if exists else b""
+        self.ids[locate_entry(self.ids, ID_BYTES, chunk_id)] = chunk_id if exists else b""
 
 
 class FileTable:
@@ -67,23 +67,25 @@ class FileTable:
         """List all chunk folders, yielding after each one. Raises OSError."""
         for key in chunk_folders(self._disk, self._layout):
             with suppress(OSError):  # after an error the folder's cached ids stay untrusted
-                self._list(key)
+                self._list_folder(key)
             yield
         self._is_loaded = True
 
-    def relist_one(self) -> bool:
+    def relist_stale_folder(self) -> bool:
         """List one large folder again whose listing is stale or too old. Return False if there is no such folder."""
         for key, folder in list(self._folders.items()):
-            if folder.is_large and (folder.listed_at + RELIST_S < time.monotonic() or not self._is_trusted(key)):
+            if folder.is_large and (
+                folder.listed_at + RELIST_INTERVAL_S < time.monotonic() or not self._is_trusted(key)
+            ):
                 with suppress(OSError):  # after an error the folder's cached ids stay untrusted
-                    self._list(key)
+                    self._list_folder(key)
                     return True
         return False
 
     @contextmanager
-    def changing(self, name: Name, *, exists: bool) -> Iterator[None]:
+    def tracking_change(self, name: ChunkName, *, exists: bool) -> Iterator[None]:
         """Update the index for a chunk file that the `with` block adds or removes. Every such change must use this."""
-        key = _key(name)
+        key = _folder_key(name)
         folder = self._folder(key)
         with folder.guard:
             was_current = self._is_current(key)
@@ -93,22 +95,24 @@ class FileTable:
             if folder.changes is not None:
                 folder.changes[name[1]] = exists
 
-    def may_have(self, name: Name) -> bool:
+    def may_have(self, name: ChunkName) -> bool:
         """Return False if the index shows that the chunk is not stored as a file. Does not access the disk."""
-        is_loaded, folder = self._is_loaded, self._folders.get(_key(name))
+        is_loaded, folder = self._is_loaded, self._folders.get(_folder_key(name))
         return not is_loaded or (folder is not None and bool(folder.ids) and folder.has(name[1]))
 
-    def have(self, names: Sequence[Name]) -> list[bool]:
+    def has_files(self, names: Sequence[ChunkName]) -> list[bool]:
         """Return for each chunk whether it is stored as a file. Raises OSError."""
-        trusted = {key for key in set(map(_key, names)) if self._is_trusted(key)}
+        trusted = {key for key in set(map(_folder_key, names)) if self._is_trusted(key)}
         return [
             self._folder(key).has(name[1])
-            if (key := _key(name)) in trusted
-            else self._disk.exists(self._layout.chunk(name))
+            if (key := _folder_key(name)) in trusted
+            else self._disk.exists(self._layout.chunk_path(name))
             for name in names
         ]
 
-    def page(self, space: int, after: bytes, limit: int, last_byte: int, hidden: Container[Name]) -> list[bytes]:
+    def list_page(
+        self, space: int, after: bytes, limit: int, last_byte: int, hidden: Container[ChunkName]
+    ) -> list[bytes]:
         """Return up to `limit` chunk ids greater than `after` whose first byte is at most `last_byte`, omitting those
         in `hidden`. Raises OSError."""
         found: list[bytes] = []
@@ -116,13 +120,13 @@ class FileTable:
             if len(found) == limit:
                 break
             if not self._is_trusted(key := (space, first_byte)):
-                self._list(key)
+                self._list_folder(key)
             with (folder := self._folder(key)).guard:
                 ids = ids_after(folder.ids, ID_BYTES, after)
                 found += islice((one for one in ids if (space, one) not in hidden), limit - len(found))
         return found
 
-    def _list(self, key: _Key) -> None:
+    def _list_folder(self, key: _Key) -> None:
         folder, changes, ids = self._folder(key), dict[bytes, bool](), None
         with folder.listing:
             with folder.guard:
@@ -156,5 +160,5 @@ class FileTable:
         return self._folders.get(key) or self._folders.setdefault(key, _Folder())
 
 
-def _key(name: Name) -> _Key:
+def _folder_key(name: ChunkName) -> _Key:
     return name[0], int.from_bytes(name[1][:1])

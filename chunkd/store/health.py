@@ -10,14 +10,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from chunkd.protocol.messages import DiskState
-from cluster.disk import FULL
+from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import TrilithError, Unavailable
 
 OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 """Error codes caused by this process or the machine, not by the disk."""
 
 
-class Health:
+class DiskHealth:
     """The health state of a disk. Being full is not a state here, because `Store` reads the free space each time.
 
     `errors` counts the failed disk calls and corrupt replicas since the daemon started.
@@ -37,46 +37,46 @@ class Health:
         if self.state == "read_only":
             raise Unavailable("DiskReadOnly", f"the disk's file system is read-only: {self.reason}")
 
-    def mark_failed(self, error: OSError, doing: str) -> None:
+    def mark_failed(self, error: OSError, operation: str) -> None:
         """Mark the disk as failed until the process exits, whatever the error, because later writes would depend on the
         operation that failed."""
-        self.classify_error(error, doing)
+        self.classify_error(error, operation)
         self._is_final = True
         if self.state == "ok":
-            self._change("failed", f"{doing}: {error.strerror or error}")
+            self._set_state("failed", f"{operation}: {error.strerror or error}")
 
     def mark_writable(self) -> None:
         """Record that the read-only file system is writable again. A disk that `mark_failed` was called for becomes
         failed."""
         if self._is_final:
-            self._change("failed", self.reason)
+            self._set_state("failed", self.reason)
         else:
-            self._change("ok", "")
+            self._set_state("ok", "")
 
-    def classify_error(self, error: OSError, doing: str) -> TrilithError:
+    def classify_error(self, error: OSError, operation: str) -> TrilithError:
         """Return the error to raise for a failed write, fsync or rename. If the failure is persistent, also change the
         disk's state."""
-        what = f"{doing}: {error.strerror or error}"
-        if error.errno in FULL:
+        what = f"{operation}: {error.strerror or error}"
+        if error.errno in DISK_FULL_ERRNOS:
             return Unavailable("DiskFull", f"no space left: {what}")
         if error.errno in OUT_OF_RESOURCES:
             return Unavailable("Overloaded", f"out of file descriptors or memory: {what}")
         self.errors += 1
         if error.errno == errno.EROFS:
-            self._change("read_only", what)
+            self._set_state("read_only", what)
             return Unavailable("DiskReadOnly", f"the disk's file system is read-only: {what}")
-        self._change("failed", what)
+        self._set_state("failed", what)
         return Unavailable("DiskFailed", f"the disk has failed: {what}")
 
     @contextmanager
-    def classifying(self, doing: str) -> Iterator[None]:
+    def classifying_errors(self, operation: str) -> Iterator[None]:
         """Convert an OSError raised in the `with` block to the error that `classify_error` returns."""
         try:
             yield
         except OSError as error:
-            raise self.classify_error(error, doing) from error
+            raise self.classify_error(error, operation) from error
 
-    def _change(self, state: DiskState, reason: str) -> None:
+    def _set_state(self, state: DiskState, reason: str) -> None:
         if self.state != "failed":
             self.state, self.reason = state, reason
             if self._on_change is not None:

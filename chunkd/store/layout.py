@@ -34,10 +34,10 @@ import msgspec
 
 from chunkd.protocol.chunk_format import ID_BYTES
 from chunkd.store.pack_format import PackId
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk, write_all
 from cluster.errors import UNDECODABLE, Refused
-from cluster.twin_files import FORMAT_NAME, differing_twins, encode_line, has_format, read_twins
+from cluster.twin_files import FORMAT_NAME, differing_twins, encode_line, has_format_file, read_twins
 
 FORMAT = 1
 PACKS_FORMAT = 2
@@ -53,7 +53,7 @@ SCRUB = "scrub"
 
 _SPACE_PREFIX = "space-"
 # Member folders, which `--member-dir` may put inside a disk's folder.
-_BESIDE_A_DISK = re.compile(r"(meta|before-recovery)-\d+($|\.)")
+_MEMBER_FOLDER_PATTERN = re.compile(r"(meta|before-recovery)-\d+($|\.)")
 _PREFIXES = [f"{number:02x}" for number in range(256)]
 
 
@@ -88,7 +88,7 @@ class Layout:
         self.table = self.packs / "table"
         self._spaces: dict[int, Path] = {}
 
-    def space(self, space: int) -> Path:
+    def space_path(self, space: int) -> Path:
         """Return the folder of a space (chunk namespace). Raises Refused (BadSpace) if the number is out of range."""
         if not 0 <= space <= SPACE_MAX:
             raise Refused("BadSpace", f"space number {space} is out of range; it must be 0 to {SPACE_MAX}")
@@ -98,38 +98,38 @@ class Layout:
 
     def chunk_folder(self, space: int, first_byte: int) -> str:
         """Return the folder of the chunk files whose ids begin with `first_byte`. Raises Refused (BadSpace)."""
-        return f"{self.space(space)}/{_PREFIXES[first_byte]}"
+        return f"{self.space_path(space)}/{_PREFIXES[first_byte]}"
 
-    def chunk(self, name: Name) -> Path:
+    def chunk_path(self, name: ChunkName) -> Path:
         """Return the path of a chunk's file. Raises Refused (BadSpace, BadChunkId) if the name is invalid."""
-        return _chunk_path(self.space(name[0]), name[1])
+        return _chunk_path(self.space_path(name[0]), name[1])
 
-    def folder_of(self, name: Name) -> Path:
+    def folder_of(self, name: ChunkName) -> Path:
         """Return the folder that contains a chunk's file. Raises Refused (BadSpace)."""
         return _as_path(self.chunk_folder(name[0], name[1][0]))
 
-    def pack(self, pack: PackId, suffix: str = ".pack") -> Path:
+    def pack_path(self, pack: PackId, suffix: str = ".pack") -> Path:
         """Return the path of a pack, or with another `suffix` the path of its `.index` or `.log`."""
         return _pack_path(self.packs, pack, suffix)
 
-    def quarantined(self, name: Name) -> Path:
+    def quarantine_path(self, name: ChunkName) -> Path:
         """Return the path of a replica in the quarantine folder. Raises Refused (BadChunkId)."""
-        return self.quarantine / flat(name)
+        return self.quarantine / flat_file_name(name)
 
 
-def flat(name: Name) -> str:
+def flat_file_name(name: ChunkName) -> str:
     """Return the file name that a chunk has in the quarantine or the trash."""
-    return f"{name[0]}-{_hex(name[1])}"
+    return f"{name[0]}-{_chunk_id_hex(name[1])}"
 
 
-def parse_flat(text: str) -> Name | None:
+def parse_flat_file_name(text: str) -> ChunkName | None:
     """Parse the name of a file in the quarantine or the trash. Return None if it is not the name of a chunk."""
     space, _, rest = text.partition("-")
-    name = parse_chunk(rest)
+    name = parse_chunk_file_name(rest)
     return (int(space), name) if name is not None and space.isascii() and space.isdigit() else None
 
 
-def parse_chunk(text: str) -> bytes | None:
+def parse_chunk_file_name(text: str) -> bytes | None:
     """Parse the name of a chunk file into its chunk id. Return None if it is not the name of a chunk."""
     try:
         name = bytes.fromhex(text)
@@ -144,7 +144,7 @@ def _chunk_path(space: Path, chunk_id: bytes) -> Path:
 
     The result is cached, because a put needs it several times, and pathlib parses a path more slowly than the kernel.
     """
-    text = _hex(chunk_id)
+    text = _chunk_id_hex(chunk_id)
     return Path(f"{space}/{text[:2]}/{text}")
 
 
@@ -156,38 +156,38 @@ def _pack_path(packs: Path, pack: PackId, suffix: str) -> Path:
     return packs / f"{pack}{suffix}"
 
 
-def _hex(chunk_id: bytes) -> str:
+def _chunk_id_hex(chunk_id: bytes) -> str:
     if len(chunk_id) != ID_BYTES:
         raise Refused("BadChunkId", f"a chunk id must be {ID_BYTES} bytes long, not {len(chunk_id)}")
     return chunk_id.hex()
 
 
-def make_space(disk: Disk, layout: Layout, space: int) -> None:
+def create_space_folders(disk: Disk, layout: Layout, space: int) -> None:
     """Create a space's 256 folders atomically and durably, unless they exist."""
-    target = layout.space(space)
+    target = layout.space_path(space)
     if disk.exists(target):
         return
     fresh = layout.temp / target.name
     if not disk.exists(fresh):
         disk.make_new_directory(fresh)
-    for prefix in sorted(set(_PREFIXES).difference(disk.names(fresh))):
+    for prefix in sorted(set(_PREFIXES).difference(disk.list_directory(fresh))):
         disk.make_new_directory(os.path.join(fresh, prefix))
     disk.sync_directory(fresh)
     disk.rename(fresh, target)
     disk.sync_directory(layout.root)
 
 
-def mend(disk: Disk, layout: Layout) -> None:
+def repair_layout(disk: Disk, layout: Layout) -> None:
     """Create missing folders, and replace a missing or damaged copy of the format file, durably. Raises OSError."""
     found = _require_format(layout)
     _make_folders(disk, layout.root, [layout.temp.name, layout.quarantine.name, layout.trash.name])
-    for space in spaces(disk, layout):
-        _make_folders(disk, layout.space(space), _PREFIXES)
+    for space in list_spaces(disk, layout):
+        _make_folders(disk, layout.space_path(space), _PREFIXES)
     _replace_format(disk, layout, found)
 
 
 def _make_folders(disk: Disk, parent: Path, names: Iterable[str]) -> None:
-    if missing := sorted(set(names).difference(disk.names(parent))):
+    if missing := sorted(set(names).difference(disk.list_directory(parent))):
         for name in missing:
             disk.make_new_directory(f"{parent}/{name}")
         disk.sync_directory(parent)
@@ -210,7 +210,7 @@ def make_pack_folder(disk: Disk, layout: Layout) -> None:
     disk.sync_directory(layout.root)
 
 
-def prepare(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk: Disk | None = None) -> None:
+def format_disk(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk: Disk | None = None) -> None:
     """Format an empty folder as a disk, durably. An interrupted attempt (no format file and no chunks) is completed.
 
     Raises Refused (DiskNotEmpty) if the folder is not empty, even if it is a disk of this cluster.
@@ -222,21 +222,21 @@ def prepare(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk
     for folder in (layout.temp, layout.quarantine, layout.trash):
         if not disk.exists(folder):
             disk.make_new_directory(folder)
-    make_space(disk, layout, DEFAULT_SPACE)
+    create_space_folders(disk, layout, DEFAULT_SPACE)
     write_format(disk, layout, cluster_id, disk_id, node)
     disk.sync_directory(directory.parent)
 
 
 def require_empty(directory: Path, disk: Disk | None = None) -> None:
-    """Check that a folder is empty, apart from what an interrupted `prepare` leaves. Raises Refused (DiskNotEmpty)
+    """Check that a folder is empty, apart from what an interrupted `format_disk` leaves. Raises Refused (DiskNotEmpty)
     otherwise."""
     disk, layout = disk or Disk(), Layout(directory)
     if not disk.exists(directory):
         return
     own = {"temp", "quarantine", "trash", f"{_SPACE_PREFIX}{DEFAULT_SPACE}", SCRUB, f"{SCRUB}.new"}
     own.add("lost+found")  # made by mkfs.ext4
-    foreign = {name for name in disk.names(directory) if not _BESIDE_A_DISK.match(name)} - own
-    if has_format(directory):
+    foreign = {name for name in disk.list_directory(directory) if not _MEMBER_FOLDER_PATTERN.match(name)} - own
+    if has_format_file(directory):
         found = read_format(directory)
         raise Refused(
             "DiskNotEmpty",
@@ -257,8 +257,8 @@ def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node
     disk.sync_filesystem(layout.root)
 
 
-def _replace_format(disk: Disk, layout: Layout, facts: FolderFormat) -> None:
-    replace_twins(disk, layout, layout.format, msgspec.json.encode(facts))
+def _replace_format(disk: Disk, layout: Layout, folder_format: FolderFormat) -> None:
+    replace_twins(disk, layout, layout.format, msgspec.json.encode(folder_format))
 
 
 def replace_twins(disk: Disk, layout: Layout, path: Path, text: bytes) -> None:
@@ -287,7 +287,7 @@ def replace_file(disk: Disk, layout: Layout, path: Path, parts: Iterable[bytes])
         disk.close(fd)
 
 
-def check(directory: Path, cluster_id: str, disk_id: str, node: str = "") -> str:
+def check_disk_identity(directory: Path, cluster_id: str, disk_id: str, node: str = "") -> str:
     """Check that a folder is the node's first disk (`disk_id`) or a replacement for it, and return the folder's disk
     id.
 
@@ -324,52 +324,54 @@ def read_format(directory: Path) -> FolderFormat:
     return found
 
 
-def names_in(disk: Disk, layout: Layout, folder: Path | str) -> list[str]:
+def list_folder(disk: Disk, layout: Layout, folder: Path | str) -> list[str]:
     """Return the names of the entries in one of the disk's folders.
 
     A missing folder counts as empty, unless the entire disk is missing. Raises OSError.
     """
     try:
-        return disk.names(folder)
+        return disk.list_directory(folder)
     except FileNotFoundError:
-        if has_format(layout.root):
+        if has_format_file(layout.root):
             return []
         raise
 
 
-def spaces(disk: Disk, layout: Layout) -> list[int]:
+def list_spaces(disk: Disk, layout: Layout) -> list[int]:
     """Return the numbers of the spaces (chunk namespaces) that have a folder on the disk."""
-    numbers = [name.removeprefix(_SPACE_PREFIX) for name in disk.names(layout.root) if name.startswith(_SPACE_PREFIX)]
+    numbers = [
+        name.removeprefix(_SPACE_PREFIX) for name in disk.list_directory(layout.root) if name.startswith(_SPACE_PREFIX)
+    ]
     return sorted(int(number) for number in numbers if number.isascii() and number.isdigit())
 
 
 def chunk_ids(disk: Disk, layout: Layout, space: int, first_byte: int) -> list[bytes]:
     """Return the sorted ids of a space's chunk files that begin with `first_byte`."""
-    names = [parse_chunk(text) for text in names_in(disk, layout, layout.chunk_folder(space, first_byte))]
+    names = [parse_chunk_file_name(text) for text in list_folder(disk, layout, layout.chunk_folder(space, first_byte))]
     return sorted(name for name in names if name is not None and name[0] == first_byte)
 
 
 def chunk_folders(disk: Disk, layout: Layout) -> Iterator[tuple[int, int]]:
     """Yield (space, first byte of the chunk ids) for each folder of chunk files on the disk."""
-    for space in spaces(disk, layout):
-        found = set(disk.names(layout.space(space)))
+    for space in list_spaces(disk, layout):
+        found = set(disk.list_directory(layout.space_path(space)))
         yield from ((space, first_byte) for first_byte, prefix in enumerate(_PREFIXES) if prefix in found)
 
 
-def chunk_names(disk: Disk, layout: Layout) -> Iterator[Name]:
+def chunk_names(disk: Disk, layout: Layout) -> Iterator[ChunkName]:
     """Yield the names of all chunks that the disk stores as individual files."""
     for space, first_byte in chunk_folders(disk, layout):
         yield from ((space, chunk_id) for chunk_id in chunk_ids(disk, layout, space, first_byte))
 
 
-def sweep(disk: Disk, folder: Path, erase: Callable[[Path], None] | None = None) -> int:
+def empty_folder(disk: Disk, folder: Path, erase: Callable[[Path], None] | None = None) -> int:
     """Recursively delete a folder's contents, and return how many entries it had. Files are deleted with `erase`, if
     given."""
-    names = disk.names(folder)
+    names = disk.list_directory(folder)
     for name in names:
         path = folder / name
         if disk.is_directory(path):
-            sweep(disk, path, erase)
+            empty_folder(disk, path, erase)
             disk.remove_directory(path)
         else:
             (erase or disk.unlink)(path)

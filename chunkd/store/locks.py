@@ -10,18 +10,18 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 
 
-class NameLocks:
+class ChunkLocks:
     """One lock per chunk name, created on first use and dropped when no thread holds or awaits it."""
 
     def __init__(self) -> None:
         self._guard = threading.Lock()
-        self._locks: dict[Name, tuple[threading.Lock, int]] = {}
+        self._locks: dict[ChunkName, tuple[threading.Lock, int]] = {}
 
     @contextmanager
-    def hold(self, *names: Name) -> Iterator[None]:
+    def hold(self, *names: ChunkName) -> Iterator[None]:
         """Hold the locks of the given chunks. The locks are acquired in sorted order to prevent deadlocks."""
         locks = {}
         with self._guard:
@@ -43,7 +43,7 @@ class NameLocks:
         return len(self._locks)
 
 
-class _Round:
+class _SharedFsync:
     """One shared fsync of a folder and its result. `users` is the number of threads that wait for it."""
 
     def __init__(self) -> None:
@@ -64,8 +64,8 @@ class GroupFsync:
     def __init__(self, sync_directory: Callable[[Path], None]) -> None:
         self._sync_directory = sync_directory
         self._guard = threading.Lock()
-        self._running: dict[str, _Round] = {}
-        self._next: dict[str, _Round] = {}
+        self._running: dict[str, _SharedFsync] = {}
+        self._next: dict[str, _SharedFsync] = {}
 
     def sync(self, folder: Path) -> None:
         """Wait until an fsync of the folder that began after this call has finished. Raises OSError if that fsync
@@ -76,19 +76,19 @@ class GroupFsync:
             mine = self._next.get(key)
             leads = mine is None
             if mine is None:
-                mine = self._next[key] = _Round()
+                mine = self._next[key] = _SharedFsync()
             mine.users += 1
         if leads:
             if running is not None:
                 running.ended.wait()
-            self._run(folder, key, mine, running)
+            self._run_fsync(folder, key, mine, running)
         else:
             mine.ended.wait()
         if not mine.good:
             code = (mine.error and mine.error.errno) or errno.EIO
             raise OSError(code, os.strerror(code), str(folder)) from mine.error
 
-    def _run(self, folder: Path, key: str, mine: _Round, before: _Round | None) -> None:
+    def _run_fsync(self, folder: Path, key: str, mine: _SharedFsync, before: _SharedFsync | None) -> None:
         with self._guard:
             del self._next[key]
             self._running[key] = mine

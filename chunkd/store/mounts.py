@@ -4,10 +4,10 @@ import errno
 import os
 
 from chunkd.store.layout import Layout
-from cluster.volumes import has_aborted
+from cluster.volumes import has_file_system_aborted
 
 
-def write_refusal(layout: Layout) -> OSError | None:
+def predict_write_error(layout: Layout) -> OSError | None:
     """Return the error that a write to the disk would get, or None if the disk is writable.
 
     The error is EROFS if the condition may be temporary, and EIO if the file system has shut down.
@@ -16,7 +16,7 @@ def write_refusal(layout: Layout) -> OSError | None:
         # Checking the mount flags is not enough: an ext4 that has aborted its journal stays mounted `rw`.
         os.close(os.open(layout.format, os.O_WRONLY | os.O_CLOEXEC))
     except OSError as error:
-        if error.errno == errno.EROFS and has_aborted(layout.root):
+        if error.errno == errno.EROFS and has_file_system_aborted(layout.root):
             return OSError(errno.EIO, "the file system has stopped after an error")
         if error.errno == errno.EROFS:
             return error

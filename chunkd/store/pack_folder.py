@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from chunkd.store.capacity import Capacity
-from chunkd.store.health import Health
+from chunkd.store.health import DiskHealth
 from chunkd.store.layout import Layout
 from chunkd.store.pack_format import MARK_BYTES, PAGE_BYTES, Mark, PackId, encode_index, encode_mark
 from chunkd.store.pack_reader import read_log, read_marks
@@ -25,23 +25,24 @@ class PackFolder:
     """Manages the files in the `packs` folder, and holds the state shared by all pack code. All methods block and are
     thread-safe.
 
-    The lock `changing` is held to delete, move or reload records, and to save the table. Puts and reads do not need it.
+    The lock `change_lock` is held to delete, move or reload records, and to save the table. Puts and reads do not need
+    it.
     """
 
-    def __init__(self, disk: Disk, layout: Layout, capacity: Capacity, health: Health, table: PackTable) -> None:
+    def __init__(self, disk: Disk, layout: Layout, capacity: Capacity, health: DiskHealth, table: PackTable) -> None:
         self.disk = disk
         self.layout = layout
         self.capacity = capacity
         self.health = health
         self.table = table
-        self.changing = threading.RLock()
-        self._misleading: set[Path] = set()  # stale files to erase once the disk accepts writes again
+        self.change_lock = threading.RLock()
+        self._stale_files: set[Path] = set()  # stale files to erase once the disk accepts writes again
 
     def write_index(self, pack: PackId, size: int, entries: bytes) -> None:
         """Write the index of a closed pack. Does nothing if the disk does not accept the write."""
         if self.health.state == "ok":
-            path = self.layout.pack(pack, ".index")
-            with self.optional("writing the index of a pack file"):
+            path = self.layout.pack_path(pack, ".index")
+            with self.ignoring_write_errors("writing the index of a pack file"):
                 self._erase(path)
                 self._write(path, encode_index(pack, size, entries), 0)
 
@@ -49,61 +50,61 @@ class PackFolder:
         """Append the new marks to the logs of their packs. Marks that do not fit on a full disk are kept for the next
         call."""
         table = self.table
-        with self.changing:
+        with self.change_lock:
             for number in list(table.unlogged) if self.health.state == "ok" else ():
                 pack = table.packs[number]
                 data = b"".join([encode_mark(pack.id, mark) for mark in list(pack.unlogged)])
-                with self.optional("writing the deletion log of a pack file"):
-                    self._write(self.layout.pack(pack.id, ".log"), data, pack.log_bytes)
+                with self.ignoring_write_errors("writing the deletion log of a pack file"):
+                    self._write(self.layout.pack_path(pack.id, ".log"), data, pack.log_bytes)
                     with table.guard:
                         pack.log_bytes += len(data)
                         del pack.unlogged[: len(data) // MARK_BYTES]
                         if not pack.unlogged:
                             table.unlogged.remove(number)
 
-    def marks(self, pack: Pack, start: int = 0) -> list[Mark]:
+    def read_marks(self, pack: Pack, start: int = 0) -> list[Mark]:
         """Return the marks in a pack's log from offset `start`, followed by the marks not yet written to the log.
 
-        A damaged log is erased, and its valid marks are queued to be written again. The caller holds `changing`.
+        A damaged log is erased, and its valid marks are queued to be written again. The caller holds `change_lock`.
         """
-        if self.layout.pack(pack.id, ".log") in self._misleading:
+        if self.layout.pack_path(pack.id, ".log") in self._stale_files:
             return pack.unlogged.copy()
-        marks, is_whole = read_log(self.disk, self.layout, pack.id, start)
+        marks, is_intact = read_log(self.disk, self.layout, pack.id, start)
         log_bytes = start + len(marks) * MARK_BYTES
-        if is_whole and log_bytes >= pack.log_bytes:
+        if is_intact and log_bytes >= pack.log_bytes:
             pack.log_bytes = log_bytes
             return marks + pack.unlogged
         self.discard_log(pack)
         return pack.unlogged.copy()
 
     def discard_log(self, pack: Pack) -> None:
-        """Erase a pack's log durably, and queue its valid marks to be written again. The caller holds `changing`."""
-        path = self.layout.pack(pack.id, ".log")
-        marks = [] if path in self._misleading else read_marks(self.disk, self.layout, pack.id)
+        """Erase a pack's log durably, and queue its valid marks to be written again. The caller holds `change_lock`."""
+        path = self.layout.pack_path(pack.id, ".log")
+        marks = [] if path in self._stale_files else read_marks(self.disk, self.layout, pack.id)
         self.discard_table()
-        self._discard(path)
+        self._discard_stale_file(path)
         with self.table.guard:
             pack.log_bytes, pack.unlogged = 0, list(dict.fromkeys(marks + pack.unlogged))
             pack.is_unread = True
             self.table.unlogged.add(pack.id.number)
 
-    def resume(self) -> None:
+    def resume_writes(self) -> None:
         """Erase the files that were discarded while the disk was read-only, and then allow writes again. Raises
         OSError."""
-        with self.changing:
-            for path in self._misleading:
+        with self.change_lock:
+            for path in self._stale_files:
                 self._erase(path)
             self.disk.sync_filesystem(self.layout.root)
-            self._misleading.clear()
+            self._stale_files.clear()
             self.health.mark_writable()
 
     def discard_table(self) -> None:
         """Erase the saved pack table durably, and schedule the table to be saved again."""
-        self._discard(self.layout.table)
+        self._discard_stale_file(self.layout.table)
         with self.table.guard:
             self.table.changes += self.table.count
 
-    def _discard(self, path: Path) -> None:
+    def _discard_stale_file(self, path: Path) -> None:
         """Erase a stale file that the next start must not read. If that fails, the disk accepts no more writes."""
         if self.health.state == "ok":
             try:
@@ -113,16 +114,16 @@ class PackFolder:
             except OSError as error:
                 self.health.mark_failed(error, f"removing {path}")
         if self.health.state != "ok":
-            self._misleading.add(path)
+            self._stale_files.add(path)
 
     def remove(self, pack: Pack) -> None:
         """Delete a pack that has no records left in the table. Raises Unavailable if the disk reports an error."""
-        with self.health.classifying("removing a pack file"):
-            self._erase(self.layout.pack(pack.id))
-            self.table.forget(pack)
+        with self.health.classifying_errors("removing a pack file"):
+            self._erase(self.layout.pack_path(pack.id))
+            self.table.forget_pack(pack)
             for source in self.table.packs.copy().values():
                 if pack.id in source.moved_to:
-                    self.table.note_move(source, pack.id, 0)
+                    self.table.record_move(source, pack.id, 0)
             self._remove_leftovers()
         self.write_marks()
 
@@ -131,42 +132,42 @@ class PackFolder:
         # Sync first: a pack that outlived its log would bring back deleted chunks.
         self.disk.sync_directory(self.layout.packs)
         known = {str(pack.id) for pack in self.table.packs.copy().values()}
-        for text in self.disk.names(self.layout.packs):
+        for text in self.disk.list_directory(self.layout.packs):
             stem, _, suffix = text.partition(".")
             is_unknown = stem not in known and suffix in ("index", "log")
             if is_unknown and not self.disk.exists(self.layout.packs / f"{stem}.pack"):
                 self._erase(self.layout.packs / text)
 
-    def punch(self, pack: Pack, ranges: Iterable[tuple[int, int]]) -> None:
+    def punch_holes(self, pack: Pack, ranges: Iterable[tuple[int, int]]) -> None:
         """Free the pages within these ranges of deleted records by punching holes, which needs no free space.
 
         Raises Unavailable if the disk reports an error.
         """
-        if holes := _whole_pages(ranges):
-            with self.health.classifying("freeing space in a pack file"):
-                self._punch(pack, holes)
+        if holes := _covered_page_runs(ranges):
+            with self.health.classifying_errors("freeing space in a pack file"):
+                self._punch_holes(pack, holes)
 
-    def _punch(self, pack: Pack, holes: list[tuple[int, int]]) -> None:
+    def _punch_holes(self, pack: Pack, holes: list[tuple[int, int]]) -> None:
         # If the deletion mark of a punched record is lost, the record must not be taken for a valid replica. So force
         # the next start to scan the pack.
         self.discard_table()
         self.health.check_writable()
-        self._erase(self.layout.pack(pack.id, ".index"))
+        self._erase(self.layout.pack_path(pack.id, ".index"))
         self.disk.sync_directory(self.layout.packs)
-        with self._opened(self.layout.pack(pack.id)) as fd:
+        with self._open_or_create(self.layout.pack_path(pack.id)) as fd:
             for start, end in holes:
-                self.disk.punch(fd, start, end - start)
+                self.disk.punch_hole(fd, start, end - start)
             self.disk.fsync(fd)  # a journaling file system reuses the freed space only after the fsync
         self.write_marks()
 
     @contextmanager
-    def optional(self, doing: str) -> Iterator[None]:
+    def ignoring_write_errors(self, operation: str) -> Iterator[None]:
         """Suppress the OSError of a write that is not essential. The error still counts towards the disk's health."""
-        with suppress(Unavailable), self.health.classifying(doing):
+        with suppress(Unavailable), self.health.classifying_errors(operation):
             yield
 
     def _write(self, path: Path, data: bytes, offset: int) -> None:
-        with self.capacity.resizing(path), self._opened(path) as fd:
+        with self.capacity.tracking_size_change(path), self._open_or_create(path) as fd:
             write_all(self.disk, fd, data, offset)
 
     def _erase(self, path: Path) -> None:
@@ -174,7 +175,7 @@ class PackFolder:
             self.capacity.erase(path)
 
     @contextmanager
-    def _opened(self, path: Path) -> Iterator[int]:
+    def _open_or_create(self, path: Path) -> Iterator[int]:
         try:
             fd = self.disk.open(path)
         except FileNotFoundError:
@@ -185,7 +186,7 @@ class PackFolder:
             self.disk.close(fd)
 
 
-def _whole_pages(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+def _covered_page_runs(ranges: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
     """Return the (start, end) of each run of complete pages that the sorted ranges cover."""
     runs: list[list[int]] = []
     for start, end in ranges:

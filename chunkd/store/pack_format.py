@@ -20,8 +20,15 @@ from typing import NamedTuple
 
 from awscrt.checksums import crc32c
 
-from chunkd.protocol.chunk_format import HASH_BYTES, ID_BYTES, block_count, first_wrong, invalid, name_chunk
-from chunkd.store.seen_revisions import Name
+from chunkd.protocol.chunk_format import (
+    HASH_BYTES,
+    ID_BYTES,
+    block_count,
+    chunk_mismatch_reason,
+    compute_id_and_hashes,
+    first_corrupt_block,
+)
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Bytes
 from cluster.limits import KIB
 
@@ -41,7 +48,7 @@ _SIZE = struct.Struct("<Q")
 _CRC_BYTES = 4
 _STEM = re.compile(r"([0-9a-f]{8})-([0-9a-f]{16})")
 
-HEAD_BYTES = _HEAD.size + _CRC_BYTES
+RECORD_HEADER_BYTES = _HEAD.size + _CRC_BYTES
 ENTRY_BYTES = _ENTRY.size
 MARK_BYTES = _MARK.size + _CRC_BYTES
 
@@ -62,7 +69,7 @@ class Record(NamedTuple):
     pack: int
     offset: int
     length: int
-    name: Name
+    name: ChunkName
 
     @property
     def size(self) -> int:
@@ -74,7 +81,7 @@ class Record(NamedTuple):
         return self.offset + record_bytes(self.length)
 
 
-class Fate(IntEnum):
+class MarkKind(IntEnum):
     """What a mark in a pack's log says about a record: deleted, corrupt or moved."""
 
     TRASHED = 1
@@ -87,12 +94,12 @@ class Mark(NamedTuple):
     """An entry in a pack's log, which marks a record as deleted, corrupt or moved. `hour` is counted from 1970."""
 
     record: Record
-    fate: Fate
+    fate: MarkKind
     hour: int
 
     @property
     def is_deletion(self) -> bool:
-        return self.fate in (Fate.TRASHED, Fate.DROPPED)
+        return self.fate in (MarkKind.TRASHED, MarkKind.DROPPED)
 
 
 def encode_move(source: int, target: PackId, size: int) -> Record:
@@ -117,64 +124,66 @@ def parse_pack_id(stem: str) -> PackId | None:
 
 def record_bytes(length: int) -> int:
     """Return the size of the record that stores a chunk of `length` bytes."""
-    return HEAD_BYTES + block_count(length) * HASH_BYTES + length
+    return RECORD_HEADER_BYTES + block_count(length) * HASH_BYTES + length
 
 
-def encode_head(pack: PackId, record: Record, batch: int) -> bytes:
+def encode_record_header(pack: PackId, record: Record, batch: int) -> bytes:
     """Return the header of a record, which precedes its hash list."""
     head = _HEAD.pack(MARKER, *record.name, record.length, batch)
     return head + _checksum(pack, head + _SIZE.pack(record.offset))
 
 
-def decode_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
+def decode_record_header(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
     """Decode the record header at the start of `data`, which was read from `offset` in the pack. Return the record and
     the offset of its batch, or None if the header is invalid."""
-    if len(data) < HEAD_BYTES:
+    if len(data) < RECORD_HEADER_BYTES:
         return None
     _, space, chunk_id, length, batch = _HEAD.unpack_from(data)
     record = Record(pack.number, offset, length, (space, chunk_id))
-    is_valid = 0 < length <= PACKED_BYTES_MAX and encode_head(pack, record, batch) == data[:HEAD_BYTES]
+    is_valid = (
+        0 < length <= PACKED_BYTES_MAX and encode_record_header(pack, record, batch) == data[:RECORD_HEADER_BYTES]
+    )
     return (record, batch) if is_valid else None
 
 
-def correct_head(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
+def correct_record_header(pack: PackId, offset: int, data: Bytes) -> tuple[Record, int] | None:
     """Decode a record header that has one corrupt byte, provided that the record's content is valid. Returns the same
-    as `decode_head`."""
-    head = bytes(data[:HEAD_BYTES])
+    as `decode_record_header`."""
+    head = bytes(data[:RECORD_HEADER_BYTES])
     if sum(one == other for one, other in zip(head, MARKER, strict=False)) < len(MARKER) - 1:
         return None
-    place = _SIZE.pack(offset)
+    encoded_offset = _SIZE.pack(offset)
     for at, value in product(range(len(head)), range(256)):
         tried = b"%b%c%b" % (head[:at], value, head[at + 1 :])
-        if tried.endswith(_checksum(pack, tried[: _HEAD.size] + place)):
-            found = decode_head(pack, offset, tried)
-            return found if found and valid_content(found[0], data) else None
+        if tried.endswith(_checksum(pack, tried[: _HEAD.size] + encoded_offset)):
+            found = decode_record_header(pack, offset, tried)
+            return found if found and verified_content(found[0], data) else None
     return None
 
 
-def valid_content(record: Record, data: Bytes) -> tuple[memoryview, bytes] | None:
+def verified_content(record: Record, data: Bytes) -> tuple[memoryview, bytes] | None:
     """Return the chunk's bytes and their hash list if the bytes match the chunk id, and otherwise None. The rest of the
     record may be damaged."""
     content = split_record(record, data)[1]
-    chunk_id, hashes = name_chunk(content)
+    chunk_id, hashes = compute_id_and_hashes(content)
     return (content, hashes) if chunk_id == record.name[1] else None
 
 
 def split_record(record: Record, data: Bytes) -> tuple[bytes, memoryview]:
     """Split the `data` of a record into the hash list and the chunk's bytes, without verifying them."""
     size = record.size
-    return bytes(data[HEAD_BYTES : size - record.length]), memoryview(data)[size - record.length : size]
+    return bytes(data[RECORD_HEADER_BYTES : size - record.length]), memoryview(data)[size - record.length : size]
 
 
 def is_intact(pack: PackId, record: Record, data: Bytes) -> bool:
     """Return whether the header, the hash list and the content in the `data` of a record are all valid."""
-    head = decode_head(pack, record.offset, data)
+    head = decode_record_header(pack, record.offset, data)
     hashes, content = split_record(record, data)
     return (
         head is not None
         and head[0] == record
-        and invalid(record.name[1], len(content), hashes) is None
-        and first_wrong(content, hashes, 0) is None
+        and chunk_mismatch_reason(record.name[1], len(content), hashes) is None
+        and first_corrupt_block(content, hashes, 0) is None
     )
 
 
@@ -216,11 +225,11 @@ def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
     for start in range(0, len(data) - MARK_BYTES + 1, MARK_BYTES):
         body = data[start : start + _MARK.size]
         space, chunk_id, offset, length, fate, hour = _MARK.unpack(body)
-        if data.startswith(_checksum(pack, body), start + _MARK.size) and fate in Fate:
-            yield Mark(Record(pack.number, offset, length, (space, chunk_id)), Fate(fate), hour)
+        if data.startswith(_checksum(pack, body), start + _MARK.size) and fate in MarkKind:
+            yield Mark(Record(pack.number, offset, length, (space, chunk_id)), MarkKind(fate), hour)
 
 
-def marked_records(pack: PackId, data: bytes, names: Set[Name]) -> list[Record]:
+def marked_records(pack: PackId, data: bytes, names: Set[ChunkName]) -> list[Record]:
     """Return the records of the chunks in `names` that have a mark in the log `data`. Other marks are not decoded."""
     ids = {chunk_id for _, chunk_id in names}
     starts = (at for at in range(0, len(data), MARK_BYTES) if data[at + 2 : at + 2 + ID_BYTES] in ids)

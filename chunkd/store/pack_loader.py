@@ -13,12 +13,12 @@ from contextlib import contextmanager
 from chunkd.store.capacity import file_size
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import Fate, Mark, Record, encode_entry, valid_content
-from chunkd.store.pack_reader import PackContents, PackFile, pack_ids, read_contents
+from chunkd.store.pack_format import Mark, MarkKind, Record, encode_entry, verified_content
+from chunkd.store.pack_reader import PackContents, PackFile, pack_ids, read_pack_contents
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import PackWriter
 from chunkd.store.saved_table import SavedTable
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from cluster.log import get_logger
 
 _log = get_logger("chunkd")
@@ -28,10 +28,10 @@ class PackLoader:
     """Loads the records of the packs on the disk into the pack table.
 
     `on_lost` is called for each chunk whose record vanishes while the daemon runs. The methods block and raise OSError.
-    Once the table is loaded, the caller must hold `PackFolder.changing`.
+    Once the table is loaded, the caller must hold `PackFolder.change_lock`.
     """
 
-    def __init__(self, folder: PackFolder, writer: PackWriter, on_lost: Callable[[Name], None]) -> None:
+    def __init__(self, folder: PackFolder, writer: PackWriter, on_lost: Callable[[ChunkName], None]) -> None:
         self._folder = folder
         self._disk = folder.disk
         self._layout = folder.layout
@@ -39,21 +39,21 @@ class PackLoader:
         self._writer = writer
         self._on_lost = on_lost
 
-    def load_saved(self, saved: SavedTable) -> Iterator[None]:
+    def load_saved_table(self, saved: SavedTable) -> Iterator[None]:
         """Load the saved table, yielding after each step. The packs must already be in the table. Does not raise."""
         is_damaged = not saved.summary.packs
         for group in saved.summary.groups:
             if (entries := saved.read_group(group)) is None:
                 is_damaged = True
             else:
-                self._table.enter_group(group, entries)
+                self._table.add_saved_group(group, entries)
             yield
         if is_damaged:
             self._folder.discard_table()
         for pack in saved.summary.packs:
             pack.is_unread |= is_damaged
         for record in saved.summary.corrupt:
-            self._table.apply(Mark(record, Fate.CORRUPT, 0))
+            self._table.apply(Mark(record, MarkKind.CORRUPT, 0))
 
     def load_changes(self, saved: SavedTable) -> Iterator[None]:
         """Apply the changes made since the table was saved, yielding after each step. May be repeated after an
@@ -63,38 +63,38 @@ class PackLoader:
             yield
         for pack in saved.summary.packs:
             if self._table.packs.get(pack.id.number) is pack:
-                for mark in self._folder.marks(pack, pack.log_bytes):
-                    if mark.fate == Fate.MOVED or self._table.has(mark.record):
+                for mark in self._folder.read_marks(pack, pack.log_bytes):
+                    if mark.fate == MarkKind.MOVED or self._table.has_record(mark.record):
                         self._table.apply(mark)
             yield
-        yield from self._read_new()
+        yield from self._load_new_packs()
         for _, pack in sorted(self._table.packs.copy().items(), reverse=True):
-            if lacking := [one for one, size in pack.moved_to.items() if file_size(self._layout.pack(one)) < size]:
-                with self._reading(pack):
-                    self._take_back(pack)
+            if lacking := [one for one, size in pack.moved_to.items() if file_size(self._layout.pack_path(one)) < size]:
+                with self._logging_read_errors(pack):
+                    self._restore_dropped_records(pack)
                     for target in lacking:
-                        self._table.note_move(pack, target, file_size(self._layout.pack(target)))
+                        self._table.record_move(pack, target, file_size(self._layout.pack_path(target)))
                 yield
 
-    def _take_back(self, pack: Pack) -> None:
+    def _restore_dropped_records(self, pack: Pack) -> None:
         """Restore a pack's valid dropped records for the chunks that have no intact record. Chunks that had been
         deleted become orphans."""
         table = self._table
-        dropped = sorted({mark.record for mark in self._folder.marks(pack) if mark.fate == Fate.DROPPED})
+        dropped = sorted({mark.record for mark in self._folder.read_marks(pack) if mark.fate == MarkKind.DROPPED})
         needed = (one for one in dropped if table.find(one.name) is None or one.name in table.corrupt)
-        with PackFile(self._disk, self._layout.pack(pack.id)) as file:
-            valid = {one for one in needed if valid_content(one, file.read(one.offset, one.size))}
+        with PackFile(self._disk, self._layout.pack_path(pack.id)) as file:
+            valid = {one for one in needed if verified_content(one, file.read(one.offset, one.size))}
         if valid:
             self._folder.discard_log(pack)
             with table.guard:
                 pack.unlogged = [mark for mark in pack.unlogged if mark.record not in valid]
             _log.warning("records_taken_back", pack=str(pack.id), chunks=len(valid))
-        self.read(pack)
+        self.load_pack(pack)
 
     def refresh(self) -> None:
         """Update the table for packs that were deleted, truncated or restored by another program. Acquires `changing`
         itself."""
-        with self._folder.changing:
+        with self._folder.change_lock:
             lost = 0
             for record in self._remove_vanished():
                 self._on_lost(record.name)
@@ -103,7 +103,7 @@ class PackLoader:
                 self._folder.discard_table()
                 self._folder.health.errors += 1
                 _log.error("packed_chunks_lost", chunks=lost)
-            for _ in self._read_new():
+            for _ in self._load_new_packs():
                 pass
 
     def maybe_refresh(self, numbers: Iterable[int]) -> bool:
@@ -112,15 +112,15 @@ class PackLoader:
             self.refresh()
         return has_shrunk
 
-    def read(self, pack: Pack) -> tuple[PackContents, dict[Record, Mark]]:
+    def load_pack(self, pack: Pack) -> tuple[PackContents, dict[Record, Mark]]:
         """Add the records of a closed pack to the table. Return the pack's contents, and the marks of its deleted
         records."""
-        table, size = self._table, max(pack.size, self._layout.pack(pack.id).stat().st_size)
-        marks = self._folder.marks(pack)
+        table, size = self._table, max(pack.size, self._layout.pack_path(pack.id).stat().st_size)
+        marks = self._folder.read_marks(pack)
         deleted = {mark.record: mark for mark in marks if mark.is_deletion}
-        corrupt = {mark.record for mark in marks if mark.fate == Fate.CORRUPT and mark.record.offset < size}
+        corrupt = {mark.record for mark in marks if mark.fate == MarkKind.CORRUPT and mark.record.offset < size}
         corrupt.difference_update(deleted)
-        contents = self._contents(pack, size, corrupt)
+        contents = self._read_contents(pack, size, corrupt)
         for record in contents.corrupt:
             if record not in corrupt and record not in deleted and record.name not in table.corrupt:
                 self._folder.health.errors += 1
@@ -129,20 +129,20 @@ class PackLoader:
         with table.guard:
             pack.trash, pack.expired_bytes, pack.expired_hour = {}, 0, None
             pack.size, pack.record_bytes = size, max(pack.record_bytes, contents.record_bytes)
-        for mark in (*deleted.values(), *(mark for mark in marks if mark.fate == Fate.MOVED)):
+        for mark in (*deleted.values(), *(mark for mark in marks if mark.fate == MarkKind.MOVED)):
             table.apply(mark)
         for record in contents.records:
             if record not in deleted:
-                table.enter(record, is_corrupt=record in corrupt)
+                table.add_record(record, is_corrupt=record in corrupt)
         for record in contents.corrupt:
-            table.apply(Mark(record, Fate.CORRUPT, 0))
+            table.apply(Mark(record, MarkKind.CORRUPT, 0))
         pack.is_unread = False
         return contents, deleted
 
-    def _contents(self, pack: Pack, size: int, corrupt: set[Record]) -> PackContents:
+    def _read_contents(self, pack: Pack, size: int, corrupt: set[Record]) -> PackContents:
         """Return the records of a closed pack. Known records that a scan does not find are included as corrupt. Writes
         the index if it is missing."""
-        contents = read_contents(self._disk, self._layout, pack.id, size)
+        contents = read_pack_contents(self._disk, self._layout, pack.id, size)
         if contents.was_scanned:
             known = self._table.records_in({pack.id.number}) if pack.record_bytes else ()
             damaged = corrupt.union(known).difference(contents.records)
@@ -155,25 +155,25 @@ class PackLoader:
 
     def _has_shrunk(self, pack: Pack) -> bool:
         is_empty = pack is not self._writer.open_pack and not pack.size
-        return is_empty or pack.size > file_size(self._layout.pack(pack.id))
+        return is_empty or pack.size > file_size(self._layout.pack_path(pack.id))
 
     def _remove_vanished(self) -> Iterator[Record]:
         shrunk = {number: pack for number, pack in self._table.packs.copy().items() if self._has_shrunk(pack)}
         for pack in shrunk.values():
             self._writer.close(pack)
-        sizes = {number: file_size(self._layout.pack(pack.id)) for number, pack in shrunk.items()}
+        sizes = {number: file_size(self._layout.pack_path(pack.id)) for number, pack in shrunk.items()}
         for record in self._table.records_in({number for number, pack in shrunk.items() if pack.size}):
             if record.offset >= sizes[record.pack]:
                 self._table.remove(record)
                 yield record
             elif record.end > sizes[record.pack]:
-                self._table.apply(Mark(record, Fate.CORRUPT, 0))
+                self._table.apply(Mark(record, MarkKind.CORRUPT, 0))
         for number, pack in shrunk.items():
             pack.size, pack.is_unread = sizes[number], True
             if not pack.size:
-                self._table.forget(pack)
+                self._table.forget_pack(pack)
 
-    def _read_new(self) -> Iterator[None]:
+    def _load_new_packs(self) -> Iterator[None]:
         for pack_id in pack_ids(self._disk, self._layout):
             with self._table.guard:
                 pack = self._table.packs.setdefault(pack_id.number, Pack(pack_id))
@@ -181,13 +181,13 @@ class PackLoader:
                     continue
             if pack.id != pack_id:
                 _log.error("pack_not_read", pack=str(pack_id), reason=f"pack {pack.id} has the same number")
-            elif pack.is_unread or pack.size < file_size(self._layout.pack(pack_id)):
-                with self._reading(pack):
-                    self.read(pack)
+            elif pack.is_unread or pack.size < file_size(self._layout.pack_path(pack_id)):
+                with self._logging_read_errors(pack):
+                    self.load_pack(pack)
             yield
 
     @contextmanager
-    def _reading(self, pack: Pack) -> Iterator[None]:
+    def _logging_read_errors(self, pack: Pack) -> Iterator[None]:
         pack.is_unread = True
         try:
             yield

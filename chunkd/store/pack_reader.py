@@ -87,24 +87,24 @@ class PackFile:
 def pack_ids(disk: Disk, layout: Layout, suffix: str = ".pack") -> list[PackId]:
     """Return the ids of the packs that have a file with this suffix, oldest first."""
     try:
-        stems = [text.removesuffix(suffix) for text in disk.names(layout.packs) if text.endswith(suffix)]
+        stems = [text.removesuffix(suffix) for text in disk.list_directory(layout.packs) if text.endswith(suffix)]
     except FileNotFoundError:
         return []
     return sorted(filter(None, map(pack_format.parse_pack_id, stems)))
 
 
-def read_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> PackContents:
+def read_pack_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> PackContents:
     """Return the records that start within the first `size` bytes of a pack, from its index or else by a scan.
 
     Raises OSError if a scan cannot open the pack.
     """
-    index = pack_format.decode_index(pack, _read_rest(disk, layout.pack(pack, ".index"), 0) or b"")
+    index = pack_format.decode_index(pack, _read_from_offset(disk, layout.pack_path(pack, ".index"), 0) or b"")
     if index is not None and index[0] >= size:
         records = [record for record in index[1] if record.offset < size]
         return PackContents(records, corrupt=[record for record in records[-1:] if record.end > size])
     # Bypass the page cache: after a failed sync, it may have bytes that the disk lacks.
-    with PackFile(disk, layout.pack(pack), direct=True) as file:
-        found = list(_scan(file, pack, size))
+    with PackFile(disk, layout.pack_path(pack), direct=True) as file:
+        found = list(_scan_pack(file, pack, size))
     # A crash can tear only the last batch, and a torn batch was never acknowledged.
     torn = found[-1][1] if found and not file.has_unreadable else None
     return PackContents(
@@ -123,12 +123,12 @@ def read_marks(disk: Disk, layout: Layout, pack: PackId) -> list[Mark]:
 def read_log(disk: Disk, layout: Layout, pack: PackId, start: int) -> tuple[list[Mark], bool]:
     """Return the valid marks in a pack's log from offset `start`, and whether the log is intact: at least `start` bytes
     long, and without damaged marks after that offset."""
-    data = _read_rest(disk, layout.pack(pack, ".log"), start)
+    data = _read_from_offset(disk, layout.pack_path(pack, ".log"), start)
     marks = list(pack_format.decode_marks(pack, data or b""))
     return marks, data is not None and len(marks) == len(data) // pack_format.MARK_BYTES
 
 
-def _read_rest(disk: Disk, path: Path, start: int) -> bytes | None:
+def _read_from_offset(disk: Disk, path: Path, start: int) -> bytes | None:
     """Read an index or a log from offset `start` to its end. A missing file counts as empty. Return None if the file is
     shorter than `start` or cannot be opened."""
     try:
@@ -141,31 +141,31 @@ def _read_rest(disk: Disk, path: Path, start: int) -> bytes | None:
         return b"" if error.errno == errno.ENOENT and not start else None
 
 
-def _scan(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int, bool]]:
+def _scan_pack(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record, int, bool]]:
     """Scan a pack, and yield (record, batch offset, whether the content is valid) for each record whose header is valid
     or correctable."""
     start = 0
     while start < size:
         length = SCAN_BYTES + PAGE_BYTES + pack_format.record_bytes(PACKED_BYTES_MAX)
         window, done = bytes(file.read(start, min(size - start, length))), 0
-        while done < SCAN_BYTES and (head := _next_head(pack, window, start, done)):
+        while done < SCAN_BYTES and (head := _next_record_header(pack, window, start, done)):
             record = head[0]
-            yield *head, pack_format.valid_content(record, memoryview(window)[record.offset - start :]) is not None
+            yield *head, pack_format.verified_content(record, memoryview(window)[record.offset - start :]) is not None
             done = record.end - start
         start += max(done, SCAN_BYTES)
 
 
-def _next_head(pack: PackId, window: bytes, start: int, done: int) -> tuple[Record, int] | None:
+def _next_record_header(pack: PackId, window: bytes, start: int, done: int) -> tuple[Record, int] | None:
     """Find the first record header after the first `done` bytes of `window`, which was read from offset `start` of the
     pack."""
     view, padding = memoryview(window), -(start + done) % PAGE_BYTES
     if window.startswith(bytes(padding), done):
         done += padding
-    for decode in (pack_format.decode_head, pack_format.correct_head):
+    for decode in (pack_format.decode_record_header, pack_format.correct_record_header):
         if head := decode(pack, start + done, view[done:]):
             return head
     while 0 <= (at := window.find(MARKER, done)) < SCAN_BYTES:
-        if head := pack_format.decode_head(pack, start + at, view[at:]):
+        if head := pack_format.decode_record_header(pack, start + at, view[at:]):
             return head
         done = at + 1
     return None

@@ -16,9 +16,9 @@ from itertools import islice
 import msgspec
 
 from chunkd.protocol.chunk_format import ID_BYTES
-from chunkd.store.pack_format import Fate, Mark, PackId, Record, decode_move, encode_move
-from chunkd.store.seen_revisions import Name
-from chunkd.store.sorted_entries import Entries, ids_after, locate
+from chunkd.store.pack_format import Mark, MarkKind, PackId, Record, decode_move, encode_move
+from chunkd.store.seen_revisions import ChunkName
+from chunkd.store.sorted_entries import Entries, ids_after, locate_entry
 from chunkd.store.trash import HOUR_S, is_expired
 
 GROUPS = 4096
@@ -62,14 +62,14 @@ class Pack(msgspec.Struct, array_like=True):
         self.expired_hour = hour if self.expired_hour is None else min(hour, self.expired_hour)
 
 
-def group_of(name: Name) -> int:
+def group_of(name: ChunkName) -> int:
     """Return the number of the array (group) that holds a chunk's table entry."""
     return name[0] * GROUPS + (int.from_bytes(name[1][:2].ljust(2, b"\0")) * GROUPS >> 16)
 
 
-def find_in(entries: Entries, name: Name) -> Record | None:
+def find_record(entries: Entries, name: ChunkName) -> Record | None:
     """Find a chunk's record among the table entries of its group. Return None if it has none."""
-    return _decode(name[0], entries[locate(entries, TABLE_ENTRY.size, name[1])])
+    return _decode_entry(name[0], entries[locate_entry(entries, TABLE_ENTRY.size, name[1])])
 
 
 class PackTable:
@@ -83,7 +83,7 @@ class PackTable:
         self.guard = threading.RLock()
         self.packs: dict[int, Pack] = {}
         self.groups: dict[int, bytearray] = {}
-        self.corrupt: dict[Name, Record] = {}
+        self.corrupt: dict[ChunkName, Record] = {}
         self.unlogged: set[int] = set()
         self.changes = 0
         self.trash_s = trash_s
@@ -95,16 +95,16 @@ class PackTable:
         """The number of packed chunks, excluding quarantined chunks."""
         return self._entries - len(self.corrupt)
 
-    def find(self, name: Name) -> Record | None:
+    def find(self, name: ChunkName) -> Record | None:
         """Return a chunk's record, even if it is quarantined, or None."""
         with self.guard:
-            return find_in(self.groups.get(group_of(name), b""), name)
+            return find_record(self.groups.get(group_of(name), b""), name)
 
-    def has(self, record: Record) -> bool:
+    def has_record(self, record: Record) -> bool:
         """Return whether this record is the current record of its chunk."""
         return self.find(record.name) == record
 
-    def page(self, space: int, after: bytes, limit: int) -> list[bytes]:
+    def list_page(self, space: int, after: bytes, limit: int) -> list[bytes]:
         """Return up to `limit` chunk ids greater than `after`, in order, omitting quarantined chunks."""
         found: list[bytes] = []
         for group in filter(self.groups.__contains__, range(group_of((space, after)), (space + 1) * GROUPS)):
@@ -127,19 +127,19 @@ class PackTable:
                     chunk_id, _, offset, length = TABLE_ENTRY.unpack_from(entries, at * TABLE_ENTRY.size)
                     yield Record(number, offset, length, (group // GROUPS, chunk_id))
 
-    def enter(self, record: Record, *, is_corrupt: bool = False) -> None:
+    def add_record(self, record: Record, *, is_corrupt: bool = False) -> None:
         """Add a durable record to the table. If its chunk already has another record, one of the two is dropped."""
         name = record.name
         with self.guard:
             entries = self.groups.setdefault(group_of(name), bytearray())
-            place = locate(entries, TABLE_ENTRY.size, name[1])
-            other = _decode(name[0], entries[place])
+            entry_slice = locate_entry(entries, TABLE_ENTRY.size, name[1])
+            other = _decode_entry(name[0], entries[entry_slice])
             if other == record:
                 return
             if other is not None and (name not in self.corrupt, other) > (not is_corrupt, record):
-                self._drop(record, None if is_corrupt else other)
+                self._drop_record(record, None if is_corrupt else other)
                 return
-            entries[place] = TABLE_ENTRY.pack(name[1], record.pack, record.offset, record.length)
+            entries[entry_slice] = TABLE_ENTRY.pack(name[1], record.pack, record.offset, record.length)
             self.changes += 1
             was_corrupt = self.corrupt.pop(name, None) is not None
             if is_corrupt:
@@ -147,46 +147,46 @@ class PackTable:
             if other is None:
                 self._entries += 1
             else:
-                self._drop(other, None if was_corrupt else record)
+                self._drop_record(other, None if was_corrupt else record)
 
-    def _drop(self, record: Record, successor: Record | None) -> None:
+    def _drop_record(self, record: Record, successor: Record | None) -> None:
         if successor is not None:
             source, target = self.packs[record.pack], self.packs[successor.pack]
             if source.moved_to.get(target.id, 0) < successor.end:
-                self.note_move(source, target.id, max(target.size, successor.end))
-        self.mark(record, Fate.DROPPED)
+                self.record_move(source, target.id, max(target.size, successor.end))
+        self.mark(record, MarkKind.DROPPED)
 
-    def note_move(self, source: Pack, target: PackId, size: int) -> None:
+    def record_move(self, source: Pack, target: PackId, size: int) -> None:
         """Record with a MOVED mark (`encode_move`) that records of `source` were copied to `target`."""
-        self.mark(encode_move(source.id.number, target, size), Fate.MOVED)
+        self.mark(encode_move(source.id.number, target, size), MarkKind.MOVED)
 
-    def enter_group(self, group: int, entries: bytearray) -> None:
+    def add_saved_group(self, group: int, entries: bytearray) -> None:
         """Merge a group of entries from the saved table with the records that were stored since startup."""
         with self.guard:
             stored, self.groups[group] = self.groups.get(group, b""), entries
             self._entries += (len(entries) - len(stored)) // TABLE_ENTRY.size
             for chunk_id, pack, offset, length in TABLE_ENTRY.iter_unpack(stored):
                 name = group // GROUPS, chunk_id
-                self.enter(Record(pack, offset, length, name), is_corrupt=self.corrupt.pop(name, None) is not None)
+                self.add_record(Record(pack, offset, length, name), is_corrupt=self.corrupt.pop(name, None) is not None)
 
     def remove(self, record: Record) -> None:
         """Remove a record from the table, if it is there, without adding a mark to the pack's log."""
         with self.guard:
             entries = self.groups.get(group_of(record.name), bytearray())
-            place = locate(entries, TABLE_ENTRY.size, record.name[1])
-            if _decode(record.name[0], entries[place]) == record:
-                del entries[place]
+            entry_slice = locate_entry(entries, TABLE_ENTRY.size, record.name[1])
+            if _decode_entry(record.name[0], entries[entry_slice]) == record:
+                del entries[entry_slice]
                 self.corrupt.pop(record.name, None)
                 self._entries -= 1
                 self.changes += 1
 
-    def forget(self, pack: Pack) -> None:
+    def forget_pack(self, pack: Pack) -> None:
         """Forget a pack that has no records left in the table."""
         with self.guard:
             self.packs.pop(pack.id.number, None)
             self.unlogged.discard(pack.id.number)
 
-    def mark(self, record: Record, fate: Fate, hour: int | None = None) -> None:
+    def mark(self, record: Record, fate: MarkKind, hour: int | None = None) -> None:
         """Apply a new mark to the table, and queue it for the pack's log. `hour` defaults to the current hour."""
         mark = Mark(record, fate, int(self.wall() // HOUR_S) if hour is None else hour)
         with self.guard:
@@ -199,11 +199,11 @@ class PackTable:
         deleted."""
         record = mark.record
         with self.guard:
-            if mark.fate == Fate.MOVED:
+            if mark.fate == MarkKind.MOVED:
                 self.packs[record.pack].add_move(*decode_move(record), mark.hour)
                 return
-            if mark.fate == Fate.CORRUPT:
-                if self.has(record):
+            if mark.fate == MarkKind.CORRUPT:
+                if self.has_record(record):
                     self.corrupt[record.name] = record
                 return
             self.remove(record)
@@ -215,9 +215,9 @@ class PackTable:
 
     def is_trash(self, mark: Mark) -> bool:
         """Return whether a mark moved its record to the trash, and the record has not expired there yet."""
-        return mark.fate == Fate.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
+        return mark.fate == MarkKind.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
 
-    def expire(self) -> None:
+    def expire_trash(self) -> None:
         """Move the trash bytes whose retention time has passed to the packs' expired bytes."""
         now = self.wall()
         with self.guard:
@@ -226,7 +226,7 @@ class PackTable:
                     pack.add_expired(pack.trash.pop(hour), hour)
 
 
-def _decode(space: int, entry: Entries) -> Record | None:
+def _decode_entry(space: int, entry: Entries) -> Record | None:
     if not entry:
         return None
     chunk_id, pack, offset, length = TABLE_ENTRY.unpack(entry)

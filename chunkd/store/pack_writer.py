@@ -17,16 +17,16 @@ from chunkd.store.pack_format import (
     ENTRY_BYTES,
     PAGE_BYTES,
     SALT_BYTES,
-    Fate,
+    MarkKind,
     PackId,
     Record,
     decode_entries,
     encode_entry,
-    encode_head,
+    encode_record_header,
     record_bytes,
 )
 from chunkd.store.pack_table import Pack
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Bytes, write_all
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import MIB
@@ -37,11 +37,11 @@ PACK_RECORDS_MAX = 50_000
 this limit or `PACK_BYTES_MAX`."""
 
 
-class Chunk(NamedTuple):
+class ChunkToPack(NamedTuple):
     """A verified chunk to append to a pack. `trashed_hour` is set for a deleted chunk that compaction moves while it is
     in the trash."""
 
-    name: Name
+    name: ChunkName
     data: memoryview
     hashes: bytes
     trashed_hour: int | None = None
@@ -49,7 +49,7 @@ class Chunk(NamedTuple):
 
 class _Batch:
     def __init__(self) -> None:
-        self.chunks: list[Chunk] = []
+        self.chunks: list[ChunkToPack] = []
         self.ended = threading.Event()
         self.error: TrilithError | None = Unavailable("DiskError", "a write to a pack file was interrupted")
 
@@ -70,7 +70,7 @@ class PackWriter:
         self._inode = 0
         self._entries = bytearray()
 
-    def append(self, chunks: Sequence[Chunk]) -> None:
+    def append(self, chunks: Sequence[ChunkToPack]) -> None:
         """Append chunks to the open pack durably, and add them to the table. Raises Unavailable if the write fails.
 
         Concurrent calls form a batch. The batch's first thread writes it, and the batch grows while that thread waits
@@ -81,7 +81,7 @@ class PackWriter:
             batch = self._next = self._next or _Batch()
             batch.chunks += chunks
         if leads:
-            self._lead(batch)
+            self._commit_batch(batch)
         else:
             batch.ended.wait()
         if batch.error is not None:
@@ -93,29 +93,29 @@ class PackWriter:
             if pack is self.open_pack:
                 self._close()
 
-    def records(self, pack: Pack) -> list[Record] | None:
+    def open_pack_records(self, pack: Pack) -> list[Record] | None:
         """Return the records of `pack` if it is the open pack, and otherwise None."""
         with self._writing:
             entries = bytes(self._entries) if pack is self.open_pack else None
         return None if entries is None else decode_entries(pack.id, entries)
 
-    def _lead(self, batch: _Batch) -> None:
+    def _commit_batch(self, batch: _Batch) -> None:
         with self._writing:
             with self._guard:
                 self._next = None
             try:
                 self._folder.health.check_writable()
-                self._write(self._pack_for(batch.chunks), batch.chunks)
+                self._write_records(self._pack_for(batch.chunks), batch.chunks)
                 batch.error = None
             except Unavailable as error:
                 batch.error = error
             except OSError as error:
                 batch.error = self._folder.health.classify_error(error, "writing a pack file")
-                self._abandon()
+                self._abandon_open_pack()
             finally:
                 batch.ended.set()
 
-    def _write(self, pack: Pack, chunks: list[Chunk]) -> None:
+    def _write_records(self, pack: Pack, chunks: list[ChunkToPack]) -> None:
         records: list[Record] = []
         parts: list[Bytes] = []
         end = pack.size
@@ -124,10 +124,10 @@ class PackWriter:
         )
         for chunk in chunks:
             records.append(record := Record(pack.id.number, end, len(chunk.data), chunk.name))
-            parts += encode_head(pack.id, record, pack.size) + chunk.hashes, chunk.data
+            parts += encode_record_header(pack.id, record, pack.size) + chunk.hashes, chunk.data
             end = record.end
         data = b"".join([*parts, bytes(-end % PAGE_BYTES)])
-        with self._folder.capacity.resizing(self._folder.layout.pack(pack.id)):
+        with self._folder.capacity.tracking_size_change(self._folder.layout.pack_path(pack.id)):
             write_all(self._disk, self._fd, data, pack.size)
         self._disk.fdatasync(self._fd)
         self._entries += b"".join(map(encode_entry, records))
@@ -136,11 +136,11 @@ class PackWriter:
             pack.size += len(data)
             for chunk, record in zip(chunks, records, strict=True):
                 if chunk.trashed_hour is None:
-                    self._table.enter(record)
+                    self._table.add_record(record)
                 else:
-                    self._table.mark(record, Fate.TRASHED, chunk.trashed_hour)
+                    self._table.mark(record, MarkKind.TRASHED, chunk.trashed_hour)
 
-    def _pack_for(self, chunks: list[Chunk]) -> Pack:
+    def _pack_for(self, chunks: list[ChunkToPack]) -> Pack:
         """Return the pack to write these chunks to: the open pack if they fit and no other program has deleted or
         truncated it, and otherwise a new pack."""
         pack, layout = self.open_pack, self._folder.layout
@@ -157,26 +157,26 @@ class PackWriter:
         with self._table.guard:
             self._last_number = max([self._last_number, *self._table.packs]) + 1
             pack = self.open_pack = self._table.packs[self._last_number] = Pack(PackId(self._last_number, salt))
-        self._fd = self._disk.create_new(layout.pack(pack.id))
+        self._fd = self._disk.create_new(layout.pack_path(pack.id))
         self._inode = os.fstat(self._fd).st_ino
         self._disk.sync_directory(layout.packs)
         return pack
 
     def _is_unchanged(self, pack: Pack) -> bool:
         try:
-            found = self._folder.layout.pack(pack.id).stat()
+            found = self._folder.layout.pack_path(pack.id).stat()
         except FileNotFoundError:
             return False
         return (found.st_ino, found.st_size) == (self._inode, pack.size)
 
-    def _abandon(self) -> None:
+    def _abandon_open_pack(self) -> None:
         """Remove the partial data of a failed batch from the open pack, and close the pack."""
         if (pack := self.open_pack) is None:
             return
-        path = self._folder.layout.pack(pack.id)
+        path = self._folder.layout.pack_path(pack.id)
         try:
             if pack.size:
-                with self._folder.capacity.resizing(path):
+                with self._folder.capacity.tracking_size_change(path):
                     self._disk.truncate(self._fd, pack.size)
             elif self._fd >= 0:
                 self._folder.capacity.erase(path)
@@ -192,8 +192,8 @@ class PackWriter:
         if pack.size:
             self._folder.write_index(pack.id, pack.size, bytes(self._entries))
         else:
-            self._table.forget(pack)
+            self._table.forget_pack(pack)
         fd, self._fd, self._entries, self.open_pack = self._fd, -1, bytearray(), None
         if fd >= 0:
-            with self._folder.optional("closing a pack file"):
+            with self._folder.ignoring_write_errors("closing a pack file"):
                 self._disk.close(fd)

@@ -19,13 +19,13 @@ from chunkd.protocol.messages import Verdict
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.layout import PACKS_FORMAT, read_format
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import PACKED_BYTES_MAX, Fate, PackId, Record, is_intact, valid_content
+from chunkd.store.pack_format import PACKED_BYTES_MAX, MarkKind, PackId, Record, is_intact, verified_content
 from chunkd.store.pack_loader import PackLoader
 from chunkd.store.pack_reader import PackFile, pack_ids
-from chunkd.store.pack_writer import Chunk, PackWriter
+from chunkd.store.pack_writer import ChunkToPack, PackWriter
 from chunkd.store.reader import PackedChunk
 from chunkd.store.saved_table import SavedTable, save_table
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from cluster.errors import Corrupt, Unavailable
 
 PACKS_LEVEL = 4
@@ -46,7 +46,7 @@ class Packs:
     `is_enabled` says whether new small chunks are written to packs.
     """
 
-    def __init__(self, folder: PackFolder, on_lost: Callable[[Name], None]) -> None:
+    def __init__(self, folder: PackFolder, on_lost: Callable[[ChunkName], None]) -> None:
         """List the packs, and read the summary of the saved table. Raises OSError."""
         self.folder = folder
         self.table = folder.table
@@ -60,7 +60,7 @@ class Packs:
         self.writer = PackWriter(folder, max(numbers, default=0))
         self.loader = PackLoader(folder, self.writer, on_lost)
         self._saved = saved if numbers else None
-        self._saved_steps = self.loader.load_saved(saved)
+        self._saved_steps = self.loader.load_saved_table(saved)
         self._loaded = threading.Event()
         self._wait_until = time.monotonic() + LOADING_WAIT_S
 
@@ -90,65 +90,68 @@ class Packs:
                 "Loading", "the chunk daemon is starting and still loading its chunk index", retry_after_s=1.0
             )
 
-    def note_level(self, level: int) -> None:
+    def record_feature_level(self, level: int) -> None:
         """Record that the cluster has at least this feature level, and enable packs if the level allows them."""
         self.is_enabled |= level >= PACKS_LEVEL
 
-    def takes(self, length: int) -> bool:
+    def should_pack(self, length: int) -> bool:
         """Return whether a new chunk of this length is stored in a pack."""
         return self.is_enabled and length <= PACKED_BYTES_MAX
 
     # ---- reading
 
-    def open_nowait(self, name: Name) -> PackedChunk | None:
+    def open_nowait(self, name: ChunkName) -> PackedChunk | None:
         """Return a packed chunk if it is in the page cache, and otherwise None. Opening the pack does not block,
-        because `upkeep` keeps the packs' names in the kernel's cache."""
+        because `run_maintenance` keeps the packs' names in the kernel's cache."""
         if (record := self.table.find(name)) is None or name in self.table.corrupt or not self.is_loaded:
             return None
         data = memoryview(bytearray(record.size))
-        with suppress(OSError, Corrupt), PackFile(self._disk, self._layout.pack(pack := self._pack_id(record))) as file:
-            if self._disk.read_nowait(file.fd, data, record.offset) == len(data) and self.table.has(record):
+        with (
+            suppress(OSError, Corrupt),
+            PackFile(self._disk, self._layout.pack_path(pack := self._pack_id(record))) as file,
+        ):
+            if self._disk.read_nowait(file.fd, data, record.offset) == len(data) and self.table.has_record(record):
                 return PackedChunk(pack, record, data)
         return None
 
-    def open_early(self, name: Name) -> PackedChunk | None:
+    def open_while_loading(self, name: ChunkName) -> PackedChunk | None:
         """Read a chunk before the table has finished loading. Return None unless its location is already known and its
         record is intact."""
         saved = self._saved
         if record := self.table.find(name) or (saved.find(name) if saved else None):
-            with suppress(OSError), PackFile(self._disk, self._layout.pack(pack := self._pack_id(record))) as file:
+            with suppress(OSError), PackFile(self._disk, self._layout.pack_path(pack := self._pack_id(record))) as file:
                 if is_intact(pack, record, data := file.read(record.offset, record.size)):
                     return PackedChunk(pack, record, data)
         return None
 
-    def open(self, name: Name) -> PackedChunk | None:
+    def open(self, name: ChunkName) -> PackedChunk | None:
         """Read a packed chunk, even if it is quarantined. Return None if it is not in a pack.
 
         Raises Corrupt (BadHeader) and Unavailable (Loading, Overloaded).
         """
-        found = self._read(name, direct=False)
+        found = self._read_record(name, direct=False)
         return None if found is None else PackedChunk(*found)
 
-    def verify(self, name: Name, *, mend: bool = False) -> Verdict:
+    def verify(self, name: ChunkName, *, repair: bool = False) -> Verdict:
         """Verify a chunk's record, bypassing the page cache, and return the verdict.
 
-        With `mend`, a record whose content is valid but whose header or hash list is damaged counts as good, and is
+        With `repair`, a record whose content is valid but whose header or hash list is damaged counts as good, and is
         rewritten if the disk accepts writes. Raises Unavailable (Loading, Overloaded).
         """
-        while found := self._read(name, direct=True):
+        while found := self._read_record(name, direct=True):
             is_good = is_intact(*found)
             # After a transient read error, the pack's log permanently marks an intact record as corrupt. So only
             # writing a new record ends the chunk's quarantine.
-            needs_record = name in self.table.corrupt if is_good else mend
-            if needs_record and (content := valid_content(*found[1:])):
+            needs_record = name in self.table.corrupt if is_good else repair
+            if needs_record and (content := verified_content(*found[1:])):
                 self.folder.health.errors += not is_good
                 is_good = True
                 with suppress(Unavailable):
-                    self.append([Chunk(name, *content)])
+                    self.append([ChunkToPack(name, *content)])
                     self.folder.write_marks()
                     return "good"
             if is_good and name not in self.table.corrupt:
-                if self.table.has(found[1]):
+                if self.table.has_record(found[1]):
                     return "good"
             elif self.quarantine(found[1]):
                 self.folder.write_marks()
@@ -158,14 +161,14 @@ class Packs:
     def quarantine(self, record: Record) -> bool:
         """Mark a record as corrupt. Return False if the record is not in the table any more."""
         with self.table.guard:
-            if not self.table.has(record):
+            if not self.table.has_record(record):
                 return False
             if record.name not in self.table.corrupt:
-                self.table.mark(record, Fate.CORRUPT)
+                self.table.mark(record, MarkKind.CORRUPT)
                 self.folder.health.errors += 1
             return True
 
-    def _read(self, name: Name, *, direct: bool) -> tuple[PackId, Record, memoryview] | None:
+    def _read_record(self, name: ChunkName, *, direct: bool) -> tuple[PackId, Record, memoryview] | None:
         self.require_loaded()
         while True:
             with self.table.guard:
@@ -174,14 +177,14 @@ class Packs:
                 pack = self._pack_id(record)
             data = memoryview(b"")
             try:
-                with PackFile(self._disk, self._layout.pack(pack), direct=direct) as file:
+                with PackFile(self._disk, self._layout.pack_path(pack), direct=direct) as file:
                     data = file.read(record.offset, record.size)
             except OSError as error:
                 if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
                     raise self.folder.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
             if len(data) < record.size:
                 self.loader.maybe_refresh([record.pack])
-            if self.table.has(record):
+            if self.table.has_record(record):
                 return pack, record, data
 
     def _pack_id(self, record: Record) -> PackId:
@@ -191,7 +194,7 @@ class Packs:
 
     # ---- listing
 
-    def have(self, names: Sequence[Name]) -> list[bool]:
+    def has_records(self, names: Sequence[ChunkName]) -> list[bool]:
         """Return for each chunk whether it has a record that is not quarantined. Raises Unavailable (Loading) and
         OSError."""
         self.require_loaded()
@@ -200,78 +203,82 @@ class Packs:
             records = [self.table.find(name) for name in names]
         return [record is not None and record.name not in self.table.corrupt for record in records]
 
-    def page(self, space: int, after: bytes, limit: int) -> list[bytes]:
+    def list_page(self, space: int, after: bytes, limit: int) -> list[bytes]:
         """Return up to `limit` ids of packed chunks greater than `after`, in order. Raises Unavailable (Loading) and
         OSError."""
         self.require_loaded()
         if not after:
             self.loader.refresh()
-        return self.table.page(space, after, limit)
+        return self.table.list_page(space, after, limit)
 
     def records_after(self, number: int | None, offset: int) -> list[Record]:
         """Return the next records to scrub: those after `offset` in pack `number`, or else those of the next older pack
         that has any.
 
-        If `number` is None, start with the newest pack. Raises the same errors as `page`.
+        If `number` is None, start with the newest pack. Raises the same errors as `list_page`.
         """
         self.require_loaded()
         for one in sorted((one for one in self.table.packs.copy() if number is None or one <= number), reverse=True):
             after = offset if one == number else -1
-            if records := [record for record in self._records(one) if record.offset > after and self.table.has(record)]:
+            if records := [
+                record
+                for record in self._records_of_pack(one)
+                if record.offset > after and self.table.has_record(record)
+            ]:
                 return records
         return []
 
-    def share_before(self, number: int, offset: int) -> float:
+    def scrub_progress_at(self, number: int, offset: int) -> float:
         """Return the fraction of all pack bytes that `records_after` has passed when it reaches this pack and
         offset."""
         sizes = {one: pack.size for one, pack in self.table.packs.copy().items()}
         passed = min(offset, sizes.get(number, 0)) + sum(size for one, size in sizes.items() if one > number)
         return passed / max(1, sum(sizes.values()))
 
-    def _records(self, number: int) -> list[Record]:
-        with self.folder.changing:
+    def _records_of_pack(self, number: int) -> list[Record]:
+        with self.folder.change_lock:
             if (pack := self.table.packs.get(number)) is None:
                 return []
             try:
-                records = self.writer.records(pack)
-                return self.loader.read(pack)[0].records if records is None else records
+                records = self.writer.open_pack_records(pack)
+                return self.loader.load_pack(pack)[0].records if records is None else records
             except OSError:
                 return sorted(self.table.records_in({number}))
 
-    def stat(self, name: Name) -> tuple[int, float] | None:
+    def stat(self, name: ChunkName) -> tuple[int, float] | None:
         """Return the size of a chunk's record and its pack's modification time, or None if the chunk is missing or
         quarantined. Raises Unavailable (Loading) and OSError."""
         self.require_loaded()
         with suppress(FileNotFoundError):
             if (record := self.table.find(name)) and name not in self.table.corrupt:
-                return record.size, self._layout.pack(self._pack_id(record)).stat().st_mtime
+                return record.size, self._layout.pack_path(self._pack_id(record)).stat().st_mtime
         return None
 
     # ---- writing and deleting
 
-    def append(self, chunks: Sequence[Chunk]) -> None:
+    def append(self, chunks: Sequence[ChunkToPack]) -> None:
         """Store chunks durably, replacing any corrupt records of them. Raises Unavailable if the write fails."""
         replaces = any(chunk.name in self.table.corrupt for chunk in chunks)
         self.writer.append(chunks)
         if replaces and self.is_loaded:
             self.folder.write_marks()
 
-    def delete(self, names: Sequence[Name], *, erase: bool) -> set[Name]:
+    def delete(self, names: Sequence[ChunkName], *, erase: bool) -> set[ChunkName]:
         """Move chunks to the trash, or with `erase` let them expire immediately. Return the chunks that had a record.
 
         Raises Unavailable (Loading).
         """
         self.require_loaded()
-        fate = Fate.DROPPED if erase or not self.table.trash_s else Fate.TRASHED
+        fate = MarkKind.DROPPED if erase or not self.table.trash_s else MarkKind.TRASHED
         deleted = set()
-        with self.folder.changing:
+        with self.folder.change_lock:
             for record in filter(None, map(self.table.find, names)):
                 self.table.mark(record, fate)
                 deleted.add(record.name)
             self.folder.write_marks()
         return deleted
 
-    def upkeep(self, *, has_room: bool) -> None:
+    def run_maintenance(self, *, has_free_space: bool) -> None:
         """Detect changed packs, and write the pending marks. Also save the table if that is due and the disk has enough
         free space.
 
@@ -280,12 +287,15 @@ class Packs:
         if not self.is_loaded:
             return
         folder, table = self.folder, self.table
-        with folder.changing:
+        with folder.change_lock:
             self.loader.refresh()
             folder.write_marks()
-            if self.is_save_due and has_room:
+            if self.is_save_due and has_free_space:
                 table.changes = 0
-                with folder.optional("saving the index of packed chunks"), folder.capacity.resizing(self._layout.table):
+                with (
+                    folder.ignoring_write_errors("saving the index of packed chunks"),
+                    folder.capacity.tracking_size_change(self._layout.table),
+                ):
                     # Sync the logs first, so that no later mark is written below the log length that the saved table
                     # records.
                     self._disk.sync_filesystem(self._layout.root)

@@ -11,14 +11,14 @@ from pathlib import Path
 from chunkd.protocol.chunk_format import (
     DATA_OFFSET,
     PIECE_BYTES,
+    chunk_mismatch_reason,
     decode_header,
     encode_header,
-    first_wrong,
+    first_corrupt_block,
     hash_blocks,
-    invalid,
 )
-from chunkd.store.health import Health
-from chunkd.store.pack_format import PackId, Record, split_record, valid_content
+from chunkd.store.health import DiskHealth
+from chunkd.store.pack_format import PackId, Record, split_record, verified_content
 from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
@@ -29,7 +29,7 @@ type OpenChunk = FileChunk | PackedChunk
 class FileChunk:
     """An open chunk file whose hash list matches its id. The caller must close it.
 
-    `is_derived` means that the file's header is damaged, and was recomputed from the data.
+    `has_recomputed_header` means that the file's header is damaged, and was recomputed from the data.
     """
 
     def __init__(self, disk: Disk, fd: int, name: bytes, *, wait: bool = True) -> None:
@@ -41,14 +41,14 @@ class FileChunk:
         self._disk = disk
         self._fd = fd
         self.name = name
-        self.is_derived = False
+        self.has_recomputed_header = False
         try:
             self.length, self.hashes = self._read_header(wait=wait)
         except Corrupt:
-            if not wait or (derived := self._derive_header()) is None:
+            if not wait or (derived := self._recompute_header()) is None:
                 raise
             self.length, self.hashes = derived
-            self.is_derived = True
+            self.has_recomputed_header = True
 
     def _read_header(self, *, wait: bool) -> tuple[int, bytes]:
         disk, header = self._disk, bytearray(DATA_OFFSET)
@@ -57,24 +57,24 @@ class FileChunk:
         except BlockingIOError:
             raise
         except OSError as error:
-            raise _read_failed(self.name, 0, error) from error
+            raise _read_failed_error(self.name, 0, error) from error
         length, hashes = decode_header(bytes(header[:size]))
-        if (reason := invalid(self.name, length, hashes)) is not None:
+        if (reason := chunk_mismatch_reason(self.name, length, hashes)) is not None:
             raise Corrupt("BadHeader", reason)
         return length, hashes
 
-    def _derive_header(self) -> tuple[int, bytes] | None:
+    def _recompute_header(self) -> tuple[int, bytes] | None:
         with suppress(OSError, Corrupt):
             length, hashes = min(self._disk.size(self._fd) - DATA_OFFSET, CHUNK_BYTES), b""
             for offset in range(0, length, PIECE_BYTES):
                 self.read_into(view := _thread_buffer()[: length - offset], offset)
                 hashes += hash_blocks(view)
-            if invalid(self.name, length, hashes) is None:
+            if chunk_mismatch_reason(self.name, length, hashes) is None:
                 return length, hashes
         return None
 
     @property
-    def is_cut(self) -> bool:
+    def is_truncated(self) -> bool:
         """Whether the file is shorter than its header says. Raises OSError."""
         return self._disk.size(self._fd) < DATA_OFFSET + self.length
 
@@ -89,7 +89,7 @@ class FileChunk:
         try:
             got = self._disk.read_into(self._fd, view, DATA_OFFSET + offset)
         except OSError as error:
-            raise _read_failed(self.name, offset, error) from error
+            raise _read_failed_error(self.name, offset, error) from error
         if got < len(view):
             raise Corrupt(
                 "ChunkShort",
@@ -118,17 +118,17 @@ class FileChunk:
 class PackedChunk:
     """A packed chunk that was read into memory, and whose hash list matches its id. It has the methods of `FileChunk`.
 
-    For `place`, see `SmallGetResponse`.
+    For `location`, see `SmallGetResponse`.
     """
 
     def __init__(self, pack: PackId, record: Record, data: memoryview) -> None:
         """Split a record into its hash list and data. Raises Corrupt (BadHeader) if neither matches the chunk id."""
-        self.place = pack.number, pack.salt, record.end - record.length
+        self.location = pack.number, pack.salt, record.end - record.length
         self.name, self.length = record.name[1], record.length
         self.hashes, self.data = split_record(record, data)
-        reason = invalid(self.name, self.length, self.hashes)
+        reason = chunk_mismatch_reason(self.name, self.length, self.hashes)
         if reason is not None:
-            if (derived := valid_content(record, data)) is None:
+            if (derived := verified_content(record, data)) is None:
                 raise Corrupt("BadHeader", reason)
             self.hashes = derived[1]
 
@@ -153,7 +153,7 @@ class PackedChunk:
         """Do nothing, because the pack file was closed after the chunk was read."""
 
 
-def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: Health) -> str | None:
+def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: DiskHealth) -> str | None:
     """Verify an entire chunk file, reading from the disk and not from the page cache. Return what is wrong with it, or
     None.
 
@@ -171,11 +171,11 @@ def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: H
         was_cached = _is_cached(disk, fd, file_bytes // 2)
         disk.drop_cache(fd)
         try:
-            _verify(chunk := FileChunk(disk, fd, name), file_bytes)
+            _verify_blocks(chunk := FileChunk(disk, fd, name), file_bytes)
         except Corrupt as error:
             return error.message
-        if chunk.is_derived:
-            _mend_header(disk, path, chunk, health)
+        if chunk.has_recomputed_header:
+            _repair_header(disk, path, chunk, health)
         if not was_cached:
             disk.drop_cache(fd)
         return None
@@ -183,7 +183,7 @@ def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: H
         disk.close(fd)
 
 
-def _mend_header(disk: Disk, path: Path, chunk: FileChunk, health: Health) -> None:
+def _repair_header(disk: Disk, path: Path, chunk: FileChunk, health: DiskHealth) -> None:
     health.errors += 1
     if health.state == "ok":
         with suppress(OSError):  # if this fails, the next read recomputes the header
@@ -202,7 +202,7 @@ def _is_cached(disk: Disk, fd: int, offset: int) -> bool:
         return False
 
 
-def _verify(chunk: FileChunk, file_bytes: int) -> None:
+def _verify_blocks(chunk: FileChunk, file_bytes: int) -> None:
     if file_bytes != DATA_OFFSET + chunk.length:
         raise Corrupt(
             "ChunkShort", f"the chunk file has {file_bytes} bytes and should have {DATA_OFFSET + chunk.length}"
@@ -211,12 +211,12 @@ def _verify(chunk: FileChunk, file_bytes: int) -> None:
     for offset in range(0, chunk.length, PIECE_BYTES):
         view = buffer[: min(PIECE_BYTES, chunk.length - offset)]
         chunk.read_into(view, offset)
-        wrong = first_wrong(view, chunk.hashes, offset // BLOCK_BYTES)
+        wrong = first_corrupt_block(view, chunk.hashes, offset // BLOCK_BYTES)
         if wrong is not None:
             raise Corrupt("ChunkCorrupt", f"block {wrong} of chunk {chunk.name.hex()} does not match its hash")
 
 
-def _read_failed(name: bytes, offset: int, error: OSError) -> Corrupt:
+def _read_failed_error(name: bytes, offset: int, error: OSError) -> Corrupt:
     return Corrupt("ReadFailed", f"chunk {name.hex()} cannot be read at offset {offset}: {error.strerror or error}")
 
 

@@ -16,15 +16,15 @@ from msgspec.structs import replace
 from chunkd.store.layout import Layout, replace_file
 from chunkd.store.pack_format import Record
 from chunkd.store.pack_reader import PackFile
-from chunkd.store.pack_table import Pack, PackTable, find_in, group_of
-from chunkd.store.seen_revisions import Name
+from chunkd.store.pack_table import Pack, PackTable, find_record, group_of
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk
 from cluster.errors import UNDECODABLE
 
-_END = struct.Struct("=II")  # in the machine's byte order, like the entries
+_TRAILER = struct.Struct("=II")  # in the machine's byte order, like the entries
 
 
-class Summary(msgspec.Struct, array_like=True):
+class TableSummary(msgspec.Struct, array_like=True):
     """The summary in a saved pack table: the packs, the quarantined records, and the offset, length and checksum of
     each group of entries."""
 
@@ -39,12 +39,12 @@ class SavedTable:
     def __init__(self, disk: Disk, layout: Layout) -> None:
         self._disk = disk
         self._path = layout.table
-        self.summary = Summary()
+        self.summary = TableSummary()
         with suppress(OSError, struct.error, *UNDECODABLE), PackFile(disk, self._path) as file:
-            end = max(0, disk.size(file.fd) - _END.size)
-            length, checksum = _END.unpack(file.read(end, _END.size))
+            end = max(0, disk.size(file.fd) - _TRAILER.size)
+            length, checksum = _TRAILER.unpack(file.read(end, _TRAILER.size))
             if length <= end and crc32c(data := bytes(file.read(end - length, length))) == checksum:
-                self.summary = msgspec.msgpack.decode(data, type=Summary)
+                self.summary = msgspec.msgpack.decode(data, type=TableSummary)
 
     def read_group(self, group: int) -> bytearray | None:
         """Return the saved entries of a group, or None if they are missing or damaged."""
@@ -55,9 +55,9 @@ class SavedTable:
             return entries if crc32c(entries) == checksum else None
         return None
 
-    def find(self, name: Name) -> Record | None:
+    def find(self, name: ChunkName) -> Record | None:
         """Return the record that a chunk had when the table was saved, or None."""
-        return find_in(self.read_group(group_of(name)) or b"", name)
+        return find_record(self.read_group(group_of(name)) or b"", name)
 
 
 def save_table(disk: Disk, layout: Layout, table: PackTable) -> None:
@@ -65,16 +65,16 @@ def save_table(disk: Disk, layout: Layout, table: PackTable) -> None:
 
     Puts may continue meanwhile, but nothing else may change the table.
     """
-    replace_file(disk, layout, layout.table, _encode(table))
+    replace_file(disk, layout, layout.table, _encode_table(table))
 
 
-def _summarize(table: PackTable) -> Summary:
+def _summarize(table: PackTable) -> TableSummary:
     with table.guard:
         packs = [replace(pack, trash=pack.trash.copy(), unlogged=pack.unlogged.copy()) for pack in table.packs.values()]
-        return Summary(packs, list(table.corrupt.values()))
+        return TableSummary(packs, list(table.corrupt.values()))
 
 
-def _encode(table: PackTable) -> Iterator[bytes]:
+def _encode_table(table: PackTable) -> Iterator[bytes]:
     summary, offset = _summarize(table), 0
     for group in sorted(table.groups):
         entries = bytes(table.groups[group])
@@ -85,4 +85,4 @@ def _encode(table: PackTable) -> Iterator[bytes]:
     for pack in summary.packs:
         pack.is_unread |= pack.size != sizes.get(pack.id)  # the groups written first may lack puts made during the save
     data = msgspec.msgpack.encode(summary)
-    yield data + _END.pack(len(data), crc32c(data))
+    yield data + _TRAILER.pack(len(data), crc32c(data))

@@ -21,21 +21,21 @@ from chunkd.protocol.messages import Verdict
 from chunkd.store.layout import SCRUB
 from chunkd.store.pack_format import Record
 from chunkd.store.scrub_pace import ScrubPace
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from cluster.errors import UNDECODABLE
 from cluster.log import get_logger
 from cluster.twin_files import decode_line, encode_line
 
-PAGE = 1000
-SAVE_S = 60.0
-IDLE_S = 60.0
+PAGE_CHUNKS = 1000
+SAVE_INTERVAL_S = 60.0
+STEP_WAIT_S_MAX = 60.0
 """Longest wait between two scrub steps. It is limited because new chunks may arrive during the wait."""
 
 TURN_S = 0.05
 """Length of one time slice of verification. The slice ends when the first replica finishes after this time."""
 
-GATHER_S = 5.0
+STEP_WAIT_S_MIN = 5.0
 """Shortest wait between the steps of a scrub that is on schedule, so that the disk reads neighbouring replicas
 together."""
 
@@ -67,7 +67,7 @@ class Scrub:
     def __init__(
         self,
         store: Store,
-        verify: Callable[[Name], Verdict],
+        verify: Callable[[ChunkName], Verdict],
         directory: Path,
         interval_s: float,
         clock: Callable[[], float] = time.monotonic,
@@ -79,7 +79,7 @@ class Scrub:
         self._clock = clock
         self._saved_at = clock()
         self.pace = ScrubPace(self._interval_s, clock())
-        self._names: deque[Name | Record] = deque()
+        self._names: deque[ChunkName | Record] = deque()
         self._bad = 0
         self._position = ScrubPosition()
         with suppress(OSError, *UNDECODABLE):
@@ -94,16 +94,16 @@ class Scrub:
         return self._position.done_ms
 
     @property
-    def share(self) -> float:
+    def progress(self) -> float:
         """The progress of the current scrub, from 0 to 1."""
         packed = min(1.0, self._store.packs.table.count / max(1, self._store.count))
-        return packed * self._share_of_packs() + (1 - packed) * self._share_of_files()
+        return packed * self._pack_progress() + (1 - packed) * self._file_progress()
 
-    def _share_of_packs(self) -> float:
+    def _pack_progress(self) -> float:
         position = self._position
-        return 0.0 if position.pack is None else self._store.packs.share_before(position.pack, position.offset)
+        return 0.0 if position.pack is None else self._store.packs.scrub_progress_at(position.pack, position.offset)
 
-    def _share_of_files(self) -> float:
+    def _file_progress(self) -> float:
         """Return the fraction of the chunk files scrubbed so far, estimated from the last id, since ids are uniformly
         distributed."""
         return int.from_bytes(self._position.chunk_id[:4].ljust(4, b"\0")) / 2**32
@@ -116,24 +116,24 @@ class Scrub:
         """
         pace, began = self.pace, self._clock()
         pace.advance(began, self._store.count)
-        gather_s = min(GATHER_S, self._interval_s / 100)
+        gather_s = min(STEP_WAIT_S_MIN, self._interval_s / 100)
         if is_repairing and pace.late_s < YIELD_SHARE * self._interval_s:
             return gather_s
         while pace.late_s >= 0:
-            if not self._names and not self._read_page():
-                return min(IDLE_S, self._interval_s / 4)
+            if not self._names and not self._queue_next_chunks():
+                return min(STEP_WAIT_S_MAX, self._interval_s / 4)
             self._verify_next()
-            pace.note_verified(1)
+            pace.record_verified(1)
             if self._clock() >= began + TURN_S:
                 return 0.0
-        return min(max(-pace.late_s, gather_s), IDLE_S)
+        return min(max(-pace.late_s, gather_s), STEP_WAIT_S_MAX)
 
     def postpone(self) -> bool:
         """Postpone the replicas that are due to a later step. Return False if the scrub is too far behind schedule for
         that. Does not block."""
         self.pace.advance(self._clock(), self._store.count)
         if may_wait := self.pace.late_s < POSTPONED_SHARE * self._interval_s:
-            self.pace.note_postponed()
+            self.pace.reset_rate_measurement()
         return may_wait
 
     def _verify_next(self) -> None:
@@ -145,7 +145,7 @@ class Scrub:
         self._bad += self._verify(name) == "bad"
         self._names.popleft()
         self._position = position
-        if self._clock() > self._saved_at + SAVE_S:
+        if self._clock() > self._saved_at + SAVE_INTERVAL_S:
             self.save()
 
     def save(self) -> None:
@@ -156,10 +156,10 @@ class Scrub:
             fresh.write_bytes(encode_line(msgspec.json.encode(self._position)))
             fresh.replace(self._file)
 
-    def _read_page(self) -> bool:
+    def _queue_next_chunks(self) -> bool:
         """Queue the next chunks to verify, starting a new scrub after the last chunk. Return False if the disk has no
         chunks."""
-        if self._share_of_packs() <= self._share_of_files():
+        if self._pack_progress() <= self._file_progress():
             self._names.extend(self._next_records() or self._next_files())
         else:
             self._names.extend(self._next_files() or self._next_records())
@@ -168,15 +168,15 @@ class Scrub:
         if self._position.chunk_id or self._position.pack is not None:
             _log.info("scrub_done", corrupt=self._bad)
             self._position, self._bad = ScrubPosition(done_ms=int(time.time() * 1000)), 0
-            return self._read_page()
+            return self._queue_next_chunks()
         return False
 
     def _next_records(self) -> list[Record]:
         return self._store.packs.records_after(self._position.pack, self._position.offset)
 
-    def _next_files(self) -> list[Name]:
+    def _next_files(self) -> list[ChunkName]:
         for space in self._store.spaces() if self._store.count or self._store.is_loading else ():
             after = self._position.chunk_id if space == self._position.space else b""
-            if space >= self._position.space and (ids := self._store.file_page(space, after, PAGE)):
+            if space >= self._position.space and (ids := self._store.list_file_page(space, after, PAGE_CHUNKS)):
                 return [(space, chunk_id) for chunk_id in ids]
         return []

@@ -23,16 +23,16 @@ class ScrubPace:
         self._wanted_per_s = max(1, replicas) / self._period_s
         self._due = min(self._due + (now - self._now) * self._wanted_per_s, replicas)
         self._now = now
-        self.note_verified(0)
+        self.record_verified(0)
 
-    def note_verified(self, count: int) -> None:
+    def record_verified(self, count: int) -> None:
         """Record that `count` replicas were verified."""
         self._due -= count
         self._verified_since += count
         if self._due <= 0:
-            self.note_postponed()
+            self.reset_rate_measurement()
 
-    def note_postponed(self) -> None:
+    def reset_rate_measurement(self) -> None:
         """Restart the measurement of the scrub's rate. Call this when the scrub had no reason to work, because that
         time says nothing about its speed."""
         self._on_time_at, self._verified_since = self._now, 0
@@ -43,7 +43,7 @@ class ScrubPace:
         return self._due / self._wanted_per_s
 
     @property
-    def per_s(self) -> float | None:
+    def measured_rate_per_s(self) -> float | None:
         """Replicas verified per second while the scrub is behind schedule, or None if it keeps up."""
         late_for_s = self._now - self._on_time_at
         return None if late_for_s < MEASURED_AFTER_S else self._verified_since / late_for_s

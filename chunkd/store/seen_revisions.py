@@ -21,7 +21,7 @@ from collections import defaultdict
 
 from cluster.errors import Refused, Unavailable
 
-type Name = tuple[int, bytes]
+type ChunkName = tuple[int, bytes]
 """Identifies a chunk on a disk: (space number, chunk id)."""
 
 SHARDS = 4096
@@ -34,7 +34,7 @@ MiB, and cover one hour at more than 4,000 puts per second."""
 _PREFIX_BYTES = 8
 
 
-class Seen:
+class SeenRevisions:
     """Tracks the highest `seen` revision with which each chunk was put or renewed, using 16 bytes per recent put.
     Thread-safe."""
 
@@ -42,14 +42,14 @@ class Seen:
         self.boot = boot
         self._guard = threading.Lock()
         # Space -> shard number -> shard.
-        self._shards = defaultdict[int, defaultdict[int, Shard]](lambda: defaultdict(Shard))
+        self._shards = defaultdict[int, defaultdict[int, RevisionShard]](lambda: defaultdict(RevisionShard))
         self._at_start: dict[int, int] = {}  # each space's revision as first reported after startup
         self._horizons: dict[int, int] = {}
 
-    def note(self, name: Name, seen: int) -> None:
+    def record(self, name: ChunkName, seen: int) -> None:
         """Record a put or renew of a chunk at revision `seen`. Call this before acknowledging the request."""
         with self._guard:
-            self._shard(name).note(name[1][:_PREFIX_BYTES], seen)
+            self._shard(name).record(name[1][:_PREFIX_BYTES], seen)
 
     def set_current_revision(self, space: int, boot: bytes, revision: int) -> None:
         """Set the cluster's current revision, which the caller must have read after it received `boot` from this
@@ -62,7 +62,7 @@ class Seen:
         with self._guard:
             self._at_start.setdefault(space, revision)
 
-    def of(self, name: Name) -> int:
+    def upper_bound(self, name: ChunkName) -> int:
         """Return an upper bound on the `seen` revisions of all acknowledgements of this chunk.
 
         Raises Unavailable (RevisionUnknown) until `set_current_revision` has been called.
@@ -74,9 +74,9 @@ class Seen:
                     "the daemon cannot delete chunks yet: it has not received the current revision of space "
                     f"{name[0]} since it started",
                 )
-            return max(self._shard(name).of(name[1][:_PREFIX_BYTES]), self._at_start[name[0]])
+            return max(self._shard(name).upper_bound(name[1][:_PREFIX_BYTES]), self._at_start[name[0]])
 
-    def note_horizon(self, space: int, horizon: int) -> None:
+    def record_horizon(self, space: int, horizon: int) -> None:
         """Record the garbage collection horizon, and if it has risen, drop the entries below the previous horizon. Any
         value is safe.
 
@@ -94,11 +94,11 @@ class Seen:
         with self._guard:
             return sum(len(shard.revisions) for shards in self._shards.values() for shard in shards.values())
 
-    def _shard(self, name: Name) -> "Shard":
+    def _shard(self, name: ChunkName) -> "RevisionShard":
         return self._shards[name[0]][int.from_bytes(name[1][:2]) % SHARDS]
 
 
-class Shard:
+class RevisionShard:
     """Prefixes of chunk ids with their revisions, sorted by revision. Chunks with equal prefixes share an entry."""
 
     __slots__ = ("floor", "prefixes", "revisions")
@@ -108,9 +108,9 @@ class Shard:
         self.revisions = array("q")
         self.floor = 0
 
-    def note(self, prefix: bytes, seen: int) -> None:
+    def record(self, prefix: bytes, seen: int) -> None:
         """Raise the revision recorded for a chunk id prefix to at least `seen`."""
-        if (index := self._index(prefix)) is not None:
+        if (index := self._index_of(prefix)) is not None:
             if self.revisions[index] >= seen:
                 return
             self._remove(index, index + 1)
@@ -120,9 +120,9 @@ class Shard:
         if len(self.revisions) > ENTRIES_MAX:
             self.drop_oldest(1)
 
-    def of(self, prefix: bytes) -> int:
+    def upper_bound(self, prefix: bytes) -> int:
         """Return an upper bound on all revisions that were recorded for a chunk id prefix."""
-        index = self._index(prefix)
+        index = self._index_of(prefix)
         return self.floor if index is None else max(self.floor, self.revisions[index])
 
     def drop_oldest(self, count: int) -> None:
@@ -131,7 +131,7 @@ class Shard:
             self.floor = max(self.floor, self.revisions[count - 1])
             self._remove(0, count)
 
-    def _index(self, prefix: bytes) -> int | None:
+    def _index_of(self, prefix: bytes) -> int | None:
         offset = self.prefixes.find(prefix)
         while offset > 0 and offset % _PREFIX_BYTES:  # skip a misaligned match, which spans two entries
             offset = self.prefixes.find(prefix, offset + 1)

@@ -11,7 +11,7 @@ from chunkd.protocol.chunk_format import ID_BYTES
 type Entries = bytes | bytearray
 
 
-def locate(entries: Entries, size: int, chunk_id: Entries) -> slice:
+def locate_entry(entries: Entries, size: int, chunk_id: Entries) -> slice:
     """Return the slice of `entries` that holds the chunk's entry. If there is none, return an empty slice at the
     position where the entry belongs."""
     start = size * bisect_left(range(0, len(entries), size), chunk_id, key=lambda at: entries[at : at + ID_BYTES])

@@ -8,7 +8,8 @@ Rules:
   journal.
 * A chunk's name is the hash of its bytes, which are verified block by block before they are stored.
 * An existing replica is synced and read in full before it counts as the result of a put.
-* Between its rename and the fsync of its folder, a chunk is neither listed (`have`, `page`) nor acknowledged.
+* Between its rename and the fsync of its folder, a chunk is neither listed (`has_chunks`, `list_page`) nor
+  acknowledged.
 * Put, renew, delete and report of one chunk exclude each other. `delete` requires `seen < horizon`
   (`chunkd.store.seen_revisions`).
 
@@ -27,41 +28,41 @@ from contextlib import closing, suppress
 from itertools import compress
 from pathlib import Path
 
-from chunkd.protocol.cached_files import offered_folder
+from chunkd.protocol.cached_files import folder_for_cached_reads
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.messages import DiskState, ReplicaFile, Verdict
 from chunkd.store import layout
 from chunkd.store.capacity import Capacity, file_size
 from chunkd.store.compaction import Compaction
 from chunkd.store.file_table import FileTable
-from chunkd.store.health import OUT_OF_RESOURCES, Health
+from chunkd.store.health import OUT_OF_RESOURCES, DiskHealth
 from chunkd.store.layout import Layout
-from chunkd.store.locks import GroupFsync, NameLocks
-from chunkd.store.mounts import write_refusal
+from chunkd.store.locks import ChunkLocks, GroupFsync
+from chunkd.store.mounts import predict_write_error
 from chunkd.store.pack_folder import PackFolder
 from chunkd.store.pack_table import PackTable
-from chunkd.store.pack_writer import Chunk
+from chunkd.store.pack_writer import ChunkToPack
 from chunkd.store.packs import Packs
 from chunkd.store.reader import FileChunk, OpenChunk, verify_replica
-from chunkd.store.seen_revisions import Name, Seen
+from chunkd.store.seen_revisions import ChunkName, SeenRevisions
 from chunkd.store.trash import Trash
 from chunkd.store.undelete import find_deleted
-from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, NewChunk, check_blocks, check_header
-from cluster.disk import FULL, Disk, lock_folder
+from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, UnverifiedChunk, check_blocks, check_header
+from cluster.disk import DISK_FULL_ERRNOS, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.keep_marks import is_kept
+from cluster.keep_marks import has_keep_mark
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
 from cluster.probes import WatchedFiles, probe_by_reading, probe_for_writes
-from cluster.twin_files import twins
-from cluster.volumes import rotates
+from cluster.twin_files import twin_paths
+from cluster.volumes import is_on_spinning_drive
 from cluster.waits import SyncTimes, TimedDisk
 
-OPENED_MAX = 4096
+RECENTLY_OPENED_MAX = 4096
 """Number of recently opened chunks that are remembered."""
 
 MISSING_MAX = 1000
-MISSING_S = 3600.0
+MISSING_REPORTED_S = 3600.0
 """How long a chunk that a reader did not find is reported as missing. At most `MISSING_MAX` chunks are reported; the
 steward finds any others later."""
 
@@ -87,7 +88,7 @@ class Store:
         limits: Limits,
         timings: Timings,
         disk: Disk | None = None,
-        health: Health | None = None,
+        health: DiskHealth | None = None,
         wall: Callable[[], float] = time.time,
     ) -> None:
         """Open a formatted disk, empty its temporary folder and sync its file system.
@@ -100,13 +101,13 @@ class Store:
         self.syncs = SyncTimes()
         self._disk = disk or TimedDisk(self.syncs)
         self._layout = Layout(directory)
-        self.cached_folder = offered_folder(directory)
-        self._is_solid = rotates(directory) is False
+        self.cached_folder = folder_for_cached_reads(directory)
+        self._is_solid_state = is_on_spinning_drive(directory) is False
         self._format = WatchedFiles()
         self._limits = limits
-        self._is_kept: Callable[[], bool] = lambda: is_kept(directory, cluster_id)
-        self.health = health or Health()
-        self.seen = Seen(os.urandom(16))
+        self._is_deletion_suspended: Callable[[], bool] = lambda: has_keep_mark(directory, cluster_id)
+        self.health = health or DiskHealth()
+        self.seen = SeenRevisions(os.urandom(16))
         self.capacity = Capacity(self._disk, self._layout)
         self._trash = Trash(self._disk, self._layout, self.capacity, timings.trash_s, wall)
         self._files = FileTable(self._disk, self._layout)
@@ -115,17 +116,17 @@ class Store:
         self._loading = threading.Thread(target=self._load, name="load", daemon=True)
         self._wall = wall
         self._started_at = wall()
-        self._locks = NameLocks()
+        self._locks = ChunkLocks()
         self._syncs = GroupFsync(self._disk.sync_directory)
         self._numbers = itertools.count()
-        self._making = threading.Lock()  # held while folders are created
-        self._is_mended = False
+        self._folder_creation_lock = threading.Lock()  # held while folders are created
+        self._is_layout_repaired = False
         self._guard = threading.Lock()  # protects the fields below; never held during disk access
-        self._hidden: set[Name] = set()  # chunks not durable yet, or corrupt on a disk that accepts no writes
-        self._missing: dict[Name, float] = {}  # chunk -> time at which a reader failed to find it
+        self._hidden: set[ChunkName] = set()  # chunks not durable yet, or corrupt on a disk that accepts no writes
+        self._missing: dict[ChunkName, float] = {}  # chunk -> time at which a reader failed to find it
         self._reserved_bytes = 0
-        self._opened: OrderedDict[Name, None] = OrderedDict()
-        self.disk_id = bytes.fromhex(layout.check(directory, cluster_id, disk_id, node))
+        self._opened: OrderedDict[ChunkName, None] = OrderedDict()
+        self.disk_id = bytes.fromhex(layout.check_disk_identity(directory, cluster_id, disk_id, node))
         self._lock = lock_folder(
             directory,
             busy=Refused(
@@ -145,60 +146,62 @@ class Store:
                 self._empty_temp()
                 self._disk.sync_filesystem(self._layout.root)
         except OSError as error:  # without this sync, a previous process's writes could be mistaken for durable
-            note = self.health.classify_error if error.errno == errno.EROFS else self.health.mark_failed
-            note(error, "syncing the file system at startup")
-        quarantined = map(layout.parse_flat, layout.names_in(self._disk, self._layout, self._layout.quarantine))
-        self._quarantined = {name: file_size(self._layout.quarantined(name)) for name in quarantined if name}
+            record_failure = self.health.classify_error if error.errno == errno.EROFS else self.health.mark_failed
+            record_failure(error, "syncing the file system at startup")
+        quarantined = map(
+            layout.parse_flat_file_name, layout.list_folder(self._disk, self._layout, self._layout.quarantine)
+        )
+        self._quarantined = {name: file_size(self._layout.quarantine_path(name)) for name in quarantined if name}
         self.capacity.load()
-        self._try_mend()
-        self._spaces = set(layout.spaces(self._disk, self._layout))
+        self._try_repair_layout()
+        self._spaces = set(layout.list_spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
-        self.packs = Packs(folder, self.note_missing)
+        self.packs = Packs(folder, self.record_missing)
         self.compaction = Compaction(self.packs, timings.compacted_pack_s)
         self._loading.start()
 
     def _empty_temp(self) -> None:
         try:
-            layout.sweep(self._disk, self._layout.temp)
+            layout.empty_folder(self._disk, self._layout.temp)
         except OSError as error:
-            if error.errno not in (errno.ENOENT, *FULL):  # a full btrfs may refuse to remove a file
+            if error.errno not in (errno.ENOENT, *DISK_FULL_ERRNOS):  # a full btrfs may refuse to remove a file
                 raise
 
-    def _mend(self) -> None:
+    def _repair_layout(self) -> None:
         """Recreate missing folders and missing copies of the format and capacity files, once per process. Raises
         Unavailable."""
-        if self._is_mended:
+        if self._is_layout_repaired:
             return
         self.health.check_writable()
-        with self._making:
-            with self.health.classifying("creating missing files and folders"):
-                layout.mend(self._disk, self._layout)
-                self.capacity.mend()
-            self._is_mended = True
+        with self._folder_creation_lock:
+            with self.health.classifying_errors("creating missing files and folders"):
+                layout.repair_layout(self._disk, self._layout)
+                self.capacity.repair_capacity_file()
+            self._is_layout_repaired = True
 
-    def _try_mend(self) -> bool:
+    def _try_repair_layout(self) -> bool:
         with suppress(Unavailable):
-            self._mend()
-        return self._is_mended
+            self._repair_layout()
+        return self._is_layout_repaired
 
     def check_mount(self) -> None:
         """Update the disk's health if its file system has shut down, has become read-only, or accepts writes again."""
-        state, refusal = self.health.state, write_refusal(self._layout)
+        state, refusal = self.health.state, predict_write_error(self._layout)
         if refusal is not None:
             if state == "ok" or (state == "read_only" and refusal.errno != errno.EROFS):
                 self.health.classify_error(refusal, str(self._layout.root))
         elif state == "read_only" and self.packs.is_loaded:
             try:
-                self._resume()
+                self._resume_writes()
             except OSError as error:
                 if error.errno != errno.EROFS:
                     self.health.classify_error(error, "resuming writes")
 
-    def _resume(self) -> None:
+    def _resume_writes(self) -> None:
         if not self._reserved_bytes:  # skip while a running put still has a file in the temporary folder
             self._empty_temp()
-        self.packs.folder.resume()
-        self._try_mend()
+        self.packs.folder.resume_writes()
+        self._try_repair_layout()
 
     def _load(self) -> None:
         while not self._closing.is_set():
@@ -219,10 +222,10 @@ class Store:
         yield from self._files.load()
         for name in [*self._quarantined]:  # a power failure may have brought back a quarantined file after its repair
             with self._locks.hold(name):
-                if self.have([name])[0]:
+                if self.has_chunks([name])[0]:
                     self._clear_fault(name)
             yield
-        yield from self.capacity.measure()
+        yield from self.capacity.measure_used_bytes()
 
     @property
     def is_loading(self) -> bool:
@@ -239,60 +242,61 @@ class Store:
             self._closing.set()
             self.wait_loaded()
             self.packs.close()
-            self.capacity.save_used()
+            self.capacity.save_used_bytes()
             self._format.close()
             self._disk.close(self._lock)
             self._lock = -1
 
     # ---- put
 
-    def begin(self, name: Name, length: int, hashes: bytes, seen: int) -> ChunkWriter | None:
+    def begin_put(self, name: ChunkName, length: int, hashes: bytes, seen: int) -> ChunkWriter | None:
         """Start a put, and return the writer for the chunk's bytes. Return None if a valid replica already exists; that
         replica is then acknowledged at revision `seen`.
 
         Raises Refused (ChunkMismatch), or Unavailable (DiskFull, DiskFailed, DiskReadOnly).
         """
-        if not self.packs.takes(length):
+        if not self.packs.should_pack(length):
             return self._begin_file(name, length, hashes, seen)
         check_header(name, length, hashes)
         self.health.check_writable()
         return MemoryWriter(name, length, hashes)
 
-    def _begin_file(self, name: Name, length: int, hashes: bytes, seen: int) -> FileWriter | None:
+    def _begin_file(self, name: ChunkName, length: int, hashes: bytes, seen: int) -> FileWriter | None:
         check_header(name, length, hashes)
         self.health.check_writable()
         with self._locks.hold(name):
-            if self._renew_verified(name, seen):
+            if self._renew_if_intact(name, seen):
                 return None
-        self._reserve(length)
+        self._reserve_bytes(length)
         try:
-            self._make_space(name[0])
+            self._ensure_space_folders(name[0])
             path = self._layout.temp / f"{next(self._numbers)}-{os.getpid()}"
             return FileWriter(self._disk, self.health, path, name, length, hashes)
         except BaseException:
-            self._release(length)
+            self._release_bytes(length)
             raise
 
-    def put(self, name: Name, data: memoryview, hashes: bytes, seen: int, cached: bool = True) -> None:
-        """Store a chunk whose bytes are in memory. Raises the errors of `begin`, `FileWriter.write` and `finish`."""
-        if (error := self.put_many([NewChunk(name, data, hashes, cached)], seen)[0]) is not None:
+    def put(self, name: ChunkName, data: memoryview, hashes: bytes, seen: int, cached: bool = True) -> None:
+        """Store a chunk whose bytes are in memory. Raises the errors of `begin_put`, `FileWriter.write` and
+        `finish_put`."""
+        if (error := self.put_many([UnverifiedChunk(name, data, hashes, cached)], seen)[0]) is not None:
             raise error
 
-    def put_many(self, chunks: Sequence[NewChunk], seen: int) -> list[TrilithError | None]:
+    def put_many(self, chunks: Sequence[UnverifiedChunk], seen: int) -> list[TrilithError | None]:
         """Store several chunks with shared syncs. Return for each chunk None, or the error that `put` would raise."""
         errors: list[TrilithError | None] = [None] * len(chunks)
-        packed: dict[int, Chunk] = {}
+        packed: dict[int, ChunkToPack] = {}
         written: dict[int, FileWriter] = {}
         writers: list[FileWriter] = []
         try:
             for index, chunk in enumerate(chunks):
                 length = len(chunk.data) + len(chunk.tail)
                 try:
-                    if not chunk.tail and self.packs.takes(length):
-                        packed[index] = _verified(chunk.name, chunk.data, chunk.hashes)
+                    if not chunk.tail and self.packs.should_pack(length):
+                        packed[index] = _verify_for_pack(chunk.name, chunk.data, chunk.hashes)
                     elif (writer := self._begin_file(chunk.name, length, chunk.hashes, seen)) is not None:
                         writers.append(writer)
-                        writer.write_whole(chunk)
+                        writer.write_entire_chunk(chunk)
                         written[index] = writer
                 except TrilithError as error:
                     errors[index] = error
@@ -300,38 +304,38 @@ class Store:
             _finish_together(self._finish_files, written, seen, errors)
         finally:
             for writer in writers:
-                self.discard(writer)
+                self.discard_writer(writer)
         return errors
 
-    def _put_packed(self, chunks: Sequence[Chunk], seen: int) -> None:
+    def _put_packed(self, chunks: Sequence[ChunkToPack], seen: int) -> None:
         self.health.check_writable()
         by_name = {chunk.name: chunk for chunk in chunks}
         with self._locks.hold(*by_name):
-            if new := [chunk for name, chunk in by_name.items() if not self._has_verified(name, seen)]:
+            if new := [chunk for name, chunk in by_name.items() if not self._has_valid_replica(name, seen)]:
                 length = sum(len(chunk.data) for chunk in new)
-                self._reserve(length)
+                self._reserve_bytes(length)
                 try:
                     for space in {chunk.name[0] for chunk in new}:
-                        self._make_space(space)
+                        self._ensure_space_folders(space)
                     self.packs.append(new)
                 finally:
-                    self._release(length)
+                    self._release_bytes(length)
             for name in by_name:
-                self.seen.note(name, seen)
+                self.seen.record(name, seen)
                 self._clear_fault(name)
 
-    def _has_verified(self, name: Name, seen: int) -> bool:
+    def _has_valid_replica(self, name: ChunkName, seen: int) -> bool:
         """Return whether a small chunk already has a valid replica. While the pack table is loading, an existing record
         is not found, so the chunk may get a second record."""
         verdict = self.packs.verify(name) if self.packs.is_loaded else "missing"
         if verdict == "missing" and self._files.may_have(name):
-            return self._renew_verified(name, seen)
+            return self._renew_if_intact(name, seen)
         return verdict == "good"
 
-    def finish(self, writer: ChunkWriter, seen: int) -> None:
+    def finish_put(self, writer: ChunkWriter, seen: int) -> None:
         """Make a completely written chunk durable under its final name, and acknowledge it at revision `seen`.
 
-        The caller must call `discard` afterwards, whether this returns or raises. Raises Unavailable and Refused
+        The caller must call `discard_writer` afterwards, whether this returns or raises. Raises Unavailable and Refused
         (ChunkMismatch).
         """
         if isinstance(writer, MemoryWriter):
@@ -347,52 +351,52 @@ class Store:
         with self._locks.hold(*by_name):
             self._publish(by_name)
             for name in by_name:
-                self.seen.note(name, seen)
+                self.seen.record(name, seen)
                 self._clear_fault(name)
-                self._note_opened(name)
+                self._record_opened(name)
 
-    def discard(self, writer: ChunkWriter) -> None:
+    def discard_writer(self, writer: ChunkWriter) -> None:
         """Clean up after a put: release its reserved space, and remove its temporary file unless it was published."""
         if isinstance(writer, FileWriter):
             writer.discard()
-            self._release(writer.length)
+            self._release_bytes(writer.length)
 
-    def _publish(self, writers: dict[Name, FileWriter]) -> None:
+    def _publish(self, writers: dict[ChunkName, FileWriter]) -> None:
         """Rename synced temporary files to their final names, durably. After an error, none of the new chunks is
         visible."""
-        paths = {name: self._layout.chunk(name) for name in writers}
-        existed: set[Name] = set()
+        paths = {name: self._layout.chunk_path(name) for name in writers}
+        existed: set[ChunkName] = set()
         try:
             existed = {name for name, path in paths.items() if self._disk.exists(path)}
             with self._guard:
                 self._hidden.update(writers)
             for name, writer in writers.items():
-                with self._files.changing(name, exists=True):
+                with self._files.tracking_change(name, exists=True):
                     self.capacity.rename(writer.path, paths[name], is_new=True)
-                writer.moved()
+                writer.mark_moved()
             for folder in dict.fromkeys(map(self._layout.folder_of, writers)):
                 self._syncs.sync(folder)
         except OSError as error:
             for name, writer in writers.items():
                 # Safe to show: the old and the new file are both synced and identical.
                 if writer.open or name in existed:
-                    self._show(name)
+                    self._unhide(name)
                 else:
                     # If the erase fails, the chunk still stays hidden.
-                    with suppress(OSError), self._files.changing(name, exists=False):
+                    with suppress(OSError), self._files.tracking_change(name, exists=False):
                         self.capacity.erase(paths[name])
             raise self.health.classify_error(error, f"publishing chunk {next(iter(writers))[1].hex()}") from error
         with self._guard:
             self._hidden.difference_update(writers)
 
-    def _show(self, name: Name) -> None:
+    def _unhide(self, name: ChunkName) -> None:
         with self._guard:
             self._hidden.discard(name)
 
-    def _renew_verified(self, name: Name, seen: int) -> bool:
+    def _renew_if_intact(self, name: ChunkName, seen: int) -> bool:
         """Verify an existing chunk file, and acknowledge it at revision `seen` if it is intact. Return False if it is
         missing or corrupt; a corrupt file is quarantined."""
-        path = self._layout.chunk(name)
+        path = self._layout.chunk_path(name)
         try:
             wrong = verify_replica(self._disk, path, name[1], sync=True, health=self.health)
             if wrong is None:
@@ -404,29 +408,29 @@ class Store:
         if wrong is not None:
             self._quarantine(name)
             return False
-        self._show(name)
-        self.seen.note(name, seen)
+        self._unhide(name)
+        self.seen.record(name, seen)
         self._clear_fault(name)
         return True
 
-    def _make_space(self, space: int) -> None:
-        self._mend()
-        with self._making:
+    def _ensure_space_folders(self, space: int) -> None:
+        self._repair_layout()
+        with self._folder_creation_lock:
             if space in self._spaces:
                 return
-            with self.health.classifying(f"creating the chunk directories of space {space}"):
-                layout.make_space(self._disk, self._layout, space)
+            with self.health.classifying_errors(f"creating the chunk directories of space {space}"):
+                layout.create_space_folders(self._disk, self._layout, space)
             self._spaces.add(space)
 
-    def _reserve(self, length: int) -> None:
+    def _reserve_bytes(self, length: int) -> None:
         """Reserve space for a put, emptying the trash and compacting if needed. Raises Unavailable (DiskFull)."""
         needed = length + DATA_OFFSET + self._limits.disk_reserve_bytes
 
         def enough() -> bool:
-            return self.capacity.space()[1] - self._reserved_bytes >= needed
+            return self.capacity.total_and_free_bytes()[1] - self._reserved_bytes >= needed
 
         def reserve() -> bool:
-            free = self.capacity.space()[1]
+            free = self.capacity.total_and_free_bytes()[1]
             with self._guard:
                 if free - self._reserved_bytes < needed:
                     return False
@@ -436,8 +440,8 @@ class Store:
         try:
             if reserve():
                 return
-            if not self._is_kept():
-                self._trash.empty_until(enough)
+            if not self._is_deletion_suspended():
+                self._trash.erase_until(enough)
                 end = time.monotonic() + COMPACT_FOR_PUT_S
                 while not enough() and time.monotonic() < end and self.compaction.step(is_low=True):
                     pass
@@ -451,30 +455,30 @@ class Store:
             limit={"disk_reserve_bytes": self._limits.disk_reserve_bytes},
         )
 
-    def _release(self, length: int) -> None:
+    def _release_bytes(self, length: int) -> None:
         with self._guard:
             self._reserved_bytes -= length
 
     # ---- get
 
-    def open_chunk(self, name: Name) -> OpenChunk:
+    def open_chunk(self, name: ChunkName) -> OpenChunk:
         """Open a replica for reading. If there is only a quarantined replica, open that, since some of its blocks are
         valid.
 
         Raises Refused (NoSuchChunk), Corrupt (BadHeader, ReadFailed), or Unavailable (Loading, Overloaded).
         """
-        open_packed = self.packs.open if self.packs.is_loaded else self.packs.open_early
+        open_packed = self.packs.open if self.packs.is_loaded else self.packs.open_while_loading
         chunk = (
             (None if name in self._table.corrupt else open_packed(name))
-            or self._open_file(name, self._layout.chunk(name))
+            or self._open_file(name, self._layout.chunk_path(name))
             or self.packs.open(name)  # waits for the pack table, and also finds quarantined records
-            or self._open_file(name, self._layout.quarantined(name))
+            or self._open_file(name, self._layout.quarantine_path(name))
         )
         if chunk is None:
             raise Refused("NoSuchChunk", f"chunk {name[1].hex()} of space {name[0]} is not on this disk")
         return chunk
 
-    def _open_file(self, name: Name, path: Path, *, remember: bool = True) -> FileChunk | None:
+    def _open_file(self, name: ChunkName, path: Path, *, remember: bool = True) -> FileChunk | None:
         try:
             fd = self._disk.open_readonly(path)
         except (FileNotFoundError, NotADirectoryError):
@@ -489,15 +493,15 @@ class Store:
             self._disk.close(fd)
             raise
         if remember:
-            self._note_opened(name)
+            self._record_opened(name)
         return chunk
 
-    def open_nowait(self, name: Name) -> OpenChunk | None:
+    def open_nowait(self, name: ChunkName) -> OpenChunk | None:
         """Open a replica for reading if that is possible without blocking. Otherwise return None; the caller must then
         run `open_chunk` in a thread."""
         return self._open_file_nowait(name) or self.packs.open_nowait(name)
 
-    def _open_file_nowait(self, name: Name) -> FileChunk | None:
+    def _open_file_nowait(self, name: ChunkName) -> FileChunk | None:
         """Open the file of a recently opened chunk without blocking. Return None for any other chunk.
 
         The directory entry of such a chunk is in the kernel's cache, so looking it up costs less than a thread switch.
@@ -505,7 +509,7 @@ class Store:
         if name not in self._opened:
             return None
         try:
-            fd = self._disk.open_readonly(self._layout.chunk(name))
+            fd = self._disk.open_readonly(self._layout.chunk_path(name))
         except OSError:
             return None
         try:
@@ -514,52 +518,52 @@ class Store:
             self._disk.close(fd)
             return None
 
-    def _note_opened(self, name: Name) -> None:
+    def _record_opened(self, name: ChunkName) -> None:
         with self._guard:
             self._opened[name] = None
             self._opened.move_to_end(name)
-            if len(self._opened) > OPENED_MAX:
+            if len(self._opened) > RECENTLY_OPENED_MAX:
                 self._opened.popitem(last=False)
 
-    def have(self, names: Sequence[Name]) -> list[bool]:
+    def has_chunks(self, names: Sequence[ChunkName]) -> list[bool]:
         """Return for each chunk whether it is stored durably, without reading its bytes. Chunks that are found are
         removed from the list of missing chunks.
 
         Raises Unavailable (Loading) and OSError.
         """
         was_loaded = self.packs.is_loaded
-        there = set(compress(names, self.packs.have(names))) if was_loaded else set()
+        there = set(compress(names, self.packs.has_records(names))) if was_loaded else set()
         others = [name for name in names if name not in there]
-        there.update(name for name in compress(others, self._files.have(others)) if name not in self._hidden)
+        there.update(name for name in compress(others, self._files.has_files(others)) if name not in self._hidden)
         if not was_loaded and not there.issuperset(names):
-            there.update(compress(names, self.packs.have(names)))
+            there.update(compress(names, self.packs.has_records(names)))
         found = [name in there for name in names]
         with self._guard:
             for name in self._missing.keys() & compress(names, found):
                 del self._missing[name]
         return found
 
-    def page(self, space: int, after: bytes, limit: int) -> tuple[list[bytes], bool]:
+    def list_page(self, space: int, after: bytes, limit: int) -> tuple[list[bytes], bool]:
         """Return up to `limit` chunk ids greater than `after`, in order, and whether more follow. Raises Unavailable
         (Loading) and OSError."""
-        packed = self.packs.page(space, after, limit + 1)
+        packed = self.packs.list_page(space, after, limit + 1)
         last_byte = packed[-1][0] if len(packed) > limit else 255
-        found = list(dict.fromkeys(sorted(packed + self.file_page(space, after, limit + 1, last_byte))))
+        found = list(dict.fromkeys(sorted(packed + self.list_file_page(space, after, limit + 1, last_byte))))
         return found[:limit], len(found) > limit
 
-    def file_page(self, space: int, after: bytes, limit: int, last_byte: int = 255) -> list[bytes]:
+    def list_file_page(self, space: int, after: bytes, limit: int, last_byte: int = 255) -> list[bytes]:
         """Return up to `limit` ids of chunk files that are greater than `after` and whose first byte is at most
         `last_byte`."""
-        return self._files.page(space, after, limit, last_byte, self._hidden) if space in self._spaces else []
+        return self._files.list_page(space, after, limit, last_byte, self._hidden) if space in self._spaces else []
 
-    def files(self, names: Sequence[Name]) -> list[ReplicaFile | None]:
+    def replica_files(self, names: Sequence[ChunkName]) -> list[ReplicaFile | None]:
         """Return the size and age of each replica, or None for a missing replica."""
-        return [self._file(name) for name in names]
+        return [self._replica_file(name) for name in names]
 
-    def _file(self, name: Name) -> ReplicaFile | None:
+    def _replica_file(self, name: ChunkName) -> ReplicaFile | None:
         found = self.packs.stat(name)
         with suppress(FileNotFoundError):
-            if found is None and stat.S_ISREG((file := self._layout.chunk(name).lstat()).st_mode):
+            if found is None and stat.S_ISREG((file := self._layout.chunk_path(name).lstat()).st_mode):
                 found = file.st_size, file.st_mtime
         if found is None:
             return None
@@ -568,24 +572,24 @@ class Store:
 
     # ---- renew, delete, report
 
-    def renew(self, names: Sequence[Name], seen: int) -> list[bool]:
+    def renew(self, names: Sequence[ChunkName], seen: int) -> list[bool]:
         """Acknowledge existing chunks again at revision `seen`. Return for each chunk whether it exists with a valid
         header."""
         self.health.check_writable()
         return [self._renew(name, seen) for name in names]
 
-    def _renew(self, name: Name, seen: int) -> bool:
+    def _renew(self, name: ChunkName, seen: int) -> bool:
         with self._locks.hold(name):
-            if not self.have([name])[0]:
+            if not self.has_chunks([name])[0]:
                 return False
             try:
                 self.open_chunk(name).close()
             except (Corrupt, Refused):
                 return False
-            self.seen.note(name, seen)
+            self.seen.record(name, seen)
             return True
 
-    def delete(self, names: Sequence[Name], horizon: int) -> list[bool]:
+    def delete(self, names: Sequence[ChunkName], horizon: int) -> list[bool]:
         """Move each chunk whose acknowledgements all had `seen < horizon` to the trash, or erase it if the disk is
         nearly full.
 
@@ -593,56 +597,58 @@ class Store:
         (RevisionUnknown, DiskFailed, ...); chunks deleted before the error stay deleted.
         """
         self.health.check_writable()
-        if names and self._is_kept():
+        if names and self._is_deletion_suspended():
             return [False] * len(names)
         with self._locks.hold(*names):
-            allowed = [self.seen.of(name) < horizon for name in names]
+            allowed = [self.seen.upper_bound(name) < horizon for name in names]
             if old := list(compress(names, allowed)):
-                with self.health.classifying("deleting chunks"):
-                    self._delete(old, erase=self.is_low() or not self._try_mend())
+                with self.health.classifying_errors("deleting chunks"):
+                    self._delete(old, erase=self.is_low_on_space() or not self._try_repair_layout())
             return allowed
 
-    def _delete(self, names: list[Name], *, erase: bool) -> None:
+    def _delete(self, names: list[ChunkName], *, erase: bool) -> None:
         packed = self.packs.delete(names, erase=erase)
         self.health.check_writable()  # writing the packs' logs may just have failed the disk
         for name in names:
             if name not in packed or self._files.may_have(name):
                 # The file may already be gone.
-                with self._files.changing(name, exists=False), suppress(FileNotFoundError):
-                    self._trash.take(name, erase=erase)
+                with self._files.tracking_change(name, exists=False), suppress(FileNotFoundError):
+                    self._trash.move_to_trash(name, erase=erase)
             self._clear_fault(name)
 
-    def undelete(self, names: Sequence[Name]) -> list[bool]:
+    def undelete(self, names: Sequence[ChunkName]) -> list[bool]:
         """Restore the deleted chunks whose bytes are still on the disk, and return for each chunk whether it exists.
         Raises the same errors as `put`."""
         self.health.check_writable()
-        lacking = set(names).difference(compress(names, self.have(names)))
+        lacking = set(names).difference(compress(names, self.has_chunks(names)))
         for chunk in find_deleted(self._disk, self._layout, lacking):
             # `seen` is 0 because no commit relies on this acknowledgement.
             self.put(chunk.name, chunk.data, chunk.hashes, 0)
-        return self.have(names)
+        return self.has_chunks(names)
 
-    def is_file_suspect(self, name: Name) -> bool:
+    def is_file_suspect(self, name: ChunkName) -> bool:
         """Return whether a chunk's file has a damaged header, or is shorter than its header says. Raises
         Unavailable."""
         try:
-            if (chunk := self._open_file(name, self._layout.chunk(name), remember=False)) is None:
+            if (chunk := self._open_file(name, self._layout.chunk_path(name), remember=False)) is None:
                 return False
             with closing(chunk):
-                return chunk.is_derived or chunk.is_cut
+                return chunk.has_recomputed_header or chunk.is_truncated
         except (Corrupt, OSError):
             return True
 
-    def report(self, name: Name) -> Verdict:
+    def verify_and_quarantine(self, name: ChunkName) -> Verdict:
         """Verify an entire replica, quarantine it if it is corrupt, and return the verdict.
 
         Raises Unavailable if the replica cannot be moved to the quarantine, or the pack table is still loading.
         """
         with self._locks.hold(name):
-            if (verdict := self.packs.verify(name, mend=True)) != "missing":
+            if (verdict := self.packs.verify(name, repair=True)) != "missing":
                 return verdict
             try:
-                wrong = verify_replica(self._disk, self._layout.chunk(name), name[1], sync=False, health=self.health)
+                wrong = verify_replica(
+                    self._disk, self._layout.chunk_path(name), name[1], sync=False, health=self.health
+                )
             except FileNotFoundError:
                 return "bad" if name in self._quarantined else "missing"
             except OSError as error:
@@ -654,24 +660,24 @@ class Store:
             self._quarantine(name)
             return "bad"
 
-    def _quarantine(self, name: Name) -> None:
+    def _quarantine(self, name: ChunkName) -> None:
         try:
-            self._mend()
-            with self._files.changing(name, exists=False):
-                self.capacity.rename(self._layout.chunk(name), self._layout.quarantined(name))
+            self._repair_layout()
+            with self._files.tracking_change(name, exists=False):
+                self.capacity.rename(self._layout.chunk_path(name), self._layout.quarantine_path(name))
         except (OSError, Unavailable) as error:
             with self._guard:
                 self._hidden.add(name)
-            self.note_missing(name)
+            self.record_missing(name)
             if isinstance(error, Unavailable):
                 raise
             raise self.health.classify_error(error, f"moving chunk {name[1].hex()} to quarantine") from error
         self.health.errors += 1
-        size = file_size(self._layout.quarantined(name))
+        size = file_size(self._layout.quarantine_path(name))
         with self._guard:
             self._quarantined[name] = size
 
-    def _clear_fault(self, name: Name) -> None:
+    def _clear_fault(self, name: ChunkName) -> None:
         """Remove a chunk from the missing list and erase its quarantined file, after the chunk was stored again or
         deleted."""
         with self._guard:
@@ -679,7 +685,7 @@ class Store:
             if self._quarantined.pop(name, None) is None:
                 return
         with suppress(OSError):  # if the erase fails, the next start lists the file again
-            self.capacity.erase(self._layout.quarantined(name))
+            self.capacity.erase(self._layout.quarantine_path(name))
 
     # ---- maintenance
 
@@ -688,54 +694,56 @@ class Store:
         also erase unexpired files, oldest first. Raises Unavailable."""
         if self.health.state == "read_only":
             return 0
-        with self.health.classifying("emptying the trash"):
-            if self._trash.is_empty() or self._is_kept():
+        with self.health.classifying_errors("emptying the trash"):
+            if self._trash.is_empty() or self._is_deletion_suspended():
                 return 0
-            return self._trash.empty_old() + self._trash.empty_until(lambda: not self.is_low())
+            return self._trash.erase_expired() + self._trash.erase_until(lambda: not self.is_low_on_space())
 
-    def upkeep(self) -> None:
+    def run_maintenance(self) -> None:
         """Detect changed packs, and save the pack table and the used bytes, which speed up the next start. Raises
         OSError."""
-        self.packs.upkeep(has_room=self._try_mend() and not self.is_low())
-        self.capacity.save_used()
+        self.packs.run_maintenance(has_free_space=self._try_repair_layout() and not self.is_low_on_space())
+        self.capacity.save_used_bytes()
 
-    def relist(self) -> bool:
+    def relist_stale_folder(self) -> bool:
         """Refresh the cached listing of one large folder of chunk files. Return False if no folder needs that."""
-        return not self.is_loading and self._files.relist_one()
+        return not self.is_loading and self._files.relist_stale_folder()
 
     def compact(self) -> bool:
         """Run one step of compaction. Return False if none is due. Raises OSError."""
-        return not self._is_kept() and self.compaction.step(is_low=self.is_low())
+        return not self._is_deletion_suspended() and self.compaction.step(is_low=self.is_low_on_space())
 
     def _can_free_space(self) -> bool:
-        return (not self._trash.is_empty() or self.compaction.is_due(is_low=True)) and not self._is_kept()
+        return (
+            not self._trash.is_empty() or self.compaction.is_due(is_nearly_full=True)
+        ) and not self._is_deletion_suspended()
 
-    def is_low(self) -> bool:
+    def is_low_on_space(self) -> bool:
         """Return whether free space is so low that deleted chunks are not kept in the trash. Raises OSError."""
-        return self._limits.is_nearly_full(*self.capacity.space())
+        return self._limits.is_nearly_full(*self.capacity.total_and_free_bytes())
 
     def is_nearly_full(self) -> bool:
         """Return whether the disk needs its garbage deleted soon, because space is low and the trash is already
         empty."""
         try:
-            return self.health.state == "ok" and self.is_low() and not self._can_free_space()
+            return self.health.state == "ok" and self.is_low_on_space() and not self._can_free_space()
         except OSError as error:
             self.health.classify_error(error, "reading free space")
             return False
 
-    def note_missing(self, name: Name) -> None:
+    def record_missing(self, name: ChunkName) -> None:
         """Record that a reader did not find a chunk on this disk."""
         with self._guard:
             if len(self._missing) < MISSING_MAX:
                 self._missing[name] = time.monotonic()
 
-    def missing(self) -> list[Name]:
+    def missing_chunks(self) -> list[ChunkName]:
         """Return the chunks that readers did not find on this disk and that have not been stored again.
 
         An entry expires after an hour, because the chunk may have been deleted on purpose.
         """
         with self._guard:
-            old = time.monotonic() - MISSING_S
+            old = time.monotonic() - MISSING_REPORTED_S
             self._missing = {name: at for name, at in self._missing.items() if at > old}
             return sorted(self._missing)
 
@@ -744,7 +752,7 @@ class Store:
         with self._guard:
             return sorted(self._spaces)
 
-    def quarantined(self) -> list[Name]:
+    def quarantined_chunks(self) -> list[ChunkName]:
         """Return the names of the quarantined chunks, sorted."""
         with self._guard:
             return sorted(self._quarantined.keys() | self._table.corrupt.copy())
@@ -765,7 +773,7 @@ class Store:
         another mount, or its file system has shut down."""
         if not self._format.have_changed():
             return False
-        self._format.watch(twins(self._layout.format))
+        self._format.watch(twin_paths(self._layout.format))
         try:
             if bytes.fromhex(layout.read_format(self._layout.root).disk_id) == self.disk_id:
                 return False
@@ -785,13 +793,13 @@ class Store:
         with suppress(OSError):  # `check_mount` detects and reports these errors
             probe_for_writes(self._layout.format)
         try:
-            probe_by_reading(twins(self._layout.format) if self._is_solid else ())
+            probe_by_reading(twin_paths(self._layout.format) if self._is_solid_state else ())
         except OSError as error:
             self.health.classify_error(error, f"reading {self._layout.root}")
 
     def _can_list(self) -> bool:
         with suppress(OSError):
-            return bool(self._disk.names(self._layout.root))
+            return bool(self._disk.list_directory(self._layout.root))
         return False
 
     def state(self) -> tuple[DiskState, str, int, int]:
@@ -802,7 +810,7 @@ class Store:
         """
         reserve = self._limits.disk_reserve_bytes
         try:
-            total, free = self.capacity.space()
+            total, free = self.capacity.total_and_free_bytes()
             full = free < reserve + CHUNK_BYTES + DATA_OFFSET and not self._can_free_space()
         except OSError as error:
             self.health.classify_error(error, "reading free space")
@@ -825,9 +833,9 @@ def _finish_together[T](
             errors[index] = error
 
 
-def _verified(name: Name, data: memoryview, hashes: bytes) -> Chunk:
+def _verify_for_pack(name: ChunkName, data: memoryview, hashes: bytes) -> ChunkToPack:
     """Verify a chunk's bytes and hash list, and return it ready for a pack. Raises Refused (ChunkMismatch) if they do
     not match its id."""
     check_header(name, len(data), hashes)
     check_blocks(name, data, hashes)
-    return Chunk(name, data, hashes)
+    return ChunkToPack(name, data, hashes)

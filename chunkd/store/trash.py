@@ -10,9 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from chunkd.store.capacity import Capacity
-from chunkd.store.layout import Layout, flat, names_in, sweep
-from chunkd.store.seen_revisions import Name
-from cluster.disk import FULL, Disk
+from chunkd.store.layout import Layout, empty_folder, flat_file_name, list_folder
+from chunkd.store.seen_revisions import ChunkName
+from cluster.disk import DISK_FULL_ERRNOS, Disk
 
 HOUR_S = 3600
 
@@ -34,53 +34,53 @@ class Trash:
         self._trash_s = trash_s
         self._wall = wall
 
-    def take(self, name: Name, *, erase: bool = False) -> None:
+    def move_to_trash(self, name: ChunkName, *, erase: bool = False) -> None:
         """Move a chunk's file to the trash, or erase it if `erase` is set or the disk is too full to move it.
 
         Raises FileNotFoundError if the chunk has no file.
         """
-        source = self._layout.chunk(name)
+        source = self._layout.chunk_path(name)
         if self._trash_s > 0 and not erase:
             try:
                 return self._move(source, name)
             except OSError as error:
-                if error.errno not in FULL:
+                if error.errno not in DISK_FULL_ERRNOS:
                     raise
         return self._capacity.erase(source)
 
-    def _move(self, source: Path, name: Name) -> None:
+    def _move(self, source: Path, name: ChunkName) -> None:
         while True:
             folder = self._layout.trash / str(int(self._wall() // HOUR_S))
             if not self._disk.exists(folder):
                 with suppress(FileExistsError):  # another thread created the folder first
                     self._disk.make_new_directory(folder)
             try:
-                return self._capacity.rename(source, folder / flat(name))
+                return self._capacity.rename(source, folder / flat_file_name(name))
             except FileNotFoundError:
                 if not self._disk.exists(source):
                     raise  # if the source exists, another thread just removed the folder, so retry
 
-    def empty_old(self) -> int:
+    def erase_expired(self) -> int:
         """Erase the files that were deleted more than `trash_s` ago, and return how many were erased."""
-        return self._empty(lambda hour: is_expired(hour, self._trash_s, self._wall()))
+        return self._erase_hours_while(lambda hour: is_expired(hour, self._trash_s, self._wall()))
 
     def is_empty(self) -> bool:
         """Return whether the trash is empty."""
-        return not self._hours()
+        return not self._list_hours()
 
-    def empty_until(self, enough: Callable[[], bool]) -> int:
+    def erase_until(self, enough: Callable[[], bool]) -> int:
         """Erase the trash hour by hour, oldest first, until `enough` returns True. Return how many files were
         erased."""
-        return self._empty(lambda _: not enough())
+        return self._erase_hours_while(lambda _: not enough())
 
-    def _empty(self, wanted: Callable[[int], bool]) -> int:
+    def _erase_hours_while(self, wanted: Callable[[int], bool]) -> int:
         count = 0
-        for hour in self._hours():
+        for hour in self._list_hours():
             if not wanted(hour):
                 break
             folder = self._layout.trash / str(hour)
             try:
-                count += sweep(self._disk, folder, self._capacity.erase)
+                count += empty_folder(self._disk, folder, self._capacity.erase)
                 self._disk.remove_directory(folder)
             # Another thread may be emptying or filling the folder; the next call erases the rest.
             except OSError as error:
@@ -88,6 +88,6 @@ class Trash:
                     raise
         return count
 
-    def _hours(self) -> list[int]:
-        names = names_in(self._disk, self._layout, self._layout.trash)
+    def _list_hours(self) -> list[int]:
+        names = list_folder(self._disk, self._layout, self._layout.trash)
         return sorted(int(text) for text in names if text.isascii() and text.isdigit())

@@ -8,12 +8,12 @@ from collections.abc import Iterator, Set
 from contextlib import suppress
 from os import stat_result
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
-from chunkd.store.layout import Layout, flat, names_in
-from chunkd.store.pack_format import PackId, marked_records, valid_content
+from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
+from chunkd.store.layout import Layout, flat_file_name, list_folder
+from chunkd.store.pack_format import PackId, marked_records, verified_content
 from chunkd.store.pack_reader import PackFile, pack_ids
-from chunkd.store.pack_writer import Chunk
-from chunkd.store.seen_revisions import Name
+from chunkd.store.pack_writer import ChunkToPack
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk
 from cluster.limits import CHUNK_BYTES, MIB
 
@@ -23,28 +23,28 @@ LOG_BYTES_MAX = 256 * MIB
 million deletions in a few seconds."""
 
 
-def find_deleted(disk: Disk, layout: Layout, names: Set[Name]) -> Iterator[Chunk]:
+def find_deleted(disk: Disk, layout: Layout, names: Set[ChunkName]) -> Iterator[ChunkToPack]:
     """Yield each of the named chunks that is still intact in the trash or in a deleted pack record. A chunk may be
     yielded twice. Raises OSError."""
-    for hour in names_in(disk, layout, layout.trash):
+    for hour in list_folder(disk, layout, layout.trash):
         for name in names:
-            with suppress(OSError), PackFile(disk, layout.trash / hour / flat(name)) as file:
-                chunk_id, hashes = name_chunk(data := file.read(DATA_OFFSET, CHUNK_BYTES))
+            with suppress(OSError), PackFile(disk, layout.trash / hour / flat_file_name(name)) as file:
+                chunk_id, hashes = compute_id_and_hashes(data := file.read(DATA_OFFSET, CHUNK_BYTES))
                 if chunk_id == name[1]:
-                    yield Chunk(name, data, hashes)
+                    yield ChunkToPack(name, data, hashes)
     for pack in _latest_logs(disk, layout):
         with suppress(OSError):  # compaction may have removed the pack in the meantime
-            for record in marked_records(pack, layout.pack(pack, ".log").read_bytes(), names):
-                with PackFile(disk, layout.pack(pack)) as file:
-                    if content := valid_content(record, file.read(record.offset, record.size)):
-                        yield Chunk(record.name, *content)
+            for record in marked_records(pack, layout.pack_path(pack, ".log").read_bytes(), names):
+                with PackFile(disk, layout.pack_path(pack)) as file:
+                    if content := verified_content(record, file.read(record.offset, record.size)):
+                        yield ChunkToPack(record.name, *content)
 
 
 def _latest_logs(disk: Disk, layout: Layout) -> Iterator[PackId]:
     logs: dict[PackId, stat_result] = {}
     for pack in pack_ids(disk, layout, ".log"):
         with suppress(FileNotFoundError):
-            logs[pack] = layout.pack(pack, ".log").stat()
+            logs[pack] = layout.pack_path(pack, ".log").stat()
     left = LOG_BYTES_MAX
     for pack in sorted(logs, key=lambda pack: -logs[pack].st_mtime)[:LOGS_MAX]:
         if (left := left - logs[pack].st_size) >= 0:

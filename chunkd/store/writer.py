@@ -4,9 +4,15 @@ import errno
 from pathlib import Path
 from typing import NamedTuple
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, encode_header, first_wrong, invalid
-from chunkd.store.health import Health
-from chunkd.store.seen_revisions import Name
+from chunkd.protocol.chunk_format import (
+    DATA_OFFSET,
+    PIECE_BYTES,
+    chunk_mismatch_reason,
+    encode_header,
+    first_corrupt_block,
+)
+from chunkd.store.health import DiskHealth
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk, write_all
 from cluster.errors import Refused
 from cluster.limits import BLOCK_BYTES
@@ -14,37 +20,37 @@ from cluster.limits import BLOCK_BYTES
 type ChunkWriter = FileWriter | MemoryWriter
 
 
-class NewChunk(NamedTuple):
+class UnverifiedChunk(NamedTuple):
     """A chunk in memory that has not been verified yet.
 
     Its bytes are `data` followed by `tail`; if there is a `tail`, `data` consists of complete blocks. If `cached` is
     false and the chunk is stored as a file, the write may bypass the page cache.
     """
 
-    name: Name
+    name: ChunkName
     data: memoryview
     hashes: bytes
     cached: bool = True
     tail: bytes | memoryview = b""
 
 
-def check_header(name: Name, length: int, hashes: bytes) -> None:
+def check_header(name: ChunkName, length: int, hashes: bytes) -> None:
     """Check that the length and the hash list match the chunk's id. Raises Refused (ChunkMismatch) otherwise."""
-    if (reason := invalid(name[1], length, hashes)) is not None:
+    if (reason := chunk_mismatch_reason(name[1], length, hashes)) is not None:
         raise Refused("ChunkMismatch", reason)
 
 
-def check_blocks(name: Name, data: memoryview, hashes: bytes, first_block: int = 0) -> None:
+def check_blocks(name: ChunkName, data: memoryview, hashes: bytes, first_block: int = 0) -> None:
     """Check each block of `data` against the hash list. Raises Refused (ChunkMismatch) if a block does not match."""
-    if (wrong := first_wrong(data, hashes, first_block)) is not None:
+    if (wrong := first_corrupt_block(data, hashes, first_block)) is not None:
         raise Refused("ChunkMismatch", f"block {wrong} does not match the hash list of chunk {name[1].hex()}")
 
 
 class MemoryWriter:
     """Collects the bytes of a small chunk in memory, to be stored in a pack. It has the same fields as `FileWriter`.
-    `Store.finish` verifies the bytes."""
+    `Store.finish_put` verifies the bytes."""
 
-    def __init__(self, name: Name, length: int, hashes: bytes) -> None:
+    def __init__(self, name: ChunkName, length: int, hashes: bytes) -> None:
         self.name = name
         self.length = length
         self.hashes = hashes
@@ -57,9 +63,10 @@ class MemoryWriter:
 
 
 class FileWriter:
-    """Writes one put to a temporary file. End it with `Store.finish` or `discard`; both may be called in any state."""
+    """Writes one put to a temporary file. End it with `Store.finish_put` or `discard`; both may be called in any
+    state."""
 
-    def __init__(self, disk: Disk, health: Health, path: Path, name: Name, length: int, hashes: bytes) -> None:
+    def __init__(self, disk: Disk, health: DiskHealth, path: Path, name: ChunkName, length: int, hashes: bytes) -> None:
         """Create the temporary file. Raises Unavailable (DiskFull, DiskFailed, ...) if that fails."""
         self._disk = disk
         self._health = health
@@ -93,7 +100,7 @@ class FileWriter:
             raise self._health.classify_error(error, f"writing chunk {self.name[1].hex()}") from error
         self._written = end
 
-    def write_whole(self, chunk: NewChunk) -> None:
+    def write_entire_chunk(self, chunk: UnverifiedChunk) -> None:
         """Write the entire chunk, and start its writeback to the disk. Raises the same errors as `write`."""
         self.cached, data = chunk.cached, chunk.data
         # Use one large direct write, since each one waits for the disk.
@@ -116,12 +123,12 @@ class FileWriter:
         """Write the complete blocks of `data` with direct I/O, bypassing the page cache. Return False if direct I/O is
         not supported; the caller must then write all of `data` again."""
         disk, fd, offset = self._disk, self._fd, DATA_OFFSET + self._written
-        whole = len(data) - len(data) % BLOCK_BYTES
+        aligned_bytes = len(data) - len(data) % BLOCK_BYTES
         if self._written == 0:
             write_all(disk, fd, encode_header(self.length, self._hashes), 0)
         try:
             disk.bypass_cache(fd, True)
-            write_all(disk, fd, data[:whole], offset)
+            write_all(disk, fd, data[:aligned_bytes], offset)
         except OSError as error:
             if error.errno != errno.EINVAL:
                 raise
@@ -129,7 +136,7 @@ class FileWriter:
             return False
         finally:
             disk.bypass_cache(fd, False)
-        write_all(disk, fd, data[whole:], offset + whole)
+        write_all(disk, fd, data[aligned_bytes:], offset + aligned_bytes)
         return True
 
     def sync(self) -> None:
@@ -141,7 +148,7 @@ class FileWriter:
             raise self._health.classify_error(error, f"syncing the file of chunk {self.name[1].hex()}") from error
         self._close()
 
-    def moved(self) -> None:
+    def mark_moved(self) -> None:
         """Record that the temporary file was renamed or removed, so that `discard` has nothing to delete."""
         self.open = False
 

@@ -9,10 +9,10 @@ from cluster.linux import pwd
 
 def chown_hint(folder: Path) -> str:
     """Return the shell command that makes the current user the owner of a folder."""
-    return f"`sudo chown -R {name_of(os.geteuid())} {shlex.quote(str(folder))}`"
+    return f"`sudo chown -R {user_name(os.geteuid())} {shlex.quote(str(folder))}`"
 
 
-def account_of(uid: int) -> "pwd.struct_passwd | None":
+def passwd_entry(uid: int) -> "pwd.struct_passwd | None":
     """Return the passwd entry of a user id, or None. User ids in a container often have no entry."""
     try:
         return pwd.getpwuid(uid)
@@ -20,10 +20,10 @@ def account_of(uid: int) -> "pwd.struct_passwd | None":
         return None
 
 
-def name_of(uid: int) -> str:
-    return account.pw_name if (account := account_of(uid)) else str(uid)
+def user_name(uid: int) -> str:
+    return account.pw_name if (account := passwd_entry(uid)) else str(uid)
 
 
-def was_root() -> bool:
+def started_as_root() -> bool:
     """Return whether root started this command and it switched to another user, so it can regain root's permissions."""
     return os.getresuid()[2] == 0 != os.geteuid()

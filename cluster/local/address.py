@@ -11,13 +11,13 @@ import socket
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-from cluster.config import ChunkdConfig, Config, MemberConfig, address
-from cluster.local.hints import program
-from cluster.local.hosts import AddressChange, is_this_host, may_use_tcp, moved_to, required_host
+from cluster.config import ChunkdConfig, Config, MemberConfig, parse_address
+from cluster.local.hints import trilith_executable
+from cluster.local.hosts import AddressChange, is_this_host, may_use_tcp, moved_member_address, required_host
 from cluster.local.sections import Document, edit_config
-from cluster.ports import host_of, is_loopback, listen_address, own_addresses, with_host
+from cluster.ports import is_loopback, own_addresses, resolve_listen_address, routable_host_of, with_host
 
-PENDING = (
+ADDRESS_CHANGE_PENDING_MESSAGE = (
     "the address change completes when this host reaches a majority of the members; "
     "if other hosts have new addresses too, run `trilith up` with `--peer ADDRESS` for each"
 )
@@ -25,12 +25,12 @@ PENDING = (
 type Server = MemberConfig | ChunkdConfig
 
 
-def place_of(config: Config, node: Server) -> str:
+def local_node_address(config: Config, node: Server) -> str:
     """Return the address at which other nodes connect to a node of this host."""
-    return moved_to(config, node) or node.dial or node.listen
+    return moved_member_address(config, node) or node.dial or node.listen
 
 
-def own_servers(config: Config) -> tuple[str, list[Server]]:
+def find_local_servers(config: Config) -> tuple[str, list[Server]]:
     """Return this host's configured address, and the members and chunk daemons that run on this host.
 
     The host may have lost that address. Both values are empty for a single-machine cluster, and if the local files are
@@ -40,40 +40,42 @@ def own_servers(config: Config) -> tuple[str, list[Server]]:
     hosts: dict[str, list[Server]] = {}
     nodes: list[Server] = [*config.member, *config.chunkd]
     for node in nodes:
-        host = may_use_tcp(config, node) and host_of(address(place_of(config, node), config.base))
+        host = may_use_tcp(config, node) and routable_host_of(
+            parse_address(local_node_address(config, node), config.base)
+        )
         if host and config.path(f"{config.identity.tls}/{node.name}.key").exists():
             hosts.setdefault(host, []).append(node)
 
     def has_run(node: Server) -> bool:
         return config.log_file(node.name).exists()
 
-    def is_kept_here(node: Server) -> bool:
+    def is_stored_here(node: Server) -> bool:
         return (isinstance(node, ChunkdConfig) and has_run(node)) or os.path.exists(config.path(node.directory))
 
-    def evidence(host: str) -> tuple[bool, bool, bool]:
+    def locality_score(host: str) -> tuple[bool, bool, bool]:
         have_run = [*filter(has_run, hosts[host])]  # a member may have moved away since it ran here, but a disk cannot
         return any(isinstance(node, ChunkdConfig) for node in have_run), bool(have_run), is_this_host(host)
 
-    hosts = {host: nodes for host, nodes in hosts.items() if any(map(is_kept_here, nodes))}
+    hosts = {host: nodes for host, nodes in hosts.items() if any(map(is_stored_here, nodes))}
     if len(hosts) > 1:
-        best = max(map(evidence, hosts))
-        hosts = {host: nodes for host, nodes in hosts.items() if evidence(host) == best}
+        best = max(map(locality_score, hosts))
+        hosts = {host: nodes for host, nodes in hosts.items() if locality_score(host) == best}
     return hosts.popitem() if len(hosts) == 1 else ("", [])
 
 
 def lost_address(config: Config) -> str:
     """Return the address that this host's nodes are configured for if the host lost it, or else the empty string."""
-    host, nodes = own_servers(config)
+    host, nodes = find_local_servers(config)
     return "" if any(map(is_this_host, {required_host(config, node) or host for node in nodes})) else host
 
 
-def likely_address(lost: str) -> str:
+def guess_new_address(lost: str) -> str:
     """Guess the address that replaced the `lost` one on this host. Returns a placeholder if there is no clear
     choice."""
     with suppress(OSError, UnicodeError):
-        family, _, _, place = listen_address(lost, 9)
+        family, _, _, socket_address = resolve_listen_address(lost, 9)
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect(place)  # a UDP connect only selects a route, and sends nothing
+            probe.connect(socket_address)  # a UDP connect only selects a route, and sends nothing
             return str(probe.getsockname()[0])
     found = set(own_addresses())
     return host if len(found) == 1 and not is_loopback(host := found.pop()) else "NEW_ADDRESS"
@@ -85,11 +87,11 @@ def address_advice(config: Config) -> str:
         return ""
     return (
         f"this host does not have the address {lost}; if its address has changed, run "
-        f"`{program()} up {shlex.quote(config.home)} --detach --address {likely_address(lost)}`"
+        f"`{trilith_executable()} up {shlex.quote(config.home)} --detach --address {guess_new_address(lost)}`"
     )
 
 
-def changed_url(url: str, change: AddressChange) -> str:
+def url_with_new_address(url: str, change: AddressChange) -> str:
     """Return the URL with the host's new address if it contains the old one, and unchanged otherwise."""
     parts = urlsplit(url)
     if parts.hostname not in change.leaving:
@@ -98,7 +100,7 @@ def changed_url(url: str, change: AddressChange) -> str:
     return parts._replace(netloc=netloc.removesuffix(":0")).geturl()
 
 
-def apply_change(config: Config, change: AddressChange) -> Config:
+def apply_address_change(config: Config, change: AddressChange) -> Config:
     """Write the new address to `cluster.toml` and return the updated configuration. See `edit_config` for errors."""
 
     def edit(document: Document) -> None:
@@ -106,13 +108,13 @@ def apply_change(config: Config, change: AddressChange) -> Config:
             for section in document.get(kind, ()):
                 if section["name"] in change.nodes:
                     for key in section.keys() & {"listen", "dial", "object_listen", "operator_listen"}:
-                        section[key] = change.translated(section[key])
+                        section[key] = change.with_new_address(section[key])
                     section.update(
                         {key: change.address for key in ("host", "zone") if section.get(key) in change.leaving}
                     )
         s3 = document.get("s3", {})
         if "public_url" in s3:
-            s3["public_url"] = changed_url(s3["public_url"], change)
+            s3["public_url"] = url_with_new_address(s3["public_url"], change)
         if s3.get("public_listen") in change.leaving:
             s3["public_listen"] = change.address
 

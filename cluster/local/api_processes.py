@@ -8,7 +8,7 @@ from itertools import count, islice
 from cluster import machine
 from cluster.config import Config, role_of
 from cluster.errors import Refused, TrilithError
-from cluster.identity import make_node_certificate, speaks_tcp
+from cluster.identity import make_node_certificate, uses_tcp
 from cluster.limits import GIB
 from cluster.local.hosts import is_open_to_hosts, local_nodes_only
 from cluster.local.sections import Document, edit_config
@@ -28,17 +28,17 @@ This is a file and not a configuration key, because earlier releases would refus
 """
 
 
-def default_apis() -> int:
+def default_api_count() -> int:
     """Return the default number of API processes: one for every two cores, as far as the memory allows.
 
     An API process uses at most one core, and the other processes together need the same amount again.
     """
-    return max(1, min(DEFAULT_APIS_MAX, int(machine.cores() / 2), machine.memory_bytes() // MEMORY_PER_API))
+    return max(1, min(DEFAULT_APIS_MAX, int(machine.available_cores() / 2), machine.memory_bytes() // MEMORY_PER_API))
 
 
-def note_automatic(config: Config, number: int | None) -> None:
+def record_automatic_api_count(config: Config, number: int | None) -> None:
     """Record that this host's `number` of API processes was chosen automatically. None marks the number as fixed."""
-    file = config.shown(config.run) / AUTOMATIC_FILE
+    file = config.display_path(config.run) / AUTOMATIC_FILE
     with suppress(OSError):  # without the file, the number is just not adjusted later
         if number is None:
             file.unlink()
@@ -47,33 +47,33 @@ def note_automatic(config: Config, number: int | None) -> None:
             file.write_text(f"{number}\n")
 
 
-def fit_apis(config: Config, given: int | None, *, follows_load: bool = False) -> Config:
+def adjust_api_count(config: Config, given: int | None, *, follows_load: bool = False) -> Config:
     """Adjust the number of this host's API processes before a start, and return the configuration.
 
     Uses the `given` number, or else the default for the current machine. A number that was given earlier is kept, and
     so are edited sections. With `follows_load`, a single-host cluster defaults to 1, because it starts extra processes
-    on demand. See `set_apis` for errors.
+    on demand. See `set_api_count` for errors.
     """
     if given is not None:
-        config = set_apis(config, given)
-        note_automatic(config, None)
+        config = set_api_count(config, given)
+        record_automatic_api_count(config, None)
         return config
     with suppress(OSError, ValueError, TrilithError):  # the number is fixed, or the files are not writable
-        noted = int((config.shown(config.run) / AUTOMATIC_FILE).read_text())
-        wanted = 1 if follows_load and not is_open_to_hosts(config) else default_apis()
-        own = local_nodes_only(config).api if noted != wanted else ()
-        if len(own) == noted and len({replace(api, name="") for api in own}) == 1:
-            config = set_apis(config, wanted)
-            note_automatic(config, wanted)
+        recorded = int((config.display_path(config.run) / AUTOMATIC_FILE).read_text())
+        wanted = 1 if follows_load and not is_open_to_hosts(config) else default_api_count()
+        own = local_nodes_only(config).api if recorded != wanted else ()
+        if len(own) == recorded and len({replace(api, name="") for api in own}) == 1:
+            config = set_api_count(config, wanted)
+            record_automatic_api_count(config, wanted)
     return config
 
 
-def further_names(first: str) -> Iterator[str]:
+def additional_api_names(first: str) -> Iterator[str]:
     """Yield names for a host's additional API processes. They derive from `first`, so they are unique to that host."""
     return (f"{first}-{number}" for number in count(2))
 
 
-def set_apis(config: Config, wanted: int) -> Config:
+def set_api_count(config: Config, wanted: int) -> Config:
     """Add or remove `[[api]]` sections until this host has `wanted` API processes. The host must be stopped.
 
     The host's first process registers the new keys. Raises Refused with ShapeFixed if there is no section to copy,
@@ -87,8 +87,10 @@ def set_apis(config: Config, wanted: int) -> Config:
             "ShapeFixed", "this host has no [[api]] section for --apis to copy; add one to cluster.toml first"
         )
     taken, surplus = {node.name for node in config.nodes}, {api.name for api in own[wanted:]}
-    added = [*islice((name for name in further_names(own[0].name) if name not in taken), max(0, wanted - len(own)))]
-    for name in added if speaks_tcp(config) else ():
+    added = [
+        *islice((name for name in additional_api_names(own[0].name) if name not in taken), max(0, wanted - len(own)))
+    ]
+    for name in added if uses_tcp(config) else ():
         make_node_certificate(config.path(config.identity.tls), name, role_of(own[0]))
 
     def change(document: Document) -> None:

@@ -47,20 +47,20 @@ from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE
 from cluster.limits import MIB, UNIX_PATH_BYTES_MAX
 from cluster.local.first_layout import LAYOUTS
-from cluster.local.forks import as_fork, prepare_forks
-from cluster.local.hints import recover
+from cluster.local.forks import make_fork_runner, prepare_forks
+from cluster.local.hints import recover_command
 from cluster.local.hosts import is_this_host
-from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_authority, provide
-from cluster.local.restored import ASIDE, RESTORED_FILE, Restored, write_restored
-from cluster.local.role_logs import reason_in
-from cluster.local.settings import SHARED
-from cluster.local.setup import Secrets, Setup, is_inside
+from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_public_ca, provide_certificate
+from cluster.local.restored import RESTORED_FILE, SET_ASIDE_PREFIX, RestoreRecord, write_restore_record
+from cluster.local.role_logs import reason_in_last_line
+from cluster.local.settings import SHARED_SETTINGS
+from cluster.local.setup import Secrets, Setup, is_inside_cluster_folder
 from cluster.local.supervisor import RUN_NAME, role_command
-from cluster.local.weights import FIRST_WEIGHT, drive_bytes, weight_for
+from cluster.local.weights import FIRST_WEIGHT, drive_bytes, weight_for_size
 from cluster.machine import memory_bytes, whole_cores
-from cluster.ports import all_addresses, check_exposure, free_ports, host_ports, join_listen
-from cluster.process import end_with_parent
-from cluster.twin_files import FORMAT_NAME, disks_below, has_format, twins
+from cluster.ports import free_loopback_ports, free_node_ports, join_listen, refuse_insecure_listen, wildcard_address
+from cluster.process import make_parent_death_hook
+from cluster.twin_files import FORMAT_NAME, disks_below, has_format_file, twin_paths
 
 STEWARD_NAME = "steward-1"
 """The name of the only steward of a new cluster."""
@@ -71,12 +71,12 @@ FOUNDING_LEVEL = 6
 DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
 _DISK_FOLDERS = ("space-*/??", "space-*", "temp/space-*/??", "temp/space-*", "temp", "quarantine", "trash")
-"""Glob patterns of the folders that `chunkd.store.layout.prepare` creates on a disk, with subfolders first."""
+"""Glob patterns of the folders that `chunkd.store.layout.format_disk` creates on a disk, with subfolders first."""
 _SOCKET_NAME_BYTES = 32  # reserved for the longest node name plus ".sock"
 
 
 @dataclass(frozen=True)
-class Shape:
+class ClusterOptions:
     """The options for creating a cluster: its processes, folders and addresses.
 
     `address` is this host's address, and is set if other hosts will join. `disks` lists the absolute folders of the
@@ -103,14 +103,14 @@ class Shape:
 
 
 @dataclass(frozen=True)
-class Origin:
+class RestoreSource:
     """The source of a restored cluster: a verified backup of the old cluster's metadata, and details of that cluster.
 
     The old key files are set only if the new cluster is to use them. The settings come from `setup`.
     """
 
     snapshot: Path
-    facts: Restored
+    restored: RestoreRecord
     cluster_key: Path | None = None
     credentials: Path | None = None
     setup: Setup | None = None
@@ -118,11 +118,11 @@ class Origin:
     @property
     def secrets(self) -> Secrets:
         """The secrets in the backed-up `setup`. Empty if there is no setup or the cluster key cannot decrypt them."""
-        return (self.setup and self.setup.secrets(self.cluster_key)) or Secrets()
+        return (self.setup and self.setup.decrypt_secrets(self.cluster_key)) or Secrets()
 
 
-def create(
-    directory: Path, shape: Shape, origin: Origin | None = None, *, forks: bool = False, **fields: Any
+def initialize_cluster(
+    directory: Path, shape: ClusterOptions, origin: RestoreSource | None = None, *, forks: bool = False, **fields: Any
 ) -> Config:
     """Create a cluster in `directory` and return its configuration.
 
@@ -144,29 +144,31 @@ def create(
         )
     directory.mkdir(parents=True, exist_ok=True)
     draft = directory / DRAFT_NAME
-    _clear_interrupted(draft)
-    _refuse_remains(directory, shape, origin)
-    config = msgspec.structs.replace(_with_old_settings(_plan(directory, shape, origin), shape, origin), **fields)
+    _clean_up_interrupted_create(draft)
+    _refuse_leftover_data(directory, shape, origin)
+    config = msgspec.structs.replace(
+        _with_restored_settings(_build_config(directory, shape, origin), shape, origin), **fields
+    )
     for api in config.api:
-        check_exposure(api, api.object_listen)
-        check_exposure(api, api.operator_listen)
+        refuse_insecure_listen(api, api.object_listen)
+        refuse_insecure_listen(api, api.operator_listen)
     reason = invalid(config)
     if reason is not None:
         raise Refused("BadConfig", reason)
     for folder in shape.member_dir or (directory,):
-        require_shared_maps(Path(folder))
+        require_shared_mmap(Path(folder))
     write_file(draft, dump(config).encode(), 0o600 if config.has_secrets else 0o666)
     try:
         if origin is not None:
-            write_restored(directory, origin.facts)
+            write_restore_record(directory, origin.restored)
         if shape.is_server:
             (directory / APPLIED_VARIABLES_FILE).touch()
         _create_keys(config, shape, origin)
-        _prepare_all(draft, config, origin, forks=forks and prepare_forks())
+        _prepare_node_folders(draft, config, origin, forks=forks and prepare_forks())
         if origin is None and not shape.is_server:  # a recovery restores this file from the backup
             write_file(directory / FIRST_LAYOUT_FILE, LAYOUTS[False].encode())
     except BaseException:
-        _clear_interrupted(draft)
+        _clean_up_interrupted_create(draft)
         raise
     sync_directory(directory)
     draft.rename(directory / FILE_NAME)
@@ -184,7 +186,7 @@ def require_utf8_path(directory: Path) -> None:
         ) from None
 
 
-def require_shared_maps(folder: Path) -> None:
+def require_shared_mmap(folder: Path) -> None:
     """Check that the folder's file system supports the shared mmap that LMDB needs.
 
     Raises Refused (BadFolder) otherwise. Writes nothing if the folder already has a configuration.
@@ -205,16 +207,16 @@ def require_shared_maps(folder: Path) -> None:
             ) from None
 
 
-def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> None:
+def _refuse_leftover_data(directory: Path, shape: ClusterOptions, origin: RestoreSource | None) -> None:
     """Check that the new cluster would not overwrite data whose configuration is missing.
 
     Raises Refused (FolderNotEmpty) for a leftover node folder, and Refused (PrepareFailed) for a disk that is already
     formatted.
     """
-    used = [disk for disk in shape.disks if has_format(disk)]
-    command = recover(str(directory), used, shape.member_dir)
+    used = [disk for disk in shape.disks if has_format_file(disk)]
+    command = recover_command(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
-    others = [*disks_below(directory), *directory.glob(f"{ASIDE}-*")] if not origin else []
+    others = [*disks_below(directory), *directory.glob(f"{SET_ASIDE_PREFIX}-*")] if not origin else []
     inner = (name for name in _node_folders(shape, origin) if not _is_empty_disk(directory / name, shape))
     for name in (*inner, *members, *map(str, others)):
         if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
@@ -225,7 +227,7 @@ def _refuse_remains(directory: Path, shape: Shape, origin: Origin | None) -> Non
         raise Refused("PrepareFailed", f"{found}. Nothing was created. If that cluster's folder is lost, run {command}")
 
 
-def _is_empty_disk(folder: Path, shape: Shape) -> bool:
+def _is_empty_disk(folder: Path, shape: ClusterOptions) -> bool:
     return str(folder) in shape.disks and not any(folder.glob("*"))
 
 
@@ -234,8 +236,9 @@ def member_folder(member_dir: tuple[str, ...], name: str, position: int) -> str:
     return str(Path(member_dir[position % len(member_dir)], name)) if member_dir else name
 
 
-def _clear_interrupted(draft: Path) -> None:
-    """Remove the leftovers of an interrupted `create`: node folders, the restore record, and finally the draft."""
+def _clean_up_interrupted_create(draft: Path) -> None:
+    """Remove the leftovers of an interrupted `initialize_cluster`: node folders, the restore record, and finally the
+    draft."""
     if not draft.exists():
         return
     (draft.parent / RESTORED_FILE).unlink(missing_ok=True)
@@ -252,17 +255,17 @@ def _clear_interrupted(draft: Path) -> None:
                     sync_directory(Path(folder).parent)
             continue
         with suppress(OSError):
-            _clear_disk(Path(folder), config.cluster_id)
+            _undo_disk_format(Path(folder), config.cluster_id)
     sync_directory(draft.parent)  # without the draft, a surviving folder would look like real data
     draft.unlink()
 
 
-def _clear_disk(folder: Path, cluster_id: str) -> None:
+def _undo_disk_format(folder: Path, cluster_id: str) -> None:
     """Durably undo the formatting of a disk. No other file is removed, because the folder may hold unrelated data."""
-    formats = [*reversed(twins(folder / FORMAT_NAME))]
+    formats = [*reversed(twin_paths(folder / FORMAT_NAME))]
     if any(file.exists() and cluster_id.encode() not in file.read_bytes() for file in formats):
         return
-    for file in (*formats, *twins(folder / "temp" / FORMAT_NAME)):
+    for file in (*formats, *twin_paths(folder / "temp" / FORMAT_NAME)):
         file.unlink(missing_ok=True)
     for inner in (one for pattern in _DISK_FOLDERS for one in [*folder.glob(pattern)]):
         with suppress(OSError):  # folders that are not empty are kept
@@ -270,15 +273,15 @@ def _clear_disk(folder: Path, cluster_id: str) -> None:
     sync_directory(folder)
 
 
-def _node_folders(shape: Shape, origin: Origin | None) -> Iterator[str]:
+def _node_folders(shape: ClusterOptions, origin: RestoreSource | None) -> Iterator[str]:
     """Yield the folder names of the new members and disks. Skips the names of a restored cluster's old disks."""
-    taken = {disk.node for disk in origin.facts.disks} if origin and not origin.facts.run else set()
+    taken = {disk.node for disk in origin.restored.disks} if origin and not origin.restored.run else set()
     yield from (f"meta-{n}" for n in range(1, shape.members + 1))
     yield from islice((name for n in count(1) if (name := f"chunk-{n}") not in taken), shape.chunkds)
 
 
-def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
-    old_disks = 0 if origin is None else len(origin.facts.disks)
+def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource | None) -> Config:
+    old_disks = 0 if origin is None else len(origin.restored.disks)
     cluster_id = secrets.token_hex(16)
     names = list(_node_folders(shape, origin))
     members, chunkds = names[: shape.members], names[shape.members :]
@@ -287,11 +290,11 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         listens = {name: f"unix:{folder}/{name}.sock" for name in names}
     else:
         host = shape.address or "127.0.0.1"
-        ports = host_ports(host, len(names)) if shape.address else free_ports(len(names))
+        ports = free_node_ports(host, len(names)) if shape.address else free_loopback_ports(len(names))
         listens = {name: str(TcpAddress(host, port)) for name, port in zip(names, ports, strict=True)}
     # A loopback public URL refers to this host's object port. That port then serves TLS, and no other port opens.
     loopback = shape.public.loopback if shape.public else ""
-    listen = loopback if loopback and shape.listen == Shape.listen else shape.listen
+    listen = loopback if loopback and shape.listen == ClusterOptions.listen else shape.listen
     sizes = [drive_bytes(directory / folder) for folder in shape.disks or chunkds]
     return Config(
         format=FORMAT,
@@ -315,7 +318,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
                 listen=listens[name],
                 directory=shape.disks[number - 1] if shape.disks else name,
                 zone=shape.address or name.replace("chunk-", "zone-"),
-                weight=weight_for(sizes[number - 1], [(FIRST_WEIGHT, sizes[0])]),
+                weight=weight_for_size(sizes[number - 1], [(FIRST_WEIGHT, sizes[0])]),
             )
             for number, name in enumerate(chunkds, 1)
         ),
@@ -333,35 +336,37 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         steward=(StewardConfig(name=STEWARD_NAME),),
         s3=S3Config()
         if shape.public is None
-        else S3Config(public_url=shape.public.url, public_listen=loopback or all_addresses(shape.address)),
+        else S3Config(public_url=shape.public.url, public_listen=loopback or wildcard_address(shape.address)),
         base=str(directory),
     )
 
 
-def _with_old_settings(config: Config, shape: Shape, origin: Origin | None) -> Config:
+def _with_restored_settings(config: Config, shape: ClusterOptions, origin: RestoreSource | None) -> Config:
     """Return `config` with the settings of the cluster being restored. The new cluster's options take precedence."""
     if origin is None or origin.setup is None:
         return config
-    old, change = origin.secrets.added_to(origin.setup.config), msgspec.structs.replace
-    settings = {name: getattr(old, name) for name in (*SHARED, "takeover")}
-    if not shape.address and shape.chunkds + len(origin.facts.disks) < old.copies:
+    old, change = origin.secrets.apply_to(origin.setup.config), msgspec.structs.replace
+    settings = {name: getattr(old, name) for name in (*SHARED_SETTINGS, "takeover")}
+    if not shape.address and shape.chunkds + len(origin.restored.disks) < old.copies:
         settings["copies"] = config.copies
     if shape.public is not None:
         settings["s3"] = change(old.s3, public_url=config.s3.public_url, public_listen=config.s3.public_listen)
     elif old.s3.public_listen and not is_this_host(old.s3.public_listen):
-        settings["s3"] = change(old.s3, public_listen=all_addresses(shape.address))
+        settings["s3"] = change(old.s3, public_listen=wildcard_address(shape.address))
     return change(config, **settings)
 
 
-def _write_old_files(config: Config, shape: Shape, origin: Origin) -> None:
+def _restore_host_files(config: Config, shape: ClusterOptions, origin: RestoreSource) -> None:
     """Restore the missing host files from the backup. Issues a new client-facing certificate if the old one is lost."""
     for name, content in origin.secrets.files.items():
-        if is_inside(name) and not (file := Path(config.base, name)).exists():
+        if is_inside_cluster_folder(name) and not (file := Path(config.base, name)).exists():
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_file(file, content, 0o600)
     tls = config.path(config.identity.tls)
-    if config.s3.public_listen and shape.public is None and (has_authority(tls) or not (tls / CERTIFICATE).exists()):
-        provide(tls, PublicAccess(config.s3.public_url or "https://localhost"), filter(None, [shape.address]))
+    if config.s3.public_listen and shape.public is None and (has_public_ca(tls) or not (tls / CERTIFICATE).exists()):
+        provide_certificate(
+            tls, PublicAccess(config.s3.public_url or "https://localhost"), filter(None, [shape.address])
+        )
 
 
 def socket_folder(directory: Path, cluster_id: str) -> str:
@@ -382,25 +387,25 @@ def ensure_private_folder(folder: Path) -> None:
     Raises Refused (UnsafeFolder) if the path is not a directory that this user owns.
     """
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    facts = folder.lstat()
-    if not stat.S_ISDIR(facts.st_mode) or facts.st_uid != os.getuid():
+    info = folder.lstat()
+    if not stat.S_ISDIR(info.st_mode) or info.st_uid != os.getuid():
         raise Refused("UnsafeFolder", f"{folder} is not a directory that the current user owns")
-    if stat.S_IMODE(facts.st_mode) != 0o700:
+    if stat.S_IMODE(info.st_mode) != 0o700:
         folder.chmod(0o700)
 
 
-def _create_keys(config: Config, shape: Shape, origin: Origin | None) -> None:
+def _create_keys(config: Config, shape: ClusterOptions, origin: RestoreSource | None) -> None:
     credentials, cluster_key = config.path(config.identity.credentials), config.path(config.identity.cluster_key)
     if origin is not None and origin.credentials is not None:
         identity.import_credentials(origin.credentials, credentials)
     if origin is not None and origin.cluster_key is not None:
         identity.import_cluster_key(origin.cluster_key, cluster_key)
     if origin is not None:
-        _write_old_files(config, shape, origin)
+        _restore_host_files(config, shape, origin)
     if shape.root_key is not None:
         identity.write_credentials(credentials, shape.root_key)
     if shape.public is not None:
-        provide(config.path(config.identity.tls), shape.public, filter(None, [shape.address]))
+        provide_certificate(config.path(config.identity.tls), shape.public, filter(None, [shape.address]))
     if not credentials.exists():
         identity.make_credentials(credentials)
     if not cluster_key.exists():
@@ -412,13 +417,13 @@ def _create_keys(config: Config, shape: Shape, origin: Origin | None) -> None:
             identity.make_node_certificate(folder, node.name, role_of(node))
 
 
-def _prepare_all(draft: Path, config: Config, origin: Origin | None, *, forks: bool) -> None:
+def _prepare_node_folders(draft: Path, config: Config, origin: RestoreSource | None, *, forks: bool) -> None:
     """Run each member and chunk daemon with `--prepare` to initialize its folder, several in parallel.
 
     Raises Refused (PrepareFailed) if one of them fails.
     """
     nodes = [node for node in config.nodes if isinstance(node, MemberConfig | ChunkdConfig)]
-    tie = end_with_parent()
+    tie = make_parent_death_hook()
     for batch in batched(nodes, max(1, min(whole_cores(), memory_bytes() // (128 * MIB))), strict=False):
         with ExitStack() as stack:
             started = []
@@ -431,10 +436,10 @@ def _prepare_all(draft: Path, config: Config, origin: Origin | None, *, forks: b
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.STDOUT,
-                    preexec_fn=as_fork(command) if forks else tie,  # noqa: PLW1509 - `tie` only calls prctl
+                    preexec_fn=make_fork_runner(command) if forks else tie,  # noqa: PLW1509 - `tie` only calls prctl
                 )
                 started.append((node.name, stack.enter_context(process)))
             for name, process in started:
                 output, _ = process.communicate()
                 if process.returncode != 0:
-                    raise Refused("PrepareFailed", f"{name} could not be prepared: {reason_in(output)}")
+                    raise Refused("PrepareFailed", f"{name} could not be prepared: {reason_in_last_line(output)}")

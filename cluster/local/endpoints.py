@@ -12,9 +12,9 @@ import msgspec
 from cluster.config import FILE_NAME
 from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
-from cluster.local.hints import start
-from cluster.local.waiting import describe_wait
-from cluster.work_folder import identity_of, is_supervised, live_folder
+from cluster.local.hints import start_command
+from cluster.local.waiting import describe_autojoin_wait
+from cluster.work_folder import active_folder, folder_identity, is_supervised
 
 ENDPOINTS_FILE = "endpoints.json"
 
@@ -28,7 +28,7 @@ FAILED_FILE = "failed"
 """A marker file next to the pid files that makes all health checks fail, because the host needs an operator."""
 
 
-class Missing(msgspec.Struct, frozen=True):
+class NotReadyReasons(msgspec.Struct, frozen=True):
     """The reasons why a host has not become ready: a message for each failing node, and one for the cluster."""
 
     serves: bool
@@ -42,23 +42,23 @@ class Endpoints(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     object: str
     operator: str
-    missing: Missing | None = None
+    missing: NotReadyReasons | None = None
 
 
 def write_endpoints(directory: Path, endpoints: Endpoints) -> None:
     """Write the cluster's URLs to `endpoints.json`."""
-    values = msgspec.to_builtins(endpoints) | {"folder": identity_of(directory)}
+    values = msgspec.to_builtins(endpoints) | {"folder": folder_identity(directory)}
     write_file(directory / ENDPOINTS_FILE, msgspec.json.format(msgspec.json.encode(values)) + b"\n")
 
 
-def is_copy(directory: Path) -> bool:
+def is_copied_folder(directory: Path) -> bool:
     """Return whether the folder is a copy of a running cluster's folder, judging by its `endpoints.json`.
 
     Older releases do not record the folder in that file, so for them the supervisor's lock decides.
     """
     with suppress(OSError, ValueError, msgspec.DecodeError):
         values = msgspec.json.decode((directory / ENDPOINTS_FILE).read_bytes(), type=dict[str, object])
-        return values.get("folder") != identity_of(directory) and not is_supervised(directory)
+        return values.get("folder") != folder_identity(directory) and not is_supervised(directory)
     return False
 
 
@@ -68,19 +68,21 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
     Raises Unavailable (NotRunning) if the cluster is not up, Unavailable (NoApiHere) if this host has no API process,
     and Refused (BadEndpoints) if the file is invalid.
     """
-    directory = live_folder(directory)
+    directory = active_folder(directory)
     file = directory / ENDPOINTS_FILE
     try:
         found = msgspec.json.decode(file.read_bytes(), type=Endpoints)
-        if is_copy(directory):
+        if is_copied_folder(directory):
             raise FileNotFoundError(file)
     except FileNotFoundError:
         others = "--dir FOLDER selects a cluster in another directory, and --endpoint URL selects one on another host"
         others += " (`trilith login URL` saves that URL)"
-        message = f"no cluster is ready in {directory}; {start(directory)} starts one, {others}"
+        message = f"no cluster is ready in {directory}; {start_command(directory)} starts one, {others}"
         if not os.path.exists(directory / FILE_NAME):  # a wrong path is more likely than a missing cluster
-            message = f"{directory} has no cluster. {others}. To create a new cluster instead, run {start(directory)}"
-        raise Unavailable("NotRunning", describe_wait(directory) or message) from None
+            message = (
+                f"{directory} has no cluster. {others}. To create a new cluster instead, run {start_command(directory)}"
+            )
+        raise Unavailable("NotRunning", describe_autojoin_wait(directory) or message) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error
     if needs_api and not found.operator:

@@ -7,29 +7,29 @@ import subprocess
 import trio
 
 from cluster.exit_codes import RoleExit
-from cluster.process import OtherProcess, open_pidfd
-from cluster.tasks import running_time
+from cluster.process import ExternalProcess, open_pidfd
+from cluster.tasks import split_into_waits
 
-_END_POLL_S = 0.01  # polling interval while waiting for a stopped process to exit
+_EXIT_POLL_S = 0.01  # polling interval while waiting for a stopped process to exit
 _POLL_S = 0.5  # polling interval when no pidfd can be opened
 
-type End = int | OSError
+type ExitStatus = int | OSError
 """The outcome of a process: its exit code (negative for a signal), or the error that prevented its start."""
 
 
-def describe_exit(end: End) -> str:
+def describe_exit(status: ExitStatus) -> str:
     """Describe how a process exited, for use in messages."""
-    match end:
+    match status:
         case OSError():
-            return f"could not be started ({end})"
+            return f"could not be started ({status})"
         case code if code >= 0:
             known = RoleExit(code).name if code in RoleExit else "unknown"
             return f"exited with code {code} ({known})"
         case _:
-            return f"was killed by {signal.Signals(-end).name if -end in signal.Signals else f'signal {-end}'}"
+            return f"was killed by {signal.Signals(-status).name if -status in signal.Signals else f'signal {-status}'}"
 
 
-def is_ready(descriptor: int) -> bool:
+def has_signalled_ready(descriptor: int) -> bool:
     """Return whether the child has signalled readiness through the pipe since the last call."""
     try:
         return bool(os.read(descriptor, 1))
@@ -51,21 +51,21 @@ async def wait_for_exit(process: subprocess.Popen[bytes]) -> int:
             await trio.sleep(_POLL_S)
             continue
         try:
-            await readable(handle)
+            await wait_readable(handle)
         finally:
             os.close(handle)
 
 
-async def ends_within(process: OtherProcess, timeout_s: float) -> bool:
+async def exits_within(process: ExternalProcess, timeout_s: float) -> bool:
     """Wait for a process that is not a child of this one to exit. Returns False if the timeout expires first."""
-    for wait_s in running_time(timeout_s, _END_POLL_S):  # polls, because old kernels have no pidfd
-        if process.has_ended():
+    for wait_s in split_into_waits(timeout_s, _EXIT_POLL_S):  # polls, because old kernels have no pidfd
+        if process.has_exited():
             break
         await trio.sleep(wait_s)
-    return process.has_ended()
+    return process.has_exited()
 
 
-async def readable(handle: int) -> None:
+async def wait_readable(handle: int) -> None:
     """Wait until a descriptor is readable: a pidfd's process has exited, or a pipe has data."""
     try:
         await trio.lowlevel.wait_readable(handle)

@@ -13,7 +13,7 @@ LAYOUTS = {True: "server", False: "up"}
 """The content of `layout.first`, keyed by whether `trilith server` created the cluster."""
 
 
-def began_as_server(config: Config) -> bool:
+def was_created_as_server(config: Config) -> bool:
     """Return whether `trilith server` created this cluster or runs this host.
 
     A folder of release 0.3 or earlier lacks `layout.first` until its next start. The `like_minio` setting then decides,
@@ -27,10 +27,10 @@ def began_as_server(config: Config) -> bool:
         return config.s3.like_minio
 
 
-def note_first_layout(config: Config) -> None:
+def record_first_layout(config: Config) -> None:
     """Write `layout.first` if it is missing, so that later setting changes cannot alter the answer.
 
     Raises OSError if the drive is full or read-only.
     """
     if not config.is_server and not (file := config.host_file(FIRST_LAYOUT_FILE)).exists():
-        write_file(file, LAYOUTS[began_as_server(config)].encode())
+        write_file(file, LAYOUTS[was_created_as_server(config)].encode())

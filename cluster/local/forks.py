@@ -16,8 +16,8 @@ from typing import NoReturn
 
 from cluster.config import CHUNK_DAEMON, MEMBER, STEWARD
 from cluster.exit_codes import RoleExit
-from cluster.installed import note_packages
-from cluster.process import READY_VARIABLE, end_with_parent, release_memory
+from cluster.installed import record_packages
+from cluster.process import READY_VARIABLE, make_parent_death_hook, release_memory
 
 _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
 """The roles whose modules are imported before forking.
@@ -25,7 +25,8 @@ _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
 An API process imports its additional modules after the fork, while the members elect their leader.
 """
 
-_NAMES_AHEAD = 15_000  # more than the number of strings that an API process interns after the fork (measured)
+# More than the number of strings that an API process interns after the fork (measured).
+_INTERNED_STRINGS_RESERVE = 15_000
 
 
 def prepare_forks() -> bool:
@@ -39,28 +40,28 @@ def prepare_forks() -> bool:
         importlib.import_module("setproctitle")
     except ImportError:  # the node then fails in its own process, and logs the reason
         return False
-    note_packages()
-    _make_room_for_names()
+    record_packages()
+    _grow_intern_table()
     release_memory()
     return True
 
 
-def as_fork(
+def make_fork_runner(
     command: list[str], ready: int | None = None, kept: Collection[int] = (), /, **variables: str
 ) -> Callable[[], None]:
     """Return a `preexec_fn` that runs a `role_command` directly in the forked child, without an exec.
 
-    As with `end_with_parent`, the child is terminated when this thread exits. `ready` is the pipe for `notify_ready`.
-    The child also inherits the `kept` descriptors, and `variables` are added to its environment.
+    As with `make_parent_death_hook`, the child is terminated when this thread exits. `ready` is the pipe for
+    `notify_ready`. The child also inherits the `kept` descriptors, and `variables` are added to its environment.
     """
-    tie = end_with_parent()
+    tie = make_parent_death_hook()
 
     def run() -> NoReturn:
         code: int = RoleExit.INTERNAL
         try:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             tie()
-            _leave_parent(command, ready, kept)
+            _reset_as_after_exec(command, ready, kept)
             os.environ.update(variables)
             code = _import_main(sys.argv[0])()
             atexit._run_exitfuncs()
@@ -72,17 +73,17 @@ def as_fork(
     return run
 
 
-def _make_room_for_names() -> None:
+def _grow_intern_table() -> None:
     """Grow Python's table of interned strings before forking, if it is nearly full.
 
     Otherwise each child that imports modules or parses paths builds its own table of 2 MiB. A freed string still
     occupies its table entry.
     """
-    for number in range(_NAMES_AHEAD):
+    for number in range(_INTERNED_STRINGS_RESERVE):
         sys.intern(str(number))
 
 
-def _leave_parent(command: list[str], ready: int | None, kept: Collection[int]) -> None:
+def _reset_as_after_exec(command: list[str], ready: int | None, kept: Collection[int]) -> None:
     """Give this process the descriptors, signals and command line that it would have after an exec."""
     from setproctitle import setproctitle
 

@@ -7,15 +7,15 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from cluster.host_files import is_server_folder
-from cluster.work_folder import INNER_NAME, home_of
+from cluster.work_folder import INNER_NAME, persistent_folder_of
 
 
-def program() -> str:
+def trilith_executable() -> str:
     """Return the name by which a shell can run `trilith`: the bare name if it is in PATH, or else the full path."""
     return "trilith" if shutil.which("trilith") else shlex.quote(str(Path(sys.executable).with_name("trilith")))
 
 
-def start(folder: Path) -> str:
+def start_command(folder: Path) -> str:
     """Return the command that starts the cluster in a folder."""
     is_inner = folder.name == INNER_NAME
     quoted = shlex.quote(str(folder.parent if is_inner else folder))
@@ -23,51 +23,56 @@ def start(folder: Path) -> str:
     return f"`trilith server {quoted}`, with any additional folders," if is_server else f"`trilith up {quoted}`"
 
 
-def replace_disk(node: str, folder: str) -> str:
+def replace_disk_command(node: str, folder: str) -> str:
     """Return the command that puts a chunk daemon's replacement disk into use."""
-    return f"`{program()} disk replace {node} --dir {shlex.quote(home_of(folder))}`"
+    return f"`{trilith_executable()} disk replace {node} --dir {shlex.quote(persistent_folder_of(folder))}`"
 
 
-def stop_process(node: str, folder: str) -> str:
+def stop_process_command(node: str, folder: str) -> str:
     """Return the command that stops a process of this host."""
-    return f"`{program()} process stop {node} --dir {shlex.quote(home_of(folder))}`"
+    return f"`{trilith_executable()} process stop {node} --dir {shlex.quote(persistent_folder_of(folder))}`"
 
 
-def replace_host(host: str, folder: str) -> str:
+def replace_host_command(host: str, folder: str) -> str:
     """Return the command that invites a new host to replace a lost host."""
-    return f"`{program()} host replace {shlex.quote(host)} --dir {shlex.quote(home_of(folder))}`"
+    return (
+        f"`{trilith_executable()} host replace {shlex.quote(host)} --dir {shlex.quote(persistent_folder_of(folder))}`"
+    )
 
 
-def set_zone(node: str, zone: str, folder: str) -> str:
+def set_zone_command(node: str, zone: str, folder: str) -> str:
     """Return the command that moves a disk to another zone."""
-    return f"`{program()} disk set {node} --zone {shlex.quote(zone)} --dir {shlex.quote(home_of(folder))}`"
+    return (
+        f"`{trilith_executable()} disk set {node} --zone {shlex.quote(zone)} --dir "
+        f"{shlex.quote(persistent_folder_of(folder))}`"
+    )
 
 
-def check(folder: str, *options: str) -> str:
+def check_command(folder: str, *options: str) -> str:
     """Return the `trilith check` command, which checks objects, replicas and disks for consistency."""
-    return f"`{' '.join((program(), 'check', shlex.quote(home_of(folder)), *options))}`"
+    return f"`{' '.join((trilith_executable(), 'check', shlex.quote(persistent_folder_of(folder)), *options))}`"
 
 
-def status(folder: str) -> str:
+def status_command(folder: str) -> str:
     """Return the command that shows the status of the cluster."""
-    return f"`{program()} status {shlex.quote(home_of(folder))}`"
+    return f"`{trilith_executable()} status {shlex.quote(persistent_folder_of(folder))}`"
 
 
-def make_copies(folder: str) -> str:
+def repair_command(folder: str) -> str:
     """Return the command that recreates missing replicas."""
-    return check(folder, "--repair")
+    return check_command(folder, "--repair")
 
 
-def recover(
+def recover_command(
     folder: str, disks: Iterable[str] = (), member_dirs: Iterable[str] = (), options: Iterable[str] = ()
 ) -> str:
     """Return the command that recovers a cluster from its surviving drives."""
-    words = [word for disk in disks for word in ("--disk", disk)]
-    words += [word for one in member_dirs for word in ("--member-dir", one)]
-    return f"`{program()} recover {shlex.join((home_of(folder), *words, *options))}`"
+    arguments = [word for disk in disks for word in ("--disk", disk)]
+    arguments += [word for one in member_dirs for word in ("--member-dir", one)]
+    return f"`{trilith_executable()} recover {shlex.join((persistent_folder_of(folder), *arguments, *options))}`"
 
 
-def other_cluster(host: str) -> str:
+def other_cluster_advice(host: str) -> str:
     """Return the advice for the case that a node of another cluster responds at a member's address."""
     return (
         f"{host} runs another cluster. If that cluster was recovered from this one, keep clients away from this host, "

@@ -21,14 +21,14 @@ from cluster.config import (
     MemberConfig,
     StewardConfig,
     UnixAddress,
-    address,
     load,
+    parse_address,
 )
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
-from cluster.local.endpoints import is_copy
-from cluster.names import addresses_of
-from cluster.ports import host_of, is_taken, with_host
+from cluster.local.endpoints import is_copied_folder
+from cluster.names import resolve_host
+from cluster.ports import is_address_in_use, routable_host_of, with_host
 
 _LOCATION_FILE = "run/location"
 
@@ -57,14 +57,14 @@ class AddressChange(msgspec.Struct, frozen=True):
     peers: tuple[str, ...] = ()
     is_published: bool = False
 
-    def translated(self, place: str) -> str:
+    def with_new_address(self, location: str) -> str:
         """Replace a previous address in `tcp:HOST:PORT` or `HOST:PORT` with the new one. Other text is unchanged."""
-        listen = place.removeprefix("tcp:")
-        is_former = listen.rpartition(":")[0].strip("[]") in self.former
-        return place.removesuffix(listen) + with_host(listen, self.address) if is_former else place
+        listen = location.removeprefix("tcp:")
+        is_previous = listen.rpartition(":")[0].strip("[]") in self.former
+        return location.removesuffix(listen) + with_host(listen, self.address) if is_previous else location
 
 
-def read_change(config: Config) -> AddressChange | None:
+def read_address_change(config: Config) -> AddressChange | None:
     """Return the last change of this host's address, or None if there was none in this cluster."""
     with contextlib.suppress(OSError, *UNDECODABLE):
         found = msgspec.json.decode(Path(config.base, ADDRESS_FILE).read_bytes(), type=AddressChange)
@@ -72,65 +72,69 @@ def read_change(config: Config) -> AddressChange | None:
     return None
 
 
-def pending_change(config: Config) -> AddressChange | None:
+def pending_address_change(config: Config) -> AddressChange | None:
     """Return the last change of this host's address if it has not been published to the cluster yet, or else None."""
-    change = read_change(config)
+    change = read_address_change(config)
     return None if change is None or change.is_published else change
 
 
-def write_change(config: Config, change: AddressChange) -> None:
+def write_address_change(config: Config, change: AddressChange) -> None:
     """Store an address change in the cluster folder. Raises OSError if the file cannot be written."""
     write_file(Path(config.base, ADDRESS_FILE), msgspec.json.encode(change), 0o644)
 
 
 def local_nodes_only(config: Config) -> Config:
     """Return a copy of the configuration that contains only the nodes of this host."""
-    members = tuple(node for node in config.member if _is_here(config, node))
-    chunkds = tuple(node for node in config.chunkd if _is_here(config, node))
-    whole = (members, chunkds) == (config.member, config.chunkd)
+    members = tuple(node for node in config.member if _runs_on_this_host(config, node))
+    chunkds = tuple(node for node in config.chunkd if _runs_on_this_host(config, node))
+    is_single_host = (members, chunkds) == (config.member, config.chunkd)
 
-    def runs(node: ApiConfig | StewardConfig) -> bool:
+    def runs_here(node: ApiConfig | StewardConfig) -> bool:
         if node.host != _ANYWHERE:
             return is_this_host(node.host)
-        return whole or (config.path(config.identity.tls) / f"{node.name}.key").exists()
+        return is_single_host or (config.path(config.identity.tls) / f"{node.name}.key").exists()
 
     return msgspec.structs.replace(
         config,
         member=members,
         chunkd=chunkds,
-        api=tuple(node for node in config.api if runs(node)),
-        steward=tuple(node for node in config.steward if runs(node)),
+        api=tuple(node for node in config.api if runs_here(node)),
+        steward=tuple(node for node in config.steward if runs_here(node)),
     )
 
 
-def note_location(config: Config) -> None:
+def record_folder_location(config: Config) -> None:
     """Record the cluster folder's own path in that folder, so that a copy of the folder can find its original."""
     with contextlib.suppress(OSError):
         Path(config.base, _LOCATION_FILE).write_bytes(os.fsencode(os.path.realpath(config.base)))
 
 
-def refuse_copy(config: Config) -> None:
+def refuse_copied_folder(config: Config) -> None:
     """Check that the folder is not a copy that would conflict with its original.
 
     Raises Refused (CopiedFolder) if the copy uses the original's drives, or the addresses of the running original.
     """
-    if (original := _original_of(config)) and (shared := _node_folders(config) & _node_folders(original)):
+    if (original := _load_original_config(config)) and (shared := _node_folders(config) & _node_folders(original)):
         raise Refused(
             "CopiedFolder",
             f"{config.base} is a copy of {original.base}, and both use {', '.join(sorted(shared))}. Copy that data "
             f"too, and correct `directory` in the copy's {FILE_NAME}. If the copy replaces the original, "
             "rename the original",
         )
-    if is_copy(Path(config.base)):
+    if is_copied_folder(Path(config.base)):
         local = local_nodes_only(config)
-        if any(is_taken(address(node.listen, config.base)) for nodes in (local.member, local.chunkd) for node in nodes):
+        if any(
+            is_address_in_use(parse_address(node.listen, config.base))
+            for nodes in (local.member, local.chunkd)
+            for node in nodes
+        ):
             message = (
                 f"{config.base} is a copy of a cluster that runs at the same addresses; stop the original cluster first"
             )
             raise Refused("CopiedFolder", message)
 
 
-def _original_of(config: Config) -> Config | None:
+def _load_original_config(config: Config) -> Config | None:
     """Return the configuration of the folder from which this one was copied, or None.
 
     The original may have another cluster id, if it was recovered after the copy was made.
@@ -147,7 +151,7 @@ def _node_folders(config: Config) -> set[str]:
     return {os.path.realpath(config.path(node.directory)) for nodes in (local.member, local.chunkd) for node in nodes}
 
 
-def has_moved(config: Config) -> bool:
+def has_server_folder_moved(config: Config) -> bool:
     """Return whether this is a `trilith server` folder whose disk is not at its configured path.
 
     In that case, the configured paths may lead to the drives from which the folder was copied.
@@ -159,14 +163,16 @@ def has_moved(config: Config) -> bool:
     return False
 
 
-def own_host(config: Config) -> str:
+def own_host_address(config: Config) -> str:
     """Return the address at which other hosts reach this host. It is empty in a single-machine cluster."""
     local = local_nodes_only(config)
     nodes: list[MemberConfig | ChunkdConfig] = [*local.member, *local.chunkd]
-    return next(filter(None, (host_of(address(node.dial or node.listen, config.base)) for node in nodes)), "")
+    return next(
+        filter(None, (routable_host_of(parse_address(node.dial or node.listen, config.base)) for node in nodes)), ""
+    )
 
 
-def _is_here(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
+def _runs_on_this_host(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
     return (host := required_host(config, node)) is None or is_this_host(host)
 
 
@@ -174,36 +180,36 @@ def required_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | No
     """Return the name or address that a host must have to run the node, or None for a node on a Unix socket."""
     if node.host != _ANYWHERE:
         return node.host
-    moved = moved_to(config, node) if may_use_tcp(config, node) else ""
-    dialled = address(moved or node.dial or node.listen, config.base)
+    moved = moved_member_address(config, node) if may_use_tcp(config, node) else ""
+    dialled = parse_address(moved or node.dial or node.listen, config.base)
     return None if isinstance(dialled, UnixAddress) else dialled.host
 
 
 def may_use_tcp(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
     """Return False if the cluster has only Unix sockets. Callers can then avoid reading a drive that may be spun
     down."""
-    return node.listen.startswith("tcp:") or os.path.exists(config.place(config.identity.tls) / "ca.pem")
+    return node.listen.startswith("tcp:") or os.path.exists(config.unresolved_path(config.identity.tls) / "ca.pem")
 
 
-def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:
+def moved_member_address(config: Config, node: MemberConfig | ChunkdConfig) -> str:
     """Return the address stored in a member's folder, which overrides the configured address.
 
     The result is empty unless the node is a member that was created for a different address.
     """
     if isinstance(node, MemberConfig):
         with contextlib.suppress(OSError):  # a failed drive must not keep the other nodes from starting
-            place = Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
+            location = Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
             # The file is not rewritten, because its drive may be away while the host's address changes.
-            return change.translated(place) if (change := read_change(config)) else place
+            return change.with_new_address(location) if (change := read_address_change(config)) else location
     return ""
 
 
 def is_this_host(name: str) -> bool:
     """Return whether a name or address refers to this machine. Returns False if the name cannot be resolved."""
-    return is_named(name) or any(map(_is_own, addresses_of(name)))
+    return is_own_hostname(name) or any(map(_is_own_address, resolve_host(name)))
 
 
-def is_named(name: str) -> bool:
+def is_own_hostname(name: str) -> bool:
     """Return whether a name is this host's name, or a prefix of its fully qualified name.
 
     For example, `trilith-0.trilith-hosts` matches `trilith-0.trilith-hosts.default.svc.cluster.local`.
@@ -214,7 +220,7 @@ def is_named(name: str) -> bool:
     )
 
 
-def _is_own(host: str) -> bool:
+def _is_own_address(host: str) -> bool:
     """Return whether an IP address belongs to this host.
 
     The kernel uses a local address as the source of packets to that same address. Binding would prove nothing, because
@@ -233,4 +239,4 @@ def _is_own(host: str) -> bool:
 
 def is_open_to_hosts(config: Config) -> bool:
     """Return whether the members listen on addresses that other hosts can reach, whether or not any host has joined."""
-    return any(host_of(address(member.dial or member.listen, config.base)) for member in config.member)
+    return any(routable_host_of(parse_address(member.dial or member.listen, config.base)) for member in config.member)

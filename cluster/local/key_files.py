@@ -21,7 +21,7 @@ from cluster.host_files import RETIRED_FILE
 from cluster.identity import file_version, read_credentials, write_credentials
 from cluster.local.sections import locked_for_change
 from cluster.local.supervisor import wait_until_stored
-from cluster.process import read_pid, start_time
+from cluster.process import process_start_time, read_pid
 
 OVERLAP_S = 2 * 3600
 """How long the previous root secret is still accepted after a rotation.
@@ -51,7 +51,7 @@ class AcceptedSecret(msgspec.Struct, frozen=True):
         return f"AcceptedSecret([hidden], {self.until_s})"
 
 
-class _Loaded(msgspec.Struct, frozen=True):
+class _LoadedKeysRecord(msgspec.Struct, frozen=True):
     """The content of `run/NAME.keys`: an API process's pid and start time, and the key file versions that it uses."""
 
     pid: int
@@ -59,21 +59,25 @@ class _Loaded(msgspec.Struct, frozen=True):
     versions: Versions
 
 
-def accepted_file(config: Config) -> Path:
+def accepted_secrets_file(config: Config) -> Path:
     """Return the path of the file that lists the additionally accepted root secrets."""
     return config.host_file("credentials.json.accepted")
 
 
-def versions(config: Config) -> Versions:
+def key_file_versions(config: Config) -> Versions:
     """Return the current versions of the key files."""
-    files = (config.path(config.identity.credentials), accepted_file(config), config.path(config.identity.cluster_key))
+    files = (
+        config.path(config.identity.credentials),
+        accepted_secrets_file(config),
+        config.path(config.identity.cluster_key),
+    )
     return tuple(file_version(file) for file in files)
 
 
-def read_accepted(config: Config, now: float) -> tuple[AcceptedSecret, ...]:
+def read_accepted_secrets(config: Config, now: float) -> tuple[AcceptedSecret, ...]:
     """Return the additional root secrets that are still accepted. Raises Refused (NoKeys) if their file is
     unreadable."""
-    file = accepted_file(config)
+    file = accepted_secrets_file(config)
     try:
         found = msgspec.json.decode(file.read_bytes(), type=tuple[AcceptedSecret, ...])
     except FileNotFoundError:
@@ -83,19 +87,19 @@ def read_accepted(config: Config, now: float) -> tuple[AcceptedSecret, ...]:
     return tuple(one for one in found if now < one.until_s)
 
 
-def note_loaded(config: Config, name: str, used: Versions) -> None:
+def record_loaded_keys(config: Config, name: str, used: Versions) -> None:
     """Record which versions of the key files this API process uses.
 
     An empty `used` means that the process has not read the files yet. Raises OSError if the record cannot be written.
     """
-    file = _noted(config, name)
+    file = _loaded_keys_file(config, name)
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = file.with_name(f"{file.name}.tmp")
-    temporary.write_bytes(msgspec.json.encode(_Loaded(os.getpid(), start_time(os.getpid()), used)))
+    temporary.write_bytes(msgspec.json.encode(_LoadedKeysRecord(os.getpid(), process_start_time(os.getpid()), used)))
     temporary.replace(file)
 
 
-def wait_until_loaded(config: Config) -> None:
+def wait_until_keys_loaded(config: Config) -> None:
     """Wait until the current key files are durable on the drives, and all API processes of this host use them.
 
     Raises Unavailable (NotStored) if the files do not reach the drives, and Unavailable (KeysNotLoaded) if a process
@@ -103,7 +107,7 @@ def wait_until_loaded(config: Config) -> None:
     """
     wait_until_stored(Path(config.base))
     deadline = time.monotonic() + LOAD_S
-    while late := apis_with_other_keys(config):
+    while late := apis_with_outdated_keys(config):
         if time.monotonic() > deadline:
             logs = ", ".join(str(config.log_file(name)) for name in late)
             message = (
@@ -113,28 +117,30 @@ def wait_until_loaded(config: Config) -> None:
         time.sleep(0.1)
 
 
-def apis_with_other_keys(config: Config) -> list[str]:
+def apis_with_outdated_keys(config: Config) -> list[str]:
     """Return the names of this host's API processes that have not loaded the current key files yet."""
-    present = versions(config)
+    current = key_file_versions(config)
     extras = [file.stem for file in config.path(config.run).glob(f"*{EXTRA_MARK}*.keys")]
-    late = {name.partition(EXTRA_MARK)[0] for name in extras if not _uses(config, name, present)}
-    return [node.name for node in config.api if node.name in late or not _uses(config, node.name, present)]
+    late = {name.partition(EXTRA_MARK)[0] for name in extras if not _has_loaded_versions(config, name, current)}
+    return [
+        node.name for node in config.api if node.name in late or not _has_loaded_versions(config, node.name, current)
+    ]
 
 
-def _uses(config: Config, name: str, wanted: Versions) -> bool:
+def _has_loaded_versions(config: Config, name: str, wanted: Versions) -> bool:
     """Return whether an API process uses the `wanted` key file versions. Also True if it is not running on this
     host."""
     pid = read_pid(config.path(config.run) / f"{name}.pid")
     try:
-        noted = msgspec.json.decode(_noted(config, name).read_bytes(), type=_Loaded)
+        recorded = msgspec.json.decode(_loaded_keys_file(config, name).read_bytes(), type=_LoadedKeysRecord)
     except (OSError, ValueError):
         return pid is None
-    if pid is None and start_time(noted.pid) != noted.since:
+    if pid is None and process_start_time(recorded.pid) != recorded.since:
         return True
-    return pid in (None, noted.pid) and noted.versions == wanted
+    return pid in (None, recorded.pid) and recorded.versions == wanted
 
 
-def _noted(config: Config, name: str) -> Path:
+def _loaded_keys_file(config: Config, name: str) -> Path:
     return config.path(config.run) / f"{name}.keys"
 
 
@@ -147,20 +153,20 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
 
     Raises Refused (NoKeys, TooManySecrets), Unavailable (ConfigInUse, KeysNotLoaded).
     """
-    file, accepted = config.path(config.identity.credentials), accepted_file(config)
+    file, accepted = config.path(config.identity.credentials), accepted_secrets_file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
-        present, now = read_credentials(file), int(time.time())
-        others = {one.secret_key: one for one in read_accepted(config, now)}
-        others |= {one: AcceptedSecret(one, now + OVERLAP_S) for one in (present.secret_key, secret)}
+        current, now = read_credentials(file), int(time.time())
+        others = {one.secret_key: one for one in read_accepted_secrets(config, now)}
+        others |= {one: AcceptedSecret(one, now + OVERLAP_S) for one in (current.secret_key, secret)}
         if len(others) > _ACCEPTED_MAX:
             message = f"{len(others) - 1} previous root secrets are still accepted; use --revoke to invalidate them"
             raise Refused("TooManySecrets", message)
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
         spread()
         if config.is_server:  # the server's environment may still contain the previous secret
-            retired = sorted({*_retired(config), _hash(present.secret_key)})
+            retired = sorted({*_read_retired_hashes(config), _hash_secret(current.secret_key)})
             write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
-        write_credentials(file, msgspec.structs.replace(present, secret_key=secret))
+        write_credentials(file, msgspec.structs.replace(current, secret_key=secret))
         spread()
         if revoke:
             accepted.unlink()
@@ -168,18 +174,18 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
     return now + OVERLAP_S
 
 
-def is_retired(config: Config, secret: str) -> bool:
+def is_retired_secret(config: Config, secret: str) -> bool:
     """Return whether `replace_root_secret` has ever replaced this secret. Raises OSError if the record is
     unreadable."""
-    return bool(retired := _retired(config)) and _hash(secret) in retired
+    return bool(retired := _read_retired_hashes(config)) and _hash_secret(secret) in retired
 
 
-def _retired(config: Config) -> list[str]:
+def _read_retired_hashes(config: Config) -> list[str]:
     file = Path(config.base, RETIRED_FILE)
     return file.read_text("latin-1").split() if file.exists() else []
 
 
-def _hash(secret: str) -> str:
+def _hash_secret(secret: str) -> str:
     """Return the hash under which a retired secret is recorded.
 
     The hash is deliberately slow, because people reuse passwords. The salt is not the cluster id, because a restored

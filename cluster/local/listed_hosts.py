@@ -33,7 +33,7 @@ def read_hosts(hosts: str) -> list[str]:
     return names
 
 
-def pass_on_hosts(hosts: str) -> None:
+def export_hosts_variable(hosts: str) -> None:
     """Export the value of `--hosts` to child processes. A path is made absolute, as their working directory may
     differ."""
     os.environ[LISTED_VARIABLE] = os.path.abspath(hosts) if "/" in hosts else hosts

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import trio
 
-from cluster.disk import FULL
+from cluster.disk import DISK_FULL_ERRNOS
 from cluster.limits import KIB, MIB
 from cluster.linux import fcntl
-from cluster.local.exits import readable
-from cluster.local.role_logs import last_entry, reason_in, set_aside
+from cluster.local.exits import wait_readable
+from cluster.local.role_logs import parse_last_line, reason_in_last_line, rotate_if_large
 
 FILE_BYTES_MAX = 64 * MIB
 """The size at which a log is rotated. Each process has at most two logs of this size."""
@@ -33,7 +33,7 @@ class LogPipe:
     def __init__(self) -> None:
         self._ends: tuple[int, int] | None = None
         self._tail = self._pending = b""
-        self._refused = b""  # lines that failed to be written; retried first, possibly on another drive
+        self._unwritten = b""  # lines that failed to be written; retried first, possibly on another drive
         self._file: Callable[[], Path] = Path
         self._show: Callable[[bytes], None] | None = None
         self._busy: set[Path] = set()
@@ -50,16 +50,16 @@ class LogPipe:
             self._is_open.set()
         return self._ends[1]
 
-    def last_reason(self) -> str:
+    def last_failure_reason(self) -> str:
         """Return the reason for the process's last failure from its recent output, even if the log file was
         unwritable."""
-        return reason_in(self._tail)
+        return reason_in_last_line(self._tail)
 
     def last_event(self) -> object:
-        return last_entry(self._tail).get("event")
+        return parse_last_line(self._tail).get("event")
 
     @asynccontextmanager
-    async def written_to(
+    async def forwarding_to_file(
         self, file: Callable[[], Path], show: Callable[[bytes], None] | None = None
     ) -> AsyncIterator[None]:
         """Append the output to the log file while the context is active, and also pass it to `show`.
@@ -100,18 +100,18 @@ class LogPipe:
         await self._is_open.wait()
         while self._ends is not None:
             if not self._pending:
-                await readable(self._ends[0])
+                await wait_readable(self._ends[0])
             await self.flush()
             await trio.sleep(self._batch_s)
 
     def _append(self, file: Path, lines: bytes) -> None:
         self._busy.add(file)
-        lines, self._refused = self._refused + lines, b""
+        lines, self._unwritten = self._unwritten + lines, b""
         try:
-            set_aside(file, FILE_BYTES_MAX)
+            rotate_if_large(file, FILE_BYTES_MAX)
             with file.open("ab") as log:
                 log.write(lines)
         except OSError as error:
-            if error.errno not in FULL:  # a full drive may have stored a part, so do not retry
-                self._refused = lines if len(lines) <= _PIPE_BYTES else b""
+            if error.errno not in DISK_FULL_ERRNOS:  # a full drive may have stored a part, so do not retry
+                self._unwritten = lines if len(lines) <= _PIPE_BYTES else b""
         self._busy.discard(file)

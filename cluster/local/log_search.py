@@ -90,10 +90,10 @@ class LogPage(msgspec.Struct):
 def search_logs(config: Config, wanted: LogFilter) -> HostLog:
     """Search the logs of this host. Errors are reported in the result, not raised. Blocks; call it in a thread."""
     found, files = HostLog(audit=wanted.audit), list[Path]()
-    if wanted.audit and not (config.audit.enabled and config.place(config.audit.directory).exists()):
+    if wanted.audit and not (config.audit.enabled and config.unresolved_path(config.audit.directory).exists()):
         return found
     folders = {Path(config.home, one) for one in (config.run, RUN_NAME)}
-    for folder in [config.place(config.audit.directory)] if wanted.audit else sorted(folders):
+    for folder in [config.unresolved_path(config.audit.directory)] if wanted.audit else sorted(folders):
         try:
             suffix = ".jsonl" if wanted.audit else ".log"
             files += [folder / name for name in sorted(os.listdir(folder)) if name.endswith(suffix)]
@@ -103,7 +103,7 @@ def search_logs(config: Config, wanted: LogFilter) -> HostLog:
         found.unreadable.append("there is no log file; without a supervisor, processes log to standard error")
     if files and _is_read_only(files[0]):
         found.unreadable.append(f"the drive of {files[0].parent} is read-only, so new lines are lost")
-    logs = [_matches(file, wanted, found) for file in files if wanted.process in ("", file.stem)]
+    logs = [_search_log(file, wanted, found) for file in files if wanted.process in ("", file.stem)]
     newest, size = heapq.merge(*logs, key=lambda line: line.time, reverse=True), 0
     for line in islice(newest, wanted.limit):
         found.lines.insert(0, line)
@@ -121,38 +121,38 @@ def _is_read_only(file: Path) -> bool:
     return False
 
 
-def _matches(file: Path, wanted: LogFilter, found: HostLog) -> Iterator[LogLine]:
+def _search_log(file: Path, wanted: LogFilter, found: HostLog) -> Iterator[LogLine]:
     """Yield the matching lines of a log and of its rotated file, newest first. Records its size or error in `found`."""
     start = wanted.after.get(file.stem)
     try:
         found.ends[file.stem] = end = file.stat().st_size
         reads_older = start is None or start > end  # a log that has shrunk was rotated
-        yield from _matches_between(file, 0 if reads_older else start or 0, end, wanted)
+        yield from _search_byte_range(file, 0 if reads_older else start or 0, end, wanted)
         if reads_older and (older := file.with_name(f"{file.name}.1")).exists():
-            yield from _matches_between(older, start or 0, older.stat().st_size, wanted)
+            yield from _search_byte_range(older, start or 0, older.stat().st_size, wanted)
     except OSError as error:
         found.unreadable.append(f"{file}: {error.strerror}")
 
 
-def _matches_between(file: Path, start: int, end: int, wanted: LogFilter) -> Iterator[LogLine]:
+def _search_byte_range(file: Path, start: int, end: int, wanted: LogFilter) -> Iterator[LogLine]:
     text, levels = wanted.text.encode(), (*LEVELS[LEVELS.index(wanted.level) :], "critical")
     skips_requests = not (wanted.requests or text)
     time = f"{datetime.fromtimestamp(file.stat().st_mtime, UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
-    for block in _blocks(file, start, end):
+    for block in _read_blocks_backwards(file, start, end):
         at = len(block)
         for raw in reversed(block.splitlines(keepends=True)) if text in block else ():
             at -= len(raw)
             if (skips_requests and b'"event":"request"' in raw) or text not in raw or raw.isspace():
                 continue
             dated = _TIME.search(block, at)  # a line without a timestamp gets the timestamp of the next line
-            line = _parse(raw, file.name.partition(".")[0], dated[1].decode() if dated else time)
+            line = _parse_log_line(raw, file.name.partition(".")[0], dated[1].decode() if dated else time)
             if line.level in levels and line.time >= wanted.since:
                 yield line
         if (first := _TIME.search(block)) and (time := first[1].decode()) < wanted.since:
             return
 
 
-def _blocks(file: Path, start: int, end: int) -> Iterator[bytes]:
+def _read_blocks_backwards(file: Path, start: int, end: int) -> Iterator[bytes]:
     """Read a range of a file backwards, in blocks of complete lines. Only a line longer than a block is split."""
     while end > start:
         with file.open("rb") as log:
@@ -163,7 +163,7 @@ def _blocks(file: Path, start: int, end: int) -> Iterator[bytes]:
         end = offset + cut
 
 
-def _parse(raw: bytes, process: str, time: str) -> LogLine:
+def _parse_log_line(raw: bytes, process: str, time: str) -> LogLine:
     with suppress(KeyError, *UNDECODABLE):
         fields = msgspec.json.decode(raw, type=dict[str, Any])
         if "event" not in fields:  # audit log lines have no event field

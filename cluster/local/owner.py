@@ -11,14 +11,14 @@ from pathlib import Path
 
 from cluster.config import FILE_NAME
 from cluster.errors import Refused
-from cluster.host_files import COPY_FILE, OWN_FILES
-from cluster.local.accounts import chown_hint, name_of
-from cluster.work_folder import LOCK_FILE, RUN_NAME, home_of, is_supervised, live_folder
+from cluster.host_files import COPY_FILE, TOP_LEVEL_FILES
+from cluster.local.accounts import chown_hint, user_name
+from cluster.work_folder import LOCK_FILE, RUN_NAME, active_folder, is_supervised, persistent_folder_of
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
-_WRITTEN = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
+_WRITTEN_PATTERNS = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
 # A metrics scraper may own metrics.token.
-_READ = (*(name for name in OWN_FILES if name != "metrics.token"), COPY_FILE, "tls/*")
+_READ_PATTERNS = (*(name for name in TOP_LEVEL_FILES if name != "metrics.token"), COPY_FILE, "tls/*")
 
 
 def act_as_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MARK) -> None:
@@ -27,33 +27,33 @@ def act_as_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MAR
     Raises Refused (WrongOwner) for any other user. A command that `starts` a stopped cluster also admits a user whose
     file permissions allow access, as Kubernetes' fsGroup does for a pod with a new user id.
     """
-    if (owner := other_owner(folder, mark)) is None:
+    if (owner := owner_to_switch_to(folder, mark)) is None:
         return
     if os.geteuid() == 0:
-        from cluster.local.sudo import become  # imported lazily to save memory in the supervisor
+        from cluster.local.sudo import switch_to_owner  # imported lazily to save memory in the supervisor
 
-        if become(owner, folder):
+        if switch_to_owner(owner, folder):
             return
     if os.path.exists(private := folder / os.path.dirname(mark)) or not os.access(folder, os.X_OK):
         if not starts or is_supervised(folder) or not os.access(private, os.R_OK | os.X_OK):
-            raise wrong_user(folder)
+            raise wrong_user_error(folder)
     elif not starts and os.path.exists(folder / FILE_NAME):
-        raise wrong_user(folder)
+        raise wrong_user_error(folder)
 
 
-def other_owner(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | None:
+def owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | None:
     """Return the cluster's owner (see `owner_of`), or None if this user can write there without locking the owner out.
 
     Raises Refused (WrongOwner) if root would write through another user's symbolic link.
     """
-    live = live_folder(folder)
+    live = active_folder(folder)
     try:
         owner = owner_of(live, mark)
     except OSError:  # the command creates the folder later, or reports the error
         owner = None
     if owner is None or owner.st_uid == os.geteuid():
         if os.geteuid() == 0:
-            _refuse_links_of_users(folder)
+            _refuse_user_owned_symlinks(folder)
         return None
     if not is_supervised(live):
         with suppress(OSError), tempfile.TemporaryFile(dir=folder) as trial:
@@ -83,38 +83,39 @@ def owner_of(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result:
     return folder.stat()
 
 
-def _refuse_links_of_users(folder: Path) -> None:
+def _refuse_user_owned_symlinks(folder: Path) -> None:
     for link in filter(os.path.islink, (folder, *folder.parents)):
         if uid := link.lstat().st_uid:
             advice = f"if you mean {os.path.realpath(folder)}, specify that path"
             raise Refused(
                 "WrongOwner",
-                f"refusing to write as root through {link}, a symbolic link of user {name_of(uid)}; {advice}",
+                f"refusing to write as root through {link}, a symbolic link of user {user_name(uid)}; {advice}",
             )
 
 
-def wrong_user(folder: Path) -> Refused:
+def wrong_user_error(folder: Path) -> Refused:
     """Return the error for a user who is neither the cluster's owner nor root."""
     uid = owner_of(next(filter(os.path.exists, (folder, *folder.absolute().parents)))).st_uid
     return Refused(
         "WrongOwner",
-        f"{home_of(str(folder))} belongs to user {name_of(uid)}; run this command with sudo, or as that user",
+        f"{persistent_folder_of(str(folder))} belongs to user {user_name(uid)}; run this command with sudo, "
+        "or as that user",
     )
 
 
-def refuse_files_of_root(folder: Path) -> None:
+def refuse_root_owned_files(folder: Path) -> None:
     """Check that no file that the cluster needs is inaccessible because root owns it.
 
     Raises Refused (WrongOwner) otherwise. The commands of earlier releases left such files when run with sudo.
     """
     found = []
-    for patterns, bits in ((_WRITTEN, os.W_OK), (_READ, os.R_OK)) if os.geteuid() else ():
+    for patterns, bits in ((_WRITTEN_PATTERNS, os.W_OK), (_READ_PATTERNS, os.R_OK)) if os.geteuid() else ():
         for file in (file for pattern in patterns for file in folder.glob(pattern)):
             with suppress(OSError):
                 if not os.access(file, bits) and file.lstat().st_uid == 0 and not file.is_symlink():
                     found.append(str(file.relative_to(folder)))
     if found and os.access(folder, os.W_OK):
-        names, user = ", ".join(sorted({*found})), name_of(os.geteuid())
+        names, user = ", ".join(sorted({*found})), user_name(os.geteuid())
         raise Refused(
             "WrongOwner", f"user {user} cannot use {names} in {folder}, which root owns; run {chown_hint(folder)}"
         )

@@ -31,7 +31,7 @@ from urllib.parse import urlsplit
 from cluster import import_lazily
 from cluster.disk import write_file
 from cluster.errors import Refused
-from cluster.identity import make_key, sign_certificate
+from cluster.identity import make_key_pair, sign_certificate
 from cluster.ports import is_loopback
 
 if TYPE_CHECKING:
@@ -46,13 +46,13 @@ else:  # imported lazily, because most processes need only the file names
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 CERTIFICATE, KEY = "public.pem", "public.key"
-AUTHORITY, AUTHORITY_KEY = "public-ca.pem", "public-ca.key"
+CA_CERTIFICATE, CA_KEY = "public-ca.pem", "public-ca.key"
 KEY_PASSWORD_VARIABLE = "TRILITH_TLS_KEY_PASSWORD"  # noqa: S105 - a variable name, not a secret
 """The environment variable in which `trilith server` passes the password of an encrypted private key."""
 
-PUBLIC_FILES = (AUTHORITY_KEY, AUTHORITY, KEY, CERTIFICATE)
+PUBLIC_FILES = (CA_KEY, CA_CERTIFICATE, KEY, CERTIFICATE)
 
-AUTHORITY_PATH = "/.well-known/trilith/ca.pem"
+CA_URL_PATH = "/.well-known/trilith/ca.pem"
 """The URL path at which both HTTP ports serve the CA certificate without authentication.
 
 It cannot collide with a bucket, because bucket names never begin with a dot.
@@ -61,7 +61,7 @@ It cannot collide with a bucket, because bucket names never begin with a dot.
 LIFETIME_MAX = timedelta(days=397)
 """The maximum lifetime of the certificate. Apple's systems reject long-lived certificates, even from a private CA."""
 
-RENEWAL = timedelta(days=130)
+RENEW_BEFORE_EXPIRY = timedelta(days=130)
 """The remaining lifetime at which the certificate is renewed: about a third of the total."""
 
 _DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,249}[A-Za-z0-9])?")
@@ -90,7 +90,7 @@ class PublicAccess:
         return "127.0.0.1" if host.rpartition(".")[2] == "localhost" else host if is_loopback(host) else ""
 
 
-def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
+def provide_certificate(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
     """Install the operator's certificate, or issue one that is also valid for the addresses of these `hosts`.
 
     Raises Refused (BadKeys) for an unusable certificate or key, and Refused (BadName) for a name that the CA may not
@@ -98,31 +98,32 @@ def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
     """
     folder.mkdir(mode=0o700, exist_ok=True)
     if access.certificate is not None:
-        install(folder, access.certificate, access.key or access.certificate)
+        install_certificate(folder, access.certificate, access.key or access.certificate)
     else:
         hosts, names = [*hosts], [urlsplit(access.url).hostname or "", *access.names]
-        require_permitted(folder, names)
-        issue(folder, [*names, *hosts], hosts)
+        require_permitted_names(folder, names)
+        add_certificate_names(folder, [*names, *hosts], hosts)
 
 
-def check_access(folder: Path, access: PublicAccess) -> None:
-    """Validate the certificate or names in `access` without changing anything. Raises the same errors as `provide`."""
+def validate_public_access(folder: Path, access: PublicAccess) -> None:
+    """Validate the certificate or names in `access` without changing anything. Raises the same errors as
+    `provide_certificate`."""
     if access.certificate is not None:
-        _checked_chain(access.certificate, access.key or access.certificate)
+        _load_certificate_chain(access.certificate, access.key or access.certificate)
     else:
-        require_permitted(folder, [urlsplit(access.url).hostname or "", *access.names])
+        require_permitted_names(folder, [urlsplit(access.url).hostname or "", *access.names])
 
 
-def install(folder: Path, certificate: Path, key: Path) -> None:
+def install_certificate(folder: Path, certificate: Path, key: Path) -> None:
     """Install a certificate from an external CA. Raises Refused (BadKeys) if the certificate or key is unusable."""
-    chain = _checked_chain(certificate, key)
-    write_public(folder, KEY, key.read_bytes())
-    write_public(folder, CERTIFICATE, b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain))
-    for name in (AUTHORITY_KEY, AUTHORITY):
+    chain = _load_certificate_chain(certificate, key)
+    write_public_file(folder, KEY, key.read_bytes())
+    write_public_file(folder, CERTIFICATE, b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain))
+    for name in (CA_KEY, CA_CERTIFICATE):
         (folder / name).unlink(missing_ok=True)
 
 
-def _checked_chain(certificate: Path, key: Path) -> list[x509.Certificate]:
+def _load_certificate_chain(certificate: Path, key: Path) -> list[x509.Certificate]:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key, password="")
         # Drops any private key that is in the same file.
@@ -131,77 +132,80 @@ def _checked_chain(certificate: Path, key: Path) -> list[x509.Certificate]:
         raise Refused("BadKeys", f"the certificate {certificate} and the key {key} cannot be used: {error}") from error
 
 
-def has_authority(folder: Path) -> bool:
+def has_public_ca(folder: Path) -> bool:
     """Return whether the cluster issued the client-facing certificate itself, and so can issue another one."""
     if not all((folder / name).exists() for name in PUBLIC_FILES):
         return False
-    return _read(folder, CERTIFICATE).issuer == _read(folder, AUTHORITY).subject
+    return _read_certificate(folder, CERTIFICATE).issuer == _read_certificate(folder, CA_CERTIFICATE).subject
 
 
-def issue(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> list[str]:
+def add_certificate_names(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> list[str]:
     """Add these names and addresses to the certificate, and return those that the CA may not certify.
 
-    The first call creates the CA and the key, as `renew` does. Raises Refused (BadName) for an invalid name.
+    The first call creates the CA and the key, as `replace_ca_and_certificate` does. Raises Refused (BadName) for an
+    invalid name.
     """
     names = [*names]
-    if not has_authority(folder):
-        renew(folder, names, hosts)
-    left_out = _not_permitted(folder, names)
-    wanted = [_general_name(name) for name in names if name not in left_out]
-    if not {*(present := _names(folder))}.issuperset(wanted):
-        _certify(folder, [*present, *wanted])
+    if not has_public_ca(folder):
+        replace_ca_and_certificate(folder, names, hosts)
+    left_out = _names_not_permitted(folder, names)
+    wanted = [_parse_general_name(name) for name in names if name not in left_out]
+    if not {*(current := _subject_alt_names(folder))}.issuperset(wanted):
+        _write_certificate(folder, [*current, *wanted])
     return left_out
 
 
-def renew(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> None:
+def replace_ca_and_certificate(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> None:
     """Replace the CA, the key and the certificate, which is then valid for exactly these names and addresses.
 
     The new CA may also certify the subnets and parent domains of the `hosts`. Raises Refused (BadName) for an invalid
     name.
     """
-    wanted = [*map(_general_name, names)]
-    _issue_anew(folder, wanted, _constraints(wanted, [_general_name(host) for host in hosts if host]))
+    wanted = [*map(_parse_general_name, names)]
+    _create_ca_and_certificate(
+        folder, wanted, _build_name_constraints(wanted, [_parse_general_name(host) for host in hosts if host])
+    )
 
 
-def extend(folder: Path) -> None:
+def extend_validity(folder: Path) -> None:
     """Reissue the certificate with new validity dates. Its names, key and CA do not change, so key pins stay valid."""
-    _certify(folder, _names(folder))
+    _write_certificate(folder, _subject_alt_names(folder))
 
 
-def extend_if_due(folder: Path) -> None:
+def extend_validity_if_due(folder: Path) -> None:
     """Reissue a cluster-issued certificate if it expires soon, has too long a lifetime, or is not valid yet.
 
     Raises OSError or Refused (BadKeys) if its files are unusable.
     """
     try:
-        if has_authority(folder):
-            found, now = _read(folder, CERTIFICATE), datetime.now(UTC)
+        if has_public_ca(folder):
+            found, now = _read_certificate(folder, CERTIFICATE), datetime.now(UTC)
             begins, ends = found.not_valid_before_utc, found.not_valid_after_utc
-            if not begins <= now < ends - RENEWAL or ends - begins > LIFETIME_MAX:
-                extend(folder)
+            if not begins <= now < ends - RENEW_BEFORE_EXPIRY or ends - begins > LIFETIME_MAX:
+                extend_validity(folder)
     except ValueError as error:
         raise Refused("BadKeys", f"the certificate for clients in {folder} cannot be renewed: {error}") from error
 
 
-def is_extension_of(folder: Path, pem: bytes) -> bool:
+def is_renewal_of(folder: Path, pem: bytes) -> bool:
     """Return whether the installed certificate is a cluster-issued renewal of `pem`, with the same names, key and
     CA."""
     try:
         other = x509.load_pem_x509_certificate(pem)
-        return has_authority(folder) and [*other.extensions] == [*_read(folder, CERTIFICATE).extensions]
+        return has_public_ca(folder) and [*other.extensions] == [*_read_certificate(folder, CERTIFICATE).extensions]
     except ValueError:
         return False
 
 
-def require_permitted(folder: Path, names: Iterable[str]) -> None:
+def require_permitted_names(folder: Path, names: Iterable[str]) -> None:
     """Check that the cluster's CA, if there is one, may certify all these names. Raises Refused (BadName) otherwise."""
-    if advice := advice_for(folder, names):
+    if advice := name_constraint_advice(folder, names):
         raise Refused("BadName", advice)
 
 
-def advice_for(folder: Path, wanted: Iterable[str]) -> str | None:
+def name_constraint_advice(folder: Path, wanted: Iterable[str]) -> str | None:
     """Return advice for the operator if the cluster's CA may not certify one of these names, or else None."""
-    if not has_authority(folder) or not (names := _not_permitted(folder, wanted)):
+    if not has_public_ca(folder) or not (names := _names_not_permitted(folder, wanted)):
         return None
     command = shlex.join(["trilith", "certificate", "renew", "--new-ca", *names])
     return (
@@ -210,50 +214,50 @@ def advice_for(folder: Path, wanted: Iterable[str]) -> str | None:
     )
 
 
-def limits_of(folder: Path) -> list[str] | None:
+def permitted_names(folder: Path) -> list[str] | None:
     """Return the domains and public networks that the CA may certify, or None if the CA is unconstrained."""
-    subtrees = _subtrees(folder)
+    subtrees = _permitted_subtrees(folder)
     return None if subtrees is None else [text for one in subtrees if (text := str(one.value)) not in _PRIVATE_NETWORKS]
 
 
-def names_of(folder: Path) -> list[str]:
+def certificate_names(folder: Path) -> list[str]:
     """Return the DNS names and IP addresses in the client-facing certificate."""
     try:
-        return [str(name.value) for name in _names(folder)]
+        return [str(name.value) for name in _subject_alt_names(folder)]
     except x509.ExtensionNotFound:
         return []
 
 
-def read_public(folder: Path) -> dict[str, bytes]:
+def read_public_files(folder: Path) -> dict[str, bytes]:
     """Return the content of each existing file of `PUBLIC_FILES`, by name."""
     return {name: (folder / name).read_bytes() for name in PUBLIC_FILES if (folder / name).exists()}
 
 
-def write_public(folder: Path, name: str, content: bytes) -> None:
+def write_public_file(folder: Path, name: str, content: bytes) -> None:
     """Write one of the `PUBLIC_FILES`. Private keys get mode 0600."""
-    write_file(folder / name, content, 0o600 if name in (KEY, AUTHORITY_KEY) else 0o644)
+    write_file(folder / name, content, 0o600 if name in (KEY, CA_KEY) else 0o644)
 
 
 def key_pin(folder: Path) -> str:
     """Return the hash of the certificate's public key, in the format of curl's --pinnedpubkey (RFC 7469 2.4)."""
-    return pin_of(_read(folder, CERTIFICATE).public_bytes(serialization.Encoding.DER))
+    return key_pin_of(_read_certificate(folder, CERTIFICATE).public_bytes(serialization.Encoding.DER))
 
 
-def pin_of(certificate: bytes) -> str:
+def key_pin_of(certificate: bytes) -> str:
     """Return the public key pin of a DER certificate, in the format of curl's --pinnedpubkey."""
     key = x509.load_der_x509_certificate(certificate).public_key()
     encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return f"sha256//{base64.b64encode(hashlib.sha256(encoded).digest()).decode()}"
 
 
-def _constraints(names: list[x509.GeneralName], hosts: list[x509.GeneralName]) -> x509.NameConstraints:
+def _build_name_constraints(names: list[x509.GeneralName], hosts: list[x509.GeneralName]) -> x509.NameConstraints:
     """Return the name constraints for a new CA that must cover these names and hosts.
 
     `localhost` is always included, because DNS names would be unconstrained if no DNS subtree were listed.
     """
     subtrees: list[x509.GeneralName] = [x509.IPAddress(ipaddress.ip_network(one)) for one in _PRIVATE_NETWORKS]
     for name in (*hosts, *names, x509.DNSName("localhost")):
-        if any(_is_within(name, subtree) for subtree in subtrees):
+        if any(_is_within_subtree(name, subtree) for subtree in subtrees):
             continue
         if isinstance(name, x509.DNSName):
             has_siblings = name.value.startswith("*.") or (name in hosts and name.value.count(".") > 1)
@@ -264,7 +268,7 @@ def _constraints(names: list[x509.GeneralName], hosts: list[x509.GeneralName]) -
     return x509.NameConstraints(subtrees, None)
 
 
-def _is_within(name: x509.GeneralName, subtree: x509.GeneralName) -> bool:
+def _is_within_subtree(name: x509.GeneralName, subtree: x509.GeneralName) -> bool:
     if type(name) is not type(subtree):
         return False
     if isinstance(name, x509.DNSName):
@@ -272,44 +276,50 @@ def _is_within(name: x509.GeneralName, subtree: x509.GeneralName) -> bool:
     return name.value in subtree.value
 
 
-def _subtrees(folder: Path) -> list[x509.GeneralName] | None:
-    values = (extension.value for extension in _read(folder, AUTHORITY).extensions)
+def _permitted_subtrees(folder: Path) -> list[x509.GeneralName] | None:
+    values = (extension.value for extension in _read_certificate(folder, CA_CERTIFICATE).extensions)
     return next((one.permitted_subtrees for one in values if isinstance(one, x509.NameConstraints)), None)
 
 
-def _not_permitted(folder: Path, names: Iterable[str]) -> list[str]:
-    if (subtrees := _subtrees(folder)) is None:
+def _names_not_permitted(folder: Path, names: Iterable[str]) -> list[str]:
+    if (subtrees := _permitted_subtrees(folder)) is None:
         return []
-    return [name for name in names if not any(_is_within(_general_name(name), subtree) for subtree in subtrees)]
+    return [
+        name
+        for name in names
+        if not any(_is_within_subtree(_parse_general_name(name), subtree) for subtree in subtrees)
+    ]
 
 
-def _issue_anew(folder: Path, names: list[x509.GeneralName], constraints: x509.NameConstraints) -> None:
+def _create_ca_and_certificate(folder: Path, names: list[x509.GeneralName], constraints: x509.NameConstraints) -> None:
     # The certificate is written last, so an interrupted call starts over.
     (folder / CERTIFICATE).unlink(missing_ok=True)
-    write_public(folder, KEY, make_key()[0])
-    write_public(folder, AUTHORITY_KEY, make_key()[0])
-    key = _read_key(folder, AUTHORITY_KEY)
+    write_public_file(folder, KEY, make_key_pair()[0])
+    write_public_file(folder, CA_KEY, make_key_pair()[0])
+    key = _read_key(folder, CA_KEY)
     digest = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
     subject = _subject(f"Trilith CA for clients {digest.hex()[:12]}")
-    authority = sign_certificate(subject, subject, key.public_key(), key, _only_for_servers(), constraints, is_ca=True)
-    write_public(folder, AUTHORITY, authority.public_bytes(serialization.Encoding.PEM))
-    _certify(folder, names)
+    ca_certificate = sign_certificate(
+        subject, subject, key.public_key(), key, _server_auth_usage(), constraints, is_ca=True
+    )
+    write_public_file(folder, CA_CERTIFICATE, ca_certificate.public_bytes(serialization.Encoding.PEM))
+    _write_certificate(folder, names)
 
 
-def _certify(folder: Path, names: list[x509.GeneralName]) -> None:
+def _write_certificate(folder: Path, names: list[x509.GeneralName]) -> None:
     certificate = sign_certificate(
         _subject("Trilith"),
-        _read(folder, AUTHORITY).subject,
+        _read_certificate(folder, CA_CERTIFICATE).subject,
         _read_key(folder, KEY).public_key(),
-        _read_key(folder, AUTHORITY_KEY),
-        _only_for_servers(),
+        _read_key(folder, CA_KEY),
+        _server_auth_usage(),
         x509.SubjectAlternativeName(dict.fromkeys(names)),
         valid=LIFETIME_MAX - timedelta(days=2),  # allows for backdating by a day and an inclusive end
     )
-    write_public(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
+    write_public_file(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
 
 
-def _only_for_servers() -> x509.ExtendedKeyUsage:
+def _server_auth_usage() -> x509.ExtendedKeyUsage:
     return x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH])
 
 
@@ -317,7 +327,7 @@ def _subject(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
 
 
-def _general_name(text: str) -> x509.GeneralName:
+def _parse_general_name(text: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(text.partition("%")[0]))
     except ValueError:
@@ -328,11 +338,13 @@ def _general_name(text: str) -> x509.GeneralName:
         return x509.DNSName(text.lower())
 
 
-def _names(folder: Path) -> list[x509.GeneralName]:
-    return [*_read(folder, CERTIFICATE).extensions.get_extension_for_class(x509.SubjectAlternativeName).value]
+def _subject_alt_names(folder: Path) -> list[x509.GeneralName]:
+    return [
+        *_read_certificate(folder, CERTIFICATE).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    ]
 
 
-def _read(folder: Path, name: str) -> x509.Certificate:
+def _read_certificate(folder: Path, name: str) -> x509.Certificate:
     return x509.load_pem_x509_certificate((folder / name).read_bytes())
 
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, checked, dump_values, load, parse_toml
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, dump_values, load, parse_toml, validate_config
 from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.supervisor import PID_FILE
@@ -35,17 +35,17 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
     file = Path(folder, FILE_NAME).resolve()  # replace the target of a symbolic link, not the link
     with locked_for_change(file.with_name(LOCK_FILE)):
         before, base = file.read_bytes(), {"base": str(file.parent)}
-        wanted = deepcopy(present := parse_toml(before, file))
+        wanted = deepcopy(current := parse_toml(before, file))
         change(wanted)
-        config = checked(deepcopy(wanted) | base, source or file)
-        if wanted != present:
+        config = validate_config(deepcopy(wanted) | base, source or file)
+        if wanted != current:
             after = dump_values(wanted).encode()
             # The file was edited by hand.
-            if before != dump_values(present).encode() or parse_toml(after, file) != wanted:
-                from cluster.local.toml_text import with_values  # imported lazily to save memory in all forks
+            if before != dump_values(current).encode() or parse_toml(after, file) != wanted:
+                from cluster.local.toml_text import edit_toml_text  # imported lazily to save memory in all forks
 
-                after = encode_like(before, with_values(decode_text(before), wanted))
-            if checked(parse_toml(after, file) | base, file) != config:
+                after = encode_like(before, edit_toml_text(decode_text(before), wanted))
+            if validate_config(parse_toml(after, file) | base, file) != config:
                 raise Refused(
                     "BadConfig", f"{file} uses TOML syntax that cannot be changed automatically; edit the file by hand"
                 )
@@ -56,12 +56,12 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
     return config
 
 
-def add_section(folder: str, node: ChunkdConfig) -> Config:
+def add_chunkd_section(folder: str, node: ChunkdConfig) -> Config:
     """Append the section of a chunk daemon to `cluster.toml`."""
     return edit_config(folder, lambda document: document.setdefault("chunkd", []).append(msgspec.to_builtins(node)))
 
 
-def remove_section(folder: str, name: str) -> Config:
+def remove_chunkd_section(folder: str, name: str) -> Config:
     """Remove the section of a chunk daemon, including its comments, from `cluster.toml`."""
 
     def change(document: Document) -> None:
@@ -84,12 +84,12 @@ def write_members(folder: str, wanted: Config) -> Config:
     return edit_config(folder, change)
 
 
-def move_member(folder: str, name: str, place: TcpAddress) -> Config:
+def set_member_address(folder: str, name: str, new_address: TcpAddress) -> Config:
     """Set the address at which the other nodes reach a member.
 
     `dial` and `host` are reset to their defaults, because they described the member's previous host.
     """
-    values = {"listen": str(place), "dial": "", "host": "localhost"}
+    values = {"listen": str(new_address), "dial": "", "host": "localhost"}
 
     def change(document: Document) -> None:
         for section in document["member"]:
@@ -99,13 +99,13 @@ def move_member(folder: str, name: str, place: TcpAddress) -> Config:
     return edit_config(folder, change)
 
 
-def set_dials(folder: str, places: Mapping[str, TcpAddress]) -> Config:
+def set_dial_addresses(folder: str, addresses: Mapping[str, TcpAddress]) -> Config:
     """Set the `dial` addresses of the named members and chunk daemons, in one atomic edit."""
 
     def change(document: Document) -> None:
         for section in (*document["member"], *document.get("chunkd", ())):
-            if section["name"] in places:
-                section["dial"] = str(places[section["name"]])
+            if section["name"] in addresses:
+                section["dial"] = str(addresses[section["name"]])
 
     return edit_config(folder, change)
 

@@ -47,13 +47,13 @@ class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     """The folders that were removed or are being removed. The server accepts such a folder again only if it is
     empty."""
 
-    def follows(self, config: Config) -> bool:
+    def has_automatic_scheme(self, config: Config) -> bool:
         """Return whether the default redundancy is adjusted automatically when the number of drives changes."""
-        default = default_of(config)
-        return bool(self.automatic) and default in (*self.automatic, default_for(self.drives))
+        default = configured_scheme(config)
+        return bool(self.automatic) and default in (*self.automatic, default_scheme_for(self.drives))
 
 
-def default_for(drives: int, parity: int = 0) -> str:
+def default_scheme_for(drives: int, parity: int = 0) -> str:
     """Return the default redundancy scheme for a new server with this many drives.
 
     With four or more drives, it is erasure coding across all drives, with at least `parity` parity fragments if they
@@ -67,40 +67,40 @@ def default_for(drives: int, parity: int = 0) -> str:
     return f"{width - parity}+{parity}"
 
 
-def default_of(config: Config) -> str:
+def configured_scheme(config: Config) -> str:
     return config.coded or str(config.copies)
 
 
-def parity_of(default: str) -> int:
+def parity_fragments_of(default: str) -> int:
     """Return the number of parity fragments of a redundancy scheme, which is 0 for plain replicas."""
     return int(default.partition("+")[2] or 0)
 
 
-def settings_of(default: str) -> dict[str, int | str]:
+def settings_for_scheme(default: str) -> dict[str, int | str]:
     """Return the values of the settings `copies` and `coded` that select a redundancy scheme."""
     return {"copies": COPIES, "coded": default} if "+" in default else {"copies": int(default), "coded": ""}
 
 
-def assumed_layout(config: Config, drives: int) -> ServerLayout:
+def infer_layout(config: Config, drives: int) -> ServerLayout:
     """Infer the layout of a server that has no `layout.json` yet.
 
     Its redundancy scheme counts as the operator's choice, unless some release or a takeover would have chosen that
     scheme for a server of this size.
     """
-    default = default_of(config)
-    usual = str(min(drives, COPIES)), default_for(drives, parity_of(default))
+    default = configured_scheme(config)
+    usual = str(min(drives, COPIES)), default_scheme_for(drives, parity_fragments_of(default))
     is_automatic = default in usual or (bool(config.takeover) and "+" in default)
     return ServerLayout(drives, (default,) * is_automatic)
 
 
-def awaits_copies(config: Config) -> bool:
+def should_grow_to_three_copies(config: Config) -> bool:
     """Return whether this server should switch to three copies once additional hosts have joined.
 
     That is the case if it chose fewer copies automatically. Blocks; call it in a thread.
     """
     if config.copies >= COPIES or not config.is_server:
         return False
-    return not (layout := read_layout(config)).drives or layout.follows(config)
+    return not (layout := read_layout(config)).drives or layout.has_automatic_scheme(config)
 
 
 def decode_layout(content: bytes) -> ServerLayout:

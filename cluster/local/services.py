@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster.errors import Refused
-from cluster.local.systemd import HOME_FOLDERS, SYSTEM_FOLDERS, unit_word
+from cluster.local.systemd import HOME_FOLDERS, SYSTEM_FOLDERS, quote_unit_value
 
 UNIT_FOLDERS = (Path("/usr/lib/systemd/system"), Path("/run/systemd/system"), Path("/etc/systemd/system"))
 """The folders that contain systemd units. A file in a later folder overrides a file of the same name."""
@@ -39,14 +39,14 @@ class Service(NamedTuple):
         return next((real[one] for one in (path, *path.parents) if one in real), True)
 
 
-def services() -> Iterator[Service]:
+def installed_services() -> Iterator[Service]:
     """Yield the installed Trilith units, from the Debian package or from `trilith service`, whatever their names."""
-    for name, file in _files("*.service").items():
+    for name, file in _find_unit_files("*.service").items():
         with suppress(OSError, ValueError):
             if "\nDescription=Trilith object store " in (text := file.read_text()):
-                drop_ins = (one.read_text() for one in _files(f"{name}.d/*.conf").values())
-                settings = _parse("\n".join((text, *drop_ins)))
-                _program, verb, folder, *_ = settings.get("ExecStart", [])
+                drop_ins = (one.read_text() for one in _find_unit_files(f"{name}.d/*.conf").values())
+                settings = _parse_unit("\n".join((text, *drop_ins)))
+                _executable, verb, folder, *_ = settings.get("ExecStart", [])
                 if verb == "up":
                     yield Service(name, Path(folder.replace("$$", "$")), settings)
 
@@ -56,22 +56,22 @@ def refuse_outside_sandbox(cluster: Path, folder: Path) -> None:
 
     Raises Refused (BadFolder) if the service's sandbox makes the folder read-only.
     """
-    for one in services():
+    for one in installed_services():
         real = Path(os.path.realpath(folder))
         if os.path.realpath(one.folder) == os.path.realpath(cluster) and not one.can_write(real):
             raise Refused(
                 "BadFolder",
                 f"{real} is read-only for {one.name}. Choose a folder in /mnt, /srv or /var. Or create the folder, "
-                f"add `ReadWritePaths={unit_word(f'-{real}')}` under `[Service]` with `sudo systemctl edit "
+                f"add `ReadWritePaths={quote_unit_value(f'-{real}')}` under `[Service]` with `sudo systemctl edit "
                 f"{one.name}`, and restart the service",
             )
 
 
-def _files(pattern: str) -> dict[str, Path]:
+def _find_unit_files(pattern: str) -> dict[str, Path]:
     return dict(sorted({file.name: file for folder in UNIT_FOLDERS for file in folder.glob(pattern)}.items()))
 
 
-def _parse(text: str) -> dict[str, list[str]]:
+def _parse_unit(text: str) -> dict[str, list[str]]:
     settings: dict[str, list[str]] = {}
     for line in text.replace("\\\n", " ").splitlines():
         key, _, value = map(str.strip, line.partition("="))

@@ -10,13 +10,13 @@ from typing import Any
 
 import msgspec
 
-from cluster.config import FILE_NAME, Config, checked, parse_toml
+from cluster.config import FILE_NAME, Config, parse_toml, validate_config
 from cluster.errors import Refused
-from cluster.limits import RENAMED
+from cluster.limits import RENAMED_SETTINGS
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.local.sections import Document, edit_config
 
-SHARED = (
+SHARED_SETTINGS = (
     *("copies", "coded", "compress"),
     *("s3", "oidc", "ldap", "audit", "alerts", "outbound", "metrics", "mirror", "limits", "timings"),
 )
@@ -26,7 +26,7 @@ SHARED = (
 def setting_keys(config: Config) -> list[str]:
     """Return the keys of all settings that are shared between hosts."""
     keys: list[str] = []
-    for name in SHARED:
+    for name in SHARED_SETTINGS:
         value = getattr(config, name)
         keys += [f"{name}.{one}" for one in value.__struct_fields__] if isinstance(value, msgspec.Struct) else [name]
     return keys
@@ -40,14 +40,15 @@ def setting_value(config: Config, key: str) -> Any:
     return msgspec.to_builtins(value)
 
 
-def read_sections(text: bytes, file: Path) -> dict[str, Any]:
+def parse_shared_settings(text: bytes, file: Path) -> dict[str, Any]:
     """Parse a TOML file of shared settings. Raises Refused (BadConfig) if it is invalid or contains other keys."""
     found = parse_toml(text, file)
     for name in found:
-        if name not in SHARED:
+        if name not in SHARED_SETTINGS:
             raise Refused(
                 "BadConfig",
-                f"{file} has {name!r}, which is not shared between hosts; shared settings are: {', '.join(SHARED)}",
+                f"{file} has {name!r}, which is not shared between hosts; shared settings are: "
+                f"{', '.join(SHARED_SETTINGS)}",
             )
     return found
 
@@ -67,8 +68,8 @@ def change_settings(config: Config, values: Mapping[str, Any], *, write: bool) -
             if value is None and section and section not in document:
                 continue
             table = document.setdefault(section, {}) if section else document
-            former = (old for old, new in RENAMED.get(section, {}).items() if new == name and old in table)
-            spelling = next(former, name)
+            old_names = (old for old, new in RENAMED_SETTINGS.get(section, {}).items() if new == name and old in table)
+            spelling = next(old_names, name)
             if value is None:
                 table.pop(spelling, None)
             else:
@@ -78,10 +79,10 @@ def change_settings(config: Config, values: Mapping[str, Any], *, write: bool) -
         return edit_config(config.base, change)
     file = Path(config.base, FILE_NAME)
     change(document := parse_toml(file.read_bytes(), file))
-    return checked(document | {"base": config.base}, file)
+    return validate_config(document | {"base": config.base}, file)
 
 
-def use_certificate(config: Config) -> Config:
+def use_public_certificate(config: Config) -> Config:
     """Switch each API process that has its own certificate to `tls/public.pem`. See `edit_config` for errors."""
     files = {"tls_cert": CERTIFICATE, "tls_key": KEY}
 

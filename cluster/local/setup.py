@@ -13,12 +13,12 @@ import msgspec
 from blake3 import blake3
 from msgspec.structs import replace
 
-from cluster.config import FILE_NAME, Config, checked, load
+from cluster.config import FILE_NAME, Config, load, validate_config
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.host_files import HOST_FILES
 from cluster.identity import file_version, read_cluster_keys
 from cluster.local.address import lost_address
-from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.hosts import local_nodes_only, own_host_address
 from cluster.sealing import Sealer
 
 _PURPOSE = "setup of a host"
@@ -41,11 +41,11 @@ class Secrets(msgspec.Struct, frozen=True):
     client_secrets: tuple[str, ...] = ()
 
     @classmethod
-    def of(cls, config: Config, files: dict[str, bytes]) -> Self:
+    def from_config(cls, config: Config, files: dict[str, bytes]) -> Self:
         urls = config.audit.webhook, config.alerts.webhook, config.outbound.proxy
         return cls(files, *urls, config.ldap.bind_password, tuple(one.client_secret for one in config.oidc))
 
-    def added_to(self, config: Config) -> Config:
+    def apply_to(self, config: Config) -> Config:
         """Return `config` with these secrets filled in.
 
         Earlier releases stored the proxy and the LDAP password in the plain configuration, so those values serve as
@@ -81,7 +81,7 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def config(self) -> Config:
         """The stored configuration, parsed and validated. Raises Refused (BadConfig) if it is invalid."""
-        return checked(self.values, Path(FILE_NAME))
+        return validate_config(self.values, Path(FILE_NAME))
 
     @property
     def is_server(self) -> bool:
@@ -89,7 +89,7 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         this."""
         return _LAYOUTS[True] in self.nodes or (_LAYOUTS[False] not in self.nodes and self.config.s3.like_minio)
 
-    def secrets(self, key_file: Path | None) -> Secrets | None:
+    def decrypt_secrets(self, key_file: Path | None) -> Secrets | None:
         """Decrypt the secrets with the cluster key in `key_file`, or return None if that key does not match.
 
         Raises Refused (NoClusterKey) if the key file is invalid.
@@ -103,23 +103,23 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 def pack_setup(config: Config) -> bytes:
     """Return this host's current setup, encoded for a mirror or backup. Unreadable files are left out."""
-    config = _present(config)
+    config = _reload_config(config)
     files, sealed = {}, b""
-    for name, file in _files(config).items():
+    for name, file in _setup_files(config).items():
         with suppress(OSError):
             files[name] = file.read_bytes()
     with suppress(Refused):
         sealer = Sealer(read_cluster_keys(config.path(config.identity.cluster_key)).current)
-        sealed = sealer.seal(msgspec.json.encode(Secrets.of(config, files)).decode(), _PURPOSE)
+        sealed = sealer.seal(msgspec.json.encode(Secrets.from_config(config, files)).decode(), _PURPOSE)
     # Remove the secrets from the plain-text configuration, but keep it valid and keep the proxy's address.
     blank = Secrets(
         proxy=re.sub("://.*@", "://", config.outbound.proxy), bind_password=config.ldap.bind_password and "[hidden]"
     )
-    values = msgspec.to_builtins(blank.added_to(config))
+    values = msgspec.to_builtins(blank.apply_to(config))
     del values["alerts"]  # earlier releases refuse this section even if it is empty
     nodes = (*(node.name for node in local_nodes_only(config).nodes), _LAYOUTS[config.is_server])
     return msgspec.msgpack.encode(
-        _with_checksum(Setup(values, own_host(config) or lost_address(config), nodes, sealed))
+        _with_checksum(Setup(values, own_host_address(config) or lost_address(config), nodes, sealed))
     )
 
 
@@ -132,20 +132,20 @@ def unpack_setup(packed: bytes) -> Setup | None:
     return None
 
 
-def setup_stamp(config: Config) -> object:
+def setup_version(config: Config) -> object:
     """Return a value that changes whenever one of the files in the host's setup changes."""
-    files = (Path(config.base, FILE_NAME), config.path(config.identity.cluster_key), *_files(config).values())
+    files = (Path(config.base, FILE_NAME), config.path(config.identity.cluster_key), *_setup_files(config).values())
     return tuple(map(file_version, files))
 
 
-def named_files(config: Config) -> list[str]:
+def referenced_files(config: Config) -> list[str]:
     """Return the file paths that the OIDC and TLS settings reference, as written in the configuration."""
     names = [name for one in config.oidc for name in (one.ca_file, one.token_file, one.client_secret_file)]
     names += [name for api in config.api for name in (api.tls_cert, api.tls_key)]
     return [*dict.fromkeys(filter(None, names))]
 
 
-def is_inside(name: str) -> bool:
+def is_inside_cluster_folder(name: str) -> bool:
     """Return whether a configured path is inside the cluster folder."""
     return not Path(name).is_absolute() and ".." not in Path(name).parts
 
@@ -154,13 +154,13 @@ def _with_checksum(setup: Setup) -> Setup:
     return replace(setup, checksum=blake3(msgspec.msgpack.encode(replace(setup, checksum=b""))).digest(16))
 
 
-def _present(config: Config) -> Config:
+def _reload_config(config: Config) -> Config:
     with suppress(Refused, OSError):  # the file may be in the middle of an edit
         return load(Path(config.base, FILE_NAME))
     return config
 
 
-def _files(config: Config) -> dict[str, Path]:
-    named = filter(is_inside, (config.metrics.token_file, *named_files(config)))
+def _setup_files(config: Config) -> dict[str, Path]:
+    named = filter(is_inside_cluster_folder, (config.metrics.token_file, *referenced_files(config)))
     own = {one.name: config.host_file(one.name) for one in HOST_FILES if one.in_setup}
     return {name: Path(config.base, name) for name in named} | own

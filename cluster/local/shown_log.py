@@ -37,7 +37,7 @@ _PENDING_BYTES_MAX = 256 * KIB
 _WRITE_S = 0.1  # a slower write continues in the background
 
 
-class Warnings:
+class WarningEcho:
     """Selects the warnings and errors in one node's output, and echoes them with a rate limit."""
 
     def __init__(self, node: str) -> None:
@@ -49,7 +49,7 @@ class Warnings:
         if sys.stderr is not None and DETACHED_VARIABLE not in os.environ:
             with suppress(OSError):
                 if lines := [*self.select(output, time.monotonic())]:
-                    is_journal = _is_journal()
+                    is_journal = _is_stderr_journal()
                     sys.stderr.write("".join(f"{_PRIORITIES[level] * is_journal}{line}\n" for level, line in lines))
 
     def select(self, output: bytes, now: float) -> Iterator[tuple[bytes, str]]:
@@ -75,10 +75,10 @@ class Warnings:
                 yield level, f"{self._node}: more {what} lines in this minute are written only to run/{self._node}.log"
 
 
-def _is_journal() -> bool:
+def _is_stderr_journal() -> bool:
     """Return whether standard error is connected to the journal (systemd.exec(5), $JOURNAL_STREAM)."""
-    facts = os.fstat(2)
-    return os.environ.get("JOURNAL_STREAM") == f"{facts.st_dev}:{facts.st_ino}"
+    info = os.fstat(2)
+    return os.environ.get("JOURNAL_STREAM") == f"{info.st_dev}:{info.st_ino}"
 
 
 def unblock_stderr() -> None:

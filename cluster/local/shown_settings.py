@@ -10,7 +10,7 @@ from cluster.local.settings import setting_keys, setting_value
 _PASSWORD = re.compile(r"(?<=://)([^/:@]*):[^/]*@")
 
 
-def shown_settings(config: Config, *, with_defaults: bool) -> dict[str, Any]:
+def redact_settings(config: Config, *, with_defaults: bool) -> dict[str, Any]:
     """Return the shared settings by key, with secrets redacted. Default values are included only `with_defaults`."""
     defaults = Config(format=1, cluster_id="")
     values = {key: setting_value(config, key) for key in setting_keys(config)}

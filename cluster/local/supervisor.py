@@ -6,15 +6,15 @@ Rules:
 * A process is restarted with exponential backoff. The backoff is reset once the process has been ready or has run for a
   few seconds.
 * A process that exits with a code in `NOT_RESTARTED` is reported and stays down until an operator has fixed the cause
-  and requests a start (`ask_to_start`: a file NAME.start next to the lock, and SIGUSR1). A request that arrives before
+  and requests a start (`request_start`: a file NAME.start next to the lock, and SIGUSR1). A request that arrives before
   such an exit also counts, unless the process becomes ready after the request.
 * A member or chunk daemon that refused to start because its data was missing is started when the data appears, as after
   a late mount.
 * A request to start an unknown node makes the supervisor reread the configuration and add the node. This works only for
   chunk daemons, and for members that have moved to this host.
-* A request to remove a chunk daemon or a member (`ask_to_end`: NAME.end) stops its process and forgets the node. A
+* A request to remove a chunk daemon or a member (`request_removal`: NAME.end) stops its process and forgets the node. A
   start request that arrives meanwhile is handled after the process has exited.
-* A request to stop a node (`ask_to_stop`: NAME.stop) stops its process. The node stays down until a start request or
+* A request to stop a node (`request_stop`: NAME.stop) stops its process. The node stays down until a start request or
   the next supervisor.
 * Other programs read a node's state from files: NAME.stopped means stopped on request, and NAME.ready means ready.
 * A bad request file or a bad configuration never stops the supervisor. It reports the error and continues.
@@ -49,28 +49,35 @@ from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import NOT_RESTARTED, RoleExit
 from cluster.linux import fcntl
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints
-from cluster.local.exits import End, describe_exit, ends_within, is_ready, readable, wait_for_exit
-from cluster.local.forks import as_fork, prepare_forks
+from cluster.local.exits import (
+    ExitStatus,
+    describe_exit,
+    exits_within,
+    has_signalled_ready,
+    wait_for_exit,
+    wait_readable,
+)
+from cluster.local.forks import make_fork_runner, prepare_forks
 from cluster.local.hosts import local_nodes_only
 from cluster.local.log_pipe import LogPipe
-from cluster.local.shown_log import Warnings
+from cluster.local.shown_log import WarningEcho
 from cluster.log import get_logger
-from cluster.lost_reports import flag_disks
-from cluster.memory import announce_roles
-from cluster.ports import KEPT_PORTS_VARIABLE, EarlyPort, reachable
+from cluster.lost_reports import flag_disks_under_replicated
+from cluster.memory import export_host_roles
+from cluster.ports import KEPT_PORTS_VARIABLE, EarlyPort, local_dial_address
 from cluster.process import (
     CRASHED_VARIABLE,
     READY_VARIABLE,
-    end_with_parent,
     find_process,
+    make_parent_death_hook,
+    process_start_time,
     read_pid,
     remove_pid,
-    start_time,
     write_pid,
 )
 from cluster.tasks import move_on_after_running
-from cluster.twin_files import FORMAT_NAME, twins
-from cluster.work_folder import LOCK_FILE, home_of, is_work_folder, live_folder
+from cluster.twin_files import FORMAT_NAME, twin_paths
+from cluster.work_folder import LOCK_FILE, active_folder, is_work_folder, persistent_folder_of
 from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - re-exported
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - re-exported
 
@@ -110,23 +117,25 @@ class Child:
     node: NodeConfig
     command: list[str]
     log: LogPipe = field(default_factory=LogPipe)
-    waiting: trio.CancelScope = field(default_factory=trio.CancelScope)  # cancels the wait for the process to exit
+    # Cancels the wait for the process to exit.
+    exit_wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     restarts: int = 0
     failed_starts: int = 0  # counted since the node was last ready
     given_up: int | None = None  # set to the exit code if the node is not restarted
     failure: str = ""  # why the node is not expected to become ready
     process: subprocess.Popen[bytes] | None = None
-    # A process that `_start` forked but that is not supervised yet.
+    # A process that `_start_process` forked but that is not supervised yet.
     forked: tuple[subprocess.Popen[bytes], int] | None = None
     was_ready: bool = False  # whether the node has become ready since its last start
     follows_crash: bool = False
     stopping: trio.Event = field(default_factory=trio.Event)
-    wanted: trio.Event = field(default_factory=trio.Event)  # set when an operator requests a start
-    ended: trio.Event = field(default_factory=trio.Event)  # set when supervision of the node has finished
-    returns: bool = False  # whether to add the node again after its removal
+    start_requested: trio.Event = field(default_factory=trio.Event)  # set when an operator requests a start
+    # Set when supervision of the node has finished.
+    supervision_finished: trio.Event = field(default_factory=trio.Event)
+    readd_after_removal: bool = False  # whether to add the node again after its removal
     is_replaceable: bool = False  # whether the server can replace the node without an operator
     paused: bool = False  # stopped on request
-    is_let_go: bool = False  # paused because its drive has failed
+    is_drive_failed: bool = False  # paused because its drive has failed
 
     @property
     def name(self) -> str:
@@ -135,17 +144,17 @@ class Child:
 
 
 @contextlib.contextmanager
-def locked(run: Path) -> Iterator[None]:
-    """Hold a folder's supervisor lock. While it is held, SIGUSR1 (`ask_to_start`) does not kill this process.
+def hold_supervisor_lock(run: Path) -> Iterator[None]:
+    """Hold a folder's supervisor lock. While it is held, SIGUSR1 (`request_start`) does not kill this process.
 
     Call it in the main thread. Raises Refused (AlreadyRunning) if another supervisor holds the lock.
     """
     run.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with open(take_lock(run), "rb"), announced(run):
+    with open(acquire_supervisor_lock(run), "rb"), keep_pid_file(run):
         yield
 
 
-def take_lock(run: Path, *, creates: bool = True) -> int:
+def acquire_supervisor_lock(run: Path, *, creates: bool = True) -> int:
     """Acquire a folder's supervisor lock, which is held until the returned descriptor is closed.
 
     Without `creates` nothing is written, so this works on a read-only or frozen drive. Raises Refused (AlreadyRunning)
@@ -160,19 +169,19 @@ def take_lock(run: Path, *, creates: bool = True) -> int:
             time.sleep(0.02)
     except OSError as error:
         if error.errno == errno.EBADF and not creates:  # NFS locks only files that are open for writing
-            return take_lock(run)
+            return acquire_supervisor_lock(run)
         advice = "mount it with local locks (NFS: `local_lock=all`; SMB: `nobrl`)"
         raise Refused(
             "CannotLock", f"the file system of {run} cannot lock files ({error.strerror}): {advice}"
         ) from error
     finally:
         os.close(lock)
-    raise already_running(run.parent)
+    raise already_running_error(run.parent)
 
 
 def supervisor_pid(folder: Path) -> int | None:
     """Return the pid of the supervisor that runs on a folder, or None. The pid file may be in its work folder."""
-    return read_pid(live_folder(folder) / RUN_NAME / PID_FILE)
+    return read_pid(active_folder(folder) / RUN_NAME / PID_FILE)
 
 
 def live_config(folder: Path) -> Config:
@@ -180,17 +189,17 @@ def live_config(folder: Path) -> Config:
 
     Raises Refused (BadConfig) if it is missing or invalid.
     """
-    return load(live_folder(folder) / FILE_NAME)
+    return load(active_folder(folder) / FILE_NAME)
 
 
-def already_running(folder: Path) -> Refused:
+def already_running_error(folder: Path) -> Refused:
     pid = supervisor_pid(folder)
     holder = f"a supervisor (process {pid})" if pid else "another supervisor"
-    return Refused("AlreadyRunning", f"{holder} already runs the cluster in {home_of(str(folder))}")
+    return Refused("AlreadyRunning", f"{holder} already runs the cluster in {persistent_folder_of(str(folder))}")
 
 
 @contextlib.contextmanager
-def announced(run: Path) -> Iterator[None]:
+def keep_pid_file(run: Path) -> Iterator[None]:
     """Keep the supervisor's pid file in a folder that this process has locked, while the context is active.
 
     Call it in the main thread, unless the process already ignores SIGUSR1.
@@ -217,7 +226,7 @@ def wait_until_stored(folder: Path) -> None:
     if not is_work_folder(folder):
         return
     request, cause = folder / RUN_NAME / f"{os.getpid()}{STORE_SUFFIX}", ""
-    deadline = time.monotonic() + _STORE_S * _ask(request.parent, request.name)
+    deadline = time.monotonic() + _STORE_S * _send_request(request.parent, request.name)
     with contextlib.suppress(FileNotFoundError):
         while not (cause := request.read_text()) and time.monotonic() < deadline:
             time.sleep(0.01)
@@ -230,39 +239,39 @@ def wait_until_stored(folder: Path) -> None:
         )
 
 
-def ask_to_start(run: Path, name: str) -> bool:
+def request_start(run: Path, name: str) -> bool:
     """Ask the supervisor to start a node that is new or that it has stopped restarting.
 
     Returns False if no supervisor is running.
     """
     for suffix in (END_SUFFIX, STOP_SUFFIX):
         (run / (name + suffix)).unlink(missing_ok=True)
-    return _ask(run, name + START_SUFFIX)
+    return _send_request(run, name + START_SUFFIX)
 
 
-def ask_to_stop(run: Path, name: str) -> bool:
-    """Ask the supervisor to stop a node until `ask_to_start` is called. Returns False if no supervisor is running."""
+def request_stop(run: Path, name: str) -> bool:
+    """Ask the supervisor to stop a node until `request_start` is called. Returns False if no supervisor is running."""
     (run / (name + START_SUFFIX)).unlink(missing_ok=True)
-    return _ask(run, name + STOP_SUFFIX)
+    return _send_request(run, name + STOP_SUFFIX)
 
 
-def ask_to_end(run: Path, name: str) -> bool:
+def request_removal(run: Path, name: str) -> bool:
     """Ask the supervisor to stop and forget a chunk daemon or member that is leaving the configuration.
 
     Returns False if no supervisor is running.
     """
     (run / (name + START_SUFFIX)).unlink(missing_ok=True)
-    return _ask(run, name + END_SUFFIX)
+    return _send_request(run, name + END_SUFFIX)
 
 
-def _ask(run: Path, request: str) -> bool:
+def _send_request(run: Path, request: str) -> bool:
     if (supervisor := find_process(run / PID_FILE)) is None:
         return False
     (run / request).touch()
     return supervisor.send_signal(signal.SIGUSR1)
 
 
-def _is_writer(child: Child) -> bool:
+def _writes_chunks(child: Child) -> bool:
     return not isinstance(child.node, MemberConfig | ChunkdConfig)
 
 
@@ -284,20 +293,20 @@ class Supervisor:
         self._early = early or EarlyPort()
         self._config = config
         self._run = config.path(config.run)
-        self._say_to_person = say
+        self._show_message = say
         self._file = Path(config.base, FILE_NAME)
         self._ports = ports
         self._follows_crash = bool(os.environ.pop(CRASHED_VARIABLE, ""))
-        self._end_with_parent = end_with_parent()
-        self._ending = False
+        self._end_with_parent = make_parent_death_hook()
+        self._is_shutting_down = False
         self.changed = trio.Event()
         """Set on each request, and when a process becomes ready or exits. Its only waiter replaces it with a new
         event."""
         # One thread per node, because its drive may hang.
-        self._looking = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))
-        self.children = [Child(node, self._command(node)) for node in config.nodes]
+        self._folder_check_limiters = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))
+        self.children = [Child(node, self._command_line(node)) for node in config.nodes]
 
-    def _command(self, node: NodeConfig) -> list[str]:
+    def _command_line(self, node: NodeConfig) -> list[str]:
         extra: list[str] = []
         if isinstance(node, ApiConfig):
             object_listen, operator_listen = self._ports[node.name]
@@ -315,21 +324,22 @@ class Supervisor:
         object_listen, operator_listen = self._ports[first.name]
         scheme = "https" if first.tls_cert else "http"
         return Endpoints(
-            object=f"{scheme}://{reachable(object_listen)}", operator=f"{scheme}://{reachable(operator_listen)}"
+            object=f"{scheme}://{local_dial_address(object_listen)}",
+            operator=f"{scheme}://{local_dial_address(operator_listen)}",
         )
 
     @property
-    def starting(self) -> frozenset[str]:
+    def starting_names(self) -> frozenset[str]:
         """The names of the children that are not ready yet but have not failed."""
         return frozenset(child.name for child in self.children if not child.was_ready and not child.failure)
 
     @property
-    def failed(self) -> dict[str, str]:
+    def failures(self) -> dict[str, str]:
         """A failure message for each child that is not restarted, keeps exiting, or was stopped on request."""
         return {child.name: child.failure for child in self.children if child.failure}
 
     @property
-    def given_up(self) -> frozenset[str]:
+    def stopped_names(self) -> frozenset[str]:
         """Names of the children that are not restarted, or were stopped on request."""
         return frozenset(child.name for child in self.children if child.given_up is not None or child.paused)
 
@@ -338,7 +348,7 @@ class Supervisor:
         for child in self.children if prepare_forks() else ():
             with contextlib.suppress(OSError):  # `running` tries again, and reports the error
                 if read_pid(self._pid_file(child.name)) is None:
-                    child.forked = self._start(child, forks=True)
+                    child.forked = self._start_process(child, forks=True)
                     child.process = child.forked[0]
 
     @contextlib.asynccontextmanager
@@ -353,53 +363,53 @@ class Supervisor:
                 yield
             finally:
                 with trio.CancelScope(shield=True):
-                    await self.end()
+                    await self.stop_all()
                 nursery.cancel_scope.cancel()
 
-    async def end(self) -> None:
+    async def stop_all(self) -> None:
         """Stop all processes in `_SHUTDOWN_ORDER` and wait for them to exit. None is restarted."""
-        self._ending = True
+        self._is_shutting_down = True
         for child in self.children:
             child.stopping.set()
-            child.wanted.set()
+            child.start_requested.set()
         for roles in _SHUTDOWN_ORDER:
             async with trio.open_nursery() as nursery:
                 for child in self.children:
                     if role_of(child.node) in roles:
-                        nursery.start_soon(self._end, child)
-        writers = filter(_is_writer, self.children)
+                        nursery.start_soon(self._stop_child, child)
+        writers = filter(_writes_chunks, self.children)
         if any(self._has_crashed(one) for one in writers if one.was_ready or one.follows_crash):
             # No pid file remains to reveal the crash at the next start.
-            await flag_disks(self._config, self._config.timings.reconnect_s)
+            await flag_disks_under_replicated(self._config, self._config.timings.reconnect_s)
 
-    async def let_go(self, child: Child) -> None:
+    async def stop_for_failed_drive(self, child: Child) -> None:
         """Stop a child whose drive has failed, and keep it down until a start is requested."""
-        if child.name not in self.given_up and not child.stopping.is_set():
-            child.paused, child.is_let_go, child.wanted = True, True, trio.Event()
-            await self._end(child)
+        if child.name not in self.stopped_names and not child.stopping.is_set():
+            child.paused, child.is_drive_failed, child.start_requested = True, True, trio.Event()
+            await self._stop_child(child)
 
     async def _supervise(self, child: Child) -> None:
         try:
-            async with child.log.written_to(partial(self.log_file, child.name), Warnings(child.name).show):
+            async with child.log.forwarding_to_file(partial(self.log_file, child.name), WarningEcho(child.name).show):
                 await self._keep_running(child)
         finally:
-            child.ended.set()
+            child.supervision_finished.set()
 
     async def _keep_running(self, child: Child) -> None:
         timings = self._config.timings
         backoff = timings.restart_backoff_min_s
-        await self._end_orphan(child)
+        await self._stop_orphan(child)
         for suffix in (READY_SUFFIX, STOPPED_SUFFIX):
-            self._mark(child, suffix, there=False)
+            self._set_state_file(child, suffix, exists=False)
         while not child.stopping.is_set():
             if child.paused and child.forked is None:
-                self._mark(child, STOPPED_SUFFIX, there=not child.is_let_go)
-                why = "because its drive has failed" if child.is_let_go else "as requested"
+                self._set_state_file(child, STOPPED_SUFFIX, exists=not child.is_drive_failed)
+                why = "because its drive has failed" if child.is_drive_failed else "as requested"
                 child.failure = f"{child.name} is stopped, {why}"
                 self._report(child.failure)
-                await child.wanted.wait()
-                self._mark(child, STOPPED_SUFFIX, there=False)
-                child.paused = child.is_let_go = False
+                await child.start_requested.wait()
+                self._set_state_file(child, STOPPED_SUFFIX, exists=False)
+                child.paused = child.is_drive_failed = False
                 backoff = timings.restart_backoff_min_s
                 continue
             # Checked first: the drive may be mounted just before the exit.
@@ -407,39 +417,39 @@ class Supervisor:
             if child.stopping.is_set() or (child.paused and child.forked is None):
                 continue
             started = trio.current_time()
-            end = await self._run_once(child)
+            status = await self._run_once(child)
             if child.stopping.is_set():
                 return
             if child.paused:
                 continue
-            if end in NOT_RESTARTED:
-                assert isinstance(end, int)
-                child.given_up = end
-                awaits_data = lacked_data and end == RoleExit.CONFIG
-                self._give_up(child, end, awaits_data=awaits_data)
-                await (self._wait_for_data(child) if awaits_data else child.wanted.wait())
+            if status in NOT_RESTARTED:
+                assert isinstance(status, int)
+                child.given_up = status
+                awaits_data = lacked_data and status == RoleExit.CONFIG
+                self._report_not_restarted(child, status, awaits_data=awaits_data)
+                await (self._wait_for_data(child) if awaits_data else child.start_requested.wait())
                 child.given_up = None
                 backoff = timings.restart_backoff_min_s
                 continue
             child.restarts += 1
-            if end == RoleExit.AGAIN:  # the process requested its own restart
+            if status == RoleExit.AGAIN:  # the process requested its own restart
                 self._report(f"{child.name} restarts at its own request")
                 continue
             if child.was_ready or trio.current_time() - started >= _STABLE_S:
                 backoff = timings.restart_backoff_min_s
             child.failed_starts += not child.was_ready
             if child.restarts >= _EXITS_MAX:
-                child.failure = self._with_reason(child, f"keeps exiting, and last {describe_exit(end)}")
-            self._report(f"{child.name} {describe_exit(end)}; restarting it in {backoff:.1f} s")
+                child.failure = self._failure_message(child, f"keeps exiting, and last {describe_exit(status)}")
+            self._report(f"{child.name} {describe_exit(status)}; restarting it in {backoff:.1f} s")
             with trio.move_on_after(backoff):
                 await child.stopping.wait()
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
 
-    def _give_up(self, child: Child, code: int, *, awaits_data: bool) -> None:
+    def _report_not_restarted(self, child: Child, code: int, *, awaits_data: bool) -> None:
         # Happens to two members whenever a cluster grows to three hosts.
         is_retired = child.log.last_event() == "retired"
         what = "has stopped on this host" if is_retired else f"{describe_exit(code)} and is not restarted"
-        former, child.failure = child.failure, self._with_reason(child, what)
+        previous_failure, child.failure = child.failure, self._failure_message(child, what)
         child.failure += "; it starts automatically when its folder is back" if awaits_data else ""
         if child.is_replaceable:  # the logged reason would recommend a command that is not needed
             what = "cannot run with the data in its folder, so the server replaces it"
@@ -447,14 +457,14 @@ class Supervisor:
         self.changed.set()
         if is_retired and child.was_ready:  # a normal handover, so the advice in the logged reason is not needed
             self._report(f"{child.name} has stopped on this host, because it has moved or was replaced")
-        elif not child.is_replaceable or child.failure != former:
+        elif not child.is_replaceable or child.failure != previous_failure:
             self._report(child.failure)
 
     async def _wait_for_data(self, child: Child) -> None:
         """Wait until a node's data appears in its folder, or until its start is requested."""
         while True:
             with trio.move_on_after(_MOUNT_CHECK_S):
-                await child.wanted.wait()
+                await child.start_requested.wait()
                 return
             if await self._has_data(child.node):
                 self._report(f"the folder of {child.name} is back")
@@ -466,142 +476,142 @@ class Supervisor:
         Returns None if the node has no folder, or if its folder does not respond.
         """
         if isinstance(node, ChunkdConfig | MemberConfig):
-            folder = self._config.place(node.directory)
-            data = twins(folder / FORMAT_NAME) if isinstance(node, ChunkdConfig) else [folder / "journal"]
+            folder = self._config.unresolved_path(node.directory)
+            data = twin_paths(folder / FORMAT_NAME) if isinstance(node, ChunkdConfig) else [folder / "journal"]
             with trio.move_on_after(_MOUNT_CHECK_S):
                 return await trio.to_thread.run_sync(
                     lambda: any(map(os.path.exists, data)) and not os.path.exists(f"{folder}.replacing"),
                     abandon_on_cancel=True,
-                    limiter=self._looking[node.name],
+                    limiter=self._folder_check_limiters[node.name],
                 )
         return None
 
-    def _with_reason(self, child: Child, what: str) -> str:
-        why = child.log.last_reason()
+    def _failure_message(self, child: Child, what: str) -> str:
+        why = child.log.last_failure_reason()
         return f"{child.name} {what}{': ' + why if why else ''}; see {self.log_file(child.name)}"
 
     async def _serve_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
         with trio.open_signal_receiver(signal.SIGUSR1) as asked:
-            self._fulfil_requests(nursery)  # requests that arrived before the handler was installed
+            self._handle_requests(nursery)  # requests that arrived before the handler was installed
             task_status.started()
             async for _ in asked:
                 self.changed.set()
-                if not self._ending:
-                    self._fulfil_requests(nursery)
+                if not self._is_shutting_down:
+                    self._handle_requests(nursery)
 
-    def _fulfil_requests(self, nursery: trio.Nursery) -> None:
+    def _handle_requests(self, nursery: trio.Nursery) -> None:
         children = {child.name: child for child in self.children}
-        for name in self._requests(END_SUFFIX):
+        for name in self._consume_request_files(END_SUFFIX):
             child = children.get(name)
             if child is None or not isinstance(child.node, ChunkdConfig | MemberConfig):
                 continue
-            child.returns = False
+            child.readd_after_removal = False
             if not child.stopping.is_set():
                 child.stopping.set()
-                child.wanted.set()
-                nursery.start_soon(self._remove, child, nursery)
-        for name in self._requests(STOP_SUFFIX):
+                child.start_requested.set()
+                nursery.start_soon(self._remove_child, child, nursery)
+        for name in self._consume_request_files(STOP_SUFFIX):
             child = children.get(name)
-            if child is not None and child.name not in self.given_up and not child.stopping.is_set():
-                child.paused, child.wanted = True, trio.Event()
-                nursery.start_soon(self._end, child)
-        for name in self._requests(START_SUFFIX):
+            if child is not None and child.name not in self.stopped_names and not child.stopping.is_set():
+                child.paused, child.start_requested = True, trio.Event()
+                nursery.start_soon(self._stop_child, child)
+        for name in self._consume_request_files(START_SUFFIX):
             child = children.get(name)
             if child is None:
-                self._add(name, nursery)
+                self._add_child(name, nursery)
             elif child.stopping.is_set():
-                child.returns = True
+                child.readd_after_removal = True
             else:
-                child.wanted.set()
+                child.start_requested.set()
 
-    def _requests(self, suffix: str) -> list[str]:
+    def _consume_request_files(self, suffix: str) -> list[str]:
         """Delete the request files with this suffix, and return the names of the nodes that they refer to."""
         names, found = [], list[Path]()
-        with self._errors_reported("cannot list the requests to start or stop nodes"):
+        with self._report_errors("cannot list the requests to start or stop nodes"):
             found += Path(self._config.base, RUN_NAME).glob(f"*{suffix}")
         for request in found:
             with (
-                self._errors_reported("cannot process a request to start or stop a node"),
+                self._report_errors("cannot process a request to start or stop a node"),
                 contextlib.suppress(FileNotFoundError),
             ):
                 request.unlink()  # a missing file means that the request was cancelled
                 names.append(request.name.removesuffix(suffix))
         return names
 
-    def _add(self, name: str, nursery: trio.Nursery) -> None:
+    def _add_child(self, name: str, nursery: trio.Nursery) -> None:
         """Start a chunk daemon that was added to the configuration, or a member that has moved to this host."""
-        with self._errors_reported(f"{name} is not started"):
-            node = local_nodes_only(load(self._file)).role(name)
+        with self._report_errors(f"{name} is not started"):
+            node = local_nodes_only(load(self._file)).node_named(name)
             if isinstance(node, ChunkdConfig | MemberConfig):
-                child = Child(node, self._command(node))
+                child = Child(node, self._command_line(node))
                 self.children.append(child)
                 nursery.start_soon(self._supervise, child)
 
-    async def _remove(self, child: Child, nursery: trio.Nursery) -> None:
+    async def _remove_child(self, child: Child, nursery: trio.Nursery) -> None:
         """Stop a node that is marked as `stopping`, and remove it from the children."""
-        await self._end(child)
-        await child.ended.wait()
+        await self._stop_child(child)
+        await child.supervision_finished.wait()
         self.children.remove(child)
         self._report(f"{child.name} was stopped and removed, as requested")
-        if child.returns and not self._ending:
-            self._add(child.name, nursery)
+        if child.readd_after_removal and not self._is_shutting_down:
+            self._add_child(child.name, nursery)
 
-    async def _end_orphan(self, child: Child) -> None:
+    async def _stop_orphan(self, child: Child) -> None:
         """Stop a node's process that a killed supervisor left behind.
 
         The process has received SIGTERM, but may still hold the node's folder and sockets, which a second process could
         not open.
         """
-        with self._errors_reported(f"cannot stop an earlier process of {child.name}"):
+        with self._report_errors(f"cannot stop an earlier process of {child.name}"):
             if (orphan := find_process(self._pid_file(child.name))) is None:
                 return
             self._report(f"{child.name} of an earlier supervisor is still running and is stopped first")
-            for number, patience_s in ((signal.SIGTERM, self._config.timings.shutdown_s), (signal.SIGKILL, math.inf)):
+            for number, timeout_s in ((signal.SIGTERM, self._config.timings.shutdown_s), (signal.SIGKILL, math.inf)):
                 orphan.send_signal(number)
-                if await ends_within(orphan, patience_s):
+                if await exits_within(orphan, timeout_s):
                     return
 
-    async def _run_once(self, child: Child) -> End:
+    async def _run_once(self, child: Child) -> ExitStatus:
         """Start a child's process, wait until it exits, and return its exit status."""
         pid_file = self._pid_file(child.name)
         child.was_ready = False
         if not child.stopping.is_set():
-            child.wanted = trio.Event()
+            child.start_requested = trio.Event()
         try:
-            child.process, ready = child.forked or self._start(child)
+            child.process, ready = child.forked or self._start_process(child)
             child.forked = None
         except OSError as error:  # out of processes, memory or files: may work later
             await trio.lowlevel.checkpoint()
             return error
         self._log_event("started", node=child.name, pid=child.process.pid)
-        with self._errors_reported(f"cannot write the pid file of {child.name}"):
+        with self._report_errors(f"cannot write the pid file of {child.name}"):
             write_pid(pid_file, child.process.pid)
-            if _is_writer(child):  # the pid file must survive a power cut, so that the crash is detected
+            if _writes_chunks(child):  # the pid file must survive a power cut, so that the crash is detected
                 sync_directory(self._run)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._wait_until_ready, child, ready)
-                with trio.CancelScope() as child.waiting:
+                with trio.CancelScope() as child.exit_wait_scope:
                     await wait_for_exit(child.process)
                 nursery.cancel_scope.cancel()
             await child.log.flush()
             return child.process.returncode
         finally:
-            child.was_ready |= is_ready(ready)
+            child.was_ready |= has_signalled_ready(ready)
             os.close(ready)
-            self._mark(child, READY_SUFFIX, there=False)
-            with self._errors_reported(f"cannot remove the pid file of {child.name}"):
+            self._set_state_file(child, READY_SUFFIX, exists=False)
+            with self._report_errors(f"cannot remove the pid file of {child.name}"):
                 remove_pid(pid_file)
 
     async def _wait_until_ready(self, child: Child, ready: int) -> None:
         """Wait until a child signals readiness, and record that. This also satisfies earlier requests to start it."""
-        await readable(ready)
-        if is_ready(ready):
+        await wait_readable(ready)
+        if has_signalled_ready(ready):
             child.was_ready, child.failure, child.failed_starts = True, "", 0
             self.changed.set()
-            self._mark(child, READY_SUFFIX, there=True)
+            self._set_state_file(child, READY_SUFFIX, exists=True)
             if not child.stopping.is_set() and not child.paused:
-                child.wanted = trio.Event()
+                child.start_requested = trio.Event()
 
     def _has_crashed(self, child: Child) -> bool:
         """Return whether a child's last process exited abnormally, under this supervisor or the previous one."""
@@ -609,19 +619,19 @@ class Supervisor:
             return self._follows_crash or os.path.lexists(self._pid_file(child.name))
         return child.process.returncode not in (RoleExit.DONE, RoleExit.AGAIN)
 
-    def _start(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
+    def _start_process(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a child's process, and return it with the pipe on which it signals readiness. Raises OSError on
         failure."""
         command = child.command
         child.follows_crash = self._has_crashed(child)
         variables = {CRASHED_VARIABLE: "1" if child.follows_crash else ""}
-        announce_roles(role_of(one.node) for one in self.children)
+        export_host_roles(role_of(one.node) for one in self.children)
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
         kept = []
         if self._early.socket is not None and child.node in self._config.api[:1]:
             kept.append(self._early.socket.fileno())
             variables[KEPT_PORTS_VARIABLE] = json.dumps({self._early.listen: kept[0]})
-        first_step = as_fork(command, ready_writer, kept, **variables) if forks else self._end_with_parent
+        first_step = make_fork_runner(command, ready_writer, kept, **variables) if forks else self._end_with_parent
         # Start the child in the main thread, because the child is terminated when the thread that forked it exits. Give
         # it its own process group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
@@ -645,7 +655,7 @@ class Supervisor:
                 self._early.close()
         return process, ready
 
-    async def _end(self, child: Child) -> None:
+    async def _stop_child(self, child: Child) -> None:
         process = child.process
         if process is None or process.returncode is not None:
             return
@@ -660,12 +670,12 @@ class Supervisor:
         with move_on_after_running(_KILLED_S):
             await wait_for_exit(process)
 
-    def abandon_stuck(self) -> None:
+    def abandon_stuck_processes(self) -> None:
         """Treat a killed process as exited if its only remaining thread is blocked on a drive."""
         for child in self.children:
-            if child.process and start_time(child.process.pid) is None and child.process.poll() is None:
+            if child.process and process_start_time(child.process.pid) is None and child.process.poll() is None:
                 child.process.returncode = -signal.SIGKILL
-                child.waiting.cancel()
+                child.exit_wait_scope.cancel()
 
     def log_file(self, name: str) -> Path:
         """Return the path of the file that receives a node's log and other output."""
@@ -674,23 +684,23 @@ class Supervisor:
     def _pid_file(self, name: str) -> Path:
         return self._run / f"{name}.pid"
 
-    def _mark(self, child: Child, suffix: str, *, there: bool) -> None:
+    def _set_state_file(self, child: Child, suffix: str, *, exists: bool) -> None:
         file = self._run / (child.name + suffix)
-        with self._errors_reported(file.name):
-            file.touch() if there else file.unlink(missing_ok=True)
+        with self._report_errors(file.name):
+            file.touch() if exists else file.unlink(missing_ok=True)
 
     def _report(self, text: str) -> None:
         self.changed.set()
         self._log_event(text)
         with contextlib.suppress(OSError):  # the terminal was closed
-            self._say_to_person(text)
+            self._show_message(text)
 
-    def _log_event(self, event: str, **facts: object) -> None:
+    def _log_event(self, event: str, **fields: object) -> None:
         with contextlib.suppress(OSError):  # the disk is full: supervision goes on without a log
-            _log.info(event, **facts)
+            _log.info(event, **fields)
 
     @contextlib.contextmanager
-    def _errors_reported(self, what: str) -> Iterator[None]:
+    def _report_errors(self, what: str) -> Iterator[None]:
         try:
             yield
         except (OSError, Refused) as error:

@@ -11,7 +11,7 @@ HOME_FOLDERS = ("/home", "/root", "/run/user")
 """The folders that the unit's ProtectHome= makes read-only. ProtectSystem= does the same for `SYSTEM_FOLDERS`."""
 
 _NAME_MAX = 255
-_LOW_PORTS = "CAP_NET_BIND_SERVICE"
+_LOW_PORTS_CAPABILITY = "CAP_NET_BIND_SERVICE"
 """The capability to bind ports below 1024.
 
 A cluster's unit always has it, because the port may be changed to 443 after the unit was installed.
@@ -68,58 +68,60 @@ WantedBy=multi-user.target
 """
 
 
-def unit(program: str, folder: str, user: str, drives: Sequence[Path] = ()) -> str:
+def cluster_unit(executable: str, folder: str, user: str, drives: Sequence[Path] = ()) -> str:
     """Return the text of the systemd unit that runs `trilith up` on a folder.
 
     The unit starts after the folders in `drives` are mounted, and can write to them even if they are in a home folder.
     All paths must be absolute.
     """
     points = {point for drive in drives for point in (drive, *drive.parents) if not Path(folder).is_relative_to(point)}
-    after = "".join(f"After={name}\n" for name in sorted(map(_mount_unit, points)) if len(name) <= _NAME_MAX)
+    after = "".join(f"After={name}\n" for name in sorted(map(_mount_unit_name, points)) if len(name) <= _NAME_MAX)
     why = "# Waits for these mounts if they exist, but starts even if a mount fails.\n" if after else ""
     outside = {one for one in drives if not one.is_relative_to(folder) and str(one).isprintable()}
     protected = sorted(one for one in outside if any(map(one.is_relative_to, SYSTEM_FOLDERS + HOME_FOLDERS)))
     text = _UNIT.replace("\n[Service]", f"{why}{after}\n[Service]")
-    return _filled(text, "object store", program, ("up", folder), folder, user, writable=protected)
+    return _fill_template(text, "object store", executable, ("up", folder), folder, user, writable=protected)
 
 
-def _mount_unit(point: Path) -> str:
+def _mount_unit_name(point: Path) -> str:
     """Return the name of a mount point's unit (systemd.unit, 'String Escaping'). WantsMountsFor= needs systemd 256."""
     escaped = re.sub(rb"^\.|[^\w:./]", lambda found: b"\\x%02x" % found[0][0], bytes(point).strip(b"/"))
     return f"{escaped.decode().replace('/', '-')}.mount"
 
 
-def edge_unit(program: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
+def edge_unit(executable: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
     """Return the unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
     # The template's comments apply only to clusters.
     text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))
     text = text.replace("SystemCallArchitectures=", "RestrictSUIDSGID=yes\nSystemCallArchitectures=")
-    capabilities = _LOW_PORTS if low_port else ""
-    return _filled(text, "edge", program, ("edge", "run", folder, *options), folder, user, capabilities)
+    capabilities = _LOW_PORTS_CAPABILITY if low_port else ""
+    return _fill_template(text, "edge", executable, ("edge", "run", folder, *options), folder, user, capabilities)
 
 
-def _filled(
+def _fill_template(
     text: str,
     what: str,
-    program: str,
+    executable: str,
     arguments: Sequence[str],
     folder: str,
     user: str,
-    capabilities: str = _LOW_PORTS,
+    capabilities: str = _LOW_PORTS_CAPABILITY,
     writable: Sequence[Path] = (),
 ) -> str:
     return text.format(
         what=what,
-        program=unit_word(program),
-        arguments=" ".join(map(unit_word, arguments)).replace("$", "$$"),  # systemd expands variables only in arguments
-        folder=unit_word(folder),
-        writable="".join(f" {unit_word(f'-{one}')}" for one in writable),  # the `-` prefix lets the folder be missing
+        program=quote_unit_value(executable),
+        # Systemd expands variables only in arguments.
+        arguments=" ".join(map(quote_unit_value, arguments)).replace("$", "$$"),
+        folder=quote_unit_value(folder),
+        # The `-` prefix lets the folder be missing.
+        writable="".join(f" {quote_unit_value(f'-{one}')}" for one in writable),
         user=user,
         capabilities=capabilities,
     )
 
 
-def unit_word(path: str) -> str:
+def quote_unit_value(path: str) -> str:
     """Quote and escape a path as one value of a unit file (systemd.syntax, 'Quoting'; systemd.unit, 'Specifiers')."""
     escaped = path.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
     return f'"{escaped}"' if set(path) & set(" \t\\'\"") else escaped

@@ -57,7 +57,7 @@ def minio_folders(config: Config) -> list[Path]:
     return sorted(one.parent for one in inner if one.name == INNER_NAME and os.path.exists(one.parent / MINIO_NAME))
 
 
-def stamps_of(folders: Iterable[Path]) -> tuple[int, ...]:
+def minio_activity_times(folders: Iterable[Path]) -> tuple[int, ...]:
     """Return the time at which MinIO last modified its temporary folder, for each drive.
 
     MinIO does so at each start and for each write. Blocks; call it in a thread.
@@ -72,13 +72,13 @@ def stamps_of(folders: Iterable[Path]) -> tuple[int, ...]:
     return tuple(sorted(stamps))
 
 
-def may_have_run(takeover: TakeoverConfig, folders: Iterable[Path]) -> bool:
+def minio_may_have_run(takeover: TakeoverConfig, folders: Iterable[Path]) -> bool:
     """Return whether MinIO may have used the folders since the takeover.
 
     Copying a volume can cause a false positive. After a takeover that moved the data, MinIO refuses the folders.
     Blocks; call it in a thread.
     """
-    return not takeover.moves and not {*stamps_of(folders)} <= {*takeover.stamps}
+    return not takeover.moves and not {*minio_activity_times(folders)} <= {*takeover.stamps}
 
 
 def refuse_minio_data(folders: Iterable[Path | str]) -> None:
@@ -96,7 +96,7 @@ def refuse_minio_data(folders: Iterable[Path | str]) -> None:
             raise Refused("FolderNotEmpty", f"{outer} has the data of MinIO. Nothing was changed. {advice}")
 
 
-def hidden_clusters(folder: Path) -> list[Path]:
+def find_hidden_clusters(folder: Path) -> list[Path]:
     """Return the clusters in hidden subfolders of a MinIO drive that were not created by a takeover.
 
     Earlier manuals advised importing a full drive into such a folder. Blocks; call it in a thread.
@@ -141,7 +141,7 @@ def refuse_unfinished_takeover(config: Config) -> None:
     raise Unavailable("TakingOver", f"the takeover of MinIO's data is not finished: {state}")
 
 
-def refuse_unfinished_remains(folder: Path) -> None:
+def refuse_interrupted_takeover_data(folder: Path) -> None:
     """Check that a cluster that has lost its configuration was not in the middle of a takeover.
 
     Raises Refused (TakingOver) otherwise.
@@ -165,7 +165,7 @@ def refuse_unchecked_takeover(config: Config) -> None:
     since.
     """
     refuse_unfinished_takeover(config)
-    if config.takeover and may_have_run(config.takeover, folders := minio_folders(config)):
+    if config.takeover and minio_may_have_run(config.takeover, folders := minio_folders(config)):
         advice = (
             f"Run `trilith server {folders[0]}`, with any additional folders, "
             "to compare MinIO's data with what was copied"

@@ -21,69 +21,69 @@ from tomlkit.items import Array, Null
 from cluster.config import dump_section, sections_of, toml_value
 
 
-def with_values(text: str, wanted: dict[str, Any]) -> str:
+def edit_toml_text(text: str, wanted: dict[str, Any]) -> str:
     """Return the text of a valid configuration, edited to have the `wanted` values. New sections are appended."""
-    (top, gap), *parts = _split(text)
+    (top, gap), *parts = _split_sections(text)
     document = tomlkit.parse(top)
     pending = {
         name: sections_of(value)
         for name, value in wanted.items()
         if name not in document and (sections_of(value) or value == [])
     }
-    _update(document, {name: value for name, value in wanted.items() if name not in pending})
-    written = {_key_of(section): section for section, _ in parts}
+    _update_table(document, {name: value for name, value in wanted.items() if name not in pending})
+    written = {_section_key(section): section for section, _ in parts}
 
-    def take(name: str) -> str:
+    def render_next_section(name: str) -> str:
         values = pending[name].pop(0)
-        if (section := written.get((name, _identity(values)))) is None:
+        if (section := written.get((name, _element_id(values)))) is None:
             return dump_section(name, values, is_repeated=isinstance(wanted[name], list))
         parsed = tomlkit.parse(section)
-        _update(sections_of(parsed[name])[0], values)
+        _update_table(sections_of(parsed[name])[0], values)
         return parsed.as_string()
 
     text = document.as_string() + gap
     for section, gap in parts:
-        name, identity = _key_of(section)
-        if pending.get(name) and identity in map(_identity, sections_of(wanted[name])):
-            text += take(name) + gap  # may be a different section of that name, if the order has changed
+        name, identity = _section_key(section)
+        if pending.get(name) and identity in map(_element_id, sections_of(wanted[name])):
+            text += render_next_section(name) + gap  # may be a different section of that name, if the order has changed
         elif gap:
             text = f"{text.rstrip()}\n{gap}"
     for name, left in pending.items():
         while left:
-            text = f"{text.rstrip()}\n\n{take(name)}"
+            text = f"{text.rstrip()}\n\n{render_next_section(name)}"
     return text
 
 
-def _update(root: Any, wanted: dict[str, Any], *path: str) -> None:
+def _update_table(root: Any, wanted: dict[str, Any], *path: str) -> None:
     """Update the tomlkit table at `path` to have the wanted values."""
-    present = reduce(getitem, path, root).unwrap()
-    for key in wanted | present:
+    current = reduce(getitem, path, root).unwrap()
+    for key in wanted | current:
         table = reduce(getitem, path, root)  # tomlkit's view of dotted keys is not valid after a deletion
         if key not in wanted:
             del table[key]
-        elif wanted[key] == present.get(key):
+        elif wanted[key] == current.get(key):
             continue
         elif isinstance(item := table.get(key), dict):
-            _update(root, wanted[key], *path, key)
+            _update_table(root, wanted[key], *path, key)
         elif isinstance(item, Array) and "\n" in item.as_string():
-            table[key] = tomlkit.value(_array_of_lines(item, wanted[key]))
+            table[key] = tomlkit.value(_format_multiline_array(item, wanted[key]))
         else:
             table[key] = tomlkit.value(toml_value(wanted[key]))  # tomlkit may write TOML 1.1, which tomllib refuses
 
 
-def _array_of_lines(array: Array, wanted: list[Any]) -> str:
+def _format_multiline_array(array: Array, wanted: list[Any]) -> str:
     """Format the wanted array with one value per line. A removed value that has a comment is commented out."""
-    identities, lines = [_identity(value) for value in wanted], [[f"{toml_value(value)},"] for value in wanted]
+    identities, lines = [_element_id(value) for value in wanted], [[f"{toml_value(value)},"] for value in wanted]
     removed, above = list[str](), list[str]()
     for row in array._value:  # tomlkit has no public access to the comments of an array
         comment = "" if row.comment is None else row.comment.trivia.comment
         if row.value is None or isinstance(row.value, Null):
             above += [comment] if comment else []
             continue
-        if (identity := _identity(row.value.unwrap())) in identities:
+        if (identity := _element_id(row.value.unwrap())) in identities:
             at = identities.index(identity)
             if isinstance(row.value, dict):
-                _update(row.value, wanted[at])
+                _update_table(row.value, wanted[at])
             identities[at], lines[at] = None, [*above, f"{row.value.as_string()},  {comment}".rstrip()]
         else:
             removed += [*above, f"# {toml_value(row.value.unwrap())},  {comment}"] if comment else above
@@ -91,22 +91,22 @@ def _array_of_lines(array: Array, wanted: list[Any]) -> str:
     return "[\n" + "".join(f"  {line}\n" for group in (removed, *lines, above) for line in group) + "]"
 
 
-def _identity(value: Any) -> object:
+def _element_id(value: Any) -> object:
     """Return the value that identifies an element within its array. Disks use their id, because they can be renamed."""
     return value.get("disk_id") or value.get("name") or value.get("issuer") if isinstance(value, dict) else value
 
 
-def _key_of(section: str) -> tuple[str, object]:
+def _section_key(section: str) -> tuple[str, object]:
     [(name, value)] = tomllib.loads(section).items()
-    return name, _identity(sections_of(value)[0])
+    return name, _element_id(sections_of(value)[0])
 
 
-def _split(text: str) -> Iterator[tuple[str, str]]:
+def _split_sections(text: str) -> Iterator[tuple[str, str]]:
     """Split TOML text into the keys before the first header, followed by each section.
 
     Each part includes its own comments, and is paired with the blank lines and unrelated comments that follow it.
     """
-    statements = list(_statements(text))
+    statements = list(_split_statements(text))
     kinds = "".join(statement.lstrip()[:1] or " " for statement in statements)  # first character of each statement
     starts = [len(kinds[:at].rstrip("#")) for at, kind in enumerate(kinds) if kind == "["]
     for start, stop in pairwise([0, *starts, len(kinds)]):
@@ -115,7 +115,7 @@ def _split(text: str) -> Iterator[tuple[str, str]]:
         yield "".join(statements[start:gap]), "".join(statements[gap:stop])
 
 
-def _statements(text: str) -> Iterator[str]:
+def _split_statements(text: str) -> Iterator[str]:
     """Yield the lines of TOML text, joining the lines of a multi-line value into one item."""
     statement = ""
     for line in text.removesuffix("\n").split("\n"):

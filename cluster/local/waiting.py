@@ -18,7 +18,7 @@ _FILE = "waiting.lock"
 def marked_as_waiting(folder: Path) -> Iterator[Callable[[str], None]]:
     """Mark the folder as waiting, and yield a function that stores the reason. Raises OSError if marking fails."""
 
-    def note(reason: str) -> None:
+    def store_reason(reason: str) -> None:
         with suppress(OSError):  # the drive may be full
             os.ftruncate(mark.fileno(), os.pwrite(mark.fileno(), reason.encode(), 0))
 
@@ -26,12 +26,12 @@ def marked_as_waiting(folder: Path) -> Iterator[Callable[[str], None]]:
     with (folder / _FILE).open("wb") as mark:
         fcntl.flock(mark, fcntl.LOCK_EX)
         try:
-            yield note
+            yield store_reason
         finally:
             (folder / _FILE).unlink(missing_ok=True)
 
 
-def describe_wait(folder: Path) -> str:
+def describe_autojoin_wait(folder: Path) -> str:
     """Return a message about the `trilith autojoin` that is waiting in this folder, or the empty string if none is."""
     with suppress(OSError), (folder / _FILE).open("rb") as mark:
         try:
@@ -44,5 +44,5 @@ def describe_wait(folder: Path) -> str:
 
 def refuse_waiting_host(folder: Path) -> None:
     """Check that no `trilith autojoin` is waiting in this folder. Raises Refused (AlreadyRunning) otherwise."""
-    if text := describe_wait(folder):
+    if text := describe_autojoin_wait(folder):
         raise Refused("AlreadyRunning", f"{text}. To cancel the wait, stop its container or service")

@@ -16,7 +16,7 @@ def drive_bytes(folder: Path) -> int:
     return 0
 
 
-def weight_for(size: int, others: Iterable[tuple[int, int]]) -> int:
+def weight_for_size(size: int, others: Iterable[tuple[int, int]]) -> int:
     """Return the placement weight for a disk of this size. `others` has the weight and size of each existing disk.
 
     The median ratio of weight to size is used, so a disk whose weight an operator has changed does not shift the scale.

@@ -30,10 +30,10 @@ from cluster.config import MEMBER
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.identity import NodeIdentity, file_version
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.linux import fcntl
 from cluster.log import get_logger
-from cluster.node_keys.registry import NodeKey, Registry, key_in
+from cluster.node_keys.registry import NodeKey, Registry, key_from_certificate
 
 FILE_NAME = "register"
 
@@ -46,7 +46,7 @@ decode_registry = msgspec.msgpack.Decoder(Registry).decode
 _log = get_logger("identity")
 
 
-class Link(Protocol):
+class PeerConnection(Protocol):
     """An open connection to a peer."""
 
     socket: socket.socket
@@ -68,8 +68,8 @@ class PeerCheck:
         self._is_stored = True
         self._version: tuple[int, int] | None = None
         self._watching = trio.lowlevel.RunVar[trio.Lock]("watching")  # a process may run trio several times
-        self._links = WeakKeyDictionary[Link, NodeKey]()
-        self.has_doubt = False
+        self._links = WeakKeyDictionary[PeerConnection, NodeKey]()
+        self.may_be_stale = False
         self._own_hosts: set[str] = set()
         self._witnesses: set[str] = set()
         self._quorum = 0
@@ -78,10 +78,10 @@ class PeerCheck:
         """Return the newest registry that this host has. Each call does a `stat` of the file."""
         if (version := file_version(self._file)) != self._version:
             self._version = version
-            stored = self._stored()
+            stored = self._read_file()
             is_replaced = self._is_stored and stored.revision > 0
             if is_replaced or stored.revision >= self._registry.revision:
-                self._use(stored)
+                self._apply_registry(stored)
                 self._is_stored = True
         return self._registry
 
@@ -91,43 +91,43 @@ class PeerCheck:
         An older registry is accepted only if the current one equals `forged`.
         """
         if registry.revision > self.current().revision or self._registry == forged:
-            self._use(registry)
+            self._apply_registry(registry)
             self._is_stored = False
             try:
-                await trio.to_thread.run_sync(self._store, registry, forged)
+                await trio.to_thread.run_sync(self._write_file, registry, forged)
                 self._is_stored |= self._registry is registry  # `current` may have read the file meanwhile
             except OSError as error:
                 _log.warning("register_not_stored", file=str(self._file), reason=str(error))
 
-    def admit(self, link: Link, key: NodeKey) -> None:
+    def admit(self, link: PeerConnection, key: NodeKey) -> None:
         """Admit a connection until its peer's key is revoked. Raises Refused (LockedOut) if the key is not trusted."""
         self.current()
-        if not self._counts(link, key):
-            why = "was revoked" if self._registry.is_withdrawn(key) else "is not registered"
+        if not self._is_trusted(link, key):
+            why = "was revoked" if self._registry.is_revoked(key) else "is not registered"
             raise Refused("LockedOut", f"the key of {key.name} {why} in this cluster")
         self._links[link] = key
-        if self.has_doubt and (entry := self._registry.find(key)) is not None:
+        if self.may_be_stale and (entry := self._registry.find(key)) is not None:
             self._witnesses |= {entry.host} - self._own_hosts
-            self.has_doubt = len(self._witnesses) < 2
+            self.may_be_stale = len(self._witnesses) < 2
 
-    def begin_doubt(self, members: int) -> bool:
+    def mark_possibly_stale(self, members: int) -> bool:
         """Treat the registry as possibly stale at process start, in a cluster of this many members.
 
         Returns whether this process may have missed the removal of a host.
         """
         active = self.current().active
-        self._own_hosts = {one.host for one in active if one.key == stored_key(self._folder, one.key.name)}
+        self._own_hosts = {one.host for one in active if one.key == read_node_key(self._folder, one.key.name)}
         # Capped, because the cluster may have shrunk since this host was last up.
         self._quorum = min(2, members // 2 + 1)
-        self.has_doubt = self._registry.enforced and len({one.host for one in active} - self._own_hosts) > 1
-        return self.has_doubt
+        self.may_be_stale = self._registry.enforced and len({one.host for one in active} - self._own_hosts) > 1
+        return self.may_be_stale
 
-    def require_witness(self, key: NodeKey) -> None:
+    def require_third_host_confirmation(self, key: NodeKey) -> None:
         """Check that an admitted peer's registration is confirmed by more than the peer's own host.
 
         Raises Unavailable (NotConnected) while that confirmation is missing.
         """
-        entry = self._registry.find(key) if self.has_doubt else None
+        entry = self._registry.find(key) if self.may_be_stale else None
         if entry is None or entry.host in self._own_hosts:
             return
         # Wait only for hosts with an API process or a steward, because only those connect to all nodes.
@@ -147,27 +147,27 @@ class PeerCheck:
         if self.current().revision == revision:
             async with lock:
                 while self.current().revision == revision:
-                    await doze(CHECK_S)
+                    await sleep_while_idle(CHECK_S)
 
     async def watch(self) -> NoReturn:
         """Poll the registry file for changes until cancelled."""
         while True:
             self.current()
-            await doze(CHECK_S)
+            await sleep_while_idle(CHECK_S)
 
-    def _use(self, registry: Registry) -> None:
+    def _apply_registry(self, registry: Registry) -> None:
         self._registry = registry
         for link, key in list(self._links.items()):
-            if not link.closed and not self._counts(link, key):
+            if not link.closed and not self._is_trusted(link, key):
                 _log.warning("peer_locked_out", peer=key.name)
                 link.close()
 
-    def _counts(self, link: Link, key: NodeKey) -> bool:
+    def _is_trusted(self, link: PeerConnection, key: NodeKey) -> bool:
         if self._registry.admits(key):
             return True
-        return not self._registry.is_withdrawn(key) and _is_local(link) and key == stored_key(self._folder, key.name)
+        return not self._registry.is_revoked(key) and _is_local(link) and key == read_node_key(self._folder, key.name)
 
-    def _stored(self) -> Registry:
+    def _read_file(self) -> Registry:
         empty = Registry(self._registry.cluster_id)
         try:
             found = decode_registry(self._file.read_bytes())
@@ -179,10 +179,10 @@ class PeerCheck:
             return Registry(empty.cluster_id, enforced=True)
         return found if found.cluster_id == empty.cluster_id else empty  # a restored cluster may reuse the folder
 
-    def _store(self, registry: Registry, forged: Registry | None) -> None:
+    def _write_file(self, registry: Registry, forged: Registry | None) -> None:
         with open(self._folder / f"{FILE_NAME}.lock", "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if (stored := self._stored()).revision < registry.revision or stored == forged:
+            if (stored := self._read_file()).revision < registry.revision or stored == forged:
                 write_file(self._file, encode_registry(registry), 0o644)
 
 
@@ -197,18 +197,18 @@ def peer_check_in(folder: Path, cluster_id: str) -> PeerCheck:
     return PeerCheck(folder, cluster_id)
 
 
-def stored_key(folder: Path, name: str) -> NodeKey | None:
+def read_node_key(folder: Path, name: str) -> NodeKey | None:
     """Return the public key in a node's certificate, or None unless the folder has the certificate and its private
     key."""
     if "/" in name or not (folder / f"{name}.key").exists():
         return None
     try:
-        return key_in(ssl.PEM_cert_to_DER_cert((folder / f"{name}.pem").read_text("ascii")))
+        return key_from_certificate(ssl.PEM_cert_to_DER_cert((folder / f"{name}.pem").read_text("ascii")))
     except (OSError, ValueError, Refused):
         return None
 
 
-def _is_local(link: Link) -> bool:
+def _is_local(link: PeerConnection) -> bool:
     try:
         own, peer = link.socket.getsockname()[0], link.socket.getpeername()[0]
     except OSError:

@@ -63,7 +63,7 @@ class KeyEntry(msgspec.Struct, frozen=True, array_like=True):
     revision: int
     sponsor: bytes
     signature: bytes
-    withdrawn: bool = False
+    revoked: bool = False
 
 
 class Registry(msgspec.Struct, frozen=True, array_like=True):
@@ -83,7 +83,7 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
     @property
     def active(self) -> list[KeyEntry]:
         """The entries that are not revoked."""
-        return [entry for entry in self.entries if not entry.withdrawn]
+        return [entry for entry in self.entries if not entry.revoked]
 
     @property
     def recipients(self) -> list[KeyEntry]:
@@ -91,7 +91,7 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
         return [entry for entry in self.active if entry.key.role == RECIPIENT]
 
     @property
-    def withdrawn_hosts(self) -> set[str]:
+    def revoked_hosts(self) -> set[str]:
         """The hosts that have no active key left."""
         return {entry.host for entry in self.entries} - {entry.host for entry in self.active}
 
@@ -99,16 +99,16 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
         """Return the entry of a key, even if it is revoked, or None if the key is not registered."""
         return next((entry for entry in self.entries if entry.key == key), None)
 
-    def is_withdrawn(self, key: NodeKey) -> bool:
+    def is_revoked(self, key: NodeKey) -> bool:
         """Return whether the public key was revoked, under this name or another."""
-        return any(entry.withdrawn and entry.key.public == key.public for entry in self.entries)
+        return any(entry.revoked and entry.key.public == key.public for entry in self.entries)
 
     def admits(self, key: NodeKey) -> bool:
         """Return whether a peer with this key is trusted."""
-        return not self.is_withdrawn(key) and (not self.enforced or self.find(key) is not None)
+        return not self.is_revoked(key) and (not self.enforced or self.find(key) is not None)
 
 
-class Sponsor:
+class RegistrySigner:
     """Signs registry entries and revisions with a node's private key (PEM). The key is parsed on first use."""
 
     def __init__(self, private: bytes) -> None:
@@ -124,21 +124,23 @@ class Sponsor:
             "the key of this node is not an elliptic curve key, so it cannot register the keys of other nodes",
         )
 
-    def entry(self, registry: Registry, key: NodeKey, host: str) -> KeyEntry:
+    def sign_entry(self, registry: Registry, key: NodeKey, host: str) -> KeyEntry:
         """Return a signed entry for the registry's next revision. Raises Refused (BadKeys) if the signing key is
         unusable."""
         revision = registry.revision + 1
-        signature = self._key.sign(_signed(registry, key, revision), ec.ECDSA(hashes.SHA256()))
+        signature = self._key.sign(_entry_signing_payload(registry, key, revision), ec.ECDSA(hashes.SHA256()))
         return KeyEntry(key, host, revision, public_bytes(self._key.public_key()), signature)
 
-    def next_revision(self, registry: Registry) -> Registry:
+    def sign_next_revision(self, registry: Registry) -> Registry:
         """Increment a changed registry's revision and sign it. Raises Refused (BadKeys) if the signing key is
         unusable."""
         registry = replace(registry, revision=registry.revision + 1, sponsor=public_bytes(self._key.public_key()))
-        return replace(registry, signature=self._key.sign(_signed_whole(registry), ec.ECDSA(hashes.SHA256())))
+        return replace(
+            registry, signature=self._key.sign(_registry_signing_payload(registry), ec.ECDSA(hashes.SHA256()))
+        )
 
 
-def key_in(certificate: bytes) -> NodeKey:
+def key_from_certificate(certificate: bytes) -> NodeKey:
     """Return the node key in a DER certificate.
 
     Raises Refused (BadCertificate) if it has no single node name, and ValueError if it cannot be parsed.
@@ -152,16 +154,16 @@ def public_bytes(key: "PublicKeyTypes") -> bytes:
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
-def with_keys(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: Sponsor) -> Registry:
+def with_keys_added(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: RegistrySigner) -> Registry:
     """Return the registry with entries for those keys that are neither registered nor revoked.
 
     Above the size limit, the oldest revoked entries are dropped. Raises Refused (TooManyNodeKeys) if that is not
     enough.
     """
-    new = [key for key in dict.fromkeys(keys) if registry.find(key) is None and not registry.is_withdrawn(key)]
-    entries = [*registry.entries, *(sponsor.entry(registry, key, host or key.name) for key in new)]
+    new = [key for key in dict.fromkeys(keys) if registry.find(key) is None and not registry.is_revoked(key)]
+    entries = [*registry.entries, *(sponsor.sign_entry(registry, key, host or key.name) for key in new)]
     while len(entries) > NODE_KEYS_MAX:
-        oldest = next((entry for entry in entries if entry.withdrawn), None)
+        oldest = next((entry for entry in entries if entry.revoked), None)
         if oldest is None:
             message = (
                 f"a cluster can register at most {NODE_KEYS_MAX} keys for its processes; remove the hosts that are gone"
@@ -171,61 +173,64 @@ def with_keys(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: S
     return replace(registry, entries=tuple(entries))
 
 
-def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], sponsor: Sponsor) -> Registry:
+def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], sponsor: RegistrySigner) -> Registry:
     """Return the registry with the keys that a host uses added, and with its earlier keys of the same nodes revoked.
 
     Keys that were created for an unknown host are assigned to this host. So is a key that this host created for a
     member, which may have run on another host at that time. If the host's address has changed, all its keys get the new
     address.
     """
-    former = {entry.host for entry in registry.recipients if entry.key in keys}
+    previous_hosts = {entry.host for entry in registry.recipients if entry.key in keys}
     own = {key.public for key in keys}
 
     def belongs_here(entry: KeyEntry) -> bool:
         has_moved_here = entry.key.role == MEMBER and entry.sponsor in own
-        return entry.host in former or (entry.key in keys and (_is_unplaced(entry) or has_moved_here))
+        return entry.host in previous_hosts or (entry.key in keys and (_has_unknown_host(entry) or has_moved_here))
 
     entries = [
         replace(entry, host=host) if belongs_here(entry) else entry
-        for entry in with_keys(registry, host, keys, sponsor).entries
+        for entry in with_keys_added(registry, host, keys, sponsor).entries
     ]
-    used = {(one.key.name, one.key.role): one for one in entries if one.key in keys and not one.withdrawn}
+    used = {(one.key.name, one.key.role): one for one in entries if one.key in keys and not one.revoked}
 
     def is_replaced(entry: KeyEntry) -> bool:
         successor = used.get((entry.key.name, entry.key.role))
         return (
             successor is not None
             and entry.revision < successor.revision
-            and (entry.host == host or _is_unplaced(entry))
+            and (entry.host == host or _has_unknown_host(entry))
             and entry.key.public not in own  # two members may share a key
         )
 
-    entries = [replace(entry, withdrawn=True) if is_replaced(entry) else entry for entry in entries]
+    entries = [replace(entry, revoked=True) if is_replaced(entry) else entry for entry in entries]
     return replace(registry, entries=tuple(entries))
 
 
-def with_address(registry: Registry, keys: Collection[NodeKey], former: Collection[str], host: str) -> Registry:
-    """Return the registry with the host that uses these keys moved from one of its `former` addresses to `host`."""
-    left = {entry.host for entry in registry.active if entry.key in keys and entry.host in former}
+def with_host_address(
+    registry: Registry, keys: Collection[NodeKey], previous_hosts: Collection[str], host: str
+) -> Registry:
+    """Return the registry with the host that uses these keys moved from one of its `previous_hosts` addresses to
+    `host`."""
+    left = {entry.host for entry in registry.active if entry.key in keys and entry.host in previous_hosts}
     entries = (replace(entry, host=host) if entry.host in left else entry for entry in registry.entries)
     return replace(registry, entries=tuple(entries))
 
 
-def without_hosts(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
+def with_hosts_revoked(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
     """Return the registry with all keys revoked for the hosts that have one of these addresses or chunk daemons.
 
     A node's name serves as the address of a key whose host is unknown. Nothing changes if the keys of these daemons
     were already revoked, because a replacement host may have the same address.
     """
     theirs = [entry for entry in registry.entries if entry.key.name in chunkds]
-    if theirs and all(entry.withdrawn for entry in theirs):
+    if theirs and all(entry.revoked for entry in theirs):
         return registry
-    gone = {*hosts, *(entry.host for entry in theirs if not entry.withdrawn)}
-    entries = (replace(entry, withdrawn=True) if entry.host in gone else entry for entry in registry.entries)
+    gone = {*hosts, *(entry.host for entry in theirs if not entry.revoked)}
+    entries = (replace(entry, revoked=True) if entry.host in gone else entry for entry in registry.entries)
     return replace(registry, entries=tuple(entries))
 
 
-def may_replace(known: Registry, offered: Registry, sender: NodeKey) -> bool:
+def may_replace_registry(known: Registry, offered: Registry, sender: NodeKey) -> bool:
     """Return whether a host should accept the registry that a peer offers, replacing the `known` one."""
     if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
         return False
@@ -236,26 +241,30 @@ def may_replace(known: Registry, offered: Registry, sender: NodeKey) -> bool:
         if offered.sponsor in sponsors:
             break
         is_new = entry.revision > known.revision and entry.key.role != CHUNK_DAEMON
-        is_sponsored = is_new and entry.sponsor in sponsors and not known.is_withdrawn(entry.key)
-        if is_sponsored and _is_signed(entry.sponsor, entry.signature, _signed(known, entry.key, entry.revision)):
+        is_sponsored = is_new and entry.sponsor in sponsors and not known.is_revoked(entry.key)
+        if is_sponsored and _is_valid_signature(
+            entry.sponsor, entry.signature, _entry_signing_payload(known, entry.key, entry.revision)
+        ):
             sponsors.add(entry.key.public)
-    return offered.sponsor in sponsors and _is_signed(offered.sponsor, offered.signature, _signed_whole(offered))
+    return offered.sponsor in sponsors and _is_valid_signature(
+        offered.sponsor, offered.signature, _registry_signing_payload(offered)
+    )
 
 
-def _is_unplaced(entry: KeyEntry) -> bool:
+def _has_unknown_host(entry: KeyEntry) -> bool:
     return entry.host == entry.key.name
 
 
-def _signed(registry: Registry, key: NodeKey, revision: int) -> bytes:
+def _entry_signing_payload(registry: Registry, key: NodeKey, revision: int) -> bytes:
     return msgspec.msgpack.encode(("trilith 1 node key", registry.cluster_id, key, revision))
 
 
-def _signed_whole(registry: Registry) -> bytes:
+def _registry_signing_payload(registry: Registry) -> bytes:
     head = (registry.cluster_id, registry.revision, registry.enforced)
     return msgspec.msgpack.encode(("trilith 1 register", *head, registry.entries))
 
 
-def _is_signed(sponsor: bytes, signature: bytes, signed: bytes) -> bool:
+def _is_valid_signature(sponsor: bytes, signature: bytes, signed: bytes) -> bool:
     try:
         key = serialization.load_der_public_key(sponsor)
         if not isinstance(key, ec.EllipticCurvePublicKey):

@@ -1,14 +1,15 @@
 """Updates a starting process's key registry before it serves or calls any peer.
 
 Its host may have been down while another host was removed. A handshake with any member that has recorded the removal
-delivers the newer registry. If no member responds, `PeerCheck.require_witness` protects the process instead.
+delivers the newer registry. If no member responds, `PeerCheck.require_third_host_confirmation` protects the process
+instead.
 """
 
 from contextlib import suppress
 
 import trio
 
-from cluster.config import MEMBER, Config, MemberConfig, address
+from cluster.config import MEMBER, Config, MemberConfig, parse_address
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
 from cluster.node_keys.peer_check import peer_check_of
@@ -18,22 +19,22 @@ CATCH_UP_S = 2.0
 """How long a starting process waits for a member that does not respond."""
 
 
-async def catch_up(config: Config, me: NodeIdentity) -> None:
+async def catch_up_key_registry(config: Config, me: NodeIdentity) -> None:
     """Compare key registries with the members, until two other hosts have responded.
 
     Does nothing in a cluster that is too small to remove one host while another is down.
     """
     check = peer_check_of(me)
-    if check is None or not check.begin_doubt(len(config.member)):
+    if check is None or not check.mark_possibly_stale(len(config.member)):
         return
 
-    async def greet(member: MemberConfig) -> None:
+    async def handshake_with(member: MemberConfig) -> None:
         with suppress(TrilithError):
-            place = address(member.dial or member.listen, config.base)
-            (await connect(place, MEMBER, "mux", member.name, me, CATCH_UP_S)).close()
-        if not check.has_doubt:
+            location = parse_address(member.dial or member.listen, config.base)
+            (await connect(location, MEMBER, "mux", member.name, me, CATCH_UP_S)).close()
+        if not check.may_be_stale:
             nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
         for member in config.member:
-            nursery.start_soon(greet, member)
+            nursery.start_soon(handshake_with, member)

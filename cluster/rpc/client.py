@@ -33,10 +33,10 @@ from cluster.rpc.frames import (
     remaining_ms,
     trace_bytes,
 )
-from cluster.rpc.handshake import connect, connection_lost
+from cluster.rpc.handshake import connect, connection_lost_error
 from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.streams import Connection
-from cluster.rpc.trace_context import with_context
+from cluster.rpc.trace_context import with_trace_context
 
 FILE_NOT_TAKEN = "FileNotTaken"
 """The error code for a passed file descriptor that the socket or the peer cannot accept now. Nothing was done."""
@@ -44,7 +44,7 @@ FILE_NOT_TAKEN = "FileNotTaken"
 _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32
 
-_RARE_S = 0.05
+_INFREQUENT_CALL_GAP_S = 0.05
 """The gap between calls above which the deadline timer is stopped after each response.
 
 For such infrequent calls, stopping the timer costs less than letting it wake the process.
@@ -52,7 +52,7 @@ For such infrequent calls, stopping the timer costs less than letting it wake th
 
 _log = get_logger("rpc")
 
-type Take = Callable[[Outcome[bytes]], None]
+type ResponseCallback = Callable[[Outcome[bytes]], None]
 """A callback that receives the response to a call, or its error."""
 
 
@@ -97,7 +97,7 @@ class Channel:
         """Whether the channel is connected through a Unix socket."""
         return self._session is not None and self._is_local
 
-    def redial(self, dial: Address) -> None:
+    def change_address(self, dial: Address) -> None:
         """Switch to this address. An open connection to another address is closed, and its calls fail."""
         if dial != self.dial:
             self.dial = dial
@@ -131,10 +131,10 @@ class Channel:
             await self._keep_connected()
             return
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._pass_on_registry, check)
+            nursery.start_soon(self._propagate_registry, check)
             await self._keep_connected()
 
-    async def _pass_on_registry(self, check: PeerCheck) -> None:
+    async def _propagate_registry(self, check: PeerCheck) -> None:
         """Send each new revision of the host's key registry to the peer, through the handshake of an extra
         connection."""
         passed = check.current().revision
@@ -155,7 +155,7 @@ class Channel:
         while True:
             failure = "the peer's address has changed"
             with trio.CancelScope() as self._attempting:
-                failure = await self._attempt()
+                failure = await self._connect_and_run()
             if self._up.is_set():  # the attempt had connected, so reset the backoff
                 self._up = trio.Event()
                 delay = _FIRST_RETRY_S
@@ -186,38 +186,40 @@ class Channel:
             raise
         return await trio.lowlevel.wait_task_rescheduled(call.abort)  # type: ignore[no-any-return]
 
-    def call_nowait(self, method: int, body: bytes, take: Take, *, deadline: float) -> None:
-        """Send a request without waiting, and pass its outcome to the callback `take`.
+    def call_nowait(self, method: int, body: bytes, on_response: ResponseCallback, *, deadline: float) -> None:
+        """Send a request without waiting, and pass its outcome to the callback `on_response`.
 
-        `take` is called exactly once, possibly before this method returns, and must not raise.
+        `on_response` is called exactly once, possibly before this method returns, and must not raise.
         """
         try:
-            Call(self._connected_session(), deadline, take).send(method, body, NO_TRACE, 1)
+            Call(self._connected_session(), deadline, on_response).send(method, body, NO_TRACE, 1)
         except TrilithError as error:
-            take(Error(error))
+            on_response(Error(error))
 
     def start_call(
         self,
         method: int,
         body: bytes,
-        take: Take,
+        on_response: ResponseCallback,
         *,
         deadline: float,
         trace_id: str,
         space: int,
         file: int | None = None,
     ) -> "Call":
-        """Send a request without waiting, and return the call. Its outcome is passed to the callback `take` later.
+        """Send a request without waiting, and return the call. Its outcome is passed to the callback `on_response`
+        later.
 
-        Unlike `call_nowait`, this raises if the request cannot be queued, so `take` is never called before it returns.
+        Unlike `call_nowait`, this raises if the request cannot be queued, so `on_response` is never called before it
+        returns.
         """
-        call = Call(self._connected_session(), deadline, take)
+        call = Call(self._connected_session(), deadline, on_response)
         call.send(method, body, trace_bytes(trace_id), space, file)
         return call
 
     def _connected_session(self) -> "_Session":
-        if self._session is None or self._session.has_ended:
-            raise connection_lost(
+        if self._session is None or self._session.is_closed:
+            raise connection_lost_error(
                 self.peer, sent=False, reason=self.failure or "no connection attempt has finished yet"
             )
         return self._session
@@ -225,7 +227,11 @@ class Channel:
     def post_nowait(self, method: int, body: bytes) -> bool:
         """Send a one-way message. Returns False if it was dropped: too long, a full queue, or no connection."""
         session = self._session
-        if session is None or len(body) > self._limits.frame_bytes_max or session.queue.full(HEADER_BYTES + len(body)):
+        if (
+            session is None
+            or len(body) > self._limits.frame_bytes_max
+            or session.queue.would_overflow(HEADER_BYTES + len(body))
+        ):
             return False
         session.queue.send(encode(Kind.ONE_WAY, method, 0, body))
         return True
@@ -243,7 +249,7 @@ class Channel:
         if self._session is not None:
             self._session.queue.send_if_empty(encode(Kind.ONE_WAY, method, 0, body))
 
-    async def _attempt(self) -> str:
+    async def _connect_and_run(self) -> str:
         """Connect once, run the connection until it is lost, and return the reason."""
         try:
             connection = await connect(self.dial, self._service, "mux", self.peer, self._me, self._timings.connect_s)
@@ -274,7 +280,7 @@ class _Session:
         connection.limit_record_time(timings.transfer_idle_s)
         self.calls: dict[int, Call] = {}
         self.heard_at = trio.current_time()
-        self.has_ended = False
+        self.is_closed = False
         self._connection = connection
         self._last_id = 0
         self._next_deadline = inf
@@ -297,13 +303,13 @@ class _Session:
                 reason = await self._read()
                 nursery.cancel_scope.cancel()
         finally:
-            self.has_ended = True
+            self.is_closed = True
             self._connection.close()
             for call in list(self.calls.values()):
-                call.connection_lost(reason)
+                call.fail_connection_lost(reason)
         return reason
 
-    def watch(self, deadline: float) -> None:
+    def schedule_deadline_check(self, deadline: float) -> None:
         """Make sure that the calls' deadlines are checked no later than this time."""
         if deadline < self._next_deadline:
             self._next_deadline = self._alarm.deadline = deadline
@@ -330,7 +336,7 @@ class _Session:
                 before, self.heard_at = self.heard_at, trio.current_time()
                 for frame in parser.feed(data):
                     self._receive(frame)
-                if not self.calls and self.heard_at > before + _RARE_S:
+                if not self.calls and self.heard_at > before + _INFREQUENT_CALL_GAP_S:
                     self._next_deadline = self._alarm.deadline = inf
         except (trio.BrokenResourceError, FrameError) as error:
             return str(self.queue.broken or error)
@@ -345,16 +351,16 @@ class _Session:
             raise FrameError(f"a server sent a frame of kind {frame.kind}")
         call = self.calls.pop(frame.request_id, None)
         if call is not None:  # the call is missing if it was cancelled
-            call.take(response)
+            call.on_response(response)
 
 
 class Call:
     """One RPC call that is waiting for its response."""
 
-    __slots__ = ("_request_id", "_session", "_ticket", "deadline", "take")
+    __slots__ = ("_request_id", "_session", "_ticket", "deadline", "on_response")
 
-    def __init__(self, session: _Session, deadline: float, take: Take) -> None:
-        self.take = take
+    def __init__(self, session: _Session, deadline: float, on_response: ResponseCallback) -> None:
+        self.on_response = on_response
         self._session = session
         self.deadline = deadline
 
@@ -364,13 +370,13 @@ class Call:
         session = self._session
         others = len(session.calls)
         ms = remaining_ms(self.deadline - trio.current_time())
-        refused = self._refusal(others, len(body), ms)
+        refused = self._admission_error(others, len(body), ms)
         if refused is not None:
             raise refused
         self._request_id = request_id = session.next_id()
         frame = encode(Kind.REQUEST, method, request_id, body, remaining_ms=ms, trace=trace, space=space)
         if session.trace_contexts:
-            frame = with_context(frame, trace)
+            frame = with_trace_context(frame, trace)
         if file is not None:
             if not session.queue.maybe_send_file(frame, file):
                 raise Unavailable(FILE_NOT_TAKEN, f"the socket to {session.peer} is full")
@@ -378,30 +384,30 @@ class Call:
         else:
             self._ticket = session.queue.put(frame)
             if others:
-                session.queue.wake()  # the writer task batches this frame with other calls' frames
+                session.queue.wake_writer()  # the writer task batches this frame with other calls' frames
             else:
                 session.queue.flush()
         session.calls[request_id] = self
-        session.watch(self.deadline)
+        session.schedule_deadline_check(self.deadline)
 
-    def end_by(self, deadline: float) -> None:
+    def shorten_deadline(self, deadline: float) -> None:
         """Move the call's deadline earlier. The failure is always delivered by another task, even if that time has
         passed."""
         self.deadline = min(self.deadline, deadline)
-        self._session.watch(self.deadline)
+        self._session.schedule_deadline_check(self.deadline)
 
-    def connection_lost(self, reason: str) -> None:
+    def fail_connection_lost(self, reason: str) -> None:
         """Fail the call because its connection was lost."""
-        sent = self._withdraw()
-        self.take(Error(connection_lost(self._session.peer, sent=sent, reason=reason)))
+        sent = self._unregister()
+        self.on_response(Error(connection_lost_error(self._session.peer, sent=sent, reason=reason)))
 
     def expire(self) -> None:
         """Fail the call because its deadline has passed."""
         peer = self._session.peer
         unanswered = OutcomeUnknown("DeadlineExceeded", f"{peer} did not respond before the deadline")
-        self.take(Error(unanswered if self._cancel() else _too_late(peer)))
+        self.on_response(Error(unanswered if self._cancel() else _deadline_before_send_error(peer)))
 
-    def _refusal(self, others: int, size: int, ms: int) -> TrilithError | None:
+    def _admission_error(self, others: int, size: int, ms: int) -> TrilithError | None:
         session = self._session
         limits = session.limits
         if size > limits.frame_bytes_max:
@@ -411,10 +417,10 @@ class Call:
                 limit={"frame_bytes_max": limits.frame_bytes_max},
             )
         if ms == 0:
-            return _too_late(session.peer)
+            return _deadline_before_send_error(session.peer)
         if others >= limits.rpc_requests_in_flight_max:
             limit: dict[str, int | float | str] = {"rpc_requests_in_flight_max": limits.rpc_requests_in_flight_max}
-        elif session.queue.full(HEADER_BYTES + size):
+        elif session.queue.would_overflow(HEADER_BYTES + size):
             limit = {"rpc_send_queue_bytes_max": limits.rpc_send_queue_bytes_max}
         else:
             return None
@@ -422,19 +428,19 @@ class Call:
             "Overloaded", f"too many calls or bytes are in flight to {session.peer}", retry_after_s=1.0, limit=limit
         )
 
-    def _withdraw(self) -> bool:
+    def _unregister(self) -> bool:
         """Stop waiting for the response, and unqueue the request if possible. Return whether it was already sent."""
         session = self._session
         del session.calls[self._request_id]
-        return not session.queue.withdraw(self._ticket)
+        return not session.queue.remove(self._ticket)
 
     def _cancel(self) -> bool:
         """Stop waiting for the response, and send CANCEL if the request was already sent. Return whether it was."""
-        sent = self._withdraw()
+        sent = self._unregister()
         if sent:
             queue = self._session.queue
             queue.put(encode(Kind.CANCEL, 0, self._request_id))
-            queue.wake()
+            queue.wake_writer()
         return sent
 
     def abort(self, _raise_cancel: object) -> trio.lowlevel.Abort:
@@ -443,5 +449,5 @@ class Call:
         return trio.lowlevel.Abort.SUCCEEDED
 
 
-def _too_late(peer: str) -> Unavailable:
+def _deadline_before_send_error(peer: str) -> Unavailable:
     return Unavailable("DeadlineExceeded", f"the deadline passed before the request to {peer} was sent")

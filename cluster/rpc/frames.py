@@ -126,7 +126,7 @@ class FrameParser:
 
     def __init__(self, body_bytes_max: int) -> None:
         self.body_bytes_max = body_bytes_max
-        self._held = bytearray()
+        self._partial = bytearray()
         self._needed = 0
 
     def feed(self, data: Buffer) -> list[Frame]:
@@ -135,13 +135,13 @@ class FrameParser:
         Raises FrameError at the first bad frame; complete frames before it are dropped with it.
         """
         view = memoryview(data)
-        if self._held:
-            self._held += view
-            if len(self._held) < self._needed:
+        if self._partial:
+            self._partial += view
+            if len(self._partial) < self._needed:
                 return []
-            with memoryview(bytes(self._held)) as whole:
-                self._held.clear()
-                return self._parse(whole)
+            with memoryview(bytes(self._partial)) as buffered:
+                self._partial.clear()
+                return self._parse(buffered)
         return self._parse(view)
 
     def _parse(self, view: memoryview) -> list[Frame]:
@@ -162,11 +162,11 @@ class FrameParser:
             frames.append(Frame(kind, method, request_id, remaining_ms, trace, space, body))
             start = stop
         if start < end:
-            self._hold(view[start:])
+            self._buffer_partial_frame(view[start:])
         return frames
 
-    def _hold(self, rest: memoryview) -> None:
-        self._held += rest
+    def _buffer_partial_frame(self, rest: memoryview) -> None:
+        self._partial += rest
         self._needed = HEADER_BYTES
         if len(rest) >= _LENGTH.size:
             (size,) = _LENGTH.unpack_from(rest)

@@ -17,7 +17,7 @@ from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, U
 from cluster.identity import NodeIdentity, peer_role
 from cluster.limits import MIB, Timings
 from cluster.node_keys.peer_check import PeerCheck, decode_registry, encode_registry, peer_check_of
-from cluster.node_keys.registry import NodeKey, key_in, may_replace
+from cluster.node_keys.registry import NodeKey, key_from_certificate, may_replace_registry
 from cluster.rpc.frames import (
     HEADER_BYTES,
     HELLO_BYTES_MAX,
@@ -62,7 +62,7 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Hello)
 
 
-def refusal(hello: Hello, service: str, me: NodeIdentity, certified: str | None) -> Refused | None:
+def hello_refusal(hello: Hello, service: str, me: NodeIdentity, certified: str | None) -> Refused | None:
     """Return the error with which a server rejects this client, or None. `certified` is the name in its certificate."""
     if not hello.protocol_min <= PROTOCOL_VERSION <= hello.protocol_max:
         return Refused(
@@ -83,7 +83,7 @@ def refusal(hello: Hello, service: str, me: NodeIdentity, certified: str | None)
     return None
 
 
-def handshake_s(timings: Timings) -> float:
+def handshake_timeout_s(timings: Timings) -> float:
     """Return the timeout for opening a transfer connection, which is as long as the idle timeout of an open one.
 
     A burst of requests opens dozens of connections at the same time, while both hosts are at their busiest.
@@ -126,9 +126,9 @@ async def client_handshake(connection: Connection, service: str, mode: Mode, pee
             raise Unavailable("NotConnected", f"{peer} closed the connection before the handshake")
         if frame.kind == Kind.ERROR:
             raise decode_error(frame.body)
-        theirs = _decode(frame)
+        theirs = _decode_hello(frame)
         check.admit_unless_behind(theirs)
-        await check.exchange(theirs)
+        await check.exchange_registry(theirs)
     except (trio.BrokenResourceError, FrameError) as error:
         raise Unavailable("NotConnected", f"{peer} did not complete the handshake: {error}") from error
     if theirs.name != peer or theirs.cluster_id != me.cluster_id:
@@ -150,11 +150,11 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
         frame = await receive_frame(connection, HELLO_BYTES_MAX)
         if frame is None:
             return None
-        hello = _decode(frame)
+        hello = _decode_hello(frame)
     except FrameError as error:
         await send_refusal(connection, Refused("BadHello", f"{me.name} speaks protocol {PROTOCOL_VERSION}: {error}"))
         raise
-    refused = refusal(hello, service, me, connection.peer_name)
+    refused = hello_refusal(hello, service, me, connection.peer_name)
     if refused is not None:
         await send_refusal(connection, refused)
         return None
@@ -175,7 +175,7 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
         registry=check.revision,
     )
     await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
-    await check.exchange(hello)
+    await check.exchange_registry(hello)
     if connection.certificate is None:
         return hello
     return msgspec.structs.replace(hello, role=peer_role(connection.certificate))
@@ -197,9 +197,9 @@ class _KeyCheck:
         Raises Refused (LockedOut) if the key is not trusted.
         """
         if self._check is not None and (theirs.registry or 0) <= (self.revision or 0):
-            self._admit(self._check, key_in(self._connection.certificate or b""))
+            self._admit(self._check, key_from_certificate(self._connection.certificate or b""))
 
-    async def exchange(self, theirs: Hello) -> None:
+    async def exchange_registry(self, theirs: Hello) -> None:
         """Send the key registry if ours is newer, or receive the peer's newer registry and then check the peer's key.
 
         Raises Refused (LockedOut) if the key is not trusted, and FrameError for a malformed registry.
@@ -211,11 +211,11 @@ class _KeyCheck:
             return
         frame, key = (
             await receive_frame(self._connection, _REGISTRY_BYTES_MAX),
-            key_in(self._connection.certificate or b""),
+            key_from_certificate(self._connection.certificate or b""),
         )
         try:
             offered = decode_registry(b"" if frame is None else frame.body)
-            is_taken = may_replace(self._check.current(), offered, key)
+            is_taken = may_replace_registry(self._check.current(), offered, key)
         except UNDECODABLE as error:
             raise FrameError(f"the key registry that {key.name} sent cannot be read: {error}") from error
         if is_taken:
@@ -225,7 +225,7 @@ class _KeyCheck:
     def _admit(self, check: PeerCheck, key: NodeKey) -> None:
         check.admit(self._connection, key)
         if self._serves:
-            check.require_witness(key)
+            check.require_third_host_confirmation(key)
 
 
 async def send_refusal(connection: Connection, error: TrilithError) -> None:
@@ -233,7 +233,7 @@ async def send_refusal(connection: Connection, error: TrilithError) -> None:
     await connection.send_all(encode(Kind.ERROR, body=encode_error(error)))
 
 
-def _decode(frame: Frame) -> Hello:
+def _decode_hello(frame: Frame) -> Hello:
     if frame.kind != Kind.HELLO:
         raise FrameError(f"a connection must begin with a hello frame, not with a frame of kind {frame.kind}")
     try:
@@ -266,7 +266,7 @@ async def receive_frame(connection: Connection, body_bytes_max: int) -> Frame | 
     return Frame(*header[:6], bytes(body))
 
 
-def connection_lost(peer: str, *, sent: bool, reason: str = "") -> TrilithError:
+def connection_lost_error(peer: str, *, sent: bool, reason: str = "") -> TrilithError:
     """Return the error for a request whose connection was lost: OutcomeUnknown if it was sent, else Unavailable."""
     because = f": {reason}" if reason else ""
     if sent:

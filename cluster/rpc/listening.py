@@ -10,15 +10,15 @@ from functools import partial
 
 import trio
 
-from cluster.config import Address, ChunkdConfig, Config, MemberConfig, address
+from cluster.config import Address, ChunkdConfig, Config, MemberConfig, parse_address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.local.changes import POLL_S, wait_configured
+from cluster.local.changes import POLL_S, wait_for_config_value
 from cluster.log import get_logger
-from cluster.ports import host_of
+from cluster.ports import routable_host_of
 from cluster.rpc.server import Service, serve
-from cluster.rpc.sockets import shortcut
-from cluster.tasks import open_tasks
+from cluster.rpc.sockets import local_socket_for
+from cluster.tasks import open_unwrapping_nursery
 
 _WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - only compared, never bound here
 
@@ -35,42 +35,42 @@ async def serve_node(
 ) -> None:
     """Serve RPC at all of a node's addresses until cancelled. `task_status` and errors are as in `serve` for
     `listen`."""
-    async with open_tasks() as nursery:
-        if host := host_of(listen):  # open the Unix socket first, or local clients might stay on TCP
-            dialled = _dial_for_hosts(me.name, config) if host in _WILDCARDS else None
-            await _start_shortcut(nursery, service, dialled or listen, me, config)
+    async with open_unwrapping_nursery() as nursery:
+        if host := routable_host_of(listen):  # open the Unix socket first, or local clients might stay on TCP
+            dialled = _external_dial_address(me.name, config) if host in _WILDCARDS else None
+            await _start_local_socket(nursery, service, dialled or listen, me, config)
         else:
             nursery.start_soon(_serve_other_hosts, nursery, service, me, config)
         await serve(service, listen, me, config.limits, config.timings, task_status=task_status)
 
 
-async def _start_shortcut(
+async def _start_local_socket(
     nursery: trio.Nursery, service: Service, dialled: Address, me: NodeIdentity, config: Config
 ) -> None:
-    if (place := shortcut(dialled, me)) is not None:
+    if (location := local_socket_for(dialled, me)) is not None:
         try:
-            await nursery.start(serve, service, place, me, config.limits, config.timings)
+            await nursery.start(serve, service, location, me, config.limits, config.timings)
         except (Refused, OSError) as error:  # local processes then use TCP
-            _log.warning("no_shortcut", address=str(place), reason=str(error))
+            _log.warning("no_shortcut", address=str(location), reason=str(error))
 
 
 async def _serve_other_hosts(nursery: trio.Nursery, service: Service, me: NodeIdentity, config: Config) -> None:
-    place: Address = await wait_configured(config, partial(_dial_for_hosts, me.name))
-    await _start_shortcut(nursery, service, place, me, config)
+    location: Address = await wait_for_config_value(config, partial(_external_dial_address, me.name))
+    await _start_local_socket(nursery, service, location, me, config)
     logged = ""
     while True:
         try:
-            await serve(service, place, me.renewed(), config.limits, config.timings)
+            await serve(service, location, me.with_current_keys(), config.limits, config.timings)
         except (Refused, Unavailable) as error:  # the node keeps serving its own host
             if error.code != logged:
-                _log.error("not_listening", address=str(place), code=error.code, reason=error.message)
+                _log.error("not_listening", address=str(location), code=error.code, reason=error.message)
             logged = error.code
         await trio.sleep(POLL_S)
 
 
-def _dial_for_hosts(name: str, config: Config) -> Address | None:
+def _external_dial_address(name: str, config: Config) -> Address | None:
     for node in config.nodes:
         if node.name == name and isinstance(node, MemberConfig | ChunkdConfig) and node.dial:
-            place = address(node.dial, config.base)
-            return place if host_of(place) else None
+            location = parse_address(node.dial, config.base)
+            return location if routable_host_of(location) else None
     return None

@@ -31,7 +31,7 @@ class SendQueue:
         self._token = trio.lowlevel.current_trio_token()
 
     def put(self, frame: bytes) -> int:
-        """Queue a frame; the caller then calls `flush` or `wake`. Returns a ticket for `withdraw`."""
+        """Queue a frame; the caller then calls `flush` or `wake_writer`. Returns a ticket for `remove`."""
         self._tickets = ticket = self._tickets + 1
         self._queued[ticket] = frame
         self.bytes += len(frame)
@@ -48,7 +48,7 @@ class SendQueue:
             sent = self._connection.send_nowait(frame)
         except trio.BrokenResourceError as error:
             self.broken = error
-        self._keep_rest(frame, sent)
+        self._keep_unsent_part(frame, sent)
 
     def maybe_send_file(self, frame: bytes, fd: int) -> bool:
         """Send a frame together with an open file descriptor, after all queued frames. Never raises.
@@ -60,18 +60,18 @@ class SendQueue:
             sent = 0 if self.bytes or self.broken is not None else self._connection.send_file_nowait(fd, frame)
         except trio.BrokenResourceError as error:
             sent, self.broken = 0, error
-            self.wake()
+            self.wake_writer()
         if sent:
-            self._keep_rest(frame, sent)
+            self._keep_unsent_part(frame, sent)
         return sent > 0
 
-    def _keep_rest(self, frame: bytes, sent: int) -> None:
+    def _keep_unsent_part(self, frame: bytes, sent: int) -> None:
         if sent < len(frame):
             self._rest, self.bytes = memoryview(frame)[sent:], len(frame) - sent
         if self.bytes or self._connection.unsent:
-            self.wake()
+            self.wake_writer()
 
-    def withdraw(self, ticket: int) -> bool:
+    def remove(self, ticket: int) -> bool:
         """Remove a frame from the queue by its ticket. Returns False if the frame is already being sent."""
         frame = self._queued.pop(ticket, None)
         if frame is None:
@@ -79,14 +79,14 @@ class SendQueue:
         self.bytes -= len(frame)
         return True
 
-    def full(self, size: int) -> bool:
+    def would_overflow(self, size: int) -> bool:
         """Return whether `size` more bytes would exceed the queue's limit. An empty queue accepts any frame."""
         return self.bytes + size > self.bytes_max and self.bytes > 0
 
     def flush(self) -> None:
         """Send now what can be sent without waiting; the writer task sends the rest. Never raises."""
         if not self._send_nowait():
-            self.wake()
+            self.wake_writer()
 
     @property
     def is_empty(self) -> bool:
@@ -99,19 +99,19 @@ class SendQueue:
         if self.is_empty:
             self.put(frame)
             if not self._send_nowait():
-                self._token.run_sync_soon(self.wake)
+                self._token.run_sync_soon(self.wake_writer)
 
     def _send_nowait(self) -> bool:
         """Send one batch unless a send is in progress. Return whether nothing is left for the writer task."""
         if self._rest is None and self._queued and self.broken is None:
-            rest = self._take()
+            rest = self._take_batch()
             try:
-                self._sent(rest, self._connection.send_nowait(rest))
+                self._record_sent(rest, self._connection.send_nowait(rest))
             except trio.BrokenResourceError as error:
                 self.broken = error
         return self._rest is None and not self._queued and not self._connection.unsent and self.broken is None
 
-    def wake(self) -> None:
+    def wake_writer(self) -> None:
         """Wake the writer task, which then sends all frames that are queued by the time it runs."""
         if self._writer:
             self._writer.unpark()
@@ -119,7 +119,7 @@ class SendQueue:
     async def wait_for_space(self, size: int) -> None:
         """Wait until the queue has space for `size` bytes or the connection breaks. Not a checkpoint if there is
         space."""
-        while self.full(size) and self.broken is None:
+        while self.would_overflow(size) and self.broken is None:
             await self._space_freed.park()
 
     async def run(self) -> None:
@@ -143,13 +143,13 @@ class SendQueue:
     async def _send(self) -> None:
         rest = self._rest
         if rest is None and self._queued:
-            rest = self._take()
+            rest = self._take_batch()
         if rest is None:
             await self._connection.drain()
         else:
-            self._sent(rest, await self._connection.send_some(rest))
+            self._record_sent(rest, await self._connection.send_some(rest))
 
-    def _take(self) -> memoryview:
+    def _take_batch(self) -> memoryview:
         """Remove the next batch of frames from the queue and return it. Its frames count as sent from now on."""
         queued = self._queued
         if self.bytes <= _BATCH_BYTES:
@@ -165,7 +165,7 @@ class SendQueue:
         self._rest = memoryview(batch)
         return self._rest
 
-    def _sent(self, rest: memoryview, size: int) -> None:
+    def _record_sent(self, rest: memoryview, size: int) -> None:
         """Update the queue after `size` bytes of a batch were sent."""
         self.bytes -= size
         self._rest = rest[size:] if size < len(rest) else None

@@ -22,7 +22,7 @@ import msgspec
 import trio
 
 from cluster.config import Address
-from cluster.containment import contain
+from cluster.containment import contain_error
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
@@ -41,13 +41,23 @@ from cluster.rpc.frames import (
     encode_error,
     trace_text,
 )
-from cluster.rpc.handshake import handshake_s, server_handshake
+from cluster.rpc.handshake import handshake_timeout_s, server_handshake
 from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.sockets import Listener, open_listener
 from cluster.rpc.streams import Connection
 from cluster.rpc.transfer import TransferPool, TransferStream
 
-__all__ = ["Channel", "Peer", "Reply", "Request", "Responses", "Service", "TransferPool", "TransferStream", "serve"]
+__all__ = [
+    "Channel",
+    "Peer",
+    "Reply",
+    "Request",
+    "ResponseBatcher",
+    "Service",
+    "TransferPool",
+    "TransferStream",
+    "serve",
+]
 
 _ACCEPT_PAUSE_S = 0.1
 """The pause after `accept` fails for lack of file descriptors, so that other tasks can close some."""
@@ -91,7 +101,7 @@ class Request:
         """The request's trace id as 16 hex digits, or the empty string if it has none."""
         return trace_text(self._trace)
 
-    def decoded[T](self, decode: Callable[[bytes], T], code: str = "BadRequest") -> T:
+    def decode_body[T](self, decode: Callable[[bytes], T], code: str = "BadRequest") -> T:
         """Decode the request body with `decode`. Raises Refused with `code` if the body is malformed."""
         try:
             return decode(self.body)
@@ -103,7 +113,7 @@ class Request:
 class Reply(msgspec.Struct, eq=False):
     """The handle through which an inline handler responds, exactly once, either immediately or later.
 
-    Its methods never wait, and must be called in the same trio run. A response that is not `wanted` any more is
+    Its methods never wait, and must be called in the same trio run. A response that is not `is_awaited` any more is
     dropped.
     """
 
@@ -114,19 +124,19 @@ class Reply(msgspec.Struct, eq=False):
     """A callback that runs when the response is given. It receives the error, or None for a success."""
 
     @property
-    def wanted(self) -> bool:
+    def is_awaited(self) -> bool:
         """Whether the peer is still waiting: the request was not cancelled, and the connection was not lost."""
         return self._session.replies.get(self._request_id) is self
 
     def ok(self, body: bytes) -> None:
         """Send a successful response with this body."""
-        self._give(Kind.RESPONSE, body, None)
+        self._send(Kind.RESPONSE, body, None)
 
     def error(self, error: TrilithError) -> None:
         """Respond with an error."""
-        self._give(Kind.ERROR, encode_error(error), error)
+        self._send(Kind.ERROR, encode_error(error), error)
 
-    def _give(self, kind: Kind, body: bytes, error: TrilithError | None) -> None:
+    def _send(self, kind: Kind, body: bytes, error: TrilithError | None) -> None:
         assert not self._given, "a request must get only one response"
         self._given = True
         if self.on_given is not None:
@@ -137,7 +147,7 @@ class Reply(msgspec.Struct, eq=False):
             session.respond(kind, request_id, body)
 
 
-class Responses:
+class ResponseBatcher:
     """Batches the responses that a service produces, on any of its connections, while it handles received frames.
 
     The responses are sent together afterwards, without a task switch.
@@ -177,7 +187,7 @@ class Service:
     transfers: Mapping[int, Callable[[Request, TransferStream], Awaitable[None]]] = field(default_factory=dict)
     on_peer: Callable[[Peer, bool], None] = lambda _peer, _connected: None
     on_received: Callable[[], None] = lambda: None
-    responses: Responses = field(default_factory=Responses)
+    responses: ResponseBatcher = field(default_factory=ResponseBatcher)
 
 
 async def serve(
@@ -225,10 +235,10 @@ class _Server:
     free_slots: trio.Semaphore
 
     async def serve_socket(self, sock: socket.socket) -> None:
-        """Serve one connection from handshake to close. Raises only the fatal errors that `contain` re-raises."""
+        """Serve one connection from handshake to close. Raises only the fatal errors that `contain_error` re-raises."""
         connection: Connection | None = None
         try:
-            with trio.move_on_after(handshake_s(self.timings)) as scope:
+            with trio.move_on_after(handshake_timeout_s(self.timings)) as scope:
                 connection = await self.listener.authenticate(sock)
                 hello = await server_handshake(connection, self.service.name, self.me)
             if scope.cancelled_caught or connection is None or hello is None:
@@ -240,8 +250,8 @@ class _Server:
                 await self._serve_transfers(connection, peer)
         except (trio.BrokenResourceError, FrameError, Refused, Unavailable) as error:
             _log.info("connection_ended", address=str(self.listener.address), reason=str(error))
-        except BaseException as error:  # noqa: BLE001 - `contain` re-raises cancellations and fatal errors
-            contain(error, address=str(self.listener.address))
+        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises cancellations and fatal errors
+            contain_error(error, address=str(self.listener.address))
         finally:
             if connection is not None:
                 connection.close()
@@ -256,29 +266,29 @@ class _Server:
                     return
                 request = Request(frame, deadline_at(frame.remaining_ms, trio.current_time()), peer, stream.context)
                 stream.deadline = request.deadline
-                await self._transfer(request, stream)
+                await self._run_transfer(request, stream)
         except TrilithError as error:
             _log.info("connection_ended", peer=peer.name, reason=error.message)
 
-    async def _transfer(self, request: Request, stream: TransferStream) -> None:
+    async def _run_transfer(self, request: Request, stream: TransferStream) -> None:
         """Run the handler of one transfer. If it fails, send the error to the peer, provided the stream is still
         usable."""
         handler = self.service.transfers.get(request.method)
         failure: TrilithError | None = None
         with trio.CancelScope(deadline=request.deadline) as scope:
             if handler is None:
-                failure = _no_such_method(self.service, request.method)
+                failure = _no_such_method_error(self.service, request.method)
             else:
                 try:
                     await handler(request, stream)
                 except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
-                    failure = _failure(self.service, request, error)
+                    failure = _error_for_caller(self.service, request, error)
                 except BaseExceptionGroup as errors:
                     _contain_cancelled(self.service, request, errors)
         if scope.cancelled_caught:
             failure = OutcomeUnknown("DeadlineExceeded", "the transfer's deadline has passed")
         elif failure is None and not stream.responded:
-            failure = _failure(self.service, request, AssertionError("the handler sent no response"))
+            failure = _error_for_caller(self.service, request, AssertionError("the handler sent no response"))
         if failure is not None and not stream.reusable:
             _log.info("transfer_failed", peer=request.peer.name, code=failure.code, reason=failure.message)
         elif failure is not None:
@@ -325,13 +335,13 @@ class _Session:
     def respond(self, kind: Kind, request_id: int, body: bytes) -> None:
         """Queue a response. If it is too long or the queue is full, queue an error instead."""
         queue, limits, size = self._queue, self._server.limits, len(body)
-        if size > limits.frame_bytes_max or queue.full(HEADER_BYTES + size):
-            kind, body = Kind.ERROR, encode_error(_unsendable(size, limits))
+        if size > limits.frame_bytes_max or queue.would_overflow(HEADER_BYTES + size):
+            kind, body = Kind.ERROR, encode_error(_unsendable_response_error(size, limits))
         queue.put(encode(kind, 0, request_id, body))
         if self._responses.is_gathering:
             self._responses.queues[queue] = None
         elif self.replies or self._tasks:
-            queue.wake()  # the writer task batches this frame with other responses
+            queue.wake_writer()  # the writer task batches this frame with other responses
         else:
             queue.flush()
 
@@ -348,18 +358,18 @@ class _Session:
         try:
             while data := memoryview(await connection.receive()):
                 now, frames = trio.current_time(), iter(parser.feed(data))
-                while not self._receive_some(frames, half, now, nursery):
+                while not self._handle_frames(frames, half, now, nursery):
                     await queue.wait_for_space(half)  # the peer must read responses before more requests are handled
         except trio.BrokenResourceError as error:
             raise queue.broken or error from None
 
-    def _receive_some(self, frames: Iterator[Frame], queued_max: int, now: float, nursery: trio.Nursery) -> bool:
+    def _handle_frames(self, frames: Iterator[Frame], queued_max: int, now: float, nursery: trio.Nursery) -> bool:
         """Handle frames until the send queue exceeds `queued_max` bytes. Return whether all frames were handled."""
         responses, is_done = self._responses, True
         responses.is_gathering = True
         try:
             for frame in frames:
-                self._receive(frame, now, nursery)
+                self._handle_frame(frame, now, nursery)
                 if self._queue.bytes > queued_max:
                     is_done = False
                     break
@@ -369,7 +379,7 @@ class _Session:
             responses.flush()
         return is_done
 
-    def _receive(self, frame: Frame, now: float, nursery: trio.Nursery) -> None:
+    def _handle_frame(self, frame: Frame, now: float, nursery: trio.Nursery) -> None:
         kind, method, request_id = frame.kind, frame.method, frame.request_id
         if kind == Kind.REQUEST:
             if request_id in self.replies or request_id in self._tasks:
@@ -378,7 +388,7 @@ class _Session:
             self._context = b""
             if (files := self._connection.files) and method in self._service.with_file:
                 request.file = files.popleft()
-            refused = self._refusal(frame)
+            refused = self._admission_error(frame)
             if refused is not None:
                 self.respond(Kind.ERROR, request_id, encode_error(refused))
             elif (inline := self._service.inline.get(method)) is None or not self._call_inline(
@@ -404,7 +414,7 @@ class _Session:
         else:
             raise FrameError(f"a client sent a frame of kind {kind}")
 
-    def _refusal(self, frame: Frame) -> TrilithError | None:
+    def _admission_error(self, frame: Frame) -> TrilithError | None:
         if len(self.replies) + len(self._tasks) >= self._in_flight_max:
             return Unavailable(
                 "Overloaded",
@@ -415,7 +425,7 @@ class _Session:
         if frame.remaining_ms == 0:
             return Unavailable("DeadlineExceeded", "the deadline had passed when the request arrived")
         if frame.method not in self._service.inline and frame.method not in self._service.handlers:
-            return _no_such_method(self._service, frame.method)
+            return _no_such_method_error(self._service, frame.method)
         return None
 
     def _call_inline(self, handler: Callable[[Request, Reply], None], request: Request, request_id: int) -> bool:
@@ -428,8 +438,8 @@ class _Session:
             del self.replies[request_id]
             return False
         except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
-            failure = _failure(self._service, request, error)
-            if reply.wanted:
+            failure = _error_for_caller(self._service, request, error)
+            if reply.is_awaited:
                 reply.error(failure)
         return True
 
@@ -439,7 +449,7 @@ class _Session:
             try:
                 kind, body = Kind.RESPONSE, await self._service.handlers[request.method](request)
             except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
-                body = encode_error(_failure(self._service, request, error))
+                body = encode_error(_error_for_caller(self._service, request, error))
             except BaseExceptionGroup as errors:
                 _contain_cancelled(self._service, request, errors)
             await self._queue.wait_for_space(HEADER_BYTES + len(body))
@@ -450,11 +460,11 @@ class _Session:
         self.respond(kind, request_id, body)
 
 
-def _no_such_method(service: Service, method: int) -> Refused:
+def _no_such_method_error(service: Service, method: int) -> Refused:
     return Refused("NoSuchMethod", f"{service.name} has no method {method} for this kind of request")
 
 
-def _unsendable(size: int, limits: Limits) -> OutcomeUnknown:
+def _unsendable_response_error(size: int, limits: Limits) -> OutcomeUnknown:
     """Return the error that replaces a response that cannot be sent. It is OutcomeUnknown, as the request was
     handled."""
     if size > limits.frame_bytes_max:
@@ -474,10 +484,10 @@ def _unsendable(size: int, limits: Limits) -> OutcomeUnknown:
 
 def _contain_cancelled(service: Service, request: Request, errors: BaseExceptionGroup[BaseException]) -> None:
     """Log the errors of a handler that failed while being cancelled, and re-raise the cancellation."""
-    contain(errors, "handler_failed", (TrilithError,), service=service.name, method=request.method)
+    contain_error(errors, "handler_failed", (TrilithError,), service=service.name, method=request.method)
 
 
-def _failure(service: Service, request: Request, error: Exception) -> TrilithError:
+def _error_for_caller(service: Service, request: Request, error: Exception) -> TrilithError:
     """Convert a handler's exception to the error for the caller. Unexpected exceptions are logged."""
     if isinstance(error, TrilithError):
         return error

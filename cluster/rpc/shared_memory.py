@@ -10,7 +10,7 @@ import os
 from contextlib import suppress
 from typing import Self
 
-from cluster.disk import checked
+from cluster.disk import check_libc_result
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import IS_LINUX, fcntl, libc
@@ -73,7 +73,7 @@ def create_memory_file() -> int:
     """Create an empty anonymous file in memory and return its descriptor. Sealing it needs Linux 3.17. Raises
     OSError."""
     with suppress(AttributeError, OSError):  # an old C library or kernel lacks memfd_create
-        return checked(libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
+        return check_libc_result(libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
     name = f"/dev/shm/trilith-{os.urandom(16).hex()}"  # noqa: S108 - unpredictable, and opened exclusively
     file = os.open(name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     os.unlink(name)

@@ -25,9 +25,9 @@ from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity, peer_name
 from cluster.limits import UNIX_PATH_BYTES_MAX
-from cluster.names import addresses_of, is_slow
-from cluster.ports import host_of
-from cluster.rpc.streams import Connection, TlsConnection, take_over
+from cluster.names import resolve_host, was_lookup_slow
+from cluster.ports import routable_host_of
+from cluster.rpc.streams import Connection, TlsConnection, connection_from_stream
 
 _SOCKET_BUFFER_BYTES = 1024 * 1024
 """The buffer size requested for Unix sockets, to reduce wake-ups per chunk. Capped by net.core.wmem_max."""
@@ -35,13 +35,13 @@ _SOCKET_BUFFER_BYTES = 1024 * 1024
 _BACKLOG = 1024
 _UCRED = struct.Struct("3i")
 
-_UNKNOWN_AUTHORITY = (19, 20)
+_UNKNOWN_CA_ERRORS = (19, 20)
 """OpenSSL's X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
 
 
-def shortcut(address: Address, me: NodeIdentity) -> UnixAddress | None:
+def local_socket_for(address: Address, me: NodeIdentity) -> UnixAddress | None:
     """Return the Unix socket on which the node at this TCP address also listens if it is on this host, or None."""
-    if me.run is None or not isinstance(address, TcpAddress) or not host_of(address):
+    if me.run is None or not isinstance(address, TcpAddress) or not routable_host_of(address):
         return None
     path = f"{me.run}/{address.host}-{address.port}.sock"
     return UnixAddress(path) if len(os.fsencode(path)) <= UNIX_PATH_BYTES_MAX else None
@@ -55,20 +55,22 @@ async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
     """
     if isinstance(address, UnixAddress):
         return await _dial_unix(address)
-    if (local := shortcut(address, me)) is not None:
+    if (local := local_socket_for(address, me)) is not None:
         with suppress(Refused, Unavailable):
             return await _dial_unix(local)
-    context = me.renewed().client_context
+    context = me.with_current_keys().client_context
     if context is None:
         raise Refused("TlsRequired", f"cannot connect to {address} without TLS: node {me.name} has no certificate")
     try:
-        connection = take_over(await trio.open_tcp_stream(await _looked_up(address.host), address.port), context, peer)
+        connection = connection_from_stream(
+            await trio.open_tcp_stream(await _resolve_for_connect(address.host), address.port), context, peer
+        )
     except OSError as error:
         raise Unavailable("NotConnected", f"no connection to {peer} at {address}: {error}") from error
-    return await _authenticated(connection, peer)
+    return await _authenticate_tls(connection, peer)
 
 
-async def _looked_up(host: str) -> str:
+async def _resolve_for_connect(host: str) -> str:
     """Resolve a host name to its address. Raises OSError if it does not resolve.
 
     A name with several addresses is returned unchanged, so that trio tries them all, unless a second lookup would be
@@ -76,9 +78,9 @@ async def _looked_up(host: str) -> str:
     """
     with suppress(ValueError):
         return str(ipaddress.ip_address(host))
-    if not (found := await trio.to_thread.run_sync(addresses_of, host, abandon_on_cancel=True)):
+    if not (found := await trio.to_thread.run_sync(resolve_host, host, abandon_on_cancel=True)):
         raise OSError("the host name does not resolve")
-    return found[0] if len(found) == 1 or is_slow(host) else host
+    return found[0] if len(found) == 1 or was_lookup_slow(host) else host
 
 
 async def _dial_unix(address: UnixAddress) -> Connection:
@@ -116,7 +118,7 @@ def _set_tcp_options(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 5000)  # changed by Connection.prepare_for_transfers
 
 
-async def _authenticated(connection: Connection, peer: str | None) -> Connection:
+async def _authenticate_tls(connection: Connection, peer: str | None) -> Connection:
     try:
         _set_tcp_options(connection.socket)
         await connection.handshake()
@@ -124,7 +126,7 @@ async def _authenticated(connection: Connection, peer: str | None) -> Connection
         return connection
     except trio.BrokenResourceError as error:
         connection.close()
-        is_foreign = getattr(error.__cause__, "verify_code", 0) in _UNKNOWN_AUTHORITY
+        is_foreign = getattr(error.__cause__, "verify_code", 0) in _UNKNOWN_CA_ERRORS
         message = f"no TLS connection with {peer or 'a client'}: {error}"
         raise Unavailable("NotConnected", message, detail={"authority": "unknown"} if is_foreign else None) from error
     except BaseException:
@@ -168,9 +170,9 @@ class Listener:
             await trio.lowlevel.checkpoint_if_cancelled()
             if isinstance(self.address, UnixAddress):
                 return _unix_connection(sock)
-            context = self._me.renewed().server_context
+            context = self._me.with_current_keys().server_context
             assert context is not None
-            return await _authenticated(TlsConnection(sock, context, None), None)
+            return await _authenticate_tls(TlsConnection(sock, context, None), None)
         except OSError as error:
             raise Unavailable("NotConnected", f"the client has disconnected: {error}") from error
         except BaseException:
@@ -185,12 +187,12 @@ async def open_listener(address: Address, me: NodeIdentity) -> AsyncGenerator[Li
     Raises Refused (TlsRequired, UnsafeFolder, AddressInUse, BadAddress), Unavailable (NoAddress).
     """
     if isinstance(address, UnixAddress):
-        with _unix_listener(address) as sock:
+        with _open_unix_listener(address) as sock:
             yield Listener(sock, address, me)
         return
     if me.server_context is None:
         raise Refused("TlsRequired", f"cannot listen on {address} without TLS: node {me.name} has no certificate")
-    sock = await _tcp_listener(address)
+    sock = await _open_tcp_listener(address)
     try:
         yield Listener(sock, TcpAddress(address.host, sock.getsockname()[1]), me)
     finally:
@@ -198,7 +200,7 @@ async def open_listener(address: Address, me: NodeIdentity) -> AsyncGenerator[Li
         sock.close()
 
 
-async def _tcp_listener(address: TcpAddress) -> socket.socket:
+async def _open_tcp_listener(address: TcpAddress) -> socket.socket:
     try:
         found = await trio.socket.getaddrinfo(
             address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
@@ -222,10 +224,10 @@ async def _tcp_listener(address: TcpAddress) -> socket.socket:
 
 
 @contextmanager
-def _unix_listener(address: UnixAddress) -> Generator[socket.socket]:
+def _open_unix_listener(address: UnixAddress) -> Generator[socket.socket]:
     path = Path(address.path)
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    _check_folder(path.parent)
+    _require_private_folder(path.parent)
     lock = Path(f"{path}.lock")
     held = lock_file(lock, busy=Refused("AddressInUse", f"another process listens on {address}"))
     try:
@@ -249,12 +251,12 @@ def _unix_listener(address: UnixAddress) -> Generator[socket.socket]:
         os.close(held)
 
 
-def _check_folder(folder: Path) -> None:
-    facts = folder.stat()
-    if facts.st_uid != os.geteuid() or stat.S_IMODE(facts.st_mode) & 0o077:
-        mode = oct(stat.S_IMODE(facts.st_mode))
+def _require_private_folder(folder: Path) -> None:
+    info = folder.stat()
+    if info.st_uid != os.geteuid() or stat.S_IMODE(info.st_mode) & 0o077:
+        mode = oct(stat.S_IMODE(info.st_mode))
         raise Refused(
             "UnsafeFolder",
-            f"{folder} has mode {mode} and owner {facts.st_uid}; sockets need a directory that the current user owns, "
+            f"{folder} has mode {mode} and owner {info.st_uid}; sockets need a directory that the current user owns, "
             "with mode 0o700",
         )

@@ -41,16 +41,16 @@ _TRANSFER_UNSENT_BYTES_MAX = 2 * 1024 * 1024
 Even a slow link must be able to carry this amount within `timings.transfer_idle_s`.
 """
 
-_TRANSFERS = 16
+_TRANSFER_BUFFER_RANK = 16
 """Under a memory limit, a transfer gets the same socket buffer size as the client connection with this number."""
 
 _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
-_RESET = struct.pack("ii", 1, 0)
+_LINGER_RESET = struct.pack("ii", 1, 0)
 """The SO_LINGER value with which closing a socket resets the connection and discards unsent data."""
 
 _FILE = struct.Struct("i")
-_IS_CUT = 8  # MSG_CTRUNC from linux/socket.h; a plain int is faster than Python's flag enum
+_MSG_CTRUNC = 8  # MSG_CTRUNC from linux/socket.h; a plain int is faster than Python's flag enum
 _FILES_MAX = 2
 """The maximum number of received file descriptors that may be waiting for their requests.
 
@@ -108,7 +108,7 @@ class Connection:
 
     @cached_property
     def _buffer(self) -> memoryview:
-        return _read_buffer()
+        return _allocate_read_buffer()
 
     @property
     def closed(self) -> bool:
@@ -133,12 +133,12 @@ class Connection:
         if self.socket.family != socket.AF_UNIX:
             self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
             self.socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _TRANSFER_UNSENT_BYTES_MAX)
-        if (size := memory_budget.socket_bytes(_TRANSFERS)) is not None:
+        if (size := memory_budget.socket_buffer_bytes(_TRANSFER_BUFFER_RANK)) is not None:
             self.limit_buffers(size)
 
     async def receive(self) -> Buffer:
         """Receive 1 to READ_BYTES bytes, or none at the end of the stream. The buffer is valid until the next call."""
-        size = await (self.receive_next if self._drained else self.receive_into)(self._buffer)
+        size = await (self.wait_and_receive_into if self._drained else self.receive_into)(self._buffer)
         self._drained = size < READ_BYTES
         return self._buffer[:size]
 
@@ -163,7 +163,7 @@ class Connection:
             try:
                 size = self._read(view)
             except BlockingIOError:
-                await self._wait_for_more()
+                await self._wait_readable()
                 waited = True
                 continue
             except OSError as error:
@@ -172,11 +172,11 @@ class Connection:
                 await trio.lowlevel.cancel_shielded_checkpoint()
             return size
 
-    async def receive_next(self, view: memoryview) -> int:
+    async def wait_and_receive_into(self, view: memoryview) -> int:
         """Wait for data and then receive it into `view`. Saves a failing system call if nothing has arrived yet."""
         if self._holds_bytes:
             return await self.receive_into(view)
-        await self._wait_for_more()
+        await self._wait_readable()
         return await self.receive_into(view, waited=True)
 
     async def receive_some(self, most: int, *, at_once: bool = False) -> bytes:
@@ -186,7 +186,7 @@ class Connection:
         """
         while True:
             if not at_once:
-                await (trio.lowlevel.checkpoint if self._holds_bytes else self._wait_for_more)()
+                await (trio.lowlevel.checkpoint if self._holds_bytes else self._wait_readable)()
             try:
                 return self._read_bytes(most)
             except BlockingIOError:
@@ -194,18 +194,18 @@ class Connection:
             except OSError as error:
                 raise trio.BrokenResourceError(str(error)) from error
 
-    async def receive_announced(self, view: memoryview) -> int:
+    async def receive_expected_into(self, view: memoryview) -> int:
         """Receive into `view`, which the peer is known to fill. Waits for many packets, to reduce wake-ups."""
-        await self.gather(len(view))
+        await self.wait_for_bytes(len(view))
         return await self.receive_into(view, waited=True)
 
-    async def receive_some_announced(self, announced: int, until: float) -> bytes:
+    async def receive_some_expected(self, announced: int, until: float) -> bytes:
         """Return some of the `announced` bytes that the peer is known to send, after letting them accumulate.
 
         Raises TooSlowError if no byte has arrived by `until`.
         """
         while True:
-            await self.gather(announced, until)
+            await self.wait_for_bytes(announced, until)
             try:
                 return self._read_bytes(self.read_bytes)
             except BlockingIOError:
@@ -215,7 +215,7 @@ class Connection:
             except OSError as error:
                 raise trio.BrokenResourceError(str(error)) from error
 
-    async def gather(self, announced: int, until: float = inf) -> None:
+    async def wait_for_bytes(self, announced: int, until: float = inf) -> None:
         """Wait until many of the `announced` bytes have arrived, so that many packets cost only one wake-up.
 
         The wait may finish before any byte has arrived, and finishes at `until` at the latest.
@@ -224,19 +224,19 @@ class Connection:
         if self._holds_bytes:
             await trio.lowlevel.checkpoint()
         elif gathered >= _GATHER_BYTES_MIN and not self.passes_files:
-            self._wake_at(gathered)
+            self._set_receive_low_watermark(gathered)
             try:
                 with trio.CancelScope(deadline=min(until, trio.current_time() + _GATHER_S)):
-                    await self._wait_for_more()
+                    await self._wait_readable()
             finally:
-                self._wake_at(1)
+                self._set_receive_low_watermark(1)
         elif until == inf:
-            await self._wait_for_more()
+            await self._wait_readable()
         else:
             with trio.CancelScope(deadline=until):
-                await self._wait_for_more()
+                await self._wait_readable()
 
-    def _wake_at(self, size: int) -> None:
+    def _set_receive_low_watermark(self, size: int) -> None:
         if not self.closed:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, size)
 
@@ -251,11 +251,11 @@ class Connection:
         """Read into `view` like `socket.recv_into`, and collect any file descriptor that arrives with the bytes."""
         if (files := self.files) is None:
             return self.socket.recv_into(view)
-        room = socket.CMSG_LEN(_FILE.size)
-        size, passed, flags, _address = self.socket.recvmsg_into([view], room, socket.MSG_CMSG_CLOEXEC)
+        ancillary_bytes = socket.CMSG_LEN(_FILE.size)
+        size, passed, flags, _address = self.socket.recvmsg_into([view], ancillary_bytes, socket.MSG_CMSG_CLOEXEC)
         if passed and len(data := passed[0][2]) == _FILE.size:
             files.append(_FILE.unpack(data)[0])
-        elif flags & _IS_CUT:
+        elif flags & _MSG_CTRUNC:
             files.append(None)
         if len(files) > _FILES_MAX:
             raise OSError("the peer passed file descriptors that no request uses")
@@ -265,7 +265,7 @@ class Connection:
         """Read up to `most` bytes like `socket.recv`."""
         return self.socket.recv(most)
 
-    def _wait_for_more(self) -> Awaitable[None]:
+    def _wait_readable(self) -> Awaitable[None]:
         return self._wait(trio.lowlevel.wait_readable)
 
     def send_nowait(self, *parts: Buffer) -> int:
@@ -341,7 +341,7 @@ class Connection:
     async def receive_file(self) -> int:
         """Wait for the next file descriptor from the peer and return it. The caller must close it."""
         while True:
-            await self._wait_for_more()
+            await self._wait_readable()
             if (fd := self.receive_file_nowait()) is not None:
                 return fd
 
@@ -352,19 +352,19 @@ class Connection:
             await self.wait_writable()
             self.send_nowait(b"")
 
-    async def send_end(self) -> None:
+    async def send_eof(self) -> None:
         """Shut down the sending side, so that the peer sees the end of the stream."""
         with suppress(OSError):  # the peer has already closed the connection
             self.socket.shutdown(socket.SHUT_WR)
 
-    def idle(self) -> bool:
+    def is_idle(self) -> bool:
         """Return whether the peer has neither closed nor sent anything, so that a pooled connection can be reused."""
         return not (self._holds_bytes or self.closed or self._arrivals.poll(0))
 
     def reset(self) -> None:
         """Close the connection immediately with a TCP reset, discarding unsent data."""
         if not self.closed:
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
             self.close()
 
     def limit_record_time(self, within_s: float) -> None:
@@ -393,7 +393,7 @@ class Connection:
             raise trio.BrokenResourceError("the connection was closed") from error
 
 
-class TlsRecords:
+class TlsRecordTracker:
     """Tracks where TLS records end in the received bytes (RFC 8446, 5.1)."""
 
     _HEADER = struct.Struct(">3xH")  # extracts the length of the record's payload
@@ -408,14 +408,14 @@ class TlsRecords:
         """Scan the next received bytes for record boundaries."""
         if self._header:
             data = self._header + data
-        place, size, unpack = self._missing, len(data), self._HEADER.unpack_from
-        if place <= size:
+        offset, size, unpack = self._missing, len(data), self._HEADER.unpack_from
+        if offset <= size:
             self.incomplete_since = inf
         header_bytes = self._HEADER.size
-        while place + header_bytes <= size:
-            place += header_bytes + unpack(data, place)[0]
-        self._header = bytes(data[place:])
-        self._missing = max(place - size, 0)
+        while offset + header_bytes <= size:
+            offset += header_bytes + unpack(data, offset)[0]
+        self._header = bytes(data[offset:])
+        self._missing = max(offset - size, 0)
         if self.incomplete_since == inf and (self._missing or self._header):
             self.incomplete_since = trio.current_time()
 
@@ -430,7 +430,7 @@ class TlsConnection(Connection):
     _record_bytes = 2 * _RECORD_BYTES
     _tracks_records = True
     _step_bytes = 7 * _RECORD_BYTES  # bytes encrypted per step: they stay in the CPU cache, and fit two large packets
-    _TURN_BYTES = 2 * 1024 * 1024  # most bytes encrypted by one send, which blocks other tasks for about 2 ms
+    _SEND_BYTES_MAX = 2 * 1024 * 1024  # most bytes encrypted by one send, which blocks other tasks for about 2 ms
 
     def __init__(self, sock: socket.socket, context: ssl.SSLContext, peer: str | None) -> None:
         """Wrap a socket in TLS. `peer` is the server name that a client expects, and None on the server side."""
@@ -441,9 +441,9 @@ class TlsConnection(Connection):
         # Typeshed lacks the variant that reads into a buffer.
         self._read_record = cast("Callable[[int, memoryview], int]", self._tls.read)
         self._tail: bytes | memoryview = b""  # ciphertext that the kernel has not accepted yet
-        self._records = TlsRecords()
+        self._records = TlsRecordTracker()
         self._record_s_max = inf
-        self._end: ssl.SSLError | None = None  # a TLS error, or the peer's close_notify
+        self._read_error: ssl.SSLError | None = None  # a TLS error, or the peer's close_notify
 
     @override
     def limit_buffers(self, size: int) -> None:
@@ -459,7 +459,7 @@ class TlsConnection(Connection):
             except ssl.SSLWantReadError:
                 self._flush()
                 await self.drain()
-                await self._fetch_for_handshake()
+                await self._receive_handshake_data()
             except ssl.SSLError as error:
                 self._flush()  # sends the TLS alert that states the reason
                 raise trio.BrokenResourceError(str(error)) from error
@@ -469,10 +469,10 @@ class TlsConnection(Connection):
         self.certificate = self._tls.getpeercert(binary_form=True)
         self.tls_version = str(self._tls.version()).removeprefix("TLSv")
 
-    async def _fetch_for_handshake(self) -> None:
-        await self._wait_for_more()
+    async def _receive_handshake_data(self) -> None:
+        await self._wait_readable()
         try:
-            if not self._fetch():
+            if not self._receive_ciphertext():
                 raise trio.BrokenResourceError("the peer closed the connection during the handshake")
         except BlockingIOError:
             return
@@ -495,10 +495,10 @@ class TlsConnection(Connection):
         size, fetched = self._decrypt(view) if self._holds_bytes else 0, self._fetch_bytes
         # Bounded, because near-empty records might never fill the view.
         fetches_left = len(view) // self._fetch_bytes + 2
-        while size < len(view) and self._end is None and fetched == self._fetch_bytes and fetches_left:
+        while size < len(view) and self._read_error is None and fetched == self._fetch_bytes and fetches_left:
             fetches_left -= 1
             try:
-                fetched = self._fetch()
+                fetched = self._receive_ciphertext()
             except OSError:
                 if size:
                     break
@@ -506,8 +506,8 @@ class TlsConnection(Connection):
             if not fetched:
                 return size
             size += self._decrypt(view[size:])
-        if not size and not isinstance(self._end, ssl.SSLZeroReturnError):
-            raise self._end or BlockingIOError
+        if not size and not isinstance(self._read_error, ssl.SSLZeroReturnError):
+            raise self._read_error or BlockingIOError
         return size
 
     @override
@@ -515,7 +515,7 @@ class TlsConnection(Connection):
         view = _scratch.plain
         return bytes(view[: self._read(view[:most])])
 
-    def _fetch(self) -> int:
+    def _receive_ciphertext(self) -> int:
         """Receive ciphertext from the socket into the TLS input buffer, and return the number of bytes."""
         view = _scratch.cipher
         data = view[: self.socket.recv_into(view, self._fetch_bytes)]
@@ -525,7 +525,7 @@ class TlsConnection(Connection):
 
     def _decrypt(self, view: memoryview) -> int:
         """Decrypt the ciphertext received so far into `view`, and return the number of bytes."""
-        if self._end is not None:
+        if self._read_error is not None:
             return 0
         size, wanted, read, incoming = 0, len(view), self._read_record, self._incoming
         try:
@@ -534,21 +534,21 @@ class TlsConnection(Connection):
                 if size == wanted or not incoming.pending:
                     break
             else:
-                self._end = ssl.SSLZeroReturnError()
+                self._read_error = ssl.SSLZeroReturnError()
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            self._end = error
+            self._read_error = error
         if self._outgoing.pending:  # the TLS layer has a protocol message to send
             with suppress(trio.BrokenResourceError):  # the next read or send reports the error
                 self._flush()
             if self._outgoing.pending > _UNSENT_BYTES_MAX:
-                self._end = ssl.SSLError("the peer does not read the responses to its TLS messages")
-        self._holds_bytes = bool(self._end or incoming.pending or (size == wanted and self._tls.pending()))
+                self._read_error = ssl.SSLError("the peer does not read the responses to its TLS messages")
+        self._holds_bytes = bool(self._read_error or incoming.pending or (size == wanted and self._tls.pending()))
         return size
 
     @override
-    def _wait_for_more(self) -> Awaitable[None]:
+    def _wait_readable(self) -> Awaitable[None]:
         complete_by = self._records.incomplete_since + self._record_s_max
         return self._wait(trio.lowlevel.wait_readable) if complete_by == inf else self._wait_for_record(complete_by)
 
@@ -572,7 +572,9 @@ class TlsConnection(Connection):
                 view = memoryview(part)
                 for start in range(0, len(view), self._step_bytes):
                     taken += self._tls.write(view[start : start + self._step_bytes])
-                    if self._outgoing.pending >= self._step_bytes and (not self._flush() or taken >= self._TURN_BYTES):
+                    if self._outgoing.pending >= self._step_bytes and (
+                        not self._flush() or taken >= self._SEND_BYTES_MAX
+                    ):
                         return taken
         except ssl.SSLError as error:
             raise trio.BrokenResourceError(str(error)) from error
@@ -591,7 +593,7 @@ class TlsConnection(Connection):
         return True
 
     @override
-    async def send_end(self) -> None:
+    async def send_eof(self) -> None:
         """Send TLS's close_notify. Nothing can be received afterwards."""
         with suppress(ssl.SSLError):  # the peer's own close_notify is not awaited
             self._tls.unwrap()
@@ -599,7 +601,9 @@ class TlsConnection(Connection):
         await self.drain()
 
 
-def take_over(stream: trio.SocketStream, tls: ssl.SSLContext | None, peer: str | None = None) -> Connection:
+def connection_from_stream(
+    stream: trio.SocketStream, tls: ssl.SSLContext | None, peer: str | None = None
+) -> Connection:
     """Detach the socket from a TCP stream that trio opened, and wrap it in a `Connection`."""
     return tcp_connection(socket.socket(fileno=stream.socket.detach()), tls, peer)
 
@@ -611,7 +615,7 @@ def tcp_connection(sock: socket.socket, tls: ssl.SSLContext | None, peer: str | 
     return Connection(sock) if tls is None else TlsConnection(sock, tls, peer)
 
 
-def _read_buffer() -> memoryview:
+def _allocate_read_buffer() -> memoryview:
     """Allocate a read buffer whose pages use memory only once they are written.
 
     Most connections receive only small frames, and the tracebacks of broken connections keep hundreds of buffers alive
@@ -621,12 +625,12 @@ def _read_buffer() -> memoryview:
     return memoryview(mmap.mmap(-1, READ_BYTES, access=mmap.ACCESS_COPY))
 
 
-class _Scratch(threading.local):
+class _ScratchBuffers(threading.local):
     """Scratch buffers that all TLS connections of a thread share. Their contents are valid for only one call."""
 
     def __init__(self) -> None:
-        self.cipher = _read_buffer()[:_FETCH_BYTES]
-        self.plain = _read_buffer()
+        self.cipher = _allocate_read_buffer()[:_FETCH_BYTES]
+        self.plain = _allocate_read_buffer()
 
 
-_scratch = _Scratch()
+_scratch = _ScratchBuffers()

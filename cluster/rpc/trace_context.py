@@ -13,7 +13,7 @@ SAMPLED: dict[bytes, bytes] = {}
 """The trace ids of the sampled requests that this process is serving, by the request id in their frames."""
 
 
-def with_context(request: bytes, trace: bytes) -> bytes:
+def with_trace_context(request: bytes, trace: bytes) -> bytes:
     """Return a request frame, preceded by a trace id message if it is sampled. `trace` is the frame's request id."""
     context = SAMPLED.get(trace)
     return request if context is None else encode(Kind.ONE_WAY, METHOD, body=context) + request

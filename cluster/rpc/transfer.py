@@ -17,7 +17,7 @@ import trio
 
 from cluster.config import Address
 from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
-from cluster.fairness import FairSlots, current_caller
+from cluster.fairness import FairSemaphore, current_caller
 from cluster.identity import NodeIdentity
 from cluster.limits import KIB, Limits, Timings
 from cluster.rpc import trace_context
@@ -35,13 +35,13 @@ from cluster.rpc.frames import (
     remaining_ms,
     trace_bytes,
 )
-from cluster.rpc.handshake import connect, connection_lost, handshake_s
+from cluster.rpc.handshake import connect, connection_lost_error, handshake_timeout_s
 from cluster.rpc.streams import Connection
 
 _SCRATCH_BYTES = 256 * KIB
 _REQUEST_IDS = 2**32
 
-UNUSED_S = 30.0
+IDLE_CONNECTION_S = 30.0
 """How long a pool keeps an idle connection open."""
 
 type OnBytes = Callable[[int], None]
@@ -93,21 +93,21 @@ class TransferStream:
         The `raw` bytes are sent in the same system call as the request, so that the peer wakes only once.
         """
         self._exchange = (self._exchange + 1) % _REQUEST_IDS
-        self._begin(trio.current_time() + remaining_s)
+        self._reset_exchange(trio.current_time() + remaining_s)
         if remaining_s <= 0:
             raise self._stall_error()
         ms, trace = remaining_ms(remaining_s), trace_bytes(trace_id)
         frame = encode(Kind.REQUEST, method, self._exchange, body, remaining_ms=ms, trace=trace, space=space)
         if self._connection.trace_contexts:
-            frame = trace_context.with_context(frame, trace)
-        await self._send(frame, *self._piece(raw))
+            frame = trace_context.with_trace_context(frame, trace)
+        await self._send(frame, *self._data_piece(raw))
 
     async def send_raw(self, data: Buffer) -> None:
         """Send raw bytes. Piece sizes need not match those of the receiver."""
-        if piece := self._piece(data):
+        if piece := self._data_piece(data):
             await self._send(*piece)
 
-    def _piece(self, data: Buffer) -> tuple[bytes | memoryview, ...]:
+    def _data_piece(self, data: Buffer) -> tuple[bytes | memoryview, ...]:
         view = memoryview(data).cast("B")
         return (encode_header(Kind.DATA, 0, self._exchange, len(view)), view) if view else ()
 
@@ -141,7 +141,7 @@ class TransferStream:
                 return
         except trio.BrokenResourceError as error:
             raise self._connection_error(error) from error
-        with self._progress():
+        with self._idle_timeout():
             await self._connection.send_file(fd)
 
     async def receive_file(self) -> int:
@@ -151,7 +151,7 @@ class TransferStream:
                 return fd
         except trio.BrokenResourceError as error:
             raise self._connection_error(error) from error
-        with self._progress():
+        with self._idle_timeout():
             return await self._connection.receive_file()
 
     def fileno(self) -> int:
@@ -162,32 +162,32 @@ class TransferStream:
         """Wait, without a timeout, until the peer disconnects or sends anything, and then close the connection."""
         try:
             with suppress(trio.BrokenResourceError):
-                await self._connection.receive_next(memoryview(bytearray(1)))
+                await self._connection.wait_and_receive_into(memoryview(bytearray(1)))
         finally:
             self.close()
 
     async def send_response(self, body: bytes, raw: Buffer = b"") -> None:
         """On the server, send the response, with `raw` bytes in the same system call. More raw bytes may follow."""
         self.responded = True
-        await self._send(encode(Kind.RESPONSE, 0, self._exchange, body), *self._piece(raw))
+        await self._send(encode(Kind.RESPONSE, 0, self._exchange, body), *self._data_piece(raw))
 
     async def send_error(self, error: TrilithError) -> None:
         """On the server, finish the exchange with an error."""
         self.responded = True
         await self._send(encode(Kind.ERROR, 0, self._exchange, encode_error(error)))
 
-    async def receive_response(self, *, patient: bool = False) -> bytes:
+    async def receive_response(self, *, waits_until_deadline: bool = False) -> bytes:
         """On the client, receive the body of the response. Raises the peer's error if it sent one.
 
-        With `patient`, the idle timeout does not apply, so the peer may work silently until the deadline.
+        With `waits_until_deadline`, the idle timeout does not apply, so the peer may work silently until the deadline.
         """
-        header = await self._next_header(inf if patient else self._idle_s)
+        header = await self._next_header(inf if waits_until_deadline else self._idle_s)
         if header.kind != Kind.RESPONSE:
             await self._raise_peer_error(header)
             raise self._connection_error(
                 FrameError(f"received a frame of kind {header.kind} where the response was expected")
             )
-        body = await self._body(header)
+        body = await self._receive_body(header)
         self.responded = True
         return body
 
@@ -196,26 +196,26 @@ class TransferStream:
 
         Data that the client still sends for an exchange that has failed is read and discarded.
         """
-        self._begin(inf)
+        self._reset_exchange(inf)
         self.context = b""
         while True:
             header = await self._first_header()
             if header is None:
                 return None
             if header.kind == Kind.DATA:
-                await self._drop(header.body_bytes)
+                await self._discard_bytes(header.body_bytes)
                 continue
             if header.kind == Kind.ONE_WAY and header.method == trace_context.METHOD:
-                self.context = await self._body(header)
+                self.context = await self._receive_body(header)
                 continue
             if header.kind != Kind.REQUEST:
                 raise self._connection_error(
                     FrameError(f"received a frame of kind {header.kind} where a request was expected")
                 )
             self._exchange = header.request_id
-            return Frame(*header[:6], await self._body(header))
+            return Frame(*header[:6], await self._receive_body(header))
 
-    def _begin(self, deadline: float) -> None:
+    def _reset_exchange(self, deadline: float) -> None:
         self.deadline = deadline
         self.failure = None
         self.responded = False
@@ -225,7 +225,7 @@ class TransferStream:
         """If `header` belongs to an ERROR frame, read its body and raise the peer's error."""
         if header.kind != Kind.ERROR:
             return
-        body = await self._body(header)
+        body = await self._receive_body(header)
         try:
             self.failure = decode_error(body)
         except FrameError as error:
@@ -237,38 +237,38 @@ class TransferStream:
         """Wait for the first header of the next exchange. Returns None if the client has disconnected."""
         head = memoryview(bytearray(HEADER_BYTES))
         try:
-            size = await self._connection.receive_next(head)
+            size = await self._connection.wait_and_receive_into(head)
         except trio.BrokenResourceError as error:
             raise self._connection_error(error) from error
         if size == 0:
             return None
         await self._receive(head[size:])
-        return self._decoded(head)
+        return self._decode_header(head)
 
     async def _next_header(self, idle_s: float) -> Header:
         """Receive the next header of this exchange. Unread pieces of an earlier exchange are discarded."""
         while True:
             head = memoryview(bytearray(HEADER_BYTES))
             await self._receive(head, idle_s)
-            header = self._decoded(head)
+            header = self._decode_header(head)
             if header.request_id == self._exchange:
                 return header
             if header.kind == Kind.REQUEST:
                 raise self._connection_error(FrameError("received a new request in the middle of another request"))
-            await self._drop(header.body_bytes)
+            await self._discard_bytes(header.body_bytes)
 
-    def _decoded(self, head: memoryview) -> Header:
+    def _decode_header(self, head: memoryview) -> Header:
         try:
             return decode_header(head, self._limits.frame_bytes_max)
         except FrameError as error:
             raise self._connection_error(error) from error
 
-    async def _body(self, header: Header) -> bytes:
+    async def _receive_body(self, header: Header) -> bytes:
         body = bytearray(header.body_bytes)
         await self._receive(memoryview(body))
         return bytes(body)
 
-    async def _drop(self, size: int) -> None:
+    async def _discard_bytes(self, size: int) -> None:
         scratch = memoryview(bytearray(min(size, _SCRATCH_BYTES)))
         while size:
             part = scratch[:size]
@@ -283,9 +283,9 @@ class TransferStream:
             if on_bytes is not None:
                 on_bytes(size)
         if view:  # the cancel scope and the task switch are needed only for waiting
-            with self._progress(first_s) as scope:
+            with self._idle_timeout(first_s) as scope:
                 while view:
-                    size = await self._connection.receive_announced(view)
+                    size = await self._connection.receive_expected_into(view)
                     if size == 0:
                         raise trio.BrokenResourceError(f"{self.peer} closed the connection")
                     view = view[size:]
@@ -297,19 +297,19 @@ class TransferStream:
         connection = self._connection
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
-            rest = _after(parts, connection.send_nowait(*parts))
+            rest = _unsent_parts(parts, connection.send_nowait(*parts))
         except trio.BrokenResourceError as error:
             raise self._connection_error(error) from error
         self._requested = True
         if rest or connection.unsent:
-            with self._progress() as scope:
+            with self._idle_timeout() as scope:
                 while rest or connection.unsent:
                     await connection.wait_writable()
-                    rest = _after(rest, connection.send_nowait(*rest or (b"",)))
+                    rest = _unsent_parts(rest, connection.send_nowait(*rest or (b"",)))
                     scope.deadline = min(self.deadline, trio.current_time() + self._idle_s)
 
     @contextmanager
-    def _progress(self, first_s: float | None = None) -> Generator[trio.CancelScope]:
+    def _idle_timeout(self, first_s: float | None = None) -> Generator[trio.CancelScope]:
         """Guard one read or write with the idle timeout, and translate its errors to OutcomeUnknown or Unavailable."""
         self._unfinished += 1
         try:
@@ -331,10 +331,10 @@ class TransferStream:
 
     def _connection_error(self, error: Exception) -> TrilithError:
         self._connection.close()
-        return connection_lost(self.peer, sent=self._requested, reason=str(error))
+        return connection_lost_error(self.peer, sent=self._requested, reason=str(error))
 
 
-def _after(parts: Sequence[bytes | memoryview], sent: int) -> list[memoryview]:
+def _unsent_parts(parts: Sequence[bytes | memoryview], sent: int) -> list[memoryview]:
     """Return what remains of the buffers after the first `sent` bytes."""
     rest = []
     for part in parts:
@@ -357,7 +357,7 @@ class TransferPool:
         self._limits = limits
         self._timings = timings
         self._idle: list[TransferStream] = []
-        self.slots = FairSlots(lambda: limits.chunk_connections_max)
+        self.slots = FairSemaphore(lambda: limits.chunk_connections_max)
         self._closed = False
 
     @asynccontextmanager
@@ -367,13 +367,13 @@ class TransferPool:
         Raises Unavailable (NotConnected, Overloaded) or the peer's refusal. The connection goes back to the pool if the
         context exits without an error, or with the error that the peer sent; otherwise it is closed.
         """
-        caller = await self.take_slot()
+        caller = await self.acquire_slot()
         stream: TransferStream | None = None
         good = False
         try:
-            stream = self._reuse()
+            stream = self._pop_idle_stream()
             if stream is None:
-                timeout_s = handshake_s(self._timings)
+                timeout_s = handshake_timeout_s(self._timings)
                 connection = await connect(self._dial, self._service, "transfer", self._peer, self._me, timeout_s)
                 stream = TransferStream(connection, self._peer, self._limits, self._timings)
             yield stream
@@ -397,28 +397,29 @@ class TransferPool:
             self._idle.pop().close()
 
     def close_unused(self) -> None:
-        """Close the connections that have been idle for `UNUSED_S`, because a peer limits its total connections."""
-        while self._idle and self._idle[0].used_at <= trio.current_time() - UNUSED_S:
+        """Close the connections that have been idle for `IDLE_CONNECTION_S`, because a peer limits its total
+        connections."""
+        while self._idle and self._idle[0].used_at <= trio.current_time() - IDLE_CONNECTION_S:
             self._idle.pop(0).close()
 
-    async def take_slot(self, deadline: float = inf) -> str:
+    async def acquire_slot(self, deadline: float = inf) -> str:
         """Acquire a slot for one transfer, even one that needs no connection of its own.
 
         Returns the caller id to pass to `slots.release`. Raises Unavailable (Overloaded) if no slot becomes free in
         time.
         """
-        if self.slots.take_nowait(caller := current_caller.get()):
+        if self.slots.acquire_nowait(caller := current_caller.get()):
             return caller
-        if not await self.slots.take(caller, min(deadline, trio.current_time() + self._timings.transfer_idle_s)):
+        if not await self.slots.acquire(caller, min(deadline, trio.current_time() + self._timings.transfer_idle_s)):
             limit: dict[str, int | float | str] = {"chunk_connections_max": self._limits.chunk_connections_max}
             message = f"too many transfers with {self._peer} are in progress"
             raise Unavailable("Overloaded", message, retry_after_s=1.0, limit=limit)
         return caller
 
-    def _reuse(self) -> TransferStream | None:
+    def _pop_idle_stream(self) -> TransferStream | None:
         while self._idle:
             stream = self._idle.pop()  # the most recently used connection is the least likely to be closed
-            if stream._connection.idle():
+            if stream._connection.is_idle():
                 return stream
             stream.close()
         return None

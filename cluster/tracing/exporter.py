@@ -32,7 +32,7 @@ from opentelemetry.trace import (
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from cluster.outside_proxy import proxy_url
-from cluster.outside_tls import outside_context
+from cluster.outside_tls import outbound_tls_context
 from cluster.rpc.trace_context import SAMPLED
 
 FLUSH_S = 1.0
@@ -42,7 +42,7 @@ _PROPAGATOR = TraceContextTextMapPropagator()
 _HEADERS = (b"traceparent", b"tracestate")
 
 
-class _Ids(IdGenerator):
+class _RequestIdGenerator(IdGenerator):
     """Derives trace and span ids from `request`, which holds the request id while a root span is created, or else 0."""
 
     request = 0
@@ -51,22 +51,22 @@ class _Ids(IdGenerator):
         return self.request or random.getrandbits(64) or 1
 
     def generate_trace_id(self) -> int:
-        return trace_of(self.request)
+        return trace_id_of(self.request)
 
 
-class _OutsideTls(requests.adapters.HTTPAdapter):
-    """An HTTP adapter that uses `outside_context`. The SDK adds the certificates from the `OTEL_*` variables."""
+class _OutboundTlsAdapter(requests.adapters.HTTPAdapter):
+    """An HTTP adapter that uses `outbound_tls_context`. The SDK adds the certificates from the `OTEL_*` variables."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._context = outside_context()
+        self._context = outbound_tls_context()
 
     def build_connection_pool_key_attributes(self, *arguments: Any, **named: Any) -> Any:
         host, pool = super().build_connection_pool_key_attributes(*arguments, **named)
         return host, {**pool, "ssl_context": self._context}
 
 
-class _Session(requests.Session):
+class _ProxyAwareSession(requests.Session):
     """An HTTP session that prefers the proxy in `[outbound]` to the proxy in the environment variables."""
 
     def send(self, request: requests.PreparedRequest, **options: Any) -> requests.Response:
@@ -75,13 +75,13 @@ class _Session(requests.Session):
         return super().send(request, **options)
 
 
-def _session() -> requests.Session:
-    session = _Session()
-    session.mount("https://", _OutsideTls())
+def _make_session() -> requests.Session:
+    session = _ProxyAwareSession()
+    session.mount("https://", _OutboundTlsAdapter())
     return session
 
 
-def trace_of(request: int) -> int:
+def trace_id_of(request: int) -> int:
     """Return the trace id for a request id.
 
     The request id is repeated, because other systems expect 128 bits and samplers use the last 64.
@@ -98,7 +98,7 @@ class SpanExporter:
         `ratio` is the fraction of requests without a parent that are traced; None leaves the choice to
         OTEL_TRACES_SAMPLER. With `joins`, a request's `traceparent` header is honoured.
         """
-        self._ids = _Ids()
+        self._ids = _RequestIdGenerator()
         self._joins = joins
         provider = TracerProvider(
             sampler=None if ratio is None else ParentBasedTraceIdRatio(ratio),
@@ -106,7 +106,7 @@ class SpanExporter:
             id_generator=self._ids,
             shutdown_on_exit=False,  # the shutdown would wait for a collector that does not respond
         )
-        self._processor = BatchSpanProcessor(OTLPSpanExporter(session=_session()))
+        self._processor = BatchSpanProcessor(OTLPSpanExporter(session=_make_session()))
         provider.add_span_processor(self._processor)
         atexit.register(self.flush)
         self._tracer = provider.get_tracer("trilith")
@@ -117,8 +117,9 @@ class SpanExporter:
         sending.start()
         sending.join(FLUSH_S)
 
-    def begin(self, request_id: str, method: str, headers: Iterable[tuple[bytes, bytes]]) -> Span:
-        """Start the span of an HTTP request, and decide whether the request is sampled. `end` must follow."""
+    def begin_request_span(self, request_id: str, method: str, headers: Iterable[tuple[bytes, bytes]]) -> Span:
+        """Start the span of an HTTP request, and decide whether the request is sampled. `end_request_span` must
+        follow."""
         carried = {name.decode(): value.decode("latin-1") for name, value in headers if name in _HEADERS}
         parent = _PROPAGATOR.extract(carried if self._joins else {}, Context())
         self._ids.request = int(request_id, 16)
@@ -130,23 +131,25 @@ class SpanExporter:
             SAMPLED[bytes.fromhex(request_id)] = span.get_span_context().trace_id.to_bytes(16)
         return span
 
-    def end(self, span: Span, request_id: str, operation: str, status: int, code: str) -> None:
+    def end_request_span(self, span: Span, request_id: str, operation: str, status: int, code: str) -> None:
         """Finish and export the span of an HTTP request. `code` is the request's error code, or empty."""
         SAMPLED.pop(bytes.fromhex(request_id), None)
         if operation:
             span.update_name(operation)
         span.set_attributes({"http.response.status_code": status, "trilith.request_id": request_id})
-        _end(span, code, failed=status >= 500)  # by OpenTelemetry's HTTP server conventions, a 4xx is not an error
+        _end_span(span, code, failed=status >= 500)  # by OpenTelemetry's HTTP server conventions, a 4xx is not an error
 
-    def part(self, name: str, trace: bytes, request_id: str, seconds: float, code: str, *, failed: bool) -> None:
+    def export_child_span(
+        self, name: str, trace: bytes, request_id: str, seconds: float, code: str, *, failed: bool
+    ) -> None:
         """Export a child span for the last `seconds` of this process's work on a request. `trace` is the trace id."""
         root = SpanContext(int.from_bytes(trace), int(request_id or "0", 16), True, TraceFlags(TraceFlags.SAMPLED))
         parent = set_span_in_context(NonRecordingSpan(root), Context())
         span = self._tracer.start_span(name, parent, SpanKind.SERVER, start_time=time.time_ns() - int(seconds * 1e9))
-        _end(span, code, failed=failed)
+        _end_span(span, code, failed=failed)
 
 
-def _end(span: Span, code: str, *, failed: bool) -> None:
+def _end_span(span: Span, code: str, *, failed: bool) -> None:
     if code:
         span.set_attribute("trilith.error_code", code)
     if failed:

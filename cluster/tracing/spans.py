@@ -36,16 +36,18 @@ def open_exporter(role: str, node: str) -> "SpanExporter | None":
     If tracing cannot work, this logs a warning and returns None. It is not an error, because the variables may be meant
     for other programs.
     """
-    switched_off = _words("OTEL_SDK_DISABLED") == ["true"] or _words("OTEL_TRACES_EXPORTER") == ["none"]
+    switched_off = _variable_values("OTEL_SDK_DISABLED") == ["true"] or _variable_values("OTEL_TRACES_EXPORTER") == [
+        "none"
+    ]
     if switched_off or not any(os.environ.get(name) for name in VARIABLES):
         return None
     names = {"service.name": "trilith", "service.instance.id": node, "trilith.node": node, "trilith.role": role}
     try:
         _require_otlp_over_http()
-        ratio = None if _words("OTEL_TRACES_SAMPLER") else _ratio()
+        ratio = None if _variable_values("OTEL_TRACES_SAMPLER") else _sampling_ratio()
         from cluster.tracing.exporter import SpanExporter  # imported lazily, because the SDK uses several MiB of memory
 
-        return SpanExporter(names, ratio, joins="tracecontext" in _words("OTEL_PROPAGATORS", "tracecontext"))
+        return SpanExporter(names, ratio, joins="tracecontext" in _variable_values("OTEL_PROPAGATORS", "tracecontext"))
     except ImportError as error:
         _log.warning("not_traced", reason=f"{error}: install trilith[tracing], or unset {VARIABLES[0]}")
     except ValueError as error:  # the SDK also raises this for a variable with an invalid value
@@ -53,20 +55,22 @@ def open_exporter(role: str, node: str) -> "SpanExporter | None":
     return None
 
 
-def _words(variable: str, default: str = "") -> list[str]:
+def _variable_values(variable: str, default: str = "") -> list[str]:
     """Return the list of values in an environment variable, in lower case. An empty variable counts as unset."""
     return (os.environ.get(variable) or default).lower().replace(",", " ").split()
 
 
 def _require_otlp_over_http() -> None:
-    if "otlp" not in _words("OTEL_TRACES_EXPORTER", "otlp"):
+    if "otlp" not in _variable_values("OTEL_TRACES_EXPORTER", "otlp"):
         raise ValueError("OTEL_TRACES_EXPORTER does not include otlp, which is the only supported exporter")
-    protocol = _words("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or _words("OTEL_EXPORTER_OTLP_PROTOCOL", _PROTOCOL)
+    protocol = _variable_values("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or _variable_values(
+        "OTEL_EXPORTER_OTLP_PROTOCOL", _PROTOCOL
+    )
     if protocol != [_PROTOCOL]:
         raise ValueError(f"the OTLP protocol is {','.join(protocol)}; only {_PROTOCOL} is supported")
 
 
-def _ratio() -> float:
+def _sampling_ratio() -> float:
     text = os.environ.get(RATIO_VARIABLE) or "1"
     with suppress(ValueError):
         if 0 <= float(text) <= 1:
@@ -74,7 +78,7 @@ def _ratio() -> float:
     raise ValueError(f"{RATIO_VARIABLE}={text} is not a number from 0 to 1")
 
 
-def traced(service: Service, spans: "SpanExporter | None") -> Service:
+def with_tracing(service: Service, spans: "SpanExporter | None") -> Service:
     """Wrap a service so that it exports a span for each call that is part of a traced request."""
     if spans is None:
         return service
@@ -82,7 +86,9 @@ def traced(service: Service, spans: "SpanExporter | None") -> Service:
     def export(name: str, request: Request, began: float, error: BaseException | None) -> None:
         code = "" if error is None else error.code if isinstance(error, TrilithError) else type(error).__name__
         failed = error is not None and not isinstance(error, Refused)  # a refusal is a correct response, like a 4xx
-        spans.part(name, request.context, request.trace_id, trio.current_time() - began, code, failed=failed)
+        spans.export_child_span(
+            name, request.context, request.trace_id, trio.current_time() - began, code, failed=failed
+        )
 
     @contextmanager
     def span(name: str, request: Request) -> Iterator[None]:
@@ -96,14 +102,14 @@ def traced(service: Service, spans: "SpanExporter | None") -> Service:
             if request.context:
                 export(name, request, began, error)
 
-    def handler(name: str, handle: Callable[[Request], Awaitable[bytes]]) -> Callable[[Request], Awaitable[bytes]]:
+    def wrap_handler(name: str, handle: Callable[[Request], Awaitable[bytes]]) -> Callable[[Request], Awaitable[bytes]]:
         async def run(request: Request) -> bytes:
             with span(name, request):
                 return await handle(request)
 
         return run
 
-    def transfer(
+    def wrap_transfer(
         name: str, handle: Callable[[Request, TransferStream], Awaitable[None]]
     ) -> Callable[[Request, TransferStream], Awaitable[None]]:
         async def run(request: Request, stream: TransferStream) -> None:
@@ -112,7 +118,7 @@ def traced(service: Service, spans: "SpanExporter | None") -> Service:
 
         return run
 
-    def inline(name: str, handle: Callable[[Request, Reply], None]) -> Callable[[Request, Reply], None]:
+    def wrap_inline(name: str, handle: Callable[[Request, Reply], None]) -> Callable[[Request, Reply], None]:
         def run(request: Request, reply: Reply) -> None:
             if request.context:
                 reply.on_given = partial(export, name, request, trio.current_time())
@@ -120,16 +126,16 @@ def traced(service: Service, spans: "SpanExporter | None") -> Service:
 
         return run
 
-    def wrapped[H](wrap: Callable[[str, H], H], handlers: Mapping[int, H]) -> dict[int, H]:
-        return {method: wrap(_name(service, method), handle) for method, handle in handlers.items()}
+    def wrap_all[H](wrap: Callable[[str, H], H], handlers: Mapping[int, H]) -> dict[int, H]:
+        return {method: wrap(_span_name(service, method), handle) for method, handle in handlers.items()}
 
     return replace(
         service,
-        handlers=wrapped(handler, service.handlers),
-        transfers=wrapped(transfer, service.transfers),
-        inline=wrapped(inline, service.inline),
+        handlers=wrap_all(wrap_handler, service.handlers),
+        transfers=wrap_all(wrap_transfer, service.transfers),
+        inline=wrap_all(wrap_inline, service.inline),
     )
 
 
-def _name(service: Service, method: int) -> str:
+def _span_name(service: Service, method: int) -> str:
     return f"{service.name} {method.name if isinstance(method, IntEnum) else method}"

@@ -30,12 +30,12 @@ from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.model import DEFAULT_SPACE, Disk
 from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.rows.lookups import disks_of
-from metaraft.rows.named_keys import listed_keys
-from metaraft.rows.schema import LEVEL, SCHEMA, STATE_KEY, Kind, Reader, Space, State, space_key, successor
-from metaraft.snapshot.row_sums import OnBytes, sum_rows
+from metaraft.rows.lookups import all_disks
+from metaraft.rows.named_keys import iter_named_keys_with_uses
+from metaraft.rows.schema import LEVEL, SCHEMA, STATE_KEY, Kind, Reader, Space, State, prefix_range_end, space_key
+from metaraft.snapshot.row_sums import ProgressCallback, verify_and_sum_rows
 from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
-from metaraft.storage.inspect import hash_bytes, read_stored, wrong_set_hash
+from metaraft.storage.inspect import read_database_identity, set_hash_mismatch_error, set_hash_to_bytes
 
 FORMAT = 1
 """The version of the backup file format. Files of other versions are refused."""
@@ -78,7 +78,7 @@ class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     version: str
 
 
-class Contents(msgspec.Struct, frozen=True):
+class BackupContents(msgspec.Struct, frozen=True):
     """A summary of what a backup contains: the number of rows of each kind, the disks, the access keys and the named
     keys."""
 
@@ -111,11 +111,11 @@ def decode_footer(footer: bytes, name: object) -> Manifest:
         )
     body, found = footer[:-_HASH_BYTES], footer[-_HASH_BYTES:]
     if blake3(body).digest() != found or length > _TEXT_BYTES_MAX:
-        raise _damaged(name, "the checksum of its footer is wrong")
+        raise _backup_damaged_error(name, "the checksum of its footer is wrong")
     try:
         return msgspec.json.decode(body[_HEAD.size : _HEAD.size + length], type=Manifest)
     except UNDECODABLE as error:
-        raise _damaged(name, f"its manifest cannot be decoded: {error}") from error
+        raise _backup_damaged_error(name, f"its manifest cannot be decoded: {error}") from error
 
 
 def read_manifest(file: Path) -> Manifest:
@@ -125,11 +125,11 @@ def read_manifest(file: Path) -> Manifest:
     (SnapshotDamaged) if its footer or size is wrong, and OSError if the drive fails.
     """
     with file.open("rb") as source:
-        size = log_offset(source.fileno()) or os.fstat(source.fileno()).st_size
+        size = find_mirror_log_offset(source.fileno()) or os.fstat(source.fileno()).st_size
         source.seek(max(0, size - FOOTER_BYTES))
         manifest = decode_footer(source.read(FOOTER_BYTES), file)
     if size != manifest.size + FOOTER_BYTES:
-        raise _damaged(file, f"it has {size} bytes, not {manifest.size + FOOTER_BYTES}")
+        raise _backup_damaged_error(file, f"it has {size} bytes, not {manifest.size + FOOTER_BYTES}")
     if manifest.schema != SCHEMA:
         raise Refused(
             "SnapshotFormat",
@@ -144,7 +144,7 @@ def read_manifest(file: Path) -> Manifest:
     return manifest
 
 
-def log_offset(descriptor: int) -> int:
+def find_mirror_log_offset(descriptor: int) -> int:
     """Return the offset at which a mirror's log begins in an open backup file, or 0 if the file has no log.
 
     Raises OSError if the file cannot be read.
@@ -177,7 +177,9 @@ def read_setup(file: Path) -> bytes:
         return os.pread(source.fileno(), length, end - length) if magic == _SETUP_MAGIC and length < end else b""
 
 
-def check_bytes(file: Path, manifest: Manifest, on_bytes: OnBytes, sink: Callable[[memoryview], object]) -> None:
+def verify_database_hash(
+    file: Path, manifest: Manifest, on_bytes: ProgressCallback, sink: Callable[[memoryview], object]
+) -> None:
     """Read the database in a backup file, pass each piece to `sink`, and check the BLAKE3 against the manifest. Blocks.
 
     Raises Corrupt after the last piece if the hash is wrong, and OSError if the drive fails.
@@ -188,24 +190,29 @@ def check_bytes(file: Path, manifest: Manifest, on_bytes: OnBytes, sink: Callabl
         while left:
             size = source.readinto(buffer[: min(left, _PIECE_BYTES)])
             if not size:
-                raise _damaged(file, f"it is truncated by {left} bytes")
+                raise _backup_damaged_error(file, f"it is truncated by {left} bytes")
             piece = buffer[:size]
             hasher.update(piece)
             sink(piece)
             on_bytes(size)
             left -= size
     if hasher.hexdigest() != manifest.blake3:
-        raise _damaged(file, f"its BLAKE3 hash is {hasher.hexdigest()}, not {manifest.blake3}")
+        raise _backup_damaged_error(file, f"its BLAKE3 hash is {hasher.hexdigest()}, not {manifest.blake3}")
 
 
-def finish(file: Path, snapshot: SnapshotInfo, version: str, on_bytes: OnBytes = int) -> Manifest:
+def finalize_backup_file(
+    file: Path, snapshot: SnapshotInfo, version: str, on_bytes: ProgressCallback = int
+) -> Manifest:
     """Turn an already hashed snapshot into a backup file: verify its rows, append the footer and sync the file. Blocks.
 
-    Raises Corrupt (SnapshotDamaged) if the rows are at another log entry than `snapshot`, and the errors of `describe`.
+    Raises Corrupt (SnapshotDamaged) if the rows are at another log entry than `snapshot`, and the errors of
+    `verify_rows_and_summarize`.
     """
-    found, _ = describe(file, snapshot.size, version, on_bytes)
+    found, _ = verify_rows_and_summarize(file, snapshot.size, version, on_bytes)
     if (found.cluster_id, found.index, found.term) != (snapshot.cluster_id, snapshot.index, snapshot.term):
-        raise _damaged(file, f"it ends at log entry {found.index} of term {found.term}, not at entry {snapshot.index}")
+        raise _backup_damaged_error(
+            file, f"it ends at log entry {found.index} of term {found.term}, not at entry {snapshot.index}"
+        )
     manifest = msgspec.structs.replace(found, blake3=snapshot.blake3)
     with file.open("r+b") as target:
         target.seek(snapshot.size)
@@ -216,24 +223,30 @@ def finish(file: Path, snapshot: SnapshotInfo, version: str, on_bytes: OnBytes =
     return manifest
 
 
-def describe(file: Path, size: int, version: str, on_bytes: OnBytes = int) -> tuple[Manifest, Contents]:
+def verify_rows_and_summarize(
+    file: Path, size: int, version: str, on_bytes: ProgressCallback = int
+) -> tuple[Manifest, BackupContents]:
     """Verify the rows of the database in the first `size` bytes of a file, and return its manifest and contents.
     Blocks.
 
     The manifest has no BLAKE3 yet. `on_bytes` gets the progress. Raises Corrupt (RowRot, StoreRot, SetHashWrong) if the
     rows are damaged, and Refused (WrongStore) if the file is not a metadata database of this schema.
     """
-    sums, keys = sum_rows(file, on_bytes), bytes([Kind.ACCESS_KEY])
+    sums, keys = verify_and_sum_rows(file, on_bytes), bytes([Kind.ACCESS_KEY])
     with open_snapshot(file) as txn:
         rows = LmdbReader(txn)
-        stored = read_stored(rows, file)
-        if (found := hash_bytes(sums.set_hash)) != stored.set_hash:
-            raise wrong_set_hash(stored.index, found, stored.set_hash)
-        access_keys = tuple(_decode_key(value) for _, value in rows.scan(keys, successor(keys)))
-        disks = tuple(disks_of(rows))
-        named_keys = tuple(one.needed for one in listed_keys(rows) if one.needed is not None)
-        state = _decode_state(_get(rows, STATE_KEY))
-        space = _decode_space(_get(rows, space_key(DEFAULT_SPACE)))
+        stored = read_database_identity(rows, file)
+        if (found := set_hash_to_bytes(sums.set_hash)) != stored.set_hash:
+            raise set_hash_mismatch_error(stored.index, found, stored.set_hash)
+        access_keys = tuple(_decode_key(value) for _, value in rows.scan(keys, prefix_range_end(keys)))
+        disks = tuple(all_disks(rows))
+        named_keys = tuple(
+            one.key_with_needed_versions
+            for one in iter_named_keys_with_uses(rows)
+            if one.key_with_needed_versions is not None
+        )
+        state = _decode_state(_get_required_row(rows, STATE_KEY))
+        space = _decode_space(_get_required_row(rows, space_key(DEFAULT_SPACE)))
     manifest = Manifest(
         cluster_id=stored.cluster_id,
         index=stored.index,
@@ -249,10 +262,12 @@ def describe(file: Path, size: int, version: str, on_bytes: OnBytes = int) -> tu
         version=version,
     )
     names = {Kind(kind).name.lower(): count for kind, count in sorted(sums.kinds.items())}
-    return manifest, Contents(names, disks, access_keys, named_keys)
+    return manifest, BackupContents(names, disks, access_keys, named_keys)
 
 
-def verify(file: Path, on_bytes: OnBytes = int, before_rows: Callable[[], object] = int) -> tuple[Manifest, Contents]:
+def verify_backup_file(
+    file: Path, on_bytes: ProgressCallback = int, before_rows: Callable[[], object] = int
+) -> tuple[Manifest, BackupContents]:
     """Verify every byte of a backup file and then every row in it, and return its manifest and contents. Blocks.
 
     `on_bytes` gets progress that adds up to the file's size in each of the two steps. Raises Refused (NotASnapshot,
@@ -260,20 +275,20 @@ def verify(file: Path, on_bytes: OnBytes = int, before_rows: Callable[[], object
     it is damaged, and OSError if the drive fails.
     """
     manifest = read_manifest(file)
-    check_bytes(file, manifest, on_bytes, lambda _piece: None)
+    verify_database_hash(file, manifest, on_bytes, lambda _piece: None)
     before_rows()
-    found, contents = describe(file, manifest.size, manifest.version, on_bytes)
+    found, contents = verify_rows_and_summarize(file, manifest.size, manifest.version, on_bytes)
     if msgspec.structs.replace(found, blake3=manifest.blake3) != manifest:
-        raise _damaged(file, "its rows do not match its manifest")
+        raise _backup_damaged_error(file, "its rows do not match its manifest")
     return manifest, contents
 
 
-def _get(rows: Reader, key: bytes) -> bytes:
+def _get_required_row(rows: Reader, key: bytes) -> bytes:
     row = rows.get(key)
     if row is None:
         raise Corrupt("StoreRot", f"the database is missing the required row {key.hex()}")
     return row
 
 
-def _damaged(name: object, what: str) -> Corrupt:
+def _backup_damaged_error(name: object, what: str) -> Corrupt:
     return Corrupt("SnapshotDamaged", f"{name} is corrupt: {what}")

@@ -3,8 +3,8 @@
     request: BackupRequest | empty response | [progress | data] ...
 
 The stream begins with progress records of eight bytes, at most one per second. Each record has the number of bytes
-written so far, so that neither side mistakes a slow snapshot for a stalled one. Then follow `COPIED`, the length of a
-`SnapshotInfo`, the `SnapshotInfo`, and the snapshot.
+written so far, so that neither side mistakes a slow snapshot for a stalled one. Then follow `COPY_FINISHED_MARKER`, the
+length of a `SnapshotInfo`, the `SnapshotInfo`, and the snapshot.
 
 * A member creates only one backup at a time. The snapshot contains the entries that are applied when the copy finishes.
   A member that has not applied the entry `at_least` refuses the request.
@@ -30,52 +30,58 @@ from cluster.errors import Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.rpc.server import Request, TransferStream
-from cluster.tasks import in_thread, leaves
+from cluster.tasks import in_thread, leaf_exceptions
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import decode_backup_request
-from metaraft.snapshot.copier import Copier
-from metaraft.snapshot.snapshot_file import ROOM_FACTOR, SnapshotInfo, require_room, roomy_folder, run_beside
-from metaraft.storage.inspect import Stored
-from metaraft.storage.preview import Preview
+from metaraft.snapshot.copier import DatabaseCopier
+from metaraft.snapshot.snapshot_file import (
+    SNAPSHOT_SPACE_FACTOR,
+    SnapshotInfo,
+    choose_temporary_folder,
+    require_free_space,
+    run_with_background_task,
+)
+from metaraft.storage.inspect import DatabaseIdentity
+from metaraft.storage.preview import InMemoryPreview
 
 BACKUP_FILE = "backup.mdb"
 """The name of a backup's temporary file. If a killed process leaves the file behind, the next start removes it."""
 
 PROGRESS_S = 1.0
-RECORD = struct.Struct(">Q")
-COPIED = (1 << 64) - 1
+PROGRESS_RECORD = struct.Struct(">Q")
+COPY_FINISHED_MARKER = (1 << 64) - 1
 
 _PIECE_BYTES = MIB
 _log = get_logger("backup")
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class Backups:
+class BackupServer:
     """Serves operators' backup requests on one member, by creating a snapshot of its database and streaming it."""
 
     def __init__(
-        self, source: Copier | Preview, folder: Path, name: str, config: Config, callers: PeerAuthorizer
+        self, source: DatabaseCopier | InMemoryPreview, folder: Path, name: str, config: Config, callers: PeerAuthorizer
     ) -> None:
         self._callers = callers
         self._source = source
-        self._store = source.store if isinstance(source, Copier) else source
+        self._store = source.store if isinstance(source, DatabaseCopier) else source
         self._folders = folder, Path(config.base)
         self._file = folder / BACKUP_FILE
         self._name = name
         self._sending = False
-        if isinstance(source, Copier):
+        if isinstance(source, DatabaseCopier):
             self._file.unlink(missing_ok=True)
 
-    async def send(self, request: Request, stream: TransferStream) -> None:
+    async def handle_backup_request(self, request: Request, stream: TransferStream) -> None:
         """Handle a BACKUP request: create a snapshot and send it.
 
         Raises Refused if the caller is not an operator (NotAnOperator) or the request is malformed (BadQuery). Raises
         Unavailable if the member lags (NotThereYet), is creating another backup (CopyUnderWay), lacks free space
-        (NoRoom) or hits a disk error (CopyFailed). Also raises the errors of `Copy.write`.
+        (NoRoom) or hits a disk error (CopyFailed). Also raises the errors of `Copy.write_to_file`.
         """
-        self._callers.refuse_but_operators(request)
+        self._callers.require_operator(request)
         _log.info("copy_asked", by=request.peer.name)  # logged before any data is sent
-        ask = request.decoded(decode_backup_request, "BadQuery")
+        ask = request.decode_body(decode_backup_request, "BadQuery")
         if self._store.applied < ask.at_least:
             message = (
                 f"{self._name} has applied only up to log entry {self._store.applied}, "
@@ -87,7 +93,7 @@ class Backups:
             raise Unavailable("CopyUnderWay", message, retry_after_s=1.0)
         self._sending = True
         try:
-            with self._folder() as folder:
+            with self._choose_work_folder() as folder:
                 self._file = Path(folder, BACKUP_FILE)
                 snapshot = await self._copy_and_send(stream)
         # An OSError can only come from the snapshot's file, because the database is read through a memory map.
@@ -99,51 +105,59 @@ class Backups:
             self._sending = False
         _log.info("copy_sent", to=request.peer.name, index=snapshot.index, bytes=snapshot.size)
 
-    def _folder(self) -> AbstractContextManager[str | Path]:
-        folder = roomy_folder(*self._folders, self._size())
+    def _choose_work_folder(self) -> AbstractContextManager[str | Path]:
+        folder = choose_temporary_folder(*self._folders, self._snapshot_size_estimate())
         if folder == self._folders[0]:
             return nullcontext(folder)
         import tempfile  # imported late, because an idle member does not need it
 
         return tempfile.TemporaryDirectory(prefix="trilith-snapshot-", dir=folder)
 
-    def _size(self) -> int:
-        """Return the size to pass to `require_room`. An in-memory preview needs space for two copies, without a
+    def _snapshot_size_estimate(self) -> int:
+        """Return the size to pass to `require_free_space`. An in-memory preview needs space for two copies, without a
         margin."""
         source = self._source
-        return int(2 * source.size / ROOM_FACTOR) if isinstance(source, Preview) else source.store.tree_bytes
+        return (
+            int(2 * source.size / SNAPSHOT_SPACE_FACTOR)
+            if isinstance(source, InMemoryPreview)
+            else source.store.tree_bytes
+        )
 
     async def _copy_and_send(self, stream: TransferStream) -> SnapshotInfo:
         source, file = self._source, self._file
         try:
             await stream.send_response(b"")
-            await in_thread(require_room, file.parent, self._size())
-            if isinstance(source, Preview):
-                snapshot = await self._create(stream, partial(in_thread, _create_from_preview, source.copier(), file))
-                await self._send(stream, snapshot)
+            await in_thread(require_free_space, file.parent, self._snapshot_size_estimate())
+            if isinstance(source, InMemoryPreview):
+                snapshot = await self._create_with_progress(
+                    stream, partial(in_thread, _create_from_preview, source.make_copy_function(), file)
+                )
+                await self._send_snapshot_file(stream, snapshot)
                 return snapshot
-            with source.begin("a backup") as copy:
+            with source.begin_copy("a backup") as copy:
                 await in_thread(file.touch, 0o600)
-                snapshot = await self._create(stream, partial(copy.write, file))
-                await self._send(stream, snapshot, copy.begin_step("send", snapshot.size))
+                snapshot = await self._create_with_progress(stream, partial(copy.write_to_file, file))
+                await self._send_snapshot_file(stream, snapshot, copy.begin_step("send", snapshot.size))
             return snapshot
         finally:
-            await _release(partial(file.unlink, missing_ok=True))
+            await _release_file_in_thread(partial(file.unlink, missing_ok=True))
 
-    async def _create(self, stream: TransferStream, create: Callable[[], Awaitable[SnapshotInfo]]) -> SnapshotInfo:
+    async def _create_with_progress(
+        self, stream: TransferStream, create: Callable[[], Awaitable[SnapshotInfo]]
+    ) -> SnapshotInfo:
         """Create the snapshot while sending progress records. Raises the stream's error if the client disconnects."""
 
-        async def report() -> None:
+        async def send_progress() -> None:
             while True:
                 await trio.sleep(PROGRESS_S)
-                await stream.send_raw(RECORD.pack(_size(self._file)))
+                await stream.send_raw(PROGRESS_RECORD.pack(_file_size_or_zero(self._file)))
 
         try:
-            return await run_beside(report, create)
+            return await run_with_background_task(send_progress, create)
         except ExceptionGroup as errors:  # only the task that sends the progress raises in a group
-            raise next(leaves(errors)) from None
+            raise next(leaf_exceptions(errors)) from None
 
-    async def _send(
+    async def _send_snapshot_file(
         self,
         stream: TransferStream,
         snapshot: SnapshotInfo,
@@ -152,7 +166,9 @@ class Backups:
         descriptor, encoded = os.open(self._file, os.O_RDONLY | os.O_CLOEXEC), _encode(snapshot)
         try:
             self._file.unlink()
-            await stream.send_raw(RECORD.pack(COPIED) + RECORD.pack(len(encoded)) + encoded)
+            await stream.send_raw(
+                PROGRESS_RECORD.pack(COPY_FINISHED_MARKER) + PROGRESS_RECORD.pack(len(encoded)) + encoded
+            )
             offset = 0
             while offset < snapshot.size:
                 began = trio.current_time()
@@ -161,13 +177,13 @@ class Backups:
                 await stream.send_raw(piece)
                 offset += len(piece)
                 on_bytes(len(piece))
-                if isinstance(self._source, Copier):
-                    await self._source.rest(began, len(piece))
+                if isinstance(self._source, DatabaseCopier):
+                    await self._source.throttle(began, len(piece))
         finally:
-            await _release(partial(os.close, descriptor))
+            await _release_file_in_thread(partial(os.close, descriptor))
 
 
-def _create_from_preview(copy: Callable[[Path], Stored], file: Path) -> SnapshotInfo:
+def _create_from_preview(copy: Callable[[Path], DatabaseIdentity], file: Path) -> SnapshotInfo:
     stored, hasher = copy(file), blake3()
     with file.open("rb") as opened:
         while piece := opened.read(_PIECE_BYTES):
@@ -176,7 +192,7 @@ def _create_from_preview(copy: Callable[[Path], Stored], file: Path) -> Snapshot
     return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), size, hasher.hexdigest())
 
 
-async def _release(release: Callable[[], None]) -> None:
+async def _release_file_in_thread(release: Callable[[], None]) -> None:
     """Run `release`, which closes or deletes a file, in a thread, even if the task is cancelled.
 
     A thread is needed because freeing gigabytes takes a disk seconds.
@@ -185,7 +201,7 @@ async def _release(release: Callable[[], None]) -> None:
         await trio.to_thread.run_sync(release)
 
 
-def _size(file: Path) -> int:
+def _file_size_or_zero(file: Path) -> int:
     try:
         return file.stat().st_size
     except FileNotFoundError:

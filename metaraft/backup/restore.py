@@ -3,9 +3,9 @@
 * All members are created from the same file by the same deterministic steps, so they have the same rows. Their journals
   are new, which is safe because no row refers to a position in the log. The journals begin at entry 2. So an empty
   member that later replaces one of these members can never receive the log from entry 1, and must fetch a snapshot.
-* Revisions jump far above any revision that the old cluster may have issued after the backup (`REVISIONS_AHEAD`). So
-  the version ids, cursors and `seen` values that were issued after the backup are never valid in the new cluster. Older
-  version ids stay valid.
+* Revisions jump far above any revision that the old cluster may have issued after the backup (`RESTORE_REVISION_JUMP`).
+  So the version ids, cursors and `seen` values that were issued after the backup are never valid in the new cluster.
+  Older version ids stay valid.
 * The garbage collection horizon is unchanged, because an acknowledgement is compared with the horizon only if its
   writer has read a revision of the new cluster. An adopted chunk daemon receives such a revision before it deletes
   anything, and treats all its chunks as seen at that revision. So the daemon deletes a chunk only after the horizon has
@@ -34,25 +34,36 @@ from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig
 from cluster.errors import Refused
-from cluster.local.restored import restored_run
-from metaraft.backup.backup_file import check_bytes, read_manifest
-from metaraft.protocol.feed import Gap
+from cluster.local.restored import restored_backup_run
+from metaraft.backup.backup_file import read_manifest, verify_database_hash
+from metaraft.protocol.feed import FeedGap
 from metaraft.protocol.model import DEFAULT_SPACE, UnderReplicated
-from metaraft.protocol.replication import VERIFYING_LEVEL, Ancestor, Verification
+from metaraft.protocol.replication import LINK_VERIFICATION_LEVEL, AncestorCluster, Verification
 from metaraft.rows.backups import all_backups, put_backup
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.feeds import feeds_from, put_subscription, subscriptions_of
-from metaraft.rows.lookups import disks_of, state_of
-from metaraft.rows.node_keys import forget_hosts
+from metaraft.rows.feeds import feeds_from_bucket_id, put_subscription, subscriptions_of
+from metaraft.rows.lookups import all_disks, read_cluster_state
+from metaraft.rows.node_keys import delete_host_trust_rows
 from metaraft.rows.pause import PAUSE_KEY
-from metaraft.rows.replication import add_ancestor, all_links, replace_verification
-from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, disk_key, prefix, space_key, successor
+from metaraft.rows.replication import add_ancestor_cluster, all_links, replace_verification
+from metaraft.rows.schema import (
+    LEASE_KEY,
+    STATE_KEY,
+    Kind,
+    Rows,
+    Space,
+    State,
+    disk_key,
+    kind_prefix,
+    prefix_range_end,
+    space_key,
+)
 from metaraft.rows.slices import RESERVATIONS_KEY, SHARES_KEY
-from metaraft.storage.database import ORIGIN_INDEX, Origin
-from metaraft.storage.inspect import FORMAT_KEY, Format
-from metaraft.storage.member_folder import open_journal, prepare
+from metaraft.storage.database import ORIGIN_INDEX, DatabaseOrigin
+from metaraft.storage.inspect import FORMAT_KEY, DatabaseFormat
+from metaraft.storage.member_folder import create_member_files, open_journal
 
-REVISIONS_AHEAD = 1 << 40
+RESTORE_REVISION_JUMP = 1 << 40
 """How far a restored cluster's revisions jump ahead of the backup's, so that it never reuses one of the old cluster's.
 
 At 30,000 mutations a second, the old cluster would need a year to get that far.
@@ -62,7 +73,7 @@ _decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_state = msgspec.msgpack.Decoder(State).decode
 
 
-def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
+def restore_member_from_backup(file: Path, config: Config, node: MemberConfig) -> None:
     """Create the journal and the database of one member of a restored cluster, from a backup file. Blocks.
 
     Raises Refused if the folder has a member (MemberExists) or too little free space (NoRoom), or the file is not a
@@ -71,7 +82,7 @@ def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
     """
     manifest = read_manifest(file)
 
-    def lay(target: Path) -> None:
+    def write_database(target: Path) -> None:
         needed = manifest.size + config.limits.free_bytes_min
         free = shutil.disk_usage(target.parent).free
         if free < needed:
@@ -81,12 +92,16 @@ def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
             )
             raise Refused("NoRoom", message, limit={"free_bytes_min": config.limits.free_bytes_min})
         with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as opened:
-            check_bytes(file, manifest, lambda _count: None, opened.write)
+            verify_database_hash(file, manifest, lambda _count: None, opened.write)
 
-    prepare(
+    create_member_files(
         config,
         node,
-        Origin(manifest.cluster_id, lay, _reset_without_disks if restored_run(Path(config.base)) else reset),
+        DatabaseOrigin(
+            manifest.cluster_id,
+            write_database,
+            _reset_rows_without_disks if restored_backup_run(Path(config.base)) else reset_rows_for_restore,
+        ),
     )
     journal = open_journal(config, node)
     with contextlib.closing(journal):
@@ -94,46 +109,46 @@ def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
         journal.sync()
 
 
-def reset(rows: Rows) -> None:
+def reset_rows_for_restore(rows: Rows) -> None:
     """Convert the rows of a backed-up cluster into the initial rows of the restored cluster."""
-    start, state = prefix(Kind.SPACE), rows.get(STATE_KEY)
-    for key, value in list(rows.scan(start, successor(start))):
+    start, state = kind_prefix(Kind.SPACE), rows.get(STATE_KEY)
+    for key, value in list(rows.scan(start, prefix_range_end(start))):
         space = _decode_space(value)
         _carry_replication_over(rows, int.from_bytes(key[1:]), space.revision)
-        space.revision += REVISIONS_AHEAD
+        space.revision += RESTORE_REVISION_JUMP
         rows.put(key, encode_row(space))
-        note_restored(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
-        _drop_runs(rows, int.from_bytes(key[1:]))
+        mark_subscription_gaps(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
+        _clear_backup_runs(rows, int.from_bytes(key[1:]))
     rows.put(PAUSE_KEY, b"")
-    forget_hosts(rows)
-    for disk in list(disks_of(rows)):
+    delete_host_trust_rows(rows)
+    for disk in list(all_disks(rows)):
         rows.put(disk_key(disk.disk_id), encode_row(replace(disk, address="", down_since_ms=None)))
     for key in (LEASE_KEY, SHARES_KEY, RESERVATIONS_KEY):
         if rows.get(key) is not None:
             rows.delete(key)
 
 
-def _reset_without_disks(rows: Rows) -> None:
-    """Convert the rows like `reset`, and also remove all disks, for a restore from a full backup.
+def _reset_rows_without_disks(rows: Rows) -> None:
+    """Convert the rows like `reset_rows_for_restore`, and also remove all disks, for a restore from a full backup.
 
     Chunk rows still refer to the old disks, but a replica on a disk without a row does not count.
     """
-    reset(rows)
-    for disk in list(disks_of(rows)):
+    reset_rows_for_restore(rows)
+    for disk in list(all_disks(rows)):
         rows.delete(disk_key(disk.disk_id))
     rows.put(space_key(DEFAULT_SPACE, Kind.UNDER_REPLICATED), encode_row(UnderReplicated(0)))
 
 
-def _drop_runs(rows: Rows, space: int) -> None:
+def _clear_backup_runs(rows: Rows, space: int) -> None:
     for record in all_backups(rows, space):
         put_backup(rows, space, replace(record, running=None, failed=None, failures=0))
 
 
-def note_restored(rows: Rows, space: int, backup_ms: int) -> None:
+def mark_subscription_gaps(rows: Rows, space: int, backup_ms: int) -> None:
     """Mark a gap in each change feed subscription, because its target may have seen changes that the backup lacks."""
-    for feed in list(feeds_from(rows, space)):
+    for feed in list(feeds_from_bucket_id(rows, space)):
         for one in subscriptions_of(rows, space, feed.bucket_id):
-            earlier = one.gap or Gap("restored", backup_ms, backup_ms)
+            earlier = one.gap or FeedGap("restored", backup_ms, backup_ms)
             put_subscription(rows, space, replace(one, gap=replace(earlier, reason="restored", to_ms=backup_ms)))
 
 
@@ -143,8 +158,10 @@ def _carry_replication_over(rows: Rows, space: int, revision: int) -> None:
     The ancestor is recorded even if there are no links, because the old cluster may have created some after the backup.
     """
     if (row := rows.get(FORMAT_KEY)) is not None:
-        add_ancestor(rows, space, Ancestor(msgspec.msgpack.decode(row, type=Format).cluster_id, revision))
+        add_ancestor_cluster(
+            rows, space, AncestorCluster(msgspec.msgpack.decode(row, type=DatabaseFormat).cluster_id, revision)
+        )
     for link in all_links(rows, space):
-        if not link.removed and (state := state_of(rows)).level >= VERIFYING_LEVEL:
+        if not link.removed and (state := read_cluster_state(rows)).level >= LINK_VERIFICATION_LEVEL:
             begun = Verification(revision, state.date_ms, cause="this cluster was restored")
             replace_verification(rows, space, link, begun)

@@ -11,20 +11,26 @@ from functools import partial
 import trio
 
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from cluster.tasks import leaves
+from cluster.tasks import leaf_exceptions
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.backups import HOLD_MS, BackupProgress, BackupRecord, ReportBackup, StartBackup
+from metaraft.protocol.commands.backups import (
+    BACKUP_REPORT_TIMEOUT_MS,
+    BackupProgress,
+    BackupRecord,
+    ReportBackup,
+    StartBackup,
+)
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
-from metaraft.snapshot.snapshot_file import run_beside
+from metaraft.snapshot.snapshot_file import run_with_background_task
 
-REPORT_S = 5.0
+PROGRESS_REPORT_INTERVAL_S = 5.0
 """How often a running backup reports its progress to the cluster."""
 
-STALLED_S = 4 * 3600.0
+NO_PROGRESS_TIMEOUT_S = 4 * 3600.0
 """How long a full backup may make no progress before it fails. A slow destination may need a long time for one
 request."""
 
-WAIT_S = 600.0
+BUSY_DESTINATION_TIMEOUT_S = 600.0
 """How long a backup waits for another running backup to the same destination."""
 
 
@@ -42,14 +48,14 @@ class RecordedRun:
     progress: BackupProgress = field(default_factory=BackupProgress)
     steps: Callable[[], int] = int
 
-    async def confirm(self) -> None:
+    async def confirm_chunk_hold(self) -> None:
         """Report the backup's progress, and so confirm that its chunks have been protected from garbage collection
         until now.
 
         After that, an unreadable chunk is known to be lost and not just collected. Raises Refused (BackupEnded) if the
-        cluster has ended the run, and the metadata client's errors if they persist for `HOLD_MS`.
+        cluster has ended the run, and the metadata client's errors if they persist for `BACKUP_REPORT_TIMEOUT_MS`.
         """
-        deadline = trio.current_time() + HOLD_MS / 1000
+        deadline = trio.current_time() + BACKUP_REPORT_TIMEOUT_MS / 1000
         while self.revision:
             try:
                 await self.meta.commit(ReportBackup(self.destination, self.revision, self.progress))
@@ -61,12 +67,12 @@ class RecordedRun:
                 return
 
 
-async def find_record(meta: MetaCalls, destination: str) -> BackupRecord:
-    found = await meta.read_or(ListBackups(), BackupsFound())
+async def find_backup_record(meta: MetaCalls, destination: str) -> BackupRecord:
+    found = await meta.read_or_default(ListBackups(), BackupsFound())
     return next((one for one in found.records if one.destination == destination), BackupRecord(destination))
 
 
-async def wait_for_turn(meta: MetaCalls, destination: str) -> None:
+async def wait_for_other_backup(meta: MetaCalls, destination: str) -> None:
     """Wait until no other backup to this destination is running.
 
     A new run replaces a running one, so overlapping runs would otherwise never finish. Raises Unavailable
@@ -74,24 +80,25 @@ async def wait_for_turn(meta: MetaCalls, destination: str) -> None:
     """
     began = reported = trio.current_time()
     last = None
-    while (run := (await find_record(meta, destination)).running) is not None:
+    while (run := (await find_backup_record(meta, destination)).running) is not None:
         if run != last:
             last, reported = run, trio.current_time()
-        if trio.current_time() - reported > 3 * REPORT_S:  # the other run has stopped reporting, so it was killed
+        # The other run has stopped reporting, so it was killed.
+        if trio.current_time() - reported > 3 * PROGRESS_REPORT_INTERVAL_S:
             return
-        if reported - began > WAIT_S:
+        if reported - began > BUSY_DESTINATION_TIMEOUT_S:
             raise Unavailable("DestinationBusy", f"another backup to {destination} is still running on {run.host}")
-        await trio.sleep(REPORT_S / 5)
+        await trio.sleep(PROGRESS_REPORT_INTERVAL_S / 5)
 
 
-async def record_damage(meta: MetaCalls, destination: str, message: str) -> bool:
+async def record_backup_damage(meta: MetaCalls, destination: str, message: str) -> bool:
     """Record that the backup at `destination` is damaged, as a failed run. Return whether the cluster has a backup
     there.
 
     Nothing is recorded if a backup is running, because that run detects the damage itself. Damage is also recorded only
     once, because an additional failure would postpone the run that repairs it.
     """
-    record = await find_record(meta, destination)
+    record = await find_backup_record(meta, destination)
     is_known = record.failed is not None and record.failed.code == "BackupDamaged"
     if record.good is not None and record.running is None and not is_known:
         started = await meta.commit(StartBackup(destination, socket.gethostname(), True))
@@ -99,7 +106,7 @@ async def record_damage(meta: MetaCalls, destination: str, message: str) -> bool
     return record.good is not None
 
 
-async def record_run[T](
+async def run_recorded_backup[T](
     meta: MetaCalls,
     destination: str,
     work: Callable[[RecordedRun], Awaitable[T]],
@@ -115,7 +122,7 @@ async def record_run[T](
     (UnknownLevel), and a metadata backup runs unrecorded. A cluster whose drives reject writes records nothing either,
     which is safe because it collects no garbage.
     """
-    if not (await meta.read_or(ListBackups(), BackupsFound())).is_recorded:
+    if not (await meta.read_or_default(ListBackups(), BackupsFound())).is_recorded:
         if full:
             raise Refused("UnknownLevel", "a full backup needs feature level 4; see `trilith level`")
         return await work(RecordedRun(meta, destination, 0))
@@ -129,9 +136,11 @@ async def record_run[T](
     code, message = "Interrupted", "the backup was interrupted"
     try:
         try:
-            result = await run_beside(partial(_renew, run, STALLED_S if full else math.inf), partial(work, run))
+            result = await run_with_background_task(
+                partial(_report_until_stalled, run, NO_PROGRESS_TIMEOUT_S if full else math.inf), partial(work, run)
+            )
         except ExceptionGroup as errors:  # only the task that renews the record raises in a group
-            raise next(leaves(errors)) from None
+            raise next(leaf_exceptions(errors)) from None
         code = message = ""
     except TrilithError as error:
         code, message = error.code, error.message
@@ -147,11 +156,11 @@ async def record_run[T](
     return result
 
 
-async def _renew(run: RecordedRun, stalled_s: float) -> None:
+async def _report_until_stalled(run: RecordedRun, stalled_s: float) -> None:
     last, advanced = (run.steps(), run.progress), trio.current_time()
     while trio.current_time() - advanced < stalled_s:
-        await trio.sleep(REPORT_S)
-        await run.confirm()
+        await trio.sleep(PROGRESS_REPORT_INTERVAL_S)
+        await run.confirm_chunk_hold()
         if last != (last := (run.steps(), run.progress)):
             advanced = trio.current_time()
     raise Unavailable("BackupStalled", "the backup has stopped making progress; its destination may not be responding")

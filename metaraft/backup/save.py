@@ -3,8 +3,8 @@
 * First a linearizable read gets from the leader the log index that the backup must contain. So no write that was
   acknowledged by then can be missing, whichever member sends the snapshot. Followers are tried first, because the
   leader serves clients.
-* The file has a temporary name until every byte and row has been read back from the disk and verified. When `save`
-  returns, the file is durable under its final name. An existing file is kept unless `replace` is set.
+* The file has a temporary name until every byte and row has been read back from the disk and verified. When
+  `save_backup` returns, the file is durable under its final name. An existing file is kept unless `replace` is set.
 * If a member fails, refuses, or sends something invalid, the next member is tried. Only a local error, such as a full
   disk, aborts the save immediately.
 """
@@ -20,64 +20,76 @@ import msgspec
 import trio
 
 from cluster.config import Config, MemberConfig
-from cluster.disk import FULL, is_named, lock_file, sync_directory
+from cluster.disk import DISK_FULL_ERRNOS, is_same_file, lock_file, sync_directory
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
 from cluster.local.setup import pack_setup
 from cluster.rpc.server import TransferPool, TransferStream
-from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, check_bytes, encode_setup, finish, read_manifest
-from metaraft.backup.backup_stream import COPIED, RECORD
-from metaraft.backup.runs import record_run
+from metaraft.backup.backup_file import (
+    FOOTER_BYTES,
+    Manifest,
+    encode_setup,
+    finalize_backup_file,
+    read_manifest,
+    verify_database_hash,
+)
+from metaraft.backup.backup_stream import COPY_FINISHED_MARKER, PROGRESS_RECORD
+from metaraft.backup.runs import run_recorded_backup
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.backups import DESTINATION_BYTES_MAX
 from metaraft.protocol.messages import SERVICE, BackupRequest, Method, encode
-from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, damaged, run_beside
+from metaraft.snapshot.snapshot_file import (
+    HashingFileWriter,
+    SnapshotInfo,
+    invalid_snapshot_error,
+    run_with_background_task,
+)
 from trilith import __version__
 
-PARTIAL = ".partial"
+PARTIAL_SUFFIX = ".partial"
 """The file name suffix of a backup that is not complete yet."""
 
-CATCH_UP_S = 10.0
+CATCH_UP_TIMEOUT_S = 10.0
 """How long to wait for some member to apply the log up to the leader's index. They normally do within a second."""
 
-FOLLOWERS_S = 2.0
+FOLLOWERS_ONLY_S = 2.0
 """How long a backup waits for a lagging follower to catch up before it also tries the leader."""
 
 _RETRY_CODES = ("NotThereYet", "CopyUnderWay")
 _PAUSE_S = 0.1
 _BLOCK_BYTES = 512  # the unit of st_blocks in stat(2), whatever the block size of the file system
 _PIECE_BYTES = MIB
-_COPIED_BYTES_MAX = 64 * 1024
+_SNAPSHOT_INFO_BYTES_MAX = 64 * 1024
 _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
 
 
-class NoSpaceHere(Refused):
+class NoLocalSpace(Refused):
     """Raised when the local disk has too little space for the backup (code NoRoom), so trying another member is
     pointless."""
 
 
-class Watcher:
+class ProgressListener:
     """Receives progress updates while a backup is saved. This base class ignores them."""
 
-    def step(self, what: str, total: int | None) -> None:
+    def begin_step(self, what: str, total: int | None) -> None:
         """Report that the step `what` begins. `total` is its size in bytes, if that is known."""
 
-    def moved(self, count: int) -> None:
+    def add_progress(self, count: int) -> None:
         """Report that the current step has advanced by `count` bytes."""
 
-    def passed_over(self, member: str, error: TrilithError) -> None:
+    def report_skipped_member(self, member: str, error: TrilithError) -> None:
         """Report that a member was skipped because it could not send a snapshot."""
 
 
-def save(
+def save_backup(
     config: Config,
     me: NodeIdentity,
     file: Path,
     *,
     replace: bool,
-    watcher: Watcher,
+    watcher: ProgressListener,
     records: bool = False,
     export: tuple[Path, Callable[[], None]] | None = None,
 ) -> Manifest:
@@ -92,27 +104,29 @@ def save(
     """
     if file.exists() and not replace:
         raise Refused("FileExists", f"{file} already exists; use --force to replace it")
-    partial = file.with_name(file.name + PARTIAL)
+    partial = file.with_name(file.name + PARTIAL_SUFFIX)
     client = MetaClient(config, me)
     destination = os.fsencode((export[0] if export else file).absolute())[-DESTINATION_BYTES_MAX:].decode(
         errors="ignore"
     )
 
     async def write() -> Manifest:
-        manifest = await _Save(config, me, client, partial, descriptor, watcher).run()
-        await trio.to_thread.run_sync(_publish, partial, file, replace)
+        manifest = await _BackupDownload(config, me, client, partial, descriptor, watcher).run()
+        await trio.to_thread.run_sync(_rename_to_final_name, partial, file, replace)
         if export:
             await trio.to_thread.run_sync(export[1])
         return manifest
 
     async def write_recorded() -> Manifest:
-        return await record_run(MetaCalls(client, config.timings), destination, lambda _run: write(), full=False)
+        return await run_recorded_backup(
+            MetaCalls(client, config.timings), destination, lambda _run: write(), full=False
+        )
 
     with _open_partial(partial) as descriptor:
-        return trio.run(run_beside, client.run, write_recorded if records else write)
+        return trio.run(run_with_background_task, client.run, write_recorded if records else write)
 
 
-def _publish(partial: Path, file: Path, replace: bool) -> None:
+def _rename_to_final_name(partial: Path, file: Path, replace: bool) -> None:
     if file.exists() and not replace:
         raise Refused(
             "FileExists", f"{file} was created by another process during the backup; use --force to replace it"
@@ -129,18 +143,18 @@ def _open_partial(partial: Path) -> Iterator[int]:
         try:
             yield descriptor
         except OSError as error:  # re-raised with the path, because a write error has no file name
-            if error.errno not in FULL or error.filename:
+            if error.errno not in DISK_FULL_ERRNOS or error.filename:
                 raise
             raise OSError(error.errno, error.strerror, str(partial)) from error
         finally:
-            if is_named(partial, descriptor):
+            if is_same_file(partial, descriptor):
                 partial.unlink()
     finally:
         os.close(descriptor)  # after the unlink, because another process may reuse the name once the lock is released
 
 
 @dataclass
-class _Save:
+class _BackupDownload:
     """One backup in progress, which chooses a member, downloads its snapshot and verifies the file."""
 
     config: Config
@@ -148,7 +162,7 @@ class _Save:
     client: MetaClient
     partial: Path
     descriptor: int
-    watcher: Watcher
+    watcher: ProgressListener
 
     async def run(self) -> Manifest:
         """Try the members in turn, retrying those that lag, and return the manifest. If all fail, raise the last
@@ -156,61 +170,63 @@ class _Save:
         last: TrilithError = Unavailable("NoQuorum", "no member responded")
         setup = encode_setup(await trio.to_thread.run_sync(pack_setup, self.config))
         begun = trio.current_time()
-        at_least = await self.client.index(deadline=begun + self.config.timings.metadata_deadline_s)
-        patience = begun + CATCH_UP_S
+        at_least = await self.client.read_index(deadline=begun + self.config.timings.metadata_deadline_s)
+        deadline = begun + CATCH_UP_TIMEOUT_S
         failed: set[int] = set()
-        while members := [member for member in await self._candidates() if member.slot not in failed]:
-            if len(members) > 1 and trio.current_time() < begun + FOLLOWERS_S:
+        while members := [member for member in await self._candidate_members() if member.slot not in failed]:
+            if len(members) > 1 and trio.current_time() < begun + FOLLOWERS_ONLY_S:
                 del members[-1]  # skips the leader, which is last in the list
             for member in members:
                 try:
-                    pool = self._transfers(member)
-                    snapshot = await fetch(pool, member.name, at_least, self.descriptor, self.watcher, setup)
-                    return await trio.to_thread.run_sync(self._finish, snapshot, at_least)
-                except NoSpaceHere:
+                    pool = self._create_transfer_pool(member)
+                    snapshot = await download_snapshot(
+                        pool, member.name, at_least, self.descriptor, self.watcher, setup
+                    )
+                    return await trio.to_thread.run_sync(self._finalize_and_verify, snapshot, at_least)
+                except NoLocalSpace:
                     raise
                 except TrilithError as error:
                     last = error
                     if error.code not in _RETRY_CODES:
-                        self.watcher.passed_over(member.name, error)
+                        self.watcher.report_skipped_member(member.name, error)
                         failed.add(member.slot)
-                        patience = trio.current_time() + CATCH_UP_S
-            if trio.current_time() > patience:
+                        deadline = trio.current_time() + CATCH_UP_TIMEOUT_S
+            if trio.current_time() > deadline:
                 break
             await trio.sleep(_PAUSE_S)
         raise last
 
-    def _transfers(self, member: MemberConfig) -> TransferPool:
+    def _create_transfer_pool(self, member: MemberConfig) -> TransferPool:
         """Create a connection pool for one transfer from a member, at its current address."""
         dial = self.client.channel(member.slot).dial
         return TransferPool(dial, member.name, SERVICE, self.me, self.config.limits, self.config.timings)
 
-    async def _candidates(self) -> list[MemberConfig]:
+    async def _candidate_members(self) -> list[MemberConfig]:
         """Return the members that respond: first the followers, highest applied index first, and then the leader."""
         there = [status for status in await self.client.status() if status.role != "unreachable"]
         members = {member.slot: member for member in self.client.config.member}
         there.sort(key=lambda status: (status.role == "leader", -status.applied))
         return [members[status.slot] for status in there]
 
-    def _finish(self, snapshot: SnapshotInfo, at_least: int) -> Manifest:
+    def _finalize_and_verify(self, snapshot: SnapshotInfo, at_least: int) -> Manifest:
         """Verify the received rows, append the footer, and verify the entire backup file by reading it back."""
         if snapshot.cluster_id != self.config.cluster_id or snapshot.index < at_least:
-            raise damaged(
+            raise invalid_snapshot_error(
                 self.partial,
                 f"it is at log entry {snapshot.index} of cluster {snapshot.cluster_id}, "
                 "so it is too old or from another cluster",
             )
-        self.watcher.step("checking rows", snapshot.size)
-        manifest = finish(self.partial, snapshot, __version__, self.watcher.moved)
-        self.watcher.step("verifying", manifest.size)
+        self.watcher.begin_step("checking rows", snapshot.size)
+        manifest = finalize_backup_file(self.partial, snapshot, __version__, self.watcher.add_progress)
+        self.watcher.begin_step("verifying", manifest.size)
         if read_manifest(self.partial) != manifest:
-            raise damaged(self.partial, "its footer differs from what was written")
-        check_bytes(self.partial, manifest, self.watcher.moved, lambda _piece: None)
+            raise invalid_snapshot_error(self.partial, "its footer differs from what was written")
+        verify_database_hash(self.partial, manifest, self.watcher.add_progress, lambda _piece: None)
         return manifest
 
 
-async def fetch(
-    pool: TransferPool, name: str, at_least: int, descriptor: int, watcher: Watcher, setup: bytes = b""
+async def download_snapshot(
+    pool: TransferPool, name: str, at_least: int, descriptor: int, watcher: ProgressListener, setup: bytes = b""
 ) -> SnapshotInfo:
     """Download a member's snapshot that contains the entry `at_least`, and write it and `setup` to the start of a file.
 
@@ -221,13 +237,13 @@ async def fetch(
         async with pool.open() as stream:
             await stream.send_request(Method.BACKUP, encode(BackupRequest(at_least)), remaining_s=float("inf"))
             await stream.receive_response()
-            watcher.step(f"creating a snapshot on {name}", None)
-            snapshot = await _receive_info(stream, name, watcher.moved)
-            _require_room(descriptor, snapshot.size + len(setup))
-            watcher.step(f"downloading from {name}", snapshot.size + len(setup))
+            watcher.begin_step(f"creating a snapshot on {name}", None)
+            snapshot = await _receive_info(stream, name, watcher.add_progress)
+            _require_free_space(descriptor, snapshot.size + len(setup))
+            watcher.begin_step(f"downloading from {name}", snapshot.size + len(setup))
             os.ftruncate(descriptor, 0)
-            sink = FileSink(descriptor)
-            await _receive_bytes(stream, snapshot, sink, watcher.moved)
+            sink = HashingFileWriter(descriptor)
+            await _receive_bytes(stream, snapshot, sink, watcher.add_progress)
     finally:
         pool.close()
     if sink.blake3 != snapshot.blake3:
@@ -235,29 +251,31 @@ async def fetch(
             "CopyDamaged", f"{name} sent a corrupt snapshot: its BLAKE3 hash is {sink.blake3}, not {snapshot.blake3}"
         )
     await trio.to_thread.run_sync(sink.write, setup)
-    watcher.moved(len(setup))
+    watcher.add_progress(len(setup))
     return msgspec.structs.replace(snapshot, size=sink.size, blake3=sink.blake3)
 
 
-async def _receive_info(stream: TransferStream, name: str, moved: Callable[[int], object]) -> SnapshotInfo:
+async def _receive_info(stream: TransferStream, name: str, on_progress: Callable[[int], object]) -> SnapshotInfo:
     seen = 0
-    while (size := RECORD.unpack(await _receive(stream, RECORD.size))[0]) != COPIED:
+    while (
+        size := PROGRESS_RECORD.unpack(await _receive_exactly(stream, PROGRESS_RECORD.size))[0]
+    ) != COPY_FINISHED_MARKER:
         if size > seen:
-            moved(size - seen)
+            on_progress(size - seen)
             seen = size
-    (length,) = RECORD.unpack(await _receive(stream, RECORD.size))
-    if length > _COPIED_BYTES_MAX:
+    (length,) = PROGRESS_RECORD.unpack(await _receive_exactly(stream, PROGRESS_RECORD.size))
+    if length > _SNAPSHOT_INFO_BYTES_MAX:
         raise Corrupt(
             "CopyDamaged", f"{name} sent a snapshot description of {length} bytes, which is too long to be valid"
         )
     try:
-        return _decode_snapshot(await _receive(stream, length))
+        return _decode_snapshot(await _receive_exactly(stream, length))
     except UNDECODABLE as error:
         raise Corrupt("CopyDamaged", f"the manifest from {name} cannot be decoded: {error}") from error
 
 
 async def _receive_bytes(
-    stream: TransferStream, snapshot: SnapshotInfo, sink: FileSink, moved: Callable[[int], object]
+    stream: TransferStream, snapshot: SnapshotInfo, sink: HashingFileWriter, on_progress: Callable[[int], object]
 ) -> None:
     buffer = memoryview(bytearray(_PIECE_BYTES))
     left = snapshot.size
@@ -265,25 +283,26 @@ async def _receive_bytes(
         piece = buffer[: min(left, _PIECE_BYTES)]
         await stream.receive_raw_into(piece)
         await trio.to_thread.run_sync(sink.write, piece)
-        moved(len(piece))
+        on_progress(len(piece))
         left -= len(piece)
     await trio.to_thread.run_sync(sink.sync)
 
 
-async def _receive(stream: TransferStream, size: int) -> bytes:
+async def _receive_exactly(stream: TransferStream, size: int) -> bytes:
     data = bytearray(size)
     await stream.receive_raw_into(memoryview(data))
     return bytes(data)
 
 
-def _require_room(descriptor: int, size: int) -> None:
+def _require_free_space(descriptor: int, size: int) -> None:
     """Check that the file can grow to `size` bytes plus the footer, and raise NoSpaceHere otherwise.
 
     The blocks that the file already has count as free space.
     """
-    room = shutil.disk_usage(descriptor).free + os.fstat(descriptor).st_blocks * _BLOCK_BYTES
-    if room < size + FOOTER_BYTES:
+    available_bytes = shutil.disk_usage(descriptor).free + os.fstat(descriptor).st_blocks * _BLOCK_BYTES
+    if available_bytes < size + FOOTER_BYTES:
         folder = Path(f"/proc/self/fd/{descriptor}").readlink().parent
-        raise NoSpaceHere(
-            "NoRoom", f"the snapshot needs {size + FOOTER_BYTES} bytes, but {folder} has space for only {room}"
+        raise NoLocalSpace(
+            "NoRoom",
+            f"the snapshot needs {size + FOOTER_BYTES} bytes, but {folder} has space for only {available_bytes}",
         )

@@ -2,35 +2,35 @@
 
 from collections.abc import Iterator
 
-from metaraft.check.bucket_snapshots import buckets_with
+from metaraft.check.bucket_snapshots import bucket_ids_with_rows
 from metaraft.protocol.feed import Feed
-from metaraft.rows.feeds import changes_after, decode_change, feeds_from, subscriptions_of
-from metaraft.rows.lookups import decode_bucket, rows_below
+from metaraft.rows.feeds import changes_after, decode_change, feeds_from_bucket_id, subscriptions_of
+from metaraft.rows.lookups import decode_bucket, rows_with_prefix
 from metaraft.rows.schema import Kind, Reader, space_key
 
 
-def wrong_feed_rows(rows: Reader, space: int) -> Iterator[str]:
+def find_feed_errors(rows: Reader, space: int) -> Iterator[str]:
     """Yield a message for each violation of the rules in `metaraft.state.feed` by the rows of change feeds."""
-    feeds = {feed.bucket_id: feed for feed in feeds_from(rows, space)}
+    feeds = {feed.bucket_id: feed for feed in feeds_from_bucket_id(rows, space)}
     start = space_key(space, Kind.BUCKET)
-    buckets = {(row := decode_bucket(value)).bucket_id: row.feed for _, value in rows_below(rows, start)}
+    buckets = {(row := decode_bucket(value)).bucket_id: row.feed for _, value in rows_with_prefix(rows, start)}
     for bucket_id in sorted(feeds.keys() | {bucket_id for bucket_id, on in buckets.items() if on}):
         expected = "deleted" if bucket_id not in buckets else "on" if buckets[bucket_id] else "off"
         state = feeds[bucket_id].state if bucket_id in feeds else "missing"
         if state != expected and (state, expected) != ("off", "deleted"):
             yield f"the change feed of the bucket with id {bucket_id} is {state}, but should be {expected}"
     for kind in (Kind.CHANGE, Kind.SUBSCRIPTION):
-        for bucket_id in buckets_with(rows, space, kind):
+        for bucket_id in bucket_ids_with_rows(rows, space, kind):
             if bucket_id not in feeds:
                 yield f"the metadata has {kind.name} rows for the bucket with id {bucket_id}, which has no change feed"
     for feed in feeds.values():
         yield from (
             f"the change feed of the bucket with id {feed.bucket_id} {fault}"
-            for fault in feed_faults(rows, space, feed)
+            for fault in find_errors_in_feed(rows, space, feed)
         )
 
 
-def feed_faults(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
+def find_errors_in_feed(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
     """Yield a phrase for each inconsistency in the changes and subscriptions of one feed."""
     subscriptions = subscriptions_of(rows, space, feed.bucket_id)
     if feed.state != "deleted" and (feed.state == "on") != (feed.switched or feed.edges or bool(subscriptions)):

@@ -6,37 +6,41 @@ Only reads the rows of a metadata snapshot.
 from collections import Counter
 from collections.abc import Iterator
 
-from metaraft.protocol.check import KeyFindings
+from metaraft.protocol.check import NamedKeyFindings
 from metaraft.protocol.model import Upload, Version
-from metaraft.rows.lookups import decode_upload, decode_version, rows_below
-from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys, object_in
+from metaraft.rows.lookups import decode_upload, decode_version, rows_with_prefix
+from metaraft.rows.named_keys import ENCRYPTABLE_KINDS, describe_keyless_object, iter_named_keys_with_uses
 from metaraft.rows.schema import Kind, Reader, space_key
 
-KEYLESS_NAMED_MAX = 100_000
+KEYLESS_LISTED_MAX = 100_000
 """The maximum number of versions and uploads with a missing key that the result lists."""
 
-_COUNTS = ("versions", "uploads", "held", "retained")
+_USE_COUNT_FIELDS = ("versions", "uploads", "held", "retained")
 
 
-def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
+def compare_key_uses(rows: Reader, space: int) -> NamedKeyFindings:
     """Recount the uses of all named keys. Returns the stored counts that are wrong, and the objects whose key is
     missing."""
-    listed = list(listed_keys(rows))
+    listed = list(iter_named_keys_with_uses(rows))
     keys = {one.name: one.key for one in listed if one.key is not None}
     uses = {(one.name, use.key_id, use.version): use for one in listed for use in one.uses}
-    stored = Counter({(*version, what): getattr(use, what) for version, use in uses.items() for what in _COUNTS})
-    findings = KeyFindings()
+    stored = Counter(
+        {(*version, what): getattr(use, what) for version, use in uses.items() for what in _USE_COUNT_FIELDS}
+    )
+    findings = NamedKeyFindings()
     found: Counter[tuple[str, str, int, str]] = Counter()
-    for row_key, row in _encryptable(rows, space):
-        wrapped = None if row.encryption is None else row.encryption.by_named_key
+    for row_key, row in _iter_versions_and_uploads(rows, space):
+        wrapped = None if row.encryption is None else row.encryption.key_wrapped_by_named_key
         if wrapped is None:
             continue
         version = (wrapped.name, wrapped.key_id, wrapped.version)
-        found.update((*version, what) for what in _counted_as(row, uses[version].until_ms if version in uses else 0))
-        if wrapped.name not in keys or keys[wrapped.name].version_of(wrapped) is None:
+        found.update(
+            (*version, what) for what in _use_counter_names(row, uses[version].until_ms if version in uses else 0)
+        )
+        if wrapped.name not in keys or keys[wrapped.name].wrapping_version(wrapped) is None:
             findings.keyless_count += 1
-            if len(findings.keyless) < KEYLESS_NAMED_MAX:
-                findings.keyless.append(object_in(rows, row_key, row, wrapped.name))
+            if len(findings.keyless) < KEYLESS_LISTED_MAX:
+                findings.keyless.append(describe_keyless_object(rows, row_key, row, wrapped.name))
     for count in sorted(stored.keys() | found.keys()):
         if stored[count] != found[count]:
             name, _, number, what = count
@@ -47,13 +51,13 @@ def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
     return findings
 
 
-def _encryptable(rows: Reader, space: int) -> Iterator[tuple[bytes, Version | Upload]]:
-    for kind in ENCRYPTABLE:
-        for row_key, value in rows_below(rows, space_key(space, kind)):
+def _iter_versions_and_uploads(rows: Reader, space: int) -> Iterator[tuple[bytes, Version | Upload]]:
+    for kind in ENCRYPTABLE_KINDS:
+        for row_key, value in rows_with_prefix(rows, space_key(space, kind)):
             yield row_key, decode_upload(value) if kind == Kind.UPLOAD else decode_version(value)
 
 
-def _counted_as(row: Version | Upload, until_ms: int) -> Iterator[str]:
+def _use_counter_names(row: Version | Upload, until_ms: int) -> Iterator[str]:
     """Yield the names of the use counters that a version or an upload contributes to.
 
     A retention that ends after the recorded `until_ms` is not counted, so that the check reports it as a mismatch.

@@ -27,20 +27,20 @@ from metaraft.direct.notices import (
     NOT_OFFERED,
     QUERIES_MAX,
     Answer,
-    Answers,
+    FindResponse,
     Notice,
     decode_notice,
-    leader_of_majority,
+    find_confirmed_leader,
 )
 from metaraft.protocol.messages import Method, encode
-from metaraft.rows.cold_pages import Readers
+from metaraft.rows.cold_pages import ReadTransactionRunner
 
-PAUSE_S = 1.0
+PAUSE_AFTER_FAILURE_S = 1.0
 """How long direct reads are skipped, and sent to the leader instead, after a failed attempt to confirm the leader."""
 
 _NO_DATABASE = 2**63 - 1  # an applied index above any real one, sent when this host has no database to read
 
-_decode_answers = msgspec.msgpack.Decoder(Answers).decode
+_decode_answers = msgspec.msgpack.Decoder(FindResponse).decode
 
 
 class LocalMember(NamedTuple):
@@ -48,13 +48,13 @@ class LocalMember(NamedTuple):
 
     channel: Channel
     notice: mmap.mmap
-    readers: Readers
+    readers: ReadTransactionRunner
     in_use: trio.CancelScope
     """The scope in which the database is open. Cancelling it makes the reader reopen the database."""
 
 
 @dataclass(slots=True)
-class Round:
+class ConfirmationRound:
     """One round of confirming the leader, shared by all reads that were waiting when it began.
 
     `notices` is empty if the round has failed. If there are `queries`, the first notice is from the member that has
@@ -71,7 +71,7 @@ class Round:
     answers: Sequence[Answer] = ()
 
 
-class Confirmation:
+class LeaderConfirmation:
     """Confirms the leader for one process's direct reads, one round at a time. `channels` lead to all members.
 
     Rounds run in callbacks instead of a task, because a task switch costs as much as the call.
@@ -91,13 +91,13 @@ class Confirmation:
         self._local = local
         self._timeout_s = timeout_s
         self._clock = clock
-        self._running: Round | None = None
-        self._next = Round()
+        self._running: ConfirmationRound | None = None
+        self._next = ConfirmationRound()
         self._asked: list[Channel] = []
         self._awaited = 0
         self._paused_until = -inf
 
-    def join(self, leader: Channel, query: bytes | None = None) -> tuple[Round, int]:
+    def join_round(self, leader: Channel, query: bytes | None = None) -> tuple[ConfirmationRound, int]:
         """Join a round that begins after this call, and return the round and the position of the encoded `query` in it.
 
         `leader` is the channel to the member that is believed to be the leader.
@@ -107,17 +107,17 @@ class Confirmation:
         if query is not None and position < QUERIES_MAX:
             joined.queries.append(query)
         if self._running is None:
-            self._begin(leader)
+            self._begin_round(leader)
         return joined, position
 
-    def _begin(self, leader: Channel) -> None:
+    def _begin_round(self, leader: Channel) -> None:
         current = self._running = self._next
-        self._next, now = Round(), trio.current_time()
+        self._next, now = ConfirmationRound(), trio.current_time()
         current.not_before = self._clock() - self._timeout_s
         members, notices = self._local()
         applied = max([notice.applied for notice in notices if notice], default=NOT_OFFERED)
         if now < self._paused_until:
-            self._end(current)
+            self._finish_round(current)
             return
         counted = [member.channel for member in members]
         calls = []
@@ -138,12 +138,14 @@ class Confirmation:
         self._asked, self._awaited = [call[0] for call in calls], len(calls)
         for channel, method, body in calls:
             if self._running is current:
-                take = partial(self._take, current, channel, method)
+                take = partial(self._handle_response, current, channel, method)
                 channel.call_nowait(method, body, take, deadline=now + self._timeout_s)
         if not calls:
-            self._decide(current)
+            self._evaluate_round(current)
 
-    def _take(self, current: Round, channel: Channel, method: Method, response: Outcome[bytes]) -> None:
+    def _handle_response(
+        self, current: ConfirmationRound, channel: Channel, method: Method, response: Outcome[bytes]
+    ) -> None:
         if self._running is not current:  # the round has already ended, because another of its calls failed
             return
         try:
@@ -153,32 +155,32 @@ class Confirmation:
             else:
                 current.notices.append(decode_notice(response.unwrap()))
         except (TrilithError, *UNDECODABLE):  # includes a member whose version does not have this method
-            self._ask_last(channel)
-            self._fail(current)
+            self._deprioritize_channel(channel)
+            self._fail_round(current)
             return
         self._awaited -= 1
         if not self._awaited:
-            self._decide(current)
+            self._evaluate_round(current)
 
-    def _decide(self, current: Round) -> None:
-        if leader_of_majority(current.notices, current.not_before) is not None:
-            self._end(current)
+    def _evaluate_round(self, current: ConfirmationRound) -> None:
+        if find_confirmed_leader(current.notices, current.not_before) is not None:
+            self._finish_round(current)
             return
         if followers := [channel for channel in self._asked if channel is not current.leader]:
-            self._ask_last(followers[0])
-        self._fail(current)
+            self._deprioritize_channel(followers[0])
+        self._fail_round(current)
 
-    def _fail(self, current: Round) -> None:
+    def _fail_round(self, current: ConfirmationRound) -> None:
         current.members, current.notices = (), []
-        self._paused_until = trio.current_time() + PAUSE_S
-        self._end(current)
+        self._paused_until = trio.current_time() + PAUSE_AFTER_FAILURE_S
+        self._finish_round(current)
 
-    def _end(self, current: Round) -> None:
+    def _finish_round(self, current: ConfirmationRound) -> None:
         current.ended.set()
         self._running = None
         if self._next.leader is not None:
-            self._begin(self._next.leader)
+            self._begin_round(self._next.leader)
 
-    def _ask_last(self, channel: Channel) -> None:
+    def _deprioritize_channel(self, channel: Channel) -> None:
         if channel in self.channels:  # the member may have been removed from the cluster during the call
             self.channels.append(self.channels.pop(self.channels.index(channel)))

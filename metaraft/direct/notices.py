@@ -45,7 +45,7 @@ ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
 
 _NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sBqq?")
 _CHECKSUM = struct.Struct("<I")
-_RESIDUE = 0x2144DF1C  # the CRC32 of any data that ends with its own correct CRC32
+_CRC32_RESIDUE = 0x2144DF1C  # the CRC32 of any data that ends with its own correct CRC32
 
 NOTICE_BYTES = _NOTICE.size + _CHECKSUM.size
 
@@ -56,7 +56,7 @@ class Notice(NamedTuple):
     * `membership`: the log index of the membership in force, or `NO_VOTE`.
     * `readable`: True if the member is the leader and the database has all entries of earlier terms.
     * `at`: the time of the notice, from `time.monotonic`.
-    * `lacking`: the keys whose writes the database may lack, encoded by `encode_keys`.
+    * `lacking`: the keys whose writes the database may lack, encoded by `encode_key_bitmap`.
     * `majority`: the size of a majority in that membership.
     * `applied`: the applied index of the database, or `NOT_OFFERED`.
     * `is_large`: whether the database is too large for the page cache (`metaraft.rows.cold_pages`).
@@ -73,7 +73,7 @@ class Notice(NamedTuple):
     is_large: bool = False
 
 
-class Offer(msgspec.Struct, frozen=True, array_like=True):
+class DirectReadOffer(msgspec.Struct, frozen=True, array_like=True):
     """A member's response to DIRECT, which describes its database. File descriptors for the notice and lock table
     follow.
 
@@ -92,14 +92,14 @@ type Answer = tuple[bytes, int, Subjects]
 changed since the query's access revision."""
 
 
-class Answers(msgspec.Struct, frozen=True, array_like=True):
+class FindResponse(msgspec.Struct, frozen=True, array_like=True):
     """A member's response to FIND: its notice, and the answers to as many of the first queries as it had time for."""
 
     notice: bytes
     answers: Sequence[Answer]
 
 
-class NoticeWriter:
+class NoticeEncoder:
     """Encodes the notices in which one member publishes its Raft state. Does no I/O."""
 
     def __init__(self, slot: int, incarnation: str) -> None:
@@ -108,7 +108,7 @@ class NoticeWriter:
         self._membership: object = None
         self._majority = 0  # cached from `_membership`, because a notice is encoded in every step
         self._votes = False
-        self._keys, self._lacking = 0, encode_keys(0)
+        self._keys, self._lacking = 0, encode_key_bitmap(0)
         self._led_term = 0
         self._inherited = 0  # commit index that covers all entries from terms before `_led_term`
 
@@ -127,9 +127,9 @@ class NoticeWriter:
         membership = status.membership
         if membership is not self._membership:
             self._membership, self._majority = membership, membership.majority
-            self._votes = membership.votes(self._slot, self._incarnation)
+            self._votes = membership.is_voter(self._slot, self._incarnation)
         if unapplied_keys is not self._keys:
-            self._keys, self._lacking = unapplied_keys, encode_keys(unapplied_keys)
+            self._keys, self._lacking = unapplied_keys, encode_key_bitmap(unapplied_keys)
         votes = self._votes and membership.index <= status.commit
         if status.may_read and status.term != self._led_term:
             self._led_term, self._inherited = status.term, status.commit
@@ -140,22 +140,22 @@ class NoticeWriter:
         return encode_notice(notice)
 
 
-def key_bit(key: str) -> int:
+def key_to_bitmap(key: str) -> int:
     """Return a bitmap of key hashes that contains only this object key. Combine such bitmaps with `|`."""
-    return 1 << _position(key)
+    return 1 << _key_bit_position(key)
 
 
-def encode_keys(keys: int) -> bytes:
+def encode_key_bitmap(keys: int) -> bytes:
     return keys.to_bytes(_KEY_BYTES, "little")
 
 
-def _may_lack(notice: Notice, key: str) -> bool:
+def _may_lack_write_to(notice: Notice, key: str) -> bool:
     """Return whether a write to this key, in any bucket, may be committed but missing from the notice's database."""
-    byte, bit = divmod(_position(key), 8)
+    byte, bit = divmod(_key_bit_position(key), 8)
     return bool(notice.lacking[byte] >> bit & 1)
 
 
-def _position(key: str) -> int:
+def _key_bit_position(key: str) -> int:
     return zlib.crc32(key.encode()) % (8 * _KEY_BYTES)
 
 
@@ -168,27 +168,29 @@ def encode_notice(notice: tuple[object, ...]) -> bytes:
 @lru_cache(maxsize=8)  # cached, because many reads see the same notices
 def decode_notice(data: bytes) -> Notice | None:
     """Decode a notice. Return None if it was copied while the member was writing it, or is from another version."""
-    return Notice(*_NOTICE.unpack_from(data)) if len(data) == NOTICE_BYTES and zlib.crc32(data) == _RESIDUE else None
+    return (
+        Notice(*_NOTICE.unpack_from(data)) if len(data) == NOTICE_BYTES and zlib.crc32(data) == _CRC32_RESIDUE else None
+    )
 
 
 @lru_cache(maxsize=8)
-def offered_majority(*notices: Notice | None) -> int:
+def quorum_size_if_readable(*notices: Notice | None) -> int:
     """Return the quorum size from the first notice whose database may be read, or 0 if there is no such notice."""
     return next((notice.majority for notice in notices if notice and notice.applied != NOT_OFFERED), 0)
 
 
-def leader_of_majority(notices: Sequence[Notice | None], not_before: float) -> int | None:
+def find_confirmed_leader(notices: Sequence[Notice | None], not_before: float) -> int | None:
     """Return the position in `notices` of a `readable` leader whose term and membership a majority shares, or None.
 
     Each notice must come from a different slot. Notices older than `not_before` are ignored, so that a hung member
     fails reads just as it fails writes.
     """
-    position, at = _leader_and_age(*notices)
+    position, at = _find_leader_and_confirmation_time(*notices)
     return position if at >= not_before else None
 
 
 @lru_cache(maxsize=8)
-def _leader_and_age(*notices: Notice | None) -> tuple[int | None, float]:
+def _find_leader_and_confirmation_time(*notices: Notice | None) -> tuple[int | None, float]:
     """Return the position of the leader that a majority confirms, and the time of the oldest notice needed for that."""
     found: tuple[int | None, float] = None, -inf
     for position, leader in enumerate(notices):
@@ -201,10 +203,10 @@ def _leader_and_age(*notices: Notice | None) -> tuple[int | None, float]:
     return found
 
 
-def read_index(notices: Sequence[Notice | None], not_before: float) -> int | None:
+def confirmed_read_index(notices: Sequence[Notice | None], not_before: float) -> int | None:
     """Return a log index that covers everything committed before the notices were read, or None if no leader is
     confirmed."""
-    position = leader_of_majority(notices, not_before)
+    position = find_confirmed_leader(notices, not_before)
     return None if position is None or (leader := notices[position]) is None else leader.commit
 
 
@@ -213,27 +215,27 @@ def has_applied(notice: Notice | None, index: int) -> bool:
     return notice is not None and notice.applied >= index
 
 
-def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
+def find_leader_current_for_key(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
     """Return the position of the confirmed leader's notice if its database has all committed writes to `key`, or else
     None."""
-    position = leader_of_majority(notices, not_before)
-    if position is None or (leader := notices[position]) is None or _may_lack(leader, key):
+    position = find_confirmed_leader(notices, not_before)
+    if position is None or (leader := notices[position]) is None or _may_lack_write_to(leader, key):
         return None
     return position
 
 
-def answers_hold(notices: Sequence[Notice | None], key: str, not_before: float) -> bool:
+def is_leader_answer_current(notices: Sequence[Notice | None], key: str, not_before: float) -> bool:
     """Return whether the first notice is from the confirmed leader, and its answer reflects all committed writes to
     `key`."""
-    return confirmed_leader(notices, key, not_before) == 0
+    return find_leader_current_for_key(notices, key, not_before) == 0
 
 
-def readable_member(notices: Sequence[Notice | None], local: int, key: str, not_before: float) -> int | None:
+def find_readable_local_member(notices: Sequence[Notice | None], local: int, key: str, not_before: float) -> int | None:
     """Return the position of a member on this host whose database has all committed writes to `key`, or None.
 
     The first `local` notices are from this host. The others were requested afterwards.
     """
-    position = confirmed_leader(notices, key, not_before)
+    position = find_leader_current_for_key(notices, key, not_before)
     if position is None or (leader := notices[position]) is None or leader.applied == NOT_OFFERED:
         return None
     if position < local:

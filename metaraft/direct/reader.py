@@ -29,24 +29,24 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.identity import NodeIdentity
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.log import get_logger
 from cluster.machine import memory_bytes
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
-from metaraft.direct.confirmation import Confirmation, LocalMember, Round
+from metaraft.direct.confirmation import ConfirmationRound, LeaderConfirmation, LocalMember
 from metaraft.direct.notices import (
     NOT_OFFERED,
     NOTICE_BYTES,
     Answer,
+    DirectReadOffer,
     Notice,
-    Offer,
-    answers_hold,
+    confirmed_read_index,
     decode_notice,
+    find_readable_local_member,
     has_applied,
-    offered_majority,
-    read_index,
-    readable_member,
+    is_leader_answer_current,
+    quorum_size_if_readable,
 )
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.iam.changes import Subjects
@@ -55,20 +55,20 @@ from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketSetting
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.protocol.queries.objects import FindObjects, GetObject, GetParts, ListObjects, ListVersions
-from metaraft.protocol.queries.quotas import CheckRoom
+from metaraft.protocol.queries.quotas import CheckQuota
 from metaraft.protocol.queries.stripes import GetStripes
 from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListUploads
 from metaraft.protocol.retry import decode_answer
-from metaraft.query.objects import get_in_bucket
-from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
+from metaraft.query.objects import get_object_in_bucket
+from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
-from metaraft.rows.lock_table import linked_folder
+from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.lookups import access_changes_since, bucket_row
 from metaraft.rows.schema import APPLIED_KEY, LEVEL, SCHEMA
 from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
-HEARTBEATS_MAX = 3
+NOTICE_AGE_HEARTBEATS_MAX = 3
 """The maximum age, in heartbeat intervals, at which a member's published Raft state is still trusted."""
 
 RETRY_S = 10.0
@@ -78,85 +78,90 @@ WAIT_S_MAX = 1.5
 """How long a direct read waits for uncached pages or for another member. After this, the leader can still answer in
 time."""
 
-SKIPPED_S = 2.0
+SLOW_PATH_BACKOFF_S = 2.0
 """How long a direct read path is avoided after it has been too slow."""
 
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 
-LOOKUPS = frozenset({GetBucket, GetBucketSetting, GetParts, GetHolders, GetStripes, GetUpload, CheckRoom})
+LOOKUPS = frozenset({GetBucket, GetBucketSetting, GetParts, GetHolders, GetStripes, GetUpload, CheckQuota})
 """The short queries that are read directly if the local database is up to date, and sent to the leader while it
 lags."""
 
-type Found = tuple[QueryResult, int, Subjects]
+type DirectReadResult = tuple[QueryResult, int, Subjects]
 
 _log = get_logger("direct")
 _decode_found = msgspec.msgpack.Decoder(Answer).decode
-_decode_offer = msgspec.msgpack.Decoder(Offer).decode
+_decode_offer = msgspec.msgpack.Decoder(DirectReadOffer).decode
 
 
 class DirectReader:
-    """Serves one process's queries directly from members' databases. Implements `metaraft.protocol.client.Direct`."""
+    """Serves one process's queries directly from members' databases. Implements
+    `metaraft.protocol.client.DirectReads`."""
 
     def __init__(self, config: Config, me: NodeIdentity, clock: Callable[[], float] = time.monotonic) -> None:
         self._config = config
         self._me = me
         self._clock = clock
-        self._age_s_max = HEARTBEATS_MAX * config.timings.heartbeat_s
+        self._age_s_max = NOTICE_AGE_HEARTBEATS_MAX * config.timings.heartbeat_s
         self._rows_max = max(1, config.limits.scan_rows_max)
         # By member: the time until which it is skipped, or else the time it was last used.
         self._skipped_until: dict[str, float] = {}
         self._finds_from = self._threads_from = -inf
         self._members: list[LocalMember] = []
         self._needs_notices = False  # True if the last read needed notices from other hosts
-        self._prepared: Round | None = None
+        self._prepared: ConfirmationRound | None = None
         self._shared: tuple[object, bytes | None, int, Subjects] = None, None, 0, ()
         self._connections = select.poll()
-        self._confirmation = Confirmation(self._local_notices, self._age_s_max, clock)
+        self._confirmation = LeaderConfirmation(self._local_notices, self._age_s_max, clock)
 
     def prepare(self, leader: Channel) -> bool:
         """Start confirming the leader ahead of a read, if that needs other hosts. Return whether a round was
         started."""
-        self._prepared = self._confirmation.join(leader)[0] if self._needs_notices else None
+        self._prepared = self._confirmation.join_round(leader)[0] if self._needs_notices else None
         return self._prepared is not None
 
     async def read(
         self, query: Query[Any], space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
-    ) -> Found | None:
+    ) -> DirectReadResult | None:
         """Try to answer a query without going through Raft. Return None if the caller must send it to the leader
         instead."""
         kind = type(query)
         if not (kind is GetObject or kind in LISTINGS or kind in LOOKUPS):
             return None
         members, notices = self._local_notices()
-        majority = offered_majority(*notices)
+        majority = quorum_size_if_readable(*notices)
         self._needs_notices = majority > len(members)
         if type(query) is GetObject and not majority:
-            return None if leader is None else await self._ask_leader(leader, query, space, known)
+            return None if leader is None else await self._query_leader(leader, query, space, known)
         if kind in LOOKUPS and not any(one and has_applied(one, one.commit) for one in notices):
             return None
         not_before = self._clock() - self._age_s_max
         if (self._needs_notices or not majority) and leader is not None:
-            confirmed = self._prepared if prepared and self._prepared else self._confirmation.join(leader)[0]
+            confirmed = self._prepared if prepared and self._prepared else self._confirmation.join_round(leader)[0]
             await confirmed.ended.wait()
             members, notices = confirmed.members, confirmed.notices
             # Listings use the age limit from the start of their round, because they run one after the other and the
             # notices age meanwhile.
             not_before = confirmed.not_before if kind in LISTINGS else self._clock() - self._age_s_max
         if type(query) is GetObject:
-            at = readable_member(notices, len(members), query.key, not_before)
-            return None if at is None else await self._run(members[at], notices[at], self._get, query, space, known)
-        if (index := read_index(notices, not_before)) is None:
+            at = find_readable_local_member(notices, len(members), query.key, not_before)
+            return (
+                None
+                if at is None
+                else await self._read_local_database(members[at], notices[at], self._get_object, query, space, known)
+            )
+        if (index := confirmed_read_index(notices, not_before)) is None:
             return None
-        if not (offered := self._offered(index)):
-            return await self._ask_follower(leader, index, query, space, known) if kind in LISTINGS else None
+        if not (offered := self._best_local_member(index)):
+            return await self._query_follower(leader, index, query, space, known) if kind in LISTINGS else None
         if kind in LISTINGS and not has_applied(offered[1], index):
-            await self._read_after(offered[0].channel, index, b"")
-            offered = self._offered(index)
+            await self._send_read_after(offered[0].channel, index, b"")
+            offered = self._best_local_member(index)
         if offered is None or not has_applied(offered[1], index):
             return None
-        return await self._run(*offered, self._answer, query, space, known)
+        return await self._read_local_database(*offered, self._run_frequent_query, query, space, known)
 
-    def _offered(self, index: int) -> tuple[LocalMember, Notice] | None:
+    def _best_local_member(self, index: int) -> tuple[LocalMember, Notice] | None:
         """Return the member on this host whose database is best for a read at `index`, with its notice.
 
         The leader is preferred, so that only one copy of the database fills the page cache.
@@ -165,13 +170,13 @@ class DirectReader:
         offered = [(member, notice) for member, notice in local if notice and notice.applied != NOT_OFFERED]
         return max(offered, key=lambda one: (one[1].applied >= index, one[1].readable, one[1].applied), default=None)
 
-    async def _run[*A](
+    async def _read_local_database[*A](
         self,
         member: LocalMember,
         notice: Notice | None,
-        read: Callable[[GapVerifyingReader, *A], Found],
+        read: Callable[[GapVerifyingReader, *A], DirectReadResult],
         *arguments: *A,
-    ) -> Found | None:
+    ) -> DirectReadResult | None:
         """Call `read` with the rows of a local member's database. Return None if the read fails, is too slow or is
         unsafe."""
         if notice is None or member not in self._members:
@@ -189,8 +194,8 @@ class DirectReader:
                 if member not in self._members:
                     return None
         except trio.TooSlowError:
-            if readers.is_full:
-                self._threads_from = trio.current_time() + SKIPPED_S
+            if readers.are_all_threads_busy:
+                self._threads_from = trio.current_time() + SLOW_PATH_BACKOFF_S
             return None
         except lmdb.MapResizedError:
             member.in_use.cancel()
@@ -200,52 +205,60 @@ class DirectReader:
         # Void if the member has exited: its next process has another lock table and reuses pages.
         return None if self._connections.poll(0) else found
 
-    def _get(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> Found:
+    def _get_object(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
         # Cache the bucket's row and the access changes between reads of one bucket, until the applied index or the
         # checksum of all rows changes.
         shared, shared_by = self._shared, (bytes(rows.get_unverified(APPLIED_KEY) or b""), query.bucket, known)
         if shared[0] != shared_by:
             shared = self._shared = shared_by, bucket_row(rows, query.bucket), *access_changes_since(rows, known)
         _, stored_bucket, revision, changed = shared
-        return get_in_bucket(rows, space, query, stored_bucket), revision, changed
+        return get_object_in_bucket(rows, space, query, stored_bucket), revision, changed
 
-    def _answer(self, rows: GapVerifyingReader, query: Query[Any], space: int, known: int) -> Found:
-        from metaraft.query.frequent import FREQUENT  # imported late, because an idle process does not need it
+    def _run_frequent_query(
+        self, rows: GapVerifyingReader, query: Query[Any], space: int, known: int
+    ) -> DirectReadResult:
+        from metaraft.query.frequent import (
+            FREQUENT_QUERY_FUNCTIONS,  # imported late, because an idle process does not need it
+        )
 
-        return FREQUENT[type(query)](rows, space, query, self._rows_max), *access_changes_since(rows, known)
+        return FREQUENT_QUERY_FUNCTIONS[type(query)](rows, space, query, self._rows_max), *access_changes_since(
+            rows, known
+        )
 
-    async def _ask_leader(self, leader: Channel, query: GetObject, space: int, known: int) -> Found | None:
+    async def _query_leader(self, leader: Channel, query: GetObject, space: int, known: int) -> DirectReadResult | None:
         """Send a GetObject query to the leader, which answers it directly from its own database. Return None if that
         fails."""
         if self._finds_from > -inf and trio.current_time() < self._finds_from:
             return None
-        confirmed, position = self._confirmation.join(leader, encode(QueryRequest(space, query, known)))
+        confirmed, position = self._confirmation.join_round(leader, encode(QueryRequest(space, query, known)))
         await confirmed.ended.wait()
-        if not answers_hold(confirmed.notices, query.key, self._clock() - self._age_s_max):
+        if not is_leader_answer_current(confirmed.notices, query.key, self._clock() - self._age_s_max):
             return None
         if not confirmed.answers:  # the leader's database is not cached, so avoid this path for a while
-            self._finds_from = trio.current_time() + SKIPPED_S
+            self._finds_from = trio.current_time() + SLOW_PATH_BACKOFF_S
         if position >= len(confirmed.answers):
             return None
         encoded, revision, changed = confirmed.answers[position]
         return decode_answer(encoded), revision, changed
 
-    async def _ask_follower(
+    async def _query_follower(
         self, leader: Channel | None, index: int, query: Query[Any], space: int, known: int
-    ) -> Found | None:
+    ) -> DirectReadResult | None:
         """Send a listing to the least recently used follower, to be answered at read index `index`. Return None if that
         fails."""
         followers = [channel for channel in self._confirmation.channels if channel.connected and channel is not leader]
         if not followers:
             return None
         follower = min(followers, key=lambda channel: self._skipped_until.get(channel.peer, -inf))
-        response = await self._read_after(follower, index, encode(QueryRequest(space, cast(AnyQuery, query), known)))
+        response = await self._send_read_after(
+            follower, index, encode(QueryRequest(space, cast(AnyQuery, query), known))
+        )
         if not response:
             return None
         encoded, revision, changed = _decode_found(response)
         return decode_answer(encoded), revision, changed
 
-    async def _read_after(self, channel: Channel, index: int, request: bytes) -> bytes:
+    async def _send_read_after(self, channel: Channel, index: int, request: bytes) -> bytes:
         """Send a READ_AFTER request to a member and return the response, or empty bytes if it fails or the member is
         skipped."""
         if (now := trio.current_time()) < self._skipped_until.get(channel.peer, -inf):
@@ -254,7 +267,7 @@ class DirectReader:
         try:
             return await channel.call(Method.READ_AFTER, encode((index, request)), deadline=now + WAIT_S_MAX)
         except TrilithError:
-            self._skipped_until[channel.peer] = trio.current_time() + SKIPPED_S
+            self._skipped_until[channel.peer] = trio.current_time() + SLOW_PATH_BACKOFF_S
             return b""
 
     def _local_notices(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
@@ -272,15 +285,15 @@ class DirectReader:
                 pause_s = RETRY_S
                 if channel.is_local:
                     try:
-                        await self._use(channel)
+                        await self._keep_database_open(channel)
                         pause_s = self._config.timings.heartbeat_s
                     except (TrilithError, OSError, lmdb.Error, *UNDECODABLE) as error:
                         _log.debug("no_direct_reads", member=channel.peer, reason=str(error))
-                await (trio.sleep if channel.is_local else doze)(pause_s)
+                await (trio.sleep if channel.is_local else sleep_while_idle)(pause_s)
         finally:
             self._confirmation.channels.remove(channel)
 
-    async def _use(self, channel: Channel) -> None:
+    async def _keep_database_open(self, channel: Channel) -> None:
         """Open a local member's database for direct reads, and keep it open until the member's process exits."""
         config = self._config
         with closing(
@@ -292,8 +305,10 @@ class DirectReader:
                 async with AsyncExitStack() as held:
                     notice = held.enter_context(await _receive_notice(stream))
                     held.callback(os.close, table := await stream.receive_file())
-                    opened = await trio.to_thread.run_sync(_open, offer, table)
-                    member = LocalMember(channel, notice, Readers(opened, ColdPages()), trio.CancelScope())
+                    opened = await trio.to_thread.run_sync(_open_member_database, offer, table)
+                    member = LocalMember(
+                        channel, notice, ReadTransactionRunner(opened, PageFaultTracker()), trio.CancelScope()
+                    )
                     held.push_async_callback(member.readers.aclose)
                     self._connections.register(connection := stream.fileno(), select.POLLIN)
                     held.callback(self._connections.unregister, connection)
@@ -311,12 +326,12 @@ async def _receive_notice(stream: TransferStream) -> mmap.mmap:
         os.close(file)
 
 
-def _map_bytes(offer: Offer) -> int:
+def _map_bytes(offer: DirectReadOffer) -> int:
     """Return the size of the memory map for a member's database, with headroom for growth."""
     return memory_bytes() // 4 + 2 * Path(offer.directory, DATA_FILE).stat().st_size
 
 
-def _open(offer: Offer, table: int) -> Tree:
+def _open_member_database(offer: DirectReadOffer, table: int) -> Tree:
     """Open a member's database for reading. Blocks; call it in a thread.
 
     Raises Refused (NotDirect) if this process cannot read it directly, Corrupt if it is damaged, and OSError or
@@ -329,7 +344,7 @@ def _open(offer: Offer, table: int) -> Tree:
     # Keep a spare transaction, which holds on to its reader slot. Acquiring a slot needs a lock, which a paused process
     # could hold forever. Read-ahead is off because it makes the lookup of an uncached key take several times as long
     # (measured).
-    with linked_folder(Path(offer.directory), table) as linked:
+    with folder_with_lock_table(Path(offer.directory), table) as linked:
         database = lmdb.open(
             str(linked),
             map_size=_map_bytes(offer),

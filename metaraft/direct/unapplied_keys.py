@@ -11,10 +11,10 @@ from functools import reduce
 from itertools import takewhile
 from operator import or_
 
-from metaraft.direct.notices import ALL_KEYS, key_bit
+from metaraft.direct.notices import ALL_KEYS, key_to_bitmap
 from metaraft.protocol.envelope import DecodedBatch
 
-KEPT_MAX = 256
+APPLIED_ENTRIES_KEPT = 256
 """The number of already applied entries whose keys are remembered, for readers of a follower's database, which lags by
 about 0.1 s."""
 
@@ -31,7 +31,7 @@ class UnappliedKeys:
         self._kept: deque[tuple[int, int]] = deque()
         self._forgotten = 0
 
-    def note_proposed(self, index: int, batch: DecodedBatch) -> None:
+    def record_proposed(self, index: int, batch: DecodedBatch) -> None:
         """Add the keys of the batch that was proposed at `index`. It may replace a batch of an earlier term."""
         keys = 0
         for envelope in batch.envelopes:
@@ -39,19 +39,19 @@ class UnappliedKeys:
                 keys = ALL_KEYS
                 break
             for key in changed:
-                keys |= key_bit(key)
+                keys |= key_to_bitmap(key)
         self._by_index[index] = keys
         self.keys |= keys
 
-    def note_applied(self, applied: int) -> None:
+    def record_applied(self, applied: int) -> None:
         """Remove the keys of all entries up to index `applied`, which are now visible in the database."""
         self._kept.extend(sorted(entry for entry in self._by_index.items() if entry[0] <= applied))
-        while len(self._kept) > KEPT_MAX:
+        while len(self._kept) > APPLIED_ENTRIES_KEPT:
             self._forgotten = self._kept.popleft()[0]
         self._by_index = {index: keys for index, keys in self._by_index.items() if index > applied}
         self.keys = reduce(or_, self._by_index.values(), 0)
 
-    def after(self, index: int) -> int:
+    def keys_changed_after(self, index: int) -> int:
         """Return the bitmap of the keys in all entries that this member has proposed after `index`."""
         if index < self._forgotten:
             return ALL_KEYS

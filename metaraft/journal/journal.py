@@ -25,33 +25,33 @@ from typing import NoReturn, Self
 
 import msgspec
 
-from cluster.disk import Disk, ReadingDisk, sync_and_uncache, write_all
+from cluster.disk import Disk, ReadOnlyDisk, sync_and_uncache, write_all
 from cluster.errors import Refused
 from cluster.limits import GIB, KIB, Limits
 from cluster.memory import memory_budget
 from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.index import LogIndex
 from metaraft.journal.preallocation import Preallocation
-from metaraft.journal.records import DATA_BYTES_MAX, RECORD_BYTES, RecordKind, Run
+from metaraft.journal.records import DATA_BYTES_MAX, RECORD_BYTES, EntryRun, RecordKind
 from metaraft.journal.segment_reader import SegmentReader
 from metaraft.journal.segments import (
     ALLOCATE_BYTES,
-    Owner,
-    Recovered,
+    JournalOwner,
+    RecoveredJournal,
     Segment,
-    begin_segment,
-    can_create,
-    first_records,
-    head_vote,
+    encode_initial_vote,
+    encode_new_journal_records,
+    encode_vote_field,
+    has_space_for_file,
+    list_segment_sequences,
     preallocate,
+    prepare_next_segment,
     read_incarnation,
     recover,
-    replay_all,
-    seal,
+    replay_segments,
+    seal_segment,
     segment_path,
-    sequences,
     verify_sealed,
-    vote_field,
     write_segment,
 )
 from metaraft.raft.log import Entry
@@ -62,7 +62,7 @@ type Data = bytes
 """An alias of `bytes`, needed because the property `Journal.bytes` shadows the built-in type inside the class."""
 
 _LOCK_NAME = "lock"
-_PADDED_BYTES = 256 * KIB  # zeros written ahead; this takes about as long as a few syncs of a small batch
+_ZERO_PADDING_BYTES = 256 * KIB  # zeros written ahead; this takes about as long as a few syncs of a small batch
 _PENDING_BYTES_MAX = 2 * GIB  # a record stores its distance from the start of its batch in 32 bits
 
 
@@ -71,7 +71,7 @@ class JournalFailed(OSError):
     written."""
 
 
-class _Batch(msgspec.Struct, frozen=True):
+class _WriteBatch(msgspec.Struct, frozen=True):
     """The data that one sync writes: `pieces` at offset `position` of `segment`, then the next segment if this one is
     full."""
 
@@ -94,15 +94,17 @@ class Journal:
         """
         disk = disk or Disk()
         disk.make_directory(directory)
-        lock = _take_lock(disk, directory)
+        lock = _lock_directory(disk, directory)
         try:
-            if sequences(disk, directory):
+            if list_segment_sequences(disk, directory):
                 raise Refused(
                     "JournalExists",
                     f"{directory} already has a journal; replacing it would lose the member's Raft votes",
                 )
-            owner = Owner(cluster_id, slot, incarnation)
-            segment, data = begin_segment(disk, directory, owner, LogIndex(0, 1), previous_end=0, head=first_records)
+            owner = JournalOwner(cluster_id, slot, incarnation)
+            segment, data = prepare_next_segment(
+                disk, directory, owner, LogIndex(0, 1), previous_end=0, head=encode_new_journal_records
+            )
             fd, _, _ = write_segment(disk, segment.path, iter((data,)), 0)
             disk.close(fd)
             disk.sync_directory(directory.parent)
@@ -132,11 +134,11 @@ class Journal:
         """
         disk = disk or Disk()
         try:
-            lock = _take_lock(disk, directory)
+            lock = _lock_directory(disk, directory)
         except FileNotFoundError as error:
             raise Refused("NoJournal", f"the journal directory {directory} does not exist") from error
         try:
-            owner = Owner(cluster_id, slot, incarnation or read_incarnation(disk, directory))
+            owner = JournalOwner(cluster_id, slot, incarnation or read_incarnation(disk, directory))
             recovered = recover(disk, directory, owner, min(ALLOCATE_BYTES, limits.journal_segment_bytes), skim=skim)
             return cls(disk, directory, owner, limits, recovered, lock)
         except OSError as error:
@@ -153,16 +155,16 @@ class Journal:
         The records of sealed segments are not read. The caller must not change the journal. Raises the same errors as
         `open`, and OSError if the drive fails.
         """
-        disk = ReadingDisk()
-        for newest in sequences(disk, directory)[-1:]:
+        disk = ReadOnlyDisk()
+        for newest in list_segment_sequences(disk, directory)[-1:]:
             with suppress(OSError):
                 sync_and_uncache(segment_path(directory, newest))
-        owner = Owner(cluster_id, slot, read_incarnation(disk, directory))
-        found = replay_all(disk, directory, owner, skim=True)
+        owner = JournalOwner(cluster_id, slot, read_incarnation(disk, directory))
+        found = replay_segments(disk, directory, owner, skim=True)
         return cls(disk, directory, owner, limits, found, disk.open(directory))
 
     def __init__(
-        self, disk: Disk, directory: Path, owner: Owner, limits: Limits, recovered: Recovered, lock: int
+        self, disk: Disk, directory: Path, owner: JournalOwner, limits: Limits, recovered: RecoveredJournal, lock: int
     ) -> None:
         self._disk = disk
         self._directory = directory
@@ -188,7 +190,7 @@ class Journal:
         self._cache.set_durable(self._durable_index)
         self._marked = True  # True if nothing was written since the last MARK record
         self._reader = SegmentReader(disk, self._index, self._segments)
-        self.pads = False
+        self.pads_with_zeros = False
         """Whether the journal writes zeros ahead of its records.
 
         A sync of blocks that were written before changes no file system metadata, and takes half as long (measured on
@@ -244,28 +246,28 @@ class Journal:
         with self._state:
             return self._end_offset - self._segments[self._sequences[0]].offset
 
-    def bytes_from(self, index: int) -> int:
-        """Return the size that the journal would have after `cut` has deleted the segments below `index`."""
+    def bytes_after_compaction(self, index: int) -> int:
+        """Return the size that the journal would have after `compact` has deleted the segments below `index`."""
         with self._state:
-            return self._end_offset - self._segments[self._sequence_of(index)].offset
+            return self._end_offset - self._segments[self._segment_sequence_of(index)].offset
 
-    def bytes_after(self, index: int) -> int:
+    def estimate_bytes_after(self, index: int) -> int:
         """Estimate the total size of the entries after `index`, assuming that all entries of a run have the same
         length."""
         with self._state:
             if (first := max(index + 1, self.first_index)) > self.last_index:
                 return 0
-            run, stop = self._index.locate(first)
-            end = self._offset_of(self._index.locate(stop)[0]) if stop <= self.last_index else self._end_offset
-            return self._end_offset - end + (end - self._offset_of(run)) * (stop - first) // (stop - run.first)
+            run, stop = self._index.find_run(first)
+            end = self._offset_of_run(self._index.find_run(stop)[0]) if stop <= self.last_index else self._end_offset
+            return self._end_offset - end + (end - self._offset_of_run(run)) * (stop - first) // (stop - run.first)
 
-    def tail_from(self, bytes_min: int) -> int:
-        """Return the index to pass to `cut` in order to keep the newest segments, with at least `bytes_min` bytes in
-        total."""
+    def compaction_index_keeping(self, bytes_min: int) -> int:
+        """Return the index to pass to `compact` in order to keep the newest segments, with at least `bytes_min` bytes
+        in total."""
         with self._state:
             kept = self._sequences
             count = bisect_right(kept, self._end_offset - bytes_min, key=lambda one: self._segments[one].offset)
-            return self._index.first_from(kept[max(0, count - 1)])
+            return self._index.first_index_from_segment(kept[max(0, count - 1)])
 
     def verify_from(self, index: int) -> None:
         """Verify the checksums of the sealed segments that have entries from `index` on. Blocks; call it in a thread.
@@ -274,10 +276,10 @@ class Journal:
         """
         with self._io, self._state:
             try:
-                for sequence in range(self._sequence_of(index), self._index.sequence):
+                for sequence in range(self._segment_sequence_of(index), self._index.sequence):
                     verify_sealed(self._disk, self._segments[sequence])
             except OSError as error:
-                self._fail(error)
+                self._fail_permanently(error)
 
     @property
     def _sequences(self) -> range:
@@ -287,13 +289,13 @@ class Journal:
     def _end_offset(self) -> int:
         return self._active.offset + self._tail
 
-    def _offset_of(self, run: Run) -> int:
+    def _offset_of_run(self, run: EntryRun) -> int:
         return self._segments[run.sequence].offset + run.position
 
-    def _sequence_of(self, index: int) -> int:
+    def _segment_sequence_of(self, index: int) -> int:
         """Return the sequence number of the segment that has the entry at `index`, or the nearest entry if that is
         missing."""
-        return self._index.locate(max(self.first_index, min(index, self.last_index)))[0].sequence
+        return self._index.find_run(max(self.first_index, min(index, self.last_index)))[0].sequence
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if the entry is not in the log."""
@@ -320,7 +322,7 @@ class Journal:
         """
         found: list[Entry] = []
         with self._state:
-            self._check()
+            self._raise_if_failed()
             stop = min(stop, self._index.next_index)
             if not self._index.first_index <= start < stop:
                 raise IndexError(
@@ -330,7 +332,7 @@ class Journal:
             budget, index = bytes_max, start
             while index < stop:
                 entry = self._cache.get(index)
-                for next_entry in (entry,) if entry is not None else self._read_older(index, stop, budget):
+                for next_entry in (entry,) if entry is not None else self._read_from_segments(index, stop, budget):
                     budget -= len(next_entry.data) + EntryCache.OVERHEAD_BYTES
                     if budget < 0 and found:
                         return found
@@ -338,11 +340,11 @@ class Journal:
                 index = start + len(found)
         return found
 
-    def _read_older(self, index: int, stop: int, budget: int) -> list[Entry]:
+    def _read_from_segments(self, index: int, stop: int, budget: int) -> list[Entry]:
         try:
             return self._reader.read(index, stop, budget)
         except OSError as error:
-            self._fail(error)
+            self._fail_permanently(error)
 
     # Changes in memory
 
@@ -354,7 +356,7 @@ class Journal:
             assert term >= self._index.last_term, (
                 f"entry {index} has term {term}, which is lower than the previous entry's term {self._index.last_term}"
             )
-            self._index.append(index, term, self._record(RecordKind.ENTRY, index, term, data), data)
+            self._index.append(index, term, self._add_record(RecordKind.ENTRY, index, term, data), data)
             self._cache.append(Entry(index, term, data))
 
     def truncate_from(self, index: int) -> None:
@@ -365,7 +367,7 @@ class Journal:
             )
             if index >= self._index.next_index:
                 return
-            self._record(RecordKind.TRUNCATE, index, 0)
+            self._add_record(RecordKind.TRUNCATE, index, 0)
             self._index.truncate_from(index)
             self._cache.truncate_from(index)
             self._durable_index = min(self._durable_index, index - 1)
@@ -385,7 +387,7 @@ class Journal:
                     "NotBeyondLog",
                     f"cannot restart the log at entry {index}, because it already extends to entry {self.last_index}",
                 )
-            position = self._record(RecordKind.RESET, index, term)
+            position = self._add_record(RecordKind.RESET, index, term)
             self._index.reset(index, term, position)
             self._cache.reset(Entry(index, term, b""))
 
@@ -398,12 +400,12 @@ class Journal:
             assert term > self._term or (term == self._term and self._voted_for is None), (
                 f"cannot change from term {self._term} with vote {self._voted_for} to term {term} with vote {voted_for}"
             )
-            self._record(RecordKind.VOTE, vote_field(voted_for), term)
+            self._add_record(RecordKind.VOTE, encode_vote_field(voted_for), term)
             self._term, self._voted_for = term, voted_for
 
-    def _record(self, kind: RecordKind, index: int, term: int, data: Data = b"") -> int:
+    def _add_record(self, kind: RecordKind, index: int, term: int, data: Data = b"") -> int:
         """Add a record to the pending batch, and return its offset in the segment."""
-        self._check()
+        self._raise_if_failed()
         position = self._tail
         assert position - self._synced < _PENDING_BYTES_MAX, "too many bytes were added to the journal without a sync"
         self._pending.append(self._active.codec.encode(kind, position, self._synced, index, term, data))
@@ -420,14 +422,14 @@ class Journal:
         """Make all changes made before this call durable. Blocks; call it in a thread. Raises JournalFailed if the
         drive fails."""
         with self._io:
-            ends_segment = bool(self._pending) and self._can_begin_successor(self._tail)
+            ends_segment = bool(self._pending) and self._should_start_next_segment(self._tail)
             with self._state:
-                self._check()
+                self._raise_if_failed()
                 batch = self._take_batch(ends_segment=ends_segment)
             if batch is not None:
-                self._complete(batch)
+                self._persist_batch(batch)
 
-    def mark_idle(self) -> None:
+    def write_idle_mark(self) -> None:
         """Write and sync a MARK record, which proves that the last batch was durable. Do nothing if there are new
         changes.
 
@@ -436,16 +438,16 @@ class Journal:
         """
         with self._io:
             is_due = not (self._pending or self._marked)
-            ends_segment = is_due and self._can_begin_successor(self._tail + RECORD_BYTES)
+            ends_segment = is_due and self._should_start_next_segment(self._tail + RECORD_BYTES)
             with self._state:
-                self._check()
+                self._raise_if_failed()
                 if self._pending or self._marked:
                     return
-                self._record(RecordKind.MARK, 0, 0)
+                self._add_record(RecordKind.MARK, 0, 0)
                 batch = self._take_batch(ends_segment=ends_segment)
                 self._marked = True
             if batch is not None:
-                self._complete(batch)
+                self._persist_batch(batch)
 
     def preallocate(self, bytes_min: int = 0) -> bool:
         """Preallocate disk space for the journal if it is running low, and return whether at least `bytes_min` is
@@ -456,17 +458,17 @@ class Journal:
         """
         with self._io:
             with self._state:
-                self._check()
-                segment, room = self._active, self.preallocated
-            lacking = bytes_min - room.left
-            if lacking <= 0 and not room.wanted:
+                self._raise_if_failed()
+                segment, preallocated = self._active, self.preallocated
+            lacking = bytes_min - preallocated.left
+            if lacking <= 0 and not preallocated.needs_next_piece:
                 return True
             try:
-                return preallocate(self._disk, segment, max(lacking, room.piece)) or lacking <= 0
+                return preallocate(self._disk, segment, max(lacking, preallocated.piece)) or lacking <= 0
             except OSError as error:
-                self._fail(error)
+                self._fail_permanently(error)
 
-    def cut(self, below_index: int, segments_max: int | None = None) -> bool:
+    def compact(self, below_index: int, segments_max: int | None = None) -> bool:
         """Compact the log by deleting the oldest segments that only have entries below `below_index`.
 
         Deletes at most `segments_max` segments, and returns whether more can be deleted. The last entry is always kept.
@@ -475,20 +477,20 @@ class Journal:
         """
         with self._io:
             with self._state:
-                self._check()
+                self._raise_if_failed()
                 if self._durable_index < self.first_index:  # a reset of the log is not synced yet
                     return False
-                droppable = range(self._sequences[0], self._sequence_of(min(below_index, self._durable_index)))
+                droppable = range(self._sequences[0], self._segment_sequence_of(min(below_index, self._durable_index)))
                 dropped = [self._segments.pop(sequence) for sequence in droppable[:segments_max]]
-                self._index.drop_below(self._sequences[0])
+                self._index.drop_segments_below(self._sequences[0])
                 self._cache.truncate_below(self._index.first_index)
-                self._reader.close_dropped()
+                self._reader.close_if_deleted()
             try:
                 for segment in dropped:  # oldest first, because a gap after a crash would look like a lost segment
                     self._disk.unlink(segment.path)
                     self._disk.sync_directory(self._directory)
             except OSError as error:
-                self._fail(error)
+                self._fail_permanently(error)
         return len(dropped) < len(droppable)
 
     def close(self) -> None:
@@ -504,17 +506,17 @@ class Journal:
             self._disk.close(self._lock)
             self._lock = -1
 
-    def _complete(self, batch: _Batch) -> None:
+    def _persist_batch(self, batch: _WriteBatch) -> None:
         try:
-            self._write(batch)
+            self._write_batch(batch)
         except OSError as error:
-            self._fail(error)
+            self._fail_permanently(error)
         with self._state:
             self._durable_changes = batch.changes
             self._durable_index = self._taken_index
             self._cache.set_durable(self._durable_index)
 
-    def _take_batch(self, *, ends_segment: bool) -> _Batch | None:
+    def _take_batch(self, *, ends_segment: bool) -> _WriteBatch | None:
         """Remove and return the pending batch, or None if it is empty. With `ends_segment`, later changes go to a new
         segment."""
         if not self._pending:
@@ -524,13 +526,13 @@ class Journal:
         self._marked = False
         successor = None
         if ends_segment:
-            successor = self._begin_successor()
+            successor = self._start_next_segment()
             self._marked = True  # no MARK needed: the new segment's existence proves that the old one was synced
         else:
             segment.end = self._tail
-        return _Batch(segment, position, pieces, self._changes, successor)
+        return _WriteBatch(segment, position, pieces, self._changes, successor)
 
-    def _can_begin_successor(self, end: int) -> bool:
+    def _should_start_next_segment(self, end: int) -> bool:
         """Return whether the active segment is full at offset `end` and a new segment can be created.
 
         On a full disk, the segment grows beyond its normal size, into preallocated space. A failure to create the next
@@ -540,19 +542,19 @@ class Journal:
         if end < self._limits.journal_segment_bytes or self._failed is not None:
             return False
         try:
-            return can_create(self._disk, self._directory, self._piece_bytes)
+            return has_space_for_file(self._disk, self._directory, self._piece_bytes)
         except OSError as error:
-            self._fail(error)
+            self._fail_permanently(error)
 
-    def _begin_successor(self) -> tuple[Segment, Data]:
+    def _start_next_segment(self) -> tuple[Segment, Data]:
         self._active.end = self._tail
-        segment, data = begin_segment(
+        segment, data = prepare_next_segment(
             self._disk,
             self._directory,
             self._owner,
             self._index,
             previous_end=self._tail,
-            head=lambda codec: head_vote(codec, self._term, self._voted_for),
+            head=lambda codec: encode_initial_vote(codec, self._term, self._voted_for),
         )
         sequence, segment.offset = segment.header.sequence, self._end_offset
         self._index.begin_segment(sequence)
@@ -560,7 +562,7 @@ class Journal:
         self._tail = self._synced = segment.end
         return segment, data
 
-    def _write(self, batch: _Batch) -> None:
+    def _write_batch(self, batch: _WriteBatch) -> None:
         """Write and sync the batch. If the segment is full, also create the next segment and seal the full one."""
         disk, segment, fd = self._disk, batch.segment, batch.segment.fd
         assert fd is not None
@@ -570,8 +572,13 @@ class Journal:
             size = end - segment.allocated + self._piece_bytes
             disk.allocate(fd, segment.allocated, size)
             segment.allocated += size
-        if self.pads and end > segment.padded and batch.successor is None and len(data) < _PADDED_BYTES // 2:
-            segment.padded = min(end + _PADDED_BYTES, segment.allocated)
+        if (
+            self.pads_with_zeros
+            and end > segment.padded
+            and batch.successor is None
+            and len(data) < _ZERO_PADDING_BYTES // 2
+        ):
+            segment.padded = min(end + _ZERO_PADDING_BYTES, segment.allocated)
             data = data.ljust(segment.padded - batch.position, b"\0")
         write_all(disk, fd, data, batch.position)
         disk.fdatasync(fd)
@@ -579,23 +586,23 @@ class Journal:
             return
         successor, head = batch.successor
         successor.fd, _, successor.allocated = write_segment(disk, successor.path, iter((head,)), self._piece_bytes)
-        seal(disk, segment, fd)
+        seal_segment(disk, segment, fd)
         with self._state:  # waits for any read that is still using this file descriptor
             segment.fd = None
         disk.close(fd)
 
-    def _check(self) -> None:
+    def _raise_if_failed(self) -> None:
         if self._failed is not None:
             raise JournalFailed(
                 self._failed.errno, f"journal {self._directory} is unusable after an earlier error: {self._failed}"
             )
 
-    def _fail(self, error: OSError) -> NoReturn:
+    def _fail_permanently(self, error: OSError) -> NoReturn:
         self._failed = self._failed or error
         raise JournalFailed(error.errno, f"journal {self._directory} has failed permanently: {error}") from error
 
 
-def _take_lock(disk: Disk, directory: Path) -> int:
+def _lock_directory(disk: Disk, directory: Path) -> int:
     try:
         return disk.lock(directory / _LOCK_NAME)
     except BlockingIOError as error:

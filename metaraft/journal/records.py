@@ -40,7 +40,7 @@ DATA_BYTES_MAX = 1 << 30
 """The size limit of an entry's data in the file format. It is far above `limits.entry_bytes_max`."""
 
 _WINDOW_BYTES = 1 << 20
-_TAG_AT = 5  # offset of the tag in a record, after the checksum and the kind
+_TAG_OFFSET = 5  # offset of the tag in a record, after the checksum and the kind
 _MAGIC = b"TRILJRNL"
 _HEADER = struct.Struct("<8sIIQQQ8sHH")
 _NAMES_BYTES_MAX = HEADER_BYTES - _HEADER.size - 4
@@ -87,7 +87,7 @@ class Record(msgspec.Struct, frozen=True, gc=False):
     end: int
 
 
-class Run(NamedTuple):
+class EntryRun(NamedTuple):
     """A run of consecutive log entries that have the same term and are stored in the same segment, `sequence`.
 
     No truncated entry is stored between them. The entry with index `first` is at offset `position`. A run ends where
@@ -100,7 +100,7 @@ class Run(NamedTuple):
     position: int
 
 
-class Codec(NamedTuple):
+class RecordCodec(NamedTuple):
     """Encodes and decodes the records of one segment; `tag` (24 bits) and `seed` are derived from its salt."""
 
     tag: int
@@ -113,7 +113,7 @@ class Codec(NamedTuple):
         checksum = crc32c(rest, self.seed)
         return _U32.pack(crc32c(data, checksum) if data else checksum) + rest
 
-    def claimed_bytes(self, window: bytes, at: int, position: int) -> int | None:
+    def peek_record_length(self, window: bytes, at: int, position: int) -> int | None:
         """Return the length that the record at `window[at:]` claims to have, or None if no record seems to start there.
 
         The checksum is not verified. The window must hold at least RECORD_BYTES from `at` on.
@@ -151,10 +151,10 @@ class Codec(NamedTuple):
         """Read `wanted` bytes at `position`, or the entire record there if it claims to be longer and to end by
         `stop`."""
         window = read(min(wanted, stop - position), position)
-        length = self.claimed_bytes(window, 0, position) if len(window) >= RECORD_BYTES else None
+        length = self.peek_record_length(window, 0, position) if len(window) >= RECORD_BYTES else None
         return read(length, position) if length is not None and len(window) < length <= stop - position else window
 
-    def walk(self, read: Read, start: int, stop: int) -> Iterator[Record]:
+    def iter_records(self, read: Read, start: int, stop: int) -> Iterator[Record]:
         """Yield the records from offset `start` on, and stop at the first one that is invalid or ends after `stop`.
 
         Memory use is bounded by the read window and the largest record.
@@ -167,22 +167,24 @@ class Codec(NamedTuple):
                 return
             start = record.end
 
-    def find_proof(self, read: Read, bad: int, stop: int) -> Record | None:
+    def find_sync_proof(self, read: Read, bad: int, stop: int) -> Record | None:
         """Return a valid record after offset `bad` which proves that the bytes at `bad` had been synced, or None."""
-        return next((record for record in self.search(read, bad, stop, _WINDOW_BYTES) if record.synced > bad), None)
+        return next(
+            (record for record in self.search_records(read, bad, stop, _WINDOW_BYTES) if record.synced > bad), None
+        )
 
-    def search(self, read: Read, start: int, stop: int, window_bytes: int) -> Iterator[Record]:
+    def search_records(self, read: Read, start: int, stop: int, window_bytes: int) -> Iterator[Record]:
         """Yield the valid records that begin between the offsets `start` and `stop`. `start` may be inside a record."""
         needle = _U32.pack(self.tag << 8)[1:]
         for base in range(start, stop, window_bytes):
             window = read(min(window_bytes, stop - base) + RECORD_BYTES - 1, base)
             at = -1
-            while 0 <= (at := window.find(needle, at + 1 + _TAG_AT) - _TAG_AT) <= len(window) - RECORD_BYTES:
+            while 0 <= (at := window.find(needle, at + 1 + _TAG_OFFSET) - _TAG_OFFSET) <= len(window) - RECORD_BYTES:
                 if (record := self._record_at(read, window, at, base + at)) is not None:
                     yield record
 
     def _record_at(self, read: Read, window: bytes, at: int, position: int) -> Record | None:
-        length = self.claimed_bytes(window, at, position)
+        length = self.peek_record_length(window, at, position)
         if length is None:
             return None
         if at + length > len(window):
@@ -191,7 +193,7 @@ class Codec(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Header:
+class SegmentHeader:
     """The header of a segment, which identifies the journal's owner and links to the previous segment.
 
     `first_index` is the index of the next entry at the time the segment was created. `previous_end` is the offset at
@@ -206,12 +208,12 @@ class Header:
     first_index: int
     previous_end: int
     salt: bytes
-    previous_runs: tuple[Run, ...] = ()
+    previous_runs: tuple[EntryRun, ...] = ()
 
     @property
-    def codec(self) -> Codec:
+    def codec(self) -> RecordCodec:
         """The codec that encodes and decodes this segment's records."""
-        return Codec(0x800000 | int.from_bytes(self.salt[:3], "little"), crc32c(self.salt))
+        return RecordCodec(0x800000 | int.from_bytes(self.salt[:3], "little"), crc32c(self.salt))
 
     def encode(self) -> bytes:
         """Encode the header as HEADER_BYTES bytes, of which the last four are a checksum.
@@ -243,7 +245,7 @@ class Header:
         return body + _U32.pack(crc32c(body))
 
 
-def decode_header(data: bytes) -> Header | int | None:
+def decode_header(data: bytes) -> SegmentHeader | int | None:
     """Decode a segment header. Return only its version number if it has another format, or None if it is invalid."""
     if len(data) != HEADER_BYTES or _U32.unpack_from(data, HEADER_BYTES - 4)[0] != crc32c(data[:-4]):
         return None
@@ -255,6 +257,6 @@ def decode_header(data: bytes) -> Header | int | None:
     start = _HEADER.size
     cluster_id = data[start : start + id_bytes].decode()
     incarnation = data[start + id_bytes : start + id_bytes + name_bytes].decode()
-    places = range(start + id_bytes + name_bytes, HEADER_BYTES - 4 - _RUN.size + 1, _RUN.size)
-    runs = tuple(Run(sequence - 1, *fields) for at in places if any(fields := _RUN.unpack_from(data, at)))
-    return Header(cluster_id, slot, incarnation, sequence, first_index, previous_end, salt, runs)
+    run_offsets = range(start + id_bytes + name_bytes, HEADER_BYTES - 4 - _RUN.size + 1, _RUN.size)
+    runs = tuple(EntryRun(sequence - 1, *fields) for at in run_offsets if any(fields := _RUN.unpack_from(data, at)))
+    return SegmentHeader(cluster_id, slot, incarnation, sequence, first_index, previous_end, salt, runs)

@@ -15,8 +15,8 @@ from functools import partial
 from cluster.disk import Disk
 from cluster.limits import KIB
 from metaraft.journal.index import LogIndex
-from metaraft.journal.records import RECORD_BYTES, Read, RecordKind, Run
-from metaraft.journal.segments import Segment, corruption
+from metaraft.journal.records import RECORD_BYTES, EntryRun, Read, RecordKind
+from metaraft.journal.segments import Segment, journal_corruption_error
 from metaraft.raft.log import Entry
 
 _ENTRY_KINDS = (RecordKind.ENTRY, RecordKind.RESET)
@@ -33,16 +33,16 @@ class SegmentReader:
         self._segments = segments
         self._open: tuple[int, int] | None = None  # (segment sequence number, file descriptor)
         # (run, first entry index, file offsets of the entries).
-        self._recent: deque[tuple[Run, int, array[int]]] = deque(maxlen=_RECENT_READS)
+        self._recent: deque[tuple[EntryRun, int, array[int]]] = deque(maxlen=_RECENT_READS)
 
     def read(self, index: int, stop: int, budget: int) -> list[Entry]:
         """Return entries from `index` on: at least one, and at most as many as a single read from one segment
         yields."""
-        run, run_stop = self._index.locate(index)
+        run, run_stop = self._index.find_run(index)
         segment, count = self._segments[run.sequence], min(stop, run_stop) - index
-        read = partial(self._disk.read, self._descriptor(run.sequence, segment))
+        read = partial(self._disk.read, self._get_segment_fd(run.sequence, segment))
         wanted = max(_READ_BYTES_MIN, min(_READ_BYTES_MAX, budget + RECORD_BYTES))
-        position = self._known_position(run, index) or _bisect(segment, read, run, index)
+        position = self._find_known_offset(run, index) or _find_entry_offset(segment, read, run, index)
         found: list[Entry] = []
         positions = array("Q", [position])
         while not found:
@@ -56,11 +56,11 @@ class SegmentReader:
                 position = record.end
             # No progress, so this entry is corrupt; a later corrupt entry fails the next read instead.
             if position == start:
-                raise corruption(segment.path, position, f"entry {index} is lost: invalid record")
+                raise journal_corruption_error(segment.path, position, f"entry {index} is lost: invalid record")
         self._recent.appendleft((run, index, positions))
         return found
 
-    def _known_position(self, run: Run, index: int) -> int | None:
+    def _find_known_offset(self, run: EntryRun, index: int) -> int | None:
         """Return a known file offset from which the entry at `index` is the next entry, or None if there is no such
         offset."""
         for recent_run, first, positions in self._recent:
@@ -68,7 +68,7 @@ class SegmentReader:
                 return positions[index - first]
         return run.position if index == run.first else None
 
-    def close_dropped(self) -> None:
+    def close_if_deleted(self) -> None:
         """Close the open file if its segment has been deleted from the journal."""
         if self._open is not None and self._open[0] not in self._segments:
             self.close()
@@ -79,7 +79,7 @@ class SegmentReader:
             self._disk.close(self._open[1])
             self._open = None
 
-    def _descriptor(self, sequence: int, segment: Segment) -> int:
+    def _get_segment_fd(self, sequence: int, segment: Segment) -> int:
         if segment.fd is not None:
             return segment.fd
         if self._open is None or self._open[0] != sequence:
@@ -88,7 +88,7 @@ class SegmentReader:
         return self._open[1]
 
 
-def _bisect(segment: Segment, read: Read, run: Run, index: int) -> int:
+def _find_entry_offset(segment: Segment, read: Read, run: EntryRun, index: int) -> int:
     """Find the file offset of an entry of `run` by bisection.
 
     If the entry is corrupt, return the end of the last valid entry before it. Truncated entries after the run cannot
@@ -97,7 +97,7 @@ def _bisect(segment: Segment, read: Read, run: Run, index: int) -> int:
     low, high = run.position, segment.end
     while low < high:
         middle = (low + high) // 2
-        records = segment.codec.search(read, middle, high, _READ_BYTES_MIN)
+        records = segment.codec.search_records(read, middle, high, _READ_BYTES_MIN)
         record = next((record for record in records if record.kind in _ENTRY_KINDS), None)
         if record is None or record.index > index:
             high = middle

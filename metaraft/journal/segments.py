@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster.disk import FULL, Disk, write_all
+from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.errors import Corrupt, Refused
 from cluster.limits import MIB
 from metaraft.journal.index import LogIndex
@@ -30,16 +30,16 @@ from metaraft.journal.records import (
     FORMAT,
     HEADER_BYTES,
     RECORD_BYTES,
-    Codec,
-    Header,
     Read,
     Record,
+    RecordCodec,
     RecordKind,
+    SegmentHeader,
     decode_header,
 )
 
 SUFFIX = ".segment"
-NEW = ".new"
+TEMPORARY_SUFFIX = ".new"
 
 ALLOCATE_BYTES = 8 * MIB
 """How much space the journal preallocates at a time.
@@ -51,11 +51,11 @@ advance halves the time for a 64 KiB write, but such files take 160 ms to create
 _COPY_BYTES = MIB
 
 
-type Head = Callable[[Codec], bytes]
+type EncodeFirstRecords = Callable[[RecordCodec], bytes]
 """A function that encodes the first records of a segment, beginning with a VOTE record."""
 
 
-class Owner(NamedTuple):
+class JournalOwner(NamedTuple):
     """The member that owns a journal."""
 
     cluster_id: str
@@ -75,8 +75,8 @@ class Segment:
     """
 
     path: Path
-    header: Header
-    codec: Codec
+    header: SegmentHeader
+    codec: RecordCodec
     end: int
     allocated: int
     fd: int | None = None
@@ -86,7 +86,7 @@ class Segment:
 
 
 @dataclass(slots=True)
-class Recovered:
+class RecoveredJournal:
     """The state of a journal after recovery, all of which is durable. The last of `segments` is the active segment."""
 
     index: LogIndex
@@ -100,9 +100,9 @@ def segment_path(directory: Path, sequence: int) -> Path:
     return directory / f"{sequence:016d}{SUFFIX}"
 
 
-def sequences(disk: Disk, directory: Path) -> list[int]:
+def list_segment_sequences(disk: Disk, directory: Path) -> list[int]:
     """Return the sequence numbers of the segments in a directory, in ascending order."""
-    names = (name.removesuffix(SUFFIX) for name in disk.names(directory) if name.endswith(SUFFIX))
+    names = (name.removesuffix(SUFFIX) for name in disk.list_directory(directory) if name.endswith(SUFFIX))
     return sorted(int(name) for name in names if name.isascii() and name.isdigit())
 
 
@@ -111,7 +111,7 @@ def write_segment(disk: Disk, path: Path, pieces: Iterator[bytes], spare: int) -
 
     Return the file descriptor, the length of the content, and the allocated size.
     """
-    new = path.with_name(path.name + NEW)
+    new = path.with_name(path.name + TEMPORARY_SUFFIX)
     fd = disk.create(new)
     try:
         end = 0
@@ -132,27 +132,27 @@ def write_segment(disk: Disk, path: Path, pieces: Iterator[bytes], spare: int) -
 def preallocate(disk: Disk, segment: Segment, size: int) -> bool:
     """Preallocate `size` more bytes for the active segment. Return False if the disk is too full."""
     assert segment.fd is not None
-    if not can_preallocate(disk.free(segment.path.parent), size):
+    if not can_preallocate(disk.available_bytes(segment.path.parent), size):
         return False
     try:
         disk.allocate(segment.fd, segment.allocated, size)
     except OSError as error:
-        if error.errno in FULL:
+        if error.errno in DISK_FULL_ERRNOS:
             return False
         raise
     segment.allocated += size
     return True
 
 
-def can_create(disk: Disk, directory: Path, size: int) -> bool:
+def has_space_for_file(disk: Disk, directory: Path, size: int) -> bool:
     """Return whether there is space for a new file of `size` bytes.
 
     This creates a trial file, because the free space does not reflect a user's quota. Raises OSError if the trial fails
     for a reason other than space.
     """
-    if not can_preallocate(disk.free(directory), size):
+    if not can_preallocate(disk.available_bytes(directory), size):
         return False
-    trial = directory / f"room{SUFFIX}{NEW}"
+    trial = directory / f"room{SUFFIX}{TEMPORARY_SUFFIX}"
     try:
         fd = disk.create(trial)
         try:
@@ -161,44 +161,46 @@ def can_create(disk: Disk, directory: Path, size: int) -> bool:
             disk.close(fd)
             disk.unlink(trial)
     except OSError as error:
-        if error.errno not in FULL:
+        if error.errno not in DISK_FULL_ERRNOS:
             raise
         return False
     return True
 
 
-def begin_segment(
-    disk: Disk, directory: Path, owner: Owner, log: LogIndex, *, previous_end: int, head: Head
+def prepare_next_segment(
+    disk: Disk, directory: Path, owner: JournalOwner, log: LogIndex, *, previous_end: int, head: EncodeFirstRecords
 ) -> tuple[Segment, bytes]:
     """Return the log's next segment and its first bytes, which are the header and the records of `head`. Creates no
     file."""
     sequence = log.sequence + 1
-    header = Header(*owner, sequence, log.next_index, previous_end, disk.random_bytes(8), log.summary())
+    header = SegmentHeader(
+        *owner, sequence, log.next_index, previous_end, disk.random_bytes(8), log.summarize_newest_segment()
+    )
     codec = header.codec
     data = header.encode() + head(codec)
     return Segment(segment_path(directory, sequence), header, codec, len(data), len(data)), data
 
 
-def vote_field(voted_for: int | None) -> int:
+def encode_vote_field(voted_for: int | None) -> int:
     """Encode a vote as the `index` field of a VOTE record: the slot plus one, or 0 for no vote."""
     return 0 if voted_for is None else voted_for + 1
 
 
-def head_vote(codec: Codec, term: int, voted_for: int | None) -> bytes:
+def encode_initial_vote(codec: RecordCodec, term: int, voted_for: int | None) -> bytes:
     """Encode the VOTE record that starts a segment.
 
     Each segment repeats the term and the vote, because the older segments that hold them may be deleted.
     """
-    return codec.encode(RecordKind.VOTE, HEADER_BYTES, HEADER_BYTES, vote_field(voted_for), term)
+    return codec.encode(RecordKind.VOTE, HEADER_BYTES, HEADER_BYTES, encode_vote_field(voted_for), term)
 
 
-def first_records(codec: Codec) -> bytes:
+def encode_new_journal_records(codec: RecordCodec) -> bytes:
     """Encode the first records of a new journal: term 0 without a vote, and the empty entry 1 of term 0."""
-    vote = head_vote(codec, 0, None)
+    vote = encode_initial_vote(codec, 0, None)
     return vote + codec.encode(RecordKind.ENTRY, HEADER_BYTES + len(vote), HEADER_BYTES, 1, 0)
 
 
-def seal(disk: Disk, segment: Segment, fd: int) -> None:
+def seal_segment(disk: Disk, segment: Segment, fd: int) -> None:
     """Durably append a SEAL record to a segment, which marks it as complete. The next segment must already exist."""
     end = segment.end
     write_all(disk, fd, segment.codec.encode(RecordKind.SEAL, end, end, segment.header.sequence + 1, 0), end)
@@ -206,7 +208,7 @@ def seal(disk: Disk, segment: Segment, fd: int) -> None:
     disk.fdatasync(fd)
 
 
-def corruption(path: Path, offset: int, what: str) -> Corrupt:
+def journal_corruption_error(path: Path, offset: int, what: str) -> Corrupt:
     """Build the error for a corrupt journal. A member must not start with such a journal."""
     return Corrupt(
         "JournalRot",
@@ -215,18 +217,18 @@ def corruption(path: Path, offset: int, what: str) -> Corrupt:
     )
 
 
-def recover(disk: Disk, directory: Path, owner: Owner, spare: int, *, skim: bool) -> Recovered:
+def recover(disk: Disk, directory: Path, owner: JournalOwner, spare: int, *, skim: bool) -> RecoveredJournal:
     """Replay the journal and rewrite its newest segment durably, with `spare` bytes preallocated after its end.
 
-    The caller must have locked the directory. Raises the same errors as `replay_all`.
+    The caller must have locked the directory. Raises the same errors as `replay_segments`.
     """
-    found = replay_all(disk, directory, owner, skim=skim)
-    for name in disk.names(directory):
-        if name.endswith(SUFFIX + NEW):
+    found = replay_segments(disk, directory, owner, skim=skim)
+    for name in disk.list_directory(directory):
+        if name.endswith(SUFFIX + TEMPORARY_SUFFIX):
             disk.unlink(directory / name)
     if _may_lack_seal(found.segments):
-        with _opened(disk, found.segments[-2].path) as fd:
-            seal(disk, found.segments[-2], fd)
+        with _open_file(disk, found.segments[-2].path) as fd:
+            seal_segment(disk, found.segments[-2], fd)
     if not _replace_by_copy(disk, found.segments[-1], spare):
         _rewrite_in_place(disk, found.segments[-1])
     return found
@@ -240,33 +242,33 @@ def _may_lack_seal(segments: list[Segment]) -> bool:
     return len(segments) > 1 and segments[-1].end == HEADER_BYTES + RECORD_BYTES
 
 
-def replay_all(disk: Disk, directory: Path, owner: Owner, *, skim: bool) -> Recovered:
+def replay_segments(disk: Disk, directory: Path, owner: JournalOwner, *, skim: bool) -> RecoveredJournal:
     """Replay all segments without changing any file. The last batch in the result may not be durable.
 
     Raises Refused if the journal is missing (NoJournal), belongs to another member (ForeignJournal) or has an unknown
     format (JournalFormat). Raises Corrupt (JournalRot) if synced records are lost, and OSError if the drive fails.
     """
-    found = sequences(disk, directory)
+    found = list_segment_sequences(disk, directory)
     if not found:
         raise Refused(
             "NoJournal", f"{directory} has no journal; a journal is created only when a cluster or a member is created"
         )
     for missing in sorted(set(range(found[0], found[-1] + 1)) - set(found)):
-        raise corruption(segment_path(directory, missing), 0, "missing segment")
-    segments = [_check_header(disk, directory, owner, sequence) for sequence in found]
-    replay = _Replay(LogIndex(found[0], segments[0].header.first_index))
+        raise journal_corruption_error(segment_path(directory, missing), 0, "missing segment")
+    segments = [_load_segment_header(disk, directory, owner, sequence) for sequence in found]
+    replay = _ReplayState(LogIndex(found[0], segments[0].header.first_index))
     pairs = itertools.pairwise(segments)
-    sealed = [_replay_older(disk, segment, successor, replay, skim=skim) for segment, successor in pairs]
+    sealed = [_replay_older_segment(disk, segment, successor, replay, skim=skim) for segment, successor in pairs]
     active = segments[-1]
-    _replay_newest(disk, active, replay)
+    _replay_newest_segment(disk, active, replay)
     if _may_lack_seal(segments):
         sealed[-1] = True
     for segment, is_sealed in zip(segments, sealed, strict=False):
         if not is_sealed:
-            raise corruption(segment.path, segment.end, "missing end-of-segment record")
+            raise journal_corruption_error(segment.path, segment.end, "missing end-of-segment record")
     if replay.index.first_index == replay.index.next_index:
-        raise corruption(active.path, active.end, "the journal ends without any log entry")
-    return Recovered(replay.index, segments, replay.term, replay.voted_for)
+        raise journal_corruption_error(active.path, active.end, "the journal ends without any log entry")
+    return RecoveredJournal(replay.index, segments, replay.term, replay.voted_for)
 
 
 def verify_sealed(disk: Disk, segment: Segment) -> None:
@@ -274,18 +276,20 @@ def verify_sealed(disk: Disk, segment: Segment) -> None:
 
     Raises Corrupt (JournalRot) if a record is invalid, and OSError if the drive fails.
     """
-    with _opened(disk, segment.path) as fd:
-        records = segment.codec.walk(partial(disk.read, fd), HEADER_BYTES, segment.end)
+    with _open_file(disk, segment.path) as fd:
+        records = segment.codec.iter_records(partial(disk.read, fd), HEADER_BYTES, segment.end)
         end = max((record.end for record in records), default=HEADER_BYTES)
     if end != segment.end:
-        raise corruption(segment.path, end, "invalid record")
+        raise journal_corruption_error(segment.path, end, "invalid record")
 
 
-def read_owner(disk: Disk, directory: Path) -> Owner | None:
+def read_owner(disk: Disk, directory: Path) -> JournalOwner | None:
     """Return the journal's owner from the oldest segment's header, or None if that header is missing or invalid."""
-    found = sequences(disk, directory)
+    found = list_segment_sequences(disk, directory)
     header = _read_header(disk, segment_path(directory, found[0])) if found else None
-    return Owner(header.cluster_id, header.slot, header.incarnation) if isinstance(header, Header) else None
+    return (
+        JournalOwner(header.cluster_id, header.slot, header.incarnation) if isinstance(header, SegmentHeader) else None
+    )
 
 
 def read_incarnation(disk: Disk, directory: Path) -> str:
@@ -297,7 +301,7 @@ def read_incarnation(disk: Disk, directory: Path) -> str:
 
 
 @contextmanager
-def _opened(disk: Disk, path: Path) -> Iterator[int]:
+def _open_file(disk: Disk, path: Path) -> Iterator[int]:
     fd = disk.open(path)
     try:
         yield fd
@@ -305,30 +309,30 @@ def _opened(disk: Disk, path: Path) -> Iterator[int]:
         disk.close(fd)
 
 
-def _read_header(disk: Disk, path: Path) -> Header | int | None:
-    with _opened(disk, path) as fd:
+def _read_header(disk: Disk, path: Path) -> SegmentHeader | int | None:
+    with _open_file(disk, path) as fd:
         return decode_header(disk.read(fd, HEADER_BYTES, 0))
 
 
-def _check_header(disk: Disk, directory: Path, owner: Owner, sequence: int) -> Segment:
+def _load_segment_header(disk: Disk, directory: Path, owner: JournalOwner, sequence: int) -> Segment:
     path = segment_path(directory, sequence)
     header = _read_header(disk, path)
     if header is None:
-        raise corruption(path, 0, "invalid segment header")
+        raise journal_corruption_error(path, 0, "invalid segment header")
     if isinstance(header, int):
         raise Refused(
             "JournalFormat",
             f"{path} has journal format {header}, but this version of Trilith reads only format {FORMAT}",
         )
-    theirs = Owner(header.cluster_id, header.slot, header.incarnation)
+    theirs = JournalOwner(header.cluster_id, header.slot, header.incarnation)
     if theirs != owner:
         raise Refused("ForeignJournal", f"{path} is another member's journal: it belongs to {theirs}, not to {owner}")
     if header.sequence != sequence:
-        raise corruption(path, 0, f"segment {header.sequence} has the wrong file name")
+        raise journal_corruption_error(path, 0, f"segment {header.sequence} has the wrong file name")
     return Segment(path, header, header.codec, HEADER_BYTES, HEADER_BYTES)
 
 
-class _Replay:
+class _ReplayState:
     """State of the journal while its records are replayed in the order they were written."""
 
     def __init__(self, index: LogIndex) -> None:
@@ -336,19 +340,19 @@ class _Replay:
         self.term = 0
         self.voted_for: int | None = None
 
-    def apply_summary(self, segment: Segment, successor: Header) -> None:
+    def apply_summary(self, segment: Segment, successor: SegmentHeader) -> None:
         """Replay a segment from the summary in the next segment's header, and set its `end`.
 
         The summary has no term and vote, but the newest segment always provides them.
         """
-        self._begin(segment)
+        self._begin_segment(segment)
         self.index.append_summary(successor.previous_runs, successor.first_index)
         segment.end = successor.previous_end
 
-    def _begin(self, segment: Segment) -> None:
+    def _begin_segment(self, segment: Segment) -> None:
         if segment.header.sequence != self.index.sequence:
             if segment.header.first_index != self.index.next_index:
-                raise corruption(
+                raise journal_corruption_error(
                     segment.path,
                     0,
                     f"the segment begins at entry {segment.header.first_index} instead of {self.index.next_index}",
@@ -357,20 +361,20 @@ class _Replay:
 
     def apply_all(self, segment: Segment, read: Read, stop: int) -> None:
         """Replay a segment's valid records below the offset `stop`, and set the segment's `end`."""
-        self._begin(segment)
+        self._begin_segment(segment)
         index, entry_kind = self.index, int(RecordKind.ENTRY)
-        for record in segment.codec.walk(read, HEADER_BYTES, stop):
+        for record in segment.codec.iter_records(read, HEADER_BYTES, stop):
             if record.position == HEADER_BYTES and record.kind != RecordKind.VOTE:
-                raise corruption(
+                raise journal_corruption_error(
                     segment.path, record.position, "the segment does not start with a term and vote record"
                 )
             if record.kind == entry_kind and record.index == index.next_index and record.term >= index.last_term:
                 index.append(record.index, record.term, record.position, record.data)
             else:
-                self._apply_other(segment, record)
+                self._apply_control_record(segment, record)
             segment.end, segment.proven = record.end, record.synced
 
-    def _apply_other(self, segment: Segment, record: Record) -> None:
+    def _apply_control_record(self, segment: Segment, record: Record) -> None:
         """Replay a record other than the next log entry. A record that cannot occur here is corrupt, despite its
         checksum."""
         index, kind = self.index, record.kind
@@ -381,16 +385,18 @@ class _Replay:
         elif kind == RecordKind.RESET and record.index >= index.next_index:
             index.reset(record.index, record.term, record.position)
         elif kind == RecordKind.SEAL:
-            raise corruption(
+            raise journal_corruption_error(
                 segment.path, record.position, "the next segment is missing, although this segment refers to it"
             )
         elif kind != RecordKind.MARK:
-            raise corruption(segment.path, record.position, f"unexpected record of kind {kind}")
+            raise journal_corruption_error(segment.path, record.position, f"unexpected record of kind {kind}")
 
 
-def _replay_older(disk: Disk, segment: Segment, successor: Segment, replay: _Replay, *, skim: bool) -> bool:
+def _replay_older_segment(
+    disk: Disk, segment: Segment, successor: Segment, replay: _ReplayState, *, skim: bool
+) -> bool:
     """Replay a segment other than the newest, and return whether it is sealed. All its records must be valid."""
-    with _opened(disk, segment.path) as fd:
+    with _open_file(disk, segment.path) as fd:
         read, end = partial(disk.read, fd), successor.header.previous_end
         if skim and successor.header.previous_runs:
             replay.apply_summary(segment, successor.header)
@@ -398,19 +404,19 @@ def _replay_older(disk: Disk, segment: Segment, successor: Segment, replay: _Rep
             replay.apply_all(segment, read, end)
         successor.offset = segment.offset + end
         if segment.end != end:
-            raise corruption(segment.path, segment.end, "invalid record")
+            raise journal_corruption_error(segment.path, segment.end, "invalid record")
         size = disk.size(fd)
-        last = next(segment.codec.walk(read, end, size), None)
+        last = next(segment.codec.iter_records(read, end, size), None)
         return last is not None and last.kind == RecordKind.SEAL and last.end == size
 
 
-def _replay_newest(disk: Disk, segment: Segment, replay: _Replay) -> None:
+def _replay_newest_segment(disk: Disk, segment: Segment, replay: _ReplayState) -> None:
     """Replay the newest segment, ignoring a torn write at its end."""
-    with _opened(disk, segment.path) as fd:
+    with _open_file(disk, segment.path) as fd:
         read, size = partial(disk.read, fd), disk.size(fd)
         replay.apply_all(segment, read, size)
-        if segment.end == HEADER_BYTES or segment.codec.find_proof(read, segment.end, size) is not None:
-            raise corruption(segment.path, segment.end, "invalid record")
+        if segment.end == HEADER_BYTES or segment.codec.find_sync_proof(read, segment.end, size) is not None:
+            raise journal_corruption_error(segment.path, segment.end, "invalid record")
 
 
 def _replace_by_copy(disk: Disk, segment: Segment, spare: int) -> bool:
@@ -428,10 +434,10 @@ def _replace_by_copy(disk: Disk, segment: Segment, spare: int) -> bool:
     try:
         segment.fd, segment.end, segment.allocated = write_segment(disk, segment.path, pieces(), spare)
     except OSError as error:
-        if error.errno not in FULL:
+        if error.errno not in DISK_FULL_ERRNOS:
             raise
-        directory, unfinished = segment.path.parent, segment.path.name + NEW
-        if unfinished in disk.names(directory):
+        directory, unfinished = segment.path.parent, segment.path.name + TEMPORARY_SUFFIX
+        if unfinished in disk.list_directory(directory):
             disk.unlink(directory / unfinished)
         return False
     finally:

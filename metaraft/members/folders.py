@@ -16,8 +16,8 @@ from cluster.disk import Disk, sync_directory
 from cluster.errors import Refused
 from cluster.linux import fcntl
 from metaraft.journal.segments import read_incarnation
-from metaraft.members.replacement_state import note_made, was_made
-from metaraft.storage.member_folder import prepare
+from metaraft.members.replacement_state import record_folder_created, was_folder_created
+from metaraft.storage.member_folder import create_member_files
 
 _RETIRED = "retired-"
 _SUCCESSOR = "successor"
@@ -39,7 +39,7 @@ def lock_journal(folder: Path) -> contextlib.ExitStack | None:
     return lock
 
 
-def incarnation_of(folder: Path) -> str:
+def read_folder_incarnation(folder: Path) -> str:
     """Return the incarnation (the id of the member's data) in a member's folder, or the empty string if it has none."""
     try:
         return read_incarnation(Disk(), folder / "journal")
@@ -47,7 +47,7 @@ def incarnation_of(folder: Path) -> str:
         return ""
 
 
-def set_aside(folder: Path) -> Path | None:
+def move_folder_aside(folder: Path) -> Path | None:
     """Rename a member's folder to a name that includes its incarnation, and return the new path.
 
     Return None if the folder does not exist or is an empty mount point. A mount point cannot be renamed, so its
@@ -56,9 +56,9 @@ def set_aside(folder: Path) -> Path | None:
     if not folder.exists():
         return None
     mounted = os.path.ismount(folder)
-    if mounted and not _contents(folder):
+    if mounted and not _list_member_files(folder):
         return None
-    old = incarnation_of(folder) or "empty"
+    old = read_folder_incarnation(folder) or "empty"
     first = folder / f"{_RETIRED}{old[:12]}" if mounted else folder.with_name(f"{folder.name}.{_RETIRED}{old[:12]}")
     aside, number = first, 1
     while aside.exists():
@@ -66,27 +66,27 @@ def set_aside(folder: Path) -> Path | None:
         aside = first.with_name(f"{first.name}-{number}")
     if mounted:
         aside.mkdir(mode=0o700)
-        _move(_contents(folder), aside)
+        _move_files(_list_member_files(folder), aside)
     else:
         folder.rename(aside)
     sync_directory(aside.parent)
     return aside
 
 
-def _contents(disk: Path) -> list[Path]:
+def _list_member_files(disk: Path) -> list[Path]:
     """List the member's files in a mount point. The journal comes last, because it stores the incarnation."""
     others = {"lost+found", _SUCCESSOR}
     found = [path for path in disk.iterdir() if path.name not in others and not path.name.startswith(_RETIRED)]
     return sorted(found, key=lambda path: path.name == "journal")
 
 
-def _move(paths: list[Path], target: Path) -> None:
+def _move_files(paths: list[Path], target: Path) -> None:
     for path in paths:
         path.rename(target / path.name)
     sync_directory(target)
 
 
-def prepare_successor(config: Config, node: MemberConfig, incarnation: str, *, listen: str) -> None:
+def create_successor_folder(config: Config, node: MemberConfig, incarnation: str, *, listen: str) -> None:
     """Atomically create the folder for a replacement member. Do nothing if it already exists for this incarnation.
 
     Raises Refused if the folder holds another member (MemberExists) or was created before and lost (MadeBefore), and
@@ -94,14 +94,15 @@ def prepare_successor(config: Config, node: MemberConfig, incarnation: str, *, l
     """
     folder = config.path(node.directory)
     mounted = os.path.ismount(folder)
-    if folder.exists() and not (mounted and not _contents(folder)):
-        if incarnation_of(folder) == incarnation:
+    if folder.exists() and not (mounted and not _list_member_files(folder)):
+        if read_folder_incarnation(folder) == incarnation:
             return
         raise Refused(
             "MemberExists",
-            f"{folder} already exists and holds another member's files (member id: {incarnation_of(folder) or 'none'})",
+            f"{folder} already exists and holds another member's files (member id: "
+            f"{read_folder_incarnation(folder) or 'none'})",
         )
-    if was_made(config, node, incarnation):
+    if was_folder_created(config, node, incarnation):
         raise Refused(
             "MadeBefore",
             f"the folder for the replacement member {incarnation} was created here before and is lost, with its votes "
@@ -110,10 +111,12 @@ def prepare_successor(config: Config, node: MemberConfig, incarnation: str, *, l
         )
     new = folder / _SUCCESSOR if mounted else folder.with_name(f"{folder.name}.successor")
     shutil.rmtree(new, ignore_errors=True)
-    prepare(config, msgspec.structs.replace(node, directory=str(new)), incarnation=incarnation, listen=listen)
-    note_made(config, node, incarnation)
+    create_member_files(
+        config, msgspec.structs.replace(node, directory=str(new)), incarnation=incarnation, listen=listen
+    )
+    record_folder_created(config, node, incarnation)
     if mounted:
-        _move(_contents(new), folder)
+        _move_files(_list_member_files(new), folder)
         new.rmdir()
     else:
         new.rename(folder)

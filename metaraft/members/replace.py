@@ -9,8 +9,8 @@
   acknowledged. It is then replaced by a new successor, like any other member.
 * A member that is added goes through the same steps, in a slot that has no predecessor. `metaraft.members.resize`
   promotes it.
-* Nothing is deleted. The caller must hold the lock `replacement_state.sole_command`, and must have read the plan under
-  that lock.
+* Nothing is deleted. The caller must hold the lock `replacement_state.lock_replacement`, and must have read the plan
+  under that lock.
 """
 
 from collections.abc import Callable
@@ -22,35 +22,42 @@ import trio
 from cluster.config import FILE_NAME, MemberConfig
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.sections import write_members
-from cluster.local.supervisor import RUN_NAME, ask_to_start, wait_until_stored
+from cluster.local.supervisor import RUN_NAME, request_start, wait_until_stored
 from cluster.text import human_seconds, plural
-from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor, set_aside
-from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
-from metaraft.members.replacement_state import Plan, forget_note, make_note, was_made
+from metaraft.members.folders import create_successor_folder, lock_journal, move_folder_aside, read_folder_incarnation
+from metaraft.members.operator import (
+    LEADER_TIMEOUT_DURING_COPY_S,
+    POLL_INTERVAL_S,
+    MembershipClient,
+    is_retryable_change_error,
+)
+from metaraft.members.replacement_state import ReplacementPlan, create_plan, delete_plan, was_folder_created
 from metaraft.protocol.messages import MembersResponse
-from metaraft.raft.membership import LAG_MAX, AddLearner, PromoteLearner, ReplaceVoter, SlotAssignment
+from metaraft.raft.membership import LAG_ENTRIES_MAX, AddLearner, PromoteLearner, ReplaceVoter, SlotAssignment
 
-RETIRE_S = 5.0
+REPLACE_VOTER_TIMEOUT_S = 5.0
 """How long the membership change that replaces a voter is retried. A new leader first needs responses from the other
 members."""
 
-END_S = 30.0
+OLD_PROCESS_EXIT_TIMEOUT_S = 30.0
 """How long to wait for the replaced member's process to exit. That process checks once a second whether it was
 replaced."""
 
-START_S = 30.0
+SUCCESSOR_TIMEOUT_S = 30.0
 """How long the replacement member may be unresponsive, both at its start and while it catches up, before the command
 fails."""
 
-REPORT_S = 5.0
+PROGRESS_INTERVAL_S = 5.0
 """The minimum interval between two progress lines about the replacement member."""
 
 
-class Replacement:
+class MemberReplacement:
     """Carries out or resumes the replacement of one member. `report` is called with a line for the user at each
     step."""
 
-    def __init__(self, operator: Operator, node: MemberConfig, plan: Plan, report: Callable[[str], object]) -> None:
+    def __init__(
+        self, operator: MembershipClient, node: MemberConfig, plan: ReplacementPlan, report: Callable[[str], object]
+    ) -> None:
         self._operator = operator
         self._config = operator.config
         self._node = node
@@ -64,30 +71,30 @@ class Replacement:
         Raises Refused if the replacement is not allowed, Unavailable (with advice) if a step times out, Corrupt if the
         plan's file is damaged, and OSError if the drive fails.
         """
-        assigned = await self._assigned()
+        assigned = await self._assign_slot_to_successor()
         if not self._plan.other_host:
-            if self._lost(assigned):
-                self._choose_another()
-                assigned = await self._assigned()
-            await self._start(assigned)
+            if self._is_successor_folder_lost(assigned):
+                self._choose_new_successor()
+                assigned = await self._assign_slot_to_successor()
+            await self._start_successor(assigned)
         elif not assigned.voter:
             self._report_commands_for_new_host()
         if not assigned.voter:
             await self._wait_for_response(assigned)
             await self._wait_for_promotion()
-        forget_note(self._config, self._node, self._plan)
+        delete_plan(self._config, self._node, self._plan)
         name, plan = self._node.name, self._plan
         if assigned.joining:
             self._report(f"{name} has a copy of the metadata")
         else:
             self._report(f"{name} is replaced: the new member {plan.successor} is a voter (member number {plan.slot})")
 
-    async def _assigned(self) -> SlotAssignment:
+    async def _assign_slot_to_successor(self) -> SlotAssignment:
         """Assign the slot to the successor, wait until that is committed, and return the assignment."""
         plan, requested = self._plan, False
-        deadline = trio.current_time() + RETIRE_S
+        deadline = trio.current_time() + REPLACE_VOTER_TIMEOUT_S
         while True:
-            leader = await self._operator.leader()
+            leader = await self._operator.wait_for_leader()
             assigned = leader.in_force.assignments.get(plan.slot)
             if assigned is not None and assigned.incarnation == plan.successor:
                 if leader.committed:
@@ -96,8 +103,8 @@ class Replacement:
                             f"the replacement of member {plan.slot} is committed: the old disk is excluded from now on"
                         )
                     return assigned
-            elif leader.in_force.excludes(plan.slot, plan.successor):
-                forget_note(self._config, self._node, plan)
+            elif leader.in_force.is_retired(plan.slot, plan.successor):
+                delete_plan(self._config, self._node, plan)
                 raise Refused(
                     "ReplacedAgain",
                     f"{self._node.name} was replaced again or removed meanwhile; run the command again to start over",
@@ -105,46 +112,46 @@ class Replacement:
             else:
                 requested = True
                 await self._replace_voter(leader, last=trio.current_time() > deadline)
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_INTERVAL_S)
 
     async def _replace_voter(self, leader: MembersResponse, *, last: bool) -> None:
         plan = self._plan
         try:
             if leader.slot == plan.slot:
-                await self._operator.move_away(leader)
+                await self._operator.transfer_leadership_away(leader)
                 self._report(f"{self._node.name} is no longer the leader")
             kind = ReplaceVoter if plan.slot in leader.in_force.assignments else AddLearner
-            await self._operator.change(kind(plan.slot, plan.successor, plan.address))
+            await self._operator.change_membership(kind(plan.slot, plan.successor, plan.address))
         except TrilithError as error:
-            if last or not may_be_done(error):
+            if last or not is_retryable_change_error(error):
                 raise
 
-    def _lost(self, assigned: SlotAssignment) -> bool:
+    def _is_successor_folder_lost(self, assigned: SlotAssignment) -> bool:
         """Return whether the successor's folder was created earlier but is missing from this host."""
-        made = assigned.voter or was_made(self._config, self._node, self._plan.successor)
-        return made and incarnation_of(self._folder) != self._plan.successor
+        made = assigned.voter or was_folder_created(self._config, self._node, self._plan.successor)
+        return made and read_folder_incarnation(self._folder) != self._plan.successor
 
-    def _choose_another(self) -> None:
+    def _choose_new_successor(self) -> None:
         lost = self._plan
-        self._plan = make_note(self._config, self._node, address=lost.address, other_host=lost.other_host)
+        self._plan = create_plan(self._config, self._node, address=lost.address, other_host=lost.other_host)
         self._report(
             f"the folder of the replacement member {lost.successor} is lost; "
             f"starting over with the new member {self._plan.successor}"
         )
 
-    async def _start(self, assigned: SlotAssignment) -> None:
+    async def _start_successor(self, assigned: SlotAssignment) -> None:
         write_members(self._config.base, self._operator.config)
-        if incarnation_of(self._folder) != self._plan.successor:
-            with await self._ended():
+        if read_folder_incarnation(self._folder) != self._plan.successor:
+            with await self._wait_for_old_process_exit():
                 # Checked again, because the wait for the lock may have been long.
-                if incarnation_of(self._folder) != self._plan.successor:
-                    await trio.to_thread.run_sync(self._set_aside)
-                    await trio.to_thread.run_sync(self._prepare, self._plan.address or assigned.address)
-        if await self._answers():
+                if read_folder_incarnation(self._folder) != self._plan.successor:
+                    await trio.to_thread.run_sync(self._move_old_folder_aside)
+                    await trio.to_thread.run_sync(self._create_successor_files, self._plan.address or assigned.address)
+        if await self._is_successor_responding():
             return
         # Otherwise a power cut could lose the member's section in `cluster.toml`.
         await trio.to_thread.run_sync(wait_until_stored, Path(self._config.base))
-        if ask_to_start(Path(self._config.base, RUN_NAME), self._node.name):
+        if request_start(Path(self._config.base, RUN_NAME), self._node.name):
             self._report(f"the supervisor is restarting {self._node.name}")
         else:
             self._report(
@@ -158,32 +165,32 @@ class Replacement:
             f"then start it: python -P -m metaraft --config {FILE_NAME} --node {name}"
         )
 
-    async def _ended(self) -> ExitStack:
+    async def _wait_for_old_process_exit(self) -> ExitStack:
         """Wait until the old process has released the member's folder, then lock the folder and return the lock."""
-        deadline = trio.current_time() + END_S
+        deadline = trio.current_time() + OLD_PROCESS_EXIT_TIMEOUT_S
         while (lock := lock_journal(self._folder)) is None:
             if trio.current_time() > deadline:
                 raise Unavailable(
                     "StillRunning",
                     f"the replaced member's process still uses {self._folder}; stop it, and run this command again",
                 )
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_INTERVAL_S)
         return lock
 
-    def _set_aside(self) -> None:
-        aside = set_aside(self._folder)
+    def _move_old_folder_aside(self) -> None:
+        aside = move_folder_aside(self._folder)
         if aside is not None:
             self._report(f"the old folder was renamed to {aside}; delete it when you no longer need it")
 
-    def _prepare(self, listen: str) -> None:
-        prepare_successor(self._config, self._node, self._plan.successor, listen=listen)
+    def _create_successor_files(self, listen: str) -> None:
+        create_successor_folder(self._config, self._node, self._plan.successor, listen=listen)
         self._report(f"created the new member's journal and database in {self._folder}")
 
-    async def _answers(self) -> bool:
-        answer = await self._operator.view_of(self._plan.slot)
+    async def _is_successor_responding(self) -> bool:
+        answer = await self._operator.fetch_membership_view(self._plan.slot)
         return answer is not None and answer.incarnation == self._plan.successor
 
-    def _silent(self, assigned: SlotAssignment) -> Unavailable:
+    def _successor_unresponsive_error(self, assigned: SlotAssignment) -> Unavailable:
         plan, name = self._plan, self._node.name
         where = plan.address or assigned.address or self._node.dial or self._node.listen
         return Unavailable(
@@ -194,11 +201,11 @@ class Replacement:
         )
 
     async def _wait_for_response(self, assigned: SlotAssignment) -> None:
-        deadline = trio.current_time() + START_S
-        while not await self._answers():
+        deadline = trio.current_time() + SUCCESSOR_TIMEOUT_S
+        while not await self._is_successor_responding():
             if trio.current_time() > deadline:
-                raise self._silent(assigned)
-            await trio.sleep(PAUSE_S)
+                raise self._successor_unresponsive_error(assigned)
+            await trio.sleep(POLL_INTERVAL_S)
 
     async def _wait_for_promotion(self) -> None:
         """Wait until the successor has caught up, and promote it to a voter. A newly added member only has to catch up.
@@ -206,10 +213,10 @@ class Replacement:
         The wait continues for as long as the successor responds.
         """
         reported = ""
-        report_at, deadline = 0.0, trio.current_time() + START_S
+        report_at, deadline = 0.0, trio.current_time() + SUCCESSOR_TIMEOUT_S
         while True:
             asked_at = trio.current_time()
-            leader = await self._patient_leader()
+            leader = await self._wait_for_leader_through_outage()
             # Time spent waiting for a leader does not count against the successor.
             deadline += trio.current_time() - asked_at
             assigned, lacks = leader.in_force.assignments.get(self._plan.slot), leader.lacking.get(self._plan.slot)
@@ -219,34 +226,34 @@ class Replacement:
                 )
             if assigned.voter and leader.committed:
                 return
-            caught_up = lacks is not None and lacks <= LAG_MAX
+            caught_up = lacks is not None and lacks <= LAG_ENTRIES_MAX
             if assigned.joining and caught_up:
                 return
-            if lacks is not None or await self._answers():
-                deadline = trio.current_time() + START_S
+            if lacks is not None or await self._is_successor_responding():
+                deadline = trio.current_time() + SUCCESSOR_TIMEOUT_S
             elif trio.current_time() > deadline:
-                raise self._silent(assigned)
+                raise self._successor_unresponsive_error(assigned)
             try:
                 if caught_up:
-                    await self._operator.change(PromoteLearner(self._plan.slot, self._plan.successor))
+                    await self._operator.change_membership(PromoteLearner(self._plan.slot, self._plan.successor))
             except TrilithError as error:
-                if not may_be_done(error):
+                if not is_retryable_change_error(error):
                     raise
             if lacks is not None and trio.current_time() >= report_at:
-                report_at = trio.current_time() + REPORT_S
-                if reported != (reported := await self._progress(lacks)):
+                report_at = trio.current_time() + PROGRESS_INTERVAL_S
+                if reported != (reported := await self._describe_progress(lacks)):
                     self._report(reported)
-            await trio.sleep(PAUSE_S)
+            await trio.sleep(POLL_INTERVAL_S)
 
-    async def _patient_leader(self) -> MembersResponse:
+    async def _wait_for_leader_through_outage(self) -> MembersResponse:
         """Return the leader's view of the membership. If there is no leader, report that and wait with a long
         timeout."""
         with suppress(Unavailable):
-            return await self._operator.leader()
-        self._report(f"the members have no leader; waiting up to {human_seconds(COPYING_LEADER_S)} for one")
-        return await self._operator.leader(COPYING_LEADER_S)
+            return await self._operator.wait_for_leader()
+        self._report(f"the members have no leader; waiting up to {human_seconds(LEADER_TIMEOUT_DURING_COPY_S)} for one")
+        return await self._operator.wait_for_leader(LEADER_TIMEOUT_DURING_COPY_S)
 
-    async def _progress(self, lacks: int) -> str:
+    async def _describe_progress(self, lacks: int) -> str:
         found = await self._operator.client.status()
         for status in found:
             if status.slot == self._plan.slot and status.catch_up is not None:

@@ -25,7 +25,7 @@ LOCK_SUFFIX = ".replacing.lock"
 MADE_SUFFIX = ".made"
 
 
-class Plan(msgspec.Struct, frozen=True):
+class ReplacementPlan(msgspec.Struct, frozen=True):
     """The saved plan of an unfinished member replacement: the slot, and the successor's incarnation and address."""
 
     slot: int
@@ -35,12 +35,12 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 @contextlib.contextmanager
-def sole_command(config: Config, node: MemberConfig) -> Iterator[None]:
+def lock_replacement(config: Config, node: MemberConfig) -> Iterator[None]:
     """Lock a member's folder and replacement files against other commands, for the duration of the context.
 
     Raises Refused (ReplacementUnderWay) if another command holds the lock, and OSError if the drive fails.
     """
-    file = _beside(config, node, LOCK_SUFFIX)
+    file = _sibling_path(config, node, LOCK_SUFFIX)
     file.parent.mkdir(parents=True, exist_ok=True)
     with file.open("a") as lock:
         try:
@@ -53,53 +53,53 @@ def sole_command(config: Config, node: MemberConfig) -> Iterator[None]:
         yield
 
 
-def note_file(config: Config, node: MemberConfig) -> Path:
-    return _beside(config, node, PLAN_SUFFIX)
+def plan_file_path(config: Config, node: MemberConfig) -> Path:
+    return _sibling_path(config, node, PLAN_SUFFIX)
 
 
-def noted(config: Config, node: MemberConfig) -> Plan | None:
+def read_plan(config: Config, node: MemberConfig) -> ReplacementPlan | None:
     """Read the plan of the member's unfinished replacement, or return None. Raises Corrupt (BadNote) if it is
     damaged."""
-    file = note_file(config, node)
+    file = plan_file_path(config, node)
     try:
-        return msgspec.json.decode(file.read_bytes(), type=Plan)
+        return msgspec.json.decode(file.read_bytes(), type=ReplacementPlan)
     except FileNotFoundError:
         return None
     except UNDECODABLE as error:
         raise Corrupt("BadNote", f"{file} cannot be decoded: {error}; remove it and start over") from error
 
 
-def make_note(config: Config, node: MemberConfig, *, address: str, other_host: bool) -> Plan:
+def create_plan(config: Config, node: MemberConfig, *, address: str, other_host: bool) -> ReplacementPlan:
     """Choose a new incarnation for the successor, and save and return the plan. It overwrites any earlier plan."""
-    plan = Plan(node.slot, secrets.token_hex(16), address, other_host)
-    file = note_file(config, node)
+    plan = ReplacementPlan(node.slot, secrets.token_hex(16), address, other_host)
+    file = plan_file_path(config, node)
     file.parent.mkdir(parents=True, exist_ok=True)
     write_file(file, msgspec.json.encode(plan))
     return plan
 
 
-def forget_note(config: Config, node: MemberConfig, plan: Plan) -> None:
+def delete_plan(config: Config, node: MemberConfig, plan: ReplacementPlan) -> None:
     """Delete the saved plan of a finished replacement, unless the file has a different plan by now.
 
     Raises Corrupt (BadNote) if the file is damaged.
     """
-    if noted(config, node) == plan:
-        note_file(config, node).unlink()
+    if read_plan(config, node) == plan:
+        plan_file_path(config, node).unlink()
 
 
-def was_made(config: Config, node: MemberConfig, incarnation: str) -> bool:
+def was_folder_created(config: Config, node: MemberConfig, incarnation: str) -> bool:
     """Return whether a folder was ever created, or was about to be created, on this host for this incarnation."""
     if incarnation == node.incarnation:  # the first incarnation's folder was created together with the cluster
         return True
     try:
-        return incarnation.encode() in _beside(config, node, MADE_SUFFIX).read_bytes().split()
+        return incarnation.encode() in _sibling_path(config, node, MADE_SUFFIX).read_bytes().split()
     except FileNotFoundError:
         return False
 
 
-def note_made(config: Config, node: MemberConfig, incarnation: str) -> None:
+def record_folder_created(config: Config, node: MemberConfig, incarnation: str) -> None:
     """Durably record that a folder is being created on this host for this incarnation."""
-    file = _beside(config, node, MADE_SUFFIX)
+    file = _sibling_path(config, node, MADE_SUFFIX)
     with file.open("ab") as written:
         # The leading newline terminates an earlier line that a crash left incomplete.
         written.write(f"\n{incarnation}\n".encode())
@@ -107,6 +107,6 @@ def note_made(config: Config, node: MemberConfig, incarnation: str) -> None:
     sync_directory(file.parent)
 
 
-def _beside(config: Config, node: MemberConfig, suffix: str) -> Path:
+def _sibling_path(config: Config, node: MemberConfig, suffix: str) -> Path:
     folder = config.path(node.directory)
     return folder.with_name(folder.name + suffix)

@@ -11,116 +11,134 @@ import trio
 
 from cluster.config import Config
 from cluster.errors import TrilithError
-from metaraft.members.operator import COPYING_LEADER_S, PAUSE_S, Operator, may_be_done
-from metaraft.protocol.addresses import added_member
+from metaraft.members.operator import (
+    LEADER_TIMEOUT_DURING_COPY_S,
+    POLL_INTERVAL_S,
+    MembershipClient,
+    is_retryable_change_error,
+)
+from metaraft.protocol.addresses import added_member_config
 from metaraft.protocol.messages import MembersResponse
-from metaraft.raft.membership import LAG_MAX, AddLearner, Change, ChangeAddress, Membership, RemoveSlot, next_promotion
+from metaraft.raft.membership import (
+    LAG_ENTRIES_MAX,
+    AddLearner,
+    Change,
+    ChangeAddress,
+    Membership,
+    RemoveSlot,
+    next_promotion,
+)
 
-RETRIED_S = 15.0
+CHANGE_RETRY_TIMEOUT_S = 15.0
 """How long a membership change is retried. It may have to wait for another change, and for an election."""
 
-SILENT_S = 60.0
+NEW_MEMBER_TIMEOUT_S = 60.0
 """How long to wait for a response from a new member. Its host first has to notice the addition, create its folder and
 start it."""
 
 
-def next_name(config: Config, membership: Membership, reserved: Collection[str] = ()) -> str:
+def next_member_name(config: Config, membership: Membership, reserved: Collection[str] = ()) -> str:
     """Return an unused name for a new member. `reserved` has the names that are already promised to other new
     members."""
     slots = {*membership.assignments, *membership.removed, *config.first_incarnations, *(m.slot for m in config.member)}
     names = {*reserved, *(node.name for node in config.nodes)}
-    return next(name for slot in count(1) if slot not in slots and (name := added_member(slot, "").name) not in names)
+    return next(
+        name for slot in count(1) if slot not in slots and (name := added_member_config(slot, "").name) not in names
+    )
 
 
-async def add_learner(operator: Operator, change: AddLearner) -> Membership:
+async def add_learner(operator: MembershipClient, change: AddLearner) -> Membership:
     """Add a member as a learner, wait until that is committed, and return the membership.
 
-    Raises the same errors as `promote_joining`.
+    Raises the same errors as `promote_joining_members`.
     """
-    return await _change_while(
+    return await _apply_changes_until_done(
         operator, lambda leader: None if leader.in_force.is_assigned(change.slot, change.incarnation) else change
     )
 
 
-async def wait_caught_up(operator: Operator, slot: int) -> bool:
-    """Wait until the member in `slot` has nearly the entire log. Return False if it does not respond for `SILENT_S`."""
-    deadline = trio.current_time() + SILENT_S
+async def wait_caught_up(operator: MembershipClient, slot: int) -> bool:
+    """Wait until the member in `slot` has nearly the entire log. Return False if it does not respond for
+    `NEW_MEMBER_TIMEOUT_S`."""
+    deadline = trio.current_time() + NEW_MEMBER_TIMEOUT_S
     while True:
         asked_at = trio.current_time()
-        leader = await operator.leader(COPYING_LEADER_S)
+        leader = await operator.wait_for_leader(LEADER_TIMEOUT_DURING_COPY_S)
         # Time without a leader does not count: only a leader can tell if the member responds.
         deadline += trio.current_time() - asked_at
         if slot in leader.lacking:
-            if leader.lacking[slot] <= LAG_MAX and await _has_its_slot(operator, slot):
+            if leader.lacking[slot] <= LAG_ENTRIES_MAX and await _member_knows_its_assignment(operator, slot):
                 return True
-            deadline = trio.current_time() + SILENT_S
+            deadline = trio.current_time() + NEW_MEMBER_TIMEOUT_S
         elif trio.current_time() >= deadline:
             return False
-        await trio.sleep(PAUSE_S)
+        await trio.sleep(POLL_INTERVAL_S)
 
 
-async def _has_its_slot(operator: Operator, slot: int) -> bool:
-    view = await operator.view_of(slot)
+async def _member_knows_its_assignment(operator: MembershipClient, slot: int) -> bool:
+    view = await operator.fetch_membership_view(slot)
     return view is not None and view.in_force.is_assigned(slot, view.incarnation)
 
 
-async def promote_joining(operator: Operator) -> Membership:
+async def promote_joining_members(operator: MembershipClient) -> Membership:
     """Promote the joining members that have caught up, if that leads to an odd number of voters. Return the membership.
 
     Raises Refused if a change is invalid, and Unavailable or OutcomeUnknown if it keeps failing until the timeout.
     """
-    return await _change_while(operator, lambda leader: next_promotion(leader.in_force, leader.lacking))
+    return await _apply_changes_until_done(operator, lambda leader: next_promotion(leader.in_force, leader.lacking))
 
 
-async def remove_slot(operator: Operator, slot: int) -> Membership:
+async def remove_slot(operator: MembershipClient, slot: int) -> Membership:
     """Remove the member in `slot`, promoting a joining member instead if one is ready, and return the membership.
 
-    Raises the same errors as `promote_joining`.
+    Raises the same errors as `promote_joining_members`.
     """
-    await _change_while(operator, lambda leader: _before_removal(leader, slot))
-    return await promote_joining(operator)
+    await _apply_changes_until_done(operator, lambda leader: _next_change_for_removal(leader, slot))
+    return await promote_joining_members(operator)
 
 
-def _before_removal(leader: MembersResponse, slot: int) -> Change | None:
+def _next_change_for_removal(leader: MembersResponse, slot: int) -> Change | None:
     membership = leader.in_force
     if slot not in membership.assignments:
         return None
     # Promote before removing. Otherwise the only voter could not leave, and a group of three voters would briefly have
     # two.
-    after = membership.changed(RemoveSlot(slot), membership.index)
+    after = membership.with_change(RemoveSlot(slot), membership.index)
     return next_promotion(after, leader.lacking) or RemoveSlot(slot)
 
 
-async def set_address(operator: Operator, slot: int, address: str) -> Membership:
+async def commit_member_address(operator: MembershipClient, slot: int, address: str) -> Membership:
     """Set the address at which the other members reach the member in `slot`, and return the membership.
 
-    Raises the same errors as `promote_joining`.
+    Raises the same errors as `promote_joining_members`.
     """
 
-    def due(leader: MembersResponse) -> Change | None:
+    def next_change(leader: MembersResponse) -> Change | None:
         assigned = leader.in_force.assignments.get(slot)
         if assigned is not None and assigned.address == address:
             return None
         return ChangeAddress(slot, "" if assigned is None else assigned.incarnation, address)
 
-    return await _change_while(operator, due)
+    return await _apply_changes_until_done(operator, next_change)
 
 
-async def _change_while(operator: Operator, due: Callable[[MembersResponse], Change | None]) -> Membership:
-    """Keep requesting the change that `due` derives from the leader's view, until it returns None and all is
+async def _apply_changes_until_done(
+    operator: MembershipClient, next_change: Callable[[MembersResponse], Change | None]
+) -> Membership:
+    """Keep requesting the change that `next_change` derives from the leader's view, until it returns None and all is
     committed."""
-    deadline = trio.current_time() + RETRIED_S
+    deadline = trio.current_time() + CHANGE_RETRY_TIMEOUT_S
     while True:
-        leader = await operator.leader()
-        change = due(leader)
+        leader = await operator.wait_for_leader()
+        change = next_change(leader)
         if change is None and leader.committed:
             return leader.in_force
         try:
-            if change == RemoveSlot(leader.slot) and len(leader.in_force.counted) > 1:
-                await operator.move_away(leader)
+            if change == RemoveSlot(leader.slot) and len(leader.in_force.quorum_slots) > 1:
+                await operator.transfer_leadership_away(leader)
             elif change is not None:
-                await operator.change(change)
+                await operator.change_membership(change)
         except TrilithError as error:
-            if not may_be_done(error) or trio.current_time() > deadline:
+            if not is_retryable_change_error(error) or trio.current_time() > deadline:
                 raise
-        await trio.sleep(PAUSE_S)
+        await trio.sleep(POLL_INTERVAL_S)

@@ -12,16 +12,16 @@ from typing import NamedTuple
 import trio
 
 from cluster.backoff import Backoff
-from cluster.disk import FULL, Disk, write_all
+from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.errors import TrilithError, Unavailable
-from cluster.mirror_folders import MirrorFolder, mirror_folders, own_disk_id
+from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
 from cluster.volumes import volume_of
 
-HANG_S = 30.0
+DRIVE_TIMEOUT_S = 30.0
 """The timeout for one access to a data drive, after which the drive counts as hung. It leaves a sleeping drive time to
 spin up."""
 
-REMOVAL_S = 300.0
+REMOVAL_TIMEOUT_S = 300.0
 """The additional timeout for deleting a mirror, because freeing the blocks of a large file is slow."""
 
 BACKOFF = Backoff(5.0, 600.0)
@@ -31,15 +31,15 @@ FULL_RETRY_S = 20.0
 attempt is longer, that applies instead."""
 
 
-class DriveFacts(NamedTuple):
+class DriveScan(NamedTuple):
     free_bytes: int
     folders: list[MirrorFolder]
 
 
-class Drive:
+class MirrorDrive:
     """A data drive that can store a mirror: the disk of the chunk daemon `name`.
 
-    `facts` is None while the drive cannot be read. `resolved`, `device` and `disk_id` are from the last successful
+    `last_scan` is None while the drive cannot be read. `resolved`, `device` and `disk_id` are from the last successful
     read. `problem` is the last error.
     """
 
@@ -47,7 +47,7 @@ class Drive:
         self.name = name
         self.folder = self.resolved = folder
         self.device = self.disk_id = ""
-        self.facts: DriveFacts | None = None
+        self.last_scan: DriveScan | None = None
         self.problem = ""
         self.failures = 0
         self._cluster_id = cluster_id
@@ -57,33 +57,33 @@ class Drive:
         self._threads = trio.CapacityLimiter(math.inf)
 
     @property
-    def works(self) -> bool:
-        return self.facts is not None and trio.current_time() >= self._retry_at
+    def is_usable(self) -> bool:
+        return self.last_scan is not None and trio.current_time() >= self._retry_at
 
     @property
-    def folders(self) -> list[MirrorFolder]:
-        return [] if self.facts is None else self.facts.folders
+    def known_mirror_folders(self) -> list[MirrorFolder]:
+        return [] if self.last_scan is None else self.last_scan.folders
 
-    def note_failure(self, error: Exception, wasted_s: float = 0.0) -> None:
+    def record_failure(self, error: Exception, wasted_s: float = 0.0) -> None:
         """Record an error and back off from the drive, for at least as long as the failed attempt took (`wasted_s`)."""
         self.failures += 1
-        self.problem = reason_of(error)
-        wait_s = BACKOFF.after(self.failures)
-        if isinstance(error, OSError) and error.errno in FULL:
+        self.problem = error_message(error)
+        wait_s = BACKOFF.delay_after(self.failures)
+        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
             wait_s = min(wait_s, max(FULL_RETRY_S, 10 * wasted_s))
         self._retry_at = trio.current_time() + max(wait_s, wasted_s)
 
-    async def read_facts(self) -> None:
-        def read() -> tuple[Path, str, str, DriveFacts]:
-            facts = DriveFacts(Disk().space(self.folder)[1], mirror_folders(self.folder))
-            return self.folder.resolve(), device_of(self.folder), self._disk_id(), facts
+    async def rescan(self) -> None:
+        def read() -> tuple[Path, str, str, DriveScan]:
+            scan = DriveScan(Disk().total_and_free_bytes(self.folder)[1], mirror_folders(self.folder))
+            return self.folder.resolve(), device_id_of(self.folder), self._read_disk_id(), scan
 
         try:
-            self.resolved, self.device, self.disk_id, self.facts = await self.call(read)
+            self.resolved, self.device, self.disk_id, self.last_scan = await self.run_in_thread(read)
         except (OSError, Unavailable) as error:
-            self.facts, self.problem = None, reason_of(error)
+            self.last_scan, self.problem = None, error_message(error)
 
-    async def call[*A, T](self, access: Callable[[*A], T], *arguments: *A, extra_s: float = 0.0) -> T:
+    async def run_in_thread[*A, T](self, access: Callable[[*A], T], *arguments: *A, extra_s: float = 0.0) -> T:
         """Run `access` in a thread, after checking that the folder is a disk of this cluster.
 
         The thread may keep running after a cancellation. Raises OSError if the drive fails, and Unavailable if the
@@ -91,12 +91,12 @@ class Drive:
         DriveHangs is raised immediately.
         """
         now, token = trio.current_time(), object()
-        deadline = now + HANG_S + extra_s
+        deadline = now + DRIVE_TIMEOUT_S + extra_s
 
         def run() -> T:
             self._deadlines[token] = deadline
             try:
-                self._disk_id()
+                self._read_disk_id()
                 return access(*arguments)
             finally:
                 del self._deadlines[token]
@@ -106,21 +106,21 @@ class Drive:
                 return await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
         raise Unavailable("DriveHangs", f"the drive of {self.folder} hangs: it did not respond in time")
 
-    def _disk_id(self) -> str:
-        return own_disk_id(self.folder, self._cluster_id)
+    def _read_disk_id(self) -> str:
+        return verified_disk_id(self.folder, self._cluster_id)
 
 
-def reason_of(error: Exception) -> str:
+def error_message(error: Exception) -> str:
     return error.message if isinstance(error, TrilithError) else str(error)
 
 
-def device_of(folder: Path) -> str:
+def device_id_of(folder: Path) -> str:
     """Return an id that is the same for all folders on one drive. Blocks. Raises OSError if the folder cannot be
     read."""
     return volume_of(folder).drive or str(folder.stat().st_dev)
 
 
-def write_at(file: Path, offset: int, data: bytes, *, appends: bool = True) -> None:
+def write_durably_at(file: Path, offset: int, data: bytes, *, appends: bool = True) -> None:
     """Write `data` durably at `offset`, and drop it from the page cache, which the database needs. Blocks.
 
     Raises OSError if the write fails, or if `appends` is set and `offset` is not the end of the file.

@@ -7,10 +7,10 @@ import msgspec
 from cluster.errors import UNDECODABLE
 from metaraft.protocol.commands import bucket_snapshots, chunks, edges, named_keys, rewrites, steward
 from metaraft.protocol.iam import commands as iam
-from metaraft.raft.membership import CHANGE, is_batch
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, is_command_batch
 
 
-class Effect(IntEnum):
+class EntryEffect(IntEnum):
     ROUTINE = 0
     """The entry has only lease renewals, clock updates and other commands that an idle cluster repeats. A recovery does
     not need it."""
@@ -23,12 +23,12 @@ class Effect(IntEnum):
 _ROUTINE = (
     steward.AcquireLease,
     steward.RenewShare,
-    steward.ReserveTime,
+    steward.ReserveRateLimitTime,
     steward.Touch,
     steward.ReportRepair,
     steward.ReportSlices,
-    steward.CountUnderReplicated,
-    chunks.Dereference,
+    steward.RecordUnderReplicated,
+    chunks.ReleaseChunkReferences,
     chunks.MarkGarbage,
     edges.ReportEdge,
 )
@@ -43,46 +43,46 @@ _ERASING = (
     iam.RemoveUser,
     iam.ReplaceSealedSecrets,
 )
-_EFFECTS = {one.__struct_config__.tag: Effect.ROUTINE for one in _ROUTINE} | {
-    one.__struct_config__.tag: Effect.ERASES for one in _ERASING
+_EFFECTS = {one.__struct_config__.tag: EntryEffect.ROUTINE for one in _ROUTINE} | {
+    one.__struct_config__.tag: EntryEffect.ERASES for one in _ERASING
 }
 _REWRITE = rewrites.Rewrite.__struct_config__.tag
 
 
-class _Command(msgspec.Struct, gc=False):
+class _CommandPrefix(msgspec.Struct, gc=False):
     type: str
     encryption: object = None
 
 
-class _Envelope(msgspec.Struct, array_like=True, gc=False):
+class _EnvelopePrefix(msgspec.Struct, array_like=True, gc=False):
     """The first fields of an `Envelope`. The decoder skips all other fields, and most of the command."""
 
     version: int
     space: int
     key: bytes
     not_after_ms: int
-    command: _Command
+    command: _CommandPrefix
 
 
-class _Batch(msgspec.Struct, array_like=True, gc=False):
+class _BatchPrefix(msgspec.Struct, array_like=True, gc=False):
     state_time_ms: int
-    envelopes: tuple[_Envelope, ...]
+    envelopes: tuple[_EnvelopePrefix, ...]
 
 
-_decode = msgspec.msgpack.Decoder(_Batch).decode
+_decode = msgspec.msgpack.Decoder(_BatchPrefix).decode
 
 
-def effect_of(entry: bytes) -> Effect:
+def classify_entry(entry: bytes) -> EntryEffect:
     """Return the strongest effect among the commands in a log entry, whether or not the state machine refuses them."""
-    if not is_batch(entry):
-        return Effect.CHANGES if entry[:1] == CHANGE else Effect.ROUTINE
+    if not is_command_batch(entry):
+        return EntryEffect.CHANGES if entry[:1] == MEMBERSHIP_CHANGE_PREFIX else EntryEffect.ROUTINE
     try:
-        return max([_effect(one.command) for one in _decode(entry).envelopes], default=Effect.ROUTINE)
+        return max([_classify_command(one.command) for one in _decode(entry).envelopes], default=EntryEffect.ROUTINE)
     except UNDECODABLE:
-        return Effect.CHANGES
+        return EntryEffect.CHANGES
 
 
-def _effect(command: _Command) -> Effect:
+def _classify_command(command: _CommandPrefix) -> EntryEffect:
     if command.type == _REWRITE and command.encryption is not None:
-        return Effect.ERASES
-    return _EFFECTS.get(command.type, Effect.CHANGES)
+        return EntryEffect.ERASES
+    return _EFFECTS.get(command.type, EntryEffect.CHANGES)

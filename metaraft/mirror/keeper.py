@@ -25,53 +25,59 @@ from msgspec.structs import replace
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.host_files import COPY_FILE
-from cluster.idle import DOZE_S, doze, is_asleep, is_idle, tick, wait_awake
-from cluster.keep_marks import clear_marks, set_mark
+from cluster.idle import IDLE_CHECK_INTERVAL_S, is_asleep, is_idle, sleep_until_poll, sleep_while_idle, wait_awake
+from cluster.keep_marks import clear_keep_marks, set_keep_mark
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.hosts import local_nodes_only
-from cluster.local.setup import pack_setup, setup_stamp
+from cluster.local.setup import pack_setup, setup_version
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
 from cluster.tasks import move_on_after_running
 from metaraft.journal.journal import Journal
-from metaraft.mirror.drive import HANG_S, REMOVAL_S, Drive, device_of
-from metaraft.mirror.newer_state import NewerState
-from metaraft.mirror.placement import Place, choose
+from metaraft.mirror.drive import DRIVE_TIMEOUT_S, REMOVAL_TIMEOUT_S, MirrorDrive, device_id_of
+from metaraft.mirror.newer_state import NewerMirrorTracker
+from metaraft.mirror.placement import CandidateDisk, choose_mirror_disk
 from metaraft.mirror.reader import BASE, Mirror
-from metaraft.mirror.verification import child_turn, verify, verify_in_child
-from metaraft.mirror.writer import OWN_DRIVE_ROUTINE_BYTES, Writer, begin_entries, create_base, read_stored
-from metaraft.protocol.addresses import local_slots
+from metaraft.mirror.verification import limit_child_processes, verify_mirror, verify_mirror_in_child
+from metaraft.mirror.writer import (
+    OWN_DRIVE_ROUTINE_BYTES,
+    MirrorWriter,
+    create_mirror_folder,
+    create_mirror_log,
+    read_stored_mirror,
+)
+from metaraft.protocol.addresses import local_member_slots
 from metaraft.protocol.messages import Mended, MirrorState, MirrorStatus
-from metaraft.raft.history import Landmark, contradict, landmark_of
+from metaraft.raft.history import Landmark, histories_conflict, landmark_for_entry
 from metaraft.raft.log import Entry
-from metaraft.rows.lookups import disks_of
+from metaraft.rows.lookups import all_disks
 from metaraft.rows.pause import is_paused
-from metaraft.snapshot.copier import THREAD_BYTES_MAX, Copier, Copy
+from metaraft.snapshot.copier import THREAD_BYTES_MAX, DatabaseCopier, DatabaseCopy
 from metaraft.snapshot.snapshot_file import SnapshotInfo
-from metaraft.storage.applier import failing_disk
+from metaraft.storage.applier import translate_disk_errors
 
 INTERVAL_S = 1.0
 """How often new entries are written to the mirror, and how often its placement is reconsidered."""
 
-READ_FACTS_S = 10.0
+DRIVE_SCAN_INTERVAL_S = 10.0
 """How often each data drive's free space and mirror folders are read, unless this process is sleeping."""
 
-RESOLVE_S = 60.0
+RESOLVE_INTERVAL_S = 60.0
 """How often the list of nodes on this host is determined again. A host name may fail to resolve at startup."""
 
 ENTRIES_BYTES_MIN = 64 * MIB
 """The minimum size of a mirror's log entries before they trigger a new full copy of the database, however small the
 database is."""
 
-ERASED_S_MIN, ERASED_S_MAX = 900.0, 12 * 3600.0
-ERASED_COPIES = 100
+ERASURE_DELAY_S_MIN, ERASURE_DELAY_S_MAX = 900.0, 12 * 3600.0
+ERASURE_DELAY_COPIES = 100
 """The delay between an erasure and the new full copy that removes the erased data from the mirror, in copy durations.
 
-The delay lets one copy cover additional erasures, and is bounded by `ERASED_S_MIN` and `ERASED_S_MAX`. The database
-keeps the results of commands, which may mention the erased data, for less than the minimum.
+The delay lets one copy cover additional erasures, and is bounded by `ERASURE_DELAY_S_MIN` and `ERASURE_DELAY_S_MAX`.
+The database keeps the results of commands, which may mention the erased data, for less than the minimum.
 """
 
-USUAL_BYTES_PER_S = 64 * MIB
+ASSUMED_COPY_BYTES_PER_S = 64 * MIB
 """The assumed speed of a database copy, used to compute the delay after an erasure unless `limits.snapshot_bytes_per_s`
 is set."""
 
@@ -86,20 +92,20 @@ A copy on that drive competes with requests. So the entries may grow to `SPARE_S
 most 1/`SPARE_SHARE` of the free space.
 """
 
-ROOM_FACTOR = 2
+MIRROR_SPACE_FACTOR = 2
 """The free space that a new mirror needs, as a multiple of the database's size. The mirror's log entries grow as large
 as its copy of the database."""
 
-STOP_S = 5.0
+STOP_TIMEOUT_S = 5.0
 """How long a stopping member waits for the mirror's drive. This is half of the default `shutdown_s`."""
 
 _log = get_logger("mirror")
 
 
-class _Job(NamedTuple):
+class _BuildJob(NamedTuple):
     """A running task that writes a new mirror, starting with a full copy of the database."""
 
-    drive: Drive
+    drive: MirrorDrive
     folder: MirrorFolder
     scope: trio.CancelScope
 
@@ -115,7 +121,7 @@ class MirrorKeeper:
         config: Config,
         node: MemberConfig,
         journal: Journal,
-        copier: Copier,
+        copier: DatabaseCopier,
         *,
         commit: Callable[[], int],
         has_quorum: Callable[[], bool],
@@ -130,12 +136,12 @@ class MirrorKeeper:
         self._commit = commit
         self._has_quorum = has_quorum
         self._folder = config.path(node.directory)
-        self._device = device_of(self._folder)
-        self._mends = False
-        self._mended: Mended | None = None
+        self._device = device_id_of(self._folder)
+        self._supports_repair = False
+        self._last_repair: Mended | None = None
         self._has_all_members = False
-        self._newer = NewerState(self._folder, journal.last_index)
-        self._marked: dict[Drive, tuple[bool, set[int]]] = {}
+        self._newer = NewerMirrorTracker(self._folder, journal.last_index)
+        self._marked: dict[MirrorDrive, tuple[bool, set[int]]] = {}
         self._stamp: object = None
         self._resolved: object = None
         self._local_slots = {node.slot}
@@ -143,13 +149,13 @@ class MirrorKeeper:
         self._disk_states: dict[str, str] = {}
         self._is_paused = True
         self._nodes: dict[str, bool] = {}  # by chunk daemon name: whether it has a disk in use
-        self._drives: dict[Path, Drive] = {}
+        self._drives: dict[Path, MirrorDrive] = {}
         self._configured: set[tuple[str, Path]] = set()
-        self._unread: set[Drive] = set()
+        self._unread: set[MirrorDrive] = set()
         self._changed = trio.Event()
-        self._writers: dict[Writer, trio.CancelScope] = {}
-        self._current: Writer | None = None
-        self._job: _Job | None = None
+        self._writers: dict[MirrorWriter, trio.CancelScope] = {}
+        self._current: MirrorWriter | None = None
+        self._job: _BuildJob | None = None
         self._written: set[str] = set()  # random ids of the mirrors that this process has written to
         self._useless: set[MirrorFolder] = set()  # mirrors that cannot be continued
         self._in_the_way: MirrorFolder | None = None
@@ -161,20 +167,20 @@ class MirrorKeeper:
         self._problem = ""
         self._is_stopping = False
 
-    def serve_mending(self, mended: Mended | None) -> None:
-        """Keep the mirror and the log that `metaraft.repair` needs, and report the last repair (`mended`) in the
+    def enable_repair_support(self, repaired: Mended | None) -> None:
+        """Keep the mirror and the log that `metaraft.repair` needs, and report the last repair (`repaired`) in the
         status."""
-        self._mends, self._mended = True, mended
+        self._supports_repair, self._last_repair = True, repaired
 
     @property
-    def needed_index(self) -> int:
+    def oldest_needed_index(self) -> int:
         """The oldest log index that the mirrors need. Compacting the log beyond it would force a new full copy."""
         if self._stamp is None or self._unread:
             return 0
         bases = [copy.index for copy in self._copier.copies if copy.purpose == "a mirror" and copy.step == "copy"]
         return min([*bases, *(writer.end.last_index for writer in self._writers)], default=self._journal.last_index)
 
-    def kept_for_copies(self, free_bytes: int, bytes_max: int) -> int:
+    def index_retained_for_volume_copies(self, free_bytes: int, bytes_max: int) -> int:
         """Return the index from which the log is retained for the sake of external tools that copy the entire volume.
 
         Such a tool may read the journal long after it has read the mirror, which lacked the last second of entries at
@@ -182,29 +188,29 @@ class MirrorKeeper:
         """
         limits = self._config.limits
         wanted = max(2 * limits.journal_segment_bytes, limits.journal_tail_bytes or 0)
-        if self._mends and self._has_all_members and self._current is not None:
-            return self._journal.tail_from(min(wanted, bytes_max, free_bytes // SPARE_SHARE))
+        if self._supports_repair and self._has_all_members and self._current is not None:
+            return self._journal.compaction_index_keeping(min(wanted, bytes_max, free_bytes // SPARE_SHARE))
         return self._journal.last_index
 
     def status(self) -> MirrorStatus:
-        awaited = self._newer.awaited if self._config.mirror.enabled else ()
+        awaited = self._newer.awaited_disks if self._config.mirror.enabled else ()
         missed = tuple(one.name for one in self._drives.values() if one.name in awaited and one not in self._unread)
         return replace(
-            self._status(),
+            self._current_mirror_status(),
             awaited=missed,
             is_looking=self._stamp is None or len(missed) < len(awaited),
             is_missing=self._state == "starting" and self._stamp is not None and not self._unread,
             is_undecided=self._state == "none"
-            and not all(one.device for one in self._drives.values() if self._is_in_use(one)),
+            and not all(one.device for one in self._drives.values() if self._is_disk_in_use(one)),
         )
 
-    def _status(self) -> MirrorStatus:
+    def _current_mirror_status(self) -> MirrorStatus:
         job, mirror = self._job, self._current
         building = "" if job is None else job.drive.name
-        present = (one for drive in self._drives.values() for one in drive.folders)
-        ahead = tuple(sorted({*self._newer.ahead, *(str(one.path) for one in present if one in self._ahead)}))
+        existing = (one for drive in self._drives.values() for one in drive.known_mirror_folders)
+        ahead = tuple(sorted({*self._newer.mirrors_ahead, *(str(one.path) for one in existing if one in self._ahead)}))
         if mirror is None:
-            return MirrorStatus(self._state, self._problem, building, ahead, mended=self._mended)
+            return MirrorStatus(self._state, self._problem, building, ahead, mended=self._last_repair)
         return MirrorStatus(
             self._state,
             self._problem,
@@ -213,11 +219,11 @@ class MirrorKeeper:
             disk=mirror.drive.name,
             folder=str(mirror.folder.path),
             last_index=mirror.end.last_index,
-            behind_s=round(mirror.behind_s(self._commit()), 3),
+            behind_s=round(mirror.lag_s(self._commit()), 3),
             bytes_used=mirror.base_bytes + mirror.end.size,
-            verified_ms=int(1000 * mirror.notes.verified_s),
-            shares_drive=self._is_shared(mirror.drive),
-            mended=self._mended,
+            verified_ms=int(1000 * mirror.metadata.verified_s),
+            shares_drive=self._is_members_own_drive(mirror.drive),
+            mended=self._last_repair,
         )
 
     async def run(self) -> None:
@@ -227,26 +233,28 @@ class MirrorKeeper:
             while True:
                 before = self._stamp, self._disk_states, self._is_paused
                 await self._read_settings()
-                with failing_disk():
-                    disks, self._is_paused = await self._store.read(lambda rows: ([*disks_of(rows)], is_paused(rows)))
+                with translate_disk_errors():
+                    disks, self._is_paused = await self._store.read(lambda rows: ([*all_disks(rows)], is_paused(rows)))
                 self._disk_states = {one.disk_id.hex(): one.state for one in disks}
                 self._nodes = {one.node: False for one in disks}
                 self._nodes |= {one.node: True for one in disks if one.state != "removed"}
                 if before != (self._stamp, self._disk_states, self._is_paused):
                     self._wake_drives()
-                self._decide()
-                await (tick if self._job or self._problem or self._state == "starting" else doze)(INTERVAL_S)
-                self._newer.keep_only([one.name for one in self._drives.values() if self._is_in_use(one)])
+                self._update_placement()
+                await (
+                    sleep_until_poll if self._job or self._problem or self._state == "starting" else sleep_while_idle
+                )(INTERVAL_S)
+                self._newer.keep_only([one.name for one in self._drives.values() if self._is_disk_in_use(one)])
                 await self._newer.save()
 
-    async def complete(self) -> None:
+    async def flush_for_shutdown(self) -> None:
         """Write all committed entries to the mirror and seal it, for a clean stop.
 
         If the first mirror is still being created, wait a limited time for it.
         """
-        with move_on_after_running(STOP_S):
+        with move_on_after_running(STOP_TIMEOUT_S):
             await self._read_settings()
-            self._decide()
+            self._update_placement()
             self._is_stopping = True
             while self._current is None and self._job is not None:
                 await self._changed.wait()
@@ -256,17 +264,21 @@ class MirrorKeeper:
                 try:
                     await mirror.catch_up(self._commit(), self._setup, seal=True)
                 except (TrilithError, OSError) as error:
-                    self._fail(mirror.drive, error)
+                    self._record_drive_failure(mirror.drive, error)
 
     # ---- decisions
 
     async def _read_settings(self) -> None:
         membership = self._store.membership
-        occasion = membership.index, trio.current_time() // RESOLVE_S
+        occasion = membership.index, trio.current_time() // RESOLVE_INTERVAL_S
         drives = [one.drive for one in (self._job, self._current) if one]
 
         def read() -> tuple[object, Config, tuple[ChunkdConfig, ...], set[int]] | None:
-            config, stamp, has_mirror = self._config, setup_stamp(self._config), any(map(self._needs_setup, drives))
+            config, stamp, has_mirror = (
+                self._config,
+                setup_version(self._config),
+                any(map(self._needs_host_settings, drives)),
+            )
             if stamp != self._stamp or (has_mirror and not self._setup):
                 # The file is probably being edited, so keep the previous configuration.
                 with suppress(Refused, OSError):
@@ -274,22 +286,22 @@ class MirrorKeeper:
                         config, self._setup = found, pack_setup(found) if has_mirror else b""
             elif occasion == self._resolved:
                 return None
-            return stamp, config, local_nodes_only(config).chunkd, {self._slot, *local_slots(config, membership)}
+            return stamp, config, local_nodes_only(config).chunkd, {self._slot, *local_member_slots(config, membership)}
 
         if (changed := await trio.to_thread.run_sync(read)) is None:
             return
         if self._stamp is None:
-            self._newer.expect([node.name for node in changed[2]])
+            self._newer.mark_disks_unread([node.name for node in changed[2]])
         self._resolved = occasion
         self._stamp, self._config, disks, self._local_slots = changed
         self._has_all_members = membership.assignments.keys() <= self._local_slots
         # The paths are not resolved, because that would access the data drives.
-        self._configured = {(node.name, self._config.place(node.directory)) for node in self._config.chunkd}
+        self._configured = {(node.name, self._config.unresolved_path(node.directory)) for node in self._config.chunkd}
         for node in disks:
-            if (folder := self._config.place(node.directory)) not in self._drives:
-                drive = self._drives[folder] = Drive(node.name, folder, self._config.cluster_id)
+            if (folder := self._config.unresolved_path(node.directory)) not in self._drives:
+                drive = self._drives[folder] = MirrorDrive(node.name, folder, self._config.cluster_id)
                 self._unread.add(drive)
-                self._nursery.start_soon(self._tend, drive)
+                self._nursery.start_soon(self._monitor_drive, drive)
             self._drives[folder].name = node.name
 
     @property
@@ -298,56 +310,60 @@ class MirrorKeeper:
             return "off"
         if self._current is not None:
             return "current"
-        if self._stamp is not None and not self._unread and not self._candidates():
+        if self._stamp is not None and not self._unread and not self._candidate_drives():
             return "none"
         return "failed" if self._problem else "starting"
 
-    def _disk_state(self, drive: Drive) -> str:
+    def _disk_state(self, drive: MirrorDrive) -> str:
         if (drive.name, drive.folder) not in self._configured:
             return "removed"
         return self._disk_states.get(drive.disk_id, "active")
 
-    def _is_in_use(self, drive: Drive) -> bool:
+    def _is_disk_in_use(self, drive: MirrorDrive) -> bool:
         """Return whether the drive's disk is still in use in the cluster. An unread drive has no disk id, so its name
         decides."""
         return self._disk_state(drive) != "removed" and self._nodes.get(drive.name, True)
 
-    def _is_allowed(self, drive: Drive) -> bool:
-        may_share = self._mends and self._has_all_members and self._slot == min(self._local_slots)
-        return self._config.mirror.enabled and bool(drive.device) and (may_share or not self._is_shared(drive))
+    def _may_store_mirror(self, drive: MirrorDrive) -> bool:
+        may_share = self._supports_repair and self._has_all_members and self._slot == min(self._local_slots)
+        return (
+            self._config.mirror.enabled and bool(drive.device) and (may_share or not self._is_members_own_drive(drive))
+        )
 
-    def _is_shared(self, drive: Drive) -> bool:
+    def _is_members_own_drive(self, drive: MirrorDrive) -> bool:
         return drive.device == self._device
 
-    def _distance(self, drive: Drive) -> int:
+    def _independence_rank(self, drive: MirrorDrive) -> int:
         """Rank how independent a disk is of the member's files.
 
         Return 0 for a disk next to the member's folder, 1 for a disk elsewhere on the member's drive, and 2 for another
         drive.
         """
-        return int(drive.resolved.parent != self._folder.parent) if self._is_shared(drive) else 2
+        return int(drive.resolved.parent != self._folder.parent) if self._is_members_own_drive(drive) else 2
 
-    def _needs_setup(self, drive: Drive) -> bool:
+    def _needs_host_settings(self, drive: MirrorDrive) -> bool:
         """Return whether a mirror on this drive should include the host's settings. Blocks.
 
         They are left out where possible, because sealing them loads megabytes of modules. A mirror on the member's
         drive does not need them if the member's files, or their copies in another folder of `trilith server`, are next
         to it: all would be lost together.
         """
-        distance = self._distance(drive)
+        distance = self._independence_rank(drive)
         return distance == 2 or (distance == 1 and not os.path.exists(drive.resolved.parent / COPY_FILE))
 
-    def _spare_bytes(self, drive: Drive) -> int:
-        free_bytes = 0 if drive.facts is None else drive.facts.free_bytes
+    def _own_drive_entry_budget(self, drive: MirrorDrive) -> int:
+        free_bytes = 0 if drive.last_scan is None else drive.last_scan.free_bytes
         return min(SPARE_SEGMENTS * self._config.limits.journal_segment_bytes, max(MIB, free_bytes // SPARE_SHARE))
 
-    def _candidates(self) -> list[Drive]:
-        found = [one for one in self._drives.values() if self._is_allowed(one) and self._disk_state(one) == "active"]
-        farthest = max(map(self._distance, found), default=0)
-        return [one for one in found if self._distance(one) == farthest]
+    def _candidate_drives(self) -> list[MirrorDrive]:
+        found = [
+            one for one in self._drives.values() if self._may_store_mirror(one) and self._disk_state(one) == "active"
+        ]
+        farthest = max(map(self._independence_rank, found), default=0)
+        return [one for one in found if self._independence_rank(one) == farthest]
 
-    def _decide(self) -> None:
-        candidates, mirror, job = self._candidates(), self._current, self._job
+    def _update_placement(self) -> None:
+        candidates, mirror, job = self._candidate_drives(), self._current, self._job
         if job is not None:
             if job.drive not in candidates:
                 job.scope.cancel()
@@ -355,133 +371,150 @@ class MirrorKeeper:
             return
         elif not candidates:
             self._problem = ""
-            if mirror and (not self._is_allowed(mirror.drive) or self._disk_state(mirror.drive) == "removed"):
-                self._drop(mirror)
+            if mirror and (not self._may_store_mirror(mirror.drive) or self._disk_state(mirror.drive) == "removed"):
+                self._stop_writing(mirror)
         elif self._has_quorum() and self._store.applied > 0:
-            self._place(candidates)
+            self._choose_drive_and_build(candidates)
 
-    def _place(self, candidates: list[Drive]) -> None:
+    def _choose_drive_and_build(self, candidates: list[MirrorDrive]) -> None:
         mirror = self._current
         reason = "missing" if mirror is None else self._reason_to_renew(mirror)
         kept = mirror.drive if mirror is not None and not reason else None
-        obstacles = {one: self._obstacle(one, for_base=one is not kept) for one in candidates}
-        places = [
-            Place(str(one.folder), one.device, self._slots_on(one), obstacles.get(one) == "")
+        obstacles = {one: self._describe_drive_problem(one, for_base=one is not kept) for one in candidates}
+        options = [
+            CandidateDisk(str(one.folder), one.device, self._slots_with_mirror_on(one), obstacles.get(one) == "")
             for one in self._drives.values()
         ]
-        chosen = choose(self._slot, self._local_slots, places, "" if mirror is None else str(mirror.drive.folder))
+        chosen = choose_mirror_disk(
+            self._slot, self._local_slots, options, "" if mirror is None else str(mirror.drive.folder)
+        )
         drive = None if chosen is None else self._drives[Path(chosen)]
         is_too_early = drive is not None and self._newer.is_unread(drive.name)
-        if is_too_early or (mirror is None and any(map(self._may_continue, candidates))):
+        if is_too_early or (mirror is None and any(map(self._has_resumable_mirror, candidates))):
             self._wake_drives()
         elif drive is not None and drive is not kept:
             folder = MirrorFolder.new(drive.folder, self._config.cluster_id, self._slot)
-            self._job = _Job(drive, folder, trio.CancelScope())
-            self._nursery.start_soon(self._build, self._job, reason or "moved")
-        elif mirror is not None and reason and mirror.drive in candidates and self._is_in_the_way(mirror):
+            self._job = _BuildJob(drive, folder, trio.CancelScope())
+            self._nursery.start_soon(self._build_mirror, self._job, reason or "moved")
+        elif mirror is not None and reason and mirror.drive in candidates and self._blocks_its_replacement(mirror):
             self._in_the_way = mirror.folder
             self._useless.add(mirror.folder)
-            self._drop(mirror)
+            self._stop_writing(mirror)
         elif mirror is None or reason or mirror.drive not in candidates:
             self._problem = obstacles[candidates[0]]
         else:
             self._problem = ""
 
-    def _is_in_the_way(self, mirror: Writer) -> bool:
+    def _blocks_its_replacement(self, mirror: MirrorWriter) -> bool:
         """Return whether this mirror must be deleted to make space for its replacement on the member's own drive.
 
         Without a replacement, its entries would eventually fill that drive.
         """
         drive, size = mirror.drive, mirror.base_bytes + mirror.end.size
-        return self._is_shared(drive) and not self._obstacle(drive, for_base=True, freed_bytes=size)
+        return self._is_members_own_drive(drive) and not self._describe_drive_problem(
+            drive, for_base=True, freed_bytes=size
+        )
 
-    def _may_continue(self, drive: Drive) -> bool:
-        return drive.works and drive.failures < CONTINUE_FAILURES_MAX and any(map(self._is_interrupted, drive.folders))
+    def _has_resumable_mirror(self, drive: MirrorDrive) -> bool:
+        return (
+            drive.is_usable
+            and drive.failures < CONTINUE_FAILURES_MAX
+            and any(map(self._is_interrupted, drive.known_mirror_folders))
+        )
 
-    def _slots_on(self, drive: Drive) -> frozenset[int]:
-        return frozenset(one.slot for one in drive.folders if one.cluster_id == self._config.cluster_id)
+    def _slots_with_mirror_on(self, drive: MirrorDrive) -> frozenset[int]:
+        return frozenset(one.slot for one in drive.known_mirror_folders if one.cluster_id == self._config.cluster_id)
 
-    def _reason_to_renew(self, mirror: Writer) -> str:
-        copy_s = mirror.base_bytes / (self._config.limits.snapshot_bytes_per_s or USUAL_BYTES_PER_S)
-        wait_s = min(max(ERASED_COPIES * copy_s, ERASED_S_MIN), ERASED_S_MAX)
-        if mirror.notes.erased_s is not None and abs(time.time() - mirror.notes.erased_s) >= wait_s:
+    def _reason_to_renew(self, mirror: MirrorWriter) -> str:
+        copy_s = mirror.base_bytes / (self._config.limits.snapshot_bytes_per_s or ASSUMED_COPY_BYTES_PER_S)
+        wait_s = min(max(ERASURE_DELAY_COPIES * copy_s, ERASURE_DELAY_S_MIN), ERASURE_DELAY_S_MAX)
+        if mirror.metadata.erased_s is not None and abs(time.time() - mirror.metadata.erased_s) >= wait_s:
             return "erased"
         if self._has_all_members and not mirror.offset:
             return "format"
-        bytes_min = self._spare_bytes(mirror.drive) if self._is_shared(mirror.drive) else ENTRIES_BYTES_MIN
+        bytes_min = (
+            self._own_drive_entry_budget(mirror.drive)
+            if self._is_members_own_drive(mirror.drive)
+            else ENTRIES_BYTES_MIN
+        )
         return "outgrown" if mirror.end.size > max(mirror.base_bytes, bytes_min) else ""
 
-    def _obstacle(self, drive: Drive, *, for_base: bool, freed_bytes: int = 0) -> str:
+    def _describe_drive_problem(self, drive: MirrorDrive, *, for_base: bool, freed_bytes: int = 0) -> str:
         """Return why a drive cannot store a new mirror (`for_base`) or keep its current one, or the empty string if it
         can."""
-        if drive.facts is None or not drive.works:
+        if drive.last_scan is None or not drive.is_usable:
             return f"{drive.name}: {drive.problem}"
-        needed = self._config.limits.disk_reserve_bytes + CHUNK_BYTES + for_base * ROOM_FACTOR * self._store.used_bytes
-        if self._is_shared(drive):  # the disk's reserved space is meant for the metadata, so a mirror here may use it
+        needed = (
+            self._config.limits.disk_reserve_bytes
+            + CHUNK_BYTES
+            + for_base * MIRROR_SPACE_FACTOR * self._store.used_bytes
+        )
+        # The disk's reserved space is meant for the metadata, so a mirror here may use it.
+        if self._is_members_own_drive(drive):
             needed = for_base * (CHUNK_BYTES + self._store.tree_bytes)
-        is_short = drive.facts.free_bytes + freed_bytes < needed
-        return f"{drive.name} has less than {math.ceil(needed / MIB)} MiB free" * is_short
+        lacks_space = drive.last_scan.free_bytes + freed_bytes < needed
+        return f"{drive.name} has less than {math.ceil(needed / MIB)} MiB free" * lacks_space
 
     # ---- creating and scrubbing a mirror
 
-    async def _build(self, job: _Job, reason: str) -> None:
+    async def _build_mirror(self, job: _BuildJob, reason: str) -> None:
         drive, folder, scope = job
         began, mirror = trio.current_time(), None
         _log.info("mirror_base_started", disk=drive.name, reason=reason)
         try:
-            with scope, self._copier.begin("a mirror") as copy:
+            with scope, self._copier.begin_copy("a mirror") as copy:
                 first_index = copy.index
                 snapshot = await self._copy_base(copy, drive, folder)
-                place = self._journal.incarnation, snapshot.index, self._journal.term_at(snapshot.index) or 0
-                stored = await drive.call(begin_entries, folder, *place, snapshot.size)
-                self._start(mirror := Writer(drive, folder, stored, self._journal))
+                log_position = self._journal.incarnation, snapshot.index, self._journal.term_at(snapshot.index) or 0
+                stored = await drive.run_in_thread(create_mirror_log, folder, *log_position, snapshot.size)
+                self._start_writing(mirror := MirrorWriter(drive, folder, stored, self._journal))
                 on_bytes = copy.begin_step("check", snapshot.size)
-                if self._is_shared(drive) and snapshot.size <= THREAD_BYTES_MAX:
-                    await drive.call(verify, Mirror.of(folder), snapshot)
+                if self._is_members_own_drive(drive) and snapshot.size <= THREAD_BYTES_MAX:
+                    await drive.run_in_thread(verify_mirror, Mirror.from_folder(folder), snapshot)
                 else:
-                    async with child_turn(self._config):
-                        await verify_in_child(Mirror.of(folder), snapshot, on_bytes)
+                    async with limit_child_processes(self._config):
+                        await verify_mirror_in_child(Mirror.from_folder(folder), snapshot, on_bytes)
                 if (old := self._current) is not None and copy.has_changes:
                     # The old mirror's own task will hit and report the same error.
                     with suppress(TrilithError, OSError):
                         await old.catch_up(self._commit(), self._setup)
-                if copy.has_changes and (old is None or old.may_erase(first_index, snapshot.index)):
+                if copy.has_changes and (old is None or old.may_have_erased_between(first_index, snapshot.index)):
                     # Free pages in the new copy may still contain the erased data.
-                    await mirror.note(erased_s=time.time())
+                    await mirror.update_metadata(erased_s=time.time())
                 await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)
-                await self._publish(mirror)
+                await self._publish_mirror(mirror)
                 _log.info("mirror_base_written", disk=drive.name, index=snapshot.index, bytes=snapshot.size)
                 if self._current is not None:
-                    self._drop(self._current)
+                    self._stop_writing(self._current)
                 self._current = mirror
                 self._problem, drive.failures = "", 0
         except (TrilithError, OSError) as error:
-            self._fail(drive, error, trio.current_time() - began)
+            self._record_drive_failure(drive, error, trio.current_time() - began)
         if mirror is not None and mirror is not self._current:
-            self._drop(mirror)
+            self._stop_writing(mirror)
         self._job = None
         self._wake_drives()
 
-    async def _copy_base(self, copy: Copy, drive: Drive, folder: MirrorFolder) -> SnapshotInfo:
-        await drive.call(create_base, folder)
-        if self._is_shared(drive) and self._store.tree_bytes <= THREAD_BYTES_MAX:
-            return await copy.write(folder.path / BASE)
-        async with child_turn(self._config):
-            return await copy.write(folder.path / BASE, hang_s=HANG_S)
+    async def _copy_base(self, copy: DatabaseCopy, drive: MirrorDrive, folder: MirrorFolder) -> SnapshotInfo:
+        await drive.run_in_thread(create_mirror_folder, folder)
+        if self._is_members_own_drive(drive) and self._store.tree_bytes <= THREAD_BYTES_MAX:
+            return await copy.write_to_file(folder.path / BASE)
+        async with limit_child_processes(self._config):
+            return await copy.write_to_file(folder.path / BASE, hang_s=DRIVE_TIMEOUT_S)
 
-    async def _publish(self, mirror: Writer) -> None:
+    async def _publish_mirror(self, mirror: MirrorWriter) -> None:
         self._scrub_scope.cancel()
         async with self._scrubbing:
             if (old := self._current) is None or old.drive is not mirror.drive:
                 await mirror.publish()
                 return await trio.lowlevel.checkpoint_if_cancelled()
             try:
-                await mirror.succeed(old)
+                await mirror.publish_in_place_of(old)
                 await trio.lowlevel.checkpoint_if_cancelled()
             finally:
                 # After a failure, the folder has either the old or the new mirror, which is then continued.
-                self._drop(old)
+                self._stop_writing(old)
 
     async def scrub(self) -> None:
         """Verify the entire mirror, and arrange for its replacement if it is damaged.
@@ -492,52 +525,52 @@ class MirrorKeeper:
             if (mirror := self._current) is not None:
                 with trio.CancelScope() as self._scrub_scope:
                     try:
-                        async with child_turn(self._config):
-                            await verify_in_child(Mirror.of(mirror.folder))
-                        return await mirror.note(verified_s=time.time())
+                        async with limit_child_processes(self._config):
+                            await verify_mirror_in_child(Mirror.from_folder(mirror.folder))
+                        return await mirror.update_metadata(verified_s=time.time())
                     except Corrupt as error:
                         self._useless.add(mirror.folder)
                         with suppress(TrilithError, OSError):
-                            await mirror.note(damage=error.message)
-                        self._lose(mirror, error)
+                            await mirror.update_metadata(damage=error.message)
+                        self._abandon_failed_mirror(mirror, error)
                         raise
                     except (TrilithError, OSError) as error:
-                        self._lose(mirror, error)
+                        self._abandon_failed_mirror(mirror, error)
         raise Unavailable("NotVerified", self._problem or "the mirror was replaced while it was being verified")
 
     async def _scrub_when_due(self) -> None:
         while True:
-            await doze(READ_FACTS_S)
+            await sleep_while_idle(DRIVE_SCAN_INTERVAL_S)
             await wait_awake()
             mirror, interval_s = self._current, self._config.timings.chunk_scrub_s
-            if mirror is not None and abs(time.time() - mirror.notes.verified_s) >= interval_s > 0:
+            if mirror is not None and abs(time.time() - mirror.metadata.verified_s) >= interval_s > 0:
                 with suppress(TrilithError):  # the error is already logged and shown in the status
                     await self.scrub()
 
     # ---- appending entries to a mirror
 
-    def _start(self, mirror: Writer) -> None:
+    def _start_writing(self, mirror: MirrorWriter) -> None:
         self._written.add(mirror.folder.random)
-        if self._is_shared(mirror.drive):
+        if self._is_members_own_drive(mirror.drive):
             mirror.routine_bytes_max = OWN_DRIVE_ROUTINE_BYTES
         scope = self._writers[mirror] = trio.CancelScope()
-        self._nursery.start_soon(self._follow, mirror, scope)
+        self._nursery.start_soon(self._append_entries_forever, mirror, scope)
 
-    async def _follow(self, mirror: Writer, scope: trio.CancelScope) -> None:
+    async def _append_entries_forever(self, mirror: MirrorWriter, scope: trio.CancelScope) -> None:
         try:
             with scope:
                 while True:
                     began = trio.current_time()
                     await mirror.catch_up(self._commit(), self._setup)
-                    await tick(max(0.0, began + INTERVAL_S - trio.current_time()))
+                    await sleep_until_poll(max(0.0, began + INTERVAL_S - trio.current_time()))
         except (TrilithError, OSError) as error:
-            self._lose(mirror, error)
+            self._abandon_failed_mirror(mirror, error)
 
-    def _lose(self, mirror: Writer, error: Exception) -> None:
-        self._fail(mirror.drive, error)
-        self._drop(mirror)
+    def _abandon_failed_mirror(self, mirror: MirrorWriter, error: Exception) -> None:
+        self._record_drive_failure(mirror.drive, error)
+        self._stop_writing(mirror)
 
-    def _drop(self, mirror: Writer) -> None:
+    def _stop_writing(self, mirror: MirrorWriter) -> None:
         """Stop writing to a mirror, without deleting its files."""
         if (scope := self._writers.pop(mirror, None)) is not None:
             scope.cancel()
@@ -548,8 +581,8 @@ class MirrorKeeper:
             self._scrub_scope.cancel()
         self._wake_drives()
 
-    def _fail(self, drive: Drive, error: Exception, wasted_s: float = 0.0) -> None:
-        drive.note_failure(error, wasted_s)
+    def _record_drive_failure(self, drive: MirrorDrive, error: Exception, wasted_s: float = 0.0) -> None:
+        drive.record_failure(error, wasted_s)
         reason = f"{drive.name}: {drive.problem}"
         if self._current is None or drive is self._current.drive or (self._job and drive is self._job.drive):
             self._problem = reason
@@ -561,106 +594,118 @@ class MirrorKeeper:
         self._changed.set()
         self._changed = trio.Event()
 
-    async def _tend(self, drive: Drive) -> None:
+    async def _monitor_drive(self, drive: MirrorDrive) -> None:
         """Monitor a drive and its mirrors, until it has been removed from the configuration and has no mirror of this
         member."""
-        while (drive.name, drive.folder) in self._configured or self._slot in self._slots_on(drive):
+        while (drive.name, drive.folder) in self._configured or self._slot in self._slots_with_mirror_on(drive):
             changed, mirror = self._changed, self._current
-            await drive.read_facts()
-            folders = drive.folders
+            await drive.rescan()
+            folders = drive.known_mirror_folders
             if mirror is self._current and mirror and mirror.drive is drive and mirror.folder not in folders:
-                self._lose(
+                self._abandon_failed_mirror(
                     mirror,
-                    OSError(f"the mirror {mirror.folder.path} has disappeared" if drive.facts else drive.problem),
+                    OSError(f"the mirror {mirror.folder.path} has disappeared" if drive.last_scan else drive.problem),
                 )
             try:
-                for fitting in await self._compare_all(drive, folders):
-                    await self._maybe_continue(fitting)
+                for fitting in await self._find_resumable_mirrors(drive, folders):
+                    await self._maybe_resume_mirror(fitting)
                 self._unread.discard(drive)
-                await self._store_verdict(drive)
+                await self._save_ahead_marks(drive)
                 for folder in folders:
-                    if drive.works and self._is_stale(folder):
-                        await drive.call(folder.remove, extra_s=REMOVAL_S)
+                    if drive.is_usable and self._is_stale(folder):
+                        await drive.run_in_thread(folder.remove, extra_s=REMOVAL_TIMEOUT_S)
                         self._useless.discard(folder)
                         self._written.discard(folder.random)
                         _log.info("mirror_removed", folder=str(folder.path))
-                        await drive.read_facts()
+                        await drive.rescan()
             except (TrilithError, OSError) as error:
-                self._fail(drive, error)
+                self._record_drive_failure(drive, error)
                 self._unread.discard(drive)
-            with trio.move_on_after(DOZE_S if is_idle() and self._is_shared(drive) else READ_FACTS_S):
+            with trio.move_on_after(
+                IDLE_CHECK_INTERVAL_S if is_idle() and self._is_members_own_drive(drive) else DRIVE_SCAN_INTERVAL_S
+            ):
                 await changed.wait()
-            while is_asleep() and drive.works and not self._problem and not changed.is_set():
-                await doze(0)
+            while is_asleep() and drive.is_usable and not self._problem and not changed.is_set():
+                await sleep_while_idle(0)
         self._unread.discard(self._drives.pop(drive.folder))
 
-    async def _compare_all(self, drive: Drive, folders: Sequence[MirrorFolder]) -> list[Writer]:
+    async def _find_resumable_mirrors(self, drive: MirrorDrive, folders: Sequence[MirrorFolder]) -> list[MirrorWriter]:
         """Compare the interrupted mirrors on a drive with the journal, and return those that can be continued."""
-        found = [await self._compare(drive, one) for one in folders if drive.works and self._is_interrupted(one)]
-        before = self._newer.ahead
-        for folder in self._ahead.intersection(folders) - self._of_other_history if drive.works else ():
-            await self._maybe_release(drive, folder)
-        if drive.works:
-            self._newer.note_read(drive.name, [one.path for one in drive.folders if one in self._ahead])
+        found = [
+            await self._compare_with_journal(drive, one)
+            for one in folders
+            if drive.is_usable and self._is_interrupted(one)
+        ]
+        before = self._newer.mirrors_ahead
+        for folder in self._ahead.intersection(folders) - self._of_other_history if drive.is_usable else ():
+            await self._maybe_clear_ahead_state(drive, folder)
+        if drive.is_usable:
+            self._newer.record_drive_read(
+                drive.name, [one.path for one in drive.known_mirror_folders if one in self._ahead]
+            )
             if self._newer.is_unread(drive.name):
                 await self._newer.save()
-        if self._newer.ahead != before:
+        if self._newer.mirrors_ahead != before:
             self._wake_drives()
         return [] if self._newer.is_unread(drive.name) else [one for one in found if one]
 
-    async def _maybe_release(self, drive: Drive, folder: MirrorFolder) -> None:
+    async def _maybe_clear_ahead_state(self, drive: MirrorDrive, folder: MirrorFolder) -> None:
         """Stop treating a mirror as ahead of the member once the member has received its entries again from the other
         members."""
         with suppress(Corrupt, Refused, OSError):  # a damaged mirror is kept, because a recovery may need it
-            _, last = await drive.call((mirror := Mirror.of(folder)).end)
+            _, last = await drive.run_in_thread((mirror := Mirror.from_folder(folder)).read_last_record)
             if last.index > self._store.applied:
                 return
             known = [one for one in self._store.landmarks if one.digest and one.entry <= last.index]
-            fits = known and not self._is_foreign(Landmark(last.index, last.term), None)
-            if fits and await drive.call(mirror.has, known[-1], extra_s=REMOVAL_S):
+            fits = known and not self._has_conflicting_history(Landmark(last.index, last.term), None)
+            if fits and await drive.run_in_thread(mirror.contains_entry, known[-1], extra_s=REMOVAL_TIMEOUT_S):
                 self._ahead.remove(folder)
                 self._useless.add(folder)
                 return
         self._of_other_history.add(folder)
 
-    async def _store_verdict(self, drive: Drive) -> None:
+    async def _save_ahead_marks(self, drive: MirrorDrive) -> None:
         cluster_id = self._config.cluster_id
         if not self._unread:
             await self._newer.save()
-        if drive.works and self._marked.get(drive) != (wanted := (bool(self._newer.ahead), self._local_slots)):
-            if self._newer.ahead:
-                await drive.call(set_mark, drive.folder, cluster_id, self._slot)
+        if drive.is_usable and self._marked.get(drive) != (
+            wanted := (bool(self._newer.mirrors_ahead), self._local_slots)
+        ):
+            if self._newer.mirrors_ahead:
+                await drive.run_in_thread(set_keep_mark, drive.folder, cluster_id, self._slot)
             else:
-                await drive.call(clear_marks, drive.folder, cluster_id, self._local_slots - {self._slot})
+                await drive.run_in_thread(clear_keep_marks, drive.folder, cluster_id, self._local_slots - {self._slot})
             self._marked[drive] = wanted
 
-    async def _compare(self, drive: Drive, folder: MirrorFolder) -> Writer | None:
+    async def _compare_with_journal(self, drive: MirrorDrive, folder: MirrorFolder) -> MirrorWriter | None:
         try:
-            mirror = Writer(drive, folder, await drive.call(read_stored, folder), self._journal)
+            mirror = MirrorWriter(drive, folder, await drive.run_in_thread(read_stored_mirror, folder), self._journal)
         except (Corrupt, Refused, OSError):
             index = 0
             with suppress(Corrupt, OSError):  # even a damaged mirror may be ahead, and a recovery can salvage it
-                header, last = await drive.call(Mirror.of(folder).end)
-                index = last.index * self._is_earlier(folder, header.incarnation)
-            (self._ahead if self._newer.is_ahead(drive.name, folder.path, index) else self._useless).add(folder)
+                header, last = await drive.run_in_thread(Mirror.from_folder(folder).read_last_record)
+                index = last.index * self._is_from_earlier_run(folder, header.incarnation)
+            (self._ahead if self._newer.is_mirror_ahead(drive.name, folder.path, index) else self._useless).add(folder)
             raise
         _, index, term = mirror.end
-        is_earlier = self._is_earlier(folder, mirror.header.incarnation)
-        is_foreign = self._is_foreign(Landmark(index, term), await drive.call(Mirror.of(folder).last_data))
-        if mirror.notes.is_ahead or (
-            is_earlier and (is_foreign or self._newer.is_ahead(drive.name, folder.path, index))
+        is_earlier = self._is_from_earlier_run(folder, mirror.header.incarnation)
+        is_foreign = self._has_conflicting_history(
+            Landmark(index, term), await drive.run_in_thread(Mirror.from_folder(folder).read_last_data_entry)
+        )
+        if mirror.metadata.is_ahead or (
+            is_earlier and (is_foreign or self._newer.is_mirror_ahead(drive.name, folder.path, index))
         ):
             # The member's folder was reset to an older state, or either the member or the mirror is from a fork. The
             # mirror may have the only copy of some changes.
             self._ahead.add(folder)
-            await mirror.note(is_ahead=True)
+            await mirror.update_metadata(is_ahead=True)
         elif self._journal.term_at(index) != term or is_foreign:
             self._useless.add(folder)
         else:
             return mirror
         return None
 
-    def _is_foreign(self, end: Landmark, last_data: Entry | None) -> bool:
+    def _has_conflicting_history(self, end: Landmark, last_data: Entry | None) -> bool:
         """Return whether a mirror's last entries conflict with the entries that this member has committed."""
         commit = self._commit()
         own = [
@@ -668,46 +713,48 @@ class MirrorKeeper:
             *(Landmark(at, self._journal.term_at(at) or 0) for at in (commit, end.entry) if at <= commit),
         ]
         if last_data is None:
-            return contradict(own, [end])
+            return histories_conflict(own, [end])
         # Compares the data too, because a fork may use the same index and term.
         if self._journal.term_at(last_data.index) == last_data.term:
             # An applied entry may be damaged, or may be compacted at this moment.
-            with failing_disk(), suppress(Corrupt, IndexError):
-                own.append(landmark_of(self._journal.entry(last_data.index)))
-        return contradict(own, [end, landmark_of(last_data)])
+            with translate_disk_errors(), suppress(Corrupt, IndexError):
+                own.append(landmark_for_entry(self._journal.entry(last_data.index)))
+        return histories_conflict(own, [end, landmark_for_entry(last_data)])
 
-    async def _maybe_continue(self, mirror: Writer) -> None:
+    async def _maybe_resume_mirror(self, mirror: MirrorWriter) -> None:
         drive, folder, index = mirror.drive, mirror.folder, mirror.end.last_index
-        if self._current is None and self._is_allowed(drive) and self._disk_state(drive) != "removed":
-            if self._is_earlier(folder, mirror.header.incarnation) and not self._is_shared(drive):
-                self._newer.note_continued()
-            await mirror.cut_torn_end()
+        if self._current is None and self._may_store_mirror(drive) and self._disk_state(drive) != "removed":
+            if self._is_from_earlier_run(folder, mirror.header.incarnation) and not self._is_members_own_drive(drive):
+                self._newer.record_matching_mirror()
+            await mirror.truncate_torn_write()
             self._written.add(folder.random)
             await mirror.catch_up(self._commit(), self._setup)
             if self._current is None:
                 self._current, self._problem, drive.failures = mirror, "", 0
-                self._start(mirror)
+                self._start_writing(mirror)
                 _log.info("mirror_continued", disk=drive.name, index=index)
 
-    def _is_earlier(self, folder: MirrorFolder, incarnation: str) -> bool:
+    def _is_from_earlier_run(self, folder: MirrorFolder, incarnation: str) -> bool:
         """Return whether the mirror was written by an earlier run of this same member."""
         return incarnation == self._journal.incarnation and folder.random not in self._written
 
-    def _is_own(self, folder: MirrorFolder) -> bool:
+    def _is_own_mirror(self, folder: MirrorFolder) -> bool:
         return (folder.cluster_id, folder.slot) == (self._config.cluster_id, self._slot)
 
-    def _is_used(self, folder: MirrorFolder) -> bool:
+    def _is_being_written(self, folder: MirrorFolder) -> bool:
         return any(one is not None and one.folder.random == folder.random for one in (self._job, *self._writers))
 
     def _is_interrupted(self, folder: MirrorFolder) -> bool:
         """Return whether the folder has a mirror of this member that is not being written, and that may be
         continued."""
-        is_excluded = folder.is_partial or folder in self._useless or folder in self._ahead or self._is_used(folder)
-        return self._is_own(folder) and not is_excluded
+        is_excluded = (
+            folder.is_partial or folder in self._useless or folder in self._ahead or self._is_being_written(folder)
+        )
+        return self._is_own_mirror(folder) and not is_excluded
 
     def _is_stale(self, folder: MirrorFolder) -> bool:
-        state, is_own = self._state, self._is_own(folder)
-        if self._is_used(folder):
+        state, is_own = self._state, self._is_own_mirror(folder)
+        if self._is_being_written(folder):
             return False
         if is_own and (folder.is_partial or folder == self._in_the_way or state == "off"):
             return True

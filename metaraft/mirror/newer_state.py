@@ -5,7 +5,7 @@ To the member's older state, the chunks of later objects look like orphans. So n
 
 * while a mirror is ahead of the member, even if its drive has since disappeared;
 * until each drive has been read once, unless a mirror on another drive shows that the member was not reset. A drive
-  that cannot be read is awaited only for `AWAITED_S`.
+  that cannot be read is awaited only for `UNREAD_DRIVE_WAIT_S`.
 
 The journal grows meanwhile. So for each unread drive, a file records where the journal ended when the drive was first
 missed. No mirror is written to a drive until that record is gone, because the next start would mistake the new entries
@@ -26,16 +26,16 @@ from cluster.errors import UNDECODABLE
 
 FILE = "drives.json"
 
-AWAITED_S = 86_400.0
+UNREAD_DRIVE_WAIT_S = 86_400.0
 """How long freeing chunks is postponed for a drive that cannot be read, so that an operator has time to mount it.
 
 Chunks that are freed afterwards stay in the trash for another day.
 """
 
-_SAVE_S = 1.0  # timeout for saving the file, because the member's own drive may hang
+_SAVE_TIMEOUT_S = 1.0  # timeout for saving the file, because the member's own drive may hang
 
 
-class _DriveNote(msgspec.Struct, frozen=True):
+class _DriveRecord(msgspec.Struct, frozen=True):
     """The saved state of one data drive.
 
     `index` is where the journal ended when the drive was first missed, or None if the drive has been read. `ahead`
@@ -47,84 +47,86 @@ class _DriveNote(msgspec.Struct, frozen=True):
     ahead: tuple[str, ...] = ()
 
 
-def _unread_in(notes: dict[str, _DriveNote]) -> set[str]:
-    return {name for name, one in notes.items() if one.index is not None}
+def _unread_drive_names(records: dict[str, _DriveRecord]) -> set[str]:
+    return {name for name, one in records.items() if one.index is not None}
 
 
-class NewerState:
+class NewerMirrorTracker:
     """Tracks which data drives are unread or have a mirror that is newer than the member in `folder`, by disk name."""
 
     def __init__(self, folder: Path, index_at_start: int) -> None:
         """Load the saved state from the member's folder. Blocks."""
         self._file, self._index_at_start = folder / FILE, index_at_start
-        self._saved: dict[str, _DriveNote] = {}
+        self._saved: dict[str, _DriveRecord] = {}
         with suppress(OSError, *UNDECODABLE):
-            self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, _DriveNote])
-        self._notes = dict(self._saved)
+            self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, _DriveRecord])
+        self._records = dict(self._saved)
         # Drives that the file may list as unread, including after a failed or hung write.
-        self._unread_in_file = _unread_in(self._saved)
+        self._unread_in_file = _unread_drive_names(self._saved)
         self._missed_now: set[str] = set()
         self._threads = trio.CapacityLimiter(1)
 
     @property
-    def ahead(self) -> tuple[str, ...]:
-        return tuple(folder for one in self._notes.values() for folder in one.ahead)
+    def mirrors_ahead(self) -> tuple[str, ...]:
+        return tuple(folder for one in self._records.values() for folder in one.ahead)
 
     @property
-    def awaited(self) -> tuple[str, ...]:
-        since = {name: one.awaited_since_s for name, one in self._notes.items()}
-        return tuple(name for name, at_s in since.items() if at_s is not None and abs(time.time() - at_s) < AWAITED_S)
+    def awaited_disks(self) -> tuple[str, ...]:
+        since = {name: one.awaited_since_s for name, one in self._records.items()}
+        return tuple(
+            name for name, at_s in since.items() if at_s is not None and abs(time.time() - at_s) < UNREAD_DRIVE_WAIT_S
+        )
 
-    def expect(self, disks: Collection[str]) -> None:
+    def mark_disks_unread(self, disks: Collection[str]) -> None:
         """Mark the disks that are configured at startup as unread."""
         for disk in disks:
-            if (old := self._notes.get(disk, _DriveNote())).index is None:
-                self._notes[disk] = _DriveNote(self._index_at_start, time.time(), old.ahead)
+            if (old := self._records.get(disk, _DriveRecord())).index is None:
+                self._records[disk] = _DriveRecord(self._index_at_start, time.time(), old.ahead)
                 self._missed_now.add(disk)
 
     def keep_only(self, disks: Collection[str]) -> None:
         """Forget all disks except these, because the others were removed from the cluster."""
-        self._notes = {name: one for name, one in self._notes.items() if name in disks}
+        self._records = {name: one for name, one in self._records.items() if name in disks}
 
     def is_unread(self, disk: str) -> bool:
         """Return whether the drive has not been read yet, or may still be recorded as unread in the file."""
-        return disk in self._unread_in_file or disk in _unread_in(self._notes)
+        return disk in self._unread_in_file or disk in _unread_drive_names(self._records)
 
-    def is_ahead(self, disk: str, mirror: Path, last_index: int) -> bool:
+    def is_mirror_ahead(self, disk: str, mirror: Path, last_index: int) -> bool:
         """Return whether a mirror from an earlier run has entries that the member has lost."""
-        note = self._notes.get(disk, _DriveNote())
-        known = self._index_at_start if note.index is None else note.index
-        return last_index > known or any(Path(one).name == mirror.name for one in note.ahead)
+        record = self._records.get(disk, _DriveRecord())
+        known = self._index_at_start if record.index is None else record.index
+        return last_index > known or any(Path(one).name == mirror.name for one in record.ahead)
 
-    def note_continued(self) -> None:
+    def record_matching_mirror(self) -> None:
         """Stop waiting for the drives missed in this run, because a mirror on another drive matches the journal.
 
         Drives that were missed in earlier runs are still awaited, because the match proves nothing about those runs.
         """
-        for disk in self._missed_now & self._notes.keys():
-            self._notes[disk] = replace(self._notes[disk], awaited_since_s=None)
+        for disk in self._missed_now & self._records.keys():
+            self._records[disk] = replace(self._records[disk], awaited_since_s=None)
 
-    def note_read(self, disk: str, ahead: Collection[Path]) -> None:
+    def record_drive_read(self, disk: str, ahead: Collection[Path]) -> None:
         """Record that all mirrors on a drive have been compared with the journal. `ahead` lists the newer ones."""
-        self._notes[disk] = _DriveNote(ahead=tuple(map(str, ahead)))
+        self._records[disk] = _DriveRecord(ahead=tuple(map(str, ahead)))
         if not ahead:
-            del self._notes[disk]
+            del self._records[disk]
 
     async def save(self) -> None:
         """Save the state to its file if it has changed, or delete the file if there is nothing to record.
 
         If the attempt fails, the next call repeats it.
         """
-        unread = _unread_in(self._notes)
-        if self._notes != self._saved or unread != self._unread_in_file:
+        unread = _unread_drive_names(self._records)
+        if self._records != self._saved or unread != self._unread_in_file:
             self._unread_in_file |= unread
-            with trio.move_on_after(_SAVE_S), suppress(OSError):
+            with trio.move_on_after(_SAVE_TIMEOUT_S), suppress(OSError):
                 await trio.to_thread.run_sync(self._write, abandon_on_cancel=True, limiter=self._threads)
 
     def _write(self) -> None:
-        if notes := self._notes.copy():
-            write_file(self._file, msgspec.json.encode(notes), 0o600)
+        if records := self._records.copy():
+            write_file(self._file, msgspec.json.encode(records), 0o600)
         else:
             self._file.unlink(missing_ok=True)
             sync_directory(self._file.parent)
-        self._saved, self._unread_in_file = notes, _unread_in(notes)
+        self._saved, self._unread_in_file = records, _unread_drive_names(records)

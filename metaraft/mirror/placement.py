@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 
-class Place(NamedTuple):
+class CandidateDisk(NamedTuple):
     """A possible disk for a mirror: its name, its drive, the slots with a mirror on it, and whether this member can use
     it."""
 
@@ -20,24 +20,26 @@ class Place(NamedTuple):
     is_suitable: bool
 
 
-def choose(slot: int, local_slots: Collection[int], places: Sequence[Place], present: str) -> str | None:
+def choose_mirror_disk(
+    slot: int, local_slots: Collection[int], disks: Sequence[CandidateDisk], current_disk: str
+) -> str | None:
     """Return the name of the best disk for this member's mirror, or None if no disk is suitable.
 
-    `present` is the disk of the member's current mirror, or the empty string.
+    `current_disk` is the disk of the member's current mirror, or the empty string.
     """
-    suitable = [one for one in places if one.is_suitable]
+    suitable = [one for one in disks if one.is_suitable]
     if not suitable:
         return None
-    others = {(one.device, other) for one in places for other in one.slots if other != slot and other in local_slots}
+    others = {(one.device, other) for one in disks for other in one.slots if other != slot and other in local_slots}
     taken = {device for device, other in others if other < slot}
-    if any(one.name == present and one.device not in taken for one in suitable):
-        return present
+    if any(one.name == current_disk and one.device not in taken for one in suitable):
+        return current_disk
     load = Counter(device for device, _ in others)
 
-    def best() -> Place:
-        return min(suitable, key=lambda one: (load[one.device], one.name != present, one.name))
+    def least_loaded_disk() -> CandidateDisk:
+        return min(suitable, key=lambda one: (load[one.device], one.name != current_disk, one.name))
 
     for other in set(local_slots) - {other for _, other in others}:
-        if other < slot and not present:  # that member has no mirror yet either, and gets the first choice
-            load[best().device] += 1
-    return best().name
+        if other < slot and not current_disk:  # that member has no mirror yet either, and gets the first choice
+            load[least_loaded_disk().device] += 1
+    return least_loaded_disk().name

@@ -20,9 +20,9 @@ from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders
-from metaraft.backup.backup_file import log_offset, read_manifest
-from metaraft.journal.records import HEADER_BYTES, Header, Read, Record, RecordKind, decode_header
-from metaraft.raft.history import Landmark, landmark_of
+from metaraft.backup.backup_file import find_mirror_log_offset, read_manifest
+from metaraft.journal.records import HEADER_BYTES, Read, Record, RecordKind, SegmentHeader, decode_header
+from metaraft.raft.history import Landmark, landmark_for_entry
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot
@@ -33,26 +33,26 @@ ENTRIES = "entries"
 SETUP = "setup"
 
 
-class _Segment(NamedTuple):
+class _MirrorSegment(NamedTuple):
     file: Path
-    header: Header
+    header: SegmentHeader
     read: Read
     size: int
 
     def records(self, start: int) -> Iterator[Record]:
         codec = self.header.codec
-        for record in codec.walk(self.read, start, self.size):
+        for record in codec.iter_records(self.read, start, self.size):
             yield record
             start = record.end
-        if codec.find_proof(self.read, start, self.size) is not None:
-            raise _damaged(self.file, f"its log has an invalid record at byte {start}")
+        if codec.find_sync_proof(self.read, start, self.size) is not None:
+            raise _mirror_damaged_error(self.file, f"its log has an invalid record at byte {start}")
 
-    def late_write(self) -> int:
+    def find_recent_write_offset(self) -> int:
         """Return the offset at which one of the last writes starts, so that the end can be read without reading
         everything."""
         back = MIB // 16
         while back < self.size:
-            if (proof := self.header.codec.find_proof(self.read, self.size - back, self.size)) is not None:
+            if (proof := self.header.codec.find_sync_proof(self.read, self.size - back, self.size)) is not None:
                 return proof.synced
             back *= 4
         return HEADER_BYTES
@@ -67,14 +67,14 @@ class Mirror:
     slot: int
 
     @classmethod
-    def of(cls, folder: MirrorFolder) -> Self:
+    def from_folder(cls, folder: MirrorFolder) -> Self:
         return cls(folder.path, folder.cluster_id, folder.slot)
 
     @property
-    def base(self) -> Path:
+    def base_file(self) -> Path:
         return self.folder / BASE
 
-    def setup(self) -> bytes:
+    def read_host_settings(self) -> bytes:
         """Return the packed settings of the member's host, or empty bytes if the mirror has none.
 
         Raises OSError if the file cannot be read.
@@ -91,43 +91,47 @@ class Mirror:
         On other damage, yields the entries before it and then raises Corrupt (MirrorDamaged). Also raises OSError if
         the drive fails, and the errors of `read_manifest`.
         """
-        index = read_manifest(self.base).index
-        with self._segment() as segment:
+        index = read_manifest(self.base_file).index
+        with self._open_segment() as segment:
             for record in segment.records(HEADER_BYTES):
                 if record.kind == RecordKind.ENTRY and record.index > index:
                     index += 1
                     if record.index != index:
-                        raise _damaged(segment.file, f"log entry {index} is missing")
+                        raise _mirror_damaged_error(segment.file, f"log entry {index} is missing")
                     yield Entry(index, record.term, record.data)
 
-    def end(self) -> tuple[Header, Record]:
+    def read_last_record(self) -> tuple[SegmentHeader, Record]:
         """Return the header and the last record of the mirror's log, reading only its last writes.
 
         Raises Corrupt (MirrorDamaged) if they are damaged, and OSError if the drive fails.
         """
-        with self._segment() as segment:
-            last = deque(segment.records(segment.late_write()), maxlen=1)
+        with self._open_segment() as segment:
+            last = deque(segment.records(segment.find_recent_write_offset()), maxlen=1)
             if not last:
-                raise _damaged(segment.file, "its log has no records")
+                raise _mirror_damaged_error(segment.file, "its log has no records")
             return segment.header, last[0]
 
-    def last_data(self) -> Entry | None:
+    def read_last_data_entry(self) -> Entry | None:
         """Return the last non-empty log entry among the mirror's last writes, or None.
 
         Raises Corrupt (MirrorDamaged) if they are damaged, and OSError if the drive fails.
         """
-        with self._segment() as segment:
-            found = (one for one in segment.records(segment.late_write()) if one.kind == RecordKind.ENTRY and one.data)
+        with self._open_segment() as segment:
+            found = (
+                one
+                for one in segment.records(segment.find_recent_write_offset())
+                if one.kind == RecordKind.ENTRY and one.data
+            )
             return next((Entry(one.index, one.term, one.data) for one in deque(found, maxlen=1)), None)
 
-    def has(self, landmark: Landmark) -> bool:
+    def contains_entry(self, landmark: Landmark) -> bool:
         """Return whether the mirror's history contains the log entry that `landmark` identifies.
 
         Raises Corrupt or Refused if the mirror is damaged, and OSError if the drive fails.
         """
-        if landmark.entry > read_manifest(self.base).index:
-            return any(landmark_of(one) == landmark for one in self.entries() if one.index == landmark.entry)
-        with open_snapshot(self.base) as txn:
+        if landmark.entry > read_manifest(self.base_file).index:
+            return any(landmark_for_entry(one) == landmark for one in self.entries() if one.index == landmark.entry)
+        with open_snapshot(self.base_file) as txn:
             return landmark in read_landmarks(LmdbReader(txn), self.cluster_id)
 
     def stopped_cleanly(self) -> bool:
@@ -137,30 +141,32 @@ class Mirror:
         The cluster may have continued without this member or this drive. Raises OSError if the drive fails.
         """
         try:
-            return self.end()[1].kind == RecordKind.SEAL
+            return self.read_last_record()[1].kind == RecordKind.SEAL
         except Corrupt:
             return False
 
-    def log_place(self) -> tuple[Path, int]:
+    def locate_log(self) -> tuple[Path, int]:
         """Return the file that contains the mirror's log, and the log's offset in it. Raises OSError if the drive
         fails."""
-        with suppress(FileNotFoundError), self.base.open("rb") as file:
-            if offset := log_offset(file.fileno()):
-                return self.base, offset
-        return (self.folder / ENTRIES if (self.folder / ENTRIES).exists() else self.base), 0
+        with suppress(FileNotFoundError), self.base_file.open("rb") as file:
+            if offset := find_mirror_log_offset(file.fileno()):
+                return self.base_file, offset
+        return (self.folder / ENTRIES if (self.folder / ENTRIES).exists() else self.base_file), 0
 
     @contextmanager
-    def _segment(self) -> Iterator[_Segment]:
-        disk, (file, offset) = Disk(), self.log_place()
+    def _open_segment(self) -> Iterator[_MirrorSegment]:
+        disk, (file, offset) = Disk(), self.locate_log()
         try:
             fd = disk.open_readonly(file)
         except FileNotFoundError as error:
-            raise _damaged(file, "the file is missing") from error
+            raise _mirror_damaged_error(file, "the file is missing") from error
         try:
             header = decode_header(disk.read(fd, HEADER_BYTES, offset))
-            if not isinstance(header, Header) or header.cluster_id != self.cluster_id:
-                raise _damaged(file, "the header of its log is invalid")
-            yield _Segment(file, header, lambda length, at: disk.read(fd, length, offset + at), disk.size(fd) - offset)
+            if not isinstance(header, SegmentHeader) or header.cluster_id != self.cluster_id:
+                raise _mirror_damaged_error(file, "the header of its log is invalid")
+            yield _MirrorSegment(
+                file, header, lambda length, at: disk.read(fd, length, offset + at), disk.size(fd) - offset
+            )
         finally:
             disk.close(fd)
 
@@ -168,8 +174,8 @@ class Mirror:
 def find_mirrors(disk_folder: Path) -> list[Mirror]:
     """Return the complete mirrors, of any cluster and member, in a chunk daemon's folder. Raises OSError if it is
     unreadable."""
-    return [Mirror.of(one) for one in mirror_folders(disk_folder) if not one.is_partial]
+    return [Mirror.from_folder(one) for one in mirror_folders(disk_folder) if not one.is_partial]
 
 
-def _damaged(file: Path, what: str) -> Corrupt:
+def _mirror_damaged_error(file: Path, what: str) -> Corrupt:
     return Corrupt("MirrorDamaged", f"{file} is damaged: {what}")

@@ -25,21 +25,21 @@ from cluster.limits import MIB
 from cluster.local.setup import unpack_setup
 from cluster.memory import memory_budget
 from metaraft.backup import backup_file
-from metaraft.mirror.drive import reason_of
+from metaraft.mirror.drive import error_message
 from metaraft.mirror.reader import Mirror
-from metaraft.snapshot.row_sums import OnBytes
+from metaraft.snapshot.row_sums import ProgressCallback
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from trilith import __version__
 
-_EXIT_S = 1.0  # timeout for the child's exit; a process that waits for a drive cannot be killed
-_TICK = b"\0"  # the byte that the child writes to stdout for each MiB of progress
+_CHILD_EXIT_TIMEOUT_S = 1.0  # timeout for the child's exit; a process that waits for a drive cannot be killed
+_PROGRESS_BYTE = b"\0"  # the byte that the child writes to stdout for each MiB of progress
 _NICENESS = 10
 _CHILD_BYTES = 24 * MIB
-_TURN_S = 60.0  # timeout for the host-wide lock, because another member's mirror drive may hang
-_TURN_CHECK_S = 0.2
+_LOCK_TIMEOUT_S = 60.0  # timeout for the host-wide lock, because another member's mirror drive may hang
+_LOCK_POLL_S = 0.2
 
 
-def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnBytes = int) -> None:
+def verify_mirror(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: ProgressCallback = int) -> None:
     """Verify every byte, row and log entry of a mirror, and raise Corrupt (MirrorDamaged) if any is wrong. Blocks.
 
     For a new mirror, pass the `snapshot` that describes its copy of the database, which then gets its footer here.
@@ -47,35 +47,37 @@ def verify(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnByt
     """
     try:
         if snapshot is None:
-            backup_file.verify(mirror.base)
+            backup_file.verify_backup_file(mirror.base_file)
         else:
-            manifest = backup_file.finish(mirror.base, snapshot, __version__, on_bytes)
-            backup_file.check_bytes(mirror.base, manifest, lambda _count: None, lambda _piece: None)
+            manifest = backup_file.finalize_backup_file(mirror.base_file, snapshot, __version__, on_bytes)
+            backup_file.verify_database_hash(mirror.base_file, manifest, lambda _count: None, lambda _piece: None)
         deque(mirror.entries(), maxlen=0)
-        if (packed := mirror.setup()) and unpack_setup(packed) is None:
+        if (packed := mirror.read_host_settings()) and unpack_setup(packed) is None:
             raise Corrupt("MirrorDamaged", f"the settings in {mirror.folder} are damaged")
     except (TrilithError, OSError) as error:
-        raise Corrupt("MirrorDamaged", reason_of(error)) from error
+        raise Corrupt("MirrorDamaged", error_message(error)) from error
 
 
 @asynccontextmanager
-async def child_turn(config: Config) -> AsyncIterator[None]:
+async def limit_child_processes(config: Config) -> AsyncIterator[None]:
     """Take a host-wide lock so that only one member at a time runs a child process for its mirror.
 
     The lock is skipped if each member's memory budget is large enough for a child.
     """
     with ExitStack() as held:
-        with trio.move_on_after(_TURN_S), suppress(OSError):
+        with trio.move_on_after(_LOCK_TIMEOUT_S), suppress(OSError):
             while memory_budget.own_bytes < _CHILD_BYTES:
                 with suppress(BlockingIOError):
-                    held.callback(os.close, lock_file(config.place(config.run) / "mirror-verification.lock"))
+                    held.callback(os.close, lock_file(config.unresolved_path(config.run) / "mirror-verification.lock"))
                     break
-                await trio.sleep(_TURN_CHECK_S)
+                await trio.sleep(_LOCK_POLL_S)
         yield
 
 
-async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: OnBytes = int) -> None:
-    """Run `verify` in a child process.
+async def verify_mirror_in_child(
+    mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes: ProgressCallback = int
+) -> None:
+    """Run `verify_mirror` in a child process.
 
     Raises Corrupt (MirrorDamaged) if the mirror is damaged, Unavailable (NotVerified) if the child fails for another
     reason, and OSError if it cannot be started.
@@ -88,40 +90,40 @@ async def verify_in_child(mirror: Mirror, snapshot: SnapshotInfo | None = None, 
         async with child.stdio:
             output = b""
             async for piece in child.stdio:
-                on_bytes(MIB * piece.count(_TICK))
-                output += piece.replace(_TICK, b"")
+                on_bytes(MIB * piece.count(_PROGRESS_BYTE))
+                output += piece.replace(_PROGRESS_BYTE, b"")
             reason = output.decode(errors="replace")
             code = await child.wait()
     finally:
         child.kill()
-        with trio.move_on_after(_EXIT_S, shield=True):
+        with trio.move_on_after(_CHILD_EXIT_TIMEOUT_S, shield=True):
             await child.wait()
     if code in (RoleExit.DISK, -signal.SIGBUS, -signal.SIGSEGV):
-        raise Corrupt("MirrorDamaged", reason or f"{mirror.base} cannot be read")
+        raise Corrupt("MirrorDamaged", reason or f"{mirror.base_file} cannot be read")
     if code != RoleExit.DONE:
         raise Unavailable(
             "NotVerified", f"the process that verifies the mirror {mirror.folder} exited with code {code}"
         )
 
 
-def _end_with_member() -> None:
+def _exit_when_parent_exits() -> None:
     os.read(sys.stdin.fileno(), 1)
     os._exit(RoleExit.INTERNAL)
 
 
 def _main(folder: str, request: str) -> int:
     cluster_id, slot, snapshot = msgspec.json.decode(request, type=tuple[str, int, SnapshotInfo | None])
-    threading.Thread(target=_end_with_member, daemon=True).start()
+    threading.Thread(target=_exit_when_parent_exits, daemon=True).start()
     os.nice(_NICENESS)
     done = 0
 
-    def tick(count: int) -> None:
+    def report_progress(count: int) -> None:
         nonlocal done
         before, done = done, done + count
-        os.write(1, _TICK * (done // MIB - before // MIB))
+        os.write(1, _PROGRESS_BYTE * (done // MIB - before // MIB))
 
     try:
-        verify(Mirror(Path(folder), cluster_id, slot), snapshot, tick)
+        verify_mirror(Mirror(Path(folder), cluster_id, slot), snapshot, report_progress)
     except Corrupt as error:
         sys.stdout.write(error.message)
         return RoleExit.DISK

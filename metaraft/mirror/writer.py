@@ -20,14 +20,14 @@ from cluster.limits import KIB, MIB
 from cluster.mirror_folders import MirrorFolder
 from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest
 from metaraft.journal.journal import Journal
-from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Header, RecordKind
-from metaraft.mirror.drive import REMOVAL_S, Drive, write_at
-from metaraft.mirror.effects import Effect, effect_of
+from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, RecordKind, SegmentHeader
+from metaraft.mirror.drive import REMOVAL_TIMEOUT_S, MirrorDrive, write_durably_at
+from metaraft.mirror.effects import EntryEffect, classify_entry
 from metaraft.mirror.reader import BASE, ENTRIES, SETUP, Mirror
 from metaraft.raft.log import Entry
-from metaraft.storage.applier import failing_disk
+from metaraft.storage.applier import translate_disk_errors
 
-NOTES = "notes"
+STATE_FILE = "notes"
 
 WRITE_BYTES = 8 * MIB
 """The size of pending entries at which they are written to the mirror without waiting for more. This bounds the memory
@@ -40,7 +40,7 @@ own drive. It can be small because the journal keeps that drive awake anyway."""
 _SLICE_BYTES = 128 * KIB  # bytes of entries that are read from the journal in one go, on the event loop
 
 
-class Notes(msgspec.Struct, frozen=True):
+class MirrorMetadata(msgspec.Struct, frozen=True):
     """The state of a mirror that must survive a restart.
 
     `verified_s` is the Unix time of the last verification. `erased_s` is the Unix time of the first entry that erased
@@ -53,7 +53,7 @@ class Notes(msgspec.Struct, frozen=True):
     is_ahead: bool = False
 
 
-class End(NamedTuple):
+class MirrorLogEnd(NamedTuple):
     """The end of a mirror's log: its size in bytes, and the index and term of its last entry."""
 
     size: int
@@ -61,20 +61,20 @@ class End(NamedTuple):
     term: int
 
 
-class Stored(NamedTuple):
+class StoredMirror(NamedTuple):
     """The state of a mirror as it is stored on its drive.
 
     `offset` is where the mirror's log begins in the file `base`, or 0 if the log is in the file `entries`.
     """
 
-    header: Header
-    end: End
-    notes: Notes
+    header: SegmentHeader
+    end: MirrorLogEnd
+    metadata: MirrorMetadata
     base_bytes: int
     offset: int
 
 
-def create_base(folder: MirrorFolder) -> None:
+def create_mirror_folder(folder: MirrorFolder) -> None:
     """Create a new mirror's folder, with an empty file for the copy of the database. Blocks.
 
     Raises OSError if the drive fails.
@@ -85,51 +85,53 @@ def create_base(folder: MirrorFolder) -> None:
     (folder.path / BASE).touch(0o600)
 
 
-def begin_entries(folder: MirrorFolder, incarnation: str, index: int, term: int, base_bytes: int) -> Stored:
+def create_mirror_log(folder: MirrorFolder, incarnation: str, index: int, term: int, base_bytes: int) -> StoredMirror:
     """Write the header of a new mirror's log, which starts after entry `index`. Blocks.
 
     The log follows the copy of the database and a gap for that copy's footer. Raises OSError if the drive fails.
     """
-    header = Header(folder.cluster_id, folder.slot, incarnation, 1, index + 1, 0, os.urandom(8))
-    write_at(folder.path / BASE, offset := base_bytes + FOOTER_BYTES, header.encode(), appends=False)
-    return Stored(header, End(HEADER_BYTES, index, term), Notes(), base_bytes, offset)
+    header = SegmentHeader(folder.cluster_id, folder.slot, incarnation, 1, index + 1, 0, os.urandom(8))
+    write_durably_at(folder.path / BASE, offset := base_bytes + FOOTER_BYTES, header.encode(), appends=False)
+    return StoredMirror(header, MirrorLogEnd(HEADER_BYTES, index, term), MirrorMetadata(), base_bytes, offset)
 
 
-def read_notes(folder: Path) -> Notes | None:
+def read_mirror_metadata(folder: Path) -> MirrorMetadata | None:
     """Read a mirror's state file. Return None if it is missing or damaged. Blocks. Raises OSError if the drive
     fails."""
     with suppress(FileNotFoundError, *UNDECODABLE):
-        return msgspec.json.decode((folder / NOTES).read_bytes(), type=Notes)
+        return msgspec.json.decode((folder / STATE_FILE).read_bytes(), type=MirrorMetadata)
     return None
 
 
-def write_notes(folder: Path, notes: Notes) -> None:
+def write_mirror_metadata(folder: Path, metadata: MirrorMetadata) -> None:
     """Write a mirror's state file durably. Blocks. Raises OSError if the drive fails."""
-    write_file(folder / NOTES, msgspec.json.encode(notes), 0o600)
+    write_file(folder / STATE_FILE, msgspec.json.encode(metadata), 0o600)
 
 
-def read_stored(folder: MirrorFolder) -> Stored:
+def read_stored_mirror(folder: MirrorFolder) -> StoredMirror:
     """Read a mirror's state and the end of its log from the drive. Blocks.
 
     Raises Corrupt if the mirror is damaged, Refused if its format is not supported, and OSError if the drive fails.
     """
-    notes = read_notes(folder.path) or Notes(erased_s=0.0)
-    if notes.damage:
-        raise Corrupt("MirrorDamaged", notes.damage)
-    path, offset = Mirror.of(folder).log_place()
+    metadata = read_mirror_metadata(folder.path) or MirrorMetadata(erased_s=0.0)
+    if metadata.damage:
+        raise Corrupt("MirrorDamaged", metadata.damage)
+    path, offset = Mirror.from_folder(folder).locate_log()
     sync_and_uncache(path)
-    header, last = Mirror.of(folder).end()
-    return Stored(header, End(last.end, last.index, last.term), notes, read_manifest(folder.path / BASE).size, offset)
+    header, last = Mirror.from_folder(folder).read_last_record()
+    return StoredMirror(
+        header, MirrorLogEnd(last.end, last.index, last.term), metadata, read_manifest(folder.path / BASE).size, offset
+    )
 
 
-class Writer:
+class MirrorWriter:
     """Writes committed log entries to one mirror. The methods raise OSError or Unavailable if the drive fails or
     hangs."""
 
-    def __init__(self, drive: Drive, folder: MirrorFolder, stored: Stored, journal: Journal) -> None:
+    def __init__(self, drive: MirrorDrive, folder: MirrorFolder, stored: StoredMirror, journal: Journal) -> None:
         self.drive = drive
         self.folder = folder
-        self.header, self.end, self.notes, self.base_bytes, self.offset = stored
+        self.header, self.end, self.metadata, self.base_bytes, self.offset = stored
         self.routine_bytes_max = WRITE_BYTES
         self.current_at = trio.current_time()
         """The time up to which the mirror is known to have all committed changes."""
@@ -139,29 +141,29 @@ class Writer:
         self._pending: list[Entry] = []
         self._pending_bytes = 0
         # Strongest effect of the pending entries; forces a first write, which cancels the last SEAL.
-        self._effect = Effect.CHANGES
+        self._effect = EntryEffect.CHANGES
         self._setup = b""
         self._writing = trio.Lock()
 
     @property
-    def _taken(self) -> int:
+    def _last_read_index(self) -> int:
         return self.end.last_index + len(self._pending)
 
     @property
     def _file(self) -> Path:
         return self.folder.path / (BASE if self.offset else ENTRIES)
 
-    def behind_s(self, commit: int) -> float:
+    def lag_s(self, commit: int) -> float:
         """Return the mirror's lag in seconds: the age of the oldest change that it may lack."""
-        is_current = self._taken >= commit and self._effect is Effect.ROUTINE
+        is_current = self._last_read_index >= commit and self._effect is EntryEffect.ROUTINE
         return 0.0 if is_current else trio.current_time() - self.current_at
 
-    def may_erase(self, first: int, last: int) -> bool:
+    def may_have_erased_between(self, first: int, last: int) -> bool:
         """Return whether an entry after index `first`, up to index `last`, may have erased something."""
-        return self._erased_to > first or self._taken < last
+        return self._erased_to > first or self._last_read_index < last
 
-    async def cut_torn_end(self) -> None:
-        await self.drive.call(_cut, self._file, self.offset + self.end.size)
+    async def truncate_torn_write(self) -> None:
+        await self.drive.run_in_thread(_truncate_file, self._file, self.offset + self.end.size)
 
     async def catch_up(self, commit: int, setup: bytes, *, seal: bool = False) -> None:
         """Write the entries up to `commit`, and the host's settings (`setup`) if they have changed.
@@ -174,33 +176,35 @@ class Writer:
         async with self._writing:
             if self.is_sealed:
                 return
-            while self._taken < commit:
-                self._take(commit)
+            while self._last_read_index < commit:
+                self._read_pending_entries(commit)
                 if self._pending_bytes >= WRITE_BYTES:
-                    await self._write(RecordKind.MARK)
+                    await self._write_pending_entries(RecordKind.MARK)
                 await trio.lowlevel.checkpoint()
-            if self._effect is not Effect.ROUTINE or self._pending_bytes > (0 if seal else self.routine_bytes_max):
-                await self._write(RecordKind.MARK)
+            if self._effect is not EntryEffect.ROUTINE or self._pending_bytes > (0 if seal else self.routine_bytes_max):
+                await self._write_pending_entries(RecordKind.MARK)
             self.current_at = max(self.current_at, began)
             if setup and setup != self._setup:
-                await self.drive.call(write_file, self.folder.path / SETUP, setup, 0o600)
+                await self.drive.run_in_thread(write_file, self.folder.path / SETUP, setup, 0o600)
                 self._setup = setup
             if seal:
                 self.is_sealed = True
-                await self._write(RecordKind.SEAL)  # a separate write, which proves that the previous write is complete
+                # A separate write, which proves that the previous write is complete.
+                await self._write_pending_entries(RecordKind.SEAL)
 
-    async def note(self, **changes: object) -> None:
+    async def update_metadata(self, **changes: object) -> None:
         """Update fields of the mirror's state file, durably."""
         async with self._writing:
-            await self._note(**changes)
+            await self._update_metadata_locked(**changes)
 
     async def publish(self) -> None:
         """Make the mirror visible to readers. Call this once its copy of the database has been verified."""
         async with self._writing:
-            await self._note(verified_s=time.time())  # this also syncs the directory entries of the other files
-            self.folder = await self.drive.call(lambda: self.folder.rename(is_partial=False))
+            # This also syncs the directory entries of the other files.
+            await self._update_metadata_locked(verified_s=time.time())
+            self.folder = await self.drive.run_in_thread(lambda: self.folder.rename(is_partial=False))
 
-    async def succeed(self, old: "Writer") -> None:
+    async def publish_in_place_of(self, old: "MirrorWriter") -> None:
         """Publish this mirror by moving it into the folder of the `old` mirror on the same disk, and stop writing
         `old`.
 
@@ -208,38 +212,42 @@ class Writer:
         """
         async with self._writing, old._writing:
             old.is_sealed = True
-            await self.drive.call(_move_base, self.folder.path, old.folder.path, extra_s=REMOVAL_S)
+            await self.drive.run_in_thread(
+                _move_base_file, self.folder.path, old.folder.path, extra_s=REMOVAL_TIMEOUT_S
+            )
             self.folder, self._setup = old.folder, old._setup
-            await self._note(verified_s=time.time())
+            await self._update_metadata_locked(verified_s=time.time())
 
-    async def _note(self, **changes: object) -> None:
-        self.notes = replace(self.notes, **changes)
-        await self.drive.call(write_notes, self.folder.path, self.notes)
+    async def _update_metadata_locked(self, **changes: object) -> None:
+        self.metadata = replace(self.metadata, **changes)
+        await self.drive.run_in_thread(write_mirror_metadata, self.folder.path, self.metadata)
 
-    def _take(self, commit: int) -> None:
+    def _read_pending_entries(self, commit: int) -> None:
         try:
-            with failing_disk():
-                entries = self._journal.entries(self._taken + 1, commit + 1, _SLICE_BYTES)
+            with translate_disk_errors():
+                entries = self._journal.entries(self._last_read_index + 1, commit + 1, _SLICE_BYTES)
         except IndexError as error:
             raise Unavailable(
                 "EntriesMissing", f"the drive of {self.drive.folder} is too slow to keep the mirror up to date"
             ) from error
         self._pending += entries
         self._pending_bytes += sum([RECORD_BYTES + len(entry.data) for entry in entries])
-        if (effect := max([effect_of(entry.data) for entry in entries])) is Effect.ERASES:
-            self._erased_to = self._taken
+        if (effect := max([classify_entry(entry.data) for entry in entries])) is EntryEffect.ERASES:
+            self._erased_to = self._last_read_index
         self._effect = max(self._effect, effect)
 
-    async def _write(self, closing: RecordKind) -> None:
-        if self._effect is Effect.ERASES and self.notes.erased_s is None:
-            await self._note(erased_s=time.time())
-        self.end = await self.drive.call(
-            _append, self._file, self.offset, self.header, self.end, tuple(self._pending), closing
+    async def _write_pending_entries(self, closing: RecordKind) -> None:
+        if self._effect is EntryEffect.ERASES and self.metadata.erased_s is None:
+            await self._update_metadata_locked(erased_s=time.time())
+        self.end = await self.drive.run_in_thread(
+            _append_records, self._file, self.offset, self.header, self.end, tuple(self._pending), closing
         )
-        self._pending, self._pending_bytes, self._effect = [], 0, Effect.ROUTINE
+        self._pending, self._pending_bytes, self._effect = [], 0, EntryEffect.ROUTINE
 
 
-def _append(file: Path, offset: int, header: Header, end: End, entries: tuple[Entry, ...], closing: RecordKind) -> End:
+def _append_records(
+    file: Path, offset: int, header: SegmentHeader, end: MirrorLogEnd, entries: tuple[Entry, ...], closing: RecordKind
+) -> MirrorLogEnd:
     encode, (position, index, term) = header.codec.encode, end
     pieces: list[bytes] = []
     for entry in entries:
@@ -247,17 +255,17 @@ def _append(file: Path, offset: int, header: Header, end: End, entries: tuple[En
         pieces += (encode(RecordKind.ENTRY, position, end.size, index, term, entry.data), entry.data)
         position += RECORD_BYTES + len(entry.data)
     pieces.append(encode(closing, position, end.size, index, term))
-    write_at(file, offset + end.size, b"".join(pieces))
-    return End(position + RECORD_BYTES, index, term)
+    write_durably_at(file, offset + end.size, b"".join(pieces))
+    return MirrorLogEnd(position + RECORD_BYTES, index, term)
 
 
-def _move_base(source: Path, target: Path) -> None:
+def _move_base_file(source: Path, target: Path) -> None:
     (source / BASE).replace(target / BASE)
     sync_directory(target)
     (target / ENTRIES).unlink(missing_ok=True)
 
 
-def _cut(path: Path, size: int) -> None:
+def _truncate_file(path: Path, size: int) -> None:
     with path.open("r+b") as file:
         file.truncate(size)
         sync_file(file)

@@ -11,48 +11,48 @@ from pathlib import Path
 
 import msgspec
 
-from cluster.config import Address, Config, MemberConfig, TcpAddress, address
+from cluster.config import Address, Config, MemberConfig, TcpAddress, parse_address
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
-from cluster.identity import speaks_tcp
+from cluster.identity import uses_tcp
 from cluster.linux import fcntl
-from cluster.local.hosts import LISTEN_FILE, is_this_host, moved_to
+from cluster.local.hosts import LISTEN_FILE, is_this_host, moved_member_address
 from metaraft.raft.membership import NO_MEMBERS, Membership
 
 MEMBERS_FILE = "members.json"
 """The file in the cluster folder that caches the newest membership that a client on this host has seen. It lets clients
 find the members even when all members listed in `cluster.toml` are gone."""
 
-_ADDED_NAME = re.compile(r"meta-([1-9][0-9]{0,2})")
+_ADDED_MEMBER_NAME = re.compile(r"meta-([1-9][0-9]{0,2})")
 
 
-def added_member(slot: int, listen: str) -> MemberConfig:
+def added_member_config(slot: int, listen: str) -> MemberConfig:
     """Return the configuration section for a member that is added to a running cluster in this slot."""
     name = f"meta-{slot}"
     return MemberConfig(name=name, slot=slot, incarnation="", listen=listen, directory=name)
 
 
-def added_slot(name: str) -> int | None:
+def slot_of_added_member(name: str) -> int | None:
     """Return the slot number in the name of an added member (`meta-SLOT`), or None if the name does not have that
     form."""
-    found = _ADDED_NAME.fullmatch(name)
+    found = _ADDED_MEMBER_NAME.fullmatch(name)
     return None if found is None else int(found[1])
 
 
-def with_members(config: Config, membership: Membership) -> Config:
+def config_with_membership(config: Config, membership: Membership) -> Config:
     """Return the configuration with its list of members updated to match `membership`: removed members are dropped, and
     added members are included."""
     members = {member.slot: member for member in config.member if member.slot not in membership.removed}
     for slot, assignment in membership.assignments.items():
         if slot not in members and assignment.address:
-            members[slot] = added_member(slot, assignment.address)
+            members[slot] = added_member_config(slot, assignment.address)
     if members.keys() == {member.slot for member in config.member}:
         return config
     founders = tuple(incarnation for _, incarnation in sorted(config.first_incarnations.items()))
     return msgspec.structs.replace(config, member=tuple(members[slot] for slot in sorted(members)), founders=founders)
 
 
-def remembered(config: Config) -> Membership:
+def load_cached_membership(config: Config) -> Membership:
     """Read the cached membership from `MEMBERS_FILE`. Returns `NO_MEMBERS` if the file has no membership for this
     cluster. Blocks; call it in a thread."""
     try:
@@ -62,7 +62,7 @@ def remembered(config: Config) -> Membership:
         return NO_MEMBERS
 
 
-def remember(config: Config, membership: Membership) -> None:
+def save_cached_membership(config: Config, membership: Membership) -> None:
     """Write a committed membership to `MEMBERS_FILE`, unless the file already has a newer membership.
 
     Blocks; call it in a thread. Raises OSError if the file cannot be written, or if another client is writing it.
@@ -73,7 +73,7 @@ def remember(config: Config, membership: Membership) -> None:
     try:
         # All clients on the host try to write at about the same time.
         fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        if membership.index > remembered(config).index:
+        if membership.index > load_cached_membership(config).index:
             write_file(Path(config.base, MEMBERS_FILE), msgspec.json.encode({config.cluster_id: membership}), 0o644)
     finally:
         os.close(folder)
@@ -82,24 +82,26 @@ def remember(config: Config, membership: Membership) -> None:
 def dial_address(config: Config, member: MemberConfig, membership: Membership) -> Address:
     """Return the address at which to connect to a member."""
     assignment = membership.assignments.get(member.slot)
-    return address(
+    return parse_address(
         assignment.address if assignment and assignment.address else member.dial or member.listen, config.base
     )
 
 
-def local_slots(config: Config, membership: Membership) -> set[int]:
+def local_member_slots(config: Config, membership: Membership) -> set[int]:
     """Return the slots of the members whose address belongs to this host. Blocks; call it in a thread."""
-    dials = {one.slot: dial_address(config, one, membership) for one in with_members(config, membership).member}
+    dials = {
+        one.slot: dial_address(config, one, membership) for one in config_with_membership(config, membership).member
+    }
     return {slot for slot, dial in dials.items() if not isinstance(dial, TcpAddress) or is_this_host(dial.host)}
 
 
 def listen_address(config: Config, member: MemberConfig) -> Address:
     """Return the address that a member listens on. An address stored in the member's folder takes precedence over the
     configured address."""
-    return address(moved_to(config, member) or member.listen, config.base)
+    return parse_address(moved_member_address(config, member) or member.listen, config.base)
 
 
-def write_listen(folder: Path, listen: str) -> None:
+def write_listen_address(folder: Path, listen: str) -> None:
     """Store a member's listen address in its folder, and fsync it.
 
     Blocks; call it in a thread. Raises OSError if the file cannot be written.
@@ -107,18 +109,18 @@ def write_listen(folder: Path, listen: str) -> None:
     write_file(folder / LISTEN_FILE, f"{listen}\n".encode())
 
 
-def new_address(config: Config, text: str) -> Address:
+def parse_member_address(config: Config, text: str) -> Address:
     """Parse and validate the new address of a member.
 
     Raises Refused: BadAddress if the address is malformed or has port 0, and UnixOnly for a TCP address in a cluster
     that has no TLS keys.
     """
-    new = address(text, config.base)
+    new = parse_address(text, config.base)
     if not isinstance(new, TcpAddress):
         return new
     # TLS keys may have been added since the cluster was created.
     has_keys = (config.path(config.identity.tls) / "ca.pem").exists()
-    if not speaks_tcp(config) and not has_keys:
+    if not uses_tcp(config) and not has_keys:
         raise Refused(
             "UnixOnly",
             f"{text} is a TCP address, but this cluster has no keys for TCP: its addresses are unix:PATH; "

@@ -16,7 +16,7 @@ from cluster.errors import Refused
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Peer, Request
-from metaraft.protocol.addresses import added_slot
+from metaraft.protocol.addresses import slot_of_added_member
 
 
 class PeerAuthorizer:
@@ -26,36 +26,36 @@ class PeerAuthorizer:
         self._slots = {member.name: member.slot for member in config.member}
         self._chunk_daemons = ChunkDaemons(config)
 
-    def member(self, peer: Peer) -> int | None:
+    def member_slot(self, peer: Peer) -> int | None:
         """Return the peer's slot if the peer is a member, or None otherwise. Also recognizes members that were added
         after the configuration was read."""
         if peer.name in self._slots or peer.role != MEMBER:
             return self._slots.get(peer.name)
-        slot = added_slot(peer.name)
+        slot = slot_of_added_member(peer.name)
         return None if slot in self._slots.values() else slot
 
-    def slot(self, request: Request) -> int:
+    def require_member_slot(self, request: Request) -> int:
         """Return the slot of the member that sent the request. Raises Refused (NotAMember) if the sender is not a
         member."""
-        slot = self.member(request.peer)
+        slot = self.member_slot(request.peer)
         if slot is None:
             raise Refused("NotAMember", f"{request.peer.name} is not a metadata member of this cluster")
         return slot
 
-    def operates(self, peer: Peer) -> bool:
+    def is_operator(self, peer: Peer) -> bool:
         """Return whether the peer may call operator methods, such as changing members or copying the database."""
         if isinstance(peer.address, UnixAddress) and peer.name == OPERATOR_NAME:
             return True
-        return self.member(peer) is not None or peer.role == STEWARD
+        return self.member_slot(peer) is not None or peer.role == STEWARD
 
     def refuse_chunk_daemons(self, request: Request) -> None:
         """Check that the sender is not a chunk daemon. Raises Refused (NotAClient) otherwise."""
         if request.peer in self._chunk_daemons:
             raise Refused("NotAClient", f"{request.peer.name} is a chunk daemon, and may not use the metadata")
 
-    def refuse_but_operators(self, request: Request) -> None:
+    def require_operator(self, request: Request) -> None:
         """Check that the sender may call operator methods. Raises Refused (NotAnOperator) otherwise."""
-        if self.operates(request.peer):
+        if self.is_operator(request.peer):
             return
         raise Refused(
             "NotAnOperator",

@@ -26,10 +26,10 @@ SCHEDULES_MAX = 8
 HISTORY_MS_MAX = 3650 * 86_400_000
 """The maximum length of a bucket's history, and the maximum period of a snapshot schedule: ten years."""
 
-LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
+LABEL_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 """The syntax of a snapshot label. It excludes colons, so a time of day cannot be mistaken for a label."""
 
-SCHEDULED = "auto-"
+SCHEDULED_LABEL_PREFIX = "auto-"
 """The label prefix that is reserved for snapshots created by schedules and inventory reports."""
 
 
@@ -61,10 +61,10 @@ class Schedule(msgspec.Struct, frozen=True, array_like=True):
     keep: int
 
 
-SUFFIX = "-s3alias"
+ALIAS_SUFFIX = "-s3alias"
 
-_CHARACTERS_MAX = 63
-_ALIAS = re.compile(rf"[a-z0-9-]+-b(\d{{1,19}})-([rt])(\d{{1,19}}){SUFFIX}", re.ASCII)
+_ALIAS_CHARACTERS_MAX = 63
+_ALIAS = re.compile(rf"[a-z0-9-]+-b(\d{{1,19}})-([rt])(\d{{1,19}}){ALIAS_SUFFIX}", re.ASCII)
 _RESERVED_START = re.compile(r"(?=(sthree|amzn-s3-demo)(-|$))")
 
 
@@ -72,18 +72,18 @@ def alias_of(bucket: Bucket, point: Point) -> str:
     """Return the read-only bucket name for a past state, such as `photos-b7-r1042-s3alias`. `point` must have a
     revision or a time. The name has no dots, so that a wildcard certificate covers it in a host name."""
     assert not point.label, "a label may name another snapshot later"
-    place = f"r{point.revision}" if point.revision else f"t{point.time_ms}"
-    tail = f"-b{bucket.bucket_id}-{place}{SUFFIX}"
-    stem = re.sub(r"[^a-z0-9]+", "-", bucket.name)[: _CHARACTERS_MAX - len(tail)]
+    point_text = f"r{point.revision}" if point.revision else f"t{point.time_ms}"
+    tail = f"-b{bucket.bucket_id}-{point_text}{ALIAS_SUFFIX}"
+    stem = re.sub(r"[^a-z0-9]+", "-", bucket.name)[: _ALIAS_CHARACTERS_MAX - len(tail)]
     if _RESERVED_START.match(stem):
-        stem = f"a{stem}"[: _CHARACTERS_MAX - len(tail)]
+        stem = f"a{stem}"[: _ALIAS_CHARACTERS_MAX - len(tail)]
     return stem.rstrip("-") + tail
 
 
 def parse_alias(name: str) -> tuple[int, Point] | None:
     """Return the bucket id and the point that an alias encodes, or None if `name` does not have the form of an alias.
     The name is a valid alias only if `alias_of` returns the same name for that bucket."""
-    match = _ALIAS.fullmatch(name) if len(name) <= _CHARACTERS_MAX and name.endswith(SUFFIX) else None
+    match = _ALIAS.fullmatch(name) if len(name) <= _ALIAS_CHARACTERS_MAX and name.endswith(ALIAS_SUFFIX) else None
     if match is None:
         return None
     number = int(match[3])

@@ -18,7 +18,7 @@ from metaraft.protocol.queries.bucket_snapshots import SnapshotSummariesFound
 from metaraft.protocol.queries.buckets import BucketsFound
 from metaraft.protocol.queries.named_keys import NamedKeysFound
 
-type Around = Callable[[], AbstractAsyncContextManager[None]]
+type ReadContextFactory = Callable[[], AbstractAsyncContextManager[None]]
 
 
 class MetaCalls[M: Metadata = Metadata]:
@@ -41,45 +41,45 @@ class MetaCalls[M: Metadata = Metadata]:
     async def read[A](self, query: Query[A]) -> A:
         return await self.client.read(query, deadline=self.deadline())
 
-    async def read_or[A, D](self, query: Query[A], default: D) -> A | D:
+    async def read_or_default[A, D](self, query: Query[A], default: D) -> A | D:
         """Return the result of the query, or `default` if the leader runs an older release that does not support the
         query."""
         with suppress_refused("BadQuery"):
             return await self.read(query)
         return default
 
-    def pages[A](self, query: Query[A], around: Around = nullcontext) -> AsyncIterator[A]:
+    def pages[A](self, query: Query[A], around: ReadContextFactory = nullcontext) -> AsyncIterator[A]:
         """Iterate over the result pages of a query. Each read runs inside the context manager `around()`, which may
         throttle it."""
-        return _Pages(self, query, around)
+        return _PageIterator(self, query, around)
 
     async def all_pages[A](self, query: Query[A]) -> list[A]:
         """Return all result pages of a query, or an empty list if the leader runs an older release that does not
         support the query."""
-        if (first := await self.read_or(query, None)) is None:
+        if (first := await self.read_or_default(query, None)) is None:
             return []
-        return [first] + [page async for page in _Pages(self, _next_query(query, first), nullcontext)]
+        return [first] + [page async for page in _PageIterator(self, _next_page_query(query, first), nullcontext)]
 
 
 @dataclass(slots=True)
-class _Pages[A](AsyncIterator[A]):
+class _PageIterator[A](AsyncIterator[A]):
     """An iterator over the result pages of a query. Unlike an async generator, it need not be closed when a loop exits
     early."""
 
     calls: MetaCalls
     query: Query[A] | None
-    around: Around
+    around: ReadContextFactory
 
     async def __anext__(self) -> A:
         if self.query is None:
             raise StopAsyncIteration
         async with self.around():
             page = await self.calls.read(self.query)
-        self.query = _next_query(self.query, page)
+        self.query = _next_page_query(self.query, page)
         return page
 
 
-def _next_query[A](query: Query[A], page: Any) -> Query[A] | None:
+def _next_page_query[A](query: Query[A], page: Any) -> Query[A] | None:
     match page:
         case BucketsFound():
             return replace(query, after=page.next_after or page.buckets[-1].name) if page.more else None

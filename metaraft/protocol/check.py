@@ -5,7 +5,7 @@ import msgspec
 from metaraft.protocol.model import Scheme, Usage
 
 
-class Keyless(msgspec.Struct, frozen=True):
+class ObjectWithMissingKey(msgspec.Struct, frozen=True):
     """An upload or object version that needs the missing encryption key `named_key`.
 
     `upload_id` is in hex, and is empty for a version. `revision` is None for a null version. `ended` means that the
@@ -21,16 +21,16 @@ class Keyless(msgspec.Struct, frozen=True):
     stored_id: str = ""
 
 
-class KeyFindings(msgspec.Struct):
+class NamedKeyFindings(msgspec.Struct):
     """The problems found with named encryption keys. `wrong` describes incorrect use counts. `keyless_count` versions
     and uploads need a missing key, and `keyless` lists the first few."""
 
     wrong: list[str] = []
     keyless_count: int = 0
-    keyless: list[Keyless] = []
+    keyless: list[ObjectWithMissingKey] = []
 
 
-class ChunkCount(msgspec.Struct, frozen=True):
+class ChunkRefcountMismatch(msgspec.Struct, frozen=True):
     """A chunk whose stored reference count is wrong. `found` is the actual number of references, and `stored` is the
     count in the chunk's row, or None if the row is missing. `chunk_id` is in hex."""
 
@@ -40,7 +40,7 @@ class ChunkCount(msgspec.Struct, frozen=True):
     stored: int | None
 
 
-class UsageCount(msgspec.Struct, frozen=True):
+class UsageMismatch(msgspec.Struct, frozen=True):
     """The usage of a bucket, or of an owner if `bucket` is empty. `found` is the sum over the versions, and `stored` is
     the value of the counter."""
 
@@ -72,13 +72,13 @@ class WrongCounters(msgspec.Struct):
     """
 
     wrong_chunks: int = 0
-    chunks: list[ChunkCount] = []
-    usage: list[UsageCount] = []
+    chunks: list[ChunkRefcountMismatch] = []
+    usage: list[UsageMismatch] = []
     access: list[str] = []
     quotas: list[str] = []
     lifecycle: list[str] = []
     rewrites: list[str] = []
-    named_keys: KeyFindings = msgspec.field(default_factory=KeyFindings)
+    named_keys: NamedKeyFindings = msgspec.field(default_factory=NamedKeyFindings)
     feeds: list[str] = []
     replication: list[str] = []
     classes: list[str] = []

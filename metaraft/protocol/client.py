@@ -16,14 +16,19 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.idle import is_idle, note_activity, note_use, tick
+from cluster.idle import is_idle, record_activity, record_drive_use, sleep_until_poll
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
 from cluster.rpc.server import Channel
-from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
+from metaraft.protocol.addresses import (
+    config_with_membership,
+    dial_address,
+    load_cached_membership,
+    save_cached_membership,
+)
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.envelope import Objects
-from metaraft.protocol.feed import Origin
+from metaraft.protocol.envelope import AuthorizedObjects
+from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.messages import MemberStatus, Method, decode_members, decode_status, encode
 from metaraft.protocol.model import DEFAULT_SPACE
@@ -33,15 +38,15 @@ from metaraft.protocol.queries.feeds import WatchFeeds
 from metaraft.protocol.retry import (
     Backoff,
     Call,
-    Commit,
-    Index,
-    Members,
-    Read,
-    level_too_low,
+    ClusterView,
+    CommitCall,
+    ReadCall,
+    ReadIndexCall,
+    level_too_low_error,
     majority_leader,
-    too_busy,
+    overloaded_error,
 )
-from metaraft.protocol.shared_reads import SharedReads
+from metaraft.protocol.shared_reads import RoundRobinReads
 from metaraft.raft.membership import Membership
 
 MEMBERSHIP_POLL_S = 1.0
@@ -72,9 +77,9 @@ class Metadata(Protocol):
         trace_id: str = "",
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
-        objects: Objects = (),
+        objects: AuthorizedObjects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
-        origin: Origin | None = None,
+        origin: ChangeOrigin | None = None,
     ) -> R: ...
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A: ...
@@ -107,7 +112,7 @@ class AccessMetadata(TimedMetadata, Protocol):
         """The recent changes of access rules, up to `access_revision`."""
 
 
-class Direct(Protocol):
+class DirectReads(Protocol):
     """The interface for reading a local member's database directly, without a Raft round (`metaraft.direct.reader`)."""
 
     def prepare(self, leader: Channel) -> bool:
@@ -133,32 +138,32 @@ class MetaClient:
     may call it."""
 
     def __init__(
-        self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: Direct | None = None
+        self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: DirectReads | None = None
     ) -> None:
-        self._configured = config
+        self._initial_config = config
         self.status_timeout_s = max(STATUS_TIMEOUT_S, config.timings.election_timeout_max_s)
         self._direct = direct
         spread = random or Random(os.urandom(8))  # noqa: S311 - retry jitter, not a secret
-        self._known = Members((), spread)
+        self._cluster_view = ClusterView((), spread)
         self._is_large: dict[int, bool] = {}  # whether the member's database is large, by slot
         self._level = 0  # the highest feature level that any member has reported
-        self._called = trio.Event()  # set at each call, to wake `_follow_leader`
-        self._urgent = 0  # number of calls in flight, excluding long polls
-        self._expected: tuple[str, int] | None = None  # trace id and access revision of the last `expect_read`
-        beside = None if direct is None else lambda _slot, channel: direct.follow(channel)
-        self._connections = MemberChannels(config, me, self._known.changed, beside)
+        self._call_started = trio.Event()  # set at each call, to wake `_watch_for_silent_leader`
+        self._urgent_calls = 0  # number of calls in flight, excluding long polls
+        self._expected_read: tuple[str, int] | None = None  # trace id and access revision of the last `prepare_read`
+        channel_task = None if direct is None else lambda _slot, channel: direct.follow(channel)
+        self._connections = MemberChannels(config, me, self._cluster_view.connection_changed, channel_task)
         self._channels = self._connections.by_slot
-        self._shared = SharedReads(self._channels, lambda deadline: self.index(deadline=deadline))
-        self._use(remembered(config))
+        self._shared_reads = RoundRobinReads(self._channels, lambda deadline: self.read_index(deadline=deadline))
+        self._apply_membership(load_cached_membership(config))
 
-    def _use(self, membership: Membership) -> None:
+    def _apply_membership(self, membership: Membership) -> None:
         self.membership = membership
         """The newest committed membership that this client has seen. It is empty if no membership change is known."""
-        self.config = with_members(self._configured, membership)
+        self.config = config_with_membership(self._initial_config, membership)
         """The cluster configuration, with its members updated to match `membership`."""
         slots = [member.slot for member in self.config.member]
-        self._majority = len(membership.counted or slots) // 2 + 1
-        self._known.set_slots(slots)
+        self._majority = len(membership.quorum_slots or slots) // 2 + 1
+        self._cluster_view.set_slots(slots)
         for slot in self._channels.keys() - slots:
             self._connections.close(slot)
             self._is_large.pop(slot, None)
@@ -168,18 +173,18 @@ class MetaClient:
     @property
     def leader(self) -> int | None:
         """The slot of the presumed leader, or None if it is unknown."""
-        return self._known.leader
+        return self._cluster_view.leader
 
     @property
     def state_time_ms(self) -> int:
         """An estimate of the current state time: the last value received plus the time elapsed since. It is 0 until a
         value has been received."""
-        return self._known.state_time_ms(trio.current_time())
+        return self._cluster_view.state_time_ms(trio.current_time())
 
     @property
-    def patience_s(self) -> float:
+    def deadline_extension_s(self) -> float:
         """The extra time that calls get beyond their deadlines while the members' disks are slow."""
-        return self._known.patience_s(trio.current_time())
+        return self._cluster_view.deadline_extension_s(trio.current_time())
 
     @property
     def access_revision(self) -> int:
@@ -189,16 +194,16 @@ class MetaClient:
         Rules that were cached at this revision may authorize a request only after a read that started after the
         request's arrival has completed.
         """
-        return self._known.access_changes.revision
+        return self._cluster_view.access_changes.revision
 
     @property
     def access_changes(self) -> AccessChanges:
         """The recent changes of access rules up to `access_revision`, as far as reads have reported them."""
-        return self._known.access_changes
+        return self._cluster_view.access_changes
 
-    def inline_bytes(self) -> int:
+    def inline_bytes_max(self) -> int:
         """Return the maximum size of a new object whose data should be stored inline in the metadata."""
-        configured = self._configured.limits.inline_bytes
+        configured = self._initial_config.limits.inline_bytes
         return min(configured, LARGE_DATABASE_INLINE_BYTES) if any(self._is_large.values()) else configured
 
     async def require_level(self, level: int, what: str) -> None:
@@ -212,23 +217,23 @@ class MetaClient:
             levels = [status.level for status in await self.status() if status.role != "unreachable"]
             self._level = max([self._level, *levels])
             if self._level < level and len(levels) < self._majority:
-                if self._known.has_quorum(trio.current_time()):
-                    raise too_busy()
+                if self._cluster_view.has_quorum(trio.current_time()):
+                    raise overloaded_error()
                 raise Unavailable(
                     "NoQuorum", "no quorum: too few metadata members responded to determine the cluster's feature level"
                 )
         if self._level < level:
-            raise level_too_low(level, what)
+            raise level_too_low_error(level, what)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Maintain the connections until cancelled. The task reports itself started before any connection is open."""
         async with trio.open_nursery() as nursery:
             await nursery.start(self._connections.run)
-            nursery.start_soon(self._follow_membership)
-            nursery.start_soon(self._follow_leader)
+            nursery.start_soon(self._poll_membership)
+            nursery.start_soon(self._watch_for_silent_leader)
             task_status.started()
 
-    async def refresh(self) -> None:
+    async def refresh_membership(self) -> None:
         """Fetch the current membership, to discover added, removed or moved members, and wait briefly until all are
         connected."""
         while True:
@@ -236,11 +241,11 @@ class MetaClient:
             with trio.move_on_after(self.config.timings.connect_s):
                 async with trio.open_nursery() as nursery:
                     for slot in self._channels:
-                        nursery.start_soon(self._fetch_when_connected, slot, nursery.cancel_scope)
+                        nursery.start_soon(self._fetch_membership_when_connected, slot, nursery.cancel_scope)
             if self.membership is known:
                 return
 
-    async def _fetch_when_connected(self, slot: int, waiting: trio.CancelScope) -> None:
+    async def _fetch_membership_when_connected(self, slot: int, waiting: trio.CancelScope) -> None:
         known = self.membership
         if (channel := self._channels.get(slot)) is not None:
             await channel.wait_connected()
@@ -248,12 +253,12 @@ class MetaClient:
         if self.membership is not known:  # stop waiting for members that may have been removed
             waiting.cancel()
 
-    async def learn(self, membership: Membership) -> None:
+    async def adopt_membership(self, membership: Membership) -> None:
         """Adopt a committed membership and cache it on disk, if it is newer than the current membership."""
         if membership.index > self.membership.index:
-            self._use(membership)
+            self._apply_membership(membership)
             with trio.CancelScope(shield=True), suppress(OSError):  # the folder may be read-only or full
-                await trio.to_thread.run_sync(remember, self.config, membership)
+                await trio.to_thread.run_sync(save_cached_membership, self.config, membership)
 
     async def _fetch_membership(self, slot: int) -> bool:
         """Fetch the membership and the health hints from one member, and apply them. Returns whether the member is
@@ -262,45 +267,47 @@ class MetaClient:
             with suppress(TrilithError, *UNDECODABLE):  # a later poll tries another member
                 body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
                 response = decode_members(body)
-                self._known.note_slow_sync(response.slow_sync_s, trio.current_time())
+                self._cluster_view.record_slow_sync(response.slow_sync_s, trio.current_time())
                 self._is_large[slot] = response.is_large
                 if not response.may_be_fork:
-                    await self.learn(response.applied)
+                    await self.adopt_membership(response.applied)
                 if not response.is_asleep:
-                    note_use()
+                    record_drive_use()
                 return response.is_idle
         return False
 
-    async def _follow_membership(self) -> None:
+    async def _poll_membership(self) -> None:
         """Poll the members in rotation for the membership, the duration of slow disk syncs, and whether the cluster is
         idle."""
         for number in itertools.count():
-            await tick(MEMBERSHIP_POLL_S)
+            await sleep_until_poll(MEMBERSHIP_POLL_S)
             up = [slot for slot, channel in sorted(self._channels.items()) if channel.connected]
             if is_idle():  # polling a local member suffices: without a quorum, it would not report idle
                 up = [slot for slot in up if self._channels[slot].is_local] or up
             if not (up and await self._fetch_membership(up[number % len(up)])):
-                note_activity()
+                record_activity()
 
-    async def _follow_leader(self) -> None:
+    async def _watch_for_silent_leader(self) -> None:
         """Move calls away from a silent leader once a majority follows another leader.
 
         A paused leader keeps its connections open, so each call would otherwise wait for the timeout of its attempt. A
         leader that is only slow keeps its calls, because the majority has not elected another leader.
         """
         while True:
-            await self._called.wait()
-            self._called = trio.Event()
+            await self._call_started.wait()
+            self._call_started = trio.Event()
             while (
-                (channel := self._channels.get(slot := self._known.leader or 0)) and self._urgent and channel.has_calls
+                (channel := self._channels.get(slot := self._cluster_view.leader or 0))
+                and self._urgent_calls
+                and channel.has_calls
             ):
                 await trio.sleep(LEADER_CHECK_S)
-                if not self._urgent or channel.idle_s() < LEADER_SILENT_S:
+                if not self._urgent_calls or channel.idle_s() < LEADER_SILENT_S:
                     continue
-                statuses = await self._statuses(self._channels.keys() - {slot}, LEADER_CHECK_S)
+                statuses = await self._fetch_statuses(self._channels.keys() - {slot}, LEADER_CHECK_S)
                 leader = majority_leader(statuses, 2 * self._majority - 1)
-                if leader in self._channels.keys() - {slot} and self._known.leader == slot:
-                    self._known.leader = leader
+                if leader in self._channels.keys() - {slot} and self._cluster_view.leader == slot:
+                    self._cluster_view.leader = leader
                     channel.expire_calls()
 
     async def commit[R](
@@ -313,9 +320,9 @@ class MetaClient:
         space: int = DEFAULT_SPACE,
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
-        objects: Objects = (),
+        objects: AuthorizedObjects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
-        origin: Origin | None = None,
+        origin: ChangeOrigin | None = None,
     ) -> R:
         """Commit a command exactly once per idempotency `key` (16 bytes; a new key by default), and return its result.
 
@@ -327,8 +334,8 @@ class MetaClient:
         the command may also have been applied.
         """
         key = key or os.urandom(16)
-        call = Commit(
-            self._known,
+        call = CommitCall(
+            self._cluster_view,
             command,
             key=key,
             deadline=deadline,
@@ -339,17 +346,17 @@ class MetaClient:
             access_subjects=access_subjects,
             origin=origin,
         )
-        return await self._run(call, trace_id, space)
+        return await self._run_call(call, trace_id, space)
 
-    def expect_read(self, trace_id: str) -> None:
+    def prepare_read(self, trace_id: str) -> None:
         """Prepare for a read that a newly arrived request is likely to make. Another host can then confirm that the
         local database is current while the request is still being authorized.
 
         The read counts as having started now, unless this client first calls a member or receives new access rules.
         """
-        leader = self._channels.get(self._known.leader or 0)
+        leader = self._channels.get(self._cluster_view.leader or 0)
         if self._direct is not None and leader is not None and self._direct.prepare(leader):
-            self._expected = trace_id, self.access_revision
+            self._expected_read = trace_id, self.access_revision
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
         """Run a query and return its result.
@@ -359,33 +366,33 @@ class MetaClient:
         in time.
         """
         if self._direct is not None:
-            leader = self._channels.get(self._known.leader or 0)
+            leader = self._channels.get(self._cluster_view.leader or 0)
             known = self.access_revision
-            prepared, self._expected = self._expected == (trace_id, known), None
+            prepared, self._expected_read = self._expected_read == (trace_id, known), None
             found = await self._direct.read(query, space, known, leader, prepared=prepared)
             try:
                 if found is not None:
-                    return cast(A, self._known.checked(*found))
+                    return cast(A, self._cluster_view.accept_query_result(*found))
             except TrilithError as error:
                 # An alias may refer to a time that is newer than the local database.
                 if error.code not in ("NoSuchBucket", "TimeNotReached"):
                     raise
         if type(query) is ListChunks and query.may_lag:
-            answer = await self._shared.answer(encode(QueryRequest(space, query)), deadline)
+            answer = await self._shared_reads.read_from_next_member(encode(QueryRequest(space, query)), deadline)
             if answer:
-                return cast(A, self._known.result(answer, 0, ()))
-        call = Read(self._known, query, deadline=deadline, space=space)
-        return await self._run(call, trace_id, space, urgent=type(query) is not WatchFeeds)
+                return cast(A, self._cluster_view.decode_query_result(answer, 0, ()))
+        call = ReadCall(self._cluster_view, query, deadline=deadline, space=space)
+        return await self._run_call(call, trace_id, space, urgent=type(query) is not WatchFeeds)
 
-    async def index(self, *, deadline: float) -> int:
+    async def read_index(self, *, deadline: float) -> int:
         """Return a log index that covers every command acknowledged before this call.
 
         Raises Refused if the member refuses the call, and Unavailable if no leader responds in time.
         """
-        return await self._run(Index(self._known, deadline=deadline), "", DEFAULT_SPACE)
+        return await self._run_call(ReadIndexCall(self._cluster_view, deadline=deadline), "", DEFAULT_SPACE)
 
-    async def _run[T](self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True) -> T:
-        self._expected = None
+    async def _run_call[T](self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True) -> T:
+        self._expected_read = None
         while True:
             try:
                 step = call.next(trio.current_time())
@@ -396,39 +403,39 @@ class MetaClient:
                 await trio.sleep(step.seconds)
                 continue
             channel = self._channels[step.slot]
-            self._called.set()
-            self._urgent += urgent
+            self._call_started.set()
+            self._urgent_calls += urgent
             try:
                 body = await channel.call(step.method, step.body, deadline=step.until, trace_id=trace_id, space=space)
             except TrilithError as error:
-                call.failed(error)
+                call.handle_failure(error)
             else:
-                result = call.answered(body, trio.current_time())
+                result = call.record_response(body, trio.current_time())
                 if result is not None:
                     return result
             finally:
-                self._urgent -= urgent
+                self._urgent_calls -= urgent
 
     async def status(self) -> list[MemberStatus]:
         """Return the status of every member, including unreachable members, sorted by slot. The result is not
         linearizable."""
-        statuses = await self._statuses(self._channels)
+        statuses = await self._fetch_statuses(self._channels)
         if any(status.membership_index > self.membership.index for status in statuses):
             with trio.move_on_after(self.status_timeout_s):
-                await self.refresh()
-            statuses = await self._statuses(self._channels)
+                await self.refresh_membership()
+            statuses = await self._fetch_statuses(self._channels)
         statuses = [status for status in statuses if status.slot in self._channels]
         for status in sorted(statuses, key=lambda status: status.term):
             if status.role == "leader":
-                self.leads(status.slot)
+                self.record_leader(status.slot)
         return sorted(statuses, key=lambda status: status.slot)
 
-    async def leader_refusal(self) -> str:
+    async def leader_refusal_code(self) -> str:
         """Return the error code with which the leader currently refuses new data. Returns an empty string if the leader
         accepts data or does not respond."""
-        return next((one.refusal for one in await self._statuses([self.leader or 0]) if one.role == "leader"), "")
+        return next((one.refusal for one in await self._fetch_statuses([self.leader or 0]) if one.role == "leader"), "")
 
-    async def _statuses(self, slots: Iterable[int], timeout_s: float = math.inf) -> list[MemberStatus]:
+    async def _fetch_statuses(self, slots: Iterable[int], timeout_s: float = math.inf) -> list[MemberStatus]:
         """Return the status of these members, in the order of their responses. Members that miss the timeout are
         omitted."""
         found: dict[int, MemberStatus] = {}
@@ -453,10 +460,10 @@ class MetaClient:
             )
         found[slot] = status
 
-    def leads(self, slot: int) -> None:
+    def record_leader(self, slot: int) -> None:
         """Record that the member in `slot` has reported itself as the leader."""
         if slot in self._channels:
-            self._known.leader = slot
+            self._cluster_view.leader = slot
 
     def channel(self, slot: int) -> Channel:
         return self._channels[slot]

@@ -23,7 +23,7 @@ PAUSE_MS_MAX = 10 * 86_400_000
 weekends)."""
 
 
-class Reading(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ClockReading(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The values of a leader's clocks at the moment it proposes a log entry.
 
     `elapsed_ms` is the monotonic time since the leader's previous reading, or since it last received an entry, so no
@@ -46,11 +46,11 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     added: ClassVar = {"paused_ms": 4}
 
-    def after(self, reading: Reading) -> "Clock":
+    def advanced_by(self, reading: ClockReading) -> "Clock":
         """Return the clock after a log entry with this reading has been applied."""
         return Clock(reading.wall_ms, self.counted_ms + reading.elapsed_ms, self.paused_ms)
 
-    def after_pause(self) -> "Clock":
+    def with_downtime_counted(self) -> "Clock":
         """Return the clock with the cluster's downtime recorded in `paused_ms`, unless that downtime is too long. Call
         this once the wall clock is known to be synchronized."""
         if self.for_expiry.unconfirmed_ms > PAUSE_MS_MAX:
@@ -70,12 +70,12 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return ahead_ms if abs(ahead_ms) > TOLERANCE_MS else 0
 
     @property
-    def passed_ms(self) -> int:
+    def trusted_now_ms(self) -> int:
         """The latest time that has certainly passed. Retention dates are compared with this time."""
         return self.counted_ms if self.unconfirmed_ms > 0 else self.wall_ms
 
     @property
-    def advice(self) -> str:
+    def operator_advice(self) -> str:
         """A message for the operator that explains why the wall clock is not trusted, and how to confirm it."""
         hours = abs(self.unconfirmed_ms) / 3_600_000
         late = f"{hours:.1f} hours" if hours < 48 else f"{hours / 24:,.0f} days"
@@ -85,12 +85,12 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
             subject = f"expiry is {'late' if self.for_expiry.unconfirmed_ms > 0 else 'on time'}, and retention is"
         return f"{subject} {late} late: {cause}; if the date is right, run: trilith clock --confirm"
 
-    def earliest_ms(self, state_time_ms: int) -> int:
-        """Return the current time according to whichever clock is furthest behind. Unlike `passed_ms`, it never follows
-        a jump of the wall clock, so it can measure ages that are shorter than the tolerance."""
-        return min(self.wall_ms, self.counted_ms, self.date_ms(state_time_ms))
+    def earliest_now_ms(self, state_time_ms: int) -> int:
+        """Return the current time according to whichever clock is furthest behind. Unlike `trusted_now_ms`, it never
+        follows a jump of the wall clock, so it can measure ages that are shorter than the tolerance."""
+        return min(self.wall_ms, self.counted_ms, self.write_timestamp_ms(state_time_ms))
 
-    def date_ms(self, state_time_ms: int) -> int:
+    def write_timestamp_ms(self, state_time_ms: int) -> int:
         """Return the timestamp to store for data that is written now.
 
         This is the state time, unless the state time is far from the later of the wall clock and the counted time. Ages

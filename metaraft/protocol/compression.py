@@ -9,15 +9,15 @@ import msgspec
 
 from cluster.limits import CHUNK_BYTES, KIB
 
-COMPRESSION_LEVEL = 4
+COMPRESSION_FEATURE_LEVEL = 4
 """The feature level that introduced compression."""
 
 FRAME_BYTES = 256 * KIB
 """The uncompressed size of each frame of a chunk. Only the last frame may be smaller."""
 
-_END_BYTES = 3
+_FRAME_OFFSET_BYTES = 3
 
-FRAMES_BYTES_MAX = 3 + _END_BYTES * CHUNK_BYTES // FRAME_BYTES
+FRAME_INDEX_BYTES_MAX = 3 + _FRAME_OFFSET_BYTES * CHUNK_BYTES // FRAME_BYTES
 """The maximum number of bytes that the frame index of a compressed chunk adds to a chunk reference in a command or
 row."""
 
@@ -30,7 +30,7 @@ class Compression(msgspec.Struct, frozen=True, array_like=True, gc=False):
     encrypted: bool = False
     existing: bool = False
 
-    def covers(self, *, is_encrypted: bool) -> bool:
+    def applies_to(self, *, is_encrypted: bool) -> bool:
         """Return whether these settings compress an encrypted or an unencrypted object, depending on `is_encrypted`."""
         return self.encrypted if is_encrypted else self.plain
 
@@ -46,35 +46,39 @@ class Frames(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ends: bytes
 
     @classmethod
-    def of(cls, content_bytes: int, lengths: Iterable[int]) -> Self:
+    def from_lengths(cls, content_bytes: int, lengths: Iterable[int]) -> Self:
         """Build the frame index from the stored lengths of the frames."""
-        return cls(content_bytes, b"".join(end.to_bytes(_END_BYTES) for end in accumulate(lengths)))
+        return cls(content_bytes, b"".join(end.to_bytes(_FRAME_OFFSET_BYTES) for end in accumulate(lengths)))
 
     @property
     def chunk_bytes(self) -> int:
         """The length of the chunk as it is stored."""
-        return int.from_bytes(self.ends[-_END_BYTES:])
+        return int.from_bytes(self.ends[-_FRAME_OFFSET_BYTES:])
 
-    def start_of(self, number: int) -> int:
+    def frame_start(self, number: int) -> int:
         """Return the offset in the stored chunk at which the frame `number` starts, which is also where the previous
         frame ends."""
-        return int.from_bytes(self.ends[(number - 1) * _END_BYTES : number * _END_BYTES]) if number else 0
+        return (
+            int.from_bytes(self.ends[(number - 1) * _FRAME_OFFSET_BYTES : number * _FRAME_OFFSET_BYTES])
+            if number
+            else 0
+        )
 
-    def lengths_of(self, number: int) -> tuple[int, int]:
+    def frame_lengths(self, number: int) -> tuple[int, int]:
         """Return the stored length and the uncompressed length of a frame. They are equal if the frame is not
         compressed."""
         content_bytes = min(FRAME_BYTES, self.content_bytes - number * FRAME_BYTES)
-        return self.start_of(number + 1) - self.start_of(number), content_bytes
+        return self.frame_start(number + 1) - self.frame_start(number), content_bytes
 
-    def cover(self, start: int, stop: int) -> tuple[int, int]:
+    def stored_range(self, start: int, stop: int) -> tuple[int, int]:
         """Return the byte range in the stored chunk of the frames that contain the uncompressed bytes [start, stop)."""
-        return self.start_of(start // FRAME_BYTES), self.start_of(-(-stop // FRAME_BYTES))
+        return self.frame_start(start // FRAME_BYTES), self.frame_start(-(-stop // FRAME_BYTES))
 
     def invalid(self) -> str | None:
         """Return the reason why this frame index is invalid, or None if it is valid."""
         count = -(-self.content_bytes // FRAME_BYTES)
-        if not self.chunk_bytes < self.content_bytes <= CHUNK_BYTES or len(self.ends) != count * _END_BYTES:
+        if not self.chunk_bytes < self.content_bytes <= CHUNK_BYTES or len(self.ends) != count * _FRAME_OFFSET_BYTES:
             return f"these are not the frames of a compressed chunk with {self.content_bytes} bytes of content"
-        if not all(0 < stored <= content for stored, content in map(self.lengths_of, range(count))):
+        if not all(0 < stored <= content for stored, content in map(self.frame_lengths, range(count))):
             return "a frame is empty, or longer than its content"
         return None

@@ -16,7 +16,7 @@ from metaraft.protocol.results import Failed, refused
 NO_CONDITION = Condition()
 
 
-class Present(msgspec.Struct, frozen=True):
+class ConditionTarget(msgspec.Struct, frozen=True):
     """The properties of a version that conditions depend on."""
 
     etag: str
@@ -24,47 +24,47 @@ class Present(msgspec.Struct, frozen=True):
     size: int = 0
 
 
-def unmet(condition: Condition, present: Present | None, key: str) -> Failed | None:
-    """Return a PreconditionFailed refusal if the version does not meet the condition, or None if it does. `present` is
+def check_condition(condition: Condition, current: ConditionTarget | None, key: str) -> Failed | None:
+    """Return a PreconditionFailed refusal if the version does not meet the condition, or None if it does. `current` is
     None if there is no version, or if the version is a delete marker."""
-    reason = _unmet(condition, present)
+    reason = _condition_failure_reason(condition, current)
     return None if reason is None else refused("PreconditionFailed", f"{reason}: {key!r}")
 
 
-def _unmet(condition: Condition, present: Present | None) -> str | None:
+def _condition_failure_reason(condition: Condition, current: ConditionTarget | None) -> str | None:
     match = condition.if_match
     if match is not None:
-        if present is None:
+        if current is None:
             return "If-Match was given and there is no such object"
-        if "*" not in match and present.etag not in match:
-            return f"If-Match names other ETags than {present.etag}"
-    elif _after(present, condition.if_unmodified_since_ms) is True:
+        if "*" not in match and current.etag not in match:
+            return f"If-Match names other ETags than {current.etag}"
+    elif _is_created_after(current, condition.if_unmodified_since_ms) is True:
         return "it was modified after If-Unmodified-Since"
     none_match = condition.if_none_match
     if none_match is not None:
-        if present is not None and ("*" in none_match or present.etag in none_match):
-            return f"If-None-Match forbids the ETag {present.etag}"
-    elif _after(present, condition.if_modified_since_ms) is False:
+        if current is not None and ("*" in none_match or current.etag in none_match):
+            return f"If-None-Match forbids the ETag {current.etag}"
+    elif _is_created_after(current, condition.if_modified_since_ms) is False:
         return "it was not modified after If-Modified-Since"
-    return _differs(condition, present)
+    return _time_or_size_mismatch(condition, current)
 
 
-def _differs(condition: Condition, present: Present | None) -> str | None:
+def _time_or_size_mismatch(condition: Condition, current: ConditionTarget | None) -> str | None:
     made_ms, size = condition.if_made_ms, condition.if_size
     if made_ms is None and size is None:
         return None
-    if present is None:
+    if current is None:
         return "a time or size was given and there is no such object"
-    if made_ms is not None and present.created_ms // 1000 != made_ms // 1000:
+    if made_ms is not None and current.created_ms // 1000 != made_ms // 1000:
         return "it was not last modified at the time given"
-    if size is not None and present.size != size:
-        return f"it has {present.size} bytes, not {size}"
+    if size is not None and current.size != size:
+        return f"it has {current.size} bytes, not {size}"
     return None
 
 
-def _after(present: Present | None, since_ms: int | None) -> bool | None:
+def _is_created_after(current: ConditionTarget | None, since_ms: int | None) -> bool | None:
     """Return whether the version was created after `since_ms`, comparing whole seconds. Returns None if the version or
     the time is missing."""
-    if present is None or since_ms is None:
+    if current is None or since_ms is None:
         return None
-    return present.created_ms // 1000 > since_ms // 1000
+    return current.created_ms // 1000 > since_ms // 1000

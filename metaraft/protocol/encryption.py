@@ -32,13 +32,13 @@ class Encryption(msgspec.Struct, frozen=True, array_like=True):
     list_key: WrappedKey | None = None
 
     @property
-    def strength(self) -> int:
+    def protection_level(self) -> int:
         """The level of protection: 1 if permission to read the object is enough to use its key, and 2 if the reader
         also needs access to a specific key. An unencrypted object counts as 0."""
         return 1 if self.key.name == DEFAULT_KEY else 2
 
     @property
-    def by_named_key(self) -> WrappedKey | None:
+    def key_wrapped_by_named_key(self) -> WrappedKey | None:
         """The key in this encryption that is wrapped by a named key, or None. There is at most one such key."""
         wrapped = self.list_key or self.key
         return wrapped if wrapped.name else None
@@ -64,6 +64,6 @@ class BucketEncryption(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return name if name and not self.key.endswith("aws/s3") else DEFAULT_KEY
 
     @property
-    def strength(self) -> int:
-        """The level of protection (`Encryption.strength`) that this default encryption gives to new objects."""
+    def protection_level(self) -> int:
+        """The level of protection (`Encryption.protection_level`) that this default encryption gives to new objects."""
         return 0 if self.mode is None else 1 if self.key_name == DEFAULT_KEY else 2

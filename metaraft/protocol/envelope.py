@@ -4,12 +4,12 @@ from collections.abc import Sequence
 
 import msgspec
 
-from metaraft.protocol.clock import Reading
+from metaraft.protocol.clock import ClockReading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.objects import ObjectAccess
-from metaraft.protocol.feed import Origin
+from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
-from metaraft.protocol.model import Version, Which
+from metaraft.protocol.model import Version, VersionSelector
 
 
 class ObjectName(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -17,13 +17,13 @@ class ObjectName(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     bucket: str
     key: str
-    which: Which | None = None
+    which: VersionSelector | None = None
 
 
-type Objects = tuple[tuple[ObjectName, ObjectAccess], ...]
+type AuthorizedObjects = tuple[tuple[ObjectName, ObjectAccess], ...]
 
 
-def access_of(version: Version | None) -> ObjectAccess:
+def access_attributes(version: Version | None) -> ObjectAccess:
     """Return the properties of a version that authorization can depend on: its owner, ACL and tags."""
     return None if version is None else (version.owner, version.acl, version.tags)
 
@@ -52,9 +52,9 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
     command: AnyCommand
     buckets: tuple[tuple[str, int], ...] = ()
     access_revision: int = 0
-    objects: Objects = ()
+    objects: AuthorizedObjects = ()
     access_subjects: Subjects = (EVERY_SUBJECT,)
-    origin: Origin | None = None
+    origin: ChangeOrigin | None = None
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True):
@@ -62,7 +62,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
 
     state_time_ms: int
     envelopes: tuple[msgspec.Raw, ...]
-    reading: Reading | None = None
+    reading: ClockReading | None = None
 
 
 class DecodedBatch(msgspec.Struct, frozen=True):
@@ -74,5 +74,5 @@ class DecodedBatch(msgspec.Struct, frozen=True):
 
     state_time_ms: int
     envelopes: Sequence[Envelope]
-    reading: Reading | None = None
+    reading: ClockReading | None = None
     has_checked_versions: bool = False

@@ -15,7 +15,7 @@ from metaraft.protocol.originals import version_id
 SUBSCRIPTIONS_MAX = 100
 """The maximum number of subscriptions of one bucket. S3 has the same limit for notification configurations."""
 
-CONFIG_BYTES_MAX = 512 * KIB
+SUBSCRIPTION_CONFIG_BYTES_MAX = 512 * KIB
 """The maximum total size of the configurations of a bucket's subscriptions. They must fit into one command."""
 
 type ChangeKind = Literal[
@@ -45,7 +45,7 @@ the version readable.
 """
 
 
-class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ChangeOrigin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The request that caused a change; empty for the cluster's own work.
 
     `principal` is the caller's name, and `address` the IP address of the client. `post` marks an upload by a browser
@@ -84,7 +84,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     versioned: bool = False
     size: int = 0
     etag: str = ""
-    origin: Origin = Origin()
+    origin: ChangeOrigin = ChangeOrigin()
     number: int = 0
     offset: int = 0
     storage_class: str = ""
@@ -139,7 +139,7 @@ class ChangedFeeds(msgspec.Struct, array_like=True):
     dropped: int = 0
 
 
-class Gap(msgspec.Struct, frozen=True, array_like=True):
+class FeedGap(msgspec.Struct, frozen=True, array_like=True):
     """A period from `from_ms` to `to_ms` in which a subscription has missed changes.
 
     The reason `trimmed` means that up to `changes` undelivered changes were deleted because the feed reached its size
@@ -163,7 +163,7 @@ class Subscriber(msgspec.Struct, frozen=True, array_like=True):
     blocks: bool = False
 
 
-class Progress(msgspec.Struct, frozen=True, array_like=True):
+class SubscriptionProgress(msgspec.Struct, frozen=True, array_like=True):
     """The delivery progress of a subscription. All changes up to `cursor` are finished, and `ahead` counts the later
     changes that are finished too.
 
@@ -193,8 +193,8 @@ class Subscription(msgspec.Struct, frozen=True, array_like=True):
     subscriber: Subscriber
     since: int
     generation: int
-    progress: Progress
-    gap: Gap | None = None
+    progress: SubscriptionProgress
+    gap: FeedGap | None = None
     missed: int = 0
 
     @property

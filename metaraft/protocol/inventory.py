@@ -5,20 +5,20 @@ import re
 
 import msgspec
 
-from metaraft.protocol.jobs import Starter
+from metaraft.protocol.jobs import JobStarter
 from metaraft.protocol.locks import DAY_MS
 
 INVENTORIES_MAX = 100
 """The maximum number of inventories of one bucket, which is the number that S3 lists on one page."""
 
-FILES_MAX = 10_000
+REPORT_FILES_MAX = 10_000
 """The maximum number of files of one inventory report. A single query returns their rows, and a single command deletes
 them."""
 
-NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
+INVENTORY_NAME_PATTERN = re.compile(r"[A-Za-z0-9._-]{1,64}")
 """The syntax that S3 requires for the id of an inventory."""
 
-AHEAD_MS_MAX = 8 * DAY_MS
+DUE_AHEAD_MS_MAX = 8 * DAY_MS
 """How far in the future inventory work can plausibly be due. A later due time was set by a clock that ran ahead, so
 that work is treated as due immediately."""
 
@@ -26,12 +26,12 @@ type Position = tuple[str, int | None]
 """Where a listing continues: after a key, or after the version of that key with this revision."""
 
 
-class Definition(msgspec.Struct, frozen=True, array_like=True):
+class InventoryDefinition(msgspec.Struct, frozen=True, array_like=True):
     """The definition of an inventory. `configuration` is encoded by the API, and reports are made with the permissions
     of `starter`. `every_days` is 1 or 7, or 0 if reports are only made on request."""
 
     configuration: bytes
-    starter: Starter
+    starter: JobStarter
     every_days: int
 
 
@@ -43,7 +43,7 @@ class ReportFile(msgspec.Struct, frozen=True, array_like=True):
     objects: int
 
 
-class Report(msgspec.Struct, frozen=True, array_like=True):
+class InventoryReportRow(msgspec.Struct, frozen=True, array_like=True):
     """An inventory report, which lists the bucket snapshot with this `revision`. `after` is where the listing
     continues, or None once all objects are listed. `manifest` is the location (`BUCKET/KEY`) of the manifest of a
     complete report."""
@@ -66,12 +66,12 @@ class Inventory(msgspec.Struct, frozen=True, array_like=True):
     """
 
     name: str
-    definition: Definition
+    definition: InventoryDefinition
     due_ms: int | None = None
-    running: Report | None = None
-    last: Report | None = None
+    running: InventoryReportRow | None = None
+    last: InventoryReportRow | None = None
     error: str = ""
     error_ms: int = 0
 
     def is_due(self, date_ms: int) -> bool:
-        return self.due_ms is not None and not date_ms < self.due_ms <= date_ms + AHEAD_MS_MAX
+        return self.due_ms is not None and not date_ms < self.due_ms <= date_ms + DUE_AHEAD_MS_MAX

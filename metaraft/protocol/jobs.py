@@ -13,24 +13,24 @@ from metaraft.protocol.quotas import QuotaKind
 
 type JobKind = Literal["restore", "clone", "rename"]
 type JobState = Literal["running", "done", "cancelled", "failed"]
-type Reserved = dict[QuotaKind, Usage]
+type QuotaReservations = dict[QuotaKind, Usage]
 """The usage that a job's keys, up to a given key, will add to each quota of the job's target."""
 
-RUNNING_MAX = 64
+RUNNING_JOBS_MAX = 64
 """The maximum number of jobs that run concurrently in a cluster. They share the steward's time, so more jobs would not
 finish sooner."""
 
 RUNNING_PER_BUCKET_MAX = 8
 """The maximum number of running jobs with the same source bucket."""
 
-ENDED_MAX = 100
+FINISHED_JOBS_MAX = 100
 """The maximum number of finished jobs whose records a cluster keeps."""
 
-SKIPPED_NAMED_MAX = 20
+SKIPPED_KEYS_LISTED_MAX = 20
 """The maximum number of skipped keys that a job lists by name. All skipped keys are also counted by reason."""
 
 
-class Scope(msgspec.Struct, frozen=True, array_like=True):
+class JobScope(msgspec.Struct, frozen=True, array_like=True):
     """The source and the target of a job. The job copies the objects under `prefix` in `bucket` to `to_prefix` in
     `to_bucket`. It reads them as of `point`, or in their current state if `point` is None.
 
@@ -53,22 +53,24 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
         """Return the target key that corresponds to a source key. The result may be empty or too long."""
         return self.to_prefix + key[len(self.prefix) :]
 
-    def leaves_plain(self, source: Version | None, target: Bucket) -> bool:
+    def leaves_unencrypted(self, source: Version | None, target: Bucket) -> bool:
         """Return whether a restore puts an unencrypted object into a bucket with default encryption, and no background
         rewrite will encrypt it."""
         encrypts = target.encryption is not None and target.encryption.mode is not None
         is_plain = source is not None and source.encryption is None
         return self.kind == "restore" and is_plain and encrypts and not target.encrypts_existing
 
-    def leaves_weaker(self, source: Version | None, old: Version | None, target: Bucket) -> bool:
+    def weakens_encryption(self, source: Version | None, old: Version | None, target: Bucket) -> bool:
         """Return whether a restore or clone stores an object with weaker encryption than the bucket's default, or than
-        the object that it replaces. The case that `leaves_plain` covers is excluded."""
-        if source is None or self.kind == "rename" or self.leaves_plain(source, target):
+        the object that it replaces. The case that `leaves_unencrypted` covers is excluded."""
+        if source is None or self.kind == "rename" or self.leaves_unencrypted(source, target):
             return False
         will_encrypt = target.encrypts_existing and self.kind == "restore"
         own = source.encryption or (target.encryption if will_encrypt else None)
         others = (target.encryption, None if old is None else old.encryption)
-        return any(other.strength > (own.strength if own else 0) for other in others if other is not None)
+        return any(
+            other.protection_level > (own.protection_level if own else 0) for other in others if other is not None
+        )
 
     @property
     def takes_snapshot(self) -> bool:
@@ -77,7 +79,7 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
         return self.kind == "restore" or (self.kind == "clone" and self.point is None)
 
     @property
-    def written(self) -> tuple[tuple[str, str], ...]:
+    def modified_prefixes(self) -> tuple[tuple[str, str], ...]:
         """The (bucket, prefix) pairs that the job modifies."""
         target = self.to_bucket, "" if self.kind == "clone" else self.to_prefix
         return (target, (self.bucket, self.prefix)) if self.kind == "rename" else (target,)
@@ -88,7 +90,7 @@ class Counts(msgspec.Struct):
 
     `bytes` is the total size of the created and replaced objects. `kept` counts the new keys that a restore was told to
     keep. `plain` counts the restored objects that stay unencrypted in a bucket with default encryption, and `weaker`
-    counts the objects for which `Scope.leaves_weaker` is true.
+    counts the objects for which `JobScope.weakens_encryption` is true.
     """
 
     created: int = 0
@@ -111,7 +113,7 @@ class Counts(msgspec.Struct):
     def changed(self) -> int:
         return self.created + self.replaced + self.deleted
 
-    def count(self, new: Version | None, old: Version | None) -> None:
+    def count_change(self, new: Version | None, old: Version | None) -> None:
         """Count one key as created, replaced or deleted. `new` and `old` are None if there is no object."""
         if new is None:
             self.deleted += 1
@@ -125,12 +127,12 @@ class Counts(msgspec.Struct):
         return Counts(*(mine + theirs for mine, theirs in pairs))
 
 
-class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class JobStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The change that a job makes for one key. `key` is the name in the source.
 
-    `source` and `target` are the fingerprints (`mark_of`) of the versions that the step was authorized for. If `source`
-    is empty, the target is deleted. The new version has the content, metadata, tags, encryption and storage class of
-    the source, and within one bucket also its owner and ACL.
+    `source` and `target` are the fingerprints (`version_fingerprint`) of the versions that the step was authorized for.
+    If `source` is empty, the target is deleted. The new version has the content, metadata, tags, encryption and storage
+    class of the source, and within one bucket also its owner and ACL.
     """
 
     key: str
@@ -146,7 +148,7 @@ class Skip(msgspec.Struct, frozen=True):
     message: str
 
 
-class Starter(msgspec.Struct, frozen=True, array_like=True):
+class JobStarter(msgspec.Struct, frozen=True, array_like=True):
     """The caller who started a job.
 
     `name` is for display, and `identity` identifies the caller uniquely. `actor` is encoded by the API, and lets the
@@ -169,9 +171,9 @@ class BucketJob(msgspec.Struct, array_like=True):
     """
 
     job_id: int
-    scope: Scope
+    scope: JobScope
     bucket_ids: tuple[int, int]
-    starter: Starter
+    starter: JobStarter
     started_ms: int
     changed_ms: int
     snapshot: str = ""
@@ -184,7 +186,7 @@ class BucketJob(msgspec.Struct, array_like=True):
     skipped: tuple[Skip, ...] = ()
     reasons: dict[str, int] = {}
     error: str = ""
-    reserved: Reserved = {}
+    reserved: QuotaReservations = {}
 
     added: ClassVar = {"reserved": 4}
 
@@ -196,7 +198,7 @@ class JobDone(msgspec.Struct, frozen=True, tag="job_done"):
     job: BucketJob
 
 
-def mark_of(version: Version | None) -> bytes:
+def version_fingerprint(version: Version | None) -> bytes:
     """Return a fingerprint of a version's revision and of the attributes that authorization depends on (owner, ACL,
     tags). Returns empty bytes for None."""
     if version is None:
@@ -204,7 +206,7 @@ def mark_of(version: Version | None) -> bytes:
     return blake3(msgspec.msgpack.encode((version.revision, version.owner, version.acl, version.tags))).digest(16)
 
 
-def invalid_scope(scope: Scope) -> str | None:
+def invalid_scope(scope: JobScope) -> str | None:
     """Return the reason why a job scope is invalid, or None if it is valid."""
     for prefix in (scope.prefix, scope.to_prefix):
         if len(prefix.encode()) > KEY_BYTES_MAX or "\x00" in prefix:
@@ -217,12 +219,12 @@ def invalid_scope(scope: Scope) -> str | None:
             return "a clone needs a new bucket, and keeps the keys"
         case "rename" if scope.point is not None:
             return "the past cannot be renamed"
-        case "rename" if is_one_bucket and overlap(scope.prefix, scope.to_prefix):
+        case "rename" if is_one_bucket and prefixes_overlap(scope.prefix, scope.to_prefix):
             return "one prefix begins with the other; move the keys to a third prefix first"
         case _:
             return None
 
 
-def overlap(one: str, other: str) -> bool:
+def prefixes_overlap(one: str, other: str) -> bool:
     """Return whether two prefixes overlap, which means that one starts with the other."""
     return one.startswith(other) or other.startswith(one)

@@ -9,8 +9,8 @@ and a command that uses the addition enters the log only at that level.
 | a command | `level_min = 2` in its class |
 | a field of a command, a result, a row, or a struct inside one | `added: ClassVar = {"acl": 2}` in its class |
 | a checksum algorithm | an entry in `ADDED_ALGORITHMS` |
-| a kind of IAM entity | an entry in `ADDED_KINDS` |
-| a kind of target | an entry in `ADDED_TARGET_KINDS` |
+| a kind of IAM entity | an entry in `ENTITY_KIND_LEVELS` |
+| a kind of target | an entry in `TARGET_KIND_LEVELS` |
 
 An added field follows all older fields, and its default selects the behaviour of earlier releases. While the field has
 its default it needs no level, and `metaraft.rows.encoding` omits it from the row.
@@ -25,21 +25,21 @@ from msgspec.structs import fields, replace
 
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.disks import RegisterDisk
-from metaraft.protocol.compression import COMPRESSION_LEVEL
-from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
-from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, ChunkRef, Coded
-from metaraft.protocol.struct_functions import compiled, is_set, tuple_fields
-from metaraft.protocol.targets import ADDED_TARGET_KINDS, TargetKind
+from metaraft.protocol.compression import COMPRESSION_FEATURE_LEVEL
+from metaraft.protocol.iam.model import ENTITY_KIND_LEVELS, EntityKind
+from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, ChunkRef, ErasureCoded
+from metaraft.protocol.struct_functions import compile_struct_function, differs_from_default_source, tuple_fields
+from metaraft.protocol.targets import TARGET_KIND_LEVELS, TargetKind
 
-type _Rule = Callable[[Any], int]
+type _LevelFunction = Callable[[Any], int]
 """A function that returns the feature level that a value requires."""
 
-_ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS, **ADDED_TARGET_KINDS}
+_LITERAL_LEVELS = {**ADDED_ALGORITHMS, **ENTITY_KIND_LEVELS, **TARGET_KIND_LEVELS}
 
 
-def version_needed(command: AnyCommand) -> int:
+def required_level(command: AnyCommand) -> int:
     """Return the lowest feature level that supports the command and all fields and values that it uses."""
-    return _rules[type(command)](command)
+    return _level_functions[type(command)](command)
 
 
 @cache
@@ -73,60 +73,70 @@ def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> l
     return [field.name for field in fields(kind) if contains(field.type)]
 
 
-class _Rules(dict[type, _Rule]):
+class _LevelFunctions(dict[type, _LevelFunction]):
     """Maps each type to the function that computes the feature level of its values. Each function is generated on first
     use."""
 
-    def __missing__(self, kind: type) -> _Rule:
-        rule = self[kind] = _struct_rule(kind) if issubclass(kind, Struct) else lambda _: 1
+    def __missing__(self, kind: type) -> _LevelFunction:
+        rule = self[kind] = _compile_level_function(kind) if issubclass(kind, Struct) else lambda _: 1
         return rule
 
 
-def _highest(values: Iterable[object]) -> int:
+def _highest_level(values: Iterable[object]) -> int:
     level = 1
     for value in values:
-        if (needed := _rules[type(value)](value)) > level:
+        if (needed := _level_functions[type(value)](value)) > level:
             level = needed
     return level
 
 
-def _may_be_added(annotation: object) -> bool:
+def _may_require_level(annotation: object) -> bool:
     return annotation in (ChecksumAlgorithm, EntityKind, TargetKind, ChunkRef) or hasattr(annotation, "added")
 
 
 @cache
-def _struct_rule(kind: type[Struct]) -> _Rule:
+def _compile_level_function(kind: type[Struct]) -> _LevelFunction:
     """Generate a function that returns the feature level that an instance of `kind` requires. For speed, it checks only
     the fields that can require a level."""
     names, added, tuples = kind.__struct_fields__, added_fields(kind), tuple_fields(kind)
     assert names[len(names) - len(added) :] == tuple(name for name, _, _ in added), "added fields follow all others"
     checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
     lines = [f"level = {getattr(kind, 'level_min', 1)}"]
-    lines += [f"if {is_set(name, default)}: level = max(level, {since})" for name, default, since in added]
+    lines += [
+        f"if {differs_from_default_source(name, default)}: level = max(level, {since})"
+        for name, default, since in added
+    ]
     if hasattr(kind, "level_min") and "scheme" in names:
         lines.append(f"if isinstance(value.scheme, Coded): level = max(level, {CODING_LEVEL})")
-    for name in fields_containing(kind, _may_be_added):
+    for name in fields_containing(kind, _may_require_level):
         if name in checksums:
             lines.append(f"if not has_none_added(value.{name}): level = max(level, highest(value.{name}))")
         else:
             lines.append(f"for inner in value.{name}:" if name in tuples else f"if inner := value.{name}:")
             lines.append("    if (needed := rules[type(inner)](inner)) > level: level = needed")
-    used = {"rules": _rules, "highest": _highest, "Coded": Coded, "has_none_added": {*ADDED_ALGORITHMS}.isdisjoint}
-    return compiled(kind, [*lines, "return level"], used | {f"default_{name}": default for name, default, _ in added})
+    used = {
+        "rules": _level_functions,
+        "highest": _highest_level,
+        "Coded": ErasureCoded,
+        "has_none_added": {*ADDED_ALGORITHMS}.isdisjoint,
+    }
+    return compile_struct_function(
+        kind, [*lines, "return level"], used | {f"default_{name}": default for name, default, _ in added}
+    )
 
 
-def _registration_level(command: RegisterDisk) -> int:
+def _register_disk_level(command: RegisterDisk) -> int:
     """Return the feature level that a `RegisterDisk` requires. `down_since_ms` and `seat` do not count, because the
     state machine ignores them and existing releases send them at level 1."""
-    return _struct_rule(RegisterDisk)(RegisterDisk(replace(command.disk, down_since_ms=None, seat=b"")))
+    return _compile_level_function(RegisterDisk)(RegisterDisk(replace(command.disk, down_since_ms=None, seat=b"")))
 
 
-_rules = _Rules(
+_level_functions = _LevelFunctions(
     {
-        tuple: _highest,
-        dict: lambda items: _highest((*items, *items.values())),
-        str: lambda word: _ADDED_WORDS.get(word, 1),
-        ChunkRef: lambda ref: 1 if type(ref.stored) is int else COMPRESSION_LEVEL,
-        RegisterDisk: _registration_level,
+        tuple: _highest_level,
+        dict: lambda items: _highest_level((*items, *items.values())),
+        str: lambda word: _LITERAL_LEVELS.get(word, 1),
+        ChunkRef: lambda ref: 1 if type(ref.stored) is int else COMPRESSION_FEATURE_LEVEL,
+        RegisterDisk: _register_disk_level,
     }
 )

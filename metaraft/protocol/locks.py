@@ -8,15 +8,15 @@ from typing import Literal
 
 import msgspec
 
-type Mode = Literal["GOVERNANCE", "COMPLIANCE"]
+type RetentionMode = Literal["GOVERNANCE", "COMPLIANCE"]
 
 DAY_MS = 86_400_000
 
-DAYS_MAX = 36_500
-YEARS_MAX = 100
+RETENTION_DAYS_MAX = 36_500
+RETENTION_YEARS_MAX = 100
 """The longest default retention that S3 allows, in years."""
 
-UNTIL_MS_MAX = 253_402_300_799_999
+RETAIN_UNTIL_MS_MAX = 253_402_300_799_999
 """The end of the year 9999, which is the last time that ISO 8601 can write with four digits."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -26,7 +26,7 @@ class Retention(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Protects a version from deletion until `until_ms`. A request with the bypass flag can override the mode
     GOVERNANCE, but nothing can override COMPLIANCE."""
 
-    mode: Mode
+    mode: RetentionMode
     until_ms: int
 
     def __str__(self) -> str:
@@ -44,25 +44,29 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class DefaultRetention(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The retention that a bucket applies to new versions that specify none. Either `days` or `years` is 0."""
 
-    mode: Mode
+    mode: RetentionMode
     days: int = 0
     years: int = 0
 
     def invalid(self) -> str | None:
         """Return the reason why S3 does not allow this retention period, or None if it is valid."""
-        if (0 < self.days <= DAYS_MAX and not self.years) or (0 < self.years <= YEARS_MAX and not self.days):
+        if (0 < self.days <= RETENTION_DAYS_MAX and not self.years) or (
+            0 < self.years <= RETENTION_YEARS_MAX and not self.days
+        ):
             return None
-        return f"a default retention has 1 to {DAYS_MAX} days, or 1 to {YEARS_MAX} years"
+        return f"a default retention has 1 to {RETENTION_DAYS_MAX} days, or 1 to {RETENTION_YEARS_MAX} years"
 
-    def starting(self, start_ms: int) -> Retention:
+    def retention_from(self, start_ms: int) -> Retention:
         """Return the retention of a version that is created at `start_ms`. Years are calendar years, so leap days
         count."""
         days = self.days
         if self.years:
-            start = _EPOCH + timedelta(milliseconds=min(start_ms, UNTIL_MS_MAX - (YEARS_MAX + 1) * 366 * DAY_MS))
+            start = _EPOCH + timedelta(
+                milliseconds=min(start_ms, RETAIN_UNTIL_MS_MAX - (RETENTION_YEARS_MAX + 1) * 366 * DAY_MS)
+            )
             month = start.replace(day=1)  # so a period that starts on February 29 ends on March 1
             days = (month.replace(year=month.year + self.years) - month).days
-        return Retention(self.mode, min(start_ms + days * DAY_MS, UNTIL_MS_MAX))
+        return Retention(self.mode, min(start_ms + days * DAY_MS, RETAIN_UNTIL_MS_MAX))
 
 
 class BucketLock(msgspec.Struct, frozen=True, array_like=True, gc=False):

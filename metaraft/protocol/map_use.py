@@ -4,11 +4,11 @@ and in the status."""
 from cluster.limits import GIB, MAP_BYTES_MIN, MAP_PERCENT_MAX, Limits
 from cluster.text import human_bytes
 
-MAP_PERCENT_WARNED = 75
+MAP_WARNING_PERCENT = 75
 """The percentage of the LMDB map in use from which the status shows a warning."""
 
 
-def describe_map(database_bytes: int, map_bytes: int, limits: Limits) -> str:
+def describe_map_usage(database_bytes: int, map_bytes: int, limits: Limits) -> str:
     """Return a warning that states how full a member's LMDB map is, what the consequence is, and how to fix it."""
     use = (
         f"its metadata database uses {100 * database_bytes // map_bytes} % of its maximum size of "

@@ -11,7 +11,7 @@ from typing import Literal
 
 import msgspec
 
-from cluster.text import counted, human_bytes
+from cluster.text import human_bytes, plural_with_commas
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.raft.history import Landmark
 from metaraft.raft.membership import Change, Membership
@@ -27,24 +27,24 @@ QUERY_BYTES_MAX = 256 * 1024
 """The maximum size of an encoded `QueryRequest`. The largest real query lists the 640 chunks of a 5 GiB object, and has
 22 KiB."""
 
-UNHASHED = "unhashed-"
+UNHASHED_OFFER_PREFIX = "unhashed-"
 """The prefix of a snapshot offer's `blake3` field when the hash is not known yet, so that the field is only an
 identifier. The BLAKE3 hash is then sent as an extra piece after the last byte."""
 
-IN_BATCHES = "batches-"
+BATCHED_OFFER_PREFIX = "batches-"
 """The prefix of a snapshot offer's `blake3` field when the snapshot is sent in batches. The field is then only an
 identifier, and the offer's other fields describe the source at the start of the copy. Each piece is a
-`metaraft.snapshot.batches.Batch`, and its `offset` is the batch number."""
+`metaraft.snapshot.batches.RowBatch`, and its `offset` is the batch number."""
 
 
-class HashPoint(msgspec.Struct, frozen=True, array_like=True):
+class SetHashAtIndex(msgspec.Struct, frozen=True, array_like=True):
     """The hash over all rows of a member's database (the set hash) after the log entry `index` has been applied."""
 
     index: int
     set_hash: bytes
 
 
-class Dispute(msgspec.Struct, frozen=True, array_like=True):
+class Divergence(msgspec.Struct, frozen=True, array_like=True):
     """Evidence that the members' databases have diverged: each member's hash of all rows at the log entry `index`, by
     slot."""
 
@@ -72,7 +72,7 @@ class Method(enum.IntEnum):
     * CHANGE: the body is a `metaraft.raft.membership.Change`. The empty response is sent when the change is complete.
     * NOTICE: the body is an applied index, and the response is a `metaraft.direct.notices.Notice`.
     * FIND: the body is a list of encoded `QueryRequest`s for objects, and the response is
-      `metaraft.direct.notices.Answers`.
+      `metaraft.direct.notices.FindResponse`.
     * SCRUB_MIRROR: there is no body. The empty response is sent when the member has verified its mirror.
     * READ_AT: the body is an index and an encoded `QueryRequest`. The response is the `QueryResult`, or empty if the
       member has not applied that index.
@@ -148,7 +148,7 @@ class BackupRequest(msgspec.Struct, frozen=True, array_like=True):
     at_least: int
 
 
-class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
+class LeaderUpdate(msgspec.Struct, frozen=True, array_like=True):
     """The status message that a leader sends to its followers every second.
 
     * `safe_cut` is the log index up to which all members have acknowledged the entries. That fact stays true, so a late
@@ -166,7 +166,7 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     term: int
     safe_cut: int
     state_time_ms: int
-    dispute: Dispute | None = None
+    dispute: Divergence | None = None
     need_snapshot: tuple[int, ...] = ()
     retained: dict[int, int] = {}
     needed_from: int = 0
@@ -174,7 +174,7 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     slowdown: int = 1
     commit: int = 0
 
-    def sources_among(self, connected: Container[int]) -> list[int]:
+    def connected_snapshot_sources(self, connected: Container[int]) -> list[int]:
         """Return the slots of the followers that can provide a snapshot and are in `connected`."""
         return [slot for slot in self.sources if slot in connected and slot not in self.need_snapshot]
 
@@ -195,7 +195,7 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
     short_of_space: bool
     wall_ms: int
     level: int = 1
-    points: tuple[HashPoint, ...] = ()
+    points: tuple[SetHashAtIndex, ...] = ()
     incarnation: str = ""
     room_used_up: bool = False
     short_of_map: bool = False
@@ -207,9 +207,9 @@ class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
     """Body of SNAPSHOT_OFFER: requests a Raft snapshot that is newer than the log entry `last_index`.
 
     The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the sender prepares the snapshot. With
-    `takes_batches` the offer may be `IN_BATCHES`. Without `hash_first` the offer of an earlier release may be
-    `UNHASHED`. `refused` is the `blake3` of the last offer, if that snapshot failed verification. The requester repeats
-    `refused` until the sender has received it and creates a new snapshot.
+    `takes_batches` the offer may be `BATCHED_OFFER_PREFIX`. Without `hash_first` the offer of an earlier release may be
+    `UNHASHED_OFFER_PREFIX`. `refused` is the `blake3` of the last offer, if that snapshot failed verification. The
+    requester repeats `refused` until the sender has received it and creates a new snapshot.
     """
 
     last_index: int
@@ -276,7 +276,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
         return self.committed[0].entry if self.committed else 0
 
 
-class Introduction(msgspec.Struct, frozen=True, array_like=True):
+class AddressAnnouncement(msgspec.Struct, frozen=True, array_like=True):
     """Body of INTRODUCE, by which a member announces its address to another member. `index` is the log index of the
     membership that has this address. An address that is not in any membership yet is sent with an index higher than all
     real indexes."""
@@ -311,10 +311,13 @@ class Mended(msgspec.Struct, frozen=True):
 
     def describe(self, member: str) -> str:
         """Return a sentence for the operator that describes the repair."""
-        whole = (
+        completeness = (
             "it has all changes that were made before its folder was copied" if self.is_copy else "no change was lost"
         )
-        return f"{member} repaired its metadata from {' and '.join(self.sources)} ({self.cause}); {self.doubt or whole}"
+        return (
+            f"{member} repaired its metadata from {' and '.join(self.sources)} ({self.cause}); "
+            f"{self.doubt or completeness}"
+        )
 
 
 class MirrorStatus(msgspec.Struct, frozen=True):
@@ -350,7 +353,7 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     is_undecided: bool = False
     """Whether the host has a new disk that the member could not read yet, and that may be suitable for a mirror."""
 
-    def fault(self, member: str) -> str:
+    def describe_problem(self, member: str) -> str:
         """Return a sentence for the operator that describes the problem with the mirror, or an empty string if there is
         none."""
         if self.is_missing:
@@ -383,7 +386,10 @@ class CatchUp(msgspec.Struct, frozen=True):
         """Return a sentence for the operator that describes the progress. `names` maps slots to member names."""
         source, size = names.get(self.source, "another member"), human_bytes(self.bytes_total)
         if self.step == "log":
-            return f"{member} is catching up from the log, and has {counted(self.entries, 'entry', 'entries')} left"
+            return (
+                f"{member} is catching up from the log, and has "
+                f"{plural_with_commas(self.entries, 'entry', 'entries')} left"
+            )
         percent = 100 * self.bytes_done // max(1, self.bytes_total)
         if self.step == "check":
             what = f"is verifying the {size} of metadata that it has copied from {source} ({percent} % done)"
@@ -482,7 +488,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     processor_s: float = 0.0
     drive_s: float = 0.0
     """The part of `sync_s` that is spent waiting for the drive. `processor_s` is the part in which the thread runs or
-    waits for a CPU (`cluster.waits.UsualSync`). An earlier release reports 0."""
+    waits for a CPU (`cluster.waits.TypicalSyncTimes`). An earlier release reports 0."""
     page_s: float = 0.0
     """How long it takes to read a database page that is not cached. It is 0 unless the database is large and has
     recently read such pages."""
@@ -500,13 +506,13 @@ decode_commit_response = msgspec.msgpack.Decoder(CommitResponse).decode
 decode_read_response = msgspec.msgpack.Decoder(ReadResponse).decode
 decode_index_response = msgspec.msgpack.Decoder(IndexResponse).decode
 decode_backup_request = msgspec.msgpack.Decoder(BackupRequest).decode
-decode_note = msgspec.msgpack.Decoder(LeaderNote).decode
-decode_report = msgspec.msgpack.Decoder(MemberReport).decode
+decode_leader_update = msgspec.msgpack.Decoder(LeaderUpdate).decode
+decode_member_report = msgspec.msgpack.Decoder(MemberReport).decode
 decode_snapshot_request = msgspec.msgpack.Decoder(SnapshotRequest).decode
 decode_snapshot_piece = msgspec.msgpack.Decoder(SnapshotPiece).decode
 decode_members = msgspec.msgpack.Decoder(MembersResponse).decode
 decode_change = msgspec.msgpack.Decoder[Change](Change).decode
 decode_history = msgspec.msgpack.Decoder(History).decode
-decode_introduction = msgspec.msgpack.Decoder(Introduction).decode
-decode_move = msgspec.msgpack.Decoder(MoveLeader).decode
+decode_address_announcement = msgspec.msgpack.Decoder(AddressAnnouncement).decode
+decode_move_leader = msgspec.msgpack.Decoder(MoveLeader).decode
 decode_status = msgspec.msgpack.Decoder(MemberStatus).decode

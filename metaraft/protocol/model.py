@@ -22,8 +22,8 @@ from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.locks import BucketLock, Lock
-from metaraft.protocol.originals import NULL, REVISION_DIGITS, revision_in, version_id
-from metaraft.protocol.replication import Delivery, Replicas, VersionOrigin
+from metaraft.protocol.originals import NULL_VERSION_ID, REVISION_DIGITS, revision_from_version_id, version_id
+from metaraft.protocol.replication import Delivery, VersionOrigin, VersionReplication
 
 DEFAULT_SPACE = 1
 """The id of the cluster's only space. A space is the set of buckets and chunks that share one sequence of revisions."""
@@ -61,7 +61,7 @@ class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", rep
         return self.n
 
     @property
-    def per_drive(self) -> int:
+    def files_per_drive_max(self) -> int:
         """The maximum number of replicas of one chunk that should be placed on the same drive."""
         return 1
 
@@ -71,7 +71,7 @@ class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", rep
         return self.n // 2 + 1
 
 
-class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit_defaults=True):
+class ErasureCoded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit_defaults=True):
     """The erasure coding scheme that stores k data fragments and m parity fragments on the disks of a pool. Any k
     fragments can reconstruct the chunk."""
 
@@ -86,7 +86,7 @@ class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit
         return self.k + self.m
 
     @property
-    def per_drive(self) -> int:
+    def files_per_drive_max(self) -> int:
         return self.m
 
     @property
@@ -96,7 +96,7 @@ class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit
         return 2
 
 
-type Scheme = Replicated | Coded
+type Scheme = Replicated | ErasureCoded
 
 CODING_LEVEL = 3
 """The feature level that introduced erasure coding."""
@@ -113,7 +113,7 @@ CODED_BYTES_MIN = MIB
 sync and a row."""
 
 
-def invalid_coding(scheme: Coded) -> str | None:
+def invalid_coding(scheme: ErasureCoded) -> str | None:
     """Return the reason why an erasure coding scheme is invalid in any cluster, or None if it is valid."""
     if scheme.k >= 2 and 1 <= scheme.m <= scheme.k and scheme.disks <= FRAGMENTS_MAX:
         return None
@@ -121,19 +121,19 @@ def invalid_coding(scheme: Coded) -> str | None:
     return f"a coding has {rule}; {scheme.k}+{scheme.m} does not"
 
 
-def is_storable(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
+def is_valid_scheme(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
     """Return whether the scheme is valid in metadata rows at the given feature level."""
     if scheme.pool not in POOLS:
         return False
-    if isinstance(scheme, Coded):
+    if isinstance(scheme, ErasureCoded):
         return level >= CODING_LEVEL and invalid_coding(scheme) is None
     return 0 < scheme.n <= 255
 
 
-def scheme_for(scheme: Scheme, part_bytes: int) -> Scheme:
+def scheme_for_part(scheme: Scheme, part_bytes: int) -> Scheme:
     """Return the scheme that is actually used for a part of `part_bytes` when `scheme` is configured. Parts that are
     too small for erasure coding get enough replicas to survive the loss of the same number of disks."""
-    if isinstance(scheme, Coded) and part_bytes < CODED_BYTES_MIN:
+    if isinstance(scheme, ErasureCoded) and part_bytes < CODED_BYTES_MIN:
         return Replicated(scheme.m + 1, scheme.pool)
     return scheme
 
@@ -255,7 +255,7 @@ def pack_parts(parts: Sequence[tuple[int, int]]) -> bytes:
     return len(parts).to_bytes(4) + b"".join(starmap(struct.Struct(">IQ").pack, parts))
 
 
-class Assembled(msgspec.Struct, frozen=True, array_like=True, dict=True, tag="assembled"):
+class AssembledBody(msgspec.Struct, frozen=True, array_like=True, dict=True, tag="assembled"):
     """The body of an object that was completed from a multipart upload.
 
     The parts stay in their own rows, under the upload's id. `parts` has the number and size of each part in order,
@@ -271,13 +271,13 @@ class Assembled(msgspec.Struct, frozen=True, array_like=True, dict=True, tag="as
     added: ClassVar = {"compressed": 4, "saved_bytes": 4}
 
     @classmethod
-    def of(cls, upload_id: bytes, heads: "list[PartHead]") -> Self:
+    def from_part_heads(cls, upload_id: bytes, heads: "list[PartHead]") -> Self:
         """Build the body of a completed upload from the heads of its parts."""
         parts = tuple((head.number, head.size) for head in heads)
         return cls(upload_id, parts, all(head.compressed for head in heads), sum(head.saved_bytes for head in heads))
 
     @cached_property
-    def starts(self) -> list[int]:
+    def part_offsets(self) -> list[int]:
         """The offset of each part in the object, followed by the size of the object."""
         return [*accumulate(map(itemgetter(1), self.parts), initial=0)]
 
@@ -286,19 +286,19 @@ class Assembled(msgspec.Struct, frozen=True, array_like=True, dict=True, tag="as
         """The numbers and sizes of the parts, serialized by `pack_parts`."""
         return pack_parts(self.parts)
 
-    def places(self, start: int, stop: int) -> range:
+    def part_indexes_in_range(self, start: int, stop: int) -> range:
         """Return the indexes in `parts` of the parts that overlap the byte range [start, stop)."""
-        starts = self.starts
+        starts = self.part_offsets
         stop = min(stop, starts[-1])
         return range(bisect_right(starts, start) - 1, bisect_left(starts, stop)) if start < stop else range(0)
 
-    def place_of(self, number: int) -> int | None:
+    def part_index(self, number: int) -> int | None:
         """Return the index in `parts` of the part with this part number, or None if there is no such part."""
-        place = bisect_left(self.parts, (number,))
-        return place if place < len(self.parts) and self.parts[place][0] == number else None
+        index = bisect_left(self.parts, (number,))
+        return index if index < len(self.parts) and self.parts[index][0] == number else None
 
 
-type Body = Inline | Parts | DeleteMarker | Assembled
+type Body = Inline | Parts | DeleteMarker | AssembledBody
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True):
@@ -327,7 +327,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     acl: Acl | None = None
     lock: Lock | None = None
     encryption: Encryption | None = None
-    replicas: Replicas | None = None
+    replicas: VersionReplication | None = None
     storage_class: StorageClass | None = None
     restored_until_ms: int = 0
     """The time at which the latest restore of this archived version expires. It may be in the past."""
@@ -363,7 +363,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     @property
     def saved_bytes(self) -> int:
         """The number of bytes that compression saves in each replica of this version."""
-        return self.body.saved_bytes if isinstance(self.body, (Parts, Assembled)) else 0
+        return self.body.saved_bytes if isinstance(self.body, (Parts, AssembledBody)) else 0
 
     @property
     def is_archived(self) -> bool:
@@ -379,12 +379,12 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         version was replicated from another cluster."""
         return VersionOrigin("", self.revision, self.written_ms) if self.replicas is None else self.replicas.origin
 
-    def delivery(self, link: int) -> Delivery | None:
+    def delivery_on_link(self, link: int) -> Delivery | None:
         """Return the version's replication state on a link, or None if the version is not replicated over that link."""
-        return None if self.replicas is None else self.replicas.on(link)
+        return None if self.replicas is None else self.replicas.delivery_on_link(link)
 
 
-class Which(msgspec.Struct, frozen=True, array_like=True):
+class VersionSelector(msgspec.Struct, frozen=True, array_like=True):
     """Selects one version of a key by its `version_id`, or by its `revision` if no id is given. A `revision` of None
     selects the key's null version."""
 
@@ -396,12 +396,16 @@ class Which(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"version_id": 1}
 
     @classmethod
-    def of(cls, text: str) -> Self:
+    def from_version_id(cls, text: str) -> Self:
         """Build the selector for a version id. An id that cannot contain a revision gets the revision 0, which no
         version has."""
-        return cls() if text == NULL else cls(revision_in(text) if len(text) == REVISION_DIGITS else 0, text)
+        return (
+            cls()
+            if text == NULL_VERSION_ID
+            else cls(revision_from_version_id(text) if len(text) == REVISION_DIGITS else 0, text)
+        )
 
-    def names(self, revision: int, null: bool, stored_id: str) -> bool:
+    def matches(self, revision: int, null: bool, stored_id: str) -> bool:
         """Return whether this selector's id matches a version that was found by its revision. A null version cannot be
         selected by its revision."""
         return not null and self.version_id in ("", version_id(revision, null, stored_id))
@@ -571,12 +575,12 @@ class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
     grown: int = 0
 
 
-COUNTS_LEVEL = 6
+REPLICA_SCAN_LEVEL = 6
 """The feature level from which the duration of a replica scan is stored, and a replica scan can be limited to some
 disks."""
 
 
-class Scan(msgspec.Struct, frozen=True, array_like=True):
+class RepairScan(msgspec.Struct, frozen=True, array_like=True):
     """The parameters of one pass of the stewards over the chunk rows, in one `step` of a repair.
 
     * `chunks` selects all chunks, the under-replicated chunks (`short`), or the chunks on draining disks.
@@ -598,7 +602,7 @@ class Scan(msgspec.Struct, frozen=True, array_like=True):
     failures: int = 0
     disks: tuple[bytes, ...] = ()
 
-    added: ClassVar = {"disks": COUNTS_LEVEL}
+    added: ClassVar = {"disks": REPLICA_SCAN_LEVEL}
 
 
 class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
@@ -639,11 +643,11 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     garbage_bytes: int = 0
     crowded: int = 0
     fragile: int = 0
-    scan: Scan | None = None
+    scan: RepairScan | None = None
     unanswered: tuple[str, ...] = ()
     count_ms: int = 0
 
-    added: ClassVar = {"crowded": 3, "fragile": 3, "scan": 4, "unanswered": 4, "count_ms": COUNTS_LEVEL}
+    added: ClassVar = {"crowded": 3, "fragile": 3, "scan": 4, "unanswered": 4, "count_ms": REPLICA_SCAN_LEVEL}
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):

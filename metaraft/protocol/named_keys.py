@@ -12,15 +12,15 @@ DEFAULT_KEY = "default"
 """The name of the key that SSE-S3 uses, and SSE-KMS if a request specifies no key. The key is created on first use and
 stored in the cluster. It cannot be disabled or removed."""
 
-KEY_ID = re.compile(r"[0-9a-f]{32}")
+KEY_ID_PATTERN = re.compile(r"[0-9a-f]{32}")
 """The syntax of a named key's permanent id. The id is random, so a later key with the same name has a different id."""
 
-EVERYBODY = "*"
+ANY_KEY_USER = "*"
 """The wildcard in a named key's list of users. It allows the key to be used by anyone who may read or write the
 object."""
 
 
-def invalid_name(name: str) -> str:
+def invalid_key_name_message(name: str) -> str:
     """Return the error message for a key name that does not match `KEY_NAME`."""
     return f"a key's name has up to 128 letters and digits, and '.', '_' or '-' after the first, unlike {name[:200]!r}"
 
@@ -69,7 +69,7 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
     created_ms: int = 0
     rotated_ms: int = 0
 
-    def version_of(self, wrapped: WrappedKey) -> KeyVersion | None:
+    def wrapping_version(self, wrapped: WrappedKey) -> KeyVersion | None:
         """Return the version of this named key that wrapped `wrapped`, or None if no version of this key did."""
         if wrapped.key_id == self.key_id:
             for version in self.versions:
@@ -78,7 +78,7 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
         return None
 
 
-class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class KeyVersionUsage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Counts the object `versions` and `uploads` whose keys are wrapped by one version of a named key.
 
     `held` counts the object versions with a legal hold, and `retained` counts those with a retention. No retention

@@ -5,7 +5,8 @@
 | was written while versioning was not enabled | `null` |
 | was written below level 5 | its revision in 16 hex digits |
 | was written from level 5 on | those digits, and 16 more that identify its bucket across all clusters |
-| an import or replication wrote with an `Original` | the id of that original, which is called a **given** id |
+| an import or replication wrote with an `OriginalAttributes` | the id of that original, which is called a **given** id
+|
 
 Only the last two kinds are stored, in a field `stored_id`. No two versions of a key have the same id. The revision
 orders the versions of a key, whatever their ids and dates are.
@@ -17,7 +18,7 @@ import msgspec
 
 ORIGINALS_LEVEL = 5
 
-NULL = "null"
+NULL_VERSION_ID = "null"
 
 REVISION_DIGITS = 16
 
@@ -31,18 +32,18 @@ _ETAG = re.compile(r"[\w.~:+/=-]{0,128}", re.ASCII)
 _REVISION = re.compile(r"[0-9a-f]{16}")
 
 
-class Original(msgspec.Struct, frozen=True, array_like=True):
+class OriginalAttributes(msgspec.Struct, frozen=True, array_like=True):
     """The id, date and ETag that a new version keeps from its original in another store. An empty id or ETag is
     generated as usual.
 
-    `is_sent_anew` marks a replicated version that must become the newest version, even if its key already has that
+    `is_sent_again` marks a replicated version that must become the newest version, even if its key already has that
     version.
     """
 
     version_id: str
     created_ms: int
     etag: str = ""
-    is_sent_anew: bool = False
+    is_sent_again: bool = False
 
     def invalid(self) -> str | None:
         """Return the reason why the id, ETag or date is invalid, or None if all are valid."""
@@ -55,15 +56,15 @@ class Original(msgspec.Struct, frozen=True, array_like=True):
 
 def is_version_id(text: str) -> bool:
     """Return whether `text` is a syntactically valid version id."""
-    return text == NULL or _ID.fullmatch(text) is not None
+    return text == NULL_VERSION_ID or _ID.fullmatch(text) is not None
 
 
 def version_id(revision: int, null: bool, stored_id: str) -> str:
     """Return the S3 version id of a version: `null`, its stored id, or otherwise its revision in hex."""
-    return NULL if null else stored_id or f"{revision:016x}"
+    return NULL_VERSION_ID if null else stored_id or f"{revision:016x}"
 
 
-def revision_in(text: str) -> int:
+def revision_from_version_id(text: str) -> int:
     """Return the revision in the first 16 hex digits of a version id, or 0 if the id does not start with such digits.
     The number is meaningless for an id that was copied from another store."""
     return int(text[:REVISION_DIGITS], 16) if _REVISION.match(text) else 0

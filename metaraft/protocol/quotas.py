@@ -19,11 +19,11 @@ type QuotaKind = Literal["bucket", "user"]
 
 UNLIMITED = 0
 
-TWINS_MAX = 7
+QUOTA_TWINS_MAX = 7
 """The maximum number of restored copies (twins) of a version that count only once against a quota. Additional copies
 count in full, because a rewrite can give each copy its own chunks."""
 
-OWNERS_QUOTA = "the quota of the bucket's owner"
+OWNER_QUOTA_MESSAGE_PREFIX = "the quota of the bucket's owner"
 """The start of a QuotaExceeded message that reports the quota of an account rather than of a bucket."""
 
 
@@ -36,7 +36,7 @@ class Quota(msgspec.Struct, frozen=True, array_like=True):
     used: Usage
 
     @property
-    def share(self) -> float:
+    def used_fraction(self) -> float:
         """The fraction of the quota that is used, for whichever of its two limits is closer to being reached."""
         pairs = ((self.used.bytes, self.limit.bytes), (self.used.objects, self.limit.objects))
         return max(used / limit for used, limit in pairs if limit)

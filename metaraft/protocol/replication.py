@@ -8,13 +8,13 @@ from typing import ClassVar, Literal
 
 import msgspec
 
-from metaraft.protocol.slices import Obstacles
+from metaraft.protocol.slices import BlockingReasons
 
 LINKS_MAX = 1000
 """The maximum number of replication links in a cluster. A single query returns them all, and each has its own
 metrics."""
 
-VERIFYING_LEVEL = 4
+LINK_VERIFICATION_LEVEL = 4
 """The feature level from which replication links can be verified, and versions can be sent again."""
 
 type DeliveryState = Literal["pending", "failed", "completed", "superseded"]
@@ -22,7 +22,7 @@ type DeliveryState = Literal["pending", "failed", "completed", "superseded"]
 already had a newer one."""
 
 
-class Route(msgspec.Struct, frozen=True, array_like=True):
+class ReplicationRoute(msgspec.Struct, frozen=True, array_like=True):
     """An enabled replication rule: versions with the `prefix` and the `tags` are replicated to `target`.
 
     Delete markers are replicated only with `markers`, versions from before the rule only with `existing`, and versions
@@ -44,20 +44,22 @@ class Route(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"withholds": 4}
 
 
-class Rules(msgspec.Struct, frozen=True, array_like=True):
+class ReplicationRuleSet(msgspec.Struct, frozen=True, array_like=True):
     """The replication configuration of a bucket. `routes` are the enabled rules, highest priority first. `document` is
     the configuration as the API encoded it. `targets` lists all targets that it references, including those of disabled
     rules."""
 
     document: bytes
     targets: tuple[str, ...]
-    routes: tuple[Route, ...]
+    routes: tuple[ReplicationRoute, ...]
 
-    def routes_to(self, target: str) -> list[Route]:
+    def routes_to(self, target: str) -> list[ReplicationRoute]:
         return [route for route in self.routes if route.target == target]
 
 
-def route_of(routes: Iterable[Route], target: str, key: str, tags: Mapping[str, str]) -> Route | None:
+def matching_route(
+    routes: Iterable[ReplicationRoute], target: str, key: str, tags: Mapping[str, str]
+) -> ReplicationRoute | None:
     """Return the first rule that replicates a version with this key and these tags to `target`, or None."""
     for route in routes:
         if route.target == target and key.startswith(route.prefix) and route.tags.items() <= tags.items():
@@ -78,7 +80,7 @@ class VersionOrigin(msgspec.Struct, frozen=True, array_like=True):
     revision: int
     order_ms: int
 
-    def follows(self, other: "VersionOrigin") -> bool:
+    def is_newer_than(self, other: "VersionOrigin") -> bool:
         """Return whether this version is newer than `other`. All clusters apply the same rule, so they converge on the
         same version."""
         if self.source == other.source:
@@ -86,7 +88,7 @@ class VersionOrigin(msgspec.Struct, frozen=True, array_like=True):
         return (self.order_ms, self.revision) > (other.order_ms, other.revision)
 
 
-class Ancestor(msgspec.Struct, frozen=True, array_like=True):
+class AncestorCluster(msgspec.Struct, frozen=True, array_like=True):
     """A cluster from whose backup this cluster was restored. Versions up to `revision` keep that cluster's id in their
     `VersionOrigin`."""
 
@@ -118,7 +120,7 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"origin": 4, "purpose": 4, "revision": 5}
 
 
-class Replicas(msgspec.Struct, frozen=True, array_like=True):
+class VersionReplication(msgspec.Struct, frozen=True, array_like=True):
     """The replication state of a version: its identity across clusters, and its delivery on each link.
 
     The version is itself a replica if its `origin` has a source. `by_client` marks a delete marker that a client
@@ -131,7 +133,7 @@ class Replicas(msgspec.Struct, frozen=True, array_like=True):
 
     added: ClassVar = {"by_client": 4}
 
-    def on(self, link: int) -> Delivery | None:
+    def delivery_on_link(self, link: int) -> Delivery | None:
         """Return the version's delivery state on a link, or None if the version is not replicated over that link."""
         return next((one for one in self.deliveries if one.link == link), None)
 
@@ -140,7 +142,7 @@ type DifferenceKind = Literal[
     "missing", "differs", "not_deleted", "newer", "unreadable", "waiting", "left_out", "extra"
 ]
 
-REMARKS = ("waiting", "left_out", "extra")
+INFORMATIONAL_DIFFERENCE_KINDS = ("waiting", "left_out", "extra")
 """The kinds of difference that are only informational and do not indicate a faulty replica. The link already counts
 `waiting` and `left_out` versions, and a target may have extra keys."""
 
@@ -155,7 +157,7 @@ class Difference(msgspec.Struct, frozen=True, array_like=True):
     detail: str = ""
 
 
-class Position(msgspec.Struct, frozen=True, array_like=True):
+class VerificationCursor(msgspec.Struct, frozen=True, array_like=True):
     """The cursor of a replication verification: a key and revision in the source, or a continuation token of the
     target's listing."""
 
@@ -178,7 +180,7 @@ class Verification(msgspec.Struct, frozen=True, array_like=True):
     repairs: bool = False
     overwrites: bool = False
     cause: str = ""
-    position: Position | None = Position()
+    position: VerificationCursor | None = VerificationCursor()
     checked: int = 0
     checked_bytes: int = 0
     found: dict[DifferenceKind, int] = {}
@@ -238,15 +240,15 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     }
 
     @property
-    def obstacles(self) -> Obstacles:
-        return Obstacles(self.error, self.error_slices)
+    def obstacles(self) -> BlockingReasons:
+        return BlockingReasons(self.error, self.error_slices)
 
     @property
     def is_verifying(self) -> bool:
         return self.verification is not None and self.verification.position is not None
 
 
-class Waiting(msgspec.Struct, frozen=True, array_like=True):
+class BacklogEntry(msgspec.Struct, frozen=True, array_like=True):
     """A version in a replication backlog, waiting since `since_ms`. `turn` changes whenever the version must be sent
     again. `error` is the error of the last attempt."""
 

@@ -56,32 +56,32 @@ class PartDone(msgspec.Struct, frozen=True, tag="part_done"):
     etag: str
 
 
-class Dereferenced(msgspec.Struct, frozen=True, tag="dereferenced"):
-    """The result of `Dereference`: the number of chunk references that were released, and whether more trash rows
+class ReferencesReleased(msgspec.Struct, frozen=True, tag="dereferenced"):
+    """The result of `ReleaseChunkReferences`: the number of chunk references that were released, and whether more trash
+    rows remain."""
+
+    references: int
+    more: bool
+
+
+class ChunksConverted(msgspec.Struct, frozen=True, tag="converted"):
+    """The result of `ConvertChunks`: the number of chunk references that were moved to another scheme, and whether more
     remain."""
 
     references: int
     more: bool
 
 
-class Converted(msgspec.Struct, frozen=True, tag="converted"):
-    """The result of `Convert`: the number of chunk references that were moved to another scheme, and whether more
-    remain."""
-
-    references: int
-    more: bool
-
-
-class Expired(msgspec.Struct, frozen=True, tag="expired"):
-    """The result of `Expire`: how many lifecycle actions deleted something, were skipped, or moved a version to another
-    storage class."""
+class ExpiriesApplied(msgspec.Struct, frozen=True, tag="expired"):
+    """The result of `ApplyExpiries`: how many lifecycle actions deleted something, were skipped, or moved a version to
+    another storage class."""
 
     expired: int
     skipped: int
     moved: int = 0
 
 
-class Restored(msgspec.Struct, frozen=True, tag="restored"):
+class ObjectRestored(msgspec.Struct, frozen=True, tag="restored"):
     """The result of `RestoreObject`: the archived version is readable until `until_ms`. `was_readable` means that an
     earlier restore was still active."""
 
@@ -89,8 +89,8 @@ class Restored(msgspec.Struct, frozen=True, tag="restored"):
     was_readable: bool
 
 
-class Trimmed(msgspec.Struct, frozen=True, tag="trimmed"):
-    """The result of `TrimFeed` and `TendSnapshots`. `more` means that there may be more to delete."""
+class TrimDone(msgspec.Struct, frozen=True, tag="trimmed"):
+    """The result of `TrimFeed` and `MaintainSnapshots`. `more` means that there may be more to delete."""
 
     more: bool
 
@@ -99,7 +99,7 @@ class SnapshotAdded(msgspec.Struct, frozen=True, tag="snapshot_added"):
     snapshot: Snapshot
 
 
-class Erased(msgspec.Struct, frozen=True, tag="erased"):
+class KeyErased(msgspec.Struct, frozen=True, tag="erased"):
     """The result of `EraseKey`: the number of old versions that were erased from snapshots, and whether the command
     must be sent again."""
 
@@ -150,7 +150,7 @@ class ShareGranted(msgspec.Struct, frozen=True, tag="share_granted"):
 
 
 class TimeReserved(msgspec.Struct, frozen=True, tag="time_reserved"):
-    """The result of `ReserveTime`: the reserved time span starts in `wait_ms`."""
+    """The result of `ReserveRateLimitTime`: the reserved time span starts in `wait_ms`."""
 
     wait_ms: int
 
@@ -197,7 +197,7 @@ class ObjectsDeleted(msgspec.Struct, frozen=True, tag="objects_deleted"):
     versioning: Versioning
 
 
-class Transacted(msgspec.Struct, frozen=True, tag="transacted"):
+class TransactionDone(msgspec.Struct, frozen=True, tag="transacted"):
     """The result of `Transact`: the newest revision after the transaction, its time, the result of each operation, and
     the command's `request` digest."""
 
@@ -212,16 +212,16 @@ type Result = (
     | BucketDone
     | ObjectDone
     | ObjectsDeleted
-    | Transacted
+    | TransactionDone
     | UploadDone
     | PartDone
-    | Dereferenced
-    | Converted
-    | Expired
-    | Restored
-    | Trimmed
+    | ReferencesReleased
+    | ChunksConverted
+    | ExpiriesApplied
+    | ObjectRestored
+    | TrimDone
     | SnapshotAdded
-    | Erased
+    | KeyErased
     | GarbageMarked
     | GarbageDropped
     | LeaseGranted

@@ -16,9 +16,10 @@ Rules:
   extension**.
 * A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
-* There is a quorum if a leader has answered another call since this call began, and during the last `ATTEMPT_S`. A call
-  that runs out of time then only waits behind other calls, so its extension grows by `BUSY_S`. It fails with Overloaded
-  when the maximum extension is used up. Without such an answer it fails with NoQuorum.
+* There is a quorum if a leader has answered another call since this call began, and during the last
+  `ATTEMPT_TIMEOUT_S`. A call that runs out of time then only waits behind other calls, so its extension grows by
+  `BUSY_EXTENSION_S`. It fails with Overloaded when the maximum extension is used up. Without such an answer it fails
+  with NoQuorum.
 * `not_after` is computed from the state time last seen, never from the wall clock.
 * A member that is not the leader is excluded until all other members were tried. After a round without a leader the
   call backs off.
@@ -37,10 +38,10 @@ import msgspec
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.envelope import Envelope, Objects
-from metaraft.protocol.feed import Origin
+from metaraft.protocol.envelope import AuthorizedObjects, Envelope
+from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
-from metaraft.protocol.levels import version_needed
+from metaraft.protocol.levels import required_level
 from metaraft.protocol.messages import (
     MemberStatus,
     Method,
@@ -55,7 +56,7 @@ from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.queries.full_pages import FillPage
 from metaraft.protocol.results import Failed, Result
 
-ATTEMPT_S = 1.5
+ATTEMPT_TIMEOUT_S = 1.5
 """The timeout of one attempt at one member. It is long enough for the members to replace a paused leader."""
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.02, 0.25
@@ -69,14 +70,14 @@ SYNCS_PER_REQUEST = 12
 """The number of consecutive disk syncs that one request may have to wait for. A request makes several calls, and each
 queues behind other batches."""
 
-PATIENCE_S_MAX = 25.0
+DEADLINE_EXTENSION_S_MAX = 25.0
 """The maximum extension of a call's deadline. It is far below the minute for which a result is kept after `not_after`,
 and below the timeouts of common S3 clients."""
 
-BUSY_S = 3 * ATTEMPT_S
+BUSY_EXTENSION_S = 3 * ATTEMPT_TIMEOUT_S
 """The extra time that a call gets each time it reaches its deadline while the cluster is busy but has a quorum."""
 
-PATIENCE_KEPT_S = 10.0
+DEADLINE_EXTENSION_KEPT_S = 10.0
 """How long a member's report of a slow disk sync keeps extending deadlines. A client polls each member again within
 this time."""
 
@@ -110,14 +111,14 @@ class Call[T](Protocol):
     def next(self, now: float) -> Send | Backoff:
         """Return the next step: send a request, or back off. Raises the final error once the deadline has passed."""
 
-    def failed(self, error: TrilithError) -> None:
+    def handle_failure(self, error: TrilithError) -> None:
         """Handle the failure of the last request. Raises the final error if the call cannot be retried."""
 
-    def answered(self, body: bytes, now: float) -> T | None:
+    def record_response(self, body: bytes, now: float) -> T | None:
         """Process a response. Returns the result, or None to continue. Raises if the response is a final error."""
 
 
-class Members:
+class ClusterView:
     """A client's view of the members: which are connected, which is the leader, and the state time."""
 
     def __init__(self, slots: Sequence[int], random: Random) -> None:
@@ -132,7 +133,7 @@ class Members:
         self._picked = 0
         self._seen_ms = 0
         self._seen_at = 0.0
-        self._patience_s = self._patience_until = 0.0
+        self._extension_s = self._extension_until = 0.0
 
     def set_slots(self, slots: Sequence[int]) -> None:
         """Update the set of member slots after members were added or removed."""
@@ -140,38 +141,38 @@ class Members:
         if self.leader not in self._connected:
             self.leader = None
 
-    def changed(self, slot: int, connected: bool) -> None:
+    def connection_changed(self, slot: int, connected: bool) -> None:
         if slot in self._connected:
             self._connected[slot] = connected
         if not connected and self.leader == slot:
             self.leader = None
 
-    def saw(self, state_time_ms: int, now: float) -> None:
+    def record_state_time(self, state_time_ms: int, now: float) -> None:
         """Record the state time that a member has sent."""
         self._seen_ms, self._seen_at = max(self._seen_ms, state_time_ms), now
 
-    def note_slow_sync(self, sync_s: float, now: float) -> None:
+    def record_slow_sync(self, sync_s: float, now: float) -> None:
         """Extend the deadlines of calls according to `sync_s`, the longest recent disk sync that a member has
         reported."""
-        patience_s = min(SYNCS_PER_REQUEST * sync_s - ATTEMPT_S, PATIENCE_S_MAX)
-        if patience_s >= self.patience_s(now):
-            self._patience_s, self._patience_until = patience_s, now + PATIENCE_KEPT_S
+        extension_s = min(SYNCS_PER_REQUEST * sync_s - ATTEMPT_TIMEOUT_S, DEADLINE_EXTENSION_S_MAX)
+        if extension_s >= self.deadline_extension_s(now):
+            self._extension_s, self._extension_until = extension_s, now + DEADLINE_EXTENSION_KEPT_S
 
-    def patience_s(self, now: float) -> float:
+    def deadline_extension_s(self, now: float) -> float:
         """Return the extra time that calls currently get because of slow disk syncs."""
-        return self._patience_s if now < self._patience_until else 0.0
+        return self._extension_s if now < self._extension_until else 0.0
 
-    def result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
-        """Decode a query result, and process it with `checked`."""
-        return self.checked(decode_answer(encoded), access_revision, changed)
+    def decode_query_result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
+        """Decode a query result, and process it with `accept_query_result`."""
+        return self.accept_query_result(decode_answer(encoded), access_revision, changed)
 
-    def checked(self, answer: QueryResult, access_revision: int, changed: Subjects) -> QueryResult:
+    def accept_query_result(self, answer: QueryResult, access_revision: int, changed: Subjects) -> QueryResult:
         """Record the access revision at which a query was answered, and return its result. Raises Refused or
         Unavailable if the result is `Failed`."""
         if access_revision > self.access_changes.revision:
-            self.access_changes = self.access_changes.extended(access_revision, changed)
+            self.access_changes = self.access_changes.extended_to(access_revision, changed)
         if isinstance(answer, Failed):
-            raise error_of(answer)
+            raise exception_for_failure(answer)
         return answer
 
     def state_time_ms(self, now: float) -> int:
@@ -180,11 +181,11 @@ class Members:
         return self._seen_ms + int((now - self._seen_at) * 1000) if self._seen_ms else 0
 
     def has_quorum(self, now: float, since: float = -math.inf) -> bool:
-        """Return whether a leader has responded within the last `ATTEMPT_S` and after `since`, which proves that there
-        is a quorum."""
-        return self.quorum_at > max(since, now - ATTEMPT_S)
+        """Return whether a leader has responded within the last `ATTEMPT_TIMEOUT_S` and after `since`, which proves
+        that there is a quorum."""
+        return self.quorum_at > max(since, now - ATTEMPT_TIMEOUT_S)
 
-    def pick(self, excluded: set[int]) -> int | None:
+    def pick_member(self, excluded: set[int]) -> int | None:
         """Choose the slot to try next: the leader if it is known, and otherwise the next connected member. Returns None
         if all are excluded."""
         if self.leader is not None and self._connected.get(self.leader) and self.leader not in excluded:
@@ -195,7 +196,7 @@ class Members:
         self._picked += 1
         return slots[self._picked % len(slots)]
 
-    def does_not_lead(self, slot: int, hint: str | None) -> None:
+    def record_not_leader(self, slot: int, hint: str | None) -> None:
         """Record that a member is not the leader, or did not respond. `hint` is the slot of the leader that the member
         follows."""
         if self.leader == slot:
@@ -203,7 +204,7 @@ class Members:
         if hint is not None and hint.isdecimal() and int(hint) != slot and int(hint) in self._connected:
             self.leader = int(hint)
 
-    def backoff(self, round_number: int) -> float:
+    def backoff_s(self, round_number: int) -> float:
         """Return the jittered delay after a round in which no member was the leader."""
         return min(BACKOFF_MAX_S, BACKOFF_MIN_S * 2.0**round_number) * self._random.uniform(0.5, 1.0)
 
@@ -215,59 +216,59 @@ class RetryState:
     sent: Send
     """The latest attempt."""
 
-    attempt_s = ATTEMPT_S
+    attempt_s = ATTEMPT_TIMEOUT_S
     """The timeout of each attempt."""
 
-    def __init__(self, members: Members, deadline: float) -> None:
+    def __init__(self, members: ClusterView, deadline: float) -> None:
         self.may_have_happened = False
         """Whether a commit was sent and got no response, so that it may have been applied."""
         self._members = members
         self._deadline = deadline
-        self._patience_s = 0.0
+        self._extension_s = 0.0
         self._excluded: set[int] = set()
         self._rounds = 0
         self._began = -math.inf  # when the first attempt was made
         self._last: TrilithError | None = None
 
-    def patience_s(self, now: float) -> float:
+    def deadline_extension_s(self, now: float) -> float:
         """Return this call's deadline extension, which is the largest extension that has applied since the call
         started."""
-        self._patience_s = max(self._patience_s, self._members.patience_s(now))
-        return self._patience_s
+        self._extension_s = max(self._extension_s, self._members.deadline_extension_s(now))
+        return self._extension_s
 
     def next(self, method: Method, body: bytes, now: float) -> Send | Backoff:
         """Return a request to the most promising member, or a backoff if all members have been tried. Raises the final
         error at the deadline."""
-        patience_s = self.patience_s(now)
-        if now < self._deadline + patience_s:
+        extension_s = self.deadline_extension_s(now)
+        if now < self._deadline + extension_s:
             if self._began == -math.inf:
                 self._began = now
-            slot = self._members.pick(self._excluded)
+            slot = self._members.pick_member(self._excluded)
             if slot is not None:
-                self.sent = Send(slot, method, body, min(self._deadline, now + self.attempt_s) + patience_s)
+                self.sent = Send(slot, method, body, min(self._deadline, now + self.attempt_s) + extension_s)
                 return self.sent
             self._excluded.clear()
-            delay = self._members.backoff(self._rounds)
+            delay = self._members.backoff_s(self._rounds)
             self._rounds += 1
-            if now + delay < self._deadline + patience_s:
+            if now + delay < self._deadline + extension_s:
                 return Backoff(delay)
         has_quorum = self._members.has_quorum(now, self._began)
-        if has_quorum and now + ATTEMPT_S < self._deadline + PATIENCE_S_MAX:
-            self._patience_s = min(PATIENCE_S_MAX, now + BUSY_S - self._deadline)
+        if has_quorum and now + ATTEMPT_TIMEOUT_S < self._deadline + DEADLINE_EXTENSION_S_MAX:
+            self._extension_s = min(DEADLINE_EXTENSION_S_MAX, now + BUSY_EXTENSION_S - self._deadline)
             self._excluded.clear()
-            return Backoff(self._members.backoff(0))  # a commit needs a later `not_after` before it is sent again
-        raise self._final(None, has_quorum=has_quorum) from self._last
+            return Backoff(self._members.backoff_s(0))  # a commit needs a later `not_after` before it is sent again
+        raise self._final_error(None, has_quorum=has_quorum) from self._last
 
-    def failed(self, error: TrilithError) -> None:
+    def handle_failure(self, error: TrilithError) -> None:
         """Handle a failed attempt by excluding its member from this round. Raises the final error if the failure cannot
         be retried."""
         if isinstance(error, OutcomeUnknown):
             self.may_have_happened |= self.sent.method == Method.COMMIT
         elif error.code not in _RETRYABLE:
-            raise self._final(error) from error
+            raise self._final_error(error) from error
         self.exclude(error)
 
-    def answered(self, now: float) -> None:
+    def record_response(self, now: float) -> None:
         """Record that the member has responded. Unless the request was a status request, this proves that the member is
         the leader."""
         if self.sent.method != Method.STATUS:
@@ -277,26 +278,26 @@ class RetryState:
         """Exclude the member of the last attempt until all other members have been tried."""
         self._last = error
         self._excluded.add(self.sent.slot)
-        self._members.does_not_lead(self.sent.slot, (error.detail or {}).get("leader"))
+        self._members.record_not_leader(self.sent.slot, (error.detail or {}).get("leader"))
 
-    def _final(self, error: TrilithError | None, *, has_quorum: bool = False) -> TrilithError:
+    def _final_error(self, error: TrilithError | None, *, has_quorum: bool = False) -> TrilithError:
         """Build the error with which the call finally fails. `error` is None if the deadline has passed."""
         last = error or self._last
         reason = "no member responded" if last is None else f"{last.code}: {last.message}"
         if self.may_have_happened:
             return OutcomeUnknown("OutcomeUnknown", f"the command may have been applied; last error: {reason}")
         if has_quorum:
-            return too_busy()
+            return overloaded_error()
         return error or Unavailable("NoQuorum", f"no leader responded before the deadline; last error: {reason}")
 
 
-class Commit[R]:
+class CommitCall[R]:
     """The retry state machine of one command, which implements `Call[R]`. `key` is the 16-byte idempotency key; the
     other options are fields of the `Envelope`."""
 
     def __init__(
         self,
-        members: Members,
+        members: ClusterView,
         command: Command[R],
         *,
         key: bytes,
@@ -304,14 +305,14 @@ class Commit[R]:
         space: int = DEFAULT_SPACE,
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
-        objects: Objects = (),
+        objects: AuthorizedObjects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
-        origin: Origin | None = None,
+        origin: ChangeOrigin | None = None,
     ) -> None:
         self._members = members
         self._retries = RetryState(members, deadline)
         self._command = cast(AnyCommand, command)
-        self._version = max(version_needed(self._command), 2 if access_revision or objects else 1)
+        self._version = max(required_level(self._command), 2 if access_revision or objects else 1)
         self._key = key
         self._deadline = deadline
         self._space = space
@@ -337,7 +338,7 @@ class Commit[R]:
             self._version,
             self._space,
             self._key,
-            self._not_after_ms + int(self._retries.patience_s(now) * 1000),
+            self._not_after_ms + int(self._retries.deadline_extension_s(now) * 1000),
             self._command,
             self._buckets,
             self._access_revision,
@@ -347,33 +348,33 @@ class Commit[R]:
         )
         return self._retries.next(Method.COMMIT, encode(envelope), now)
 
-    def failed(self, error: TrilithError) -> None:
+    def handle_failure(self, error: TrilithError) -> None:
         if error.code == "UnknownVersion" or (error.code == "BadCommand" and self._version > 1):
             # BadCommand: the leader runs an older release, which cannot decode an unknown checksum algorithm.
-            error = level_too_low(self._version)
-        self._retries.failed(error)
+            error = level_too_low_error(self._version)
+        self._retries.handle_failure(error)
 
-    def answered(self, body: bytes, now: float) -> R | None:
+    def record_response(self, body: bytes, now: float) -> R | None:
         """Process a response. Returns the command's result, or None if the call must continue.
 
         Raises Refused or Unavailable if the state machine rejected the command, and OutcomeUnknown if an earlier
         attempt may have been applied but its result has expired.
         """
-        self._retries.answered(now)
+        self._retries.record_response(now)
         if self._retries.sent.method == Method.STATUS:
             status = decode_status(body)
             if status.state_time_ms:
-                self._members.saw(status.state_time_ms, now)
+                self._members.record_state_time(status.state_time_ms, now)
             else:
                 self._retries.exclude(Unavailable("NotLeader", f"the member {status.name} has not found a leader yet"))
             return None
         answer = decode_commit_response(body)
-        self._members.saw(answer.state_time_ms, now)
+        self._members.record_state_time(answer.state_time_ms, now)
         result = _decode_result.decode(answer.result)
         if not isinstance(result, Failed):
             return cast(R, result)
         if result.code != "TooLate":
-            raise error_of(result)
+            raise exception_for_failure(result)
         if self._retries.may_have_happened:
             raise OutcomeUnknown(
                 "OutcomeUnknown",
@@ -383,10 +384,10 @@ class Commit[R]:
         return None
 
 
-class _Query:
+class _SingleRequestCall:
     """The base class of calls that are complete after one successful request and its response."""
 
-    def __init__(self, members: Members, method: Method, body: bytes, deadline: float) -> None:
+    def __init__(self, members: ClusterView, method: Method, body: bytes, deadline: float) -> None:
         self._members = members
         self._retries = RetryState(members, deadline)
         self._method = method
@@ -395,40 +396,42 @@ class _Query:
     def next(self, now: float) -> Send | Backoff:
         return self._retries.next(self._method, self._body, now)
 
-    def failed(self, error: TrilithError) -> None:
-        self._retries.failed(error)
+    def handle_failure(self, error: TrilithError) -> None:
+        self._retries.handle_failure(error)
 
 
-class Read[A](_Query):
+class ReadCall[A](_SingleRequestCall):
     """The retry state machine of one query, which implements `Call[A]`."""
 
-    def __init__(self, members: Members, query: Query[A], *, deadline: float, space: int = DEFAULT_SPACE) -> None:
+    def __init__(self, members: ClusterView, query: Query[A], *, deadline: float, space: int = DEFAULT_SPACE) -> None:
         request = QueryRequest(space, cast(AnyQuery, query), members.access_changes.revision)
         super().__init__(members, Method.READ, encode(request), deadline)
         if type(query) is FillPage:
             self._retries.attempt_s += query.patience_ms / 1000
 
-    def answered(self, body: bytes, now: float) -> A:
+    def record_response(self, body: bytes, now: float) -> A:
         """Decode a response and return the query's result. Raises Refused or Unavailable if the query failed."""
-        self._retries.answered(now)
+        self._retries.record_response(now)
         response = decode_read_response(body)
-        self._members.saw(response.state_time_ms, now)
-        return cast(A, self._members.result(response.answer, response.access_revision, response.access_changes))
+        self._members.record_state_time(response.state_time_ms, now)
+        return cast(
+            A, self._members.decode_query_result(response.answer, response.access_revision, response.access_changes)
+        )
 
 
-class Index(_Query):
+class ReadIndexCall(_SingleRequestCall):
     """The retry state machine of a request for the log index that covers every command acknowledged so far. It
     implements `Call[int]`."""
 
-    def __init__(self, members: Members, *, deadline: float) -> None:
+    def __init__(self, members: ClusterView, *, deadline: float) -> None:
         super().__init__(members, Method.INDEX, b"", deadline)
 
-    def answered(self, body: bytes, now: float) -> int:
-        self._retries.answered(now)
+    def record_response(self, body: bytes, now: float) -> int:
+        self._retries.record_response(now)
         return decode_index_response(body).index
 
 
-def level_too_low(level: int, what: str = "This") -> Refused:
+def level_too_low_error(level: int, what: str = "This") -> Refused:
     """Build the LevelTooLow error for a feature that needs a higher feature level than the cluster has."""
     return Refused(
         "LevelTooLow",
@@ -437,7 +440,7 @@ def level_too_low(level: int, what: str = "This") -> Refused:
     )
 
 
-def too_busy() -> Unavailable:
+def overloaded_error() -> Unavailable:
     """Build the Overloaded error for a call that ran out of time although the cluster has a quorum."""
     return Unavailable("Overloaded", "the metadata members have a quorum, but were too busy to respond in time")
 
@@ -449,7 +452,7 @@ def majority_leader(statuses: Iterable[MemberStatus], slots: int) -> int | None:
     return next((leader for (_, leader), count in named.items() if count > slots // 2), None)
 
 
-def error_of(failed: Failed) -> Refused | Unavailable:
+def exception_for_failure(failed: Failed) -> Refused | Unavailable:
     """Convert a `Failed` result of the state machine into the corresponding exception."""
     kind = Refused if failed.kind == "refused" else Unavailable
     return kind(failed.code, failed.message, detail=failed.detail)

@@ -1,8 +1,8 @@
 """Data types for rewrites: how a version should be stored, the queued versions, and the progress of a bucket. Does no
 I/O.
 
-All code that compares stored parts with their bucket's settings must use `goal_of`, so that no worker undoes the work
-of another. All code that changes the goal of a version must start a conversion of that version
+All code that compares stored parts with their bucket's settings must use `storage_goal`, so that no worker undoes the
+work of another. All code that changes the goal of a version must start a conversion of that version
 (`metaraft.state.conversion`).
 """
 
@@ -12,11 +12,11 @@ import msgspec
 
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import (
-    Assembled,
+    AssembledBody,
     Body,
     Bucket,
-    Coded,
     DeleteMarker,
+    ErasureCoded,
     Part,
     PartHead,
     Parts,
@@ -24,12 +24,12 @@ from metaraft.protocol.model import (
     Scheme,
     Upload,
     Version,
-    scheme_for,
+    scheme_for_part,
 )
-from metaraft.protocol.slices import Obstacles
+from metaraft.protocol.slices import BlockingReasons
 
 
-class Goal(msgspec.Struct, frozen=True, array_like=True):
+class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
     """The format in which a version or an upload should be stored. `encrypt` means that it is unencrypted and must be
     encrypted. `compress` and `decompress` mean that its content must be rewritten with or without compression."""
 
@@ -45,55 +45,56 @@ class Goal(msgspec.Struct, frozen=True, array_like=True):
         """Whether the stored bytes must change, and not only their scheme."""
         return self.encrypt or self.compress or self.decompress
 
-    def scheme_of(self, part_bytes: int) -> Scheme:
+    def scheme_for_size(self, part_bytes: int) -> Scheme:
         """Return the scheme that a part of this size should have."""
-        return scheme_for(self.scheme, part_bytes)
+        return scheme_for_part(self.scheme, part_bytes)
 
-    def has(self, part: Part | PartHead) -> bool:
+    def has_target_scheme(self, part: Part | PartHead) -> bool:
         """Return whether a part already has the scheme that it should have."""
-        return part.scheme == scheme_for(self.scheme, part.size)
+        return part.scheme == scheme_for_part(self.scheme, part.size)
 
-    def move_to(self, part: Part | PartHead) -> Replicated | None:
+    def scheme_reachable_by_move(self, part: Part | PartHead) -> Replicated | None:
         """Return the part's target scheme if only the number of replicas differs, so that moving its references is
         enough. Otherwise return None."""
-        scheme = self.scheme_of(part.size)
+        scheme = self.scheme_for_size(part.size)
         is_movable = isinstance(part.scheme, Replicated) and part.scheme != scheme and part.scheme.pool == scheme.pool
         return scheme if is_movable and isinstance(scheme, Replicated) else None
 
     def needs_rewrite(self, part: Part | PartHead) -> bool:
         """Return whether a part can reach its target scheme only by writing new files."""
-        return part.size > 0 and not self.has(part) and self.move_to(part) is None
+        return part.size > 0 and not self.has_target_scheme(part) and self.scheme_reachable_by_move(part) is None
 
 
-def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
+def storage_goal(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
     """Return the format in which a version or an upload in this bucket should be stored. An upload keeps its chunks
     until it is completed."""
     has_content = type(stored) is Version and type(stored.body) is not DeleteMarker
     scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
     encrypt = bucket.encrypts_existing and has_content and stored.encryption is None
     if not (encrypt or bucket.compression.existing) or isinstance(stored, Upload):
-        return Goal(scheme)
-    if not isinstance(stored.body, Parts | Assembled) or stored.encryption_mode == "customer":
-        return Goal(scheme, encrypt)  # inline bodies are never compressed, and the steward cannot decrypt SSE-C data
-    if bucket.compression.covers(is_encrypted=encrypt or stored.encryption is not None):
-        return Goal(scheme, encrypt, compress=encrypt or not stored.body.compressed)
-    return Goal(scheme, encrypt, decompress=stored.saved_bytes > 0)
+        return StorageGoal(scheme)
+    if not isinstance(stored.body, Parts | AssembledBody) or stored.encryption_mode == "customer":
+        # Inline bodies are never compressed, and the steward cannot decrypt SSE-C data.
+        return StorageGoal(scheme, encrypt)
+    if bucket.compression.applies_to(is_encrypted=encrypt or stored.encryption is not None):
+        return StorageGoal(scheme, encrypt, compress=encrypt or not stored.body.compressed)
+    return StorageGoal(scheme, encrypt, decompress=stored.saved_bytes > 0)
 
 
 def surely_meets_goal(bucket: Bucket, version: Version) -> bool:
     """Return True if a quick test shows that a version is stored in the bucket's target format, which is the case for
-    most new versions. If it returns False, only `goal_of` can decide."""
+    most new versions. If it returns False, only `storage_goal` can decide."""
     if bucket.encrypts_existing or bucket.compression.existing or version.storage_class:
         return False
     if type(body := version.body) is not Parts:
-        return type(body) is not Assembled
+        return type(body) is not AssembledBody
     for part in body.parts:
         if part.scheme != bucket.scheme:
             return False
     return type(bucket.scheme) is Replicated
 
 
-def stays_plain(key_name: str) -> str:
+def locked_unencrypted_message(key_name: str) -> str:
     """Return the message that explains why a version under object lock is not encrypted with a key in Vault."""
     return (
         f"it stays plain while it is locked, because the key {key_name!r} can be destroyed in Vault; "
@@ -101,12 +102,12 @@ def stays_plain(key_name: str) -> str:
     )
 
 
-def file_bytes(scheme: Scheme, content_bytes: int) -> int:
+def estimated_disk_bytes(scheme: Scheme, content_bytes: int) -> int:
     """Estimate the total disk space that `content_bytes` occupy under a scheme, including all replicas or fragments."""
-    return content_bytes * scheme.disks // (scheme.k if isinstance(scheme, Coded) else 1)
+    return content_bytes * scheme.disks // (scheme.k if isinstance(scheme, ErasureCoded) else 1)
 
 
-class Draft(msgspec.Struct, frozen=True, array_like=True):
+class RewriteDraft(msgspec.Struct, frozen=True, array_like=True):
     """The parts that a running rewrite of a version has stored so far. Their rows are stored under `upload_id`, like
     the parts of an upload.
 
@@ -122,12 +123,12 @@ class Draft(msgspec.Struct, frozen=True, array_like=True):
     staged_bytes: int = 0
 
 
-class Queued(msgspec.Struct, frozen=True, array_like=True):
+class QueuedRewrite(msgspec.Struct, frozen=True, array_like=True):
     """A version of `size` bytes that needs a rewrite to reach `goal`. `error` is the code of its last failure."""
 
-    goal: Goal
+    goal: StorageGoal
     size: int
-    draft: Draft | None = None
+    draft: RewriteDraft | None = None
     error: str = ""
 
 
@@ -152,12 +153,12 @@ class RewriteProgress(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"obstacle_slices": 4}
 
     @property
-    def obstacles(self) -> Obstacles:
-        return Obstacles(self.obstacle, self.obstacle_slices)
+    def obstacles(self) -> BlockingReasons:
+        return BlockingReasons(self.obstacle, self.obstacle_slices)
 
 
 def part_sizes(body: Body) -> tuple[tuple[int, int], ...]:
     """Return the (number, size) of each part that a rewrite of this body must produce."""
     if isinstance(body, Parts):
         return tuple(enumerate((part.size for part in body.parts), 1))
-    return body.parts if isinstance(body, Assembled) else ()
+    return body.parts if isinstance(body, AssembledBody) else ()

@@ -1,12 +1,12 @@
 """The progress and findings that the stewards store during a repair scan of the chunks
-(`metaraft.protocol.model.Scan`). Does no I/O."""
+(`metaraft.protocol.model.RepairScan`). Does no I/O."""
 
 import msgspec
 
 from metaraft.protocol.model import Scheme
 
 
-class Tally(msgspec.Struct, array_like=True):
+class ScanTally(msgspec.Struct, array_like=True):
     """The counters of what a repair scan has found and done in a set of chunks.
 
     * `chunks` counts the chunks that the scan has read. `made` and `made_bytes` count the files that it has created.
@@ -36,15 +36,15 @@ class Tally(msgspec.Struct, array_like=True):
     draining: dict[bytes, int] = {}
 
     @property
-    def short(self) -> int:
+    def under_replicated(self) -> int:
         """The number of chunks that lack replicas or fragments."""
         return sum(self.by_spare.values())
 
     @property
-    def to_do(self) -> int:
+    def remaining_work(self) -> int:
         """The amount of repair work that is left for the next scan. Lost chunks do not count, because they cannot be
         repaired."""
-        return self.short - self.lost + self.moving + self.surplus
+        return self.under_replicated - self.lost + self.moving + self.surplus
 
 
 class SliceScan(msgspec.Struct, array_like=True):
@@ -54,4 +54,4 @@ class SliceScan(msgspec.Struct, array_like=True):
     number: int | None
     scan: int
     cursor: bytes | None = b""
-    tally: Tally = msgspec.field(default_factory=Tally)
+    tally: ScanTally = msgspec.field(default_factory=ScanTally)

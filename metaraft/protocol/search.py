@@ -8,10 +8,10 @@ import msgspec
 
 from cluster.limits import KEY_BYTES_MAX
 
-ANY = "*"
+ANY_VALUE = "*"
 """The wildcard that matches every value of a tag or user metadata entry in a search."""
 
-PAIRS_MAX = 32
+SEARCH_PAIRS_MAX = 32
 """The maximum total number of tags and user metadata entries in one search."""
 
 _RANGE_CHARACTERS_MAX = 1 << 16
@@ -42,8 +42,8 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
 
     def invalid(self) -> str | None:
         """Return the reason why this filter is too expensive for a member to evaluate, or None if it is acceptable."""
-        if len(self.tags) + len(self.metadata) > PAIRS_MAX:
-            return f"a search can filter by at most {PAIRS_MAX} tags and metadata entries"
+        if len(self.tags) + len(self.metadata) > SEARCH_PAIRS_MAX:
+            return f"a search can filter by at most {SEARCH_PAIRS_MAX} tags and metadata entries"
         for pattern in filter(None, (self.match, self.path)):
             if len(pattern) > KEY_BYTES_MAX:
                 return f"a search pattern can have at most {KEY_BYTES_MAX} characters, but this one has {len(pattern)}"
@@ -56,7 +56,7 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
         return None
 
 
-class Matcher:
+class FilterMatcher:
     """Tests objects against a search filter."""
 
     def __init__(self, wanted: Filter) -> None:
@@ -66,7 +66,7 @@ class Matcher:
             None if pattern is None else re.compile(fnmatch.translate(pattern)).match
             for pattern in (wanted.match, wanted.path)
         )
-        self._types = None if wanted.content_type is None else _media_type(wanted.content_type)
+        self._types = None if wanted.content_type is None else _parse_media_type(wanted.content_type)
 
     def accepts_entry(self, key: str, size: int, created_ms: int, content_type: str) -> bool:
         """Return whether an object meets the conditions on its key, size, creation time and content type."""
@@ -76,22 +76,22 @@ class Matcher:
             and (wanted.smaller is None or size < wanted.smaller)
             and (wanted.before_ms is None or created_ms < wanted.before_ms)
             and (wanted.after_ms is None or created_ms > wanted.after_ms)
-            and (self._types is None or _has_all(_media_type(content_type), self._types))
+            and (self._types is None or _has_all_pairs(_parse_media_type(content_type), self._types))
             and (self._match is None or self._match(key.rpartition("/")[2]) is not None)
             and (self._path is None or self._path(key) is not None)
         )
 
     def accepts_attributes(self, tags: Mapping[str, str], metadata: Mapping[str, str]) -> bool:
         """Return whether an object meets the conditions on its tags and user metadata."""
-        return _has_all(tags, self._wanted.tags) and _has_all(metadata, self._wanted.metadata)
+        return _has_all_pairs(tags, self._wanted.tags) and _has_all_pairs(metadata, self._wanted.metadata)
 
 
-def _has_all(present: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
-    return all(name in present and value in (ANY, present[name]) for name, value in wanted.items())
+def _has_all_pairs(actual: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
+    return all(name in actual and value in (ANY_VALUE, actual[name]) for name, value in wanted.items())
 
 
-def _media_type(text: str) -> dict[str, str]:
+def _parse_media_type(text: str) -> dict[str, str]:
     """Split a content type into its lower-case type and subtype, and drop its parameters. Media types are
     case-insensitive (RFC 9110, 8.3.1)."""
     kind, _, subtype = text.partition(";")[0].strip().lower().partition("/")
-    return {"type": kind, "subtype": subtype or ANY}
+    return {"type": kind, "subtype": subtype or ANY_VALUE}

@@ -16,15 +16,15 @@ SLICES_LEVEL = 4
 """The feature level from which background work is divided into slices. Below it, the steward that holds the lease owns
 all slices, under the epoch of that lease."""
 
-REST_LEVEL = 5
+STEWARD_REST_LEVEL = 5
 """The feature level from which idle stewards may pause their renewals. Below it, they renew their shares every few
 seconds even while idle."""
 
-REST_MS_MAX = 900_000
+STEWARD_REST_MS_MAX = 900_000
 """The longest time by which an idle steward may extend its lease. It covers three renewal intervals of an idle steward,
 because state time may run twice as fast as real time."""
 
-SKIPPED_MAX = 1000
+SKIPPED_ROWS_MAX = 1000
 """The maximum number of rows of other stewards' slices that one query of a work queue skips. Skipping them takes a few
 milliseconds."""
 
@@ -46,15 +46,15 @@ class Share(msgspec.Struct, frozen=True, array_like=True):
     epoch: int
     slices: int = ALL_SLICES
 
-    def has(self, number: int) -> bool:
+    def has_slice(self, number: int) -> bool:
         return bool(self.slices >> number & 1)
 
     def has_key(self, bucket_id: int, key: bytes) -> bool:
-        return self.slices == ALL_SLICES or self.has(slice_of_key(bucket_id, key))
+        return self.slices == ALL_SLICES or self.has_slice(slice_of_key(bucket_id, key))
 
     @property
-    def numbers(self) -> list[int]:
-        return [number for number in range(SLICES) if self.has(number)]
+    def slice_numbers(self) -> list[int]:
+        return [number for number in range(SLICES) if self.has_slice(number)]
 
     @property
     def fraction(self) -> float:
@@ -74,7 +74,7 @@ class HeldShare(msgspec.Struct, frozen=True, array_like=True):
     renewed_ms: int
 
 
-class Obstacles(NamedTuple):
+class BlockingReasons(NamedTuple):
     """The reasons why background work is blocked. They may differ between stewards, for example if only one host can
     reach a target.
 
@@ -86,13 +86,13 @@ class Obstacles(NamedTuple):
     slices: dict[str, int]
 
     @property
-    def by_text(self) -> dict[str, int]:
+    def slices_by_reason(self) -> dict[str, int]:
         return self.slices or ({self.summary: ALL_SLICES} if self.summary else {})
 
-    def of(self, share: Share) -> str | None:
+    def reason_for_share(self, share: Share) -> str | None:
         """Return the reason why a share's work is blocked, or an empty string if it is not blocked. Returns None if its
         slices have different reasons."""
-        for text, slices in self.by_text.items():
+        for text, slices in self.slices_by_reason.items():
             if slices & share.slices:
                 return None if share.slices & ~slices else text
         return ""

@@ -12,7 +12,9 @@ from msgspec import Struct
 from msgspec.structs import fields
 
 
-def compiled(kind: type[Struct], lines: Iterable[str], names: Mapping[str, object]) -> Callable[[Any], Any]:
+def compile_struct_function(
+    kind: type[Struct], lines: Iterable[str], names: Mapping[str, object]
+) -> Callable[[Any], Any]:
     """Compile and return a function with the single argument `value`, whose body consists of `lines`. `names` are its
     global variables."""
     source = "\n    ".join(["def function(value):", *lines])
@@ -27,7 +29,7 @@ def tuple_fields(kind: type[Struct]) -> set[str]:
     return {field.name for field in fields(kind) if get_origin(field.type) is tuple}
 
 
-def is_set(name: str, default: object) -> str:
+def differs_from_default_source(name: str, default: object) -> str:
     """Return the source of an expression that tests whether a field differs from its default. The expression expects
     the default in the variable `default_NAME`."""
     return f"value.{name} is not None" if default is None else f"value.{name} != default_{name}"

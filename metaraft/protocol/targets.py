@@ -22,12 +22,12 @@ ALL_ACCOUNTS = "*"
 
 type TargetKind = Literal["webhook", "kafka", "nats", "amqp", "s3", "redis"]
 
-ADDED_TARGET_KINDS = {"redis": 5}
+TARGET_KIND_LEVELS = {"redis": 5}
 """The feature level that introduced each target kind that was added later than the target commands."""
 
 type MessageFormat = Literal["aws", "minio"]
 
-LOSSES = ("encryption", "tags", "lock", "headers")
+DROPPABLE_PROPERTIES = ("encryption", "tags", "lock", "headers")
 """The object properties that an operator may allow replication to drop for a target."""
 
 
@@ -41,7 +41,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
     Only for `s3`: `url` is the endpoint, which has the `bucket` in a `region`. `bytes_per_s` limits the bandwidth,
     unless it is 0. With `virtual_host`, requests have the bucket in the host name instead of the path. `losses` lists
-    the entries of `LOSSES` that the operator allows.
+    the entries of `DROPPABLE_PROPERTIES` that the operator allows.
     """
 
     name: str

@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Self
 
-from metaraft.protocol.model import Coded, Disk, Scheme
+from metaraft.protocol.model import Disk, ErasureCoded, Scheme
 
 ZONES_MIN = 3
 """The number of zones from which a chunk must survive the loss of an entire zone."""
@@ -39,16 +39,16 @@ class Zones:
         self.by_disk = by_disk
         self._pools = pools or {}
         self.count = len(set(by_disk.values()))
-        self._counts_zones = self.count >= zones_min
+        self._has_enough_zones = self.count >= zones_min
         self._zone_counts: dict[int, int] = {}  # number of zones, by pool
 
     @classmethod
-    def of(cls, disks: Iterable[Disk]) -> Self:
+    def from_disks(cls, disks: Iterable[Disk]) -> Self:
         """Build the zones from the registered disks, ignoring removed disks."""
         used = [disk for disk in disks if disk.state != "removed"]
         return cls({disk.disk_id: disk.zone for disk in used}, {disk.disk_id: disk.pool for disk in used if disk.pool})
 
-    def pool(self, pool: int) -> Set[bytes]:
+    def pool_disk_ids(self, pool: int) -> Set[bytes]:
         """Return the ids of the disks on which the chunks of a pool belong. A pool without disks uses the disks of pool
         0."""
         own = {disk_id for disk_id, number in self._pools.items() if number == pool}
@@ -61,49 +61,49 @@ class Zones:
         For an erasure-coded scheme, return whether a writer that has only these disks can make a stripe durable.
         """
         counted = self.by_disk.keys() & holders
-        return len(counted) >= scheme.write_quorum and (scheme.disks == 1 or self.survives(counted))
+        return len(counted) >= scheme.write_quorum and (scheme.disks == 1 or self.survives_zone_loss(counted))
 
-    def keeps(self, scheme: Scheme, holders: Sequence[Iterable[bytes]]) -> bool:
+    def is_stored_durably(self, scheme: Scheme, holders: Sequence[Iterable[bytes]]) -> bool:
         """Return whether a stored chunk is durable. `holders` has one entry with the disks of its replicas, or one
         entry for each fragment."""
-        if isinstance(scheme, Coded):
+        if isinstance(scheme, ErasureCoded):
             return self.is_stripe_durable(scheme, holders)
         return self.is_durable(scheme, holders[0])
 
-    def survives(self, holders: Iterable[bytes]) -> bool:
+    def survives_zone_loss(self, holders: Iterable[bytes]) -> bool:
         """Return whether at least one replica on these disks survives the loss of any one zone."""
         counted = self.by_disk.keys() & holders
-        return len(self._zones_of(counted) if self._counts_zones else counted) > 1
+        return len(self._zones_of(counted) if self._has_enough_zones else counted) > 1
 
-    def is_stripe_durable(self, scheme: Coded, holders: Sequence[Iterable[bytes]]) -> bool:
+    def is_stripe_durable(self, scheme: ErasureCoded, holders: Sequence[Iterable[bytes]]) -> bool:
         """Return whether k distinct fragments survive the loss of any one zone. `holders` has the disks of each
         fragment."""
-        return self.worst_loss(holders)[1] >= scheme.k
+        return self.worst_domain_loss(holders)[1] >= scheme.k
 
-    def worst_loss(self, holders: Sequence[Iterable[bytes]]) -> tuple[str | bytes, int]:
+    def worst_domain_loss(self, holders: Sequence[Iterable[bytes]]) -> tuple[str | bytes, int]:
         """Return the failure domain whose loss leaves the fewest distinct fragments of a stripe, and the number of
         fragments left."""
-        domains = [{self.domain(disk_id) for disk_id in disks if disk_id in self.by_disk} for disks in holders]
+        domains = [{self.failure_domain(disk_id) for disk_id in disks if disk_id in self.by_disk} for disks in holders]
         only_in = Counter(domain for some in domains if len(some) == 1 for domain in some)
         worst, lost = max(only_in.items(), key=lambda item: item[1], default=("", 0))
         return worst, sum(map(bool, domains)) - lost
 
-    def domain(self, disk_id: bytes) -> str | bytes:
+    def failure_domain(self, disk_id: bytes) -> str | bytes:
         """Return the failure domain of a disk: its zone, or the disk itself if the cluster has too few zones."""
-        return self.by_disk[disk_id] if self._counts_zones else disk_id
+        return self.by_disk[disk_id] if self._has_enough_zones else disk_id
 
-    def carries(self, scheme: Coded, disk_ids: Iterable[bytes]) -> bool:
+    def can_store_stripe(self, scheme: ErasureCoded, disk_ids: Iterable[bytes]) -> bool:
         """Return whether these disks can store a complete, durable stripe, with one fragment per disk and at most m per
         zone."""
         return self.fragments_max(scheme, disk_ids) >= scheme.disks
 
-    def fragments_max(self, scheme: Coded, disk_ids: Iterable[bytes]) -> int:
+    def fragments_max(self, scheme: ErasureCoded, disk_ids: Iterable[bytes]) -> int:
         """Return how many fragments of a durable stripe these disks can store, with one fragment per disk and at most m
         per zone."""
-        per_domain = Counter(map(self.domain, self.by_disk.keys() & disk_ids))
+        per_domain = Counter(map(self.failure_domain, self.by_disk.keys() & disk_ids))
         return sum(min(disks, scheme.m) for disks in per_domain.values())
 
-    def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
+    def has_avoidable_zone_sharing(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
         """Return whether replicas of a chunk share a zone although its pool has an unused zone.
 
         A missing replica is assumed to go to a new zone, because the last replicas of a new chunk arrive after its
@@ -112,7 +112,7 @@ class Zones:
         counted = self.by_disk.keys() & holders
         missing = max(0, scheme.disks - len(counted))
         if scheme.pool not in self._zone_counts:
-            self._zone_counts[scheme.pool] = len(self._zones_of(self.by_disk.keys() & self.pool(scheme.pool)))
+            self._zone_counts[scheme.pool] = len(self._zones_of(self.by_disk.keys() & self.pool_disk_ids(scheme.pool)))
         return len(self._zones_of(counted)) + missing < min(scheme.disks, self._zone_counts[scheme.pool])
 
     def _zones_of(self, disk_ids: Iterable[bytes]) -> set[str]:

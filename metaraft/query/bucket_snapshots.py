@@ -31,22 +31,22 @@ from metaraft.protocol.queries.objects import (
     VersionsFound,
 )
 from metaraft.protocol.results import Failed
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, group_of, span_after
-from metaraft.query.list_objects import attributes_of, decode_head, entry_bytes, listed_object
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, RowSpan, common_prefix_of, row_key_after_object, span_after_marker
+from metaraft.query.list_objects import decode_version_head, decode_version_without_body, entry_bytes, listed_object
 from metaraft.query.list_versions import listed_version, marker_revision
-from metaraft.rows.bucket_snapshots.differences import differences
+from metaraft.rows.bucket_snapshots.differences import compare_views
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
 from metaraft.rows.bucket_snapshots.timeline import (
     Timeline,
     decode_timeline,
-    is_due,
-    oldest_time,
+    is_snapshot_maintenance_due,
+    oldest_history_time,
+    read_state_and_revision,
     revision_at,
-    stored_present,
     timeline_of,
 )
-from metaraft.rows.bucket_snapshots.versions import preserved_usage, preserved_usage_key, revision_of
-from metaraft.rows.bucket_snapshots.view import Step, View
+from metaraft.rows.bucket_snapshots.versions import preserved_usage_key, read_usage_total, revision_from_row_key
+from metaraft.rows.bucket_snapshots.view import BucketView, MergedRow
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.schema import (
@@ -56,9 +56,9 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     bucket_key,
-    prefix,
+    kind_prefix,
+    prefix_range_end,
     space_key,
-    successor,
     version_key,
 )
 
@@ -68,10 +68,10 @@ _ROWS_PER_SUMMARY = 8
 def get_snapshots(rows: Reader, bucket: Bucket, _query: GetSnapshots, _rows_max: int) -> SnapshotsFound:
     """Return the summary and all snapshots of a bucket. `SNAPSHOTS_MAX` bounds the number of rows read."""
     listed = tuple(
-        ListedSnapshot(one, preserved_usage(rows, preserved_usage_key(bucket, one.revision, one.revision)))
+        ListedSnapshot(one, read_usage_total(rows, preserved_usage_key(bucket, one.revision, one.revision)))
         for one in snapshots_of(rows, bucket)
     )
-    return SnapshotsFound(_summary(rows, bucket, timeline_of(rows, bucket)), listed)
+    return SnapshotsFound(_snapshot_summary(rows, bucket, timeline_of(rows, bucket)), listed)
 
 
 def list_snapshot_summaries(
@@ -80,73 +80,78 @@ def list_snapshot_summaries(
     """Return one page of per-bucket snapshot summaries."""
     start = bucket_key(space, min(max(query.after, 0), REVISION_MAX), Kind.TIMELINE) + b"\x00"
     limit = max(rows_max // _ROWS_PER_SUMMARY, 1)
-    page = list(islice(rows.scan(start, successor(space_key(space, Kind.TIMELINE))), limit + 1))
+    page = list(islice(rows.scan(start, prefix_range_end(space_key(space, Kind.TIMELINE))), limit + 1))
     pasts = []
     for key, value in page[:limit]:
-        row = rows.get(prefix(Kind.BUCKET) + key[1:])
+        row = rows.get(kind_prefix(Kind.BUCKET) + key[1:])
         assert row is not None, "a snapshot timeline row must belong to an existing bucket"
-        pasts.append(_summary(rows, decode_bucket(row), decode_timeline(value)))
+        pasts.append(_snapshot_summary(rows, decode_bucket(row), decode_timeline(value)))
     return SnapshotSummariesFound(tuple(pasts), pasts[-1].bucket.bucket_id if len(page) > limit else None)
 
 
-def _summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> SnapshotSummary:
-    state, revision = stored_present(rows, bucket.space)
+def _snapshot_summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> SnapshotSummary:
+    state, revision = read_state_and_revision(rows, bucket.space)
     return SnapshotSummary(
         bucket=bucket,
         snapshots=timeline.snapshots,
-        kept=preserved_usage(rows, preserved_usage_key(bucket)),
+        kept=read_usage_total(rows, preserved_usage_key(bucket)),
         schedules=tuple(one.schedule for one in timeline.schedules),
-        oldest_ms=oldest_time(bucket, timeline, state),
+        oldest_ms=oldest_history_time(bucket, timeline, state),
         next_ms=min((one.next_ms for one in timeline.schedules), default=None),
         trimming=timeline.sweep is not None,
-        due=is_due(rows, bucket, timeline, state, revision),
+        due=is_snapshot_maintenance_due(rows, bucket, timeline, state, revision),
     )
 
 
 _NUL = b"\x00"
 
 
-def list_view_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsFound:
+def list_view_objects(view: BucketView, query: ListObjects, rows_max: int) -> ObjectsFound:
     """Return one page of the objects in a past state of a bucket. Works like `list_objects`."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, revision = query.after.encode().partition(_NUL)
-    is_within = revision.isdigit() and len(revision) <= len(str(REVISION_MAX))
-    span = _span(view, prefix, b"" if nul else delimiter, marker, int(revision) if is_within else None)
+    is_within_key = revision.isdigit() and len(revision) <= len(str(REVISION_MAX))
+    span = _span_after_marker(view, prefix, b"" if nul else delimiter, marker, int(revision) if is_within_key else None)
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:
         return ObjectsFound((), (), None, view.bucket)
     objects: list[ListedObject] = []
     prefixes: list[str] = []
     position, after, bytes_left, rows_left = span.start, b"", PAGE_BYTES_MAX, rows_max
-    while (step := view.step(position, span.stop)) is not None:
-        head = None if step.value is None else decode_head(step.value)
+    while (step := view.next_merged_row(position, span.stop)) is not None:
+        head = None if step.value is None else decode_version_head(step.value)
         is_full = len(objects) + len(prefixes) == limit or bytes_left <= 0
-        if not rows_left or (is_full and head is not None and not head.delete_marker):
+        if not rows_left or (is_full and head is not None and not head.is_delete_marker):
             return ObjectsFound(tuple(objects), tuple(prefixes), after.decode(), view.bucket)
         rows_left -= 1
         key = step.row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
-        position = after_key(view.base, key)
+        position = row_key_after_object(view.base, key)
         if head is None and step.following < position:
-            position, after = step.following, after if is_full else b"%s\x00%d" % (key, revision_of(step.row_key))
-        elif head is None or head.delete_marker:
-            after = after if is_full else key + (_NUL if group_of(key, prefix, delimiter) else b"")
-        elif (group := group_of(key, prefix, delimiter)) is None:
-            attributes = attributes_of(_value_then(view, step)) if query.with_attributes else None
+            position, after = (
+                step.following,
+                after if is_full else b"%s\x00%d" % (key, revision_from_row_key(step.row_key)),
+            )
+        elif head is None or head.is_delete_marker:
+            after = after if is_full else key + (_NUL if common_prefix_of(key, prefix, delimiter) else b"")
+        elif (group := common_prefix_of(key, prefix, delimiter)) is None:
+            attributes = (
+                decode_version_without_body(_encoded_version_in_view(view, step)) if query.with_attributes else None
+            )
             objects.append(listed_object(view.rows, key.decode(), head, attributes))
             after = key
             bytes_left -= len(key) + len(head.content_type) if attributes is None else entry_bytes(objects[-1])
         else:
             prefixes.append(group.decode())
-            position, after = successor(view.base + group), group
+            position, after = prefix_range_end(view.base + group), group
     return ObjectsFound(tuple(objects), tuple(prefixes), None, view.bucket)
 
 
-def list_view_versions(view: View, query: ListVersions, rows_max: int) -> VersionsFound:
+def list_view_versions(view: BucketView, query: ListVersions, rows_max: int) -> VersionsFound:
     """Return one page of the versions in a past state of a bucket. Works like `list_versions`."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, _ = query.after_key.encode().partition(_NUL)
     revision = marker_revision(view, marker, query)
-    span = _span(view, prefix, b"" if nul else delimiter, marker, revision)
+    span = _span_after_marker(view, prefix, b"" if nul else delimiter, marker, revision)
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:
         return VersionsFound(view.bucket, (), (), None)
@@ -154,48 +159,53 @@ def list_view_versions(view: View, query: ListVersions, rows_max: int) -> Versio
     prefixes: list[str] = []
     after: tuple[str, int | None] = ("", None)
     position, last, bytes_left, rows_left = span.start, b"", PAGE_BYTES_MAX, rows_max
-    while (step := view.step(position, span.stop)) is not None:
+    while (step := view.next_merged_row(position, span.stop)) is not None:
         is_full = len(versions) + len(prefixes) == limit or bytes_left <= 0
         if not rows_left or (is_full and step.value is not None):
             return VersionsFound(view.bucket, tuple(versions), tuple(prefixes), after)
         rows_left -= 1
         key = step.row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
-        position, group = step.following, group_of(key, prefix, delimiter)
+        position, group = step.following, common_prefix_of(key, prefix, delimiter)
         if step.value is None:
-            after = after if is_full else ((key + (_NUL if group else b"")).decode(), revision_of(step.row_key))
+            after = (
+                after if is_full else ((key + (_NUL if group else b"")).decode(), revision_from_row_key(step.row_key))
+            )
         elif group is None:
             row = step.row_key, step.value
-            latest = key != last and (key != marker or view.current(key) == row)  # the page may start within a key
-            is_whole = query.with_details or query.with_attributes
-            value = _value_then(view, step) if is_whole else step.value
+            # The page may start within a key.
+            latest = key != last and (key != marker or view.current_version_row(key) == row)
+            needs_full_version = query.with_details or query.with_attributes
+            value = _encoded_version_in_view(view, step) if needs_full_version else step.value
             versions.append(listed_version(view.rows, key.decode(), value, query, latest=latest))
             last, after = key, (versions[-1].key, versions[-1].revision)
-            bytes_left -= len(value) if is_whole else 0
+            bytes_left -= len(value) if needs_full_version else 0
         else:
             prefixes.append(group.decode())
-            position, after = successor(view.base + group), (prefixes[-1], None)
+            position, after = prefix_range_end(view.base + group), (prefixes[-1], None)
     return VersionsFound(view.bucket, tuple(versions), tuple(prefixes), None)
 
 
-def _value_then(view: View, step: Step) -> bytes:
+def _encoded_version_in_view(view: BucketView, step: MergedRow) -> bytes:
     """Return the encoded version of `step`, with the tags, ACL and lock that it had at the time of the view."""
     assert step.value is not None, "the version must be visible in this view of the bucket"
-    return encode_row(view.version((step.row_key, step.value))) if view.has_former else step.value
+    return encode_row(view.decode_version((step.row_key, step.value))) if view.has_previous_attributes else step.value
 
 
-def _span(view: View, prefix: bytes, delimiter: bytes, marker: bytes, revision: int | None) -> Span | None:
+def _span_after_marker(
+    view: BucketView, prefix: bytes, delimiter: bytes, marker: bytes, revision: int | None
+) -> RowSpan | None:
     """Return the range of rows that follow the version `revision` of the key `marker`, or all its versions if
     `revision` is None."""
     if revision is None:
-        return span_after(view.base, prefix, delimiter, marker)
+        return span_after_marker(view.base, prefix, delimiter, marker)
     row_key = version_key(view.base + marker + _NUL, min(max(revision, 0), REVISION_MAX))
-    return span_after(view.base, prefix, delimiter, marker, lambda: row_key + _NUL)
+    return span_after_marker(view.base, prefix, delimiter, marker, lambda: row_key + _NUL)
 
 
 def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) -> DiffFound | Failed:
     """Return one page of the keys that differ between two states of a bucket. Each key costs up to four row reads: a
     live row and a preserved row in each state."""
-    old, new = (view_at(rows, bucket, point) for point in (query.old, query.new))
+    old, new = (view_at_point(rows, bucket, point) for point in (query.old, query.new))
     if isinstance(old, Failed):
         return old
     if isinstance(new, Failed):
@@ -205,22 +215,24 @@ def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) 
         return DiffFound(bucket, (), None)
     found: list[Difference] = []
     limit, bytes_left = min(max(query.limit, 1), LIST_LIMIT_MAX), PAGE_BYTES_MAX
-    keys = differences(old, new, prefix, after)
+    keys = compare_views(old, new, prefix, after)
     for one in islice(keys, max(1, rows_max // 4)):
         after = one.key
         if one.changed:
             key = one.key.decode()
-            found.append(Difference(key, _listed(rows, key, one.old), _listed(rows, key, one.new)))
+            found.append(
+                Difference(key, _listed_object_or_none(rows, key, one.old), _listed_object_or_none(rows, key, one.new))
+            )
             bytes_left -= len(encode_row(found[-1]))
             if len(found) == limit or bytes_left <= 0:
                 break
     return DiffFound(bucket, tuple(found), None if next(keys, None) is None else after.decode())
 
 
-def view_at(rows: Reader, bucket: Bucket, point: Point | None) -> View | Failed:
+def view_at_point(rows: Reader, bucket: Bucket, point: Point | None) -> BucketView | Failed:
     revision = None if point is None else revision_at(rows, bucket, point)
-    return revision if isinstance(revision, Failed) else View(rows, bucket, revision)
+    return revision if isinstance(revision, Failed) else BucketView(rows, bucket, revision)
 
 
-def _listed(rows: Reader, key: str, version: Version | None) -> ListedObject | None:
-    return None if version is None else listed_object(rows, key, decode_head(encode_row(version)))
+def _listed_object_or_none(rows: Reader, key: str, version: Version | None) -> ListedObject | None:
+    return None if version is None else listed_object(rows, key, decode_version_head(encode_row(version)))

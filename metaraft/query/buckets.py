@@ -3,10 +3,10 @@
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
-from metaraft.query.frequent import usage_of
+from metaraft.query.frequent import bucket_usage
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
-from metaraft.rows.lookups import BUCKET_NAME_CHARACTERS_MAX, decode_bucket, decode_name, rows_below
-from metaraft.rows.schema import Kind, Reader, bucket_key, name_key, prefix, setting_key, successor
+from metaraft.rows.lookups import BUCKET_NAME_CHARACTERS_MAX, decode_bucket, decode_name, rows_with_prefix
+from metaraft.rows.schema import Kind, Reader, bucket_key, bucket_name_key, kind_prefix, prefix_range_end, setting_key
 
 
 def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -> BucketsFound:
@@ -14,12 +14,12 @@ def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -
     limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
     if len(query.prefix) > BUCKET_NAME_CHARACTERS_MAX:
         return BucketsFound((), more=False)
-    begin = name_key(query.prefix)
+    begin = bucket_name_key(query.prefix)
     after = query.after.partition("\x00")[0][:BUCKET_NAME_CHARACTERS_MAX]
-    start = max(begin, name_key(after) + b"\x00") if after else begin
+    start = max(begin, bucket_name_key(after) + b"\x00") if after else begin
     buckets: list[Bucket] = []
     last, more = "", True
-    for rows_read, (_, value) in enumerate(rows.scan(start, successor(begin))):
+    for rows_read, (_, value) in enumerate(rows.scan(start, prefix_range_end(begin))):
         if rows_read == rows_max:
             break
         name = decode_name(value)
@@ -35,15 +35,17 @@ def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -
         more = False
     settings: tuple[dict[str, bytes], ...] = ()
     if query.settings:
-        while (found := _settings(rows, buckets, query.settings)) is None:
+        while (found := _read_bucket_settings(rows, buckets, query.settings)) is None:
             del buckets[max(1, len(buckets) // 2) :]
             more, last = True, buckets[-1].name
         settings = found
-    usages = tuple([usage_of(rows, bucket) for bucket in buckets]) if query.with_usage else ()
+    usages = tuple([bucket_usage(rows, bucket) for bucket in buckets]) if query.with_usage else ()
     return BucketsFound(tuple(buckets), more, last if more else None, usages, settings)
 
 
-def _settings(rows: Reader, buckets: list[Bucket], names: tuple[str, ...]) -> tuple[dict[str, bytes], ...] | None:
+def _read_bucket_settings(
+    rows: Reader, buckets: list[Bucket], names: tuple[str, ...]
+) -> tuple[dict[str, bytes], ...] | None:
     """Return the requested settings of each bucket, or None if they are too large for one page.
 
     Most buckets have no settings. The buckets are therefore visited in row order, so that one seek skips all
@@ -51,12 +53,12 @@ def _settings(rows: Reader, buckets: list[Bucket], names: tuple[str, ...]) -> tu
     """
     begins = [setting_key(bucket.space, bucket.bucket_id, "") for bucket in buckets]
     found: dict[bytes, dict[str, bytes]] = {}
-    size, stop, next_key = 0, successor(prefix(Kind.SETTING)), b""
+    size, stop, next_key = 0, prefix_range_end(kind_prefix(Kind.SETTING)), b""
     for begin in sorted(begins):
         if next_key < begin:
             next_key = row[0] if (row := rows.first(begin, stop)) else stop
         if next_key.startswith(begin):
-            stored = ((key[len(begin) :].decode(), value) for key, value in rows_below(rows, begin))
+            stored = ((key[len(begin) :].decode(), value) for key, value in rows_with_prefix(rows, begin))
             found[begin] = {name: value for name, value in stored if name in names}
             if (size := size + sum(map(len, found[begin].values()))) > PAGE_BYTES_MAX and len(buckets) > 1:
                 return None

@@ -6,21 +6,21 @@ No stored result depends on this estimate, because the command that does the wor
 
 from collections.abc import Iterator
 
-from metaraft.protocol.clock import Reading
+from metaraft.protocol.clock import ClockReading
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import state_of
+from metaraft.rows.lookups import read_cluster_state
 from metaraft.rows.schema import STATE_KEY, Reader
 
 
-class RowsAtPresent:
+class RowsAtCurrentTime:
     """A `Reader` that returns the stored clocks advanced by the time that has elapsed since the last log entry."""
 
     def __init__(self, rows: Reader, elapsed_ms: int) -> None:
         self._rows = rows
-        state = state_of(rows)
+        state = read_cluster_state(rows)
         state.state_time_ms += elapsed_ms
         if state.clock is not None:
-            state.clock = state.clock.after(Reading(state.clock.wall_ms + elapsed_ms, elapsed_ms))
+            state.clock = state.clock.advanced_by(ClockReading(state.clock.wall_ms + elapsed_ms, elapsed_ms))
         self._state = encode_row(state)
 
     def get(self, key: bytes) -> bytes | None:

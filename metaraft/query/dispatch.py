@@ -13,16 +13,16 @@ from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetSnapshots, ListSnapshotSummaries
-from metaraft.protocol.queries.dry_run import Rehearse, Rehearsed
+from metaraft.protocol.queries.dry_run import DryRunCommand, DryRunOutcome
 from metaraft.protocol.queries.feeds import ChangedFeedsFound, WatchFeeds
 from metaraft.protocol.queries.full_pages import FillPage, Listing, Page
-from metaraft.protocol.queries.jobs import ListJobs, ListPairs
+from metaraft.protocol.queries.jobs import ListJobPairs, ListJobs
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 from metaraft.protocol.queries.quotas import GetQuotas, ListQuotas
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog, ListDifferences, ListLinks
-from metaraft.protocol.queries.rewrites import GetQueued, ListQueued, ListRewrites, SurveyBucket
+from metaraft.protocol.queries.rewrites import EstimateRewrite, GetQueuedVersion, ListQueuedRewrites, ListRewrites
 from metaraft.protocol.queries.sign_outs import GetSignOuts
-from metaraft.protocol.queries.slices import ListShares
+from metaraft.protocol.queries.slices import ListStewardShares
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.results import Failed, refused
 from metaraft.query import (
@@ -49,38 +49,44 @@ from metaraft.query.bucket_snapshots import (
     list_snapshot_summaries,
 )
 from metaraft.query.buckets import list_buckets
-from metaraft.query.current_time import RowsAtPresent
-from metaraft.query.frequent import FREQUENT, QueryFunction, in_bucket, or_alias, usage_of
+from metaraft.query.current_time import RowsAtCurrentTime
+from metaraft.query.frequent import (
+    FREQUENT_QUERY_FUNCTIONS,
+    QueryFunction,
+    bucket_usage,
+    with_bucket,
+    with_bucket_or_alias,
+)
 from metaraft.query.full_pages import fill_page
-from metaraft.query.jobs import list_jobs, list_pairs
-from metaraft.query.slices import list_shares
-from metaraft.query.stripes import list_codings
+from metaraft.query.jobs import list_job_pairs, list_jobs
+from metaraft.query.slices import list_steward_shares
+from metaraft.query.stripes import list_erasure_schemes
 from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
     access_changes_since,
+    all_disks,
     chunk_schemes,
     decode_chunk,
     decode_space,
     decode_usage,
-    disks_of,
     find_bucket,
-    rows_below,
-    state_of,
+    read_cluster_state,
+    rows_with_prefix,
 )
-from metaraft.rows.overlay import Overlay
+from metaraft.rows.overlay import DryRunOverlay
 from metaraft.rows.pause import is_paused
-from metaraft.rows.savings import find_saving
+from metaraft.rows.savings import read_compression_saving
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     Kind,
     Reader,
     chunk_key,
     parse_scheme,
+    prefix_range_end,
     space_key,
-    successor,
 )
-from metaraft.rows.sign_outs import sign_outs_in_force
-from metaraft.state.machine import rehearse
+from metaraft.rows.sign_outs import effective_sign_outs
+from metaraft.state.machine import apply_as_dry_run
 
 _SPACES = range(1 << 32)
 
@@ -92,7 +98,7 @@ _decode_repair = msgspec.msgpack.Decoder(RepairProgress).decode
 _decode_under_replicated = msgspec.msgpack.Decoder(UnderReplicated).decode
 
 
-class Answer(NamedTuple):
+class QueryAnswer(NamedTuple):
     """An encoded `QueryResult`, with the access revision at which it was read and the access changes since the revision
     in the request.
 
@@ -107,7 +113,7 @@ class Answer(NamedTuple):
     needs_entry: bool = False
 
 
-def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) -> Answer:
+def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) -> QueryAnswer:
     """Decode a `QueryRequest`, run it and return the encoded result.
 
     A query that scans reads at most `rows_max` rows. `elapsed_ms` is the time since the last log entry. Raises Refused
@@ -118,15 +124,15 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) 
     except UNDECODABLE as error:
         raise Refused("BadQuery", f"the query is unknown or invalid: {error}") from error
     query = request.query
-    if elapsed_ms and type(query) in _AT_PRESENT:
-        rows = RowsAtPresent(rows, elapsed_ms)
+    if elapsed_ms and type(query) in _QUERIES_NEEDING_CURRENT_TIME:
+        rows = RowsAtCurrentTime(rows, elapsed_ms)
     if request.space in _SPACES:
-        found = _FUNCTIONS[type(query)](rows, request.space, query, rows_max)
+        found = _QUERY_FUNCTIONS[type(query)](rows, request.space, query, rows_max)
     else:
         found = _no_such_space(request.space)
     can_wait = type(query) is WatchFeeds and isinstance(found, ChangedFeedsFound) and found.is_empty(query.after)
     needs_entry = type(found) is Failed and found.code == "TimeNotReached"
-    return Answer(encode(found), *access_changes_since(rows, request.access_revision), can_wait, needs_entry)
+    return QueryAnswer(encode(found), *access_changes_since(rows, request.access_revision), can_wait, needs_entry)
 
 
 def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_max: int) -> QueryResult:
@@ -134,22 +140,26 @@ def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_m
         bucket = find_bucket(rows, query.bucket)
         if isinstance(bucket, Failed):
             return bucket
-        return queries.buckets.UsageFound(usage_of(rows, bucket), 0, find_saving(rows, bucket.space, bucket.bucket_id))
+        return queries.buckets.UsageFound(
+            bucket_usage(rows, bucket), 0, read_compression_saving(rows, bucket.space, bucket.bucket_id)
+        )
     size, objects = 0, 0
     owners = space_key(space, Kind.OWNER_USAGE)
-    for rows_read, (_, value) in enumerate(rows_below(rows, owners)):
+    for rows_read, (_, value) in enumerate(rows_with_prefix(rows, owners)):
         if rows_read == rows_max:
             return refused(
                 "TooManyOwners", f"cannot compute the total usage, because more than {rows_max} accounts own objects"
             )
         usage = decode_usage(value)
         size, objects = size + usage.bytes, objects + usage.objects
-    return queries.buckets.UsageFound(Usage(size, objects), state_of(rows).buckets, find_saving(rows, space))
+    return queries.buckets.UsageFound(
+        Usage(size, objects), read_cluster_state(rows).buckets, read_compression_saving(rows, space)
+    )
 
 
 def _fill_page(rows: Reader, space: int, query: FillPage, rows_max: int) -> QueryResult:
     def scan(listing: Listing) -> Page | Failed:
-        return cast("Page | Failed", _FUNCTIONS[type(listing)](rows, space, listing, rows_max))
+        return cast("Page | Failed", _QUERY_FUNCTIONS[type(listing)](rows, space, listing, rows_max))
 
     return fill_page(rows, query, scan)
 
@@ -163,9 +173,9 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
     if row is None:
         return _no_such_space(space)
     found = decode_space(row)
-    count = rows.get(space_key(space, Kind.UNDER_REPLICATED))
+    under_replicated_row = rows.get(space_key(space, Kind.UNDER_REPLICATED))
     repair = rows.get(space_key(space, Kind.REPAIR))
-    state = state_of(rows)
+    state = read_cluster_state(rows)
     version = state.host_changes + 1 if state.level >= 3 and query.known_disks is not None else 0
     conversions = space_key(space, Kind.CONVERSION)
     return queries.chunks.SpaceFound(
@@ -173,10 +183,10 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
             space=space,
             revision=found.revision,
             horizon=found.horizon,
-            disks=() if version and version == query.known_disks else tuple(disks_of(rows)),
-            under_replicated=None if count is None else _decode_under_replicated(count),
+            disks=() if version and version == query.known_disks else tuple(all_disks(rows)),
+            under_replicated=None if under_replicated_row is None else _decode_under_replicated(under_replicated_row),
             repair=None if repair is None else _decode_repair(repair),
-            converting=rows.first(conversions, successor(conversions)) is not None,
+            converting=rows.first(conversions, prefix_range_end(conversions)) is not None,
             clock=state.clock,
             classes=all_classes(rows),
             paused=is_paused(rows),
@@ -216,59 +226,59 @@ def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, r
     return queries.chunks.OrphansFound(tuple(orphans), decode_space(row).horizon, needed, tuple(known))
 
 
-def _rehearse(rows: Reader, space: int, query: Rehearse, rows_max: int) -> QueryResult:
-    overlay = Overlay(rows, query.changes)
+def _dry_run_command(rows: Reader, space: int, query: DryRunCommand, rows_max: int) -> QueryResult:
+    overlay = DryRunOverlay(rows, query.changes)
     try:
         if query.command:
-            result = encode(rehearse(overlay, space, _decode_command(query.command)))
+            result = encode(apply_as_dry_run(overlay, space, _decode_command(query.command)))
         else:
             inner = _decode_query(query.query)
-            result = encode(_FUNCTIONS[type(inner)](overlay, space, inner, rows_max))
+            result = encode(_QUERY_FUNCTIONS[type(inner)](overlay, space, inner, rows_max))
     except Exception:  # noqa: BLE001 - client-supplied rows must not crash the member
         result = encode(
             Failed("unavailable", "ChangedMeanwhile", "the metadata has changed during the check; try again")
         )
-    return Rehearsed(result, overlay.written, tuple(overlay.read))
+    return DryRunOutcome(result, overlay.written, tuple(overlay.read))
 
 
-_AT_PRESENT = frozenset(
+_QUERIES_NEEDING_CURRENT_TIME = frozenset(
     {
         queries.backups.ListBackups,
         queries.chunks.GetSpace,
         queries.edges.ListEdges,
         queries.feeds.GetFeed,
         queries.feeds.ListFeeds,
-        queries.lifecycle.ListScans,
+        queries.lifecycle.ListLifecycleScans,
         ListJobs,
         ListSnapshotSummaries,
     }
 )
 """The queries that report ages or due work, and therefore need the clock advanced to the current time."""
 
-_FUNCTIONS: dict[type[Any], QueryFunction] = {
-    **FREQUENT,
+_QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
+    **FREQUENT_QUERY_FUNCTIONS,
     queries.buckets.GetUsage: _get_usage,
     queries.buckets.ListBuckets: list_buckets,
-    queries.stripes.ListCodings: list_codings,
+    queries.stripes.ListErasureSchemes: list_erasure_schemes,
     queries.chunks.CountGarbage: chunks.count_garbage,
     queries.chunks.FindOrphans: _find_orphans,
     queries.chunks.GetSliceScans: chunks.get_slice_scans,
     queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,
     queries.chunks.ListReferences: chunks.list_references,
-    DiffBucket: in_bucket(diff_bucket),
+    DiffBucket: with_bucket(diff_bucket),
     FillPage: _fill_page,
     queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
-    queries.feeds.GetFeed: in_bucket(feeds.get_feed),
+    queries.feeds.GetFeed: with_bucket(feeds.get_feed),
     queries.feeds.ListFeeds: feeds.list_feeds,
     queries.feeds.ReadChanges: feeds.read_changes,
     WatchFeeds: feeds.watch_feeds,
     queries.backups.ListBackups: backups.list_backups,
     queries.edges.ListEdges: edges.list_edges,
     queries.edges.ReadEvictions: edges.read_evictions,
-    queries.lifecycle.GetLifecycle: or_alias(lifecycle.get_lifecycle),
-    queries.lifecycle.ListScans: lifecycle.list_scans,
-    queries.lifecycle.SampleKeys: in_bucket(lifecycle.sample_keys),
+    queries.lifecycle.GetLifecycle: with_bucket_or_alias(lifecycle.get_lifecycle),
+    queries.lifecycle.ListLifecycleScans: lifecycle.list_lifecycle_scans,
+    queries.lifecycle.SampleKeys: with_bucket(lifecycle.sample_keys),
     queries.named_keys.GetNamedKey: named_keys.get_named_key,
     queries.named_keys.FindOutdatedKeys: named_keys.find_outdated_keys,
     queries.named_keys.ListNamedKeys: named_keys.list_named_keys,
@@ -276,27 +286,27 @@ _FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.users.GetUser: users.get_user,
     queries.users.ListUsers: users.list_users,
     queries.chunks.GetSpace: _get_space,
-    queries.buckets.GetBucketAccess: or_alias(identities.get_bucket_access),
-    GetSnapshots: in_bucket(get_snapshots),
+    queries.buckets.GetBucketAccess: with_bucket_or_alias(identities.get_bucket_access),
+    GetSnapshots: with_bucket(get_snapshots),
     ListSnapshotSummaries: list_snapshot_summaries,
     ListJobs: list_jobs,
-    ListPairs: list_pairs,
-    queries.inventory.GetInventories: or_alias(inventory.get_inventories),
+    ListJobPairs: list_job_pairs,
+    queries.inventory.GetInventories: with_bucket_or_alias(inventory.get_inventories),
     queries.inventory.ListInventories: inventory.list_inventories,
-    queries.inventory.GetReportFiles: in_bucket(inventory.get_report_files),
-    GetQuotas: or_alias(quotas.get_quotas),
+    queries.inventory.GetReportFiles: with_bucket(inventory.get_report_files),
+    GetQuotas: with_bucket_or_alias(quotas.get_quotas),
     ListQuotas: quotas.list_quotas,
-    GetSignOuts: lambda rows, _space, query, _rows_max: sign_outs_in_force(rows, query.owner),
-    Rehearse: _rehearse,
-    ListShares: list_shares,
+    GetSignOuts: lambda rows, _space, query, _rows_max: effective_sign_outs(rows, query.owner),
+    DryRunCommand: _dry_run_command,
+    ListStewardShares: list_steward_shares,
     ListRewrites: rewrites.list_rewrites,
-    ListQueued: in_bucket(rewrites.list_queued),
-    GetQueued: in_bucket(rewrites.get_queued),
-    SurveyBucket: in_bucket(rewrites.survey_bucket),
+    ListQueuedRewrites: with_bucket(rewrites.list_queued_rewrites),
+    GetQueuedVersion: with_bucket(rewrites.get_queued_version),
+    EstimateRewrite: with_bucket(rewrites.estimate_rewrite),
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
     GetNodeKeys: node_keys.get_node_keys,
-    GetReplication: or_alias(replication.get_replication),
+    GetReplication: with_bucket_or_alias(replication.get_replication),
     ListLinks: replication.list_links,
     ListDifferences: replication.list_differences,
     ListBacklog: replication.list_backlog,
@@ -304,7 +314,7 @@ _FUNCTIONS: dict[type[Any], QueryFunction] = {
     access.GetRoleIdentity: identities.get_role_identity,
     access.GetEntity: entities.get_entity,
     access.ListEntities: entities.list_entities,
-    access.ListMembers: entities.list_members,
+    access.ListEntityMembers: entities.list_entity_members,
     access.GetPolicyDocument: entities.get_policy_document,
     access.ListAccessKeys: entities.list_access_keys,
 }

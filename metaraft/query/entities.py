@@ -6,14 +6,14 @@ import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.iam.model import (
-    IGNORED_CASE_LEVEL,
+    CASE_INSENSITIVE_LEVEL,
     Entity,
     Group,
     InstanceProfile,
     ManagedPolicy,
     Role,
     User,
-    name_order,
+    name_sort_key,
 )
 from metaraft.protocol.iam.queries import (
     AccessKeysFound,
@@ -23,38 +23,38 @@ from metaraft.protocol.iam.queries import (
     GetPolicyDocument,
     ListAccessKeys,
     ListEntities,
-    ListMembers,
+    ListEntityMembers,
     PolicyDocumentFound,
 )
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_after
-from metaraft.query.users import keys_of
+from metaraft.query.users import access_keys_of_user
 from metaraft.rows.access import (
     AnyEntity,
     decode_access_key,
     decode_name,
-    document_of,
     entity_by_id,
+    entity_names_prefix,
     find_entity,
+    fits_in_row_key,
     group_by_id,
     id_of,
-    inline_key,
+    identity_from_use_key,
     inline_policies,
-    is_possible,
-    members_key,
-    names_key,
+    inline_policies_prefix,
+    instance_profiles_of,
+    members_prefix,
     policy_by_id,
-    profiles_of,
-    user_of,
-    uses_key,
+    policy_uses_prefix,
+    read_policy_document,
 )
 from metaraft.rows.lookups import feature_level
-from metaraft.rows.schema import Reader, access_key_key
-from metaraft.rows.spellings import stored_name
+from metaraft.rows.schema import Reader, access_key_row_key
+from metaraft.rows.spellings import resolve_stored_name
 
 
-def _no_entity(entity: Entity) -> Failed:
+def _no_such_entity(entity: Entity) -> Failed:
     return refused("NoSuchEntity", f"there is no {entity.kind} {entity.name!r} in this account")
 
 
@@ -62,12 +62,12 @@ def get_entity(rows: Reader, _space: int, query: GetEntity, _rows_max: int) -> Q
     """Return an IAM entity with its groups, policies, permissions boundary and instance profiles."""
     entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
-        return _no_entity(query.entity)
+        return _no_such_entity(query.entity)
     if isinstance(entity, ManagedPolicy):
         return EntityFound(policy=entity)
     if isinstance(entity, InstanceProfile):
         return EntityFound(profile=entity)
-    profiles = profiles_of(rows, entity) if isinstance(entity, Role) else ()
+    profiles = instance_profiles_of(rows, entity) if isinstance(entity, Role) else ()
     boundary = "" if isinstance(entity, Group) else entity.boundary
     return EntityFound(
         user=entity if isinstance(entity, User) else None,
@@ -81,7 +81,7 @@ def get_entity(rows: Reader, _space: int, query: GetEntity, _rows_max: int) -> Q
     )
 
 
-class _Page:
+class _EntityPage:
     """Collects one page of IAM entities, with limits on their number, their total size and the rows read."""
 
     def __init__(self, limit: int, rows_max: int) -> None:
@@ -99,10 +99,10 @@ class _Page:
         """Count an entity as read, and add it to the page if its path begins with `path`."""
         self._rows_left -= 1
         if entity.path.startswith(path):
-            shown = entity if isinstance(entity, Group) else msgspec.structs.replace(entity, tags={})
-            self._found.append(shown)
+            listed = entity if isinstance(entity, Group) else msgspec.structs.replace(entity, tags={})
+            self._found.append(listed)
             self._left -= 1
-            self._bytes_left -= len(msgspec.msgpack.encode(shown))
+            self._bytes_left -= len(msgspec.msgpack.encode(listed))
 
     def result(self, next_after: str | None) -> EntitiesFound:
         """Return the collected entities as a query result."""
@@ -118,11 +118,11 @@ class _Page:
 
 def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int) -> QueryResult:
     """Return one page of an account's IAM entities of one kind, sorted by name."""
-    page = _Page(query.limit, rows_max)
-    if not is_possible(query.account):
+    page = _EntityPage(query.limit, rows_max)
+    if not fits_in_row_key(query.account):
         return page.result(None)
     last = ""
-    for name, value in _names_after(rows, names_key(query.kind, query.account), query.after):
+    for name, value in _names_after(rows, entity_names_prefix(query.kind, query.account), query.after):
         if page.is_full:
             return page.result(last)
         entity = entity_by_id(rows, query.kind, decode_name(value))
@@ -134,33 +134,33 @@ def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int)
 
 def _names_after(rows: Reader, start: bytes, after: str) -> Iterable[tuple[str, bytes]]:
     """Return the entity names under the row prefix `start` that sort after `after`, each with the value of its row."""
-    if feature_level(rows) < IGNORED_CASE_LEVEL:
-        return ((key[len(start) :].decode(), value) for key, value in scan_after(rows, start, _cursor(after)))
+    if feature_level(rows) < CASE_INSENSITIVE_LEVEL:
+        return ((key[len(start) :].decode(), value) for key, value in scan_after(rows, start, _encode_cursor(after)))
     # The rows are sorted by bytes, not case-insensitively, so all names must be read. The quotas limit them to 10,000.
-    names = sorted((name_order(key[len(start) :].decode()), value) for key, value in scan_after(rows, start, b""))
-    return ((order[1], value) for order, value in names if order > name_order(after))
+    names = sorted((name_sort_key(key[len(start) :].decode()), value) for key, value in scan_after(rows, start, b""))
+    return ((order[1], value) for order, value in names if order > name_sort_key(after))
 
 
-def list_members(rows: Reader, _space: int, query: ListMembers, rows_max: int) -> QueryResult:
+def list_entity_members(rows: Reader, _space: int, query: ListEntityMembers, rows_max: int) -> QueryResult:
     """Return one page of a group's users, or of the users, groups and roles that use a policy."""
     entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
-        return _no_entity(query.entity)
+        return _no_such_entity(query.entity)
     if not isinstance(entity, Group | ManagedPolicy):
         return refused("BadQuery", f"only groups and policies have members to list, but this is a {query.entity.kind}")
     is_group = isinstance(entity, Group)
-    start = members_key(id_of(entity)) if is_group else uses_key(id_of(entity), boundary=query.boundaries)
-    page, last = _Page(query.limit, rows_max), ""
-    for key, _ in scan_after(rows, start, _cursor(query.after)):
+    start = members_prefix(id_of(entity)) if is_group else policy_uses_prefix(id_of(entity), boundary=query.boundaries)
+    page, last = _EntityPage(query.limit, rows_max), ""
+    for key, _ in scan_after(rows, start, _encode_cursor(query.after)):
         if page.is_full:
             return page.result(last)
-        place = key[len(start) :]
-        page.add(user_of(rows, b"u" + place if is_group else place))
-        last = place.decode()
+        key_suffix = key[len(start) :]
+        page.add(identity_from_use_key(rows, b"u" + key_suffix if is_group else key_suffix))
+        last = key_suffix.decode()
     return page.result(None)
 
 
-def _cursor(after: str) -> bytes:
+def _encode_cursor(after: str) -> bytes:
     """Encode a client's cursor as a position among names or ids. A cursor that is longer than any name or id is
     truncated."""
     return after.partition("\x00")[0].encode()[:256]
@@ -170,16 +170,16 @@ def get_policy_document(rows: Reader, _space: int, query: GetPolicyDocument, _ro
     """Return the document of an inline policy, or of a version of a managed policy."""
     entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
-        return _no_entity(query.entity)
+        return _no_such_entity(query.entity)
     if isinstance(entity, ManagedPolicy):
         number = query.number or entity.default
         if number in {version.number for version in entity.versions}:
-            return PolicyDocumentFound(document_of(rows, entity.policy_id, number), number)
+            return PolicyDocumentFound(read_policy_document(rows, entity.policy_id, number), number)
         return refused("NoSuchEntity", f"the policy {entity.name!r} has no version {number}")
     document = None
-    if is_possible(query.inline) and not isinstance(entity, InstanceProfile):
-        start = inline_key(entity)
-        document = rows.get(start + stored_name(rows, start, query.inline, feature_level(rows)).encode())
+    if fits_in_row_key(query.inline) and not isinstance(entity, InstanceProfile):
+        start = inline_policies_prefix(entity)
+        document = rows.get(start + resolve_stored_name(rows, start, query.inline, feature_level(rows)).encode())
     if document is None:
         return refused("NoSuchEntity", f"{entity.name!r} has no inline policy {query.inline!r}")
     return PolicyDocumentFound(document.decode())
@@ -189,7 +189,7 @@ def list_access_keys(rows: Reader, _space: int, query: ListAccessKeys, _rows_max
     """Return the access keys of a user, without their secrets and policies."""
     user = find_entity(rows, query.user, feature_level(rows))
     if not isinstance(user, User):
-        return _no_entity(query.user)
-    stored = [rows.get(access_key_key(name)) for name in keys_of(rows, user.name)]
+        return _no_such_entity(query.user)
+    stored = [rows.get(access_key_row_key(name)) for name in access_keys_of_user(rows, user.name)]
     keys = [decode_access_key(row) for row in stored if row is not None]
     return AccessKeysFound(user, tuple(msgspec.structs.replace(key, sealed_secret=b"", policy="") for key in keys))

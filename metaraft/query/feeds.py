@@ -9,7 +9,7 @@ from cluster.limits import LIST_LIMIT_MAX, MIB
 from metaraft.protocol.feed import Change, Feed, SubscriptionId
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.feeds import (
-    OLDEST,
+    OLDEST_CURSOR,
     Backlog,
     ChangedFeedsFound,
     ChangesFound,
@@ -28,12 +28,12 @@ from metaraft.rows.feeds import (
     changes_after,
     decode_change,
     feed_of,
-    feeds_from,
+    feeds_from_bucket_id,
     find_subscription,
-    first_change,
+    first_change_after,
     subscriptions_of,
 )
-from metaraft.rows.lookups import decode_space, state_of
+from metaraft.rows.lookups import decode_space, read_cluster_state
 from metaraft.rows.schema import REVISION_MAX, Reader, space_key
 
 _PAGE_ENTRIES = 250
@@ -47,7 +47,7 @@ def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> F
     feed = feed_of(rows, bucket.space, bucket.bucket_id) if bucket.feed else None
     if feed is None:
         return FeedFound(bucket, None)
-    return FeedFound(bucket, _state(rows, bucket.space, feed, state_of(rows).date_ms, configs=True))
+    return FeedFound(bucket, _feed_state(rows, bucket.space, feed, read_cluster_state(rows).date_ms, configs=True))
 
 
 def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> FeedsFound | Failed:
@@ -55,11 +55,11 @@ def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> Fe
     if not 0 <= query.cursor <= REVISION_MAX:
         return refused("BadQuery", "the cursor is invalid; it must be a bucket id")
     page: list[FeedState] = []
-    now_ms, entries, config_bytes = state_of(rows).date_ms, 0, 0
-    for feed in feeds_from(rows, space, query.cursor):
+    now_ms, entries, config_bytes = read_cluster_state(rows).date_ms, 0, 0
+    for feed in feeds_from_bucket_id(rows, space, query.cursor):
         if entries >= _PAGE_ENTRIES or config_bytes >= _PAGE_CONFIG_BYTES:
             return FeedsFound(tuple(page), newest_revision(rows, space), feed.bucket_id)
-        state = _state(rows, space, feed, now_ms, configs=query.configs)
+        state = _feed_state(rows, space, feed, now_ms, configs=query.configs)
         entries += 1 + len(state.subscriptions)
         config_bytes += sum(len(one.subscription.subscriber.config) for one in state.subscriptions)
         page.append(state)
@@ -77,7 +77,7 @@ def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) ->
     feed, revision = feed_of(rows, space, query.bucket_id), newest_revision(rows, space)
     if feed is None or feed.state == "off":
         return refused("FeedOff", "the change feed of the bucket is off")
-    after = _start(rows, space, feed, query, revision)
+    after = _start_cursor(rows, space, feed, query, revision)
     if not feed.floor <= after <= revision:
         return refused("CursorExpired", f"the change feed of the bucket {feed.bucket!r} does not reach back that far")
     limit, cursor = min(max(query.limit, 1), LIST_LIMIT_MAX), after
@@ -104,27 +104,27 @@ def watch_feeds(rows: Reader, space: int, query: WatchFeeds, _rows_max: int) -> 
     )
 
 
-def _start(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:
+def _start_cursor(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:
     """Return the cursor at which a `ReadChanges` query starts. It is below the feed's `floor` if the feed does not
     reach back to the requested time."""
     since_ms = query.since_ms
     if query.after is not None:
-        return feed.floor if query.after == OLDEST else query.after
+        return feed.floor if query.after == OLDEST_CURSOR else query.after
     if since_ms is None:
         return revision
     if since_ms < feed.floor_ms:
         return feed.floor - 1
 
     def is_reached(cursor: int) -> bool:
-        change = first_change(rows, space, feed.bucket_id, cursor)
+        change = first_change_after(rows, space, feed.bucket_id, cursor)
         return change is None or change.time_ms >= since_ms
 
     return feed.floor + bisect_left(range(feed.floor, revision), True, key=is_reached)
 
 
-def _state(rows: Reader, space: int, feed: Feed, now_ms: int, *, configs: bool) -> FeedState:
+def _feed_state(rows: Reader, space: int, feed: Feed, now_ms: int, *, configs: bool) -> FeedState:
     def backlog(cursor: int) -> Backlog:
-        first = first_change(rows, space, feed.bucket_id, cursor)
+        first = first_change_after(rows, space, feed.bucket_id, cursor)
         if first is None:
             return Backlog()
         return Backlog(feed.changes - first.number, feed.bytes - first.offset, first, max(0, now_ms - first.time_ms))

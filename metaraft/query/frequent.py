@@ -11,7 +11,7 @@ from typing import Any
 from metaraft.protocol import queries
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.queries import QueryResult
-from metaraft.protocol.queries.quotas import CheckRoom
+from metaraft.protocol.queries.quotas import CheckQuota
 from metaraft.protocol.results import Failed
 from metaraft.query import (
     list_uploads,
@@ -26,15 +26,15 @@ from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.search import find_objects, find_view_objects
 from metaraft.query.stripes import get_stripes
-from metaraft.rows.bucket_snapshots.snapshots import snapshot_at
-from metaraft.rows.bucket_snapshots.view import View, view_of_alias
+from metaraft.rows.bucket_snapshots.snapshots import find_snapshot_by_revision
+from metaraft.rows.bucket_snapshots.view import BucketView, view_of_alias
 from metaraft.rows.lookups import (
     decode_usage,
     find_bucket,
     is_converting,
 )
-from metaraft.rows.rewrites import find_progress
-from metaraft.rows.savings import find_saving
+from metaraft.rows.rewrites import find_rewrite_progress
+from metaraft.rows.savings import read_compression_saving
 from metaraft.rows.schema import (
     Kind,
     Reader,
@@ -50,7 +50,7 @@ type QueryFunction = Callable[[Reader, int, Any, int], QueryResult]
 scan."""
 
 
-def in_bucket(
+def with_bucket(
     read: Callable[[Reader, Bucket, Any, int], QueryResult],
 ) -> QueryFunction:
     """Wrap a query function so that it receives the bucket that the query specifies. The wrapper returns NoSuchBucket
@@ -63,12 +63,12 @@ def in_bucket(
     return read_in_bucket
 
 
-def or_alias(
+def with_bucket_or_alias(
     read: Callable[[Reader, Bucket, Any, int], QueryResult],
-    read_past: Callable[[View, Any, int], QueryResult] | None = None,
+    read_past: Callable[[BucketView, Any, int], QueryResult] | None = None,
 ) -> QueryFunction:
-    """Wrap a query function like `in_bucket`, but also accept a snapshot alias as the bucket name. An alias is answered
-    by `read_past`, or by `read` on the bucket's current state if `read_past` is None."""
+    """Wrap a query function like `with_bucket`, but also accept a snapshot alias as the bucket name. An alias is
+    answered by `read_past`, or by `read` on the bucket's current state if `read_past` is None."""
 
     def read_in_bucket(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
         bucket = find_bucket(rows, query.bucket)
@@ -82,21 +82,21 @@ def or_alias(
     return read_in_bucket
 
 
-def _no_uploads(view: View, _query: queries.uploads.ListUploads, _rows_max: int) -> QueryResult:
+def _empty_upload_listing(view: BucketView, _query: queries.uploads.ListUploads, _rows_max: int) -> QueryResult:
     return queries.uploads.UploadsFound(view.bucket, (), (), None)
 
 
-def _paged(read: QueryFunction) -> QueryFunction:
+def _with_adaptive_page_size(read: QueryFunction) -> QueryFunction:
     """Wrap a listing function so that it returns a shorter page when the drive is slow."""
 
     def read_page(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
         page = partial(read, rows, space, query)
-        return rows.listing(page, rows_max) if isinstance(rows, ThreadReader) else page(rows_max)
+        return rows.read_listing_page(page, rows_max) if isinstance(rows, ThreadReader) else page(rows_max)
 
     return read_page
 
 
-def usage_of(rows: Reader, bucket: Bucket) -> Usage:
+def bucket_usage(rows: Reader, bucket: Bucket) -> Usage:
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
     return Usage() if row is None else decode_usage(row)
 
@@ -107,12 +107,12 @@ def _get_bucket(rows: Reader, space: int, query: queries.buckets.GetBucket, _row
         view = view_of_alias(rows, space, query.name)
         if isinstance(view, Failed):
             return view
-        snapshot = snapshot_at(rows, view.bucket, view.revision)
-        usage = usage_of(rows, view.bucket) if isinstance(snapshot, Failed) else snapshot.usage
+        snapshot = find_snapshot_by_revision(rows, view.bucket, view.revision)
+        usage = bucket_usage(rows, view.bucket) if isinstance(snapshot, Failed) else snapshot.usage
         return queries.buckets.BucketFound(view.bucket, usage)
-    converting, rewriting = is_converting(rows, bucket), find_progress(rows, bucket)
-    saved_bytes = find_saving(rows, bucket.space, bucket.bucket_id)
-    return queries.buckets.BucketFound(bucket, usage_of(rows, bucket), converting, rewriting, saved_bytes)
+    converting, rewriting = is_converting(rows, bucket), find_rewrite_progress(rows, bucket)
+    saved_bytes = read_compression_saving(rows, bucket.space, bucket.bucket_id)
+    return queries.buckets.BucketFound(bucket, bucket_usage(rows, bucket), converting, rewriting, saved_bytes)
 
 
 def _get_bucket_setting(
@@ -124,18 +124,18 @@ def _get_bucket_setting(
     return queries.buckets.BucketSettingFound(bucket, value)
 
 
-FREQUENT: dict[type[Any], QueryFunction] = {
+FREQUENT_QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.buckets.GetBucket: _get_bucket,
-    queries.buckets.GetBucketSetting: or_alias(_get_bucket_setting),
+    queries.buckets.GetBucketSetting: with_bucket_or_alias(_get_bucket_setting),
     queries.objects.GetObject: objects.get_object,
     queries.objects.GetParts: objects.get_parts,
     queries.chunks.GetHolders: objects.get_holders,
     queries.stripes.GetStripes: get_stripes,
-    queries.objects.ListObjects: _paged(or_alias(list_objects, list_view_objects)),
-    queries.objects.ListVersions: _paged(or_alias(list_versions, list_view_versions)),
-    queries.objects.FindObjects: _paged(or_alias(find_objects, find_view_objects)),
-    queries.uploads.GetUpload: in_bucket(list_uploads.get_upload),
-    queries.uploads.ListParts: in_bucket(list_uploads.list_parts),
-    queries.uploads.ListUploads: or_alias(list_uploads.list_uploads, _no_uploads),
-    CheckRoom: in_bucket(quotas.check_room),
+    queries.objects.ListObjects: _with_adaptive_page_size(with_bucket_or_alias(list_objects, list_view_objects)),
+    queries.objects.ListVersions: _with_adaptive_page_size(with_bucket_or_alias(list_versions, list_view_versions)),
+    queries.objects.FindObjects: _with_adaptive_page_size(with_bucket_or_alias(find_objects, find_view_objects)),
+    queries.uploads.GetUpload: with_bucket(list_uploads.get_upload),
+    queries.uploads.ListParts: with_bucket(list_uploads.list_parts),
+    queries.uploads.ListUploads: with_bucket_or_alias(list_uploads.list_uploads, _empty_upload_listing),
+    CheckQuota: with_bucket(quotas.check_quota),
 }

@@ -7,12 +7,12 @@ import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.queries.full_pages import (
-    FILL_S_MAX,
+    FILL_PAGE_S_MAX,
     FillPage,
     Listing,
     Page,
     entries_field,
-    following,
+    next_page_query,
     page_size,
 )
 from metaraft.protocol.results import Failed
@@ -31,7 +31,7 @@ def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Fa
     on a member's event loop."""
     if type(rows) is GapVerifyingReader:
         raise MayBlock
-    until = time.monotonic() + min(query.patience_ms / 1000, FILL_S_MAX)
+    until = time.monotonic() + min(query.patience_ms / 1000, FILL_PAGE_S_MAX)
     listing, left, size = query.listing, min(query.listing.limit, LIST_LIMIT_MAX), 0
     pages: list[Page] = []
     while not isinstance(page := scan(listing), Failed):
@@ -43,5 +43,5 @@ def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Fa
             names = {entries_field(page), "prefixes"} & {*page.__struct_fields__}
             joined = {name: tuple(entry for one in pages for entry in getattr(one, name)) for name in names}
             return msgspec.structs.replace(page, **joined)
-        listing = following(listing, page, left)
+        listing = next_page_query(listing, page, left)
     return page

@@ -6,7 +6,7 @@ policies, which makes 3 MB with their documents.
 
 from collections.abc import Iterable, Iterator
 
-from metaraft.protocol.iam.changes import Subjects, entity_subject, key_subject
+from metaraft.protocol.iam.changes import Subjects, access_key_subject, entity_subject
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, Role, User
 from metaraft.protocol.iam.queries import (
     AppliedPolicy,
@@ -22,12 +22,12 @@ from metaraft.protocol.results import Failed, refused
 from metaraft.query.users import find_access_key
 from metaraft.rows.access import (
     Identity,
-    document_of,
     entity_by_id,
-    entity_of,
+    entity_reference,
     group_by_id,
     inline_policies,
     policy_by_id,
+    read_policy_document,
 )
 from metaraft.rows.lookups import access_revision
 from metaraft.rows.schema import Reader, setting_key
@@ -40,9 +40,9 @@ def get_identity(rows: Reader, _space: int, query: GetIdentity, _rows_max: int) 
         return found
     key, user = found
     identities: list[Identity] = [user, *(group_by_id(rows, group_id) for group_id in user.groups)]
-    policies = tuple(policy for identity in identities for policy in _policies_of(rows, identity))
-    boundary = _boundary_of(rows, user)
-    subjects = (key_subject(key.access_key), *_subjects(identities, (*policies, boundary)))
+    policies = tuple(policy for identity in identities for policy in _applied_policies(rows, identity))
+    boundary = _permissions_boundary(rows, user)
+    subjects = (access_key_subject(key.access_key), *_access_subjects(identities, (*policies, boundary)))
     return IdentityFound(key, user, policies, boundary, access_revision(rows), subjects)
 
 
@@ -51,8 +51,8 @@ def get_role_identity(rows: Reader, _space: int, query: GetRoleIdentity, _rows_m
     role = entity_by_id(rows, "role", query.role_id)
     if not isinstance(role, Role):
         return refused("NoSuchEntity", f"there is no role with the id {query.role_id!r}")
-    policies, boundary = tuple(_policies_of(rows, role)), _boundary_of(rows, role)
-    subjects = _subjects((role,), (*policies, boundary))
+    policies, boundary = tuple(_applied_policies(rows, role)), _permissions_boundary(rows, role)
+    subjects = _access_subjects((role,), (*policies, boundary))
     return RoleIdentityFound(role, policies, boundary, access_revision(rows), subjects)
 
 
@@ -63,24 +63,24 @@ def get_bucket_access(rows: Reader, bucket: Bucket, _query: GetBucketAccess, _ro
     return BucketAccessFound(bucket, settings, access_revision(rows))
 
 
-def _subjects(identities: Iterable[Identity], policies: Iterable[AppliedPolicy | None]) -> Subjects:
+def _access_subjects(identities: Iterable[Identity], policies: Iterable[AppliedPolicy | None]) -> Subjects:
     managed = (policy.managed for policy in policies if policy is not None and policy.managed is not None)
-    return tuple(map(entity_subject, dict.fromkeys((*map(entity_of, identities), *managed))))
+    return tuple(map(entity_subject, dict.fromkeys((*map(entity_reference, identities), *managed))))
 
 
-def _policies_of(rows: Reader, identity: Identity) -> Iterator[AppliedPolicy]:
-    source = entity_of(identity)
+def _applied_policies(rows: Reader, identity: Identity) -> Iterator[AppliedPolicy]:
+    source = entity_reference(identity)
     for name, document in inline_policies(rows, identity):
         yield AppliedPolicy(name, document, source)
     for policy_id in identity.attached:
-        yield _managed(rows, identity, policy_id)
+        yield _applied_managed_policy(rows, identity, policy_id)
 
 
-def _managed(rows: Reader, identity: Identity, policy_id: str) -> AppliedPolicy:
+def _applied_managed_policy(rows: Reader, identity: Identity, policy_id: str) -> AppliedPolicy:
     policy = policy_by_id(rows, policy_id)
-    document = document_of(rows, policy_id, policy.default)
-    return AppliedPolicy(policy.name, document, entity_of(identity), entity_of(policy))
+    document = read_policy_document(rows, policy_id, policy.default)
+    return AppliedPolicy(policy.name, document, entity_reference(identity), entity_reference(policy))
 
 
-def _boundary_of(rows: Reader, identity: User | Role) -> AppliedPolicy | None:
-    return _managed(rows, identity, identity.boundary) if identity.boundary else None
+def _permissions_boundary(rows: Reader, identity: User | Role) -> AppliedPolicy | None:
+    return _applied_managed_policy(rows, identity, identity.boundary) if identity.boundary else None

@@ -15,9 +15,9 @@ from metaraft.protocol.queries.inventory import (
 )
 from metaraft.protocol.results import Failed
 from metaraft.query.key_ranges import scan_after
-from metaraft.rows.inventory import decode_inventory, file_key, find_report, inventories_of
+from metaraft.rows.inventory import decode_inventory, find_running_report, inventories_of, report_file_key
 from metaraft.rows.lookups import decode_bucket
-from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, prefix, space_key
+from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, kind_prefix, space_key
 
 _CURSOR_BYTES_MAX = 255  # above the longest valid cursor, below the row key limit
 
@@ -34,17 +34,17 @@ def list_inventories(rows: Reader, space: int, query: ListInventories, _rows_max
     start, found = space_key(space, Kind.INVENTORY), []
     page = [*islice(scan_after(rows, start, query.cursor[:_CURSOR_BYTES_MAX]), INVENTORIES_MAX)]
     for key, value in page:
-        row = rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
+        row = rows.get(kind_prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
         assert row is not None, "an inventory row must belong to an existing bucket"
         found.append((decode_bucket(row), decode_inventory(value)))
     return InventoriesFound(tuple(found), page[-1][0][len(start) :] if len(page) == INVENTORIES_MAX else None)
 
 
 def get_report_files(rows: Reader, bucket: Bucket, query: GetReportFiles, _rows_max: int) -> ReportFilesFound | Failed:
-    """Return the files of a running inventory report. `FILES_MAX` bounds the number of rows read."""
-    found = find_report(rows, bucket, query.name, query.revision)
+    """Return the files of a running inventory report. `REPORT_FILES_MAX` bounds the number of rows read."""
+    found = find_running_report(rows, bucket, query.name, query.revision)
     if isinstance(found, Failed):
         return found
     _, report = found
-    files = rows.scan(file_key(bucket, report, 0), file_key(bucket, report, report.files))
+    files = rows.scan(report_file_key(bucket, report, 0), report_file_key(bucket, report, report.files))
     return ReportFilesFound(tuple(_decode_file(value) for _, value in files))

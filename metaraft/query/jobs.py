@@ -4,19 +4,19 @@ from msgspec.structs import replace
 
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.bucket_snapshots import Point, alias_of
-from metaraft.protocol.commands.transactions import PIECES_MAX
+from metaraft.protocol.commands.transactions import TRANSACTION_PIECES_MAX
 from metaraft.protocol.jobs import invalid_scope
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.jobs import JobsFound, ListJobs, ListPairs, PairsFound
+from metaraft.protocol.queries.jobs import JobPairsFound, JobsFound, ListJobPairs, ListJobs
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.bucket_snapshots import view_at
-from metaraft.rows.bucket_snapshots.view import View
-from metaraft.rows.inventory import first_due_ms
-from metaraft.rows.job_forecast import Forecast
-from metaraft.rows.jobs import find_job, jobs_of, page_of
-from metaraft.rows.lookups import find_bucket, state_of
+from metaraft.query.bucket_snapshots import view_at_point
+from metaraft.rows.bucket_snapshots.view import BucketView
+from metaraft.rows.inventory import first_inventory_due_ms
+from metaraft.rows.job_forecast import QuotaForecast
+from metaraft.rows.jobs import find_job, jobs_of, read_job_page
+from metaraft.rows.lookups import find_bucket, read_cluster_state
 from metaraft.rows.quotas import quotas_of
-from metaraft.rows.schema import Kind, Reader, invalid_key
+from metaraft.rows.schema import Kind, Reader, invalid_object_key
 
 _OWNER_CHARACTERS_MAX = 255  # above the longest account id, below the row key limit
 
@@ -24,7 +24,7 @@ _OWNER_CHARACTERS_MAX = 255  # above the longest account id, below the row key l
 def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> JobsFound | Failed:
     """Return the jobs of a bucket, or all running jobs if the query has no bucket."""
     if not query.bucket:
-        return JobsFound(tuple(jobs_of(rows, space)), first_due_ms(rows, space))
+        return JobsFound(tuple(jobs_of(rows, space)), first_inventory_due_ms(rows, space))
     bucket = find_bucket(rows, query.bucket)
     if isinstance(bucket, Failed):
         return bucket
@@ -35,13 +35,13 @@ def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> Jobs
     return JobsFound(tuple(job for job in jobs if bucket.bucket_id in job.bucket_ids))
 
 
-def list_pairs(rows: Reader, _space: int, query: ListPairs, _rows_max: int) -> PairsFound | Failed:
+def list_job_pairs(rows: Reader, _space: int, query: ListJobPairs, _rows_max: int) -> JobPairsFound | Failed:
     """Return one page of the keys that a job has to change, each with its source and target version."""
     scope, after = query.scope, query.after
-    if reason := invalid_scope(scope) or (after and invalid_key(after, after.encode())):
+    if reason := invalid_scope(scope) or (after and invalid_object_key(after, after.encode())):
         return refused("InvalidArgument", reason)
-    source = _view(rows, scope.bucket, scope.point)
-    target = source if scope.kind == "clone" else _view(rows, scope.to_bucket, query.base)
+    source = _bucket_view(rows, scope.bucket, scope.point)
+    target = source if scope.kind == "clone" else _bucket_view(rows, scope.to_bucket, query.base)
     if isinstance(source, Failed):
         return source
     if isinstance(target, Failed):
@@ -49,23 +49,23 @@ def list_pairs(rows: Reader, _space: int, query: ListPairs, _rows_max: int) -> P
     name = scope.bucket
     if (point := scope.point) is not None:
         name = alias_of(source.bucket, Point(source.revision) if point.label else point)
-    found = PairsFound(name, *page_of(scope, source, target, after), target.bucket, origin=source.bucket)
+    found = JobPairsFound(name, *read_job_page(scope, source, target, after), target.bucket, origin=source.bucket)
     if scope.kind == "rename" and scope.bucket != scope.to_bucket:
-        found = _bounded(found)
-    return _with_forecast(rows, query, source.bucket, found)
+        found = _limit_page_by_chunks(found)
+    return _with_quota_forecast(rows, query, source.bucket, found)
 
 
-def _bounded(found: PairsFound) -> PairsFound:
-    """Truncate a page after `PIECES_MAX` chunks, because a rename into another bucket checks the zones of every
-    chunk."""
+def _limit_page_by_chunks(found: JobPairsFound) -> JobPairsFound:
+    """Truncate a page after `TRANSACTION_PIECES_MAX` chunks, because a rename into another bucket checks the zones of
+    every chunk."""
     size = 0
     for count, pair in enumerate(found.pairs[:-1], 1):
-        if (size := size + pair.size) > PIECES_MAX * CHUNK_BYTES:
-            return found.first(count)
+        if (size := size + pair.size) > TRANSACTION_PIECES_MAX * CHUNK_BYTES:
+            return found.truncated_to(count)
     return found
 
 
-def _with_forecast(rows: Reader, query: ListPairs, source: Bucket, found: PairsFound) -> PairsFound:
+def _with_quota_forecast(rows: Reader, query: ListJobPairs, source: Bucket, found: JobPairsFound) -> JobPairsFound:
     scope, target = query.scope, found.target
     if query.reserved is None:
         return found
@@ -74,13 +74,13 @@ def _with_forecast(rows: Reader, query: ListPairs, source: Bucket, found: PairsF
         target = replace(source, name="", owner=query.owner[:_OWNER_CHARACTERS_MAX], limited=is_new)
     if not quotas_of(rows, target):
         return found
-    forecast, pairs = Forecast(rows, state_of(rows).level, scope, source, target, query.reserved), []
+    forecast, pairs = QuotaForecast(rows, read_cluster_state(rows).level, scope, source, target, query.reserved), []
     for pair in found.pairs:
-        reason = forecast.take(pair.source, pair.target)
+        reason = forecast.reserve_step(pair.source, pair.target)
         pairs.append(replace(pair, no_room=reason or "", reserved=forecast.reserved))
     return replace(found, pairs=tuple(pairs), is_limited=True)
 
 
-def _view(rows: Reader, name: str, point: Point | None) -> View | Failed:
+def _bucket_view(rows: Reader, name: str, point: Point | None) -> BucketView | Failed:
     bucket = find_bucket(rows, name)
-    return bucket if isinstance(bucket, Failed) else view_at(rows, bucket, point)
+    return bucket if isinstance(bucket, Failed) else view_at_point(rows, bucket, point)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
 
 from cluster.limits import KEY_BYTES_MAX, MIB
-from metaraft.rows.schema import Reader, successor
+from metaraft.rows.schema import Reader, prefix_range_end
 
 PAGE_BYTES_MAX = 4 * MIB
 """The size at which a page of a listing ends early, because a page must fit into one RPC frame (8 MiB)."""
@@ -20,7 +20,7 @@ PAGE_BYTES_MAX = 4 * MIB
 _NUL = b"\x00"
 
 
-class Span(NamedTuple):
+class RowSpan(NamedTuple):
     """A range of row keys, from `start` (inclusive) to `stop` (exclusive)."""
 
     start: bytes
@@ -33,7 +33,7 @@ class Scannable(Protocol):
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]: ...
 
 
-def group_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
+def common_prefix_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
     """Return the common prefix under which a delimited listing groups `key`, or None if the key is listed
     individually."""
     if not delimiter:
@@ -42,14 +42,14 @@ def group_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
     return None if found < 0 else key[: found + len(delimiter)]
 
 
-def after_key(base: bytes, key: bytes) -> bytes:
+def row_key_after_object(base: bytes, key: bytes) -> bytes:
     """Return the smallest row key that sorts after all rows of the object `key`."""
     return base + key + b"\x01"
 
 
-def span_after(
+def span_after_marker(
     base: bytes, prefix: bytes, delimiter: bytes, marker: bytes, within_key: Callable[[], bytes] | None = None
-) -> Span | None:
+) -> RowSpan | None:
     """Return the range of rows of all keys that have `prefix` and sort after `marker`, or None if the range is empty.
 
     `base` is the prefix of the bucket's row keys. Pass `within_key` if the marker refers to one row of the key
@@ -58,22 +58,22 @@ def span_after(
     if len(prefix) > KEY_BYTES_MAX or _NUL in prefix:
         return None
     start = base + prefix
-    stop = successor(start)
+    stop = prefix_range_end(start)
     # The greatest possible key that is not above the marker: keys have no NUL, and at most KEY_BYTES_MAX bytes.
     key = marker.partition(_NUL)[0][:KEY_BYTES_MAX]
     if key:
-        group = group_of(key, prefix, delimiter) if key.startswith(prefix) else None
+        group = common_prefix_of(key, prefix, delimiter) if key.startswith(prefix) else None
         if group is not None:
-            start = max(start, successor(base + group))
+            start = max(start, prefix_range_end(base + group))
         elif within_key is not None and key == marker:
             start = max(start, within_key())
         else:
-            start = max(start, after_key(base, key))
-    return Span(start, stop) if start < stop else None
+            start = max(start, row_key_after_object(base, key))
+    return RowSpan(start, stop) if start < stop else None
 
 
-def scan_groups(
-    rows: Scannable, span: Span, base: bytes, tail_bytes: int, prefix: bytes, delimiter: bytes
+def scan_with_common_prefixes(
+    rows: Scannable, span: RowSpan, base: bytes, tail_bytes: int, prefix: bytes, delimiter: bytes
 ) -> Iterator[tuple[bytes, bytes, bytes, bytes | None]]:
     """Yield (row key, object key, value, common prefix) for each row of a span. A common prefix yields only its first
     row.
@@ -85,14 +85,14 @@ def scan_groups(
         start, position = position, None
         for row_key, value in rows.scan(start, span.stop):
             key = row_key[len(base) : -tail_bytes]
-            group = group_of(key, prefix, delimiter)
+            group = common_prefix_of(key, prefix, delimiter)
             yield row_key, key, value, group
             if group is not None:
-                position = successor(base + group)
+                position = prefix_range_end(base + group)
                 break
 
 
 def scan_after(rows: Reader, begin: bytes, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the rows whose keys begin with `begin`. If `cursor` is not empty, start after the row
     `begin + cursor`."""
-    return rows.scan(begin + cursor + _NUL if cursor else begin, successor(begin))
+    return rows.scan(begin + cursor + _NUL if cursor else begin, prefix_range_end(begin))

@@ -8,13 +8,13 @@ from metaraft.protocol.queries.lifecycle import (
     KeysSampled,
     LifecycleFound,
     LifecycleScan,
-    ListScans,
+    LifecycleScansFound,
+    ListLifecycleScans,
     SampleKeys,
-    ScansFound,
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
-from metaraft.rows.lookups import decode_bucket, decode_scan, lifecycle_scan, lifecycle_totals, state_of
+from metaraft.rows.lookups import decode_bucket, decode_scan, lifecycle_scan, lifecycle_totals, read_cluster_state
 from metaraft.rows.schema import (
     REVISION_MAX,
     VERSION_HEAD_BYTES,
@@ -22,9 +22,9 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     bucket_key,
-    invalid_key,
+    invalid_object_key,
+    prefix_range_end,
     space_key,
-    successor,
 )
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
@@ -41,17 +41,19 @@ def get_lifecycle(rows: Reader, bucket: Bucket, _query: GetLifecycle, _rows_max:
     return LifecycleFound(bucket, rules, None if rules is None else lifecycle_scan(rows, bucket))
 
 
-def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> ScansFound | Failed:
+def list_lifecycle_scans(
+    rows: Reader, space: int, query: ListLifecycleScans, rows_max: int
+) -> LifecycleScansFound | Failed:
     """Return one page of the lifecycle scans that are due. Reads one row for each bucket with rules."""
     if query.day_ms < 1 or not 0 <= query.cursor <= REVISION_MAX:
         return refused(
             "BadQuery", "invalid lifecycle scan query: day_ms must be at least 1, and the cursor must be a bucket id"
         )
-    now_ms = state_of(rows).expiry_ms
+    now_ms = read_cluster_state(rows).expiry_ms
     due: list[tuple[Bucket, LifecycleScan]] = []
     buckets, cursor, bytes_left = 0, None, PAGE_BYTES_MAX
     start = bucket_key(space, query.cursor, Kind.LIFECYCLE_SCAN)
-    for row_key, value in rows.scan(start, successor(space_key(space, Kind.LIFECYCLE_SCAN))):
+    for row_key, value in rows.scan(start, prefix_range_end(space_key(space, Kind.LIFECYCLE_SCAN))):
         bucket_id = int.from_bytes(row_key[_SPACE_BYTES:], "big")
         if buckets == min(rows_max, LIST_LIMIT_MAX) or bytes_left <= 0:
             cursor = bucket_id
@@ -63,7 +65,7 @@ def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> Sca
             assert row is not None, "a lifecycle scan row must belong to an existing bucket"
             due.append((decode_bucket(row), scan))
             bytes_left -= len(value)
-    return ScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor)
+    return LifecycleScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor)
 
 
 def sample_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int) -> KeysSampled:
@@ -72,12 +74,12 @@ def sample_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int)
     The keys come from the branch pages of the database's B-tree. In-memory rows have no pages, so they are all read.
     """
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
-    start, stop = base + query.first.encode(), successor(base + query.last_prefix.encode())
+    start, stop = base + query.first.encode(), prefix_range_end(base + query.last_prefix.encode())
     if isinstance(rows, GapVerifyingReader):
-        found = rows.spaced_keys(start, stop, SAMPLED_KEYS)
+        found = rows.split_keys(start, stop, SAMPLED_KEYS)
     else:
         found = [row_key for row_key, _ in rows.scan(start, stop)]
     spaced = found[:: max(1, len(found) // SAMPLED_KEYS)]
     # Keys in branch pages have no checksum and may be corrupt, so decode them leniently and drop the invalid ones.
     keys = {row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode(errors="replace") for row_key in spaced}
-    return KeysSampled(tuple(sorted(key for key in keys if invalid_key(key, key.encode()) is None)))
+    return KeysSampled(tuple(sorted(key for key in keys if invalid_object_key(key, key.encode()) is None)))

@@ -1,4 +1,4 @@
-"""Omits from a listing of versions the keys that meet no condition of a `Sieve`. Only reads rows.
+"""Omits from a listing of versions the keys that meet no condition of a `LifecycleFilter`. Only reads rows.
 
 Most keys have a single version that is too young to expire. For these rows only the date is decoded, and the
 surrounding database pages are not verified. At worst, a row that a damaged page hides expires late, and the scrub finds
@@ -11,38 +11,38 @@ from math import inf
 import msgspec
 
 from metaraft.protocol.commands.lifecycle import is_colder
-from metaraft.protocol.queries.lifecycle_filter import Condition, Sieve
-from metaraft.query.list_objects import DELETE_MARKER, Head, decode_head
-from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Reader, versions_stop
+from metaraft.protocol.queries.lifecycle_filter import FilterCondition, LifecycleFilter
+from metaraft.query.list_objects import ENCODED_DELETE_MARKER, VersionHead, decode_version_head
+from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Reader, versions_range_end
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 _REVISION_BYTES = VERSION_TAIL_BYTES - 1
-_MARKER = bytes(DELETE_MARKER)
+_MARKER = bytes(ENCODED_DELETE_MARKER)
 
 
-class _Dated(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class _VersionTimestamp(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The first two fields of a stored `Version`, for decoding its creation time cheaply."""
 
     revision: int
     created_ms: int
 
 
-_decode_date = msgspec.msgpack.Decoder(_Dated).decode
+_decode_date = msgspec.msgpack.Decoder(_VersionTimestamp).decode
 _decode_tags = msgspec.msgpack.Decoder(dict[str, str]).decode
 
 
-class SievedRows:
+class LifecycleFilteredRows:
     """Scans the version rows that pass a lifecycle filter, for one page of `limit` entries.
 
     `skipped` counts the rows that `scan` has omitted so far. If `scan` stopped early because it had omitted too many
     rows, `ended_after` is the last key that it examined.
     """
 
-    def __init__(self, rows: Reader, sieve: Sieve, limit: int, rows_max: int) -> None:
+    def __init__(self, rows: Reader, key_filter: LifecycleFilter, limit: int, rows_max: int) -> None:
         self._rows = rows
-        self._conditions = sieve.conditions
+        self._conditions = key_filter.conditions
         self._limit = limit
-        self._skipped_max = max(1, min(sieve.skipped_max, rows_max))
+        self._skipped_max = max(1, min(key_filter.skipped_max, rows_max))
         self.skipped = 0
         self.ended_after: str | None = None
 
@@ -52,22 +52,30 @@ class SievedRows:
         rows, conditions, limit = self._rows, self._conditions, self._limit
         young_ms = max((one.before_ms for one in conditions if one.of == "current"), default=-inf)
         last = b""
-        skimmed = rows.skim(start, stop) if isinstance(rows, GapVerifyingReader) else rows.scan(start, stop)
-        for versions, values in _by_key(skimmed, limit):
+        skimmed = (
+            rows.scan_without_gap_checks(start, stop)
+            if isinstance(rows, GapVerifyingReader)
+            else rows.scan(start, stop)
+        )
+        for versions, values in _group_by_key(skimmed, limit):
             if self.skipped >= self._skipped_max:
-                self.ended_after = _key_of(last)
+                self.ended_after = _object_key(last)
                 return
             last = versions
             is_young = len(values) == 1 and _decode_date(values[0]).created_ms >= young_ms and _MARKER not in values[0]
-            if versions < start or len(values) > limit or (not is_young and _passes(conditions, versions, values)):
-                yield from rows.scan(max(versions, start), versions_stop(versions))
+            if (
+                versions < start
+                or len(values) > limit
+                or (not is_young and _meets_any_condition(conditions, versions, values))
+            ):
+                yield from rows.scan(max(versions, start), versions_range_end(versions))
             else:
                 self.skipped += len(values)
 
 
-def _by_key(rows: Iterable[tuple[bytes, bytes]], most: int) -> Iterator[tuple[bytes, list[bytes]]]:
-    """Group version rows by object key, and yield each `versions_key` with its values. Stops after the first key that
-    has more than `most` rows, whose list is truncated."""
+def _group_by_key(rows: Iterable[tuple[bytes, bytes]], rows_per_key_max: int) -> Iterator[tuple[bytes, list[bytes]]]:
+    """Group version rows by object key, and yield each `versions_prefix` with its values. Stops after the first key
+    that has more than `rows_per_key_max` rows, whose list is truncated."""
     versions, values = b"", list[bytes]()
     for row_key, value in rows:
         if (head := row_key[:-_REVISION_BYTES]) != versions:
@@ -76,41 +84,45 @@ def _by_key(rows: Iterable[tuple[bytes, bytes]], most: int) -> Iterator[tuple[by
             versions, values = head, [value]
         else:
             values.append(value)
-            if len(values) > most:
+            if len(values) > rows_per_key_max:
                 break
     if values:
         yield versions, values
 
 
-def _key_of(versions: bytes) -> str:
+def _object_key(versions: bytes) -> str:
     return versions[VERSION_HEAD_BYTES:-1].decode()
 
 
-def _passes(conditions: Sequence[Condition], versions: bytes, values: Sequence[bytes]) -> bool:
-    key, heads = _key_of(versions), [*map(decode_head, values)]
+def _meets_any_condition(conditions: Sequence[FilterCondition], versions: bytes, values: Sequence[bytes]) -> bool:
+    key, heads = _object_key(versions), [*map(decode_version_head, values)]
     for condition in conditions:  # noqa: SIM110 - any() with a generator would take 20 % longer
-        if key.startswith(condition.prefix) and _meets(condition, heads):
+        if key.startswith(condition.prefix) and _meets_condition(condition, heads):
             return True
     return False
 
 
-def _meets(condition: Condition, heads: Sequence[Head]) -> bool:
+def _meets_condition(condition: FilterCondition, heads: Sequence[VersionHead]) -> bool:
     before_ms, newest = condition.before_ms, heads[0]
     if condition.of == "current":
-        return newest.created_ms < before_ms and not newest.delete_marker and _fits(condition, newest)
+        return (
+            newest.created_ms < before_ms
+            and not newest.is_delete_marker
+            and _matches_size_class_and_tag(condition, newest)
+        )
     if condition.of == "marker":
-        return len(heads) == 1 and newest.created_ms < before_ms and newest.delete_marker
+        return len(heads) == 1 and newest.created_ms < before_ms and newest.is_delete_marker
     for successor in heads[:-1]:
         if successor.created_ms < before_ms or 0 < successor.arrived_ms < before_ms:
-            return any(_fits(condition, head) for head in heads[1 + condition.newer :])
+            return any(_matches_size_class_and_tag(condition, head) for head in heads[1 + condition.newer :])
     return False
 
 
-def _fits(condition: Condition, head: Head) -> bool:
-    if head.delete_marker:
+def _matches_size_class_and_tag(condition: FilterCondition, head: VersionHead) -> bool:
+    if head.is_delete_marker:
         return not condition.storage_class
     if head.size <= condition.above or (condition.below is not None and head.size >= condition.below):
         return False
-    if condition.storage_class and not is_colder(condition.storage_class, head.class_name):
+    if condition.storage_class and not is_colder(condition.storage_class, head.storage_class_name):
         return False
     return condition.tag is None or condition.tag in _decode_tags(head.tags).items()

@@ -12,7 +12,7 @@ import msgspec
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.model import (
-    Assembled,
+    AssembledBody,
     Body,
     Bucket,
     Checksum,
@@ -24,18 +24,20 @@ from metaraft.protocol.model import (
     Version,
 )
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, after_key, group_of, span_after
-from metaraft.rows.lookups import decode_version, passed_ms
-from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, common_prefix_of, row_key_after_object, span_after_marker
+from metaraft.rows.lookups import decode_version, verified_time_ms
+from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, prefix_range_end
 
-DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
+ENCODED_DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
 """The msgpack encoding of a `DeleteMarker`, for recognizing one without decoding the body."""
 
 _NIL = msgspec.Raw(b"\xc0")
-_EMPTY: dict[type, Body] = {type(one): one for one in (Inline(b""), Parts(()), Assembled(b"", ()), DeleteMarker())}
+_EMPTY_BODIES: dict[type, Body] = {
+    type(one): one for one in (Inline(b""), Parts(()), AssembledBody(b"", ()), DeleteMarker())
+}
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class VersionHead(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A stored `Version` whose body and other large fields are left undecoded. Fields that old rows lack have the
     defaults of `Version`."""
 
@@ -62,21 +64,23 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
     arrived_ms: int = 0
 
     @property
-    def class_name(self) -> str:
+    def storage_class_name(self) -> str:
         """The name of the version's storage class."""
         return STANDARD if self.storage_class is None else self.storage_class.name
 
     @property
-    def delete_marker(self) -> bool:
+    def is_delete_marker(self) -> bool:
         """Whether this version is a delete marker."""
-        return self.body == DELETE_MARKER
+        return self.body == ENCODED_DELETE_MARKER
 
-    def restore_end(self, rows: Reader) -> int:
+    def restore_expiry_ms(self, rows: Reader) -> int:
         """Return the time at which the version's restore from an archive expires, or 0 if no restore is active."""
-        return self.restored_until_ms if self.restored_until_ms and self.restored_until_ms > passed_ms(rows) else 0
+        return (
+            self.restored_until_ms if self.restored_until_ms and self.restored_until_ms > verified_time_ms(rows) else 0
+        )
 
 
-decode_head = msgspec.msgpack.Decoder(Head).decode
+decode_version_head = msgspec.msgpack.Decoder(VersionHead).decode
 
 
 def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int) -> ObjectsFound:
@@ -84,7 +88,7 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     prefix, delimiter, after = query.prefix.encode(), query.delimiter.encode(), query.after.encode()
     # A NUL in the marker means that its common prefix was not listed yet, so the span must not skip that.
-    span = span_after(base, prefix, b"" if b"\x00" in after else delimiter, after)
+    span = span_after_marker(base, prefix, b"" if b"\x00" in after else delimiter, after)
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:
         return ObjectsFound((), (), None, bucket)
@@ -96,31 +100,31 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     position = span.start
     while (row := rows.first(position, span.stop)) is not None:
         key = row[0][VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
-        head = decode_head(row[1])
+        head = decode_version_head(row[1])
         full = len(objects) + len(prefixes) == limit or bytes_left <= 0
-        if rows_read == rows_max or (full and not head.delete_marker):
+        if rows_read == rows_max or (full and not head.is_delete_marker):
             return ObjectsFound(tuple(objects), tuple(prefixes), next_after, bucket)
         rows_read += 1
-        group = group_of(key, prefix, delimiter) if delimiter else None
-        position = after_key(base, key)
-        if head.delete_marker:
+        group = common_prefix_of(key, prefix, delimiter) if delimiter else None
+        position = row_key_after_object(base, key)
+        if head.is_delete_marker:
             next_after = key.decode() + ("" if group is None else "\x00")
         elif group is None:
             next_after = key.decode()
-            attributes = attributes_of(row[1]) if query.with_attributes else None
+            attributes = decode_version_without_body(row[1]) if query.with_attributes else None
             objects.append(listed_object(rows, next_after, head, attributes))
             bytes_left -= len(key) + len(head.content_type) if attributes is None else entry_bytes(objects[-1])
         else:
             next_after = group.decode()
             prefixes.append(next_after)
-            position = successor(base + group)
+            position = prefix_range_end(base + group)
     return ObjectsFound(tuple(objects), tuple(prefixes), None, bucket)
 
 
-def attributes_of(value: bytes) -> Version:
+def decode_version_without_body(value: bytes) -> Version:
     """Decode a version row, and replace its body with an empty body of the same type."""
     version = decode_version(value)
-    return msgspec.structs.replace(version, body=_EMPTY[type(version.body)])
+    return msgspec.structs.replace(version, body=_EMPTY_BODIES[type(version.body)])
 
 
 def entry_bytes(entry: ListedObject) -> int:
@@ -128,7 +132,7 @@ def entry_bytes(entry: ListedObject) -> int:
     return len(msgspec.msgpack.encode(entry))
 
 
-def listed_object(rows: Reader, key: str, head: Head, attributes: Version | None = None) -> ListedObject:
+def listed_object(rows: Reader, key: str, head: VersionHead, attributes: Version | None = None) -> ListedObject:
     """Build the entry for a version in an object listing."""
     sha256 = head.checksums.get("SHA256")
     return ListedObject(
@@ -141,7 +145,7 @@ def listed_object(rows: Reader, key: str, head: Head, attributes: Version | None
         owner=head.owner,
         sha256=None if sha256 is None else sha256.value or None,
         checksums=head.checksums,
-        storage_class=head.class_name,
-        restored_until_ms=head.restore_end(rows),
+        storage_class=head.storage_class_name,
+        restored_until_ms=head.restore_expiry_ms(rows),
         attributes=attributes,
     )

@@ -14,19 +14,25 @@ from metaraft.protocol.queries.uploads import (
     UploadsFound,
 )
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_after, scan_groups, span_after
-from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head, decode_upload, no_upload
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_after, scan_with_common_prefixes, span_after_marker
+from metaraft.rows.lookups import (
+    decode_bucket,
+    decode_part_chunks,
+    decode_part_head,
+    decode_upload,
+    no_such_upload_error,
+)
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
     Reader,
     bucket_key,
-    invalid_key,
+    invalid_object_key,
     part_key,
-    parts_key,
+    prefix_range_end,
     space_key,
-    successor,
     upload_key,
+    upload_parts_prefix,
 )
 
 _HEAD_BYTES = len(bucket_key(0, 0, Kind.UPLOAD))
@@ -41,13 +47,13 @@ _REFERENCES_MAX = 4096
 
 def get_upload(rows: Reader, bucket: Bucket, query: GetUpload, _rows_max: int) -> UploadFound | Failed:
     """Return the multipart upload with the query's key and upload id."""
-    upload = _upload(rows, bucket, query.key, query.upload_id)
-    return no_upload(query.upload_id) if upload is None else UploadFound(bucket, upload)
+    upload = _find_upload(rows, bucket, query.key, query.upload_id)
+    return no_such_upload_error(query.upload_id) if upload is None else UploadFound(bucket, upload)
 
 
-def _upload(rows: Reader, bucket: Bucket, key: str, upload_id: bytes) -> Upload | None:
+def _find_upload(rows: Reader, bucket: Bucket, key: str, upload_id: bytes) -> Upload | None:
     encoded = key.encode()
-    if len(upload_id) != UPLOAD_ID_BYTES or invalid_key(key, encoded) is not None:
+    if len(upload_id) != UPLOAD_ID_BYTES or invalid_object_key(key, encoded) is not None:
         return None
     row = rows.get(upload_key(bucket.space, bucket.bucket_id, encoded, upload_id))
     return None if row is None else decode_upload(row)
@@ -55,9 +61,9 @@ def _upload(rows: Reader, bucket: Bucket, key: str, upload_id: bytes) -> Upload 
 
 def list_parts(rows: Reader, bucket: Bucket, query: ListParts, rows_max: int) -> PartsListed | Failed:
     """Return one page of an upload's parts."""
-    upload = _upload(rows, bucket, query.key, query.upload_id)
+    upload = _find_upload(rows, bucket, query.key, query.upload_id)
     if upload is None:
-        return no_upload(query.upload_id)
+        return no_such_upload_error(query.upload_id)
     limit = min(query.limit, LIST_LIMIT_MAX, rows_max)
     parts: list[PartHead] = []
     if limit < 1 or query.after >= _NUMBER_MAX:
@@ -65,7 +71,7 @@ def list_parts(rows: Reader, bucket: Bucket, query: ListParts, rows_max: int) ->
     chunks: dict[int, tuple[ChunkRef, ...]] = {}
     references = 0
     start = part_key(bucket.space, query.upload_id, max(query.after, 0) + 1)
-    for _, value in rows.scan(start, successor(parts_key(bucket.space, query.upload_id))):
+    for _, value in rows.scan(start, prefix_range_end(upload_parts_prefix(bucket.space, query.upload_id))):
         if len(parts) == limit or references >= _REFERENCES_MAX:
             return PartsListed(bucket, upload, tuple(parts), more=True, chunks=chunks)
         parts.append(head := decode_part_head(value))
@@ -83,7 +89,7 @@ def list_uploads(rows: Reader, bucket: Bucket, query: ListUploads, rows_max: int
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker = query.after_key.encode()
     after_upload = base + marker + b"\x00" + query.after_id[:UPLOAD_ID_BYTES] + b"\x00"
-    span = span_after(base, prefix, delimiter, marker, (lambda: after_upload) if query.after_id else None)
+    span = span_after_marker(base, prefix, delimiter, marker, (lambda: after_upload) if query.after_id else None)
     limit = min(query.limit, LIST_LIMIT_MAX, rows_max)
     if span is None or limit < 1:
         return UploadsFound(bucket, (), (), None)
@@ -91,7 +97,7 @@ def list_uploads(rows: Reader, bucket: Bucket, query: ListUploads, rows_max: int
     prefixes: list[str] = []
     bytes_left = PAGE_BYTES_MAX
     after = ("", b"")
-    for _, _, value, group in scan_groups(rows, span, base, _TAIL_BYTES, prefix, delimiter):
+    for _, _, value, group in scan_with_common_prefixes(rows, span, base, _TAIL_BYTES, prefix, delimiter):
         if len(uploads) + len(prefixes) == limit or bytes_left <= 0:
             return UploadsFound(bucket, tuple(uploads), tuple(prefixes), after)
         if group is not None:

@@ -9,37 +9,37 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from metaraft.protocol.model import (
-    Assembled,
+    AssembledBody,
     Bucket,
     Chunk,
-    Coded,
+    ErasureCoded,
     Inline,
     Parts,
     UploadedPart,
     Version,
-    Which,
-    is_storable,
+    VersionSelector,
+    is_valid_scheme,
 )
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound, PartsFound
 from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.list_objects import decode_head
+from metaraft.query.list_objects import decode_version_head
 from metaraft.query.stripes import PartChunks, first_stripes
 from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.lookups import (
     RegisteredDisks,
     bucket_row,
     chunk_schemes,
+    collect_chunk_holders,
     decode_bucket,
     decode_chunk,
     decode_part_chunks,
     decode_part_head,
     decode_version,
-    no_upload,
-    note_holders,
-    passed_ms,
+    no_such_upload_error,
+    verified_time_ms,
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -48,16 +48,16 @@ from metaraft.rows.schema import (
     Reader,
     assembly_key,
     chunk_key,
-    invalid_key,
-    null_key,
+    invalid_object_key,
+    null_version_key,
     part_key,
     scheme_bytes,
     version_key,
-    versions_key,
-    versions_stop,
+    versions_prefix,
+    versions_range_end,
 )
 from metaraft.rows.verified_gaps import GapVerifyingReader
-from metaraft.rows.version_ids import candidates
+from metaraft.rows.version_ids import candidate_revisions
 
 REFERENCES_MAX = 256
 """The maximum number of chunk references in a response with more than one part. That covers 2 GiB of full chunks, and
@@ -73,58 +73,66 @@ _DECODED_BYTES_MAX = 256 * 1024
 """The maximum total encoded size of the cached long version rows. That is about 30,000 parts, which occupy 5 MiB of
 memory."""
 
-_decoded: dict[tuple[int, bytes], tuple[bytes, Version]] = {}
+_decoded_version_cache: dict[tuple[int, bytes], tuple[bytes, Version]] = {}
 _decode_revision = msgspec.msgpack.Decoder(int).decode
 
 
 def get_object(rows: Reader, space: int, query: GetObject, _rows_max: int) -> ObjectFound | Failed:
     """Return the current version of a key, or the version that `which` selects."""
-    return get_in_bucket(rows, space, query, bucket_row(rows, query.bucket))
+    return get_object_in_bucket(rows, space, query, bucket_row(rows, query.bucket))
 
 
-def get_in_bucket(rows: Reader, space: int, query: GetObject, stored_bucket: bytes | None) -> ObjectFound | Failed:
+def get_object_in_bucket(
+    rows: Reader, space: int, query: GetObject, stored_bucket: bytes | None
+) -> ObjectFound | Failed:
     """Answer a `GetObject` query whose bucket row has already been read. If `stored_bucket` is None, the bucket name is
     treated as a snapshot alias."""
     if stored_bucket is None:
-        return _get_in_alias(rows, space, query)
+        return _get_object_in_snapshot(rows, space, query)
     bucket = decode_bucket(stored_bucket)
     key = query.key.encode()
     newest = found = None
-    if invalid_key(query.key, key) is None:
-        newest = found = newest_version(rows, bucket, key)
+    if invalid_object_key(query.key, key) is None:
+        newest = found = newest_version_row(rows, bucket, key)
         if query.which is not None and newest is not None:
-            found = named_version(rows, bucket, key, query.which, newest)
+            found = selected_version_row(rows, bucket, key, query.which, newest)
     if found is None:
-        return _missing(query)
-    version = decode_version(found[1]) if len(found[1]) < _LONG_ROW_BYTES else _decode(found[1])
-    return _answer(rows, query, bucket, version, found is newest, "")
+        return _no_such_key_or_version(query)
+    version = decode_version(found[1]) if len(found[1]) < _LONG_ROW_BYTES else _decode_version_cached(found[1])
+    return _build_object_result(rows, query, bucket, version, found is newest, "")
 
 
-def _get_in_alias(rows: Reader, space: int, query: GetObject) -> ObjectFound | Failed:
+def _get_object_in_snapshot(rows: Reader, space: int, query: GetObject) -> ObjectFound | Failed:
     view = view_of_alias(rows, space, query.bucket)
     if isinstance(view, Failed):
         return view
     key = query.key.encode()
-    newest = view.current(key) if invalid_key(query.key, key) is None else None
-    found = newest if query.which is None or newest is None else view.named(key, query.which)
+    newest = view.current_version_row(key) if invalid_object_key(query.key, key) is None else None
+    found = newest if query.which is None or newest is None else view.specified_version_row(key, query.which)
     if found is None:
-        return _missing(query)
-    version = view.version(found) if view.has_former else _decode(found[1])
-    answer = _answer(rows, query, view.bucket, version, found == newest, query.bucket)
-    return msgspec.structs.replace(answer, last_tags=decode_version(found[1]).tags) if view.has_former else answer
+        return _no_such_key_or_version(query)
+    version = view.decode_version(found) if view.has_previous_attributes else _decode_version_cached(found[1])
+    answer = _build_object_result(rows, query, view.bucket, version, found == newest, query.bucket)
+    return (
+        msgspec.structs.replace(answer, last_tags=decode_version(found[1]).tags)
+        if view.has_previous_attributes
+        else answer
+    )
 
 
-def _missing(query: GetObject) -> Failed:
+def _no_such_key_or_version(query: GetObject) -> Failed:
     if query.which is not None:
         return refused("NoSuchVersion", f"there is no such version of {query.key!r} in {query.bucket!r}")
     return refused("NoSuchKey", f"there is no {query.key!r} in the bucket {query.bucket!r}")
 
 
-def _answer(rows: Reader, query: GetObject, bucket: Bucket, version: Version, current: bool, alias: str) -> ObjectFound:
+def _build_object_result(
+    rows: Reader, query: GetObject, bucket: Bucket, version: Version, current: bool, alias: str
+) -> ObjectFound:
     body, space, restored_until_ms = version.body, bucket.space, version.restored_until_ms
-    if restored_until_ms and restored_until_ms <= passed_ms(rows):
+    if restored_until_ms and restored_until_ms <= verified_time_ms(rows):
         restored_until_ms = 0
-    if not isinstance(body, (Parts, Assembled)):
+    if not isinstance(body, (Parts, AssembledBody)):
         return ObjectFound(bucket, version, {}, (), current, (), "", restored_until_ms, alias)
     start = query.offset if query.offset >= 0 else max(0, version.size + query.offset)
     length = version.size if query.length is None else query.length
@@ -133,38 +141,38 @@ def _answer(rows: Reader, query: GetObject, bucket: Bucket, version: Version, cu
         chunks = [(part.scheme, part.chunks) for part in body.parts]
     else:
         if query.with_holders or query.part is not None:
-            numbers, start = _needed(body, start, length, query.part)
-            parts = _parts(rows, space, body.upload_id, numbers, FIRST_REFERENCES_MAX)
+            numbers, start = _needed_part_numbers(body, start, length, query.part)
+            parts = _read_parts(rows, space, body.upload_id, numbers, FIRST_REFERENCES_MAX)
             assert parts or not numbers, "the parts of a completed multipart object must have rows"
         chunks = [(part.head.scheme, part.chunks) for part in parts]
     holders: dict[bytes, tuple[bytes, ...]] = {}
     stripes: tuple[ListedStripe, ...] = ()
     if query.with_holders:
         if start or length < version.size:
-            chunks = _in_range(chunks, start, start + length)
+            chunks = _chunks_in_range(chunks, start, start + length)
         for scheme, refs in chunks:
-            if isinstance(scheme, Coded):
+            if isinstance(scheme, ErasureCoded):
                 stripes = stripes or first_stripes(rows, space, chunks)
             else:
-                note_holders(rows, space, scheme, refs, holders)
+                collect_chunk_holders(rows, space, scheme, refs, holders)
     return ObjectFound(bucket, version, holders, parts, current, stripes, query.key, restored_until_ms, alias)
 
 
-def _decode(row: bytes) -> Version:
+def _decode_version_cached(row: bytes) -> Version:
     """Decode a version row, using a cache for long rows. Safe to call from any thread."""
     # The cache key covers revision and time; comparing entire rows is faster than hashing them.
     name = len(row), row[:32]
-    if (known := _decoded.get(name)) is not None and known[0] == row:
+    if (known := _decoded_version_cache.get(name)) is not None and known[0] == row:
         return known[1]
     version = decode_version(row)
     if len(row) >= _LONG_ROW_BYTES and not isinstance(version.body, Inline):
-        if sum([length for length, _ in _decoded.copy()]) + len(row) > _DECODED_BYTES_MAX:
-            _decoded.clear()
-        _decoded[name] = row, version
+        if sum([length for length, _ in _decoded_version_cache.copy()]) + len(row) > _DECODED_BYTES_MAX:
+            _decoded_version_cache.clear()
+        _decoded_version_cache[name] = row, version
     return version
 
 
-def _in_range(parts: PartChunks, start: int, stop: int) -> PartChunks:
+def _chunks_in_range(parts: PartChunks, start: int, stop: int) -> PartChunks:
     """Return the parts with only the chunk references that overlap the byte range [start, stop)."""
     found, at = [], 0
     for scheme, refs in parts:
@@ -181,53 +189,53 @@ def _in_range(parts: PartChunks, start: int, stop: int) -> PartChunks:
 type _Row = tuple[bytes, bytes]
 
 
-def newest_version(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
+def newest_version_row(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
     """Return the row of a key's newest version, which may be a delete marker, or None if the key has no version."""
-    versions = versions_key(bucket.space, bucket.bucket_id, key)
+    versions = versions_prefix(bucket.space, bucket.bucket_id, key)
     if bucket.versioning == "off" and isinstance(rows, GapVerifyingReader):  # makes a small GET about 10 % faster
-        return rows.only(versions, versions_stop(versions))
-    return rows.first(versions, versions_stop(versions))
+        return rows.find_single_row(versions, versions_range_end(versions))
+    return rows.first(versions, versions_range_end(versions))
 
 
-def named_version(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest: _Row) -> _Row | None:
+def selected_version_row(rows: Reader, bucket: Bucket, key: bytes, which: VersionSelector, newest: _Row) -> _Row | None:
     """Return the row of the version that `which` selects, or None. If that is the newest version, the result is the
     same object as `newest`. A null version cannot be selected by its revision."""
     if which.revision is None:
-        return null_version(rows, bucket, key, newest)
-    for revision in candidates(rows, versions_key(bucket.space, bucket.bucket_id, key), which):
-        if (found := _at(rows, bucket, key, revision, newest)) is not None:
-            head = decode_head(found[1])
-            if which.names(revision, head.null, head.stored_id):
+        return null_version_row(rows, bucket, key, newest)
+    for revision in candidate_revisions(rows, versions_prefix(bucket.space, bucket.bucket_id, key), which):
+        if (found := _version_row_at_revision(rows, bucket, key, revision, newest)) is not None:
+            head = decode_version_head(found[1])
+            if which.matches(revision, head.null, head.stored_id):
                 return found
     return None
 
 
-def null_version(rows: Reader, bucket: Bucket, key: bytes, newest: _Row) -> _Row | None:
+def null_version_row(rows: Reader, bucket: Bucket, key: bytes, newest: _Row) -> _Row | None:
     """Return the row of a key's null version, or None. If that is the newest version, the result is the same object as
     `newest`."""
-    if decode_head(newest[1]).null:
+    if decode_version_head(newest[1]).null:
         return newest
-    row = rows.get(null_key(bucket.space, bucket.bucket_id, key))
-    return None if row is None else _at(rows, bucket, key, _decode_revision(row), newest)
+    row = rows.get(null_version_key(bucket.space, bucket.bucket_id, key))
+    return None if row is None else _version_row_at_revision(rows, bucket, key, _decode_revision(row), newest)
 
 
-def _at(rows: Reader, bucket: Bucket, key: bytes, revision: int, newest: _Row) -> _Row | None:
-    row_key = version_key(versions_key(bucket.space, bucket.bucket_id, key), revision)
+def _version_row_at_revision(rows: Reader, bucket: Bucket, key: bytes, revision: int, newest: _Row) -> _Row | None:
+    row_key = version_key(versions_prefix(bucket.space, bucket.bucket_id, key), revision)
     if row_key == newest[0]:
         return newest
     value = rows.get(row_key)
     return None if value is None else (row_key, value)
 
 
-def _needed(body: Assembled, offset: int, length: int, part: int | None) -> tuple[Sequence[int], int]:
+def _needed_part_numbers(body: AssembledBody, offset: int, length: int, part: int | None) -> tuple[Sequence[int], int]:
     """Return the numbers of the parts that a read needs, in order, and the offset of the read within the first part."""
     if part is not None:
-        return [] if body.place_of(part) is None else [part], 0
-    places = body.places(offset, offset + length)[:FIRST_REFERENCES_MAX]
-    return [body.parts[place][0] for place in places], offset - body.starts[places.start]
+        return [] if body.part_index(part) is None else [part], 0
+    indexes = body.part_indexes_in_range(offset, offset + length)[:FIRST_REFERENCES_MAX]
+    return [body.parts[index][0] for index in indexes], offset - body.part_offsets[indexes.start]
 
 
-def _parts(
+def _read_parts(
     rows: Reader, space: int, upload_id: bytes, numbers: Iterable[int], references_max: int
 ) -> tuple[UploadedPart, ...]:
     """Read the parts with these numbers in order. Stops at `references_max` chunk references, or at the first part that
@@ -248,10 +256,10 @@ def _parts(
     return tuple(parts)
 
 
-def _holders_of(rows: Reader, space: int, parts: Iterable[UploadedPart]) -> dict[bytes, tuple[bytes, ...]]:
+def _holders_of_parts(rows: Reader, space: int, parts: Iterable[UploadedPart]) -> dict[bytes, tuple[bytes, ...]]:
     holders: dict[bytes, tuple[bytes, ...]] = {}
     for part in parts:
-        note_holders(rows, space, part.head.scheme, part.chunks, holders)
+        collect_chunk_holders(rows, space, part.head.scheme, part.chunks, holders)
     return holders
 
 
@@ -259,12 +267,12 @@ def get_parts(rows: Reader, space: int, query: GetParts, _rows_max: int) -> Quer
     """Return the requested parts of an object that was completed from a multipart upload."""
     upload_id = query.upload_id
     if len(upload_id) != UPLOAD_ID_BYTES or rows.get(assembly_key(space, upload_id)) is None:
-        return no_upload(upload_id)
-    parts = _parts(rows, space, upload_id, query.numbers, REFERENCES_MAX)
+        return no_such_upload_error(upload_id)
+    parts = _read_parts(rows, space, upload_id, query.numbers, REFERENCES_MAX)
     if query.numbers and not parts:
         message = f"the object that was completed from the upload {upload_id.hex()} has no part {query.numbers[0]}"
         return refused("NoSuchUpload", message)
-    return PartsFound(parts, _holders_of(rows, space, parts) if query.with_holders else {})
+    return PartsFound(parts, _holders_of_parts(rows, space, parts) if query.with_holders else {})
 
 
 def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> QueryResult:
@@ -273,7 +281,7 @@ def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> Q
         return refused(
             "TooManyChunks", f"the query lists {len(query.chunk_ids)} chunks, but at most {rows_max} are allowed"
         )
-    if not is_storable(query.scheme):
+    if not is_valid_scheme(query.scheme):
         return refused("InvalidScheme", f"{query.scheme} is not a valid redundancy scheme")
     schemes = [scheme_bytes(query.scheme)]
     if query.converted:
@@ -281,14 +289,14 @@ def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> Q
     registered = RegisteredDisks(rows)
     chunks: dict[bytes, Chunk] = {}
     for chunk_id in query.chunk_ids:
-        chunk = _chunk(rows, space, schemes, chunk_id) if len(chunk_id) == CHUNK_ID_BYTES else None
+        chunk = _find_chunk_row(rows, space, schemes, chunk_id) if len(chunk_id) == CHUNK_ID_BYTES else None
         if chunk is not None:
             holders = tuple(disk_id for disk_id in chunk.holders if disk_id in registered)
             chunks[chunk_id] = msgspec.structs.replace(chunk, holders=holders)
     return HoldersFound(chunks)
 
 
-def _chunk(rows: Reader, space: int, schemes: Iterable[bytes], chunk_id: bytes) -> Chunk | None:
+def _find_chunk_row(rows: Reader, space: int, schemes: Iterable[bytes], chunk_id: bytes) -> Chunk | None:
     """Return the chunk's row under the first of these schemes in which it has references. If it has none, return its
     first row, or None."""
     first = None

@@ -11,11 +11,11 @@ from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListObjects, ObjectsFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.protocol.search import ANY, Filter, Matcher
+from metaraft.protocol.search import ANY_VALUE, Filter, FilterMatcher
 from metaraft.query.bucket_snapshots import list_view_objects
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, Span, after_key, span_after
-from metaraft.query.list_objects import attributes_of, decode_head, entry_bytes, listed_object
-from metaraft.rows.bucket_snapshots.view import View
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, RowSpan, row_key_after_object, span_after_marker
+from metaraft.query.list_objects import decode_version_head, decode_version_without_body, entry_bytes, listed_object
+from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key
 
 _PATTERN_CHARACTERS_PER_ROW = 16
@@ -35,36 +35,44 @@ def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int
     if (reason := query.filter.invalid()) is not None:
         return refused("InvalidArgument", reason)
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
-    span = span_after(base, query.prefix.encode(), b"", query.after.encode())
-    matcher, needle, keys_left = Matcher(query.filter), _needle(query.filter), _keys_max(query.filter, rows_max)
+    span = span_after_marker(base, query.prefix.encode(), b"", query.after.encode())
+    matcher, needle, keys_left = (
+        FilterMatcher(query.filter),
+        _required_row_bytes(query.filter),
+        _keys_to_examine_max(query.filter, rows_max),
+    )
     found: list[ListedObject] = []
-    limit, bytes_left, last = _limit(query), PAGE_BYTES_MAX, b""
+    limit, bytes_left, last = _page_limit(query), PAGE_BYTES_MAX, b""
     for key, value in _newest_rows(rows, span) if span else ():
         if keys_left <= 0 or len(found) == limit or bytes_left <= 0:
             return ObjectsFound(tuple(found), (), last.decode(), bucket)
         last, keys_left = key, keys_left - 1
         if needle not in value:
             continue
-        head, keys_left = decode_head(value), keys_left - _KEYS_PER_DECODING
-        if head.delete_marker or not matcher.accepts_entry(key.decode(), head.size, head.created_ms, head.content_type):
+        head, keys_left = decode_version_head(value), keys_left - _KEYS_PER_DECODING
+        if head.is_delete_marker or not matcher.accepts_entry(
+            key.decode(), head.size, head.created_ms, head.content_type
+        ):
             continue
         if not needle or matcher.accepts_attributes(_decode_pairs(head.tags), _decode_pairs(head.user_metadata)):
             found.append(
-                listed_object(rows, key.decode(), head, attributes_of(value) if query.with_attributes else None)
+                listed_object(
+                    rows, key.decode(), head, decode_version_without_body(value) if query.with_attributes else None
+                )
             )
             bytes_left -= entry_bytes(found[-1])
     return ObjectsFound(tuple(found), (), None, bucket)
 
 
-def find_view_objects(view: View, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
+def find_view_objects(view: BucketView, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
     """Return one page of the objects in a past state of a bucket that match the query's filter. The tags of that time
     may be in other rows, so this filters the result of an ordinary listing."""
     wanted = query.filter
     if (reason := wanted.invalid()) is not None:
         return refused("InvalidArgument", reason)
     with_attributes = query.with_attributes or bool(wanted.tags or wanted.metadata)
-    listing = ListObjects(query.bucket, query.prefix, "", query.after, _limit(query), with_attributes)
-    page, matcher = list_view_objects(view, listing, _keys_max(wanted, rows_max)), Matcher(wanted)
+    listing = ListObjects(query.bucket, query.prefix, "", query.after, _page_limit(query), with_attributes)
+    page, matcher = list_view_objects(view, listing, _keys_to_examine_max(wanted, rows_max)), FilterMatcher(wanted)
     found = (
         one
         for one in page.objects
@@ -74,26 +82,26 @@ def find_view_objects(view: View, query: FindObjects, rows_max: int) -> ObjectsF
     return msgspec.structs.replace(page, objects=tuple(found))
 
 
-def _limit(query: FindObjects) -> int:
+def _page_limit(query: FindObjects) -> int:
     return min(max(query.limit, 1), LIST_LIMIT_MAX)
 
 
-def _keys_max(wanted: Filter, rows_max: int) -> int:
+def _keys_to_examine_max(wanted: Filter, rows_max: int) -> int:
     """Return the number of keys that one search query may examine. A key with several versions costs two rows."""
     characters = len(wanted.match or "") + len(wanted.path or "")
     return max(1, rows_max // (2 + characters // _PATTERN_CHARACTERS_PER_ROW))
 
 
-def _needle(wanted: Filter) -> bytes:
+def _required_row_bytes(wanted: Filter) -> bytes:
     """Return a byte string that every row with the wanted tags and metadata must contain, so that other rows can be
     skipped without decoding. It is empty if the filter has no tags or metadata."""
     pairs = (*wanted.tags.items(), *wanted.metadata.items())
     return max(
-        (_encode(name) + (b"" if value == ANY else _encode(value)) for name, value in pairs), key=len, default=b""
+        (_encode(name) + (b"" if value == ANY_VALUE else _encode(value)) for name, value in pairs), key=len, default=b""
     )
 
 
-def _newest_rows(rows: Reader, span: Span) -> Iterator[tuple[bytes, bytes]]:
+def _newest_rows(rows: Reader, span: RowSpan) -> Iterator[tuple[bytes, bytes]]:
     """Yield each key with the value of its newest version. Stepping to the next row is cheaper than a seek, so this
     only seeks past keys that have older versions."""
     position: bytes | None = span.start
@@ -103,7 +111,7 @@ def _newest_rows(rows: Reader, span: Span) -> Iterator[tuple[bytes, bytes]]:
         for row_key, value in rows.scan(start, span.stop):
             key = row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
             if key == last:
-                position = after_key(row_key[:VERSION_HEAD_BYTES], key)
+                position = row_key_after_object(row_key[:VERSION_HEAD_BYTES], key)
                 break
             last = key
             yield key, value

@@ -2,15 +2,21 @@
 
 from collections.abc import Iterable
 
-from metaraft.protocol.model import ChunkRef, Coded, Scheme, invalid_coding
-from metaraft.protocol.queries.stripes import CodingsFound, GetStripes, ListCodings, ListedStripe, StripesFound
+from metaraft.protocol.model import ChunkRef, ErasureCoded, Scheme, invalid_coding
+from metaraft.protocol.queries.stripes import (
+    ErasureSchemesFound,
+    GetStripes,
+    ListedStripe,
+    ListErasureSchemes,
+    StripesFound,
+)
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.lookups import (
     RegisteredDisks,
     chunk_schemes,
     decode_stripe,
-    listed_stripe,
-    stored_codings,
+    describe_stripe,
+    erasure_schemes_in_use,
 )
 from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, Reader, parse_scheme, scheme_bytes, stripe_key
 
@@ -36,34 +42,36 @@ def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> 
         return refused("InvalidScheme", reason)
     else:
         schemes = [scheme_bytes(query.scheme)]
-    places = (scheme + one for scheme in schemes for one in query.chunk_ids if len(one) == CHUNK_ID_BYTES)
-    return StripesFound(_found(rows, space, places, RegisteredDisks(rows)))
+    row_ids = (scheme + one for scheme in schemes for one in query.chunk_ids if len(one) == CHUNK_ID_BYTES)
+    return StripesFound(_read_stripes(rows, space, row_ids, RegisteredDisks(rows)))
 
 
-def list_codings(rows: Reader, space: int, _query: ListCodings, rows_max: int) -> CodingsFound:
+def list_erasure_schemes(rows: Reader, space: int, _query: ListErasureSchemes, rows_max: int) -> ErasureSchemesFound:
     """Return the erasure coding schemes that stored objects may be using."""
-    return CodingsFound(stored_codings(rows, space, rows_max))
+    return ErasureSchemesFound(erasure_schemes_in_use(rows, space, rows_max))
 
 
 def first_stripes(rows: Reader, space: int, parts: PartChunks) -> tuple[ListedStripe, ...]:
     """Return the first `FIRST_STRIPES_MAX` erasure-coded chunks of these parts, with their fragments."""
-    places: dict[bytes, None] = {}
+    row_ids: dict[bytes, None] = {}
     for scheme, refs in parts:
-        for ref in refs if isinstance(scheme, Coded) else ():
-            if len(places) == FIRST_STRIPES_MAX:
+        for ref in refs if isinstance(scheme, ErasureCoded) else ():
+            if len(row_ids) == FIRST_STRIPES_MAX:
                 break
-            places[scheme_bytes(scheme) + ref.chunk_id] = None
-    return _found(rows, space, places, RegisteredDisks(rows)) if places else ()
+            row_ids[scheme_bytes(scheme) + ref.chunk_id] = None
+    return _read_stripes(rows, space, row_ids, RegisteredDisks(rows)) if row_ids else ()
 
 
-def _found(rows: Reader, space: int, places: Iterable[bytes], registered: RegisteredDisks) -> tuple[ListedStripe, ...]:
-    """Read the stripes that `places` identifies, and skip those without a row. Each identifier is an encoded scheme
+def _read_stripes(
+    rows: Reader, space: int, row_ids: Iterable[bytes], registered: RegisteredDisks
+) -> tuple[ListedStripe, ...]:
+    """Read the stripes that `row_ids` identifies, and skip those without a row. Each identifier is an encoded scheme
     followed by a chunk id, as in a row key."""
     found = []
-    for place in places:
-        scheme, chunk_id = parse_scheme(place[:SCHEME_BYTES]), place[SCHEME_BYTES:]
-        row = rows.get(stripe_key(space, place[:SCHEME_BYTES], chunk_id))
+    for row_id in row_ids:
+        scheme, chunk_id = parse_scheme(row_id[:SCHEME_BYTES]), row_id[SCHEME_BYTES:]
+        row = rows.get(stripe_key(space, row_id[:SCHEME_BYTES], chunk_id))
         if row is not None:
-            assert isinstance(scheme, Coded), "a stripe must have an erasure-coded scheme"
-            found.append(listed_stripe(rows, space, scheme, chunk_id, decode_stripe(row), registered))
+            assert isinstance(scheme, ErasureCoded), "a stripe must have an erasure-coded scheme"
+            found.append(describe_stripe(rows, space, scheme, chunk_id, decode_stripe(row), registered))
     return tuple(found)

@@ -9,16 +9,16 @@ from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUse
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.access import decode_access_key, decode_name, decode_user
-from metaraft.rows.lookups import rows_below
+from metaraft.rows.lookups import rows_with_prefix
 from metaraft.rows.schema import (
     Kind,
     Reader,
-    access_key_key,
-    prefix,
+    access_key_row_key,
+    kind_prefix,
+    user_access_keys_prefix,
     user_email_key,
     user_id_key,
     user_key,
-    user_keys_key,
 )
 
 _NAME_CHARACTERS_MAX = 255
@@ -28,7 +28,7 @@ size limit of a row key."""
 
 def find_access_key(rows: Reader, name: str) -> tuple[AccessKey, User] | Failed:
     """Return an access key and its user, or a NoSuchAccessKey refusal."""
-    row = rows.get(access_key_key(name)) if 0 < len(name) <= _NAME_CHARACTERS_MAX else None
+    row = rows.get(access_key_row_key(name)) if 0 < len(name) <= _NAME_CHARACTERS_MAX else None
     if row is None:
         return refused("NoSuchAccessKey", f"there is no access key {name!r}")
     key = decode_access_key(row)
@@ -62,19 +62,19 @@ def list_users(rows: Reader, _space: int, query: ListUsers, rows_max: int) -> Qu
     after = query.after.partition("\x00")[0][:_NAME_CHARACTERS_MAX]
     users: list[tuple[User, tuple[str, ...]]] = []
     rows_read = 0
-    for _, value in scan_after(rows, prefix(Kind.USER), after.encode()):
+    for _, value in scan_after(rows, kind_prefix(Kind.USER), after.encode()):
         if len(users) == limit or rows_read >= rows_max:
             return UsersFound(tuple(users), more=True)
         user = decode_user(value)
         if query.accounts_only and users and users[-1][0].account:
             users.pop()
-        keys = () if query.accounts_only else keys_of(rows, user.name)
+        keys = () if query.accounts_only else access_keys_of_user(rows, user.name)
         users.append((msgspec.structs.replace(user, tags={}) if user.tags else user, keys))
         rows_read += 1 + len(keys)
     return UsersFound(tuple(users), more=False)
 
 
-def keys_of(rows: Reader, name: str) -> tuple[str, ...]:
+def access_keys_of_user(rows: Reader, name: str) -> tuple[str, ...]:
     """Return the ids of a user's access keys."""
-    begin = user_keys_key(name)
-    return tuple(key[len(begin) :].decode() for key, _ in rows_below(rows, begin))
+    begin = user_access_keys_prefix(name)
+    return tuple(key[len(begin) :].decode() for key, _ in rows_with_prefix(rows, begin))

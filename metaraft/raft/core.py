@@ -11,7 +11,7 @@ Rules:
 * All changes of a step are synced before the next step starts, and the core checks this. So every entry that a leader
   counts for itself is on its disk, and no response promises anything that a power failure could undo. Followers may
   sync an entry before the leader does. The leader counts its own copy from its next step on, or from the call of
-  `commit_synced` (Ongaro's dissertation, 10.2.1).
+  `commit_synced_entries` (Ongaro's dissertation, 10.2.1).
 * `next_wakeup` returns the time of the next step if no message arrives. Nothing is polled.
 * The core reports only a commit index. The caller reads the committed entries from the journal.
 * If any call raises `BrokenInvariant`, the process must exit. After `LostEntries`, it must not be restarted either.
@@ -29,13 +29,13 @@ import msgspec
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Limits, Timings, invalid_timings
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER
-from metaraft.raft.engine import Member
+from metaraft.raft.engine import RaftEngine
 from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.membership import (
     Change,
     Membership,
-    refusal,
-    transfer_refusal,
+    check_change_allowed,
+    check_transfer_allowed,
 )
 from metaraft.raft.messages import AppendResponse, Message, SlowSync
 from metaraft.raft.pysyncobj_adapter import clock
@@ -45,9 +45,9 @@ type State = Literal["follower", "candidate", "leader"]
 
 _STATES: dict[int, State] = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
 
-_RECENT = 8  # how many appends after a read round still count as "recent"
+_RECENT_APPENDS = 8  # how many appends after a read round still count as "recent"
 
-HUNG_S = 10.0
+HUNG_SYNC_S = 10.0
 """The sync duration above which a disk counts as hung. Its member then stops sending `SlowSync` messages, so that the
 other members continue without it."""
 
@@ -104,7 +104,7 @@ class Ready(msgspec.Struct, frozen=True):
     changed: tuple[int, int] | None = None
 
 
-class Core:
+class RaftCore:
     """The Raft state machine of one member, which the caller drives by calling `step`."""
 
     def __init__(
@@ -143,12 +143,12 @@ class Core:
                 f"{journal.first_index}",
             )
         clock.now = now
-        self._member = Member(slot, incarnation, membership, journal, applied, random, timings, limits)
+        self._member = RaftEngine(slot, incarnation, membership, journal, applied, random, timings, limits)
         self._log = journal
         self._reads = ReadRounds()
         self._safe_cut = 0
         self._stepped_at = now
-        self._has_waited = False
+        self._sync_was_slow = False
 
     @property
     def status(self) -> CoreStatus:
@@ -177,7 +177,7 @@ class Core:
             state == LEADER and member.may_read,
         )
 
-    def commit_synced(self) -> int:
+    def commit_synced_entries(self) -> int:
         """Advance the leader's commit index after a journal sync, counting its own synced entries, and return the
         index.
 
@@ -188,7 +188,7 @@ class Core:
         self._member.advance_commit()
         return self._member.commit
 
-    def can_wait(self, slot: int, message: Message) -> bool:
+    def can_defer_message(self, slot: int, message: Message) -> bool:
         """Return whether a message can be deferred to the next step instead of triggering a step of its own.
 
         That holds for a response that only acknowledges entries that are already committed, or a heartbeat of an idle
@@ -201,7 +201,10 @@ class Core:
             and message.accepted
             and (peer := member.peers.get(slot)) is not None
             and message.index <= member.commit
-            and (peer.match < message.index or (member.is_idle and message.sequence > self._reads.after + _RECENT))
+            and (
+                peer.match < message.index
+                or (member.is_idle and message.sequence > self._reads.start_sequence + _RECENT_APPENDS)
+            )
             and peer.next > self._log.last_index
             and message.term == member.term
             and self._reads.open is None
@@ -210,13 +213,13 @@ class Core:
 
     def peer_connected(self, slot: int) -> None:
         """Record that there is a new connection to the member in `slot`. Call `step` soon afterwards."""
-        self._member.connected(slot, True)
+        self._member.set_connected(slot, True)
 
     def peer_disconnected(self, slot: int) -> None:
         """Record that the connection to the member in `slot` is down. Messages sent earlier may have been lost."""
-        self._member.connected(slot, False)
+        self._member.set_connected(slot, False)
 
-    def send_commit(self, slot: int) -> bool:
+    def schedule_commit_index(self, slot: int) -> bool:
         """Make the next step send this leader's commit index to a follower. Return False if it has already been
         sent."""
         peer = self._member.peers.get(slot)
@@ -225,7 +228,7 @@ class Core:
         peer.send_now = True
         return True
 
-    def pause(self, slots: Container[int]) -> None:
+    def pause_replication(self, slots: Container[int]) -> None:
         """Pause replication to the followers in `slots`, which then get only heartbeats, and resume it for all
         others."""
         for slot, peer in self._member.peers.items():
@@ -239,14 +242,14 @@ class Core:
         """
         self._member.is_idle = is_idle
 
-    def note_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:
+    def record_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:
         """Record that a slow sync is delaying the next step, and return the `SlowSync` messages to send immediately.
 
         Call this once per heartbeat interval while the sync lasts.
         """
-        member, self._has_waited = self._member, True
+        member, self._sync_was_slow = self._member, True
         message = SlowSync(member.term, member.leader, int(waited_s * 1000))
-        return [(slot, message) for slot, peer in member.peers.items() if peer.connected and waited_s <= HUNG_S]
+        return [(slot, message) for slot, peer in member.peers.items() if peer.connected and waited_s <= HUNG_SYNC_S]
 
     def next_wakeup(self, now: float) -> float:
         """Return the latest time for the next step if no message arrives: `now` if it is due, infinity if none is
@@ -257,13 +260,13 @@ class Core:
                 return now
             if not member.peers:
                 return math.inf
-        return max(now, member.next_timer())
+        return max(now, member.next_timer_deadline())
 
-    def refusal(self, change: Change, now: float) -> TrilithError | None:
+    def check_membership_change(self, change: Change, now: float) -> TrilithError | None:
         """Return the error that prevents this leader from proposing the membership change now, or None if it may do
         so."""
         clock.now = now
-        return refusal(self._member.membership, change, self._member.follower_progress())
+        return check_change_allowed(self._member.membership, change, self._member.follower_progress())
 
     def transfer_leadership(self, slot: int, now: float) -> TrilithError | None:
         """Start transferring leadership to the member in `slot`. Return an error if that is not possible now, otherwise
@@ -273,13 +276,13 @@ class Core:
         longest election timeout. Call `step` soon afterwards.
         """
         clock.now = now
-        error = transfer_refusal(self._member.membership, slot, self._member.follower_progress())
+        error = check_transfer_allowed(self._member.membership, slot, self._member.follower_progress())
         if error is None:
             self._member.transfer_leadership(slot)
         return error
 
     @property
-    def sequence(self) -> int:
+    def last_append_sequence(self) -> int:
         """The highest sequence number among the AppendEntries messages that this member has sent."""
         return self._member.sequence
 
@@ -287,7 +290,7 @@ class Core:
         """Return whether the voters that responded to an append numbered above `sequence` would be a majority after
         `change`."""
         member = self._member
-        after = member.membership.changed(change, 0)
+        after = member.membership.with_change(change, 0)
         responded = {member.slot, *(slot for slot, peer in member.peers.items() if peer.confirmed > sequence)}
         return len(after.voters & responded) >= after.majority
 
@@ -309,50 +312,54 @@ class Core:
         """Advance the Raft state by one step, and return the work that the caller must do.
 
         The step processes, in this order: the (slot, incarnation, message) triples of `inbox`, the timers, the
-        proposals, the membership change (if `refusal` allows it) and the reads. Each proposal becomes one entry, and
-        must not be empty.
+        proposals, the membership change (if `check_membership_change` allows it) and the reads. Each proposal becomes
+        one entry, and must not be empty.
         """
         if self._log.dirty:
             raise BrokenInvariant("a Raft step started before the changes of the previous step were synced")
         clock.now = now
         member, term, led = self._member, self._log.term, self._member.state == LEADER
-        if self._has_waited:
+        if self._sync_was_slow:
             member.postpone_timers(now - self._stepped_at)
-        self._stepped_at, self._has_waited = now, False
+        self._stepped_at, self._sync_was_slow = now, False
         for slot, incarnation, message in inbox:
             member.receive(slot, incarnation, message)
         member.tick()
         leads = member.state == LEADER
         accepts = leads and member.transfer is None
         proposed = [member.propose(data) if accepts else None for data in proposals]
-        changed = member.change(change) if accepts and change and self.refusal(change, now) is None else None
+        changed = (
+            member.propose_membership_change(change)
+            if accepts and change and self.check_membership_change(change, now) is None
+            else None
+        )
         keeps_term = member.term == term
         if led and not (leads and keeps_term):
             self._reads.abort()
-        read_round = self._reads.join() if leads and reads else None
+        read_round = self._reads.join_next_round() if leads and reads else None
         confirmed: list[ReadRound] = []
         messages, member.outbox.messages = member.outbox.messages, []
         if leads:
             has_reads = self._reads.waiting is not None or self._reads.open is not None
             if keeps_term:
-                member.send_appends(for_reads=has_reads and self._advance_reads(confirmed))
+                member.send_appends(for_reads=has_reads and self._advance_read_rounds(confirmed))
             # Only a sole voter can elect itself in one step; it sends appends from the next step on.
             elif member.majority > 1:
                 raise BrokenInvariant(
                     f"the member in slot {member.slot} became leader of term {member.term} before that term was synced"
                 )
             if has_reads and member.majority == 1:
-                self._advance_reads(confirmed)
+                self._advance_read_rounds(confirmed)
         appends, member.outbox.messages = member.outbox.messages, []
         return Ready(appends, messages, self._log.dirty, proposed, read_round, confirmed, self.status, changed)
 
-    def _advance_reads(self, confirmed: list[ReadRound]) -> bool:
+    def _advance_read_rounds(self, confirmed: list[ReadRound]) -> bool:
         """Confirm the open ReadIndex round if a majority has responded, and start the waiting round if there is one.
 
         Return whether a round was started.
         """
         reads, member = self._reads, self._member
-        if reads.open is not None and member.confirmed_since(reads.after):
+        if reads.open is not None and member.majority_confirmed_since(reads.start_sequence):
             confirmed.append(reads.confirm())
         if reads.waiting is not None and reads.open is None and member.may_read:
             reads.begin(member.commit, member.sequence)

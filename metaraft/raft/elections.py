@@ -20,8 +20,8 @@ from cluster.limits import Limits, Timings
 from metaraft.raft.log import Log
 from metaraft.raft.membership import Membership, MembershipHistory
 from metaraft.raft.messages import Message, PreVote, PreVoteResponse, RequestVote, TimeoutNow, VoteResponse
-from metaraft.raft.progress import Peer
-from metaraft.raft.pysyncobj_adapter import LibraryJournal, Node, Outbox, clock, configuration, syncobj
+from metaraft.raft.progress import FollowerProgress
+from metaraft.raft.pysyncobj_adapter import Node, Outbox, PySyncObjJournal, build_syncobj_conf, clock, syncobj
 
 FOLLOWER = syncobj._RAFT_STATE.FOLLOWER
 CANDIDATE = syncobj._RAFT_STATE.CANDIDATE
@@ -51,7 +51,7 @@ class Elector(syncobj.SyncObj):
         self.slot = slot
         self.log = log
         self.outbox = Outbox()
-        self.peers: dict[int, Peer] = {}
+        self.peers: dict[int, FollowerProgress] = {}
         self.history = MembershipHistory(membership, log, applied)
         self._incarnation = incarnation
         self._connected: set[int] = set()  # may include slots that are not in the membership yet
@@ -63,10 +63,10 @@ class Elector(syncobj.SyncObj):
         self._pre_votes: set[int] | None = None
         self._pre_vote_round = 0
         self._request_votes_at = 0.0
-        self._transferred = False
-        journal = LibraryJournal(log, applied)
-        super().__init__(Node(slot), [], configuration(journal, timings), transport=self.outbox)
-        self._membership_changed()
+        self._is_transfer_campaign = False
+        journal = PySyncObjJournal(log, applied)
+        super().__init__(Node(slot), [], build_syncobj_conf(journal, timings), transport=self.outbox)
+        self._apply_membership()
 
     # ---- state
 
@@ -90,27 +90,29 @@ class Elector(syncobj.SyncObj):
         """The latest membership in the log, which is in force even if it is not committed yet."""
         return self.history.current
 
-    def _leader_is_alive(self) -> bool:
+    def _has_live_leader(self) -> bool:
         """Return whether this member is the leader, or has heard from one within the shortest election timeout."""
         return self.state == LEADER or clock.now - self._leader_heard_at < self._timings.election_timeout_min_s
 
-    def _last(self) -> tuple[int, int]:
+    def _last_index_and_term(self) -> tuple[int, int]:
         """Return the index and the term of the last log entry."""
         return self.log.last_index, self._SyncObj__getCurrentLogTerm()
 
-    def _up_to_date(self, last_index: int, last_term: int) -> bool:
-        return (last_term, last_index) >= self._last()[::-1]
+    def _is_log_up_to_date(self, last_index: int, last_term: int) -> bool:
+        return (last_term, last_index) >= self._last_index_and_term()[::-1]
 
     # ---- membership
 
-    def _membership_changed(self) -> None:
+    def _apply_membership(self) -> None:
         """Update the peers and the majority from the current membership. Reset the progress of any peer that was
         replaced."""
         membership, assignments = self.membership, self.membership.assignments
         self._is_member = membership.is_assigned(self.slot, self._incarnation)
-        self._is_voter = membership.votes(self.slot, self._incarnation)
+        self._is_voter = membership.is_voter(self.slot, self._incarnation)
         self.majority = membership.majority
-        self.peers = {slot: self.peers.get(slot) or Peer(slot) for slot in sorted(assignments) if slot != self.slot}
+        self.peers = {
+            slot: self.peers.get(slot) or FollowerProgress(slot) for slot in sorted(assignments) if slot != self.slot
+        }
         self._voters = {slot: peer for slot, peer in self.peers.items() if assignments[slot].voter}
         responded_at = self._SyncObj__lastResponseTime
         for slot, peer in self.peers.items():
@@ -119,7 +121,7 @@ class Elector(syncobj.SyncObj):
                 peer.incarnation = assignments[slot].incarnation
                 peer.reset(self.log.last_index)
                 responded_at[Node(slot)] = -math.inf
-        counted = {Node(slot) for slot in membership.counted - {self.slot}}
+        counted = {Node(slot) for slot in membership.quorum_slots - {self.slot}}
         for node in counted - self._SyncObj__otherNodes:
             self._SyncObj__raftMatchIndex[node] = 0
             responded_at[node] = self.peers[node.id].responded_at
@@ -151,7 +153,7 @@ class Elector(syncobj.SyncObj):
         self._pre_votes = None
         self._votes = {self.slot}
         self._request_votes_at = 0.0
-        self._transferred = transferred
+        self._is_transfer_campaign = transferred
         self._SyncObj__raftElectionDeadline = _CAMPAIGN_NOW
 
     def _cancel_pre_vote(self) -> None:
@@ -172,20 +174,20 @@ class Elector(syncobj.SyncObj):
         request: Message
         if self._pre_votes is not None:
             granted = self._pre_votes
-            request = PreVote(self.term, self._pre_vote_round, *self._last())
+            request = PreVote(self.term, self._pre_vote_round, *self._last_index_and_term())
         elif self.state == CANDIDATE:
             granted = self._votes
-            request = RequestVote(self.term, *self._last(), self._transferred)
+            request = RequestVote(self.term, *self._last_index_and_term(), self._is_transfer_campaign)
         else:
             return
         self._request_votes_at = clock.now + self._timings.heartbeat_s
         for peer in self.peers.values():
             if peer.connected and peer.slot not in granted:
-                self.outbox.post(peer.slot, request)
+                self.outbox.queue_message(peer.slot, request)
 
     def _on_pre_vote_response(self, slot: int, answer: PreVoteResponse) -> None:
         if answer.term > self.term:
-            self._adopt(answer.term)
+            self._become_follower(answer.term)
             return
         mine = (answer.requester_term, answer.round) == (self.term, self._pre_vote_round)
         if mine and answer.granted and self._pre_votes is not None and slot in self._voters:
@@ -194,7 +196,7 @@ class Elector(syncobj.SyncObj):
 
     def _on_vote_response(self, node: Node, answer: VoteResponse) -> None:
         if answer.term > self.term:
-            self._adopt(answer.term)
+            self._become_follower(answer.term)
             return
         mine = answer.term == self.term and self.state == CANDIDATE
         if mine and answer.granted and node.id in self._voters and node.id not in self._votes:
@@ -211,15 +213,17 @@ class Elector(syncobj.SyncObj):
         granted = (
             message.term >= self.term
             and self._is_member
-            and not self._leader_is_alive()
-            and self._up_to_date(message.last_index, message.last_term)
+            and not self._has_live_leader()
+            and self._is_log_up_to_date(message.last_index, message.last_term)
             # Rejects a forked cluster, which may have a higher term and a shorter log.
             and message.last_index >= self._SyncObj__raftCommitIndex
         )
-        self.outbox.post(slot, PreVoteResponse(self.term, message.term, message.round, granted, self.outbox.requester))
+        self.outbox.queue_message(
+            slot, PreVoteResponse(self.term, message.term, message.round, granted, self.outbox.requester)
+        )
 
     def _on_request_vote(self, node: Node, message: RequestVote) -> None:
-        if not self._is_member or (message.term > self.term and self._leader_is_alive() and not message.transfer):
+        if not self._is_member or (message.term > self.term and self._has_live_leader() and not message.transfer):
             return
         if message.term > self.term:
             self._cancel_pre_vote()
@@ -235,10 +239,10 @@ class Elector(syncobj.SyncObj):
         if self.outbox.messages[-1:] != [vote]:
             voted = (message.term, node.id) == (self.term, self._SyncObj__votedForNodeId)
             # Compare the logs again: the candidate in this slot may have been replaced since it got the vote.
-            granted = voted and self._up_to_date(message.last_index, message.last_term)
-            self.outbox.post(node.id, VoteResponse(self.term, granted, self.outbox.requester))
+            granted = voted and self._is_log_up_to_date(message.last_index, message.last_term)
+            self.outbox.queue_message(node.id, VoteResponse(self.term, granted, self.outbox.requester))
 
-    def _adopt(self, term: int) -> None:
+    def _become_follower(self, term: int) -> None:
         """Become a follower in a newer term."""
         self._cancel_pre_vote()
         self._SyncObj__setCurrentTerm(term, None)

@@ -3,7 +3,7 @@
 PySyncObj still handles the leader's step-down, and the parts that `metaraft.raft.elections` leaves to it. The following
 parts are replaced:
 * PySyncObj's handler of AppendEntries truncates matching entries, and its responses have no term.
-  `metaraft.raft.log.take` replaces it.
+  `metaraft.raft.log.append_from_leader` replaces it.
 * PySyncObj's sender of AppendEntries rewinds after each response, has no limit, and falls back to full dumps.
   `metaraft.raft.progress` replaces it.
 * A new leader's no-op entry could be committed by the leader's own vote before any sync. Here the no-op is appended
@@ -18,7 +18,7 @@ Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's d
 from operator import attrgetter
 
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER, Elector
-from metaraft.raft.log import Accepted, BrokenInvariant, LostEntries, take
+from metaraft.raft.log import AppendAccepted, BrokenInvariant, LostEntries, append_from_leader
 from metaraft.raft.membership import Change, LeaderProgress, encode_change
 from metaraft.raft.messages import (
     AppendEntries,
@@ -31,12 +31,12 @@ from metaraft.raft.messages import (
     SlowSync,
     TimeoutNow,
     VoteResponse,
-    requester_of,
+    get_requester,
 )
-from metaraft.raft.progress import Peer
+from metaraft.raft.progress import FollowerProgress
 from metaraft.raft.pysyncobj_adapter import Node, clock
 
-_IDLE_SHARE = 0.28
+_IDLE_HEARTBEAT_FRACTION = 0.28
 """The heartbeat interval of an idle leader, as a fraction of the tightest timeout that depends on heartbeats.
 
 With this value, a heartbeat arrives before a notice for direct reads expires, and after about half of the shortest
@@ -47,7 +47,7 @@ election timeout. Only every second heartbeat gets a response, so responses arri
 _ROUND_TRIP = attrgetter("round_trip_s")
 
 
-class Member(Elector):
+class RaftEngine(Elector):
     """The complete Raft algorithm of one member: `Elector` plus log replication and leadership."""
 
     sequence = 0
@@ -73,7 +73,7 @@ class Member(Elector):
         current."""
         return self._SyncObj__raftState == LEADER and self._SyncObj__raftCommitIndex >= self._noop_index
 
-    def confirmed_since(self, sequence: int) -> bool:
+    def majority_confirmed_since(self, sequence: int) -> bool:
         """Return whether a majority, including this leader, has responded to an append numbered above `sequence`."""
         return 1 + sum([peer.confirmed > sequence for peer in self._voters.values()]) >= self.majority
 
@@ -84,7 +84,7 @@ class Member(Elector):
         matches = {slot: peer.match for slot, peer in self.peers.items() if peer.responded_at >= recent}
         return LeaderProgress(self.slot, self.may_read, self.commit, self.log.last_index, matches)
 
-    def next_timer(self) -> float:
+    def next_timer_deadline(self) -> float:
         """Return the time at which the next heartbeat, vote request or election is due."""
         if self.state == LEADER:
             return self._SyncObj__newAppendEntriesTime
@@ -92,14 +92,14 @@ class Member(Elector):
             return min(self._request_votes_at, self._SyncObj__raftElectionDeadline)
         return self._SyncObj__raftElectionDeadline
 
-    def connected(self, slot: int, connected: bool) -> None:
+    def set_connected(self, slot: int, connected: bool) -> None:
         self._connected = self._connected | {slot} if connected else self._connected - {slot}
         peer = self.peers.get(slot)
         if peer is None:
             return
         peer.connected = connected
         if connected:
-            peer.reconnected(self.log.last_index)
+            peer.handle_reconnect(self.log.last_index)
             self._request_votes_at = 0.0
 
     # ---- the phases of one step, in order
@@ -123,8 +123,8 @@ class Member(Elector):
         membership nor connected. A response is also ignored if it is addressed to another incarnation, or does not come
         from the incarnation assigned to the slot.
         """
-        requester, is_known = requester_of(message), slot in self.peers or slot in self._connected
-        if not is_known or self.history.committed(self.commit).excludes(slot, incarnation):
+        requester, is_known = get_requester(message), slot in self.peers or slot in self._connected
+        if not is_known or self.history.committed_membership(self.commit).is_retired(slot, incarnation):
             return
         if requester is None or (requester == self._incarnation and self.membership.is_assigned(slot, incarnation)):
             self.outbox.requester = incarnation
@@ -139,7 +139,9 @@ class Member(Elector):
             if clock.now < self._SyncObj__newAppendEntriesTime:
                 return  # PySyncObj's tick is slow, and its step-down check can wait for the next heartbeat
         elif (
-            self.state == FOLLOWER and self._won_term is self.transfer is None and clock.now + 0.001 < self.next_timer()
+            self.state == FOLLOWER
+            and self._won_term is self.transfer is None
+            and clock.now + 0.001 < self.next_timer_deadline()
         ):
             return  # skips PySyncObj's slow tick, because no timer is due
         else:
@@ -164,14 +166,14 @@ class Member(Elector):
         self.log.add(index, self.term, data)
         return index, self.term
 
-    def change(self, change: Change) -> tuple[int, int]:
+    def propose_membership_change(self, change: Change) -> tuple[int, int]:
         """Append a membership change to the leader's log, and return its index and term. It takes effect
         immediately."""
         data = encode_change(change)
-        place = self.propose(data)
-        self.history.appended(*place, data)
-        self._membership_changed()
-        return place
+        position = self.propose(data)
+        self.history.record_entry(*position, data)
+        self._apply_membership()
+        return position
 
     def transfer_leadership(self, slot: int) -> None:
         """Start transferring leadership to a voter, which gets `TimeoutNow` once it has the entire log.
@@ -191,7 +193,7 @@ class Member(Elector):
         reachable = (peer for peer in self._voters.values() if peer.connected)
         successor = max(reachable, key=lambda peer: (peer.match, -peer.slot), default=None)
         if successor is not None:
-            self.outbox.post(successor.slot, TimeoutNow(self.term))
+            self.outbox.queue_message(successor.slot, TimeoutNow(self.term))
 
     def send_appends(self, *, for_reads: bool) -> None:
         """Send each follower the entries that it lacks.
@@ -199,7 +201,7 @@ class Member(Elector):
         If a heartbeat is due, every follower gets at least an empty append. With `for_reads`, enough followers for a
         majority get one.
         """
-        to_all = self.heartbeat_due or (for_reads and not self._choose_majority())
+        to_all = self.heartbeat_due or (for_reads and not self._schedule_fastest_majority())
         self.heartbeat_due = False
         batches: dict[int, tuple[tuple[tuple[int, bytes], ...], int]] = {}
         last_index = self.log.last_index
@@ -207,19 +209,19 @@ class Member(Elector):
             if not peer.connected:
                 continue
             prev = last_index if peer.next <= last_index and peer.needs_snapshot(self.log) else peer.next - 1
-            if prev < last_index and peer.can_send():
+            if prev < last_index and peer.can_send_entries():
                 # Send one batch per step, so that a lagging follower does not delay the others. The follower's response
                 # triggers the next batch.
                 if prev not in batches:
                     entries = self.log.entries(prev + 1, last_index + 1, self._limits.append_bytes_max)
                     batches[prev] = tuple([(e.term, e.data) for e in entries]), sum([len(e.data) for e in entries])
-                self._append(peer, prev, *batches[prev])
+                self._send_append(peer, prev, *batches[prev])
             elif to_all or peer.send_now:
-                self._append(peer, prev, (), 0)
+                self._send_append(peer, prev, (), 0)
             if peer.slot == self.transfer and peer.match == self.log.last_index:
-                self.outbox.post(peer.slot, TimeoutNow(self.term))
+                self.outbox.queue_message(peer.slot, TimeoutNow(self.term))
 
-    def _choose_majority(self) -> bool:
+    def _schedule_fastest_majority(self) -> bool:
         """Schedule an append to the fastest voters that make up a majority. Return False if one of them is busy or may
         be down.
 
@@ -279,7 +281,7 @@ class Member(Elector):
             self._respond_to_append(node, message, accepted=False, index=0)
             return
         if message.term > self.term:
-            self._adopt(message.term)
+            self._become_follower(message.term)
         if self.state == LEADER or self.leader not in (None, node.id):
             raise BrokenInvariant(
                 f"term {message.term} has two leaders: the members in slots {node.id} and {self.leader}"
@@ -289,12 +291,12 @@ class Member(Elector):
         self._SyncObj__raftElectionDeadline = clock.now + self._SyncObj__generateRaftTimeout()
         self._SyncObj__raftLeader = node
         self._SyncObj__setState(FOLLOWER)
-        taken = take(self.log, message, self.commit)
-        if isinstance(taken, Accepted):
+        taken = append_from_leader(self.log, message, self.commit)
+        if isinstance(taken, AppendAccepted):
             before = self.membership
-            self.history.followed(self.log, message, self.commit)
+            self.history.record_leader_append(self.log, message, self.commit)
             if self.membership is not before:
-                self._membership_changed()
+                self._apply_membership()
             self._SyncObj__raftCommitIndex = max(self.commit, min(message.commit, taken.index))
             self._respond_to_append(node, message, accepted=True, index=taken.index)
         else:
@@ -304,21 +306,21 @@ class Member(Elector):
         self, node: Node, to: AppendEntries, *, accepted: bool, index: int, hint_term: int = 0
     ) -> None:
         response = AppendResponse(self.term, to.sequence, accepted, index, hint_term, self.outbox.requester)
-        self.outbox.post(node.id, response)
+        self.outbox.queue_message(node.id, response)
 
     def _on_append_response(self, node: Node, message: AppendResponse) -> None:
         if message.term > self.term:
-            self._adopt(message.term)
+            self._become_follower(message.term)
             return
         if message.term < self.term or self.state != LEADER:
             return
         peer = self.peers[node.id]
-        if peer.answered(message, self.log, clock.now):
+        if peer.handle_response(message, self.log, clock.now):
             if node.id in self._voters:
                 self._SyncObj__lastResponseTime[node] = clock.now
             if peer.lost_entries:
                 match_term = self.log.term_at(peer.match) or 0
-                self.outbox.post(node.id, EntriesLost(self.term, peer.incarnation, peer.match, match_term))
+                self.outbox.queue_message(node.id, EntriesLost(self.term, peer.incarnation, peer.match, match_term))
 
     def _on_entries_lost(self, slot: int, message: EntriesLost) -> None:
         """Raise LostEntries if this member's log lacks an entry that it has acknowledged to the current leader.
@@ -368,25 +370,29 @@ class Member(Elector):
 
     def _SyncObj__sendAppendEntries(self) -> None:  # noqa: N802
         timings, peers = self._timings, self.peers.values()
-        idle_s = _IDLE_SHARE * min(
+        idle_s = _IDLE_HEARTBEAT_FRACTION * min(
             10 * timings.heartbeat_s, 2 * timings.election_timeout_min_s, timings.leader_fallback_s
         )
-        rests = self.is_idle and idle_s > timings.heartbeat_s
-        self._SyncObj__newAppendEntriesTime = clock.now + (idle_s if rests else timings.heartbeat_s)
-        if rests and self._heartbeat_commit == self.log.last_index and all(peer.is_idle for peer in peers):
+        uses_idle_interval = self.is_idle and idle_s > timings.heartbeat_s
+        self._SyncObj__newAppendEntriesTime = clock.now + (idle_s if uses_idle_interval else timings.heartbeat_s)
+        if uses_idle_interval and self._heartbeat_commit == self.log.last_index and all(peer.is_idle for peer in peers):
             self._heartbeat_commit = None
             for peer in peers:
-                self.outbox.post(peer.slot, SlowSync(self.term, self.slot, 0))
+                self.outbox.queue_message(peer.slot, SlowSync(self.term, self.slot, 0))
         else:
             self._heartbeat_commit, self.heartbeat_due = self.commit, True
 
-    def _append(self, peer: Peer, prev: int, entries: tuple[tuple[int, bytes], ...], size: int) -> None:
+    def _send_append(
+        self, peer: FollowerProgress, prev: int, entries: tuple[tuple[int, bytes], ...], size: int
+    ) -> None:
         self.sequence += 1
         prev_term = self.log.term_at(prev)
         assert prev_term is not None, prev
-        peer.sent(self.sequence, prev, prev + len(entries), size, clock.now)
+        peer.record_sent(self.sequence, prev, prev + len(entries), size, clock.now)
         peer.sent_commit = self.commit
-        self.outbox.post(peer.slot, AppendEntries(self.term, self.sequence, self.commit, prev, prev_term, entries))
+        self.outbox.queue_message(
+            peer.slot, AppendEntries(self.term, self.sequence, self.commit, prev, prev_term, entries)
+        )
 
     # ---- overrides that PySyncObj calls
 

@@ -35,11 +35,11 @@ class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
     digest: bytes = b""
 
 
-def landmark_of(entry: Entry) -> Landmark:
+def landmark_for_entry(entry: Entry) -> Landmark:
     return Landmark(entry.index, entry.term, entry.data and blake3(entry.data).digest(8))
 
 
-def with_entry(landmarks: tuple[Landmark, ...], previous_term: int, entry: Entry) -> tuple[Landmark, ...]:
+def update_landmarks(landmarks: tuple[Landmark, ...], previous_term: int, entry: Entry) -> tuple[Landmark, ...]:
     """Return a database's landmarks (fingerprints of log entries) after it has applied `entry`.
 
     Three entries are recorded at each change of term: the last entry of the old term, the first entry of the new term,
@@ -49,10 +49,10 @@ def with_entry(landmarks: tuple[Landmark, ...], previous_term: int, entry: Entry
     if last.term == entry.term and (last.digest or not entry.data):
         return landmarks
     before = [Landmark(entry.index - 1, previous_term)] * (last.entry < entry.index - 1 and previous_term > 0)
-    return (*landmarks, *before, landmark_of(entry))[-LANDMARKS_MAX:]
+    return (*landmarks, *before, landmark_for_entry(entry))[-LANDMARKS_MAX:]
 
 
-def contradict(*histories: Iterable[Landmark]) -> bool:
+def histories_conflict(*histories: Iterable[Landmark]) -> bool:
     """Return whether the histories conflict, meaning that no single log can have committed all their entries.
 
     Landmarks without a term are ignored, because databases of the first release did not record the term.
@@ -65,7 +65,7 @@ def contradict(*histories: Iterable[Landmark]) -> bool:
     )
 
 
-def outvoted[T](copies: Sequence[T], differ: Callable[[T, T], bool]) -> tuple[list[T], bool]:
+def find_minority_copies[T](copies: Sequence[T], differ: Callable[[T, T], bool]) -> tuple[list[T], bool]:
     """Return the copies whose history conflicts with that of the largest group, and whether there is a largest group.
 
     A copy with an older state from before the fork counts for neither side. If there is a tie, the second result is

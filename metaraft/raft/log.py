@@ -20,7 +20,7 @@ from typing import Protocol
 
 import msgspec
 
-from cluster.errors import EndsProcess
+from cluster.errors import FatalProcessError
 from metaraft.raft.messages import AppendEntries
 
 
@@ -30,7 +30,7 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     data: bytes
 
 
-class BrokenInvariant(EndsProcess):
+class BrokenInvariant(FatalProcessError):
     """Raised for a state that Raft rules out, which means a bug or a member that has lost acknowledged data.
 
     The process must exit, because continuing could lose acknowledged writes.
@@ -82,13 +82,13 @@ class Log(Protocol):
     def set_term(self, term: int, voted_for: int | None) -> None: ...
 
 
-class Accepted(msgspec.Struct, frozen=True):
+class AppendAccepted(msgspec.Struct, frozen=True):
     """The result of a successful append: the follower's log matches the leader's up to `index`."""
 
     index: int
 
 
-class Conflict(msgspec.Struct, frozen=True):
+class AppendConflict(msgspec.Struct, frozen=True):
     """The result of a rejected append: the follower's log cannot match the leader's above `index`.
 
     `term` is the term of the follower's entry at `index`.
@@ -98,16 +98,16 @@ class Conflict(msgspec.Struct, frozen=True):
     term: int
 
 
-def last_index_with(log: Log, index: int, term: int) -> int | None:
+def find_conflict_by_term(log: Log, index: int, term: int) -> int | None:
     """Return the highest index up to `index` whose entry has a term of at most `term`, or None if the log has none."""
     kept = range(log.first_index, min(index, log.last_index) + 1)
-    count = bisect.bisect_right(kept, term, key=lambda at: _term(log, at))
+    count = bisect.bisect_right(kept, term, key=lambda at: _require_term_at(log, at))
     return kept[count - 1] if count else None
 
 
-def take(log: Log, append: AppendEntries, committed: int) -> Accepted | Conflict:
+def append_from_leader(log: Log, append: AppendEntries, committed: int) -> AppendAccepted | AppendConflict:
     """Append the current leader's entries to a follower's log. `committed` is the follower's commit index."""
-    conflict = _conflict(log, append, committed)
+    conflict = _find_conflict(log, append, committed)
     if conflict is not None:
         return conflict
     for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
@@ -122,10 +122,10 @@ def take(log: Log, append: AppendEntries, committed: int) -> Accepted | Conflict
                 )
             log.truncate_from(index)
         log.add(index, term, data)
-    return Accepted(append.prev_index + len(append.entries))
+    return AppendAccepted(append.prev_index + len(append.entries))
 
 
-def _conflict(log: Log, append: AppendEntries, committed: int) -> Conflict | None:
+def _find_conflict(log: Log, append: AppendEntries, committed: int) -> AppendConflict | None:
     kept = log.term_at(append.prev_index)
     if kept == append.prev_term:
         return None
@@ -136,12 +136,12 @@ def _conflict(log: Log, append: AppendEntries, committed: int) -> Conflict | Non
             f"the leader of term {append.term} has an entry of term {append.prev_term} at the committed index "
             f"{append.prev_index} (commit index {committed}), but this member's entry has term {kept}"
         )
-    index = last_index_with(log, append.prev_index, append.prev_term)
+    index = find_conflict_by_term(log, append.prev_index, append.prev_term)
     hint = max(index if index is not None else committed, committed)
-    return Conflict(hint, log.term_at(hint) or 0)
+    return AppendConflict(hint, log.term_at(hint) or 0)
 
 
-def _term(log: Log, index: int) -> int:
+def _require_term_at(log: Log, index: int) -> int:
     term = log.term_at(index)
     if term is None:
         raise BrokenInvariant(

@@ -32,14 +32,14 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.messages import AppendEntries
 
-CHANGE = b"\xc1"
+MEMBERSHIP_CHANGE_PREFIX = b"\xc1"
 """The first byte of a log entry that changes the membership. No msgpack value starts with this byte, so no batch of
 commands does."""
 
-LAG_MAX = 64
+LAG_ENTRIES_MAX = 64
 """The most entries by which a member may lag and still be promoted or made the leader. This is two or three syncs."""
 
-RETIRED_KEPT = 16
+RETIRED_INCARNATIONS_MAX = 16
 """How many replaced incarnations are remembered for each slot. An older incarnation is treated as unknown, so its votes
 do not count."""
 
@@ -134,14 +134,14 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
     removed: tuple[int, ...] = ()
 
     @property
-    def counted(self) -> frozenset[int]:
+    def quorum_slots(self) -> frozenset[int]:
         """The slots that count towards the size of the quorum: all slots except newly added ones that await
         promotion."""
         return frozenset(slot for slot, assignment in self.assignments.items() if not assignment.joining)
 
     @property
     def majority(self) -> int:
-        return len(self.counted) // 2 + 1
+        return len(self.quorum_slots) // 2 + 1
 
     @property
     def voters(self) -> frozenset[int]:
@@ -151,17 +151,17 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         """Return whether the slot is assigned to this incarnation, as a voter or as a learner."""
         return slot in self.assignments and self.assignments[slot].incarnation == incarnation
 
-    def votes(self, slot: int, incarnation: str) -> bool:
+    def is_voter(self, slot: int, incarnation: str) -> bool:
         """Return whether the slot is assigned to this incarnation as a voter."""
         return self.is_assigned(slot, incarnation) and self.assignments[slot].voter
 
-    def excludes(self, slot: int, incarnation: str) -> bool:
+    def is_retired(self, slot: int, incarnation: str) -> bool:
         """Return whether this incarnation was replaced or its slot was removed."""
         if slot in self.assignments:
             return incarnation in self.assignments[slot].retired
         return slot in self.removed
 
-    def changed(self, change: Change, index: int) -> "Membership":
+    def with_change(self, change: Change, index: int) -> "Membership":
         """Return the membership that results from `change` at log entry `index`.
 
         A change that does not apply to this membership leaves the assignments as they are.
@@ -172,7 +172,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
             case AddLearner(_, incarnation, address) if old is None and slot not in self.removed:
                 new = SlotAssignment(incarnation, False, address, joining=True)
             case ReplaceVoter(_, successor, address) if old is not None and successor != old.incarnation:
-                retired = (*old.retired, old.incarnation)[-RETIRED_KEPT:]
+                retired = (*old.retired, old.incarnation)[-RETIRED_INCARNATIONS_MAX:]
                 new = SlotAssignment(successor, False, address or old.address, retired, old.joining)
             case PromoteLearner(_, incarnation) if old is not None and incarnation == old.incarnation:
                 new = msgspec.structs.replace(old, voter=True, joining=False)
@@ -194,17 +194,17 @@ _decode: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
 
 def encode_change(change: Change) -> bytes:
     """Encode a membership change as the data of a log entry."""
-    return CHANGE + msgspec.msgpack.encode(change)
+    return MEMBERSHIP_CHANGE_PREFIX + msgspec.msgpack.encode(change)
 
 
-def is_batch(data: bytes) -> bool:
+def is_command_batch(data: bytes) -> bool:
     """Return whether a log entry's data is a batch of commands, rather than a leader's empty no-op or a membership
     change."""
-    return data[:1] not in (b"", CHANGE)
+    return data[:1] not in (b"", MEMBERSHIP_CHANGE_PREFIX)
 
 
 def decode_change(data: bytes) -> Change:
-    """Decode the membership change in a log entry whose data starts with `CHANGE`.
+    """Decode the membership change in a log entry whose data starts with `MEMBERSHIP_CHANGE_PREFIX`.
 
     Raises BrokenInvariant if this version of Trilith cannot decode the change.
     """
@@ -220,24 +220,24 @@ class MembershipHistory:
     def __init__(self, membership: Membership, log: Log, applied: int) -> None:
         self._history: list[tuple[int, Membership]] = [(0, membership)]  # (term of the entry, membership)
         for entry in log.membership_changes(applied + 1):
-            self.appended(entry.index, entry.term, entry.data)
+            self.record_entry(entry.index, entry.term, entry.data)
 
     @property
     def current(self) -> Membership:
         return self._history[-1][1]
 
-    def committed(self, commit: int) -> Membership:
+    def committed_membership(self, commit: int) -> Membership:
         """Return the newest committed membership, which no log truncation can undo."""
         if (newest := self._history[-1][1]).index <= commit:
             return newest
         return next(assignments for _, assignments in reversed(self._history) if assignments.index <= commit)
 
-    def appended(self, index: int, term: int, data: bytes) -> None:
+    def record_entry(self, index: int, term: int, data: bytes) -> None:
         """Update the history for an entry that was appended to the log, if the entry is a membership change."""
-        if data[:1] == CHANGE:
-            self._history.append((term, self.current.changed(decode_change(data), index)))
+        if data[:1] == MEMBERSHIP_CHANGE_PREFIX:
+            self._history.append((term, self.current.with_change(decode_change(data), index)))
 
-    def followed(self, log: Log, append: AppendEntries, commit: int) -> None:
+    def record_leader_append(self, log: Log, append: AppendEntries, commit: int) -> None:
         """Update the history after a leader's append, which may have truncated some membership changes and added
         others."""
         history = self._history
@@ -246,8 +246,8 @@ class MembershipHistory:
         while len(history) > 1 and log.term_at(self.current.index) != history[-1][0]:
             history.pop()
         for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
-            if data[:1] == CHANGE and index > self.current.index:
-                self.appended(index, term, data)
+            if data[:1] == MEMBERSHIP_CHANGE_PREFIX and index > self.current.index:
+                self.record_entry(index, term, data)
 
 
 class LeaderProgress(msgspec.Struct, frozen=True):
@@ -261,10 +261,10 @@ class LeaderProgress(msgspec.Struct, frozen=True):
     matches: Mapping[int, int]
 
 
-def next_promotion(membership: Membership, lacking: dict[int, int]) -> PromoteLearner | None:
+def next_promotion(membership: Membership, lag_by_slot: dict[int, int]) -> PromoteLearner | None:
     """Return the next promotion of a learner that leads to an odd number of voters, or None if there is none.
 
-    `lacking` is the leader's replication lag for each slot, in entries.
+    `lag_by_slot` is the leader's replication lag for each slot, in entries.
 
     An even number of voters survives no more failures than the next lower number, and a group of two voters stops when
     either fails. So joining members are promoted in pairs. A single member is promoted only if a removal has left an
@@ -273,12 +273,12 @@ def next_promotion(membership: Membership, lacking: dict[int, int]) -> PromoteLe
     ready = [
         PromoteLearner(slot, assignment.incarnation)
         for slot, assignment in sorted(membership.assignments.items())
-        if assignment.joining and slot in lacking and lacking[slot] <= LAG_MAX
+        if assignment.joining and slot in lag_by_slot and lag_by_slot[slot] <= LAG_ENTRIES_MAX
     ]
-    return ready[0] if len(ready) > len(membership.counted) % 2 else None
+    return ready[0] if len(ready) > len(membership.quorum_slots) % 2 else None
 
 
-def refusal(membership: Membership, change: Change, progress: LeaderProgress) -> TrilithError | None:
+def check_change_allowed(membership: Membership, change: Change, progress: LeaderProgress) -> TrilithError | None:
     """Return the error that prevents the leader from appending this membership change now, or None if it may do so."""
     slot = change.slot
     if slot not in membership.assignments and not isinstance(change, AddLearner):
@@ -287,21 +287,21 @@ def refusal(membership: Membership, change: Change, progress: LeaderProgress) ->
         return Unavailable("ChangeUnderWay", "an earlier change, or this leader's first entry, is not committed yet")
     match change:
         case AddLearner():
-            return _addition_refusal(membership, slot)
+            return _check_addition_allowed(membership, slot)
         case PromoteLearner() | ChangeAddress() if not membership.is_assigned(slot, change.incarnation):
             assigned = membership.assignments[slot].incarnation
             return Refused("NotSeated", f"slot {slot} is of incarnation {assigned}, not {change.incarnation}")
         case PromoteLearner() if progress.matches.get(slot, 0) < membership.index:
             return Unavailable("NotCaughtUp", f"slot {slot} does not respond, or lacks the entry that assigned it")
         case PromoteLearner():
-            return _not_caught_up(slot, progress)
+            return _check_caught_up(slot, progress)
         case ChangeAddress():
             return None
         case ReplaceVoter() | RemoveSlot():
-            return _retirement_refusal(membership, change, progress)
+            return _check_removal_allowed(membership, change, progress)
 
 
-def _addition_refusal(membership: Membership, slot: int) -> TrilithError | None:
+def _check_addition_allowed(membership: Membership, slot: int) -> TrilithError | None:
     if slot in membership.assignments or slot in membership.removed or not 1 <= slot <= SLOT_NUMBER_MAX:
         return Refused("SlotTaken", f"slot {slot} is in use, was in use, or is not one of 1 to {SLOT_NUMBER_MAX}")
     if len(membership.assignments) >= SLOTS_MAX:
@@ -309,17 +309,17 @@ def _addition_refusal(membership: Membership, slot: int) -> TrilithError | None:
     return None
 
 
-def _retirement_refusal(
+def _check_removal_allowed(
     membership: Membership, change: ReplaceVoter | RemoveSlot, progress: LeaderProgress
 ) -> TrilithError | None:
     slot, assignment = change.slot, membership.assignments[change.slot]
-    if membership.counted == {slot}:
+    if membership.quorum_slots == {slot}:
         return Refused("LastMember", f"slot {slot} has the only voter, without which there is no metadata")
     if slot == progress.leader:
         return Refused("RetiresLeader", f"slot {slot} leads; move the leader first")
     if isinstance(change, ReplaceVoter) and change.successor in (assignment.incarnation, *assignment.retired):
         return Refused("UsedIncarnation", f"incarnation {change.successor} has, or had, slot {slot} already")
-    after = membership.changed(change, membership.index)
+    after = membership.with_change(change, membership.index)
     responding = after.voters & {progress.leader, *progress.matches}
     if len(responding) >= after.majority:
         return None
@@ -328,11 +328,11 @@ def _retirement_refusal(
     return kind(
         "CostsQuorum",
         f"without slot {slot} only {sorted(responding)} of the voters {sorted(after.voters)} respond; "
-        f"{after.majority} of {len(after.counted)} slots are needed",
+        f"{after.majority} of {len(after.quorum_slots)} slots are needed",
     )
 
 
-def transfer_refusal(membership: Membership, slot: int, progress: LeaderProgress) -> TrilithError | None:
+def check_transfer_allowed(membership: Membership, slot: int, progress: LeaderProgress) -> TrilithError | None:
     """Return the error that prevents the leader from transferring leadership to `slot` now, or None if it may do so."""
     if slot not in membership.assignments:
         return Refused("NoSuchSlot", f"there is no slot {slot}; the slots are {sorted(membership.assignments)}")
@@ -340,12 +340,12 @@ def transfer_refusal(membership: Membership, slot: int, progress: LeaderProgress
         return Refused("LeadsAlready", f"slot {slot} leads already")
     if slot not in membership.voters:
         return Refused("NoVoter", f"slot {slot} is a learner without a vote; it must be promoted first")
-    return _not_caught_up(slot, progress)
+    return _check_caught_up(slot, progress)
 
 
-def _not_caught_up(slot: int, progress: LeaderProgress) -> TrilithError | None:
+def _check_caught_up(slot: int, progress: LeaderProgress) -> TrilithError | None:
     match = progress.matches.get(slot)
-    if match is None or progress.last_index - match > LAG_MAX:
+    if match is None or progress.last_index - match > LAG_ENTRIES_MAX:
         lag = "does not respond" if match is None else f"lags by {progress.last_index - match} entries"
-        return Unavailable("NotCaughtUp", f"slot {slot} {lag}; at most {LAG_MAX} are allowed")
+        return Unavailable("NotCaughtUp", f"slot {slot} {lag}; at most {LAG_ENTRIES_MAX} are allowed")
     return None

@@ -135,7 +135,7 @@ _decoder: msgspec.msgpack.Decoder[tuple[str, Message]] = msgspec.msgpack.Decoder
 _NUMBERS_MAX = 1 << 63
 
 
-def requester_of(message: Message) -> str | None:
+def get_requester(message: Message) -> str | None:
     """Return the incarnation of the member that a response is addressed to, or None if the message is a request."""
     requester: str | None = getattr(message, "requester", None)
     return requester
@@ -156,13 +156,13 @@ def decode_message(body: bytes | memoryview, bytes_max: int) -> tuple[str, Messa
         incarnation, message = _decoder.decode(body)
     except UNDECODABLE as error:
         raise Refused("BadMessage", f"a Raft message cannot be decoded: {error}") from error
-    reason = invalid(message)
+    reason = find_invalid_reason(message)
     if reason is not None:
         raise Refused("BadMessage", f"invalid Raft message: {reason}")
     return incarnation, message
 
 
-def invalid(message: Message) -> str | None:
+def find_invalid_reason(message: Message) -> str | None:
     """Return the reason why no correct member can have sent this message, or None if the message is valid.
 
     Numbers must be non-negative and fit in 63 bits, and the terms of the entries must never decrease.

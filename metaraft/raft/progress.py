@@ -15,21 +15,21 @@ from collections import deque
 
 import msgspec
 
-from metaraft.raft.log import Log, last_index_with
+from metaraft.raft.log import Log, find_conflict_by_term
 from metaraft.raft.messages import AppendResponse
 
-APPENDS_MAX = 32
+INFLIGHT_APPENDS_MAX = 32
 """The maximum number of appends with entries in flight to one follower. 32 batches hide any loopback or rack
 latency."""
 
-BYTES_MAX = 8 << 20
+INFLIGHT_BYTES_MAX = 8 << 20
 """The maximum number of entry bytes in flight to one follower. This is two appends of the largest size."""
 
-OPEN_MAX = 4 * APPENDS_MAX
+OPEN_APPENDS_MAX = 4 * INFLIGHT_APPENDS_MAX
 """The maximum number of appends, including heartbeats, that await a response. Beyond it, the oldest are forgotten."""
 
 
-class Sent(msgspec.Struct, frozen=True, gc=False):
+class InflightAppend(msgspec.Struct, frozen=True, gc=False):
     """An AppendEntries request that awaits its response. It carries the entries after index `prev`, up to `last`."""
 
     sequence: int
@@ -39,7 +39,7 @@ class Sent(msgspec.Struct, frozen=True, gc=False):
     at: float
 
 
-class Peer:
+class FollowerProgress:
     """The leader's record of one follower's replication progress in the current term."""
 
     def __init__(self, slot: int) -> None:
@@ -63,60 +63,60 @@ class Peer:
         """The round-trip time of the follower's last response."""
         self.lost_entries = False
         """Whether the follower's last response rejected entries that it had already accepted in this term."""
-        self._open: deque[Sent] = deque()
-        self._with_entries = 0
-        self._bytes = 0
+        self._inflight: deque[InflightAppend] = deque()
+        self._inflight_with_entries = 0
+        self._inflight_bytes = 0
 
     def reset(self, last_index: int) -> None:
         """Reset the follower's progress, because a new term of leadership has started or the follower was replaced."""
         self.match = 0
         self.confirmed = 0
         self.responded_at = -math.inf
-        self._probe(last_index + 1)
+        self._become_probing(last_index + 1)
 
-    def reconnected(self, last_index: int) -> None:
+    def handle_reconnect(self, last_index: int) -> None:
         """Start probing the follower again after a reconnect, because the appends that were in flight are lost."""
-        self._probe(self.match + 1 if self.match else last_index + 1)
+        self._become_probing(self.match + 1 if self.match else last_index + 1)
 
     @property
     def is_idle(self) -> bool:
         """Whether the follower is connected and has responded to all appends."""
-        return self.connected and not self._open
+        return self.connected and not self._inflight
 
-    def can_send(self) -> bool:
+    def can_send_entries(self) -> bool:
         if self.is_paused:
             return False
         if self.probing:
-            return self._with_entries == 0
-        return self._with_entries < APPENDS_MAX and self._bytes < BYTES_MAX
+            return self._inflight_with_entries == 0
+        return self._inflight_with_entries < INFLIGHT_APPENDS_MAX and self._inflight_bytes < INFLIGHT_BYTES_MAX
 
     def needs_snapshot(self, log: Log) -> bool:
         """Return whether the next entries that the follower needs have been compacted out of the log."""
         return self.next - 1 < log.first_index
 
-    def sent(self, sequence: int, prev: int, last: int, size: int, now: float) -> None:
+    def record_sent(self, sequence: int, prev: int, last: int, size: int, now: float) -> None:
         self.send_now = False
-        self._open.append(Sent(sequence, prev, last, size, now))
+        self._inflight.append(InflightAppend(sequence, prev, last, size, now))
         if last > prev:
-            self._with_entries += 1
-            self._bytes += size
+            self._inflight_with_entries += 1
+            self._inflight_bytes += size
             if not self.probing:
                 self.next = last + 1
-        if len(self._open) > OPEN_MAX:
-            self._close()
+        if len(self._inflight) > OPEN_APPENDS_MAX:
+            self._drop_oldest_inflight()
 
-    def answered(self, answer: AppendResponse, log: Log, now: float) -> bool:
+    def handle_response(self, answer: AppendResponse, log: Log, now: float) -> bool:
         """Update the progress from a response of this term. Return False, changing nothing, if it matches no open
         append."""
-        for sent in self._open:
+        for sent in self._inflight:
             if sent.sequence == answer.sequence:
                 break
         else:
             return False
         if answer.accepted and answer.index != sent.last:
             return False
-        while self._open and self._open[0].sequence <= answer.sequence:
-            self._close()
+        while self._inflight and self._inflight[0].sequence <= answer.sequence:
+            self._drop_oldest_inflight()
         self.responded_at, self.round_trip_s = now, max(0.0, now - sent.at)
         self.confirmed = max(self.confirmed, answer.sequence)
         self.lost_entries = not answer.accepted and (sent.prev <= self.match or answer.index < self.match)
@@ -125,30 +125,30 @@ class Peer:
             self.next = max(self.next, self.match + 1)
             self.probing = False
         elif sent.prev > self.match:
-            self._probe(self._probe_index(sent, answer, log) + 1)
+            self._become_probing(self._find_probe_index(sent, answer, log) + 1)
             self.send_now = not self.needs_snapshot(log)  # a follower that needs a snapshot cannot be sent any entries
         return True
 
-    def _probe_index(self, sent: Sent, answer: AppendResponse, log: Log) -> int:
+    def _find_probe_index(self, sent: InflightAppend, answer: AppendResponse, log: Log) -> int:
         """Return the highest index at which the logs may match, after the follower has rejected an append.
 
         The result is below the rejected append's `prev`, but not below the known `match`.
         """
-        found = last_index_with(log, min(answer.index, sent.prev), answer.hint_term)
+        found = find_conflict_by_term(log, min(answer.index, sent.prev), answer.hint_term)
         if found is None:  # the entry was compacted, or the logs share none: probe below the first retained entry
             found = min(answer.index, log.first_index - 1)
         return max(self.match, min(found, sent.prev - 1))
 
-    def _probe(self, next_index: int) -> None:
+    def _become_probing(self, next_index: int) -> None:
         self.next = next_index
         self.probing = True
         self.send_now = True
-        self._open.clear()
-        self._with_entries = 0
-        self._bytes = 0
+        self._inflight.clear()
+        self._inflight_with_entries = 0
+        self._inflight_bytes = 0
 
-    def _close(self) -> None:
-        sent = self._open.popleft()
+    def _drop_oldest_inflight(self) -> None:
+        sent = self._inflight.popleft()
         if sent.last > sent.prev:
-            self._with_entries -= 1
-            self._bytes -= sent.size
+            self._inflight_with_entries -= 1
+            self._inflight_bytes -= sent.size

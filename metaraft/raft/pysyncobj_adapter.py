@@ -16,25 +16,25 @@ import socket
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from cluster import import_with
+from cluster import import_with_substitutes
 from cluster.limits import Timings
 from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.messages import Message, VoteResponse
 
 # Skips cryptography: PySyncObj needs it only for its own, unused connections.
-import_with({"cryptography.fernet": None}, "pysyncobj")
+import_with_substitutes({"cryptography.fernet": None}, "pysyncobj")
 
-from pysyncobj.config import SyncObjConf  # noqa: E402 - must follow `import_with`
+from pysyncobj.config import SyncObjConf  # noqa: E402 - must follow `import_with_substitutes`
 from pysyncobj.node import Node as Node  # noqa: E402, PLC0414 - exported
 from pysyncobj.transport import Transport  # noqa: E402
 from pysyncobj.version import VERSION  # noqa: E402
 
-VERSION_KNOWN = "0.3.17"
+SUPPORTED_PYSYNCOBJ_VERSION = "0.3.17"
 
-if VERSION != VERSION_KNOWN:
+if VERSION != SUPPORTED_PYSYNCOBJ_VERSION:
     raise ImportError(
-        f"pysyncobj {VERSION} is installed, but Trilith needs exactly {VERSION_KNOWN} because it overrides private "
-        "methods"
+        f"pysyncobj {VERSION} is installed, but Trilith needs exactly {SUPPORTED_PYSYNCOBJ_VERSION} because it "
+        "overrides private methods"
     )
 
 
@@ -66,7 +66,7 @@ class _NoPickle:
         )
 
 
-class _Nothing:
+class _NoOpStub:
     """A stub that replaces PySyncObj's dump serializer, poller and name resolver, none of which is needed."""
 
     def __init__(self, *_: object) -> None:
@@ -81,7 +81,7 @@ class _Nothing:
 clock = Clock()
 
 
-def private_copy(replaced: dict[str, Any]) -> ModuleType:
+def load_patched_syncobj(replaced: dict[str, Any]) -> ModuleType:
     """Load a private copy of `pysyncobj.syncobj`, and replace the given module attributes in it."""
     spec = importlib.util.find_spec("pysyncobj.syncobj")
     assert spec is not None
@@ -97,20 +97,20 @@ def private_copy(replaced: dict[str, Any]) -> ModuleType:
 if TYPE_CHECKING:
     from pysyncobj import syncobj as syncobj  # noqa: PLC0414 - exported
 else:
-    syncobj = private_copy(
+    syncobj = load_patched_syncobj(
         {
             "monotonicTime": clock,
             "pickle": _NoPickle(),
             "createJournal": lambda journal: journal,
-            "createPoller": _Nothing,
-            "Serializer": _Nothing,
-            "globalDnsResolver": _Nothing,
+            "createPoller": _NoOpStub,
+            "Serializer": _NoOpStub,
+            "globalDnsResolver": _NoOpStub,
             "PIPE_NOTIFIER_ENABLED": False,
         }
     )
 
 
-class LibraryJournal:
+class PySyncObjJournal:
     """Adapts Trilith's journal to the interface that PySyncObj expects.
 
     `metaraft.raft.elections` overrides how PySyncObj reads the last entry.
@@ -159,7 +159,7 @@ class Outbox(Transport):
         self.requester = ""
         """The incarnation of the peer whose message is being processed. Responses are addressed to it."""
 
-    def post(self, slot: int, message: Message) -> None:
+    def queue_message(self, slot: int, message: Message) -> None:
         """Queue a message for the member in `slot`. It is sent after the step and its journal sync."""
         self.messages.append((slot, message))
 
@@ -170,13 +170,13 @@ class Outbox(Transport):
             case {"type": "request_vote"}:
                 pass
             case {"type": "response_vote", "term": term}:
-                self.post(node.id, VoteResponse(term, True, self.requester))
+                self.queue_message(node.id, VoteResponse(term, True, self.requester))
             case _:
                 raise BrokenInvariant(f"PySyncObj tried to send an unsupported message of type {message.get('type')!r}")
         return True
 
 
-def configuration(journal: LibraryJournal, timings: Timings) -> SyncObjConf:
+def build_syncobj_conf(journal: PySyncObjJournal, timings: Timings) -> SyncObjConf:
     """Build PySyncObj's settings, with its own threads turned off. PySyncObj rejects timings that are inconsistent."""
     return SyncObjConf(
         autoTick=False,

@@ -28,15 +28,15 @@ class ReadRounds:
         """The number of the next round, or None if no reads are waiting for it."""
         self.open: ReadRound | None = None
         """The round that has started and awaits responses from a majority."""
-        self.after = 0
+        self.start_sequence = 0
         """The last append sequence number before the open round started. Responses to later appends confirm the
         round."""
-        self._last = 0
+        self._last_round = 0
 
-    def join(self) -> int:
+    def join_next_round(self) -> int:
         """Return the number of the round that will confirm the reads which arrive now."""
         if self.waiting is None:
-            self.waiting = self._last = self._last + 1
+            self.waiting = self._last_round = self._last_round + 1
         return self.waiting
 
     def begin(self, index: int, sequence: int) -> None:
@@ -46,7 +46,7 @@ class ReadRounds:
         assert self.open is None
         self.open = ReadRound(self.waiting, index)
         self.waiting = None
-        self.after = sequence
+        self.start_sequence = sequence
 
     def confirm(self) -> ReadRound:
         """Close the open round and return it. Call this once a majority has responded."""

@@ -14,27 +14,29 @@ from typing import NoReturn
 import msgspec
 
 from cluster.errors import Corrupt, Refused, Unavailable
-from cluster.process import FAULTS, end_with_parent
+from cluster.process import CRASH_SIGNALS, make_parent_death_hook
 from metaraft.state.machine import UnknownMeaning
 
 
-def isolated[T](function: Callable[[], T], result: type[T], timeout_s: float | None = None) -> T:
+def run_in_child_process[T](function: Callable[[], T], result: type[T], timeout_s: float | None = None) -> T:
     """Call `function` in a forked child process, and return its result, converted to the type `result`.
 
     Refused, UnknownMeaning and OSError from the function are re-raised. Any other error, or a crash, raises Corrupt.
     Raises Unavailable (NotChecked) after the timeout, or if the child was killed.
     """
-    kind, *values = msgspec.msgpack.decode(_in_fork(lambda: msgspec.msgpack.encode(_outcome(function)), timeout_s))
+    kind, *values = msgspec.msgpack.decode(
+        _fork_and_read_response(lambda: msgspec.msgpack.encode(_call_and_capture_error(function)), timeout_s)
+    )
     if kind:
         raise {"refused": Refused, "unknown": UnknownMeaning, "system": OSError, "corrupt": Corrupt}[kind](*values)
     return msgspec.convert(values[0], result)
 
 
-def _in_fork(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
-    (ours, theirs), tie = os.pipe(), end_with_parent()
+def _fork_and_read_response(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
+    (ours, theirs), tie = os.pipe(), make_parent_death_hook()
     if (child := os.fork()) == 0:
         tie()
-        _respond(function, theirs)
+        _run_child_and_exit(function, theirs)
     os.close(theirs)
     with open(ours, "rb") as pipe:
         poll = select.poll()
@@ -44,14 +46,14 @@ def _in_fork(function: Callable[[], bytes], timeout_s: float | None) -> bytes:
             raise Unavailable("NotChecked", "the metadata could not be checked, because a drive does not respond")
         response = pipe.read()
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    if -code in FAULTS:
+    if -code in CRASH_SIGNALS:
         raise Corrupt("StoreRot", f"the process that read the database crashed with {signal.Signals(-code).name}")
     if code:
         raise Unavailable("NotChecked", f"the process that read the metadata exited with code {code}")
     return response
 
 
-def _respond(function: Callable[[], bytes], pipe: int) -> NoReturn:
+def _run_child_and_exit(function: Callable[[], bytes], pipe: int) -> NoReturn:
     code = 1
     try:
         faulthandler.disable()
@@ -65,7 +67,7 @@ def _respond(function: Callable[[], bytes], pipe: int) -> NoReturn:
         os._exit(code)
 
 
-def _outcome(function: Callable[[], object]) -> tuple[object, ...]:
+def _call_and_capture_error(function: Callable[[], object]) -> tuple[object, ...]:
     try:
         return "", function()
     except (Refused, Corrupt) as error:

@@ -13,13 +13,13 @@ from typing import NamedTuple
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import KIB
-from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Header, Read, Record, RecordKind, decode_header
-from metaraft.journal.segments import segment_path, sequences
-from metaraft.raft.history import Landmark, contradict, landmark_of
+from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Read, Record, RecordKind, SegmentHeader, decode_header
+from metaraft.journal.segments import list_segment_sequences, segment_path
+from metaraft.raft.history import Landmark, histories_conflict, landmark_for_entry
 from metaraft.raft.log import Entry
 
 _BLOCK_BYTES = 4 * KIB
-_MARKED_ENTRIES = 1024
+_ENTRIES_PER_OFFSET = 1024
 
 
 class LogPosition(NamedTuple):
@@ -50,7 +50,7 @@ class EntrySpan:
 
     source: str
     file: SegmentFile
-    header: Header
+    header: SegmentHeader
     positions: list[int]
     term: int
     first: int
@@ -61,7 +61,7 @@ class EntrySpan:
     def end(self) -> LogPosition:
         return LogPosition(self.term, self.last)
 
-    def has(self, position: LogPosition) -> bool:
+    def contains(self, position: LogPosition) -> bool:
         return self.term == position.term and self.first <= position.entry <= self.last
 
     def entries(self, first: int, last: int) -> Iterator[Entry]:
@@ -69,8 +69,10 @@ class EntrySpan:
 
         Raises Corrupt (JournalRot) if the file has changed since it was scanned, and OSError if it cannot be opened.
         """
-        with _reading(self.file) as (read, size):
-            for record in self.header.codec.walk(read, self.positions[(first - self.first) // _MARKED_ENTRIES], size):
+        with _open_segment_tolerantly(self.file) as (read, size):
+            for record in self.header.codec.iter_records(
+                read, self.positions[(first - self.first) // _ENTRIES_PER_OFFSET], size
+            ):
                 if record.kind == RecordKind.ENTRY and record.index >= first:
                     yield Entry(record.index, record.term, record.data)
                     if record.index == last:
@@ -78,7 +80,7 @@ class EntrySpan:
         raise Corrupt("JournalRot", f"log entry {last} has disappeared from {self.file.path}")
 
 
-class Piece(NamedTuple):
+class SpanPiece(NamedTuple):
     """A part of an `EntrySpan`: its entries from index `first` to `last`."""
 
     span: EntrySpan
@@ -87,7 +89,7 @@ class Piece(NamedTuple):
 
 
 @dataclass(slots=True)
-class Log:
+class ScannedLog:
     """The valid entries that were found in one journal or mirror, which may be damaged.
 
     `term` is the highest term in any record. `last_index` is the last entry that the log is known to have had.
@@ -103,27 +105,27 @@ class Log:
     last_index: int = 0
     has_end: bool = False
 
-    def read_journal(self, folder: Path) -> None:
+    def scan_journal(self, folder: Path) -> None:
         """Scan all segments in a journal's folder, and add their valid entries. Raises OSError if a file cannot be
         opened."""
         with suppress(FileNotFoundError):
-            for sequence in sequences(Disk(), folder):
-                self.read(SegmentFile(segment_path(folder, sequence)))
+            for sequence in list_segment_sequences(Disk(), folder):
+                self.scan_segment(SegmentFile(segment_path(folder, sequence)))
 
-    def read(self, file: SegmentFile) -> None:
+    def scan_segment(self, file: SegmentFile) -> None:
         """Scan the next segment, and add its valid entries. Raises OSError if the file cannot be opened."""
         self.has_end = False
-        with suppress(FileNotFoundError), _reading(file) as (read, size):
+        with suppress(FileNotFoundError), _open_segment_tolerantly(file) as (read, size):
             header = decode_header(read(HEADER_BYTES, 0))
-            if isinstance(header, Header) and self.cluster_id in ("", header.cluster_id):
+            if isinstance(header, SegmentHeader) and self.cluster_id in ("", header.cluster_id):
                 self.cluster_id, self.incarnation = header.cluster_id, header.incarnation
                 self.last_index = header.first_index - 1
-                self._read_records(file, header, read, size)
+                self._scan_records(file, header, read, size)
 
-    def _read_records(self, file: SegmentFile, header: Header, read: Read, size: int) -> None:
+    def _scan_records(self, file: SegmentFile, header: SegmentHeader, read: Read, size: int) -> None:
         end, span, has_end = HEADER_BYTES, None, True
         previous = header.previous_runs[-1].term if header.previous_runs else None
-        for record in _valid_records(header, read, size):
+        for record in _iter_valid_records(header, read, size):
             if record.position != end:
                 span, previous, has_end = None, None, False
             end, self.term = record.end, max(self.term, record.term)
@@ -131,7 +133,7 @@ class Log:
                 if span is None or span.end != (record.term, record.index - 1):
                     span = EntrySpan(self.source, file, header, [], record.term, record.index, 0, previous)
                     self.spans.append(span)
-                if (record.index - span.first) % _MARKED_ENTRIES == 0:
+                if (record.index - span.first) % _ENTRIES_PER_OFFSET == 0:
                     span.positions.append(record.position)
                 span.last = self.last_index = record.index
                 previous, has_end = record.term, True
@@ -169,16 +171,16 @@ class Log:
         errors as `EntrySpan.entries`.
         """
         at = committed or max((one.end for one in self.spans), default=LogPosition())
-        found, starts = list[Landmark](), dict[int, Piece]()
+        found, starts = list[Landmark](), dict[int, SpanPiece]()
         for one in reversed(self.spans):
-            if one.has(at):
+            if one.contains(at):
                 found.append(Landmark(at.entry, at.term))
                 # Two entries, because the first entry of a term has no data.
-                starts[at.term] = Piece(one, one.first, min(one.first + 1, at.entry))
+                starts[at.term] = SpanPiece(one, one.first, min(one.first + 1, at.entry))
                 at = LogPosition(-1 if one.previous is None else one.previous, one.first - 1)
-        return found + [landmark_of(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
+        return found + [landmark_for_entry(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
 
-    def contradicts(self, other: "Log") -> bool:
+    def conflicts_with(self, other: "ScannedLog") -> bool:
         """Return whether this log has different data than `other` for the last shared entry of any term.
 
         That happens if a member was reset to an older state and continued from there, reusing indexes and terms. Raises
@@ -193,43 +195,43 @@ class Log:
         )
 
 
-class Trace(NamedTuple):
+class HistoryEvidence(NamedTuple):
     """The evidence of the history of a member, a mirror or a backup: some of its committed entries, and its log."""
 
     committed: Sequence[Landmark]
-    log: Log
+    log: ScannedLog
 
-    def differs(self, other: "Trace") -> bool:
+    def conflicts_with(self, other: "HistoryEvidence") -> bool:
         """Return whether the two histories conflict, so that one is from a fork. Raises the errors of
         `EntrySpan.entries`."""
-        if contradict(self.committed, other.committed) or self.log.contradicts(other.log):
+        if histories_conflict(self.committed, other.committed) or self.log.conflicts_with(other.log):
             return True
-        return self._has_other_data(other) or other._has_other_data(self)
+        return self._has_conflicting_data(other) or other._has_conflicting_data(self)
 
-    def _has_other_data(self, other: "Trace") -> bool:
+    def _has_conflicting_data(self, other: "HistoryEvidence") -> bool:
         """Return whether this log has an entry with the index and term of one of `other`'s landmarks, but with
         different data."""
         for one in sorted((one for one in other.committed if one.digest), reverse=True):
-            for span in (each for each in self.log.spans if each.has(LogPosition(one.term, one.entry))):
-                return contradict([one, *map(landmark_of, span.entries(one.entry, one.entry))])
+            for span in (each for each in self.log.spans if each.contains(LogPosition(one.term, one.entry))):
+                return histories_conflict([one, *map(landmark_for_entry, span.entries(one.entry, one.entry))])
         return False
 
 
-def join(spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition) -> list[Piece] | None:
+def join_spans(spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition) -> list[SpanPiece] | None:
     """Return the pieces of `spans` that form a continuous log from `start` to `end`, or None if entries are missing.
 
     Does no I/O.
     """
     pieces, at = [], end
     while at.entry > start.entry:
-        having = (one for one in spans if one.has(at))
+        having = (one for one in spans if one.contains(at))
         if (span := min(having, key=lambda one: (one.first, one.previous is None), default=None)) is None:
             return None
         first = max(span.first, start.entry + 1)
         term = span.term if first > span.first else _term_before(span, spans, start)
         if term is None:
             return None
-        pieces.append(Piece(span, first, at.entry))
+        pieces.append(SpanPiece(span, first, at.entry))
         at = LogPosition(term, first - 1)
     # Term 0 matches any term, because databases of the first release did not store it.
     return pieces[::-1] if start in (at, (0, at.entry)) else None
@@ -244,18 +246,18 @@ def _term_before(span: EntrySpan, spans: Sequence[EntrySpan], start: LogPosition
     return max(terms) if span.term in terms or len(terms) == 1 else None
 
 
-def _valid_records(header: Header, read: Read, size: int) -> Iterator[Record]:
+def _iter_valid_records(header: SegmentHeader, read: Read, size: int) -> Iterator[Record]:
     codec, position = header.codec, HEADER_BYTES
-    while (found := next(codec.search(read, position, size, 16 * _BLOCK_BYTES), None)) is not None:
+    while (found := next(codec.search_records(read, position, size, 16 * _BLOCK_BYTES), None)) is not None:
         yield found
         position = found.end
-        for record in codec.walk(read, position, size):
+        for record in codec.iter_records(read, position, size):
             yield record
             position = record.end
 
 
 @contextmanager
-def _reading(file: SegmentFile) -> Iterator[tuple[Read, int]]:
+def _open_segment_tolerantly(file: SegmentFile) -> Iterator[tuple[Read, int]]:
     """Open a segment, and yield a function that reads from it, and its size. Unreadable blocks are returned as 0xFF
     bytes."""
     disk = Disk()

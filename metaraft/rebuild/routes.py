@@ -12,20 +12,20 @@ from pathlib import Path
 from typing import NamedTuple
 
 from metaraft.raft.log import Entry
-from metaraft.rebuild.logs import EntrySpan, LogPosition, Piece, join
-from metaraft.rows.lmdb import checked_rows, errors, open_environment
+from metaraft.rebuild.logs import EntrySpan, LogPosition, SpanPiece, join_spans
+from metaraft.rows.lmdb import iter_verified_rows, open_environment, translate_lmdb_errors
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 
-_ROWS_AT_ONCE, _ENTRIES_AT_ONCE = 20_000, 256  # per transaction; an entry has at most about 1 MiB
+_ROWS_PER_TRANSACTION, _ENTRIES_PER_TRANSACTION = 20_000, 256  # per transaction; an entry has at most about 1 MiB
 
 
-class Route(NamedTuple):
+class ReplayRoute(NamedTuple):
     """A continuous sequence of log entries from the position `start` to `end`. A route with a higher `rank` is
     better."""
 
     start: LogPosition
-    pieces: Sequence[Piece]
+    pieces: Sequence[SpanPiece]
     end: LogPosition
 
     @property
@@ -41,15 +41,15 @@ class Route(NamedTuple):
             yield from span.entries(first, last)
 
 
-def furthest(spans: Sequence[EntrySpan], start: LogPosition) -> Route:
+def find_longest_route(spans: Sequence[EntrySpan], start: LogPosition) -> ReplayRoute:
     """Return the route from `start` to the highest log position that the spans reach without a gap. Does no I/O.
 
     Damage before `start` does not matter.
     """
     for end in sorted({one.end for one in spans if one.end > start}, reverse=True):
-        if (pieces := join(spans, start, end)) is not None:
-            return Route(start, pieces, end)
-    return Route(start, (), start)
+        if (pieces := join_spans(spans, start, end)) is not None:
+            return ReplayRoute(start, pieces, end)
+    return ReplayRoute(start, (), start)
 
 
 def copy_rows(file: Path, folder: Path, map_bytes: int | None) -> None:
@@ -59,11 +59,11 @@ def copy_rows(file: Path, folder: Path, map_bytes: int | None) -> None:
     """
     folder.mkdir(mode=0o700)
     with open_snapshot(file) as source, closing(open_environment(folder, map_bytes, create=True)) as target:
-        for rows in batched((row[:2] for row in checked_rows(source)), _ROWS_AT_ONCE, strict=False):
-            with errors(folder), target.begin(write=True) as txn:
+        for rows in batched((row[:2] for row in iter_verified_rows(source)), _ROWS_PER_TRANSACTION, strict=False):
+            with translate_lmdb_errors(folder), target.begin(write=True) as txn:
                 txn.cursor().putmulti(rows, append=True)
 
 
-def apply_all(store: Store, entries: Iterable[Entry]) -> None:
-    for batch in batched(entries, _ENTRIES_AT_ONCE, strict=False):
+def apply_entries_in_batches(store: Store, entries: Iterable[Entry]) -> None:
+    for batch in batched(entries, _ENTRIES_PER_TRANSACTION, strict=False):
         store.apply(batch)

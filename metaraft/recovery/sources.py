@@ -16,11 +16,11 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from cluster.disk import FULL, ReadingDisk
+from cluster.disk import DISK_FULL_ERRNOS, ReadOnlyDisk
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_setup
-from metaraft.journal.records import HEADER_BYTES, Header, decode_header
-from metaraft.journal.segments import Owner, read_owner, replay_all
+from metaraft.journal.records import HEADER_BYTES, SegmentHeader, decode_header
+from metaraft.journal.segments import JournalOwner, read_owner, replay_segments
 from metaraft.mirror.reader import Mirror, find_mirrors
 from metaraft.protocol.commands import chunks, disks, edges, node_keys, steward
 from metaraft.protocol.envelope import Batch, Envelope
@@ -28,20 +28,20 @@ from metaraft.protocol.iam.commands import ReportKeyUse
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, decode_change, is_batch
-from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import Log, LogPosition, SegmentFile, Trace, join
-from metaraft.rebuild.routes import furthest
-from metaraft.rows.lmdb import DATA_FILE, LmdbReader, errors, open_file
-from metaraft.rows.lookups import disks_of, state_of
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, NO_MEMBERS, Membership, decode_change, is_command_batch
+from metaraft.rebuild.isolation import run_in_child_process
+from metaraft.rebuild.logs import HistoryEvidence, LogPosition, ScannedLog, SegmentFile, join_spans
+from metaraft.rebuild.routes import find_longest_route
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader, open_file_read_only, translate_lmdb_errors
+from metaraft.rows.lookups import all_disks, read_cluster_state
 from metaraft.rows.schema import Space, space_key
-from metaraft.snapshot.install import MARKER_FILE, next_file
+from metaraft.snapshot.install import MARKER_FILE, fetched_snapshot_path
 from metaraft.snapshot.snapshot_file import open_snapshot
-from metaraft.state.machine import UnknownMeaning, membership
-from metaraft.storage.inspect import applied_landmarks, read_stored, walk_rows
-from metaraft.storage.quarantine import refuse_quarantined
+from metaraft.state.machine import UnknownMeaning, read_membership
+from metaraft.storage.inspect import read_database_identity, read_landmarks_with_applied, verify_all_rows
+from metaraft.storage.quarantine import raise_if_quarantined
 
-_UPKEEP = (
+_BACKGROUND_COMMANDS = (
     chunks.AddHolders,
     disks.RegisterDisk,
     edges.ReportEdge,
@@ -63,7 +63,7 @@ _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 
 
-class Changes(NamedTuple):
+class ChangeSummary(NamedTuple):
     """A summary of the client and operator commands in a part of a log: their `number`, and the `names` of the first
     few. `is_complete` is False if the log starts too late to contain all of them."""
 
@@ -76,14 +76,14 @@ class Changes(NamedTuple):
 class MetadataSource:
     """A member folder, mirror or backup file from which a recovery can read metadata.
 
-    `examine` fills in all but the first three fields. `start` and `revision` describe the database, and `start` is None
-    if the database is unusable. `end` and `time_ms` describe the last valid log entry.
+    `examine_source` fills in all but the first three fields. `start` and `revision` describe the database, and `start`
+    is None if the database is unusable. `end` and `time_ms` describe the last valid log entry.
     """
 
     kind: Literal["member", "mirror", "backup"]
     path: Path
     mirror: Mirror | None = None
-    owner: Owner | None = None
+    owner: JournalOwner | None = None
     cluster_id: str = ""
     start: LogPosition | None = None
     revision: int = 0
@@ -92,7 +92,7 @@ class MetadataSource:
     disk_ids: frozenset[str] = frozenset()
     members: Membership = field(default_factory=lambda: NO_MEMBERS)
     damage: str = ""
-    log: Log = field(default_factory=lambda: Log("", ""))
+    log: ScannedLog = field(default_factory=lambda: ScannedLog("", ""))
     landmarks: tuple[Landmark, ...] = ()
     is_fork: bool = False
     """Whether this source is from a fork: its log history differs from that of most other sources."""
@@ -100,68 +100,74 @@ class MetadataSource:
     @property
     def database(self) -> Path:
         if self.kind != "member":
-            return self.mirror.base if self.mirror else self.path
-        is_installing = (self.path / MARKER_FILE).exists() and next_file(self.path).exists()
-        return next_file(self.path) if is_installing else self.path / "store" / DATA_FILE
+            return self.mirror.base_file if self.mirror else self.path
+        is_installing = (self.path / MARKER_FILE).exists() and fetched_snapshot_path(self.path).exists()
+        return fetched_snapshot_path(self.path) if is_installing else self.path / "store" / DATA_FILE
 
-    def setup(self) -> bytes:
+    def read_packed_setup(self) -> bytes:
         """Return the packed setup (configuration) of the source's host, or empty bytes if it is not available."""
         with suppress(TrilithError, OSError):
-            return self.mirror.setup() if self.mirror else read_setup(self.path)
+            return self.mirror.read_host_settings() if self.mirror else read_setup(self.path)
         return b""
 
     def entries(self, since: LogPosition) -> Iterator[Entry]:
-        """Yield the valid log entries after `since`. If a file has become unreadable since `examine`, the error is
-        recorded in `damage`."""
-        return self._noting_damage(self.log.entries(since))
+        """Yield the valid log entries after `since`. If a file has become unreadable since `examine_source`, the error
+        is recorded in `damage`."""
+        return self._stop_at_damage(self.log.entries(since))
 
-    def own_entries(self) -> Iterator[Entry]:
+    def entries_after_database(self) -> Iterator[Entry]:
         """Yield the log entries that follow the source's own database. In an undamaged source, entries after a hole
         were never synced, and are omitted."""
         start = self.start or LogPosition()
-        return self.entries(start) if self.damage else self._noting_damage(furthest(self.log.spans, start).entries())
+        return (
+            self.entries(start)
+            if self.damage
+            else self._stop_at_damage(find_longest_route(self.log.spans, start).entries())
+        )
 
-    def differs(self, other: "MetadataSource") -> bool:
+    def has_forked_from(self, other: "MetadataSource") -> bool:
         """Return whether the log histories of the two sources have forked. Returns False if a source cannot be read
         again."""
         with suppress(Corrupt, OSError):
-            return self._trace().differs(other._trace())
+            return self._log_history().conflicts_with(other._log_history())
         return False
 
-    def _trace(self) -> Trace:
+    def _log_history(self) -> HistoryEvidence:
         """Return the source's log history, for detecting forks. A journal may end with entries that were never
         committed, whereas a mirror has only committed entries."""
         committed = None if self.mirror else self.start or LogPosition()
-        return Trace([*self.landmarks, *self.log.landmarks(committed)], self.log)
+        return HistoryEvidence([*self.landmarks, *self.log.landmarks(committed)], self.log)
 
-    def drop_unreadable(self) -> bool:
+    def drop_unreadable_entries(self) -> bool:
         """Drop the log entries that cannot be read again, as on a failing drive. Returns whether any were dropped."""
         before = self.log.spans
         self.log.spans = [
             one
             for one in before
-            if sum(1 for _ in self._noting_damage(one.entries(one.first, one.last))) > one.last - one.first
+            if sum(1 for _ in self._stop_at_damage(one.entries(one.first, one.last))) > one.last - one.first
         ]
         return len(self.log.spans) < len(before)
 
-    def _noting_damage(self, entries: Iterator[Entry]) -> Iterator[Entry]:
+    def _stop_at_damage(self, entries: Iterator[Entry]) -> Iterator[Entry]:
         try:
             yield from entries
         except (Corrupt, OSError) as error:
             self.damage = self.damage or str(error)
 
-    def changes_after(self, position: LogPosition) -> Changes:
+    def changes_after(self, position: LogPosition) -> ChangeSummary:
         """Summarize the commands of clients and operators in the log after `position`."""
         number, names = 0, list[str]()
         for entry in self.entries(position):
-            if is_batch(entry.data):
-                found = [*filter(None, map(_name_of_change, _decode_batch(entry.data).envelopes))]
+            if is_command_batch(entry.data):
+                found = [*filter(None, map(_describe_command, _decode_batch(entry.data).envelopes))]
                 number, names = number + len(found), [*names, *found][:_NAMES_MAX]
         first = min((LogPosition(one.term, one.first) for one in self.log.spans), default=self.end)
-        return Changes(number, names, first <= position or join(self.log.spans, position, self.end) is not None)
+        return ChangeSummary(
+            number, names, first <= position or join_spans(self.log.spans, position, self.end) is not None
+        )
 
 
-class _DatabaseFacts(msgspec.Struct):
+class _DatabaseSummary(msgspec.Struct):
     cluster_id: str
     start: LogPosition
     revision: int
@@ -171,14 +177,14 @@ class _DatabaseFacts(msgspec.Struct):
     landmarks: tuple[Landmark, ...]
 
 
-def examine(source: MetadataSource) -> MetadataSource:
+def examine_source(source: MetadataSource) -> MetadataSource:
     """Determine a source's cluster, the log range that it covers and any damage, and return the completed source. Reads
     its entire log, but only a few rows."""
-    if isinstance(found := attempt(partial(_read_database, source), _DatabaseFacts), str):
+    if isinstance(found := run_catching_damage(partial(_read_database, source), _DatabaseSummary), str):
         source.damage = found
     else:
         source = replace(source, end=found.start, **msgspec.structs.asdict(found))
-    source.log = Log(str(source.path), source.mirror.cluster_id if source.mirror else source.cluster_id)
+    source.log = ScannedLog(str(source.path), source.mirror.cluster_id if source.mirror else source.cluster_id)
     try:
         if source.mirror is not None:
             _read_mirror(source, source.mirror)
@@ -188,24 +194,24 @@ def examine(source: MetadataSource) -> MetadataSource:
         source.damage = source.damage or str(error)
     source.cluster_id = source.cluster_id or source.log.cluster_id
     batch = b""
-    for entry in source.own_entries():
+    for entry in source.entries_after_database():
         source.end = max(source.end, LogPosition(entry.term, entry.index))
-        batch = entry.data if is_batch(entry.data) else batch
-        if entry.data[:1] == CHANGE and source.members != NO_MEMBERS:
-            source.members = source.members.changed(decode_change(entry.data), entry.index)
+        batch = entry.data if is_command_batch(entry.data) else batch
+        if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX and source.members != NO_MEMBERS:
+            source.members = source.members.with_change(decode_change(entry.data), entry.index)
     if batch:
         source.time_ms = _decode_batch(batch).state_time_ms
     return source
 
 
-def sources_in(folder: Path) -> list[MetadataSource]:
+def find_sources(folder: Path) -> list[MetadataSource]:
     """Find and examine the members and mirrors in one folder of a server. Directories that cannot be listed are
     skipped."""
     found = [MetadataSource("member", one) for one in folder.glob("meta-*") if not one.suffix]
     for disk in (folder, *folder.glob("chunk-*")):
         with suppress(OSError):
             found += [MetadataSource("mirror", one.folder, one) for one in find_mirrors(disk)]
-    return [*map(examine, found)]
+    return [*map(examine_source, found)]
 
 
 def verify_member(source: MetadataSource) -> None:
@@ -213,7 +219,7 @@ def verify_member(source: MetadataSource) -> None:
     serving."""
     if (start := source.start) is None:
         return
-    if reason := attempt(partial(_verify_database, source.database), str):
+    if reason := run_catching_damage(partial(_verify_database, source.database), str):
         source.start, source.damage = None, reason
     elif start.entry and not (source.path / MARKER_FILE).exists():
         has_start = any(one.first - 1 <= start.entry <= one.last for one in source.log.spans)
@@ -230,13 +236,13 @@ def copy_compact(database: Path, file: Path) -> None:
 
     Raises Corrupt (StoreRot) if the database is damaged, and OSError if a file cannot be read or written.
     """
-    with errors(database), closing(open_file(database)) as env, file.open("wb") as target:
+    with translate_lmdb_errors(database), closing(open_file_read_only(database)) as env, file.open("wb") as target:
         env.copyfd(target.fileno(), compact=True)
 
 
 def _verify_database(database: Path) -> str:
     with open_snapshot(database) as txn:
-        walk_rows(txn)
+        verify_all_rows(txn)
     copy_compact(database, Path(os.devnull))
     return ""
 
@@ -244,77 +250,77 @@ def _verify_database(database: Path) -> str:
 def _read_journal(source: MetadataSource) -> None:
     """Read a member's journal into `source.log`. Raises Corrupt (JournalRot) for damage that would stop the member, or
     that affects entries after its database."""
-    disk, folder = ReadingDisk(), source.path / "journal"
-    source.log.read_journal(folder)
+    disk, folder = ReadOnlyDisk(), source.path / "journal"
+    source.log.scan_journal(folder)
     source.owner = read_owner(disk, folder)
     if source.owner is None:
         raise Corrupt("JournalRot", f"{folder} has no valid journal")
-    last = replay_all(disk, folder, source.owner, skim=True).index.next_index - 1
-    if source.start is not None and (reached := furthest(source.log.spans, source.start).end.entry) < last:
+    last = replay_segments(disk, folder, source.owner, skim=True).index.next_index - 1
+    if source.start is not None and (reached := find_longest_route(source.log.spans, source.start).end.entry) < last:
         raise Corrupt("JournalRot", f"the journal in {folder} has an invalid record or a gap after log entry {reached}")
 
 
 def _read_mirror(source: MetadataSource, mirror: Mirror) -> None:
     """Read a mirror's log into `source.log`, and verify its entries. Errors of `Mirror.entries` are passed on."""
-    source.log.read(place := SegmentFile(*mirror.log_place()))
+    source.log.scan_segment(segment := SegmentFile(*mirror.locate_log()))
     if not source.log.incarnation:  # the log's start offset is unknown, so search for its header
-        with place.path.open("rb") as file:
+        with segment.path.open("rb") as file:
             for offset in range(0, os.fstat(file.fileno()).st_size, FOOTER_BYTES):
                 header = decode_header(os.pread(file.fileno(), HEADER_BYTES, offset))
-                if isinstance(header, Header) and header.cluster_id == mirror.cluster_id:
-                    source.log.read(SegmentFile(place.path, offset))
+                if isinstance(header, SegmentHeader) and header.cluster_id == mirror.cluster_id:
+                    source.log.scan_segment(SegmentFile(segment.path, offset))
                     break
-    base = read_manifest(mirror.base)
+    base = read_manifest(mirror.base_file)
     source.end = LogPosition(base.term, base.index)
     deque(mirror.entries(), maxlen=0)
 
 
-def _read_database(source: MetadataSource) -> _DatabaseFacts:
+def _read_database(source: MetadataSource) -> _DatabaseSummary:
     if source.kind == "member":
-        refuse_quarantined(source.path / "store")
+        raise_if_quarantined(source.path / "store")
     else:
         read_manifest(source.database)
     with open_snapshot(source.database) as txn:
-        stored = read_stored(rows := LmdbReader(txn), source.database)
-        return _DatabaseFacts(
+        stored = read_database_identity(rows := LmdbReader(txn), source.database)
+        return _DatabaseSummary(
             stored.cluster_id,
             LogPosition(stored.term, stored.index),
             _decode_space(rows.get(space_key(DEFAULT_SPACE)) or b"").revision,
-            state_of(rows).state_time_ms,
-            frozenset(disk.disk_id.hex() for disk in disks_of(rows)),
-            membership(rows) or NO_MEMBERS,
-            applied_landmarks(rows, stored),
+            read_cluster_state(rows).state_time_ms,
+            frozenset(disk.disk_id.hex() for disk in all_disks(rows)),
+            read_membership(rows) or NO_MEMBERS,
+            read_landmarks_with_applied(rows, stored),
         )
 
 
-def _name_of_change(envelope: msgspec.Raw) -> str:
+def _describe_command(envelope: msgspec.Raw) -> str:
     """Describe a command by its type, bucket and key. Returns an empty string for background commands."""
     try:
         command = _decode_envelope(envelope).command
     except UNDECODABLE:
         return "an unknown command of a later Trilith release"
-    if isinstance(command, _UPKEEP) or bool(getattr(command, "epoch", 0)):
+    if isinstance(command, _BACKGROUND_COMMANDS) or bool(getattr(command, "epoch", 0)):
         return ""
     path = [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]
     return f"{type(command).__name__} {'/'.join(path)}".rstrip()
 
 
-def attempt[T](function: Callable[[], T], result: type[T]) -> T | str:
-    """Run `function` in a child process (`isolated`). Returns its result, or the error message if the source is
-    damaged.
+def run_catching_damage[T](function: Callable[[], T], result: type[T]) -> T | str:
+    """Run `function` in a child process (`run_in_child_process`). Returns its result, or the error message if the
+    source is damaged.
 
     Errors that do not indicate damage are raised, because falling back to another source would lose data needlessly:
     OSError for a full disk, Unavailable, and Refused (NewerProgram).
     """
     try:
-        return isolated(function, result)
+        return run_in_child_process(function, result)
     except UnknownMeaning as error:
-        raise newer_program(error) from None
+        raise newer_release_error(error) from None
     except (Corrupt, Refused, OSError) as error:
-        if isinstance(error, OSError) and error.errno in FULL:
+        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
             raise
         return str(error)
 
 
-def newer_program(error: UnknownMeaning) -> Refused:
+def newer_release_error(error: UnknownMeaning) -> Refused:
     return Refused("NewerProgram", f"{error}; install the Trilith release that the cluster was running")

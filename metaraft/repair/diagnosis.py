@@ -15,28 +15,28 @@ import msgspec
 from msgspec.structs import replace
 
 from cluster.config import ChunkdConfig, Config
-from cluster.disk import ReadingDisk
+from cluster.disk import ReadOnlyDisk
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.hosts import local_nodes_only
-from metaraft.backup.backup_file import check_bytes, read_manifest
-from metaraft.journal.segments import Owner, read_incarnation, replay_all
-from metaraft.mirror.drive import reason_of
-from metaraft.mirror.newer_state import NewerState
+from metaraft.backup.backup_file import read_manifest, verify_database_hash
+from metaraft.journal.segments import JournalOwner, read_incarnation, replay_segments
+from metaraft.mirror.drive import error_message
+from metaraft.mirror.newer_state import NewerMirrorTracker
 from metaraft.mirror.reader import Mirror, find_mirrors
-from metaraft.mirror.writer import Notes, read_notes, write_notes
+from metaraft.mirror.writer import MirrorMetadata, read_mirror_metadata, write_mirror_metadata
 from metaraft.raft.history import Landmark
-from metaraft.rebuild.isolation import isolated
+from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import LogPosition
 from metaraft.rows.lmdb import LmdbReader, tree_bytes
 from metaraft.snapshot.snapshot_file import open_snapshot
-from metaraft.storage.inspect import FORMAT_KEY, applied_landmarks, check_cluster, walk_rows
-from metaraft.storage.stamp import SMALL_BYTES, Stamp, database_of, digest_of, read_stamp
+from metaraft.storage.inspect import FORMAT_KEY, check_cluster, read_landmarks_with_applied, verify_all_rows
+from metaraft.storage.stamp import SMALL_DATABASE_BYTES_MAX, Stamp, database_file_path, hash_small_database, read_stamp
 
-NO_DAMAGE = (errno.EACCES, errno.EPERM, errno.ENODEV, errno.EMFILE, errno.ENFILE, errno.EAGAIN)
+NON_DAMAGE_ERRNOS = (errno.EACCES, errno.EPERM, errno.ENODEV, errno.EMFILE, errno.ENFILE, errno.EAGAIN)
 """The errno values that do not indicate damage to a file's content, such as a denied permission."""
 
 
-class DatabaseFacts(msgspec.Struct, frozen=True):
+class DatabaseDiagnosis(msgspec.Struct, frozen=True):
     """The result of examining a member's database.
 
     `applied` is None if the database cannot be read. `is_corrupt` means that the `damage` is certain. `has_changed`
@@ -52,7 +52,7 @@ class DatabaseFacts(msgspec.Struct, frozen=True):
     landmarks: tuple[Landmark, ...] = ()
 
 
-class JournalFacts(msgspec.Struct, frozen=True):
+class JournalDiagnosis(msgspec.Struct, frozen=True):
     """The result of examining a member's journal: its first index and last entry, or a description of its `damage`."""
 
     first_index: int = 0
@@ -61,85 +61,87 @@ class JournalFacts(msgspec.Struct, frozen=True):
     damage: str = ""
 
 
-def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None = None) -> DatabaseFacts:
+def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None = None) -> DatabaseDiagnosis:
     """Examine a member's database for damage and for signs that it was copied or modified.
 
-    All rows are verified if their size is at most `bytes_max`, by default `SMALL_BYTES`. Raises Refused (WrongStore)
-    for another cluster's database, Unavailable if the check cannot run, and OSError for an error that does not indicate
-    damage.
+    All rows are verified if their size is at most `bytes_max`, by default `SMALL_DATABASE_BYTES_MAX`. Raises Refused
+    (WrongStore) for another cluster's database, Unavailable if the check cannot run, and OSError for an error that does
+    not indicate damage.
     """
-    bytes_max = SMALL_BYTES if bytes_max is None else bytes_max
-    file, stamp = database_of(folder), read_stamp(folder)
-    found = DatabaseFacts(None, is_copy=stamp.stop is None and stamp.has_moved(folder))
+    bytes_max = SMALL_DATABASE_BYTES_MAX if bytes_max is None else bytes_max
+    file, stamp = database_file_path(folder), read_stamp(folder)
+    found = DatabaseDiagnosis(None, is_copy=stamp.stop is None and stamp.was_database_replaced(folder))
     try:
-        landmarks = landmarks_in(file, cluster_id)
+        landmarks = read_database_landmarks(file, cluster_id)
         found = replace(found, applied=LogPosition(landmarks[-1].term, landmarks[-1].entry), landmarks=landmarks)
-        return isolated(partial(_verified, found, folder, stamp, bytes_max), DatabaseFacts)
+        return run_in_child_process(partial(_verify_database, found, folder, stamp, bytes_max), DatabaseDiagnosis)
     except Corrupt as error:
         return replace(found, damage=f"{error.code}: {error.message}", is_corrupt=True)
     except OSError as error:
-        if error.errno in NO_DAMAGE:
+        if error.errno in NON_DAMAGE_ERRNOS:
             raise
         return replace(found, damage=str(error))
 
 
-def landmarks_in(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
+def read_database_landmarks(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
     """Read a database's landmarks (fingerprints of log entries) in a child process. The last is for the last applied
     entry.
 
     Raises Refused (WrongStore) for another cluster's database, Corrupt if the file is damaged, Unavailable if no
     process can be started, and OSError if the drive fails.
     """
-    return isolated(partial(_landmarks, file, cluster_id), tuple[Landmark, ...])
+    return run_in_child_process(partial(_read_landmarks_in_process, file, cluster_id), tuple[Landmark, ...])
 
 
-def _landmarks(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
+def _read_landmarks_in_process(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
     if not file.stat().st_size:
         raise Corrupt("StoreRot", f"the database {file} is empty")
     with open_snapshot(file) as txn:
         if (rows := LmdbReader(txn)).get(FORMAT_KEY) is None:
             raise Corrupt("StoreRot", f"the database {file} is missing the row that records its format")
-        return applied_landmarks(rows, check_cluster(rows, file.parent, cluster_id))
+        return read_landmarks_with_applied(rows, check_cluster(rows, file.parent, cluster_id))
 
 
-def _verified(found: DatabaseFacts, folder: Path, stamp: Stamp, bytes_max: float) -> DatabaseFacts:
-    file, stop = database_of(folder), stamp.stop
+def _verify_database(found: DatabaseDiagnosis, folder: Path, stamp: Stamp, bytes_max: float) -> DatabaseDiagnosis:
+    file, stop = database_file_path(folder), stamp.stop
     with open_snapshot(file) as txn:
         # Also considers the file size, because the stored page counts may be damaged.
         if min(tree_bytes(txn), file.stat().st_size // 2) <= bytes_max:
-            walk_rows(txn)
+            verify_all_rows(txn)
     if stop is None or found.applied is None:
         return found
     # The member ran after its stamp file was copied, or was run by an earlier release.
     if found.applied.entry > stop.applied:
-        return replace(found, is_copy=stamp.has_moved(folder))
+        return replace(found, is_copy=stamp.was_database_replaced(folder))
     if stop.digest:
-        return replace(found, has_changed=digest_of(file, stop.used_bytes) != stop.digest)
-    return replace(found, has_changed=stamp.has_moved(folder) and int(file.stat().st_mtime) != stop.modified_s)
+        return replace(found, has_changed=hash_small_database(file, stop.used_bytes) != stop.digest)
+    return replace(
+        found, has_changed=stamp.was_database_replaced(folder) and int(file.stat().st_mtime) != stop.modified_s
+    )
 
 
-def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalFacts:
+def examine_journal(folder: Path, cluster_id: str, slot: int) -> JournalDiagnosis:
     """Examine a member's journal without changing it, and return its extent or its damage.
 
     Raises Refused if it belongs to another member (ForeignJournal) or has an unknown format (JournalFormat), and
     OSError for an error that does not indicate damage.
     """
-    disk, directory = ReadingDisk(), folder / "journal"
+    disk, directory = ReadOnlyDisk(), folder / "journal"
     try:
-        owner = Owner(cluster_id, slot, read_incarnation(disk, directory))
-        log = replay_all(disk, directory, owner, skim=True).index
+        owner = JournalOwner(cluster_id, slot, read_incarnation(disk, directory))
+        log = replay_segments(disk, directory, owner, skim=True).index
     except Refused as error:
         if error.code != "NoJournal":
             raise
-        return JournalFacts(damage=f"{directory} has no journal files")
+        return JournalDiagnosis(damage=f"{directory} has no journal files")
     except (Corrupt, OSError) as error:
-        if isinstance(error, OSError) and error.errno in NO_DAMAGE:
+        if isinstance(error, OSError) and error.errno in NON_DAMAGE_ERRNOS:
             raise
-        return JournalFacts(damage=reason_of(error))
-    return JournalFacts(log.first_index, LogPosition(log.last_term, log.next_index - 1), owner.incarnation)
+        return JournalDiagnosis(damage=error_message(error))
+    return JournalDiagnosis(log.first_index, LogPosition(log.last_term, log.next_index - 1), owner.incarnation)
 
 
-def mismatch(database: DatabaseFacts, journal: JournalFacts, stamp: Stamp) -> str:
+def describe_file_problem(database: DatabaseDiagnosis, journal: JournalDiagnosis, stamp: Stamp) -> str:
     """Return why a member cannot start with this database and journal, or the empty string if it can."""
     if database.damage or database.applied is None or journal.end is None:
         return database.damage or journal.damage
@@ -153,39 +155,44 @@ def mismatch(database: DatabaseFacts, journal: JournalFacts, stamp: Stamp) -> st
     return ""
 
 
-def mirrors_on(config: Config, disk: ChunkdConfig) -> list[Mirror]:
+def list_usable_mirrors(config: Config, disk: ChunkdConfig) -> list[Mirror]:
     """Return this cluster's mirrors on a disk, except those whose history the cluster has abandoned."""
     with suppress(OSError):
-        own = [one for one in find_mirrors(config.place(disk.directory)) if one.cluster_id == config.cluster_id]
-        return [one for one in own if not _is_left(config, disk, one)]
+        own = [
+            one for one in find_mirrors(config.unresolved_path(disk.directory)) if one.cluster_id == config.cluster_id
+        ]
+        return [one for one in own if not _is_history_abandoned(config, disk, one)]
     return []
 
 
-def _is_left(config: Config, disk: ChunkdConfig, mirror: Mirror) -> bool:
+def _is_history_abandoned(config: Config, disk: ChunkdConfig, mirror: Mirror) -> bool:
     """Return whether the mirror's member was reset to an older state, and has since run without the mirror's last
     entries."""
-    folders = [config.place(node.directory) for node in config.member if node.slot == mirror.slot]
+    folders = [config.unresolved_path(node.directory) for node in config.member if node.slot == mirror.slot]
     is_known = (
-        NewerState(one, sys.maxsize).is_ahead(disk.name, mirror.folder, _end(mirror)[1].entry) for one in folders
+        NewerMirrorTracker(one, sys.maxsize).is_mirror_ahead(
+            disk.name, mirror.folder, _read_mirror_end(mirror)[1].entry
+        )
+        for one in folders
     )
-    return (read_notes(mirror.folder) or Notes()).is_ahead or any(is_known)
+    return (read_mirror_metadata(mirror.folder) or MirrorMetadata()).is_ahead or any(is_known)
 
 
-def _end(mirror: Mirror) -> tuple[str, LogPosition]:
+def _read_mirror_end(mirror: Mirror) -> tuple[str, LogPosition]:
     with suppress(Corrupt, OSError):
-        header, last = mirror.end()
+        header, last = mirror.read_last_record()
         return header.incarnation, LogPosition(last.term, last.index)
     return "", LogPosition()
 
 
 def _mirrors_of_host(config: Config) -> list[Mirror]:
-    return [one for disk in local_nodes_only(config).chunkd for one in mirrors_on(config, disk)]
+    return [one for disk in local_nodes_only(config).chunkd for one in list_usable_mirrors(config, disk)]
 
 
-def mirror_ends(config: Config) -> dict[str, LogPosition]:
+def read_mirror_end_positions(config: Config) -> dict[str, LogPosition]:
     """Return the position of the last entry in this host's mirrors, keyed by the incarnation of the member that wrote
     them."""
-    return dict(sorted(map(_end, _mirrors_of_host(config))))
+    return dict(sorted(map(_read_mirror_end, _mirrors_of_host(config))))
 
 
 def verify_small_mirrors(config: Config) -> None:
@@ -194,8 +201,10 @@ def verify_small_mirrors(config: Config) -> None:
     for mirror in _mirrors_of_host(config):
         with suppress(OSError):
             try:
-                if mirror.base.stat().st_size <= SMALL_BYTES:
-                    check_bytes(mirror.base, read_manifest(mirror.base), lambda _count: None, lambda _piece: None)
+                if mirror.base_file.stat().st_size <= SMALL_DATABASE_BYTES_MAX:
+                    verify_database_hash(
+                        mirror.base_file, read_manifest(mirror.base_file), lambda _count: None, lambda _piece: None
+                    )
                     deque(mirror.entries(), maxlen=0)
             except TrilithError as error:
-                write_notes(mirror.folder, Notes(damage=error.message))
+                write_mirror_metadata(mirror.folder, MirrorMetadata(damage=error.message))

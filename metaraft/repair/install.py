@@ -21,10 +21,12 @@ from metaraft.server import crash_marker
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage import quarantine, stamp
 
-DRAFT, READY = "mending", "mended"
+DRAFT_FOLDER, READY_FOLDER = "mending", "mended"
 
 
-def write_journal(draft: Path, config: Config, slot: int, incarnation: str, end: LogPosition, term: int) -> None:
+def create_rebuilt_journal(
+    draft: Path, config: Config, slot: int, incarnation: str, end: LogPosition, term: int
+) -> None:
     """Create a journal that begins at the position `end`.
 
     An empty entry of the new `term` follows, as after an election, so that no older log can replace what the database
@@ -40,40 +42,41 @@ def write_journal(draft: Path, config: Config, slot: int, incarnation: str, end:
         journal.sync()
 
 
-def commit(folder: Path) -> None:
+def install_rebuilt_files(folder: Path) -> None:
     """Replace a member's files with the complete rebuilt files in the draft directory of its folder."""
-    with stamp.database_of(folder / DRAFT).open("rb") as file:
+    with stamp.database_file_path(folder / DRAFT_FOLDER).open("rb") as file:
         Disk().fsync(file.fileno())
-    sync_directory(folder / DRAFT / "store")
-    sync_directory(folder / DRAFT)
-    (folder / DRAFT).rename(folder / READY)
-    finish(folder)
+    sync_directory(folder / DRAFT_FOLDER / "store")
+    sync_directory(folder / DRAFT_FOLDER)
+    (folder / DRAFT_FOLDER).rename(folder / READY_FOLDER)
+    finish_interrupted_install(folder)
 
 
-def finish(folder: Path) -> None:
-    """Complete an interrupted `commit`, or delete an unfinished draft. The caller must hold the journal's lock."""
-    shutil.rmtree(folder / DRAFT, ignore_errors=True)
-    if not (ready := folder / READY).exists():
+def finish_interrupted_install(folder: Path) -> None:
+    """Complete an interrupted `install_rebuilt_files`, or delete an unfinished draft. The caller must hold the
+    journal's lock."""
+    shutil.rmtree(folder / DRAFT_FOLDER, ignore_errors=True)
+    if not (ready := folder / READY_FOLDER).exists():
         return
     store, journal = folder / "store", folder / "journal"
     for one in (store, journal):
         one.mkdir(mode=0o700, exist_ok=True)
     sync_directory(folder)
     # The lock file is deleted too, because a direct reader of the old database may still have it open.
-    for file in (store / LOCK_FILE, store / quarantine.FILE, folder / MARKER_FILE, folder / crash_marker.FILE):
+    for file in (store / LOCK_FILE, store / quarantine.FILE, folder / MARKER_FILE, folder / crash_marker.MARKER_FILE):
         file.unlink(missing_ok=True)
-    _move(stamp.database_of(ready), store)
+    _move_if_exists(stamp.database_file_path(ready), store)
     if segment := next(ready.glob(f"journal/*{SUFFIX}"), None):
         for old in [*journal.glob(f"*{SUFFIX}")]:
             old.unlink()
         sync_directory(journal)
-        _move(segment, journal)
-    _move(ready / stamp.FILE, folder)
+        _move_if_exists(segment, journal)
+    _move_if_exists(ready / stamp.FILE, folder)
     shutil.rmtree(ready)
     sync_directory(folder)
 
 
-def _move(file: Path, folder: Path) -> None:
+def _move_if_exists(file: Path, folder: Path) -> None:
     if file.exists():
         file.replace(folder / file.name)
     sync_directory(folder)

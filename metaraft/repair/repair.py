@@ -16,182 +16,226 @@ from typing import NamedTuple
 from cluster.config import Config, MemberConfig
 from cluster.errors import Corrupt
 from cluster.log import get_logger
-from metaraft.protocol.addresses import local_slots
+from metaraft.protocol.addresses import local_member_slots
 from metaraft.protocol.messages import Mended
-from metaraft.raft.history import outvoted
-from metaraft.rebuild.logs import Log, LogPosition, Trace, join
-from metaraft.rebuild.routes import Route
-from metaraft.repair.diagnosis import DatabaseFacts, JournalFacts
-from metaraft.repair.install import DRAFT, commit, write_journal
-from metaraft.repair.surviving_files import Built, Candidate, Database, Remains, undecided
+from metaraft.raft.history import find_minority_copies
+from metaraft.rebuild.logs import HistoryEvidence, LogPosition, ScannedLog, join_spans
+from metaraft.rebuild.routes import ReplayRoute
+from metaraft.repair.diagnosis import DatabaseDiagnosis, JournalDiagnosis
+from metaraft.repair.install import DRAFT_FOLDER, create_rebuilt_journal, install_rebuilt_files
+from metaraft.repair.surviving_files import (
+    RebuildCandidate,
+    RebuiltDatabase,
+    SourceDatabase,
+    SurvivingFiles,
+    conflicting_histories_error,
+)
 from metaraft.storage.database import ORIGIN_INDEX
 from metaraft.storage.quarantine import is_quarantined
-from metaraft.storage.stamp import Stamp, database_of, inode_of, read_stamp, write_stamp
+from metaraft.storage.stamp import Stamp, database_file_path, read_inode_id, read_stamp, write_stamp
 
 _log = get_logger("metaraft")
 
 
-class Examined(NamedTuple):
+class ExaminedMember(NamedTuple):
     """A member whose journal this process has locked, with the results of examining its database and journal."""
 
     node: MemberConfig
     folder: Path
-    database: DatabaseFacts
-    journal: JournalFacts
+    database: DatabaseDiagnosis
+    journal: JournalDiagnosis
 
 
-def mend(config: Config, members: Sequence[Examined], cause: str, *, only_extends: bool = False) -> None:
+def repair_members(
+    config: Config, members: Sequence[ExaminedMember], cause: str, *, only_extends: bool = False
+) -> None:
     """Rebuild the members' files with the newest state that the surviving files can produce.
 
     With `only_extends`, nothing changes unless there are later entries that continue the first member's journal. Raises
     Corrupt (NotMended) if no acceptable state exists, Unavailable if a check cannot run, UnknownMeaning if a later
     release wrote the log, and OSError if a drive fails.
     """
-    remains, members = _gather(config, members)
+    surviving, members = _collect_surviving_files(config, members)
     first = members[0]
     is_copy = any(one.database.is_copy for one in members)
-    found = [one for one in remains.candidates() if _is_acceptable(one, remains, members, is_copy=is_copy)]
+    found = [
+        one
+        for one in surviving.list_rebuild_candidates()
+        if _is_acceptable_candidate(one, surviving, members, is_copy=is_copy)
+    ]
     if only_extends:
-        found = [one for one in found if join(remains.spans, first.journal.end or one.route.end, one.route.end)]
+        found = [one for one in found if join_spans(surviving.spans, first.journal.end or one.route.end, one.route.end)]
         if not found:
             return
-    with _drafts(members, cause):
-        best, built = _build_best(remains, found, first.folder, cause)
+    with _create_draft_folders(members, cause):
+        best, built = _build_first_usable_candidate(surviving, found, first.folder, cause)
         route, assigned = best.route, built.membership.assignments
-        present = built.membership.voters & {one.node.slot for one in members}
-        if len(present) < built.membership.majority or assigned.keys() - local_slots(config, built.membership):
+        local_voters = built.membership.voters & {one.node.slot for one in members}
+        if len(local_voters) < built.membership.majority or assigned.keys() - local_member_slots(
+            config, built.membership
+        ):
             raise Corrupt("NotMended", f"{cause}; the metadata lists other members, which may have newer changes")
-        mended = Mended(_now_ms(), cause, best.sources, _missing_changes(route, built, remains, members), is_copy)
+        repaired = Mended(
+            _now_ms(), cause, best.sources, _describe_missing_changes(route, built, surviving, members), is_copy
+        )
         incarnations = {slot: one.incarnation for slot, one in assigned.items()}
         current = [
             one
             for one in members
-            if (slot := one.node.slot) in assigned and remains.journals[slot].incarnation in ("", incarnations[slot])
+            if (slot := one.node.slot) in assigned and surviving.journals[slot].incarnation in ("", incarnations[slot])
         ]
         for node, folder, _, journal in current:
             if folder != first.folder:
-                _copy(database_of(first.folder / DRAFT), database_of(folder / DRAFT))
-            if len(members) > 1 or not _is_whole(journal, remains, node.slot, route.end):
-                write_journal(folder / DRAFT, config, node.slot, incarnations[node.slot], route.end, remains.term + 1)
+                _copy_database_file(
+                    database_file_path(first.folder / DRAFT_FOLDER), database_file_path(folder / DRAFT_FOLDER)
+                )
+            if len(members) > 1 or not _is_journal_intact(journal, surviving, node.slot, route.end):
+                create_rebuilt_journal(
+                    folder / DRAFT_FOLDER,
+                    config,
+                    node.slot,
+                    incarnations[node.slot],
+                    route.end,
+                    surviving.highest_term + 1,
+                )
         for member in current:
-            _commit(member, mended)
+            _install_repair(member, repaired)
 
 
-def rewrite_database(config: Config, member: Examined, cause: str) -> None:
+def rewrite_database(config: Config, member: ExaminedMember, cause: str) -> None:
     """Copy the valid rows of a member's database into a new file, and keep its journal. Raises the same errors as
-    `mend`."""
+    `repair_members`."""
     start = member.database.applied or LogPosition()
-    own = Candidate(Database("the rows of its database", start, database_of(member.folder)), Route(start, (), start))
-    with _drafts([member], cause):
-        _build_best(Remains(config), [own], member.folder, cause)
-        _commit(member, Mended(_now_ms(), cause, own.sources, is_copy=member.database.is_copy))
+    own = RebuildCandidate(
+        SourceDatabase("the rows of its database", start, database_file_path(member.folder)),
+        ReplayRoute(start, (), start),
+    )
+    with _create_draft_folders([member], cause):
+        _build_first_usable_candidate(SurvivingFiles(config), [own], member.folder, cause)
+        _install_repair(member, Mended(_now_ms(), cause, own.sources, is_copy=member.database.is_copy))
 
 
-def _gather(config: Config, members: Sequence[Examined]) -> tuple[Remains, list[Examined]]:
+def _collect_surviving_files(
+    config: Config, members: Sequence[ExaminedMember]
+) -> tuple[SurvivingFiles, list[ExaminedMember]]:
     """Collect the members' databases, journals and mirrors. Return those files, and the members that are not from a
     fork."""
-    remains, is_lone = Remains(config, [Database("", LogPosition())]), len(members) == 1
+    surviving, is_lone = SurvivingFiles(config, [SourceDatabase("", LogPosition())]), len(members) == 1
     names = {one.node.slot: "its {}" if is_lone else f"the {{}} of {one.node.name}" for one in members}
-    traces = {one.node.slot: _trace(config, one, names[one.node.slot], is_lone=is_lone) for one in members}
-    forks, is_decided = outvoted([*traces], lambda one, other: traces[one].differs(traces[other]))
+    traces = {
+        one.node.slot: _collect_history_evidence(config, one, names[one.node.slot], is_lone=is_lone) for one in members
+    }
+    forks, is_decided = find_minority_copies([*traces], lambda one, other: traces[one].conflicts_with(traces[other]))
     if not is_decided:
-        raise undecided([traces[slot] for slot in forks])
+        raise conflicting_histories_error([traces[slot] for slot in forks])
     members = [one for one in members if one.node.slot not in forks]
     for node, folder, database, _ in members:
-        name, remains.journals[node.slot] = names[node.slot], traces[node.slot].log
+        name, surviving.journals[node.slot] = names[node.slot], traces[node.slot].log
         if database.applied is not None:
-            remains.committed.append(database.applied)
+            surviving.committed.append(database.applied)
             # If there are several members, a quarantined database is not used, because its rows may be valid but differ
             # from the other members' rows.
             if not database.is_corrupt and (is_lone or not is_quarantined(folder / "store")):
-                remains.databases.append(Database(name.format("database"), database.applied, database_of(folder)))
-    remains.add_mirrors([traces[one.node.slot] for one in members])
-    return remains, members
+                surviving.databases.append(
+                    SourceDatabase(name.format("database"), database.applied, database_file_path(folder))
+                )
+    surviving.add_mirrors([traces[one.node.slot] for one in members])
+    return surviving, members
 
 
-def _trace(config: Config, member: Examined, name: str, *, is_lone: bool) -> Trace:
+def _collect_history_evidence(config: Config, member: ExaminedMember, name: str, *, is_lone: bool) -> HistoryEvidence:
     """Collect the evidence of a member's history. For a cluster's only member, all entries in its journal count as
     committed."""
-    (log := Log(name.format("journal"), config.cluster_id)).read_journal(member.folder / "journal")
+    (log := ScannedLog(name.format("journal"), config.cluster_id)).scan_journal(member.folder / "journal")
     committed = None if is_lone and not member.journal.damage else member.database.applied or LogPosition()
-    return Trace([*member.database.landmarks, *log.landmarks(committed)], log)
+    return HistoryEvidence([*member.database.landmarks, *log.landmarks(committed)], log)
 
 
-def _lacking(end: LogPosition, remains: Remains, members: Sequence[Examined]) -> int:
+def _count_missing_entries(end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]) -> int:
     """Return how many entries after `end` are known to have existed."""
-    known = [one.entry for one in (*remains.committed, *(one.end for one in remains.spans)) if one > end]
+    known = [one.entry for one in (*surviving.committed, *(one.end for one in surviving.spans)) if one > end]
     if len(members) == 1:
         stop = read_stamp(members[0].folder).stop
-        known += (remains.journals[members[0].node.slot].last_index, stop.last_index if stop else 0)
+        known += (surviving.journals[members[0].node.slot].last_index, stop.last_index if stop else 0)
     return max([end.entry, *known]) - end.entry
 
 
-def _is_proven(end: LogPosition, remains: Remains, members: Sequence[Examined]) -> bool:
+def _is_proven_complete(end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]) -> bool:
     """Return whether the files prove that nothing was acknowledged after `end`; for a copy, up to the start of the
     copying."""
     if len(members) > 1 or members[0].database.is_copy:
-        return 2 * sum(log.has_end for log in remains.journals.values()) > len(members)
-    log, stop = remains.journals[members[0].node.slot], read_stamp(members[0].folder).stop
+        return 2 * sum(log.has_end for log in surviving.journals.values()) > len(members)
+    log, stop = surviving.journals[members[0].node.slot], read_stamp(members[0].folder).stop
     return (log.has_end and log.last_index == end.entry) or (stop is not None and stop.last_index == end.entry)
 
 
-def _is_acceptable(candidate: Candidate, remains: Remains, members: Sequence[Examined], *, is_copy: bool) -> bool:
+def _is_acceptable_candidate(
+    candidate: RebuildCandidate, surviving: SurvivingFiles, members: Sequence[ExaminedMember], *, is_copy: bool
+) -> bool:
     database, route = candidate
-    is_newest = not _lacking(route.end, remains, members)
+    is_newest = not _count_missing_entries(route.end, surviving, members)
     # Replay from an empty database; risky, as a restored cluster's log lacks its initial rows.
     if database.file is None:
-        return (is_newest and _is_proven(route.end, remains, members)) or (is_copy and route.end.entry > ORIGIN_INDEX)
+        return (is_newest and _is_proven_complete(route.end, surviving, members)) or (
+            is_copy and route.end.entry > ORIGIN_INDEX
+        )
     return is_newest or is_copy or not database.is_mirror
 
 
-def _missing_changes(route: Route, built: Built, remains: Remains, members: Sequence[Examined]) -> str:
+def _describe_missing_changes(
+    route: ReplayRoute, built: RebuiltDatabase, surviving: SurvivingFiles, members: Sequence[ExaminedMember]
+) -> str:
     """Return a sentence about the changes that the rebuilt state lacks or may lack. It is empty if none can be
     missing."""
     last = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(built.state_time_ms / 1000))
-    if lacking := _lacking(route.end, remains, members):
+    if lacking := _count_missing_entries(route.end, surviving, members):
         return f"it has the changes up to {last}, but at least {lacking:,} of the later log entries are lost"
-    if not _is_proven(route.end, remains, members):
+    if not _is_proven_complete(route.end, surviving, members):
         return f"it has the changes up to {last}, but later changes may have been lost"
     return ""
 
 
-def _is_whole(journal: JournalFacts, remains: Remains, slot: int, end: LogPosition) -> bool:
+def _is_journal_intact(journal: JournalDiagnosis, surviving: SurvivingFiles, slot: int, end: LogPosition) -> bool:
     """Return whether a journal ends at `end` and all its entries are valid. Keeping such a journal lets the mirror
     continue."""
     first = LogPosition(0, journal.first_index)
-    return journal.end == end and join(remains.journals[slot].spans, first, end) is not None
+    return journal.end == end and join_spans(surviving.journals[slot].spans, first, end) is not None
 
 
-def _build_best(remains: Remains, found: Sequence[Candidate], folder: Path, cause: str) -> tuple[Candidate, Built]:
+def _build_first_usable_candidate(
+    surviving: SurvivingFiles, found: Sequence[RebuildCandidate], folder: Path, cause: str
+) -> tuple[RebuildCandidate, RebuiltDatabase]:
     for one in found:
-        if (built := remains.build(one, folder / DRAFT / "store")) is not None:
+        if (built := surviving.build_database(one, folder / DRAFT_FOLDER / "store")) is not None:
             return one, built
-    raise Corrupt("NotMended", "; ".join([cause, "no copy of the metadata is intact and up to date", *remains.faults]))
+    raise Corrupt(
+        "NotMended", "; ".join([cause, "no copy of the metadata is intact and up to date", *surviving.faults])
+    )
 
 
 @contextmanager
-def _drafts(members: Sequence[Examined], cause: str) -> Iterator[None]:
+def _create_draft_folders(members: Sequence[ExaminedMember], cause: str) -> Iterator[None]:
     _log.warning("mending", reason=cause)
     try:
         for one in members:
-            (one.folder / DRAFT).mkdir(mode=0o700)
+            (one.folder / DRAFT_FOLDER).mkdir(mode=0o700)
         yield
     finally:
         for one in members:
-            shutil.rmtree(one.folder / DRAFT, ignore_errors=True)
+            shutil.rmtree(one.folder / DRAFT_FOLDER, ignore_errors=True)
 
 
-def _copy(source: Path, target: Path) -> None:
+def _copy_database_file(source: Path, target: Path) -> None:
     target.parent.mkdir(mode=0o700)
     target.touch(0o600)
     shutil.copyfile(source, target)
 
 
-def _commit(member: Examined, mended: Mended) -> None:
-    draft, restarts_s = member.folder / DRAFT, read_stamp(member.folder).restarts_s
-    write_stamp(draft, Stamp(inode_of(database_of(draft)), restarts_s=restarts_s, mended=mended))
-    commit(member.folder)
-    _log.warning("mended", reason=mended.describe(member.node.name))
+def _install_repair(member: ExaminedMember, repaired: Mended) -> None:
+    draft, restarts_s = member.folder / DRAFT_FOLDER, read_stamp(member.folder).restarts_s
+    write_stamp(draft, Stamp(read_inode_id(database_file_path(draft)), restarts_s=restarts_s, mended=repaired))
+    install_rebuilt_files(member.folder)
+    _log.warning("mended", reason=repaired.describe(member.node.name))
 
 
 def _now_ms() -> int:

@@ -13,25 +13,25 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.config import ChunkdConfig, Config
-from cluster.disk import FULL
+from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import read_manifest
-from metaraft.mirror.drive import HANG_S, reason_of
+from metaraft.mirror.drive import DRIVE_TIMEOUT_S, error_message
 from metaraft.mirror.reader import Mirror
-from metaraft.raft.history import outvoted
+from metaraft.raft.history import find_minority_copies
 from metaraft.raft.membership import Membership
-from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import EntrySpan, Log, LogPosition, SegmentFile, Trace
-from metaraft.rebuild.routes import Route, apply_all, copy_rows, furthest
-from metaraft.repair.diagnosis import NO_DAMAGE, landmarks_in, mirrors_on
+from metaraft.rebuild.isolation import run_in_child_process
+from metaraft.rebuild.logs import EntrySpan, HistoryEvidence, LogPosition, ScannedLog, SegmentFile
+from metaraft.rebuild.routes import ReplayRoute, apply_entries_in_batches, copy_rows, find_longest_route
+from metaraft.repair.diagnosis import NON_DAMAGE_ERRNOS, list_usable_mirrors, read_database_landmarks
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
 
-UNWRITABLE = (*FULL, errno.EROFS)
+UNWRITABLE_ERRNOS = (*DISK_FULL_ERRNOS, errno.EROFS)
 
 
-class Database(NamedTuple):
+class SourceDatabase(NamedTuple):
     """A database file from which a repair can start, with its rows at the log position `start`.
 
     `source` describes it for the operator. If `file` is None, the repair starts from a new cluster's initial rows.
@@ -43,11 +43,11 @@ class Database(NamedTuple):
     is_mirror: bool = False
 
 
-class Candidate(NamedTuple):
+class RebuildCandidate(NamedTuple):
     """One way to rebuild the metadata: a database, and the longest run of log entries that can be applied to it."""
 
-    database: Database
-    route: Route
+    database: SourceDatabase
+    route: ReplayRoute
 
     @property
     def sources(self) -> tuple[str, ...]:
@@ -55,7 +55,7 @@ class Candidate(NamedTuple):
         return (*filter(None, dict.fromkeys([self.database.source, *logs])),)
 
 
-class Built(msgspec.Struct, frozen=True):
+class RebuiltDatabase(msgspec.Struct, frozen=True):
     """The membership and the state time of a database that has just been rebuilt."""
 
     membership: Membership
@@ -63,7 +63,7 @@ class Built(msgspec.Struct, frozen=True):
 
 
 @dataclass
-class Remains:
+class SurvivingFiles:
     """The databases, journals and mirrors that have survived on a host.
 
     `committed` has log positions that the cluster is known to have reached. `faults` has the reasons why sources are
@@ -71,9 +71,9 @@ class Remains:
     """
 
     config: Config
-    databases: list[Database] = field(default_factory=list)
-    journals: dict[int, Log] = field(default_factory=dict)
-    mirrors: list[Log] = field(default_factory=list)
+    databases: list[SourceDatabase] = field(default_factory=list)
+    journals: dict[int, ScannedLog] = field(default_factory=dict)
+    mirrors: list[ScannedLog] = field(default_factory=list)
     committed: list[LogPosition] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
 
@@ -82,64 +82,66 @@ class Remains:
         return [one for log in (*self.journals.values(), *self.mirrors) for one in log.spans]
 
     @property
-    def term(self) -> int:
+    def highest_term(self) -> int:
         """The highest Raft term that appears in any of the files."""
         return max([0, *(one.term for one in self.committed), *(log.term for log in self.journals.values())])
 
-    def add_mirrors(self, members: Sequence[Trace]) -> None:
+    def add_mirrors(self, members: Sequence[HistoryEvidence]) -> None:
         """Add the mirrors on all responding drives, except those whose history conflicts with the members or most
         mirrors.
 
         Raises Corrupt (NotMended) if conflicting histories are tied.
         """
-        found: list[tuple[Mirror, Trace]] = []
+        found: list[tuple[Mirror, HistoryEvidence]] = []
         for disk in local_nodes_only(self.config).chunkd:
             with suppress(TrilithError):
-                if isolated(partial(self._count_mirrors, disk), int, HANG_S):
+                if run_in_child_process(partial(self._count_mirrors, disk), int, DRIVE_TIMEOUT_S):
                     found += [
-                        (one, trace) for one in mirrors_on(self.config, disk) if (trace := self._read(one, members))
+                        (one, trace)
+                        for one in list_usable_mirrors(self.config, disk)
+                        if (trace := self._read_mirror_history(one, members))
                     ]
-        forks, is_decided = outvoted(found, lambda one, other: one[1].differs(other[1]))
+        forks, is_decided = find_minority_copies(found, lambda one, other: one[1].conflicts_with(other[1]))
         if not is_decided:
-            raise undecided([trace for _, trace in forks])
+            raise conflicting_histories_error([trace for _, trace in forks])
         for mirror, trace in found:
             if (mirror, trace) not in forks:
                 self._add_mirror(mirror, trace.log)
 
     def _count_mirrors(self, disk: ChunkdConfig) -> int:
-        return len(mirrors_on(self.config, disk))
+        return len(list_usable_mirrors(self.config, disk))
 
-    def _read(self, mirror: Mirror, members: Sequence[Trace]) -> Trace | None:
-        log = Log(f"the mirror in {mirror.folder.parents[1].resolve()}", mirror.cluster_id)
+    def _read_mirror_history(self, mirror: Mirror, members: Sequence[HistoryEvidence]) -> HistoryEvidence | None:
+        log = ScannedLog(f"the mirror in {mirror.folder.parents[1].resolve()}", mirror.cluster_id)
         try:
-            log.read(SegmentFile(*mirror.log_place()))
+            log.scan_segment(SegmentFile(*mirror.locate_log()))
             landmarks = log.landmarks()
             # The mirror's log entries are useful even if its database copy is damaged.
             with suppress(TrilithError, OSError):
-                landmarks += landmarks_in(mirror.base, mirror.cluster_id)
-            if any(map((trace := Trace(landmarks, log)).differs, members)):
+                landmarks += read_database_landmarks(mirror.base_file, mirror.cluster_id)
+            if any(map((trace := HistoryEvidence(landmarks, log)).conflicts_with, members)):
                 raise Corrupt("MirrorDamaged", "its history conflicts with the journal")
         except (TrilithError, OSError) as error:
-            self.faults.append(f"{log.source}: {reason_of(error)}")
+            self.faults.append(f"{log.source}: {error_message(error)}")
             return None
         return trace
 
-    def _add_mirror(self, mirror: Mirror, log: Log) -> None:
+    def _add_mirror(self, mirror: Mirror, log: ScannedLog) -> None:
         self.mirrors.append(log)
         self.committed += [one.end for one in log.spans]
         try:
-            base = read_manifest(mirror.base)
+            base = read_manifest(mirror.base_file)
             self.committed.append(start := LogPosition(base.term, base.index))
-            self.databases.append(Database(log.source, start, mirror.base, is_mirror=True))
+            self.databases.append(SourceDatabase(log.source, start, mirror.base_file, is_mirror=True))
         except (TrilithError, OSError) as error:
-            self.faults.append(f"{log.source}: {reason_of(error)}")
+            self.faults.append(f"{log.source}: {error_message(error)}")
 
-    def candidates(self) -> list[Candidate]:
+    def list_rebuild_candidates(self) -> list[RebuildCandidate]:
         """Return a way to rebuild the metadata for each surviving database, best first."""
-        found = (Candidate(one, furthest(self.spans, one.start)) for one in self.databases)
+        found = (RebuildCandidate(one, find_longest_route(self.spans, one.start)) for one in self.databases)
         return sorted(found, key=lambda one: one.route.rank, reverse=True)
 
-    def build(self, candidate: Candidate, store: Path) -> Built | None:
+    def build_database(self, candidate: RebuildCandidate, store: Path) -> RebuiltDatabase | None:
         """Durably build a candidate's database in the new folder `store`. Return None if the candidate is damaged.
 
         Raises OSError if the drive is full or read-only, Unavailable if the child process is killed, and UnknownMeaning
@@ -147,21 +149,23 @@ class Remains:
         """
         shutil.rmtree(store, ignore_errors=True)
         try:
-            return isolated(partial(_build, self.config, candidate, store), Built)
+            return run_in_child_process(
+                partial(_build_database_in_process, self.config, candidate, store), RebuiltDatabase
+            )
         except (Corrupt, Refused, OSError) as error:
-            if isinstance(error, OSError) and error.errno in (*UNWRITABLE, *NO_DAMAGE):
+            if isinstance(error, OSError) and error.errno in (*UNWRITABLE_ERRNOS, *NON_DAMAGE_ERRNOS):
                 raise
-            self.faults.append(f"{candidate.database.source or 'the log'}: {reason_of(error)}")
+            self.faults.append(f"{candidate.database.source or 'the log'}: {error_message(error)}")
             return None
 
 
-def undecided(traces: Sequence[Trace]) -> Corrupt:
+def conflicting_histories_error(traces: Sequence[HistoryEvidence]) -> Corrupt:
     """Build the error for sources with conflicting histories when no history has more sources than the others."""
     names = " and ".join(one.log.source for one in traces)
     return Corrupt("NotMended", f"{names} have different histories, because a copy of the cluster has run on its own")
 
 
-def _build(config: Config, candidate: Candidate, folder: Path) -> Built:
+def _build_database_in_process(config: Config, candidate: RebuildCandidate, folder: Path) -> RebuiltDatabase:
     cluster_id, limits, members = config.cluster_id, config.limits, initial_membership(config)
     if candidate.database.file is None:
         level = config.founding_level
@@ -170,6 +174,6 @@ def _build(config: Config, candidate: Candidate, folder: Path) -> Built:
         copy_rows(candidate.database.file, folder, limits.map_bytes)
     with closing(Store.open(folder, cluster_id=cluster_id, limits=limits, initial_membership=members)) as store:
         store.verify_rows()
-        apply_all(store, candidate.route.entries())
+        apply_entries_in_batches(store, candidate.route.entries())
         store.sync()
-        return Built(store.membership, store.state_time_ms)
+        return RebuiltDatabase(store.membership, store.state_time_ms)

@@ -4,9 +4,9 @@ import msgspec
 
 from metaraft.protocol.classes import CLASS_NAMES
 from metaraft.protocol.model import DefinedClass
-from metaraft.rows.schema import Kind, Reader, prefix, successor
+from metaraft.rows.schema import Kind, Reader, kind_prefix, prefix_range_end
 
-_CLASSES = prefix(Kind.CLASS)
+_CLASSES = kind_prefix(Kind.CLASS)
 
 _decode = msgspec.msgpack.Decoder(DefinedClass).decode
 
@@ -23,4 +23,4 @@ def find_class(rows: Reader, name: str) -> DefinedClass | None:
 
 def all_classes(rows: Reader) -> dict[str, DefinedClass]:
     """Return all storage classes except STANDARD, by name."""
-    return {key[1:].decode(): _decode(value) for key, value in rows.scan(_CLASSES, successor(_CLASSES))}
+    return {key[1:].decode(): _decode(value) for key, value in rows.scan(_CLASSES, prefix_range_end(_CLASSES))}

@@ -21,7 +21,7 @@ from metaraft.rows.thread_reader import ThreadReader
 from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
-SLOW_S = 0.002
+SLOW_READ_S = 0.002
 """The duration above which a read with page faults counts as slow. Faster reads stay on the event loop, where their
 page faults cost less than a thread would."""
 
@@ -36,7 +36,7 @@ because any page cache evicts single pages now and then, and threads double the 
 THREADS_MAX = 64
 """The maximum number of reader threads in one process. This many concurrent reads are enough to keep an SSD busy."""
 
-_SAMPLES = 64
+_FAULT_SAMPLES = 64
 
 
 class MayBlock(BaseException):
@@ -46,12 +46,12 @@ class MayBlock(BaseException):
     """
 
 
-def major_faults() -> int:
+def count_major_faults() -> int:
     """Return the number of major page faults of this thread, which are the faults that had to wait for a drive."""
     return resource.getrusage(resource.RUSAGE_THREAD).ru_majflt
 
 
-class ColdPages:
+class PageFaultTracker:
     """Tracks page faults to decide whether a database counts as cold (not in the page cache) in this process."""
 
     faults_until = -inf
@@ -61,68 +61,68 @@ class ColdPages:
         """Whether the database is too large to stay in the page cache."""
         self.read_began = -inf
         """The monotonic time at which the latest read on the event loop began."""
-        self._loop_faults = major_faults()
-        self._waits_s = deque[float](maxlen=_SAMPLES)
+        self._loop_faults = count_major_faults()
+        self._waits_s = deque[float](maxlen=_FAULT_SAMPLES)
 
     @property
-    def has_faults(self) -> bool:
+    def has_recent_faults(self) -> bool:
         """Whether a slow page fault has occurred recently."""
         return time.monotonic() < self.faults_until
 
     @property
     def is_cold(self) -> bool:
-        return self.is_large or self.has_faults
+        return self.is_large or self.has_recent_faults
 
     @property
-    def page_s(self) -> float:
+    def page_read_s(self) -> float:
         """The estimated time that the drive needs to read a page, or 0 if there are too few recent page faults.
 
         Busy CPUs lengthen many waits, so the estimate is based on the shorter waits.
         """
         waits_s = sorted(self._waits_s.copy())
-        return waits_s[_SAMPLES // 8] if self.has_faults and len(waits_s) == _SAMPLES else 0.0
+        return waits_s[_FAULT_SAMPLES // 8] if self.has_recent_faults and len(waits_s) == _FAULT_SAMPLES else 0.0
 
-    def measured[*A, T](self, work: Callable[[*A], T], *arguments: *A) -> T:
+    def call_and_record_faults[*A, T](self, work: Callable[[*A], T], *arguments: *A) -> T:
         """Call `work`, which uses the database, and record its page faults. May be called in any thread."""
-        began, before = time.monotonic(), major_faults()
+        began, before = time.monotonic(), count_major_faults()
         result = work(*arguments)
-        if faults := major_faults() - before:
+        if faults := count_major_faults() - before:
             self._waits_s.append(((now := time.monotonic()) - began) / faults)
-            if now > began + SLOW_S:
-                self._note_slow(began, now)
+            if now > began + SLOW_READ_S:
+                self._record_slow_fault(began, now)
         return result
 
-    def check_loop(self) -> float:
+    def check_event_loop_faults(self) -> float:
         """Check whether a slow read on the event loop has had page faults, and return the time of the next check.
 
         Raises MayBlock if it has.
         """
-        now, before, self._loop_faults = time.monotonic(), self._loop_faults, major_faults()
+        now, before, self._loop_faults = time.monotonic(), self._loop_faults, count_major_faults()
         if self._loop_faults > before:
-            self._note_slow(self.read_began, now)
+            self._record_slow_fault(self.read_began, now)
             raise MayBlock
-        return now + SLOW_S
+        return now + SLOW_READ_S
 
-    def _note_slow(self, began: float, now: float) -> None:
+    def _record_slow_fault(self, began: float, now: float) -> None:
         cold_s = COLD_S if self.is_large else min(COLD_S, COLD_FACTOR * (now - began))
         self.faults_until = max(self.faults_until, now + cold_s)
 
 
-class Readers:
+class ReadTransactionRunner:
     """Runs functions in LMDB read transactions, either on the event loop or in a thread.
 
     Both ways raise Corrupt for a damaged database, lmdb.Error for other LMDB failures, and any error of the function.
     """
 
-    def __init__(self, tree: Tree, pages: ColdPages) -> None:
+    def __init__(self, tree: Tree, pages: PageFaultTracker) -> None:
         self.tree = tree
         self.pages = pages
         self._free = trio.Semaphore(THREADS_MAX)
         self._running: set[threading.Lock] = set()
-        self._ended: list[Any] = []
+        self._finished_transactions: list[Any] = []
 
     @property
-    def is_full(self) -> bool:
+    def are_all_threads_busy(self) -> bool:
         """Whether all reader threads are busy, so that a new read would have to wait."""
         return not self._free.value
 
@@ -137,11 +137,11 @@ class Readers:
         pages.read_began = now
         txn, gaps = self.tree.begin()
         with txn:
-            rows = GapVerifyingReader(txn, gaps, now + SLOW_S, pages.check_loop)
+            rows = GapVerifyingReader(txn, gaps, now + SLOW_READ_S, pages.check_event_loop_faults)
             result = read(rows, *arguments)
         if time.monotonic() > rows.check_at:
             with suppress(MayBlock):
-                pages.check_loop()
+                pages.check_event_loop_faults()
         return result
 
     async def read_in_thread[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
@@ -155,7 +155,7 @@ class Readers:
         (running := threading.Lock()).acquire()
         self._running.add(running)
 
-        def end() -> None:
+        def signal_finished() -> None:
             self._free.release()
             done.set()
 
@@ -164,7 +164,7 @@ class Readers:
             self._running.remove(running)
             running.release()
             with suppress(trio.RunFinishedError):
-                token.run_sync_soon(end)
+                token.run_sync_soon(signal_finished)
 
         trio.lowlevel.start_thread_soon(lambda: self._read(read, *arguments), deliver)
         await done.wait()
@@ -173,11 +173,11 @@ class Readers:
     def _read[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
         # Acquiring an LMDB reader slot needs a lock, which a paused process could hold forever. So slots are reused: a
         # finished transaction keeps its slot, and py-lmdb reuses the transaction that was dropped last.
-        del self._ended[-1:]
+        del self._finished_transactions[-1:]
         txn, gaps = self.tree.begin()
         with txn:
-            result = self.pages.measured(read, ThreadReader(txn, gaps), *arguments)
-        self._ended.append(txn)
+            result = self.pages.call_and_record_faults(read, ThreadReader(txn, gaps), *arguments)
+        self._finished_transactions.append(txn)
         return result
 
     def join(self) -> None:

@@ -3,9 +3,9 @@
 import msgspec
 
 from metaraft.protocol.commands.edges import EDGE_NAME_BYTES_MAX, Edge
-from metaraft.rows.schema import Kind, Reader, prefix, successor
+from metaraft.rows.schema import Kind, Reader, kind_prefix, prefix_range_end
 
-_EDGES = prefix(Kind.EDGE)
+_EDGES = kind_prefix(Kind.EDGE)
 
 _decode = msgspec.msgpack.Decoder(Edge).decode
 
@@ -22,4 +22,4 @@ def find_edge(rows: Reader, name: str) -> Edge | None:
 
 def all_edges(rows: Reader) -> tuple[Edge, ...]:
     """Return all edge servers, sorted by name."""
-    return tuple(_decode(value) for _, value in rows.scan(_EDGES, successor(_EDGES)))
+    return tuple(_decode(value) for _, value in rows.scan(_EDGES, prefix_range_end(_EDGES)))

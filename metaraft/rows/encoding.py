@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 
 from metaraft.protocol.levels import added_fields, fields_containing
-from metaraft.protocol.struct_functions import compiled, is_set, tuple_fields
+from metaraft.protocol.struct_functions import compile_struct_function, differs_from_default_source, tuple_fields
 
-type _Trim = Callable[[Any], object]
+type _FieldTrimmer = Callable[[Any], object]
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -26,57 +26,57 @@ def encode_row(value: object) -> bytes:
     return _encode(value if trim is None else trim(value))
 
 
-class _Trimmers(dict[type, _Trim | None]):
-    """Caches the result of `_trimmer` for each type. A lookup in this dictionary is faster than a call of
+class _FieldTrimmerCache(dict[type, _FieldTrimmer | None]):
+    """Caches the result of `_make_field_trimmer` for each type. A lookup in this dictionary is faster than a call of
     `functools.cache` (measured)."""
 
-    def __missing__(self, kind: type) -> _Trim | None:
-        trim = self[kind] = _trimmer(kind)
+    def __missing__(self, kind: type) -> _FieldTrimmer | None:
+        trim = self[kind] = _make_field_trimmer(kind)
         return trim
 
 
-_trimmers = _Trimmers()
+_trimmers = _FieldTrimmerCache()
 
 
-def _trimmed_items(items: Iterable[object]) -> list[object]:
+def _trim_item_fields(items: Iterable[object]) -> list[object]:
     return [item if (trim := _trimmers[type(item)]) is None else trim(item) for item in items]
 
 
-def _trimmer(kind: type) -> _Trim | None:
+def _make_field_trimmer(kind: type) -> _FieldTrimmer | None:
     """Return a function that strips the unused fields of later releases from values of a type, or None if the type
     cannot have such fields."""
     if kind in (tuple, list):
-        return _trimmed_items
+        return _trim_item_fields
     if kind is dict:
-        return lambda items: dict(zip(items, _trimmed_items(items.values()), strict=True))
-    return _struct_trimmer(kind) if issubclass(kind, msgspec.Struct) else None
+        return lambda items: dict(zip(items, _trim_item_fields(items.values()), strict=True))
+    return _compile_struct_trimmer(kind) if issubclass(kind, msgspec.Struct) else None
 
 
-def _struct_trimmer(kind: type[msgspec.Struct]) -> _Trim | None:
+def _compile_struct_trimmer(kind: type[msgspec.Struct]) -> _FieldTrimmer | None:
     config, added, names = kind.__struct_config__, added_fields(kind), kind.__struct_fields__
     nested, tuples = fields_containing(kind, lambda one: hasattr(one, "added")), tuple_fields(kind)
     if not (added or nested):
         return None
 
-    def trimmed(name: str) -> str:
+    def field_expression(name: str) -> str:
         if name not in nested:
             return f"value.{name}"
         if name in tuples:
             return f"[item if (trim := trimmers[type(item)]) is None else trim(item) for item in value.{name}]"
         return f"(value.{name} if (trim := trimmers[type(value.{name})]) is None else trim(value.{name}))"
 
-    def first_fields(count: int) -> str:
+    def first_fields_expression(count: int) -> str:
         items = [] if config.tag is None else [(config.tag_field, repr(config.tag))]
-        items += zip(kind.__struct_encode_fields__[:count], map(trimmed, names[:count]), strict=True)
+        items += zip(kind.__struct_encode_fields__[:count], map(field_expression, names[:count]), strict=True)
         if config.array_like:
             return "(" + "".join(f"{item}, " for _, item in items) + ")"
         return "{" + ", ".join(f"{key!r}: {item}" for key, item in items) + "}"
 
     lines = [
-        f"if {is_set(name, default)}: return {first_fields(names.index(name) + 1)}"
+        f"if {differs_from_default_source(name, default)}: return {first_fields_expression(names.index(name) + 1)}"
         for name, default, _ in reversed(added)
     ]
     defaults = {f"default_{name}": default for name, default, _ in added}
-    return compiled(
-        kind, [*lines, f"return {first_fields(len(names) - len(added))}"], {"trimmers": _trimmers} | defaults
+    return compile_struct_function(
+        kind, [*lines, f"return {first_fields_expression(len(names) - len(added))}"], {"trimmers": _trimmers} | defaults
     )

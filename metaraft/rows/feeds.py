@@ -6,7 +6,16 @@ import msgspec
 
 from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription, SubscriptionId
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import REVISION_MAX, VERSION_HEAD_BYTES, Kind, Reader, Rows, bucket_key, space_key, successor
+from metaraft.rows.schema import (
+    REVISION_MAX,
+    VERSION_HEAD_BYTES,
+    Kind,
+    Reader,
+    Rows,
+    bucket_key,
+    prefix_range_end,
+    space_key,
+)
 
 CHANGED_FEEDS_MAX = 32
 """The maximum number of feeds that `ChangedFeeds` lists. If more have changed, a waiting process reads all feeds that
@@ -28,17 +37,17 @@ def subscription_key(space: int, name: SubscriptionId) -> bytes:
 
 def changes_after(rows: Reader, space: int, bucket_id: int, cursor: int) -> Iterator[tuple[bytes, bytes]]:
     """Return an iterator over the rows of a feed's changes after a cursor."""
-    return rows.scan(*_range_after(space, bucket_id, cursor))
+    return rows.scan(*_change_key_range_after(space, bucket_id, cursor))
 
 
-def first_change(rows: Reader, space: int, bucket_id: int, cursor: int) -> Change | None:
+def first_change_after(rows: Reader, space: int, bucket_id: int, cursor: int) -> Change | None:
     """Return the first change of a feed after a cursor, or None. Costs one seek."""
-    row = rows.first(*_range_after(space, bucket_id, cursor))
+    row = rows.first(*_change_key_range_after(space, bucket_id, cursor))
     return None if row is None else decode_change(row[1])
 
 
-def _range_after(space: int, bucket_id: int, cursor: int) -> tuple[bytes, bytes]:
-    return change_key(space, bucket_id, cursor) + b"\x00", successor(bucket_key(space, bucket_id, Kind.CHANGE))
+def _change_key_range_after(space: int, bucket_id: int, cursor: int) -> tuple[bytes, bytes]:
+    return change_key(space, bucket_id, cursor) + b"\x00", prefix_range_end(bucket_key(space, bucket_id, Kind.CHANGE))
 
 
 def feed_of(rows: Reader, space: int, bucket_id: int) -> Feed | None:
@@ -47,9 +56,9 @@ def feed_of(rows: Reader, space: int, bucket_id: int) -> Feed | None:
     return None if row is None else decode_feed(row)
 
 
-def feeds_from(rows: Reader, space: int, bucket_id: int = 0) -> Iterator[Feed]:
+def feeds_from_bucket_id(rows: Reader, space: int, bucket_id: int = 0) -> Iterator[Feed]:
     """Return an iterator over the change feeds of the buckets whose id is at least `bucket_id`."""
-    found = rows.scan(bucket_key(space, bucket_id, Kind.FEED), successor(space_key(space, Kind.FEED)))
+    found = rows.scan(bucket_key(space, bucket_id, Kind.FEED), prefix_range_end(space_key(space, Kind.FEED)))
     return (decode_feed(value) for _, value in found)
 
 
@@ -62,13 +71,13 @@ def changed_feeds_of(rows: Reader, space: int) -> ChangedFeeds:
 
 def subscriptions_of(rows: Reader, space: int, bucket_id: int) -> list[Subscription]:
     start = bucket_key(space, bucket_id, Kind.SUBSCRIPTION)
-    return [_decode_subscription(value) for _, value in rows.scan(start, successor(start))]
+    return [_decode_subscription(value) for _, value in rows.scan(start, prefix_range_end(start))]
 
 
-def subscriptions_to(rows: Reader, space: int, target: str) -> list[Subscription]:
+def subscriptions_of_target(rows: Reader, space: int, target: str) -> list[Subscription]:
     """Return the subscriptions of a target in all buckets. Reads the rows of all subscriptions."""
     start, name = space_key(space, Kind.SUBSCRIPTION), target.encode()
-    found = rows.scan(start, successor(start))
+    found = rows.scan(start, prefix_range_end(start))
     return [_decode_subscription(value) for key, value in found if key[VERSION_HEAD_BYTES:] == name]
 
 
@@ -120,7 +129,7 @@ class FeedCache:
             changed_feeds = self._used[key] = changed_feeds_of(self._rows, space)
         return changed_feeds
 
-    def announce(self, space: int, bucket_id: int, revision: int) -> None:
+    def mark_changed(self, space: int, bucket_id: int, revision: int) -> None:
         """Record that a feed has changed at a revision, so that the processes that watch it are notified."""
         changed_feeds = self.changed_feeds(space)
         changed_feeds.latest.pop(bucket_id, None)

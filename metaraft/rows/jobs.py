@@ -13,19 +13,19 @@ from msgspec.structs import replace
 
 from cluster.limits import KEY_BYTES_MAX, KIB
 from metaraft.protocol.commands.jobs import STEPS_MAX
-from metaraft.protocol.commands.transactions import PIECES_MAX
-from metaraft.protocol.jobs import BucketJob, Scope
+from metaraft.protocol.commands.transactions import TRANSACTION_PIECES_MAX
+from metaraft.protocol.jobs import BucketJob, JobScope
 from metaraft.protocol.model import DeleteMarker, Inline, Parts, Version
-from metaraft.protocol.queries.jobs import Pair
-from metaraft.rows.bucket_snapshots.differences import differences
-from metaraft.rows.bucket_snapshots.view import View
-from metaraft.rows.schema import Kind, Reader, bucket_key, space_key, successor
+from metaraft.protocol.queries.jobs import SourceTargetPair
+from metaraft.rows.bucket_snapshots.differences import compare_views
+from metaraft.rows.bucket_snapshots.view import BucketView
+from metaraft.rows.schema import Kind, Reader, bucket_key, prefix_range_end, space_key
 
-EXAMINED_MAX = 1000
+PAGE_KEYS_MAX = 1000
 """The maximum number of keys that are examined for one page of a job's work. The limit bounds the time to read the
 page."""
 
-REFERENCES_MAX = 1000
+PAGE_REFERENCES_MAX = 1000
 """The number of chunk references after which a page of a job's work ends, as for all background work. The first page of
 a rename may have as many references as a transaction, because a rename that fits in one page is atomic."""
 
@@ -38,13 +38,13 @@ _encode = msgspec.msgpack.Encoder().encode
 _NO_BODY, _NO_CHUNKS = Inline(b""), Parts(())
 
 
-class Page(NamedTuple):
+class JobPage(NamedTuple):
     """One page of a job's work: the `pairs` of objects to change, and the number of `unchanged` keys between them.
 
     `until` is the last key that was examined, or None if no keys are left.
     """
 
-    pairs: tuple[Pair, ...]
+    pairs: tuple[SourceTargetPair, ...]
     unchanged: int
     until: str | None
 
@@ -65,51 +65,57 @@ def find_job(rows: Reader, space: int, job_id: int) -> BucketJob | None:
 def jobs_of(rows: Reader, space: int, kind: Kind = Kind.JOB) -> list[BucketJob]:
     """Return the running jobs, or the finished jobs if `kind` is ENDED_JOB, oldest first."""
     start = space_key(space, kind)
-    return [decode_job(value) for _, value in rows.scan(start, successor(start))]
+    return [decode_job(value) for _, value in rows.scan(start, prefix_range_end(start))]
 
 
-def object_in(view: View, key: str) -> Version | None:
+def current_object_in_view(view: BucketView, key: str) -> Version | None:
     """Return the current version of a key in a view, or None if there is none or it is a delete marker."""
     encoded = key.encode()
-    row = view.current(encoded) if 0 < len(encoded) <= KEY_BYTES_MAX else None
-    version = None if row is None else view.version(row)
+    row = view.current_version_row(encoded) if 0 < len(encoded) <= KEY_BYTES_MAX else None
+    version = None if row is None else view.decode_version(row)
     return None if version is None or isinstance(version.body, DeleteMarker) else version
 
 
-def page_of(scope: Scope, source: View, target: View, after: str) -> Page:
+def read_job_page(scope: JobScope, source: BucketView, target: BucketView, after: str) -> JobPage:
     """Return the next page of keys that a job has to change, starting after the key `after`."""
-    pairs: list[Pair] = []
+    pairs: list[SourceTargetPair] = []
     unchanged = pieces = size = 0
-    pieces_max = PIECES_MAX if scope.kind == "rename" and not after else REFERENCES_MAX
-    for examined, (key, pair, is_equal) in enumerate(_compared(scope, source, target, after)):
-        if examined == EXAMINED_MAX or (pair and (len(pairs) == STEPS_MAX or pieces > pieces_max)):
-            return Page(tuple(pairs), unchanged, after)
+    pieces_max = TRANSACTION_PIECES_MAX if scope.kind == "rename" and not after else PAGE_REFERENCES_MAX
+    for examined, (key, pair, is_equal) in enumerate(_compare_source_and_target(scope, source, target, after)):
+        if examined == PAGE_KEYS_MAX or (pair and (len(pairs) == STEPS_MAX or pieces > pieces_max)):
+            return JobPage(tuple(pairs), unchanged, after)
         unchanged, after = unchanged + is_equal, key
         if pair is not None:
-            pieces += _pieces(pair.source)
-            fields = key, _bare(pair.source), _bare(pair.target)
+            pieces += _count_chunk_references(pair.source)
+            fields = key, _without_content(pair.source), _without_content(pair.target)
             has_chunks = pair.source is not None and isinstance(pair.source.body, Parts)
-            pairs.append(Pair(key, _bare(pair.source, _NO_CHUNKS) if has_chunks else fields[1], fields[2], unchanged))
+            pairs.append(
+                SourceTargetPair(
+                    key, _without_content(pair.source, _NO_CHUNKS) if has_chunks else fields[1], fields[2], unchanged
+                )
+            )
             if (size := size + len(_encode(fields))) > PAGE_BYTES_MAX:
-                return Page(tuple(pairs), unchanged, after)
-    return Page(tuple(pairs), unchanged, None)
+                return JobPage(tuple(pairs), unchanged, after)
+    return JobPage(tuple(pairs), unchanged, None)
 
 
-def _compared(scope: Scope, source: View, target: View, after: str) -> Iterator[tuple[str, Pair | None, bool]]:
+def _compare_source_and_target(
+    scope: JobScope, source: BucketView, target: BucketView, after: str
+) -> Iterator[tuple[str, SourceTargetPair | None, bool]]:
     """Yield each key that has ever existed in the source, with two values: its pair of objects if the job must change
     the key, and whether the source and the target have equal objects."""
     is_restore = scope.kind == "restore"
-    other = target if is_restore else View(source.rows, source.bucket, 0)
-    for one in differences(other, source, scope.prefix.encode(), after.encode(), for_restore=is_restore):
+    other = target if is_restore else BucketView(source.rows, source.bucket, 0)
+    for one in compare_views(other, source, scope.prefix.encode(), after.encode(), for_restore=is_restore):
         key = one.key.decode()
         if not one.changed:
-            yield key, None, is_restore and object_in(source, key) is not None
+            yield key, None, is_restore and current_object_in_view(source, key) is not None
         else:
-            old = object_in(target, scope.target_key(key)) if scope.kind == "rename" else one.old
-            yield key, Pair(key, one.new, old), False
+            old = current_object_in_view(target, scope.target_key(key)) if scope.kind == "rename" else one.old
+            yield key, SourceTargetPair(key, one.new, old), False
 
 
-def _pieces(version: Version | None) -> int:
+def _count_chunk_references(version: Version | None) -> int:
     """Return how many chunk rows a copy of a version changes. The result is 0 for a multipart upload, whose parts are
     shared as a unit."""
     if version is None or not isinstance(version.body, Parts):
@@ -117,5 +123,5 @@ def _pieces(version: Version | None) -> int:
     return sum(len(part.chunks) for part in version.body.parts)
 
 
-def _bare(version: Version | None, body: Inline | Parts = _NO_BODY) -> Version | None:
+def _without_content(version: Version | None, body: Inline | Parts = _NO_BODY) -> Version | None:
     return version and replace(version, body=body, headers={}, user_metadata={}, checksums={}, replicas=None)

@@ -20,7 +20,13 @@ import lmdb
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MAP_BYTES_MIN
 from cluster.machine import memory_bytes
-from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, seal_and_hash, unseal
+from metaraft.rows.checksums import (
+    SET_HASH_MODULUS,
+    append_checksum,
+    append_checksum_and_hash,
+    row_hash,
+    verify_and_strip_checksum,
+)
 
 type _Transaction = lmdb.Transaction[bytes]
 type _Cursor = lmdb.Cursor[bytes]
@@ -29,7 +35,7 @@ LMDB_MAJOR = 1
 
 DATA_FILE = "data.mdb"
 
-_ADDRESS_BYTES_MIN = GIB
+_ADDRESS_SPACE_BYTES_MIN = GIB
 """The smallest memory map with which it is worth opening a database that will grow."""
 
 _MAP_BYTES_MAX = 16 * 1024 * GIB
@@ -39,7 +45,7 @@ _READERS_MAX = 8192
 """The maximum number of concurrent read transactions in all processes of a host. Each one in use takes 64 bytes of the
 lock table."""
 
-_OWN_READERS_MAX = 126
+_PRIVATE_READERS_MAX = 126
 """The maximum number of read transactions if the lock table is a file on the drive, which no other process uses. This
 is LMDB's default."""
 
@@ -50,7 +56,7 @@ SHRINK_BYTES_MIN = 1800
 """Values up to this size are overwritten in place. A larger value is deleted before a shorter value replaces it,
 because LMDB would otherwise leak pages."""
 
-_DAMAGE = (
+_CORRUPTION_ERRORS = (
     lmdb.CorruptedError,
     lmdb.PageNotFoundError,
     lmdb.InvalidError,
@@ -70,17 +76,17 @@ class MapFull(OSError):
 
 
 @contextlib.contextmanager
-def errors(path: object) -> Iterator[None]:
+def translate_lmdb_errors(path: object) -> Iterator[None]:
     """Convert LMDB errors inside the `with` block to `Corrupt` or OSError."""
     try:
         yield
     except lmdb.Error as error:
-        raise translated(error, path) from error
+        raise convert_lmdb_error(error, path) from error
 
 
-def translated(error: lmdb.Error, path: object) -> Corrupt | OSError:
+def convert_lmdb_error(error: lmdb.Error, path: object) -> Corrupt | OSError:
     """Convert an LMDB error to `Corrupt` if the file is damaged, and otherwise to OSError."""
-    if isinstance(error, _DAMAGE):
+    if isinstance(error, _CORRUPTION_ERRORS):
         return Corrupt("StoreRot", f"the database {path} is damaged: {error}")
     if isinstance(error, lmdb.MapFullError):
         return MapFull(errno.ENOSPC, f"the database {path} is full: limits.map_bytes is reached")
@@ -110,7 +116,7 @@ def open_environment(
     size = map_bytes
     while True:
         try:
-            with errors(directory):
+            with translate_lmdb_errors(directory):
                 return lmdb.open(
                     str(through or directory),
                     map_size=size,
@@ -120,22 +126,22 @@ def open_environment(
                     lock=through is not None,
                     readahead=readahead,
                     max_spare_txns=4,
-                    max_readers=_READERS_MAX if through not in (None, directory) else _OWN_READERS_MAX,
+                    max_readers=_READERS_MAX if through not in (None, directory) else _PRIVATE_READERS_MAX,
                     lib_version=LMDB_MAJOR,
                 )
         except OSError as error:
             if error.errno != errno.ENOMEM:
                 raise
-            if size <= _ADDRESS_BYTES_MIN:
+            if size <= _ADDRESS_SPACE_BYTES_MIN:
                 message = (
                     f"{directory}: this process has less than {size} bytes of address space left for its database"
                     f" (`ulimit -v`; limits.map_bytes is {map_bytes})"
                 )
                 raise Refused("NoAddressSpace", message, limit={"map_bytes": map_bytes}) from error
-            size = max(_ADDRESS_BYTES_MIN, size // 2)
+            size = max(_ADDRESS_SPACE_BYTES_MIN, size // 2)
 
 
-def cached_bytes_max() -> int:
+def cacheable_database_bytes() -> int:
     """Return the size of the largest database that is expected to stay in the page cache.
 
     That is a quarter of the memory, because processes, chunks and other members need the rest.
@@ -143,12 +149,12 @@ def cached_bytes_max() -> int:
     return memory_bytes() // 4
 
 
-def open_file(file: Path, *, readahead: bool = True) -> lmdb.Environment:
+def open_file_read_only(file: Path, *, readahead: bool = True) -> lmdb.Environment:
     """Open a database file read-only. No other process may change the file. Nothing is written, not even a lock
     file."""
     size = file.stat().st_size
     # read-ahead only helps for a compacted copy, whose pages are in key order.
-    if file.name == DATA_FILE and size > cached_bytes_max():
+    if file.name == DATA_FILE and size > cacheable_database_bytes():
         readahead = False
     return lmdb.open(
         str(file),
@@ -174,17 +180,17 @@ def tree_bytes(rows: "lmdb.Environment | lmdb.Transaction[Any]") -> int:
     return int((found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"] + 2) * found["psize"])
 
 
-def checked_rows(txn: _Transaction, place: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Yield every row from the key `place` on, as (key, stored bytes, value).
+def iter_verified_rows(txn: _Transaction, start: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
+    """Yield every row from the key `start` on, as (key, stored bytes, value).
 
     Each row is also looked up by its key. The lookup detects damage that a scan misses: a damaged page higher in the
     tree can hide a row from lookups. Raises Corrupt if a checksum is wrong (RowRot) or a lookup fails (StoreRot).
     """
     cursor = txn.cursor()
-    if not cursor.set_range(place):
+    if not cursor.set_range(start):
         return
     for key, stored in cursor:
-        value = unseal(key, stored)
+        value = verify_and_strip_checksum(key, stored)
         if txn.get(key) != stored:
             raise Corrupt("StoreRot", f"the row {key.hex()} exists, but is not found by its key")
         yield key, stored, value
@@ -200,7 +206,7 @@ class LmdbReader:
 
     def get(self, key: bytes) -> bytes | None:
         stored = self._get(key)
-        return None if stored is None else unseal(key, stored)
+        return None if stored is None else verify_and_strip_checksum(key, stored)
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         cursor = self._cursor
@@ -209,7 +215,7 @@ class LmdbReader:
         if not cursor.set_range(start):
             return None
         key = cursor.key()
-        return None if key >= stop else (key, unseal(key, cursor.value()))
+        return None if key >= stop else (key, verify_and_strip_checksum(key, cursor.value()))
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         cursor = self._txn.cursor()
@@ -218,7 +224,7 @@ class LmdbReader:
         for key, stored in cursor:
             if key >= stop:
                 return
-            yield key, unseal(key, stored)
+            yield key, verify_and_strip_checksum(key, stored)
 
 
 class LmdbRows(LmdbReader):
@@ -238,10 +244,10 @@ class LmdbRows(LmdbReader):
         return self._sum % SET_HASH_MODULUS
 
     def put(self, key: bytes, value: bytes) -> None:
-        stored, by = seal_and_hash(key, value)
+        stored, by = append_checksum_and_hash(key, value)
         old = self._get(key)
         if old is not None:
-            unseal(key, old)
+            verify_and_strip_checksum(key, old)
             by -= row_hash(key, old)
             if len(old) > SHRINK_BYTES_MIN and len(stored) < len(old):
                 self._pop(key)
@@ -249,7 +255,7 @@ class LmdbRows(LmdbReader):
         self.changes.append((key, by))
 
     def insert(self, key: bytes, value: bytes) -> None:
-        stored, by = seal_and_hash(key, value)
+        stored, by = append_checksum_and_hash(key, value)
         new = self._put(key, stored, is_new=True)
         assert new, "an inserted row is new"
         self.changes.append((key, by))
@@ -257,12 +263,12 @@ class LmdbRows(LmdbReader):
     def delete(self, key: bytes) -> None:
         old = self._pop(key)
         assert old is not None, "a removed row is there"
-        unseal(key, old)
+        verify_and_strip_checksum(key, old)
         self.changes.append((key, -row_hash(key, old)))
 
-    def note(self, key: bytes, value: bytes) -> None:
+    def put_local(self, key: bytes, value: bytes) -> None:
         """Write a LOCAL row. Such a row belongs to this member only, and is not included in `set_hash`."""
-        self._put(key, seal(key, value), is_new=False)
+        self._put(key, append_checksum(key, value), is_new=False)
 
     def _put(self, key: bytes, stored: bytes, *, is_new: bool) -> bool:
         return self._txn.put(key, stored, overwrite=not is_new)

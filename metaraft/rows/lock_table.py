@@ -19,7 +19,7 @@ from metaraft.rows.lmdb import DATA_FILE
 
 LOCK_FILE = "lock.mdb"
 
-_IN_MEMORY = "/dev/shm"  # noqa: S108 - used only as the parent of a private temporary folder
+_SHARED_MEMORY_FOLDER = "/dev/shm"  # noqa: S108 - used only as the parent of a private temporary folder
 
 
 def create_lock_table() -> int | None:
@@ -28,7 +28,7 @@ def create_lock_table() -> int | None:
     table = None
     try:
         table = create_memory_file()
-        with linked_folder(Path(), table) as folder:
+        with folder_with_lock_table(Path(), table) as folder:
             (folder / LOCK_FILE).open("r+b").close()
     except OSError:
         if table is not None:
@@ -38,7 +38,7 @@ def create_lock_table() -> int | None:
 
 
 @contextmanager
-def linked_folder(directory: Path, table: int | None) -> Iterator[Path]:
+def folder_with_lock_table(directory: Path, table: int | None) -> Iterator[Path]:
     """Yield a folder through which LMDB can open the database in `directory` with the in-memory lock file `table`.
 
     Raises OSError if the temporary folder or its links cannot be created.
@@ -46,7 +46,9 @@ def linked_folder(directory: Path, table: int | None) -> Iterator[Path]:
     if table is None:
         yield directory
         return
-    with TemporaryDirectory(prefix="trilith-", dir=_IN_MEMORY if os.access(_IN_MEMORY, os.W_OK) else None) as name:
+    with TemporaryDirectory(
+        prefix="trilith-", dir=_SHARED_MEMORY_FOLDER if os.access(_SHARED_MEMORY_FOLDER, os.W_OK) else None
+    ) as name:
         Path(name, DATA_FILE).symlink_to(directory.absolute() / DATA_FILE)
         Path(name, LOCK_FILE).symlink_to(f"/proc/self/fd/{table}")
         yield Path(name)

@@ -14,8 +14,8 @@ from metaraft.protocol.model import (
     Bucket,
     Chunk,
     ChunkRef,
-    Coded,
     Disk,
+    ErasureCoded,
     Part,
     PartHead,
     Scheme,
@@ -31,30 +31,30 @@ from metaraft.rows.schema import (
     ACCESS_CHANGES_KEY,
     SCHEME_BYTES,
     STATE_KEY,
+    BucketNameRow,
     Kind,
-    Name,
     Reader,
     Space,
     State,
-    Trash,
+    TrashRow,
     bucket_key,
+    bucket_name_key,
     chunk_key,
     disk_key,
-    name_key,
+    kind_prefix,
     parse_scheme,
     part_key,
-    prefix,
+    prefix_range_end,
     scheme_bytes,
     space_key,
     stripe_key,
-    successor,
 )
 
 BUCKET_NAME_CHARACTERS_MAX = 255
 """The longest bucket name that is looked up. It is far above the length of a valid name, and far below the size limit
 of a row key."""
 
-decode_name = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Name).decode)
+decode_name = functools.lru_cache(1024)(msgspec.msgpack.Decoder(BucketNameRow).decode)
 decode_bucket = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Bucket).decode)
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
 decode_stripe = msgspec.msgpack.Decoder(Stripe).decode
@@ -62,7 +62,7 @@ decode_version = msgspec.msgpack.Decoder(Version).decode
 decode_upload = msgspec.msgpack.Decoder(Upload).decode
 decode_usage = msgspec.msgpack.Decoder(Usage).decode
 decode_space = msgspec.msgpack.Decoder(Space).decode
-decode_trash = msgspec.msgpack.Decoder(Trash).decode
+decode_trash = msgspec.msgpack.Decoder(TrashRow).decode
 decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_subjects = functools.lru_cache(1)(msgspec.msgpack.Decoder(tuple[int, ...]).decode)
 _decode_disk = msgspec.msgpack.Decoder(Disk).decode
@@ -72,19 +72,19 @@ decode_part_head = msgspec.msgpack.Decoder(PartHead).decode
 decode_part_chunks = msgspec.msgpack.Decoder(tuple[ChunkRef, ...]).decode
 
 
-def rows_below(rows: Reader, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+def rows_with_prefix(rows: Reader, start: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Return an iterator over the rows whose keys begin with `start`."""
-    return rows.scan(start, successor(start))
+    return rows.scan(start, prefix_range_end(start))
 
 
-def state_of(rows: Reader) -> State:
+def read_cluster_state(rows: Reader) -> State:
     row = rows.get(STATE_KEY)
     return State() if row is None else decode_state(row)
 
 
 def access_revision(rows: Reader) -> int:
     """Return the access revision, which counts the changes of access rules. 0 means unknown."""
-    return state_of(rows).access_revision
+    return read_cluster_state(rows).access_revision
 
 
 def feature_level(rows: Reader) -> int:
@@ -93,12 +93,12 @@ def feature_level(rows: Reader) -> int:
     This is for queries. Commands must use their `Counters`, because the row is updated only at the end of a
     transaction.
     """
-    return state_of(rows).level
+    return read_cluster_state(rows).level
 
 
-def passed_ms(rows: Reader) -> int:
+def verified_time_ms(rows: Reader) -> int:
     """Return the latest time that has verifiably passed. A wall clock that jumps ahead does not advance it."""
-    return state_of(rows).passed_ms
+    return read_cluster_state(rows).passed_ms
 
 
 def access_changes(rows: Reader) -> AccessChanges:
@@ -114,17 +114,17 @@ def access_changes_since(rows: Reader, known: int) -> tuple[int, Subjects]:
     No subjects are returned if `known` is 0.
     """
     revision = access_revision(rows)
-    return revision, access_changes(rows).after(known) if 0 < known < revision else ()
+    return revision, access_changes(rows).subjects_changed_after(known) if 0 < known < revision else ()
 
 
 def bucket_row(rows: Reader, name: str) -> bytes | None:
     """Return the encoded row of the bucket with this name, or None."""
     if not 0 < len(name) <= BUCKET_NAME_CHARACTERS_MAX:
         return None
-    place = rows.get(name_key(name))
-    if place is None:
+    name_row = rows.get(bucket_name_key(name))
+    if name_row is None:
         return None
-    where = decode_name(place)
+    where = decode_name(name_row)
     row = rows.get(bucket_key(where.space, where.bucket_id))
     assert row is not None, "a name leads to a bucket"
     return row
@@ -132,25 +132,25 @@ def bucket_row(rows: Reader, name: str) -> bytes | None:
 
 def find_bucket(rows: Reader, name: str) -> Bucket | Failed:
     row = bucket_row(rows, name)
-    return no_bucket(name) if row is None else decode_bucket(row)
+    return no_such_bucket_error(name) if row is None else decode_bucket(row)
 
 
-def no_bucket(name: str) -> Failed:
+def no_such_bucket_error(name: str) -> Failed:
     return refused("NoSuchBucket", f"there is no bucket {name!r}")
 
 
-def no_upload(upload_id: bytes) -> Failed:
+def no_such_upload_error(upload_id: bytes) -> Failed:
     return refused("NoSuchUpload", f"there is no upload {upload_id.hex()}")
 
 
-def note_holders(
+def collect_chunk_holders(
     rows: Reader, space: int, scheme: Scheme, chunks: Iterable[ChunkRef], holders: dict[bytes, tuple[bytes, ...]]
 ) -> None:
     """Look up the disks that store each of these chunks, and add them to `holders` by chunk id.
 
-    Does nothing for erasure-coded chunks; use `listed_stripe` for those.
+    Does nothing for erasure-coded chunks; use `describe_stripe` for those.
     """
-    if isinstance(scheme, Coded):
+    if isinstance(scheme, ErasureCoded):
         return
     in_key = scheme_bytes(scheme)
     for ref in chunks:
@@ -160,8 +160,8 @@ def note_holders(
             holders[ref.chunk_id] = decode_chunk(row).holders
 
 
-def listed_stripe(
-    rows: Reader, space: int, scheme: Coded, chunk_id: bytes, stripe: Stripe, registered: Container[bytes]
+def describe_stripe(
+    rows: Reader, space: int, scheme: ErasureCoded, chunk_id: bytes, stripe: Stripe, registered: Container[bytes]
 ) -> ListedStripe:
     """Return a description of a stripe that lists, for each fragment, the `registered` disks that store it."""
     in_key, fragments = scheme_bytes(scheme), []
@@ -178,7 +178,7 @@ def is_converting(rows: Reader, bucket: Bucket) -> bool:
     """Return whether a bucket has a pending conversion or rewrite, so that some of its data may not match its storage
     settings yet."""
     starts = (bucket_key(bucket.space, bucket.bucket_id, kind) for kind in (Kind.CONVERSION, Kind.REWRITE))
-    return any(rows.first(start, successor(start)) is not None for start in starts)
+    return any(rows.first(start, prefix_range_end(start)) is not None for start in starts)
 
 
 def lifecycle_scan(rows: Reader, bucket: Bucket) -> LifecycleScan:
@@ -194,9 +194,9 @@ def lifecycle_totals(rows: Reader, space: int) -> LifecycleTotals:
     return LifecycleTotals() if row is None else _decode_totals(row)
 
 
-def disks_of(rows: Reader) -> Iterator[Disk]:
+def all_disks(rows: Reader) -> Iterator[Disk]:
     """Return an iterator over all disks, including removed and replaced disks."""
-    return (_decode_disk(value) for _, value in rows_below(rows, prefix(Kind.DISK)))
+    return (_decode_disk(value) for _, value in rows_with_prefix(rows, kind_prefix(Kind.DISK)))
 
 
 class RegisteredDisks:
@@ -208,30 +208,30 @@ class RegisteredDisks:
 
     def __init__(self, rows: Reader) -> None:
         self._rows = rows
-        self._counts: dict[object, bool] = {}
+        self._is_registered: dict[object, bool] = {}
 
     def __contains__(self, disk_id: object) -> bool:
-        if disk_id not in self._counts:
+        if disk_id not in self._is_registered:
             row = self._rows.get(disk_key(disk_id)) if isinstance(disk_id, bytes) else None
-            self._counts[disk_id] = row is not None and _decode_disk(row).state != "removed"
-        return self._counts[disk_id]
+            self._is_registered[disk_id] = row is not None and _decode_disk(row).state != "removed"
+        return self._is_registered[disk_id]
 
 
 def chunk_schemes(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -> list[bytes]:
     """Return the schemes that have CHUNK rows (or STRIPE rows, depending on `kind`), encoded as in the row keys. Costs
     one seek per scheme."""
     start = space_key(space, kind)
-    stop = successor(start)
+    stop = prefix_range_end(start)
     size = len(start) + SCHEME_BYTES
     schemes = []
     position = start
     while (row := rows.first(position, stop)) is not None:
         schemes.append(row[0][len(start) : size])
-        position = successor(row[0][:size])
+        position = prefix_range_end(row[0][:size])
     return schemes
 
 
-def stored_codings(rows: Reader, space: int, rows_max: int) -> tuple[Coded, ...]:
+def erasure_schemes_in_use(rows: Reader, space: int, rows_max: int) -> tuple[ErasureCoded, ...]:
     """Return the erasure coding schemes that are in use.
 
     A scheme is in use if it has a referenced stripe, or more than `rows_max` stripes.
@@ -239,8 +239,8 @@ def stored_codings(rows: Reader, space: int, rows_max: int) -> tuple[Coded, ...]
     found = []
     for in_key in chunk_schemes(rows, space, Kind.STRIPE):
         scheme, start = parse_scheme(in_key), stripe_key(space, in_key, b"")
-        assert isinstance(scheme, Coded), "only coded schemes have stripes"
-        stripes = enumerate(rows_below(rows, start))
+        assert isinstance(scheme, ErasureCoded), "only coded schemes have stripes"
+        stripes = enumerate(rows_with_prefix(rows, start))
         if any(number == rows_max or decode_stripe(row).count for number, (_, row) in stripes):
             found.append(scheme)
     return tuple(found)

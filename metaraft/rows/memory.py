@@ -6,7 +6,7 @@ Equal rows have the same `set_hash` here and in the LMDB store, so the two store
 import bisect
 from collections.abc import Iterator
 
-from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal
+from metaraft.rows.checksums import SET_HASH_MODULUS, append_checksum, row_hash
 from metaraft.rows.schema import Kind
 
 
@@ -41,29 +41,29 @@ class MemoryRows:
         return next(self.scan(start, stop), None)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        place = bisect.bisect_left(self._keys, start)
-        while place < len(self._keys) and self._keys[place] < stop:
-            yield self._keys[place], self._values[self._keys[place]]
-            place += 1
+        index = bisect.bisect_left(self._keys, start)
+        while index < len(self._keys) and self._keys[index] < stop:
+            yield self._keys[index], self._values[self._keys[index]]
+            index += 1
 
     def put(self, key: bytes, value: bytes) -> None:
         if key in self._values:
-            self._note(key, -1)
+            self._update_set_hash(key, -1)
         else:
             bisect.insort(self._keys, key)
         self._values[key] = value
-        self._note(key, 1)
+        self._update_set_hash(key, 1)
 
     def insert(self, key: bytes, value: bytes) -> None:
         assert key not in self._values, "an inserted row is new"
         self.put(key, value)
 
     def delete(self, key: bytes) -> None:
-        self._note(key, -1)
+        self._update_set_hash(key, -1)
         del self._values[key]
         del self._keys[bisect.bisect_left(self._keys, key)]
 
-    def _note(self, key: bytes, sign: int) -> None:
+    def _update_set_hash(self, key: bytes, sign: int) -> None:
         if key[0] != Kind.LOCAL:
-            term = row_hash(key, seal(key, self._values[key]))
+            term = row_hash(key, append_checksum(key, self._values[key]))
             self.set_hash = (self.set_hash + sign * term) % SET_HASH_MODULUS

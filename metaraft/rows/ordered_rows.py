@@ -16,16 +16,16 @@ import lmdb
 
 from cluster.errors import Corrupt
 from cluster.linux import IS_LINUX, libc
-from metaraft.rows.tree import END, Root, Tree
+from metaraft.rows.tree import MAX_KEY, Root, Tree
 
-_LEAVES = 32
+_PREFETCH_LEAVES = 32
 """The number of leaf pages that are prefetched together. At most twice as many are outstanding, which is enough to keep
 an SSD busy."""
 
 _RUN_PAGES_MAX = 32  # pages per madvise call; the kernel may ignore the rest of a longer request
 
 
-class OrderedRows:
+class PrefetchingReader:
     """Reads the rows of a transaction in key order, and prefetches their pages. The transaction must have just begun.
 
     Damage in the tree raises no error here; it only stops the prefetching.
@@ -36,7 +36,7 @@ class OrderedRows:
         self._txn = txn
         self._root: Root | None = None
         with suppress(Corrupt):  # also raised if two commits have overwritten the header since the transaction began
-            self._root = tree.root(txn.id()) if IS_LINUX else None
+            self._root = tree.read_root(txn.id()) if IS_LINUX else None
         pages = txn.stat()
         self._has_long_values = 16 * pages["overflow_pages"] > pages["leaf_pages"]
 
@@ -47,41 +47,45 @@ class OrderedRows:
         Raises lmdb.Error if LMDB fails.
         """
         cursor = self._txn.cursor()
-        return self.ahead_of(islice(cursor, part, None, parts) if cursor.set_range(start) else (), start, END)
+        return self.with_prefetch(islice(cursor, part, None, parts) if cursor.set_range(start) else (), start, MAX_KEY)
 
-    def ahead_of(self, rows: Iterable[tuple[bytes, bytes]], start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def with_prefetch(
+        self, rows: Iterable[tuple[bytes, bytes]], start: bytes, stop: bytes
+    ) -> Iterator[tuple[bytes, bytes]]:
         """Yield `rows`, which come from the range [start, stop) in key order, and prefetch the leaf pages ahead of
         them."""
-        requests, due = self._requests(start, stop), b""
+        requests, due = self._prefetch_groups(start, stop), b""
         for row in rows:
-            while row[0] >= due != END:
-                due = next(requests, END)
+            while row[0] >= due != MAX_KEY:
+                due = next(requests, MAX_KEY)
             yield row
 
-    def request(self, keys: Iterable[bytes]) -> None:
+    def prefetch_keys(self, keys: Iterable[bytes]) -> None:
         """Prefetch the leaf pages that contain these keys."""
         if (root := self._root) is not None:
             with suppress(Corrupt):
-                self._request(next(self._tree.leaves(root, key))[1] for key in keys)
+                self._prefetch_pages(next(self._tree.leaves(root, key))[1] for key in keys)
 
-    def request_from(self, start: bytes) -> None:
+    def prefetch_from(self, start: bytes) -> None:
         """Prefetch the next leaf pages from the key `start` on, for a later transaction that will read them."""
-        list(islice(self._requests(start, END), 2))
+        list(islice(self._prefetch_groups(start, MAX_KEY), 2))
 
-    def _requests(self, start: bytes, stop: bytes) -> Iterator[bytes]:
+    def _prefetch_groups(self, start: bytes, stop: bytes) -> Iterator[bytes]:
         """Prefetch one group of leaf pages per iteration, and yield the key at which the next group should be
         prefetched."""
         if (root := self._root) is None:
             return
         with suppress(Corrupt):
             leaves = takewhile(lambda leaf: leaf[0] < stop, self._tree.leaves(root, start))
-            for group in batched(leaves, _LEAVES, strict=False):
-                self._request(number for _, number in group)
+            for group in batched(leaves, _PREFETCH_LEAVES, strict=False):
+                self._prefetch_pages(number for _, number in group)
                 yield group[0][0]
                 if self._has_long_values:
-                    self._request(page for _, number in group for page in self._tree.far_pages(root, number))
+                    self._prefetch_pages(
+                        page for _, number in group for page in self._tree.overflow_pages(root, number)
+                    )
 
-    def _request(self, pages: Iterable[int]) -> None:
+    def _prefetch_pages(self, pages: Iterable[int]) -> None:
         runs: list[list[int]] = []
         for page in sorted(set(pages)):
             if runs and page == sum(runs[-1]) and runs[-1][1] < _RUN_PAGES_MAX:

@@ -1,4 +1,4 @@
-"""An overlay of uncommitted changes on top of the stored rows, for dry runs (the query `Rehearse`)."""
+"""An overlay of uncommitted changes on top of the stored rows, for dry runs (the query `DryRunCommand`)."""
 
 import heapq
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from metaraft.protocol.queries.dry_run import RowChanges
 from metaraft.rows.schema import Reader
 
 
-class Overlay:
+class DryRunOverlay:
     """Implements `metaraft.rows.schema.Rows` for a dry run, without storing any change. It records the changes in
     `written`, and the key ranges that were read in `read`."""
 

@@ -1,9 +1,9 @@
 """The row that pauses a restored cluster until `trilith resume` is run. Only a restore writes the row, at any feature
 level."""
 
-from metaraft.rows.schema import Kind, Reader, prefix
+from metaraft.rows.schema import Kind, Reader, kind_prefix
 
-PAUSE_KEY = prefix(Kind.PAUSE)
+PAUSE_KEY = kind_prefix(Kind.PAUSE)
 
 
 def is_paused(rows: Reader) -> bool:

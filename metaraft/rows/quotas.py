@@ -5,20 +5,20 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from metaraft.protocol.model import Bucket, Usage
-from metaraft.protocol.quotas import OWNERS_QUOTA, TWINS_MAX, Quota
+from metaraft.protocol.quotas import OWNER_QUOTA_MESSAGE_PREFIX, QUOTA_TWINS_MAX, Quota
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.versions import is_covered, preserved_usage, preserved_usage_key
+from metaraft.rows.bucket_snapshots.versions import must_preserve, preserved_usage_key, read_usage_total
 from metaraft.rows.lookups import decode_bucket, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
     Reader,
     bucket_key,
-    owner_key,
-    parts_key,
-    prefix,
+    kind_prefix,
+    owner_usage_key,
+    prefix_range_end,
     space_key,
-    successor,
+    upload_parts_prefix,
 )
 
 decode_quota = msgspec.msgpack.Decoder(Quota).decode
@@ -48,7 +48,7 @@ def quotas_of(rows: Reader, bucket: Bucket) -> list[tuple[bytes, Quota]]:
     return [(key, decode_quota(row)) for key in quota_keys(bucket) if (row := rows.get(key)) is not None]
 
 
-def twin_key(bucket: Bucket, revision: int | None = None) -> bytes:
+def twin_row_key(bucket: Bucket, revision: int | None = None) -> bytes:
     """Return the key of the row that lists a version's twins, which are restored versions that share its content.
 
     Without a revision, return the key of the row with the total usage that the bucket's quotas do not count because of
@@ -57,25 +57,25 @@ def twin_key(bucket: Bucket, revision: int | None = None) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.TWIN) + (b"" if revision is None else revision.to_bytes(8))
 
 
-def twins_of(rows: Reader, bucket: Bucket, revision: int) -> tuple[int, ...]:
+def twin_revisions(rows: Reader, bucket: Bucket, revision: int) -> tuple[int, ...]:
     """Return the revisions of a version's twins: the other versions that share its content through a restore. Quotas
     count them all once."""
-    row = rows.get(twin_key(bucket, revision))
+    row = rows.get(twin_row_key(bucket, revision))
     return () if row is None else _decode_twins(row)
 
 
-def restores_as_twin(rows: Reader, level: int, bucket: Bucket, revision: int) -> bool:
+def is_restore_free_of_quota(rows: Reader, level: int, bucket: Bucket, revision: int) -> bool:
     """Return whether a restored copy of a version would be counted together with its source, and so needs no free
     quota."""
-    return level >= 4 and bucket.limited and len(twins_of(rows, bucket, revision)) < TWINS_MAX
+    return level >= 4 and bucket.limited and len(twin_revisions(rows, bucket, revision)) < QUOTA_TWINS_MAX
 
 
-def frees_room(rows: Reader, bucket: Bucket, revision: int) -> bool:
+def removal_frees_quota(rows: Reader, bucket: Bucket, revision: int) -> bool:
     """Return whether removing the version with this revision lowers the quota usage."""
-    return not is_covered(bucket, revision) and not twins_of(rows, bucket, revision)
+    return not must_preserve(bucket, revision) and not twin_revisions(rows, bucket, revision)
 
 
-def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed | None:
+def quota_refusal(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed | None:
     """Return the error QuotaExceeded if adding `size` bytes and `objects` objects would exceed a quota of the bucket,
     or None."""
     for _, quota in quotas_of(rows, bucket):
@@ -84,7 +84,9 @@ def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed 
             ("objects", objects, quota.used.objects, quota.limit.objects),
         ):
             if limit and more > 0 and used + more > limit:
-                which = f"the quota of the bucket {bucket.name!r}" if quota.kind == "bucket" else OWNERS_QUOTA
+                which = (
+                    f"the quota of the bucket {bucket.name!r}" if quota.kind == "bucket" else OWNER_QUOTA_MESSAGE_PREFIX
+                )
                 figures = f"{used} are used, and the request adds {more}"
                 if bucket.snapshot or bucket.history_ms:
                     figures += "; what snapshots and the history keep counts too"
@@ -92,54 +94,54 @@ def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed 
     return None
 
 
-def upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
+def unfinished_upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
     """Return how many bytes of a quota's usage belong to unfinished uploads. This is the usage that no version accounts
     for."""
     of_bucket = bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE)
-    row = rows.get(of_bucket if quota.kind == "bucket" else owner_key(bucket.space, bucket.owner))
-    buckets = [bucket] if quota.kind == "bucket" else _with_preserved(rows, bucket.space, bucket.owner)
-    kept = sum(_beside_versions(rows, one).bytes for one in buckets)
+    row = rows.get(of_bucket if quota.kind == "bucket" else owner_usage_key(bucket.space, bucket.owner))
+    buckets = [bucket] if quota.kind == "bucket" else _buckets_with_preserved_data(rows, bucket.space, bucket.owner)
+    kept = sum(_usage_adjustment(rows, one).bytes for one in buckets)
     return quota.used.bytes - kept - (0 if row is None else _decode_usage(row).bytes)
 
 
-def _beside_versions(rows: Reader, bucket: Bucket) -> Usage:
+def _usage_adjustment(rows: Reader, bucket: Bucket) -> Usage:
     """Return the quota usage of a bucket's preserved versions, minus the usage of restored versions that are counted
     only once."""
-    kept, shared = preserved_usage(rows, preserved_usage_key(bucket)), preserved_usage(rows, twin_key(bucket))
+    kept, shared = read_usage_total(rows, preserved_usage_key(bucket)), read_usage_total(rows, twin_row_key(bucket))
     return Usage(kept.bytes - shared.bytes, kept.objects - shared.objects)
 
 
-def _with_preserved(rows: Reader, space: int, owner: str) -> list[Bucket]:
+def _buckets_with_preserved_data(rows: Reader, space: int, owner: str) -> list[Bucket]:
     keys, length = set[bytes](), len(bucket_key(space, 0))
     for kind in (Kind.TIMELINE, Kind.TWIN):
         start = space_key(space, kind)
-        while (row := rows.first(start, successor(space_key(space, kind)))) is not None:
-            keys.add(prefix(Kind.BUCKET) + row[0][1:length])
-            start = successor(row[0][:length])
+        while (row := rows.first(start, prefix_range_end(space_key(space, kind)))) is not None:
+            keys.add(kind_prefix(Kind.BUCKET) + row[0][1:length])
+            start = prefix_range_end(row[0][:length])
     found = map(rows.get, keys)
     return [bucket for bucket in map(decode_bucket, filter(None, found)) if bucket.owner == owner]
 
 
-def buckets_under(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:
+def buckets_under_quota(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:
     """Return the buckets that the quota with this row key applies to. Reads all buckets."""
     start = space_key(space, Kind.BUCKET)
-    buckets = (decode_bucket(row) for _, row in rows.scan(start, successor(start)))
+    buckets = (decode_bucket(row) for _, row in rows.scan(start, prefix_range_end(start)))
     return [bucket for bucket in buckets if quota_key in quota_keys(bucket)]
 
 
-def counted(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
+def iter_quota_usage(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
     """Yield the items that add up to a bucket's quota usage: one for all its versions, and one for each unfinished
     upload and each part."""
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
-    yield total((Usage() if row is None else _decode_usage(row), _beside_versions(rows, bucket)))
+    yield sum_usage((Usage() if row is None else _decode_usage(row), _usage_adjustment(rows, bucket)))
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
-    for upload_key, _ in rows.scan(start, successor(start)):
+    for upload_key, _ in rows.scan(start, prefix_range_end(start)):
         yield Usage()
-        heads = parts_key(bucket.space, upload_key[-UPLOAD_ID_BYTES:])
-        yield from (Usage(decode_part_head(head).size) for _, head in rows.scan(heads, successor(heads)))
+        heads = upload_parts_prefix(bucket.space, upload_key[-UPLOAD_ID_BYTES:])
+        yield from (Usage(decode_part_head(head).size) for _, head in rows.scan(heads, prefix_range_end(heads)))
 
 
-def total(items: Iterable[Usage]) -> Usage:
+def sum_usage(items: Iterable[Usage]) -> Usage:
     """Return the sum of usage values."""
     size = objects = 0
     for item in items:
@@ -147,17 +149,17 @@ def total(items: Iterable[Usage]) -> Usage:
     return Usage(size, objects)
 
 
-def wrong_quotas(rows: Reader, space: int) -> Iterator[str]:
+def find_quota_errors(rows: Reader, space: int) -> Iterator[str]:
     """Yield a message for each quota whose stored usage is wrong, and for each bucket that is not marked as limited
     although it has a quota."""
     start = space_key(space, Kind.QUOTA)
-    stored = {key: decode_quota(row) for key, row in rows.scan(start, successor(start))}
+    stored = {key: decode_quota(row) for key, row in rows.scan(start, prefix_range_end(start))}
     found = dict.fromkeys(stored, Usage())
     start = space_key(space, Kind.BUCKET)
-    for _, row in rows.scan(start, successor(start)):
+    for _, row in rows.scan(start, prefix_range_end(start)):
         bucket = decode_bucket(row)
         for key in stored.keys() & quota_keys(bucket):
-            found[key] = total((found[key], *counted(rows, bucket)))
+            found[key] = sum_usage((found[key], *iter_quota_usage(rows, bucket)))
             if not bucket.limited:
                 yield f"the bucket {bucket.name!r} ignores the quota of {stored[key].kind} {stored[key].name!r}"
     for key, quota in stored.items():

@@ -5,8 +5,8 @@ I/O.
   expires, followed by a sequence number. So a commit needs no random write.
 * From feature level 3 on, later entries add their results to the newest row while that row is small and expires in the
   same minute. The row is written once per transaction, so a member that catches up writes one row for many entries.
-* Each entry deletes at most `SWEEP_ROWS` expired rows, which is more than it adds. From feature level 3 on, an expired
-  result is ignored, even if its row still exists.
+* Each entry deletes at most `EXPIRED_ROWS_PER_ENTRY` expired rows, which is more than it adds. From feature level 3 on,
+  an expired result is ignored, even if its row still exists.
 * Expiry uses the clock `State.results_ms`, so a wall clock that is ahead does not shorten the time for a retry.
 * An index in memory maps idempotency keys to the rows. It is rebuilt at startup, so it is not part of the replicated
   state.
@@ -17,20 +17,20 @@ import struct
 
 import msgspec
 
-from metaraft.rows.schema import Kind, Rows, State, prefix, results_key, successor
+from metaraft.rows.schema import Kind, Rows, State, kind_prefix, prefix_range_end, results_key
 
-SWEEP_ROWS = 4
+EXPIRED_ROWS_PER_ENTRY = 4
 """The maximum number of expired result rows that are deleted when one log entry is applied."""
 
-SHARING_LEVEL = 3
+SHARED_ROWS_LEVEL = 3
 
-SHARED_BYTES_MAX = 1024
+SHARED_ROW_BYTES_MAX = 1024
 """The size at which a row of results stops accepting the results of more entries. A row of this size still fits within
 an LMDB page."""
 
 _MINUTE_MS = 60_000
-_START = prefix(Kind.RESULTS)
-_STOP = successor(_START)
+_START = kind_prefix(Kind.RESULTS)
+_STOP = prefix_range_end(_START)
 
 _unpack_key = struct.Struct(">xQQ").unpack
 # `encode_row` is not needed, because the results in a row are already encoded.
@@ -38,7 +38,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
 
 
-class KeptResults:
+class CommandResultStore:
     """The results of recent commands, stored in `rows` by idempotency key.
 
     The rows are consistent only after `flush`. `turn` is `State.turn`, the sequence number of the newest row of
@@ -56,35 +56,39 @@ class KeptResults:
             minute, number = _unpack_key(row_key)
             if number == turn:
                 self._begin_row(row_key, minute)
-                self._add(results)
+                self._add_to_newest_row(results)
         self._is_written = True
 
     def __len__(self) -> int:
         return len(self._row_keys)
 
-    def recall(self, key: bytes, state: State) -> bytes | None:
+    def find_result(self, key: bytes, state: State) -> bytes | None:
         """Return the encoded result that is stored under an idempotency key, or None if there is none or it has
         expired."""
         row_key = self._row_keys.get(key)
-        if row_key is None or (state.level >= SHARING_LEVEL and _expiry_ms(row_key) <= state.results_ms):
+        if row_key is None or (state.level >= SHARED_ROWS_LEVEL and _expiry_ms(row_key) <= state.results_ms):
             return None
-        return self._newest[key] if row_key == self._newest_key else dict(self._stored(row_key))[key]
+        return self._newest[key] if row_key == self._newest_key else dict(self._read_results_row(row_key))[key]
 
-    def keep(self, results: dict[bytes, bytes], expiry_ms: int, state: State) -> None:
+    def store_results(self, results: dict[bytes, bytes], expiry_ms: int, state: State) -> None:
         """Store the encoded results of one log entry by idempotency key, at least until the state time `expiry_ms`."""
         minute = -(-(expiry_ms - state.gained_ms) // _MINUTE_MS)
-        if minute != self._newest_minute or self._newest_bytes >= SHARED_BYTES_MAX or state.level < SHARING_LEVEL:
+        if (
+            minute != self._newest_minute
+            or self._newest_bytes >= SHARED_ROW_BYTES_MAX
+            or state.level < SHARED_ROWS_LEVEL
+        ):
             self.flush()
             state.turn += 1
             self._begin_row(results_key(minute, state.turn), minute)
             self._first_expiry_ms = min(self._first_expiry_ms, minute * _MINUTE_MS)
-        self._add(results)
+        self._add_to_newest_row(results)
         self._is_written = False
 
-    def sweep(self, state: State) -> None:
-        """Delete up to `SWEEP_ROWS` rows of expired results."""
+    def delete_expired(self, state: State) -> None:
+        """Delete up to `EXPIRED_ROWS_PER_ENTRY` rows of expired results."""
         swept = 0
-        while self._first_expiry_ms <= state.results_ms and swept < SWEEP_ROWS:
+        while self._first_expiry_ms <= state.results_ms and swept < EXPIRED_ROWS_PER_ENTRY:
             self.flush()
             oldest = self._rows.first(_START, _STOP)
             assert oldest is not None, "a row expires"
@@ -107,12 +111,12 @@ class KeptResults:
         self._newest: dict[bytes, bytes] = {}
         self._newest_key, self._newest_minute, self._newest_bytes = row_key, minute, 0
 
-    def _add(self, results: dict[bytes, bytes]) -> None:
+    def _add_to_newest_row(self, results: dict[bytes, bytes]) -> None:
         self._newest |= results
         self._newest_bytes += sum(map(len, results)) + sum(map(len, results.values()))
         self._row_keys |= dict.fromkeys(results, self._newest_key)
 
-    def _stored(self, row_key: bytes) -> list[tuple[bytes, bytes]]:
+    def _read_results_row(self, row_key: bytes) -> list[tuple[bytes, bytes]]:
         row = self._rows.get(row_key)
         assert row is not None, "the index of results matches the rows"
         return _decode(row)

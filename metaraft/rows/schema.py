@@ -7,7 +7,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LOCAL | name | state of this member's own file, such as its format and applied index. Not in the set hash |
 | STATE | | `State`: state time, number of the newest RESULTS row, feature level, next bucket id |
 | SPACE | space | `Space`: revision, horizon |
-| NAME | bucket name | `Name`: space and bucket id |
+| NAME | bucket name | `BucketNameRow`: space and bucket id |
 | BUCKET | space, bucket id | `Bucket` |
 | DISK | disk id | `Disk` |
 | RESULTS | expiry minute, sequence number | results of one or more entries by idempotency key |
@@ -44,9 +44,9 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | UPLOAD | space, bucket id, key, `0x00`, upload id | `Upload` |
 | PART | space, upload id, number | `PartHead` of an upload, or of the object completed from it |
 | PART_CHUNKS | space, upload id, number | that part's `ChunkRef`s, which a completion need not read |
-| ASSEMBLY | space, upload id | `Assembly`: how many versions reference these parts, and what the first one was |
+| ASSEMBLY | space, upload id | `UploadAssembly`: how many versions reference these parts, and what the first one was |
 | CONVERSION | space, bucket id, number | `Conversion`: rows that may not have their bucket's scheme yet |
-| REWRITE | as VERSION | `Queued`: a version that must be stored again, with its draft |
+| REWRITE | as VERSION | `QueuedRewrite`: a version that must be stored again, with its draft |
 | REWRITE_PROGRESS | space, bucket id | `RewriteProgress`, unless it is empty |
 | LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
@@ -61,13 +61,13 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | BACKUP | space, destination | `BackupRecord` |
 | PAUSE | | empty: the cluster was restored, and not yet resumed |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
-| REPLICATION | space, `d` and link id, or `a` and revision | some `Difference`s of a link; an `Ancestor` |
+| REPLICATION | space, `d` and link id, or `a` and revision | some `Difference`s of a link; an `AncestorCluster` |
 | BACKLOG | space, link id, `e`, key, `0x00` | empty: a key that has priority in the backlog |
-| BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
+| BACKLOG | space, link id, `k`, key, `0x00`, revision | `BacklogEntry`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
 | FEED | space, bucket id | `Feed`; without a bucket id, the `ChangedFeeds` of the space |
 | SUBSCRIPTION | space, bucket id, target's name | `Subscription` |
-| TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
+| TRASH | space, revision | `TrashRow`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |
 | ZERO | space, zero_since, scheme, chunk id | empty: the chunks without references, oldest first |
 | STRIPE | space, scheme, chunk id | `Stripe`: an erasure-coded chunk, whose fragments have CHUNK rows |
@@ -90,7 +90,7 @@ import msgspec
 
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.clock import Clock
-from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
+from metaraft.protocol.model import ErasureCoded, Part, Replicated, Scheme, Versioning
 
 SCHEMA = 1
 """The version of the row formats. A database with another version cannot be opened."""
@@ -167,7 +167,7 @@ class Kind(enum.IntEnum):
     EDGE = 0x58
     TRUST = 0x60
     PAST = 0x68
-    FORMER = 0x69
+    PREVIOUS = 0x69
     ENDED = 0x6A
     SNAPSHOT = 0x6B
     LABEL = 0x6C
@@ -220,17 +220,17 @@ class State(msgspec.Struct, array_like=True):
     @property
     def date_ms(self) -> int:
         """The timestamp that objects and other records get if they are written now."""
-        return self.state_time_ms if self.clock is None else self.clock.date_ms(self.state_time_ms)
+        return self.state_time_ms if self.clock is None else self.clock.write_timestamp_ms(self.state_time_ms)
 
     @property
     def passed_ms(self) -> int:
         """The latest time that has verifiably passed. Object lock retention ends by this clock."""
-        return self.state_time_ms if self.clock is None else self.clock.passed_ms
+        return self.state_time_ms if self.clock is None else self.clock.trusted_now_ms
 
     @property
     def expiry_ms(self) -> int:
         """The current time for lifecycle rules, which decides when objects expire or transition."""
-        return self.state_time_ms if self.clock is None else self.clock.for_expiry.passed_ms
+        return self.state_time_ms if self.clock is None else self.clock.for_expiry.trusted_now_ms
 
 
 class Space(msgspec.Struct, array_like=True):
@@ -247,7 +247,7 @@ class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
     renewed_ms: int = 0
 
 
-class Name(msgspec.Struct, frozen=True, array_like=True):
+class BucketNameRow(msgspec.Struct, frozen=True, array_like=True):
     """The value of a NAME row: the space and the id of the bucket that has the name."""
 
     space: int
@@ -262,7 +262,7 @@ class PartRows(msgspec.Struct, frozen=True, array_like=True):
     numbers: tuple[int, ...] | None = None
 
 
-class Trash(msgspec.Struct, frozen=True, array_like=True):
+class TrashRow(msgspec.Struct, frozen=True, array_like=True):
     """The data that one mutation removed from a bucket, whose chunk references still have to be released.
 
     `revision` is the revision of the removed version, or 0 if only parts of an upload were removed.
@@ -275,7 +275,7 @@ class Trash(msgspec.Struct, frozen=True, array_like=True):
     rows: tuple[PartRows, ...] = ()
 
 
-class Assembly(msgspec.Struct, frozen=True, array_like=True):
+class UploadAssembly(msgspec.Struct, frozen=True, array_like=True):
     """The reference count of the parts of a completed multipart upload.
 
     `count` is the number of versions that reference the parts, and is never 0. The draft of a rewrite has such a row
@@ -340,7 +340,7 @@ _SPACE = struct.Struct(">BI")
 _BUCKET = struct.Struct(">BIQ")
 _REVISION = struct.Struct(">Q")
 _NUMBER = struct.Struct(">H")
-_TWO = struct.Struct(">BQQ")
+_RESULTS_KEY_FORMAT = struct.Struct(">BQQ")
 
 APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
 STATE_KEY = bytes([Kind.STATE])
@@ -351,7 +351,7 @@ VERSION_HEAD_BYTES = _BUCKET.size
 VERSION_TAIL_BYTES = 1 + _REVISION.size
 
 
-def prefix(kind: Kind) -> bytes:
+def kind_prefix(kind: Kind) -> bytes:
     """Return the key prefix of all rows of a kind."""
     return bytes([kind])
 
@@ -367,7 +367,7 @@ def bucket_key(space: int, bucket_id: int, kind: Kind = Kind.BUCKET) -> bytes:
     return _BUCKET.pack(kind, space, bucket_id)
 
 
-def name_key(name: str) -> bytes:
+def bucket_name_key(name: str) -> bytes:
     return b"\x03" + name.encode()
 
 
@@ -375,7 +375,7 @@ def disk_key(disk_id: bytes) -> bytes:
     return b"\x05" + disk_id
 
 
-def owner_key(space: int, owner: str) -> bytes:
+def owner_usage_key(space: int, owner: str) -> bytes:
     """Return the key of the row with an owner's usage in a space."""
     return _SPACE.pack(Kind.OWNER_USAGE, space) + owner.encode()
 
@@ -398,22 +398,22 @@ def user_email_key(email: str) -> bytes:
     return b"\x09" + email.encode()
 
 
-def access_key_key(access_key: str) -> bytes:
+def access_key_row_key(access_key: str) -> bytes:
     return b"\x0a" + access_key.encode()
 
 
-def user_keys_key(name: str) -> bytes:
+def user_access_keys_prefix(name: str) -> bytes:
     """Return the key prefix of the rows that list a user's access keys."""
     return b"\x0b" + name.encode() + b"\x00"
 
 
-def versions_key(space: int, bucket_id: int, key: bytes) -> bytes:
+def versions_prefix(space: int, bucket_id: int, key: bytes) -> bytes:
     """Return the key prefix of the rows of all versions of an object."""
     return _BUCKET.pack(0x20, space, bucket_id) + key + b"\x00"
 
 
 def version_key(versions: bytes, revision: int) -> bytes:
-    """Return the row key of one version of an object. `versions` is the result of `versions_key`."""
+    """Return the row key of one version of an object. `versions` is the result of `versions_prefix`."""
     return versions + _REVISION.pack(REVISION_MAX - revision)
 
 
@@ -422,13 +422,13 @@ def object_key_of(row_key: bytes) -> str:
     return row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode()
 
 
-def versions_stop(versions: bytes) -> bytes:
+def versions_range_end(versions: bytes) -> bytes:
     """Return the lowest row key that sorts after all versions of an object. `versions` is the result of
-    `versions_key`."""
+    `versions_prefix`."""
     return versions[:-1] + b"\x01"
 
 
-def null_key(space: int, bucket_id: int, key: bytes) -> bytes:
+def null_version_key(space: int, bucket_id: int, key: bytes) -> bytes:
     """Return the key of the row that stores the revision of an object's null version."""
     return _BUCKET.pack(Kind.NULL, space, bucket_id) + key + b"\x00"
 
@@ -448,7 +448,7 @@ def assembly_key(space: int, upload_id: bytes) -> bytes:
     return _SPACE.pack(Kind.ASSEMBLY, space) + upload_id
 
 
-def parts_key(space: int, upload_id: bytes) -> bytes:
+def upload_parts_prefix(space: int, upload_id: bytes) -> bytes:
     """Return the key prefix of all parts of an upload."""
     return _SPACE.pack(Kind.PART, space) + upload_id
 
@@ -469,7 +469,7 @@ def conversion_key(space: int, bucket_id: int, number: int) -> bytes:
     return bucket_key(space, bucket_id, Kind.CONVERSION) + _REVISION.pack(number)
 
 
-def conversion_bucket(row_key: bytes) -> bytes:
+def bucket_key_of_conversion(row_key: bytes) -> bytes:
     """Return the row key of the bucket that a conversion belongs to, given the conversion's row key."""
     return bytes([Kind.BUCKET]) + row_key[1:VERSION_HEAD_BYTES]
 
@@ -486,7 +486,7 @@ def scheme_bytes(scheme: Scheme) -> bytes:
 def parse_scheme(data: bytes) -> Scheme:
     """Decode a redundancy scheme that `scheme_bytes` has encoded."""
     kind, first, second = data
-    return Replicated(first, kind >> 2) if kind & 1 else Coded(first, second, kind >> 2)
+    return Replicated(first, kind >> 2) if kind & 1 else ErasureCoded(first, second, kind >> 2)
 
 
 def chunk_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:
@@ -499,7 +499,7 @@ def stripe_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:
     return _SPACE.pack(Kind.STRIPE, space) + scheme + chunk_id
 
 
-def zero_key(space: int, zero_since: int, scheme: bytes, chunk_id: bytes) -> bytes:
+def unreferenced_chunk_key(space: int, zero_since: int, scheme: bytes, chunk_id: bytes) -> bytes:
     """Return the key of the ZERO row, which records that a chunk has had no references since the revision
     `zero_since`."""
     return _BUCKET.pack(Kind.ZERO, space, zero_since) + scheme + chunk_id
@@ -507,17 +507,17 @@ def zero_key(space: int, zero_since: int, scheme: bytes, chunk_id: bytes) -> byt
 
 def results_key(expiry_minute: int, turn: int) -> bytes:
     """Return the key of a row of command results. `turn` is the row's sequence number."""
-    return _TWO.pack(Kind.RESULTS, expiry_minute, turn)
+    return _RESULTS_KEY_FORMAT.pack(Kind.RESULTS, expiry_minute, turn)
 
 
-def successor(start: bytes) -> bytes:
+def prefix_range_end(start: bytes) -> bytes:
     """Return the lowest key that sorts after all keys with the prefix `start`."""
     stripped = start.rstrip(b"\xff")
     assert stripped, "keys start with a kind, and no kind is 0xff"
     return stripped[:-1] + bytes([stripped[-1] + 1])
 
 
-def invalid_key(key: str, encoded: bytes) -> str | None:
+def invalid_object_key(key: str, encoded: bytes) -> str | None:
     """Return the reason why `key` is not a valid object key, or None if it is valid. `encoded` is the key in UTF-8."""
     if not 0 < len(encoded) <= KEY_BYTES_MAX:
         return f"a key has 1 to {KEY_BYTES_MAX} bytes of UTF-8, this one {len(encoded)}"

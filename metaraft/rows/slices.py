@@ -4,17 +4,17 @@ import msgspec
 
 from metaraft.protocol.slices import ALL_SLICES, NO_SHARE, SLICES_LEVEL, HeldShare, Share
 from metaraft.rows.lookups import feature_level
-from metaraft.rows.schema import Kind, Reader, prefix
+from metaraft.rows.schema import Kind, Reader, kind_prefix
 
-SHARES_KEY = prefix(Kind.SHARES)
-RESERVATIONS_KEY = prefix(Kind.RESERVATIONS)
+SHARES_KEY = kind_prefix(Kind.SHARES)
+RESERVATIONS_KEY = kind_prefix(Kind.RESERVATIONS)
 
 LEASE_EPOCH_MAX = 1 << 32
 """The highest epoch of the steward lease. The epochs of work shares are above this number, so they never equal an epoch
 of the lease."""
 
 
-class Shares(msgspec.Struct, frozen=True, array_like=True):
+class StewardShares(msgspec.Struct, frozen=True, array_like=True):
     """The work shares of all stewards in the order in which the stewards joined, and the highest epoch that any share
     has had."""
 
@@ -22,15 +22,15 @@ class Shares(msgspec.Struct, frozen=True, array_like=True):
     epoch: int = LEASE_EPOCH_MAX
 
 
-_decode = msgspec.msgpack.Decoder(Shares).decode
+_decode = msgspec.msgpack.Decoder(StewardShares).decode
 
 
-def shares_of(rows: Reader) -> Shares:
+def read_steward_shares(rows: Reader) -> StewardShares:
     row = rows.get(SHARES_KEY)
-    return Shares() if row is None else _decode(row)
+    return StewardShares() if row is None else _decode(row)
 
 
-def slices_of(rows: Reader, epoch: int) -> int:
+def slices_of_epoch(rows: Reader, epoch: int) -> int:
     """Return the slices of the work that a command with this epoch covers, as a bit mask.
 
     `fenced_by_share` must have accepted the epoch. The epoch 0 and the epoch of the lease cover all slices, and a share
@@ -38,10 +38,10 @@ def slices_of(rows: Reader, epoch: int) -> int:
     """
     if epoch <= LEASE_EPOCH_MAX:
         return ALL_SLICES
-    return next((one.share.slices for one in shares_of(rows).held if one.share.epoch == epoch), 0)
+    return next((one.share.slices for one in read_steward_shares(rows).held if one.share.epoch == epoch), 0)
 
 
-def share_to_list(rows: Reader, epoch: int | None) -> Share:
+def share_for_query(rows: Reader, epoch: int | None) -> Share:
     """Return the share of the background work that a query with this epoch may list.
 
     `epoch` is None for a steward of a release that does not divide the work. From feature level 4 on, such a steward
@@ -50,4 +50,4 @@ def share_to_list(rows: Reader, epoch: int | None) -> Share:
     lacks_share = epoch is None or 0 < epoch <= LEASE_EPOCH_MAX
     if lacks_share and feature_level(rows) >= SLICES_LEVEL:
         return NO_SHARE
-    return Share(epoch or 0, slices_of(rows, epoch or 0))
+    return Share(epoch or 0, slices_of_epoch(rows, epoch or 0))

@@ -5,27 +5,27 @@ seeks from each row that it finds to the next possible variant. So it usually re
 row twice. IAM names contain only ASCII letters.
 """
 
-from metaraft.protocol.iam.model import IGNORED_CASE_LEVEL
-from metaraft.rows.schema import Reader, successor
+from metaraft.protocol.iam.model import CASE_INSENSITIVE_LEVEL
+from metaraft.rows.schema import Reader, prefix_range_end
 
 
-def spellings(rows: Reader, start: bytes, name: str, level: int) -> list[str]:
+def find_case_variants(rows: Reader, start: bytes, name: str, level: int) -> list[str]:
     """Return the stored names under the key prefix `start` that equal `name`, ignoring case if the feature `level` does
     so."""
     wanted = name.encode()
-    if level < IGNORED_CASE_LEVEL:
+    if level < CASE_INSENSITIVE_LEVEL:
         return [] if rows.get(start + wanted) is None else [name]
     found: list[str] = []
     position: bytes | None = wanted.upper()
-    while position is not None and (row := rows.first(start + position, successor(start))) is not None:
+    while position is not None and (row := rows.first(start + position, prefix_range_end(start))) is not None:
         stored = row[0][len(start) :]
         if stored.lower() == wanted.lower():
             found.append(stored.decode())
-        position = _spelling_after(wanted, stored)
+        position = _next_case_variant(wanted, stored)
     return found
 
 
-def stored_name(rows: Reader, start: bytes, name: str, level: int) -> str:
+def resolve_stored_name(rows: Reader, start: bytes, name: str, level: int) -> str:
     """Return the stored name that equals `name` except for letter case, or `name` itself if there is none.
 
     Several case variants may exist from an earlier feature level. Each of them is then found only by its exact
@@ -33,11 +33,11 @@ def stored_name(rows: Reader, start: bytes, name: str, level: int) -> str:
     """
     if rows.get(start + name.encode()) is not None:
         return name
-    found = spellings(rows, start, name, level)
+    found = find_case_variants(rows, start, name, level)
     return found[0] if len(found) == 1 else name
 
 
-def _spelling_after(name: bytes, other: bytes) -> bytes | None:
+def _next_case_variant(name: bytes, other: bytes) -> bytes | None:
     """Return the lowest case variant of `name` that sorts after `other`, or None if there is none."""
     upper, lower = name.upper(), name.lower()
     for at in reversed(range(len(name))):

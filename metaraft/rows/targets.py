@@ -5,9 +5,9 @@ import msgspec
 
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.targets import TARGET_NAME_BYTES_MAX, Target
-from metaraft.rows.schema import Kind, Reader, prefix, successor
+from metaraft.rows.schema import Kind, Reader, kind_prefix, prefix_range_end
 
-_TARGETS = prefix(Kind.TARGET)
+_TARGETS = kind_prefix(Kind.TARGET)
 
 _decode = msgspec.msgpack.Decoder(Target).decode
 
@@ -24,4 +24,4 @@ def find_target(rows: Reader, name: str) -> Target | Failed:
 
 def all_targets(rows: Reader) -> tuple[Target, ...]:
     """Return all replication and notification targets, sorted by name."""
-    return tuple(_decode(value) for _, value in rows.scan(_TARGETS, successor(_TARGETS)))
+    return tuple(_decode(value) for _, value in rows.scan(_TARGETS, prefix_range_end(_TARGETS)))

@@ -12,57 +12,60 @@ from typing import cast, override
 
 import lmdb
 
-from metaraft.rows.ordered_rows import OrderedRows
+from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
-LISTING_S = 0.5
+LISTING_TIME_LIMIT_S = 0.5
 """The time after which a page of a listing is cut off, so that the client requests the rest. It is far below the
 timeout of one attempt."""
 
-_UNLOCKED_BYTES = 2048  # hashlib releases the GIL for inputs of at least this size
+_GIL_RELEASE_BYTES = 2048  # hashlib releases the GIL for inputs of at least this size
 
 
-class _Late(Exception):
+class _ListingTimeout(Exception):
     pass
 
 
-def _copy(value: memoryview) -> bytes:
-    if len(value) > _UNLOCKED_BYTES:
-        sha256(value[-_UNLOCKED_BYTES:])
+def _preload_and_copy(value: memoryview) -> bytes:
+    if len(value) > _GIL_RELEASE_BYTES:
+        sha256(value[-_GIL_RELEASE_BYTES:])
     return bytes(value)
 
 
 class ThreadReader(GapVerifyingReader):
     """A `GapVerifyingReader` for use in a thread. It releases the GIL while it waits for pages."""
 
-    copy = staticmethod(_copy)
+    copy = staticmethod(_preload_and_copy)
 
     @override
-    def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the rows in [start, stop) without verifying the gaps between them.
 
         The leaf pages are prefetched, because waiting for each of them would take most of the time.
         """
-        return OrderedRows(self._gaps.tree, self._txn).ahead_of(super().skim(start, stop), start, stop)
+        return PrefetchingReader(self._gaps.tree, self._txn).with_prefetch(
+            super().scan_without_gap_checks(start, stop), start, stop
+        )
 
-    def listing[T](self, read: Callable[[int], T], rows_max: int) -> T:
+    def read_listing_page[T](self, read: Callable[[int], T], rows_max: int) -> T:
         """Read one page of a listing by calling `read` with a row limit.
 
-        The limit is `rows_max`, or the number of rows that the drive delivers within `LISTING_S` if that is lower.
+        The limit is `rows_max`, or the number of rows that the drive delivers within `LISTING_TIME_LIMIT_S` if that is
+        lower.
         """
-        lookups, until = 0, time.monotonic() + LISTING_S
+        lookups, until = 0, time.monotonic() + LISTING_TIME_LIMIT_S
 
-        def count() -> float:
+        def count_lookup() -> float:
             nonlocal lookups
             lookups += 1
             if time.monotonic() > until:
-                raise _Late
+                raise _ListingTimeout
             return -inf
 
-        self.check_at, self._check = -inf, count
+        self.check_at, self._check = -inf, count_lookup
         try:
             return read(rows_max)
-        except _Late:
+        except _ListingTimeout:
             pass
         finally:
             self.check_at = inf
@@ -70,27 +73,27 @@ class ThreadReader(GapVerifyingReader):
         return read(min(lookups, rows_max))
 
 
-def copying(txn: "lmdb.Transaction[memoryview]") -> "lmdb.Transaction[bytes]":
+def as_bytes_transaction(txn: "lmdb.Transaction[memoryview]") -> "lmdb.Transaction[bytes]":
     """Wrap a transaction that returns memory views so that it returns bytes. The wrapper supports only the methods that
     a scan needs."""
-    return cast("lmdb.Transaction[bytes]", _Transaction(txn))
+    return cast("lmdb.Transaction[bytes]", _BytesTransaction(txn))
 
 
-class _Transaction:
+class _BytesTransaction:
     def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
         self._txn = txn
 
     def get(self, key: bytes) -> bytes | None:
-        return None if (value := self._txn.get(key)) is None else _copy(value)
+        return None if (value := self._txn.get(key)) is None else _preload_and_copy(value)
 
-    def cursor(self) -> "_Cursor":
-        return _Cursor(self._txn.cursor())
+    def cursor(self) -> "_BytesCursor":
+        return _BytesCursor(self._txn.cursor())
 
 
-class _Cursor:
+class _BytesCursor:
     def __init__(self, cursor: "lmdb.Cursor[memoryview]") -> None:
         self._cursor = cursor
         self.set_range = cursor.set_range
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        return ((bytes(key), _copy(value)) for key, value in self._cursor)
+        return ((bytes(key), _preload_and_copy(value)) for key, value in self._cursor)

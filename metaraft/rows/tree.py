@@ -36,27 +36,27 @@ from cluster.errors import Corrupt
 
 BRANCH, LEAF, OVERFLOW = 1, 2, 4
 
-HEADER = struct.Struct("=QQ2xHHH")
+PAGE_HEADER = struct.Struct("=QQ2xHHH")
 """The header of an LMDB page: page number, transaction id, kind, and the start and the end of the page's free space."""
 
-NODE = struct.Struct("=IHH")
+NODE_HEADER = struct.Struct("=IHH")
 """The header of an LMDB node: the size of the value or the page number of the child, flags, and the size of the key."""
 
-FAR_VALUE = struct.Struct("=Q16x")
+OVERFLOW_REFERENCE = struct.Struct("=Q16x")
 """What a node contains instead of a value that is stored in overflow pages: the number of the first overflow page."""
 
-END = b"\xff" * 2048
+MAX_KEY = b"\xff" * 2048
 """A sentinel that sorts after every key."""
 
 _FILE_HEADER = struct.Struct("=102xH32xQQ")  # fields: depth of the tree, root page number, last page number
 # Offset from a node pointer to the node's key; the key's size is in the 16 bits before the key.
-_KEY_AT = HEADER.size + NODE.size
+_KEY_OFFSET = PAGE_HEADER.size + NODE_HEADER.size
 # Indexes of 16-bit words in a page: the size of the pointer array, the offset of the first node, and the first pointer.
 _LOWER, _UPPER, _POINTERS = 10, 11, 12
 
 _WRONG_STRUCTURE = "has a wrong header or a wrong pointer"
 
-_BRANCHES_KEPT = 1024
+_BRANCHES_CACHED_MAX = 1024
 """The maximum number of parsed branch pages that are cached. A database of 200 MB has about this many, and they take 10
 MB."""
 
@@ -71,30 +71,30 @@ type Root = tuple[int, int, int]
 page."""
 
 
-class _Branch:
+class _BranchPage:
     """A parsed branch page of LMDB's B-tree, whose structure has been verified."""
 
     __slots__ = ("_keys", "_pointers", "_sizes", "page")
 
     def __init__(self, page: bytes, number: int) -> None:
         """Parse and verify a branch page. Raises Corrupt (StoreRot) if its header or its pointers are inconsistent."""
-        own, _, kind, lower, upper = HEADER.unpack_from(page)
+        own, _, kind, lower, upper = PAGE_HEADER.unpack_from(page)
         view = memoryview(page)
         try:
-            pointers, sizes = view[HEADER.size :][:lower].cast("H").tolist(), view[_KEY_AT - 2 :].cast("H")
+            pointers, sizes = view[PAGE_HEADER.size :][:lower].cast("H").tolist(), view[_KEY_OFFSET - 2 :].cast("H")
             ends = {at + sizes[at >> 1] + 9 & ~1 for at in pointers}  # node sizes are rounded up to an even number
         except (IndexError, TypeError):
-            raise _damaged(number, _WRONG_STRUCTURE) from None
+            raise _damaged_page_error(number, _WRONG_STRUCTURE) from None
         # The nodes fill the page exactly if each node, and the end of the page, directly follows exactly one node or
         # the free space.
         ends.add(upper)
-        is_filled = 0 < len(pointers) < len(ends) and ends == {*pointers, len(page) - HEADER.size}
+        is_filled = 0 < len(pointers) < len(ends) and ends == {*pointers, len(page) - PAGE_HEADER.size}
         if not is_filled or own != number or kind != BRANCH:
-            raise _damaged(number, _WRONG_STRUCTURE)
+            raise _damaged_page_error(number, _WRONG_STRUCTURE)
         self.page, self._pointers, self._sizes = page, pointers, sizes
         self._keys: list[bytes] | None = None
 
-    def child(self, key: bytes, bisect: _Bisect) -> tuple[bytes, int, bytes]:
+    def find_child(self, key: bytes, bisect: _Bisect) -> tuple[bytes, int, bytes]:
         """Return the child page that may contain `key`, as (lower key bound, page number, upper key bound).
 
         As in LMDB, the first key of the branch is ignored.
@@ -105,26 +105,30 @@ class _Branch:
             self._keys = []
 
             def key_at(at: int) -> bytes:
-                return page[at + _KEY_AT : at + _KEY_AT + sizes[at >> 1]]
+                return page[at + _KEY_OFFSET : at + _KEY_OFFSET + sizes[at >> 1]]
 
             after = bisect(pointers, key, 1, key=key_at)
             low = key_at(pointers[after - 1]) if after > 1 else b""
-            high = key_at(pointers[after]) if after < len(pointers) else END
+            high = key_at(pointers[after]) if after < len(pointers) else MAX_KEY
         else:
             keys = keys or self._parse_keys()
             after = bisect(keys, key, 1)
             low, high = keys[after - 1], keys[after]
-        return low, NODE.unpack_from(page, HEADER.size + pointers[after - 1])[0], high
+        return low, NODE_HEADER.unpack_from(page, PAGE_HEADER.size + pointers[after - 1])[0], high
 
     def entries(self) -> tuple[list[bytes], list[int]]:
         """Return the separator keys and the page numbers of all children. Child n covers the range from key n to key n
         + 1."""
-        children = [NODE.unpack_from(self.page, HEADER.size + at)[0] for at in self._pointers]
+        children = [NODE_HEADER.unpack_from(self.page, PAGE_HEADER.size + at)[0] for at in self._pointers]
         return self._keys or self._parse_keys(), children
 
     def _parse_keys(self) -> list[bytes]:
         page, sizes = self.page, self._sizes
-        keys = [b"", *[page[at + _KEY_AT : at + _KEY_AT + sizes[at >> 1]] for at in self._pointers[1:]], END]
+        keys = [
+            b"",
+            *[page[at + _KEY_OFFSET : at + _KEY_OFFSET + sizes[at >> 1]] for at in self._pointers[1:]],
+            MAX_KEY,
+        ]
         self._keys = keys
         return keys
 
@@ -138,20 +142,20 @@ class Tree:
 
         Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error if LMDB fails.
         """
-        self.env, facts = env, env.info()
-        self.page_bytes, self.address = env.stat()["psize"], facts["map_addr"]
-        self._map = memoryview((ctypes.c_char * facts["map_size"]).from_address(self.address)).cast("B")
+        self.env, info = env, env.info()
+        self.page_bytes, self.address = env.stat()["psize"], info["map_addr"]
+        self._map = memoryview((ctypes.c_char * info["map_size"]).from_address(self.address)).cast("B")
         # Rounded down to an even length, because a mirror's file may have any size.
         self.words = self._map[: len(self._map) & ~1].cast("H")
-        self._branches: dict[int, _Branch] = {}  # cache of parsed branch pages, by page number
+        self._branches: dict[int, _BranchPage] = {}  # cache of parsed branch pages, by page number
         # Verify the map's address, because LMDB reports the address in the file's header if that field is not zero.
         with env.begin(buffers=True) as txn:
             if (cursor := txn.cursor()).first():
                 _find_buffer(cursor.key(), found := ctypes.c_void_p(), _LENGTH)
-                if not 0 < (found.value or 0) - self.address < facts["map_size"]:
-                    raise _damaged(0, "names an address")
+                if not 0 < (found.value or 0) - self.address < info["map_size"]:
+                    raise _damaged_page_error(0, "names an address")
 
-    def begin(self) -> tuple["lmdb.Transaction[memoryview]", "Gaps"]:
+    def begin(self) -> tuple["lmdb.Transaction[memoryview]", "GapVerifier"]:
         """Begin a read transaction, and return it together with a verifier for its tree.
 
         Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error if LMDB fails.
@@ -160,7 +164,7 @@ class Tree:
         while True:
             txn = self.env.begin(buffers=True)
             try:
-                return txn, Gaps(self, self.root(txn.id()))
+                return txn, GapVerifier(self, self.read_root(txn.id()))
             # May be a false alarm, if two commits have overwritten the header since the transaction began.
             except Corrupt:
                 is_damaged, tried = txn.id() == tried, txn.id()
@@ -168,7 +172,7 @@ class Tree:
                 if is_damaged:
                     raise
 
-    def root(self, transaction: int) -> Root:
+    def read_root(self, transaction: int) -> Root:
         """Return the root of the tree that a transaction has committed, as recorded in the file's header.
 
         Raises Corrupt (StoreRot) if the header does not point to a root page of this transaction.
@@ -176,14 +180,14 @@ class Tree:
         depth, page, last_page = _FILE_HEADER.unpack_from(self._map, (transaction & 1) * self.page_bytes)
         at = page * self.page_bytes
         is_inside = depth and page <= last_page and at < len(self._map)
-        if not is_inside or HEADER.unpack_from(self._map, at)[1] != transaction:
-            raise _damaged(transaction & 1, "names a wrong root")
+        if not is_inside or PAGE_HEADER.unpack_from(self._map, at)[1] != transaction:
+            raise _damaged_page_error(transaction & 1, "names a wrong root")
         return depth, page, last_page
 
     def verify_path(
         self,
         root: Root,
-        verified: dict[int, _Branch],
+        verified: dict[int, _BranchPage],
         key: bytes,
         bisect: _Bisect = bisect_right,
         *,
@@ -194,23 +198,23 @@ class Tree:
         With `bisect_left`, the path leads to the leaf for the keys just below `key`. `verified` caches the branches of
         this root, which are then not read again. Raises Corrupt (StoreRot) if a page is damaged.
         """
-        (depth, number, last_page), low, high = root, b"", END
+        (depth, number, last_page), low, high = root, b"", MAX_KEY
         ranges = [(low, high)]
         for _ in range(depth - 1):
             if (branch := verified.get(number)) is None:
-                if len(verified) >= _BRANCHES_KEPT:
+                if len(verified) >= _BRANCHES_CACHED_MAX:
                     verified.clear()
                 if may_be_cold:
-                    self._wait_for(number, last_page)
-                branch = verified[number] = self._branch(number, last_page)
-            own_low, number, own_high = branch.child(key, bisect)
+                    self._preload_page(number, last_page)
+                branch = verified[number] = self._get_branch_page(number, last_page)
+            own_low, number, own_high = branch.find_child(key, bisect)
             low, high = max(low, own_low), min(high, own_high)
             ranges.append((low, high))
         if may_be_cold:
-            self._wait_for(number, last_page)
+            self._preload_page(number, last_page)
         first, last = self.verify_leaf(number, last_page)
         if first < low or last >= high:
-            raise _damaged(number, "has the rows of another page")
+            raise _damaged_page_error(number, "has the rows of another page")
         return ranges
 
     def leaves(self, root: Root, start: bytes) -> Iterator[tuple[bytes, int]]:
@@ -219,28 +223,28 @@ class Tree:
         Only branch pages are read. Raises Corrupt (StoreRot) if one of them is damaged.
         """
 
-        def below(low: bytes, number: int, depth: int) -> Iterator[tuple[bytes, int]]:
+        def leaves_below(low: bytes, number: int, depth: int) -> Iterator[tuple[bytes, int]]:
             if depth == 1:
                 yield low, number
                 return
-            keys, children = self._branch(number, root[2]).entries()
+            keys, children = self._get_branch_page(number, root[2]).entries()
             for at in range(bisect_right(keys, start, 1) - 1, len(children)):
-                yield from below(max(low, keys[at]), children[at], depth - 1)
+                yield from leaves_below(max(low, keys[at]), children[at], depth - 1)
 
-        return below(b"", root[1], root[0])
+        return leaves_below(b"", root[1], root[0])
 
-    def far_pages(self, root: Root, leaf: int) -> Iterator[int]:
+    def overflow_pages(self, root: Root, leaf: int) -> Iterator[int]:
         """Yield the numbers of the overflow pages that hold the long values of a leaf. Raises Corrupt (StoreRot) if the
         leaf is damaged."""
         self.verify_leaf(leaf, root[2])
-        page = self._page(leaf, root[2])
-        for at in memoryview(page)[HEADER.size :][: HEADER.unpack_from(page)[3]].cast("H"):
-            size, flags, key_bytes = NODE.unpack_from(page, HEADER.size + at)
+        page = self._read_page(leaf, root[2])
+        for at in memoryview(page)[PAGE_HEADER.size :][: PAGE_HEADER.unpack_from(page)[3]].cast("H"):
+            size, flags, key_bytes = NODE_HEADER.unpack_from(page, PAGE_HEADER.size + at)
             if flags:
-                (first,) = FAR_VALUE.unpack_from(page, at + _KEY_AT + (key_bytes + 1 & ~1))
-                yield from range(first, min(root[2], first + (HEADER.size + size - 1) // self.page_bytes) + 1)
+                (first,) = OVERFLOW_REFERENCE.unpack_from(page, at + _KEY_OFFSET + (key_bytes + 1 & ~1))
+                yield from range(first, min(root[2], first + (PAGE_HEADER.size + size - 1) // self.page_bytes) + 1)
 
-    def spaced_keys(self, root: Root, start: bytes, stop: bytes, count: int) -> list[bytes]:
+    def split_keys(self, root: Root, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """Return keys that divide the range [start, stop) into parts with similar numbers of pages.
 
         The result has at least `count` keys, or one for each leaf. The keys come from at most `count` branch pages of
@@ -251,8 +255,8 @@ class Tree:
         for _ in range(depth - 1):
             below: list[int] = []
             for number in numbers:
-                self._wait_for(number, last_page)
-                keys, children = self._branch(number, last_page).entries()
+                self._preload_page(number, last_page)
+                keys, children = self._get_branch_page(number, last_page).entries()
                 first, end = bisect_right(keys, start, 1), bisect_left(keys, stop, 1)
                 found += keys[first:end]
                 below += children[first - 1 : end]
@@ -266,45 +270,45 @@ class Tree:
 
         Raises Corrupt (StoreRot) if the header is wrong or the nodes do not fill the page exactly.
         """
-        own, _, kind, lower, at = HEADER.unpack_from(page := self._page(number, last_page))
-        body, unpack = page[HEADER.size :], NODE.unpack_from
+        own, _, kind, lower, at = PAGE_HEADER.unpack_from(page := self._read_page(number, last_page))
+        body, unpack = page[PAGE_HEADER.size :], NODE_HEADER.unpack_from
         try:
             for pointer in sorted(pointers := memoryview(body)[:lower].cast("H")):
                 if pointer != at:
                     break
                 size, flags, key_bytes = unpack(body, at)
                 # Key and value sizes are each rounded up to an even number.
-                at += (key_bytes + 9 & ~1) + (FAR_VALUE.size if flags else size + 1 & ~1)
+                at += (key_bytes + 9 & ~1) + (OVERFLOW_REFERENCE.size if flags else size + 1 & ~1)
             else:
                 if lower and (own, kind, at) == (number, LEAF, len(body)):
                     first, last = pointers[0], pointers[-1]
                     return body[first + 8 :][: unpack(body, first)[2]], body[last + 8 :][: unpack(body, last)[2]]
         except (struct.error, TypeError):
             pass
-        raise _damaged(number, _WRONG_STRUCTURE)
+        raise _damaged_page_error(number, _WRONG_STRUCTURE)
 
-    def _wait_for(self, number: int, last_page: int) -> None:
+    def _preload_page(self, number: int, last_page: int) -> None:
         """Load a page into the page cache without blocking other threads. Hashing the page does that, because hashlib
         releases the GIL."""
         if number <= last_page:
             sha256(self._map[number * self.page_bytes :][: self.page_bytes])
 
-    def _page(self, number: int, last_page: int) -> bytes:
+    def _read_page(self, number: int, last_page: int) -> bytes:
         at = number * self.page_bytes
         if number > last_page or not (page := self._map[at : at + self.page_bytes].tobytes()):
-            raise _damaged(number, "lies beyond the end of the file")
+            raise _damaged_page_error(number, "lies beyond the end of the file")
         return page
 
-    def _branch(self, number: int, last_page: int) -> _Branch:
-        page, branch = self._page(number, last_page), self._branches.get(number)
+    def _get_branch_page(self, number: int, last_page: int) -> _BranchPage:
+        page, branch = self._read_page(number, last_page), self._branches.get(number)
         if branch is None or branch.page != page:
-            if len(self._branches) >= _BRANCHES_KEPT:
+            if len(self._branches) >= _BRANCHES_CACHED_MAX:
                 self._branches.clear()
-            branch = self._branches[number] = _Branch(page, number)
+            branch = self._branches[number] = _BranchPage(page, number)
         return branch
 
 
-class Gaps:
+class GapVerifier:
     """Verifies that no damaged page hides a row in the gaps between the rows of the tree at `root`.
 
     The methods raise Corrupt (StoreRot) if they find a damaged page.
@@ -315,13 +319,13 @@ class Gaps:
         self.tree = tree
         self._leaf = 0  # number of the leaf whose pointers were verified last
         self._lows, self._highs = [b""], [b""]  # bounds of the key ranges whose pages are already verified
-        self._branches: dict[int, _Branch] = {}
+        self._branches: dict[int, _BranchPage] = {}
 
-    def continue_at(self, root: Root) -> None:
+    def switch_to_root(self, root: Root) -> None:
         """Switch to the tree of a later commit. The key ranges that are already verified stay trusted."""
         self._root, self._leaf, self._branches = root, 0, {}
 
-    def inner_leaf(self, found: memoryview) -> int:
+    def verify_gap_within_leaf(self, found: memoryview) -> int:
         """Verify the gap between the key that a cursor has `found` and the preceding key, if both are in the same leaf.
 
         Returns the page number of that leaf. Otherwise returns 0, and the caller must check the gap with `verify`.
@@ -334,12 +338,12 @@ class Gaps:
         if not 0 < number <= self._root[2]:
             return 0
         words, page = tree.words, number * tree.page_bytes >> 1
-        if words[first := page + _POINTERS] + _KEY_AT == at % tree.page_bytes:
+        if words[first := page + _POINTERS] + _KEY_OFFSET == at % tree.page_bytes:
             return 0
         if number != self._leaf:
             pointers = {*words[first : first + (count := words[page + _LOWER] >> 1)]}
             if not 0 < count == len(pointers) or min(pointers) != words[page + _UPPER]:
-                raise _damaged(number, _WRONG_STRUCTURE)
+                raise _damaged_page_error(number, _WRONG_STRUCTURE)
             self._leaf = number
         return number
 
@@ -361,17 +365,17 @@ class Gaps:
                     self._lows.insert(at, low := own_low)
                     self._highs.insert(at, high)
             lowest = min(lowest, low)
-            if high > end or high == END:
+            if high > end or high == MAX_KEY:
                 return lowest, high
             start = high
 
-    def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
+    def split_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """Return keys that divide the range [start, stop) into parts with similar numbers of pages (see
-        `Tree.spaced_keys`)."""
-        return self.tree.spaced_keys(self._root, start, stop, count)
+        `Tree.split_keys`)."""
+        return self.tree.split_keys(self._root, start, stop, count)
 
     def verify_leaf(self, number: int) -> None:
-        """Verify all nodes of a leaf that `inner_leaf` has returned."""
+        """Verify all nodes of a leaf that `verify_gap_within_leaf` has returned."""
         self.tree.verify_leaf(number, self._root[2])
 
     def verify_siblings(self, key: bytes, *, of_branches: bool) -> None:
@@ -383,9 +387,9 @@ class Gaps:
         ranges = verify(key)[0 if of_branches else -1 :]
         for low in {low for low, _ in ranges} - {b""}:
             verify(low, bisect_left)
-        for high in {high for _, high in ranges} - {END}:
+        for high in {high for _, high in ranges} - {MAX_KEY}:
             verify(high)
 
 
-def _damaged(number: int, fault: str) -> Corrupt:
+def _damaged_page_error(number: int, fault: str) -> Corrupt:
     return Corrupt("StoreRot", f"page {number} of the database {fault}")

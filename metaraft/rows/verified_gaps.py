@@ -20,12 +20,12 @@ import lmdb
 from awscrt.checksums import crc32c
 
 from cluster.errors import Corrupt
-from metaraft.rows.checksums import RESIDUE, rotten, unseal
+from metaraft.rows.checksums import CRC32C_RESIDUE, row_checksum_error, verify_and_strip_checksum
 from metaraft.rows.lmdb import LmdbRows
-from metaraft.rows.schema import successor
-from metaraft.rows.tree import END, Gaps
+from metaraft.rows.schema import prefix_range_end
+from metaraft.rows.tree import MAX_KEY, GapVerifier
 
-SHORT_BYTES_MAX = 2048
+SINGLE_PAGE_VALUE_BYTES_MAX = 2048
 """The largest value that can be copied without preloading it. Such a value lies within one page, which LMDB has already
 loaded without the GIL."""
 
@@ -42,7 +42,7 @@ class GapVerifyingReader:
     def __init__(
         self,
         txn: "lmdb.Transaction[memoryview]",
-        gaps: Gaps,
+        gaps: GapVerifier,
         check_at: float = inf,
         check: Callable[[], float] = lambda: inf,
     ) -> None:
@@ -62,9 +62,9 @@ class GapVerifyingReader:
         if time.monotonic() > self.check_at:
             self.check_at = self._check()
         if (stored := self.get_unverified(key)) is not None:
-            return unseal(key, self.copy(stored))
+            return verify_and_strip_checksum(key, self.copy(stored))
         if self.first(key, key + b"\0") is not None:
-            raise _out_of_order(key)
+            raise _out_of_order_error(key)
         return None
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
@@ -73,19 +73,19 @@ class GapVerifyingReader:
         cursor, at, self._at = self._cursor, self._at, b""
         # Fast path: the wanted row directly follows the last one, as in most steps of a listing.
         is_next = b"" < at < start and cursor.next() and bytes(cursor.key()) >= start
-        if not (is_next or self._seek(cursor, start)):
+        if not (is_next or self._seek_and_verify(cursor, start)):
             self._gaps.verify(start, stop)
             return None
         found, stored = cursor.item()
-        value = unseal(key := bytes(found), self.copy(stored))
+        value = verify_and_strip_checksum(key := bytes(found), self.copy(stored))
         if key < start:
-            raise _out_of_order(key)
-        if not self._gaps.inner_leaf(found):
+            raise _out_of_order_error(key)
+        if not self._gaps.verify_gap_within_leaf(found):
             self._gaps.verify(start, min(key, stop))
         self._at = key
         return None if key >= stop else (key, value)
 
-    def only(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+    def find_single_row(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         """Return the row in [start, stop), or None, for a range that has at most one row.
 
         This is faster than `first`, because no gap has to be verified if the row is found.
@@ -94,17 +94,17 @@ class GapVerifyingReader:
         if (cursor := self._cursor).set_range(start):
             found, stored = cursor.item()
             if start <= (key := bytes(found)) < stop:
-                return key, unseal(key, self.copy(stored))
+                return key, verify_and_strip_checksum(key, self.copy(stored))
         return self.first(start, stop)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for found, stored in cursor if self._seek(cursor := self._txn.cursor(), start) else ():
+        for found, stored in cursor if self._seek_and_verify(cursor := self._txn.cursor(), start) else ():
             if time.monotonic() > self.check_at:
                 self.check_at = self._check()
-            value = unseal(key := bytes(found), self.copy(stored))
+            value = verify_and_strip_checksum(key := bytes(found), self.copy(stored))
             if key < start:
-                raise _out_of_order(key)
-            if not self._gaps.inner_leaf(found):
+                raise _out_of_order_error(key)
+            if not self._gaps.verify_gap_within_leaf(found):
                 self._gaps.verify(start, min(key, stop))
             if key >= stop:
                 return
@@ -112,44 +112,44 @@ class GapVerifyingReader:
             yield key, value
         self._gaps.verify(start, stop)
 
-    def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the rows in [start, stop) without verifying the gaps between them.
 
         This takes less than half the time of `scan`, but a damaged page may hide rows.
         """
         copy, monotonic = self.copy, time.monotonic
-        for found, stored in cursor if self._seek(cursor := self._txn.cursor(), start) else ():
+        for found, stored in cursor if self._seek_and_verify(cursor := self._txn.cursor(), start) else ():
             if monotonic() > self.check_at:
                 self.check_at = self._check()
-            key, value = bytes(found), bytes(stored) if len(stored) <= SHORT_BYTES_MAX else copy(stored)
-            if crc32c(key + value) != RESIDUE:  # the checksum test is inlined to save a function call per row
-                unseal(key, value)
+            key, value = bytes(found), bytes(stored) if len(stored) <= SINGLE_PAGE_VALUE_BYTES_MAX else copy(stored)
+            if crc32c(key + value) != CRC32C_RESIDUE:  # the checksum test is inlined to save a function call per row
+                verify_and_strip_checksum(key, value)
             if key < start:
-                raise _out_of_order(key)
+                raise _out_of_order_error(key)
             if key >= stop:
                 return
             start = key
             yield key, value[:-4]
 
-    def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
+    def split_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
         """Return keys that divide the range [start, stop) into parts with similar numbers of pages (see
-        `Tree.spaced_keys`)."""
-        return self._gaps.spaced_keys(start, stop, count)
+        `Tree.split_keys`)."""
+        return self._gaps.split_keys(start, stop, count)
 
-    def _seek(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
+    def _seek_and_verify(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
         """Move the cursor to the first row at or after `start`, and verify the preceding row. Returns whether there is
         such a first row."""
         is_found = cursor.set_range(start)
         if not (cursor.prev() if is_found else cursor.last()):
             return is_found and cursor.first()
         found, stored = cursor.item()
-        unseal(key := bytes(found), self.copy(stored))
+        verify_and_strip_checksum(key := bytes(found), self.copy(stored))
         if key >= start:
-            raise _out_of_order(key)
+            raise _out_of_order_error(key)
         return is_found and cursor.next()
 
 
-class _Search:
+class _LastLookup:
     """The state of the latest lookup among the rows of one kind: its cursor, and the verified empty key range that it
     found.
 
@@ -161,17 +161,17 @@ class _Search:
     def __init__(self, cursor: "lmdb.Cursor[memoryview]", kind: bytes) -> None:
         self.cursor = cursor
         self.low = self.high = b""
-        self.limit = kind.rstrip(b"\xff") and successor(kind)
+        self.limit = kind.rstrip(b"\xff") and prefix_range_end(kind)
 
 
-class _Searches(dict[bytes, _Search]):
+class _LastLookupByKind(dict[bytes, _LastLookup]):
     """The state of the latest lookup for each kind of row, indexed by the first byte of the key."""
 
     def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
         self._txn = txn
 
-    def __missing__(self, kind: bytes) -> _Search:
-        search = self[kind] = _Search(self._txn.cursor(), kind)
+    def __missing__(self, kind: bytes) -> _LastLookup:
+        search = self[kind] = _LastLookup(self._txn.cursor(), kind)
         return search
 
 
@@ -185,51 +185,51 @@ class GapVerifyingRows(LmdbRows):
     that a lookup has just missed, for ascending inserts, or for lookups of a kind that has no rows.
     """
 
-    def __init__(self, txn: "lmdb.Transaction[memoryview]", set_hash: int, gaps: Gaps) -> None:
+    def __init__(self, txn: "lmdb.Transaction[memoryview]", set_hash: int, gaps: GapVerifier) -> None:
         super().__init__(txn, set_hash)
         self._buffers = txn
         self._gaps = gaps
-        self._searches = _Searches(txn)
+        self._searches = _LastLookupByKind(txn)
         # For each lookup, the leaf that contains its entire empty key range, or 0.
-        self._leaves: dict[_Search, int] = {}
+        self._leaves: dict[_LastLookup, int] = {}
         self._pages = txn.stat()
 
     def get(self, key: bytes) -> bytes | None:
         search = self._searches[key[:1]]
         if search.low < key < search.high:
             return None
-        row = self._find(search, key, key + b"\0")
+        row = self._find_and_cache_gap(search, key, key + b"\0")
         return None if row is None else row[1]
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         search = self._searches[start[:1]]
-        return None if search.low < start and stop <= search.high else self._find(search, start, stop)
+        return None if search.low < start and stop <= search.high else self._find_and_cache_gap(search, start, stop)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         return GapVerifyingReader(self._buffers, self._gaps).scan(start, stop)
 
-    def _find(self, search: _Search, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+    def _find_and_cache_gap(self, search: _LastLookup, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         """Return the first row in [start, stop), or None. Store the verified empty key range around `start` in
         `search`."""
         cursor, search.high = search.cursor, b""
-        low, high, row, found = b"", END, None, None
+        low, high, row, found = b"", MAX_KEY, None, None
         if cursor.set_range(start):
             found, stored = cursor.item()
-            if crc32c((high := found.tobytes()) + stored) != RESIDUE:
-                raise rotten(high)
+            if crc32c((high := found.tobytes()) + stored) != CRC32C_RESIDUE:
+                raise row_checksum_error(high)
             if high < stop:
                 if high < start:
-                    raise _out_of_order(high)
+                    raise _out_of_order_error(high)
                 row = high, stored[:-4].tobytes()
                 if high == start:
                     return row
         if cursor.last() if found is None else cursor.prev():
             before, stored = cursor.item()
-            if crc32c((low := before.tobytes()) + stored) != RESIDUE:
-                raise rotten(low)
+            if crc32c((low := before.tobytes()) + stored) != CRC32C_RESIDUE:
+                raise row_checksum_error(low)
             if low >= start:
-                raise _out_of_order(low)
-        if not (leaf := 0 if found is None else self._gaps.inner_leaf(found)):
+                raise _out_of_order_error(low)
+        if not (leaf := 0 if found is None else self._gaps.verify_gap_within_leaf(found)):
             lowest, highest = self._gaps.verify(start, min(high, stop))
             low, high = max(low, lowest), min(high, highest)
         search.low, search.high = low, high if high < search.limit else search.limit
@@ -240,21 +240,21 @@ class GapVerifyingRows(LmdbRows):
         search, leaf = self._searches[key[:1]], 0
         if not is_new:
             self._txn.put(key, stored)
-            # The row was new after all; only `note` writes a row without knowing that.
+            # The row was new after all; only `put_local` writes a row without knowing that.
             if search.low < key < search.high:
                 search.low = key
-        elif search.low < key < search.high or self._find(search, key, key + b"\0") is None:
+        elif search.low < key < search.high or self._find_and_cache_gap(search, key, key + b"\0") is None:
             # Inserts through the cursor, because a new search from the root could be misdirected by a damaged key.
             if not search.cursor.put(key, stored, False, False):
-                raise _out_of_order(key)
+                raise _out_of_order_error(key)
             search.low, leaf = key, self._leaves.get(search, 0)
         elif self._get(key) is None:
-            raise _out_of_order(key)
+            raise _out_of_order_error(key)
         else:
             return False
         before, pages = self._pages, self._txn.stat()
         if pages["leaf_pages"] != before["leaf_pages"] or pages["branch_pages"] != before["branch_pages"]:
-            self._verify_rebuilt(key, pages, leaf)
+            self._verify_rebuilt_pages(key, pages, leaf)
         return True
 
     def _pop(self, key: bytes) -> bytes | None:
@@ -264,10 +264,10 @@ class GapVerifyingRows(LmdbRows):
         self._leaves.clear()  # a delete may move rows between leaves, so the cached leaf numbers are stale
         before, pages = self._pages, self._txn.stat()
         if pages["leaf_pages"] != before["leaf_pages"] or pages["branch_pages"] != before["branch_pages"]:
-            self._verify_rebuilt(key, pages, 0)
+            self._verify_rebuilt_pages(key, pages, 0)
         return stored
 
-    def _verify_rebuilt(self, key: bytes, pages: "lmdb._StatDict", leaf: int) -> None:
+    def _verify_rebuilt_pages(self, key: bytes, pages: "lmdb._StatDict", leaf: int) -> None:
         """Verify the pages that a write has split or merged. `leaf` is the page number of the key's leaf, or 0 if it is
         unknown."""
         before, self._pages = self._pages, pages
@@ -280,5 +280,5 @@ class GapVerifyingRows(LmdbRows):
             self._gaps.verify(key, key)
 
 
-def _out_of_order(key: bytes) -> Corrupt:
+def _out_of_order_error(key: bytes) -> Corrupt:
     return Corrupt("StoreRot", f"the row {key.hex()} is not where a search expects it")

@@ -24,21 +24,21 @@ from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.server.direct_reads import DirectReads
-from metaraft.snapshot.copier import Copier
-from metaraft.snapshot.snapshot_file import require_room, verify_in_thread
-from metaraft.storage.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, failing_disk
+from metaraft.snapshot.copier import DatabaseCopier
+from metaraft.snapshot.snapshot_file import require_free_space, verify_snapshot_in_thread
+from metaraft.storage.applier import SLICE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, translate_disk_errors
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
-from metaraft.storage.stamp import database_of, inode_of, read_stamp, write_stamp
+from metaraft.storage.stamp import database_file_path, read_inode_id, read_stamp, write_stamp
 
-FOLDER = "compact"
+WORK_FOLDER_NAME = "compact"
 
-SETTLE_S = 30.0
+COMPACTION_DELAY_S = 30.0
 """How long to wait before compacting a database that is mostly free pages. More deletes often follow the first ones."""
 
 RETRY_S = 600.0
 
-_LAST_ENTRIES_MAX = 64
+_SWITCH_LAG_ENTRIES_MAX = 64
 """The number of entries by which the copy may lag when applying pauses for the switch to the copy."""
 
 _MAP_FACTOR = 4
@@ -53,11 +53,13 @@ _log = get_logger("metaraft")
 class Compaction:
     """Compacts the database of the member in `folder` when that is due.
 
-    The log must keep the entries from `needed_index` on. Any code that syncs or extends the database in a thread must
-    hold `lock`.
+    The log must keep the entries from `oldest_needed_index` on. Any code that syncs or extends the database in a thread
+    must hold `lock`.
     """
 
-    def __init__(self, config: Config, folder: Path, copier: Copier, journal: Journal, direct: DirectReads) -> None:
+    def __init__(
+        self, config: Config, folder: Path, copier: DatabaseCopier, journal: Journal, direct: DirectReads
+    ) -> None:
         """Delete the files that an interrupted compaction has left. Blocks. Raises OSError if the drive fails."""
         self._config = config
         self._folder = folder
@@ -65,15 +67,15 @@ class Compaction:
         self._store = copier.store
         self._journal = journal
         self._direct = direct
-        self._file = database_of(folder)
-        self._work = self._file.with_name(FOLDER)
+        self._file = database_file_path(folder)
+        self._work_folder = self._file.with_name(WORK_FOLDER_NAME)
         self._due = trio.lowlevel.ParkingLot()
         self._copy: Store | None = None
         self.lock = trio.Lock()
         self._clean_up()
 
     @property
-    def needed_index(self) -> int | None:
+    def oldest_needed_index(self) -> int | None:
         return next((copy.index for copy in self._copier.copies if copy.purpose == "a compaction"), None)
 
     def maybe_start(self) -> None:
@@ -85,7 +87,7 @@ class Compaction:
         """Compact the database whenever that is due, until cancelled. Raises DiskFailed if the drive fails."""
         while True:
             await self._due.park()
-            await trio.sleep(SETTLE_S)
+            await trio.sleep(COMPACTION_DELAY_S)
             if self._is_due() and not await self.compact(applier):
                 await trio.sleep(RETRY_S)
 
@@ -93,16 +95,16 @@ class Compaction:
         """Compact the database once, and return whether that succeeded. Raises DiskFailed if the drive fails."""
         store, before = self._store, self._store.used_bytes
         try:
-            with self._copier.begin("a compaction") as progress:
+            with self._copier.begin_copy("a compaction") as progress:
                 await in_thread(self._create_file)
-                snapshot = await progress.write(file := self._work / DATA_FILE, hashes=False)
-                await verify_in_thread(file, snapshot, progress.begin_step("check", snapshot.size))
+                snapshot = await progress.write_to_file(file := self._work_folder / DATA_FILE, hashes=False)
+                await verify_snapshot_in_thread(file, snapshot, progress.begin_step("check", snapshot.size))
                 self._copy = copy = await in_thread(self._open_copy)
-                await self._follow(copy)
+                await self._catch_up_until_close(copy)
                 async with self.lock, applier.paused():
-                    await self._catch_up(copy)
-                    async with self._direct.withdrawn():
-                        await in_thread(self._switch_to, copy)
+                    await self._apply_missing_entries(copy)
+                    async with self._direct.readers_disconnected():
+                        await in_thread(self._switch_to_copy, copy)
         except (TrilithError, OSError) as error:
             _log.warning("database_not_compacted", reason=str(error))
             is_done = False
@@ -110,9 +112,9 @@ class Compaction:
             _log.info("database_compacted", bytes_before=before, bytes=store.used_bytes)
             is_done = True
         # Running scans, also in threads, may still read the old file.
-        while is_done and store.has_scans:  # noqa: ASYNC110
+        while is_done and store.has_open_readers:  # noqa: ASYNC110
             await trio.sleep(_SCANS_POLL_S)
-        with failing_disk():
+        with translate_disk_errors():
             await in_thread(self._clean_up)
         return is_done
 
@@ -127,37 +129,39 @@ class Compaction:
         return store.used_bytes - store.tree_bytes > max(store.tree_bytes, self._config.limits.preallocate_bytes)
 
     def _create_file(self) -> None:
-        require_room(self._file.parent, self._store.tree_bytes + self._config.limits.preallocate_bytes)
-        self._work.mkdir(0o700)
+        require_free_space(self._file.parent, self._store.tree_bytes + self._config.limits.preallocate_bytes)
+        self._work_folder.mkdir(0o700)
         sync_directory(self._file.parent)
-        (self._work / DATA_FILE).touch(0o600)
+        (self._work_folder / DATA_FILE).touch(0o600)
 
     def _open_copy(self) -> Store:
         config, first = self._config, initial_membership(self._config)
-        return Store.open(self._work, cluster_id=config.cluster_id, limits=config.limits, initial_membership=first)
+        return Store.open(
+            self._work_folder, cluster_id=config.cluster_id, limits=config.limits, initial_membership=first
+        )
 
-    async def _follow(self, copy: Store) -> None:
+    async def _catch_up_until_close(self, copy: Store) -> None:
         """Apply the log to the copy until it lags by only a few entries.
 
         Raises Unavailable (Overloaded) if the copy cannot catch up.
         """
         while self._store.spools.open:
-            await self._catch_up(copy)
+            await self._apply_missing_entries(copy)
             await trio.sleep(_SCANS_POLL_S)
         for _ in range(_ROUNDS_MAX):
-            await self._catch_up(copy)
-            if self._store.applied - copy.applied <= _LAST_ENTRIES_MAX:
+            await self._apply_missing_entries(copy)
+            if self._store.applied - copy.applied <= _SWITCH_LAG_ENTRIES_MAX:
                 return
         raise Unavailable("Overloaded", "the compacted copy cannot catch up, because the database changes too fast")
 
-    async def _catch_up(self, copy: Store) -> None:
+    async def _apply_missing_entries(self, copy: Store) -> None:
         end = self._store.applied + 1
         while (first := copy.applied + 1) < end:
             entries = self._journal.entries(first, min(end, first + SLICE_ENTRIES_MAX), SLICE_BYTES_MAX)
             await in_thread(copy.apply, entries)
 
-    def _switch_to(self, copy: Store) -> None:
-        if (found := copy.facts().set_hash) != (wanted := self._store.facts().set_hash):
+    def _switch_to_copy(self, copy: Store) -> None:
+        if (found := copy.summarize().set_hash) != (wanted := self._store.summarize().set_hash):
             raise Corrupt(
                 "CopyDamaged", f"the compacted copy differs from the database: its checksum is {found}, not {wanted}"
             )
@@ -170,15 +174,15 @@ class Compaction:
         stamp = read_stamp(self._folder)
         # Cleared, because a changed inode would make the folder look like a copy.
         write_stamp(self._folder, replace(stamp, inode=""))
-        with failing_disk():
-            (self._work / DATA_FILE).replace(self._file)
+        with translate_disk_errors():
+            (self._work_folder / DATA_FILE).replace(self._file)
             sync_directory(self._file.parent)
-            self._store.exchange(copy)
+            self._store.swap_files_with(copy)
         with suppress(OSError):
-            write_stamp(self._folder, replace(stamp, inode=inode_of(self._file)))
+            write_stamp(self._folder, replace(stamp, inode=read_inode_id(self._file)))
 
     def _clean_up(self) -> None:
         self.close()
-        if self._work.exists():
+        if self._work_folder.exists():
             sync_directory(self._file.parent)  # the previous process may have stopped between the rename and its sync
-            shutil.rmtree(self._work, ignore_errors=True)
+            shutil.rmtree(self._work_folder, ignore_errors=True)

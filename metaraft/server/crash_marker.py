@@ -7,8 +7,8 @@ cause one too.
 * If a member finds a marker at startup, a child process first opens the database and reads all rows. If the child finds
   corruption, or crashes too, the database is quarantined. So no member votes or serves with the data that crashed it.
 * If all rows are valid, the member starts. A single crash does not cost the cluster a member.
-* If the member also crashed less than `SOON_S` earlier, it does not start, and the supervisor gets the reason. The
-  database is not quarantined in this case, because a bug in Trilith would then disable all members.
+* If the member also crashed less than `REPEATED_CRASH_WINDOW_S` earlier, it does not start, and the supervisor gets the
+  reason. The database is not quarantined in this case, because a bug in Trilith would then disable all members.
 * On a copy-on-write file system (`metaraft.storage.filesystem`), a full disk causes SIGBUS. The member then waits for
   free space, and the crash does not count.
 """
@@ -25,18 +25,18 @@ from cluster.errors import Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.process import FAULTS, end_with_parent
-from metaraft.storage.filesystem import unsafe_when_full
+from cluster.process import CRASH_SIGNALS, make_parent_death_hook
+from metaraft.storage.filesystem import describe_full_disk_risk
 from metaraft.storage.quarantine import is_quarantined, quarantine
 
-FILE = "crashed"
-BEFORE = "crashed.before"
+MARKER_FILE = "crashed"
+PREVIOUS_MARKER_FILE = "crashed.before"
 
-SOON_S = 3600.0
+REPEATED_CRASH_WINDOW_S = 3600.0
 """The time window for repeated crashes. A member that crashes twice within it does not start again."""
 
 
-_NAMES = {(signal.strsignal(number) or number.name).lower(): number.name for number in FAULTS}
+_SIGNAL_NAMES = {(signal.strsignal(number) or number.name).lower(): number.name for number in CRASH_SIGNALS}
 _FATAL = "Fatal Python error:"
 _BYTES_MAX = 16 * 1024
 
@@ -47,14 +47,14 @@ startup."""
 _log = get_logger("metaraft")
 
 
-def note_crash(folder: Path) -> None:
+def enable_crash_marker(folder: Path) -> None:
     """Make any later crash of this process write a marker file into `folder`. Do nothing if the file cannot be
     created."""
     with contextlib.suppress(OSError):
-        note = (folder / FILE).open("wb", buffering=0)
-        faulthandler.enable(note)
+        marker = (folder / MARKER_FILE).open("wb", buffering=0)
+        faulthandler.enable(marker)
         # Reserves the space now, because the disk may be full at the time of the crash.
-        allocate(note.fileno(), 0, _BYTES_MAX)
+        allocate(marker.fileno(), 0, _BYTES_MAX)
 
 
 def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: str) -> int:
@@ -64,16 +64,17 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
     must run in the main thread. Raises Unavailable (NoSpace) if the disk that caused the crash is still full, and
     OSError if the drive fails or is read-only.
     """
-    note, before = folder / FILE, folder / BEFORE
-    text = _text(note)
+    marker, before = folder / MARKER_FILE, folder / PREVIOUS_MARKER_FILE
+    text = _read_marker(marker)
     if not text.startswith(_FATAL):  # no crash was recorded: the marker is empty or damaged
         return RoleExit.DONE
-    note.open("r+b").close()  # raises on a read-only drive, where the member skips this check and only serves reads
-    name = _signal_name(text)
-    no_room = name == signal.SIGBUS.name and unsafe_when_full(folder)
-    if no_room and free_bytes(folder) < _FREE_BYTES_MIN:
+    marker.open("r+b").close()  # raises on a read-only drive, where the member skips this check and only serves reads
+    name = _parse_signal_name(text)
+    full_disk_reason = name == signal.SIGBUS.name and describe_full_disk_risk(folder)
+    if full_disk_reason and free_bytes(folder) < _FREE_BYTES_MIN:
         message = (
-            f"this member crashed because the disk of {folder} was full ({no_room}); it starts once there is free space"
+            f"this member crashed because the disk of {folder} was full ({full_disk_reason}); "
+            "it starts once there is free space"
         )
         raise Unavailable("NoSpace", message)
     _log.error(
@@ -82,12 +83,12 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
         stack=text,
     )
     # Runs Trilith's own command.
-    code = subprocess.run(check, check=False, preexec_fn=end_with_parent()).returncode  # noqa: S603
+    code = subprocess.run(check, check=False, preexec_fn=make_parent_death_hook()).returncode  # noqa: S603
     if code == RoleExit.CONFIG:
         return RoleExit.DONE  # no database exists; the normal startup reports that, or installs a snapshot
     if code > 0:
         return code
-    if -code in FAULTS:
+    if -code in CRASH_SIGNALS:
         died = signal.Signals(-code).name
         why = f"the member was killed by {name}, and the process that then checked its database was killed by {died}"
         quarantine(store, why)
@@ -98,26 +99,31 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
     if code < 0:
         _log.error("check_failed", reason=f"the database check was killed by signal {-code}")
         return RoleExit.INTERNAL
-    again = not no_room and before.exists() and abs(note.stat().st_mtime - before.stat().st_mtime) < SOON_S
-    note.replace(before)
+    again = (
+        not full_disk_reason
+        and before.exists()
+        and abs(marker.stat().st_mtime - before.stat().st_mtime) < REPEATED_CRASH_WINDOW_S
+    )
+    marker.replace(before)
     if again:
         reason = (
-            f"this member was killed by {name}, the second time within {SOON_S:.0f} s, although its database is intact"
+            f"this member was killed by {name}, the second time within {REPEATED_CRASH_WINDOW_S:.0f} s, "
+            "although its database is intact"
         )
         _log.critical("crashed_again", reason=f"{reason}. {advice}")
         return RoleExit.DISK
     return RoleExit.DONE
 
 
-def _text(note: Path) -> str:
+def _read_marker(marker: Path) -> str:
     try:
-        with note.open("rb") as file:
+        with marker.open("rb") as file:
             return file.read(_BYTES_MAX).rstrip(b"\0").decode(errors="replace")
     except FileNotFoundError:
         return ""
 
 
-def _signal_name(text: str) -> str:
+def _parse_signal_name(text: str) -> str:
     """Return the name of the signal that the first line of a crash marker describes."""
     words = text.partition("\n")[0].removeprefix(_FATAL).strip()
-    return _NAMES.get(words.lower(), words)
+    return _SIGNAL_NAMES.get(words.lower(), words)

@@ -6,8 +6,8 @@ step. It does not offer its database for direct reads:
 * while the database is larger than `limits.direct_read_bytes_max`;
 * on a network or FUSE file system, because a reader would hang with that file system's server, and so would all the
   reader's other requests;
-* for `SUSPENDED_S` after a reader has died during a read. A corrupt page can cause that. The next read of that page
-  must then happen in this member, which can handle the crash (`metaraft.server.crash_marker`).
+* for `DIRECT_READS_SUSPENDED_S` after a reader has died during a read. A corrupt page can cause that. The next read of
+  that page must then happen in this member, which can handle the crash (`metaraft.server.crash_marker`).
 """
 
 import os
@@ -26,22 +26,22 @@ from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import SharedMemory
-from metaraft.direct.notices import NOTICE_BYTES, QUERIES_MAX, Answer, Answers, NoticeWriter, Offer
+from metaraft.direct.notices import NOTICE_BYTES, QUERIES_MAX, Answer, DirectReadOffer, FindResponse, NoticeEncoder
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import QUERY_BYTES_MAX, encode
 from metaraft.raft.core import CoreStatus
 from metaraft.rows.cold_pages import MayBlock
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import LEVEL, SCHEMA
-from metaraft.server.reads import SLICE_S
+from metaraft.server.reads import SERVE_TIME_SLICE_S
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store
-from metaraft.storage.filesystem import has_server
+from metaraft.storage.filesystem import is_network_or_fuse
 
-SUSPENDED_S = 600.0
+DIRECT_READS_SUSPENDED_S = 600.0
 """How long direct reads stay off after a reader has died during a read. This is far longer than clients retry."""
 
-CATCH_UP_S = 0.25
+CATCH_UP_TIMEOUT_S = 0.25
 """How long a read waits for a lagging local database to catch up, before the read is sent to the leader."""
 
 _log = get_logger("direct")
@@ -61,10 +61,10 @@ class DirectReads:
     ) -> None:
         self._store = store
         self._directory = directory
-        self._has_server = has_server(directory)
+        self._has_server = is_network_or_fuse(directory)
         self._readers: list[TransferStream] = []
         self._offering = trio.Lock()
-        self._writer = NoticeWriter(slot, incarnation)
+        self._writer = NoticeEncoder(slot, incarnation)
         self._callers = callers
         self._bytes_max = limits.direct_read_bytes_max
         self._answer_bytes_max = limits.frame_bytes_max // 2
@@ -74,7 +74,7 @@ class DirectReads:
         with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack it
             self._notice = SharedMemory(NOTICE_BYTES)
 
-    def publish(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
+    def publish_notice(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
         """Write the member's current Raft state to the notice in shared memory.
 
         Call this before any Raft message is sent, and whenever more entries have been applied.
@@ -95,9 +95,9 @@ class DirectReads:
         Raises Refused if the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
         """
         self._callers.refuse_chunk_daemons(request)
-        reply.ok(self._notice_about(ready_loop, request.decoded(_decode_index)))
+        reply.ok(self._encode_notice(ready_loop, request.decode_body(_decode_index)))
 
-    def find(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
+    def answer_queries_with_notice(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
         """Respond with this member's Raft state and, if it is the leader, with the results of the queries that finish
         quickly.
 
@@ -105,53 +105,57 @@ class DirectReads:
         the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
         """
         self._callers.refuse_chunk_daemons(request)
-        queries = request.decoded(_decode_queries)
-        notice = self._notice_about(ready_loop, ready_loop.applier.applied)
+        queries = request.decode_body(_decode_queries)
+        notice = self._encode_notice(ready_loop, ready_loop.applier.applied)
         answers: list[Answer] = []
-        room, stop = self._answer_bytes_max, time.perf_counter() + SLICE_S
+        bytes_left, stop = self._answer_bytes_max, time.perf_counter() + SERVE_TIME_SLICE_S
         with suppress(TrilithError, OSError, MayBlock):
-            for query in queries if ready_loop.leads else ():
+            for query in queries if ready_loop.is_leader else ():
                 found = self._store.run_query_nowait(query)
-                if (room := room - len(found.encoded)) < 0:
+                if (bytes_left := bytes_left - len(found.encoded)) < 0:
                     break
                 answers.append((found.encoded, found.access_revision, found.access_changes))
                 if time.perf_counter() > stop:
                     break
-        reply.ok(encode(Answers(notice, answers)))
+        reply.ok(encode(FindResponse(notice, answers)))
 
-    async def read_at(self, request: Request) -> bytes:
+    async def read_if_applied(self, request: Request) -> bytes:
         """Answer a query if this database has applied the requested index, otherwise return empty bytes.
 
-        See `metaraft.protocol.shared_reads`. Raises the same errors as `find`.
+        See `metaraft.protocol.shared_reads`. Raises the same errors as `answer_queries_with_notice`.
         """
         self._callers.refuse_chunk_daemons(request)
-        index, query = request.decoded(_decode_read_at)
+        index, query = request.decode_body(_decode_read_at)
         with suppress(TrilithError, OSError):
             if self._had_leader and self._store.applied >= index:
-                return (await self._store.read(self._store.answer, query)).encoded
+                return (await self._store.read(self._store.run_query_with_reader, query)).encoded
         return b""
 
-    async def read_after(self, ready_loop: ReadyLoop, ask_commit: Callable[[], None], request: Request) -> bytes:
+    async def read_after_catch_up(
+        self, ready_loop: ReadyLoop, request_commit_index: Callable[[], None], request: Request
+    ) -> bytes:
         """Apply the entries up to the requested index without delay, and then answer the query, if there is one.
 
-        `ask_commit` requests the commit index from the leader. Raises Unavailable (NotDirect) if the member does not
-        catch up in time, and the same errors as `find`.
+        `request_commit_index` requests the commit index from the leader. Raises Unavailable (NotDirect) if the member
+        does not catch up in time, and the same errors as `answer_queries_with_notice`.
         """
         self._callers.refuse_chunk_daemons(request)
-        index, query = request.decoded(_decode_read_at)
+        index, query = request.decode_body(_decode_read_at)
         if ready_loop.status.commit < index:
-            ask_commit()
-        with trio.move_on_after(CATCH_UP_S):
+            request_commit_index()
+        with trio.move_on_after(CATCH_UP_TIMEOUT_S):
             await ready_loop.applier.wait_applied(index)
         with suppress(TrilithError, OSError):
             if self._had_leader and ready_loop.applier.applied >= index:
-                return query and encode((await self._store.read(self._store.answer, query))[:3])
+                return query and encode((await self._store.read(self._store.run_query_with_reader, query))[:3])
         raise Unavailable("NotDirect", f"this member cannot serve a read at log index {index} right now")
 
-    def _notice_about(self, ready_loop: ReadyLoop, applied: int) -> bytes:
-        return self._writer.encode(ready_loop.status, applied, ready_loop.unapplied.after(applied), inf, offered=True)
+    def _encode_notice(self, ready_loop: ReadyLoop, applied: int) -> bytes:
+        return self._writer.encode(
+            ready_loop.status, applied, ready_loop.unapplied.keys_changed_after(applied), inf, offered=True
+        )
 
-    async def serve(self, request: Request, stream: TransferStream) -> None:
+    async def serve_reader(self, request: Request, stream: TransferStream) -> None:
         """Send a reader the database's location and the shared notice, and keep the connection open until either side
         exits.
 
@@ -165,7 +169,9 @@ class DirectReads:
             if self._notice is None or table is None or self._has_server or not stream.passes_files:
                 raise Refused("NotDirect", "direct reads need shared memory, a local file system and a Unix socket")
             found = (self._directory / DATA_FILE).stat()
-            offer = Offer(os.getpid(), SCHEMA, LEVEL, str(self._directory.absolute()), (found.st_dev, found.st_ino))
+            offer = DirectReadOffer(
+                os.getpid(), SCHEMA, LEVEL, str(self._directory.absolute()), (found.st_dev, found.st_ino)
+            )
             await stream.send_response(encode(offer))
             await stream.send_file(self._notice.file)
             await stream.send_file(table)
@@ -174,7 +180,7 @@ class DirectReads:
             self._readers.remove(stream)
 
     @asynccontextmanager
-    async def withdrawn(self) -> AsyncIterator[None]:
+    async def readers_disconnected(self) -> AsyncIterator[None]:
         """Disconnect all direct readers, and keep them out until the context exits, so that the database file can be
         replaced."""
         async with self._offering:
@@ -182,13 +188,15 @@ class DirectReads:
                 stream.close()
             yield
 
-    def check_readers(self) -> None:
+    def release_dead_readers(self) -> None:
         """Release the read transactions of reader processes that have died, and suspend direct reads if there were any.
 
         Until such a transaction is released, the database cannot reuse any page.
         """
         if self._store.release_dead_readers():
-            self._suspended_until = time.monotonic() + SUSPENDED_S
+            self._suspended_until = time.monotonic() + DIRECT_READS_SUSPENDED_S
             _log.warning(
-                "direct_reads_suspended", reason="a process died while it was reading the database", seconds=SUSPENDED_S
+                "direct_reads_suspended",
+                reason="a process died while it was reading the database",
+                seconds=DIRECT_READS_SUSPENDED_S,
             )

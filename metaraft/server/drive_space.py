@@ -4,7 +4,7 @@ import shutil
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from cluster.disk import inode_shortage
+from cluster.disk import describe_inode_shortage
 from cluster.limits import Limits
 from cluster.text import human_bytes
 
@@ -19,18 +19,18 @@ class DriveSpace(NamedTuple):
     inodes: str = ""
 
     @classmethod
-    def of(cls, folder: Path) -> Self:
+    def measure(cls, folder: Path) -> Self:
         """Measure the space on the drive that stores `folder`.
 
         Blocks; call it in a thread, because the drive may hang. Raises OSError if the drive fails.
         """
         found = shutil.disk_usage(folder)
-        return cls(folder, found.free, found.total, inode_shortage(folder))
+        return cls(folder, found.free, found.total, describe_inode_shortage(folder))
 
     def is_low(self, limits: Limits) -> bool:
-        return bool(self.inodes) or limits.is_low(self.total, self.free)
+        return bool(self.inodes) or limits.is_low_on_space(self.total, self.free)
 
-    def describe(self, limits: Limits, snapshot_bytes: int) -> str:
+    def describe_shortage(self, limits: Limits, snapshot_bytes: int) -> str:
         """Return a message that says how much free space the member lacks, and what to do about it.
 
         `snapshot_bytes` is the space that the member needs to fetch a snapshot, if any.

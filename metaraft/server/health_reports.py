@@ -1,7 +1,7 @@
 """Evaluates the members' health reports, to decide whether the metadata may grow, how far the feature level may rise,
 and whose clock differs. Does no I/O.
 
-* The newest report of each incarnation is valid for `AGE_S_MAX`. After that, its member is considered down.
+* The newest report of each incarnation is valid for `REPORT_AGE_S_MAX`. After that, its member is considered down.
 * Only reports from the incarnations that are assigned to the slots count. So an old disk that returns blocks nothing.
 * Commands that grow the metadata are refused while every majority includes a member that is low on disk space or map
   space, or cannot compact a log that is too large. All commands are refused while every majority includes a full
@@ -18,34 +18,34 @@ from collections.abc import Callable, Mapping
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
-from metaraft.raft.membership import LAG_MAX, Membership
-from metaraft.server.proposals import not_leader
+from metaraft.raft.membership import LAG_ENTRIES_MAX, Membership
+from metaraft.server.proposals import not_leader_error
 
-AGE_S_MAX = 5.0
+REPORT_AGE_S_MAX = 5.0
 
-FIRST_REPORT_S = 3.0
+FIRST_REPORT_TIMEOUT_S = 3.0
 """How long a new leader waits for a member's first report before it considers the member down. This allows two reports
 to be late."""
 
-HAND_OVER_S = 10.0
+TRANSFER_INTERVAL_S = 10.0
 """The pause between two attempts to transfer leadership. Commands have to wait during each attempt."""
 
-_SENDING_LEVEL = 4  # below this feature level, only the leader can send snapshots
+_FOLLOWER_SNAPSHOT_LEVEL = 4  # below this feature level, only the leader can send snapshots
 
 
 class HealthReports:
-    """The health reports that a member has received, and the decisions that `weigh` derives from them."""
+    """The health reports that a member has received, and the decisions that `evaluate` derives from them."""
 
     def __init__(self, slot: int, limits: Limits) -> None:
         self._slot = slot
         self._limits = limits
         self._reports: dict[tuple[int, str], tuple[float, MemberReport, int]] = {}
         self._skews_ms: dict[int, int] = {}  # clock offset in each member's last report, by slot
-        self.refusal: Unavailable | None = None
+        self.growth_refusal: Unavailable | None = None
         """The error for commands that add metadata, or None if they are allowed."""
-        self.refusal_of_all: Unavailable | None = None
+        self.all_commands_refusal: Unavailable | None = None
         """The error for all commands, including deletes, or None if some commands are allowed."""
-        self.paused: frozenset[int] = frozenset()
+        self.paused_slots: frozenset[int] = frozenset()
         """The slots of the members that are full and not needed for a majority. Replication to them is paused."""
         self.is_dispensable = False
         """Whether the other members can probably form a majority without this member and without any full member."""
@@ -58,7 +58,7 @@ class HealthReports:
         """The largest offset between another member's clock and this member's clock."""
 
     @property
-    def is_any_copying(self) -> bool:
+    def is_any_member_copying(self) -> bool:
         """Whether another member is currently copying its database."""
         return any(report.is_copying for _, report, _ in self._reports.values())
 
@@ -70,12 +70,12 @@ class HealthReports:
         before_ms, self._skews_ms[slot] = self._skews_ms.get(slot, skew_ms), skew_ms
         self._reports[key] = now, report, max(skew_ms, min(before_ms, 0))
 
-    def weigh(self, own: MemberReport, membership: Membership, now: float, *, leads: bool = True) -> None:
+    def evaluate(self, own: MemberReport, membership: Membership, now: float, *, leads: bool = True) -> None:
         """Recompute all decisions from the received reports, this member's own report and the current membership."""
         self._reports = {
             (slot, incarnation): kept
             for (slot, incarnation), kept in self._reports.items()
-            if now - kept[0] <= AGE_S_MAX and is_from_assigned(membership, slot, kept[1])
+            if now - kept[0] <= REPORT_AGE_S_MAX and is_from_current_incarnation(membership, slot, kept[1])
         }
         reports = {slot: report for (slot, _), (_, report, _) in self._reports.items()} | {self._slot: own}
         all_reported = reports.keys() == membership.assignments.keys()
@@ -83,14 +83,16 @@ class HealthReports:
         self.skew_ms = max((skew for _, _, skew in self._reports.values()), key=abs, default=0)
         if not leads:
             self._followed_at = now
-        awaited = membership.voters - reports.keys() if now < self._followed_at + FIRST_REPORT_S else frozenset()
-        self._weigh_space(reports, membership, len(awaited))
+        awaited = (
+            membership.voters - reports.keys() if now < self._followed_at + FIRST_REPORT_TIMEOUT_S else frozenset()
+        )
+        self._evaluate_space(reports, membership, len(awaited))
         behind = {slot for slot, report in reports.items() if report.is_behind}
         others = (membership.voters & reports.keys()) - behind - {self._slot}
-        self._current = {slot: reports[slot] for slot in others if self.lack_of(slot, reports[slot]) is None}
+        self._current = {slot: reports[slot] for slot in others if self.check_space(slot, reports[slot]) is None}
         self._successors = set(self._current) if own.is_behind else self._successors - behind
 
-    def _weigh_space(self, reports: Mapping[int, MemberReport], membership: Membership, awaited: int) -> None:
+    def _evaluate_space(self, reports: Mapping[int, MemberReport], membership: Membership, awaited: int) -> None:
         def verdict(lack: Callable[[int, MemberReport], Unavailable | None]) -> Unavailable | None:
             lacks = {slot: lack(slot, reports[slot]) for slot in sorted(membership.voters & reports.keys())}
             able = {slot for slot in lacks if lacks[slot] is None}
@@ -98,34 +100,35 @@ class HealthReports:
                 return next(filter(None, lacks.values()), None)
             if self._slot not in able:
                 if len(able) < membership.majority:
-                    return not_leader(None)  # makes the client retry until the missing reports have arrived
+                    return not_leader_error(None)  # makes the client retry until the missing reports have arrived
                 self._successors = self._successors or able
             return None
 
         self._successors = set()
-        self.refusal, self.refusal_of_all = verdict(self.lack_of), verdict(_used_up)
+        self.growth_refusal, self.all_commands_refusal = verdict(self.check_space), verdict(_check_space_exhausted)
         full = frozenset(slot for slot in reports if reports[slot].room_used_up)
         others = (membership.voters & reports.keys()) - full - {self._slot}
         self.is_dispensable = len(others) + awaited >= membership.majority
-        self.paused = frozenset() if self.refusal_of_all else full
+        self.paused_slots = frozenset() if self.all_commands_refusal else full
 
-    def take_successor(self, lags: Mapping[int, int], now: float) -> int | None:
-        """Return the slot that leadership should be transferred to now, or None. Returns at most one per `HAND_OVER_S`.
+    def choose_next_leader(self, lags: Mapping[int, int], now: float) -> int | None:
+        """Return the slot that leadership should be transferred to now, or None. Returns at most one per
+        `TRANSFER_INTERVAL_S`.
 
         `lags` has the replication lag of each slot, in entries.
         """
-        ready = sorted((lag, slot) for slot, lag in lags.items() if slot in self._successors and lag <= LAG_MAX)
+        ready = sorted((lag, slot) for slot, lag in lags.items() if slot in self._successors and lag <= LAG_ENTRIES_MAX)
         if not ready or now < self._hand_over_at:
             return None
-        self._hand_over_at = now + HAND_OVER_S
+        self._hand_over_at = now + TRANSFER_INTERVAL_S
         return ready[0][1]
 
     def snapshot_sources(self, lags: Mapping[int, int]) -> tuple[int, ...]:
         """Return the slots of the followers that are up to date and able to send a snapshot."""
-        able = (slot for slot, report in self._current.items() if report.level >= _SENDING_LEVEL)
-        return tuple(sorted(slot for slot in able if lags.get(slot, math.inf) <= LAG_MAX))
+        able = (slot for slot, report in self._current.items() if report.level >= _FOLLOWER_SNAPSHOT_LEVEL)
+        return tuple(sorted(slot for slot in able if lags.get(slot, math.inf) <= LAG_ENTRIES_MAX))
 
-    def lack_of(self, slot: int, report: MemberReport) -> Unavailable | None:
+    def check_space(self, slot: int, report: MemberReport) -> Unavailable | None:
         """Return the error that explains why a member has no space for more metadata, or None if it has space."""
         limits = self._limits
         if limits.log_bytes_max is not None and report.log_bytes > limits.log_bytes_max:
@@ -136,7 +139,7 @@ class HealthReports:
                 limit={"log_bytes_max": limits.log_bytes_max},
             )
         if report.short_of_map:
-            return _map_is_full(slot)
+            return _map_full_error(slot)
         if report.short_of_space or report.room_used_up:
             return Unavailable(
                 "NoSpace",
@@ -147,18 +150,18 @@ class HealthReports:
         return None
 
 
-def _map_is_full(slot: int) -> Unavailable:
+def _map_full_error(slot: int) -> Unavailable:
     message = f"the database of metadata member {slot} has reached its size limit, limits.map_bytes"
     return Unavailable("NoSpace", f"{message}; run `trilith status` to see what to do")
 
 
-def _used_up(slot: int, report: MemberReport) -> Unavailable | None:
+def _check_space_exhausted(slot: int, report: MemberReport) -> Unavailable | None:
     if report.room_used_up and report.short_of_map:
-        return _map_is_full(slot)
-    return no_room(f"metadata member {slot}") if report.room_used_up else None
+        return _map_full_error(slot)
+    return disk_full_error(f"metadata member {slot}") if report.room_used_up else None
 
 
-def no_room(who: str) -> Unavailable:
+def disk_full_error(who: str) -> Unavailable:
     """Build the error that refuses all commands because the disk of the member `who` has no space left to write
     them."""
     return Unavailable(
@@ -169,7 +172,7 @@ def no_room(who: str) -> Unavailable:
     )
 
 
-def is_from_assigned(membership: Membership, slot: int, report: MemberReport) -> bool:
+def is_from_current_incarnation(membership: Membership, slot: int, report: MemberReport) -> bool:
     """Return whether a report comes from the incarnation that is assigned to the slot.
 
     Reports from older versions have no incarnation, and are accepted.

@@ -9,7 +9,7 @@ import msgspec
 
 from cluster.errors import UNDECODABLE, Unavailable
 from cluster.limits import Timings
-from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
+from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.envelope import Envelope
 
@@ -21,26 +21,28 @@ class JournalReserve:
         self._quiet_s = 2 * timings.horizon_full_s + 60
         self._changes = -1
         self._changed_at = 0.0
-        self._is_kept = False
+        self._is_reserving = False
 
-    def note(self, changes: int, now: float, *, is_full: bool) -> None:
+    def update(self, changes: int, now: float, *, is_full: bool) -> None:
         """Update whether the reserve is in force.
 
         `changes` is the state machine's change counter. `is_full` means that the journal cannot allocate more space.
         """
         if changes != self._changes or not is_full:
             self._changes, self._changed_at = changes, now
-        self._is_kept = now > self._changed_at + self._quiet_s
+        self._is_reserving = now > self._changed_at + self._quiet_s
 
-    def refusal(self, envelope: bytes) -> Unavailable | None:
+    def check_command(self, envelope: bytes) -> Unavailable | None:
         """Return an error if this is a background command that must wait to save journal space, otherwise None."""
-        if not self._is_kept:
+        if not self._is_reserving:
             return None
         try:
             command = _decode_envelope(envelope).command
         except UNDECODABLE:
             return None
-        if isinstance(command, Dereference | MarkGarbage) or (isinstance(command, RenewShare) and command.is_working):
+        if isinstance(command, ReleaseChunkReferences | MarkGarbage) or (
+            isinstance(command, RenewShare) and command.is_working
+        ):
             return Unavailable(
                 "NoSpace", "the metadata drive is full, so garbage collection is paused until the next delete"
             )

@@ -4,7 +4,7 @@ and stops the process if this member was replaced or removed.
 * The address in a slot assignment, if any, takes precedence over the configured one, even before it is committed.
 * A member stays connected until its removal is applied, because that member may be the leader if the removal is undone.
 * Once a second, each member requests the membership from another member. If applied entries there have replaced its own
-  incarnation, it exits (`SlotLost`), because its disk is an old one whose data must not count.
+  incarnation, it exits (`MemberRetired`), because its disk is an old one whose data must not count.
 * Once a second, each member sends its own address to the others. Otherwise a member that has missed the addition or the
   move of the leader could never respond to the leader, and so would never receive the entry with that address. A member
   whose host has a new address sends that address too, because the majority that commits it may need this member.
@@ -18,27 +18,27 @@ from collections.abc import Callable
 import trio
 from msgspec.structs import replace
 
-from cluster.config import Config, MemberConfig, address
+from cluster.config import Config, MemberConfig, parse_address
 from cluster.errors import UNDECODABLE, Refused, TrilithError
-from cluster.idle import doze, is_asleep, is_idle
+from cluster.idle import is_asleep, is_idle, sleep_while_idle
 from cluster.limits import LARGE_DATABASE_BYTES_MIN
-from cluster.local.hosts import moved_to, pending_change
+from cluster.local.hosts import moved_member_address, pending_address_change
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request
-from metaraft.protocol.addresses import added_member, dial_address, new_address, with_members
+from metaraft.protocol.addresses import added_member_config, config_with_membership, dial_address, parse_member_address
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import (
-    Introduction,
+    AddressAnnouncement,
     MembersResponse,
     Method,
+    decode_address_announcement,
     decode_change,
-    decode_introduction,
     decode_members,
-    decode_move,
+    decode_move_leader,
     encode,
 )
-from metaraft.protocol.retry import level_too_low
+from metaraft.protocol.retry import level_too_low_error
 from metaraft.raft.membership import (
     NO_MEMBERS,
     RESIZE_LEVEL,
@@ -54,19 +54,19 @@ from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.database import Store
 
-ASK_S = 1.0
+MEMBERSHIP_POLL_S = 1.0
 """How often a member requests the membership from another member. This is also the timeout of each request."""
 
-_UNLOGGED = 1 << 62
+_UNLOGGED_ADDRESS_INDEX = 1 << 62
 
 _log = get_logger("membership")
 
 
-class SlotLost(Exception):
+class MemberRetired(Exception):
     """Raised when this member was replaced or removed. The process must exit and must not be restarted."""
 
 
-class SlotRemoved(SlotLost):
+class MemberRemoved(MemberRetired):
     """Raised when this member was removed from the cluster without a replacement."""
 
 
@@ -93,55 +93,61 @@ class MembershipSync:
         self._channels = channels
         self._in_force = NO_MEMBERS
         self._removed: tuple[int, ...] = ()  # slots whose removal has been applied
-        self._introduced: dict[int, Introduction] = {}
+        self._introduced: dict[int, AddressAnnouncement] = {}
         self._calls = 0
-        self._new_address = (moved_to(config, node) or node.dial or node.listen) if pending_change(config) else ""
+        self._new_address = (
+            (moved_member_address(config, node) or node.dial or node.listen) if pending_address_change(config) else ""
+        )
 
-    def retired(self, membership: Membership) -> SlotLost | None:
+    def check_retired(self, membership: Membership) -> MemberRetired | None:
         """Return the error to exit with if `membership` has replaced or removed this member, otherwise None."""
-        if not membership.excludes(self._node.slot, self._incarnation):
+        if not membership.is_retired(self._node.slot, self._incarnation):
             return None
         if (assigned := membership.assignments.get(self._node.slot)) is None:
-            return SlotRemoved(f"{self._node.name} was removed from the cluster")
-        return SlotLost(
+            return MemberRemoved(f"{self._node.name} was removed from the cluster")
+        return MemberRetired(
             f"{self._node.name} has moved or was replaced, so this folder is no longer a member (member "
             f"{self._node.slot} had the id {self._incarnation}, and its replacement has the id {assigned.incarnation})"
         )
 
-    def redial(self, membership: Membership) -> None:
+    def update_connections(self, membership: Membership) -> None:
         """Connect to the other members at their current addresses, after the membership has changed."""
         self._in_force = membership
-        config = with_members(self._config, replace(membership, removed=self._removed))
+        config = config_with_membership(self._config, replace(membership, removed=self._removed))
         members = {member.slot: member for member in config.member}
-        places = {slot: dial_address(self._config, member, membership) for slot, member in members.items()}
+        addresses = {slot: dial_address(self._config, member, membership) for slot, member in members.items()}
         for slot, introduction in self._introduced.items():
-            if slot in membership.assignments and membership.excludes(slot, introduction.incarnation):
+            if slot in membership.assignments and membership.is_retired(slot, introduction.incarnation):
                 continue
             if introduction.index > membership.index or slot not in membership.assignments:
-                members.setdefault(slot, added_member(slot, introduction.address))
-                places[slot] = address(introduction.address, self._config.base)
+                members.setdefault(slot, added_member_config(slot, introduction.address))
+                addresses[slot] = parse_address(introduction.address, self._config.base)
         for slot, member in members.items():
             if slot not in (self._node.slot, *self._removed):
-                self._channels.connect(slot, member.name, places[slot])
+                self._channels.connect(slot, member.name, addresses[slot])
 
-    def introduced(self, slot: int, body: bytes) -> None:
+    def handle_introduction(self, slot: int, body: bytes) -> None:
         """Handle an INTRODUCE message, in which another member announces its address.
 
         Raises Refused (BadAddress) if the address is invalid, and a decoding error if the body is malformed.
         """
-        introduction = decode_introduction(body)
-        address(introduction.address, self._config.base)
+        introduction = decode_address_announcement(body)
+        parse_address(introduction.address, self._config.base)
         if self._introduced.get(slot) != introduction:
             self._introduced[slot] = introduction
-            self.redial(self._in_force)
+            self.update_connections(self._in_force)
 
-    def _introduce(self) -> None:
+    def _announce_address(self) -> None:
         membership, slot = self._in_force, self._node.slot
         if not membership.is_assigned(slot, self._incarnation):
             return
         logged = membership.assignments[slot].address
         if own := self._new_address or logged:
-            body = encode(Introduction(own, membership.index if own == logged else _UNLOGGED, self._incarnation))
+            body = encode(
+                AddressAnnouncement(
+                    own, membership.index if own == logged else _UNLOGGED_ADDRESS_INDEX, self._incarnation
+                )
+            )
             for channel in self._channels.by_slot.values():
                 channel.post_nowait(Method.INTRODUCE, body)
 
@@ -157,32 +163,34 @@ class MembershipSync:
             for slot in self._removed:
                 self._channels.close(slot)
             if self._store.level >= RESIZE_LEVEL:  # earlier releases do not understand the INTRODUCE message
-                self._introduce()
-            found = self.retired(applied)
+                self._announce_address()
+            found = self.check_retired(applied)
             if found is None:
-                found = await self._check_at_another()
+                found = await self._check_retired_at_peer()
             if found is not None:
                 raise found
-            await doze(ASK_S)
+            await sleep_while_idle(MEMBERSHIP_POLL_S)
 
-    async def _check_at_another(self) -> SlotLost | None:
-        connected = [one for slot, one in sorted(self._channels.by_slot.items()) if self._histories.is_admitted(slot)]
+    async def _check_retired_at_peer(self) -> MemberRetired | None:
+        connected = [
+            one for slot, one in sorted(self._channels.by_slot.items()) if self._histories.has_matching_history(slot)
+        ]
         if not connected:
             return None
         self._calls += 1
         channel = connected[self._calls % len(connected)]
         try:
-            body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + ASK_S)
-            return self.retired(decode_members(body).applied)
+            body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + MEMBERSHIP_POLL_S)
+            return self.check_retired(decode_members(body).applied)
         except (TrilithError, *UNDECODABLE):  # the next round tries another member
             return None
 
     # ---- requests
 
-    def handlers(self, ready_loop: ReadyLoop) -> dict[int, Callable[[Request, Reply], None]]:
+    def rpc_handlers(self, ready_loop: ReadyLoop) -> dict[int, Callable[[Request, Reply], None]]:
         """Return the RPC handlers for reading the membership, changing it and transferring leadership, by method."""
 
-        def members(_request: Request, reply: Reply) -> None:
+        def handle_members(_request: Request, reply: Reply) -> None:
             status = ready_loop.status
             answer = MembersResponse(
                 slot=self._node.slot,
@@ -200,32 +208,32 @@ class MembershipSync:
             )
             reply.ok(encode(answer))
 
-        def change(request: Request, reply: Reply) -> None:
-            self._callers.refuse_but_operators(request)
-            requested = request.decoded(decode_change)
-            self._check(requested)
+        def handle_change(request: Request, reply: Reply) -> None:
+            self._callers.require_operator(request)
+            requested = request.decode_body(decode_change)
+            self._validate_change(requested)
             _log.info("change_asked", by=request.peer.name, change=str(requested))
             ready_loop.change_members(requested, reply)
 
-        def move(request: Request, reply: Reply) -> None:
-            self._callers.refuse_but_operators(request)
-            slot = request.decoded(decode_move).slot
+        def handle_move_leader(request: Request, reply: Reply) -> None:
+            self._callers.require_operator(request)
+            slot = request.decode_body(decode_move_leader).slot
             _log.info("move_asked", by=request.peer.name, to=slot)
             ready_loop.move_leader(slot, reply)
 
-        return {Method.MEMBERS: members, Method.CHANGE: change, Method.MOVE_LEADER: move}
+        return {Method.MEMBERS: handle_members, Method.CHANGE: handle_change, Method.MOVE_LEADER: handle_move_leader}
 
-    def _check(self, requested: Change) -> None:
+    def _validate_change(self, requested: Change) -> None:
         """Check that a requested membership change is valid.
 
         Raises Refused if the feature level is too low for the change, or if its incarnation or address is malformed.
         """
         if isinstance(requested, AddLearner | RemoveSlot | ChangeAddress) and self._store.level < RESIZE_LEVEL:
-            raise level_too_low(RESIZE_LEVEL, "Adding or removing a member, or changing its address,")
+            raise level_too_low_error(RESIZE_LEVEL, "Adding or removing a member, or changing its address,")
         match requested:
             case ReplaceVoter(_, incarnation, _) | AddLearner(_, incarnation, _) if not is_incarnation(incarnation):
                 raise Refused("BadIncarnation", f"{incarnation!r} is not a valid member id; it must have 32 hex digits")
             case ReplaceVoter(address=""):
                 pass
             case ReplaceVoter() | AddLearner() | ChangeAddress():
-                new_address(self._config, requested.address)
+                parse_member_address(self._config, requested.address)

@@ -22,22 +22,22 @@ import trio
 from msgspec.structs import replace
 
 from cluster.errors import UNDECODABLE, Corrupt, TrilithError
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.log import get_logger
 from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import History, Method, decode_history, encode
 from metaraft.raft.core import CoreStatus
-from metaraft.raft.history import Landmark, contradict, landmark_of
+from metaraft.raft.history import Landmark, histories_conflict, landmark_for_entry
 from metaraft.raft.messages import Message, PreVote, PreVoteResponse, RequestVote, VoteResponse
-from metaraft.storage.applier import failing_disk
+from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.database import Store
 
-COMPARE_S = 1.0
+COMPARE_INTERVAL_S = 1.0
 """How often histories are compared while a fork or a lost entry may affect an election. Otherwise they are compared
 once per connection."""
 
-PATIENCE_S = 5.0
+COMPARE_TIMEOUT_S = 5.0
 """The timeout of a history comparison. A conflict with a member also counts for this long after its last response."""
 
 _EMPTY_ENTRIES_MAX = 8  # how far back to search for an entry with data; each election adds an empty entry
@@ -45,7 +45,7 @@ _EMPTY_ENTRIES_MAX = 8  # how far back to search for an entry with data; each el
 _log = get_logger("metaraft")
 
 
-class IsFork(Exception):
+class ForkDetected(Exception):
     """Raised when a majority of the members has a conflicting history. The process must exit and must not be
     restarted."""
 
@@ -77,12 +77,12 @@ class PeerHistories:
         self._lost_entry = 0  # highest index that this member had acknowledged but was found to lack
 
     @property
-    def forks(self) -> tuple[int, ...]:
+    def forked_slots(self) -> tuple[int, ...]:
         """The slots of the members whose history conflicted with this member's at the last comparison."""
         return tuple(sorted(self._contradicted_at))
 
     @property
-    def is_set_back(self) -> bool:
+    def has_lost_entries(self) -> bool:
         """Whether this member has lost entries that it had acknowledged, and has not caught up yet.
 
         It has caught up once it has committed an entry of the current term at or beyond the lost entries.
@@ -99,10 +99,10 @@ class PeerHistories:
         That is the case if it has no leader, and either conflicts with another member or started too recently for a
         comparison.
         """
-        is_new = trio.current_time() < self._started_at + PATIENCE_S and not self._admitted
-        return self._status().leader is None and (is_new or bool(self._rivals()))
+        is_new = trio.current_time() < self._started_at + COMPARE_TIMEOUT_S and not self._admitted
+        return self._status().leader is None and (is_new or bool(self._conflicting_slots()))
 
-    def is_admitted(self, slot: int) -> bool:
+    def has_matching_history(self, slot: int) -> bool:
         return slot in self._admitted
 
     def may_send(self, slot: int, message: Message) -> bool:
@@ -116,31 +116,31 @@ class PeerHistories:
             case _:
                 return True
 
-    async def require_majority(self, channels: Mapping[int, Channel]) -> None:
+    async def raise_if_fork(self, channels: Mapping[int, Channel]) -> None:
         """Check that this member's history does not conflict with a majority, and raise IsFork if it does.
 
         Before raising, it notifies the members of that majority, so that the status can report the fork. They may not
         have detected the conflict themselves.
         """
         membership = self._status().membership
-        if len(others := sorted(self._rivals() & membership.counted)) >= membership.majority:
-            verdict = encode(replace(self._own(), is_outvoted=True))
+        if len(others := sorted(self._conflicting_slots() & membership.quorum_slots)) >= membership.majority:
+            verdict = encode(replace(self._own_history(), is_outvoted=True))
             for channel in [channels[slot] for slot in others if slot in channels]:
                 with suppress(TrilithError):
-                    await channel.call(Method.HISTORY, verdict, deadline=trio.current_time() + PATIENCE_S)
+                    await channel.call(Method.HISTORY, verdict, deadline=trio.current_time() + COMPARE_TIMEOUT_S)
             cause = f"members {' and '.join(map(str, others))} have committed different changes"
-            raise IsFork(f"this member belongs to a copy of the cluster that has run on its own: {cause}")
+            raise ForkDetected(f"this member belongs to a copy of the cluster that has run on its own: {cause}")
 
-    def disconnected(self, slot: int) -> None:
+    def handle_disconnect(self, slot: int) -> None:
         """Stop sending Raft messages to a disconnected member until its history has been compared again.
 
         The next connection may reach a member with different data.
         """
-        self._admit(slot, is_same=False)
+        self._set_admitted(slot, is_same=False)
         if (connection := self._connections.pop(slot, None)) is not None:
             connection.cancel()
 
-    async def follow(self, slot: int, channel: Channel) -> None:
+    async def compare_on_each_connection(self, slot: int, channel: Channel) -> None:
         """Compare histories with the member in `slot` on each new connection, until cancelled.
 
         Raises DiskFailed if the journal cannot be read.
@@ -150,40 +150,44 @@ class PeerHistories:
             await channel.wait_connected()
             with trio.CancelScope() as self._connections[slot]:
                 while channel.connected:
-                    await self._compare(slot, channel)
-                    await trio.sleep(COMPARE_S)
-                    while slot in self._admitted and not self._needs_news():
-                        await doze(COMPARE_S)
+                    await self._compare_with_peer(slot, channel)
+                    await trio.sleep(COMPARE_INTERVAL_S)
+                    while slot in self._admitted and not self._needs_new_comparison():
+                        await sleep_while_idle(COMPARE_INTERVAL_S)
 
-    def respond(self, slot: int, theirs: History) -> bytes:
+    def handle_history_request(self, slot: int, theirs: History) -> bytes:
         """Check the history in a peer's HISTORY request, and return this member's encoded history as the response.
 
         Raises DiskFailed if the journal cannot be read.
         """
-        if theirs.is_outvoted or self._contradicts(theirs):
-            self._note(slot, is_same=False)
-            return encode(self._own())
-        return encode(replace(self._own(), forks=tuple(one for one in self.forks if one != slot)))
+        if theirs.is_outvoted or self._conflicts_with(theirs):
+            self._record_comparison(slot, is_same=False)
+            return encode(self._own_history())
+        return encode(replace(self._own_history(), forks=tuple(one for one in self.forked_slots if one != slot)))
 
     # ---- comparing
 
-    async def _compare(self, slot: int, channel: Channel) -> None:
+    async def _compare_with_peer(self, slot: int, channel: Channel) -> None:
         try:
-            body = await channel.call(Method.HISTORY, encode(self._own()), deadline=trio.current_time() + PATIENCE_S)
+            body = await channel.call(
+                Method.HISTORY, encode(self._own_history()), deadline=trio.current_time() + COMPARE_TIMEOUT_S
+            )
             theirs = decode_history(body)
         except (TrilithError, *UNDECODABLE) as error:
             if isinstance(error, TrilithError) and error.code == "NoSuchMethod":
-                self._admit(slot, is_same=True)
+                self._set_admitted(slot, is_same=True)
             return
         # Discards the response if the connection has closed since it arrived.
         await trio.lowlevel.checkpoint_if_cancelled()
-        self._note(slot, is_same=(is_same := self._slot not in theirs.forks and not self._contradicts(theirs)))
-        self._admit(slot, is_same=is_same, history=theirs)
+        self._record_comparison(
+            slot, is_same=(is_same := self._slot not in theirs.forks and not self._conflicts_with(theirs))
+        )
+        self._set_admitted(slot, is_same=is_same, history=theirs)
         # A history that starts after our log ends may still be a fork.
         if not is_same or self._journal.last_index < theirs.first_entry:
             return
         self._committed_entry = max([self._committed_entry, *(one.entry for one in theirs.committed[-1:])])
-        is_voter = self._status().membership.votes(self._slot, self._journal.incarnation)
+        is_voter = self._status().membership.is_voter(self._slot, self._journal.incarnation)
         if is_voter and self._journal.last_index < theirs.acknowledged:
             if not self._lost_entry:
                 _log.warning(
@@ -192,7 +196,7 @@ class PeerHistories:
                 )
             self._lost_entry = max(self._lost_entry, theirs.acknowledged)
 
-    def _note(self, slot: int, *, is_same: bool) -> None:
+    def _record_comparison(self, slot: int, *, is_same: bool) -> None:
         if is_same:
             self._contradicted_at.pop(slot, None)
             return
@@ -200,7 +204,7 @@ class PeerHistories:
             _log.error("other_history", reason=f"member {slot} has committed different changes than this member")
         self._contradicted_at[slot] = trio.current_time()
 
-    def _admit(self, slot: int, *, is_same: bool, history: History | None = None) -> None:
+    def _set_admitted(self, slot: int, *, is_same: bool, history: History | None = None) -> None:
         has_changed = is_same != (slot in self._admitted)
         self._admitted.pop(slot, None)
         if is_same:
@@ -208,48 +212,54 @@ class PeerHistories:
         if has_changed:
             self._on_change(slot, is_same)
 
-    def _own(self) -> History:
+    def _own_history(self) -> History:
         journal, commit = self._journal, self._status().commit
         recent = range(commit, max(journal.first_index, commit - _EMPTY_ENTRIES_MAX), -1)
-        newest = next((one for one in map(self._landmark, recent) if one.digest), None)
+        newest = next((one for one in map(self._landmark_at, recent) if one.digest), None)
         ends = [Landmark(at, journal.term_at(at) or 0) for at in (journal.first_index, commit) if at <= commit]
         committed = tuple(sorted([*self._store.landmarks, *ends, *filter(None, [newest])]))
-        end = self._landmark(journal.last_index)
-        return History(journal.incarnation, committed, end, self._store.acknowledged, self.forks)
+        end = self._landmark_at(journal.last_index)
+        return History(journal.incarnation, committed, end, self._store.acknowledged, self.forked_slots)
 
-    def _landmark(self, index: int) -> Landmark:
+    def _landmark_at(self, index: int) -> Landmark:
         # An applied entry may be damaged, or may be compacted at this moment.
-        with failing_disk(), suppress(Corrupt, IndexError):
-            return landmark_of(self._journal.entry(index))
+        with translate_disk_errors(), suppress(Corrupt, IndexError):
+            return landmark_for_entry(self._journal.entry(index))
         return Landmark(index, self._journal.term_at(index) or 0)
 
-    def _contradicts(self, theirs: History) -> bool:
+    def _conflicts_with(self, theirs: History) -> bool:
         term_at, commit = self._journal.term_at, self._status().commit
         logged = [Landmark(one.entry, term_at(one.entry) or 0) for one in theirs.committed if one.entry <= commit]
         shared = [one for one in (*theirs.committed, theirs.end) if one.digest and term_at(one.entry) == one.term]
-        has_other_data = bool(shared) and contradict([last := max(shared), self._landmark(last.entry)])
-        return has_other_data or contradict(self._own().committed, logged, theirs.committed)
+        has_other_data = bool(shared) and histories_conflict([last := max(shared), self._landmark_at(last.entry)])
+        return has_other_data or histories_conflict(self._own_history().committed, logged, theirs.committed)
 
     # ---- elections
 
-    def _rivals(self) -> set[int]:
-        return {slot for slot, at in self._contradicted_at.items() if trio.current_time() < at + PATIENCE_S}
+    def _conflicting_slots(self) -> set[int]:
+        return {slot for slot, at in self._contradicted_at.items() if trio.current_time() < at + COMPARE_TIMEOUT_S}
 
-    def _needs_news(self) -> bool:
+    def _needs_new_comparison(self) -> bool:
         """Return whether the histories must be compared again, because `_may_elect` needs the peers' current state."""
         starts = (one.first_entry for one in self._admitted.values() if one is not None)
-        return self.is_set_back or bool(self._rivals()) or max(starts, default=0) > self._journal.last_index
+        return (
+            self.has_lost_entries
+            or bool(self._conflicting_slots())
+            or max(starts, default=0) > self._journal.last_index
+        )
 
     def _may_elect(self, candidate: int, peer: int) -> bool:
         if (theirs := self._admitted[peer]) is None:
             return True
-        if not self._rivals().issubset(theirs.forks):
+        if not self._conflicting_slots().issubset(theirs.forks):
             return False
         membership, known = self._status().membership, {slot: one for slot, one in self._admitted.items() if one}
         if candidate == peer and self._journal.last_index < theirs.first_entry:
-            voters = (one for slot, one in known.items() if membership.votes(slot, one.incarnation))
+            voters = (one for slot, one in known.items() if membership.is_voter(slot, one.incarnation))
             if 1 + sum(one.end.entry < theirs.first_entry for one in voters) >= membership.majority:
                 return False
         ends = {slot: (one.end.term, one.end.entry) for slot, one in known.items()}
         ends[self._slot] = self._journal.last_term, self._journal.last_index
-        return not self.is_set_back or all(slot in ends and ends[slot] <= ends[candidate] for slot in membership.voters)
+        return not self.has_lost_entries or all(
+            slot in ends and ends[slot] <= ends[candidate] for slot in membership.voters
+        )

@@ -6,8 +6,8 @@
 * A command is answered when its entry has been executed on this member. If the executed entry is the proposed one, the
   client gets the result. If another entry has replaced it, the command certainly did not happen. If leadership ends
   before that, the outcome is unknown.
-* While space is low, an entry has few commands (`SHORT_COMMANDS_MAX`), so that its changes to the database usually fit
-  in the preallocated space (`metaraft.journal.preallocation`). If they do not fit, the entry is applied later
+* While space is low, an entry has few commands (`LOW_SPACE_COMMANDS_MAX`), so that its changes to the database usually
+  fit in the preallocated space (`metaraft.journal.preallocation`). If they do not fit, the entry is applied later
   (`metaraft.storage.applier`).
 * At most `limits.proposals_pending_max` commands are waiting or in the log unexecuted, and the waiting ones have at
   most `limits.proposals_pending_bytes_max` bytes. Additional commands are refused immediately.
@@ -21,35 +21,35 @@ import msgspec
 
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.clock import Reading
+from metaraft.protocol.clock import ClockReading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.backups import SetBackupSchedule
 from metaraft.protocol.commands.objects import PutObject
-from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Resume
+from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, ResumeCluster
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
-from metaraft.protocol.levels import version_needed
+from metaraft.protocol.levels import required_level
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
 from metaraft.protocol.model import Inline
-from metaraft.storage.applier import Executed
+from metaraft.storage.applier import ExecutedEntry
 
-SHORT_COMMANDS_MAX = 64
+LOW_SPACE_COMMANDS_MAX = 64
 """The maximum number of commands in one log entry while disk space is low.
 
 If each command changes ten database pages of 4 KiB, the two entries that may be in flight need 5 MiB. The quarter of
 `limits.preallocate_bytes` that is left for them has 8 MiB (calculated).
 """
 
-BATCH_BYTES_MIN = 64
+BATCH_OVERHEAD_BYTES = 64
 """The bytes of a log entry that are reserved for the batch's own fields and for the header of its array of
 envelopes."""
 
-NESTED_BYTES_MIN = 4096
+REENCODE_BYTES_MIN = 4096
 """The size above which a command is encoded again, to drop unknown fields that may be nested too deep.
 
 A shorter command is safe, because each level of nesting takes a byte and decoding allows about ten thousand levels.
 """
 
-_FOR_OPERATORS = frozenset({RaiseLevel, ConfirmClock, Resume, SetBackupSchedule})
+_OPERATOR_COMMANDS = frozenset({RaiseLevel, ConfirmClock, ResumeCluster, SetBackupSchedule})
 
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
@@ -64,13 +64,13 @@ class Reply(Protocol):
         """Send an error response."""
 
 
-class _InFlight(msgspec.Struct, frozen=True):
+class _InFlightBatch(msgspec.Struct, frozen=True):
     term: int
     batch: DecodedBatch
     replies: Sequence[Reply]
 
 
-def not_leader(leader: int | None) -> Unavailable:
+def not_leader_error(leader: int | None) -> Unavailable:
     """Build the NotLeader error of a member that is not the leader. The error includes the leader's slot, if known."""
     detail = {} if leader is None else {"leader": str(leader)}
     known = "no leader is known" if leader is None else f"member {leader} is the leader"
@@ -84,11 +84,11 @@ class ProposalQueue:
         self._limits = limits
         self._waiting: deque[tuple[bytes, Envelope, float, Reply]] = deque()
         self._taken: list[tuple[DecodedBatch, list[Reply]]] = []
-        self._in_flight: dict[int, _InFlight] = {}
+        self._in_flight: dict[int, _InFlightBatch] = {}
         self.pending = 0
         """The number of commands that have not been answered yet."""
         self._waiting_bytes = 0
-        self.short = False
+        self.is_space_low = False
         """Whether disk space is low, in which case each entry gets fewer commands."""
 
     @property
@@ -97,7 +97,7 @@ class ProposalQueue:
         return self._waiting_bytes
 
     @property
-    def waiting(self) -> int:
+    def waiting_count(self) -> int:
         """The number of commands that are waiting to be proposed."""
         return len(self._waiting)
 
@@ -122,23 +122,26 @@ class ProposalQueue:
         `level` is the cluster's feature level. `level_max` is the highest level that all members support, or None if
         this client may not raise the level. `refusal`, if not None, is the error for commands that add metadata.
         """
-        envelope = self._checked(body, state_time_ms, level, level_max, refusal)
+        envelope = self._validate_command(body, state_time_ms, level, level_max, refusal)
         if not isinstance(envelope, Envelope):
             reply.error(envelope)
             return False
         command = envelope.command
         content = command.body.data if type(command) is PutObject and type(command.body) is Inline else b""
-        if len(body) - len(content) > NESTED_BYTES_MIN:
+        if len(body) - len(content) > REENCODE_BYTES_MIN:
             body = encode(envelope)
         self.pending += 1
         self._waiting_bytes += len(body)
         self._waiting.append((body, envelope, deadline, reply))
         return True
 
-    def take(self, state_time_ms: int, now: float, entries_max: int, reading: Reading | None = None) -> list[bytes]:
+    def take_batches(
+        self, state_time_ms: int, now: float, entries_max: int, reading: ClockReading | None = None
+    ) -> list[bytes]:
         """Remove the waiting commands from the queue, and return them as up to `entries_max` encoded batches.
 
-        Each batch becomes one log entry, and the first one carries the clock `reading`. Call `proposed` afterwards.
+        Each batch becomes one log entry, and the first one carries the clock `reading`. Call `record_proposed`
+        afterwards.
         """
         assert not self._taken, "the previous batches were taken from the queue but never recorded as proposed"
         batches: list[bytes] = []
@@ -146,8 +149,8 @@ class ProposalQueue:
             bodies: list[msgspec.Raw] = []
             envelopes: list[Envelope] = []
             replies: list[Reply] = []
-            left = self._limits.entry_bytes_max - BATCH_BYTES_MIN
-            count_max = SHORT_COMMANDS_MAX if self.short else self._limits.proposals_pending_max
+            left = self._limits.entry_bytes_max - BATCH_OVERHEAD_BYTES
+            count_max = LOW_SPACE_COMMANDS_MAX if self.is_space_low else self._limits.proposals_pending_max
             while waiting and len(bodies) < count_max:
                 body, envelope, deadline, reply = waiting[0]
                 if (size := len(body)) > left and bodies:
@@ -174,19 +177,19 @@ class ProposalQueue:
                 reading = None
         return batches
 
-    def proposed(self, places: Sequence[tuple[int, int] | None], leader: int | None) -> None:
-        """Record the (index, term) at which each batch from `take` was appended to the log.
+    def record_proposed(self, positions: Sequence[tuple[int, int] | None], leader: int | None) -> None:
+        """Record the (index, term) at which each batch from `take_batches` was appended to the log.
 
         None means that the batch was not appended because this member is not the leader, and its commands are refused.
         """
-        assert len(places) == len(self._taken), "each batch needs exactly one log position or None"
-        for place, (batch, replies) in zip(places, self._taken, strict=True):
-            if place is None:
-                self._fail(replies, not_leader(leader))
+        assert len(positions) == len(self._taken), "each batch needs exactly one log position or None"
+        for position, (batch, replies) in zip(positions, self._taken, strict=True):
+            if position is None:
+                self._fail_commands(replies, not_leader_error(leader))
             else:
-                index, term = place
+                index, term = position
                 assert index not in self._in_flight, "the leader proposed two batches at the same log index"
-                self._in_flight[index] = _InFlight(term, batch, replies)
+                self._in_flight[index] = _InFlightBatch(term, batch, replies)
         self._taken = []
 
     def batch_at(self, index: int, term: int) -> DecodedBatch | None:
@@ -195,11 +198,11 @@ class ProposalQueue:
         flight = self._in_flight.get(index)
         return flight.batch if flight is not None and flight.term == term else None
 
-    def is_awaited(self, index: int) -> bool:
+    def has_waiters_up_to(self, index: int) -> bool:
         """Return whether any client is waiting for an entry at or below `index`."""
         return bool(self._in_flight) and min(self._in_flight) <= index
 
-    def executed(self, done: Executed) -> None:
+    def handle_executed_entry(self, done: ExecutedEntry) -> None:
         """Answer the clients whose commands were proposed at the index of a committed entry that has just been
         executed."""
         flight = self._in_flight.pop(done.index, None)
@@ -207,7 +210,7 @@ class ProposalQueue:
             return
         if flight.term != done.term:
             error = Unavailable("LeadershipLost", "a new leader discarded the command, so it did not happen")
-            self._fail(flight.replies, error)
+            self._fail_commands(flight.replies, error)
             return
         assert len(done.results) == len(flight.replies), "the state machine must return one result for each command"
         self.pending -= len(flight.replies)
@@ -219,34 +222,34 @@ class ProposalQueue:
         waiting = [reply for *_, reply in self._waiting]
         self._waiting.clear()
         self._waiting_bytes = 0
-        self._fail(waiting, error)
+        self._fail_commands(waiting, error)
 
-    def lost(self, commit: int, leader: int | None) -> None:
+    def handle_leadership_lost(self, commit: int, leader: int | None) -> None:
         """Answer the pending commands after this member has lost leadership.
 
         Waiting commands are refused. Commands in entries above `commit`, the last index known to be committed, get an
         unknown outcome.
         """
-        self.refuse_waiting(not_leader(leader))
+        self.refuse_waiting(not_leader_error(leader))
         for index in [index for index in self._in_flight if index > commit]:
             error = OutcomeUnknown(
                 "LeadershipLost", "the leader changed before the command was committed, so its outcome is unknown"
             )
-            self._fail(self._in_flight.pop(index).replies, error)
+            self._fail_commands(self._in_flight.pop(index).replies, error)
 
-    def _fail(self, replies: Sequence[Reply], error: TrilithError) -> None:
+    def _fail_commands(self, replies: Sequence[Reply], error: TrilithError) -> None:
         self.pending -= len(replies)
         for reply in replies:
             reply.error(error)
 
-    def _checked(
+    def _validate_command(
         self, body: bytes, state_time_ms: int, level: int, level_max: int | None, refusal: Unavailable | None
     ) -> Envelope | TrilithError:
         limits = self._limits
         if self.pending >= limits.proposals_pending_max:
-            return overloaded("proposals_pending_max", limits.proposals_pending_max)
+            return overloaded_error("proposals_pending_max", limits.proposals_pending_max)
         if self._waiting_bytes + len(body) > limits.proposals_pending_bytes_max:
-            return overloaded("proposals_pending_bytes_max", limits.proposals_pending_bytes_max)
+            return overloaded_error("proposals_pending_bytes_max", limits.proposals_pending_bytes_max)
         if len(body) > limits.command_bytes_max:
             return Refused(
                 "CommandTooLarge",
@@ -262,7 +265,7 @@ class ProposalQueue:
                 "UnknownVersion",
                 f"the command has version {envelope.version}, but the cluster is at feature level {level}",
             )
-        if (needed := version_needed(envelope.command)) > envelope.version:
+        if (needed := required_level(envelope.command)) > envelope.version:
             return Refused(
                 "BadCommand",
                 f"the command is marked as version {envelope.version}, but its content needs version {needed}",
@@ -276,18 +279,18 @@ class ProposalQueue:
                 "cluster's clock",
             )
         command = envelope.command
-        if type(command) in _FOR_OPERATORS and (refused := _operator_refusal(command, level, level_max)):
+        if type(command) in _OPERATOR_COMMANDS and (refused := _check_operator_command(command, level, level_max)):
             return refused
         return refusal if refusal is not None and command.grows else envelope
 
 
-def _operator_refusal(command: AnyCommand, level: int, level_max: int | None) -> Refused | None:
+def _check_operator_command(command: AnyCommand, level: int, level_max: int | None) -> Refused | None:
     if level_max is None:
         message = (
             "only an operator may raise the feature level, confirm the clock, resume a cluster or schedule backups"
         )
         return Refused("NotAnOperator", message)
-    if isinstance(command, Resume) and max(level, level_max) < 4:
+    if isinstance(command, ResumeCluster) and max(level, level_max) < 4:
         return Refused(
             "UnknownLevel",
             "the cluster cannot be resumed: a member runs a release that does not support it, "
@@ -302,7 +305,7 @@ def _operator_refusal(command: AnyCommand, level: int, level_max: int | None) ->
     return None
 
 
-def overloaded(limit: str, value: int) -> Unavailable:
+def overloaded_error(limit: str, value: int) -> Unavailable:
     """Build the Overloaded error for a queue that has reached the limit named `limit`."""
     return Unavailable(
         "Overloaded",

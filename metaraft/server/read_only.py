@@ -22,7 +22,7 @@ from pathlib import Path
 import trio
 
 from cluster.config import Address, Config, MemberConfig
-from cluster.disk import FULL, lock_folder
+from cluster.disk import DISK_FULL_ERRNOS, lock_folder
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.idle import is_idle
@@ -31,58 +31,58 @@ from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Channel, Reply, Request, Service
 from cluster.tasks import in_thread
 from cluster.volumes import volume_of
-from metaraft.backup.backup_stream import Backups
+from metaraft.backup.backup_stream import BackupServer
 from metaraft.journal.journal import Journal
-from metaraft.protocol.addresses import dial_address, listen_address, with_members
+from metaraft.protocol.addresses import config_with_membership, dial_address, listen_address
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, LogEnd, MembersResponse, MemberStatus, Method, decode_status, encode
 from metaraft.raft.membership import Membership, MembershipHistory
-from metaraft.rows.lmdb import DATA_FILE, errors, open_file
+from metaraft.rows.lmdb import DATA_FILE, open_file_read_only, translate_lmdb_errors
 from metaraft.rows.tree import Tree
 from metaraft.server.drive_space import DriveSpace
-from metaraft.server.proposals import not_leader
-from metaraft.server.reads import Reads, check_size
+from metaraft.server.proposals import not_leader_error
+from metaraft.server.reads import ReadQueue, check_query_size
 from metaraft.server.ready_loop import WakeEvent
 from metaraft.server.registry_copy import send_host_keys
 from metaraft.server.state_clock import StateClock
 from metaraft.snapshot.install import MARKER_FILE
-from metaraft.storage.applier import SLICE_BYTES_MAX, failing_disk
+from metaraft.storage.applier import SLICE_BYTES_MAX, translate_disk_errors
 from metaraft.storage.inspect import check_cluster
 from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
-from metaraft.storage.preview import Preview
-from metaraft.storage.quarantine import refuse_quarantined
+from metaraft.storage.preview import InMemoryPreview
+from metaraft.storage.quarantine import raise_if_quarantined
 from trilith import __version__
 
-ASK_S = 1.0
+STATUS_POLL_S = 1.0
 """How often the other members' status is requested while no read arrives. This is also the timeout of each request."""
 
 
-def readable_index(
+def find_readable_index(
     own: MemberStatus, others: Iterable[MemberStatus], membership: Membership, term_at: Callable[[int], int | None]
 ) -> int | None:
     """Return the log index at which this read-only member may answer reads, or None if it must not answer any."""
     ends = {
         one.slot: one.log_end
         for one in (*others, own)
-        if one.log_end is not None and membership.votes(one.slot, one.log_end.incarnation)
+        if one.log_end is not None and membership.is_voter(one.slot, one.log_end.incarnation)
     }
     fixed = {slot: (end.term, end.index, -slot) for slot, end in ends.items() if end.is_read_only}
     if len(fixed) < membership.majority or fixed.get(own.slot) != max(fixed.values()):
         return None
     last = ends[own.slot].index
-    possible = {slot: min(last, ends[slot].index) if slot in ends else last for slot in membership.counted}
+    possible = {slot: min(last, ends[slot].index) if slot in ends else last for slot in membership.quorum_slots}
     certain = [index if slot in ends and term_at(index) == ends[slot].term else 0 for slot, index in possible.items()]
     least, most = (sorted(indexes)[-membership.majority] for indexes in (certain, possible.values()))
     # Entries before the last membership change may have had a different majority.
     return least if least == most >= membership.index else None
 
 
-def refusal_for(folder: Path, cause: OSError) -> Unavailable:
+def unwritable_drive_error(folder: Path, cause: OSError) -> Unavailable:
     """Build the error with which a member refuses all commands because the drive of `folder` rejects writes."""
     why = os.strerror(cause.errno) if cause.errno else cause
     message = f"the drive of {folder} is not writable ({why}); writes resume automatically once it is writable again"
-    return Unavailable("NoSpace" if cause.errno in FULL else "DriveReadOnly", message)
+    return Unavailable("NoSpace" if cause.errno in DISK_FULL_ERRNOS else "DriveReadOnly", message)
 
 
 class ReadOnlyMember:
@@ -101,17 +101,17 @@ class ReadOnlyMember:
         self._node = node
         self._me = me
         folder, store = config.path(node.directory), store_directory(config, node)
-        self.refusal = refusal_for(folder, cause)
+        self.refusal = unwritable_drive_error(folder, cause)
         self._callers = PeerAuthorizer(config)
-        self._reads = Reads(config.limits)
+        self._reads = ReadQueue(config.limits)
         self._wake = WakeEvent()
-        self._channels = MemberChannels(config, me, lambda _slot, _up: self._wake.ring())
+        self._channels = MemberChannels(config, me, lambda _slot, _up: self._wake.wake())
         self._clock = StateClock()
         self._since_ms = _wall_ms()
         self._leader: int | None = None
         self._term = 0
-        self._drive, self._free_bytes = volume_of(folder).drive, DriveSpace.of(folder).free
-        refuse_quarantined(store)
+        self._drive, self._free_bytes = volume_of(folder).drive, DriveSpace.measure(folder).free
+        raise_if_quarantined(store)
         with ExitStack() as opened:
             opened.callback(
                 os.close,
@@ -121,19 +121,19 @@ class ReadOnlyMember:
                 journal_directory(config, node), cluster_id=config.cluster_id, slot=node.slot, limits=config.limits
             )
             opened.callback(journal.close)
-            with errors(store):
-                env = opened.enter_context(closing(open_file(store / DATA_FILE, readahead=False)))
-                self._rows = Preview(Tree(env), store, config.limits, initial_membership(config))
+            with translate_lmdb_errors(store):
+                env = opened.enter_context(closing(open_file_read_only(store / DATA_FILE, readahead=False)))
+                self._rows = InMemoryPreview(Tree(env), store, config.limits, initial_membership(config))
                 check_cluster(self._rows.rows, store, config.cluster_id)
             applied, self._committed_membership = self._rows.applied, self._rows.membership
-            self._is_whole = journal.first_index - 1 <= applied <= journal.last_index
+            self._journal_matches_database = journal.first_index - 1 <= applied <= journal.last_index
             # With the marker, the mismatch only means that a snapshot is half installed.
-            if not self._is_whole and not (folder / MARKER_FILE).exists():
+            if not self._journal_matches_database and not (folder / MARKER_FILE).exists():
                 code = "JournalBehindState" if applied > journal.last_index else "StateBehindJournal"
                 has = f"entries {journal.first_index} to {journal.last_index}"
                 raise Corrupt(code, f"the database has applied log entry {applied}, but the journal has {has}")
             self.membership = MembershipHistory(self._committed_membership, journal, applied).current
-            self._backups = Backups(self._rows, folder, node.name, config, self._callers)
+            self._backups = BackupServer(self._rows, folder, node.name, config, self._callers)
             self._opened = opened.pop_all()
 
     def close(self) -> None:
@@ -153,99 +153,103 @@ class ReadOnlyMember:
                 Method.LOGS: partial(serve_logs, config, self._callers.refuse_chunk_daemons),
             },
             inline={
-                Method.STATUS: lambda _request, reply: reply.ok(encode(self._status())),
-                Method.MEMBERS: self._members,
-                Method.READ: lambda request, reply: self._read(request.body, request, reply),
-                Method.INDEX: partial(self._read, None),
+                Method.STATUS: lambda _request, reply: reply.ok(encode(self._build_status())),
+                Method.MEMBERS: self._handle_members,
+                Method.READ: lambda request, reply: self._handle_read(request.body, request, reply),
+                Method.INDEX: partial(self._handle_read, None),
                 Method.READ_AT: lambda _request, reply: reply.ok(b""),
-                **dict.fromkeys((Method.COMMIT, Method.CHANGE, Method.MOVE_LEADER), self._refuse),
+                **dict.fromkeys((Method.COMMIT, Method.CHANGE, Method.MOVE_LEADER), self._refuse_command),
                 Method.SCRUB_MIRROR: lambda _request, reply: reply.error(self.refusal),
             },
             one_way=dict.fromkeys((Method.RAFT, Method.NOTE, Method.REPORT, Method.INTRODUCE), lambda _request: None),
-            transfers={Method.BACKUP: self._backups.send},
+            transfers={Method.BACKUP: self._backups.handle_backup_request},
         )
-        for member in with_members(config, self.membership).member:
+        for member in config_with_membership(config, self.membership).member:
             if member.slot != self._node.slot:
                 self._channels.connect(member.slot, member.name, dial_address(config, member, self.membership))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._channels.run)
-            await self._answer_round()
+            await self._serve_read_round()
             listen = listen_address(config, self._node)
             task_status.started(await nursery.start(serve_node, service, listen, self._me, config))
             while True:
-                ask_at = trio.current_time() + ASK_S if self._channels.by_slot else math.inf
+                ask_at = trio.current_time() + STATUS_POLL_S if self._channels.by_slot else math.inf
                 await self._wake.wait(min(ask_at, self._reads.held_until))
-                await self._answer_round()
+                await self._serve_read_round()
 
     @property
-    def _leads(self) -> bool:
+    def _is_acting_leader(self) -> bool:
         return self._leader == self._node.slot
 
-    async def _answer_round(self) -> None:
+    async def _serve_read_round(self) -> None:
         reads, rows = self._reads, self._rows
-        reads.round_started(0)
-        others = await self._ask_others()
+        reads.assign_to_round(0)
+        others = await self._fetch_peer_statuses()
         term_at = self._journal.term_at
-        index = readable_index(self._status(), others, self.membership, term_at) if self._is_whole else None
+        index = (
+            find_readable_index(self._build_status(), others, self.membership, term_at)
+            if self._journal_matches_database
+            else None
+        )
         self._term = max([self._term, *(one.term for one in others)])
         if index is None:
             self._leader = next((one.slot for one in others if one.role == "leader"), None)
-            reads.lost(self._leader)
+            reads.handle_leadership_lost(self._leader)
             return
-        with failing_disk():
+        with translate_disk_errors():
             while rows.applied < index:
                 rows.apply(await in_thread(self._journal.entries, rows.applied + 1, index + 1, SLICE_BYTES_MAX))
-            if not self._leads:
+            if not self._is_acting_leader:
                 self._leader = self._node.slot
-                self._clock.lead(rows.machine.state_time_ms, trio.current_time(), _wall_ms())
-            reads.confirmed(0, rows.applied)
-            while reads.serve(rows.applied, trio.current_time(), self._state_time_ms(), rows.run_query):
+                self._clock.start_leading(rows.machine.state_time_ms, trio.current_time(), _wall_ms())
+            reads.confirm_round(0, rows.applied)
+            while reads.serve_confirmed(rows.applied, trio.current_time(), self._state_time_ms(), rows.run_query):
                 await trio.lowlevel.checkpoint()
 
-    async def _ask_others(self) -> list[MemberStatus]:
+    async def _fetch_peer_statuses(self) -> list[MemberStatus]:
         found: list[MemberStatus] = []
 
-        async def ask(channel: Channel) -> None:
+        async def fetch_status(channel: Channel) -> None:
             with suppress(TrilithError, *UNDECODABLE):
-                body = await channel.call(Method.STATUS, b"", deadline=trio.current_time() + ASK_S)
+                body = await channel.call(Method.STATUS, b"", deadline=trio.current_time() + STATUS_POLL_S)
                 found.append(decode_status(body))
 
         async with trio.open_nursery() as nursery:
             for channel in self._channels.by_slot.values():
                 if channel.connected:
-                    nursery.start_soon(ask, channel)
+                    nursery.start_soon(fetch_status, channel)
         return found
 
     def _state_time_ms(self) -> int:
-        return self._clock.stamp(trio.current_time(), _wall_ms()) if self._leads else 0
+        return self._clock.stamp(trio.current_time(), _wall_ms()) if self._is_acting_leader else 0
 
     # ---- requests
 
-    def _read(self, query: bytes | None, request: Request, reply: Reply) -> None:
+    def _handle_read(self, query: bytes | None, request: Request, reply: Reply) -> None:
         self._callers.refuse_chunk_daemons(request)
-        check_size(query)
-        if not self._leads:
-            reply.error(not_leader(self._leader))
+        check_query_size(query)
+        if not self._is_acting_leader:
+            reply.error(not_leader_error(self._leader))
         elif self._reads.add(query, reply, deadline=request.deadline):
-            self._wake.ring()
+            self._wake.wake()
 
-    def _refuse(self, request: Request, reply: Reply) -> None:
+    def _refuse_command(self, request: Request, reply: Reply) -> None:
         self._callers.refuse_chunk_daemons(request)
-        reply.error(self.refusal if self._leads else not_leader(self._leader))
+        reply.error(self.refusal if self._is_acting_leader else not_leader_error(self._leader))
 
-    def _members(self, _request: Request, reply: Reply) -> None:
+    def _handle_members(self, _request: Request, reply: Reply) -> None:
         applied, in_force = self._committed_membership, self.membership
         slot, incarnation = self._node.slot, self._journal.incarnation
         rests = is_idle() and not self._channels.by_slot
         answer = MembersResponse(slot, incarnation, self._leader, applied, in_force, applied == in_force, is_idle=rests)
         reply.ok(encode(answer))
 
-    def _status(self) -> MemberStatus:
+    def _build_status(self) -> MemberStatus:
         journal, rows = self._journal, self._rows
         return MemberStatus(
             slot=self._node.slot,
             name=self._node.name,
-            role="leader" if self._leads else "follower",
+            role="leader" if self._is_acting_leader else "follower",
             term=max(journal.term, self._term),
             leader=self._leader,
             commit=rows.applied,
@@ -261,7 +265,7 @@ class ReadOnlyMember:
             level=rows.machine.level,
             refusal=self.refusal.code,
             drive=self._drive,
-            is_learner=not self.membership.votes(self._node.slot, journal.incarnation),
+            is_learner=not self.membership.is_voter(self._node.slot, journal.incarnation),
             membership_index=self._committed_membership.index,
             shortage=self.refusal.message,
             log_end=LogEnd(journal.incarnation, journal.last_term, journal.last_index, is_read_only=True),

@@ -19,60 +19,61 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.idle import note_activity
+from cluster.idle import record_activity
 from cluster.limits import Limits
 from metaraft.protocol.messages import QUERY_BYTES_MAX, IndexResponse, ReadResponse, encode
-from metaraft.query.dispatch import Answer
+from metaraft.query.dispatch import QueryAnswer
 from metaraft.rows.cold_pages import MayBlock
-from metaraft.server.proposals import Reply, not_leader, overloaded
+from metaraft.server.proposals import Reply, not_leader_error, overloaded_error
 
-SLICE_S = 0.004
+SERVE_TIME_SLICE_S = 0.004
 """How long answering reads may block the event loop at a time. This is far below the heartbeat interval."""
 
-HELD_S_MAX = 3.0
+WATCH_HOLD_S_MAX = 3.0
 """The longest time that a watch is held open, even if slow syncs have extended its deadline. Its client may want to
 watch additional things by then."""
 
-HELD_MARGIN_S = 0.4
+WATCH_DEADLINE_MARGIN_S = 0.4
 """How long before its deadline a watch that has found no change is answered."""
 
 
-def check_size(query: bytes | None) -> None:
+def check_query_size(query: bytes | None) -> None:
     """Check that a query is within the size limit, and raise Refused (AskTooLarge) if it is not."""
     if query is not None and len(query) > QUERY_BYTES_MAX:
         message = f"the query has {len(query)} bytes; at most {QUERY_BYTES_MAX} are allowed"
         raise Refused("AskTooLarge", message, limit={"ask_bytes_max": QUERY_BYTES_MAX})
 
 
-class Read(NamedTuple):
+class PendingRead(NamedTuple):
     query: bytes | None  # None if the client wants only the read index
     deadline: float
     reply: Reply
 
 
-class Reads:
+class ReadQueue:
     """Tracks the leader's reads until they are answered: first waiting, then in a ReadIndex round, then confirmed."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        self._waiting: list[Read] = []
-        self._rounds: dict[int, list[Read]] = {}
-        self._confirmed: deque[tuple[int, Read]] = deque()
-        self._held: list[Read] = []
+        self._waiting: list[PendingRead] = []
+        self._rounds: dict[int, list[PendingRead]] = {}
+        self._confirmed: deque[tuple[int, PendingRead]] = deque()
+        self._held: list[PendingRead] = []
         self._held_index = 0
         self.held_until = math.inf
-        """The time by which `serve` must be called again, to answer the watches that are waiting for a change."""
-        self.cold: list[Read] = []
+        """The time by which `serve_confirmed` must be called again, to answer the watches that are waiting for a
+        change."""
+        self.cold: list[PendingRead] = []
         """The confirmed reads whose queries need uncached pages, and so must run in a thread. The caller removes them
-        from this list, and calls `finish` for each."""
+        from this list, and calls `finish_read` for each."""
         self._pending = 0
 
     @property
-    def waiting(self) -> bool:
+    def has_waiting(self) -> bool:
         return bool(self._waiting)
 
     @property
-    def confirmed_waiting(self) -> bool:
+    def has_confirmed_reads(self) -> bool:
         """Whether any confirmed reads have not been answered yet."""
         return bool(self._confirmed or self._held)
 
@@ -82,37 +83,37 @@ class Reads:
         If `query` is None, the response is just the read index.
         """
         if self._pending >= self._limits.reads_pending_max:
-            reply.error(overloaded("reads_pending_max", self._limits.reads_pending_max))
+            reply.error(overloaded_error("reads_pending_max", self._limits.reads_pending_max))
             return False
         self._pending += 1
-        self._waiting.append(Read(query, deadline, reply))
+        self._waiting.append(PendingRead(query, deadline, reply))
         return True
 
-    def round_started(self, round_id: int) -> None:
+    def assign_to_round(self, round_id: int) -> None:
         """Assign all waiting reads to the ReadIndex round that has just started."""
         self._rounds.setdefault(round_id, []).extend(self._waiting)
         self._waiting = []
 
-    def confirmed(self, round_id: int, index: int) -> None:
+    def confirm_round(self, round_id: int, index: int) -> None:
         """Record that a majority has confirmed a ReadIndex round. Its reads may see the state at `index` or any later
         state."""
         for read in self._rounds.pop(round_id, ()):
             self._confirmed.append((index, read))
 
-    def lost(self, leader: int | None) -> None:
+    def handle_leadership_lost(self, leader: int | None) -> None:
         """Refuse all unconfirmed and held reads, because this member has lost leadership. Confirmed reads stay
         valid."""
         for read in itertools.chain(self._waiting, self._held, *self._rounds.values()):
-            self._fail(read, not_leader(leader))
+            self._fail_read(read, not_leader_error(leader))
         self._waiting, self._rounds, self._held, self.held_until = [], {}, [], math.inf
 
-    def serve(
+    def serve_confirmed(
         self,
         applied: int,
         now: float,
         state_time_ms: int,
-        run_query: Callable[[bytes], Answer],
-        slice_s: float = SLICE_S,
+        run_query: Callable[[bytes], QueryAnswer],
+        slice_s: float = SERVE_TIME_SLICE_S,
     ) -> bool:
         """Answer the confirmed reads whose index is applied, for about `slice_s` seconds. Return whether more are
         ready."""
@@ -124,50 +125,52 @@ class Reads:
         while confirmed and confirmed[0][0] <= applied:
             index, read = confirmed.popleft()
             if read.deadline <= now:
-                self._fail(read, Unavailable("DeadlineExceeded", "the read timed out before it could be answered"))
+                self._fail_read(read, Unavailable("DeadlineExceeded", "the read timed out before it could be answered"))
                 continue
             if read.query is None:
                 self._pending -= 1
                 read.reply.ok(encode(IndexResponse(index)))
                 continue
             try:
-                found: Answer | TrilithError = run_query(read.query)
+                found: QueryAnswer | TrilithError = run_query(read.query)
             except MayBlock:
                 self.cold.append(read)
                 continue
             except TrilithError as error:
                 found = error
-            self.finish(read, found, applied, now, state_time_ms)
+            self.finish_read(read, found, applied, now, state_time_ms)
             if time.perf_counter() > stop:
                 return bool(confirmed) and confirmed[0][0] <= applied
         return False
 
-    def finish(self, read: Read, found: Answer | TrilithError, applied: int, now: float, state_time_ms: int) -> None:
+    def finish_read(
+        self, read: PendingRead, found: QueryAnswer | TrilithError, applied: int, now: float, state_time_ms: int
+    ) -> None:
         """Answer a read with its query result, or hold it if it is a watch that has found no change.
 
         `applied` is the index that the query has seen. If `found` is a Corrupt error, it is raised.
         """
         if isinstance(found, TrilithError):
             if found.kind == "corrupt":  # only this member's database is corrupt, so the client may retry elsewhere
-                self._fail(
+                self._fail_read(
                     read, Unavailable("MemberFailed", "this member's database is corrupt, so the member is stopping")
                 )
                 raise found
-            self._fail(read, found)
-        elif found.can_wait and now < read.deadline - HELD_MARGIN_S:
-            self._hold(read._replace(deadline=min(read.deadline, now + HELD_S_MAX)), applied)
+            self._fail_read(read, found)
+        elif found.can_wait and now < read.deadline - WATCH_DEADLINE_MARGIN_S:
+            self._hold_watch(read._replace(deadline=min(read.deadline, now + WATCH_HOLD_S_MAX)), applied)
         else:
             if found.needs_entry:
-                note_activity()  # wakes the steward, whose lease renewal adds the needed log entry
+                record_activity()  # wakes the steward, whose lease renewal adds the needed log entry
             self._pending -= 1
             answer = msgspec.Raw(found.encoded)
             read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))
 
-    def _hold(self, read: Read, applied: int) -> None:
+    def _hold_watch(self, read: PendingRead, applied: int) -> None:
         self._held_index = min(self._held_index, applied) if self._held else applied
         self._held.append(read)
-        self.held_until = min(self.held_until, read.deadline - HELD_MARGIN_S)
+        self.held_until = min(self.held_until, read.deadline - WATCH_DEADLINE_MARGIN_S)
 
-    def _fail(self, read: Read, error: TrilithError) -> None:
+    def _fail_read(self, read: PendingRead, error: TrilithError) -> None:
         self._pending -= 1
         read.reply.error(error)

@@ -26,38 +26,38 @@ from math import inf
 import trio
 
 from cluster.errors import TrilithError, Unavailable
-from cluster.idle import is_idle, note_activity, note_use
+from cluster.idle import is_idle, record_activity, record_drive_use
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 from cluster.tasks import in_thread
-from cluster.waits import UsualSync
+from cluster.waits import TypicalSyncTimes
 from metaraft.journal.journal import Journal
-from metaraft.journal.preallocation import accepted_when_full, journal_bytes
+from metaraft.journal.preallocation import filter_messages_that_fit, journal_bytes_needed
 from metaraft.journal.records import RECORD_BYTES
-from metaraft.query.dispatch import Answer
-from metaraft.raft.core import HUNG_S, Core, CoreStatus, Ready
+from metaraft.query.dispatch import QueryAnswer
+from metaraft.raft.core import HUNG_SYNC_S, CoreStatus, RaftCore, Ready
 from metaraft.raft.membership import Change, Membership, next_promotion
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, AppendEntries, Message, SlowSync
-from metaraft.server.health_reports import HealthReports, no_room
-from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
-from metaraft.server.reads import Read
-from metaraft.server.state_clock import StateClock, asleep_s, is_synchronized
-from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic, Unanswered
-from metaraft.storage.applier import SLICE_BYTES_MAX, Applier, Executed, failing_disk
+from metaraft.server.health_reports import HealthReports, disk_full_error
+from metaraft.server.proposals import BATCH_OVERHEAD_BYTES, Reply, not_leader_error
+from metaraft.server.reads import PendingRead
+from metaraft.server.state_clock import StateClock, is_wall_clock_synchronized, suspended_time_s
+from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_COMMANDS_MIN, DiscardedReply, MemberLogic
+from metaraft.storage.applier import SLICE_BYTES_MAX, Applier, ExecutedEntry, translate_disk_errors
 from metaraft.storage.database import Store
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
-from metaraft.storage.preview import Preview
+from metaraft.storage.preview import InMemoryPreview
 from metaraft.storage.sync_watch import SyncWatch
 
-IDLE_S = 0.04
+IDLE_MARK_DELAY_S = 0.04
 """The time without writes after which the journal gets a MARK record, which proves that its last batch was synced. The
 record must be written within 50 ms."""
 
-SLOW_SYNC_KEPT_S = 20.0
+SLOW_SYNC_MEMORY_S = 20.0
 """How long a slow sync is remembered. After one slow sync, more are likely."""
 
-STALLED_S = 3.0
+STALLED_SYNC_S = 3.0
 """The sync duration above which the status reports a stalled drive. Followers with fast drives then elect another
 leader."""
 
@@ -69,13 +69,13 @@ Reads wait `PREVIEW_AFTER_S` for the commit, and longer only if the backlog exce
 """
 
 _SOON_S = 0.3  # a timer due within this time is "soon"; longer than the idle heartbeat interval
-_OWN_ROUND = -1  # round id for reads that a sole voter confirms itself; the core's ids are positive
+_SOLE_VOTER_ROUND = -1  # round id for reads that a sole voter confirms itself; the core's ids are positive
 
 _log = get_logger("driver")
 
 
 class WakeEvent:
-    """An event that wakes one task. A `ring` before the wait is not lost, and several rings end only one wait."""
+    """An event that wakes one task. A `wake` before the wait is not lost, and several rings end only one wait."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -83,11 +83,11 @@ class WakeEvent:
         self._rings = 0
 
     @property
-    def sleeps(self) -> bool:
+    def is_waiting(self) -> bool:
         """Whether the task is waiting and has not been woken yet."""
         return self._timer is not None and not self._event.is_set()
 
-    def ring_at(self, when: float) -> None:
+    def wake_no_later_than(self, when: float) -> None:
         """Make the current wait end no later than `when`.
 
         Moving the timer costs less than a needless wake-up, but too much to do in each step. So a timer is postponed
@@ -95,17 +95,17 @@ class WakeEvent:
         """
         if (timer := self._timer) is not None and (
             when < (deadline := timer.deadline)
-            or (when > deadline + IDLE_S and deadline < trio.current_time() + _SOON_S)
+            or (when > deadline + IDLE_MARK_DELAY_S and deadline < trio.current_time() + _SOON_S)
         ):
             timer.deadline = when
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         """Wake the task, now or at its next wait."""
         self._rings += 1
         self._event.set()
 
     async def wait(self, until: float) -> int:
-        """Wait for a `ring`, or until the time `until` on trio's clock, and return the number of rings. Always a
+        """Wait for a `wake`, or until the time `until` on trio's clock, and return the number of rings. Always a
         checkpoint."""
         if self._event.is_set():
             await trio.lowlevel.checkpoint()
@@ -124,7 +124,7 @@ class ReadyLoop:
 
     def __init__(
         self,
-        core: Core,
+        core: RaftCore,
         journal: Journal,
         database: Store,
         *,
@@ -152,7 +152,12 @@ class ReadyLoop:
         self._is_sending = is_sending
         self._slow_sync_s, self._slow_sync_until = 0.0, -inf
         self._logic = MemberLogic(
-            core, journal, database, limits, StateClock(asleep_s, is_synchronized), SECOND_BATCH_MIN
+            core,
+            journal,
+            database,
+            limits,
+            StateClock(suspended_time_s, is_wall_clock_synchronized),
+            SECOND_BATCH_COMMANDS_MIN,
         )
         self.commits = self._logic.commits
         self.reads = self._logic.reads
@@ -163,10 +168,10 @@ class ReadyLoop:
             database,
             on_executed=self._on_executed,
             on_applied=self._on_applied,
-            has_space=lambda: not self.commits.short and not database.preallocated.wanted,
-            is_awaited=self._logic.is_awaited,
+            has_space=lambda: not self.commits.is_space_low and not database.preallocated.needs_next_piece,
+            is_awaited=self._logic.has_waiters_up_to,
             watched=partial(self._watch.call, stops_steps=False),
-            may_block=self._may_block,
+            may_block=self._may_sync_on_event_loop,
             is_alone=lambda: self._is_only_voter,
             on_full=self._on_database_stuck,
             proposed=self.commits.batch_at,
@@ -174,7 +179,7 @@ class ReadyLoop:
         )
         self._is_only_voter = core.status.membership.majority == 1
         self._thread = DriveThread()
-        self._preview: Preview | None = None
+        self._preview: InMemoryPreview | None = None
         self._is_database_stuck = False
         self._own_slow_until = -inf
         self._heard_term = 0  # term of another leader that sent an append while our drive was stalled
@@ -192,7 +197,7 @@ class ReadyLoop:
         self._is_inbox_urgent = False
         # Result of a step that another task began and the loop must finish.
         self._unfinished: Ready | Exception | None = None
-        self._marked_at = 0.0  # when the journal's next MARK record is due; infinity if none is needed
+        self._mark_due_at = 0.0  # when the journal's next MARK record is due; infinity if none is needed
         self._answered = trio.Event()
         self._unmet_bytes = 0  # journal space that a step needed but could not allocate
         self._is_dispensable = False
@@ -206,7 +211,7 @@ class ReadyLoop:
         return self._logic.status
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         status = self._logic.status
         return status.state == "leader" and self._heard_term <= status.term
 
@@ -216,10 +221,10 @@ class ReadyLoop:
     # ---- slow syncs
 
     @property
-    def usual_sync(self) -> UsualSync:
+    def typical_sync_time(self) -> TypicalSyncTimes:
         """The typical sync time of this member's disk: that of the journal or that of the database, whichever is
         longer."""
-        return max(self._latency.times.usual(), self.applier.latency.times.usual())
+        return max(self._latency.times.typical(), self.applier.latency.times.typical())
 
     @property
     def slow_sync_s(self) -> float:
@@ -229,52 +234,52 @@ class ReadyLoop:
     @property
     def stalled_s(self) -> float:
         """How long this member's current write has been waiting for the drive, or 0 if no write is slow."""
-        return self._watch.waited_s()
+        return self._watch.longest_wait_s()
 
     def _remember_slow_sync(self, waited_s: float) -> None:
-        if self.slow_sync_s / 2 <= waited_s <= HUNG_S:
+        if self.slow_sync_s / 2 <= waited_s <= HUNG_SYNC_S:
             self._slow_sync_s = max(self.slow_sync_s, waited_s)
-            self._slow_sync_until = time.monotonic() + SLOW_SYNC_KEPT_S
+            self._slow_sync_until = time.monotonic() + SLOW_SYNC_MEMORY_S
 
     def _on_slow_sync(self, waited_s: float, stops_steps: bool) -> None:
         self._remember_slow_sync(waited_s)
-        for slot, message in self._core.note_slow_sync(waited_s) if stops_steps else ():
+        for slot, message in self._core.record_slow_sync(waited_s) if stops_steps else ():
             self._send(slot, message)
         if waited_s >= PREVIEW_AFTER_S:
-            self._own_slow_until = time.monotonic() + STALLED_S
+            self._own_slow_until = time.monotonic() + STALLED_SYNC_S
         if trio.lowlevel.in_trio_run():
-            self._confirm_reads_alone()
-            if self._watch.waited_s(stops_steps=False) >= PREVIEW_AFTER_S:
+            self._confirm_reads_as_sole_voter()
+            if self._watch.longest_wait_s(stops_steps=False) >= PREVIEW_AFTER_S:
                 self._on_database_stuck()
 
-    def _confirm_reads_alone(self) -> None:
+    def _confirm_reads_as_sole_voter(self) -> None:
         """Confirm the waiting reads without a Raft step, if this member is the only voter and is waiting for a sync.
 
         This is safe because its commit index comes from earlier syncs, and no other member can advance it.
         """
-        if self._is_only_voter and self._watch.waited_s(stops_steps=True) and self.status.may_read:
+        if self._is_only_voter and self._watch.longest_wait_s(stops_steps=True) and self.status.may_read:
             index = self.status.commit
-            self.applier.commit_to(index)
-            if self.reads.waiting:
-                self.reads.round_started(_OWN_ROUND)
-                self.reads.confirmed(_OWN_ROUND, index)
-                self.applier.hurry(index)
-                self.applier.note_read(index)
-                self._wake_reads.ring()
+            self.applier.advance_commit_index(index)
+            if self.reads.has_waiting:
+                self.reads.assign_to_round(_SOLE_VOTER_ROUND)
+                self.reads.confirm_round(_SOLE_VOTER_ROUND, index)
+                self.applier.apply_without_delay(index)
+                self.applier.record_pending_read(index)
+                self._wake_reads.wake()
 
     def _on_database_stuck(self) -> None:
         self._is_database_stuck = True
-        self._wake_reads.ring()
+        self._wake_reads.wake()
 
-    def _may_block(self) -> bool:
+    def _may_sync_on_event_loop(self) -> bool:
         """Return whether a sync may run on the event loop.
 
         The journal and the database share a drive, so neither syncs there right after either of them has stalled.
         """
         return not (self._latency.has_stalled or self.applier.latency.has_stalled or self._is_sending())
 
-    def _sync(self) -> None:
-        self._watch.call(partial(self._latency.timed, self._journal.sync))
+    def _sync_journal(self) -> None:
+        self._watch.call(partial(self._latency.call_and_measure, self._journal.sync))
 
     # ---- events
 
@@ -283,31 +288,31 @@ class ReadyLoop:
         if type(message) is SlowSync:
             if (
                 message.leader == slot
-                and message.waited_ms > 1000 * STALLED_S
+                and message.waited_ms > 1000 * STALLED_SYNC_S
                 and time.monotonic() > self._own_slow_until
             ):
                 self._slow_sync_until = -inf
                 return
             self._remember_slow_sync(message.waited_ms / 1000)
-        if (waited_s := self._watch.waited_s(stops_steps=True)) > STALLED_S:
+        if (waited_s := self._watch.longest_wait_s(stops_steps=True)) > STALLED_SYNC_S:
             if type(message) is AppendEntries and message.term > max(self._heard_term, self.status.term):
                 if self.status.membership.is_assigned(slot, incarnation):
                     self._heard_term = message.term
-                    self.commits.refuse_waiting(not_leader(slot))
-                    self.reads.lost(slot)
-            elif waited_s > HUNG_S:
+                    self.commits.refuse_waiting(not_leader_error(slot))
+                    self.reads.handle_leadership_lost(slot)
+            elif waited_s > HUNG_SYNC_S:
                 return  # drops the message, because the drive may hang for days and the inbox would grow
         self._inbox.append((slot, incarnation, message))
-        self._is_inbox_urgent = self._is_inbox_urgent or not self._core.can_wait(slot, message)
+        self._is_inbox_urgent = self._is_inbox_urgent or not self._core.can_defer_message(slot, message)
 
-    def peer_changed(self, slot: int, connected: bool) -> None:
+    def handle_connection_change(self, slot: int, connected: bool) -> None:
         """Record that the connection to a member was established or lost, and wake the loop."""
         if connected:
             self._core.peer_connected(slot)
         else:
             self._core.peer_disconnected(slot)
-        note_activity()
-        self._wake.ring()
+        record_activity()
+        self._wake.wake()
 
     def step_nowait(self) -> None:
         """Process the queued messages, commands and reads immediately if that needs no wait, otherwise wake the loop to
@@ -315,66 +320,66 @@ class ReadyLoop:
 
         Never raises. Must not be called from within a step, for example by `send`.
         """
-        if not (self._is_inbox_urgent or self._logic.can_propose or self.reads.waiting):
+        if not (self._is_inbox_urgent or self._logic.can_propose or self.reads.has_waiting):
             return
         self._is_stepping = True
         try:
-            while self._wake.sleeps and self._has_space(self._needed(self._inbox)):
+            while self._wake.is_waiting and self._has_space(self._journal_bytes_needed(self._inbox)):
                 inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
                 ready = self._begin_step(inbox)
                 if not self._finish_step_nowait(ready):
                     self._unfinished = ready
                     break
                 if not self._logic.can_propose:
-                    self._wake.ring_at(self._next_wakeup())
+                    self._wake.wake_no_later_than(self._next_wakeup())
                     return
                 self._flush_responses()  # sends responses now, because the next step will block on its sync
-            self._confirm_reads_alone()
+            self._confirm_reads_as_sole_voter()
         except Exception as error:  # noqa: BLE001 - passed to the loop's task, which raises it
             self._unfinished = error
         finally:
             self._is_stepping = False
-        self._wake.ring()
+        self._wake.wake()
 
-    def send_commit(self, slot: int) -> None:
+    def send_commit_index(self, slot: int) -> None:
         """Send the commit index to a follower now instead of with the next heartbeat, because a read there is waiting
         for it."""
-        if self.leads and self._core.send_commit(slot):
-            self._wake.ring()
+        if self.is_leader and self._core.schedule_commit_index(slot):
+            self._wake.wake()
 
     def change_members(self, change: Change, reply: Reply) -> None:
         """Request a membership change. It is refused through `reply` unless this member is the leader."""
-        if self.leads:
-            self._logic.changes.change(change, reply, trio.current_time())
-            self._wake.ring()
+        if self.is_leader:
+            self._logic.changes.request_change(change, reply, trio.current_time())
+            self._wake.wake()
         else:
-            reply.error(not_leader(self.status.leader))
+            reply.error(not_leader_error(self.status.leader))
 
-    def maybe_promote(self) -> None:
+    def maybe_promote_learner(self) -> None:
         """Promote a joining member if one is ready. The CLI command that added the member may have exited before
         that."""
         if promotion := next_promotion(self.status.membership, self.replication_lag()):
-            self.change_members(promotion, Unanswered())
+            self.change_members(promotion, DiscardedReply())
 
     def move_leader(self, slot: int, reply: Reply) -> None:
         """Transfer leadership to the member in `slot`. The request is refused through `reply` unless this member is the
         leader."""
-        if self.leads:
-            self._logic.changes.move(slot, reply, trio.current_time())
-            self._wake.ring()
+        if self.is_leader:
+            self._logic.changes.request_transfer(slot, reply, trio.current_time())
+            self._wake.wake()
         else:
-            reply.error(not_leader(self.status.leader))
+            reply.error(not_leader_error(self.status.leader))
 
-    def spare_full_members(self, reports: HealthReports) -> None:
+    def apply_health_decisions(self, reports: HealthReports) -> None:
         """Act on the evaluated health reports: pause replication to full members, and transfer leadership if
         necessary."""
         self._is_dispensable = reports.is_dispensable
-        if self._logic.spare_full_members(reports, trio.current_time()):
+        if self._logic.apply_health_decisions(reports, trio.current_time()):
             _log.warning(
                 "handing_over",
                 reason="this member is low on space or lagging, so it transfers leadership to another member",
             )
-            self._wake.ring()
+            self._wake.wake()
 
     def lacks_space(self) -> bool:
         """Retry the last preallocation that failed, and return whether the space is still lacking. Blocks."""
@@ -385,7 +390,7 @@ class ReadyLoop:
     def replication_lag(self) -> dict[int, int]:
         """Return how many entries each recently responding follower lags behind, by slot. Empty unless this member
         leads."""
-        return self._core.replication_lag(trio.current_time()) if self.leads else {}
+        return self._core.replication_lag(trio.current_time()) if self.is_leader else {}
 
     @property
     def first_index(self) -> int:
@@ -393,16 +398,16 @@ class ReadyLoop:
         cutting = self._cut_below if self._cut_below > self._cut_done else 0
         return max(self._journal.first_index, cutting)
 
-    def cut(self, below: int) -> None:
+    def schedule_log_compaction(self, below: int) -> None:
         """Schedule the deletion of the journal segments below the index `below`.
 
         The entries below that index must be durable in the database and on all members.
         """
         if below > self._cut_below:
             self._cut_below = below
-            self._wake.ring()
+            self._wake.wake()
 
-    async def wait_answered(self) -> None:
+    async def wait_until_commands_answered(self) -> None:
         """Wait until all pending commands have been answered."""
         while self.commits.pending:
             self._answered = trio.Event()
@@ -419,16 +424,16 @@ class ReadyLoop:
             self._nursery = nursery
             nursery.start_soon(self._watch.run)
             nursery.start_soon(self.applier.run)
-            nursery.start_soon(self._answer_reads)
+            nursery.start_soon(self._run_read_task)
             task_status.started()
             with closing(self._thread):
                 while True:
                     rings = await self._wake.wait(self._next_wakeup())
-                    with failing_disk():
+                    with translate_disk_errors():
                         await self._step(rings)
 
     def _next_wakeup(self) -> float:
-        return min(self._core.next_wakeup(trio.current_time()), self._marked_at)
+        return min(self._core.next_wakeup(trio.current_time()), self._mark_due_at)
 
     async def _step(self, rings: int) -> None:
         unfinished, self._unfinished = self._unfinished, None
@@ -439,34 +444,34 @@ class ReadyLoop:
             if rings == 1:  # the only wake-up was for the unfinished step, so another step would be empty
                 return
         inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
-        await self._finish_step(self._begin_step(await self._with_space(inbox)))
-        await self._tend_journal()
+        await self._finish_step(self._begin_step(await self._allocate_or_drop_messages(inbox)))
+        await self._maintain_journal()
 
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
         """Run the part of a step that comes before the journal sync, which includes sending the leader's appends."""
         before = self._logic.status
         self._core.set_idle(is_idle() and not self.commits.pending and self._database.level >= SLOW_SYNC_LEVEL)
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
-        self._publish()
-        self._note(before, ready)
+        self._publish_status()
+        self._handle_step_result(before, ready)
         for slot, message in ready.appends:
             self._send(slot, message)
         return ready
 
     async def _finish_step(self, ready: Ready) -> None:
         if self._thread.is_busy or not self._finish_step_nowait(ready):
-            await (self._thread.wait() if self._thread.is_busy else in_thread(self._sync))
+            await (self._thread.wait() if self._thread.is_busy else in_thread(self._sync_journal))
             self._after_sync(ready)
 
     def _finish_step_nowait(self, ready: Ready) -> bool:
         """Finish a step without awaiting. Return False if it needs a sync that is too slow to run on the event loop."""
         if ready.sync:
-            self._marked_at = trio.current_time() + IDLE_S
-            if not (self._latency.quick and self._may_block()):
+            self._mark_due_at = trio.current_time() + IDLE_MARK_DELAY_S
+            if not (self._latency.is_fast and self._may_sync_on_event_loop()):
                 return False
             if not self._is_only_voter:
-                self._sync()
-            elif not self._thread.call_briefly(self._sync):
+                self._sync_journal()
+            elif not self._thread.call_with_short_wait(self._sync_journal):
                 return False
         self._after_sync(ready)
         return True
@@ -478,32 +483,32 @@ class ReadyLoop:
         for slot, message in ready.messages:
             self._send(slot, message)
         if self._is_only_voter and ready.proposed and ready.status.may_read:
-            self._logic.commit_alone()
-            self._publish()
-        self.applier.commit_to(self._logic.status.commit)
-        if self.reads.confirmed_waiting:
+            self._logic.commit_as_sole_voter()
+            self._publish_status()
+        self.applier.advance_commit_index(self._logic.status.commit)
+        if self.reads.has_confirmed_reads:
             self._answer_ready_reads()
 
-    async def _with_space(self, inbox: list[tuple[int, str, Message]]) -> list[tuple[int, str, Message]]:
+    async def _allocate_or_drop_messages(self, inbox: list[tuple[int, str, Message]]) -> list[tuple[int, str, Message]]:
         """Preallocate space for the next step, and return the messages that fit.
 
         If there is too little space for everything, the waiting commands are refused.
         """
-        while not self._has_space(need := self._needed(inbox)):
+        while not self._has_space(need := self._journal_bytes_needed(inbox)):
             if not await in_thread(self._watch.call, partial(self._preallocate, need)):
                 break
             # The preallocation succeeded. Check again, because more commands may have arrived meanwhile.
         else:
             return inbox
         self._unmet_bytes = need
-        refusal = not_leader(None) if self._is_dispensable else no_room("the metadata leader")
+        refusal = not_leader_error(None) if self._is_dispensable else disk_full_error("the metadata leader")
         self.commits.refuse_waiting(refusal)
-        return accepted_when_full(inbox, self._journal.preallocated, self._database.preallocated)
+        return filter_messages_that_fit(inbox, self._journal.preallocated, self._database.preallocated)
 
-    def _needed(self, inbox: list[tuple[int, str, Message]]) -> int:
-        need = sum([journal_bytes(message) for _, _, message in inbox])
+    def _journal_bytes_needed(self, inbox: list[tuple[int, str, Message]]) -> int:
+        need = sum([journal_bytes_needed(message) for _, _, message in inbox])
         if waiting_bytes := self.commits.waiting_bytes:
-            need += ENTRIES_IN_FLIGHT_MAX * (RECORD_BYTES + BATCH_BYTES_MIN)
+            need += ENTRIES_IN_FLIGHT_MAX * (RECORD_BYTES + BATCH_OVERHEAD_BYTES)
             need += min(waiting_bytes, ENTRIES_IN_FLIGHT_MAX * self._limits.entry_bytes_max)
         return need
 
@@ -511,14 +516,16 @@ class ReadyLoop:
         if need == 0:
             return True
         journal = self._journal.preallocated
-        return journal.left - journal.reserve >= need and not (journal.used_up or self._database.preallocated.used_up)
+        return journal.left - journal.reserved_bytes >= need and not (
+            journal.is_used_up or self._database.preallocated.is_used_up
+        )
 
     def _preallocate(self, need: int) -> bool:
-        self._journal.preallocate(need + self._journal.preallocated.reserve)
+        self._journal.preallocate(need + self._journal.preallocated.reserved_bytes)
         self._database.preallocate()
         return self._has_space(need)
 
-    def _note(self, before: CoreStatus, ready: Ready) -> None:
+    def _handle_step_result(self, before: CoreStatus, ready: Ready) -> None:
         """React to the status changes and confirmed reads of a step. This runs before anything is awaited."""
         status = ready.status
         assert status.term >= before.term, "the Raft term must never decrease"
@@ -528,39 +535,39 @@ class ReadyLoop:
         if before.state != status.state or before.term != status.term or before.leader != status.leader:
             _log.info("role_changed", role=status.state, term=status.term, leader=status.leader, commit=status.commit)
             self._answered.set()
-            note_activity()
+            record_activity()
         if before.membership is not status.membership:
-            note_activity()
+            record_activity()
             self._is_only_voter = status.membership.majority == 1
             self._on_membership(status.membership)
-        self.applier.hurry(self._logic.hurry_to)
+        self.applier.apply_without_delay(self._logic.awaited_index)
         if ready.reads_confirmed:
-            self.applier.note_read(ready.reads_confirmed[-1].index)
+            self.applier.record_pending_read(ready.reads_confirmed[-1].index)
             if ready.sync:
-                self._wake_reads.ring()  # confirmed reads need not wait for this step's sync
+                self._wake_reads.wake()  # confirmed reads need not wait for this step's sync
 
-    async def _tend_journal(self) -> None:
-        if self._marked_at <= trio.current_time():
-            self._marked_at = inf
-            await in_thread(self._watch.call, self._journal.mark_idle)
+    async def _maintain_journal(self) -> None:
+        if self._mark_due_at <= trio.current_time():
+            self._mark_due_at = inf
+            await in_thread(self._watch.call, self._journal.write_idle_mark)
         if self._cut_below > self._cut_done:
             below = self._cut_below
-            if await in_thread(self._watch.call, partial(self._journal.cut, below, 1)):
-                self._wake.ring()  # deletes one segment per step, because deleting many would delay Raft messages
+            if await in_thread(self._watch.call, partial(self._journal.compact, below, 1)):
+                self._wake.wake()  # deletes one segment per step, because deleting many would delay Raft messages
             else:
                 self._cut_done = below
 
     # ---- callbacks of the applier, and serving reads
 
-    def _publish(self) -> None:
+    def _publish_status(self) -> None:
         self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys)
 
-    def _on_executed(self, done: Iterable[Executed]) -> None:
-        self._logic.executed(done)
+    def _on_executed(self, done: Iterable[ExecutedEntry]) -> None:
+        self._logic.handle_executed_entries(done)
         if not self.commits.pending:
             self._answered.set()
         if not self._is_stepping and self._logic.can_propose:
-            self._wake.ring()
+            self._wake.wake()
 
     def _on_applied(self) -> None:
         if self._preview is not None:
@@ -568,55 +575,55 @@ class ReadyLoop:
         self._preview, self._is_database_stuck = None, False
         if self._changes != self._database.changes:
             self._changes = self._database.changes
-            note_use()
-            note_activity()
-        self._logic.unapplied.note_applied(self.applier.applied)
-        self._publish()
+            record_drive_use()
+            record_activity()
+        self._logic.unapplied.record_applied(self.applier.applied)
+        self._publish_status()
         self._answer_ready_reads()
 
     def _answer_ready_reads(self) -> None:
-        if self._answer_some():
-            self._wake_reads.ring()
-        self._wake_reads.ring_at(self.reads.held_until)
+        if self._answer_reads_for_time_slice():
+            self._wake_reads.wake()
+        self._wake_reads.wake_no_later_than(self.reads.held_until)
 
     def _answer_from_preview(self) -> bool:
-        preview = self._preview = self._preview or self._database.preview()
+        preview = self._preview = self._preview or self._database.open_preview()
         if preview.applied < (commit := self.applier.commit):
             preview.apply(self._journal.entries(preview.applied + 1, commit + 1, SLICE_BYTES_MAX))
             return True
-        return self.reads.serve(preview.applied, trio.current_time(), self.state_time_ms(), preview.run_query)
+        return self.reads.serve_confirmed(preview.applied, trio.current_time(), self.state_time_ms(), preview.run_query)
 
-    def _answer_some(self) -> bool:
-        is_stuck = self._is_database_stuck and self.reads.confirmed_waiting
-        if is_stuck and self._journal.bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
+    def _answer_reads_for_time_slice(self) -> bool:
+        is_stuck = self._is_database_stuck and self.reads.has_confirmed_reads
+        if is_stuck and self._journal.estimate_bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
             # Under the sync watch, because it may block on uncached pages.
             return self._watch.call(self._answer_from_preview)
         reads, applied = self.reads, self.applier.applied
         more = self._logic.serve_reads(applied, trio.current_time(), self._wall_ms())
         for read in reads.cold:
-            self._nursery.start_soon(self._answer_cold, read, applied)
+            self._nursery.start_soon(self._answer_read_in_thread, read, applied)
         reads.cold.clear()
         return more
 
-    async def _answer_cold(self, read: Read, applied: int) -> None:
+    async def _answer_read_in_thread(self, read: PendingRead, applied: int) -> None:
         assert read.query is not None, "only a read with a query can need uncached pages"
-        found: Answer | TrilithError = Unavailable(
+        found: QueryAnswer | TrilithError = Unavailable(
             "DeadlineExceeded", "the read timed out because the metadata drive was too slow"
         )
-        with failing_disk():
+        with translate_disk_errors():
             try:
                 with trio.move_on_at(read.deadline):
-                    found = await self._database.read(self._database.answer, read.query)
+                    found = await self._database.read(self._database.run_query_with_reader, read.query)
             except TrilithError as error:
                 found = error
-            self.reads.finish(read, found, applied, trio.current_time(), self.state_time_ms())
+            self.reads.finish_read(read, found, applied, trio.current_time(), self.state_time_ms())
             self._answer_ready_reads()
 
-    async def _answer_reads(self) -> None:
+    async def _run_read_task(self) -> None:
         """Keep answering the confirmed reads that a step had no time for, yielding to the event loop between time
         slices."""
         while True:
             await self._wake_reads.wait(self.reads.held_until)
-            with failing_disk():
-                while self._answer_some():
+            with translate_disk_errors():
+                while self._answer_reads_for_time_slice():
                     await trio.lowlevel.checkpoint()

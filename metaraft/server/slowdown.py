@@ -6,21 +6,21 @@ import trio
 from cluster.errors import TrilithError
 from metaraft.server.proposals import Reply
 
-FACTOR_MAX = 8
+SLOWDOWN_FACTOR_MAX = 8
 """The largest factor by which a database copy is slowed down.
 
 A copy must keep some speed, because commits may be slow for another reason, and the cluster may lack a member until the
 copy is done.
 """
 
-TOLERATED_S = 0.02
+LATENCY_MARGIN_S = 0.02
 """The margin in the test for slow commits: they are slow if they take more than twice their usual time plus this."""
 
 _SAMPLE_S = 0.02  # minimum interval between two commits whose latency is measured
 _USUAL_ROUNDS = 16
 
 
-class _Timed(msgspec.Struct, frozen=True):
+class _TimedReply(msgspec.Struct, frozen=True):
     reply: Reply
     began: float
     durations: list[float]
@@ -33,10 +33,10 @@ class _Timed(msgspec.Struct, frozen=True):
         self.reply.error(error)
 
 
-class Slowdown:
+class CopyThrottle:
     """The throttle for database copies, which are made to take `factor` times as long as they would at full speed.
 
-    The leader computes the factor from commit latency. A follower gets it from the leader's `LeaderNote`.
+    The leader computes the factor from commit latency. A follower gets it from the leader's `LeaderUpdate`.
     """
 
     def __init__(self) -> None:
@@ -45,14 +45,14 @@ class Slowdown:
         self._durations: list[float] = []
         self._sample_at = 0.0
 
-    def timed(self, reply: Reply, now: float) -> Reply:
+    def maybe_time_reply(self, reply: Reply, now: float) -> Reply:
         """Return the reply to use for a new command, wrapped to measure the commit latency if a sample is due."""
         if now < self._sample_at:
             return reply
         self._sample_at = now + _SAMPLE_S
-        return _Timed(reply, now, self._durations)
+        return _TimedReply(reply, now, self._durations)
 
-    def adjust(self, *, is_sending: bool) -> None:
+    def adjust_factor(self, *, is_sending: bool) -> None:
         """Adjust the factor to the latency of the commits since the last call.
 
         `is_sending` is whether any member's database is being copied.
@@ -61,5 +61,5 @@ class Slowdown:
         self._durations.clear()
         if not is_sending:
             self._usual_s += (mean_s - self._usual_s) / (_USUAL_ROUNDS if self._usual_s else 1)
-        is_slow = is_sending and mean_s > 2 * self._usual_s + TOLERATED_S
-        self.factor = min(2 * self.factor, FACTOR_MAX) if is_slow else max(1, self.factor // 2)
+        is_slow = is_sending and mean_s > 2 * self._usual_s + LATENCY_MARGIN_S
+        self.factor = min(2 * self.factor, SLOWDOWN_FACTOR_MAX) if is_slow else max(1, self.factor // 2)

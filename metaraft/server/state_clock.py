@@ -16,25 +16,25 @@ import math
 import time
 from collections.abc import Callable
 
-from metaraft.protocol.clock import Reading
+from metaraft.protocol.clock import ClockReading
 
-_SLEEP_S_MIN = 1.0
+_SUSPENSION_S_MIN = 1.0
 """The shortest machine suspension that is counted. Smaller differences arise just because the two clocks are read one
 after the other."""
 
-_ASK_KERNEL_S = 0.5
+_SYNC_CHECK_INTERVAL_S = 0.5
 """How often a leader checks whether its wall clock has become synchronized."""
 
 _TIME_ERROR, _TIMEX_BYTES_MAX = 5, 512
 _libc = ctypes.CDLL(None)
 
 
-def asleep_s() -> float:
+def suspended_time_s() -> float:
     """Return how many seconds this machine has spent suspended since it was booted."""
     return time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
 
 
-def is_synchronized() -> bool:
+def is_wall_clock_synchronized() -> bool:
     """Return whether the kernel reports that a time daemon keeps the wall clock synchronized (adjtimex(2))."""
     return _libc.adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES_MAX)) not in (-1, _TIME_ERROR)
 
@@ -60,35 +60,35 @@ class StateClock:
         self._known = False
         self._read_ms: int | None = None  # monotonic time up to which log entries may already account for elapsed time
 
-    def follow(self, state_time_ms: int, now: float) -> None:
+    def follow_leader(self, state_time_ms: int, now: float) -> None:
         """Set this clock to the leader's state time, even if that moves it backwards."""
         self._set(state_time_ms * 1000, now)
 
-    def lead(self, floor_ms: int, now: float, wall_ms: int) -> None:
+    def start_leading(self, floor_ms: int, now: float, wall_ms: int) -> None:
         """Start running the clock as the leader. `floor_ms` is the last state time in the log, and the minimum to start
         from."""
         at_us = self._at_us + self._elapsed_us(now) if self._known else wall_ms * 1000
         self._set(max(at_us, floor_ms * 1000), now)
         if self._read_ms is None:
-            self.note_entries(now)
+            self.record_leader_entries(now)
 
-    def note_entries(self, now: float) -> None:
+    def record_leader_entries(self, now: float) -> None:
         """Record that entries from another leader have arrived. Their clock readings cannot cover any time after
         `now`."""
-        self._read_ms = round(self._awake(now) * 1000)
+        self._read_ms = round(self._monotonic_with_suspension(now) * 1000)
 
-    def read(self, now: float, wall_ms: int) -> Reading:
+    def take_reading(self, now: float, wall_ms: int) -> ClockReading:
         """Return the clock reading that the leader attaches to its next log entry (`metaraft.protocol.clock`)."""
-        before_ms, self._read_ms = self._read_ms, round(self._awake(now) * 1000)
+        before_ms, self._read_ms = self._read_ms, round(self._monotonic_with_suspension(now) * 1000)
         ends_pause = False
         if now >= self._ask_kernel_at:
             ends_pause = self._synchronized()
-            self._ask_kernel_at = math.inf if ends_pause else now + _ASK_KERNEL_S
-        return Reading(wall_ms, 0 if before_ms is None else max(0, self._read_ms - before_ms), ends_pause)
+            self._ask_kernel_at = math.inf if ends_pause else now + _SYNC_CHECK_INTERVAL_S
+        return ClockReading(wall_ms, 0 if before_ms is None else max(0, self._read_ms - before_ms), ends_pause)
 
     def stamp(self, now: float, wall_ms: int) -> int:
         """Advance the leader's state time to now and return it, in milliseconds. The result never decreases."""
-        before, self._now = self._now, self._awake(now)
+        before, self._now = self._now, self._monotonic_with_suspension(now)
         elapsed_us = max(0, round((self._now - before) * 1e6))
         at_us = self._at_us + elapsed_us
         behind_us = wall_ms * 1000 - at_us
@@ -105,13 +105,13 @@ class StateClock:
         return (self._at_us + self._elapsed_us(now)) // 1000 if self._known else 0
 
     def _elapsed_us(self, now: float) -> int:
-        return max(0, round((self._awake(now) - self._now) * 1e6))
+        return max(0, round((self._monotonic_with_suspension(now) - self._now) * 1e6))
 
-    def _awake(self, now: float) -> float:
+    def _monotonic_with_suspension(self, now: float) -> float:
         slept = self._asleep()
-        if slept - self._slept >= _SLEEP_S_MIN:
+        if slept - self._slept >= _SUSPENSION_S_MIN:
             self._slept = slept
         return now + self._slept
 
     def _set(self, at_us: int, now: float) -> None:
-        self._at_us, self._now, self._known = at_us, self._awake(now), True
+        self._at_us, self._now, self._known = at_us, self._monotonic_with_suspension(now), True

@@ -19,16 +19,16 @@ from cluster.limits import Limits
 from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
 from metaraft.protocol.envelope import Batch
-from metaraft.query.dispatch import Answer
-from metaraft.raft.core import Core, CoreStatus, Ready
-from metaraft.raft.membership import is_batch
+from metaraft.query.dispatch import QueryAnswer
+from metaraft.raft.core import CoreStatus, RaftCore, Ready
+from metaraft.raft.membership import is_command_batch
 from metaraft.raft.messages import AppendEntries, Message
 from metaraft.server.health_reports import HealthReports
 from metaraft.server.membership_changes import MembershipChanges
 from metaraft.server.proposals import ProposalQueue
-from metaraft.server.reads import SLICE_S, Reads
+from metaraft.server.reads import SERVE_TIME_SLICE_S, ReadQueue
 from metaraft.server.state_clock import StateClock
-from metaraft.storage.applier import Executed
+from metaraft.storage.applier import ExecutedEntry
 
 ENTRIES_IN_FLIGHT_MAX = 2
 """The maximum number of batches that the leader has appended to the log and not executed yet.
@@ -37,7 +37,7 @@ The limit is low because the commands that wait meanwhile form one larger batch,
 command in it.
 """
 
-SECOND_BATCH_MIN = 8
+SECOND_BATCH_COMMANDS_MIN = 8
 """How many commands must be waiting before a second batch is proposed while one is in flight.
 
 Fewer commands wait for the first batch to finish, so that they can share a sync with later commands.
@@ -55,11 +55,11 @@ class Database(Protocol):
     def state_time_ms(self) -> int:
         """The state time (the cluster's clock) of the last applied batch."""
 
-    def run_query_nowait(self, query: bytes) -> Answer:
+    def run_query_nowait(self, query: bytes) -> QueryAnswer:
         """Run a query on the applied state. Raises MayBlock if the query might have to wait for the disk."""
 
 
-class Unanswered:
+class DiscardedReply:
     """A `Reply` that discards the response, for requests that a member makes itself and repeats as long as needed."""
 
     def ok(self, body: bytes) -> None:
@@ -75,7 +75,7 @@ class MemberLogic:
 
     def __init__(
         self,
-        core: Core,
+        core: RaftCore,
         journal: Journal,
         database: Database,
         limits: Limits,
@@ -88,11 +88,11 @@ class MemberLogic:
         """
         self._second_batch_min = second_batch_min
         self.commits = ProposalQueue(limits)
-        self.reads = Reads(limits)
+        self.reads = ReadQueue(limits)
         self.unapplied = UnappliedKeys()
         self.clock = clock or StateClock()
         self.status = core.status
-        self.hurry_to = 0
+        self.awaited_index = 0
         """The highest log index that a client is waiting for, and that should therefore be applied without delay."""
         self.changes = MembershipChanges(core)
         self._core = core
@@ -100,108 +100,110 @@ class MemberLogic:
         self._database = database
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         return self.status.state == "leader"
 
     @property
     def can_propose(self) -> bool:
         """Whether commands are waiting and the next step would propose some of them."""
-        if not (waiting := self.commits.waiting):
+        if not (waiting := self.commits.waiting_count):
             return False
         in_flight = self.commits.entries_in_flight
         enough = waiting >= (self._second_batch_min if in_flight else 1)
-        return enough and in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.moving
+        return enough and in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.is_transferring
 
     def state_time_ms(self, now: float, wall_ms: int) -> int:
-        return self.clock.stamp(now, wall_ms) if self.leads else self.clock.estimate(now)
+        return self.clock.stamp(now, wall_ms) if self.is_leader else self.clock.estimate(now)
 
     def step(self, inbox: Sequence[tuple[int, str, Message]], now: float, wall_ms: int) -> Ready:
         """Step the Raft core with the received messages and the waiting commands and reads, and act on the result."""
-        proposals = self._proposals(now, wall_ms) if self.can_propose else ()
-        reads, is_changing = self.reads.waiting, self.changes.has_requests
-        change = self.changes.due(now) if is_changing else None
+        proposals = self._take_proposals(now, wall_ms) if self.can_propose else ()
+        reads, is_changing = self.reads.has_waiting, self.changes.has_requests
+        change = self.changes.change_to_propose(now) if is_changing else None
         ready = self._core.step(inbox=inbox, proposals=proposals, reads=reads, now=now, change=change)
         before, self.status = self.status, ready.status
         for _, _, message in inbox if ready.sync else ():
             if type(message) is AppendEntries and message.entries:
-                self.clock.note_entries(now)
+                self.clock.record_leader_entries(now)
         if before.term != self.status.term or before.state != self.status.state:
-            self._change_role(before, now, wall_ms)
+            self._handle_role_change(before, now, wall_ms)
         if proposals:
-            self.commits.proposed(ready.proposed, self.status.leader)
-            for place in ready.proposed:
-                if place is not None:
-                    batch = self.commits.batch_at(*place)
+            self.commits.record_proposed(ready.proposed, self.status.leader)
+            for position in ready.proposed:
+                if position is not None:
+                    batch = self.commits.batch_at(*position)
                     assert batch is not None, "a batch that was just proposed must be in flight"
-                    self.unapplied.note_proposed(place[0], batch)
-                    self._hurry(place[0])
+                    self.unapplied.record_proposed(position[0], batch)
+                    self._mark_index_awaited(position[0])
         if is_changing:
-            self.changes.proposed(change, ready.changed, self.status)
+            self.changes.record_step_outcome(change, ready.changed, self.status)
             if ready.changed is not None:
-                self._hurry(ready.changed[0])
+                self._mark_index_awaited(ready.changed[0])
         if ready.read_round is not None:
-            self.reads.round_started(ready.read_round)
-        elif reads and self.reads.waiting:
-            self.reads.lost(self.status.leader)
+            self.reads.assign_to_round(ready.read_round)
+        elif reads and self.reads.has_waiting:
+            self.reads.handle_leadership_lost(self.status.leader)
         for confirmed in ready.reads_confirmed:
-            self.reads.confirmed(confirmed.round, confirmed.index)
-            self._hurry(confirmed.index)
+            self.reads.confirm_round(confirmed.round, confirmed.index)
+            self._mark_index_awaited(confirmed.index)
         return ready
 
-    def commit_alone(self) -> None:
+    def commit_as_sole_voter(self) -> None:
         """Commit the commands of the last step after its sync has finished. This member must be the only voter."""
-        self.status = msgspec.structs.replace(self.status, commit=self._core.commit_synced())
+        self.status = msgspec.structs.replace(self.status, commit=self._core.commit_synced_entries())
 
-    def spare_full_members(self, reports: HealthReports, now: float) -> bool:
+    def apply_health_decisions(self, reports: HealthReports, now: float) -> bool:
         """Pause replication to full members, and transfer leadership if the evaluated health reports call for that.
 
         Return True if a transfer was started, in which case the caller must step soon.
         """
-        self._core.pause(reports.paused)
-        if not self.leads or (slot := reports.take_successor(self._core.replication_lag(now), now)) is None:
+        self._core.pause_replication(reports.paused_slots)
+        if not self.is_leader or (slot := reports.choose_next_leader(self._core.replication_lag(now), now)) is None:
             return False
-        self.changes.move(slot, Unanswered(), now)
+        self.changes.request_transfer(slot, DiscardedReply(), now)
         return True
 
-    def is_awaited(self, index: int) -> bool:
+    def has_waiters_up_to(self, index: int) -> bool:
         """Return whether a client may be waiting for an entry up to `index`. No client waits for a new leader's
         backlog."""
-        return self.commits.is_awaited(index) or self.changes.in_log
+        return self.commits.has_waiters_up_to(index) or self.changes.has_change_in_log
 
-    def executed(self, done: Iterable[Executed]) -> None:
+    def handle_executed_entries(self, done: Iterable[ExecutedEntry]) -> None:
         """Answer the clients that are waiting for these executed entries."""
         for entry in done:
-            self.commits.executed(entry)
-            self.changes.executed(entry)
+            self.commits.handle_executed_entry(entry)
+            self.changes.handle_executed_entry(entry)
 
-    def serve_reads(self, applied: int, now: float, wall_ms: int, slice_s: float = SLICE_S) -> bool:
+    def serve_reads(self, applied: int, now: float, wall_ms: int, slice_s: float = SERVE_TIME_SLICE_S) -> bool:
         """Answer the confirmed reads up to index `applied`, for about `slice_s` seconds. Return whether more are
         ready."""
-        if not self.reads.confirmed_waiting:
+        if not self.reads.has_confirmed_reads:
             return False
-        return self.reads.serve(
+        return self.reads.serve_confirmed(
             applied, now, self.state_time_ms(now, wall_ms), self._database.run_query_nowait, slice_s
         )
 
-    def _proposals(self, now: float, wall_ms: int) -> list[bytes]:
-        room = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight
-        return self.commits.take(self.clock.stamp(now, wall_ms), now, room, self.clock.read(now, wall_ms))
+    def _take_proposals(self, now: float, wall_ms: int) -> list[bytes]:
+        entries_max = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight
+        return self.commits.take_batches(
+            self.clock.stamp(now, wall_ms), now, entries_max, self.clock.take_reading(now, wall_ms)
+        )
 
-    def _hurry(self, index: int) -> None:
-        self.hurry_to = max(self.hurry_to, index)
+    def _mark_index_awaited(self, index: int) -> None:
+        self.awaited_index = max(self.awaited_index, index)
 
-    def _change_role(self, before: CoreStatus, now: float, wall_ms: int) -> None:
+    def _handle_role_change(self, before: CoreStatus, now: float, wall_ms: int) -> None:
         status = self.status
         if before.state == "leader":
-            self.commits.lost(status.commit, status.leader)
-            self.reads.lost(status.leader)
+            self.commits.handle_leadership_lost(status.commit, status.leader)
+            self.reads.handle_leadership_lost(status.leader)
         if status.state == "leader":
-            self.clock.lead(self._last_state_time_ms(), now, wall_ms)
+            self.clock.start_leading(self._last_state_time_ms(), now, wall_ms)
 
     def _last_state_time_ms(self) -> int:
         """Return the state time of the last batch in the log. It is the highest, because state time never decreases."""
         for index in range(self._journal.last_index, self._database.applied, -1):
             data = self._journal.entry(index).data
-            if is_batch(data):
+            if is_command_batch(data):
                 return _decode_batch(data).state_time_ms
         return self._database.state_time_ms

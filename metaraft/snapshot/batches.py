@@ -18,18 +18,18 @@ import msgspec
 
 from cluster.errors import Corrupt
 from cluster.limits import KIB, MIB
-from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader, cached_bytes_max, errors, used_bytes
-from metaraft.rows.ordered_rows import OrderedRows
+from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader, cacheable_database_bytes, translate_lmdb_errors, used_bytes
+from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.schema import APPLIED_KEY, Kind
-from metaraft.rows.tree import END, Tree
-from metaraft.storage.inspect import Stored, read_stored
+from metaraft.rows.tree import MAX_KEY, Tree
+from metaraft.storage.inspect import DatabaseIdentity, read_database_identity
 
 _ROW_BYTES, _CHANGE_BYTES = 32, KIB
 """The overhead that is added to the size of each row and each change in a batch. A change costs more because it
 rewrites entire pages, which are held in memory."""
 
 
-class Batch(msgspec.Struct, frozen=True, array_like=True):
+class RowBatch(msgspec.Struct, frozen=True, array_like=True):
     """One piece of a database copy: the next `rows`, and `changes` to rows that were copied earlier.
 
     Both are keys with their stored bytes. A change without bytes is a deletion. `stored` describes the source database
@@ -38,7 +38,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
 
     changes: list[tuple[bytes, bytes | None]]
     rows: list[tuple[bytes, bytes]]
-    stored: Stored
+    stored: DatabaseIdentity
     share: float
     is_last: bool
 
@@ -49,71 +49,74 @@ class BatchReader:
     def __init__(self, name: object, batch_bytes: int) -> None:
         self._name = name
         self._batch_bytes = batch_bytes
-        self._place = b""  # all rows below this key have been read
+        self._position = b""  # all rows below this key have been read
         self._rows = 0
         self.changed: set[bytes] = set()
         """The changed keys that must be read again, and that have not fit into a batch yet."""
         self.row_bytes = 0
         """The total size of the `rows` in the latest batch."""
 
-    def read(self, txn: "lmdb.Transaction[bytes]", ordered: OrderedRows, keys: Iterable[bytes], is_all: bool) -> Batch:
+    def read(
+        self, txn: "lmdb.Transaction[bytes]", ordered: PrefetchingReader, keys: Iterable[bytes], is_all: bool
+    ) -> RowBatch:
         """Read the next batch in the transaction `txn`.
 
         `keys` are keys that changed in transactions that `txn` sees, and `is_all` means that there are no more such
         keys. Raises Corrupt if the database is damaged, and lmdb.Error if it cannot be read.
         """
-        start, room = self._place, self._batch_bytes
+        start, bytes_left = self._position, self._batch_bytes
         self.changed.update(key for key in keys if key < start)
         changes: list[tuple[bytes, bytes | None]] = []
         for key in sorted(self.changed):
-            if room <= 0:
+            if bytes_left <= 0:
                 break
             self.changed.remove(key)
             changes.append((key, value := txn.get(key)))
-            room -= len(key) + len(value or b"") + _CHANGE_BYTES
+            bytes_left -= len(key) + len(value or b"") + _CHANGE_BYTES
         is_current, self.row_bytes = is_all and not self.changed, 0
-        rows = self._next_rows(ordered, room) if is_current and start != END else []
+        rows = self._read_next_rows(ordered, bytes_left) if is_current and start != MAX_KEY else []
         # Recopies the member-local rows, whose changes are not tracked.
-        if is_last := is_current and self._place == END:
+        if is_last := is_current and self._position == MAX_KEY:
             changes += takewhile(lambda row: row[0][0] == Kind.LOCAL and row[0] < start, txn.cursor())
-        share = min(1.0, self._rows / txn.stat()["entries"]) if self._place != END else 1.0
-        return Batch(changes, rows, read_stored(LmdbReader(txn), self._name), share, is_last)
+        share = min(1.0, self._rows / txn.stat()["entries"]) if self._position != MAX_KEY else 1.0
+        return RowBatch(changes, rows, read_database_identity(LmdbReader(txn), self._name), share, is_last)
 
-    def _next_rows(self, ordered: OrderedRows, room: int) -> list[tuple[bytes, bytes]]:
+    def _read_next_rows(self, ordered: PrefetchingReader, bytes_left: int) -> list[tuple[bytes, bytes]]:
         rows: list[tuple[bytes, bytes]] = []
-        size, place = 0, END
-        for row in ordered.rows(self._place):
-            if size >= room and rows:
-                place = row[0]
+        size, position = 0, MAX_KEY
+        for row in ordered.rows(self._position):
+            if size >= bytes_left and rows:
+                position = row[0]
                 break
             rows.append(row)
             size += len(row[0]) + len(row[1]) + _ROW_BYTES
-        if place <= self._place:
-            raise Corrupt("StoreRot", f"the rows of {self._name} are out of order at {place.hex()}")
-        self._place, self.row_bytes = place, size
+        if position <= self._position:
+            raise Corrupt("StoreRot", f"the rows of {self._name} are out of order at {position.hex()}")
+        self._position, self.row_bytes = position, size
         self._rows += len(rows)
         return rows
 
 
-def write_batches(file: Path, batches: Sequence[Batch]) -> int:
+def write_batches(file: Path, batches: Sequence[RowBatch]) -> int:
     """Write batches to a database file, and return its size. The file must have been empty before the first batch.
 
     After the last batch, the file is a complete, synced database. Raises Corrupt if the rows are out of order, and
     OSError if the drive fails. The file is unusable after an error.
     """
     size, changed = file.stat().st_size, [key for batch in batches for key, _ in batch.changes]
-    with _opened(file, size + 128 * MIB + 64 * KIB * len(changed)) as env:
-        if changed and size > cached_bytes_max():
+    with _open_copy_file(file, size + 128 * MIB + 64 * KIB * len(changed)) as env:
+        if changed and size > cacheable_database_bytes():
             tree = Tree(env)
             with env.begin() as txn:
-                OrderedRows(tree, txn).request(changed)
+                PrefetchingReader(tree, txn).prefetch_keys(changed)
         with env.begin(write=True) as txn:
             for batch in batches:
-                _write(txn, batch)
+                _write_batch(txn, batch)
         if not batches[-1].is_last:
             return used_bytes(env)
-        # LMDB's transactions alternate between its two header pages, and `metaraft.backup.backup_file.log_offset` reads
-        # the second one. So make sure that the last transaction writes that page.
+        # LMDB's transactions alternate between its two header pages, and
+        # `metaraft.backup.backup_file.find_mirror_log_offset` reads the second one. So make sure that the last
+        # transaction writes that page.
         if env.info()["last_txnid"] % 2 == 0:
             with env.begin(write=True) as txn:
                 txn.put(APPLIED_KEY, txn.get(APPLIED_KEY) or b"")
@@ -123,7 +126,7 @@ def write_batches(file: Path, batches: Sequence[Batch]) -> int:
     return size
 
 
-def _write(txn: "lmdb.Transaction[bytes]", batch: Batch) -> None:
+def _write_batch(txn: "lmdb.Transaction[bytes]", batch: RowBatch) -> None:
     for key, stored in batch.changes:
         txn.delete(key)  # deletes first, because LMDB leaks pages if a long value is overwritten with a shorter one
         if stored is not None:
@@ -133,13 +136,13 @@ def _write(txn: "lmdb.Transaction[bytes]", batch: Batch) -> None:
 
 
 @contextmanager
-def _opened(file: Path, map_bytes: int) -> Iterator[lmdb.Environment]:
+def _open_copy_file(file: Path, map_bytes: int) -> Iterator[lmdb.Environment]:
     """Open the file of a copy as an LMDB environment, for one transaction.
 
     Mapping the file again each time keeps its map and page tables as small as possible. Each commit syncs its pages, so
     a journal sync never waits behind more than one commit.
     """
-    with errors(file):
+    with translate_lmdb_errors(file):
         env = lmdb.open(
             str(file),
             subdir=False,

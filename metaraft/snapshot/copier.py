@@ -27,49 +27,61 @@ import trio
 from cluster.errors import Unavailable, from_wire
 from cluster.limits import KIB, MIB, Limits
 from cluster.memory import memory_budget
-from cluster.tasks import cancel_after, in_thread, open_tasks
+from cluster.tasks import cancel_after, in_thread, open_unwrapping_nursery
 from metaraft.protocol.messages import CopyProgress, CopyPurpose
 from metaraft.rows.tree import Tree
 from metaraft.snapshot import copy_steps
-from metaraft.snapshot.copy_steps import LENGTH, Begin, Copied, Failed, Hash, Job, Read, Request, Result, Steps, encode
+from metaraft.snapshot.copy_steps import (
+    LENGTH,
+    Begin,
+    Copied,
+    CopyJob,
+    CopyWorker,
+    Failed,
+    Hash,
+    Read,
+    Request,
+    Result,
+    encode,
+)
 from metaraft.snapshot.snapshot_file import SYNC_BYTES, SnapshotInfo
 from metaraft.storage.database import Store
-from metaraft.storage.spool import Spool
+from metaraft.storage.spool import ChangedKeySpool
 
 THREAD_BYTES_MAX = 2 * MIB
 """The size up to which a database is copied or verified in a thread. That takes less time than starting a process."""
 
-_EXIT_S = 1.0  # timeout for the child's exit; a process that waits for a drive cannot be killed
+_CHILD_EXIT_TIMEOUT_S = 1.0  # timeout for the child's exit; a process that waits for a drive cannot be killed
 
-type _Run = Callable[[Request], Awaitable[Result]]
+type _RunRequest = Callable[[Request], Awaitable[Result]]
 
 _decode: Callable[[bytearray], Result | Failed] = msgspec.msgpack.Decoder(int | Copied | str | Failed).decode
 
 
-class Copier:
+class DatabaseCopier:
     """Starts and throttles the copies of one member's database. They take `slowdown()` times as long as at full
     speed."""
 
     def __init__(self, store: Store, limits: Limits, slowdown: Callable[[], int] = lambda: 1) -> None:
         self.store = store
-        self.copies: list[Copy] = []
+        self.copies: list[DatabaseCopy] = []
         self._bytes_per_s = limits.snapshot_bytes_per_s
         self._slowdown = slowdown
         self._allowed_at = 0.0  # the time from which the rate limit allows the next step
 
     @contextmanager
-    def begin(self, purpose: CopyPurpose) -> Iterator["Copy"]:
+    def begin_copy(self, purpose: CopyPurpose) -> Iterator["DatabaseCopy"]:
         """Start a new copy and yield it. The member's status lists the copy until the context exits."""
-        self.copies.append(copy := Copy(self, purpose))
+        self.copies.append(copy := DatabaseCopy(self, purpose))
         try:
             yield copy
         finally:
             self.copies.remove(copy)
 
     def progress(self) -> tuple[CopyProgress, ...]:
-        return tuple(CopyProgress(one.purpose, one.step, int(100 * one.share)) for one in self.copies)
+        return tuple(CopyProgress(one.purpose, one.step, int(100 * one.fraction_done)) for one in self.copies)
 
-    async def rest(self, began: float, size: int = 0, *, yields: bool = True) -> None:
+    async def throttle(self, began: float, size: int = 0, *, yields: bool = True) -> None:
         """Pause as long as the throttle and the rate limit require, after a step that started at `began` and copied
         `size` bytes."""
         now = trio.current_time()
@@ -81,18 +93,18 @@ class Copier:
         await trio.sleep_until(until)
 
 
-class Copy:
+class DatabaseCopy:
     """A copy of the database that is in progress.
 
-    `write` and `send` raise Corrupt if the database is damaged. They raise Unavailable if the changes outrun the copy
-    (Overloaded), the child process has exited (CopyFailed) or the database was compacted (CopyStopped).
+    `write_to_file` and `send_batches` raise Corrupt if the database is damaged. They raise Unavailable if the changes
+    outrun the copy (Overloaded), the child process has exited (CopyFailed) or the database was compacted (CopyStopped).
     """
 
-    def __init__(self, copier: Copier, purpose: CopyPurpose) -> None:
+    def __init__(self, copier: DatabaseCopier, purpose: CopyPurpose) -> None:
         self._copier = copier
         self.purpose = purpose
         self.step: Literal["copy", "check", "send"] = "copy"
-        self.share = 0.0
+        self.fraction_done = 0.0
         """The fraction of the current step (copy, check or send) that is done."""
         self.index = copier.store.applied
         """The lowest log index at which the finished copy can be."""
@@ -102,7 +114,7 @@ class Copy:
         """Whether rows were overwritten in the copy, in which case its free pages may still have their previous
         content."""
 
-    async def write(self, file: Path, *, hashes: bool = True, hang_s: float = math.inf) -> SnapshotInfo:
+    async def write_to_file(self, file: Path, *, hashes: bool = True, hang_s: float = math.inf) -> SnapshotInfo:
         """Write a synced copy of the database into an empty file. The caller must verify its rows.
 
         With `hashes`, the file is read back from the drive to compute its BLAKE3. Pass `hang_s`, a timeout for each
@@ -110,60 +122,70 @@ class Copy:
 
         Raises OSError if the write fails, and Unavailable (DriveHangs) if a step times out.
         """
-        batch_bytes = memory_budget.size(1 / 8, SYNC_BYTES, min(SYNC_BYTES, 512 * KIB))
-        async with self._started(str(file), batch_bytes, hang_s) as (run, spool):
-            last, digest = await self._copy(run, spool, batch_bytes, None), ""
+        batch_bytes = memory_budget.scaled_bytes(1 / 8, SYNC_BYTES, min(SYNC_BYTES, 512 * KIB))
+        async with self._start_worker(str(file), batch_bytes, hang_s) as (run, spool):
+            last, digest = await self._copy_all_batches(run, spool, batch_bytes, None), ""
             while hashes and not digest:
                 began, digest = trio.current_time(), str(await run(Hash()))
-                await self._copier.rest(began)
+                await self._copier.throttle(began)
         stored = last.stored
         return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), last.size, digest)
 
-    async def send(self, batch_bytes: int, take: Callable[[bytes], Awaitable[None]]) -> None:
+    async def send_batches(self, batch_bytes: int, take: Callable[[bytes], Awaitable[None]]) -> None:
         """Stream the copy by calling `take` with each encoded `Batch`. Errors from `take` propagate."""
-        async with self._started("", batch_bytes, math.inf) as (run, spool):
-            await self._copy(run, spool, batch_bytes, take)
+        async with self._start_worker("", batch_bytes, math.inf) as (run, spool):
+            await self._copy_all_batches(run, spool, batch_bytes, take)
 
     def begin_step(self, step: Literal["check", "send"], total: int) -> Callable[[int], None]:
         """Start the progress display for a new step, and return a thread-safe function that reports additional bytes as
         done."""
-        self.step, self.share = step, 0.0
+        self.step, self.fraction_done = step, 0.0
 
         def advance(count: int) -> None:
-            self.share = min(1.0, self.share + count / total)
+            self.fraction_done = min(1.0, self.fraction_done + count / total)
 
         return advance
 
-    async def _copy(
-        self, run: _Run, spool: Spool, batch_bytes: int, take: Callable[[bytes], Awaitable[None]] | None
+    async def _copy_all_batches(
+        self,
+        run: _RunRequest,
+        spool: ChangedKeySpool,
+        batch_bytes: int,
+        take: Callable[[bytes], Awaitable[None]] | None,
     ) -> Copied:
         has_backlog = False
         while True:
             began, transaction = trio.current_time(), await run(Begin())
             assert isinstance(transaction, int)
-            keys, is_all = spool.take(transaction, 0 if has_backlog else batch_bytes // 4)
+            keys, is_all = spool.take_keys(transaction, 0 if has_backlog else batch_bytes // 4)
             copied = await run(Read(keys, is_all))
             assert isinstance(copied, Copied)
-            self.index, self.share, self.size = copied.stored.index, copied.share, copied.size
+            self.index, self.fraction_done, self.size = copied.stored.index, copied.share, copied.size
             self.has_changes |= copied.changes > 0
             has_backlog = copied.has_backlog
-            await self._copier.rest(began, copied.row_bytes, yields=is_all and not has_backlog)
+            await self._copier.throttle(began, copied.row_bytes, yields=is_all and not has_backlog)
             if take is not None:
                 await take(copied.batch)
             if copied.is_last:
                 return copied
 
     @asynccontextmanager
-    async def _started(self, file: str, batch_bytes: int, hang_s: float) -> AsyncIterator[tuple[_Run, Spool]]:
+    async def _start_worker(
+        self, file: str, batch_bytes: int, hang_s: float
+    ) -> AsyncIterator[tuple[_RunRequest, ChangedKeySpool]]:
         store = self._copier.store
-        job = Job(str(store.directory), file, batch_bytes)
-        with store.spooled() as (tree, spool):
+        job = CopyJob(str(store.directory), file, batch_bytes)
+        with store.open_for_copy() as (tree, spool):
             is_small = store.tree_bytes <= THREAD_BYTES_MAX and hang_s == math.inf
-            async with _in_thread(job, tree) if is_small else _in_child(job, store.lock_table, hang_s) as run:
-                yield partial(_unless_failed, spool, run), spool
+            async with (
+                _start_thread_worker(job, tree)
+                if is_small
+                else _start_child_worker(job, store.lock_table, hang_s) as run
+            ):
+                yield partial(_run_unless_spool_failed, spool, run), spool
 
 
-async def _unless_failed(spool: Spool, run: _Run, request: Request) -> Result:
+async def _run_unless_spool_failed(spool: ChangedKeySpool, run: _RunRequest, request: Request) -> Result:
     """Run a request, but raise the spool's error instead if the copy has failed meanwhile.
 
     After a compaction, the child may have read another file, so neither its result nor its error is valid.
@@ -177,8 +199,8 @@ async def _unless_failed(spool: Spool, run: _Run, request: Request) -> Result:
 
 
 @asynccontextmanager
-async def _in_thread(job: Job, tree: Tree) -> AsyncIterator[_Run]:
-    steps = Steps(job, tree)
+async def _start_thread_worker(job: CopyJob, tree: Tree) -> AsyncIterator[_RunRequest]:
+    steps = CopyWorker(job, tree)
     try:
         yield lambda request: in_thread(steps.run, request)
     finally:
@@ -186,13 +208,13 @@ async def _in_thread(job: Job, tree: Tree) -> AsyncIterator[_Run]:
 
 
 @asynccontextmanager
-async def _in_child(job: Job, table: int | None, hang_s: float) -> AsyncIterator[_Run]:
+async def _start_child_worker(job: CopyJob, table: int | None, hang_s: float) -> AsyncIterator[_RunRequest]:
     async def run(request: Request) -> Result:
         result: Result | Failed | None = None
-        async with open_tasks() as nursery:
+        async with open_unwrapping_nursery() as nursery:
             if hang_s < math.inf:
                 nursery.start_soon(cancel_after, nursery.cancel_scope, hang_s)
-            result = await _call(stream, request)
+            result = await _call_child(stream, request)
             nursery.cancel_scope.cancel()
         if result is None:
             raise Unavailable("DriveHangs", f"the drive of {job.file} hangs: it did not respond in time")
@@ -214,14 +236,14 @@ async def _in_child(job: Job, table: int | None, hang_s: float) -> AsyncIterator
         yield run
     finally:
         stream.socket.close()
-        with trio.move_on_after(_EXIT_S, shield=True):
+        with trio.move_on_after(_CHILD_EXIT_TIMEOUT_S, shield=True):
             await child.wait()
         child.kill()
-        with trio.move_on_after(_EXIT_S, shield=True):
+        with trio.move_on_after(_CHILD_EXIT_TIMEOUT_S, shield=True):
             await child.wait()
 
 
-async def _call(stream: trio.SocketStream, request: Request) -> Result | Failed:
+async def _call_child(stream: trio.SocketStream, request: Request) -> Result | Failed:
     async def receive(size: int) -> bytearray:
         received = bytearray()
         while len(received) < size:

@@ -21,24 +21,24 @@ from blake3 import blake3
 
 from cluster.errors import TrilithError, WireError
 from cluster.limits import MIB
-from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, errors
-from metaraft.rows.lock_table import linked_folder
-from metaraft.rows.ordered_rows import OrderedRows
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, translate_lmdb_errors
+from metaraft.rows.lock_table import folder_with_lock_table
+from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.tree import Tree
 from metaraft.snapshot.batches import BatchReader, write_batches
-from metaraft.storage.inspect import Stored
+from metaraft.storage.inspect import DatabaseIdentity
 from metaraft.storage.spool import decode_keys
 
 LENGTH = struct.Struct(">I")
 
-_HASHED_BYTES = 16 * MIB
+_HASH_STEP_BYTES = 16 * MIB
 """How many bytes of the copied file are hashed in one step."""
 
-_BEGINS_PER_MAP = 256
+_TRANSACTIONS_PER_MAPPING = 256
 """The number of transactions after which the child maps the database again, in order to free its page tables."""
 
 
-class Job(msgspec.Struct, frozen=True):
+class CopyJob(msgspec.Struct, frozen=True):
     """The parameters for copying the database in `directory`.
 
     The copy is written to the empty `file`, or returned as encoded batches if `file` is the empty string.
@@ -55,7 +55,7 @@ class Begin(msgspec.Struct, frozen=True, tag=True):
 
 class Read(msgspec.Struct, frozen=True, tag=True):
     """A request to read a batch, end the read transaction, and then write the batch. The fields come from
-    `Spool.take`."""
+    `ChangedKeySpool.take_keys`."""
 
     keys: list[bytes]
     is_all: bool
@@ -75,7 +75,7 @@ class Copied(msgspec.Struct, frozen=True, tag=True):
     `size` has the size of the file.
     """
 
-    stored: Stored
+    stored: DatabaseIdentity
     share: float
     is_last: bool
     changes: int
@@ -99,14 +99,14 @@ type Result = int | Copied | str
 encode = msgspec.msgpack.Encoder().encode
 
 
-class Steps:
+class CopyWorker:
     """Executes the steps of one database copy, and holds their state. Only one thread at a time may use it."""
 
-    def __init__(self, job: Job, tree: Tree) -> None:
+    def __init__(self, job: CopyJob, tree: Tree) -> None:
         self.tree = tree
         self._job = job
         self._reader = BatchReader(job.directory, job.batch_bytes)
-        self._begun: tuple[lmdb.Transaction[bytes], OrderedRows] | None = None
+        self._begun: tuple[lmdb.Transaction[bytes], PrefetchingReader] | None = None
         self._hasher = blake3()
         self._hashed = 0
 
@@ -115,16 +115,16 @@ class Steps:
 
         Raises Corrupt if the source database is damaged, and OSError if the copy's file cannot be written or read.
         """
-        with errors(self._job.directory):
+        with translate_lmdb_errors(self._job.directory):
             match request:
                 case Begin():
                     txn = self.tree.env.begin()
-                    self._begun = txn, OrderedRows(self.tree, txn)
+                    self._begun = txn, PrefetchingReader(self.tree, txn)
                     return txn.id()
                 case Read():
-                    return self._read(request)
+                    return self._copy_next_batch(request)
                 case Hash():
-                    return self._hash()
+                    return self._hash_next_part()
 
     def close(self) -> None:
         """End the read transaction, if one is open."""
@@ -132,7 +132,7 @@ class Steps:
         if begun is not None:
             begun[0].abort()
 
-    def _read(self, request: Read) -> Copied:
+    def _copy_next_batch(self, request: Read) -> Copied:
         assert self._begun is not None, "a Read request must follow a Begin request"
         reader, file = self._reader, self._job.file
         try:
@@ -150,11 +150,11 @@ class Steps:
             write_batches(Path(file), [batch]) if file else 0,
         )
 
-    def _hash(self) -> str:
+    def _hash_next_part(self) -> str:
         with open(self._job.file, "rb", buffering=0) as file:
             if not self._hashed:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-            end = self._hashed + _HASHED_BYTES
+            end = self._hashed + _HASH_STEP_BYTES
             while self._hashed < end:
                 if not (piece := os.pread(file.fileno(), MIB, self._hashed)):
                     return self._hasher.hexdigest()
@@ -163,10 +163,10 @@ class Steps:
         return ""
 
 
-def _open_source(directory: Path, table: int | None) -> Tree:
+def _open_source_database(directory: Path, table: int | None) -> Tree:
     # Keep a spare transaction, which holds on to its reader slot. Acquiring a slot needs a lock, which a paused process
     # could be holding.
-    with errors(directory), linked_folder(directory, table) as linked:
+    with translate_lmdb_errors(directory), folder_with_lock_table(directory, table) as linked:
         env = lmdb.open(
             str(linked),
             map_size=(directory / DATA_FILE).stat().st_size * 5 // 4 + 512 * MIB,
@@ -179,7 +179,7 @@ def _open_source(directory: Path, table: int | None) -> Tree:
         return Tree(env)
 
 
-def _serve(member: socket.socket, job: Job) -> None:
+def _serve_copy_requests(member: socket.socket, job: CopyJob) -> None:
     table = next(iter(socket.recv_fds(member, 1, 1)[1]), None)
     incoming, decode = member.makefile("rb"), msgspec.msgpack.Decoder[Request](Request).decode
     steps, begins = None, 0
@@ -189,10 +189,10 @@ def _serve(member: socket.socket, job: Job) -> None:
             result: Result | Failed
             try:
                 if steps is None:
-                    steps = Steps(job, _open_source(Path(job.directory), table))
-                if type(request) is Begin and (begins := begins + 1) % _BEGINS_PER_MAP == 0:
+                    steps = CopyWorker(job, _open_source_database(Path(job.directory), table))
+                if type(request) is Begin and (begins := begins + 1) % _TRANSACTIONS_PER_MAPPING == 0:
                     steps.tree.env.close()
-                    steps.tree = _open_source(Path(job.directory), table)
+                    steps.tree = _open_source_database(Path(job.directory), table)
                 result = steps.run(request)
             except TrilithError as error:
                 result = Failed(error.to_wire())
@@ -207,4 +207,4 @@ def _serve(member: socket.socket, job: Job) -> None:
 
 if __name__ == "__main__":
     with suppress(ConnectionError, msgspec.DecodeError), socket.socket(fileno=int(sys.argv[1])) as _member:
-        _serve(_member, msgspec.json.decode(sys.argv[2], type=Job))
+        _serve_copy_requests(_member, msgspec.json.decode(sys.argv[2], type=CopyJob))

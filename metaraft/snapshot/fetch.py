@@ -1,7 +1,7 @@
 """Fetches a snapshot for a lagging member, verifies all of it, and exits the process so that the next start installs
 it.
 
-* The member fetches a snapshot when a `LeaderNote` reports that the entries it needs have been compacted out of the
+* The member fetches a snapshot when a `LeaderUpdate` reports that the entries it needs have been compacted out of the
   log. It retries until it has a snapshot or does not need one. A transfer resumes if its source still has the same
   snapshot, but starts over after a full disk.
 * The member tries the up-to-date followers in turn, and the leader last. It stays with a source, even after an
@@ -29,35 +29,48 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from cluster.disk import FULL, Disk, free_bytes
+from cluster.disk import DISK_FULL_ERRNOS, Disk, free_bytes
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.process import reuse_buffers
-from cluster.tasks import open_tasks
+from cluster.process import enable_buffer_reuse
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.journal.journal import Journal
-from metaraft.protocol.messages import IN_BATCHES, UNHASHED, CatchUp, Method, SnapshotPiece, SnapshotRequest, encode
-from metaraft.snapshot.batches import Batch, write_batches
-from metaraft.snapshot.install import RestartToInstall, mark, next_file, require_beyond
-from metaraft.snapshot.snapshot_file import (
-    ROOM_FACTOR,
-    FileSink,
-    SnapshotInfo,
-    damaged,
-    require_room,
-    run_beside,
-    verify_in_thread,
+from metaraft.protocol.messages import (
+    BATCHED_OFFER_PREFIX,
+    UNHASHED_OFFER_PREFIX,
+    CatchUp,
+    Method,
+    SnapshotPiece,
+    SnapshotRequest,
+    encode,
 )
-from metaraft.storage.applier import DiskFailed, failing_disk
+from metaraft.snapshot.batches import RowBatch, write_batches
+from metaraft.snapshot.install import (
+    RestartToInstall,
+    fetched_snapshot_path,
+    require_snapshot_beyond_log,
+    write_install_marker,
+)
+from metaraft.snapshot.snapshot_file import (
+    SNAPSHOT_SPACE_FACTOR,
+    HashingFileWriter,
+    SnapshotInfo,
+    invalid_snapshot_error,
+    require_free_space,
+    run_with_background_task,
+    verify_snapshot_in_thread,
+)
+from metaraft.storage.applier import DiskFailed, translate_disk_errors
 
 PIECE_BYTES = MIB
 """How many bytes of a snapshot are requested at a time. It is small enough for a slow link to respond within
-`PIECE_S`."""
+`PIECE_TIMEOUT_S`."""
 
 WRITE_BYTES = 4 * MIB
 """How many bytes of a snapshot are written in one call to a thread."""
 
-CALL_S, PIECE_S = 10.0, 40.0
+CALL_TIMEOUT_S, PIECE_TIMEOUT_S = 10.0, 40.0
 """The timeouts for an ordinary call to the snapshot's source, and for a call that downloads a piece of the snapshot."""
 
 RETRY_S = 1.0
@@ -65,24 +78,24 @@ RETRY_S = 1.0
 FAILURES_MAX = 3
 """The number of consecutive attempts without progress after which a member tries the next snapshot source."""
 
-ALIVE_S = 10.0
+KEEPALIVE_INTERVAL_S = 10.0
 """The interval of the keep-alive requests to the source while a snapshot is being verified. They make a source of an
 earlier release retain its log."""
 
-_FULL = (*FULL, errno.EFBIG)
+_FULL = (*DISK_FULL_ERRNOS, errno.EFBIG)
 
 _log = get_logger("metaraft")
 _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
-_decode_batch = msgspec.msgpack.Decoder(Batch).decode
+_decode_batch = msgspec.msgpack.Decoder(RowBatch).decode
 
-type Call = Callable[[int, Method, bytes, float], Awaitable[bytes]]
+type CallMember = Callable[[int, Method, bytes, float], Awaitable[bytes]]
 """A function that makes an RPC call to another member. Its arguments are (slot, method, body, deadline)."""
 
-type _Group = tuple[Callable[[], None], int | None]
+type _PieceGroup = tuple[Callable[[], None], int | None]
 """A group of received snapshot pieces: a function that writes them, and the `offset` of the next piece, if any."""
 
 
-def require_log_after(snapshot: SnapshotInfo, index_min: int) -> None:
+def require_log_after_snapshot(snapshot: SnapshotInfo, index_min: int) -> None:
     """Check that the leader still has the log that follows a snapshot, which requires an index of at least `index_min`.
 
     Raises Refused (LogReleased) otherwise, because the member would immediately need another snapshot.
@@ -95,15 +108,15 @@ def require_log_after(snapshot: SnapshotInfo, index_min: int) -> None:
         )
 
 
-class _Partial:
+class _PartialSnapshot:
     """A snapshot file that is being downloaded. `bytes_done` and `bytes_verified` track its progress."""
 
     def __init__(self, file: Path, offer: SnapshotInfo) -> None:
         self.offer = offer
-        self.in_batches = offer.blake3.startswith(IN_BATCHES)
+        self.in_batches = offer.blake3.startswith(BATCHED_OFFER_PREFIX)
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
         # Kept in the page cache, because it is verified next and then used as the database.
-        self.sink = FileSink(self.descriptor, stays_cached=True)
+        self.sink = HashingFileWriter(self.descriptor, stays_cached=True)
         self.position = 0
         """The `offset` to request for the next piece of the snapshot."""
         self.complete: SnapshotInfo | None = None
@@ -111,14 +124,14 @@ class _Partial:
         self.bytes_done = self.bytes_verified = 0
         self._file = file
 
-    def write(self, pieces: Sequence[bytes]) -> None:
+    def write_pieces(self, pieces: Sequence[bytes]) -> None:
         for piece in pieces:
             self.sink.write(piece)
         self.position = self.bytes_done = self.sink.size
         if self.position == self.offer.size:
             self.complete = self.offer
 
-    def add(self, batches: Sequence[Batch]) -> None:
+    def write_row_batches(self, batches: Sequence[RowBatch]) -> None:
         size, last = write_batches(self._file, batches), batches[-1]
         self.position += len(batches)
         self.bytes_done = int(last.share * self.offer.size)
@@ -126,18 +139,18 @@ class _Partial:
             index, term, set_hash = last.stored.index, last.stored.term, last.stored.set_hash.hex()
             self.complete = replace(self.offer, index=index, term=term, set_hash=set_hash, size=size)
 
-    def note_verified(self, count: int) -> None:
+    def add_verified_bytes(self, count: int) -> None:
         self.bytes_verified += count
 
 
 class SnapshotFetcher:
-    """Fetches a snapshot from another member when this member needs one. Call `set_needed` for each `LeaderNote`."""
+    """Fetches a snapshot from another member when this member needs one. Call `set_needed` for each `LeaderUpdate`."""
 
     def __init__(
-        self, member: Path, journal: Journal, *, cluster_id: str, call: Call, disk: Disk | None = None
+        self, member: Path, journal: Journal, *, cluster_id: str, call: CallMember, disk: Disk | None = None
     ) -> None:
         self._member = member
-        self._file = next_file(member)
+        self._file = fetched_snapshot_path(member)
         self._journal = journal
         self._cluster_id = cluster_id
         self._call = call
@@ -148,15 +161,15 @@ class SnapshotFetcher:
         self._failure = ""
         self._attempts_left = 0  # remaining attempts with the current source
         self._needed = trio.Event()
-        self._partial: _Partial | None = None
+        self._partial: _PartialSnapshot | None = None
         self._refused = ""  # BLAKE3 of a refused snapshot, kept until the refusal is reported to a source
-        self._room_bytes = 0  # free space that the last offered snapshot needed but the drive lacked
+        self._needed_free_bytes = 0  # free space that the last offered snapshot needed but the drive lacked
 
-    def awaited_bytes(self) -> int:
+    def check_needed_free_bytes(self) -> int:
         """Return the free space that a snapshot needs if the drive still lacks it, otherwise 0. Blocks."""
-        if self._room_bytes and free_bytes(self._member) >= self._room_bytes:
-            self._room_bytes = 0
-        return self._room_bytes
+        if self._needed_free_bytes and free_bytes(self._member) >= self._needed_free_bytes:
+            self._needed_free_bytes = 0
+        return self._needed_free_bytes
 
     def progress(self, entries: int) -> CatchUp | None:
         """Return the progress of the snapshot transfer, or None if the member needs no snapshot.
@@ -196,7 +209,7 @@ class SnapshotFetcher:
                     self._source = self._sources[next(turns) % len(self._sources)]
                 self._attempts_left -= 1
                 try:
-                    await self._fetch(self._source)
+                    await self._fetch_from(self._source)
                 except TrilithError as error:
                     wait_s = max(RETRY_S, error.retry_after_s or 0.0)
                     if error.code == "CopyUnderWay":
@@ -206,46 +219,46 @@ class SnapshotFetcher:
                         _log.warning("snapshot_fetch_failed", code=error.code, reason=error.message)
                     if isinstance(error, Corrupt | Refused):
                         self._attempts_left = 0
-                        await self._drop()
+                        await self._discard_partial_file()
                     await trio.sleep(wait_s)
         finally:
             if self._partial is not None:
                 os.close(self._partial.descriptor)
 
-    async def _fetch(self, source: int) -> None:
+    async def _fetch_from(self, source: int) -> None:
         """Make one attempt to fetch a snapshot from `source`, resuming an earlier attempt if possible.
 
         Raises a TrilithError if the attempt fails and should be retried later.
         """
-        snapshot = await self._offered(source)
-        partial_file = await self._begin(source, snapshot)
+        snapshot = await self._request_offer(source)
+        partial_file = await self._open_partial_file(source, snapshot)
         try:
-            await self._receive(source, partial_file)
-            verified = await self._verify(source, partial_file)
+            await self._download(source, partial_file)
+            verified = await self._verify_download(source, partial_file)
         except (Corrupt, Refused) as error:
             self._refused = "" if error.code == "LogReleased" else snapshot.blake3
             raise
         # If this message is lost, the source frees the snapshot after a timeout.
         with contextlib.suppress(TrilithError):
-            await self._ask(source, Method.SNAPSHOT_DONE, encode(SnapshotPiece(snapshot.blake3)))
+            await self._call_source(source, Method.SNAPSHOT_DONE, encode(SnapshotPiece(snapshot.blake3)))
         if not self._needed.is_set():
-            await self._drop()
+            await self._discard_partial_file()
             raise Unavailable(
                 "CopyNotNeeded",
                 "a snapshot is no longer needed, because the leader has the log entries that this member lacks",
             )
-        require_log_after(verified, self._index_min)
-        with failing_disk():
-            mark(self._member, verified, self._journal, self._disk)
+        require_log_after_snapshot(verified, self._index_min)
+        with translate_disk_errors():
+            write_install_marker(self._member, verified, self._journal, self._disk)
         raise RestartToInstall(
             f"a snapshot at log entry {verified.index} was fetched; the member restarts to install it"
         )
 
-    async def _offered(self, source: int) -> SnapshotInfo:
+    async def _request_offer(self, source: int) -> SnapshotInfo:
         last_index = max(self._journal.last_index, self._index_min - 1)
         wanted = SnapshotRequest(last_index, self._refused, hash_first=False, takes_batches=True)
         try:
-            body = await self._ask(source, Method.SNAPSHOT_OFFER, encode(wanted))
+            body = await self._call_source(source, Method.SNAPSHOT_OFFER, encode(wanted))
         except Unavailable as error:
             if error.code == "CopyUnderWay":
                 self._refused = ""
@@ -256,31 +269,31 @@ class SnapshotFetcher:
         except UNDECODABLE as error:
             raise Refused("BadCopy", f"the snapshot offer from member {source} cannot be decoded: {error}") from error
 
-    async def _begin(self, source: int, snapshot: SnapshotInfo) -> _Partial:
+    async def _open_partial_file(self, source: int, snapshot: SnapshotInfo) -> _PartialSnapshot:
         if snapshot.cluster_id != self._cluster_id:
             raise Refused(
                 "WrongStore",
                 f"the snapshot belongs to cluster {snapshot.cluster_id}, not to cluster {self._cluster_id}",
             )
-        require_beyond(snapshot, self._journal)
+        require_snapshot_beyond_log(snapshot, self._journal)
         if self._partial is not None and self._partial.offer == snapshot:
             return self._partial
-        await self._drop()
-        with _full_disk():
+        await self._discard_partial_file()
+        with _translate_full_disk_error():
             try:
-                require_room(self._file.parent, snapshot.size)
+                require_free_space(self._file.parent, snapshot.size)
             except Unavailable:
-                self._room_bytes = int(ROOM_FACTOR * snapshot.size)
+                self._needed_free_bytes = int(SNAPSHOT_SPACE_FACTOR * snapshot.size)
                 raise
-            self._partial = partial_file = await trio.to_thread.run_sync(_Partial, self._file, snapshot)
+            self._partial = partial_file = await trio.to_thread.run_sync(_PartialSnapshot, self._file, snapshot)
         _log.info("snapshot_fetch_started", index=snapshot.index, size=snapshot.size, slot=source)
         return partial_file
 
-    async def _receive(self, source: int, partial_file: _Partial) -> None:
+    async def _download(self, source: int, partial_file: _PartialSnapshot) -> None:
         """Download the remaining pieces of the snapshot. Each group of pieces is written while the next group
         arrives."""
-        reuse_buffers()
-        next_group = self._next_batches if partial_file.in_batches else self._next_bytes
+        enable_buffer_reuse()
+        next_group = self._fetch_next_batches if partial_file.in_batches else self._fetch_next_bytes
         group = None if partial_file.complete else await next_group(source, partial_file, partial_file.position)
         failure: TrilithError | None = None
 
@@ -293,102 +306,108 @@ class SnapshotFetcher:
 
         while group is not None:
             (write, position), group = group, None
-            async with open_tasks() as nursery:
+            async with open_unwrapping_nursery() as nursery:
                 if position is not None:
                     nursery.start_soon(prefetch, position)
-                await self._to_disk(write)
+                await self._run_disk_write(write)
             self._attempts_left = FAILURES_MAX
         if failure is not None:
             raise failure
 
-    async def _next_batches(self, source: int, partial_file: _Partial, start: int) -> _Group:
-        batches: list[Batch] = []
+    async def _fetch_next_batches(self, source: int, partial_file: _PartialSnapshot, start: int) -> _PieceGroup:
+        batches: list[RowBatch] = []
         while len(batches) < WRITE_BYTES // PIECE_BYTES and not (batches and batches[-1].is_last):
             wanted = SnapshotPiece(partial_file.offer.blake3, start + len(batches), 1)
-            piece = await self._call(source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_S)
+            piece = await self._call(
+                source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_TIMEOUT_S
+            )
             try:
                 batches.append(_decode_batch(piece))
             except UNDECODABLE as error:
-                raise damaged(self._file, f"a batch of rows from member {source} cannot be decoded: {error}") from error
-        return partial(partial_file.add, batches), None if batches[-1].is_last else start + len(batches)
+                raise invalid_snapshot_error(
+                    self._file, f"a batch of rows from member {source} cannot be decoded: {error}"
+                ) from error
+        return partial(partial_file.write_row_batches, batches), None if batches[-1].is_last else start + len(batches)
 
-    async def _next_bytes(self, source: int, partial_file: _Partial, start: int) -> _Group:
+    async def _fetch_next_bytes(self, source: int, partial_file: _PartialSnapshot, start: int) -> _PieceGroup:
         snapshot = partial_file.offer
-        require_log_after(snapshot, self._index_min)
+        require_log_after_snapshot(snapshot, self._index_min)
         end = min(start + WRITE_BYTES, snapshot.size)
         pieces = [
-            await self._read(source, SnapshotPiece(snapshot.blake3, offset, min(PIECE_BYTES, end - offset)))
+            await self._read_piece(source, SnapshotPiece(snapshot.blake3, offset, min(PIECE_BYTES, end - offset)))
             for offset in range(start, end, PIECE_BYTES)
         ]
-        return partial(partial_file.write, pieces), end if end < snapshot.size else None
+        return partial(partial_file.write_pieces, pieces), end if end < snapshot.size else None
 
-    async def _read(self, source: int, wanted: SnapshotPiece) -> bytes:
-        piece = await self._call(source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_S)
+    async def _read_piece(self, source: int, wanted: SnapshotPiece) -> bytes:
+        piece = await self._call(source, Method.SNAPSHOT_READ, encode(wanted), trio.current_time() + PIECE_TIMEOUT_S)
         if len(piece) != wanted.length:
-            raise damaged(self._file, f"member {source} sent {len(piece)} bytes instead of {wanted.length}")
+            raise invalid_snapshot_error(
+                self._file, f"member {source} sent {len(piece)} bytes instead of {wanted.length}"
+            )
         return piece
 
-    async def _verify(self, source: int, partial_file: _Partial) -> SnapshotInfo:
+    async def _verify_download(self, source: int, partial_file: _PartialSnapshot) -> SnapshotInfo:
         """Sync and verify the downloaded snapshot file, and return its description."""
         snapshot, partial_file.bytes_verified = partial_file.complete, 0
         assert snapshot is not None, "the snapshot must be complete before it is verified"
         if not partial_file.in_batches:
             found = partial_file.sink.blake3
-            if (expected := snapshot.blake3).startswith(UNHASHED):
+            if (expected := snapshot.blake3).startswith(UNHASHED_OFFER_PREFIX):
                 last_piece = SnapshotPiece(expected, snapshot.size, len(found))
-                expected = (await self._read(source, last_piece)).decode("latin-1")
-            await self._to_disk(partial_file.sink.sync)
+                expected = (await self._read_piece(source, last_piece)).decode("latin-1")
+            await self._run_disk_write(partial_file.sink.sync)
             if found != expected:
-                raise damaged(self._file, f"its BLAKE3 hash is {found}, not {expected}")
+                raise invalid_snapshot_error(self._file, f"its BLAKE3 hash is {found}, not {expected}")
             snapshot = replace(snapshot, blake3=found)
         try:
-            await run_beside(
-                partial(self._stay_alive, source, partial_file.offer),
-                partial(verify_in_thread, self._file, snapshot, partial_file.note_verified),
+            await run_with_background_task(
+                partial(self._send_keepalives, source, partial_file.offer),
+                partial(verify_snapshot_in_thread, self._file, snapshot, partial_file.add_verified_bytes),
             )
         except OSError as error:
             raise DiskFailed(f"{self._file} cannot be read: {error}") from error
         return snapshot
 
-    async def _to_disk(self, work: Callable[[], None]) -> None:
+    async def _run_disk_write(self, work: Callable[[], None]) -> None:
         """Run a write or sync of the snapshot file in a thread, and delete the partial file if the disk is full.
 
         The file cannot be kept: a failed write leaves unknown content, and a failed sync may succeed the next time
         without having written anything.
         """
         try:
-            with _full_disk():
+            with _translate_full_disk_error():
                 await trio.to_thread.run_sync(work)
         except Unavailable:
-            await self._drop()
+            await self._discard_partial_file()
             raise
 
-    async def _stay_alive(self, source: int, snapshot: SnapshotInfo) -> None:
+    async def _send_keepalives(self, source: int, snapshot: SnapshotInfo) -> None:
         while True:
             with contextlib.suppress(TrilithError):
-                await self._ask(source, Method.SNAPSHOT_READ, encode(SnapshotPiece(snapshot.blake3)))
-            await trio.sleep(ALIVE_S)
+                await self._call_source(source, Method.SNAPSHOT_READ, encode(SnapshotPiece(snapshot.blake3)))
+            await trio.sleep(KEEPALIVE_INTERVAL_S)
 
-    async def _ask(self, source: int, method: Method, body: bytes) -> bytes:
-        return await self._call(source, method, body, trio.current_time() + CALL_S)
+    async def _call_source(self, source: int, method: Method, body: bytes) -> bytes:
+        return await self._call(source, method, body, trio.current_time() + CALL_TIMEOUT_S)
 
-    async def _drop(self) -> None:
+    async def _discard_partial_file(self) -> None:
         """Delete the partially fetched snapshot. This uses a thread, because freeing gigabytes takes a disk seconds."""
         partial_file, self._partial = self._partial, None
 
-        def free() -> None:
+        def delete_file() -> None:
             self._file.unlink(missing_ok=True)
             if partial_file is not None:
                 os.close(partial_file.descriptor)
 
-        with failing_disk(), trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(free)
+        with translate_disk_errors(), trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(delete_file)
 
 
 @contextlib.contextmanager
-def _full_disk() -> Iterator[None]:
+def _translate_full_disk_error() -> Iterator[None]:
     """Raise Unavailable (NoRoom) instead of DiskFailed for a full disk, so that the fetcher waits for free space."""
-    with failing_disk():
+    with translate_disk_errors():
         try:
             yield
         except OSError as error:

@@ -19,14 +19,14 @@ from cluster.disk import Disk, write_all
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.log import get_logger
 from metaraft.journal.journal import Journal
-from metaraft.rows.checksums import seal, unseal
+from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.lock_table import LOCK_FILE
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 
 MARKER_FILE = "install"
 NEXT_FILE = "next.mdb"
-_NEW = ".new"
+_TEMPORARY_SUFFIX = ".new"
 _KEY = b"install"
 """The constant that is mixed into the checksum of the install marker, along with the marker's content."""
 
@@ -40,12 +40,12 @@ class RestartToInstall(Exception):
     snapshot."""
 
 
-def next_file(member: Path) -> Path:
+def fetched_snapshot_path(member: Path) -> Path:
     """Return the path for a fetched snapshot. It is next to the database that it replaces, and so on the same disk."""
     return member / "store" / NEXT_FILE
 
 
-def require_beyond(snapshot: SnapshotInfo, journal: Journal) -> None:
+def require_snapshot_beyond_log(snapshot: SnapshotInfo, journal: Journal) -> None:
     """Check that the snapshot is newer than every entry in this member's log, and raise Refused (NotBeyondLog)
     otherwise.
 
@@ -59,18 +59,18 @@ def require_beyond(snapshot: SnapshotInfo, journal: Journal) -> None:
         raise Refused("NotBeyondLog", message)
 
 
-def mark(member: Path, snapshot: SnapshotInfo, journal: Journal, disk: Disk) -> None:
-    """Write the marker that makes the next start install the synced snapshot in `next_file`. The process must then
-    exit.
+def write_install_marker(member: Path, snapshot: SnapshotInfo, journal: Journal, disk: Disk) -> None:
+    """Write the marker that makes the next start install the synced snapshot in `fetched_snapshot_path`. The process
+    must then exit.
 
     Blocks. Raises Refused (NotBeyondLog) if the snapshot is not newer than the log, and OSError if the drive fails.
     """
-    require_beyond(snapshot, journal)
+    require_snapshot_beyond_log(snapshot, journal)
     marker = member / MARKER_FILE
-    new = member / (MARKER_FILE + _NEW)
+    new = member / (MARKER_FILE + _TEMPORARY_SUFFIX)
     descriptor = disk.create(new)
     try:
-        write_all(disk, descriptor, seal(_KEY, _encode(snapshot)), 0)
+        write_all(disk, descriptor, append_checksum(_KEY, _encode(snapshot)), 0)
         disk.fsync(descriptor)
     finally:
         disk.close(descriptor)
@@ -79,51 +79,52 @@ def mark(member: Path, snapshot: SnapshotInfo, journal: Journal, disk: Disk) -> 
     disk.sync_directory(member)
 
 
-def finish(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
+def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
     """Finish installing a marked snapshot, or delete a snapshot without a marker. Return the installed snapshot, if
     any.
 
     Call this at startup, before the database is opened. Blocks. Raises Corrupt if the marker is damaged (MarkerRot) or
     the snapshot is missing (CopyLost), and OSError if the drive fails.
     """
-    names = _names(disk, member)
+    names = _list_names(disk, member)
     snapshot = _read_marker(member, disk) if MARKER_FILE in names else None
-    if MARKER_FILE + _NEW in names:
-        disk.unlink(member / (MARKER_FILE + _NEW))
+    if MARKER_FILE + _TEMPORARY_SUFFIX in names:
+        disk.unlink(member / (MARKER_FILE + _TEMPORARY_SUFFIX))
     if snapshot is None:
-        _remove_unmarked(member, disk)
+        _remove_unmarked_snapshot(member, disk)
         return None
-    if not _journal_restarted(journal, snapshot):
+    if not _is_journal_reset(journal, snapshot):
         try:
-            require_beyond(snapshot, journal)
+            require_snapshot_beyond_log(snapshot, journal)
         except Refused as error:
             _log.warning("snapshot_refused", reason=str(error))
-            _unmark(member, disk)
-            _remove_unmarked(member, disk)
+            _remove_marker(member, disk)
+            _remove_unmarked_snapshot(member, disk)
             return None
-        if NEXT_FILE not in _names(disk, member / "store"):
+        if NEXT_FILE not in _list_names(disk, member / "store"):
             raise Corrupt(
-                "CopyLost", f"the snapshot {next_file(member)}, which should replace the database, is missing"
+                "CopyLost",
+                f"the snapshot {fetched_snapshot_path(member)}, which should replace the database, is missing",
             )
         if journal.term < snapshot.term:
             journal.set_term(snapshot.term, None)
         journal.reset(snapshot.index, snapshot.term)
         journal.sync()
-    names = _names(disk, member / "store")
+    names = _list_names(disk, member / "store")
     if NEXT_FILE in names:
         if LOCK_FILE in names:  # the lock file belongs to the old database, which a direct reader may still have open
             disk.unlink(member / "store" / LOCK_FILE)
-        disk.rename(next_file(member), member / "store" / DATA_FILE)
+        disk.rename(fetched_snapshot_path(member), member / "store" / DATA_FILE)
         disk.sync_directory(member / "store")
-    _unmark(member, disk)
-    journal.cut(snapshot.index)
+    _remove_marker(member, disk)
+    journal.compact(snapshot.index)
     _log.info(
         "snapshot_installed", index=snapshot.index, term=snapshot.term, size=snapshot.size, blake3=snapshot.blake3
     )
     return snapshot
 
 
-def _journal_restarted(journal: Journal, snapshot: SnapshotInfo) -> bool:
+def _is_journal_reset(journal: Journal, snapshot: SnapshotInfo) -> bool:
     """Return whether an interrupted earlier installation has already reset the journal to the snapshot's entry."""
     found = (journal.first_index, journal.last_index, journal.term_at(snapshot.index))
     return found == (snapshot.index, snapshot.index, snapshot.term)
@@ -137,24 +138,24 @@ def _read_marker(member: Path, disk: Disk) -> SnapshotInfo:
     finally:
         disk.close(descriptor)
     try:
-        return _decode(unseal(_KEY, stored))
+        return _decode(verify_and_strip_checksum(_KEY, stored))
     except (*UNDECODABLE, Corrupt) as error:
         raise Corrupt("MarkerRot", f"{path} is corrupt: {error}") from error
 
 
-def _unmark(member: Path, disk: Disk) -> None:
+def _remove_marker(member: Path, disk: Disk) -> None:
     disk.unlink(member / MARKER_FILE)
     disk.sync_directory(member)
 
 
-def _remove_unmarked(member: Path, disk: Disk) -> None:
-    if NEXT_FILE in _names(disk, member / "store"):
-        disk.unlink(next_file(member))
+def _remove_unmarked_snapshot(member: Path, disk: Disk) -> None:
+    if NEXT_FILE in _list_names(disk, member / "store"):
+        disk.unlink(fetched_snapshot_path(member))
 
 
-def _names(disk: Disk, folder: Path) -> set[str]:
+def _list_names(disk: Disk, folder: Path) -> set[str]:
     """Return the file names in a folder, or an empty set if the folder is missing, which is reported elsewhere."""
     try:
-        return set(disk.names(folder))
+        return set(disk.list_directory(folder))
     except FileNotFoundError:
         return set()

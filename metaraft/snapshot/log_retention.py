@@ -1,12 +1,13 @@
 """Decides how much of its log a member retains for other members. Does no I/O.
 
-* Entries that an absent or slow member lacks are retained up to `Allowance.absent`, so that it can return without a
-  snapshot. After a start or an election, a member does not know what the others lack, and retains the same amount.
+* Entries that an absent or slow member lacks are retained up to `RetentionLimits.absent`, so that it can return without
+  a snapshot. After a start or an election, a member does not know what the others lack, and retains the same amount.
 * For a member that needs a snapshot anyway, only the tail of the log is retained, until that member responds.
 * From then on there is a **hold** on the log: during the snapshot, and afterwards while the member's lag shrinks.
-  Otherwise the member would immediately need another snapshot. A hold ends after `KEEP_S` without progress.
-* No hold retains more than `Allowance.most`. The snapshot then fails, so that no client request is refused because of
-  it.
+  Otherwise the member would immediately need another snapshot. A hold ends after `NO_PROGRESS_TIMEOUT_S` without
+  progress.
+* No hold retains more than `RetentionLimits.most`. The snapshot then fails, so that no client request is refused
+  because of it.
 * The leader decides, and its followers retain the same entries, because one of them may be the next leader.
 """
 
@@ -16,11 +17,11 @@ from typing import NamedTuple, Self
 
 from cluster.limits import GIB, MIB, Limits
 from metaraft.journal.journal import Journal
-from metaraft.protocol.messages import LeaderNote
+from metaraft.protocol.messages import LeaderUpdate
 from metaraft.raft.core import CoreStatus
-from metaraft.raft.membership import LAG_MAX
+from metaraft.raft.membership import LAG_ENTRIES_MAX
 
-KEEP_S = 60.0
+NO_PROGRESS_TIMEOUT_S = 60.0
 """How long a snapshot and the log after it are kept for a member that makes no progress."""
 
 TAIL_BYTES = 64 * MIB
@@ -32,7 +33,7 @@ ABSENT_BYTES_MIN = GIB
 million changes."""
 
 
-class Allowance(NamedTuple):
+class RetentionLimits(NamedTuple):
     """The limits, in bytes, on how much log is retained.
 
     `tail` applies to any member or mirror that lags, `absent` to a member that is down, and `most` to a member that is
@@ -44,7 +45,7 @@ class Allowance(NamedTuple):
     most: int
 
     @classmethod
-    def of(cls, limits: Limits, *, log_bytes: int, database_bytes: int, free: int, total: int) -> Self:
+    def compute(cls, limits: Limits, *, log_bytes: int, database_bytes: int, free: int, total: int) -> Self:
         """Compute the limits for a drive with `free` of `total` bytes.
 
         Unless the operator has set a size, the log leaves half of the available space to the database and its backups.
@@ -52,15 +53,19 @@ class Allowance(NamedTuple):
         # The log overshoots, because it is compacted only periodically and in entire segments.
         excess = 2 * limits.journal_segment_bytes
         low = max(limits.free_bytes_min, int(total * limits.free_percent_min / 100), limits.disk_reserve_bytes)
-        room = max(TAIL_BYTES, log_bytes + free - low * 3 // 2 - excess)
+        available_bytes = max(TAIL_BYTES, log_bytes + free - low * 3 // 2 - excess)
         tail, size_max = limits.journal_tail_bytes, limits.log_bytes_max
-        most = max(room // 2, TAIL_BYTES, tail or 0) if size_max is None else max(size_max - excess, size_max // 2)
+        most = (
+            max(available_bytes // 2, TAIL_BYTES, tail or 0)
+            if size_max is None
+            else max(size_max - excess, size_max // 2)
+        )
         if tail is None:
-            return cls(TAIL_BYTES, max(database_bytes, ABSENT_BYTES_MIN), min(most, room))
-        return cls(tail, tail, min(most, room))
+            return cls(TAIL_BYTES, max(database_bytes, ABSENT_BYTES_MIN), min(most, available_bytes))
+        return cls(tail, tail, min(most, available_bytes))
 
 
-class _Hold(NamedTuple):
+class _LogHold(NamedTuple):
     """A hold on the log for a member that is catching up: entries from `start` on are retained until the time `until`.
 
     `lag` is the member's smallest lag since it installed the snapshot.
@@ -79,30 +84,32 @@ class LogRetention:
         """The lowest log index that is still needed by a member that can catch up without a snapshot."""
         self.safe_cut = 0
         """The index up to which all members have acknowledged the log."""
-        self._holds: dict[int, _Hold] = {}
+        self._holds: dict[int, _LogHold] = {}
 
     @property
-    def starts(self) -> dict[int, int]:
+    def hold_start_indexes(self) -> dict[int, int]:
         """For each member that is catching up from a snapshot, the index from which the log is retained, by slot."""
         return {slot: hold.start for slot, hold in self._holds.items()}
 
-    def cut_below(self, journal: Journal, allowance: Allowance, mirrored: int) -> int:
+    def compaction_index(self, journal: Journal, allowance: RetentionLimits, mirrored: int) -> int:
         """Return the index below which the log may be compacted. The member's mirror has the entries up to
         `mirrored`."""
         needed = max(self.safe_cut, self.needed_from)
         below = max(
             min(self.safe_cut, mirrored),
-            min(needed, journal.tail_from(allowance.tail)),
-            journal.tail_from(allowance.absent),
+            min(needed, journal.compaction_index_keeping(allowance.tail)),
+            journal.compaction_index_keeping(allowance.absent),
         )
-        return max(min([below, *self.starts.values()]), journal.tail_from(allowance.most))
+        return max(min([below, *self.hold_start_indexes.values()]), journal.compaction_index_keeping(allowance.most))
 
-    def follow(self, note: LeaderNote, now: float) -> None:
+    def follow_leader(self, leader_status: LeaderUpdate, now: float) -> None:
         """On a follower, adopt the leader's decisions about which entries to retain."""
-        self.safe_cut, self.needed_from = max(self.safe_cut, note.safe_cut), note.needed_from
-        self._holds = {slot: _Hold(index, now + KEEP_S) for slot, index in note.retained.items()}
+        self.safe_cut, self.needed_from = max(self.safe_cut, leader_status.safe_cut), leader_status.needed_from
+        self._holds = {
+            slot: _LogHold(index, now + NO_PROGRESS_TIMEOUT_S) for slot, index in leader_status.retained.items()
+        }
 
-    def lead(self, status: CoreStatus, lags: Mapping[int, int], first_index: int, now: float) -> None:
+    def update_as_leader(self, status: CoreStatus, lags: Mapping[int, int], first_index: int, now: float) -> None:
         """On the leader, create, extend and release the holds on the log for members that need a snapshot.
 
         The leader's log begins at `first_index`. `lags` has the number of entries that each responding member lacks, by
@@ -113,9 +120,9 @@ class LogRetention:
         self.needed_from = min([status.commit, *matches])
         for slot, hold in list(self._holds.items()):
             lag = lags.get(slot, math.inf)
-            if LAG_MAX < lag < hold.lag:
-                self._holds[slot] = _Hold(max(hold.start, status.match[slot]), now + KEEP_S, lag)
-            elif lag <= LAG_MAX or now >= hold.until:
+            if LAG_ENTRIES_MAX < lag < hold.lag:
+                self._holds[slot] = _LogHold(max(hold.start, status.match[slot]), now + NO_PROGRESS_TIMEOUT_S, lag)
+            elif lag <= LAG_ENTRIES_MAX or now >= hold.until:
                 del self._holds[slot]
         for slot in sorted(lags.keys() & status.needs_snapshot):
-            self._holds[slot] = _Hold(first_index, now + KEEP_S)
+            self._holds[slot] = _LogHold(first_index, now + NO_PROGRESS_TIMEOUT_S)

@@ -19,14 +19,14 @@ from cluster.limits import MIB
 from cluster.linux import IS_LINUX
 from cluster.machine import memory_bytes, whole_cores
 from cluster.memory import memory_budget
-from cluster.process import end_with_parent
-from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, unseal
-from metaraft.rows.lmdb import errors, open_file
-from metaraft.rows.ordered_rows import OrderedRows
+from cluster.process import make_parent_death_hook
+from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, verify_and_strip_checksum
+from metaraft.rows.lmdb import open_file_read_only, translate_lmdb_errors
+from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.schema import Kind
 from metaraft.rows.tree import Tree
 
-ROWS_MIN = 100_000
+ROWS_PER_PROCESS_MIN = 100_000
 """The minimum number of rows for each child process. Checking fewer rows takes less time than starting a process."""
 
 PROCESSES_MAX = 8
@@ -35,13 +35,13 @@ PROCESSES_MAX = 8
 More would gain little, because each process must step over all rows, which costs a twelfth of checking them (measured).
 """
 
-SLICE_ROWS = 100_000
+ROWS_PER_REPORT = 100_000
 """The number of rows after which a process reports its partial sums, and maps the file again to free its page
 tables."""
 
 _PROCESS_BYTES = 16 * MIB
 
-type OnBytes = Callable[[int], object]
+type ProgressCallback = Callable[[int], object]
 """A progress callback, which gets the number of bytes processed since its last call."""
 
 
@@ -52,16 +52,16 @@ class RowSums(msgspec.Struct, array_like=True):
     kinds: dict[int, int] = {}
 
 
-def sum_rows(file: Path, on_bytes: OnBytes = int) -> RowSums:
+def verify_and_sum_rows(file: Path, on_bytes: ProgressCallback = int) -> RowSums:
     """Verify all rows of a database file, and return their combined checksum and counts. Blocks; call it in a thread.
 
     This process must not have the file open. `on_bytes` gets the progress in bytes of the file, and may raise to stop.
     Raises Corrupt (RowRot, StoreRot) if the file is damaged, and OSError if it cannot be read.
     """
-    with errors(file), closing(open_file(file)) as env:
+    with translate_lmdb_errors(file), closing(open_file_read_only(file)) as env:
         rows, size = max(1, env.stat()["entries"]), file.stat().st_size
     most = min(whole_cores(), PROCESSES_MAX, memory_bytes() // (16 * _PROCESS_BYTES)) if IS_LINUX else 1
-    parts = max(1, min(rows // ROWS_MIN, memory_budget.count(_PROCESS_BYTES, most)))
+    parts = max(1, min(rows // ROWS_PER_PROCESS_MIN, memory_budget.scaled_count(_PROCESS_BYTES, most)))
     total, kinds = 0, Counter[int]()
 
     def add(sums: RowSums) -> None:
@@ -71,14 +71,15 @@ def sum_rows(file: Path, on_bytes: OnBytes = int) -> RowSums:
         kinds.update(sums.kinds)
         on_bytes(size * kinds.total() // rows - before)
 
-    if parts == 1 or not _sum_in_children(file, parts, add):
+    if parts == 1 or not _sum_in_child_processes(file, parts, add):
         total, kinds = 0, Counter()
-        for sums in _slices(file, 0, 1):  # if a child process failed, repeating the check here raises the actual error
+        # If a child process failed, repeating the check here raises the actual error.
+        for sums in _iter_partial_sums(file, 0, 1):
             add(sums)
     return RowSums(total % SET_HASH_MODULUS, dict(kinds))
 
 
-def _sum_in_children(file: Path, parts: int, add: Callable[[RowSums], None]) -> bool:
+def _sum_in_child_processes(file: Path, parts: int, add: Callable[[RowSums], None]) -> bool:
     """Verify the rows in `parts` child processes, and return whether all of them succeeded.
 
     This process only waits, because it may have requests to serve.
@@ -91,7 +92,7 @@ def _sum_in_children(file: Path, parts: int, add: Callable[[RowSums], None]) -> 
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 # safe: only one prctl call, which is looked up before the fork.
-                preexec_fn=end_with_parent(),  # noqa: PLW1509
+                preexec_fn=make_parent_death_hook(),  # noqa: PLW1509
             )
             children.append(stack.enter_context(child))
             stack.callback(child.kill)
@@ -107,19 +108,19 @@ def _sum_in_children(file: Path, parts: int, add: Callable[[RowSums], None]) -> 
     return True
 
 
-def _slices(file: Path, part: int, parts: int) -> Iterator[RowSums]:
+def _iter_partial_sums(file: Path, part: int, parts: int) -> Iterator[RowSums]:
     """Verify every `parts`-th row, starting with row number `part`, and yield the sums of each group of rows.
 
-    Each row is also looked up by its key, as in `metaraft.rows.lmdb.checked_rows`.
+    Each row is also looked up by its key, as in `metaraft.rows.lmdb.iter_verified_rows`.
     """
     start, local = b"", int(Kind.LOCAL)
     while True:
         total, kinds, key = 0, [0] * 256, start
-        with errors(file), closing(open_file(file)) as env:
+        with translate_lmdb_errors(file), closing(open_file_read_only(file)) as env:
             tree = Tree(env)
             with env.begin() as txn:
-                for key, stored in islice(OrderedRows(tree, txn).rows(start, part, parts), SLICE_ROWS):
-                    unseal(key, stored)
+                for key, stored in islice(PrefetchingReader(tree, txn).rows(start, part, parts), ROWS_PER_REPORT):
+                    verify_and_strip_checksum(key, stored)
                     if txn.get(key) != stored:
                         raise Corrupt(
                             "StoreRot", f"the row {key.hex()} exists, but a lookup by its key does not find it"
@@ -128,7 +129,7 @@ def _slices(file: Path, part: int, parts: int) -> Iterator[RowSums]:
                     if kind != local:
                         total += row_hash(key, stored)
         yield RowSums(total, {kind: count for kind, count in enumerate(kinds) if count and kind != local})
-        if sum(kinds) < SLICE_ROWS:
+        if sum(kinds) < ROWS_PER_REPORT:
             return
         if key < start:
             raise Corrupt("StoreRot", f"the rows of {file} are out of order at {key.hex()}")
@@ -136,6 +137,6 @@ def _slices(file: Path, part: int, parts: int) -> Iterator[RowSums]:
 
 
 if __name__ == "__main__":
-    for _sums in _slices(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])):
+    for _sums in _iter_partial_sums(Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])):
         sys.stdout.buffer.write(msgspec.json.encode(_sums) + b"\n")
         sys.stdout.buffer.flush()

@@ -6,7 +6,8 @@
   connection.
 * A member of an earlier release accepts only the bytes of a file. So its snapshot is first written to the sender's
   drive.
-* A snapshot is discarded when its requester has received it, refuses it, or sends no request for `KEEP_S`.
+* A snapshot is discarded when its requester has received it, refuses it, or sends no request for
+  `NO_PROGRESS_TIMEOUT_S`.
 """
 
 import os
@@ -20,15 +21,15 @@ import trio
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.process import release_memory, reuse_buffers
+from cluster.process import enable_buffer_reuse, release_memory
 from cluster.rpc.server import Request
 from cluster.tasks import in_thread
-from metaraft.protocol.messages import IN_BATCHES, decode_snapshot_piece, decode_snapshot_request, encode
-from metaraft.snapshot.copier import Copier, Copy
-from metaraft.snapshot.log_retention import KEEP_S
-from metaraft.snapshot.snapshot_file import SnapshotInfo, require_room
-from metaraft.storage.applier import failing_disk
-from metaraft.storage.inspect import read_stored
+from metaraft.protocol.messages import BATCHED_OFFER_PREFIX, decode_snapshot_piece, decode_snapshot_request, encode
+from metaraft.snapshot.copier import DatabaseCopier, DatabaseCopy
+from metaraft.snapshot.log_retention import NO_PROGRESS_TIMEOUT_S
+from metaraft.snapshot.snapshot_file import SnapshotInfo, require_free_space
+from metaraft.storage.applier import translate_disk_errors
+from metaraft.storage.inspect import read_database_identity
 
 COPY_FILE = "copy.mdb"
 """The name of the temporary snapshot file for a member of an earlier release. The file is unlinked once it is complete,
@@ -48,7 +49,7 @@ _BAD_REQUEST = "BadCopyRequest"
 _log = get_logger("metaraft")
 
 
-class _Transfer:
+class _SnapshotTransfer:
     """The transfer of one snapshot to one member: as batches of rows if `in_batches`, otherwise from the open
     `file`."""
 
@@ -63,58 +64,58 @@ class _Transfer:
         self._made = self._requested = 0  # number of pieces produced, and number of the piece requested last
         self._changed = trio.Event()
 
-    def notify(self) -> None:
+    def notify_waiters(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
     def fail(self, error: Unavailable) -> None:
         self.failure = error
         self._pieces.clear()
-        self.notify()
+        self.notify_waiters()
 
-    def end(self) -> None:
-        self.fail(_no_such_snapshot())
+    def abort(self) -> None:
+        self.fail(_no_such_snapshot_error())
         self.scope.cancel()
 
-    async def wait(self, is_reached: Callable[[], object]) -> None:
+    async def wait_until(self, is_reached: Callable[[], object]) -> None:
         """Wait until `is_reached` returns a true value. Raises the transfer's error if the transfer fails."""
         while self.failure is None and not is_reached():
             await self._changed.wait()
         if self.failure is not None:
             raise self.failure
 
-    async def add(self, piece: bytes) -> None:
+    async def add_piece(self, piece: bytes) -> None:
         """Add the next piece, and wait while the transfer is more than `PIECES_AHEAD` pieces ahead of the requester."""
         self._pieces[self._made] = piece
         self._pieces.pop(self._made - PIECES_AHEAD - PIECES_BEHIND, None)
         self._made += 1
-        self.notify()
-        await self.wait(lambda: self._made <= self._requested + PIECES_AHEAD)
+        self.notify_waiters()
+        await self.wait_until(lambda: self._made <= self._requested + PIECES_AHEAD)
 
-    async def read(self, number: int) -> bytes:
+    async def read_piece(self, number: int) -> bytes:
         """Wait for the batch with this number, and return it.
 
         Raises Unavailable if the transfer has failed. Requesting a batch that was already discarded aborts the
         transfer.
         """
         self._requested, self.is_read = number, True
-        self.notify()
-        await self.wait(lambda: self._made > number)
+        self.notify_waiters()
+        await self.wait_until(lambda: self._made > number)
         if number not in self._pieces:
-            self.end()
-            raise _no_such_snapshot()
+            self.abort()
+            raise _no_such_snapshot_error()
         return self._pieces[number]
 
 
 class SnapshotServer:
     """Serves snapshots of this member's database to other members."""
 
-    def __init__(self, copier: Copier, member: Path, *, slot_of: Callable[[Request], int]) -> None:
+    def __init__(self, copier: DatabaseCopier, member: Path, *, slot_of: Callable[[Request], int]) -> None:
         self._copier = copier
         self._store = copier.store
         self._member = member
         self._slot_of = slot_of
-        self._transfers: dict[int, _Transfer] = {}  # keyed by the requester's slot
+        self._transfers: dict[int, _SnapshotTransfer] = {}  # keyed by the requester's slot
         self._writing = trio.Lock()  # held while `COPY_FILE` is in use
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -125,23 +126,23 @@ class SnapshotServer:
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             async with self._writing:
-                with failing_disk():
+                with translate_disk_errors():
                     await in_thread(self._remove_file)
             await trio.sleep_forever()
 
     # ---- requests from other members
 
-    async def offer(self, request: Request) -> bytes:
+    async def handle_offer(self, request: Request) -> bytes:
         """Handle SNAPSHOT_OFFER: describe the requester's current snapshot, starting a new one if necessary."""
         await trio.lowlevel.checkpoint()
-        slot, wanted = self._slot_of(request), request.decoded(decode_snapshot_request, _BAD_REQUEST)
+        slot, wanted = self._slot_of(request), request.decode_body(decode_snapshot_request, _BAD_REQUEST)
         transfer = self._transfers.get(slot)
         if transfer is not None and (offer := transfer.offer) is not None:
             if is_refused := offer.blake3 == wanted.refused:
                 _log.warning("snapshot_corrupt", slot=slot, blake3=offer.blake3)
             is_outdated = not transfer.in_batches and offer.index <= wanted.last_index
             if is_refused or is_outdated or transfer.in_batches != wanted.takes_batches:
-                transfer.end()
+                transfer.abort()
         if transfer is None or transfer.scope.cancel_called:
             if self._store.applied <= wanted.last_index:
                 message = (
@@ -149,33 +150,33 @@ class SnapshotServer:
                     f"{wanted.last_index}"
                 )
                 raise Unavailable("CopyNotNeeded", message, retry_after_s=1.0)
-            transfer = self._transfers[slot] = _Transfer(in_batches=wanted.takes_batches)
+            transfer = self._transfers[slot] = _SnapshotTransfer(in_batches=wanted.takes_batches)
             self._nursery.start_soon(self._run_transfer, transfer)
-        transfer.scope.relative_deadline = KEEP_S
-        await transfer.wait(lambda: transfer.offer or not transfer.in_batches)
+        transfer.scope.relative_deadline = NO_PROGRESS_TIMEOUT_S
+        await transfer.wait_until(lambda: transfer.offer or not transfer.in_batches)
         if transfer.offer is None:
             raise Unavailable("CopyUnderWay", "the snapshot is still being created", retry_after_s=1.0)
         return encode(transfer.offer)
 
-    async def read(self, request: Request) -> bytes:
+    async def handle_read(self, request: Request) -> bytes:
         """Handle SNAPSHOT_READ: return a batch of rows as soon as it is ready, or a piece of the snapshot file."""
         await trio.lowlevel.checkpoint()
-        slot, piece = self._slot_of(request), request.decoded(decode_snapshot_piece, _BAD_REQUEST)
+        slot, piece = self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
         transfer = self._transfers.get(slot)
         if transfer is None or transfer.offer is None or transfer.offer.blake3 != piece.blake3:
-            raise _no_such_snapshot()
+            raise _no_such_snapshot_error()
         size = transfer.offer.size
         if not 0 <= piece.offset <= size or not 0 <= piece.length <= PIECE_BYTES_MAX:
             raise Refused(
                 _BAD_REQUEST, f"cannot read {piece.length} bytes at offset {piece.offset} of a snapshot of {size} bytes"
             )
-        transfer.scope.relative_deadline = KEEP_S
+        transfer.scope.relative_deadline = NO_PROGRESS_TIMEOUT_S
         if not piece.length:
             return b""
         if transfer.in_batches:
-            return await transfer.read(piece.offset)
+            return await transfer.read_piece(piece.offset)
         if transfer.file is None:
-            raise transfer.failure or _no_such_snapshot()
+            raise transfer.failure or _no_such_snapshot_error()
         # Duplicated, because the transfer may close its descriptor during the read.
         began, file = trio.current_time(), os.dup(transfer.file)
         try:
@@ -184,23 +185,23 @@ class SnapshotServer:
             raise Unavailable("CopyFailed", f"the snapshot cannot be read: {error}") from error
         finally:
             os.close(file)
-        await self._copier.rest(began, len(content))
+        await self._copier.throttle(began, len(content))
         return content
 
-    async def done(self, request: Request) -> bytes:
+    async def handle_done(self, request: Request) -> bytes:
         """Handle SNAPSHOT_DONE: discard the snapshot, because the requester has received it."""
         await trio.lowlevel.checkpoint()
-        slot, piece = self._slot_of(request), request.decoded(decode_snapshot_piece, _BAD_REQUEST)
+        slot, piece = self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
         if (transfer := self._transfers.get(slot)) and transfer.offer and transfer.offer.blake3 == piece.blake3:
-            transfer.end()
+            transfer.abort()
         _log.info("snapshot_fetched", slot=slot)
         return b""
 
     # ---- creating snapshots
 
-    async def _run_transfer(self, transfer: _Transfer) -> None:
-        reuse_buffers()
-        with transfer.scope, failing_disk():
+    async def _run_transfer(self, transfer: _SnapshotTransfer) -> None:
+        enable_buffer_reuse()
+        with transfer.scope, translate_disk_errors():
             try:
                 await (self._send_batches if transfer.in_batches else self._send_file)(transfer)
             # These errors do not come from the member's own database, which is read through a memory map. So they only
@@ -210,33 +211,33 @@ class SnapshotServer:
                 _log.warning("snapshot_failed", reason=str(error))
                 transfer.fail(Unavailable("CopyFailed", f"a snapshot could not be created: {error}"))
                 await trio.sleep(RETRY_S)
-        transfer.end()
+        transfer.abort()
         release_memory()
 
-    async def _send_batches(self, transfer: _Transfer) -> None:
-        store, name = self._store, IN_BATCHES + secrets.token_hex(16)
+    async def _send_batches(self, transfer: _SnapshotTransfer) -> None:
+        store, name = self._store, BATCHED_OFFER_PREFIX + secrets.token_hex(16)
         with store.reader() as rows:
-            stored = read_stored(rows, store.directory)
+            stored = read_database_identity(rows, store.directory)
         transfer.offer = SnapshotInfo(stored.cluster_id, stored.index, stored.term, "", store.tree_bytes, name)
-        transfer.notify()
+        transfer.notify_waiters()
         # The requester may have to wait for free space before its first read.
-        await transfer.wait(lambda: transfer.is_read)
-        with self._copying() as copy:
-            await copy.send(PIECE_BYTES_MAX, transfer.add)
+        await transfer.wait_until(lambda: transfer.is_read)
+        with self._begin_logged_copy() as copy:
+            await copy.send_batches(PIECE_BYTES_MAX, transfer.add_piece)
         await trio.sleep_forever()
 
-    async def _send_file(self, transfer: _Transfer) -> None:
-        def create() -> None:
-            require_room(self._member, self._store.tree_bytes)
+    async def _send_file(self, transfer: _SnapshotTransfer) -> None:
+        def create_file() -> None:
+            require_free_space(self._member, self._store.tree_bytes)
             transfer.file = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
 
         file = self._member / COPY_FILE
         try:
             async with self._writing:
                 try:
-                    await in_thread(create)
-                    with self._copying() as copy:
-                        offer = await copy.write(file)
+                    await in_thread(create_file)
+                    with self._begin_logged_copy() as copy:
+                        offer = await copy.write_to_file(file)
                 finally:
                     with trio.CancelScope(shield=True):
                         await in_thread(self._remove_file)
@@ -250,9 +251,9 @@ class SnapshotServer:
                     await in_thread(os.close, descriptor)
 
     @contextmanager
-    def _copying(self) -> Iterator[Copy]:
+    def _begin_logged_copy(self) -> Iterator[DatabaseCopy]:
         began = trio.current_time()
-        with self._copier.begin("another member") as copy:
+        with self._copier.begin_copy("another member") as copy:
             yield copy
         _log.info("snapshot_created", took_s=round(trio.current_time() - began, 2), index=copy.index)
 
@@ -260,5 +261,5 @@ class SnapshotServer:
         (self._member / COPY_FILE).unlink(missing_ok=True)
 
 
-def _no_such_snapshot() -> Unavailable:
+def _no_such_snapshot_error() -> Unavailable:
     return Unavailable("NoSuchCopy", "this snapshot no longer exists")

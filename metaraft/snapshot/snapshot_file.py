@@ -14,17 +14,17 @@ from cluster.disk import free_bytes, is_read_only, sync_file
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import MIB
 from cluster.machine import memory_bytes
-from cluster.tasks import open_tasks
-from cluster.volumes import has_aborted, is_in_memory
-from metaraft.rows.lmdb import LmdbReader, errors, open_file
-from metaraft.snapshot.row_sums import OnBytes, sum_rows
-from metaraft.storage.inspect import check_cluster, hash_bytes, wrong_set_hash
+from cluster.tasks import open_unwrapping_nursery
+from cluster.volumes import has_file_system_aborted, is_on_tmpfs
+from metaraft.rows.lmdb import LmdbReader, open_file_read_only, translate_lmdb_errors
+from metaraft.snapshot.row_sums import ProgressCallback, verify_and_sum_rows
+from metaraft.storage.inspect import check_cluster, set_hash_mismatch_error, set_hash_to_bytes
 
 SYNC_BYTES = 4 * MIB
 """How many bytes of a snapshot are written between two syncs. This bounds the data that a journal sync may have to wait
 for."""
 
-ROOM_FACTOR = 1.25
+SNAPSHOT_SPACE_FACTOR = 1.25
 """The free space that a snapshot needs, as a multiple of the database's size. It is above 1 because changes during the
 copy split full pages."""
 
@@ -43,19 +43,21 @@ class SnapshotInfo(msgspec.Struct, frozen=True, array_like=True):
     blake3: str
 
 
-async def run_beside[T](background: Callable[[], Awaitable[object]], work: Callable[[], Awaitable[T]]) -> T:
+async def run_with_background_task[T](
+    background: Callable[[], Awaitable[object]], work: Callable[[], Awaitable[T]]
+) -> T:
     """Run `work` and return its result, while running `background` until `work` finishes.
 
     Errors from `work` are raised directly, not in an exception group.
     """
-    async with open_tasks() as nursery:
+    async with open_unwrapping_nursery() as nursery:
         nursery.start_soon(background)
         done = await work()
         nursery.cancel_scope.cancel()
     return done
 
 
-def verify_snapshot(file: Path, snapshot: SnapshotInfo, on_bytes: OnBytes = int) -> None:
+def verify_snapshot(file: Path, snapshot: SnapshotInfo, on_bytes: ProgressCallback = int) -> None:
     """Verify every row of `file`, and check that the file matches `snapshot`, except for its BLAKE3. Slow and blocking.
 
     Raises Refused (WrongStore) if the file is from another cluster, Corrupt (CopyDamaged, RowRot, StoreRot,
@@ -63,21 +65,21 @@ def verify_snapshot(file: Path, snapshot: SnapshotInfo, on_bytes: OnBytes = int)
     """
     size = file.stat().st_size
     if size != snapshot.size:
-        raise damaged(file, f"it has {size} bytes, not {snapshot.size}")
+        raise invalid_snapshot_error(file, f"it has {size} bytes, not {snapshot.size}")
     with open_snapshot(file) as txn:
         stored = check_cluster(LmdbReader(txn), file, snapshot.cluster_id)
         if (stored.index, stored.term) != (snapshot.index, snapshot.term):
-            raise damaged(
+            raise invalid_snapshot_error(
                 file, f"it ends at log entry {stored.index} of term {stored.term}, not at entry {snapshot.index}"
             )
-    found = hash_bytes(sum_rows(file, on_bytes).set_hash)
+    found = set_hash_to_bytes(verify_and_sum_rows(file, on_bytes).set_hash)
     if found != stored.set_hash:
-        raise wrong_set_hash(stored.index, found, stored.set_hash)
+        raise set_hash_mismatch_error(stored.index, found, stored.set_hash)
     if found.hex() != snapshot.set_hash:
-        raise damaged(file, f"the checksum of its rows is {found.hex()}, not {snapshot.set_hash}")
+        raise invalid_snapshot_error(file, f"the checksum of its rows is {found.hex()}, not {snapshot.set_hash}")
 
 
-async def verify_in_thread(file: Path, snapshot: SnapshotInfo, on_bytes: OnBytes) -> None:
+async def verify_snapshot_in_thread(file: Path, snapshot: SnapshotInfo, on_bytes: ProgressCallback) -> None:
     """Run `verify_snapshot` in a thread. A cancellation takes effect at the next progress report."""
 
     def report(count: int) -> None:
@@ -91,42 +93,42 @@ async def verify_in_thread(file: Path, snapshot: SnapshotInfo, on_bytes: OnBytes
 def open_snapshot(file: Path) -> Iterator["lmdb.Transaction[bytes]"]:
     """Open a read transaction directly on a snapshot file, without changing the file or creating any file next to
     it."""
-    with errors(file), contextlib.closing(open_file(file)) as env, env.begin() as txn:
+    with translate_lmdb_errors(file), contextlib.closing(open_file_read_only(file)) as env, env.begin() as txn:
         yield txn
 
 
-def roomy_folder(own: Path, spare: Path, size: int = 0) -> Path:
+def choose_temporary_folder(own: Path, spare: Path, size: int = 0) -> Path:
     """Choose a folder for a temporary snapshot of `size` bytes, where 0 means that the size is unknown.
 
     The result is `own`, unless its drive is read-only or has too little free space. Then it is the folder with the most
     free space among `own`, the system's temporary folder and `spare`.
     """
 
-    def room(folder: Path) -> int:
-        if not os.access(folder, os.W_OK) or is_read_only(folder) or has_aborted(folder):
+    def usable_bytes(folder: Path) -> int:
+        if not os.access(folder, os.W_OK) or is_read_only(folder) or has_file_system_aborted(folder):
             return -1
-        return -1 if folder != own and is_in_memory(folder) and size > memory_bytes() // 8 else free_bytes(folder)
+        return -1 if folder != own and is_on_tmpfs(folder) and size > memory_bytes() // 8 else free_bytes(folder)
 
-    if room(own) >= ROOM_FACTOR * (size or 64 * MIB):
+    if usable_bytes(own) >= SNAPSHOT_SPACE_FACTOR * (size or 64 * MIB):
         return own
     # Callers create their files there with `tempfile`.
-    return max((own, Path(os.environ.get("TMPDIR") or "/tmp"), spare), key=room)  # noqa: S108
+    return max((own, Path(os.environ.get("TMPDIR") or "/tmp"), spare), key=usable_bytes)  # noqa: S108
 
 
-def require_room(folder: Path, size: int) -> None:
+def require_free_space(folder: Path, size: int) -> None:
     """Check that a folder has enough free space for a snapshot of `size` bytes, and raise Unavailable (NoRoom)
     otherwise."""
-    free, needed = free_bytes(folder), int(ROOM_FACTOR * size)
+    free, needed = free_bytes(folder), int(SNAPSHOT_SPACE_FACTOR * size)
     if free < needed:
         raise Unavailable("NoRoom", f"{folder} has {free} bytes free, but a snapshot of {size} bytes needs {needed}")
 
 
-def damaged(file: Path, what: str) -> Corrupt:
+def invalid_snapshot_error(file: Path, what: str) -> Corrupt:
     """Build the error for a file that is not the expected snapshot. `what` says what is wrong with it."""
     return Corrupt("CopyDamaged", f"{file} is not a valid snapshot of the metadata: {what}")
 
 
-class FileSink:
+class HashingFileWriter:
     """Writes a file sequentially, hashes it, and syncs it every few MiB.
 
     Unless `stays_cached` is set, the written pages are dropped from the page cache. A backup is read again much later

@@ -21,20 +21,20 @@ from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, inva
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
 from metaraft.rows.bucket_snapshots.timeline import timeline_of
 from metaraft.rows.quotas import account_quota_key
-from metaraft.rows.schema import Kind, bucket_key, setting_key, successor
-from metaraft.state.bucket_snapshots.trimming import drop_preserved, still_preserved
-from metaraft.state.conversion import convert_bucket
+from metaraft.rows.schema import Kind, bucket_key, prefix_range_end, setting_key
+from metaraft.state.bucket_snapshots.trimming import check_no_preserved_data, delete_preserved_rows
+from metaraft.state.conversion import start_bucket_conversion
 from metaraft.state.counters import Counters
-from metaraft.state.edges import purge_responses
-from metaraft.state.feed.subscriptions import end_feed
+from metaraft.state.edges import purge_edge_caches
+from metaraft.state.feed.subscriptions import mark_feed_deleted
 from metaraft.state.inventory import drop_inventories, stop_reports
 from metaraft.state.lifecycle import drop_lifecycle
-from metaraft.state.locks import fixed_versioning, invalid_default
-from metaraft.state.parts import open_uploads
+from metaraft.state.locks import check_lock_allows_versioning_change, invalid_default_retention
+from metaraft.state.parts import list_open_uploads
 from metaraft.state.replication import drop_replication
-from metaraft.state.replication_backlog import needs_versioning
-from metaraft.state.rewrite_queue import forget_done
-from metaraft.state.uploads import end_upload
+from metaraft.state.replication_backlog import check_replication_allows_versioning_change
+from metaraft.state.rewrite_queue import reset_finished_rewrites
+from metaraft.state.uploads import delete_upload
 from metaraft.state.versions import invalid_owner
 
 BUCKET_NAME_BYTES_MAX = 63
@@ -56,11 +56,11 @@ SETTING_BYTES_MAX = 64 * KIB
 REGION_BYTES_MAX = 63
 """The maximum length of a region name, which must fit into one label of a host name."""
 
-UPLOADS_ENDED_MAX = 1000
+UPLOADS_ABORTED_MAX = 1000
 """The maximum number of multipart uploads that one command aborts when it deletes their bucket. The limit bounds the
 time to apply the command."""
 
-_CONTENTS = ((Kind.VERSION, "versions or delete markers"), (Kind.UPLOAD, "uploads under way"))
+_CONTENT_ROW_KINDS = ((Kind.VERSION, "versions or delete markers"), (Kind.UPLOAD, "uploads under way"))
 
 
 def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Result:
@@ -69,7 +69,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
     if not 0 < size <= BUCKET_NAME_BYTES_MAX or "\x00" in command.name:
         message = f"a bucket name has 1 to {BUCKET_NAME_BYTES_MAX} bytes without NUL, {command.name!r} has {size}"
         return refused("InvalidBucketName", message)
-    failed = invalid_owner(command.owner) or invalid_default(command.lock)
+    failed = invalid_owner(command.owner) or invalid_default_retention(command.lock)
     if failed is not None:
         return failed
     reason = _invalid_scheme(command.scheme)
@@ -85,7 +85,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
     state = counters.state
     if state.buckets >= BUCKETS_MAX:
         return refused("TooManyBuckets", f"there are {state.buckets} buckets; at most {BUCKETS_MAX} are possible")
-    counters.revise(space)
+    counters.next_revision(space)
     bucket = Bucket(
         name=command.name,
         bucket_id=state.next_bucket_id,
@@ -116,52 +116,52 @@ def _invalid_scheme(scheme: Scheme) -> str | None:
 
 def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Result:
     """Delete an empty bucket and its settings. If `command.with_uploads` is set, also abort its uploads in progress."""
-    bucket = counters.bucket_of(space, command.name)
+    bucket = counters.bucket_in_space(space, command.name)
     if isinstance(bucket, Failed):
         return bucket
-    for kind, what in _CONTENTS[:1] if command.with_uploads else _CONTENTS:
+    for kind, what in _CONTENT_ROW_KINDS[:1] if command.with_uploads else _CONTENT_ROW_KINDS:
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
-        if counters.rows.first(start, successor(start)) is not None:
+        if counters.rows.first(start, prefix_range_end(start)) is not None:
             return refused("BucketNotEmpty", f"the bucket {command.name!r} has {what} in it")
     if bucket.busy or timeline_of(counters.rows, bucket).pins:
         return refused("BucketNotEmpty", f"a job is running in the bucket {command.name!r}; wait for it or cancel it")
     bucket = stop_reports(counters, bucket)
-    if (failed := still_preserved(counters, bucket)) is not None:
+    if (failed := check_no_preserved_data(counters, bucket)) is not None:
         return failed
-    uploads = open_uploads(counters, bucket, UPLOADS_ENDED_MAX + 1) if command.with_uploads else []
-    if len(uploads) > UPLOADS_ENDED_MAX:
-        message = f"the bucket {command.name!r} has more than {UPLOADS_ENDED_MAX} uploads under way; abort some first"
+    uploads = list_open_uploads(counters, bucket, UPLOADS_ABORTED_MAX + 1) if command.with_uploads else []
+    if len(uploads) > UPLOADS_ABORTED_MAX:
+        message = f"the bucket {command.name!r} has more than {UPLOADS_ABORTED_MAX} uploads under way; abort some first"
         return Failed("unavailable", "TooManyUploads", message)
     for upload in uploads:
-        end_upload(counters, upload)
-    for row_key in _settings(counters, bucket):
+        delete_upload(counters, upload)
+    for row_key in _setting_row_keys(counters, bucket):
         counters.rows.delete(row_key)
-    drop_preserved(counters, bucket)
+    delete_preserved_rows(counters, bucket)
     drop_inventories(counters, bucket)
     drop_lifecycle(counters, bucket)
     drop_replication(counters, bucket)
-    purge_responses(counters, bucket)
-    end_feed(counters, bucket)
-    forget_done(counters, bucket)
+    purge_edge_caches(counters, bucket)
+    mark_feed_deleted(counters, bucket)
+    reset_finished_rewrites(counters, bucket)
     counters.drop_bucket(bucket)
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
 def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -> Result:
     """Enable or suspend versioning of a bucket. The command cannot set versioning back to `off`."""
     if bucket.versioning == command.versioning:
         return Done(counters.revision(bucket.space))
-    failed = fixed_versioning(bucket) or needs_versioning(bucket)
+    failed = check_lock_allows_versioning_change(bucket) or check_replication_allows_versioning_change(bucket)
     if failed is not None:
         return failed
-    purge_responses(counters, bucket)
+    purge_edge_caches(counters, bucket)
     counters.put_bucket(msgspec.structs.replace(bucket, versioning=command.versioning))
-    return Done(counters.revise(bucket.space))
+    return Done(counters.next_revision(bucket.space))
 
 
 def set_bucket_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) -> Result:
     """Enable object lock, and replace the default retention."""
-    failed = invalid_default(command.lock)
+    failed = invalid_default_retention(command.lock)
     if failed is not None:
         return failed
     if bucket.versioning != "enabled":
@@ -169,7 +169,7 @@ def set_bucket_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) 
     if bucket.lock == command.lock:
         return Done(counters.revision(bucket.space))
     counters.put_bucket(msgspec.structs.replace(bucket, lock=command.lock))
-    return Done(counters.revise(bucket.space))
+    return Done(counters.next_revision(bucket.space))
 
 
 def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucketEncryption) -> Result:
@@ -179,8 +179,8 @@ def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucket
     goes_on = bucket.encrypts_existing and command.encryption is not None and command.encryption.mode is not None
     counters.put_bucket(msgspec.structs.replace(bucket, encryption=command.encryption, encrypts_existing=goes_on))
     if goes_on != bucket.encrypts_existing:
-        convert_bucket(counters, bucket)
-    return Done(counters.revise(bucket.space))
+        start_bucket_conversion(counters, bucket)
+    return Done(counters.next_revision(bucket.space))
 
 
 def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisting) -> Result:
@@ -189,10 +189,10 @@ def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisti
         return refused("InvalidBucketState", f"the bucket {bucket.name!r} does not encrypt new objects; set that first")
     if bucket.encrypts_existing:
         return Done(counters.revision(bucket.space))
-    purge_responses(counters, bucket)
+    purge_edge_caches(counters, bucket)
     counters.put_bucket(msgspec.structs.replace(bucket, encrypts_existing=True))
-    convert_bucket(counters, bucket)
-    return Done(counters.revise(bucket.space))
+    start_bucket_conversion(counters, bucket)
+    return Done(counters.next_revision(bucket.space))
 
 
 def set_compression(counters: Counters, bucket: Bucket, command: SetCompression) -> Result:
@@ -202,8 +202,8 @@ def set_compression(counters: Counters, bucket: Bucket, command: SetCompression)
         return Done(counters.revision(bucket.space))
     counters.put_bucket(msgspec.structs.replace(bucket, compression=command.compression))
     if bucket.compression.existing or command.compression.existing or bucket.encrypts_existing:
-        convert_bucket(counters, bucket)
-    return Done(counters.revise(bucket.space))
+        start_bucket_conversion(counters, bucket)
+    return Done(counters.next_revision(bucket.space))
 
 
 def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result:
@@ -218,8 +218,8 @@ def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result
             "InvalidBucketState", f"the bucket {bucket.name!r} has object lock, so it keeps 2 copies or more"
         )
     counters.put_bucket(msgspec.structs.replace(bucket, scheme=command.scheme))
-    convert_bucket(counters, bucket)
-    return Done(counters.revise(bucket.space))
+    start_bucket_conversion(counters, bucket)
+    return Done(counters.next_revision(bucket.space))
 
 
 def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSetting) -> Result:
@@ -238,15 +238,15 @@ def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSet
     elif before is not None:
         counters.rows.put(row_key, command.value)
     else:
-        count = len(_settings(counters, bucket))
+        count = len(_setting_row_keys(counters, bucket))
         if count >= SETTINGS_MAX:
             message = f"the bucket {bucket.name!r} has {count} settings; at most {SETTINGS_MAX} are possible"
             return refused("BadSetting", message)
         counters.rows.insert(row_key, command.value)
-    purge_responses(counters, bucket)
+    purge_edge_caches(counters, bucket)
     if command.name in ACCESS_SETTINGS:
-        counters.revise_access()
-    return Done(counters.revise(bucket.space))
+        counters.bump_access_revision()
+    return Done(counters.next_revision(bucket.space))
 
 
 def _invalid_settings(settings: dict[str, bytes]) -> str | None:
@@ -264,6 +264,6 @@ def _invalid_setting(name: str, value: bytes | None) -> str | None:
     return None
 
 
-def _settings(counters: Counters, bucket: Bucket) -> list[bytes]:
+def _setting_row_keys(counters: Counters, bucket: Bucket) -> list[bytes]:
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.SETTING)
-    return [key for key, _ in counters.rows.scan(start, successor(start))]
+    return [key for key, _ in counters.rows.scan(start, prefix_range_end(start))]

@@ -25,9 +25,10 @@ daemons enforce the other half of the protocol with their `seen` revisions.
   the row of another scheme, unless that row is garbage too.
 * Every `mark_garbage` reports a garbage chunk until its last holder is dropped, which deletes the row. So if the
   steward fails to delete a chunk, the next `mark_garbage` reports the chunk again.
-* `DropSurplus` removes a holder only while the disks that keep the chunk are holders themselves. The removed replica
-  becomes an orphan, which the disk deletes under the horizon like any other orphan (`api.steward.orphans`). A fragment
-  loses a holder only if its stripe stays durable, and the number of fragments with a disk of their own stays the same.
+* `DropSurplusReplicas` removes a holder only while the disks that keep the chunk are holders themselves. The removed
+  replica becomes an orphan, which the disk deletes under the horizon like any other orphan (`api.steward.orphans`). A
+  fragment loses a holder only if its stripe stays durable, and the number of fragments with a disk of their own stays
+  the same.
 * `DropHolder` carries the horizon under which the disk deleted the chunk. The command has an effect only if the chunk
   has not been referenced since that horizon. A later reference came with newer acknowledgements, so the disks have kept
   their replicas or received them again. If the count has fallen to 0 again since then, `zero_since` is at or above that
@@ -51,12 +52,12 @@ from metaraft.protocol.commands.chunks import (
     AddHolders,
     DropGarbage,
     DropHolder,
-    DropSurplus,
+    DropSurplusReplicas,
     MarkGarbage,
     SurplusReplica,
 )
-from metaraft.protocol.model import Chunk, Coded, Scheme, is_storable
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.model import Chunk, ErasureCoded, Scheme, is_valid_scheme
+from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageDropped, GarbageMarked, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import chunk_schemes
@@ -69,9 +70,9 @@ from metaraft.rows.schema import (
     scheme_bytes,
     space_key,
     stripe_key,
-    zero_key,
+    unreferenced_chunk_key,
 )
-from metaraft.state.backups import held_since
+from metaraft.state.backups import oldest_full_backup_revision
 from metaraft.state.counters import Counters
 from metaraft.state.references import is_durable, read_chunk, read_stripe, registered_holders, stripe_holders
 
@@ -79,17 +80,17 @@ ROWS_MAX = 1000
 """The maximum number of references, holders or garbage chunks that one command may change. The limit bounds the time to
 apply the command."""
 
-_ALWAYS_REVISED_LEVEL = 2
+_ALWAYS_NEW_REVISION_LEVEL = 2
 """The feature level from which `mark_garbage` increments the revision even if it changes nothing else."""
 
-_ZERO_HEAD_BYTES = len(zero_key(0, 0, b"", b""))
+_ZERO_KEY_PREFIX_BYTES = len(unreferenced_chunk_key(0, 0, b"", b""))
 
 
 # ---- holders
 
 
 def _invalid_chunks(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
-    if not is_storable(scheme):
+    if not is_valid_scheme(scheme):
         return refused("InvalidScheme", f"there are no chunks of {scheme}")
     for chunk_id in chunk_ids:
         if len(chunk_id) != CHUNK_ID_BYTES:
@@ -117,15 +118,15 @@ def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
             continue
         holders = list(registered_holders(counters, chunk.holders))
         for ack in stored.acks:
-            if ack.seen >= horizon and ack.disk_id not in holders and counters.registered(ack.disk_id):
+            if ack.seen >= horizon and ack.disk_id not in holders and counters.is_disk_registered(ack.disk_id):
                 holders.append(ack.disk_id)
         if tuple(holders) != chunk.holders:
             counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=tuple(holders))))
             changed = True
-    return Done(counters.revise(space) if changed else counters.revision(space))
+    return Done(counters.next_revision(space) if changed else counters.revision(space))
 
 
-def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result:
+def drop_surplus_replicas(counters: Counters, space: int, command: DropSurplusReplicas) -> Result:
     """Remove surplus replicas from the holder lists of their chunks, if the remaining disks keep the chunks durable."""
     if len(command.replicas) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} replicas in one command, not {len(command.replicas)}")
@@ -137,28 +138,28 @@ def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result
     for replica in command.replicas:
         key = chunk_key(space, scheme, replica.chunk_id)
         chunk = read_chunk(counters, key)
-        if chunk is None or not _is_surplus(counters, space, command.scheme, chunk, replica):
+        if chunk is None or not _is_surplus_replica(counters, space, command.scheme, chunk, replica):
             continue
         holders = tuple(disk for disk in chunk.holders if disk != replica.disk_id)
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))
         changed = True
-    return Done(counters.revise(space) if changed else counters.revision(space))
+    return Done(counters.next_revision(space) if changed else counters.revision(space))
 
 
-def _is_surplus(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, replica: SurplusReplica) -> bool:
+def _is_surplus_replica(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, replica: SurplusReplica) -> bool:
     if chunk.garbage or replica.disk_id not in chunk.holders or replica.disk_id in replica.kept or not replica.kept:
         return False
     if not {*replica.kept} <= {*registered_holders(counters, chunk.holders)}:
         return False
-    if not isinstance(scheme, Coded):
+    if not isinstance(scheme, ErasureCoded):
         return is_durable(counters, scheme, replica.kept)
     stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk.stripe)
     if stripe is None or replica.chunk_id not in stripe.fragments:
         return False
     holders = stripe_holders(counters, space, scheme, chunk.stripe)
-    lacking = redundancy(scheme, holders).lacking
+    lacking = chunk_redundancy(scheme, holders).lacking
     holders[stripe.fragments.index(replica.chunk_id)] = replica.kept
-    return counters.zones.is_stripe_durable(scheme, holders) and redundancy(scheme, holders).lacking == lacking
+    return counters.zones.is_stripe_durable(scheme, holders) and chunk_redundancy(scheme, holders).lacking == lacking
 
 
 def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
@@ -171,10 +172,10 @@ def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
         return invalid
     dropped = GarbageChunk(command.scheme, command.chunk_id, (command.disk_id,))
     is_changed = _drop_holders(counters, space, dropped, command.horizon) is not None
-    return Done(counters.revise(space) if is_changed else counters.revision(space))
+    return Done(counters.next_revision(space) if is_changed else counters.revision(space))
 
 
-def drop_garbage(counters: Counters, space: int, command: DropGarbage) -> Result:
+def drop_garbage_holders(counters: Counters, space: int, command: DropGarbage) -> Result:
     """Remove the disks that have deleted garbage chunks from the holder lists of these chunks."""
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
@@ -183,7 +184,7 @@ def drop_garbage(counters: Counters, space: int, command: DropGarbage) -> Result
             return invalid
     left = [_drop_holders(counters, space, chunk, command.horizon) for chunk in command.chunks]
     if any(holders is not None for holders in left):
-        counters.revise(space)
+        counters.next_revision(space)
     return GarbageDropped(left.count(0))
 
 
@@ -195,7 +196,7 @@ def _drop_holders(counters: Counters, space: int, dropped: GarbageChunk, horizon
     scheme = scheme_bytes(dropped.scheme)
     key = chunk_key(space, scheme, dropped.chunk_id)
     chunk = read_chunk(counters, key)
-    if chunk is None or (horizon is not None and not _is_garbage_since(chunk, horizon)):
+    if chunk is None or (horizon is not None and not _is_garbage_before_horizon(chunk, horizon)):
         return None
     holders = tuple(disk for disk in chunk.holders if disk not in dropped.holders)
     if holders == chunk.holders or (not holders and not chunk.garbage):
@@ -203,19 +204,19 @@ def _drop_holders(counters: Counters, space: int, dropped: GarbageChunk, horizon
     if holders:
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))
     else:
-        _remove(counters, space, scheme, dropped.chunk_id, chunk)
+        _delete_chunk_rows(counters, space, scheme, dropped.chunk_id, chunk)
     return len(holders)
 
 
-def _is_garbage_since(chunk: Chunk, horizon: int) -> bool:
+def _is_garbage_before_horizon(chunk: Chunk, horizon: int) -> bool:
     """Return whether a chunk is marked as garbage and lost its last reference before the revision `horizon`."""
     return chunk.garbage and chunk.zero_since is not None and chunk.zero_since < horizon
 
 
-def _remove(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, chunk: Chunk) -> None:
+def _delete_chunk_rows(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, chunk: Chunk) -> None:
     assert chunk.zero_since is not None, "only a chunk without references is removed"
     counters.rows.delete(chunk_key(space, scheme, chunk_id))
-    counters.rows.delete(zero_key(space, chunk.zero_since, scheme, chunk_id))
+    counters.rows.delete(unreferenced_chunk_key(space, chunk.zero_since, scheme, chunk_id))
 
 
 # ---- garbage collection
@@ -226,31 +227,33 @@ def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result
     newest = counters.revision(space)
     if command.horizon > newest:
         return refused("HorizonTooNew", f"horizon {command.horizon} is above the newest revision {newest}")
-    if len(command.after) > CHUNK_ID_BYTES + _ZERO_HEAD_BYTES:
+    if len(command.after) > CHUNK_ID_BYTES + _ZERO_KEY_PREFIX_BYTES:
         return refused("BadCommand", "the cursor is not one that was given")
     limit = min(max(command.limit, 1), ROWS_MAX)
     begin = space_key(space, Kind.ZERO)
     start = begin + command.after + b"\x00" if command.after else begin
-    stop = zero_key(space, min(max(command.horizon, 0), held_since(counters, space)), b"", b"")
+    stop = unreferenced_chunk_key(
+        space, min(max(command.horizon, 0), oldest_full_backup_revision(counters, space)), b"", b""
+    )
     found = [key for key, _ in islice(counters.rows.scan(start, stop), limit + 1)]
     more = len(found) > limit
     del found[limit:]
-    if found or command.horizon > counters.horizon(space) or counters.state.level >= _ALWAYS_REVISED_LEVEL:
+    if found or command.horizon > counters.horizon(space) or counters.state.level >= _ALWAYS_NEW_REVISION_LEVEL:
         counters.raise_horizon(space, command.horizon)
-        counters.revise(space)
+        counters.next_revision(space)
     schemes = chunk_schemes(counters.rows, space)
     garbage = []
     for key in found:
-        scheme = key[_ZERO_HEAD_BYTES : _ZERO_HEAD_BYTES + SCHEME_BYTES]
-        chunk_id = key[_ZERO_HEAD_BYTES + SCHEME_BYTES :]
-        holders = _mark_one(counters, space, scheme, chunk_id, schemes)
+        scheme = key[_ZERO_KEY_PREFIX_BYTES : _ZERO_KEY_PREFIX_BYTES + SCHEME_BYTES]
+        chunk_id = key[_ZERO_KEY_PREFIX_BYTES + SCHEME_BYTES :]
+        holders = _mark_chunk_as_garbage(counters, space, scheme, chunk_id, schemes)
         if holders:
             garbage.append(GarbageChunk(parse_scheme(scheme), chunk_id, holders))
     cursor = found[-1][len(begin) :] if more else None
     return GarbageMarked(counters.horizon(space), tuple(garbage), cursor)
 
 
-def _mark_one(
+def _mark_chunk_as_garbage(
     counters: Counters, space: int, scheme: bytes, chunk_id: bytes, schemes: Iterable[bytes]
 ) -> tuple[bytes, ...]:
     """Mark a chunk as garbage, and return the disks that must delete it. If there are none, delete its row
@@ -267,7 +270,7 @@ def _mark_one(
     in_use = {disk for other in others if other is not None and not other.garbage for disk in other.holders}
     holders = tuple(disk for disk in registered_holders(counters, chunk.holders) if disk not in in_use)
     if not holders:
-        _remove(counters, space, scheme, chunk_id, chunk)
+        _delete_chunk_rows(counters, space, scheme, chunk_id, chunk)
     elif not chunk.garbage or holders != chunk.holders:
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders, garbage=True)))
     return holders

@@ -4,7 +4,8 @@ The **goal** of a version is how it should be stored: its scheme (copies or eras
 
 Rules:
 * New chunks get the new scheme immediately. CONVERSION rows list the versions and uploads that may have another scheme.
-  `convert` moves their references, a bounded number at a time. After each step every reference is counted exactly once.
+  `convert_batch` moves their references, a bounded number at a time. After each step every reference is counted exactly
+  once.
 * A version that enters a bucket with another scheme gets its own CONVERSION row. This happens to an object whose data
   was stored before the change, to a copy from another bucket, and to a completed upload. Parts are converted together
   with their upload, or when the upload is completed.
@@ -22,9 +23,9 @@ from itertools import islice
 
 import msgspec
 
-from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.model import (
-    Assembled,
+    AssembledBody,
     Bucket,
     ChunkRef,
     Part,
@@ -34,33 +35,33 @@ from metaraft.protocol.model import (
     Upload,
     Version,
 )
-from metaraft.protocol.results import Converted, Result
-from metaraft.protocol.rewrites import Goal, Queued, goal_of
+from metaraft.protocol.results import ChunksConverted, Result
+from metaraft.protocol.rewrites import QueuedRewrite, StorageGoal, storage_goal
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
-from metaraft.rows.rewrites import find_queued
+from metaraft.rows.rewrites import find_rewrite_queue_entry
 from metaraft.rows.schema import (
     REVISION_MAX,
     UPLOAD_ID_BYTES,
     Conversion,
     Kind,
     PartRows,
-    Trash,
+    TrashRow,
     bucket_key,
-    conversion_bucket,
+    bucket_key_of_conversion,
     conversion_key,
     part_key,
     part_number,
-    parts_key,
+    prefix_range_end,
     scheme_bytes,
     space_key,
-    successor,
+    upload_parts_prefix,
 )
 from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
-from metaraft.state.disks import note_grown
+from metaraft.state.disks import record_more_replicas_needed
 from metaraft.state.references import count_references, move_references
-from metaraft.state.rewrite_queue import forget_done, set_queued, unqueue
+from metaraft.state.rewrite_queue import remove_from_rewrite_queue, reset_finished_rewrites, update_rewrite_queue_entry
 from metaraft.state.trash import add_trash, find_assembly
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -68,61 +69,62 @@ _decode_upload = msgspec.msgpack.Decoder(Upload).decode
 _decode_conversion = msgspec.msgpack.Decoder(Conversion).decode
 
 
-def convert_bucket(counters: Counters, bucket: Bucket) -> None:
+def start_bucket_conversion(counters: Counters, bucket: Bucket) -> None:
     """Start or restart converting all versions and uploads of a bucket to its current storage settings."""
-    forget_done(counters, bucket)
+    reset_finished_rewrites(counters, bucket)
     for number, kind in enumerate((Kind.PAST, Kind.VERSION, Kind.UPLOAD), REVISION_MAX - 2):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
-        if kind == Kind.PAST and counters.rows.first(start, successor(start)) is None:
+        if kind == Kind.PAST and counters.rows.first(start, prefix_range_end(start)) is None:
             continue  # for compatibility: earlier releases write no CONVERSION row for PAST rows
         row_key = conversion_key(bucket.space, bucket.bucket_id, number)
-        counters.rows.put(row_key, encode_row(Conversion(start, successor(start))))
+        counters.rows.put(row_key, encode_row(Conversion(start, prefix_range_end(start))))
 
 
-def convert_version(counters: Counters, bucket: Bucket, row_key: bytes, revision: int) -> None:
+def start_version_conversion(counters: Counters, bucket: Bucket, row_key: bytes, revision: int) -> None:
     """Start or restart converting one version to the storage settings that apply to it."""
     conversion = Conversion(row_key, row_key + b"\x00")
     counters.rows.put(conversion_key(bucket.space, bucket.bucket_id, revision), encode_row(conversion))
 
 
-def convert(counters: Counters, space: int, command: Convert) -> Result:
+def convert_batch(counters: Counters, space: int, command: ConvertChunks) -> Result:
     """Convert one batch of the versions and uploads in the CONVERSION rows to the scheme of their bucket.
 
     Each row read, part read and reference moved counts against `command.limit`. The last part may exceed the limit.
     """
     start = space_key(space, Kind.CONVERSION)
-    stop = successor(start)
+    stop = prefix_range_end(start)
     row = counters.rows.first(start, stop)
     if row is None:
-        return Converted(0, more=False)
+        return ChunksConverted(0, more=False)
     step = _ConversionStep(counters, space, min(max(command.limit, 1), ROWS_MAX))
     while row is not None and step.left > 0:
         key, value = row
-        stored = counters.rows.get(conversion_bucket(key))
+        stored = counters.rows.get(bucket_key_of_conversion(key))
         rest = None if stored is None else step.convert(decode_bucket(stored), _decode_conversion(value))
         if rest is None:
             counters.rows.delete(key)
         else:
             counters.rows.put(key, encode_row(rest))
         row = counters.rows.first(start, stop)
-    add_trash(counters, space, step.revision, Trash(0, "", 0, (), tuple(step.drafts)))
-    if step.lacking:
-        note_grown(counters, space, step.revision)
-    return Converted(step.moved, more=row is not None)
+    add_trash(counters, space, step.revision, TrashRow(0, "", 0, (), tuple(step.obsolete_drafts)))
+    if step.has_under_replicated:
+        record_more_replicas_needed(counters, space, step.revision)
+    return ChunksConverted(step.moved, more=row is not None)
 
 
 class _ConversionStep:
-    """Carries out one `Convert` command, which converts a limited batch. `left` is the unused part of that limit."""
+    """Carries out one `ConvertChunks` command, which converts a limited batch. `left` is the unused part of that
+    limit."""
 
     def __init__(self, counters: Counters, space: int, limit: int) -> None:
         self._counters = counters
         self._space = space
         self._needs_rewrite = False  # whether the version being converted must be queued for a rewrite
-        self.revision = counters.revise(space)
+        self.revision = counters.next_revision(space)
         self.left = limit
         self.moved = 0
-        self.lacking = False
-        self.drafts: list[PartRows] = []  # parts of unfinished rewrites that are obsolete and go to the trash
+        self.has_under_replicated = False
+        self.obsolete_drafts: list[PartRows] = []  # parts of unfinished rewrites that are obsolete and go to the trash
 
     def convert(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
         """Convert rows until the limit is used up. Returns the remaining conversion, or None if it is complete."""
@@ -145,46 +147,50 @@ class _ConversionStep:
         """
         if key[0] == Kind.UPLOAD:
             upload_id = key[-UPLOAD_ID_BYTES:]
-            stop = successor(parts_key(self._space, upload_id))
+            stop = prefix_range_end(upload_parts_prefix(self._space, upload_id))
             heads = self._counters.rows.scan(part_key(self._space, upload_id, done + 1), stop)
             numbers = [part_number(part) for part, _ in islice(heads, self.left + 1)]
-            return self._convert_parts(goal_of(bucket, _decode_upload(value)), upload_id, numbers, shared=False)
+            return self._convert_upload_parts(
+                storage_goal(bucket, _decode_upload(value)), upload_id, numbers, shared=False
+            )
         version = _decode_version(value)
-        goal, queued = goal_of(bucket, version), find_queued(self._counters.rows, key)
+        goal, queued = storage_goal(bucket, version), find_rewrite_queue_entry(self._counters.rows, key)
         if queued is not None and queued.goal != goal:
-            self.drafts += unqueue(self._counters, bucket, key)
+            self.obsolete_drafts += remove_from_rewrite_queue(self._counters, bucket, key)
         self._needs_rewrite = goal.needs_new_chunks
         rest = self._convert_body(bucket, goal, key, version, done)
         if self._needs_rewrite and (queued is None or queued.goal != goal):
-            set_queued(self._counters, bucket, key, None, Queued(goal, version.size))
+            update_rewrite_queue_entry(self._counters, bucket, key, None, QueuedRewrite(goal, version.size))
         return rest
 
-    def _convert_body(self, bucket: Bucket, goal: Goal, key: bytes, version: Version, done: int) -> int | None:
+    def _convert_body(self, bucket: Bucket, goal: StorageGoal, key: bytes, version: Version, done: int) -> int | None:
         match version.body:
             case Parts(parts):
-                self._convert_stored(goal, key, version, parts)
-            case Assembled(upload_id, parts):
+                self._convert_embedded_parts(goal, key, version, parts)
+            case AssembledBody(upload_id, parts):
                 assembly = find_assembly(self._counters, self._space, upload_id)
                 assert assembly is not None, "a version has its parts"
                 shared = assembly.count > 1 and assembly.bucket_id != bucket.bucket_id
                 numbers = [number for number, _ in parts if number > done]
-                return self._convert_parts(goal, upload_id, numbers, shared=shared)
+                return self._convert_upload_parts(goal, upload_id, numbers, shared=shared)
             case _:
                 pass
         return None
 
-    def _convert_stored(self, goal: Goal, key: bytes, version: Version, parts: tuple[Part, ...]) -> None:
+    def _convert_embedded_parts(self, goal: StorageGoal, key: bytes, version: Version, parts: tuple[Part, ...]) -> None:
         """Convert the parts that are stored inside a version's row to the scheme of `goal`."""
         converted = []
         for part in parts:
             self._needs_rewrite |= goal.needs_rewrite(part)
-            if (scheme := goal.move_to(part)) is not None:
-                self._move(count_references((part,)), scheme)
+            if (scheme := goal.scheme_reachable_by_move(part)) is not None:
+                self._move_references(count_references((part,)), scheme)
             converted.append(msgspec.structs.replace(part, scheme=scheme or part.scheme))
         if (body := Parts(tuple(converted))) != version.body:
             self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=body)))
 
-    def _convert_parts(self, goal: Goal, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
+    def _convert_upload_parts(
+        self, goal: StorageGoal, upload_id: bytes, numbers: Iterable[int], *, shared: bool
+    ) -> int | None:
         """Convert the parts of a multipart upload, which are stored in separate rows.
 
         Parts that are `shared` with another bucket are only converted to a scheme with more replicas. Returns the
@@ -201,21 +207,21 @@ class _ConversionStep:
             assert row is not None, "a version or upload has its parts"
             head = decode_part_head(row)
             self._needs_rewrite |= goal.needs_rewrite(head)
-            scheme = goal.move_to(head)
+            scheme = goal.scheme_reachable_by_move(head)
             if scheme is None or (shared and head.scheme.disks > scheme.disks):
                 continue
             refs = rows.get(part_key(self._space, upload_id, number, Kind.PART_CHUNKS))
             assert refs is not None, "a part has a row of references, though it may be empty"
-            self._move(_count(head.scheme, decode_part_chunks(refs)), scheme)
+            self._move_references(_count_chunk_references(head.scheme, decode_part_chunks(refs)), scheme)
             rows.put(row_key, encode_row(msgspec.structs.replace(head, scheme=scheme)))
         return None
 
-    def _move(self, counts: Counter[tuple[bytes, bytes]], scheme: Replicated) -> None:
-        self.lacking |= move_references(self._counters, self._space, self.revision, counts, scheme)
+    def _move_references(self, counts: Counter[tuple[bytes, bytes]], scheme: Replicated) -> None:
+        self.has_under_replicated |= move_references(self._counters, self._space, self.revision, counts, scheme)
         self.moved += counts.total()
         self.left -= counts.total()
 
 
-def _count(scheme: Scheme, refs: Iterable[ChunkRef]) -> Counter[tuple[bytes, bytes]]:
+def _count_chunk_references(scheme: Scheme, refs: Iterable[ChunkRef]) -> Counter[tuple[bytes, bytes]]:
     in_key = scheme_bytes(scheme)
     return Counter((in_key, ref.chunk_id) for ref in refs)

@@ -13,25 +13,25 @@ from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import Zones
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import FeedCache
-from metaraft.rows.lookups import access_changes, bucket_row, decode_bucket, disks_of
+from metaraft.rows.lookups import access_changes, all_disks, bucket_row, decode_bucket
 from metaraft.rows.quotas import bucket_quota_key, quotas_of
-from metaraft.rows.savings import saving_key
+from metaraft.rows.savings import compression_saving_key
 from metaraft.rows.schema import (
     ACCESS_CHANGES_KEY,
     DISK_ID_BYTES,
     STATE_KEY,
+    BucketNameRow,
     Kind,
-    Name,
     Rows,
     Space,
     State,
     bucket_key,
+    bucket_name_key,
     disk_key,
-    name_key,
-    owner_key,
-    prefix,
+    kind_prefix,
+    owner_usage_key,
+    prefix_range_end,
     space_key,
-    successor,
 )
 
 OWNER_BYTES_MAX = 255
@@ -58,14 +58,14 @@ class Counters:
     envelope: Envelope
     """The command that is being applied."""
 
-    has_ended_rest = False
+    has_woken_stewards = False
     """Whether the last `RenewShare` command ended the idle period of a steward. The value is not stored in any row."""
 
     def __init__(self, rows: Rows) -> None:
         self.rows = rows
-        self.disks = {disk.disk_id: disk for disk in disks_of(rows)}
-        self.zones = Zones.of(self.disks.values())
-        self.durable: dict[tuple[Scheme, tuple[bytes, ...], int], bytes] = {}
+        self.disks = {disk.disk_id: disk for disk in all_disks(rows)}
+        self.zones = Zones.from_disks(self.disks.values())
+        self.durable_placements: dict[tuple[Scheme, tuple[bytes, ...], int], bytes] = {}
         """Caches the combinations of scheme, holders and feature level that were found durable with the current
         `zones`. The values are the `scheme_bytes` of the scheme."""
         self.load()
@@ -76,17 +76,17 @@ class Counters:
         rows = self.rows
         state = rows.get(STATE_KEY)
         self.state = State() if state is None else _decode_state(state)
-        start = prefix(Kind.SPACE)
-        spaces = rows.scan(start, successor(start))
+        start = kind_prefix(Kind.SPACE)
+        spaces = rows.scan(start, prefix_range_end(start))
         self.spaces = {int.from_bytes(key[1:], "big"): _decode_space(value) for key, value in spaces}
         self.access_changes = self._stored_changes = access_changes(rows)
         self.feeds = FeedCache(rows)
         self._changed_spaces: set[int] = set()
         self._usage: dict[tuple[int, int, str], list[int]] = {}
-        self._kept: dict[bytes, list[int]] = {}
+        self._usage_row_changes: dict[bytes, list[int]] = {}
         self._buckets: dict[str, Bucket | None] = {}
 
-    def revise(self, space: int) -> int:
+    def next_revision(self, space: int) -> int:
         """Increment the revision of a space, for a new mutation, and return it."""
         row = self.spaces[space]
         row.revision += 1
@@ -97,15 +97,15 @@ class Counters:
         """Return the newest revision of a space."""
         return self.spaces[space].revision
 
-    def revise_access(self) -> None:
+    def bump_access_revision(self) -> None:
         """Increment the access revision, because the current command changes access rules.
 
-        The state machine calls `note_subjects` after the command.
+        The state machine calls `record_access_changes` after the command.
         """
         if self.state.level >= 2:
             self.state.access_revision += 1
 
-    def note_subjects(self, subjects: Subjects) -> None:
+    def record_access_changes(self, subjects: Subjects) -> None:
         """Record whose access rules the current command has changed, such as a user's or a bucket's.
 
         The access revision advances by one for each subject.
@@ -114,7 +114,7 @@ class Counters:
             self.state.access_revision = self.access_changes.revision + len(subjects)
         else:
             subjects = ()
-        self.access_changes = self.access_changes.extended(self.state.access_revision, subjects)
+        self.access_changes = self.access_changes.extended_to(self.state.access_revision, subjects)
 
     def horizon(self, space: int) -> int:
         """Return the garbage collection horizon of a space.
@@ -138,7 +138,7 @@ class Counters:
             self._buckets[name] = None if row is None else decode_bucket(row)
         return self._buckets[name]
 
-    def bucket_of(self, space: int, name: str, bucket_id: int | None = None) -> Bucket | Failed:
+    def bucket_in_space(self, space: int, name: str, bucket_id: int | None = None) -> Bucket | Failed:
         """Return the bucket with this name in a space.
 
         Returns the error NoSuchBucket if there is none, or if `bucket_id` is given and the bucket has another id.
@@ -150,11 +150,11 @@ class Counters:
 
     def add_bucket(self, bucket: Bucket) -> None:
         """Insert the row of a new bucket, and the row that maps its name to its id."""
-        self.rows.insert(name_key(bucket.name), encode_row(Name(bucket.space, bucket.bucket_id)))
+        self.rows.insert(bucket_name_key(bucket.name), encode_row(BucketNameRow(bucket.space, bucket.bucket_id)))
         self.rows.insert(bucket_key(bucket.space, bucket.bucket_id), encode_row(bucket))
         self.state.next_bucket_id += 1
         self.state.buckets += 1
-        self.revise_access()
+        self.bump_access_revision()
         self._buckets.pop(bucket.name, None)
 
     def put_bucket(self, bucket: Bucket) -> None:
@@ -166,10 +166,10 @@ class Counters:
         """Delete the rows of a bucket, of its name and of its quota."""
         if self.rows.get(bucket_quota_key(bucket)) is not None:
             self.rows.delete(bucket_quota_key(bucket))
-        self.rows.delete(name_key(bucket.name))
+        self.rows.delete(bucket_name_key(bucket.name))
         self.rows.delete(bucket_key(bucket.space, bucket.bucket_id))
         self.state.buckets -= 1
-        self.revise_access()
+        self.bump_access_revision()
         self._buckets.pop(bucket.name, None)
 
     def put_disk(self, disk: Disk) -> None:
@@ -178,9 +178,9 @@ class Counters:
         self.rows.put(disk_key(disk.disk_id), encode_row(disk))
         self.disks[disk.disk_id] = disk
         self.state.host_changes += self.state.level >= 3
-        self.zones, self.durable = Zones.of(self.disks.values()), {}
+        self.zones, self.durable_placements = Zones.from_disks(self.disks.values()), {}
 
-    def registered(self, disk_id: bytes) -> bool:
+    def is_disk_registered(self, disk_id: bytes) -> bool:
         """Return whether a disk is registered and not removed. Only replicas and acknowledgements of such disks
         count."""
         disk = self.disks.get(disk_id)
@@ -192,25 +192,25 @@ class Counters:
         counted[0] += size
         counted[1] += objects
         if bucket.limited:
-            self.charge(bucket, size, objects)
+            self.charge_quotas(bucket, size, objects)
 
-    def add_preserved(self, key: bytes, size: int, objects: int) -> None:
+    def add_to_usage_row(self, key: bytes, size: int, objects: int) -> None:
         """Add bytes and objects, which may be negative, to the usage total in the row `key`.
 
         The row is a total for snapshots (KEPT), for restored versions (TWIN) or for compression (SAVING).
         """
-        counted = self._kept.setdefault(key, [0, 0])
+        counted = self._usage_row_changes.setdefault(key, [0, 0])
         counted[0] += size
         counted[1] += objects
 
-    def add_saving(self, bucket: Bucket, version: Version, sign: int) -> None:
+    def add_compression_saving(self, bucket: Bucket, version: Version, sign: int) -> None:
         """Add the bytes that compression saves in a version to the totals of its bucket and its space. If `sign` is -1,
         subtract them."""
         if saved_bytes := version.saved_bytes:
             for bucket_id in (bucket.bucket_id, None):
-                self.add_preserved(saving_key(bucket.space, bucket_id), sign * saved_bytes, 0)
+                self.add_to_usage_row(compression_saving_key(bucket.space, bucket_id), sign * saved_bytes, 0)
 
-    def charge(self, bucket: Bucket, size: int, objects: int = 0) -> None:
+    def charge_quotas(self, bucket: Bucket, size: int, objects: int = 0) -> None:
         """Add bytes and objects, which may be negative, to the usage of the quotas that apply to a bucket."""
         for key, quota in quotas_of(self.rows, bucket):
             used = Usage(quota.used.bytes + size, quota.used.objects + objects)
@@ -224,11 +224,11 @@ class Counters:
         self._changed_spaces.clear()
         for (space, bucket_id, owner), (size, objects) in self._usage.items():
             self._write_usage(bucket_key(space, bucket_id, Kind.BUCKET_USAGE), size, objects)
-            self._write_usage(owner_key(space, owner), size, objects)
+            self._write_usage(owner_usage_key(space, owner), size, objects)
         self._usage.clear()
-        for key, (size, objects) in self._kept.items():
+        for key, (size, objects) in self._usage_row_changes.items():
             self._write_usage(key, size, objects)
-        self._kept.clear()
+        self._usage_row_changes.clear()
         self.feeds.flush()
         if self.access_changes is not self._stored_changes and self.state.level >= 3:
             rows.put(ACCESS_CHANGES_KEY, _encode(self.access_changes.subjects))

@@ -3,7 +3,7 @@
 Rules:
 * An empty disk always gets a new id (`chunkd.store.layout`), so no chunk row lists it for replicas that it has lost.
 * A replaced disk gets the state `removed`, and its replicas and acknowledgements stop counting immediately. Chunk rows
-  still list the disk until they are rewritten, so code that reads holders must check `Counters.registered`.
+  still list the disk until they are rewritten, so code that reads holders must check `Counters.is_disk_registered`.
 * A removed disk may return in place of the disk that replaced it. The returned disk still has every chunk whose row
   lists it, for two reasons. Removed disks get no requests to delete chunks. And a row drops removed disks when its
   chunk is marked as garbage or referenced again.
@@ -12,8 +12,15 @@ Rules:
 import msgspec
 
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, RenameZone, ReplaceDisk
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
+from metaraft.protocol.commands.disks import (
+    ChangeDisk,
+    RecordDiskDown,
+    RegisterDisk,
+    RemoveDisk,
+    RenameZone,
+    ReplaceDisk,
+)
+from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, UnderReplicated
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.encoding import encode_row
@@ -32,7 +39,7 @@ def register_disk(counters: Counters, space: int, command: RegisterDisk) -> Resu
     """Register a new disk. For a known disk, update only its location and weight."""
     disk = command.disk
     known = counters.disks.get(disk.disk_id)
-    invalid = _invalid(disk) or (_too_many(counters) if known is None else None)
+    invalid = _check_disk_fields(disk) or (_check_disk_limit(counters) if known is None else None)
     if invalid is not None:
         return invalid
     state, since, seat = ("active", None, b"") if known is None else (known.state, known.down_since_ms, known.seat)
@@ -44,7 +51,7 @@ def register_disk(counters: Counters, space: int, command: RegisterDisk) -> Resu
     if renewed == known:
         return Done(counters.revision(space))
     counters.put_disk(renewed)
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
 def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result:
@@ -53,21 +60,21 @@ def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result
     The new disk joins the storage class of the old disk.
     """
     disk, old = command.disk, counters.disks.get(command.disk_id)
-    invalid = _invalid(disk)
+    invalid = _check_disk_fields(disk)
     if invalid is not None:
         return invalid
     if old is None or old.state == "removed":
         return refused("NoSuchDisk", f"there is no disk {command.disk_id.hex()} that could be replaced")
-    if counters.registered(disk.disk_id):
+    if counters.is_disk_registered(disk.disk_id):
         return refused("DiskExists", f"disk {disk.disk_id.hex()} is in use already")
-    changed = _others_changed(counters, command.others)
+    changed = _check_disks_still_registered(counters, command.others)
     if changed is not None:
         return changed
     counters.put_disk(msgspec.structs.replace(old, state="removed", down_since_ms=None))
     seat = old.seat or old.disk_id
     seat = b"" if seat == disk.disk_id else seat  # the original disk has returned to its own position
     counters.put_disk(msgspec.structs.replace(disk, state="active", down_since_ms=None, seat=seat, pool=old.pool))
-    return _recount(counters, space)
+    return _request_replica_scan(counters, space)
 
 
 def change_disk(counters: Counters, space: int, command: ChangeDisk) -> Result:
@@ -77,13 +84,13 @@ def change_disk(counters: Counters, space: int, command: ChangeDisk) -> Result:
         return _no_such_disk(command.disk_id)
     changes = {name: getattr(command, name) for name in ("weight", "zone", "state", "capacity", "drive")}
     changed = msgspec.structs.replace(disk, **{name: value for name, value in changes.items() if value is not None})
-    invalid = _invalid(changed)
+    invalid = _check_disk_fields(changed)
     if invalid is not None:
         return invalid
     if changed == disk:
         return Done(counters.revision(space))
     counters.put_disk(changed)
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
 def rename_zone(counters: Counters, space: int, command: RenameZone) -> Result:
@@ -97,11 +104,11 @@ def rename_zone(counters: Counters, space: int, command: RenameZone) -> Result:
         return Done(counters.revision(space))
     if any(disk.zone == command.name and disk.state != "removed" for disk in disks):
         return refused("ZoneExists", f"there is a zone {command.name} already")
-    if (invalid := _invalid(renamed[0])) is not None:
+    if (invalid := _check_disk_fields(renamed[0])) is not None:
         return invalid
     for disk in renamed:
         counters.put_disk(disk)
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
 def remove_disk(counters: Counters, space: int, command: RemoveDisk) -> Result:
@@ -113,15 +120,15 @@ def remove_disk(counters: Counters, space: int, command: RemoveDisk) -> Result:
         return Done(counters.revision(space))
     if command.restore:
         counters.put_disk(msgspec.structs.replace(disk, state="active" if command.active else "draining"))
-        return _recount(counters, space)
-    changed = _others_changed(counters, command.others)
+        return _request_replica_scan(counters, space)
+    changed = _check_disks_still_registered(counters, command.others)
     if changed is not None:
         return changed
     counters.put_disk(msgspec.structs.replace(disk, state="removed", down_since_ms=None))
-    return _recount(counters, space)
+    return _request_replica_scan(counters, space)
 
 
-def note_down(counters: Counters, space: int, command: NoteDown) -> Result:
+def record_disk_down(counters: Counters, space: int, command: RecordDiskDown) -> Result:
     """Record the time since which a disk's daemon has not responded."""
     disk = counters.disks.get(command.disk_id)
     if disk is None or disk.state == "removed":
@@ -129,35 +136,35 @@ def note_down(counters: Counters, space: int, command: NoteDown) -> Result:
     if disk.down_since_ms == command.since_ms:
         return Done(counters.revision(space))
     counters.put_disk(msgspec.structs.replace(disk, down_since_ms=command.since_ms))
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
-def report_repair(counters: Counters, space: int, command: ReportRepair) -> Result:
+def record_repair_progress(counters: Counters, space: int, command: ReportRepair) -> Result:
     """Store the repair progress that a steward reports."""
     counters.rows.put(space_key(space, Kind.REPAIR), encode_row(command.progress))
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
 def _no_such_disk(disk_id: bytes) -> Failed:
     return refused("NoSuchDisk", f"there is no disk {disk_id.hex()} in use")
 
 
-def _others_changed(counters: Counters, others: tuple[bytes, ...]) -> Failed | None:
+def _check_disks_still_registered(counters: Counters, others: tuple[bytes, ...]) -> Failed | None:
     for other in others:
-        if not counters.registered(other):
+        if not counters.is_disk_registered(other):
             message = f"disk {other.hex()}, which has replicas of the same chunks, was replaced meanwhile"
             return refused("DisksChanged", message)
     return None
 
 
-def _recount(counters: Counters, space: int) -> Done:
+def _request_replica_scan(counters: Counters, space: int) -> Done:
     """Record that a replica scan is needed, because a disk was removed, replaced or restored."""
-    revision = counters.revise(space)
+    revision = counters.next_revision(space)
     counters.rows.put(space_key(space, Kind.UNDER_REPLICATED), encode_row(UnderReplicated(revision)))
     return Done(revision)
 
 
-def note_grown(counters: Counters, space: int, revision: int) -> None:
+def record_more_replicas_needed(counters: Counters, space: int, revision: int) -> None:
     """Record that chunks were converted to a scheme that needs more replicas than they have.
 
     After that, only a replica scan that starts at `revision` or later can show that no chunk is under-replicated.
@@ -168,7 +175,7 @@ def note_grown(counters: Counters, space: int, revision: int) -> None:
     counters.rows.put(key, encode_row(msgspec.structs.replace(before, grown=revision)))
 
 
-def count_under_replicated(counters: Counters, space: int, command: CountUnderReplicated) -> Result:
+def record_replica_scan_result(counters: Counters, space: int, command: RecordUnderReplicated) -> Result:
     """Store the number of under-replicated chunks that a replica scan has found, or delete the row if there are none.
 
     Returns the error DisksChanged if a disk was replaced after the scan had started.
@@ -190,10 +197,10 @@ def count_under_replicated(counters: Counters, space: int, command: CountUnderRe
         counters.rows.put(key, encode_row(after))
     else:
         return Done(counters.revision(space))
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
-def _invalid(disk: Disk) -> Failed | None:
+def _check_disk_fields(disk: Disk) -> Failed | None:
     if len(disk.disk_id) != DISK_ID_BYTES:
         return refused("InvalidDisk", f"a disk id has {DISK_ID_BYTES} bytes, not {len(disk.disk_id)}")
     for name in (disk.node, disk.zone):
@@ -204,7 +211,7 @@ def _invalid(disk: Disk) -> Failed | None:
     return None
 
 
-def _too_many(counters: Counters) -> Failed | None:
+def _check_disk_limit(counters: Counters) -> Failed | None:
     count = sum(disk.state != "removed" for disk in counters.disks.values())
     if count < DISKS_MAX:
         return None

@@ -19,17 +19,17 @@ from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.edges import all_edges, edge_key, find_edge
 from metaraft.rows.encoding import encode_row
-from metaraft.state.feed.changes import feed_on
+from metaraft.state.feed.changes import get_enabled_feed
 from metaraft.state.feed.counters import Counters
-from metaraft.state.feed.subscriptions import settle_feed, start_feed
+from metaraft.state.feed.subscriptions import ensure_feed_enabled, update_feed_state
 
-_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{EDGE_NAME_BYTES_MAX - 1}}}")
+_EDGE_NAME_PATTERN = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{EDGE_NAME_BYTES_MAX - 1}}}")
 
 
 def add_edge(counters: Counters, space: int, command: AddEdge) -> Result:
     """Register an edge server."""
     name = command.name
-    if not _NAME.fullmatch(name):
+    if not _EDGE_NAME_PATTERN.fullmatch(name):
         allowed = f"1 to {EDGE_NAME_BYTES_MAX} letters, digits, dots, hyphens and underscores"
         return refused("InvalidArgument", f"an edge's name has {allowed}, unlike {name[:100]!r}")
     if find_edge(counters.rows, name) is not None:
@@ -37,7 +37,7 @@ def add_edge(counters: Counters, space: int, command: AddEdge) -> Result:
     if len(all_edges(counters.rows)) >= EDGES_MAX:
         return refused("TooManyEdges", f"a cluster has at most {EDGES_MAX} edges")
     counters.rows.insert(edge_key(name), encode_row(Edge(name, command.digest, counters.state.date_ms)))
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))
 
 
 def remove_edge(counters: Counters, space: int, command: RemoveEdge) -> Result:
@@ -46,11 +46,11 @@ def remove_edge(counters: Counters, space: int, command: RemoveEdge) -> Result:
     if find_edge(counters.rows, command.name) is None:
         return _no_such_edge(command.name)
     counters.rows.delete(edge_key(command.name))
-    counters.revise_access()
-    return Done(counters.revise(space))
+    counters.bump_access_revision()
+    return Done(counters.next_revision(space))
 
 
-def report_edge(counters: Counters, space: int, command: ReportEdge) -> Result:
+def record_edge_report(counters: Counters, space: int, command: ReportEdge) -> Result:
     """Store the status report of an edge server."""
     edge = find_edge(counters.rows, command.name)
     if edge is None:
@@ -70,21 +70,21 @@ def set_caching(counters: Counters, bucket: Bucket, command: SetCaching) -> Resu
     if (size := len(cache_control.encode())) > CACHE_CONTROL_BYTES_MAX:
         message = f"a default Cache-Control has at most {CACHE_CONTROL_BYTES_MAX} bytes, not {size}"
         return refused("InvalidArgument", message)
-    purge_responses(counters, bucket)
+    purge_edge_caches(counters, bucket)
     changed = replace(bucket, cache_control=cache_control, edge_responses=allowed)
     counters.put_bucket(changed)
     if allowed != bucket.edge_responses:
-        feed = start_feed(counters, changed)
+        feed = ensure_feed_enabled(counters, changed)
         feed.edges = allowed
-        settle_feed(counters, bucket.space, feed)
-    return Done(counters.revise(bucket.space))
+        update_feed_state(counters, bucket.space, feed)
+    return Done(counters.next_revision(bucket.space))
 
 
-def purge_responses(counters: Counters, bucket: Bucket) -> None:
+def purge_edge_caches(counters: Counters, bucket: Bucket) -> None:
     """Make the edges evict all cached responses of a bucket, if the bucket allows edges to cache responses."""
     if bucket.edge_responses:
-        revision = feed_on(counters, bucket).purged = counters.revise(bucket.space)
-        counters.feeds.announce(bucket.space, bucket.bucket_id, revision)
+        revision = get_enabled_feed(counters, bucket).purged = counters.next_revision(bucket.space)
+        counters.feeds.mark_changed(bucket.space, bucket.bucket_id, revision)
 
 
 def _no_such_edge(name: str) -> Failed:

@@ -1,27 +1,28 @@
 """Counts the object versions and uploads whose keys are wrapped by each version of a named key. Does no I/O.
 
-* All code that writes or deletes the row of a version or an upload calls `recount`, so the counts are exact.
-* All code that stores a wrapped key calls `unusable_key` first. So a removed key never gains new uses.
+* All code that writes or deletes the row of a version or an upload calls `update_key_use_counts`, so the counts are
+  exact.
+* All code that stores a wrapped key calls `check_named_key_usable` first. So a removed key never gains new uses.
 """
 
 from msgspec.structs import replace
 
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Upload, Version
-from metaraft.protocol.named_keys import KeyUse
+from metaraft.protocol.named_keys import KeyVersionUsage
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.named_keys import decode_use, find_named_key, key_use_key
+from metaraft.rows.named_keys import decode_use, find_named_key, key_use_row_key
 from metaraft.state.counters import Counters
 
 
-def unusable_key(counters: Counters, encryption: Encryption | None) -> Failed | None:
+def check_named_key_usable(counters: Counters, encryption: Encryption | None) -> Failed | None:
     """Return an error if the named key that `encryption` uses cannot be used for a write, or None.
 
     The error is NoSuchNamedKey if the key was removed, NamedKeyDisabled if it is disabled, and NamedKeyChanged if it
     was rotated in the meantime.
     """
-    wrapped = None if encryption is None else encryption.by_named_key
+    wrapped = None if encryption is None else encryption.key_wrapped_by_named_key
     if wrapped is None:
         return None
     key = find_named_key(counters.rows, wrapped.name)
@@ -29,26 +30,26 @@ def unusable_key(counters: Counters, encryption: Encryption | None) -> Failed | 
         return refused("NoSuchNamedKey", f"the key {wrapped.name[:200]!r} has been removed")
     if not key.enabled:
         return refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
-    if key.version_of(wrapped) is None:
+    if key.wrapping_version(wrapped) is None:
         return Failed("unavailable", "NamedKeyChanged", f"the key {key.name!r} has been rotated meanwhile; try again")
     return None
 
 
-def recount(counters: Counters, old: Version | Upload | None, new: Version | Upload | None) -> None:
+def update_key_use_counts(counters: Counters, old: Version | Upload | None, new: Version | Upload | None) -> None:
     """Update the use counts of named keys when the row `old` is replaced by `new`. None stands for no row."""
     if old is not None and old.encryption is not None:
-        _count(counters, old, old.encryption, -1)
+        _add_to_key_use_count(counters, old, old.encryption, -1)
     if new is not None and new.encryption is not None:
-        _count(counters, new, new.encryption, 1)
+        _add_to_key_use_count(counters, new, new.encryption, 1)
 
 
-def _count(counters: Counters, row: Version | Upload, encryption: Encryption, step: int) -> None:
-    wrapped = encryption.by_named_key
+def _add_to_key_use_count(counters: Counters, row: Version | Upload, encryption: Encryption, step: int) -> None:
+    wrapped = encryption.key_wrapped_by_named_key
     if wrapped is None:
         return
-    row_key = key_use_key(wrapped.name, wrapped.key_id, wrapped.version)
+    row_key = key_use_row_key(wrapped.name, wrapped.key_id, wrapped.version)
     stored = counters.rows.get(row_key)
-    use = KeyUse(wrapped.key_id, wrapped.version) if stored is None else decode_use(stored)
+    use = KeyVersionUsage(wrapped.key_id, wrapped.version) if stored is None else decode_use(stored)
     if isinstance(row, Upload):
         use = replace(use, uploads=use.uploads + step)
     else:

@@ -24,7 +24,7 @@ from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import Failed, LeaseGranted, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEASE_KEY, LeaseRow
-from metaraft.rows.slices import shares_of
+from metaraft.rows.slices import read_steward_shares
 from metaraft.state.counters import Counters
 
 HOLDER_BYTES_MAX = 255
@@ -46,10 +46,10 @@ def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Res
 
     The command has the epoch 0 to acquire the lease, and the current epoch to renew it.
     """
-    if (failed := invalid_holder(command.holder)) is not None:
+    if (failed := invalid_steward_name(command.holder)) is not None:
         return failed
-    if _has_shares(counters):
-        message = f"{lease_of(counters).holder} has the latest lease; only a steward that knows level 4 gets the next"
+    if _has_unexpired_shares(counters):
+        message = f"{read_lease(counters).holder} has the latest lease; only a steward that knows level 4 gets the next"
         return refused("StewardshipHeld", message)
     return grant_lease(counters, command.holder, command.epoch)
 
@@ -60,18 +60,18 @@ def grant_lease(counters: Counters, holder: str, epoch: int, rest_ms: int = 0) -
     Returns the error StewardshipHeld if the lease is held by another steward or under another epoch.
     """
     now_ms = counters.state.state_time_ms
-    lease = lease_of(counters)
+    lease = read_lease(counters)
     if epoch == 0:
-        if lease.holder and is_current(counters, lease.renewed_ms):
-            return _refuse_lease(lease, now_ms)
+        if lease.holder and is_unexpired(counters, lease.renewed_ms):
+            return _lease_held_error(lease, now_ms)
         epoch = lease.epoch + 1
     elif (epoch, holder) != (lease.epoch, lease.holder):
-        return _refuse_lease(lease, now_ms)
+        return _lease_held_error(lease, now_ms)
     counters.rows.put(LEASE_KEY, encode_row(LeaseRow(epoch, holder, now_ms + rest_ms)))
     return LeaseGranted(epoch)
 
 
-def invalid_holder(holder: str) -> Failed | None:
+def invalid_steward_name(holder: str) -> Failed | None:
     """Return an error if a steward's name is empty or too long, or None."""
     size = len(holder.encode())
     if not 0 < size <= HOLDER_BYTES_MAX:
@@ -79,16 +79,16 @@ def invalid_holder(holder: str) -> Failed | None:
     return None
 
 
-def is_current(counters: Counters, renewed_ms: int) -> bool:
+def is_unexpired(counters: Counters, renewed_ms: int) -> bool:
     """Return whether a lease or a share that was last renewed at `renewed_ms` is still valid."""
     return counters.state.state_time_ms - renewed_ms < STEWARD_LEASE_MS
 
 
-def fenced[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
+def fenced_by_lease[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
     """Wrap a command handler so that a command with an outdated lease epoch fails with StaleSteward."""
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
-        if command.epoch and command.epoch != (epoch := lease_of(counters).epoch):
+        if command.epoch and command.epoch != (epoch := read_lease(counters).epoch):
             message = f"the command is of the steward of epoch {command.epoch}; the present epoch is {epoch}"
             return refused("StaleSteward", message)
         return apply(counters, space, command)
@@ -96,16 +96,16 @@ def fenced[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callabl
     return apply_fenced
 
 
-def lease_of(counters: Counters) -> LeaseRow:
+def read_lease(counters: Counters) -> LeaseRow:
     row = counters.rows.get(LEASE_KEY)
     return LeaseRow() if row is None else _decode(row)
 
 
-def _has_shares(counters: Counters) -> bool:
-    return any(is_current(counters, one.renewed_ms) for one in shares_of(counters.rows).held)
+def _has_unexpired_shares(counters: Counters) -> bool:
+    return any(is_unexpired(counters, one.renewed_ms) for one in read_steward_shares(counters.rows).held)
 
 
-def _refuse_lease(lease: LeaseRow, now_ms: int) -> Failed:
+def _lease_held_error(lease: LeaseRow, now_ms: int) -> Failed:
     if not lease.holder:
         return refused("StewardshipHeld", "nobody holds the stewardship; it is taken with epoch 0")
     message = f"{lease.holder} holds the stewardship in epoch {lease.epoch}, renewed {now_ms - lease.renewed_ms} ms ago"

@@ -28,15 +28,15 @@ from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.iam import commands as access
-from metaraft.protocol.levels import version_needed
+from metaraft.protocol.levels import required_level
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
-from metaraft.protocol.replication import VERIFYING_LEVEL
-from metaraft.protocol.results import Dereferenced, Failed, GarbageMarked, Result, refused
+from metaraft.protocol.replication import LINK_VERIFICATION_LEVEL
+from metaraft.protocol.results import Failed, GarbageMarked, ReferencesReleased, Result, refused
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.pause import PAUSE_KEY, is_paused
-from metaraft.rows.results import KeptResults
+from metaraft.rows.results import CommandResultStore
 from metaraft.rows.schema import (
     LEVEL,
     MEMBERSHIP_KEY,
@@ -74,17 +74,17 @@ from metaraft.state import (
 )
 from metaraft.state.bucket_snapshots.history import set_history
 from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot, set_schedules
-from metaraft.state.bucket_snapshots.trimming import erase_key, tend_snapshots
+from metaraft.state.bucket_snapshots.trimming import erase_key_from_snapshots, maintain_snapshots
 from metaraft.state.classes import add_class, remove_class, set_class_disks
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.feed import subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.jobs import advance_job, rename_prefix, set_job_state, start_job
-from metaraft.state.lease import fenced
-from metaraft.state.node_keys import set_host_state, set_registry, set_shared_files
-from metaraft.state.slices import fenced_by_lease_or_share, fenced_by_share, renew_share, reserve_time
-from metaraft.state.transactions import check_object, rename_object, transact
+from metaraft.state.lease import fenced_by_lease
+from metaraft.state.node_keys import set_host_state, set_key_registry, set_shared_files
+from metaraft.state.slices import fenced_by_lease_or_share, fenced_by_share, renew_share, reserve_rate_time
+from metaraft.state.transactions import apply_transaction, check_object_condition, rename_object
 
 RESULT_KEPT_MS = 60_000
 """How long the result of a command is kept for retries after the command's deadline, `not_after`."""
@@ -120,16 +120,16 @@ def decode_batch(entry: bytes) -> DecodedBatch:
         raise UnknownMeaning(f"the log has an unknown command: {error}") from error
 
 
-def _touch(counters: Counters, space: int, _command: commands.steward.Touch) -> Result:
+def _apply_no_op(counters: Counters, space: int, _command: commands.steward.Touch) -> Result:
     return Done(counters.revision(space))
 
 
-def _expire(counters: Counters, space: int, command: commands.lifecycle.Expire) -> Result:
-    fence = fenced if command.range_number is None else fenced_by_share
-    return fence(_in_bucket(lifecycle.expire))(counters, space, command)
+def _apply_fenced_expiries(counters: Counters, space: int, command: commands.lifecycle.ApplyExpiries) -> Result:
+    fence = fenced_by_lease if command.range_number is None else fenced_by_share
+    return fence(_with_bucket_lookup(lifecycle.apply_expiries))(counters, space, command)
 
 
-def _raise_level(counters: Counters, space: int, command: commands.steward.RaiseLevel) -> Result:
+def _raise_feature_level(counters: Counters, space: int, command: commands.steward.RaiseLevel) -> Result:
     level = counters.state.level
     if not 0 < command.level <= level + 1:
         return refused(
@@ -139,8 +139,8 @@ def _raise_level(counters: Counters, space: int, command: commands.steward.Raise
         raise UnknownMeaning(f"the cluster was raised to level {command.level}; this program knows up to {LEVEL}")
     if command.level > level:
         counters.state.level = command.level
-        counters.revise_access()
-        if command.level == VERIFYING_LEVEL:
+        counters.bump_access_revision()
+        if command.level == LINK_VERIFICATION_LEVEL:
             replication_verification.verify_earlier_replicas(counters, space)
     return Done(counters.revision(space))
 
@@ -153,93 +153,93 @@ def _confirm_clock(counters: Counters, space: int, command: commands.steward.Con
     return Done(counters.revision(space))
 
 
-def _resume(counters: Counters, space: int, _command: commands.steward.Resume) -> Result:
+def _resume_paused_cluster(counters: Counters, space: int, _command: commands.steward.ResumeCluster) -> Result:
     if is_paused(counters.rows):
         counters.rows.delete(PAUSE_KEY)
     return Done(counters.revision(space))
 
 
-def _in_bucket(apply: Callable[[Counters, Bucket, Any], Result]) -> Callable[[Counters, int, Any], Result]:
+def _with_bucket_lookup(apply: Callable[[Counters, Bucket, Any], Result]) -> Callable[[Counters, int, Any], Result]:
     """Wrap a command handler so that it receives the bucket that the command specifies.
 
     If that bucket does not exist, the command fails with NoSuchBucket.
     """
 
     def apply_in_bucket(counters: Counters, space: int, command: Any) -> Result:
-        bucket = counters.bucket_of(space, command.bucket)
+        bucket = counters.bucket_in_space(space, command.bucket)
         return bucket if type(bucket) is Failed else apply(counters, bucket, command)
 
     return apply_in_bucket
 
 
-def _apply(counters: Counters, space: int, command: commands.AnyCommand) -> Result:
-    return _FUNCTIONS[type(command)](counters, space, command)
+def _dispatch_command(counters: Counters, space: int, command: commands.AnyCommand) -> Result:
+    return _COMMAND_HANDLERS[type(command)](counters, space, command)
 
 
-_FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
+_COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.CreateBucket: buckets.create_bucket,
     commands.buckets.DeleteBucket: buckets.delete_bucket,
-    commands.buckets.SetVersioning: _in_bucket(buckets.set_versioning),
-    commands.buckets.SetCompression: _in_bucket(buckets.set_compression),
-    commands.buckets.SetScheme: _in_bucket(buckets.set_scheme),
-    commands.buckets.SetBucketEncryption: _in_bucket(buckets.set_bucket_encryption),
-    commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
+    commands.buckets.SetVersioning: _with_bucket_lookup(buckets.set_versioning),
+    commands.buckets.SetCompression: _with_bucket_lookup(buckets.set_compression),
+    commands.buckets.SetScheme: _with_bucket_lookup(buckets.set_scheme),
+    commands.buckets.SetBucketEncryption: _with_bucket_lookup(buckets.set_bucket_encryption),
+    commands.buckets.SetBucketSetting: _with_bucket_lookup(buckets.set_bucket_setting),
     commands.quotas.SetQuota: quotas.set_quota,
-    commands.quotas.SetRates: rates.set_rates,
+    commands.quotas.SetRateLimits: rates.set_rates,
     commands.sign_outs.SignOut: sign_outs.sign_out,
     commands.classes.AddClass: add_class,
     commands.classes.SetClassDisks: set_class_disks,
     commands.classes.RemoveClass: remove_class,
     commands.targets.SetTarget: targets.set_target,
     commands.targets.RemoveTarget: targets.remove_target,
-    commands.node_keys.SetRegistry: set_registry,
+    commands.node_keys.SetRegistry: set_key_registry,
     commands.node_keys.SetSharedFiles: set_shared_files,
     commands.node_keys.SetHostState: set_host_state,
     commands.objects.PutObject: objects.put_object,
     commands.objects.CopyObject: objects.copy_object,
-    commands.objects.DeleteObject: _in_bucket(objects.delete_object),
-    commands.objects.DeleteObjects: _in_bucket(objects.delete_objects),
-    commands.objects.SetTags: _in_bucket(objects.set_tags),
-    commands.objects.SetAcl: _in_bucket(objects.set_acl),
-    commands.transactions.Transact: partial(transact, _apply),
-    commands.transactions.CheckObject: check_object,
-    commands.transactions.RenameObject: _in_bucket(rename_object),
-    commands.locks.SetBucketLock: _in_bucket(buckets.set_bucket_lock),
-    commands.locks.SetRetention: _in_bucket(objects.set_retention),
-    commands.locks.SetLegalHold: _in_bucket(objects.set_legal_hold),
+    commands.objects.DeleteObject: _with_bucket_lookup(objects.delete_object),
+    commands.objects.DeleteObjects: _with_bucket_lookup(objects.delete_objects),
+    commands.objects.SetTags: _with_bucket_lookup(objects.set_tags),
+    commands.objects.SetAcl: _with_bucket_lookup(objects.set_acl),
+    commands.transactions.Transact: partial(apply_transaction, _dispatch_command),
+    commands.transactions.CheckObject: check_object_condition,
+    commands.transactions.RenameObject: _with_bucket_lookup(rename_object),
+    commands.locks.SetBucketLock: _with_bucket_lookup(buckets.set_bucket_lock),
+    commands.locks.SetRetention: _with_bucket_lookup(objects.set_retention),
+    commands.locks.SetLegalHold: _with_bucket_lookup(objects.set_legal_hold),
     commands.uploads.CreateUpload: uploads.create_upload,
-    commands.uploads.PutPart: _in_bucket(parts.put_part),
-    commands.uploads.CopyPart: _in_bucket(parts.copy_part),
-    commands.uploads.CompleteUpload: _in_bucket(uploads.complete_upload),
-    commands.uploads.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
-    commands.lifecycle.RestoreObject: _in_bucket(lifecycle.restore_object),
-    commands.lifecycle.SetLifecycle: _in_bucket(lifecycle.set_lifecycle),
-    commands.lifecycle.Expire: _expire,
-    commands.inventory.SetInventory: _in_bucket(inventory.set_inventory),
-    commands.inventory.StartReport: fenced(_in_bucket(inventory.start_report)),
-    commands.inventory.AdvanceReport: fenced(_in_bucket(inventory.advance_report)),
-    commands.inventory.FinishReport: fenced(_in_bucket(inventory.finish_report)),
-    commands.inventory.FailReport: fenced(_in_bucket(inventory.fail_report)),
+    commands.uploads.PutPart: _with_bucket_lookup(parts.put_part),
+    commands.uploads.CopyPart: _with_bucket_lookup(parts.copy_part),
+    commands.uploads.CompleteUpload: _with_bucket_lookup(uploads.complete_upload),
+    commands.uploads.AbortUpload: fenced_by_lease(_with_bucket_lookup(uploads.abort_upload)),
+    commands.lifecycle.RestoreObject: _with_bucket_lookup(lifecycle.restore_object),
+    commands.lifecycle.SetLifecycle: _with_bucket_lookup(lifecycle.set_lifecycle),
+    commands.lifecycle.ApplyExpiries: _apply_fenced_expiries,
+    commands.inventory.SetInventory: _with_bucket_lookup(inventory.set_inventory),
+    commands.inventory.StartInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.start_report)),
+    commands.inventory.AdvanceInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.advance_report)),
+    commands.inventory.FinishInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.finish_report)),
+    commands.inventory.FailInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.record_report_failure)),
     commands.jobs.StartJob: start_job,
-    commands.jobs.AdvanceJob: fenced(advance_job),
-    commands.jobs.SetJobState: fenced(set_job_state),
+    commands.jobs.AdvanceJob: fenced_by_lease(advance_job),
+    commands.jobs.SetJobState: fenced_by_lease(set_job_state),
     commands.jobs.RenamePrefix: rename_prefix,
-    commands.bucket_snapshots.AddSnapshot: _in_bucket(add_snapshot),
-    commands.bucket_snapshots.RemoveSnapshot: _in_bucket(remove_snapshot),
-    commands.bucket_snapshots.SetHistory: _in_bucket(set_history),
-    commands.bucket_snapshots.SetSchedules: _in_bucket(set_schedules),
-    commands.bucket_snapshots.EraseKey: _in_bucket(erase_key),
-    commands.bucket_snapshots.TendSnapshots: fenced(_in_bucket(tend_snapshots)),
-    commands.replication.SetReplication: _in_bucket(replication.set_replication),
+    commands.bucket_snapshots.AddSnapshot: _with_bucket_lookup(add_snapshot),
+    commands.bucket_snapshots.RemoveSnapshot: _with_bucket_lookup(remove_snapshot),
+    commands.bucket_snapshots.SetHistory: _with_bucket_lookup(set_history),
+    commands.bucket_snapshots.SetSchedules: _with_bucket_lookup(set_schedules),
+    commands.bucket_snapshots.EraseKey: _with_bucket_lookup(erase_key_from_snapshots),
+    commands.bucket_snapshots.MaintainSnapshots: fenced_by_lease(_with_bucket_lookup(maintain_snapshots)),
+    commands.replication.SetReplication: _with_bucket_lookup(replication.set_replication),
     commands.replication.AdvanceLink: fenced_by_share(replication.advance_link),
-    commands.replication.NoteDelivery: fenced_by_share(replication.note_delivery),
-    commands.replication.NoteDeliveries: fenced_by_share(replication.note_deliveries),
-    commands.replication.NoteLinkError: fenced_by_share(replication.note_link_error),
-    commands.replication.AskLinks: _in_bucket(replication.ask_links),
-    commands.replication.NoteLinkChecked: fenced_by_share(replication_verification.note_link_checked),
-    commands.replication.VerifyLinks: _in_bucket(replication_verification.verify_links),
-    commands.replication.NoteVerified: fenced_by_share(replication_verification.note_verified),
-    commands.replication.RecheckKey: replication.recheck_key,
+    commands.replication.RecordDelivery: fenced_by_share(replication.record_delivery),
+    commands.replication.RecordDeliveries: fenced_by_share(replication.record_deliveries),
+    commands.replication.RecordLinkError: fenced_by_share(replication.record_link_error),
+    commands.replication.RequestLinkCheck: _with_bucket_lookup(replication.request_link_checks),
+    commands.replication.RecordLinkChecked: fenced_by_share(replication_verification.record_link_checked),
+    commands.replication.VerifyLinks: _with_bucket_lookup(replication_verification.verify_links),
+    commands.replication.RecordVerificationStep: fenced_by_share(replication_verification.record_verification_step),
+    commands.replication.RequeueKey: replication.requeue_newest_version,
     commands.named_keys.AddNamedKey: named_keys.add_named_key,
     commands.named_keys.ChangeNamedKey: named_keys.change_named_key,
     commands.named_keys.RotateNamedKey: named_keys.rotate_named_key,
@@ -248,21 +248,21 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.backups.StartBackup: backups.start_backup,
     commands.backups.ReportBackup: backups.report_backup,
     commands.backups.SetBackupSchedule: backups.set_backup_schedule,
-    commands.backups.NoteOldRuns: backups.note_old_runs,
-    commands.backups.ForgetBackup: backups.forget_backup,
+    commands.backups.RecordBackupCleanupError: backups.record_old_runs_error,
+    commands.backups.ForgetBackup: backups.forget_last_good_backup,
     commands.edges.AddEdge: edges.add_edge,
     commands.edges.RemoveEdge: edges.remove_edge,
-    commands.edges.ReportEdge: edges.report_edge,
-    commands.edges.SetCaching: _in_bucket(edges.set_caching),
-    commands.feeds.SwitchFeed: _in_bucket(subscriptions.switch_feed),
-    commands.feeds.SetSubscriptions: _in_bucket(subscriptions.set_subscriptions),
+    commands.edges.ReportEdge: edges.record_edge_report,
+    commands.edges.SetCaching: _with_bucket_lookup(edges.set_caching),
+    commands.feeds.SwitchFeed: _with_bucket_lookup(subscriptions.switch_feed),
+    commands.feeds.SetSubscriptions: _with_bucket_lookup(subscriptions.set_subscriptions),
     commands.feeds.RemoveSubscription: subscriptions.remove_subscription,
     commands.feeds.ReplayChanges: subscriptions.replay_changes,
     commands.feeds.SkipChanges: subscriptions.skip_changes,
-    commands.feeds.ReportProgress: fenced(subscriptions.report_progress),
-    commands.feeds.TrimFeed: fenced(trimming.trim_feed),
-    commands.named_keys.RewrapKeys: fenced(rewrapping.rewrap_keys),
-    commands.named_keys.SetObjectKey: _in_bucket(rewrapping.set_object_key),
+    commands.feeds.ReportProgress: fenced_by_lease(subscriptions.record_subscription_progress),
+    commands.feeds.TrimFeed: fenced_by_lease(trimming.trim_feed),
+    commands.named_keys.RewrapKeys: fenced_by_lease(rewrapping.rewrap_keys),
+    commands.named_keys.SetObjectKey: _with_bucket_lookup(rewrapping.change_object_named_key),
     access.AddUser: users.add_user,
     access.RemoveUser: users.remove_user,
     access.JoinAccount: users.join_account,
@@ -270,7 +270,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     access.AddAccessKey: access_keys.add_access_key,
     access.RemoveAccessKey: access_keys.remove_access_key,
     access.ChangeAccessKey: access_keys.change_access_key,
-    access.ReportKeyUse: access_keys.report_key_use,
+    access.ReportKeyUse: access_keys.record_key_use,
     access.ReplaceSealedSecrets: access_keys.replace_sealed_secrets,
     access.CreateGroup: entities.create_group,
     access.CreateRole: entities.create_role,
@@ -281,10 +281,10 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     access.RenameEntity: entities.rename_entity,
     access.ChangeRole: entities.change_role,
     access.TagEntity: entities.tag_entity,
-    access.SetMembership: entities.set_membership,
+    access.SetMembership: entities.set_group_membership,
     access.SetInlinePolicy: policies.set_inline_policy,
     access.AttachPolicy: policies.attach_policy,
-    access.SetBoundary: policies.set_boundary,
+    access.SetBoundary: policies.set_permissions_boundary,
     access.CreatePolicyVersion: policies.create_policy_version,
     access.ChangePolicyVersion: policies.change_policy_version,
     commands.disks.RegisterDisk: disks.register_disk,
@@ -292,71 +292,73 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.disks.ChangeDisk: disks.change_disk,
     commands.disks.RenameZone: disks.rename_zone,
     commands.disks.RemoveDisk: disks.remove_disk,
-    commands.disks.NoteDown: fenced(disks.note_down),
-    commands.steward.ReportRepair: fenced(disks.report_repair),
-    commands.steward.ReportSlices: fenced_by_share(scans.report_slices),
-    commands.steward.CountUnderReplicated: fenced(disks.count_under_replicated),
+    commands.disks.RecordDiskDown: fenced_by_lease(disks.record_disk_down),
+    commands.steward.ReportRepair: fenced_by_lease(disks.record_repair_progress),
+    commands.steward.ReportSlices: fenced_by_share(scans.record_slice_scans),
+    commands.steward.RecordUnderReplicated: fenced_by_lease(disks.record_replica_scan_result),
     commands.chunks.AddHolders: chunks.add_holders,
-    commands.chunks.DropSurplus: fenced_by_lease_or_share(chunks.drop_surplus),
-    commands.chunks.DropGarbage: fenced(chunks.drop_garbage),
-    commands.chunks.DropHolder: fenced(chunks.drop_holder),
-    commands.chunks.Dereference: fenced(trash.dereference),
-    commands.chunks.Convert: fenced(conversion.convert),
-    commands.rewrites.EncryptExisting: _in_bucket(buckets.encrypt_existing),
-    commands.rewrites.StagePart: fenced_by_share(_in_bucket(rewrites.stage_part)),
-    commands.rewrites.Rewrite: fenced_by_share(_in_bucket(rewrites.rewrite)),
-    commands.rewrites.NoteRewriteError: fenced_by_share(_in_bucket(rewrites.note_rewrite_error)),
-    commands.chunks.MarkGarbage: fenced(chunks.mark_garbage),
+    commands.chunks.DropSurplusReplicas: fenced_by_lease_or_share(chunks.drop_surplus_replicas),
+    commands.chunks.DropGarbage: fenced_by_lease(chunks.drop_garbage_holders),
+    commands.chunks.DropHolder: fenced_by_lease(chunks.drop_holder),
+    commands.chunks.ReleaseChunkReferences: fenced_by_lease(trash.process_trash),
+    commands.chunks.ConvertChunks: fenced_by_lease(conversion.convert_batch),
+    commands.rewrites.EncryptExisting: _with_bucket_lookup(buckets.encrypt_existing),
+    commands.rewrites.StagePart: fenced_by_share(_with_bucket_lookup(rewrites.stage_rewritten_part)),
+    commands.rewrites.Rewrite: fenced_by_share(_with_bucket_lookup(rewrites.commit_rewrite)),
+    commands.rewrites.RecordRewriteError: fenced_by_share(_with_bucket_lookup(rewrites.record_rewrite_error)),
+    commands.chunks.MarkGarbage: fenced_by_lease(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
     commands.steward.RenewShare: renew_share,
-    commands.steward.ReserveTime: fenced_by_share(reserve_time),
-    commands.steward.RaiseLevel: _raise_level,
+    commands.steward.ReserveRateLimitTime: fenced_by_share(reserve_rate_time),
+    commands.steward.RaiseLevel: _raise_feature_level,
     commands.steward.ConfirmClock: _confirm_clock,
-    commands.steward.Resume: _resume,
-    commands.steward.Touch: _touch,
+    commands.steward.ResumeCluster: _resume_paused_cluster,
+    commands.steward.Touch: _apply_no_op,
 }
 
 
-def initialize(rows: Rows, level: int) -> None:
+def initialize_state_rows(rows: Rows, level: int) -> None:
     """Write the first rows of a new cluster with this feature level."""
     rows.insert(STATE_KEY, encode_row(State(level=level, access_revision=int(level >= 2))))
     rows.insert(space_key(DEFAULT_SPACE), encode_row(Space()))
 
 
-def membership(rows: Reader) -> Membership | None:
+def read_membership(rows: Reader) -> Membership | None:
     """Return the Raft membership as of the last applied entry, or None in an old database that has no MEMBERSHIP row
     yet."""
     row = rows.get(MEMBERSHIP_KEY)
     return None if row is None else _decode_membership(row)
 
 
-def rehearse(rows: Rows, space: int, command: commands.AnyCommand) -> Result:
+def apply_as_dry_run(rows: Rows, space: int, command: commands.AnyCommand) -> Result:
     """Apply one command as a dry run, without the Raft log. `rows` must be an overlay whose changes are never
     stored."""
     counters = Counters(rows)
     counters.envelope = Envelope(counters.state.level, space, b"", 0, command)
-    result = _apply(counters, space, command)
+    result = _dispatch_command(counters, space, command)
     counters.flush()
     return result
 
 
-_REPEATED = frozenset({commands.steward.RenewShare, commands.chunks.Dereference, commands.chunks.MarkGarbage})
+_PERIODIC_COMMANDS = frozenset(
+    {commands.steward.RenewShare, commands.chunks.ReleaseChunkReferences, commands.chunks.MarkGarbage}
+)
 
 
-def _has_news(counters: Counters, command: object, result: Result) -> bool:
+def _counts_as_change(counters: Counters, command: object, result: Result) -> bool:
     """Return whether one of the steward's periodic commands counts as a change.
 
     It counts if it has found work, comes from a new steward, or must wake the other stewards.
     """
     match result:
-        case Dereferenced():
+        case ReferencesReleased():
             return result.references > 0
         case GarbageMarked():
             return bool(result.chunks)
-    return not (isinstance(command, commands.steward.RenewShare) and command.is_working) or counters.has_ended_rest
+    return not (isinstance(command, commands.steward.RenewShare) and command.is_working) or counters.has_woken_stewards
 
 
-def _invalid_envelope(state: State, envelope: Envelope) -> Failed:
+def _invalid_envelope_error(state: State, envelope: Envelope) -> Failed:
     """Return the error that describes why a command's envelope is invalid.
 
     Raises UnknownMeaning if the command's version is above the highest feature level that this release supports.
@@ -385,7 +387,7 @@ class Machine:
             raise UnknownMeaning(
                 f"the rows are at level {self._counters.state.level}; this program knows up to {LEVEL}"
             )
-        self.results = KeptResults(rows, self._counters.state.turn)
+        self.results = CommandResultStore(rows, self._counters.state.turn)
         self._has_checked_versions = False  # whether the command versions in the current batch are already validated
         self.changes = 0
         """The number of executed commands, excluding the periodic commands of an idle steward. It is not stored in any
@@ -419,15 +421,17 @@ class Machine:
         state.state_time_ms = max(state.state_time_ms, batch.state_time_ms)
         if batch.reading is not None and state.level >= 3:
             began_ms = min(state.state_time_ms, batch.reading.wall_ms)
-            state.clock = state.clock.after(batch.reading) if state.clock else Clock(batch.reading.wall_ms, began_ms)
+            state.clock = (
+                state.clock.advanced_by(batch.reading) if state.clock else Clock(batch.reading.wall_ms, began_ms)
+            )
             if batch.reading.ends_pause and state.level >= 4:
-                state.clock = state.clock.after_pause()
-        self.results.sweep(state)
+                state.clock = state.clock.with_downtime_counted()
+        self.results.delete_expired(state)
         kept: dict[bytes, bytes] = {}  # new results by idempotency key
         expiry_ms = 0
         results = []
         for envelope in batch.envelopes:
-            encoded = kept.get(envelope.key) or self.results.recall(envelope.key, self._counters.state)
+            encoded = kept.get(envelope.key) or self.results.find_result(envelope.key, self._counters.state)
             if encoded is None:
                 result, keep = self._execute(envelope)
                 encoded = encode_row(result)
@@ -436,7 +440,7 @@ class Machine:
                     expiry_ms = max(expiry_ms, envelope.not_after_ms)
             results.append(encoded)
         if kept:
-            self.results.keep(kept, expiry_ms + RESULT_KEPT_MS, self._counters.state)
+            self.results.store_results(kept, expiry_ms + RESULT_KEPT_MS, self._counters.state)
         return results
 
     def change_members(self, index: int, entry: bytes, initial: Membership) -> None:
@@ -449,8 +453,8 @@ class Machine:
             change = decode_change(entry)
         except BrokenInvariant as error:
             raise UnknownMeaning(str(error)) from error
-        members = membership(self._rows) or initial
-        self._rows.put(MEMBERSHIP_KEY, encode_row(members.changed(change, index)))
+        members = read_membership(self._rows) or initial
+        self._rows.put(MEMBERSHIP_KEY, encode_row(members.with_change(change, index)))
 
     def flush(self) -> None:
         """Write the cached counters and command results to the rows. Must be the last step of a transaction."""
@@ -467,25 +471,27 @@ class Machine:
             and 0 <= envelope.not_after_ms - state.state_time_ms <= RESULT_KEPT_MS_MAX
             and envelope.space in counters.spaces
         ):
-            return _invalid_envelope(state, envelope), False
+            return _invalid_envelope_error(state, envelope), False
         since, changes = envelope.access_revision, counters.access_changes
-        same_rules = not since or since == changes.revision or changes.leave_valid(envelope.access_subjects, since)
+        same_rules = (
+            not since or since == changes.revision or changes.are_unchanged_since(envelope.access_subjects, since)
+        )
         for name, bucket_id in envelope.buckets if same_rules or state.level < 3 else ():
             bucket = counters.bucket(name)
             if bucket is None or bucket.bucket_id != bucket_id:
                 return no_such_bucket(name), True
         for version, allowed in envelope.objects:
-            same_rules = same_rules and objects.access_to(counters, version) == allowed
+            same_rules = same_rules and objects.read_object_access(counters, version) == allowed
         if not same_rules:
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False
         command = envelope.command
         # A leader that supports the needed version refuses such a command before it enters the log.
-        if not self._has_checked_versions and (needed := version_needed(command)) > envelope.version:
+        if not self._has_checked_versions and (needed := required_level(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope
-        result = _FUNCTIONS[type(command)](counters, envelope.space, command)
-        self.changes += type(command) not in _REPEATED or _has_news(counters, command, result)
+        result = _COMMAND_HANDLERS[type(command)](counters, envelope.space, command)
+        self.changes += type(command) not in _PERIODIC_COMMANDS or _counts_as_change(counters, command, result)
         if counters.state.access_revision != counters.access_changes.revision:
-            counters.note_subjects(changed_subjects(command))
+            counters.record_access_changes(changed_subjects(command))
         return result, type(result) is not Failed or result.kind != "unavailable"

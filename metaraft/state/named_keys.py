@@ -25,25 +25,25 @@ from metaraft.protocol.commands.named_keys import (
     ResealNamedKey,
     RotateNamedKey,
 )
-from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID, NamedKey, invalid_name
+from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID_PATTERN, NamedKey, invalid_key_name_message
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.named_keys import find_named_key, key_uses, named_key_key, named_key_rows
+from metaraft.rows.named_keys import find_named_key, key_uses, named_key_row_key, named_key_rows
 from metaraft.state.counters import Counters
 
 
 def add_named_key(counters: Counters, space: int, command: AddNamedKey) -> Result:
     """Create a named encryption key."""
     if not KEY_NAME.fullmatch(command.name):
-        return refused("InvalidArgument", invalid_name(command.name))
-    if not KEY_ID.fullmatch(command.key_id) or command.version.number != 1:
+        return refused("InvalidArgument", invalid_key_name_message(command.name))
+    if not KEY_ID_PATTERN.fullmatch(command.key_id) or command.version.number != 1:
         return refused("InvalidArgument", "a new key has an id of 32 hex digits, and the version 1")
     if find_named_key(counters.rows, command.name) is not None:
         return refused("NamedKeyExists", f"there is a key {command.name!r} already")
     if sum(is_key for _, is_key, _ in named_key_rows(counters.rows)) >= NAMED_KEYS_MAX:
         return refused("TooManyNamedKeys", f"a cluster has at most {NAMED_KEYS_MAX} keys")
     key = NamedKey(command.name, command.key_id, (command.version,), command.vault, command.users)
-    return _store(counters, space, replace(key, created_ms=counters.state.date_ms))
+    return _validate_and_store_key(counters, space, replace(key, created_ms=counters.state.date_ms))
 
 
 def change_named_key(counters: Counters, space: int, command: ChangeNamedKey) -> Result:
@@ -52,7 +52,9 @@ def change_named_key(counters: Counters, space: int, command: ChangeNamedKey) ->
     if key is None:
         return _no_such_key(command.name)
     changes = {"enabled": command.enabled, "users": command.users, "vault": command.vault}
-    return _store(counters, space, replace(key, **{name: new for name, new in changes.items() if new is not None}))
+    return _validate_and_store_key(
+        counters, space, replace(key, **{name: new for name, new in changes.items() if new is not None})
+    )
 
 
 def rotate_named_key(counters: Counters, space: int, command: RotateNamedKey) -> Result:
@@ -63,14 +65,14 @@ def rotate_named_key(counters: Counters, space: int, command: RotateNamedKey) ->
     if not key.enabled:
         return refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
     if (command.key_id, command.version.number) != (key.key_id, key.versions[0].number + 1):
-        return _changed(key)
+        return _key_changed_error(key)
     used = {use.version for use in key_uses(counters.rows, key)}
     versions = (command.version, key.versions[0], *(old for old in key.versions[1:] if old.number in used))
     if len(versions) > KEY_VERSIONS_MAX:
         message = f"objects use {len(used)} versions of the key {key.name!r}; wait until they are rewrapped"
         return refused("TooManyKeyVersions", message)
     rotated = replace(key, versions=versions, rotated_ms=counters.state.date_ms)
-    return _store(counters, space, rotated)
+    return _validate_and_store_key(counters, space, rotated)
 
 
 def reseal_named_key(counters: Counters, space: int, command: ResealNamedKey) -> Result:
@@ -79,10 +81,10 @@ def reseal_named_key(counters: Counters, space: int, command: ResealNamedKey) ->
     if key is None:
         return _no_such_key(command.old.name)
     if key != command.old:
-        return _changed(key)
+        return _key_changed_error(key)
     if [version.number for version in new.versions] != [version.number for version in key.versions]:
         return refused("InvalidArgument", "a resealed key keeps its versions")
-    return _store(counters, space, replace(key, versions=new.versions, vault=new.vault))
+    return _validate_and_store_key(counters, space, replace(key, versions=new.versions, vault=new.vault))
 
 
 def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) -> Result:
@@ -98,24 +100,24 @@ def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) ->
     if uses and not command.in_use:
         versions, uploads = sum(use.versions for use in uses), sum(use.uploads for use in uses)
         return refused("NamedKeyInUse", f"the key {key.name!r} is in use (versions: {versions}, uploads: {uploads})")
-    counters.rows.delete(named_key_key(key.name))
-    counters.revise_access()
-    return Done(counters.revise(space))
+    counters.rows.delete(named_key_row_key(key.name))
+    counters.bump_access_revision()
+    return Done(counters.next_revision(space))
 
 
-def _store(counters: Counters, space: int, key: NamedKey) -> Result:
+def _validate_and_store_key(counters: Counters, space: int, key: NamedKey) -> Result:
     if key.name == DEFAULT_KEY and (key.vault or key.users or not key.enabled):
         return refused("InvalidArgument", f"the key {DEFAULT_KEY!r} stays in the cluster, enabled and open to all")
     if any(bool(version.sealed) != (key.vault is None) for version in key.versions):
         return refused("InvalidArgument", f"the key {key.name!r} is either in the cluster or in Vault, and stays there")
     if len(key.users) > KEY_USERS_MAX:
         return refused("InvalidArgument", f"a key lists at most {KEY_USERS_MAX} users, not {len(key.users)}")
-    counters.rows.put(named_key_key(key.name), encode_row(key))
-    counters.revise_access()
-    return Done(counters.revise(space))
+    counters.rows.put(named_key_row_key(key.name), encode_row(key))
+    counters.bump_access_revision()
+    return Done(counters.next_revision(space))
 
 
-def _changed(key: NamedKey) -> Failed:
+def _key_changed_error(key: NamedKey) -> Failed:
     return Failed("unavailable", "NamedKeyChanged", f"the key {key.name!r} has just been changed; try again")
 
 

@@ -27,81 +27,93 @@ from metaraft.protocol.commands.objects import (
     SetAcl,
     SetTags,
 )
-from metaraft.protocol.conditions import NO_CONDITION, unmet
-from metaraft.protocol.envelope import ObjectName, access_of
+from metaraft.protocol.conditions import NO_CONDITION, check_condition
+from metaraft.protocol.envelope import ObjectName, access_attributes
 from metaraft.protocol.locks import Lock
-from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
-from metaraft.protocol.originals import Original
+from metaraft.protocol.model import AssembledBody, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
+from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
-from metaraft.protocol.rewrites import goal_of
+from metaraft.protocol.rewrites import storage_goal
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
 from metaraft.rows.schema import object_key_of
-from metaraft.state.bucket_snapshots.preserving import keep_former
-from metaraft.state.classes import named_class
+from metaraft.state.bucket_snapshots.preserving import preserve_attributes
+from metaraft.state.classes import resolve_storage_class
 from metaraft.state.counters import Counters
-from metaraft.state.feed.changes import feed_full, record_changed
-from metaraft.state.key_uses import recount
-from metaraft.state.locks import invalid_lock, new_lock, weakening
-from metaraft.state.originals import admit_original
-from metaraft.state.references import check_copy, check_new, check_shared, write_references
-from metaraft.state.replication_backlog import as_replica, note_changed, superseded
-from metaraft.state.trash import share_parts
+from metaraft.state.feed.changes import check_feed_not_full, record_version_changed
+from metaraft.state.key_uses import update_key_use_counts
+from metaraft.state.locks import check_retention_not_weakened, invalid_lock, lock_for_new_version
+from metaraft.state.originals import resolve_original
+from metaraft.state.references import (
+    check_shared_chunks_durable,
+    plan_copied_references,
+    plan_new_references,
+    write_references,
+)
+from metaraft.state.replication_backlog import (
+    check_replica_not_superseded,
+    replicate_version_change,
+    replication_state_for_origin,
+)
+from metaraft.state.trash import share_upload_parts
 from metaraft.state.versions import (
-    Found,
-    Place,
+    ObjectLocation,
+    VersionRow,
     add_version,
-    against_default,
-    destination,
+    check_can_add_version,
+    check_encryption_allowed,
+    check_prefix_not_busy,
+    creates_null_version,
+    find_copy_source,
+    find_readable_version,
+    find_specified_version,
     invalid_acl,
     invalid_owner,
-    makes_null,
-    named_version,
+    locate_object,
+    make_object_result,
     newest_version,
-    no_room,
-    object_done,
-    place_of,
-    prefix_busy,
-    present,
-    readable_version,
+    properties_for_conditions,
     remove_version,
-    source_version,
+    resolve_write_location,
 )
 
 
 def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     """Add a new current version of an object, whose data is inline or in newly uploaded chunks."""
-    place = destination(counters, space, command, command.bucket_id)
-    if type(place) is Failed:
-        return place
-    storage_class = named_class(counters, command.storage_class) if command.storage_class else None
+    location = resolve_write_location(counters, space, command, command.bucket_id)
+    if type(location) is Failed:
+        return location
+    storage_class = resolve_storage_class(counters, command.storage_class) if command.storage_class else None
     if type(storage_class) is Failed:
         return storage_class
     reason = _invalid_body(command)
     if reason is not None:
         return refused("BadBody", reason)
-    newest = newest_version(counters, place)
+    newest = newest_version(counters, location)
     if (original := command.original) is not None:
-        admitted = admit_original(counters, place, newest, original, command.origin, (command.size, command.etag))
-        if not isinstance(admitted, Original):
+        admitted = resolve_original(counters, location, newest, original, command.origin, (command.size, command.etag))
+        if not isinstance(admitted, OriginalAttributes):
             return admitted
         original = admitted
-    bucket, origin = place.bucket, command.origin
+    bucket, origin = location.bucket, command.origin
     failed = (
-        (origin and superseded(origin, newest and newest.version))
-        or (command.condition != NO_CONDITION and unmet(command.condition, present(newest), command.key))
-        or no_room(counters, place, newest, command.size, original)
-        or (bucket.encryption and against_default(bucket, command.encryption))
+        (origin and check_replica_not_superseded(origin, newest and newest.version))
+        or (
+            command.condition != NO_CONDITION
+            and check_condition(command.condition, properties_for_conditions(newest), command.key)
+        )
+        or check_can_add_version(counters, location, newest, command.size, original)
+        or (bucket.encryption and check_encryption_allowed(bucket, command.encryption))
     )
     if failed:
         return failed
     if type(command.body) is Parts:
-        changes = check_new(counters, space, bucket.scheme, command.body.parts, command.chunks)
+        changes = plan_new_references(counters, space, bucket.scheme, command.body.parts, command.chunks)
         if type(changes) is Failed:
             return changes
         write_references(counters, space, changes)
     version = Version(  # positional arguments for speed: each keyword would need a search of the field names
-        counters.revise(space),
+        counters.next_revision(space),
         counters.state.date_ms,
         command.size,
         command.etag,
@@ -111,15 +123,15 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         command.user_metadata,
         command.checksums,
         command.owner,
-        makes_null(bucket),
+        creates_null_version(bucket),
         command.tags,
         command.acl,
-        new_lock(counters.state, bucket, command.lock) if bucket.lock else None,
+        lock_for_new_version(counters.state, bucket, command.lock) if bucket.lock else None,
         command.encryption,
-        as_replica(origin) if origin else None,
+        replication_state_for_origin(origin) if origin else None,
         storage_class,
     )
-    return add_version(counters, place, newest, version, original=original)
+    return add_version(counters, location, newest, version, original=original)
 
 
 def _invalid_body(command: PutObject) -> str | None:
@@ -168,35 +180,39 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
 
     The source is resolved when the command is applied.
     """
-    place = destination(counters, space, command)
-    if type(place) is Failed:
-        return place
-    storage_class = named_class(counters, command.storage_class)
+    location = resolve_write_location(counters, space, command)
+    if type(location) is Failed:
+        return location
+    storage_class = resolve_storage_class(counters, command.storage_class)
     if type(storage_class) is Failed:
         return storage_class
-    origin = source_version(counters, space, command.source_bucket, command.source_key, command.source_which)
+    origin = find_copy_source(counters, space, command.source_bucket, command.source_key, command.source_which)
     if type(origin) is Failed:
         return origin
     source_bucket, found = origin
     source = found.version
-    failed = unmet(command.source_condition, present(found), command.source_key)
+    failed = check_condition(command.source_condition, properties_for_conditions(found), command.source_key)
     if failed is None and command.source_revision is not None:
-        failed = source_changed(source, command.source_revision)
+        failed = check_source_unchanged(source, command.source_revision)
     if failed is None and (source.encryption is None) != (command.encryption is None):
         failed = Failed("unavailable", "SourceChanged", "the source has been encrypted since it was read")
     if failed is not None:
         return failed
-    newest = newest_version(counters, place)
-    failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, source.size)
-    failed = failed or against_default(place.bucket, command.encryption)
-    failed = failed or check_shared(counters, place.bucket, parts_of(counters, space, source.body))
+    newest = newest_version(counters, location)
+    failed = check_condition(
+        command.condition, properties_for_conditions(newest), command.key
+    ) or check_can_add_version(counters, location, newest, source.size)
+    failed = failed or check_encryption_allowed(location.bucket, command.encryption)
+    failed = failed or check_shared_chunks_durable(
+        counters, location.bucket, iter_body_parts(counters, space, source.body)
+    )
     if failed is not None:
         return failed
-    changes = check_copy(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
+    changes = plan_copied_references(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
     replaced = command.replace or (source.content_type, source.headers, source.user_metadata)
     # Every field is listed explicitly, so that a copy never inherits a field that is added to `Version` later.
     version = Version(
-        revision=counters.revise(space),
+        revision=counters.next_revision(space),
         created_ms=counters.state.date_ms,
         size=source.size,
         etag=source.etag,
@@ -208,33 +224,33 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         # The requested checksums come first, because responses show only the first checksum.
         checksums=command.checksums | source.checksums | command.checksums,
         owner=command.owner,
-        null=makes_null(place.bucket),
+        null=creates_null_version(location.bucket),
         tags=source.tags if command.replace_tags is None else command.replace_tags,
         acl=command.acl,
-        lock=new_lock(counters.state, place.bucket, command.lock),
+        lock=lock_for_new_version(counters.state, location.bucket, command.lock),
         encryption=command.encryption,
         storage_class=storage_class,
     )
     write_references(counters, space, changes)
-    if isinstance(source.body, Assembled):
-        share_parts(counters, space, source.body.upload_id, source_bucket, place.bucket)
-    is_alike = goal_of(source_bucket, source).scheme == goal_of(place.bucket, version).scheme
+    if isinstance(source.body, AssembledBody):
+        share_upload_parts(counters, space, source.body.upload_id, source_bucket, location.bucket)
+    is_alike = storage_goal(source_bucket, source).scheme == storage_goal(location.bucket, version).scheme
     converted = is_alike and not source.ended and not is_converting(counters.rows, source_bucket)
-    return add_version(counters, place, newest, version, converted=converted)
+    return add_version(counters, location, newest, version, converted=converted)
 
 
-def parts_of(counters: Counters, space: int, body: Body) -> Iterator[Part]:
+def iter_body_parts(counters: Counters, space: int, body: Body) -> Iterator[Part]:
     """Yield the parts of an object's body in order, with their chunk references."""
     if isinstance(body, Parts):
         yield from body.parts
-    elif isinstance(body, Assembled):
+    elif isinstance(body, AssembledBody):
         for number, _ in body.parts:
             part = find_part(counters.rows, space, body.upload_id, number)
             assert part is not None, "a completed object has its parts"
             yield part
 
 
-def source_changed(source: Version, revision: int) -> Failed | None:
+def check_source_unchanged(source: Version, revision: int) -> Failed | None:
     """Return the error SourceChanged if the source of a copy is not the version that the client has read, or None."""
     if source.revision == revision:
         return None
@@ -251,34 +267,34 @@ def delete_object(
     """
     failed = invalid_owner(command.owner)
     if bucket.feed or bucket.busy:
-        failed = failed or feed_full(counters, bucket) or prefix_busy(bucket, command.key)
+        failed = failed or check_feed_not_full(counters, bucket) or check_prefix_not_busy(bucket, command.key)
     if failed is not None:
         return failed
     which = command.which
-    place = place_of(bucket, command.key)
+    location = locate_object(bucket, command.key)
     newest = found = original = None
-    if isinstance(place, Place):
-        newest = newest_version(counters, place)
-        found = newest if which is None else named_version(counters, place, which, newest)
+    if isinstance(location, ObjectLocation):
+        newest = newest_version(counters, location)
+        found = newest if which is None else find_specified_version(counters, location, which, newest)
         if which is None and command.original is not None:
-            admitted = admit_original(counters, place, newest, command.original, command.origin, None)
-            if not isinstance(admitted, Original):
+            admitted = resolve_original(counters, location, newest, command.original, command.origin, None)
+            if not isinstance(admitted, OriginalAttributes):
                 return admitted
             original = admitted
-    failed = superseded(command.origin, newest and newest.version) if command.origin else None
+    failed = check_replica_not_superseded(command.origin, newest and newest.version) if command.origin else None
     if command.condition != NO_CONDITION:
-        failed = failed or unmet(command.condition, present(found), command.key)
+        failed = failed or check_condition(command.condition, properties_for_conditions(found), command.key)
     if failed is not None:
         return failed
     now = counters.state.date_ms
-    if isinstance(place, Place) and which is None and bucket.versioning != "off":
-        return _add_marker(counters, place, newest, command, original, send=send)
-    if newest is None or found is None or type(place) is Failed:
+    if isinstance(location, ObjectLocation) and which is None and bucket.versioning != "off":
+        return _add_delete_marker(counters, location, newest, command, original, send=send)
+    if newest is None or found is None or type(location) is Failed:
         null = which is None or which.revision is None
         return ObjectDone(
             counters.revision(bucket.space), now, "", existed=False, null=null, versioning=bucket.versioning
         )
-    revision = remove_version(counters, place, newest, found, bypass=command.bypass)
+    revision = remove_version(counters, location, newest, found, bypass=command.bypass)
     if type(revision) is Failed:
         return revision
     return ObjectDone(
@@ -296,14 +312,17 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
     """Apply each deletion with `delete_object`, so that all rules of a single delete hold for it."""
     if len(command.deletions) > DELETIONS_MAX:
         return refused("BadCommand", f"one command has at most {DELETIONS_MAX} deletions, not {len(command.deletions)}")
-    if (failed := feed_full(counters, bucket)) is not None:
+    if (failed := check_feed_not_full(counters, bucket)) is not None:
         return failed
     deleted = ObjectsDeleted({}, {}, bucket.versioning)
     left_out: set[str] = set()
     for number, one in enumerate(command.deletions):
         if one is None or one.key in left_out:
             continue
-        if one.checks_access and access_to(counters, ObjectName(bucket.name, one.key, one.which)) != one.access:
+        if (
+            one.checks_access
+            and read_object_access(counters, ObjectName(bucket.name, one.key, one.which)) != one.access
+        ):
             left_out.add(one.key)
             continue
         result = delete_object(
@@ -318,86 +337,94 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
     return deleted
 
 
-def _add_marker(
+def _add_delete_marker(
     counters: Counters,
-    place: Place,
-    newest: Found | None,
+    location: ObjectLocation,
+    newest: VersionRow | None,
     command: DeleteObject,
-    original: Original | None,
+    original: OriginalAttributes | None,
     *,
     send: bool,
 ) -> ObjectDone:
     marker = Version(
-        revision=counters.revise(place.bucket.space),
+        revision=counters.next_revision(location.bucket.space),
         created_ms=counters.state.date_ms,
         size=0,
         etag="",
         content_type="",
         body=DeleteMarker(),
         owner=command.owner,
-        null=makes_null(place.bucket),
-        replicas=as_replica(command.origin),
+        null=creates_null_version(location.bucket),
+        replicas=replication_state_for_origin(command.origin),
     )
-    return add_version(counters, place, newest, marker, send=send, original=original)
+    return add_version(counters, location, newest, marker, send=send, original=original)
 
 
 def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
     """Replace the tags of a version. The version keeps its revision."""
-    found = prefix_busy(bucket, command.key) or readable_version(counters, bucket, command.key, command.which)
+    found = check_prefix_not_busy(bucket, command.key) or find_readable_version(
+        counters, bucket, command.key, command.which
+    )
     if type(found) is Failed:
         return found
-    failed = unmet(command.condition, present(found), command.key)
+    failed = check_condition(command.condition, properties_for_conditions(found), command.key)
     version = msgspec.structs.replace(found.version, tags=command.tags)
-    return failed or _change(counters, bucket, found, version, command.sender_version)
+    return failed or _update_version_attributes(counters, bucket, found, version, command.sender_version)
 
 
 def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
     """Replace the ACL of a version. The version keeps its revision."""
-    failed = invalid_acl(command.acl) or prefix_busy(bucket, command.key)
-    found = failed or readable_version(counters, bucket, command.key, command.which)
+    failed = invalid_acl(command.acl) or check_prefix_not_busy(bucket, command.key)
+    found = failed or find_readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
         return found
-    return _change(counters, bucket, found, msgspec.structs.replace(found.version, acl=command.acl))
+    return _update_version_attributes(counters, bucket, found, msgspec.structs.replace(found.version, acl=command.acl))
 
 
 def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> Result:
     """Replace the object lock retention of a version. The version keeps its revision."""
     failed = invalid_lock(bucket, Lock(command.retention))
-    found = failed or readable_version(counters, bucket, command.key, command.which)
+    found = failed or find_readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
         return found
     old = found.version.lock or Lock()
-    failed = weakening(counters.state, old.retention, command.retention, bypass=command.bypass)
+    failed = check_retention_not_weakened(counters.state, old.retention, command.retention, bypass=command.bypass)
     version = msgspec.structs.replace(found.version, lock=Lock(command.retention, old.hold))
-    return failed or _change(counters, bucket, found, version, command.sender_version)
+    return failed or _update_version_attributes(counters, bucket, found, version, command.sender_version)
 
 
 def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) -> Result:
     """Set or remove the legal hold of a version. The version keeps its revision."""
-    found = invalid_lock(bucket, Lock()) or readable_version(counters, bucket, command.key, command.which)
+    found = invalid_lock(bucket, Lock()) or find_readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
         return found
     lock = Lock((found.version.lock or Lock()).retention, command.hold)
-    return _change(counters, bucket, found, msgspec.structs.replace(found.version, lock=lock), command.sender_version)
+    return _update_version_attributes(
+        counters, bucket, found, msgspec.structs.replace(found.version, lock=lock), command.sender_version
+    )
 
 
-def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
+def read_object_access(counters: Counters, name: ObjectName) -> ObjectAccess:
     """Return the properties of a version or delete marker that authorization depends on."""
     bucket = counters.bucket(name.bucket)
-    place = None if bucket is None else place_of(bucket, name.key)
-    if not isinstance(place, Place):
+    location = None if bucket is None else locate_object(bucket, name.key)
+    if not isinstance(location, ObjectLocation):
         return None
-    newest = newest_version(counters, place)
-    found = newest if name.which is None else named_version(counters, place, name.which, newest)
-    return access_of(None if found is None else found.version)
+    newest = newest_version(counters, location)
+    found = newest if name.which is None else find_specified_version(counters, location, name.which, newest)
+    return access_attributes(None if found is None else found.version)
 
 
-def _change(counters: Counters, bucket: Bucket, found: Found, version: Version, sender_version: str = "") -> Result:
-    if (failed := feed_full(counters, bucket)) is not None:
+def _update_version_attributes(
+    counters: Counters, bucket: Bucket, found: VersionRow, version: Version, sender_version: str = ""
+) -> Result:
+    if (failed := check_feed_not_full(counters, bucket)) is not None:
         return failed
-    keep_former(counters, bucket, found.row_key, found.version, counters.revise(bucket.space))
-    version = note_changed(counters, bucket, object_key_of(found.row_key), found.version, version, sender_version)
-    record_changed(counters, bucket, version)
+    preserve_attributes(counters, bucket, found.row_key, found.version, counters.next_revision(bucket.space))
+    version = replicate_version_change(
+        counters, bucket, object_key_of(found.row_key), found.version, version, sender_version
+    )
+    record_version_changed(counters, bucket, version)
     counters.rows.put(found.row_key, encode_row(version))
-    recount(counters, found.version, version)
-    return object_done(version, bucket.versioning, existed=True)
+    update_key_use_counts(counters, found.version, version)
+    return make_object_result(version, bucket.versioning, existed=True)

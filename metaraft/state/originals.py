@@ -13,28 +13,34 @@ Rules:
 
 from msgspec.structs import replace
 
-from metaraft.protocol.model import Which
-from metaraft.protocol.new_ids import own_revision
-from metaraft.protocol.originals import NULL, Original
+from metaraft.protocol.model import VersionSelector
+from metaraft.protocol.new_ids import revision_of_generated_id
+from metaraft.protocol.originals import NULL_VERSION_ID, OriginalAttributes
 from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.state.counters import Counters
-from metaraft.state.locks import protection
-from metaraft.state.replication_backlog import superseded
-from metaraft.state.versions import Found, Place, named_version, object_done, present
+from metaraft.state.locks import check_lock_allows_removal
+from metaraft.state.replication_backlog import check_replica_not_superseded
+from metaraft.state.versions import (
+    ObjectLocation,
+    VersionRow,
+    find_specified_version,
+    make_object_result,
+    properties_for_conditions,
+)
 
-type Content = tuple[int, str] | None
+type SizeAndEtag = tuple[int, str] | None
 """The size and the computed ETag of a new version, or None for a delete marker."""
 
 
-def admit_original(
+def resolve_original(
     counters: Counters,
-    place: Place,
-    newest: Found | None,
-    original: Original,
+    location: ObjectLocation,
+    newest: VersionRow | None,
+    original: OriginalAttributes,
     origin: VersionOrigin | None,
-    content: Content,
-) -> Original | ObjectDone | Failed:
+    content: SizeAndEtag,
+) -> OriginalAttributes | ObjectDone | Failed:
     """Decide whether a new version may keep the id, date and ETag of its original in another store.
 
     Returns the values that the version keeps, or the final result if the key already has this version. `origin` is set
@@ -44,36 +50,36 @@ def admit_original(
     (ReplicaSuperseded), the bucket has no versioning (InvalidBucketState), another version has the id (VersionIdTaken),
     or the write would replace a locked null version (ObjectLocked).
     """
-    bucket, wanted = place.bucket, original.version_id
+    bucket, wanted = location.bucket, original.version_id
     if (reason := original.invalid()) is not None:
         return refused("InvalidArgument", reason)
-    if (failed := superseded(origin, newest and newest.version)) is not None:
+    if (failed := check_replica_not_superseded(origin, newest and newest.version)) is not None:
         return failed
     if not wanted or (origin is not None and bucket.versioning != "enabled"):
         return replace(original, version_id="")
     if bucket.versioning == "off":
         message = f"the bucket {bucket.name!r} has no versioning, so its objects have the version id null"
-        return original if wanted == NULL else refused("InvalidBucketState", message)
-    holder = named_version(counters, place, Which.of(wanted), newest)
-    if holder is None and own_revision(bucket, wanted) <= counters.revision(bucket.space):
+        return original if wanted == NULL_VERSION_ID else refused("InvalidBucketState", message)
+    existing = find_specified_version(counters, location, VersionSelector.from_version_id(wanted), newest)
+    if existing is None and revision_of_generated_id(bucket, wanted) <= counters.revision(bucket.space):
         return original
-    if holder is not None and newest is not None and _is_same(holder, original, content):
+    if existing is not None and newest is not None and _matches_original(existing, original, content):
         # If a replica of an older version has arrived on top of the existing version, this version must be stored
         # again, so that the older replica does not stay current.
-        is_hidden = holder.row_key != newest.row_key and newest.version.origin.source
-        if origin is None or not (original.is_sent_anew or is_hidden):
-            existed = present(newest) is not None
-            return object_done(holder.version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
+        is_hidden = existing.row_key != newest.row_key and newest.version.origin.source
+        if origin is None or not (original.is_sent_again or is_hidden):
+            existed = properties_for_conditions(newest) is not None
+            return make_object_result(existing.version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
     if origin is not None:
-        return Original("", counters.state.date_ms, original.etag)
-    if holder is not None and wanted == NULL:
-        return protection(counters.state, holder.version.lock, bypass=False) or original
-    return refused("VersionIdTaken", f"the id {wanted} belongs to another version of {place.key!r}")
+        return OriginalAttributes("", counters.state.date_ms, original.etag)
+    if existing is not None and wanted == NULL_VERSION_ID:
+        return check_lock_allows_removal(counters.state, existing.version.lock, bypass=False) or original
+    return refused("VersionIdTaken", f"the id {wanted} belongs to another version of {location.key!r}")
 
 
-def _is_same(holder: Found, original: Original, content: Content) -> bool:
-    version = holder.version
-    if version.created_ms != original.created_ms or holder.is_marker != (content is None):
+def _matches_original(existing: VersionRow, original: OriginalAttributes, content: SizeAndEtag) -> bool:
+    version = existing.version
+    if version.created_ms != original.created_ms or existing.is_marker != (content is None):
         return False
     if content is None:
         return True

@@ -16,7 +16,7 @@ import msgspec
 
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import (
-    Assembled,
+    AssembledBody,
     Body,
     Bucket,
     ChunkRef,
@@ -31,23 +31,29 @@ from metaraft.protocol.model import (
 from metaraft.protocol.results import Failed, PartDone, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_head, find_part
-from metaraft.rows.quotas import over_quota
+from metaraft.rows.quotas import quota_refusal
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
-    Trash,
+    TrashRow,
     bucket_key,
-    invalid_key,
+    invalid_object_key,
     part_key,
-    parts_key,
-    successor,
+    prefix_range_end,
     upload_key,
+    upload_parts_prefix,
 )
 from metaraft.state.counters import Counters, no_such_bucket
-from metaraft.state.objects import invalid_part, source_changed
-from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
+from metaraft.state.objects import check_source_unchanged, invalid_part
+from metaraft.state.references import (
+    ChunkChange,
+    check_shared_chunks_durable,
+    plan_copied_references,
+    plan_new_references,
+    write_references,
+)
 from metaraft.state.trash import add_trash
-from metaraft.state.versions import source_version
+from metaraft.state.versions import find_copy_source
 
 PART_NUMBER_MAX = 10_000
 """The highest part number of a multipart upload. Source: 'Amazon S3 multipart upload limits'."""
@@ -71,7 +77,7 @@ class OpenUpload(msgspec.Struct, frozen=True):
 def find_upload(counters: Counters, bucket: Bucket, key: str, upload_id: bytes) -> OpenUpload | Failed:
     """Return the multipart upload in progress with this key and id, or the error NoSuchUpload if there is none."""
     encoded = key.encode()
-    if invalid_key(key, encoded) is None and len(upload_id) == UPLOAD_ID_BYTES:
+    if invalid_object_key(key, encoded) is None and len(upload_id) == UPLOAD_ID_BYTES:
         row_key = upload_key(bucket.space, bucket.bucket_id, encoded, upload_id)
         row = counters.rows.get(row_key)
         if row is not None:
@@ -79,17 +85,17 @@ def find_upload(counters: Counters, bucket: Bucket, key: str, upload_id: bytes) 
     return refused("NoSuchUpload", f"no upload of {key!r} with the id {upload_id[:UPLOAD_ID_BYTES].hex()} is under way")
 
 
-def open_uploads(counters: Counters, bucket: Bucket, limit: int) -> list[OpenUpload]:
+def list_open_uploads(counters: Counters, bucket: Bucket, limit: int) -> list[OpenUpload]:
     """Return up to `limit` of the multipart uploads that are in progress in a bucket."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
-    rows = islice(counters.rows.scan(start, successor(start)), limit)
+    rows = islice(counters.rows.scan(start, prefix_range_end(start)), limit)
     return [OpenUpload(bucket, row_key, _decode_upload(row)) for row_key, row in rows]
 
 
-def part_heads(counters: Counters, space: int, upload_id: bytes) -> dict[int, PartHead]:
+def read_part_heads(counters: Counters, space: int, upload_id: bytes) -> dict[int, PartHead]:
     """Return the metadata of an upload's parts, without their chunk references, by ascending part number."""
-    heads = parts_key(space, upload_id)
-    parts = (decode_part_head(value) for _, value in counters.rows.scan(heads, successor(heads)))
+    heads = upload_parts_prefix(space, upload_id)
+    parts = (decode_part_head(value) for _, value in counters.rows.scan(heads, prefix_range_end(heads)))
     return {head.number: head for head in parts}
 
 
@@ -97,21 +103,21 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
     """Add a part with newly uploaded chunks to a multipart upload."""
     if bucket.bucket_id != command.bucket_id:
         return no_such_bucket(command.bucket)
-    into = _target(counters, bucket, command)
-    if type(into) is Failed:
-        return into
+    open_upload = _find_target_upload(counters, bucket, command)
+    if type(open_upload) is Failed:
+        return open_upload
     part = command.part
     reason = invalid_part(part)
     if reason is not None:
         return refused("BadBody", reason)
-    if bool(part.seal) != (into.upload.encryption is not None):
+    if bool(part.seal) != (open_upload.upload.encryption is not None):
         return refused("BadBody", "a part of an encrypted upload has a seal, and a part of a plain upload has none")
     if len(part.chunks) > PART_REFERENCES_MAX:
         return _too_many_references()
-    changes = check_new(counters, bucket.space, bucket.scheme, (part,), command.chunks)
+    changes = plan_new_references(counters, bucket.space, bucket.scheme, (part,), command.chunks)
     if type(changes) is Failed:
         return changes
-    return _store(counters, into, command.number, command.etag, part, changes)
+    return _write_part_rows(counters, open_upload, command.number, command.etag, part, changes)
 
 
 def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
@@ -119,19 +125,19 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
 
     The source is resolved when the command is applied.
     """
-    origin = source_version(counters, bucket.space, command.source_bucket, command.source_key, command.source_which)
+    origin = find_copy_source(counters, bucket.space, command.source_bucket, command.source_key, command.source_which)
     if type(origin) is Failed and origin.code == "NoSuchBucket":
         return origin
-    into = _target(counters, bucket, command)
-    if type(into) is Failed:
-        return into
+    open_upload = _find_target_upload(counters, bucket, command)
+    if type(open_upload) is Failed:
+        return open_upload
     if type(origin) is Failed:
         return origin
     source = origin[1].version
-    failed = source_changed(source, command.source_revision)
+    failed = check_source_unchanged(source, command.source_revision)
     if failed is not None:
         return failed
-    if source.encryption is not None or into.upload.encryption is not None:
+    if source.encryption is not None or open_upload.upload.encryption is not None:
         return refused("BadBody", "an encrypted part shares no chunks, because its key belongs to its object")
     start, stop = command.start, command.stop
     if not 0 <= start <= stop <= source.size:
@@ -141,16 +147,21 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
         return piece
     part = msgspec.structs.replace(piece, md5=command.md5, checksums=command.checksums)
     assert invalid_part(part) is None, "references cover all bytes of a version"
-    return check_shared(counters, bucket, (part,)) or _store(
-        counters, into, command.number, command.etag, part, check_copy(counters, bucket.space, (part,))
+    return check_shared_chunks_durable(counters, bucket, (part,)) or _write_part_rows(
+        counters,
+        open_upload,
+        command.number,
+        command.etag,
+        part,
+        plan_copied_references(counters, bucket.space, (part,)),
     )
 
 
-def _target(counters: Counters, bucket: Bucket, command: PutPart | CopyPart) -> OpenUpload | Failed:
-    into = find_upload(counters, bucket, command.key, command.upload_id)
-    if isinstance(into, OpenUpload) and not 0 < command.number <= PART_NUMBER_MAX:
+def _find_target_upload(counters: Counters, bucket: Bucket, command: PutPart | CopyPart) -> OpenUpload | Failed:
+    open_upload = find_upload(counters, bucket, command.key, command.upload_id)
+    if isinstance(open_upload, OpenUpload) and not 0 < command.number <= PART_NUMBER_MAX:
         return refused("BadPartNumber", f"parts are numbered 1 to {PART_NUMBER_MAX}, not {command.number}")
-    return into
+    return open_upload
 
 
 def _too_many_references() -> Failed:
@@ -167,8 +178,8 @@ def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop
     chunks: list[ChunkRef] = []
     schemes: list[Scheme] = []
     compressed: set[bool] = set()
-    for position, part in _parts_within(counters, bucket.space, body, start, stop):
-        chunks.extend(_clipped(part.chunks, start - position, stop - position))
+    for position, part in _parts_in_range(counters, bucket.space, body, start, stop):
+        chunks.extend(_clip_references(part.chunks, start - position, stop - position))
         if part.scheme not in schemes:
             schemes.append(part.scheme)
         if len(schemes) > 1:
@@ -181,7 +192,7 @@ def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop
     return Part(stop - start, b"", tuple(chunks), schemes[0] if schemes else bucket.scheme, compressed=any(compressed))
 
 
-def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: int) -> Iterator[tuple[int, Part]]:
+def _parts_in_range(counters: Counters, space: int, body: Body, start: int, stop: int) -> Iterator[tuple[int, Part]]:
     """Yield the offset and the part for each part of a body that overlaps the bytes [start, stop). Other parts are not
     read."""
     position = 0
@@ -191,7 +202,7 @@ def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: 
                 if max(position, start) < min(position + part.size, stop):
                     yield position, part
                 position += part.size
-        case Assembled(upload_id, numbers):
+        case AssembledBody(upload_id, numbers):
             for number, size in numbers:
                 if max(position, start) < min(position + size, stop):
                     stored = find_part(counters.rows, space, upload_id, number)
@@ -202,7 +213,7 @@ def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: 
             raise AssertionError("only bodies in chunks are sliced")
 
 
-def _clipped(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[ChunkRef]:
+def _clip_references(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[ChunkRef]:
     """Yield the chunk references clipped to the bytes [start, stop). The offsets count from the first byte of the first
     reference."""
     position = 0
@@ -213,24 +224,24 @@ def _clipped(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[Ch
         position += ref.length
 
 
-def _store(
-    counters: Counters, into: OpenUpload, number: int, etag: str, part: Part, changes: list[ChunkChange]
+def _write_part_rows(
+    counters: Counters, open_upload: OpenUpload, number: int, etag: str, part: Part, changes: list[ChunkChange]
 ) -> PartDone | Failed:
     """Write the rows of an uploaded part, replacing an earlier part with the same number.
 
     Returns the error QuotaExceeded if the part does not fit into a quota.
     """
-    rows, space, upload = counters.rows, into.bucket.space, into.upload
+    rows, space, upload = counters.rows, open_upload.bucket.space, open_upload.upload
     replaced = find_part(rows, space, upload.upload_id, number)
     more = part.size - (0 if replaced is None else replaced.size)
-    if into.bucket.limited:
-        if failed := over_quota(rows, into.bucket, more, 0):
+    if open_upload.bucket.limited:
+        if failed := quota_refusal(rows, open_upload.bucket, more, 0):
             return failed
-        counters.charge(into.bucket, more)
-    revision = counters.revise(space)
+        counters.charge_quotas(open_upload.bucket, more)
+    revision = counters.next_revision(space)
     write_references(counters, space, changes)
     if replaced is not None:
-        add_trash(counters, space, revision, Trash(into.bucket.bucket_id, upload.key, 0, (replaced,)))
+        add_trash(counters, space, revision, TrashRow(open_upload.bucket.bucket_id, upload.key, 0, (replaced,)))
     head = PartHead(
         number=number,
         created_ms=counters.state.date_ms,
@@ -246,5 +257,5 @@ def _store(
     )
     rows.put(part_key(space, upload.upload_id, number), encode_row(head))
     rows.put(part_key(space, upload.upload_id, number, Kind.PART_CHUNKS), encode_row(part.chunks))
-    rows.put(into.row_key, encode_row(msgspec.structs.replace(upload, generation=upload.generation + 1)))
+    rows.put(open_upload.row_key, encode_row(msgspec.structs.replace(upload, generation=upload.generation + 1)))
     return PartDone(number, head.created_ms, etag)

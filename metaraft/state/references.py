@@ -10,30 +10,40 @@ from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.commands.chunks import (
     StoredChunk,
 )
-from metaraft.protocol.model import COPIES_MAX, Bucket, Chunk, Coded, Part, Replicated, Scheme, Stripe, is_storable
+from metaraft.protocol.model import (
+    COPIES_MAX,
+    Bucket,
+    Chunk,
+    ErasureCoded,
+    Part,
+    Replicated,
+    Scheme,
+    Stripe,
+    is_valid_scheme,
+)
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import ZONES_LEVEL
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import decode_chunk, decode_stripe, listed_stripe
+from metaraft.rows.lookups import decode_chunk, decode_stripe, describe_stripe
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     chunk_key,
     parse_scheme,
     scheme_bytes,
     stripe_key,
-    zero_key,
+    unreferenced_chunk_key,
 )
 from metaraft.state.counters import Counters
 
-SHARED_CHECKED_MAX = 4096
+SHARED_REFERENCES_CHECKED_MAX = 4096
 """The maximum number of a copy's chunk references that are checked for durability at feature level 3. With full chunks,
 this covers 32 GiB."""
 
 _DURABLE_CACHED_MAX = 4096
 
-_STRIPE_COST = 6
-"""How many references one erasure-coded stripe counts as toward `SHARED_CHECKED_MAX`. With this value, 5 GiB of full
-stripes are still checked."""
+_REFERENCES_PER_STRIPE = 6
+"""How many references one erasure-coded stripe counts as toward `SHARED_REFERENCES_CHECKED_MAX`. With this value, 5 GiB
+of full stripes are still checked."""
 
 
 class ChunkChange(msgspec.Struct, frozen=True, gc=False):
@@ -47,7 +57,7 @@ class ChunkChange(msgspec.Struct, frozen=True, gc=False):
     after: Chunk | Stripe
 
 
-def check_new(
+def plan_new_references(
     counters: Counters, space: int, scheme: Scheme, parts: Sequence[Part], stored: Iterable[StoredChunk]
 ) -> list[ChunkChange] | Failed:
     """Return the changes to chunk rows that add the references of newly uploaded data. Writes nothing.
@@ -57,7 +67,7 @@ def check_new(
     """
     if (level := counters.state.level) >= 2 and parts:
         scheme = parts[0].scheme
-        if not is_storable(scheme, level) or (type(scheme) is Replicated and scheme.n > COPIES_MAX):
+        if not is_valid_scheme(scheme, level) or (type(scheme) is Replicated and scheme.n > COPIES_MAX):
             return refused("BadBody", f"there are no chunks of {scheme}")
     by_id = {chunk.chunk_id: chunk for chunk in stored}
     counts: dict[bytes, int] = {}
@@ -72,40 +82,40 @@ def check_new(
     changes: list[ChunkChange] = []
     for chunk_id, count in counts.items():
         if isinstance(scheme, Replicated):
-            if type(change := _reference(counters, space, scheme, by_id[chunk_id], count)) is Failed:
+            if type(change := _plan_replicated_reference(counters, space, scheme, by_id[chunk_id], count)) is Failed:
                 return change
             changes.append(change)
-        elif type(more := _reference_stripe(counters, space, scheme, by_id[chunk_id], count)) is Failed:
+        elif type(more := _plan_stripe_reference(counters, space, scheme, by_id[chunk_id], count)) is Failed:
             return more
         else:
             changes += more
     return changes
 
 
-def _reference(
+def _plan_replicated_reference(
     counters: Counters, space: int, scheme: Replicated, stored: StoredChunk, count: int
 ) -> ChunkChange | Failed:
     chunk_id = stored.chunk_id
-    acknowledged = _acknowledged(counters, space, stored)
+    acknowledged = _acknowledging_disks(counters, space, stored)
     if type(acknowledged) is Failed:
         return acknowledged
-    if (in_key := counters.durable.get(placement := (scheme, acknowledged, counters.state.level))) is None:
+    if (in_key := counters.durable_placements.get(placement := (scheme, acknowledged, counters.state.level))) is None:
         if (disks := len(acknowledged)) < scheme.write_quorum:
             message = f"chunk {chunk_id.hex()} is on {disks} registered disks; {scheme.write_quorum} are needed"
             return Failed("unavailable", "PutAgain", message)
         if not is_durable(counters, scheme, acknowledged):
             return Failed("unavailable", "PutAgain", f"chunk {chunk_id.hex()} was acknowledged in only one zone")
-        if len(counters.durable) >= _DURABLE_CACHED_MAX:
-            counters.durable.clear()
-        in_key = counters.durable[placement] = scheme_bytes(scheme)
-    return _merged(counters, space, in_key, chunk_id, Chunk(stored.size, count, None, acknowledged))
+        if len(counters.durable_placements) >= _DURABLE_CACHED_MAX:
+            counters.durable_placements.clear()
+        in_key = counters.durable_placements[placement] = scheme_bytes(scheme)
+    return _merge_into_chunk_row(counters, space, in_key, chunk_id, Chunk(stored.size, count, None, acknowledged))
 
 
-def _reference_stripe(
-    counters: Counters, space: int, scheme: Coded, stored: StoredChunk, count: int
+def _plan_stripe_reference(
+    counters: Counters, space: int, scheme: ErasureCoded, stored: StoredChunk, count: int
 ) -> list[ChunkChange] | Failed:
     chunk_id, key_scheme = stored.chunk_id, scheme_bytes(scheme)
-    if isinstance(failed := _acknowledged(counters, space, stored), Failed):
+    if isinstance(failed := _acknowledging_disks(counters, space, stored), Failed):
         return failed
     ids = tuple(fragment.fragment_id for fragment in stored.fragments)
     before = read_stripe(counters, space, key_scheme, chunk_id) or Stripe(stored.size, 0, ids)
@@ -115,21 +125,25 @@ def _reference_stripe(
     changes = [ChunkChange(stripe_key(space, key_scheme, chunk_id), key_scheme, chunk_id, None, after)]
     holders = []
     for fragment in stored.fragments:
-        acknowledged = _acknowledged(counters, space, StoredChunk(fragment.fragment_id, fragment.size, fragment.acks))
+        acknowledged = _acknowledging_disks(
+            counters, space, StoredChunk(fragment.fragment_id, fragment.size, fragment.acks)
+        )
         if type(acknowledged) is Failed:
             return acknowledged
         holders.append(acknowledged)
         added = Chunk(fragment.size, 0 if before.count else 1, None, acknowledged, stripe=chunk_id)
-        if isinstance(change := _merged(counters, space, key_scheme, fragment.fragment_id, added), Failed):
+        if isinstance(
+            change := _merge_into_chunk_row(counters, space, key_scheme, fragment.fragment_id, added), Failed
+        ):
             return change
         changes.append(change)
-    if (left := counters.zones.worst_loss(holders)[1]) < scheme.k:
+    if (left := counters.zones.worst_domain_loss(holders)[1]) < scheme.k:
         message = f"the loss of a zone would leave {left} fragments of chunk {chunk_id.hex()}; {scheme.k} are needed"
         return Failed("unavailable", "PutAgain", message)
     return changes
 
 
-def _acknowledged(counters: Counters, space: int, stored: StoredChunk) -> tuple[bytes, ...] | Failed:
+def _acknowledging_disks(counters: Counters, space: int, stored: StoredChunk) -> tuple[bytes, ...] | Failed:
     """Return the registered disks that have acknowledged a chunk.
 
     Returns the error BadBody if the chunk is invalid, and PutAgain if an acknowledgement is older than the garbage
@@ -149,7 +163,9 @@ def _acknowledged(counters: Counters, space: int, stored: StoredChunk) -> tuple[
     return acknowledged
 
 
-def _merged(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, added: Chunk) -> ChunkChange | Failed:
+def _merge_into_chunk_row(
+    counters: Counters, space: int, scheme: bytes, chunk_id: bytes, added: Chunk
+) -> ChunkChange | Failed:
     """Return the change that adds the references and holders of `added` to a chunk's row, or an error if they do not
     match the row."""
     key = chunk_key(space, scheme, chunk_id)
@@ -166,7 +182,7 @@ def _merged(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, adde
     return ChunkChange(key, scheme, chunk_id, before, after)
 
 
-def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
+def check_shared_chunks_durable(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
     """Check that the chunks of these parts survive the loss of any zone, so that a copy in `bucket` may share them.
 
     Returns None if they do, and otherwise the error NotDurable. The caller then stores the bytes again. From feature
@@ -174,10 +190,10 @@ def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> F
     """
     if counters.state.level < ZONES_LEVEL or bucket.scheme.disks == 1:
         return None
-    left = SHARED_CHECKED_MAX
+    left = SHARED_REFERENCES_CHECKED_MAX
     for scheme, chunk_id in ((part.scheme, ref.chunk_id) for part in parts for ref in part.chunks):
-        if isinstance(scheme, Coded):
-            left -= _STRIPE_COST
+        if isinstance(scheme, ErasureCoded):
+            left -= _REFERENCES_PER_STRIPE
             survives = counters.zones.is_stripe_durable(
                 scheme, stripe_holders(counters, bucket.space, scheme, chunk_id)
             )
@@ -185,7 +201,7 @@ def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> F
             left -= 1
             chunk = read_chunk(counters, chunk_key(bucket.space, scheme_bytes(scheme), chunk_id))
             assert chunk is not None, "a version's chunks have rows"
-            survives = counters.zones.survives(chunk.holders)
+            survives = counters.zones.survives_zone_loss(chunk.holders)
         if not survives:
             return refused("NotDurable", f"chunk {chunk_id.hex()} of the source would not survive the loss of a zone")
         if left <= 0 and counters.state.level < 4:
@@ -193,7 +209,7 @@ def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> F
     return None
 
 
-def check_copy(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
+def plan_copied_references(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
     """Return the changes to chunk rows that add one more reference to each chunk of existing parts. Writes nothing."""
     changes = []
     for (scheme, chunk_id), count in count_references(parts).items():
@@ -212,7 +228,8 @@ def check_copy(counters: Counters, space: int, parts: Iterable[Part]) -> list[Ch
 
 
 def write_references(counters: Counters, space: int, changes: Iterable[ChunkChange]) -> None:
-    """Write the changes to chunk rows that `check_new` or `check_copy` returned in the same command."""
+    """Write the changes to chunk rows that `plan_new_references` or `plan_copied_references` returned in the same
+    command."""
     rows = counters.rows
     for change in changes:
         before = change.before
@@ -221,7 +238,7 @@ def write_references(counters: Counters, space: int, changes: Iterable[ChunkChan
             continue
         rows.put(change.key, encode_row(change.after))
         if before is not None and before.zero_since is not None:
-            rows.delete(zero_key(space, before.zero_since, change.scheme, change.chunk_id))
+            rows.delete(unreferenced_chunk_key(space, before.zero_since, change.scheme, change.chunk_id))
 
 
 def count_references(
@@ -245,16 +262,18 @@ def remove_references(counters: Counters, space: int, revision: int, counts: Map
     for (scheme, chunk_id), count in counts.items():
         stripe = read_stripe(counters, space, scheme, chunk_id)
         if stripe is None:
-            _release(counters, space, revision, scheme, chunk_id, count)
+            _decrement_reference_count(counters, space, revision, scheme, chunk_id, count)
             continue
         assert stripe.count >= count, "a reference is removed once"
         stripe = msgspec.structs.replace(stripe, count=stripe.count - count)
         counters.rows.put(stripe_key(space, scheme, chunk_id), encode_row(stripe))
         for fragment_id in () if stripe.count else stripe.fragments:
-            _release(counters, space, revision, scheme, fragment_id, 1)
+            _decrement_reference_count(counters, space, revision, scheme, fragment_id, 1)
 
 
-def _release(counters: Counters, space: int, revision: int, scheme: bytes, chunk_id: bytes, count: int) -> None:
+def _decrement_reference_count(
+    counters: Counters, space: int, revision: int, scheme: bytes, chunk_id: bytes, count: int
+) -> None:
     key = chunk_key(space, scheme, chunk_id)
     chunk = read_chunk(counters, key)
     assert chunk is not None, "a chunk in the trash has a row"
@@ -263,7 +282,7 @@ def _release(counters: Counters, space: int, revision: int, scheme: bytes, chunk
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=chunk.count - count)))
     else:
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=0, zero_since=revision)))
-        counters.rows.insert(zero_key(space, revision, scheme, chunk_id), b"")
+        counters.rows.insert(unreferenced_chunk_key(space, revision, scheme, chunk_id), b"")
 
 
 def move_references(
@@ -303,17 +322,17 @@ def read_chunk(counters: Counters, key: bytes) -> Chunk | None:
 
 def read_stripe(counters: Counters, space: int, scheme: bytes, chunk_id: bytes) -> Stripe | None:
     """Return the decoded STRIPE row of a chunk, or None if there is none or the scheme is not erasure coding."""
-    if type(parse_scheme(scheme)) is not Coded:
+    if type(parse_scheme(scheme)) is not ErasureCoded:
         return None
     row = counters.rows.get(stripe_key(space, scheme, chunk_id))
     return None if row is None else decode_stripe(row)
 
 
-def stripe_holders(counters: Counters, space: int, scheme: Coded, chunk_id: bytes) -> list[tuple[bytes, ...]]:
+def stripe_holders(counters: Counters, space: int, scheme: ErasureCoded, chunk_id: bytes) -> list[tuple[bytes, ...]]:
     """Return, for each fragment of a stripe, the registered disks that store it. The stripe must have references."""
     stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk_id)
     assert stripe is not None, "a referenced stripe has a row"
-    return listed_stripe(counters.rows, space, scheme, chunk_id, stripe, counters.zones.by_disk.keys()).holders
+    return describe_stripe(counters.rows, space, scheme, chunk_id, stripe, counters.zones.by_disk.keys()).holders
 
 
 def registered_holders(counters: Counters, holders: tuple[bytes, ...]) -> tuple[bytes, ...]:

@@ -21,19 +21,19 @@ from msgspec.structs import replace
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
 from metaraft.protocol.originals import ORIGINALS_LEVEL, REVISION_DIGITS
 from metaraft.protocol.replication import (
-    VERIFYING_LEVEL,
+    LINK_VERIFICATION_LEVEL,
+    BacklogEntry,
     Delivery,
     Link,
-    Replicas,
-    Route,
+    ReplicationRoute,
     VersionOrigin,
-    Waiting,
-    route_of,
+    VersionReplication,
+    matching_route,
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows import replication as stored
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import REVISION_MAX, version_key, versions_key, versions_stop
+from metaraft.rows.schema import REVISION_MAX, version_key, versions_prefix, versions_range_end
 from metaraft.state.counters import Counters
 
 KEY_VERSIONS_MAX = 32
@@ -45,20 +45,20 @@ _decode_version = msgspec.msgpack.Decoder(Version).decode
 # ---- hooks for the commands that change versions
 
 
-def superseded(origin: VersionOrigin | None, newest: Version | None) -> Failed | None:
+def check_replica_not_superseded(origin: VersionOrigin | None, newest: Version | None) -> Failed | None:
     """Return the error ReplicaSuperseded if the key already has an incoming replica or a newer version, or None."""
-    if origin is None or newest is None or origin.follows(newest.origin):
+    if origin is None or newest is None or origin.is_newer_than(newest.origin):
         return None
     return refused("ReplicaSuperseded", "the key already has this version or a newer one")
 
 
-def as_replica(origin: VersionOrigin | None) -> Replicas | None:
+def replication_state_for_origin(origin: VersionOrigin | None) -> VersionReplication | None:
     """Return the value of the field `replicas` for a new version. The version is an incoming replica if `origin` is
     set."""
-    return None if origin is None else Replicas(origin)
+    return None if origin is None else VersionReplication(origin)
 
 
-def note_added(
+def replicate_new_version(
     counters: Counters, bucket: Bucket, key: str, version: Version, newest: Version | None, *, send: bool
 ) -> Version:
     """Queue a new version for replication, and return the version with its replication state, ready to be stored.
@@ -68,23 +68,28 @@ def note_added(
     if version.replicas is not None or not (bucket.replication or (newest and newest.replicas)):
         return version
     order_ms = max(version.written_ms, 0 if newest is None else newest.origin.order_ms + 1)
-    version = replace(version, replicas=Replicas(VersionOrigin("", version.revision, order_ms)))
+    version = replace(version, replicas=VersionReplication(VersionOrigin("", version.revision, order_ms)))
     for link in stored.links_of(counters.rows, bucket) if send else ():
-        if (route := route_for(counters, bucket, link, key, version)) is None:
+        if (route := find_replication_route(counters, bucket, link, key, version)) is None:
             continue
-        if _is_withheld(route, version):
-            version = _leave_out(counters, bucket, link.link_id, version)
+        if _is_kms_version_withheld(route, version):
+            version = _mark_unsendable(counters, bucket, link.link_id, version)
             continue
-        goes_first = _is_copying(counters, link) and _search_key(counters, bucket, link, key)
-        version = enqueue(counters, bucket, Delivery(link.link_id), key, version)
+        goes_first = _is_copying_existing_versions(counters, link) and _scan_key_early(counters, bucket, link, key)
+        version = enqueue_for_replication(counters, bucket, Delivery(link.link_id), key, version)
         if goes_first:
-            counters.rows.put(stored.express_key(bucket.space, link.link_id, key), b"")
-    if send and is_marker(version) and not _deliveries(version) and counters.state.level >= VERIFYING_LEVEL:
-        version = replace(version, replicas=Replicas(version.origin, by_client=True))
+            counters.rows.put(stored.backlog_priority_key(bucket.space, link.link_id, key), b"")
+    if (
+        send
+        and is_delete_marker(version)
+        and not _deliveries_of(version)
+        and counters.state.level >= LINK_VERIFICATION_LEVEL
+    ):
+        version = replace(version, replicas=VersionReplication(version.origin, by_client=True))
     return version
 
 
-def note_changed(
+def replicate_version_change(
     counters: Counters, bucket: Bucket, key: str, old: Version, new: Version, sender_version: str = ""
 ) -> Version:
     """Queue a changed version for replication, so that its replicas get its new tags, lock or encryption mode.
@@ -93,7 +98,7 @@ def note_changed(
     `sender_version` is the version's revision at that site.
     """
     is_changed = (old.tags, old.lock) != (new.tags, new.lock)
-    follows_all = counters.state.level >= VERIFYING_LEVEL
+    follows_all = counters.state.level >= LINK_VERIFICATION_LEVEL
     if new.origin.source:
         is_changed &= follows_all
     elif follows_all:
@@ -105,24 +110,24 @@ def note_changed(
     for delivery in new.replicas.deliveries:
         if (
             delivery.link in bucket.replication
-            and _name_at_target(counters, delivery) not in senders
+            and _sender_version_of_replica(counters, delivery) not in senders
             and (
                 delivery.state == "completed"
-                or stored.find_waiting(counters.rows, bucket.space, delivery.link, key, new.revision)
+                or stored.find_backlog_entry(counters.rows, bucket.space, delivery.link, key, new.revision)
             )
         ):
-            new = enqueue(counters, bucket, delivery, key, new)
+            new = enqueue_for_replication(counters, bucket, delivery, key, new)
     for link in stored.links_of(counters.rows, bucket) if follows_all else ():
-        known = new.delivery(link.link_id)
+        known = new.delivery_on_link(link.link_id)
         may_be_there = (new.origin.source or had_other_link) if known is None else known.state == "superseded"
-        if may_be_there and not sender_version and may_send(counters, bucket, link, key, new):
-            new = enqueue(counters, bucket, Delivery(link.link_id, purpose="change"), key, new)
+        if may_be_there and not sender_version and may_replicate(counters, bucket, link, key, new):
+            new = enqueue_for_replication(counters, bucket, Delivery(link.link_id, purpose="change"), key, new)
         if known is not None and known.version_id:
-            let_go_first(counters, bucket, link, key)
+            prioritize_key(counters, bucket, link, key)
     return new
 
 
-def _name_at_target(counters: Counters, delivery: Delivery) -> str:
+def _sender_version_of_replica(counters: Counters, delivery: Delivery) -> str:
     """Return the `sender_version` that the target of a delivery puts into changes of its replica.
 
     The replica's version id cannot be used for this, because the replicas at all targets have the same id.
@@ -132,26 +137,26 @@ def _name_at_target(counters: Counters, delivery: Delivery) -> str:
     return f"{delivery.revision:016x}" if delivery.revision else delivery.version_id[:REVISION_DIGITS]
 
 
-def note_removed(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
+def remove_from_backlogs(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
     """Remove a permanently deleted version from the replication backlogs and from their counters."""
     for link_id in bucket.replication:
-        if waiting := stored.find_waiting(counters.rows, bucket.space, link_id, key, version.revision):
-            put_waiting(counters, bucket.space, link_id, waiting, None)
+        if waiting := stored.find_backlog_entry(counters.rows, bucket.space, link_id, key, version.revision):
+            update_backlog_entry(counters, bucket.space, link_id, waiting, None)
         else:
-            _settle(counters, bucket, link_id, version)
+            _uncount_unsendable(counters, bucket, link_id, version)
 
 
 def awaits_replication(counters: Counters, bucket: Bucket, key: str, revision: int) -> bool:
     """Return whether a version is in a replication backlog, or may still be added to one by the scan for existing
     versions."""
     return any(
-        stored.is_unsearched(link, versions_key(bucket.space, bucket.bucket_id, key.encode()))
-        or stored.find_waiting(counters.rows, bucket.space, link.link_id, key, revision)
+        stored.is_awaiting_scan(link, versions_prefix(bucket.space, bucket.bucket_id, key.encode()))
+        or stored.find_backlog_entry(counters.rows, bucket.space, link.link_id, key, revision)
         for link in stored.links_of(counters.rows, bucket)
     )
 
 
-def needs_versioning(bucket: Bucket) -> Failed | None:
+def check_replication_allows_versioning_change(bucket: Bucket) -> Failed | None:
     """Return the error InvalidBucketState if the bucket is replicated, so that its versioning must stay enabled.
     Otherwise return None."""
     message = "A replication configuration is present on this bucket, so you cannot change the versioning state."
@@ -161,166 +166,174 @@ def needs_versioning(bucket: Bucket) -> Failed | None:
 # ---- existing versions
 
 
-def offer_existing(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
+def enqueue_existing_version(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
     """Add an existing version to a link's backlog, if the rules replicate it and it was not handled before.
 
     Returns whether the scan should continue with the older versions of the same key.
     """
-    delivery = version.delivery(link.link_id)
+    delivery = version.delivery_on_link(link.link_id)
     is_left_out = (
-        counters.state.level >= VERIFYING_LEVEL
+        counters.state.level >= LINK_VERIFICATION_LEVEL
         and delivery is not None
         and delivery.state == "failed"
         and version.encryption_mode == "kms"
-        and not stored.find_waiting(counters.rows, bucket.space, link.link_id, key, version.revision)
+        and not stored.find_backlog_entry(counters.rows, bucket.space, link.link_id, key, version.revision)
     )
     if delivery is not None and not is_left_out:
         return version.revision > link.scan_began
-    route = route_for(counters, bucket, link, key, version)
-    if route is None or not route.existing or _hides_replica(counters, bucket, key, version):
+    route = find_replication_route(counters, bucket, link, key, version)
+    if route is None or not route.existing or _may_hide_replica(counters, bucket, key, version):
         return True
-    if not _is_withheld(route, version):
-        put_version(counters, bucket, key, enqueue(counters, bucket, Delivery(link.link_id), key, version))
-        note_copying(counters, bucket.space, link.link_id)
+    if not _is_kms_version_withheld(route, version):
+        put_version(
+            counters, bucket, key, enqueue_for_replication(counters, bucket, Delivery(link.link_id), key, version)
+        )
+        mark_link_copying(counters, bucket.space, link.link_id)
     elif not is_left_out:
-        put_version(counters, bucket, key, _leave_out(counters, bucket, link.link_id, version))
+        put_version(counters, bucket, key, _mark_unsendable(counters, bucket, link.link_id, version))
     return True
 
 
-def _hides_replica(counters: Counters, bucket: Bucket, key: str, version: Version) -> bool:
+def _may_hide_replica(counters: Counters, bucket: Bucket, key: str, version: Version) -> bool:
     """Return whether a version may be a delete marker from a lifecycle rule that would hide a replica at the target.
 
     That is the case if the version below the marker was replicated, or has been deleted.
     """
-    if counters.state.level < VERIFYING_LEVEL or not may_be_expiry(bucket, version):
+    if counters.state.level < LINK_VERIFICATION_LEVEL or not may_be_lifecycle_marker(bucket, version):
         return False
-    older = versions_of(counters, bucket, key, 1, below=version.revision)
-    return not older or (not is_marker(older[0]) and bool(_deliveries(older[0]) or older[0].origin.source))
+    older = read_newest_versions(counters, bucket, key, 1, below=version.revision)
+    return not older or (not is_delete_marker(older[0]) and bool(_deliveries_of(older[0]) or older[0].origin.source))
 
 
-def may_be_expiry(bucket: Bucket, version: Version) -> bool:
+def may_be_lifecycle_marker(bucket: Bucket, version: Version) -> bool:
     """Return whether a version is a delete marker that a lifecycle rule may have added.
 
     Below feature level 4, delete markers do not record who added them.
     """
-    replicas = version.replicas or Replicas(version.origin)
+    replicas = version.replicas or VersionReplication(version.origin)
     is_clients = replicas.by_client or replicas.deliveries or replicas.origin.source or version.owner != bucket.owner
-    return is_marker(version) and not is_clients
+    return is_delete_marker(version) and not is_clients
 
 
-def _search_key(counters: Counters, bucket: Bucket, link: Link, key: str) -> bool:
+def _scan_key_early(counters: Counters, bucket: Bucket, link: Link, key: str) -> bool:
     """Queue the existing versions of one key before the scan reaches the key, unless it has too many versions.
 
     Returns whether the key is ready to be sent.
     """
-    start = versions_key(bucket.space, bucket.bucket_id, key.encode())
-    if link.scan is None or not stored.is_unsearched(link, start):
+    start = versions_prefix(bucket.space, bucket.bucket_id, key.encode())
+    if link.scan is None or not stored.is_awaiting_scan(link, start):
         return True
-    versions = versions_of(counters, bucket, key, KEY_VERSIONS_MAX + 1)
-    if versions and (newest := versions[0].delivery(link.link_id)) is not None and newest.state == "completed":
+    versions = read_newest_versions(counters, bucket, key, KEY_VERSIONS_MAX + 1)
+    if versions and (newest := versions[0].delivery_on_link(link.link_id)) is not None and newest.state == "completed":
         return True
     if link.scan > start or len(versions) > KEY_VERSIONS_MAX:
         return False
     for version in versions:
-        if not offer_existing(counters, bucket, link, key, version):
+        if not enqueue_existing_version(counters, bucket, link, key, version):
             break
     return True
 
 
-def note_copying(counters: Counters, space: int, link_id: int) -> None:
+def mark_link_copying(counters: Counters, space: int, link_id: int) -> None:
     """Mark a link as copying existing versions, because such versions have entered its backlog."""
-    if counters.state.level >= VERIFYING_LEVEL and not (link := link_of(counters, space, link_id)).copying:
+    if counters.state.level >= LINK_VERIFICATION_LEVEL and not (link := get_link(counters, space, link_id)).copying:
         put_link(counters, space, replace(link, copying=True))
 
 
-def let_go_first(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
+def prioritize_key(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
     """Give the waiting versions of an already replicated key priority over the existing versions of other keys."""
-    if _is_copying(counters, link) and stored.next_waiting(counters.rows, bucket.space, link.link_id, key):
-        counters.rows.put(stored.express_key(bucket.space, link.link_id, key), b"")
+    if _is_copying_existing_versions(counters, link) and stored.next_backlog_entry(
+        counters.rows, bucket.space, link.link_id, key
+    ):
+        counters.rows.put(stored.backlog_priority_key(bucket.space, link.link_id, key), b"")
 
 
-def _is_copying(counters: Counters, link: Link) -> bool:
-    return counters.state.level >= VERIFYING_LEVEL and (link.copying or link.scan is not None)
+def _is_copying_existing_versions(counters: Counters, link: Link) -> bool:
+    return counters.state.level >= LINK_VERIFICATION_LEVEL and (link.copying or link.scan is not None)
 
 
 # ---- which versions are replicated
 
 
-def route_for(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> Route | None:
+def find_replication_route(
+    counters: Counters, bucket: Bucket, link: Link, key: str, version: Version
+) -> ReplicationRoute | None:
     """Return the replication rule that applies to a version on a link, or None.
 
     The rule either sends the version, or withholds it because it is encrypted with SSE-KMS.
     """
     rules = stored.find_rules(counters.rows, bucket)
     assert rules is not None, "a bucket with links has rules"
-    route = route_of(rules.routes, link.target, key, version.tags)
-    if route is None or (is_marker(version) and not route.markers):
+    route = matching_route(rules.routes, link.target, key, version.tags)
+    if route is None or (is_delete_marker(version) and not route.markers):
         return None
-    return None if _is_withheld(route, version) and not route.withholds else route
+    return None if _is_kms_version_withheld(route, version) and not route.withholds else route
 
 
-def may_send(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
+def may_replicate(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
     """Return whether the current replication rules cover a version, and the version can be replicated."""
-    route = route_for(counters, bucket, link, key, version)
-    is_covered = route is not None and not _is_withheld(route, version)
-    return is_covered and version.encryption_mode != "customer" and not may_be_expiry(bucket, version)
+    route = find_replication_route(counters, bucket, link, key, version)
+    is_covered = route is not None and not _is_kms_version_withheld(route, version)
+    return is_covered and version.encryption_mode != "customer" and not may_be_lifecycle_marker(bucket, version)
 
 
-def _is_withheld(route: Route, version: Version) -> bool:
+def _is_kms_version_withheld(route: ReplicationRoute, version: Version) -> bool:
     return version.encryption_mode == "kms" and not route.kms
 
 
-def is_marker(version: Version) -> bool:
+def is_delete_marker(version: Version) -> bool:
     return isinstance(version.body, DeleteMarker)
 
 
-def _deliveries(version: Version) -> tuple[Delivery, ...]:
+def _deliveries_of(version: Version) -> tuple[Delivery, ...]:
     return () if version.replicas is None else version.replicas.deliveries
 
 
-def _leave_out(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> Version:
-    link = link_of(counters, bucket.space, link_id)
+def _mark_unsendable(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> Version:
+    link = get_link(counters, bucket.space, link_id)
     put_link(counters, bucket.space, replace(link, unsendable=link.unsendable + 1))
     return with_delivery(bucket, version, Delivery(link_id, "failed"))
 
 
-def _settle(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
+def _uncount_unsendable(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
     """If a version outside the backlog was counted as unsendable on a link, count it as settled (deleted or queued
     again)."""
-    delivery = version.delivery(link_id)
-    if delivery is not None and delivery.state == "failed" and counters.state.level >= VERIFYING_LEVEL:
-        link = link_of(counters, bucket.space, link_id)
+    delivery = version.delivery_on_link(link_id)
+    if delivery is not None and delivery.state == "failed" and counters.state.level >= LINK_VERIFICATION_LEVEL:
+        link = get_link(counters, bucket.space, link_id)
         put_link(counters, bucket.space, replace(link, settled=link.settled + 1))
 
 
 # ---- rows
 
 
-def versions_of(
+def read_newest_versions(
     counters: Counters, bucket: Bucket, key: str, limit: int, *, below: int = REVISION_MAX
 ) -> list[Version]:
     """Return up to `limit` versions of a key whose revisions are less than `below`, newest first."""
-    start = versions_key(bucket.space, bucket.bucket_id, key.encode())
-    rows = counters.rows.scan(version_key(start, below - 1), versions_stop(start))
+    start = versions_prefix(bucket.space, bucket.bucket_id, key.encode())
+    rows = counters.rows.scan(version_key(start, below - 1), versions_range_end(start))
     return [_decode_version(value) for _, value in islice(rows, limit)]
 
 
 def put_version(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
     """Overwrite the row of a version whose replication state has changed."""
-    start = versions_key(bucket.space, bucket.bucket_id, key.encode())
+    start = versions_prefix(bucket.space, bucket.bucket_id, key.encode())
     counters.rows.put(version_key(start, version.revision), encode_row(version))
 
 
-def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version) -> Version:
+def enqueue_for_replication(
+    counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version
+) -> Version:
     """Add a version to a replication backlog, or mark it to be sent again if it is already there.
 
     Returns the version with its replication state, ready to be stored.
     """
-    old = stored.find_waiting(counters.rows, bucket.space, delivery.link, key, version.revision)
+    old = stored.find_backlog_entry(counters.rows, bucket.space, delivery.link, key, version.revision)
     if old is None:
-        _settle(counters, bucket, delivery.link, version)
+        _uncount_unsendable(counters, bucket, delivery.link, version)
     since_ms = max(0, counters.state.date_ms) if old is None else old.since_ms
-    new = Waiting(
+    new = BacklogEntry(
         key,
         version.revision,
         version.null,
@@ -329,40 +342,42 @@ def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, ve
         counters.revision(bucket.space),
         stored_id=version.stored_id,
     )
-    put_waiting(counters, bucket.space, delivery.link, old, new)
+    update_backlog_entry(counters, bucket.space, delivery.link, old, new)
     return with_delivery(bucket, version, replace(delivery, state="pending"))
 
 
 def with_delivery(bucket: Bucket, version: Version, delivery: Delivery) -> Version:
     """Return the version with a new replication state for one link. Its states for removed links are dropped."""
-    others = (one for one in _deliveries(version) if one.link != delivery.link and one.link in bucket.replication)
-    return replace(version, replicas=Replicas(version.origin, (*others, delivery)))
+    others = (one for one in _deliveries_of(version) if one.link != delivery.link and one.link in bucket.replication)
+    return replace(version, replicas=VersionReplication(version.origin, (*others, delivery)))
 
 
-def put_waiting(counters: Counters, space: int, link_id: int, old: Waiting | None, new: Waiting | None) -> None:
+def update_backlog_entry(
+    counters: Counters, space: int, link_id: int, old: BacklogEntry | None, new: BacklogEntry | None
+) -> None:
     """Add, replace or delete an entry of a replication backlog, and update the link's counters. None stands for no
     entry."""
-    rows, link, one = counters.rows, link_of(counters, space, link_id), new or old
+    rows, link, one = counters.rows, get_link(counters, space, link_id), new or old
     assert one is not None, "there is something to change"
-    row_key = stored.waiting_key(space, link_id, one.key, one.revision)
+    row_key = stored.backlog_entry_key(space, link_id, one.key, one.revision)
     if new is None:
         rows.delete(row_key)
-        rows.delete(stored.date_key(space, link_id, one))
-        express = stored.express_key(space, link_id, one.key)
-        if rows.get(express) is not None and stored.next_waiting(rows, space, link_id, one.key) is None:
+        rows.delete(stored.backlog_date_key(space, link_id, one))
+        express = stored.backlog_priority_key(space, link_id, one.key)
+        if rows.get(express) is not None and stored.next_backlog_entry(rows, space, link_id, one.key) is None:
             rows.delete(express)
         link = replace(link, copying=link.copying and link.waiting > 1)
     else:
         rows.put(row_key, encode_row(new))
         if old is None:
-            rows.insert(stored.date_key(space, link_id, new), b"")
+            rows.insert(stored.backlog_date_key(space, link_id, new), b"")
     added = (new is not None) - (old is not None)
     failed = link.failed + bool(new and new.failed) - bool(old and old.failed)
     waiting_bytes = link.waiting_bytes + added * one.size
     put_link(counters, space, replace(link, waiting=link.waiting + added, waiting_bytes=waiting_bytes, failed=failed))
 
 
-def link_of(counters: Counters, space: int, link_id: int) -> Link:
+def get_link(counters: Counters, space: int, link_id: int) -> Link:
     """Return a replication link with its current counters. The link must exist."""
     link = stored.find_link(counters.rows, space, link_id)
     assert link is not None, "a backlog has a link"

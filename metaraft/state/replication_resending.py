@@ -10,73 +10,79 @@ current version at the target.
 from msgspec.structs import replace
 
 from metaraft.protocol.model import Bucket, Version
-from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, VersionOrigin
+from metaraft.protocol.replication import LINK_VERIFICATION_LEVEL, Delivery, Link, VersionOrigin
 from metaraft.rows import replication as stored
 from metaraft.state.counters import Counters
 from metaraft.state.replication_backlog import (
     KEY_VERSIONS_MAX,
-    enqueue,
-    is_marker,
-    let_go_first,
-    may_send,
+    enqueue_for_replication,
+    find_replication_route,
+    is_delete_marker,
+    may_replicate,
+    prioritize_key,
     put_version,
-    route_for,
-    versions_of,
+    read_newest_versions,
 )
 
 
-def note_uncovered(counters: Counters, bucket: Bucket, key: str, removed: Version) -> None:
+def replicate_newly_current_version(counters: Counters, bucket: Bucket, key: str, removed: Version) -> None:
     """Replicate the version that has become current because the key's newest version was `removed`.
 
     The version is sent only to targets that replicate deletions, unless `removed` is a delete marker.
     """
-    if not bucket.replication or counters.state.level < VERIFYING_LEVEL:
+    if not bucket.replication or counters.state.level < LINK_VERIFICATION_LEVEL:
         return
     for link in stored.links_of(counters.rows, bucket):
         # Deleting a replica must not hide the original at the other site.
-        may_be_there = is_marker(removed) if removed.origin.source else removed.delivery(link.link_id) is not None
-        for version in versions_of(counters, bucket, key, 1) if may_be_there else ():
-            route = route_for(counters, bucket, link, key, version)
+        may_be_there = (
+            is_delete_marker(removed) if removed.origin.source else removed.delivery_on_link(link.link_id) is not None
+        )
+        for version in read_newest_versions(counters, bucket, key, 1) if may_be_there else ():
+            route = find_replication_route(counters, bucket, link, key, version)
             if (
                 route is not None
-                and (route.markers or is_marker(removed))
-                and may_send(counters, bucket, link, key, version)
+                and (route.markers or is_delete_marker(removed))
+                and may_replicate(counters, bucket, link, key, version)
             ):
-                _enqueue_anew(counters, bucket, Delivery(link.link_id), key, version, removed.origin)
-                if (before := version.delivery(link.link_id)) is not None and before.version_id:
-                    let_go_first(counters, bucket, link, key)
+                _enqueue_with_new_origin(counters, bucket, Delivery(link.link_id), key, version, removed.origin)
+                if (before := version.delivery_on_link(link.link_id)) is not None and before.version_id:
+                    prioritize_key(counters, bucket, link, key)
 
 
-def send_anew(
+def resend_version(
     counters: Counters, bucket: Bucket, link: Link, key: str, version: Version, *, overwrites: bool = False
 ) -> bool:
     """Queue a version to be replicated again, followed by the key's current version. Returns whether the rules allow
     that."""
-    newest = versions_of(counters, bucket, key, KEY_VERSIONS_MAX)
-    current = next((one for one in newest if may_send(counters, bucket, link, key, one)), None)
-    if current is None or not may_send(counters, bucket, link, key, version):
+    newest = read_newest_versions(counters, bucket, key, KEY_VERSIONS_MAX)
+    current = next((one for one in newest if may_replicate(counters, bucket, link, key, one)), None)
+    if current is None or not may_replicate(counters, bucket, link, key, version):
         return False
     delivery = Delivery(link.link_id, purpose="overwrite" if overwrites else "")
-    _enqueue_anew(counters, bucket, delivery, key, version, newest[0].origin)
+    _enqueue_with_new_origin(counters, bucket, delivery, key, version, newest[0].origin)
     if current.revision != version.revision:
-        _enqueue_anew(counters, bucket, delivery, key, current, newest[0].origin)
+        _enqueue_with_new_origin(counters, bucket, delivery, key, current, newest[0].origin)
     return True
 
 
-def keep_order(counters: Counters, bucket: Bucket, link_id: int, key: str, revision: int, sent: VersionOrigin) -> None:
+def keep_replica_order(
+    counters: Counters, bucket: Bucket, link_id: int, key: str, revision: int, sent: VersionOrigin
+) -> None:
     """Keep the versions of a key in order at the target, after one of them was sent again with the origin `sent`.
 
     If the key's next waiting version has an earlier origin, it is queued again with a later origin.
     """
-    if (waiting := stored.next_waiting(counters.rows, bucket.space, link_id, key, revision)) is not None:
-        [version] = versions_of(counters, bucket, key, 1, below=waiting.revision + 1)
-        delivery = version.delivery(link_id) or Delivery(link_id)
+    if (waiting := stored.next_backlog_entry(counters.rows, bucket.space, link_id, key, revision)) is not None:
+        [version] = read_newest_versions(counters, bucket, key, 1, below=waiting.revision + 1)
+        delivery = version.delivery_on_link(link_id) or Delivery(link_id)
         if (delivery.origin or version).revision < sent.revision:
-            _enqueue_anew(counters, bucket, Delivery(link_id), key, version, sent)
+            _enqueue_with_new_origin(counters, bucket, Delivery(link_id), key, version, sent)
 
 
-def _enqueue_anew(
+def _enqueue_with_new_origin(
     counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version, after: VersionOrigin
 ) -> None:
-    origin = VersionOrigin("", counters.revise(bucket.space), max(counters.state.date_ms, after.order_ms + 1))
-    put_version(counters, bucket, key, enqueue(counters, bucket, replace(delivery, origin=origin), key, version))
+    origin = VersionOrigin("", counters.next_revision(bucket.space), max(counters.state.date_ms, after.order_ms + 1))
+    put_version(
+        counters, bucket, key, enqueue_for_replication(counters, bucket, replace(delivery, origin=origin), key, version)
+    )

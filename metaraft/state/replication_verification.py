@@ -9,21 +9,27 @@ from collections import Counter
 from msgspec.structs import replace
 
 from metaraft.protocol.command_and_query import Done
-from metaraft.protocol.commands.replication import NoteLinkChecked, NoteVerified, ReplicaRepair, VerifyLinks
+from metaraft.protocol.commands.replication import RecordLinkChecked, RecordVerificationStep, ReplicaRepair, VerifyLinks
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.replication import Delivery, Link, Position, Verification
+from metaraft.protocol.replication import Delivery, Link, Verification, VerificationCursor
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.slices import ALL_SLICES
 from metaraft.rows import replication as stored
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX
-from metaraft.rows.slices import slices_of
+from metaraft.rows.slices import slices_of_epoch
 from metaraft.state.counters import Counters
-from metaraft.state.replication_backlog import enqueue, link_of, note_copying, put_link, put_version
-from metaraft.state.replication_resending import send_anew
-from metaraft.state.versions import place_of, version_at
+from metaraft.state.replication_backlog import (
+    enqueue_for_replication,
+    get_link,
+    mark_link_copying,
+    put_link,
+    put_version,
+)
+from metaraft.state.replication_resending import resend_version
+from metaraft.state.versions import find_version_by_revision, locate_object
 
-NAMED_MAX = 25
+DIFFERENCES_LISTED_MAX = 25
 """The maximum number of differences of each kind that a verification lists. Additional differences are only counted."""
 
 
@@ -33,7 +39,7 @@ def verify_links(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Re
     if not links:
         where = f" to {command.target[:80]!r}" if command.target else ""
         return refused("NoSuchRule", f"the bucket {bucket.name!r} is not replicated{where}")
-    revision, options = counters.revise(bucket.space), (command.reads, command.repairs, command.overwrites)
+    revision, options = counters.next_revision(bucket.space), (command.reads, command.repairs, command.overwrites)
     for link in links:
         old, new = link.verification, Verification(revision, counters.state.date_ms, *options)
         continues = old is not None and link.is_verifying and (old.reads, old.repairs, old.overwrites) == options
@@ -49,26 +55,26 @@ def verify_earlier_replicas(counters: Counters, space: int) -> None:
     """
     for link in list(stored.all_links(counters.rows, space)):
         if link.sent and not link.removed:
-            new = Verification(counters.revise(space), counters.state.date_ms, cause="this cluster was upgraded")
+            new = Verification(counters.next_revision(space), counters.state.date_ms, cause="this cluster was upgraded")
             stored.replace_verification(counters.rows, space, link, new)
 
 
-def note_link_checked(counters: Counters, space: int, command: NoteLinkChecked) -> Result:
+def record_link_checked(counters: Counters, space: int, command: RecordLinkChecked) -> Result:
     """Record that the steward has checked a replication target. Does nothing if the link was removed.
 
     If the target has lost a replica, a verification starts, or restarts from the beginning.
     """
-    revision, link = counters.revise(space), stored.find_link(counters.rows, space, command.link)
+    revision, link = counters.next_revision(space), stored.find_link(counters.rows, space, command.link)
     if link is None or link.removed:
         return Done(revision)
     if 0 < link.asked == command.asked:
-        link = replace(link, answered=link.answered | slices_of(counters.rows, command.epoch))
+        link = replace(link, answered=link.answered | slices_of_epoch(counters.rows, command.epoch))
         if link.answered == ALL_SLICES or command.still_fails:
             link = replace(link, asked=0, answered=0)
         put_link(counters, space, link)
     if command.has_lost:
         if link.verification is not None and link.is_verifying:
-            new = _from_start(counters, space, link.verification)
+            new = _restart_verification(counters, space, link.verification)
         else:
             new = Verification(revision, counters.state.date_ms)
         new = replace(new, cause="the target has lost a replica")
@@ -76,37 +82,37 @@ def note_link_checked(counters: Counters, space: int, command: NoteLinkChecked) 
     return Done(revision)
 
 
-def note_verified(counters: Counters, space: int, command: NoteVerified) -> Result:
+def record_verification_step(counters: Counters, space: int, command: RecordVerificationStep) -> Result:
     """Record the results of one step of a verification, and add the versions that need repair to the replication
     backlog."""
     rows, link = counters.rows, stored.find_link(counters.rows, space, command.link)
     if link is None or link.removed or (old := link.verification) is None or old.turn != command.turn:
         return Done(counters.revision(space))
-    counters.revise(space)
-    repaired = sum(_repair(counters, link, one, overwrites=old.overwrites) for one in command.repairs)
+    counters.next_revision(space)
+    repaired = sum(_enqueue_replica_repair(counters, link, one, overwrites=old.overwrites) for one in command.repairs)
     if repaired:
-        note_copying(counters, space, link.link_id)
+        mark_link_copying(counters, space, link.link_id)
     found, named = Counter(old.found), []
     for difference in command.differences:
         found[difference.kind] += 1
-        if found[difference.kind] <= NAMED_MAX:
+        if found[difference.kind] <= DIFFERENCES_LISTED_MAX:
             named.append(difference)
     if named:
-        before = stored.differences_of(rows, space, link.link_id)
-        rows.put(stored.differences_key(space, link.link_id), encode_row((*before, *named)))
+        before = stored.read_verification_differences(rows, space, link.link_id)
+        rows.put(stored.verification_differences_key(space, link.link_id), encode_row((*before, *named)))
     new = replace(
         old,
         turn=counters.revision(space),
         position=command.position,
-        unsendable=command.unsendable if old.position == Position() else old.unsendable,
+        unsendable=command.unsendable if old.position == VerificationCursor() else old.unsendable,
         checked=old.checked + command.checked,
         checked_bytes=old.checked_bytes + command.checked_bytes,
         found=dict(found),
         repaired=old.repaired + repaired,
     )
-    link = link_of(counters, space, link.link_id)
+    link = get_link(counters, space, link.link_id)
     if new.repairs and new.repaired and (new.position is None or new.position.side == "target"):
-        again = replace(_from_start(counters, space, new), repairs=False, overwrites=False)
+        again = replace(_restart_verification(counters, space, new), repairs=False, overwrites=False)
         stored.replace_verification(rows, space, link, again)
     # finished; its count of unsendable versions also corrects what feature levels below 4 did not count.
     elif new.position is None:
@@ -117,24 +123,28 @@ def note_verified(counters: Counters, space: int, command: NoteVerified) -> Resu
     return Done(counters.revision(space))
 
 
-def _from_start(counters: Counters, space: int, old: Verification) -> Verification:
+def _restart_verification(counters: Counters, space: int, old: Verification) -> Verification:
     begun = (counters.revision(space), counters.state.date_ms)
     return Verification(*begun, old.reads, old.repairs, old.overwrites, old.cause, repaired=old.repaired)
 
 
-def _repair(counters: Counters, link: Link, repair: ReplicaRepair, *, overwrites: bool) -> bool:
+def _enqueue_replica_repair(counters: Counters, link: Link, repair: ReplicaRepair, *, overwrites: bool) -> bool:
     """Queue a version whose replica is missing or wrong to be sent again. Returns whether the version is in the
     backlog."""
     bucket = counters.bucket(link.bucket)
     assert bucket is not None, "a link is removed with its bucket"
-    place = place_of(bucket, repair.key)
-    if isinstance(place, Failed) or not 0 < repair.revision <= REVISION_MAX:
+    location = locate_object(bucket, repair.key)
+    if isinstance(location, Failed) or not 0 < repair.revision <= REVISION_MAX:
         return False
-    if (found := version_at(counters, place, repair.revision)) is None:
+    if (found := find_version_by_revision(counters, location, repair.revision)) is None:
         return False
     if not repair.replica_id:
-        return send_anew(counters, bucket, link, repair.key, found.version, overwrites=overwrites)
-    if not stored.find_waiting(counters.rows, bucket.space, link.link_id, repair.key, repair.revision):
-        delivery = replace(found.version.delivery(link.link_id) or Delivery(link.link_id), version_id=repair.replica_id)
-        put_version(counters, bucket, repair.key, enqueue(counters, bucket, delivery, repair.key, found.version))
+        return resend_version(counters, bucket, link, repair.key, found.version, overwrites=overwrites)
+    if not stored.find_backlog_entry(counters.rows, bucket.space, link.link_id, repair.key, repair.revision):
+        delivery = replace(
+            found.version.delivery_on_link(link.link_id) or Delivery(link.link_id), version_id=repair.replica_id
+        )
+        put_version(
+            counters, bucket, repair.key, enqueue_for_replication(counters, bucket, delivery, repair.key, found.version)
+        )
     return True

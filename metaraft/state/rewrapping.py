@@ -15,9 +15,9 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.named_keys import is_encryptable_row
 from metaraft.rows.schema import Kind
 from metaraft.state.counters import Counters
-from metaraft.state.key_uses import recount, unusable_key
-from metaraft.state.locks import protection
-from metaraft.state.versions import object_done, readable_version
+from metaraft.state.key_uses import check_named_key_usable, update_key_use_counts
+from metaraft.state.locks import check_lock_allows_removal
+from metaraft.state.versions import find_readable_version, make_object_result
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode
@@ -28,26 +28,30 @@ def rewrap_keys(counters: Counters, space: int, command: RewrapKeys) -> Result:
     if len(command.rewraps) > REWRAPS_MAX:
         return refused("BadCommand", f"one command has at most {REWRAPS_MAX} rewraps, not {len(command.rewraps)}")
     for rewrap in command.rewraps:
-        _rewrap(counters, rewrap)
-    return Done(counters.revise(space))
+        _apply_rewrap(counters, rewrap)
+    return Done(counters.next_revision(space))
 
 
-def _rewrap(counters: Counters, rewrap: Rewrap) -> None:
+def _apply_rewrap(counters: Counters, rewrap: Rewrap) -> None:
     stored = counters.rows.get(rewrap.row) if is_encryptable_row(rewrap.row) else None
     if stored is None:
         return
     old = _decode_upload(stored) if rewrap.row[0] == Kind.UPLOAD else _decode_version(stored)
-    if old.encryption is None or old.encryption.by_named_key != rewrap.old or rewrap.new.key_id != rewrap.old.key_id:
+    if (
+        old.encryption is None
+        or old.encryption.key_wrapped_by_named_key != rewrap.old
+        or rewrap.new.key_id != rewrap.old.key_id
+    ):
         return
     encryption = replace(old.encryption, **{"list_key" if old.encryption.list_key else "key": rewrap.new})
-    if rewrap.new.name == rewrap.old.name and unusable_key(counters, encryption) is None:
-        _put(counters, rewrap.row, old, replace(old, encryption=encryption))
+    if rewrap.new.name == rewrap.old.name and check_named_key_usable(counters, encryption) is None:
+        _put_rewrapped_row(counters, rewrap.row, old, replace(old, encryption=encryption))
 
 
-def set_object_key(counters: Counters, bucket: Bucket, command: SetObjectKey) -> Result:
+def change_object_named_key(counters: Counters, bucket: Bucket, command: SetObjectKey) -> Result:
     """Replace a version's wrapped data key with one that another named key wraps, and set its encryption mode to
     `kms`."""
-    found = readable_version(counters, bucket, command.key, command.which)
+    found = find_readable_version(counters, bucket, command.key, command.which)
     if isinstance(found, Failed):
         return found
     old = found.version
@@ -56,15 +60,17 @@ def set_object_key(counters: Counters, bucket: Bucket, command: SetObjectKey) ->
     if not command.old.name or not command.new.name:
         return refused("BadCommand", "only a named key can be replaced, and only by a named key")
     encryption = replace(old.encryption, mode="kms", key=command.new, bucket_key=command.bucket_key)
-    failed = protection(counters.state, old.lock, bypass=False) or unusable_key(counters, encryption)
+    failed = check_lock_allows_removal(counters.state, old.lock, bypass=False) or check_named_key_usable(
+        counters, encryption
+    )
     if failed is not None:
         return failed
     new = replace(old, encryption=encryption)
-    counters.revise(bucket.space)
-    _put(counters, found.row_key, old, new)
-    return object_done(new, bucket.versioning, existed=True)
+    counters.next_revision(bucket.space)
+    _put_rewrapped_row(counters, found.row_key, old, new)
+    return make_object_result(new, bucket.versioning, existed=True)
 
 
-def _put(counters: Counters, row_key: bytes, old: Version | Upload, new: Version | Upload) -> None:
+def _put_rewrapped_row(counters: Counters, row_key: bytes, old: Version | Upload, new: Version | Upload) -> None:
     counters.rows.put(row_key, encode_row(new))
-    recount(counters, old, new)
+    update_key_use_counts(counters, old, new)

@@ -2,29 +2,38 @@
 
 from msgspec.structs import replace
 
-from metaraft.protocol.model import Assembled, Bucket
-from metaraft.protocol.rewrites import Draft, Queued, RewriteProgress
+from metaraft.protocol.model import AssembledBody, Bucket
+from metaraft.protocol.rewrites import QueuedRewrite, RewriteDraft, RewriteProgress
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.rewrites import find_progress, find_queued, progress_key, queued_key
+from metaraft.rows.rewrites import (
+    find_rewrite_progress,
+    find_rewrite_queue_entry,
+    rewrite_progress_key,
+    rewrite_queue_key,
+)
 from metaraft.rows.schema import PartRows
 from metaraft.state.counters import Counters
-from metaraft.state.slices import with_obstacle
+from metaraft.state.slices import replace_obstacle
 from metaraft.state.trash import release_body
 
 
-def set_queued(counters: Counters, bucket: Bucket, version_row: bytes, old: Queued | None, new: Queued | None) -> None:
+def update_rewrite_queue_entry(
+    counters: Counters, bucket: Bucket, version_row: bytes, old: QueuedRewrite | None, new: QueuedRewrite | None
+) -> None:
     """Add, replace or delete a version's entry in the rewrite queue, and update the bucket's totals. None stands for no
     entry."""
     if new is None:
-        counters.rows.delete(queued_key(version_row))
+        counters.rows.delete(rewrite_queue_key(version_row))
     else:
-        counters.rows.put(queued_key(version_row), encode_row(new))
-    progress = _added(_added(progress_of(counters, bucket), old, -1), new, 1)
+        counters.rows.put(rewrite_queue_key(version_row), encode_row(new))
+    progress = _add_to_totals(_add_to_totals(read_rewrite_progress(counters, bucket), old, -1), new, 1)
     progress = replace(progress, failure=progress.failure if progress.failed else "")
-    put_progress(counters, bucket, progress if progress.left else obstructed(counters, progress, 0, ""))
+    put_rewrite_progress(
+        counters, bucket, progress if progress.left else with_rewrite_obstacle(counters, progress, 0, "")
+    )
 
 
-def _added(progress: RewriteProgress, queued: Queued | None, sign: int) -> RewriteProgress:
+def _add_to_totals(progress: RewriteProgress, queued: QueuedRewrite | None, sign: int) -> RewriteProgress:
     if queued is None:
         return progress
     return replace(
@@ -36,44 +45,44 @@ def _added(progress: RewriteProgress, queued: Queued | None, sign: int) -> Rewri
     )
 
 
-def unqueue(counters: Counters, bucket: Bucket, version_row: bytes) -> tuple[PartRows, ...]:
+def remove_from_rewrite_queue(counters: Counters, bucket: Bucket, version_row: bytes) -> tuple[PartRows, ...]:
     """Remove a version from the rewrite queue, if it is queued. Returns the parts of its unfinished rewrite, which must
     go to the trash."""
-    queued = find_queued(counters.rows, version_row)
+    queued = find_rewrite_queue_entry(counters.rows, version_row)
     if queued is None:
         return ()
-    set_queued(counters, bucket, version_row, queued, None)
+    update_rewrite_queue_entry(counters, bucket, version_row, queued, None)
     return release_draft(counters, bucket, queued.draft)
 
 
-def release_draft(counters: Counters, bucket: Bucket, draft: Draft | None) -> tuple[PartRows, ...]:
+def release_draft(counters: Counters, bucket: Bucket, draft: RewriteDraft | None) -> tuple[PartRows, ...]:
     """Discard the draft of an unfinished rewrite. Returns its parts, which must go to the trash."""
-    return () if draft is None else release_body(counters, bucket.space, Assembled(draft.upload_id, ())).rows
+    return () if draft is None else release_body(counters, bucket.space, AssembledBody(draft.upload_id, ())).rows
 
 
-def progress_of(counters: Counters, bucket: Bucket) -> RewriteProgress:
+def read_rewrite_progress(counters: Counters, bucket: Bucket) -> RewriteProgress:
     """Return the totals of a bucket's rewrite queue."""
-    return find_progress(counters.rows, bucket) or RewriteProgress()
+    return find_rewrite_progress(counters.rows, bucket) or RewriteProgress()
 
 
-def obstructed(counters: Counters, progress: RewriteProgress, epoch: int, obstacle: str) -> RewriteProgress:
+def with_rewrite_obstacle(counters: Counters, progress: RewriteProgress, epoch: int, obstacle: str) -> RewriteProgress:
     """Return `progress` with `obstacle` as the reason why the rewrites of the steward with this epoch are blocked.
 
     An empty `obstacle` clears the reason. The epoch 0 applies to the work of all stewards.
     """
-    summary, slices = with_obstacle(counters, progress.obstacles, epoch, obstacle)
+    summary, slices = replace_obstacle(counters, progress.obstacles, epoch, obstacle)
     return replace(progress, obstacle=summary, obstacle_slices=slices)
 
 
-def put_progress(counters: Counters, bucket: Bucket, progress: RewriteProgress) -> None:
+def put_rewrite_progress(counters: Counters, bucket: Bucket, progress: RewriteProgress) -> None:
     """Write the totals of a bucket's rewrite queue, or delete their row if they are empty."""
     if progress != RewriteProgress():
-        counters.rows.put(progress_key(bucket), encode_row(progress))
-    elif counters.rows.get(progress_key(bucket)) is not None:
-        counters.rows.delete(progress_key(bucket))
+        counters.rows.put(rewrite_progress_key(bucket), encode_row(progress))
+    elif counters.rows.get(rewrite_progress_key(bucket)) is not None:
+        counters.rows.delete(rewrite_progress_key(bucket))
 
 
-def forget_done(counters: Counters, bucket: Bucket) -> None:
+def reset_finished_rewrites(counters: Counters, bucket: Bucket) -> None:
     """Reset the count of finished rewrites of a bucket, because its storage settings change or it is deleted."""
-    progress = replace(progress_of(counters, bucket), done=0, done_bytes=0)
-    put_progress(counters, bucket, obstructed(counters, progress, 0, ""))
+    progress = replace(read_rewrite_progress(counters, bucket), done=0, done_bytes=0)
+    put_rewrite_progress(counters, bucket, with_rewrite_obstacle(counters, progress, 0, ""))

@@ -6,14 +6,14 @@ from metaraft.protocol.results import Result, refused
 from metaraft.protocol.slices import Share
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Kind, space_key
-from metaraft.rows.slices import slices_of
+from metaraft.rows.slices import slices_of_epoch
 from metaraft.state.counters import Counters
 
 
-def report_slices(counters: Counters, space: int, command: ReportSlices) -> Result:
+def record_slice_scans(counters: Counters, space: int, command: ReportSlices) -> Result:
     """Store the scan progress that a steward reports for its slices, which are the ranges of chunk ids assigned to
     it."""
-    held = Share(command.epoch, slices_of(counters.rows, command.epoch)).numbers
+    held = Share(command.epoch, slices_of_epoch(counters.rows, command.epoch)).slice_numbers
     rows = {one.number: one for one in command.slices if one.number is not None and one.number in held}
     if len(rows) < len(command.slices):
         return refused("BadCommand", "a steward reports only the slices that it holds, each of them once")

@@ -23,25 +23,32 @@ from collections.abc import Callable, Sequence
 import msgspec
 from msgspec.structs import replace
 
-from metaraft.protocol.commands.steward import RenewShare, ReserveTime
+from metaraft.protocol.commands.steward import RenewShare, ReserveRateLimitTime
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import LeaseGranted, Result, ShareGranted, TimeReserved, refused
 from metaraft.protocol.slices import (
     ALL_SLICES,
     NO_SHARE,
-    REST_LEVEL,
-    REST_MS_MAX,
     SLICES,
     SLICES_LEVEL,
+    STEWARD_REST_LEVEL,
+    STEWARD_REST_MS_MAX,
+    BlockingReasons,
     HeldShare,
-    Obstacles,
     Share,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEASE_KEY
-from metaraft.rows.slices import LEASE_EPOCH_MAX, RESERVATIONS_KEY, SHARES_KEY, Shares, shares_of, slices_of
+from metaraft.rows.slices import (
+    LEASE_EPOCH_MAX,
+    RESERVATIONS_KEY,
+    SHARES_KEY,
+    StewardShares,
+    read_steward_shares,
+    slices_of_epoch,
+)
 from metaraft.state.counters import Counters
-from metaraft.state.lease import WithEpoch, fenced, grant_lease, invalid_holder, is_current, lease_of
+from metaraft.state.lease import WithEpoch, fenced_by_lease, grant_lease, invalid_steward_name, is_unexpired, read_lease
 
 _RATE_CHARACTERS_MAX = 255
 _RESERVED_MS_MAX = 1 << 40
@@ -53,31 +60,38 @@ _decode_reservations = msgspec.msgpack.Decoder(dict[str, int]).decode
 
 def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     """Acquire or renew the steward lease and the steward's share of the background work."""
-    if (failed := invalid_holder(command.holder)) is not None:
+    if (failed := invalid_steward_name(command.holder)) is not None:
         return failed
-    if not 0 <= (rest_ms := command.rest_ms or 0) <= REST_MS_MAX:
-        return refused("BadCommand", f"a rest lasts 0 to {REST_MS_MAX} ms, this one {rest_ms}")
-    counters.has_ended_rest = command.rest_ms is None and counters.state.level >= REST_LEVEL and _end_rest(counters)
+    if not 0 <= (rest_ms := command.rest_ms or 0) <= STEWARD_REST_MS_MAX:
+        return refused("BadCommand", f"a rest lasts 0 to {STEWARD_REST_MS_MAX} ms, this one {rest_ms}")
+    counters.has_woken_stewards = (
+        command.rest_ms is None and counters.state.level >= STEWARD_REST_LEVEL and _wake_idle_stewards(counters)
+    )
     granted = grant_lease(counters, command.holder, command.lease_epoch, rest_ms)
     lease_epoch = granted.epoch if isinstance(granted, LeaseGranted) else 0
     # The feature level was raised while the steward was working under its lease.
     if command.is_working and 0 < command.epoch == lease_epoch:
         return ShareGranted(lease_epoch, Share(lease_epoch), must_stop=True)
-    shares, now_ms = shares_of(counters.rows), counters.state.state_time_ms
-    held = {one.holder: one for one in shares.held if _is_named(one, command) or is_current(counters, one.renewed_ms)}
+    shares, now_ms = read_steward_shares(counters.rows), counters.state.state_time_ms
+    held = {
+        one.holder: one
+        for one in shares.held
+        if _is_senders_share(one, command) or is_unexpired(counters, one.renewed_ms)
+    }
     own, epoch = held.get(command.holder), shares.epoch
-    if own is not None and not _is_named(own, command):  # a delayed command, or another process with the same name
+    # A delayed command, or another process with the same name.
+    if own is not None and not _is_senders_share(own, command):
         return ShareGranted(lease_epoch, NO_SHARE)
-    if own is None and not lease_epoch and lease_of(counters).holder == command.holder:
+    if own is None and not lease_epoch and read_lease(counters).holder == command.holder:
         # The steward has restarted, and requests of its previous process may still be in flight.
         return ShareGranted(0, NO_SHARE)
     share = Share(epoch + 1, 0) if own is None else own.share
     held[command.holder] = own = HeldShare(command.holder, share, now_ms + rest_ms)
-    fair = share.slices if _awaits_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)
+    fair = share.slices if _must_wait_for_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)
     if (fair or share.slices) and not command.is_working:
         share = Share(epoch + 1, fair)
         held[command.holder] = HeldShare(command.holder, share, now_ms)
-    counters.rows.put(SHARES_KEY, encode_row(Shares(tuple(held.values()), max(epoch, share.epoch))))
+    counters.rows.put(SHARES_KEY, encode_row(StewardShares(tuple(held.values()), max(epoch, share.epoch))))
     return ShareGranted(lease_epoch, share, must_stop=fair != share.slices)
 
 
@@ -88,14 +102,14 @@ def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -
     A command with the epoch of the lease fails with NoSlices instead, because StaleSteward would also stop the other
     workers of a steward of an earlier release.
     """
-    by_lease = fenced(apply)
+    by_lease = fenced_by_lease(apply)
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
         if counters.state.level < SLICES_LEVEL:
             return by_lease(counters, space, command)
-        if not command.epoch or _has_slices(counters, command.epoch):
+        if not command.epoch or _epoch_has_slices(counters, command.epoch):
             return apply(counters, space, command)
-        if command.epoch == lease_of(counters).epoch:
+        if command.epoch == read_lease(counters).epoch:
             return refused("NoSlices", "from level 4 on this work needs slices, and the steward holds none")
         return refused("StaleSteward", f"no steward holds slices in the epoch {command.epoch}")
 
@@ -107,15 +121,15 @@ def fenced_by_lease_or_share[C: WithEpoch](
 ) -> Callable[[Counters, int, C], Result]:
     """Wrap a command handler so that the command fails unless its epoch belongs to the steward lease or to a current
     share of the work."""
-    by_lease, by_share = fenced(apply), fenced_by_share(apply)
+    by_lease, by_share = fenced_by_lease(apply), fenced_by_share(apply)
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
-        return (by_lease if command.epoch == lease_of(counters).epoch else by_share)(counters, space, command)
+        return (by_lease if command.epoch == read_lease(counters).epoch else by_share)(counters, space, command)
 
     return apply_fenced
 
 
-def reserve_time(counters: Counters, _space: int, command: ReserveTime) -> Result:
+def reserve_rate_time(counters: Counters, _space: int, command: ReserveRateLimitTime) -> Result:
     """Reserve the next free time span of a rate limit that all stewards share, and return how long the steward must
     wait for it.
 
@@ -130,27 +144,27 @@ def reserve_time(counters: Counters, _space: int, command: ReserveTime) -> Resul
     return TimeReserved(wait_ms)
 
 
-def with_obstacle(counters: Counters, obstacles: Obstacles, epoch: int, text: str) -> Obstacles:
+def replace_obstacle(counters: Counters, obstacles: BlockingReasons, epoch: int, text: str) -> BlockingReasons:
     """Return `obstacles` with `text` as the reason why the work of the steward with this epoch is blocked.
 
     An empty `text` clears the reason. The reasons for the slices of other stewards are kept.
     """
     if not text and not obstacles.summary:
         return obstacles
-    own = slices_of(counters.rows, epoch)
-    slices = {other: some & ~own for other, some in obstacles.by_text.items() if some & ~own}
+    own = slices_of_epoch(counters.rows, epoch)
+    slices = {other: some & ~own for other, some in obstacles.slices_by_reason.items() if some & ~own}
     if text:
         slices[text] = slices.get(text, 0) | own
     if not slices or slices == {text: ALL_SLICES}:
-        return Obstacles(text, {})
+        return BlockingReasons(text, {})
     first = next(iter(slices))
-    names = [one.holder for one in shares_of(counters.rows).held if one.share.slices & slices[first]]
-    return Obstacles(f"{first} (on {', '.join(names)})" if names else first, slices)
+    names = [one.holder for one in read_steward_shares(counters.rows).held if one.share.slices & slices[first]]
+    return BlockingReasons(f"{first} (on {', '.join(names)})" if names else first, slices)
 
 
-def _end_rest(counters: Counters) -> bool:
+def _wake_idle_stewards(counters: Counters) -> bool:
     """Wake all idle stewards by making their renewals due now. Returns whether any steward was idle."""
-    lease, shares, now_ms = lease_of(counters), shares_of(counters.rows), counters.state.state_time_ms
+    lease, shares, now_ms = read_lease(counters), read_steward_shares(counters.rows), counters.state.state_time_ms
     due_ms = now_ms - STEWARD_LEASE_MS // 3 - 1
     held = tuple(replace(one, renewed_ms=due_ms) if one.renewed_ms > now_ms else one for one in shares.held)
     if held != shares.held:
@@ -160,26 +174,26 @@ def _end_rest(counters: Counters) -> bool:
     return held != shares.held or lease.renewed_ms > now_ms
 
 
-def _is_named(one: HeldShare, command: RenewShare) -> bool:
+def _is_senders_share(one: HeldShare, command: RenewShare) -> bool:
     return (one.holder, one.share.epoch) == (command.holder, command.epoch)
 
 
-def _has_slices(counters: Counters, epoch: int) -> bool:
-    return epoch > LEASE_EPOCH_MAX and slices_of(counters.rows, epoch) != 0
+def _epoch_has_slices(counters: Counters, epoch: int) -> bool:
+    return epoch > LEASE_EPOCH_MAX and slices_of_epoch(counters.rows, epoch) != 0
 
 
-def _awaits_lease_holder(counters: Counters, stewards: Sequence[str]) -> bool:
-    lease = lease_of(counters)
-    return lease.holder not in ("", *stewards) and is_current(counters, lease.renewed_ms)
+def _must_wait_for_lease_holder(counters: Counters, stewards: Sequence[str]) -> bool:
+    lease = read_lease(counters)
+    return lease.holder not in ("", *stewards) and is_unexpired(counters, lease.renewed_ms)
 
 
 def _fair_slices(held: Sequence[HeldShare], own: HeldShare) -> int:
     """Return the slices that a steward should hold next, as a bit mask. The steward keeps as many of its current slices
     as possible."""
     count = SLICES // len(held) + (held.index(own) < SLICES % len(held))
-    numbers = own.share.numbers + _free(held).numbers
+    numbers = own.share.slice_numbers + _unassigned_slices(held).slice_numbers
     return own.share.slices if len(numbers) < count else sum(1 << number for number in numbers[:count])
 
 
-def _free(held: Sequence[HeldShare]) -> Share:
+def _unassigned_slices(held: Sequence[HeldShare]) -> Share:
     return Share(0, ALL_SLICES - sum(one.share.slices for one in held))

@@ -11,13 +11,13 @@ from metaraft.protocol.commands.targets import RemoveTarget, SetTarget
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.feeds import put_subscription, subscriptions_to
+from metaraft.rows.feeds import put_subscription, subscriptions_of_target
 from metaraft.rows.replication import all_links
 from metaraft.rows.targets import all_targets, find_target, target_key
 from metaraft.state.counters import Counters
-from metaraft.state.feed.subscriptions import restarted, revise_subscriptions
+from metaraft.state.feed.subscriptions import bump_subscriptions_revision, with_new_generation
 
-_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_-]{{0,{TARGET_NAME_BYTES_MAX - 1}}}")
+_TARGET_NAME_PATTERN = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_-]{{0,{TARGET_NAME_BYTES_MAX - 1}}}")
 """The valid names of a target. A name is the last part of an ARN, so it may contain only characters that SQS, SNS and
 Lambda all allow."""
 
@@ -25,7 +25,7 @@ Lambda all allow."""
 def set_target(counters: Counters, space: int, command: SetTarget) -> Result:
     """Create or replace a target for replication or event notifications."""
     target = command.target
-    if not _NAME.fullmatch(target.name):
+    if not _TARGET_NAME_PATTERN.fullmatch(target.name):
         allowed = f"1 to {TARGET_NAME_BYTES_MAX} letters, digits, hyphens and underscores"
         return refused("InvalidArgument", f"a target's name has {allowed}, unlike {target.name[:100]!r}")
     if (size := len(encode_row(target))) > TARGET_BYTES_MAX:
@@ -41,10 +41,10 @@ def set_target(counters: Counters, space: int, command: SetTarget) -> Result:
     elif (before.revision, before.kind, before.blocks) != (target.revision, target.kind, target.blocks):
         return refused("TargetChanged", f"the target {target.name!r} has just been changed; try again")
     created_ms = counters.state.date_ms if isinstance(before, Failed) else before.created_ms
-    subscriptions = subscriptions_to(counters.rows, space, target.name)
-    revision = revise_subscriptions(counters, space) if subscriptions else counters.revise(space)
+    subscriptions = subscriptions_of_target(counters.rows, space, target.name)
+    revision = bump_subscriptions_revision(counters, space) if subscriptions else counters.next_revision(space)
     for subscription in subscriptions:
-        put_subscription(counters.rows, space, restarted(subscription, revision))
+        put_subscription(counters.rows, space, with_new_generation(subscription, revision))
     counters.rows.put(target_key(target.name), encode_row(replace(target, created_ms=created_ms, revision=revision)))
     return Done(revision)
 
@@ -57,7 +57,7 @@ def remove_target(counters: Counters, space: int, command: RemoveTarget) -> Resu
     for link in all_links(counters.rows, space):
         if link.target == target.name and not link.removed:
             return refused("TargetInUse", f"the bucket {link.bucket!r} is replicated to the target {target.name!r}")
-    if buckets := len(subscriptions_to(counters.rows, space, target.name)):
+    if buckets := len(subscriptions_of_target(counters.rows, space, target.name)):
         return refused("TargetInUse", f"the target {target.name!r} is used by {plural(buckets, 'bucket', 'buckets')}")
     counters.rows.delete(target_key(target.name))
-    return Done(counters.revise(space))
+    return Done(counters.next_revision(space))

@@ -16,48 +16,48 @@ from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject
 from metaraft.protocol.commands.transactions import (
     OPERATIONS_MAX,
-    PIECES_MAX,
+    TRANSACTION_PIECES_MAX,
     CheckObject,
     Operation,
     RenameObject,
     Transact,
 )
 from metaraft.protocol.commands.uploads import CompleteUpload
-from metaraft.protocol.conditions import unmet
-from metaraft.protocol.model import Assembled, Bucket, Parts, Version
-from metaraft.protocol.results import Failed, ObjectDone, Result, Transacted, refused
-from metaraft.protocol.rewrites import goal_of
+from metaraft.protocol.conditions import check_condition
+from metaraft.protocol.model import AssembledBody, Bucket, Parts, Version
+from metaraft.protocol.results import Failed, ObjectDone, Result, TransactionDone, refused
+from metaraft.protocol.rewrites import storage_goal
 from metaraft.rows.lookups import is_converting
-from metaraft.rows.quotas import frees_room
+from metaraft.rows.quotas import removal_frees_quota
 from metaraft.rows.schema import Rows
 from metaraft.state.counters import Counters
-from metaraft.state.feed.changes import feed_full, record_transaction
-from metaraft.state.key_uses import unusable_key
-from metaraft.state.locks import new_lock
-from metaraft.state.objects import delete_object, source_changed
+from metaraft.state.feed.changes import check_feed_not_full, mark_changes_as_transaction
+from metaraft.state.key_uses import check_named_key_usable
+from metaraft.state.locks import lock_for_new_version
+from metaraft.state.objects import check_source_unchanged, delete_object
 from metaraft.state.parts import find_upload
-from metaraft.state.references import SHARED_CHECKED_MAX, check_copy, write_references
-from metaraft.state.trash import share_parts
+from metaraft.state.references import SHARED_REFERENCES_CHECKED_MAX, plan_copied_references, write_references
+from metaraft.state.trash import share_upload_parts
 from metaraft.state.versions import (
-    Found,
-    Place,
+    ObjectLocation,
+    VersionRow,
     add_version,
+    check_can_add_version,
+    check_prefix_not_busy,
+    creates_null_version,
+    find_copy_source,
+    find_readable_version,
     invalid_owner,
-    makes_null,
+    locate_object,
+    make_object_result,
     newest_version,
-    no_room,
-    object_done,
-    place_of,
-    prefix_busy,
-    present,
-    readable_version,
-    source_version,
+    properties_for_conditions,
 )
 
-type Apply = Callable[[Counters, int, Any], Result]
+type CommandHandler = Callable[[Counters, int, Any], Result]
 
 
-def transact(apply: Apply, counters: Counters, space: int, command: Transact) -> Result:
+def apply_transaction(apply: CommandHandler, counters: Counters, space: int, command: Transact) -> Result:
     """Apply all operations of a transaction, or none of them. `apply` is the function that applies one command."""
     if not command.operations:
         return Failed("unavailable", "NotApplied", "no transaction is known under this idempotency key")
@@ -66,15 +66,21 @@ def transact(apply: Apply, counters: Counters, space: int, command: Transact) ->
     envelope, before = counters.envelope, counters.revision(space)
     results: list[ObjectDone] = []
     pieces = 0
-    with revocable(counters) as log:
+    with with_undo_log(counters) as log:
         for number, operation in enumerate(command.operations):
             origin = envelope.origin and replace(envelope.origin, copy=number in command.copies)
             counters.envelope = replace(envelope, command=operation, origin=origin)
             result = apply(counters, space, command.copies[number]) if number in command.copies else None
             if not isinstance(result, Failed):
-                result = _ended_upload(counters, space, operation) or apply(counters, space, operation)
-            if isinstance(result, ObjectDone) and (pieces := pieces + _pieces(operation, result)) > PIECES_MAX:
-                message = f"the objects that a transaction writes have at most {PIECES_MAX} chunks and parts together"
+                result = _check_upload_in_progress(counters, space, operation) or apply(counters, space, operation)
+            if (
+                isinstance(result, ObjectDone)
+                and (pieces := pieces + _estimate_chunks_and_parts(operation, result)) > TRANSACTION_PIECES_MAX
+            ):
+                message = (
+                    f"the objects that a transaction writes have at most {TRANSACTION_PIECES_MAX} chunks and parts "
+                    "together"
+                )
                 result = refused("TransactionTooLarge", message)
             if isinstance(result, Failed):
                 log.undo()
@@ -86,11 +92,11 @@ def transact(apply: Apply, counters: Counters, space: int, command: Transact) ->
             results.append(result)
     for name in dict.fromkeys(operation.bucket for operation in command.operations):
         if (bucket := counters.bucket(name)) is not None and bucket.feed:
-            record_transaction(counters, bucket, before)
-    return Transacted(counters.revision(space), counters.state.date_ms, tuple(results), command.request)
+            mark_changes_as_transaction(counters, bucket, before)
+    return TransactionDone(counters.revision(space), counters.state.date_ms, tuple(results), command.request)
 
 
-def _ended_upload(counters: Counters, space: int, operation: Operation) -> Failed | None:
+def _check_upload_in_progress(counters: Counters, space: int, operation: Operation) -> Failed | None:
     """Return the error NoSuchUpload if the operation completes an upload that is already completed or aborted, or None.
 
     Without this check, CompleteUpload would repeat its first result, and the other operations would be applied a second
@@ -98,80 +104,92 @@ def _ended_upload(counters: Counters, space: int, operation: Operation) -> Faile
     """
     if not isinstance(operation, CompleteUpload):
         return None
-    bucket = counters.bucket_of(space, operation.bucket)
+    bucket = counters.bucket_in_space(space, operation.bucket)
     found = bucket if isinstance(bucket, Failed) else find_upload(counters, bucket, operation.key, operation.upload_id)
     return found if isinstance(found, Failed) else None
 
 
-def _pieces(operation: Operation, done: ObjectDone) -> int:
+def _estimate_chunks_and_parts(operation: Operation, done: ObjectDone) -> int:
     """Estimate how many chunks or parts an operation of a transaction has touched."""
     match operation:
         case CompleteUpload(parts=parts):
             return len(parts)
         case PutObject() | CopyObject() | RenameObject():
-            return min(done.size // CHUNK_BYTES, SHARED_CHECKED_MAX)
+            return min(done.size // CHUNK_BYTES, SHARED_REFERENCES_CHECKED_MAX)
         case _:
             return 0
 
 
-_MISSING = ("NoSuchKey", "NoSuchVersion", "VersionIsDeleteMarker")
-_CHANGED = Failed("unavailable", "SourceChanged", "the source has been changed since it was read")
+_MISSING_OBJECT_CODES = ("NoSuchKey", "NoSuchVersion", "VersionIsDeleteMarker")
+_SOURCE_CHANGED_ERROR = Failed("unavailable", "SourceChanged", "the source has been changed since it was read")
 
 
-def check_object(counters: Counters, space: int, command: CheckObject) -> Result:
+def check_object_condition(counters: Counters, space: int, command: CheckObject) -> Result:
     """Check that an object meets a condition, without changing the object."""
-    source = source_version(counters, space, command.bucket, command.key, command.which)
+    source = find_copy_source(counters, space, command.bucket, command.key, command.which)
     if isinstance(source, Failed):
-        if source.code not in _MISSING:
+        if source.code not in _MISSING_OBJECT_CODES:
             return source
         if (command.revision, command.tags) != (None, None):
-            return _CHANGED
+            return _SOURCE_CHANGED_ERROR
         versioning = "off" if (named := counters.bucket(command.bucket)) is None else named.versioning
         missing = ObjectDone(0, counters.state.date_ms, "", existed=False, versioning=versioning)
-        return unmet(command.condition, None, command.key) or missing
+        return check_condition(command.condition, None, command.key) or missing
     bucket, found = source
     if command.revision not in (None, found.version.revision) or command.tags not in (None, found.version.tags):
-        return _CHANGED
-    failed = unmet(command.condition, present(found), command.key)
-    return failed or object_done(found.version, bucket.versioning, existed=True)
+        return _SOURCE_CHANGED_ERROR
+    failed = check_condition(command.condition, properties_for_conditions(found), command.key)
+    return failed or make_object_result(found.version, bucket.versioning, existed=True)
 
 
 def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> ObjectDone | Failed:
     """Rename an object: add a version that shares the content of the source, and delete the source."""
-    failed = invalid_owner(command.owner) or prefix_busy(bucket, command.source_key) or prefix_busy(bucket, command.key)
-    place = failed or place_of(bucket, command.key)
-    if isinstance(place, Failed):
-        return place
-    found = readable_version(counters, bucket, command.source_key, None)
+    failed = (
+        invalid_owner(command.owner)
+        or check_prefix_not_busy(bucket, command.source_key)
+        or check_prefix_not_busy(bucket, command.key)
+    )
+    location = failed or locate_object(bucket, command.key)
+    if isinstance(location, Failed):
+        return location
+    found = find_readable_version(counters, bucket, command.source_key, None)
     if isinstance(found, Failed):
         return found
-    source, newest = found.version, newest_version(counters, place)
-    failed = unmet(command.source_condition, present(found), command.source_key)
+    source, newest = found.version, newest_version(counters, location)
+    failed = check_condition(command.source_condition, properties_for_conditions(found), command.source_key)
     if failed is None and command.source_revision is not None:
-        failed = source_changed(source, command.source_revision)
-    failed = failed or unmet(command.condition, present(newest), command.key)
+        failed = check_source_unchanged(source, command.source_revision)
+    failed = failed or check_condition(command.condition, properties_for_conditions(newest), command.key)
     if failed is not None or command.source_key == command.key:
-        return failed or object_done(source, bucket.versioning, existed=True)
+        return failed or make_object_result(source, bucket.versioning, existed=True)
     # A rename needs free quota only if the source version is kept, in the bucket or in a snapshot.
-    source_stays = not (makes_null(bucket) and source.null and frees_room(counters.rows, bucket, source.revision))
-    failed = no_room(counters, place, newest, source.size) if source_stays else feed_full(counters, bucket)
-    if failed := failed or unusable_key(counters, source.encryption):
+    source_stays = not (
+        creates_null_version(bucket) and source.null and removal_frees_quota(counters.rows, bucket, source.revision)
+    )
+    failed = (
+        check_can_add_version(counters, location, newest, source.size)
+        if source_stays
+        else check_feed_not_full(counters, bucket)
+    )
+    if failed := failed or check_named_key_usable(counters, source.encryption):
         return failed
-    done = add_shared(counters, bucket, source, place, newest)
+    done = add_version_by_reference(counters, bucket, source, location, newest)
     deleted = delete_object(counters, bucket, DeleteObject(bucket.name, command.source_key, owner=command.owner))
     assert isinstance(deleted, ObjectDone), "a bucket with object lock only adds a delete marker"
     return done
 
 
-def add_shared(counters: Counters, origin: Bucket, source: Version, place: Place, newest: Found | None) -> ObjectDone:
+def add_version_by_reference(
+    counters: Counters, origin: Bucket, source: Version, location: ObjectLocation, newest: VersionRow | None
+) -> ObjectDone:
     """Add a version that shares the content and the attributes of `source`, except for its date and its lock.
 
     `origin` is the bucket of `source`.
     """
-    bucket = place.bucket
+    bucket = location.bucket
     # Every field is listed explicitly, so that the version never inherits a field that is added to `Version` later.
     version = Version(
-        revision=counters.revise(bucket.space),
+        revision=counters.next_revision(bucket.space),
         created_ms=counters.state.date_ms,
         size=source.size,
         etag=source.etag,
@@ -182,21 +200,21 @@ def add_shared(counters: Counters, origin: Bucket, source: Version, place: Place
         user_metadata=source.user_metadata,
         checksums=source.checksums,
         owner=source.owner,
-        null=makes_null(bucket),
+        null=creates_null_version(bucket),
         tags=source.tags,
         acl=source.acl,
-        lock=new_lock(counters.state, bucket, None),
+        lock=lock_for_new_version(counters.state, bucket, None),
         encryption=source.encryption,
         storage_class=source.storage_class,
         restored_until_ms=source.restored_until_ms,
     )
     if isinstance(source.body, Parts):
-        write_references(counters, bucket.space, check_copy(counters, bucket.space, source.body.parts))
-    elif isinstance(source.body, Assembled):
-        share_parts(counters, bucket.space, source.body.upload_id, origin, bucket)
-    is_alike = goal_of(origin, source).scheme == goal_of(bucket, version).scheme
+        write_references(counters, bucket.space, plan_copied_references(counters, bucket.space, source.body.parts))
+    elif isinstance(source.body, AssembledBody):
+        share_upload_parts(counters, bucket.space, source.body.upload_id, origin, bucket)
+    is_alike = storage_goal(origin, source).scheme == storage_goal(bucket, version).scheme
     converted = is_alike and not source.ended and not is_converting(counters.rows, origin)
-    return add_version(counters, place, newest, version, converted=converted)
+    return add_version(counters, location, newest, version, converted=converted)
 
 
 class UndoLog:
@@ -204,7 +222,7 @@ class UndoLog:
 
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
-        self._former: dict[bytes, bytes | None] = {}
+        self._previous_values: dict[bytes, bytes | None] = {}
         self.is_undone = False
 
     def get(self, key: bytes) -> bytes | None:
@@ -217,33 +235,33 @@ class UndoLog:
         return self._rows.scan(start, stop)
 
     def put(self, key: bytes, value: bytes) -> None:
-        self._remember(key)
+        self._save_previous_value(key)
         self._rows.put(key, value)
 
     def insert(self, key: bytes, value: bytes) -> None:
-        self._former.setdefault(key, None)
+        self._previous_values.setdefault(key, None)
         self._rows.insert(key, value)
 
     def delete(self, key: bytes) -> None:
-        self._remember(key)
+        self._save_previous_value(key)
         self._rows.delete(key)
 
     def undo(self) -> None:
         """Restore the previous value of each changed row."""
-        for key, value in self._former.items():
+        for key, value in self._previous_values.items():
             if value is not None:
                 self._rows.put(key, value)
             elif self._rows.get(key) is not None:
                 self._rows.delete(key)
         self.is_undone = True
 
-    def _remember(self, key: bytes) -> None:
-        if key not in self._former:
-            self._former[key] = self._rows.get(key)
+    def _save_previous_value(self, key: bytes) -> None:
+        if key not in self._previous_values:
+            self._previous_values[key] = self._rows.get(key)
 
 
 @contextmanager
-def revocable(counters: Counters) -> Iterator[UndoLog]:
+def with_undo_log(counters: Counters) -> Iterator[UndoLog]:
     """Record the writes inside the `with` block in an undo log.
 
     If the block calls `undo` as its last step, the rows and the counters are restored to their state before the block.

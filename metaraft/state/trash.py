@@ -5,7 +5,7 @@ Rules:
 * A mutation deletes O(1) rows, however many references these rows lead to. It writes *one* trash row, under its
   revision. The trash row contains the parts that were stored inside a deleted version, and lists the parts of uploads,
   which have separate rows.
-* `dereference` empties trash rows, oldest first, at most `ROWS_MAX` references in one command. A part without
+* `process_trash` empties trash rows, oldest first, at most `ROWS_MAX` references in one command. A part without
   references counts as one reference, because its rows are deleted too. A part that exceeds the limit is shortened.
 * The parts of a completed upload belong to the version that the upload created and to all copies of that version. The
   upload's ASSEMBLY row counts these versions. A copy increments the count before the version that the copy replaces
@@ -17,37 +17,37 @@ from collections import Counter
 
 import msgspec
 
-from metaraft.protocol.commands.chunks import Dereference
-from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts
-from metaraft.protocol.results import Dereferenced, Result
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences
+from metaraft.protocol.model import AssembledBody, Body, Bucket, DeleteMarker, Inline, Part, Parts
+from metaraft.protocol.results import ReferencesReleased, Result
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_chunks, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
-    Assembly,
     Kind,
     PartRows,
-    Trash,
+    TrashRow,
+    UploadAssembly,
     assembly_key,
     part_key,
     part_number,
-    parts_key,
+    prefix_range_end,
     scheme_bytes,
     space_key,
-    successor,
     trash_key,
+    upload_parts_prefix,
 )
 from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
 from metaraft.state.references import count_references, remove_references
 
-_decode_trash = msgspec.msgpack.Decoder(Trash).decode
-_decode_assembly = msgspec.msgpack.Decoder(Assembly).decode
+_decode_trash = msgspec.msgpack.Decoder(TrashRow).decode
+_decode_assembly = msgspec.msgpack.Decoder(UploadAssembly).decode
 
-type _Counts = Counter[tuple[bytes, bytes]]
+type _ReferenceCounts = Counter[tuple[bytes, bytes]]
 
 
-class Released(msgspec.Struct, frozen=True):
+class ReleasedParts(msgspec.Struct, frozen=True):
     """The parts that only a deleted version referenced, and that go to the trash. `parts` were stored inside the
     version's row, and `rows` lists parts of an upload that have separate rows."""
 
@@ -58,7 +58,7 @@ class Released(msgspec.Struct, frozen=True):
 # ---- completed uploads
 
 
-def find_assembly(counters: Counters, space: int, upload_id: bytes) -> Assembly | None:
+def find_assembly(counters: Counters, space: int, upload_id: bytes) -> UploadAssembly | None:
     """Return the ASSEMBLY row of a completed upload, which counts the versions that use its parts. Returns None if no
     version uses them."""
     if len(upload_id) != UPLOAD_ID_BYTES:
@@ -67,7 +67,7 @@ def find_assembly(counters: Counters, space: int, upload_id: bytes) -> Assembly 
     return None if row is None else _decode_assembly(row)
 
 
-def share_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket, target: Bucket) -> None:
+def share_upload_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket, target: Bucket) -> None:
     """Increment the number of versions that reference the parts of a completed upload.
 
     The new version is a copy from the bucket `source` to the bucket `target`, which may be the same bucket.
@@ -77,73 +77,73 @@ def share_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket
     known = counters.state.level >= 2 and (assembly.count == 1 or assembly.bucket_id == source.bucket_id)
     only = source.bucket_id if known and source.bucket_id == target.bucket_id else 0
     assembly = msgspec.structs.replace(assembly, bucket_id=only)
-    _set_count(counters, space, upload_id, assembly, assembly.count + 1)
+    _set_assembly_count(counters, space, upload_id, assembly, assembly.count + 1)
 
 
-def release_body(counters: Counters, space: int, body: Body) -> Released:
+def release_body(counters: Counters, space: int, body: Body) -> ReleasedParts:
     """Release the body of a version that is being deleted. Returns the parts that must go to the trash."""
     match body:
         case Parts():
-            return Released(body.parts)
+            return ReleasedParts(body.parts)
         case Inline() | DeleteMarker():
-            return Released()
-        case Assembled(upload_id):
+            return ReleasedParts()
+        case AssembledBody(upload_id):
             assembly = find_assembly(counters, space, upload_id)
             assert assembly is not None, "a version has its parts"
             if assembly.count > 1:
-                _set_count(counters, space, upload_id, assembly, assembly.count - 1)
-                return Released()
+                _set_assembly_count(counters, space, upload_id, assembly, assembly.count - 1)
+                return ReleasedParts()
             counters.rows.delete(assembly_key(space, upload_id))
-            return Released(rows=(PartRows(upload_id),))
+            return ReleasedParts(rows=(PartRows(upload_id),))
 
 
-def _set_count(counters: Counters, space: int, upload_id: bytes, assembly: Assembly, count: int) -> None:
+def _set_assembly_count(counters: Counters, space: int, upload_id: bytes, assembly: UploadAssembly, count: int) -> None:
     counters.rows.put(assembly_key(space, upload_id), encode_row(msgspec.structs.replace(assembly, count=count)))
 
 
-def add_trash(counters: Counters, space: int, revision: int, trash: Trash) -> None:
+def add_trash(counters: Counters, space: int, revision: int, trash: TrashRow) -> None:
     """Write the trash row of the mutation `revision`, unless the row would be empty. Call this once per mutation."""
     if trash.rows or [part for part in trash.parts if part.chunks]:
         counters.rows.insert(trash_key(space, revision), encode_row(trash))
 
 
-def dereference(counters: Counters, space: int, command: Dereference) -> Result:
+def process_trash(counters: Counters, space: int, command: ReleaseChunkReferences) -> Result:
     """Process one batch of trash rows, oldest first: lower the reference counts of their chunks, and delete the emptied
     rows."""
     start = space_key(space, Kind.TRASH)
-    stop = successor(start)
+    stop = prefix_range_end(start)
     row = counters.rows.first(start, stop)
     if row is None:
-        return Dereferenced(0, more=False)
-    revision = counters.revise(space)
+        return ReferencesReleased(0, more=False)
+    revision = counters.next_revision(space)
     left = min(max(command.limit, 1), ROWS_MAX)
-    counts: _Counts = Counter()
+    counts: _ReferenceCounts = Counter()
     while row is not None and left:
         key, value = row
-        left, rest = _take_references(counters, space, _decode_trash(value), left, counts)
+        left, rest = _drain_trash_row(counters, space, _decode_trash(value), left, counts)
         if rest is None:
             counters.rows.delete(key)
         else:
             counters.rows.put(key, encode_row(rest))
         row = counters.rows.first(key, stop)
     remove_references(counters, space, revision, counts)
-    return Dereferenced(counts.total(), more=row is not None)
+    return ReferencesReleased(counts.total(), more=row is not None)
 
 
-def _take_references(
-    counters: Counters, space: int, trash: Trash, left: int, counts: _Counts
-) -> tuple[int, Trash | None]:
+def _drain_trash_row(
+    counters: Counters, space: int, trash: TrashRow, left: int, counts: _ReferenceCounts
+) -> tuple[int, TrashRow | None]:
     """Move up to `left` chunk references from a trash row to `counts`.
 
     Returns the unused part of `left`, and the remainder of the row or None if the row is empty.
     """
-    taken, parts = _split(trash.parts, left)
+    taken, parts = _split_parts(trash.parts, left)
     count_references(taken, counts)
     for part in taken:
         left -= len(part.chunks)
     rows = list(trash.rows)
     while rows and left:
-        left, rest = _take_rows(counters, space, rows.pop(0), left, counts)
+        left, rest = _drain_upload_parts(counters, space, rows.pop(0), left, counts)
         if rest is not None:
             rows.insert(0, rest)
     if not parts and not rows:
@@ -151,20 +151,20 @@ def _take_references(
     return left, msgspec.structs.replace(trash, parts=parts, rows=tuple(rows))
 
 
-def _split(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple[Part, ...]]:
+def _split_parts(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple[Part, ...]]:
     """Split `parts` into the parts that have the first `limit` chunk references, and the parts that have the remaining
     references."""
-    for place, part in enumerate(parts):
+    for index, part in enumerate(parts):
         if len(part.chunks) > limit:
             first = msgspec.structs.replace(part, chunks=part.chunks[:limit])
             second = msgspec.structs.replace(part, chunks=part.chunks[limit:])
-            return (*parts[:place], first), (second, *parts[place + 1 :])
+            return (*parts[:index], first), (second, *parts[index + 1 :])
         limit -= len(part.chunks)
     return parts, ()
 
 
-def _take_rows(
-    counters: Counters, space: int, rows: PartRows, left: int, counts: _Counts
+def _drain_upload_parts(
+    counters: Counters, space: int, rows: PartRows, left: int, counts: _ReferenceCounts
 ) -> tuple[int, PartRows | None]:
     """Move up to `left` chunk references from the separately stored parts of an upload to `counts`.
 
@@ -172,23 +172,23 @@ def _take_rows(
     """
     upload_id, numbers = rows.upload_id, rows.numbers
     if numbers is None:
-        heads = parts_key(space, upload_id)
-        while (row := counters.rows.first(heads, successor(heads))) is not None:
+        heads = upload_parts_prefix(space, upload_id)
+        while (row := counters.rows.first(heads, prefix_range_end(heads))) is not None:
             if left == 0:
                 return 0, rows
-            left, _ = _take_part(counters, space, upload_id, part_number(row[0]), left, counts)
+            left, _ = _drain_part(counters, space, upload_id, part_number(row[0]), left, counts)
         return left, None
-    for place, number in enumerate(numbers):
+    for index, number in enumerate(numbers):
         if left == 0:
-            return 0, PartRows(upload_id, numbers[place:])
-        left, more = _take_part(counters, space, upload_id, number, left, counts)
+            return 0, PartRows(upload_id, numbers[index:])
+        left, more = _drain_part(counters, space, upload_id, number, left, counts)
         if more:
-            return 0, PartRows(upload_id, numbers[place:])
+            return 0, PartRows(upload_id, numbers[index:])
     return left, None
 
 
-def _take_part(
-    counters: Counters, space: int, upload_id: bytes, number: int, left: int, counts: _Counts
+def _drain_part(
+    counters: Counters, space: int, upload_id: bytes, number: int, left: int, counts: _ReferenceCounts
 ) -> tuple[int, bool]:
     """Move up to `left` chunk references of one part to `counts`. Delete the part's rows if no references remain.
 

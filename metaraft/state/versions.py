@@ -25,48 +25,48 @@ import msgspec
 
 from metaraft.protocol.commands.objects import CopyObject, PutObject
 from metaraft.protocol.commands.uploads import CreateUpload
-from metaraft.protocol.conditions import Present
+from metaraft.protocol.conditions import ConditionTarget
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
-from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
-from metaraft.protocol.new_ids import new_id
-from metaraft.protocol.originals import NULL, ORIGINALS_LEVEL, Original
+from metaraft.protocol.model import AssembledBody, Bucket, DeleteMarker, Parts, Version, Versioning, VersionSelector
+from metaraft.protocol.new_ids import new_version_id
+from metaraft.protocol.originals import NULL_VERSION_ID, ORIGINALS_LEVEL, OriginalAttributes
 from metaraft.protocol.results import Failed, ObjectDone, refused
-from metaraft.protocol.rewrites import goal_of, surely_meets_goal
-from metaraft.rows.bucket_snapshots.versions import Heads, is_covered, preserved_key
+from metaraft.protocol.rewrites import storage_goal, surely_meets_goal
+from metaraft.rows.bucket_snapshots.versions import HeadRevisions, must_preserve, preserved_version_key
 from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.quotas import frees_room, over_quota
+from metaraft.rows.quotas import quota_refusal, removal_frees_quota
 from metaraft.rows.schema import (
     PartRows,
-    Trash,
-    invalid_key,
-    null_key,
+    TrashRow,
+    invalid_object_key,
+    null_version_key,
     version_key,
-    versions_key,
-    versions_stop,
+    versions_prefix,
+    versions_range_end,
 )
-from metaraft.rows.version_ids import candidates, given_id_key
-from metaraft.state.bucket_snapshots.history import note_time
-from metaraft.state.bucket_snapshots.preserving import keep_heads, keep_version
-from metaraft.state.classes import count_member
-from metaraft.state.conversion import convert_version
+from metaraft.rows.version_ids import candidate_revisions, version_id_index_key
+from metaraft.state.bucket_snapshots.history import record_change_time
+from metaraft.state.bucket_snapshots.preserving import preserve_heads, preserve_version
+from metaraft.state.classes import update_class_counts
+from metaraft.state.conversion import start_version_conversion
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
-from metaraft.state.feed.changes import feed_full, record_added, record_removed
-from metaraft.state.key_uses import recount, unusable_key
-from metaraft.state.locks import invalid_lock, protection
-from metaraft.state.replication_backlog import note_added, note_removed
-from metaraft.state.replication_resending import note_uncovered
-from metaraft.state.rewrite_queue import unqueue
-from metaraft.state.trash import Released, add_trash, release_body
-from metaraft.state.twins import release_twin
+from metaraft.state.feed.changes import check_feed_not_full, record_version_added, record_version_removed
+from metaraft.state.key_uses import check_named_key_usable, update_key_use_counts
+from metaraft.state.locks import check_lock_allows_removal, invalid_lock
+from metaraft.state.replication_backlog import remove_from_backlogs, replicate_new_version
+from metaraft.state.replication_resending import replicate_newly_current_version
+from metaraft.state.rewrite_queue import remove_from_rewrite_queue
+from metaraft.state.trash import ReleasedParts, add_trash, release_body
+from metaraft.state.twins import release_restored_twin
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
-_NOTHING = Released()
+_NOTHING_RELEASED = ReleasedParts()
 
 
-class Place(msgspec.Struct, frozen=True, gc=False):
+class ObjectLocation(msgspec.Struct, frozen=True, gc=False):
     """An object key in a bucket. `versions` is the common prefix of the row keys of the object's versions."""
 
     bucket: Bucket
@@ -74,13 +74,13 @@ class Place(msgspec.Struct, frozen=True, gc=False):
     versions: bytes
 
     @property
-    def null_row(self) -> bytes:
+    def null_row_key(self) -> bytes:
         """The key of the NULL row, which points to the object's null version if that is not the newest version."""
-        return null_key(self.bucket.space, self.bucket.bucket_id, self.key.encode())
+        return null_version_key(self.bucket.space, self.bucket.bucket_id, self.key.encode())
 
 
 @final
-class Found(msgspec.Struct, frozen=True, gc=False):
+class VersionRow(msgspec.Struct, frozen=True, gc=False):
     """A version and the key of its row."""
 
     row_key: bytes
@@ -95,11 +95,11 @@ class Found(msgspec.Struct, frozen=True, gc=False):
 # ---- finding
 
 
-def place_of(bucket: Bucket, key: str) -> Place | Failed:
+def locate_object(bucket: Bucket, key: str) -> ObjectLocation | Failed:
     """Return the location of an object key in a bucket, or the error InvalidKey if the key is not valid."""
-    if (reason := invalid_key(key, encoded := key.encode())) is not None:
+    if (reason := invalid_object_key(key, encoded := key.encode())) is not None:
         return refused("InvalidKey", reason)
-    return Place(bucket, key, versions_key(bucket.space, bucket.bucket_id, encoded))
+    return ObjectLocation(bucket, key, versions_prefix(bucket.space, bucket.bucket_id, encoded))
 
 
 def invalid_owner(owner: str) -> Failed | None:
@@ -116,28 +116,28 @@ def invalid_acl(acl: Acl | None) -> Failed | None:
     return refused("BadAcl", f"an ACL has at most {GRANTS_MAX} grants, and a grantee at most {OWNER_BYTES_MAX} bytes")
 
 
-def destination(
+def resolve_write_location(
     counters: Counters, space: int, command: PutObject | CopyObject | CreateUpload, bucket_id: int | None = None
-) -> Place | Failed:
+) -> ObjectLocation | Failed:
     """Validate the common fields of a command that writes an object, and return the bucket and key that it writes to.
 
     Returns an error if the bucket does not exist (NoSuchBucket), if the key, owner, ACL or lock is invalid (InvalidKey,
     InvalidOwner, BadAcl, or the lock's error), or if the named encryption key cannot be used.
     """
-    bucket = counters.bucket_of(space, command.bucket, bucket_id)
-    place = bucket if type(bucket) is Failed else place_of(bucket, command.key)
-    if type(place) is Failed:
-        return place
+    bucket = counters.bucket_in_space(space, command.bucket, bucket_id)
+    location = bucket if type(bucket) is Failed else locate_object(bucket, command.key)
+    if type(location) is Failed:
+        return location
     return (
         invalid_owner(command.owner)
         or (command.acl and invalid_acl(command.acl))
-        or (command.lock and invalid_lock(place.bucket, command.lock))
-        or (command.encryption and unusable_key(counters, command.encryption))
-        or place
+        or (command.lock and invalid_lock(location.bucket, command.lock))
+        or (command.encryption and check_named_key_usable(counters, command.encryption))
+        or location
     )
 
 
-def against_default(bucket: Bucket, encryption: Encryption | None) -> Failed | None:
+def check_encryption_allowed(bucket: Bucket, encryption: Encryption | None) -> Failed | None:
     """Return the error EncryptionChanged if the bucket's encryption settings forbid a write's `encryption`, or None.
 
     This happens if the settings changed after the write was prepared.
@@ -150,75 +150,79 @@ def against_default(bucket: Bucket, encryption: Encryption | None) -> Failed | N
     return None
 
 
-def newest_version(counters: Counters, place: Place) -> Found | None:
+def newest_version(counters: Counters, location: ObjectLocation) -> VersionRow | None:
     """Return the newest version of a key, which may be a delete marker, or None. Costs one seek."""
-    row = counters.rows.first(place.versions, versions_stop(place.versions))
-    return None if row is None else Found(row[0], _decode_version(row[1]))
+    row = counters.rows.first(location.versions, versions_range_end(location.versions))
+    return None if row is None else VersionRow(row[0], _decode_version(row[1]))
 
 
-def version_at(counters: Counters, place: Place, revision: int) -> Found | None:
+def find_version_by_revision(counters: Counters, location: ObjectLocation, revision: int) -> VersionRow | None:
     """Return the version of a key that has this revision, or None."""
-    row_key = version_key(place.versions, revision)
+    row_key = version_key(location.versions, revision)
     row = counters.rows.get(row_key)
-    return None if row is None else Found(row_key, _decode_version(row))
+    return None if row is None else VersionRow(row_key, _decode_version(row))
 
 
-def named_version(counters: Counters, place: Place, which: Which, newest: Found | None) -> Found | None:
+def find_specified_version(
+    counters: Counters, location: ObjectLocation, which: VersionSelector, newest: VersionRow | None
+) -> VersionRow | None:
     """Return the version of a key that `which` specifies, or None. A null version cannot be specified by its
     revision."""
     if which.revision is None:
-        return _null_version(counters, place, newest)
-    for revision in candidates(counters.rows, place.versions, which):
-        found = version_at(counters, place, revision)
-        if found is not None and which.names(revision, found.version.null, found.version.stored_id):
+        return _find_null_version(counters, location, newest)
+    for revision in candidate_revisions(counters.rows, location.versions, which):
+        found = find_version_by_revision(counters, location, revision)
+        if found is not None and which.matches(revision, found.version.null, found.version.stored_id):
             return found
     return None
 
 
-def _null_version(counters: Counters, place: Place, newest: Found | None) -> Found | None:
+def _find_null_version(counters: Counters, location: ObjectLocation, newest: VersionRow | None) -> VersionRow | None:
     if newest is None:
         return None
-    if place.bucket.versioning == "off":
+    if location.bucket.versioning == "off":
         assert newest.version.null, "all versions are null while versioning is off"
         return newest
-    row = counters.rows.get(place.null_row)
+    row = counters.rows.get(location.null_row_key)
     if newest.version.null:
         assert row is None, "a NULL row does not name the newest version"
         return newest
     if row is None:
         return None
-    found = version_at(counters, place, _decode_revision(row))
+    found = find_version_by_revision(counters, location, _decode_revision(row))
     assert found is not None, "a NULL row names a version that exists"
     assert found.version.null, "a NULL row names a null version"
     return found
 
 
-def readable_version(counters: Counters, bucket: Bucket, key: str, which: Which | None) -> Found | Failed:
+def find_readable_version(
+    counters: Counters, bucket: Bucket, key: str, which: VersionSelector | None
+) -> VersionRow | Failed:
     """Return the version `which` of an object, or its current version if `which` is None. Never returns a delete
     marker.
 
     Returns the error NoSuchKey if the object has no current version. With `which`, returns NoSuchVersion if that
     version does not exist, and VersionIsDeleteMarker if it is a delete marker.
     """
-    place = place_of(bucket, key)
+    location = locate_object(bucket, key)
     found = None
-    if isinstance(place, Place):
-        newest = newest_version(counters, place)
-        found = newest if which is None else named_version(counters, place, which, newest)
-    return _readable(found, bucket.name, key, which)
+    if isinstance(location, ObjectLocation):
+        newest = newest_version(counters, location)
+        found = newest if which is None else find_specified_version(counters, location, which, newest)
+    return _require_readable(found, bucket.name, key, which)
 
 
-def source_version(
-    counters: Counters, space: int, name: str, key: str, which: Which | None
-) -> tuple[Bucket, Found] | Failed:
+def find_copy_source(
+    counters: Counters, space: int, name: str, key: str, which: VersionSelector | None
+) -> tuple[Bucket, VersionRow] | Failed:
     """Return the bucket and the version that a copy reads from. `name` is a bucket name or the alias of a snapshot.
 
     Returns the error NoSuchBucket if there is no such bucket or alias, and otherwise the same errors as
-    `readable_version`.
+    `find_readable_version`.
     """
-    bucket = counters.bucket_of(space, name)
+    bucket = counters.bucket_in_space(space, name)
     if isinstance(bucket, Bucket):
-        found = readable_version(counters, bucket, key, which)
+        found = find_readable_version(counters, bucket, key, which)
     elif counters.state.level < 3:  # earlier releases do not support aliases, and their error message differs
         return bucket
     else:
@@ -226,13 +230,17 @@ def source_version(
         if type(view) is Failed:
             return view
         bucket, row = view.bucket, None
-        if invalid_key(key, encoded := key.encode()) is None:
-            row = view.current(encoded) if which is None else view.named(encoded, which)
-        found = _readable(None if row is None else Found(row[0], view.version(row)), name, key, which)
+        if invalid_object_key(key, encoded := key.encode()) is None:
+            row = view.current_version_row(encoded) if which is None else view.specified_version_row(encoded, which)
+        found = _require_readable(
+            None if row is None else VersionRow(row[0], view.decode_version(row)), name, key, which
+        )
     return found if type(found) is Failed else (bucket, found)
 
 
-def _readable(found: Found | None, bucket: str, key: str, which: Which | None) -> Found | Failed:
+def _require_readable(
+    found: VersionRow | None, bucket: str, key: str, which: VersionSelector | None
+) -> VersionRow | Failed:
     if found is None or (which is None and found.is_marker):
         message = f"there is no {key!r} in the bucket {bucket!r}"
         return (
@@ -243,25 +251,25 @@ def _readable(found: Found | None, bucket: str, key: str, which: Which | None) -
     return found
 
 
-def present(found: Found | None) -> Present | None:
+def properties_for_conditions(found: VersionRow | None) -> ConditionTarget | None:
     """Return the ETag, date and size that conditional requests compare, or None if there is no version or it is a
     delete marker."""
     if found is None or found.is_marker:
         return None
-    return Present(found.version.etag, found.version.created_ms, found.version.size)
+    return ConditionTarget(found.version.etag, found.version.created_ms, found.version.size)
 
 
 # ---- adding and removing
 
 
-def makes_null(bucket: Bucket, original: Original | None = None) -> bool:
+def creates_null_version(bucket: Bucket, original: OriginalAttributes | None = None) -> bool:
     """Return whether a new version in this bucket gets the version id `null`."""
     if original is not None and original.version_id:
-        return original.version_id == NULL
+        return original.version_id == NULL_VERSION_ID
     return bucket.versioning != "enabled"
 
 
-def prefix_busy(bucket: Bucket, key: str) -> Failed | None:
+def check_prefix_not_busy(bucket: Bucket, key: str) -> Failed | None:
     """Return the error PrefixBusy if a running rename or clone job has reserved this key, or None."""
     if not key.startswith(bucket.busy):
         return None
@@ -270,8 +278,12 @@ def prefix_busy(bucket: Bucket, key: str) -> Failed | None:
     )
 
 
-def no_room(
-    counters: Counters, place: Place, newest: Found | None, size: int, original: Original | None = None
+def check_can_add_version(
+    counters: Counters,
+    location: ObjectLocation,
+    newest: VersionRow | None,
+    size: int,
+    original: OriginalAttributes | None = None,
 ) -> Failed | None:
     """Return an error if a new version cannot be added now, or None. `size` is the number of bytes that the version
     adds.
@@ -279,28 +291,32 @@ def no_room(
     The error is PrefixBusy if a job has reserved the key, FeedFull if the change feed is full, and QuotaExceeded if the
     version does not fit into a quota.
     """
-    if place.bucket.busy and (failed := prefix_busy(place.bucket, place.key)) is not None:
+    if location.bucket.busy and (failed := check_prefix_not_busy(location.bucket, location.key)) is not None:
         return failed
-    if place.bucket.feed and (failed := feed_full(counters, place.bucket)) is not None:
+    if location.bucket.feed and (failed := check_feed_not_full(counters, location.bucket)) is not None:
         return failed
-    if not place.bucket.limited:
+    if not location.bucket.limited:
         return None
-    null = _null_version(counters, place, newest) if makes_null(place.bucket, original) else None
-    replaced = present(null) if null and frees_room(counters.rows, place.bucket, null.version.revision) else None
+    null = _find_null_version(counters, location, newest) if creates_null_version(location.bucket, original) else None
+    replaced = (
+        properties_for_conditions(null)
+        if null and removal_frees_quota(counters.rows, location.bucket, null.version.revision)
+        else None
+    )
     change = (size, 1) if replaced is None else (size - replaced.size, 0)
-    return over_quota(counters.rows, place.bucket, *change)
+    return quota_refusal(counters.rows, location.bucket, *change)
 
 
 def add_version(  # noqa: PLR0912 - each feature has its own branch, which avoids a call when the feature is unused
     counters: Counters,
-    place: Place,
-    newest: Found | None,
+    location: ObjectLocation,
+    newest: VersionRow | None,
     version: Version,
     unlisted: tuple[PartRows, ...] = (),
     *,
     converted: bool = True,
     send: bool = True,
-    original: Original | None = None,
+    original: OriginalAttributes | None = None,
 ) -> ObjectDone:
     """Add `version` as the newest version of its key, on top of `newest`, and assign its version id.
 
@@ -311,55 +327,55 @@ def add_version(  # noqa: PLR0912 - each feature has its own branch, which avoid
     The caller must add the chunk references of `version` first. Then a chunk that `version` shares with the replaced
     version keeps a count above 0.
     """
-    rows, bucket = counters.rows, place.bucket
-    assert version.null == makes_null(bucket), "the bucket's versioning decides which versions are null"
+    rows, bucket = counters.rows, location.bucket
+    assert version.null == creates_null_version(bucket), "the bucket's versioning decides which versions are null"
     assert not version.ended, "a copy of an ended version has not ended"
-    row_key = version_key(place.versions, version.revision)
+    row_key = version_key(location.versions, version.revision)
     if original is not None:
-        version = _as_original(bucket, version, original)
-        if (id_row := given_id_key(row_key, version)) is not None:
+        version = _with_original_identity(bucket, version, original)
+        if (id_row := version_id_index_key(row_key, version)) is not None:
             rows.insert(id_row, b"")
     if not (version.null or version.stored_id) and counters.state.level >= ORIGINALS_LEVEL:
-        version = msgspec.structs.replace(version, stored_id=new_id(bucket, version.revision))
+        version = msgspec.structs.replace(version, stored_id=new_version_id(bucket, version.revision))
     if bucket.history_ms:
-        note_time(counters, bucket, version.revision)
-    replaced = _null_version(counters, place, newest) if newest and version.null else None
+        record_change_time(counters, bucket, version.revision)
+    replaced = _find_null_version(counters, location, newest) if newest and version.null else None
     if bucket.snapshot or bucket.history_ms:
-        _keep_heads(counters, place, newest, replaced, version.revision)
-    released = _NOTHING
+        _preserve_heads_if_needed(counters, location, newest, replaced, version.revision)
+    released = _NOTHING_RELEASED
     if replaced is not None:
         assert replaced.version.lock is None or original, "with object lock, only an original makes a null version"
-        released = _remove(counters, place, replaced, version.revision)
+        released = _delete_version_row(counters, location, replaced, version.revision)
         if replaced is not newest:
-            rows.delete(place.null_row)
+            rows.delete(location.null_row_key)
     elif not version.null and newest is not None and newest.version.null:
-        rows.insert(place.null_row, encode_row(newest.version.revision))
+        rows.insert(location.null_row_key, encode_row(newest.version.revision))
     if bucket.replication or (newest and newest.version.replicas):
-        version = note_added(counters, bucket, place.key, version, newest and newest.version, send=send)
+        version = replicate_new_version(counters, bucket, location.key, version, newest and newest.version, send=send)
     rows.insert(row_key, encode_row(version))
     if not surely_meets_goal(bucket, version):
-        goal = goal_of(bucket, version)
-        if type(version.body) is not Assembled:
-            converted = type(version.body) is not Parts or all(map(goal.has, version.body.parts))
+        goal = storage_goal(bucket, version)
+        if type(version.body) is not AssembledBody:
+            converted = type(version.body) is not Parts or all(map(goal.has_target_scheme, version.body.parts))
         if (goal.needs_new_chunks or not converted) and counters.state.level >= 2:
-            convert_version(counters, bucket, row_key, version.revision)
+            start_version_conversion(counters, bucket, row_key, version.revision)
     _add_usage(counters, bucket, version, 1)
     if version.encryption:
-        recount(counters, None, version)
+        update_key_use_counts(counters, None, version)
     if version.storage_class:
-        count_member(counters, version, 1)
+        update_class_counts(counters, version, 1)
     if released.parts or released.rows or unlisted:
         revision = 0 if replaced is None else replaced.version.revision
-        trash = Trash(bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)
+        trash = TrashRow(bucket.bucket_id, location.key, revision, released.parts, released.rows + unlisted)
         add_trash(counters, bucket.space, version.revision, trash)
     if bucket.feed:
-        record_added(counters, bucket, place.key, version)
+        record_version_added(counters, bucket, location.key, version)
     existed = newest is not None and type(newest.version.body) is not DeleteMarker
-    return object_done(version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
+    return make_object_result(version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
 
 
-def _as_original(bucket: Bucket, version: Version, original: Original) -> Version:
-    null = makes_null(bucket, original)
+def _with_original_identity(bucket: Bucket, version: Version, original: OriginalAttributes) -> Version:
+    null = creates_null_version(bucket, original)
     etag = "" if type(version.body) is DeleteMarker else original.etag or version.etag
     return msgspec.structs.replace(
         version,
@@ -372,96 +388,102 @@ def _as_original(bucket: Bucket, version: Version, original: Original) -> Versio
     )
 
 
-def remove_version(counters: Counters, place: Place, newest: Found, found: Found, *, bypass: bool) -> int | Failed:
+def remove_version(
+    counters: Counters, location: ObjectLocation, newest: VersionRow, found: VersionRow, *, bypass: bool
+) -> int | Failed:
     """Delete the version `found` permanently, and return the revision of this mutation.
 
     `newest` is the newest version of the key. Returns the error ObjectLocked if object lock protects the version.
     """
-    if found.version.lock and (failed := protection(counters.state, found.version.lock, bypass=bypass)):
+    if found.version.lock and (failed := check_lock_allows_removal(counters.state, found.version.lock, bypass=bypass)):
         return failed
-    rows, revision = counters.rows, counters.revise(place.bucket.space)
-    if place.bucket.history_ms:
-        note_time(counters, place.bucket, revision)
-    if place.bucket.snapshot or place.bucket.history_ms:
-        _keep_heads(counters, place, newest, found, revision)
-    released = _remove(counters, place, found, revision)
+    rows, revision = counters.rows, counters.next_revision(location.bucket.space)
+    if location.bucket.history_ms:
+        record_change_time(counters, location.bucket, revision)
+    if location.bucket.snapshot or location.bucket.history_ms:
+        _preserve_heads_if_needed(counters, location, newest, found, revision)
+    released = _delete_version_row(counters, location, found, revision)
     if found.row_key != newest.row_key:
         if found.version.null:
-            rows.delete(place.null_row)
-    elif place.bucket.versioning != "off":
-        next_newest = newest_version(counters, place)
+            rows.delete(location.null_row_key)
+    elif location.bucket.versioning != "off":
+        next_newest = newest_version(counters, location)
         if next_newest is not None and next_newest.version.null:
-            rows.delete(place.null_row)
+            rows.delete(location.null_row_key)
     if released.parts or released.rows:
-        trash = Trash(place.bucket.bucket_id, place.key, found.version.revision, released.parts, released.rows)
-        add_trash(counters, place.bucket.space, revision, trash)
-    if place.bucket.feed:
-        record_removed(counters, place.bucket, place.key, found.version)
-    if place.bucket.replication and found.row_key == newest.row_key:
-        note_uncovered(counters, place.bucket, place.key, found.version)
+        trash = TrashRow(location.bucket.bucket_id, location.key, found.version.revision, released.parts, released.rows)
+        add_trash(counters, location.bucket.space, revision, trash)
+    if location.bucket.feed:
+        record_version_removed(counters, location.bucket, location.key, found.version)
+    if location.bucket.replication and found.row_key == newest.row_key:
+        replicate_newly_current_version(counters, location.bucket, location.key, found.version)
     return revision
 
 
-def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: Found | None, revision: int) -> None:
-    """Before a change, preserve which versions of a key are current and null (its `Heads`), if a snapshot read would
-    otherwise have to scan many rows to find them.
+def _preserve_heads_if_needed(
+    counters: Counters, location: ObjectLocation, newest: VersionRow | None, ending: VersionRow | None, revision: int
+) -> None:
+    """Before a change, preserve which versions of a key are current and null (its `HeadRevisions`), if a snapshot read
+    would otherwise have to scan many rows to find them.
 
     That is the case for the current version if a preserved version is newer. It is the case for a null version that is
     being removed, if any other version is newer.
     """
-    bucket, rows = place.bucket, counters.rows
+    bucket, rows = location.bucket, counters.rows
     if bucket.versioning == "off":
         return
     ends_older_null = ending is not None and ending.version.null and ending != newest
-    stop = versions_stop(place.versions) if newest is None else newest.row_key
-    if ends_older_null or rows.first(preserved_key(place.versions), preserved_key(stop)) is not None:
-        null = _null_version(counters, place, newest)
-        heads = Heads(*(0 if one is None else one.version.revision for one in (newest, null)))
-        keep_heads(counters, bucket, place.versions, heads, revision)
+    stop = versions_range_end(location.versions) if newest is None else newest.row_key
+    if ends_older_null or rows.first(preserved_version_key(location.versions), preserved_version_key(stop)) is not None:
+        null = _find_null_version(counters, location, newest)
+        heads = HeadRevisions(*(0 if one is None else one.version.revision for one in (newest, null)))
+        preserve_heads(counters, bucket, location.versions, heads, revision)
 
 
-def _remove(counters: Counters, place: Place, found: Found, revision: int) -> Released:
+def _delete_version_row(
+    counters: Counters, location: ObjectLocation, found: VersionRow, revision: int
+) -> ReleasedParts:
     """Delete a version's row in the mutation `revision`, and subtract its usage. Preserve the version if a snapshot or
     the history needs it.
 
     Returns the parts that must go to the trash.
     """
     counters.rows.delete(found.row_key)
-    if place.bucket.replication:
-        note_removed(counters, place.bucket, place.key, found.version)
-    _add_usage(counters, place.bucket, found.version, -1)
-    if not is_covered(place.bucket, found.version.revision):
-        return release_version(counters, place.bucket, found)
-    keep_version(counters, place.bucket, found.row_key, found.version, revision)
-    return _NOTHING
+    if location.bucket.replication:
+        remove_from_backlogs(counters, location.bucket, location.key, found.version)
+    _add_usage(counters, location.bucket, found.version, -1)
+    if not must_preserve(location.bucket, found.version.revision):
+        return release_version(counters, location.bucket, found)
+    preserve_version(counters, location.bucket, found.row_key, found.version, revision)
+    return _NOTHING_RELEASED
 
 
-def release_version(counters: Counters, bucket: Bucket, found: Found) -> Released:
+def release_version(counters: Counters, bucket: Bucket, found: VersionRow) -> ReleasedParts:
     """Update the counts and indexes that refer to a version whose row has been deleted permanently.
 
     Returns the parts that must go to the trash. Their chunk references are removed later.
     """
     version = found.version
     if version.encryption:
-        recount(counters, version, None)
-    release_twin(counters, bucket, version)
-    if version.stored_id and (id_row := given_id_key(found.row_key, version)) is not None:
+        update_key_use_counts(counters, version, None)
+    release_restored_twin(counters, bucket, version)
+    if version.stored_id and (id_row := version_id_index_key(found.row_key, version)) is not None:
         counters.rows.delete(id_row)
     if version.storage_class:
-        count_member(counters, version, -1)
+        update_class_counts(counters, version, -1)
     released = release_body(counters, bucket.space, version.body)
-    drafts = unqueue(counters, bucket, found.row_key)
-    return Released(released.parts, released.rows + drafts) if drafts else released
+    drafts = remove_from_rewrite_queue(counters, bucket, found.row_key)
+    return ReleasedParts(released.parts, released.rows + drafts) if drafts else released
 
 
 def _add_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) -> None:
     if type(body := version.body) is not DeleteMarker:
         counters.add_usage(bucket, version.owner, sign * version.size, sign)
-        if isinstance(body, (Parts, Assembled)) and body.saved_bytes:
-            counters.add_saving(bucket, version, sign)
+        if isinstance(body, (Parts, AssembledBody)) and body.saved_bytes:
+            counters.add_compression_saving(bucket, version, sign)
 
 
-def object_done(version: Version, versioning: Versioning, *, existed: bool, lifecycle: int = 0) -> ObjectDone:
+def make_object_result(version: Version, versioning: Versioning, *, existed: bool, lifecycle: int = 0) -> ObjectDone:
     """Return the result of a command that wrote or read `version`. `existed` says whether the key had a current version
     before.
 

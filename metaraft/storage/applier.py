@@ -5,8 +5,9 @@
   slow, or if the database is cold (`metaraft.rows.cold_pages`). The thread first prefetches the slice's uncached pages
   (`metaraft.storage.prefetch`).
 * A slice is one transaction. But while clients only write objects and there is free space, the leader's transaction
-  stays open for a moment (`OPEN_S`) to take in the following slices. A query ends the transaction immediately. On the
-  event loop, `commit_to` executes these slices itself, because a task switch costs more than a command.
+  stays open for a moment (`TRANSACTION_OPEN_S`) to take in the following slices. A query ends the transaction
+  immediately. On the event loop, `advance_commit_index` executes these slices itself, because a task switch costs more
+  than a command.
 * A result is reported as soon as its slice is executed, before the database's own sync. This is safe because the entry
   is durable in the journals of a majority, and has the same result wherever and whenever it is executed. Reads wait for
   the end of the transaction.
@@ -29,8 +30,8 @@ import lmdb
 import msgspec
 import trio
 
-from cluster.disk import FULL
-from cluster.errors import Corrupt, EndsProcess
+from cluster.disk import DISK_FULL_ERRNOS
+from cluster.errors import Corrupt, FatalProcessError
 from cluster.log import get_logger
 from cluster.tasks import in_thread
 from metaraft.journal.journal import Journal
@@ -40,8 +41,8 @@ from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.envelope import DecodedBatch
 from metaraft.protocol.model import Inline
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import is_batch
-from metaraft.rows.cold_pages import ColdPages, Readers
+from metaraft.raft.membership import is_command_batch
+from metaraft.rows.cold_pages import PageFaultTracker, ReadTransactionRunner
 from metaraft.state.machine import UnknownMeaning, decode_batch
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
@@ -67,7 +68,7 @@ INLINE_ENTRIES_MAX = 1024
 More commands than this never fit in `INLINE_BYTES_MAX`, so a backlog need not be decoded to find that out.
 """
 
-CONTENT_BYTES_MAX = 480 * 1024
+INLINE_CONTENT_BYTES_MAX = 480 * 1024
 """The additional bytes of small objects' content that entries executed on the event loop may have. Content is only
 copied, so it is counted separately."""
 
@@ -78,29 +79,29 @@ LINGER_ENTRIES_MAX = 32
 """The number of gathered entries at which a follower stops waiting and applies them. Until they are applied, direct
 reads of their keys have to go to the leader."""
 
-OPEN_S = 0.05
+TRANSACTION_OPEN_S = 0.05
 """How long the leader's write transaction stays open for additional entries. Watches of feeds have to wait until it
 ends."""
 
-LARGE_BYTES_MIN = 32 * 1024
+LARGE_TRANSACTION_BYTES_MIN = 32 * 1024
 """The transaction size, in bytes of entries, from which the leader commits in a thread, so that it can propose more
 entries meanwhile."""
 
-ROOM_PAUSE_S = 1.0
+FULL_DISK_RETRY_S = 1.0
 """How long the apply loop waits before it retries on a full disk. The member preallocates space at the same
 interval."""
 
-_SHARES_MAX = 4
+_SYNCS_PER_COMMIT_MAX = 4
 """The most syncs that one commit counts as when the disk's speed is estimated. A commit counts once for each group of
 entries in it."""
 
-_ALONE_FACTOR = 3
+_SOLE_VOTER_OPEN_FACTOR = 3
 """How many times longer a sole voter's transaction stays open, because each of its commits also costs thread
 switches."""
 
 _OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders})
 
-type _Report = Callable[[Sequence[Entry], list[list[bytes]]], None]
+type _ReportResults = Callable[[Sequence[Entry], list[list[bytes]]], None]
 
 _log = get_logger("applier")
 
@@ -111,7 +112,7 @@ class DecodedEntry(Entry, frozen=True):
     batch: DecodedBatch
 
 
-class Executed(msgspec.Struct, frozen=True):
+class ExecutedEntry(msgspec.Struct, frozen=True):
     """The outcome of one committed entry: its index and term, and the encoded result of each command."""
 
     index: int
@@ -119,12 +120,12 @@ class Executed(msgspec.Struct, frozen=True):
     results: Sequence[bytes]
 
 
-class DiskFailed(EndsProcess):
+class DiskFailed(FatalProcessError):
     """Raised when the journal or the database is unreliable. The process must exit and must not be restarted."""
 
 
 @contextmanager
-def failing_disk() -> Iterator[None]:
+def translate_disk_errors() -> Iterator[None]:
     """Convert any error of the journal or the database inside this context into DiskFailed, which stops the process."""
     try:
         yield
@@ -142,7 +143,7 @@ class Database(Protocol):
         """Execute the entries in a new or the open transaction, and return the results of each entry.
 
         Call `commit` afterwards, in the same thread. Raises OSError if the drive fails. If the disk was full
-        (`cluster.disk.FULL`), the entire transaction is rolled back.
+        (`cluster.disk.DISK_FULL_ERRNOS`), the entire transaction is rolled back.
         """
 
     def begin_in_thread(self) -> DriveThread:
@@ -152,7 +153,7 @@ class Database(Protocol):
         """Commit the open transaction. Blocks. Raises OSError if the drive fails or is full."""
 
 
-class _Work(Enum):
+class _WorkKind(Enum):
     HEAVY = auto()
     LIGHT = auto()
     OBJECT_WRITES = auto()
@@ -162,8 +163,8 @@ class _Work(Enum):
     """Like OBJECT_WRITES, but too many to execute on the event loop."""
 
 
-_IN_THREAD = frozenset({_Work.HEAVY, _Work.MANY_OBJECT_WRITES})
-_STAYING_OPEN = frozenset({_Work.OBJECT_WRITES, _Work.MANY_OBJECT_WRITES})
+_IN_THREAD = frozenset({_WorkKind.HEAVY, _WorkKind.MANY_OBJECT_WRITES})
+_STAYING_OPEN = frozenset({_WorkKind.OBJECT_WRITES, _WorkKind.MANY_OBJECT_WRITES})
 
 
 @dataclass(slots=True)
@@ -178,12 +179,12 @@ class _Transaction:
     """An error that occurred while another task executed entries in this transaction."""
 
 
-def _decoded(entries: Sequence[Entry]) -> list[Entry]:
+def _decode_entries(entries: Sequence[Entry]) -> list[Entry]:
     """Return the entries with their batches decoded. Entries from the first undecodable batch on are left as they
     are."""
     decoded = [*entries]
     for at, entry in enumerate(entries):
-        if type(entry) is not DecodedEntry and is_batch(entry.data):
+        if type(entry) is not DecodedEntry and is_command_batch(entry.data):
             try:
                 decoded[at] = DecodedEntry(entry.index, entry.term, entry.data, decode_batch(entry.data))
             except UnknownMeaning:
@@ -191,11 +192,11 @@ def _decoded(entries: Sequence[Entry]) -> list[Entry]:
     return decoded
 
 
-def _work_of(entries: Sequence[Entry], size: int) -> _Work:
-    work = _Work.OBJECT_WRITES
+def _classify_work(entries: Sequence[Entry], size: int) -> _WorkKind:
+    work = _WorkKind.OBJECT_WRITES
     for entry in entries:
         if not isinstance(entry, DecodedEntry):
-            work = _Work.LIGHT
+            work = _WorkKind.LIGHT
             continue
         for envelope in entry.batch.envelopes:
             command = envelope.command
@@ -203,11 +204,11 @@ def _work_of(entries: Sequence[Entry], size: int) -> _Work:
                 size -= len(command.body.data)
             elif type(command) not in _OBJECT_WRITES:
                 if command.heavy:
-                    return _Work.HEAVY
-                work = _Work.LIGHT
+                    return _WorkKind.HEAVY
+                work = _WorkKind.LIGHT
     if size <= INLINE_BYTES_MAX:
         return work
-    return _Work.MANY_OBJECT_WRITES if work is _Work.OBJECT_WRITES else _Work.HEAVY
+    return _WorkKind.MANY_OBJECT_WRITES if work is _WorkKind.OBJECT_WRITES else _WorkKind.HEAVY
 
 
 class Applier:
@@ -221,14 +222,14 @@ class Applier:
         journal: Journal,
         database: Database,
         *,
-        on_executed: Callable[[Iterable[Executed]], None],
+        on_executed: Callable[[Iterable[ExecutedEntry]], None],
         on_applied: Callable[[], None],
         linger_s: float = LINGER_S,
         has_space: Callable[[], bool] = lambda: True,
         is_awaited: Callable[[int], bool] = lambda _index: True,
         watched: Callable[[Callable[[], Any]], Any] = lambda call: call(),
         may_block: Callable[[], bool] = lambda: True,
-        readers: Readers | None = None,
+        readers: ReadTransactionRunner | None = None,
         is_alone: Callable[[], bool] = lambda: False,
         on_full: Callable[[], None] = lambda: None,
         proposed: Callable[[int, int], DecodedBatch | None] = lambda _index, _term: None,
@@ -256,7 +257,7 @@ class Applier:
         self._may_block = may_block
         self._watched = watched
         self._readers = readers
-        self._pages = ColdPages() if readers is None else readers.pages
+        self._pages = PageFaultTracker() if readers is None else readers.pages
         self._awaiting = trio.lowlevel.ParkingLot()
         self._is_awaited = is_awaited
         self._has_space = has_space
@@ -265,7 +266,7 @@ class Applier:
         self._on_executed = on_executed
         self._on_applied = on_applied
         self._linger_s = linger_s
-        self._open_s = min(linger_s, OPEN_S)
+        self._open_s = min(linger_s, TRANSACTION_OPEN_S)
         self.latency = LatencyEstimate()
         self._committed = trio.Event()
         self._wake_thread = threading.Event()
@@ -282,13 +283,13 @@ class Applier:
         self.applied = database.applied
         """The highest log index whose transaction has been committed to the database."""
 
-    def commit_to(self, index: int) -> None:
+    def advance_commit_index(self, index: int) -> None:
         """Advance the commit index to `index`. This may execute entries and call `on_executed` before it returns."""
         if index > self.commit:
             self.commit = index
             if (transaction := self._open) is not None:
                 try:
-                    if self._execute_following(transaction, self._executed):
+                    if self._execute_newly_committed(transaction, self._report_results):
                         return
                 except Exception as error:  # noqa: BLE001 - passed to the applier's task, which raises it
                     transaction.failure = error
@@ -297,13 +298,13 @@ class Applier:
             if index >= self.applied + LINGER_ENTRIES_MAX:
                 self._hurried.set()
 
-    def hurry(self, index: int) -> None:
+    def apply_without_delay(self, index: int) -> None:
         """Apply the entries up to `index` without the usual batching delay, because a client is waiting for them."""
         if index > self._hurry_to:
             self._hurry_to = index
             self._hurried.set()
 
-    def note_read(self, index: int) -> None:
+    def record_pending_read(self, index: int) -> None:
         """Record that a read needs the entries up to `index`, and that more reads are likely. This ends an open
         transaction."""
         self._is_read = True
@@ -317,8 +318,8 @@ class Applier:
         Returns immediately if too many entries are still missing.
         """
         while self.applied < index <= self.applied + SLICE_ENTRIES_MAX:
-            self.hurry(index)
-            self.note_read(index)
+            self.apply_without_delay(index)
+            self.record_pending_read(index)
             await self._awaiting.park()
 
     @asynccontextmanager
@@ -328,7 +329,7 @@ class Applier:
         try:
             # Polls, because setting an event would slow down every transaction.
             while self._is_in_slice:  # noqa: ASYNC110
-                await trio.sleep(OPEN_S / 10)
+                await trio.sleep(TRANSACTION_OPEN_S / 10)
             yield
         finally:
             self._resumed = None
@@ -348,16 +349,16 @@ class Applier:
                 await self._committed.wait()
             gathered = self.commit - self.applied >= min(self._entries_max, LINGER_ENTRIES_MAX)
             if self._linger_s > 0 and max(self._hurry_to, lingered_to) <= self.applied and not gathered:
-                await self._linger()
+                await self._wait_for_more_entries()
                 lingered_to = self.commit
             while self._resumed is not None:
                 await self._resumed.wait()
             self._is_in_slice = True
-            with failing_disk():
+            with translate_disk_errors():
                 try:
-                    await self._apply_slice()
+                    await self._apply_next_entries()
                 except OSError as error:
-                    if error.errno not in FULL:
+                    if error.errno not in DISK_FULL_ERRNOS:
                         raise
                     await self._on_full_disk(error)
             self._is_in_slice = False
@@ -373,34 +374,36 @@ class Applier:
             self._disk_full = True
             _log.error("apply_blocked_disk_full", index=self.applied + 1, reason=str(error))
         self._on_full()
-        await trio.sleep(ROOM_PAUSE_S)
+        await trio.sleep(FULL_DISK_RETRY_S)
 
-    async def _linger(self) -> None:
+    async def _wait_for_more_entries(self) -> None:
         self._hurried = trio.Event()
         with trio.move_on_after(self._linger_s):
             await self._hurried.wait()
 
-    async def _apply_slice(self) -> None:
-        entries, size, work = self._slice_after(self.applied)
+    async def _apply_next_entries(self) -> None:
+        entries, size, work = self._read_entries_after(self.applied)
         transaction = _Transaction(entries[-1].index, size)
-        stays_open = work in _STAYING_OPEN and self._may_stay_open()
-        if work in _IN_THREAD or self._pages.is_cold or not (self.latency.quick and self._may_block()):
+        stays_open = work in _STAYING_OPEN and self._may_keep_transaction_open()
+        if work in _IN_THREAD or self._pages.is_cold or not (self.latency.is_fast and self._may_block()):
             on_loop: Callable[..., None] = trio.lowlevel.current_trio_token().run_sync_soon
-            report = partial(on_loop, self._executed)
+            report = partial(on_loop, self._report_results)
             await in_thread(partial(self._apply_in_thread, entries, transaction, report, stays_open=stays_open))
         else:
             is_alone = self._is_alone()
             thread = self._database.begin_in_thread() if is_alone or (stays_open and self._was_large) else None
-            factor = _ALONE_FACTOR if is_alone else 1
-            self._executed(entries, self._execute(entries))
-            if stays_open and self._execute_following(transaction, self._executed):
-                await self._keep_open(transaction, factor * self._open_s)
+            factor = _SOLE_VOTER_OPEN_FACTOR if is_alone else 1
+            self._report_results(entries, self._execute(entries))
+            if stays_open and self._execute_newly_committed(transaction, self._report_results):
+                await self._keep_transaction_open(transaction, factor * self._open_s)
             await trio.lowlevel.cancel_shielded_checkpoint()  # yields, so that the responses are sent before the commit
-            commit = partial(self.latency.timed, self._commit, min(transaction.slices, factor * _SHARES_MAX))
-            self._was_large = transaction.size >= LARGE_BYTES_MIN
+            commit = partial(
+                self.latency.call_and_measure, self._commit, min(transaction.slices, factor * _SYNCS_PER_COMMIT_MAX)
+            )
+            self._was_large = transaction.size >= LARGE_TRANSACTION_BYTES_MIN
             if thread is None:
                 commit()
-            elif not thread.call_briefly(commit, blocks=not self._was_large):
+            elif not thread.call_with_short_wait(commit, blocks=not self._was_large):
                 with trio.CancelScope(shield=True):
                     await thread.wait()
         self.applied = transaction.last
@@ -413,8 +416,8 @@ class Applier:
         if self._awaiting:
             self._awaiting.unpark_all()
 
-    async def _keep_open(self, transaction: _Transaction, seconds: float) -> None:
-        """Keep the transaction open so that `commit_to` can add entries to it.
+    async def _keep_transaction_open(self, transaction: _Transaction, seconds: float) -> None:
+        """Keep the transaction open so that `advance_commit_index` can add entries to it.
 
         Returns when the next entries do not fit, a read needs them, or `seconds` have passed.
         """
@@ -425,7 +428,7 @@ class Applier:
         if transaction.failure is not None:
             raise transaction.failure
 
-    def _slice_after(self, index: int) -> tuple[list[Entry], int, _Work]:
+    def _read_entries_after(self, index: int) -> tuple[list[Entry], int, _WorkKind]:
         """Return the next group of committed entries after `index`, their total size, and the kind of work they
         need."""
         first = index + 1
@@ -433,14 +436,14 @@ class Applier:
         assert entries, "a committed entry is missing from the journal"
         assert entries[0].index == first, "entries must be applied in order"
         size = sum([len(entry.data) for entry in entries])
-        is_long = size > INLINE_BYTES_MAX + CONTENT_BYTES_MAX or len(entries) > INLINE_ENTRIES_MAX
+        is_long = size > INLINE_BYTES_MAX + INLINE_CONTENT_BYTES_MAX or len(entries) > INLINE_ENTRIES_MAX
         for at, entry in enumerate(entries):
             if (batch := self._proposed(entry.index, entry.term)) is not None:
                 entries[at] = DecodedEntry(entry.index, entry.term, entry.data, batch)
         if is_long:
-            return entries, size, _Work.HEAVY
-        entries = _decoded(entries)
-        return entries, size, _work_of(entries, size)
+            return entries, size, _WorkKind.HEAVY
+        entries = _decode_entries(entries)
+        return entries, size, _classify_work(entries, size)
 
     def _execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """Execute the entries on the event loop, under the sync watch.
@@ -448,29 +451,31 @@ class Applier:
         The first uncached pages can block the event loop. The watch then notifies the other members that this one is
         running.
         """
-        execute = partial(self._pages.measured, self._database.execute, entries)
+        execute = partial(self._pages.call_and_record_faults, self._database.execute, entries)
         results: list[list[bytes]] = self._watched(execute)
         return results
 
     def _execute_in_thread(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        if self._pages.has_faults and self._readers is not None:
-            entries = _decoded(entries)
+        if self._pages.has_recent_faults and self._readers is not None:
+            entries = _decode_entries(entries)
             prefetch_batches(self._readers, [entry.batch for entry in entries if isinstance(entry, DecodedEntry)])
-        return self._pages.measured(self._database.execute, entries)
+        return self._pages.call_and_record_faults(self._database.execute, entries)
 
-    def _may_stay_open(self) -> bool:
+    def _may_keep_transaction_open(self) -> bool:
         if self._is_read or self._read_to > self.applied or self._hurry_to <= self.applied:
             return False
         return self._entries_max == SLICE_ENTRIES_MAX and self._has_space()
 
-    def _execute_following(self, transaction: _Transaction, report: _Report, *, is_in_thread: bool = False) -> bool:
+    def _execute_newly_committed(
+        self, transaction: _Transaction, report: _ReportResults, *, is_in_thread: bool = False
+    ) -> bool:
         """Execute the object writes that have been committed meanwhile in the open transaction. Return whether it may
         stay open."""
         commit = self.commit
         while self._read_to <= self.applied and transaction.size < SLICE_BYTES_MAX:
             if transaction.last >= commit:
                 return True
-            entries, size, work = self._slice_after(transaction.last)
+            entries, size, work = self._read_entries_after(transaction.last)
             if work not in _STAYING_OPEN or (work in _IN_THREAD and not is_in_thread):
                 break
             report(entries, self._execute_in_thread(entries) if is_in_thread else self._execute(entries))
@@ -480,17 +485,17 @@ class Applier:
         return False
 
     def _apply_in_thread(
-        self, entries: Sequence[Entry], transaction: _Transaction, report: _Report, *, stays_open: bool
+        self, entries: Sequence[Entry], transaction: _Transaction, report: _ReportResults, *, stays_open: bool
     ) -> None:
         report(entries, self._execute_in_thread(entries))
         until = time.monotonic() + self._open_s
         while stays_open and time.monotonic() < until:
             self._wake_thread.clear()
-            if stays_open := self._execute_following(transaction, report, is_in_thread=True):
+            if stays_open := self._execute_newly_committed(transaction, report, is_in_thread=True):
                 self._wake_thread.wait(until - time.monotonic())
-        self.latency.timed(self._commit, min(transaction.slices, _SHARES_MAX))
+        self.latency.call_and_measure(self._commit, min(transaction.slices, _SYNCS_PER_COMMIT_MAX))
 
-    def _executed(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
+    def _report_results(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
         assert len(entries) == len(results), "the database must return one list of results for each entry"
         awaited = zip(entries, results, strict=True) if self._is_awaited(entries[-1].index) else ()
-        self._on_executed([Executed(entry.index, entry.term, each) for entry, each in awaited])
+        self._on_executed([ExecutedEntry(entry.index, entry.term, each) for entry, each in awaited])

@@ -8,9 +8,9 @@
 * The database uses engine 1 of py-lmdb (`lib_version=1`), which allows keys of up to 1,978 bytes. The map has a fixed
   size, which uses only address space.
 * Readers never wait for the writer. A query is one read transaction, without an await in it.
-* On a full disk, `execute` or `commit` raises OSError (`cluster.disk.FULL`) and nothing is changed, because LMDB writes
-  new pages before the page that refers to them. Both can be repeated once there is space. A full map is treated as a
-  full disk.
+* On a full disk, `execute` or `commit` raises OSError (`cluster.disk.DISK_FULL_ERRNOS`) and nothing is changed, because
+  LMDB writes new pages before the page that refers to them. Both can be repeated once there is space. A full map is
+  treated as a full disk.
 * After any other error in `execute` or `commit`, nothing more is applied. The process exits, and the next process
   applies the entries again.
 """
@@ -27,52 +27,52 @@ from typing import Any, NamedTuple, Self
 import lmdb
 import msgspec
 
-from cluster.disk import FULL, allocate, free_bytes, lock_folder, sync_directory
+from cluster.disk import DISK_FULL_ERRNOS, allocate, free_bytes, lock_folder, sync_directory
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Limits
 from metaraft.journal.preallocation import Preallocation, can_preallocate
-from metaraft.protocol.messages import HashPoint
+from metaraft.protocol.messages import SetHashAtIndex
 from metaraft.query import dispatch
-from metaraft.query.dispatch import Answer
-from metaraft.raft.history import Landmark, with_entry
+from metaraft.query.dispatch import QueryAnswer
+from metaraft.raft.history import Landmark, update_landmarks
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
-from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, NO_MEMBERS, Membership, is_command_batch
+from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import (
     DATA_FILE,
     LmdbReader,
     LmdbRows,
     MapFull,
-    cached_bytes_max,
-    errors,
+    cacheable_database_bytes,
+    convert_lmdb_error,
     open_environment,
-    translated,
+    translate_lmdb_errors,
     tree_bytes,
     used_bytes,
 )
-from metaraft.rows.lock_table import create_lock_table, linked_folder
+from metaraft.rows.lock_table import create_lock_table, folder_with_lock_table
 from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
-from metaraft.rows.tree import Gaps, Tree
+from metaraft.rows.tree import GapVerifier, Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
 from metaraft.storage import inspect
 from metaraft.storage.applier import DecodedEntry
-from metaraft.storage.divergence import POINT_MS, POINTS_REPORTED
+from metaraft.storage.divergence import HASH_POINT_INTERVAL_MS, HASH_POINTS_PER_REPORT
 from metaraft.storage.drive_thread import DriveThread
-from metaraft.storage.inspect import Applied, ScrubResult, check_cluster, hash_bytes
-from metaraft.storage.preview import Preview
-from metaraft.storage.quarantine import refuse_quarantined
+from metaraft.storage.inspect import AppliedRow, ScrubResult, check_cluster, set_hash_to_bytes
+from metaraft.storage.preview import InMemoryPreview
+from metaraft.storage.quarantine import raise_if_quarantined
 from metaraft.storage.read_ahead import ReadAhead
 from metaraft.storage.scrub import Scrub
-from metaraft.storage.spool import Spool, Spools
+from metaraft.storage.spool import ChangedKeySpool, ChangedKeySpools
 
-_NO_END = 1 << 62
+_CANNOT_PREALLOCATE = 1 << 62
 # Parses a line of mdb_reader_list: pid, thread, transaction.
-_READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)
+_READER_LIST_LINE = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)
 
-VERIFIED_S = 0.05
+VERIFICATION_VALID_S = 0.05
 """How long writes rely on an earlier verification of their pages.
 
 Each commit rewrites the same few pages, and would otherwise verify them again. This time covers tens of commits, and is
@@ -80,14 +80,14 @@ too short for a page to be evicted from memory.
 """
 
 ORIGIN_INDEX = 2
-"""The applied index of a database that was created from a snapshot (an `Origin`).
+"""The applied index of a database that was created from a snapshot (an `DatabaseOrigin`).
 
 No log contains the rows of such a database, so no log may start at entry 1, as the log of a new empty member does. With
 this index such a member lags too far, and fetches a snapshot.
 """
 
 
-class StoreFacts(msgspec.Struct, frozen=True):
+class StoreSummary(msgspec.Struct, frozen=True):
     """A summary of a database's state.
 
     `set_hash` is the hexadecimal checksum of all rows, which is the same on all members at the same `applied` index.
@@ -102,7 +102,7 @@ class StoreFacts(msgspec.Struct, frozen=True):
     used_bytes: int
 
 
-class Origin(NamedTuple):
+class DatabaseOrigin(NamedTuple):
     """The snapshot from which a new database is created, if it does not start empty.
 
     `lay` writes a snapshot of the database of cluster `cluster_id` to a path. `begin` then converts its rows into those
@@ -117,14 +117,14 @@ class Origin(NamedTuple):
 _encode = msgspec.msgpack.Encoder().encode
 
 
-class _Open(msgspec.Struct):
+class _OpenTransaction(msgspec.Struct):
     """An open write transaction, with its rows and the index and term of the last entry executed in it."""
 
     txn: "lmdb.Transaction[memoryview]"
     rows: LmdbRows
     applied: int
     term: int
-    points: list[HashPoint]
+    points: list[SetHashAtIndex]
     landmarks: tuple[Landmark, ...]
 
 
@@ -148,7 +148,7 @@ class Store:
     """A member's open LMDB database. Only one process may open it, and one thread at a time may call `apply` or
     `sync`."""
 
-    _open: _Open | None = None  # the transaction that is executed but not committed yet
+    _open: _OpenTransaction | None = None  # the transaction that is executed but not committed yet
     _is_in_thread = False  # True if the write transaction belongs to `_thread`
 
     lock_table: int | None = None
@@ -159,34 +159,34 @@ class Store:
         self, directory: Path, env: lmdb.Environment, lock: int, limits: Limits, initial_membership: Membership
     ) -> None:
         self._directory = directory
-        self._first_seats = initial_membership
+        self._initial_membership = initial_membership
         self._env = env
-        with errors(directory):
+        with translate_lmdb_errors(directory):
             self._tree = tree = Tree(env)
         # Verifies pages for write transactions, and remembers recently verified key ranges.
-        self._gaps: Gaps | None = None
+        self._gaps: GapVerifier | None = None
         self._gaps_until = 0.0
         self._lock = lock
         self._thread = DriveThread()
         self._limits = limits
         # One item per open reader; a list, because append and pop are atomic across threads.
-        self._scans: list[None] = []
-        self.spools = Spools()
+        self._open_readers: list[None] = []
+        self.spools = ChangedKeySpools()
         self._read_ahead = ReadAhead(env)
-        self._cached_bytes_max = cached_bytes_max()
+        self._cached_bytes_max = cacheable_database_bytes()
         self._has_new_members = True
-        self.pages = ColdPages()
-        self.readers = Readers(tree, self.pages)
+        self.pages = PageFaultTracker()
+        self.readers = ReadTransactionRunner(tree, self.pages)
         self.map_bytes = int(env.info()["map_size"])
         """The size of LMDB's memory map. It is less than `limits.map_bytes` or its default if the process lacks the
         address space."""
         self.is_map_full = False
         """Whether the last transaction failed because LMDB's memory map is full."""
         self._scan_rows_max = max(1, limits.scan_rows_max)
-        self._room_bytes = limits.preallocate_bytes
+        self._preallocate_bytes = limits.preallocate_bytes
         found = (directory / DATA_FILE).stat()
         # Space that an earlier process has preallocated is still available, except for holes in the file.
-        self._room_end = min(found.st_size, found.st_blocks * 512)
+        self._preallocated_end = min(found.st_size, found.st_blocks * 512)
         self._applied_at = time.monotonic()
         applied = self._load_machine()
         self.applied = applied.index
@@ -198,37 +198,37 @@ class Store:
         self.verified_ms = applied.verified_ms
         """The wall-clock time at which the last scrub finished, or 0. Each commit stores it."""
         with self.reader() as rows:
-            self._cluster_id = inspect.read_stored(rows, directory).cluster_id
+            self._cluster_id = inspect.read_database_identity(rows, directory).cluster_id
             self.landmarks = inspect.read_landmarks(rows, self._cluster_id)
             """Fingerprints of some applied log entries, used to recognize a forked cluster
             (`metaraft.raft.history`)."""
-        self.points: tuple[HashPoint, ...] = ()
+        self.hash_points: tuple[SetHashAtIndex, ...] = ()
         """The most recent (index, checksum of all rows) pairs, which are compared with those of the other members."""
         self._set_hash = int.from_bytes(applied.set_hash, "big")
         self.scrub = Scrub(tree, self._read_ahead, directory, applied)
-        self._publish()
+        self._refresh_cached_state()
 
-    def _load_machine(self) -> Applied:
+    def _load_machine(self) -> AppliedRow:
         """Create the state machine from the last committed rows."""
-        with errors(self._directory), self._env.begin(write=True, buffers=True) as txn:
-            rows = GapVerifyingRows(txn, 0, Gaps(self._tree, self._tree.root(txn.id() - 1)))
+        with translate_lmdb_errors(self._directory), self._env.begin(write=True, buffers=True) as txn:
+            rows = GapVerifyingRows(txn, 0, GapVerifier(self._tree, self._tree.read_root(txn.id() - 1)))
             applied = inspect.read_applied(rows)
             self._rows = _CurrentRows(rows)
             self._machine = Machine(self._rows)
-        self._second = self._machine.state_time_ms // POINT_MS
+        self._second = self._machine.state_time_ms // HASH_POINT_INTERVAL_MS
         self._failed = False
         return applied
 
     @contextlib.contextmanager
-    def _applying(self) -> Iterator[None]:
+    def _guard_write_errors(self) -> Iterator[None]:
         """Wrap a write transaction, so that any error other than a full disk prevents all later writes."""
         self._failed = True
         try:
-            with errors(self._directory):
+            with translate_lmdb_errors(self._directory):
                 yield
         except OSError as error:
             self.is_map_full = isinstance(error, MapFull)
-            if error.errno in FULL:
+            if error.errno in DISK_FULL_ERRNOS:
                 self._load_machine()
             raise
 
@@ -239,7 +239,7 @@ class Store:
         *,
         cluster_id: str,
         limits: Limits | None = None,
-        origin: Origin | None = None,
+        origin: DatabaseOrigin | None = None,
         initial_membership: Membership = NO_MEMBERS,
         founding_level: int = 1,
     ) -> None:
@@ -261,12 +261,12 @@ class Store:
         if origin is not None:
             origin.lay(new / DATA_FILE)
         with contextlib.closing(open_environment(new, (limits or Limits()).map_bytes, create=origin is None)) as env:
-            with errors(new), env.begin(write=True) as txn:
-                rows = _first_rows(txn, new, origin, founding_level)
+            with translate_lmdb_errors(new), env.begin(write=True) as txn:
+                rows = _initialize_rows(txn, new, origin, founding_level)
                 if initial_membership != NO_MEMBERS:
                     rows.put(MEMBERSHIP_KEY, encode_row(initial_membership))
-                rows.note(inspect.FORMAT_KEY, _encode(inspect.Format(SCHEMA, cluster_id)))
-                _note_applied(rows, 0 if origin is None else ORIGIN_INDEX, 0)
+                rows.put_local(inspect.FORMAT_KEY, _encode(inspect.DatabaseFormat(SCHEMA, cluster_id)))
+                _write_applied_row(rows, 0 if origin is None else ORIGIN_INDEX, 0)
             env.sync(True)
         sync_directory(new)
         new.replace(directory)
@@ -292,7 +292,7 @@ class Store:
                 "NoStore",
                 f"{directory} has no database; a database is created only when a cluster or a member is created",
             )
-        refuse_quarantined(directory)
+        raise_if_quarantined(directory)
         if (directory / DATA_FILE).stat().st_size == 0:  # LMDB would silently create a new database in an empty file
             raise Corrupt("StoreRot", f"the database {directory / DATA_FILE} is empty")
         with contextlib.ExitStack() as opened:
@@ -302,12 +302,12 @@ class Store:
             opened.callback(os.close, lock)
             if (table := create_lock_table()) is not None:
                 opened.callback(os.close, table)
-            with linked_folder(directory, table) as linked:
+            with folder_with_lock_table(directory, table) as linked:
                 map_bytes = (limits or Limits()).map_bytes
                 env = open_environment(directory, map_bytes, create=False, readahead=False, through=linked)
             opened.callback(env.close)
-            _restore_length(directory, env)
-            with errors(directory), env.begin() as txn:
+            _restore_file_length(directory, env)
+            with translate_lmdb_errors(directory), env.begin() as txn:
                 check_cluster(LmdbReader(txn), directory, cluster_id)
             store = cls(directory, env, lock, limits or Limits(), initial_membership)
             store.lock_table = table
@@ -325,34 +325,39 @@ class Store:
             os.close(self.lock_table)
         os.close(self._lock)
 
-    def exchange(self, other: "Store") -> None:
+    def swap_files_with(self, other: "Store") -> None:
         """Swap files with `other`, a database with the same rows. Neither may be applying entries. Blocks.
 
-        Afterwards the only use of `other` is to close it, once `has_scans` is false.
+        Afterwards the only use of `other` is to close it, once `has_open_readers` is false.
         """
-        self.spools.fail(Unavailable("CopyStopped", "the database was compacted while it was being copied"))
+        self.spools.fail_copies(Unavailable("CopyStopped", "the database was compacted while it was being copied"))
         self._env, other._env = other._env, self._env
         self._tree, other._tree, self._gaps = other._tree, self._tree, None
         self.readers.tree = self._tree
         self.readers.join()
         self.lock_table, other.lock_table = other.lock_table, self.lock_table
-        self._read_ahead, self._room_end, self.map_bytes = other._read_ahead, other._room_end, other.map_bytes
-        self.scrub.continue_in(self._tree, self._read_ahead)
-        self._publish()
+        self._read_ahead, self._preallocated_end, self.map_bytes = (
+            other._read_ahead,
+            other._preallocated_end,
+            other.map_bytes,
+        )
+        self.scrub.switch_database(self._tree, self._read_ahead)
+        self._refresh_cached_state()
 
     @property
-    def has_scans(self) -> bool:
-        """Whether any long-running reader of the database is open: a `reader`, a `preview` or a `spooled` copy."""
-        return bool(self._scans)
+    def has_open_readers(self) -> bool:
+        """Whether any long-running reader of the database is open: a `reader`, a `open_preview` or a `open_for_copy`
+        copy."""
+        return bool(self._open_readers)
 
     @contextlib.contextmanager
-    def _scan(self) -> Iterator[Tree]:
-        self._scans.append(None)
+    def _track_open_reader(self) -> Iterator[Tree]:
+        self._open_readers.append(None)
         try:
-            with errors(self._directory):
+            with translate_lmdb_errors(self._directory):
                 yield self._tree
         finally:
-            self._scans.pop()
+            self._open_readers.pop()
 
     def apply(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """Execute the entries and commit them in one transaction, and return the results of each entry."""
@@ -373,35 +378,35 @@ class Store:
         if self._failed and begun is None:
             raise OSError("the database accepts no more changes because of an earlier failure")
         if begun is None:
-            with self._applying():
-                begun = self._begin()
+            with self._guard_write_errors():
+                begun = self._begin_transaction()
         try:
             results = [self._execute_entry(begun, entry) for entry in entries]
         except BaseException:
-            with self._applying():
+            with self._guard_write_errors():
                 self._abort(begun.txn)
                 raise
         self._open = begun
         return results
 
-    def _execute_entry(self, begun: _Open, entry: Entry) -> list[bytes]:
+    def _execute_entry(self, begun: _OpenTransaction, entry: Entry) -> list[bytes]:
         results: list[bytes] = []
         if entry.index <= begun.applied:
             return results
         assert entry.index == begun.applied + 1, "entries must be applied in order, without a gap"
-        begun.landmarks = with_entry(begun.landmarks, begun.term, entry)
+        begun.landmarks = update_landmarks(begun.landmarks, begun.term, entry)
         begun.applied, begun.term = entry.index, entry.term
         if isinstance(entry, DecodedEntry):
             results = self._machine.apply(entry.batch)
-        elif is_batch(entry.data):
+        elif is_command_batch(entry.data):
             results = self._machine.apply(entry.data)
-        elif entry.data[:1] == CHANGE:
-            self._machine.change_members(entry.index, entry.data, self._first_seats)
+        elif entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
+            self._machine.change_members(entry.index, entry.data, self._initial_membership)
             self._has_new_members = True
-        if (second := self._machine.state_time_ms // POINT_MS) != self._second:
+        if (second := self._machine.state_time_ms // HASH_POINT_INTERVAL_MS) != self._second:
             self._second = second
             self._machine.flush()
-            begun.points.append(HashPoint(entry.index, hash_bytes(begun.rows.set_hash)))
+            begun.points.append(SetHashAtIndex(entry.index, set_hash_to_bytes(begun.rows.set_hash)))
         return results
 
     def begin_in_thread(self) -> DriveThread:
@@ -411,8 +416,8 @@ class Store:
         """
 
         def begin() -> None:
-            with self._applying():
-                self._open = self._begin()
+            with self._guard_write_errors():
+                self._open = self._begin_transaction()
             self._is_in_thread = True
 
         if not self._failed:  # after a failure, the following `execute` raises the error
@@ -425,17 +430,17 @@ class Store:
         else:
             txn.abort()
 
-    def _begin(self) -> _Open:
+    def _begin_transaction(self) -> _OpenTransaction:
         self._is_in_thread = False
         self._applied_at = time.monotonic()
-        root = self._tree.root(self._env.info()["last_txnid"])
+        root = self._tree.read_root(self._env.info()["last_txnid"])
         if self._gaps is None or self._applied_at > self._gaps_until:
-            self._gaps, self._gaps_until = Gaps(self._tree, root), self._applied_at + VERIFIED_S
-        self._gaps.continue_at(root)
+            self._gaps, self._gaps_until = GapVerifier(self._tree, root), self._applied_at + VERIFICATION_VALID_S
+        self._gaps.switch_to_root(root)
         txn = self._env.begin(write=True, buffers=True)
         rows = GapVerifyingRows(txn, self._set_hash, self._gaps)
         self._rows.bind(rows)
-        return _Open(txn, rows, self.applied, self._term, [], self.landmarks)
+        return _OpenTransaction(txn, rows, self.applied, self._term, [], self.landmarks)
 
     def commit(self) -> None:
         """Commit the transaction that `execute` began. Blocks.
@@ -445,89 +450,89 @@ class Store:
         """
         assert self._open is not None, "commit was called without an open transaction"
         done, self._open = self._open, None
-        with self._applying():
+        with self._guard_write_errors():
             try:
                 if done.applied != self.applied:
                     self._machine.flush()
-                    bookmark = self.scrub.bookmark(done.rows.changes, done.applied, done.rows.set_hash)
-                    notes = min(self.acknowledged, done.applied), self.verified_ms, bookmark
-                    _note_applied(done.rows, done.applied, done.term, *notes)
+                    bookmark = self.scrub.make_bookmark(done.rows.changes, done.applied, done.rows.set_hash)
+                    bookkeeping = min(self.acknowledged, done.applied), self.verified_ms, bookmark
+                    _write_applied_row(done.rows, done.applied, done.term, *bookkeeping)
                 if done.landmarks is not self.landmarks:
-                    done.rows.note(inspect.LANDMARKS_KEY, _encode((self._cluster_id, done.landmarks)))
+                    done.rows.put_local(inspect.LANDMARKS_KEY, _encode((self._cluster_id, done.landmarks)))
             except BaseException:
                 done.txn.abort()
                 raise
-            self.spools.note(done.txn.id(), done.rows.changes)
-            self.scrub.commit(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
+            self.spools.record_transaction(done.txn.id(), done.rows.changes)
+            self.scrub.commit_and_track(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
         self._set_hash, self._term, self.landmarks = done.rows.set_hash, done.term, done.landmarks
-        self.points = (*self.points, *done.points)[-POINTS_REPORTED:]
-        self._publish()
+        self.hash_points = (*self.hash_points, *done.points)[-HASH_POINTS_PER_REPORT:]
+        self._refresh_cached_state()
         self.applied = done.applied
         self._failed = self.is_map_full = False
 
-    def _publish(self) -> None:
+    def _refresh_cached_state(self) -> None:
         self.state_time_ms = self._machine.state_time_ms
         self.changes = self._machine.changes
         self.level = self._machine.level
         self.revision = self._machine.revision()
-        with errors(self._directory):
+        with translate_lmdb_errors(self._directory):
             self.used_bytes, self.tree_bytes = used_bytes(self._env), tree_bytes(self._env)
         self.pages.is_large = self.tree_bytes > self._cached_bytes_max
         self._read_ahead.is_allowed = not self.pages.is_large
         if self._has_new_members:
             with self.reader() as rows:
-                self.membership = machine.membership(rows) or self._first_seats
+                self.membership = machine.read_membership(rows) or self._initial_membership
                 """The Raft membership at the applied index."""
             self._has_new_members = False
 
-    def run_query(self, ask: bytes) -> Answer:
+    def run_query(self, query: bytes) -> QueryAnswer:
         """Run an encoded `QueryRequest` in one read transaction. Blocks on the disk, but never waits for `apply`.
 
         Raises Refused (BadQuery) for an invalid query, Corrupt (RowRot, StoreRot) if the database is damaged, and
         OSError if the drive fails.
         """
         with self.reader() as rows:
-            return self.answer(rows, ask)
+            return self.run_query_with_reader(rows, query)
 
-    def run_query_nowait(self, ask: bytes) -> Answer:
+    def run_query_nowait(self, query: bytes) -> QueryAnswer:
         """Run an encoded `QueryRequest` on the event loop.
 
         Raises MayBlock if the query might have to wait for the disk, and the same errors as `run_query`.
         """
         try:
-            return self.readers.read_nowait(self.answer, ask)
+            return self.readers.read_nowait(self.run_query_with_reader, query)
         except lmdb.Error as error:
-            raise translated(error, self._directory) from error
+            raise convert_lmdb_error(error, self._directory) from error
 
     async def read[*A, T](self, read: Callable[[Reader, *A], T], *arguments: *A) -> T:
         """Call `read` with a reader of the current rows, in a thread if the database's pages may not be cached.
 
         Raises Corrupt if the database is damaged, and OSError if the drive fails.
         """
-        with errors(self._directory):
+        with translate_lmdb_errors(self._directory):
             with contextlib.suppress(MayBlock):
                 return self.readers.read_nowait(read, *arguments)
             return await self.readers.read_in_thread(read, *arguments)
 
-    def answer(self, rows: Reader, ask: bytes) -> Answer:
+    def run_query_with_reader(self, rows: Reader, query: bytes) -> QueryAnswer:
         """Run an encoded `QueryRequest` with the given reader of this database's rows."""
-        return dispatch.run_query(rows, ask, self._scan_rows_max, 1000 * int(time.monotonic() - self._applied_at))
+        return dispatch.run_query(rows, query, self._scan_rows_max, 1000 * int(time.monotonic() - self._applied_at))
 
-    def preview(self) -> Preview:
+    def open_preview(self) -> InMemoryPreview:
         """Return a view of the applied rows on which later entries can be executed in memory. The caller must close it.
 
         Raises Corrupt if the database is damaged, and OSError if the drive fails.
         """
-        preview = Preview(self._tree, self._directory, self._limits, self._first_seats)
-        self._scans.append(None)
-        preview.on_close = self._scans.pop
+        preview = InMemoryPreview(self._tree, self._directory, self._limits, self._initial_membership)
+        self._open_readers.append(None)
+        preview.on_close = self._open_readers.pop
         return preview
 
     @contextlib.contextmanager
     def reader(self) -> Iterator[Reader]:
         """Open a read transaction for the duration of the context, and yield a reader of the current rows. Keep it
         short."""
-        with self._scan() as tree:
+        with self._track_open_reader() as tree:
             txn, gaps = tree.begin()
             with txn:
                 yield GapVerifyingReader(txn, gaps)
@@ -535,17 +540,17 @@ class Store:
     def release_dead_readers(self) -> bool:
         """Free the LMDB reader slots of processes that have died, and return whether any of them was in a
         transaction."""
-        with errors(self._directory):
-            reading = {pid for pid, transaction in _READER.findall(self._env.readers()) if transaction != "-"}
+        with translate_lmdb_errors(self._directory):
+            reading = {pid for pid, transaction in _READER_LIST_LINE.findall(self._env.readers()) if transaction != "-"}
             if not self._env.reader_check():
                 return False
-            return not reading.issubset(pid for pid, _ in _READER.findall(self._env.readers()))
+            return not reading.issubset(pid for pid, _ in _READER_LIST_LINE.findall(self._env.readers()))
 
     def sync(self) -> int:
         """Make all applied entries durable, and return the index of the last one. Blocks. Raises OSError if the drive
         fails."""
         applied = self.applied
-        with errors(self._directory):
+        with translate_lmdb_errors(self._directory):
             self._env.sync(True)
         return applied
 
@@ -553,39 +558,41 @@ class Store:
     def preallocated(self) -> Preallocation:
         """The preallocated space after the last page, or the disk's free space if the file system cannot
         preallocate."""
-        if self._room_end == _NO_END:
-            return Preallocation(free_bytes(self._directory), self._room_bytes)
-        return Preallocation(self._room_end - self.used_bytes, self._room_bytes)
+        if self._preallocated_end == _CANNOT_PREALLOCATE:
+            return Preallocation(free_bytes(self._directory), self._preallocate_bytes)
+        return Preallocation(self._preallocated_end - self.used_bytes, self._preallocate_bytes)
 
     def preallocate(self) -> None:
         """Preallocate space after the last page, so that applying does not fail when other files fill the disk.
 
         Blocks. Raises OSError if the drive fails, but not if the disk is full or the file system cannot preallocate.
         """
-        if not self.preallocated.wanted or not can_preallocate(free_bytes(self._directory), self._room_bytes):
+        if not self.preallocated.needs_next_piece or not can_preallocate(
+            free_bytes(self._directory), self._preallocate_bytes
+        ):
             return
         used = self.used_bytes
         file = os.open(self._directory / DATA_FILE, os.O_RDWR | os.O_CLOEXEC)
         try:
-            can = allocate(file, used, self._room_bytes)
-            self._room_end = used + self._room_bytes if can else _NO_END
+            can = allocate(file, used, self._preallocate_bytes)
+            self._preallocated_end = used + self._preallocate_bytes if can else _CANNOT_PREALLOCATE
         except OSError as error:
-            if error.errno not in FULL:
+            if error.errno not in DISK_FULL_ERRNOS:
                 raise
         finally:
             os.close(file)
 
-    def facts(self) -> StoreFacts:
+    def summarize(self) -> StoreSummary:
         """Return a summary of the database's current state. This is cheap."""
-        with errors(self._directory):
+        with translate_lmdb_errors(self._directory):
             # Excludes the landmarks row, so that the count matches that of earlier releases.
             rows = self._env.stat()["entries"] - bool(self.landmarks)
-        return StoreFacts(
+        return StoreSummary(
             applied=self.applied,
             state_time_ms=self.state_time_ms,
             revision=self.revision,
             level=self.level,
-            set_hash=hash_bytes(self._set_hash).hex(),
+            set_hash=set_hash_to_bytes(self._set_hash).hex(),
             rows=rows,
             used_bytes=self.used_bytes,
         )
@@ -595,16 +602,16 @@ class Store:
 
         Raises Corrupt (RowRot, StoreRot, SetHashWrong) if a row, a page or the checksum of all rows is wrong.
         """
-        with errors(self._directory), self._env.begin() as txn, self._read_ahead:
-            return inspect.walk_rows(txn)
+        with translate_lmdb_errors(self._directory), self._env.begin() as txn, self._read_ahead:
+            return inspect.verify_all_rows(txn)
 
     @contextlib.contextmanager
-    def spooled(self) -> Iterator[tuple[Tree, Spool]]:
+    def open_for_copy(self) -> Iterator[tuple[Tree, ChangedKeySpool]]:
         """Yield the database's tree for copying, and a spool that records the keys which later commits change.
 
         Raises Corrupt if the database is damaged, and OSError if the drive fails.
         """
-        with self._scan() as tree, self.spools.spool() as spool:
+        with self._track_open_reader() as tree, self.spools.open_spool() as spool:
             yield tree, spool
 
     @property
@@ -612,12 +619,12 @@ class Store:
         return self._directory
 
 
-def _first_rows(
-    txn: "lmdb.Transaction[bytes]", directory: Path, origin: Origin | None, founding_level: int
+def _initialize_rows(
+    txn: "lmdb.Transaction[bytes]", directory: Path, origin: DatabaseOrigin | None, founding_level: int
 ) -> LmdbRows:
     if origin is None:
         rows = LmdbRows(txn, 0)
-        machine.initialize(rows, founding_level)
+        machine.initialize_state_rows(rows, founding_level)
         return rows
     stored = check_cluster(LmdbReader(txn), directory, origin.cluster_id)
     rows = LmdbRows(txn, int.from_bytes(stored.set_hash, "big"))
@@ -625,17 +632,17 @@ def _first_rows(
     return rows
 
 
-def _restore_length(directory: Path, env: lmdb.Environment) -> None:
+def _restore_file_length(directory: Path, env: lmdb.Environment) -> None:
     """Extend the database file to the length that its header specifies.
 
     Reading the map beyond the end of the file would kill the process, whereas LMDB reports zeros as a damaged page. The
     file of a healthy database may lack its last pages if they are unused.
     """
-    with errors(directory):
+    with translate_lmdb_errors(directory):
         size = used_bytes(env)
     if (directory / DATA_FILE).stat().st_size < size:
         os.truncate(directory / DATA_FILE, size)
 
 
-def _note_applied(rows: LmdbRows, index: int, term: int, *notes: Any) -> None:
-    rows.note(APPLIED_KEY, _encode(Applied(index, hash_bytes(rows.set_hash), term, *notes)))
+def _write_applied_row(rows: LmdbRows, index: int, term: int, *bookkeeping: Any) -> None:
+    rows.put_local(APPLIED_KEY, _encode(AppliedRow(index, set_hash_to_bytes(rows.set_hash), term, *bookkeeping)))

@@ -19,21 +19,21 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
-from metaraft.protocol.messages import Dispute, HashPoint
+from metaraft.protocol.messages import Divergence, SetHashAtIndex
 
-POINT_MS = 1000
+HASH_POINT_INTERVAL_MS = 1000
 """The interval, in state time, at which a member records the checksum of all rows. Each time it must flush its
 counters, which costs nothing once a second."""
 
-POINTS_REPORTED = 8
+HASH_POINTS_PER_REPORT = 8
 """How many of its newest row checksums a member puts in each report. It sends several because reports may be lost, or
 may be ahead of what the leader has applied."""
 
-POINTS_KEPT = 64
+HASH_POINTS_KEPT = 64
 """How many row checksums are kept in memory. Members can be compared while they are at most this many seconds of writes
 apart."""
 
-WAIT_S = 5.0
+DISPUTE_TIMEOUT_S = 5.0
 """How long the leader waits for missing reports when row checksums differ and no majority agrees yet."""
 
 
@@ -57,8 +57,8 @@ class DivergenceDetector:
         self._slot = slot
         self._known: dict[int, dict[int, bytes]] = {}
         self._differs_since: dict[int, float] = {}
-        self._dispute: tuple[Dispute, bytes] | None = None
-        self.compared = 0
+        self._dispute: tuple[Divergence, bytes] | None = None
+        self.last_agreed_index = 0
         """The newest log index at which a majority of the members is known to have the same rows."""
         self.set_slots(slots)
 
@@ -75,38 +75,38 @@ class DivergenceDetector:
             if len(set(hashes.values())) <= 1:
                 self._differs_since.pop(index, None)
 
-    def add_points(self, slot: int, points: Iterable[HashPoint], now: float) -> None:
+    def add_hash_points(self, slot: int, points: Iterable[SetHashAtIndex], now: float) -> None:
         for point in points:
             hashes = self._known.setdefault(point.index, {})
             hashes[slot] = point.set_hash
             if len(set(hashes.values())) > 1:
                 self._differs_since.setdefault(point.index, now)
             elif len(hashes) >= self._majority:
-                self.compared = max(self.compared, point.index)
-        for index in sorted(self._known)[:-POINTS_KEPT]:
+                self.last_agreed_index = max(self.last_agreed_index, point.index)
+        for index in sorted(self._known)[:-HASH_POINTS_KEPT]:
             del self._known[index]
             self._differs_since.pop(index, None)
 
-    def decide(self, now: float) -> Dispute | None:
+    def decide_dispute(self, now: float) -> Divergence | None:
         """On the leader, return the newest checksum mismatch that can be decided now, or None. Also store it with
         `set_dispute`."""
         for index in sorted(self._differs_since, reverse=True):
             hashes = self._known[index]
             most = max(Counter(hashes.values()).values())
-            waited = now - self._differs_since[index] >= WAIT_S
+            waited = now - self._differs_since[index] >= DISPUTE_TIMEOUT_S
             if most >= self._majority or self._slots <= hashes.keys() or waited:
-                dispute = Dispute(index, dict(hashes))
+                dispute = Divergence(index, dict(hashes))
                 self.set_dispute(dispute, self._slot)
                 return dispute
         return None
 
-    def set_dispute(self, dispute: Dispute | None, leader: int) -> None:
+    def set_dispute(self, dispute: Divergence | None, leader: int) -> None:
         """Store the checksum mismatch that the leader reports, together with the checksum that counts as correct."""
         right = None if dispute is None else dispute.correct_hash(leader, self._majority)
         if dispute is not None and right is not None:
             self._dispute = (dispute, right)
 
-    def verdict(self) -> Difference | None:
+    def find_own_difference(self) -> Difference | None:
         """Return the difference that requires this member to stop, or None if its rows are not known to be wrong."""
         if self._dispute is None:
             return None
@@ -114,16 +114,16 @@ class DivergenceDetector:
         mine = self._known.get(dispute.index, {}).get(self._slot)
         if mine is None or mine == right:
             return None
-        return difference(dispute, self._slot, mine, right, self._majority)
+        return describe_difference(dispute, self._slot, mine, right, self._majority)
 
-    def differing(self) -> dict[int, str]:
+    def describe_differing_members(self) -> dict[int, str]:
         """On the leader, describe each member whose rows differ, by slot. A member is listed until its checksums agree
         again."""
         if self._dispute is None:
             return {}
         dispute, right = self._dispute
         return {
-            slot: difference(dispute, slot, found, right, self._majority).text
+            slot: describe_difference(dispute, slot, found, right, self._majority).text
             for slot, found in sorted(dispute.hashes.items())
             if slot in self._slots and found != right and not self._agrees_after(slot, dispute.index)
         }
@@ -134,7 +134,7 @@ class DivergenceDetector:
         return any(hashes[slot] == hashes[mine] for hashes in later)
 
 
-def difference(dispute: Dispute, slot: int, found: bytes, right: bytes, majority: int) -> Difference:
+def describe_difference(dispute: Divergence, slot: int, found: bytes, right: bytes, majority: int) -> Difference:
     """Describe how the rows of the member in `slot` differ from the rows that count as correct."""
     equal = [at for at, theirs in sorted(dispute.hashes.items()) if theirs == right and at != slot]
     whose = f"member{'s' if len(equal) > 1 else ''} {' and '.join(map(str, equal))}"

@@ -19,8 +19,8 @@ class DriveThread:
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[Callable[[], None] | None] | None = None
-        self._ended = threading.Lock()  # released at the end of each call
-        self._ended.acquire()
+        self._call_finished = threading.Lock()  # released at the end of each call
+        self._call_finished.acquire()
         self._error: BaseException | None = None
         self.is_busy = False
 
@@ -29,7 +29,7 @@ class DriveThread:
         self._start(function)
         self._join(-1)
 
-    def call_briefly(self, function: Callable[[], None], *, blocks: bool = True) -> bool:
+    def call_with_short_wait(self, function: Callable[[], None], *, blocks: bool = True) -> bool:
         """Start the function in the thread, block for at most `BLOCK_S_MAX`, and return whether it has finished.
 
         With `blocks=False`, return False immediately. After False, the caller must await `wait`.
@@ -51,22 +51,22 @@ class DriveThread:
         assert not self.is_busy, "a call was started while the previous one was still running"
         if self._calls is None:
             self._calls = SimpleQueue()
-            threading.Thread(target=self._work, args=(self._calls,), name="drive", daemon=True).start()
+            threading.Thread(target=self._run_calls, args=(self._calls,), name="drive", daemon=True).start()
         self.is_busy = True
         self._calls.put(function)
 
     def _join(self, timeout_s: float) -> bool:
-        if not self._ended.acquire(True, timeout_s):
+        if not self._call_finished.acquire(True, timeout_s):
             return False
         self.is_busy, error, self._error = False, self._error, None
         if error is not None:
             raise error
         return True
 
-    def _work(self, calls: SimpleQueue[Callable[[], None] | None]) -> None:
+    def _run_calls(self, calls: SimpleQueue[Callable[[], None] | None]) -> None:
         while (function := calls.get()) is not None:
             try:
                 function()
             except BaseException as error:  # noqa: BLE001 - re-raised in the caller's thread
                 self._error = error
-            self._ended.release()
+            self._call_finished.release()

@@ -20,13 +20,13 @@ _OCTAL = re.compile(r"\\([0-7]{3})")
 
 _COPY_ON_WRITE = frozenset({"btrfs", "zfs", "bcachefs"})
 
-_SERVED = ("nfs", "cifs", "smb", "9p", "fuse")
+_NETWORK_OR_FUSE = ("nfs", "cifs", "smb", "9p", "fuse")
 
-_UNKNOWN = (*_SERVED, "overlay")
+_OPAQUE_FILE_SYSTEMS = (*_NETWORK_OR_FUSE, "overlay")
 """The name prefixes of file systems that hide whether the underlying storage is copy-on-write."""
 
 
-def type_of(folder: Path) -> str:
+def file_system_type(folder: Path) -> str:
     """Return the type of a folder's file system, as mount(8) shows it, or the empty string if it is unknown."""
     best, found = -1, ""
     real = os.path.realpath(folder)
@@ -36,38 +36,38 @@ def type_of(folder: Path) -> str:
         return ""
     for line in lines:
         before, _, after = line.partition(" - ")
-        point = _unescaped(before.split(" ")[4])
+        point = _unescape_mount_path(before.split(" ")[4])
         # If two file systems are mounted at the same point, the later one is visible.
         if len(point) >= best and os.path.commonpath([real, point]) == point:
             best, found = len(point), after.split(" ")[0]
     return found
 
 
-def has_server(folder: Path) -> bool:
+def is_network_or_fuse(folder: Path) -> bool:
     """Return whether the folder is on a network or FUSE file system, which hangs whenever its server does."""
-    return type_of(folder).startswith(_SERVED)
+    return file_system_type(folder).startswith(_NETWORK_OR_FUSE)
 
 
-def write_in_place(folder: Path) -> None:
+def disable_copy_on_write(folder: Path) -> None:
     """Turn off copy-on-write for new files in a folder. Does nothing unless the folder is on btrfs."""
-    if type_of(folder) == "btrfs":
-        _change(folder, _NO_COPY_ON_WRITE)
+    if file_system_type(folder) == "btrfs":
+        _add_inode_flags(folder, _NO_COPY_ON_WRITE)
 
 
-def unsafe_when_full(folder: Path) -> str:
+def describe_full_disk_risk(folder: Path) -> str:
     """Return the reason why a member in this folder may crash when the disk is full, or the empty string if it is
     safe."""
-    kind = type_of(folder)
-    if kind == "btrfs" and _change(folder, 0) & _NO_COPY_ON_WRITE:
+    kind = file_system_type(folder)
+    if kind == "btrfs" and _add_inode_flags(folder, 0) & _NO_COPY_ON_WRITE:
         return ""
     if kind in _COPY_ON_WRITE:
         return f"{kind} is copy-on-write, and needs free space for each write"
-    if kind.startswith(_UNKNOWN):
+    if kind.startswith(_OPAQUE_FILE_SYSTEMS):
         return f"{kind} does not guarantee that preallocated space can be written on a full disk"
     return ""
 
 
-def _change(folder: Path, flags: int) -> int:
+def _add_inode_flags(folder: Path, flags: int) -> int:
     """Add inode flags (as with chattr) to a folder, and return its previous flags. Raises OSError if the ioctl
     fails."""
     handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -80,6 +80,6 @@ def _change(folder: Path, flags: int) -> int:
         os.close(handle)
 
 
-def _unescaped(text: str) -> str:
+def _unescape_mount_path(text: str) -> str:
     """Decode a path from /proc/self/mountinfo, in which white space and backslashes are escaped as octal."""
     return _OCTAL.sub(lambda match: chr(int(match[1], 8)), text)

@@ -6,19 +6,19 @@ import msgspec
 from cluster.errors import Corrupt, Refused
 from metaraft.raft.history import Landmark
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash
-from metaraft.rows.lmdb import LmdbReader, checked_rows
+from metaraft.rows.lmdb import LmdbReader, iter_verified_rows
 from metaraft.rows.schema import APPLIED_KEY, SCHEMA, Kind, Reader
 
 FORMAT_KEY = bytes([Kind.LOCAL]) + b"format"
 LANDMARKS_KEY = bytes([Kind.LOCAL]) + b"landmarks"
 
 
-class Format(msgspec.Struct, frozen=True, array_like=True):
+class DatabaseFormat(msgspec.Struct, frozen=True, array_like=True):
     schema: int
     cluster_id: str
 
 
-class Bookmark(msgspec.Struct, frozen=True, array_like=True):
+class ScrubBookmark(msgspec.Struct, frozen=True, array_like=True):
     """The saved progress of a scrub of the database file with this `inode`.
 
     When the database is at `index` with the checksum `set_hash`, there are `rows` rows below the key `place`, and their
@@ -35,7 +35,7 @@ class Bookmark(msgspec.Struct, frozen=True, array_like=True):
     took_ms: int
 
 
-class Applied(msgspec.Struct, frozen=True, array_like=True):
+class AppliedRow(msgspec.Struct, frozen=True, array_like=True):
     """The row that records the last applied log entry, along with the member's local bookkeeping.
 
     `acknowledged` is the index of an entry that all voters have acknowledged. `verified_ms` is when the last scrub
@@ -47,10 +47,10 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
     term: int = 0
     acknowledged: int = 0
     verified_ms: int = 0
-    bookmark: Bookmark | None = None
+    bookmark: ScrubBookmark | None = None
 
 
-class Stored(msgspec.Struct, frozen=True):
+class DatabaseIdentity(msgspec.Struct, frozen=True):
     """The identity of a database's content: its cluster, its last applied entry (`index`, `term`) and its row
     checksum."""
 
@@ -68,12 +68,12 @@ class ScrubResult(msgspec.Struct, frozen=True):
     set_hash: str
 
 
-_decode_format = msgspec.msgpack.Decoder(Format).decode
-_decode_applied = msgspec.msgpack.Decoder(Applied).decode
+_decode_format = msgspec.msgpack.Decoder(DatabaseFormat).decode
+_decode_applied = msgspec.msgpack.Decoder(AppliedRow).decode
 _decode_landmarks = msgspec.msgpack.Decoder(tuple[str, tuple[Landmark, ...]]).decode
 
 
-def read_stored(rows: Reader, name: object) -> Stored:
+def read_database_identity(rows: Reader, name: object) -> DatabaseIdentity:
     """Read a database's cluster id, last applied entry and row checksum.
 
     Raises Refused (WrongStore) if it is not a metadata database of this schema, and Corrupt (RowRot) if a row is
@@ -89,15 +89,15 @@ def read_stored(rows: Reader, name: object) -> Stored:
             f"the database in {name} has schema {known.schema}, but this version of Trilith reads only schema {SCHEMA}",
         )
     applied = read_applied(rows)
-    return Stored(known.cluster_id, applied.index, applied.term, applied.set_hash)
+    return DatabaseIdentity(known.cluster_id, applied.index, applied.term, applied.set_hash)
 
 
-def check_cluster(rows: Reader, name: object, cluster_id: str) -> Stored:
-    """Check that a database belongs to this cluster, and return the result of `read_stored`.
+def check_cluster(rows: Reader, name: object, cluster_id: str) -> DatabaseIdentity:
+    """Check that a database belongs to this cluster, and return the result of `read_database_identity`.
 
     Raises Refused (WrongStore) if it does not, and Corrupt (RowRot) if a row is damaged.
     """
-    stored = read_stored(rows, name)
+    stored = read_database_identity(rows, name)
     if stored.cluster_id != cluster_id:
         raise Refused(
             "WrongStore", f"the database in {name} belongs to cluster {stored.cluster_id}, not to cluster {cluster_id}"
@@ -105,7 +105,7 @@ def check_cluster(rows: Reader, name: object, cluster_id: str) -> Stored:
     return stored
 
 
-def read_applied(rows: Reader) -> Applied:
+def read_applied(rows: Reader) -> AppliedRow:
     """Read the row that records the last applied log entry. Raises Corrupt (RowRot) if it is missing or damaged."""
     row = rows.get(APPLIED_KEY)
     if row is None:
@@ -122,7 +122,7 @@ def read_landmarks(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
     return landmarks if owner == cluster_id else ()
 
 
-def applied_landmarks(rows: Reader, stored: Stored) -> tuple[Landmark, ...]:
+def read_landmarks_with_applied(rows: Reader, stored: DatabaseIdentity) -> tuple[Landmark, ...]:
     """Return the stored landmarks (fingerprints of log entries), followed by one for the last applied entry.
 
     Raises Corrupt (RowRot) if their row is damaged.
@@ -130,7 +130,7 @@ def applied_landmarks(rows: Reader, stored: Stored) -> tuple[Landmark, ...]:
     return (*read_landmarks(rows, stored.cluster_id), Landmark(stored.index, stored.term))
 
 
-def walk_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
+def verify_all_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
     """Read all rows, and compare their combined checksum with the stored one. Only that comparison reveals missing
     rows.
 
@@ -138,21 +138,21 @@ def walk_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
     """
     total = count = 0
     applied = read_applied(LmdbReader(txn))
-    for key, stored, _ in checked_rows(txn):
+    for key, stored, _ in iter_verified_rows(txn):
         if key[0] != Kind.LOCAL:
             count += 1
             total += row_hash(key, stored)
-    found = hash_bytes(total % SET_HASH_MODULUS)
+    found = set_hash_to_bytes(total % SET_HASH_MODULUS)
     if found != applied.set_hash:
-        raise wrong_set_hash(applied.index, found, applied.set_hash)
+        raise set_hash_mismatch_error(applied.index, found, applied.set_hash)
     return ScrubResult(applied.index, count, found.hex())
 
 
-def wrong_set_hash(index: int, found: bytes, stored: bytes) -> Corrupt:
+def set_hash_mismatch_error(index: int, found: bytes, stored: bytes) -> Corrupt:
     return Corrupt(
         "SetHashWrong", f"the checksum of all rows at log index {index} is {found.hex()}, but should be {stored.hex()}"
     )
 
 
-def hash_bytes(set_hash: int) -> bytes:
+def set_hash_to_bytes(set_hash: int) -> bytes:
     return set_hash.to_bytes(16, "big")

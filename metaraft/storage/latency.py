@@ -23,7 +23,7 @@ class LatencyEstimate:
         self.times = SyncTimes()
 
     @property
-    def quick(self) -> bool:
+    def is_fast(self) -> bool:
         """Whether syncs are fast enough for the next one to run on the event loop."""
         return self._mean_s < INLINE_S_MAX
 
@@ -32,8 +32,8 @@ class LatencyEstimate:
         """Whether the last sync took far longer than the event loop may be blocked."""
         return self.times.last_s > _STALL_S
 
-    def timed(self, sync: Callable[[], None], shares: int = 1) -> None:
+    def call_and_measure(self, sync: Callable[[], None], shares: int = 1) -> None:
         """Call the blocking function `sync`, and record its duration. `shares` is the number of ordinary syncs that it
         replaces."""
-        self.times.timed(sync, shares)
+        self.times.time_sync(sync, shares)
         self._mean_s += (self.times.last_s - self._mean_s) / 8

@@ -7,10 +7,10 @@ from cluster.config import Config, MemberConfig
 from cluster.disk import sync_directory
 from cluster.errors import Refused
 from metaraft.journal.journal import Journal
-from metaraft.protocol.addresses import write_listen
+from metaraft.protocol.addresses import write_listen_address
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.storage.database import Origin, Store
-from metaraft.storage.filesystem import write_in_place
+from metaraft.storage.database import DatabaseOrigin, Store
+from metaraft.storage.filesystem import disable_copy_on_write
 
 
 def journal_directory(config: Config, node: MemberConfig) -> Path:
@@ -29,8 +29,8 @@ def open_journal(config: Config, node: MemberConfig) -> Journal:
     )
 
 
-def prepare(
-    config: Config, node: MemberConfig, origin: Origin | None = None, *, incarnation: str = "", listen: str = ""
+def create_member_files(
+    config: Config, node: MemberConfig, origin: DatabaseOrigin | None = None, *, incarnation: str = "", listen: str = ""
 ) -> None:
     """Create the journal and the database of a new member. Blocks; call it in a thread.
 
@@ -44,9 +44,9 @@ def prepare(
         )
     directory.mkdir(parents=True, exist_ok=True)
     with contextlib.suppress(OSError):  # if this fails, `metaraft.__main__` logs a warning at each start
-        write_in_place(directory)
+        disable_copy_on_write(directory)
     if listen:
-        write_listen(directory, listen)
+        write_listen_address(directory, listen)
     Store.create(
         store_directory(config, node),
         cluster_id=config.cluster_id,

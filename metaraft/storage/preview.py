@@ -13,20 +13,26 @@ import lmdb
 
 from cluster.limits import Limits
 from metaraft.query import dispatch
-from metaraft.query.dispatch import Answer
+from metaraft.query.dispatch import QueryAnswer
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE, Membership, is_batch
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Membership, is_command_batch
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, errors, open_environment, tree_bytes
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, open_environment, translate_lmdb_errors, tree_bytes
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import APPLIED_KEY, Reader
 from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
-from metaraft.state.machine import Machine, membership
-from metaraft.storage.inspect import Applied, Stored, hash_bytes, read_applied, read_stored
+from metaraft.state.machine import Machine, read_membership
+from metaraft.storage.inspect import (
+    AppliedRow,
+    DatabaseIdentity,
+    read_applied,
+    read_database_identity,
+    set_hash_to_bytes,
+)
 
 
-class Preview:
+class InMemoryPreview:
     """A read transaction on the database, with the log entries up to `applied` executed on top of it in memory.
 
     The methods raise Corrupt if the database is damaged, and OSError if the drive fails.
@@ -39,9 +45,9 @@ class Preview:
         self._directory = directory
         self._scan_rows_max = max(1, limits.scan_rows_max)
         self._initial_membership = initial_membership
-        with errors(directory):
+        with translate_lmdb_errors(directory):
             self._txn, gaps = tree.begin()
-            self.rows = _ChangedRows(GapVerifyingReader(self._txn, gaps))
+            self.rows = _OverlayRows(GapVerifyingReader(self._txn, gaps))
             stored = read_applied(self.rows)
             self.applied, self._term = stored.index, stored.term
             self.machine = Machine(self.rows)
@@ -53,38 +59,38 @@ class Preview:
     def apply(self, entries: Iterable[Entry]) -> None:
         """Execute the entries that follow `applied`, in memory. Raises UnknownMeaning if a later release wrote one of
         them."""
-        with errors(self._directory):
+        with translate_lmdb_errors(self._directory):
             for entry in entries:
                 assert entry.index == self.applied + 1, "entries must be applied in order, without a gap"
-                if is_batch(entry.data):
+                if is_command_batch(entry.data):
                     self.machine.apply(entry.data)
-                elif entry.data[:1] == CHANGE:
+                elif entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
                     self.machine.change_members(entry.index, entry.data, self._initial_membership)
                 self.applied, self._term = entry.index, entry.term
             self.machine.flush()
 
     @property
     def membership(self) -> Membership:
-        with errors(self._directory):
-            return membership(self.rows) or self._initial_membership
+        with translate_lmdb_errors(self._directory):
+            return read_membership(self.rows) or self._initial_membership
 
     @property
     def size(self) -> int:
         """The approximate size of a copy of this database, in bytes."""
         return tree_bytes(self._txn)
 
-    def copier(self) -> Callable[[Path], Stored]:
+    def make_copy_function(self) -> Callable[[Path], DatabaseIdentity]:
         """Return a blocking function that writes the current rows to a file, as a compact database.
 
         The stored database must not change while that function runs. It needs free space for two copies.
         """
         changes, index, term = self.rows.changes(), self.applied, self._term
 
-        def copy(file: Path) -> Stored:
+        def copy(file: Path) -> DatabaseIdentity:
             import tempfile  # imported late, because an idle member does not need it
 
-            with errors(file), tempfile.TemporaryDirectory(dir=file.parent) as draft:
-                _copy(self._env, Path(draft, DATA_FILE))
+            with translate_lmdb_errors(file), tempfile.TemporaryDirectory(dir=file.parent) as draft:
+                _write_compact_copy(self._env, Path(draft, DATA_FILE))
                 with closing(open_environment(Path(draft), self._map_bytes, create=False)) as env:
                     with env.begin(write=True) as txn:
                         rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbReader(txn)).set_hash))
@@ -93,26 +99,28 @@ class Preview:
                                 rows.put(key, value)
                             elif rows.get(key) is not None:
                                 rows.delete(key)
-                        rows.note(APPLIED_KEY, encode_row(Applied(index, hash_bytes(rows.set_hash), term)))
-                        stored = read_stored(rows, file)
-                    _copy(env, file)
+                        rows.put_local(
+                            APPLIED_KEY, encode_row(AppliedRow(index, set_hash_to_bytes(rows.set_hash), term))
+                        )
+                        stored = read_database_identity(rows, file)
+                    _write_compact_copy(env, file)
             return stored
 
         return copy
 
-    def run_query(self, query: bytes) -> Answer:
+    def run_query(self, query: bytes) -> QueryAnswer:
         """Run an encoded `QueryRequest` on this view. Raises Refused (BadQuery) if the query is invalid."""
-        with errors(self._directory):
+        with translate_lmdb_errors(self._directory):
             return dispatch.run_query(self.rows, query, self._scan_rows_max)
 
 
-def _copy(env: lmdb.Environment, file: Path) -> None:
+def _write_compact_copy(env: lmdb.Environment, file: Path) -> None:
     file.touch(0o600)
     with file.open("wb") as opened:
         env.copyfd(opened.fileno(), compact=True)
 
 
-class _ChangedRows:
+class _OverlayRows:
     """An implementation of `metaraft.rows.schema.Rows` that keeps its changes in memory, on top of the stored rows."""
 
     def __init__(self, stored: Reader) -> None:

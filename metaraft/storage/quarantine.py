@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cluster.disk import write_file
 from cluster.errors import Corrupt
-from cluster.tasks import leaves
+from cluster.tasks import leaf_exceptions
 
 FILE = "condemned"
 
@@ -30,7 +30,7 @@ def quarantine(store: Path, why: str) -> None:
 
 def quarantine_if_corrupt(store: Path, failures: BaseException) -> None:
     """Quarantine the database if corrupt rows caused any of these failures."""
-    for cause in (error.__cause__ for error in leaves(failures)):
+    for cause in (error.__cause__ for error in leaf_exceptions(failures)):
         if isinstance(cause, Corrupt) and cause.code in CORRUPTION_CODES:
             quarantine(store, str(cause))
             return
@@ -47,7 +47,7 @@ def quarantine_reason(store: Path) -> str:
     return (store / FILE).read_text(errors="replace").strip("\0") or "the database is corrupt"
 
 
-def refuse_quarantined(store: Path) -> None:
+def raise_if_quarantined(store: Path) -> None:
     """Check that a database is not quarantined, and raise Corrupt (StoreCondemned) if it is."""
     if why := quarantine_reason(store):
         raise Corrupt(

@@ -29,12 +29,12 @@ class ReadAhead:
         """
 
     def __enter__(self) -> None:
-        self._count(1)
+        self._adjust_scan_count(1)
 
     def __exit__(self, *_: object) -> None:
-        self._count(-1)
+        self._adjust_scan_count(-1)
 
-    def _count(self, scans: int) -> None:
+    def _adjust_scan_count(self, scans: int) -> None:
         with self._lock:
             self._scans += scans
             advice = mmap.MADV_NORMAL if self._scans and self.is_allowed else mmap.MADV_RANDOM

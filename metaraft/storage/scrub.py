@@ -3,7 +3,7 @@
 The set hash is the sum of the hashes of all rows.
 
 * A piece is one short read transaction, so a scrub that takes hours pins no page of the database and blocks no writer.
-  Between pieces, the scrub sleeps `REST` times as long as the piece took, not counting its waits for commits.
+  Between pieces, the scrub sleeps `PAUSE_FACTOR` times as long as the piece took, not counting its waits for commits.
 * The scrub's sum stays exact while writes continue. Each commit reports which rows it changed, and by how much each
   changed the set hash. A change is added to the sum if its key is below the position that the scrub has reached, or
   within the piece that was being read. So the final sum is the set hash of the rows as they are at the end, whenever
@@ -32,25 +32,25 @@ from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.idle import wait_awake
 from metaraft.rows import cold_pages
-from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, seal, unseal
-from metaraft.rows.lmdb import DATA_FILE, checked_rows, errors
-from metaraft.rows.ordered_rows import OrderedRows
+from metaraft.rows.checksums import SET_HASH_MODULUS, append_checksum, row_hash, verify_and_strip_checksum
+from metaraft.rows.lmdb import DATA_FILE, iter_verified_rows, translate_lmdb_errors
+from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.schema import Kind
-from metaraft.rows.thread_reader import copying
-from metaraft.rows.tree import END, Tree
-from metaraft.storage.applier import failing_disk
-from metaraft.storage.inspect import Applied, Bookmark, hash_bytes, wrong_set_hash
+from metaraft.rows.thread_reader import as_bytes_transaction
+from metaraft.rows.tree import MAX_KEY, Tree
+from metaraft.storage.applier import translate_disk_errors
+from metaraft.storage.inspect import AppliedRow, ScrubBookmark, set_hash_mismatch_error, set_hash_to_bytes
 from metaraft.storage.read_ahead import ReadAhead
 
 PIECE_S = 0.001
 """How long the scrub reads rows before it pauses. This covers a few hundred rows, and takes about as long as one
 commit."""
 
-REST = 19
+PAUSE_FACTOR = 19
 """How long the scrub sleeps after each piece of work, as a multiple of the piece's duration. This limits it to a
 twentieth of one core."""
 
-LONG_S = 60.0
+BOOKMARK_INTERVAL_S = 60.0
 """The interval at which a scrub saves its progress. Shorter scrubs save none, and a crash loses at most this much
 work."""
 
@@ -60,59 +60,60 @@ its first results are too old."""
 
 BOOKMARK_FILE = "scrub"
 
-_CLOCK_EVERY = 16  # number of rows to read between two checks of the clock
+_ROWS_PER_CLOCK_CHECK = 16  # number of rows to read between two checks of the clock
 
-type Change = tuple[bytes, int]
+type RowChange = tuple[bytes, int]
 """The key of a changed row, and the amount by which the change altered the sum of all row hashes."""
 
 
-class Tally:
+class ScrubChecksum:
     """The running sum of row hashes in a scrub, kept exact while rows change. Does no I/O."""
 
-    def __init__(self, place: bytes = b"", rows: int = 0, total: int = 0) -> None:
-        self.place = place
+    def __init__(self, position: bytes = b"", rows: int = 0, total: int = 0) -> None:
+        self.position = position
         """The scrub's position: all rows below this key have been counted."""
         self.rows = rows
         self._sum = total
-        self._meanwhile: list[Change] | None = None
+        self._changes_during_piece: list[RowChange] | None = None
 
     @property
     def set_hash(self) -> int:
         """The sum of the hashes of the counted rows, in their current state."""
         return self._sum % SET_HASH_MODULUS
 
-    def set_hash_after(self, changes: Sequence[Change]) -> int:
+    def set_hash_after(self, changes: Sequence[RowChange]) -> int:
         """Return the sum of the hashes of the counted rows as it will be once `changes` are committed."""
-        return (self._sum + _sum_within(changes, b"", self.place)) % SET_HASH_MODULUS
+        return (self._sum + _sum_changes_in_range(changes, b"", self.position)) % SET_HASH_MODULUS
 
     def begin_piece(self) -> None:
         """Start collecting concurrent changes, because a read transaction has just begun for the next piece of the
         scrub."""
-        self._meanwhile = []
+        self._changes_during_piece = []
 
-    def changed(self, changes: Sequence[Change]) -> None:
-        if self._meanwhile is not None:
-            self._meanwhile += changes
-        if self.place:
+    def record_changes(self, changes: Sequence[RowChange]) -> None:
+        if self._changes_during_piece is not None:
+            self._changes_during_piece += changes
+        if self.position:
             self._sum = self.set_hash_after(changes)
 
-    def end_piece(self, place: bytes, rows: int, total: int) -> None:
-        """Add a finished piece of the scrub: `rows` rows up to the key `place`, whose hashes summed to `total` at its
-        start."""
-        assert self._meanwhile is not None, "end_piece was called without begin_piece"
-        self._sum += total + _sum_within(self._meanwhile, self.place, place)
-        self.place, self._meanwhile = place, None
+    def end_piece(self, position: bytes, rows: int, total: int) -> None:
+        """Add a finished piece of the scrub: `rows` rows up to the key `position`, whose hashes summed to `total` at
+        its start."""
+        assert self._changes_during_piece is not None, "end_piece was called without begin_piece"
+        self._sum += total + _sum_changes_in_range(self._changes_during_piece, self.position, position)
+        self.position, self._changes_during_piece = position, None
         self.rows += rows
 
 
-def _sum_within(changes: Sequence[Change], start: bytes, stop: bytes) -> int:
+def _sum_changes_in_range(changes: Sequence[RowChange], start: bytes, stop: bytes) -> int:
     return sum([by for key, by in changes if start <= key < stop])
 
 
 class Scrub:
-    """Scrubs one database repeatedly. The writer calls `commit`, and one other thread calls `piece`."""
+    """Scrubs one database repeatedly. The writer calls `commit_and_track`, and one other thread calls
+    `scrub_next_piece`."""
 
-    def __init__(self, tree: Tree, read_ahead: ReadAhead, path: Path, applied: Applied) -> None:
+    def __init__(self, tree: Tree, read_ahead: ReadAhead, path: Path, applied: AppliedRow) -> None:
         self._tree = tree
         self._read_ahead = read_ahead
         self._path = path
@@ -120,7 +121,7 @@ class Scrub:
         self._reading = threading.Lock()
         self._index = applied.index
         self._set_hash = int.from_bytes(applied.set_hash)
-        self._tally = Tally()
+        self._tally = ScrubChecksum()
         self._inode = self._read_inode()
         # Start of the scrub: wall-clock time, and monotonic time excluding downtime.
         self._began_ms, self._began_at = 0, 0.0
@@ -133,9 +134,9 @@ class Scrub:
         lengthen the following pause."""
         self.is_continued = False
         """Whether the latest scrub was begun by an earlier process and resumed by this one."""
-        valid = [one for one in (applied.bookmark, self._read_file()) if one and self._is_valid(one)]
+        valid = [one for one in (applied.bookmark, self._read_bookmark_file()) if one and self._is_bookmark_valid(one)]
         if bookmark := max(valid, key=lambda one: (one.began_ms, one.place), default=None):
-            self._tally = Tally(bookmark.place, bookmark.rows, int.from_bytes(bookmark.total))
+            self._tally = ScrubChecksum(bookmark.place, bookmark.rows, int.from_bytes(bookmark.total))
             self._began_ms, self._began_at = bookmark.began_ms, time.monotonic() - bookmark.took_ms / 1000
             self.is_continued = True
 
@@ -143,25 +144,27 @@ class Scrub:
     def rows(self) -> int:
         return self._tally.rows
 
-    def duration_s(self, rows: int) -> float:
+    def estimate_duration_s(self, rows: int) -> float:
         """Estimate how long a scrub of `rows` rows takes, including its pauses. Return 0 if that is not known yet.
 
         The estimate is the duration of the last scrub, or else an extrapolation from the current one.
         """
         running_s = self._running_s()
-        if self._took_s or running_s < LONG_S:
+        if self._took_s or running_s < BOOKMARK_INTERVAL_S:
             return max(self._took_s, running_s if self._took_s else 0.0)
         return running_s * max(1.0, rows / max(1, self.rows))
 
-    def bookmark(self, changes: Sequence[Change], index: int, set_hash: int) -> Bookmark | None:
+    def make_bookmark(self, changes: Sequence[RowChange], index: int, set_hash: int) -> ScrubBookmark | None:
         """Return the scrub's progress, to be stored in the transaction whose `changes` lead to `index` and `set_hash`.
 
         Return None unless a long scrub is running.
         """
         with self._lock:
-            return self._bookmark(changes, index, set_hash)
+            return self._make_bookmark_locked(changes, index, set_hash)
 
-    def commit(self, commit: Callable[[], None], changes: Sequence[Change], index: int, set_hash: int) -> None:
+    def commit_and_track(
+        self, commit: Callable[[], None], changes: Sequence[RowChange], index: int, set_hash: int
+    ) -> None:
         """Call `commit` under the scrub's lock, and add the transaction's `changes` to the scrub's sum. Blocks.
 
         `index` and `set_hash` are the database's state after the transaction.
@@ -169,83 +172,87 @@ class Scrub:
         with self._lock:
             commit()
             self._index, self._set_hash = index, set_hash
-            self._tally.changed(changes)
+            self._tally.record_changes(changes)
 
-    def continue_in(self, tree: Tree, read_ahead: ReadAhead) -> None:
+    def switch_database(self, tree: Tree, read_ahead: ReadAhead) -> None:
         """Continue the scrub in another database file that has the same rows. Blocks until the current piece has
         finished."""
         with self._reading:
             self._tree, self._read_ahead = tree, read_ahead
 
-    def piece(self, seconds: float) -> bool:
+    def scrub_next_piece(self, seconds: float) -> bool:
         """Verify the next rows for about `seconds`, and return whether the scrub is complete. Blocks; call it in a
         thread.
 
         Raises Corrupt if a row, a page or the checksum of all rows is wrong, and OSError if the drive fails.
         """
         self.waited_s = 0.0
-        with self._reading, errors(self._path):
+        with self._reading, translate_lmdb_errors(self._path):
             self._inode = self._read_inode()  # read each time, because a compaction replaces the file
-            with self._between_commits():
-                if not self._tally.place:
+            with self._commit_lock():
+                if not self._tally.position:
                     self._began_ms, self._began_at, self.is_continued = _wall_ms(), time.monotonic(), False
                 txn, gaps = self._tree.begin()
                 self._tally.begin_piece()
             with txn, self._read_ahead:
-                faults = cold_pages.major_faults()
-                place, rows, total = _read(copying(txn), self._tally.place, time.perf_counter() + seconds)
-                gaps.verify(self._tally.place, place or END)
+                faults = cold_pages.count_major_faults()
+                position, rows, total = _verify_rows_until(
+                    as_bytes_transaction(txn), self._tally.position, time.perf_counter() + seconds
+                )
+                gaps.verify(self._tally.position, position or MAX_KEY)
                 # Not cached, so prefetch the next pages during the pause.
-                if place is not None and cold_pages.major_faults() > faults:
-                    OrderedRows(self._tree, txn).request_from(place)
-        with self._between_commits():
-            self._tally.end_piece(place or b"\xff", rows, total)
-            if place is None:
-                self._end()
-            is_unstored = time.monotonic() >= self._stored_at + LONG_S
-            bookmark = self._bookmark((), self._index, self._set_hash) if is_unstored else None
+                if position is not None and cold_pages.count_major_faults() > faults:
+                    PrefetchingReader(self._tree, txn).prefetch_from(position)
+        with self._commit_lock():
+            self._tally.end_piece(position or b"\xff", rows, total)
+            if position is None:
+                self._finish_scrub()
+            is_unstored = time.monotonic() >= self._stored_at + BOOKMARK_INTERVAL_S
+            bookmark = self._make_bookmark_locked((), self._index, self._set_hash) if is_unstored else None
         with suppress(OSError):  # on a full or read-only drive, only the saved progress is lost
             if bookmark is not None:
                 self._has_file = True
-                write_file(self._path / BOOKMARK_FILE, seal(b"", msgspec.msgpack.encode(bookmark)), 0o600)
-            elif place is None and self._has_file:
+                write_file(self._path / BOOKMARK_FILE, append_checksum(b"", msgspec.msgpack.encode(bookmark)), 0o600)
+            elif position is None and self._has_file:
                 self._has_file = False
                 (self._path / BOOKMARK_FILE).unlink()
-        return place is None
+        return position is None
 
     @contextmanager
-    def _between_commits(self) -> Iterator[None]:
+    def _commit_lock(self) -> Iterator[None]:
         began = time.monotonic()
         with self._lock:
             self.waited_s += time.monotonic() - began
             yield
 
-    def _end(self) -> None:
+    def _finish_scrub(self) -> None:
         tally, took_s = self._tally, self._running_s()
-        self._tally = Tally()
+        self._tally = ScrubChecksum()
         if tally.set_hash != self._set_hash:
-            raise wrong_set_hash(self._index, hash_bytes(tally.set_hash), hash_bytes(self._set_hash))
+            raise set_hash_mismatch_error(
+                self._index, set_hash_to_bytes(tally.set_hash), set_hash_to_bytes(self._set_hash)
+            )
         self._took_s = took_s
         self.rounds += 1
 
     def _running_s(self) -> float:
-        return time.monotonic() - self._began_at if self._tally.place else 0.0
+        return time.monotonic() - self._began_at if self._tally.position else 0.0
 
-    def _bookmark(self, changes: Sequence[Change], index: int, set_hash: int) -> Bookmark | None:
+    def _make_bookmark_locked(self, changes: Sequence[RowChange], index: int, set_hash: int) -> ScrubBookmark | None:
         tally, running_s = self._tally, self._running_s()
-        if not tally.place or running_s < LONG_S:
+        if not tally.position or running_s < BOOKMARK_INTERVAL_S:
             return None
         self._stored_at = time.monotonic()
-        sums = hash_bytes(set_hash), tally.place, tally.rows, hash_bytes(tally.set_hash_after(changes))
-        return Bookmark(self._inode, index, *sums, self._began_ms, int(1000 * running_s))
+        sums = set_hash_to_bytes(set_hash), tally.position, tally.rows, set_hash_to_bytes(tally.set_hash_after(changes))
+        return ScrubBookmark(self._inode, index, *sums, self._began_ms, int(1000 * running_s))
 
-    def _is_valid(self, bookmark: Bookmark) -> bool:
+    def _is_bookmark_valid(self, bookmark: ScrubBookmark) -> bool:
         """Return whether a bookmark is recent enough and matches this database's file and state.
 
         The inode is compared because a copy of a database has the bookmark of its source.
         """
         is_recent = _wall_ms() - bookmark.began_ms - bookmark.took_ms <= 1000 * PAUSED_S_MAX
-        here = self._inode, self._index, hash_bytes(self._set_hash)
+        here = self._inode, self._index, set_hash_to_bytes(self._set_hash)
         return is_recent and (bookmark.inode, bookmark.index, bookmark.set_hash) == here
 
     def _read_inode(self) -> int:
@@ -253,11 +260,11 @@ class Scrub:
             return (self._path / DATA_FILE).stat().st_ino
         return 0
 
-    def _read_file(self) -> Bookmark | None:
+    def _read_bookmark_file(self) -> ScrubBookmark | None:
         with suppress(OSError, Corrupt, *UNDECODABLE):
             stored = (self._path / BOOKMARK_FILE).read_bytes()
             self._has_file = True
-            return msgspec.msgpack.decode(unseal(b"", stored), type=Bookmark)
+            return msgspec.msgpack.decode(verify_and_strip_checksum(b"", stored), type=ScrubBookmark)
         return None
 
 
@@ -265,17 +272,17 @@ def _wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _read(txn: "lmdb.Transaction[bytes]", place: bytes, until: float) -> tuple[bytes | None, int, int]:
-    """Verify rows from the key `place` on, until the time `until`.
+def _verify_rows_until(txn: "lmdb.Transaction[bytes]", position: bytes, until: float) -> tuple[bytes | None, int, int]:
+    """Verify rows from the key `position` on, until the time `until`.
 
     Return the next key (None at the end of the database), the number of rows, and the sum of their hashes.
     """
     rows = total = 0
-    for key, stored, _ in checked_rows(txn, place):
+    for key, stored, _ in iter_verified_rows(txn, position):
         if key[0] != Kind.LOCAL:
             total += row_hash(key, stored)
         rows += 1
-        if rows % _CLOCK_EVERY == 0 and time.perf_counter() >= until:
+        if rows % _ROWS_PER_CLOCK_CHECK == 0 and time.perf_counter() >= until:
             return key + b"\0", rows, total
     return None, rows, total
 
@@ -289,12 +296,12 @@ async def scrub_forever(scrub: Scrub, every_s: float, done: Callable[[], None]) 
     thread = trio.CapacityLimiter(1)
     while True:
         began = trio.current_time()
-        whole = False
-        while not whole:
+        is_complete = False
+        while not is_complete:
             step = trio.current_time()
-            with failing_disk():
-                whole = await trio.to_thread.run_sync(scrub.piece, PIECE_S, limiter=thread)
-            await trio.sleep(REST * max(0.0, trio.current_time() - step - scrub.waited_s))
+            with translate_disk_errors():
+                is_complete = await trio.to_thread.run_sync(scrub.scrub_next_piece, PIECE_S, limiter=thread)
+            await trio.sleep(PAUSE_FACTOR * max(0.0, trio.current_time() - step - scrub.waited_s))
         done()
         if not scrub.is_continued:
             await trio.sleep_until(began + every_s)

@@ -16,7 +16,7 @@ from cluster.errors import Unavailable
 from cluster.limits import MIB
 from cluster.memory import memory_budget
 
-BYTES_MAX = 64 * MIB
+SPOOL_BYTES_MAX = 64 * MIB
 """The most memory that one database copy may use for changed keys, if the process has no memory limit. This is about a
 million keys, or a minute of writes at the highest rate."""
 
@@ -26,14 +26,14 @@ _encode = msgspec.msgpack.Encoder().encode
 decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
-class Spool:
+class ChangedKeySpool:
     """A queue of the changed keys that one database copy has yet to reread. One thread adds keys, and another may take
     them."""
 
     def __init__(self) -> None:
         self._entries = deque[tuple[int, bytes]]()  # (LMDB transaction id, encoded keys that it changed)
         self._added_bytes = self._taken_bytes = 0
-        self._bytes_max = memory_budget.size(1 / 2, BYTES_MAX, min(BYTES_MAX, 4 * MIB))
+        self._bytes_max = memory_budget.scaled_bytes(1 / 2, SPOOL_BYTES_MAX, min(SPOOL_BYTES_MAX, 4 * MIB))
         self.failure: Unavailable | None = None
 
     def add(self, transaction: int, keys: bytes) -> None:
@@ -43,7 +43,7 @@ class Spool:
         if self.failure is None:
             self._entries.append((transaction, keys))
 
-    def take(self, transaction: int, size: int) -> tuple[list[bytes], bool]:
+    def take_keys(self, transaction: int, size: int) -> tuple[list[bytes], bool]:
         """Remove and return about `size` bytes of encoded keys from the transactions up to the visible `transaction`.
 
         The second result is whether no such keys remain. Raises the error in `failure` if the copy has failed.
@@ -60,42 +60,42 @@ class Spool:
         return taken, True
 
 
-class Spools:
+class ChangedKeySpools:
     """Distributes the keys that each commit changes to the queues of all running copies of one database."""
 
     def __init__(self) -> None:
-        self.open: list[Spool] = []
+        self.open: list[ChangedKeySpool] = []
         self._lock = threading.Lock()
         self._latest: tuple[int, Sequence[tuple[bytes, int]]] = 0, ()
 
-    def note(self, transaction: int, changes: Sequence[tuple[bytes, int]]) -> None:
+    def record_transaction(self, transaction: int, changes: Sequence[tuple[bytes, int]]) -> None:
         """Record the keys in `changes` (`LmdbRows.changes`) for a transaction that is about to be committed."""
         with self._lock:
             self._latest = transaction, changes
             if self.open:
-                self._add_latest(self.open)
+                self._add_latest_transaction(self.open)
 
     @contextmanager
-    def spool(self) -> Iterator[Spool]:
+    def open_spool(self) -> Iterator[ChangedKeySpool]:
         """Open a new spool for the duration of the context. It receives the keys of all transactions that are not
         visible yet."""
         with self._lock:
-            self.open.append(spool := Spool())
-            self._add_latest([spool])  # the latest transaction's commit may still be running
+            self.open.append(spool := ChangedKeySpool())
+            self._add_latest_transaction([spool])  # the latest transaction's commit may still be running
         try:
             yield spool
         finally:
             with self._lock:
                 self.open.remove(spool)
 
-    def fail(self, error: Unavailable) -> None:
+    def fail_copies(self, error: Unavailable) -> None:
         """Make all running copies fail with `error`."""
         with self._lock:
             self._latest = 0, ()
             for spool in self.open:
                 spool.failure = error
 
-    def _add_latest(self, spools: list[Spool]) -> None:
+    def _add_latest_transaction(self, spools: list[ChangedKeySpool]) -> None:
         transaction, changes = self._latest
         keys = _encode([key for key, _ in changes])
         for spool in spools:

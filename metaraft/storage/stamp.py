@@ -16,19 +16,19 @@ from cluster.disk import sync_file, write_file
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.limits import MIB
 from metaraft.protocol.messages import Mended
-from metaraft.rows.checksums import seal, unseal
+from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.rows.lmdb import DATA_FILE
 
 FILE = "stamp"
 
-SMALL_BYTES = 32 * MIB
+SMALL_DATABASE_BYTES_MAX = 32 * MIB
 """The size up to which a database or mirror is verified completely at each start. That takes less than a second."""
 
 _KEY = b"stamp"
 _AT_FDCWD, _STATX_BTIME, _STATX_BYTES, _BTIME = -100, 0x800, 256, slice(80, 92)  # statx(2)
 
 
-class Stop(msgspec.Struct, frozen=True):
+class CleanStop(msgspec.Struct, frozen=True):
     """The record of a clean stop: the journal's last index, and the database's applied index, size and modification
     time.
 
@@ -50,30 +50,30 @@ class Stamp(msgspec.Struct, frozen=True):
     """
 
     inode: str = ""
-    stop: Stop | None = None
+    stop: CleanStop | None = None
     damage: str = ""
     restarts_s: tuple[float, ...] = ()
     mended: Mended | None = None
 
-    def has_moved(self, folder: Path) -> bool:
+    def was_database_replaced(self, folder: Path) -> bool:
         """Return whether the database file was replaced, for example by a copy, since the member last used it."""
-        return bool(self.inode) and inode_of(database_of(folder)) not in ("", self.inode)
+        return bool(self.inode) and read_inode_id(database_file_path(folder)) not in ("", self.inode)
 
 
-def database_of(folder: Path) -> Path:
+def database_file_path(folder: Path) -> Path:
     return folder / "store" / DATA_FILE
 
 
 def read_stamp(folder: Path) -> Stamp:
     """Read the stamp file in a member's folder. Return an empty stamp if the file is missing or damaged."""
     with suppress(OSError, Corrupt, *UNDECODABLE):
-        return msgspec.msgpack.decode(unseal(_KEY, (folder / FILE).read_bytes()), type=Stamp)
+        return msgspec.msgpack.decode(verify_and_strip_checksum(_KEY, (folder / FILE).read_bytes()), type=Stamp)
     return Stamp()
 
 
 def write_stamp(folder: Path, stamp: Stamp) -> None:
     """Write the stamp file in a member's folder durably. Raises OSError if the drive fails."""
-    content = seal(_KEY, msgspec.msgpack.encode(stamp))
+    content = append_checksum(_KEY, msgspec.msgpack.encode(stamp))
     try:
         write_file(folder / FILE, content, 0o600)
     except OSError:  # overwrite in place, because on a full drive the old file's block is still available
@@ -82,25 +82,25 @@ def write_stamp(folder: Path, stamp: Stamp) -> None:
             sync_file(file)
 
 
-def inode_of(file: Path) -> str:
+def read_inode_id(file: Path) -> str:
     """Return an id for a file, made of its inode number and, if available, its birth time. Empty if there is no file.
 
     Inode numbers alone are reused, and the device number may change with each boot.
     """
-    facts = ctypes.create_string_buffer(_STATX_BYTES)
+    statx_buffer = ctypes.create_string_buffer(_STATX_BYTES)
     with suppress(AttributeError):  # an old C library has no statx
-        ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(file), 0, _STATX_BTIME, facts)
+        ctypes.CDLL(None).statx(_AT_FDCWD, os.fsencode(file), 0, _STATX_BTIME, statx_buffer)
     with suppress(OSError):
-        return f"{file.stat().st_ino}.{facts.raw[_BTIME].hex()}"
+        return f"{file.stat().st_ino}.{statx_buffer.raw[_BTIME].hex()}"
     return ""
 
 
-def digest_of(file: Path, used_bytes: int) -> bytes:
+def hash_small_database(file: Path, used_bytes: int) -> bytes:
     """Return the hash of a small database file, or empty bytes for a large one. Raises OSError if the read fails.
 
     The hash also covers the pages that have no checksum.
     """
-    if used_bytes > SMALL_BYTES:
+    if used_bytes > SMALL_DATABASE_BYTES_MAX:
         return b""
     with file.open("rb") as opened:
         return blake3(opened.read(used_bytes).ljust(used_bytes, b"\0")).digest()

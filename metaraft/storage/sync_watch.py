@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 
-class _Sync(msgspec.Struct):
+class _RunningSync(msgspec.Struct):
     stops_steps: bool
     ticks: int = -1  # starts at -1, because the first tick may come immediately
 
@@ -29,7 +29,7 @@ class SyncWatch:
         self._tick_s = tick_s
         self._on_slow = on_slow
         self._lock = threading.Lock()
-        self._syncs: dict[int, _Sync] = {}  # keyed by thread id
+        self._syncs: dict[int, _RunningSync] = {}  # keyed by thread id
         self._begun = threading.Event()
         self._stopped = threading.Event()
 
@@ -37,7 +37,7 @@ class SyncWatch:
         """Call a blocking function and report it if it is slow. May be used from any thread."""
         thread = threading.get_ident()
         with self._lock:
-            self._syncs[thread] = _Sync(stops_steps)
+            self._syncs[thread] = _RunningSync(stops_steps)
             if not self._begun.is_set():
                 self._begun.set()
         try:
@@ -46,7 +46,7 @@ class SyncWatch:
             with self._lock:  # keeps the event loop from resuming while `on_slow` runs in the watch's thread
                 del self._syncs[thread]
 
-    def waited_s(self, *, stops_steps: bool | None = None) -> float:
+    def longest_wait_s(self, *, stops_steps: bool | None = None) -> float:
         """Return how long the oldest running sync has lasted, or 0 if none is slow.
 
         If `stops_steps` is given, only the syncs with that value count.
@@ -59,7 +59,7 @@ class SyncWatch:
     async def run(self) -> None:
         """Run the watch's thread until cancelled."""
         loop = threading.get_ident(), trio.lowlevel.current_trio_token()
-        threading.Thread(target=self._watch, args=loop, name="sync-watch", daemon=True).start()
+        threading.Thread(target=self._run_watch_thread, args=loop, name="sync-watch", daemon=True).start()
         try:
             await trio.sleep_forever()
         finally:
@@ -67,7 +67,7 @@ class SyncWatch:
                 self._stopped.set()
                 self._begun.set()
 
-    def _watch(self, loop_thread: int, token: trio.lowlevel.TrioToken) -> None:
+    def _run_watch_thread(self, loop_thread: int, token: trio.lowlevel.TrioToken) -> None:
         while self._begun.wait() and not self._stopped.wait(self._tick_s):
             with self._lock:
                 if self._stopped.is_set():

@@ -14,11 +14,11 @@ import trio
 from api.core.data.buffers import BufferPool
 from api.core.data.nodes import Nodes
 from api.core.data.reader import Reader
-from api.core.data.writer import Stored, Writer
+from api.core.data.writer import StoredBody, Writer
 from api.runtime.http.digests import ExpectedDigests
 from chunkd.protocol.client import ChunkClient
 from chunkd.server import ChunkServer
-from chunkd.store.layout import prepare
+from chunkd.store.layout import format_disk
 from cluster.config import Config
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
@@ -91,7 +91,7 @@ class SpaceMetadata(FakeMetadata):
             case _:
                 raise AssertionError(query)
 
-    def keep(self, stored: Stored) -> ObjectFound:
+    def keep(self, stored: StoredBody) -> ObjectFound:
         """Add the chunks of a stored body, as if a version with it had been committed."""
         holders: dict[bytes, tuple[bytes, ...]] = {}
         for chunk in stored.chunks():
@@ -118,9 +118,9 @@ class GatedFiles(SparseDisk):
         self.fail = False
         self.full = False
 
-    def space(self, path: Path) -> tuple[int, int]:
+    def total_and_free_bytes(self, path: Path) -> tuple[int, int]:
         """No free space if `full` is set."""
-        total, free = super().space(path)
+        total, free = super().total_and_free_bytes(path)
         return total, 0 if self.full else free
 
     def fdatasync(self, fd: int) -> None:
@@ -179,7 +179,7 @@ class ChunkDaemons:
         node = self.config.chunkd[number]
         folder = self.config.path(node.directory)
         shutil.rmtree(folder)
-        prepare(folder, self.config.cluster_id, disk_id.hex(), node.name)
+        format_disk(folder, self.config.cluster_id, disk_id.hex(), node.name)
 
     async def _run_daemon(self, number: int, *, task_status: trio.TaskStatus[None]) -> None:
         node = self.config.chunkd[number]
@@ -200,7 +200,7 @@ class ChunkDaemons:
         expected: ExpectedDigests = NOTHING_EXPECTED,
         *,
         inline: bool = True,
-    ) -> AbstractAsyncContextManager[Stored]:
+    ) -> AbstractAsyncContextManager[StoredBody]:
         """Store a body, and leave its commit to the caller."""
         return self.writer.store(body, bucket=BUCKET, size=size, expected=expected, trace_id="", inline=inline)
 
@@ -208,7 +208,7 @@ class ChunkDaemons:
         """Store a body and commit it."""
         async with self.storing(body, size) as stored:
             found = self.meta.keep(stored)
-            stored.committed()
+            stored.mark_committed()
             return found
 
     async def store(self, data: bytes) -> ObjectFound:

@@ -7,7 +7,7 @@ import trio
 from api.core.access.authorizer import Authorizer
 from api.core.access.keyring import Keyring
 from api.core.operations.buckets import Buckets
-from api.core.operations.names import may_exist
+from api.core.operations.names import is_possible_bucket_name
 from api.core.operations.permissions.accounts import Accounts
 from api.core.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
@@ -15,13 +15,13 @@ from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.envelope import Objects
-from metaraft.protocol.feed import Origin
+from metaraft.protocol.envelope import AuthorizedObjects
+from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
-from metaraft.protocol.levels import version_needed
+from metaraft.protocol.levels import required_level
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, Result
-from metaraft.protocol.retry import level_too_low
+from metaraft.protocol.retry import level_too_low_error
 from metaraft.rows.lookups import access_changes, access_changes_since, access_revision
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import Metadata
@@ -32,7 +32,7 @@ type Hook = Callable[[Command | Query], Awaitable[object]]
 def authorizer_over(meta: AccessMetadata, root_key: str = "ROOTKEY") -> Authorizer:
     """An authorizer that has no cached rules yet."""
     keyring = Keyring(meta, Sealer(bytes(32)), Credentials(root_key, "secret"), trio.current_time)
-    return Authorizer(meta, keyring, may_exist)
+    return Authorizer(meta, keyring, is_possible_bucket_name)
 
 
 def access_over(meta: AccessMetadata, buckets: Buckets, root_key: str = "ROOTKEY") -> BucketAccess:
@@ -75,7 +75,7 @@ class FakeMetadata:
     async def require_level(self, level: int, what: str) -> None:
         """Refuse what needs a higher feature level."""
         if self.state.machine.level < level:
-            raise level_too_low(level, what)
+            raise level_too_low_error(level, what)
 
     async def commit(
         self,
@@ -86,14 +86,14 @@ class FakeMetadata:
         trace_id: str = "",
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
-        objects: Objects = (),
+        objects: AuthorizedObjects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
-        origin: Origin | None = None,
+        origin: ChangeOrigin | None = None,
     ) -> Result:
         """Apply a command at once."""
         await self._arrive(command)
         self.commits.append(command)
-        await self.require_level(version_needed(command), "This")
+        await self.require_level(required_level(command), "This")
         result = self.apply(
             command,
             key,
@@ -109,13 +109,13 @@ class FakeMetadata:
         """Answer a query."""
         await self._arrive(query)
         self.queries.append(query)
-        return await self._return(query, self.answer(query))
+        return await self._return(query, self.run_query_with_reader(query))
 
     def apply(self, command: Command, key: bytes | None, **preconditions: object) -> Result:
         """The result of a command."""
         return self.state.do(command, key=key, **preconditions)
 
-    def answer(self, query: Query) -> QueryResult:
+    def run_query_with_reader(self, query: Query) -> QueryResult:
         """The response to a query."""
         return self.state.ask(query, rows_max=self._rows_max)
 
@@ -153,5 +153,5 @@ class LaggingMetadata(FakeMetadata):
 
     def answer(self, query: Query) -> QueryResult:
         """The response to a query."""
-        self._known = self._known.extended(*access_changes_since(self.state.rows, self._known.revision))
-        return super().answer(query)
+        self._known = self._known.extended_to(*access_changes_since(self.state.rows, self._known.revision))
+        return super().run_query_with_reader(query)

@@ -12,13 +12,20 @@ from api.core.access.principal import Principal
 from api.core.kms.object_keys import ObjectKeys
 from api.core.kms.service import KeyService
 from api.core.operations.operations import Operations
-from api.core.operations.values import Changes, Description, NamedPart, NewObject, ObjectToCopy, Written
+from api.core.operations.values import (
+    MetadataChanges,
+    NewObject,
+    ObjectDescription,
+    ObjectToCopy,
+    RequestedPart,
+    WriteResult,
+)
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.digests import Digester, ExpectedDigests
 from api.runtime.http.ranges import Span
 from cluster.limits import Limits
 from cluster.sealing import Sealer
-from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
+from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, VersionSelector
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.rows.schema import LEVEL
 from tests.api.chunk_daemons import NOTHING_EXPECTED, ChunkDaemons, running_daemons
@@ -26,8 +33,8 @@ from tests.api.local_metadata import FakeMetadata, authorizer_over
 from tests.api.protocols.s3.messages import Pieces
 from tests.replicas import replicas_below
 
-PLAIN = NewObject(Description("text/plain", {}, {}))
-UNCHANGED = NewObject(Changes())
+PLAIN = NewObject(ObjectDescription("text/plain", {}, {}))
+UNCHANGED = NewObject(MetadataChanges())
 PART_BYTES_MIN = 1000
 LIMITS = Limits(disk_reserve_bytes=0, part_bytes_min=PART_BYTES_MIN)
 
@@ -49,7 +56,7 @@ class Caller:
         """A call of root."""
         return Call(Principal("root", "root"), trio.current_time() + 10, "", idempotency)
 
-    async def put(self, key: str, data: bytes, bucket: str = "bucket", new: NewObject = PLAIN) -> Written:
+    async def put(self, key: str, data: bytes, bucket: str = "bucket", new: NewObject = PLAIN) -> WriteResult:
         """Write an object."""
         return await self.do.objects.put(
             bucket,
@@ -67,7 +74,7 @@ class Caller:
         key: str,
         bucket: str = "bucket",
         *,
-        version: Which | None = None,
+        version: VersionSelector | None = None,
         offset: int = 0,
         part: int | None = None,
     ) -> ObjectFound:
@@ -76,14 +83,14 @@ class Caller:
             bucket, key, self.call(), with_holders=True, version=version, offset=offset, part=part
         )
 
-    async def get(self, key: str, bucket: str = "bucket", version: Which | None = None) -> bytes:
+    async def get(self, key: str, bucket: str = "bucket", version: VersionSelector | None = None) -> bytes:
         """Read a version."""
         return await self.content(await self.find(key, bucket, version=version))
 
     async def content(self, found: ObjectFound, start: int = 0, stop: int | None = None) -> bytes:
         """Read a span of a version that was found."""
         span = Span(start, found.version.size if stop is None else stop)
-        content = self.do.objects.content(found, span, self.call())
+        content = self.do.objects.open_content(found, span, self.call())
         if isinstance(content, bytes):
             return content
         data = bytearray()
@@ -101,7 +108,7 @@ class Caller:
         *,
         algorithm: ChecksumAlgorithm | None = None,
         idempotency: str | None = None,
-    ) -> Written:
+    ) -> WriteResult:
         """Copy an object without a condition."""
         conditions = {"source_condition": NO_CONDITION, "condition": NO_CONDITION}
         call = self.call(idempotency)
@@ -118,7 +125,7 @@ class Caller:
         data: bytes,
         bucket: str = "bucket",
         algorithms: tuple[ChecksumAlgorithm, ...] = (),
-    ) -> NamedPart:
+    ) -> RequestedPart:
         """Write a part; returns what names it in the completion."""
         stored = await self.do.upload_parts.put(
             bucket,
@@ -130,15 +137,15 @@ class Caller:
             expected=ExpectedDigests(algorithms=algorithms),
             call=self.call(),
         )
-        return NamedPart(number, f'"{stored.etag}"')
+        return RequestedPart(number, f'"{stored.etag}"')
 
-    async def complete(self, upload: Upload, *parts: NamedPart, bucket: str = "bucket") -> Written:
+    async def complete(self, upload: Upload, *parts: RequestedPart, bucket: str = "bucket") -> WriteResult:
         """Complete an upload without a condition."""
         return await self.do.uploads.complete(
             bucket, upload.key, upload.upload_id, parts, condition=NO_CONDITION, call=self.call()
         )
 
-    async def upload(self, key: str, *datas: bytes, bucket: str = "bucket") -> Written:
+    async def upload(self, key: str, *datas: bytes, bucket: str = "bucket") -> WriteResult:
         """Upload an object in parts 1, 2, ..."""
         upload = await self.begin(key, bucket)
         parts = [await self.part(upload, number, data, bucket) for number, data in enumerate(datas, 1)]
@@ -154,7 +161,7 @@ class LocalOperations(Caller):
 
     def __init__(self, disks: ChunkDaemons, meta: FakeMetadata) -> None:
         super().__init__(
-            Operations.over(
+            Operations.build(
                 meta,
                 disks.writer,
                 disks.reader,
@@ -194,7 +201,7 @@ async def running_operations(
         root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s, zones=zones, **timings
     ) as disks:
         for number in running:  # a daemon that connects late is registered before its first status
-            await disks.nodes.wait_answered(disks.clients[number].name)
+            await disks.nodes.wait_for_first_status(disks.clients[number].name)
         found = LocalOperations(disks, meta)
         await found.do.buckets.create("bucket", found.call())
         yield found

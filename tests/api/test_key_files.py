@@ -13,10 +13,10 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.cli.users import cluster_key
-from api.cli.users.cluster_key import _require_level, encrypt_again
+from api.cli.users.cluster_key import _require_feature_level, reencrypt_secrets
 from api.core.access.keyring import Keyring
 from api.core.access.sessions import Session, new_credentials, seal_session
-from api.key_files import KeyUpdates
+from api.key_files import KeyReloader
 from api.protocols.rest.cursors import Cursors
 from api.runtime.workers.states import WorkerStates
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, dump
@@ -31,7 +31,7 @@ from cluster.identity import (
     write_credentials,
 )
 from cluster.local import key_files
-from cluster.sealing import ClusterKeys, FormerKey, Sealer
+from cluster.sealing import ClusterKeys, PreviousKey, Sealer
 from metaraft.protocol.iam.commands import AddUser
 from metaraft.protocol.iam.model import AccessKey, User
 from tests.api.local_metadata import FakeMetadata
@@ -70,11 +70,11 @@ class Node:
         write_cluster_keys(self.config.path("cluster.key"), ClusterKeys(OLD))
         self.sealer, self.cursors = Sealer(OLD), Cursors(OLD)
         self.keyring = Keyring(meta, self.sealer, self.root, trio.current_time)
-        self.updates = KeyUpdates(self.config, "api-1", self.keyring, self.sealer, self.cursors)
+        self.updates = KeyReloader(self.config, "api-1", self.keyring, self.sealer, self.cursors)
 
     async def accepts(self, access_key: str, secret: str) -> bool:
         """Whether a request with this key passes."""
-        found = await self.keyring.match(access_key, secret.__eq__, deadline=trio.current_time() + 5)
+        found = await self.keyring.verify_secret(access_key, secret.__eq__, deadline=trio.current_time() + 5)
         return found is not None
 
     async def opens(self, access_key: str, token: str) -> bool:
@@ -88,7 +88,7 @@ class Node:
     def session(self, parent: str, secret: str) -> tuple[str, str]:
         """Temporary credentials: the access key, and the token."""
         made, now = new_credentials(), int(time.time())
-        session = Session(made.secret_key, now, now + 3600, parent, self.sealer.mark(secret))
+        session = Session(made.secret_key, now, now + 3600, parent, self.sealer.keyed_hash(secret))
         return made.access_key, seal_session(self.sealer, made.access_key, session)
 
 
@@ -135,13 +135,15 @@ async def test_the_root_secret_is_replaced_without_refusing_either(
 
 
 def change_root(config: Config, secret: str, *, revoke: bool = False) -> int:
-    return key_files.replace_root_secret(config, secret, lambda: key_files.wait_until_loaded(config), revoke=revoke)
+    return key_files.replace_root_secret(
+        config, secret, lambda: key_files.wait_until_keys_loaded(config), revoke=revoke
+    )
 
 
 def test_a_process_that_does_not_read_the_keys_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config = configuration(tmp_path)
-    key_files.wait_until_loaded(config)  # no process runs
-    key_files.note_loaded(config, "api-1", ())
+    key_files.wait_until_keys_loaded(config)  # no process runs
+    key_files.record_loaded_keys(config, "api-1", ())
     monkeypatch.setattr(key_files, "LOAD_S", 0.1)
     before = read_credentials(config.path("credentials.json"))
     with pytest.raises(Unavailable, match="api-1 did not read"):
@@ -171,26 +173,26 @@ async def test_hosts_change_the_cluster_key_one_after_the_other(tmp_path: Path) 
                 assert other.cursors.open(("list",), cursor) == "marker"
 
     def load_keys(node: Node, keys: ClusterKeys) -> None:
-        node.sealer.replace(*keys.all)
+        node.sealer.replace_keys(*keys.all)
         node.cursors.replace(*keys.all)
-        node.keyring.forget()
+        node.keyring.clear_cache()
 
     await check("old")
     load_keys(first, steps)
     await check("added")
     load_keys(second, steps)
-    steps = steps.switched(datetime.now(UTC))
+    steps = steps.with_next_key_activated(datetime.now(UTC))
     load_keys(first, steps)
     await check("first")
-    assert await encrypt_again(meta, steps, first.config) == 5
+    assert await reencrypt_secrets(meta, steps, first.config) == 5
     await check("between")
     load_keys(second, steps)
     await check("second")
-    assert await encrypt_again(meta, steps, first.config) == 1
-    assert await encrypt_again(meta, steps, first.config) == 0
+    assert await reencrypt_secrets(meta, steps, first.config) == 1
+    assert await reencrypt_secrets(meta, steps, first.config) == 0
     await check("all")
     for node in nodes:
-        load_keys(node, replace(steps, former=()))
+        load_keys(node, replace(steps, previous=()))
         assert all([await node.accepts(one, "its-secret") for one in sealed])
         assert not await node.opens(*tokens[0])
         assert await node.opens(*tokens[-1])
@@ -198,21 +200,21 @@ async def test_hosts_change_the_cluster_key_one_after_the_other(tmp_path: Path) 
 
 async def test_the_cluster_key_cannot_be_replaced_at_feature_level_1(tmp_path: Path) -> None:
     config = configuration(tmp_path)
-    await _require_level(FakeMetadata(), config)
+    await _require_feature_level(FakeMetadata(), config)
     with pytest.raises(Refused, match="trilith level --raise"):
-        await _require_level(FakeMetadata(level=1), config)
+        await _require_feature_level(FakeMetadata(level=1), config)
 
 
 async def test_replaced_cluster_keys_are_read(tmp_path: Path) -> None:
     node = Node(tmp_path, FakeMetadata())
     file = node.config.path("cluster.key")
     async with following(node):
-        write_cluster_keys(file, ClusterKeys(OLD, NEW).switched(datetime.now(UTC)))
-        await trio.to_thread.run_sync(key_files.wait_until_loaded, node.config)
+        write_cluster_keys(file, ClusterKeys(OLD, NEW).with_next_key_activated(datetime.now(UTC)))
+        await trio.to_thread.run_sync(key_files.wait_until_keys_loaded, node.config)
         assert node.sealer.unseal(Sealer(OLD).seal("s", "AK"), "AK") == "s"
         assert Sealer(NEW).unseal(node.sealer.seal("s", "AK"), "AK") == "s"
-        write_cluster_keys(file, replace(read_cluster_keys(file), former=()))
-        await trio.to_thread.run_sync(key_files.wait_until_loaded, node.config)
+        write_cluster_keys(file, replace(read_cluster_keys(file), previous=()))
+        await trio.to_thread.run_sync(key_files.wait_until_keys_loaded, node.config)
         with pytest.raises(Corrupt, match="another cluster key"):
             node.sealer.unseal(Sealer(OLD).seal("s", "AK"), "AK")
 
@@ -223,11 +225,11 @@ def test_an_interrupted_rotation_is_completed_instead_of_another_one(
     """The first attempt ended after the switch, when three secrets were still encrypted with the previous key."""
     (tmp_path / FILE_NAME).write_text(dump(configuration(tmp_path)))
     file = tmp_path / "cluster.key"
-    switched = ClusterKeys(bytes(32), None, (FormerKey(bytes([1] * 32), datetime.now(UTC)),)).encode()
+    switched = ClusterKeys(bytes(32), None, (PreviousKey(bytes([1] * 32), datetime.now(UTC)),)).encode()
     file.write_bytes(switched)
     answers = iter([None, 3])  # the level is high enough; secrets that were encrypted again
     monkeypatch.setattr(cluster_key, "_with_metadata", lambda *_: next(answers))
-    monkeypatch.setattr(cluster_key, "wait_until_loaded", lambda _config: None)
+    monkeypatch.setattr(cluster_key, "wait_until_keys_loaded", lambda _config: None)
     done = CliRunner().invoke(main, ["cluster-key", "rotate", "--dir", str(tmp_path)])
     assert (done.exit_code, "3 more secret keys" in done.output) == (0, True), done.output
     assert file.read_bytes() == switched

@@ -11,7 +11,7 @@ from api.protocols.s3.protocol import xml
 from api.protocols.s3.website import WebsiteDialect
 from api.router import Router
 from api.runtime.http.messages import Request, Response
-from api.runtime.server.server import Server
+from api.runtime.server.server import ServerKind
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
@@ -21,7 +21,7 @@ from tests.api.protocols.s3.signed_client import HOST, Client
 from tests.api.runtime.server.local_server import BOTH, edge, read_answer
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, WholeCluster, running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 FORM = "application/x-www-form-urlencoded"
 V4 = "AWS4-HMAC-SHA256 Credential=a"
@@ -133,7 +133,7 @@ async def test_unauthenticated_clients_get_a_challenge_for_each_scheme() -> None
 
 
 def challenge(url: str) -> list[str]:
-    with pytest.raises(urllib.error.HTTPError) as refused, urllib.request.urlopen(url, timeout=PATIENCE_S):
+    with pytest.raises(urllib.error.HTTPError) as refused, urllib.request.urlopen(url, timeout=TIMEOUT_S):
         pass
     with refused.value as error:
         assert error.code == 401
@@ -180,7 +180,7 @@ def with_two_hosts(method: str, target: str, *headers: str) -> bytes:
     return "\r\n".join([f"{method} {target} HTTP/1.1", f"Host: {HOST}", *headers, "Host: x", "", ""]).encode()
 
 
-async def refusals(cluster: WholeCluster, by: Server) -> None:
+async def refusals(cluster: WholeCluster, by: ServerKind) -> None:
     """Requests that are refused before they reach a dialect get an error in the format of theirs."""
     async with edge(server=by, error_answer=cluster.apps.router.error) as server:
         for raw, status, code in (
@@ -206,7 +206,7 @@ async def refusals(cluster: WholeCluster, by: Server) -> None:
             assert msgspec.json.decode(said)["code"] == "BadRequest"
 
 
-async def connection_over_the_cap(cluster: WholeCluster, by: Server) -> None:
+async def connection_over_the_cap(cluster: WholeCluster, by: ServerKind) -> None:
     """Its request is not read, so the response is for S3 clients, with headers that others understand."""
     answer = cluster.apps.router.error
     async with edge(server=by, error_answer=answer, connections_max=1) as server, await server.connect() as first:
@@ -219,7 +219,7 @@ async def connection_over_the_cap(cluster: WholeCluster, by: Server) -> None:
 
 
 @BOTH
-async def test_errors_of_the_http_server_have_the_format_of_the_dialect(by: Server) -> None:
+async def test_errors_of_the_http_server_have_the_format_of_the_dialect(by: ServerKind) -> None:
     async with running_cluster() as cluster:
         await refusals(cluster, by)
         await connection_over_the_cap(cluster, by)

@@ -26,18 +26,18 @@ from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, Metric
 from cluster.identity import Credentials, NodeIdentity, write_cluster_keys
 from cluster.ldap import LdapConfig
 from cluster.limits import Limits, Timings
-from cluster.log import redirect
+from cluster.log import redirect_to_file
 from cluster.oidc import OidcConfig
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
-from metaraft.storage.member_folder import prepare
+from metaraft.storage.member_folder import create_member_files
 from tests.chunkd.daemon import node_store
 from tests.chunkd.sparse_disk import SparseDisk
 from tests.http_response import HttpResponse
 from tests.metaraft.memory_member import MemoryMember
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.steady import skip_idle_time, skipping_idle_time
 
 ACCESS, SECRET = "TESTACCESS", "test-secret-test-secret"
@@ -70,7 +70,7 @@ class WholeCluster:
         await self._ended[name].wait()
 
     async def _run(self, name: str, *, task_status: trio.TaskStatus[None]) -> None:
-        node = self.config.role(name)
+        node = self.config.node_named(name)
         me = NodeIdentity(self.config.cluster_id, name)
         self._ended[name] = trio.Event()
         with trio.CancelScope() as scope:
@@ -124,10 +124,10 @@ class WholeCluster:
         return answer.json if answer.body else None
 
     async def commit(self, command: Any) -> Any:
-        return await self.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+        return await self.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
     async def read(self, query: Any) -> Any:
-        return await self.apps.meta.read(query, deadline=trio.current_time() + PATIENCE_S)
+        return await self.apps.meta.read(query, deadline=trio.current_time() + TIMEOUT_S)
 
     def write_key(self, key: bytes = CLUSTER_KEY) -> None:
         """Write the file with the cluster key, which commands and stewards read."""
@@ -261,7 +261,8 @@ async def running_cluster(
 ) -> AsyncIterator[WholeCluster]:
     """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
     members; with 0 the metadata is in memory, under the name `meta-1`. No steward is started, and only one API."""
-    redirect(sys.stderr)  # `CliRunner` replaces `sys.stderr`, and would mix the cluster's log into a command's output
+    # `CliRunner` replaces `sys.stderr`, and would mix the cluster's log into a command's output.
+    redirect_to_file(sys.stderr)
     root = Path(tempfile.mkdtemp(prefix="tl-"))
     config = make_config(
         root,
@@ -283,7 +284,7 @@ async def running_cluster(
         if restored:
             memory.restore()
         for member in config.member[:members]:
-            prepare(config, member)
+            create_member_files(config, member)
         apps = compose(
             config, "api-1", NodeIdentity(config.cluster_id, "api-1"), Credentials(ACCESS, SECRET), CLUSTER_KEY
         )
@@ -296,7 +297,7 @@ async def running_cluster(
                 await found.start(node.name)
             await start_services(nursery, apps, config, apps.nodes.me)
             if ready:
-                with trio.fail_after(PATIENCE_S), skipping_idle_time():
+                with trio.fail_after(TIMEOUT_S), skipping_idle_time():
                     await apps.process.bucket_made.wait()
                     await until(  # a daemon that connects late is registered before its first status
                         lambda: all(one.registered and one.connected and one.status for one in apps.nodes.status())
@@ -324,5 +325,5 @@ async def start_api(cluster: WholeCluster, name: str) -> Apps:
     me = NodeIdentity(cluster.config.cluster_id, name)
     apps = compose(cluster.config, name, me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
     await start_services(cluster._nursery, apps, cluster.config, me)
-    await apps.nodes.wait_answered()
+    await apps.nodes.wait_for_first_status()
     return apps

@@ -13,8 +13,8 @@ from chaos.combined import run
 from chaos.load import run_log
 
 
-def run_of(target: str, **facts: object) -> run_log.Run:
-    found = run_log.begun("kill", target, seed=1, clients=2)
+def run_of(target: str, **facts: object) -> run_log.RunResult:
+    found = run_log.new_run_result("kill", target, seed=1, clients=2)
     for name, value in facts.items():
         setattr(found, name, value)
     return found
@@ -23,7 +23,7 @@ def run_of(target: str, **facts: object) -> run_log.Run:
 def test_ledger_sums_runs_by_target_and_exits_with_0_without_violations(tmp_path: Path) -> None:
     file = tmp_path / "ledger"
     for silence in (0.5, 1.5):
-        run_log.append(file, run_of("leader", faults=1, samples={run_log.SILENCE: [silence]}))
+        run_log.append_run(file, run_of("leader", faults=1, samples={run_log.SILENCE_SAMPLE: [silence]}))
     done = CliRunner().invoke(main, ["ledger", str(file)])
     assert done.exit_code == 0
     assert "kill leader: 2 faults in 2 runs" in done.output
@@ -33,15 +33,15 @@ def test_ledger_sums_runs_by_target_and_exits_with_0_without_violations(tmp_path
 @pytest.mark.parametrize("facts", [{"lost": 1}, {"violations": ["k: violated"]}])
 def test_ledger_exits_with_1_after_a_loss_or_a_violation(tmp_path: Path, facts: dict[str, object]) -> None:
     file = tmp_path / "ledger"
-    run_log.append(file, run_of("leader", **facts))
-    run_log.append(file, run_of("leader"))
+    run_log.append_run(file, run_of("leader", **facts))
+    run_log.append_run(file, run_of("leader"))
     assert CliRunner().invoke(main, ["ledger", str(file), "--json"]).exit_code == 1
 
 
 def test_an_interrupted_run_deletes_its_folder() -> None:
     created: list[Path] = []
 
-    async def inject(folder: Path) -> run_log.Run:
+    async def inject(folder: Path) -> run_log.RunResult:
         created.append(folder)
         await trio.lowlevel.checkpoint()
         raise KeyboardInterrupt
@@ -49,7 +49,7 @@ def test_an_interrupted_run_deletes_its_folder() -> None:
     before = structlog.get_config()
     try:
         with pytest.raises(KeyboardInterrupt):
-            fault_commands._run("kill", None, inject)
+            fault_commands._run_and_report("kill", None, inject)
     finally:
         structlog.configure(**before)
     assert not created[0].parent.exists()

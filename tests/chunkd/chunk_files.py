@@ -2,26 +2,26 @@
 
 from pathlib import Path
 
-from chunkd.protocol.chunk_format import PIECE_BYTES, name_chunk
-from chunkd.store.seen_revisions import Name
+from chunkd.protocol.chunk_format import PIECE_BYTES, compute_id_and_hashes
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
-from chunkd.store.writer import NewChunk
+from chunkd.store.writer import UnverifiedChunk
 
 
-def put(store: Store, data: bytes, *, seen: int = 1, space: int = 1) -> Name:
-    chunk_id, hashes = name_chunk(data)
-    writer = store.begin((space, chunk_id), len(data), hashes, seen)
+def put(store: Store, data: bytes, *, seen: int = 1, space: int = 1) -> ChunkName:
+    chunk_id, hashes = compute_id_and_hashes(data)
+    writer = store.begin_put((space, chunk_id), len(data), hashes, seen)
     if writer is not None:
         try:
             for start in range(0, len(data), PIECE_BYTES):
                 writer.write(memoryview(data)[start : start + PIECE_BYTES])
-            store.finish(writer, seen)
+            store.finish_put(writer, seen)
         finally:
-            store.discard(writer)
+            store.discard_writer(writer)
     return space, chunk_id
 
 
-def read(store: Store, name: Name) -> bytes:
+def read(store: Store, name: ChunkName) -> bytes:
     chunk = store.open_chunk(name)
     data = bytearray(chunk.length)
     chunk.read_into(memoryview(data), 0)
@@ -29,7 +29,7 @@ def read(store: Store, name: Name) -> bytes:
     return bytes(data)
 
 
-def file_of(tmp_path: Path, name: Name) -> Path:
+def file_of(tmp_path: Path, name: ChunkName) -> Path:
     return tmp_path / "disk" / f"space-{name[0]}" / f"{name[1][0]:02x}" / name[1].hex()
 
 
@@ -59,10 +59,10 @@ def set_revision(store: Store, revision: int) -> None:
     store.seen.set_current_revision(1, store.seen.boot, revision)
 
 
-def as_chunk(data: bytes) -> NewChunk:
+def as_chunk(data: bytes) -> UnverifiedChunk:
     """An entry for `Store.put_many`."""
-    chunk_id, hashes = name_chunk(data)
-    return NewChunk((1, chunk_id), memoryview(data), hashes)
+    chunk_id, hashes = compute_id_and_hashes(data)
+    return UnverifiedChunk((1, chunk_id), memoryview(data), hashes)
 
 
 def compact(store: Store) -> None:

@@ -12,7 +12,7 @@ import trio
 
 from chunkd.protocol.client import ChunkClient
 from chunkd.server import ChunkServer
-from chunkd.store.layout import prepare
+from chunkd.store.layout import format_disk
 from chunkd.store.store import Store
 from cluster.config import ChunkdConfig, Config, MemberConfig
 from cluster.disk import Disk
@@ -63,7 +63,7 @@ def open_disk(
 ) -> Store:
     """A store on a folder, prepared if it is not there."""
     if not (root / name).exists():
-        prepare(root / name, CLUSTER, "0" * 32, disk=SparseDisk() if isinstance(disk, SparseDisk) else None)
+        format_disk(root / name, CLUSTER, "0" * 32, disk=SparseDisk() if isinstance(disk, SparseDisk) else None)
     store = Store(
         root / name,
         cluster_id=CLUSTER,
@@ -84,7 +84,9 @@ def node_store(config: Config, node: ChunkdConfig, disk: Disk | None = None) -> 
     """A node's store, prepared if needed, closed at the end."""
     directory = config.path(node.directory)
     if not directory.exists():
-        prepare(directory, config.cluster_id, node.disk_id, disk=SparseDisk() if isinstance(disk, SparseDisk) else None)
+        format_disk(
+            directory, config.cluster_id, node.disk_id, disk=SparseDisk() if isinstance(disk, SparseDisk) else None
+        )
     store = Store(
         directory,
         cluster_id=config.cluster_id,

@@ -4,7 +4,7 @@ import errno
 import os
 from pathlib import Path
 
-from chaos.crash.file_model import PAGE_BYTES, Files
+from chaos.crash.file_model import PAGE_BYTES, FileSystemModel
 from cluster.limits import GIB
 from tests.chunkd.sparse_disk import SparseDisk
 
@@ -14,7 +14,7 @@ class ModelledDisk(SparseDisk):
     `sync_error`: the bytes since the last sync then stay readable, but never become durable."""
 
     def __init__(self, root: Path) -> None:
-        self.files = Files({path: path.read_bytes() for path in root.rglob("*") if path.is_file()})
+        self.files = FileSystemModel({path: path.read_bytes() for path in root.rglob("*") if path.is_file()})
         self.after_call = lambda: None
         self.pages_left: int | None = None
         self.sync_error: int | None = None
@@ -60,7 +60,7 @@ class ModelledDisk(SparseDisk):
         self.files.resize(self._paths[fd], size)
         self._free(self._paths[fd], size, GIB)
 
-    def punch(self, fd, offset, length):
+    def punch_hole(self, fd, offset, length):
         os.pwrite(fd, bytes(length), offset)
         self.punches += 1
         self.files.write(self._paths[fd], offset, bytes(length))
@@ -96,15 +96,15 @@ class ModelledDisk(SparseDisk):
         self._unsynced.clear()
         self._sync(self._root / "temp", self._root, *self._root.rglob("*"))
 
-    def free(self, directory):
+    def available_bytes(self, directory):
         return 100 * GIB if self.pages_left is None else self.pages_left * PAGE_BYTES
 
-    def space(self, path):
-        return 100 * GIB, self.free(path)
+    def total_and_free_bytes(self, path):
+        return 100 * GIB, self.available_bytes(path)
 
     def _sync(self, *paths):
         for path in paths:
-            self.files.sync(path, self.files.now)
+            self.files.sync(path, self.files.last_change_number)
         self.after_call()
 
     def _free(self, path, start, end):
@@ -127,5 +127,5 @@ class UnsyncedDisk(SparseDisk):
 
     fsync = sync_directory = sync_filesystem = fdatasync
 
-    def space(self, path):
+    def total_and_free_bytes(self, path):
         return 100 * GIB, 100 * GIB

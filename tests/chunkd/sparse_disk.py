@@ -19,8 +19,8 @@ class SparseDisk(Disk):
         if not _PREFIX_FOLDER.fullmatch(str(directory)):
             super().make_new_directory(directory)
 
-    def names(self, directory: StrPath) -> list[str]:
-        return [] if _is_left_out(directory) else super().names(directory)
+    def list_directory(self, directory: StrPath) -> list[str]:
+        return [] if _is_left_out(directory) else super().list_directory(directory)
 
     def rename(self, source: Path, target: Path) -> None:
         if _is_left_out(target.parent):

@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from chunkd.adopt import Adopted, adopt, look
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.adopt import AdoptedDisk, adopt, describe_disk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from chunkd.store import layout
 from chunkd.store.store import Store
 from cluster.errors import Refused, Unavailable
@@ -30,7 +30,7 @@ def old_disk(root: Path) -> None:
     store.delete([put(store, DELETED), put(store, DELETED, space=2)], 100)
     bad = put(store, BAD)
     corrupt(file_of(root, bad), "flip")
-    assert store.report(bad) == "bad"
+    assert store.verify_and_quarantine(bad) == "bad"
     store.close()
 
 
@@ -46,13 +46,13 @@ def new_disk(root: Path) -> Store:
 
 
 def name(data: bytes, space: int = 1) -> tuple[int, bytes]:
-    return space, name_chunk(data)[0]
+    return space, compute_id_and_hashes(data)[0]
 
 
 def test_an_adopted_disk_belongs_to_the_new_cluster_with_all_its_chunks(tmp_path: Path) -> None:
     old_disk(tmp_path)
-    assert look(tmp_path / "disk") == Adopted(DISK, CLUSTER, 1)
-    assert adopt(tmp_path / "disk", NEW) == Adopted(DISK, CLUSTER, 3, taken_back=2)
+    assert describe_disk(tmp_path / "disk") == AdoptedDisk(DISK, CLUSTER, 1)
+    assert adopt(tmp_path / "disk", NEW) == AdoptedDisk(DISK, CLUSTER, 3, taken_back=2)
     with pytest.raises(Refused, match=r"is disk 0+ of cluster new-cluster"):
         open_disk(tmp_path)
     store = new_disk(tmp_path)
@@ -60,7 +60,7 @@ def test_an_adopted_disk_belongs_to_the_new_cluster_with_all_its_chunks(tmp_path
     assert store.count == 3
     assert read(store, name(KEPT)) == KEPT
     assert read(store, name(DELETED)) == read(store, name(DELETED, 2)) == DELETED
-    assert store.quarantined() == [name(BAD)]
+    assert store.quarantined_chunks() == [name(BAD)]
     store.close()
 
 
@@ -72,8 +72,8 @@ def test_a_chunk_that_exists_again_is_not_restored_and_foreign_files_stay_in_the
     (hour,) = (tmp_path / "disk" / "trash").iterdir()
     (hour / "letter").write_text("x")
     (tmp_path / "disk" / "trash" / "note").write_text("x")
-    assert adopt(tmp_path / "disk", NEW) == Adopted(DISK, CLUSTER, 3, taken_back=1)
-    assert sorted(path.name for path in hour.iterdir()) == [layout.flat(name(DELETED)), "letter"]
+    assert adopt(tmp_path / "disk", NEW) == AdoptedDisk(DISK, CLUSTER, 3, taken_back=1)
+    assert sorted(path.name for path in hour.iterdir()) == [layout.flat_file_name(name(DELETED)), "letter"]
 
 
 def test_an_adopted_disk_deletes_nothing_until_the_horizon_has_passed_the_restore(tmp_path: Path) -> None:
@@ -95,9 +95,9 @@ def test_adopting_again_changes_nothing_and_what_the_new_cluster_deleted_stays_d
     set_revision(store, 1)
     store.delete([name(KEPT)], 100)
     store.close()
-    assert adopt(tmp_path / "disk", NEW) == Adopted(DISK, NEW, 2)
+    assert adopt(tmp_path / "disk", NEW) == AdoptedDisk(DISK, NEW, 2)
     store = new_disk(tmp_path)
-    assert store.have([name(KEPT)]) == [False]
+    assert store.has_chunks([name(KEPT)]) == [False]
     store.close()
 
 
@@ -115,7 +115,7 @@ def test_a_folder_that_is_not_a_disk_is_not_adopted(tmp_path: Path, text: str | 
     if text is not None:
         (tmp_path / "format").write_text(text)
     with pytest.raises(Refused) as looked:
-        look(tmp_path)
+        describe_disk(tmp_path)
     with pytest.raises(Refused) as adopted:
         adopt(tmp_path, NEW)
     assert looked.value.code == adopted.value.code == code
@@ -140,7 +140,7 @@ def test_after_a_power_cut_at_any_step_adopting_again_succeeds(tmp_path: Path, *
         assert found == NEW if done else found in (CLUSTER, NEW)
         adopt(root / "disk", NEW)
         store = new_disk(root)
-        assert store.have([name(KEPT), name(DELETED), name(DELETED, 2)]) == [True] * 3
+        assert store.has_chunks([name(KEPT), name(DELETED), name(DELETED, 2)]) == [True] * 3
         assert read(store, name(DELETED)) == DELETED
         store.close()
         if done:

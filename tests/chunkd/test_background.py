@@ -5,10 +5,10 @@ import trio
 
 from chunkd import server
 from chunkd.background import BackgroundTransfers
-from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
-from chunkd.protocol.host_ceiling import HostCeiling
+from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
+from chunkd.protocol.host_ceiling import HostBandwidthLimiter
 from chunkd.protocol.messages import BATCH_BYTES_MAX, EAGER_BYTES_MAX
-from chunkd.threads import Threads
+from chunkd.threads import StoreThreads
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.rpc.server import TransferStream
@@ -25,10 +25,10 @@ def budgets(monkeypatch):
     found = []
 
     def threads():
-        found.append((made := Threads()).budget)
+        found.append((made := StoreThreads()).budget)
         return made
 
-    monkeypatch.setattr(server, "Threads", threads)
+    monkeypatch.setattr(server, "StoreThreads", threads)
     return found
 
 
@@ -55,10 +55,10 @@ async def test_each_chunk_of_a_batch_has_its_own_result(tmp_path, monkeypatch, u
         ids = [first, bytes(32), corrupt, last]
         errors = await target.copy_many(ids, source, 33, deadline=soon())
         assert codes(errors) == [None, "NoSuchChunk", "ChunkCorrupt", None]
-        assert await target.have(ids, deadline=soon()) == [True, False, False, True]
+        assert await target.has_chunks(ids, deadline=soon()) == [True, False, False, True]
         assert await get(target, last, 0, 70_000) == contents[2]
         store.seen.set_current_revision(1, store.seen.boot, 1)
-        assert store.seen.of((1, last)) == 33
+        assert store.seen.upper_bound((1, last)) == 33
         target.disk_id = bytes(16)
         assert codes(await target.copy_many(ids, source, 33, deadline=soon())) == ["WrongDisk"] * 4
 
@@ -76,8 +76,8 @@ async def test_a_wait_for_the_budget_delays_no_client(tmp_path, budgets, size):
     config = make_config(tmp_path)
     old, new = random_bytes(size), random_bytes(size)
     async with daemon(config) as (client, _):
-        old_id, (new_id, hashes) = await put(client, old), name_chunk(new)
-        async with trio.open_nursery() as nursery, budgets[0].turn():
+        old_id, (new_id, hashes) = await put(client, old), compute_id_and_hashes(new)
+        async with trio.open_nursery() as nursery, budgets[0].take_turn():
             nursery.start_soon(lambda: client.put(new_id, hashes, new, seen=1, deadline=soon(), background=True))
             nursery.start_soon(read_in_background, client, old_id, 0, size)
             await until(lambda: budgets[0]._turns.statistics().tasks_waiting >= 2)
@@ -93,13 +93,13 @@ async def test_a_copy_without_budget_is_refused_as_overloaded(tmp_path, monkeypa
     config = make_config(tmp_path, nodes=2)
     async with daemon(config) as (source, _), daemon(config, number=2) as (target, store):
         ids = [await put(source, data) for data in (b"a", b"b")]
-        turn = budgets[busy].turn
-        monkeypatch.setattr(budgets[busy], "turn", lambda until: turn(until - 30))
+        turn = budgets[busy].take_turn
+        monkeypatch.setattr(budgets[busy], "take_turn", lambda until: turn(until - 30))
         async with turn():
             for some in (ids, ids[:1]):
                 assert codes(await target.copy_many(some, source, 1, deadline=soon(30))) == ["Overloaded"] * len(some)
             with pytest.raises(Unavailable, match="budget"):
-                await (source, target)[busy].report(ids[0], deadline=soon(30), background=True)
+                await (source, target)[busy].report_corrupt(ids[0], deadline=soon(30), background=True)
         assert store.count == 0
 
 
@@ -109,7 +109,7 @@ async def test_bytes_between_hosts_count_at_both_ends(tmp_path, monkeypatch):
     async def wait(_ceiling, direction, size, _until):
         passed.append((size, direction))
 
-    monkeypatch.setattr(HostCeiling, "wait", wait)
+    monkeypatch.setattr(HostBandwidthLimiter, "wait", wait)
     config = make_config(tmp_path, nodes=2)
     async with daemon(config) as (source, _), daemon(config, number=2) as (target, _):
         ids = [await put(source, bytes(size)) for size in (1, 2, 4)]
@@ -121,7 +121,7 @@ async def test_bytes_between_hosts_count_at_both_ends(tmp_path, monkeypatch):
         await target.copy_many(ids[:1], source, 1, deadline=soon())
         await target.copy_many(ids[:2], source, 1, deadline=soon())
         await read_in_background(source, ids[2], 0, 4)
-        await source.put(*name_chunk(bytes(5)), bytes(5), seen=1, deadline=soon(), background=True)
+        await source.put(*compute_id_and_hashes(bytes(5)), bytes(5), seen=1, deadline=soon(), background=True)
         assert sorted(passed) == [(size, direction) for size in (1, 3, 4, 5) for direction in ("in", "out")]
 
 

@@ -9,8 +9,8 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from chunkd.budget import STALLED_S, TRANSFERS_MAX, WAITING_MAX, Budget
-from chunkd.protocol.host_ceiling import FILE_NAME, HostCeiling, host_ceiling, link_bytes_per_s
+from chunkd.budget import STALLED_S, TRANSFERS_MAX, WAITING_MAX, DiskBudget
+from chunkd.protocol.host_ceiling import FILE_NAME, HostBandwidthLimiter, host_bandwidth_limiter, link_bytes_per_s
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from tests.chunkd.daemon import make_config
@@ -22,42 +22,42 @@ async def hold(context, seconds=math.inf):
 
 
 async def test_a_disk_that_hangs_does_not_pass_for_a_busy_one(autojump_clock):
-    budget = Budget()
+    budget = DiskBudget()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(hold, budget.turn(), 2 * STALLED_S)
+        nursery.start_soon(hold, budget.take_turn(), 2 * STALLED_S)
         await wait_all_tasks_blocked()
         with pytest.raises(Unavailable) as busy:
-            await hold(budget.turn(STALLED_S))
+            await hold(budget.take_turn(STALLED_S))
         with pytest.raises(Unavailable) as stalled:
-            await hold(budget.transfer("in", math.inf))
+            await hold(budget.admit_transfer("in", math.inf))
     assert (busy.value.code, stalled.value.code) == ("Overloaded", "DiskStalled")
-    await hold(budget.transfer("in", math.inf), 0)
+    await hold(budget.admit_transfer("in", math.inf), 0)
 
 
 async def test_each_direction_has_its_own_bounded_queue(nursery):
-    budget = Budget()
+    budget = DiskBudget()
     assert not budget.has_transfers
     for _ in range(TRANSFERS_MAX + WAITING_MAX):
-        nursery.start_soon(hold, budget.transfer("in", math.inf))
+        nursery.start_soon(hold, budget.admit_transfer("in", math.inf))
     await wait_all_tasks_blocked()
     assert budget.has_transfers
     with pytest.raises(Unavailable, match="are waiting"):
-        await hold(budget.transfer("in", math.inf))
-    await hold(budget.transfer("out", math.inf), 0)
+        await hold(budget.admit_transfer("in", math.inf))
+    await hold(budget.admit_transfer("out", math.inf), 0)
 
 
 async def test_a_turn_yields_to_a_client_that_came_after_the_last_turn(autojump_clock):
-    budget = Budget()
-    await hold(budget.turn(), 1)
-    with budget.client():
-        await hold(budget.turn(), 0)
+    budget = DiskBudget()
+    await hold(budget.take_turn(), 1)
+    with budget.client_waiting():
+        await hold(budget.take_turn(), 0)
     assert trio.current_time() == 4
 
 
 async def test_the_processes_of_a_host_share_the_ceiling(autojump_clock):
     shared = mmap.mmap(-1, 16)
     shared[:] = struct.pack("2d", 1e6, math.nan)  # from before a reboot
-    first, second = (HostCeiling(100, shared, trio.current_time) for _ in range(2))
+    first, second = (HostBandwidthLimiter(100, shared, trio.current_time) for _ in range(2))
     await first.wait("in", 300, math.inf)
     await second.wait("out", 900, math.inf)
     with pytest.raises(Unavailable):
@@ -69,7 +69,9 @@ async def test_the_processes_of_a_host_share_the_ceiling(autojump_clock):
 async def test_the_ceiling_is_kept_in_a_file_and_can_be_set(tmp_path):
     (tmp_path / "run").mkdir()
     before = time.monotonic()
-    await host_ceiling(make_config(tmp_path, limits=Limits(repair_host_bytes_per_s=10))).wait("in", 500, math.inf)
+    await host_bandwidth_limiter(make_config(tmp_path, limits=Limits(repair_host_bytes_per_s=10))).wait(
+        "in", 500, math.inf
+    )
     assert struct.unpack("2d", (tmp_path / "run" / FILE_NAME).read_bytes())[0] >= before + 50
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from chunkd.protocol.chunk_format import PIECE_BYTES, encode_header, name_chunk
+from chunkd.protocol.chunk_format import PIECE_BYTES, compute_id_and_hashes, encode_header
 from cluster.errors import Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
 from cluster.rpc.shared_memory import SharedMemory
@@ -47,7 +47,7 @@ class DirectDisk(FaultyDisk):
 async def put(client, data: bytes, *, shared: bool, cached: bool = False) -> tuple[bytes, bytes]:
     memory = SharedMemory(CHUNK_BYTES)
     memory[: len(data)] = data
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     file = memory.file if shared else None
     await client.put(chunk_id, hashes, data, seen=1, deadline=soon(), file=file, cached=cached)
     return chunk_id, hashes

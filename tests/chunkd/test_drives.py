@@ -10,14 +10,14 @@ import trio
 from msgspec.structs import replace
 
 from chunkd.protocol.client import ChunkClient
-from chunkd.store.layout import prepare
+from chunkd.store.layout import format_disk
 from cluster.config import dump
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB, Limits, Timings
 from tests.chunkd.daemon import make_config, soon
 from tests.chunkd.transfers import get, put
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.probe.mounted_drives import Drives
 from tests.seeded import random_bytes
 
@@ -34,7 +34,7 @@ class OnDrive:
         config = make_config(folder, limits=LIMITS)
         node = replace(config.chunkd[0], directory="drive", listen=f"unix:{folder}/n1")
         self.config = replace(config, chunkd=(node,))
-        prepare(drives.seen(self.drive), config.cluster_id, node.disk_id)
+        format_disk(drives.seen(self.drive), config.cluster_id, node.disk_id)
         (folder / "cluster.toml").write_text(dump(self.config))
 
     @asynccontextmanager
@@ -47,9 +47,9 @@ class OnDrive:
                 async with trio.open_nursery() as nursery:
                     self.client = ChunkClient(config.chunkd[0], config, NodeIdentity(config.cluster_id, "tester"))
                     await nursery.start(self.client.run)
-                    with trio.fail_after(PATIENCE_S):
+                    with trio.fail_after(TIMEOUT_S):
                         await self.client.wait_connected()
-                    await self.client.present((await self.status()).boot, 1, 4, deadline=soon())
+                    await self.client.send_current_revision((await self.status()).boot, 1, 4, deadline=soon())
                     yield self.client
                     nursery.cancel_scope.cancel()
             finally:
@@ -113,7 +113,7 @@ async def test_a_frozen_drive_is_read_while_writes_pile_up(disk):
                 nursery.start_soon(attempt, lambda size=size: disk.put(size))
             await until(disk.status, lambda status: status.transfers == LIMITS.transfers_max)
             for _ in range(20):
-                nursery.start_soon(attempt, lambda: client.have([deleted], deadline=soon()))
+                nursery.start_soon(attempt, lambda: client.has_chunks([deleted], deadline=soon()))
             await disk.serves("ok")
 
 
@@ -121,7 +121,9 @@ async def test_a_frozen_drive_is_read_while_writes_pile_up(disk):
 async def test_a_frozen_drive_is_noticed_without_a_write(disk):
     config = replace(disk.config, timings=Timings(transfer_idle_s=1))
     await trio.Path(config.base, "cluster.toml").write_text(dump(config))
-    async with disk.running(("-c", "from chunkd import __main__, server; server.PROBE_S = 0.1; __main__.main()")):
+    async with disk.running(
+        ("-c", "from chunkd import __main__, server; server.DRIVE_PROBE_INTERVAL_S = 0.1; __main__.main()")
+    ):
         await disk.serves("ok")
         with disk.drives.frozen(disk.drive):
             await until(disk.status, lambda status: "frozen" in status.reason)
@@ -141,4 +143,4 @@ async def test_a_drive_that_dies_at_rest_is_noticed(disk, kind):
             await until(is_noticed)
         else:
             disk.drives.run("xfs_io", "-x", "-c", "shutdown", disk.drive)
-            assert await trio.to_thread.run_sync(disk.process.wait, PATIENCE_S) == 75
+            assert await trio.to_thread.run_sync(disk.process.wait, TIMEOUT_S) == 75

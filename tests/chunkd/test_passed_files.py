@@ -7,10 +7,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
+from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, compute_id_and_hashes
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import CALL_BYTES_MAX, Method
-from chunkd.protocol.pieces import PassedFile
+from chunkd.protocol.pieces import PassedFileSource
 from chunkd.transfers import Transfers
 from cluster.disk import Disk
 from cluster.errors import Corrupt, OutcomeUnknown, Refused
@@ -35,11 +35,11 @@ def cached(monkeypatch: pytest.MonkeyPatch) -> SetCached:
     """Say how many bytes of each chunk are in the page cache; tests run on tmpfs, which cannot tell."""
 
     def set_cached(size: int) -> None:
-        def copy(file: PassedFile, view: memoryview, offset: int) -> bool:
+        def copy(file: PassedFileSource, view: memoryview, offset: int) -> bool:
             in_cache = offset + len(view) <= size
             return in_cache and Disk().read_into(file._fd, view, DATA_OFFSET + offset) == len(view)
 
-        monkeypatch.setattr(PassedFile, "_copy_cached", copy)
+        monkeypatch.setattr(PassedFileSource, "_copy_cached", copy)
 
     return set_cached
 
@@ -48,14 +48,14 @@ def cached(monkeypatch: pytest.MonkeyPatch) -> SetCached:
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Sizes of the pieces that the daemon sends."""
     sizes: list[int] = []
-    piece = TransferStream._piece
+    piece = TransferStream._data_piece
 
     def note(stream: TransferStream, data: Buffer) -> object:
         if size := memoryview(data).nbytes:
             sizes.append(size)
         return piece(stream, data)
 
-    monkeypatch.setattr(TransferStream, "_piece", note)
+    monkeypatch.setattr(TransferStream, "_data_piece", note)
     return sizes
 
 
@@ -117,7 +117,7 @@ async def put_shared(client: ChunkClient, data: bytes, file: int | None = None) 
         memory = SharedMemory(CHUNK_BYTES)
         memory[: len(data)] = data
         file = memory.file
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     await client.put(chunk_id, hashes, data, seen=1, deadline=soon(), file=file)
     return chunk_id
 
@@ -150,14 +150,16 @@ def unknown_method(*_: object) -> None:
         pytest.param(Transfers, "put_shared_nowait", unknown_method, id="earlier release"),
         pytest.param(Connection, "accept_files", lambda _: None, id="lost file"),
         pytest.param(SendQueue, "maybe_send_file", lambda *_: False, id="full socket"),
-        pytest.param(memory_budget, "size", lambda _share, most, least=0: least // 2 or most, id="little memory"),
+        pytest.param(
+            memory_budget, "scaled_bytes", lambda _share, most, least=0: least // 2 or most, id="little memory"
+        ),
     ],
 )
 async def test_a_daemon_that_takes_no_memory_gets_the_bytes(
     tmp_path: Path, sent: list[int], monkeypatch: pytest.MonkeyPatch, owner: object, name: str, value: object
 ) -> None:
     monkeypatch.setattr(owner, name, value)
-    monkeypatch.setattr(memory_budget, "count", lambda _each, most, _least=1: most)
+    monkeypatch.setattr(memory_budget, "scaled_count", lambda _each, most, _least=1: most)
     data = random_bytes(CHUNK_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put_shared(client, data)
@@ -166,7 +168,7 @@ async def test_a_daemon_that_takes_no_memory_gets_the_bytes(
 
 
 async def test_an_earlier_release_that_offers_its_memory_is_asked_for_the_bytes(tmp_path: Path) -> None:
-    chunk_id, hashes = name_chunk(data := random_bytes(PIECE_BYTES))
+    chunk_id, hashes = compute_id_and_hashes(data := random_bytes(PIECE_BYTES))
     offer = msgspec.msgpack.encode([chunk_id, len(data), hashes, 1, None, True, True, 0, b"", False, False])
     async with daemon(make_config(tmp_path)) as (client, _):
         async with client._pool.open() as stream:
@@ -237,7 +239,7 @@ async def test_a_chunk_may_lie_within_the_memory_and_end_with_a_tail(tmp_path: P
 
         async def put_slice(offset: int, size: int) -> tuple[bytes, bytes]:
             data = memory[PIECE_BYTES:][:size]
-            chunk_id, hashes = name_chunk(data + tail)
+            chunk_id, hashes = compute_id_and_hashes(data + tail)
             place = {"file": memory.file if is_shared else None, "file_offset": offset, "tail": tail}
             await client.put(chunk_id, hashes, data, seen=1, deadline=soon(), cached=False, **place)
             return chunk_id, data + tail

@@ -28,7 +28,7 @@ async def test_a_daemon_copies_chunks_from_another_one(tmp_path: Path) -> None:
         await second.copy_from(chunk_id, first, 33, deadline=soon())
         assert await get(second, chunk_id, 0, len(data)) == data
         second_store.seen.set_current_revision(1, second_store.seen.boot, 1)
-        assert second_store.seen.of((1, chunk_id)) == 33
+        assert second_store.seen.upper_bound((1, chunk_id)) == 33
         await second.copy_from(chunk_id, first, 34, deadline=soon())
         with pytest.raises(Refused) as missing:
             await second.copy_from(bytes(32), first, 1, deadline=soon())
@@ -68,7 +68,7 @@ async def test_the_source_of_a_copy_proves_its_name(tmp_path: Path, name: str, w
                 except TrilithError as error:
                     found = error.code
                 assert found == code
-                assert await second.have([chunk_id], deadline=soon()) == [not code]
+                assert await second.has_chunks([chunk_id], deadline=soon()) == [not code]
                 nursery.cancel_scope.cancel()
 
 
@@ -78,7 +78,7 @@ async def test_another_daemon_may_only_read_chunks(tmp_path: Path, name: str, ro
     async with daemon(config) as (client, _), trio.open_nursery() as nursery:
         chunk_id = await put(client, b"data", seen=5)
         boot = (await client.status(deadline=soon())).boot
-        await client.present(boot, 1, deadline=soon())
+        await client.send_current_revision(boot, 1, deadline=soon())
         other = ChunkClient(config.chunkd[0], config, NodeIdentity(config.cluster_id, name, role=role))
         await nursery.start(other.run)
         await other.wait_connected()
@@ -86,7 +86,7 @@ async def test_another_daemon_may_only_read_chunks(tmp_path: Path, name: str, ro
         refused: list[Callable[[], Awaitable[object]]] = [
             lambda: other.delete([chunk_id], 1 << 62, deadline=soon()),
             lambda: other.list(b"", 10, deadline=soon()),
-            lambda: other.present(boot, 1 << 62, deadline=soon()),
+            lambda: other.send_current_revision(boot, 1 << 62, deadline=soon()),
             lambda: put(other, b"more"),
             lambda: put(other, random_bytes(messages.EAGER_BYTES_MAX + 1)),
         ]
@@ -94,7 +94,7 @@ async def test_another_daemon_may_only_read_chunks(tmp_path: Path, name: str, ro
             with pytest.raises(Refused) as raised:
                 await call()
             assert raised.value.code == "NotAClient"
-        assert await client.have([chunk_id], deadline=soon()) == [True]
+        assert await client.has_chunks([chunk_id], deadline=soon()) == [True]
         nursery.cancel_scope.cancel()
 
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from chunkd import put_groups, threads
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB, Limits
 from cluster.rpc.shared_memory import SharedMemory
@@ -18,19 +18,19 @@ from tests.seeded import random_bytes
 
 
 async def put(client, uploads, *, size=5000, seen=1):
-    chunk_id, hashes = name_chunk(data := random_bytes(size))
+    chunk_id, hashes = compute_id_and_hashes(data := random_bytes(size))
     await client.put(chunk_id, hashes, data, seen=seen, deadline=soon(), uploads=uploads)
 
 
 async def put_wrong_bytes(client):
     with pytest.raises(Refused, match="does not match"):
-        await client.put(*name_chunk(b"right"), b"wrong", seen=1, deadline=soon(), uploads=16)
+        await client.put(*compute_id_and_hashes(b"right"), b"wrong", seen=1, deadline=soon(), uploads=16)
 
 
 async def test_puts_wait_for_each_other_only_among_many_uploads(tmp_path, monkeypatch):
     monkeypatch.setattr(put_groups, "WAIT_S", 40.0)  # longer than the deadline of a put
     async with daemon(make_config(tmp_path), disk := FaultyDisk()) as (client, store):
-        await client.present(store.seen.boot, 1, 4, deadline=soon())
+        await client.send_current_revision(store.seen.boot, 1, 4, deadline=soon())
         for uploads in (0, 1, 5):
             await put(client, uploads)
         disk.calls.clear()
@@ -48,7 +48,7 @@ async def put_large(client, uploads, size, is_shared):
     memory = SharedMemory(size)
     memory[:] = data = random_bytes(size)
     file = memory.file if is_shared else None
-    await client.put(*name_chunk(data), data, seen=1, deadline=soon(), uploads=uploads, file=file)
+    await client.put(*compute_id_and_hashes(data), data, seen=1, deadline=soon(), uploads=uploads, file=file)
 
 
 @pytest.mark.parametrize("is_shared", [True, False])
@@ -84,13 +84,13 @@ async def test_a_group_of_files_that_fails_at_its_second_file_shows_no_chunk(tmp
         assert store.put_many(chunks[:1], 1) == [None]
         disk.fault = fail_second
         assert [error.code for error in store.put_many(chunks[1:], 1)] == ["DiskFailed"] * 3
-        assert store.have([chunk.name for chunk in chunks]) == [True, False, False, False]
+        assert store.has_chunks([chunk.name for chunk in chunks]) == [True, False, False, False]
         assert not [*store._layout.temp.iterdir()]
 
 
 async def test_a_put_ends_if_the_announced_uploads_do_not_come(tmp_path):
     async with daemon(make_config(tmp_path)) as (client, store):
-        store.packs.note_level(4)
+        store.packs.record_feature_level(4)
         await put(client, 16)
         assert (await client.status(deadline=soon())).packs.chunks == 1
 
@@ -98,7 +98,7 @@ async def test_a_put_ends_if_the_announced_uploads_do_not_come(tmp_path):
 async def test_puts_wait_for_a_thread_up_to_the_limit_of_transfers(tmp_path, monkeypatch):
     monkeypatch.setattr(threads, "WRITE_THREADS", 1)
     async with daemon(make_config(tmp_path, limits=Limits(transfers_max=2)), disk := GatedFiles()) as (client, store):
-        store.packs.note_level(4)
+        store.packs.record_feature_level(4)
         disk.gate.clear()
         async with trio.open_nursery() as nursery:
             try:
@@ -116,7 +116,7 @@ async def test_puts_wait_for_a_thread_up_to_the_limit_of_transfers(tmp_path, mon
 
 async def test_a_defect_fails_its_group_and_no_later_put(tmp_path, monkeypatch):
     async with daemon(make_config(tmp_path)) as (client, store):
-        store.packs.note_level(4)
+        store.packs.record_feature_level(4)
         with monkeypatch.context() as patch:
             patch.setattr(store, "put_many", lambda *_: 1 / 0)
             with pytest.raises(Unavailable, match="writing a group of chunks failed"):

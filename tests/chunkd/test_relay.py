@@ -17,4 +17,4 @@ def test_a_slow_reader_gets_the_newest_messages_in_pages_after_a_gap():
         gaps.append(page.has_gap)
     assert found == [*range(21 - BYTES_MAX // MIB, 20)]
     assert gaps == [True] + [False] * 7
-    assert [relay.has("t", now) for now in (RELAY_KEPT_S, RELAY_KEPT_S + 1)] == [True, False]
+    assert [relay.has_messages("t", now) for now in (RELAY_KEPT_S, RELAY_KEPT_S + 1)] == [True, False]

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
+from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, compute_id_and_hashes
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.hash_lists import OVERHEAD_BYTES, HashLists
+from chunkd.protocol.hash_lists import OVERHEAD_BYTES, HashListCache
 from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
@@ -47,7 +47,7 @@ async def test_a_chunk_is_read_as_it_was_put(tmp_path: Path, size: int) -> None:
         chunk_id = await put(client, data)
         assert await get(client, chunk_id, 0, size) == data
         stat = await client.stat(chunk_id, deadline=soon())
-        assert (stat.length, stat.hashes) == (size, name_chunk(data)[1])
+        assert (stat.length, stat.hashes) == (size, compute_id_and_hashes(data)[1])
         status = await client.status(deadline=soon())
         assert (status.name, status.chunks, status.state, status.transfers) == ("n1", 1, "ok", 0)
         assert status.disk_id == client.disk_id
@@ -69,7 +69,7 @@ async def test_a_range_returns_its_bytes(tmp_path: Path, offset: int, length: in
     data = random_bytes(2 * PIECE_BYTES + 77)
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put(client, data)
-        for hash_lists in (client._hash_lists, HashLists()):
+        for hash_lists in (client._hash_lists, HashListCache()):
             client._hash_lists = hash_lists
             assert await get(client, chunk_id, offset, length) == data[offset : offset + length]
 
@@ -111,7 +111,7 @@ async def test_a_range_transfers_its_blocks_and_the_hash_list_only_once(
     data = random_bytes(CHUNK_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put(client, data)
-        client._hash_lists = HashLists()
+        client._hash_lists = HashListCache()
         for hash_list_bytes in (4096, 0):
             sent.clear()
             assert await get(client, chunk_id, 5_000_000, 1024) == data[5_000_000:5_001_024]
@@ -124,8 +124,8 @@ async def test_a_missing_chunk_is_reported_as_such(tmp_path: Path) -> None:
             with pytest.raises(Refused) as raised:
                 await call()
             assert raised.value.code == "NoSuchChunk"
-        assert await client.have([bytes(32)], deadline=soon()) == [False]
-        assert await client.report(bytes(32), deadline=soon()) == "missing"
+        assert await client.has_chunks([bytes(32)], deadline=soon()) == [False]
+        assert await client.report_corrupt(bytes(32), deadline=soon()) == "missing"
 
 
 @pytest.mark.parametrize("size", [1000, 3 * PIECE_BYTES])
@@ -135,7 +135,7 @@ async def test_data_that_does_not_match_its_id_is_refused_and_leaves_no_file(
     tmp_path: Path, size: int, wrong: str
 ) -> None:
     data = bytearray(random_bytes(size))
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     match wrong:
         case "first block":
             data[0] ^= 1
@@ -184,7 +184,7 @@ async def test_a_reader_gets_all_bytes_before_a_corrupt_block_and_none_of_it(tmp
         assert raised.value.detail is not None
         assert raised.value.detail["block"] == str(at // BLOCK_BYTES)
         assert found == data[10 : max(10, at // BLOCK_BYTES * BLOCK_BYTES)]
-        assert await client.report(chunk_id, deadline=soon()) == "bad"
+        assert await client.report_corrupt(chunk_id, deadline=soon()) == "bad"
         status = await client.status(deadline=soon())
         assert (status.bad, status.bad_count, status.chunks) == ((messages.CorruptReplica(1, chunk_id),), 1, 0)
         if at >= BLOCK_BYTES:  # valid blocks of a quarantined replica stay readable
@@ -199,9 +199,9 @@ async def test_a_corrupt_file_is_reported_and_the_daemon_keeps_running(tmp_path:
         with pytest.raises(Corrupt) as raised:
             await get(client, chunk_id, 0, 100_000)
         assert raised.value.code == code
-        assert await client.have([chunk_id], deadline=soon()) == [True]
-        assert await client.report(chunk_id, deadline=soon()) == "bad"
-        assert await client.have([chunk_id], deadline=soon()) == [False]
+        assert await client.has_chunks([chunk_id], deadline=soon()) == [True]
+        assert await client.report_corrupt(chunk_id, deadline=soon()) == "bad"
+        assert await client.has_chunks([chunk_id], deadline=soon()) == [False]
 
 
 async def test_a_read_error_is_reported_and_the_daemon_keeps_running(tmp_path: Path) -> None:
@@ -224,7 +224,7 @@ async def test_wrong_data_or_a_wrong_hash_list_from_a_daemon_is_detected(tmp_pat
         honest = store.open_chunk
         store.open_chunk = lambda name: honest((1, other))  # type: ignore[method-assign]
         store.open_nowait = lambda name: None  # type: ignore[method-assign]
-        for hash_lists, code in ((client._hash_lists, "ChunkCorrupt"), (HashLists(), "BadHeader")):
+        for hash_lists, code in ((client._hash_lists, "ChunkCorrupt"), (HashListCache(), "BadHeader")):
             client._hash_lists = hash_lists
             with pytest.raises(Corrupt) as raised:
                 await get(client, chunk_id, 0, 1000)
@@ -237,15 +237,15 @@ async def test_wrong_data_or_a_wrong_hash_list_from_a_daemon_is_detected(tmp_pat
 async def test_calls_that_expect_another_disk_are_refused(tmp_path: Path) -> None:
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put(client, b"old", seen=5)
-        await client.present((await client.status(deadline=soon())).boot, 1, deadline=soon())
+        await client.send_current_revision((await client.status(deadline=soon())).boot, 1, deadline=soon())
         for disk_id in (b"another disk id.", b""):
-            other = client.on_disk(disk_id)
+            other = client.for_disk(disk_id)
             async with trio.open_nursery() as nursery:
                 await nursery.start(other.run)
                 await other.wait_connected()
                 for call in (
                     partial(other.delete, [chunk_id], 10, deadline=soon()),
-                    partial(other.have, [chunk_id], deadline=soon()),
+                    partial(other.has_chunks, [chunk_id], deadline=soon()),
                     partial(other.renew, [chunk_id], 10, deadline=soon()),
                     partial(put, other, b"new"),
                     partial(put, other, random_bytes(1_000_000)),
@@ -254,7 +254,7 @@ async def test_calls_that_expect_another_disk_are_refused(tmp_path: Path) -> Non
                         await call()
                     assert raised.value.code == "WrongDisk"
                 nursery.cancel_scope.cancel()
-        assert await client.have([chunk_id], deadline=soon()) == [True]
+        assert await client.has_chunks([chunk_id], deadline=soon()) == [True]
         assert (await client.status(deadline=soon())).chunks == 1
 
 
@@ -266,12 +266,12 @@ async def test_a_delete_keeps_chunks_seen_at_or_after_the_horizon(tmp_path: Path
         assert raised.value.code == "RevisionUnknown"
         boot = (await client.status(deadline=soon())).boot
         with pytest.raises(Refused):
-            await client.present(b"not this boot", 1, deadline=soon())
-        await client.present(boot, 1, deadline=soon())
+            await client.send_current_revision(b"not this boot", 1, deadline=soon())
+        await client.send_current_revision(boot, 1, deadline=soon())
         assert await client.delete([old, new], 10, deadline=soon()) == [True, False]
         assert await client.renew([old, new], 20, deadline=soon()) == [False, True]
         assert await client.delete([new], 20, deadline=soon()) == [False]
-        assert await client.have([old, new], deadline=soon()) == [False, True]
+        assert await client.has_chunks([old, new], deadline=soon()) == [False, True]
 
 
 async def test_pages_list_all_chunks(tmp_path: Path) -> None:
@@ -337,7 +337,7 @@ async def test_a_transfer_over_the_limit_is_refused_at_once(tmp_path: Path, monk
 async def test_a_cancelled_put_leaves_no_file(tmp_path: Path) -> None:
     disk = FaultyDisk()
     data = random_bytes(CHUNK_BYTES)
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     async with daemon(make_config(tmp_path), disk) as (client, store):
         token = trio.lowlevel.current_trio_token()
         for step in range(3, 14):
@@ -356,7 +356,7 @@ async def test_a_cancelled_put_leaves_no_file(tmp_path: Path) -> None:
                     await trio.lowlevel.checkpoint()
             assert files_under(tmp_path, "temp") == []
             assert store._reserved_bytes == 0
-            there = await client.have([chunk_id], deadline=soon())
+            there = await client.has_chunks([chunk_id], deadline=soon())
             assert files_under(tmp_path, "space-1") == ([chunk_id.hex()] if there == [True] else [])
             store.seen.set_current_revision(1, store.seen.boot, 1)
             await client.delete([chunk_id], 100, deadline=soon())
@@ -377,7 +377,7 @@ async def test_a_get_may_be_left_anywhere(tmp_path: Path) -> None:
 
 async def test_concurrent_puts_of_one_chunk_all_succeed(tmp_path: Path) -> None:
     data = random_bytes(3 * PIECE_BYTES)
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     async with daemon(make_config(tmp_path)) as (client, store):
         async with trio.open_nursery() as nursery:
             for seen in range(8):
@@ -393,11 +393,11 @@ async def test_concurrent_puts_of_one_chunk_all_succeed(tmp_path: Path) -> None:
 async def test_calls_to_a_stopped_daemon_raise_unavailable(tmp_path: Path) -> None:
     config = make_config(tmp_path)
     client = ChunkClient(config.chunkd[0], config, NodeIdentity(config.cluster_id, "tester"))
-    chunk_id, hashes = name_chunk(b"x")
+    chunk_id, hashes = compute_id_and_hashes(b"x")
     calls: list[Callable[[], object]] = [
         lambda: client.put(chunk_id, hashes, b"x", seen=1, deadline=soon()),
         lambda: get(client, chunk_id, 0, 1),
-        lambda: client.have([chunk_id], deadline=soon()),
+        lambda: client.has_chunks([chunk_id], deadline=soon()),
         lambda: client.status(deadline=soon()),
     ]
     for call in calls:
@@ -409,7 +409,7 @@ async def test_calls_to_a_stopped_daemon_raise_unavailable(tmp_path: Path) -> No
 
 async def test_a_deadline_ends_a_put(tmp_path: Path) -> None:
     async with daemon(make_config(tmp_path)) as (client, _):
-        chunk_id, hashes = name_chunk(b"x")
+        chunk_id, hashes = compute_id_and_hashes(b"x")
         with pytest.raises(Unavailable):
             await client.put(chunk_id, hashes, b"x", seen=1, deadline=trio.current_time() - 1)
 
@@ -418,11 +418,13 @@ async def test_a_deadline_ends_a_put(tmp_path: Path) -> None:
 def test_the_hash_lists_of_small_chunks_take_about_the_memory_of_their_limit(has_places):
     tracemalloc.start()
     try:
-        lists = HashLists(bytes_max=500_000)
+        lists = HashListCache(bytes_max=500_000)
         for number in range(10_000):
             lists.add(number.to_bytes(32), 5000 + number, number.to_bytes(32))
             if has_places:
-                lists.note_place(number.to_bytes(32), (b"/data/.trilith/disk-1/packs/%025d.pack" % number, number << 9))
+                lists.record_location(
+                    number.to_bytes(32), (b"/data/.trilith/disk-1/packs/%025d.pack" % number, number << 9)
+                )
         snapshot = tracemalloc.take_snapshot()
     finally:
         tracemalloc.stop()
@@ -431,7 +433,7 @@ def test_the_hash_lists_of_small_chunks_take_about_the_memory_of_their_limit(has
 
 
 def test_hash_lists_are_bounded_and_keep_the_recent_ones() -> None:
-    lists = HashLists(bytes_max=10 * (32 + OVERHEAD_BYTES))
+    lists = HashListCache(bytes_max=10 * (32 + OVERHEAD_BYTES))
     for number in range(20):
         lists.add(bytes([number]), 1, bytes(32))
         assert lists.get(bytes([0])) is not None

@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from chunkd.protocol.messages import Method
 from chunkd.transfers import Transfers
 from cluster.errors import Refused, TrilithError
@@ -47,12 +47,12 @@ async def test_a_malformed_call_is_refused_before_the_disk_is_touched(
 @pytest.mark.parametrize("space", [4096, 2**32 - 1])
 async def test_a_space_out_of_range_is_refused(tmp_path: Path, space: int) -> None:
     async with daemon(make_config(tmp_path)) as (client, _):
-        chunk_id, hashes = name_chunk(b"x")
+        chunk_id, hashes = compute_id_and_hashes(b"x")
         with pytest.raises(Refused) as raised:
             await client.put(chunk_id, hashes, b"x", seen=1, deadline=soon(), space=space)
         assert raised.value.code == "BadSpace"
         with pytest.raises(Refused):
-            await client.have([chunk_id], deadline=soon(), space=space)
+            await client.has_chunks([chunk_id], deadline=soon(), space=space)
 
 
 @pytest.mark.parametrize("method", [Method.PUT, Method.GET])
@@ -90,7 +90,7 @@ async def test_bytes_that_are_sent_unasked_leave_the_connection_usable(tmp_path,
     data = random_bytes(600_000)
     async with daemon(make_config(tmp_path)) as (client, store):
         with pytest.raises(Refused, match="block 9 does not match"):
-            await client.put(*name_chunk(data), data[:-9] + bytes(9), seen=1, deadline=soon())
+            await client.put(*compute_id_and_hashes(data), data[:-9] + bytes(9), seen=1, deadline=soon())
         for seen in (2, 3):  # a new chunk, and a duplicate
             chunk_id = await put(client, data, seen=seen)
             assert store.count == 1

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
+from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
 from chunkd.protocol.messages import CALL_BYTES_MAX, Method
 from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -48,10 +48,10 @@ async def test_a_daemon_that_takes_only_shorter_calls_gets_the_longer_ones_as_tr
 
     def check_small(size):
         sizes.append(size)
-        if size > messages.EARLIER_CALL_BYTES_MAX:
+        if size > messages.LEGACY_CALL_BYTES_MAX:
             raise Refused("BadRequest", "too many bytes for a call")
 
-    monkeypatch.setattr("chunkd.transfers._check_small", check_small)
+    monkeypatch.setattr("chunkd.transfers._check_call_size", check_small)
     async with daemon(make_config(tmp_path)) as (client, _):
         for data in map(random_bytes, (200_000, 200_001, 5000)):
             assert await get(client, await put(client, data), 0, len(data)) == data
@@ -82,7 +82,7 @@ async def test_a_call_for_more_is_refused(tmp_path: Path) -> None:
     data = random_bytes(CALL_BYTES_MAX + 1)
     async with daemon(make_config(tmp_path)) as (client, _):
         await put(client, data)
-        chunk_id, hashes = name_chunk(data)
+        chunk_id, hashes = compute_id_and_hashes(data)
         for method, body in (
             (Method.PUT_SMALL, messages.SmallPutRequest(chunk_id, hashes, 1, client.disk_id, memoryview(data))),
             (Method.GET_SMALL, messages.GetRequest(chunk_id, 0, None, True)),

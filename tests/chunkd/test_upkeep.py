@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from chunkd.budget import Budget
+from chunkd.budget import DiskBudget
 from chunkd.store import packs
-from chunkd.threads import Threads
-from chunkd.upkeep import UPKEEP_S, Upkeep
+from chunkd.threads import StoreThreads
+from chunkd.upkeep import MAINTENANCE_INTERVAL_S, StoreMaintenance
 from tests.chunkd.chunk_files import as_chunk, set_revision
 from tests.chunkd.daemon import open_disk
 from tests.seeded import random_bytes
@@ -21,13 +21,13 @@ async def test_a_sleeping_drive_gets_a_turn_only_to_save_its_table(
         return call()
 
     monkeypatch.setattr(packs, "SAVE_CHANGES_MIN", 3)
-    monkeypatch.setattr(Budget, "is_asleep", True)
-    for name in ("read", "write", "in_turn"):
-        monkeypatch.setattr(Threads, name, without_thread)
+    monkeypatch.setattr(DiskBudget, "is_asleep", True)
+    for name in ("read", "write", "run_background"):
+        monkeypatch.setattr(StoreThreads, name, without_thread)
     store, calls = open_disk(tmp_path, packs=True), []
     set_revision(store, 1)
     store.put_many([as_chunk(random_bytes(5000)) for _ in range(changes)], 1)
-    with trio.move_on_after(10 * UPKEEP_S):
-        await Upkeep(store, Threads(), lambda: None).run()
+    with trio.move_on_after(10 * MAINTENANCE_INTERVAL_S):
+        await StoreMaintenance(store, StoreThreads(), lambda: None).run()
     assert (calls.count("upkeep"), store.packs.is_save_due) == (turns, False)
     store.close()

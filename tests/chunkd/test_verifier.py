@@ -13,11 +13,11 @@ import trio
 from trio.testing import MockClock
 
 from chunkd import verifier as module
-from chunkd.budget import Budget
+from chunkd.budget import DiskBudget
 from chunkd.protocol.messages import VerifierStatus
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
-from chunkd.verifier import REMEMBERED_S, TURN_S, Verifier
+from chunkd.verifier import REVERIFY_AFTER_S, TURN_S, Verifier
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put
@@ -58,10 +58,10 @@ class NoThreads:
     """Calls at once, so that virtual time can jump. A turn lasts as long as its call kept the disk busy."""
 
     def __init__(self) -> None:
-        self.budget = Budget()
+        self.budget = DiskBudget()
 
-    async def in_turn(self, call, *arguments):
-        async with self.budget.turn():
+    async def run_background(self, call, *arguments):
+        async with self.budget.take_turn():
             began = module.time.monotonic()
             result = call(*arguments)
             await trio.sleep(module.time.monotonic() - began)
@@ -87,28 +87,28 @@ async def running(store: Store, folder: Path, **limits: int) -> AsyncIterator[Ve
     """A verifier without its scrub."""
     verifier = Verifier(store, folder, make_config(folder, limits=Limits(**limits)), NoThreads())
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(verifier._verify_read_forever)
+        nursery.start_soon(verifier._verify_after_reads_forever)
         yield verifier
         nursery.cancel_scope.cancel()
 
 
-def chunks(store: Store, count: int) -> list[Name]:
+def chunks(store: Store, count: int) -> list[ChunkName]:
     return [put(store, random_bytes(5000)) for _ in range(count)]
 
 
 async def test_reads_verify_a_replica_once_a_day(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
     names = chunks(store, 3)
     async with running(store, tmp_path) as verifier:
-        verifier.note_read(names * 2)
-        await trio.sleep(REMEMBERED_S - 10)
+        verifier.queue_after_read(names * 2)
+        await trio.sleep(REVERIFY_AFTER_S - 10)
         corrupt(file_of(tmp_path, names[0]), "flip")
-        verifier.note_read(names)
+        verifier.queue_after_read(names)
         await trio.sleep(20)
         assert verifier.status() == VerifierStatus(verified=3, after_read=3)
-        verifier.note_read(names)
+        verifier.queue_after_read(names)
         await trio.sleep(20)
         assert verifier.status() == VerifierStatus(verified=6, corrupt=1, after_read=6)
-        assert store.quarantined() == names[:1]
+        assert store.quarantined_chunks() == names[:1]
 
 
 async def test_reads_beyond_the_daily_limit_are_skipped(
@@ -116,13 +116,13 @@ async def test_reads_beyond_the_daily_limit_are_skipped(
 ) -> None:
     names = chunks(store, 5)
     async with running(store, tmp_path, verified_after_read_max=2) as verifier:
-        verifier.note_read(names)
+        verifier.queue_after_read(names)
         assert verifier.status() == VerifierStatus(waiting=2, skipped=3)
         await trio.sleep(20)
-        verifier.note_read(names[4:])
+        verifier.queue_after_read(names[4:])
         assert verifier.status() == VerifierStatus(verified=2, after_read=2, skipped=4)
-        await trio.sleep(REMEMBERED_S)
-        verifier.note_read(names[4:])
+        await trio.sleep(REVERIFY_AFTER_S)
+        verifier.queue_after_read(names[4:])
         assert verifier.status().waiting == 1
 
 
@@ -131,17 +131,17 @@ async def test_a_replica_is_missing_unless_it_was_deleted(
 ) -> None:
     missing, deleted = (1, bytes(32)), (1, b"d" * 32)
     async with running(store, tmp_path) as verifier:
-        verifier.note_read([missing, deleted])
-        verifier.note_deleted([deleted])
+        verifier.queue_after_read([missing, deleted])
+        verifier.record_deleted([deleted])
         await trio.sleep(20)
-        assert store.missing() == [missing]
+        assert store.missing_chunks() == [missing]
 
 
 async def test_the_scrub_goes_on_after_a_drive_that_did_not_respond(store, tmp_path, autojump_clock):
     steps = Mock(side_effect=[Unavailable("DriveHangs", "no response"), 1, inf])
     threads = NoThreads()
     threads.read = AsyncMock(return_value=SimpleNamespace(step=steps, postpone=bool))
-    with trio.move_on_after(10 * module.IDLE_S):
+    with trio.move_on_after(10 * module.STEP_WAIT_S_MAX):
         await Verifier(store, tmp_path, make_config(tmp_path), threads)._scrub_forever()
     assert steps.call_count == 3
 
@@ -168,11 +168,11 @@ async def test_the_scrub_of_an_unused_drive_waits_for_midnight_and_then_catches_
 async def test_all_callers_share_one_budget(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
     names = chunks(store, 11)
     async with running(store, tmp_path) as verifier:
-        verifier.note_read(names)
+        verifier.queue_after_read(names)
         await trio.sleep(5.5 * 10 * TURN_S)
         assert verifier.status().after_read == 6
         await trio.sleep(20)
-        with verifier._threads.budget.client():
+        with verifier._threads.budget.client_waiting():
             assert await verifier.verify(names) == ["good"]  # the turn is over
             began = trio.current_time()
             async with trio.open_nursery() as nursery:
@@ -189,7 +189,7 @@ async def test_a_corrupt_replica_is_bad_also_on_a_read_only_disk(
     disk.read_only = True
     async with running(store, tmp_path) as verifier:
         assert await verifier.verify([name]) == ["bad"]
-    assert store.have([name]) == [False]
+    assert store.has_chunks([name]) == [False]
 
 
 @pytest.mark.parametrize("cached", [False, True])
@@ -198,5 +198,5 @@ def test_verification_reads_the_disk_and_leaves_the_cache_as_it_was(
 ) -> None:
     (name,) = chunks(store, 1)
     disk.cached = cached
-    assert store.report(name) == "good"
+    assert store.verify_and_quarantine(name) == "good"
     assert (disk.from_disk, disk.cached) == (1, cached)

@@ -2,13 +2,13 @@
 
 from pathlib import Path
 
-from chunkd.protocol.chunk_format import PIECE_BYTES, name_chunk
+from chunkd.protocol.chunk_format import PIECE_BYTES, compute_id_and_hashes
 from chunkd.protocol.client import ChunkClient
 from tests.chunkd.daemon import soon
 
 
 async def put(client: ChunkClient, data: bytes, *, seen: int = 1) -> bytes:
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     await client.put(chunk_id, hashes, data, seen=seen, deadline=soon())
     return chunk_id
 

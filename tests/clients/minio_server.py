@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.programs import Programs
 from tests.seeded import random_bytes
 
@@ -15,7 +15,7 @@ ROOT, SECRET = "old-root", "old-secret"
 @pytest.fixture
 def minio(programs: Programs) -> Iterator[str]:
     """The URL of a MinIO that compresses and can encrypt. For `mc` it is `old`."""
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{free_loopback_ports(1)[0]}"
     programs.environ |= {
         "MINIO_UPDATE": "off",
         "MINIO_BROWSER": "off",

@@ -11,7 +11,7 @@ import pytest
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from cluster.errors import TrilithError
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.api.client.certificates import plain_certificates
 from tests.polling import block_until
 
@@ -33,7 +33,7 @@ def _running(folder, port, *line, region="us-east-1", prepare=lambda: None, ca=N
         with contextlib.suppress(TrilithError), S3Client(access, region=region) as client:
             client.call("PUT", "/ready").body()
         with contextlib.suppress(TrilithError), S3Client(access, region=region) as client:
-            return client.send("PUT", "/ready/x", b"1", {}).status == 200
+            return client.send_bytes("PUT", "/ready/x", b"1", {}).status == 200
 
     with (
         log.open("wb") as file,
@@ -55,7 +55,7 @@ def minio(folder, *, secure=False, **settings):
         certificate, mark, key = (folder / "both.pem").read_text().partition("-----BEGIN PRIVATE")
         (certificates / "public.crt").write_text(certificate)
         (certificates / "private.key").write_text(mark + key)
-    (port,) = free_ports(1)
+    (port,) = free_loopback_ports(1)
     variables = {
         "MINIO_ROOT_USER": ACCESS,
         "MINIO_ROOT_PASSWORD": SECRET,
@@ -72,7 +72,7 @@ def seaweedfs(folder):
     ]
     (folder / "s3.json").write_text(json.dumps({"identities": identities}))
     names = [f"-{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
-    ports = free_ports(len(names))
+    ports = free_loopback_ports(len(names))
     options = [
         *(f"{name}={port}" for name, port in zip(names, ports, strict=True)),
         *("-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false"),
@@ -83,7 +83,7 @@ def seaweedfs(folder):
 
 def garage(folder):
     """One node in Garage's usual region, `garage`."""
-    port, rpc_port = free_ports(2)
+    port, rpc_port = free_loopback_ports(2)
     (folder / "garage.toml").write_text(f"""
         metadata_dir = "{folder}/meta"
         data_dir = "{folder}/data"

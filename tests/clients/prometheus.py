@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from chaos.harness.local_cluster import LocalCluster
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.environments import program
 from tests.polling import block_until
 
@@ -46,8 +46,8 @@ class Prometheus:
 def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
     """Prometheus with the printed scrape configuration and alert rules. It listens on loopback. A second job, `root`,
     uses the root key. Alerts fire at once, without the `for` of their rules."""
-    scrape = cluster.command("metrics", "scrape-config", "--dir", str(cluster.folder)).stdout
-    (folder / "alerts.yaml").write_text(re.sub(r" +for: \w+\n", "", cluster.command("metrics", "alerts").stdout))
+    scrape = cluster.run_command("metrics", "scrape-config", "--dir", str(cluster.folder)).stdout
+    (folder / "alerts.yaml").write_text(re.sub(r" +for: \w+\n", "", cluster.run_command("metrics", "alerts").stdout))
     # The interval is also the timeout, and without a leader a scrape takes five seconds.
     every = "global: {scrape_interval: 8s, evaluation_interval: 2s}\nrule_files: [alerts.yaml]\n"
     key = cluster.access(operator=True)
@@ -63,7 +63,7 @@ def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
 @contextmanager
 def running(configuration: str, folder: Path) -> Iterator[Prometheus]:
     """Prometheus with any configuration, on loopback."""
-    [port] = free_ports(1)
+    [port] = free_loopback_ports(1)
     (folder / "prometheus.yaml").write_text(configuration)
     line = (
         program("prometheus"),

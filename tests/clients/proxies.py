@@ -17,12 +17,12 @@ from botocore.config import Config
 from botocore.credentials import Credentials
 
 from cluster.config import S3Config
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.environments import debian
 from tests.clients.scenarios.steps import new_name
 from tests.clients.store import Store, running_store
 from tests.folders import short_folder
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 
 REPOSITORY = Path(__file__).parents[2]
 CLIENT_ADDRESS = "127.0.0.9"
@@ -59,7 +59,7 @@ class Proxy:
 
     def connect(self, host: str) -> ssl.SSLSocket:
         context = ssl.create_default_context(cafile=self.folder / "fullchain.pem")
-        plain = socket.create_connection(("127.0.0.1", self.port), PATIENCE_S, (CLIENT_ADDRESS, 0))
+        plain = socket.create_connection(("127.0.0.1", self.port), TIMEOUT_S, (CLIENT_ADDRESS, 0))
         return context.wrap_socket(plain, server_hostname=host)
 
     def send(self, method: str, url: str, body: bytes | Iterable[bytes] = b"", headers: dict[str, str] | None = None):
@@ -132,7 +132,7 @@ def running_proxy(file: str, store: Store) -> Iterator[Proxy]:
     """The proxy of an example file."""
     with short_folder() as folder, socket.socket() as down, (folder / "trilith.log").open("ab") as log:
         down.bind(("127.0.0.1", 0))  # bound without listening, so that connections are refused
-        (port,) = free_ports(1)
+        (port,) = free_loopback_ports(1)
         make_certificate(folder)
         install(file, store, folder, port, down.getsockname()[1])
         if file.startswith("nginx"):

@@ -15,11 +15,11 @@ import msgspec
 
 from api.client.endpoint import Access
 from api.client.http import Client, decode
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster import identity
 from cluster.config import ApiConfig
 from cluster.errors import OutcomeUnknown, Unavailable
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.scenarios.steps import MIB
 from tests.folders import DISK, short_folder
 from tests.long_timeouts import patient
@@ -31,11 +31,11 @@ from tests.seeded import random_bytes
 def running_store(*, https: bool = True, **sections: Any) -> Iterator["Store"]:
     """A cluster with these sections of cluster.toml. It has an API for HTTP, and one for HTTPS as `localhost`."""
     with short_folder(DISK) as folder:
-        roles = Roles(patient(folder / "c"))
+        roles = ClusterProcesses(patient(folder / "c"))
         if https:
             identity.make_ca(tls := roles.folder / "tls", roles.config.cluster_id)
             identity.make_node_certificate(tls, "localhost")
-            port, admin_port = free_ports(2)
+            port, admin_port = free_loopback_ports(2)
             secure = ApiConfig(
                 name="api-2",
                 object_listen=f"127.0.0.1:{port}",
@@ -53,7 +53,7 @@ def running_store(*, https: bool = True, **sections: Any) -> Iterator["Store"]:
 class Store:
     """The cluster's endpoints, and the names of the processes that are down."""
 
-    roles: Roles
+    roles: ClusterProcesses
     down: list[str] = field(default_factory=list)
 
     @property

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 import trio
 
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.api.core.events.notifications.site import running_site
 from tests.clients.proxies import REPOSITORY, bucket, is_listening, proxied, running_proxy  # noqa: F401
 from tests.driver import Http
@@ -66,7 +66,7 @@ def test_nginx_shares_public_responses_and_no_others(proxy, bucket):  # noqa: F8
 
 
 async def test_the_webhook_purges_each_changed_object_even_if_the_cdn_fails_at_first():
-    (port,) = free_ports(1)
+    (port,) = free_loopback_ports(1)
     async with running_site() as site:
         cdn, added = site.inbox, await site.json("target", "add", "cdn", f"http://127.0.0.1:{port}/")
         settings = {"SITE_URL": "https://cdn.test/", "PURGE_URL": cdn.url, "PURGE_TOKEN": "t0"}

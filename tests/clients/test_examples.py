@@ -18,8 +18,8 @@ def bucket(programs: Programs, request: pytest.FixtureRequest) -> str:
     name = new_name("photos")
     endpoint, operator = (programs.store.roles.access(operator=each).endpoint for each in (False, True))
     programs.trilith("mb", name, "--endpoint", endpoint)
-    rights = ("--bucket", name + getattr(request, "param", ""), "--permissions", "read,write,delete,list")
-    user = json.loads(programs.trilith("user", "add", name, *rights, "--endpoint", operator, "--json"))
+    permissions = ("--bucket", name + getattr(request, "param", ""), "--permissions", "read,write,delete,list")
+    user = json.loads(programs.trilith("user", "add", name, *permissions, "--endpoint", operator, "--json"))
     programs.environ |= {
         "AWS_ENDPOINT_URL": endpoint,
         "AWS_ACCESS_KEY_ID": user["access_key"],

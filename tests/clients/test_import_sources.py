@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from api.cli.importing import s3_command
 from api.cli.main import main
 from api.client.endpoint import Access
-from api.client.s3 import S3Client, path_of
+from api.client.s3 import S3Client, s3_path
 from api.migration.importing import listing
 from api.migration.importing.settings import set_versioning
 from api.migration.importing.source import SourceClient
@@ -53,14 +53,14 @@ class Move:
         self.other, self.source, self.here, self._monkeypatch = other, source, here, monkeypatch
         self.exit_code = 0
         self.bucket, self.expected, self.versioned = new_name("move"), {}, False
-        source.call("PUT", path_of(self.bucket)).body()
+        source.call("PUT", s3_path(self.bucket)).body()
 
     def put(self, key, *parts, **headers):
         (put if len(parts) == 1 else put_parts)(self.source, self.bucket, key, *parts, **headers)
         self._add(key, hashlib.sha256(b"".join(parts)).hexdigest())
 
     def delete(self, key):
-        self.source.call("DELETE", path_of(self.bucket, key)).body()
+        self.source.call("DELETE", s3_path(self.bucket, key)).body()
         self._add(key, None) if self.versioned else self.expected.pop(key)
 
     def _add(self, key, digest):
@@ -88,7 +88,7 @@ class Move:
             lines.append(line)
             raise KeyboardInterrupt
 
-        self._monkeypatch.setattr(s3_command, "say", say)
+        self._monkeypatch.setattr(s3_command, "print_message", say)
         self.run("--follow")
         return lines[0]
 
@@ -96,12 +96,14 @@ class Move:
         """This cluster has exactly the expected versions, and another run copies nothing."""
 
         def digest(version):
-            path, query = path_of(self.bucket, version.key), {"versionId": version.version_id}
+            path, query = s3_path(self.bucket, version.key), {"versionId": version.version_id}
             return (
                 None if version.marker else hashlib.sha256(self.here.call("GET", path, query=query).body()).hexdigest()
             )
 
-        assert {key: list(map(digest, found)) for key, found in listing.keys(self.here, self.bucket)} == self.expected
+        assert {
+            key: list(map(digest, found)) for key, found in listing.list_keys_with_versions(self.here, self.bucket)
+        } == self.expected
         found, count = self.run(), sum(map(len, self.expected.values()))
         assert [found[name] for name in ("copied", "equal", "at_source", "present")] == [0, count, count, count]
 
@@ -138,7 +140,7 @@ def test_objects_are_copied_and_followed(move, monkeypatch, page_keys):
     found = move.run()
     assert (found["read_twice"], found["not_copied"]) == (0, [])
     move.check()
-    response = move.here.call("GET", path_of(move.bucket, "a"))
+    response = move.here.call("GET", s3_path(move.bucket, "a"))
     assert [response.headers[name] for name in ("x-amz-meta-name", "Content-Type")] == ["value", "text/css"]
     assert response.body() == b"a"
     move.put("large", random_bytes(10 * MIB))
@@ -168,8 +170,8 @@ def test_versions_are_copied_and_followed(move, monkeypatch, page_keys):
     move.check()
     for key in ("a", "photos/y/z", "z!"):
         move.put(key, b"newer")
-    original = listing.versions_of(move.source, move.bucket, "large")[0]
-    move.source.call("DELETE", path_of(move.bucket, "large"), query={"versionId": original.version_id}).body()
+    original = listing.list_key_versions(move.source, move.bucket, "large")[0]
+    move.source.call("DELETE", s3_path(move.bucket, "large"), query={"versionId": original.version_id}).body()
     del move.expected["large"][0]
     assert move.follow().startswith("all listed objects copied, but" if skips else "equal to the source")
     move.check()
@@ -195,17 +197,17 @@ def test_a_key_that_may_only_list_and_read_is_enough(move, monkeypatch):
     move.check()
 
 
-@pytest.mark.parametrize("rights", ["download", "public"])
-def test_minios_quota_is_copied_and_its_public_bucket_is_shown_as_public(move, monkeypatch, rights):
+@pytest.mark.parametrize("permissions", ["download", "public"])
+def test_minios_quota_is_copied_and_its_public_bucket_is_shown_as_public(move, monkeypatch, permissions):
     if move.other.name != "minio":
         pytest.skip("these are MinIO's settings")
     mc(move.other, "quota", "set", f"old/{move.bucket}", "--size", "1GiB")
-    mc(move.other, "anonymous", "set", rights, f"old/{move.bucket}")
+    mc(move.other, "anonymous", "set", permissions, f"old/{move.bucket}")
     assert move.run()["not_copied"] == []
     shown = CliRunner().invoke(main, ["bucket", "show", move.bucket, "--endpoint", move.here._access.endpoint]).output
     assert " of 1.0 GiB (0 %)\n" in shown
     assert "  access public-read\n" in shown
-    assert ("also public" in shown) == (rights == "public")
+    assert ("also public" in shown) == (permissions == "public")
 
 
 def test_temporary_keys_of_minio_are_enough(move, monkeypatch):
@@ -214,7 +216,7 @@ def test_temporary_keys_of_minio_are_enough(move, monkeypatch):
     move.put("a", b"1")
     with S3Client(move.other.access, service="sts") as sts:
         form = {"content-type": "application/x-www-form-urlencoded"}
-        answer = sts.send("POST", "/", b"Action=AssumeRole&Version=2011-06-15", {}, form).body().decode()
+        answer = sts.send_bytes("POST", "/", b"Action=AssumeRole&Version=2011-06-15", {}, form).body().decode()
     for variable, name in {
         "ACCESS_KEY_ID": "AccessKeyId",
         "SECRET_ACCESS_KEY": "SecretAccessKey",
@@ -233,4 +235,4 @@ def test_what_minio_does_without_a_setting_is_carried_over_or_named(move):
     assert ["'tmp/' from versioning" in line for line in found["not_copied"]] == [True]
     assert sum("leading slash" in line for line in found["differences"]) == 1
     asked = {"Origin": "https://app.example.com", "Access-Control-Request-Method": "PUT"}
-    assert move.here.headers("OPTIONS", path_of(move.bucket, "a"), headers=asked)["access-control-allow-origin"] == "*"
+    assert move.here.headers("OPTIONS", s3_path(move.bucket, "a"), headers=asked)["access-control-allow-origin"] == "*"

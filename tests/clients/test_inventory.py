@@ -14,7 +14,7 @@ from api.client.http import Client
 from api.client.inventory import find_inventory, inventory_path
 from api.client.names import Name
 from api.client.paths import object_path
-from chaos.bench.listings import key_of, load
+from chaos.bench.listings import create_filled_bucket, numbered_key
 from tests.api.core.inventory.site import configuration
 from tests.clients.environments import environment, program
 from tests.polling import block_until
@@ -27,7 +27,7 @@ OBJECTS = 20_000
 @pytest.mark.skipif(not shutil.which("duckdb"), reason="needs duckdb with httpfs on PATH; conda-forge has both")
 def test_a_report_that_is_made_under_writes_equals_a_snapshot(programs, store):
     access, roles = store.access, store.roles
-    trio.run(load, roles.config, "counted", OBJECTS)
+    trio.run(create_filled_bucket, roles.config, "counted", OBJECTS)
     with Client(access) as client:
         client.call("PUT", "/buckets/reports").body()
         client.send_json("PUT", object_path(Name("counted", 'a +,"ü\n%')), "content").body()
@@ -45,8 +45,8 @@ def test_a_report_that_is_made_under_writes_equals_a_snapshot(programs, store):
 
         def write():
             number = next(numbers) * 7919 % OBJECTS
-            client.call("DELETE", object_path(Name("counted", key_of(number, OBJECTS)))).body()
-            for key in (key_of(number - 1, OBJECTS), f"new/{number}"):
+            client.call("DELETE", object_path(Name("counted", numbered_key(number, OBJECTS)))).body()
+            for key in (numbered_key(number - 1, OBJECTS), f"new/{number}"):
                 client.send_json("PUT", object_path(Name("counted", key)), "changed").body()
             return find_inventory(client, "counted", "one").running is None
 
@@ -55,7 +55,7 @@ def test_a_report_that_is_made_under_writes_equals_a_snapshot(programs, store):
         roles.start("steward-1")
         block_until(write)
         manifest = find_inventory(client, "counted", "one").last.manifest
-        expected = [(one.key, one.size, one.etag) for one in listings.keys(client, Name(alias, ""))]
+        expected = [(one.key, one.size, one.etag) for one in listings.list_objects(client, Name(alias, ""))]
 
     example = re.search(
         r"```sql\n(.*?)ORDER BY", (Path(__file__).parents[2] / "docs/inventory.md").read_text(), re.DOTALL

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from api.cli.main import main
 from api.operator.minio.config.settings import ldap_settings
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from api.protocols.iam.ldap import directory, users
 from api.protocols.iam.ldap.directory import Directory
 from cluster.config import FILE_NAME, Config, S3Config, dump
@@ -94,7 +94,7 @@ def test_no_two_users_get_the_same_name(slapd):
 def test_minios_variables_and_its_folder_of_authorities_choose_the_protection(tmp_path, monkeypatch):
     def find(port, *switches):
         given = {"SERVER_ADDR": f"127.0.0.1:{port}"} | dict.fromkeys(switches, "on")
-        values = ldap_settings(Variables({f"MINIO_IDENTITY_LDAP_{name}": value for name, value in given.items()}))
+        values = ldap_settings(MinioVariables({f"MINIO_IDENTITY_LDAP_{name}": value for name, value in given.items()}))
         return directory_of(slapd, ca_file="", urls=values["ldap.urls"], tls=values["ldap.tls"] or "verified").find(
             "ann"
         )
@@ -127,12 +127,12 @@ def test_each_fault_of_the_settings_is_named(slapd):
     with pytest.raises(Refused, match="several users"):
         directory_of(slapd, user_filter="(sn=%s)").authenticate("x", PASSWORD)
     with pytest.raises(Unavailable, match="ou=typo"):
-        directory_of(slapd, group_bases=["ou=typo,dc=example,dc=com"]).check(plain[0])
+        directory_of(slapd, group_bases=["ou=typo,dc=example,dc=com"]).check_server(plain[0])
 
 
 @pytest.mark.parametrize("scheme", ["ldaps", "ldap"])
 def test_a_silent_server_is_given_up(slapd, scheme, monkeypatch):
-    monkeypatch.setattr(directory, "SILENCE_S", 1.0)
+    monkeypatch.setattr(directory, "SERVER_TIMEOUT_S", 1.0)
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(Unavailable):
         directory_of(slapd, urls=[f"{scheme}://127.0.0.1:{silent.getsockname()[1]}"]).find("ann")
 
@@ -145,7 +145,7 @@ def test_a_server_that_stalls_in_its_response_is_given_up(slapd, sent, monkeypat
             secure.sendall(sent)
             secure.recv(1000)
 
-    monkeypatch.setattr(directory, "SILENCE_S", 1.0)
+    monkeypatch.setattr(directory, "SERVER_TIMEOUT_S", 1.0)
     (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(slapd.folder / "server.pem")
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
         threads.submit(stall)
@@ -176,10 +176,10 @@ async def test_a_user_has_the_present_policies_of_all_groups(slapd):
 
 
 async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd, monkeypatch):
-    for name, seconds in (("RECHECK_S", 0), ("_LOOK_UP_S", 60)):
+    for name, seconds in (("RECHECK_S", 0), ("_LOOKUP_TIMEOUT_S", 60)):
         monkeypatch.setattr(users, name, seconds)
     monkeypatch.setattr("api.core.access.keyring.CACHE_S", 0)
-    monkeypatch.setattr("api.operator.status.ldap.FRESH_S", 0)
+    monkeypatch.setattr("api.operator.status.ldap.CACHE_S", 0)
     async with watched(ldap=slapd.config()) as w:
         cluster = w.cluster
         ann, bob = await client_of(cluster, "ann"), await client_of(cluster, "bob")
@@ -201,7 +201,7 @@ async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd
 
 
 async def test_a_removed_user_is_refused_after_the_clock_was_set_back(slapd, monkeypatch):
-    monkeypatch.setattr(users, "_LOOK_UP_S", 60)
+    monkeypatch.setattr(users, "_LOOKUP_TIMEOUT_S", 60)
     monkeypatch.setattr("api.core.access.keyring.CACHE_S", 0)
     async with running_cluster(chunkds=1, ldap=slapd.config()) as cluster:
         with monkeypatch.context() as ahead:

@@ -21,7 +21,7 @@ ATTACH, DETACH = "POST idp/ldap/policy/attach", "POST idp/ldap/policy/detach"
 
 @pytest.fixture
 def slapd(tmp_path, monkeypatch):
-    monkeypatch.setattr(users, "_LOOK_UP_S", 60)
+    monkeypatch.setattr(users, "_LOOKUP_TIMEOUT_S", 60)
     for name in ("encrypt", "decrypt"):
         monkeypatch.setattr(encryption, name, lambda _, data: data)
     with Slapd(tmp_path) as server:
@@ -63,7 +63,7 @@ async def test_policies_of_dns_take_effect_at_once_and_read_back(slapd):
         assert not await ann.may("PUT")
 
 
-async def test_nobody_gains_rights_by_a_key_or_by_a_new_name(slapd):
+async def test_nobody_gains_permissions_by_a_key_or_by_a_new_name(slapd):
     async with administered(slapd) as root:
         ann = Person(root.cluster)
         answer = await ann.call("POST", "/ldap", {"name": "ann", "password": PASSWORD})

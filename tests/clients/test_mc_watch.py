@@ -9,7 +9,7 @@ import pytest
 from tests.clients.programs import Client, Programs
 from tests.clients.scenarios.steps import new_name
 from tests.driver import Http
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 
 pytestmark = [pytest.mark.clients, pytest.mark.skipif(not shutil.which("mc"), reason="needs mc on PATH")]
 
@@ -21,7 +21,7 @@ def test_mc_watch_prints_the_changes_below_its_prefix(programs: Programs) -> Non
     mc("alias", "set", "new", access.endpoint, access.access_key, access.secret_key)
     mc("mb", f"new/{bucket}")
     with programs.popen(*line, "watch", "--json", "--prefix", "in/", f"new/{bucket}") as watching:
-        ending = threading.Timer(PATIENCE_S, watching.kill)  # otherwise a missing line is awaited for ever
+        ending = threading.Timer(TIMEOUT_S, watching.kill)  # otherwise a missing line is awaited for ever
         ending.start()
         try:
             block_until(lambda: b'"feed":true' in Http(access)("GET", f"/buckets/{bucket}/feed").body)

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.harness.processes import Roles
-from cluster.local.create import Shape
+from chaos.harness.processes import ClusterProcesses
+from cluster.local.create import ClusterOptions
 from tests.clients.environments import environment
 
 PROGRAM = """
@@ -50,9 +50,12 @@ def run(*command, **options) -> str:
 
 @pytest.mark.clients
 def test_generated_clients_work(tmp_path) -> None:
-    python, shape = environment("openapi"), Shape(members=1, apis=1)
+    python, shape = environment("openapi"), ClusterOptions(members=1, apis=1)
     (tmp_path / "generator.yaml").write_text("post_hooks: []")
-    with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder, Roles(Path(folder, "c"), shape) as roles:
+    with (
+        tempfile.TemporaryDirectory(prefix="trilith-test-") as folder,
+        ClusterProcesses(Path(folder, "c"), shape) as roles,
+    ):
         access, operator = roles.access(), roles.access(operator=True).endpoint
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         for name, url in (("rest", access.endpoint), ("operator", operator)):

@@ -7,8 +7,8 @@ from statistics import median
 import botocore.session
 import pytest
 
-from cluster.ports import free_ports
-from pytest_trilith import _running
+from cluster.ports import free_loopback_ports
+from pytest_trilith import _run_server
 from tests.clients.environments import environment
 from tests.clients.proxies import is_listening
 from tests.seeded import random_bytes
@@ -33,7 +33,7 @@ def test_the_plugin_starts_about_as_cheaply_as_moto(monkeypatch) -> None:
         return s3
 
     costs = {"moto": [], "plugin": [], "reset": []}
-    for port in free_ports(1 + STARTS):  # a start lasts until the first bucket exists
+    for port in free_loopback_ports(1 + STARTS):  # a start lasts until the first bucket exists
         began, line = time.monotonic(), [python, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(port)]
         with subprocess.Popen(line, stderr=subprocess.DEVNULL) as moto:
             try:
@@ -44,11 +44,11 @@ def test_the_plugin_starts_about_as_cheaply_as_moto(monkeypatch) -> None:
             finally:
                 moto.kill()
         began = time.monotonic()
-        with _running(like_minio=True) as server:
+        with _run_server(like_minio=True) as server:
             server.reset()
             with_bucket(server.endpoint, server.access_key, server.secret_key).close()
             costs["plugin"].append((time.monotonic() - began, cpu_s(server._process)))
-    with _running(like_minio=True) as server:
+    with _run_server(like_minio=True) as server:
         for _ in range(1 + RESETS):
             s3 = with_bucket(server.endpoint, server.access_key, server.secret_key)
             for number in range(20):

@@ -20,7 +20,7 @@ import pytest
 from api.cli.monitoring.commands import ALERTS
 from chaos.harness import clock_offset
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import CHUNK_BYTES
 from cluster.process import read_pid
 from tests.clients.environments import program
@@ -53,7 +53,7 @@ def prometheus(cluster: LocalCluster) -> Iterator[Prometheus]:
 
 def expressions(cluster: LocalCluster) -> dict[str, str]:
     """The expressions of the dashboard by panel and legend, for this cluster."""
-    panels = json.loads(cluster.command("metrics", "dashboard").stdout)["panels"]
+    panels = json.loads(cluster.run_command("metrics", "dashboard").stdout)["panels"]
     return {
         f"{panel['title']}: {target['legendFormat']}": target["expr"]
         .replace("$job", "trilith")
@@ -64,7 +64,7 @@ def expressions(cluster: LocalCluster) -> dict[str, str]:
 
 
 def test_each_panel_shows_data(cluster: LocalCluster, prometheus: Prometheus, tmp_path: Path) -> None:
-    cluster.command("backup", "add", str(tmp_path / "backup"), "--dir", str(cluster.folder))
+    cluster.run_command("backup", "add", str(tmp_path / "backup"), "--dir", str(cluster.folder))
     http = Http(cluster.access())
     waiting = expressions(cluster)
     assert len(waiting) > 30
@@ -130,11 +130,11 @@ def wait_firing(prometheus: Prometheus, *names: str, cause: Callable[[], object]
 @contextmanager
 def stopped(cluster: LocalCluster, name: str) -> Iterator[None]:
     """Without a node, which then starts with the present configuration."""
-    cluster.command("node", "stop", name, "--dir", str(cluster.folder))
+    cluster.run_command("node", "stop", name, "--dir", str(cluster.folder))
     try:
         yield
     finally:
-        cluster.command("node", "start", name, "--dir", str(cluster.folder))
+        cluster.run_command("node", "start", name, "--dir", str(cluster.folder))
 
 
 def test_a_certificate_for_one_day_raises_an_alert(cluster: LocalCluster, prometheus: Prometheus) -> None:
@@ -160,23 +160,23 @@ def test_a_low_limit_of_open_files_raises_an_alert(cluster: LocalCluster, promet
 
 
 def test_a_disk_at_its_capacity_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
-    block_until(cluster.all_up, logs=cluster.logs)
+    block_until(cluster.are_all_nodes_up, logs=cluster.log_tails)
     assert Http(cluster.access())("PUT", "/objects/large", random_bytes(3 * CHUNK_BYTES)).status == 201
     cluster.set_limits(disk_reserve_bytes=0)  # so that the command accepts a small capacity
     change = ("node", "set", "chunk-3", "--dir", str(cluster.folder), "--capacity")
-    cluster.command(*change, str(2 * CHUNK_BYTES))
+    cluster.run_command(*change, str(2 * CHUNK_BYTES))
     try:
         prometheus.wait_for('trilith_disk_free_bytes{disk="chunk-3"} == 0')
         for name in ("TrilithDiskFull", "TrilithSpaceRunsOut"):
             prometheus.wait_for(f'ALERTS{{alertname="{name}", disk="chunk-3", alertstate="firing"}}')
     finally:
-        cluster.command(*change, "0")
-    block_until(lambda: cluster.status()["state"] == "ok", logs=cluster.logs)
+        cluster.run_command(*change, "0")
+    block_until(lambda: cluster.status()["state"] == "ok", logs=cluster.log_tails)
 
 
 def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
     http, data = Http(cluster.access()), random_bytes(300_000)
-    block_until(cluster.all_up, logs=cluster.logs)
+    block_until(cluster.are_all_nodes_up, logs=cluster.log_tails)
     assert http("PUT", "/objects/corrupt", data).status == 201
 
     def corrupt_and_read() -> None:
@@ -196,18 +196,18 @@ def test_a_member_that_hangs_raises_alerts(cluster: LocalCluster, prometheus: Pr
         with ThreadPoolExecutor(16) as pool:
             list(pool.map(lambda _: http("GET", "/objects/a"), range(16)))
 
-    cluster.signal("meta-1", signal.SIGSTOP)
+    cluster.send_signal("meta-1", signal.SIGSTOP)
     try:
         wait_firing(prometheus, "MemberDown", "Unavailable", "StatusUnknown", "Errors", "Slow", cause=read)
     finally:
-        cluster.signal("meta-1", signal.SIGCONT)
+        cluster.send_signal("meta-1", signal.SIGCONT)
 
 
 def test_a_member_that_lacks_space_and_restarts_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
     cluster.set_limits(free_bytes_min=1 << 60)
     [(_, term)] = prometheus.wait_for("max(trilith_leader_term)")
     for _ in range(6):
-        cluster.signal("meta-1")
+        cluster.send_signal("meta-1")
         [(_, term)] = prometheus.wait_for(f'trilith_leader_term{{job="trilith"}} > {term}')
     wait_firing(prometheus, "LeaderChanges", "MemberUnhealthy")
 
@@ -249,16 +249,16 @@ def test_a_filling_disk_and_a_late_clock_of_a_member_raise_alerts(
 
         wait_firing(prometheus, "MemberSpaceRunsOut", cause=fill)
 
-    follower = next(node.name for node in cluster.config.member if node.name != cluster.leader())
-    cluster.command("node", "stop", follower, "--dir", str(cluster.folder))
-    clock_offset.Offset(cluster.folder / "offset").set(-60)
-    roles = Roles(cluster.folder)
+    follower = next(node.name for node in cluster.config.member if node.name != cluster.wait_for_leader())
+    cluster.run_command("node", "stop", follower, "--dir", str(cluster.folder))
+    clock_offset.ClockOffset(cluster.folder / "offset").set(-60)
+    roles = ClusterProcesses(cluster.folder)
     try:
-        roles.start(follower, wrap=clock_offset.command(cluster.folder / "offset"))
+        roles.start(follower, wrap=clock_offset.clock_offset_command(cluster.folder / "offset"))
         prometheus.wait_for('ALERTS{alertname="TrilithClocksDiffer", alertstate="firing"}')
         prometheus.wait_for("abs(trilith_member_clock_skew_seconds) > 50")
     finally:
-        roles.end()
+        roles.stop_all()
 
 
 HEALTHY = {

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from api.cli.commands import LISTED
+from api.cli.commands import LISTED_COMMANDS
 from tests.api.cli.listed import listed_commands, listed_options
 from tests.clients.environments import FOLDER, environment
 
@@ -34,7 +34,7 @@ def site(tmp_path_factory):
 
 
 def test_the_site_has_every_page_and_the_help_of_every_option(site):
-    assert len([*site.rglob("index.html")]) == len([*(ROOT / "docs").rglob("*.md")]) + len(LISTED) + 1
+    assert len([*site.rglob("index.html")]) == len([*(ROOT / "docs").rglob("*.md")]) + len(LISTED_COMMANDS) + 1
     for name, command in listed_commands().items():
         page = (site / "cli" / name.split()[0] / "index.html").read_text()
         section = page.partition(f'id="trilith-{name.replace(" ", "-")}"')[2].partition("<h2")[0]

@@ -14,7 +14,7 @@ from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.kms import problems, vault_state
 from api.core.kms import vault as client
-from api.core.kms.material import VaultNotes
+from api.core.kms.material import VaultSharedState
 from api.core.kms.service import KeyService
 from api.runtime.outbound.tls import tls_context
 from api.steward.rewrapping import Rewrapping
@@ -25,7 +25,7 @@ from tests.api.core.kms.keyed_cluster import Keyed, get, put, under
 from tests.api.host.backup.site import running_site
 from tests.api.whole_cluster import refused, running_cluster
 from tests.clients.brokers.servers import Server
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 pytestmark = [
     pytest.mark.clients,
@@ -137,7 +137,7 @@ def vault(tmp_path):
 
 @pytest.fixture(autouse=True)
 def _probe_each_time(monkeypatch):
-    for name in ("FRESH_S", "FAILED_FRESH_S"):
+    for name in ("PROBE_CACHE_S", "FAILED_PROBE_CACHE_S"):
         monkeypatch.setattr(problems, name, 0)
 
 
@@ -192,7 +192,7 @@ async def test_a_token_is_renewed_or_replaced_and_a_role_logs_in_again(vault: Va
         assert await put(keyed.root, "k", under("pay")) == ""
         assert "credentials are not allowed to rotate" in (await keyed.done("POST", "/kms/pay/rotate"))["warning"]
         assert "last_renewal" not in vault.call("auth/token/lookup", {"token": token})["data"]
-        await Rewrapping(apps.meta, apps.keys, cluster.config.timings).renew()
+        await Rewrapping(apps.meta, apps.keys, cluster.config.timings).renew_vault_tokens()
         assert "last_renewal" in vault.call("auth/token/lookup", {"token": token})["data"]
         vault.call("auth/token/revoke", {"token": token})
         assert await get(keyed.root, "k") == UNAVAILABLE
@@ -245,7 +245,7 @@ async def test_an_ended_secret_id_costs_one_login_of_all_processes_and_a_new_one
 
             async def read(process):
                 try:
-                    await process.unwrap(encryption, Call(Principal("r", "root"), trio.current_time() + PATIENCE_S, ""))
+                    await process.unwrap(encryption, Call(Principal("r", "root"), trio.current_time() + TIMEOUT_S, ""))
                 except Unavailable as error:
                     failures.append(error.message)
 
@@ -291,8 +291,10 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
             vault.call("transit/keys/pay")
         if loss.endswith("sample"):  # as an earlier release has stored the key
             meta = MetaCalls(apps.meta, timings)
-            await vault_state._store(meta, apps.sealer, (await meta.read(GetNamedKey("pay"))).key, VaultNotes())
-            await Rewrapping(apps.meta, apps.keys, timings).sample()
+            await vault_state._store_shared_state(
+                meta, apps.sealer, (await meta.read(GetNamedKey("pay"))).key, VaultSharedState()
+            )
+            await Rewrapping(apps.meta, apps.keys, timings).add_missing_samples()
 
         assert (await findings(keyed)).startswith("degraded: the key pay cannot be used: the Vault key 'pay' does not")
         assert (await get(keyed.root, "pay"), await get(keyed.root, "other")) == (UNUSABLE, "")
@@ -313,7 +315,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
         assert (await keyed.check())[0] == 5
 
 
-async def test_nothing_makes_a_deleted_key_anew(vault):
+async def test_nothing_makes_a_deleted_key_again(vault):
     vault.call(
         "transit/keys/pay/config", {"exportable": True, "allow_plaintext_backup": True, "deletion_allowed": True}
     )
@@ -331,7 +333,7 @@ async def test_nothing_makes_a_deleted_key_anew(vault):
 
 
 async def test_a_rotation_that_cannot_end_says_why(vault, monkeypatch):
-    monkeypatch.setattr("api.cli.users.kms._ASK_S", 0)
+    monkeypatch.setattr("api.cli.users.kms._USABILITY_CHECK_S", 0)
     async with running_cluster() as cluster:
         keyed = Keyed(cluster)
         await keyed.add("pay", vault=vault.access(vault.token("rotate")))
@@ -355,7 +357,7 @@ async def test_the_status_announces_the_end_of_credentials(vault):
             await keyed.done("PUT", "/kms/pay", {"vault": {"secret": vault.token("use", **settings)}})
             assert (await findings(keyed)).startswith(expected)
         vault.call("sys/auth/token/tune", {"max_lease_ttl": "1h", "default_lease_ttl": "1h"})
-        await Rewrapping(cluster.apps.meta, cluster.apps.keys, cluster.config.timings).renew()
+        await Rewrapping(cluster.apps.meta, cluster.apps.keys, cluster.config.timings).renew_vault_tokens()
         assert (await findings(keyed)).startswith(f"degraded: {ends} 20")
         assert ends in (await keyed.trilith("kms", "list")).stdout
 

@@ -18,10 +18,10 @@ from cluster.config import (
     StewardConfig,
     TcpAddress,
     UnixAddress,
-    address,
     dump,
     invalid,
     load,
+    parse_address,
 )
 from cluster.errors import Refused
 from cluster.limits import MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
@@ -162,9 +162,9 @@ def test_nodes_are_found_by_name() -> None:
         "api-1",
         "steward-1",
     ]
-    assert made.role("node-2") is made.chunkd[1]
+    assert made.node_named("node-2") is made.chunkd[1]
     with pytest.raises(Refused, match="the nodes are: meta-1"):
-        made.role("meta-9")
+        made.node_named("meta-9")
 
 
 def test_a_file_from_before_there_were_stewards_is_read(tmp_path: Path) -> None:
@@ -177,7 +177,7 @@ def test_relative_paths_are_relative_to_the_file(tmp_path: Path) -> None:
     received = load(written(tmp_path, dump(config())))
     assert received.path("disk-1") == tmp_path / "disk-1"
     assert received.path("/abs") == Path("/abs")
-    assert address("unix:run/x", str(tmp_path)) == UnixAddress(f"{tmp_path}/run/x")
+    assert parse_address("unix:run/x", str(tmp_path)) == UnixAddress(f"{tmp_path}/run/x")
 
 
 @pytest.mark.parametrize(
@@ -190,8 +190,8 @@ def test_relative_paths_are_relative_to_the_file(tmp_path: Path) -> None:
     ],
 )
 def test_addresses_are_read_and_written(text: str, expected: object) -> None:
-    assert address(text) == expected
-    assert str(address(text)) == text
+    assert parse_address(text) == expected
+    assert str(parse_address(text)) == text
 
 
 @pytest.mark.parametrize(
@@ -199,16 +199,16 @@ def test_addresses_are_read_and_written(text: str, expected: object) -> None:
 )
 def test_a_bad_address_is_refused(text: str) -> None:
     with pytest.raises(Refused) as caught:
-        address(text)
+        parse_address(text)
     assert caught.value.code == "BadAddress"
 
 
 def test_a_socket_path_that_the_kernel_cannot_take_is_refused_with_its_length() -> None:
-    assert address("unix:/" + "x" * (UNIX_PATH_BYTES_MAX - 1)) is not None
+    assert parse_address("unix:/" + "x" * (UNIX_PATH_BYTES_MAX - 1)) is not None
     with pytest.raises(Refused, match="108 bytes long; the limit is 107"):
-        address("unix:/" + "x" * UNIX_PATH_BYTES_MAX)
+        parse_address("unix:/" + "x" * UNIX_PATH_BYTES_MAX)
     with pytest.raises(Refused, match="109 bytes"):
-        address("unix:" + "ä" * 52, "/" + "y" * 3)
+        parse_address("unix:" + "ä" * 52, "/" + "y" * 3)
 
 
 @pytest.mark.parametrize(
@@ -225,12 +225,12 @@ def test_s3_settings_that_no_client_can_use_are_refused(section: S3Config, word:
     assert word in reason
 
 
-def test_former_names_of_keys_are_read(tmp_path: Path) -> None:
-    former = {"limits": {"room_bytes": 1 << 20, "copy_bytes_per_s": 5, "upload_laggards_max": 9}}
-    former["timings"] = {"walk_every_s": 7.0, "slow_copy_s": 8.0, "late_holders_s": 9.0}
+def test_previous_names_of_keys_are_read(tmp_path: Path) -> None:
+    previous = {"limits": {"room_bytes": 1 << 20, "copy_bytes_per_s": 5, "upload_laggards_max": 9}}
+    previous["timings"] = {"walk_every_s": 7.0, "slow_copy_s": 8.0, "late_holders_s": 9.0}
     text = dump(config()) + "".join(
         f"[{section}]\n" + "".join(f"{key} = {value}\n" for key, value in values.items())
-        for section, values in former.items()
+        for section, values in previous.items()
     )
     read = load(written(tmp_path, text))
     assert read.limits == Limits(preallocate_bytes=1 << 20, snapshot_bytes_per_s=5, upload_stragglers_max=9)

@@ -18,6 +18,7 @@ from cluster.identity import (
     import_cluster_key,
     import_credentials,
     load_identity,
+    load_tls_identity,
     make_ca,
     make_cluster_key,
     make_credentials,
@@ -26,10 +27,9 @@ from cluster.identity import (
     peer_name,
     read_cluster_key,
     read_credentials,
-    tls_identity,
 )
 from cluster.rpc.frames import HELLO_BYTES_MAX, PROTOCOL_VERSION, Kind, decode_error, encode
-from cluster.rpc.handshake import Hello, client_handshake, receive_frame, refusal
+from cluster.rpc.handshake import Hello, client_handshake, hello_refusal, receive_frame
 from cluster.rpc.server import Channel, Service, TransferPool
 from cluster.rpc.sockets import dial, open_listener
 from cluster.rpc.streams import Connection
@@ -71,12 +71,12 @@ async def test_a_hello_that_does_not_match_is_refused_with_the_reason(hello: Hel
 
 def test_a_matching_hello_is_accepted_also_from_a_newer_node() -> None:
     me = NodeIdentity(CLUSTER, "server")
-    assert refusal(HELLO, "test", me, None) is None
-    assert refusal(changed(protocol_max=99), "test", me, "client") is None
+    assert hello_refusal(HELLO, "test", me, None) is None
+    assert hello_refusal(changed(protocol_max=99), "test", me, "client") is None
 
 
 def test_a_name_that_the_certificate_does_not_have_is_refused() -> None:
-    refused = refusal(HELLO, "test", NodeIdentity(CLUSTER, "server"), "another")
+    refused = hello_refusal(HELLO, "test", NodeIdentity(CLUSTER, "server"), "another")
     assert refused is not None
     assert refused.code == "WrongName"
 
@@ -175,19 +175,19 @@ def test_replaced_certificates_are_used_once_they_fit_together(capsys: pytest.Ca
     with short_folder() as folder:
         make_ca(folder, CLUSTER)
         make_node_certificate(folder, "node")
-        first = tls_identity(folder, CLUSTER, "node")
-        assert first.renewed() is first
+        first = load_tls_identity(folder, CLUSTER, "node")
+        assert first.with_current_keys() is first
         old_key = (folder / "node.key").read_bytes()
         make_node_certificate(folder, "node", renew=True)
         new_key = (folder / "node.key").read_bytes()
         (folder / "node.key").write_bytes(old_key)
-        assert first.renewed() is first
+        assert first.with_current_keys() is first
         assert "certificate_not_renewed" in capsys.readouterr().err
         (folder / "node.key").write_bytes(new_key)
-        second = first.renewed()
+        second = first.with_current_keys()
         assert second.server_context not in (None, first.server_context)
         assert second.client_context not in (None, first.client_context)
-        assert first.renewed().server_context is second.server_context
+        assert first.with_current_keys().server_context is second.server_context
 
 
 async def test_a_server_with_another_name_than_dialled_is_refused() -> None:
@@ -219,7 +219,7 @@ async def test_the_role_of_a_peer_is_that_of_its_certificate(
         if transport == "tls":
             name = f"client-{certified}0"
             make_node_certificate(Path(tls_folder().name), name, certified)
-            me = tls_identity(Path(tls_folder().name), CLUSTER, name)
+            me = load_tls_identity(Path(tls_folder().name), CLUSTER, name)
         channel = Channel(pair.address, "server", "test", replace(me, role=stated), pair.limits, pair.timings)
         pair.nursery.start_soon(channel.run)
         await channel.wait_connected()
@@ -273,14 +273,14 @@ def test_only_host_labels_get_certificates(name: str) -> None:
 def test_missing_keys_and_keys_that_others_can_read_are_refused() -> None:
     with short_folder() as folder:
         with pytest.raises(Refused, match="cannot be used"):
-            tls_identity(folder, CLUSTER, "n1")
+            load_tls_identity(folder, CLUSTER, "n1")
         with pytest.raises(Refused, match=r"ca\.pem"):
             make_node_certificate(folder, "n1")
         make_ca(folder, CLUSTER)
         make_node_certificate(folder, "n1")
         (folder / "n1.key").chmod(0o640)
         with pytest.raises(Refused, match="0600"):
-            tls_identity(folder, CLUSTER, "n1")
+            load_tls_identity(folder, CLUSTER, "n1")
 
 
 def test_an_identity_needs_tls_files_only_if_a_node_uses_tcp() -> None:

@@ -11,8 +11,17 @@ import trio
 
 from cluster import idle
 from cluster.config import FILE_NAME, Identity
-from cluster.idle import DOZE_S, DRIFT_SHARE_MAX, TICK_S, allow_idling, doze, is_idle, note_activity, tick
-from cluster.process import keep_mapped_pages
+from cluster.idle import (
+    DRIFT_SHARE_MAX,
+    IDLE_CHECK_INTERVAL_S,
+    TICK_S,
+    allow_idling,
+    is_idle,
+    record_activity,
+    sleep_until_poll,
+    sleep_while_idle,
+)
+from cluster.process import set_database_pages_locked
 
 
 @pytest.fixture
@@ -40,21 +49,21 @@ async def duration(pause, seconds):
     return trio.current_time() - began
 
 
-@pytest.mark.parametrize(("pause", "idle_s"), [(tick, TICK_S), (doze, DOZE_S)])
+@pytest.mark.parametrize(("pause", "idle_s"), [(sleep_until_poll, TICK_S), (sleep_while_idle, IDLE_CHECK_INTERVAL_S)])
 async def test_only_the_short_pauses_of_an_idle_process_are_extended(autojump_clock, idling, pause, idle_s):
     async with idling():
         await pause(0.5)
         assert await duration(pause, 0.5) == idle_s
         assert await duration(pause, 45) == 45
-        note_activity()
+        record_activity()
         assert await duration(pause, 0.5) == 0.5
 
 
-@pytest.mark.parametrize("pause", [tick, doze])
+@pytest.mark.parametrize("pause", [sleep_until_poll, sleep_while_idle])
 async def test_activity_ends_a_pause_at_once(autojump_clock, idling, pause):
     async def act():
         await trio.sleep(0.75)
-        note_activity()
+        record_activity()
 
     async with idling() as nursery:
         nursery.start_soon(act)
@@ -65,31 +74,31 @@ async def test_an_idle_process_sleeps_until_midnight_or_use(autojump_clock, idli
     monkeypatch.setattr(idle.time, "time", lambda: 86_000 + trio.current_time())
     async with idling():
         assert not idle.is_asleep()
-        await trio.sleep(idle.AWAKE_S)
+        await trio.sleep(idle.SLEEP_AFTER_S)
         assert idle.is_asleep()
         await idle.wait_awake()
-        assert 400 <= trio.current_time() <= 400 + DOZE_S
-        await trio.sleep(idle.NIGHT_S + TICK_S)
+        assert 400 <= trio.current_time() <= 400 + IDLE_CHECK_INTERVAL_S
+        await trio.sleep(idle.AWAKE_AFTER_MIDNIGHT_S + TICK_S)
         assert idle.is_asleep()
-        note_activity()
+        record_activity()
         assert idle.is_asleep()
-        idle.note_use()
+        idle.record_drive_use()
         assert not idle.is_asleep()
 
 
 async def test_a_changed_configuration_is_activity(autojump_clock, idling, tmp_path):
     async with idling():
         (tmp_path / FILE_NAME).touch()
-        assert await duration(doze, 0.5) < TICK_S
+        assert await duration(sleep_while_idle, 0.5) < TICK_S
 
 
 async def test_a_jump_of_the_clock_is_activity(autojump_clock, idling):
     async with idling():
         idle.time.time = lambda: trio.current_time() + 3600
-        assert await duration(doze, 0.5) < TICK_S
+        assert await duration(sleep_while_idle, 0.5) < TICK_S
 
 
-@pytest.mark.parametrize("pause", [tick, doze])
+@pytest.mark.parametrize("pause", [sleep_until_poll, sleep_while_idle])
 @pytest.mark.parametrize("phase_s", [0.1, 0.45, 0.7])
 @pytest.mark.parametrize(("interval_s", "grid_s"), [(0.5, 0.5), (1, 1), (5, 1)])
 async def test_the_polls_of_an_active_process_drift_together(
@@ -99,7 +108,7 @@ async def test_the_polls_of_an_active_process_drift_together(
         autojump_clock.jump(phase_s)
         for _ in range(5):
             autojump_clock.jump(0.02)
-            note_activity()
+            record_activity()
             assert round(abs(await duration(pause, interval_s) / interval_s - 1), 6) <= DRIFT_SHARE_MAX
         assert round(trio.current_time(), 6) % grid_s == 0
 
@@ -114,12 +123,12 @@ def test_a_sleeping_member_keeps_only_the_pages_that_it_reads(tmp_path):
                 rows.put(b"%d" % number, bytes(3000))
         with database.begin() as rows:
             assert len(list(rows.cursor())) == 500
-        keep_mapped_pages(True)
+        set_database_pages_locked(True)
         try:
             before = locked_kib()
             with database.begin() as rows:
                 rows.get(b"7")
             assert before == 0 < locked_kib()
         finally:
-            keep_mapped_pages(False)
+            set_database_pages_locked(False)
         assert locked_kib() == 0

@@ -6,13 +6,13 @@ import sys
 
 import pytest
 
-from cluster.installed import ProgramReplaced, guard_imports, is_replaced, note_packages
+from cluster.installed import VersionReplaced, guard_imports, is_version_replaced, record_packages
 
 
 @pytest.mark.parametrize("install", [os.unlink, lambda file: os.utime(file, (1, 1))])
 def test_a_late_import_from_a_replaced_package_restarts_the_process(tmp_path, monkeypatch, install):
     def restart():
-        raise ProgramReplaced
+        raise VersionReplaced
 
     (package := tmp_path / tmp_path.name).mkdir()
     for name in ("__init__", "early", "late"):
@@ -23,7 +23,7 @@ def test_a_late_import_from_a_replaced_package_restarts_the_process(tmp_path, mo
     importlib.import_module(f"{package.name}.early")
     install(package / "__init__.py")
     importlib.import_module(f"{package.name}.early")
-    with pytest.raises(ProgramReplaced):
+    with pytest.raises(VersionReplaced):
         importlib.import_module(f"{package.name}.late")
 
 
@@ -33,7 +33,7 @@ def test_a_fork_keeps_what_its_parent_knows_of_the_packages(tmp_path, monkeypatc
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
     guard_imports(sys.exit)
     importlib.import_module(module.stem)
-    note_packages()
+    record_packages()
     os.utime(module, (1, 1))
     guard_imports(sys.exit)
-    assert is_replaced()
+    assert is_version_replaced()

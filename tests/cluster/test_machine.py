@@ -54,4 +54,4 @@ def test_the_lowest_limit_of_the_own_cgroup_and_its_ancestors_counts(tmp_path, m
         file.write_text(f"{content}\n")
     monkeypatch.setattr(machine, "_PROCESS", tmp_path)
     monkeypatch.setattr(os, "process_cpu_count", lambda: 8)
-    assert (machine.memory_limit(), machine.cores()) == (limit, cores)
+    assert (machine.memory_limit(), machine.available_cores()) == (limit, cores)

@@ -6,7 +6,7 @@ import pytest
 
 from cluster import machine
 from cluster.limits import GIB, MIB, Limits
-from cluster.memory import ROLES_VARIABLE, MemoryBudget, needed_bytes, rest_bytes
+from cluster.memory import ROLES_VARIABLE, MemoryBudget, idle_bytes, minimum_limit_bytes
 
 
 def roles(members=1, disks=1, apis=1):
@@ -16,23 +16,23 @@ def roles(members=1, disks=1, apis=1):
 def budget_of(monkeypatch, role, limit, host):
     monkeypatch.setattr(machine, "memory_limit", lambda: limit)
     monkeypatch.setenv(ROLES_VARIABLE, " ".join(host))
-    (budget := MemoryBudget()).adopt(role)
+    (budget := MemoryBudget()).configure_for_role(role)
     return budget
 
 
 @pytest.mark.parametrize("host", [roles(), roles(3, 4), roles(1, 12, 8)])
 def test_the_parts_of_all_processes_fit_the_limit(monkeypatch, host):
-    limit = needed_bytes(host)
+    limit = minimum_limit_bytes(host)
     parts = [budget_of(monkeypatch, role, limit, host).own_bytes for role in host]
     assert min(parts) > 0
-    assert rest_bytes(host) + sum(parts) < limit
+    assert idle_bytes(host) + sum(parts) < limit
 
 
 @pytest.mark.parametrize("limit", [None, 4 * GIB])
 def test_enough_memory_shrinks_nothing(monkeypatch, limit):
     budget = budget_of(monkeypatch, "api", limit, roles())
     assert budget.transfer_memory_bytes_max(Limits()) == budget.stalled_bytes_max(Limits()) == 256 * MIB
-    assert (budget.connections_max(Limits()), budget.socket_bytes(100)) == (4096, None)
+    assert (budget.connections_max(Limits()), budget.socket_buffer_bytes(100)) == (4096, None)
 
 
 def test_a_setting_wins_also_if_it_is_the_full_size(monkeypatch):
@@ -48,4 +48,4 @@ def test_the_manual_has_the_lowest_limits():
         "on four drives": roles(3, 4),
         "on one machine": roles(3, 3),
     }.items():
-        assert f"{layout} | {needed_bytes(host) // MIB} MiB |" in page
+        assert f"{layout} | {minimum_limit_bytes(host) // MIB} MiB |" in page

@@ -12,7 +12,7 @@ def test_after_a_slow_lookup_nobody_waits_and_a_new_address_still_arrives(monkey
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [((answers.get(), 0),)])
     monkeypatch.setattr(names, "SLOW_S", 0.0)
     answers.put("10.0.0.1")
-    assert names.addresses_of("slow.test") == names.addresses_of("slow.test") == ["10.0.0.1"]
-    monkeypatch.setattr(names, "AGAIN_S", float("inf"))
+    assert names.resolve_host("slow.test") == names.resolve_host("slow.test") == ["10.0.0.1"]
+    monkeypatch.setattr(names, "REFRESH_INTERVAL_S", float("inf"))
     answers.put("10.0.0.2")
-    block_until(lambda: names.addresses_of("slow.test") == ["10.0.0.2"])
+    block_until(lambda: names.resolve_host("slow.test") == ["10.0.0.2"])

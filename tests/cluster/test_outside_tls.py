@@ -11,7 +11,7 @@ import trio
 from api.client.endpoint import Access
 from api.client.http import Client
 from api.protocols.iam.sts.web_identity import fetch
-from api.runtime.server.audit_log import _post
+from api.runtime.server.audit_log import _post_to_webhook
 from cluster.errors import Unavailable
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.outside_server import VARIABLES, server
@@ -29,13 +29,13 @@ def fetch_keys(url):
 
 
 def post_audit_lines(url):
-    trio.run(_post, url, b"{}\n")
+    trio.run(_post_to_webhook, url, b"{}\n")
 
 
 def export_a_span(url):
     program = (
         "from cluster.tracing.exporter import SpanExporter; exporter = SpanExporter({}, 1, joins=False); "
-        "exporter.end(exporter.begin('01', 'GET', ()), '01', '', 200, ''); input()"
+        "exporter.end_request_span(exporter.begin_request_span('01', 'GET', ()), '01', '', 200, ''); input()"
     )
     environment = os.environ | {"OTEL_EXPORTER_OTLP_ENDPOINT": url, "OTEL_BSP_SCHEDULE_DELAY": "10"}
     root = Path(__file__).parents[2]

@@ -10,16 +10,16 @@ from cluster.config import ApiConfig, TcpAddress, UnixAddress
 from cluster.errors import Refused
 from cluster.limits import HOST_DISKS_MAX
 from cluster.ports import (
-    HOST_PORT,
-    HOST_PORTS,
+    FIRST_NODE_PORT,
     INVITATION_PORT,
-    free_ports,
-    host_ports,
-    is_taken,
+    NODE_PORT_COUNT,
+    free_loopback_ports,
+    free_node_ports,
+    is_address_in_use,
     join_listen,
-    listen_address,
-    reachable,
+    local_dial_address,
     reserved_ports,
+    resolve_listen_address,
 )
 from tests.ports import own_address
 
@@ -62,7 +62,7 @@ def test_port_in_use_is_refused_also_where_it_could_be_shared() -> None:
 
 
 def test_both_listeners_on_one_port_are_refused() -> None:
-    [number] = free_ports(1)
+    [number] = free_loopback_ports(1)
     listen = f"127.0.0.1:{number}"
     with (
         pytest.raises(Refused) as raised,
@@ -98,7 +98,7 @@ def test_address_of_another_machine_cannot_be_listened_on() -> None:
 
 
 def test_free_ports_are_out_of_reach_of_outgoing_connections() -> None:
-    ports = free_ports(20)
+    ports = free_loopback_ports(20)
     assert len(set(ports)) == 20
     lowest_outgoing = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     assert lowest_outgoing < 11_000 or max(ports) < lowest_outgoing
@@ -118,7 +118,7 @@ def test_free_ports_are_out_of_reach_of_outgoing_connections() -> None:
     ],
 )
 def test_wildcard_is_dialled_as_loopback(listen: str, dial: str) -> None:
-    assert reachable(listen) == dial
+    assert local_dial_address(listen) == dial
 
 
 def test_brackets_are_for_ipv6() -> None:
@@ -132,9 +132,9 @@ def test_an_address_is_taken_while_a_process_listens_there(tmp_path: Path) -> No
         places = (TcpAddress("127.0.0.1", tcp.getsockname()[1]), UnixAddress(str(tmp_path / "s")))
         tcp.listen()
         unix.listen()
-        assert [is_taken(place) for place in places] == [True, True]
-    assert [is_taken(place) for place in places] == [False, False]
-    assert not is_taken(TcpAddress("192.0.2.7", 7001))
+        assert [is_address_in_use(place) for place in places] == [True, True]
+    assert [is_address_in_use(place) for place in places] == [False, False]
+    assert not is_address_in_use(TcpAddress("192.0.2.7", 7001))
 
 
 def test_localhost_is_an_ipv4_address_if_there_is_one(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,24 +142,24 @@ def test_localhost_is_an_ipv4_address_if_there_is_one(monkeypatch: pytest.Monkey
     six = (socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("::1", 9000, 0, 0))
     four = (socket.AF_INET, socket.SOCK_STREAM, 6, "", ("127.0.0.1", 9000))
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_kwargs: [six, four])
-    assert listen_address("localhost", 9000)[3] == ("127.0.0.1", 9000)
-    assert listen_address("node-1", 9000)[3] == ("::1", 9000, 0, 0)
+    assert resolve_listen_address("localhost", 9000)[3] == ("127.0.0.1", 9000)
+    assert resolve_listen_address("node-1", 9000)[3] == ("::1", 9000, 0, 0)
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_kwargs: [six])
-    assert listen_address("localhost", 9000)[3] == ("::1", 9000, 0, 0)
+    assert resolve_listen_address("localhost", 9000)[3] == ("::1", 9000, 0, 0)
 
 
 def test_nodes_of_a_host_get_free_ports_in_a_known_range() -> None:
     own = own_address(7)
-    first, second = host_ports(own, 2)
-    assert HOST_PORT <= first < second < HOST_PORT + HOST_PORTS
+    first, second = free_node_ports(own, 2)
+    assert FIRST_NODE_PORT <= first < second < FIRST_NODE_PORT + NODE_PORT_COUNT
     with socket.create_server((own, first)):
-        assert first not in host_ports(own, 2)
-    for host, count, code in (("192.0.2.7", 1, "BadAddress"), (own, HOST_PORTS + 1, "NoFreePorts")):
+        assert first not in free_node_ports(own, 2)
+    for host, count, code in (("192.0.2.7", 1, "BadAddress"), (own, NODE_PORT_COUNT + 1, "NoFreePorts")):
         with pytest.raises(Refused) as refused:
-            host_ports(host, count)
+            free_node_ports(host, count)
         assert refused.value.code == code
 
 
 def test_the_nodes_of_the_largest_host_leave_the_port_of_invitations_free() -> None:
-    taken = host_ports(own_address(7), HOST_DISKS_MAX + 2)
-    assert host_ports(own_address(7), 1, taken, invites=True) == [INVITATION_PORT]
+    taken = free_node_ports(own_address(7), HOST_DISKS_MAX + 2)
+    assert free_node_ports(own_address(7), 1, taken, invites=True) == [INVITATION_PORT]

@@ -14,9 +14,9 @@ import pytest
 from cluster.process import (
     find_process,
     open_pidfd,
+    process_start_time,
     read_pid,
     remove_pid,
-    start_time,
     write_pid,
 )
 from tests.polling import block_until
@@ -29,7 +29,7 @@ def test_pid_file_names_its_process(tmp_path: Path) -> None:
     write_pid(file, os.getpid())
     assert read_pid(file) == os.getpid()
     assert file.read_text() == f"{os.getpid()}\n"  # as `kill $(cat FILE)` expects
-    assert not find_process(file).has_ended()
+    assert not find_process(file).has_exited()
 
 
 def test_a_pid_file_is_removed_with_its_start_time(tmp_path: Path) -> None:
@@ -42,7 +42,7 @@ def test_a_pid_file_is_removed_with_its_start_time(tmp_path: Path) -> None:
 
 def test_a_pid_file_of_an_older_release_names_its_process(tmp_path: Path) -> None:
     file = tmp_path / "node-1.pid"
-    file.write_text(f"{os.getpid()} {start_time(os.getpid())}\n")
+    file.write_text(f"{os.getpid()} {process_start_time(os.getpid())}\n")
     assert read_pid(file) == os.getpid()
 
 
@@ -67,12 +67,12 @@ def test_start_time_is_found_whatever_the_name_of_the_process() -> None:
 
     def named() -> None:
         ctypes.CDLL(None).prctl(_PR_SET_NAME, b") Z 1 \xff(", 0, 0, 0)
-        started.append(start_time(threading.get_native_id()))
+        started.append(process_start_time(threading.get_native_id()))
 
     thread = threading.Thread(target=named)
     thread.start()
     thread.join()
-    own = start_time(os.getpid())
+    own = process_start_time(os.getpid())
     assert own is not None
     assert started[0] is not None
     assert started[0] >= own
@@ -93,9 +93,9 @@ def test_zombie_is_not_alive(tmp_path: Path) -> None:
         assert read_pid(file) == process.pid
         found = find_process(file)
         assert found.send_signal(signal.SIGKILL)
-        block_until(found.has_ended)
+        block_until(found.has_exited)
         assert not found.send_signal(signal.SIGKILL)
-        assert start_time(process.pid) is None  # not waited for yet
+        assert process_start_time(process.pid) is None  # not waited for yet
         assert read_pid(file) is None
 
 
@@ -103,8 +103,8 @@ def test_zombie_is_not_alive(tmp_path: Path) -> None:
 def test_children_end_with_a_parent_that_is_killed() -> None:
     program = (
         "import subprocess, sys\n"
-        "from cluster.process import end_with_parent\n"
-        "child = subprocess.Popen(['sleep', '600'], stdout=subprocess.DEVNULL, preexec_fn=end_with_parent())\n"
+        "from cluster.process import make_parent_death_hook\n"
+        "child = subprocess.Popen(['sleep', '600'], stdout=subprocess.DEVNULL, preexec_fn=make_parent_death_hook())\n"
         "print(child.pid, flush=True)\n"
         "child.wait()\n"
     )
@@ -121,10 +121,10 @@ def test_children_end_with_a_parent_that_is_killed() -> None:
 def test_the_limit_of_open_files_is_raised_to_the_hard_limit() -> None:
     code = """
 import resource
-from cluster.process import allow_open_files
+from cluster.process import raise_open_files_limit
 _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (100, most))
-allow_open_files()
+raise_open_files_limit()
 print(resource.getrlimit(resource.RLIMIT_NOFILE) == (most, most), end="")
 """
     assert subprocess.run([sys.executable, "-P", "-c", code], check=True, stdout=subprocess.PIPE).stdout == b"True"

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
-from cluster.sealing import ClusterKeys, FormerKey, Sealer
+from cluster.sealing import ClusterKeys, PreviousKey, Sealer
 from tests.seeded import random_bytes
 
 SEALER = Sealer(bytes(32))
@@ -66,8 +66,8 @@ def test_another_cluster_key_is_distinguished_from_corruption() -> None:
 
 def test_a_mark_is_of_one_secret_and_one_cluster() -> None:
     other = Sealer(random_bytes(32))
-    assert SEALER.mark("secret-1") == SEALER.mark("secret-1")
-    assert len({SEALER.mark("secret-1"), SEALER.mark("secret-2"), other.mark("secret-1")}) == 3
+    assert SEALER.keyed_hash("secret-1") == SEALER.keyed_hash("secret-1")
+    assert len({SEALER.keyed_hash("secret-1"), SEALER.keyed_hash("secret-2"), other.keyed_hash("secret-1")}) == 3
 
 
 def test_a_sealer_shows_no_cluster_key() -> None:
@@ -85,10 +85,10 @@ def test_the_first_key_encrypts_and_all_decrypt() -> None:
     old, both, new = Sealer(OLD), Sealer(NEW, OLD), Sealer(NEW)
     assert both.unseal(old.seal("secret", "AK"), "AK") == new.unseal(both.seal("secret", "AK"), "AK") == "secret"
     assert (both.is_current(old.seal("s", "AK")), both.is_current(new.seal("s", "AK"))) == (False, True)
-    assert both.has_mark("secret", old.mark("secret"))
-    assert both.has_mark("secret", both.mark("secret"))
-    assert not new.has_mark("secret", old.mark("secret"))
-    both.replace(NEW)
+    assert both.matches_keyed_hash("secret", old.keyed_hash("secret"))
+    assert both.matches_keyed_hash("secret", both.keyed_hash("secret"))
+    assert not new.matches_keyed_hash("secret", old.keyed_hash("secret"))
+    both.replace_keys(NEW)
     with pytest.raises(Corrupt, match="another cluster key"):
         both.unseal(old.seal("secret", "AK"), "AK")
 
@@ -100,9 +100,14 @@ def test_the_file_of_an_earlier_release_has_one_key() -> None:
 
 
 def test_the_file_keeps_all_keys_and_their_order() -> None:
-    keys = ClusterKeys(OLD, NEW).switched(SINCE)
-    assert keys == ClusterKeys(NEW, None, (FormerKey(OLD, SINCE),))
-    for one in (ClusterKeys(OLD, NEW), keys, replace(keys, next=NEXT), replace(keys, next=NEXT).switched(SINCE)):
+    keys = ClusterKeys(OLD, NEW).with_next_key_activated(SINCE)
+    assert keys == ClusterKeys(NEW, None, (PreviousKey(OLD, SINCE),))
+    for one in (
+        ClusterKeys(OLD, NEW),
+        keys,
+        replace(keys, next=NEXT),
+        replace(keys, next=NEXT).with_next_key_activated(SINCE),
+    ):
         assert ClusterKeys.decode(one.encode().decode()) == one
         assert one.all[0] == one.current
         assert "ooo" not in repr(one)

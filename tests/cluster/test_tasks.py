@@ -7,13 +7,19 @@ import pytest
 import trio
 
 from cluster.errors import Refused
-from cluster.tasks import in_thread, leaves, move_on_after_running, open_calls, open_tasks
+from cluster.tasks import (
+    in_thread,
+    leaf_exceptions,
+    move_on_after_running,
+    open_first_error_nursery,
+    open_unwrapping_nursery,
+)
 
 
 def test_errors_of_nested_groups_are_found():
     one, two, three = ValueError(), KeyError(), OSError()
-    assert list(leaves(ExceptionGroup("", [one, ExceptionGroup("", [two, three])]))) == [one, two, three]
-    assert list(leaves(one)) == [one]
+    assert list(leaf_exceptions(ExceptionGroup("", [one, ExceptionGroup("", [two, three])]))) == [one, two, three]
+    assert list(leaf_exceptions(one)) == [one]
 
 
 async def test_tasks_are_awaited_unless_the_block_fails_and_its_error_is_in_no_group():
@@ -24,11 +30,11 @@ async def test_tasks_are_awaited_unless_the_block_fails_and_its_error_is_in_no_g
         ended.set()
 
     async def fail():
-        async with open_tasks() as nursery:
+        async with open_unwrapping_nursery() as nursery:
             nursery.start_soon(trio.sleep_forever)
             raise Refused("NoSuchKey", "there is none")
 
-    async with open_tasks() as nursery:
+    async with open_unwrapping_nursery() as nursery:
         nursery.start_soon(end)
     assert ended.is_set()
     with pytest.raises(Refused):
@@ -59,7 +65,7 @@ async def test_a_cancel_prevents_a_call_but_does_not_abandon_one_that_has_begun(
 
 
 async def fail_during_cancel(cancel, error):
-    async with open_calls() as nursery:
+    async with open_first_error_nursery() as nursery:
         nursery.start_soon(trio.sleep_forever)
         cancel()
         raise error
@@ -67,7 +73,7 @@ async def fail_during_cancel(cancel, error):
 
 async def test_calls_that_fail_at_once_on_two_levels_raise_one_error():
     async def fail():
-        async with open_calls() as nursery:
+        async with open_first_error_nursery() as nursery:
             nursery.start_soon(fail_during_cancel, lambda: None, Refused("DisksChanged", "inner"))
             raise Refused("DisksChanged", "outer")
 

@@ -3,7 +3,7 @@
 import pytest
 
 from api.cli.events.targets import credentials_body
-from api.cli.importing.s3_command import source_access
+from api.cli.importing.s3_command import other_store_access
 from api.client.encryption import customer_key_headers
 from cluster.text import decode_json
 from cluster.typed_files import UnusableFile, read_bytes, read_secret
@@ -16,7 +16,7 @@ def test_secrets_are_the_same_from_every_editor(tmp_path, encoding, form):
     file.write_bytes(form.format("open sésame").encode(encoding))
     assert credentials_body(None, str(file), None, None, None) == {"secret": "open sésame"}
     file.write_bytes(form.format("access\r\nsecret").encode(encoding))
-    access = source_access("http://127.0.0.1:1", str(file))
+    access = other_store_access("http://127.0.0.1:1", str(file))
     assert (access.access_key, access.secret_key) == ("access", "secret")
     file.write_bytes(form.format("00" * 32).encode(encoding))
     assert "A" * 43 + "=" in customer_key_headers(file).values()

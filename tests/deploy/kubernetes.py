@@ -18,8 +18,8 @@ from pathlib import Path
 
 import httpx2
 
-from api.cli.hosts.chart_job import bytes_of
-from cluster.ports import free_ports
+from api.cli.hosts.chart_job import parse_quantity
+from cluster.ports import free_loopback_ports
 from tests.deploy.engine import WAIT_S, Container, Engine, call
 from tests.polling import block_until
 
@@ -29,7 +29,7 @@ _CONTROLLERS = "statefulset,job,garbagecollector,serviceaccount,root-ca-cert-pub
 @contextmanager
 def control_plane(folder: Path):
     """Yields a client of a new API server. `folder/config` is the configuration for kubectl and Helm."""
-    store, peers, port = free_ports(3)
+    store, peers, port = free_loopback_ports(3)
     url, authority, token = f"https://127.0.0.1:{port}", folder / "apiserver.crt", folder.name
     (folder / "tokens").write_text(f"{token},admin,1,system:masters\n")
     call("openssl", "genrsa", "-out", folder / "key", "2048")
@@ -69,15 +69,15 @@ class Namespace:
         self.name = name
         self.api = api
         self._options = [f"--kubeconfig={config}", f"--namespace={name}"]
-        self._home = {"HOME": str(config.parent)}  # for their caches
+        self._default_location = {"HOME": str(config.parent)}  # for their caches
         labels = {f"pod-security.kubernetes.io/{mode}": "restricted" for mode in ("enforce", "warn")}
         api.post("/api/v1/namespaces", json={"metadata": {"name": name, "labels": labels}}).raise_for_status()
 
     def helm(self, *words) -> str:
-        return call("helm", *self._options, *words, environment=self._home)
+        return call("helm", *self._options, *words, environment=self._default_location)
 
     def kubectl(self, *words, given: str = "") -> str:
-        return call("kubectl", *self._options, *words, given=given, environment=self._home)
+        return call("kubectl", *self._options, *words, given=given, environment=self._default_location)
 
     def send(self, method: str, path: str, body: dict | None = None, group: str = "api/v1") -> httpx2.Response:
         headers = {"content-type": "application/merge-patch+json"} if method == "PATCH" else {}
@@ -193,7 +193,7 @@ class Kubelet:
         if "runAsUser" in context:
             options.append(f"--user={context['runAsUser']}:{context.get('runAsGroup', 0)}")
         if limits := wanted["resources"].get("limits"):
-            options.append(f"--memory={bytes_of(limits['memory'])}")
+            options.append(f"--memory={parse_quantity(limits['memory'])}")
         options += [f"--env={one['name']}={one['value']}" for one in wanted.get("env", ())]
         folders = {volume["name"]: self._volume(name, spec, volume) for volume in spec["volumes"]}
         for mount in wanted["volumeMounts"]:

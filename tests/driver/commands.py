@@ -10,7 +10,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 IS_SEEDED = sys.executable == "/simulated/python"
 TRILITH = (sys.executable, "-P", "-m", "api.cli.main")
@@ -98,7 +98,7 @@ class Running:
         """Send SIGTERM, and return the exit code."""
         self.process.terminate()
         try:
-            return self.process.wait(PATIENCE_S)
+            return self.process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             self.kill()
             raise

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from chaos.harness.signing import Signer
 from tests.http_response import HttpResponse
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 class Http:
@@ -22,17 +22,19 @@ class Http:
         self._address = urlsplit(access.endpoint).netloc
         self._signer = Signer(access.access_key, access.secret_key, self._address)
 
-    def __call__(self, method, path, body=None, *, key=True, timeout_s=PATIENCE_S, **headers):
+    def __call__(self, method, path, body=None, *, key=True, timeout_s=TIMEOUT_S, **headers):
         """Send a native request; names of headers are written with underscores."""
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
         if key:
             sent["Authorization"] = f"Bearer {self.access.access_key}:{self.access.secret_key}"
         return self._send(method, path, body, sent, timeout_s)
 
-    def s3(self, method, target, body=b"", headers=None, *, timeout_s=PATIENCE_S):
+    def s3(self, method, target, body=b"", headers=None, *, timeout_s=TIMEOUT_S):
         """Send a signed S3 request."""
         more = "".join(f"{name}: {value}\n" for name, value in (headers or {}).items())
-        signed = dict(line.split(": ", 1) for line in self._signer.headers(method, target, body, more).splitlines())
+        signed = dict(
+            line.split(": ", 1) for line in self._signer.signature_headers(method, target, body, more).splitlines()
+        )
         return self._send(method, target, body, {**signed, **(headers or {})}, timeout_s)
 
     def _send(self, method, path, body, headers, timeout_s):

@@ -14,15 +14,15 @@ from typing import NamedTuple
 import pytest
 
 from chaos.harness import namespaces
-from chaos.harness.namespaces import address_of, ip, name_of
+from chaos.harness.namespaces import host_address, namespace_name, run_ip_command
 from cluster.errors import Refused
 from cluster.local.sections import edit_config
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from cluster.process import read_pid
-from cluster.work_folder import live_folder
+from cluster.work_folder import active_folder
 from tests.driver.server import Server
 from tests.folders import short_folder
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.polling import kill
 
 NEEDED = pytest.mark.skipif(os.getuid() != 0 or shutil.which("ip") is None, reason="namespaces need root and iproute2")
@@ -60,19 +60,19 @@ class RealServer(Server):
     """
 
     def __init__(self, site, number=None):
-        address = address_of(number) if number else "127.0.0.1"
+        address = host_address(number) if number else "127.0.0.1"
         super().__init__(site, SimpleNamespace(name=f"host-{number or 0}", address=address))
         self.number, self.variables = number, {}
-        self.enter = ("ip", "netns", "exec", name_of(number)) if number else ()
+        self.enter = ("ip", "netns", "exec", namespace_name(number)) if number else ()
         if not number:
-            self.ports = free_ports(2)
+            self.ports = free_loopback_ports(2)
 
     def popen(self, line, *, env=None, **options):
         return subprocess.Popen([*self.enter, *line], env={**(env or os.environ), **self.variables}, **options)
 
     def entered(self):
         """This thread, and the threads and processes that it starts, use the network of this host."""
-        return namespaces.entered(self.number) if self.number else nullcontext()
+        return namespaces.in_host_namespace(self.number) if self.number else nullcontext()
 
     def connect(self, *given):
         with self.entered():
@@ -89,7 +89,7 @@ class RealServer(Server):
 
     def pids(self):
         """The supervisor is the first."""
-        files = sorted(live_folder(self.folder).glob("run/*.pid"), key=lambda file: file.stem != "supervisor")
+        files = sorted(active_folder(self.folder).glob("run/*.pid"), key=lambda file: file.stem != "supervisor")
         return {file.stem: pid for file in files if (pid := read_pid(file))}
 
     def signal(self, name, number=signal.SIGKILL):
@@ -99,14 +99,22 @@ class RealServer(Server):
         kill(self.pids().values())
 
     def set_link(self, *, is_up):
-        ip("-n", name_of(0), "link", "set", f"port{self.number}", "up" if is_up else "down")
+        run_ip_command("-n", namespace_name(0), "link", "set", f"port{self.number}", "up" if is_up else "down")
 
     def readdress(self, address):
         """The clients get an address in the same network."""
-        ip("-n", name_of(self.number), "address", "flush", "dev", "lan")
-        ip("-n", name_of(self.number), "address", "add", f"{address}/24", "dev", "lan")
-        ip("-n", name_of(CLIENT), "address", "replace", f"{address.rpartition('.')[0]}.{CLIENT}/24", "dev", "lan")
-        ip("-n", name_of(CLIENT), "neighbour", "flush", "all")
+        run_ip_command("-n", namespace_name(self.number), "address", "flush", "dev", "lan")
+        run_ip_command("-n", namespace_name(self.number), "address", "add", f"{address}/24", "dev", "lan")
+        run_ip_command(
+            "-n",
+            namespace_name(CLIENT),
+            "address",
+            "replace",
+            f"{address.rpartition('.')[0]}.{CLIENT}/24",
+            "dev",
+            "lan",
+        )
+        run_ip_command("-n", namespace_name(CLIENT), "neighbour", "flush", "all")
         self.host.address = address
 
 
@@ -130,7 +138,7 @@ class Mode:
         return iter(range(1, CLIENT))
 
     def configure(self, folder, limits, timings):
-        be_patient(folder, **timings)
+        use_long_timeouts(folder, **timings)
         if limits:
             edit_config(str(folder), lambda document: document.setdefault("limits", {}).update(limits))
 

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.files import mount
-from chaos.sim.machine.network import NETWORK, End
-from chaos.sim.machine.programs import Program, cut_power
+from chaos.sim.machine.network import NETWORK, Endpoint
+from chaos.sim.machine.programs import SimulatedPopen, cut_power
 from chaos.sim.machine.scheduler import WORLD, Host
-from chaos.sim.whole.transcript import name_of
+from chaos.sim.whole.transcript import process_label
 from cluster.config import dump
 from cluster.local import create
 from cluster.local.sections import edit_config
@@ -40,10 +40,10 @@ class SeededServer(Server):
         return 0 if self.command else 1
 
     def popen(self, line, **options):
-        return Program(line, host=self.host, **options)
+        return SimulatedPopen(line, host=self.host, **options)
 
     def connect(self, address, timeout_s=None, _source=None):
-        connected = socket.socket(fileno=End(socket.AF_INET, self.host).open())
+        connected = socket.socket(fileno=Endpoint(socket.AF_INET, self.host).open())
         connected.settimeout(timeout_s)
         connected.connect(address)
         return connected
@@ -61,17 +61,17 @@ class SeededServer(Server):
 
     def process(self, name):
         """The simulated process of a node or a command, or None."""
-        return next((one for one in self.processes() if name_of(one) == name), None)
+        return next((one for one in self.processes() if process_label(one) == name), None)
 
     def pids(self):
-        return {name_of(one): one.pid for one in reversed(self.processes()) if "--node" in one.name}
+        return {process_label(one): one.pid for one in reversed(self.processes()) if "--node" in one.name}
 
     def signal(self, name, number=signal.SIGKILL):
         WORLD.send_signal(self.process(name), number)
 
     def lose(self):
         for process in self.processes():
-            WORLD.end(process)
+            WORLD.terminate(process)
 
     def cut_power(self):
         """Also lose what the drives have not synced. The host stays off until `boot`."""
@@ -97,7 +97,7 @@ class Mode:
 
     def __init__(self, site):
         self._site, self.root = site, Path("tmp").absolute()
-        NETWORK.probe()
+        NETWORK.send_keepalives()
 
     def new_server(self, *, is_alone=False):
         return SeededServer(self._site)

@@ -49,7 +49,7 @@ def check_help_and_refusals(trilith):
     Path("1").write_text("1")
     arguments = {"settings set": ["copies=1"], "backup adopt": ["."], "edge run": ["."]}
     arguments |= {"class add": ["GLACIER"], "class set": ["GLACIER", "--disks=1"], "class remove": ["GLACIER"]}
-    for words, command in commands(trilith._command()):
+    for words, command in commands(trilith._load_cli()):
         assert "Usage:" in run(*words, "--help").stdout
         name, options = " ".join(words), [one.opts[0] for one in command.params]
         if not (isinstance(command, click.Group) or "--endpoint" in options or name.startswith(WITHOUT_CLUSTER)):
@@ -67,34 +67,34 @@ def check_help_and_refusals(trilith):
 
 def check_files(platform):
     """The parts of a transfer that depend on the system."""
-    from api.cli.objects.equal_files import facts_of
-    from api.cli.objects.objects import fetch_each
-    from api.cli.output import Skipped
+    from api.cli.objects.equal_files import stat_for_fingerprint
+    from api.cli.objects.objects import fetch_into_folder
+    from api.cli.output import SkippedObjects
     from api.cli.times import parse_time
     from api.client.names import Name
-    from api.client.resume_state import folder, open_state
+    from api.client.resume_state import open_resume_file, uploads_folder
     from cluster.errors import suppress_refused
 
     def write(key, file):
         file.parent.mkdir(parents=True, exist_ok=True)
         file.write_bytes(key.encode())
 
-    keys, skipped = {*ALIKE, *NOT_ON_WINDOWS}, Skipped()
-    fetch_each(sorted(keys), "", Path("names"), skipped, write)
+    keys, skipped = {*ALIKE, *NOT_ON_WINDOWS}, SkippedObjects()
+    fetch_into_folder(sorted(keys), "", Path("names"), skipped, write)
     assert contents("names") == {key: key.encode() for key in keys - {*skipped.errors}}
     assert {*skipped.errors} - {*ALIKE[1::2]} == {*(NOT_ON_WINDOWS if platform == "win32" else ())}
 
     file = Path("names/README")
-    before = facts_of(file)
+    before = stat_for_fingerprint(file)
     time.sleep(0.05)  # more than a tick of the file system's clock
     file.write_bytes(b"CHANGE")
     os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
-    assert facts_of(file).st_ctime_ns != before.st_ctime_ns
+    assert stat_for_fingerprint(file).st_ctime_ns != before.st_ctime_ns
 
     upload = ("url", Name("b", "k"), file)
-    with open_state(*upload), suppress_refused("UploadUnderWay"), open_state(*upload):
+    with open_resume_file(*upload), suppress_refused("UploadUnderWay"), open_resume_file(*upload):
         raise AssertionError("the state is not locked")
-    assert os.listdir(folder()) == []
+    assert os.listdir(uploads_folder()) == []
     assert parse_time("2026-01-01 01:00 Europe/Berlin", 2e9) == parse_time("2026-01-01T00:00Z", 2e9)
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess, key_pin
 from cluster.ports import listens_on_all_addresses, parse_listen
 from tests.clients.environments import environment
@@ -22,7 +22,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.mark.parametrize("platform", [pytest.param("win32", marks=pytest.mark.guarantee), "darwin"])
 def test_the_commands_work_without_the_modules_and_calls_of_linux(platform):
-    shape = Shape(members=1, chunkds=1, apis=1, public=PublicAccess("https://127.0.0.1"))
+    shape = ClusterOptions(members=1, chunkds=1, apis=1, public=PublicAccess("https://127.0.0.1"))
     with short_folder() as folder, LocalCluster(patient(folder / "c", shape)) as cluster:
         access = cluster.access()
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}

@@ -24,12 +24,12 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
-from metaraft.server.membership_sync import SlotLost
-from metaraft.server.peer_histories import IsFork
+from metaraft.server.membership_sync import MemberRetired
+from metaraft.server.peer_histories import ForkDetected
 from metaraft.snapshot.install import RestartToInstall
-from metaraft.storage.member_folder import prepare
+from metaraft.storage.member_folder import create_member_files
 from tests.folders import short_folder
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
 
@@ -65,7 +65,7 @@ def cluster_folder(
         file.write_text(dump(made))
         config = load(file)
         for member in config.member:
-            prepare(config, member)
+            create_member_files(config, member)
         yield config
 
 
@@ -84,7 +84,7 @@ async def client_of(config: Config, name: str = "api-1") -> AsyncIterator[MetaCl
         nursery.cancel_scope.cancel()
 
 
-def soon(seconds: float = PATIENCE_S) -> float:
+def soon(seconds: float = TIMEOUT_S) -> float:
     """A deadline."""
     return trio.current_time() + seconds
 
@@ -177,9 +177,9 @@ class Members:
                 task_status.started()
         except* RestartToInstall:
             again = True
-        except* SlotLost:
+        except* MemberRetired:
             self.retired.append(slot)
-        except* IsFork:
+        except* ForkDetected:
             self.forks.append(slot)
         finally:
             self.running.pop(slot, None)
@@ -233,7 +233,7 @@ class Processes:
 
     async def wait(self, slot: int) -> int:
         """The exit code of a member that ends."""
-        return await trio.to_thread.run_sync(partial(self.running[slot].wait, PATIENCE_S))
+        return await trio.to_thread.run_sync(partial(self.running[slot].wait, TIMEOUT_S))
 
     async def kill(self, slot: int) -> None:
         """kill -9, and wait for the end."""

@@ -8,7 +8,7 @@ import lmdb
 import msgspec
 
 from cluster.limits import MIB
-from metaraft.rows.checksums import seal, unseal
+from metaraft.rows.checksums import append_checksum, verify_and_strip_checksum
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbRows
 from metaraft.rows.schema import APPLIED_KEY, STATE_KEY, State
 
@@ -16,7 +16,7 @@ from metaraft.rows.schema import APPLIED_KEY, STATE_KEY, State
 def alter_row(store: Path, key: bytes, change: Callable[[bytes], bytes]) -> None:
     """Give a row of a closed database other content with a valid checksum, which no read of it can detect."""
     with writing(store) as txn:
-        txn.put(key, seal(key, change(unseal(key, _get(txn, key)))))
+        txn.put(key, append_checksum(key, change(verify_and_strip_checksum(key, _get(txn, key)))))
 
 
 def flip_row(store: Path, key: bytes) -> None:
@@ -30,12 +30,14 @@ def miscount_users(store: Path) -> None:
     """The effect of a command that was applied differently here: a row of other content, and a set hash that includes
     it."""
     with writing(store) as txn:
-        state = msgspec.msgpack.decode(unseal(STATE_KEY, _get(txn, STATE_KEY)), type=State)
+        state = msgspec.msgpack.decode(verify_and_strip_checksum(STATE_KEY, _get(txn, STATE_KEY)), type=State)
         state.users += 1
-        index, set_hash, *others = msgspec.msgpack.decode(unseal(APPLIED_KEY, _get(txn, APPLIED_KEY)))
+        index, set_hash, *others = msgspec.msgpack.decode(
+            verify_and_strip_checksum(APPLIED_KEY, _get(txn, APPLIED_KEY))
+        )
         rows = LmdbRows(txn, int.from_bytes(set_hash, "big"))
         rows.put(STATE_KEY, msgspec.msgpack.encode(state))
-        rows.note(APPLIED_KEY, msgspec.msgpack.encode([index, rows.set_hash.to_bytes(16, "big"), *others]))
+        rows.put_local(APPLIED_KEY, msgspec.msgpack.encode([index, rows.set_hash.to_bytes(16, "big"), *others]))
 
 
 @contextmanager

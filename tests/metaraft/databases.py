@@ -9,7 +9,7 @@ from lmdb.verify import verify
 from cluster.limits import MIB, Limits
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
-from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.chunks import AddHolders, DropHolder, MarkGarbage, ReleaseChunkReferences, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.steward import AcquireLease, Touch
@@ -17,7 +17,7 @@ from metaraft.protocol.iam.commands import AddAccessKey, AddUser, RemoveAccessKe
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.model import Disk
 from metaraft.rows.memory import MemoryRows
-from metaraft.state.machine import Machine, initialize
+from metaraft.state.machine import Machine, initialize_state_rows
 from metaraft.storage.database import Store
 from tests.metaraft.metadata import (
     COPIES,
@@ -59,7 +59,7 @@ def some_command(random: Random, revision: int) -> Command:
         CopyObject("b", key, "b", f"copy/{random.randrange(5)}"),
         DeleteObject("b", key),
         DeleteObject("b", key),
-        Dereference(random.choice([1, 20, 1000])),
+        ReleaseChunkReferences(random.choice([1, 20, 1000])),
         MarkGarbage(max(0, revision - random.randrange(20)), 100),
         AddHolders(COPIES, (StoredChunk(chunk_id(names[0]), 100, acks(3, seen=seen)),)),
         DropHolder(COPIES, chunk_id(names[0]), disk_id(random.randrange(1, 4)), random.choice([None, revision])),
@@ -109,7 +109,7 @@ class Twin:
 
     def __init__(self) -> None:
         self.rows = MemoryRows()
-        initialize(self.rows, 1)
+        initialize_state_rows(self.rows, 1)
         self.machine = Machine(self.rows)
         self.applied = 0
 
@@ -122,10 +122,11 @@ class Twin:
 
     @property
     def set_hash(self) -> str:
-        """As in `StoreFacts`."""
+        """As in `StoreSummary`."""
         return self.rows.set_hash.to_bytes(16, "big").hex()
 
 
 def faults_of_file(directory: Path) -> list[str]:
     """Errors that LMDB's offline verifier finds in a closed database."""
-    return [str(fault) for fault in verify(str(directory))]  # type: ignore[no-untyped-call]  # py-lmdb types its engine only
+    # py-lmdb types its engine only.
+    return [str(fault) for fault in verify(str(directory))]  # type: ignore[no-untyped-call]

@@ -14,7 +14,7 @@ from cluster.config import Config, MemberConfig
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Reply, Request, Service, serve
 from cluster.volumes import volume_of
-from metaraft.backup.restore import reset
+from metaraft.backup.restore import reset_rows_for_restore
 from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, encode
 from metaraft.query.dispatch import run_query
@@ -22,11 +22,11 @@ from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import wall_ms
 from metaraft.server.proposals import ProposalQueue
-from metaraft.server.reads import Reads
+from metaraft.server.reads import ReadQueue
 from metaraft.server.ready_loop import WakeEvent
 from metaraft.server.state_clock import StateClock
-from metaraft.state.machine import Machine, initialize
-from metaraft.storage.applier import Executed
+from metaraft.state.machine import Machine, initialize_state_rows
+from metaraft.storage.applier import ExecutedEntry
 
 TERM = 1
 
@@ -38,23 +38,23 @@ class MemoryMember:
         self._config = config
         self._node = node
         self._rows = MemoryRows()
-        initialize(self._rows, config.founding_level)
+        initialize_state_rows(self._rows, config.founding_level)
         self._machine = Machine(self._rows)
         self._commits = ProposalQueue(config.limits)
-        self._reads = Reads(config.limits)
+        self._reads = ReadQueue(config.limits)
         self._clock = StateClock()
         self._index = 0
         self._wake = WakeEvent()
 
     def restore(self) -> None:
         """Change the rows as a restore does."""
-        reset(self._rows)
+        reset_rows_for_restore(self._rows)
         self._machine = Machine(self._rows)
 
     async def run(self, *, task_status: trio.TaskStatus[object]) -> None:
         """Serve on the member's socket until cancelled."""
         config, node = self._config, self._node
-        self._clock.lead(self._machine.state_time_ms, trio.current_time(), wall_ms())
+        self._clock.start_leading(self._machine.state_time_ms, trio.current_time(), wall_ms())
         inline = {
             Method.COMMIT: self._commit,
             Method.READ: lambda request, reply: self._read(request.body, request, reply),
@@ -93,24 +93,24 @@ class MemoryMember:
             refusal=None,
         )
         now = trio.current_time()
-        for batch in self._commits.take(now_ms, now, 1, self._clock.read(now, wall_ms())):
+        for batch in self._commits.take_batches(now_ms, now, 1, self._clock.take_reading(now, wall_ms())):
             self._index += 1
-            self._commits.proposed([(self._index, TERM)], self._node.slot)
+            self._commits.record_proposed([(self._index, TERM)], self._node.slot)
             results = self._machine.apply(batch)
             self._machine.flush()
-            self._commits.executed(Executed(self._index, TERM, results))
+            self._commits.handle_executed_entry(ExecutedEntry(self._index, TERM, results))
         self._serve_reads()
 
     def _read(self, query: bytes | None, request: Request, reply: Reply) -> None:
         self._reads.add(query, reply, deadline=request.deadline)
-        self._reads.round_started(0)
-        self._reads.confirmed(0, self._index)
+        self._reads.assign_to_round(0)
+        self._reads.confirm_round(0, self._index)
         self._serve_reads()
 
     def _serve_reads(self) -> None:
         answer = partial(run_query, self._rows, rows_max=self._config.limits.scan_rows_max)
-        self._reads.serve(self._index, trio.current_time(), self._state_time_ms(), answer, math.inf)
-        self._wake.ring_at(self._reads.held_until)
+        self._reads.serve_confirmed(self._index, trio.current_time(), self._state_time_ms(), answer, math.inf)
+        self._wake.wake_no_later_than(self._reads.held_until)
 
     async def _status(self, _request: Request) -> bytes:
         await trio.lowlevel.checkpoint()

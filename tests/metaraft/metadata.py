@@ -10,17 +10,17 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.chunks import Ack, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, PutObject
-from metaraft.protocol.envelope import Batch, Envelope, Objects
-from metaraft.protocol.feed import Origin
+from metaraft.protocol.envelope import AuthorizedObjects, Batch, Envelope
+from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
-from metaraft.protocol.levels import version_needed
+from metaraft.protocol.levels import required_level
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Disk, Inline, Part, Parts, Replicated
 from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.query import dispatch
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import LEVEL, Kind, Reader
-from metaraft.state.machine import Machine, initialize
+from metaraft.state.machine import Machine, initialize_state_rows
 
 START_MS = 1_700_000_000_000
 COPIES = Replicated(3)
@@ -64,12 +64,12 @@ def envelope(
     space: int = DEFAULT_SPACE,
     buckets: Mapping[str, int] | None = None,
     access_revision: int = 0,
-    objects: Objects = (),
+    objects: AuthorizedObjects = (),
     access_subjects: Subjects = (EVERY_SUBJECT,),
-    origin: Origin | None = None,
+    origin: ChangeOrigin | None = None,
 ) -> msgspec.Raw:
     """An encoded command in a batch."""
-    version = version_needed(command) if version is None else version
+    version = required_level(command) if version is None else version
     named = tuple((buckets or {}).items())
     return msgspec.Raw(
         encode(
@@ -162,7 +162,7 @@ class Metadata:
 
     def __init__(self, level: int = LEVEL) -> None:
         self.rows = MemoryRows()
-        initialize(self.rows, level)
+        initialize_state_rows(self.rows, level)
         self.machine = Machine(self.rows)
         self.now_ms = START_MS
         self._number = 0
@@ -180,9 +180,9 @@ class Metadata:
         not_after_ms: int | None = None,
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
-        objects: Objects = (),
+        objects: AuthorizedObjects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
-        origin: Origin | None = None,
+        origin: ChangeOrigin | None = None,
     ) -> Result:
         """Apply a command in its own log entry."""
         limit = self.now_ms + 5_000 if not_after_ms is None else not_after_ms

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 
-from chaos.sim.cluster.disk import Keep, MemoryDisk
+from chaos.sim.cluster.disk import MemoryDisk, SurvivingBytes
 
 
 def pending_writes(disk: MemoryDisk) -> list[int]:
@@ -22,7 +22,7 @@ def cuts(disk: MemoryDisk) -> Iterator[MemoryDisk]:
     kept."""
     lengths, names = pending_writes(disk), len(disk.names_pending)
 
-    def keeping(kept: list[int]) -> Keep:
+    def keeping(kept: list[int]) -> SurvivingBytes:
         left = iter(kept)
         return lambda length: next(left)
 

@@ -8,7 +8,7 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import SetVersioning
-from metaraft.protocol.commands.chunks import Dereference, StoredChunk
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences, StoredChunk
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.model import (
     Chunk,
@@ -23,23 +23,23 @@ from metaraft.protocol.model import (
     Version,
     Versioning,
 )
-from metaraft.protocol.results import Dereferenced, ObjectDone, PartDone, UploadDone
+from metaraft.protocol.results import ObjectDone, PartDone, ReferencesReleased, UploadDone
 from metaraft.rows.schema import (
-    Assembly,
     Kind,
-    Trash,
+    TrashRow,
+    UploadAssembly,
     assembly_key,
     bucket_key,
     chunk_key,
-    null_key,
+    null_version_key,
     part_key,
     part_number,
-    parts_key,
+    prefix_range_end,
     scheme_bytes,
-    successor,
     upload_key,
-    versions_key,
-    versions_stop,
+    upload_parts_prefix,
+    versions_prefix,
+    versions_range_end,
 )
 from metaraft.state.chunks import ROWS_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id
@@ -69,13 +69,13 @@ def value[T](metadata: Metadata, key: bytes, kind: type[T]) -> T | None:
 
 def versions(metadata: Metadata, key: str = "k", bucket_id: int = 1) -> list[Version]:
     """All versions of a key, the newest first."""
-    start = versions_key(1, bucket_id, key.encode())
-    return [decode(row, type=Version) for _, row in metadata.rows.scan(start, versions_stop(start))]
+    start = versions_prefix(1, bucket_id, key.encode())
+    return [decode(row, type=Version) for _, row in metadata.rows.scan(start, versions_range_end(start))]
 
 
 def null_row(metadata: Metadata, key: str = "k", bucket_id: int = 1) -> int | None:
     """The value of the key's NULL row."""
-    return value(metadata, null_key(1, bucket_id, key.encode()), int)
+    return value(metadata, null_version_key(1, bucket_id, key.encode()), int)
 
 
 def upload_row(metadata: Metadata, upload: Upload, bucket_id: int = 1) -> Upload | None:
@@ -83,25 +83,25 @@ def upload_row(metadata: Metadata, upload: Upload, bucket_id: int = 1) -> Upload
     return value(metadata, upload_key(1, bucket_id, upload.key.encode(), upload.upload_id), Upload)
 
 
-def assembly_row(metadata: Metadata, upload: Upload) -> Assembly | None:
+def assembly_row(metadata: Metadata, upload: Upload) -> UploadAssembly | None:
     """The row of a completed upload."""
-    return value(metadata, assembly_key(1, upload.upload_id), Assembly)
+    return value(metadata, assembly_key(1, upload.upload_id), UploadAssembly)
 
 
 def part_rows(metadata: Metadata, upload_id: bytes) -> dict[int, UploadedPart]:
     """The parts of an upload, by number."""
-    start = parts_key(1, upload_id)
+    start = upload_parts_prefix(1, upload_id)
     parts = {}
-    for key, row in metadata.rows.scan(start, successor(start)):
+    for key, row in metadata.rows.scan(start, prefix_range_end(start)):
         chunks = metadata.rows.get(part_key(1, upload_id, part_number(key), Kind.PART_CHUNKS))
         assert chunks is not None
         parts[part_number(key)] = UploadedPart(decode(row, type=PartHead), decode(chunks, type=tuple[ChunkRef, ...]))
     return parts
 
 
-def trash_rows(metadata: Metadata) -> list[Trash]:
+def trash_rows(metadata: Metadata) -> list[TrashRow]:
     """All trash, the oldest first."""
-    return [decode(row, type=Trash) for key, row in metadata.rows.items() if key[0] == Kind.TRASH]
+    return [decode(row, type=TrashRow) for key, row in metadata.rows.items() if key[0] == Kind.TRASH]
 
 
 def counted(scheme: Scheme, refs: Sequence[ChunkRef]) -> Counter[tuple[bytes, bytes]]:
@@ -164,8 +164,8 @@ def made(metadata: Metadata, command: Command) -> ObjectDone:
 
 def dereference(metadata: Metadata, limit: int = ROWS_MAX) -> tuple[int, bool]:
     """The number of removed references, and whether there are more."""
-    result = metadata.do(Dereference(limit))
-    assert isinstance(result, Dereferenced), result
+    result = metadata.do(ReleaseChunkReferences(limit))
+    assert isinstance(result, ReferencesReleased), result
     return result.references, result.more
 
 

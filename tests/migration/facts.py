@@ -38,7 +38,7 @@ def read_facts(store, keys):
     group = store.send("GET", "/minio/admin/v3/group", {"group": "off"})
     facts["group"] = _exists(group) and group.json["status"]
     for name, key in (keys | {"anonymous": None}).items():
-        facts |= {f"{name} may {what}": may for what, may in _rights(store._replace(key=key), buckets)}
+        facts |= {f"{name} may {what}": may for what, may in _permissions(store._replace(key=key), buckets)}
     return facts
 
 
@@ -111,7 +111,7 @@ def _content(response):
     return hashlib.sha256(response.body).hexdigest() if response.status < 300 else response.status
 
 
-def _rights(store, buckets):
+def _permissions(store, buckets):
     def may(*request):
         response = store.send(*request)
         assert response.status < 500, response

@@ -14,10 +14,10 @@ from urllib.parse import quote, urlencode
 
 from api.client.endpoint import Access
 from api.protocols.s3.auth.signer import sign_headers
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.driver import trilith
 from tests.http_response import HttpResponse
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 
 RELEASES = ("minio@2023.08", "minio@2024.02", "minio@2024.12", "minio")
 
@@ -58,7 +58,7 @@ class Store(NamedTuple):
 
     def fetch(self, target, method="GET", body=None, headers=None):
         """Send a request as it is, such as a presigned link."""
-        with closing(HTTPConnection(self.url.removeprefix("http://"), timeout=PATIENCE_S)) as connection:
+        with closing(HTTPConnection(self.url.removeprefix("http://"), timeout=TIMEOUT_S)) as connection:
             connection.request(method, target.removeprefix(self.url), body, headers or {})
             found = connection.getresponse()
             return HttpResponse(found.status, {name.lower(): text for name, text in found.getheaders()}, found.read())
@@ -74,7 +74,7 @@ class Service(ExitStack):
 
     def __init__(self, command, folders, variables, *options, port=None):
         super().__init__()
-        self.port = port or free_ports(1)[0]
+        self.port = port or free_loopback_ports(1)[0]
         self.store = Store(f"http://127.0.0.1:{self.port}")
         home = self.enter_context(tempfile.TemporaryDirectory())
         self._log = Path(home, "log")

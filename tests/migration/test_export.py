@@ -30,7 +30,7 @@ RELEASES = ("minio", "minio@2023.08")
 SSE, LOCK = "x-amz-server-side-encryption", "x-amz-object-lock"
 BYPASS = {"x-amz-bypass-governance-retention": "true"}
 MIB = 1024 * 1024
-WITHDRAWN = ("viewer", "app", "limited key", "key off", "stopped with a new secret", "wrong secret")
+REVOKED = ("viewer", "app", "limited key", "key off", "stopped with a new secret", "wrong secret")
 
 
 class Site(NamedTuple):
@@ -78,8 +78,8 @@ def stack(top):
 
 def comparable(store, keys):
     """The facts, without the dashes that MinIO writes in ids, and without the spelling of policies."""
-    facts = read_facts(store, {name: key for name, key in keys.items() if name not in WITHDRAWN})
-    for name in WITHDRAWN:  # one request for each, because Trilith delays its answers to wrong keys
+    facts = read_facts(store, {name: key for name, key in keys.items() if name not in REVOKED})
+    for name in REVOKED:  # one request for each, because Trilith delays its answers to wrong keys
         facts[f"{name} may read"] = store._replace(key=keys[name]).send("GET", "/plain/a0").status != 403
     for name, value in facts.items():
         if name.endswith((" Version", " DeleteMarker")):
@@ -239,8 +239,8 @@ def test_minio_gets_the_last_state_on_its_old_volume_and_on_an_empty_one(top, st
 
     interrupt(site, old, r"PUT /(fresh|plain)/", 1)
     assert old._replace(key=None).send("GET", "/public/page").status == 403
-    for withdrawn in ("viewer", "app", "limited key"):
-        assert old._replace(key=keys[withdrawn]).send("GET", "/plain/a0").status == 403
+    for revoked in ("viewer", "app", "limited key"):
+        assert old._replace(key=keys[revoked]).send("GET", "/plain/a0").status == 403
     interrupt(site, old, r"PUT /plain/new-parts\?partNumber=2", 1)
     interrupt(site, old, r"PUT /minio/admin/v3/set-user-or-group-policy", 2)
     assert site.export(old, "--delete", "--yes")["sent"] == 0
@@ -280,7 +280,11 @@ def test_without_delete_the_target_keeps_what_only_it_has_and_does_not_publish_i
     report = site.export(target, "--delete", "--yes", code=8)
     assert {name.partition(" ")[0] for name in report["errors"]} == {"vault", "vault/kept"}
     assert target._replace(key=None).must("GET", "/box/both").body == b"older"
-    assert [target.send("HEAD", path).status for path in ("/box/theirs", "/other", "/vault/kept")] == [404, 404, 200]
+    assert [target.send_bytes("HEAD", path).status for path in ("/box/theirs", "/other", "/vault/kept")] == [
+        404,
+        404,
+        200,
+    ]
 
 
 @pytest.mark.parametrize("count", [1, 6])
@@ -296,7 +300,7 @@ def test_delete_spares_the_objects_that_the_takeover_has_left_out(top, stack, co
     site.store.must("DELETE", "/box/deleted")
     report = site.export(target := minio(stack, top / "data"), "--delete", "--yes", code=8)
     assert (report["deleted"], ["OnlyCopy" in why for why in report["errors"].values()]) == (1, [True] * count)
-    assert [target.send("HEAD", f"/box/{key}").status for key in ("deleted", 0)] == [404, 200]
+    assert [target.send_bytes("HEAD", f"/box/{key}").status for key in ("deleted", 0)] == [404, 200]
 
 
 def test_encrypted_objects_arrive_in_plain_text_only_on_request(top, stack):

@@ -13,10 +13,10 @@ from pathlib import Path
 from blake3 import blake3
 
 from api.client.endpoint import Access
-from api.client.s3 import S3Client, forwarded_header, path_of
+from api.client.s3 import S3Client, forwarded_header, s3_path
 from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_document
 from cluster.limits import MIB
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.environments import program
 from tests.minio_volumes.volumes import FOLDER, ROOT, SECRET, VARIABLES, access_of_keys, shown_version
 
@@ -48,7 +48,7 @@ def write_volume(minio, drives, variables, folder):
 @contextlib.contextmanager
 def running_minio(minio, drives, variables, folder):
     """The root key of a MinIO, and a function that runs `mc`, for which this MinIO is `old`."""
-    address, variables = f"127.0.0.1:{free_ports(1)[0]}", VARIABLES | variables
+    address, variables = f"127.0.0.1:{free_loopback_ports(1)[0]}", VARIABLES | variables
     root = variables["MINIO_ROOT_USER"]
     environ = variables | {
         "HOME": str(folder / "home"),
@@ -85,14 +85,16 @@ class _Writer:
 
     def put(self, bucket, key, body, headers=None):
         headers = md5_header(hashlib.md5(body).digest()) | (headers or {})
-        return self._note(bucket, key, self.client.send("PUT", path_of(bucket, key), body, {}, headers))
+        return self._note(bucket, key, self.client.send_bytes("PUT", s3_path(bucket, key), body, {}, headers))
 
     def upload(self, bucket, key, parts, headers=None):
-        path, headers, elements = path_of(bucket, key), headers or {}, []
+        path, headers, elements = s3_path(bucket, key), headers or {}, []
         upload = begin_upload(self.client, path, headers)
         for number, body in parts.items():
             checksum = _crc32(body) if "x-amz-checksum-algorithm" in headers else {}
-            response = self.client.send("PUT", path, body, {"uploadId": upload, "partNumber": str(number)}, checksum)
+            response = self.client.send_bytes(
+                "PUT", path, body, {"uploadId": upload, "partNumber": str(number)}, checksum
+            )
             response.body()
             element = "".join(f"<ChecksumCRC32>{value}</ChecksumCRC32>" for value in checksum.values())
             elements.append(part_element(number, response.headers["ETag"].strip('"'), element))
@@ -100,7 +102,7 @@ class _Writer:
         self.versions.append((bucket, key, response.headers.get("x-amz-version-id", "null")))
 
     def delete(self, bucket, key):
-        self._note(bucket, key, self.client.call("DELETE", path_of(bucket, key)))
+        self._note(bucket, key, self.client.call("DELETE", s3_path(bucket, key)))
 
     def _note(self, bucket, key, response):
         response.body()

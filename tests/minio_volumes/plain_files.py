@@ -3,8 +3,8 @@
 import json
 import os
 
-from api.migration.minio.drives.shards import Check, stored_bytes
-from api.migration.minio.drives.users import user_files
+from api.migration.minio.drives.shards import ShardCheck, read_stored_part
+from api.migration.minio.drives.users import list_iam_files
 from api.migration.minio.drives.volume import Volume
 from tests.minio_volumes.volumes import VARIABLES, unpack
 
@@ -19,14 +19,14 @@ def write_plain_files(folder):
     volume, drive = Volume(unpack("one-drive", folder), VARIABLES), folder / "fs"
     system = drive / ".minio.sys"
     write(system / "format.json", b'{"version":"1","format":"fs","id":"plain-files","fs":{"version":"2"}}')
-    for path in ("config/config.json", *user_files(volume)):
-        write(system / path, volume.secret_file(path))
+    for path in ("config/config.json", *list_iam_files(volume)):
+        write(system / path, volume.read_encrypted_system_file(path))
     for bucket in BUCKETS:
         (drive / bucket).mkdir()
-        write(system / (path := f"buckets/{bucket}/.metadata.bin"), volume.system_file(path))
-        for key, [version], _ in volume.drives.keys(bucket):
+        write(system / (path := f"buckets/{bucket}/.metadata.bin"), volume.read_system_file(path))
+        for key, [version], _ in volume.drives.walk_keys(bucket):
             if (bucket, key) not in IMPOSSIBLE:
-                parts = [b"".join(stored_bytes(version, at, Check.NONE)) for at in range(len(version.parts))]
+                parts = [b"".join(read_stored_part(version, at, ShardCheck.NONE)) for at in range(len(version.parts))]
                 write(drive / bucket / key, b"".join(parts))
                 os.utime(drive / bucket / key, ns=(0, version.modified_ns))
                 write(system / "buckets" / bucket / key / "fs.json", _metadata(version))

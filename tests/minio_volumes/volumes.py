@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 from xxhash import xxh64_intdigest
 
-from api.client.http import status_of
-from api.client.s3 import S3Client, path_of
+from api.client.http import http_status_of
+from api.client.s3 import S3Client, s3_path
 from chaos.fuzz.minio_drives import unpack_xl_meta
 from cluster.errors import Refused
 
@@ -55,16 +55,16 @@ def facts_in(folder):
 
 def shown_version(client, bucket, key, version_id):
     """The headers, tags and MD5 of a version; None for a delete marker."""
-    path, query = path_of(bucket, key), {"versionId": version_id}
+    path, query = s3_path(bucket, key), {"versionId": version_id}
     try:
         response = client.call("GET", path, query=query, headers={"x-amz-checksum-mode": "ENABLED"})
     except Refused as error:
-        if status_of(error) == "405":
+        if http_status_of(error) == "405":
             return None
         raise
     shown = {name.lower(): value for name, value in response.headers.items() if name.lower().startswith(_HEADERS)}
-    shown["md5"] = hashlib.md5(b"".join(response.pieces())).hexdigest()
-    tags = client.document(path, query | {"tagging": ""}).find("TagSet").children
+    shown["md5"] = hashlib.md5(b"".join(response.iter_pieces())).hexdigest()
+    tags = client.get_xml(path, query | {"tagging": ""}).find("TagSet").children
     return shown | {"tags": {tag.value("Key"): tag.value("Value") for tag in tags}}
 
 
@@ -76,10 +76,10 @@ def access_of_keys(access):
             region = "" if path.startswith("/minio/") else "us-east-1"
             with S3Client(replace(access, access_key=key, secret_key=SECRET), region=region) as client:
                 try:
-                    client.send("GET", path, b"", {}).body()
+                    client.send_bytes("GET", path, b"", {}).body()
                     allowed[key].append(path)
                 except Refused as error:
-                    if status_of(error) != "403":
+                    if http_status_of(error) != "403":
                         raise
     return allowed
 

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from tests import folders
 from tests.driver import Http, Site
 from tests.long_timeouts import patient
 from tests.polling import block_until
 
 
-def leader_of(roles: Roles) -> str:
+def leader_of(roles: ClusterProcesses) -> str:
     """The name of the current leader. Raises TimeoutError."""
     http_to = Http(roles.access(operator=True))
     reply = block_until(lambda: http_to("GET", "/status"), lambda reply: reply.status == 200 and reply.json["leader"])
@@ -24,7 +24,7 @@ def status_text(cluster: LocalCluster) -> str:
     """The output of `trilith status`, which must succeed once it names a leader. It names none if the leader
     responds late."""
     done = block_until(
-        lambda: cluster.command("status", str(cluster.folder), "--all", check=False),
+        lambda: cluster.run_command("status", str(cluster.folder), "--all", check=False),
         lambda done: "  leader none  " not in done.stdout,
     )
     assert done.returncode == 0, done
@@ -60,14 +60,14 @@ def cluster(short_folder: Path) -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-def roles(folder: Path) -> Iterator[Roles]:
+def roles(folder: Path) -> Iterator[ClusterProcesses]:
     """A cluster without a supervisor: killed processes are not restarted."""
-    with Roles(patient(folder)) as running:
+    with ClusterProcesses(patient(folder)) as running:
         yield running
 
 
 @pytest.fixture
-def http_to(roles: Roles) -> Http:
+def http_to(roles: ClusterProcesses) -> Http:
     """An HTTP client with the root key of the cluster `roles`."""
     return Http(roles.access())
 

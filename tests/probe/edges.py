@@ -5,8 +5,8 @@ import os
 import subprocess
 from dataclasses import replace
 
-from cluster.ports import free_ports
-from cluster.process import end_with_parent
+from cluster.ports import free_loopback_ports
+from cluster.process import make_parent_death_hook
 from tests.driver import TRILITH, Http, trilith
 from tests.polling import block_until
 
@@ -17,7 +17,7 @@ class EdgeProcess:
     def __init__(self, roles, name, size="1GiB", source=None):
         self._environment = os.environ | ({} if source is None else {"PYTHONPATH": str(source)})
         self.folder = roles.folder.with_name(name)
-        self.port, self._admin_port = free_ports(2)
+        self.port, self._admin_port = free_loopback_ports(2)
         self._options = ("--port", str(self.port), "--admin-port", str(self._admin_port), "--size", size)
         added = trilith("edge", "add", name, "--json", access=roles.access(operator=True))
         self._token = json.loads(added.stdout)["token"]
@@ -38,7 +38,7 @@ class EdgeProcess:
                 env=self._environment | {"TRILITH_EDGE_TOKEN": self._token},
                 stdout=log,
                 stderr=log,
-                preexec_fn=end_with_parent(),  # noqa: PLW1509 - it only calls prctl
+                preexec_fn=make_parent_death_hook(),  # noqa: PLW1509 - it only calls prctl
             )
         block_until(self.metrics, retried=(OSError,), logs=self.folder.with_suffix(".log").read_text)
 

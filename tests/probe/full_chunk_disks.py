@@ -20,7 +20,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import CHUNK_BYTES, MIB
 from tests.driver import Http
 from tests.http_response import HttpResponse
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
 from tests.replicas import replicas_on
 
@@ -95,16 +95,16 @@ def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
     ballast = disks.folders[0] / "ballast"
     with ballast.open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, DISK_BYTES - 20 * MIB)
-    block_until(lambda: states() == ["full", "ok", "ok", "ok"], logs=cluster.logs)
+    block_until(lambda: states() == ["full", "ok", "ok", "ok"], logs=cluster.log_tails)
     report.with_one_full = put("one").status
-    block_until(lambda: disks.chunks() == 3, logs=cluster.logs)
+    block_until(lambda: disks.chunks() == 3, logs=cluster.log_tails)
     report.replicas_with_one_full = len(replicas_on(disks.folders[0]))
     ballast.unlink()
-    block_until(lambda: states() == ["ok"] * NODES, logs=cluster.logs)
+    block_until(lambda: states() == ["ok"] * NODES, logs=cluster.log_tails)
 
     while put(f"key-{report.stored:04}").status == 201:
         report.stored += 1
-    block_until(lambda: states().count("ok") < 2, logs=cluster.logs)
+    block_until(lambda: states().count("ok") < 2, logs=cluster.log_tails)
     began = time.monotonic()
     report.refused_put = put("more").status
     report.refused_put_s = time.monotonic() - began
@@ -118,7 +118,7 @@ def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
     deleted = range(report.stored // 2)
     report.deleted = [http("DELETE", f"/objects/key-{number:04}").status for number in deleted]
     began = time.monotonic()
-    block_until(lambda: put("again").status == 201, timeout_s=480, logs=cluster.logs)
+    block_until(lambda: put("again").status == 201, timeout_s=480, logs=cluster.log_tails)
     report.freed_s = time.monotonic() - began
 
     kept = ("one", "again", *(f"key-{number:04}" for number in range(len(deleted), report.stored)))
@@ -130,12 +130,12 @@ def fill_with_orphans(cluster: LocalCluster, _disks: Disks) -> Report:
     """Uploads that fail take all space. The cluster has no other garbage, which could make room instead."""
     http, report = Http(cluster.access()), Report()
     put = partial(put_chunk, http)
-    block_until(lambda: put("one").status == 201, logs=cluster.logs)
+    block_until(lambda: put("one").status == 201, logs=cluster.log_tails)
     while (status := put(f"bad-{report.failed_uploads:04}", Content_MD5=WRONG_MD5).status) == 400:
         report.failed_uploads += 1
     report.refused_put = status
     began = time.monotonic()
-    block_until(lambda: put("last").status == 201, timeout_s=480, logs=cluster.logs)
+    block_until(lambda: put("last").status == 201, timeout_s=480, logs=cluster.log_tails)
     report.freed_s = time.monotonic() - began
     report.damaged = damaged(http, {"one": "one", "last": "last"})
     return report
@@ -144,7 +144,7 @@ def fill_with_orphans(cluster: LocalCluster, _disks: Disks) -> Report:
 def fill_with_packs(cluster: LocalCluster, disks: Disks) -> Report:
     """Another program takes the last byte of each disk, and then three of four small objects are deleted."""
     http, report = Http(cluster.access()), Report()
-    block_until(cluster.all_up, logs=cluster.logs)
+    block_until(cluster.are_all_nodes_up, logs=cluster.log_tails)
     bodies = {f"key-{number}": Random(number).randbytes(200_000) for number in range(320)}
     report.stored = sum(http("PUT", f"/objects/{key}", body).status == 201 for key, body in bodies.items())
     for folder in disks.folders:
@@ -154,19 +154,19 @@ def fill_with_packs(cluster: LocalCluster, disks: Disks) -> Report:
     report.refused_put = http("PUT", "/objects/more", bytes(5000)).status
     kept = list(bodies)[::4]
     report.deleted = [http("DELETE", f"/objects/{key}").status for key in bodies if key not in kept]
-    block_until(lambda: all(shutil.disk_usage(one).free > 25 * MIB for one in disks.folders), logs=cluster.logs)
-    block_until(lambda: http("PUT", "/objects/more", bytes(5000)).status == 201, logs=cluster.logs)
+    block_until(lambda: all(shutil.disk_usage(one).free > 25 * MIB for one in disks.folders), logs=cluster.log_tails)
+    block_until(lambda: http("PUT", "/objects/more", bytes(5000)).status == 201, logs=cluster.log_tails)
     report.damaged = [key for key in kept if http("GET", f"/objects/{key}").body != bodies[key]]
-    assert "none corrupt" in cluster.command("check", str(cluster.folder), "--read", check=False).stdout
+    assert "none corrupt" in cluster.run_command("check", str(cluster.folder), "--read", check=False).stdout
     return report
 
 
 def main(folder: str, filling: str) -> None:
     """Run from the command line."""
     cluster = LocalCluster(Path(folder))
-    cluster.command("init", folder, "--chunkds", str(NODES))
+    cluster.run_command("init", folder, "--chunkds", str(NODES))
     cluster.set_limits(disk_reserve_bytes=16 * MIB, free_bytes_min=MIB, free_percent_min=0)
-    be_patient(cluster.folder, horizon_full_s=4.0)
+    use_long_timeouts(cluster.folder, horizon_full_s=4.0)
     disks = Disks(cluster)
     try:
         disks.mount()

@@ -9,9 +9,9 @@ from operator import itemgetter
 from random import Random
 
 from api.client.endpoint import Access
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.driver import Http, Running, trilith
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 from tests.stored.volumes import ROOT, VARIABLES
 
 SIZES = {"inline": 900, "packed": 20_000, "file": 300_000, "encrypted": 5000}
@@ -24,7 +24,7 @@ def contents(count):
 
 def refusal(*folders, enter=()):
     """The output of a server that ends by itself with an error."""
-    done = trilith("server", *folders, "--address", "127.0.0.1:0", enter=enter, code=None, timeout_s=PATIENCE_S)
+    done = trilith("server", *folders, "--address", "127.0.0.1:0", enter=enter, code=None, timeout_s=TIMEOUT_S)
     assert done.returncode > 0, done
     assert "Traceback" not in done
     return done
@@ -34,7 +34,7 @@ class Server(Running):
     """A server that has reported its start. Only a `new` one gets the root key by variables."""
 
     def __init__(self, *folders, enter=(), new=False, root=ROOT):
-        addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
+        addresses = [f"127.0.0.1:{port}" for port in free_loopback_ports(2)]
         self.url = f"http://{addresses[0]}"
         self.http, self._operator = (Http(Access(f"http://{one}", *root)) for one in addresses)
         variables = VARIABLES | {"MINIO_DEFAULT_BUCKETS": "files"} if new else {}

@@ -64,7 +64,7 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
     assert policy in policies
 
 
-def test_a_user_with_rights_may_do_that_until_its_key_is_deactivated(cluster: LocalCluster) -> None:
+def test_a_user_with_permissions_may_do_that_until_its_key_is_deactivated(cluster: LocalCluster) -> None:
     as_root = partial(trilith, env={"TRILITH_DIR": str(cluster.folder)})
     as_root("bucket", "add", "box")
     as_root("put", "-", "box/file", input="hello\n")
@@ -96,9 +96,11 @@ def test_links_to_any_key_work_with_curl_until_they_expire(cluster: LocalCluster
         "minio/health/live",
     ):
         environment = {**os.environ, "TRILITH_DIR": str(cluster.folder)}
-        put = cluster.command("share", "--put", "--expires", "2m", "--", f"links/{key}", env=environment).stdout.strip()
+        put = cluster.run_command(
+            "share", "--put", "--expires", "2m", "--", f"links/{key}", env=environment
+        ).stdout.strip()
         shell(cluster, tmp_path, f"curl -sS --fail-with-body -T file '{put}'")
-        got = cluster.command("share", "--", f"links/{key}", env=environment).stdout.strip()
+        got = cluster.run_command("share", "--", f"links/{key}", env=environment).stdout.strip()
         assert shell(cluster, tmp_path, f"curl -sS --fail-with-body '{got}'") == "old\n", key
         refused = subprocess.run(
             ["curl", "-sS", got.replace("X-Amz-Expires=3600", "X-Amz-Expires=3601")],

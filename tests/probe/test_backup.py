@@ -22,7 +22,7 @@ from cluster.exit_codes import CommandExit
 from tests.driver import Http, trilith
 from tests.http_response import HttpResponse
 from tests.load import load_in_threads
-from tests.long_timeouts import be_patient, steward_stopped
+from tests.long_timeouts import steward_stopped, use_long_timeouts
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.replicas import replicas_below
@@ -41,7 +41,7 @@ class Content:
     objects: dict[str, str] = field(default_factory=dict)
     chunk_of: dict[str, str] = field(default_factory=dict)
     locked: str = ""
-    former: str = ""
+    previous: str = ""
     user: tuple[str, str] = ("", "")
 
     def put(self, site: LocalCluster, path: str, data: bytes) -> HttpResponse:
@@ -114,7 +114,7 @@ def fill_past(site: LocalCluster, content: Content) -> None:
     ):
         assert http(method, path + rest, body).status in (201, 204)
     alias = http("POST", f"{path}/snapshots", b'{"label": "good"}').json["alias"]
-    content.objects[f"/buckets/{alias}/objects/k"] = content.former = digest(data)
+    content.objects[f"/buckets/{alias}/objects/k"] = content.previous = digest(data)
     content.put(site, f"{path}/objects/k", b"overwritten")
 
 
@@ -152,16 +152,16 @@ def restored(short_folder: Path) -> Iterator[Restored]:
     file = short_folder / "snapshot"
     trilith("init", old.folder, "--transport", "tcp")
     move_to_own_ports(old.folder)
-    be_patient(old.folder, horizon_s=2)  # deleted chunks soon move to the trash
+    use_long_timeouts(old.folder, horizon_s=2)  # deleted chunks soon move to the trash
     with old:
         with steward_stopped(old):
             content = fill(old)
         with writing(old) as acknowledged:
-            block_until(lambda: len(acknowledged) > 30, logs=old.logs)
+            block_until(lambda: len(acknowledged) > 30, logs=old.log_tails)
             before = dict(acknowledged)
             saved = json.loads(trilith("snapshot", "save", file, "--dir", old.folder, "--json").stdout)
             at_end = len(acknowledged)
-            block_until(lambda: len(acknowledged) > at_end + 30, logs=old.logs)
+            block_until(lambda: len(acknowledged) > at_end + 30, logs=old.log_tails)
         content.objects |= before
         saved_at = iso_time(int(time.time() * 1000))
         assert Http(old.access())("DELETE", "/buckets/past/objects/k").status == 204
@@ -169,7 +169,7 @@ def restored(short_folder: Path) -> Iterator[Restored]:
         deleted = {content.chunk_of[key]: key for key in ("deleted-later", "small-deleted-later")}
         for key in deleted.values():
             assert Http(old.access())("DELETE", f"/objects/{key}").status == 204
-        block_until(lambda: not any(one.name in deleted for one in replicas_below(old.folder)), logs=old.logs)
+        block_until(lambda: not any(one.name in deleted for one in replicas_below(old.folder)), logs=old.log_tails)
         assert json.loads(trilith("snapshot", "check", old.folder, "--json").stdout)["chunks"] > 10
     assert json.loads(trilith("snapshot", "verify", file, "--json").stdout)["snapshot"] == saved
     for member in old.config.member:
@@ -179,7 +179,7 @@ def restored(short_folder: Path) -> Iterator[Restored]:
     assert made["lost_keys"] == []
     for node in old.config.chunkd:
         trilith("snapshot", "adopt", old.folder / node.directory, "--dir", new.folder)
-    be_patient(new.folder, horizon_s=2, trash_s=0)
+    use_long_timeouts(new.folder, horizon_s=2, trash_s=0)
     with new:
         yield Restored(new, content, later, saved["revision"], saved_at)
 
@@ -227,7 +227,7 @@ def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Resto
 
     assert not orphans_deleted()
     assert "garbage collection" in trilith("resume", "--yes", "--dir", site.folder).stdout
-    block_until(orphans_deleted, logs=site.logs)
+    block_until(orphans_deleted, logs=site.log_tails)
     restored.content.check(site)
 
 
@@ -238,7 +238,7 @@ def test_a_restored_bucket_goes_back_to_its_snapshot_and_to_a_time(restored: Res
         trilith("bucket", "restore", "past", "--to", point, "--yes", "--dir", site.folder)
         return Http(site.access())("GET", path).body
 
-    assert digest(restore("good")) == restored.content.former
+    assert digest(restore("good")) == restored.content.previous
     assert restore(restored.saved_at) == b"overwritten"
     trilith("bucket", "snapshot", "past", "good", "--remove", "--dir", site.folder)
     assert json.loads(trilith("check", "--dir", site.folder, "--json").stdout)["counters"]["past"] == []

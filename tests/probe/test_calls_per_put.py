@@ -33,14 +33,14 @@ def counting_servers():
     calls, jobs, own = Counter(), Counter(), WORLD.process
     monitoring, tool = sys.monitoring, sys.monitoring.PROFILER_ID
 
-    def note_start(code, _offset):
+    def record_start(code, _offset):
         if WORLD.process is not own:
             jobs[WORLD.process.name] += code.co_qualname in JOBS
             if (caller := sys._getframe(1).f_back) and caller.f_code.co_filename.startswith(PRODUCT):
                 calls[code.co_filename.removeprefix(ROOT), code.co_qualname] += "/chaos/" not in code.co_filename
 
     monitoring.use_tool_id(tool, "calls")
-    monitoring.register_callback(tool, monitoring.events.PY_START, note_start)
+    monitoring.register_callback(tool, monitoring.events.PY_START, record_start)
     monitoring.set_events(tool, monitoring.events.PY_START)
     try:
         yield calls, jobs

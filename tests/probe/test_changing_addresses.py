@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from api.steward.host_sync.registration import own_gate
+from api.steward.host_sync.registration import own_peer_check
 from cluster.config import FILE_NAME, load
 from cluster.local.hosts import ADDRESS_FILE
 from tests.driver import NEEDED, join, trilith, wait
@@ -78,7 +78,7 @@ class Client:
             request = number % len(self._servers), "GET", f"/{bucket}/{key}"
             assert wait(lambda: self._call(*request), retried=(OSError, HTTPException)).body == content(key)  # noqa: B023
         assert self._call(0, "HEAD", "/locked/locked-first-2").headers["x-amz-object-lock-mode"]
-        changed = self._servers[0].run("bucket", "diff", "snapshotted", "before").stdout
+        changed = self._servers[0].run_command("bucket", "diff", "snapshotted", "before").stdout
         assert ("-load-" in changed, "-first-" in changed) == (True, False)
 
 
@@ -88,7 +88,7 @@ def assert_known_everywhere(servers):
         if found["state"] == "silent":  # an API process restarts for a new public URL
             return found
         names = {one["name"] for one in found["hosts"]} | {one["zone"] for one in found["chunkds"]}
-        names |= {entry.host for entry in own_gate(config).current().active}
+        names |= {entry.host for entry in own_peer_check(config).current().active}
         return found["reasons"], names, config.s3.public_url
 
     expected = [], {server.address for server in servers}, f"https://{servers[0].address}:9000"

@@ -9,8 +9,8 @@ import os
 import pytest
 
 from chaos.faults import clocks, kills, partitions, pauses
-from chaos.faults.harness import Extent
-from cluster.local.create import Shape
+from chaos.faults.harness import RunLength
+from cluster.local.create import ClusterOptions
 from tests.long_timeouts import patient
 from tests.parts import SIM_SEED
 
@@ -27,7 +27,7 @@ SWEEPS = {
 
 async def checked(preset, folder, target, faults=1, **options):
     """Run a preset, and check that this many faults happened and no guarantee was violated."""
-    run = await preset.run(folder, target, Extent(faults), seed=int(os.environ[SIM_SEED]), say=print, **options)
+    run = await preset.run(folder, target, RunLength(faults), seed=int(os.environ[SIM_SEED]), say=print, **options)
     assert (run.violations, run.lost, run.faults) == ([], 0, faults), run
     assert run.acknowledged_writes > 5
     return run
@@ -40,14 +40,16 @@ async def test_a_paused_leader_serves_no_stale_read_and_loses_nothing(folder):
 
 
 async def test_a_leader_without_a_majority_serves_nothing(folder):
-    run = await checked(partitions, patient(folder, Shape(transport="tcp")), "minority", seconds=(8, 8), **LIGHT)
+    run = await checked(
+        partitions, patient(folder, ClusterOptions(transport="tcp")), "minority", seconds=(8, 8), **LIGHT
+    )
     assert run.counts["reads sent to isolated members"] > 10
     assert run.counts["commits sent to isolated members"] > 10
     assert len(run.samples["stepped_down_s"]) == 1
 
 
 async def test_corrupt_bytes_only_end_their_connection(folder):
-    run = await checked(partitions, patient(folder, Shape(transport="tcp")), "damage", seconds=(4, 4), **LIGHT)
+    run = await checked(partitions, patient(folder, ClusterOptions(transport="tcp")), "damage", seconds=(4, 4), **LIGHT)
     assert run.counts["pieces damaged"] == run.counts["connections dropped for it"] >= 1
 
 

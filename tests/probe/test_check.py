@@ -13,7 +13,7 @@ import msgspec
 import pytest
 
 from api.client.http import Client, decode
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import CommandExit
 from tests.driver import Http, trilith
@@ -30,9 +30,9 @@ NOT_READ = "the stored bytes were not verified; use --read to verify them"
 
 
 @contextmanager
-def running(folder: Path) -> Iterator[Roles]:
+def running(folder: Path) -> Iterator[ClusterProcesses]:
     """A cluster that collects garbage after seconds."""
-    roles = Roles(folder)
+    roles = ClusterProcesses(folder)
     timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0.0)
     (folder / FILE_NAME).write_text(dump(msgspec.structs.replace(roles.config, timings=timings)))
     with roles:
@@ -51,7 +51,7 @@ def chunk_files(folder: Path) -> dict[str, list[Replica]]:
     return files
 
 
-def chunkds(roles: Roles) -> list[dict[str, Any]]:
+def chunkds(roles: ClusterProcesses) -> list[dict[str, Any]]:
     """The chunk daemons in the status."""
     with Client(roles.access(operator=True)) as client:
         return list(decode(client.call("GET", "/status"), dict[str, Any])["chunkds"])
@@ -152,7 +152,7 @@ def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
 
 
 def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> None:
-    roles = Roles(folder)
+    roles = ClusterProcesses(folder)
     timings = msgspec.structs.replace(roles.config.timings, verify_after_read_age_s=0.0)
     roles.configure(msgspec.structs.replace(roles.config, timings=timings))
     with roles:
@@ -183,9 +183,9 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         notes = [line for one in at_once for line in one.stderr.splitlines()]
         # After the repair above.
         assert all(line.startswith("the search for orphans was skipped") for line in notes), notes
-        mended = check(folder, "--read", "default/b", "--repair")
-        assert mended.returncode == 0, mended
-        assert mended.stdout.splitlines() == [
+        repaired = check(folder, "--read", "default/b", "--repair")
+        assert repaired.returncode == 0, repaired
+        assert repaired.stdout.splitlines() == [
             f"default/b/mended version null: chunk {chunk['b/mended']} was corrupt on chunk-2, and is repaired",
             "read 3 replicas of default/b (6.0 MiB): 1 corrupt",
             "3 chunks: no differences are left",

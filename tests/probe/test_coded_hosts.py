@@ -59,16 +59,16 @@ class Objects:
 def test_writes_go_on_without_a_zone_and_take_the_usual_space_after_its_return(folder):
     with LocalCluster(patient(folder, **QUICK_COLLECTION)) as cluster:
         objects = Objects(Http(cluster.access()), [folder])
-        cluster.command("bucket", "set", "default", "--coded", "2+1", "--dir", str(folder))
+        cluster.run_command("bucket", "set", "default", "--coded", "2+1", "--dir", str(folder))
         objects.put("before", 2, 3 * MIB)
         objects.wait_for_space()
-        cluster.command("node", "stop", "chunk-1", "--dir", str(folder))
+        cluster.run_command("node", "stop", "chunk-1", "--dir", str(folder))
         objects.put("without", 2, 3 * MIB)
         objects.assert_readable()
         assert objects.space() > SPACE_MAX
-        cluster.command("node", "start", "chunk-1", "--dir", str(folder))
+        cluster.run_command("node", "start", "chunk-1", "--dir", str(folder))
         objects.wait_for_space()
-        cluster.command("node", "stop", "chunk-2", "--dir", str(folder))
+        cluster.run_command("node", "stop", "chunk-2", "--dir", str(folder))
         objects.assert_readable()
 
 

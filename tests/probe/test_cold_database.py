@@ -13,23 +13,23 @@ import msgspec
 import pytest
 import trio
 
-from chaos.bench.large_database import write_members
+from chaos.bench.large_database import write_member_files
 from chaos.bench.throughput import connected_to_members
 from chaos.harness.http_client import Connection
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import MirrorConfig
 from cluster.limits import GIB, MIB, Timings
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from metaraft.protocol.model import Inline, Parts, Version
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, open_environment, tree_bytes
-from metaraft.rows.schema import APPLIED_KEY, version_key, versions_key
+from metaraft.rows.schema import APPLIED_KEY, version_key, versions_prefix
 from metaraft.server import membership_sync
 from metaraft.storage import database
-from metaraft.storage.inspect import hash_bytes, read_applied
+from metaraft.storage.inspect import read_applied, set_hash_to_bytes
 from metaraft.storage.member_folder import store_directory
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 CGROUPS = Path("/sys/fs/cgroup")
 CONTENT = bytes(500)
@@ -52,7 +52,7 @@ def files_of(config):
 
 def fill(config, size):
     """Give all members a database of this size, and return the number of its objects. Commands would take minutes."""
-    write_members(config, 100_000, 0, len(CONTENT))
+    write_member_files(config, 100_000, 0, len(CONTENT))
     first, *others = files_of(config)
     row, count = encode_row(Version(1, 1, len(CONTENT), "e" * 32, "text/plain", Inline(CONTENT))), 0
     with closing(open_environment(first.parent, 4 * size, create=False)) as env:
@@ -61,8 +61,10 @@ def fill(config, size):
                 applied = read_applied(LmdbReader(txn))
                 rows = LmdbRows(txn, int.from_bytes(applied.set_hash))
                 for number in range(count, count := count + 20_000):
-                    rows.insert(version_key(versions_key(1, 1, b"k%08d" % number), 1), row)
-                rows.note(APPLIED_KEY, encode_row(msgspec.structs.replace(applied, set_hash=hash_bytes(rows.set_hash))))
+                    rows.insert(version_key(versions_prefix(1, 1, b"k%08d" % number), 1), row)
+                rows.put_local(
+                    APPLIED_KEY, encode_row(msgspec.structs.replace(applied, set_hash=set_hash_to_bytes(rows.set_hash)))
+                )
     for other in others:
         shutil.copyfile(first, other)
     return count
@@ -86,7 +88,7 @@ def confined(folder, config, memory_bytes):
             group.mkdir()
         (memory / "memory.limit_in_bytes").write_text(str(memory_bytes))
         enter = ["sh", "-c", f'echo $$ | tee {memory}/cgroup.procs > {blkio}/cgroup.procs && exec "$@"', "sh"]
-        roles = Roles(folder, wrap={node.name: enter for node in (*config.member, *config.api)})
+        roles = ClusterProcesses(folder, wrap={node.name: enter for node in (*config.member, *config.api)})
         yield roles, lambda rate: (blkio / "blkio.throttle.read_bps_device").write_text(f"{number} {rate}")
     finally:
         for group in groups:
@@ -138,15 +140,15 @@ async def assert_only_512_bytes_are_inline(roles, client, bucket):
     connection = Connection(roles.access(), s3=True)
     for size, body in ((512, Inline), (513, Parts)):
         await connection.request("PUT", f"/{bucket}/small", body=bytes(size))
-        found = await client.read(GetObject(bucket, "small"), deadline=trio.current_time() + PATIENCE_S)
+        found = await client.read(GetObject(bucket, "small"), deadline=trio.current_time() + TIMEOUT_S)
         assert type(found.version.body) is body
     connection.close_nowait()
 
 
 @pytest.mark.simulated
 async def test_a_large_database_takes_no_more_small_objects(folder):
-    database.cached_bytes_max, membership_sync.LARGE_DATABASE_BYTES_MIN = lambda: 0, 0
-    roles = Roles(folder, Shape(members=1))
+    database.cacheable_database_bytes, membership_sync.LARGE_DATABASE_BYTES_MIN = lambda: 0, 0
+    roles = ClusterProcesses(folder, ClusterOptions(members=1))
     async with roles.running(), connected_to_members(roles.config) as client:
         await assert_only_512_bytes_are_inline(roles, client, "default")
 
@@ -154,7 +156,7 @@ async def test_a_large_database_takes_no_more_small_objects(folder):
 @NEEDS_CGROUPS
 @pytest.mark.bench
 async def test_a_database_of_four_times_the_memory_serves_and_takes_no_more_small_objects(tmp_path):
-    roles = Roles(tmp_path, Shape(members=1))
+    roles = ClusterProcesses(tmp_path, ClusterOptions(members=1))
     roles.configure(config := msgspec.structs.replace(roles.config, mirror=NO_MIRROR))
     count = fill(config, GIB + MIB)
     with confined(tmp_path, config, GIB // 4) as (roles, _):
@@ -168,7 +170,7 @@ async def test_a_database_of_four_times_the_memory_serves_and_takes_no_more_smal
 @pytest.mark.long
 @pytest.mark.alone
 async def test_pages_that_do_not_arrive_stall_no_other_request_and_cause_no_election(tmp_path):
-    roles = Roles(tmp_path, Shape(members=3))
+    roles = ClusterProcesses(tmp_path, ClusterOptions(members=3))
     timings = Timings(election_timeout_min_s=1.5, election_timeout_max_s=2, leader_fallback_s=2)
     roles.configure(config := msgspec.structs.replace(roles.config, timings=timings, mirror=NO_MIRROR))
     count, ended = fill(config, 150 * MIB), []

@@ -11,7 +11,7 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import TRILITH, Http, trilith
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 pytestmark = pytest.mark.probe
 
@@ -198,11 +198,11 @@ def test_exit_codes_distinguish_errors(cluster: LocalCluster, tmp_path: Path) ->
     trilith("put", "/etc/hostname", "default/" + "k" * 1025, code=1)
     endpoint = cluster.access().endpoint
     wrong = {**os.environ, "AWS_ACCESS_KEY_ID": "nobody", "AWS_SECRET_ACCESS_KEY": "wrong-secret"}
-    refused = cluster.command("ls", "--endpoint", endpoint, "--json", check=False, env=wrong)
+    refused = cluster.run_command("ls", "--endpoint", endpoint, "--json", check=False, env=wrong)
     assert refused.returncode == 4
     assert json.loads(refused.stdout)["error"]["kind"] == "refused"
     assert "wrong-secret" not in refused.stdout + refused.stderr
-    assert cluster.command("ls", "--endpoint", "http://127.0.0.1:1", check=False, env=wrong).returncode == 5
+    assert cluster.run_command("ls", "--endpoint", "http://127.0.0.1:1", check=False, env=wrong).returncode == 5
 
 
 def test_a_key_outside_the_target_folder_is_refused(cluster: LocalCluster, tmp_path: Path) -> None:
@@ -220,7 +220,7 @@ def test_systemd_is_told_when_the_cluster_serves_and_when_it_stops(
     cluster.down()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(tmp_path / "notify"))
-        manager.settimeout(PATIENCE_S)
+        manager.settimeout(TIMEOUT_S)
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
         cluster.up()
         assert manager.recv(100) == b"READY=1"

@@ -20,11 +20,11 @@ async def test_all_workloads_run_on_both_stores(folder: Path, monkeypatch: pytes
     small = tuple((name, min(clients, 2), min(size, 64 * KIB), make) for name, clients, size, make in WORKLOADS)
     monkeypatch.setattr(comparison, "PART_BYTES", 64 * KIB)
     monkeypatch.setattr(comparison, "WORKLOADS", small)
-    monkeypatch.setattr(comparison, "LISTED", 1100)
+    monkeypatch.setattr(comparison, "LISTED_KEYS", 1100)
     lines: list[str] = []
     cluster = LocalCluster(folder)
     async with cluster.running():
-        stores = [Store.of(name, cluster.access()) for name in ("ours", "other")]
+        stores = [Store.with_random_bucket(name, cluster.access()) for name in ("ours", "other")]
         figures = await compare(stores[0], stores[1], seconds=0.2, say=lines.append)
         left = Http(cluster.access())("GET", "/buckets").json["buckets"]
     assert len(figures) == len(small) == len(lines) - 1

@@ -6,8 +6,8 @@ from functools import partial
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import Roles
-from cluster.local.create import Shape
+from chaos.harness.processes import ClusterProcesses
+from cluster.local.create import ClusterOptions
 from tests.api.core.compression.compressing import MIXED, NOISE
 from tests.driver import Http, trilith
 from tests.long_timeouts import patient
@@ -46,7 +46,7 @@ def assert_compressed_and_readable(http):
 
 def test_old_programs_never_take_frames_for_content(folder):
     source = copy_program(OLD, folder.with_name("old"))
-    with Roles(patient(folder, Shape(members=1))) as roles:
+    with ClusterProcesses(patient(folder, ClusterOptions(members=1))) as roles:
         http = Http(roles.access())
 
         def restart(name, *, old):

@@ -17,7 +17,7 @@ from random import Random
 import pytest
 
 from api.protocols.s3.protocol import xml
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from tests.driver import IS_SEEDED, Http
 from tests.http_response import HttpResponse
 from tests.polling import block_until
@@ -45,7 +45,7 @@ class Outcome:
 class Racers:
     """16 clients of one cluster, and a thread that kills its leader."""
 
-    def __init__(self, roles: Roles, seed: int) -> None:
+    def __init__(self, roles: ClusterProcesses, seed: int) -> None:
         self._roles = roles
         self._http = Http(roles.access())
         self._random = Random(seed)
@@ -124,7 +124,7 @@ class Racers:
 @pytest.fixture
 def racers(folder: Path) -> Iterator[Racers]:
     """Clients of a cluster whose default bucket is versioned."""
-    with Roles(folder) as roles:
+    with ClusterProcesses(folder) as roles:
         found = Racers(roles, seed=1)
         assert found.put("/default?versioning=", ENABLED).status == 200
         yield found

@@ -45,28 +45,28 @@ def clients(http: Http, bodies: dict[str, bytes], failures: list[str]) -> Iterat
 
 def test_the_number_of_copies_changes_under_load(folder: Path) -> None:
     cluster = LocalCluster(folder)
-    cluster.command("init", str(folder))
+    cluster.run_command("init", str(folder))
     cluster.set_timings(horizon_s=30.0, trash_s=0.0)
     with cluster:
         http = Http(cluster.access())
         bodies = {f"old-{size}-{number}": random_bytes(size) for size in SIZES for number in range(3)}
         for key, body in bodies.items():
             assert http("PUT", f"/objects/{key}", body).status == 201
-        block_until(lambda: {*replicas(cluster).values()} == {3}, logs=cluster.logs)
+        block_until(lambda: {*replicas(cluster).values()} == {3}, logs=cluster.log_tails)
         old = {*replicas(cluster)}
         failures: list[str] = []
         with clients(http, bodies, failures):
             for copies in (2, 1, 3):
-                cluster.command("bucket", "set", "default", "--copies", str(copies), "--dir", str(folder))
+                cluster.run_command("bucket", "set", "default", "--copies", str(copies), "--dir", str(folder))
 
                 def settled(copies: int = copies) -> bool:
                     there = replicas(cluster)
                     return all(there[name] == copies for name in old)
 
-                block_until(settled, timeout_s=150, logs=cluster.logs)
+                block_until(settled, timeout_s=150, logs=cluster.log_tails)
                 assert failures == []
-        block_until(lambda: cluster.status()["state"] == "ok", logs=cluster.logs)
-        shown = json.loads(cluster.command("bucket", "show", "default", "--json", "--dir", str(folder)).stdout)
+        block_until(lambda: cluster.status()["state"] == "ok", logs=cluster.log_tails)
+        shown = json.loads(cluster.run_command("bucket", "show", "default", "--json", "--dir", str(folder)).stdout)
         assert (shown["copies"], shown["converting"]) == (3, False)
         assert failures == []
         for key, body in bodies.items():

@@ -9,12 +9,12 @@ import pytest
 import trio
 
 from api.core.data.chunk_upload import ChunkUpload
-from api.core.data.late_acks import LateAcks
+from api.core.data.late_acks import LateAckReporter
 from api.core.data.writer import Writer
 from api.steward.repair.reconciler import Reconciler
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
-from chaos.sim.whole.transcript import name_of
+from chaos.sim.whole.transcript import process_label
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from tests.api.chunk_daemons import replace_put
@@ -49,7 +49,7 @@ def held(method, released):
 
 def end(servers, prefix, number):
     def running():
-        return [one for server in servers for one in server.processes() if name_of(one).startswith(prefix)]
+        return [one for server in servers for one in server.processes() if process_label(one).startswith(prefix)]
 
     ended = running()
     for one in ended:
@@ -80,7 +80,7 @@ def test_the_status_is_not_ok_until_the_unsent_replica_is_made(layout, fault):
     wait(lambda: (site.status()["repair"] or {}).get("step") == "done")
     server = site.servers[0]
     repairs = threading.Event()
-    for name in ("repair_all", "_restore_named"):
+    for name in ("repair_all", "_restore_chunks_by_id"):
         setattr(Reconciler, name, held(getattr(Reconciler, name), repairs))
     site.put("k")
     assert replicas() == 2
@@ -92,7 +92,7 @@ def test_the_status_is_not_ok_until_the_unsent_replica_is_made(layout, fault):
         if "crash" in fault:
             Writer.finish = lambda _self: os._exit(1)
         if "daemons" in fault:
-            ChunkClient.note_short = refuse
+            ChunkClient.report_under_replicated = refuse
         with ExitStack() as stack:
             for one in site.servers:
                 stack.enter_context(site.stopped(one))
@@ -114,7 +114,7 @@ def test_an_orderly_restart_leaves_no_doubt():
     site.start(drives=4)
     site.put("k")
     with site.stopped():
-        Reconciler._count = hang
+        Reconciler._run_replica_scan = hang
     site.wait_ok()
 
 
@@ -126,11 +126,11 @@ def test_a_writer_records_its_late_replicas_before_it_stops():
         return await send(self, *given, **named)
 
     replace_put(pytest.MonkeyPatch(), ChunkClient, slow_third)
-    LateAcks._report = hang
+    LateAckReporter._commit_batch = hang
     site = Site()
     site.start(drives=3)
     wait(lambda: (site.status()["repair"] or {}).get("step") == "done")
-    Reconciler.repair_all = Reconciler._restore_named = hang
+    Reconciler.repair_all = Reconciler._restore_chunks_by_id = hang
     site.put("k", 2_000_000)
     end(site.servers, "api-", signal.SIGTERM)
     site.wait_ok()
@@ -144,7 +144,7 @@ def test_the_status_knows_a_report_that_no_daemon_has_taken():
         return (refuse if self.name == "chunk-3" else send)(self, *given, **named)
 
     replace_put(pytest.MonkeyPatch(), ChunkClient, refuse_third)
-    ChunkClient.note_short = refuse
+    ChunkClient.report_under_replicated = refuse
     site = Site()
     site.start(drives=3)
     wait(lambda: (site.status()["repair"] or {}).get("step") == "done")

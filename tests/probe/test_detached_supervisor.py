@@ -9,7 +9,7 @@ import pytest
 from api.host.background import start_detached, stop_cluster
 from api.host.first_start import create_cluster
 from api.host.spec import APPLY_VARIABLE, HostSpec
-from cluster.local.first_layout import began_as_server
+from cluster.local.first_layout import was_created_as_server
 from cluster.local.settings import change_settings
 from cluster.local.supervisor import supervisor_pid
 
@@ -19,12 +19,12 @@ _REPLACED_ONCE = """
 import sys
 if "api.host" in sys.orig_argv:
     from api.host import run
-    from cluster.installed import ProgramReplaced
+    from cluster.installed import VersionReplaced
 
     def replaced(*_, **__):
-        raise ProgramReplaced
+        raise VersionReplaced
 
-    run._run_roles = replaced
+    run._run_nodes_once = replaced
 """
 
 
@@ -33,7 +33,7 @@ def test_it_applies_the_file_of_the_variable_and_executes_a_line_that_every_rele
     folder, file = tmp_path / "c", tmp_path / "site.toml"
     spec = HostSpec(folders=(folder,), members=1, chunkds=1, apis=1, port=0, admin_port=0)
     config = change_settings(create_cluster(spec), {"s3.like_minio": True}, write=True)
-    assert not began_as_server(config)
+    assert not was_created_as_server(config)
     file.write_text("[bucket.photos]\n")
     (tmp_path / "sitecustomize.py").write_text(_REPLACED_ONCE)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)

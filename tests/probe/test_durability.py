@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 import pytest
 
-from chaos.harness.processes import Roles
-from chunkd.protocol.chunk_format import name_chunk
+from chaos.harness.processes import ClusterProcesses
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from tests.driver import Http
 from tests.long_timeouts import patient
 from tests.replicas import Place, Replica
@@ -33,14 +33,14 @@ def traces(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def roles(short_folder: Path, traces: Path) -> Iterator[Roles]:
+def roles(short_folder: Path, traces: Path) -> Iterator[ClusterProcesses]:
     """A cluster whose members and daemons are traced from their start (-D: the role stays our own child)."""
     strace = shutil.which("strace")
     assert strace is not None, "this test needs strace: apt-get install strace"
     names = [f"{kind}-{n}" for kind in ("meta", "chunk") for n in (1, 2, 3)]
     options = ["-D", "-f", "--seccomp-bpf", "-ttt", "-T", "-y", "-s", "0", "-e", CALLS]
     wrap = {name: [strace, *options, "-o", str(traces / f"{name}.trace")] for name in names}
-    with Roles(patient(short_folder), wrap=wrap) as running:
+    with ClusterProcesses(patient(short_folder), wrap=wrap) as running:
         assert Http(running.access())("PUT", "/objects/first", b"x").status == 201
         yield running
 
@@ -127,7 +127,7 @@ def test_packed_chunks_of_concurrent_clients_are_each_synced_before_the_response
     for body, (_, end) in zip(bodies, times, strict=True):
         stored = 0
         for name, done in traced.items():
-            if (replica := Replica(roles.folder / name, name_chunk(body)[0].hex())).exists():
+            if (replica := Replica(roles.folder / name, compute_id_and_hashes(body)[0].hex())).exists():
                 stored += is_record_synced(replica.locate(), [call for call in done if call.ended <= end])
         assert stored >= 2, f"fewer than two daemons synced the record of {len(body)} bytes before the response"
 
@@ -138,7 +138,7 @@ def test_a_small_object_is_synced_in_two_journals_before_the_response(traces: Pa
 
 
 @pytest.mark.guarantee
-def test_an_aborted_upload_creates_no_object(roles: Roles, http_to: Http) -> None:
+def test_an_aborted_upload_creates_no_object(roles: ClusterProcesses, http_to: Http) -> None:
     access = roles.access()
     host, _, port = access.endpoint.removeprefix("http://").partition(":")
     for sent in (0, 1, 4097, 8 * 1024 * 1024, 9_000_000):

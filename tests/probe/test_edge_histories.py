@@ -17,9 +17,9 @@ from random import Random
 import pytest
 
 from api.protocols.origin.protocol import CALL, CLIENT, CREDENTIAL, PREFIX
-from chaos.load.contents import Contents
+from chaos.load.contents import ContentRegistry
 from chaos.load.history import ABSENT, History
-from chaos.load.linearizability import check_key
+from chaos.load.linearizability import check_key_history
 from tests.driver import Http, trilith
 from tests.polling import block_until
 from tests.probe.conftest import leader_of
@@ -37,43 +37,43 @@ BROKEN = (OSError, http.client.HTTPException)
 class Workload:
     def __init__(self, origin, edges):
         self.origin, self.edges = origin, edges
-        self.history, self.contents = History(), Contents()
-        self.is_over = threading.Event()
+        self.history, self.contents = History(), ContentRegistry()
+        self.is_past_deadline = threading.Event()
         self._lock = threading.Lock()
 
     def repeat(self, step, seed, pause_s):
         random = Random(seed)
-        while not self.is_over.wait(pause_s):
+        while not self.is_past_deadline.wait(pause_s):
             try:
                 step(random)
             except BROKEN:
                 self.count("broken")
-                self.is_over.wait(0.05)
+                self.is_past_deadline.wait(0.05)
 
     def count(self, what):
         with self._lock:
             self.history.counts[what] += 1
 
-    def note_read(self, key, value, began):
-        self.history.begin("get", key, value, began, 0).end = time.monotonic()
+    def record_read(self, key, value, began):
+        self.history.begin_operation("get", key, value, began, 0).end = time.monotonic()
 
     def new_value(self, path, size):
         with self._lock:
             body = self.contents.new_body(path, size)
-            data = body.make()
+            data = body.generate_bytes()
             return data, self.contents.add(path, hashlib.md5(data).hexdigest(), body)
 
     def write(self, random):
         path, send = random.choice(PATHS), random.choice([self.origin, *(edge.http for edge in self.edges)])
         data, value = (b"", ABSENT) if random.random() < 0.2 else self.new_value(path, random.choice(SIZES))
-        operation = self.history.begin("put" if data else "delete", path, value, time.monotonic(), 0)
+        operation = self.history.begin_operation("put" if data else "delete", path, value, time.monotonic(), 0)
         if send.s3("PUT" if data else "DELETE", path, data).status < 300:
             operation.end = time.monotonic()
             self.count(operation.kind)
 
     def change_right(self, random):
         kind, value, access = random.choice([("put", GRANTED, "public-read"), ("delete", ABSENT, "private")])
-        operation = self.history.begin(kind, RIGHT, value, time.monotonic(), 0)
+        operation = self.history.begin_operation(kind, RIGHT, value, time.monotonic(), 0)
         if self.origin("PUT", "/buckets/strict/access", json.dumps({"access": access}).encode()).status == 200:
             operation.end = time.monotonic()
             self.count("right")
@@ -87,19 +87,19 @@ class Workload:
         assert got.status in (200, 206, 404, 416, 503) or (got.status == 403 and is_anonymous), got
         self.count(got.status)
         if is_anonymous and path.startswith("/strict") and got.status != 503:
-            self.note_read(RIGHT, ABSENT if got.status == 403 else GRANTED, began)
+            self.record_read(RIGHT, ABSENT if got.status == 403 else GRANTED, began)
         if got.status == 404:
-            self.note_read(path, ABSENT, began)
+            self.record_read(path, ABSENT, began)
         elif got.status < 300:
-            self.note_read(path, self.verified(path, got, first), began)
+            self.record_read(path, self.verified(path, got, first), began)
             self.count("read")
             self.count(re.sub(r"^\w+; |; ttl.*", "", got.headers["cache-status"]))
 
     def verified(self, path, got, first=0):
         etag = got.headers["etag"].strip('"')
-        value = self.contents.value(path, etag)
+        value = self.contents.value_number(path, etag)
         assert value is not None, f"{path} has another key's content"
-        assert self.contents.invalid(etag, got.body, first) is None, path
+        assert self.contents.describe_mismatch(etag, got.body, first) is None, path
         return value
 
     def ask_for_the_secret(self, random):
@@ -144,7 +144,7 @@ def test_reads_through_two_edges_are_linearizable_and_have_no_wrong_byte(roles):
 
         def kill_role(name):
             roles.kill(name)
-            roles.restore()
+            roles.restart_and_resume_all()
 
         faults = [
             *(lambda edge=edge: flip_bits(edge, random) for edge in edges * 2),
@@ -164,7 +164,7 @@ def test_reads_through_two_edges_are_linearizable_and_have_no_wrong_byte(roles):
                     block_until(lambda n=enough: counts["read"] >= n or any(one.done() for one in clients))
                     fault()
             finally:
-                work.is_over.set()
+                work.is_past_deadline.set()
             for client in clients:
                 client.result()
 
@@ -178,7 +178,7 @@ def test_reads_through_two_edges_are_linearizable_and_have_no_wrong_byte(roles):
         assert re.search(r"(?m)^trilith_edge_damaged_blocks_total\S* [1-9]", large.metrics())
 
     strict = {key: found for key, found in work.history.operations.items() if not key.startswith("/kept")}
-    assert {key: check_key(found) for key, found in strict.items()} == dict.fromkeys(
+    assert {key: check_key_history(found) for key, found in strict.items()} == dict.fromkeys(
         [*PATHS[:4], RIGHT], "linearizable"
     )
     seen = ("put", "delete", "right", 403, 404, 206, "secret 403", "hit", "fwd=stale; detail=hit", "fwd=miss")

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import CHUNK_BYTES
 from tests.api.core.encryption import reader
 from tests.api.core.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS_DEFAULT, OTHER_CUSTOMER, S3, b64
@@ -59,7 +59,7 @@ def spellings(value):
 @pytest.mark.guarantee
 def test_s29_no_file_has_plain_text_or_a_clients_key(folder):
     backup = folder.parent / "backup"
-    with Roles(patient(folder)) as roles:
+    with ClusterProcesses(patient(folder)) as roles:
         http = Http(roles.access())
         stored = {mode.name: store_objects(http, mode) for mode in MODES}
         send_key_in_failing_requests(http, roles.access())

@@ -16,11 +16,11 @@ from functools import partial
 import pytest
 
 from cluster.limits import MIB
-from cluster.local.public import CERTIFICATE, KEY, renew
-from cluster.process import read_pid, start_time
+from cluster.local.public import CERTIFICATE, KEY, replace_ca_and_certificate
+from cluster.process import process_start_time, read_pid
 from tests.driver import trilith
 from tests.load import load_in_threads
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 from tests.probe.servers import Server
 from tests.seeded import random_bytes
 from tests.stored.volumes import ROOT
@@ -32,8 +32,8 @@ import os, sys, time
 
 def thread_time(state=[0, 0]):
     if sizing := sys.modules.get("api.operator.extras.sizing"):
-        sizing.CALM_ROUNDS = 1
-    sys.modules["cluster.machine"].cores = lambda: 2
+        sizing.ROUNDS_BEFORE_RETIRING = 1
+    sys.modules["cluster.machine"].available_cores = lambda: 2
     now = time.monotonic()
     state[:] = now, state[1] + (now - state[0]) * os.path.exists({flag!r})
     return state[1]
@@ -57,7 +57,7 @@ class Clients(ExitStack):
     def connect(self):
         kind = http.client.HTTPSConnection if self.tls else http.client.HTTPConnection
         options = {"context": self.tls} if self.tls else {}
-        return self.enter_context(closing(kind(self.server.url.removeprefix("http://"), timeout=PATIENCE_S, **options)))
+        return self.enter_context(closing(kind(self.server.url.removeprefix("http://"), timeout=TIMEOUT_S, **options)))
 
     def client(self, name, *, reconnects=False):
         connection = self.connect()
@@ -144,7 +144,7 @@ def simulated(tmp_path):
 
 def start_with_https(real):
     (certs := real.folder.parent / "certs").mkdir()
-    renew(certs, ["127.0.0.1"])
+    replace_ca_and_certificate(certs, ["127.0.0.1"])
     (certs / CERTIFICATE).rename(certs / "public.crt")
     (certs / KEY).rename(certs / "private.key")
     real.tls = ssl._create_unverified_context()
@@ -157,7 +157,7 @@ def test_no_request_fails_while_an_extra_process_comes_and_goes(real):
     with real.busy():
         real.flag.unlink()
         block_until(lambda: real.lines("extra_process_ended"))
-    assert start_time(real.extra_pid()) is None
+    assert process_start_time(real.extra_pid()) is None
     assert not real.lines("extra_process_failed")
 
 
@@ -169,7 +169,7 @@ def test_a_requested_restart_completes_the_requests_of_extra_processes(real):
         os.kill(read_pid(real.folder / "run/api-1.pid"), signal.SIGURG)
         block_until(lambda: real.lines("stopping"))
     assert len(call(real.connect(), "GET", "long")) == MIB
-    assert start_time(real.extra_pid()) is None
+    assert process_start_time(real.extra_pid()) is None
     with real.busy():
         assert not real.lines("extra_process_failed")
 
@@ -183,7 +183,7 @@ def test_new_connections_wait_while_all_processes_restart_with_new_settings(real
         pid = real.extra_pid()
     with load_in_threads(step, pause_s=0.05):
         trilith("settings", "set", "s3.region=eu-north-1", "--dir", real.folder)
-    assert start_time(pid) is None
+    assert process_start_time(pid) is None
     assert real.server.http.s3("HEAD", "/files").headers["x-amz-bucket-region"] == "eu-north-1"
 
 
@@ -239,7 +239,7 @@ def test_a_long_upload_keeps_its_process(simulated):
         with open_upload(simulated.connection_to_extra()):
             simulated.flag.unlink()
             time.sleep(15)
-            assert start_time(simulated.extra_pid())
+            assert process_start_time(simulated.extra_pid())
         block_until(lambda: simulated.lines("extra_process_ended"))
 
 
@@ -253,7 +253,7 @@ def test_a_lost_extra_process_is_replaced_without_an_alert(simulated, name):
     time.sleep(3 if name == "SIGSTOP" else 0)
     with load_in_threads(site.client("new", reconnects=True), pause_s=0.5):
         time.sleep(65 if name == "SIGSTOP" else 2)
-    assert (start_time(lost), site.server.status()["state"]) == (None, "ok")
+    assert (process_start_time(lost), site.server.status()["state"]) == (None, "ok")
     assert site.metric("http_requests_total.*rest:PUT object") > counted
     with site.busy():
         assert site.extra_pid() != lost
@@ -278,7 +278,7 @@ def test_an_extra_process_completes_its_requests_and_ends_with_the_first(simulat
     with open_upload(connection):
         os.kill(read_pid(simulated.folder / "run/api-1.pid"), signal.Signals[name])
         time.sleep(2)
-    block_until(lambda: start_time(simulated.extra_pid()) is None)
+    block_until(lambda: process_start_time(simulated.extra_pid()) is None)
 
 
 @pytest.mark.simulated

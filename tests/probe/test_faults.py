@@ -14,17 +14,17 @@ import pytest
 import trio
 
 from chaos.faults import kills
-from chaos.faults.harness import Extent
-from chaos.harness.processes import Roles
+from chaos.faults.harness import RunLength
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import Config
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.objects import GetObject
 from tests.long_timeouts import patient
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.probe.conftest import Http
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.probe
 @pytest.fixture
 def roles(folder):
     """A cluster for one test, which may damage it."""
-    with Roles(patient(folder, Shape(transport="tcp"))) as running:
+    with ClusterProcesses(patient(folder, ClusterOptions(transport="tcp"))) as running:
         yield running
 
 
@@ -43,12 +43,12 @@ def roles(folder):
 async def test_the_history_stays_linearizable_while_each_kind_of_process_is_killed(folder):
     """Writes are acknowledged before and after each kill, however long that takes."""
     lines = []
-    extent = Extent(len(kills.KINDS))
+    extent = RunLength(len(kills.KINDS))
     report = await kills.run(patient(folder), "each", extent, seed=7, clients=4, say=lines.append, large=False)
     assert (report.violations, report.lost, report.faults) == ([], 0, len(kills.KINDS)), (report, lines)
 
 
-def test_a_second_process_of_a_node_and_a_key_readable_by_others_are_refused(roles: Roles) -> None:
+def test_a_second_process_of_a_node_and_a_key_readable_by_others_are_refused(roles: ClusterProcesses) -> None:
     file = roles.folder / "cluster.toml"
     (roles.folder / "tls" / "meta-2.key").chmod(0o644)
     for role, name, message in (("chunkd", "chunk-1", ""), ("metaraft", "meta-2", "0600")):
@@ -58,7 +58,7 @@ def test_a_second_process_of_a_node_and_a_key_readable_by_others_are_refused(rol
     (roles.folder / "tls" / "meta-2.key").chmod(0o600)
 
 
-def chunk_files(roles: Roles, node: str, chunk_ids: Set[str]) -> set[Path]:
+def chunk_files(roles: ClusterProcesses, node: str, chunk_ids: Set[str]) -> set[Path]:
     return {replica.locate().path for replica in replicas_on(roles.folder / node) if replica.name in chunk_ids}
 
 
@@ -76,7 +76,7 @@ def truncate(file: Path) -> None:
 
 @pytest.mark.parametrize("corrupt", [pytest.param(flip_bit, marks=pytest.mark.guarantee), truncate, Path.unlink])
 def test_corrupt_replicas_are_skipped_and_never_served(
-    roles: Roles, http_to: Http, corrupt: Callable[[Path], None]
+    roles: ClusterProcesses, http_to: Http, corrupt: Callable[[Path], None]
 ) -> None:
     body = random_bytes(10_000_000)
     nodes = [node.name for node in roles.config.chunkd]
@@ -119,14 +119,14 @@ async def wait_for_replicas(config: Config, key: str, count: int) -> set[str]:
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
         found = await until(
-            lambda: client.read(GetObject(bucket="default", key=key), deadline=trio.current_time() + PATIENCE_S),
+            lambda: client.read(GetObject(bucket="default", key=key), deadline=trio.current_time() + TIMEOUT_S),
             lambda found: all(len(holders) >= count for holders in found.holders.values()),
         )
         nursery.cancel_scope.cancel()
     return {chunk_id.hex() for chunk_id in found.holders}
 
 
-def reported_replicas(roles: Roles) -> set[tuple[str, str]]:
+def reported_replicas(roles: ClusterProcesses) -> set[tuple[str, str]]:
     """Chunk and node of each replica that the API's log reports as corrupt."""
     return {(str(entry["chunk"]), str(entry["node"])) for entry in roles.log_entries("api-1", "bad_copy")}
 
@@ -142,7 +142,7 @@ def raw_get(http_to: Http, path: str) -> tuple[int, bytes]:
     return reply.status, reply.body
 
 
-def test_uploads_succeed_when_a_chunk_daemon_is_killed_meanwhile(roles: Roles, http_to: Http) -> None:
+def test_uploads_succeed_when_a_chunk_daemon_is_killed_meanwhile(roles: ClusterProcesses, http_to: Http) -> None:
     bodies = {f"k{n}": random_bytes(12_000_000) for n in range(6)}
     results: dict[str, int] = {}
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from chaos.sim.machine.programs import on_line
+from chaos.sim.machine.programs import line_callbacks
 from chaos.sim.machine.scheduler import WORLD
 from tests.driver import NEEDED, wait
 
@@ -72,8 +72,8 @@ def test_four_hosts_with_lists_in_different_orders_form_one_cluster_although_eac
     commands = {server: start(server) for server in servers}
     lines = "made cluster", "adding its disk", "joining the cluster", "adding its disk"
     kills = {command.process.pid: line for command, line in zip(commands.values(), lines, strict=True)}
-    on_line.append(kill_at)
+    line_callbacks.append(kill_at)
     wait(has_formed, pause_s=0.5)
     assert not kills
-    listed = json.loads(servers[3].run("host", "list", "--json").stdout)
+    listed = json.loads(servers[3].run_command("host", "list", "--json").stdout)
     assert sorted((len(one["members"]), len(one["disks"])) for one in listed) == [(0, 1), (1, 1), (1, 1), (1, 1)]

@@ -24,8 +24,8 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
 from cluster.limits import MIB
-from cluster.local.create import Shape
-from metaraft.backup.runs import find_record
+from cluster.local.create import ClusterOptions
+from metaraft.backup.runs import find_backup_record
 from tests.clients.other_stores import minio
 from tests.driver import NEEDED, TRILITH, join, trilith
 from tests.load import load_in_threads
@@ -51,12 +51,12 @@ class S3:
     def __call__(self, method, path, body=b"", query=None, **amz):
         headers = {f"x-amz-{name.replace('_', '-')}": value for name, value in amz.items()}
         with S3Client(self._access) as client:
-            response = client.send(method, path, body, query or {}, headers | md5_header(md5(body).digest()))
+            response = client.send_bytes(method, path, body, query or {}, headers | md5_header(md5(body).digest()))
             return response.headers, response.body()
 
     def versions(self, bucket):
         with S3Client(self._access) as client:
-            return client.document(f"/{bucket}", {"versions": ""})
+            return client.get_xml(f"/{bucket}", {"versions": ""})
 
 
 @contextmanager
@@ -112,8 +112,8 @@ def back_up_under_changes(host, s3, destination):
         host.run("bucket", "set", "plain", "--encrypt", "--existing")
         block_until(lambda: "x-amz-server-side-encryption" in s3("HEAD", f"/plain/{9 * MIB}")[0], timeout_s=CHANGE_S)
         with connect(config) as cluster:
-            changed = cluster.call(cluster.admin.space).revision
-            block_until(lambda: cluster.call(cluster.admin.space).horizon > changed, timeout_s=CHANGE_S)
+            changed = cluster.call(cluster.admin.read_space).revision
+            block_until(lambda: cluster.call(cluster.admin.read_space).horizon > changed, timeout_s=CHANGE_S)
         return catalog(*arguments, **options)
 
     def write(number):
@@ -122,7 +122,7 @@ def back_up_under_changes(host, s3, destination):
     with load_in_threads(write, pause_s=0.1) as rounds, pytest.MonkeyPatch.context() as patch:
         patch.setattr(add, "Catalog", change_first)
         acknowledged = block_until(lambda: rounds[0])
-        assert not add.add_run(config, destination).run.lost.objects
+        assert not add.add_backup_run(config, destination).run.lost.objects
     return acknowledged
 
 
@@ -226,30 +226,35 @@ def test_one_machine_comes_back_from_a_folder_on_three_hosts(site, tmp_path):
 @pytest.mark.clients
 def test_minio_frees_all_versions_of_a_removed_run_and_keeps_a_locked_one(folder, tmp_path, monkeypatch):
     with (
-        LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster,
+        LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
         minio(tmp_path) as store,
     ):
         use_keys(monkeypatch, store)
         s3 = S3(store)
         s3("PUT", "/vault", bucket_object_lock_enabled="true")
-        first, second = (add.add_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
+        first, second = (add.add_backup_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
         assert second.removal.removed == [first.run.name]
         listed = s3.versions("vault")
         assert not listed.all("DeleteMarker")
         assert {second.run.name in version.value("Key") for version in listed.all("Version")} == {True}
         s3("PUT", "/vault", RETENTION, {"object-lock": ""})
-        third, fourth = (add.add_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
+        third, fourth = (add.add_backup_run(cluster.config, f"{store.endpoint}/vault", 1) for _ in range(2))
         assert (fourth.removal.locked, fourth.not_removed) == ([third.run.name], "")
-        cluster.command("backup", "verify", f"{store.endpoint}/vault", "--run", third.run.name, "--dir", str(folder))
+        cluster.run_command(
+            "backup", "verify", f"{store.endpoint}/vault", "--run", third.run.name, "--dir", str(folder)
+        )
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM], ids=["SIGINT", "SIGTERM"])
 def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number):
     destination = tmp_path / "saved"
     line = [*TRILITH, "backup", "add", destination, "--full", "--dir", folder]
-    with LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster, connect(cluster.config) as connection:
-        record = partial(connection.call, find_record, connection.admin.meta, str(destination))
-        add.add_run(cluster.config, str(destination))
+    with (
+        LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
+        connect(cluster.config) as connection,
+    ):
+        record = partial(connection.call, find_backup_record, connection.admin.meta, str(destination))
+        add.add_backup_run(cluster.config, str(destination))
         with (
             Lock(FolderStore(destination / ROOT), exclusive=True).held(),  # the run waits for this
             subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as process,

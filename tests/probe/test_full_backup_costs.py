@@ -15,7 +15,7 @@ import pytest
 from api.client.s3 import S3Client
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from tests.driver import TRILITH
 from tests.long_timeouts import patient
 
@@ -28,7 +28,7 @@ def put(cluster, numbers, size, seed=""):
     def write(some):
         with S3Client(cluster.access()) as s3:
             for number in some:
-                s3.send("PUT", f"/default/{number}", Random(f"{seed}{number}").randbytes(size), {}).body()
+                s3.send_bytes("PUT", f"/default/{number}", Random(f"{seed}{number}").randbytes(size), {}).body()
 
     with ThreadPoolExecutor(WRITERS) as pool:
         list(pool.map(write, (numbers[start::WRITERS] for start in range(WRITERS))))
@@ -52,12 +52,12 @@ def back_up(folder, destination):
 @pytest.mark.parametrize(("count", "size"), [(100, MIB), (200, 5 * MIB), (3000, 64 * KIB)])
 def test_a_second_run_sends_little_more_than_the_change(folder, count, size):
     destination = folder.parent / "backup"
-    with LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster:
+    with LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster:
         put(cluster, range(count), size)
         began = time.monotonic()
         back_up(folder, destination)
         saved = time.monotonic()
-        cluster.command("sync", "s3://default", str(folder.parent / "copy"), "--dir", str(folder))
+        cluster.run_command("sync", "s3://default", str(folder.parent / "copy"), "--dir", str(folder))
         times = f"backup {saved - began:.1f} s, download {time.monotonic() - saved:.1f} s"
         put(cluster, range(0, count, 100), size, "changed")
         share = back_up(folder, destination)[0]["sent_bytes"] / (count * size)
@@ -68,7 +68,7 @@ def test_a_second_run_sends_little_more_than_the_change(folder, count, size):
 @pytest.mark.bench
 def test_memory_does_not_grow_with_the_number_of_objects(folder):
     peaks = []
-    with LocalCluster(patient(folder, Shape(members=1, chunkds=1))) as cluster:
+    with LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster:
         for numbers in (range(10_000), range(10_000, 100_000)):
             put(cluster, numbers, 5000)
             run, peak = back_up(folder, folder.parent / f"backup-{numbers.stop}")

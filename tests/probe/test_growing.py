@@ -14,9 +14,9 @@ import pytest
 
 from api.client.endpoint import Access
 from api.operator.minio.admin.encryption import encrypt
-from api.operator.minio.config.stored import read_stored
+from api.operator.minio.config.stored import read_stored_variables
 from cluster.config import FILE_NAME, load
-from cluster.local.public import AUTHORITY_PATH, key_pin
+from cluster.local.public import CA_URL_PATH, key_pin
 from tests.driver import NEEDED, Http, join, wait
 from tests.load import load_in_threads
 from tests.replicas import replicas_below
@@ -25,14 +25,14 @@ from tests.stored import unpack
 
 pytestmark = pytest.mark.probe
 
-PATIENCE_S = 400
+TIMEOUT_S = 400
 
 
 def wait_safe(server, count="three"):
     """Wait until the status says that any one host may be lost."""
     survives = f"survives the loss of any one of {count} hosts"
     return wait(
-        server.status, lambda facts: facts["state"] == "ok" and survives in facts["protection"]["summary"], PATIENCE_S
+        server.status, lambda facts: facts["state"] == "ok" and survives in facts["protection"]["summary"], TIMEOUT_S
     )
 
 
@@ -162,8 +162,8 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(site):
     assert sorted(stewards) == addresses
     assert load(others[-1].folder / FILE_NAME).s3.public_url == "https://s3.example.com"
     url = f"https://{one.address}:9000"
-    assert f" --pinnedpubkey {key_pin(one.folder / 'tls')} {url}{AUTHORITY_PATH} " in curl_line(one.inviting.said)
-    authority = site.file("authority", Http(Access(url, "", ""))("GET", AUTHORITY_PATH, key=False).body)
+    assert f" --pinnedpubkey {key_pin(one.folder / 'tls')} {url}{CA_URL_PATH} " in curl_line(one.inviting.said)
+    authority = site.file("authority", Http(Access(url, "", ""))("GET", CA_URL_PATH, key=False).body)
     for server in site.servers:
         call(server.https(authority, one.root_key()), "PUT", f"/default/{server.address}", b"x")
 
@@ -191,11 +191,11 @@ def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(site):
     with one.invitation(*add) as token:
         for server in (two, three):
             join(token, server, options=())
-    wait(lambda: wait_safe(three), is_safe, PATIENCE_S)
+    wait(lambda: wait_safe(three), is_safe, TIMEOUT_S)
     assert replicas_below(two.folder)
     assert replicas_below(three.folder)
     set_config(three, b"site region=lab")
     wait(lambda: load(first / FILE_NAME).s3.region == "lab")
-    wait(lambda: read_stored(load(first / FILE_NAME)).keys() == {"MINIO_SCANNER_SPEED", "MINIO_SITE_REGION"})
+    wait(lambda: read_stored_variables(load(first / FILE_NAME)).keys() == {"MINIO_SCANNER_SPEED", "MINIO_SITE_REGION"})
     running.stop()
     assert three.run("cat", "photos/k") == content

@@ -29,7 +29,7 @@ def test_an_idle_cluster_is_silent_and_healthy_and_wakes_for_a_failover_and_for_
     status = wait_silent(cluster)
     assert status["state"] == "ok"
     assert [one["slices"] for one in status["services"] if one["role"] == "steward"] == [64]
-    cluster.signal(status["leader"])
+    cluster.send_signal(status["leader"])
     assert http("PUT", "/objects/new", b"data").status == 201
     wait_silent(cluster)
     rules = [{"Prefix": "old", "Status": "Enabled", "Expiration": {"Date": "2020-01-01"}}]

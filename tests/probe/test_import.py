@@ -10,11 +10,11 @@ import pytest
 
 from api.cli.importing.s3_command import JOBS_DEFAULT
 from api.client.s3 import S3Client
-from api.migration.importing.listing import keys
+from api.migration.importing.listing import list_keys_with_versions
 from api.migration.importing.settings import set_versioning
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from tests import folders
 from tests.api.migration.importing.buckets import content, put, put_parts
 from tests.driver import TRILITH
@@ -43,8 +43,8 @@ def fill(client: S3Client) -> None:
 def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
     with (
         folders.short_folder() as folder,
-        LocalCluster(patient(folder / "s", Shape(members=1))) as one,
-        LocalCluster(patient(folder / "t", Shape(members=1))) as two,
+        LocalCluster(patient(folder / "s", ClusterOptions(members=1))) as one,
+        LocalCluster(patient(folder / "t", ClusterOptions(members=1))) as two,
     ):
         source, target = one.access(), two.access()
         environment = {
@@ -59,7 +59,11 @@ def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
             fill(ours)
 
             def copied() -> int:
-                return sum(1 for _ in keys(theirs, "plain")) if b"<Name>plain<" in theirs.call("GET", "/").body() else 0
+                return (
+                    sum(1 for _ in list_keys_with_versions(theirs, "plain"))
+                    if b"<Name>plain<" in theirs.call("GET", "/").body()
+                    else 0
+                )
 
             for part, number, code in (
                 (OBJECTS // 10, signal.SIGINT, CommandExit.INTERRUPTED),
@@ -67,7 +71,7 @@ def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
                 (OBJECTS // 2, signal.SIGKILL, -signal.SIGKILL),
             ):
                 running = subprocess.Popen(line, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
-                block_until(lambda part=part: copied() >= part, logs=two.logs)
+                block_until(lambda part=part: copied() >= part, logs=two.log_tails)
                 running.send_signal(number)
                 assert b"Traceback" not in running.communicate()[1]
                 assert running.returncode == code, "it was done before the signal"

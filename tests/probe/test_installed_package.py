@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.process import start_time
+from cluster.process import process_start_time
 from tests.clients.environments import environment
 from tests.folders import short_folder
 from tests.polling import block_until
@@ -138,7 +138,7 @@ def test_a_local_cluster_ends_with_a_killed_caller_and_leaves_nothing(installed)
         finally:
             caller.send_signal(signal.SIGKILL)
     assert len(pids) == 5
-    block_until(lambda: not directory.exists() and not any(map(start_time, pids)))
+    block_until(lambda: not directory.exists() and not any(map(process_start_time, pids)))
 
 
 def test_a_local_cluster_that_cannot_start_says_why_and_leaves_nothing(installed):

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from chaos.bench.bulk_load import BulkLoad
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from tests.driver import Http
 from tests.long_timeouts import patient
 from tests.polling import block_until
@@ -41,10 +41,10 @@ def run_with_kills(roles, order):
 
 
 def test_each_key_gets_one_step_although_the_leader_and_the_steward_are_killed(tmp_path):
-    roles = Roles(patient(tmp_path / "c"))
+    roles = ClusterProcesses(patient(tmp_path / "c"))
     load = trio.run(BulkLoad.begin, roles)
-    load.grow(OBJECTS)
-    load.install()
+    load.grow_to(OBJECTS)
+    load.install_on_members()
     with roles:
         http = Http(roles.access())
 

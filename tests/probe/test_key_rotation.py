@@ -14,7 +14,7 @@ from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import Http, trilith
 from tests.load import load_in_threads
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
@@ -27,7 +27,7 @@ def cluster(folder: Path) -> Iterator[LocalCluster]:
     """Its two API processes share the ports."""
     shape = "--members", "1", "--chunkds", "1", "--apis", "2"
     trilith("init", folder, *shape)
-    be_patient(folder)
+    use_long_timeouts(folder)
     with LocalCluster(folder, *shape) as running:
         yield running
 
@@ -61,7 +61,7 @@ def use_key(access: Access) -> None:
 def test_both_keys_are_replaced_without_a_refused_request(cluster: LocalCluster) -> None:
     directory = ("--dir", str(cluster.folder))
     old_root = cluster.access()
-    made = json.loads(cluster.command("user", "add", "ann", "--json", *directory).stdout)
+    made = json.loads(cluster.run_command("user", "add", "ann", "--json", *directory).stdout)
     ann = Access(old_root.endpoint, made["access_key"], made["secret_key"])
     assert Http(ann).s3("PUT", "/anns").status == 200
     token_service = client(ann, "sts")
@@ -80,21 +80,23 @@ def test_both_keys_are_replaced_without_a_refused_request(cluster: LocalCluster)
         lambda _: use_session(session(token_service)),
         pause_s=0.05,
     ) as rounds:
-        cluster.command("key", "rotate-root", *directory)
-        cluster.command("cluster-key", "rotate", *directory)
+        cluster.run_command("key", "rotate-root", *directory)
+        cluster.run_command("cluster-key", "rotate", *directory)
         rotated = list(rounds)
-        block_until(lambda: all(now > then + 1 for now, then in zip(rounds, rotated, strict=True)), logs=cluster.logs)
+        block_until(
+            lambda: all(now > then + 1 for now, then in zip(rounds, rotated, strict=True)), logs=cluster.log_tails
+        )
     new_root = cluster.access()
     assert new_root.secret_key != old_root.secret_key
     use_session(root_before)
 
     current = session(token_service)
-    refused = cluster.command("cluster-key", "remove", *directory, check=False)
+    refused = cluster.run_command("cluster-key", "remove", *directory, check=False)
     assert (refused.returncode, "KeyInUse" in refused.stderr) == (1, True)
     with load_in_threads(lambda _: use_key(ann), lambda _: use_session(current), pause_s=0.05):
-        cluster.command("cluster-key", "remove", "--end-sessions", *directory)
+        cluster.run_command("cluster-key", "remove", "--end-sessions", *directory)
         given = "a-secret-for-all-hosts\n"
-        cluster.command("key", "rotate-root", "--revoke", "--secret-key-file", "-", *directory, input=given)
+        cluster.run_command("key", "rotate-root", "--revoke", "--secret-key-file", "-", *directory, input=given)
     assert cluster.access().secret_key == given.strip()
     use_key(cluster.access())
     for ended in (before, root_before):

@@ -6,10 +6,10 @@ import time
 import pytest
 import trio
 
-from api.host.session import operate
+from api.host.session import run_with_cluster
 from chaos.bench.bulk_load import BulkLoad
 from chaos.harness import clock_offset
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from metaraft.protocol.commands.locks import SetBucketLock, SetRetention
 from metaraft.protocol.commands.steward import ConfirmClock
 from metaraft.protocol.locks import BucketLock, Retention
@@ -38,10 +38,10 @@ def status(roles):
 
 
 def test_a_kill_of_the_leader_and_of_the_steward_changes_nothing(tmp_path):
-    roles = Roles(patient(tmp_path / "c"))
+    roles = ClusterProcesses(patient(tmp_path / "c"))
     load = trio.run(BulkLoad.begin, roles)
-    load.grow(OBJECTS)
-    load.install()
+    load.grow_to(OBJECTS)
+    load.install_on_members()
     with roles:
         http = Http(roles.access())
         assert http("PUT", "/objects/stays", b"data").status == 201
@@ -62,16 +62,18 @@ def test_a_kill_of_the_leader_and_of_the_steward_changes_nothing(tmp_path):
 
 
 def test_nothing_expires_and_no_retention_ends_under_a_clock_ten_years_ahead(tmp_path):
-    offset, members = clock_offset.Offset(tmp_path / "clock"), ("meta-1", "meta-2", "meta-3")
-    wrapped = dict.fromkeys((*members, "steward-1"), clock_offset.command(tmp_path / "clock"))
-    with Roles(patient(tmp_path / "c"), wrap=wrapped) as roles:
+    offset, members = clock_offset.ClockOffset(tmp_path / "clock"), ("meta-1", "meta-2", "meta-3")
+    wrapped = dict.fromkeys((*members, "steward-1"), clock_offset.clock_offset_command(tmp_path / "clock"))
+    with ClusterProcesses(patient(tmp_path / "c"), wrap=wrapped) as roles:
         http = Http(roles.access())
         assert http("PUT", "/buckets/default/versioning", b'{"versioning": "enabled"}').status == 200
         assert http("PUT", "/objects/logs/a", b"data").status == 201
         version = http("PUT", "/objects/locked", b"data").headers["x-version-id"]
         until = Retention("COMPLIANCE", int(time.time() + 365 * 86_400) * 1000)
         for command in (SetBucketLock("default", BucketLock()), SetRetention("default", "locked", until)):
-            operate(roles.config, lambda meta, _, one=command: meta.commit(one, deadline=trio.current_time() + 60))
+            run_with_cluster(
+                roles.config, lambda meta, _, one=command: meta.commit(one, deadline=trio.current_time() + 60)
+            )
         assert http("DELETE", "/objects/locked").status < 300
         old_versions = {"Prefix": "", "Status": "Enabled", "NoncurrentVersionExpiration": {"NoncurrentDays": 1}}
         rules = json.dumps([rule("logs/", Days=30), old_versions]).encode()
@@ -92,5 +94,5 @@ def test_nothing_expires_and_no_retention_ends_under_a_clock_ten_years_ahead(tmp
             assert http("DELETE", f"/objects/locked?version={version}").json["code"] == "ObjectLocked"
 
         confirm = ConfirmClock(int(time.time() + TEN_YEARS_S) * 1000)
-        operate(roles.config, lambda meta, _: meta.commit(confirm, deadline=trio.current_time() + 60))
+        run_with_cluster(roles.config, lambda meta, _: meta.commit(confirm, deadline=trio.current_time() + 60))
         block_until(lambda: scan_now() == (404, 404))

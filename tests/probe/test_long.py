@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import GIB, MIB
 from tests.load import load_in_threads
 from tests.seeded import random_bytes
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.probe, pytest.mark.long, pytest.mark.real_starts]
 
 
 @pytest.mark.parametrize("size", [512 * MIB, pytest.param(5 * GIB, marks=pytest.mark.soak)])
-def test_a_large_body_uses_less_than_100_mib_of_memory(roles: Roles, size: int) -> None:
+def test_a_large_body_uses_less_than_100_mib_of_memory(roles: ClusterProcesses, size: int) -> None:
     access = roles.access()
     host, _, port = access.endpoint.removeprefix("http://").partition(":")
     piece = bytearray(random_bytes(1024 * 1024))
@@ -38,7 +38,7 @@ def test_a_large_body_uses_less_than_100_mib_of_memory(roles: Roles, size: int) 
     assert worst - baseline < 100 * 1024 * 1024, f"grew by {(worst - baseline) / 1e6:.0f} MB"
 
 
-def test_64_slow_uploads_use_less_than_320_mib_of_memory(roles: Roles) -> None:
+def test_64_slow_uploads_use_less_than_320_mib_of_memory(roles: ClusterProcesses) -> None:
     access = roles.access()
     host, _, port = access.endpoint.removeprefix("http://").partition(":")
     baseline = roles.resident_bytes("api-1")

@@ -9,7 +9,7 @@ from itertools import count
 
 import pytest
 
-from cluster.config import address
+from cluster.config import parse_address
 from tests.driver import wait
 from tests.load import load_in_threads
 from tests.probe.three_hosts import content, disks, six_disks
@@ -57,7 +57,7 @@ def test_an_added_disk_has_the_zone_of_its_host_and_the_steward_spreads_the_repl
     zones = {disk["name"]: disk["zone"] for disk in json.loads(one.run("node", "list", "--json").stdout)}
     for server in site.servers:
         assert [zones[node.name] for node in disks(server)] == [server.address] * 2
-        assert all(9010 <= address(node.listen).port <= 9029 for node in disks(server))
+        assert all(9010 <= parse_address(node.listen).port <= 9029 for node in disks(server))
 
     # The new weight stays, so the steward sees a change of the disks even if it has missed the wrong zone.
     two.run("node", "set", "chunk-5", "--zone", "rack-5", "--weight", "120")

@@ -10,8 +10,8 @@ import pytest
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from cluster.local.create import Shape
-from cluster.ports import free_ports
+from cluster.local.create import ClusterOptions
+from cluster.ports import free_loopback_ports
 from tests.driver import Http
 from tests.load import load_in_threads
 from tests.long_timeouts import patient
@@ -36,20 +36,20 @@ def storing(access: Access) -> Iterator[list[str]]:
 
 @pytest.mark.guarantee
 def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_path: Path) -> None:
-    with LocalCluster(patient(tmp_path / "c", Shape(transport="tcp"))) as cluster:
+    with LocalCluster(patient(tmp_path / "c", ClusterOptions(transport="tcp"))) as cluster:
         folder = ["--dir", str(cluster.folder)]
         config = cluster.config
         with storing(cluster.access()) as stored:
             config.path(config.member[1].directory).rename(tmp_path / "lost")  # at once: the member is writing to it
-            assert cluster.signal("meta-2")
-            [port] = free_ports(1)
+            assert cluster.send_signal("meta-2")
+            [port] = free_loopback_ports(1)
             moved = f"tcp:127.0.0.1:{port}"
-            cluster.command("member", "replace", "meta-2", "--address", moved, "--yes", *folder)
-            cluster.command("member", "move-leader", "meta-2", *folder)
-            block_until(lambda: len(stored) > 10, logs=cluster.logs)
-        block_until(cluster.all_up, logs=cluster.logs)
+            cluster.run_command("member", "replace", "meta-2", "--address", moved, "--yes", *folder)
+            cluster.run_command("member", "move-leader", "meta-2", *folder)
+            block_until(lambda: len(stored) > 10, logs=cluster.log_tails)
+        block_until(cluster.are_all_nodes_up, logs=cluster.log_tails)
         members = block_until(  # a member that responds late counts as unreachable
-            lambda: json.loads(cluster.command("member", "list", *folder, "--json").stdout),
+            lambda: json.loads(cluster.run_command("member", "list", *folder, "--json").stdout),
             lambda found: all(one["role"] != "unreachable" and one["state"] != "unknown" for one in found),
         )
         assert [member["state"] for member in members] == ["voter"] * 3
@@ -57,30 +57,34 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
         http = Http(cluster.access())
         for key in stored:
             assert http("GET", f"/objects/{key}").body == key.encode()
-        refused = cluster.command("member", "replace", "chunk-1", "--yes", *folder, check=False)
+        refused = cluster.run_command("member", "replace", "chunk-1", "--yes", *folder, check=False)
         assert "WrongRole" in refused.stderr
 
 
 @pytest.mark.simulated
 def test_one_member_grows_to_three_and_shrinks_again_while_objects_are_stored(tmp_path: Path) -> None:
-    with LocalCluster(patient(tmp_path / "c", Shape(members=1))) as cluster:
+    with LocalCluster(patient(tmp_path / "c", ClusterOptions(members=1))) as cluster:
         folder = ["--dir", str(cluster.folder)]
 
         def states() -> dict[str, str]:
-            members = json.loads(cluster.command("member", "list", *folder, "--json").stdout)
+            members = json.loads(cluster.run_command("member", "list", *folder, "--json").stdout)
             return {member["name"]: member["state"] for member in members}
 
         with storing(cluster.access()) as stored:
-            cluster.command("member", "add", *folder)
+            cluster.run_command("member", "add", *folder)
             assert states() == {"meta-1": "voter", "meta-2": "joining"}
-            assert "meta-2 will vote together with the next" in cluster.command("status", *folder, check=False).stdout
-            assert "3 members vote, of which 1 may fail" in cluster.command("member", "add", *folder).stderr
-            cluster.command("member", "remove", "meta-1", "--yes", *folder)
-            assert "2 members vote, which tolerates no more" in cluster.command("status", *folder, check=False).stdout
-            cluster.command("member", "remove", "meta-2", "--yes", *folder)
+            assert (
+                "meta-2 will vote together with the next" in cluster.run_command("status", *folder, check=False).stdout
+            )
+            assert "3 members vote, of which 1 may fail" in cluster.run_command("member", "add", *folder).stderr
+            cluster.run_command("member", "remove", "meta-1", "--yes", *folder)
+            assert (
+                "2 members vote, which tolerates no more" in cluster.run_command("status", *folder, check=False).stdout
+            )
+            cluster.run_command("member", "remove", "meta-2", "--yes", *folder)
             before = len(stored)
-            block_until(lambda: len(stored) > before + 10, logs=cluster.logs)
-        assert "LastMember" in cluster.command("member", "remove", "meta-3", "--yes", *folder, check=False).stderr
+            block_until(lambda: len(stored) > before + 10, logs=cluster.log_tails)
+        assert "LastMember" in cluster.run_command("member", "remove", "meta-3", "--yes", *folder, check=False).stderr
     with LocalCluster(cluster.folder) as cluster:
         assert states() == {"meta-3": "voter"}
         http = Http(cluster.access())

@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from chaos.harness.local_cluster import LocalCluster
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from chunkd.protocol.client import ChunkClient
-from cluster.config import Config, address
+from cluster.config import Config, parse_address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity, load_identity, operator_identity
 from cluster.local.supervisor import role_command
@@ -34,13 +34,13 @@ class Nodes(LocalCluster):
 
     def node(self, *arguments: str, check: bool = True) -> str:
         """Run `trilith node ...`; returns what it prints."""
-        done = self.command("node", *arguments, "--dir", str(self.folder), check=False)
+        done = self.run_command("node", *arguments, "--dir", str(self.folder), check=False)
         assert (done.returncode == 0) == check, done
         return done.stdout if check else done.stderr
 
     def wait_for_nodes(self, count: int) -> None:
         """Wait until this many chunk daemons are known to the API, and all are up."""
-        block_until(lambda: [node["up"] for node in self.status()["chunkds"]] == [True] * count, logs=self.logs)
+        block_until(lambda: [node["up"] for node in self.status()["chunkds"]] == [True] * count, logs=self.log_tails)
 
 
 @contextmanager
@@ -89,13 +89,13 @@ def soon() -> float:
 async def copy_from_new(config: Config) -> None:
     """The first daemon, which is older than the last one, copies a chunk from it."""
     me, data = operator_identity(config), random_bytes(SIZE)
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     old, new = (ChunkClient(config.chunkd[number], config, me) for number in (0, -1))
     await connected(new, lambda: new.put(chunk_id, hashes, data, seen=1, deadline=soon()))
 
     async def copy() -> list[bool]:
         await old.copy_from(chunk_id, new, 1, deadline=soon())
-        return await old.have([chunk_id], deadline=soon())
+        return await old.has_chunks([chunk_id], deadline=soon())
 
     assert await connected(old, copy) == [True]
 
@@ -103,7 +103,7 @@ async def copy_from_new(config: Config) -> None:
 async def use_keys_of(config: Config, me: NodeIdentity) -> list[str]:
     """The errors that a node gets from a member and from another chunk daemon, both older than itself."""
     member = config.member[0]
-    where = address(member.listen, config.base)
+    where = parse_address(member.listen, config.base)
     channel = Channel(where, member.name, SERVICE, me, config.limits, config.timings)
     daemon = ChunkClient(config.chunkd[0], config, me)
     return [
@@ -120,13 +120,13 @@ async def use_keys_of(config: Config, me: NodeIdentity) -> list[str]:
 def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> None:
     with Nodes(folder, "--transport", transport) as cluster:
         with writing(cluster, "a") as stored:
-            assert "trilith disk add" in cluster.command("up", str(folder), "--chunkds", "4", check=False).stderr
+            assert "trilith disk add" in cluster.run_command("up", str(folder), "--chunkds", "4", check=False).stderr
             assert "chunk-4 would use" in cluster.node("add", "--plan")
             assert "chunk-4 is part of the cluster" in cluster.node("add")
             assert "chunk-5 is part of the cluster" in cluster.node("add", "chunk-5", "--zone", "far")
             cluster.wait_for_nodes(5)
             for name in ("chunk-4", "chunk-5"):
-                block_until(lambda name=name: replicas_on(folder / name), logs=cluster.logs)  # type: ignore[misc]
+                block_until(lambda name=name: replicas_on(folder / name), logs=cluster.log_tails)  # type: ignore[misc]
         check(cluster, stored)
         config = cluster.config
         trio.run(copy_from_new, config)
@@ -136,22 +136,23 @@ def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> No
 def test_nodes_leave_drained_or_lost_and_return(folder: Path) -> None:
     with Nodes(folder) as cluster:
         with writing(cluster, "a") as stored:
-            block_until(lambda: len(stored) > 10, logs=cluster.logs)
+            block_until(lambda: len(stored) > 10, logs=cluster.log_tails)
         cluster.down()
         assert (
-            "--chunkds 2 cannot remove any" in cluster.command("up", str(folder), "--chunkds", "2", check=False).stderr
+            "--chunkds 2 cannot remove any"
+            in cluster.run_command("up", str(folder), "--chunkds", "2", check=False).stderr
         )
-        cluster.command("up", str(folder), "--detach", "--port", "0", "--admin-port", "0", "--chunkds", "5")
+        cluster.run_command("up", str(folder), "--detach", "--port", "0", "--admin-port", "0", "--chunkds", "5")
         cluster.wait_for_nodes(5)
 
         assert "NotDrained" in cluster.node("remove", "chunk-2", check=False)
         assert "chunk-2 is being drained" in cluster.node("drain", "chunk-2")
-        block_until(lambda: "drained: it can be removed" in cluster.node("list"), timeout_s=300, logs=cluster.logs)
+        block_until(lambda: "drained: it can be removed" in cluster.node("list"), timeout_s=300, logs=cluster.log_tails)
         with writing(cluster, "b") as more:
             assert "chunk-2 was removed" in cluster.node("remove", "chunk-2")
             cluster.wait_for_nodes(4)
             remove_in_use(folder / "chunk-3")
-            block_until(lambda: cluster.pid("chunk-3") is None, logs=cluster.logs)
+            block_until(lambda: cluster.pid("chunk-3") is None, logs=cluster.log_tails)
             assert "chunk-3 was removed" in cluster.node("remove", "chunk-3")
             cluster.wait_for_nodes(3)
             assert "chunk-2 is part of the cluster" in cluster.node("add", "chunk-2")
@@ -172,7 +173,8 @@ def test_a_node_is_set_up_on_a_host_without_other_keys_and_registered_from_anoth
         with subprocess.Popen(line, stderr=subprocess.DEVNULL) as daemon:
             try:
                 assert (
-                    "chunk-9 is part of the cluster" in cluster.command(*register.split(), "--dir", str(folder)).stdout
+                    "chunk-9 is part of the cluster"
+                    in cluster.run_command(*register.split(), "--dir", str(folder)).stdout
                 )
                 cluster.wait_for_nodes(3)
             finally:
@@ -184,7 +186,7 @@ def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path
         http = Http(cluster.access())
         assert "CapacityTooSmall" in cluster.node("set", "chunk-1", "--capacity", "1M", check=False)
         assert "capacity of 300.0 MiB" in cluster.node("set", "chunk-1", "--capacity", "300M")
-        block_until(lambda: cluster.status()["chunkds"][0]["bytes_total"] == 300 << 20, logs=cluster.logs)
+        block_until(lambda: cluster.status()["chunkds"][0]["bytes_total"] == 300 << 20, logs=cluster.log_tails)
 
         assert "at risk: only 2 other disks" in cluster.node("set", "chunk-1", "--weight", "0", "--plan")
         assert "CannotDrain" in cluster.node("set", "chunk-1", "--weight", "0", check=False)
@@ -192,5 +194,5 @@ def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path
         assert cluster.status()["state"] == "degraded"
         cluster.node("drain", "chunk-2", "--force")
         assert cluster.status()["state"] == "unavailable"
-        block_until(lambda: http("PUT", "/objects/a", random_bytes(SIZE)).status == 503, logs=cluster.logs)
-        block_until(lambda: http("GET", "/minio/health/cluster", key=False).status == 503, logs=cluster.logs)
+        block_until(lambda: http("PUT", "/objects/a", random_bytes(SIZE)).status == 503, logs=cluster.log_tails)
+        block_until(lambda: http("GET", "/minio/health/cluster", key=False).status == 503, logs=cluster.log_tails)

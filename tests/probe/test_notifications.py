@@ -3,10 +3,10 @@
 import pytest
 import trio
 
-from chaos.combined.notified_objects import NotifiedObjects
+from chaos.combined.notified_objects import NotificationWorkload
 from chaos.harness.local_cluster import LocalCluster
 from tests.long_timeouts import patient
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 pytestmark = pytest.mark.probe
 
@@ -21,11 +21,11 @@ async def test_each_change_arrives_and_each_key_in_order(folder, changes, rounds
     cluster = LocalCluster(patient(folder))
     faults = ["steward-1", "target down", "api-1", "leader", "target up"] * rounds
     async with cluster.running(), trio.open_nursery() as nursery:
-        objects = NotifiedObjects(cluster.access(), seed=changes, rejected=0.002)
+        objects = NotificationWorkload(cluster.access(), seed=changes, rejected_share=0.002)
         await objects.prepare(nursery, cluster.access(operator=True))
 
         async def written(share):
-            await until(lambda: objects.acknowledged >= share * changes, timeout_s=3 * PATIENCE_S)
+            await until(lambda: objects.acknowledged >= share * changes, timeout_s=3 * TIMEOUT_S)
 
         async with trio.open_nursery() as writers:
             for writer in range(WRITERS):
@@ -35,15 +35,15 @@ async def test_each_change_arrives_and_each_key_in_order(folder, changes, rounds
                 if fault.startswith("target"):
                     objects.webhook.is_down = fault == "target down"
                     continue
-                name = await trio.to_thread.run_sync(cluster.leader) if fault == "leader" else fault
+                name = await trio.to_thread.run_sync(cluster.wait_for_leader) if fault == "leader" else fault
                 if name == "steward-1":  # only a steward that is delivering can lose something
-                    before = objects.arrived
-                    await until(lambda before=before: objects.arrived > before)
-                await until(lambda name=name: cluster.signal(name))
+                    before = objects.received_event_count
+                    await until(lambda before=before: objects.received_event_count > before)
+                await until(lambda name=name: cluster.send_signal(name))
             await written(1)
             writers.cancel_scope.cancel()
         violations = []
-        await objects.check(3 * PATIENCE_S, violations.append)
-        assert violations == [], cluster.logs()
-        assert objects.arrived >= objects.acknowledged >= changes
+        await objects.check(3 * TIMEOUT_S, violations.append)
+        assert violations == [], cluster.log_tails()
+        assert objects.received_event_count >= objects.acknowledged >= changes
         nursery.cancel_scope.cancel()

@@ -13,11 +13,11 @@ from functools import partial
 import pytest
 
 from api.client.endpoint import Access
-from cluster.linux import fail_calls
+from cluster.linux import make_syscalls_fail
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
-from cluster.local.public import AUTHORITY
+from cluster.local.public import CA_CERTIFICATE
 from cluster.ports import parse_listen
-from cluster.work_folder import live_folder
+from cluster.work_folder import active_folder
 from tests.driver import TRILITH, Http
 from tests.polling import block_until
 from tests.seeded import random_bytes
@@ -49,8 +49,8 @@ def server(folders, **options):
     root = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
     with subprocess.Popen(line, env=os.environ | root, **options) as process:
         try:
-            block_until(lambda: process.poll() is not None or (live_folder(folders[0]) / ENDPOINTS_FILE).exists())
-            yield read_endpoints(live_folder(folders[0]))
+            block_until(lambda: process.poll() is not None or (active_folder(folders[0]) / ENDPOINTS_FILE).exists())
+            yield read_endpoints(active_folder(folders[0]))
             subprocess.run([*TRILITH, "down", folders[0]], check=True, **options)
             assert process.poll() == 0
         finally:
@@ -68,7 +68,7 @@ def client(url):
 def test_a_server_needs_nothing_newer_than_linux_3_10(folder, tmp_path, monkeypatch, error, drives):
     (tmp_path / "sitecustomize.py").write_text(OLD_SYSTEM)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
-    old = {"preexec_fn": partial(fail_calls, AFTER_3_10, getattr(errno, error))}
+    old = {"preexec_fn": partial(make_syscalls_fail, AFTER_3_10, getattr(errno, error))}
     tries = subprocess.run([sys.executable, "-c", "import os; os.pidfd_open(1)"], check=False, **old)
     assert tries.returncode, "the filter is not in force"
     folders = [folder / str(number) for number in range(drives)]
@@ -103,7 +103,7 @@ def test_a_bare_port_includes_ipv6_and_clients_of_ipv4_keep_their_address(folder
         assert [http("GET", "/box", key=False).status for http in (four, six)] == [200, 403]
         assert client(urls.operator.replace("127.0.0.1", "[::1]"))("GET", "/status").status == 200
         subprocess.run([*TRILITH, "certificate", "renew", "s3.example.com", "--dir", folder], check=True)
-    trusting = ssl.create_default_context(cafile=folder / "tls" / AUTHORITY)
+    trusting = ssl.create_default_context(cafile=folder / "tls" / CA_CERTIFICATE)
     with server([folder]) as urls:
         assert client(urls.object).s3("HEAD", "/box").status == 200
         for host in ("::1", "127.0.0.2"):

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from chaos.harness.processes import Roles
-from cluster.local.create import Shape
+from chaos.harness.processes import ClusterProcesses
+from cluster.local.create import ClusterOptions
 from tests.driver import Http
 from tests.polling import block_until
 from tests.probe.conftest import leader_of
@@ -18,12 +18,14 @@ pytestmark = pytest.mark.simulated
 
 @pytest.fixture
 def roles(folder):
-    with Roles(folder, Shape(transport="tcp")) as running:
+    with ClusterProcesses(folder, ClusterOptions(transport="tcp")) as running:
         yield running
 
 
 @pytest.mark.parametrize("which", ["leader", "follower"])
-def test_reads_and_writes_work_without_one_member_and_one_chunk_daemon(roles: Roles, http_to: Http, which: str) -> None:
+def test_reads_and_writes_work_without_one_member_and_one_chunk_daemon(
+    roles: ClusterProcesses, http_to: Http, which: str
+) -> None:
     body = random_bytes(20_000_000)
     assert http_to("PUT", "/objects/before", body).status in (200, 201)
     leader = leader_of(roles)
@@ -45,7 +47,7 @@ def until_2xx(http_to: Http, method: str, path: str, body: bytes) -> float:
     return time.monotonic() - began
 
 
-def test_requests_are_refused_within_five_seconds_without_two_members(roles: Roles, http_to: Http) -> None:
+def test_requests_are_refused_within_five_seconds_without_two_members(roles: ClusterProcesses, http_to: Http) -> None:
     assert http_to("PUT", "/objects/x", b"kept").status in (200, 201)
     roles.kill("meta-1")
     roles.kill("meta-2")

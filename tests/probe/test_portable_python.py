@@ -40,8 +40,8 @@ os.preadv = preadv
 
 READ = """
 import os, sys
-from cluster.disk import READS_CACHE, Disk
-assert READS_CACHE
+from cluster.disk import SUPPORTS_CACHE_ONLY_READS, Disk
+assert SUPPORTS_CACHE_ONLY_READS
 try:
     Disk().read_nowait(-1, memoryview(bytearray(1)), 0)
 except OSError as error:

@@ -5,7 +5,7 @@ from contextlib import suppress
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
-from cluster.placement import cached_at
+from cluster.placement import choose_caching_disk
 from tests.driver import Http
 from tests.polling import block_until
 from tests.replicas import Replica, replicas_below
@@ -28,7 +28,7 @@ def replicas(cluster: LocalCluster) -> dict[Replica, bytes]:
 def read_first(cluster: LocalCluster, replica: Replica) -> bool:
     """Whether readers prefer this replica. Of a small chunk they take all in turn, so one daemon stands for them."""
     disks = {bytes.fromhex(node.disk_id): node.name for node in cluster.config.chunkd}
-    preferred = cached_at(bytes.fromhex(replica.name), replica.locate().length, disks)
+    preferred = choose_caching_disk(bytes.fromhex(replica.name), replica.locate().length, disks)
     return replica.disk.name == ("chunk-2" if preferred is None else disks[preferred])
 
 
@@ -39,7 +39,7 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
     for key, body in bodies.items():
         assert http("PUT", f"/objects/{key}", body).status == 201
     chunks = sum(-(-size // 2**23) for size in SIZES)
-    block_until(lambda: len(replicas(cluster)) == 3 * chunks, logs=cluster.logs)
+    block_until(lambda: len(replicas(cluster)) == 3 * chunks, logs=cluster.log_tails)
     whole = replicas(cluster)
     damaged = [replica for replica in sorted(whole) if read_first(cluster, replica)]
     assert len(damaged) == chunks
@@ -57,5 +57,5 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
             assert http("GET", f"/objects/{key}").body == body
         return replicas(cluster) == whole
 
-    block_until(restored_after_reads, logs=cluster.logs)
-    block_until(lambda: not any(chunkd["bad"] for chunkd in cluster.status()["chunkds"]), logs=cluster.logs)
+    block_until(restored_after_reads, logs=cluster.log_tails)
+    block_until(lambda: not any(chunkd["bad"] for chunkd in cluster.status()["chunkds"]), logs=cluster.log_tails)

@@ -51,12 +51,12 @@ def remove_disk(site: LocalCluster, name: str) -> str:
     (site.folder / name).mkdir()
     ends = f"{name} exited with code 78"
     return block_until(
-        lambda: next((line for line in log.read_text()[before:].splitlines() if ends in line), ""), logs=site.logs
+        lambda: next((line for line in log.read_text()[before:].splitlines() if ends in line), ""), logs=site.log_tails
     )
 
 
 def wait_for(site: LocalCluster, state: str) -> None:
-    block_until(lambda: site.status()["state"] == state, logs=site.logs)
+    block_until(lambda: site.status()["state"] == state, logs=site.log_tails)
 
 
 def run_proposed(message: str) -> subprocess.CompletedProcess[str]:
@@ -68,11 +68,11 @@ def run_proposed(message: str) -> subprocess.CompletedProcess[str]:
 @contextmanager
 def stopped(cluster: LocalCluster, name: str) -> Iterator[None]:
     """Stop a process while the context is open."""
-    cluster.signal(name, signal.SIGSTOP)
+    cluster.send_signal(name, signal.SIGSTOP)
     try:
         yield
     finally:
-        cluster.signal(name, signal.SIGCONT)
+        cluster.send_signal(name, signal.SIGCONT)
 
 
 @contextmanager
@@ -102,7 +102,7 @@ def test_replacing_all_disks_one_after_another_loses_nothing(site: LocalCluster)
             assert done.returncode == 0, done
             assert f"{name} is on disk" in done.stdout
             wait_for(site, "ok")
-        checked = site.command("snapshot", "check", str(site.folder))
+        checked = site.run_command("snapshot", "check", str(site.folder))
         assert "fewer replicas" not in checked.stderr
         trilith("status", site.folder)
         check_objects(site)
@@ -122,8 +122,8 @@ def test_a_disk_with_the_last_valid_replicas_is_not_replaced(site: LocalCluster)
 
         assert "run this command again if chunk-3 does not start automatically" in refused.stderr
         kept.rename(site.folder / "chunk-3")
-        block_until(lambda: all(one["state"] == "ok" for one in site.status()["chunkds"]), logs=site.logs)
-        site.command("process", "stop", "chunk-3", "--dir", str(site.folder))
+        block_until(lambda: all(one["state"] == "ok" for one in site.status()["chunkds"]), logs=site.log_tails)
+        site.run_command("process", "stop", "chunk-3", "--dir", str(site.folder))
         back = run_proposed(reason)
         assert (back.returncode, "is running again on its previous disk" in back.stdout) == (0, True), back
         check_objects(site)
@@ -141,14 +141,14 @@ def test_a_returned_old_disk_is_used_only_after_the_operator_accepts_it(site: Lo
     assert run_proposed(remove_disk(site, "chunk-1")).returncode == 0
     (site.folder / "chunk-1").rename(site.folder / "newer")
     kept.rename(site.folder / "chunk-1")
-    site.signal("chunk-1")
+    site.send_signal("chunk-1")
     [daemon] = block_until(
-        lambda: [one for one in site.status()["chunkds"] if one["state"] == "new_disk"], logs=site.logs
+        lambda: [one for one in site.status()["chunkds"] if one["state"] == "new_disk"], logs=site.log_tails
     )
     assert site.status()["state"] == "degraded"
     done = run_proposed(daemon["reason"])
     assert done.returncode == 0, done
     wait_for(site, "ok")
-    checked = site.command("snapshot", "check", str(site.folder))
+    checked = site.run_command("snapshot", "check", str(site.folder))
     assert "fewer replicas" not in checked.stderr
     check_objects(site)

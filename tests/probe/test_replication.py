@@ -86,7 +86,7 @@ def add_target(cluster, name, port, access, *options):
 
 
 def run(cluster, *words, **options):
-    done = cluster.command(*words, check=False, env=os.environ | {"TRILITH_DIR": str(cluster.folder)}, **options)
+    done = cluster.run_command(*words, check=False, env=os.environ | {"TRILITH_DIR": str(cluster.folder)}, **options)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -146,20 +146,20 @@ def test_a_second_cluster_and_minio_get_every_version_once_and_in_order(folder):
 
         def stall_in_a_transfer():
             allow(8 * MIB)
-            block_until(lambda: all(link.allowance <= 0 for link in links), logs=first.logs)
+            block_until(lambda: all(link.allowance <= 0 for link in links), logs=first.log_tails)
 
         write(s3, draw, 30)
         block_until(lambda: all(one["error"] and one["waiting"] > 30 for one in first.status()["replication"]))
         stall_in_a_transfer()
-        first.signal("steward-1")
+        first.send_signal("steward-1")
         write(s3, draw, 30)
         stall_in_a_transfer()
-        first.signal("steward-1", signal.SIGSTOP)
+        first.send_signal("steward-1", signal.SIGSTOP)
         try:
             allow(math.inf)
             write(s3, draw, 30)
         finally:
-            first.signal("steward-1", signal.SIGCONT)
+            first.send_signal("steward-1", signal.SIGCONT)
 
         shown = json.loads(run(first, "replicate", "data", "--wait", "--json"))
         assert [(one["waiting"], one["error"]) for one in shown["links"]] == [(0, "")] * 2
@@ -185,7 +185,7 @@ def test_other_stores_end_on_the_current_objects(folder, start):
             write(s3, Random(2), 20)
             Http(first.access())("PUT", "/buckets/data/objects/plain", b"without a checksum")
             run(first, "replicate", "data", "--wait")
-            listed = other.document("/data", {"list-type": "2"}).all("Contents")
+            listed = other.get_xml("/data", {"list-type": "2"}).all("Contents")
             copies = {node.value("Key"): node.value("ETag") for node in listed}
         assert copies == {one["Key"]: one["ETag"] for one in s3.list_objects_v2(Bucket="data")["Contents"]}
 
@@ -209,13 +209,13 @@ def test_small_objects_over_https_beside_rclone(folder, monkeypatch, size):
         def fill(start):
             with S3Client(first.access()) as writer:
                 for number in range(start, count, 8):
-                    writer.send("PUT", f"/data/{number}", Random(number).randbytes(size), {}).body()
+                    writer.send_bytes("PUT", f"/data/{number}", Random(number).randbytes(size), {}).body()
 
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(fill, range(8)))
         for bucket in ("rclone", "replication"):
             other.call("PUT", f"/{bucket}").body()
-            other.send("PUT", f"/{bucket}", ENABLED, {"versioning": ""}).body()
+            other.send_bytes("PUT", f"/{bucket}", ENABLED, {"versioning": ""}).body()
         environment = {name: os.environ[name] for name in ("PATH", "SSL_CERT_FILE")} | {"HOME": str(home)}
         for name, access in (("HERE", first.access()), ("THERE", minio)):
             remote = {"TYPE": "s3", "PROVIDER": "Minio", "ENDPOINT": access.endpoint}
@@ -233,6 +233,6 @@ def test_small_objects_over_https_beside_rclone(folder, monkeypatch, size):
         expected = {one["Key"]: one["ETag"] for one in s3.list_objects_v2(Bucket="data")["Contents"]}
         other.close()
         for bucket, taken_s in seconds.items():
-            listed = other.document(f"/{bucket}", {"list-type": "2"}).all("Contents")
+            listed = other.get_xml(f"/{bucket}", {"list-type": "2"}).all("Contents")
             assert {node.value("Key"): node.value("ETag") for node in listed} == expected
             print(f"{bucket}: {count / taken_s:,.0f} objects of {size} bytes a second")  # noqa: T201

@@ -6,7 +6,7 @@ import time
 import pytest
 
 from chaos.sim.machine.event_loop import Poller
-from chaos.sim.machine.network import End
+from chaos.sim.machine.network import Endpoint
 from chaos.sim.machine.scheduler import WORLD
 from cluster.limits import Timings
 from tests.driver import Site
@@ -19,11 +19,11 @@ SETTLE_S = 30
 
 def count_per_second(seconds):
     """The waits of all event loops, and the writes to all sockets."""
-    waits, sends, get_events, send = [], [], Poller.get_events, End.send
+    waits, sends, get_events, send = [], [], Poller.get_events, Endpoint.send
     Poller.get_events = lambda poller, timeout_s: waits.append(timeout_s > 0) or get_events(poller, timeout_s)
-    End.send = lambda *given: sends.append(1) or send(*given)
+    Endpoint.send = lambda *given: sends.append(1) or send(*given)
     time.sleep(seconds)
-    Poller.get_events, End.send = get_events, send
+    Poller.get_events, Endpoint.send = get_events, send
     return sum(waits) / seconds, sum(sends) / seconds
 
 

@@ -12,8 +12,8 @@ from botocore.client import BaseClient
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from chaos.harness.processes import Roles
-from cluster.local.create import Shape
+from chaos.harness.processes import ClusterProcesses
+from cluster.local.create import ClusterOptions
 from tests.api.protocols.iam.sdk import document, trust
 from tests.driver import Http
 from tests.folders import short_folder
@@ -32,7 +32,7 @@ Keys = tuple[str, ...] | None
 class Clients:
     """S3 and IAM clients of every API process."""
 
-    def __init__(self, roles: Roles) -> None:
+    def __init__(self, roles: ClusterProcesses) -> None:
         self._roles = roles
         self._session = botocore.session.Session()
         access = roles.access()
@@ -66,8 +66,9 @@ class Clients:
 def clients() -> Iterator[Clients]:
     """Clients of a cluster with several API processes and one object."""
     with short_folder() as folder:
-        created = patient(folder / "c", Shape(apis=APIS), failed_login_s=0.001)  # revoked keys fail by hundreds
-        with Roles(created) as roles:
+        # Revoked keys fail by hundreds.
+        created = patient(folder / "c", ClusterOptions(apis=APIS), failed_login_s=0.001)
+        with ClusterProcesses(created) as roles:
             made = Clients(roles)
             made.s3[0].create_bucket(Bucket=BUCKET, ObjectOwnership="ObjectWriter")
             made.s3[0].put_public_access_block(Bucket=BUCKET, PublicAccessBlockConfiguration={})
@@ -81,7 +82,7 @@ def policy(**more: object) -> str:
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
 
-def with_key(withdraw: Callable[[BaseClient, str, str], None]) -> Callable[[Clients, int, str], Any]:
+def with_key(revoke: Callable[[BaseClient, str, str], None]) -> Callable[[Clients, int, str], Any]:
     """A right that a user's own policy grants, and how it is revoked."""
 
     def grant(clients: Clients, api: int, name: str) -> tuple[Keys, Callable[[], None]]:
@@ -89,7 +90,7 @@ def with_key(withdraw: Callable[[BaseClient, str, str], None]) -> Callable[[Clie
         iam.create_user(UserName=name)
         iam.put_user_policy(UserName=name, PolicyName="read", PolicyDocument=policy())
         key = iam.create_access_key(UserName=name)["AccessKey"]
-        return (key["AccessKeyId"], key["SecretAccessKey"]), lambda: withdraw(iam, name, key["AccessKeyId"])
+        return (key["AccessKeyId"], key["SecretAccessKey"]), lambda: revoke(iam, name, key["AccessKeyId"])
 
     return grant
 
@@ -113,11 +114,11 @@ def remove_user(clients: Clients, api: int, name: str) -> tuple[Keys, Callable[[
     clients.s3[api].put_bucket_policy(Bucket=BUCKET, Policy=policy(Principal={"AWS": arn}))
     key = iam.create_access_key(UserName=name)["AccessKey"]
 
-    def withdraw() -> None:
+    def revoke() -> None:
         removed = clients.operator(api)("DELETE", f"/users/{name}")
         assert removed.status < 300, removed
 
-    return (key["AccessKeyId"], key["SecretAccessKey"]), withdraw
+    return (key["AccessKeyId"], key["SecretAccessKey"]), revoke
 
 
 def temporary(response: dict[str, Any]) -> Keys:
@@ -125,15 +126,15 @@ def temporary(response: dict[str, Any]) -> Keys:
 
 
 def user_session(clients: Clients, api: int, name: str) -> tuple[Keys, Callable[[], None]]:
-    keys, withdraw = with_key(delete_key)(clients, api, name)
-    return temporary(clients.make("sts", api, keys).get_session_token()), withdraw
+    keys, revoke = with_key(delete_key)(clients, api, name)
+    return temporary(clients.make("sts", api, keys).get_session_token()), revoke
 
 
 def role_session(
     grant: Callable[[Clients, int, str], Any], links: int, clients: Clients, api: int, name: str
 ) -> tuple[Keys, Callable[[], None]]:
     """A role that may read is assumed by the user of `grant`, and then by its own sessions: `links` times in all."""
-    keys, withdraw = grant(clients, api, name)
+    keys, revoke = grant(clients, api, name)
     iam = clients.iam[api]
     arn = iam.get_user(UserName=name)["User"]["Arn"]
     role = iam.create_role(RoleName=name, AssumeRolePolicyDocument=trust(arn))["Role"]["Arn"]
@@ -141,7 +142,7 @@ def role_session(
     iam.put_role_policy(RoleName=name, PolicyName="all", PolicyDocument=document("s3:GetObject", "sts:AssumeRole"))
     for _ in range(links):
         keys = temporary(clients.make("sts", api, keys).assume_role(RoleArn=role, RoleSessionName="work"))
-    return keys, withdraw
+    return keys, revoke
 
 
 def bucket_policy(clients: Clients, api: int, _name: str) -> tuple[Keys, Callable[[], None]]:
@@ -191,10 +192,10 @@ def check(clients: Clients, change: str, trials: int) -> None:
     for trial in range(trials):
         api = trial % APIS
         clients.s3[api].delete_bucket_policy(Bucket=BUCKET)
-        keys, withdraw = CHANGES[change](clients, api, f"{change.replace(' ', '-')}-{trial}")
+        keys, revoke = CHANGES[change](clients, api, f"{change.replace(' ', '-')}-{trial}")
         readers = clients.readers(keys)
         assert [status(reader) for reader in readers] == [200] * APIS, (change, trial)
-        withdraw()
+        revoke()
         following = itertools.islice(itertools.cycle(readers), api + 1, api + 1 + APIS)
         assert [status(reader) for reader in following] == [403] * APIS, (change, trial)
 

@@ -14,10 +14,10 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from tests.driver import Http
 from tests.long_timeouts import patient
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 from tests.replicas import stored_sizes
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
@@ -111,7 +111,7 @@ class Bucket:
     def download_until(self, key, done):
         """One download that is so slow that it outlasts the old files."""
         access = self.cluster.access()
-        with closing(http.client.HTTPConnection(urlsplit(access.endpoint).netloc, timeout=PATIENCE_S)) as connection:
+        with closing(http.client.HTTPConnection(urlsplit(access.endpoint).netloc, timeout=TIMEOUT_S)) as connection:
             headers = {"Authorization": f"Bearer {access.access_key}:{access.secret_key}"}
             connection.request("GET", f"/objects/{key}", headers=headers)
             response = connection.getresponse()
@@ -146,12 +146,12 @@ def kill_during_the_change(bucket):
         def has_advanced(found, before=done_bytes):
             return not found["converting"] or found.get("rewriting", {}).get("done_bytes", 0) > before
 
-        found = block_until(bucket.describe, has_advanced, timeout_s=bucket.change_s, logs=cluster.logs)
+        found = block_until(bucket.describe, has_advanced, timeout_s=bucket.change_s, logs=cluster.log_tails)
         if not found["converting"]:
             break
-        killed.append(name or cluster.leader())
-        pid = cluster.signal(killed[-1])
-        cluster.wait_until(lambda: cluster.pid(killed[-1]) not in (None, pid) and cluster.all_up())  # noqa: B023
+        killed.append(name or cluster.wait_for_leader())
+        pid = cluster.send_signal(killed[-1])
+        cluster.wait_until(lambda: cluster.pid(killed[-1]) not in (None, pid) and cluster.are_all_nodes_up())  # noqa: B023
         done_bytes = bucket.describe().get("rewriting", {}).get("done_bytes", 0)
     return killed
 
@@ -160,7 +160,7 @@ def kill_during_the_change(bucket):
 def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_kills(
     folder, total_mib, record_property
 ):
-    cluster = LocalCluster(patient(folder, Shape(chunkds=6), horizon_s=10.0, renew_s=1.0, lifecycle_day_s=2.0))
+    cluster = LocalCluster(patient(folder, ClusterOptions(chunkds=6), horizon_s=10.0, renew_s=1.0, lifecycle_day_s=2.0))
     cluster.set_limits(repair_bytes_per_s=min(64 * MIB, total_mib * MIB // 10))  # slow enough for the kills
     with cluster:
         bucket = Bucket(cluster, total_mib)
@@ -170,11 +170,14 @@ def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_
             began = time.monotonic()
             with bucket.under_load():
                 for line in commands:
-                    cluster.command(*line.split(), "--dir", str(folder))
-                block_until(bucket.describe, lambda found: found["converting"], logs=cluster.logs)
+                    cluster.run_command(*line.split(), "--dir", str(folder))
+                block_until(bucket.describe, lambda found: found["converting"], logs=cluster.log_tails)
                 killed = kill_during_the_change(bucket)
                 block_until(
-                    bucket.describe, lambda found: not found["converting"], timeout_s=bucket.change_s, logs=cluster.logs
+                    bucket.describe,
+                    lambda found: not found["converting"],
+                    timeout_s=bucket.change_s,
+                    logs=cluster.log_tails,
                 )
                 took_s = time.monotonic() - began
                 block_until(bucket.space, lambda found: found < space + bucket.load_space, timeout_s=bucket.change_s)  # noqa: B023
@@ -183,7 +186,7 @@ def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_
             assert "steward-1" in killed
             assert bucket.listing() == listing
             block_until(
-                lambda: cluster.command("check", str(folder), "--read", check=False).stdout,
+                lambda: cluster.run_command("check", str(folder), "--read", check=False).stdout,
                 lambda said: "no differences" in said,
                 timeout_s=bucket.change_s,
             )

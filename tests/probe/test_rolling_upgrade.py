@@ -20,16 +20,16 @@ from random import Random
 
 import pytest
 
-from chaos.harness.namespaces import address_of, entered, name_of
-from chaos.harness.processes import Roles
+from chaos.harness.namespaces import host_address, in_host_namespace, namespace_name
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import FILE_NAME
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from metaraft.protocol.model import CODED_BYTES_MIN
 from metaraft.rows.schema import LEVEL
 from tests.driver import NEEDED, Http, trilith
 from tests.driver.real import connected_hosts
 from tests.load import load_in_threads
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.stored.make import IN_EUROPE
@@ -65,10 +65,10 @@ def nodes_of(host: int) -> list[str]:
     return [f"meta-{host}", f"chunk-{host}", f"api-{host}"] + (["steward-1"] if host == 1 else [])
 
 
-def start(roles: Roles, host: int, source: Path) -> None:
+def start(roles: ClusterProcesses, host: int, source: Path) -> None:
     """Start a host's nodes from the source of a release."""
-    apart = roles.config.member[host - 1].host == address_of(host)
-    inside = ["ip", "netns", "exec", name_of(host)] if apart else []
+    apart = roles.config.member[host - 1].host == host_address(host)
+    inside = ["ip", "netns", "exec", namespace_name(host)] if apart else []
     for name in nodes_of(host):
         roles.start(name, wait=False, wrap=inside + ["env", f"PYTHONPATH={source}"] * (source != CHECKOUT))
 
@@ -76,7 +76,7 @@ def start(roles: Roles, host: int, source: Path) -> None:
 class Clients:
     """Clients that store, read, overwrite and delete objects of their own."""
 
-    def __init__(self, roles: Roles) -> None:
+    def __init__(self, roles: ClusterProcesses) -> None:
         self._apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
         self._answered: list[int] = []
         self.failed: list[str] = []
@@ -139,25 +139,25 @@ def release(request: pytest.FixtureRequest, folder: Path) -> Path:
 
 
 @pytest.fixture
-def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterator[Roles]:
+def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterator[ClusterProcesses]:
     """Three hosts with an earlier release."""
     init = ("init", str(folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
     module = "api.cli.main" if (release / "api/cli/main.py").exists() else "cluster.cli.main"
     line = [sys.executable, "-P", "-m", module, *init]
     subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(release)}, capture_output=True)
     move_to_own_ports(folder)
-    file, ports = folder / FILE_NAME, iter(free_ports(2 * len(HOSTS)))
+    file, ports = folder / FILE_NAME, iter(free_loopback_ports(2 * len(HOSTS)))
     text = re.sub(r'(?<=127\.0\.0\.1:)900[01](?=")', lambda _: str(next(ports)), file.read_text())
     with ExitStack() as held:
         if request.param == "namespaces":
             text = "\n\n".join(map(on_its_host, text.split("\n\n")))
             held.enter_context(connected_hosts(CLIENT_HOST))
-            held.enter_context(entered(CLIENT_HOST))
+            held.enter_context(in_host_namespace(CLIENT_HOST))
         file.write_text(text)
         if not request.node.get_closest_marker("soak"):  # the checks share their machine
-            be_patient(folder)
-        made = Roles(folder)
-        held.callback(made.end)
+            use_long_timeouts(folder)
+        made = ClusterProcesses(folder)
+        held.callback(made.stop_all)
         for host in HOSTS:
             start(made, host, release)
         made.wait_cluster_ready(timeout_s=START_S)
@@ -165,7 +165,7 @@ def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterat
         yield made
 
 
-def nodes_running(roles: Roles, release: Path) -> set[str]:
+def nodes_running(roles: ClusterProcesses, release: Path) -> set[str]:
     """The nodes whose processes have imported the source of the release."""
     return {name for name, each in roles.processes.items() if (release / f"cluster/imported-by-{each.pid}").exists()}
 
@@ -174,34 +174,34 @@ def on_its_host(section: str) -> str:
     """A section of the configuration; that of a node gets the address of the host with the node's number."""
     if (node := re.search(r'^name = "[a-z]+-(\d)"', section, re.MULTILINE)) is None:
         return section
-    moved = re.sub(r"127\.0\.0\.1|localhost", address_of(int(node[1])), section)
+    moved = re.sub(r"127\.0\.0\.1|localhost", host_address(int(node[1])), section)
     return moved.replace("insecure_listen = false", "insecure_listen = true")
 
 
-def levels(roles: Roles) -> tuple[int, int]:
+def levels(roles: ClusterProcesses) -> tuple[int, int]:
     """The feature level, and the one that it can be raised to, as `trilith status` has them."""
     status = json.loads(Http(roles.access(operator=True))("GET", "/status").body)
     return status["level"], status["level_max"]
 
 
-def versions(roles: Roles) -> dict[str, str]:
+def versions(roles: ClusterProcesses) -> dict[str, str]:
     """What `trilith level` says about each member, once all respond."""
     ask = partial(trilith, "level", "--dir", roles.folder, code=None)  # it fails during an election
     shown = block_until(ask, lambda done: done.returncode == 0 and "not respond" not in done.stdout).stdout
     return dict(row.split(maxsplit=1) for row in shown.splitlines()[1:])
 
 
-def raise_level(roles: Roles, former: int) -> None:
+def raise_level(roles: ClusterProcesses, previous: int) -> None:
     """The last step of an upgrade: `trilith level --raise`, once the status says that it is possible.
 
-    If `former` is already the highest level, the status must offer no other.
+    If `previous` is already the highest level, the status must offer no other.
     """
-    block_until(lambda: levels(roles), lambda found: found == (former, LEVEL))  # needs a report of each member
-    for level in range(former + 1, LEVEL + 1):
+    block_until(lambda: levels(roles), lambda found: found == (previous, LEVEL))  # needs a report of each member
+    for level in range(previous + 1, LEVEL + 1):
         assert trilith("level", "--raise", "--dir", roles.folder, code=None).startswith(f"level {level}\n")
 
 
-def exchange_chunks(roles: Roles, stopped: int) -> None:
+def exchange_chunks(roles: ClusterProcesses, stopped: int) -> None:
     """While a host is down, each other API writes a chunk, and reads the other's from the daemons that are left."""
     apis = [Http(roles.access(api=host - 1)) for host in HOSTS if host != stopped]
     for number, api in enumerate(apis):
@@ -210,7 +210,7 @@ def exchange_chunks(roles: Roles, stopped: int) -> None:
         assert rest(apis[number - 1], "GET", target) == data
 
 
-def exchange_rows_of_level_2(roles: Roles, stage: int) -> None:
+def exchange_rows_of_level_2(roles: ClusterProcesses, stage: int) -> None:
     """Each API writes a bucket with a region and an object with an ACL, and the next API reads them."""
     apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
     for number, api in enumerate(apis):
@@ -224,7 +224,7 @@ def exchange_rows_of_level_2(roles: Roles, stage: int) -> None:
         assert b">READ_ACP<" in s3(next_api, "GET", f"{bucket}/k?acl=")
 
 
-def exchange_rows_of_level_3(roles: Roles, stage: int) -> None:
+def exchange_rows_of_level_3(roles: ClusterProcesses, stage: int) -> None:
     """Each API writes a coded, encrypted object that only a snapshot preserves, and the next API reads it."""
     apis, data = [Http(roles.access(api=api)) for api in range(len(HOSTS))], Random(stage).randbytes(CODED_BYTES_MIN)
     for number, api in enumerate(apis):
@@ -238,7 +238,7 @@ def exchange_rows_of_level_3(roles: Roles, stage: int) -> None:
         assert s3(next_api, "GET", f"/{alias}/k") == data
 
 
-def exchange_rows_of_level_4(roles: Roles, stage: int) -> None:
+def exchange_rows_of_level_4(roles: ClusterProcesses, stage: int) -> None:
     """Each API writes a compressed object, whose chunk goes into a pack, and the next API reads it."""
     apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
     for number, api in enumerate(apis):
@@ -250,7 +250,7 @@ def exchange_rows_of_level_4(roles: Roles, stage: int) -> None:
         assert json.loads(rest(next_api, "GET", bucket))["compressed_bytes"] < len(data)
 
 
-def exchange_version_ids(roles: Roles, stage: int) -> dict[str, bytes]:
+def exchange_version_ids(roles: ClusterProcesses, stage: int) -> dict[str, bytes]:
     """Each API writes two versions, and the next API deletes the newer one by its id. Returns the other versions."""
     apis, kept = [Http(roles.access(api=api)) for api in range(len(HOSTS))], {}
     rest(apis[0], "PUT", "/buckets/versions", again=409)
@@ -291,8 +291,10 @@ def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 2
     ],
     indirect=True,
 )
-def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles, release: Path) -> None:
-    load, former_level = Clients(roles), BY_COMMIT[release.name].level
+def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(
+    roles: ClusterProcesses, release: Path
+) -> None:
+    load, previous_level = Clients(roles), BY_COMMIT[release.name].level
     by_id = {}
     with load.running():
         for host in HOSTS:
@@ -304,18 +306,18 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(r
             for name in nodes_of(host):
                 roles.wait_ready(name, timeout_s=START_S)
             roles.wait_cluster_ready(timeout_s=START_S)
-            if former_level >= 2:
+            if previous_level >= 2:
                 exchange_rows_of_level_2(roles, host)
-            if former_level >= 3:
+            if previous_level >= 3:
                 exchange_rows_of_level_3(roles, host)
-            if former_level >= 4:
+            if previous_level >= 4:
                 exchange_rows_of_level_4(roles, host)
             by_id |= exchange_version_ids(roles, host)
             if host == 1:
                 older = f"{BY_COMMIT[release.name].version}  older than {__version__}"
                 assert versions(roles) == {"meta-1": __version__, "meta-2": older, "meta-3": older}
         load.wait(BETWEEN)
-        raise_level(roles, former_level)
+        raise_level(roles, previous_level)
         by_id |= exchange_version_ids(roles, 0)
         load.wait(BETWEEN)
     assert load.failed == []

@@ -36,12 +36,12 @@ def run(cluster: LocalCluster, line: str) -> None:
 
 def wait_for_nodes(cluster: LocalCluster, count: int) -> None:
     """Wait until the API knows this many chunk daemons, and all are up."""
-    block_until(lambda: [node["up"] for node in cluster.status()["chunkds"]] == [True] * count, logs=cluster.logs)
+    block_until(lambda: [node["up"] for node in cluster.status()["chunkds"]] == [True] * count, logs=cluster.log_tails)
 
 
 def wait_ok(cluster: LocalCluster) -> None:
     """Wait until the cluster is ok, and check all objects."""
-    block_until(lambda: cluster.status()["state"] == "ok", timeout_s=240, logs=cluster.logs)
+    block_until(lambda: cluster.status()["state"] == "ok", timeout_s=240, logs=cluster.log_tails)
     for path, body in BODIES.items():
         assert Http(cluster.access())("GET", path).body == body
 
@@ -58,10 +58,10 @@ def lose_disk(cluster: LocalCluster, name: str) -> None:
     """Replace the disk of a running node by an empty folder, and wait until its process has ended."""
     (cluster.folder / name).rename(cluster.folder / f"lost-{name}")  # at once: the node may be writing to it
     (cluster.folder / name).mkdir()
-    cluster.signal(name)  # a member notices at its next start
+    cluster.send_signal(name)  # a member notices at its next start
     block_until(
         lambda: f"{name} exited with code 78" in (cluster.folder / "run" / "supervisor.log").read_text(),
-        logs=cluster.logs,
+        logs=cluster.log_tails,
     )
 
 
@@ -120,7 +120,9 @@ def test_a_slow_node_is_drained_and_removed(folder: Path) -> None:
         drain, remove = commands("A node is slow")
         run(cluster, drain)
         block_until(
-            lambda: 0 in [node["draining"] for node in cluster.status()["chunkds"]], timeout_s=240, logs=cluster.logs
+            lambda: 0 in [node["draining"] for node in cluster.status()["chunkds"]],
+            timeout_s=240,
+            logs=cluster.log_tails,
         )
         run(cluster, remove)
         wait_ok(cluster)

@@ -10,16 +10,16 @@ import pytest
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from chunkd.store.contents import live_names
+from chunkd.store.contents import live_chunk_names
 from cluster.errors import Unavailable
 from cluster.host_files import COPY_FILE
 from cluster.identity import read_credentials
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.local.endpoints import read_endpoints
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests import folders
 from tests.driver import Http, Running, trilith
-from tests.long_timeouts import be_patient, patient
+from tests.long_timeouts import patient, use_long_timeouts
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
@@ -51,15 +51,15 @@ def wait_refused_deletion(folder):
 def test_an_older_image_of_the_system_drive_frees_nothing(case):
     with folders.short_folder(folders.DISK) as system, folders.short_folder("/dev/shm") as drives:
         disks, objects = [drives / "a", drives / "b"], {f"/default/{n}": random_bytes(9000 << 4 * n) for n in range(3)}
-        folder = patient(system / "c", Shape(members=3, chunkds=2, apis=1, disks=tuple(map(str, disks))))
+        folder = patient(system / "c", ClusterOptions(members=3, chunkds=2, apis=1, disks=tuple(map(str, disks))))
         subprocess.run(["cp", "-a", folder, system / "image"], check=True)
         with started(folder) as (http, _):
             assert {http.s3("PUT", name, content).status for name, content in objects.items()} == {200}
             block_until(lambda: len([*drives.glob("*/mirrors/*[0-9a-f]/base")]) == 3)
-        stored = [{*live_names(disk)} for disk in disks]
+        stored = [{*live_chunk_names(disk)} for disk in disks]
         shutil.rmtree(folder)
         (system / "image").rename(folder)
-        be_patient(folder, horizon_s=0.5, trash_s=0.0)
+        use_long_timeouts(folder, horizon_s=0.5, trash_s=0.0)
         if case == "late":
             for mirror in disks[1].glob("mirrors/*"):
                 mirror.rename(disks[0] / "mirrors" / mirror.name)
@@ -75,12 +75,14 @@ def test_an_older_image_of_the_system_drive_frees_nothing(case):
             status = status_with(folder, "so no space is freed")
             if case == "given up":
                 trilith("check", folder, "--repair", code=None)
-                assert [{*live_names(disk)} for disk in disks] == stored
+                assert [{*live_chunk_names(disk)} for disk in disks] == stored
                 for mirror in {*re.findall(r"The mirror (/\S+)", status_with(folder, "meta-3 was rolled back"))}:
                     shutil.rmtree(mirror)
-                block_until(lambda: not any(name for disk in disks for name in live_names(disk)), retried=(OSError,))
+                block_until(
+                    lambda: not any(name for disk in disks for name in live_chunk_names(disk)), retried=(OSError,)
+                )
                 return
-        assert [{*live_names(disk)} for disk in disks] == stored
+        assert [{*live_chunk_names(disk)} for disk in disks] == stored
         if case == "kept":
             return
         with started(folder, *shlex.split(re.search(r"trilith (recover .*)", status)[1]), "--yes") as (http, _):
@@ -89,7 +91,7 @@ def test_an_older_image_of_the_system_drive_frees_nothing(case):
 
 @contextmanager
 def server(*words):
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{free_loopback_ports(1)[0]}"
     root = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
     with Running(*words, "--address", address, env=root) as running:
         http = Http(Access(f"http://{address}", *root.values()))
@@ -114,7 +116,7 @@ def test_the_advice_of_a_salvage_leads_back_to_the_server(folder, count, has_roo
     for file in () if has_root_key else (folder / "credentials.json", folder / COPY_FILE):
         file.unlink()
     del objects["/photos/31"]
-    ports = [word for pair in zip(("--port", "--admin-port"), free_ports(2), strict=True) for word in pair]
+    ports = [word for pair in zip(("--port", "--admin-port"), free_loopback_ports(2), strict=True) for word in pair]
     with started(folder, "recover", folder, "--yes", *ports, code=8) as (http, report):
         losses = (folder / "before-recovery-1" / "losses.txt").read_text()
         assert "objects in the bucket photos from '30' up to '31'" in losses

@@ -22,13 +22,13 @@ from api.operator.minio.admin.encryption import encrypt
 from cluster.config import load
 from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
-from cluster.local.public import CERTIFICATE, KEY, renew
+from cluster.local.public import CERTIFICATE, KEY, replace_ca_and_certificate
 from cluster.local.settings import change_settings
 from cluster.local.supervisor import live_config
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from cluster.process import read_pid
 from tests.driver import Http, Site, spawn, trilith
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
 from tests.probe.servers import Server
 from tests.seeded import random_bytes
@@ -40,7 +40,7 @@ pytestmark = pytest.mark.probe
 @contextmanager
 def server(*words, user="shop", password="first-secret", **variables):
     """A client for a server that is still starting."""
-    address = f"127.0.0.1:{free_ports(1)[0]}"
+    address = f"127.0.0.1:{free_loopback_ports(1)[0]}"
     given = {"ROOT_USER": user, "ROOT_PASSWORD": password} | variables
     environment = {f"MINIO_{name}": value for name, value in given.items()}
     with spawn("server", *words, "--address", address, env=environment) as process:
@@ -96,7 +96,7 @@ def test_root_cannot_be_renamed_to_the_access_key_of_a_user(folder):
         key = json.loads(command(folder, "user", "add", "app", "--json"))
     variables = {"MINIO_ROOT_USER": key["access_key"], "MINIO_ROOT_PASSWORD": "first-secret"}
     for _ in range(2):
-        done = trilith("server", folder, "--address", f"127.0.0.1:{free_ports(1)[0]}", env=variables, code=1)
+        done = trilith("server", folder, "--address", f"127.0.0.1:{free_loopback_ports(1)[0]}", env=variables, code=1)
         assert "an access key of the user 'app'" in done.stderr
     with server(folder, user="app"):
         block_until((folder / ENDPOINTS_FILE).exists)
@@ -109,7 +109,9 @@ def test_the_next_request_after_a_setting_is_served_with_it(folder):
         block_until((folder / "data" / ENDPOINTS_FILE).exists)
         access = Access(read_endpoints(folder / "data").object, "shop", "first-secret")
         with S3Client(access, region="") as admin:
-            admin.send("PUT", "/minio/admin/v3/set-config-kv", encrypt("first-secret", b"site region=lab"), {}).body()
+            admin.send_bytes(
+                "PUT", "/minio/admin/v3/set-config-kv", encrypt("first-secret", b"site region=lab"), {}
+            ).body()
         assert b">lab<" in http.s3("GET", "/files?location=").body
         variables = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "HOME": str(folder)}
         variables["MC_HOST_own"] = access.endpoint.replace("//", "//shop:first-secret@")
@@ -120,7 +122,7 @@ def test_the_next_request_after_a_setting_is_served_with_it(folder):
 @pytest.mark.parametrize("release", [*volumes.OLDER, pytest.param(volumes.NEWEST, marks=pytest.mark.guarantee)])
 def test_the_single_folder_of_an_earlier_release_opens_with_all_contents(folder, release):
     (volume,) = volumes.unpack_volume(1, folder, release)
-    be_patient(volume)
+    use_long_timeouts(volume)
     with server(volume, password=volumes.ROOT[1]):
         block_until((volume / ENDPOINTS_FILE).exists)
         volumes.verify_volume(1, read_endpoints(volume).object, release)
@@ -130,7 +132,7 @@ def test_the_single_folder_of_an_earlier_release_opens_with_all_contents(folder,
 def test_four_folders_of_an_older_release_lose_nothing_with_the_first(folder, release):
     """`test_server_folders.py` has the newest release."""
     first, *others = volumes.unpack_volume(4, folder, release)
-    be_patient(first)
+    use_long_timeouts(first)
     with Server(*reversed(others), first):
         pass
     shutil.rmtree(first)
@@ -143,7 +145,7 @@ def test_four_folders_of_an_older_release_lose_nothing_with_the_first(folder, re
 
 
 def test_targets_follow_their_variables(folder):
-    for port in free_ports(2):
+    for port in free_loopback_ports(2):
         host = f"127.0.0.1:{port}"
         given = f"""WEBHOOK_ENABLE_APP=on WEBHOOK_ENDPOINT_APP=http://{host}/hook WEBHOOK_AUTH_TOKEN_APP=token
             WEBHOOK_ENABLE=on WEBHOOK_ENDPOINT=http://{host}/other WEBHOOK_ENABLE_OLD=off
@@ -162,7 +164,7 @@ def test_targets_follow_their_variables(folder):
 
 
 def test_a_folder_of_certificates_turns_on_https(folder, tmp_path):
-    renew(tmp_path, ["localhost"])
+    replace_ca_and_certificate(tmp_path, ["localhost"])
     (tmp_path / CERTIFICATE).rename(tmp_path / "public.crt")
     (tmp_path / KEY).rename(tmp_path / "private.key")
     with server(folder, "--certs-dir", tmp_path, DEFAULT_BUCKETS="photos"):
@@ -193,7 +195,7 @@ def test_a_health_check_waits_for_a_slow_start():
     def prepare_slowly(*_given):
         time.sleep(10)
 
-    server_command._note_layout = prepare_slowly
+    server_command._store_drive_layout = prepare_slowly
     (site := Site()).begin()
     time.sleep(3)
     assert site.http("GET", "/minio/health/live", key=None).status == 200

@@ -92,7 +92,7 @@ def wait_named(server, keys):
 
 def listed(server):
     with S3Client(server.http.access) as client:
-        return {key for key, _ in listing.keys(client, "files")}
+        return {key for key, _ in listing.list_keys_with_versions(client, "files")}
 
 
 @pytest.mark.guarantee

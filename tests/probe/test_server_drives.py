@@ -8,7 +8,7 @@ import pytest
 from api.host.folders import folder as host_folder
 from cluster.limits import MIB
 from tests.driver import Site, wait
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.minio_volumes import volumes as of_minio
 from tests.probe.servers import Server
 from tests.stored import volumes
@@ -152,7 +152,7 @@ def test_a_volume_of_an_earlier_release_grows_and_then_needs_no_first_drive(fold
 def test_a_growth_that_an_earlier_release_began_is_finished_and_survives_the_loss_of_the_first_folder(folder, release):
     volumes.unpack(name := f"volume-{release}-growing", folder)
     folders = sorted(folder.glob("d?"))
-    be_patient(folders[0])
+    use_long_timeouts(folders[0])
     with Server(*folders) as server:
         volumes.verify_contents(name, server.url)
         server.wait_ok()
@@ -222,6 +222,6 @@ def test_a_failed_drive_with_an_only_copy_is_kept_and_the_status_says_so():
     site.run("bucket", "add", "single", "--copies=1")
     bodies = {number: site.put(number, bucket="single") for number in range(12)}
     (drive := site.servers[0].drives[3]).failing_syncs = 10**9
-    host_folder.has_aborted = lambda path: path == drive.folder
+    host_folder.has_file_system_aborted = lambda path: path == drive.folder
     wait(lambda: "Do not replace this drive, because some objects have no other copy" in str(site.status()["reasons"]))
     wait(lambda: {number: site.http.s3("GET", f"/single/{number}").body for number in bodies} == bodies)

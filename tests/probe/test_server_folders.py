@@ -10,9 +10,9 @@ from contextlib import ExitStack
 import pytest
 
 from cluster.local.endpoints import ENDPOINTS_FILE
-from cluster.work_folder import live_folder
+from cluster.work_folder import active_folder
 from tests.driver import trilith
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server, contents, refusal
@@ -43,7 +43,7 @@ def files_of(folder):
 @pytest.mark.guarantee
 def test_four_folders_of_an_earlier_release_lose_nothing_with_the_first(folder):
     folders = volumes.unpack_volume(4, folder)
-    be_patient(folders[0])
+    use_long_timeouts(folders[0])
     with Server(*reversed(folders)):
         pass
     empty(folders[0])
@@ -251,7 +251,7 @@ def test_a_killed_server_leaves_no_keys_behind_after_its_next_stop(folder):
     folders = [folder / "a", folder / "b"]
     with Server(*folders, new=True) as server:
         server.put(OBJECTS)
-        work = live_folder(folders[1])
+        work = active_folder(folders[1])
         server.process.kill()
     assert (work / "cluster.key").exists()
     with Server(*folders) as server:

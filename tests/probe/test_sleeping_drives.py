@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from api.runtime.http.timestamps import iso_second
-from cluster.idle import NIGHT_S
+from api.runtime.http.timestamps import iso_time_in_seconds
+from cluster.idle import AWAKE_AFTER_MIDNIGHT_S
 from tests.driver import Site, trilith
 from tests.probe.mounted_drives import Drives
 from tests.probe.servers import Server, contents
@@ -29,10 +29,10 @@ def test_an_idle_server_writes_nothing_and_its_first_requests_are_right(drives):
     site.run("lifecycle", "add", "files", "--expire-days", "30")
     site.run("backup", "add", site.new_drive("usb").folder, "--full", "--every", "1d")
     site.http.s3("PUT", "/locked", b"", {"x-amz-bucket-object-lock-enabled": "true"})
-    until = iso_second(int(1000 * (time.time() + 900)))
+    until = iso_time_in_seconds(int(1000 * (time.time() + 900)))
     lock = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-until-date": until}
     version = site.http.s3("PUT", "/locked/key", b"", lock | {"content-md5": "1B2M2Y8AsgTpgAmY7PhCfg=="}).headers
-    time.sleep(NIGHT_S + 60)  # the seed starts at midnight
+    time.sleep(AWAKE_AFTER_MIDNIGHT_S + 60)  # the seed starts at midnight
     before = files_of(folders)
     for _ in range(15):
         assert site.http("GET", "/minio/health/status", key=False).status == 200
@@ -60,7 +60,7 @@ def test_only_a_drive_that_does_not_spin_is_read_at_rest(folder, is_rotational):
         trilith("status", drive, enter=drives.enter)
         return tuple(after > count for after, count in zip(accesses(), before, strict=True))
 
-    if (time.time() + 600) % 86_400 < 600 + NIGHT_S:
+    if (time.time() + 600) % 86_400 < 600 + AWAKE_AFTER_MIDNIGHT_S:
         pytest.skip("a server is awake after midnight")
     with Drives(folder) as drives:
         number = drives.seen(drive := drives.mount("d", "ext4")).stat().st_dev

@@ -38,7 +38,7 @@ def test_slow_syncs_cause_no_election_and_no_refusal(folder, which, delay_ms):
         return [member["term"] for member in cluster.status()["members"]]
 
     with LocalCluster(folder) as cluster:
-        http, leader = Http(cluster.access()), cluster.leader()
+        http, leader = Http(cluster.access()), cluster.wait_for_leader()
         everyone = {node.name for node in (*cluster.config.member, *cluster.config.chunkd)}
         slow = {"all": everyone, "leader": {leader}, "others": everyone - {leader}}[which]
         with load_in_threads(

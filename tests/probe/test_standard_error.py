@@ -8,7 +8,7 @@ import pytest
 
 from cluster.process import read_pid
 from tests.driver import TRILITH
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 
 pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
 
@@ -27,6 +27,6 @@ def test_it_has_the_warnings_of_roles_and_may_block(folder):
             os.kill(pid, signal.SIGKILL)
             block_until(lambda: read_pid(pid_file) not in (None, pid))
             server.terminate()
-            assert server.wait(PATIENCE_S) == 0
+            assert server.wait(TIMEOUT_S) == 0
         finally:
             server.kill()

@@ -59,20 +59,20 @@ def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalClus
     with steward_stopped(cluster):
         assert http("PUT", "/objects/kept", kept).status == 201
         put_and_delete(cluster, "deleted")
-    block_until(lambda: len(files(cluster)) == 3, logs=cluster.logs)
+    block_until(lambda: len(files(cluster)) == 3, logs=cluster.log_tails)
     assert http("GET", "/objects/kept").body == kept
     assert http("DELETE", "/objects/kept").status == 204
-    block_until(lambda: files(cluster) == [], logs=cluster.logs)
+    block_until(lambda: files(cluster) == [], logs=cluster.log_tails)
     block_until(lambda: sum(entry["references"] for entry in rounds(cluster)), lambda removed: removed == 3 + 1)
     assert "steward-1  running" in status_text(cluster)
 
 
 @pytest.mark.simulated
 def test_a_killed_steward_is_restarted_and_continues(cluster: LocalCluster) -> None:
-    before = cluster.signal("steward-1")
+    before = cluster.send_signal("steward-1")
     put_and_delete(cluster, "again")
-    block_until(lambda: cluster.pid("steward-1") not in (None, before), logs=cluster.logs)
-    block_until(lambda: files(cluster) == [], logs=cluster.logs)
+    block_until(lambda: cluster.pid("steward-1") not in (None, before), logs=cluster.log_tails)
+    block_until(lambda: files(cluster) == [], logs=cluster.log_tails)
     assert "steward-1 was killed by SIGKILL; restarting it" in (cluster.folder / "run" / "supervisor.out").read_text()
 
 
@@ -89,7 +89,7 @@ def test_a_start_without_a_steward_warns_that_nothing_frees_disk_space(cluster: 
     cluster.down()
     file.write_text(text)
     cluster.up()
-    block_until(lambda: cluster.pid("steward-1") is not None, logs=cluster.logs)
+    block_until(lambda: cluster.pid("steward-1") is not None, logs=cluster.log_tails)
 
 
 @pytest.mark.parametrize(("node", "message"), [("api-1", "is not a steward"), ("steward-9", "no node is called")])

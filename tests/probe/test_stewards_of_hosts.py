@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from cluster.limits import MIB
-from metaraft.protocol.commands.lifecycle import RANGES_MAX
+from metaraft.protocol.commands.lifecycle import SCAN_RANGES_MAX
 from tests.api.steward.shares import assert_divided, is_fair
 from tests.driver import wait
 from tests.probe.disaster import Operator
@@ -153,4 +153,4 @@ def test_each_steward_scans_its_ranges_of_one_bucket(site):
         logs = ((server.address, lines(server, "run/steward-*.log")) for server in site.servers)
         return Counter(host for host, log in logs for one in log if one["event"] == "lifecycle_range_done")
 
-    assert_divided("lifecycle", wait(ranges, lambda done: done.total() == RANGES_MAX))
+    assert_divided("lifecycle", wait(ranges, lambda done: done.total() == SCAN_RANGES_MAX))

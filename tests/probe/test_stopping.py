@@ -10,16 +10,16 @@ from itertools import cycle, islice
 import pytest
 import trio
 
-from api.core.data.late_acks import ShortReports
+from api.core.data.late_acks import UnderReplicationReporter
 from api.core.data.writer import Writer
 from api.host.folders.monitor import FolderMonitor
 from api.migration.minio import run_server as command
 from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD
-from chaos.sim.whole.transcript import name_of
+from chaos.sim.whole.transcript import process_label
 from chunkd.transfers import Transfers
 from cluster.exit_codes import RoleExit
-from metaraft.mirror.writer import Writer as MirrorWriter
+from metaraft.mirror.writer import MirrorWriter
 from metaraft.server.ready_loop import ReadyLoop
 from tests.driver import Site, wait
 from tests.polling import until
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.simulated
 
 def begin_stop(server):
     """Returns the roles."""
-    [supervisor] = (one for one in server.processes() if name_of(one) in ("server", "up"))
+    [supervisor] = (one for one in server.processes() if process_label(one) in ("server", "up"))
     WORLD.send_signal(supervisor, signal.SIGTERM)
     return [one for one in server.processes() if "--node" in one.name]
 
@@ -38,12 +38,12 @@ def freeze(server):
     """Freeze all processes of a server for longer than `shutdown_s`."""
     for one in (paused := server.processes()):
         WORLD.send_signal(one, signal.SIGSTOP)
-    WORLD.after(40, lambda: [WORLD.send_signal(one, signal.SIGCONT) for one in paused])
+    WORLD.call_later(40, lambda: [WORLD.send_signal(one, signal.SIGCONT) for one in paused])
     WORLD.sleep(0.01)
 
 
 def exit_codes(roles):
-    return {name_of(one): code for one in roles if (code := WORLD.join(one, 60)) != RoleExit.DONE}
+    return {process_label(one): code for one in roles if (code := WORLD.join(one, 60)) != RoleExit.DONE}
 
 
 def pause_in_stop(server, process, owner=Writer, method="finish"):
@@ -75,9 +75,9 @@ def test_a_pause_of_the_whole_host_does_not_use_up_the_time_of_its_stop(layout):
 
 
 STEPS = {
-    "wait_sent": ("api-1", ShortReports),
-    "wait_ended": ("chunk-1", Transfers),
-    "wait_answered": ("meta-1", ReadyLoop),
+    "wait_for_transfers": ("api-1", UnderReplicationReporter),
+    "wait_all_finished": ("chunk-1", Transfers),
+    "wait_until_commands_answered": ("meta-1", ReadyLoop),
     "catch_up": ("meta-1", MirrorWriter),
 }
 
@@ -95,7 +95,7 @@ def test_a_pause_cancels_no_step_of_a_stop_and_fails_no_command(step):
 
 def test_a_pause_does_not_fail_the_stop_of_one_process():
     (site := Site()).start()
-    returned = pause_in_stop(site.servers[0], site.process("chunk-1"), Transfers, "wait_ended")
+    returned = pause_in_stop(site.servers[0], site.process("chunk-1"), Transfers, "wait_all_finished")
     site.run("process", "stop", "chunk-1", "--force")
     assert returned.is_set()
 
@@ -152,7 +152,7 @@ def test_a_stop_wins_over_a_restart_that_becomes_due_at_that_moment():
 @pytest.mark.parametrize("names", ["SIGUSR2", "SIGUSR2-SIGTERM", "SIGTERM-SIGUSR2"])
 def test_a_stop_wins_over_a_restart_that_a_client_has_asked_for(names):
     executed = []
-    command.execute_again = lambda: executed.append(True)
+    command.reexec_process = lambda: executed.append(True)
     (site := Site()).start()
     supervisor = site.process("server")
     for name in names.split("-"):
@@ -172,7 +172,7 @@ def test_a_host_that_starts_without_a_quorum_stops_in_order(others):
     for server in site.servers[: 1 if others == "off" else 3]:
         boot(server.host)
     site.launch(server := site.servers[0])
-    while "api-1" not in map(name_of, server.processes()):
+    while "api-1" not in map(process_label, server.processes()):
         time.sleep(0.01)
     time.sleep(0.1)
     assert exit_codes(begin_stop(server)) == {}

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.harness.namespaces import address_of, ip, name_of
+from chaos.harness.namespaces import host_address, namespace_name, run_ip_command
 from tests.clients.environments import debian, environment, program
 from tests.driver import NEEDED, Site, join, wait
 from tests.seeded import random_bytes
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.probe
 ROOT = Path(__file__).parents[2]
 SETTINGS = dict(re.findall(r"\| (boto3|rclone) \| `(.*)` \|", (ROOT / "docs/failover.md").read_text()))
 URL, NAME = re.search(r"--public-url (https://([\w.]+):9000)", (ROOT / "README.md").read_text()).groups()
-FLOATING = address_of(10)
+FLOATING = host_address(10)
 
 BOTO3 = f"""
 import boto3, itertools, pathlib, time
@@ -45,7 +45,7 @@ ROUNDS = {
 def resolve_to(site, *addresses):
     """`ip netns exec` shows these files in /etc."""
     for machine in (*site.servers, site.outside):
-        if not (folder := Path("/etc/netns", name_of(machine.number))).exists():
+        if not (folder := Path("/etc/netns", namespace_name(machine.number))).exists():
             folder.mkdir(parents=True)
             site.callback(shutil.rmtree, folder)
         (folder / "host.conf").write_text("multi on\n")
@@ -142,7 +142,11 @@ def test_with_several_addresses_clients_survive_each_host(named, lost, tmp_path)
 @pytest.mark.long
 def test_with_keepalived_clients_survive_the_host_that_has_the_address(named, tmp_path):
     def holders():
-        return [server for server in named.servers if f"{FLOATING}/" in ip("-n", name_of(server.number), "address")]
+        return [
+            server
+            for server in named.servers
+            if f"{FLOATING}/" in run_ip_command("-n", namespace_name(server.number), "address")
+        ]
 
     text = (ROOT / "docs/examples/keepalived.conf").read_text()
     (file := tmp_path / "keepalived.conf").write_text(text.replace("eth0", "lan").replace("10.0.0.10", FLOATING))

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.driver import TRILITH
 from tests.migration.killed import FROZEN, kill_all
 from tests.migration.stores import Service, Store, files_of
@@ -39,7 +39,7 @@ def output(*words):
 @pytest.mark.guarantee
 def test_a_takeover_gives_no_false_answer_survives_a_kill_and_changes_no_file(folder):
     (drive,) = drives = unpack("one-drive", folder)
-    files, console = files_of(drives), f"127.0.0.1:{free_ports(1)[0]}"
+    files, console = files_of(drives), f"127.0.0.1:{free_loopback_ports(1)[0]}"
     frozen = [sys.executable, "-m", "tests.migration.killed", "PUT /plain/", "3"]
     with Service(frozen, drives, VARIABLES | {"MINIO_BROWSER": "on"}, f"--console-address={console}") as first:
         try:

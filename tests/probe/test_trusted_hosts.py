@@ -8,9 +8,15 @@ import pytest
 import trio
 
 from chaos.sim.machine.programs import call_in_process
-from cluster.config import FILE_NAME, address, load
+from cluster.config import FILE_NAME, load, parse_address
 from cluster.errors import TrilithError
-from cluster.identity import make_node_certificate, read_cluster_keys, read_credentials, self_signed, tls_identity
+from cluster.identity import (
+    load_tls_identity,
+    make_node_certificate,
+    make_self_signed_certificate,
+    read_cluster_keys,
+    read_credentials,
+)
 from cluster.local import create
 from cluster.rpc.handshake import connect
 from tests.driver import join, trilith, wait
@@ -77,7 +83,14 @@ def replace_the_first_host(one, two, four):
     make_node_certificate(keys, "api-9", "api")
     for name in ("api-1", "meta-1", "api-9"):
         for service, node in (("metaraft", member), ("chunkd", config.chunkd[0])):
-            given = address(node.listen), service, "mux", node.name, tls_identity(keys, config.cluster_id, name), 60
+            given = (
+                parse_address(node.listen),
+                service,
+                "mux",
+                node.name,
+                load_tls_identity(keys, config.cluster_id, name),
+                60,
+            )
             with pytest.raises(TrilithError) as refused:
                 call_in_process(name, one.host, partial(trio.run, connect, *given))
             assert refused.value.code == "LockedOut"
@@ -88,7 +101,10 @@ def change_all_that_hosts_share(site, one, two, three, four):
     before, api = shared(one), two.node("api")
     three.down()
     pid = two.pids()[api]
-    files = [site.file(*pair) for pair in zip(("chain.pem", "key.pem"), self_signed("s3.example.com"), strict=True)]
+    files = [
+        site.file(*pair)
+        for pair in zip(("chain.pem", "key.pem"), make_self_signed_certificate("s3.example.com"), strict=True)
+    ]
     assert f"not yet on {three.address}" in four.run("key", "rotate-root", "--revoke").stderr
     two.run("cluster-key", "rotate")
     refusal = two.run("cluster-key", "remove", "--end-sessions", code=None).stderr

@@ -15,7 +15,7 @@ import trio
 from api.client.endpoint import Access
 from chaos.harness.webhook import Webhook
 from cluster.limits import MIB
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.driver import Http, Running, trilith
 from tests.load import load_in_threads
 from tests.polling import block_until, kill
@@ -32,7 +32,7 @@ class Server:
 
     def __init__(self, drives, folders):
         self.drives, self.folders, self.objects = drives, [one / "data" for one in folders], {}
-        self.addresses = [f"127.0.0.1:{port}" for port in free_ports(2)]
+        self.addresses = [f"127.0.0.1:{port}" for port in free_loopback_ports(2)]
         self.http, self.operator = (Http(Access(f"http://{address}", *ROOT)) for address in self.addresses)
 
     @contextmanager
@@ -328,7 +328,7 @@ def test_drives_that_take_no_writes_are_backed_up_and_checked(drives, tmp_path, 
     assert {name: (tmp_path / name[1:]).read_bytes() for name in server.objects} == server.objects
 
 
-def test_a_backup_begins_anew_on_another_drive_and_writes_nothing_without_one(drives):
+def test_a_backup_begins_again_on_another_drive_and_writes_nothing_without_one(drives):
     own, other = mounted(drives, 2, "tmpfs")
     server = Server(drives, [own])
     add = "backup", "add", other / "daily", "--full"

@@ -20,8 +20,8 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, dump
 from cluster.identity import make_ca, make_node_certificate
-from cluster.ports import free_ports
-from cluster.process import start_time
+from cluster.ports import free_loopback_ports
+from cluster.process import process_start_time
 from tests.driver import TRILITH, Http
 from tests.polling import block_until
 from tests.seeded import random_bytes
@@ -43,7 +43,7 @@ def pids_of(cluster: LocalCluster) -> dict[str, int]:
 
 
 def alive(pids: dict[str, int]) -> list[str]:
-    return [name for name, pid in pids.items() if start_time(pid) is not None]
+    return [name for name, pid in pids.items() if process_start_time(pid) is not None]
 
 
 def put(cluster: LocalCluster, key: str, data: bytes) -> None:
@@ -66,8 +66,8 @@ def test_down_leaves_no_process_or_socket_and_the_next_start_has_the_data(small:
     assert not sockets.exists()
     left = {path.suffix or path.name for path in (small.folder / "run").iterdir()}
     assert left <= {".log", ".lock", ".out", ".keys", "location"}
-    assert "NotRunning" in small.command("status", str(small.folder), check=False).stderr
-    small.command("down", str(small.folder))  # repeating it is no error
+    assert "NotRunning" in small.run_command("status", str(small.folder), check=False).stderr
+    small.run_command("down", str(small.folder))  # repeating it is no error
     small.up()
     assert get(small, "kept") == b"x" * 100_000
 
@@ -77,28 +77,28 @@ def test_all_nodes_end_with_a_killed_supervisor_and_the_next_one_waits_for_them(
     before = pids_of(small)
     old = small.access().endpoint
     os.kill(before["supervisor"], signal.SIGKILL)
-    block_until(lambda: "supervisor" not in alive(before), logs=small.logs)
+    block_until(lambda: "supervisor" not in alive(before), logs=small.log_tails)
     small.up()  # without a pause: it waits for the old processes, and ignores stale endpoints
-    block_until(lambda: not alive(before), logs=small.logs)
+    block_until(lambda: not alive(before), logs=small.log_tails)
     assert len(pids_of(small)) == 5
     assert small.access().endpoint != old
     assert get(small, "killed") == b"kept"
 
 
 def test_a_killed_node_is_restarted(small: LocalCluster) -> None:
-    before = small.signal("chunk-1")
-    block_until(lambda: small.pid("chunk-1") not in (None, before), logs=small.logs)
+    before = small.send_signal("chunk-1")
+    block_until(lambda: small.pid("chunk-1") not in (None, before), logs=small.log_tails)
     assert "chunk-1 was killed by SIGKILL; restarting it" in (small.folder / "run" / "supervisor.out").read_text()
 
 
 def test_the_only_member_is_not_replaced_and_the_error_names_the_alternative(small: LocalCluster) -> None:
-    done = small.command("member", "replace", "meta-1", "--yes", "--dir", str(small.folder), check=False)
+    done = small.run_command("member", "replace", "meta-1", "--yes", "--dir", str(small.folder), check=False)
     assert done.returncode == 1
     assert "trilith backup restore" in done.stderr
 
 
 def test_a_running_disk_is_not_replaced_and_the_error_names_the_command_that_stops_it(small: LocalCluster) -> None:
-    done = small.command("disk", "replace", "chunk-1", "--dir", str(small.folder), check=False)
+    done = small.run_command("disk", "replace", "chunk-1", "--dir", str(small.folder), check=False)
     assert done.returncode == 1
     assert f"trilith process stop chunk-1 --dir {shlex.quote(str(small.folder))}`" in done.stderr
 
@@ -112,8 +112,8 @@ def test_an_invalid_configuration_is_explained_and_does_not_prevent_down(small: 
         (text.replace("127.0.0.1:0", "0.0.0.0:0"), "--insecure-listen"),
     ):
         file.write_text(wrong)
-        small.command("down", str(small.folder))
-        done = small.command("up", str(small.folder), "--detach", check=False)
+        small.run_command("down", str(small.folder))
+        done = small.run_command("up", str(small.folder), "--detach", check=False)
         assert done.returncode == 1
         assert message in done.stderr
     file.write_text(text)
@@ -123,10 +123,10 @@ def test_an_invalid_configuration_is_explained_and_does_not_prevent_down(small: 
 def test_the_shape_is_fixed_and_a_port_in_use_is_reported(small: LocalCluster) -> None:
     small.down()
     where = ["up", str(small.folder), "--detach"]
-    assert "ShapeFixed" in small.command(*where, "--members", "3", check=False).stderr
+    assert "ShapeFixed" in small.run_command(*where, "--members", "3", check=False).stderr
     with socket.create_server(("127.0.0.1", 0)) as other:
         number = other.getsockname()[1]
-        done = small.command(*where, "--port", str(number), check=False)
+        done = small.run_command(*where, "--port", str(number), check=False)
     assert done.returncode == 1
     assert f"PortInUse: cannot listen on 127.0.0.1:{number}" in done.stderr
     assert pids_of(small) == {}
@@ -182,7 +182,7 @@ def test_https_needs_a_readable_key(small: LocalCluster, tmp_path: Path) -> None
     make_node_certificate(tmp_path, "store")
     cert, key = str(tmp_path / "store.pem"), str(tmp_path / "store.key")
     with_api(small, tls_cert=cert, tls_key=str(tmp_path / "none.key"))
-    done = small.command("up", str(small.folder), "--detach", "--port", "0", "--admin-port", "0", check=False)
+    done = small.run_command("up", str(small.folder), "--detach", "--port", "0", "--admin-port", "0", check=False)
     assert done.returncode == 5
     assert "api-1 exited with code 78 (CONFIG) and is not restarted: tls_cert" in done.stderr
     assert "StartFailed" in done.stderr
@@ -190,7 +190,7 @@ def test_https_needs_a_readable_key(small: LocalCluster, tmp_path: Path) -> None
     with_api(small, tls_cert=cert, tls_key=key)
     small.up()
     assert small.access().endpoint.startswith("https://")
-    shown = small.command("status", str(small.folder), "--json").stdout
+    shown = small.run_command("status", str(small.folder), "--json").stdout
     assert json.loads(shown)["ready"]
 
 
@@ -243,17 +243,19 @@ def test_nodes_accept_only_tls_over_tcp_and_apis_share_their_ports(short_folder:
         assert places["api-1"] == places["api-2"]
         assert len(places["api-1"]) == 2
         assert list((cluster.folder / "run").glob("*.sock")) == []
-        cluster.signal("api-1")
-        assert json.loads(cluster.command("stat", "default/x", "--json", "--dir", str(cluster.folder)).stdout)["size"]
-        assert "there already" in cluster.command("node", "cert", "meta-1", "--dir", str(cluster.folder)).stdout
-        assert "cluster.key" in cluster.command("node", "cert", "api-1", "--dir", str(cluster.folder)).stdout
-        unknown = cluster.command("node", "cert", "meta-9", "--dir", str(cluster.folder), check=False)
+        cluster.send_signal("api-1")
+        assert json.loads(cluster.run_command("stat", "default/x", "--json", "--dir", str(cluster.folder)).stdout)[
+            "size"
+        ]
+        assert "there already" in cluster.run_command("node", "cert", "meta-1", "--dir", str(cluster.folder)).stdout
+        assert "cluster.key" in cluster.run_command("node", "cert", "api-1", "--dir", str(cluster.folder)).stdout
+        unknown = cluster.run_command("node", "cert", "meta-9", "--dir", str(cluster.folder), check=False)
         assert (unknown.returncode, "UnknownNode" in unknown.stderr) == (1, True)
 
 
 def test_a_refused_start_creates_no_cluster(tmp_path: Path) -> None:
     folder = tmp_path / "c"
-    [number] = free_ports(1)
+    [number] = free_loopback_ports(1)
     for options, code in (
         (["--listen", "0.0.0.0"], "InsecureListen"),
         (["--port", str(number), "--admin-port", "0", "--listen", "nowhere.invalid"], "InsecureListen"),

@@ -12,13 +12,13 @@ from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.exit_codes import CommandExit
 from cluster.local.supervisor import RUN_NAME, STOP_SUFFIX
 from cluster.text import plural
 from metaraft.rows.schema import LEVEL
 from tests.driver import Http
-from tests.long_timeouts import be_patient
+from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
 from tests.ports import move_to_own_ports
 from tests.probe.conftest import status_text
@@ -38,7 +38,7 @@ def stored_cluster(name: str, folder: Path) -> LocalCluster:
     folder.mkdir()
     unpack(name, folder)
     move_to_own_ports(folder)
-    be_patient(folder, upload_abandoned_s=FOREVER_S, feed_retention_s=FOREVER_S)
+    use_long_timeouts(folder, upload_abandoned_s=FOREVER_S, feed_retention_s=FOREVER_S)
     return LocalCluster(folder)
 
 
@@ -76,7 +76,7 @@ def test_the_cluster_of_each_release_opens_at_its_level_with_all_content(number:
 def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, folder: Path) -> None:
     cluster = without_steward(stored_cluster(f"cluster-{number}", folder))
     try:
-        cluster.command("recover", str(folder), "--yes", "--force", "--port", "0", "--admin-port", "0")
+        cluster.run_command("recover", str(folder), "--yes", "--force", "--port", "0", "--admin-port", "0")
         assert (folder / RUN_NAME / "steward-1.pid").exists()
         assert cluster.status()["level"] == (level := RELEASES[number - 1].level)
         for (bucket, key), data in make.OBJECTS.items():
@@ -92,7 +92,7 @@ def test_the_cluster_of_each_release_is_recovered_from_one_member(number: int, f
 def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_packs_begin(number, folder):
     source = copy_program(RELEASES[number - 1].commit, folder.with_name("release"))
     cluster, stored = stored_cluster(f"cluster-{number}", folder), dict(make.OBJECTS)
-    be_patient(folder)  # the first two releases refuse the timings of feeds
+    use_long_timeouts(folder)  # the first two releases refuse the timings of feeds
     disks = [folder / node.directory for node in cluster.config.chunkd]
 
     def put_and_count_disks_with_packs():
@@ -102,19 +102,19 @@ def test_each_release_can_return_to_its_disks_until_the_level_is_raised_and_pack
         return sum(any(disk.glob("packs/*.pack")) for disk in disks)
 
     def start_old_daemon():
-        roles = Roles(folder)
+        roles = ClusterProcesses(folder)
         try:
             roles.start("chunk-1", wrap=["env", f"PYTHONPATH={source}"])
             return roles.log_entries("chunk-1", "ready")[0]
         finally:
-            roles.end()
+            roles.stop_all()
 
     with without_steward(cluster):
-        block_until(cluster.all_up)
+        block_until(cluster.are_all_nodes_up)
         assert put_and_count_disks_with_packs() == 0
     assert start_old_daemon()["chunks"] == len(replicas_on(disks[0])) > 0
     with without_steward(cluster):
-        cluster.command("level", "--raise", str(LEVEL), "--dir", str(folder))
+        cluster.run_command("level", "--raise", str(LEVEL), "--dir", str(folder))
         block_until(put_and_count_disks_with_packs, lambda count: count == len(disks))
     with pytest.raises(RuntimeError, match="has format 2"):
         start_old_daemon()
@@ -144,7 +144,7 @@ def check_return(number: int, folder: Path, *command: str) -> None:
     """The command starts a cluster in `folder` that has the recorded contents, and the keys of its users."""
     cluster = LocalCluster(folder)
     try:
-        done = cluster.command(*command, "--port=0", "--admin-port=0", check=False)
+        done = cluster.run_command(*command, "--port=0", "--admin-port=0", check=False)
         assert done.returncode == CommandExit.OK, done.stdout + done.stderr
         level = RELEASES[number - 1].level
         assert cluster.status()["level"] == level
@@ -154,9 +154,9 @@ def check_return(number: int, folder: Path, *command: str) -> None:
             assert contents[call] == recorded[call]
         compressed = Http(cluster.access())("GET", "/buckets/compressed").json
         assert compressed["compressed_bytes"] < compressed["bytes"] // 10
-        check_rights(cluster)
+        check_permissions(cluster)
     finally:
-        cluster.command("down", str(folder), check=False)
+        cluster.run_command("down", str(folder), check=False)
 
 
 def recorded_contents(number: int) -> dict:
@@ -172,7 +172,7 @@ def test_the_work_that_a_release_left_half_done_is_finished(folder: Path) -> Non
         operator("PUT", "/targets/hook", {"url": url})
         login = {"user": root.access_key, "secret": root.secret_key}
         operator("PUT", "/targets/second", {"url": f"s3+{root.endpoint}/replica", **login})
-        cluster.command("process", "start", "steward-1", "--dir", str(folder))
+        cluster.run_command("process", "start", "steward-1", "--dir", str(folder))
 
         path = f"/buckets/renaming/jobs/{job['id']}"
         job = block_until(lambda: rest("GET", path), lambda job: job["state"] != "running")
@@ -206,7 +206,7 @@ def test_the_links_of_a_release_work_and_its_divided_lifecycle_scan_is_finished(
         operator("PUT", "/targets/hook", {"url": url})
         for target, bucket in (("second", "replica"), ("third", "originals-replica")):
             operator("PUT", f"/targets/{target}", {"url": f"s3+{root.endpoint}/{bucket}", **login})
-        cluster.command("process", "start", "steward-1", "--dir", str(folder))
+        cluster.run_command("process", "start", "steward-1", "--dir", str(folder))
         block_until(lambda: not rest("GET", "/buckets/expiring/objects")["objects"])
 
 
@@ -214,7 +214,7 @@ def bodies(contents: dict) -> dict[str, str]:
     return {call: response["Body"] for call, response in contents.items() if "Body" in response}
 
 
-def test_a_folder_of_level_3_keeps_its_locks_quotas_and_rights(folder: Path) -> None:
+def test_a_folder_of_level_3_keeps_its_locks_quotas_and_permissions(folder: Path) -> None:
     with without_steward(stored_cluster("cluster-3", folder)) as cluster:
         root, s3 = Http(cluster.access()), make.client(str(folder), "s3")
         locked = s3.list_object_versions(Bucket="locked")["Versions"]
@@ -228,7 +228,7 @@ def test_a_folder_of_level_3_keeps_its_locks_quotas_and_rights(folder: Path) -> 
         assert root("GET", f"/buckets/encrypted/objects/{make.UNFINISHED}").body == make_3.SHORT
         check_disks(cluster)
         check_owners(cluster)
-        check_rights(cluster)
+        check_permissions(cluster)
         check_role(str(folder))
 
 
@@ -247,11 +247,13 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert http("POST", f"/buckets/default/uploads/{upload['upload_id']}?key={make.UNFINISHED}").status == 201
     assert http("GET", f"/objects/{make.UNFINISHED}").body == make.LONG
 
-    assert upgraded.command("level", "--dir", str(upgraded.folder)).stdout.startswith("level 1\n")
+    assert upgraded.run_command("level", "--dir", str(upgraded.folder)).stdout.startswith("level 1\n")
     assert f"level {LEVEL} is available" in status_text(upgraded)
     assert "trilith level --raise" in root.s3("PUT", "/europe", make.IN_EUROPE, refused=501)
     for level in range(2, LEVEL + 1):
-        assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith(f"level {level}\n")
+        assert upgraded.run_command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith(
+            f"level {level}\n"
+        )
     assert "is available" not in status_text(upgraded)
     root.s3("PUT", "/europe", make.IN_EUROPE)
     assert ">EU<" in root.s3("GET", "/europe?location=")
@@ -261,28 +263,28 @@ def test_earlier_users_keep_their_buckets_and_get_no_others(folder: Path) -> Non
     with stored_cluster("owners-1", folder) as cluster:
         check_replicas(cluster)
         check_owners(cluster)
-        assert cluster.command("level", "--raise", "3", "--dir", str(folder)).stdout.startswith("level 3\n")
+        assert cluster.run_command("level", "--raise", "3", "--dir", str(folder)).stdout.startswith("level 3\n")
         check_owners(cluster)
 
 
-def test_a_folder_of_level_2_keeps_all_data_settings_and_rights(folder: Path) -> None:
+def test_a_folder_of_level_2_keeps_all_data_settings_and_permissions(folder: Path) -> None:
     with stored_cluster("cluster-2", folder) as cluster:
-        assert cluster.command("level", "--dir", str(folder)).stdout.startswith("level 2\n")
+        assert cluster.run_command("level", "--dir", str(folder)).stdout.startswith("level 2\n")
         check_replicas(cluster)
         assert read_contents(str(folder)) == recorded_contents(2)
         for (bucket, key), data in make.OBJECTS.items():
             assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
         check_disks(cluster)
         check_owners(cluster)
-        check_rights(cluster)
+        check_permissions(cluster)
         check_role(str(folder))
         check_acl_of_the_unfinished_upload(cluster)
 
 
 def check_replicas(cluster: LocalCluster) -> None:
     """`trilith check` finds no difference between the metadata and the disks."""
-    block_until(cluster.all_up)
-    assert "no differences" in cluster.command("check", str(cluster.folder)).stdout
+    block_until(cluster.are_all_nodes_up)
+    assert "no differences" in cluster.run_command("check", str(cluster.folder)).stdout
 
 
 def check_disks(cluster: LocalCluster) -> None:
@@ -293,7 +295,7 @@ def check_disks(cluster: LocalCluster) -> None:
     assert [disk["weight"] for disk in disks] == [100, 100, 50]
 
 
-def check_rights(cluster: LocalCluster) -> None:
+def check_permissions(cluster: LocalCluster) -> None:
     """The stored keys work, and ACLs and policies allow each caller what they did."""
     keys = ("private", "public", "for%20ann", "copy", "reports/1", "site/index.html")
 
@@ -348,16 +350,16 @@ def test_the_only_disk_of_an_earlier_cluster_can_be_replaced_after_raising_the_l
     folder = str(upgraded.folder)
     replace = ("node", "replace", "chunk-1", "--dir", folder)
     shutil.rmtree(upgraded.folder / "chunk-1")
-    upgraded.signal("chunk-1")
-    refused = upgraded.command(*replace, check=False)
+    upgraded.send_signal("chunk-1")
+    refused = upgraded.run_command(*replace, check=False)
     assert (refused.returncode, "LastCopies" in refused.stderr) == (CommandExit.REFUSED, True), refused
-    refused = upgraded.command(*replace, "--lose-chunks", check=False)
+    refused = upgraded.run_command(*replace, "--lose-chunks", check=False)
     assert (refused.returncode, "`trilith level --raise`" in refused.stderr) == (CommandExit.REFUSED, True), refused
-    upgraded.command("level", "--raise", "--dir", folder)
-    assert "chunk-1 is on disk" in upgraded.command(*replace, "--lose-chunks").stdout
-    lost = upgraded.command("snapshot", "check", folder, "--repair", "--json", check=False)
+    upgraded.run_command("level", "--raise", "--dir", folder)
+    assert "chunk-1 is on disk" in upgraded.run_command(*replace, "--lose-chunks").stdout
+    lost = upgraded.run_command("snapshot", "check", folder, "--repair", "--json", check=False)
     assert lost.returncode == CommandExit.INCOMPLETE
     missing = json.loads(lost.stdout)["missing"]
-    status = upgraded.command("status", folder, check=False)
+    status = upgraded.run_command("status", folder, check=False)
     assert f"  {plural(missing, 'chunk has', 'chunks have')} no replica; " in status.stdout
     assert "too few replicas" not in status.stdout

@@ -15,7 +15,7 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import TRILITH, Http
-from tests.polling import PATIENCE_S, block_until
+from tests.polling import TIMEOUT_S, block_until
 
 pytestmark = pytest.mark.probe
 
@@ -85,7 +85,7 @@ def test_an_upload_resumes_after_its_client_was_killed(cluster: LocalCluster, la
     assert http("HEAD", "/objects/killed").status == 404
     with partly_stored(put_command(cluster, large, "killed"), http, "killed", len(before) + 4) as again:
         now = part_times(http, "killed")
-        out, err = again.communicate(timeout=PATIENCE_S)
+        out, err = again.communicate(timeout=TIMEOUT_S)
     assert {number: now[number] for number in before} == before  # none of them was sent again
     assert (again.returncode, err) == (0, "")
     (made,) = json.loads(out)["stored"]
@@ -98,8 +98,8 @@ def test_an_upload_resumes_after_its_client_was_killed(cluster: LocalCluster, la
 def test_an_upload_survives_a_killed_api_process(cluster: LocalCluster, large: Path) -> None:
     http = Http(cluster.access())
     with partly_stored(put_command(cluster, large, "api"), http, "api", 4) as running:
-        assert cluster.signal("api-1") is not None
-        out, err = running.communicate(timeout=PATIENCE_S)
+        assert cluster.send_signal("api-1") is not None
+        out, err = running.communicate(timeout=TIMEOUT_S)
     assert (running.returncode, err) == (0, "")
     (made,) = json.loads(out)["stored"]
     assert (made["size"], made["parts"], made["resumed_parts"]) == (SIZE, PARTS, 0)
@@ -113,16 +113,16 @@ def test_an_interrupted_upload_is_kept_unless_resuming_is_disabled(
     http = Http(cluster.access())
     with partly_stored(put_command(cluster, large, "interrupted"), http, "interrupted", 3) as running:
         running.send_signal(signal.SIGINT)
-        _, err = running.communicate(timeout=PATIENCE_S)
+        _, err = running.communicate(timeout=TIMEOUT_S)
     assert running.returncode == 130
     assert "parts are stored; run the same command again to continue" in err
     (upload,) = uploads(http, "interrupted")
-    assert upload in cluster.command("uploads", "ls", "default", "--dir", str(cluster.folder)).stdout
+    assert upload in cluster.run_command("uploads", "ls", "default", "--dir", str(cluster.folder)).stdout
     command = put_command(cluster, large, "interrupted", "--no-resume")
     with partly_stored(command, http, "interrupted", 1, besides=upload) as once:
         assert upload not in uploads(http, "interrupted")
         once.send_signal(signal.SIGINT)
-        _, err = once.communicate(timeout=PATIENCE_S)
+        _, err = once.communicate(timeout=TIMEOUT_S)
     assert (once.returncode, err) == (130, "the upload was aborted\n")
     assert uploads(http, "interrupted") == []
     assert os.listdir(tmp_path / "state" / "trilith" / "uploads") == []

@@ -91,7 +91,7 @@ def test_without_its_cluster_key_a_cluster_serves_only_root_and_new_users_and_na
     key, away = cluster.folder / "cluster.key", cluster.folder / "away.key"
     cluster.down()
     key.rename(away)
-    refused = cluster.command("up", str(cluster.folder), "--detach", check=False)
+    refused = cluster.run_command("up", str(cluster.folder), "--detach", check=False)
     assert refused.returncode == CommandExit.REFUSED
     subprocess.run(refused.stderr.split("`")[-2], shell=True, check=True)
     cluster.up()
@@ -99,7 +99,7 @@ def test_without_its_cluster_key_a_cluster_serves_only_root_and_new_users_and_na
     assert "another cluster key" in said
     assert lea[1] not in said
     assert "another cluster key" in (cluster.folder / "run" / "api-1.log").read_text()
-    cluster.command("ls", "--dir", str(cluster.folder))
+    cluster.run_command("ls", "--dir", str(cluster.folder))
     mia = add(cluster, "mia")
     as_user(cluster, mia, "ls")
     cluster.down()

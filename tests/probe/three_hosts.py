@@ -3,7 +3,7 @@
 import shutil
 from random import Random
 
-from cluster.config import FILE_NAME, address, load
+from cluster.config import FILE_NAME, load, parse_address
 
 
 def content(key):
@@ -12,7 +12,9 @@ def content(key):
 
 def disks(server):
     """The configured chunk daemons of a host."""
-    return [node for node in load(server.folder / FILE_NAME).chunkd if address(node.listen).host == server.address]
+    return [
+        node for node in load(server.folder / FILE_NAME).chunkd if parse_address(node.listen).host == server.address
+    ]
 
 
 def add_disk(first, server, name):

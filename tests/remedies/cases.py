@@ -5,7 +5,7 @@ import pytest
 from tests.driver import Site
 
 
-def mends(_file, text, command):
+def repairs(_file, text, command):
     """Make a test from a function that gets a `Site`, and calls its `follow`. The state must then become `ok`.
 
     The arguments are the file of `api/operator/status` that reports the problem, words of the problem's text that

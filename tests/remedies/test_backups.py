@@ -16,7 +16,7 @@ from cluster.limits import MIB
 from tests.api.chunk_daemons import replace_put
 from tests.api.host.backup.site import flip
 from tests.driver import Site, wait
-from tests.remedies.cases import mends
+from tests.remedies.cases import repairs
 from tests.replicas import replicas_below
 
 
@@ -37,13 +37,13 @@ def lose_all_chunks(site):
 
 def block_removals(site, folder):
     """Another machine reads the backup while a run ends. Returns its lock."""
-    locks.WAIT_S = 1
+    locks.ACQUIRE_TIMEOUT_S = 1
     FolderStore(folder / steward.ROOT).write(name := "locks/shared-0-1-1-0", [b"held"])
     site.run("backup", "add", folder, "--full", "--keep=1", code=8)
     return folder / steward.ROOT / name
 
 
-@mends("backups", "has failed", "backup add")
+@repairs("backups", "has failed", "backup add")
 def test_the_backup_on_another_host_is_damaged(site):
     site.start(hosts=3)
     site.put("k")
@@ -57,7 +57,7 @@ def test_the_backup_on_another_host_is_damaged(site):
     site.run("backup", "verify", folder, "--read", server=last)
 
 
-@mends("backups", "has failed", "backup add")
+@repairs("backups", "has failed", "backup add")
 def test_verify_finds_the_backup_gone(site):
     site.start()
     for file in (folder := back_up(site)).glob("*/runs/*"):
@@ -67,7 +67,7 @@ def test_verify_finds_the_backup_gone(site):
     site.follow()
 
 
-@mends("backups", "the scheduled backup to", "backup add")
+@repairs("backups", "the scheduled backup to", "backup add")
 def test_no_host_starts_a_scheduled_backup(site):
     backups.LATE_S, steward.POLL_S = 1, 3600
     site.start()
@@ -75,7 +75,7 @@ def test_no_host_starts_a_scheduled_backup(site):
     site.follow()
 
 
-@mends("backups", "did not finish", "backup add")
+@repairs("backups", "did not finish", "backup add")
 def test_old_runs_were_not_removed(site):
     site.start()
     block_removals(site, folder := back_up(site, "--every=1d", "--keep=1")).unlink()
@@ -83,7 +83,7 @@ def test_old_runs_were_not_removed(site):
     assert len([*folder.glob("*/runs/*")]) == 1
 
 
-@mends("backups", "that could not be read from any disk", "backup add")
+@repairs("backups", "that could not be read from any disk", "backup add")
 def test_a_disk_was_down_during_a_backup(site):
     site.start()
     folder = back_up(site, "--every=1d")
@@ -94,7 +94,7 @@ def test_a_disk_was_down_during_a_backup(site):
     site.follow()
 
 
-@mends("replicas", "The backup in", "backup check")
+@repairs("replicas", "The backup in", "backup check")
 def test_a_lost_object_is_in_a_backup(site):
     site.start()
     body, folder = site.put("k", MIB), back_up(site)
@@ -114,8 +114,8 @@ def test_a_backup_from_after_the_loss_is_not_the_remedy():
 
 
 @pytest.mark.simulated
-def test_a_schedule_repeats_a_removal_without_a_further_run():
-    steward.UPKEEP_S = 10
+def test_a_schedule_repeats_a_removal_without_an_additional_run():
+    steward.MAINTENANCE_RETRY_S = 10
     (site := Site()).start()
     lock = block_removals(site, folder := back_up(site, "--every=1d", "--keep=1"))
     newest = max(folder.glob("*/runs/*"), key=lambda file: file.stat().st_mtime_ns)
@@ -211,7 +211,7 @@ def test_a_server_goes_back_to_a_backup_of_its_metadata(drives):
     assert site.http.s3("GET", "/files/later").status == 404
 
 
-@mends("replicas", "the restore from a backup has not finished", "backup restore")
+@repairs("replicas", "the restore from a backup has not finished", "backup restore")
 def test_a_server_is_started_on_an_unfinished_restore(site):
     async def refuse(*_given, **_named):
         raise Unavailable("DiskFailed", "it has failed")
@@ -269,13 +269,13 @@ def test_the_trial_of_a_coded_backup_gets_the_disks_that_it_needs(coded):
 def test_a_power_cut_leaves_no_lock_that_blocks_the_next_command(in_removal):
     (site := Site()).start()
     site.put("k")
-    folder, server, require = back_up(site), site.servers[0], locks.Lock.require
-    locks.Lock.require = lambda lock: time.sleep(1000 * (lock._exclusive == in_removal))
+    folder, server, require = back_up(site), site.servers[0], locks.Lock.require_still_held
+    locks.Lock.require_still_held = lambda lock: time.sleep(1000 * (lock._exclusive == in_removal))
     server.type("backup", "add", folder, "--full", "--keep=1", "--dir", site.folder)
     time.sleep(5)
     server.cut_power()
     assert len([*folder.glob("*/locks/*")]) == 1
-    locks.Lock.require = require
+    locks.Lock.require_still_held = require
     boot(server.host)
     site.launch(server)
     wait(lambda: site.status().get("state") in ("ok", "degraded"))

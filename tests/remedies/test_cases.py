@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from api.cli.commands import LISTED
+from api.cli.commands import LISTED_COMMANDS
 from api.operator import status
 
 
@@ -62,7 +62,7 @@ def _texts(nodes):
 
 def _command(nodes):
     words = _texts(takewhile(lambda one: isinstance(one, ast.Constant), nodes[:2]))
-    return " ".join(words) if words and words[0] in LISTED else ""
+    return " ".join(words) if words and words[0] in LISTED_COMMANDS else ""
 
 
 def without_case(source, cases):

@@ -21,10 +21,10 @@ from chunkd.store.compaction import Compaction
 from chunkd.store.store import Store
 from cluster.errors import Unavailable
 from cluster.limits import MIB
-from metaraft.members.replace import Replacement
+from metaraft.members.replace import MemberReplacement
 from tests.api.chunk_daemons import replace_put
 from tests.driver import OPEN, Site, wait
-from tests.remedies.cases import mends
+from tests.remedies.cases import repairs
 from tests.replicas import replicas_below
 
 NEARLY_FULL = 1200 * MIB
@@ -43,27 +43,27 @@ def new_folder(site):
     return site.new_drive("new").folder / "disk"
 
 
-@mends("disks", "is down", "process restart")
+@repairs("disks", "is down", "process restart")
 def test_a_daemon_hangs(site):
     start(site)
     WORLD.send_signal(site.process("chunk-3"), signal.SIGSTOP)
     site.follow()
 
 
-@mends("disks", "is down", "process restart")
+@repairs("disks", "is down", "process restart")
 def test_the_only_daemon_hangs(site):
     site.start()
     WORLD.send_signal(site.process("chunk-1"), signal.SIGSTOP)
     site.follow()
 
 
-@mends("disks", "is gone", "disk replace")
+@repairs("disks", "is gone", "disk replace")
 def test_a_drive_is_changed(site):
     start(site)[2].erase()
     site.follow()
 
 
-@mends("disks", "has failed", "process stop")
+@repairs("disks", "has failed", "process stop")
 def test_a_drive_fails_and_is_changed(site):
     drive = start(site)[2]
     drive.failing_syncs = 1000
@@ -74,7 +74,7 @@ def test_a_drive_fails_and_is_changed(site):
     site.follow(finding=site.problem("is gone", "disk replace"))
 
 
-@mends("disks", "has failed", "process stop")
+@repairs("disks", "has failed", "process stop")
 def test_two_drives_fail_and_are_repaired(site):
     drives = start(site)
     drives[1].failing_syncs = drives[2].failing_syncs = 1000
@@ -99,7 +99,7 @@ def test_a_drive_of_a_server_fails_and_is_repaired():
     site.wait_ok()
 
 
-@mends("disks", "has a new disk that is not in use", "disk replace")
+@repairs("disks", "has a new disk that is not in use", "disk replace")
 def test_a_daemon_has_a_disk_that_is_not_in_use(site):
     start(site)[2].erase()
     site.problem("is gone", "disk replace")
@@ -108,7 +108,7 @@ def test_a_daemon_has_a_disk_that_is_not_in_use(site):
     site.follow()
 
 
-@mends("disks", "is full", "disk add")
+@repairs("disks", "is full", "disk add")
 def test_a_disk_is_full(site):
     drive = start(site, limits={"disk_reserve_bytes": 0}, timings={"horizon_full_s": 8})[2]
     for number in range(16):
@@ -119,23 +119,23 @@ def test_a_disk_is_full(site):
     assert not finding["command"]
 
 
-@mends("folders", "looks like a mount point", "disk replace")
+@repairs("folders", "looks like a mount point", "disk replace")
 def test_a_folder_of_a_server_is_an_empty_mount_point(site):
     site.start(drives=4)
     site.put("k")
     (server := site.servers[0]).cut_power()
     server.drives[3].erase()
     folder.is_mount_point = lambda path: path != server.drives[3].folder
-    folder.depth_of = lambda path: int(path == server.drives[3].folder)
+    folder.depth_in_file_system = lambda path: int(path == server.drives[3].folder)
     boot(server.host)
     site.launch(server)
     site.follow()
 
 
-@mends("packs", "cannot free the space", "process restart")
+@repairs("packs", "cannot free the space", "process restart")
 def test_a_pack_could_not_be_compacted(site):
     site.start(timings=QUICK_GARBAGE)
-    site.fail_in("chunk-1", Compaction, "_begin", OSError(errno.EIO, "Input/output error"))
+    site.fail_in("chunk-1", Compaction, "_begin_job", OSError(errno.EIO, "Input/output error"))
     site.put("k")
     site.http.s3("DELETE", "/files/k")
     site.servers[0].drives[0].free_bytes = NEARLY_FULL
@@ -145,7 +145,7 @@ def test_a_pack_could_not_be_compacted(site):
 @pytest.mark.simulated
 def test_room_ends_the_error_of_a_compaction_while_a_new_daemon_erases_nothing():
     (site := Site()).start(timings=QUICK_GARBAGE | {"trash_s": 3600})
-    site.fail_in("chunk-1", Compaction, "_begin", OSError(errno.ENOSPC, "No space left on device"))
+    site.fail_in("chunk-1", Compaction, "_begin_job", OSError(errno.ENOSPC, "No space left on device"))
     site.put("k")
     site.http.s3("DELETE", "/files/k")
     drive = site.servers[0].drives[0]
@@ -158,7 +158,7 @@ def test_room_ends_the_error_of_a_compaction_while_a_new_daemon_erases_nothing()
     wait(lambda: not site.status()["reasons"], timeout_s=20)
 
 
-@mends("garbage", "garbage collection is behind", "disk list")
+@repairs("garbage", "garbage collection is behind", "disk list")
 def test_garbage_waits_for_a_disk(site):
     garbage.BEHIND_S = 5
     start(site, timings=QUICK_GARBAGE)[1].free_bytes = NEARLY_FULL
@@ -212,7 +212,7 @@ def test_a_server_on_small_drives_is_never_ready_and_keeps_the_date_of_that_find
         return {one["seen"] for one in site.status()["findings"] if "the member needs" in one["text"]}
 
     said = []
-    programs.on_line.append(said.append)
+    programs.line_callbacks.append(said.append)
     (site := Site()).begin(drives=4)
     for drive in site.servers[0].drives:
         drive.free_bytes = 1200 * MIB
@@ -247,7 +247,7 @@ def test_a_repair_names_the_full_disk_that_prevents_it():
     assert "cannot store" not in site.run("check", "--repair")
 
 
-@mends("replicas", "no replica", "check")
+@repairs("replicas", "no replica", "check")
 def test_an_object_is_lost(site):
     site.start()
     body = site.put("k", MIB)
@@ -265,13 +265,13 @@ def without_steward(site, cause):
     site.run("process", "start", "steward-1")
 
 
-@mends("replicas", "too few", "check --repair")
+@repairs("replicas", "too few", "check --repair")
 def test_a_replica_is_corrupt(site):
     drives = start(site)
     without_steward(site, lambda: damage(site, drives[2:]))
 
 
-@mends("replicas", "too few", "disk add")
+@repairs("replicas", "too few", "disk add")
 def test_there_are_fewer_disks_than_copies(site):
     start(site)[2].erase()
     site.problem("is gone", "disk replace")
@@ -279,28 +279,28 @@ def test_there_are_fewer_disks_than_copies(site):
     site.follow(NEW_FOLDER=new_folder(site))
 
 
-@mends("replicas", "has not scanned them yet", "check --repair")
+@repairs("replicas", "has not scanned them yet", "check --repair")
 def test_a_replaced_disk_is_empty(site):
     start(site)[2].erase()
     without_steward(site, lambda: site.follow(finding=site.problem("is gone", "disk replace")))
 
 
-@mends("repair", "the repair is making no progress", "process restart")
+@repairs("repair", "the repair is making no progress", "process restart")
 def test_the_repair_hangs(site):
     report.STALLED_S = 10
     drives = start(site)
-    site.fail_in("steward-1", Repair, "_make")
+    site.fail_in("steward-1", Repair, "_run_tasks")
     drives[2].erase()
     site.follow(finding=site.problem("is gone", "disk replace"))
     site.follow()
 
 
-@mends("repair", "did not answer in time", "check")
+@repairs("repair", "did not answer in time", "check")
 def test_a_daemon_does_not_say_which_chunks_it_has(site):
     start(site)
     for number in range(8):  # a single chunk may move away from that disk
         site.put(f"more-{number}")
-    site.fail_in("chunk-3", Store, "have", Unavailable("Timeout", "the drive is slow"))
+    site.fail_in("chunk-3", Store, "has_chunks", Unavailable("Timeout", "the drive is slow"))
     site.run("disk", "add", new_folder(site))
     assert "chunk-3" in site.follow(code=5)
     site.run("process", "restart", "chunk-3")
@@ -316,19 +316,19 @@ def lose_fragments(site):
     site.run("disk", "remove", "chunk-3", "--yes")
 
 
-@mends("codings", "too few disks", "disk add")
+@repairs("codings", "too few disks", "disk add")
 def test_a_coding_lacks_a_disk(site):
     lose_fragments(site)
     site.follow(NEW_FOLDER=new_folder(site))
 
 
-@mends("codings", "would not survive", "disk add")
+@repairs("codings", "would not survive", "disk add")
 def test_coded_chunks_are_fragile(site):
     lose_fragments(site)
     site.follow(NEW_FOLDER=new_folder(site))
 
 
-@mends("classes", "too few disks for the class", "class set")
+@repairs("classes", "too few disks for the class", "class set")
 def test_a_class_lacks_a_disk(site):
     start(site, drives=7)
     site.run("class", "add", "GLACIER", "--disks", "chunk-4,chunk-5,chunk-6")
@@ -340,13 +340,13 @@ def share_a_drive(site):
     site.run("disk", "add", start(site)[2].folder / "second", "--zone", "other")
 
 
-@mends("protection", "chunk-4", "disk set")
+@repairs("protection", "chunk-4", "disk set")
 def test_a_disk_is_in_a_wrong_zone(site):
     share_a_drive(site)
     site.follow()
 
 
-@mends("protection", "on one host or drive", "check")
+@repairs("protection", "on one host or drive", "check")
 def test_replicas_share_a_drive(site):
     share_a_drive(site)
     wait(lambda: site.put(time.time()) and site.status()["crowded"])
@@ -357,7 +357,7 @@ def test_replicas_share_a_drive(site):
 # ---- mirrors
 
 
-@mends("mirrors", "no current mirror", "disk list")
+@repairs("mirrors", "no current mirror", "disk list")
 def test_no_drive_has_room_for_the_mirror(site):
     drives = start(site)
     for drive in drives[1:]:
@@ -385,7 +385,7 @@ def test_all_heals_soon_after_drives_were_full_for_long(layout):
     wait(lambda: site.status()["reasons"], lambda reasons: not reasons, timeout_s=45)
 
 
-@mends("mirrors", "is slow or hangs", "disk list")
+@repairs("mirrors", "is slow or hangs", "disk list")
 def test_the_drive_of_the_mirror_hangs(site):
     for drive in start(site)[1:]:
         drive.frozen_until = WORLD.now + 25
@@ -393,7 +393,7 @@ def test_the_drive_of_the_mirror_hangs(site):
     assert "/disk" in site.follow()
 
 
-@mends("mirrors", "was rolled back", "recover --from")
+@repairs("mirrors", "was rolled back", "recover --from")
 def test_the_folders_of_the_members_are_set_back(site):
     site.start(command="up", drives=3)
     site.servers[0].running.wait_for("is ready")
@@ -419,7 +419,7 @@ def test_the_folders_of_the_members_are_set_back(site):
     assert site.http.s3("GET", "/files/later").body == body
 
 
-@mends("mirrors", "no space is freed", "disk list")
+@repairs("mirrors", "no space is freed", "disk list")
 def test_the_drive_of_the_mirror_is_missing_at_a_start(site):
     drives = start(site)
     drives[0].free_bytes = NEARLY_FULL
@@ -444,14 +444,14 @@ def recover(site, lost=(), code=0):
     site.run("recover", site.folder, "--yes", code=code)
 
 
-@mends("disks", "has been missing since the restore", "disk remove")
+@repairs("disks", "has been missing since the restore", "disk remove")
 def test_a_disk_is_missing_after_a_recovery(site):
     drives = start(site, drives=4)
     recover(site, [drives[2 if site.status()["members"][0]["mirror"]["disk"] == "chunk-4" else 3]], code=8)
     site.follow("--yes")
 
 
-@mends("pause", "none is freed while the cluster is paused", "resume")
+@repairs("pause", "none is freed while the cluster is paused", "resume")
 def test_a_recovered_cluster_runs_out_of_space(site):
     drives = start(site)
     recover(site)
@@ -459,7 +459,7 @@ def test_a_recovered_cluster_runs_out_of_space(site):
     site.follow("--yes")
 
 
-@mends("replicas", "the restore from a backup has not finished", "backup restore")
+@repairs("replicas", "the restore from a backup has not finished", "backup restore")
 def test_a_restore_is_interrupted(site):
     site.start()
     body, saved, server = site.put("k", MIB), new_folder(site), site.servers[0]
@@ -492,8 +492,9 @@ def test_no_repair_is_advised_while_the_steward_makes_it():
 def test_a_server_finds_no_fault_with_a_replacement_that_its_owner_runs():
     (site := Site()).start(drives=4)
     site.wait_ok()
-    prepare = Replacement._prepare
-    Replacement._prepare = lambda *given: time.sleep(20) or prepare(*given)  # the server notices the lost folder
+    prepare = MemberReplacement._create_successor_files
+    # The server notices the lost folder.
+    MemberReplacement._create_successor_files = lambda *given: time.sleep(20) or prepare(*given)
     site.run("member", "replace", "meta-3", "--yes")
     assert "could not rebuild" not in site.run("status", code=None)
     site.wait_ok()

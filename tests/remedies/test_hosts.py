@@ -27,10 +27,10 @@ from cluster.local import public
 from metaraft.storage import database
 from tests.driver import Site, hang, wait
 from tests.driver.server import join
-from tests.remedies.cases import mends
+from tests.remedies.cases import repairs
 
 
-@mends("hosts", "is down", "up --detach")
+@repairs("hosts", "is down", "up --detach")
 def test_a_host_has_lost_power(site):
     first, *others = site.hosts(3)
     first.form(*others)
@@ -51,41 +51,41 @@ def test_a_host_of_autojoin_is_started_as_before_and_down_waits_for_that_command
     site.wait_ok()
 
 
-@mends("hosts", "does not have the address", "up --detach")
+@repairs("hosts", "does not have the address", "up --detach")
 def test_a_host_has_another_address(site):
     site.start(hosts=3)
     site.run("down")
     host = NETWORK.hosts["192.0.2.99"] = NETWORK.hosts.pop(site.servers[0].host.address)
     host.address = "192.0.2.99"
-    site.servers[0].type("up", site.folder)
+    site.servers[0].start_command("up", site.folder)
     site.follow(NEW_ADDRESS=host.address)
 
 
-@mends("members", "does not respond", "process restart")
+@repairs("members", "does not respond", "process restart")
 def test_a_member_hangs(site):
     site.start(drives=3)
     WORLD.send_signal(site.process("meta-2"), signal.SIGSTOP)
     site.follow()
 
 
-@mends("members", "does not respond", "process restart")
+@repairs("members", "does not respond", "process restart")
 def test_the_only_member_hangs(site):
     site.start()
     WORLD.send_signal(site.process("meta-1"), signal.SIGSTOP)
     site.follow()
 
 
-@mends("members", "is corrupt", "member replace")
+@repairs("members", "is corrupt", "member replace")
 def test_a_member_differs_from_the_others(site):
     site.start(command="up", drives=3)
     victim = site.process("meta-2" if site.status()["leader"] == "meta-1" else "meta-1")
-    usual = database.hash_bytes
-    database.hash_bytes = lambda value: usual(value ^ (WORLD.process is victim))
+    usual = database.set_hash_to_bytes
+    database.set_hash_to_bytes = lambda value: usual(value ^ (WORLD.process is victim))
     wait(lambda: site.put("k") and site.status()["reasons"])
     site.follow("--yes")
 
 
-@mends("members", "is from a copy", "member replace")
+@repairs("members", "is from a copy", "member replace")
 def test_a_member_is_from_a_fork(site):
     site.start(command="up")
     nodes = [*site.folder.glob("meta-?"), site.folder / "disk"]
@@ -107,25 +107,25 @@ def test_a_member_is_from_a_fork(site):
     assert [site.http.s3("GET", f"/files/of-the-{side}").status for side in ("original", "fork")] == [200, 404]
 
 
-@mends("services", "is down", "process restart")
+@repairs("services", "is down", "process restart")
 def test_a_steward_hangs(site):
     site.start()
     WORLD.send_signal(site.process("steward-1"), signal.SIGSTOP)
     site.follow()
 
 
-@mends("services", "a change of settings is stalled", "settings list")
+@repairs("services", "a change of settings is stalled", "settings list")
 def test_a_setting_keeps_an_api_process_from_serving(site):
-    restart_order.STALLED_S, restarts.STALLED_S, note_healthy = 10, 25, process._note_healthy
+    restart_order.STALLED_S, restarts.STALLED_S, record_healthy = 10, 25, process._mark_serving_when_ready
     site.start("--apis=2")
-    process._note_healthy = hang
+    process._mark_serving_when_ready = hang
     assert "not in use by api-1, api-2" in site.run("settings", "set", "s3.sigv2=false", code=6)
     assert "s3.sigv2" in site.follow()
-    process._note_healthy = note_healthy
+    process._mark_serving_when_ready = record_healthy
     site.run("settings", "remove", "s3.sigv2")
 
 
-@mends("host_sync", "cannot apply", "settings list")
+@repairs("host_sync", "cannot apply", "settings list")
 def test_a_host_cannot_store_a_setting(site):
     site.start(hosts=3)
     (obstacle := site.servers[2].folder / "cluster.toml.new").mkdir()
@@ -134,7 +134,7 @@ def test_a_host_cannot_store_a_setting(site):
     obstacle.rmdir()
 
 
-@mends("workers", "has failed", "logs")
+@repairs("workers", "has failed", "logs")
 def test_the_audit_log_cannot_be_written(site):
     site.start()
     time.sleep(2)
@@ -155,14 +155,14 @@ def expire(file):
     file.write_bytes(builder.sign(ec.generate_private_key(ec.SECP256R1()), SHA256()).public_bytes(Encoding.PEM))
 
 
-@mends("certificates", "has expired", "process cert")
+@repairs("certificates", "has expired", "process cert")
 def test_the_certificate_of_a_node_has_expired(site):
     site.start("--transport=tcp", "--members=1", command="up")
     expire(site.folder / "tls/chunk-1.pem")
     site.follow()
 
 
-@mends("certificates", "has expired", "certificate renew")
+@repairs("certificates", "has expired", "certificate renew")
 def test_the_clusters_own_certificate_has_expired(site):
     site.start("--members=1", command="up")
     site.run("certificate", "renew", "s3.example.com")
@@ -171,7 +171,7 @@ def test_the_clusters_own_certificate_has_expired(site):
     site.follow()
 
 
-@mends("certificates", "has expired", "certificate set")
+@repairs("certificates", "has expired", "certificate set")
 def test_a_certificate_from_elsewhere_has_expired(site):
     site.start("--members=1", command="up")
     site.run("certificate", "renew", "s3.example.com")
@@ -182,7 +182,7 @@ def test_a_certificate_from_elsewhere_has_expired(site):
     site.follow(CERTIFICATE=files[0], KEY=files[1])
 
 
-@mends("edges", "the edge", "edge remove")
+@repairs("edges", "the edge", "edge remove")
 def test_an_edge_never_reports(site):
     edges.STALLED_S = 5
     site.start()
@@ -197,13 +197,13 @@ def use_directory(site, policy):
         if not (site.folder / "password").exists():
             raise Unavailable("LdapUnavailable", f"{url} cannot be used")
 
-    ldap.FRESH_S, Directory.check = 5, check
+    ldap.CACHE_S, Directory.check_server = 5, check
     site.start()
     keys = 'urls = ["ldaps://192.0.2.50"]\nuser_bases = ["dc=a"]\nbind_dn = "cn=a"\nbind_password_file = "password"'
     site.run("settings", "set", "--file", site.file("ldap", f'[ldap]\n{keys}\npolicies = {{"cn=a" = ["{policy}"]}}'))
 
 
-@mends("ldap", "which does not exist", "policy list")
+@repairs("ldap", "which does not exist", "policy list")
 def test_a_group_of_the_directory_has_a_misspelt_policy(site):
     use_directory(site, "ClusterReadOnyl")
     (site.folder / "password").write_text("secret")
@@ -211,7 +211,7 @@ def test_a_group_of_the_directory_has_a_misspelt_policy(site):
     site.run("settings", "set", 'ldap.policies={"cn=a" = ["ClusterReadOnly"]}')
 
 
-@mends("ldap", "cannot be used", "ldap test")
+@repairs("ldap", "cannot be used", "ldap test")
 def test_the_directory_cannot_be_used(site):
     use_directory(site, "ClusterReadOnly")
     assert "cannot be used" in site.follow(code=5)

@@ -10,21 +10,23 @@ from api.operator.status import bucket_snapshots, jobs, lifecycle, report
 from api.runtime.workers import states, worker
 from api.steward.lease import StewardLease
 from tests.driver import KEY, hang, wait
-from tests.remedies.cases import mends
+from tests.remedies.cases import repairs
 
 
 def start_hanging(site, name, **options):
     """Start a server in which one worker hangs, until its process is restarted."""
     report.STALLED_S = lifecycle.STALLED_S = jobs.STALLED_S = bucket_snapshots.LATE_S = 8
-    repeat = worker._repeat
-    worker._repeat = lambda one, *rest: repeat(dataclasses.replace(one, step=hang) if one.name == name else one, *rest)
+    repeat = worker._run_worker_loop
+    worker._run_worker_loop = lambda one, *rest: repeat(
+        dataclasses.replace(one, step=hang) if one.name == name else one, *rest
+    )
     site.start(**options)
     wait(lambda: [one["name"] for one in site.status()["workers"]], lambda names: name in names)
-    worker._repeat = repeat
+    worker._run_worker_loop = repeat
     site.put("k")
 
 
-@mends("workers", "hangs", "process restart")
+@repairs("workers", "hangs", "process restart")
 def test_a_worker_hangs(site):
     start_hanging(site, "down_disks")
     usual, states.STUCK_S = states.STUCK_S, 10
@@ -38,27 +40,27 @@ def start_with_lease(site, hold):
     StewardLease.hold = usual
 
 
-@mends("workers", "no steward holds the lease", "process restart")
+@repairs("workers", "no steward holds the lease", "process restart")
 def test_the_steward_does_not_take_the_lease(site):
     start_with_lease(site, hang)
     site.follow()
 
 
-@mends("slices", "no steward works on", "process restart")
+@repairs("slices", "no steward works on", "process restart")
 def test_the_steward_takes_no_slices(site):
     hold = StewardLease.hold
     start_with_lease(site, lambda lease, work, _share_workers: hold(lease, work))
     site.follow()
 
 
-@mends("lifecycle", "no scan has advanced", "process restart")
+@repairs("lifecycle", "no scan has advanced", "process restart")
 def test_lifecycle_hangs(site):
     start_hanging(site, "lifecycle")
     site.run("lifecycle", "set", "files", "--expire-days", "1")
     site.follow()
 
 
-@mends("bucket_snapshots", "a scheduled snapshot", "process restart")
+@repairs("bucket_snapshots", "a scheduled snapshot", "process restart")
 def test_a_scheduled_snapshot_is_late(site):
     start_hanging(site, "past")
     site.run("bucket", "set", "files", "--snapshot-every", "1h", "--keep", "2")
@@ -71,7 +73,7 @@ def begin_restore(site):
     site.run("bucket", "restore", "files", "--to", "good", "--yes", "--no-wait")
 
 
-@mends("jobs", "it is making no progress", "process restart")
+@repairs("jobs", "it is making no progress", "process restart")
 def test_a_job_hangs(site):
     start_hanging(site, "bucket_jobs")
     begin_restore(site)
@@ -79,7 +81,7 @@ def test_a_job_hangs(site):
     wait(lambda: site.http.s3("GET", "/files/k").status == 200)
 
 
-@mends("jobs", "it is blocked", "job show")
+@repairs("jobs", "it is blocked", "job show")
 def test_a_job_waits_for_a_disk(site):
     start_hanging(site, "bucket_jobs")
     begin_restore(site)
@@ -90,14 +92,14 @@ def test_a_job_waits_for_a_disk(site):
     site.run("process", "start", "chunk-1")
 
 
-@mends("inventory", "is making no progress", "process restart")
+@repairs("inventory", "is making no progress", "process restart")
 def test_an_inventory_hangs(site):
     start_hanging(site, "inventory")
     site.run("inventory", "add", "files", "files/reports")
     site.follow()
 
 
-@mends("inventory", "is blocked", "inventory list")
+@repairs("inventory", "is blocked", "inventory list")
 def test_an_inventory_waits_for_a_disk(site):
     site.start(limits={"inline_bytes": 0})
     site.put("k")
@@ -107,14 +109,14 @@ def test_an_inventory_waits_for_a_disk(site):
     site.run("process", "start", "chunk-1")
 
 
-@mends("rewrites", "it is making no progress", "process restart")
+@repairs("rewrites", "it is making no progress", "process restart")
 def test_a_rewrite_hangs(site):
     start_hanging(site, "rewriting")
     site.run("bucket", "set", "files", "--encrypt", "--existing")
     site.follow()
 
 
-@mends("rewrites", "it is blocked", "bucket show")
+@repairs("rewrites", "it is blocked", "bucket show")
 def test_a_rewrite_waits_for_its_key(site):
     start_hanging(site, "rewriting")
     site.run("kms", "add", "pay")
@@ -131,7 +133,7 @@ def encrypt(site):
     site.put("sealed")
 
 
-@mends("encryption", "rewrapping after a key rotation is making no progress", "process restart")
+@repairs("encryption", "rewrapping after a key rotation is making no progress", "process restart")
 def test_rewrapping_hangs(site):
     start_hanging(site, "rewrapping")
     encrypt(site)
@@ -139,7 +141,7 @@ def test_rewrapping_hangs(site):
     site.follow()
 
 
-@mends("encryption", "cannot be used", "kms list")
+@repairs("encryption", "cannot be used", "kms list")
 def test_a_host_has_a_wrong_cluster_key(site):
     site.start("--members=1", command="up")
     encrypt(site)
@@ -150,7 +152,7 @@ def test_a_host_has_a_wrong_cluster_key(site):
     file.write_text(right)
 
 
-@mends("encryption", "expires at", "kms list")
+@repairs("encryption", "expires at", "kms list")
 def test_a_token_for_vault_ends_soon(site):
     """The simulator has no Vault, so the test gives the result of the probe."""
 
@@ -159,9 +161,9 @@ def test_a_token_for_vault_ends_soon(site):
 
     site.start()
     encrypt(site)
-    usual, problems.KeyProblems.find = problems.KeyProblems.find, find
+    usual, problems.KeyHealthChecker.check_keys = problems.KeyHealthChecker.check_keys, find
     assert "renew it" in site.follow()
-    problems.KeyProblems.find = usual
+    problems.KeyHealthChecker.check_keys = usual
 
 
 def notify(site, status, *options):
@@ -174,7 +176,7 @@ def notify(site, status, *options):
     return hook
 
 
-@mends("notifications", "behind", "target list")
+@repairs("notifications", "behind", "target list")
 def test_a_target_refuses_events(site):
     site.start()
     hook = notify(site, 503)
@@ -182,14 +184,14 @@ def test_a_target_refuses_events(site):
     hook.respond = lambda _posted: 200
 
 
-@mends("notifications", "nothing is being delivered", "process restart")
+@repairs("notifications", "nothing is being delivered", "process restart")
 def test_the_delivery_of_events_hangs(site):
     start_hanging(site, "subscriptions")
     notify(site, 200)
     site.follow()
 
 
-@mends("feeds", "rejects writes", "target list")
+@repairs("feeds", "rejects writes", "target list")
 def test_a_target_blocks_a_bucket(site):
     site.start(limits={"feed_bytes_max": 1000})
     hook = notify(site, 503, "--block-writes")
@@ -206,7 +208,7 @@ def replicate(site):
     site.run("replication", "add", "files", "far")
 
 
-@mends("replication", "replication of", "target test")
+@repairs("replication", "replication of", "target test")
 def test_the_bucket_of_a_target_is_gone(site):
     site.start()
     replicate(site)
@@ -217,7 +219,7 @@ def test_the_bucket_of_a_target_is_gone(site):
     site.run("bucket", "set", "far", "--versioning")
 
 
-@mends("replication", "replication of", "replication list")
+@repairs("replication", "replication of", "replication list")
 def test_a_target_refuses_a_version(site):
     site.start()
     replicate(site)
@@ -227,7 +229,7 @@ def test_a_target_refuses_a_version(site):
     site.run("bucket", "set", "far", "--quota", "1G")
 
 
-@mends("replication", "it is making no progress", "process restart")
+@repairs("replication", "it is making no progress", "process restart")
 def test_replication_hangs(site):
     start_hanging(site, "replication")
     replicate(site)

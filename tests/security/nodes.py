@@ -13,14 +13,14 @@ from chunkd.protocol.messages import Method as ChunkMethod
 from chunkd.server import ChunkServer
 from cluster.config import Address, Config, TcpAddress
 from cluster.errors import Refused, Unavailable
-from cluster.identity import NodeIdentity, load_identity, make_ca, make_node_certificate, tls_identity
+from cluster.identity import NodeIdentity, load_identity, load_tls_identity, make_ca, make_node_certificate
 from cluster.rpc.frames import Kind, encode
 from cluster.rpc.handshake import Hello
 from cluster.rpc.sockets import dial
 from metaraft.protocol.messages import SERVICE
 from metaraft.protocol.messages import Method as MemberMethod
 from metaraft.server.member import Member
-from metaraft.storage.member_folder import prepare
+from metaraft.storage.member_folder import create_member_files
 from tests.chunkd.daemon import make_config, node_store
 from tests.cluster.rpc.connection_pair import receive_some
 from tests.disk import FaultyDisk
@@ -58,7 +58,7 @@ async def tls_nodes(root: Path) -> AsyncIterator[Nodes]:
     make_ca(root / "tls", config.cluster_id)
     for name, role in ((member.name, "metaraft"), (daemon.name, "chunkd"), ("api-1", "api")):
         make_node_certificate(root / "tls", name, role)
-    prepare(config, member)
+    create_member_files(config, member)
     disk = FaultyDisk()
     with (
         node_store(config, made.chunkd[0], disk) as store,
@@ -81,7 +81,7 @@ def strangers(folder: Path, config: Config) -> dict[str, NodeIdentity]:
     """Peers that claim to be `api-1` and accept any server, but have no keys of the cluster."""
     make_ca(folder, config.cluster_id)
     make_node_certificate(folder, "api-1", "api")
-    other = tls_identity(folder, config.cluster_id, "api-1").client_context
+    other = load_tls_identity(folder, config.cluster_id, "api-1").client_context
     without = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     found = {}
     for name, context in (("another cluster's key", other), ("no certificate", without)):

@@ -61,7 +61,7 @@ async def test_s20_a_condition_on_the_source_of_a_copy_holds_for_each_spelling()
 
 
 @pytest.mark.parametrize("action", ["s3:GetObjectTagging", "s3:PutObjectTagging"])
-async def test_s20_tags_are_copied_only_with_the_rights_on_tags(action: str) -> None:
+async def test_s20_tags_are_copied_only_with_the_permissions_on_tags(action: str) -> None:
     async with two_users() as on:
         assert (await on.ann("PUT", "/anns/tagged", b"x", {"x-amz-tagging": "a=b"})).status == 200
         await deny(on, {"Bool": {"aws:SecureTransport": "false"}}, action)

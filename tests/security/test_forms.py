@@ -72,7 +72,7 @@ async def test_s11_a_header_does_not_stand_in_for_a_field_that_a_bucket_policy_r
     """The fields of a form decide what is stored, and its headers are not signed."""
     async with two_users() as on:
         await use_acls(on)
-        rights = ["s3:PutObject", "s3:PutObjectAcl", "s3:PutObjectTagging"]
+        permissions = ["s3:PutObject", "s3:PutObjectAcl", "s3:PutObjectTagging"]
         for condition, header, field in (
             ("s3:x-amz-acl", {"x_amz_acl": "bucket-owner-full-control"}, {"acl": "bucket-owner-full-control"}),
             ("s3:x-amz-grant-read", {"x_amz_grant_read": 'id="ann-id"'}, {"x-amz-grant-read": 'id="ann-id"'}),
@@ -80,7 +80,7 @@ async def test_s11_a_header_does_not_stand_in_for_a_field_that_a_bucket_policy_r
             ("s3:RequestObjectTag/team", {"x_amz_tagging": "team=red"}, {"tagging": TAGS}),
         ):
             required = {"Null": {condition: "false"}}
-            await set_policy(on, statement(BOB, rights, "/*", Condition=required))
+            await set_policy(on, statement(BOB, permissions, "/*", Condition=required))
             answer = await send(on, bobs_form(on, {"key": "new"}), **header)
             assert (answer.status, code(answer)) == (403, "AccessDenied"), condition
             assert (await send(on, bobs_form(on, {"key": "with field", **field}))).status == 204, condition

@@ -16,7 +16,7 @@ from chaos.fuzz.frames import FrameFuzzer
 from chaos.fuzz.requests import RequestFuzzer
 from chaos.fuzz.run import DEADLINE_S, Report, run
 from cluster.config import Config
-from metaraft.storage.member_folder import prepare
+from metaraft.storage.member_folder import create_member_files
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, make_config, running_cluster
 from tests.metaraft.cluster import client_of, one_leader
@@ -33,13 +33,13 @@ class ThisProcess:
         self._logs = logs
         self._read = 0
 
-    def faults(self) -> list[str]:
+    def collect_failures(self) -> list[str]:
         """Critical log entries and tracebacks since the last call."""
         new = self._logs[self._read :]
         self._read += len(new)
         return [str(entry) for entry in new if entry["log_level"] == "critical" or entry.get("exc_info")]
 
-    def memory(self) -> dict[str, int]:
+    def memory_by_process(self) -> dict[str, int]:
         """Not measured: the test itself is in the same process."""
         return {}
 
@@ -50,7 +50,7 @@ async def running_nodes() -> AsyncIterator[Config]:
     root = Path(tempfile.mkdtemp(prefix="tl-"))
     try:
         config = make_config(root, chunkds=2)
-        prepare(config, config.member[0])
+        create_member_files(config, config.member[0])
         async with trio.open_nursery() as nursery:
             nodes = WholeCluster(config, cast(Any, None), nursery)
             for node in (*config.member, *config.chunkd):
@@ -70,8 +70,8 @@ async def test_s04_fuzzed_frames_leave_the_nodes_running() -> None:
         async with running_nodes() as config:
             skip_idle_time()  # a read that waits for a change is answered at its deadline
             report = await run(FrameFuzzer(config, SEED), ThisProcess(logs), cases=2000, seed=SEED, connections=3)
-    assert not report.fault, report.text()
-    assert report.responses["RESPONSE"] > 200, report.text()
+    assert not report.fault, report.format_text()
+    assert report.responses["RESPONSE"] > 200, report.format_text()
 
 
 async def fuzz_requests(cases: int, *, documents: bool = False) -> Report:
@@ -83,7 +83,7 @@ async def fuzz_requests(cases: int, *, documents: bool = False) -> Report:
         ):
             fuzzer = RequestFuzzer(port, other, SEED, documents=documents)
             report = await run(fuzzer, ThisProcess(logs), cases=cases, seed=SEED, connections=8)
-    assert not report.fault, report.text()
+    assert not report.fault, report.format_text()
     return report
 
 
@@ -92,10 +92,10 @@ async def fuzz_requests(cases: int, *, documents: bool = False) -> Report:
 @pytest.mark.slow
 async def test_fuzzed_requests_get_a_response(cases: int) -> None:
     report = await fuzz_requests(cases)
-    assert report.responses["200"] > cases // 8, report.text()
+    assert report.responses["200"] > cases // 8, report.format_text()
 
 
 @pytest.mark.slow
 async def test_fuzzed_documents_get_a_response() -> None:
     report = await fuzz_requests(300, documents=True)
-    assert report.responses["400"] > 50, report.text()
+    assert report.responses["400"] > 50, report.format_text()

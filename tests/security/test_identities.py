@@ -168,7 +168,7 @@ async def test_s18_an_unknown_key_and_a_wrong_secret_take_equally_long(seconds) 
 
 async def test_s18_each_route_counts_failures_by_the_address_of_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     counted: list[str] = []
-    monkeypatch.setattr(FailedLogins, "failed", lambda _self, client, _now: counted.append(client) or 0)
+    monkeypatch.setattr(FailedLogins, "record_failure", lambda _self, client, _now: counted.append(client) or 0)
     signed = {"authorization": "AWS NOBODY:c2lnbmF0dXJl", "date": "Thu, 01 Jan 1970 00:00:00 GMT"}
     async with running_cluster() as cluster:
         routes = [(*route, {"authorization": "Bearer ANNKEY:wrong"}) for route in keyed_routes(cluster)]

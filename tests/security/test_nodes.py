@@ -110,7 +110,7 @@ async def test_s02_a_recorded_connection_has_no_effect_when_it_is_sent_again() -
         async with recording(pair.address) as (pair.address, recorder):
             channel = await pair.channel()
             channel.post_nowait(NOTE, b"pay")
-            await world.note_came.wait()
+            await world.record_came.wait()
             await recorder.replay()
             assert world.notes == [b"pay"]
             assert world.peers == [("client", True)]
@@ -124,7 +124,7 @@ async def test_s02_a_frame_that_is_repeated_or_changed_on_its_connection_ends_it
         async with recording(pair.address) as (pair.address, recorder):
             channel = await pair.channel()
             channel.post_nowait(NOTE, b"pay")
-            await world.note_came.wait()
+            await world.record_came.wait()
             record = recorder.last_record()
             await recorder.send_again(record[:-1] + bytes([record[-1] ^ flipped]))
             await until(lambda: ("client", False) in world.peers)
@@ -213,7 +213,7 @@ async def test_s03_a_name_that_is_no_hash_is_refused_by_each_method_before_a_fil
 @pytest.mark.parametrize("name", [b"", b"../" * 10 + b"xxx", b"a" * 31, b"a" * 33, b"/etc/passwd"])
 def test_s03_a_name_of_another_length_never_becomes_a_path(tmp_path: Path, name: bytes) -> None:
     layout = Layout(tmp_path)
-    for path in (layout.chunk, layout.quarantined):
+    for path in (layout.chunk_path, layout.quarantine_path):
         with pytest.raises(Refused) as refused:
             path((1, name))
         assert refused.value.code == "BadChunkId"
@@ -223,7 +223,7 @@ def test_s03_a_name_of_another_length_never_becomes_a_path(tmp_path: Path, name:
     "name", [b"../../../../../../../etc/passwd/", bytes(32), b"\n" * 32, b"%2e%2e%2f" * 3 + b"12345"]
 )
 def test_s03_any_32_bytes_stay_inside_the_folder(tmp_path: Path, name: bytes) -> None:
-    path = Layout(tmp_path).chunk((1, name))
+    path = Layout(tmp_path).chunk_path((1, name))
     assert path.parent.parent == tmp_path / "space-1"
     assert path.name == name.hex()
 
@@ -238,8 +238,8 @@ async def test_s03_a_symbolic_link_in_place_of_a_chunk_is_not_followed(tmp_path:
             with pytest.raises(Corrupt):
                 await read()
         assert await client.renew([chunk_id], 2, deadline=soon()) == [False]
-        assert await client.files([chunk_id], deadline=soon()) == (None,)
-        assert await client.report(chunk_id, deadline=soon()) == "bad"
+        assert await client.replica_files([chunk_id], deadline=soon()) == (None,)
+        assert await client.report_corrupt(chunk_id, deadline=soon()) == "bad"
         assert not file.is_symlink()
         await put(client, b"data")
         assert await get(client, chunk_id, 0, 4) == b"data"

@@ -52,7 +52,7 @@ async def share_by_acl(_: TwoUsers) -> dict[str, str]:
 
 @pytest.mark.parametrize(("share", "names"), [(share_by_acl, BY_ACL), (share_by_tag, tuple(REQUESTS))])
 @pytest.mark.slow
-async def test_s20_rights_on_an_object_do_not_reach_the_one_that_replaces_it(monkeypatch, share, names) -> None:
+async def test_s20_permissions_on_an_object_do_not_reach_the_one_that_replaces_it(monkeypatch, share, names) -> None:
     async with two_users() as on:
         await use_acls(on)
         shared = await share(on)

@@ -28,12 +28,12 @@ OPERATORS = (
 
 async def test_s21_negated_set_operators_decide_as_documented() -> None:
     """In a statement that allows and in one that denies."""
-    rights = ["s3:PutObject", "s3:PutObjectTagging"]
+    permissions = ["s3:PutObject", "s3:PutObjectTagging"]
     async with two_users() as on:
         for column, operator in enumerate(OPERATORS):
-            listed = statement(BOB, rights, "/*", Condition={operator: {"s3:RequestObjectTagKeys": ["a", "b"]}})
+            listed = statement(BOB, permissions, "/*", Condition={operator: {"s3:RequestObjectTagKeys": ["a", "b"]}})
             for effect in ("Allow", "Deny"):
-                others = [statement(BOB, rights, "/*")] if effect == "Deny" else []
+                others = [statement(BOB, permissions, "/*")] if effect == "Deny" else []
                 await set_policy(on, *others, {**listed, "Effect": effect})
                 for tags, row in TABLE.items():
                     answer = await on.bob("PUT", "/anns/new", b"x", {"x-amz-tagging": tags} if tags else {})

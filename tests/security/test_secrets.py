@@ -18,7 +18,7 @@ from cluster.config import FILE_NAME, ApiConfig, dump
 from cluster.errors import Corrupt, Refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import make_ca, make_cluster_key, make_credentials, make_node_certificate
-from cluster.local.create import Shape, create
+from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.sealing import Sealer
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
 from tests.api.protocols.iam.sdk import ROOT, Sdk, document, running_sdk
@@ -62,7 +62,7 @@ def test_s01_installations_share_no_key_and_none_depends_on_the_root_key(
             folder.mkdir()
             shutil.copy(tmp_path / "one" / "credentials.json", folder)
         with pytest.raises(Refused) as refused:
-            create(folder, Shape(members=1, chunkds=1, transport="tcp"))
+            initialize_cluster(folder, ClusterOptions(members=1, chunkds=1, transport="tcp"))
         assert refused.value.code == "PrepareFailed"
     one, two, three = map(secrets_of, folders)
     assert len(one) == len(two) == len(three) == 3 + 5  # of the CA, and of a node of each kind
@@ -88,7 +88,7 @@ def test_s01_an_api_process_does_not_start_without_its_keys(
     (tmp_path / missing).unlink()
     monkeypatch.setattr(sys, "argv", ["api", "--config", str(tmp_path / FILE_NAME), "--node", "api-1"])
     monkeypatch.setattr(api_process, "run_role", trio.lowlevel.checkpoint)
-    monkeypatch.setattr(api_process, "tune_process", lambda: None)
+    monkeypatch.setattr(api_process, "tune_memory_management", lambda: None)
     log = structlog.get_config()
     try:
         assert api_process.main() == RoleExit.CONFIG

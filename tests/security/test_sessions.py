@@ -45,7 +45,7 @@ def sealed(key: bytes, access: str = FORGED, expires_s: int | None = None, secre
     """A token in the format of this cluster for Ann, whose secret it has a mark of, encrypted with some key."""
     now, sealer = int(time.time()), Sealer(key)
     expires_s = now + 900 if expires_s is None else expires_s
-    return seal_session(sealer, access, Session(OWN_SECRET, now, expires_s, "ANNKEY", sealer.mark(secret)))
+    return seal_session(sealer, access, Session(OWN_SECRET, now, expires_s, "ANNKEY", sealer.keyed_hash(secret)))
 
 
 async def in_every_way(on: TwoUsers, client: Client) -> list[HttpResponse]:
@@ -183,7 +183,7 @@ async def test_s14_a_new_key_expires_with_the_key_that_made_it_also_through_role
     for by in (ann, *await role_sessions(iam, ann)):
         for name in ("ann", "bob"):
             made = (await iam.done("CreateAccessKey", by, UserName=name)).signer
-            assert iam.meta.answer(GetIdentity(made.access_key)).key.expires_ms == expires_ms
+            assert iam.meta.run_query_with_reader(GetIdentity(made.access_key)).key.expires_ms == expires_ms
 
 
 async def test_s14_a_key_cannot_activate_one_that_outlasts_it() -> None:

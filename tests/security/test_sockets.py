@@ -9,9 +9,9 @@ import pytest
 import trio
 import trio.testing
 
-from api.runtime.server.connection_limits import HEAD_S, LINGER_S
+from api.runtime.server.connection_limits import HEAD_TIMEOUT_S, LINGER_S
 from cluster.limits import Limits
-from cluster.process import allow_open_files
+from cluster.process import raise_open_files_limit
 from tests.api.lone_process import configuration, running, status
 from tests.api.runtime.server.local_server import GET, Edge, edge, read_answer
 from tests.descriptors import watch_descriptors
@@ -51,7 +51,7 @@ async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: SteadyClo
             await stream.send_all(BEGUN[number % len(BEGUN)])
         await until(lambda: len(server.connections.open) >= len(sockets))
         await serves(server)
-        for step_s in (HEAD_S, limits.body_idle_s, limits.keep_alive_s, LINGER_S, LINGER_S):
+        for step_s in (HEAD_TIMEOUT_S, limits.body_idle_s, limits.keep_alive_s, LINGER_S, LINGER_S):
             await trio.testing.wait_all_tasks_blocked(0.01)
             clock.jump(step_s)
         await until(lambda: not server.connections.open, timeout_s=20)
@@ -86,7 +86,7 @@ only after `keep_alive_s`."""
 @pytest.mark.parametrize("seconds", [15, pytest.param(600, marks=pytest.mark.soak)])
 async def test_s26_5000_idle_sockets_leave_no_descriptor_and_no_thread(tmp_path: Path, seconds: int) -> None:
     """In an API process. Clients come again when it ends their connection; there are more of them than it accepts."""
-    allow_open_files()
+    raise_open_files_limit()
     with running(configuration(tmp_path)) as (process, ready, _):
         port, url = int(ready["object"].rpartition(":")[2]), ready["object"] + "/minio/health/live"
         assert await trio.to_thread.run_sync(status, url) == 200

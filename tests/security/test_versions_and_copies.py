@@ -67,8 +67,8 @@ PAST, FUTURE = "Thu, 01 Jan 1970 00:00:00 GMT", "Fri, 01 Jan 2100 00:00:00 GMT"
 async def test_s20_a_copy_meets_a_condition_only_by_tags_that_it_gets() -> None:
     async with two_users() as on:
         red = {"Null": {"s3:RequestObjectTag/team": "false"}}
-        rights = ["s3:PutObject", "s3:PutObjectTagging"]
-        await set_policy(on, statement(BOB, rights, "/*", Condition=red))
+        permissions = ["s3:PutObject", "s3:PutObjectTagging"]
+        await set_policy(on, statement(BOB, permissions, "/*", Condition=red))
         headers = {"x-amz-copy-source": "/bobs/k", "x-amz-tagging": "team=red"}
         assert (await on.bob("PUT", "/anns/copy", headers=headers)).status == 403
         assert (await on.ann("GET", "/anns/copy")).status == 404
@@ -76,7 +76,7 @@ async def test_s20_a_copy_meets_a_condition_only_by_tags_that_it_gets() -> None:
         assert (await on.bob("PUT", "/anns/copy", headers=headers)).status == 200
         secret = {"StringEquals": {"s3:RequestObjectTag/team": "secret"}}
         deny = {**statement(BOB, "s3:PutObjectTagging", "/*", Condition=secret), "Effect": "Deny"}
-        await set_policy(on, statement(BOB, rights, "/*"), deny)
+        await set_policy(on, statement(BOB, permissions, "/*"), deny)
         for team, status in (("secret", 403), ("red", 200)):
             assert (await on.bob("PUT", "/bobs/tagged", b"x", {"x-amz-tagging": f"team={team}"})).status == 200
             copied = await on.bob("PUT", "/anns/tagged", headers={"x-amz-copy-source": "/bobs/tagged"})
@@ -102,7 +102,7 @@ async def test_s20_every_operation_on_a_version_is_authorized() -> None:
         await on.check()
 
 
-async def test_s20_copies_and_versions_need_rights_of_their_own() -> None:
+async def test_s20_copies_and_versions_need_permissions_of_their_own() -> None:
     """For a user, and for temporary credentials that have less than he."""
     async with two_users() as on:
         assert (await on.ann("PUT", "/anns?versioning", ENABLED)).status == 200

@@ -25,8 +25,8 @@ from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.cli.commands import PREDECESSORS
-from api.cli.grammar import Renamed
+from api.cli.commands import LEGACY_COMMANDS
+from api.cli.grammar import RenamedOption
 from api.cli.main import main
 from api.protocols.iam.protocol import responses as iam_responses
 from api.protocols.rest import errors as rest_errors
@@ -35,7 +35,7 @@ from api.protocols.s3.protocol.operations import OPERATIONS
 from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit, RoleExit
-from cluster.limits import RENAMED
+from cluster.limits import RENAMED_SETTINGS
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 from tests.stored.error_codes import produced_codes
@@ -44,7 +44,7 @@ from tests.stored.routes import STEPS
 ROOT = Path(__file__).parents[2]
 ROLES = ("api", "api.steward", "chunkd", "metaraft")
 
-_FORMER_FLAGS = ("--anew", "--elsewhere")
+_PREVIOUS_FLAGS = ("--anew", "--elsewhere")
 """Names that a command may accept without listing them."""
 
 _OTHER_KINDS = {"(unavailable)": Unavailable, "(outcome unknown)": OutcomeUnknown, "(corrupt)": Corrupt}
@@ -57,7 +57,7 @@ def commands(command: click.Command = main, name: str = "") -> Iterator[tuple[st
     yield name, command
     if not isinstance(command, click.Group):
         return
-    unlisted = PREDECESSORS if command is main else getattr(command, "other_names", list)()
+    unlisted = LEGACY_COMMANDS if command is main else getattr(command, "hidden_names", list)()
     for inner in sorted({*command.list_commands(context), *unlisted}):
         if (found := command.get_command(context, inner)) is not None:
             yield from commands(found, f"{name} {inner}".strip())
@@ -69,9 +69,9 @@ def flags(command: click.Command) -> list[str]:
     """The flags that a command accepts, and the environment variables that replace them as `$NAME`."""
     options = [option for option in command.params if isinstance(option, click.Option)]
     names = {name for option in options for name in (*option.opts, *option.secondary_opts)}
-    names |= {option.formerly for option in options if isinstance(option, Renamed)}
+    names |= {option.old_name for option in options if isinstance(option, RenamedOption)}
     normalize = command.context_settings.get("token_normalize_func", str)
-    names |= {flag for flag in _FORMER_FLAGS if f"--{normalize(flag.removeprefix('--'))}" in names}
+    names |= {flag for flag in _PREVIOUS_FLAGS if f"--{normalize(flag.removeprefix('--'))}" in names}
     return sorted(names | {f"${option.envvar}" for option in options if option.envvar})
 
 
@@ -97,7 +97,12 @@ def role_flags(role: str) -> list[str]:
 
 def configuration_keys() -> list[str]:
     """The keys of cluster.toml with their sections, including previous names."""
-    return sorted({*_keys(Config, ""), *(f"{section}.{name}" for section in RENAMED for name in RENAMED[section])})
+    return sorted(
+        {
+            *_keys(Config, ""),
+            *(f"{section}.{name}" for section in RENAMED_SETTINGS for name in RENAMED_SETTINGS[section]),
+        }
+    )
 
 
 def _keys(struct: Any, section: str) -> Iterator[str]:

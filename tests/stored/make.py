@@ -117,7 +117,7 @@ class Cluster:
     def s3(self, method: str, target: str, body: bytes = b"", *, refused: int = 0, headers: Any = None) -> str:
         """Send an S3 request; returns the body of the response."""
         more = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
-        lines = (self._signer.headers(method, target, body, more) + more).splitlines()
+        lines = (self._signer.signature_headers(method, target, body, more) + more).splitlines()
         return self._send(method, target, body, refused, dict(line.split(": ", 1) for line in lines))
 
     def _send(self, method: str, target: str, body: bytes, refused: int, headers: dict[str, str]) -> str:
@@ -280,10 +280,10 @@ def _policy(action: str, resource: str = "", **more: str) -> str:
 
 def _keys(folder: str) -> None:
     """Keys with permissions of their own, with an expiry, and one that is inactive."""
-    rights = ("--bucket", "shared/reports/", "--rights", "read")
+    permissions = ("--bucket", "shared/reports/", "--rights", "read")
     _with_key(folder, CAROL, "key", "add", "carol", "--expires", "36500d", "--description", "laptop")
-    _with_key(folder, APPLICATION, "user", "add", "application", *rights, "--email", "application@example.org")
-    _with_key(folder, INACTIVE, "key", "add", "application", *rights)
+    _with_key(folder, APPLICATION, "user", "add", "application", *permissions, "--email", "application@example.org")
+    _with_key(folder, INACTIVE, "key", "add", "application", *permissions)
     client(folder, "iam").update_access_key(UserName="application", AccessKeyId=INACTIVE[0], Status="Inactive")
 
 

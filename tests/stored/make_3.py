@@ -35,9 +35,9 @@ import trio
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME
 from cluster.limits import MIB
-from metaraft.protocol.commands.chunks import Convert
-from tests.long_timeouts import be_patient
-from tests.polling import PATIENCE_S, block_until
+from metaraft.protocol.commands.chunks import ConvertChunks
+from tests.long_timeouts import use_long_timeouts
+from tests.polling import TIMEOUT_S, block_until
 from tests.stored import make
 from tests.stored.contents import formatted, read_contents
 from tests.stored.make import CUSTOMER_KEY, LONG
@@ -210,18 +210,18 @@ class Filling:
         """Begin the conversion and the job as the steward does, which itself would not stop in the middle."""
         from api.cli.session import operate  # these are the names of dbe15e1d
         from api.core.operations.jobs.running import running_jobs
-        from api.steward.cluster_keys import FileSealer
-        from api.steward.job_batches import JobTurns
+        from api.steward.cluster_keys import ReloadingSealer
+        from api.steward.job_batches import JobBatchRunner
 
         config = self.cluster.config
         epoch = int(re.findall(r'"epoch": (\d+)', Path(self.folder, "run/steward-1.log").read_text())[-1])
 
         async def take_turns(meta: Any, _nodes: Any) -> None:
-            await meta.commit(Convert(1000, epoch), deadline=trio.current_time() + PATIENCE_S)
-            turns = JobTurns(config, meta, FileSealer(config.path(config.identity.cluster_key)))
-            (job,) = await running_jobs(meta, trio.current_time() + PATIENCE_S)
+            await meta.commit(ConvertChunks(1000, epoch), deadline=trio.current_time() + TIMEOUT_S)
+            turns = JobBatchRunner(config, meta, ReloadingSealer(config.path(config.identity.cluster_key)))
+            (job,) = await running_jobs(meta, trio.current_time() + TIMEOUT_S)
             while job.is_checking or not job.cursor:
-                assert await turns.turn(job, epoch)
+                assert await turns.run_next_batch(job, epoch)
 
         operate(config, take_turns)
 
@@ -232,11 +232,11 @@ class Filling:
 def main(folder: Path) -> None:
     """Make the cluster in `folder`, and write both files."""
     here, cluster = Path(__file__).parent, LocalCluster(folder)
-    cluster.command("init", str(folder), "--members=1", "--apis=1", "--transport=tcp", "--port=0", "--admin-port=0")
+    cluster.run_command("init", str(folder), "--members=1", "--apis=1", "--transport=tcp", "--port=0", "--admin-port=0")
     file = folder / FILE_NAME
     plain = file.read_text()
     file.write_text(f"{plain}\n[limits]\nrepair_bytes_per_s = {MIB // 4}\n")
-    be_patient(folder)
+    use_long_timeouts(folder)
     with cluster:
         make.fill_2(str(folder))
         filling = Filling(cluster)

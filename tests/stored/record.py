@@ -22,15 +22,15 @@ import msgspec
 import trio
 
 from api.client.endpoint import Access
-from chaos.harness.local_cluster import NO_STATE, LocalCluster
+from chaos.harness.local_cluster import NO_USER_STATE_ENV, LocalCluster
 from cluster.config import FILE_NAME
 from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from metaraft.rows.schema import Kind
 from tests.driver import Http
-from tests.long_timeouts import be_patient
-from tests.polling import PATIENCE_S, block_until
+from tests.long_timeouts import use_long_timeouts
+from tests.polling import TIMEOUT_S, block_until
 from tests.stored import make, set_hashes, volumes
 from tests.stored.contents import formatted, read_contents
 from tests.stored.make_3 import LARGE, PARTS, SHORT, Filling
@@ -46,13 +46,13 @@ LEVEL = RELEASES[NUMBER - 1].level
 def make_cluster(folder: Path, backup: Path) -> None:
     """Store a cluster, and its full backup with the two key files that a restore takes."""
     cluster = LocalCluster(folder)
-    cluster.command("init", str(folder), "--members=1", "--apis=1", "--transport=tcp", "--port=0", "--admin-port=0")
+    cluster.run_command("init", str(folder), "--members=1", "--apis=1", "--transport=tcp", "--port=0", "--admin-port=0")
     for name in ("chunk-1", "chunk-3"):  # `fill_2` deletes the folder of chunk-2
         disk = (folder / name).rename(folder.with_name(name))
         _mount_drive(folder / name)
         shutil.copytree(disk, folder / name, dirs_exist_ok=True)
     plain = (folder / FILE_NAME).read_text()
-    be_patient(folder)
+    use_long_timeouts(folder)
     backup.mkdir()
     with cluster:
         make.fill_2(str(folder))
@@ -137,21 +137,21 @@ def _fill_level_5(filling: Filling) -> None:
 
 def _commit_level_5(filling: Filling) -> None:
     """What otherwise needs an issuer, or disks that share a drive."""
-    from api.core.access.external import encode_user, web_user  # these are the names of dc667c00
-    from api.host.session import operate
+    from api.core.access.external import encode_user, web_user_from_claims  # these are the names of dc667c00
+    from api.host.session import run_with_cluster
     from metaraft.protocol.commands.disks import ChangeDisk
     from metaraft.protocol.iam.commands import ChangeAccessKey
 
     key = filling.operator("POST", "/users", {"name": "external"})["access_key"]
-    user = web_user([("iss", "https://issuer.example"), ("aud", "files"), ("sub", "eve")], ["of-minio"])
+    user = web_user_from_claims([("iss", "https://issuer.example"), ("aud", "files"), ("sub", "eve")], ["of-minio"])
     disk = bytes.fromhex(filling.cluster.config.chunkd[0].disk_id)
     commands = ChangeAccessKey(key, external=encode_user(user)), ChangeDisk(disk, drive=disk)
 
     async def commit(meta, _nodes) -> None:
         for command in commands:
-            await meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+            await meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
-    operate(filling.cluster.config, commit)
+    run_with_cluster(filling.cluster.config, commit)
 
 
 def _fill_level_6(filling: Filling) -> None:
@@ -169,13 +169,13 @@ def _commit_level_6(filling: Filling) -> None:
 
     The steward starts these only in a large cluster, and would not stop in the middle.
     """
-    from api.core.operations.lifecycle.scan import _ScanPosition, divide
-    from api.host.session import operate  # these are the names of 1619e5d6
+    from api.core.operations.lifecycle.scan import _ScanPosition, split_scan
+    from api.host.session import run_with_cluster  # these are the names of 1619e5d6
     from api.steward.lifecycle import Expiration, RulesCache
     from metaraft.protocol.calls import MetaCalls
-    from metaraft.protocol.commands.lifecycle import Expire, ScanStep
+    from metaraft.protocol.commands.lifecycle import ApplyExpiries, ScanStep
     from metaraft.protocol.commands.steward import ReportRepair
-    from metaraft.protocol.model import Scan
+    from metaraft.protocol.model import RepairScan
     from metaraft.protocol.queries.lifecycle import GetLifecycle
     from metaraft.protocol.slices import Share
 
@@ -190,18 +190,18 @@ def _commit_level_6(filling: Filling) -> None:
         calls, start = MetaCalls(meta, config.timings), msgspec.msgpack.encode(_ScanPosition())
         found = await calls.read(GetLifecycle("expiring"))
         rules = await RulesCache(config.timings.lifecycle_day_s).get(calls.read, "expiring", found.bucket.lifecycle)
-        step = ScanStep(meta.state_time_ms, 0, start, ranges=await divide(calls.read, "expiring", rules, start))
-        await calls.commit(Expire("expiring", found.bucket.lifecycle, (), step))
-        await Expiration(meta, config.timings).work(Share(0), until=0)
+        step = ScanStep(meta.state_time_ms, 0, start, ranges=await split_scan(calls.read, "expiring", rules, start))
+        await calls.commit(ApplyExpiries("expiring", found.bucket.lifecycle, (), step))
+        await Expiration(meta, config.timings).run_due_scans(Share(0), until=0)
         ranges = (await calls.read(GetLifecycle("expiring"))).scan.ranges
         assert ranges.count(None) == 1 < len(ranges), ranges
 
         repair = (await nodes.space.read()).repair
         assert repair.count_ms, repair
-        scan = Scan("counting", disks=(bytes.fromhex(config.chunkd[0].disk_id),))
+        scan = RepairScan("counting", disks=(bytes.fromhex(config.chunkd[0].disk_id),))
         await calls.commit(ReportRepair(msgspec.structs.replace(repair, scan=scan)))
 
-    operate(config, commit)
+    run_with_cluster(config, commit)
 
 
 def make_volume(count: int, parent: Path) -> None:
@@ -267,10 +267,10 @@ def take_over(parent: Path) -> None:
 @contextmanager
 def _server(name: str, folders: list[Path], variables: dict[str, str]) -> Iterator[tuple]:
     """The URL of a running server, and a function that writes its contents file."""
-    url = f"http://127.0.0.1:{free_ports(1)[0]}"
+    url = f"http://127.0.0.1:{free_loopback_ports(1)[0]}"
     root = variables["MINIO_ROOT_USER"], variables["MINIO_ROOT_PASSWORD"]
     line = [Path(sys.executable).with_name("trilith"), "server", *folders, "--address", url.removeprefix("http://")]
-    with subprocess.Popen(line, env=os.environ | NO_STATE | variables) as server:
+    with subprocess.Popen(line, env=os.environ | NO_USER_STATE_ENV | variables) as server:
         try:
             block_until(lambda: any((folders[0] / inner / ENDPOINTS_FILE).exists() for inner in (".", ".trilith")))
             yield url, lambda: (HERE / f"{name}.json").write_text(formatted(volumes.read_volume(url, root)))

@@ -54,7 +54,7 @@ def of_journal(folder: Path, applied: int) -> tuple[dict[str, Any], list[str]]:
         history = []
         for entry in entries:
             store.apply([entry])
-            history.append(store.facts().set_hash[:8])
+            history.append(store.summarize().set_hash[:8])
         return _state(store), history
 
 
@@ -63,7 +63,7 @@ def _arguments(config: Config) -> dict[str, Any]:
 
 
 def _state(store: Store) -> dict[str, Any]:
-    facts = store.facts()
+    facts = store.summarize()
     return {"applied": facts.applied, "level": facts.level, "rows": facts.rows, "set hash": facts.set_hash}
 
 

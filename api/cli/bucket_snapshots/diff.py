@@ -4,13 +4,13 @@ from collections import Counter
 
 import click
 
-from api.cli.bucket_snapshots.points import resolve
-from api.cli.options import BUCKET, PREFIX, TEXT, NamedCluster, uses_object_port
+from api.cli.bucket_snapshots.points import resolve_snapshot_or_time
+from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket
-from api.client.listings import LIST_PAGE, pages
+from api.client.listings import LIST_PAGE, iter_pages
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.bucket_snapshots_schema import DifferencePage
 
 
@@ -20,7 +20,7 @@ from api.protocols.rest.bucket_snapshots_schema import DifferencePage
 @click.argument("new", metavar="[TO]", type=TEXT, required=False)
 @click.option("--prefix", type=PREFIX, default="", help="Compare only keys with this prefix.")
 @uses_object_port
-def diff(name: str, old: str, new: str | None, prefix: str, cluster: NamedCluster, as_json: bool) -> None:
+def diff(name: str, old: str, new: str | None, prefix: str, cluster: SelectedCluster, as_json: bool) -> None:
     """List the keys of bucket NAME that were added, changed or deleted between FROM and TO.
 
     FROM and TO are each a snapshot label or a time in the bucket's history. TO defaults to the current time.
@@ -32,15 +32,18 @@ def diff(name: str, old: str, new: str | None, prefix: str, cluster: NamedCluste
     """
     counts: Counter[str] = Counter()
     with cluster.client() as client:
-        start, end = resolve(client, name, old), None if new is None else resolve(client, name, new)
+        start, end = (
+            resolve_snapshot_or_time(client, name, old),
+            None if new is None else resolve_snapshot_or_time(client, name, new),
+        )
         query = {"from": start, "to": end or "", "prefix": prefix, "limit": str(LIST_PAGE)}
-        found = pages(client, f"{bucket_path(name)}/diff", DifferencePage, query)
+        found = iter_pages(client, f"{bucket_path(name)}/diff", DifferencePage, query)
         differences = (one for page in found for one in page.differences)
         if as_json:
             print_json({"bucket": name, "from": start, "to": end, "differences": list(differences)})
             return
         for one in differences:
             counts[one.change] += 1
-            click.echo(f"{one.change:<7}  {shown(one.key)}")
+            click.echo(f"{one.change:<7}  {escape_for_terminal(one.key)}")
     summary = ", ".join(f"{counts[change]:,} {change}" for change in ("added", "changed", "deleted") if counts[change])
     click.echo(summary or "no differences")

@@ -2,23 +2,23 @@
 
 import time
 
-from api.cli.bucket_snapshots.points import snapshots_and_history
-from api.cli.bucket_snapshots.settings import remove_snapshot, set_keeping
-from api.cli.output import say
+from api.cli.bucket_snapshots.points import fetch_snapshots_and_history
+from api.cli.bucket_snapshots.settings import remove_snapshot, set_history_and_schedules
+from api.cli.output import print_message
 from api.client.http import Client
 from api.client.paths import bucket_path
 from cluster.errors import Unavailable
 
-_STALLED_S = 120
+_STALL_TIMEOUT_S = 120
 """How long the removal waits without progress before it fails. A failed steward is replaced within seconds."""
 
 
-def require_removal(client: Client, bucket: str) -> None:
+def check_may_remove_snapshots(client: Client, bucket: str) -> None:
     """Check that the caller's access key may remove the bucket's snapshots and history, and raise Refused otherwise.
 
     The check writes back the bucket's current schedules, which needs the same permissions and changes nothing.
     """
-    set_keeping(client, bucket, None, snapshots_and_history(client, bucket).schedules)
+    set_history_and_schedules(client, bucket, None, fetch_snapshots_and_history(client, bucket).schedules)
 
 
 def remove_with_snapshots(client: Client, bucket: str) -> None:
@@ -27,8 +27,8 @@ def remove_with_snapshots(client: Client, bucket: str) -> None:
 
     Raises Unavailable (PastNotFreed) if the steward makes no progress.
     """
-    set_keeping(client, bucket, 0, [])
-    for snapshot in snapshots_and_history(client, bucket).snapshots:
+    set_history_and_schedules(client, bucket, 0, [])
+    for snapshot in fetch_snapshots_and_history(client, bucket).snapshots:
         remove_snapshot(client, bucket, snapshot.label)
     left, deadline = None, 0.0
     while True:
@@ -37,9 +37,9 @@ def remove_with_snapshots(client: Client, bucket: str) -> None:
         except Unavailable as error:
             if error.code != "PastNotFreed":
                 raise
-            if (kept := snapshots_and_history(client, bucket).kept_objects) != left:
-                say(f"waiting until {kept:,} previous objects are freed")
-                left, deadline = kept, time.monotonic() + _STALLED_S
+            if (kept := fetch_snapshots_and_history(client, bucket).kept_objects) != left:
+                print_message(f"waiting until {kept:,} previous objects are freed")
+                left, deadline = kept, time.monotonic() + _STALL_TIMEOUT_S
             elif time.monotonic() > deadline:
                 hint = "if the cluster was restored, no space is freed until you run `trilith resume`"
                 raise Unavailable(error.code, f"{error.message}; {hint}") from error

@@ -5,19 +5,19 @@ from typing import Any
 
 import click
 
-from api.cli.options import Duration
+from api.cli.options import DurationType
 from api.client.http import Client
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.bucket_snapshots_schema import NewHistory, NewSchedules, Past, Schedule
 from cluster.errors import Refused
 from cluster.text import human_bytes, plural
-from metaraft.protocol.bucket_snapshots import LABEL
+from metaraft.protocol.bucket_snapshots import LABEL_PATTERN
 
 _UNITS = (("day", 86_400), ("hour", 3600), ("minute", 60), ("second", 1))
 
 
-class _DurationOrNone(Duration):
+class _DurationOrNone(DurationType):
     """A duration in seconds, or 0 for the word `none`."""
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
@@ -25,9 +25,9 @@ class _DurationOrNone(Duration):
         return 0 if str(value).strip().lower() in ("none", "off", "0") else super().convert(value, param, ctx)
 
 
-def takes_keeping[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def snapshot_and_history_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --history, --snapshot-every and --keep to a command. The command passes the last two to
-    `schedules_of`."""
+    `build_schedules`."""
     span = _DurationOrNone()
     history = click.option(
         "--history", type=span, help="Keep the bucket's history for this long, such as 7d; none turns it off."
@@ -39,7 +39,7 @@ def takes_keeping[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return history(every(keep(function)))
 
 
-def schedules_of(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Schedule] | None:
+def build_schedules(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Schedule] | None:
     """Build the snapshot schedules from --snapshot-every and --keep. Return None if neither option was given."""
     if (every, keep) == ((0,), ()):
         return []
@@ -48,7 +48,9 @@ def schedules_of(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Schedule
     return list(map(Schedule, every, keep)) or None
 
 
-def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: list[Schedule] | None) -> dict[str, Any]:
+def set_history_and_schedules(
+    client: Client, bucket: str, history_s: int | None, schedules: list[Schedule] | None
+) -> dict[str, Any]:
     """Set the bucket's history duration and snapshot schedules, and return the changes for `describe_changes`.
 
     None leaves a setting unchanged. A `history_s` of 0 turns the history off.
@@ -66,7 +68,7 @@ def set_keeping(client: Client, bucket: str, history_s: int | None, schedules: l
 
 def remove_snapshot(client: Client, bucket: str, label: str) -> None:
     """Remove a snapshot. Raises Refused (NoSuchSnapshot) if the bucket has no snapshot with this label."""
-    if not LABEL.fullmatch(label):  # a proxy could normalize the label `..` to the path of the bucket itself
+    if not LABEL_PATTERN.fullmatch(label):  # a proxy could normalize the label `..` to the path of the bucket itself
         raise Refused(
             "NoSuchSnapshot", f"the bucket {bucket!r} has no snapshot {label[:100]!r}", detail={"status": "404"}
         )
@@ -79,9 +81,9 @@ def describe_snapshots(past: Past) -> list[str]:
 
     The list is empty for a bucket without snapshots or a history.
     """
-    lines = [_schedule(one) for one in past.schedules]
+    lines = [_describe_schedule(one) for one in past.schedules]
     if past.history is not None:
-        lines.append(f"{_history(past.history.window_s)}, since {shown(past.history.since)}")
+        lines.append(f"{_describe_history(past.history.window_s)}, since {escape_for_terminal(past.history.since)}")
     if past.snapshots or past.history or past.kept_objects:
         keepers = [plural(len(past.snapshots), "snapshot")] * bool(past.snapshots) + ["history"] * bool(past.history)
         kept = f"{plural(past.kept_objects, 'previous object')}, {human_bytes(past.kept_bytes)}"
@@ -91,22 +93,22 @@ def describe_snapshots(past: Past) -> list[str]:
 
 
 def describe_changes(changes: dict[str, Any]) -> list[str]:
-    """Return output lines that describe the changes made by `set_keeping`."""
+    """Return output lines that describe the changes made by `set_history_and_schedules`."""
     lines: list[str] = []
     if "schedules" in changes:
-        lines += [*map(_schedule, changes["schedules"])] or ["no snapshot schedule"]
+        lines += [*map(_describe_schedule, changes["schedules"])] or ["no snapshot schedule"]
     if "history_s" in changes:
-        lines.append(_history(changes["history_s"]))
+        lines.append(_describe_history(changes["history_s"]))
     return lines
 
 
-def _schedule(schedule: Schedule) -> str:
-    return f"a snapshot every {_span(schedule.every_s).removeprefix('1 ')}, keeping {schedule.keep}"
+def _describe_schedule(schedule: Schedule) -> str:
+    return f"a snapshot every {_format_duration(schedule.every_s).removeprefix('1 ')}, keeping {schedule.keep}"
 
 
-def _history(window_s: int) -> str:
-    return f"history {_span(window_s) if window_s else 'off'}"
+def _describe_history(window_s: int) -> str:
+    return f"history {_format_duration(window_s) if window_s else 'off'}"
 
 
-def _span(seconds: int) -> str:
+def _format_duration(seconds: int) -> str:
     return next(plural(seconds // length, unit) for unit, length in _UNITS if seconds % length == 0)

@@ -3,27 +3,27 @@
 import click
 import msgspec
 
-from api.cli.bucket_snapshots.points import resolve, snapshots_and_history
+from api.cli.bucket_snapshots.points import fetch_snapshots_and_history, resolve_snapshot_or_time
 from api.cli.bucket_snapshots.settings import describe_snapshots, remove_snapshot
-from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port, yes_option
-from api.cli.output import confirm, print_json, say, table
+from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port, yes_option
+from api.cli.output import confirm, format_table, print_json, print_message
 from api.cli.shell.names import complete_bucket
 from api.client.http import decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.bucket_snapshots_schema import Alias, KeyErased, NewSnapshot, SnapshotEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes, plural
 
-_name = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
+_bucket_argument = click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 
 
 @click.command(short_help="Take or remove a snapshot of a bucket.")
-@_name
+@_bucket_argument
 @click.argument("label", type=TEXT)
 @click.option("--remove", is_flag=True, help="Remove the snapshot, and free the data that no other snapshot needs.")
 @uses_object_port
-def snapshot(name: str, label: str, remove: bool, cluster: NamedCluster, as_json: bool) -> None:
+def snapshot(name: str, label: str, remove: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Take a snapshot of bucket NAME, and call it LABEL.
 
     The snapshot is taken instantly, and needs space only for objects that are replaced or deleted later. Any S3 client
@@ -39,7 +39,7 @@ def snapshot(name: str, label: str, remove: bool, cluster: NamedCluster, as_json
     with cluster.client() as client:
         if remove:
             remove_snapshot(client, name, label)
-            removed = f"removed the snapshot {shown(label)} of {shown(name)}"
+            removed = f"removed the snapshot {escape_for_terminal(label)} of {escape_for_terminal(name)}"
             print_json({"bucket": name, "label": label, "removed": True}) if as_json else click.echo(removed)
             return
         try:
@@ -52,18 +52,21 @@ def snapshot(name: str, label: str, remove: bool, cluster: NamedCluster, as_json
         print_json({"bucket": name, **msgspec.to_builtins(taken)})
         return
     size = f"{plural(taken.objects, 'object')}, {human_bytes(taken.bytes)}"
-    click.echo(f"took the snapshot {shown(label)} of {shown(name)}: {size}\nalias {shown(taken.alias)}")
+    click.echo(
+        f"took the snapshot {escape_for_terminal(label)} of {escape_for_terminal(name)}: "
+        f"{size}\nalias {escape_for_terminal(taken.alias)}"
+    )
 
 
 @click.command(short_help="List the snapshots of a bucket, with the space that each uses.")
-@_name
+@_bucket_argument
 @uses_object_port
-def snapshots(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def snapshots(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """List the snapshots of bucket NAME, oldest first, and show the bucket's snapshot schedules and history.
 
     The column "holds" shows the size of the replaced and deleted objects that only this snapshot preserves.
     """
-    past = snapshots_and_history(cluster.client(), name)
+    past = fetch_snapshots_and_history(cluster.client(), name)
     if as_json:
         print_json({"bucket": name, **msgspec.to_builtins(past)})
         return
@@ -72,16 +75,16 @@ def snapshots(name: str, cluster: NamedCluster, as_json: bool) -> None:
         sizes = map(human_bytes, (one.bytes, one.held_bytes))
         rows.append([one.label, one.created, str(one.objects), *sizes, one.alias])
     if past.snapshots:
-        click.echo(table(rows))
+        click.echo(format_table(rows))
     for line in describe_snapshots(past) or ["no snapshots"]:
         click.echo(line)
 
 
 @click.command(short_help="Print the bucket name that lets S3 clients read a snapshot or a past state.")
-@_name
+@_bucket_argument
 @click.argument("point", metavar="LABEL|TIME", type=TEXT)
 @uses_object_port
-def alias(name: str, point: str, cluster: NamedCluster, as_json: bool) -> None:
+def alias(name: str, point: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the alias for a snapshot of bucket NAME, or for a time in the bucket's history.
 
     An alias is the name of a read-only bucket that shows the objects as they were at that time.
@@ -90,23 +93,28 @@ def alias(name: str, point: str, cluster: NamedCluster, as_json: bool) -> None:
     trilith ls "$(trilith bucket alias photos '2h ago')"
     """
     with cluster.client() as client:
-        query = {"at": resolve(client, name, point)}
+        query = {"at": resolve_snapshot_or_time(client, name, point)}
         found = decode(client.call("GET", f"{bucket_path(name)}/alias", query=query), Alias)
-    print_json({"bucket": name, **msgspec.to_builtins(found)}) if as_json else click.echo(shown(found.alias))
+    print_json({"bucket": name, **msgspec.to_builtins(found)}) if as_json else click.echo(
+        escape_for_terminal(found.alias)
+    )
 
 
 @click.command(short_help="Erase one key from all snapshots and from the history.")
-@_name
+@_bucket_argument
 @click.argument("key", type=TEXT)
 @yes_option
 @uses_object_port
-def erase(name: str, key: str, yes: bool, cluster: NamedCluster, as_json: bool) -> None:
+def erase(name: str, key: str, yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Permanently erase KEY from all snapshots of bucket NAME and from the bucket's history.
 
     Delete the object and its versions first, with `trilith rm`.
     """
     if not yes:
-        say(f"This erases {shown(key)} from all snapshots and the history of {shown(name)}. It cannot be undone.")
+        print_message(
+            f"This erases {escape_for_terminal(key)} from all snapshots and the history of "
+            f"{escape_for_terminal(name)}. It cannot be undone."
+        )
         confirm()
     versions, more = 0, True
     with cluster.client() as client:
@@ -125,6 +133,9 @@ def erase(name: str, key: str, yes: bool, cluster: NamedCluster, as_json: bool) 
     if as_json:
         print_json({"bucket": name, "key": key, "versions": versions})
     elif versions:
-        click.echo(f"erased {plural(versions, 'previous version')} of {shown(key)}")
+        click.echo(f"erased {plural(versions, 'previous version')} of {escape_for_terminal(key)}")
     else:
-        click.echo(f"nothing to erase: the snapshots and history of {shown(name)} do not have {shown(key)}")
+        click.echo(
+            f"nothing to erase: the snapshots and history of {escape_for_terminal(name)} do not have "
+            f"{escape_for_terminal(key)}"
+        )

@@ -13,20 +13,20 @@ from contextlib import contextmanager
 import click
 import msgspec
 
-from api.cli.options import TEXT, config_of, directory_argument, endpoint_option, json_option, yes_option
-from api.cli.output import confirm, print_json, say
+from api.cli.options import TEXT, directory_argument, endpoint_option, json_option, load_cluster_config, yes_option
+from api.cli.output import confirm, print_json, print_message
 from api.cli.printer import Printer
-from api.cli.slow_requests import post_slow
+from api.cli.slow_requests import post_long_running
 from api.client.endpoint import Access
 from api.client.http import Client, decode
-from api.client.names import parse
-from api.client.ports import find_operator, find_remote_operator
-from api.client.progress import shown
+from api.client.names import parse_name
+from api.client.ports import find_operator_access, find_remote_operator_access
+from api.client.progress import escape_for_terminal
 from api.host.admin import check as checks
 from api.operator.admin.check.lost import plan_deletion
 from api.operator.admin.check.text import describe_objects
 from api.operator.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest, LatestCheck
-from api.runtime.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Refused, Unavailable, suppress_refused
 
 POLL_S = 5.0
@@ -86,35 +86,35 @@ def check(
                 "--latest prints the result of an earlier check, so it excludes --read, --repair, --delete-lost, "
                 "--restart and --json"
             )
-        sys.exit(_print_outcome(*wait_for_latest(find_operator(directory, endpoint))))
+        sys.exit(_print_outcome(*wait_for_latest_check(find_operator_access(directory, endpoint))))
     _require_valid_options(read, endpoint, delete_lost=delete_lost)
     request = CheckRequest(read, repair, "json" if as_json else "text", restart or msgspec.UNSET)
-    printer = _Printer(as_json=as_json)
+    printer = _CheckPrinter(as_json=as_json)
     if read:
-        parse(read)  # refuses an invalid name before anything is sent
-    if not delete_lost and (remote := find_remote_operator(directory, endpoint)):
+        parse_name(read)  # refuses an invalid name before anything is sent
+    if not delete_lost and (remote := find_remote_operator_access(directory, endpoint)):
         sys.exit(_print_outcome(request, check_remotely(remote, request)))
-    config = config_of(directory)
-    comparison = checks.compare(config, request, printer)
+    config = load_cluster_config(directory)
+    comparison = checks.run_check(config, request, printer)
     report = comparison.report
     if delete_lost and report.objects_lost:
         plan = plan_deletion(comparison)
         if not yes:
             for line in describe_objects(report, plan.objects):
-                say(line)
-            checks.note_backups(config, report, printer)
-            say(f"Versions and uploads with lost chunks, to be deleted permanently: {len(plan.objects)}")
+                print_message(line)
+            checks.report_backups_with_lost_chunks(config, report, printer)
+            print_message(f"Versions and uploads with lost chunks, to be deleted permanently: {len(plan.objects)}")
             confirm("nothing was deleted")
-        report = checks.delete_lost(config, report, plan, printer)
-    code = checks.finish(config, request, report, printer)
+        report = checks.delete_lost_objects(config, report, plan, printer)
+    code = checks.report_check_result(config, request, report, printer)
     if as_json:
         print_json(report)
     sys.exit(code)
 
 
-class _Printer(Printer):
-    def line(self, text: str) -> None:
-        (say if self.as_json else click.echo)(text)
+class _CheckPrinter(Printer):
+    def result_line(self, text: str) -> None:
+        (print_message if self.as_json else click.echo)(text)
 
 
 def _require_valid_options(read: str | None, endpoint: str | None, *, delete_lost: bool) -> None:
@@ -128,50 +128,54 @@ def _require_valid_options(read: str | None, endpoint: str | None, *, delete_los
 
 def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
     """Print the output of a check that ran on a remote host, and return the check's exit code."""
-    for note in done.notes:
-        say(shown(note))
+    for notice in done.notes:
+        print_message(escape_for_terminal(notice))
     if request.format == "json":
         click.echo(done.report.encode(), nl=False)
     else:
-        click.echo("\n".join(map(shown, done.report.splitlines())))
+        click.echo("\n".join(map(escape_for_terminal, done.report.splitlines())))
     return CHECK_EXITS[done.state]
 
 
 def check_remotely(access: Access, request: CheckRequest) -> CheckOutcome:
     """Start a check on a host of the cluster and wait for the result. Raises the same errors as `Client.call`."""
-    say(
+    print_message(
         "the check runs on a host of the cluster; Ctrl-C stops it. If the connection is lost, "
         "`trilith check --latest` shows the result"
     )
     headers = {"Idempotency-Key": secrets.token_hex(16)}
-    with _stopped_by_interrupt(access):
+    with _stop_check_on_interrupt(access):
         while True:
             try:
-                return post_slow(access, "/checks", request, CheckOutcome, changes=False, headers=headers)
+                return post_long_running(access, "/checks", request, CheckOutcome, changes=False, headers=headers)
             except Unavailable as error:
-                if error.code != "ConnectionLost" or _read_latest(access).request != request:
+                if error.code != "ConnectionLost" or _fetch_latest_check(access).request != request:
                     raise
             time.sleep(POLL_S)
 
 
-def wait_for_latest(access: Access) -> tuple[CheckRequest, CheckOutcome]:
+def wait_for_latest_check(access: Access) -> tuple[CheckRequest, CheckOutcome]:
     """Wait until the host's latest check has finished, and return its request and result.
 
     Raises Refused (CheckFailed) if the host has no check, or if the check failed or was superseded. Also raises the
     errors of `Client.call`.
     """
-    first = found = _read_latest(access)
+    first = found = _fetch_latest_check(access)
     if (request := first.request) is None:
         raise Refused(
             "CheckFailed",
             "this host has no check result; only the host that received the check request keeps the result",
         )
     options = ("" if request.read is None else f" --read {request.read}".rstrip()) + " --repair" * request.repair
-    say(shown(f"the check{options} began at {iso_second(first.began_ms)}" + "; Ctrl-C stops it" * first.running))
-    with _stopped_by_interrupt(access):
+    print_message(
+        escape_for_terminal(
+            f"the check{options} began at {iso_time_in_seconds(first.began_ms)}" + "; Ctrl-C stops it" * first.running
+        )
+    )
+    with _stop_check_on_interrupt(access):
         while found.running:
             time.sleep(POLL_S)
-            if (found := _read_latest(access)).began_ms != first.began_ms:
+            if (found := _fetch_latest_check(access)).began_ms != first.began_ms:
                 raise Refused(
                     "CheckFailed",
                     "the response came from another host, or a newer check has started; run this command again",
@@ -181,14 +185,14 @@ def wait_for_latest(access: Access) -> tuple[CheckRequest, CheckOutcome]:
     return request, found.outcome
 
 
-def _read_latest(access: Access) -> LatestCheck:
+def _fetch_latest_check(access: Access) -> LatestCheck:
     with Client(access) as client, suppress_refused("MethodNotAllowed"):  # earlier releases do not have this route
         return decode(client.call("GET", "/checks"), LatestCheck)
     return LatestCheck()
 
 
 @contextmanager
-def _stopped_by_interrupt(access: Access) -> Iterator[None]:
+def _stop_check_on_interrupt(access: Access) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:

@@ -6,16 +6,16 @@ from functools import partial
 
 import click
 
-from api.cli.options import config_of, directory_argument, json_option
-from api.cli.output import meter, print_json, say
-from api.client.progress import shown
-from api.host.backup.fill import fill_from
-from api.host.session import administer
+from api.cli.options import directory_argument, json_option, load_cluster_config
+from api.cli.output import print_json, print_message, progress_meter
+from api.client.progress import escape_for_terminal
+from api.host.backup.fill import restore_lost_chunks
+from api.host.session import run_with_admin
 from api.operator.admin.check.consistency import Report, check_consistency
-from api.operator.admin.check.text import SHOWN_MAX, name_of
+from api.operator.admin.check.text import SHOWN_MAX, object_display_name
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
-from cluster.log import quiet
+from cluster.log import log_only_errors
 from cluster.text import human_bytes, plural
 
 
@@ -37,44 +37,48 @@ def check_chunks(directory: str | None, repair: bool, source: str | None, as_jso
     """
     if directory is not None and os.path.isfile(directory):
         advice = "`trilith backup verify FILE` checks a backup"
-        raise Refused("NotAFolder", f"{shown(directory)} is a file, not a cluster directory; {advice}")
+        raise Refused("NotAFolder", f"{escape_for_terminal(directory)} is a file, not a cluster directory; {advice}")
     if source is not None and not repair:
         raise click.UsageError("--from needs --repair")
-    config = config_of(directory)
+    config = load_cluster_config(directory)
     if source is not None:
-        quiet()
-        with meter() as progress:
-            filled = fill_from(config, source, progress=progress)
+        log_only_errors()
+        with progress_meter() as progress:
+            filled = restore_lost_chunks(config, source, progress=progress)
         lacks = f"; {filled.missing} more are not in the backup" if filled.missing else ""
-        say(f"restored {plural(filled.chunks, 'chunk')} ({human_bytes(filled.size)}) from the backup{lacks}")
-    report = administer(config, partial(check_consistency, repair=repair))
+        print_message(f"restored {plural(filled.chunks, 'chunk')} ({human_bytes(filled.size)}) from the backup{lacks}")
+    report = run_with_admin(config, partial(check_consistency, repair=repair))
     if as_json:
         print_json(report)
     else:
-        _print(report, is_repaired=repair)
-    if not report.whole:
+        _print_report(report, is_repaired=repair)
+    if not report.is_intact:
         sys.exit(CommandExit.UNAVAILABLE if report.silent else CommandExit.INCOMPLETE)
 
 
-def _print(report: Report, *, is_repaired: bool) -> None:
+def _print_report(report: Report, *, is_repaired: bool) -> None:
     for one in report.objects[:SHOWN_MAX]:
-        click.echo(f"{name_of(one)}: {plural(one.missing, 'chunk')} missing, {one.thin} with too few replicas")
+        click.echo(
+            f"{object_display_name(one)}: {plural(one.missing, 'chunk')} missing, {one.thin} with too few replicas"
+        )
     count = report.objects_missing + report.objects_thin
     if count > SHOWN_MAX:
         click.echo(f"... and {count - SHOWN_MAX} more; --json lists up to 100,000")
     for name in report.silent:
-        say(f"{name} did not respond, so its chunks could not be checked")
+        print_message(f"{name} did not respond, so its chunks could not be checked")
     if report.untold:
-        say(f"{plural(report.untold, 'replica is', 'replicas are')} unknown to the metadata; --repair adds them")
+        print_message(
+            f"{plural(report.untold, 'replica is', 'replicas are')} unknown to the metadata; --repair adds them"
+        )
     if report.untraced:
         chunks = plural(
             report.untraced, "more chunk with too few replicas was", "more chunks with too few replicas were"
         )
-        say(f"{chunks} not matched to any object")
+        print_message(f"{chunks} not matched to any object")
     if report.told:
-        say(f"{plural(report.told, 'replica was', 'replicas were')} added to the metadata")
+        print_message(f"{plural(report.told, 'replica was', 'replicas were')} added to the metadata")
     if report.made:
-        say(f"{plural(report.made, 'replica was', 'replicas were')} created")
+        print_message(f"{plural(report.made, 'replica was', 'replicas were')} created")
     if report.under_replicated:
         have = plural(report.under_replicated, "chunk has", "chunks have")
         remedy = (
@@ -84,7 +88,7 @@ def _print(report: Report, *, is_repaired: bool) -> None:
         )
         if report.silent:
             remedy += ", unless they are on a disk that is expected to return"
-        say(f"{have} fewer replicas than the bucket requires; {remedy}")
+        print_message(f"{have} fewer replicas than the bucket requires; {remedy}")
     click.echo(
         f"{plural(report.chunks, 'chunk')}: {report.missing} missing, {report.thin} with too few replicas; "
         f"objects and uploads: {report.objects_missing} with missing chunks, "

@@ -7,26 +7,26 @@ from typing import TYPE_CHECKING
 
 import click
 
-from api.cli.grammar import Verbs
-from api.cli.options import NamedCluster, config_of, plan_option, uses_operator_port
-from api.cli.output import print_json, say
+from api.cli.grammar import CommandGroup
+from api.cli.options import SelectedCluster, load_cluster_config, plan_option, uses_operator_port
+from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_file
 from api.client.http import decode
-from api.client.ports import find_operator
-from api.client.progress import shown
-from api.operator.declarations.file.applying import apply_file, patient_client
-from api.operator.declarations.file.writing import toml_of, with_secrets_in
-from api.operator.declarations.schema import Exported
+from api.client.ports import find_operator_access
+from api.client.progress import escape_for_terminal
+from api.operator.declarations.file.applying import apply_file, long_timeout_client
+from api.operator.declarations.file.writing import format_toml, write_secret_files
+from api.operator.declarations.schema import ExportResult
 
 if TYPE_CHECKING:
-    from api.operator.declarations.site import Site
+    from api.operator.declarations.site import TargetCluster
 
 
 @click.command()
 @click.argument("file", shell_complete=complete_file)
 @plan_option
 @uses_operator_port
-def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
+def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Set up buckets, users, keys and targets from a TOML file.
 
     The entire file is validated before anything is changed. Anything that the file does not mention stays unchanged, so
@@ -41,10 +41,10 @@ def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
     user = "app"
     secret = { env = "APP_SECRET" }
     """
-    apply_file(file, lambda: find_operator(*cluster), plan=plan, as_json=as_json)
+    apply_file(file, lambda: find_operator_access(*cluster), plan=plan, as_json=as_json)
 
 
-@click.group(cls=Verbs, sources={"s3": ".exporting.s3_command:s3"}, invoke_without_command=True)
+@click.group(cls=CommandGroup, sources={"s3": ".exporting.s3_command:s3"}, invoke_without_command=True)
 @click.option(
     "--secrets",
     "folder",
@@ -53,7 +53,7 @@ def apply(file: str, plan: bool, cluster: NamedCluster, as_json: bool) -> None:
     help="Write the secrets to files in this folder. Works only on a host of the cluster.",
 )
 @uses_operator_port
-def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
+def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the buckets, users, keys and targets as a file for `trilith apply`.
 
     The file contains no secrets and no objects. The command needs the root key.
@@ -68,8 +68,8 @@ def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
             raise click.UsageError(f"give the options after `{verb}`")
         return
     if folder is None:
-        with patient_client(find_operator(*cluster)) as client:
-            found = decode(client.call("GET", "/declaration"), Exported)
+        with long_timeout_client(find_operator_access(*cluster)) as client:
+            found = decode(client.call("GET", "/declaration"), ExportResult)
     elif cluster.endpoint is not None:
         raise click.UsageError(
             "secrets cannot be exported over the network; run --secrets in a shell on any host of the cluster"
@@ -78,21 +78,21 @@ def export(folder: Path | None, cluster: NamedCluster, as_json: bool) -> None:
         from api.operator.declarations.export import export as read  # slow to import
 
         found = read_on_host(cluster.directory, partial(read, with_secrets=True))
-        found.declaration = with_secrets_in(folder, found.declaration)
-    print_json(found) if as_json else click.echo(toml_of(found.declaration), nl=False)
+        found.declaration = write_secret_files(folder, found.declaration)
+    print_json(found) if as_json else click.echo(format_toml(found.declaration), nl=False)
     for warning in found.warnings:
-        say(f"note: {shown(warning)}")
+        print_message(f"note: {escape_for_terminal(warning)}")
 
 
-def read_on_host[T](directory: str | None, read: "Callable[[Site], Awaitable[T]]") -> T:
+def read_on_host[T](directory: str | None, read: "Callable[[TargetCluster], Awaitable[T]]") -> T:
     """Call `read` with direct access to the metadata and the cluster key. Works only on a host of the cluster, because
     no other machine has that key."""
-    from api.host.session import operate  # imported here because these modules load slowly
-    from api.operator.declarations.site import Site
+    from api.host.session import run_with_cluster  # imported here because these modules load slowly
+    from api.operator.declarations.site import TargetCluster
     from cluster.identity import read_cluster_keys, read_credentials
     from cluster.sealing import Sealer
 
-    config = config_of(directory)
+    config = load_cluster_config(directory)
     sealer = Sealer(*read_cluster_keys(config.path(config.identity.cluster_key)).all)
     root = read_credentials(config.path(config.identity.credentials)).account_id
-    return operate(config, lambda meta, _nodes: read(Site(meta, config, sealer, root)))
+    return run_with_cluster(config, lambda meta, _nodes: read(TargetCluster(meta, config, sealer, root)))

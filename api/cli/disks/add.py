@@ -6,12 +6,12 @@ from typing import Any
 
 import click
 
-from api.cli.disks.change import WEIGHT
-from api.cli.grammar import Renamed, variant
-from api.cli.local.host_options import discard_option
-from api.cli.options import config_of, dir_option, plan_option
-from api.cli.printer import Printer, takes_printer
-from api.host.admin.disks import NewDisk, add_folder, register_remote
+from api.cli.disks.change import WEIGHT_RANGE
+from api.cli.grammar import RenamedOption, command_variant
+from api.cli.local.host_options import discard_newer_option
+from api.cli.options import dir_option, load_cluster_config, plan_option
+from api.cli.printer import Printer, pass_printer
+from api.host.admin.disks import NewDiskOptions, add_disk_in_folder, register_remote_disk
 from api.host.admin.replace_disk import replace_disk
 
 
@@ -20,12 +20,12 @@ from api.host.admin.replace_disk import replace_disk
 @click.option("--directory", help="Directory for the disk's chunks (default: NAME, next to cluster.toml).")
 @click.option("--zone", help="Failure zone of the disk (default: this host's zone; on a single machine, a new zone).")
 @click.option(
-    "--weight", type=WEIGHT, help="The disk's relative share of the chunks (default: proportional to its size)."
+    "--weight", type=WEIGHT_RANGE, help="The disk's relative share of the chunks (default: proportional to its size)."
 )
 @click.option(
     "--socket",
     "listen",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--listen",
     metavar="SOCKET",
     help=(
@@ -35,10 +35,10 @@ from api.host.admin.replace_disk import replace_disk
 @click.option(
     "--remote", metavar="SOCKET", help="Only register a disk that already runs on another host, at this socket."
 )
-@discard_option
+@discard_newer_option
 @plan_option
 @dir_option(name="directory_option")
-@takes_printer
+@pass_printer
 def add(
     remote: str | None, discard_newer: bool, plan: bool, directory_option: str | None, printer: Printer, **given: Any
 ) -> None:
@@ -47,16 +47,16 @@ def add(
     If the cluster is not running on this host, the daemon joins at the next start. If the command is interrupted, run
     it again.
     """
-    config, new = config_of(directory_option), NewDisk(**given)
+    config, new = load_cluster_config(directory_option), NewDiskOptions(**given)
     if remote is None:
-        add_folder(config, new, printer, plan=plan, discard_newer=discard_newer)
+        add_disk_in_folder(config, new, printer, plan=plan, discard_newer=discard_newer)
     elif new.name is None:
         raise click.UsageError("--remote needs the name of the disk")
     else:
-        register_remote(config, new, remote, printer, plan=plan)
+        register_remote_disk(config, new, remote, printer, plan=plan)
 
 
-def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+def _parse_disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
     if text is not None and "/" not in text and not Path(text).is_dir():
         raise click.BadParameter(
             f"the directory {text!r} does not exist; write ./{text} to create it, or --name {text} to name the disk"
@@ -64,7 +64,7 @@ def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | N
     return text and os.path.abspath(text)
 
 
-add_disk = variant(
+add_disk = command_variant(
     add,
     """Add a disk on this host, while the cluster runs.
 
@@ -73,7 +73,7 @@ add_disk = variant(
 
     If the command is interrupted, run it again.
     """,
-    click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_disk_folder),
+    click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_parse_disk_folder),
     click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
     *("zone", "weight", "listen", "remote", "discard_newer", "plan"),
 )
@@ -83,7 +83,10 @@ add_disk = variant(
 @click.argument("name")
 @dir_option()
 @click.option(
-    "--disk-id", cls=Renamed, old_name="--disk", help="Id of the disk to replace, if several are registered under NAME."
+    "--disk-id",
+    cls=RenamedOption,
+    old_name="--disk",
+    help="Id of the disk to replace, if several are registered under NAME.",
 )
 @click.option(
     "--lose-chunks",
@@ -91,7 +94,7 @@ add_disk = variant(
     help="Replace the disk even if it has the only replica of some chunks, which are then lost.",
 )
 @plan_option
-@takes_printer
+@pass_printer
 def replace(
     name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan: bool, printer: Printer
 ) -> None:
@@ -100,4 +103,4 @@ def replace(
     First mount the new drive at the folder of NAME. If you mount a previously used disk there instead, this command
     puts that disk back into service with all its chunks.
     """
-    replace_disk(config_of(directory), name, printer, disk_id=disk_id, lose_chunks=lose_chunks, plan=plan)
+    replace_disk(load_cluster_config(directory), name, printer, disk_id=disk_id, lose_chunks=lose_chunks, plan=plan)

@@ -9,35 +9,35 @@ from msgspec.structs import replace
 
 from api.cli.options import (
     TEXT,
-    NamedCluster,
-    Size,
-    config_of,
+    SelectedCluster,
+    SizeType,
     dir_option,
     endpoint_option,
+    load_cluster_config,
+    pass_selected_cluster,
     plan_option,
-    takes_cluster,
     yes_option,
 )
-from api.cli.output import confirm, say
-from api.cli.printer import Printer, takes_printer
-from api.cli.slow_requests import post_slow
+from api.cli.output import confirm, print_message
+from api.cli.printer import Printer, pass_printer
+from api.cli.slow_requests import post_long_running
 from api.client.endpoint import Access
-from api.client.ports import find_remote_operator
-from api.client.progress import shown
+from api.client.ports import find_remote_operator_access
+from api.client.progress import escape_for_terminal
 from api.operator.admin.disks.requests import report_outcome
 from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
 
-WEIGHT = click.IntRange(0, 2**63 - 1)
+WEIGHT_RANGE = click.IntRange(0, 2**63 - 1)
 
-_VERBS = {DiskSetting: "set", DiskDrain: "drain", DiskRemoval: "remove"}
+_ROUTE_BY_REQUEST_TYPE = {DiskSetting: "set", DiskDrain: "drain", DiskRemoval: "remove"}
 
 
 @click.command("set", short_help="Change the weight, the zone or the capacity of a disk.")
 @click.argument("name", type=TEXT)
-@click.option("--weight", type=WEIGHT, help="The disk's share of the chunks, relative to other disks.")
+@click.option("--weight", type=WEIGHT_RANGE, help="The disk's share of the chunks, relative to other disks.")
 @click.option("--zone", type=TEXT, help="The disk's failure zone.")
 @click.option(
-    "--capacity", type=Size(), help="Maximum amount of data on the disk, such as 500G; 0 uses the entire drive."
+    "--capacity", type=SizeType(), help="Maximum amount of data on the disk, such as 500G; 0 uses the entire drive."
 )
 @click.option(
     "--force", is_flag=True, help="Make the change even if it leaves too few disks or too little space for a bucket."
@@ -46,8 +46,8 @@ _VERBS = {DiskSetting: "set", DiskDrain: "drain", DiskRemoval: "remove"}
 @yes_option
 @dir_option()
 @endpoint_option()
-@takes_printer
-@takes_cluster
+@pass_printer
+@pass_selected_cluster
 def change(
     name: str,
     weight: int | None,
@@ -56,7 +56,7 @@ def change(
     force: bool,
     plan: bool,
     yes: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     printer: Printer,
 ) -> None:
     """Change the weight, the zone or the capacity of the disk NAME.
@@ -66,7 +66,7 @@ def change(
     """
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
-    _send(cluster, name, DiskSetting(weight, zone, capacity, force, plan), printer, yes=yes)
+    _execute_disk_request(cluster, name, DiskSetting(weight, zone, capacity, force, plan), printer, yes=yes)
 
 
 @click.command(short_help="Move all data off a disk, so that you can remove it.")
@@ -81,15 +81,17 @@ def change(
 @yes_option
 @dir_option()
 @endpoint_option()
-@takes_printer
-@takes_cluster
-def drain(name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: NamedCluster, printer: Printer) -> None:
+@pass_printer
+@pass_selected_cluster
+def drain(
+    name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: SelectedCluster, printer: Printer
+) -> None:
     """Move all chunks of the disk NAME to other disks, so that the disk can be removed.
 
     The disk gets no new chunks, but serves reads until you run `trilith disk remove`. `trilith disk list` shows how
     many chunks are left.
     """
-    _send(cluster, name, DiskDrain(cancel, force, plan), printer, yes=yes)
+    _execute_disk_request(cluster, name, DiskDrain(cancel, force, plan), printer, yes=yes)
 
 
 @click.command(short_help="Remove a drained or lost disk, or a folder of `trilith server`.")
@@ -103,9 +105,9 @@ def drain(name: str, cancel: bool, force: bool, plan: bool, yes: bool, cluster: 
 @yes_option
 @dir_option()
 @endpoint_option()
-@takes_printer
-@takes_cluster
-def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: NamedCluster, printer: Printer) -> None:
+@pass_printer
+@pass_selected_cluster
+def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: SelectedCluster, printer: Printer) -> None:
     """Remove the disk NAME, after it was lost or after `trilith disk drain` has emptied it.
 
     On the disk's host, the disk's process stops and its section is removed from cluster.toml. The disk's folder is not
@@ -117,23 +119,30 @@ def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: NamedCl
     """
     printer.warning_prefix = "at risk"
     if "/" in name:
-        from api.host.admin.reshape import take_out  # slow to import
+        from api.host.admin.reshape import remove_server_folder  # slow to import
 
-        if find_remote_operator(*cluster):
+        if find_remote_operator_access(*cluster):
             raise click.UsageError("to remove a folder of `trilith server`, run this command on that server")
         printer.is_confirmed = yes
-        take_out(config_of(cluster.directory), Path(os.path.realpath(name)), printer, DiskRemoval(lose_chunks, plan))
+        remove_server_folder(
+            load_cluster_config(cluster.directory),
+            Path(os.path.realpath(name)),
+            printer,
+            DiskRemoval(lose_chunks, plan),
+        )
         return
-    _send(cluster, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
+    _execute_disk_request(cluster, name, DiskRemoval(lose_chunks, plan), printer, yes=yes)
 
 
-def _send(cluster: NamedCluster, name: str, request: DiskRequest, printer: Printer, *, yes: bool) -> None:
-    if remote := find_remote_operator(*cluster):
+def _execute_disk_request(
+    cluster: SelectedCluster, name: str, request: DiskRequest, printer: Printer, *, yes: bool
+) -> None:
+    if remote := find_remote_operator_access(*cluster):
         _request_remotely(remote, name, request, printer, yes=yes)
     else:
         from api.host.admin.disks import change_disk  # slow to import, and not needed for a remote cluster
 
-        change_disk(config_of(cluster.directory), name, request, printer)
+        change_disk(load_cluster_config(cluster.directory), name, request, printer)
 
 
 def _request_remotely(access: Access, name: str, request: DiskRequest, printer: Printer, *, yes: bool) -> None:
@@ -141,14 +150,23 @@ def _request_remotely(access: Access, name: str, request: DiskRequest, printer: 
 
     Raises Refused (NotConfirmed) if the user declines.
     """
-    path, planning = f"/disks/{quote(name, safe='')}/{_VERBS[type(request)]}", replace(request, plan=True)
-    planned = post_slow(access, path, planning, DiskOutcome, changes=False)
+    path, planning = (
+        f"/disks/{quote(name, safe='')}/{_ROUTE_BY_REQUEST_TYPE[type(request)]}",
+        replace(request, plan=True),
+    )
+    planned = post_long_running(access, path, planning, DiskOutcome, changes=False)
     printer.warn(planned)
     report_outcome(
-        planned, planning, (lambda line: say(shown(line))) if printer.as_json and not request.plan else printer.line
+        planned,
+        planning,
+        (lambda line: print_message(escape_for_terminal(line)))
+        if printer.as_json and not request.plan
+        else printer.result_line,
     )
     if not request.plan:
-        planned.refuse_risk(accepted=request.lose_chunks if isinstance(request, DiskRemoval) else request.force)
+        planned.raise_if_risky(accepted=request.lose_chunks if isinstance(request, DiskRemoval) else request.force)
         if not yes:
             confirm()
-        report_outcome(post_slow(access, path, request, DiskOutcome, changes=True), request, printer.line)
+        report_outcome(
+            post_long_running(access, path, request, DiskOutcome, changes=True), request, printer.result_line
+        )

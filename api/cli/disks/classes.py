@@ -4,22 +4,22 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from api.cli.class_table import class_table
-from api.cli.grammar import Verbs
-from api.cli.options import NamedCluster, config_of, dir_option, uses_operator_port
+from api.cli.class_table import format_class_table
+from api.cli.grammar import CommandGroup
+from api.cli.options import SelectedCluster, dir_option, load_cluster_config, uses_operator_port
 from api.cli.output import print_json
 from api.client.http import decode
-from api.host.session import administer
+from api.host.session import run_with_admin
 from api.operator.admin.action import Admin
 from api.operator.admin.disks.change import find_disk
 from api.operator.schema import StatusFacts
-from cluster.config import CODING
+from cluster.config import CODING_PATTERN
 from cluster.errors import Unavailable
 from metaraft.protocol.classes import CLASS_NAMES
 from metaraft.protocol.commands.classes import AddClass, ClassCommand, RemoveClass, SetClassDisks
-from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
+from metaraft.protocol.model import COPIES_MAX, ErasureCoded, Replicated, Scheme
 
-_name = click.argument("name", type=click.Choice(CLASS_NAMES[1:]), metavar="NAME")
+_class_name_argument = click.argument("name", type=click.Choice(CLASS_NAMES[1:]), metavar="NAME")
 
 
 def _disks_option[F: Callable[..., None]](*, required: bool) -> Callable[[F], F]:
@@ -30,13 +30,13 @@ def _disks_option[F: Callable[..., None]](*, required: bool) -> Callable[[F], F]
     return click.option("--disks", metavar="DISKS", multiple=True, required=required, help=text)
 
 
-@click.group("class", cls=Verbs)
+@click.group("class", cls=CommandGroup)
 def main() -> None:
     """Define storage classes. A class is a set of disks with a number of replicas or an erasure coding scheme."""
 
 
 @main.command(epilog=f"NAME is one of {', '.join(CLASS_NAMES[1:])}.")
-@_name
+@_class_name_argument
 @_disks_option(required=False)
 @click.option(
     "--coded", metavar="K+M", help="Erasure-code the class's objects into K data and M parity fragments, such as 4+2."
@@ -56,19 +56,19 @@ def add(
     The disks of the class stop accepting STANDARD data, and the steward moves their existing data to other disks. You
     cannot change the class's replicas or erasure coding later.
     """
-    scheme: Scheme = Replicated(copies or config_of(directory).copies)
+    scheme: Scheme = Replicated(copies or load_cluster_config(directory).copies)
     if coded is not None:
         if copies is not None:
             raise click.UsageError("give --coded or --copies, not both")
-        if (match := CODING.fullmatch(coded)) is None or coded == "auto":
+        if (match := CODING_PATTERN.fullmatch(coded)) is None or coded == "auto":
             raise click.UsageError("--coded must be like 4+2")
-        scheme = Coded(int(match[1]), int(match[2]))
-    _commit(directory, disks, lambda disk_ids: AddClass(name, scheme, disk_ids, archive))
+        scheme = ErasureCoded(int(match[1]), int(match[2]))
+    _commit_class_command(directory, disks, lambda disk_ids: AddClass(name, scheme, disk_ids, archive))
     click.echo(f"added the class {name}")
 
 
 @main.command("set")
-@_name
+@_class_name_argument
 @_disks_option(required=True)
 @dir_option()
 def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
@@ -76,22 +76,22 @@ def set_disks(name: str, disks: Sequence[str], directory: str | None) -> None:
 
     List all disks that the class should have. Disks that you omit return to STANDARD. The steward moves the data.
     """
-    _commit(directory, disks, lambda disk_ids: SetClassDisks(name, disk_ids))
+    _commit_class_command(directory, disks, lambda disk_ids: SetClassDisks(name, disk_ids))
     click.echo(f"set the disks of the class {name}; `trilith status` shows the progress of moving its data")
 
 
 @main.command()
-@_name
+@_class_name_argument
 @dir_option()
 def remove(name: str, directory: str | None) -> None:
     """Remove the storage class NAME, which must have no objects. Its disks return to STANDARD."""
-    _commit(directory, (), lambda _: RemoveClass(name))
+    _commit_class_command(directory, (), lambda _: RemoveClass(name))
     click.echo(f"removed the class {name}")
 
 
 @main.command("list")
 @uses_operator_port
-def show(cluster: NamedCluster, as_json: bool) -> None:
+def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the storage classes with their disks and space."""
     classes = decode(cluster.operator().call("GET", "/status"), StatusFacts).classes
     if not classes:
@@ -99,12 +99,14 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
     if as_json:
         print_json(classes)
     else:
-        click.echo("\n".join(class_table(classes)))
+        click.echo("\n".join(format_class_table(classes)))
 
 
-def _commit(directory: str | None, disks: Sequence[str], build: Callable[[tuple[bytes, ...]], ClassCommand]) -> None:
+def _commit_class_command(
+    directory: str | None, disks: Sequence[str], build: Callable[[tuple[bytes, ...]], ClassCommand]
+) -> None:
     async def act(admin: Admin) -> None:
-        info, names = await admin.space(), " ".join(disks).replace(",", " ").split()
+        info, names = await admin.read_space(), " ".join(disks).replace(",", " ").split()
         await admin.meta.commit(build(tuple(find_disk(info, name, admin.config).disk_id for name in names)))
 
-    administer(config_of(directory), act, quiet=True)
+    run_with_admin(load_cluster_config(directory), act, quiet=True)

@@ -2,11 +2,11 @@
 
 import click
 
-from api.cli.options import NamedCluster, config_of, uses_operator_port
-from api.cli.output import describe_space, print_json, table
+from api.cli.options import SelectedCluster, load_cluster_config, uses_operator_port
+from api.cli.output import describe_space, format_table, print_json
 from api.client.http import Client, decode
-from api.client.ports import find_remote_operator
-from api.host.session import operate
+from api.client.ports import find_remote_operator_access
+from api.host.session import run_with_cluster
 from api.operator.admin.disks.listing import list_disks
 from api.operator.admin.schema import DiskList, ListedDisk
 from cluster.text import human_bytes, human_seconds, plural
@@ -14,30 +14,40 @@ from cluster.text import human_bytes, human_seconds, plural
 
 @click.command("list")
 @uses_operator_port
-def show(cluster: NamedCluster, as_json: bool) -> None:
+def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the disks of all hosts, with their space, state, drive and folder."""
-    if remote := find_remote_operator(*cluster):
+    if remote := find_remote_operator_access(*cluster):
         with Client(remote) as client:
             found = decode(client.call("GET", "/disks"), DiskList)
     else:
-        found = operate(config_of(cluster.directory), list_disks)
+        found = run_with_cluster(load_cluster_config(cluster.directory), list_disks)
     if as_json:
         print_json(found.disks)
         return
     heading = ("name", "zone", "weight", "capacity", "free", "chunks", "state", "drive", "folder")
-    click.echo(table([heading, *map(_cells, found.disks)]))
+    click.echo(format_table([heading, *map(_disk_row, found.disks)]))
     if found.capacity.file_systems:
         click.echo(describe_space(found.capacity))
 
 
-def _cells(node: ListedDisk) -> tuple[str, ...]:
+def _disk_row(node: ListedDisk) -> tuple[str, ...]:
     total, free = ("-" if size is None else human_bytes(size) for size in (node.bytes_total, node.bytes_free))
     chunks = "-" if node.chunks is None else str(node.chunks)
-    place = ":".join(filter(None, (node.host, node.folder))) or "-"
-    return node.name, node.zone, str(node.weight), total, free, chunks, describe(node), node.drive or "-", place
+    location = ":".join(filter(None, (node.host, node.folder))) or "-"
+    return (
+        node.name,
+        node.zone,
+        str(node.weight),
+        total,
+        free,
+        chunks,
+        describe_disk_state(node),
+        node.drive or "-",
+        location,
+    )
 
 
-def describe(node: ListedDisk) -> str:
+def describe_disk_state(node: ListedDisk) -> str:
     """Return the text for a disk's "state" column, such as "up" or "draining, 5 chunks left"."""
     parts = []
     if not node.up:

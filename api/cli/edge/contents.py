@@ -7,25 +7,25 @@ from dataclasses import replace
 import click
 
 from api.cli.objects.caching import set_caching
-from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port
-from api.cli.output import Skipped, print_json, say
+from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
+from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names
-from api.client.endpoint import Access, find, require_endpoint
+from api.client.endpoint import Access, find_access, require_endpoint
 from api.client.http import Client
 from api.client.presigned import presigned_link
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from cluster.errors import Unavailable
 from cluster.text import human_bytes, plural
 
-_LINK_S = 900
+_LINK_LIFETIME_S = 900
 
 
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
-def purge(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
+def purge(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Make all edges discard their cached responses for BUCKET.
 
     This happens automatically when an object or the bucket's settings change. Cached chunks are kept, because an edge
@@ -35,8 +35,8 @@ def purge(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
     if as_json:
         print_json({"bucket": bucket, "purged": kept})
     else:
-        say(
-            shown(
+        print_message(
+            escape_for_terminal(
                 f"edges are discarding their cached responses for {bucket}"
                 if kept
                 else f"edges do not cache responses for {bucket}, so there is nothing to purge"
@@ -48,43 +48,43 @@ def purge(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
 @click.argument("url", type=TEXT)
 @click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
 @uses_object_port
-def warm(url: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
+def warm(url: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Prefetch objects into the edge at URL, before its clients request them.
 
     The data travels only from the origin to the edge, and the edge does not receive your secret key. Set AWS_CA_BUNDLE
     to the CA file that verifies the edge's certificate.
     """
-    where, access, skipped = names.parse(name), find(*cluster), Skipped()
-    authority = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
+    where, access, skipped = names.parse_name(name), find_access(*cluster), SkippedObjects()
+    ca_file = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
     at_edge = replace(
         access,
         endpoint=require_endpoint(url),
         fallbacks=(),
-        ca_file=authority,
+        ca_file=ca_file,
         certificate=None,
         directory=None,
         confirmed=True,
     )
     objects = size = 0
     with Client(access) as origin, Client(at_edge) as edge:
-        for entry in listings.keys(origin, where):
-            with skipped.errors_of(entry.key):
-                if _warm(edge, at_edge, names.Name(where.bucket, entry.key), entry.size):
+        for entry in listings.list_objects(origin, where):
+            with skipped.skip_on_error(entry.key):
+                if _prefetch_object(edge, at_edge, names.Name(where.bucket, entry.key), entry.size):
                     objects, size = objects + 1, size + entry.size
     if as_json:
         print_json({"objects": objects, "bytes": size, "errors": skipped.as_json()})
     else:
-        say(f"the edge has fetched {plural(objects, 'object')}, {human_bytes(size)}")
-    skipped.finish()
+        print_message(f"the edge has fetched {plural(objects, 'object')}, {human_bytes(size)}")
+    skipped.exit_if_any()
 
 
-def _warm(edge: Client, access: Access, name: names.Name, size: int) -> bool:
+def _prefetch_object(edge: Client, access: Access, name: names.Name, size: int) -> bool:
     """Make the edge prefetch one object, and return whether the edge caches it.
 
     Raises Unavailable (NoEdge) if the endpoint is not an edge, and the errors of `Client.call`.
     """
     for start in range(0, size, WARM_BYTES_MAX):
-        path = "/" + presigned_link(access, "GET", name, _LINK_S, time.time()).split("/", 3)[3]
+        path = "/" + presigned_link(access, "GET", name, _LINK_LIFETIME_S, time.time()).split("/", 3)[3]
         headers = {WARM_HEADER: "1", "Range": f"bytes={start}-{start + WARM_BYTES_MAX - 1}"}
         response = edge.call("GET", path, headers=headers, presigned=True)
         if "cache-status" not in response.headers:

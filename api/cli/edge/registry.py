@@ -4,10 +4,10 @@ from urllib.parse import quote, urlsplit
 
 import click
 
-from api.cli.options import TEXT, NamedCluster, uses_operator_port
-from api.cli.output import print_json, say, table
+from api.cli.options import TEXT, SelectedCluster, uses_operator_port
+from api.cli.output import format_table, print_json, print_message
 from api.client.http import decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.origin.schema import EdgeAdded, EdgeFacts, EdgeList, NewEdge
 from cluster.text import human_bytes, human_seconds
 
@@ -28,7 +28,7 @@ _COLUMNS = ("NAME", "STATE", "ADDRESS", "HIT RATE", "SERVED", "FETCHED", "CACHE"
     ),
 )
 @uses_operator_port
-def add(name: str, origins: tuple[str, ...], cluster: NamedCluster, as_json: bool) -> None:
+def add(name: str, origins: tuple[str, ...], cluster: SelectedCluster, as_json: bool) -> None:
     """Register an edge, and print its token.
 
     The token contains the addresses of the cluster, and is shown only once. Pass it to `trilith edge run` on the edge's
@@ -39,36 +39,42 @@ def add(name: str, origins: tuple[str, ...], cluster: NamedCluster, as_json: boo
         print_json(added)
         return
     click.echo(added.token)
-    say(shown(f"this token is shown only once; it points to {', '.join(added.origins)}. On the host of the edge, run:"))
-    say("  TRILITH_EDGE_TOKEN=... trilith edge run DIR --port 9000 --size 100GiB")
+    print_message(
+        escape_for_terminal(
+            f"this token is shown only once; it points to {', '.join(added.origins)}. On the host of the edge, run:"
+        )
+    )
+    print_message("  TRILITH_EDGE_TOKEN=... trilith edge run DIR --port 9000 --size 100GiB")
     if all(urlsplit(url).hostname in ("localhost", "127.0.0.1", "::1") for url in added.origins):
-        say("warning: only an edge on this machine can reach that address; use --origin URL to set another address")
+        print_message(
+            "warning: only an edge on this machine can reach that address; use --origin URL to set another address"
+        )
 
 
 @click.command("list")
 @uses_operator_port
-def show(cluster: NamedCluster, as_json: bool) -> None:
+def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the edges, with their hit rates."""
     found = decode(cluster.operator().call("GET", "/edges"), EdgeList)
     if as_json:
         print_json(found)
     elif not found.edges:
-        say("no edges are registered; `trilith edge add NAME` adds one")
+        print_message("no edges are registered; `trilith edge add NAME` adds one")
     else:
-        rows = [_COLUMNS, *map(_row, found.edges)]
-        click.echo(table(rows))
+        rows = [_COLUMNS, *map(_edge_row, found.edges)]
+        click.echo(format_table(rows))
 
 
 @click.command()
 @click.argument("name", type=TEXT)
 @uses_operator_port
-def remove(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def remove(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove an edge, and revoke its token immediately."""
     cluster.operator().call("DELETE", f"/edges/{quote(name, safe='')}").body()
-    print_json({"removed": name}) if as_json else say(shown(f"removed the edge {name}"))
+    print_json({"removed": name}) if as_json else print_message(escape_for_terminal(f"removed the edge {name}"))
 
 
-def _row(edge: EdgeFacts) -> tuple[str, ...]:
+def _edge_row(edge: EdgeFacts) -> tuple[str, ...]:
     if edge.silent_s is None:
         return edge.name, edge.state, *["-"] * 5, "never"
     return (

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.options import Size
-from api.protocols.origin.token import Token, parse_token
+from api.cli.options import SizeType
+from api.protocols.origin.token import EdgeToken, parse_token
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import require_linux
@@ -18,17 +18,17 @@ from cluster.ports import is_loopback, join_listen
 from cluster.typed_files import read_text
 
 if TYPE_CHECKING:
-    from api.edge.server.process import Settings
+    from api.edge.server.process import EdgeSettings
 
-VARIABLE = "TRILITH_EDGE_TOKEN"
+TOKEN_VARIABLE = "TRILITH_EDGE_TOKEN"  # noqa: S105 - the name of a variable
 
 _SIZE_BYTES_MIN = MIB
-_FILE = click.Path(exists=True, dir_okay=False)
+_EXISTING_FILE = click.Path(exists=True, dir_okay=False)
 
 
 @click.command()
 @click.argument("directory", metavar="FOLDER", type=click.Path(file_okay=False, path_type=Path))
-@click.option("--size", type=Size(), default="10GiB", help="Disk space for the cache (default 10GiB).")
+@click.option("--size", type=SizeType(), default="10GiB", help="Disk space for the cache (default 10GiB).")
 @click.option("--port", type=click.IntRange(0, 65535), default=9000, help="Port for clients (default 9000; 0: any).")
 @click.option(
     "--s3-listen",
@@ -37,9 +37,13 @@ _FILE = click.Path(exists=True, dir_okay=False)
     help="Address that the client port listens on (default 127.0.0.1).",
 )
 @click.option("--insecure-listen", is_flag=True, help="Allow unencrypted HTTP on a non-loopback address.")
-@click.option("--tls-cert", type=_FILE, help="TLS certificate for clients (PEM). The file is reloaded when it changes.")
-@click.option("--tls-key", type=_FILE, help="Private key of --tls-cert, if it is in a separate file.")
-@click.option("--token-file", type=_FILE, help=f"File with the token (default: {VARIABLE}, or FOLDER/token).")
+@click.option(
+    "--tls-cert", type=_EXISTING_FILE, help="TLS certificate for clients (PEM). The file is reloaded when it changes."
+)
+@click.option("--tls-key", type=_EXISTING_FILE, help="Private key of --tls-cert, if it is in a separate file.")
+@click.option(
+    "--token-file", type=_EXISTING_FILE, help=f"File with the token (default: {TOKEN_VARIABLE}, or FOLDER/token)."
+)
 @click.option(
     "--origin",
     "origins",
@@ -84,12 +88,12 @@ def run(
     TRILITH_EDGE_TOKEN=... trilith edge run /var/cache/trilith --port 9000 --size 100GiB
     """
     require_linux()
-    from api.edge.cache.store import Store
-    from api.edge.server.process import Settings, origin_context
+    from api.edge.cache.store import CacheStore
+    from api.edge.server.process import EdgeSettings, origin_tls_context
     from api.runtime.server.certificates import Certificate
     from api.runtime.server.sockets import bind
     from cluster.local.owner import act_as_owner
-    from cluster.local.sudo import give_up_root
+    from cluster.local.sudo import drop_root_permanently
 
     if size < _SIZE_BYTES_MIN:
         raise click.BadParameter("the cache size must be at least 1MiB", param_hint="--size")
@@ -99,32 +103,35 @@ def run(
         message = f"{s3_listen} is not a loopback address, and keys would cross the network unencrypted"
         raise Refused("InsecureListen", f"{message}: give --tls-cert and --tls-key, or --insecure-listen")
     _check_networks(proxies)
-    token = _token(directory, token_file, origins)
-    origin_context(token)  # rejects unusable certificates in the token before anything starts
+    token = _read_token(directory, token_file, origins)
+    origin_tls_context(token)  # rejects unusable certificates in the token before anything starts
     act_as_owner(directory, starts=True, mark="chunks/*")
-    give_up_root()  # before loading the certificate, to prove that the edge can reload it without root
+    drop_root_permanently()  # before loading the certificate, to prove that the edge can reload it without root
     tls = Certificate(tls_cert, tls_key or "").context if tls_cert else None
     with ExitStack() as held:
-        held.callback(os.close, _lock(directory))
+        held.callback(os.close, _lock_cache_folder(directory))
         clients = held.enter_context(bind(join_listen(s3_listen, port), shared=False))
         metrics = None
         if admin_port is not None:
             metrics = held.enter_context(bind(join_listen(admin_listen, admin_port), shared=False))
-        _run(Settings(token, Store(directory / "chunks", size), clients, metrics, tls, proxies))
+        _run_until_signal(EdgeSettings(token, CacheStore(directory / "chunks", size), clients, metrics, tls, proxies))
 
 
-def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token:
+def _read_token(directory: Path, file: str | None, origins: tuple[str, ...]) -> EdgeToken:
     from api.protocols.origin.addresses import check_origin
 
-    text = "" if file else os.environ.get(VARIABLE, "")
+    text = "" if file else os.environ.get(TOKEN_VARIABLE, "")
     path = Path(file or directory / "token")
     try:
         token = parse_token(text or read_text(path))
     except OSError as error:
-        remedy = f"create a token with `trilith edge add NAME` at the origin, and put it into {VARIABLE} or into {path}"
+        remedy = (
+            f"create a token with `trilith edge add NAME` at the origin, and put it into {TOKEN_VARIABLE} or into "
+            f"{path}"
+        )
         raise Refused("NoEdgeToken", f"the edge has no token ({error.strerror}): {remedy}") from error
     checked = tuple(map(check_origin, origins or token.origins))
-    return Token(token.name, token.secret, checked, token.certificates, token.is_fixed or bool(origins))
+    return EdgeToken(token.name, token.secret, checked, token.certificates, token.is_fixed or bool(origins))
 
 
 def _check_networks(networks: tuple[str, ...]) -> None:
@@ -136,7 +143,7 @@ def _check_networks(networks: tuple[str, ...]) -> None:
             raise click.BadParameter(message, param_hint="--trusted-proxy") from None
 
 
-def _lock(directory: Path) -> int:
+def _lock_cache_folder(directory: Path) -> int:
     from cluster.disk import lock_folder
 
     try:
@@ -148,20 +155,20 @@ def _lock(directory: Path) -> int:
         raise Refused("CannotWrite", f"cannot create the cache in {directory}: {error.strerror}") from error
 
 
-def _run(settings: "Settings") -> None:
+def _run_until_signal(settings: "EdgeSettings") -> None:
     import trio
 
     from api.edge.server.process import run_edge
-    from api.runtime.server.lifetime import await_signal, tune_process
-    from cluster.installed import execute_again, guard_imports
+    from api.runtime.server.lifetime import await_shutdown_signal, tune_memory_management
+    from cluster.installed import guard_imports, reexec_process
     from cluster.limits import Timings
     from cluster.log import configure, get_logger
-    from cluster.process import adopt_memory_limit, allow_open_files
+    from cluster.process import apply_memory_limit, raise_open_files_limit
 
     async def until_signal() -> None:
         stopping = trio.Event()
         async with trio.open_nursery() as nursery:
-            await nursery.start(await_signal, stopping, Timings().shutdown_s)
+            await nursery.start(await_shutdown_signal, stopping, Timings().shutdown_s)
             await run_edge(settings, stopping)
             nursery.cancel_scope.cancel()
 
@@ -169,8 +176,8 @@ def _run(settings: "Settings") -> None:
     for url in settings.token.origins:
         if url.startswith("http:") and not is_loopback(urlsplit(url).hostname or ""):
             get_logger("edge").warning("origin_without_tls", origin=url)
-    allow_open_files()
-    guard_imports(execute_again)
-    adopt_memory_limit("edge")
-    tune_process()
+    raise_open_files_limit()
+    guard_imports(reexec_process)
+    apply_memory_limit("edge")
+    tune_memory_management()
     trio.run(until_signal)

@@ -10,7 +10,7 @@ from cluster.errors import Refused
 from cluster.local.systemd import edge_unit
 
 
-def unit_of_edge(program: str, folder: Path, user: str, options: str) -> str:
+def build_edge_unit(executable: str, folder: Path, user: str, options: str) -> str:
     """Return a systemd unit that runs `trilith edge run` with `options`. The unit omits the token, because every user
     can read unit files.
 
@@ -31,4 +31,4 @@ def unit_of_edge(program: str, folder: Path, user: str, options: str) -> str:
     if not given["token_file"] and not (folder / "token").exists():
         raise Refused("NoEdgeToken", f"put the token from `trilith edge add NAME` into {folder / 'token'}")
     low_port = any(0 < (given[name] or 0) < 1024 for name in ("port", "admin_port"))
-    return edge_unit(program, str(folder), user or folder.owner(), words, low_port=low_port)
+    return edge_unit(executable, str(folder), user or folder.owner(), words, low_port=low_port)

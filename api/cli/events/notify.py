@@ -13,22 +13,22 @@ import msgspec
 from api.cli.events.targets import (
     credentials_body,
     list_targets,
-    say_signing_secret,
-    takes_credentials,
+    print_signing_secret,
+    run_target_test,
+    target_credential_options,
     target_path,
-    try_target,
 )
-from api.cli.grammar import Verbs, variant
-from api.cli.options import BUCKET, TEXT, NamedCluster, uses_operator_port, warn
-from api.cli.output import print_json, say
+from api.cli.grammar import CommandGroup, command_variant
+from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_operator_port, warn
+from api.cli.output import print_json, print_message
 from api.client.http import Client, decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.client.value_warnings import prefix_warning, suffix_warning
-from api.core.events.notifications.rules import is_supported
-from api.core.events.notifications.schema import EVENT_WORDS, RuleEntry, RuleList, TargetEntry, default_rule_id
+from api.core.events.notifications.rules import is_supported_event
+from api.core.events.notifications.schema import EVENT_ALIASES, RuleEntry, RuleList, TargetEntry, default_rule_id
 from cluster.errors import Refused, TrilithError
 
-_LOGIN = re.compile(r"(?<=://)[^/?#]*@")
+_URL_CREDENTIALS = re.compile(r"(?<=://)[^/?#]*@")
 
 
 @click.command()
@@ -39,12 +39,12 @@ _LOGIN = re.compile(r"(?<=://)[^/?#]*@")
     type=TEXT,
     default="created,removed,expired",
     show_default=True,
-    help=f"Comma-separated events: any of {','.join(EVENT_WORDS)}, or S3 event types such as s3:ObjectCreated:Copy.",
+    help=f"Comma-separated events: any of {','.join(EVENT_ALIASES)}, or S3 event types such as s3:ObjectCreated:Copy.",
 )
 @click.option("--prefix", type=TEXT, default="", help="Send events only for keys with this prefix.")
 @click.option("--suffix", type=TEXT, default="", help="Send events only for keys with this suffix.")
 @click.option("--remove", type=TEXT, metavar="ID", help="Remove the rule with this ID.")
-@takes_credentials
+@target_credential_options
 @uses_operator_port
 def notify(
     bucket: str,
@@ -53,7 +53,7 @@ def notify(
     prefix: str,
     suffix: str,
     remove: str | None,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
     **credentials: Any,
 ) -> None:
@@ -69,33 +69,33 @@ def notify(
         method, query = ("GET", None) if remove is None else ("DELETE", {"id": remove})
         found = decode(client.call(method, path, query=query), RuleList)
         if place is not None:
-            types = tuple(EVENT_WORDS.get(word.strip(), word.strip()) for word in events.split(","))
-            entry, is_new = _target(client, place, credentials_body(**credentials))
+            types = tuple(EVENT_ALIASES.get(word.strip(), word.strip()) for word in events.split(","))
+            entry, is_new = _find_or_create_target(client, place, credentials_body(**credentials))
             rule = RuleEntry(default_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
             found = _add_rule(client, path, rule, is_new=is_new)
             added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
             if not as_json:
-                say_signing_secret(entry)
+                print_signing_secret(entry)
             warn(prefix_warning(prefix) or suffix_warning(suffix))
             if entry.format != "minio":
-                _test(client, entry.name)
+                _send_test_event(client, entry.name)
     if as_json:
         print_json({name: value for name, value in added.items() if value} | {"rules": found.rules})
         return
     for one in found.rules:
         keys = f" of {one.prefix}*{one.suffix}" if one.prefix or one.suffix else ""
-        named = [event if is_supported(event) else f"{event} (never sent)" for event in one.events]
-        click.echo(shown(f"{one.id}: {', '.join(named)}{keys} -> {one.target}"))
+        named = [event if is_supported_event(event) else f"{event} (never sent)" for event in one.events]
+        click.echo(escape_for_terminal(f"{one.id}: {', '.join(named)}{keys} -> {one.target}"))
     if not found.rules:
-        click.echo(f"{shown(bucket)} sends no notifications")
+        click.echo(f"{escape_for_terminal(bucket)} sends no notifications")
 
 
-_NOT_OF_ADD = ("remove", "directory", "endpoint", "as_json")
-notification = Verbs(
+_OPTIONS_EXCLUDED_FROM_ADD = ("remove", "directory", "endpoint", "as_json")
+notification = CommandGroup(
     help="Send the events of a bucket to a webhook or a broker.",
     commands={
-        "list": variant(notify, "List the notification rules of BUCKET.", "bucket"),
-        "add": variant(
+        "list": command_variant(notify, "List the notification rules of BUCKET.", "bucket"),
+        "add": command_variant(
             notify,
             """Send the events of BUCKET to a URL or a target.
 
@@ -103,31 +103,37 @@ notification = Verbs(
             """,
             "bucket",
             click.Argument(["place"], metavar="URL|TARGET", type=TEXT),
-            *(each for each in notify.params if isinstance(each, click.Option) and each.name not in _NOT_OF_ADD),
+            *(
+                each
+                for each in notify.params
+                if isinstance(each, click.Option) and each.name not in _OPTIONS_EXCLUDED_FROM_ADD
+            ),
         ),
-        "remove": variant(
+        "remove": command_variant(
             notify, "Remove the rule ID of BUCKET.", "bucket", click.Argument(["remove"], metavar="ID", type=TEXT)
         ),
     },
 )
 
 
-def _target(client: Client, place: str, credentials: dict[str, Any]) -> tuple[TargetEntry, bool]:
+def _find_or_create_target(client: Client, name_or_url: str, credentials: dict[str, Any]) -> tuple[TargetEntry, bool]:
     """Find the target with this name, ARN or URL, or create a target for a new URL. Return the target and whether it is
     new."""
-    url, known = _LOGIN.sub("", place, count=1), list_targets(client).targets
+    url, known = _URL_CREDENTIALS.sub("", name_or_url, count=1), list_targets(client).targets
     for entry in known:
         if url in (entry.name, entry.arn, entry.url):
-            if credentials or url != place:
+            if credentials or url != name_or_url:
                 message = f"the target {entry.name} exists; `trilith target set {entry.name}` changes its credentials"
                 raise Refused("TargetExists", message)
             return entry, False
-    if "://" not in place:
-        message = f"{place!r} is neither a URL nor a target; `trilith target list` shows the targets"
+    if "://" not in name_or_url:
+        message = f"{name_or_url!r} is neither a URL nor a target; `trilith target list` shows the targets"
         raise Refused("NoSuchTarget", message, detail={"status": "404"})
     host = re.sub(r"[^A-Za-z0-9]+", "-", re.split("[/?]", url.partition("://")[2])[0]).strip("-")
-    name = f"{host[:40] or 'target'}-{_digest(url)}"
-    return decode(client.send_json("POST", "/targets", credentials | {"name": name, "url": place}), TargetEntry), True
+    name = f"{host[:40] or 'target'}-{_short_hash(url)}"
+    return decode(
+        client.send_json("POST", "/targets", credentials | {"name": name, "url": name_or_url}), TargetEntry
+    ), True
 
 
 def _add_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> RuleList:
@@ -140,13 +146,16 @@ def _add_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> Ru
         raise
 
 
-def _test(client: Client, name: str) -> None:
+def _send_test_event(client: Client, name: str) -> None:
     """Send a test event to the target. A failure only prints a warning, because the receiver may not have the signing
     secret yet."""
     with suppress(TrilithError):
-        if error := try_target(client, name).error:
-            say(f"warning: the test event failed; events are queued until the target accepts them: {shown(error)}")
+        if error := run_target_test(client, name).error:
+            print_message(
+                "warning: the test event failed; events are queued until the target accepts them: "
+                f"{escape_for_terminal(error)}"
+            )
 
 
-def _digest(text: str) -> str:
+def _short_hash(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()[:6]

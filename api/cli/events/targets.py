@@ -9,15 +9,15 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.grammar import Renamed, Verbs
+from api.cli.grammar import CommandGroup, RenamedOption
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, TEXT, NamedCluster, Size, uses_operator_port
-from api.cli.output import print_json, say
-from api.cli.times import EXAMPLES, read_time
+from api.cli.options import BUCKET, TEXT, SelectedCluster, SizeType, uses_operator_port
+from api.cli.output import print_json, print_message
+from api.cli.times import TIME_EXAMPLES, read_time
 from api.client.http import Client, decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.core.events.notifications.schema import (
-    WITHOUT_VERSIONING,
+    UNVERSIONED_TARGET_WARNING,
     Delivery,
     MovedList,
     TargetEntry,
@@ -30,13 +30,13 @@ from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.typed_files import read_required, read_secret, read_text
-from metaraft.protocol.targets import LOSSES
+from metaraft.protocol.targets import DROPPABLE_PROPERTIES
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - the name of an environment variable, not a secret
-_WORKS = {True: "yes", False: "no", None: "unknown"}
+_SUPPORT_LABELS = {True: "yes", False: "no", None: "unknown"}
 
 
-def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def target_credential_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options for a target's credentials to a command. The command passes their values to
     `credentials_body`."""
     for option in (
@@ -50,7 +50,7 @@ def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         click.option(
             "--password-file",
             "secret_file",
-            cls=Renamed,
+            cls=RenamedOption,
             old_name="--secret-file",
             metavar="FILE",
             help=f"File with the target's password, secret key or token; - for standard input (or {_SECRET_VARIABLE}).",
@@ -58,7 +58,7 @@ def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         click.option(
             "--login",
             "user",
-            cls=Renamed,
+            cls=RenamedOption,
             old_name="--user",
             type=TEXT,
             help="User name or access key for signing in to the target.",
@@ -81,18 +81,18 @@ def credentials_body(
     return {name: value for name, value in body.items() if value is not None}
 
 
-def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def _target_setting_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     for option in (
         click.option(
             "--bandwidth",
-            type=Size(),
+            type=SizeType(),
             help="For an S3 target: maximum bytes per second, such as 10MiB; 0 for no limit.",
         ),
         click.option(
             "--allow-loss",
             type=TEXT,
             metavar="LIST",
-            help=f"For an S3 target: what the replicated objects may lose, from {','.join(LOSSES)}.",
+            help=f"For an S3 target: what the replicated objects may lose, from {','.join(DROPPABLE_PROPERTIES)}.",
         ),
         click.option(
             "--session-token-file",
@@ -120,10 +120,10 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         ),
     ):
         function = option(function)
-    return takes_credentials(function)
+    return target_credential_options(function)
 
 
-def _body(
+def _target_request_body(
     allow: tuple[str, ...],
     region: str | None,
     bandwidth: int | None,
@@ -145,7 +145,7 @@ def _body(
     return credentials_body(**credentials) | {name: value for name, value in body.items() if value is not None}
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def target() -> None:
     """Manage the webhooks, brokers and S3 stores that receive notifications and replicated objects."""
 
@@ -153,14 +153,14 @@ def target() -> None:
 @target.command()
 @click.argument("name", type=TEXT)
 @click.argument("url", type=TEXT)
-@_takes_settings
+@_target_setting_options
 @click.option(
     "--block-writes",
     is_flag=True,
     help="When a bucket's event backlog reaches its limit, refuse writes instead of dropping events.",
 )
 @uses_operator_port
-def add(name: str, url: str, block_writes: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
+def add(name: str, url: str, block_writes: bool, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Add a target, and print its ARN. A generated signing secret is shown only once.
 
     \b
@@ -172,10 +172,10 @@ def add(name: str, url: str, block_writes: bool, cluster: NamedCluster, as_json:
       amqp://HOST?queue=NAME
       s3+http://HOST/BUCKET  (another store, for `trilith replication add`)
     """
-    body = _body(**options) | {"name": name, "url": url, "blocks": block_writes}
+    body = _target_request_body(**options) | {"name": name, "url": url, "blocks": block_writes}
     with cluster.operator() as client:
         entry = decode(client.send_json("POST", "/targets", body), TargetEntry)
-        _print_stored(entry, as_json=as_json)
+        _print_saved_target(entry, as_json=as_json)
         if entry.kind == "s3":
             _warn_of_versioning(client, name)
 
@@ -183,46 +183,48 @@ def add(name: str, url: str, block_writes: bool, cluster: NamedCluster, as_json:
 @target.command("set")
 @click.argument("name", type=TEXT)
 @click.option("--url", type=TEXT, help="New URL, for the same kind of target.")
-@_takes_settings
+@_target_setting_options
 @uses_operator_port
-def change(name: str, url: str | None, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
+def change(name: str, url: str | None, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Change the settings of a target. Its undelivered events are kept.
 
     An empty value removes a setting, except that an empty --signing-secret-file generates a new secret. --allow
     replaces the entire list of users.
     """
-    body = _body(**options) | ({} if url is None else {"url": url})
+    body = _target_request_body(**options) | ({} if url is None else {"url": url})
     if not body:
         raise click.UsageError("give at least one option to change")
-    _print_stored(decode(cluster.operator().send_json("PUT", target_path(name), body), TargetEntry), as_json=as_json)
+    _print_saved_target(
+        decode(cluster.operator().send_json("PUT", target_path(name), body), TargetEntry), as_json=as_json
+    )
 
 
 @target.command("list")
 @uses_operator_port
-def show(cluster: NamedCluster, as_json: bool) -> None:
+def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the targets, with the lag and the last error of each bucket."""
     with cluster.operator() as client:
         found = list_targets(client)
-        links = _links(client) if any(one.kind == "s3" for one in found.targets) else []
+        links = _fetch_replication_states(client) if any(one.kind == "s3" for one in found.targets) else []
     if as_json:
         print_json({"targets": found.targets} | ({"replication": links} if links else {}))
         return
     if not found.targets:
-        say("no targets are configured; `trilith target add NAME URL` adds one")
+        print_message("no targets are configured; `trilith target add NAME URL` adds one")
     for one in found.targets:
-        notes = [f"for {', '.join(one.allow)}", *(["blocks writes when the backlog is full"] if one.blocks else [])]
-        notes += [f"at most {human_bytes(one.bytes_per_s)}/s"] if one.bytes_per_s else []
-        notes += ["MinIO's format"] if one.format == "minio" else []
-        notes += ["virtual host"] if one.virtual_host else []
-        notes += [f"replicas may lack {', '.join(one.losses)}"] if one.losses else []
-        click.echo(shown(f"{one.name}  {one.arn}  {one.url}  ({'; '.join(notes)})"))
+        details = [f"for {', '.join(one.allow)}", *(["blocks writes when the backlog is full"] if one.blocks else [])]
+        details += [f"at most {human_bytes(one.bytes_per_s)}/s"] if one.bytes_per_s else []
+        details += ["MinIO's format"] if one.format == "minio" else []
+        details += ["virtual host"] if one.virtual_host else []
+        details += [f"replicas may lack {', '.join(one.losses)}"] if one.losses else []
+        click.echo(escape_for_terminal(f"{one.name}  {one.arn}  {one.url}  ({'; '.join(details)})"))
         for delivery in one.buckets:
-            click.echo(shown(f"  {delivery.bucket}: {describe_delivery(delivery)}"))
+            click.echo(escape_for_terminal(f"  {delivery.bucket}: {describe_delivery(delivery)}"))
         for link in (link for link in links if link.target == one.name):
-            click.echo(shown(f"  {link.bucket}: {link.error or describe_lag(link)}"))
+            click.echo(escape_for_terminal(f"  {link.bucket}: {link.error or describe_lag(link)}"))
 
 
-def _links(client: Client) -> list[LinkState]:
+def _fetch_replication_states(client: Client) -> list[LinkState]:
     """Fetch the replication state of all buckets. Return an empty list if the access key may not read the status."""
     try:
         status = decode(client.call("GET", "/status"), dict[str, Any])
@@ -234,19 +236,21 @@ def _links(client: Client) -> list[LinkState]:
 @target.command("test")
 @click.argument("name", type=TEXT)
 @uses_operator_port
-def try_out(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def try_out(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Send a test event to a target. For an S3 target, test which features the store supports."""
-    result = try_target(cluster.operator(), name)
+    result = run_target_test(cluster.operator(), name)
     if as_json:
         print_json(result)
     elif result.ok:
-        click.echo(f"{shown(name)} passed the test in {1000 * result.seconds:.0f} ms")
+        click.echo(f"{escape_for_terminal(name)} passed the test in {1000 * result.seconds:.0f} ms")
         for one in result.abilities or ():
-            click.echo(shown(f"  {one.name:<11} {_WORKS[one.works]}{one.note and f': {one.note}'}"))
+            click.echo(
+                escape_for_terminal(f"  {one.name:<11} {_SUPPORT_LABELS[one.works]}{one.note and f': {one.note}'}")
+            )
     if result.warning:
-        say(f"warning: {shown(result.warning)}")
+        print_message(f"warning: {escape_for_terminal(result.warning)}")
     if not result.ok:
-        say(f"trilith: TargetFailed: {shown(result.error)}")
+        print_message(f"trilith: TargetFailed: {escape_for_terminal(result.error)}")
         sys.exit(CommandExit.UNAVAILABLE)
 
 
@@ -258,7 +262,7 @@ def try_out(name: str, cluster: NamedCluster, as_json: bool) -> None:
     help="Also remove the notification rules that use the target, and discard their undelivered events.",
 )
 @uses_operator_port
-def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None:
+def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove a target that no bucket uses."""
     with cluster.operator() as client:
         try:
@@ -271,7 +275,7 @@ def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None
     if as_json:
         print_json({"name": name, "removed": True})
     else:
-        click.echo(f"removed {shown(name)}")
+        click.echo(f"removed {escape_for_terminal(name)}")
 
 
 @target.command()
@@ -285,10 +289,10 @@ def remove(name: str, force: bool, cluster: NamedCluster, as_json: bool) -> None
 )
 @click.option("--bucket", type=BUCKET, help="Only the events of this bucket.")
 @uses_operator_port
-def replay(name: str, since: str, bucket: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def replay(name: str, since: str, bucket: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Resend the events since a given time, with their original ids."""
-    if (since_ms := read_time(since, takes_day=True)) is None:
-        raise click.UsageError(f"--since {since!r} is not a time such as {EXAMPLES}")
+    if (since_ms := read_time(since, allows_date_only=True)) is None:
+        raise click.UsageError(f"--since {since!r} is not a time such as {TIME_EXAMPLES}")
     since = iso_time(since_ms)
     with cluster.operator() as client:
         body = {"since": since, "bucket": bucket or ""}
@@ -297,7 +301,7 @@ def replay(name: str, since: str, bucket: str | None, cluster: NamedCluster, as_
         print_json(moved)
         return
     for one in moved.buckets:
-        start = f"{one.begins}, the time of the oldest retained event" if one.begins else shown(since)
+        start = f"{one.begins}, the time of the oldest retained event" if one.begins else escape_for_terminal(since)
         click.echo(f"{one.bucket}: sending the events since {start}")
 
 
@@ -306,7 +310,7 @@ def replay(name: str, since: str, bucket: str | None, cluster: NamedCluster, as_
 @click.option("--bucket", type=BUCKET, help="Skip events only in this bucket.")
 @click.option("--all", "everything", is_flag=True, help="Skip all undelivered events.")
 @uses_operator_port
-def skip(name: str, bucket: str | None, everything: bool, cluster: NamedCluster, as_json: bool) -> None:
+def skip(name: str, bucket: str | None, everything: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """In each bucket, skip the oldest event that the target keeps rejecting."""
     with cluster.operator() as client:
         body = {"all": everything, "bucket": bucket or ""}
@@ -315,9 +319,12 @@ def skip(name: str, bucket: str | None, everything: bool, cluster: NamedCluster,
         print_json(moved)
         return
     if not moved.buckets:
-        click.echo(f"nothing was skipped: no event of {shown(name)} is {'undelivered' if everything else 'failing'}")
+        click.echo(
+            f"nothing was skipped: no event of {escape_for_terminal(name)} is "
+            f"{'undelivered' if everything else 'failing'}"
+        )
     for one in moved.buckets:
-        what = f"{plural(one.changes, 'change')}, starting with a change of {shown(one.key)}"
+        what = f"{plural(one.changes, 'change')}, starting with a change of {escape_for_terminal(one.key)}"
         click.echo(f"{one.bucket}: skipped {what if one.changes else 'the notice about dropped events'}")
 
 
@@ -329,7 +336,7 @@ def list_targets(client: Client) -> TargetList:
     return decode(client.call("GET", "/targets"), TargetList)
 
 
-def try_target(client: Client, name: str) -> Tested:
+def run_target_test(client: Client, name: str) -> Tested:
     return decode(client.send_json("POST", f"{target_path(name)}/test", {}), Tested)
 
 
@@ -343,28 +350,28 @@ def describe_delivery(delivery: Delivery) -> str:
     return "; ".join(parts)
 
 
-def say_signing_secret(entry: TargetEntry) -> None:
+def print_signing_secret(entry: TargetEntry) -> None:
     """Print the target's signing secret, if the server has just generated one."""
     if entry.signing_secret:
-        say(f"signing secret, shown only once: {entry.signing_secret}")
+        print_message(f"signing secret, shown only once: {entry.signing_secret}")
 
 
 def _warn_of_versioning(client: Client, name: str) -> None:
     """Test a new S3 target and print any warning about its versioning. A failed test does not fail the command, because
     the target is already saved."""
     try:
-        result = try_target(client, name)
+        result = run_target_test(client, name)
     except TrilithError as error:
         result = Tested(False, 0, error.message)
-    unread = f"the versioning of the target's bucket cannot be read ({result.error}). {WITHOUT_VERSIONING}"
+    unread = f"the versioning of the target's bucket cannot be read ({result.error}). {UNVERSIONED_TARGET_WARNING}"
     if warning := result.warning if result.ok else unread:
-        say(f"warning: {shown(warning)}")
+        print_message(f"warning: {escape_for_terminal(warning)}")
 
 
-def _print_stored(entry: TargetEntry, *, as_json: bool) -> None:
+def _print_saved_target(entry: TargetEntry, *, as_json: bool) -> None:
     """Print the saved target. Standard output gets only the ARN (or JSON), so that scripts can capture it."""
     if as_json:
         print_json(entry)
     else:
         click.echo(entry.arn)
-        say_signing_secret(entry)
+        print_signing_secret(entry)

@@ -9,20 +9,20 @@ from functools import partial
 import click
 
 from api.cli.declarations.commands import read_on_host
-from api.cli.importing.printing import print_list, print_names, printed_progress
-from api.cli.importing.s3_command import jobs_option, source_access
-from api.cli.options import BUCKET, NamedCluster, plan_option, uses_object_port, yes_option
-from api.cli.output import confirm, print_json, say
-from api.client.endpoint import find
-from api.client.http import status_of
-from api.client.progress import shown
+from api.cli.importing.printing import print_list, print_names, with_progress_output
+from api.cli.importing.s3_command import jobs_option, other_store_access
+from api.cli.options import BUCKET, SelectedCluster, plan_option, uses_object_port, yes_option
+from api.cli.output import confirm, print_json, print_message
+from api.client.endpoint import find_access
+from api.client.http import http_status_of
+from api.client.progress import escape_for_terminal
 from api.migration.exporting.identities import read_identities
 from api.migration.exporting.run import Export, Options, Plan
 from api.migration.importing import run as importing
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.text import counted, human_bytes, plural
+from cluster.text import human_bytes, plural, plural_with_commas
 
 
 @click.command("s3")
@@ -44,7 +44,7 @@ def s3(
     yes: bool,
     unencrypted: bool,
     jobs: int,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Copy BUCKETS (default: all) to the S3 store at URL, with all versions and settings.
@@ -55,7 +55,7 @@ def s3(
     """
     if delete and as_json and not (yes or plan):
         raise click.UsageError("--delete with --json needs --yes or --plan")
-    target, access = source_access(url, None, "TARGET"), find(*cluster)
+    target, access = other_store_access(url, None, "TARGET"), find_access(*cluster)
     options = Options(
         buckets=buckets,
         deletes=delete,
@@ -64,17 +64,19 @@ def s3(
         region=os.environ.get("TARGET_REGION") or DEFAULT_REGION,
         identities=partial(read_on_host, cluster.directory, read_identities) if access.directory else None,
     )
-    with _naming_target(target.endpoint), Export(access, target, options) as export:
+    with _add_target_to_errors(target.endpoint), Export(access, target, options) as export:
         if plan or (delete and not yes):
             _print_plan(planned := export.plan(), deletes=delete, as_json=as_json)
             if plan:
                 raise SystemExit(CommandExit.INCOMPLETE if planned.failed.count or planned.left_out else CommandExit.OK)
             confirm()
         try:
-            with printed_progress(importing.Options()) as printing:
+            with with_progress_output(importing.Options()) as printing:
                 export.run(printing.progress, printing.progress_s)
         except TrilithError:
-            say(f"the export has stopped after {plural(export.report.copied, 'object')}; run it again to continue")
+            print_message(
+                f"the export has stopped after {plural(export.report.copied, 'object')}; run it again to continue"
+            )
             raise
     _print_result(export, as_json=as_json)
     if not export.is_equal:
@@ -82,7 +84,7 @@ def s3(
 
 
 @contextmanager
-def _naming_target(url: str) -> Iterator[None]:
+def _add_target_to_errors(url: str) -> Iterator[None]:
     try:
         yield
     except TrilithError as error:
@@ -90,7 +92,9 @@ def _naming_target(url: str) -> Iterator[None]:
             keys = (
                 "; TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY must be a key with all permissions on the target"
             )
-            error.message = f"the target {url}: {error.message.removesuffix('.')}{keys * (status_of(error) == '403')}"
+            error.message = (
+                f"the target {url}: {error.message.removesuffix('.')}{keys * (http_status_of(error) == '403')}"
+            )
         raise
 
 
@@ -103,7 +107,7 @@ def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
         equal += f", and {one.retagged:,} of them need their tags updated" if one.retagged else ""
         surplus = f"; {one.surplus:,} {'to remove' if deletes else 'are only at the target'}" if one.surplus else ""
         sent = f"{plural(one.objects, 'object')} to send, {human_bytes(one.bytes)}"
-        click.echo(f"{shown(one.name)}: {sent}{equal}{surplus}")
+        click.echo(f"{escape_for_terminal(one.name)}: {sent}{equal}{surplus}")
     title = "to remove from the target:" if deletes else "only at the target:"
     print_names(f"versions {title}", plan.surplus_versions)
     print_list("to create or replace:", plan.changed)
@@ -140,11 +144,13 @@ def _print_result(export: Export, *, as_json: bool) -> None:
     if export.users:
         click.echo(f"users, groups, policies and keys: {added:,} set, {removed:,} removed")
     others = (
-        f", and {counted(count.surplus, 'other')}; --plan lists them, and --delete removes them"
+        f", and {plural_with_commas(count.surplus, 'other')}; --plan lists them, and --delete removes them"
         if count.surplus
         else ""
     )
-    click.echo(f"the target has {count.present:,} of the {counted(count.source, 'object')} of this cluster{others}")
+    click.echo(
+        f"the target has {count.present:,} of the {plural_with_commas(count.source, 'object')} of this cluster{others}"
+    )
     print_list("note:", report.differences)
     print_list("left out, or different:", report.not_copied)
     print_names("failed:", report.failed)

@@ -18,8 +18,8 @@ from typing import Any
 
 import click
 
-from api.cli.output import say
-from cluster.outside_tls import outside_context
+from api.cli.output import print_message
+from cluster.outside_tls import outbound_tls_context
 
 _ACCOUNT_FOLDER = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _TIMEOUT_S = 30.0
@@ -39,16 +39,16 @@ def chart_job(name: str, replicas: int, size: str, secret: str | None) -> None:
     """Prepare the StatefulSet NAME for an installation or an upgrade. The Helm chart runs this in a pod."""
     if not (host := os.environ.get("KUBERNETES_SERVICE_HOST")):
         raise click.UsageError("this command runs only in a Kubernetes pod")
-    server = ApiServer(host, int(os.environ["KUBERNETES_SERVICE_PORT"]), _ACCOUNT_FOLDER)
+    server = KubernetesClient(host, int(os.environ["KUBERNETES_SERVICE_PORT"]), _ACCOUNT_FOLDER)
     if secret:
         create_secret(server, secret)
     for number in range(replicas):
-        _grow_claim(server, f"data-{name}-{number}", size)
-    _make_way_for_size(server, name, size)
+        _expand_volume_claim(server, f"data-{name}-{number}", size)
+    _delete_statefulset_if_resized(server, name, size)
 
 
 @dataclass(frozen=True)
-class ApiServer:
+class KubernetesClient:
     """A client of the Kubernetes API server. It authenticates with the service account files in the folder
     `account`."""
 
@@ -65,7 +65,7 @@ class ApiServer:
         namespace, token = ((self.account / file).read_text("ascii").strip() for file in ("namespace", "token"))
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers, path = {"authorization": f"Bearer {token}", "content-type": kind}, path.format(namespace)
-        context = outside_context(str(self.account / "ca.crt"))
+        context = outbound_tls_context(str(self.account / "ca.crt"))
         connection = http.client.HTTPSConnection(self.host, self.port, timeout=_TIMEOUT_S, context=context)
         with closing(connection):
             connection.request(method, path, None if body is None else json.dumps(body), headers)
@@ -75,45 +75,47 @@ class ApiServer:
             return response.status, json.load(response)
 
 
-def create_secret(server: ApiServer, name: str) -> None:
+def create_secret(server: KubernetesClient, name: str) -> None:
     """Create the Kubernetes secret with which the pods authenticate each other, unless it exists."""
     body = {"metadata": {"name": name}, "stringData": {"secret": secrets.token_hex(32)}}
     server.call("POST", "/api/v1/namespaces/{}/secrets", body, expected=(409,))
 
 
-def bytes_of(size: str) -> Decimal:
+def parse_quantity(size: str) -> Decimal:
     """Convert a Kubernetes quantity such as 100Gi to bytes. Raises UsageError if it is malformed or zero."""
     if not (found := _QUANTITY.fullmatch(size)) or not Decimal(found[1]):
         raise click.UsageError(f"storage.size is {size!r}; it must be like 100Gi")
     return Decimal(found[1]) * _UNITS[found[2]]
 
 
-def _grow_claim(server: ApiServer, name: str, size: str) -> None:
+def _expand_volume_claim(server: KubernetesClient, name: str, size: str) -> None:
     path = f"/api/v1/namespaces/{{}}/persistentvolumeclaims/{name}"
     status, claim = server.call("GET", path, expected=(404,))
-    if status != 404 and bytes_of(_size_of(claim)) < bytes_of(size):
+    if status != 404 and parse_quantity(_requested_storage(claim)) < parse_quantity(size):
         change = {"spec": {"resources": {"requests": {"storage": size}}}}
         # Not every storage class supports volume expansion.
         status, answer = server.call("PATCH", path, change, expected=(403, 422))
-        say(
+        print_message(
             f"{name} is being expanded to {size}"
             if status == 200
-            else f"{name} stays at {_size_of(claim)}: {answer['message']}"
+            else f"{name} stays at {_requested_storage(claim)}: {answer['message']}"
         )
 
 
-def _make_way_for_size(server: ApiServer, name: str, size: str) -> None:
+def _delete_statefulset_if_resized(server: KubernetesClient, name: str, size: str) -> None:
     """Delete the StatefulSet if its volume size differs from `size`, because Kubernetes refuses to change that field.
 
     The pods keep running. Helm then recreates the StatefulSet, which adopts the pods.
     """
     path = f"/apis/apps/v1/namespaces/{{}}/statefulsets/{name}"
     status, found = server.call("GET", path, expected=(404,))
-    if status != 404 and bytes_of(_size_of(found["spec"]["volumeClaimTemplates"][0])) != bytes_of(size):
+    if status != 404 and parse_quantity(_requested_storage(found["spec"]["volumeClaimTemplates"][0])) != parse_quantity(
+        size
+    ):
         server.call("DELETE", path, {"propagationPolicy": "Orphan"}, expected=(404,))
         while server.call("GET", path, expected=(404,))[0] != 404:
             time.sleep(0.5)
 
 
-def _size_of(claim: Any) -> str:
+def _requested_storage(claim: Any) -> str:
     return str(claim["spec"]["resources"]["requests"]["storage"])

@@ -6,22 +6,22 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import Renamed
+from api.cli.grammar import RenamedOption
 from api.cli.local.host_options import (
     apis_option,
     apply_option,
-    discard_option,
+    build_host_spec,
+    discard_newer_option,
     disk_option,
-    host_spec,
-    public_options,
+    public_access_options,
     root_key_option,
-    warn_of_minio_variables,
+    warn_about_minio_variables,
 )
 from api.cli.options import directory_argument
-from api.cli.output import say
-from api.client.endpoint import directory_of
+from api.cli.output import print_message
+from api.client.endpoint import cluster_directory
 from api.host.joining.autojoin import run_listed_host
-from api.host.joining.join import complete_join, start_supervisor, write_host
+from api.host.joining.join import complete_join, fetch_and_write_host_files, start_supervisor
 from api.host.joining.protocol import decode_token
 from api.host.joining.shared_secret import read_secret
 from api.host.owner import start_as_owner
@@ -31,11 +31,11 @@ from cluster.installed import restarting_if_replaced
 from cluster.linux import require_linux
 from cluster.local.listed_hosts import read_hosts
 from cluster.local.owner import act_as_owner
-from cluster.local.sudo import readable
+from cluster.local.sudo import readable_input_path
 from cluster.local.takeover import refuse_minio_data
 
 _STDIN = "-"
-_LISTENS = ("listen", "admin_listen")  # a container may set these options to empty strings, which mean "not set"
+_LISTEN_OPTIONS = ("listen", "admin_listen")  # a container may set these options to empty strings, which mean "not set"
 
 
 @click.command()
@@ -43,16 +43,19 @@ _LISTENS = ("listen", "admin_listen")  # a container may set these options to em
 @directory_argument()
 @click.option(
     "--address",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--listen",
     help="Address at which other hosts reach this host (default: the address from which it connects to them).",
 )
 @disk_option
 @click.option(
-    "--zone", cls=Renamed, old_name="--name", help="Failure zone of this host's disks (default: the host's address)."
+    "--zone",
+    cls=RenamedOption,
+    old_name="--name",
+    help="Failure zone of this host's disks (default: the host's address).",
 )
 @apis_option
-@discard_option
+@discard_newer_option
 def join(
     token: str,
     directory: str | None,
@@ -72,11 +75,11 @@ def join(
     """
     require_linux()
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    folder = directory_of(directory).resolve()
+    folder = cluster_directory(directory).resolve()
     start_as_owner(HostSpec(folders=(folder,), disks=disks))
     refuse_minio_data([folder, *disks])
-    write_host(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
-    say("starting the processes of this host")
+    fetch_and_write_host_files(known, folder, address, zone, disks, apis=apis, discard_newer=discard_newer)
+    print_message("starting the processes of this host")
     start_supervisor(folder)
     if not complete_join(known, folder, apis):
         sys.exit(CommandExit.INCOMPLETE)
@@ -112,11 +115,11 @@ def join(
 @apply_option
 @disk_option
 @root_key_option
-@public_options
+@public_access_options
 @click.option(
     "--s3-listen",
     "listen",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--listen",
     metavar="ADDRESS",
     help="Address of the object port (default 127.0.0.1).",
@@ -138,9 +141,12 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
         from api.operator.declarations.file.reading import read_declaration  # slow to import
 
         read_declaration(options["apply_file"])
-    spec = host_spec(directory_of(directory), options | {name: options[name] or None for name in _LISTENS})
+    spec = build_host_spec(
+        cluster_directory(directory), options | {name: options[name] or None for name in _LISTEN_OPTIONS}
+    )
     act_as_owner(spec.folder, starts=True)
-    secret_file, settings = readable(secret_file), readable(settings)  # must happen before root privileges are dropped
+    # Must happen before root privileges are dropped.
+    secret_file, settings = readable_input_path(secret_file), readable_input_path(settings)
     spec = start_as_owner(spec, serves=True)
-    warn_of_minio_variables()
+    warn_about_minio_variables()
     sys.exit(run_listed_host(spec, hosts, secret_file, settings))

@@ -2,11 +2,11 @@
 
 import click
 
-from api.cli.local.status import needed_hosts
-from api.cli.options import NamedCluster, uses_operator_port
-from api.cli.output import print_json, table
+from api.cli.local.status import do_not_stop_lines
+from api.cli.options import SelectedCluster, uses_operator_port
+from api.cli.output import format_table, print_json
 from api.client.http import decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.operator.schema import HostFacts, StatusFacts
 from api.operator.status.hosts import describe_down
 from cluster.errors import Refused
@@ -15,7 +15,7 @@ from cluster.text import human_bytes
 
 @click.command()
 @uses_operator_port
-def show(cluster: NamedCluster, as_json: bool) -> None:
+def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the hosts with their state, disks and members."""
     facts = decode(cluster.operator().call("GET", "/status"), StatusFacts)
     if not facts.hosts:
@@ -23,14 +23,14 @@ def show(cluster: NamedCluster, as_json: bool) -> None:
     if as_json:
         print_json(facts.hosts)
         return
-    rows = [("host", "state", "capacity", "free", "disks", "members"), *map(_cells, facts.hosts)]
-    click.echo(table(rows))
+    rows = [("host", "state", "capacity", "free", "disks", "members"), *map(_host_row, facts.hosts)]
+    click.echo(format_table(rows))
     for line in (describe_down(host) for host in facts.hosts if host.state == "down"):
-        click.echo(shown(line))
-    for line in needed_hosts(facts):
+        click.echo(escape_for_terminal(line))
+    for line in do_not_stop_lines(facts):
         click.echo(line)
 
 
-def _cells(host: HostFacts) -> tuple[str, ...]:
+def _host_row(host: HostFacts) -> tuple[str, ...]:
     space = [human_bytes(count) if host.total_bytes else "-" for count in (host.total_bytes, host.free_bytes)]
     return host.name or "localhost", host.state, *space, ",".join(host.disks) or "-", ",".join(host.members) or "-"

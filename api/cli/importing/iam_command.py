@@ -8,14 +8,14 @@ import click
 
 from api.cli.options import dir_option, json_option
 from api.cli.output import print_json
-from api.client.endpoint import find
-from api.client.ports import find_operator
-from api.client.progress import shown
-from api.migration.minio.users.creation import Creation
-from api.migration.minio.users.export import Export, read_export
-from api.migration.minio.users.in_force import stated_ldap
+from api.client.endpoint import find_access
+from api.client.ports import find_operator_access
+from api.client.progress import escape_for_terminal
+from api.migration.minio.users.creation import UserImporter
+from api.migration.minio.users.export import IamExport, read_iam_export
+from api.migration.minio.users.in_force import is_ldap_enabled_in_variables
 from api.migration.minio.users.plan import UserPlan
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.exit_codes import CommandExit
 
 
@@ -38,9 +38,16 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
     """
     if endpoint is None and operator_endpoint is not None:
         raise click.UsageError("--operator-endpoint needs --endpoint")
-    export = read_export(Path(file))
-    plan = UserPlan(export, _root_user(export), datetime.now(UTC), uses_ldap=stated_ldap(Variables(os.environ)))
-    result = Creation(plan, find(directory, endpoint), find_operator(directory, operator_endpoint or endpoint))
+    export = read_iam_export(Path(file))
+    plan = UserPlan(
+        export,
+        _find_minio_root_user(export),
+        datetime.now(UTC),
+        uses_ldap=is_ldap_enabled_in_variables(MinioVariables(os.environ)),
+    )
+    result = UserImporter(
+        plan, find_access(directory, endpoint), find_operator_access(directory, operator_endpoint or endpoint)
+    )
     result.run()
     left_out = plan.notes | plan.losses
     if as_json:
@@ -48,14 +55,17 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
     else:
         click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in result.created.items()))
         if result.existing:
-            click.echo(f"unchanged, because they already exist: {shown(', '.join(result.existing))}")
+            click.echo(f"unchanged, because they already exist: {escape_for_terminal(', '.join(result.existing))}")
         for name, reason in left_out.items():
-            click.echo(f"{'left out' if name in plan.losses else 'note'}: {shown(name)}: {shown(reason)}")
+            click.echo(
+                f"{'left out' if name in plan.losses else 'note'}: {escape_for_terminal(name)}: "
+                f"{escape_for_terminal(reason)}"
+            )
     if plan.losses:
         raise SystemExit(CommandExit.INCOMPLETE)
 
 
-def _root_user(export: Export) -> str:
+def _find_minio_root_user(export: IamExport) -> str:
     """Return the name of MinIO's root user, or the empty string if it is unknown.
 
     Without MINIO_ROOT_USER, SOURCE_ACCESS_KEY_ID (the key for `import s3`) is assumed to be root if it owns keys in the
@@ -63,4 +73,4 @@ def _root_user(export: Export) -> str:
     """
     source = os.environ.get("SOURCE_ACCESS_KEY_ID", "")
     is_root = source not in export.users and any(key.parent == source for key in export.keys.values())
-    return Variables(os.environ).secret("ROOT_USER") or (source if is_root else "")
+    return MinioVariables(os.environ).get_secret("ROOT_USER") or (source if is_root else "")

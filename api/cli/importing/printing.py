@@ -7,16 +7,16 @@ from dataclasses import replace
 
 import click
 
-from api.cli.output import print_json, say
+from api.cli.output import print_json, print_message
 from api.client.endpoint import Access
-from api.client.progress import shown
-from api.migration.importing.report import Names, Report
+from api.client.progress import escape_for_terminal
+from api.migration.importing.report import Report, ReportedItems
 from api.migration.importing.run import BucketPlan, Options, Plan, plan_import, run_import
 from api.migration.importing.source import SourceStore
 from cluster.exit_codes import CommandExit
-from cluster.text import counted, human_bytes
+from cluster.text import human_bytes, plural_with_commas
 
-_DIFFERENCES = "check these before you switch the applications:"
+_DIFFERENCES_TITLE = "check these before you switch the applications:"
 
 
 def import_and_print(
@@ -29,12 +29,12 @@ def import_and_print(
         if not planned.is_possible:
             raise SystemExit(CommandExit.INCOMPLETE)
         return
-    with printed_progress(options) as printing:
+    with with_progress_output(options) as printing:
         report = run_import(source, access, buckets, printing)
-    end_with(report, as_json=as_json)
+    finish_with_report(report, as_json=as_json)
 
 
-def end_with(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
+def finish_with_report(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
     """Print the import report. Exit with INCOMPLETE if an object was not copied, or if the source's listing may be
     incomplete."""
     print_report(report, as_json=as_json, more=more)
@@ -43,19 +43,19 @@ def end_with(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) 
 
 
 @contextlib.contextmanager
-def printed_progress(options: Options) -> Iterator[Options]:
+def with_progress_output(options: Options) -> Iterator[Options]:
     """Yield a copy of `options` that prints progress to standard error: every second on a terminal, otherwise one line
     per minute."""
     if sys.stderr is None or not sys.stderr.isatty():
-        yield replace(options, progress=say)
+        yield replace(options, progress=print_message)
         return
     try:
-        yield replace(options, progress=_replace_line, progress_s=1.0)
+        yield replace(options, progress=_overwrite_terminal_line, progress_s=1.0)
     finally:
-        _replace_line("")
+        _overwrite_terminal_line("")
 
 
-def _replace_line(text: str) -> None:
+def _overwrite_terminal_line(text: str) -> None:
     sys.stderr.write(f"\r\x1b[K{text}")
     sys.stderr.flush()
 
@@ -64,31 +64,34 @@ def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] 
     """Print what an import would copy, and what it would leave out. `more` has additional fields for JSON."""
     if as_json:
         lack = {"lack_of_space": plan.lack_of_space} if plan.lack_of_space else {}
-        print_json({"buckets": [_document_of(each) for each in plan.buckets], **lack, **more})
+        print_json({"buckets": [_bucket_plan_json(each) for each in plan.buckets], **lack, **more})
         return
-    damaged = Names()
+    damaged = ReportedItems()
     for each in plan.buckets:
         damaged.extend(each.damaged)
         if each.error:
-            click.echo(f"{shown(each.name)}: cannot be copied: {shown(each.error)}")
+            click.echo(f"{escape_for_terminal(each.name)}: cannot be copied: {escape_for_terminal(each.error)}")
             continue
         there = f"; {each.equal:,} are already identical" if each.equal else ""
         there += f"; {each.altered:,} are copied with differences" if each.altered else ""
         there += (
-            f"; {counted(each.conflicts, 'key has', 'keys have')} a different object in this cluster"
+            f"; {plural_with_commas(each.conflicts, 'key has', 'keys have')} a different object in this cluster"
             if each.conflicts
             else ""
         )
-        click.echo(f"{shown(each.name)}: {counted(each.objects, 'object')} to copy, {human_bytes(each.bytes)}{there}")
+        click.echo(
+            f"{escape_for_terminal(each.name)}: {plural_with_commas(each.objects, 'object')} to copy, "
+            f"{human_bytes(each.bytes)}{there}"
+        )
     left_out = [text for each in plan.buckets for text in each.not_supported]
     print_list("not supported by this cluster, or not readable at the source:", left_out)
-    print_list(_DIFFERENCES, [*{text: None for each in plan.buckets for text in each.differences}])
+    print_list(_DIFFERENCES_TITLE, [*{text: None for each in plan.buckets for text in each.differences}])
     print_names("cannot be read at the source:", damaged)
     if plan.lack_of_space:
         click.echo(plan.lack_of_space)
 
 
-def _document_of(plan: BucketPlan) -> dict[str, object]:
+def _bucket_plan_json(plan: BucketPlan) -> dict[str, object]:
     names = (
         "name",
         "objects",
@@ -130,34 +133,35 @@ def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, ob
         return
     deleted = f", {report.deleted:,} deleted" if report.deleted else ""
     retagged = f", {report.retagged:,} of them had their tags or locks updated" if report.retagged else ""
-    copied = f"{counted(report.copied, 'object')} copied ({human_bytes(report.copied_bytes)})"
+    copied = f"{plural_with_commas(report.copied, 'object')} copied ({human_bytes(report.copied_bytes)})"
     click.echo(f"{copied}, {report.equal:,} already identical{retagged}{deleted}")
     count = report.count
-    others = f", and {counted(count.surplus, 'other')}" if count.surplus else ""
+    others = f", and {plural_with_commas(count.surplus, 'other')}" if count.surplus else ""
     click.echo(
-        f"this cluster has {count.present:,} of the {counted(count.source, 'object')} that the source lists{others}"
+        f"this cluster has {count.present:,} of the {plural_with_commas(count.source, 'object')} that the source "
+        f"lists{others}"
     )
     if report.is_partial:
         click.echo("the copy may be incomplete, because the source does not list everything")
     if report.read_twice:
-        some_copies = counted(report.read_twice, "copy was", "copies were")
+        some_copies = plural_with_commas(report.read_twice, "copy was", "copies were")
         click.echo(
             f"{some_copies} verified only by reading the source twice, because their ETags cannot be computed; "
             "this does not detect corruption on the source's disks"
         )
     if report.uncompared:
-        some_copies = counted(report.uncompared, "earlier copy", "earlier copies")
+        some_copies = plural_with_commas(report.uncompared, "earlier copy", "earlier copies")
         click.echo(f"the tags of {some_copies} were not compared; use --tags to compare them")
     if report.outdated:
-        copies = counted(report.outdated, "copy is of an object", "copies are of objects")
+        copies = plural_with_commas(report.outdated, "copy is of an object", "copies are of objects")
         click.echo(f"{copies} that the source has since deleted; --follow deletes these copies too")
     print_list("not copied:", report.not_copied)
-    print_list(_DIFFERENCES, report.differences)
+    print_list(_DIFFERENCES_TITLE, report.differences)
     print_names("failed:", report.failed)
     print_names("not replaced:", report.conflicts)
 
 
-def print_names(title: str, names: Names) -> None:
+def print_names(title: str, names: ReportedItems) -> None:
     """Print the title and each name with its reason. Print nothing if `names` is empty."""
     more = names.count - len(names.first)
     lines = [f"{name}: {reason}" for name, reason in names.first.items()]
@@ -169,4 +173,4 @@ def print_list(title: str, lines: list[str]) -> None:
     if lines:
         click.echo(title)
     for line in lines:
-        click.echo(f"  {shown(line)}")
+        click.echo(f"  {escape_for_terminal(line)}")

@@ -5,13 +5,13 @@ import os
 
 import click
 
-from api.cli.importing.printing import end_with, import_and_print, printed_progress
-from api.cli.options import BUCKET, plan_option, reaches_cluster
-from api.cli.output import say
-from api.client.endpoint import Access, find, require_endpoint
+from api.cli.importing.printing import finish_with_report, import_and_print, with_progress_output
+from api.cli.options import BUCKET, cluster_connection_options, plan_option
+from api.cli.output import print_message
+from api.client.endpoint import Access, find_access, require_endpoint
 from api.migration.importing.follow import follow_source
 from api.migration.importing.report import Report
-from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, opened_import
+from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, open_import
 from api.migration.importing.source import BucketEndpoint, SourceClient, SourceStore
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused
@@ -53,7 +53,7 @@ jobs_option = click.option(
         "Replaces SOURCE_ACCESS_KEY_ID, SOURCE_SECRET_ACCESS_KEY and SOURCE_SESSION_TOKEN."
     ),
 )
-@reaches_cluster
+@cluster_connection_options
 def s3(
     url: str,
     buckets: tuple[str, ...],
@@ -71,42 +71,42 @@ def s3(
 
     To resume, run the same command again. Objects that are already identical are skipped.
     """
-    origin = source_access(url, keys_file)
-    access = find(directory, endpoint)
+    origin = other_store_access(url, keys_file)
+    access = find_access(directory, endpoint)
     if origin.endpoint == access.endpoint:
         raise Refused("SameStore", f"{url} is this cluster itself")
     region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
-    places: dict[str, BucketEndpoint] = {}
-    source = SourceStore(origin.endpoint, lambda: SourceClient(origin, region, places))
+    bucket_endpoints: dict[str, BucketEndpoint] = {}
+    source = SourceStore(origin.endpoint, lambda: SourceClient(origin, region, bucket_endpoints))
     options = Options(jobs=jobs, follows=follow, tags=tags, opaque_etags=opaque_etags)
     if plan or not follow:
         import_and_print(source, access, buckets, options, plan=plan, as_json=as_json)
         return
     report = Report()
-    with printed_progress(options) as printing, opened_import(source, access, buckets, printing, report) as passes:
+    with with_progress_output(options) as printing, open_import(source, access, buckets, printing, report) as passes:
         with contextlib.suppress(KeyboardInterrupt):
-            follow_source(passes, source, buckets, say)
-        if not passes.finished:
+            follow_source(passes, source, buckets, print_message)
+        if not passes.completed_passes:
             report.add_failed(origin.endpoint, "the import was stopped before the end of its first pass")
-    end_with(report, as_json=as_json)
+    finish_with_report(report, as_json=as_json)
 
 
-def source_access(url: str, keys_file: str | None, side: str = "SOURCE") -> Access:
+def other_store_access(url: str, keys_file: str | None, variable_prefix: str = "SOURCE") -> Access:
     """Return the endpoint and credentials of another store. The credentials come from `keys_file`, or from the
-    environment variables with the prefix `side`.
+    environment variables with the prefix `variable_prefix`.
 
     Raises Refused if the URL is invalid (BadEndpoint) or the credentials are missing or malformed (NoKeys).
     """
     endpoint = require_endpoint(url)
     if keys_file is None:
-        names = (f"{side}_ACCESS_KEY_ID", f"{side}_SECRET_ACCESS_KEY")
+        names = (f"{variable_prefix}_ACCESS_KEY_ID", f"{variable_prefix}_SECRET_ACCESS_KEY")
         values = [os.environ.get(name, "") for name in names]
-        values += os.environ.get(f"{side}_SESSION_TOKEN", "").split()
+        values += os.environ.get(f"{variable_prefix}_SESSION_TOKEN", "").split()
         where = " and ".join(names)
     else:
         values = read_text(keys_file, _KEYS_BYTES_MAX).split()
         where = f"the first two lines of {keys_file}"
     if len(values) not in (2, 3) or not all(value.isascii() and value.isprintable() and value for value in values):
         raise Refused("NoKeys", f"the access key and the secret key of {endpoint} must be in {where}")
-    ca_file = os.environ.get(f"{side}_CA_BUNDLE") or None
+    ca_file = os.environ.get(f"{variable_prefix}_CA_BUNDLE") or None
     return Access(endpoint, values[0], values[1], ca_file, session_token="".join(values[2:]))

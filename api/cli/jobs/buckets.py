@@ -4,30 +4,30 @@ import shlex
 
 import click
 
-from api.cli.bucket_snapshots.points import resolve
+from api.cli.bucket_snapshots.points import resolve_snapshot_or_time
 from api.cli.jobs.following import (
     describe_counts,
     describe_step,
-    finish,
+    fetch_plan_pages,
     no_wait_option,
-    plan_pages,
     print_plan,
-    start,
-    warn_of_plain,
+    report_job_outcome,
+    start_job,
+    warn_about_weak_encryption,
 )
 from api.cli.options import (
     BUCKET,
     PREFIX,
     TEXT,
-    NamedCluster,
+    SelectedCluster,
     plan_option,
     uses_object_port,
     yes_option,
 )
-from api.cli.output import confirm, print_json, say
+from api.cli.output import confirm, print_json, print_message
 from api.cli.shell.names import complete_bucket
 from api.client.http import Client
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.jobs_schema import CloneOrder, PlannedStep, RestoreOrder
 from cluster.text import plural
 from metaraft.protocol.jobs import Counts
@@ -61,7 +61,7 @@ def restore(
     plan: bool,
     yes: bool,
     no_wait: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Restore a bucket's objects to a snapshot or to an earlier time.
@@ -70,25 +70,25 @@ def restore(
     how to undo the restore. No object data is copied.
     """
     with cluster.client() as client:
-        order = RestoreOrder(resolve(client, name, point), prefix, keep_new)
+        order = RestoreOrder(resolve_snapshot_or_time(client, name, point), prefix, keep_new)
         if plan:
             print_plan(client, name, order, as_json=as_json)
             return
-        if not yes and not _confirmed(client, name, order, as_json=as_json):
+        if not yes and not _confirm_restore(client, name, order, as_json=as_json):
             return
-        job = start(client, name, order)
+        job = start_job(client, name, order)
         undo = ["trilith", "bucket", "restore", name, "--to", job.undo or "", *(("--prefix", prefix) if prefix else ())]
-        (say if as_json else click.echo)(f"to undo this restore: {shown(shlex.join(undo))}")
-        finish(client, job, waits=not no_wait, as_json=as_json)
+        (print_message if as_json else click.echo)(f"to undo this restore: {escape_for_terminal(shlex.join(undo))}")
+        report_job_outcome(client, job, waits=not no_wait, as_json=as_json)
 
 
-def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: bool) -> bool:
+def _confirm_restore(client: Client, bucket: str, order: RestoreOrder, *, as_json: bool) -> bool:
     """Print the restore plan and ask for confirmation. Return False if there is nothing to restore.
 
     Raises Refused (NotConfirmed) if the user declines.
     """
     counts, first = Counts(), list[PlannedStep]()
-    for page in plan_pages(client, bucket, order):
+    for page in fetch_plan_pages(client, bucket, order):
         counts += page.counts
         first += page.steps[: _STEPS_SHOWN_MAX - len(first)]
     client.close()
@@ -99,13 +99,17 @@ def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: boo
             click.echo(f"nothing to restore: {describe_counts(counts)}")
         return False
     for step in first:
-        say(describe_step(step))
+        print_message(describe_step(step))
     if more := counts.keys - counts.unchanged - len(first):
-        say(f"and {more:,} more, which --plan lists")
-    say(f"Restore {shown(f'{bucket}/{order.prefix} to {order.to}')}: {describe_counts(counts)}.")
+        print_message(f"and {more:,} more, which --plan lists")
+    print_message(
+        f"Restore {escape_for_terminal(f'{bucket}/{order.prefix} to {order.to}')}: {describe_counts(counts)}."
+    )
     if counts.deleted:
-        say(f"This deletes {plural(counts.deleted, 'key')} that did not exist then; --keep-new prevents that.")
-    warn_of_plain(bucket, counts)
+        print_message(
+            f"This deletes {plural(counts.deleted, 'key')} that did not exist then; --keep-new prevents that."
+        )
+    warn_about_weak_encryption(bucket, counts)
     confirm()
     return True
 
@@ -124,12 +128,12 @@ def _confirmed(client: Client, bucket: str, order: RestoreOrder, *, as_json: boo
 @no_wait_option
 @uses_object_port
 def clone(
-    name: str, new: str, point: str | None, prefix: str, no_wait: bool, cluster: NamedCluster, as_json: bool
+    name: str, new: str, point: str | None, prefix: str, no_wait: bool, cluster: SelectedCluster, as_json: bool
 ) -> None:
     """Create the bucket NEW with the objects of bucket NAME, without copying their data.
 
     You own the new bucket, which is private and writable. Later changes to either bucket do not affect the other.
     """
     with cluster.client() as client:
-        order = CloneOrder(new, None if point is None else resolve(client, name, point), prefix)
-        finish(client, start(client, name, order), waits=not no_wait, as_json=as_json)
+        order = CloneOrder(new, None if point is None else resolve_snapshot_or_time(client, name, point), prefix)
+        report_job_outcome(client, start_job(client, name, order), waits=not no_wait, as_json=as_json)

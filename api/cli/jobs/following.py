@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.output import meter, print_json, say
+from api.cli.output import print_json, print_message, progress_meter
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.jobs_schema import JobEntry, JobOrder, PlannedStep, PlanPage, RenameOrder
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import CommandExit
@@ -20,7 +20,7 @@ from metaraft.protocol.jobs import Counts
 
 POLL_S = 0.2
 
-SILENCE_S_MAX = 120.0
+UNRESPONSIVE_S_MAX = 120.0
 """How long a command keeps polling a job while the cluster does not respond. This is far longer than a restart
 takes."""
 
@@ -32,7 +32,7 @@ def job_path(bucket: str, job_id: int) -> str:
     return f"{bucket_path(bucket)}/jobs/{job_id}"
 
 
-def plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPage]:
+def fetch_plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPage]:
     """Yield the pages of a job's plan: the steps that the job would perform if it started now."""
     query: dict[str, str] = {}
     while True:
@@ -47,7 +47,7 @@ def plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPag
 def print_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -> None:
     """Print each step that a job would perform, and the totals."""
     counts, steps = Counts(), list[PlannedStep]()
-    for page in plan_pages(client, bucket, order):
+    for page in fetch_plan_pages(client, bucket, order):
         counts += page.counts
         if as_json:
             steps += page.steps
@@ -57,29 +57,33 @@ def print_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -
         print_json({"counts": counts, "steps": steps})
     else:
         click.echo(f"nothing was changed; the plan is: {describe_counts(counts)}")
-        warn_of_plain(bucket, counts)
+        warn_about_weak_encryption(bucket, counts)
         if counts.skipped and isinstance(order, RenameOrder):
-            say(f"warning: the rename would move nothing, because {plural(counts.skipped, 'key')} cannot be moved")
+            print_message(
+                f"warning: the rename would move nothing, because {plural(counts.skipped, 'key')} cannot be moved"
+            )
 
 
-def warn_of_plain(bucket: str, counts: Counts) -> None:
+def warn_about_weak_encryption(bucket: str, counts: Counts) -> None:
     """Print a warning if a job leaves objects unencrypted in an encrypting bucket, or with weaker encryption than
     expected."""
     if counts.weaker:
         keep = plural(counts.weaker, "object keeps", "objects keep")
         remedy = "to change an object's key, copy the object onto itself with `trilith cp --key NAME`"
-        say(f"warning: {keep} weaker encryption than the bucket's default or the replaced object; {remedy}")
+        print_message(f"warning: {keep} weaker encryption than the bucket's default or the replaced object; {remedy}")
     if counts.plain:
         remedy = (
-            f"to encrypt them, run `trilith bucket set {shown(bucket)} --encrypt --existing`, "
+            f"to encrypt them, run `trilith bucket set {escape_for_terminal(bucket)} --encrypt --existing`, "
             "with the bucket's --key if it has one"
         )
-        say(f"warning: {plural(counts.plain, 'object comes', 'objects come')} back unencrypted; {remedy}")
+        print_message(f"warning: {plural(counts.plain, 'object comes', 'objects come')} back unencrypted; {remedy}")
 
 
 def describe_step(step: PlannedStep) -> str:
     """Format one step of a job's plan as a line: action, key, and any error."""
-    return f"{step.action:<8}{shown(step.key)}" + (f": {step.code}: {shown(step.message)}" if step.code else "")
+    return f"{step.action:<8}{escape_for_terminal(step.key)}" + (
+        f": {step.code}: {escape_for_terminal(step.message)}" if step.code else ""
+    )
 
 
 def describe_counts(counts: Counts) -> str:
@@ -96,36 +100,36 @@ def describe_counts(counts: Counts) -> str:
     return ", ".join(parts) or "no objects"
 
 
-def start(client: Client, bucket: str, order: JobOrder) -> JobEntry:
+def start_job(client: Client, bucket: str, order: JobOrder) -> JobEntry:
     """Start a job on the cluster, and return its initial state."""
     return decode(client.send_json("POST", f"{bucket_path(bucket)}/jobs", order), JobEntry)
 
 
-def follow(client: Client, job: JobEntry) -> JobEntry:
+def wait_for_job(client: Client, job: JobEntry) -> JobEntry:
     """Poll a job until it finishes, and return its final state. The job keeps running if this command is
     interrupted."""
     answered, error, counted = time.monotonic(), None, 0
     try:
-        with meter(in_bytes=False) as progress:
+        with progress_meter(in_bytes=False) as progress:
             progress.start(job.kind, None)
             while job.state == "running":
                 time.sleep(POLL_S)
                 try:
                     job, answered = decode(client.call("GET", job_path(job.bucket, job.id)), JobEntry), time.monotonic()
                 except (Unavailable, OutcomeUnknown):
-                    if time.monotonic() > answered + SILENCE_S_MAX:
+                    if time.monotonic() > answered + UNRESPONSIVE_S_MAX:
                         raise
                 progress.add(job.counts.keys - counted)
                 if job.state == "running" and job.error not in (None, error):
-                    say(f"the job is waiting: {shown(job.error or '')}")
+                    print_message(f"the job is waiting: {escape_for_terminal(job.error or '')}")
                 error, counted = job.error, job.counts.keys
     finally:
         if job.state == "running":
-            say(_goes_on(job))
+            print_message(_still_running_hint(job))
     return job
 
 
-def _goes_on(job: JobEntry) -> str:
+def _still_running_hint(job: JobEntry) -> str:
     names = f"{shlex.quote(job.bucket)} {job.id}"
     return f"the job is still running; `trilith job wait {names}` follows it, and `trilith job cancel {names}` stops it"
 
@@ -141,7 +145,7 @@ def describe_job(job: JobEntry) -> str:
     else:
         progress = describe_counts(job.counts)
     target = "" if job.kind == "restore" else f" to {job.target}"
-    return shown(f"{job.kind} of {job.source}{target}: {job.state}, {progress}")
+    return escape_for_terminal(f"{job.kind} of {job.source}{target}: {job.state}, {progress}")
 
 
 def print_job(job: JobEntry, *, as_json: bool) -> None:
@@ -150,24 +154,24 @@ def print_job(job: JobEntry, *, as_json: bool) -> None:
         print_json(job)
         return
     click.echo(describe_job(job))
-    warn_of_plain(job.bucket, job.counts)
+    warn_about_weak_encryption(job.bucket, job.counts)
     if job.error is not None:
-        say(f"trilith: {shown(job.error)}")
+        print_message(f"trilith: {escape_for_terminal(job.error)}")
     if job.reasons:
         reasons = ", ".join(f"{count:,} {code}" for code, count in job.reasons.items())
-        say(f"trilith: {plural(job.counts.skipped, 'key')} skipped ({shown(reasons)}):")
+        print_message(f"trilith: {plural(job.counts.skipped, 'key')} skipped ({escape_for_terminal(reasons)}):")
         for skip in job.skipped:
-            say(f"  {shown(skip.key)}: {skip.code}: {shown(skip.message)}")
+            print_message(f"  {escape_for_terminal(skip.key)}: {skip.code}: {escape_for_terminal(skip.message)}")
         if job.counts.skipped > len(job.skipped):
-            say(f"  and {job.counts.skipped - len(job.skipped):,} more")
+            print_message(f"  and {job.counts.skipped - len(job.skipped):,} more")
 
 
-def finish(client: Client, job: JobEntry, *, waits: bool, as_json: bool) -> None:
+def report_job_outcome(client: Client, job: JobEntry, *, waits: bool, as_json: bool) -> None:
     """Wait for a job if `waits` is set, and print its state. Exit with INCOMPLETE if the job failed, was cancelled or
     skipped a key."""
-    job = follow(client, job) if waits else job
+    job = wait_for_job(client, job) if waits else job
     print_job(job, as_json=as_json)
     if job.state == "running":
-        say(_goes_on(job))
+        print_message(_still_running_hint(job))
     elif job.state != "done" or job.counts.skipped:
         sys.exit(CommandExit.INCOMPLETE)

@@ -4,15 +4,15 @@ from typing import Any
 
 import click
 
-from api.cli.jobs.following import finish, no_wait_option, print_plan, start
-from api.cli.kept_encryption import KeptEncryption
-from api.cli.options import NamedCluster, plan_option, uses_object_port, warn
-from api.cli.output import print_json, say
+from api.cli.jobs.following import no_wait_option, print_plan, report_job_outcome, start_job
+from api.cli.kept_encryption import EncryptionPreserver
+from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
+from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_name
 from api.client import names, objects
 from api.client.http import Client
-from api.client.progress import shown
-from api.client.value_warnings import target_warning
+from api.client.progress import escape_for_terminal
+from api.client.value_warnings import leading_slash_warning
 from api.protocols.rest.jobs_schema import RenameOrder
 from cluster.errors import Refused, suppress_refused
 
@@ -32,7 +32,7 @@ def mv(
     overwrite: bool,
     plan: bool,
     no_wait: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Rename an object or a folder, without copying its data.
@@ -44,28 +44,30 @@ def mv(
     A single object, or a folder of up to 250 objects, is moved atomically. A larger folder is moved by a job, and
     writes to both folders are refused until the job finishes.
     """
-    old, new = names.parse(source), names.parse(target)
-    warn(target_warning(new.key))
+    old, new = names.parse_name(source), names.parse_name(target)
+    warn(leading_slash_warning(new.key))
     if not recursive and (not old.key or old.key.endswith("/")):
         raise click.UsageError(f"{source!r} is a folder; add --recursive")
     with cluster.client() as client:
-        order = RenameOrder(names.as_folder(old.key), names.as_folder(new.key), new.bucket, overwrite)
+        order = RenameOrder(
+            names.with_trailing_slash(old.key), names.with_trailing_slash(new.key), new.bucket, overwrite
+        )
         try:
             if not recursive:
-                if old == (new := names.target_for(new, old.key)):
-                    raise click.UsageError(f"the source and the destination are both {shown(str(old))}")
-                (_plan_object if plan else _move_object)(client, old, new, overwrite=overwrite, as_json=as_json)
+                if old == (new := names.copy_destination(new, old.key)):
+                    raise click.UsageError(f"the source and the destination are both {escape_for_terminal(str(old))}")
+                (_print_move_plan if plan else _move_object)(client, old, new, overwrite=overwrite, as_json=as_json)
             elif plan:
                 print_plan(client, old.bucket, order, as_json=as_json)
             else:
-                finish(client, start(client, old.bucket, order), waits=not no_wait, as_json=as_json)
+                report_job_outcome(client, start_job(client, old.bucket, order), waits=not no_wait, as_json=as_json)
         except Refused as error:
             if error.code != "KeyExists":
                 raise
             raise Refused(error.code, f"{error.message}; --overwrite replaces it", detail=error.detail) from None
 
 
-def _plan_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
+def _print_move_plan(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
     """Print what the move of one object would do. Raises Refused (NoSuchKey, NoSuchBucket, KeyExists)."""
     objects.stat(client, old)
     replaces = False
@@ -73,11 +75,13 @@ def _plan_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
         replaces = bool(objects.stat(client, new))
     if replaces and not overwrite:
         raise Refused("KeyExists", f"{str(new)!r} exists")
-    say("note: for a single object, --plan checks only whether the source and the destination exist")
+    print_message("note: for a single object, --plan checks only whether the source and the destination exist")
     if as_json:
         print_json({"source": str(old), "target": str(new), "replaces": replaces})
     else:
-        click.echo(f"would move {shown(str(old))} {'over' if replaces else 'to'} {shown(str(new))}")
+        click.echo(
+            f"would move {escape_for_terminal(str(old))} {'over' if replaces else 'to'} {escape_for_terminal(str(new))}"
+        )
 
 
 def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite: bool, as_json: bool) -> None:
@@ -88,9 +92,12 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
         operations = [first | {"op": "rename", "source": {"key": old.key}}]
     else:
         source = {"bucket": old.bucket, "key": old.key}
-        kept = KeptEncryption(client, new.bucket)
-        facts = kept.facts(old)
-        first |= {"encryption": kept.of(old, facts), "storage_class": facts.get("storage_class")}
+        kept = EncryptionPreserver(client, new.bucket)
+        metadata = kept.fetch_metadata(old)
+        first |= {
+            "encryption": kept.encryption_to_request(old, metadata),
+            "storage_class": metadata.get("storage_class"),
+        }
         operations = [first | {"op": "copy", "source": source}, {"op": "delete", **source}]
     try:
         client.send_json("POST", "/_trilith/transactions", {"operations": operations}).body()
@@ -103,4 +110,4 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
     if as_json:
         print_json({"source": str(old), "target": str(new)})
     else:
-        click.echo(f"moved {shown(str(old))} to {shown(str(new))}")
+        click.echo(f"moved {escape_for_terminal(str(old))} to {escape_for_terminal(str(new))}")

@@ -7,30 +7,34 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import Renamed
+from api.cli.grammar import RenamedOption
 from api.cli.options import with_options
 from api.client.endpoint import require_endpoint
-from api.client.terminal import say
-from api.host.first_start import ROOT_VARIABLES, means_address
+from api.client.terminal import print_message
+from api.host.first_start import ROOT_VARIABLES, is_external_address
 from api.host.spec import APPLY_VARIABLE, HostSpec
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess
 from cluster.local.takeover import cluster_folder
 from cluster.ports import is_loopback
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
-def absolute_folders(_context: click.Context, _option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
+def make_folders_absolute(
+    _context: click.Context, _option: click.Parameter, folders: tuple[str, ...]
+) -> tuple[str, ...]:
     """Click callback that makes the folders of a repeatable option absolute, and removes duplicates."""
     return tuple(dict.fromkeys(map(os.path.abspath, folders)))
 
 
-def member_folders(context: click.Context, option: click.Parameter, folders: tuple[str, ...]) -> tuple[str, ...]:
+def resolve_member_folders(
+    context: click.Context, option: click.Parameter, folders: tuple[str, ...]
+) -> tuple[str, ...]:
     """Click callback for --member-dir. On a MinIO drive it selects Trilith's own subfolder, because MinIO would mistake
     a member's folder for a bucket."""
-    return absolute_folders(context, option, tuple(str(cluster_folder(Path(one))) for one in folders))
+    return make_folders_absolute(context, option, tuple(str(cluster_folder(Path(one))) for one in folders))
 
 
 disk_option = click.option(
@@ -38,7 +42,7 @@ disk_option = click.option(
     "disks",
     multiple=True,
     metavar="FOLDER",
-    callback=absolute_folders,
+    callback=make_folders_absolute,
     help="Empty folder for object data. Repeat the option for each drive (default: folders in DIRECTORY).",
 )
 
@@ -46,20 +50,20 @@ member_dir_option = click.option(
     "--member-dir",
     multiple=True,
     metavar="FOLDER",
-    callback=member_folders,
+    callback=resolve_member_folders,
     help="Folder for the metadata members. Repeat the option for each drive (default: DIRECTORY).",
 )
 
 root_key_option = click.option(
     "--root-key-file",
     envvar="TRILITH_ROOT_KEY_FILE",
-    type=_FILE,
+    type=_EXISTING_FILE,
     help=f"JSON file with root's access_key and secret_key (or {' and '.join(ROOT_VARIABLES)}; default: a random key).",
 )
 
 
-def public_options[F: Callable[..., Any]](function: F) -> F:
-    """Add the options --public-url, --tls-cert, --tls-key and --tls-name to a command. `take_public_access` parses
+def public_access_options[F: Callable[..., Any]](function: F) -> F:
+    """Add the options --public-url, --tls-cert, --tls-key and --tls-name to a command. `pop_public_access` parses
     them."""
     options = (
         click.option(
@@ -67,8 +71,10 @@ def public_options[F: Callable[..., Any]](function: F) -> F:
             metavar="URL",
             help="Serve clients on other machines over TLS at this URL, such as https://NAME:9000.",
         ),
-        click.option("--tls-cert", type=_FILE, help="TLS certificate for clients (default: the cluster issues one)."),
-        click.option("--tls-key", type=_FILE, help="Private key of --tls-cert."),
+        click.option(
+            "--tls-cert", type=_EXISTING_FILE, help="TLS certificate for clients (default: the cluster issues one)."
+        ),
+        click.option("--tls-key", type=_EXISTING_FILE, help="Private key of --tls-cert."),
         click.option(
             "--tls-name",
             multiple=True,
@@ -79,8 +85,8 @@ def public_options[F: Callable[..., Any]](function: F) -> F:
     return with_options(function, options)
 
 
-def take_public_access(given: dict[str, Any]) -> PublicAccess | None:
-    """Remove the values of `public_options` from `given`, and return them as a PublicAccess. Return None without
+def pop_public_access(given: dict[str, Any]) -> PublicAccess | None:
+    """Remove the values of `public_access_options` from `given`, and return them as a PublicAccess. Return None without
     --public-url.
 
     Raises UsageError if the options conflict, and Refused (BadEndpoint) for an invalid URL.
@@ -126,15 +132,15 @@ apis_option = click.option(
 )
 
 
-def shape_options[**P, R](
+def cluster_shape_options[**P, R](
     chunkds: str = "Number of disks to create in the cluster folder (default 3).", *, has_own_listen: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
-    """Return a decorator that adds an option for each field of `Shape` to a command that creates a cluster.
+    """Return a decorator that adds an option for each field of `ClusterOptions` to a command that creates a cluster.
 
     `chunkds` is the help text of --chunkds. Set `has_own_listen` if the command defines --listen itself; otherwise
     --listen is a hidden alias of --s3-listen.
     """
-    renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "old_name": "--listen"}
+    renamed: dict[str, Any] = {} if has_own_listen else {"cls": RenamedOption, "old_name": "--listen"}
     options = (
         click.option("--members", type=click.Choice(["1", "3", "5"]), help="Number of metadata members (default 3)."),
         click.option("--chunkds", type=click.IntRange(1, HOST_DISKS_MAX), help=chunkds),
@@ -167,30 +173,34 @@ def shape_options[**P, R](
     return lambda function: with_options(function, options)
 
 
-def host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True) -> HostSpec:
+def build_host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True) -> HostSpec:
     """Build the HostSpec from the values of the command's options. Raises UsageError if the options for a new cluster
     conflict."""
     # The legacy --listen of `init` can mean either --address or --s3-listen.
-    if (former := given.pop("legacy_listen", None)) is not None:
-        is_address = means_address(former) and not given["insecure_listen"] and given["transport"] != "unix"
-        given["address" if is_address else "listen"] = former
-    public, members = take_public_access(given), given.pop("members", None)
+    if (legacy_listen := given.pop("legacy_listen", None)) is not None:
+        is_address = (
+            is_external_address(legacy_listen) and not given["insecure_listen"] and given["transport"] != "unix"
+        )
+        given["address" if is_address else "listen"] = legacy_listen
+    public, members = pop_public_access(given), given.pop("members", None)
     spec = HostSpec(folders=(folder,), public=public, members=members and int(members), **given)
     if is_new and spec.disks and spec.chunkds not in (None, len(spec.disks)):
         raise click.UsageError("each --disk has one chunk daemon; leave out --chunkds")
-    if is_new and public and not (public.loopback or is_loopback(spec.listen or Shape.listen)):
+    if is_new and public and not (public.loopback or is_loopback(spec.listen or ClusterOptions.listen)):
         raise click.UsageError("--public-url opens the object port with TLS; leave out --s3-listen")
     if is_new and spec.address is not None and spec.transport == "unix":
         raise click.UsageError("other hosts cannot reach Unix sockets; leave out --transport")
     return spec
 
 
-def warn_of_minio_variables() -> None:
+def warn_about_minio_variables() -> None:
     if unused := sorted(name for name, value in os.environ.items() if value and name.startswith("MINIO_")):
-        say(f"these variables are not used: {', '.join(unused)}; only `trilith server` reads the variables of MinIO")
+        print_message(
+            f"these variables are not used: {', '.join(unused)}; only `trilith server` reads the variables of MinIO"
+        )
 
 
-discard_option = click.option(
+discard_newer_option = click.option(
     "--discard-newer",
     is_flag=True,
     help="After a recovery: continue even if this host's old files have changes that the recovered cluster lacks.",

@@ -2,8 +2,8 @@
 
 import click
 
-from api.cli.options import config_of, dir_option
-from api.cli.output import say
+from api.cli.options import dir_option, load_cluster_config
+from api.cli.output import print_message
 from api.cli.printer import Printer
 from api.host.admin.processes import require_own_node, start_process, stop_process
 from api.host.sharing import certify_node
@@ -24,12 +24,12 @@ from cluster.config import CHUNK_DAEMON, role_of
 )
 def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
     """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key."""
-    config = config_of(directory)
-    role = CHUNK_DAEMON if new else role_of(config.role(name))
+    config = load_cluster_config(directory)
+    role = CHUNK_DAEMON if new else role_of(config.node_named(name))
     folder = config.path(config.identity.tls)
     if not (folder / "ca.pem").exists():
         identity.make_ca(folder, config.cluster_id)
-        say(
+        print_message(
             f"created the cluster's CA in {folder}; if the cluster already has a CA on another host, "
             "create the certificates there instead"
         )
@@ -47,16 +47,16 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
         click.echo(f"a steward needs {config.identity.cluster_key} of this cluster too")
 
 
-_force = click.option("--force", is_flag=True, help="Stop the process even if that makes reads or writes fail.")
+_force_option = click.option("--force", is_flag=True, help="Stop the process even if that makes reads or writes fail.")
 
 
 @click.command()
 @click.argument("name")
-@_force
+@_force_option
 @dir_option("the cluster")
 def stop(name: str, force: bool, directory: str | None) -> None:
     """Stop the process NAME of this host, until `trilith process start` or the next `trilith up`."""
-    config = require_own_node(config_of(directory), name)
+    config = require_own_node(load_cluster_config(directory), name)
     stop_process(config, name, force=force)
     click.echo(f"{name} is stopped; `trilith process start {name}` starts it")
 
@@ -66,17 +66,17 @@ def stop(name: str, force: bool, directory: str | None) -> None:
 @dir_option("the cluster")
 def start(name: str, directory: str | None) -> None:
     """Start the process NAME of this host, after `trilith process stop` or a repair."""
-    start_process(require_own_node(config_of(directory), name), name, Printer())
+    start_process(require_own_node(load_cluster_config(directory), name), name, Printer())
     click.echo(f"{name} is running")
 
 
 @click.command()
 @click.argument("name")
-@_force
+@_force_option
 @dir_option("the cluster")
 def restart(name: str, force: bool, directory: str | None) -> None:
     """Restart the process NAME of this host with the currently installed version, and wait until it is ready."""
-    config = require_own_node(config_of(directory), name)
+    config = require_own_node(load_cluster_config(directory), name)
     stop_process(config, name, force=force)
     start_process(config, name, Printer())
     click.echo(f"{name} is running again")

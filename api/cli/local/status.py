@@ -11,13 +11,13 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.class_table import class_table
+from api.cli.class_table import format_class_table
 from api.cli.options import endpoint_option, json_option
 from api.cli.output import describe_space, print_json
-from api.client.endpoint import existing_directory, find
+from api.client.endpoint import existing_cluster_directory, find_access
 from api.client.http import Client, decode
-from api.client.ports import find_remote_operator
-from api.client.progress import shown
+from api.client.ports import find_remote_operator_access
+from api.client.progress import escape_for_terminal
 from api.operator.schema import (
     BacklogFacts,
     ChunkdFacts,
@@ -28,19 +28,19 @@ from api.operator.schema import (
     StatusFacts,
     WorkerFacts,
 )
-from cluster.config import FILE_NAME, Address, ChunkdConfig, Config, MemberConfig, address, load
+from cluster.config import FILE_NAME, Address, ChunkdConfig, Config, MemberConfig, load, parse_address
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.address import address_advice
 from cluster.local.hosts import local_nodes_only
-from cluster.local.role_logs import last_error
+from cluster.local.role_logs import last_logged_error
 from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
-from cluster.ports import is_taken
+from cluster.ports import is_address_in_use
 from cluster.process import read_pid
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.slices import SLICES
 
-WATCH_S = 2.0
+WATCH_INTERVAL_S = 2.0
 
 
 @click.command()
@@ -69,30 +69,32 @@ def status(
         if sys.stdout.isatty():
             click.clear()
         with contextlib.suppress(Unavailable):
-            _show(folder, endpoint, **form)
-        time.sleep(WATCH_S)
-    facts = _show(folder, endpoint, **form)
+            _fetch_and_print_status(folder, endpoint, **form)
+        time.sleep(WATCH_INTERVAL_S)
+    facts = _fetch_and_print_status(folder, endpoint, **form)
     # Scripts use the exit code to check that the data is intact, so other problems affect it only with --strict.
     if facts.get("under_replicated") or facts["state"] == "unavailable" or (strict and facts["state"] != "ok"):
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _show(folder: str | None, endpoint: str | None, *, as_json: bool, in_full: bool) -> dict[str, Any]:
+def _fetch_and_print_status(
+    folder: str | None, endpoint: str | None, *, as_json: bool, in_full: bool
+) -> dict[str, Any]:
     """Fetch the cluster status, print it once and return it. Raises Unavailable if the operator API does not
     respond."""
-    remote = find_remote_operator(folder, endpoint)
+    remote = find_remote_operator_access(folder, endpoint)
     try:
-        with Client(remote or find(folder, endpoint, operator=True)) as client:
+        with Client(remote or find_access(folder, endpoint, operator=True)) as client:
             facts = decode(client.call("GET", "/status"), dict[str, Any])
     except Unavailable:
-        if remote is None and not as_json and (existing_directory(folder) / FILE_NAME).exists():
+        if remote is None and not as_json and (existing_cluster_directory(folder) / FILE_NAME).exists():
             # The pid files are readable even when the API is down.
-            _print_processes(list(processes(existing_directory(folder))))
-            if advice := address_advice(load(existing_directory(folder) / FILE_NAME)):
+            _print_processes(list(local_process_states(existing_cluster_directory(folder))))
+            if advice := address_advice(load(existing_cluster_directory(folder) / FILE_NAME)):
                 click.echo(advice)
         raise
     if remote is None:
-        facts["processes"] = list(processes(existing_directory(folder)))
+        facts["processes"] = list(local_process_states(existing_cluster_directory(folder)))
     if as_json:
         # The API sends 0 for unknown counts, because older clients reject null.
         if "replicas" in facts.get("unknown", ()):
@@ -103,51 +105,57 @@ def _show(folder: str | None, endpoint: str | None, *, as_json: bool, in_full: b
     return facts
 
 
-def processes(folder: Path) -> Iterator[dict[str, Any]]:
+def local_process_states(folder: Path) -> Iterator[dict[str, Any]]:
     """Yield the state of each process of this host, according to its pid file. A process that is not running is listed
     with its last error."""
     config = local_nodes_only(load(folder / FILE_NAME))
     run = config.path(config.run)
-    yield _process("supervisor", folder / RUN_NAME / PID_FILE, config, None)
+    yield _process_state("supervisor", folder / RUN_NAME / PID_FILE, config, None)
     for node in config.nodes:
-        place = address(node.listen, config.base) if isinstance(node, MemberConfig | ChunkdConfig) else None
-        yield _process(node.name, run / f"{node.name}.pid", config, place)
+        own_address = parse_address(node.listen, config.base) if isinstance(node, MemberConfig | ChunkdConfig) else None
+        yield _process_state(node.name, run / f"{node.name}.pid", config, own_address)
 
 
-def _process(name: str, pid_file: Path, config: Config, place: Address | None) -> dict[str, Any]:
-    """Return the name, pid, state and reason of one process. `place` is the address on which only this node listens, if
-    it has one."""
+def _process_state(name: str, pid_file: Path, config: Config, own_address: Address | None) -> dict[str, Any]:
+    """Return the name, pid, state and reason of one process. `own_address` is the address on which only this node
+    listens, if it has one."""
     pid = read_pid(pid_file)
     if pid is not None:
         state, why = "running", ""
     elif pid_file.with_suffix(STOPPED_SUFFIX).exists():
         state, why = "stopped", f"on request; `trilith process start {name}` starts it"
-    elif place is not None and is_taken(place):
+    elif own_address is not None and is_address_in_use(own_address):
         state, why = "running", "not started by `trilith up`"
     else:
-        state, why = "not running", last_error(config.log_file(name))
+        state, why = "not running", last_logged_error(config.log_file(name))
     return {"name": name, "pid": pid, "state": state, "reason": why}
 
 
 def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: bool) -> None:
     """Print the state of the cluster, and of the `local` processes."""
     click.echo(f"cluster {facts.cluster_id}  {facts.state}  leader {facts.leader or 'none'}  term {facts.term}")
-    findings = _findings(facts)
+    findings = _collect_findings(facts)
     stopped = {process["name"] for process in local if process["state"] == "stopped"}
     sections = {
-        "problems:": [line for one in findings if one.is_problem and not one.progress for line in _finding(one)],
-        "in progress:": [line for one in findings if one.progress for line in _finding(one)],
-        "advice:": [line for one in findings if one.severity == "advice" for line in _finding(one)],
-        "repair:": [*_repair(facts.repair)] if facts.repair else [],
-        "backlogs:": [_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")],
+        "problems:": [line for one in findings if one.is_problem and not one.progress for line in _finding_lines(one)],
+        "in progress:": [line for one in findings if one.progress for line in _finding_lines(one)],
+        "advice:": [line for one in findings if one.severity == "advice" for line in _finding_lines(one)],
+        "repair:": [*_repair_lines(facts.repair)] if facts.repair else [],
+        "backlogs:": [_format_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")],
         "facts:": [one.text for one in findings if one.severity == "fact" and in_full],
-        "workers:": [_worker(one) for one in facts.workers if in_full],
+        "workers:": [_format_worker(one) for one in facts.workers if in_full],
     }
     for title, lines in sections.items():
         if lines:
-            click.echo("\n  ".join((title, *map(shown, lines))))
-    nodes = _nodes(facts, stopped, in_full=in_full)
-    for line in (*nodes, *_verification(facts), *_backups(facts), *_layout(facts), *needed_hosts(facts)):
+            click.echo("\n  ".join((title, *map(escape_for_terminal, lines))))
+    nodes = _node_lines(facts, stopped, in_full=in_full)
+    for line in (
+        *nodes,
+        *_verification_lines(facts),
+        *_backup_lines(facts),
+        *_layout_lines(facts),
+        *do_not_stop_lines(facts),
+    ):
         click.echo(line)
     if local := [process for process in local if in_full or process["state"] != "running"]:
         click.echo("processes of this host:")
@@ -158,7 +166,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
         click.echo(f"--all shows every process and worker{more}")
 
 
-def _findings(facts: StatusFacts) -> list[Finding]:
+def _collect_findings(facts: StatusFacts) -> list[Finding]:
     """Return the findings of the status, plus those that the command derives itself.
 
     An API process of release 0.1.0 sends `reasons` and `notes` instead of findings. Its `notes` may describe failures,
@@ -174,19 +182,19 @@ def _findings(facts: StatusFacts) -> list[Finding]:
     return found
 
 
-def _finding(finding: Finding) -> Iterator[str]:
+def _finding_lines(finding: Finding) -> Iterator[str]:
     yield finding.text
     yield from (f"  - {detail}" for detail in finding.details)
     if finding.is_problem and (start := finding.since or finding.seen):
         local_time = f"{datetime.fromisoformat(start).astimezone():%Y-%m-%d %H:%M:%S %Z}"
         yield f"  since  {local_time}{'' if finding.since else ' or earlier'}"
-    if place := ":".join(filter(None, (finding.host, finding.folder))):
-        yield f"  where  {place}"
+    if location := ":".join(filter(None, (finding.host, finding.folder))):
+        yield f"  where  {location}"
     if finding.command:
         yield f"  run    {finding.command}"
 
 
-def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:
+def _node_lines(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:
     """Yield a line with the number of members and disks that are up on a working drive. Then yield a line for each node
     that needs attention, or for every node if `in_full` is set."""
     ups = {
@@ -203,7 +211,7 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
     for node in nodes:
         state = "stopped" if node.name in stopped else "down"
         if node.up:
-            state = _member(node) if isinstance(node, MemberFacts) else _chunkd(node)
+            state = _format_member(node) if isinstance(node, MemberFacts) else _format_chunk_daemon(node)
         if in_full or not node.up or node.name in notable:
             yield f"  {node.name:<10} {state}{f'  on {node.host}' if is_spread and node.host else ''}"
     for service in facts.services:
@@ -213,7 +221,7 @@ def _nodes(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[
             yield f"  {service.name:<10} {service.state:<10}{share}{host}".rstrip()
 
 
-def _verification(facts: StatusFacts) -> Iterator[str]:
+def _verification_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield a line with the time of the last metadata verification. The oldest time among the running members is
     used."""
     if times_ms := [one.walked_ms for one in facts.members if one.up]:
@@ -225,7 +233,7 @@ def _verification(facts: StatusFacts) -> Iterator[str]:
         )
 
 
-def _backups(facts: StatusFacts) -> Iterator[str]:
+def _backup_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield a line for each backup destination, and a hint if there is no full backup."""
     if facts.backups is None:
         if 0 < facts.level < 4:
@@ -240,12 +248,12 @@ def _backups(facts: StatusFacts) -> Iterator[str]:
         done = f", {min(99, int(100 * one.progress))} % done" if one.progress else ""
         running = "" if one.progress is None else f"; running{done}"
         if one.age_s is not None or every or running:
-            yield f"backup: {last}, in {shown(one.destination)}{every}{running}"
+            yield f"backup: {last}, in {escape_for_terminal(one.destination)}{every}{running}"
     if not any(one.full or one.every_s or one.progress is not None for one in facts.backups):
         yield "backup: no full backup; `trilith backup add FOLDER --full --every 1d` makes one each day"
 
 
-def _layout(facts: StatusFacts) -> Iterator[str]:
+def _layout_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield lines about the capacity of the disks, and about the failures that the cluster's layout can survive."""
     if facts.capacity is not None and facts.capacity.file_systems:
         yield describe_space(facts.capacity)
@@ -261,57 +269,61 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
                 f"usable: about {human_bytes(one.usable_bytes)} for new objects erasure-coded {one.k}+{one.m}, {space}"
             )
     if facts.growth is not None:
-        yield from _growth(facts.growth)
+        yield from _growth_lines(facts.growth)
     if len(facts.classes) > 1:
-        yield from class_table(facts.classes)
+        yield from format_class_table(facts.classes)
     if facts.protection is not None:
-        is_whole = facts.hosts and all(host.state == "up" for host in facts.hosts) and not facts.under_replicated
-        holds = facts.state == "ok" or (is_whole and not facts.crowded)
+        is_intact = facts.hosts and all(host.state == "up" for host in facts.hosts) and not facts.under_replicated
+        holds = facts.state == "ok" or (is_intact and not facts.crowded)
         yield "layout:" if holds else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)
 
 
-def _growth(growth: GrowthFacts) -> Iterator[str]:
+def _growth_lines(growth: GrowthFacts) -> Iterator[str]:
     rate = f"{human_bytes(growth.bytes_per_day)} a day" if growth.bytes_per_day > 0 else "none on the disks"
     full = f"; full in about {human_seconds(growth.full_in_s)}" if growth.full_in_s else ""
     yield f"growth: {rate} in the last {human_seconds(growth.measured_s)}{full}"
-    yield from (f"  {shown(name)}: {human_bytes(size)} of objects a day" for name, size in growth.buckets.items())
+    yield from (
+        f"  {escape_for_terminal(name)}: {human_bytes(size)} of objects a day" for name, size in growth.buckets.items()
+    )
 
 
-def needed_hosts(facts: StatusFacts) -> Iterator[str]:
+def do_not_stop_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield a "do not stop" line for the hosts that a multi-host cluster currently depends on, with the reason."""
     for reason in dict.fromkeys(host.needed for host in facts.hosts if host.needed and len(facts.hosts) > 1):
-        yield shown(f"do not stop {', '.join(host.name for host in facts.hosts if host.needed == reason)}: {reason}")
+        yield escape_for_terminal(
+            f"do not stop {', '.join(host.name for host in facts.hosts if host.needed == reason)}: {reason}"
+        )
 
 
-def _worker(worker: WorkerFacts) -> str:
+def _format_worker(worker: WorkerFacts) -> str:
     times = {"success": worker.succeeded_s, "error": worker.error_s}
     last = ", ".join(
         f"last {name} {human_seconds(max(0, int(time.time() - at)))} ago" for name, at in times.items() if at
     )
-    return f"{worker.process:<10} {worker.name:<19} {worker.state:<9} {last}{_because(worker.error)}".rstrip()
+    return f"{worker.process:<10} {worker.name:<19} {worker.state:<9} {last}{_reason_suffix(worker.error)}".rstrip()
 
 
-def _member(member: MemberFacts) -> str:
+def _format_member(member: MemberFacts) -> str:
     """Format the role, Raft term and log position of a running member."""
     return (
         f"{member.role:<10} term {member.term}  commit {member.commit}"
-        f"  applied {member.applied}  log {human_bytes(member.log_bytes)}{_scrub(member)}"
+        f"  applied {member.applied}  log {human_bytes(member.log_bytes)}{_format_scrub_progress(member)}"
     )
 
 
-def _chunkd(chunkd: ChunkdFacts) -> str:
+def _format_chunk_daemon(chunkd: ChunkdFacts) -> str:
     """Format the state, chunk count and free space of a running chunk daemon."""
     return (
         f"{chunkd.state:<10} {plural(chunkd.chunks, 'chunk')}"
         f"  {human_bytes(chunkd.bytes_free)} free of {human_bytes(chunkd.bytes_total)}"
-        f"{''.join(f'  {fact}' for fact in _disk_facts(chunkd))}{_draining(chunkd)}"
+        f"{''.join(f'  {fact}' for fact in _disk_details(chunkd))}{_format_drain_progress(chunkd)}"
     )
 
 
-def _repair(repair: RepairFacts) -> Iterator[str]:
+def _repair_lines(repair: RepairFacts) -> Iterator[str]:
     """Yield lines about the progress of the steward's replica scan or repair."""
-    if repair.is_counting:
+    if repair.is_scanning:
         yield f"scanning replicas: {repair.made} created, {plural(repair.checked, 'chunk')} checked so far"
     # The step stays at "counting" while any chunk is lost.
     elif repair.step != "done" and (repair.left or repair.step != "counting"):
@@ -328,7 +340,7 @@ def _repair(repair: RepairFacts) -> Iterator[str]:
         )
 
 
-def _backlog(backlog: BacklogFacts) -> str:
+def _format_backlog(backlog: BacklogFacts) -> str:
     if not backlog.left:
         return f"{backlog.work:<10} nothing left"
     size = f" ({human_bytes(backlog.left_bytes)})" if backlog.left_bytes else ""
@@ -342,13 +354,13 @@ def _backlog(backlog: BacklogFacts) -> str:
     return f"{backlog.work:<10} {', '.join(parts)}"
 
 
-def _scrub(member: MemberFacts) -> str:
+def _format_scrub_progress(member: MemberFacts) -> str:
     """Format the progress of a member's scrub. Return the empty string if no scrub is running."""
     scrubbed, rows = member.walk_rows, member.rows
     return f"  rows checked {100 * scrubbed // rows} %" if 0 < scrubbed < rows else ""
 
 
-def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
+def _disk_details(chunkd: ChunkdFacts) -> Iterator[str]:
     """Yield the latency, fault counts and background work of a daemon. Values that are zero are left out."""
     if chunkd.latency_ms:
         yield f"{chunkd.latency_ms:g} ms"
@@ -366,7 +378,7 @@ def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
         yield f"last scrub {time.strftime('%Y-%m-%d', time.localtime(chunkd.scrubbed_ms / 1000))}"
 
 
-def _draining(chunkd: ChunkdFacts) -> str:
+def _format_drain_progress(chunkd: ChunkdFacts) -> str:
     """Format the progress of a draining disk. Return the empty string if the disk is not draining."""
     if not chunkd.is_draining:
         return ""
@@ -374,12 +386,13 @@ def _draining(chunkd: ChunkdFacts) -> str:
     return "  drained" if left == 0 else "  draining" if left is None else f"  draining, {plural(left, 'chunk')} left"
 
 
-def _because(reason: str) -> str:
+def _reason_suffix(reason: str) -> str:
     return f": {reason}" if reason else ""
 
 
 def _print_processes(found: list[dict[str, Any]]) -> None:
     for process in found:
         click.echo(
-            f"  {process['name']:<10} {process['state']:<12} pid {process['pid'] or '-'}{_because(process['reason'])}"
+            f"  {process['name']:<10} {process['state']:<12} pid "
+            f"{process['pid'] or '-'}{_reason_suffix(process['reason'])}"
         )

@@ -9,42 +9,42 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import Renamed
+from api.cli.grammar import RenamedOption
 from api.cli.local.host_options import (
     address_option,
     apply_option,
+    build_host_spec,
+    cluster_shape_options,
     copies_option,
     disk_option,
-    host_spec,
     member_dir_option,
-    public_options,
+    public_access_options,
     root_key_option,
-    shape_options,
-    warn_of_minio_variables,
+    warn_about_minio_variables,
 )
 from api.cli.options import directory_argument, yes_option
 from api.cli.output import confirm
 from api.client import known_clusters
-from api.client.endpoint import directory_of
-from api.client.terminal import say
+from api.client.endpoint import cluster_directory
+from api.client.terminal import print_message
 from api.host import foreground, readiness
 from api.host.background import change_address, refuse_if_running, start_detached, stop_cluster, warning_before_stop
 from api.host.first_start import advice_for_clients, create_cluster
 from api.host.owner import start_as_owner
-from api.host.run import apply_at_start, run
+from api.host.run import apply_at_start, run_host
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hints import program
-from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.hints import trilith_executable
+from cluster.local.hosts import local_nodes_only, own_host_address
 from cluster.local.owner import act_as_owner
 from cluster.local.restored import refuse_unfinished_recovery
-from cluster.local.systemd import unit
+from cluster.local.systemd import cluster_unit
 from cluster.local.takeover import has_cluster, refuse_minio_data
 from cluster.local.waiting import refuse_waiting_host
-from cluster.work_folder import live_folder
+from cluster.work_folder import active_folder
 
 
 @click.command()
@@ -54,21 +54,24 @@ from cluster.work_folder import live_folder
 @disk_option
 @member_dir_option
 @root_key_option
-@public_options
+@public_access_options
 @copies_option
-@shape_options(has_own_listen=True)
+@cluster_shape_options(has_own_listen=True)
 def init(directory: str | None, **options: Any) -> None:
     """Create a cluster in DIRECTORY (default ./data) without starting it.
 
     With --address, this host becomes the first of several; see `trilith host add`. Only clients on this host can
     connect, unless you give --public-url.
     """
-    folder = directory_of(directory)
-    made = create_cluster(start_as_owner(host_spec(folder, options)))
+    folder = cluster_directory(directory)
+    made = create_cluster(start_as_owner(build_host_spec(folder, options)))
     click.echo(f"made cluster {made.cluster_id} in {made.base}")
-    if own_host(made):
+    if own_host_address(made):
         where = shlex.quote(str(folder))
-        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} host add --dir {where}")
+        print_message(
+            f"start it: {trilith_executable()} up {where} --detach\nthen let others join: "
+            f"{trilith_executable()} host add --dir {where}"
+        )
 
 
 @click.command()
@@ -92,10 +95,10 @@ def init(directory: str | None, **options: Any) -> None:
 @disk_option
 @member_dir_option
 @root_key_option
-@public_options
+@public_access_options
 @copies_option
 @apply_option
-@shape_options()
+@cluster_shape_options()
 def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
@@ -107,15 +110,15 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
     5 this host does not serve requests;
     8 it serves requests, but something is missing.
     """
-    folder = directory_of(directory)
-    spec = start_as_owner(host_spec(folder, options, is_new=not has_cluster(folder)), serves=True)
-    warn_of_minio_variables()
+    folder = cluster_directory(directory)
+    spec = start_as_owner(build_host_spec(folder, options, is_new=not has_cluster(folder)), serves=True)
+    warn_about_minio_variables()
     refuse_minio_data([folder, *(() if (folder / FILE_NAME).exists() else spec.disks)])
     if spec.chunkds is not None:
         refuse_if_running(folder)
     refuse_unfinished_recovery(folder)
     if (folder / FILE_NAME).exists():
-        if change_address(live_folder(folder), spec.address, peers, detach=detach):
+        if change_address(active_folder(folder), spec.address, peers, detach=detach):
             if spec.apply_file:
                 apply_at_start(spec.apply_file, load(folder / FILE_NAME), read_endpoints(folder))
             sys.exit(_report_start(folder))
@@ -123,7 +126,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
         raise click.UsageError(f"--peer needs an existing cluster, but there is none in {folder}")
     if detach:
         sys.exit(start_and_report(spec))
-    run(spec)
+    run_host(spec)
 
 
 @click.command()
@@ -131,7 +134,7 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
 @click.option(
     "--run-as",
     "user",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--user",
     metavar="ACCOUNT",
     default="",
@@ -145,15 +148,16 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
     trilith service /srv/trilith | sudo tee /etc/systemd/system/trilith.service
     sudo systemctl enable --now trilith
     """
-    folder, executable = directory_of(directory).absolute(), str(Path(sys.executable).with_name("trilith"))
+    folder, executable = cluster_directory(directory).absolute(), str(Path(sys.executable).with_name("trilith"))
     if edge is not None:
-        from api.cli.edge.service import unit_of_edge
+        from api.cli.edge.service import build_edge_unit
 
-        click.echo(unit_of_edge(executable, folder, user, edge), nl=False)
+        click.echo(build_edge_unit(executable, folder, user, edge), nl=False)
         return
     if not folder.is_dir():
         raise Refused(
-            "NoSuchDirectory", f"{folder} does not exist; `{program()} init {folder}` creates a cluster there"
+            "NoSuchDirectory",
+            f"{folder} does not exist; `{trilith_executable()} init {folder}` creates a cluster there",
         )
     drives: list[Path] = []
     if os.access(folder / FILE_NAME, os.R_OK):
@@ -163,8 +167,10 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
         drives += [config.path(node.directory).parent for node in config.member]
         drives += [config.path(config.audit.directory)]
     else:
-        say(f"{folder / FILE_NAME} cannot be read, so the unit waits only for the drive of {folder} to be mounted")
-    click.echo(unit(executable, str(folder), user or folder.owner(), drives), nl=False)
+        print_message(
+            f"{folder / FILE_NAME} cannot be read, so the unit waits only for the drive of {folder} to be mounted"
+        )
+    click.echo(cluster_unit(executable, str(folder), user or folder.owner(), drives), nl=False)
 
 
 @click.command()
@@ -176,22 +182,22 @@ def down(directory: str | None, yes: bool) -> None:
     If the cluster has several hosts, only this host stops. If the other hosts depend on this one, the command prints a
     warning, and on a terminal it asks for confirmation.
     """
-    folder = directory_of(directory)
+    folder = cluster_directory(directory)
     act_as_owner(folder)
     refuse_waiting_host(folder)
     if warning := warning_before_stop(folder):
-        say(f"warning: {warning}")
+        print_message(f"warning: {warning}")
         if not yes and os.isatty(0) and os.isatty(2):
             confirm("nothing was stopped")
-    if ended := stop_cluster(folder):
-        click.echo(ended)
+    if stop_message := stop_cluster(folder):
+        click.echo(stop_message)
     else:
-        say(f"no cluster runs in {folder}")
+        print_message(f"no cluster runs in {folder}")
     # Only suggests other clusters; stopping one by guessing would be too risky.
     if directory is None and not (folder / FILE_NAME).exists():
-        for other in known_clusters.with_services():
-            say(
-                f"to stop the cluster that you started in another folder, run `{program()} down "
+        for other in known_clusters.remembered_and_service_clusters():
+            print_message(
+                f"to stop the cluster that you started in another folder, run `{trilith_executable()} down "
                 f"{shlex.quote(str(other))}`"
             )
 
@@ -202,7 +208,7 @@ def start_and_report(spec: HostSpec) -> int:
     try:
         start_detached(spec)
     except subprocess.CalledProcessError as exited:
-        say(exited.output)
+        print_message(exited.output)
         sys.exit(max(exited.returncode, CommandExit.REFUSED))
     return _report_start(spec.folder)
 
@@ -210,15 +216,15 @@ def start_and_report(spec: HostSpec) -> int:
 def _report_start(folder: Path) -> int:
     endpoints, config = read_endpoints(folder, needs_api=False), load(folder / FILE_NAME)
     if endpoints.missing is not None:
-        say(readiness.describe(endpoints.missing))
+        print_message(readiness.describe_missing(endpoints.missing))
     elif endpoints.operator:
-        objects = foreground.objects_shown(config, endpoints.object)
-        operator = foreground.operator_shown(config, endpoints.operator)
+        objects = foreground.display_object_url(config, endpoints.object)
+        operator = foreground.display_operator_url(config, endpoints.operator)
         click.echo(f"Trilith is ready: objects {objects}, operator {operator}\nkeys {folder / 'credentials.json'}")
     else:
         click.echo(
             f"these nodes are running on this host: {', '.join(node.name for node in local_nodes_only(config).nodes)}"
         )
-    if advice := advice_for_clients(config, own_host(config)):
-        say(advice)
+    if advice := advice_for_clients(config, own_host_address(config)):
+        print_message(advice)
     return readiness.exit_code(endpoints.missing)

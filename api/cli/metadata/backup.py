@@ -9,12 +9,12 @@ from pathlib import Path
 import click
 
 from api.cli.metadata import full_backup
-from api.cli.options import Duration, config_of, dir_option, json_option
-from api.cli.output import meter, print_json, say
-from api.client.progress import shown
+from api.cli.options import DurationType, dir_option, json_option, load_cluster_config
+from api.cli.output import print_json, print_message, progress_meter
+from api.client.progress import escape_for_terminal
 from api.host.admin.saving import save_snapshot
-from api.host.backup.opening import is_destination, is_remote, root_folder
-from api.host.backup.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
+from api.host.backup.opening import backup_root_folder, is_bucket_destination, is_full_backup_destination
+from api.host.backup.verified import KEYS_SHOWN_MAX, BackupContents, describe_needed_cluster_keys, verify_backup
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux
@@ -29,11 +29,11 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 @dir_option()
 @click.option("--full", is_flag=True, help="Also back up the object data. Later runs send only new chunks.")
 @click.option(
-    "--every", type=Duration(), help="Schedule the cluster to repeat this backup at this interval, such as 1d."
+    "--every", type=DurationType(), help="Schedule the cluster to repeat this backup at this interval, such as 1d."
 )
 @click.option("--keep", type=click.IntRange(1), metavar="N", help="After the backup, remove all but the newest N runs.")
 @click.option("--read", is_flag=True, help="Verify and repair all data in DESTINATION, instead of only a part of it.")
-@full_backup.key_option
+@full_backup.cluster_key_file_option
 @click.option(
     "--force",
     is_flag=True,
@@ -61,8 +61,8 @@ def save(
     be removed, or files could not be locked.
     """
     if full:
-        full_backup.add(
-            config_of(directory),
+        full_backup.run_full_backup(
+            load_cluster_config(directory),
             file,
             keep or 0,
             cluster_key_file,
@@ -72,22 +72,22 @@ def save(
             as_json=as_json,
         )
         return
-    if every or keep or read or cluster_key_file or is_destination(file):
+    if every or keep or read or cluster_key_file or is_full_backup_destination(file):
         raise click.UsageError("a folder, a bucket, --every, --keep, --read and --cluster-key-file need --full")
-    config = config_of(directory)
-    with meter() as progress:
+    config = load_cluster_config(directory)
+    with progress_meter() as progress:
         manifest = save_snapshot(config, Path(file), progress, replace=force, records=True)
     if as_json:
         print_json(manifest)
     else:
-        click.echo(f"saved {shown(file)}: {human_bytes(manifest.size)}, {manifest.rows} rows, verified")
-        click.echo(f"cluster {manifest.cluster_id} at index {manifest.index}, {_when(manifest)}")
+        click.echo(f"saved {escape_for_terminal(file)}: {human_bytes(manifest.size)}, {manifest.rows} rows, verified")
+        click.echo(f"cluster {manifest.cluster_id} at index {manifest.index}, {_format_backup_time(manifest)}")
 
 
 @click.command()
 @click.argument("folder", default=".", metavar="[DESTINATION]")
 @dir_option()
-@full_backup.key_option
+@full_backup.cluster_key_file_option
 @json_option
 def show(folder: str, directory: str | None, cluster_key_file: Path | None, as_json: bool) -> None:
     """List the runs of a full backup and the backup files in DESTINATION, oldest first. This does not verify them."""
@@ -105,11 +105,11 @@ def list_backups(
 ) -> None:
     """Print the full backup's runs and the backup files in `folder`. If `buckets_of` is given, also print the buckets
     that it returns for the newest run."""
-    if not is_destination(folder):
+    if not is_full_backup_destination(folder):
         raise click.UsageError(f"{folder!r} is not a directory, target:NAME or URL")
-    has_runs = is_remote(folder) or root_folder(folder).is_dir()
+    has_runs = is_bucket_destination(folder) or backup_root_folder(folder).is_dir()
     runs, is_complete = full_backup.read_runs(folder, directory, cluster_key_file) if has_runs else ([], True)
-    found = [] if is_remote(folder) else _files_in(Path(folder))
+    found = [] if is_bucket_destination(folder) else _find_backup_files(Path(folder))
     if as_json:
         files = [{"file": str(file), "snapshot": manifest} for file, manifest in found]
         buckets = {"buckets": buckets_of(runs[-1].name)} if runs and buckets_of else {}
@@ -117,25 +117,27 @@ def list_backups(
     else:
         for file, manifest in found:
             size = human_bytes(manifest.size)
-            click.echo(f"{_when(manifest)}  {size:>10}  {manifest.cluster_id}  {shown(str(file))}")
+            click.echo(
+                f"{_format_backup_time(manifest)}  {size:>10}  {manifest.cluster_id}  {escape_for_terminal(str(file))}"
+            )
         if runs:
             full_backup.print_runs(runs)
             if buckets_of:
-                click.echo("\n".join(["", "buckets", *map(shown, buckets_of(runs[-1].name))]))
+                click.echo("\n".join(["", "buckets", *map(escape_for_terminal, buckets_of(runs[-1].name))]))
         elif is_complete and not found:
-            say(f"{shown(folder)} has no backup; `trilith backup add` creates one")
+            print_message(f"{escape_for_terminal(folder)} has no backup; `trilith backup add` creates one")
     if not is_complete:
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _files_in(folder: Path) -> list[tuple[Path, Manifest]]:
+def _find_backup_files(folder: Path) -> list[tuple[Path, Manifest]]:
     found: list[tuple[Path, Manifest]] = []
     for file in sorted(filter(Path.is_file, folder.iterdir())):
         try:
             found.append((file, read_manifest(file)))
         except (TrilithError, OSError) as error:
             if not isinstance(error, TrilithError) or error.code != "NotASnapshot":
-                say(f"warning: {shown(str(error))}")
+                print_message(f"warning: {escape_for_terminal(str(error))}")
     return sorted(found, key=lambda each: each[1].state_time_ms)
 
 
@@ -155,25 +157,30 @@ def verify(
     """
     require_linux()
     if not os.path.isfile(file):
-        full_backup.note_if_gone(file, directory)
-    if is_destination(file) or run_name:
-        found = full_backup.verify(file, directory, cluster_key_file, run_name, read=read, as_json=as_json)
+        full_backup.report_if_backup_missing(file, directory)
+    if is_full_backup_destination(file) or run_name:
+        found = full_backup.verify_full_backup(file, directory, cluster_key_file, run_name, read=read, as_json=as_json)
     else:
         found = verify_backup(Path(file), cluster_key_file)
-        (print_json if as_json else _print)(found)
-    given = shown(str(cluster_key_file or "the cluster"))
+        (print_json if as_json else _print_verified_backup)(found)
+    given = escape_for_terminal(str(cluster_key_file or "the cluster"))
     if lost := [key for key in found.named_keys if key.opens is False]:
-        say(f"trilith: NoClusterKey: the encrypted objects need {needed_cluster_keys(lost)}, and {given} lacks it")
+        print_message(
+            f"trilith: NoClusterKey: the encrypted objects need {describe_needed_cluster_keys(lost)}, "
+            f"and {given} lacks it"
+        )
         sys.exit(CommandExit.INCOMPLETE)
     if cluster_key_file and {key.opens for key in found.access_keys} == {False}:
-        say(f"trilith: NoClusterKey: {given} decrypts no access key of this backup, so a restore would lose them all")
+        print_message(
+            f"trilith: NoClusterKey: {given} decrypts no access key of this backup, so a restore would lose them all"
+        )
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _print(found: Verified) -> None:
+def _print_verified_backup(found: BackupContents) -> None:
     manifest = found.snapshot
     click.echo(f"cluster    {manifest.cluster_id}")
-    click.echo(f"taken at   {_when(manifest)}")
+    click.echo(f"taken at   {_format_backup_time(manifest)}")
     click.echo(f"index      {manifest.index}, term {manifest.term}, level {manifest.level}")
     click.echo(f"revision   {manifest.revision}")
     click.echo(f"database   {human_bytes(manifest.size)}, blake3 {manifest.blake3}")
@@ -181,20 +188,27 @@ def _print(found: Verified) -> None:
     for kind, count in found.kinds.items():
         click.echo(f"  {kind:<16} {count}")
     for disk in found.disks:
-        click.echo(f"disk       {disk.disk_id} of {shown(disk.node)}, zone {shown(disk.zone)}, {disk.state}")
+        click.echo(
+            f"disk       {disk.disk_id} of {escape_for_terminal(disk.node)}, zone {escape_for_terminal(disk.zone)}, "
+            f"{disk.state}"
+        )
     lost = [key for key in found.access_keys if key.opens is False]
     for key in lost[:KEYS_SHOWN_MAX]:
-        click.echo(f"key        {shown(key.access_key)} of {shown(key.user)} cannot be decrypted by this cluster key")
+        click.echo(
+            f"key        {escape_for_terminal(key.access_key)} of {escape_for_terminal(key.user)} cannot be decrypted "
+            "by this cluster key"
+        )
     if len(lost) > KEYS_SHOWN_MAX:
         click.echo(f"key        {len(lost) - KEYS_SHOWN_MAX} more cannot be decrypted; --json lists them")
     if found.named_keys:
         click.echo(
-            f"encryption {plural(len(found.named_keys), 'key')}, encrypted with {needed_cluster_keys(found.named_keys)}"
+            f"encryption {plural(len(found.named_keys), 'key')}, encrypted with "
+            f"{describe_needed_cluster_keys(found.named_keys)}"
         )
     for named in [named for named in found.named_keys if named.opens is False][:KEYS_SHOWN_MAX]:
         click.echo(f"encryption the key {named.name} and its objects cannot be decrypted by this cluster key")
     click.echo("verified: every byte and every row")
 
 
-def _when(manifest: Manifest) -> str:
+def _format_backup_time(manifest: Manifest) -> str:
     return datetime.fromtimestamp(manifest.state_time_ms / 1000, UTC).isoformat(timespec="milliseconds")

@@ -4,12 +4,12 @@ that the wall clock is correct."""
 import click
 import trio
 
-from api.cli.options import config_of, dir_option, json_option, yes_option
-from api.cli.output import confirm, print_json, say
-from api.host.session import operate_members
-from api.runtime.http.timestamps import iso_second
+from api.cli.options import dir_option, json_option, load_cluster_config, yes_option
+from api.cli.output import confirm, print_json, print_message
+from api.host.session import run_with_members
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Refused
-from metaraft.members.operator import CHANGE_S, Operator
+from metaraft.members.operator import CHANGE_TIMEOUT_S, MembershipClient
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.commands.steward import ConfirmClock, Touch
 from metaraft.protocol.queries.chunks import GetSpace
@@ -27,29 +27,31 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
     distinguish downtime from a wrong clock. Check the clock, then use --confirm to make that time count. Object expiry
     trusts a synchronized clock automatically after a downtime of up to ten days.
     """
-    config = config_of(directory)
-    found = operate_members(config, _read)
+    config = load_cluster_config(directory)
+    found = run_with_members(config, _refresh_and_read_clock)
     if confirms:
         if not yes:
-            say(f"the cluster's clock shows {iso_second(found.wall_ms)}")
-            say("all retention up to that time will end, and lifecycle rules will delete what is due by then")
+            print_message(f"the cluster's clock shows {iso_time_in_seconds(found.wall_ms)}")
+            print_message("all retention up to that time will end, and lifecycle rules will delete what is due by then")
             confirm()
-        found = operate_members(config, lambda operator: _read(operator, ConfirmClock(found.wall_ms)))
-    facts = {"clock": iso_second(found.wall_ms), "passed": iso_second(found.passed_ms)}
-    facts["expiry"] = iso_second(found.for_expiry.passed_ms)
+        found = run_with_members(
+            config, lambda operator: _refresh_and_read_clock(operator, ConfirmClock(found.wall_ms))
+        )
+    times = {"clock": iso_time_in_seconds(found.wall_ms), "passed": iso_time_in_seconds(found.trusted_now_ms)}
+    times["expiry"] = iso_time_in_seconds(found.for_expiry.trusted_now_ms)
     if as_json:
-        print_json(facts | {"unconfirmed_s": found.unconfirmed_ms // 1000})
+        print_json(times | {"unconfirmed_s": found.unconfirmed_ms // 1000})
         return
-    click.echo(f"clock   {facts['clock']}")
-    click.echo(f"passed  {facts['passed']} (the time used for object retention)")
-    click.echo(f"expiry  {facts['expiry']} (the time used for object expiry)")
+    click.echo(f"clock   {times['clock']}")
+    click.echo(f"passed  {times['passed']} (the time used for object retention)")
+    click.echo(f"expiry  {times['expiry']} (the time used for object expiry)")
     if found.unconfirmed_ms:
-        click.echo(found.advice)
+        click.echo(found.operator_advice)
 
 
-async def _read(operator: Operator, first: ConfirmClock | None = None) -> Clock:
+async def _refresh_and_read_clock(operator: MembershipClient, first: ConfirmClock | None = None) -> Clock:
     """Commit `first` (or a no-op) to bring the cluster's clock up to date, and return the clock."""
-    deadline = trio.current_time() + CHANGE_S
+    deadline = trio.current_time() + CHANGE_TIMEOUT_S
     await operator.client.commit(first or Touch(), deadline=deadline)
     found = (await operator.client.read(GetSpace(), deadline=deadline)).space.clock
     if found is None:

@@ -7,26 +7,28 @@ from pathlib import Path
 import click
 
 from api.cli.metadata.backup import list_backups
-from api.cli.metadata.full_backup import key_option, open_backup, run_option
-from api.cli.options import BUCKET, TEXT, config_of, dir_option, json_option, version_option
-from api.cli.output import print_json, say
+from api.cli.metadata.full_backup import cluster_key_file_option, open_backup, run_option
+from api.cli.options import BUCKET, TEXT, dir_option, json_option, load_cluster_config, version_option
+from api.cli.output import print_json, print_message
 from api.client.encryption import read_customer_key
-from api.client.names import Name, parse, with_key
-from api.client.progress import shown
+from api.client.names import Name, parse_name, parse_name_with_key
+from api.client.progress import escape_for_terminal
 from api.host.backup.locks import Lock
-from api.host.backup.objects import SavedRun, open_run
-from api.host.backup.to_bucket import get_into
-from api.host.backup.to_folder import get_files
+from api.host.backup.objects import BackupRunReader, open_run
+from api.host.backup.to_bucket import restore_into_bucket
+from api.host.backup.to_folder import restore_to_folder
 from api.operator.admin.schema import Extracted, SavedObject
 from api.runtime.http.timestamps import iso_time
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux
 from cluster.text import human_bytes, plural
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
-_EARLIER = "--run chooses an earlier run, and `trilith backup ls --versions` shows the ids for --version-id"
+_EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_EARLIER_VERSION_HINT = (
+    "--run chooses an earlier run, and `trilith backup ls --versions` shows the ids for --version-id"
+)
 
 
 @click.command(short_help="List the buckets and objects in a full backup.")
@@ -38,7 +40,7 @@ _EARLIER = "--run chooses an earlier run, and `trilith backup ls --versions` sho
 )
 @click.option("--versions", is_flag=True, help="List all versions and delete markers below the prefix.")
 @dir_option()
-@key_option
+@cluster_key_file_option
 @json_option
 def ls(
     text: str,
@@ -70,18 +72,20 @@ def ls(
         open_backup(text, directory, cluster_key_file, shows_progress=False) as destination,
         open_run(destination, run_name) as saved,
     ):
-        entries = saved.objects(parse(name), "" if recursive else "/")
+        entries = saved.objects(parse_name(name), "" if recursive else "/")
         if versions:
             entries = (
-                SavedObject(one.key, one.size, iso_time(one.created_ms), id_of(one), one.delete_marker)
-                for one in saved.versions(parse(name))
+                SavedObject(one.key, one.size, iso_time(one.created_ms), version_id_of(one), one.delete_marker)
+                for one in saved.versions(parse_name(name))
             )
         if as_json:
             print_json({"run": saved.run.name, "entries": [*entries]})
             return
         for one in entries:
             size = "deleted" if one.delete_marker else "folder" if one.size is None else human_bytes(one.size)
-            click.echo(f"{one.created:<24}  {size:>10}  {f'{one.version_id:<32}  ' * versions}{shown(one.key)}")
+            click.echo(
+                f"{one.created:<24}  {size:>10}  {f'{one.version_id:<32}  ' * versions}{escape_for_terminal(one.key)}"
+            )
 
 
 @click.command(short_help="Restore objects from a full backup, as files or into a bucket.")
@@ -94,9 +98,11 @@ def ls(
 @run_option
 @version_option("Only this version of the key.")
 @click.option("--overwrite", is_flag=True, help="Also replace newer files, and objects that differ.")
-@click.option("--customer-key", type=_FILE, help="File with your own key of the objects (SSE-C), for a FOLDER.")
+@click.option(
+    "--customer-key", type=_EXISTING_FILE, help="File with your own key of the objects (SSE-C), for a FOLDER."
+)
 @dir_option()
-@key_option
+@cluster_key_file_option
 @json_option
 def get(
     text: str,
@@ -123,12 +129,12 @@ def get(
     require_linux()
     if bool(folder) == bool(into) or "/" in (into or ""):
         raise click.UsageError("give either a FOLDER, or --into and the name of a bucket")
-    name = with_key(source, version) if version is not None or folder == "-" else parse(source)
+    name = parse_name_with_key(source, version) if version is not None or folder == "-" else parse_name(source)
     key = None if customer_key is None else read_customer_key(customer_key)
-    config = config_of(directory) if into else None
+    config = load_cluster_config(directory) if into else None
     with (
         open_backup(
-            text, config.base if config else directory, cluster_key_file, needs_key=True, reports=True
+            text, config.base if config else directory, cluster_key_file, needs_key=True, reports_damage=True
         ) as destination,
         Lock(destination.store, exclusive=False).held(if_writable=True),
         open_run(destination, run_name) as saved,
@@ -137,35 +143,37 @@ def get(
             _print_content(saved, name, key)
             return
         if config and into:
-            done = get_into(config, saved, name, into, overwrite=overwrite)
+            done = restore_into_bucket(config, saved, name, into, overwrite=overwrite)
         else:
-            done = get_files(saved, name, Path(folder or ""), overwrite=overwrite, customer_key=key)
+            done = restore_to_folder(saved, name, Path(folder or ""), overwrite=overwrite, customer_key=key)
     if done.deleted and not (done.restored or done.present or done.newer or done.failed or done.versions):
-        raise _not_there(name, done.run)
-    (print_json if as_json else _print)(done)
+        raise _not_in_backup_error(name, done.run)
+    (print_json if as_json else _print_extraction_result)(done)
     if done.failed or (done.newer and not done.restored and not done.present):
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _not_there(name: Name, run: str) -> Refused:
+def _not_in_backup_error(name: Name, run: str) -> Refused:
     return Refused(
-        "NotInBackup", f"{name} is not a current object in the run {run}; {_EARLIER}", detail={"status": "404"}
+        "NotInBackup",
+        f"{name} is not a current object in the run {run}; {_EARLIER_VERSION_HINT}",
+        detail={"status": "404"},
     )
 
 
-def _print_content(saved: SavedRun, name: Name, customer_key: bytes | None) -> None:
-    listed = next(saved.chosen(name))[0]
+def _print_content(saved: BackupRunReader, name: Name, customer_key: bytes | None) -> None:
+    listed = next(saved.matching_versions(name))[0]
     if listed.key != name.key or listed.delete_marker:
-        raise _not_there(name, saved.run.name)
-    sys.stdout.buffer.writelines(saved.content(saved.version(name.bucket, listed), customer_key))
+        raise _not_in_backup_error(name, saved.run.name)
+    sys.stdout.buffer.writelines(saved.read_content(saved.version(name.bucket, listed), customer_key))
     sys.stdout.buffer.flush()
 
 
-def _print(done: Extracted) -> None:
+def _print_extraction_result(done: Extracted) -> None:
     for key in done.newer_keys:
-        say(f"kept, because it differs from the backup: {shown(key)}")
+        print_message(f"kept, because it differs from the backup: {escape_for_terminal(key)}")
     for one in done.failures:
-        say(shown(f"failed: {one.key}: {one.code}: {one.message}"))
+        print_message(escape_for_terminal(f"failed: {one.key}: {one.code}: {one.message}"))
     others = (
         (done.present, "already present"),
         (done.deleted, "already deleted when the backup was made"),
@@ -178,5 +186,5 @@ def _print(done: Extracted) -> None:
     if done.restored and not done.versions:
         written = "no version had to be written"
     click.echo(f"restored {plural(done.restored, 'object')} ({written}) from the run {done.run}{rest}")
-    for note in done.notes:
-        say(shown(note))
+    for notice in done.notes:
+        print_message(escape_for_terminal(notice))

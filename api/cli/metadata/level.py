@@ -6,17 +6,17 @@ from collections.abc import Sequence
 import click
 import trio
 
-from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import print_json, say
-from api.host.session import operate_members
+from api.cli.options import dir_option, json_option, load_cluster_config
+from api.cli.output import print_json, print_message
+from api.host.session import run_with_members
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
-from metaraft.members.operator import CHANGE_S, Member, Operator
+from metaraft.members.operator import CHANGE_TIMEOUT_S, MemberListing, MembershipClient
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.rows.schema import LEVEL
 from trilith import __version__
 
-_NEXT = 0
+_NEXT_LEVEL = 0
 """The value of `--raise` without a level, which means the next level. No real level is 0, because the first is 1."""
 
 
@@ -24,9 +24,9 @@ _NEXT = 0
 @click.option(
     "--raise",
     "wanted",
-    type=click.IntRange(min=_NEXT),
+    type=click.IntRange(min=_NEXT_LEVEL),
     is_flag=False,
-    flag_value=_NEXT,
+    flag_value=_NEXT_LEVEL,
     metavar="[LEVEL]",
     help="Raise the level by one, or to LEVEL. Does nothing if LEVEL is already reached.",
 )
@@ -39,8 +39,8 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
     support the next level. If the outcome is unknown, repeat the command with an explicit LEVEL.
     """
 
-    async def act(operator: Operator) -> tuple[int, list[Member]]:
-        members = await operator.members()
+    async def act(operator: MembershipClient) -> tuple[int, list[MemberListing]]:
+        members = await operator.list_members()
         now = max(member.level for member in members)
         if now == 0:  # levels start at 1, so no member has responded
             raise Unavailable("NoQuorum", "no member responds")
@@ -48,42 +48,42 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
             return now, members
         target = wanted or now + 1
         for step in range(min(now + 1, target), target + 1):
-            await raise_to(operator.client, step, members)
+            await raise_level_to(operator.client, step, members)
         if target <= now:
-            say(f"nothing was changed, because the cluster has level {now} already")
+            print_message(f"nothing was changed, because the cluster has level {now} already")
         return max(now, target), members
 
-    now, members = operate_members(config_of(directory), act)
+    now, members = run_with_members(load_cluster_config(directory), act)
     if as_json:
         print_json({"level": now, "members": [{"name": one.name, "version": one.version or None} for one in members]})
         return
     click.echo(f"level {now}")
-    newest = _newest(members)
+    newest = _newest_version(members)
     for member in members:
         older = "" if member.version in ("", newest) else f"  older than {newest}"
         click.echo(f"  {member.name:<12} {member.version or 'does not respond'}{older}")
     if now < LEVEL:
-        say(f"when all hosts run {__version__}, turn on its features: trilith level --raise {LEVEL}")
+        print_message(f"when all hosts run {__version__}, turn on its features: trilith level --raise {LEVEL}")
 
 
-def _newest(members: Sequence[Member]) -> str:
+def _newest_version(members: Sequence[MemberListing]) -> str:
     versions = (__version__, *(member.version for member in members))
     return max(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])
 
 
-async def raise_to(client: MetaClient, level: int, members: Sequence[Member] = ()) -> None:
+async def raise_level_to(client: MetaClient, level: int, members: Sequence[MemberListing] = ()) -> None:
     """Raise the cluster's feature level to `level`, which must be one above the current level.
 
     Raises Refused (UnknownLevel) if a member is down or runs an older release; the message lists those members. Also
     raises Unavailable and OutcomeUnknown.
     """
     try:
-        await client.commit(RaiseLevel(level), deadline=trio.current_time() + CHANGE_S)
+        await client.commit(RaiseLevel(level), deadline=trio.current_time() + CHANGE_TIMEOUT_S)
     except Refused as error:
         if error.code != "UnknownLevel":
             raise
         if level <= LEVEL:
-            for one in (one for one in members if one.version != _newest(members)):
+            for one in (one for one in members if one.version != _newest_version(members)):
                 error.message += f"; {one.name} {f'runs {one.version}' if one.version else 'does not respond'}"
             raise
         message = f"level {LEVEL} is the highest of this release, so there is no level {level} to raise the cluster to"

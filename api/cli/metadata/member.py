@@ -2,22 +2,22 @@
 
 import click
 
-from api.cli.grammar import Renamed, Verbs
-from api.cli.options import config_of, dir_option, json_option, yes_option
+from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.options import dir_option, json_option, load_cluster_config, yes_option
 from api.cli.output import print_json
 from api.cli.printer import Printer
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.host.admin.replace_member import move_leadership, prepare_member, replace_member
 from api.host.admin.voters import add_next_member, remove_member
-from api.host.session import operate_members
+from api.host.session import run_with_members
 from cluster.config import FILE_NAME
-from metaraft.members.operator import Member, Operator
+from metaraft.members.operator import MemberListing, MembershipClient
 
-_FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
+_OLD_OPTION_NAMES = {"elsewhere": "other-host", "anew": "new-successor"}
 """Maps the old names of options of `trilith member replace`, which remain as hidden aliases, to their current names."""
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def member() -> None:
     """Manage the metadata members, which form the quorum."""
 
@@ -27,20 +27,20 @@ def member() -> None:
 @json_option
 def list_members(directory: str | None, as_json: bool) -> None:
     """Show the voters, the leader, and the replication lag of each member."""
-    members = operate_members(config_of(directory), Operator.members)
+    members = run_with_members(load_cluster_config(directory), MembershipClient.list_members)
     if as_json:
         print_json(members)
         return
     for one in members:
-        _print(one)
+        _print_member(one)
 
 
-def _print(member: Member) -> None:
+def _print_member(member: MemberListing) -> None:
     lacks = "" if not member.lacks else f"  lacks {member.lacks}"
-    error = f"  {shown(member.error)}" if member.error else ""
+    error = f"  {escape_for_terminal(member.error)}" if member.error else ""
     click.echo(
         f"{member.slot}  {member.name:<12} {member.state:<8} {member.role:<11} {member.incarnation[:12]:<12}  "
-        f"{shown(member.address)}{lacks}{error}"
+        f"{escape_for_terminal(member.address)}{lacks}{error}"
     )
 
 
@@ -58,7 +58,7 @@ def add(socket: str, directory: str | None) -> None:
 
     If the command is interrupted, run it again.
     """
-    click.echo(f"{add_next_member(config_of(directory), socket, Printer())} is a member")
+    click.echo(f"{add_next_member(load_cluster_config(directory), socket, Printer())} is a member")
 
 
 @member.command()
@@ -70,7 +70,7 @@ def remove(name: str, directory: str | None, yes: bool) -> None:
 
     If the command is interrupted, run it again.
     """
-    remove_member(config_of(directory), name, Printer(yes=yes))
+    remove_member(load_cluster_config(directory), name, Printer(yes=yes))
     click.echo(f"{name} is removed")
 
 
@@ -79,16 +79,16 @@ def remove(name: str, directory: str | None, yes: bool) -> None:
 @dir_option()
 def move_leader(name: str, directory: str | None) -> None:
     """Make member NAME the leader."""
-    move_leadership(config_of(directory), name)
+    move_leadership(load_cluster_config(directory), name)
     click.echo(f"{name} is the leader")
 
 
-@member.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
+@member.command(context_settings={"token_normalize_func": lambda name: _OLD_OPTION_NAMES.get(name, name)})
 @click.argument("name")
 @click.option(
     "--socket",
     "address",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--address",
     default="",
     metavar="tcp:HOST:PORT",
@@ -109,7 +109,7 @@ def replace(name: str, address: str, other_host: bool, new_successor: bool, dire
     To resume an interrupted replacement, repeat the command. With --new-successor, the replacement starts over with
     another new member.
     """
-    config = config_of(directory)
+    config = load_cluster_config(directory)
     replace_member(config, name, address, Printer(yes=yes), other_host=other_host, new_successor=new_successor)
 
 
@@ -119,7 +119,7 @@ def replace(name: str, address: str, other_host: bool, new_successor: bool, dire
 @click.option(
     "--socket",
     "listen",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--listen",
     default="",
     metavar="tcp:HOST:PORT",
@@ -129,5 +129,5 @@ def replace(name: str, address: str, other_host: bool, new_successor: bool, dire
 def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
     """Create the folder of the member that replaces NAME. Run this on the new host, with the INCARNATION that
     `trilith member replace --other-host` printed."""
-    folder = prepare_member(config_of(directory), name, incarnation, listen)
+    folder = prepare_member(load_cluster_config(directory), name, incarnation, listen)
     click.echo(f"created {folder}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}")

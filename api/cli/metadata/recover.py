@@ -11,27 +11,27 @@ from typing import Any
 
 import click
 
-from api.cli.local.host_options import absolute_folders, member_folders
+from api.cli.local.host_options import make_folders_absolute, resolve_member_folders
 from api.cli.local.up import start_and_report
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
-from api.cli.output import confirm, print_json, say, table
+from api.cli.output import confirm, format_table, print_json, print_message
 from api.cli.printer import Printer
-from api.client.endpoint import directory_of
-from api.client.progress import shown
-from api.host.admin.new_drives import complete_server, require_new_drives
+from api.client.endpoint import cluster_directory
+from api.client.progress import escape_for_terminal
+from api.host.admin.new_drives import finish_server_recovery, require_new_drives
 from api.host.background import stop_cluster
 from api.host.recovery import steps
 from api.host.recovery.losses import LOSSES_FILE
-from api.host.recovery.recover import Findings, RecoveryOptions, Review, recovered
+from api.host.recovery.recover import RecoveryFindings, RecoveryOptions, ReviewCallbacks, recover_cluster
 from api.host.spec import HostSpec
-from api.operator.status.report import listed
+from api.operator.status.report import join_names
 from api.runtime.http.timestamps import iso_time
 from cluster.config import FILE_NAME, Identity, load
 from cluster.exit_codes import CommandExit
-from cluster.local.hints import other_cluster
-from cluster.local.public import advice_for
-from cluster.local.restored import MADE_FILE, RECOVERING
-from cluster.local.setup import named_files, unpack_setup
+from cluster.local.hints import other_cluster_advice
+from cluster.local.public import name_constraint_advice
+from cluster.local.restored import MADE_FILE, RECOVERY_FOLDER
+from cluster.local.setup import referenced_files, unpack_setup
 from cluster.local.supervisor import supervisor_pid
 from cluster.text import plural
 from metaraft.rebuild.logs import LogPosition
@@ -40,13 +40,13 @@ from metaraft.recovery.sources import MetadataSource
 _SHOWN_MAX = 10
 """The maximum number of unreadable objects that the text report lists for each reason."""
 
-_CONTENT = {
+_UNREADABLE_REASONS = {
     "backup": "can be restored from the backup",
     "other_disks": "cannot be read unless missing disks return",
     "nowhere": "cannot be recovered, because no known disk has their data",
 }
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 _PORT = click.IntRange(0, 65535)
 
 
@@ -57,14 +57,14 @@ _PORT = click.IntRange(0, 65535)
     "disks",
     multiple=True,
     metavar="FOLDER",
-    callback=absolute_folders,
+    callback=make_folders_absolute,
     help="A disk of the old cluster that is not in DIRECTORY's configuration. Repeat the option for each disk.",
 )
 @click.option(
     "--member-dir",
     multiple=True,
     metavar="FOLDER",
-    callback=member_folders,
+    callback=resolve_member_folders,
     help="Folder for the metadata members, which may contain old members. Repeat the option for each drive.",
 )
 @click.option(
@@ -72,7 +72,7 @@ _PORT = click.IntRange(0, 65535)
     "new_drives",
     multiple=True,
     metavar="FOLDER",
-    callback=absolute_folders,
+    callback=make_folders_absolute,
     help=(
         "An empty folder that replaces a lost folder of `trilith server`. The command then performs all recovery "
         "steps, and stops the cluster."
@@ -81,8 +81,8 @@ _PORT = click.IntRange(0, 65535)
 @click.option(
     "--backup", metavar="DEST", help="A backup file or a full backup that supplies what is missing on this host."
 )
-@click.option("--cluster-key-file", type=_FILE, help="The old cluster.key, unless DIRECTORY has it.")
-@click.option("--credentials-file", type=_FILE, help="The old credentials.json, if the cluster key is lost.")
+@click.option("--cluster-key-file", type=_EXISTING_FILE, help="The old cluster.key, unless DIRECTORY has it.")
+@click.option("--credentials-file", type=_EXISTING_FILE, help="The old credentials.json, if the cluster key is lost.")
 @click.option("--lose-encrypted", is_flag=True, help="Continue even though encrypted objects will be unreadable.")
 @click.option(
     "--from", "owner", metavar="SOURCE", help="Use the metadata with this cluster id or path, instead of the newest."
@@ -110,18 +110,18 @@ def recover(directory: str, yes: bool, as_json: bool, **given: Any) -> None:
         if not yes:
             confirm()
 
-    options, folder, code = RecoveryOptions(**given), directory_of(directory), 0
+    options, folder, code = RecoveryOptions(**given), cluster_directory(directory), 0
     require_new_drives(folder, options.new_drives)
-    with recovered(folder, options, Review(partial(print_findings, as_json=as_json), ask)) as plan:
+    with recover_cluster(folder, options, ReviewCallbacks(partial(print_findings, as_json=as_json), ask)) as plan:
         if not options.plan:
             with redirect_stdout(sys.stderr if as_json else sys.stdout):
                 if options.new_drives:
-                    sys.exit(complete_server(folder.resolve(), plan, options.new_drives, Printer(as_json=False)))
-                code = _start(folder.resolve(), plan, options)
+                    sys.exit(finish_server_recovery(folder.resolve(), plan, options.new_drives, Printer(as_json=False)))
+                code = _start_recovered_cluster(folder.resolve(), plan, options)
     sys.exit(code or (CommandExit.OK if plan.is_whole else CommandExit.INCOMPLETE))
 
 
-def _start(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> int:
+def _start_recovered_cluster(folder: Path, plan: steps.RecoveryPlan, options: RecoveryOptions) -> int:
     code = 0
     config = load(folder / FILE_NAME)
     click.echo(f"made cluster {config.cluster_id} in {folder}")
@@ -133,27 +133,32 @@ def _start(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> int:
         admin_port = 0 if is_any else options.admin_port
         code = start_and_report(HostSpec(folders=(folder,), port=options.port, admin_port=admin_port))
     for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
-        say(
+        print_message(
             f"{disk} has disappeared since the report, so objects may be unreadable; mount it, "
             "and run `trilith disk add`"
         )
         code = code or CommandExit.INCOMPLETE
-    if advice := advice_for(folder / Identity().tls, filter(None, [plan.shape.address])):
-        say(advice)
+    if advice := name_constraint_advice(folder / Identity().tls, filter(None, [plan.shape.address])):
+        print_message(advice)
     if os.getpid() == 1:  # the container exits with this command, which would kill the cluster uncleanly
         stop_cluster(folder)
         click.echo("The cluster is stopped again. Start the container as usual, and run the next commands in it.")
     click.echo("\n".join(("Next:", *plan.advice)))
-    (folder / RECOVERING / MADE_FILE).unlink()
+    (folder / RECOVERY_FOLDER / MADE_FILE).unlink()
     return code
 
 
-def print_findings(findings: Findings, *, as_json: bool) -> None:
+def print_findings(findings: RecoveryFindings, *, as_json: bool) -> None:
     """Print the recovery report, before anything is changed: the metadata sources, disks, unreadable objects and
     warnings."""
     state, census = findings.state.snapshot, findings.census
-    sources = [_source(one, findings) for one in findings.found.sources]
-    warnings = [*_damage(findings), *_lost_changes(findings), *_lost_setup(findings), *findings.found.unreadable]
+    sources = [_source_row(one, findings) for one in findings.found.sources]
+    warnings = [
+        *_damage_warnings(findings),
+        *_lost_change_warnings(findings),
+        *_lost_settings_warnings(findings),
+        *findings.found.unreadable,
+    ]
     if as_json:
         print_json(
             {
@@ -173,16 +178,16 @@ def print_findings(findings: Findings, *, as_json: bool) -> None:
         return
     extent = "with losses" if findings.losses.counts else "complete"
     click.echo(f"Metadata of cluster {state.cluster_id}, {extent} up to {iso_time(state.state_time_ms)}:")
-    click.echo(table([("", *one.values()) for one in sources]))
-    click.echo(f"Disks:\n{table([('', *row) for row in _disks(findings)])}")
+    click.echo(format_table([("", *one.values()) for one in sources]))
+    click.echo(f"Disks:\n{format_table([('', *row) for row in _disk_rows(findings)])}")
     click.echo("Objects, with all versions and unfinished uploads:")
     click.echo(f"  {census.readable:,} of {census.objects:,} are on this host")
     for content, counts in census.unreadable.items():
-        buckets = listed([f"{count:,} in {bucket}" for bucket, count in counts.most_common()])
-        click.echo(f"  {counts.total():,} {_CONTENT[content]} ({buckets})")
+        buckets = join_names([f"{count:,} in {bucket}" for bucket, count in counts.most_common()])
+        click.echo(f"  {counts.total():,} {_UNREADABLE_REASONS[content]} ({buckets})")
         for one in islice((one for one in census.named if one.content == content), _SHOWN_MAX):
             which = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
-            click.echo(f"    {one.bucket}/{shown(one.key)} {which}")
+            click.echo(f"    {one.bucket}/{escape_for_terminal(one.key)} {which}")
         if counts.total() > _SHOWN_MAX:
             click.echo("    ...; --plan --json lists up to 100,000")
     if (losses := findings.losses).counts:
@@ -196,53 +201,53 @@ def print_findings(findings: Findings, *, as_json: bool) -> None:
         )
         if more := losses.counts.total() - len(losses.lines):
             click.echo(f"  and {more:,} more; the recovery writes all to {LOSSES_FILE}")
-    click.echo("\n  ".join(("Warnings:", *map(shown, warnings))))
+    click.echo("\n  ".join(("Warnings:", *map(escape_for_terminal, warnings))))
 
 
-def _source(one: MetadataSource, findings: Findings) -> dict[str, str]:
+def _source_row(one: MetadataSource, findings: RecoveryFindings) -> dict[str, str]:
     state = findings.state.snapshot
     if one.cluster_id not in ("", state.cluster_id):
-        note = f"not used; --from {one.cluster_id} chooses it"
+        remark = f"not used; --from {one.cluster_id} chooses it"
     elif one.is_fork:
-        note = "not used: its history diverges from the other copies; choose it with --from and its path"
-    elif findings.goes_back and one.kind == "backup":
-        note = "chosen"
+        remark = "not used: its history diverges from the other copies; choose it with --from and its path"
+    elif findings.rolls_back_to_backup and one.kind == "backup":
+        remark = "chosen"
     else:
-        note = "damaged" if one.damage else ("the newest" if one.end == LogPosition(state.term, state.index) else "")
+        remark = "damaged" if one.damage else ("the newest" if one.end == LogPosition(state.term, state.index) else "")
     path = findings.backup if one.kind == "backup" else one.path
-    return {"kind": one.kind, "path": str(path), "until": iso_time(one.time_ms) if one.time_ms else "", "note": note}
+    return {"kind": one.kind, "path": str(path), "until": iso_time(one.time_ms) if one.time_ms else "", "note": remark}
 
 
-def _disks(findings: Findings) -> Iterator[tuple[str, str]]:
+def _disk_rows(findings: RecoveryFindings) -> Iterator[tuple[str, str]]:
     names = {one.disk_id: one.node for one in findings.state.disks}
     for folder, one in findings.found.disks.items():
-        note = "" if one.disk_id in findings.disks else ", left out because it was removed from the cluster"
-        yield names.get(one.disk_id, "added later"), f"{folder}{note}"
+        remark = "" if one.disk_id in findings.disks else ", left out because it was removed from the cluster"
+        yield names.get(one.disk_id, "added later"), f"{folder}{remark}"
     old = findings.setup.config if findings.setup else None
     folders = {node.name: f" at {old.path(node.directory)}" for node in old.chunkd} if old else {}
     for disk in findings.missing_disks:
-        place = f"{disk.host and ' on '}{disk.host}{folders.get(disk.node, '')}"
-        yield disk.node, f"missing; it was{place or f' in the zone {disk.zone}'}"
+        location = f"{disk.host and ' on '}{disk.host}{folders.get(disk.node, '')}"
+        yield disk.node, f"missing; it was{location or f' in the zone {disk.zone}'}"
 
 
-def _damage(findings: Findings) -> Iterator[str]:
+def _damage_warnings(findings: RecoveryFindings) -> Iterator[str]:
     for one in findings.found.sources:
         if one.damage:
             yield f"The {one.kind} {one.path} is damaged, and may have had additional objects: {one.damage}"
-        if (packed := one.setup()) and unpack_setup(packed) is None:
+        if (packed := one.read_packed_setup()) and unpack_setup(packed) is None:
             yield f"The settings in {one.path} are damaged, or were written by a later release."
     if unknown := findings.census.unknown_files:
         files = plural(unknown, "file on the disks belongs", "files on the disks belong")
         yield f"{files} to no object in the recovered metadata. Such files come from later writes and failed uploads."
 
 
-def _lost_changes(findings: Findings) -> Iterator[str]:
+def _lost_change_warnings(findings: RecoveryFindings) -> Iterator[str]:
     state = findings.state.snapshot
     own = [one for one in findings.found.sources if one.cluster_id == state.cluster_id and not one.is_fork]
     newest = [one for one in own if one.end == LogPosition(state.term, state.index)]
     kinds = {one.kind for one in newest}
     latest = max(own, key=lambda one: one.end).members
-    slots = {one.owner.slot for one in own if one.owner and not one.damage and latest.votes(*one.owner[1:])}
+    slots = {one.owner.slot for one in own if one.owner and not one.damage and latest.is_voter(*one.owner[1:])}
     if findings.voters and len(slots) >= findings.voters.needed and max(one.end.entry for one in own) == state.index:
         yield "A majority of the members is on this host. Unless these are old copies, no acknowledged change is lost."
         return
@@ -251,7 +256,7 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
         "They may include a revoked key or a legal hold."
     )
     ahead = [one.path for one in own if one.kind != "member" and one.end.entry > state.index and not one.damage]
-    for path in () if findings.goes_back else ahead:
+    for path in () if findings.rolls_back_to_backup else ahead:
         yield (
             f"{path} has changes that the selected metadata lacks, for example because a drive was rolled back to an "
             "old image. --from chooses it."
@@ -267,8 +272,10 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
     elif "mirror" in kinds:
         yield "A mirror lacks the changes of the last second before a crash, or more if its drive had failed."
     if voters := findings.voters:
-        yield from (f"{other_cluster(host)}." for host in sorted({voters.hosts[name] for name in voters.foreign}))
-    if others := listed(findings.other_hosts):
+        yield from (
+            f"{other_cluster_advice(host)}." for host in sorted({voters.hosts[name] for name in voters.foreign})
+        )
+    if others := join_names(findings.other_hosts):
         yield (
             f"Hosts that are only cut off look the same as lost ones ({others}). If a majority of the members can "
             "start, start them instead of recovering, and nothing is lost. Otherwise keep clients away from those "
@@ -280,7 +287,7 @@ def _lost_changes(findings: Findings) -> Iterator[str]:
         )
 
 
-def _lost_setup(findings: Findings) -> Iterator[str]:
+def _lost_settings_warnings(findings: RecoveryFindings) -> Iterator[str]:
     setup, files = findings.setup, findings.secrets.files if findings.secrets else {}
     if lost := [key for key in findings.state.access_keys if not key.opens]:
         keys = plural(len(lost), "access key of a user is", "access keys of users are")
@@ -294,7 +301,7 @@ def _lost_setup(findings: Findings) -> Iterator[str]:
         return
     if findings.secrets is None:
         yield "The secrets of targets, the audit webhook and the certificate for clients need the old cluster key."
-    for name in named_files(setup.config):
+    for name in referenced_files(setup.config):
         if name not in files and not (findings.found.folder / name).exists():
             yield f"The settings refer to the file {name}, which is missing on this host."
     if setup.host not in ("", new := findings.shape.address):

@@ -12,32 +12,32 @@ import msgspec
 
 from api.cli.local.host_options import (
     address_option,
+    build_host_spec,
+    cluster_shape_options,
     disk_option,
-    host_spec,
     member_dir_option,
-    public_options,
-    shape_options,
+    public_access_options,
 )
 from api.cli.metadata.full_backup import run_option
 from api.cli.options import dir_option, directory_argument, json_option
-from api.cli.output import print_json, say
+from api.cli.output import print_json, print_message
 from api.cli.printer import Printer
-from api.client.endpoint import directory_of
-from api.client.progress import shown
-from api.host.admin.restore import FullRestore, RestoredContent, adopt_old_disk, restore_file
-from api.host.backup.opening import is_destination
-from api.host.backup.verified import Key, Verified, say_lost_keys
+from api.client.endpoint import cluster_directory
+from api.client.progress import escape_for_terminal
+from api.host.admin.restore import FullRestore, RestoredContent, adopt_old_disk, restore_metadata_backup
+from api.host.backup.opening import is_full_backup_destination
+from api.host.backup.verified import BackupContents, VerifiedAccessKey, print_lost_access_keys
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
 from api.migration.minio.server.folders import folders_for_restore
 from api.migration.minio.server.ranges import expand_ranges
-from api.operator.admin.check.text import SHOWN_MAX, name_of
+from api.operator.admin.check.text import SHOWN_MAX, object_display_name
 from cluster.config import Config, Identity
 from cluster.exit_codes import CommandExit
 from cluster.local.create import require_utf8_path
 from cluster.local.endpoints import read_endpoints
-from cluster.local.restored import Snapshot
-from cluster.local.sudo import readable
+from cluster.local.restored import SnapshotInfo
+from cluster.local.sudo import readable_input_path
 from cluster.text import human_bytes, plural
 
 
@@ -76,8 +76,8 @@ from cluster.text import human_bytes, plural
 @address_option
 @disk_option
 @member_dir_option
-@public_options
-@shape_options(
+@public_access_options
+@cluster_shape_options(
     "Number of disks to create in the cluster folder (default 3, or as many as its erasure coding needs; "
     "none for a backup file)."
 )
@@ -114,17 +114,19 @@ def restore(
         raise click.UsageError(
             "--server derives the layout from the folders; pass the other options to `trilith server` instead"
         )
-    if server and not is_destination(file) and Path(file).is_file():
+    if server and not is_full_backup_destination(file) and Path(file).is_file():
         key = [f"--cluster-key-file={cluster_key_file}"] if cluster_key_file else []
         where = shlex.join((next(iter(expand_ranges(directory))), "--backup", file, "--from", file, *key))
         advice = f"To go back to it, stop the server and run: trilith recover {where}"
         raise click.UsageError(f"this backup has only the metadata. {advice}")
     volumes = folders_for_restore((directory, *further)) if server else []
-    first = directory_of(str(volumes[0]) if server else directory)
+    first = cluster_directory(str(volumes[0]) if server else directory)
     require_utf8_path(folder := first.resolve())
-    is_full = is_destination(file)
-    spec = start_as_owner(host_spec(first, options | ({"member_dir": tuple(map(str, volumes))} if server else {})))
-    cluster_key_file, credentials_file = readable(cluster_key_file), readable(credentials_file)
+    is_full = is_full_backup_destination(file)
+    spec = start_as_owner(
+        build_host_spec(first, options | ({"member_dir": tuple(map(str, volumes))} if server else {}))
+    )
+    cluster_key_file, credentials_file = readable_input_path(cluster_key_file), readable_input_path(credentials_file)
     own_key = folder / Identity().cluster_key
     key_file = cluster_key_file or (own_key if own_key.exists() else None)
     if is_full:
@@ -144,80 +146,93 @@ def restore(
             fits_disks=not (server or spec.chunkds or spec.disks or spec.address),
             observer=Printer(),
         )
-        with full.started() as config:
+        with full.running_cluster() as config:
             if hosts_first:
                 where = shlex.quote(str(folder))
-                say(
+                print_message(
                     "The cluster is running, but its object data is not restored yet. Let the other hosts join: "
                     f"trilith host add --dir {where}"
                 )
                 sys.exit(CommandExit.INCOMPLETE)
-            _print_content(config, folder, full.fill(config), is_server=server, as_json=as_json)
+            _print_full_restore_result(config, folder, full.restore_content(config), is_server=server, as_json=as_json)
         return
-    path = readable(Path(file))
+    path = readable_input_path(Path(file))
     path.stat()  # raises FileNotFoundError for a mistyped path, before the options are checked
     if run_name or no_read or lose_chunks or hosts_first or server or spec.disks:
         raise click.UsageError(
             "--run, --no-read, --lose-chunks, --hosts-first, --server and --disk are for a full backup"
         )
     planned = replace(spec.shape(), chunkds=spec.chunkds or 0)
-    made, found = restore_file(path, folder, planned, key_file, credentials_file, lose_encrypted=lose_encrypted)
-    snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
+    made, found = restore_metadata_backup(
+        path, folder, planned, key_file, credentials_file, lose_encrypted=lose_encrypted
+    )
+    snapshot = msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True)
     lost = [key for key in found.access_keys if not key.opens]
     if as_json:
         keys = [{"access_key": key.access_key, "user": key.user} for key in lost]
         print_json({"cluster_id": made.cluster_id, "snapshot": snapshot, "disks": found.disks, "lost_keys": keys})
     else:
-        _print_restored(made, found, lost, folder)
+        _print_metadata_restore_result(made, found, lost, folder)
 
 
-def _print_content(config: Config, folder: Path, done: RestoredContent, *, is_server: bool, as_json: bool) -> None:
+def _print_full_restore_result(
+    config: Config, folder: Path, done: RestoredContent, *, is_server: bool, as_json: bool
+) -> None:
     """Print the result of a full restore. Exit with INCOMPLETE if the data of any object is missing."""
-    run, filled, report, is_whole, default = done
+    run, filled, report, is_complete, default = done
     if as_json:
         print_json({"cluster_id": config.cluster_id, "run": run, "filled": filled, "check": report})
     else:
-        which = "all" if is_whole else "not all"
+        which = "all" if is_complete else "not all"
         click.echo(f"stored {human_bytes(filled.size)}; {which} objects have their content")
         if not is_server:
             click.echo(f"cluster {config.cluster_id} runs in {folder}: {read_endpoints(folder).object}")
     for one in [one for one in report.objects if one.missing][:SHOWN_MAX]:
-        say(f"lost: {name_of(one)}")
-    if not is_whole:
-        say(
+        print_message(f"lost: {object_display_name(one)}")
+    if not is_complete:
+        print_message(
             f"{plural(report.objects_missing, 'object lacks', 'objects lack')} chunks; "
             "use --lose-chunks to accept the loss"
         )
         sys.exit(CommandExit.INCOMPLETE)
-    if short := report.thin + report.under_replicated:
-        say(f"{plural(short, 'chunk is', 'chunks are')} stored on fewer disks than the bucket requires")
+    if under_replicated := report.thin + report.under_replicated:
+        print_message(
+            f"{plural(under_replicated, 'chunk is', 'chunks are')} stored on fewer disks than the bucket requires"
+        )
     if report.thin:
-        say("such a bucket refuses writes until you run `trilith disk add` or `trilith bucket set NAME --copies N`")
+        print_message(
+            "such a bucket refuses writes until you run `trilith disk add` or `trilith bucket set NAME --copies N`"
+        )
     if default:
-        say(
+        print_message(
             f"On these drives the buckets get {default}; existing objects are converted, "
             "at the latest after `trilith resume`"
         )
     elif config.copies == 1 < len(config.chunkd) and not config.coded:
         copies = min(3, len(config.chunkd))
         commands = f"`trilith settings set copies={copies}`, and `trilith bucket set NAME --copies {copies}` for each"
-        say(f"As in the backup, buckets keep one copy. To survive the loss of a drive, run {commands}")
+        print_message(f"As in the backup, buckets keep one copy. To survive the loss of a drive, run {commands}")
     if not is_server:
-        say(
+        print_message(
             f"`trilith status {shlex.quote(str(folder))}` shows which failures the cluster can survive, "
             "and which work is paused"
         )
 
 
-def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path) -> None:
+def _print_metadata_restore_result(
+    made: Config, found: BackupContents, lost: list[VerifiedAccessKey], folder: Path
+) -> None:
     when = datetime.fromtimestamp(found.snapshot.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
     click.echo(f"made cluster {made.cluster_id} in {folder}")
     click.echo(f"from the metadata of cluster {found.snapshot.cluster_id} at index {found.snapshot.index}, {when}")
-    say_lost_keys(lost)
+    print_lost_access_keys(lost)
     where = shlex.quote(str(folder))
     click.echo(f"adopt each of the disks below with: trilith backup adopt FOLDER --dir {where}")
     for disk in (disk for disk in found.disks if disk.state != "removed"):
-        click.echo(f"  {disk.disk_id} of {shown(disk.node)}, zone {shown(disk.zone)}, {shown(disk.state)}")
+        click.echo(
+            f"  {disk.disk_id} of {escape_for_terminal(disk.node)}, zone {escape_for_terminal(disk.zone)}, "
+            f"{escape_for_terminal(disk.state)}"
+        )
     click.echo(f"then: trilith up {where} --detach; trilith backup check {where} --repair")
 
 
@@ -231,7 +246,7 @@ def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path
 @json_option
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:
     """Move the disk in FOLDER from the old cluster to the restored one, permanently."""
-    config, node, done = adopt_old_disk(directory_of(directory), folder, name, owner)
+    config, node, done = adopt_old_disk(cluster_directory(directory), folder, name, owner)
     if as_json:
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})
         return

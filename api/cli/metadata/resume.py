@@ -4,12 +4,12 @@ from functools import partial
 
 import click
 
-from api.cli.options import config_of, dir_option, json_option, plan_option, yes_option
-from api.cli.output import confirm, print_json, say
-from api.client.progress import shown
-from api.host.session import administer
+from api.cli.options import dir_option, json_option, load_cluster_config, plan_option, yes_option
+from api.cli.output import confirm, print_json, print_message
+from api.client.progress import escape_for_terminal
+from api.host.session import run_with_admin
 from api.operator.admin.check.resume import ResumePlan, apply_resume, plan_resume
-from api.operator.status.report import listed
+from api.operator.status.report import join_names
 
 
 @click.command()
@@ -25,28 +25,28 @@ def resume(plan: bool, force: bool, yes: bool, as_json: bool, directory: str | N
     what will start. Do not resume a cluster that you restored as a test, because it has the same targets as the real
     cluster.
     """
-    config = config_of(directory)
-    found = administer(config, partial(plan_resume, checks=not force))
+    config = load_cluster_config(directory)
+    found = run_with_admin(config, partial(plan_resume, checks=not force))
     if found.work:
-        (say if as_json else click.echo)(_describe(found))
+        (print_message if as_json else click.echo)(_describe_resume_plan(found))
     for warning in found.warnings:
-        say(f"warning: {warning}")
-    found.refuse_risk()
+        print_message(f"warning: {warning}")
+    found.raise_if_risky()
     if resumes := bool(found.work) and not plan:
         if not yes:
             confirm()
-        administer(config, partial(apply_resume, plan=found))
+        run_with_admin(config, partial(apply_resume, plan=found))
     if as_json:
         print_json({"resumed": resumes, "work": found.work, "warnings": found.warnings})
     else:
         click.echo("resumed" if resumes else "nothing was changed" if found.work else "nothing is paused")
 
 
-def _describe(plan: ResumePlan) -> str:
+def _describe_resume_plan(plan: ResumePlan) -> str:
     lines = ["this will start:"]
     for one in plan.work:
-        buckets = f" of {listed(one.buckets)}" if one.buckets else ""
-        lines.append(shown(f"  {one.kind}{buckets}{one.target and ' to '}{one.target}"))
+        buckets = f" of {join_names(one.buckets)}" if one.buckets else ""
+        lines.append(escape_for_terminal(f"  {one.kind}{buckets}{one.target and ' to '}{one.target}"))
     return "\n".join(
         [
             *lines,

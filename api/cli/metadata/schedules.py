@@ -4,13 +4,13 @@ from pathlib import Path
 
 import click
 
-from api.cli.options import NamedCluster, config_of, dir_option, uses_operator_port
-from api.cli.output import print_json, say, table
+from api.cli.options import SelectedCluster, dir_option, load_cluster_config, uses_operator_port
+from api.cli.output import format_table, print_json, print_message
 from api.client.http import Client, decode
-from api.client.ports import find_remote_operator
-from api.client.progress import shown
-from api.host.backup.opening import TARGET, canonical, is_remote
-from api.host.session import administer
+from api.client.ports import find_remote_operator_access
+from api.client.progress import escape_for_terminal
+from api.host.backup.opening import TARGET_PREFIX, canonical_destination, is_bucket_destination
+from api.host.session import run_with_admin
 from api.operator.admin.action import Admin
 from api.operator.admin.backup_schedules import list_schedules
 from api.operator.admin.schema import ListedSchedule, ScheduleList
@@ -18,19 +18,19 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local.services import refuse_outside_sandbox
 from cluster.text import human_seconds
-from metaraft.protocol.commands.backups import EVERY_S_MAX, BackupSchedule, SetBackupSchedule
+from metaraft.protocol.commands.backups import BACKUP_INTERVAL_S_MAX, BackupSchedule, SetBackupSchedule
 
 
 def check_schedule(config: Config, text: str, every_s: int) -> None:
     """Check that the cluster would be able to run this backup schedule. Called before the first run; raises UsageError
     or Refused."""
-    if every_s > EVERY_S_MAX:
-        raise click.UsageError(f"--every must be at most {human_seconds(EVERY_S_MAX)}")
-    if is_remote(text) and not text.startswith(TARGET):
-        advice = f"define the bucket with `trilith target add`, and give {TARGET}NAME"
+    if every_s > BACKUP_INTERVAL_S_MAX:
+        raise click.UsageError(f"--every must be at most {human_seconds(BACKUP_INTERVAL_S_MAX)}")
+    if is_bucket_destination(text) and not text.startswith(TARGET_PREFIX):
+        advice = f"define the bucket with `trilith target add`, and give {TARGET_PREFIX}NAME"
         raise click.UsageError(f"scheduled backups cannot use the credentials in this shell's environment; {advice}")
-    if not is_remote(text):
-        refuse_outside_sandbox(Path(config.home), Path(canonical(text)))
+    if not is_bucket_destination(text):
+        refuse_outside_sandbox(Path(config.home), Path(canonical_destination(text)))
     if not config.steward:
         raise Refused("NoSteward", "scheduled backups need a steward, and this cluster has none")
 
@@ -40,33 +40,35 @@ def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> 
 
     async def act(admin: Admin) -> bool:
         await admin.meta.commit(SetBackupSchedule(destination, schedule))
-        return (await admin.space()).paused
+        return (await admin.read_space()).paused
 
-    begin = " after `trilith resume`" if administer(config, act, quiet=True) else ""
+    begin = " after `trilith resume`" if run_with_admin(config, act, quiet=True) else ""
     kept = f"the newest {schedule.keep}" if schedule.keep else "all runs; --keep limits them"
-    say(f"the cluster repeats this backup every {human_seconds(schedule.every_s)}{begin}, and keeps {kept}")
+    print_message(f"the cluster repeats this backup every {human_seconds(schedule.every_s)}{begin}, and keeps {kept}")
 
 
 @click.command()
 @uses_operator_port
-def schedules(cluster: NamedCluster, as_json: bool) -> None:
+def schedules(cluster: SelectedCluster, as_json: bool) -> None:
     """List the schedules of full backups."""
-    if remote := find_remote_operator(*cluster):
+    if remote := find_remote_operator_access(*cluster):
         with Client(remote) as client:
             found = decode(client.call("GET", "/backups/schedules"), ScheduleList)
     else:
-        found = administer(config_of(cluster.directory), list_schedules, quiet=True)
+        found = run_with_admin(load_cluster_config(cluster.directory), list_schedules, quiet=True)
     if as_json:
         print_json(found)
     elif found.schedules:
         click.echo(
-            table([("DESTINATION", "EVERY", "KEEP", "LAST GOOD", "NEXT", "STATE"), *map(_cells, found.schedules)])
+            format_table(
+                [("DESTINATION", "EVERY", "KEEP", "LAST GOOD", "NEXT", "STATE"), *map(_schedule_row, found.schedules)]
+            )
         )
     else:
-        say("no backups are scheduled; `trilith backup add DESTINATION --full --every 1d` schedules them")
+        print_message("no backups are scheduled; `trilith backup add DESTINATION --full --every 1d` schedules them")
 
 
-def _cells(one: ListedSchedule) -> tuple[str, ...]:
+def _schedule_row(one: ListedSchedule) -> tuple[str, ...]:
     every, keep = human_seconds(one.every_s), str(one.keep or "all")
     return one.destination, every, keep, one.last_good or "none", one.next, one.state
 
@@ -76,6 +78,6 @@ def _cells(one: ListedSchedule) -> tuple[str, ...]:
 @dir_option()
 def unschedule(destination: str, directory: str | None) -> None:
     """Stop the scheduled backups to DESTINATION. Existing backups are kept, and a running backup continues."""
-    command = SetBackupSchedule(canonical(destination), None)
-    administer(config_of(directory), lambda admin: admin.meta.commit(command), quiet=True)
-    click.echo(f"no more backups to {shown(command.destination)} are scheduled")
+    command = SetBackupSchedule(canonical_destination(destination), None)
+    run_with_admin(load_cluster_config(directory), lambda admin: admin.meta.commit(command), quiet=True)
+    click.echo(f"no more backups to {escape_for_terminal(command.destination)} are scheduled")

@@ -8,22 +8,22 @@ from typing import Any
 import click
 
 from api.cli.local.host_options import apis_option, apply_option, copies_option
-from api.cli.output import say
+from api.cli.output import print_message
 from api.migration.minio.run_server import run_server
-from api.migration.minio.server.arguments import Arguments
+from api.migration.minio.server.arguments import ServerArguments
 from cluster.linux import require_linux
 
-_FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")
+_IGNORED_FLAGS = ("quiet", "json", "anonymous", "log-compress", "compat", "no-compat")
 """MinIO's flags that are silently ignored, also when they have a value such as `=true`."""
 
-_NOT_USED = (
+_UNUSED_OPTIONS = (
     *("ftp", "sftp", "listeners", "memlimit", "crossdomain-xml", "dns-cache-ttl", "max-idle-conns-per-host"),
     *("shutdown-timeout", "idle-timeout", "read-header-timeout", "conn-user-timeout", "send-buf-size", "recv-buf-size"),
     *("conn-read-deadline", "conn-write-deadline", "conn-client-read-deadline", "conn-client-write-deadline"),
     *("log-dir", "log-size", "log-prefix"),
 )
 
-_OPTION = re.compile(r"--?([SC]|[a-z][a-z-]+)(?:=(.*))?")
+_OPTION_PATTERN = re.compile(r"--?([SC]|[a-z][a-z-]+)(?:=(.*))?")
 
 
 class ServerCommand(click.Command):
@@ -33,17 +33,17 @@ class ServerCommand(click.Command):
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         kept, unused, words = list[str](), list[str](), iter(args)
         for word in words:
-            name, value = found.groups() if (found := _OPTION.fullmatch(word)) else ("", None)
+            name, value = found.groups() if (found := _OPTION_PATTERN.fullmatch(word)) else ("", None)
             if not name:
                 kept += [word, *words] if word == "--" else [word]
-            elif name in _NOT_USED:
+            elif name in _UNUSED_OPTIONS:
                 unused.append(f"--{name}")
                 if value is None:
                     next(words, None)
-            elif name not in _FLAGS:
+            elif name not in _IGNORED_FLAGS:
                 kept += [f"--{name}" if len(name) > 1 else f"-{name}", *([] if value is None else [value])]
         if unused and not ctx.resilient_parsing:
-            say(f"these options are not used: {', '.join(dict.fromkeys(unused))}")
+            print_message(f"these options are not used: {', '.join(dict.fromkeys(unused))}")
         return super().parse_args(ctx, kept)
 
 
@@ -85,4 +85,4 @@ def server(**given: Any) -> None:
     until the copy is done. MinIO's files are not changed.
     """
     require_linux()
-    run_server(Arguments(**given))
+    run_server(ServerArguments(**given))

@@ -8,7 +8,7 @@ import sys
 
 import click
 
-from api.cli.minio_server.mc_aliases import Few, Remote, target_argument
+from api.cli.minio_server.mc_aliases import McGroup, RemotePath, target_argument
 from api.operator.minio.admin.client import AdminClient
 from api.operator.minio.admin.encryption import decrypt, encrypt
 from cluster.errors import Refused, suppress_refused
@@ -18,39 +18,39 @@ from cluster.typed_files import read_bytes
 _LINE_MAX = 1024
 
 admin, users, groups, policies, service_accounts, access_keys, config, service = (
-    Few(name) for name in ("admin", "user", "group", "policy", "svcacct", "accesskey", "config", "service")
+    McGroup(name) for name in ("admin", "user", "group", "policy", "svcacct", "accesskey", "config", "service")
 )
 for _group in (users, groups, policies, access_keys, config, service):
     admin.add_command(_group)
 users.add_command(service_accounts)
 
-_name = click.argument("name")
-_json = click.option("--json", is_flag=True, expose_value=False)
+_name_argument = click.argument("name")
+_ignored_json_option = click.option("--json", is_flag=True, expose_value=False)
 
 
-def call_admin(target: Remote, route: str, body: bytes | dict[str, object] = b"", /, **query: str) -> bytes:
+def call_admin(target: RemotePath, route: str, body: bytes | dict[str, object] = b"", /, **query: str) -> bytes:
     """Call a route of MinIO's admin API with the alias's credentials, and return the response body. See
-    `AdminClient.admin`."""
+    `AdminClient.call_admin`."""
     with AdminClient(target.access, region="") as client:
-        return client.admin(route, body, **query)
+        return client.call_admin(route, body, **query)
 
 
-def _decrypted(target: Remote, body: bytes) -> dict[str, dict[str, str]]:
+def _decrypt_json(target: RemotePath, body: bytes) -> dict[str, dict[str, str]]:
     found: dict[str, dict[str, str]] = json.loads(decrypt(target.access.secret_key, body))
     return found
 
 
 @admin.command()
 @target_argument
-@_json
-def info(target: Remote) -> None:
+@_ignored_json_option
+def info(target: RemotePath) -> None:
     click.echo(json.dumps({"status": "success", "info": json.loads(call_admin(target, "GET info"))}))
 
 
 @config.command("set")
 @target_argument
 @click.argument("words", nargs=-1, required=True)
-def set_config(target: Remote, words: tuple[str, ...]) -> None:
+def set_config(target: RemotePath, words: tuple[str, ...]) -> None:
     pairs = (word.partition("=") for word in words)
     line = " ".join(
         f'{key}="{value}"' if " " in value and value[0] != '"' else key + sign + value for key, sign, value in pairs
@@ -61,8 +61,8 @@ def set_config(target: Remote, words: tuple[str, ...]) -> None:
 @service.command()
 @target_argument
 @click.option("--wait", "-w", is_flag=True, expose_value=False)
-@_json
-def restart(target: Remote) -> None:
+@_ignored_json_option
+def restart(target: RemotePath) -> None:
     """Restart the server. New connections wait during the restart, so the next command can follow immediately."""
     call_admin(target, "POST service", action="restart")
 
@@ -74,7 +74,7 @@ def restart(target: Remote) -> None:
 @target_argument
 @click.argument("name", required=False)
 @click.argument("secret", required=False)
-def add_user(target: Remote, name: str | None, secret: str | None) -> None:
+def add_user(target: RemotePath, name: str | None, secret: str | None) -> None:
     """Add a user. If NAME or SECRET is missing, it is read from standard input, one per line."""
     name, secret = (given or sys.stdin.readline(_LINE_MAX).rstrip("\r\n") for given in (name, secret))
     call_admin(target, "PUT add-user", {"secretKey": secret, "status": "enabled"}, accessKey=name)
@@ -82,56 +82,56 @@ def add_user(target: Remote, name: str | None, secret: str | None) -> None:
 
 @users.command("info")
 @target_argument
-@_name
-def show_user(target: Remote, name: str) -> None:
+@_name_argument
+def show_user(target: RemotePath, name: str) -> None:
     found = json.loads(call_admin(target, "GET user-info", accessKey=name))
     click.echo(f"AccessKey: {name}\nStatus: {found['status']}\nPolicyName: {found.get('policyName', '')}")
 
 
 @users.command("list")
 @target_argument
-def list_users(target: Remote) -> None:
-    for name, user in _decrypted(target, call_admin(target, "GET list-users")).items():
+def list_users(target: RemotePath) -> None:
+    for name, user in _decrypt_json(target, call_admin(target, "GET list-users")).items():
         click.echo(f"{user['status']} {name} {user.get('policyName', '')}")
 
 
 @users.command("remove")
 @target_argument
-@_name
-def remove_user(target: Remote, name: str) -> None:
+@_name_argument
+def remove_user(target: RemotePath, name: str) -> None:
     call_admin(target, "DELETE remove-user", accessKey=name)
 
 
 @groups.command("add")
 @target_argument
-@_name
+@_name_argument
 @click.argument("members", nargs=-1)
-def add_group(target: Remote, name: str, members: tuple[str, ...]) -> None:
+def add_group(target: RemotePath, name: str, members: tuple[str, ...]) -> None:
     call_admin(target, "PUT update-group-members", json.dumps({"group": name, "members": members}).encode())
 
 
 @groups.command("info")
 @target_argument
-@_name
-def show_group(target: Remote, name: str) -> None:
+@_name_argument
+def show_group(target: RemotePath, name: str) -> None:
     found = json.loads(call_admin(target, "GET group", group=name))
     members = ",".join(found["members"] or ())
     click.echo(f"Group: {name}\nStatus: {found['status']}\nPolicy: {found['policy']}\nMembers: {members}")
 
 
-def _switches(group: click.Group, verb: str, parameter: str) -> None:
+def _add_enable_or_disable_command(group: click.Group, verb: str, parameter: str) -> None:
     """Add the subcommand `verb`, which is `enable` or `disable`, to the user or group commands."""
 
     @group.command(verb)
     @target_argument
-    @_name
-    def switch(target: Remote, name: str) -> None:
+    @_name_argument
+    def switch(target: RemotePath, name: str) -> None:
         call_admin(target, f"PUT set-{group.name}-status", status=f"{verb}d", **{parameter: name})
 
 
 for _verb in ("enable", "disable"):
-    _switches(users, _verb, "accessKey")
-    _switches(groups, _verb, "group")
+    _add_enable_or_disable_command(users, _verb, "accessKey")
+    _add_enable_or_disable_command(groups, _verb, "group")
 
 
 # ---- keys
@@ -146,7 +146,7 @@ for _verb in ("enable", "disable"):
 @click.option("--name", default="")
 @click.option("--description", "--comment", default="")
 def add_key(
-    target: Remote, user: str, access_key: str, secret_key: str, file: str | None, name: str, description: str
+    target: RemotePath, user: str, access_key: str, secret_key: str, file: str | None, name: str, description: str
 ) -> None:
     """Create an access key, and print it with its secret key."""
     fields: dict[str, object] = {"targetUser": user, "accessKey": access_key, "secretKey": secret_key}
@@ -155,15 +155,15 @@ def add_key(
         fields |= {"policy": decode_json(read_bytes(file), dict[str, object])} if file else {}
     except ValueError as error:
         raise Refused("MalformedPolicy", f"{file} is not a policy: {error}") from None
-    made = _decrypted(target, call_admin(target, "PUT add-service-account", fields))["credentials"]
+    made = _decrypt_json(target, call_admin(target, "PUT add-service-account", fields))["credentials"]
     click.echo(f"Access Key: {made['accessKey']}\nSecret Key: {made['secretKey']}")
 
 
 @service_accounts.command("info")
 @target_argument
-@_name
-def show_key(target: Remote, name: str) -> None:
-    click.echo(json.dumps(_decrypted(target, call_admin(target, "GET info-service-account", accessKey=name))))
+@_name_argument
+def show_key(target: RemotePath, name: str) -> None:
+    click.echo(json.dumps(_decrypt_json(target, call_admin(target, "GET info-service-account", accessKey=name))))
 
 
 access_keys.add_command(add_key, "create")
@@ -175,9 +175,9 @@ access_keys.add_command(show_key)
 
 @policies.command("create")
 @target_argument
-@_name
+@_name_argument
 @click.argument("file")
-def create_policy(target: Remote, name: str, file: str) -> None:
+def create_policy(target: RemotePath, name: str, file: str) -> None:
     call_admin(target, "PUT add-canned-policy", read_bytes(file), name=name)
 
 
@@ -186,14 +186,14 @@ policies.add_command(create_policy, "add")
 
 @policies.command("info")
 @target_argument
-@_name
-def show_policy(target: Remote, name: str) -> None:
+@_name_argument
+def show_policy(target: RemotePath, name: str) -> None:
     click.echo(call_admin(target, "GET info-canned-policy", name=name))
 
 
 @policies.command("list")
 @target_argument
-def list_policies(target: Remote) -> None:
+def list_policies(target: RemotePath) -> None:
     click.echo("\n".join(json.loads(call_admin(target, "GET list-canned-policies"))))
 
 
@@ -201,7 +201,7 @@ def list_policies(target: Remote) -> None:
 @target_argument
 @click.argument("names")
 @click.argument("holder")
-def set_policies(target: Remote, names: str, holder: str) -> None:
+def set_policies(target: RemotePath, names: str, holder: str) -> None:
     """Replace the policies of a HOLDER, which is `user=NAME` or `group=NAME`."""
     kind, _, name = holder.partition("=")
     if kind not in ("user", "group") or not name:
@@ -210,7 +210,7 @@ def set_policies(target: Remote, names: str, holder: str) -> None:
     call_admin(target, "PUT set-user-or-group-policy", **query)
 
 
-def _associates(verb: str) -> None:
+def _add_attach_or_detach_command(verb: str) -> None:
     """Add the subcommand `verb`, which is `attach` or `detach`, to `mc admin policy`."""
 
     @policies.command(verb)
@@ -218,11 +218,11 @@ def _associates(verb: str) -> None:
     @click.argument("names", nargs=-1, required=True)
     @click.option("--user", "-u", default="")
     @click.option("--group", "-g", default="")
-    def associate(target: Remote, names: tuple[str, ...], user: str, group: str) -> None:
+    def associate(target: RemotePath, names: tuple[str, ...], user: str, group: str) -> None:
         change: dict[str, object] = {"user": user, "group": group, "policies": ",".join(names).split(",")}
         with suppress_refused("XMinioAdminPolicyChangeAlreadyApplied"):
             call_admin(target, f"POST idp/builtin/policy/{verb}", change)
 
 
-_associates("attach")
-_associates("detach")
+_add_attach_or_detach_command("attach")
+_add_attach_or_detach_command("detach")

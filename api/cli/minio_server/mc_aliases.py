@@ -11,20 +11,20 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.commands import LISTED, Lazy
-from api.cli.grammar import load
-from api.client.endpoint import Access, checked_keys, require_endpoint
+from api.cli.commands import LISTED_COMMANDS, LazyCommand
+from api.cli.grammar import load_command
+from api.client.endpoint import Access, require_endpoint, validate_keys
 from api.migration.minio.server.settings import WELL_KNOWN_KEY, given_root_key
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Refused
 
-INSECURE = "mc --insecure"
+INSECURE_META_KEY = "mc --insecure"
 """The key under which click's `Context.meta` stores the value of --insecure."""
 
 _HOST_VARIABLE = re.compile(r"(https?://)([^:]+):(.+)@([^@]+)")
 
 
-class Remote(NamedTuple):
+class RemotePath(NamedTuple):
     """A parsed `ALIAS/BUCKET/KEY` argument, with the endpoint and credentials of the alias."""
 
     access: Access
@@ -39,13 +39,13 @@ class Remote(NamedTuple):
         return f"{str(self).removesuffix('/')}/"
 
     @property
-    def whole_bucket(self) -> str:
+    def bucket_without_key(self) -> str:
         if self.key or not self.bucket:
             raise click.UsageError("this command takes ALIAS/BUCKET")
         return self.bucket
 
 
-def _access(alias: str) -> Access | None:
+def _resolve_alias(alias: str) -> Access | None:
     """Return the endpoint and credentials of an alias, or None if the alias is unknown.
 
     As in Bitnami's image, the alias `local` is predefined with the container's root key.
@@ -58,42 +58,42 @@ def _access(alias: str) -> Access | None:
     elif file.is_file():
         url, user, password = file.read_text().split("\n")[:3]
     elif alias == "local":
-        key = given_root_key(Variables(os.environ)) or WELL_KNOWN_KEY
+        key = given_root_key(MinioVariables(os.environ)) or WELL_KNOWN_KEY
         url, user, password = "http://localhost:9000", key.access_key, key.secret_key
     else:
         return None
     given = Access(require_endpoint(url), user, password, os.environ.get("MC_CA_FILE") or None, confirmed=False)
-    access = checked_keys(given, f"the alias {alias}")
-    if click.get_current_context().meta[INSECURE] and (parts := urlsplit(url)).scheme == "https":
+    access = validate_keys(given, f"the alias {alias}")
+    if click.get_current_context().meta[INSECURE_META_KEY] and (parts := urlsplit(url)).scheme == "https":
         shown = ssl.get_server_certificate((parts.hostname or "", parts.port or 443), timeout=30)
         return replace(access, certificate=ssl.PEM_cert_to_DER_cert(shown))
     return access
 
 
-def place_of(text: str) -> Remote | str:
+def parse_remote_or_path(text: str) -> RemotePath | str:
     """Parse an argument as ALIAS/BUCKET/KEY if it starts with a known alias, and otherwise as a local path."""
     alias, bucket, key = (*text.split("/", 2), "", "")[:3]
-    return Remote(access, bucket, key) if (access := _access(alias)) else os.path.join(".", text)
+    return RemotePath(access, bucket, key) if (access := _resolve_alias(alias)) else os.path.join(".", text)
 
 
-def remote_of(text: str) -> Remote:
+def parse_remote(text: str) -> RemotePath:
     """Parse an ALIAS/BUCKET/KEY argument. Raises Refused (NoProfile) if the alias is unknown."""
-    if isinstance(place := place_of(text), str):
+    if isinstance(location := parse_remote_or_path(text), str):
         raise Refused("NoProfile", f"there is no alias {text.partition('/')[0]!r}; `mc alias set` adds one")
-    return place
+    return location
 
 
-def run_command(name: str, *words: object, on: tuple[Remote | str, ...]) -> None:
+def run_trilith_command(name: str, *words: object, on: tuple[RemotePath | str, ...]) -> None:
     """Run a `trilith` command with the credentials of the one alias that the arguments in `on` use."""
-    if len(accesses := {place.access for place in on if isinstance(place, Remote)}) != 1:
+    if len(accesses := {location.access for location in on if isinstance(location, RemotePath)}) != 1:
         raise click.UsageError("this command needs exactly one known alias; `mc alias set` adds one")
-    command = load(entry.source) if isinstance(entry := LISTED[name], Lazy) else entry
+    command = load_command(entry.source) if isinstance(entry := LISTED_COMMANDS[name], LazyCommand) else entry
     parent, arguments = click.get_current_context(), [str(word) for word in words if word]
     with command.make_context(name, arguments, parent, obj=accesses.pop()) as context:
         command.invoke(context)
 
 
-class Few(click.Group):
+class McGroup(click.Group):
     """A command group for `mc` that lists the supported commands when given an unsupported one. `ls` and `rm` are
     aliases of `list` and `remove`."""
 
@@ -107,5 +107,5 @@ class Few(click.Group):
         return command
 
 
-target_argument = click.argument("target", type=remote_of)
-targets_argument = click.argument("targets", type=remote_of, nargs=-1, required=True)
+target_argument = click.argument("target", type=parse_remote)
+targets_argument = click.argument("targets", type=parse_remote, nargs=-1, required=True)

@@ -9,13 +9,13 @@ from urllib.parse import parse_qsl
 
 import click
 
-from api.cli.grammar import variant
+from api.cli.grammar import command_variant
 from api.cli.minio_server.mc_admin import call_admin
-from api.cli.minio_server.mc_aliases import Few, Remote, run_command, target_argument
-from api.client.s3 import S3Client, path_of
+from api.cli.minio_server.mc_aliases import McGroup, RemotePath, run_trilith_command, target_argument
+from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import put_document, tagging_document
-from api.core.access.policies.minio import listed
-from api.migration.minio.server.buckets import MODES, Statement, with_mode
+from api.core.access.policies.minio import as_list
+from api.migration.minio.server.buckets import ANONYMOUS_MODES, Statement, apply_anonymous_mode
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import MIB
@@ -25,39 +25,45 @@ from cluster.typed_files import read_bytes
 _EVENTS = {"put": "s3:ObjectCreated:*", "delete": "s3:ObjectRemoved:*", "get": "s3:ObjectAccessed:*"}
 
 anonymous, version, lifecycle, rule, event, quota, tag, encrypt, retention, cors = (
-    Few(name)
+    McGroup(name)
     for name in ("anonymous", "version", "ilm", "rule", "event", "quota", "tag", "encrypt", "retention", "cors")
 )
 COMMANDS = (anonymous, version, lifecycle, event, quota, tag, encrypt, retention, cors)
 
 
-def _get(target: Remote, setting: str) -> bytes:
+def _get_bucket_setting(target: RemotePath, setting: str) -> bytes:
     """Fetch the S3 document of a bucket setting. Return empty bytes if the bucket has no policy or lifecycle
     configuration."""
     with S3Client(target.access) as client, suppress_refused("NoSuchBucketPolicy", "NoSuchLifecycleConfiguration"):
-        return client.call("GET", path_of(target.bucket), query={setting: ""}).body()
+        return client.call("GET", s3_path(target.bucket), query={setting: ""}).body()
     return b""
 
 
-def _put(target: Remote, setting: str, document: bytes) -> None:
+def _put_bucket_setting(target: RemotePath, setting: str, document: bytes) -> None:
     with S3Client(target.access) as client:
-        put_document(client, path_of(target.whole_bucket), {setting: ""}, document)
+        put_document(client, s3_path(target.bucket_without_key), {setting: ""}, document)
 
 
-def _add_to(target: Remote, setting: str, root: str, name: str, fields: dict[str, Any], id_name: str) -> None:
+def _add_setting_element(
+    target: RemotePath, setting: str, root: str, name: str, fields: dict[str, Any], id_name: str
+) -> None:
     """Add an element, such as a rule, to a bucket setting. The element's id is a hash of its content, so a repeated job
     adds no duplicate."""
     own_id = hashlib.sha256(json.dumps(fields).encode()).hexdigest()[:20]
-    present = xml.parse(document, root).children if (document := _get(target, setting)) else []
-    kept = [_written(node) for node in present if node.value(id_name) != own_id]
-    _put(target, setting, xml.document(root, [*kept, _elements(name, {id_name: own_id} | fields)]))
+    current = xml.parse(document, root).children if (document := _get_bucket_setting(target, setting)) else []
+    kept = [_serialize_node(node) for node in current if node.value(id_name) != own_id]
+    _put_bucket_setting(target, setting, xml.document(root, [*kept, _json_to_xml(name, {id_name: own_id} | fields)]))
 
 
-def _written(node: xml.Node) -> str:
-    return xml.group(node.name, *map(_written, node.children)) if node.children else xml.element(node.name, node.text)
+def _serialize_node(node: xml.Node) -> str:
+    return (
+        xml.group(node.name, *map(_serialize_node, node.children))
+        if node.children
+        else xml.element(node.name, node.text)
+    )
 
 
-def _elements(name: str, value: object) -> str:
+def _json_to_xml(name: str, value: object) -> str:
     """Convert a JSON value to XML elements called `name`. A list repeats the element, and None produces nothing.
 
     Raises Refused (InvalidArgument) if a name is not alphanumeric.
@@ -65,19 +71,19 @@ def _elements(name: str, value: object) -> str:
     if not re.fullmatch("[A-Za-z0-9]+", name):
         raise Refused("InvalidArgument", f"{name[:40]!r} is not a valid element name for this setting")
     if isinstance(value, list):
-        return "".join(_elements("Tag" if name == "Tags" else name, one) for one in value)
+        return "".join(_json_to_xml("Tag" if name == "Tags" else name, one) for one in value)
     if isinstance(value, dict):
-        return xml.group(name, *(_elements(inner, one) for inner, one in value.items()))
+        return xml.group(name, *(_json_to_xml(inner, one) for inner, one in value.items()))
     return "" if value is None else xml.element(name, value if isinstance(value, str) else json.dumps(value))
 
 
-def _shows(group: click.Group, verb: str, setting: str) -> None:
+def _add_show_command(group: click.Group, verb: str, setting: str) -> None:
     """Add the subcommand `verb` to `group`. The subcommand prints a bucket setting as the S3 API returns it."""
 
     @group.command(verb)
     @target_argument
-    def show(target: Remote) -> None:
-        click.echo(_get(target, setting))
+    def show(target: RemotePath) -> None:
+        click.echo(_get_bucket_setting(target, setting))
 
 
 for _group, _verb, _setting in (
@@ -89,23 +95,25 @@ for _group, _verb, _setting in (
     (tag, "list", "tagging"),
     (encrypt, "info", "encryption"),
 ):
-    _shows(_group, _verb, _setting)
+    _add_show_command(_group, _verb, _setting)
 
 
 # ---- public access
 
 
 @anonymous.command("set")
-@click.argument("mode", type=click.Choice([*MODES]))
+@click.argument("mode", type=click.Choice([*ANONYMOUS_MODES]))
 @target_argument
-def set_mode(mode: str, target: Remote) -> None:
+def set_mode(mode: str, target: RemotePath) -> None:
     with S3Client(target.access) as client:
-        path, query, present = path_of(target.bucket), {"policy": ""}, list[Statement]()
+        path, query, current = s3_path(target.bucket), {"policy": ""}, list[Statement]()
         with suppress_refused("NoSuchBucketPolicy"):
             found = json.loads(client.call("GET", path, query=query).body())["Statement"]
-            present = [found] if isinstance(found, dict) else found
-        if wanted := with_mode(present, target.bucket, target.key.removesuffix("*"), mode):
-            client.send("PUT", path, json.dumps({"Version": "2012-10-17", "Statement": wanted}).encode(), query).body()
+            current = [found] if isinstance(found, dict) else found
+        if wanted := apply_anonymous_mode(current, target.bucket, target.key.removesuffix("*"), mode):
+            client.send_bytes(
+                "PUT", path, json.dumps({"Version": "2012-10-17", "Statement": wanted}).encode(), query
+            ).body()
         else:
             client.call("DELETE", path, query=query).body()
 
@@ -113,23 +121,27 @@ def set_mode(mode: str, target: Remote) -> None:
 @anonymous.command()
 @click.argument("file")
 @target_argument
-def set_json(file: str, target: Remote) -> None:
+def set_json(file: str, target: RemotePath) -> None:
     with S3Client(target.access) as client:
-        client.send("PUT", path_of(target.whole_bucket), read_bytes(file), {"policy": ""}).body()
+        client.send_bytes("PUT", s3_path(target.bucket_without_key), read_bytes(file), {"policy": ""}).body()
 
 
 @anonymous.command("get")
 @target_argument
-def get_mode(target: Remote) -> None:
+def get_mode(target: RemotePath) -> None:
     """Print the anonymous access mode that matches the bucket's policy, or `custom` if none matches."""
-    found = json.loads(_get(target, "policy") or "{}").get("Statement", [])
-    present = [{name: one[name] for name in one.keys() - {"Sid"}} for one in listed(found)]
-    modes = (mode for mode in MODES if mode != "none" and with_mode([], target.bucket, target.key, mode) == present)
+    found = json.loads(_get_bucket_setting(target, "policy") or "{}").get("Statement", [])
+    current = [{name: one[name] for name in one.keys() - {"Sid"}} for one in as_list(found)]
+    modes = (
+        mode
+        for mode in ANONYMOUS_MODES
+        if mode != "none" and apply_anonymous_mode([], target.bucket, target.key, mode) == current
+    )
     click.echo(f"access: {next(modes, 'custom')}")
 
 
-for _mode in MODES:  # the oldest `mc` releases use `mc policy MODE NAME`
-    anonymous.add_command(variant(set_mode, f"The same as `set {_mode}`.", "target", mode=_mode), _mode)
+for _mode in ANONYMOUS_MODES:  # the oldest `mc` releases use `mc policy MODE NAME`
+    anonymous.add_command(command_variant(set_mode, f"The same as `set {_mode}`.", "target", mode=_mode), _mode)
 
 
 # ---- versions, lifecycle rules and events
@@ -137,28 +149,28 @@ for _mode in MODES:  # the oldest `mc` releases use `mc policy MODE NAME`
 
 @version.command()
 @target_argument
-def enable(target: Remote) -> None:
-    run_command("bucket", "set", target.whole_bucket, "--versioning", on=(target,))
+def enable(target: RemotePath) -> None:
+    run_trilith_command("bucket", "set", target.bucket_without_key, "--versioning", on=(target,))
 
 
 @version.command()
 @target_argument
-def suspend(target: Remote) -> None:
-    run_command("bucket", "set", target.whole_bucket, "--no-versioning", on=(target,))
+def suspend(target: RemotePath) -> None:
+    run_trilith_command("bucket", "set", target.bucket_without_key, "--no-versioning", on=(target,))
 
 
 @rule.command("import")
 @target_argument
-def import_rules(target: Remote) -> None:
+def import_rules(target: RemotePath) -> None:
     """Replace the lifecycle rules with the rules in the JSON on standard input."""
     try:
         rules = decode_json(sys.stdin.buffer.read(MIB), dict[str, Any])["Rules"]
-        elements = [_elements("Rule", one if "Prefix" in one else {"Filter": {}} | one) for one in rules]
+        elements = [_json_to_xml("Rule", one if "Prefix" in one else {"Filter": {}} | one) for one in rules]
     except (ValueError, LookupError, TypeError) as error:
         raise Refused(
             "InvalidArgument", f'standard input must be JSON of the form {{"Rules": [...]}}: {error}'
         ) from None
-    _put(target, "lifecycle", xml.document("LifecycleConfiguration", elements))
+    _put_bucket_setting(target, "lifecycle", xml.document("LifecycleConfiguration", elements))
 
 
 @rule.command("add")
@@ -170,7 +182,7 @@ def import_rules(target: Remote) -> None:
 @click.option("--noncurrent-expire-days", "--noncurrentversion-expiration-days", "old_days", type=int)
 @click.option("--noncurrent-expire-newer", "kept", type=int)
 def add_rule(
-    target: Remote, prefix: str, tags: str, days: int | None, markers: bool, old_days: int | None, kept: int | None
+    target: RemotePath, prefix: str, tags: str, days: int | None, markers: bool, old_days: int | None, kept: int | None
 ) -> None:
     """Add a lifecycle rule."""
     limits: dict[str, Any] = {"Prefix": prefix or target.key}
@@ -181,7 +193,7 @@ def add_rule(
         fields["Expiration"] = {"Days": days, "ExpiredObjectDeleteMarker": markers or None}
     if old_days is not None or kept is not None:
         fields["NoncurrentVersionExpiration"] = {"NoncurrentDays": old_days, "NewerNoncurrentVersions": kept}
-    _add_to(target._replace(key=""), "lifecycle", "LifecycleConfiguration", "Rule", fields, "ID")
+    _add_setting_element(target._replace(key=""), "lifecycle", "LifecycleConfiguration", "Rule", fields, "ID")
 
 
 for _command in (rule, import_rules, add_rule):
@@ -195,7 +207,7 @@ for _command in (rule, import_rules, add_rule):
 @click.option("--prefix", default="")
 @click.option("--suffix", default="")
 @click.option("--ignore-existing", "-p", is_flag=True)
-def add_event(target: Remote, arn: str, kinds: str, prefix: str, suffix: str, ignore_existing: bool) -> None:
+def add_event(target: RemotePath, arn: str, kinds: str, prefix: str, suffix: str, ignore_existing: bool) -> None:
     """Send the events of a bucket to a target."""
     if unknown := {*kinds.split(",")} - _EVENTS.keys():
         raise click.UsageError(
@@ -205,7 +217,7 @@ def add_event(target: Remote, arn: str, kinds: str, prefix: str, suffix: str, ig
     fields: dict[str, Any] = {"Queue": arn, "Event": [_EVENTS[kind] for kind in kinds.split(",")]}
     fields |= {"Filter": {"S3Key": {"FilterRule": limits}}} if limits else {}
     try:
-        _add_to(target, "notification", "NotificationConfiguration", "QueueConfiguration", fields, "Id")
+        _add_setting_element(target, "notification", "NotificationConfiguration", "QueueConfiguration", fields, "Id")
     except Refused as error:
         if not (ignore_existing and "overlap" in error.message.lower()):
             raise
@@ -217,7 +229,7 @@ def add_event(target: Remote, arn: str, kinds: str, prefix: str, suffix: str, ig
 @quota.command("set")
 @target_argument
 @click.option("--size", required=True)
-def set_quota(target: Remote, size: str) -> None:
+def set_quota(target: RemotePath, size: str) -> None:
     """Set the quota of a bucket. As in MinIO's client, `GB` uses powers of 1000, and `GiB` powers of 1024."""
     if (found := re.fullmatch(r"([0-9]+(?:\.[0-9]+)?) ?(?:([kmgt])(i?))?b?", size.lower())) is None:
         raise click.UsageError(f"{size!r} is not a size such as 10GiB")
@@ -226,35 +238,35 @@ def set_quota(target: Remote, size: str) -> None:
 
 @quota.command("clear")
 @target_argument
-def clear_quota(target: Remote) -> None:
+def clear_quota(target: RemotePath) -> None:
     _set_quota(target, 0)
 
 
-def _set_quota(target: Remote, size: int) -> None:
+def _set_quota(target: RemotePath, size: int) -> None:
     document = json.dumps({"quota": size, "size": size, "quotatype": "hard"}).encode()
-    call_admin(target, "PUT set-bucket-quota", document, bucket=target.whole_bucket)
+    call_admin(target, "PUT set-bucket-quota", document, bucket=target.bucket_without_key)
 
 
 @tag.command("set")
 @target_argument
 @click.argument("tags")
-def set_tags(target: Remote, tags: str) -> None:
+def set_tags(target: RemotePath, tags: str) -> None:
     """Replace the tags of a bucket or an object."""
     document = tagging_document(dict(parse_qsl(tags, keep_blank_values=True)))
     with S3Client(target.access) as client:
-        put_document(client, path_of(target.bucket, target.key), {"tagging": ""}, document)
+        put_document(client, s3_path(target.bucket, target.key), {"tagging": ""}, document)
 
 
 @encrypt.command("set")
 @click.argument("mode", type=click.Choice(["sse-s3", "sse-kms"], case_sensitive=False))
 @click.argument("key", nargs=-1)
 @target_argument
-def set_encryption(mode: str, key: tuple[str, ...], target: Remote) -> None:
+def set_encryption(mode: str, key: tuple[str, ...], target: RemotePath) -> None:
     if len(key) != (mode == "sse-kms"):
         raise click.UsageError("give either `sse-s3` or `sse-kms KEY`")
     default = {"SSEAlgorithm": "aws:kms" if key else "AES256", "KMSMasterKeyID": [*key]}
-    content = _elements("Rule", {"ApplyServerSideEncryptionByDefault": default})
-    _put(target, "encryption", xml.document("ServerSideEncryptionConfiguration", [content]))
+    content = _json_to_xml("Rule", {"ApplyServerSideEncryptionByDefault": default})
+    _put_bucket_setting(target, "encryption", xml.document("ServerSideEncryptionConfiguration", [content]))
 
 
 @retention.command("set")
@@ -262,19 +274,19 @@ def set_encryption(mode: str, key: tuple[str, ...], target: Remote) -> None:
 @click.argument("mode", type=click.Choice(["GOVERNANCE", "COMPLIANCE"], case_sensitive=False))
 @click.argument("period")
 @target_argument
-def set_retention(default: bool, mode: str, period: str, target: Remote) -> None:
+def set_retention(default: bool, mode: str, period: str, target: RemotePath) -> None:
     """Set the default retention of a bucket."""
     if not default:
         raise click.UsageError("the mc in this image can only set a bucket's default retention; give --default")
     if (found := re.fullmatch("([0-9]+)([dy])", period.lower())) is None:
         raise click.UsageError(f"{period!r} is not a period such as 30d or 1y")
     fields = {"Mode": mode.upper(), "Days" if found[2] == "d" else "Years": found[1]}
-    content = [xml.element("ObjectLockEnabled", "Enabled"), _elements("Rule", {"DefaultRetention": fields})]
-    _put(target, "object-lock", xml.document("ObjectLockConfiguration", content))
+    content = [xml.element("ObjectLockEnabled", "Enabled"), _json_to_xml("Rule", {"DefaultRetention": fields})]
+    _put_bucket_setting(target, "object-lock", xml.document("ObjectLockConfiguration", content))
 
 
 @cors.command("set")
 @target_argument
 @click.argument("file")
-def set_cors(target: Remote, file: str) -> None:
-    _put(target, "cors", read_bytes(file))
+def set_cors(target: RemotePath, file: str) -> None:
+    _put_bucket_setting(target, "cors", read_bytes(file))

@@ -3,15 +3,15 @@
 import click
 import trio
 
-from api.cli.grammar import Verbs
-from api.cli.options import config_of, dir_option
-from api.operator.alerts.ledger import News
-from api.operator.alerts.webhook import post
+from api.cli.grammar import CommandGroup
+from api.cli.options import dir_option, load_cluster_config
+from api.operator.alerts.ledger import AlertChanges
+from api.operator.alerts.webhook import post_alert
 from cluster.errors import Refused
 from cluster.outside_proxy import set_proxy
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def alert() -> None:
     """Test the alert webhook, which is notified when a problem in `trilith status` starts and when it is resolved.
 
@@ -25,9 +25,9 @@ def alert() -> None:
 @dir_option("the cluster")
 def send_test(directory: str | None) -> None:
     """Send a test message from this host to the alert webhook."""
-    config = config_of(directory)
+    config = load_cluster_config(directory)
     if not config.alerts.webhook:
         raise Refused("BadConfig", "there is no webhook; `trilith settings set alerts.webhook=URL` sets one")
     set_proxy(config.outbound)
-    trio.run(post, config, "test", News({}, {}))
+    trio.run(post_alert, config, "test", AlertChanges({}, {}))
     click.echo("the webhook has accepted a test message")

@@ -17,40 +17,40 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.grammar import Verbs
-from api.cli.monitoring.dashboard import dashboard as build_dashboard
-from api.cli.options import config_of, dir_option
-from api.cli.output import print_json, say
-from api.client.endpoint import existing_directory, find
+from api.cli.grammar import CommandGroup
+from api.cli.monitoring.dashboard import build_grafana_dashboard as build_dashboard
+from api.cli.options import dir_option, load_cluster_config
+from api.cli.output import print_json, print_message
+from api.client.endpoint import existing_cluster_directory, find_access
 from api.client.http import Client, decode
 from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Unavailable
-from cluster.identity import make_token, read_token, speaks_tcp
+from cluster.identity import make_token, read_token, uses_tcp
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_this_host, local_nodes_only
-from cluster.local.public import AUTHORITY, has_authority
+from cluster.local.public import CA_CERTIFICATE, has_public_ca
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 
 ALERTS = Path(__file__).with_name("alerts.yaml")
 
-_HOW_TO_OPEN = (
+_OPEN_OPERATOR_PORT_HINT = (
     'set operator_listen = "0.0.0.0:{port}" in the [[api]] section of cluster.toml, with tls_cert and tls_key or '
     "insecure_listen = true, and run `trilith down` and `trilith up`. With a certificate for clients, "
     "`trilith settings set s3.public_operator=true` opens it on all hosts"
 )
 
-_ANY = ("0.0.0.0", "::")  # noqa: S104 - only compared with an address; nothing listens on it here
+_WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only compared with an address; nothing listens on it here
 
-_REACH_S = 3.0
+_CONNECT_TIMEOUT_S = 3.0
 """Timeout of a connection to an operator port."""
 
 type Node = MemberFacts | ChunkdFacts
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def metrics() -> None:
     """Print the configuration that Prometheus and Grafana need to monitor the cluster."""
 
@@ -73,71 +73,75 @@ def alerts(docs: str) -> None:
 @dir_option("the running cluster")
 def scrape_config(directory: str | None) -> None:
     """Print the Prometheus scrape configuration (YAML) for all hosts. Creates the metrics token if there is none."""
-    folder = existing_directory(directory)
+    folder = existing_cluster_directory(directory)
     running = urlsplit(read_endpoints(folder).operator)
-    config = config_of(directory)
+    config = load_cluster_config(directory)
     token = config.path(config.metrics.token_file)
-    is_common = _provide_token(config, token)
-    targets = _targets(folder, config, running.netloc)
+    is_common = _ensure_metrics_token(config, token)
+    targets = _scrape_targets(folder, config, running.netloc)
     if not is_common and len({parse_listen(target)[0] for target in targets}) > 1:
-        say(
+        print_message(
             f"{token} is valid only on hosts that have this file; for a token that all hosts accept, "
             "delete the file and run this command again"
         )
     tls = config.path(config.identity.tls)
     is_public = config.s3.public_operator and not is_loopback(parse_listen(targets[0])[0])
-    authority = (
+    tls_lines = (
         "    tls_config:",
-        f"      ca_file: {json.dumps(str(config.shown(config.identity.tls) / AUTHORITY))}",
+        f"      ca_file: {json.dumps(str(config.display_path(config.identity.tls) / CA_CERTIFICATE))}",
     )
     lines = (
         "scrape_configs:",
         "  - job_name: trilith",
         f"    scheme: {'https' if is_public else running.scheme}",
-        *(authority if is_public and has_authority(tls) else ()),
+        *(tls_lines if is_public and has_public_ca(tls) else ()),
         "    authorization:",
-        f"      credentials_file: {json.dumps(str(config.shown(config.metrics.token_file)))}",
+        f"      credentials_file: {json.dumps(str(config.display_path(config.metrics.token_file)))}",
         "    static_configs:",
         f"      - targets: {json.dumps(targets)}",
     )
     click.echo("\n".join(lines))
 
 
-def _provide_token(config: Config, file: Path) -> bool:
+def _ensure_metrics_token(config: Config, file: Path) -> bool:
     """Create the metrics token file, or renew a token that was derived from a previous cluster key. Return whether all
     hosts accept the token.
 
     Raises Refused if the token file is invalid (BadToken) or the cluster key is missing (NoClusterKey).
     """
-    shown = config.shown(config.metrics.token_file)
+    shown = config.display_path(config.metrics.token_file)
     try:
         found = read_token(file)
     except FileNotFoundError:
-        if speaks_tcp(config):
+        if uses_tcp(config):
             write_file(file, f"{derived_tokens(config)[0]}\n".encode(), 0o600)
         else:  # a cluster without TCP has only one host, and a random token survives a key rotation
             make_token(file)
-        say(f"created {shown}; Prometheus needs this file")
-        return speaks_tcp(config)
+        print_message(f"created {shown}; Prometheus needs this file")
+        return uses_tcp(config)
     if not found.startswith(PREFIX):
         return False
     if found != (current := derived_tokens(config)[0]):
         # Overwrite the file in place, because its group and mode may have been set for Prometheus.
         file.write_text(f"{current}\n", "ascii")
-        say(f"renewed {shown} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`")
+        print_message(
+            f"renewed {shown} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`"
+        )
     return True
 
 
-def _targets(folder: Path, config: Config, running: str) -> list[str]:
+def _scrape_targets(folder: Path, config: Config, running: str) -> list[str]:
     """Return the addresses of all operator ports. Print a warning if Prometheus may be unable to reach one of them."""
     host, port = parse_listen(running)
     is_open = listens_on_all_addresses(port)
-    targets = find_targets(config, _read_nodes(folder), running, is_open=is_open)
-    how = _HOW_TO_OPEN.format(port=port)
+    targets = find_scrape_targets(config, _read_nodes(folder), running, is_open=is_open)
+    how = _OPEN_OPERATOR_PORT_HINT.format(port=port)
     if is_loopback(host) and not is_open:
-        say(f"the operator port of this host listens on loopback only ({running}). To open it to other hosts, {how}")
-    if closed := unreachable(targets[1:]):
-        say(
+        print_message(
+            f"the operator port of this host listens on loopback only ({running}). To open it to other hosts, {how}"
+        )
+    if closed := unreachable_targets(targets[1:]):
+        print_message(
             f"no connection to {', '.join(closed)}: the API is down, behind a firewall, or listens on loopback only. "
             f"To open it, on that host {how}"
         )
@@ -148,50 +152,50 @@ def _read_nodes(folder: Path) -> list[Node]:
     """Return the members and disks from the cluster status, with their hosts. Print a warning if the list may be
     incomplete."""
     try:
-        with Client(find(str(folder), None, operator=True)) as client:
+        with Client(find_access(str(folder), None, operator=True)) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
     except Unavailable as error:
-        say(f"hosts may be missing, because the API of this host does not respond: {error.message}")
+        print_message(f"hosts may be missing, because the API of this host does not respond: {error.message}")
         return []
     nodes: list[Node] = [*facts.members, *facts.chunkds]
-    if hosts_of(nodes) and not all(node.host for node in facts.chunkds):
-        say("hosts may be missing, because the address of a disk is not known; see `trilith status`")
+    if node_hosts(nodes) and not all(node.host for node in facts.chunkds):
+        print_message("hosts may be missing, because the address of a disk is not known; see `trilith status`")
     return nodes
 
 
-def hosts_of(nodes: Collection[Node]) -> list[str]:
+def node_hosts(nodes: Collection[Node]) -> list[str]:
     """Return the sorted, distinct hosts of the nodes, without loopback addresses."""
     return sorted({node.host for node in nodes if node.host and not is_loopback(node.host)})
 
 
-def find_targets(config: Config, nodes: Collection[Node], running: str, *, is_open: bool) -> list[str]:
+def find_scrape_targets(config: Config, nodes: Collection[Node], running: str, *, is_open: bool) -> list[str]:
     """Return `HOST:PORT` of each operator port, without duplicates and with this host first.
 
     `running` is the address at which this host reaches its own operator port. `is_open` means that this port listens on
     all addresses.
     """
     host, port = parse_listen(running)
-    own = [name for name in hosts_of(nodes) if is_this_host(name)]
-    others = _other_ports(config, nodes, own, port)
+    own = [name for name in node_hosts(nodes) if is_this_host(name)]
+    others = _other_operator_addresses(config, nodes, own, port)
     if is_loopback(host) and (is_open or others):
         host = own[0] if own else _host_name() if is_open else host
     return list(dict.fromkeys([join_listen(host, port), *others]))
 
 
-def _other_ports(config: Config, nodes: Collection[Node], own: Collection[str], port: int) -> list[str]:
+def _other_operator_addresses(config: Config, nodes: Collection[Node], own: Collection[str], port: int) -> list[str]:
     local = local_nodes_only(config)
     found, is_complete = [], True
     for api in config.api:
         if api in local.api and api.operator_listen == local.api[0].operator_listen:
             continue  # this host's running API process, whose port may have been picked at startup
         host, its_port = parse_listen(api.operator_listen)
-        if host in _ANY or (is_loopback(host) and api not in local.api):
+        if host in _WILDCARD_ADDRESSES or (is_loopback(host) and api not in local.api):
             host = next(iter(own), api.host) if api in local.api else api.host
         if is_loopback(host) and api not in local.api:
             is_complete = False  # cluster.toml does not say which host runs this API process
         else:
             found.append(join_listen(host, its_port))
-    hosts = set(hosts_of(nodes))
+    hosts = set(node_hosts(nodes))
     if is_complete and (local.api, local.chunkd) != (config.api, config.chunkd):
         # The cluster was set up by hand, so cluster.toml lists all of its original API processes. Any other host has an
         # API process only if that host joined later.
@@ -213,15 +217,19 @@ def _host_name() -> str:
     return "127.0.0.1"
 
 
-def unreachable(targets: list[str]) -> list[str]:
+def unreachable_targets(targets: list[str]) -> list[str]:
     """Return the scrape targets to which this host cannot connect."""
     with ThreadPoolExecutor(32) as pool:
-        return [target for target, accepts in zip(targets, pool.map(_accepts, targets), strict=True) if not accepts]
+        return [
+            target
+            for target, accepts in zip(targets, pool.map(_accepts_connection, targets), strict=True)
+            if not accepts
+        ]
 
 
-def _accepts(target: str) -> bool:
+def _accepts_connection(target: str) -> bool:
     try:
-        socket.create_connection(parse_listen(target), _REACH_S).close()
+        socket.create_connection(parse_listen(target), _CONNECT_TIMEOUT_S).close()
     except (OSError, UnicodeError):
         return False
     return True

@@ -7,13 +7,13 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.options import TEXT, NamedCluster, uses_operator_port
-from api.cli.output import say
-from api.cli.times import EXAMPLES, read_time
-from api.client.endpoint import existing_directory, find_remote
+from api.cli.options import TEXT, SelectedCluster, uses_operator_port
+from api.cli.output import print_message
+from api.cli.times import TIME_EXAMPLES, read_time
+from api.client.endpoint import existing_cluster_directory, find_remote_access
 from api.client.http import Client, decode
-from api.client.ports import find_operator
-from api.client.progress import shown
+from api.client.ports import find_operator_access
+from api.client.progress import escape_for_terminal
 from api.runtime.http.timestamps import iso_time
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Unavailable
@@ -21,12 +21,12 @@ from cluster.exit_codes import CommandExit
 from cluster.local.log_search import LEVELS, LINES_MAX, Level, LogFilter, LogLine, LogPage, search_logs
 from cluster.text import printable_json
 
-FOLLOW_S = 1.0
+FOLLOW_INTERVAL_S = 1.0
 
 
-def _since(_context: click.Context, _option: click.Parameter, typed: str | None) -> str:
-    if (time_ms := 0 if typed is None else read_time(typed, takes_day=True)) is None:
-        raise click.BadParameter(f"{typed!r} is not a time such as {EXAMPLES}")
+def _parse_since_option(_context: click.Context, _option: click.Parameter, typed: str | None) -> str:
+    if (time_ms := 0 if typed is None else read_time(typed, allows_date_only=True)) is None:
+        raise click.BadParameter(f"{typed!r} is not a time such as {TIME_EXAMPLES}")
     return iso_time(time_ms).removesuffix("Z") if time_ms else ""
 
 
@@ -37,7 +37,9 @@ def _since(_context: click.Context, _option: click.Parameter, typed: str | None)
     "--level", type=click.Choice(LEVELS), default="info", help="Only lines of this level or a more severe one."
 )
 @click.option("--grep", "text", type=TEXT, default="", help="Only lines with this text, such as the id of a request.")
-@click.option("--since", metavar="TIME", callback=_since, help='Only lines from this time on, such as "2h ago".')
+@click.option(
+    "--since", metavar="TIME", callback=_parse_since_option, help='Only lines from this time on, such as "2h ago".'
+)
 @click.option(
     "--requests", is_flag=True, help="Include the log line of each request. --grep always searches these lines."
 )
@@ -55,7 +57,7 @@ def logs(
     audit: bool,
     lines: int,
     follow: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
     **texts: str,
 ) -> None:
@@ -66,27 +68,27 @@ def logs(
     """
     wanted = LogFilter(lines, level, texts["process"], texts["text"], texts["since"], requests, audit=audit)
     missing: list[str] = []
-    pages = _follow(cluster, wanted, host) if follow else [read_logs(cluster, wanted, host)]
+    pages = _poll_log_pages(cluster, wanted, host) if follow else [read_logs(cluster, wanted, host)]
     for number, page in enumerate(pages):
         if page.more and (number or wanted.since):
-            say(f"showing only the last {len(page.lines)} of the matching lines")
+            print_message(f"showing only the last {len(page.lines)} of the matching lines")
         for line in page.lines:
-            click.echo(printable_json(msgspec.json.encode(line)) if as_json else describe_line(line))
+            click.echo(printable_json(msgspec.json.encode(line)) if as_json else format_log_line(line))
         for reason in page.missing:
             if reason not in missing:
-                say(f"warning: logs are missing from {shown(reason)}")
+                print_message(f"warning: logs are missing from {escape_for_terminal(reason)}")
         missing = page.missing
     sys.exit(CommandExit.INCOMPLETE if missing else CommandExit.OK)
 
 
-def read_logs(cluster: NamedCluster, wanted: LogFilter, host: str = "") -> LogPage:
+def read_logs(cluster: SelectedCluster, wanted: LogFilter, host: str = "") -> LogPage:
     """Fetch the logs of all hosts through the operator API. If no API process responds, read this host's log files
     instead.
 
     Raises TrilithError if neither is possible.
     """
     try:
-        return _request(cluster, wanted, host=host)
+        return _fetch_log_page(cluster, wanted, host=host)
     except Unavailable as error:
         if host or (config := local_config(cluster)) is None:
             raise
@@ -94,35 +96,39 @@ def read_logs(cluster: NamedCluster, wanted: LogFilter, host: str = "") -> LogPa
         return LogPage(found.lines, found.more, [f"any other hosts: {error.message}", *found.unreadable])
 
 
-def local_config(cluster: NamedCluster) -> Config | None:
+def local_config(cluster: SelectedCluster) -> Config | None:
     """Return the cluster's configuration if the command uses a cluster folder on this host, or None for a remote
     cluster.
 
     Raises Refused (BadConfig) if the configuration is invalid.
     """
-    return None if find_remote(*cluster, operator=True) else load(existing_directory(cluster.directory) / FILE_NAME)
+    return (
+        None
+        if find_remote_access(*cluster, operator=True)
+        else load(existing_cluster_directory(cluster.directory) / FILE_NAME)
+    )
 
 
-def describe_line(line: LogLine) -> str:
+def format_log_line(line: LogLine) -> str:
     fields = (f"{name}={msgspec.json.encode(one).decode()}" for name, one in line.fields.items() if name != "part")
-    place = f"{line.host} {line.process:<10}".lstrip()
-    return shown(" ".join((line.time, place, f"{line.level:<7}", line.event, *fields)))
+    source = f"{line.host} {line.process:<10}".lstrip()
+    return escape_for_terminal(" ".join((line.time, source, f"{line.level:<7}", line.event, *fields)))
 
 
-def _follow(cluster: NamedCluster, wanted: LogFilter, host: str) -> Iterator[LogPage]:
-    page, later = _request(cluster, wanted, host=host), msgspec.structs.replace(wanted, limit=LINES_MAX)
+def _poll_log_pages(cluster: SelectedCluster, wanted: LogFilter, host: str) -> Iterator[LogPage]:
+    page, later = _fetch_log_page(cluster, wanted, host=host), msgspec.structs.replace(wanted, limit=LINES_MAX)
     while True:
         yield page
-        time.sleep(FOLLOW_S)
+        time.sleep(FOLLOW_INTERVAL_S)
         try:
-            page = _request(cluster, later, host=host, cursor=page.cursor)
+            page = _fetch_log_page(cluster, later, host=host, cursor=page.cursor)
         except Unavailable as error:
             page = LogPage([], False, [f"all hosts until the next response: {error.message}"], page.cursor)
 
 
-def _request(cluster: NamedCluster, wanted: LogFilter, **query: str) -> LogPage:
+def _fetch_log_page(cluster: SelectedCluster, wanted: LogFilter, **query: str) -> LogPage:
     query |= {"process": wanted.process, "level": wanted.level, "text": wanted.text, "limit": str(wanted.limit)}
     query |= {"written_after": wanted.since and f"{wanted.since}Z", "requests": "true" * wanted.requests}
     query["audit"] = "true" * wanted.audit
-    with Client(find_operator(*cluster)) as client:
+    with Client(find_operator_access(*cluster)) as client:
         return decode(client.call("GET", "/logs", query={name: one for name, one in query.items() if one}), LogPage)

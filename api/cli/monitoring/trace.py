@@ -9,10 +9,10 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.options import BUCKET, TEXT, NamedCluster, uses_operator_port
-from api.cli.output import say
+from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_operator_port
+from api.cli.output import print_message
 from api.client.http import Client, decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.operator.trace.schema import TracedRequest, TracePage
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
@@ -22,7 +22,7 @@ _RETRY_S = 1.0
 _UNITS_MS = {"ms": 1, "s": 1000, "m": 60_000}
 
 
-def _milliseconds(_context: click.Context, _option: click.Parameter, value: str | None) -> str | None:
+def _parse_milliseconds(_context: click.Context, _option: click.Parameter, value: str | None) -> str | None:
     if value is None:
         return None
     if (given := re.fullmatch(r"(\d{1,6}(?:\.\d+)?) ?(ms|s|m)", value)) is None:
@@ -38,14 +38,14 @@ def _milliseconds(_context: click.Context, _option: click.Parameter, value: str 
     "--slower-than",
     "ms_min",
     metavar="TIME",
-    callback=_milliseconds,
+    callback=_parse_milliseconds,
     help="Only requests that took longer than this, such as 200ms or 2s.",
 )
 @click.option(
     "--seconds", type=click.FloatRange(min=0), help="Stop after this many seconds (default: run until Ctrl-C)."
 )
 @uses_operator_port
-def trace(seconds: float | None, cluster: NamedCluster, as_json: bool, **filters: str | None) -> None:
+def trace(seconds: float | None, cluster: SelectedCluster, as_json: bool, **filters: str | None) -> None:
     """Print the requests of all hosts as they complete.
 
     Each line shows the time, the API process, the client, the user, the status, the duration, the total size of the
@@ -54,21 +54,21 @@ def trace(seconds: float | None, cluster: NamedCluster, as_json: bool, **filters
     """
     query = {name: value for name, value in filters.items() if value is not None}
     is_complete, unreachable = True, set[str]()
-    for page in _pages(cluster.operator(), query, math.inf if seconds is None else seconds):
+    for page in _poll_trace_pages(cluster.operator(), query, math.inf if seconds is None else seconds):
         for request in page.requests:
-            click.echo(printable_json(msgspec.json.encode(request)) if as_json else _describe(request))
+            click.echo(printable_json(msgspec.json.encode(request)) if as_json else _format_traced_request(request))
         for name in sorted(unreachable.intersection(page.processes)):
-            say(f"{shown(name)} is reachable again, and its requests are traced")
-        for warning in _warnings(page, unreachable):
+            print_message(f"{escape_for_terminal(name)} is reachable again, and its requests are traced")
+        for warning in _missing_request_warnings(page, unreachable):
             is_complete = False
-            say(f"warning: {shown(warning)}")
+            print_message(f"warning: {escape_for_terminal(warning)}")
         unreachable = unreachable.union(page.unreachable).difference(page.processes)
     sys.exit(CommandExit.OK if is_complete else CommandExit.INCOMPLETE)
 
 
-def _pages(client: Client, query: dict[str, str], seconds: float) -> Iterator[TracePage]:
+def _poll_trace_pages(client: Client, query: dict[str, str], seconds: float) -> Iterator[TracePage]:
     page = decode(client.call("GET", "/trace", query=query), TracePage)
-    say(f"tracing {shown(', '.join(page.processes)) or 'no process yet'}")
+    print_message(f"tracing {escape_for_terminal(', '.join(page.processes)) or 'no process yet'}")
     until, is_failing = time.monotonic() + seconds, False
     yield page
     while True:
@@ -80,7 +80,7 @@ def _pages(client: Client, query: dict[str, str], seconds: float) -> Iterator[Tr
             if is_last:
                 raise
             if not is_failing:
-                say(f"{shown(error.message)}; trying again")
+                print_message(f"{escape_for_terminal(error.message)}; trying again")
             is_failing = True
             time.sleep(_RETRY_S)
         else:
@@ -90,7 +90,7 @@ def _pages(client: Client, query: dict[str, str], seconds: float) -> Iterator[Tr
                 return
 
 
-def _warnings(page: TracePage, known: set[str]) -> Iterator[str]:
+def _missing_request_warnings(page: TracePage, known: set[str]) -> Iterator[str]:
     for name in page.unreachable:
         if name not in known:
             yield f"the requests of {name} are missing: it is down, cannot be reached, or runs an earlier release"
@@ -100,10 +100,10 @@ def _warnings(page: TracePage, known: set[str]) -> Iterator[str]:
         yield "requests may be missing here, because the trace was interrupted or was read too slowly"
 
 
-def _describe(one: TracedRequest) -> str:
+def _format_traced_request(one: TracedRequest) -> str:
     size = human_bytes(one.received_bytes + one.sent_bytes)
     who = f"{one.time}  {one.process}  {one.client}  {one.user or '-'}"
     # For non-S3 requests, the operation only repeats the method and path.
     operation = "" if ":" in one.operation else one.operation
     what = "  ".join(filter(None, (f"{one.method} {one.path}", operation, one.code)))
-    return shown(f"{who}  {one.status}  {one.ms:8.1f} ms  {size:>10}  {what}")
+    return escape_for_terminal(f"{who}  {one.status}  {one.ms:8.1f} ms  {size:>10}  {what}")

@@ -8,20 +8,20 @@ import click
 import msgspec
 
 from api.cli.bucket_snapshots import settings
-from api.cli.objects.bucket_encryption import set_encryption, takes_default_encryption
-from api.cli.objects.caching import set_caching, takes_caching
-from api.cli.objects.compression import set_compression, takes_compression
-from api.cli.objects.rewrites import encrypt_existing, takes_rewrite
-from api.cli.objects.watch import switch_feed
-from api.cli.quotas import quota_body, rates_body, takes_quota, takes_rates
+from api.cli.objects.bucket_encryption import default_encryption_options, set_encryption
+from api.cli.objects.caching import caching_options, set_caching
+from api.cli.objects.compression import compression_options, set_compression
+from api.cli.objects.rewrites import encrypt_existing, rewrite_options
+from api.cli.objects.watch import set_change_feed
+from api.cli.quotas import quota_body, quota_options, rate_limit_options, rate_limits_body
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 
-_MODES = click.Choice(("private", "public-read", "authenticated-read"))
+_ACCESS_MODES = click.Choice(("private", "public-read", "authenticated-read"))
 
 
-def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Add an option for each field of `Changes`, and the option --plan, to a command."""
+def bucket_setting_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Add an option for each field of `BucketChanges`, and the option --plan, to a command."""
     options: tuple[Callable[[Callable[P, R]], Callable[P, R]], ...] = (
         click.option(
             "--copies",
@@ -35,7 +35,7 @@ def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         ),
         click.option(
             "--access",
-            type=_MODES,
+            type=_ACCESS_MODES,
             help="Who may list and read the bucket, in addition to users who have permissions for it.",
         ),
         click.option(
@@ -49,13 +49,13 @@ def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
             default=None,
             help="Record the bucket's changes in a change feed, for `trilith watch` and other readers.",
         ),
-        settings.takes_keeping,
-        takes_caching,
-        takes_default_encryption,
-        takes_compression,
-        takes_rewrite,
-        takes_quota,
-        takes_rates,
+        settings.snapshot_and_history_options,
+        caching_options,
+        default_encryption_options,
+        compression_options,
+        rewrite_options,
+        quota_options,
+        rate_limit_options,
     )
     for option in reversed(options):
         function = option(function)
@@ -63,7 +63,7 @@ def takes_changes[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 
 @dataclass(frozen=True, slots=True)
-class Changes:
+class BucketChanges:
     """The bucket settings that the command-line options change. A field at its default leaves the setting unchanged.
 
     The constructor raises UsageError if the options conflict.
@@ -92,7 +92,7 @@ class Changes:
     def __post_init__(self) -> None:
         if self.copies is not None and self.coded is not None:
             raise click.UsageError("give either --copies or --coded")
-        settings.schedules_of(self.every, self.keep)  # refuses a bad schedule before anything is changed
+        settings.build_schedules(self.every, self.keep)  # refuses a bad schedule before anything is changed
         if self.existing and not (self.encrypt or self.sets_compression):
             raise click.UsageError("--existing needs --encrypt, --compress or --no-compress")
         if self.existing and self.encrypt is False:
@@ -128,12 +128,14 @@ class Changes:
             found |= put("access", {"access": self.access})
         if self.versioned is not None:
             found |= put("versioning", {"versioning": "enabled" if self.versioned else "suspended"})
-        found |= settings.set_keeping(client, bucket, self.history, settings.schedules_of(self.every, self.keep))
+        found |= settings.set_history_and_schedules(
+            client, bucket, self.history, settings.build_schedules(self.every, self.keep)
+        )
         if (self.cache_control, self.edge_responses) != (None, None):
             caching = set_caching(client, bucket, self.cache_control, edge_responses=self.edge_responses)
             found["caching"] = msgspec.to_builtins(caching)
         if self.feed is not None:
-            found["feed"] = msgspec.to_builtins(switch_feed(client, bucket, on=self.feed))
+            found["feed"] = msgspec.to_builtins(set_change_feed(client, bucket, on=self.feed))
         if self.scheme:
             found |= put("copies", self.scheme)
         # Set compression and encryption of existing objects after the replication scheme, so that each object is
@@ -145,6 +147,6 @@ class Changes:
         if self.existing and self.encrypt:
             encrypt_existing(client, bucket)
         # Set last, so that the rate limit does not slow the other changes.
-        if rates := rates_body(self.limit_requests, self.limit_bytes):
+        if rates := rate_limits_body(self.limit_requests, self.limit_bytes):
             found["limits"] = put("limits", rates)
         return found

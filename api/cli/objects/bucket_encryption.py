@@ -6,15 +6,15 @@ from typing import Any
 import click
 
 from api.cli.options import TEXT
-from api.cli.output import say
+from api.cli.output import print_message
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
-from api.core.kms.names import KEEP_CLUSTER_KEY
+from api.client.progress import escape_for_terminal
+from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
 from cluster.errors import Refused
 
 
-def takes_default_encryption[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def default_encryption_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --encrypt and --key to a command."""
     encrypt = click.option("--encrypt/--no-encrypt", default=None, help="Encrypt the bucket's new objects.")
     key = click.option("--key", type=TEXT, metavar="NAME", help="With --encrypt: use this key from `trilith kms`.")
@@ -33,10 +33,10 @@ def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | Non
     except Refused as error:
         if key or error.code != "NoSuchNamedKey":
             raise
-        say(f"note: the bucket's key {shown(body['key'])} has been removed")
+        print_message(f"note: the bucket's key {escape_for_terminal(body['key'])} has been removed")
         found = decode(client.send_json("PUT", path, body | {"mode": "SSE-S3", "key": None}), dict[str, Any])
     if encrypt:
-        say(f"warning: {KEEP_CLUSTER_KEY}")
+        print_message(f"warning: {CLUSTER_KEY_BACKUP_ADVICE}")
     return found
 
 
@@ -45,4 +45,4 @@ def describe_encryption(found: dict[str, Any]) -> str:
     line = "no encryption" if found["mode"] is None else f"encryption {found['mode']}"
     if found["mode"] == "SSE-KMS":
         line += f", key {found['key'] or 'default'}"
-    return shown(line + ("; SSE-C is refused" if found["block_customer_keys"] else ""))
+    return escape_for_terminal(line + ("; SSE-C is refused" if found["block_customer_keys"] else ""))

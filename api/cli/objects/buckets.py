@@ -8,24 +8,24 @@ import click
 import msgspec
 
 from api.cli.bucket_snapshots import settings
-from api.cli.bucket_snapshots.removal import remove_with_snapshots, require_removal
-from api.cli.grammar import variant
-from api.cli.objects.bucket_changes import Changes, takes_changes
+from api.cli.bucket_snapshots.removal import check_may_remove_snapshots, remove_with_snapshots
+from api.cli.grammar import command_variant
+from api.cli.objects.bucket_changes import BucketChanges, bucket_setting_options
 from api.cli.objects.bucket_encryption import describe_encryption
 from api.cli.objects.caching import describe_caching
 from api.cli.objects.compression import describe_compression
-from api.cli.objects.rewrites import describe_rewriting, show_plan
+from api.cli.objects.rewrites import describe_rewriting, print_rewrite_plan
 from api.cli.objects.watch import describe_feed
-from api.cli.options import BUCKET, NamedCluster, bypass_option, uses_object_port
-from api.cli.output import Skipped, print_json, say
-from api.cli.quotas import describe_quota, describe_rates
+from api.cli.options import BUCKET, SelectedCluster, bypass_option, uses_object_port
+from api.cli.output import SkippedObjects, print_json, print_message
+from api.cli.quotas import describe_quota, describe_rate_limits
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
-from api.client.removal import removing
-from api.core.operations.names import check_bucket
+from api.client.progress import escape_for_terminal
+from api.client.removal import remove_objects
+from api.core.operations.names import check_bucket_name
 from api.protocols.rest.bucket_snapshots_schema import Past
 from api.protocols.rest.schema import (
     BucketCaching,
@@ -40,7 +40,7 @@ from api.protocols.rest.schema import (
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.text import human_bytes, plural
 
-_STATES = {"enable": "enabled", "suspend": "suspended"}
+_VERSIONING_STATES = {"enable": "enabled", "suspend": "suspended"}
 
 
 def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
@@ -50,29 +50,31 @@ def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, 
 
 @click.command()
 @click.argument("bucket", type=BUCKET)
-@takes_changes
+@bucket_setting_options
 @uses_object_port
-def mb(bucket: str, plan: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
+def mb(bucket: str, plan: bool, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Create a bucket. The bucket is private unless you give --access. Options that you omit get the cluster's
     defaults."""
-    changes = Changes(**options)
+    changes = BucketChanges(**options)
     if plan:
         with cluster.client() as client:
             query = {name: str(value) for name, value in changes.scheme.items()}
-            client.call("GET", f"{bucket_path(check_bucket(bucket))}/plan", query=query).body()
-        say("note: --plan checks only the name, the permission to create the bucket, --copies and --coded")
-        text = f"{shown(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
+            client.call("GET", f"{bucket_path(check_bucket_name(bucket))}/plan", query=query).body()
+        print_message("note: --plan checks only the name, the permission to create the bucket, --copies and --coded")
+        text = f"{escape_for_terminal(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
         return
     with cluster.client() as client:
         path, scheme = bucket_path(bucket), changes.scheme
         made = decode(put_json(client, path, **scheme) if scheme else client.call("PUT", path), dict[str, Any])
-        found = _set_up(client, bucket, replace(changes, copies=None, coded=None, versioned=changes.versioned or None))
+        found = _configure_new_bucket(
+            client, bucket, replace(changes, copies=None, coded=None, versioned=changes.versioned or None)
+        )
     coding = f", erasure-coded {made['coded']}" if "coded" in made else ""
     print_json(made | found) if as_json else _print_changes(f"made {bucket}{coding}", found)
 
 
-def _set_up(client: Client, bucket: str, changes: Changes) -> dict[str, Any]:
+def _configure_new_bucket(client: Client, bucket: str, changes: BucketChanges) -> dict[str, Any]:
     """Apply the settings to a new bucket. If that fails, remove the bucket, so that nobody uses it without those
     settings."""
     try:
@@ -81,7 +83,10 @@ def _set_up(client: Client, bucket: str, changes: Changes) -> dict[str, Any]:
         try:
             client.call("DELETE", bucket_path(bucket)).body()
         except TrilithError:
-            say(f"warning: {shown(bucket)} was created without some of its settings; `trilith bucket set` adds them")
+            print_message(
+                f"warning: {escape_for_terminal(bucket)} was created without some of its settings; "
+                "`trilith bucket set` adds them"
+            )
         raise
 
 
@@ -91,7 +96,7 @@ def _set_up(client: Client, bucket: str, changes: Changes) -> dict[str, Any]:
 @click.option("--force", is_flag=True, help="With --recursive, also remove the bucket's snapshots and history.")
 @bypass_option
 @uses_object_port
-def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: NamedCluster, as_json: bool) -> None:
+def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove a bucket. The bucket must be empty, unless you give --recursive.
 
     With --recursive, locked versions are skipped and everything else is deleted. If any version is locked, the bucket
@@ -99,17 +104,17 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: NamedCl
     """
     if force and not recursive:
         raise click.UsageError("--force needs --recursive")
-    locked = Skipped("could not be deleted because of a lock, so the bucket was kept")
+    locked = SkippedObjects("could not be deleted because of a lock, so the bucket was kept")
     with cluster.client() as client:
-        found = _if_allowed(client, bucket_path(bucket)) if recursive else {}
+        found = _fetch_if_allowed(client, bucket_path(bucket)) if recursive else {}
         # For a snapshot alias, the response describes the underlying bucket.
         keeps_past = found.get("keeps_past") and found["name"] == bucket
         if keeps_past and not force:
             reason = "has snapshots or a history, so nothing was deleted; with --force they are removed too"
             raise Refused("BucketNotEmpty", f"the bucket {bucket!r} {reason}")
         if keeps_past:
-            require_removal(client, bucket)
-        removed = _empty(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
+            check_may_remove_snapshots(client, bucket)
+        removed = _empty_bucket(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
         if not locked.errors:
             remove_with_snapshots(client, bucket) if keeps_past else client.call("DELETE", bucket_path(bucket)).body()
     if as_json:
@@ -117,11 +122,13 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: NamedCl
             {"bucket": bucket, "objects_removed": removed} | ({"failed": locked.as_json()} if locked.errors else {})
         )
     else:
-        click.echo(f"removed {plural(removed, 'version')}" if locked.errors else f"removed {shown(bucket)}")
-    locked.finish()
+        click.echo(
+            f"removed {plural(removed, 'version')}" if locked.errors else f"removed {escape_for_terminal(bucket)}"
+        )
+    locked.exit_if_any()
 
 
-def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool) -> int:
+def _empty_bucket(client: Client, bucket: names.Name, locked: SkippedObjects, *, bypass: bool) -> int:
     """Delete everything in a bucket that is not locked. Return the number of deleted versions, not counting delete
     markers."""
     kept: set[str] = set()
@@ -131,15 +138,15 @@ def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool)
         locked.errors[f"{name.bucket}/{name.key} version {name.version}"] = error
 
     def listed(*, markers: bool) -> Iterator[names.Name]:
-        for page in listings.versions(client, bucket):
+        for page in listings.list_version_pages(client, bucket):
             entries = (entry for entry in page.versions if entry.delete_marker == markers)
             yield from (names.Name(bucket.bucket, entry.key, entry.version_id) for entry in entries)
 
-    removed = sum(1 for _ in removing(client, listed(markers=False), bypass=bypass, on_locked=keep))
-    for _ in removing(client, (marker for marker in listed(markers=True) if marker.key not in kept)):
+    removed = sum(1 for _ in remove_objects(client, listed(markers=False), bypass=bypass, on_locked=keep))
+    for _ in remove_objects(client, (marker for marker in listed(markers=True) if marker.key not in kept)):
         pass  # the delete marker of a locked version is kept, or the version would become visible again
-    for upload in listings.uploads(client, bucket):
-        multipart.abort(client, names.Name(bucket.bucket, upload.key), upload.upload_id)
+    for upload in listings.list_uploads(client, bucket):
+        multipart.abort_upload(client, names.Name(bucket.bucket, upload.key), upload.upload_id)
     return removed
 
 
@@ -151,7 +158,7 @@ def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool)
 @click.option("--versions", is_flag=True, help="List versions and delete markers, newest first for each key.")
 @click.option("-l", "--long", is_flag=True, help="Also show the storage class.")
 @uses_object_port
-def ls(name: str, recursive: bool, versions: bool, long: bool, cluster: NamedCluster, as_json: bool) -> None:
+def ls(name: str, recursive: bool, versions: bool, long: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """List buckets, or the objects of BUCKET[/PREFIX]."""
     name = names.without_scheme(name)
     if versions and not name:
@@ -160,23 +167,23 @@ def ls(name: str, recursive: bool, versions: bool, long: bool, cluster: NamedClu
         if not name:
             _list_buckets(client, as_json=as_json)
             return
-        list_pages = listings.versions if versions else listings.objects
-        pages = list_pages(client, names.parse(name), "" if recursive else "/")
-        _print_pages(pages, versions=versions, long=long, as_json=as_json)
+        list_pages = listings.list_version_pages if versions else listings.list_object_pages
+        pages = list_pages(client, names.parse_name(name), "" if recursive else "/")
+        _print_listing(pages, versions=versions, long=long, as_json=as_json)
 
 
-list_buckets = variant(ls, "List the buckets.")
+list_buckets = command_variant(ls, "List the buckets.")
 
 
 def _list_buckets(client: Client, *, as_json: bool) -> None:
-    found = list(listings.buckets(client))
+    found = list(listings.list_buckets(client))
     if as_json:
         print_json({"buckets": [{"name": bucket.name, "created": bucket.created} for bucket in found]})
     for bucket in [] if as_json else found:
         click.echo(f"{bucket.created}  {bucket.name}")
 
 
-def _print_pages(pages: Iterable[ObjectPage | VersionPage], *, versions: bool, long: bool, as_json: bool) -> None:
+def _print_listing(pages: Iterable[ObjectPage | VersionPage], *, versions: bool, long: bool, as_json: bool) -> None:
     entries: list[ObjectEntry | VersionEntry] = []
     prefixes: list[str] = []
     for page in pages:
@@ -186,12 +193,15 @@ def _print_pages(pages: Iterable[ObjectPage | VersionPage], *, versions: bool, l
             prefixes += page.prefixes
             continue
         for prefix in page.prefixes:
-            click.echo(f"{'':<{78 if versions else 40}}{_class_column(None, long=long)}{shown(prefix)}")
+            click.echo(f"{'':<{78 if versions else 40}}{_class_column(None, long=long)}{escape_for_terminal(prefix)}")
         for entry in found:
             size, version = str(entry.size), ""
             if isinstance(entry, VersionEntry):
                 size, version = "deleted" if entry.delete_marker else size, f"{entry.version_id:<36}  "
-            click.echo(f"{entry.created:<24}  {size:>12}  {version}{_class_column(entry, long=long)}{shown(entry.key)}")
+            click.echo(
+                f"{entry.created:<24}  {size:>12}  "
+                f"{version}{_class_column(entry, long=long)}{escape_for_terminal(entry.key)}"
+            )
     if as_json:
         print_json({"versions" if versions else "objects": entries, "prefixes": prefixes})
 
@@ -199,50 +209,56 @@ def _print_pages(pages: Iterable[ObjectPage | VersionPage], *, versions: bool, l
 def _class_column(entry: ObjectEntry | VersionEntry | None, *, long: bool) -> str:
     is_stored = entry is not None and not (isinstance(entry, VersionEntry) and entry.delete_marker)
     name = (entry.storage_class or "STANDARD") if entry is not None and is_stored else ""
-    return f"{shown(name):<19}  " if long else ""
+    return f"{escape_for_terminal(name):<19}  " if long else ""
 
 
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@click.argument("change", type=click.Choice(list(_STATES)), required=False)
+@click.argument("change", type=click.Choice(list(_VERSIONING_STATES)), required=False)
 @uses_object_port
-def versioning(bucket: str, change: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def versioning(bucket: str, change: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Show, enable or suspend versioning of BUCKET."""
     path = bucket_path(bucket) + "/versioning"
     with cluster.client() as client:
-        response = client.call("GET", path) if change is None else put_json(client, path, versioning=_STATES[change])
+        response = (
+            client.call("GET", path)
+            if change is None
+            else put_json(client, path, versioning=_VERSIONING_STATES[change])
+        )
         found = decode(response, dict[str, Any])
-    print_json({"bucket": bucket, **found}) if as_json else click.echo(f"versioning is {shown(found['versioning'])}")
+    print_json({"bucket": bucket, **found}) if as_json else click.echo(
+        f"versioning is {escape_for_terminal(found['versioning'])}"
+    )
 
 
 @click.command("show", short_help="Show the size and the settings of a bucket.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
-def show_bucket(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def show_bucket(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Show the usage, quota, replicas or erasure coding, and access mode of bucket NAME."""
     with cluster.client() as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
         with suppress_refused("NoSuchPath"):  # older releases do not have the routes for quotas or rate limits
             found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
-            if any((rates := _if_allowed(client, f"{bucket_path(name)}/limits")).values()):
+            if any((rates := _fetch_if_allowed(client, f"{bucket_path(name)}/limits")).values()):
                 found["limits"] = rates
-        found |= _if_allowed(client, f"{bucket_path(name)}/access")
+        found |= _fetch_if_allowed(client, f"{bucket_path(name)}/access")
         if found.get("feed"):
-            found["feed"] = _if_allowed(client, f"{bucket_path(name)}/feed") or {"feed": True, "switched": True}
-        if found.get("encrypted") and (encryption := _if_allowed(client, f"{bucket_path(name)}/encryption")):
+            found["feed"] = _fetch_if_allowed(client, f"{bucket_path(name)}/feed") or {"feed": True, "switched": True}
+        if found.get("encrypted") and (encryption := _fetch_if_allowed(client, f"{bucket_path(name)}/encryption")):
             found["encryption"] = encryption
-        if found.get("keeps_past") and (past := _if_allowed(client, f"{bucket_path(name)}/snapshots")):
+        if found.get("keeps_past") and (past := _fetch_if_allowed(client, f"{bucket_path(name)}/snapshots")):
             found["past"] = past
         if found.get("object_lock"):
-            found["lock"] = {"enabled": True} | _if_allowed(client, f"{bucket_path(name)}/lock")
+            found["lock"] = {"enabled": True} | _fetch_if_allowed(client, f"{bucket_path(name)}/lock")
     if as_json:
         print_json(found)
         return
-    click.echo(f"{shown(name)}  {plural(found['objects'], 'object')}  {human_bytes(found['bytes'])}")
+    click.echo(f"{escape_for_terminal(name)}  {plural(found['objects'], 'object')}  {human_bytes(found['bytes'])}")
     _print_quotas(found)
-    _print_copies(found)
+    _print_redundancy(found)
     _print_compression(found)
-    click.echo(f"  versioning {shown(found['versioning'])}")
+    click.echo(f"  versioning {escape_for_terminal(found['versioning'])}")
     for line in settings.describe_snapshots(msgspec.convert(found["past"], Past)) if "past" in found else ():
         click.echo(f"  {line}")
     _print_feed(found)
@@ -255,7 +271,7 @@ def show_bucket(name: str, cluster: NamedCluster, as_json: bool) -> None:
         _print_access(found)
 
 
-def _if_allowed(client: Client, path: str) -> dict[str, Any]:
+def _fetch_if_allowed(client: Client, path: str) -> dict[str, Any]:
     """Fetch a bucket setting. Return an empty dict if the user may not read that setting."""
     with suppress_refused("AccessDenied"):
         return decode(client.call("GET", path), dict[str, Any])
@@ -271,40 +287,40 @@ def describe_lock(found: dict[str, Any]) -> str:
     unit = "year" if "years" in default else "day"
     count = default[f"{unit}s"]
     period = f"{count} {unit}{'s' * (count != 1)}"
-    return shown(f"object lock is on; new versions get {default['mode'].lower()} retention for {period}")
+    return escape_for_terminal(f"object lock is on; new versions get {default['mode'].lower()} retention for {period}")
 
 
 @click.command("set", short_help="Change access, versioning, history, quota, encryption, compression, copies.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
-@takes_changes
+@bucket_setting_options
 @uses_object_port
-def set_bucket(name: str, plan: bool, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
+def set_bucket(name: str, plan: bool, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Change access, versioning, history, snapshot schedules, quota, encryption, compression or copies of bucket NAME.
 
     --access public-read lets everybody read the bucket without a key, and authenticated-read lets every user read it.
     ACLs and other policy statements are not changed; the output lists any that keep the bucket public.
     """
-    changes = Changes(**options)
+    changes = BucketChanges(**options)
     if plan and changes.sets_compression:
         raise click.UsageError("--plan cannot predict a change of compression, because it does not read the content")
-    if not plan and changes == Changes():
+    if not plan and changes == BucketChanges():
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
     with cluster.client() as client:
         if plan:
             query = {**changes.scheme, "encrypt": "true" if changes.existing else None}
-            show_plan(client, name, query, as_json=as_json)
+            print_rewrite_plan(client, name, query, as_json=as_json)
             return
         found = changes.apply(client, name)
     print_json({"bucket": name, **found}) if as_json else _print_changes(name, found)
 
 
 def _print_changes(title: str, found: dict[str, Any]) -> None:
-    click.echo(shown(title))
+    click.echo(escape_for_terminal(title))
     if found.get("quotas") == []:
         click.echo("  no quota")
     _print_quotas(found)
     if "versioning" in found:
-        click.echo(f"  versioning {shown(found['versioning'])}")
+        click.echo(f"  versioning {escape_for_terminal(found['versioning'])}")
     for line in settings.describe_changes(found):
         click.echo(f"  {line}")
     _print_feed(found)
@@ -314,7 +330,7 @@ def _print_changes(title: str, found: dict[str, Any]) -> None:
     if "access" in found:
         _print_access(found)
     if "copies" in found:
-        _print_copies(found)
+        _print_redundancy(found)
     _print_compression(found)
 
 
@@ -337,23 +353,23 @@ def _print_quotas(found: dict[str, Any]) -> None:
     for quota in msgspec.convert(found.get("quotas", []), list[QuotaEntry]):
         click.echo(f"  {describe_quota(quota)}")
     if "limits" in found:
-        click.echo(f"  {describe_rates(msgspec.convert(found['limits'], RateLimits))}")
+        click.echo(f"  {describe_rate_limits(msgspec.convert(found['limits'], RateLimits))}")
 
 
 def _print_access(found: dict[str, Any]) -> None:
     others = found["other_statements"]
-    note = f", and {plural(others, 'other statement')} in its policy (`trilith policy show`)" if others else ""
+    suffix = f", and {plural(others, 'other statement')} in its policy (`trilith policy show`)" if others else ""
     mode, exposures = found["access"], found.get("still_public", ())
     public = "also public" if mode == "public-read" else "still public"
     if exposures and mode != "public-read":
         mode += f", but {'' if any(each['certain'] for each in exposures) else 'possibly '}{public}"
-    click.echo(f"  access {shown(mode)}{note}")
+    click.echo(f"  access {escape_for_terminal(mode)}{suffix}")
     for each in exposures:
-        click.echo(f"  {'' if each['certain'] else 'possibly '}{public} by {shown(each['by'])}")
-        click.echo(f"    to remove this access: {shown(each['remedy'])}")
+        click.echo(f"  {'' if each['certain'] else 'possibly '}{public} by {escape_for_terminal(each['by'])}")
+        click.echo(f"    to remove this access: {escape_for_terminal(each['remedy'])}")
 
 
-def _print_copies(found: dict[str, Any]) -> None:
+def _print_redundancy(found: dict[str, Any]) -> None:
     if "coded" in found:
         k, m = map(int, found["coded"].split("+"))
         scheme, files, needed = f"erasure-coded {k}+{m} ({(k + m) / k:.3g} times the content)", "fragments", k + m

@@ -8,11 +8,11 @@ import click
 from api.cli.options import TEXT
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.schema import BucketCaching
 
 
-def takes_caching[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def caching_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --cache-control and --edge-responses to a command."""
     default = click.option(
         "--cache-control",
@@ -43,4 +43,4 @@ def describe_caching(found: BucketCaching) -> str:
     edges = (
         "answer public reads without contacting the origin" if found.edge_responses else "ask the origin for each read"
     )
-    return shown(f"{default}; edges {edges}")
+    return escape_for_terminal(f"{default}; edges {edges}")

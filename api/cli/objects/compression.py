@@ -6,19 +6,19 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.output import say
+from api.cli.output import print_message
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.protocols.rest.schema import BucketCompression
 from cluster.text import human_bytes
 
-_LENGTHS_SHOW = (
+_LENGTH_LEAK_WARNING = (
     "warning: the stored length of an encrypted object shows how well its content compresses; "
     "an attacker who can add text to that content can use the length to guess the rest"
 )
 
 
-def takes_compression[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def compression_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --compress and --compress-encrypted to a command."""
     compress = click.option(
         "--compress/--no-compress", default=None, help="Compress the bucket's new objects with zstd."
@@ -45,7 +45,7 @@ def set_compression(
     new.existing = existing or (old.existing and new == old)
     found = decode(client.send_json("PUT", path, new), dict[str, Any])
     if encrypted:
-        say(_LENGTHS_SHOW)
+        print_message(_LENGTH_LEAK_WARNING)
     return found
 
 

@@ -11,37 +11,37 @@ from typing import Any, Literal
 
 import click
 
-from api.cli.kept_encryption import KeptEncryption
+from api.cli.kept_encryption import EncryptionPreserver
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.objects import (
-    access_of,
+    access_with_options,
     class_option,
     download,
-    report,
+    print_results_on_exit,
     require_objects_below,
     upload,
 )
 from api.cli.options import (
-    NamedCluster,
-    refuse_version_of_many,
+    SelectedCluster,
+    refuse_version_with_recursive,
     uses_object_port,
     version_option,
     warn,
 )
-from api.cli.output import print_json, say
+from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_name_or_file
 from api.client import listings, multipart, names, objects, parts
-from api.client.encryption import require_encryption
+from api.client.encryption import require_encryption_support
 from api.client.endpoint import Access
 from api.client.http import Client
 from api.client.paths import bucket_path
-from api.client.progress import shown
-from api.client.value_warnings import target_warning
+from api.client.progress import escape_for_terminal
+from api.client.value_warnings import leading_slash_warning
 from cluster.errors import Refused
 
 type Direction = Literal["upload", "download", "inside"]
 
-_NO_BUCKET = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
+_MISSING_BUCKET_CODES = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 
 
 @click.command()
@@ -65,7 +65,7 @@ def cp(
     storage_class: str,
     no_encrypt: bool,
     encryption: dict[str, str],
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Upload, download or copy files and folders.
@@ -87,17 +87,19 @@ def cp(
     trilith ls photos/cat.jpg --versions
     trilith cp --version-id ID s3://photos/cat.jpg s3://photos/cat.jpg
     """
-    refuse_version_of_many(version, recursive=recursive)
-    plain = access_of(cluster, {})
+    refuse_version_with_recursive(version, recursive=recursive)
+    plain = access_with_options(cluster, {})
     with Client(plain) as client:
-        direction = _direction(client, source, target, recursive=recursive)
-    access = access_of(cluster, encryption, storage_class)
+        direction = _copy_direction(client, source, target, recursive=recursive)
+    access = access_with_options(cluster, encryption, storage_class)
     has_source_key = any("copy-source" in header.lower() for header in encryption)
     if direction == "upload":
         if version is not None or has_source_key:
             raise click.UsageError(f"{source!r} is a file; --version-id and --source-customer-key are for objects")
         options = multipart.UploadOptions(None, parts.JOBS, resume=True)
-        upload(access, source, target, None, options, recursive=recursive, as_json=as_json, keeps=not no_encrypt)
+        upload(
+            access, source, target, None, options, recursive=recursive, as_json=as_json, keeps_encryption=not no_encrypt
+        )
     elif direction == "download":
         if storage_class or has_source_key or any("customer" not in header.lower() for header in encryption):
             raise click.UsageError(
@@ -105,11 +107,13 @@ def cp(
             )
         download(access, source, target, version, recursive=recursive, as_json=as_json)
     else:
-        with _naming_missing_bucket(plain, source, target):
-            _copy(access, source, target, version, keeps=not no_encrypt, recursive=recursive, as_json=as_json)
+        with _explain_missing_bucket(plain, source, target):
+            _copy_inside_store(
+                access, source, target, version, keeps_encryption=not no_encrypt, recursive=recursive, as_json=as_json
+            )
 
 
-def _direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
+def _copy_direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
     """Decide whether the arguments mean an upload, a download or a copy inside the store.
 
     Raises click.UsageError if both are files, and Refused (NoSuchBucket) if the source is neither a file nor a bucket.
@@ -121,19 +125,19 @@ def _direction(client: Client, source: str, target: str, *, recursive: bool) -> 
     if _is_path(source):
         return "upload"
     if not _is_url(source) and os.path.lexists(source):
-        if not ((recursive or names.parse(source).key) and _has_bucket(client, source)):
+        if not ((recursive or names.parse_name(source).key) and _starts_with_bucket(client, source)):
             return "upload"
-        _say_ambiguous(source)
-    elif not (recursive or _is_url(source) or "/" in source or _has_bucket(client, source)):
-        raise _no_source(source)
+        _warn_ambiguous_name(source)
+    elif not (recursive or _is_url(source) or "/" in source or _starts_with_bucket(client, source)):
+        raise _missing_source_error(source)
     folder, slash, _ = target.rpartition("/")
     could_be_file = os.path.lexists(folder if slash else target) or (not slash and ("." in target or _is_url(source)))
     if _is_url(target) or not could_be_file:
         return "inside"
-    if not _has_bucket(client, target):
+    if not _starts_with_bucket(client, target):
         return "download"
     if os.path.lexists(target):
-        _say_ambiguous(target)
+        _warn_ambiguous_name(target)
     return "inside"
 
 
@@ -146,15 +150,15 @@ def _is_url(text: str) -> bool:
     return names.without_scheme(text) != text
 
 
-def _has_bucket(client: Client, text: str) -> bool:
+def _starts_with_bucket(client: Client, text: str) -> bool:
     """Return whether the argument begins with an existing bucket.
 
     AccessDenied counts as an existing bucket, because a user may have permissions for objects but not for their bucket.
     """
     try:
-        client.call("GET", bucket_path(names.parse(text).bucket)).body()
+        client.call("GET", bucket_path(names.parse_name(text).bucket)).body()
     except Refused as error:
-        if error.code in _NO_BUCKET:
+        if error.code in _MISSING_BUCKET_CODES:
             return False
         if error.code != "AccessDenied":
             raise
@@ -162,70 +166,81 @@ def _has_bucket(client: Client, text: str) -> bool:
 
 
 @contextmanager
-def _naming_missing_bucket(access: Access, source: str, target: str) -> Iterator[None]:
+def _explain_missing_bucket(access: Access, source: str, target: str) -> Iterator[None]:
     """Replace a missing-bucket error with one that says which argument is at fault, because the user may have meant a
     file."""
     try:
         yield
     except Refused as error:
-        if error.code not in _NO_BUCKET:
+        if error.code not in _MISSING_BUCKET_CODES:
             raise
         with Client(access) as client:
-            if not (_is_url(source) or _has_bucket(client, source)):
-                raise _no_source(source) from error
-            if not (_is_url(target) or _has_bucket(client, target)):
-                raise _neither(target, f"to download to a new file or folder, write ./{target}") from error
+            if not (_is_url(source) or _starts_with_bucket(client, source)):
+                raise _missing_source_error(source) from error
+            if not (_is_url(target) or _starts_with_bucket(client, target)):
+                raise _missing_bucket_error(target, f"to download to a new file or folder, write ./{target}") from error
         raise
 
 
-def _no_source(text: str) -> Refused:
-    return _neither(text, f"there is no file {text!r}")
+def _missing_source_error(text: str) -> Refused:
+    return _missing_bucket_error(text, f"there is no file {text!r}")
 
 
-def _neither(text: str, advice: str) -> Refused:
+def _missing_bucket_error(text: str, advice: str) -> Refused:
     bucket = text.partition("/")[0]
     return Refused("NoSuchBucket", f"there is no bucket {bucket!r}, and {advice}", detail={"status": "404"})
 
 
-def _say_ambiguous(text: str) -> None:
-    name = shown(text)
-    say(
+def _warn_ambiguous_name(text: str) -> None:
+    name = escape_for_terminal(text)
+    print_message(
         f"warning: {name} exists both locally and in the store; using s3://{name}. "
         f"Write ./{name} for the file or folder"
     )
 
 
-def _copy(
-    access: Access, source: str, target: str, version: str | None, *, keeps: bool, recursive: bool, as_json: bool
+def _copy_inside_store(
+    access: Access,
+    source: str,
+    target: str,
+    version: str | None,
+    *,
+    keeps_encryption: bool,
+    recursive: bool,
+    as_json: bool,
 ) -> None:
     copied: list[dict[str, Any]] = []
     pairs: list[tuple[names.Name, names.Name]] = []
 
     def lines() -> Iterator[str]:
         for origin, goal in pairs[: len(copied)]:
-            yield f"copied {shown(str(origin))} to {shown(str(goal))}"
+            yield f"copied {escape_for_terminal(str(origin))} to {escape_for_terminal(str(goal))}"
 
-    with report(lines, quiet=as_json), Client(access) as client:
+    with print_results_on_exit(lines, quiet=as_json), Client(access) as client:
         if recursive:
-            pairs += _copies_below(client, names.parse(source), names.parse(target))
+            pairs += _recursive_copy_pairs(client, names.parse_name(source), names.parse_name(target))
             if not pairs:
-                require_objects_below(client, names.parse(source))
+                require_objects_below(client, names.parse_name(source))
         else:
-            pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
-        warn(target_warning(names.parse(target).key))
-        require_encryption(client, names.parse(target).bucket)
-        kept = KeptEncryption(client, names.parse(target).bucket)
+            pairs.append(
+                (names.parse_name_with_key(source, version), names.copy_destination(names.parse_name(target), source))
+            )
+        warn(leading_slash_warning(names.parse_name(target).key))
+        require_encryption_support(client, names.parse_name(target).bucket)
+        kept = EncryptionPreserver(client, names.parse_name(target).bucket)
         for origin, goal in pairs:
-            copied.append(objects.copy(client, origin, goal, kept.headers(origin if keeps else None)))
+            copied.append(objects.copy(client, origin, goal, kept.headers(origin if keeps_encryption else None)))
     if as_json:
         print_json({"copied": copied})
 
 
-def _copies_below(client: Client, origin: names.Name, goal: names.Name) -> Iterator[tuple[names.Name, names.Name]]:
-    prefix = names.as_folder(goal.key)
-    for entry in listings.keys(client, origin):
-        key = prefix + names.relative_to(origin.key, entry.key)
+def _recursive_copy_pairs(
+    client: Client, origin: names.Name, goal: names.Name
+) -> Iterator[tuple[names.Name, names.Name]]:
+    prefix = names.with_trailing_slash(goal.key)
+    for entry in listings.list_objects(client, origin):
+        key = prefix + names.relative_key(origin.key, entry.key)
         if key:
             yield names.Name(origin.bucket, entry.key), names.Name(goal.bucket, key)
         else:
-            say(f"left out: {shown(entry.key)} (its key at the destination would be empty)")
+            print_message(f"left out: {escape_for_terminal(entry.key)} (its key at the destination would be empty)")

@@ -10,14 +10,16 @@ import click
 from api.client.encryption import customer_key_headers, named_key_headers
 from cluster.errors import Refused
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 def encryption_options(*, writes: bool = False, copies: bool = False) -> Callable[[Callable[..., None]], Any]:
     """Return a decorator that adds the encryption options to a command. The command receives the resulting request
     headers as its `encryption` parameter."""
     options = [
-        click.option("--customer-key", type=_FILE, help="File with your own encryption key for the object (SSE-C).")
+        click.option(
+            "--customer-key", type=_EXISTING_FILE, help="File with your own encryption key for the object (SSE-C)."
+        )
     ]
     if writes:
         options += [
@@ -30,7 +32,9 @@ def encryption_options(*, writes: bool = False, copies: bool = False) -> Callabl
         options.insert(
             0,
             click.option(
-                "--source-customer-key", type=_FILE, help="File with your own encryption key for SOURCE (SSE-C)."
+                "--source-customer-key",
+                type=_EXISTING_FILE,
+                help="File with your own encryption key for SOURCE (SSE-C).",
             ),
         )
 

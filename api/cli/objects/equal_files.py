@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from api.client import resume_state
-from api.client.names import Name, as_folder
+from api.client.names import Name, with_trailing_slash
 
-SETTLED_S = 300
+UNCHANGED_S_MIN = 300
 """How long a file must have been unchanged before its fingerprint is cached (not measured).
 
 A second change within one tick of the file system's clock would leave the file's times unchanged, and a file server's
@@ -28,26 +28,27 @@ clock may differ from this host's.
 _FINGERPRINT_BYTES = 16
 
 
-class EqualFiles:
+class SyncedFileCache:
     """The fingerprints of files that are identical to their objects: `known` from previous runs of `sync`, and
     `confirmed` by this run."""
 
     def __init__(self, known: set[bytes]) -> None:
         self.known = known
         self.confirmed: set[bytes] = set()
-        self._settled_s = time.time() - SETTLED_S  # computed once, before any file is read
+        self._settled_s = time.time() - UNCHANGED_S_MIN  # computed once, before any file is read
 
-    def has(self, facts: os.stat_result, key: str, etag: str) -> bool:
+    def is_unchanged(self, file_stat: os.stat_result, key: str, etag: str) -> bool:
         """Return whether an earlier run found the file identical to this object, and neither has changed since."""
-        return _fingerprint(facts, key, etag) in self.known
+        return _fingerprint(file_stat, key, etag) in self.known
 
-    def add(self, facts: os.stat_result, key: str, etag: str) -> None:
-        """Record that a file is identical to an object. `facts` must be the file's status from before it was read."""
-        if 0 < facts.st_ctime < self._settled_s:  # ctime is 0 on Windows for FAT, which has no change time
-            self.confirmed.add(_fingerprint(facts, key, etag))
+    def add(self, file_stat: os.stat_result, key: str, etag: str) -> None:
+        """Record that a file is identical to an object. `file_stat` must be the file's status from before it was
+        read."""
+        if 0 < file_stat.st_ctime < self._settled_s:  # ctime is 0 on Windows for FAT, which has no change time
+            self.confirmed.add(_fingerprint(file_stat, key, etag))
 
 
-def facts_of(file: Path) -> os.stat_result:
+def stat_for_fingerprint(file: Path) -> os.stat_result:
     """Return the file status to use for a fingerprint. On Windows, `stat` returns the creation time as ctime, and only
     `fstat` returns the change time."""
     if sys.platform == "win32":
@@ -57,14 +58,14 @@ def facts_of(file: Path) -> os.stat_result:
 
 
 @contextlib.contextmanager
-def equal_files(endpoint: str, folder: Path, target: Name, *, read_only: bool) -> Iterator[EqualFiles]:
+def open_synced_file_cache(endpoint: str, folder: Path, target: Name, *, read_only: bool) -> Iterator[SyncedFileCache]:
     """Open the fingerprint cache for a folder and a target, and save it on exit.
 
     A complete run drops the fingerprints that it did not confirm. An interrupted run only adds fingerprints.
     """
-    pair = repr((endpoint, os.path.realpath(folder), target.bucket, as_folder(target.key)))
-    path = resume_state.folder().with_name("synced") / hashlib.sha256(pair.encode()).hexdigest()[:32]
-    files = EqualFiles(_read(path))
+    pair = repr((endpoint, os.path.realpath(folder), target.bucket, with_trailing_slash(target.key)))
+    path = resume_state.uploads_folder().with_name("synced") / hashlib.sha256(pair.encode()).hexdigest()[:32]
+    files = SyncedFileCache(_read_fingerprints(path))
     try:
         yield files
     except BaseException:
@@ -74,15 +75,15 @@ def equal_files(endpoint: str, folder: Path, target: Name, *, read_only: bool) -
         if not read_only and files.confirmed != files.known:
             # The cache is optional; with a read-only home directory, the next sync is only slower.
             with contextlib.suppress(OSError):
-                _write(path, files.confirmed)
+                _write_fingerprints(path, files.confirmed)
 
 
-def _fingerprint(facts: os.stat_result, key: str, etag: str) -> bytes:
-    text = repr((facts.st_ino, facts.st_size, facts.st_mtime_ns, facts.st_ctime_ns, key, etag))
+def _fingerprint(file_stat: os.stat_result, key: str, etag: str) -> bytes:
+    text = repr((file_stat.st_ino, file_stat.st_size, file_stat.st_mtime_ns, file_stat.st_ctime_ns, key, etag))
     return hashlib.sha256(text.encode()).digest()[:_FINGERPRINT_BYTES]
 
 
-def _read(path: Path) -> set[bytes]:
+def _read_fingerprints(path: Path) -> set[bytes]:
     try:
         raw = path.read_bytes()
     except OSError:
@@ -90,7 +91,7 @@ def _read(path: Path) -> set[bytes]:
     return {raw[start : start + _FINGERPRINT_BYTES] for start in range(0, len(raw), _FINGERPRINT_BYTES)}
 
 
-def _write(path: Path, fingerprints: set[bytes]) -> None:
+def _write_fingerprints(path: Path, fingerprints: set[bytes]) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.NamedTemporaryFile(dir=path.parent, delete_on_close=False) as file:
         file.writelines(fingerprints)

@@ -3,14 +3,14 @@
 import click
 import msgspec
 
-from api.cli.grammar import Verbs
-from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port
-from api.cli.output import print_json, say
+from api.cli.grammar import CommandGroup
+from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
+from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import names
 from api.client.http import Client
-from api.client.inventory import find_inventory, inventories, inventory_path, make_report
-from api.client.progress import shown
+from api.client.inventory import find_inventory, inventory_path, list_inventories, make_report
+from api.client.progress import escape_for_terminal
 from api.core.operations.inventory.configuration import (
     BUCKET_ARN,
     FIELDS,
@@ -27,11 +27,11 @@ _DEFAULT_FIELDS = ("Size", "LastModifiedDate", "ETag", "StorageClass")
 _FREQUENCY = click.Choice(["daily", "weekly", "never"])
 _FREQUENCY_HELP = "How often to make a report. With never, only `trilith inventory run` makes reports."
 
-_bucket = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-_name = click.argument("name", metavar="[ID]", type=TEXT, default="default")
+_bucket_argument = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+_id_argument = click.argument("name", metavar="[ID]", type=TEXT, default="default")
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def inventory() -> None:
     """Write lists of a bucket's objects as CSV.
 
@@ -45,22 +45,22 @@ def inventory() -> None:
 
 
 @inventory.command("list")
-@_bucket
+@_bucket_argument
 @uses_object_port
-def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
+def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     """List the inventories of a bucket, with their newest reports."""
-    found = inventories(cluster.client(), bucket)
+    found = list_inventories(cluster.client(), bucket)
     if as_json:
         print_json({"bucket": bucket, "inventories": found})
         return
-    for line in [line for one in found for line in _describe(bucket, one)] or ["no inventories"]:
-        click.echo(shown(line))
+    for line in [line for one in found for line in _describe_inventory(bucket, one)] or ["no inventories"]:
+        click.echo(escape_for_terminal(line))
 
 
 @inventory.command(short_help="Add or replace an inventory.")
 @click.argument("source", metavar="BUCKET[/PREFIX]", type=TEXT, shell_complete=complete_name)
 @click.argument("destination", metavar="DESTINATION[/PREFIX]", type=TEXT, shell_complete=complete_name)
-@_name
+@_id_argument
 @click.option("--frequency", type=_FREQUENCY, default="daily", show_default=True, help=_FREQUENCY_HELP)
 @click.option("--versions", is_flag=True, help="List all versions and delete markers.")
 @click.option(
@@ -80,14 +80,14 @@ def add(
     frequency: str,
     versions: bool,
     fields: tuple[str, ...],
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Add or replace an inventory of BUCKET, whose reports go to the bucket DESTINATION.
 
     With a schedule, the first report starts immediately. Reports are made with your permissions.
     """
-    listed, target = names.parse(source), names.parse(destination)
+    listed, target = names.parse_name(source), names.parse_name(destination)
     given = InventoryConfiguration(
         id=name,
         is_enabled=True,
@@ -97,25 +97,25 @@ def add(
         filter=InventoryFilter(listed.key) if listed.key else None,
         optional_fields=fields,
     )
-    _store(cluster.client(), listed.bucket, given, frequency, as_json=as_json)
+    _save_inventory(cluster.client(), listed.bucket, given, frequency, as_json=as_json)
 
 
 @inventory.command("set", short_help="Change the schedule of an inventory, or make it run with your permissions.")
-@_bucket
-@_name
+@_bucket_argument
+@_id_argument
 @click.option("--frequency", type=_FREQUENCY, help=_FREQUENCY_HELP)
 @uses_object_port
-def change(bucket: str, name: str, frequency: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def change(bucket: str, name: str, frequency: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Change the schedule of an inventory. From then on, its reports are made with your permissions."""
     with cluster.client() as client:
-        _store(client, bucket, find_inventory(client, bucket, name).configuration, frequency, as_json=as_json)
+        _save_inventory(client, bucket, find_inventory(client, bucket, name).configuration, frequency, as_json=as_json)
 
 
 @inventory.command()
-@_bucket
-@_name
+@_bucket_argument
+@_id_argument
 @uses_object_port
-def remove(bucket: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
+def remove(bucket: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove an inventory. Its existing reports are kept."""
     with cluster.client() as client:
         find_inventory(client, bucket, name)  # only checks that the inventory exists, to catch a mistyped id
@@ -123,62 +123,68 @@ def remove(bucket: str, name: str, cluster: NamedCluster, as_json: bool) -> None
     if as_json:
         print_json({"bucket": bucket, "id": name, "removed": True})
     else:
-        click.echo(shown(f"removed the inventory {name} of {bucket}"))
+        click.echo(escape_for_terminal(f"removed the inventory {name} of {bucket}"))
 
 
 @inventory.command(short_help="Make a report now, and print the name of its manifest.")
-@_bucket
-@_name
+@_bucket_argument
+@_id_argument
 @uses_object_port
-def run(bucket: str, name: str, cluster: NamedCluster, as_json: bool) -> None:
+def run(bucket: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Make a report of BUCKET as it is now, and print the name of its manifest.
 
     The cluster makes the report, so it continues if this command is interrupted.
     """
-    said = ""
+    last_printed = ""
 
-    def note(entry: InventoryEntry) -> None:
-        nonlocal said
-        if (progress := _progress(entry)) != said:
-            said = progress
-            say(shown(progress))
+    def print_progress(entry: InventoryEntry) -> None:
+        nonlocal last_printed
+        if (progress := _describe_report_progress(entry)) != last_printed:
+            last_printed = progress
+            print_message(escape_for_terminal(progress))
 
-    report = make_report(cluster.client(), bucket, name, note)
+    report = make_report(cluster.client(), bucket, name, print_progress)
     if as_json:
         print_json({"bucket": bucket, **msgspec.to_builtins(report)})
     else:
-        say(f"listed {plural(report.objects, 'object')} in {plural(report.files, 'file')}")
-        click.echo(shown(report.manifest or ""))
+        print_message(f"listed {plural(report.objects, 'object')} in {plural(report.files, 'file')}")
+        click.echo(escape_for_terminal(report.manifest or ""))
 
 
-def _store(client: Client, bucket: str, given: InventoryConfiguration, frequency: str | None, *, as_json: bool) -> None:
+def _save_inventory(
+    client: Client, bucket: str, given: InventoryConfiguration, frequency: str | None, *, as_json: bool
+) -> None:
     if frequency is not None:
         schedule = InventorySchedule("Weekly" if frequency == "weekly" else "Daily")
         given = msgspec.structs.replace(given, is_enabled=frequency != "never", schedule=schedule)
     client.send_json("PUT", inventory_path(bucket, given.id), given).body()
-    print_json({"bucket": bucket, "configuration": given}) if as_json else click.echo(shown(_summary(bucket, given)))
+    print_json({"bucket": bucket, "configuration": given}) if as_json else click.echo(
+        escape_for_terminal(_summarize_inventory(bucket, given))
+    )
 
 
-def _summary(bucket: str, given: InventoryConfiguration) -> str:
-    what = "all versions" if given.has_versions else "the objects"
+def _summarize_inventory(bucket: str, given: InventoryConfiguration) -> str:
+    what = "all versions" if given.includes_versions else "the objects"
     when = given.schedule.frequency.lower() if given.is_enabled else "on request"
-    return f"{given.id}: {what} of {bucket}/{given.prefix}, {when}, to {given.target.name}/{given.folder(bucket)}"
+    return (
+        f"{given.id}: {what} of {bucket}/{given.prefix}, {when}, to {given.target.name}/{given.report_prefix(bucket)}"
+    )
 
 
-def _progress(entry: InventoryEntry) -> str:
+def _describe_report_progress(entry: InventoryEntry) -> str:
     if entry.running is None:
         return f"failed: {entry.error}" if entry.error else ""
     waits = f"; waiting: {entry.error}" if entry.error else ""
     return f"making the report of {entry.running.created}: {plural(entry.running.objects, 'object')} so far{waits}"
 
 
-def _describe(bucket: str, entry: InventoryEntry) -> list[str]:
+def _describe_inventory(bucket: str, entry: InventoryEntry) -> list[str]:
     details = (
         f"with the permissions of {entry.user}",
         f"newest report: {entry.last.manifest}, {plural(entry.last.objects, 'object')}"
         if entry.last
         else "no report yet",
-        _progress(entry),
+        _describe_report_progress(entry),
         f"next report: {entry.next}" if entry.next else "",
     )
-    return [_summary(bucket, entry.configuration), *(f"  {line}" for line in details if line)]
+    return [_summarize_inventory(bucket, entry.configuration), *(f"  {line}" for line in details if line)]

@@ -12,23 +12,23 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.grammar import Renamed, Verbs
+from api.cli.grammar import CommandGroup, RenamedOption
 from api.cli.options import (
     BUCKET,
     PREFIX,
     TEXT,
-    NamedCluster,
-    Size,
+    SelectedCluster,
+    SizeType,
     read_document,
     uses_object_port,
     with_options,
     yes_option,
 )
-from api.cli.output import confirm, print_json, say
+from api.cli.output import confirm, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.core.operations.lifecycle.configuration import (
     AbortUploads,
     And,
@@ -47,17 +47,17 @@ from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration
 from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
-from cluster.text import human_bytes, in_utf_8
+from cluster.text import human_bytes, to_utf_8
 from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX, Action
 
-_NOUNS: dict[Action, str] = {
+_ACTION_NOUNS: dict[Action, str] = {
     "current": "object",
     "noncurrent": "old version",
     "marker": "delete marker",
     "upload": "upload",
 }
 
-_bucket = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+_bucket_argument = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 
 
 def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
@@ -112,12 +112,12 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
             metavar="KEY=VALUE",
             help="Apply the rule only to objects with this tag.",
         ),
-        click.option("--larger-than", type=Size(), help="Only objects above this size."),
-        click.option("--smaller-than", type=Size(), help="Only objects below this size."),
+        click.option("--larger-than", type=SizeType(), help="Only objects above this size."),
+        click.option("--smaller-than", type=SizeType(), help="Only objects below this size."),
         click.option(
             "--rule",
             "rule_id",
-            cls=Renamed,
+            cls=RenamedOption,
             old_name="--id",
             metavar="NAME",
             type=TEXT,
@@ -127,7 +127,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
     return with_options(function, options)
 
 
-@click.group(cls=Verbs, old_names={"show": "list", "add": "set"})
+@click.group(cls=CommandGroup, old_names={"show": "list", "add": "set"})
 def lifecycle() -> None:
     """Expire objects and old versions by age, or move them to another storage class.
 
@@ -137,59 +137,73 @@ def lifecycle() -> None:
 
 
 @lifecycle.command("set")
-@_bucket
+@_bucket_argument
 @_rule_options
 @yes_option
 @uses_object_port
-def set_rules(bucket: str, yes: bool, cluster: NamedCluster, as_json: bool, **given: Any) -> None:
+def set_rules(bucket: str, yes: bool, cluster: SelectedCluster, as_json: bool, **given: Any) -> None:
     """Add a lifecycle rule to BUCKET, or replace all its rules with the rules in FILE.
 
     A new rule replaces an existing rule with the same name. With default names, that is the rule for the same objects.
     FILE (or - for standard input) contains XML, or JSON in the format of the AWS CLI or of `mc ilm export`. The rules
     take effect within a minute, so try them with `trilith lifecycle plan` first.
     """
-    new = _given(**given)
+    new = _rules_from_arguments(**given)
     if new is None:
         raise click.UsageError("give a FILE, or an action such as --expire-days 30")
-    passed = [*filter(_expires_at_once, (new,) if isinstance(new, Rule) else new.rules)]
+    passed = [*filter(_has_past_expiry_date, (new,) if isinstance(new, Rule) else new.rules)]
     for each in passed:
-        date = "--expire-date" if each is new else f"the date of the rule {shown(each.id or _name(each.scope))}"
-        say(f"warning: {date} has passed, so all matching objects in {shown(bucket)} are deleted immediately")
+        date = (
+            "--expire-date"
+            if each is new
+            else f"the date of the rule {escape_for_terminal(each.id or _default_rule_name(each.scope))}"
+        )
+        print_message(
+            f"warning: {date} has passed, so all matching objects in {escape_for_terminal(bucket)} are deleted "
+            "immediately"
+        )
     if passed and not yes and sys.stdin.isatty():
         confirm()
     with cluster.client() as client:
         revision = None
         if isinstance(new, Rule):
-            present = _maybe_read(client, bucket)
-            revision, before = (0, Configuration(())) if present is None else (present.revision, present.config)
+            current = _maybe_fetch_lifecycle(client, bucket)
+            revision, before = (0, Configuration(())) if current is None else (current.revision, current.config)
             rules = {rule.id: rule for rule in (*before.rules, new)}
             for replaced in (rule for rule in before.rules if rule.id == new.id and rule != new):
-                say(f"replacing {_describe(replaced)}")
+                print_message(f"replacing {_describe_rule(replaced)}")
             new = msgspec.structs.replace(before, rules=tuple(rules.values()))
-        _send(client, "PUT", bucket, new, revision=revision).body()
+        _send_lifecycle_request(client, "PUT", bucket, new, revision=revision).body()
     if as_json:
         print_json({"bucket": bucket, "rules": len(new.rules)})
     else:
-        click.echo("\n".join([f"{shown(bucket)} has {_count(len(new.rules), 'rule')}:", *map(_describe, new.rules)]))
+        click.echo(
+            "\n".join(
+                [
+                    f"{escape_for_terminal(bucket)} has {_count_with_noun(len(new.rules), 'rule')}:",
+                    *map(_describe_rule, new.rules),
+                ]
+            )
+        )
 
 
-def _expires_at_once(rule: Rule) -> bool:
+def _has_past_expiry_date(rule: Rule) -> bool:
     date_ms = parse_iso_ms((rule.expiration or Expiration()).date or "")
     return rule.status == "Enabled" and date_ms is not None and date_ms <= time.time() * 1000
 
 
 @lifecycle.command("list")
-@_bucket
+@_bucket_argument
 @uses_object_port
-def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
+def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the lifecycle rules of BUCKET, and the result of their latest scan. `trilith lifecycle set` accepts the
     output of --json."""
-    found = _read(cluster.client(), bucket)
+    found = _fetch_lifecycle(cluster.client(), bucket)
     if as_json:
         print_json(found)
         return
     scan = found.scan
-    click.echo("\n".join(map(_describe, found.config.rules)))
+    click.echo("\n".join(map(_describe_rule, found.config.rules)))
     skipped = f", {scan.skipped:,} locked or changed meanwhile" if scan.skipped else ""
     moved = f", {scan.moved:,} moved" if scan.moved else ""
     state = "last scan" if scan.complete else "scan in progress"
@@ -198,34 +212,36 @@ def show(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
 
 
 @lifecycle.command("remove")
-@_bucket
+@_bucket_argument
 @click.option(
     "--rule",
     "rule_id",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--id",
     metavar="NAME",
     type=TEXT,
     help="Remove only the rule with this name.",
 )
 @uses_object_port
-def remove(bucket: str, rule_id: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def remove(bucket: str, rule_id: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove all rules of BUCKET, or one of them."""
     with cluster.client() as client:
         left, revision = None, None
         if rule_id is not None:
-            present = _read(client, bucket)
-            rules = tuple(rule for rule in present.config.rules if rule.id != rule_id)
-            if len(rules) == len(present.config.rules):
+            current = _fetch_lifecycle(client, bucket)
+            rules = tuple(rule for rule in current.config.rules if rule.id != rule_id)
+            if len(rules) == len(current.config.rules):
                 raise Refused("NoSuchRule", f"{bucket} has no rule {rule_id!r}", detail={"status": "404"})
-            left, revision = msgspec.structs.replace(present.config, rules=rules) if rules else None, present.revision
-        _send(client, "DELETE" if left is None else "PUT", bucket, left, revision=revision).body()
-    what = "the lifecycle rules" if rule_id is None else f"the rule {shown(rule_id)}"
-    print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(f"removed {what} of {shown(bucket)}")
+            left, revision = msgspec.structs.replace(current.config, rules=rules) if rules else None, current.revision
+        _send_lifecycle_request(client, "DELETE" if left is None else "PUT", bucket, left, revision=revision).body()
+    what = "the lifecycle rules" if rule_id is None else f"the rule {escape_for_terminal(rule_id)}"
+    print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
+        f"removed {what} of {escape_for_terminal(bucket)}"
+    )
 
 
 @lifecycle.command()
-@_bucket
+@_bucket_argument
 @_rule_options
 @click.option(
     "--in-days",
@@ -236,17 +252,17 @@ def remove(bucket: str, rule_id: str | None, cluster: NamedCluster, as_json: boo
 )
 @click.option("--summary", is_flag=True, help="Print only the totals.")
 @uses_object_port
-def plan(bucket: str, in_days: int, summary: bool, cluster: NamedCluster, as_json: bool, **given: Any) -> None:
+def plan(bucket: str, in_days: int, summary: bool, cluster: SelectedCluster, as_json: bool, **given: Any) -> None:
     """List what a rule, or the rules in FILE, would delete or move today. Changes nothing.
 
     Without a rule or FILE, the current rules of BUCKET are used.
     """
-    new = _given(**given)
+    new = _rules_from_arguments(**given)
     counts, size, examined, locked, listed = Counter[Action](), 0, 0, 0, list[Planned]()
     moved, moved_bytes = Counter[str](), Counter[str]()
     with cluster.client() as client:
-        rules = Configuration((new,)) if isinstance(new, Rule) else new or _read(client, bucket).config
-        for page in _pages(client, bucket, rules, in_days):
+        rules = Configuration((new,)) if isinstance(new, Rule) else new or _fetch_lifecycle(client, bucket).config
+        for page in _fetch_plan_pages(client, bucket, rules, in_days):
             examined, locked = examined + page.examined, locked + page.locked
             for due in page.due:
                 if due.to is None:
@@ -256,28 +272,30 @@ def plan(bucket: str, in_days: int, summary: bool, cluster: NamedCluster, as_jso
                     moved[due.to] += 1
                     moved_bytes[due.to] += due.size
             for due in () if summary else page.due:
-                listed.append(due) if as_json else click.echo(_line(due))
+                listed.append(due) if as_json else click.echo(_format_planned_action(due))
     if as_json:
         totals = {
             "examined": examined,
-            "counts": {name: counts[name] for name in _NOUNS},
+            "counts": {name: counts[name] for name in _ACTION_NOUNS},
             "bytes": size,
             "locked": locked,
             "moves": {to: {"versions": count, "bytes": moved_bytes[to]} for to, count in moved.items()},
         }
         print_json({"bucket": bucket, **totals} | ({} if summary else {"due": listed}))
         return
-    what = ", ".join(_count(counts[action], noun) for action, noun in _NOUNS.items() if counts[action])
+    what = ", ".join(_count_with_noun(counts[action], noun) for action, noun in _ACTION_NOUNS.items() if counts[action])
     what = f"{what} ({human_bytes(size)})" if what else "nothing"
     for to, count in moved.items():
-        click.echo(f"would move {_count(count, 'version')} ({human_bytes(moved_bytes[to])}) to {to}")
+        click.echo(f"would move {_count_with_noun(count, 'version')} ({human_bytes(moved_bytes[to])}) to {to}")
     click.echo(f"would delete {what}; {examined:,} examined{f', {locked:,} kept by object lock' if locked else ''}")
 
 
-def _pages(client: Client, bucket: str, rules: Configuration, days: int) -> Iterator[PlanPage]:
+def _fetch_plan_pages(client: Client, bucket: str, rules: Configuration, days: int) -> Iterator[PlanPage]:
     query = {"days": str(days)}
     while True:
-        page = msgspec.json.decode(_send(client, "POST", bucket, rules, query=query).body(), type=PlanPage)
+        page = msgspec.json.decode(
+            _send_lifecycle_request(client, "POST", bucket, rules, query=query).body(), type=PlanPage
+        )
         yield page
         if page.next_cursor is None:
             return
@@ -287,17 +305,17 @@ def _pages(client: Client, bucket: str, rules: Configuration, days: int) -> Iter
 # ---- requests
 
 
-def _read(client: Client, bucket: str) -> BucketLifecycle:
+def _fetch_lifecycle(client: Client, bucket: str) -> BucketLifecycle:
     return msgspec.json.decode(client.call("GET", f"{bucket_path(bucket)}/lifecycle").body(), type=BucketLifecycle)
 
 
-def _maybe_read(client: Client, bucket: str) -> BucketLifecycle | None:
+def _maybe_fetch_lifecycle(client: Client, bucket: str) -> BucketLifecycle | None:
     with suppress_refused("NoSuchRule"):
-        return _read(client, bucket)
+        return _fetch_lifecycle(client, bucket)
     return None
 
 
-def _send(
+def _send_lifecycle_request(
     client: Client,
     method: str,
     bucket: str,
@@ -317,24 +335,24 @@ def _send(
 # ---- rules from the command line
 
 
-def _given(file: str | None, **options: Any) -> Configuration | Rule | None:
+def _rules_from_arguments(file: str | None, **options: Any) -> Configuration | Rule | None:
     """Return the configuration in FILE, or the single rule that the options define, or None if neither was given."""
     has_options = any(value is not None and value is not False and value != () for value in options.values())
     if file is None:
-        return _rule(**options) if has_options else None
+        return _rule_from_options(**options) if has_options else None
     if has_options:
         raise click.UsageError("give either a FILE or the options of one rule")
-    return parse_file(read_document(file, "lifecycle rules"))
+    return parse_lifecycle_file(read_document(file, "lifecycle rules"))
 
 
-def parse_file(raw: bytes) -> Configuration:
+def parse_lifecycle_file(raw: bytes) -> Configuration:
     """Parse a lifecycle configuration in JSON or XML. Raises Refused if it is malformed."""
-    if (document := in_utf_8(raw).lstrip()).startswith(b"<"):
+    if (document := to_utf_8(raw).lstrip()).startswith(b"<"):
         return parse_configuration(xml.parse(document, ROOT))
     return parse_json(raw)
 
 
-def _rule(
+def _rule_from_options(
     *,
     expire_days: int | None,
     expire_date: datetime | None,
@@ -370,8 +388,8 @@ def _rule(
         raise click.UsageError("the rule needs an action, such as --expire-days 30 or --keep-versions 3")
     single = Filter(scope.prefix, next(iter(scope.tags), None), larger_than, smaller_than)
     return Rule(
-        id=rule_id or _name(scope, to),
-        filter=Filter(and_=scope) if len(list(_conditions(scope))) > 1 else single,
+        id=rule_id or _default_rule_name(scope, to),
+        filter=Filter(and_=scope) if len(list(_describe_conditions(scope))) > 1 else single,
         status="Enabled",
         expiration=None if expiration == Expiration() else expiration,
         noncurrent_version_expiration=None if noncurrent == NoncurrentExpiration() else noncurrent,
@@ -388,13 +406,13 @@ def _rule(
 # ---- formatting
 
 
-def _name(scope: And, to: str | None = None) -> str:
+def _default_rule_name(scope: And, to: str | None = None) -> str:
     """Build the default name of a rule from its conditions. The name includes the target storage class, so that a
     transition rule does not replace an expiration rule."""
-    return (" ".join(_conditions(scope)) or "all") + (f" to {to}" if to else "")
+    return (" ".join(_describe_conditions(scope)) or "all") + (f" to {to}" if to else "")
 
 
-def _conditions(scope: And) -> Iterator[str]:
+def _describe_conditions(scope: And) -> Iterator[str]:
     if scope.prefix:
         yield f"{scope.prefix}*"
     yield from (f"{tag.key}={tag.value}" for tag in scope.tags)
@@ -404,40 +422,44 @@ def _conditions(scope: And) -> Iterator[str]:
         yield f"<{scope.object_size_less_than}B"
 
 
-def _actions(rule: Rule) -> Iterator[str]:
+def _describe_actions(rule: Rule) -> Iterator[str]:
     expiration, noncurrent = rule.expiration or Expiration(), rule.noncurrent_version_expiration
     for move in rule.transitions:
-        when = f"from {move.date[:10]} on" if move.date else f"after {_count(move.days or 0, 'day')}"
+        when = f"from {move.date[:10]} on" if move.date else f"after {_count_with_noun(move.days or 0, 'day')}"
         yield f"move objects to {move.storage_class} {when}"
     for old in rule.noncurrent_version_transitions:
         but = f" but the newest {old.newer_noncurrent_versions}" if old.newer_noncurrent_versions else ""
-        yield f"move old versions to {old.storage_class} after {_count(old.noncurrent_days, 'day')}{but}"
+        yield f"move old versions to {old.storage_class} after {_count_with_noun(old.noncurrent_days, 'day')}{but}"
     if expiration.days:
-        yield f"delete objects after {_count(expiration.days, 'day')}"
+        yield f"delete objects after {_count_with_noun(expiration.days, 'day')}"
     if expiration.date:
         yield f"delete objects from {expiration.date[:10]} on"
     if noncurrent is not None:
         days, kept = noncurrent.noncurrent_days, noncurrent.newer_noncurrent_versions
-        after = f" after {_count(days, 'day')}" if days else ""
+        after = f" after {_count_with_noun(days, 'day')}" if days else ""
         yield f"remove old versions{after}{f' but the newest {kept}' if kept else ''}"
     if expiration.expired_object_delete_marker:
         yield "remove delete markers that hide nothing"
     if (uploads := rule.abort_incomplete_multipart_upload) is not None:
-        yield f"abort uploads after {_count(uploads.days_after_initiation, 'day')}"
+        yield f"abort uploads after {_count_with_noun(uploads.days_after_initiation, 'day')}"
 
 
-def _describe(rule: Rule) -> str:
-    scope = _name(rule.scope)
-    is_named = rule.id not in (_name(rule.scope, to) for to in (None, *rule.classes))
+def _describe_rule(rule: Rule) -> str:
+    scope = _default_rule_name(rule.scope)
+    is_named = rule.id not in (_default_rule_name(rule.scope, to) for to in (None, *rule.transition_classes))
     notes = itertools.compress((f"for {scope}", "disabled"), (is_named, rule.status == "Disabled"))
-    return shown(f"{rule.id}{''.join(f' ({note})' for note in notes)}: {'; '.join(_actions(rule)) or 'nothing'}")
+    return escape_for_terminal(
+        f"{rule.id}{''.join(f' ({remark})' for remark in notes)}: {'; '.join(_describe_actions(rule)) or 'nothing'}"
+    )
 
 
-def _line(due: Planned) -> str:
+def _format_planned_action(due: Planned) -> str:
     name = due.key if due.action == "current" else f"{due.key}  {due.id}"
     move = "" if due.to is None else f"  -> {due.to}"
-    return shown(f"{_NOUNS[due.action]:13} {human_bytes(due.size):>10}  {name}{move}  ({due.rule})")
+    return escape_for_terminal(
+        f"{_ACTION_NOUNS[due.action]:13} {human_bytes(due.size):>10}  {name}{move}  ({due.rule})"
+    )
 
 
-def _count(number: int, noun: str) -> str:
+def _count_with_noun(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'' if number == 1 else 's'}"

@@ -6,54 +6,64 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import CommandGroup
 from api.cli.objects.buckets import describe_lock, put_json
 from api.cli.options import (
     BUCKET,
-    NamedCluster,
+    SelectedCluster,
     bypass_option,
-    object_or_prefix,
+    parse_object_or_prefix,
     uses_object_port,
     version_option,
     yes_option,
 )
-from api.cli.output import Skipped, confirm, print_json, say
+from api.cli.output import SkippedObjects, confirm, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_name
-from api.cli.times import read_end
+from api.cli.times import read_future_time
 from api.client import listings, names, objects
 from api.client.http import Client, decode
 from api.client.paths import bucket_path, version_query
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused
 from cluster.text import plural
-from metaraft.protocol.locks import DAYS_MAX, YEARS_MAX, DefaultRetention, Mode
+from metaraft.protocol.locks import RETENTION_DAYS_MAX, RETENTION_YEARS_MAX, DefaultRetention, RetentionMode
 
-_version = version_option()
-_recursive = click.option(
+_version_option = version_option()
+_recursive_option = click.option(
     "-r", "--recursive", is_flag=True, help="Apply to all versions of all keys below BUCKET/PREFIX."
 )
-_days = click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Length of the retention in days.")
-_years = click.option("--years", type=click.IntRange(1, YEARS_MAX), help="Length of the retention in years.")
-_compliance = click.option(
+_days_option = click.option(
+    "--days", type=click.IntRange(1, RETENTION_DAYS_MAX), help="Length of the retention in days."
+)
+_years_option = click.option(
+    "--years", type=click.IntRange(1, RETENTION_YEARS_MAX), help="Length of the retention in years."
+)
+_compliance_option = click.option(
     "--compliance", is_flag=True, help="Use compliance mode, which nobody can bypass (default: governance mode)."
 )
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def lock() -> None:
     """Protect object versions from deletion, with a retention period or a legal hold."""
 
 
 @lock.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
-@_days
-@_years
-@_compliance
+@_days_option
+@_years_option
+@_compliance_option
 @yes_option
 @uses_object_port
 def enable(
-    bucket: str, days: int | None, years: int | None, compliance: bool, yes: bool, cluster: NamedCluster, as_json: bool
+    bucket: str,
+    days: int | None,
+    years: int | None,
+    compliance: bool,
+    yes: bool,
+    cluster: SelectedCluster,
+    as_json: bool,
 ) -> None:
     """Permanently enable object lock and versioning for BUCKET.
 
@@ -62,33 +72,33 @@ def enable(
     if (days and years) or (compliance and not (days or years)):
         raise click.UsageError("give either --days or --years")
     path = bucket_path(bucket)
-    default = {"mode": _mode(compliance), "days": days or 0, "years": years or 0} if days or years else None
+    default = {"mode": _retention_mode(compliance), "days": days or 0, "years": years or 0} if days or years else None
     found = decode(cluster.client().call("GET", f"{path}/lock"), dict[str, Any])
     if not yes and (compliance or not found["enabled"]):
         if not found["enabled"]:
-            say(f"Object lock and versioning of {shown(bucket)} can never be turned off again.")
+            print_message(f"Object lock and versioning of {escape_for_terminal(bucket)} can never be turned off again.")
         if compliance:
-            say("Nobody can delete a version under compliance retention, or shorten that retention.")
+            print_message("Nobody can delete a version under compliance retention, or shorten that retention.")
         confirm()
     with cluster.client() as client:
         if not found["enabled"]:
             put_json(client, f"{path}/versioning", versioning="enabled").body()
         if default or not found["enabled"]:
             found = decode(put_json(client, f"{path}/lock", default=default), dict[str, Any])
-    _print_bucket(bucket, found, as_json=as_json)
+    _print_bucket_lock(bucket, found, as_json=as_json)
 
 
 @lock.command()
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
-@_version
+@_version_option
 @uses_object_port
-def show(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def show(name: str, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Show the default retention of a bucket, or the retention and legal hold of an object."""
-    where = names.parse(name) if version is None else names.with_key(name, version)
+    where = names.parse_name(name) if version is None else names.parse_name_with_key(name, version)
     with cluster.client() as client:
         if not where.key:
             found = decode(client.call("GET", f"{bucket_path(where.bucket)}/lock"), dict[str, Any])
-            _print_bucket(where.bucket, found, as_json=as_json)
+            _print_bucket_lock(where.bucket, found, as_json=as_json)
             return
         found = objects.stat(client, where)
     if found.get("lock_hidden"):
@@ -99,22 +109,24 @@ def show(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -
         print_json({"name": name, "version_id": found["version_id"], "retention": retention, "legal_hold": hold})
         return
     click.echo(
-        shown(f"{retention['mode'].lower()} retention until {retention['until']}" if retention else "no retention")
+        escape_for_terminal(
+            f"{retention['mode'].lower()} retention until {retention['until']}" if retention else "no retention"
+        )
     )
     click.echo("legal hold" if hold else "no legal hold")
 
 
 @lock.command("set")
 @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
-@_days
-@_years
+@_days_option
+@_years_option
 @click.option(
     "--until", metavar="TIME", help="End of the retention, such as 2040-01-31. Without a time zone, local time is used."
 )
-@_compliance
+@_compliance_option
 @bypass_option
-@_recursive
-@_version
+@_recursive_option
+@_version_option
 @yes_option
 @uses_object_port
 def set_retention(
@@ -127,87 +139,91 @@ def set_retention(
     recursive: bool,
     version: str | None,
     yes: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Set or extend the retention of an object. --days and --years count from now."""
     if sum(given is not None for given in (days, years, until)) != 1:
         raise click.UsageError("give one of --days, --years and --until")
-    where, mode = object_or_prefix(name, version, recursive=recursive), _mode(compliance)
+    where, mode = parse_object_or_prefix(name, version, recursive=recursive), _retention_mode(compliance)
     period = DefaultRetention(mode, days or 0, years or 0)
-    until_ms = period.starting(int(time.time()) * 1000).until_ms if until is None else read_end("--until", until)
+    until_ms = (
+        period.retention_from(int(time.time()) * 1000).until_ms if until is None else read_future_time("--until", until)
+    )
     end = iso_time(until_ms)
     if compliance and not yes:
-        say(f"Nobody can delete {shown(name)} before {end}, or shorten this retention.")
+        print_message(f"Nobody can delete {escape_for_terminal(name)} before {end}, or shorten this retention.")
         confirm()
 
     def change(client: Client, one: names.Name) -> None:
-        path, query = f"{bucket_path(one.bucket)}/retention", _query(one, bypass=bypass)
+        path, query = f"{bucket_path(one.bucket)}/retention", _lock_query(one, bypass=bypass)
         put_json(client, path, query, mode=mode, until=end).body()
 
     with cluster.client() as client:
         done = f"set {mode.lower()} retention until {end} on"
-        _change_each(client, where, change, done, recursive=recursive, as_json=as_json)
+        _change_versions(client, where, change, done, recursive=recursive, as_json=as_json)
 
 
 @lock.command()
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @bypass_option
-@_recursive
-@_version
+@_recursive_option
+@_version_option
 @uses_object_port
-def clear(name: str, bypass: bool, recursive: bool, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def clear(
+    name: str, bypass: bool, recursive: bool, version: str | None, cluster: SelectedCluster, as_json: bool
+) -> None:
     """Remove the default retention of a bucket, or the retention of an object."""
 
     def change(client: Client, one: names.Name) -> None:
-        client.call("DELETE", f"{bucket_path(one.bucket)}/retention", query=_query(one, bypass=bypass)).body()
+        client.call("DELETE", f"{bucket_path(one.bucket)}/retention", query=_lock_query(one, bypass=bypass)).body()
 
     # Probably an unset variable in a script, as in BUCKET/$KEY.
-    if name.endswith("/") and not recursive and not names.parse(name).key:
+    if name.endswith("/") and not recursive and not names.parse_name(name).key:
         raise click.UsageError(
             "the key is missing; to remove the default retention, give the bucket without a trailing slash"
         )
     with cluster.client() as client:
-        if recursive or version is not None or (where := names.parse(name)).key:
-            where = object_or_prefix(name, version, recursive=recursive)
-            _change_each(client, where, change, "removed the retention of", recursive=recursive, as_json=as_json)
+        if recursive or version is not None or (where := names.parse_name(name)).key:
+            where = parse_object_or_prefix(name, version, recursive=recursive)
+            _change_versions(client, where, change, "removed the retention of", recursive=recursive, as_json=as_json)
             return
         path = f"{bucket_path(where.bucket)}/lock"
         found = decode(client.call("GET", path), dict[str, Any])
         if found["default"]:  # a PUT would enable object lock on a bucket without it
             found = decode(put_json(client, path, default=None), dict[str, Any])
-    _print_bucket(where.bucket, found, as_json=as_json)
+    _print_bucket_lock(where.bucket, found, as_json=as_json)
 
 
-def _hold_command(command_name: str, method: str, done: str, text: str) -> None:
+def _add_legal_hold_command(command_name: str, method: str, done: str, text: str) -> None:
     @lock.command(command_name, help=text)
     @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
-    @_recursive
-    @_version
+    @_recursive_option
+    @_version_option
     @uses_object_port
-    def change_hold(name: str, recursive: bool, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
+    def change_hold(name: str, recursive: bool, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
         def change(client: Client, one: names.Name) -> None:
-            client.call(method, f"{bucket_path(one.bucket)}/hold", query=_query(one, bypass=False)).body()
+            client.call(method, f"{bucket_path(one.bucket)}/hold", query=_lock_query(one, bypass=False)).body()
 
-        where = object_or_prefix(name, version, recursive=recursive)
-        _change_each(cluster.client(), where, change, done, recursive=recursive, as_json=as_json)
+        where = parse_object_or_prefix(name, version, recursive=recursive)
+        _change_versions(cluster.client(), where, change, done, recursive=recursive, as_json=as_json)
 
 
-_hold_command(
+_add_legal_hold_command(
     "hold", "PUT", "set a legal hold on", "Set a legal hold on an object. The hold lasts until `trilith lock release`."
 )
-_hold_command("release", "DELETE", "lifted the legal hold of", "Lift the legal hold of an object.")
+_add_legal_hold_command("release", "DELETE", "lifted the legal hold of", "Lift the legal hold of an object.")
 
 
-def _mode(compliance: bool) -> Mode:
+def _retention_mode(compliance: bool) -> RetentionMode:
     return "COMPLIANCE" if compliance else "GOVERNANCE"
 
 
-def _query(name: names.Name, *, bypass: bool) -> dict[str, str]:
+def _lock_query(name: names.Name, *, bypass: bool) -> dict[str, str]:
     return {"key": name.key, **version_query(name), **({"bypass": "true"} if bypass else {})}
 
 
-def _change_each(
+def _change_versions(
     client: Client,
     where: names.Name,
     change: Callable[[Client, names.Name], None],
@@ -218,7 +234,7 @@ def _change_each(
 ) -> None:
     """Apply `change` to one version, or with `recursive` to all versions below a prefix. In a recursive run, a locked
     version does not stop the others."""
-    changed, skipped = 0, Skipped("could not be changed")
+    changed, skipped = 0, SkippedObjects("could not be changed")
     for one in _versions_below(client, where) if recursive else (where,):
         try:
             change(client, one)
@@ -230,16 +246,16 @@ def _change_each(
     if as_json:
         print_json({"changed": changed, "failed": skipped.as_json()})
     else:
-        click.echo(f"{done} {plural(changed, 'version') if recursive else shown(str(where))}")
-    skipped.finish()
+        click.echo(f"{done} {plural(changed, 'version') if recursive else escape_for_terminal(str(where))}")
+    skipped.exit_if_any()
 
 
 def _versions_below(client: Client, prefix: names.Name) -> Iterator[names.Name]:
-    for page in listings.versions(client, prefix):
+    for page in listings.list_version_pages(client, prefix):
         yield from (
             names.Name(prefix.bucket, one.key, one.version_id) for one in page.versions if not one.delete_marker
         )
 
 
-def _print_bucket(bucket: str, found: dict[str, Any], *, as_json: bool) -> None:
+def _print_bucket_lock(bucket: str, found: dict[str, Any], *, as_json: bool) -> None:
     print_json({"bucket": bucket, **found}) if as_json else click.echo(describe_lock(found))

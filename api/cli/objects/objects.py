@@ -9,33 +9,33 @@ from typing import Any
 
 import click
 
-from api.cli.kept_encryption import KeptEncryption
+from api.cli.kept_encryption import EncryptionPreserver
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import (
-    NamedCluster,
-    Size,
+    SelectedCluster,
+    SizeType,
     bypass_option,
-    refuse_version_of_many,
+    refuse_version_with_recursive,
     uses_object_port,
     version_option,
     warn,
 )
-from api.cli.output import Skipped, meter, print_json, say
+from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
-from api.client.encryption import require_encryption
-from api.client.endpoint import Access, find
+from api.client.encryption import require_encryption_support
+from api.client.endpoint import Access, find_access
 from api.client.http import Client
-from api.client.progress import shown
-from api.client.removal import removing
-from api.client.spellings import Spellings
-from api.client.value_warnings import target_warning
+from api.client.progress import escape_for_terminal
+from api.client.removal import remove_objects
+from api.client.spellings import NameCollisionGuard
+from api.client.value_warnings import leading_slash_warning
 from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
 from cluster.text import human_bytes, plural
 
-_ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
+_PER_FILE_ERRNOS = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
 """The errno values that affect only one file, so that a recursive download continues. After other errors, such as a
 full disk, the next file would fail too."""
 
@@ -49,7 +49,9 @@ class_option = click.option(
 @click.argument("target", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="Upload the folder SOURCE to the prefix TARGET.")
 @click.option("--content-type", help="Content type of the object (default: guessed from the file name).")
-@click.option("--part-size", type=Size(), help="Part size for files above 64 MiB (default: depends on the file size).")
+@click.option(
+    "--part-size", type=SizeType(), help="Part size for files above 64 MiB (default: depends on the file size)."
+)
 @click.option(
     "--jobs",
     type=click.IntRange(1, 64),
@@ -71,7 +73,7 @@ def put(
     no_resume: bool,
     storage_class: str,
     encryption: dict[str, str],
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Upload a file, or standard input (-), as BUCKET/KEY.
@@ -82,7 +84,7 @@ def put(
     With --recursive, files that are already stored are skipped. A file whose name is not a valid key is skipped too,
     and the exit code is then 8.
     """
-    access = access_of(cluster, encryption, storage_class)
+    access = access_with_options(cluster, encryption, storage_class)
     options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
     upload(access, source, target, content_type, options, recursive=recursive, as_json=as_json)
 
@@ -96,70 +98,78 @@ def upload(
     *,
     recursive: bool,
     as_json: bool,
-    keeps: bool = True,
+    keeps_encryption: bool = True,
 ) -> None:
-    """Upload a file, a folder or standard input, for `trilith put` and `trilith cp`. With `keeps`, a file gets the
-    encryption of the object that it replaces."""
+    """Upload a file, a folder or standard input, for `trilith put` and `trilith cp`. With `keeps_encryption`, a file
+    gets the encryption of the object that it replaces."""
     if recursive and source == "-":
         raise click.UsageError("standard input (-) is not a directory; leave out --recursive")
     headers = {"Content-Type": content_type} if content_type else {}
     stored: list[dict[str, Any]] = []
-    notes: list[str] = []
+    notices: list[str] = []
     equal: list[str] = []
-    skipped = Skipped()
+    skipped = SkippedObjects()
     with (
-        report(lambda: _stored_lines(stored), notes, quiet=as_json),
+        print_results_on_exit(lambda: _upload_result_lines(stored), notices, quiet=as_json),
         Client(access) as client,
-        meter(quiet=as_json) as progress,
+        progress_meter(quiet=as_json) as progress,
     ):
-        kept = KeptEncryption(client, names.parse(target).bucket)
+        kept = EncryptionPreserver(client, names.parse_name(target).bucket)
 
         def put_file(file: Path, name: names.Name, *, replaces: bool = True) -> dict[str, Any]:
-            sent = headers | kept.headers(name if replaces and keeps else None)
-            return multipart.put_file(access, client, file, name, progress, sent, options, notes.append)
+            sent = headers | kept.headers(name if replaces and keeps_encryption else None)
+            return multipart.put_file(access, client, file, name, progress, sent, options, notices.append)
 
-        warn(target_warning(names.parse(target).key))
-        require_encryption(client, names.parse(target).bucket)
+        warn(leading_slash_warning(names.parse_name(target).key))
+        require_encryption_support(client, names.parse_name(target).bucket)
         if source == "-":
-            name = names.with_key(target)
-            stored.append(objects.put_stream(client, name, progress, headers | kept.headers(name if keeps else None)))
+            name = names.parse_name_with_key(target)
+            stored.append(
+                objects.put_stream(client, name, progress, headers | kept.headers(name if keeps_encryption else None))
+            )
         elif recursive:
-            files, _ = files_below(Path(source), names.parse(target), skipped)
-            find_stored = comparison.finder(client, names.parse(target))
+            files, _ = files_below(Path(source), names.parse_name(target), skipped)
+            find_stored = comparison.make_object_lookup(client, names.parse_name(target))
             for file, name in files:
                 entry = find_stored(name)
                 kind = content_type or objects.content_type(file.name)
-                if entry and entry.content_type == kind and comparison.has_bytes_of(client, name.bucket, entry, file):
+                if (
+                    entry
+                    and entry.content_type == kind
+                    and comparison.has_same_content(client, name.bucket, entry, file)
+                ):
                     equal.append(str(name))
                 else:
                     stored.append(put_file(file, name, replaces=entry is not None))
         else:
-            name = names.target_for(names.parse(target), names.with_slashes(source))
+            name = names.copy_destination(names.parse_name(target), names.with_slashes(source))
             stored.append(put_file(Path(source), name))
     if as_json:
         print_json(
             {"stored": stored, "unchanged": equal, "failed": skipped.as_json()} if recursive else {"stored": stored}
         )
     elif equal:
-        say(f"skipped, because already stored: {len(equal)}")
-    skipped.finish()
+        print_message(f"skipped, because already stored: {len(equal)}")
+    skipped.exit_if_any()
 
 
-def access_of(cluster: NamedCluster, encryption: dict[str, str], storage_class: str = "") -> Access:
+def access_with_options(cluster: SelectedCluster, encryption: dict[str, str], storage_class: str = "") -> Access:
     """Return the cluster's endpoint and credentials, with the encryption headers and storage class to send."""
-    return replace(find(*cluster), encryption=tuple(encryption.items()), storage_class=storage_class)
+    return replace(find_access(*cluster), encryption=tuple(encryption.items()), storage_class=storage_class)
 
 
-def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
+def _upload_result_lines(made: list[dict[str, Any]]) -> Iterator[str]:
     for each in made:
-        line = f"stored {shown(each['bucket'] + '/' + each['key'])} {human_bytes(each['size'])}"
+        line = f"stored {escape_for_terminal(each['bucket'] + '/' + each['key'])} {human_bytes(each['size'])}"
         if "parts" in each:
             line += f" in {plural(each['parts'], 'part')}"
             line += f", {each['resumed_parts']} of them uploaded earlier" if each["resumed_parts"] else ""
         yield line
 
 
-def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
+def files_below(
+    folder: Path, target: names.Name, skipped: SkippedObjects
+) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
     """Return the regular files below a folder, each with its object name, and the paths that are left out.
 
     A link to a regular file counts as a file. Each path that is left out is printed.
@@ -180,14 +190,14 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
                 found.append(path)
             elif path.is_symlink() or path.is_junction() or not path.is_dir():
                 left_out.add(path)
-                say(
-                    f"left out: {shown(str(path))} "
+                print_message(
+                    f"left out: {escape_for_terminal(str(path))} "
                     f"({'a link that does not point to a file' if path.is_symlink() else 'not a regular file'})"
                 )
-    prefix = names.as_folder(target.key)
+    prefix = names.with_trailing_slash(target.key)
     named: list[tuple[Path, names.Name]] = []
     for path in sorted(found):
-        with skipped.errors_of(str(path)):
+        with skipped.skip_on_error(str(path)):
             name = names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())
             if (size := len(name.key.encode())) > KEY_BYTES_MAX:
                 raise Refused("KeyTooLong", f"its key would have {size} bytes; at most {KEY_BYTES_MAX} are allowed")
@@ -210,7 +220,7 @@ def get(
     recursive: bool,
     version: str | None,
     encryption: dict[str, str],
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Download BUCKET/KEY to a file, a folder or standard output.
@@ -220,26 +230,26 @@ def get(
     With --recursive, an object that cannot be read, or whose key is not a valid file name, is skipped, and the exit
     code is 8.
     """
-    download(access_of(cluster, encryption), source, target, version, recursive=recursive, as_json=as_json)
+    download(access_with_options(cluster, encryption), source, target, version, recursive=recursive, as_json=as_json)
 
 
 def download(access: Access, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool) -> None:
     """Download an object or a prefix, for `trilith get` and `trilith cp`."""
-    name = names.parse(source)
+    name = names.parse_name(source)
     if recursive and target == "-":
         raise click.UsageError("standard output (-) is not a directory; leave out --recursive")
     if not (recursive or name.key or target == "-"):
         raise click.UsageError(f"{source!r} has no key; write BUCKET/KEY, or fetch the whole bucket with -r")
-    refuse_version_of_many(version, recursive=recursive)
+    refuse_version_with_recursive(version, recursive=recursive)
     fetched: list[dict[str, Any]] = []
-    skipped = Skipped()
+    skipped = SkippedObjects()
     with (
-        report(lambda: _fetched_lines(fetched), quiet=as_json),
+        print_results_on_exit(lambda: _download_result_lines(fetched), quiet=as_json),
         Client(access) as client,
-        meter(quiet=as_json) as progress,
+        progress_meter(quiet=as_json) as progress,
     ):
         if target == "-":
-            objects.get_stream(client, names.with_key(source, version), progress)
+            objects.get_stream(client, names.parse_name_with_key(source, version), progress)
             return
 
         def fetch(key: str, file: Path) -> None:
@@ -247,30 +257,30 @@ def download(access: Access, source: str, target: str, version: str | None, *, r
             fetched.append({"key": key, "file": str(file), "size": size})
 
         if recursive:
-            keys = [entry.key for entry in keys_of_files(client, name)]
+            keys = [entry.key for entry in list_downloadable_objects(client, name)]
             if not keys:
                 require_objects_below(client, name)
-            fetch_each(keys, name.key, Path(target), skipped, fetch)
+            fetch_into_folder(keys, name.key, Path(target), skipped, fetch)
         else:
-            with _suggesting_recursive(client, name):
-                fetch(*_single(name, target))
+            with _suggest_recursive_on_error(client, name):
+                fetch(*_single_download_target(name, target))
     if as_json:
         print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
-    skipped.finish()
+    skipped.exit_if_any()
 
 
-def fetch_each(
-    keys: Sequence[str], prefix: str, folder: Path, skipped: Skipped, fetch: Callable[[str, Path], None]
+def fetch_into_folder(
+    keys: Sequence[str], prefix: str, folder: Path, skipped: SkippedObjects, fetch: Callable[[str, Path], None]
 ) -> None:
     """Call `fetch` with each key and its file below the folder. An error that affects only one key goes to `skipped`.
 
     Raises Refused (NotAFolder) if `folder` is not a directory and cannot be created.
     """
     _require_folder(folder)
-    folders, spellings = names.folders_for(folder, keys, prefix), Spellings(folder)
+    folders, spellings = names.local_folders_for_keys(folder, keys, prefix), NameCollisionGuard(folder)
     for key in keys:
-        with skipped.errors_of(key):
-            file = names.file_for(folder, key, prefix, folders)
+        with skipped.skip_on_error(key):
+            file = names.local_file_for_key(folder, key, prefix, folders)
             try:
                 spellings.claim(file)
                 _require_folder(file.parent)
@@ -278,7 +288,7 @@ def fetch_each(
                     _require_folder(file.resolve().parent, exists=True)
                 fetch(key, file)
             except OSError as error:
-                if error.errno not in _ONE_FILE:
+                if error.errno not in _PER_FILE_ERRNOS:
                     raise
                 raise Refused("CannotWrite", str(error)) from error
 
@@ -299,10 +309,10 @@ def _require_folder(folder: Path, *, exists: bool = False) -> None:
             )
 
 
-def keys_of_files(client: Client, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
+def list_downloadable_objects(client: Client, name: names.Name, *, checked: bool = False) -> Iterator[ObjectEntry]:
     """Yield the objects that can be downloaded as files. This skips the empty objects whose keys end with a slash,
     which some programs store as folder markers."""
-    entries = listings.keys(client, name, checked=checked)
+    entries = listings.list_objects(client, name, checked=checked)
     return (entry for entry in entries if entry.size or not entry.key.endswith("/"))
 
 
@@ -320,12 +330,12 @@ def require_objects_below(client: Client, prefix: names.Name) -> None:
 
 
 @contextlib.contextmanager
-def _suggesting_recursive(client: Client, name: names.Name) -> Iterator[None]:
+def _suggest_recursive_on_error(client: Client, name: names.Name) -> Iterator[None]:
     """If the name is a folder of keys and not an object, replace the error by one that suggests `get -r`."""
     try:
         yield
     except Refused as error:
-        folder, below = names.Name(name.bucket, names.as_folder(name.key)), None
+        folder, below = names.Name(name.bucket, names.with_trailing_slash(name.key)), None
         if error.code == "NoSuchKey" or (error.code == "UnsafeKey" and folder == name):
             with contextlib.suppress(Refused):  # a user who may read objects may lack the permission to list them
                 below = listings.first_key(client, folder)
@@ -335,22 +345,24 @@ def _suggesting_recursive(client: Client, name: names.Name) -> Iterator[None]:
         raise Refused(error.code, message, detail=error.detail) from error
 
 
-def _single(name: names.Name, target: str) -> tuple[str, Path]:
+def _single_download_target(name: names.Name, target: str) -> tuple[str, Path]:
     folder = Path(target)
     if not (names.with_slashes(target).endswith("/") or folder.is_dir()):
         return name.key, folder
-    file = names.file_for(folder, name.key, name.key)
-    Spellings(folder).claim(file)
+    file = names.local_file_for_key(folder, name.key, name.key)
+    NameCollisionGuard(folder).claim(file)
     return name.key, file
 
 
-def _fetched_lines(files: list[dict[str, Any]]) -> Iterator[str]:
+def _download_result_lines(files: list[dict[str, Any]]) -> Iterator[str]:
     for each in files:
-        yield f"fetched {shown(each['file'])} {human_bytes(each['size'])}"
+        yield f"fetched {escape_for_terminal(each['file'])} {human_bytes(each['size'])}"
 
 
 @contextlib.contextmanager
-def report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, quiet: bool) -> Iterator[None]:
+def print_results_on_exit(
+    lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, quiet: bool
+) -> Iterator[None]:
     """On exit, print `lines` for the work done so far, even after an error. Then print the notices to standard
     error."""
     try:
@@ -359,7 +371,7 @@ def report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, qui
         for line in () if quiet else lines():
             click.echo(line)
         for note in notes:
-            say(shown(note))
+            print_message(escape_for_terminal(note))
 
 
 @click.command()
@@ -367,10 +379,10 @@ def report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, qui
 @version_option()
 @encryption_options()
 @uses_object_port
-def cat(name: str, version: str | None, encryption: dict[str, str], cluster: NamedCluster, as_json: bool) -> None:
+def cat(name: str, version: str | None, encryption: dict[str, str], cluster: SelectedCluster, as_json: bool) -> None:
     """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
-    with Client(access_of(cluster, encryption)) as client, meter(quiet=as_json) as progress:
-        objects.get_stream(client, names.with_key(name, version), progress)
+    with Client(access_with_options(cluster, encryption)) as client, progress_meter(quiet=as_json) as progress:
+        objects.get_stream(client, names.parse_name_with_key(name, version), progress)
 
 
 @click.command()
@@ -379,28 +391,28 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Nam
 @version_option("Delete this version permanently.")
 @bypass_option
 @uses_object_port
-def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: NamedCluster, as_json: bool) -> None:
+def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Delete BUCKET/KEY. A missing key is not an error. With versioning, previous versions are kept.
 
     With --recursive, a prefix without keys is not an error, and the command stops at the first key that it may not
     delete.
     """
-    refuse_version_of_many(version, recursive=recursive)
+    refuse_version_with_recursive(version, recursive=recursive)
     with cluster.client() as client:
         if recursive:
-            where = names.parse(name)
-            targets = [names.Name(where.bucket, entry.key) for entry in listings.keys(client, where)]
+            where = names.parse_name(name)
+            targets = [names.Name(where.bucket, entry.key) for entry in listings.list_objects(client, where)]
         else:
-            targets = [names.with_key(name, version)]
+            targets = [names.parse_name_with_key(name, version)]
         is_missing = not recursive and objects.is_missing(client, targets[0])
-        removed = [] if is_missing else [*map(str, removing(client, targets, bypass=bypass))]
+        removed = [] if is_missing else [*map(str, remove_objects(client, targets, bypass=bypass))]
     if is_missing:
         what, hint = ("no such version of", "") if version else ("no object", "; --recursive removes a folder")
-        say(f"there is {what} {shown(str(targets[0]))}, so nothing was removed{hint}")
+        print_message(f"there is {what} {escape_for_terminal(str(targets[0]))}, so nothing was removed{hint}")
     if as_json:
         print_json({"removed": removed})
     elif recursive:
-        say(f"removed {plural(len(removed), 'object')}")
+        print_message(f"removed {plural(len(removed), 'object')}")
 
 
 @click.command()
@@ -408,27 +420,29 @@ def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: N
 @version_option()
 @encryption_options()
 @uses_object_port
-def stat(name: str, version: str | None, encryption: dict[str, str], cluster: NamedCluster, as_json: bool) -> None:
+def stat(name: str, version: str | None, encryption: dict[str, str], cluster: SelectedCluster, as_json: bool) -> None:
     """Show the metadata of BUCKET/KEY, or of BUCKET."""
-    with Client(access_of(cluster, encryption)) as client:
-        facts = objects.stat(client, names.parse(name) if version is None else names.with_key(name, version))
+    with Client(access_with_options(cluster, encryption)) as client:
+        metadata = objects.stat(
+            client, names.parse_name(name) if version is None else names.parse_name_with_key(name, version)
+        )
     if as_json:
-        print_json(facts)
+        print_json(metadata)
         return
-    facts = {fact: value for fact, value in facts.items() if value is not None}
-    if "retention" in facts:
-        facts["retention"] = "{mode} until {until}".format(**facts["retention"])
-    if isinstance(stored := facts.get("encryption"), dict):
-        facts["encryption"] = " with the key ".join(filter(None, (stored.get("mode"), stored.get("key"))))
-    for fact, value in facts.items():
-        if text := _fact_text(value):
-            click.echo(f"{fact:<16} {shown(text)}")
+    metadata = {fact: value for fact, value in metadata.items() if value is not None}
+    if "retention" in metadata:
+        metadata["retention"] = "{mode} until {until}".format(**metadata["retention"])
+    if isinstance(stored := metadata.get("encryption"), dict):
+        metadata["encryption"] = " with the key ".join(filter(None, (stored.get("mode"), stored.get("key"))))
+    for fact, value in metadata.items():
+        if text := _format_json_value(value):
+            click.echo(f"{fact:<16} {escape_for_terminal(text)}")
 
 
-def _fact_text(value: object) -> str:
+def _format_json_value(value: object) -> str:
     """Format a JSON value as text, and leave out its null fields."""
     if isinstance(value, dict):
-        return ", ".join(f"{name}={_fact_text(one)}" for name, one in value.items() if one is not None)
+        return ", ".join(f"{name}={_format_json_value(one)}" for name, one in value.items() if one is not None)
     if isinstance(value, bool):
         return "yes" if value else "no"
     return str(value)

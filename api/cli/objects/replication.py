@@ -9,26 +9,26 @@ from urllib.parse import unquote
 import click
 from msgspec.structs import replace
 
-from api.cli.grammar import Verbs, variant
+from api.cli.grammar import CommandGroup, command_variant
 from api.cli.lag import describe_lag
-from api.cli.options import BUCKET, PREFIX, TEXT, NamedCluster, uses_object_port
-from api.cli.output import meter, print_json, say
+from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, uses_object_port
+from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
-from api.client.http import Client, decode, status_of
+from api.client.http import Client, decode, http_status_of
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.core.operations.replication.configuration import (
     ARN_PREFIX,
     Configuration,
     Destination,
     Filter,
     Rule,
-    default_id,
-    switch,
+    default_replication_rule_id,
+    make_switch,
 )
 from api.core.operations.replication.states import LinkState, VerificationState
 from api.protocols.rest.replication import (
-    WARNING,
+    WARNING_HEADER,
     BucketReplication,
     Failure,
     Failures,
@@ -39,14 +39,14 @@ from api.protocols.rest.replication import (
 from cluster.errors import Refused, suppress_refused
 from cluster.text import human_bytes, plural
 
-_NONE = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
+_NO_REPLICATION = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
 _POLL_S = 0.2
-_SAY_S = 30.0
+_STATUS_INTERVAL_S = 30.0
 """How often a command that waits prints the state of the replication."""
 
-_PAUSED = "this cluster was restored, and replicates nothing until `trilith resume`"
+_PAUSED_MESSAGE = "this cluster was restored, and replicates nothing until `trilith resume`"
 
-_KINDS = {
+_DIFFERENCE_LABELS = {
     "missing": "missing",
     "differs": "different",
     "not_deleted": "not deleted at the target",
@@ -83,7 +83,7 @@ def replicate(
     no_deletes: bool,
     remove: bool,
     wait: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Replicate a bucket to a target, or show its lag.
@@ -95,20 +95,22 @@ def replicate(
         raise click.UsageError("--prefix, --no-existing and --no-deletes apply only when you add a rule for a TARGET")
     name = target and target.removeprefix(ARN_PREFIX)
     with cluster.client() as client:
-        present = _read(client, bucket)
+        current = _fetch_replication(client, bucket)
         if remove:
-            _write(client, bucket, present, _without(present.config, bucket, name))
+            _store_replication(client, bucket, current, _without_target(current.config, bucket, name))
         elif name is not None:
             rule = _new_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
-            _write_with_versioning(client, bucket, present, _with(present.config, rule))
+            _store_with_versioning(client, bucket, current, _with_rule(current.config, rule))
             if not no_existing and any(
-                one.target == name and (one.id == rule.id or not prefix) for one in present.config.rules
+                one.target == name and (one.id == rule.id or not prefix) for one in current.config.rules
             ):
-                _refill(client, bucket, name)
+                _resend_missing_versions(client, bucket, name)
         if wait:
-            _check(client, bucket)
-        found = _wait(client, bucket, None, _advances) if wait else _read(client, bucket)
-        _show(client, bucket, found, as_json=as_json)
+            _request_link_check(client, bucket)
+        found = (
+            _wait_for_links(client, bucket, None, _is_making_progress) if wait else _fetch_replication(client, bucket)
+        )
+        _print_replication(client, bucket, found, as_json=as_json)
     if wait and not remove:
         _require_complete(bucket, found)
 
@@ -128,7 +130,7 @@ def verify(
     repair: bool,
     overwrite: bool,
     cancel: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Compare BUCKET with its replicas, at TARGET or at all targets.
@@ -143,24 +145,26 @@ def verify(
     name = target and target.removeprefix(ARN_PREFIX)
     with cluster.client() as client:
         if cancel:
-            client.call("DELETE", _verification(bucket), query={"target": name} if name else None).body()
-            _show(client, bucket, _read(client, bucket), as_json=as_json)
+            client.call("DELETE", _verification_path(bucket), query={"target": name} if name else None).body()
+            _print_replication(client, bucket, _fetch_replication(client, bucket), as_json=as_json)
             return
-        client.send_json("POST", _verification(bucket), VerifyRequest(name or "", read, repair, overwrite)).body()
-        _check(client, bucket)
-        _wait(client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error))
-        found = _wait(client, bucket, name, partial(_sends_older, time.monotonic()))
-        _show(client, bucket, found, as_json=as_json)
+        client.send_json("POST", _verification_path(bucket), VerifyRequest(name or "", read, repair, overwrite)).body()
+        _request_link_check(client, bucket)
+        _wait_for_links(client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error))
+        found = _wait_for_links(client, bucket, name, partial(_is_sending_older_versions, time.monotonic()))
+        _print_replication(client, bucket, found, as_json=as_json)
     _require_complete(bucket, found)
     if any(link.verification is None for link in found.links):
         raise Refused("ReplicationFailed", f"the comparison of {bucket!r} was cancelled")
 
 
-replication = Verbs(
+replication = CommandGroup(
     help="Keep a copy of a bucket in another store.",
     commands={
-        "list": variant(replicate, "Show the rules of BUCKET, and how far each target is behind.", "bucket", "wait"),
-        "add": variant(
+        "list": command_variant(
+            replicate, "Show the rules of BUCKET, and how far each target is behind.", "bucket", "wait"
+        ),
+        "add": command_variant(
             replicate,
             """Replicate BUCKET to TARGET.
 
@@ -172,7 +176,7 @@ replication = Verbs(
             *("prefix", "no_existing", "no_deletes", "wait"),
         ),
         "verify": verify,
-        "remove": variant(
+        "remove": command_variant(
             replicate,
             "Stop replicating BUCKET, to TARGET or to all targets. Existing replicas are kept.",
             "bucket",
@@ -186,40 +190,42 @@ replication = Verbs(
 # ---- waiting
 
 
-def _advances(link: LinkState) -> bool:
+def _is_making_progress(link: LinkState) -> bool:
     is_repairing = link.is_verifying and link.verification is not None and link.verification.repair
-    is_undecided = link.is_in_doubt and (is_repairing or not link.differences) and not link.error
+    is_undecided = link.is_verifying_suspect_replicas and (is_repairing or not link.differences) and not link.error
     return link.checking or is_undecided or (not link.failed and (link.waiting > 0 or link.searching))
 
 
-def _sends_older(moment: float, link: LinkState) -> bool:
+def _is_sending_older_versions(moment: float, link: LinkState) -> bool:
     """Return whether the link is still sending versions from before `moment`. A verification skips such pending
     versions, so the command must wait for them."""
     return link.lag_s > time.monotonic() - moment and not (link.failed or link.error)
 
 
-def _check(client: Client, bucket: str) -> None:
+def _request_link_check(client: Client, bucket: str) -> None:
     """Ask the steward to check the bucket's replication links again, so that a wait does not stop on outdated state."""
     with suppress_refused("AccessDenied"):
-        _maybe_post(client, f"{bucket_path(bucket)}/replication/check")
+        _post_if_supported(client, f"{bucket_path(bucket)}/replication/check")
 
 
-def _wait(client: Client, bucket: str, target: str | None, goes_on: Callable[[LinkState], bool]) -> BucketReplication:
-    """Poll the replication state until `goes_on` is false for the link to `target`, or for all links, and return that
-    state."""
-    say_at = time.monotonic() + _SAY_S
-    with meter(in_bytes=False) as progress:
+def _wait_for_links(
+    client: Client, bucket: str, target: str | None, keeps_waiting: Callable[[LinkState], bool]
+) -> BucketReplication:
+    """Poll the replication state until `keeps_waiting` is false for the link to `target`, or for all links, and return
+    that state."""
+    say_at = time.monotonic() + _STATUS_INTERVAL_S
+    with progress_meter(in_bytes=False) as progress:
         while True:
-            found = _read(client, bucket)
+            found = _fetch_replication(client, bucket)
             found.links = [link for link in found.links if target in (None, link.target)]
-            if found.paused or (link := next(filter(goes_on, found.links), None)) is None:
+            if found.paused or (link := next(filter(keeps_waiting, found.links), None)) is None:
                 return found
             state = "waiting for the steward" if link.checking else link.error or describe_lag(link)
             progress.start(f"{bucket} -> {link.target}: {state}", None)
             progress.add(link.verification.checked if link.verification and link.is_verifying else link.sent)
             if time.monotonic() >= say_at and not progress.is_shown:
-                say(shown(f"{bucket} -> {link.target}: {state}"))
-                say_at = time.monotonic() + _SAY_S
+                print_message(escape_for_terminal(f"{bucket} -> {link.target}: {state}"))
+                say_at = time.monotonic() + _STATUS_INTERVAL_S
             time.sleep(_POLL_S)
 
 
@@ -233,32 +239,34 @@ def _require_complete(bucket: str, found: BucketReplication) -> None:
     if differences := sum(link.differences for link in links):
         faults.append(f"{bucket!r} and its replicas have {plural(differences, 'difference')}")
     faults += (f"all rules for {link.target!r} are disabled" for link in links if link.target not in enabled)
-    faults += [_PAUSED] if found.paused else []
+    faults += [_PAUSED_MESSAGE] if found.paused else []
     if faults or not links:
         raise Refused("ReplicationFailed", "; ".join(faults) or f"the bucket {bucket!r} is not replicated")
 
 
-def _refill(client: Client, bucket: str, target: str) -> None:
+def _resend_missing_versions(client: Client, bucket: str, target: str) -> None:
     """Start a verification with repair, to resend the versions that a target has lost. The search for existing versions
     would skip them, because they were sent before."""
-    if _maybe_post(client, _verification(bucket), VerifyRequest(target, repair=True)):
-        say(f"comparing {shown(bucket)} with {shown(target)}, to send what is missing there")
+    if _post_if_supported(client, _verification_path(bucket), VerifyRequest(target, repair=True)):
+        print_message(
+            f"comparing {escape_for_terminal(bucket)} with {escape_for_terminal(target)}, to send what is missing there"
+        )
     else:
-        say("warning: below feature level 4, versions are sent again only after `trilith replication remove`")
+        print_message("warning: below feature level 4, versions are sent again only after `trilith replication remove`")
 
 
-def _maybe_post(client: Client, path: str, body: VerifyRequest | None = None) -> bool:
+def _post_if_supported(client: Client, path: str, body: VerifyRequest | None = None) -> bool:
     """Send a POST request that needs feature level 4. Return False if the cluster is below that level."""
     try:
         (client.call("POST", path) if body is None else client.send_json("POST", path, body)).body()
     except Refused as error:
-        if error.code != "LevelTooLow" and status_of(error) not in ("404", "405"):
+        if error.code != "LevelTooLow" and http_status_of(error) not in ("404", "405"):
             raise
         return False
     return True
 
 
-def _verification(bucket: str) -> str:
+def _verification_path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/replication/verification"
 
 
@@ -267,16 +275,16 @@ def _verification(bucket: str) -> str:
 
 def _new_rule(target: str, prefix: str, *, existing: bool, markers: bool) -> Rule:
     return Rule(
-        id=default_id(target, prefix),
+        id=default_replication_rule_id(target, prefix),
         filter=Filter(prefix),
         status="Enabled",
-        existing_object_replication=switch(existing),
+        existing_object_replication=make_switch(existing),
         destination=Destination(ARN_PREFIX + target),
-        delete_marker_replication=switch(markers),
+        delete_marker_replication=make_switch(markers),
     )
 
 
-def _with(config: Configuration, new: Rule) -> Configuration:
+def _with_rule(config: Configuration, new: Rule) -> Configuration:
     """Return the configuration with the rule `new`, which replaces a rule with the same id or else gets the highest
     priority.
 
@@ -286,7 +294,7 @@ def _with(config: Configuration, new: Rule) -> Configuration:
         rule.id: rule
         if rule.filter is not None
         else replace(
-            rule, priority=number, prefix=None, filter=Filter(rule.prefix), delete_marker_replication=switch(True)
+            rule, priority=number, prefix=None, filter=Filter(rule.prefix), delete_marker_replication=make_switch(True)
         )
         for number, rule in enumerate(config.rules, 1)
     }
@@ -295,70 +303,73 @@ def _with(config: Configuration, new: Rule) -> Configuration:
     return replace(config, rules=tuple(rules.values()))
 
 
-def _without(config: Configuration, bucket: str, target: str | None) -> Configuration:
+def _without_target(config: Configuration, bucket: str, target: str | None) -> Configuration:
     if target is not None and all(rule.target != target for rule in config.rules):
         raise Refused("NoSuchRule", f"the bucket {bucket!r} is not replicated to {target!r}", detail={"status": "404"})
     return replace(config, rules=tuple(rule for rule in config.rules if target not in (None, rule.target)))
 
 
-def _read(client: Client, bucket: str) -> BucketReplication:
+def _fetch_replication(client: Client, bucket: str) -> BucketReplication:
     with suppress_refused("NoSuchRule"):
         return decode(client.call("GET", f"{bucket_path(bucket)}/replication"), BucketReplication)
-    return _NONE
+    return _NO_REPLICATION
 
 
-def _write(client: Client, bucket: str, present: BucketReplication, new: Configuration) -> None:
+def _store_replication(client: Client, bucket: str, current: BucketReplication, new: Configuration) -> None:
     """Store the new replication configuration, or delete it if it has no rules. A concurrent change is refused instead
     of being overwritten."""
-    path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{present.tag}"'}
+    path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{current.tag}"'}
     if new.rules:
         response = client.send_json("PUT", path, new, headers=headers)
         response.body()
-        for warning in response.headers.get_all(WARNING, ()):
-            say(f"warning: {shown(unquote(warning))}")
+        for warning in response.headers.get_all(WARNING_HEADER, ()):
+            print_message(f"warning: {escape_for_terminal(unquote(warning))}")
     else:
         client.call("DELETE", path, headers=headers).body()
 
 
-def _write_with_versioning(client: Client, bucket: str, present: BucketReplication, new: Configuration) -> None:
+def _store_with_versioning(client: Client, bucket: str, current: BucketReplication, new: Configuration) -> None:
     """Store the replication configuration, and enable versioning if the bucket needs it. Versioning cannot be turned
     off again, so it is enabled only if nothing else is wrong."""
     try:
-        _write(client, bucket, present, new)
+        _store_replication(client, bucket, current, new)
     except Refused as error:
         if error.code != "NoVersioning":
             raise
         client.send_json("PUT", f"{bucket_path(bucket)}/versioning", b'{"versioning": "enabled"}').body()
-        say(f"enabled versioning of {shown(bucket)}: old versions stay until a lifecycle rule removes them")
-        _write(client, bucket, present, new)
+        print_message(
+            f"enabled versioning of {escape_for_terminal(bucket)}: old versions stay until a lifecycle rule removes "
+            "them"
+        )
+        _store_replication(client, bucket, current, new)
 
 
 # ---- the output
 
 
-def _show(client: Client, bucket: str, found: BucketReplication, *, as_json: bool) -> None:
+def _print_replication(client: Client, bucket: str, found: BucketReplication, *, as_json: bool) -> None:
     failures, differences = [], []
     with suppress_refused("AccessDenied"):  # a user who may not list the keys sees only the counts
         if any(link.waiting for link in found.links):
             failures = decode(client.call("GET", f"{bucket_path(bucket)}/replication/failures"), Failures).failures
         if any(link.verification for link in found.links):
-            differences = decode(client.call("GET", _verification(bucket)), ReplicaDifferences).differences
+            differences = decode(client.call("GET", _verification_path(bucket)), ReplicaDifferences).differences
     if as_json:
         named = {"failures": failures, "differences": differences}
         print_json({"bucket": bucket, "rules": found.config.rules, "links": found.links, **named})
     else:
-        click.echo("\n".join(map(shown, _lines(bucket, found, failures, differences))))
+        click.echo("\n".join(map(escape_for_terminal, _replication_lines(bucket, found, failures, differences))))
 
 
-def _lines(
+def _replication_lines(
     bucket: str, found: BucketReplication, failures: list[Failure], differences: list[ReplicaDifference]
 ) -> list[str]:
-    lines = [_PAUSED] if found.paused else []
+    lines = [_PAUSED_MESSAGE] if found.paused else []
     for link in found.links:
         sent = f"{plural(link.sent, 'version')} sent ({human_bytes(link.sent_bytes)})"
         lines.append(f"{bucket} -> {link.target}: {describe_lag(link)}; {sent}")
         rules = (rule for rule in found.config.rules if rule.target == link.target)
-        lines += (f"  rule {rule.id}: {_scope(rule, sends_kms=found.sends_kms)}" for rule in rules)
+        lines += (f"  rule {rule.id}: {_describe_rule_scope(rule, sends_kms=found.sends_kms)}" for rule in rules)
         if link.error:
             lines.append(f"  the target cannot be used: {link.error}")
         if link.left_out:
@@ -368,21 +379,23 @@ def _lines(
             )
         lines += (f"  {one.key} ({one.version_id}): {one.error}" for one in failures if one.target == link.target)
         if link.verification is not None:
-            lines += _verified(bucket, link.verification, [one for one in differences if one.target == link.target])
+            lines += _verification_lines(
+                bucket, link.verification, [one for one in differences if one.target == link.target]
+            )
     return lines or [f"{bucket} is not replicated"]
 
 
-def _verified(bucket: str, state: VerificationState, differences: list[ReplicaDifference]) -> list[str]:
+def _verification_lines(bucket: str, state: VerificationState, differences: list[ReplicaDifference]) -> list[str]:
     verb = "read" if state.read else "compared"
     counts = [f"{plural(state.checked, 'version')} ({human_bytes(state.checked_bytes)}) {verb}"]
     counts += [f"{state.repaired:,} sent again"] if state.repaired else []
-    counts += (f"{state.found[kind]:,} {words}" for kind, words in _KINDS.items() if kind in state.found)
+    counts += (f"{state.found[kind]:,} {words}" for kind, words in _DIFFERENCE_LABELS.items() if kind in state.found)
     lines = [f"  {'verifying since' if state.running else 'verified'} {state.time}: {', '.join(counts)}"]
     for one in differences:
         if one.kind == "waiting":  # pending versions are already listed among the failures, with their causes
             continue
         name = f"{one.key} ({one.version_id})" if one.version_id else one.key
-        lines.append("    " + ": ".join(filter(None, (name, _KINDS[one.kind], one.detail))))
+        lines.append("    " + ": ".join(filter(None, (name, _DIFFERENCE_LABELS[one.kind], one.detail))))
     repair = f"trilith replication verify {shlex.quote(bucket)}{' --read' * state.read} --repair"
     if state.found.keys() & {"missing", "differs", "not_deleted"} and not (state.repair or state.repaired):
         lines.append(f"  to send them again: {repair}")
@@ -391,7 +404,7 @@ def _verified(bucket: str, state: VerificationState, differences: list[ReplicaDi
     return lines
 
 
-def _scope(rule: Rule, *, sends_kms: bool) -> str:
+def _describe_rule_scope(rule: Rule, *, sends_kms: bool) -> str:
     route = rule.route
     words = [f"keys under {route.prefix}" if route.prefix else "all keys"]
     words += (f"tag {key}={value}" for key, value in route.tags.items())

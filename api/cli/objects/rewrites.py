@@ -8,14 +8,14 @@ import click
 import msgspec
 
 from api.cli.options import plan_option
-from api.cli.output import print_json, say
+from api.cli.output import print_json, print_message
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.schema import RewritePlan, Rewriting
 from cluster.text import human_bytes, plural
 
-PLAIN_REMAINS = """\
+REMAINING_PLAINTEXT_NOTICE = """\
 note: the objects are encrypted in the background; `trilith bucket show` shows the progress. Even afterwards:
   their old chunks stay on the disks for a day, small ones for up to 30 more, and in freed blocks until overwritten
   objects of up to 4 KiB stay readable in the members' logs, snapshots and freed pages, and in earlier backups
@@ -23,7 +23,7 @@ note: the objects are encrypted in the background; `trilith bucket show` shows t
   uploads in progress are unencrypted until they complete; copies in other buckets and clusters stay unencrypted"""
 
 
-def takes_rewrite[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def rewrite_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --existing and --plan to a command."""
     text = "With --encrypt, --compress or --no-compress: also convert the bucket's existing objects."
     existing = click.option("--existing", is_flag=True, help=text)
@@ -33,10 +33,10 @@ def takes_rewrite[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 def encrypt_existing(client: Client, bucket: str) -> None:
     """Start encrypting the bucket's unencrypted versions, and print which data remains readable afterwards."""
     client.call("PUT", f"{bucket_path(bucket)}/encryption/existing").body()
-    say(PLAIN_REMAINS)
+    print_message(REMAINING_PLAINTEXT_NOTICE)
 
 
-def show_plan(client: Client, bucket: str, options: dict[str, object], *, as_json: bool) -> None:
+def print_rewrite_plan(client: Client, bucket: str, options: dict[str, object], *, as_json: bool) -> None:
     """Print the estimated size and duration of a rewrite. The values in `options` that are not None are sent as query
     parameters."""
     query = {name: str(value) for name, value in options.items() if value is not None}
@@ -46,12 +46,12 @@ def show_plan(client: Client, bucket: str, options: dict[str, object], *, as_jso
     if as_json:
         print_json({"bucket": bucket, **msgspec.structs.asdict(plan)})
     else:
-        click.echo("\n  ".join((f"{shown(bucket)}: nothing was changed", *_describe_plan(plan))))
+        click.echo("\n  ".join((f"{escape_for_terminal(bucket)}: nothing was changed", *_describe_plan(plan))))
 
 
 def _describe_plan(plan: RewritePlan) -> Iterator[str]:
     about = "" if plan.exact else "about "
-    yield f"scheme    {shown(plan.scheme)}"
+    yield f"scheme    {escape_for_terminal(plan.scheme)}"
     yield f"rewrites  {about}{plural(plan.versions, 'version')}, {human_bytes(plan.bytes)}"
     yield f"space     {about}{human_bytes(plan.stored_bytes)} now, {human_bytes(plan.planned_bytes)} afterwards"
     if plan.extra_bytes:
@@ -59,7 +59,9 @@ def _describe_plan(plan: RewritePlan) -> Iterator[str]:
         yield f"          up to {human_bytes(needed)} more than now, until the old files are collected"
     if plan.written_bytes:
         rate = f"{human_bytes(plan.bytes_per_s)}/s (limits.repair_bytes_per_s)"
-        yield f"time      at least {_duration(plan.seconds)}: {human_bytes(plan.written_bytes)} to write at {rate}"
+        yield (
+            f"time      at least {_format_duration(plan.seconds)}: {human_bytes(plan.written_bytes)} to write at {rate}"
+        )
     disks = f"any {plan.survives_disks} disks" if plan.survives_disks > 1 else "any one disk"
     losses = f"the loss of {disks}{', or of any one zone' if plan.survives_zone else ''}"
     yield f"survives  {losses if plan.survives_disks else 'no loss of a disk'}"
@@ -73,12 +75,12 @@ def describe_rewriting(found: dict[str, Any]) -> Iterator[str]:
     left = f"{plural(progress.left, 'version')} left, {human_bytes(progress.left_bytes)}"
     yield f"rewriting: {left}; {progress.done} done, {human_bytes(progress.done_bytes)}"
     if progress.obstacle:
-        yield f"  waiting: {shown(progress.obstacle)}"
+        yield f"  waiting: {escape_for_terminal(progress.obstacle)}"
     if progress.failed:
-        yield f"  {progress.failed} failed, such as {shown(progress.failure)}"
+        yield f"  {progress.failed} failed, such as {escape_for_terminal(progress.failure)}"
 
 
-def _duration(seconds: int) -> str:
+def _format_duration(seconds: int) -> str:
     for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
         if seconds >= 2 * length:
             return plural(seconds // length, unit)

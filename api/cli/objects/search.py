@@ -7,18 +7,18 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import Renamed
-from api.cli.options import TEXT, Duration, NamedCluster, Size, uses_object_port
-from api.cli.output import print_json, say
+from api.cli.grammar import RenamedOption
+from api.cli.options import TEXT, DurationType, SelectedCluster, SizeType, uses_object_port
+from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_name
 from api.client import listings, names, objects
 from api.client.http import Client
-from api.client.progress import shown
-from api.client.search import search
+from api.client.progress import escape_for_terminal
+from api.client.search import search_objects
 from api.protocols.rest.schema import ObjectEntry
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes, plural
-from metaraft.protocol.search import ANY, Filter
+from metaraft.protocol.search import ANY_VALUE, Filter
 
 
 @click.command()
@@ -27,7 +27,7 @@ from metaraft.protocol.search import ANY, Filter
     "--match",
     "pattern",
     type=TEXT,
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--name",
     metavar="PATTERN",
     help="Only keys whose last path component matches this pattern, such as '*.jpg'.",
@@ -35,10 +35,10 @@ from metaraft.protocol.search import ANY, Filter
 @click.option(
     "--path", type=TEXT, metavar="PATTERN", help="Only keys that match this pattern in full, such as '2026/*/cat.*'."
 )
-@click.option("--larger", type=Size(), metavar="SIZE", help="Only objects larger than this, such as 16M or 1G.")
-@click.option("--smaller", type=Size(), metavar="SIZE", help="Only objects smaller than this.")
-@click.option("--older", type=Duration(), metavar="TIME", help="Only objects older than this, such as 12h or 30d.")
-@click.option("--newer", type=Duration(), metavar="TIME", help="Only objects newer than this.")
+@click.option("--larger", type=SizeType(), metavar="SIZE", help="Only objects larger than this, such as 16M or 1G.")
+@click.option("--smaller", type=SizeType(), metavar="SIZE", help="Only objects smaller than this.")
+@click.option("--older", type=DurationType(), metavar="TIME", help="Only objects older than this, such as 12h or 30d.")
+@click.option("--newer", type=DurationType(), metavar="TIME", help="Only objects newer than this.")
 @click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only objects with this tag.")
 @click.option("--meta", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only objects with this user metadata.")
 @click.option(
@@ -49,29 +49,29 @@ from metaraft.protocol.search import ANY, Filter
     help="Only objects with this content type, such as image/png or 'image/*'.",
 )
 @uses_object_port
-def find(where: str, cluster: NamedCluster, as_json: bool, **conditions: Any) -> None:
+def find(where: str, cluster: SelectedCluster, as_json: bool, **conditions: Any) -> None:
     """List objects by name, size, age, tags, metadata and type.
 
     Prints the objects below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY per line. In --tag and --meta, a
     KEY without a value matches every value. The command fails at the end if you may not read the tags or metadata of
     some objects.
     """
-    name, wanted, denied = names.parse(where), _filter(**conditions), 0
+    name, wanted, denied = names.parse_name(where), _build_search_filter(**conditions), 0
     found: list[ObjectEntry] = []
-    for page in search(cluster.client(), name, wanted):
+    for page in search_objects(cluster.client(), name, wanted):
         denied += page.denied
         if as_json:
             found += page.objects
         elif page.objects:
-            click.echo("\n".join(shown(f"{name.bucket}/{entry.key}") for entry in page.objects))
+            click.echo("\n".join(escape_for_terminal(f"{name.bucket}/{entry.key}") for entry in page.objects))
     if as_json:
         print_json({"objects": found, "denied": denied})
     if denied:
-        say(f"trilith: left out {plural(denied, 'object')} whose tags or metadata you may not read")
+        print_message(f"trilith: left out {plural(denied, 'object')} whose tags or metadata you may not read")
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _filter(
+def _build_search_filter(
     *,
     pattern: str | None,
     older: int | None,
@@ -87,14 +87,14 @@ def _filter(
         pattern,
         before_ms=before_ms,
         after_ms=after_ms,
-        tags=_pairs("--tag", tags),
-        metadata=_pairs("--meta", meta),
+        tags=_parse_key_value_pairs("--tag", tags),
+        metadata=_parse_key_value_pairs("--meta", meta),
         **same,
     )
 
 
-def _pairs(option: str, given: tuple[str, ...]) -> dict[str, str]:
-    pairs = {key: value if equals else ANY for key, equals, value in (one.partition("=") for one in given)}
+def _parse_key_value_pairs(option: str, given: tuple[str, ...]) -> dict[str, str]:
+    pairs = {key: value if equals else ANY_VALUE for key, equals, value in (one.partition("=") for one in given)}
     if len(pairs) < len(given) or "" in pairs:
         raise click.UsageError(f"{option} takes KEY=VALUE or KEY, and each KEY only once")
     return pairs
@@ -103,14 +103,14 @@ def _pairs(option: str, given: tuple[str, ...]) -> dict[str, str]:
 @click.command()
 @click.argument("where", metavar="[BUCKET[/PREFIX]]", default="", shell_complete=complete_name)
 @uses_object_port
-def du(where: str, cluster: NamedCluster, as_json: bool) -> None:
+def du(where: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Show the number and the total size of objects.
 
     Without an argument, the command shows each bucket, including previous versions. With BUCKET[/PREFIX], it shows each
     folder and object directly below the prefix, without previous versions. Replicas are not counted.
     """
     with cluster.client() as client:
-        counts, sizes = _levels(client, names.parse(where)) if where else _buckets(client)
+        counts, sizes = _usage_by_folder(client, names.parse_name(where)) if where else _usage_by_bucket(client)
     rows: list[dict[str, Any]] = [
         {"name": name, "objects": counts[name], "bytes": sizes[name]} for name in sorted(counts)
     ]
@@ -119,23 +119,23 @@ def du(where: str, cluster: NamedCluster, as_json: bool) -> None:
         print_json({"usage": rows, "total": total})
         return
     for row in [*rows, {"name": "total", **total}]:
-        click.echo(f"{human_bytes(row['bytes']):>12}  {row['objects']:>10}  {shown(row['name'])}")
+        click.echo(f"{human_bytes(row['bytes']):>12}  {row['objects']:>10}  {escape_for_terminal(row['name'])}")
 
 
-def _buckets(client: Client) -> tuple[Counter[str], Counter[str]]:
+def _usage_by_bucket(client: Client) -> tuple[Counter[str], Counter[str]]:
     """Return the number and total size of the objects in each bucket, from the usage counters in the metadata."""
     counts, sizes = Counter[str](), Counter[str]()
-    for bucket in listings.buckets(client):
+    for bucket in listings.list_buckets(client):
         facts = objects.stat(client, names.Name(bucket.name, ""))
         counts[bucket.name], sizes[bucket.name] = facts["objects"], facts["bytes"]
     return counts, sizes
 
 
-def _levels(client: Client, where: names.Name) -> tuple[Counter[str], Counter[str]]:
+def _usage_by_folder(client: Client, where: names.Name) -> tuple[Counter[str], Counter[str]]:
     """Return the object count and total size of each folder and object directly below a prefix."""
     counts, sizes = Counter[str](), Counter[str]()
     start = where.key.rfind("/") + 1
-    for entry in listings.keys(client, where):
+    for entry in listings.list_objects(client, where):
         head, slash, _ = entry.key[start:].partition("/")
         level = f"{where.bucket}/{entry.key[:start]}{head}{slash}"
         counts[level] += 1

@@ -12,57 +12,57 @@ from xml.etree import ElementTree as ET
 import click
 import msgspec
 
-from api.cli.grammar import Verbs
-from api.cli.options import BUCKET, TEXT, NamedCluster, read_document, uses_object_port, version_option
+from api.cli.grammar import CommandGroup
+from api.cli.options import BUCKET, TEXT, SelectedCluster, read_document, uses_object_port, version_option
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
-from api.client.endpoint import Access, find
+from api.client.endpoint import Access, find_access
 from api.client.http import Client
 from api.client.names import Name
 from api.client.presigned import presigned_link
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from cluster.errors import Corrupt, Refused, suppress_refused
-from cluster.text import decode_json, in_utf_8, plural
+from cluster.text import decode_json, plural, to_utf_8
 
-_version = version_option("Use this version of the object instead of the current one.")
+_version_option = version_option("Use this version of the object instead of the current one.")
 
-_EXPIRES_S = 900  # long enough for a client whose clock is some minutes behind
+_LINK_LIFETIME_S = 900  # long enough for a client whose clock is some minutes behind
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def tag() -> None:
     """Show, set and remove the tags of objects and buckets."""
 
 
-def _tagged(name: str, version: str | None) -> names.Name:
-    return names.parse(name) if version is None else names.with_key(name, version)
+def _parse_tag_target(name: str, version: str | None) -> names.Name:
+    return names.parse_name(name) if version is None else names.parse_name_with_key(name, version)
 
 
 @tag.command("show")
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
-@_version
+@_version_option
 @uses_object_port
-def show_tags(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def show_tags(name: str, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the tags of an object or a bucket, one KEY=VALUE per line."""
     tags: dict[str, str] = {}
     with suppress_refused("NoSuchTagSet"):  # the error for a bucket without tags
-        document = _request(find(*cluster), "GET", _tagged(name, version), "tagging")
+        document = _send_setting_request(find_access(*cluster), "GET", _parse_tag_target(name, version), "tagging")
         for element in _parse_xml(document).iter("Tag"):
             tags[element.findtext("Key", "")] = element.findtext("Value", "")
     if as_json:
         print_json({"name": name, "tags": tags})
         return
     for key, value in tags.items():
-        click.echo(shown(f"{key}={value}"))
+        click.echo(escape_for_terminal(f"{key}={value}"))
 
 
 @tag.command("set")
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @click.argument("tags", metavar="KEY=VALUE...", type=TEXT, nargs=-1, required=True)
-@_version
+@_version_option
 @uses_object_port
-def set_tags(name: str, tags: tuple[str, ...], version: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def set_tags(name: str, tags: tuple[str, ...], version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Replace all tags of an object or a bucket."""
     pairs = [each.partition("=") for each in tags]
     if wrong := [key for key, equals, _ in pairs if not (key and equals)]:
@@ -73,24 +73,26 @@ def set_tags(name: str, tags: tuple[str, ...], version: str | None, cluster: Nam
         element = ET.SubElement(tag_set, "Tag")
         ET.SubElement(element, "Key").text = key
         ET.SubElement(element, "Value").text = value
-    _request(find(*cluster), "PUT", _tagged(name, version), "tagging", ET.tostring(root))
+    _send_setting_request(find_access(*cluster), "PUT", _parse_tag_target(name, version), "tagging", ET.tostring(root))
     given = {key: value for key, _, value in pairs}
     print_json({"name": name, "tags": given}) if as_json else click.echo(
-        f"set {plural(len(pairs), 'tag')} of {shown(name)}"
+        f"set {plural(len(pairs), 'tag')} of {escape_for_terminal(name)}"
     )
 
 
 @tag.command("remove")
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
-@_version
+@_version_option
 @uses_object_port
-def remove_tags(name: str, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def remove_tags(name: str, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove all tags of an object or a bucket."""
-    _request(find(*cluster), "DELETE", _tagged(name, version), "tagging")
-    print_json({"name": name, "tags": {}}) if as_json else click.echo(f"removed the tags of {shown(name)}")
+    _send_setting_request(find_access(*cluster), "DELETE", _parse_tag_target(name, version), "tagging")
+    print_json({"name": name, "tags": {}}) if as_json else click.echo(
+        f"removed the tags of {escape_for_terminal(name)}"
+    )
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def cors() -> None:
     """Show, set and remove the CORS rules of a bucket.
 
@@ -98,7 +100,7 @@ def cors() -> None:
     """
 
 
-class _Rule(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
+class _CorsRule(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
     """A CORS rule, in the JSON format of the AWS CLI and console."""
 
     allowed_methods: list[str]
@@ -109,14 +111,14 @@ class _Rule(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, rena
     id: str | None = msgspec.field(default=None, name="ID")
 
 
-class _Rules(msgspec.Struct, forbid_unknown_fields=True):
+class _CorsConfiguration(msgspec.Struct, forbid_unknown_fields=True):
     """A CORS configuration, in the JSON format of `aws s3api get-bucket-cors`. The AWS console uses the bare list of
     rules instead."""
 
-    rules: list[_Rule] = msgspec.field(name="CORSRules")
+    rules: list[_CorsRule] = msgspec.field(name="CORSRules")
 
 
-_ELEMENTS = {
+_CORS_XML_ELEMENTS = {
     "ID": "ID",
     "AllowedMethods": "AllowedMethod",
     "AllowedOrigins": "AllowedOrigin",
@@ -131,19 +133,25 @@ _ELEMENTS = {
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("file", shell_complete=complete_file)
 @uses_object_port
-def set_cors(bucket: str, file: str, cluster: NamedCluster, as_json: bool) -> None:
+def set_cors(bucket: str, file: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Set the CORS rules of BUCKET from FILE (or - for standard input), which contains XML or the JSON of the AWS
     CLI."""
-    text = in_utf_8(read_document(file, "CORS rules"))
-    document = text if text.lstrip().startswith(b"<") else _to_xml(text, file)
-    _request(find(*cluster), "PUT", names.Name(bucket, ""), "cors", document)
-    print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the CORS rules of {shown(bucket)}")
+    text = to_utf_8(read_document(file, "CORS rules"))
+    document = text if text.lstrip().startswith(b"<") else _cors_json_to_xml(text, file)
+    _send_setting_request(find_access(*cluster), "PUT", names.Name(bucket, ""), "cors", document)
+    print_json({"bucket": bucket, "set": True}) if as_json else click.echo(
+        f"set the CORS rules of {escape_for_terminal(bucket)}"
+    )
 
 
-def _to_xml(text: bytes, file: str) -> bytes:
+def _cors_json_to_xml(text: bytes, file: str) -> bytes:
     """Convert a CORS configuration from JSON to XML. Raises Refused (MalformedCors) if the JSON is invalid."""
     try:
-        rules = decode_json(text, list[_Rule]) if text.lstrip().startswith(b"[") else decode_json(text, _Rules).rules
+        rules = (
+            decode_json(text, list[_CorsRule])
+            if text.lstrip().startswith(b"[")
+            else decode_json(text, _CorsConfiguration).rules
+        )
     except ValueError as error:
         raise Refused(
             "MalformedCors", f"{file} is neither XML nor the JSON of `aws s3api put-bucket-cors`: {error}"
@@ -153,23 +161,23 @@ def _to_xml(text: bytes, file: str) -> bytes:
         element = ET.SubElement(root, "CORSRule")
         for name, value in msgspec.to_builtins(rule).items():
             for each in value if isinstance(value, list) else [value]:
-                ET.SubElement(element, _ELEMENTS[name]).text = str(each)
+                ET.SubElement(element, _CORS_XML_ELEMENTS[name]).text = str(each)
     return ET.tostring(root)
 
 
 @cors.command("show")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
-def show_cors(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
+def show_cors(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the CORS rules of BUCKET as JSON, in the format that `trilith cors set` accepts."""
     del as_json  # the output is always JSON
-    document = _request(find(*cluster), "GET", names.Name(bucket, ""), "cors")
-    print_json({"CORSRules": [_rule(element) for element in _parse_xml(document).iter("CORSRule")]})
+    document = _send_setting_request(find_access(*cluster), "GET", names.Name(bucket, ""), "cors")
+    print_json({"CORSRules": [_cors_rule_from_xml(element) for element in _parse_xml(document).iter("CORSRule")]})
 
 
-def _rule(element: ET.Element) -> dict[str, Any]:
+def _cors_rule_from_xml(element: ET.Element) -> dict[str, Any]:
     found: dict[str, Any] = {}
-    for name, child in _ELEMENTS.items():
+    for name, child in _CORS_XML_ELEMENTS.items():
         values = [each.text or "" for each in element.findall(child)]
         if values:
             found[name] = values if name.endswith("s") and name != "MaxAgeSeconds" else values[0]
@@ -179,17 +187,19 @@ def _rule(element: ET.Element) -> dict[str, Any]:
 @cors.command("remove")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @uses_object_port
-def remove_cors(bucket: str, cluster: NamedCluster, as_json: bool) -> None:
+def remove_cors(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove the CORS rules of BUCKET."""
-    _request(find(*cluster), "DELETE", names.Name(bucket, ""), "cors")
+    _send_setting_request(find_access(*cluster), "DELETE", names.Name(bucket, ""), "cors")
     print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
-        f"removed the CORS rules of {shown(bucket)}"
+        f"removed the CORS rules of {escape_for_terminal(bucket)}"
     )
 
 
-def _request(access: Access, method: str, name: Name, setting: str, document: bytes | None = None) -> bytes:
+def _send_setting_request(
+    access: Access, method: str, name: Name, setting: str, document: bytes | None = None
+) -> bytes:
     """Send a request for a setting (`cors`, `tagging`) of a bucket or an object. Returns the body of the response."""
-    link = urlsplit(presigned_link(access, method, name, _EXPIRES_S, time.time(), setting=setting))
+    link = urlsplit(presigned_link(access, method, name, _LINK_LIFETIME_S, time.time(), setting=setting))
     with Client(access) as client:
         return client.call(
             method,

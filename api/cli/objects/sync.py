@@ -4,7 +4,7 @@ A file and an object of the same size count as identical, without being read, in
 
 * The file's modification time equals the object's creation time. `sync` sets that time on the files that it downloads.
 * In an upload, an earlier run has stored or compared the file, and neither the file nor the object has changed since
-  (`equal_files`).
+  (`open_synced_file_cache`).
 
 Otherwise, and always with --checksum, the checksums are compared. A file that is older than its object may still differ
 from the object, for example if it was restored from a backup. Nothing is deleted until all transfers have succeeded.
@@ -25,20 +25,20 @@ from typing import Literal
 
 import click
 
-from api.cli.kept_encryption import KeptEncryption
-from api.cli.objects.equal_files import EqualFiles, equal_files, facts_of
-from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
-from api.cli.options import NamedCluster, plan_option, uses_object_port, warn
-from api.cli.output import Skipped, meter, print_json, say
+from api.cli.kept_encryption import EncryptionPreserver
+from api.cli.objects.equal_files import SyncedFileCache, open_synced_file_cache, stat_for_fingerprint
+from api.cli.objects.objects import fetch_into_folder, files_below, list_downloadable_objects, require_objects_below
+from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
+from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
-from api.client.endpoint import Access, find
+from api.client.endpoint import Access, find_access
 from api.client.http import Client
 from api.client.names import Name
-from api.client.progress import Meter, shown
-from api.client.removal import removing
-from api.client.spellings import folded
-from api.client.value_warnings import target_warning
+from api.client.progress import ProgressMeter, escape_for_terminal
+from api.client.removal import remove_objects
+from api.client.spellings import fold_case_and_unicode
+from api.client.value_warnings import leading_slash_warning
 from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.text import human_bytes
@@ -47,13 +47,13 @@ LONG_UPLOAD_S = 150
 """The upload duration above which a file that changed during its upload is uploaded again immediately. After a shorter
 upload, the next run of `sync` picks up the change (not measured)."""
 
-_STORES_MAX = 3
+_UPLOAD_ATTEMPTS_MAX = 3
 
 type Action = Literal["store", "fetch", "delete"]
 
 
 @dataclass(frozen=True)
-class Options:
+class SyncOptions:
     """The command-line options of `trilith sync`."""
 
     checksum: bool
@@ -62,12 +62,12 @@ class Options:
 
 
 @dataclass
-class Result:
+class SyncResult:
     """The transfers and deletions that a sync has made, or that a dry run would make."""
 
     done: list[tuple[Action, str, int]] = field(default_factory=list)
     unchanged: int = 0
-    skipped: Skipped = field(default_factory=Skipped)
+    skipped: SkippedObjects = field(default_factory=SkippedObjects)
 
 
 @click.command()
@@ -80,7 +80,7 @@ class Result:
 @plan_option
 @uses_object_port
 def sync(
-    source: str, target: str, delete: bool, checksum: bool, plan: bool, cluster: NamedCluster, as_json: bool
+    source: str, target: str, delete: bool, checksum: bool, plan: bool, cluster: SelectedCluster, as_json: bool
 ) -> None:
     """Transfer new and changed files between a folder and a bucket.
 
@@ -91,39 +91,39 @@ def sync(
     To resume after an interruption, run the same command again. If FOLDER could be mistaken for a bucket name, write
     ./FOLDER.
     """
-    options = Options(checksum, delete, plan)
+    options = SyncOptions(checksum, delete, plan)
     uploads = _is_upload(source, target)
-    access = find(*cluster)
-    result = Result()
+    access = find_access(*cluster)
+    result = SyncResult()
     try:
-        with Client(access) as client, meter(quiet=as_json) as progress:
+        with Client(access) as client, progress_meter(quiet=as_json) as progress:
             if uploads:
-                warn(target_warning(names.parse(target).key))
-                upload(access, client, Path(source), names.parse(target), options, result, progress)
+                warn(leading_slash_warning(names.parse_name(target).key))
+                sync_to_bucket(access, client, Path(source), names.parse_name(target), options, result, progress)
             else:
-                _download(client, names.parse(source), Path(target), options, result, progress)
+                _sync_to_folder(client, names.parse_name(source), Path(target), options, result, progress)
     finally:
-        for line in () if as_json else _lines(result, plan=plan):
+        for line in () if as_json else _result_lines(result, plan=plan):
             click.echo(line)
     if as_json:
         changes = [{"action": action, "name": name, "size": size} for action, name, size in result.done]
         failed = result.skipped.as_json()
         print_json({"changes": changes, "unchanged": result.unchanged, "failed": failed, "dry_run": plan})
     else:
-        say(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if plan else ''}")
-    result.skipped.finish()
+        print_message(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if plan else ''}")
+    result.skipped.exit_if_any()
 
 
-def _lines(result: Result, *, plan: bool) -> Iterator[str]:
+def _result_lines(result: SyncResult, *, plan: bool) -> Iterator[str]:
     words = {"store": "stored", "fetch": "fetched", "delete": "deleted"}
     for action, name, size in result.done:
-        yield f"{f'would {action}' if plan else words[action]} {shown(name)} {human_bytes(size)}"
+        yield f"{f'would {action}' if plan else words[action]} {escape_for_terminal(name)} {human_bytes(size)}"
 
 
 def _is_upload(source: str, target: str) -> bool:
     """Return whether the source is the local folder and the target is the bucket. Raises click.UsageError if the
     direction is ambiguous."""
-    kinds = [_kind(source), _kind(target)]
+    kinds = [_folder_or_bucket(source), _folder_or_bucket(target)]
     if None in kinds and kinds != [None, None]:
         known = next(kind for kind in kinds if kind)
         kinds = [kind or ("bucket" if known == "folder" else "folder") for kind in kinds]
@@ -137,60 +137,74 @@ def _is_upload(source: str, target: str) -> bool:
     return kinds[0] == "folder"
 
 
-def _kind(text: str) -> Literal["folder", "bucket"] | None:
+def _folder_or_bucket(text: str) -> Literal["folder", "bucket"] | None:
     """Classify an argument as a folder or a bucket by its syntax alone. Return None if it could be either."""
     if names.is_local_path(text):
         return "folder"
     return "bucket" if text.startswith(("s3://", "trilith://")) else None
 
 
-def upload(
-    access: Access, client: Client, folder: Path, target: Name, options: Options, result: Result, progress: Meter
+def sync_to_bucket(
+    access: Access,
+    client: Client,
+    folder: Path,
+    target: Name,
+    options: SyncOptions,
+    result: SyncResult,
+    progress: ProgressMeter,
 ) -> None:
     """Upload the new and changed files of a folder, and record them in `result`."""
-    there = _objects_below(client, target, checked=True)
+    remote_objects = _objects_below(client, target, checked=True)
     files, left_out = files_below(folder, target, result.skipped)
-    if options.delete and not files and not result.skipped.errors and there:
+    if options.delete and not files and not result.skipped.errors and remote_objects:
         raise Refused(
             "EmptyFolder",
             f"{folder} has no files, perhaps because its drive is not mounted; nothing was deleted. "
             f"To delete all objects, run `trilith rm -r {target}`",
         )
-    kept = KeptEncryption(client, target.bucket)
-    with equal_files(access.endpoint, folder, target, read_only=options.plan) as equal:
+    kept = EncryptionPreserver(client, target.bucket)
+    with open_synced_file_cache(access.endpoint, folder, target, read_only=options.plan) as equal:
         for file, name in files:
-            entry = there.pop(name.key, None)
-            with result.skipped.errors_of(str(file)):
+            entry = remote_objects.pop(name.key, None)
+            with result.skipped.skip_on_error(str(file)):
                 try:
                     if entry is not None and _is_uploaded(client, target.bucket, entry, file, options, equal):
                         result.unchanged += 1
                         continue
                     if not options.plan:
-                        _store(
+                        _upload_file(
                             access, client, file, name, progress, equal, kept.headers(None if entry is None else name)
                         )
                     result.done.append(("store", str(name), file.stat().st_size))
                 except OSError as error:
                     raise Refused("CannotRead", str(error)) from error
-    prefix = names.as_folder(target.key)
+    prefix = names.with_trailing_slash(target.key)
     gone: list[Name] = []
-    for entry in there.values() if options.delete and not result.skipped.errors else ():
+    for entry in remote_objects.values() if options.delete and not result.skipped.errors else ():
         path = folder / entry.key.removeprefix(prefix)
         if left_out.isdisjoint((path, *path.parents)):
             gone.append(Name(target.bucket, entry.key))
-    for name in gone if options.plan else removing(client, gone):
-        result.done.append(("delete", f"{name.bucket}/{name.key}", there[name.key].size))
+    for name in gone if options.plan else remove_objects(client, gone):
+        result.done.append(("delete", f"{name.bucket}/{name.key}", remote_objects[name.key].size))
 
 
-def _store(
-    access: Access, client: Client, file: Path, name: Name, progress: Meter, equal: EqualFiles, headers: dict[str, str]
+def _upload_file(
+    access: Access,
+    client: Client,
+    file: Path,
+    name: Name,
+    progress: ProgressMeter,
+    equal: SyncedFileCache,
+    headers: dict[str, str],
 ) -> None:
     """Upload a file, and upload it again if it changed during a long upload. Raises Refused (FileChanged) if it changed
     during every attempt."""
-    for _ in range(_STORES_MAX):
-        before, started = facts_of(file), time.monotonic()
-        stored = multipart.put_file(access, client, file, name, progress, headers, multipart.UploadOptions(), say)
-        after = facts_of(file)
+    for _ in range(_UPLOAD_ATTEMPTS_MAX):
+        before, started = stat_for_fingerprint(file), time.monotonic()
+        stored = multipart.put_file(
+            access, client, file, name, progress, headers, multipart.UploadOptions(), print_message
+        )
+        after = stat_for_fingerprint(file)
         is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
         if is_same:
             equal.add(before, name.key, stored["etag"])
@@ -200,32 +214,34 @@ def _store(
 
 
 def _is_uploaded(
-    client: Client, bucket: str, entry: ObjectEntry, file: Path, options: Options, equal: EqualFiles
+    client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions, equal: SyncedFileCache
 ) -> bool:
-    facts = facts_of(file)
-    if entry.unreadable is True or facts.st_size != entry.size:
+    file_stat = stat_for_fingerprint(file)
+    if entry.unreadable is True or file_stat.st_size != entry.size:
         return False
-    if not options.checksum and _has_time(facts, _created_s(entry)):
+    if not options.checksum and _has_mtime(file_stat, _created_s(entry)):
         return True
-    is_known = not options.checksum and equal.has(facts, entry.key, entry.etag)
-    if not is_known and not comparison.has_bytes_of(client, bucket, entry, file):
+    is_known = not options.checksum and equal.is_unchanged(file_stat, entry.key, entry.etag)
+    if not is_known and not comparison.has_same_content(client, bucket, entry, file):
         return False
-    equal.add(facts, entry.key, entry.etag)
+    equal.add(file_stat, entry.key, entry.etag)
     return True
 
 
-def _download(client: Client, source: Name, folder: Path, options: Options, result: Result, progress: Meter) -> None:
-    prefix = names.as_folder(source.key)
-    there = _objects_below(client, source)
-    if options.delete and not there:
+def _sync_to_folder(
+    client: Client, source: Name, folder: Path, options: SyncOptions, result: SyncResult, progress: ProgressMeter
+) -> None:
+    prefix = names.with_trailing_slash(source.key)
+    remote_objects = _objects_below(client, source)
+    if options.delete and not remote_objects:
         message = f"there are no objects below {source}; nothing was deleted"
         raise Refused("NoSuchKey", message, detail={"status": "404"})
-    if not there:
+    if not remote_objects:
         require_objects_below(client, Name(source.bucket, prefix))
     kept: list[Path] = []
 
     def fetch(key: str, file: Path) -> None:
-        entry = there[key]
+        entry = remote_objects[key]
         kept.append(file)
         if file.is_file() and _is_downloaded(client, source.bucket, entry, file, options):
             result.unchanged += 1
@@ -236,33 +252,33 @@ def _download(client: Client, source: Name, folder: Path, options: Options, resu
             os.utime(file, ns=(time_ns, time_ns))
         result.done.append(("fetch", str(file), entry.size))
 
-    fetch_each(list(there), prefix, folder, result.skipped, fetch)
+    fetch_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
     # The folder may not exist, because a dry run does not create it.
     if options.delete and not result.skipped.errors and folder.is_dir():
         _delete_files(folder, kept, options, result)
 
 
-def _is_downloaded(client: Client, bucket: str, entry: ObjectEntry, file: Path, options: Options) -> bool:
-    facts = file.stat()
-    if facts.st_size != entry.size:
+def _is_downloaded(client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions) -> bool:
+    file_stat = file.stat()
+    if file_stat.st_size != entry.size:
         return False
-    if not options.checksum and _has_time(facts, _created_s(entry)):
+    if not options.checksum and _has_mtime(file_stat, _created_s(entry)):
         return True
-    return comparison.has_bytes_of(client, bucket, entry, file)
+    return comparison.has_same_content(client, bucket, entry, file)
 
 
-def _delete_files(folder: Path, kept: list[Path], options: Options, result: Result) -> None:
+def _delete_files(folder: Path, kept: list[Path], options: SyncOptions, result: SyncResult) -> None:
     """Delete the files below the folder that are not in `kept`, and the folders that this leaves empty."""
 
     def leave_out(error: OSError) -> None:
-        say(f"left out: {shown(str(error.filename))} ({error.strerror})")
+        print_message(f"left out: {escape_for_terminal(str(error.filename))} ({error.strerror})")
 
     needed = {file.resolve() for file in kept}  # a link may point to another file in the same folder
     # The file system may list a name in a different Unicode normalization form.
-    alike = {folded(file): file for file in needed}
+    alike = {fold_case_and_unicode(file): file for file in needed}
 
     def is_needed(file: Path) -> bool:
-        twin = alike.get(folded(file))
+        twin = alike.get(fold_case_and_unicode(file))
         return file in needed or (twin is not None and twin.exists() and twin.samefile(file))
 
     plan = [  # lists all files first, because a deletion could break links
@@ -279,13 +295,13 @@ def _delete_files(folder: Path, kept: list[Path], options: Options, result: Resu
 
 
 def _objects_below(client: Client, target: Name, *, checked: bool = False) -> dict[str, ObjectEntry]:
-    below = Name(target.bucket, names.as_folder(target.key))
-    return {entry.key: entry for entry in keys_of_files(client, below, checked=checked)}
+    below = Name(target.bucket, names.with_trailing_slash(target.key))
+    return {entry.key: entry for entry in list_downloadable_objects(client, below, checked=checked)}
 
 
 def _created_s(entry: ObjectEntry) -> float:
     return datetime.fromisoformat(entry.created).timestamp()
 
 
-def _has_time(facts: os.stat_result, created_s: float) -> bool:
-    return facts.st_mtime_ns // 1_000_000 == round(created_s * 1000)
+def _has_mtime(file_stat: os.stat_result, created_s: float) -> bool:
+    return file_stat.st_mtime_ns // 1_000_000 == round(created_s * 1000)

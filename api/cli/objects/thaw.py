@@ -4,13 +4,13 @@ name."""
 import click
 import msgspec
 
-from api.cli.options import NamedCluster, object_or_prefix, uses_object_port, version_option
+from api.cli.options import SelectedCluster, parse_object_or_prefix, uses_object_port, version_option
 from api.cli.output import print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names
 from api.client.http import Client, decode
 from api.client.paths import bucket_path, version_query
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
@@ -28,35 +28,37 @@ from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
 @click.option("-r", "--recursive", is_flag=True, help="Thaw all archived objects below BUCKET/PREFIX.")
 @version_option()
 @uses_object_port
-def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Make an object in an archive storage class readable for a number of days."""
-    where = object_or_prefix(name, version, recursive=recursive)
+    where = parse_object_or_prefix(name, version, recursive=recursive)
     with cluster.client() as client:
-        count, until = _restore_below(client, where, days) if recursive else (1, _restore(client, where, days))
+        count, until = _thaw_prefix(client, where, days) if recursive else (1, _thaw_object(client, where, days))
     if as_json:
         print_json({"restored": count, "restored_until": until})
     elif until is None:
-        click.echo(f"no object below {shown(name)} is in an archive")
+        click.echo(f"no object below {escape_for_terminal(name)} is in an archive")
     else:
-        click.echo(f"restored {plural(count, 'object') if recursive else shown(name)} until {until[:19]}Z")
+        click.echo(
+            f"restored {plural(count, 'object') if recursive else escape_for_terminal(name)} until {until[:19]}Z"
+        )
 
 
-def _restore(client: Client, name: names.Name, days: int) -> str:
+def _thaw_object(client: Client, name: names.Name, days: int) -> str:
     """Restore one archived object for `days`, and return the time at which the restored copy expires."""
     query = {"key": name.key, "days": str(days), **version_query(name)}
     response = client.call("POST", f"{bucket_path(name.bucket)}/restore", query=query)
     return decode(response, dict[str, str])["restored_until"]
 
 
-def _restore_below(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
+def _thaw_prefix(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
     """Restore all archived objects below a prefix. Return their number, and the earliest time at which a restored copy
     expires."""
     count, first = 0, None
-    for entry in listings.keys(client, prefix):
+    for entry in listings.list_objects(client, prefix):
         if entry.storage_class is msgspec.UNSET:  # the STANDARD class, which is never an archive
             continue
         try:
-            until = _restore(client, names.Name(prefix.bucket, entry.key), days)
+            until = _thaw_object(client, names.Name(prefix.bucket, entry.key), days)
         except Refused as error:
             if error.code not in ("InvalidObjectState", "NoSuchKey"):
                 raise

@@ -2,16 +2,16 @@
 
 import click
 
-from api.cli.grammar import Verbs
-from api.cli.options import BUCKET, NamedCluster, uses_object_port
+from api.cli.grammar import CommandGroup
+from api.cli.options import BUCKET, SelectedCluster, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names
 from api.client.paths import upload_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 
 
-@click.group(cls=Verbs, old_names={"abort": "remove"})
+@click.group(cls=CommandGroup, old_names={"abort": "remove"})
 def uploads() -> None:
     """List and remove unfinished multipart uploads."""
 
@@ -19,14 +19,14 @@ def uploads() -> None:
 @uploads.command("list")
 @click.argument("name", shell_complete=complete_name)
 @uses_object_port
-def ls(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def ls(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """List the unfinished uploads in BUCKET[/PREFIX], with their creation time, id and key."""
-    found = listings.uploads(cluster.client(), names.parse(name))
+    found = listings.list_uploads(cluster.client(), names.parse_name(name))
     if as_json:
         print_json({"uploads": list(found)})
         return
     for each in found:
-        click.echo(f"{each.created}  {each.upload_id}  {shown(each.key)}")
+        click.echo(f"{each.created}  {each.upload_id}  {escape_for_terminal(each.key)}")
 
 
 @uploads.command("remove")
@@ -34,11 +34,11 @@ def ls(name: str, cluster: NamedCluster, as_json: bool) -> None:
 @click.argument("key")
 @click.argument("upload_id", metavar="ID")
 @uses_object_port
-def abort(bucket: str, key: str, upload_id: str, cluster: NamedCluster, as_json: bool) -> None:
+def abort(bucket: str, key: str, upload_id: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Abort the upload ID of KEY, and delete its parts."""
     name = names.Name(bucket, key)
     cluster.client().call("DELETE", upload_path(bucket, upload_id), query={"key": key}).body()
     if as_json:
         print_json({"bucket": bucket, "key": key, "upload_id": upload_id, "aborted": True})
     else:
-        click.echo(f"aborted {shown(upload_id)} of {shown(str(name))}")
+        click.echo(f"aborted {escape_for_terminal(upload_id)} of {escape_for_terminal(str(name))}")

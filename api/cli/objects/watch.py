@@ -6,17 +6,17 @@ from collections.abc import Iterator
 import click
 import msgspec
 
-from api.cli.options import NamedCluster, uses_object_port
-from api.cli.output import say
+from api.cli.options import SelectedCluster, uses_object_port
+from api.cli.output import print_message
 from api.cli.shell.names import complete_name
 from api.cli.times import read_time
 from api.client import names
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.protocols.rest.schema import BucketFeed, ChangeEntry, ChangePage
 from api.runtime.http.timestamps import iso_time
-from cluster.errors import Refused, Unavailable, refused_as
+from cluster.errors import Refused, Unavailable, translate_refusal
 from cluster.text import printable_json
 
 _RETRY_S = 1.0
@@ -34,19 +34,19 @@ _RETRY_S = 1.0
 )
 @click.option("--no-wait", is_flag=True, help="Exit after printing the changes that have happened so far.")
 @uses_object_port
-def watch(name: str, since: str | None, no_wait: bool, cluster: NamedCluster, as_json: bool) -> None:
+def watch(name: str, since: str | None, no_wait: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the changes of a bucket's objects as they happen.
 
     The command turns on the bucket's change feed if necessary. No change is missed while the cluster is unreachable.
     With --json, each change is one line, which includes the cursor for --since.
     """
-    where = names.parse(name)
+    where = names.parse_name(name)
     with cluster.client() as client:
-        for change in _changes(client, where, _first_page(client, where, since), waits=not no_wait):
-            click.echo(printable_json(msgspec.json.encode(change)) if as_json else _describe(change))
+        for change in _follow_changes(client, where, _fetch_first_page(client, where, since), waits=not no_wait):
+            click.echo(printable_json(msgspec.json.encode(change)) if as_json else _format_change(change))
 
 
-def switch_feed(client: Client, bucket: str, *, on: bool) -> BucketFeed:
+def set_change_feed(client: Client, bucket: str, *, on: bool) -> BucketFeed:
     """Turn the change feed of a bucket on or off, and return its new state."""
     return decode(client.send_json("PUT", f"{bucket_path(bucket)}/feed", {"feed": on}), BucketFeed)
 
@@ -58,12 +58,12 @@ def describe_feed(found: BucketFeed) -> str:
     reason = "" if found.switched else f" for {', '.join(found.targets) or 'edges'}"
     full = "; the feed is full, so writes to the bucket are refused" if found.full else ""
     since = "" if found.since is None else f", with all changes since {found.since}"
-    return shown(f"change feed on{reason}{since}{full}")
+    return escape_for_terminal(f"change feed on{reason}{since}{full}")
 
 
-def _first_page(client: Client, where: names.Name, since: str | None) -> ChangePage:
+def _fetch_first_page(client: Client, where: names.Name, since: str | None) -> ChangePage:
     try:
-        return _page(client, where, None if since is None else _absolute(since), waits=False)
+        return _fetch_change_page(client, where, None if since is None else _normalize_since(since), waits=False)
     except Refused as error:
         if error.code != "FeedOff" or since is not None:
             raise
@@ -71,43 +71,46 @@ def _first_page(client: Client, where: names.Name, since: str | None) -> ChangeP
         f"the change feed of the bucket {where.bucket!r} is off, and switching it on needs the permission "
         f"s3:PutBucketNotification; its owner can run `trilith bucket set {where.bucket} --feed`"
     )
-    with refused_as("AccessDenied", "AccessDenied", message):
-        switch_feed(client, where.bucket, on=True)
-    say(f"switched the change feed on; `trilith bucket set {shown(where.bucket)} --no-feed` switches it off")
-    return _page(client, where, "start", waits=False)
+    with translate_refusal("AccessDenied", "AccessDenied", message):
+        set_change_feed(client, where.bucket, on=True)
+    print_message(
+        f"switched the change feed on; `trilith bucket set {escape_for_terminal(where.bucket)} --no-feed` switches it "
+        "off"
+    )
+    return _fetch_change_page(client, where, "start", waits=False)
 
 
-def _absolute(since: str) -> str:
+def _normalize_since(since: str) -> str:
     """Convert a time in --since to UTC. Other text is returned unchanged, because the server parses cursors and
     `start`."""
-    time_ms = read_time(since, takes_day=True)
+    time_ms = read_time(since, allows_date_only=True)
     return since if time_ms is None else iso_time(time_ms)
 
 
-def _changes(client: Client, where: names.Name, page: ChangePage, *, waits: bool) -> Iterator[ChangeEntry]:
+def _follow_changes(client: Client, where: names.Name, page: ChangePage, *, waits: bool) -> Iterator[ChangeEntry]:
     yield from page.changes
     logged = False
     while waits or page.more:
         try:
-            page, logged = _page(client, where, page.cursor, waits=waits), False
+            page, logged = _fetch_change_page(client, where, page.cursor, waits=waits), False
         except Unavailable as error:
             if not waits:
                 raise
             if not logged:
-                say(f"{shown(error.message)}; trying again")
+                print_message(f"{escape_for_terminal(error.message)}; trying again")
             logged = True
             time.sleep(_RETRY_S)
         else:
             yield from page.changes
 
 
-def _page(client: Client, where: names.Name, since: str | None, *, waits: bool) -> ChangePage:
+def _fetch_change_page(client: Client, where: names.Name, since: str | None, *, waits: bool) -> ChangePage:
     query = {"prefix": where.key} | ({} if since is None else {"since": since}) | ({} if waits else {"wait": "0"})
     return decode(client.call("GET", f"{bucket_path(where.bucket)}/changes", query=query), ChangePage)
 
 
-def _describe(change: ChangeEntry) -> str:
+def _format_change(change: ChangeEntry) -> str:
     size = "" if change.delete_marker else change.size
     version = "" if change.version_id is None else f"  version {change.version_id}"
     user = f"  by {change.user}" if change.user else ""
-    return shown(f"{change.time}  {change.kind:<13}  {size:>12}  {change.key}{version}{user}")
+    return escape_for_terminal(f"{change.time}  {change.kind:<13}  {size:>12}  {change.key}{version}{user}")

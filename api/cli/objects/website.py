@@ -7,16 +7,16 @@ from urllib.parse import urlsplit
 import click
 
 from api.cli.objects.buckets import put_json
-from api.cli.objects.sync import Options, Result, upload
-from api.cli.options import BUCKET, TEXT, NamedCluster, uses_object_port
-from api.cli.output import meter, print_json, say
+from api.cli.objects.sync import SyncOptions, SyncResult, sync_to_bucket
+from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
+from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
-from api.client.endpoint import find
+from api.client.endpoint import find_access
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path
-from api.client.progress import shown
-from api.core.operations.settings.website import Website, checked
+from api.client.progress import escape_for_terminal
+from api.core.operations.settings.website import Website, validate_website
 from api.protocols.rest.websites import WebsiteReport
 from cluster.errors import Refused, suppress_refused
 
@@ -44,7 +44,7 @@ def website(
     delete: bool,
     public: bool,
     off: bool,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Publish a folder as a website, or show the website of BUCKET.
@@ -57,18 +57,20 @@ def website(
         raise click.UsageError("--off cannot be combined with DIR or other options")
     if delete and folder is None:
         raise click.UsageError("--delete needs DIR")
-    access, path, result = find(*cluster), f"{bucket_path(bucket)}/website", Result()
+    access, path, result = find_access(*cluster), f"{bucket_path(bucket)}/website", SyncResult()
     with Client(access) as client:
         if changes:
-            exists, current = _current(client, bucket)
-            wanted = _wanted(current, folder, index, error)
+            exists, current = _fetch_website(client, bucket)
+            wanted = _build_website_config(current, folder, index, error)
             if not exists and folder is not None:
                 client.call("PUT", bucket_path(bucket)).body()
             if folder is not None or public:
                 _make_public(client, bucket, confirmed=public)
             if folder is not None:
-                with meter(quiet=as_json) as progress:
-                    upload(access, client, folder, Name(bucket, ""), Options(False, delete, False), result, progress)
+                with progress_meter(quiet=as_json) as progress:
+                    sync_to_bucket(
+                        access, client, folder, Name(bucket, ""), SyncOptions(False, delete, False), result, progress
+                    )
             client.send_json("PUT", path, wanted).body()
         report = decode(client.call("DELETE" if off else "GET", path), WebsiteReport)
     base = urlsplit(access.endpoint)
@@ -77,19 +79,21 @@ def website(
         print_json({"bucket": bucket, "website": report.website, "urls": urls if report.website else []})
     else:
         if folder is not None:
-            say(f"{len(result.done)} changed, {result.unchanged} unchanged")
-        click.echo(_described(bucket, report.website, urls))
-    result.skipped.finish()
+            print_message(f"{len(result.done)} changed, {result.unchanged} unchanged")
+        click.echo(_describe_website(bucket, report.website, urls))
+    result.skipped.exit_if_any()
 
 
-def _current(client: Client, bucket: str) -> tuple[bool, Website | None]:
+def _fetch_website(client: Client, bucket: str) -> tuple[bool, Website | None]:
     """Return whether the bucket exists, and its website configuration if it has one."""
     with suppress_refused("NoSuchBucket"):
         return True, decode(client.call("GET", f"{bucket_path(bucket)}/website"), WebsiteReport).website
     return False, None
 
 
-def _wanted(current: Website | None, folder: Path | None, index: str | None, error: str | None) -> Website:
+def _build_website_config(
+    current: Website | None, folder: Path | None, index: str | None, error: str | None
+) -> Website:
     """Return the website configuration with the changes from the options. The redirect rules are kept.
 
     Raises Refused if the folder has no index page (NoIndexPage), or if the configuration is invalid.
@@ -100,7 +104,7 @@ def _wanted(current: Website | None, folder: Path | None, index: str | None, err
         if not (folder / index).is_file():
             raise Refused("NoIndexPage", f"{folder} has no {index}; give the folder of the built site, or use --index")
         error = error or (_ERROR if (folder / _ERROR).is_file() else None)
-    return checked(Website(index, error, current.rules))
+    return validate_website(Website(index, error, current.rules))
 
 
 def _make_public(client: Client, bucket: str, *, confirmed: bool) -> None:
@@ -119,9 +123,9 @@ def _make_public(client: Client, bucket: str, *, confirmed: bool) -> None:
     put_json(client, f"{path}/access", access="public-read").body()
 
 
-def _described(bucket: str, website: Website | None, urls: list[str]) -> str:
+def _describe_website(bucket: str, website: Website | None, urls: list[str]) -> str:
     if website is None:
-        return f"{shown(bucket)} is not a website"
+        return f"{escape_for_terminal(bucket)} is not a website"
     lines = urls or ["no host name serves this website: add one to s3.websites in cluster.toml"]
     if website.redirect_all is not None:
         lines.append(f"  redirects all requests to {website.redirect_all.host}")
@@ -129,4 +133,4 @@ def _described(bucket: str, website: Website | None, urls: list[str]) -> str:
         lines.append(f"  index page {website.index}, error page {website.error or 'none'}")
     if website.rules:
         lines.append(f"  redirect rules {len(website.rules)}")
-    return "\n".join(map(shown, lines))
+    return "\n".join(map(escape_for_terminal, lines))

@@ -6,24 +6,24 @@ import click
 import msgspec
 from cryptography import x509
 
-from api.cli.grammar import Renamed, Verbs
-from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import print_json, say
+from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.options import dir_option, json_option, load_cluster_config
+from api.cli.output import print_json, print_message
 from api.host.first_start import advice_for_clients, https_settings, is_private_server, plain_port_warning
-from api.host.restarts import Restarts
-from api.host.sharing import Sharing
-from api.steward.host_sync.items import CERTIFICATE_USE, SETTING, read_item
+from api.host.restarts import RestartWaiter
+from api.host.sharing import ChangePublisher
+from api.steward.host_sync.items import CERTIFICATE_USE, SETTING_PREFIX, read_item
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.host_files import CERTIFICATE
 from cluster.local import public
-from cluster.local.hosts import local_nodes_only, own_host
-from cluster.local.sudo import readable
+from cluster.local.hosts import local_nodes_only, own_host_address
+from cluster.local.sudo import readable_input_path
 
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+_EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def certificate() -> None:
     """Show and replace the certificate that clients see, on all hosts."""
 
@@ -33,12 +33,12 @@ def certificate() -> None:
 @json_option
 def list_certificate(directory: str | None, as_json: bool) -> None:
     """Show the names, the issuer and the expiry of this host's certificate."""
-    _show(config_of(directory), as_json=as_json)
+    _print_certificate(load_cluster_config(directory), as_json=as_json)
 
 
 @certificate.command("set")
-@click.argument("chain", metavar="CERTIFICATE", type=_FILE)
-@click.argument("key", type=_FILE)
+@click.argument("chain", metavar="CERTIFICATE", type=_EXISTING_FILE)
+@click.argument("key", type=_EXISTING_FILE)
 @dir_option("the cluster")
 def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
     """Install your own CERTIFICATE and its private KEY, both PEM files, on all hosts.
@@ -46,10 +46,10 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
     New connections use the certificate immediately. If the cluster had no certificate, this opens the S3 port to other
     machines, unless the --address of `trilith server` keeps that port private.
     """
-    config = config_of(directory)
-    sharing = Sharing(config)
-    public.install(_folder(config), readable(chain), readable(key))
-    _spread(config, sharing)
+    config = load_cluster_config(directory)
+    sharing = ChangePublisher(config)
+    public.install_certificate(_ensure_tls_folder(config), readable_input_path(chain), readable_input_path(key))
+    _distribute_certificate(config, sharing)
 
 
 @certificate.command()
@@ -57,7 +57,7 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 @click.option(
     "--new-ca",
     "new_authority",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--new-authority",
     is_flag=True,
     help="Also replace the cluster's CA. Clients must then trust the new CA.",
@@ -66,59 +66,63 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) -> None:
     """Issue a new certificate from the cluster's own CA, valid for the current names and for each additional NAME or
     address."""
-    config = config_of(directory)
-    sharing, folder = Sharing(config), _folder(config)
-    is_own = public.has_authority(folder)
-    if not is_own and _present_file(config) is not None and not (new_authority and names):
+    config = load_cluster_config(directory)
+    sharing, folder = ChangePublisher(config), _ensure_tls_folder(config)
+    is_own = public.has_public_ca(folder)
+    if not is_own and _current_certificate_file(config) is not None and not (new_authority and names):
         message = "the certificate was issued by an external CA: use `trilith certificate set`, or --new-ca NAME"
         raise Refused("NoAuthority", message)
     if not names and not is_own:
         raise click.UsageError("give a NAME for the certificate, such as s3.example.com")
     if new_authority:
-        public.renew(folder, [*(public.names_of(folder) if is_own else ()), *names], [own_host(config)])
+        public.replace_ca_and_certificate(
+            folder, [*(public.certificate_names(folder) if is_own else ()), *names], [own_host_address(config)]
+        )
     else:
-        public.require_permitted(folder, names)
-        public.issue(folder, names, [own_host(config)])
-        public.extend(folder)
-    _spread(config, sharing)
+        public.require_permitted_names(folder, names)
+        public.add_certificate_names(folder, names, [own_host_address(config)])
+        public.extend_validity(folder)
+    _distribute_certificate(config, sharing)
     if new_authority:
-        say("Clients and edges that trust only the previous CA will fail at their next connection.")
-        say("Give each edge a new token: `trilith edge remove NAME`, then `trilith edge add NAME`.")
+        print_message("Clients and edges that trust only the previous CA will fail at their next connection.")
+        print_message("Give each edge a new token: `trilith edge remove NAME`, then `trilith edge add NAME`.")
 
 
-def _folder(config: Config) -> Path:
+def _ensure_tls_folder(config: Config) -> Path:
     folder = config.path(config.identity.tls)
     folder.mkdir(mode=0o700, exist_ok=True)
     return folder
 
 
-def _present_file(config: Config) -> Path | None:
+def _current_certificate_file(config: Config) -> Path | None:
     files = [config.path(api.tls_cert) for api in local_nodes_only(config).api if api.tls_cert]
     files.append(config.path(config.identity.tls) / public.CERTIFICATE)
     return next((file for file in files if file.exists()), None)
 
 
-def _spread(config: Config, sharing: Sharing) -> None:
-    restarts = Restarts(config)
+def _distribute_certificate(config: Config, sharing: ChangePublisher) -> None:
+    restarts = RestartWaiter(config)
     sharing.publish({CERTIFICATE: read_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
     is_open = config.s3.public_listen or any(api.tls_cert or api.insecure_listen for api in config.api)
     if not is_open and is_private_server(config):
-        say(
+        print_message(
             "the server does not listen on all addresses, so its S3 port stays unchanged and does not use this "
             "certificate. `trilith settings set s3.public_listen=0.0.0.0` opens that port to other machines, with TLS"
         )
     elif not is_open:
         warning = plain_port_warning(config)
-        values = https_settings(config, own_host(config))
-        sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
-        say(warning or "the S3 port opens to other machines, with TLS")
-    _show(config_of(config.base))
+        values = https_settings(config, own_host_address(config))
+        sharing.publish({SETTING_PREFIX + key: msgspec.json.encode(value) for key, value in values.items()})
+        print_message(warning or "the S3 port opens to other machines, with TLS")
+    _print_certificate(load_cluster_config(config.base))
     sharing.finish(restarts)
 
 
-def _show(config: Config, *, as_json: bool = False) -> None:
-    if (file := _present_file(config)) is None:
-        say("the cluster has no certificate for clients; `trilith certificate set` or `renew NAME` gives it one")
+def _print_certificate(config: Config, *, as_json: bool = False) -> None:
+    if (file := _current_certificate_file(config)) is None:
+        print_message(
+            "the cluster has no certificate for clients; `trilith certificate set` or `renew NAME` gives it one"
+        )
         if as_json:
             print_json({"certificate": None})
         return
@@ -128,11 +132,11 @@ def _show(config: Config, *, as_json: bool = False) -> None:
         raise Refused("BadKeys", f"{file} has no certificate: {error}") from error
     alternatives = [one.value for one in found.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
     names, issuer = [str(name.value) for some in alternatives for name in some], found.issuer.rfc4514_string()
-    is_own = public.has_authority(file.parent)
-    limits = public.limits_of(file.parent) if is_own else None
+    is_own = public.has_public_ca(file.parent)
+    limits = public.permitted_names(file.parent) if is_own else None
     if as_json:
-        facts = {"names": names, "issuer": issuer, "expires": found.not_valid_after_utc}
-        print_json({"certificate": facts | {"renews_itself": is_own, "limits": limits}})
+        fields = {"names": names, "issuer": issuer, "expires": found.not_valid_after_utc}
+        print_json({"certificate": fields | {"renews_itself": is_own, "limits": limits}})
         return
     click.echo(f"names    {', '.join(names)}")
     click.echo(f"issuer   {issuer}")
@@ -141,5 +145,5 @@ def _show(config: Config, *, as_json: bool = False) -> None:
         click.echo(f"limits   {unlimited if limits is None else ', '.join([*limits, 'private addresses'])}")
     renewal = "; it is renewed automatically before then" if is_own else ""
     click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}{renewal}")
-    if advice := advice_for_clients(config, own_host(config)):
-        say(advice)
+    if advice := advice_for_clients(config, own_host_address(config)):
+        print_message(advice)

@@ -9,26 +9,26 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.grammar import Verbs
-from api.cli.options import config_of, dir_option, json_option, warn
-from api.cli.output import print_json, say
+from api.cli.grammar import CommandGroup
+from api.cli.options import dir_option, json_option, load_cluster_config, warn
+from api.cli.output import print_json, print_message
 from api.client.value_warnings import has_placeholder, size_warning
 from api.host.owner import prepare_folder
-from api.host.restarts import Restarts
-from api.host.sharing import Sharing
-from api.steward.host_sync.items import SETTING
+from api.host.restarts import RestartWaiter
+from api.host.sharing import ChangePublisher
+from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import Config, toml_value
 from cluster.errors import Refused
-from cluster.limits import RENAMED
-from cluster.local.settings import change_settings, read_sections, setting_keys, setting_value
-from cluster.local.shown_settings import shown_settings
+from cluster.limits import RENAMED_SETTINGS
+from cluster.local.settings import change_settings, parse_shared_settings, setting_keys, setting_value
+from cluster.local.shown_settings import redact_settings
 
-_NAMED_MAX = 3
+_LISTED_KEYS_MAX = 3
 
 _no_wait_option = click.option("--no-wait", is_flag=True, help="Do not wait until the processes use the change.")
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def settings() -> None:
     """Change settings of cluster.toml on all hosts, such as s3.region."""
 
@@ -39,14 +39,14 @@ def settings() -> None:
 @json_option
 def list_settings(with_defaults: bool, directory: str | None, as_json: bool) -> None:
     """List the shared settings, with this host's values. `trilith status` reports any host whose settings differ."""
-    shown = shown_settings(config_of(directory), with_defaults=with_defaults)
+    shown = redact_settings(load_cluster_config(directory), with_defaults=with_defaults)
     if as_json:
         print_json(shown)
         return
     for key, value in shown.items():
         click.echo(f"{key} is not set" if value is None else f"{key} = {toml_value(value)}")
     if not shown:
-        say("all settings have their defaults; --all lists them")
+        print_message("all settings have their defaults; --all lists them")
 
 
 @settings.command("set")
@@ -66,27 +66,29 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
     if not assignments and file is None:
         raise click.UsageError("give KEY=VALUE or --file; `trilith settings list --all` shows the keys")
     # Read before dropping privileges, because the file may be readable only by root.
-    sections = {} if file is None else read_sections(file.read_bytes(), file)
-    config, values = config_of(directory), dict[str, Any]()
+    sections = {} if file is None else parse_shared_settings(file.read_bytes(), file)
+    config, values = load_cluster_config(directory), dict[str, Any]()
     for name, section in sections.items():
         if isinstance(section, dict):
             values |= dict.fromkeys(key for key in setting_keys(config) if key.startswith(f"{name}."))
-            values |= {_known(config, f"{name}.{key}"): value for key, value in section.items()}
+            values |= {_validate_setting_key(config, f"{name}.{key}"): value for key, value in section.items()}
         else:
-            values[_known(config, name)] = section
+            values[_validate_setting_key(config, name)] = section
     for assignment in assignments:
         key, is_pair, text = assignment.partition("=")
         if not is_pair:
             raise click.UsageError(f"{assignment!r} is not KEY=VALUE, such as s3.region=eu-west-1")
-        key = _known(config, key.strip())
-        values[key] = parse_value(text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key))
+        key = _validate_setting_key(config, key.strip())
+        values[key] = parse_setting_value(
+            text, 0 if key.startswith(("limits.", "timings.")) else setting_value(config, key)
+        )
     for key, value in values.items():
         warn(
             f"{key} seems to contain a variable, which is not expanded"
             if has_placeholder(str(value))
             else size_warning(str(value))
         )
-    _change(config, values, no_wait=no_wait)
+    _apply_settings(config, values, no_wait=no_wait)
 
 
 @settings.command("remove")
@@ -95,14 +97,14 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
 @dir_option("the cluster")
 def remove_settings(keys: tuple[str, ...], no_wait: bool, directory: str | None) -> None:
     """Reset settings to their defaults on all hosts."""
-    config = config_of(directory)
-    _change(config, dict.fromkeys(_known(config, key) for key in keys), no_wait=no_wait)
+    config = load_cluster_config(directory)
+    _apply_settings(config, dict.fromkeys(_validate_setting_key(config, key) for key in keys), no_wait=no_wait)
 
 
-def parse_value(text: str, present: object) -> Any:
+def parse_setting_value(text: str, current: object) -> Any:
     """Parse a setting's value from the command line, where strings need no quotes and lists need no brackets. The
-    current value, `present`, determines the type."""
-    is_text, is_list = present is None or isinstance(present, str), isinstance(present, list | tuple)
+    current value, `current`, determines the type."""
+    is_text, is_list = current is None or isinstance(current, str), isinstance(current, list | tuple)
     try:
         value = tomllib.loads(f"value = {text}")["value"]
     except tomllib.TOMLDecodeError:
@@ -114,12 +116,12 @@ def parse_value(text: str, present: object) -> Any:
     return text if is_text and not isinstance(value, str) else value
 
 
-def _known(config: Config, key: str) -> str:
+def _validate_setting_key(config: Config, key: str) -> str:
     """Validate a setting's key, and return its current name if it was renamed. Raises Refused (BadConfig) for an
     unknown key."""
     section, _, name = key.rpartition(".")
-    if name in RENAMED.get(section, {}):
-        return f"{section}.{RENAMED[section][name]}"
+    if name in RENAMED_SETTINGS.get(section, {}):
+        return f"{section}.{RENAMED_SETTINGS[section][name]}"
     if key not in (known := setting_keys(config)):
         near = [one for one in known if one.endswith(f".{key}")] or difflib.get_close_matches(key, known, n=1)
         hint = f"did you mean {near[0]}?" if near else "`trilith settings list --all` shows the keys"
@@ -127,24 +129,28 @@ def _known(config: Config, key: str) -> str:
     return key
 
 
-def _change(config: Config, values: dict[str, Any], *, no_wait: bool) -> None:
+def _apply_settings(config: Config, values: dict[str, Any], *, no_wait: bool) -> None:
     change_settings(config, values, write=False)  # rejects an invalid value before connecting to the cluster
-    sharing = Sharing(config)
+    sharing = ChangePublisher(config)
     wanted = change_settings(config, values, write=False)
     if wanted.sign_in_warning != config.sign_in_warning:
         warn(wanted.sign_in_warning)
     if values.get("audit.directory"):
         prepare_folder(Path(config.home), Path(config.home, values["audit.directory"]))
-    restarts = None if no_wait else Restarts(config)
-    sharing.publish({SETTING + key: msgspec.json.encode(value) for key, value in values.items()})
+    restarts = None if no_wait else RestartWaiter(config)
+    sharing.publish({SETTING_PREFIX + key: msgspec.json.encode(value) for key, value in values.items()})
     if len(config.api) == 1 and not sharing.is_shared:
-        say("this host has only one API process, so clients get no response for a few seconds while it restarts")
+        print_message(
+            "this host has only one API process, so clients get no response for a few seconds while it restarts"
+        )
     if (wanted.limits, wanted.timings) != (config.limits, config.timings):
-        say("members and disks apply new limits and timings only at their next start: restart one host at a time")
+        print_message(
+            "members and disks apply new limits and timings only at their next start: restart one host at a time"
+        )
     sharing.finish(restarts)
-    click.echo(f"changed {_names(values)}")
+    click.echo(f"changed {_summarize_keys(values)}")
 
 
-def _names(keys: Iterable[str]) -> str:
+def _summarize_keys(keys: Iterable[str]) -> str:
     keys = list(keys)
-    return ", ".join(keys if len(keys) <= _NAMED_MAX else dict.fromkeys(key.partition(".")[0] for key in keys))
+    return ", ".join(keys if len(keys) <= _LISTED_KEYS_MAX else dict.fromkeys(key.partition(".")[0] for key in keys))

@@ -10,17 +10,17 @@ from itertools import pairwise
 import click
 from click.shell_completion import BashComplete, CompletionItem, ZshComplete, add_completion_class, get_completion_class
 
-_SPECIAL = re.compile(r"([^\w/.,:@%+=-])")
+_SHELL_METACHARACTER = re.compile(r"([^\w/.,:@%+=-])")
 
 
 @add_completion_class
-class _Bash(BashComplete):
+class _BashCompletion(BashComplete):
     name = "bash"
     source_template = BashComplete.source_template.replace("read type value", "read -r type value").replace(
         "    return 0\n", "    [[ ${COMPREPLY[0]-} == */ ]] && compopt -o nospace\n    return 0\n"
     )
 
-    _kept = ""
+    _word_prefix = ""
     """The part of the current word up to its last colon. bash replaces only the text after that colon."""
 
     def get_completion_args(self) -> tuple[list[str], str]:
@@ -33,16 +33,16 @@ class _Bash(BashComplete):
                 words[-1] += word
             else:
                 words.append(word)
-        self._kept = words[-1] if incomplete == ":" else words[-1].removesuffix(incomplete)
+        self._word_prefix = words[-1] if incomplete == ":" else words[-1].removesuffix(incomplete)
         return words[:-1], words[-1]
 
     def format_completion(self, item: CompletionItem[str]) -> str:
         """Format one completion as a line for the bash script, with shell metacharacters escaped."""
-        return f"{item.type},{_SPECIAL.sub(r'\\\1', item.value.removeprefix(self._kept))}"
+        return f"{item.type},{_SHELL_METACHARACTER.sub(r'\\\1', item.value.removeprefix(self._word_prefix))}"
 
 
 @add_completion_class
-class _Zsh(ZshComplete):
+class _ZshCompletion(ZshComplete):
     name = "zsh"
     source_template = ZshComplete.source_template.replace(
         "compadd -U -V unsorted -a completions",

@@ -8,7 +8,7 @@ from importlib.metadata import version
 
 import click
 
-WHICH_CLUSTER = (
+CLUSTER_SELECTION_ORDER = (
     "--endpoint URL, with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or else those of the profile "
     "AWS_PROFILE",
     "--dir FOLDER: the folder of a cluster on this host, with its root key",
@@ -32,11 +32,11 @@ def man() -> None:
     trilith man > ~/.local/share/man/man1/trilith.1
     """
     root = click.get_current_context().find_root()
-    for line in _page(root.command):
+    for line in _man_page_lines(root.command):
         click.echo(line)
 
 
-def _page(root: click.Command) -> Iterator[str]:
+def _man_page_lines(root: click.Command) -> Iterator[str]:
     date = time.strftime("%Y-%m-%d", time.gmtime())
     yield f'.TH TRILITH 1 "{date}" "Trilith {version("trilith")}"'
     yield ".SH NAME"
@@ -45,50 +45,50 @@ def _page(root: click.Command) -> Iterator[str]:
     yield ".B trilith"
     yield r"\fICOMMAND\fR [\fIOPTIONS\fR] [\fIARGUMENTS\fR]"
     yield ".SH DESCRIPTION"
-    yield from _text(f"{root.help}\n\n{root.epilog}")
+    yield from _help_to_roff(f"{root.help}\n\n{root.epilog}")
     yield ".SH COMMANDS"
-    yield from _commands(click.Context(root, info_name="trilith", resilient_parsing=True))
+    yield from _group_lines(click.Context(root, info_name="trilith", resilient_parsing=True))
     yield ".SH ENVIRONMENT"
     yield "A command uses the first cluster that it finds, in this order:"
-    for number, choice in enumerate(WHICH_CLUSTER, 1):
+    for number, choice in enumerate(CLUSTER_SELECTION_ORDER, 1):
         yield f".IP {number}. 4"
-        yield from _wrapped(choice)
+        yield from _wrap_for_roff(choice)
     yield ".PP"
-    yield from _wrapped("AWS_CA_BUNDLE is a file with the CA certificates to trust for an HTTPS endpoint.")
+    yield from _wrap_for_roff("AWS_CA_BUNDLE is a file with the CA certificates to trust for an HTTPS endpoint.")
 
 
-def _commands(context: click.Context) -> Iterator[str]:
+def _group_lines(context: click.Context) -> Iterator[str]:
     """Yield the roff lines for all commands of a group, recursively, each with its options."""
     group = context.command
     assert isinstance(group, click.Group)
     for name in group.list_commands(context):
         if name == "chaos":  # chaos is for developers, and its many options would fill pages
             yield ".SS trilith chaos"
-            yield from _wrapped("Fault injection, simulation and benchmarks. See trilith chaos --help.")
+            yield from _wrap_for_roff("Fault injection, simulation and benchmarks. See trilith chaos --help.")
             continue
         command = group.get_command(context, name)
         if command is None or command.hidden:
             continue
         inner = command.make_context(name, [], parent=context, resilient_parsing=True)
         if isinstance(inner.command, click.Group):
-            yield from _commands(inner)
+            yield from _group_lines(inner)
         else:
-            yield from _command(inner)
+            yield from _command_lines(inner)
 
 
-def _command(context: click.Context) -> Iterator[str]:
+def _command_lines(context: click.Context) -> Iterator[str]:
     usage = " ".join(context.command.collect_usage_pieces(context)).removeprefix("[OPTIONS]").strip()
-    yield f".SS {_escaped(f'{context.command_path} {usage}'.strip())}"
-    yield from _text(context.command.help or "")
+    yield f".SS {_escape_roff(f'{context.command_path} {usage}'.strip())}"
+    yield from _help_to_roff(context.command.help or "")
     for parameter in context.command.get_params(context):
         record = parameter.get_help_record(context) if isinstance(parameter, click.Option) else None
         if record is not None and "--help" not in parameter.opts:
             yield ".TP"
-            yield f".B {_escaped(record[0])}"
-            yield from _wrapped(record[1])
+            yield f".B {_escape_roff(record[0])}"
+            yield from _wrap_for_roff(record[1])
 
 
-def _text(text: str) -> Iterator[str]:
+def _help_to_roff(text: str) -> Iterator[str]:
     """Convert a help text to roff paragraphs. As in click, a paragraph that begins with \\b keeps its line breaks."""
     for number, paragraph in enumerate(re.split(r"\n\s*\n", text.strip())):
         lines = [line.strip() for line in paragraph.splitlines()]
@@ -96,17 +96,17 @@ def _text(text: str) -> Iterator[str]:
             yield ".PP"
         if lines[0] == "\b":
             yield ".nf"
-            yield from map(_escaped, lines[1:])
+            yield from map(_escape_roff, lines[1:])
             yield ".fi"
         else:
-            yield from _wrapped(paragraph)
+            yield from _wrap_for_roff(paragraph)
 
 
-def _wrapped(text: str) -> Iterator[str]:
-    return map(_escaped, textwrap.wrap(" ".join(text.split()), _WIDTH, break_on_hyphens=False))
+def _wrap_for_roff(text: str) -> Iterator[str]:
+    return map(_escape_roff, textwrap.wrap(" ".join(text.split()), _WIDTH, break_on_hyphens=False))
 
 
-def _escaped(text: str) -> str:
+def _escape_roff(text: str) -> str:
     """Escape the characters that have a special meaning in roff."""
     text = text.replace("\\", r"\e").replace("-", r"\-").replace('"', r"\(dq")
     return r"\&" + text if text.startswith((".", "'")) else text

@@ -8,58 +8,62 @@ from collections.abc import Callable
 import click
 from click.shell_completion import CompletionItem
 
-PATIENCE_S = 1.5
+TIMEOUT_S = 1.5
 """The time limit of a completion. It is short, because the user is waiting at the prompt."""
 
-type Items = list[CompletionItem[str]]
+type Completions = list[CompletionItem[str]]
 
-_FILE: Items = [CompletionItem("", type="file")]
+_FILE_COMPLETION: Completions = [CompletionItem("", type="file")]
 
 
-def complete_bucket(ctx: click.Context, _: click.Parameter, incomplete: str) -> Items:
+def complete_bucket(ctx: click.Context, _: click.Parameter, incomplete: str) -> Completions:
     """Return the completions for a bucket name."""
-    return _items(_find(ctx, incomplete, only_buckets=True))
+    return _completion_items(_find_names_with_timeout(ctx, incomplete, only_buckets=True))
 
 
-def complete_name(ctx: click.Context, _: click.Parameter, incomplete: str) -> Items:
+def complete_name(ctx: click.Context, _: click.Parameter, incomplete: str) -> Completions:
     """Return the completions for BUCKET/KEY, one path level at a time."""
-    return _items(_find(ctx, incomplete))
+    return _completion_items(_find_names_with_timeout(ctx, incomplete))
 
 
-def complete_file(_ctx: click.Context, _: click.Parameter, _incomplete: str) -> Items:
+def complete_file(_ctx: click.Context, _: click.Parameter, _incomplete: str) -> Completions:
     """Let the shell complete a file name."""
-    return _FILE
+    return _FILE_COMPLETION
 
 
-def complete_folder(_ctx: click.Context, _: click.Parameter, _incomplete: str) -> Items:
+def complete_folder(_ctx: click.Context, _: click.Parameter, _incomplete: str) -> Completions:
     """Let the shell complete a folder name."""
     return [CompletionItem("", type="dir")]
 
 
-def complete_name_or_file(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> Items:
+def complete_name_or_file(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> Completions:
     """Return the completions for BUCKET/KEY, or let the shell complete a file name if nothing in the cluster
     matches."""
-    return (not incomplete.startswith(("/", ".", "~")) and complete_name(ctx, parameter, incomplete)) or _FILE
+    return (
+        not incomplete.startswith(("/", ".", "~")) and complete_name(ctx, parameter, incomplete)
+    ) or _FILE_COMPLETION
 
 
-def _items(found: list[str]) -> Items:
+def _completion_items(found: list[str]) -> Completions:
     return [CompletionItem(name) for name in found if name.isprintable()]
 
 
-def _find(ctx: click.Context, incomplete: str, *, only_buckets: bool = False) -> list[str]:
+def _find_names_with_timeout(ctx: click.Context, incomplete: str, *, only_buckets: bool = False) -> list[str]:
     found: list[str] = []
 
     def search() -> None:
         # Ignore all errors: without a cluster, a key or the permission to list, there is nothing to complete. The click
         # context is entered because it holds --profile.
         with contextlib.suppress(Exception), ctx.scope(cleanup=False):
-            found.extend(_search(ctx.params.get("directory"), ctx.params.get("endpoint"), incomplete, only_buckets))
+            found.extend(
+                _list_matching_names(ctx.params.get("directory"), ctx.params.get("endpoint"), incomplete, only_buckets)
+            )
 
-    _within(PATIENCE_S, search)
+    _run_with_timeout(TIMEOUT_S, search)
     return found
 
 
-def _within(seconds: float, act: Callable[[], None]) -> None:
+def _run_with_timeout(seconds: float, act: Callable[[], None]) -> None:
     """Run a function in a daemon thread, and wait at most `seconds` for it. If it takes longer, the thread is abandoned
     until the process exits."""
     thread = threading.Thread(target=act, daemon=True)
@@ -67,17 +71,17 @@ def _within(seconds: float, act: Callable[[], None]) -> None:
     thread.join(seconds)
 
 
-def _search(directory: str | None, endpoint: str | None, incomplete: str, only_buckets: bool) -> list[str]:
+def _list_matching_names(directory: str | None, endpoint: str | None, incomplete: str, only_buckets: bool) -> list[str]:
     from api.client import listings, names
-    from api.client.endpoint import find
+    from api.client.endpoint import find_access
     from api.client.http import Client
 
     name = names.without_scheme(incomplete)
     scheme = incomplete.removesuffix(name)
-    with Client(find(directory, endpoint), timeout_s=PATIENCE_S, attempts=1) as client:
+    with Client(find_access(directory, endpoint), timeout_s=TIMEOUT_S, attempts=1) as client:
         bucket, slash, _ = name.partition("/")
         if not slash or only_buckets:
             end = "" if only_buckets else "/"
-            return [scheme + each.name + end for each in listings.buckets(client) if each.name.startswith(name)]
-        page = next(listings.objects(client, names.parse(incomplete), "/"))
+            return [scheme + each.name + end for each in listings.list_buckets(client) if each.name.startswith(name)]
+        page = next(listings.list_object_pages(client, names.parse_name(incomplete), "/"))
         return [f"{scheme}{bucket}/{key}" for key in (*page.prefixes, *(entry.key for entry in page.objects))]

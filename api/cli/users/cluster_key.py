@@ -17,23 +17,23 @@ from pathlib import Path
 import click
 import msgspec
 
-from api.cli.grammar import Verbs
-from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import print_json, say
-from api.client.progress import shown
+from api.cli.grammar import CommandGroup
+from api.cli.options import dir_option, json_option, load_cluster_config
+from api.cli.output import print_json, print_message
+from api.client.progress import escape_for_terminal
 from api.core.data.space import disks_in_use
 from api.core.events.registry import reseal_targets
 from api.core.kms.registry import reseal_named_keys
 from api.host.backup.opening import open_destination
-from api.host.session import operate
-from api.host.sharing import Sharing
+from api.host.session import run_with_cluster
+from api.host.sharing import ChangePublisher
 from api.protocols.iam.sts.credentials import USER_SESSION_S_MAX
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.host_files import CLUSTER_KEY
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.hosts import is_this_host, local_nodes_only
-from cluster.local.key_files import wait_until_loaded
+from cluster.local.key_files import wait_until_keys_loaded
 from cluster.local.sections import locked_for_change
 from cluster.ports import parse_listen
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
@@ -44,14 +44,14 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
-FORMER_MAX = 8
+PREVIOUS_MAX = 8
 """The maximum number of previous keys in the cluster key file."""
 
-_BATCH = 1000
+_SECRETS_PER_BATCH = 1000
 """The number of secrets that one metadata command re-encrypts. This is the maximum that the state machine accepts."""
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def cluster_key() -> None:
     """Replace the cluster key, which encrypts users' secret keys, temporary credentials and named keys."""
 
@@ -62,19 +62,19 @@ def cluster_key() -> None:
 def show(directory: str | None, as_json: bool) -> None:
     """List the ids (hashes) of this host's cluster keys. The command first waits until all API processes of this host
     have loaded the keys."""
-    config = config_of(directory)
-    wait_until_loaded(config)
-    keys = read_cluster_keys(_file(config))
+    config = load_cluster_config(directory)
+    wait_until_keys_loaded(config)
+    keys = read_cluster_keys(_key_file(config))
     if as_json:
-        formers = [{"id": key_id(one.key).hex(), "since_s": one.since} for one in keys.former]
+        previous_keys = [{"id": key_id(one.key).hex(), "since_s": one.since} for one in keys.previous]
         following = keys.next and key_id(keys.next).hex()
-        print_json({"current": key_id(keys.current).hex(), "next": following, "former": formers})
+        print_json({"current": key_id(keys.current).hex(), "next": following, "former": previous_keys})
         return
     click.echo(f"{key_id(keys.current).hex()}  current")
     if keys.next is not None:
         click.echo(f"{key_id(keys.next).hex()}  next")
-    for former in keys.former:
-        click.echo(f"{key_id(former.key).hex()}  previous, since {_minute(former.since)}")
+    for previous in keys.previous:
+        click.echo(f"{key_id(previous.key).hex()}  previous, since {_format_utc_minute(previous.since)}")
 
 
 @cluster_key.command()
@@ -85,52 +85,64 @@ def add(directory: str | None) -> None:
 
     Copy the key file to the other hosts, then run `trilith cluster-key rotate` on each host.
     """
-    config = config_of(directory)
-    file = _file(config)
+    config = load_cluster_config(directory)
+    file = _key_file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
-        sharing = Sharing(config, needs_all=True)
-        _add(config, read_cluster_keys(file), sharing)
+        sharing = ChangePublisher(config, needs_all=True)
+        _add_next_key(config, read_cluster_keys(file), sharing)
     step = (
         "run `trilith cluster-key rotate`"
         if sharing.is_shared
         else "copy it to each host with an API process or a steward"
     )
-    click.echo(f"{_shown(config)} has the next key; {step}")
+    click.echo(f"{_key_file_for_display(config)} has the next key; {step}")
 
 
 @cluster_key.command()
 @dir_option("the cluster")
 def rotate(directory: str | None) -> None:
     """Replace the cluster key on all hosts, and re-encrypt all secret keys and KMS keys with the new one."""
-    config = config_of(directory)
-    file = _file(config)
+    config = load_cluster_config(directory)
+    file = _key_file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
-        _with_metadata(config, lambda meta: _require_level(meta, config))
-        sharing = Sharing(config, needs_all=True)
+        _with_metadata(config, lambda meta: _require_feature_level(meta, config))
+        sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
         # An earlier rotation may have been interrupted after it switched to the new key.
-        if keys.next is None and keys.former:
-            sharing.spread(CLUSTER_KEY)
-            if count := _with_metadata(config, lambda meta: encrypt_again(meta, keys, config)):
-                click.echo(f"{_shown(config)} already had a new key; {count} more secret keys were encrypted with it")
+        if keys.next is None and keys.previous:
+            sharing.publish_local_files(CLUSTER_KEY)
+            if count := _with_metadata(config, lambda meta: reencrypt_secrets(meta, keys, config)):
+                click.echo(
+                    f"{_key_file_for_display(config)} already had a new key; {count} more secret keys were encrypted "
+                    "with it"
+                )
                 return
         if keys.next is None:
-            if not sharing.is_shared and (others := _with_metadata(config, lambda meta: _elsewhere(meta, config))):
+            if not sharing.is_shared and (
+                others := _with_metadata(config, lambda meta: _find_other_hosts(meta, config))
+            ):
                 message = (
                     f"other hosts ({', '.join(others)}) must have the new key first: see `trilith cluster-key add`"
                 )
                 raise Refused("OtherHosts", message)
-            keys = _add(config, keys, sharing)
+            keys = _add_next_key(config, keys, sharing)
         else:
-            sharing.spread(CLUSTER_KEY)  # the key file may have just been copied to this host, and not be loaded yet
-        keys = keys.switched(datetime.now(UTC))
+            # The key file may have just been copied to this host, and not be loaded yet.
+            sharing.publish_local_files(CLUSTER_KEY)
+        keys = keys.with_next_key_activated(datetime.now(UTC))
         write_cluster_keys(file, keys)
-        sharing.spread(CLUSTER_KEY)
-        count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
-    click.echo(f"{_shown(config)} has a new key; {count} secret keys were encrypted with it. Keep a copy of the file")
-    click.echo(f"run `trilith cluster-key remove` after {_minute(_needed_until(keys))}, to remove the old key")
+        sharing.publish_local_files(CLUSTER_KEY)
+        count = _with_metadata(config, lambda meta: reencrypt_secrets(meta, keys, config))
+    click.echo(
+        f"{_key_file_for_display(config)} has a new key; {count} secret keys were encrypted with it. "
+        "Keep a copy of the file"
+    )
+    click.echo(
+        f"run `trilith cluster-key remove` after {_format_utc_minute(_previous_keys_needed_until(keys))}, "
+        "to remove the old key"
+    )
     if sharing.is_shared:
-        sharing.report()
+        sharing.report_late_hosts()
 
 
 @cluster_key.command("remove")
@@ -143,24 +155,27 @@ def rotate(directory: str | None) -> None:
 def remove(directory: str | None, end_sessions: bool) -> None:
     """Remove the previous cluster keys from all hosts, at least 36 hours after a rotation. Sessions that last longer
     than that become invalid."""
-    config = config_of(directory)
-    file = _file(config)
+    config = load_cluster_config(directory)
+    file = _key_file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
-        sharing = Sharing(config, needs_all=True)
+        sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
-        if not keys.former:
+        if not keys.previous:
             if sharing.is_shared:  # not an error, because scripts written for earlier releases run this on every host
-                click.echo(f"{_shown(config)} has no previous key")
+                click.echo(f"{_key_file_for_display(config)} has no previous key")
                 return
-            raise Refused("NoFormerKey", f"{_shown(config)} has no previous key")
-        if not end_sessions and datetime.now(UTC) < _needed_until(keys):
-            message = f"temporary credentials may need the previous key until {_minute(_needed_until(keys))}"
+            raise Refused("NoFormerKey", f"{_key_file_for_display(config)} has no previous key")
+        if not end_sessions and datetime.now(UTC) < _previous_keys_needed_until(keys):
+            message = (
+                "temporary credentials may need the previous key until "
+                f"{_format_utc_minute(_previous_keys_needed_until(keys))}"
+            )
             raise Refused("KeyInUse", f"{message}; --end-sessions invalidates them now")
-        sharing.spread(CLUSTER_KEY)
-        if sharing.late:
-            message = f"{', '.join(sharing.late)} may still encrypt with a previous key; start or remove it first"
+        sharing.publish_local_files(CLUSTER_KEY)
+        if sharing.late_hosts:
+            message = f"{', '.join(sharing.late_hosts)} may still encrypt with a previous key; start or remove it first"
             raise Refused("KeyInUse", message)
-        count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
+        count = _with_metadata(config, lambda meta: reencrypt_secrets(meta, keys, config))
         if count:
             message = (
                 f"{count} secret keys were still encrypted with a previous key, "
@@ -168,12 +183,12 @@ def remove(directory: str | None, end_sessions: bool) -> None:
             )
             advice = "run `trilith cluster-key rotate` on each host where it did not run, then run this command again"
             raise Refused("KeyInUse", f"{message}; {advice}")
-        _pass_keys_to_backups(config)
-        write_cluster_keys(file, replace(keys, former=()))
-        sharing.spread(CLUSTER_KEY)
+        _store_previous_keys_in_backups(config)
+        write_cluster_keys(file, replace(keys, previous=()))
+        sharing.publish_local_files(CLUSTER_KEY)
     click.echo(
-        f"{_shown(config)} has no previous key any more; secrets and temporary credentials that were encrypted with a "
-        "previous key are refused"
+        f"{_key_file_for_display(config)} has no previous key any more; secrets and temporary credentials that were "
+        "encrypted with a previous key are refused"
     )
     click.echo(
         "backup files from before the rotation need the previous key: keep the old copy of the key file as long as "
@@ -181,10 +196,12 @@ def remove(directory: str | None, end_sessions: bool) -> None:
     )
 
 
-def _pass_keys_to_backups(config: Config) -> None:
+def _store_previous_keys_in_backups(config: Config) -> None:
     """Store the previous cluster keys in each full backup now, because the backup's next run may come after those keys
     are removed."""
-    found = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read_or(ListBackups(), BackupsFound()))
+    found = _with_metadata(
+        config, lambda meta: MetaCalls(meta, config.timings).read_or_default(ListBackups(), BackupsFound())
+    )
     is_paused = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())).space.paused
     # A paused cluster may be a test restore, which must not write to the real cluster's backups.
     for record in () if is_paused else found.records:
@@ -192,14 +209,18 @@ def _pass_keys_to_backups(config: Config) -> None:
             try:
                 with open_destination(record.destination, Path(config.home), config) as destination:
                     if not any(destination.store.files("packs")):
-                        destination.choose(None)  # raises an error if the backup's folder is on another host
-                    destination.write_former_keys()
+                        destination.choose_run(None)  # raises an error if the backup's folder is on another host
+                    destination.write_previous_keys()
             except (TrilithError, OSError) as error:
                 again = f"trilith backup add {shlex.quote(record.destination)} --full --cluster-key-file OLD_COPY"
-                say(shown(f"warning: {error}; that backup needs the old copy of the key file until you run `{again}`"))
+                print_message(
+                    escape_for_terminal(
+                        f"warning: {error}; that backup needs the old copy of the key file until you run `{again}`"
+                    )
+                )
 
 
-async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> int:
+async def reencrypt_secrets(meta: Metadata, keys: ClusterKeys, config: Config) -> int:
     """Re-encrypt the users' secret keys, the targets' secrets and the KMS keys with the current cluster key. Return how
     many needed it.
 
@@ -208,7 +229,7 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
     sealer, after, more, count = Sealer(*keys.all), "", True, 0
     calls = MetaCalls(meta, config.timings)
     while more:
-        page = await calls.read(ListUsers(after, _BATCH))
+        page = await calls.read(ListUsers(after, _SECRETS_PER_BATCH))
         more, after = page.more, page.users[-1][0].name if page.users else ""
         changed: dict[str, tuple[bytes, bytes]] = {}
         for access_key in (name for _, names in page.users for name in names):
@@ -221,21 +242,21 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
                 if error.code != "NoSuchAccessKey":  # the key was removed after it was listed
                     raise
             except Corrupt as error:
-                say(error.message)
-        for batch in batched(changed.items(), _BATCH, strict=False):
+                print_message(error.message)
+        for batch in batched(changed.items(), _SECRETS_PER_BATCH, strict=False):
             await calls.commit(ReplaceSealedSecrets(dict(batch)))
         count += len(changed)
-    return count + await reseal_targets(calls, sealer, say) + await reseal_named_keys(calls, sealer)
+    return count + await reseal_targets(calls, sealer, print_message) + await reseal_named_keys(calls, sealer)
 
 
-async def _require_level(meta: AccessMetadata, config: Config) -> None:
+async def _require_feature_level(meta: AccessMetadata, config: Config) -> None:
     await MetaCalls(meta, config.timings).read(ListUsers(limit=1))
     if not meta.access_revision:  # the access revision exists only from feature level 2 on
         message = "replacing the cluster key needs feature level 2 or higher; run `trilith level --raise`"
         raise Refused("LevelTooLow", message)
 
 
-async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
+async def _find_other_hosts(meta: Metadata, config: Config) -> list[str]:
     """Return the configured API processes and stewards of other hosts.
 
     If there are none, return the other hosts that have disks, because a host that joined has an API process that only
@@ -245,43 +266,43 @@ async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
     if others := [node.name for nodes in (config.api, config.steward) for node in nodes if node.name not in here]:
         return others
     space = (await MetaCalls(meta, config.timings).read(GetSpace())).space
-    places = {disk.address.removeprefix("tcp:") for disk in disks_in_use(space) if disk.address.startswith("tcp:")}
-    return sorted(host for host in {parse_listen(each)[0] for each in places} if not is_this_host(host))
+    addresses = {disk.address.removeprefix("tcp:") for disk in disks_in_use(space) if disk.address.startswith("tcp:")}
+    return sorted(host for host in {parse_listen(each)[0] for each in addresses} if not is_this_host(host))
 
 
-def _add(config: Config, keys: ClusterKeys, sharing: Sharing) -> ClusterKeys:
+def _add_next_key(config: Config, keys: ClusterKeys, sharing: ChangePublisher) -> ClusterKeys:
     """Add the next key to the cluster key file, and wait until the API processes have loaded it."""
     if keys.next is not None:
-        raise Refused("KeyExists", f"{_file(config)} has the next key already")
-    if len(keys.former) >= FORMER_MAX:
+        raise Refused("KeyExists", f"{_key_file(config)} has the next key already")
+    if len(keys.previous) >= PREVIOUS_MAX:
         raise Refused(
             "TooManyKeys",
-            f"{_file(config)} already has {FORMER_MAX} previous keys, the maximum; "
+            f"{_key_file(config)} already has {PREVIOUS_MAX} previous keys, the maximum; "
             "run `trilith cluster-key remove` first",
         )
     keys = replace(keys, next=secrets.token_bytes(CLUSTER_KEY_BYTES))
-    write_cluster_keys(_file(config), keys)
-    sharing.spread(CLUSTER_KEY)
+    write_cluster_keys(_key_file(config), keys)
+    sharing.publish_local_files(CLUSTER_KEY)
     return keys
 
 
 def _with_metadata[T](config: Config, act: Callable[[MetaClient], Awaitable[T]]) -> T:
     """Run `act` with connections to the metadata. Raises the errors of `act`, and Refused (BadKeys)."""
-    return operate(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
+    return run_with_cluster(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
 
 
-def _shown(config: Config) -> Path:
-    return config.shown(config.identity.cluster_key)
+def _key_file_for_display(config: Config) -> Path:
+    return config.display_path(config.identity.cluster_key)
 
 
-def _file(config: Config) -> Path:
+def _key_file(config: Config) -> Path:
     return config.path(config.identity.cluster_key)
 
 
-def _needed_until(keys: ClusterKeys) -> datetime:
+def _previous_keys_needed_until(keys: ClusterKeys) -> datetime:
     """Return the time at which all temporary credentials that were encrypted with a previous key have expired."""
-    return max(former.since for former in keys.former) + timedelta(seconds=USER_SESSION_S_MAX)
+    return max(previous.since for previous in keys.previous) + timedelta(seconds=USER_SESSION_S_MAX)
 
 
-def _minute(time: datetime) -> str:
+def _format_utc_minute(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M} UTC"

@@ -4,26 +4,26 @@ from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
-from api.cli.output import say
-from api.client.endpoint import find
+from api.cli.output import print_message
+from api.client.endpoint import find_access
 from api.client.http import Client
-from api.client.ports import find_operator
-from api.client.progress import shown
-from api.client.s3 import S3Client, call_iam, reason_of
+from api.client.ports import find_operator_access
+from api.client.progress import escape_for_terminal
+from api.client.s3 import S3Client, call_iam, server_reason_of
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 
 
-class Iam:
+class IamClient:
     """A client for the IAM API of the cluster that `--dir` and `--endpoint` select. It acts in the account of the
     caller's access key."""
 
     def __init__(self, directory: str | None, endpoint: str | None) -> None:
-        access = find(directory, endpoint)
+        access = find_access(directory, endpoint)
         self._folder = access.directory
         self._client = S3Client(access, service="iam")
 
-    def __enter__(self) -> "Iam":
+    def __enter__(self) -> "IamClient":
         self._client.__enter__()
         return self
 
@@ -35,9 +35,9 @@ class Iam:
         try:
             return call_iam(self._client, action, **parameters).find(f"{action}Result") or xml.Node("")
         except Refused as error:
-            raise Refused(error.code, reason_of(error), detail=error.detail) from error
+            raise Refused(error.code, server_reason_of(error), detail=error.detail) from error
 
-    def listed(self, action: str, field: str, **parameters: str) -> Iterator[xml.Node]:
+    def list_members(self, action: str, field: str, **parameters: str) -> Iterator[xml.Node]:
         """Call a paginated IAM action, and yield the members of the list `field` from all pages."""
         while True:
             page = self.call(action, **parameters)
@@ -46,11 +46,11 @@ class Iam:
                 return
             parameters["Marker"] = page.value("Marker") or ""
 
-    def values(self, action: str, field: str, name: str, **parameters: str) -> list[str]:
+    def list_values(self, action: str, field: str, name: str, **parameters: str) -> list[str]:
         """Call a paginated IAM action, and return the child `name` of each member of the list `field`."""
-        return [each.value(name) or "" for each in self.listed(action, field, **parameters)]
+        return [each.value(name) or "" for each in self.list_members(action, field, **parameters)]
 
-    def admit(self, user: str) -> None:
+    def ensure_user_in_account(self, user: str) -> None:
         """Make sure that a user is in the caller's account, so that policies and groups can be assigned to the user.
 
         With the root key on a host, a user who has a separate account is moved into root's account. Raises Refused if
@@ -61,13 +61,13 @@ class Iam:
         except Refused as error:
             if error.code != "NoSuchEntity":
                 raise
-            if self._folder is None or self._client.access_key != find(str(self._folder), None).access_key:
+            if self._folder is None or self._client.access_key != find_access(str(self._folder), None).access_key:
                 advice = (
                     "if the user has a separate account, run this command with the root key on a host of the cluster"
                 )
                 raise Refused(error.code, f"this account has no user {user!r}; {advice}", detail=error.detail) from None
-            with Client(find_operator(str(self._folder), None)) as operator:
+            with Client(find_operator_access(str(self._folder), None)) as operator:
                 response = operator.send_json("PUT", f"/users/{quote(user, safe='')}", {"own_account": False})
                 response.body()
                 if warning := response.headers.get("x-warning"):
-                    say(f"warning: {shown(warning)}")
+                    print_message(f"warning: {escape_for_terminal(warning)}")

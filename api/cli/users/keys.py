@@ -17,49 +17,49 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.grammar import Renamed, Verbs
+from api.cli.grammar import CommandGroup, RenamedOption
 from api.cli.options import (
     TEXT,
-    Duration,
-    NamedCluster,
-    config_of,
+    DurationType,
+    SelectedCluster,
     dir_option,
+    load_cluster_config,
     uses_operator_port,
     warn,
 )
 from api.cli.output import print_json
 from api.client.http import Client, decode
-from api.client.progress import shown
-from api.client.value_warnings import rights_warning
+from api.client.progress import escape_for_terminal
+from api.client.value_warnings import permissions_warning
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
 from cluster.identity import random_credentials
 from cluster.local.key_files import replace_root_secret
-from cluster.typed_files import name_of, read_secret, read_text
+from cluster.typed_files import input_file_name, read_secret, read_text
 
-RIGHTS = ("read", "write", "delete", "list", "past", "snapshot", "import", "all")
-_HOW_TO_PAIR = "give one --permissions for all buckets, or one after each --bucket"
+PERMISSIONS = ("read", "write", "delete", "list", "past", "snapshot", "import", "all")
+_PAIRING_HINT = "give one --permissions for all buckets, or one after each --bucket"
 _SECRET_CHARS_MAX = 128
 _ROOT_SECRET = re.compile(r"[!-~]{8,128}")
 
 
-class _Rights(click.ParamType[list[str]]):
+class _PermissionsType(click.ParamType[list[str]]):
     """A click type for a comma-separated list of permissions."""
 
     name = "permissions"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> list[str]:
         """Split the value at commas, and check that each part is a known permission."""
-        rights = [right.strip().lower() for right in value.split(",")]
-        for right in rights:
-            if right not in RIGHTS:
-                self.fail(f"{right!r} is not one of {', '.join(RIGHTS)}", param, ctx)
-        return rights
+        permissions = [permission.strip().lower() for permission in value.split(",")]
+        for permission in permissions:
+            if permission not in PERMISSIONS:
+                self.fail(f"{permission!r} is not one of {', '.join(PERMISSIONS)}", param, ctx)
+        return permissions
 
 
-class PairsRights(click.Command):
-    """A command class for commands that use `takes_rights`. It checks the order of --bucket and --permissions, which
-    the command's function cannot see."""
+class BucketPermissionsCommand(click.Command):
+    """A command class for commands that use `permission_options`. It checks the order of --bucket and --permissions,
+    which the command's function cannot see."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Parse the arguments. Refuse several --bucket and several --permissions unless they alternate, because pairing
@@ -68,22 +68,22 @@ class PairsRights(click.Command):
         names = [each.name for each in given if each.name in ("buckets", "rights")]
         is_mixed = any(first == second for first, second in pairwise(names))
         if is_mixed and names.count("buckets") == names.count("rights") and not ctx.resilient_parsing:
-            raise click.UsageError(f"the order of --bucket and --permissions is ambiguous: {_HOW_TO_PAIR}", ctx)
+            raise click.UsageError(f"the order of --bucket and --permissions is ambiguous: {_PAIRING_HINT}", ctx)
         return super().parse_args(ctx, args)
 
 
-def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Add the options --bucket and --permissions to a command. The command passes them to `rights_body`."""
+def permission_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Add the options --bucket and --permissions to a command. The command passes them to `permissions_body`."""
     for option in (
         click.option(
             "--permissions",
             "rights",
-            cls=Renamed,
+            cls=RenamedOption,
             old_name="--rights",
-            type=_Rights(),
+            type=_PermissionsType(),
             multiple=True,
             metavar="PERMISSIONS",
-            help=f"Any of {','.join(RIGHTS)}. Give it once for all buckets, or once for each --bucket.",
+            help=f"Any of {','.join(PERMISSIONS)}. Give it once for all buckets, or once for each --bucket.",
         ),
         click.option(
             "--bucket",
@@ -98,13 +98,16 @@ def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return function
 
 
-def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def new_key_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options for a new access key, including its permissions, to a command. The command passes them to
     `key_body`."""
     for option in (
         click.option("--description", type=TEXT, help="What the key is for."),
         click.option(
-            "--expires", type=Duration(), metavar="TIME", help="The key expires after this time, such as 12h or 30d."
+            "--expires",
+            type=DurationType(),
+            metavar="TIME",
+            help="The key expires after this time, such as 12h or 30d.",
         ),
         click.option(
             "--secret-key-file", help="File with the secret key, or - for standard input (default: generated)."
@@ -112,10 +115,10 @@ def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         click.option("--access-key", type=TEXT, help="The access key (default: generated)."),
     ):
         function = option(function)
-    return takes_rights(function)
+    return permission_options(function)
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def key() -> None:
     """List, add, change and remove access keys.
 
@@ -131,10 +134,10 @@ def key() -> None:
 @key.command("list")
 @click.argument("name", metavar="[USER]", type=TEXT, required=False)
 @uses_operator_port
-def show(name: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def show(name: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """List the access keys of USER, or of all users."""
     with cluster.operator() as client:
-        users = [each for each in all_users(client) if name in (None, each.name)]
+        users = [each for each in list_all_users(client) if name in (None, each.name)]
     if name is not None and not users:
         raise Refused("NoSuchUser", f"there is no user {name!r}", detail={"status": "404"})
     keys = [(user.name, each) for user in users for each in user.keys]
@@ -142,21 +145,21 @@ def show(name: str | None, cluster: NamedCluster, as_json: bool) -> None:
         print_json({"keys": [{"user": user, **msgspec.structs.asdict(each)} for user, each in keys]})
         return
     for user, each in keys:
-        click.echo(shown("  ".join((user, *key_facts(each)))))
+        click.echo(escape_for_terminal("  ".join((user, *key_columns(each)))))
 
 
-@key.command(cls=PairsRights)
+@key.command(cls=BucketPermissionsCommand)
 @click.argument("name", type=TEXT)
-@takes_key
+@new_key_options
 @uses_operator_port
-def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
+def add(name: str, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Add an access key to user NAME. A generated secret is shown only once.
 
     With --bucket and --permissions, the key is limited to that subset of the user's permissions.
     """
     body = key_body(**options)
-    made = post(cluster.operator(), f"/users/{quote(name, safe='')}/keys", body)
-    print_created(made, body, options["secret_key_file"], as_json=as_json)
+    made = post_json(cluster.operator(), f"/users/{quote(name, safe='')}/keys", body)
+    print_new_credentials(made, body, options["secret_key_file"], as_json=as_json)
 
 
 @key.command("set")
@@ -168,29 +171,33 @@ def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None
 )
 @click.option(
     "--expires",
-    type=Duration(never=True),
+    type=DurationType(never=True),
     metavar="TIME",
     help="The key expires after this time, such as 12h or 30d, or never.",
 )
 @uses_operator_port
-def change(access_key: str, active: bool | None, expires: int | None, cluster: NamedCluster, as_json: bool) -> None:
+def change(access_key: str, active: bool | None, expires: int | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Deactivate the key ACCESS_KEY, activate it again, or change when it expires."""
     body: dict[str, Any] = {} if active is None else {"active": active}
     if expires is not None:
-        body["expires"] = _time_in(expires) if expires else None
+        body["expires"] = _iso_time_from_now(expires) if expires else None
     if not body:
         raise click.UsageError("nothing to change; give --inactive, --active or --expires")
-    cluster.operator().send_json("PUT", _path(access_key), body).body()
-    print_json({"access_key": access_key, **body}) if as_json else click.echo(f"changed {shown(access_key)}")
+    cluster.operator().send_json("PUT", _key_path(access_key), body).body()
+    print_json({"access_key": access_key, **body}) if as_json else click.echo(
+        f"changed {escape_for_terminal(access_key)}"
+    )
 
 
 @key.command("remove")
 @click.argument("access_key", type=TEXT)
 @uses_operator_port
-def rm(access_key: str, cluster: NamedCluster, as_json: bool) -> None:
+def rm(access_key: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove the key ACCESS_KEY."""
-    cluster.operator().call("DELETE", _path(access_key)).body()
-    print_json({"access_key": access_key, "removed": True}) if as_json else click.echo(f"removed {shown(access_key)}")
+    cluster.operator().call("DELETE", _key_path(access_key)).body()
+    print_json({"access_key": access_key, "removed": True}) if as_json else click.echo(
+        f"removed {escape_for_terminal(access_key)}"
+    )
 
 
 @key.command("rotate-root")
@@ -205,40 +212,40 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     The old secret key keeps working for two hours.
     """
     secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
-    config = config_of(directory)  # drops root privileges, so it comes after reading the secret file
+    config = load_cluster_config(directory)  # drops root privileges, so it comes after reading the secret file
     if not _ROOT_SECRET.fullmatch(secret):
         raise Refused(
             "BadSecret", "the secret key is not valid: it must be 8 to 128 printable ASCII characters without spaces"
         )
-    from api.host.sharing import Sharing  # takes 0.1 s to import, and the other key commands do not need it
+    from api.host.sharing import ChangePublisher  # takes 0.1 s to import, and the other key commands do not need it
     from cluster.host_files import ROOT_KEY
 
-    sharing = Sharing(config)
-    until_s = replace_root_secret(config, secret, lambda: sharing.spread(ROOT_KEY), revoke=revoke)
+    sharing = ChangePublisher(config)
+    until_s = replace_root_secret(config, secret, lambda: sharing.publish_local_files(ROOT_KEY), revoke=revoke)
     until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
-    click.echo(f"the root key has a new secret key, in {config.shown(config.identity.credentials)}")
+    click.echo(f"the root key has a new secret key, in {config.display_path(config.identity.credentials)}")
     click.echo("the old one is refused" if revoke else f"the old one works until {until}")
-    sharing.report()
+    sharing.report_late_hosts()
 
 
-def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict[str, Any]:
+def permissions_body(buckets: tuple[str, ...], permissions: tuple[list[str], ...]) -> dict[str, Any]:
     """Return the request fields for --bucket and --permissions, or an empty dict if neither is given.
 
     Raises click.UsageError if the options cannot be paired.
     """
-    if buckets and not rights:
-        raise click.UsageError(f"--bucket needs --permissions: any of {','.join(RIGHTS)}")
-    if rights and not buckets:
+    if buckets and not permissions:
+        raise click.UsageError(f"--bucket needs --permissions: any of {','.join(PERMISSIONS)}")
+    if permissions and not buckets:
         raise click.UsageError("--permissions needs --bucket BUCKET[/PREFIX], to say where they apply")
-    for place in buckets:
-        warn(rights_warning(place))
-    if len(buckets) == 1 or len(rights) == 1:
-        return {"buckets": buckets, "rights": [right for each in rights for right in each]}
-    if len(buckets) != len(rights):
+    for bucket_or_prefix in buckets:
+        warn(permissions_warning(bucket_or_prefix))
+    if len(buckets) == 1 or len(permissions) == 1:
+        return {"buckets": buckets, "rights": [permission for each in permissions for permission in each]}
+    if len(buckets) != len(permissions):
         raise click.UsageError(
-            f"{len(rights)} --permissions cannot be paired with {len(buckets)} --bucket: {_HOW_TO_PAIR}"
+            f"{len(permissions)} --permissions cannot be paired with {len(buckets)} --bucket: {_PAIRING_HINT}"
         )
-    grants = [{"buckets": [bucket], "rights": each} for bucket, each in zip(buckets, rights, strict=True)]
+    grants = [{"buckets": [bucket], "rights": each} for bucket, each in zip(buckets, permissions, strict=True)]
     return {"grants": grants} if grants else {}
 
 
@@ -248,45 +255,47 @@ def key_body(
     expires: int | None,
     description: str | None,
     buckets: tuple[str, ...],
-    rights: tuple[list[str], ...],
+    permissions: tuple[list[str], ...],
 ) -> dict[str, Any]:
     """Return the request fields for a new access key, and generate the credentials that were not given.
 
     Raises Refused (BadSecret) for an invalid secret key, and click.UsageError for conflicting options.
     """
-    granted = rights_body(buckets, rights)
+    granted = permissions_body(buckets, permissions)
     made = random_credentials()
     body: dict[str, Any] = {
         "access_key": made.access_key if access_key is None else access_key,
         "secret_key": made.secret_key if secret_key_file is None else _read_secret(secret_key_file),
     }
     if expires is not None:
-        body["expires"] = _time_in(expires)
+        body["expires"] = _iso_time_from_now(expires)
     if description is not None:
         body["description"] = description
     return body | granted
 
 
-def post(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+def post_json(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
     """POST a JSON object, and return the decoded response."""
     return decode(client.send_json("POST", path, body), dict[str, Any])
 
 
-def print_created(made: dict[str, Any], body: dict[str, Any], secret_key_file: str | None, *, as_json: bool) -> None:
+def print_new_credentials(
+    made: dict[str, Any], body: dict[str, Any], secret_key_file: str | None, *, as_json: bool
+) -> None:
     """Print the new user or key. The secret is printed only if it was generated."""
     if secret_key_file is None:
         made = made | {"secret_key": body["secret_key"]}
     if "warning" in made:
-        click.echo(f"warning: {shown(made['warning'])}", err=True)
+        click.echo(f"warning: {escape_for_terminal(made['warning'])}", err=True)
     if as_json:
         print_json(made)
         return
     for name, value in made.items():
         if value and name != "warning":
-            click.echo(f"{name.replace('_', ' '):<13} {shown(value)}")
+            click.echo(f"{name.replace('_', ' '):<13} {escape_for_terminal(value)}")
 
 
-def key_facts(access_key: KeyDetails) -> Iterator[str]:
+def key_columns(access_key: KeyDetails) -> Iterator[str]:
     """Yield the columns that describe an access key in a listing."""
     yield access_key.access_key
     if not access_key.active:
@@ -301,7 +310,7 @@ def key_facts(access_key: KeyDetails) -> Iterator[str]:
         yield f"({access_key.description})"
 
 
-def all_users(client: Client) -> Iterator[DetailedUserEntry]:
+def list_all_users(client: Client) -> Iterator[DetailedUserEntry]:
     """Yield all users with their permissions and keys, sorted by name."""
     after: str | None = ""
     while after is not None:
@@ -311,11 +320,11 @@ def all_users(client: Client) -> Iterator[DetailedUserEntry]:
         after = page.next
 
 
-def _path(access_key: str) -> str:
+def _key_path(access_key: str) -> str:
     return f"/keys/{quote(access_key, safe='')}"
 
 
-def _time_in(seconds: int) -> str:
+def _iso_time_from_now(seconds: int) -> str:
     return datetime.fromtimestamp(time.time() + seconds, UTC).isoformat(timespec="seconds")
 
 
@@ -325,6 +334,6 @@ def _read_secret(source: str) -> str:
     text = read_secret(source) if source == "-" and sys.stdin.isatty() else read_text(source)
     secret = text.strip().partition("\n")[0].strip()  # password managers print other fields after the first line
     if not secret or len(secret) > _SECRET_CHARS_MAX:
-        name = name_of(source)
+        name = input_file_name(source)
         raise Refused("BadSecret", f"the first line of {name} is not a secret key: 8 to {_SECRET_CHARS_MAX} characters")
     return secret

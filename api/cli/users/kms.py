@@ -8,17 +8,17 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import CommandGroup
 from api.cli.options import (
     TEXT,
-    NamedCluster,
+    SelectedCluster,
     uses_operator_port,
     with_options,
     yes_option,
 )
-from api.cli.output import confirm, meter, print_json, say
+from api.cli.output import confirm, print_json, print_message, progress_meter
 from api.client.http import Client, decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.core.kms.schema import NamedKeyEntry, NamedKeyList
 from cluster.errors import Refused
 from cluster.text import plural
@@ -26,22 +26,23 @@ from cluster.typed_files import read_required, read_secret, read_text
 
 _POLL_S = 0.5
 
-_ASK_S = 10
+_USABILITY_CHECK_S = 10
 """How long `rotate` waits without progress before it checks whether the key is usable."""
 
-_STALLED_S = 60
+_STALL_HINT_S = 60
 """How long `rotate` waits without progress before it prints a troubleshooting hint."""
 
 _NOBODY = "none"
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def kms() -> None:
     """Add, rotate and remove the keys that encrypt objects."""
 
 
-def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Add the options that `kms add` and `kms set` share to a command. The command passes them to `_body`."""
+def _kms_key_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Add the options that `kms add` and `kms set` share to a command. The command passes them to
+    `_kms_request_body`."""
     users = "A user who may use the key without a policy; * for everybody, none for nobody. Repeatable."
     file = "File with the Vault token, or - for standard input (default: VAULT_TOKEN)."
     options = (
@@ -83,63 +84,63 @@ def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 @kms.command()
 @click.argument("name", type=TEXT)
-@_takes_settings
+@_kms_key_options
 @uses_operator_port
-def add(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
+def add(name: str, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Create the encryption key NAME, in the cluster or in Vault.
 
     Root may use the key, and so may the users of root's account whose policies allow kms:GenerateDataKey and
     kms:Decrypt on it. Use --for to allow additional users.
     """
-    body = {"name": name, **_body(**options)}
-    _print_one(decode(cluster.operator().send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)
+    body = {"name": name, **_kms_request_body(**options)}
+    _print_key(decode(cluster.operator().send_json("POST", "/kms", body), NamedKeyEntry), as_json=as_json)
 
 
 @kms.command("set")
 @click.argument("name", type=TEXT)
-@_takes_settings
+@_kms_key_options
 @uses_operator_port
-def change(name: str, cluster: NamedCluster, as_json: bool, **options: Any) -> None:
+def change(name: str, cluster: SelectedCluster, as_json: bool, **options: Any) -> None:
     """Change the users who may use the key NAME, or its Vault address or credentials."""
-    body = _body(**options)
+    body = _kms_request_body(**options)
     if not body:
         raise click.UsageError("nothing to change; give --for or one of the --vault options")
-    _change(name, body, cluster, as_json=as_json)
+    _update_key(name, body, cluster, as_json=as_json)
 
 
 @kms.command("list")
 @uses_operator_port
-def ls(cluster: NamedCluster, as_json: bool) -> None:
+def ls(cluster: SelectedCluster, as_json: bool) -> None:
     """List the keys, with the number of objects that each key encrypts."""
     found = decode(cluster.operator().call("GET", "/kms"), NamedKeyList)
     if as_json:
         print_json(found)
         return
     for entry in found.keys:
-        click.echo("\n".join(_lines(entry)))
+        click.echo("\n".join(_key_lines(entry)))
         if entry.warning:
-            click.echo(shown(f"  {entry.warning}"))
+            click.echo(escape_for_terminal(f"  {entry.warning}"))
     for name, count in found.unreadable.items():
-        click.echo(f"{shown(name)}  removed  {plural(count, 'unreadable object')}")
+        click.echo(f"{escape_for_terminal(name)}  removed  {plural(count, 'unreadable object')}")
 
 
 @kms.command()
 @click.argument("name", type=TEXT)
 @click.option("--no-wait", is_flag=True, help="Do not wait until all objects are rewrapped.")
 @uses_operator_port
-def rotate(name: str, no_wait: bool, cluster: NamedCluster, as_json: bool) -> None:
+def rotate(name: str, no_wait: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Add a new version to the key NAME, and rewrap the data keys of its objects with that version. Object data is not
     rewritten.
 
     The steward does the work, and continues if this command is interrupted.
     """
     with cluster.operator() as client:
-        entry = decode(client.send_json("POST", f"{_path(name)}/rotate", {}, idempotent=False), NamedKeyEntry)
+        entry = decode(client.send_json("POST", f"{_kms_key_path(name)}/rotate", {}, idempotent=False), NamedKeyEntry)
         warning = entry.warning
         if not no_wait and not entry.problem:
-            entry = _wait(client, entry)
+            entry = _wait_for_rewrap(client, entry)
             entry.warning = warning
-    _print_one(entry, as_json=as_json)
+    _print_key(entry, as_json=as_json)
     if not entry.outdated and not as_json:
         click.echo(f"done: all its objects use version {entry.version}")
 
@@ -147,17 +148,17 @@ def rotate(name: str, no_wait: bool, cluster: NamedCluster, as_json: bool) -> No
 @kms.command()
 @click.argument("name", type=TEXT)
 @uses_operator_port
-def disable(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def disable(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Disable the key NAME. Reads and writes of the objects that it encrypts are refused until it is enabled again."""
-    _change(name, {"enabled": False}, cluster, as_json=as_json)
+    _update_key(name, {"enabled": False}, cluster, as_json=as_json)
 
 
 @kms.command()
 @click.argument("name", type=TEXT)
 @uses_operator_port
-def enable(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def enable(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Allow the use of the key NAME again."""
-    _change(name, {"enabled": True}, cluster, as_json=as_json)
+    _update_key(name, {"enabled": True}, cluster, as_json=as_json)
 
 
 @kms.command("remove")
@@ -167,10 +168,10 @@ def enable(name: str, cluster: NamedCluster, as_json: bool) -> None:
 )
 @yes_option
 @uses_operator_port
-def rm(name: str, in_use: bool, yes: bool, cluster: NamedCluster, as_json: bool) -> None:
+def rm(name: str, in_use: bool, yes: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove the key NAME. A key that locked versions use is never removed."""
     try:
-        _remove(name, cluster, in_use=False)
+        _delete_key(name, cluster, in_use=False)
     except Refused as error:
         if error.code != "NamedKeyInUse":
             raise
@@ -178,21 +179,23 @@ def rm(name: str, in_use: bool, yes: bool, cluster: NamedCluster, as_json: bool)
             advice = "--in-use removes the key anyway, which makes those objects permanently unreadable"
             raise Refused(error.code, f"{error.message}; {advice}") from None
         if not yes:
-            say(f"{shown(error.message)}. Without the key, those objects are permanently unreadable.")
+            print_message(
+                f"{escape_for_terminal(error.message)}. Without the key, those objects are permanently unreadable."
+            )
             confirm("the key was not removed")
-        _remove(name, cluster, in_use=True)
-    print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
+        _delete_key(name, cluster, in_use=True)
+    print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {escape_for_terminal(name)}")
 
 
-def _remove(name: str, cluster: NamedCluster, *, in_use: bool) -> None:
-    cluster.operator().call("DELETE", _path(name), query={"in_use": "true"} if in_use else None).body()
+def _delete_key(name: str, cluster: SelectedCluster, *, in_use: bool) -> None:
+    cluster.operator().call("DELETE", _kms_key_path(name), query={"in_use": "true"} if in_use else None).body()
 
 
-def _change(name: str, body: dict[str, Any], cluster: NamedCluster, *, as_json: bool) -> None:
-    _print_one(decode(cluster.operator().send_json("PUT", _path(name), body), NamedKeyEntry), as_json=as_json)
+def _update_key(name: str, body: dict[str, Any], cluster: SelectedCluster, *, as_json: bool) -> None:
+    _print_key(decode(cluster.operator().send_json("PUT", _kms_key_path(name), body), NamedKeyEntry), as_json=as_json)
 
 
-def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
+def _kms_request_body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
     """Return the request fields for the options that were given."""
     vault = {name: value for name, value in options.items() if value is not None}
     for name, what in (("secret", "token"), ("ca", "certificate"), ("certificate", "certificate")):
@@ -206,28 +209,30 @@ def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
     return body | ({"users": [] if users == (_NOBODY,) else users} if users else {})
 
 
-def _wait(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
+def _wait_for_rewrap(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
     """Poll the key until all its objects are rewrapped, and return its final state.
 
     Raises Refused if the key is disabled (NamedKeyDisabled) or cannot be used (NamedKeyUnusable).
     """
-    with meter(in_bytes=False) as progress:
+    with progress_meter(in_bytes=False) as progress:
         progress.start("rewrapping", entry.outdated)
-        stalled_at: float | None = time.monotonic() + _STALLED_S
-        ask_at = time.monotonic() + _ASK_S
+        stalled_at: float | None = time.monotonic() + _STALL_HINT_S
+        ask_at = time.monotonic() + _USABILITY_CHECK_S
         while left := entry.outdated:
             if not entry.enabled:
                 raise Refused("NamedKeyDisabled", "the key was disabled; rewrapping continues once it is enabled")
             time.sleep(_POLL_S)
-            entry = decode(client.call("GET", _path(entry.name)), NamedKeyEntry)
+            entry = decode(client.call("GET", _kms_key_path(entry.name)), NamedKeyEntry)
             if entry.outdated < left:
                 progress.add(left - entry.outdated)
-                stalled_at, ask_at = time.monotonic() + _STALLED_S, time.monotonic() + _ASK_S
+                stalled_at, ask_at = time.monotonic() + _STALL_HINT_S, time.monotonic() + _USABILITY_CHECK_S
             elif time.monotonic() > ask_at:
                 _require_usable(client, entry.name)
-                ask_at = time.monotonic() + _ASK_S
+                ask_at = time.monotonic() + _USABILITY_CHECK_S
             elif stalled_at is not None and time.monotonic() > stalled_at:
-                say(f"nothing was rewrapped for {_STALLED_S} s; see `trilith status` and the steward's log")
+                print_message(
+                    f"nothing was rewrapped for {_STALL_HINT_S} s; see `trilith status` and the steward's log"
+                )
                 stalled_at = None
     return entry
 
@@ -239,26 +244,26 @@ def _require_usable(client: Client, name: str) -> None:
             raise Refused("NamedKeyUnusable", f"rewrapping continues once the key can be used: {entry.problem}")
 
 
-def _print_one(entry: NamedKeyEntry, *, as_json: bool) -> None:
+def _print_key(entry: NamedKeyEntry, *, as_json: bool) -> None:
     if entry.warning:
-        say(f"warning: {shown(entry.warning)}")
-    print_json(entry) if as_json else click.echo("\n".join(_lines(entry)))
+        print_message(f"warning: {escape_for_terminal(entry.warning)}")
+    print_json(entry) if as_json else click.echo("\n".join(_key_lines(entry)))
 
 
-def _lines(entry: NamedKeyEntry) -> Iterator[str]:
+def _key_lines(entry: NamedKeyEntry) -> Iterator[str]:
     uses = plural(entry.versions, "object") + (f", {plural(entry.uploads, 'upload')}" if entry.uploads else "")
     state = "enabled" if entry.enabled else "disabled"
-    yield shown(f"{entry.name}  {state}  version {entry.version}  {uses}  {entry.arn}")
+    yield escape_for_terminal(f"{entry.name}  {state}  version {entry.version}  {uses}  {entry.arn}")
     if (vault := entry.vault) is not None:
         namespace = f", namespace {vault.namespace}" if vault.namespace else ""
-        yield shown(f"  in Vault at {vault.url}: {vault.mount}/{vault.key}{namespace}")
+        yield escape_for_terminal(f"  in Vault at {vault.url}: {vault.mount}/{vault.key}{namespace}")
     if entry.users:
-        yield shown(f"  for {', '.join(entry.users)}")
+        yield escape_for_terminal(f"  for {', '.join(entry.users)}")
     if entry.outdated:
         yield f"  {entry.outdated:,} to be rewrapped with this version"
     if entry.problem:
-        yield shown(f"  cannot be used: {entry.problem}")
+        yield escape_for_terminal(f"  cannot be used: {entry.problem}")
 
 
-def _path(name: str) -> str:
+def _kms_key_path(name: str) -> str:
     return f"/kms/{quote(name, safe='')}"

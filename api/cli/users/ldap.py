@@ -2,18 +2,18 @@
 
 import click
 
-from api.cli.grammar import Verbs
-from api.cli.options import TEXT, config_of, dir_option, json_option
-from api.cli.output import print_json, say
-from api.cli.users.iam import Iam
-from api.client.progress import shown
+from api.cli.grammar import CommandGroup
+from api.cli.options import TEXT, dir_option, json_option, load_cluster_config
+from api.cli.output import print_json, print_message
+from api.cli.users.iam import IamClient
+from api.client.progress import escape_for_terminal
 from api.core.access.external import stand_in_name
-from api.protocols.iam.ldap.directory import Directory, Person
+from api.protocols.iam.ldap.directory import Directory, DirectoryEntry
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.outside_proxy import set_proxy
 
 
-@click.group(cls=Verbs)
+@click.group(cls=CommandGroup)
 def ldap() -> None:
     """Test the LDAP directory that authenticates users."""
 
@@ -24,13 +24,13 @@ def ldap() -> None:
 @json_option
 def try_directory(name: str | None, directory: str | None, as_json: bool) -> None:
     """Test each LDAP server from this host, or show the groups and policies of the user NAME."""
-    config = config_of(directory)
+    config = load_cluster_config(directory)
     if not config.ldap.urls:
         raise Refused("BadConfig", "ldap.urls is not set; `trilith settings set --file FILE` sets the section [ldap]")
     set_proxy(config.outbound)
     if name is None:
         for url in config.ldap.urls:
-            Directory(config).check(url)
+            Directory(config).check_server(url)
             click.echo(f"{url} works", err=as_json)
         if as_json:
             print_json({"working": config.ldap.urls})
@@ -38,9 +38,9 @@ def try_directory(name: str | None, directory: str | None, as_json: bool) -> Non
     if (person := Directory(config).find(name)) is None:
         raise Refused("NoSuchUser", f"ldap.user_filter finds no user {name!r} below ldap.user_bases")
     try:
-        attached = _policies_of_stand_ins(person, directory)
+        attached = _policies_attached_in_iam(person, directory)
     except TrilithError as error:
-        say(
+        print_message(
             "showing only the policies in ldap.policies, because the attached policies could not be read from the "
             f"cluster: {error.message}"
         )
@@ -48,20 +48,20 @@ def try_directory(name: str | None, directory: str | None, as_json: bool) -> Non
     policies = [*person.policies, *sorted(attached.difference(person.policies))]
     for label, values in (("user", [person.dn]), ("group", person.groups), ("policy", policies)):
         for value in values:
-            click.echo(f"{label:8}{shown(value)}", err=as_json)
+            click.echo(f"{label:8}{escape_for_terminal(value)}", err=as_json)
     if not policies:
         raise Refused("AccessDenied", "this user cannot sign in, because no policy was found for these DNs")
     if as_json:
         print_json({"user": person.dn, "groups": person.groups, "policies": policies})
 
 
-def _policies_of_stand_ins(person: Person, directory: str | None) -> set[str]:
+def _policies_attached_in_iam(person: DirectoryEntry, directory: str | None) -> set[str]:
     found = set[str]()
-    with Iam(directory, None) as iam:
-        groups = {*map(stand_in_name, person.groups)}.intersection(iam.values("ListGroups", "Groups", "GroupName"))
+    with IamClient(directory, None) as iam:
+        groups = {*map(stand_in_name, person.groups)}.intersection(iam.list_values("ListGroups", "Groups", "GroupName"))
         for kind, name in (("User", stand_in_name(person.dn)), *(("Group", one) for one in groups)):
             which = {f"{kind}Name": name}
             with suppress_refused("NoSuchEntity"):
-                found.update(iam.values(f"ListAttached{kind}Policies", "AttachedPolicies", "PolicyName", **which))
-                found.update(one.text for one in iam.listed(f"List{kind}Policies", "PolicyNames", **which))
+                found.update(iam.list_values(f"ListAttached{kind}Policies", "AttachedPolicies", "PolicyName", **which))
+                found.update(one.text for one in iam.list_members(f"List{kind}Policies", "PolicyNames", **which))
     return found

@@ -5,33 +5,41 @@ from urllib.parse import unquote
 
 import click
 
-from api.cli.options import TEXT, NamedCluster, read_document, uses_object_port
+from api.cli.options import TEXT, SelectedCluster, read_document, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_file
-from api.cli.users.iam import Iam
-from api.client.progress import shown
-from api.protocols.iam.entities.aws_policies import replaces_built_in
+from api.cli.users.iam import IamClient
+from api.client.progress import escape_for_terminal
+from api.protocols.iam.entities.aws_policies import overrides_built_in
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.text import decode_text, plural
 from metaraft.protocol.iam.model import POLICY_VERSIONS_MAX
 
-_BUILT_IN = "arn:aws:iam::aws:"
+_BUILT_IN_ARN_PREFIX = "arn:aws:iam::aws:"
 
 
 @click.command()
 @uses_object_port
-def show_all(cluster: NamedCluster, as_json: bool) -> None:
+def show_all(cluster: SelectedCluster, as_json: bool) -> None:
     """List the named policies, and the users, groups and roles that they are attached to."""
-    with Iam(*cluster) as iam:
-        found = [(each, _holders(iam, each)) for each in _policies(iam)]
+    with IamClient(*cluster) as iam:
+        found = [(each, _attached_identities(iam, each)) for each in _list_policies(iam)]
     if as_json:
-        print_json({"policies": [{"name": _name(each), "arn": _arn(each), "attached": held} for each, held in found]})
+        print_json(
+            {
+                "policies": [
+                    {"name": _policy_name(each), "arn": _policy_arn(each), "attached": held} for each, held in found
+                ]
+            }
+        )
         return
-    width = max(len(_name(each)) for each, _ in found)
+    width = max(len(_policy_name(each)) for each, _ in found)
     for each, holders in found:
-        notes = ["built in"] * _arn(each).startswith(_BUILT_IN) + [f"attached to {', '.join(holders)}"] * bool(holders)
-        click.echo(shown(f"{_name(each):<{width}}  {'; '.join(notes)}".rstrip()))
+        notes = ["built in"] * _policy_arn(each).startswith(_BUILT_IN_ARN_PREFIX) + [
+            f"attached to {', '.join(holders)}"
+        ] * bool(holders)
+        click.echo(escape_for_terminal(f"{_policy_name(each):<{width}}  {'; '.join(notes)}".rstrip()))
 
 
 @click.command()
@@ -41,7 +49,7 @@ def show_all(cluster: NamedCluster, as_json: bool) -> None:
     "--force", is_flag=True, help="Replace the policy NAME if it exists. This affects everyone that it is attached to."
 )
 @uses_object_port
-def add(name: str, file: str, force: bool, cluster: NamedCluster, as_json: bool) -> None:
+def add(name: str, file: str, force: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Store FILE as the named policy NAME.
 
     FILE (or standard input, -) is an IAM policy in JSON. Use `trilith policy attach` to attach the policy to users and
@@ -51,7 +59,7 @@ def add(name: str, file: str, force: bool, cluster: NamedCluster, as_json: bool)
         document = decode_text(read_document(file, "policy"))
     except ValueError as error:
         raise Refused("MalformedPolicy", f"{file} is not text: {error}") from None
-    with Iam(*cluster) as iam:
+    with IamClient(*cluster) as iam:
         try:
             iam.call("CreatePolicy", PolicyName=name, PolicyDocument=document)
         except Refused as error:
@@ -59,37 +67,39 @@ def add(name: str, file: str, force: bool, cluster: NamedCluster, as_json: bool)
                 raise
             if not force:
                 raise Refused(error.code, f"there is a policy {name!r} already; --force replaces it") from None
-            arn = _arn(_find(iam, name, to_change=True))
+            arn = _policy_arn(_find_policy(iam, name, to_change=True))
             _drop_old_versions(iam, arn, keep=POLICY_VERSIONS_MAX - 2)
             iam.call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=document, SetAsDefault="true")
-    print_json({"name": name, "set": True}) if as_json else click.echo(f"stored the policy {shown(name)}")
+    print_json({"name": name, "set": True}) if as_json else click.echo(f"stored the policy {escape_for_terminal(name)}")
 
 
-def _attachment(verb: str, text: str) -> click.Command:
+def _build_attach_or_detach_command(verb: str, text: str) -> click.Command:
     @click.command(help=text)
     @click.argument("name", type=TEXT)
     @click.option("--user", "users", type=TEXT, multiple=True, help="Name of a user. Repeatable.")
     @click.option("--group", "groups", type=TEXT, multiple=True, help="Name of a group. Repeatable.")
     @uses_object_port
-    def run(name: str, users: tuple[str, ...], groups: tuple[str, ...], cluster: NamedCluster, as_json: bool) -> None:
+    def run(
+        name: str, users: tuple[str, ...], groups: tuple[str, ...], cluster: SelectedCluster, as_json: bool
+    ) -> None:
         if not users and not groups:
             raise click.UsageError("give --user or --group")
-        with Iam(*cluster) as iam:
-            arn = _arn(_find(iam, name))
+        with IamClient(*cluster) as iam:
+            arn = _policy_arn(_find_policy(iam, name))
             for kind, holder in [*(("Group", each) for each in groups), *(("User", each) for each in users)]:
                 if (verb, kind) == ("Attach", "User"):
-                    iam.admit(holder)
+                    iam.ensure_user_in_account(holder)
                 iam.call(f"{verb}{kind}Policy", PolicyArn=arn, **{f"{kind}Name": holder})
                 if not as_json:
                     has = "has" if verb == "Attach" else "no longer has"
-                    click.echo(shown(f"the {kind.lower()} {holder} {has} the policy {name}"))
+                    click.echo(escape_for_terminal(f"the {kind.lower()} {holder} {has} the policy {name}"))
         if as_json:
             print_json({"name": name, "arn": arn, "users": users, "groups": groups, "attached": verb == "Attach"})
 
     return run
 
 
-attach = _attachment(
+attach = _build_attach_or_detach_command(
     "Attach",
     """Attach the policy NAME to users or groups.
 
@@ -100,48 +110,55 @@ attach = _attachment(
     `trilith policy list` shows both kinds.
     """,
 )
-detach = _attachment("Detach", "Detach the policy NAME from users or groups.")
+detach = _build_attach_or_detach_command("Detach", "Detach the policy NAME from users or groups.")
 
 
-def document_of(iam: Iam, name: str) -> str:
+def fetch_policy_document(iam: IamClient, name: str) -> str:
     """Return the document of the policy's default version. Raises Refused (NoSuchPolicy) if there is no such policy."""
-    policy = _find(iam, name)
-    found = iam.call("GetPolicyVersion", PolicyArn=_arn(policy), VersionId=policy.value("DefaultVersionId") or "")
+    policy = _find_policy(iam, name)
+    found = iam.call(
+        "GetPolicyVersion", PolicyArn=_policy_arn(policy), VersionId=policy.value("DefaultVersionId") or ""
+    )
     return unquote(xml.required_child(found, "PolicyVersion").value("Document") or "")
 
 
-def remove_policy(iam: Iam, name: str) -> None:
+def remove_policy(iam: IamClient, name: str) -> None:
     """Delete a named policy with all its versions.
 
     Raises Refused, and changes nothing, if the policy does not exist (NoSuchPolicy) or is still attached
     (DeleteConflict).
     """
-    policy = _find(iam, name, to_change=True)
-    if holders := _holders(iam, policy):
+    policy = _find_policy(iam, name, to_change=True)
+    if holders := _attached_identities(iam, policy):
         message = (
             f"the policy {name!r} is still attached to {plural(len(holders), 'identity', 'identities')}: "
             f"{', '.join(holders)}"
         )
         raise Refused("DeleteConflict", f"{message}; detach it first with `trilith policy detach`")
-    _drop_old_versions(iam, _arn(policy), keep=0)
-    iam.call("DeletePolicy", PolicyArn=_arn(policy))
+    _drop_old_versions(iam, _policy_arn(policy), keep=0)
+    iam.call("DeletePolicy", PolicyArn=_policy_arn(policy))
 
 
-def _policies(iam: Iam) -> list[xml.Node]:
+def _list_policies(iam: IamClient) -> list[xml.Node]:
     """Return the account's own policies, followed by the built-in policies."""
-    return sorted(iam.listed("ListPolicies", "Policies"), key=lambda each: _arn(each).startswith(_BUILT_IN))
+    return sorted(
+        iam.list_members("ListPolicies", "Policies"),
+        key=lambda each: _policy_arn(each).startswith(_BUILT_IN_ARN_PREFIX),
+    )
 
 
-def _find(iam: Iam, name: str, *, to_change: bool = False) -> xml.Node:
+def _find_policy(iam: IamClient, name: str, *, to_change: bool = False) -> xml.Node:
     """Find the policy with this name or ARN. As in IAM, names are case-insensitive.
 
     A user who may create policies could reuse the name of a built-in policy, to get that policy attached instead. So an
     ambiguous name is refused. With `to_change` the account's policy is chosen, because built-in policies cannot be
     changed. The IAM API itself protects the names of MinIO's policies.
     """
-    found = [each for each in _policies(iam) if name.lower() in (_name(each).lower(), _arn(each).lower())]
-    if len(found) > 1 and not to_change and not replaces_built_in(name):
-        message = f"several policies have the name {name!r}; write one of {', '.join(map(_arn, found))}"
+    found = [
+        each for each in _list_policies(iam) if name.lower() in (_policy_name(each).lower(), _policy_arn(each).lower())
+    ]
+    if len(found) > 1 and not to_change and not overrides_built_in(name):
+        message = f"several policies have the name {name!r}; write one of {', '.join(map(_policy_arn, found))}"
         raise Refused("InvalidArgument", message)
     if found:
         return found[0]
@@ -149,27 +166,29 @@ def _find(iam: Iam, name: str, *, to_change: bool = False) -> xml.Node:
     raise Refused("NoSuchPolicy", f"there is no policy {name!r}; {advice}", detail={"status": "404"})
 
 
-def _holders(iam: Iam, policy: xml.Node) -> list[str]:
+def _attached_identities(iam: IamClient, policy: xml.Node) -> list[str]:
     if policy.value("AttachmentCount") == policy.value("PermissionsBoundaryUsageCount") == "0":
         return []
     return [
         f"{kind.lower()} {name}"
         for kind in ("User", "Group", "Role")
-        for name in iam.values("ListEntitiesForPolicy", f"Policy{kind}s", f"{kind}Name", PolicyArn=_arn(policy))
+        for name in iam.list_values(
+            "ListEntitiesForPolicy", f"Policy{kind}s", f"{kind}Name", PolicyArn=_policy_arn(policy)
+        )
     ]
 
 
-def _drop_old_versions(iam: Iam, arn: str, *, keep: int) -> None:
+def _drop_old_versions(iam: IamClient, arn: str, *, keep: int) -> None:
     """Delete the non-default versions of a policy, except the newest `keep`."""
-    versions = iam.listed("ListPolicyVersions", "Versions", PolicyArn=arn)
+    versions = iam.list_members("ListPolicyVersions", "Versions", PolicyArn=arn)
     old = [each.value("VersionId") or "" for each in versions if each.value("IsDefaultVersion") != "true"]
     for version in sorted(old, key=lambda version: -int(version.removeprefix("v")))[keep:]:
         iam.call("DeletePolicyVersion", PolicyArn=arn, VersionId=version)
 
 
-def _name(policy: xml.Node) -> str:
+def _policy_name(policy: xml.Node) -> str:
     return policy.value("PolicyName") or ""
 
 
-def _arn(policy: xml.Node) -> str:
+def _policy_arn(policy: xml.Node) -> str:
     return policy.value("Arn") or ""

@@ -5,27 +5,27 @@ from typing import Any
 
 import click
 
-from api.cli.grammar import Renamed, Verbs
+from api.cli.grammar import CommandGroup, RenamedOption
 from api.cli.options import (
     BUCKET,
     TEXT,
-    NamedCluster,
+    SelectedCluster,
     read_document,
     uses_object_port,
     uses_operator_port,
 )
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file
-from api.cli.users.iam import Iam
-from api.cli.users.named_policies import add, attach, detach, document_of, remove_policy, show_all
+from api.cli.users.iam import IamClient
+from api.cli.users.named_policies import add, attach, detach, fetch_policy_document, remove_policy, show_all
 from api.client.http import decode
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.operator.schema import Explanation, PolicyChecked
 from cluster.text import printable_json
 
 
-@click.group(cls=Verbs, commands={"list": show_all, "add": add, "attach": attach, "detach": detach})
+@click.group(cls=CommandGroup, commands={"list": show_all, "add": add, "attach": attach, "detach": detach})
 def policy() -> None:
     """Attach and set policies, and explain who may do what.
 
@@ -34,14 +34,14 @@ def policy() -> None:
     """
 
 
-def _bucket_or_name[F: Callable[..., Any]](function: F) -> F:
+def _bucket_or_name_options[F: Callable[..., Any]](function: F) -> F:
     bucket = click.argument("bucket", type=BUCKET, required=False, shell_complete=complete_bucket)
     return bucket(
         click.option("--name", type=TEXT, help="Use this named policy instead of a bucket's policy.")(function)
     )
 
 
-def _require_one(bucket: str | None, name: str | None) -> None:
+def _require_bucket_or_name(bucket: str | None, name: str | None) -> None:
     if (bucket is None) == (name is None):
         raise click.UsageError("give either BUCKET, or --name and a named policy")
 
@@ -56,41 +56,47 @@ def _require_one(bucket: str | None, name: str | None) -> None:
     help="Set the policy even if it prevents you from changing it again.",
 )
 @uses_object_port
-def set_policy(bucket: str, file: str, confirmed: bool, cluster: NamedCluster, as_json: bool) -> None:
+def set_policy(bucket: str, file: str, confirmed: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Set the policy of BUCKET from FILE (or standard input, -)."""
     document = read_document(file, "policy")
     headers = {"x-amz-confirm-remove-self-bucket-access": "true"} if confirmed else {}
-    cluster.client().send_json("PUT", _path(bucket), document, headers=headers).body()
-    print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the policy of {shown(bucket)}")
+    cluster.client().send_json("PUT", _policy_path(bucket), document, headers=headers).body()
+    print_json({"bucket": bucket, "set": True}) if as_json else click.echo(
+        f"set the policy of {escape_for_terminal(bucket)}"
+    )
 
 
 @policy.command()
-@_bucket_or_name
+@_bucket_or_name_options
 @uses_object_port
-def show(bucket: str | None, name: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def show(bucket: str | None, name: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the policy of BUCKET, or a named policy."""
-    _require_one(bucket, name)
+    _require_bucket_or_name(bucket, name)
     if bucket is None:
-        with Iam(*cluster) as iam:
-            document = document_of(iam, name or "").encode()
+        with IamClient(*cluster) as iam:
+            document = fetch_policy_document(iam, name or "").encode()
     else:
-        document = cluster.client().call("GET", _path(bucket)).body()
+        document = cluster.client().call("GET", _policy_path(bucket)).body()
     click.echo(printable_json(document if as_json else document.rstrip(b"\n")))
 
 
 @policy.command("remove")
-@_bucket_or_name
+@_bucket_or_name_options
 @uses_object_port
-def rm(bucket: str | None, name: str | None, cluster: NamedCluster, as_json: bool) -> None:
+def rm(bucket: str | None, name: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove the policy of BUCKET, or a named policy."""
-    _require_one(bucket, name)
+    _require_bucket_or_name(bucket, name)
     if bucket is None:
-        with Iam(*cluster) as iam:
+        with IamClient(*cluster) as iam:
             remove_policy(iam, name or "")
-        print_json({"name": name, "removed": True}) if as_json else click.echo(shown(f"removed the policy {name}"))
+        print_json({"name": name, "removed": True}) if as_json else click.echo(
+            escape_for_terminal(f"removed the policy {name}")
+        )
         return
-    cluster.client().call("DELETE", _path(bucket)).body()
-    print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(f"removed the policy of {shown(bucket)}")
+    cluster.client().call("DELETE", _policy_path(bucket)).body()
+    print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
+        f"removed the policy of {escape_for_terminal(bucket)}"
+    )
 
 
 @policy.command()
@@ -98,7 +104,7 @@ def rm(bucket: str | None, name: str | None, cluster: NamedCluster, as_json: boo
 @click.option("--bucket", type=BUCKET, help="Check the file as the policy of this bucket (default: as a user policy).")
 @click.option("--trust", is_flag=True, help="Check the file as the trust policy of a role.")
 @uses_operator_port
-def check(file: str, bucket: str | None, trust: bool, cluster: NamedCluster, as_json: bool) -> None:
+def check(file: str, bucket: str | None, trust: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Validate the policy in FILE (or standard input, -), and report errors and parts that have no effect. Changes
     nothing."""
     if trust and bucket is not None:
@@ -109,7 +115,7 @@ def check(file: str, bucket: str | None, trust: bool, cluster: NamedCluster, as_
         found = decode(client.send_json("POST", "/access/check", document, query), PolicyChecked)
     print_json(found) if as_json else click.echo(f"valid, statements: {found.statements}")
     for warning in () if as_json else found.warnings:
-        click.echo(f"warning: {shown(warning)}", err=True)
+        click.echo(f"warning: {escape_for_terminal(warning)}", err=True)
 
 
 @policy.command()
@@ -120,7 +126,9 @@ def check(file: str, bucket: str | None, trust: bool, cluster: NamedCluster, as_
     type=TEXT,
     help="The user who sends the request, or root. Without this option and --access-key, the request is anonymous.",
 )
-@click.option("--access-key", cls=Renamed, old_name="--key", type=TEXT, help="The access key that signs the request.")
+@click.option(
+    "--access-key", cls=RenamedOption, old_name="--key", type=TEXT, help="The access key that signs the request."
+)
 @click.option("--policy", "file", help="Evaluate the request as if this file were the bucket's policy.")
 @click.option(
     "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."
@@ -133,7 +141,7 @@ def explain(
     access_key: str | None,
     file: str | None,
     context: tuple[str, ...],
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Show whether a request would be allowed, and which statement, grant or rule decides that. Changes nothing."""
@@ -146,10 +154,10 @@ def explain(
         query[name] = value
     document = b"" if file is None else read_document(file, "policy")
     found = decode(cluster.operator().send_json("POST", "/access/explain", document, query), Explanation)
-    print_json(found) if as_json else click.echo(shown(found.reason))
+    print_json(found) if as_json else click.echo(escape_for_terminal(found.reason))
     if found.note and not as_json:
-        click.echo(f"note: {shown(found.note)}", err=True)
+        click.echo(f"note: {escape_for_terminal(found.note)}", err=True)
 
 
-def _path(bucket: str) -> str:
+def _policy_path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/policy"

@@ -9,19 +9,19 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.grammar import Renamed
-from api.cli.options import Duration, dir_option, json_option, version_option
-from api.cli.output import print_json, say
+from api.cli.grammar import RenamedOption
+from api.cli.options import DurationType, dir_option, json_option, version_option
+from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_name
 from api.cli.users import public_folders, stored_links
 from api.client import names, objects
-from api.client.endpoint import Access, find, require_endpoint
+from api.client.endpoint import Access, find_access, require_endpoint
 from api.client.http import Client
 from api.client.presigned import presigned_link
 from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.config import FILE_NAME, load
 
-_CONTAINER_MARKS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")
+_CONTAINER_MARKER_PATHS = ("/.dockerenv", "/run/.containerenv", "/run/secrets/kubernetes.io")
 """Paths whose existence shows that the command runs in a container. A container cannot find out under which number its
 port is published."""
 
@@ -30,14 +30,14 @@ port is published."""
 @click.argument("name", shell_complete=complete_name)
 @click.option(
     "--expires",
-    type=Duration(never=True),
+    type=DurationType(never=True),
     metavar="TIME",
     help="How long the link is valid, such as 30d, or never (default 1h).",
 )
 @click.option(
     "--revocable",
     "withdrawable",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--withdrawable",
     is_flag=True,
     help="Store even a short-lived link to an object in the cluster, so that you can revoke it.",
@@ -47,7 +47,7 @@ port is published."""
 @click.option(
     "--revoke",
     "withdraw",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--withdraw",
     metavar="ID",
     help="Revoke the link with this ID in BUCKET.",
@@ -93,7 +93,7 @@ def share(
     is_link = expires is not None or withdrawable or put or version is not None
     if sum((is_link, lists, withdraw is not None, public, private)) > 1 or (with_listing and not public):
         raise click.UsageError("give only one of --list, --revoke, --public, --private and the options of a link")
-    target, lasts_s = replace(names.parse(name), version=version), 3600 if expires is None else expires
+    target, lasts_s = replace(names.parse_name(name), version=version), 3600 if expires is None else expires
     is_folder, is_long = names.without_scheme(name).endswith("/"), not 0 < lasts_s <= EXPIRES_S_MAX
     if put and version is not None:
         raise click.UsageError("--put stores a new version; leave out --version-id")
@@ -101,12 +101,12 @@ def share(
         raise click.UsageError("a link for --put is for one key, works for at most 7d, and cannot be revoked")
     if not (target.key or is_folder or lists or withdraw is not None or private):
         raise click.UsageError(f"{name!r} has no key; write BUCKET/KEY, or {name}/ for the whole bucket")
-    access, shown_endpoint = _find(directory, endpoint)
+    access, shown_endpoint = _find_access_and_link_endpoint(directory, endpoint)
     with Client(access) as client:
         if withdraw is not None:
-            return stored_links.withdraw(client, target.bucket, withdraw, as_json=as_json)
+            return stored_links.revoke_link(client, target.bucket, withdraw, as_json=as_json)
         if private:
-            return public_folders.close(client, target, as_json=as_json)
+            return public_folders.make_folder_private(client, target, as_json=as_json)
         is_stored = not put and (is_folder or is_long or withdrawable)
         if not (put or lists or public or is_stored):
             objects.stat(client, target)  # fail now if the object is missing, not when somebody opens the link
@@ -116,18 +116,20 @@ def share(
             return client.endpoint if shown_endpoint == access.endpoint else shown_endpoint
 
         if lists:
-            return stored_links.print_all(client, target, origin, as_json=as_json)
+            return stored_links.print_links_and_public_folders(client, target, origin, as_json=as_json)
         if public:
-            public_folders.open_to_all(client, target, origin, listing=with_listing, as_json=as_json)
+            public_folders.make_folder_public(client, target, origin, listing=with_listing, as_json=as_json)
         elif is_stored:
-            stored_links.create(client, target, lasts_s, origin, as_json=as_json)
+            stored_links.create_link(client, target, lasts_s, origin, as_json=as_json)
         else:
-            _presign(replace(access, endpoint=origin()), "PUT" if put else "GET", target, lasts_s, as_json=as_json)
-        _warn_if_local(access, origin(), is_chosen=endpoint is not None, is_signed=not (public or is_stored))
+            _print_presigned_link(
+                replace(access, endpoint=origin()), "PUT" if put else "GET", target, lasts_s, as_json=as_json
+            )
+        _warn_if_link_is_local(access, origin(), is_chosen=endpoint is not None, is_signed=not (public or is_stored))
     return None
 
 
-def _presign(access: Access, method: str, target: names.Name, lasts_s: int, *, as_json: bool) -> None:
+def _print_presigned_link(access: Access, method: str, target: names.Name, lasts_s: int, *, as_json: bool) -> None:
     link = presigned_link(access, method, target, lasts_s, now := time.time())
     if as_json:
         until = datetime.fromtimestamp(now + lasts_s, UTC).isoformat(timespec="seconds")
@@ -136,32 +138,32 @@ def _presign(access: Access, method: str, target: names.Name, lasts_s: int, *, a
         click.echo(link)
 
 
-def _warn_if_local(access: Access, shown_endpoint: str, *, is_chosen: bool, is_signed: bool) -> None:
+def _warn_if_link_is_local(access: Access, shown_endpoint: str, *, is_chosen: bool, is_signed: bool) -> None:
     shown = urlsplit(shown_endpoint)
     is_own_port = not is_chosen and access.directory is not None and shown_endpoint == access.endpoint
-    if is_own_port and _is_loopback(shown.hostname or "") and any(map(os.path.exists, _CONTAINER_MARKS)):
+    if is_own_port and _is_loopback(shown.hostname or "") and any(map(os.path.exists, _CONTAINER_MARKER_PATHS)):
         refused = ", and editing the address invalidates the link's signature" if is_signed else ""
-        say(
+        print_message(
             f"this link has the address inside the container, {shown.netloc}{refused}. Give the "
             "published address with --endpoint URL, or for all links with `trilith settings set s3.public_url=URL`"
         )
     elif _is_loopback(shown.hostname or ""):
-        say(
+        print_message(
             "this link works only on this machine; use --endpoint URL or s3.public_url to set the address that others "
             "use"
         )
 
 
-def _find(directory: str | None, endpoint: str | None) -> tuple[Access, str]:
+def _find_access_and_link_endpoint(directory: str | None, endpoint: str | None) -> tuple[Access, str]:
     """Return the endpoint and credentials with which this command connects, and the endpoint to put into the link."""
     if endpoint is None:
-        access = find(directory, None)
+        access = find_access(directory, None)
         public_url = "" if access.directory is None else load(access.directory / FILE_NAME).s3.public_url
         return access, require_endpoint(public_url) if public_url else access.endpoint
     if directory is None and os.environ.get("AWS_ACCESS_KEY_ID"):
-        access = find(None, endpoint)
+        access = find_access(None, endpoint)
         return access, access.endpoint
-    return find(directory, None), require_endpoint(endpoint)
+    return find_access(directory, None), require_endpoint(endpoint)
 
 
 def _is_loopback(host: str) -> bool:

@@ -9,68 +9,81 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.output import print_json, say, table
+from api.cli.output import format_table, print_json, print_message
 from api.client import listings
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from cluster.errors import Refused
 
 
-def create(client: Client, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool) -> None:
+def create_link(client: Client, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool) -> None:
     """Create and print a revocable link that is valid for `lasts_s` seconds, or forever if that is 0."""
     body = {"key": target.key, "expires_s": lasts_s, "version": target.version}
     try:
-        made = _with_url(decode(client.send_json("POST", _path(target.bucket), body), dict[str, Any]), origin)
+        made = _with_url(decode(client.send_json("POST", _links_path(target.bucket), body), dict[str, Any]), origin)
     except Refused as error:
         if error.code == "NoSuchKey":
-            say("to share a folder, end its name with a slash")
+            print_message("to share a folder, end its name with a slash")
         raise
     if target.key.endswith("/") and listings.first_key(client, target) is None:
-        say(f"warning: {shown(str(target))} has no objects yet")
+        print_message(f"warning: {escape_for_terminal(str(target))} has no objects yet")
     if as_json:
         print_json(made | {"method": "GET"})
         return
     click.echo(made["url"])
-    until = f"until {_time(made['expires'])}" if made["expires"] else "indefinitely"
-    say(f"the link works {until}; `trilith share {shell_quote(target.bucket)} --revoke {made['id']}` revokes it")
+    until = f"until {_format_expiry(made['expires'])}" if made["expires"] else "indefinitely"
+    print_message(
+        f"the link works {until}; `trilith share {shell_quote(target.bucket)} --revoke {made['id']}` revokes it"
+    )
 
 
-def print_all(client: Client, where: Name, origin: Callable[[], str], *, as_json: bool) -> None:
+def print_links_and_public_folders(client: Client, where: Name, origin: Callable[[], str], *, as_json: bool) -> None:
     """Print the stored links below a prefix, and the public folders if the caller may read the bucket's policy."""
-    found = decode(client.call("GET", _path(where.bucket)), dict[str, Any])["links"]
+    found = decode(client.call("GET", _links_path(where.bucket)), dict[str, Any])["links"]
     links, access = [_with_url(one, origin) for one in found if one["key"].startswith(where.key)], {}
     with suppress(Refused):
         access = decode(client.call("GET", f"{bucket_path(where.bucket)}/access"), dict[str, Any])
-    whole = [{"folder": "", "listing": True}] if access.get("access") == "public-read" else []
-    folders = whole + access.get("public_folders", [])
+    whole_bucket = [{"folder": "", "listing": True}] if access.get("access") == "public-read" else []
+    folders = whole_bucket + access.get("public_folders", [])
     if as_json:
         print_json({"links": links, "public_folders": folders})
         return
     rows = [
-        (one["id"], shown(f"{where.bucket}/{one['key']}"), shown(one["owner"]), _time(one["expires"]), one["url"] or "")
+        (
+            one["id"],
+            escape_for_terminal(f"{where.bucket}/{one['key']}"),
+            escape_for_terminal(one["owner"]),
+            _format_expiry(one["expires"]),
+            one["url"] or "",
+        )
         for one in links
     ]
     if rows:
-        click.echo(table([("ID", "NAME", "OWNER", "UNTIL", "LINK"), *rows]))
+        click.echo(format_table([("ID", "NAME", "OWNER", "UNTIL", "LINK"), *rows]))
     else:
-        say("there are no revocable links; short-lived links to objects are not stored, so they are not listed")
+        print_message(
+            "there are no revocable links; short-lived links to objects are not stored, so they are not listed"
+        )
     for one in folders:
-        click.echo(f"public{', with its listing' if one['listing'] else ''}: {where.bucket}/{shown(one['folder'])}")
+        click.echo(
+            f"public{', with its listing' if one['listing'] else ''}: "
+            f"{where.bucket}/{escape_for_terminal(one['folder'])}"
+        )
 
 
-def withdraw(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:
+def revoke_link(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:
     """Revoke a stored link. `link_id` is the link's id or its entire URL."""
     link_id = link_id.rpartition("=")[2][:12] if "=" in link_id else link_id
-    client.call("DELETE", f"{_path(bucket)}/{quote(link_id, safe='')}").body()
+    client.call("DELETE", f"{_links_path(bucket)}/{quote(link_id, safe='')}").body()
     if as_json:
         print_json({"withdrawn": link_id})
     else:
-        say(f"revoked the link {link_id}")
+        print_message(f"revoked the link {link_id}")
 
 
-def _path(bucket: str) -> str:
+def _links_path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/links"
 
 
@@ -79,5 +92,5 @@ def _with_url(link: dict[str, Any], origin: Callable[[], str]) -> dict[str, Any]
     return {"url": path and origin() + path, **link}
 
 
-def _time(iso: str | None) -> str:
+def _format_expiry(iso: str | None) -> str:
     return f"{iso[:16].replace('T', ' ')} UTC" if iso else "no expiry"

@@ -6,29 +6,36 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.grammar import Renamed, Verbs
-from api.cli.options import TEXT, NamedCluster, uses_operator_port
-from api.cli.output import print_json, say
-from api.cli.quotas import describe_quota, describe_rates, quota_body, rates_body, takes_quota, takes_rates
+from api.cli.grammar import CommandGroup, RenamedOption
+from api.cli.options import TEXT, SelectedCluster, uses_operator_port
+from api.cli.output import print_json, print_message
+from api.cli.quotas import (
+    describe_quota,
+    describe_rate_limits,
+    quota_body,
+    quota_options,
+    rate_limit_options,
+    rate_limits_body,
+)
 from api.cli.users.keys import (
-    PairsRights,
-    all_users,
+    BucketPermissionsCommand,
     key,
     key_body,
-    key_facts,
-    post,
-    print_created,
-    rights_body,
-    takes_key,
-    takes_rights,
+    key_columns,
+    list_all_users,
+    new_key_options,
+    permission_options,
+    permissions_body,
+    post_json,
+    print_new_credentials,
 )
 from api.client.http import decode
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.core.access.external import is_stand_in
 from api.protocols.rest.schema import QuotaList, RateLimits
 
 
-@click.group(cls=Verbs, unlisted={"key": key})
+@click.group(cls=CommandGroup, unlisted={"key": key})
 def user() -> None:
     """List, add and remove users, and give them permissions.
 
@@ -41,20 +48,20 @@ def user() -> None:
     """
 
 
-@user.command(cls=PairsRights)
+@user.command(cls=BucketPermissionsCommand)
 @click.argument("name", type=TEXT)
-@takes_key
+@new_key_options
 @click.option(
     "--no-permissions",
     "no_rights",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--no-rights",
     is_flag=True,
     help="The user may do nothing until you assign permissions, a policy or a group.",
 )
 @click.option(
     "--canonical-id",
-    cls=Renamed,
+    cls=RenamedOption,
     old_name="--id",
     type=TEXT,
     help="The user's canonical id, which is recorded as the owner of buckets and objects (default: generated).",
@@ -68,7 +75,7 @@ def add(
     canonical_id: str | None,
     display_name: str | None,
     email: str | None,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
     **options: Any,
 ) -> None:
@@ -83,15 +90,15 @@ def add(
     body = key_body(**options) | ({"own_account": False} if no_rights else {})
     body |= {"name": name, "id": secrets.token_hex(32) if canonical_id is None else canonical_id}
     body |= {key: value for key, value in (("display_name", display_name), ("email", email)) if value is not None}
-    made = post(cluster.operator(), "/users", body)
-    print_created(made, body, options["secret_key_file"], as_json=as_json)
+    made = post_json(cluster.operator(), "/users", body)
+    print_new_credentials(made, body, options["secret_key_file"], as_json=as_json)
 
 
-@user.command("set", cls=PairsRights)
+@user.command("set", cls=BucketPermissionsCommand)
 @click.argument("name", type=TEXT)
-@takes_rights
-@takes_quota
-@takes_rates
+@permission_options
+@quota_options
+@rate_limit_options
 @uses_operator_port
 def change(
     name: str,
@@ -101,7 +108,7 @@ def change(
     quota_objects: int | None,
     limit_requests: int | None,
     limit_bytes: int | None,
-    cluster: NamedCluster,
+    cluster: SelectedCluster,
     as_json: bool,
 ) -> None:
     """Change the permissions, the quota or the rate limits of user NAME.
@@ -110,8 +117,8 @@ def change(
     warning lists them. A quota covers all buckets of a user who has a separate account. Rate limits cover all requests
     of the user.
     """
-    body, limits = rights_body(buckets, rights), quota_body(quota, quota_objects)
-    rates = rates_body(limit_requests, limit_bytes)
+    body, limits = permissions_body(buckets, rights), quota_body(quota, quota_objects)
+    rates = rate_limits_body(limit_requests, limit_bytes)
     if bool(body) == bool(limits or rates):
         raise click.UsageError("give either --bucket and --permissions, or --quota, --quota-objects or a rate limit")
     path = f"/users/{quote(name, safe='')}"
@@ -125,42 +132,42 @@ def change(
             response.body()
             if warning := response.headers.get("x-warning"):
                 body["warning"] = warning
-                say(f"warning: {shown(warning)}")
+                print_message(f"warning: {escape_for_terminal(warning)}")
     if as_json:
         print_json({"name": name, **body})
         return
-    click.echo(f"changed {shown(name)}")
+    click.echo(f"changed {escape_for_terminal(name)}")
     for each in body.get("quotas", ()):
         click.echo(f"  {describe_quota(each)}")
     if rates:
-        click.echo(f"  {describe_rates(body['limits'])}")
+        click.echo(f"  {describe_rate_limits(body['limits'])}")
 
 
 @user.command("list")
 @uses_operator_port
-def ls(cluster: NamedCluster, as_json: bool) -> None:
+def ls(cluster: SelectedCluster, as_json: bool) -> None:
     """List users with their permissions, ARNs and access keys."""
-    found = all_users(cluster.operator())
+    found = list_all_users(cluster.operator())
     if as_json:
         print_json({"users": list(found)})
         return
     for each in found:
         shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
-        rights = "; ".join(each.rights or ()) or "no permissions"
-        rights = f"stand-in: {rights}" if is_stand_in(each.name) else rights if each.keys else "no key"
-        click.echo(shown(f"{each.name}{shown_name}  {rights}  {each.arn}".rstrip()))
+        permissions = "; ".join(each.rights or ()) or "no permissions"
+        permissions = f"stand-in: {permissions}" if is_stand_in(each.name) else permissions if each.keys else "no key"
+        click.echo(escape_for_terminal(f"{each.name}{shown_name}  {permissions}  {each.arn}".rstrip()))
         if each.quota is not None:
             click.echo(f"  {describe_quota(each.quota)}")
         if each.limits:
-            click.echo(f"  {describe_rates(each.limits)}")
+            click.echo(f"  {describe_rate_limits(each.limits)}")
         for access_key in each.keys:
-            click.echo(shown(f"  {'  '.join(key_facts(access_key))}"))
+            click.echo(escape_for_terminal(f"  {'  '.join(key_columns(access_key))}"))
 
 
 @user.command("remove")
 @click.argument("name", type=TEXT)
 @uses_operator_port
-def rm(name: str, cluster: NamedCluster, as_json: bool) -> None:
+def rm(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove a user and the user's keys. The user's buckets are kept, and root manages them."""
     cluster.operator().call("DELETE", f"/users/{quote(name, safe='')}").body()
-    print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
+    print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {escape_for_terminal(name)}")

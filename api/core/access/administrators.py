@@ -9,11 +9,11 @@ from api.core.access.call import Call
 from api.core.access.keyring import Keyring
 from api.core.access.policies.actions import CLUSTER_ACTIONS
 from api.core.access.policies.decision import Decision, decide_for_caller
-from api.core.access.principal import Context, Principal, denied
+from api.core.access.principal import Context, Principal, access_denied_error
 from metaraft.protocol.client import AccessMetadata
 
 
-class Administrators:
+class AdminAuthorizer:
     """Authorizes administrative actions by the caller's current policies."""
 
     def __init__(self, meta: AccessMetadata, keyring: Keyring) -> None:
@@ -30,26 +30,26 @@ class Administrators:
         async def decide(call: Call) -> int:
             while True:
                 revision = self._meta.access_revision
-                principal = await self._keyring.in_force(
+                principal = await self._keyring.refresh_principal(
                     call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True
                 )
-                call.decide_for(principal)
+                call.update_principal(principal)
                 if call.authority.is_unchanged(self._meta, revision):
                     break
             call.notes.decision = decision = self._decide(principal, action, context)
             if not decision.allowed:
-                raise denied(principal, f"do {action}")
+                raise access_denied_error(principal, f"do {action}")
             return revision
 
         if call.principal.kind == "root":
             call.notes.decision = "allowed: the caller is the superuser"
         elif call.principal.kind == "anonymous" or not action:
-            raise denied(call.principal, "manage the cluster")
+            raise access_denied_error(call.principal, "manage the cluster")
         else:
-            call.authority.add(self._meta, decide, await decide(call))
+            call.authority.add_decision(self._meta, decide, await decide(call))
         call.administers = True
 
-    def actions(self, principal: Principal, context: Context) -> list[str]:
+    def allowed_actions(self, principal: Principal, context: Context) -> list[str]:
         """Return the administrative actions that a principal's policies allow."""
         return sorted(action for action in CLUSTER_ACTIONS if self._decide(principal, action, context).allowed)
 

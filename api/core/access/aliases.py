@@ -14,10 +14,10 @@ from metaraft.protocol.queries.buckets import GetBucket
 _CACHE_MAX = 1024
 """The maximum number of aliases whose bucket names are cached."""
 
-_READING = ("s3:Get", "s3:List", READ_SNAPSHOTS)
+_READ_ACTION_PREFIXES = ("s3:Get", "s3:List", READ_SNAPSHOTS)
 
 
-class Aliases:
+class AliasResolver:
     """Resolves snapshot aliases to their buckets, with a cache.
 
     An alias never refers to a different bucket, so the cache is never wrong. A cached alias may have been deleted, but
@@ -40,10 +40,10 @@ class Aliases:
         return bucket.name
 
 
-def refuse_change(action: str, alias: str, call: Call) -> None:
+def check_read_only(action: str, alias: str, call: Call) -> None:
     """Check that an action on an alias only reads. Raises Refused (AccessDenied) otherwise."""
-    if not action.startswith(_READING):
-        call.notes.refuse("a snapshot alias is read-only")
+    if not action.startswith(_READ_ACTION_PREFIXES):
+        call.notes.record_denial("a snapshot alias is read-only")
         raise Refused(
             "AccessDenied",
             f"{alias!r} is a read-only view of an earlier state of a bucket, so {action} is not possible",

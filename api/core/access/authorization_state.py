@@ -20,7 +20,7 @@ from typing import Protocol
 
 import msgspec
 
-from metaraft.protocol.envelope import ObjectName, Objects, access_of
+from metaraft.protocol.envelope import AuthorizedObjects, ObjectName, access_attributes
 from metaraft.protocol.iam.changes import AccessChanges, Subject
 from metaraft.protocol.model import Version
 
@@ -28,7 +28,7 @@ _OUTDATED = -1
 """A placeholder access revision that makes the next read or commit repeat all authorization decisions."""
 
 
-class Rules(Protocol):
+class AccessChangeSource(Protocol):
     """A source of information about changes of the access rules, such as the metadata client."""
 
     @property
@@ -45,7 +45,7 @@ upload has a later deadline. And a reference cycle in each request causes garbag
 """
 
 
-class Authority[C](msgspec.Struct):
+class AuthorizationState[C](msgspec.Struct):
     """The authorization decisions of one call. They hold unless one of their `subjects` has changed after the access
     revision `revision`.
 
@@ -56,17 +56,17 @@ class Authority[C](msgspec.Struct):
     revision: int = 0
     confirmed: bool = False
     subjects: set[Subject] = set()
-    _rules: Rules | None = None
+    _rules: AccessChangeSource | None = None
     _rechecks: list[Recheck[C]] = []
     _versions: dict[ObjectName, Version | None] = {}
     _decisive: dict[ObjectName, None] = {}
 
     @property
-    def objects(self) -> Objects:
+    def objects(self) -> AuthorizedObjects:
         """The objects that the decisions depend on, with their access attributes, for a commit to verify."""
-        return tuple([(name, access_of(self._versions[name])) for name in self._decisive])
+        return tuple([(name, access_attributes(self._versions[name])) for name in self._decisive])
 
-    async def depend_on(self, name: ObjectName, read: Callable[[], Awaitable[Version | None]]) -> Version | None:
+    async def depend_on_object(self, name: ObjectName, read: Callable[[], Awaitable[Version | None]]) -> Version | None:
         """Record that a decision depends on an object, and return the version that the call last read. If the call has
         not read the object, call `read`."""
         if name not in self._versions:
@@ -74,13 +74,17 @@ class Authority[C](msgspec.Struct):
         self._decisive[name] = None
         return self._versions[name]
 
-    def found(self, name: ObjectName) -> Version | None:
+    def last_read_version(self, name: ObjectName) -> Version | None:
         """Return the version of an object that the call last read, or None if the call has not read it."""
         return self._versions.get(name)
 
-    def note_found(self, name: ObjectName, version: Version) -> None:
-        """Record the version that a read has returned. The caller must call `Call.confirm` afterwards."""
-        if self._decisive and name in self._decisive and access_of(version) != access_of(self._versions[name]):
+    def record_version(self, name: ObjectName, version: Version) -> None:
+        """Record the version that a read has returned. The caller must call `Call.confirm_authorization` afterwards."""
+        if (
+            self._decisive
+            and name in self._decisive
+            and access_attributes(version) != access_attributes(self._versions[name])
+        ):
             self.revision = _OUTDATED
         self._versions[name] = version
 
@@ -89,34 +93,36 @@ class Authority[C](msgspec.Struct):
         self._versions.clear()
         self._decisive.clear()
 
-    def add(self, rules: Rules, recheck: Recheck[C], revision: int) -> None:
+    def add_decision(self, rules: AccessChangeSource, recheck: Recheck[C], revision: int) -> None:
         """Record a decision, and the function that repeats it. If the rules behind any decision change, all decisions
         are repeated."""
-        self.revision = _oldest(self.revision, revision) if self._rechecks else revision
+        self.revision = _older_revision(self.revision, revision) if self._rechecks else revision
         self._rules = rules
         self._rechecks.append(recheck)
 
-    def is_unchanged(self, rules: Rules, since: int) -> bool:
+    def is_unchanged(self, rules: AccessChangeSource, since: int) -> bool:
         """Return whether no subject has changed after the access revision `since`, as far as this process knows.
 
         If so, all rules that were read since that revision were in force at the same moment.
         """
-        return rules.access_changes.leave_valid(self.subjects, since)
+        return rules.access_changes.are_unchanged_since(self.subjects, since)
 
     def is_outdated(self) -> bool:
         """Return whether the rules behind any decision have changed, as far as this process knows."""
-        return self._rules is not None and not self._rules.access_changes.leave_valid(self.subjects, self.revision)
+        return self._rules is not None and not self._rules.access_changes.are_unchanged_since(
+            self.subjects, self.revision
+        )
 
-    async def renew(self, call: C) -> None:
+    async def reauthorize(self, call: C) -> None:
         """Authorize the call again with the current rules. Raises Refused if it is not allowed any more, and
         Unavailable."""
         while self._rules is not None:
-            self.revision = reduce(_oldest, [await recheck(call) for recheck in self._rechecks])
+            self.revision = reduce(_older_revision, [await recheck(call) for recheck in self._rechecks])
             if self.is_unchanged(self._rules, self.revision):
                 return
 
 
-def _oldest(one: int, other: int) -> int:
+def _older_revision(one: int, other: int) -> int:
     """Return the older of the access revisions of two decisions.
 
     If only one revision is 0 (feature level 1), return `_OUTDATED`, because a commit with revision 0 would not be

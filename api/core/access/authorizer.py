@@ -18,35 +18,42 @@ from functools import partial
 
 import trio
 
-from api.core.access.administrators import Administrators
-from api.core.access.aliases import Aliases, refuse_change
-from api.core.access.authorization_state import Authority
+from api.core.access.administrators import AdminAuthorizer
+from api.core.access.aliases import AliasResolver, check_read_only
+from api.core.access.authorization_state import AuthorizationState
 from api.core.access.call import Call
 from api.core.access.check import Check
-from api.core.access.encryption import ENCRYPTION_KEYS, upload_facts, with_key_arn
-from api.core.access.identities import BUCKET_TAGS, bucket_rules, tags_in
+from api.core.access.encryption import ENCRYPTION_KEYS, upload_condition_keys, with_key_arn
+from api.core.access.identities import BUCKET_TAGS, bucket_rules, decode_bucket_tags
 from api.core.access.keyring import Keyring
-from api.core.access.policies.acl import DELETIONS, owner_of_new_object
+from api.core.access.policies.acl import DELETE_ACTIONS, owner_of_new_object
 from api.core.access.policies.actions import READ_SNAPSHOTS
-from api.core.access.policies.condition_keys import depends_on_client, is_key_of, tag_keys
-from api.core.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredObject, decide
+from api.core.access.policies.condition_keys import depends_on_client, key_applies_to_action, tag_keys
+from api.core.access.policies.decision import UPLOAD_INITIATOR_ACTIONS, Caller, Decision, StoredObject, decide
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.document import Policy
-from api.core.access.policies.folders import decide_folder
-from api.core.access.policies.listings import READS, decide_listing
+from api.core.access.policies.folders import decide_for_prefix
+from api.core.access.policies.listings import OBJECT_READ_ACTIONS, decide_listing
 from api.core.access.policies.statements import Statement
-from api.core.access.principal import Context, Facts, Principal, account_id, denied, tag_facts
+from api.core.access.principal import (
+    ConditionValues,
+    Context,
+    Principal,
+    access_denied_error,
+    account_id,
+    tag_condition_keys,
+)
 from api.runtime.admission.request_slots import current_ticket
-from api.runtime.http.messages import Notes
+from api.runtime.http.messages import RequestLogFields
 from api.runtime.http.records import record
-from api.runtime.http.version_ids import which_id
+from api.runtime.http.version_ids import selector_version_id
 from cluster.errors import Refused, TrilithError, Unavailable
-from metaraft.protocol.bucket_snapshots import SUFFIX
+from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.changes import bucket_subject
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
-from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version, Which
+from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version, VersionSelector
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
     BucketsFound,
@@ -60,7 +67,7 @@ from metaraft.protocol.queries.uploads import GetUpload
 _CACHE_MAX = 1024
 """The maximum number of buckets whose access rules are cached."""
 
-_DECISIONS_PER_TURN = 32
+_DECISIONS_PER_YIELD = 32
 """How many entries of a listing are authorized before yielding to other requests. A large policy makes each decision
 slow."""
 
@@ -70,19 +77,19 @@ _BUCKET_TAGS = ("aws:resourcetag/", "s3:buckettag/")
 
 _DENIALS = ("AccessDenied", "Unauthorized")
 
-_UNLIMITED = ("rest:GET limits", "rest:PUT limits")
+_EXEMPT_FROM_RATE_LIMITS = ("rest:GET limits", "rest:PUT limits")
 """The operations that are exempt from a bucket's rate limits, so that the limits can be read and changed while clients
 exhaust them."""
 
-DECIDING_SETTINGS = (*ACCESS_SETTINGS, BUCKET_TAGS)
+AUTHORIZATION_SETTINGS = (*ACCESS_SETTINGS, BUCKET_TAGS)
 """The bucket settings that an authorization decision may depend on."""
 
-MISSING = ("NoSuchKey", "NoSuchVersion")
+MISSING_OBJECT_CODES = ("NoSuchKey", "NoSuchVersion")
 """The error codes for an object or version that does not exist."""
 
 
 @record
-class _Known:
+class _CachedBucket:
     """A bucket and its rules as of an access revision."""
 
     row: Bucket
@@ -107,14 +114,14 @@ class Authorizer:
         region that policies see for a bucket, or for a request without a bucket. `key_arn` returns the ARN for a KMS
         key id that a client has sent.
         """
-        self.administrators = Administrators(meta, keyring)
+        self.administrators = AdminAuthorizer(meta, keyring)
         self._key_arn = key_arn
         self._region_of = region_of
         self._meta = meta
         self._keyring = keyring
         self._may_exist = may_exist
-        self._aliases = Aliases(meta)
-        self._buckets: dict[str, _Known] = {}
+        self._aliases = AliasResolver(meta)
+        self._buckets: dict[str, _CachedBucket] = {}
 
     async def require(
         self,
@@ -123,7 +130,7 @@ class Authorizer:
         key: str,
         call: Call,
         context: Context,
-        version: Which | None = None,
+        version: VersionSelector | None = None,
         *,
         new: bool = False,
         upload: bytes | None = None,
@@ -132,15 +139,19 @@ class Authorizer:
         """Check that the caller may perform an action, and record the decision in the call.
 
         Only an allowed request counts against the rate limits of its bucket. Raises Refused (Unauthorized,
-        AccessDenied, InvalidCredentials, NoSuchBucket, or a code in `MISSING`), and Unavailable.
+        AccessDenied, InvalidCredentials, NoSuchBucket, or a code in `MISSING_OBJECT_CODES`), and Unavailable.
         """
         check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
-        decide_for = partial(self._require, check)
-        call.authority.add(self._meta, decide_for, await decide_for(call))
+        decide_for = partial(self._authorize_check, check)
+        call.authority.add_decision(self._meta, decide_for, await decide_for(call))
         for row in call.rows.values():
-            if row.rates and call.notes.operation not in _UNLIMITED and (ticket := current_ticket.get()) is not None:
-                ticket.limit(("bucket", row.name), row.rates)
+            if (
+                row.rates
+                and call.notes.operation not in _EXEMPT_FROM_RATE_LIMITS
+                and (ticket := current_ticket.get()) is not None
+            ):
+                ticket.apply_rate_limit(("bucket", row.name), row.rates)
 
     async def allows(self, action: str, name: ObjectName, call: Call, context: Context) -> bool:
         """Return whether the caller has an optional permission, which the request can proceed without. A denial is not
@@ -149,7 +160,7 @@ class Authorizer:
 
         async def decide_again(call: Call) -> int:
             try:
-                return await self._require(check, call)
+                return await self._authorize_check(check, call)
             except Refused as error:
                 # The permission was granted only from stale cached rules.
                 if error.code in _DENIALS and not call.authority.confirmed:
@@ -159,127 +170,136 @@ class Authorizer:
                 raise
 
         try:
-            revision = await self._require(check, replace(call, notes=Notes()))
+            revision = await self._authorize_check(check, replace(call, notes=RequestLogFields()))
         except Refused as error:
             if error.code not in _DENIALS:
                 raise
             return False
-        call.authority.add(self._meta, decide_again, revision)
+        call.authority.add_decision(self._meta, decide_again, revision)
         return True
 
-    async def allows_folder(self, action: str, bucket: str, prefix: str, call: Call, context: Context) -> bool:
+    async def allows_on_prefix(self, action: str, bucket: str, prefix: str, call: Call, context: Context) -> bool:
         """Return whether the caller is certainly allowed to perform an action on every key under a prefix.
 
         The rules are as recent as the call's last read, and later reads do not repeat the decision.
         """
-        check = await self._resolved(Check(action, bucket, prefix, context, is_folder=True), call)
-        caller, known = await self._rules_now(check.bucket, call)
+        check = await self._resolve_alias(Check(action, bucket, prefix, context, is_folder=True), call)
+        caller, known = await self._consistent_rules(check.bucket, call)
         if known.rules.needs_object(action) and not caller.superuser:  # another account may own some of the objects
             return False
-        return (await self._by_rules(caller, check, call, known)).allowed
+        return (await self._evaluate_rules(caller, check, call, known)).allowed
 
-    async def allows_each(self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call) -> list[bool]:
+    async def allows_for_versions(self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call) -> list[bool]:
         """Return whether each check on a listed version of one bucket is allowed, using the tags and ACLs from the
         call's last read."""
         name = await self._aliases.bucket_of(bucket, call)
-        caller, known = await self._rules_now(name, call)
-        aside, verdicts = replace(call, authority=Authority()), []
+        caller, known = await self._consistent_rules(name, call)
+        aside, verdicts = replace(call, authority=AuthorizationState()), []
         for check, version in listed:
-            aside.authority.note_found(ObjectName(bucket, check.key, check.version), version)
+            aside.authority.record_version(ObjectName(bucket, check.key, check.version), version)
             resolved = check if name == bucket else replace(check, bucket=name, alias=bucket)
-            verdicts.append((await self._by_rules(caller, resolved, aside, known)).allowed)
-            if len(verdicts) % _DECISIONS_PER_TURN == 0:
+            verdicts.append((await self._evaluate_rules(caller, resolved, aside, known)).allowed)
+            if len(verdicts) % _DECISIONS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
         call.is_conditional |= aside.is_conditional
         return verdicts
 
-    async def allows_in_each(
-        self, listed: BucketsFound, asked: Sequence[tuple[str, str]], call: Call, context: Context
+    async def allows_for_buckets(
+        self, listed: BucketsFound, requested: Sequence[tuple[str, str]], call: Call, context: Context
     ) -> list[list[bool]]:
-        """Return, for each listed bucket, whether the caller may perform each (action, key) pair in `asked`.
+        """Return, for each listed bucket, whether the caller may perform each (action, key) pair in `requested`.
 
-        The call's last reads must have returned the buckets with their `DECIDING_SETTINGS`, so that no bucket needs
-        another query.
+        The call's last reads must have returned the buckets with their `AUTHORIZATION_SETTINGS`, so that no bucket
+        needs another query.
         """
-        caller = (await self._principal(call, fresh=False)).caller
-        aside, verdicts = replace(call, authority=Authority(), bucket_tags={}), []
+        caller = (await self._current_principal(call, fresh=False)).caller
+        aside, verdicts = replace(call, authority=AuthorizationState(), bucket_tags={}), []
         policies = [attached.policy for attached in caller.identity_policies]
-        allowing = [[one for policy in policies for one in policy.allowing(action)] for action, _ in asked]
-        plain: dict[tuple[str, str], tuple[Rules, list[Facts]]] = {}
+        allowing = [
+            [one for policy in policies for one in policy.statements_allowing(action)] for action, _ in requested
+        ]
+        plain: dict[tuple[str, str], tuple[Rules, list[ConditionValues]]] = {}
         for row, settings in zip(listed.buckets, listed.settings, strict=True):
             if settings:
-                known = _Known(row, bucket_rules(BucketAccessFound(row, settings, 0)), 0)
-                aside.bucket_tags[row.name] = tags_in(settings.get(BUCKET_TAGS))
-                checks = [Check(action, row.name, key, context) for action, key in asked]
-                verdicts.append([(await self._by_rules(caller, check, aside, known)).allowed for check in checks])
+                known = _CachedBucket(row, bucket_rules(BucketAccessFound(row, settings, 0)), 0)
+                aside.bucket_tags[row.name] = decode_bucket_tags(settings.get(BUCKET_TAGS))
+                checks = [Check(action, row.name, key, context) for action, key in requested]
+                verdicts.append([(await self._evaluate_rules(caller, check, aside, known)).allowed for check in checks])
             else:  # without a policy, ACLs and tags, the buckets of one owner and region differ only in their names
                 if (row.owner, row.region) not in plain:
-                    facts: list[Facts] = [
-                        self._facts(Check(action, row.name, key, context), row) if caller.condition_keys else {}
-                        for action, key in asked
+                    facts: list[ConditionValues] = [
+                        self._request_condition_keys(Check(action, row.name, key, context), row)
+                        if caller.condition_keys
+                        else {}
+                        for action, key in requested
                     ]
                     plain[row.owner, row.region] = bucket_rules(BucketAccessFound(row, {}, 0)), facts
                 (rules, facts), arn = plain[row.owner, row.region], f"arn:aws:s3:::{row.name}"
-                verdicts.append(verdict := [False] * len(asked))
-                for at, (action, key) in enumerate(asked):
+                verdicts.append(verdict := [False] * len(requested))
+                for at, (action, key) in enumerate(requested):
                     resource = f"{arn}/{key}" if key else arn
-                    if caller.kind == "root" or _may_cover(allowing[at], resource):
+                    if caller.kind == "root" or _any_statement_may_match(allowing[at], resource):
                         verdict[at] = decide(caller, action, resource, facts[at], rules).allowed
-            if len(verdicts) % _DECISIONS_PER_TURN == 0:
+            if len(verdicts) % _DECISIONS_PER_YIELD == 0:
                 await trio.lowlevel.checkpoint()
         return verdicts
 
-    async def _rules_now(self, bucket: str, call: Call) -> tuple[Caller, _Known]:
+    async def _consistent_rules(self, bucket: str, call: Call) -> tuple[Caller, _CachedBucket]:
         """Return the caller and the rules of a bucket, as they were in force at the same moment. The call must already
         be authorized for the bucket."""
         while True:
             revision = self._meta.access_revision
-            principal, known = await self._principal(call, fresh=False), await self._bucket(bucket, call, fresh=False)
+            principal, known = (
+                await self._current_principal(call, fresh=False),
+                await self._get_bucket_rules(bucket, call, fresh=False),
+            )
             if call.authority.is_unchanged(self._meta, revision):
-                call.check(known.row)
+                call.check_same_bucket(known.row)
                 return principal.caller, known
 
-    async def require_read(self, name: ObjectName, call: Call, context: Context) -> None:
+    async def authorize_read(self, name: ObjectName, call: Call, context: Context) -> None:
         """Check that the caller may read an object, whether or not it exists. Raises the errors of `require`
         otherwise."""
         action = "s3:GetObject" if name.which is None else "s3:GetObjectVersion"
         try:
             await self.require(action, name.bucket, name.key, call, context, name.which)
         except Refused as error:
-            raise denied(call.principal, "do GetObject") if error.code in MISSING else error from None
+            raise (
+                access_denied_error(call.principal, "do GetObject") if error.code in MISSING_OBJECT_CODES else error
+            ) from None
 
-    async def hide_missing(self, error: Refused, bucket: str, key: str, call: Call, context: Context) -> None:
+    async def hide_missing_object(self, error: Refused, bucket: str, key: str, call: Call, context: Context) -> None:
         """If `error` reports a missing object, check that the caller may list its key. Otherwise raise an access error,
         which hides that the object is missing."""
         if error.code == "NoSuchVersion":
             with suppress(Refused):
-                await self._require(Check("s3:ListBucketVersions", bucket, "", context, listed=key), call)
+                await self._authorize_check(Check("s3:ListBucketVersions", bucket, "", context, listed=key), call)
                 return
-        if error.code in MISSING:
-            await self._require(Check("s3:ListBucket", bucket, "", context, listed=key), call)
+        if error.code in MISSING_OBJECT_CODES:
+            await self._authorize_check(Check("s3:ListBucket", bucket, "", context, listed=key), call)
 
-    async def require_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
+    async def authorize_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
         """Check that the caller may perform at least one of the actions on some object of the bucket, or on anything if
         `bucket` is empty.
 
         Use it for requests whose body lists the resources, so that the body of a hopeless request is not read. A call
         to `require` must follow. Raises Refused like `require`.
         """
-        if bucket.endswith(SUFFIX) and await self._aliases.bucket_of(bucket, call) != bucket:
-            refuse_change(actions[0], bucket, call)
+        if bucket.endswith(ALIAS_SUFFIX) and await self._aliases.bucket_of(bucket, call) != bucket:
+            check_read_only(actions[0], bucket, call)
         fresh = False
         while True:
             revision = self._meta.access_revision
-            rules = (await self._bucket(bucket, call, fresh=fresh)).rules if bucket else None
-            principal = await self._principal(call, fresh=fresh and not bucket)
-            if _may_some(actions, principal.caller, rules):
+            rules = (await self._get_bucket_rules(bucket, call, fresh=fresh)).rules if bucket else None
+            principal = await self._current_principal(call, fresh=fresh and not bucket)
+            if _may_perform_any(actions, principal.caller, rules):
                 return
             if fresh and call.authority.is_unchanged(self._meta, revision):
-                call.notes.refuse(f"not allowed on any {'object of the bucket' if bucket else 'bucket'}")
-                raise denied(call.principal, f"do {actions[0].removeprefix('s3:')}")
+                call.notes.record_denial(f"not allowed on any {'object of the bucket' if bucket else 'bucket'}")
+                raise access_denied_error(call.principal, f"do {actions[0].removeprefix('s3:')}")
             fresh = True
 
-    async def require_tags(
+    async def authorize_tag_copy(
         self, source: ObjectName, target: ObjectName, call: Call, context: Context, tags: Mapping[str, str]
     ) -> None:
         """Check that the caller may copy these tags from one object to another. Raises the errors of `require`
@@ -288,7 +308,11 @@ class Authorizer:
             reading = "s3:GetObjectTagging" if source.which is None else "s3:GetObjectVersionTagging"
             await self.require(reading, source.bucket, source.key, call, context, source.which)
             await self.require(
-                "s3:PutObjectTagging", target.bucket, target.key, call, context.with_facts(tag_facts(tags))
+                "s3:PutObjectTagging",
+                target.bucket,
+                target.key,
+                call,
+                context.with_condition_keys(tag_condition_keys(tags)),
             )
 
     @property
@@ -304,59 +328,59 @@ class Authorizer:
     def has_same_rules(self, bucket: str, since: int) -> bool:
         """Return whether the rules of a bucket have certainly not changed between the access revision `since` and the
         newest known revision."""
-        return self._meta.access_changes.leave_valid((bucket_subject(bucket),), since)
+        return self._meta.access_changes.are_unchanged_since((bucket_subject(bucket),), since)
 
-    async def check(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> Rules:
+    async def check_bucket_rules(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> Rules:
         """Validate the rules of a bucket with `accept`, which refuses by raising an error, and return the rules.
 
         `accept` is called again if the rules change before the call's next read or commit. Raises Refused
         (NoSuchBucket), Unavailable.
         """
-        if bucket.endswith(SUFFIX):
+        if bucket.endswith(ALIAS_SUFFIX):
             # Checks that the alias still exists, which the cache cannot show.
             await call.read(self._meta, GetBucket(bucket))
             bucket = await self._aliases.bucket_of(bucket, call)
 
         async def accept_again(call: Call) -> int:
             revision = self._meta.access_revision
-            return max(revision, (await self._accepted(bucket, call, accept)).revision)
+            return max(revision, (await self._validate_rules(bucket, call, accept)).revision)
 
         revision = self._meta.access_revision
-        known = await self._accepted(bucket, call, accept)
-        call.authority.add(self._meta, accept_again, max(revision, known.revision))
+        known = await self._validate_rules(bucket, call, accept)
+        call.authority.add_decision(self._meta, accept_again, max(revision, known.revision))
         return known.rules
 
-    async def _accepted(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> _Known:
-        if (known := self._cached(bucket, call)) is not None:
+    async def _validate_rules(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> _CachedBucket:
+        if (known := self._cached_bucket_rules(bucket, call)) is not None:
             try:
                 accept(known.rules)
             except TrilithError:
                 pass  # the cached rules may be stale, so read them again before refusing
             else:
                 return known
-        known = await self._read_and_keep(bucket, call)
+        known = await self._read_and_cache_bucket(bucket, call)
         try:
             accept(known.rules)
         except Refused as error:
             if error.code == "AccessDenied":
-                call.notes.refuse(error.message)
+                call.notes.record_denial(error.message)
             raise
         return known
 
-    async def _require(self, check: Check, call: Call) -> int:
+    async def _authorize_check(self, check: Check, call: Call) -> int:
         """Authorize one check, and return the access revision of the rules that allowed it. Raises Refused if the check
         is denied."""
-        if check.bucket.endswith(SUFFIX):
-            check = await self._resolved(check, call)
+        if check.bucket.endswith(ALIAS_SUFFIX):
+            check = await self._resolve_alias(check, call)
         fresh, arn = False, check.arn
-        call.notes.attempt(check.action, arn)
+        call.notes.record_action(check.action, arn)
         if check.alias:
-            refuse_change(check.action, check.alias, call)
+            check_read_only(check.action, check.alias, call)
         while True:
             revision = self._meta.access_revision
             try:
                 decision = await self._decide(check, call, fresh=fresh)
-                missing = await self._missing(check, call) if fresh and decision.by == "nothing" else None
+                missing = await self._missing_object_error(check, call) if fresh and decision.by == "nothing" else None
             except Refused as error:
                 if error.code == "NoSuchBucket" and call.principal.kind == "root":
                     return revision  # a missing bucket needs no protection, and the operation itself reports the error
@@ -364,7 +388,7 @@ class Authorizer:
             if not call.authority.is_unchanged(self._meta, revision):
                 continue  # the rules changed during the decision and may be inconsistent, so decide again
             if decision.allowed or fresh:
-                call.notes.decide(check.action, arn, decision, allowed=decision.allowed)
+                call.notes.record_decision(check.action, arn, decision, allowed=decision.allowed)
             if decision.allowed:
                 return revision
             if fresh:
@@ -373,18 +397,18 @@ class Authorizer:
                     if check.alias
                     else ""
                 )
-                raise missing or denied(call.principal, f"do {check.action.removeprefix('s3:')}", past)
+                raise missing or access_denied_error(call.principal, f"do {check.action.removeprefix('s3:')}", past)
             fresh = True
 
-    async def _resolved(self, check: Check, call: Call) -> Check:
+    async def _resolve_alias(self, check: Check, call: Call) -> Check:
         """Return the check with a snapshot alias replaced by its bucket. Raises Refused (NoSuchBucket), Unavailable."""
         name = await self._aliases.bucket_of(check.bucket, call)
         return check if name == check.bucket else replace(check, bucket=name, alias=check.bucket)
 
-    async def _missing(self, check: Check, call: Call) -> Refused | None:
+    async def _missing_object_error(self, check: Check, call: Call) -> Refused | None:
         """Return NoSuchKey or NoSuchVersion for a read that no rule allows, if the object is missing and the caller may
         list its key. Otherwise return None."""
-        if check.action not in READS:
+        if check.action not in OBJECT_READ_ACTIONS:
             return None
         action = "s3:ListBucket" if check.version is None else "s3:ListBucketVersions"
         listing = Check(action, check.bucket, "", check.context, listed=check.key, alias=check.alias)
@@ -402,27 +426,29 @@ class Authorizer:
 
         `call` belongs to the operator who asks. Raises Refused (NoSuchBucket), Unavailable.
         """
-        check = await self._resolved(check, call)
+        check = await self._resolve_alias(check, call)
         if check.alias:
-            refuse_change(check.action, check.alias, call)
-        known = await self._read_and_keep(check.bucket, call) if check.on_bucket else None
+            check_read_only(check.action, check.alias, call)
+        known = await self._read_and_cache_bucket(check.bucket, call) if check.needs_bucket_rules else None
         if known is not None and policy is not None:
             known = replace(known, rules=replace(known.rules, policy=policy))
-        return await self._by_rules(caller, check, call, known)
+        return await self._evaluate_rules(caller, check, call, known)
 
     async def _decide(self, check: Check, call: Call, *, fresh: bool) -> Decision:
-        on_bucket, known = check.on_bucket, None
-        principal = await self._principal(call, fresh=fresh and not on_bucket)
+        on_bucket, known = check.needs_bucket_rules, None
+        principal = await self._current_principal(call, fresh=fresh and not on_bucket)
         if on_bucket:
-            known = await self._bucket(check.bucket, call, fresh=fresh)
-            call.admit(known.row, check.context.client)
+            known = await self._get_bucket_rules(check.bucket, call, fresh=fresh)
+            call.record_authorized_bucket(known.row, check.context.client)
             if check.action == "s3:PutObject" and principal.name != self._keyring.root:
-                call.owners[check.bucket] = self._owner_of_new(principal.name, known.rules)
-        return await self._by_rules(principal.caller, check, call, known)
+                call.owners[check.bucket] = self._owner_of_new_object(principal.name, known.rules)
+        return await self._evaluate_rules(principal.caller, check, call, known)
 
-    async def _by_rules(self, caller: Caller, check: Check, call: Call, known: _Known | None) -> Decision:
+    async def _evaluate_rules(self, caller: Caller, check: Check, call: Call, known: _CachedBucket | None) -> Decision:
         if check.alias:
-            past = await self._by_rules(caller, Check(READ_SNAPSHOTS, check.bucket, "", check.context), call, known)
+            past = await self._evaluate_rules(
+                caller, Check(READ_SNAPSHOTS, check.bucket, "", check.context), call, known
+            )
             if not past.allowed:
                 return past
         keys = caller.condition_keys
@@ -430,54 +456,68 @@ class Authorizer:
         if rules is not None and rules.policy is not None:
             keys |= rules.policy.condition_keys
             if keys and caller.kind == "anonymous":
-                used = rules.policy.keys_about(check.action, check.arn, caller.names)
+                used = rules.policy.relevant_condition_keys(check.action, check.arn, caller.principal_names)
                 call.is_conditional |= any(map(depends_on_client, used))
-        facts = await self._facts_for(keys, check, row, call) if keys else {}
+        facts = await self._load_condition_keys(keys, check, row, call) if keys else {}
         if check.listed:
             return decide_listing(caller, check.action, check.arn, facts, rules, check.listed)
         if check.is_folder and rules is not None:
-            return decide_folder(caller, check.action, check.arn, facts, rules)
+            return decide_for_prefix(caller, check.action, check.arn, facts, rules)
         stored = None
         if known is not None and check.key:
             needs_tags = bool(keys) and any(key.startswith(_EXISTING_TAG) for key in keys)
             if check.new:
-                stored = StoredObject(self._owner_of_new(caller.account, known.rules), _acl_of_new(caller, known.rules))
+                stored = StoredObject(
+                    self._owner_of_new_object(caller.account, known.rules), _acl_of_new_object(caller, known.rules)
+                )
             elif check.alias and (needs_tags or known.rules.needs_object(check.action)):
-                return await self._by_preserved_object(caller, check, call, known, facts, needs_tags=needs_tags)
+                return await self._decide_for_snapshot_object(caller, check, call, known, facts, needs_tags=needs_tags)
             elif needs_tags or known.rules.needs_object(check.action):
                 named = ObjectName(check.bucket, check.key, check.version)
-                version = await call.authority.depend_on(named, partial(self._read_version, named, call))
+                version = await call.authority.depend_on_object(named, partial(self._read_version, named, call))
                 if version is not None:
                     stored = StoredObject(self.owner_of(version, known.row), version.acl or ())
                     facts |= tag_keys("s3:existingobjecttag", version.tags)
         decision = decide(caller, check.action, check.arn, facts, rules, stored)
-        if decision.by == "nothing" and check.upload is not None and check.action in OF_INITIATOR and caller.account:
+        if (
+            decision.by == "nothing"
+            and check.upload is not None
+            and check.action in UPLOAD_INITIATOR_ACTIONS
+            and caller.account
+        ):
             upload = await self._read_upload(GetUpload(check.bucket, check.key, check.upload), call)
             initiator = "" if upload is None else upload.initiator
             return decide(caller, check.action, check.arn, facts, rules, stored, initiator)
         return decision
 
-    async def _facts_for(
+    async def _load_condition_keys(
         self, keys: frozenset[str], check: Check, row: Bucket | None, call: Call
     ) -> dict[str, str | tuple[str, ...]]:
-        """Return the values of the request's condition keys (`_facts`), plus the values of any `keys` that need a
-        lookup."""
-        facts = self._facts(check, row)
+        """Return the values of the request's condition keys (`_request_condition_keys`), plus the values of any `keys`
+        that need a lookup."""
+        facts = self._request_condition_keys(check, row)
         if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
             tags = await self._bucket_tags(row.name, call)
             facts |= tag_keys("aws:resourcetag", tags) | tag_keys("s3:buckettag", tags)
         if not ENCRYPTION_KEYS.isdisjoint(keys):
             if check.upload is not None and check.action == "s3:PutObject":
                 upload = await self._read_upload(GetUpload(check.bucket, check.key, check.upload), call)
-                facts = facts if upload is None else upload_facts(facts, upload.encryption)
+                facts = facts if upload is None else upload_condition_keys(facts, upload.encryption)
             facts = with_key_arn(facts, self._key_arn)
         if _COPY_SOURCE in keys and isinstance(source := facts.get(_COPY_SOURCE), str):
             name, slash, key = source.partition("/")
             facts[_COPY_SOURCE] = await self._aliases.bucket_of(name, call) + slash + key
         return facts
 
-    async def _by_preserved_object(
-        self, caller: Caller, check: Check, call: Call, known: _Known, facts: Facts, *, needs_tags: bool
+    async def _decide_for_snapshot_object(
+        self,
+        caller: Caller,
+        check: Check,
+        call: Call,
+        known: _CachedBucket,
+        facts: ConditionValues,
+        *,
+        needs_tags: bool,
     ) -> Decision:
         """Decide a request for an object in a snapshot alias.
 
@@ -485,26 +525,26 @@ class Authorizer:
         applies if it matches the latest tags of that version.
         """
         name = ObjectName(check.alias, check.key, check.version)
-        version = call.authority.found(name) or await self._read_version(name, call)
+        version = call.authority.last_read_version(name) or await self._read_version(name, call)
         if version is None:
             return decide(caller, check.action, check.arn, facts, known.rules)
         acl = tuple(grant for grant in version.acl or () if grant.grantee == known.row.owner)
         stored = StoredObject(self.owner_of(version, known.row), acl)
 
-        def by_tags(tags: Mapping[str, str]) -> Decision:
+        def decide_with_tags(tags: Mapping[str, str]) -> Decision:
             tagged = {**facts, **tag_keys("s3:existingobjecttag", tags)}
             return decide(caller, check.action, check.arn, tagged, known.rules, stored)
 
         if needs_tags:
-            today = by_tags(await self._last_tags(check, version, call))
+            today = decide_with_tags(await self._last_tags(check, version, call))
             if not today.allowed and today.by == "statement":
                 return today
-        return by_tags(version.tags)
+        return decide_with_tags(version.tags)
 
     async def _last_tags(self, check: Check, version: Version, call: Call) -> Mapping[str, str]:
         """Return the latest tags of a version in a snapshot alias: its current tags, or its tags when it was renamed,
         replaced or deleted."""
-        which = Which(None if version.null else version.revision)
+        which = VersionSelector(None if version.null else version.revision)
         now = await self._read_version(ObjectName(check.bucket, check.key, which), call)
         if now is not None and now.revision == version.revision:
             return now.tags
@@ -512,41 +552,41 @@ class Authorizer:
         last = (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).last_tags
         return version.tags if last is None else last
 
-    def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
+    def _request_condition_keys(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
         """Return the condition keys that come from the request, its object version and its bucket.
 
         Only the keys that belong to the action are included. Otherwise a client could satisfy the condition of an Allow
         with a parameter or header that has no effect, such as `prefix` on a read of an object.
         """
-        facts = {key: value for key, value in check.context.facts().items() if is_key_of(check.action, key)}
+        facts = {key: value for key, value in check.context.facts().items() if key_applies_to_action(check.action, key)}
         if self._region_of is not None:
             facts.setdefault("aws:requestedregion", self._region_of(bucket))
         if check.version is not None:
-            facts["s3:versionid"] = which_id(check.version)
+            facts["s3:versionid"] = selector_version_id(check.version)
         return facts
 
-    def writer(self, account: str, rules: Rules) -> str:
+    def writer_account(self, account: str, rules: Rules) -> str:
         """Return the canonical id of the account that counts as the writer of an object.
 
         The superuser acts as the owner of the bucket. So does an anonymous caller, whom nobody could identify later.
         """
         return rules.owner if account in ("", self._keyring.root) else account
 
-    def _owner_of_new(self, account: str, rules: Rules) -> str:
-        return owner_of_new_object(rules.ownership, rules.owner, self.writer(account, rules), ())
+    def _owner_of_new_object(self, account: str, rules: Rules) -> str:
+        return owner_of_new_object(rules.ownership, rules.owner, self.writer_account(account, rules), ())
 
-    async def _principal(self, call: Call, *, fresh: bool) -> Principal:
-        principal = await self._keyring.in_force(
+    async def _current_principal(self, call: Call, *, fresh: bool) -> Principal:
+        principal = await self._keyring.refresh_principal(
             call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=fresh
         )
-        call.decide_for(principal)
+        call.update_principal(principal)
         return principal
 
-    async def _bucket(self, name: str, call: Call, *, fresh: bool) -> _Known:
-        known = self._cached(name, call)
-        return await self._read_and_keep(name, call) if fresh or known is None else known
+    async def _get_bucket_rules(self, name: str, call: Call, *, fresh: bool) -> _CachedBucket:
+        known = self._cached_bucket_rules(name, call)
+        return await self._read_and_cache_bucket(name, call) if fresh or known is None else known
 
-    def _cached(self, name: str, call: Call) -> _Known | None:
+    def _cached_bucket_rules(self, name: str, call: Call) -> _CachedBucket | None:
         """Return the cached rules of a bucket, or None if they are missing or stale. In both cases, record that the
         call depends on this bucket's rules."""
         subject = bucket_subject(name)
@@ -554,9 +594,9 @@ class Authorizer:
         known = self._buckets.get(name)
         if known is None or not known.revision:
             return None
-        return known if self._meta.access_changes.leave_valid((subject,), known.revision) else None
+        return known if self._meta.access_changes.are_unchanged_since((subject,), known.revision) else None
 
-    async def _read_and_keep(self, name: str, call: Call) -> _Known:
+    async def _read_and_cache_bucket(self, name: str, call: Call) -> _CachedBucket:
         try:
             known = await self._read_bucket(name, call)
         except Refused:
@@ -567,7 +607,7 @@ class Authorizer:
         self._buckets[name] = known
         return known
 
-    async def _read_bucket(self, name: str, call: Call) -> _Known:
+    async def _read_bucket(self, name: str, call: Call) -> _CachedBucket:
         """Read a bucket and its access rules. At feature level 1 there are no rules, and the members may not support
         the query for them."""
         if not self._may_exist(name):
@@ -575,15 +615,17 @@ class Authorizer:
         if not self._meta.access_revision:
             row = (await self._meta.read(GetBucket(name), deadline=call.deadline, trace_id=call.trace_id)).bucket
             if not self._meta.access_revision:
-                return _Known(row, Rules(row.owner, account_id(row.owner)), 0)
+                return _CachedBucket(row, Rules(row.owner, account_id(row.owner)), 0)
         found = await self._meta.read(GetBucketAccess(name), deadline=call.deadline, trace_id=call.trace_id)
-        return _Known(found.bucket, bucket_rules(found), found.access_revision)
+        return _CachedBucket(found.bucket, bucket_rules(found), found.access_revision)
 
     async def _bucket_tags(self, name: str, call: Call) -> Mapping[str, str]:
         """Return the tags of a bucket. Changing them does not raise the access revision, so each call reads them once
         instead of using a cache."""
         if name not in call.bucket_tags:
-            call.bucket_tags[name] = tags_in((await call.read(self._meta, GetBucketSetting(name, BUCKET_TAGS))).value)
+            call.bucket_tags[name] = decode_bucket_tags(
+                (await call.read(self._meta, GetBucketSetting(name, BUCKET_TAGS))).value
+            )
         return call.bucket_tags[name]
 
     async def _read_version(self, name: ObjectName, call: Call) -> Version | None:
@@ -607,7 +649,7 @@ class Authorizer:
         return bucket.owner if version.owner in ("", self._keyring.root) else version.owner
 
 
-def _acl_of_new(caller: Caller, rules: Rules) -> Acl:
+def _acl_of_new_object(caller: Caller, rules: Rules) -> Acl:
     """Return the grants that a writer has on the object that it creates.
 
     In S3 an anonymous writer owns its object, and so may choose the object's ACL. Here the bucket's owner owns that
@@ -617,22 +659,24 @@ def _acl_of_new(caller: Caller, rules: Rules) -> Acl:
     return (Grant(ALL_USERS, "WRITE_ACP"),) if is_open and caller.kind == "anonymous" else ()
 
 
-def _may_cover(statements: list[Statement], arn: str) -> bool:
+def _any_statement_may_match(statements: list[Statement], arn: str) -> bool:
     """Return whether any statement could match this ARN. This quick test settles most of a user's decisions about all
     buckets before their condition keys are built."""
     for statement in statements:  # noqa: SIM110 - a generator would cost more than the check
-        if statement.may_cover(arn):
+        if statement.may_match_resource(arn):
             return True
     return False
 
 
-def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:
+def _may_perform_any(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:
     """Return whether the caller may perform one of the actions on some resource, ignoring resources and conditions."""
 
     def allows(policy: Policy) -> bool:
-        return any(policy.allowing(action) for action in actions)
+        return any(policy.statements_allowing(action) for action in actions)
 
-    if not all(allows(limit.policy) for limit in (caller.limits if rules is None else caller.key_limit)):
+    if not all(
+        allows(limit.policy) for limit in (caller.limiting_policies if rules is None else caller.key_policy_limit)
+    ):
         return False
     if any(allows(attached.policy) for attached in caller.identity_policies):
         return True
@@ -641,8 +685,12 @@ def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> 
     if caller.kind == "root" and (caller.superuser or caller.account == rules.owner):
         return True
     if (policy := rules.policy) is not None and any(
-        statement.means(caller.names) for action in actions for statement in policy.allowing(action)
+        statement.covers_principal(caller.principal_names)
+        for action in actions
+        for statement in policy.statements_allowing(action)
     ):
         return True
-    by_acl = bool(caller.account) and rules.ownership != "BucketOwnerEnforced" and not DELETIONS.isdisjoint(actions)
+    by_acl = (
+        bool(caller.account) and rules.ownership != "BucketOwnerEnforced" and not DELETE_ACTIONS.isdisjoint(actions)
+    )
     return by_acl and any(grant.grantee in (caller.account, AUTHENTICATED_USERS, ALL_USERS) for grant in rules.acl)

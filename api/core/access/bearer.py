@@ -19,18 +19,18 @@ from collections import OrderedDict
 from collections.abc import Callable
 from copy import replace
 
-from api.core.access.keyring import Keyring, KnownKey
+from api.core.access.keyring import CachedKey, Keyring
 from api.core.access.principal import ANONYMOUS, Principal
 from api.runtime.admission.request_slots import current_ticket
-from api.runtime.http.messages import NO_BODY, Notes, Request, RequestBody
+from api.runtime.http.messages import NO_BODY, Request, RequestBody, RequestLogFields
 from api.runtime.http.signatures import (
     CHALLENGE,
     SCHEME,
     SECRET_SUFFIX,
     TAG_BYTES,
-    Claim,
-    Decryption,
     RequestKey,
+    SignedFields,
+    StreamDecryptor,
     parse_authorization,
 )
 from cluster.errors import Refused
@@ -59,19 +59,21 @@ class Authenticator:
         self._used_by_reads, self._used_by_writes = OrderedDict[int, None](), OrderedDict[int, None]()
 
     async def authenticate(
-        self, authorization: str | None, *, deadline: float, trace_id: str, notes: Notes | None = None
+        self, authorization: str | None, *, deadline: float, trace_id: str, log_fields: RequestLogFields | None = None
     ) -> Principal:
         """Verify an Authorization header, and return its principal. Raises Refused (InvalidCredentials), Unavailable,
         Corrupt.
 
-        The access key is only recorded in `notes` if it exists, because an unknown key may be a secret that was pasted
-        into the wrong field.
+        The access key is only recorded in `log_fields` if it exists, because an unknown key may be a secret that was
+        pasted into the wrong field.
         """
         if authorization is None:
             return ANONYMOUS
-        return (await self._key(*_given_key(authorization), deadline, trace_id, notes)).principal
+        return (
+            await self._verify_access_key(*_parse_access_key(authorization), deadline, trace_id, log_fields)
+        ).principal
 
-    async def sender(self, request: Request) -> tuple[Principal, Request, RequestKey | None]:
+    async def authenticate_request(self, request: Request) -> tuple[Principal, Request, RequestKey | None]:
         """Authenticate a request, and wait until admission control lets it run.
 
         Returns the principal, the request to handle, and the key of the body if the body is encrypted. Raises Refused
@@ -79,15 +81,17 @@ class Authenticator:
         """
         authorization = request.headers.get("authorization")
         if authorization is not None and authorization.startswith(SCHEME):
-            return await self._signer(authorization, request)
+            return await self._authenticate_signed(authorization, request)
         principal = ANONYMOUS
         if authorization is not None:
-            principal = (await self._key_or_role(*_given_key(authorization), request)).principal
+            principal = (await self._verify_key_or_session(*_parse_access_key(authorization), request)).principal
         if (ticket := current_ticket.get()) is not None:
-            await ticket.enter(request, principal)
+            await ticket.admit(request, principal)
         return principal, request, None
 
-    async def _signer(self, authorization: str, request: Request) -> tuple[Principal, Request, RequestKey | None]:
+    async def _authenticate_signed(
+        self, authorization: str, request: Request
+    ) -> tuple[Principal, Request, RequestKey | None]:
         if (parsed := parse_authorization(authorization)) is None:
             raise Refused("InvalidCredentials", "the signature in the Authorization header is malformed")
         claim, given = parsed
@@ -96,27 +100,40 @@ class Authenticator:
         def matches(secret: str) -> bool:
             return hmac.compare_digest(given, claim.signature(secret, request.method, target, request.headers))
 
-        known = await self._key_or_role(claim.access_key, matches, request)
-        require_recent(claim)
-        _use_once(claim, self._used_by_reads if request.method in ("GET", "HEAD") else self._used_by_writes)
+        known = await self._verify_key_or_session(claim.access_key, matches, request)
+        check_signature_time(claim)
+        _reject_replay(claim, self._used_by_reads if request.method in ("GET", "HEAD") else self._used_by_writes)
         if (ticket := current_ticket.get()) is not None:
-            await ticket.enter(request, known.principal)
+            await ticket.admit(request, known.principal)
         key = RequestKey(known.secret, claim.nonce)
-        return known.principal, as_signed(request, claim, key), key if claim.content == "encrypted" else None
+        return (
+            known.principal,
+            reduce_to_signed_request(request, claim, key),
+            key if claim.content == "encrypted" else None,
+        )
 
-    async def _key(
-        self, access_key: str, matches: Callable[[str], bool], deadline: float, trace_id: str, notes: Notes | None
-    ) -> KnownKey:
-        known = await self._keyring.match(access_key, matches, deadline=deadline, trace_id=trace_id)
-        if notes is not None and self._keyring.is_cached(access_key):
-            notes.access_key = access_key
+    async def _verify_access_key(
+        self,
+        access_key: str,
+        matches: Callable[[str], bool],
+        deadline: float,
+        trace_id: str,
+        log_fields: RequestLogFields | None,
+    ) -> CachedKey:
+        known = await self._keyring.verify_secret(access_key, matches, deadline=deadline, trace_id=trace_id)
+        if log_fields is not None and self._keyring.is_cached(access_key):
+            log_fields.access_key = access_key
         if known is None:
-            raise _refused()
+            raise _wrong_credentials_error()
         return known
 
-    async def _key_or_role(self, access_key: str, matches: Callable[[str], bool], request: Request) -> KnownKey:
+    async def _verify_key_or_session(
+        self, access_key: str, matches: Callable[[str], bool], request: Request
+    ) -> CachedKey:
         if (token := request.headers.get(SESSION_HEADER)) is None:
-            return await self._key(access_key, matches, request.deadline, request.request_id, request.notes)
+            return await self._verify_access_key(
+                access_key, matches, request.deadline, request.request_id, request.notes
+            )
         try:
             known = await self._keyring.open_session(
                 access_key, token, deadline=request.deadline, trace_id=request.request_id
@@ -125,8 +142,8 @@ class Authenticator:
             raise Refused("InvalidCredentials", error.message) from None
         request.notes.access_key = access_key
         if not matches(known.secret):
-            raise _refused()
-        if known.principal.session is None or not known.principal.session.has_own_rights:
+            raise _wrong_credentials_error()
+        if known.principal.session is None or not known.principal.session.is_role_or_external_user:
             raise Refused(
                 "InvalidCredentials",
                 "this API accepts temporary credentials only if they belong to a role, "
@@ -135,7 +152,7 @@ class Authenticator:
         return known
 
 
-def pair(authorization: str) -> str:
+def parse_credentials(authorization: str) -> str:
     """Extract `ACCESS:SECRET` from a Bearer or Basic Authorization header. Raises Refused (InvalidCredentials) if the
     header is malformed."""
     scheme, _, token = authorization.strip().partition(" ")
@@ -147,10 +164,10 @@ def pair(authorization: str) -> str:
             try:
                 text = base64.b64decode(token, validate=True).decode()
             except (binascii.Error, ValueError):
-                raise _refused() from None
+                raise _wrong_credentials_error() from None
             # Require canonical base64, because the decoder ignores unused trailing bits.
             if base64.b64encode(text.encode()).decode() != token:
-                raise _refused()
+                raise _wrong_credentials_error()
             return text
         case _:
             raise Refused(
@@ -158,18 +175,18 @@ def pair(authorization: str) -> str:
             )
 
 
-def _given_key(authorization: str) -> tuple[str, Callable[[str], bool]]:
+def _parse_access_key(authorization: str) -> tuple[str, Callable[[str], bool]]:
     """Return the access key in an Authorization header, and a function that compares a secret with the header's
     secret."""
-    access_key, _, given = pair(authorization).partition(":")
+    access_key, _, given = parse_credentials(authorization).partition(":")
     return access_key, lambda secret: hmac.compare_digest(given.encode(), secret.encode())
 
 
-def _refused() -> Refused:
+def _wrong_credentials_error() -> Refused:
     return Refused("InvalidCredentials", "the access key or the secret key is wrong")
 
 
-def require_recent(claim: Claim) -> None:
+def check_signature_time(claim: SignedFields) -> None:
     """Check that a signature's time is close to the server's clock. Raises Refused (RequestTimeTooSkewed) otherwise."""
     now = int(time.time())
     if (skew_s := abs(now - claim.signed_at)) > SKEW_S_MAX:
@@ -180,7 +197,7 @@ def require_recent(claim: Claim) -> None:
         raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(now)})
 
 
-def _use_once(claim: Claim, used: OrderedDict[int, None]) -> None:
+def _reject_replay(claim: SignedFields, used: OrderedDict[int, None]) -> None:
     """Record a signature's nonce as used. Raises Refused (RequestTimeTooSkewed) if the nonce was used before.
 
     Every release of the `trilith` command retries after that error with a new signature, so it recovers if a proxy has
@@ -194,7 +211,7 @@ def _use_once(claim: Claim, used: OrderedDict[int, None]) -> None:
         used.popitem(last=False)
 
 
-def as_signed(request: Request, claim: Claim, key: RequestKey) -> Request:
+def reduce_to_signed_request(request: Request, claim: SignedFields, key: RequestKey) -> Request:
     """Return the request reduced to its signed parts, with its secret headers and its body decrypted. Raises Refused
     (InvalidHeader) if a secret header is not encrypted."""
     headers = {name: request.headers[name] for name in (*claim.names, *_UNSIGNED) if name in request.headers}
@@ -212,29 +229,29 @@ def as_signed(request: Request, claim: Claim, key: RequestKey) -> Request:
         case "encrypted":
             # None instead of 0, because a handler might skip an empty body and not verify its tag.
             length = max(0, (request.length or 0) - TAG_BYTES) or None
-            return replace(request, headers=headers, body=_Decrypted(request.body, key), length=length)
+            return replace(request, headers=headers, body=_DecryptedBody(request.body, key), length=length)
 
 
-class _Decrypted:
+class _DecryptedBody:
     """Decrypts an encrypted request body as it is read. If the body was modified, raises Refused (BadDigest) instead of
     returning the last byte."""
 
     def __init__(self, body: RequestBody, key: RequestKey) -> None:
         self._pieces = aiter(body)
-        self._decryption = Decryption(key.cipher())
-        self._is_whole = False
+        self._decryption = StreamDecryptor(key.cipher())
+        self._is_complete = False
 
-    def __aiter__(self) -> "_Decrypted":
+    def __aiter__(self) -> "_DecryptedBody":
         return self
 
     async def __anext__(self) -> bytes:
-        while not self._is_whole:
+        while not self._is_complete:
             piece = await anext(self._pieces, None)
             try:
-                plain = self._decryption.end() if piece is None else self._decryption.feed(piece)
+                plain = self._decryption.finish() if piece is None else self._decryption.feed(piece)
             except ValueError:
                 raise Refused("BadDigest", "the request body was modified on its way to the server") from None
-            self._is_whole = piece is None
+            self._is_complete = piece is None
             if plain:
                 return plain
         raise StopAsyncIteration

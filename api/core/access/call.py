@@ -6,18 +6,18 @@ import msgspec
 import trio
 from blake3 import blake3
 
-from api.core.access.authorization_state import Authority
+from api.core.access.authorization_state import AuthorizationState
 from api.core.access.principal import Context, Principal
-from api.runtime.http.messages import Notes
+from api.runtime.http.messages import RequestLogFields
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.feed import Origin
+from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.originals import Original
+from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.replication import VersionOrigin
 
-STEPS_S_MAX = 45.0
+DEADLINE_EXTENSION_S_MAX = 45.0
 """The maximum total time by which the reads and commits of one request may extend its deadline. S3 clients wait a
 minute for a response."""
 
@@ -34,7 +34,7 @@ def invocation_id(headers: Mapping[str, str]) -> str | None:
     return value if value and len(value) <= _INVOCATION_ID_CHARS_MAX else None
 
 
-def replaced(bucket: str) -> Unavailable:
+def bucket_replaced_error(bucket: str) -> Unavailable:
     """Return the error for a request that was prepared for a previous bucket with the same name."""
     return Unavailable("BucketReplaced", f"the bucket {bucket!r} has just been deleted and recreated; try again")
 
@@ -51,7 +51,7 @@ class Call(msgspec.Struct):
     fields for the logs.
 
     The deadline limits the wait for one read or commit, not their number. So each completed read or commit extends the
-    deadline by the time that it took, up to `STEPS_S_MAX` in total.
+    deadline by the time that it took, up to `DEADLINE_EXTENSION_S_MAX` in total.
     """
 
     principal: Principal
@@ -68,8 +68,8 @@ class Call(msgspec.Struct):
     owners: dict[str, str] = {}
     acl_owner: str = ""
     """The owner of the new object if the request specifies an ACL for it. It overrides `owners`."""
-    authority: "Authority[Call]" = msgspec.field(default_factory=Authority)
-    notes: Notes = msgspec.field(default_factory=Notes)
+    authority: "AuthorizationState[Call]" = msgspec.field(default_factory=AuthorizationState)
+    notes: RequestLogFields = msgspec.field(default_factory=RequestLogFields)
     postponed_s: float = 0.0
     bucket_tags: dict[str, Mapping[str, str]] = {}
     """The bucket tags that the call's authorization decisions have read, by bucket name."""
@@ -85,7 +85,7 @@ class Call(msgspec.Struct):
     """Whether the request is a copy that stores its bytes again."""
     replica: VersionOrigin | None = None
     """The origin of the version that the call writes, if the request comes from another cluster's replication."""
-    original: Original | None = None
+    original: OriginalAttributes | None = None
     """The attributes that the written version keeps from its original in another store, if the request is an import."""
     is_quiet: bool = False
     """Whether event notifications are suppressed for the call's changes."""
@@ -95,7 +95,7 @@ class Call(msgspec.Struct):
     """Whether the permissions of an anonymous call depend on its address, its headers or the time."""
 
     def __post_init__(self) -> None:
-        self.principal.note(self.notes)
+        self.principal.add_to_log_fields(self.notes)
 
     @property
     def is_operator(self) -> bool:
@@ -108,42 +108,42 @@ class Call(msgspec.Struct):
         try:
             found = await meta.read(query, deadline=self.deadline, trace_id=self.trace_id)
         except Refused:
-            self.note_answered(began)
+            self.extend_deadline(began)
             raise
-        self.note_answered(began)
+        self.extend_deadline(began)
         return found
 
-    def note_answered(self, began: float) -> None:
+    def extend_deadline(self, began: float) -> None:
         """Extend the deadline by the time that a read or commit took. `began` is the time at which it was sent."""
-        seconds = min(trio.current_time() - began, STEPS_S_MAX - self.postponed_s)
+        seconds = min(trio.current_time() - began, DEADLINE_EXTENSION_S_MAX - self.postponed_s)
         self.deadline += seconds
         self.postponed_s += seconds
 
-    async def confirm(self) -> None:
+    async def confirm_authorization(self) -> None:
         """Confirm the call's authorization after a read, and authorize it again if the rules have changed.
 
         From then on, the call is tied to its current buckets. Raises Refused if the call is not allowed any more, and
         Unavailable.
         """
         if self.authority.is_outdated():
-            await self.authority.renew(self)
+            await self.authority.reauthorize(self)
         self.authority.confirmed = True
         self.seen.update(self.admitted.values())
 
-    def decide_for(self, principal: Principal) -> None:
+    def update_principal(self, principal: Principal) -> None:
         """Replace the call's principal with an up-to-date principal, and record the rules that it depends on.
 
         Raises Unavailable (AccessChanged) if the access key has passed to another user or account, because the request
         may have been prepared for the previous user.
         """
         self.authority.subjects.update(principal.subjects)
-        if principal is not (former := self.principal):
+        if principal is not (previous := self.principal):
             self.principal = principal
-            is_same_user = former.identity is None or former.identity.incarnation == principal.caller.incarnation
-            if principal.name != former.name or not is_same_user:
+            is_same_user = previous.identity is None or previous.identity.incarnation == principal.caller.incarnation
+            if principal.name != previous.name or not is_same_user:
                 raise Unavailable("AccessChanged", "the user of this access key has just been changed; try again")
 
-    def admit(self, bucket: Bucket, client: str = "") -> None:
+    def record_authorized_bucket(self, bucket: Bucket, client: str = "") -> None:
         """Record the id of a bucket that the call is authorized for.
 
         The name may have belonged to a deleted bucket. Raises Refused (NoSuchBucket) if a read or commit of this call
@@ -151,43 +151,43 @@ class Call(msgspec.Struct):
         deleted bucket's encryption or object lock, and the new bucket's settings differ.
         """
         if self.admitted or self.written:
-            self._leave_former(bucket)
+            self._handle_recreated_bucket(bucket)
         self.admitted[bucket.name], self.rows[bucket.name] = bucket.bucket_id, bucket
         if bucket.feed:
             self.recorded_client = self.recorded_client or client
         if self.principal.kind != "root" and bucket.owner != self.principal.name:
             self.guest_in.add(bucket.name)
 
-    def _leave_former(self, bucket: Bucket) -> None:
+    def _handle_recreated_bucket(self, bucket: Bucket) -> None:
         if self.admitted.get(bucket.name) in self.seen:
-            self.check(bucket)
+            self.check_same_bucket(bucket)
         old = self.written.get(bucket.name, bucket)
         if old.bucket_id != bucket.bucket_id and (
             old.encryption != bucket.encryption or (old.lock and not bucket.lock)
         ):
-            raise replaced(bucket.name)
+            raise bucket_replaced_error(bucket.name)
         if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
             self.bucket_tags.pop(bucket.name, None)
             self.guest_in.discard(bucket.name)
 
-    def check(self, bucket: Bucket) -> None:
+    def check_same_bucket(self, bucket: Bucket) -> None:
         """Check that a bucket is the same bucket that the call was authorized for. Raises Refused (NoSuchBucket) if it
         was recreated."""
         if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
             raise Refused("NoSuchBucket", f"the bucket {bucket.name!r} was deleted and recreated during the request")
 
-    def origin(self) -> Origin | None:
+    def feed_origin(self) -> ChangeOrigin | None:
         """Return what a change feed records about the call's sender, or None if no feed records it."""
         if self.recorded_client is None and not self.is_quiet:
             return None
         name = self.principal.display_name or self.principal.kind
-        return Origin(name, self.recorded_client or "", self.trace_id, self.post, self.copy, self.is_quiet)
+        return ChangeOrigin(name, self.recorded_client or "", self.trace_id, self.post, self.copy, self.is_quiet)
 
-    def owner_in(self, bucket: str) -> str:
+    def object_owner_in(self, bucket: str) -> str:
         """Return the canonical id of the account that owns an object that this call writes to the bucket."""
         return self.acl_owner or self.owners.get(bucket, self.principal.name)
 
-    def commit_key(self, operation: str, bucket: str, key: str, content: object) -> bytes | None:
+    def idempotency_key(self, operation: str, bucket: str, key: str, content: object) -> bytes | None:
         """Derive the idempotency key for a command. Returns None if the client sent no key; each request is then a new
         attempt.
 

@@ -4,7 +4,7 @@ import msgspec
 
 from api.core.access.policies.actions import ACTIONS
 from api.core.access.principal import Context
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 
 
 class Check(msgspec.Struct, frozen=True):
@@ -17,7 +17,7 @@ class Check(msgspec.Struct, frozen=True):
     bucket: str
     key: str
     context: Context
-    version: Which | None = None
+    version: VersionSelector | None = None
     """The version of the object that the request specifies, if any."""
     new: bool = False
     """Whether the request creates the object, or the bucket if `key` is empty."""
@@ -32,7 +32,7 @@ class Check(msgspec.Struct, frozen=True):
     """Whether the action must be allowed on all keys that begin with `key`."""
 
     @property
-    def on_bucket(self) -> bool:
+    def needs_bucket_rules(self) -> bool:
         """Whether the decision depends on the access rules of an existing bucket."""
         return bool(self.bucket) and self.action != "s3:CreateBucket" and bool(self.key or not self.new)
 

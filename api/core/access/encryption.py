@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 
-from api.core.encryption.choice import Choice
+from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.headers import ALGORITHMS, CUSTOMER, KEY_ID, SSE
 from cluster.errors import Refused
 from metaraft.protocol.encryption import Encryption
@@ -15,7 +15,7 @@ _SSE, _KEY_ID, _CUSTOMER = f"s3:{SSE}", f"s3:{KEY_ID}", f"s3:{CUSTOMER}algorithm
 ENCRYPTION_KEYS = frozenset({_SSE, _KEY_ID, _CUSTOMER})
 
 
-def upload_facts(facts: _Facts, encryption: Encryption | None) -> _Facts:
+def upload_condition_keys(facts: _Facts, encryption: Encryption | None) -> _Facts:
     """Return the condition keys of a request that continues a multipart upload, with the encryption keys taken from the
     upload.
 
@@ -25,10 +25,12 @@ def upload_facts(facts: _Facts, encryption: Encryption | None) -> _Facts:
     facts = {key: value for key, value in facts.items() if key not in ENCRYPTION_KEYS}
     if encryption is None:
         return facts
-    return facts | choice_facts(Choice(encryption.mode, encryption.key.name if encryption.mode == "kms" else ""))
+    return facts | encryption_condition_keys(
+        EncryptionChoice(encryption.mode, encryption.key.name if encryption.mode == "kms" else "")
+    )
 
 
-def choice_facts(choice: Choice | None) -> _Facts:
+def encryption_condition_keys(choice: EncryptionChoice | None) -> _Facts:
     """Return the condition keys of a request that asks for this encryption."""
     if choice is None or choice.mode is None:
         return {}

@@ -15,10 +15,10 @@ import msgspec
 from blake3 import blake3
 
 from api.core.access.policies.condition_keys import Claim
-from cluster.ldap import comparable
+from cluster.ldap import normalize_dn
 from metaraft.protocol.iam.model import PATH_CHARACTERS_MAX
 
-LEVEL = 5
+EXTERNAL_USERS_LEVEL = 5
 """The feature level that is needed for the IAM stand-ins of external users, and for policies from an issuer's token."""
 
 LDAP_PATH = "/ldap/"
@@ -60,7 +60,7 @@ class WebUser(msgspec.Struct, frozen=True, array_like=True):
 type ExternalUser = LdapUser | WebUser
 
 
-def web_user(claims: Iterable[Claim], policies: Iterable[str]) -> WebUser:
+def web_user_from_claims(claims: Iterable[Claim], policies: Iterable[str]) -> WebUser:
     """Build a user from the verified claims of a token. Empty claims are left out, because an empty prefix in a policy
     would match every key."""
     kept = {name: value for name, value in claims if value and name in _KEPT_CLAIMS.split()}
@@ -79,17 +79,17 @@ def decode_user(stored: str) -> ExternalUser:
     return msgspec.json.decode(text, type=LdapUser) if kind == "ldap" else msgspec.json.decode(text, type=WebUser)
 
 
-def stand_in_name(of: ExternalUser | str) -> str:
+def stand_in_name(identity: ExternalUser | str) -> str:
     """Return the name of the IAM user or group that represents an external user or a DN. All spellings of a DN get the
     same name.
 
     The name is part of the storage format.
     """
     parts: tuple[str, ...]
-    if isinstance(of, WebUser):
-        kind, parts, label = "oidc", (of.issuer, of.audience, of.subject), of.subject
+    if isinstance(identity, WebUser):
+        kind, parts, label = "oidc", (identity.issuer, identity.audience, identity.subject), identity.subject
     else:
-        parts = comparable(of if isinstance(of, str) else of.dn)
+        parts = normalize_dn(identity if isinstance(identity, str) else identity.dn)
         kind, label = "ldap", "".join(parts[2:3])
     digest = blake3(msgspec.json.encode(parts), derive_key_context="trilith 2026 stand-in v1").hexdigest(10)
     return f"{kind}-{re.sub('[^a-z0-9]', '', label.lower())[:16]}-{digest}"
@@ -100,20 +100,24 @@ def is_stand_in(name: str) -> bool:
     return bool(re.fullmatch("(ldap|oidc)-[a-z0-9]{0,16}-[0-9a-f]{20}", name.lower()))
 
 
-def stands_for(name: str, stored: str) -> bool:
+def is_stand_in_for(name: str, stored: str) -> bool:
     """Return whether `stored` encodes an external user whom the IAM user `name` represents."""
     with suppress(ValueError, RecursionError):
         return stand_in_name(decode_user(stored)) == name
     return False
 
 
-def stand_in_path(of: ExternalUser | str) -> str:
+def stand_in_path(identity: ExternalUser | str) -> str:
     """Return the IAM path of the user or group that represents an external identity. The path shows the DN or the name
     to people."""
-    start, shown = ("/oidc/", of.name) if isinstance(of, WebUser) else (LDAP_PATH, of if isinstance(of, str) else of.dn)
+    start, shown = (
+        ("/oidc/", identity.name)
+        if isinstance(identity, WebUser)
+        else (LDAP_PATH, identity if isinstance(identity, str) else identity.dn)
+    )
     return (start + quote(shown, safe="=,@+()"))[: PATH_CHARACTERS_MAX - 1] + "/"
 
 
-def shown_in(path: str) -> str:
+def name_from_stand_in_path(path: str) -> str:
     """Extract the DN or the user name from a path that `stand_in_path` generated."""
     return unquote(path[1:-1].partition("/")[2])

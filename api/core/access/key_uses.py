@@ -17,7 +17,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.commands import ReportKeyUse
 from metaraft.protocol.iam.model import KeyUse
 
-REPORT_S = 60.0
+REPORT_INTERVAL_S = 60.0
 KEYS_MAX = 1000
 """The maximum number of access keys in one report, which is the limit of the command. Other keys wait for the next
 report."""
@@ -28,7 +28,7 @@ _REGION_CHARACTERS_MAX = 64
 _log = get_logger("access")
 
 
-class KeyUses:
+class KeyUseReporter:
     """Collects the uses of access keys that have not been reported yet."""
 
     def __init__(self, meta: AccessMetadata, commit_s: float, now: Callable[[], float] = time.time) -> None:
@@ -38,23 +38,23 @@ class KeyUses:
         self._now = now
         self._uses: dict[str, KeyUse] = {}
 
-    def note(self, access_key: str, service: str, region: str) -> None:
+    def record_use(self, access_key: str, service: str, region: str) -> None:
         """Record that an access key was just used. The use is dropped if too many keys are waiting to be reported."""
         if access_key in self._uses or len(self._uses) < _WAITING_MAX:
             used_ms = int(self._now() * 1000)
             self._uses[access_key] = KeyUse(used_ms, service, region[:_REGION_CHARACTERS_MAX])
 
     def worker(self) -> Worker:
-        return Worker("key_uses", self.report, REPORT_S, log=partial(_log.info, "key_uses_not_reported"))
+        return Worker("key_uses", self.report, REPORT_INTERVAL_S, log=partial(_log.info, "key_uses_not_reported"))
 
     async def report(self) -> float:
         """Commit the recorded uses, and return the delay until the next report. After an error, the uses are kept for
         the next report."""
         if not self._uses or not self._meta.access_revision:  # members at feature level 1 do not store key uses
-            return REPORT_S
+            return REPORT_INTERVAL_S
         batch = dict(islice(self._uses.items(), KEYS_MAX))
         await self._meta.commit(ReportKeyUse(batch), deadline=trio.current_time() + self._commit_s)
         for access_key, use in batch.items():
             if self._uses[access_key] is use:
                 del self._uses[access_key]
-        return REPORT_S
+        return REPORT_INTERVAL_S

@@ -11,11 +11,16 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 
 from api.core.access.external import ExternalUser, decode_user
-from api.core.access.identities import identity_of, principal_of, role_session, user_session
-from api.core.access.key_uses import KeyUses
+from api.core.access.identities import (
+    access_key_principal,
+    principal_with_policies,
+    role_session_principal,
+    user_session_principal,
+)
+from api.core.access.key_uses import KeyUseReporter
 from api.core.access.principal import Principal
 from api.core.access.sessions import Session, check_expiry, open_session
-from api.runtime.admission.request_slots import look_up_place
+from api.runtime.admission.request_slots import credential_lookup_slot
 from cluster.errors import Corrupt, Refused
 from cluster.identity import ACCESS_KEY, Credentials, random_credentials
 from cluster.log import get_logger
@@ -36,7 +41,7 @@ _log = get_logger("access")
 
 
 @dataclass(frozen=True, slots=True)
-class KnownKey:
+class CachedKey:
     """A cached access key, with its principal and its secret.
 
     `revision` is the access revision at which the key was read. If it is 0, the cache entry is valid until `until`
@@ -50,7 +55,7 @@ class KnownKey:
     expires_at: float = float("inf")
 
 
-type OpenExternal = Callable[[ExternalUser, Session | None, str, float], Awaitable[Principal]]
+type ResolveExternalUser = Callable[[ExternalUser, Session | None, str, float], Awaitable[Principal]]
 """A function that resolves an external user to a principal before a deadline, for a session or for an access key with
 the given policy."""
 
@@ -65,8 +70,8 @@ class Keyring:
         root_key: Credentials,
         clock: Callable[[], float],
         now: Callable[[], float] = time.time,
-        uses: KeyUses | None = None,
-        external: OpenExternal | None = None,
+        uses: KeyUseReporter | None = None,
+        external: ResolveExternalUser | None = None,
     ) -> None:
         """`clock` is the monotonic clock, and `now` is the wall clock. Each use of an access key is recorded in
         `uses`."""
@@ -76,30 +81,30 @@ class Keyring:
         self._sealer = sealer
         self._clock = clock
         self._now = now
-        self._roots: tuple[KnownKey, ...] = (_root(root_key.account_id, root_key.secret_key),)
+        self._roots: tuple[CachedKey, ...] = (_make_root_key(root_key.account_id, root_key.secret_key),)
         self.root_key = root_key.access_key
         self.root = root_key.account_id
         """The canonical id of root's account."""
         self._decoy = random_credentials().secret_key
-        self._cache: dict[str, KnownKey] = {}
-        self._sessions: dict[Session, KnownKey] = {}
+        self._cache: dict[str, CachedKey] = {}
+        self._sessions: dict[Session, CachedKey] = {}
         self._generation = 0
         self.undecryptable = ""
         """The most recent access key whose secret could not be decrypted with the cluster key."""
 
-    async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
+    async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> CachedKey | None:
         """Look up an access key, or return None if it does not exist. Raises Unavailable, Corrupt (BadSeal)."""
         if (known := self._cached_key(access_key)) is not None:
             return known
-        async with look_up_place():
-            return await self._query(access_key, deadline, trace_id)
+        async with credential_lookup_slot():
+            return await self._fetch_and_cache(access_key, deadline, trace_id)
 
     def is_cached(self, access_key: str) -> bool:
-        """Return whether an access key is in the cache, as it is after `match` if it exists. Sends no query, because
-        its duration would reveal whether the key exists."""
+        """Return whether an access key is in the cache, as it is after `verify_secret` if it exists. Sends no query,
+        because its duration would reveal whether the key exists."""
         return self._cached_key(access_key) is not None
 
-    async def match(
+    async def verify_secret(
         self,
         access_key: str,
         matches: Callable[[str], bool],
@@ -108,7 +113,7 @@ class Keyring:
         trace_id: str = "",
         service: str = "s3",
         region: str = "",
-    ) -> KnownKey | None:
+    ) -> CachedKey | None:
         """Look up an access key, and return it if `matches` accepts its secret; otherwise return None. A match is
         recorded as a use of the key.
 
@@ -116,24 +121,24 @@ class Keyring:
         unknown key from a wrong secret. This also makes a key that was recreated with another secret work immediately.
         `matches` must compare in constant time, and may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
-        found: KnownKey | None
+        found: CachedKey | None
         current = self._current_key(access_key)
-        for found in self._variants(current):
+        for found in self._secret_variants(current):
             if matches(found.secret):
                 break
         else:
             # A user whose cached key is merely outdated gets a separate lookup queue, and does not wait behind lookups
             # of unknown keys from the same address.
             old = None if current else self._cache.get(access_key)
-            async with look_up_place(f"user {old.principal.sender}" if old and matches(old.secret) else ""):
-                found = await self._query(access_key, deadline, trace_id)
+            async with credential_lookup_slot(f"user {old.principal.sender}" if old and matches(old.secret) else ""):
+                found = await self._fetch_and_cache(access_key, deadline, trace_id)
             if not matches(self._decoy if found is None else found.secret):
                 return None
         if self._uses is not None and access_key != self.root_key:
-            self._uses.note(access_key, service, region)
+            self._uses.record_use(access_key, service, region)
         return found
 
-    async def in_force(
+    async def refresh_principal(
         self, principal: Principal, *, deadline: float, trace_id: str = "", fresh: bool = False
     ) -> Principal:
         """Return the principal with its policies as of the newest known access revision. With `fresh`, read the
@@ -144,30 +149,32 @@ class Keyring:
         """
         if principal.session is not None:
             check_expiry(principal.session, self._now())
-            return (await self._session(principal.session, deadline, trace_id, fresh=fresh)).principal
+            return (await self._load_session(principal.session, deadline, trace_id, fresh=fresh)).principal
         if not principal.access_key:
             return principal
         known = self._current_key(principal.access_key)
         if fresh or known is None:
-            known = await self._query(principal.access_key, deadline, trace_id)
+            known = await self._fetch_and_cache(principal.access_key, deadline, trace_id)
         if known is None or known.principal.secret != principal.secret:
-            raise _gone()
+            raise _key_invalid_error()
         return known.principal
 
-    async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> KnownKey:
+    async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> CachedKey:
         """Decrypt a session token, and return its temporary credentials. The caller must still verify the secret.
 
         Raises Refused (InvalidToken, ExpiredToken; InvalidCredentials if the session's user, access key or role is
         gone), Unavailable and Corrupt.
         """
-        return await self._session(open_session(self._sealer, access_key, token, self._now()), deadline, trace_id)
+        return await self._load_session(open_session(self._sealer, access_key, token, self._now()), deadline, trace_id)
 
-    def mark(self, principal: Principal) -> tuple[str, bytes]:
+    def secret_fingerprint(self, principal: Principal) -> tuple[str, bytes]:
         """Return the access key of a principal and a fingerprint of its secret, to be stored in a new session. The
         principal must not itself be a session."""
-        return principal.access_key or self.root_key, self._sealer.mark(principal.secret)
+        return principal.access_key or self.root_key, self._sealer.keyed_hash(principal.secret)
 
-    async def key_behind(self, principal: Principal, *, deadline: float, trace_id: str = "") -> KnownKey | None:
+    async def find_underlying_key(
+        self, principal: Principal, *, deadline: float, trace_id: str = ""
+    ) -> CachedKey | None:
         """Return the access key that a principal depends on: its own key, or the key that created its temporary
         credentials.
 
@@ -177,31 +184,33 @@ class Keyring:
         session = principal.session
         if principal.kind == "anonymous" or (session is not None and not session.parent):
             return None
-        access_key, mark = self.mark(principal) if session is None else (session.parent, session.mark)
-        return await self.marked(access_key, mark, deadline, trace_id)
+        access_key, mark = self.secret_fingerprint(principal) if session is None else (session.parent, session.mark)
+        return await self.find_by_fingerprint(access_key, mark, deadline, trace_id)
 
-    async def _session(self, session: Session, deadline: float, trace_id: str, *, fresh: bool = False) -> KnownKey:
+    async def _load_session(
+        self, session: Session, deadline: float, trace_id: str, *, fresh: bool = False
+    ) -> CachedKey:
         known = self._sessions.get(session)
         is_current = known is not None and known.revision != 0 and self._is_current(known)
         if not fresh and known is not None and is_current and self._now() < known.expires_at:
             return known
-        async with look_up_place(f"sessions of {session.parent or session.role_id or session.name}"):
+        async with credential_lookup_slot(f"sessions of {session.parent or session.role_id or session.name}"):
             if session.external is not None and self._external is not None:
                 revision = self._meta.access_revision
                 principal = await self._external(session.external, session, "", deadline)
-                known = KnownKey(principal, session.secret, revision, expires_at=self._now() + CACHE_S)
+                known = CachedKey(principal, session.secret, revision, expires_at=self._now() + CACHE_S)
             elif session.role_id:
-                known = await self._role_session(session, deadline, trace_id)
+                known = await self._load_role_session(session, deadline, trace_id)
             else:
-                parent = await self.marked(session.parent, session.mark, deadline, trace_id, fresh=fresh)
-                principal = user_session(parent.principal, session)
-                known = KnownKey(principal, session.secret, parent.revision, expires_at=self._cached_until(parent))
+                parent = await self.find_by_fingerprint(session.parent, session.mark, deadline, trace_id, fresh=fresh)
+                principal = user_session_principal(parent.principal, session)
+                known = CachedKey(principal, session.secret, parent.revision, expires_at=self._cached_until(parent))
         if len(self._sessions) >= CACHE_MAX:
             del self._sessions[next(iter(self._sessions))]
         self._sessions[session] = known
         return known
 
-    async def _role_session(self, session: Session, deadline: float, trace_id: str) -> KnownKey:
+    async def _load_role_session(self, session: Session, deadline: float, trace_id: str) -> CachedKey:
         """Load the principal of a session with an assumed role.
 
         The role is read first, because that read shows whether the cached parent key is current. The result has the
@@ -210,27 +219,27 @@ class Keyring:
         try:
             found = await self._meta.read(GetRoleIdentity(session.role_id), deadline=deadline, trace_id=trace_id)
         except Refused as error:
-            raise _gone() if error.code == "NoSuchEntity" else error from None
-        principal = replace(role_session(found, session), subjects=found.subjects)
+            raise _key_invalid_error() if error.code == "NoSuchEntity" else error from None
+        principal = replace(role_session_principal(found, session), subjects=found.subjects)
         if not session.parent:
-            return KnownKey(principal, session.secret, found.access_revision)
-        parent = await self.marked(session.parent, session.mark, deadline, trace_id)
+            return CachedKey(principal, session.secret, found.access_revision)
+        parent = await self.find_by_fingerprint(session.parent, session.mark, deadline, trace_id)
         user = parent.principal
         principal = replace(principal, subjects=found.subjects + user.subjects, sender=user.sender, rates=user.rates)
-        return KnownKey(principal, session.secret, found.access_revision, expires_at=self._cached_until(parent))
+        return CachedKey(principal, session.secret, found.access_revision, expires_at=self._cached_until(parent))
 
-    async def marked(
+    async def find_by_fingerprint(
         self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
-    ) -> KnownKey:
+    ) -> CachedKey:
         """Look up an access key whose secret has the fingerprint `mark`. Raises Refused (InvalidCredentials) if the key
         is gone or its secret has changed."""
         if access_key == self.root_key or not fresh:
-            for known in self._variants(self._current_key(access_key)):
-                if self._sealer.has_mark(known.secret, mark):
+            for known in self._secret_variants(self._current_key(access_key)):
+                if self._sealer.matches_keyed_hash(known.secret, mark):
                     return known
-        found = None if access_key == self.root_key else await self._query(access_key, deadline, trace_id)
-        if found is None or not self._sealer.has_mark(found.secret, mark):
-            raise _gone()
+        found = None if access_key == self.root_key else await self._fetch_and_cache(access_key, deadline, trace_id)
+        if found is None or not self._sealer.matches_keyed_hash(found.secret, mark):
+            raise _key_invalid_error()
         return found
 
     def replace_root(self, key: Credentials, also: Iterable[str] = ()) -> bool:
@@ -248,38 +257,38 @@ class Keyring:
         secrets_now = dict.fromkeys((key.secret_key, *also))
         if [known.secret for known in self._roots] == [*secrets_now]:
             return False
-        self._roots = tuple(_root(self.root, secret) for secret in secrets_now)
+        self._roots = tuple(_make_root_key(self.root, secret) for secret in secrets_now)
         self._sessions.clear()
         return True
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Clear the cache after a key was removed, so that it stops working in this process."""
         self._cache.clear()
         self._sessions.clear()
         self._generation += 1  # keeps a query that is still in progress from caching its stale result
 
-    def _cached_until(self, parent: KnownKey) -> float:
+    def _cached_until(self, parent: CachedKey) -> float:
         """Return the time until which a session of this access key may be cached.
 
         For an external user the time is short, because changes in the directory do not raise the access revision.
         """
         return min(parent.expires_at, self._now() + CACHE_S) if parent.principal.external else parent.expires_at
 
-    def _is_current(self, known: KnownKey) -> bool:
+    def _is_current(self, known: CachedKey) -> bool:
         """Return whether the access key and its policies are unchanged since they were read, as far as this process
         knows."""
-        return self._meta.access_changes.leave_valid(known.principal.subjects, known.revision)
+        return self._meta.access_changes.are_unchanged_since(known.principal.subjects, known.revision)
 
-    def _variants(self, known: KnownKey | None) -> tuple[KnownKey, ...]:
+    def _secret_variants(self, known: CachedKey | None) -> tuple[CachedKey, ...]:
         """Return one entry for each valid secret of an access key. Only the root key can have several secrets."""
         return () if known is None else self._roots if known is self._roots[0] else (known,)
 
-    def _current_key(self, access_key: str) -> KnownKey | None:
+    def _current_key(self, access_key: str) -> CachedKey | None:
         """Return the cached access key, or None if it is not cached or is known to have changed."""
         known = self._cached_key(access_key)
         return known if known is None or access_key == self.root_key or self._is_current(known) else None
 
-    def _cached_key(self, access_key: str) -> KnownKey | None:
+    def _cached_key(self, access_key: str) -> CachedKey | None:
         if access_key == self.root_key:
             return self._roots[0]
         known = self._cache.get(access_key)
@@ -287,12 +296,12 @@ class Keyring:
             return None
         return known if (known.revision and not known.principal.external) or self._clock() < known.until else None
 
-    async def _query(self, access_key: str, deadline: float, trace_id: str) -> KnownKey | None:
+    async def _fetch_and_cache(self, access_key: str, deadline: float, trace_id: str) -> CachedKey | None:
         if not ACCESS_KEY.fullmatch(access_key):
             return None
         until, generation = self._clock() + CACHE_S, self._generation
         try:
-            key, principal, revision = await self._read(access_key, deadline, trace_id)
+            key, principal, revision = await self._read_key(access_key, deadline, trace_id)
         except Refused as error:
             if error.code not in ("NoSuchAccessKey", "InvalidCredentials", "AccessDenied"):
                 raise
@@ -309,12 +318,12 @@ class Keyring:
                 _log.error("key_unusable", access_key=access_key, code=error.code, reason=error.message)
             self.undecryptable = access_key
             raise
-        known = KnownKey(replace(principal, secret=secret), secret, revision, until, expires_at)
+        known = CachedKey(replace(principal, secret=secret), secret, revision, until, expires_at)
         if generation == self._generation:
-            self._store(access_key, known)
+            self._add_to_cache(access_key, known)
         return known
 
-    async def _read(self, access_key: str, deadline: float, trace_id: str) -> tuple[AccessKey, Principal, int]:
+    async def _read_key(self, access_key: str, deadline: float, trace_id: str) -> tuple[AccessKey, Principal, int]:
         """Read an access key, and return it with its principal and the access revision of the response.
 
         Members at feature level 1 may not support policies, so they get an older query.
@@ -322,26 +331,26 @@ class Keyring:
         if not self._meta.access_revision:
             old = await self._meta.read(GetAccessKey(access_key), deadline=deadline, trace_id=trace_id)
             if not self._meta.access_revision:
-                return old.key, principal_of(old.key, old.user), 0
+                return old.key, access_key_principal(old.key, old.user), 0
         found = await self._meta.read(GetIdentity(access_key), deadline=deadline, trace_id=trace_id)
         if found.key.external:
             if self._external is None:
-                raise _gone()
+                raise _key_invalid_error()
             own = await self._external(decode_user(found.key.external), None, found.key.policy, deadline)
             own = replace(own, access_key=access_key, subjects=found.subjects + own.subjects)
             return found.key, own, found.access_revision
-        return found.key, replace(identity_of(found), subjects=found.subjects), found.access_revision
+        return found.key, replace(principal_with_policies(found), subjects=found.subjects), found.access_revision
 
-    def _store(self, access_key: str, known: KnownKey) -> None:
+    def _add_to_cache(self, access_key: str, known: CachedKey) -> None:
         self._cache.pop(access_key, None)
         if len(self._cache) >= CACHE_MAX:
             del self._cache[next(iter(self._cache))]
         self._cache[access_key] = known
 
 
-def _root(account: str, secret: str) -> KnownKey:
-    return KnownKey(Principal(account, "root", "root", secret=secret, sender="root key"), secret)
+def _make_root_key(account: str, secret: str) -> CachedKey:
+    return CachedKey(Principal(account, "root", "root", secret=secret, sender="root key"), secret)
 
 
-def _gone() -> Refused:
+def _key_invalid_error() -> Refused:
     return Refused("InvalidCredentials", "the access key has been removed or deactivated, or has expired")

@@ -5,13 +5,13 @@ Source: S3 User Guide, 'Object Lock considerations' and 'Required permissions fo
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
-from api.core.access.principal import Context, Facts
+from api.core.access.principal import ConditionValues, Context
 from api.runtime.http.timestamps import iso_time
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.locks import DAY_MS, Lock
 
 
-def lock_facts(lock: Lock | None, now: float) -> Facts:
+def lock_condition_keys(lock: Lock | None, now: float) -> ConditionValues:
     """Return the condition keys for the object lock that a request asks for. `now` is in Unix seconds; the remaining
     days are rounded up."""
     facts: dict[str, str | tuple[str, ...]] = {}
@@ -25,7 +25,7 @@ def lock_facts(lock: Lock | None, now: float) -> Facts:
     return facts
 
 
-async def may_bypass(authorizer: Authorizer, name: ObjectName, call: Call, context: Context) -> bool:
+async def may_bypass_governance(authorizer: Authorizer, name: ObjectName, call: Call, context: Context) -> bool:
     """Return whether the caller may bypass a retention in GOVERNANCE mode, and record an allowed bypass for the audit
     log.
 
@@ -48,7 +48,7 @@ async def visible_lock(
     return Lock(lock.retention if retention else None, lock.hold if hold else None)
 
 
-async def sees_whole_lock(authorizer: Authorizer, name: ObjectName, call: Call, context: Context) -> bool:
+async def may_read_entire_lock(authorizer: Authorizer, name: ObjectName, call: Call, context: Context) -> bool:
     """Return whether the caller may read both the retention and the legal hold of a version."""
     retention = await authorizer.allows("s3:GetObjectRetention", name, call, context)
     return retention and await authorizer.allows("s3:GetObjectLegalHold", name, call, context)

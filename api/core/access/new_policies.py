@@ -5,7 +5,7 @@ user, or to a bucket, whose policy they cannot compile. So below the required le
 translation to IAM.
 """
 
-from api.core.access.policies.condition_keys import CALL
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
 from api.core.access.policies.document import Policy, parse
 from api.core.access.policies.statements import Kind
 from cluster.errors import Refused
@@ -13,7 +13,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import DIALECT_LEVEL
 
 
-async def parse_new(meta: AccessMetadata, document: bytes | str, kind: Kind, bucket: str = "") -> Policy:
+async def parse_new_policy(meta: AccessMetadata, document: bytes | str, kind: Kind, bucket: str = "") -> Policy:
     """Parse a new policy, and check that the cluster's feature level supports it. Raises Refused (MalformedPolicy,
     LevelTooLow), Unavailable."""
     policy = parse(document, kind, bucket)
@@ -21,9 +21,11 @@ async def parse_new(meta: AccessMetadata, document: bytes | str, kind: Kind, buc
         try:
             await meta.require_level(DIALECT_LEVEL, "This MinIO policy")
         except Refused:
-            if any(CALL in one.keys and not one.allows and len(one.actions) == 1 for one in policy.statements):
+            if any(
+                MINIO_ACTION_KEY in one.keys and not one.allows and len(one.actions) == 1 for one in policy.statements
+            ):
                 raise  # older releases would ignore a Deny that covers only some requests of an action
-            return await parse_new(meta, policy.translation, kind, bucket)
+            return await parse_new_policy(meta, policy.translation, kind, bucket)
         return policy
     try:
         return parse(document, kind, bucket, level=2)

@@ -23,9 +23,9 @@ import msgspec
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, READ_SNAPSHOTS
 from cluster.errors import UNDECODABLE, Refused
 
-type Right = Literal["read", "write", "delete", "list", "past", "snapshot", "import", "all"]
+type BucketPermission = Literal["read", "write", "delete", "list", "past", "snapshot", "import", "all"]
 
-_ON_OBJECTS: dict[Right, tuple[str, ...]] = {
+_ON_OBJECTS: dict[BucketPermission, tuple[str, ...]] = {
     "read": ("s3:GetObject*",),
     "write": ("s3:PutObject", "s3:PutObject*Tagging", "s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"),
     "delete": ("s3:DeleteObject",),
@@ -57,13 +57,13 @@ class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     places: tuple[str, ...] = msgspec.field(name="buckets")
     """The buckets or prefixes that the permissions apply to, each as `BUCKET` or `BUCKET/PREFIX`."""
-    rights: tuple[Right, ...]
+    rights: tuple[BucketPermission, ...]
 
     def __str__(self) -> str:
         return f"{', '.join(self.rights)} on {', '.join(self.places)}"
 
 
-class Rights(msgspec.Struct, frozen=True):
+class Permissions(msgspec.Struct, frozen=True):
     """The simple permissions that one policy grants. No two of its grants have the same set of permissions."""
 
     grants: tuple[Grant, ...]
@@ -72,17 +72,17 @@ class Rights(msgspec.Struct, frozen=True):
         return "; ".join(map(str, self.grants))
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def resources(self) -> tuple[str, ...]:
         """The buckets and prefixes of all grants, without duplicates."""
-        return tuple(dict.fromkeys(place for grant in self.grants for place in grant.places))
+        return tuple(dict.fromkeys(resource for grant in self.grants for resource in grant.places))
 
     @property
     def buckets(self) -> tuple[str, ...]:
         """The names of the buckets of all grants, without duplicates."""
-        return tuple(dict.fromkeys(place.partition("/")[0] for place in self.places))
+        return tuple(dict.fromkeys(resource.partition("/")[0] for resource in self.resources))
 
 
-def rights_of(*grants: Grant) -> Rights:
+def merge_grants(*grants: Grant) -> Permissions:
     """Validate grants, and merge them into a set of permissions without duplicates. Raises Refused (InvalidArgument) if
     a grant is incomplete or invalid."""
     if not grants or not all(grant.places and grant.rights for grant in grants):
@@ -96,66 +96,73 @@ def rights_of(*grants: Grant) -> Rights:
             "InvalidArgument",
             "past, snapshot and import only extend the other permissions; also give read, write, delete, list or all",
         )
-    for right in ("snapshot", "import"):
-        if any(right in grant.rights and place.partition("/")[2] for grant in grants for place in grant.places):
-            raise Refused("InvalidArgument", f"the permission {right} applies only to entire buckets, not to a prefix")
-    places: dict[tuple[Right, ...], dict[str, None]] = {}
+    for permission in ("snapshot", "import"):
+        if any(
+            permission in grant.rights and resource.partition("/")[2] for grant in grants for resource in grant.places
+        ):
+            raise Refused(
+                "InvalidArgument", f"the permission {permission} applies only to entire buckets, not to a prefix"
+            )
+    resources: dict[tuple[BucketPermission, ...], dict[str, None]] = {}
     for grant in grants:
         # `photos/` means the same as `photos`.
-        named = (place[:-1] if place.find("/") == len(place) - 1 else place for place in grant.places)
-        places.setdefault(tuple(dict.fromkeys(grant.rights)), {}).update(dict.fromkeys(named))
-    return Rights(tuple(Grant(tuple(named), rights) for rights, named in places.items()))
+        named = (resource[:-1] if resource.find("/") == len(resource) - 1 else resource for resource in grant.places)
+        resources.setdefault(tuple(dict.fromkeys(grant.rights)), {}).update(dict.fromkeys(named))
+    return Permissions(tuple(Grant(tuple(named), permissions) for permissions, named in resources.items()))
 
 
-def policy_of(granted: Rights) -> str:
+def build_permissions_policy(granted: Permissions) -> str:
     """Return the identity policy that grants exactly these permissions."""
-    statements = [statement for grant in granted.grants for statement in _statements(grant)]
+    statements = [statement for grant in granted.grants for statement in _grant_statements(grant)]
     return msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
 
 
-def _statements(grant: Grant) -> list[dict[str, Any]]:
-    rights, everything = grant.rights, "all" in grant.rights
-    keys = [_escape(place if "/" in place else f"{place}/") + "*" for place in grant.places]
-    on_objects = dict.fromkeys(action for right in rights for action in _ON_OBJECTS[right])
-    # `rights_in` recovers the buckets, prefixes and permissions from the statements that have a Sid.
-    statements = [_allow(on_objects, keys) | {"Sid": "".join(map(str.title, rights))}]
-    listing = _LISTING if everything or "list" in rights else ()
-    whole = [place for place in grant.places if "/" not in place]
-    if whole:
-        statements.append(_allow(("s3:*",) if everything else (_LOCATION, *listing), whole))
+def _grant_statements(grant: Grant) -> list[dict[str, Any]]:
+    permissions, everything = grant.rights, "all" in grant.rights
+    keys = [_escape(resource if "/" in resource else f"{resource}/") + "*" for resource in grant.places]
+    on_objects = dict.fromkeys(action for permission in permissions for action in _ON_OBJECTS[permission])
+    # `parse_permissions_policy` recovers the buckets, prefixes and permissions from the statements that have a Sid.
+    statements = [_allow_statement(on_objects, keys) | {"Sid": "".join(map(str.title, permissions))}]
+    listing = _LISTING if everything or "list" in permissions else ()
+    entire_buckets = [resource for resource in grant.places if "/" not in resource]
+    if entire_buckets:
+        statements.append(_allow_statement(("s3:*",) if everything else (_LOCATION, *listing), entire_buckets))
     prefixes: dict[str, list[str]] = {}
-    for bucket, _, prefix in (place.partition("/") for place in grant.places):
-        if bucket not in whole:
+    for bucket, _, prefix in (resource.partition("/") for resource in grant.places):
+        if bucket not in entire_buckets:
             prefixes.setdefault(bucket, []).append(f"{_escape(prefix)}*")
     if prefixes:
-        statements.append(_allow((_LOCATION,), prefixes))
+        statements.append(_allow_statement((_LOCATION,), prefixes))
     for bucket, patterns in prefixes.items() if listing else ():
-        statements.append(_allow(listing, (bucket,)) | {"Condition": {"StringLike": {"s3:prefix": patterns}}})
-    if "past" in rights:
-        statements.append(_allow((READ_SNAPSHOTS,), dict.fromkeys([*whole, *prefixes])))
-    if "snapshot" in rights:
-        statements.append(_allow((CREATE_SNAPSHOTS,), whole))
-    if "import" in rights:
-        statements.append(_allow((IMPORT_VERSIONS,), whole))
+        statements.append(_allow_statement(listing, (bucket,)) | {"Condition": {"StringLike": {"s3:prefix": patterns}}})
+    if "past" in permissions:
+        statements.append(_allow_statement((READ_SNAPSHOTS,), dict.fromkeys([*entire_buckets, *prefixes])))
+    if "snapshot" in permissions:
+        statements.append(_allow_statement((CREATE_SNAPSHOTS,), entire_buckets))
+    if "import" in permissions:
+        statements.append(_allow_statement((IMPORT_VERSIONS,), entire_buckets))
     return statements
 
 
-def rights_in(document: str) -> Rights | None:
-    """Return the simple permissions that a policy grants, or None if `policy_of` did not generate the policy."""
+def parse_permissions_policy(document: str) -> Permissions | None:
+    """Return the simple permissions that a policy grants, or None if `build_permissions_policy` did not generate the
+    policy."""
     try:
-        found = rights_of(*(_grant_in(each) for each in msgspec.json.decode(document)["Statement"] if "Sid" in each))
+        found = merge_grants(
+            *(_parse_grant(each) for each in msgspec.json.decode(document)["Statement"] if "Sid" in each)
+        )
     except (*UNDECODABLE, LookupError, TypeError, AttributeError, Refused):
         return None
-    return found if policy_of(found) == document else None
+    return found if build_permissions_policy(found) == document else None
 
 
-def _grant_in(statement: dict[str, Any]) -> Grant:
-    places = [_ESCAPED.sub(r"\1", arn.removeprefix(_ARN).removesuffix("*")) for arn in statement["Resource"]]
+def _parse_grant(statement: dict[str, Any]) -> Grant:
+    resources = [_ESCAPED.sub(r"\1", arn.removeprefix(_ARN).removesuffix("*")) for arn in statement["Resource"]]
     names = [name.lower() for name in re.findall("[A-Z][a-z]+", statement["Sid"])]
-    return Grant(tuple(places), msgspec.convert(names, tuple[Right, ...]))
+    return Grant(tuple(resources), msgspec.convert(names, tuple[BucketPermission, ...]))
 
 
-def _allow(actions: Iterable[str], resources: Iterable[str]) -> dict[str, Any]:
+def _allow_statement(actions: Iterable[str], resources: Iterable[str]) -> dict[str, Any]:
     return {"Effect": "Allow", "Action": list(actions), "Resource": [_ARN + resource for resource in resources]}
 
 

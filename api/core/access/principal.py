@@ -12,17 +12,17 @@ from api.core.access.external import ExternalUser, stand_in_name
 from api.core.access.policies.condition_keys import tag_keys
 from api.core.access.policies.decision import Caller
 from api.core.access.sessions import Session
-from api.runtime.http.messages import Notes, Request
+from api.runtime.http.messages import Request, RequestLogFields
 from api.runtime.http.records import record
-from api.runtime.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Refused
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.iam.rates import Rates
 
-type Facts = Mapping[str, str | tuple[str, ...]]
+type ConditionValues = Mapping[str, str | tuple[str, ...]]
 """The values of a request's condition keys, by lower-case key."""
 
-_BY_HEADER = {
+_CONDITION_KEY_BY_HEADER = {
     "user-agent": "aws:useragent",
     "referer": "aws:referer",
     "if-match": "s3:if-match",
@@ -63,18 +63,18 @@ class Principal:
     @property
     def caller(self) -> Caller:
         """The identity that policies evaluate for this principal."""
-        return self.identity or _account(self.name, self.kind)
+        return self.identity or _account_root_caller(self.name, self.kind)
 
     @property
     def user_name(self) -> str:
         """The name of the IAM user that owns the principal's access keys. Empty for root and for a role."""
         return stand_in_name(self.external) if self.external else str(self.caller.facts.get("aws:username", ""))
 
-    def note(self, notes: Notes) -> None:
+    def add_to_log_fields(self, log_fields: RequestLogFields) -> None:
         """Record the caller's name, account and access key in the request's log fields."""
-        notes.user, notes.account = self.display_name, self.name
+        log_fields.user, log_fields.account = self.display_name, self.name
         # For root or a session, keep the key that authentication recorded.
-        notes.access_key = self.access_key or notes.access_key
+        log_fields.access_key = self.access_key or log_fields.access_key
 
 
 class Context(msgspec.Struct, frozen=True):
@@ -85,9 +85,9 @@ class Context(msgspec.Struct, frozen=True):
     """
 
     client: str = ""
-    facts: Callable[[], Facts] = dict
+    facts: Callable[[], ConditionValues] = dict
 
-    def with_facts(self, more: Facts) -> "Context":
+    def with_condition_keys(self, more: ConditionValues) -> "Context":
         """Return a copy of the context with additional condition keys, such as keys from the request body."""
         return Context(self.client, lambda: {**self.facts(), **more})
 
@@ -100,7 +100,7 @@ def account_id(canonical_id: str) -> str:
 
 
 @lru_cache(maxsize=4096)
-def _account(canonical_id: str, kind: Literal["root", "user", "anonymous"]) -> Caller:
+def _account_root_caller(canonical_id: str, kind: Literal["root", "user", "anonymous"]) -> Caller:
     if kind == "anonymous":
         return Caller()
     number = account_id(canonical_id)
@@ -108,26 +108,26 @@ def _account(canonical_id: str, kind: Literal["root", "user", "anonymous"]) -> C
     return Caller("root", canonical_id, number, arn, superuser=kind == "root", facts={"aws:userid": number})
 
 
-def common_facts(request: Request, now: float) -> dict[str, str | tuple[str, ...]]:
+def common_condition_keys(request: Request, now: float) -> dict[str, str | tuple[str, ...]]:
     """Return the condition keys that are the same for the S3 API and the REST API. `now` is the wall clock in Unix
     seconds."""
     facts: dict[str, str | tuple[str, ...]] = {
         "aws:sourceip": (request.client, *request.claimed) if request.claimed else request.client,
         "aws:securetransport": "true" if request.scheme == "https" else "false",
         "aws:viaawsservice": "false",
-        "aws:currenttime": iso_second(int(now * 1000)),
+        "aws:currenttime": iso_time_in_seconds(int(now * 1000)),
         "aws:epochtime": str(int(now)),
     }
     if request.tls_version:
         facts["s3:tlsversion"] = request.tls_version
-    facts |= {key: request.headers[name] for name, key in _BY_HEADER.items() if name in request.headers}
+    facts |= {key: request.headers[name] for name, key in _CONDITION_KEY_BY_HEADER.items() if name in request.headers}
     if request.method not in ("GET", "HEAD") and facts.get("s3:if-none-match") != "*":
         # S3 accepts only `*`, so policies test for this key's presence to prevent overwrites.
         facts.pop("s3:if-none-match", None)
     return facts
 
 
-def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
+def tag_condition_keys(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
     """Return the condition keys for the tags that a request sets on an object."""
     if not tags:
         return {}
@@ -137,7 +137,7 @@ def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
 ANONYMOUS = Principal("", "anonymous")
 
 
-def denied(principal: Principal, what: str, hint: str = "") -> Refused:
+def access_denied_error(principal: Principal, what: str, hint: str = "") -> Refused:
     """Return the error for a denied request: Unauthorized for an anonymous caller, otherwise AccessDenied. It reveals
     nothing about what exists."""
     if principal.kind == "anonymous":

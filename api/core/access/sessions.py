@@ -29,7 +29,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     """The content of a session token. Times are Unix seconds.
 
     * `parent` is the access key that created the session, directly or through other sessions, and `mark` is the
-      fingerprint of that key's secret (`Sealer.mark`).
+      fingerprint of that key's secret (`Sealer.keyed_hash`).
     * The session acts for the user of that key, unless `role_id` identifies an assumed role. Only then may `parent` be
       empty, as for a web identity.
     * `name` is the name of the role session or of the federated user.
@@ -65,7 +65,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
         return self.ldap or self.web
 
     @property
-    def has_own_rights(self) -> bool:
+    def is_role_or_external_user(self) -> bool:
         """Whether the session acts for a role or an external user, instead of for the user of an access key."""
         return bool(self.role_id) or self.external is not None
 

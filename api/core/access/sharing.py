@@ -7,13 +7,13 @@ the time. Only then does every client get the same response. Sources: RFC 9111; 
 from collections.abc import Mapping
 
 from api.core.access.call import Call
-from api.runtime.http.cache_control import made_private
+from api.runtime.http.cache_control import make_private
 from metaraft.protocol.queries.edges import cache_tag
 from metaraft.protocol.queries.objects import ObjectFound
 
 type HeaderList = list[tuple[str, str]]
 
-WITH_304 = frozenset({"cache-control", "cdn-cache-control", "expires", "vary"})
+HEADERS_REPEATED_IN_304 = frozenset({"cache-control", "cdn-cache-control", "expires", "vary"})
 """The headers that a 304 response repeats in addition to the validators (RFC 9110 15.4.5)."""
 
 
@@ -33,7 +33,7 @@ def with_cache_headers(headers: HeaderList, found: ObjectFound, request: Mapping
     # A presigned link may request its own Cache-Control, which is then kept.
     if own is None or call.principal.kind == "anonymous":
         others = [header for header in headers if header[0] != "cache-control"]
-        headers = [*others, ("cache-control", made_private(own or default))]
+        headers = [*others, ("cache-control", make_private(own or default))]
     return [*headers, ("cdn-cache-control", "private")]
 
 
@@ -42,7 +42,7 @@ def is_public(call: Call) -> bool:
     return call.principal.kind == "anonymous" and not call.is_conditional
 
 
-def note_for_edges(found: ObjectFound, key: str, call: Call) -> None:
+def record_edge_cache_tags(found: ObjectFound, key: str, call: Call) -> None:
     """Record the cache tags under which an edge may cache the response, if the response is cacheable.
 
     Edges do not cache objects that are encrypted or about to be encrypted, because the change feed does not report that

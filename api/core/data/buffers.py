@@ -28,7 +28,7 @@ from math import inf
 import trio
 
 from cluster.errors import Refused, Unavailable
-from cluster.fairness import ADVANCING_S, FairQueue, current_caller, is_within_share
+from cluster.fairness import QUEUE_WAIT_S_MAX, FairQueue, current_caller, is_within_share
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.memory import memory_budget
 from cluster.rpc.shared_memory import SharedMemory
@@ -42,7 +42,7 @@ PIECE_BYTES = MIB
 Transferring a byte through a piece buffer costs a quarter as much as through a small buffer (measured).
 """
 
-HELD_S = 2.0
+HOLD_S_MAX = 2.0
 """How long a client may keep a buffer while other tasks are waiting for one (not measured)."""
 
 TRIM_S = 10.0
@@ -52,13 +52,13 @@ TRIM_S = 10.0
 class Buffer:
     """A reference-counted buffer borrowed from the pool. `view` is valid until the last reference is released.
 
-    The task that acquired the buffer holds the first reference, and `keep` adds another. New memory is mapped on the
+    The task that acquired the buffer holds the first reference, and `retain` adds another. New memory is mapped on the
     first use of `view`. So a buffer whose `view` is never used can account for memory that is allocated elsewhere.
     """
 
     __slots__ = ("_kind", "_memory", "_pool", "_reusable", "_users", "_view", "caller", "size")
 
-    def __init__(self, pool: "BufferPool", kind: "_Kind", caller: str, memory: mmap.mmap | None) -> None:
+    def __init__(self, pool: "BufferPool", kind: "_BufferKind", caller: str, memory: mmap.mmap | None) -> None:
         self.size = kind.size
         self._kind = kind
         self.caller = caller
@@ -77,7 +77,7 @@ class Buffer:
         return self._view
 
     @property
-    def is_wanted(self) -> bool:
+    def has_waiters(self) -> bool:
         """Whether other tasks are waiting for a buffer of this kind."""
         return self._kind.waiting.length > 0
 
@@ -94,13 +94,13 @@ class Buffer:
         """The file descriptor of the buffer if it is shared memory that other processes can map, and otherwise None."""
         return self._memory.file if isinstance(self._memory, SharedMemory) else None
 
-    def keep_contents(self) -> None:
+    def prevent_reuse(self) -> None:
         """Prevent the pool from reusing this shared memory after the last release, because another process may still be
         reading it."""
         if self.file is not None:
             self._reusable = False
 
-    def keep(self) -> "Buffer":
+    def retain(self) -> "Buffer":
         """Add a reference to the buffer, and return the buffer."""
         assert self._users > 0, "a buffer was used after it had been returned to the pool"
         self._users += 1
@@ -113,32 +113,32 @@ class Buffer:
         self._users -= 1
         if not self._users:
             memory, self._memory, self._view = self._memory, None, None
-            self._pool._returned(self._kind, self.caller, memory if self._reusable else None)
+            self._pool._take_back_buffer(self._kind, self.caller, memory if self._reusable else None)
 
 
-class _Loan:
+class _BufferRequest:
     """A task's queued request for a buffer. `buffer` is set when the `granted` event fires."""
 
-    def __init__(self, kind: "_Kind") -> None:
+    def __init__(self, kind: "_BufferKind") -> None:
         self.kind = kind
         self.granted = trio.Event()
         self.buffer: Buffer | None = None
 
 
-class _Queue(FairQueue[_Loan]):
+class _Queue(FairQueue[_BufferRequest]):
     """The queue of tasks that are waiting for memory. `served_at` is when a task in the queue last received a
     buffer."""
 
     served_at = -inf
 
 
-class _Kind:
+class _BufferKind:
     """The state of the buffers of one size and purpose: their memory limit, their unused mappings and their waiting
     tasks."""
 
-    def __init__(self, size: int, waiting: _Queue, bytes_max: int = 0, *, is_whole: bool = False) -> None:
+    def __init__(self, size: int, waiting: _Queue, bytes_max: int = 0, *, is_whole_chunk: bool = False) -> None:
         self.size = size
-        self.is_whole = is_whole
+        self.is_whole_chunk = is_whole_chunk
         self.bytes_max = bytes_max
         self.lent = 0
         self.spare: list[mmap.mmap] = []
@@ -151,7 +151,7 @@ class _Kind:
         return self.spare.pop()
 
     def map(self) -> mmap.mmap:
-        if self.is_whole:
+        if self.is_whole_chunk:
             with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack the call
                 return SharedMemory(self.size)
         return mmap.mmap(-1, self.size)
@@ -175,25 +175,25 @@ class BufferPool:
         self._wait_s = wait_s
         self.bytes_max = total
         self._held: dict[str, int] = {}  # bytes by caller
-        self._first = _Kind(SMALL_BYTES, _Queue(self._held))
-        self._small = _Kind(SMALL_BYTES, _Queue(self._held))
-        self._piece = _Kind(PIECE_BYTES, _Queue(self._held))
-        self._wholes: dict[int, _Kind] = {}
-        self._whole_queue = _Queue(self._held)
+        self._first = _BufferKind(SMALL_BYTES, _Queue(self._held))
+        self._small = _BufferKind(SMALL_BYTES, _Queue(self._held))
+        self._piece = _BufferKind(PIECE_BYTES, _Queue(self._held))
+        self._whole_chunk_kinds: dict[int, _BufferKind] = {}
+        self._whole_chunk_queue = _Queue(self._held)
         self._kinds = [self._first, self._small, self._piece]
-        self._queues = (self._whole_queue, self._small.waiting, self._first.waiting, self._piece.waiting)
+        self._queues = (self._whole_chunk_queue, self._small.waiting, self._first.waiting, self._piece.waiting)
         self._partial_bytes_max = total  # the limit for all buffers other than whole-chunk buffers
-        self._leave_room(max(total // 8, min(2 * CHUNK_BYTES, total * 2 // 3)))
+        self._reserve_for_chunk_buffers(max(total // 8, min(2 * CHUNK_BYTES, total * 2 // 3)))
         self.on_shortage: Callable[[], None] = lambda: None
         self.lent_bytes = 0
 
     @property
-    def waiting(self) -> int:
+    def chunk_buffer_waiters(self) -> int:
         """The number of tasks that are waiting for a whole-chunk buffer."""
-        return self._whole_queue.length
+        return self._whole_chunk_queue.length
 
     @property
-    def all_waiting(self) -> int:
+    def all_waiters(self) -> int:
         """The number of tasks that are waiting for a buffer of any kind."""
         return sum(queue.length for queue in self._queues)
 
@@ -203,8 +203,8 @@ class BufferPool:
 
         Raises Unavailable (SlowDown) if the queue makes no progress for `wait_s`, or the total wait is too long.
         """
-        kind, caller = self._kind(size), current_caller.get()
-        return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait(kind, caller)
+        kind, caller = self._kind_for_size(size), current_caller.get()
+        return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait_for_buffer(kind, caller)
 
     async def acquire_for_upload(self, size: int) -> Buffer:
         """Wait for an upload buffer and return it: a buffer for the upload's first bytes if `size` is SMALL_BYTES, and
@@ -212,19 +212,22 @@ class BufferPool:
 
         Raises Unavailable (SlowDown) if no memory becomes free in time.
         """
-        kind, caller = self._first if size == SMALL_BYTES else self._whole(size), current_caller.get()
-        return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait(kind, caller)
+        kind, caller = self._first if size == SMALL_BYTES else self._whole_chunk_kind(size), current_caller.get()
+        return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait_for_buffer(kind, caller)
 
     @asynccontextmanager
-    async def set_aside(self, size: int) -> AsyncIterator[None]:
+    async def reserve_memory(self, size: int) -> AsyncIterator[None]:
         """Reserve `size` bytes of the pool, without mapping them, for work that allocates its own memory.
 
         Reserves at most as many bytes as the pool is always able to free. Raises Unavailable (SlowDown) if no memory
         becomes free in time.
         """
         lent = min(size, self.bytes_max - self._partial_bytes_max)
-        kind, caller = _Kind(lent, self._whole_queue, self.bytes_max, is_whole=True), current_caller.get()
-        loan = self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait(kind, caller)
+        kind, caller = (
+            _BufferKind(lent, self._whole_chunk_queue, self.bytes_max, is_whole_chunk=True),
+            current_caller.get(),
+        )
+        loan = self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait_for_buffer(kind, caller)
         try:
             self._unmap_spare(self.bytes_max - self.lent_bytes - (size - lent))
             yield
@@ -233,9 +236,9 @@ class BufferPool:
 
     def maybe_acquire_nowait(self, size: int) -> Buffer | None:
         """Return a buffer if one is available immediately and no task is waiting. Otherwise return None."""
-        return self._maybe_lend(self._kind(size))
+        return self._maybe_lend(self._kind_for_size(size))
 
-    def maybe_acquire_spare(self, size: int) -> Buffer | None:
+    def maybe_acquire_if_plentiful(self, size: int) -> Buffer | None:
         """Return a buffer if one is available immediately and half of the pool would stay free. Otherwise return
         None."""
         is_plentiful = self.lent_bytes + size <= self.bytes_max // 2
@@ -256,52 +259,58 @@ class BufferPool:
         if unused:  # in a thread, because this may free the whole pool page by page
             await trio.to_thread.run_sync(unused.clear)
 
-    def _kind(self, size: int) -> _Kind:
-        return self._small if size == SMALL_BYTES else self._piece if size == PIECE_BYTES else self._whole(size)
+    def _kind_for_size(self, size: int) -> _BufferKind:
+        return (
+            self._small if size == SMALL_BYTES else self._piece if size == PIECE_BYTES else self._whole_chunk_kind(size)
+        )
 
-    def _whole(self, size: int) -> _Kind:
-        if size not in self._wholes:
+    def _whole_chunk_kind(self, size: int) -> _BufferKind:
+        if size not in self._whole_chunk_kinds:
             if (least := size + PIECE_BYTES) > self.bytes_max:
                 text = (
                     f"this erasure coding scheme needs {least} bytes of transfer memory, "
                     f"but the API process has only {self.bytes_max}"
                 )
                 raise Refused("BadConfig", f"{text}; raise its memory limit, or limits.transfer_memory_bytes_max")
-            kind = self._wholes[size] = _Kind(size, self._whole_queue, self.bytes_max, is_whole=True)
+            kind = self._whole_chunk_kinds[size] = _BufferKind(
+                size, self._whole_chunk_queue, self.bytes_max, is_whole_chunk=True
+            )
             self._kinds.append(kind)
-            self._leave_room(size)
-        return self._wholes[size]
+            self._reserve_for_chunk_buffers(size)
+        return self._whole_chunk_kinds[size]
 
-    def _leave_room(self, size: int) -> None:
+    def _reserve_for_chunk_buffers(self, size: int) -> None:
         """Lower the limits of the smaller buffers, so that at least `size` bytes remain for whole-chunk buffers."""
         rest = self._partial_bytes_max = min(self._partial_bytes_max, self.bytes_max - size)
         self._first.bytes_max = self._small.bytes_max = min(self.bytes_max // 2, rest * 6 // 10)
         self._piece.bytes_max = min(self.bytes_max // 4, rest * 3 // 10)
 
-    async def _wait(self, kind: _Kind, caller: str) -> Buffer:
-        if kind.is_whole:
+    async def _wait_for_buffer(self, kind: _BufferKind, caller: str) -> Buffer:
+        if kind.is_whole_chunk:
             self.on_shortage()
             if self._may_lend(kind, caller):
                 return self._lend(kind, caller)
-        loan, began = _Loan(kind), trio.current_time()
+        loan, began = _BufferRequest(kind), trio.current_time()
         kind.waiting.add(caller, loan)
         try:
             while loan.buffer is None:
-                until = min(max(began, kind.waiting.served_at) + self._wait_s, began + max(ADVANCING_S, self._wait_s))
+                until = min(
+                    max(began, kind.waiting.served_at) + self._wait_s, began + max(QUEUE_WAIT_S_MAX, self._wait_s)
+                )
                 if trio.current_time() >= until:
-                    raise self._slow_down(until - began)
+                    raise self._slow_down_error(until - began)
                 with trio.move_on_at(until):
                     await loan.granted.wait()
         except BaseException:
             if loan.buffer is None:
                 kind.waiting.remove(caller, loan)
-                self._serve()  # the next task in the queue may need less memory
+                self._serve_waiters()  # the next task in the queue may need less memory
             else:
                 loan.buffer.release()
             raise
         return loan.buffer
 
-    def _slow_down(self, waited_s: float) -> Unavailable:
+    def _slow_down_error(self, waited_s: float) -> Unavailable:
         return Unavailable(
             "SlowDown",
             f"the server is out of transfer memory: none of its {self.bytes_max} bytes became available to this "
@@ -310,22 +319,22 @@ class BufferPool:
             limit={"transfer_memory_bytes_max": self.bytes_max},
         )
 
-    def _maybe_lend(self, kind: _Kind) -> Buffer | None:
+    def _maybe_lend(self, kind: _BufferKind) -> Buffer | None:
         caller = current_caller.get()
-        return self._lend(kind, caller) if not self.all_waiting and self._has_room(kind, caller) else None
+        return self._lend(kind, caller) if not self.all_waiters and self._has_free_memory(kind, caller) else None
 
-    def _may_lend(self, kind: _Kind, caller: str) -> bool:
+    def _may_lend(self, kind: _BufferKind, caller: str) -> bool:
         """Return whether a caller may get a buffer without queueing: there is enough free memory, and the caller holds
         less than every waiting caller."""
-        if kind.waiting.length and self._held.get(caller, 0) >= self._held.get(kind.waiting.first()[0], 0):
+        if kind.waiting.length and self._held.get(caller, 0) >= self._held.get(kind.waiting.next_to_serve()[0], 0):
             return False
-        return self._has_room(kind, caller)
+        return self._has_free_memory(kind, caller)
 
-    def _has_room(self, kind: _Kind, caller: str) -> bool:
+    def _has_free_memory(self, kind: _BufferKind, caller: str) -> bool:
         free, free_of_kind = self.bytes_max - self.lent_bytes, kind.bytes_max - kind.lent
         if self.lent_bytes + kind.size < free_of_kind // 2:
             return True
-        if not kind.is_whole:
+        if not kind.is_whole_chunk:
             partial_bytes = self._first.lent + self._small.lent + self._piece.lent
             free_of_kind = min(free_of_kind, self._partial_bytes_max - partial_bytes)
         return (
@@ -334,7 +343,7 @@ class BufferPool:
             and is_within_share(caller, kind.held.get(caller, 0), free_of_kind)
         )
 
-    def _lend(self, kind: _Kind, caller: str) -> Buffer:
+    def _lend(self, kind: _BufferKind, caller: str) -> Buffer:
         for held in (self._held, kind.held):
             held[caller] = held.get(caller, 0) + kind.size
         kind.lent += kind.size
@@ -352,7 +361,7 @@ class BufferPool:
     def _spare_bytes(self) -> int:
         return sum(len(kind.spare) * kind.size for kind in self._kinds)
 
-    def _returned(self, kind: _Kind, caller: str, memory: mmap.mmap | None) -> None:
+    def _take_back_buffer(self, kind: _BufferKind, caller: str, memory: mmap.mmap | None) -> None:
         kind.lent -= kind.size
         self.lent_bytes -= kind.size
         for held in (self._held, kind.held):
@@ -360,15 +369,15 @@ class BufferPool:
                 held[caller] = left
         if memory is not None:
             kind.spare.append(memory)
-        self._serve()
+        self._serve_waiters()
 
-    def _serve(self) -> None:
+    def _serve_waiters(self) -> None:
         queues = [queue for queue in self._queues if queue.length]
         # If several queues start with the same caller, serve the queue that was served least recently.
-        for queue in sorted(queues, key=lambda one: (self._held.get(one.first()[0], 0), one.served_at)):
+        for queue in sorted(queues, key=lambda one: (self._held.get(one.next_to_serve()[0], 0), one.served_at)):
             while queue.length:
-                caller, loan = queue.first()
-                if not self._has_room(loan.kind, caller):
+                caller, loan = queue.next_to_serve()
+                if not self._has_free_memory(loan.kind, caller):
                     break
                 queue.remove(caller, loan)
                 queue.served_at = trio.current_time()

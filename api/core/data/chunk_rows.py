@@ -4,20 +4,20 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
 
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
+from metaraft.protocol.model import COPIES_MAX, ErasureCoded, Replicated, Scheme
 from metaraft.protocol.queries.chunks import FindChunks, GetHolders, ListedChunk
 
-QUERIED_MAX = 1000
+IDS_PER_QUERY_MAX = 1000
 """The maximum number of chunk ids in one metadata query."""
 
-type Place = tuple[Scheme, bytes]
+type ChunkKey = tuple[Scheme, bytes]
 """The key of a chunk's metadata row: the storage scheme, and the id of the chunk or fragment."""
 
 
-async def read_rows(meta: MetaCalls, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
+async def read_chunk_rows(meta: MetaCalls, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
     """Read the metadata rows of chunks stored with one scheme, and return the chunks that are still referenced."""
-    if isinstance(scheme, Coded):
-        return [chunk for chunk in await read_named(meta, chunk_ids) if chunk.scheme == scheme]
+    if isinstance(scheme, ErasureCoded):
+        return [chunk for chunk in await find_chunks_by_id(meta, chunk_ids) if chunk.scheme == scheme]
     found = await meta.read(GetHolders(scheme, tuple(chunk_ids)))
     return [
         ListedChunk(scheme, chunk_id, chunk.size, chunk.holders)
@@ -26,23 +26,27 @@ async def read_rows(meta: MetaCalls, scheme: Scheme, chunk_ids: Sequence[bytes])
     ]
 
 
-async def read_named(meta: MetaCalls, ids: Sequence[bytes]) -> list[ListedChunk]:
+async def find_chunks_by_id(meta: MetaCalls, ids: Sequence[bytes]) -> list[ListedChunk]:
     """Return the referenced chunks, in any scheme, whose id or one of whose fragment ids is in `ids`."""
-    found: dict[Place, ListedChunk] = {}
+    found: dict[ChunkKey, ListedChunk] = {}
     while ids:
-        if (page := await meta.read_or(FindChunks(tuple(ids)), None)) is None:
+        if (page := await meta.read_or_default(FindChunks(tuple(ids)), None)) is None:
             # A member of an earlier release only has replicated schemes.
             schemes = map(Replicated, range(1, COPIES_MAX + 1))
-            return [*found.values()] + [chunk for scheme in schemes for chunk in await read_rows(meta, scheme, ids)]
-        found |= {chunk.place: chunk for chunk in page.chunks}
+            return [*found.values()] + [
+                chunk for scheme in schemes for chunk in await read_chunk_rows(meta, scheme, ids)
+            ]
+        found |= {chunk.row_id: chunk for chunk in page.chunks}
         ids = ids[page.answered :]
     return [*found.values()]
 
 
-def batches(places: Iterable[Place], size: int = QUERIED_MAX) -> Iterator[tuple[Scheme, tuple[bytes, ...]]]:
+def batches_by_scheme(
+    chunk_keys: Iterable[ChunkKey], size: int = IDS_PER_QUERY_MAX
+) -> Iterator[tuple[Scheme, tuple[bytes, ...]]]:
     """Group chunk ids by scheme, and yield them in batches of at most `size`."""
     by_scheme: dict[Scheme, list[bytes]] = {}
-    for scheme, chunk_id in places:
+    for scheme, chunk_id in chunk_keys:
         by_scheme.setdefault(scheme, []).append(chunk_id)
     for scheme, chunk_ids in by_scheme.items():
         for batch in batched(chunk_ids, size, strict=False):

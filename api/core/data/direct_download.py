@@ -9,7 +9,7 @@ from math import inf
 
 import trio
 
-from api.core.data.buffers import HELD_S, Buffer
+from api.core.data.buffers import HOLD_S_MAX, Buffer
 from api.core.data.download import Download
 
 
@@ -34,21 +34,21 @@ class DirectDownload:
         self._at = start + len(first)
         self._stop = stop
         self._loan = loan
-        self._turn_until = inf if self._at == stop else trio.current_time() + HELD_S
+        self._turn_until = inf if self._at == stop else trio.current_time() + HOLD_S_MAX
         self._download_from = download_from
         self._is_first_taken = False
         self._rest: Download | None = None
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Release all memory. Must be called exactly once."""
         if self._rest is None:
             self._loan.release()
         else:
-            self._rest.end()
+            self._rest.close()
 
-    def take_back(self, unsent: int) -> int:
-        """Pause the download and take back the last `unsent` bytes, as `Download.take_back` does."""
-        return (self._rest or self._hand_over()).take_back(unsent)
+    def undo_progress(self, unsent: int) -> int:
+        """Pause the download and take back the last `unsent` bytes, as `Download.undo_progress` does."""
+        return (self._rest or self._switch_to_regular_download()).undo_progress(unsent)
 
     def __aiter__(self) -> "DirectDownload":
         return self
@@ -63,13 +63,15 @@ class DirectDownload:
             raise StopAsyncIteration
         # Yield explicitly, because neither the page cache nor a fast client blocks this task.
         await trio.lowlevel.checkpoint()
-        if (self._loan.is_wanted and trio.current_time() >= self._turn_until) or not (piece := next(self._more, None)):
-            return await anext(self._hand_over())
+        if (self._loan.has_waiters and trio.current_time() >= self._turn_until) or not (
+            piece := next(self._more, None)
+        ):
+            return await anext(self._switch_to_regular_download())
         self._at += len(piece)
         self._piece = piece
         return piece
 
-    def _hand_over(self) -> Download:
+    def _switch_to_regular_download(self) -> Download:
         self._rest = self._download_from(self._at)
         self._more = iter(())
         self._piece.release()

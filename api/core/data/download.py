@@ -15,10 +15,10 @@ from math import inf
 
 import trio
 
-from api.core.data.buffers import HELD_S, PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
-from api.core.data.pipe import Pipe, filled
+from api.core.data.buffers import HOLD_S_MAX, PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
+from api.core.data.pipe import Pipe, pipe_from_bytes
 from api.core.data.replica_reader import Sink
-from api.core.data.segments import Pages
+from api.core.data.segments import SegmentPages
 from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES
 
@@ -26,13 +26,13 @@ _DIRECT_BYTES = SMALL_BYTES
 """The largest range that is fetched completely before it is sent, so that no task or daemon connection waits for the
 client."""
 
-_PATIENCE_S = 30.0
+_RETRY_TIMEOUT_S = 30.0
 """How long a download that has already started keeps retrying after Unavailable. Clients time out after 50 to 60 s
 without data."""
 
 _RETRY_S = 1.0
 
-_FINAL = frozenset({"ObjectGone", "ShuttingDown"})
+_NON_RETRYABLE_CODES = frozenset({"ObjectGone", "ShuttingDown"})
 """The error codes that a download does not retry."""
 
 _REOPENINGS_MAX = 3
@@ -40,7 +40,7 @@ _REOPENINGS_MAX = 3
 
 type Fetch = Callable[[Sink, list[Buffer]], Awaitable[None]]
 
-type Reopen = Callable[[int], Awaitable[tuple[Pages, Fetch]]]
+type Reopen = Callable[[int], Awaitable[tuple[SegmentPages, Fetch]]]
 """A function that reopens an object version at an offset, with its current chunks. It raises Unavailable (ObjectGone)
 if the version was deleted."""
 
@@ -53,7 +53,7 @@ class Download:
         self,
         nursery: trio.Nursery,
         buffers: BufferPool,
-        pages: Pages,
+        pages: SegmentPages,
         fetch: Fetch,
         start: int,
         stop: int,
@@ -65,7 +65,7 @@ class Download:
         self._fetch = fetch
         self._reopen = reopen
         self._is_stale = False
-        self._at = start
+        self._offset = start
         self._stop = stop
         self._buffers: list[Buffer] = []
         self._stream: _StreamSink | None = None
@@ -80,14 +80,14 @@ class Download:
         `Reader.open`."""
         for left in reversed(range(_REOPENINGS_MAX + 1)):
             if self._is_stale and self._reopen is not None:
-                self._pages, self._fetch = await self._reopen(self._at)
+                self._pages, self._fetch = await self._reopen(self._offset)
                 self._is_stale = False
             try:
-                await self._begin()
+                await self._start_fetch()
             except Unavailable as error:
                 if not (left and self._may_reopen(error)):
                     raise
-                self.end()
+                self.close()
             else:
                 return
 
@@ -95,25 +95,25 @@ class Download:
         self._is_stale = error.code == "ObjectGone" and self._reopen is not None
         return self._is_stale
 
-    async def _begin(self) -> None:
+    async def _start_fetch(self) -> None:
         if self._stream is not None:
             await self._stream.ended.wait()  # the previous fetch may use `_pages` until it has finished
-        self._pages.return_to(self._at)
-        left = self._stop - self._at
-        self._buffers = await self._acquire(left)
+        self._pages.rewind_to(self._offset)
+        left = self._stop - self._offset
+        self._buffers = await self._acquire_buffers(left)
         if left <= _DIRECT_BYTES:
             sink = _BufferSink()
             await self._fetch(sink, self._buffers)
-            self._pipe = filled(b"".join(sink.pieces))
+            self._pipe = pipe_from_bytes(b"".join(sink.pieces))
             return
         if left > CHUNK_BYTES and self._buffers[0].size == SMALL_BYTES:
-            self._grows_at = self._at + CHUNK_BYTES
+            self._grows_at = self._offset + CHUNK_BYTES
         self._stream = _StreamSink(self._nursery, self._fetch, self._buffers)
         self._pipe = self._stream.pipe
         await self._pipe.wait_first()
         self._held_since = trio.current_time()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Stop fetching, and release all buffers."""
         if self._stream is not None:
             self._stream.scope.cancel()
@@ -123,7 +123,7 @@ class Download:
         for buffer in buffers:
             buffer.release()
 
-    def take_back(self, unsent: int) -> int:
+    def undo_progress(self, unsent: int) -> int:
         """Pause the download, and take back the last `unsent` bytes of the most recent piece. The next piece starts
         with these bytes.
 
@@ -131,9 +131,9 @@ class Download:
         """
         if self._piece is not None:  # release the view, or a stack frame that refers to the piece would hold its memory
             self._piece.release()
-        self._at -= unsent
+        self._offset -= unsent
         self._slow = True
-        self.end()
+        self.close()
         return self._pages.held_bytes
 
     def __aiter__(self) -> "Download":
@@ -145,52 +145,52 @@ class Download:
         Raises the same errors as `Reader.open`. After an error, the bytes returned so far are correct, and no more
         follow.
         """
-        if self._at >= self._grows_at:
-            self._maybe_grow()
-        if trio.current_time() >= self._held_since + HELD_S and self._buffers[0].is_wanted:
-            self.end()  # gives the buffer to a waiting download, because a download may last for hours
+        if self._offset >= self._grows_at:
+            self._maybe_use_larger_buffer()
+        if trio.current_time() >= self._held_since + HOLD_S_MAX and self._buffers[0].has_waiters:
+            self.close()  # gives the buffer to a waiting download, because a download may last for hours
         while True:
             if self._pipe is None:
-                if self._at == self._stop:
+                if self._offset == self._stop:
                     raise StopAsyncIteration
                 await self._resume()
             assert self._pipe is not None
             try:
                 piece = await anext(self._pipe)
             except (Unavailable, OutcomeUnknown) as error:
-                if error.code in _FINAL and not self._may_reopen(error):
+                if error.code in _NON_RETRYABLE_CODES and not self._may_reopen(error):
                     raise
-                self.end()
+                self.close()
                 continue
-            piece = self._pages.decryption.plain(self._at, piece)
-            self._at += len(piece)
+            piece = self._pages.decryption.decrypt_piece(self._offset, piece)
+            self._offset += len(piece)
             self._piece = piece
             return piece
 
     async def _resume(self) -> None:
-        until = trio.current_time() + _PATIENCE_S
+        until = trio.current_time() + _RETRY_TIMEOUT_S
         while True:
             try:
                 await self.begin()
             except (Unavailable, OutcomeUnknown) as error:
-                self.end()
-                if error.code in _FINAL or trio.current_time() >= until:
+                self.close()
+                if error.code in _NON_RETRYABLE_CODES or trio.current_time() >= until:
                     raise
             else:
                 return
             await trio.sleep(_RETRY_S)
 
-    def _maybe_grow(self) -> None:
+    def _maybe_use_larger_buffer(self) -> None:
         """Switch from a small buffer to a larger piece buffer if one is free. Called after the client has kept up for
         an entire chunk."""
-        self._grows_at = self._at + CHUNK_BYTES
+        self._grows_at = self._offset + CHUNK_BYTES
         piece = self._pool.maybe_acquire_nowait(PIECE_BYTES)
         if piece is not None:
             piece.release()
             self._slow = False
-            self.end()
+            self.close()
 
-    async def _acquire(self, length: int) -> list[Buffer]:
+    async def _acquire_buffers(self, length: int) -> list[Buffer]:
         """Acquire one or two buffers for downloading `length` bytes. The buffers are large if memory is plentiful.
 
         A slow client gets a small buffer, because it reads little at a time and the unsent rest must be fetched again.
@@ -229,7 +229,7 @@ class _StreamSink:
         self.pipe = Pipe()
         self.scope = trio.CancelScope()
         self.ended = trio.Event()
-        nursery.start_soon(self._run, fetch, [buffer.keep() for buffer in buffers])
+        nursery.start_soon(self._run, fetch, [buffer.retain() for buffer in buffers])
 
     async def _run(self, fetch: Fetch, buffers: list[Buffer]) -> None:
         """Fetch the entire range into the pipe, then close the pipe. The pipe gets an error unless all bytes were
@@ -242,7 +242,7 @@ class _StreamSink:
         except Exception as failure:  # noqa: BLE001 - passed to the request's task, which raises it
             error = failure
         finally:
-            self.pipe.end(error)
+            self.pipe.close(error)
             for buffer in buffers:
                 buffer.release()
             self.ended.set()

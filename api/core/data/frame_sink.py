@@ -8,7 +8,7 @@ from api.core.data.replica_reader import Sink
 from cluster.errors import Corrupt
 
 
-class FrameSink:
+class DecompressingSink:
     """A `Sink` that receives the stored bytes of a compressed chunk, and passes the decompressed content to `sink`.
 
     The pieces have up to `piece_bytes`, and at most one piece is decompressed ahead of `sink`. If the chunk is
@@ -38,9 +38,9 @@ class FrameSink:
 
         This also waits for the wrapped sink, whose last piece may be in the buffer that is filled next.
         """
-        return await self._pass_on(linger_s) and await self._sink.ready(linger_s)
+        return await self._forward_complete_frames(linger_s) and await self._sink.ready(linger_s)
 
-    async def _pass_on(self, linger_s: float) -> bool:
+    async def _forward_complete_frames(self, linger_s: float) -> bool:
         """Decompress all complete frames and pass them to the sink. Return False if the sink did not accept a piece
         within `linger_s`."""
         while self._error is None and (self._piece is not None or self._frames.has_content):
@@ -59,6 +59,6 @@ class FrameSink:
 
         Raises Corrupt (BadFrame) if a frame is invalid. The content passed on before that frame is correct.
         """
-        await self._pass_on(inf)
+        await self._forward_complete_frames(inf)
         if self._error is not None:
             raise self._error

@@ -23,10 +23,10 @@ else:  # imported lazily, because many clusters do not use compression
 
 _LEVEL = 1
 
-_SHARES = 8
+_SAVINGS_DIVISOR = 8
 """A chunk is stored compressed only if compression saves at least 1/N of its size, where N is this value."""
 
-SAMPLED_BYTES_MIN = 2 * _SHARES * FRAME_BYTES
+SAMPLED_BYTES_MIN = 2 * _SAVINGS_DIVISOR * FRAME_BYTES
 """The smallest chunk that is sampled before it is compressed. For a smaller chunk, `may_shrink` takes as long as
 `compress`."""
 
@@ -37,8 +37,10 @@ def may_shrink(content: memoryview) -> bool:
     The sample includes a frame from every run of frames that is long enough to save the required amount.
     """
     compressor = zstandard.ZstdCompressor(_LEVEL)
-    frames = _split(content)
-    return any(len(compressor.compress(frame)) < len(frame) for frame in frames[:: max(1, len(frames) // _SHARES)])
+    frames = _split_into_frames(content)
+    return any(
+        len(compressor.compress(frame)) < len(frame) for frame in frames[:: max(1, len(frames) // _SAVINGS_DIVISOR)]
+    )
 
 
 def compress(content: memoryview, into: memoryview) -> Frames | None:
@@ -49,20 +51,20 @@ def compress(content: memoryview, into: memoryview) -> Frames | None:
     decompress to its original content.
     """
     compressor = zstandard.ZstdCompressor(_LEVEL, write_checksum=True)
-    plain, stored = _split(content), list[bytes | memoryview]()
+    plain, stored = _split_into_frames(content), list[bytes | memoryview]()
     for frame in plain:
         packed = compressor.compress(frame)
         stored.append(packed if len(packed) < len(frame) else frame)
-    if _SHARES * sum(map(len, stored)) > (_SHARES - 1) * len(content):
+    if _SAVINGS_DIVISOR * sum(map(len, stored)) > (_SAVINGS_DIVISOR - 1) * len(content):
         return None
     decompressor, at = zstandard.ZstdDecompressor(), 0
     for frame, kept in zip(plain, stored, strict=True):
         # `startswith` is used because `==` with a memoryview would compare item by item, which is slow.
         if isinstance(kept, bytes) and not _decompress(decompressor, kept, len(frame)).startswith(frame):
-            raise _bad_frame("the frame does not decompress to its original content")
+            raise _bad_frame_error("the frame does not decompress to its original content")
         into[at : at + len(kept)] = kept
         at += len(kept)
-    return Frames.of(len(content), map(len, stored))
+    return Frames.from_lengths(len(content), map(len, stored))
 
 
 class FrameReader:
@@ -74,11 +76,11 @@ class FrameReader:
     def __init__(self, frames: Frames, start: int, stop: int) -> None:
         self._frames = frames
         self._at, self._stop = start, stop
-        self._number = start // FRAME_BYTES  # the index of the frame that is being fed
-        self._begun = b""
-        self._whole: deque[bytes] = deque()
+        self._frame_index = start // FRAME_BYTES  # the index of the frame that is being fed
+        self._partial_frame = b""
+        self._complete_frames: deque[bytes] = deque()
         self._decompressor = zstandard.ZstdDecompressor()
-        self.offset, self._end = frames.cover(start, stop)
+        self.offset, self._end = frames.stored_range(start, stop)
 
     def feed(self, stored: Buffer) -> None:
         """Append a copy of the next stored bytes, which must already be verified."""
@@ -87,25 +89,25 @@ class FrameReader:
             "more bytes were fed than the frames of the requested range contain"
         )
         while rest:
-            end = self._frames.start_of(self._number + 1)
+            end = self._frames.frame_start(self._frame_index + 1)
             some, rest = rest[: end - self.offset], rest[end - self.offset :]
-            self._begun += some
+            self._partial_frame += some
             self.offset += len(some)
             if self.offset == end:
-                self._whole.append(self._begun)
-                self._begun, self._number = b"", self._number + 1
+                self._complete_frames.append(self._partial_frame)
+                self._partial_frame, self._frame_index = b"", self._frame_index + 1
 
     @property
     def has_content(self) -> bool:
         """Whether `read` can return bytes."""
-        return bool(self._whole)
+        return bool(self._complete_frames)
 
     async def read(self, bytes_max: int) -> memoryview:
         """Decompress and return the next frames: as many as fit in `bytes_max`, but at least one.
 
         A cancelled call consumes nothing. Raises Corrupt (BadFrame) if a frame is invalid.
         """
-        count = min(len(self._whole), bytes_max // FRAME_BYTES)
+        count = min(len(self._complete_frames), bytes_max // FRAME_BYTES)
         if count <= 1:
             await trio.lowlevel.checkpoint()
             return self.read_nowait()
@@ -114,14 +116,14 @@ class FrameReader:
     def read_nowait(self) -> memoryview:
         """Decompress and return the content of the next frame. Raises Corrupt (BadFrame) if the frame is invalid."""
         number, skipped = divmod(self._at, FRAME_BYTES)
-        stored, (_, size) = self._whole.popleft(), self._frames.lengths_of(number)
+        stored, (_, size) = self._complete_frames.popleft(), self._frames.frame_lengths(number)
         content = stored if len(stored) == size else _decompress(self._decompressor, stored, size)
         piece = memoryview(content)[skipped : skipped + self._stop - self._at]
         self._at += len(piece)
         return piece
 
 
-def _split(content: memoryview) -> list[memoryview]:
+def _split_into_frames(content: memoryview) -> list[memoryview]:
     return [content[at : at + FRAME_BYTES] for at in range(0, len(content), FRAME_BYTES)]
 
 
@@ -130,11 +132,11 @@ def _decompress(decompressor: "zstandard.ZstdDecompressor", stored: bytes, size:
         header = zstandard.get_frame_parameters(stored)
         # Check first, because zstd allocates the size that the header claims.
         if header.content_size != size or not header.has_checksum:
-            raise _bad_frame(f"the frame's header does not declare {size} bytes and a checksum")
+            raise _bad_frame_error(f"the frame's header does not declare {size} bytes and a checksum")
         return decompressor.decompress(stored, allow_extra_data=False)
     except zstandard.ZstdError as error:
-        raise _bad_frame(str(error)) from error
+        raise _bad_frame_error(str(error)) from error
 
 
-def _bad_frame(why: str) -> Corrupt:
+def _bad_frame_error(why: str) -> Corrupt:
     return Corrupt("BadFrame", f"a compressed frame is invalid: {why}")

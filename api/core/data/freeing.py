@@ -13,13 +13,13 @@ from chunkd.protocol.client import ChunkClient
 from cluster.log import get_logger
 from metaraft.protocol.messages import MemberStatus
 
-_VALID_S = 1.0
+_STATUS_CACHE_S = 1.0
 """How long the members' statuses are reused before they are fetched again."""
 
 _log = get_logger("steward")
 
 
-def may_free(members: Sequence[MemberStatus]) -> bool:
+def may_delete_replicas(members: Sequence[MemberStatus]) -> bool:
     """Return whether replicas may be deleted, because no drive can hold a newer state of the metadata.
 
     A state is only lost if a majority of the members was rolled back. So a majority must have confirmed that it was not
@@ -31,7 +31,7 @@ def may_free(members: Sequence[MemberStatus]) -> bool:
     return 2 * sure > len(voters) and not any(one.mirror and one.mirror.ahead for one in members)
 
 
-class Freeing:
+class DeletionGuard:
     """Deletes replicas, unless a drive may hold a newer state of the metadata.
 
     `members` fetches the members' statuses, and is only called when there is something to delete. It is None in a
@@ -41,18 +41,18 @@ class Freeing:
     def __init__(self) -> None:
         self.members: Callable[[], Awaitable[Sequence[MemberStatus]]] | None = None
         self._is_allowed, self._valid_until = True, -math.inf
-        self._asking = trio.Lock()
+        self._status_lock = trio.Lock()
 
     async def delete(self, node: ChunkClient, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Sequence[bool]:
         """Delete chunks from a disk with `ChunkClient.delete`. While deletion is unsafe, delete nothing and return
         False for every chunk."""
         if self.members is not None:
-            async with self._asking:
+            async with self._status_lock:
                 if (began := trio.current_time()) >= self._valid_until:
-                    was_allowed, self._is_allowed = self._is_allowed, may_free(await self.members())
+                    was_allowed, self._is_allowed = self._is_allowed, may_delete_replicas(await self.members())
                     if was_allowed and not self._is_allowed:
                         _log.warning("nothing_freed", reason="a drive may have a newer state of the metadata")
                     now = trio.current_time()
                     # Reuse a slow result for longer, because an unresponsive member costs a full timeout.
-                    self._valid_until = now + max(_VALID_S, 4 * (now - began))
+                    self._valid_until = now + max(_STATUS_CACHE_S, 4 * (now - began))
         return await node.delete(ids, horizon, deadline=deadline) if self._is_allowed else [False] * len(ids)

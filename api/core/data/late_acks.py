@@ -1,8 +1,8 @@
 """Sends the reports that follow a commit: late acknowledgements, and under-replicated chunks.
 
-A commit waits only until its chunks are durable. `LateAcks` adds the replicas that are acknowledged later to the
-metadata. `ShortReports` reports the chunks that still lack replicas or have several replicas in one zone, so that the
-steward repairs them.
+A commit waits only until its chunks are durable. `LateAckReporter` adds the replicas that are acknowledged later to the
+metadata. `UnderReplicationReporter` reports the chunks that still lack replicas or have several replicas in one zone,
+so that the steward repairs them.
 """
 
 from collections import deque
@@ -17,7 +17,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
-from cluster.lost_reports import flag_disks
+from cluster.lost_reports import flag_disks_under_replicated
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import AddHolders, StoredChunk
 from metaraft.protocol.model import Scheme
@@ -27,10 +27,10 @@ _log = get_logger("writer")
 _BATCH_MAX = 1000
 _QUEUE_MAX = 10_000
 _TRIES = 3
-_ZONES = 2
+_REPORT_ZONES = 2
 
 
-class ShortReports:
+class UnderReplicationReporter:
     """Reports under-replicated chunks to the chunk daemons, where the steward collects the reports.
 
     Daemons keep reports only in memory, so each report goes to two zones.
@@ -53,18 +53,18 @@ class ShortReports:
             self._queue[chunk_id] = None
             self._queued.set()
         else:
-            self.note_dropped()
+            self.record_dropped_report()
 
-    def note_sending(self, upload: object, chunk_id: bytes) -> None:
+    def record_transfers_in_flight(self, upload: object, chunk_id: bytes) -> None:
         """Record that a committed upload still has replicas or fragments in flight."""
         self._in_flight[upload] = chunk_id
 
-    def note_sent(self, upload: object) -> None:
+    def record_transfers_finished(self, upload: object) -> None:
         """Record that the last transfer of a committed upload has finished."""
         if self._in_flight.pop(upload, None) and not self._in_flight:
             self._all_sent.unpark_all()
 
-    def note_dropped(self) -> None:
+    def record_dropped_report(self) -> None:
         """Record that a report was lost, so that the next report asks the steward to scan all chunks."""
         self._nodes.dropped_reports += 1
         self._queued.set()
@@ -75,7 +75,7 @@ class ShortReports:
         while True:
             await self._queued.wait()
             ids, dropped = tuple(islice(self._queue, _BATCH_MAX)), self._nodes.dropped_reports
-            if not await self._report(ids, dropped=dropped > 0):
+            if not await self._send_report(ids, dropped=dropped > 0):
                 await trio.sleep(self._timings.reconnect_s)
                 continue
             self._nodes.dropped_reports -= dropped
@@ -85,7 +85,7 @@ class ShortReports:
                 self._queued = trio.Event()
             await trio.sleep(self._timings.late_acks_s)
 
-    async def wait_sent(self) -> None:
+    async def wait_for_transfers(self) -> None:
         """Wait until no committed upload has files in flight."""
         if self._in_flight:
             await self._all_sent.park()
@@ -103,31 +103,35 @@ class ShortReports:
         async def report(node: ChunkClient) -> None:
             nonlocal is_known
             with suppress(TrilithError):
-                await node.note_short(ids[:_BATCH_MAX], dropped=dropped, deadline=trio.current_time() + wait_s)
+                await node.report_under_replicated(
+                    ids[:_BATCH_MAX], dropped=dropped, deadline=trio.current_time() + wait_s
+                )
                 is_known = True
 
         async with trio.open_nursery() as nursery:
             for node in () if is_known else self._nodes.responding():
                 nursery.start_soon(report, node)
         if not is_known:
-            await flag_disks(self._config, wait_s)
+            await flag_disks_under_replicated(self._config, wait_s)
 
-    async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
+    async def _send_report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
         """Send a report to daemons in two zones, and return whether any daemon accepted it. Daemons that are reliably
         up are tried first."""
         states = {state.name: state for state in self._nodes.status()}
         zones = set[str]()
         for node in sorted(self._nodes.responding(), key=lambda node: states[node.name].liveness != "up"):
-            if len(zones) < _ZONES and (zone := states[node.name].zone) not in zones:
+            if len(zones) < _REPORT_ZONES and (zone := states[node.name].zone) not in zones:
                 with suppress(TrilithError):
-                    await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
+                    await node.report_under_replicated(
+                        ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s
+                    )
                     zones.add(zone)
                     if dropped:  # refresh the status, or this process would not see the flag until its next poll
                         await self._nodes.read_status(node)
         return bool(zones)
 
 
-class LateAcks:
+class LateAckReporter:
     """Adds to the metadata the replicas that were acknowledged after their commit. Each API process sends one command
     per `timings.late_acks_s`.
 
@@ -161,8 +165,8 @@ class LateAcks:
             await self._queued.wait()
             await trio.sleep(self._timings.late_acks_s)
             if self._queue:
-                self._sending = self._take()
-                await self._report(self._sending)
+                self._sending = self._take_next_batch()
+                await self._commit_batch(self._sending)
                 self._sending = None
             else:
                 self._queued = trio.Event()
@@ -174,7 +178,7 @@ class LateAcks:
         self._is_finished = True
         batches = [self._sending] if self._sending else []
         while self._queue:
-            batches.append(self._take())
+            batches.append(self._take_next_batch())
         with trio.move_on_at(deadline), suppress(TrilithError):
             while batches:
                 await self._meta.commit(batches[-1], deadline=deadline)
@@ -183,7 +187,7 @@ class LateAcks:
             for chunk in batch.chunks:
                 self._on_dropped(chunk.chunk_id)
 
-    def _take(self) -> AddHolders:
+    def _take_next_batch(self) -> AddHolders:
         """Remove the next batch of chunks with the same scheme from the queue, and return the command that records
         their replicas."""
         scheme = self._queue[0][0]
@@ -192,7 +196,7 @@ class LateAcks:
             chunks.append(self._queue.popleft()[1])
         return AddHolders(scheme=scheme, chunks=tuple(chunks))
 
-    async def _report(self, batch: AddHolders) -> None:
+    async def _commit_batch(self, batch: AddHolders) -> None:
         for _ in range(_TRIES):
             try:
                 await self._meta.commit(batch, deadline=trio.current_time() + self._timings.metadata_deadline_s)

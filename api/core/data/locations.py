@@ -16,11 +16,11 @@ import trio
 from msgspec.structs import replace
 
 from api.core.data.replica_reader import ReadContext
-from api.core.data.segments import Page, Segment, gone
+from api.core.data.segments import Segment, SegmentPage, object_gone_error
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import DEFAULT_SPACE, Coded, Scheme
+from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.protocol.queries.stripes import GetStripes, ListedStripe
 
@@ -33,14 +33,14 @@ _STRIPES_MAX = 32
 type Location = tuple[bytes, ...] | ListedStripe
 
 
-class Ask(Protocol):
+class QueryRunner(Protocol):
     """A function that runs a metadata query."""
 
     def __call__[T](self, query: Query[T], /) -> Awaitable[T]:
         """Run a metadata query and return its result. Raises the errors of the metadata client."""
 
 
-class Locations:
+class ChunkLocator:
     """Looks up and caches the locations of the chunks for one read. `stripes` are the stripes that were returned with
     the object version.
 
@@ -48,73 +48,73 @@ class Locations:
     client.
     """
 
-    def __init__(self, ask: Ask, stripes: Iterable[ListedStripe], renew_s: float) -> None:
-        self._ask = ask
+    def __init__(self, run_query: QueryRunner, stripes: Iterable[ListedStripe], renew_s: float) -> None:
+        self._run_query = run_query
         self._renew_s = renew_s
         self._stripes = {(stripe.scheme, stripe.chunk_id): stripe for stripe in stripes}
         self._stripes_at = trio.current_time()
 
-    async def of(self, page: Page, number: int) -> Location:
+    async def locate(self, page: SegmentPage, number: int) -> Location:
         """Return the disks or the stripe that store segment `number` of a page."""
         segment, now = page.segments[number], trio.current_time()
         scheme, chunk_id = segment.scheme, segment.chunk_id
         found: Location | None
-        if isinstance(scheme, Coded):
+        if isinstance(scheme, ErasureCoded):
             if (scheme, chunk_id) not in self._stripes or now > self._stripes_at + self._renew_s:
-                listed = await self._ask(GetStripes(_ids(page, number, _STRIPES_MAX), scheme))
+                listed = await self._run_query(GetStripes(_upcoming_chunk_ids(page, number, _STRIPES_MAX), scheme))
                 self._stripes, self._stripes_at = {(scheme, one.chunk_id): one for one in listed.stripes}, now
             found = self._stripes.get((scheme, chunk_id))
         else:
             if chunk_id not in page.holders or now > page.read_at + self._renew_s:
-                chunk_ids = _ids(page, number, _HOLDERS_MAX)
-                holders = await self._holders(scheme, chunk_ids)
+                chunk_ids = _upcoming_chunk_ids(page, number, _HOLDERS_MAX)
+                holders = await self._query_holders(scheme, chunk_ids)
                 page.holders.update({one: holders.get(one, ()) for one in chunk_ids})
                 page.read_at = now
             found = page.holders.get(chunk_id)
-        return found or await self.anywhere(segment)
+        return found or await self.locate_in_any_scheme(segment)
 
-    def stripes_from(self, page: Page, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
+    def stripes_from(self, page: SegmentPage, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
         """Yield the stored segments of a page with their stripes, starting at `number`. Stops at the first segment
         without a cached stripe."""
         for segment in map(Segment.as_stored, page.segments[number : number + _STRIPES_MAX]):
-            if not isinstance(segment.scheme, Coded):
+            if not isinstance(segment.scheme, ErasureCoded):
                 return
             if (stripe := self._stripes.get((segment.scheme, segment.chunk_id))) is None:
                 return
             yield segment, stripe
 
-    async def anywhere(self, segment: Segment) -> Location:
+    async def locate_in_any_scheme(self, segment: Segment) -> Location:
         """Look up the current location of a segment's chunk, under any storage scheme."""
         chunk_ids = (segment.chunk_id,)
-        holders = await self._holders(segment.scheme, chunk_ids)
+        holders = await self._query_holders(segment.scheme, chunk_ids)
         if holders:
             return holders[segment.chunk_id]
         with suppress(Refused):  # a member of an earlier release without erasure coding refuses this query
-            if stripes := (await self._ask(GetStripes(chunk_ids))).stripes:
+            if stripes := (await self._run_query(GetStripes(chunk_ids))).stripes:
                 return max(stripes, key=lambda stripe: stripe.count)
-        raise gone()
+        raise object_gone_error()
 
-    async def holders(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
+    async def find_all_holders(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
         """Return all disks that have a replica of a chunk: the disks that the metadata currently lists, followed by any
         unlisted disks."""
-        holders = await self._holders(segment.scheme, (segment.chunk_id,))
+        holders = await self._query_holders(segment.scheme, (segment.chunk_id,))
         if not holders:
-            raise gone()
-        return (await _with_other_disks(context, [*holders.items()]))[0]
+            raise object_gone_error()
+        return (await _add_unlisted_disks(context, [*holders.items()]))[0]
 
-    async def again(self, context: ReadContext, stripe: ListedStripe) -> ListedStripe:
+    async def refresh_stripe(self, context: ReadContext, stripe: ListedStripe) -> ListedStripe:
         """Look up a stripe again. Each fragment gets the disks that the metadata currently lists, followed by any
         unlisted disks that have it."""
-        for found in (await self._ask(GetStripes((stripe.chunk_id,), stripe.scheme))).stripes:
+        for found in (await self._run_query(GetStripes((stripe.chunk_id,), stripe.scheme))).stripes:
             fragments = found.fragments
-            disks = await _with_other_disks(context, [(one.fragment_id, one.holders) for one in fragments])
+            disks = await _add_unlisted_disks(context, [(one.fragment_id, one.holders) for one in fragments])
             return replace(
                 found, fragments=tuple(replace(one, holders=some) for one, some in zip(fragments, disks, strict=True))
             )
-        raise gone()
+        raise object_gone_error()
 
-    async def _holders(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
-        found = await self._ask(GetHolders(scheme, chunk_ids, converted=True))
+    async def _query_holders(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
+        found = await self._run_query(GetHolders(scheme, chunk_ids, converted=True))
         return {chunk_id: chunk.holders for chunk_id, chunk in found.chunks.items() if not chunk.garbage}
 
 
@@ -127,7 +127,7 @@ async def find_replicas(
 
     async def query(node: ChunkClient, ids: Sequence[bytes]) -> None:
         with suppress(TrilithError):
-            there = await node.have(ids, deadline=deadline, space=space)
+            there = await node.has_chunks(ids, deadline=deadline, space=space)
             found[node.disk_id] = {chunk_id for chunk_id, has in zip(ids, there, strict=True) if has}
 
     async with trio.open_nursery() as nursery:
@@ -137,7 +137,7 @@ async def find_replicas(
     return found
 
 
-async def _with_other_disks(
+async def _add_unlisted_disks(
     context: ReadContext, files: list[tuple[bytes, tuple[bytes, ...]]]
 ) -> list[tuple[bytes, ...]]:
     """Given the id and the listed disks of each file, return these disks followed by any other disks that have the
@@ -152,7 +152,7 @@ async def _with_other_disks(
     ]
 
 
-def _ids(page: Page, number: int, limit: int) -> tuple[bytes, ...]:
+def _upcoming_chunk_ids(page: SegmentPage, number: int, limit: int) -> tuple[bytes, ...]:
     """Return the distinct chunk ids of up to `limit` segments from `number` on that have the same scheme as the first
     segment."""
     following = page.segments[number : number + limit]

@@ -30,32 +30,32 @@ from typing import Self
 import msgspec
 import trio
 
-from api.core.data.freeing import Freeing
+from api.core.data.freeing import DeletionGuard
 from api.core.data.space import (
     SpaceView,
-    added_daemons,
     disks_in_use,
     disks_of_node,
     host_of_disk,
-    in_use,
+    is_disk_in_use,
     may_register,
+    unconfigured_daemons,
     was_removed,
 )
-from api.core.data.write_targets import WriteTargets, too_few
+from api.core.data.write_targets import WriteTargets, too_few_disks_error
 from api.runtime.workers.states import WorkerStates
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
-from chunkd.protocol.hash_lists import HashLists
+from chunkd.protocol.hash_lists import HashListCache
 from chunkd.protocol.latency import LatencyEstimate
 from chunkd.protocol.poll_schedule import POLLS_MAX, PollSchedule
 from chunkd.protocol.slow_detector import SlowDetector
-from cluster.config import ChunkdConfig, Config, address
+from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.idle import TICK_S, doze, is_idle, note_activity
+from cluster.idle import TICK_S, is_idle, record_activity, sleep_while_idle
 from cluster.log import get_logger
-from cluster.placement import cached_at
-from cluster.ports import host_of
+from cluster.placement import choose_caching_disk
+from cluster.ports import routable_host_of
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -66,9 +66,9 @@ _log = get_logger("nodes")
 _BACKOFF_S = 3.0
 """How long other daemons are preferred after a daemon has failed or did not respond (not measured)."""
 
-_POLLS_TIMED = 10
+_POLL_DURATIONS_KEPT = 10
 
-_CACHED_SHARE = 0.05
+_CACHED_READ_COST = 0.05
 """The cost of a read from the page cache, as a fraction of the cost of a read from the disk."""
 
 
@@ -128,7 +128,7 @@ class Nodes:
         self._connect = connect
         self._configured = {node.name: node for node in config.chunkd}
         self._removed: dict[str, ChunkdConfig] = {}
-        self._kept: dict[str, trio.CancelScope] = {}
+        self._connection_scopes: dict[str, trio.CancelScope] = {}
         self._disks: dict[bytes, Disk] = {}
         self._followed: tuple[Disk, ...] | None = None
         self._targets = WriteTargets(())
@@ -136,7 +136,7 @@ class Nodes:
         self.disks_changed = trio.Event()  # set and then replaced whenever the registered disks change
         self._timings = config.timings
         self.space = SpaceView(meta, config)
-        self.freeing = Freeing()
+        self.deletion_guard = DeletionGuard()
         # This process's worker states, which are sent with each poll.
         self.workers = WorkerStates(settings_checked_at=-math.inf)
         # Ids of under-replicated chunks that no daemon has been notified of yet.
@@ -145,7 +145,7 @@ class Nodes:
         self.is_extra = False  # an extra process reports its workers to the main API process, not to the daemons
         # Woken whenever a daemon's status shows that somebody is reading a trace.
         self.traced = trio.lowlevel.ParkingLot()
-        self.polls = PollSchedule(config.timings.reconnect_s, self._skip_poll)
+        self.polls = PollSchedule(config.timings.reconnect_s, self._try_skip_poll)
         self._latencies = defaultdict[bytes, LatencyEstimate](
             partial(LatencyEstimate, config.limits.chunk_connections_max)
         )
@@ -157,7 +157,7 @@ class Nodes:
         self._answered_at = defaultdict[str, float](trio.current_time)
         # The time of the last real response, if polls were skipped since then.
         self._skipped_since: dict[str, float] = {}
-        self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLLS_TIMED))
+        self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLL_DURATIONS_KEPT))
         self._status: dict[bytes, NodeStatus] = {}
         self._status_connection: dict[bytes, int] = {}
         # The boot id and the feature level last sent to each daemon.
@@ -168,12 +168,12 @@ class Nodes:
         self._answered = defaultdict[str, trio.Event](trio.Event)
 
     @classmethod
-    def of(cls, config: Config, me: NodeIdentity, meta: Metadata, hash_lists: HashLists | None = None) -> Self:
+    def of(cls, config: Config, me: NodeIdentity, meta: Metadata, hash_lists: HashListCache | None = None) -> Self:
         """Create the clients for the daemons in a configuration.
 
         The clients share one cache of block hashes, so that the cache does not grow with the number of disks.
         """
-        connect = partial(ChunkClient, hash_lists=hash_lists or HashLists())
+        connect = partial(ChunkClient, hash_lists=hash_lists or HashListCache())
         return cls([connect(node, config, me) for node in config.chunkd], meta, config, me, connect)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -183,8 +183,8 @@ class Nodes:
         """
         async with trio.open_nursery() as nursery:
             for node in self._nodes.values():
-                self._start(node, nursery)
-            nursery.start_soon(self._discover, nursery)
+                self._start_connection(node, nursery)
+            nursery.start_soon(self._watch_registered_disks, nursery)
             nursery.start_soon(self.polls.run)
             task_status.started()
 
@@ -192,7 +192,7 @@ class Nodes:
         """Wait until every disk of the configuration is registered."""
         await self._all_registered.wait()
 
-    async def wait_answered(self, name: str | None = None) -> None:
+    async def wait_for_first_status(self, name: str | None = None) -> None:
         """Wait for the first status of the named daemon. Without a name, wait for all daemons that the metadata
         lists."""
         if name is None:
@@ -204,7 +204,7 @@ class Nodes:
         """Return the connected daemons whose disks are in use."""
         return [node for node in self._nodes.values() if self._is_up(node)]
 
-    def not_up(self) -> list[str]:
+    def names_not_up(self) -> list[str]:
         """Return the names of the daemons that are down, or whose disk is not in use."""
         return [node.name for node in self._nodes.values() if not self._is_up(node)]
 
@@ -262,28 +262,30 @@ class Nodes:
         }
         return {f"host {host}" for host in unknown}.union(*(report.apis for report in reports.values()))
 
-    def targets(self, space: SpaceInfo) -> WriteTargets:
+    def write_targets(self, space: SpaceInfo) -> WriteTargets:
         """Return the zones and the chunk placement for the disks in `space`. The result is cached until the disks
         change."""
         if space.disks != self._targets.disks:
             self._targets = WriteTargets(space.disks)
         return self._targets
 
-    def too_few(self, space: SpaceInfo, scheme: Scheme) -> Unavailable | None:
+    def too_few_disks_error(self, space: SpaceInfo, scheme: Scheme) -> Unavailable | None:
         """Return an error (NoSpace, TooFewDisks) if too few disks are available to store a chunk with this scheme.
         Otherwise return None.
 
         A daemon that has not reported a status yet counts as healthy.
         """
-        targets = self.targets(space)
-        disk_ids = targets.spread(scheme.pool)
+        targets = self.write_targets(space)
+        disk_ids = targets.disks_across_zones(scheme.pool)
 
-        def among(some: list[bytes]) -> Unavailable | None:
-            return too_few(targets.zones, scheme, {one: self._state(one) for one in some if self._has_up(one)})
+        def check_disks(some: list[bytes]) -> Unavailable | None:
+            return too_few_disks_error(
+                targets.zones, scheme, {one: self._disk_state(one) for one in some if self._is_disk_up(one)}
+            )
 
-        return among(disk_ids[: 2 * scheme.disks]) and among(disk_ids)  # a few disks usually suffice
+        return check_disks(disk_ids[: 2 * scheme.disks]) and check_disks(disk_ids)  # a few disks usually suffice
 
-    def for_put(
+    def write_candidates(
         self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
     ) -> list[ChunkClient]:
         """Return the daemons that can store a chunk in a pool, best first.
@@ -291,53 +293,53 @@ class Nodes:
         Their disks are registered, active and up. Slow and failing disks come last. If the best `count` disks are all
         healthy, only those are returned.
         """
-        placement, now = self.targets(space).placement(pool), trio.current_time()
+        placement, now = self.write_targets(space).placement(pool), trio.current_time()
 
         best = [disk.disk_id for disk in placement.order(chunk_id, None, per_drive)[:count]]
         if (
-            all(map(self._has_up, best))
-            and not self.failing(best)
+            all(map(self._is_disk_up, best))
+            and not self.failing_disks(best)
             and not any(self._slow[one].is_slow(now) for one in best)
         ):
             return [self._nodes[disk_id] for disk_id in best]
         order = [disk.disk_id for disk in placement.order(chunk_id, {node.disk_id for node in self.up()}, per_drive)]
-        failing = self.failing(order)
+        failing = self.failing_disks(order)
         order.sort(key=lambda disk_id: (disk_id in failing, self._slow[disk_id].is_slow(now)))
         return [self._nodes[disk_id] for disk_id in order]
 
-    def failing(self, disk_ids: Iterable[bytes]) -> set[bytes]:
+    def failing_disks(self, disk_ids: Iterable[bytes]) -> set[bytes]:
         """Return the disks on which a put is likely to fail, because they are full, have just failed, or are not
         reliably up."""
         now = trio.current_time()
-        return {one for one in disk_ids if self._state(one) != "ok" or self._is_backing_off(one, now)}
+        return {one for one in disk_ids if self._disk_state(one) != "ok" or self._is_backing_off(one, now)}
 
     def is_failing(self, node: ChunkClient) -> bool:
         """Return whether a put to this daemon is likely to fail."""
-        return bool(self.failing([node.disk_id]))
+        return bool(self.failing_disks([node.disk_id]))
 
-    def responds(self, disk_id: bytes) -> bool:
+    def is_responsive(self, disk_id: bytes) -> bool:
         """Return whether a read from this disk is likely to get a response."""
         node = self._nodes.get(disk_id)
         return node is not None and node.connected and not self._is_backing_off(disk_id, trio.current_time())
 
-    def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
+    def record_put_duration(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
         """Record the duration of a put, relative to the fastest put of the same chunk, in order to detect slow disks.
 
         `complete` is false if the put was cancelled.
         """
         detector, now = self._slow[node.disk_id], trio.current_time()
         was_slow = detector.is_slow(now)
-        detector.note_put(now, took_s, fastest_s, complete=complete)
+        detector.record_put(now, took_s, fastest_s, complete=complete)
         if detector.is_slow(now) and not was_slow:
             _log.warning("node_slow", node=node.name, put_s=round(took_s, 3), fastest_s=round(fastest_s, 3))
 
     def cached_at(self, chunk_id: bytes, chunk_bytes: int, holders: Collection[bytes]) -> bytes | None:
-        """Return the disk whose page cache is expected to hold a chunk (`cluster.placement.cached_at`), preferring
-        disks on this host."""
+        """Return the disk whose page cache is expected to hold a chunk (`cluster.placement.choose_caching_disk`),
+        preferring disks on this host."""
         local = [disk_id for disk_id in holders if disk_id in self._nodes and self._nodes[disk_id].on_this_host]
-        return cached_at(chunk_id, chunk_bytes, local or holders)
+        return choose_caching_disk(chunk_id, chunk_bytes, local or holders)
 
-    def for_get(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
+    def read_candidates(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
         """Return the daemons that store a chunk, in the order in which a read should try them.
 
         Daemons that are not up or have just failed come last. The disk `cached_at` comes first, unless it is much
@@ -351,9 +353,9 @@ class Nodes:
 
         def cost(node: ChunkClient) -> tuple[bool, bool, float]:
             is_near = node.on_this_host if cached_at is None else node.disk_id == cached_at
-            share = _CACHED_SHARE if is_near else 1.0
+            share = _CACHED_READ_COST if is_near else 1.0
             is_backing_off = self._is_backing_off(node.disk_id, now)
-            return not node.connected, is_backing_off, share * self._latencies[node.disk_id].cost(now)
+            return not node.connected, is_backing_off, share * self._latencies[node.disk_id].expected_wait_s(now)
 
         return sorted(nodes, key=cost)
 
@@ -362,7 +364,7 @@ class Nodes:
         self._backoff_until[node.disk_id] = trio.current_time() + _BACKOFF_S
 
     @contextmanager
-    def reading(self, node: ChunkClient) -> Iterator[LatencyEstimate]:
+    def track_read(self, node: ChunkClient) -> Iterator[LatencyEstimate]:
         """Count a read from a daemon as in flight, and yield the daemon's latency estimate. The caller adds the time to
         the first byte."""
         latency = self._latencies[node.disk_id]
@@ -372,7 +374,7 @@ class Nodes:
         finally:
             latency.in_flight -= 1
 
-    def _has_up(self, disk_id: bytes) -> bool:
+    def _is_disk_up(self, disk_id: bytes) -> bool:
         return disk_id in self._nodes and self._is_up(self._nodes[disk_id])
 
     def _is_up(self, node: ChunkClient) -> bool:
@@ -381,7 +383,7 @@ class Nodes:
     def _is_silent(self, node: ChunkClient) -> bool:
         return trio.current_time() - self._answered_at[node.name] >= DOWN_S
 
-    def _state(self, disk_id: bytes) -> str:
+    def _disk_state(self, disk_id: bytes) -> str:
         status = self._status.get(disk_id)
         return "ok" if status is None else status.state
 
@@ -389,28 +391,32 @@ class Nodes:
         """Return whether the disk's daemon has just failed, or is not reliably up."""
         return self._backoff_until.get(disk_id, 0.0) > now or self._detectors[disk_id].state(now) != "up"
 
-    async def _discover(self, nursery: trio.Nursery) -> None:
+    async def _watch_registered_disks(self, nursery: trio.Nursery) -> None:
         """Poll the metadata for registered and removed disks, and update the daemons accordingly, until cancelled."""
         while True:
             with suppress(TrilithError):  # keep the current daemons while the metadata is unavailable
                 if (info := await self.space.read()).disks != self._followed:
-                    self._follow(info, nursery)
+                    self._sync_with_registered_disks(info, nursery)
                     self.disks_changed.set()
                     self.disks_changed = trio.Event()
                 self._discovered.set()
-            await doze(self._timings.reconnect_s)
+            await sleep_while_idle(self._timings.reconnect_s)
 
-    def _follow(self, info: SpaceInfo, nursery: trio.Nursery) -> None:
+    def _sync_with_registered_disks(self, info: SpaceInfo, nursery: trio.Nursery) -> None:
         """Connect to new daemons, and drop the daemons that were removed or have changed their address."""
         self._followed, self._disks = info.disks, {disk.disk_id: disk for disk in info.disks}
         for disk in disks_in_use(info):
-            if (client := self._nodes.get(disk.disk_id)) and host_of_disk(disk) and not host_of(client.address):
-                client.published = address(disk.address)
+            if (
+                (client := self._nodes.get(disk.disk_id))
+                and host_of_disk(disk)
+                and not routable_host_of(client.address)
+            ):
+                client.published_address = parse_address(disk.address)
         for name, node in tuple(self._configured.items()):
             if was_removed(info, name, bytes.fromhex(node.disk_id)):
                 self._removed[name] = self._configured.pop(name)
         added: dict[str, ChunkClient] = {}
-        for node in added_daemons(info, self._configured, self._removed):
+        for node in unconfigured_daemons(info, self._configured, self._removed):
             with suppress(Refused):  # skips a daemon without a valid address
                 added[node.name] = self._connect(node, self._config, self.me)
         for client in tuple(self._nodes.values()):
@@ -422,16 +428,16 @@ class Nodes:
         for client in added.values():
             self._nodes[client.disk_id] = client
             self._registered.add(client.disk_id)
-            self._start(client, nursery)
+            self._start_connection(client, nursery)
             _log.info("node_discovered", node=client.name, disk=client.disk_id.hex(), address=str(client.address))
 
-    def _start(self, node: ChunkClient, nursery: trio.Nursery) -> None:
-        self._kept[node.name] = scope = trio.CancelScope()
-        nursery.start_soon(self._keep, node, scope)
+    def _start_connection(self, node: ChunkClient, nursery: trio.Nursery) -> None:
+        self._connection_scopes[node.name] = scope = trio.CancelScope()
+        nursery.start_soon(self._maintain_connection, node, scope)
 
     def _drop(self, node: ChunkClient) -> None:
         """Disconnect from a node and forget it. Reads from it that are in progress continue."""
-        self._kept.pop(node.name).cancel()
+        self._connection_scopes.pop(node.name).cancel()
         for known in (self._nodes, self._latencies, self._status, self._status_connection, self._backoff_until):
             known.pop(node.disk_id, None)
         self._introduced.pop(node.disk_id, None)
@@ -445,18 +451,18 @@ class Nodes:
         self._check_registered()
         _log.info("node_dropped", node=node.name, disk=node.disk_id.hex())
 
-    async def _keep(self, node: ChunkClient, scope: trio.CancelScope) -> None:
+    async def _maintain_connection(self, node: ChunkClient, scope: trio.CancelScope) -> None:
         """Stay connected to a daemon and poll it. Reconnects whenever the daemon's disk is replaced."""
         first = node.disk_id
         with scope:
             while True:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(node.run)
-                    disk_id = await self._poll(node, first)
+                    disk_id = await self._poll_until_disk_replaced(node, first)
                     nursery.cancel_scope.cancel()
-                node = self._moved(node, disk_id)
+                node = self._switch_to_new_disk(node, disk_id)
 
-    async def _poll(self, node: ChunkClient, first: bytes) -> bytes:
+    async def _poll_until_disk_replaced(self, node: ChunkClient, first: bytes) -> bytes:
         """Poll the daemon until it reports a new registered disk, and return that disk's id."""
         logged, boot = "", b""  # `boot` is the daemon's boot id at the last check of its disk
         # Wait, so that the daemon's own disk id overrides the configured one.
@@ -468,9 +474,9 @@ class Nodes:
                 status = await self.read_status(node) if node.connected else None
                 started = isinstance(status, NodeStatus) and status.boot != boot
                 if started or not isinstance(status, NodeStatus) or _needs_attention(status):
-                    note_activity()
+                    record_activity()
                 if started or node.disk_id not in self._registered or node.name in self._unused:
-                    disk_id = await self._register(node, first)
+                    disk_id = await self._register_disk_if_needed(node, first)
                     if disk_id is not None and disk_id != node.disk_id:
                         return disk_id
                 if isinstance(status, TrilithError):
@@ -478,18 +484,18 @@ class Nodes:
                 if status is not None:
                     boot = status.boot
                     if status.disk_id == node.disk_id and status.state != "failed":
-                        self._detectors[node.disk_id].note_response(trio.current_time())
+                        self._detectors[node.disk_id].record_response(trio.current_time())
                     self._answered[node.name].set()
                     if node.name not in self._unused:
-                        await self._introduce(node, boot)
+                        await self._send_revision_and_level(node, boot)
                 logged = ""
             except TrilithError as error:
                 if error.code != logged:
                     _log.info("node_poll_failed", node=node.name, code=error.code, reason=error.message)
                 logged = error.code
-            await self.polls.wait_turn(node, began)
+            await self.polls.wait_until_due(node, began)
 
-    def _skip_poll(self, node: ChunkClient) -> bool:
+    def _try_skip_poll(self, node: ChunkClient) -> bool:
         """Decide whether to skip a daemon's poll. A skipped poll is recorded as answered.
 
         A poll is skipped only if this process is idle or has many daemons, and nothing indicates a change.
@@ -504,22 +510,22 @@ class Nodes:
             return False
         self._skipped_since.setdefault(node.name, self._answered_at[node.name])
         self._answered_at[node.name] = now = trio.current_time()
-        self._detectors[node.disk_id].note_response(now)
+        self._detectors[node.disk_id].record_response(now)
         return True
 
-    def _moved(self, node: ChunkClient, disk_id: bytes) -> ChunkClient:
+    def _switch_to_new_disk(self, node: ChunkClient, disk_id: bytes) -> ChunkClient:
         """Replace a daemon's client with a client for the daemon's new disk, and return the new client."""
-        old, moved = node.disk_id, node.on_disk(disk_id)
+        old, moved = node.disk_id, node.for_disk(disk_id)
         nodes = [moved if other is node else other for other in self._nodes.values()]
         self._nodes = {other.disk_id: other for other in nodes}
         self._followed = None
         self._latencies.pop(disk_id, None)
         self._status.pop(old, None)
-        self._note_registered(disk_id)
+        self._record_registered(disk_id)
         _log.info("disk_replaced", node=node.name, before=old.hex(), disk=disk_id.hex())
         return moved
 
-    async def _register(self, node: ChunkClient, first: bytes) -> bytes | None:
+    async def _register_disk_if_needed(self, node: ChunkClient, first: bytes) -> bytes | None:
         """Return the id of the daemon's disk, after registering the disk if that is needed and allowed.
 
         Returns None if an operator must register the disk first. For a daemon that is down, the result is its last
@@ -530,19 +536,19 @@ class Nodes:
         info = await self.space.read(since=trio.current_time())
         if status is None and (known := disks_of_node(info, node.name, first)):
             disk_id = known[0].disk_id
-        if not in_use(info, disk_id):
+        if not is_disk_in_use(info, disk_id):
             if not may_register(info, node.name, first, disk_id):
                 self._unused.add(node.name)
                 return None
             disk = Disk(disk_id=disk_id, node=node.name, zone=node.zone, weight=node.weight, address=str(node.address))
-            await self._commit(disk)
+            await self._commit_disk_registration(disk)
             await self.space.read(since=trio.current_time())
             _log.info("disk_registered", node=node.name, disk=disk_id.hex(), zone=node.zone)
         self._unused.discard(node.name)
-        self._note_registered(disk_id)
+        self._record_registered(disk_id)
         return disk_id
 
-    async def _commit(self, disk: Disk) -> None:
+    async def _commit_disk_registration(self, disk: Disk) -> None:
         """Register a disk in the metadata with its daemon's address. At feature level 1, the address is omitted.
 
         `trilith disk add` may have registered the disk meanwhile. Without the address, processes that were started
@@ -555,7 +561,7 @@ class Nodes:
                 raise
             await self._meta.commit(RegisterDisk(msgspec.structs.replace(disk, address="")))
 
-    def _note_registered(self, disk_id: bytes) -> None:
+    def _record_registered(self, disk_id: bytes) -> None:
         self._registered.add(disk_id)
         self._check_registered()
 
@@ -585,19 +591,19 @@ class Nodes:
         if before is None or before.state != status.state:
             _log.info("node_state", node=node.name, state=status.state, reason=status.reason)
         if before is not None and not set(status.pollers.heard).issuperset(before.pollers.heard):
-            note_activity()  # a poller has disappeared, so a steward may have exited while idle
+            record_activity()  # a poller has disappeared, so a steward may have exited while idle
         self._status[node.disk_id] = status
         self._status_connection[node.disk_id] = connection
         if status.is_traced:
             self.traced.unpark_all()
         return status
 
-    async def _introduce(self, node: ChunkClient, boot: bytes) -> None:
+    async def _send_revision_and_level(self, node: ChunkClient, boot: bytes) -> None:
         """Send the current metadata revision and feature level to a daemon, if the daemon has restarted or the level
         has changed."""
         if self._introduced.get(node.disk_id) != (boot, self.space.level):
             info = await self.space.read(since=trio.current_time())
-            await node.present(boot, info.revision, info.level, deadline=self._meta.deadline())
+            await node.send_current_revision(boot, info.revision, info.level, deadline=self._meta.deadline())
             self._introduced[node.disk_id] = boot, info.level
 
 

@@ -3,30 +3,30 @@
 Renewing a chunk protects it from garbage collection. The chunks are renewed every `timings.renew_s` until the commit,
 and once more if the commit is refused with PutAgain. While a disk is nearly full, the steward deletes unreferenced
 chunks after only `timings.horizon_full_s`. So while any disk is nearly full or any daemon does not respond, the chunks
-are renewed `RENEWALS_FULL` times in that period.
+are renewed `RENEWALS_WHEN_FULL` times in that period.
 """
 
 from itertools import batched
 
 import trio
 
-from api.core.data.chunk_upload import ChunkUpload, NamedChunk, Put, Resources
-from api.core.data.coding.fragments import Shape, buffer_bytes
+from api.core.data.chunk_upload import ChunkUpload, DiskPut, HashedChunk, UploadResources
+from api.core.data.coding.fragments import StripeLayout, stripe_buffer_bytes
 from api.core.data.replica_upload import ReplicaUpload
 from api.core.data.space import METADATA_SHARE
-from api.core.data.stripe_upload import StripeUpload, encoded
+from api.core.data.stripe_upload import StripeUpload, encode_chunk_in_thread
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import CALL_BYTES_MAX
 from cluster.errors import TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.log import get_logger
 from metaraft.protocol.commands.chunks import StoredChunk
-from metaraft.protocol.compression import FRAMES_BYTES_MAX
-from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
+from metaraft.protocol.compression import FRAME_INDEX_BYTES_MAX
+from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, scheme_for_part
 
 _log = get_logger("writer")
 
-RENEWALS_FULL = 4
+RENEWALS_WHEN_FULL = 4
 """How many times uncommitted chunks are renewed within `timings.horizon_full_s` while a disk is nearly full.
 
 This is enough even if a put took all of `timings.request_deadline_s` and one renewal fails.
@@ -35,13 +35,13 @@ This is enough even if a put took all of `timings.request_deadline_s` and one re
 _RENEW_MAX = 1000
 """The maximum number of chunk ids in one renewal call to a daemon."""
 
-type _File = tuple[ChunkUpload, Put]
+type _StoredFile = tuple[ChunkUpload, DiskPut]
 
 
 class PendingChunks:
     """The uncommitted chunks of one upload. Identical chunks are stored only once."""
 
-    def __init__(self, shared: Resources, scheme: Scheme, *, space: int, trace_id: str) -> None:
+    def __init__(self, shared: UploadResources, scheme: Scheme, *, space: int, trace_id: str) -> None:
         self._shared = shared
         self._timings = shared.config.timings
         self.scheme = scheme
@@ -59,10 +59,10 @@ class PendingChunks:
         now = trio.current_time()
         deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
         info = await self._read_space(deadline=deadline)
-        if nodes.too_few(info, self.scheme) is None:
+        if nodes.too_few_disks_error(info, self.scheme) is None:
             return
         info = await self._read_space(since=now, deadline=deadline)
-        if (error := nodes.too_few(info, self.scheme)) is not None:
+        if (error := nodes.too_few_disks_error(info, self.scheme)) is not None:
             raise error
 
     def buffer_bytes(self, length: int) -> int:
@@ -71,8 +71,8 @@ class PendingChunks:
         The size is rounded up to one of a few values, so that buffers can be reused.
         """
         scheme = self.scheme
-        if isinstance(scheme, Coded) and (length := Shape(scheme, length).stripe_bytes) > CHUNK_BYTES:
-            return buffer_bytes(scheme)
+        if isinstance(scheme, ErasureCoded) and (length := StripeLayout(scheme, length).stripe_bytes) > CHUNK_BYTES:
+            return stripe_buffer_bytes(scheme)
         return max(MIB, 1 << (length - 1).bit_length())
 
     def chunks_max(self, *, compressed: bool) -> int:
@@ -80,23 +80,23 @@ class PendingChunks:
         acknowledgements."""
         scheme = self.scheme
         acks, fragments = (
-            (max(2 * scheme.k, scheme.disks), scheme.disks) if isinstance(scheme, Coded) else (scheme.n, 0)
+            (max(2 * scheme.k, scheme.disks), scheme.disks) if isinstance(scheme, ErasureCoded) else (scheme.n, 0)
         )
-        each = 100 + 42 * fragments + 25 * acks + FRAMES_BYTES_MAX * compressed
+        each = 100 + 42 * fragments + 25 * acks + FRAME_INDEX_BYTES_MAX * compressed
         return self._shared.config.limits.command_bytes_max * 9 // 10 // each
 
-    def fit(self, size: int) -> None:
+    def choose_scheme_for_size(self, size: int) -> None:
         """Choose the storage scheme for a part of this size. Must be called before the part's first chunk is stored."""
         assert not self._chunks, "the scheme must be chosen before the first chunk of a part is stored"
-        self.scheme = scheme_for(self.scheme, size)
+        self.scheme = scheme_for_part(self.scheme, size)
 
-    async def store(self, chunk: NamedChunk) -> ChunkUpload:
+    async def store(self, chunk: HashedChunk) -> ChunkUpload:
         """Erasure-code a chunk if the scheme requires it, then start sending the chunk to its disks."""
-        if isinstance(self.scheme, Coded) and chunk.chunk_id not in self._chunks:
-            chunk = await encoded(chunk, self.scheme, self._shared.threads)
-        return self.replicate(chunk)
+        if isinstance(self.scheme, ErasureCoded) and chunk.chunk_id not in self._chunks:
+            chunk = await encode_chunk_in_thread(chunk, self.scheme, self._shared.threads)
+        return self.start_upload(chunk)
 
-    def replicate(self, chunk: NamedChunk) -> ChunkUpload:
+    def start_upload(self, chunk: HashedChunk) -> ChunkUpload:
         """Start sending a chunk's replicas or fragments to the disks, unless this upload already contains the same
         chunk."""
         upload = self._chunks.get(chunk.chunk_id)
@@ -107,7 +107,7 @@ class PendingChunks:
                 shared.small_uploads.add(self)
             else:
                 shared.small_uploads.discard(self)
-            if isinstance(scheme, Coded):
+            if isinstance(scheme, ErasureCoded):
                 upload = StripeUpload(shared, chunk, scheme, info, space=self._space, trace_id=self._trace_id)
             else:
                 upload = ReplicaUpload(shared, chunk, scheme, info, space=self._space, trace_id=self._trace_id)
@@ -119,21 +119,21 @@ class PendingChunks:
         """Cancel the remaining transfers of this upload's durable chunks, except for the newest `kept` such chunks."""
         stragglers = [chunk for chunk in self._chunks.values() if chunk.is_straggling]
         for straggler in stragglers[: max(0, len(stragglers) - kept)]:
-            straggler.drop()
+            straggler.cancel_transfers()
 
-    def for_commit(self) -> tuple[StoredChunk, ...]:
+    def prepare_commit(self) -> tuple[StoredChunk, ...]:
         """Return all chunks with their acknowledgements so far, for inclusion in a commit."""
-        return tuple(chunk.for_commit() for chunk in self._chunks.values())
+        return tuple(chunk.prepare_commit() for chunk in self._chunks.values())
 
-    def committed(self) -> None:
-        """Record that the result of the last `for_commit()` has been committed. Later acknowledgements are reported
+    def mark_committed(self) -> None:
+        """Record that the result of the last `prepare_commit()` has been committed. Later acknowledgements are reported
         separately."""
         self._shared.small_uploads.discard(self)
         self._shared.large_uploads.discard(self)
         for chunk in self._chunks.values():
-            chunk.committed()
+            chunk.mark_committed()
 
-    def drop(self, *, is_refused: bool) -> None:
+    def abandon(self, *, is_refused: bool) -> None:
         """Cancel all transfers because the upload has failed. `is_refused` means that the commit has certainly not
         taken effect."""
         self._shared.small_uploads.discard(self)
@@ -146,7 +146,7 @@ class PendingChunks:
 
         A failure is only logged, because the commit detects a chunk that was renewed too late.
         """
-        often_s = min(self._timings.renew_s, self._timings.horizon_full_s / RENEWALS_FULL)
+        often_s = min(self._timings.renew_s, self._timings.horizon_full_s / RENEWALS_WHEN_FULL)
         due = trio.current_time() + self._timings.renew_s
         while True:
             await trio.sleep(often_s)
@@ -159,7 +159,7 @@ class PendingChunks:
             except TrilithError as error:
                 _log.info("renew_failed", code=error.code, reason=error.message, trace_id=self._trace_id)
 
-    async def put_again(self) -> None:
+    async def renew_after_refusal(self) -> None:
         """Renew every chunk with the current metadata revision, and discard the acknowledgements that could not be
         renewed.
 
@@ -167,11 +167,11 @@ class PendingChunks:
         because this process has released its bytes.
         """
         info, renewed = await self._renew()
-        zones = self._shared.nodes.targets(info).zones
+        zones = self._shared.nodes.write_targets(info).zones
         for chunk in self._chunks.values():
             acks = {put: info.revision for put in chunk.acks if (chunk, put) in renewed}
             if not chunk.is_durable(zones, acks):
-                text = f"a chunk has {chunk.lack(zones, acks)} left; retry the upload"
+                text = f"a chunk has {chunk.describe_shortfall(zones, acks)} left; retry the upload"
                 raise Unavailable("PutAgain", text, retry_after_s=1.0)
             chunk.acks = acks
 
@@ -181,23 +181,25 @@ class PendingChunks:
         self._info = await self._shared.nodes.space.read(since=since, deadline=deadline, trace_id=self._trace_id)
         return self._info
 
-    async def _renew(self) -> tuple[SpaceInfo, set[_File]]:
+    async def _renew(self) -> tuple[SpaceInfo, set[_StoredFile]]:
         """Renew all replicas and fragments. Return the `SpaceInfo` whose revision was used, and the files that were
         renewed."""
         info = await self._read_space(since=trio.current_time())
-        files_of: dict[bytes, list[_File]] = {}
+        files_of: dict[bytes, list[_StoredFile]] = {}
         for chunk in self._chunks.values():
             for put in chunk.acks:
                 files_of.setdefault(put.disk_id, []).append((chunk, put))
-        renewed: set[_File] = set()
+        renewed: set[_StoredFile] = set()
         async with trio.open_nursery() as nursery:
             for disk_id, files in files_of.items():
                 node = self._shared.nodes.node(disk_id)
                 if node is not None:  # None if the disk was replaced meanwhile
-                    nursery.start_soon(self._renew_at, node, files, info.revision, renewed)
+                    nursery.start_soon(self._renew_on_disk, node, files, info.revision, renewed)
         return info, renewed
 
-    async def _renew_at(self, node: ChunkClient, files: list[_File], seen: int, renewed: set[_File]) -> None:
+    async def _renew_on_disk(
+        self, node: ChunkClient, files: list[_StoredFile], seen: int, renewed: set[_StoredFile]
+    ) -> None:
         for batch in batched(files, _RENEW_MAX, strict=False):
             ids = [chunk.files[put.number][0] for chunk, put in batch]
             deadline = trio.current_time() + self._timings.metadata_deadline_s

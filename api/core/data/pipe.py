@@ -40,7 +40,7 @@ class Pipe:
         self._ready.set()
         return True
 
-    def end(self, error: Exception | None = None) -> None:
+    def close(self, error: Exception | None = None) -> None:
         """Close the writer's side of the pipe. If `error` is given, the reader raises it after the last piece."""
         self._ended = True
         self._error = error
@@ -72,9 +72,9 @@ class Pipe:
         return piece
 
 
-def filled(data: bytes) -> Pipe:
+def pipe_from_bytes(data: bytes) -> Pipe:
     """Return a closed pipe that yields `data` as a single piece."""
     pipe = Pipe()
     pipe._piece = memoryview(data) if data else None
-    pipe.end()
+    pipe.close()
     return pipe

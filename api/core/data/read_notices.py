@@ -26,7 +26,7 @@ INTERVAL_S = 1.0
 """How long read notices are collected before they are sent to the daemons."""
 
 
-class ReadNotes:
+class ReadNotifier:
     """Collects the chunks that one API process has read, up to `IDS_MAX`, and periodically reports them to the
     daemons."""
 
@@ -34,9 +34,9 @@ class ReadNotes:
         self._nodes = nodes
         self._timings = timings
         self._holders: dict[tuple[int, bytes], tuple[bytes, ...]] = {}
-        self._noted = trio.Event()
+        self._has_notices = trio.Event()
 
-    def is_due(self, version: Version) -> bool:
+    def should_verify(self, version: Version) -> bool:
         """Return whether a version is old enough for its reads to trigger a verification.
 
         Also returns True if the version's timestamp is far ahead of this host's clock.
@@ -47,16 +47,16 @@ class ReadNotes:
         """Record that a chunk is being read."""
         if len(self._holders) < IDS_MAX:
             self._holders[space, chunk_id] = holders
-            self._noted.set()
+            self._has_notices.set()
 
     async def run(self) -> None:
         """Send the collected read notices to the daemons until cancelled."""
         while True:
-            await self._noted.wait()
+            await self._has_notices.wait()
             await trio.sleep(INTERVAL_S)
-            noted, self._holders, self._noted = self._holders, {}, trio.Event()
+            notices, self._holders, self._has_notices = self._holders, {}, trio.Event()
             ids = defaultdict[tuple[bytes, int], list[bytes]](list)
-            for (space, chunk_id), holders in noted.items():
+            for (space, chunk_id), holders in notices.items():
                 for disk_id in holders:
                     ids[disk_id, space].append(chunk_id)
             responding = {node.disk_id: node for node in self._nodes.responding()}
@@ -67,4 +67,4 @@ class ReadNotes:
 
     async def _send(self, node: ChunkClient, space: int, chunk_ids: list[bytes]) -> None:
         with suppress(TrilithError):  # includes NoSuchMethod from a daemon of an earlier release
-            await node.note_read(chunk_ids, deadline=trio.current_time() + self._timings.connect_s, space=space)
+            await node.report_reads(chunk_ids, deadline=trio.current_time() + self._timings.connect_s, space=space)

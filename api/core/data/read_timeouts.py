@@ -14,7 +14,7 @@ import trio
 from chunkd.protocol.chunk_format import PIECE_BYTES
 
 
-class Patience:
+class SharedReadTimeouts:
     """The shared timeouts of the concurrent chunk requests of one read."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class Patience:
             finally:
                 del self._waits_s[scope]
 
-    def note_bytes(self, size: int) -> None:
+    def record_received_bytes(self, size: int) -> None:
         """Count bytes that any request of the read has received, and extend all timeouts after each piece's worth."""
         pieces, self._bytes = divmod(self._bytes + size, PIECE_BYTES)
         if pieces:

@@ -10,21 +10,21 @@ from itertools import batched
 
 import trio
 
-from api.core.data.chunk_rows import QUERIED_MAX, Place, batches, read_named, read_rows
+from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey, batches_by_scheme, find_chunks_by_id, read_chunk_rows
 from api.core.data.nodes import Nodes
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Assembled, Coded, Parts, Version
+from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts, Version
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.queries.objects import GetObject, GetParts
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.redundancy import chunk_redundancy
 
-_AT_ONCE = 32
+_CONCURRENT_OBJECTS = 32
 """The number of objects that are checked concurrently."""
 
 _LOOKUP_SHARE = 0.75
@@ -36,11 +36,11 @@ Otherwise every call would fail for an object with very many chunks.
 _BEGIN_SHARE = 0.2
 """The fraction of a call's time limit after which no more objects are started."""
 
-type _File = tuple[bytes, bytes]
+type _FileOnDisk = tuple[bytes, bytes]
 """A replica or fragment on a disk: the disk's id and the file's id."""
 
 
-class Readability:
+class ReadabilityChecker:
     """Checks whether the data of objects is available on the disks.
 
     Objects of up to `inline_bytes` are stored in the metadata, unless the metadata database is large.
@@ -51,20 +51,20 @@ class Readability:
         self._meta = meta
         self._inline_bytes = inline_bytes
 
-    def needs_disks(self, size: int, etag: str) -> bool:
+    def may_have_chunks(self, size: int, etag: str) -> bool:
         """Return whether an object with this size and ETag may have chunks. A multipart object has chunks at any
         size."""
         return size > min(self._inline_bytes, LARGE_DATABASE_INLINE_BYTES) or "-" in etag
 
     def has_chunks(self, version: Version) -> bool:
-        """Return whether the source version of a `Pair` has chunks.
+        """Return whether the source version of a `SourceTargetPair` has chunks.
 
         The body's type alone does not decide this, because members of older releases return an `Inline` body for every
         source.
         """
         return isinstance(version.body, Parts) or version.size > self._inline_bytes or "-" in version.etag
 
-    async def unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
+    async def check_unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
         """Return, for each object in order, whether its data is currently unreadable.
 
         The result covers as many of the objects as the deadline allows, and at least one. An entry is False for None
@@ -72,33 +72,35 @@ class Readability:
         """
         began, meta = trio.current_time(), MetaCalls(self._meta, until=deadline)
         verdicts: list[bool] = []
-        for group in batched(names, _AT_ONCE, strict=False):
-            places = [set[Place]() for _ in group]
-            async with open_tasks() as nursery:
-                for name, found in zip(group, places, strict=True):
+        for group in batched(names, _CONCURRENT_OBJECTS, strict=False):
+            chunk_keys = [set[ChunkKey]() for _ in group]
+            async with open_unwrapping_nursery() as nursery:
+                for name, found in zip(group, chunk_keys, strict=True):
                     if name is not None:
-                        nursery.start_soon(_add_places, meta, name, found)
-            lost = await self._lost(meta, set().union(*places), began + _LOOKUP_SHARE * (deadline - began))
-            verdicts += [not lost.isdisjoint(found) for found in places]
+                        nursery.start_soon(_collect_chunk_keys, meta, name, found)
+            lost = await self._find_lost_chunks(
+                meta, set().union(*chunk_keys), began + _LOOKUP_SHARE * (deadline - began)
+            )
+            verdicts += [not lost.isdisjoint(found) for found in chunk_keys]
             if trio.current_time() > began + _BEGIN_SHARE * (deadline - began):
                 break
         return verdicts
 
-    async def _lost(self, meta: MetaCalls, places: set[Place], until: float) -> set[Place]:
-        lost: set[Place] = set()
-        for scheme, chunk_ids in batches(places):
-            chunks = await read_rows(meta, scheme, chunk_ids)
+    async def _find_lost_chunks(self, meta: MetaCalls, chunk_keys: set[ChunkKey], until: float) -> set[ChunkKey]:
+        lost: set[ChunkKey] = set()
+        for scheme, chunk_ids in batches_by_scheme(chunk_keys):
+            chunks = await read_chunk_rows(meta, scheme, chunk_ids)
             # The bucket is being converted to another scheme.
             if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:
-                chunks += await read_named(meta, [*moved])
-            for choose in (_fewest_files, _all_files):
-                there = await self._existing({file for chunk in chunks for file in choose(chunk)}, until)
+                chunks += await find_chunks_by_id(meta, [*moved])
+            for choose in (_files_needed_for_read, _all_files):
+                there = await self._find_existing_files({file for chunk in chunks for file in choose(chunk)}, until)
                 chunks = [chunk for chunk in chunks if _is_lost(chunk, there)]
             lost |= {(scheme, chunk.chunk_id) for chunk in chunks}
         return lost
 
-    async def _existing(self, files: set[_File], until: float) -> set[_File]:
-        there: set[_File] = set()
+    async def _find_existing_files(self, files: set[_FileOnDisk], until: float) -> set[_FileOnDisk]:
+        there: set[_FileOnDisk] = set()
         by_disk: dict[bytes, list[bytes]] = {}
         for disk_id, file_id in files:
             by_disk.setdefault(disk_id, []).append(file_id)
@@ -107,39 +109,41 @@ class Readability:
             found: Sequence[bool] = [True] * len(ids)
             with trio.move_on_at(until):
                 try:
-                    found = await node.have(ids, deadline=until + 1)
+                    found = await node.has_chunks(ids, deadline=until + 1)
                 except TrilithError:
                     return
             there.update((node.disk_id, file_id) for file_id, has in zip(ids, found, strict=True) if has)
 
-        async with open_tasks() as nursery:
+        async with open_unwrapping_nursery() as nursery:
             for node in self.nodes.responding():
                 if node.disk_id in by_disk:
                     nursery.start_soon(look_up, node, by_disk[node.disk_id])
         return there
 
 
-async def _add_places(meta: MetaCalls, name: ObjectName, places: set[Place]) -> None:
+async def _collect_chunk_keys(meta: MetaCalls, name: ObjectName, chunk_keys: set[ChunkKey]) -> None:
     with suppress_refused("NoSuchKey", "NoSuchVersion", "NoSuchUpload"):
         body = (await meta.read(GetObject(name.bucket, name.key, with_holders=False, which=name.which))).version.body
         if isinstance(body, Parts):
-            places.update((part.scheme, ref.chunk_id) for part in body.parts for ref in part.chunks)
-        elif isinstance(body, Assembled):
+            chunk_keys.update((part.scheme, ref.chunk_id) for part in body.parts for ref in part.chunks)
+        elif isinstance(body, AssembledBody):
             numbers = tuple(number for number, _ in body.parts)
             while numbers:
-                parts = (await meta.read(GetParts(body.upload_id, numbers[:QUERIED_MAX], with_holders=False))).parts
-                places.update((part.head.scheme, ref.chunk_id) for part in parts for ref in part.chunks)
+                parts = (
+                    await meta.read(GetParts(body.upload_id, numbers[:IDS_PER_QUERY_MAX], with_holders=False))
+                ).parts
+                chunk_keys.update((part.head.scheme, ref.chunk_id) for part in parts for ref in part.chunks)
                 numbers = numbers[len(parts) :]
 
 
-def _all_files(chunk: ListedChunk) -> list[_File]:
+def _all_files(chunk: ListedChunk) -> list[_FileOnDisk]:
     return [(disk_id, file.chunk_id) for file in chunk.files for disk_id in file.holders]
 
 
-def _fewest_files(chunk: ListedChunk) -> list[_File]:
-    return _all_files(chunk)[: chunk.scheme.k if isinstance(chunk.scheme, Coded) else 1]
+def _files_needed_for_read(chunk: ListedChunk) -> list[_FileOnDisk]:
+    return _all_files(chunk)[: chunk.scheme.k if isinstance(chunk.scheme, ErasureCoded) else 1]
 
 
-def _is_lost(chunk: ListedChunk, there: set[_File]) -> bool:
+def _is_lost(chunk: ListedChunk, there: set[_FileOnDisk]) -> bool:
     holders = [[disk_id for disk_id in file.holders if (disk_id, file.chunk_id) in there] for file in chunk.files]
-    return redundancy(chunk.scheme, holders).state == "lost"
+    return chunk_redundancy(chunk.scheme, holders).state == "lost"

@@ -22,21 +22,21 @@ from typing import Any
 import trio
 
 from api.core.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
-from api.core.data.coding.fragments import Shape
+from api.core.data.coding.fragments import StripeLayout
 from api.core.data.direct_download import DirectDownload
 from api.core.data.download import Download, Fetch
-from api.core.data.frame_sink import FrameSink
+from api.core.data.frame_sink import DecompressingSink
 from api.core.data.frames import FrameReader
-from api.core.data.locations import Location, Locations
+from api.core.data.locations import ChunkLocator, Location
 from api.core.data.nodes import Nodes
-from api.core.data.pipe import filled
-from api.core.data.read_notices import ReadNotes
-from api.core.data.readability import Readability
-from api.core.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, fault_of, read_hashes
-from api.core.data.segments import Page, Pages, Segment
+from api.core.data.pipe import pipe_from_bytes
+from api.core.data.read_notices import ReadNotifier
+from api.core.data.readability import ReadabilityChecker
+from api.core.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, classify_fault, read_hashes
+from api.core.data.segments import Segment, SegmentPage, SegmentPages
 from api.core.data.stripe_reader import StripeReader
-from api.core.data.stripe_sources import Sources
-from api.core.data.stripes_ahead import PauseWatch, StripesAhead
+from api.core.data.stripe_sources import StripeSources
+from api.core.data.stripes_ahead import PauseDetectingSink, StripePrefetcher
 from api.core.encryption.cipher import ObjectKey
 from api.core.encryption.decryption import inline_content
 from chunkd.protocol.cached_files import CachedFiles
@@ -47,7 +47,7 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Coded, Inline, Part, Parts, Version
+from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, ErasureCoded, Inline, Part, Parts, Version
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.stripes import ListedStripe
 
@@ -56,7 +56,7 @@ _log = get_logger("reader")
 _REPORTS_MAX = 32
 """The maximum number of concurrent reports of bad replicas to their daemons. Additional faults are only logged."""
 
-type FindAgain = Callable[[int], Awaitable[tuple[ObjectFound, ObjectKey | None]]]
+type RelookupVersion = Callable[[int], Awaitable[tuple[ObjectFound, ObjectKey | None]]]
 """A function that looks up the version being read again, with its current chunks from an offset on.
 
 It raises Unavailable (ObjectGone) if the version was deleted.
@@ -64,11 +64,11 @@ It raises Unavailable (ObjectGone) if the version was deleted.
 
 
 class Reader:
-    """Reads object data for one API process. `run` must be running, and `notes.run` should be running too."""
+    """Reads object data for one API process. `run` must be running, and `read_notifier.run` should be running too."""
 
     def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
-        self.notes = ReadNotes(nodes, config.timings)
-        self.readability = Readability(nodes, meta, config.limits.inline_bytes)
+        self.read_notifier = ReadNotifier(nodes, config.timings)
+        self.readability = ReadabilityChecker(nodes, meta, config.limits.inline_bytes)
         self._nodes = nodes
         self._meta = meta
         self._buffers = buffers
@@ -95,7 +95,7 @@ class Reader:
         *,
         trace_id: str,
         key: ObjectKey | None = None,
-        again: FindAgain | None = None,
+        again: RelookupVersion | None = None,
     ) -> AsyncIterator[AsyncIterator[memoryview]]:
         """Yield an iterator over the bytes [start, stop) of an object version. Each piece is valid until the next piece
         is requested.
@@ -109,21 +109,23 @@ class Reader:
         is given, the read survives a rewrite of the version. A compressed version may fail with Corrupt (BadFrame).
         """
         body = found.version.body
-        if not isinstance(body, Parts | Assembled):
-            yield filled(inline_content(found.version, body, key)[start:stop] if isinstance(body, Inline) else b"")
+        if not isinstance(body, Parts | AssembledBody):
+            yield pipe_from_bytes(
+                inline_content(found.version, body, key)[start:stop] if isinstance(body, Inline) else b""
+            )
             return
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
 
-        pages = self._pages(found, key, start, stop, trace_id)
-        download_from = partial(self._download, self._nursery, found, pages, stop, trace_id, again)
+        pages = self._create_pages(found, key, start, stop, trace_id)
+        download_from = partial(self._create_download, self._nursery, found, pages, stop, trace_id, again)
         download = await self._read_directly(pages, found, trace_id, download_from) or download_from(start)
         try:
             if isinstance(download, Download):
                 await download.begin()
             yield download
         finally:
-            download.end()
+            download.close()
 
     async def find_chunk(self, space: int, chunk: Segment, trace_id: str) -> tuple[ObjectFound, bytes]:
         """Look up a chunk. Return a synthetic object for `open` that consists of this chunk, and the chunk's verified
@@ -131,27 +133,29 @@ class Reader:
 
         Raises the same errors as `open`, and Unavailable (ObjectGone) if the chunk is garbage.
         """
-        locations = Locations(partial(self._query, trace_id), (), self._timings.renew_s)
-        context = self._context(space, trace_id)
-        location = await locations.anywhere(chunk)
+        locations = ChunkLocator(partial(self._query, trace_id), (), self._timings.renew_s)
+        context = self._create_context(space, trace_id)
+        location = await locations.locate_in_any_scheme(chunk)
         if isinstance(location, ListedStripe):
-            hashes = await Sources(location, context, partial(locations.again, context)).hashes()
-            return _as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
+            hashes = await StripeSources(
+                location, context, partial(locations.refresh_stripe, context)
+            ).read_block_hashes()
+            return _chunk_as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
         hashes = await read_hashes(chunk.chunk_id, location, context)
-        return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
+        return _chunk_as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
 
     async def _read_directly(
-        self, pages: Pages, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
+        self, pages: SegmentPages, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
     ) -> DirectDownload | Download | None:
         """Try to start a read without a background task.
 
         Returns the direct download, or a regular download that takes over after a failure. Returns None if the read
         needs a background task.
         """
-        page, space = pages.maybe_whole(), found.bucket.space
+        page, space = pages.take_single_page(), found.bucket.space
         if page is None or not page.segments:
             return None
-        if isinstance(page.segments[0].scheme, Coded):
+        if isinstance(page.segments[0].scheme, ErasureCoded):
             return await self._read_fragments_directly(pages, page, found, trace_id, download_from)
         if (node := self._best_holder(page, page.segments[0])) is None:
             return None
@@ -165,62 +169,73 @@ class Reader:
         loan = self._buffers.maybe_acquire_nowait(PIECE_BYTES) if may_be_cached else None
         loan = loan or await self._buffers.acquire(SMALL_BYTES)
         try:
-            if may_be_cached and (piece := next(more := self._cached_pieces(pages, page, space, loan), None)):
-                return DirectDownload(piece, more, start, stop, loan.keep(), download_from)
+            if may_be_cached and (piece := next(more := self._read_cached_replicas(pages, page, space, loan), None)):
+                return DirectDownload(piece, more, start, stop, loan.retain(), download_from)
             if not is_small:
                 return None
             began = trio.current_time()
-            with self._nodes.reading(node) as latency:
+            with self._nodes.track_read(node) as latency:
                 deadline = began + self._timings.slow_replica_s
                 piece = await node.get_small(chunk_id, offset, length, deadline, trace_id, space)
             if piece is not None:
                 latency.add(trio.current_time() - began)
-                if self.notes.is_due(pages.version):
-                    self.notes.add(space, chunk_id, page.holders[chunk_id])
-                piece = pages.decryption.plain(start, piece)
-                return DirectDownload(piece, iter(()), start, stop, loan.keep(), download_from)
+                if self.read_notifier.should_verify(pages.version):
+                    self.read_notifier.add(space, chunk_id, page.holders[chunk_id])
+                piece = pages.decryption.decrypt_piece(start, piece)
+                return DirectDownload(piece, iter(()), start, stop, loan.retain(), download_from)
         except TrilithError as error:
-            fault = "slow" if error.code == "DeadlineExceeded" else fault_of(error)
-            self._context(space, trace_id).skip(chunk_id, node, fault, error.message)
+            fault = "slow" if error.code == "DeadlineExceeded" else classify_fault(error)
+            self._create_context(space, trace_id).record_fault(chunk_id, node, fault, error.message)
             return download_from(start, {node.disk_id: fault})
         finally:
             loan.release()
         return None
 
     async def _read_fragments_directly(
-        self, pages: Pages, page: Page, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
+        self,
+        pages: SegmentPages,
+        page: SegmentPage,
+        found: ObjectFound,
+        trace_id: str,
+        download_from: Callable[..., Download],
     ) -> DirectDownload | None:
         """Try to start reading an erasure-coded object from this host's page cache. Return None if that is not
         possible.
 
         This host must have all data fragments of the first stripe, because otherwise a `Download` is better at
         prefetching the others. Encrypted objects are excluded, because their fragments must be checked against their
-        chunk ids (`Sources.check_id`).
+        chunk ids (`StripeSources.check_fragment_id`).
         """
-        locations = Locations(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
+        locations = ChunkLocator(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
         stripes = [stripe for _, stripe in locations.stripes_from(page, 0)]
-        if pages.is_encrypted or not stripes or not all(map(self._files_of, stripes[0].holders[: stripes[0].scheme.k])):
+        if (
+            pages.is_encrypted
+            or not stripes
+            or not all(map(self._local_files, stripes[0].holders[: stripes[0].scheme.k]))
+        ):
             return None
         if len(stripes) < len(page.segments):
             with suppress(TrilithError):  # a regular download will encounter and handle the same error
-                await locations.of(page, len(stripes))
+                await locations.locate(page, len(stripes))
                 stripes += [stripe for _, stripe in locations.stripes_from(page, len(stripes))]
         if (loan := self._buffers.maybe_acquire_nowait(PIECE_BYTES)) is None:
             return None
         try:
-            more = self._cached_fragments(page, stripes, found.bucket.space, loan, self.notes.is_due(pages.version))
+            more = self._read_cached_fragments(
+                page, stripes, found.bucket.space, loan, self.read_notifier.should_verify(pages.version)
+            )
             piece = next(more, None)
-            return DirectDownload(piece, more, page.start, page.stop, loan.keep(), download_from) if piece else None
+            return DirectDownload(piece, more, page.start, page.stop, loan.retain(), download_from) if piece else None
         finally:
             loan.release()
 
-    def _files_of(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
+    def _local_files(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
         """Return direct access to the files of the first of these disks that this process can read without its daemon,
         or None."""
-        return next(filter(None, (node.cached_files for node in self._nodes.for_get(holders))), None)
+        return next(filter(None, (node.cached_files for node in self._nodes.read_candidates(holders))), None)
 
-    def _cached_fragments(
-        self, page: Page, stripes: list[ListedStripe], space: int, buffer: Buffer, is_noted: bool
+    def _read_cached_fragments(
+        self, page: SegmentPage, stripes: list[ListedStripe], space: int, buffer: Buffer, should_verify: bool
     ) -> Iterator[memoryview]:
         """Yield the content of a page from the data fragments in this host's page cache. `stripes` belong to the page's
         first segments.
@@ -230,103 +245,115 @@ class Reader:
         for segment, stripe in zip(page.segments, stripes, strict=False):
             if segment.frames is not None or trio.current_time() > page.read_at + self._timings.renew_s:
                 return
-            for fragment in stripe.fragments if is_noted else ():
-                self.notes.add(space, fragment.fragment_id, fragment.holders)
-            shape, offset, end = Shape(stripe.scheme, stripe.size), segment.offset, segment.offset + segment.length
+            for fragment in stripe.fragments if should_verify else ():
+                self.read_notifier.add(space, fragment.fragment_id, fragment.holders)
+            shape, offset, end = (
+                StripeLayout(stripe.scheme, stripe.size),
+                segment.offset,
+                segment.offset + segment.length,
+            )
             while offset < end:
                 index, at = divmod(offset, shape.slice_bytes)
                 fragment, length = stripe.fragments[index], min(end - offset, shape.payload_bytes(index) - at)
-                if (files := self._files_of(fragment.holders)) is None or not (
+                if (files := self._local_files(fragment.holders)) is None or not (
                     piece := files.read(space, fragment.fragment_id, at, length, buffer.view, is_encrypted=False)
                 ):
                     return
                 offset += len(piece)
                 yield piece
 
-    def _best_holder(self, page: Page, segment: Segment) -> ChunkClient | None:
+    def _best_holder(self, page: SegmentPage, segment: Segment) -> ChunkClient | None:
         """Return the best daemon from which to read a segment's replica.
 
         Returns None if the segment has no known replica, is erasure-coded, or is compressed.
         """
-        if segment.frames is not None or isinstance(segment.scheme, Coded):
+        if segment.frames is not None or isinstance(segment.scheme, ErasureCoded):
             return None
         holders = page.holders.get(segment.chunk_id, ())
         preferred = self._nodes.cached_at(segment.chunk_id, segment.chunk_bytes, holders) if len(holders) > 1 else None
-        order = self._nodes.for_get(holders, preferred)
+        order = self._nodes.read_candidates(holders, preferred)
         return order[0] if order else None
 
-    def _cached_pieces(self, pages: Pages, page: Page, space: int, buffer: Buffer) -> Iterator[memoryview]:
+    def _read_cached_replicas(
+        self, pages: SegmentPages, page: SegmentPage, space: int, buffer: Buffer
+    ) -> Iterator[memoryview]:
         """Yield the content of a page from the replicas in this host's page cache.
 
         Stops when a piece is not cached, or the locations must be looked up again.
         """
-        at, is_noted, is_encrypted = page.start, self.notes.is_due(pages.version), pages.is_encrypted
+        at, should_verify, is_encrypted = (
+            page.start,
+            self.read_notifier.should_verify(pages.version),
+            pages.is_encrypted,
+        )
         for segment in page.segments:
             node = self._best_holder(page, segment)
             files = None if node is None else node.cached_files
             if files is None or trio.current_time() > page.read_at + self._timings.renew_s:
                 return
             chunk_id, offset, end = segment.chunk_id, segment.offset, segment.offset + segment.length
-            if is_noted:
-                self.notes.add(space, chunk_id, page.holders[chunk_id])
+            if should_verify:
+                self.read_notifier.add(space, chunk_id, page.holders[chunk_id])
             while offset < end:
                 piece = files.read(space, chunk_id, offset, end - offset, buffer.view, is_encrypted=is_encrypted)
                 if piece is None:
                     return
-                piece = pages.decryption.plain(at, piece)
+                piece = pages.decryption.decrypt_piece(at, piece)
                 at, offset = at + len(piece), offset + len(piece)
                 yield piece
 
-    def _download(
+    def _create_download(
         self,
         nursery: trio.Nursery,
         found: ObjectFound,
-        pages: Pages,
+        pages: SegmentPages,
         stop: int,
         trace_id: str,
-        again: FindAgain | None,
+        find_again: RelookupVersion | None,
         start: int,
         known_faults: dict[bytes, Fault] | None = None,
     ) -> Download:
-        async def reopen(offset: int) -> tuple[Pages, Fetch]:
-            assert again is not None
-            now, key = await again(offset)
-            rest = self._pages(now, key, offset, stop, trace_id)
-            return rest, self._fetch_of(now, rest, trace_id)
+        async def reopen(offset: int) -> tuple[SegmentPages, Fetch]:
+            assert find_again is not None
+            now, key = await find_again(offset)
+            rest = self._create_pages(now, key, offset, stop, trace_id)
+            return rest, self._create_fetcher(now, rest, trace_id)
 
-        fetch = self._fetch_of(found, pages, trace_id, known_faults)
-        return Download(nursery, self._buffers, pages, fetch, start, stop, None if again is None else reopen)
+        fetch = self._create_fetcher(found, pages, trace_id, known_faults)
+        return Download(nursery, self._buffers, pages, fetch, start, stop, None if find_again is None else reopen)
 
-    def _context(
+    def _create_context(
         self, space: int, trace_id: str, known_faults: dict[bytes, Fault] | None = None, *, is_encrypted: bool = True
     ) -> ReadContext:
         on_fault = partial(self._on_fault, space, trace_id)
         return ReadContext(self._nodes, self._timings, space, trace_id, on_fault, known_faults or {}, is_encrypted)
 
-    def _pages(self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str) -> Pages:
-        return Pages(found, start, stop, partial(self._query, trace_id), trio.current_time, key)
+    def _create_pages(
+        self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str
+    ) -> SegmentPages:
+        return SegmentPages(found, start, stop, partial(self._query, trace_id), trio.current_time, key)
 
-    def _fetch_of(
-        self, found: ObjectFound, pages: Pages, trace_id: str, known_faults: dict[bytes, Fault] | None = None
+    def _create_fetcher(
+        self, found: ObjectFound, pages: SegmentPages, trace_id: str, known_faults: dict[bytes, Fault] | None = None
     ) -> Fetch:
-        locations = Locations(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
-        context = self._context(found.bucket.space, trace_id, known_faults, is_encrypted=pages.is_encrypted)
+        locations = ChunkLocator(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
+        context = self._create_context(found.bucket.space, trace_id, known_faults, is_encrypted=pages.is_encrypted)
         return partial(self._fetch, pages, locations, context)
 
     async def _fetch(
-        self, pages: Pages, locations: Locations, context: ReadContext, sink: Sink, buffers: list[Buffer]
+        self, pages: SegmentPages, locations: ChunkLocator, context: ReadContext, sink: Sink, buffers: list[Buffer]
     ) -> None:
         """Pass all bytes of the pages to the sink, using one buffer, or alternating between two.
 
         Raises Corrupt or Unavailable if a chunk cannot be read.
         """
-        turns, is_noted = cycle(buffers), self.notes.is_due(pages.version)
-        again = partial(locations.again, context)
-        sources_of = partial(Sources, context=context, look_up=again, distrust_row=pages.is_encrypted)
+        turns, should_verify = cycle(buffers), self.read_notifier.should_verify(pages.version)
+        again = partial(locations.refresh_stripe, context)
+        sources_of = partial(StripeSources, context=context, look_up=again, distrust_row=pages.is_encrypted)
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
-        ahead = StripesAhead(self._nursery, self._buffers, sources_of)
-        sink = PauseWatch(sink, ahead.pause)
+        ahead = StripePrefetcher(self._nursery, self._buffers, sources_of)
+        sink = PauseDetectingSink(sink, ahead.pause)
 
         async def next_buffer() -> memoryview:
             if len(buffers) == 1:
@@ -335,15 +362,15 @@ class Reader:
             # buffer.
             return next(turns).view
 
-        async def reader_at(location: Location, segment: Segment) -> ReplicaReader | StripeReader:
+        async def create_reader(location: Location, segment: Segment) -> ReplicaReader | StripeReader:
             if not isinstance(location, ListedStripe):
-                if is_noted:
-                    self.notes.add(context.space, segment.chunk_id, location)
-                look_up = partial(locations.holders, context, segment)
+                if should_verify:
+                    self.read_notifier.add(context.space, segment.chunk_id, location)
+                look_up = partial(locations.find_all_holders, context, segment)
                 return ReplicaReader(segment, location, await next_buffer(), context, look_up)
-            for fragment in location.fragments if is_noted else ():
-                self.notes.add(context.space, fragment.fragment_id, fragment.holders)
-            prefetch = ahead.of(segment)
+            for fragment in location.fragments if should_verify else ():
+                self.read_notifier.add(context.space, fragment.fragment_id, fragment.holders)
+            prefetch = ahead.prefetch_for(segment)
             return StripeReader(
                 segment,
                 sources_of(location) if prefetch is None else prefetch.sources,
@@ -355,7 +382,7 @@ class Reader:
             )
 
         async def read(location: Location, segment: Segment, sink: Sink) -> None:
-            reader = await reader_at(location, segment)
+            reader = await create_reader(location, segment)
             try:
                 await reader.read(sink)
             except Unavailable as error:
@@ -363,7 +390,7 @@ class Reader:
                     raise
                 rest = segment._replace(offset=reader.offset, length=segment.offset + segment.length - reader.offset)
                 await sink.ready()
-                await (await reader_at(await locations.anywhere(rest), rest)).read(sink)
+                await (await create_reader(await locations.locate_in_any_scheme(rest), rest)).read(sink)
 
         async def read_content(location: Location, segment: Segment, at: int) -> None:
             """Read the segment that begins at byte `at` of the object, and decompress it if necessary."""
@@ -371,8 +398,8 @@ class Reader:
                 await read(location, segment, sink)
                 return
             frames = FrameReader(segment.frames, segment.offset, segment.offset + segment.length)
-            decrypt = pages.decryption.of_frames(at - segment.offset, frames.offset)
-            frame_sink = FrameSink(frames, sink, buffers[0].size, decrypt)
+            decrypt = pages.decryption.compressed_chunk_decryptor(at - segment.offset, frames.offset)
+            frame_sink = DecompressingSink(frames, sink, buffers[0].size, decrypt)
             await read(location, segment.as_stored(), frame_sink)
             await frame_sink.finish()
 
@@ -380,13 +407,13 @@ class Reader:
             while (page := await pages.next()) is not None:
                 at = page.start
                 for number, segment in enumerate(page.segments):
-                    location = await locations.of(page, number)
+                    location = await locations.locate(page, number)
                     if buffers[0].size >= PIECE_BYTES:
-                        ahead.expect(locations.stripes_from(page, number))
+                        ahead.prefetch_upcoming(locations.stripes_from(page, number))
                     await read_content(location, segment, at)
                     at += segment.length
         finally:
-            ahead.drop()
+            ahead.close_all()
 
     async def _query[T](self, trace_id: str, query: Query[T]) -> T:
         deadline = trio.current_time() + self._timings.metadata_deadline_s
@@ -409,12 +436,12 @@ class Reader:
         )
         if is_bad and is_new and self._nursery is not None and len(self._reports) < _REPORTS_MAX:
             self._reports.add((chunk_id, node.disk_id))
-            self._nursery.start_soon(self._report, space, trace_id, chunk_id, node)
+            self._nursery.start_soon(self._report_bad_replica, space, trace_id, chunk_id, node)
 
-    async def _report(self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient) -> None:
+    async def _report_bad_replica(self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient) -> None:
         deadline = trio.current_time() + self._timings.request_deadline_s
         try:
-            verdict = await node.report(chunk_id, deadline=deadline, trace_id=trace_id, space=space)
+            verdict = await node.report_corrupt(chunk_id, deadline=deadline, trace_id=trace_id, space=space)
         except TrilithError as error:
             _log.info("report_failed", node=node.name, code=error.code, reason=error.message)
         else:
@@ -425,7 +452,7 @@ class Reader:
             self._reports.remove((chunk_id, node.disk_id))
 
 
-def _as_object(space: int, chunk: Segment, **location: Any) -> ObjectFound:
+def _chunk_as_object(space: int, chunk: Segment, **location: Any) -> ObjectFound:
     size = chunk.chunk_bytes
     body = Parts((Part(size, b"", (ChunkRef(chunk.chunk_id, 0, size, size),), chunk.scheme),))
     return ObjectFound(Bucket("", 0, space, 0, "", chunk.scheme), Version(0, 0, size, "", "", body), **location)

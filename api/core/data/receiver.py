@@ -2,7 +2,7 @@
 computes the digests.
 
 The request's task copies packets into buffers, and stores the last chunk. Concurrent work runs in tasks of the writer's
-nursery. So a body of up to `_ONE_JOB_BYTES` needs no extra task, and at most one job in a thread. At most
+nursery. So a body of up to `_SMALL_BODY_BYTES_MAX` needs no extra task, and at most one job in a thread. At most
 `limits.upload_chunks_in_flight_max` chunks are in flight, including the chunk that is being filled. The first failure
 of any task aborts the request.
 
@@ -20,17 +20,17 @@ from math import inf
 
 import trio
 
-from api.core.data.buffers import HELD_S, SMALL_BYTES, Buffer
-from api.core.data.chunk_upload import NamedChunk, Resources
+from api.core.data.buffers import HOLD_S_MAX, SMALL_BYTES, Buffer
+from api.core.data.chunk_upload import HashedChunk, UploadResources
 from api.core.data.frames import SAMPLED_BYTES_MIN, compress, may_shrink
 from api.core.data.pending_chunks import PendingChunks
 from api.core.encryption.cipher import PartKey
 from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.runtime.http.records import record
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
-from cluster.tasks import in_limited_thread, in_thread, take_token
+from cluster.tasks import acquire_token, in_limited_thread, in_thread
 from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
@@ -40,7 +40,7 @@ _DIGEST_BYTES = MIB
 Digesting them takes about 3 ms, so the cost of switching to the thread is negligible.
 """
 
-_ONE_JOB_BYTES = 2 * MIB
+_SMALL_BODY_BYTES_MAX = 2 * MIB
 """The largest body that is received without background tasks.
 
 Such a body is digested while its chunk is being sent to the disks, and on the event loop if all threads are busy. The
@@ -64,7 +64,7 @@ Filling the cache takes most of a daemon's CPU time, and a bulk load would evict
 _RENEWED_AFTER_S = 1.0
 """The age at which an upload starts the task that renews its chunks. Most uploads finish sooner."""
 
-_SHORT_CHUNKS_MAX = 3400
+_EARLY_CUT_CHUNKS_MAX = 3400
 """The number of chunks after which an upload stops cutting chunks early, so that a part stays within its limit of 4,096
 chunk references.
 
@@ -77,7 +77,7 @@ type Packet = bytes | bytearray | memoryview
 
 
 @record
-class Received:
+class ReceivedBody:
     """A completely received body, with its size and digests. The bytes are in `inline`, or in `chunks` if `inline` is
     None."""
 
@@ -93,12 +93,12 @@ class BodyReceiver:
 
     A body of more than `inline_max` bytes is stored in chunks. If `inline_max` is -1, every body is, even an empty one.
     If `key` is given, the body is encrypted. If `compressed` is true, chunks are compressed where that saves enough
-    space. For `cached`, see `NamedChunk`.
+    space. For `cached`, see `HashedChunk`.
     """
 
     def __init__(
         self,
-        shared: Resources,
+        shared: UploadResources,
         pending: PendingChunks,
         *,
         inline_max: int,
@@ -119,7 +119,7 @@ class BodyReceiver:
         self._digester = Digester(algorithms)
         self._to_digest: list[tuple[Buffer, int, int]] = []
         self._is_digesting = False
-        self._digests_ahead = False  # true while a background task runs `_digest_ahead`
+        self._digests_ahead = False  # true while a background task runs `_digest_in_background`
         self._digested = 0
         self._progress = trio.lowlevel.ParkingLot()
         self._refs: list[ChunkRef | None] = []
@@ -129,15 +129,15 @@ class BodyReceiver:
         self._submitted = 0
         self._digest_until = 0
         self._held_since = 0.0
-        self._paced_bytes = CHUNK_BYTES  # an estimate of how many bytes the client sends in `HELD_S`
+        self._paced_bytes = CHUNK_BYTES  # an estimate of how many bytes the client sends in `HOLD_S_MAX`
         self._cut_at = CHUNK_BYTES
         self._renew_after = inf
-        self._scope: trio.CancelScope | None = None  # None for a body of up to `_ONE_JOB_BYTES`
+        self._scope: trio.CancelScope | None = None  # None for a body of up to `_SMALL_BODY_BYTES_MAX`
         self._tasks: set[trio.CancelScope] = set()
         self._failure: Exception | None = None
         self._closed = False
 
-    async def receive(self, body: AsyncIterable[Packet], size: int | None) -> Received:
+    async def receive(self, body: AsyncIterable[Packet], size: int | None) -> ReceivedBody:
         """Receive and store the entire body. `size` is the announced size, or None if it is unknown.
 
         Raises the same errors as `Writer.store`.
@@ -146,12 +146,12 @@ class BodyReceiver:
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
         # No cancel scope: aborting such a small body early would save little.
-        if size is not None and size <= _ONE_JOB_BYTES:
-            await self._expect_chunks()
+        if size is not None and size <= _SMALL_BODY_BYTES_MAX:
+            await self._prepare_for_chunks()
             return await self._receive(body, size)
         with trio.CancelScope() as self._scope:
             if size is not None or self._inline_max < 0:
-                await self._expect_chunks()
+                await self._prepare_for_chunks()
             return await self._receive(body, size)
         assert self._failure is not None, "the upload cancelled itself without recording a failure"
         raise self._failure
@@ -168,14 +168,14 @@ class BodyReceiver:
         while self._to_digest:
             self._to_digest.pop()[0].release()
 
-    def renew_if_long(self) -> None:
+    def start_renewal_if_due(self) -> None:
         """Start renewing the upload's chunks in the background, if the upload has been running for a long time."""
         if trio.current_time() >= self._renew_after:
             self._renew_after = inf
             self._shared.large_uploads.discard(self._pending)
             self._spawn(self._pending.renew_forever)
 
-    def maybe_cut_nowait(self) -> bool:
+    def maybe_cut_chunk_early_nowait(self) -> bool:
         """Store the bytes received so far as a shorter chunk if they have held a buffer for too long, and return
         whether that happened.
 
@@ -183,28 +183,29 @@ class BodyReceiver:
         upload is waiting for such a buffer.
         """
         buffer = self._buffer
-        if buffer is None or trio.current_time() < self._held_since + HELD_S:
+        if buffer is None or trio.current_time() < self._held_since + HOLD_S_MAX:
             return False
-        if (buffer.size == SMALL_BYTES and not buffer.is_wanted) or not self._may_shorten():
+        if (buffer.size == SMALL_BYTES and not buffer.has_waiters) or not self._may_cut_chunk_early():
             return False
         self._paced_bytes = max(MIB, self._filled // MIB * MIB)
-        self._cut_nowait()
+        self._cut_chunk_nowait()
         return True
 
-    def _may_shorten(self) -> bool:
-        whole_chunks_max = self._limits.put_bytes_max // CHUNK_BYTES
+    def _may_cut_chunk_early(self) -> bool:
+        full_chunks_max = self._limits.put_bytes_max // CHUNK_BYTES
         chunks_max = self._pending.chunks_max(compressed=self._compressed)
-        return len(self._refs) < min(_SHORT_CHUNKS_MAX, chunks_max - whole_chunks_max)
+        return len(self._refs) < min(_EARLY_CUT_CHUNKS_MAX, chunks_max - full_chunks_max)
 
     # ---- methods that run in the request's task
 
-    async def _receive(self, body: AsyncIterable[Packet], size: int | None) -> Received:
-        inline = await self._fill(body, size)
+    async def _receive(self, body: AsyncIterable[Packet], size: int | None) -> ReceivedBody:
+        inline = await self._consume_body(body, size)
         if inline is None:
             if not self._refs:
-                self._pending.fit(self._size)
+                self._pending.choose_scheme_for_size(self._size)
             if self._buffer is not None:
-                await self._cut(self._buffer)()  # the last chunk is stored in this task instead of a background task
+                # The last chunk is stored in this task instead of a background task.
+                await self._cut_chunk(self._buffer)()
             while self._storing:
                 await self._progress.park()
             if self._failure is not None:  # this task may have woken up before the failure cancelled it
@@ -218,9 +219,9 @@ class BodyReceiver:
         )
         chunks = tuple(ref for ref in self._refs if ref is not None)
         assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
-        return Received(self._size, self._digester.digests(), inline, chunks, self._compressed)
+        return ReceivedBody(self._size, self._digester.digests(), inline, chunks, self._compressed)
 
-    async def _expect_chunks(self) -> None:
+    async def _prepare_for_chunks(self) -> None:
         """Prepare to store the body in chunks: check that enough disks are available, and schedule the renewal of the
         chunks.
 
@@ -229,7 +230,7 @@ class BodyReceiver:
         await self._pending.check_disks()
         self._renew_after = trio.current_time() + _RENEWED_AFTER_S
 
-    async def _fill(self, body: AsyncIterable[Packet], size: int | None) -> bytes | None:
+    async def _consume_body(self, body: AsyncIterable[Packet], size: int | None) -> bytes | None:
         """Consume all packets of the body. Return the bytes if the body is small enough to be stored inline, and
         otherwise None."""
         head = bytearray()
@@ -237,45 +238,45 @@ class BodyReceiver:
         async for packet in body:
             self._size += len(packet)
             if size is None:
-                check_size(self._limits, self._size)
+                check_body_size(self._limits, self._size)
             elif self._size > size:
                 raise Refused("IncompleteBody", f"the request body is longer than its declared size of {size} bytes")
             if not inline:
-                await self._take(memoryview(packet))
+                await self._copy_into_chunks(memoryview(packet))
                 continue
             head += packet
             if len(head) > self._inline_max:
                 inline = False
-                await self._expect_chunks()
-                await self._take(memoryview(head))
+                await self._prepare_for_chunks()
+                await self._copy_into_chunks(memoryview(head))
                 head = bytearray()
         if size is not None and self._size < size:
             raise Refused("IncompleteBody", f"the body ended after {self._size} of {size} bytes")
         return bytes(head) if inline else None
 
-    async def _take(self, data: memoryview) -> None:
+    async def _copy_into_chunks(self, data: memoryview) -> None:
         while data:
             buffer = self._buffer
             if buffer is None:
-                buffer = await self._begin()
+                buffer = await self._begin_chunk()
             elif self._filled == buffer.size:
-                buffer = await self._grow(buffer)
+                buffer = await self._move_to_chunk_buffer(buffer)
             part = data[: min(buffer.size, self._cut_at) - self._filled]
             data = data[len(part) :]
             buffer.view[self._filled : self._filled + len(part)] = part
             self._filled += len(part)
             if self._scope is not None and self._filled - self._submitted >= _DIGEST_BYTES:
-                self._submit()
+                self._submit_for_digest()
                 if self._to_digest and not self._digests_ahead:
                     self._digests_ahead = True
-                    self._spawn(self._digest_ahead)
+                    self._spawn(self._digest_in_background)
             if self._filled == self._cut_at:
                 self._paced_bytes = min(CHUNK_BYTES, 2 * self._cut_at)
-                self._cut_nowait()
-            elif self._shared.buffers.waiting:
-                self.maybe_cut_nowait()
+                self._cut_chunk_nowait()
+            elif self._shared.buffers.chunk_buffer_waiters:
+                self.maybe_cut_chunk_early_nowait()
 
-    async def _begin(self) -> Buffer:
+    async def _begin_chunk(self) -> Buffer:
         """Wait until the upload may have another chunk in flight, then acquire a small buffer for that chunk."""
         while self._storing >= max(1, self._limits.upload_chunks_in_flight_max):
             await self._progress.park()
@@ -284,10 +285,10 @@ class BodyReceiver:
         self._held_since = trio.current_time()
         return self._buffer
 
-    async def _grow(self, small: Buffer) -> Buffer:
+    async def _move_to_chunk_buffer(self, small: Buffer) -> Buffer:
         """Move the chunk's bytes from the small buffer to a whole-chunk buffer."""
         assert not self._submitted, "a small buffer was submitted for digesting before its chunk was cut"
-        if trio.current_time() > self._held_since + HELD_S / 2:
+        if trio.current_time() > self._held_since + HOLD_S_MAX / 2:
             self._paced_bytes = MIB
         if not self._refs and self._renew_after < inf:
             self._shared.large_uploads.add(self._pending)
@@ -316,7 +317,7 @@ class BodyReceiver:
         chunks with their parity fit in the pool.
         """
         buffers = self._shared.buffers
-        if not ((buffers.all_waiting or buffers.lent_bytes > buffers.bytes_max // 2) and self._may_shorten()):
+        if not ((buffers.all_waiters or buffers.lent_bytes > buffers.bytes_max // 2) and self._may_cut_chunk_early()):
             return CHUNK_BYTES
         length = self._paced_bytes
         while length > MIB and self._pending.buffer_bytes(length) > max(CHUNK_BYTES, buffers.bytes_max // 3):
@@ -325,20 +326,20 @@ class BodyReceiver:
 
     # ---- methods that run in background tasks
 
-    def _cut_nowait(self) -> None:
+    def _cut_chunk_nowait(self) -> None:
         """Finish the current chunk at its current length, and store it in a background task."""
         if self._buffer is not None:
-            self._spawn(self._cut(self._buffer))
+            self._spawn(self._cut_chunk(self._buffer))
 
-    def _cut(self, buffer: Buffer) -> Callable[[], Awaitable[None]]:
+    def _cut_chunk(self, buffer: Buffer) -> Callable[[], Awaitable[None]]:
         """Finish the chunk in the current buffer, and return a function that stores the chunk."""
-        self._submit()
+        self._submit_for_digest()
         length, self._buffer, self._filled, self._submitted = self._filled, None, 0, 0
         self._refs.append(None)
         self._storing += 1
-        return partial(self._store, buffer, length, len(self._refs) - 1, self._digest_until)
+        return partial(self._store_chunk, buffer, length, len(self._refs) - 1, self._digest_until)
 
-    def _submit(self) -> None:
+    def _submit_for_digest(self) -> None:
         """Queue the bytes received since the last call for `_digest`. A small amount is digested immediately
         instead."""
         buffer, start, stop = self._buffer, self._submitted, self._filled
@@ -348,11 +349,11 @@ class BodyReceiver:
         if start == stop:
             return
         is_next = not self._to_digest and not self._is_digesting
-        self._to_digest.append((buffer.keep(), start, stop))
+        self._to_digest.append((buffer.retain(), start, stop))
         if is_next and stop - start <= INLINE_BYTES:
-            self._digest_here()
+            self._digest_on_event_loop()
 
-    async def _digest_ahead(self) -> None:
+    async def _digest_in_background(self) -> None:
         await self._digest(inf)
         self._digests_ahead = False
 
@@ -364,12 +365,12 @@ class BodyReceiver:
                 continue
             if self._scope is None and not self._shared.digesting.available_tokens:
                 # Waiting for a thread would leave this core idle while the threads are the bottleneck.
-                self._digest_here()
+                self._digest_on_event_loop()
                 return
             self._is_digesting = True
             taken: list[tuple[Buffer, int, int]] = []
             try:
-                await take_token(self._shared.digesting)
+                await acquire_token(self._shared.digesting)
                 try:  # each turn digests all queued bytes, so that uploads finish one after another
                     taken, self._to_digest = self._to_digest, []
                     await in_thread(self._digest_all, views := [one.view[start:stop] for one, start, stop in taken])
@@ -382,7 +383,7 @@ class BodyReceiver:
                     buffer.release()
                 self._progress.unpark_all()
 
-    def _digest_here(self) -> None:
+    def _digest_on_event_loop(self) -> None:
         while self._to_digest:
             buffer, start, stop = self._to_digest.pop(0)
             self._digester.update(buffer.view[start:stop])
@@ -393,7 +394,7 @@ class BodyReceiver:
         for view in views:
             self._digester.update(view)
 
-    async def _store(self, buffer: Buffer, length: int, number: int, digest_until: int) -> None:
+    async def _store_chunk(self, buffer: Buffer, length: int, number: int, digest_until: int) -> None:
         """Compress, encrypt, hash and store one chunk, and wait until it is digested and durable. The next chunk may
         then start."""
         try:
@@ -401,17 +402,17 @@ class BodyReceiver:
             if shrinks and length >= SAMPLED_BYTES_MIN:
                 shrinks = await in_limited_thread(self._shared.threads, may_shrink, buffer.view[:length])
             if shrinks or self._key is not None:
-                encoded, frames = await self._encode(buffer, length, digest_until, shrinks=shrinks)
+                encoded, frames = await self._compress_and_encrypt(buffer, length, digest_until, shrinks=shrinks)
                 buffer.release()
                 buffer = encoded
             view = buffer.view[: length if frames is None else frames.chunk_bytes]
-            if len(view) <= _ONE_JOB_BYTES:
-                chunk_id, hashes = name_chunk(view)
+            if len(view) <= _SMALL_BODY_BYTES_MAX:
+                chunk_id, hashes = compute_id_and_hashes(view)
             else:
-                chunk_id, hashes = await in_limited_thread(self._shared.threads, name_chunk, view)
+                chunk_id, hashes = await in_limited_thread(self._shared.threads, compute_id_and_hashes, view)
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
             cached = self._cached and len(self._shared.large_uploads) < _BULK_UPLOADS_MIN
-            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, len(view), cached=cached))
+            upload = await self._pending.store(HashedChunk(chunk_id, hashes, buffer, len(view), cached=cached))
             await self._digest(digest_until)
             await upload.wait_stored()
         finally:
@@ -419,7 +420,7 @@ class BodyReceiver:
             self._storing -= 1
             self._progress.unpark_all()
 
-    async def _encode(
+    async def _compress_and_encrypt(
         self, plain: Buffer, length: int, digest_until: int, *, shrinks: bool
     ) -> tuple[Buffer, Frames | None]:
         """Compress a chunk if `shrinks` is true, and encrypt it if there is a key.
@@ -437,7 +438,7 @@ class BodyReceiver:
             return frames
 
         spare = self._shared.buffers.maybe_acquire_like(plain) if self._digested < digest_until else None
-        into = spare or plain.keep()
+        into = spare or plain.retain()
         try:
             if into is not plain and into.size > SMALL_BYTES:
                 await into.prepare()
@@ -448,7 +449,7 @@ class BodyReceiver:
                 frames = encode(*views)
             else:
                 frames = await in_limited_thread(self._shared.threads, encode, *views)
-            return (plain if frames is None and self._key is None else into).keep(), frames
+            return (plain if frames is None and self._key is None else into).retain(), frames
         finally:
             into.release()
 
@@ -456,9 +457,9 @@ class BodyReceiver:
         """Run `work` in a background task, which is cancelled when the upload is closed."""
         scope = trio.CancelScope()
         self._tasks.add(scope)
-        self._shared.nursery.start_soon(self._run, work, scope)
+        self._shared.nursery.start_soon(self._run_background_work, work, scope)
 
-    async def _run(self, work: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
+    async def _run_background_work(self, work: Callable[[], Awaitable[None]], scope: trio.CancelScope) -> None:
         if self._closed:
             scope.cancel()
         ended = False
@@ -481,7 +482,7 @@ class BodyReceiver:
                 self._scope.cancel()
 
 
-def check_size(limits: Limits, size: int) -> None:
+def check_body_size(limits: Limits, size: int) -> None:
     """Check that a body does not exceed the size limit of a single request. Raises Refused (EntityTooLarge)
     otherwise."""
     if size > limits.put_bytes_max:

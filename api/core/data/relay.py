@@ -23,7 +23,7 @@ async def exchange(nodes: Nodes, request: RelayRequest) -> RelayPage:
 
     Raises Unavailable if no suitable daemon responds.
     """
-    node = min(_relays(nodes), key=lambda node: node.name, default=None)
+    node = min(_relay_candidates(nodes), key=lambda node: node.name, default=None)
     if node is None:
         raise Unavailable(
             "NotConnected", "this API process cannot reach any chunk daemon that runs this release", retry_after_s=1
@@ -39,11 +39,11 @@ async def broadcast(nodes: Nodes, request: RelayRequest) -> None:
             await node.relay(request, deadline=trio.current_time() + WAIT_S)
 
     async with trio.open_nursery() as nursery:
-        for node in _relays(nodes):
+        for node in _relay_candidates(nodes):
             nursery.start_soon(send, node)
 
 
-class Topic:
+class RelayTopic:
     """A message topic that all API processes publish to and read from. Messages older than `age_s_max` are skipped."""
 
     def __init__(self, nodes: Nodes, name: str, age_s_max: float) -> None:
@@ -72,5 +72,5 @@ class Topic:
         return found
 
 
-def _relays(nodes: Nodes) -> list[ChunkClient]:
+def _relay_candidates(nodes: Nodes) -> list[ChunkClient]:
     return [node for node in nodes.responding() if (last := nodes.last_status(node)) and last.is_traced is not None]

@@ -21,7 +21,7 @@ from typing import Literal, Protocol
 import trio
 
 from api.core.data.nodes import Nodes
-from api.core.data.read_timeouts import Patience
+from api.core.data.read_timeouts import SharedReadTimeouts
 from api.core.data.segments import Segment
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
@@ -30,13 +30,13 @@ from cluster.log import get_logger
 
 _log = get_logger("reader")
 
-GET_S = 300.0
+GET_DEADLINE_S = 300.0
 """The deadline for one read of up to 8 MiB from a daemon. A read that receives no bytes times out much earlier."""
 
 LINGER_S = 1.0
 """How long a connection to a daemon is kept open while the client accepts no data (not measured)."""
 
-_CROWDED_LINGER_S = 0.1
+_BUSY_LINGER_S = 0.1
 """The shorter value of `LINGER_S` that applies when other requests may be waiting for a connection to the daemon."""
 
 type Fault = Literal["bad", "missing", "unreachable", "slow"]
@@ -70,9 +70,9 @@ class ReadContext:
     on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
     known_faults: Mapping[bytes, Fault] = field(default_factory=dict)
     is_encrypted: bool = True  # the safe default, for readers that do not know whether the data is encrypted
-    patience: Patience = field(default_factory=Patience)
+    read_timeouts: SharedReadTimeouts = field(default_factory=SharedReadTimeouts)
 
-    def skip(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
+    def record_fault(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
         """Record that a read from a disk has failed, and return a description of the failure for error messages."""
         if fault in ("slow", "unreachable"):
             self.nodes.back_off(node)
@@ -81,12 +81,14 @@ class ReadContext:
         return f"{node.name}: {fault}: {reason}"
 
 
-def fault_of(error: TrilithError) -> Fault:
+def classify_fault(error: TrilithError) -> Fault:
     """Classify the error of a read from a disk as a corrupt replica, a missing replica or an unreachable disk."""
     return "bad" if isinstance(error, Corrupt) else "missing" if isinstance(error, Refused) else "unreachable"
 
 
-def unreadable(chunk_id: bytes, text: str, faults: Collection[tuple[Fault, str]], context: ReadContext) -> TrilithError:
+def unreadable_chunk_error(
+    chunk_id: bytes, text: str, faults: Collection[tuple[Fault, str]], context: ReadContext
+) -> TrilithError:
     """Log that a chunk cannot be read, and return the error to raise. `faults` has the kind and the reason of each
     failed attempt."""
     reasons = "; ".join(reason for _, reason in faults) or "no disk stores the chunk"
@@ -103,7 +105,7 @@ async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: Read
     be reached.
     """
     faults: list[tuple[Fault, str]] = []
-    nodes = context.nodes.for_get(holders)
+    nodes = context.nodes.read_candidates(holders)
     if len(nodes) < len(holders):
         faults.append(("unreachable", "a replica is on a disk that this process does not know"))
     for node in nodes:
@@ -112,8 +114,10 @@ async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: Read
         try:
             return (await node.stat(chunk_id, deadline=deadline, trace_id=context.trace_id, space=context.space)).hashes
         except TrilithError as error:
-            faults.append((fault_of(error), context.skip(chunk_id, node, fault_of(error), error.message)))
-    raise unreadable(
+            faults.append(
+                (classify_fault(error), context.record_fault(chunk_id, node, classify_fault(error), error.message))
+            )
+    raise unreadable_chunk_error(
         chunk_id, f"the block checksums of chunk {chunk_id.hex()} could not be read from any replica", faults, context
     )
 
@@ -160,13 +164,13 @@ class ReplicaReader:
                     if error.code == "ObjectGone":
                         raise
                     doubts.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
-            elif slow := [node for node in self._order() if self._failed[node.disk_id][0] == "slow"]:
-                await self._pass_from(slow[0], sink, patient=True)
+            elif slow := [node for node in self._ordered_holders() if self._failed[node.disk_id][0] == "slow"]:
+                await self._forward_from_holder(slow[0], sink, without_timeout=True)
             else:
-                if len(self._order()) < len(self._holders):
+                if len(self._ordered_holders()) < len(self._holders):
                     doubts.append(("unreachable", "a replica is on a disk that this process does not know"))
                 text = f"no replica of chunk {self._chunk_id.hex()} could be read at offset {self.offset}"
-                raise unreadable(self._chunk_id, text, [*self._failed.values(), *doubts], self._context)
+                raise unreadable_chunk_error(self._chunk_id, text, [*self._failed.values(), *doubts], self._context)
 
     async def read_while_possible(self, sink: Sink) -> bool:
         """Pass bytes to the sink until the segment is complete or every known disk has failed at the same offset.
@@ -174,24 +178,26 @@ class ReplicaReader:
         Returns whether the segment is complete.
         """
         while self.offset < self._end:
-            fresh = [node for node in self._order() if node.disk_id not in self._failed]
+            fresh = [node for node in self._ordered_holders() if node.disk_id not in self._failed]
             if not fresh:
                 return False
-            await self._pass_from(min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), sink, patient=False)
+            await self._forward_from_holder(
+                min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), sink, without_timeout=False
+            )
         return True
 
-    def _order(self) -> list[ChunkClient]:
+    def _ordered_holders(self) -> list[ChunkClient]:
         if len(self._holders) == 1:  # the usual case for a fragment
-            return self._nodes.for_get(self._holders)
+            return self._nodes.read_candidates(self._holders)
         preferred = self._nodes.cached_at(self._chunk_id, self._chunk_bytes, self._holders)
-        return self._nodes.for_get(self._holders, preferred)
+        return self._nodes.read_candidates(self._holders, preferred)
 
-    async def _pass_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
+    async def _forward_from_holder(self, node: ChunkClient, sink: Sink, *, without_timeout: bool) -> None:
         if piece := self._read_cached(node):
-            self._received(piece)
+            self._advance_offset(piece)
             self._pending = piece
         else:
-            await self._read_from(node, sink, patient=patient)
+            await self._read_from_daemon(node, sink, without_timeout=without_timeout)
         if self._pending is not None:
             piece, self._pending = self._pending, None
             await sink.take(piece)
@@ -206,35 +212,38 @@ class ReplicaReader:
             context.space, self._chunk_id, self.offset, length, self._buffer, is_encrypted=context.is_encrypted
         )
 
-    async def _read_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
+    async def _read_from_daemon(self, node: ChunkClient, sink: Sink, *, without_timeout: bool) -> None:
         """Read from one daemon until the range is complete, the daemon fails, or the client is too slow to keep the
         connection open."""
-        silence_s = inf if patient else self._context.timings.slow_replica_s
+        silence_s = inf if without_timeout else self._context.timings.slow_replica_s
         try:
-            with self._nodes.reading(node) as latency, self._context.patience.move_on_after(silence_s) as patience:
+            with (
+                self._nodes.track_read(node) as latency,
+                self._context.read_timeouts.move_on_after(silence_s) as timeout,
+            ):
                 began = trio.current_time()
                 async with node.get(
                     self._chunk_id,
                     self.offset,
                     self._end - self.offset,
-                    deadline=began + GET_S,
+                    deadline=began + GET_DEADLINE_S,
                     trace_id=self._context.trace_id,
                     space=self._context.space,
                     buffer=self._buffer,
-                    on_bytes=self._context.patience.note_bytes,
+                    on_bytes=self._context.read_timeouts.record_received_bytes,
                 ) as pieces:
                     first = True
                     while self.offset < self._end:
                         piece = await anext(pieces, None)
                         if piece is None:
                             raise Corrupt("ChunkShort", "the chunk daemon sent fewer bytes than were requested")
-                        patience.deadline = inf
+                        timeout.deadline = inf
                         if first:
                             first = False
                             latency.add(took_s := trio.current_time() - began)
                             self._nodes.first_piece_s[node.disk_id] = took_s
-                        linger_s = _CROWDED_LINGER_S if latency.is_crowded else LINGER_S
-                        self._received(piece)
+                        linger_s = _BUSY_LINGER_S if latency.is_crowded else LINGER_S
+                        self._advance_offset(piece)
                         # Keep the piece until the sink has accepted it. If the timeout has just expired, the next wait
                         # is cancelled.
                         self._pending = piece
@@ -243,19 +252,19 @@ class ReplicaReader:
                         self._pending = None
                         if not await sink.ready(linger_s):
                             break
-                        patience.deadline = trio.current_time() + silence_s
-            if patience.cancelled_caught:
-                self._skip(
+                        timeout.deadline = trio.current_time() + silence_s
+            if timeout.cancelled_caught:
+                self._record_fault(
                     node, "slow", f"the disk sent too little data within {self._context.timings.slow_replica_s:g} s"
                 )
         except TrilithError as error:
-            self._skip(node, fault_of(error), error.message)
+            self._record_fault(node, classify_fault(error), error.message)
 
-    def _received(self, piece: memoryview) -> None:
+    def _advance_offset(self, piece: memoryview) -> None:
         self.offset += len(piece)
         assert self.offset <= self._end, "a node sent more than was requested"
         self._failed.clear()
 
-    def _skip(self, node: ChunkClient, fault: Fault, reason: str) -> None:
-        self._failed[node.disk_id] = fault, self._context.skip(self._chunk_id, node, fault, reason)
+    def _record_fault(self, node: ChunkClient, fault: Fault, reason: str) -> None:
+        self._failed[node.disk_id] = fault, self._context.record_fault(self._chunk_id, node, fault, reason)
         self._failures[node.disk_id] = self._failures.get(node.disk_id, 0) + 1

@@ -11,18 +11,18 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from typing import NamedTuple
 
-from api.core.encryption.cipher import ObjectKey, parts_of
-from api.core.encryption.decryption import Decryption
+from api.core.encryption.cipher import ObjectKey, part_numbers_and_sizes
+from api.core.encryption.decryption import ReadDecryptor
 from api.runtime.http.ranges import Span
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.compression import Frames
-from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, UploadedPart, Version
+from metaraft.protocol.model import AssembledBody, ChunkRef, Parts, Scheme, UploadedPart, Version
 from metaraft.protocol.queries.objects import GetParts, ObjectFound, PartsFound
 
 _PARTS_MAX = 256
 """The maximum number of parts in one query. The metadata returns no more than this in one response."""
 
-_AHEAD_MAX = 2048
+_SEGMENTS_AHEAD_MAX = 2048
 """The number of segments that are looked up ahead of a read. They cover 16 GiB if the chunks are full, and use about 1
 MiB of memory."""
 
@@ -48,7 +48,7 @@ class Segment(NamedTuple):
         compressed chunk."""
         if self.frames is None:
             return self
-        start, stop = self.frames.cover(self.offset, self.offset + self.length)
+        start, stop = self.frames.stored_range(self.offset, self.offset + self.length)
         return self._replace(offset=start, length=stop - start, frames=None)
 
 
@@ -61,7 +61,7 @@ class PartRange(NamedTuple):
     stop: int
 
 
-def segments(body: Parts, start: int, stop: int) -> list[Segment]:
+def segments_of_range(body: Parts, start: int, stop: int) -> list[Segment]:
     """Return the chunk segments that make up the bytes [start, stop) of a body, in order. `stop` must not exceed the
     body's size."""
     found: list[Segment] = []
@@ -88,12 +88,12 @@ def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop:
     return found
 
 
-def part_ranges(body: Assembled, start: int, stop: int) -> list[PartRange]:
+def part_ranges(body: AssembledBody, start: int, stop: int) -> list[PartRange]:
     """Return the ranges of parts that make up the bytes [start, stop) of a multipart body, in order. Empty parts are
     omitted."""
     found: list[PartRange] = []
-    for place in body.places(start, stop):
-        (number, size), at = body.parts[place], body.starts[place]
+    for part_index in body.part_indexes_in_range(start, stop):
+        (number, size), at = body.parts[part_index], body.part_offsets[part_index]
         first, last = max(start, at), min(stop, at + size)
         if first < last:
             found.append(PartRange(number, size, first - at, last - at))
@@ -105,18 +105,18 @@ def part_span(version: Version, number: int) -> Span | None:
 
     For an object that is not multipart, part 1 is the entire object (S3: GetObject, partNumber).
     """
-    if not isinstance(version.body, Assembled):
+    if not isinstance(version.body, AssembledBody):
         return Span(0, version.size) if number == 1 else None
-    place = version.body.place_of(number)
-    return None if place is None else Span(*version.body.starts[place : place + 2])
+    part_index = version.body.part_index(number)
+    return None if part_index is None else Span(*version.body.part_offsets[part_index : part_index + 2])
 
 
 def parts_count(version: Version) -> int | None:
     """Return the number of parts of a multipart object, or None for any other object."""
-    return len(version.body.parts) if isinstance(version.body, Assembled) else None
+    return len(version.body.parts) if isinstance(version.body, AssembledBody) else None
 
 
-class Page:
+class SegmentPage:
     """A batch of consecutive chunk segments, starting at byte `start` of the object.
 
     `holders` maps each chunk id to its disks, as read from the metadata at `read_at` (on trio's clock).
@@ -131,7 +131,7 @@ class Page:
         self.holders = dict(holders)
         self.read_at = read_at
 
-    def rest(self, offset: int) -> "Page":
+    def remainder_from(self, offset: int) -> "SegmentPage":
         """Return the remainder of the page, starting at byte `offset` of the object."""
         left, at = [], self.start
         for segment in self.segments:
@@ -139,10 +139,10 @@ class Page:
             at += segment.length
             if skipped < segment.length:
                 left.append(segment._replace(offset=segment.offset + skipped, length=segment.length - skipped))
-        return Page(max(self.start, offset), left, self.holders, self.read_at)
+        return SegmentPage(max(self.start, offset), left, self.holders, self.read_at)
 
 
-class Pages:
+class SegmentPages:
     """Looks up the chunk segments of one range of an object, page by page. `decryption` has the keys of the parts in
     these pages."""
 
@@ -156,58 +156,60 @@ class Pages:
         key: ObjectKey | None = None,
     ) -> None:
         self.version = found.version
-        self.decryption = Decryption(found.version, key)
+        self.decryption = ReadDecryptor(found.version, key)
         self._key = key
         self._body = found.version.body
         self._read_parts = read_parts
         self._clock = clock
-        self._known = start  # the object offset up to which pages have been built
+        self._built_until = start  # the object offset up to which pages have been built
         self._todo: list[PartRange] = []
-        self._ahead: deque[Page] = deque()
+        self._ahead: deque[SegmentPage] = deque()
         # Keeps two, because a reader may still be sending one page while it reads the next.
-        self._given: deque[Page] = deque(maxlen=2)
+        self._returned: deque[SegmentPage] = deque(maxlen=2)
         match self._body:
             case Parts(parts):
                 at = 0
-                for (number, size), part in zip(parts_of(self._body), parts, strict=True):
+                for (number, size), part in zip(part_numbers_and_sizes(self._body), parts, strict=True):
                     if at < stop and start < at + size:
                         self.decryption.open_part(at, number, size, part.chunks, part.seal)
                     at += size
-                self._ahead.append(Page(start, segments(self._body, start, stop), found.holders, clock()))
-            case Assembled():
+                self._ahead.append(
+                    SegmentPage(start, segments_of_range(self._body, start, stop), found.holders, clock())
+                )
+            case AssembledBody():
                 self._todo = part_ranges(self._body, start, stop)
-                first = self._page(found.parts, found.holders, clock())
+                first = self._build_page(found.parts, found.holders, clock())
                 self._ahead.extend(() if first is None else (first,))
 
-    async def next(self) -> Page | None:
+    async def next(self) -> SegmentPage | None:
         """Return the next page, or None at the end of the range.
 
         Raises Unavailable (ObjectGone) if the object was deleted, and passes on the errors of the metadata client.
         """
-        while self._todo and sum(len(page.segments) for page in self._ahead) < _AHEAD_MAX:
+        while self._todo and sum(len(page.segments) for page in self._ahead) < _SEGMENTS_AHEAD_MAX:
             try:
-                self._ahead.append(await self._read())
+                self._ahead.append(await self._read_next_page())
             except Unavailable:
                 if not self._ahead:
                     raise
                 break  # the pages already read are valid; the next call retries the query
         if not self._ahead:
             return None
-        self._given.append(self._ahead[0])
+        self._returned.append(self._ahead[0])
         return self._ahead.popleft()
 
-    def maybe_whole(self) -> Page | None:
+    def take_single_page(self) -> SegmentPage | None:
         """Consume and return the first page if it covers the entire range. Otherwise return None."""
         if self._todo or not self._ahead:
             return None
-        self._given.append(self._ahead[0])
+        self._returned.append(self._ahead[0])
         return self._ahead.popleft()
 
-    def return_to(self, offset: int) -> None:
+    def rewind_to(self, offset: int) -> None:
         """Rewind to a byte offset of the object. The offset must be in one of the last two pages that were returned, or
         after them."""
-        self._ahead.extendleft(page.rest(offset) for page in reversed(self._given) if page.stop > offset)
-        self._given.clear()
+        self._ahead.extendleft(page.remainder_from(offset) for page in reversed(self._returned) if page.stop > offset)
+        self._returned.clear()
 
     @property
     def is_encrypted(self) -> bool:
@@ -218,12 +220,12 @@ class Pages:
     def held_bytes(self) -> int:
         """The approximate number of bytes of memory that the pages and the version use."""
         body = self._body
-        named = len(body.parts) if isinstance(body, Assembled) else 0
-        return _ENTRY_BYTES * (named + sum(len(page.segments) for page in (*self._given, *self._ahead)))
+        named = len(body.parts) if isinstance(body, AssembledBody) else 0
+        return _ENTRY_BYTES * (named + sum(len(page.segments) for page in (*self._returned, *self._ahead)))
 
-    async def _read(self) -> Page:
+    async def _read_next_page(self) -> SegmentPage:
         """Query the metadata for the next parts, and return them as a page."""
-        assert isinstance(self._body, Assembled)
+        assert isinstance(self._body, AssembledBody)
         numbers = tuple(part.number for part in islice(self._todo, _PARTS_MAX))
         began = self._clock()
         try:
@@ -231,19 +233,19 @@ class Pages:
         except Refused as error:
             if error.code != "NoSuchUpload":
                 raise
-            raise gone() from error
-        page = self._page(found.parts, found.holders, began)
+            raise object_gone_error() from error
+        page = self._build_page(found.parts, found.holders, began)
         if page is None:
-            raise gone()
+            raise object_gone_error()
         return page
 
-    def _page(
+    def _build_page(
         self, parts: Iterable[UploadedPart], holders: dict[bytes, tuple[bytes, ...]], read_at: float
-    ) -> Page | None:
+    ) -> SegmentPage | None:
         """Build a page from the next parts of the range. Return None if `parts` does not contain the very next part."""
         by_number = {part.head.number: part for part in parts}
         found: list[Segment] = []
-        count, at = 0, self._known
+        count, at = 0, self._built_until
         for todo in self._todo:
             part = by_number.get(todo.number)
             if part is None:
@@ -256,12 +258,12 @@ class Pages:
         del self._todo[:count]
         if not count:
             return None
-        page = Page(self._known, found, holders, read_at)
-        self._known = page.stop
+        page = SegmentPage(self._built_until, found, holders, read_at)
+        self._built_until = page.stop
         return page
 
 
-def gone() -> Unavailable:
+def object_gone_error() -> Unavailable:
     """Return the error for an object that was deleted during a read. The bytes sent so far are correct, and no more
     follow."""
     return Unavailable("ObjectGone", "the object was deleted while it was read")

@@ -11,9 +11,9 @@ from contextlib import suppress
 import trio
 from msgspec.structs import replace
 
-from cluster.config import ChunkdConfig, Config, address
+from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError
-from cluster.ports import host_of
+from cluster.ports import routable_host_of
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
@@ -33,7 +33,7 @@ def disks_in_use(info: SpaceInfo) -> list[Disk]:
     return [disk for disk in info.disks if disk.state != "removed"]
 
 
-def awaited_disks(info: SpaceInfo, config: Config) -> list[Disk]:
+def disks_missing_after_restore(info: SpaceInfo, config: Config) -> list[Disk]:
     """Return the disks of a restored cluster that no host has brought back online yet."""
     configured = {word for node in config.chunkd for word in (node.name, node.disk_id)}
     return [
@@ -45,7 +45,7 @@ def host_of_disk(disk: Disk) -> str:
     """Return the host in a disk's registered address, or an empty string if the disk is reachable only from its own
     machine."""
     with suppress(Refused):  # the disk has no address, or an invalid address
-        return host_of(address(disk.address))
+        return routable_host_of(parse_address(disk.address))
     return ""
 
 
@@ -76,7 +76,7 @@ class SpaceView:
         oldest = now - self._timings.space_age_s if since is None else since
         if deadline is None:
             deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
-        if (known := self._known(oldest)) is not None:
+        if (known := self._cached_if_fresh(oldest)) is not None:
             return known
         with trio.move_on_at(deadline) as waiting:
             await self._lock.acquire()
@@ -84,7 +84,7 @@ class SpaceView:
         if waiting.cancelled_caught:
             return (await self._meta.read(GetSpace(), deadline=deadline, trace_id=trace_id)).space
         try:
-            if (known := self._known(oldest)) is not None:
+            if (known := self._cached_if_fresh(oldest)) is not None:
                 return known
             began = trio.current_time()
             found = await self._meta.read(GetSpace(self._disks_version), deadline=deadline, trace_id=trace_id)
@@ -117,7 +117,7 @@ class SpaceView:
                     return
             await trio.sleep(PAUSE_POLL_S)
 
-    def _known(self, oldest: float) -> SpaceInfo | None:
+    def _cached_if_fresh(self, oldest: float) -> SpaceInfo | None:
         return self._info if self._read_at >= oldest else None
 
 
@@ -127,7 +127,7 @@ class SpaceView:
 # in the metadata under the daemon's name. Daemons that were added later are found through their registered disks.
 
 
-def in_use(info: SpaceInfo, disk_id: bytes) -> bool:
+def is_disk_in_use(info: SpaceInfo, disk_id: bytes) -> bool:
     """Return whether a disk is registered and has not been removed or replaced."""
     return any(disk.disk_id == disk_id for disk in disks_in_use(info))
 
@@ -147,18 +147,18 @@ def was_removed(info: SpaceInfo, node: str, first: bytes) -> bool:
     return any(disk.disk_id == first for disk in info.disks) and not disks_of_node(info, node, first)
 
 
-def added_daemons(
-    info: SpaceInfo, configured: Mapping[str, ChunkdConfig], returned: Mapping[str, ChunkdConfig]
+def unconfigured_daemons(
+    info: SpaceInfo, configured: Mapping[str, ChunkdConfig], removed_daemons: Mapping[str, ChunkdConfig]
 ) -> Iterator[ChunkdConfig]:
     """Yield the daemons that have a disk in use but are not `configured`, each name only once.
 
-    `returned` contains the daemons that were configured and later removed. If such a daemon has a disk again, it keeps
-    its configured address unless the disk specifies another address.
+    `removed_daemons` contains the daemons that were configured and later removed. If such a daemon has a disk again, it
+    keeps its configured address unless the disk specifies another address.
     """
     first = {bytes.fromhex(node.disk_id) for node in configured.values()}
     names = set(configured)
     for disk in info.disks:
-        before = returned.get(disk.node)
+        before = removed_daemons.get(disk.node)
         where = disk.address or ("" if before is None else before.dial or before.listen)
         if disk.state != "removed" and where and disk.node not in names and disk.disk_id not in first:
             names.add(disk.node)

@@ -16,13 +16,13 @@ Rules:
 from collections.abc import Awaitable, Callable
 
 from api.core.data.buffers import PIECE_BYTES, BufferPool
-from api.core.data.coding.fragments import buffer_bytes
-from api.core.data.coding.reed_solomon import solve
+from api.core.data.coding.fragments import stripe_buffer_bytes
+from api.core.data.coding.reed_solomon import compute_fragments
 from api.core.data.replica_reader import LINGER_S, ReadContext, ReplicaReader, Sink
 from api.core.data.segments import Segment
-from api.core.data.stripe_sources import Sources, Window
-from api.core.data.stripes_ahead import StripesAhead
-from chunkd.protocol.chunk_format import cover, first_wrong
+from api.core.data.stripe_sources import DecodingWindow, StripeSources
+from api.core.data.stripes_ahead import StripePrefetcher
+from chunkd.protocol.chunk_format import covering_block_range, first_corrupt_block
 from cluster.limits import BLOCK_BYTES
 
 
@@ -35,12 +35,12 @@ class StripeReader:
     def __init__(
         self,
         segment: Segment,
-        sources: Sources,
+        sources: StripeSources,
         next_buffer: Callable[[], Awaitable[memoryview]],
         context: ReadContext,
         *,
         pool: BufferPool,
-        ahead: StripesAhead,
+        ahead: StripePrefetcher,
         is_streaming: bool,
     ) -> None:
         """Create the reader. `is_streaming` means that the client accepts large pieces, so a decoding window may span
@@ -55,7 +55,7 @@ class StripeReader:
         self._context = context
         self._pool = pool
         self._window_bytes = self._shape.slice_bytes if is_streaming else 4 * BLOCK_BYTES
-        self._window: Window | None = None
+        self._window: DecodingWindow | None = None
         self._is_awaited = False  # whether the sink is known to be waiting for a piece
 
     async def read(self, sink: Sink) -> None:
@@ -65,38 +65,39 @@ class StripeReader:
                 index, at = divmod(self.offset, self._shape.slice_bytes)
                 stop = min(self._shape.payload_bytes(index), at + self._end - self.offset)
                 if self._window is not None and self._window.start <= at < self._window.stop:
-                    await self._pass_from_window(self._window, index, at, stop, sink)
+                    await self._forward_from_decoding_window(self._window, index, at, stop, sink)
                     continue
-                self._close_window()
-                if fetched := await self._prefetched(index, at):
-                    await self._pass_prefetched(fetched[: stop - at], sink)
-                elif await self._is_direct(index, at):
-                    await self._pass_directly(index, at, stop, sink)
+                self._close_decoding_window()
+                if fetched := await self._get_prefetched_bytes(index, at):
+                    await self._forward_prefetched(fetched[: stop - at], sink)
+                elif await self._should_read_fragment_directly(index, at):
+                    await self._forward_from_fragment(index, at, stop, sink)
                 else:
-                    await self._open_window(at, stop)
+                    await self._open_decoding_window(at, stop)
         finally:
-            self._close_window()
+            self._close_decoding_window()
 
-    async def _prefetched(self, index: int, at: int) -> memoryview | None:
-        if self._pool.waiting:
-            self._ahead.drop()
-        if (prefetch := self._ahead.of(self._segment)) is None or index not in prefetch.ranges:
+    async def _get_prefetched_bytes(self, index: int, at: int) -> memoryview | None:
+        if self._pool.chunk_buffer_waiters:
+            self._ahead.close_all()
+        if (prefetch := self._ahead.prefetch_for(self._segment)) is None or index not in prefetch.ranges:
             return None
         fetched = await prefetch.bytes_from(index, at)
-        return fetched if fetched and await self._sources.check_id(index) else None
+        return fetched if fetched and await self._sources.check_fragment_id(index) else None
 
-    async def _pass_prefetched(self, fetched: memoryview, sink: Sink) -> None:
+    async def _forward_prefetched(self, fetched: memoryview, sink: Sink) -> None:
         """Pass one piece of prefetched data to the sink. The piece is copied, because the sink may modify it and keep
         it for a long time."""
         piece = (await self._next_buffer())[: len(fetched)]
-        if self._ahead.of(self._segment) is None:  # the prefetch was dropped because the client paused meanwhile
+        # The prefetch was dropped because the client paused meanwhile.
+        if self._ahead.prefetch_for(self._segment) is None:
             await sink.ready()  # wait for the sink, because the next piece uses the other buffer
             return
         piece[:] = fetched[: len(piece)]
         self.offset += len(piece)
         await sink.take(piece)
 
-    async def _is_direct(self, index: int, at: int) -> bool:
+    async def _should_read_fragment_directly(self, index: int, at: int) -> bool:
         """Return whether to read directly from a data fragment instead of decoding.
 
         Returns False if a later fragment needs a decoding window that would contain these bytes anyway.
@@ -106,11 +107,11 @@ class StripeReader:
             is_to_end = self._end == self._shape.length
             # The last fragment that the read needs in full.
             last = max(index, (self._end - (1 if is_to_end else step)) // step)
-        if not all(map(self._sources.is_promising, range(index, last + 1))):
+        if not all(map(self._sources.is_likely_readable, range(index, last + 1))):
             return False
-        return await self._sources.check_id(index)
+        return await self._sources.check_fragment_id(index)
 
-    async def _pass_directly(self, index: int, at: int, stop: int, sink: Sink) -> None:
+    async def _forward_from_fragment(self, index: int, at: int, stop: int, sink: Sink) -> None:
         stripe = self._sources.stripe
         fragment = stripe.fragments[index]
         segment = Segment(fragment.fragment_id, at, stop - at, stripe.scheme, fragment.size)
@@ -120,44 +121,48 @@ class StripeReader:
         if replicas.offset < stop:
             self._sources.suspects[index] = "slow" in replicas.faults
 
-    async def _open_window(self, at: int, stop: int) -> None:
-        self._ahead.drop()  # a task that holds a whole-chunk buffer must not wait for another
-        start, stop = cover(at, stop - at, self._shape.slice_bytes)
+    async def _open_decoding_window(self, at: int, stop: int) -> None:
+        self._ahead.close_all()  # a task that holds a whole-chunk buffer must not wait for another
+        start, stop = covering_block_range(at, stop - at, self._shape.slice_bytes)
         stop = min(stop, start + self._window_bytes)
         is_small = self._shape.scheme.k * (stop - start) <= PIECE_BYTES
         buffer = self._pool.maybe_acquire_nowait(PIECE_BYTES) if is_small else None
-        buffer = buffer or await self._pool.acquire(buffer_bytes(self._shape.scheme))
-        self._window = Window(buffer, start, stop)
-        await self._sources.fill(self._window)
+        buffer = buffer or await self._pool.acquire(stripe_buffer_bytes(self._shape.scheme))
+        self._window = DecodingWindow(buffer, start, stop)
+        await self._sources.fill_window(self._window)
 
-    def _close_window(self) -> None:
+    def _close_decoding_window(self) -> None:
         if self._window is not None:
             self._window.buffer.release()
             self._window = None
 
-    async def _pass_from_window(self, window: Window, index: int, at: int, stop: int, sink: Sink) -> None:
+    async def _forward_from_decoding_window(
+        self, window: DecodingWindow, index: int, at: int, stop: int, sink: Sink
+    ) -> None:
         """Pass one verified piece from the decoding window to the sink.
 
         The piece is copied out of the window, because the sink may modify it and keep it for a long time.
         """
         is_verified = index in window.sources and not self._sources.distrust_row
-        hashes = None if is_verified else await self._sources.hashes()
+        hashes = None if is_verified else await self._sources.read_block_hashes()
         if not self._is_awaited and not await sink.ready(LINGER_S):
-            self._close_window()
+            self._close_decoding_window()
             await sink.ready()
             self._is_awaited = True
             return
         self._is_awaited = False
-        start, end = cover(at, stop - at, min(window.stop, self._shape.payload_bytes(index)))
+        start, end = covering_block_range(at, stop - at, min(window.stop, self._shape.payload_bytes(index)))
         blocks = (await self._next_buffer())[: end - start]
         sources = {number: view[start - window.start :] for number, view in window.sources.items()}
         if index in sources:
             blocks[:] = sources[index][: len(blocks)]
         else:
-            solve(self._shape.scheme.k, self._shape.scheme.m, sources, {index: blocks})
+            compute_fragments(self._shape.scheme.k, self._shape.scheme.m, sources, {index: blocks})
         first_block = (index * self._shape.slice_bytes + start) // BLOCK_BYTES
-        if hashes is not None and (wrong := first_wrong(blocks, hashes, first_block)) is not None:
-            raise self._sources.mismatch(f"block {wrong}, decoded from fragments {sorted(sources)}, fails its checksum")
+        if hashes is not None and (wrong := first_corrupt_block(blocks, hashes, first_block)) is not None:
+            raise self._sources.mismatch_error(
+                f"block {wrong}, decoded from fragments {sorted(sources)}, fails its checksum"
+            )
         piece = blocks[at - start : stop - start]
         self.offset += len(piece)
         await sink.take(piece)

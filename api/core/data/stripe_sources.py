@@ -9,9 +9,9 @@ from math import inf
 import trio
 
 from api.core.data.buffers import Buffer
-from api.core.data.coding.fragments import Shape, is_data_fragment
-from api.core.data.replica_reader import GET_S, Fault, ReadContext, fault_of, unreadable
-from chunkd.protocol.chunk_format import invalid
+from api.core.data.coding.fragments import StripeLayout, is_data_fragment
+from api.core.data.replica_reader import GET_DEADLINE_S, Fault, ReadContext, classify_fault, unreadable_chunk_error
+from chunkd.protocol.chunk_format import chunk_mismatch_reason
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES
@@ -21,7 +21,7 @@ _CONGESTED_SHARE = 1 / 8
 """The fraction of `timings.slow_replica_s` that a piece may take before its disk counts as congested."""
 
 
-class Window:
+class DecodingWindow:
     """The verified bytes [start, stop) of k fragments, from which any other fragment can be decoded.
 
     `sources` maps each fragment index to its bytes, which are fewer if the fragment's payload ends earlier.
@@ -34,7 +34,7 @@ class Window:
         self.sources: dict[int, memoryview] = {}
 
 
-class Sources:
+class StripeSources:
     """Reads the fragments of one stripe for one read, and tracks which fragments have failed.
 
     `suspects` maps the index of each failed fragment to whether it failed by timing out. `look_up` reads the stripe's
@@ -51,7 +51,7 @@ class Sources:
         distrust_row: bool = False,
     ) -> None:
         self.stripe = stripe
-        self.shape = Shape(stripe.scheme, stripe.size)
+        self.shape = StripeLayout(stripe.scheme, stripe.size)
         self.suspects: dict[int, bool] = {}
         self.distrust_row = distrust_row
         self._checked: set[int] = set()
@@ -60,9 +60,9 @@ class Sources:
         self._hashes: bytes | None = None
         self._faults: list[tuple[Fault, str]] = []
 
-    def is_promising(self, index: int) -> bool:
+    def is_likely_readable(self, index: int) -> bool:
         """Return whether a fragment is likely to be readable: it has not failed, and one of its disks responds."""
-        return index not in self.suspects and any(map(self._context.nodes.responds, self.stripe.holders[index]))
+        return index not in self.suspects and any(map(self._context.nodes.is_responsive, self.stripe.holders[index]))
 
     def seems_congested(self, index: int) -> bool:
         """Return whether the last read from one of a fragment's disks took so long that more concurrent reads would be
@@ -73,56 +73,56 @@ class Sources:
     def seems_cached(self, index: int, at: int) -> bool:
         """Return whether this host's page cache contains the byte at offset `at` of a fragment."""
         context, fragment = self._context, self.stripe.fragments[index]
-        files = (node.cached_files for node in context.nodes.for_get(fragment.holders))
-        return any(one is not None and one.has(context.space, fragment.fragment_id, at) for one in files)
+        files = (node.cached_files for node in context.nodes.read_candidates(fragment.holders))
+        return any(one is not None and one.is_cached(context.space, fragment.fragment_id, at) for one in files)
 
-    async def fill(self, window: Window) -> None:
+    async def fill_window(self, window: DecodingWindow) -> None:
         """Read k fragments into a decoding window. If fewer than k fragments are intact to the window's end, shorten
         the window."""
         k, width = self.stripe.scheme.k, window.stop - window.start
         slots = {number: window.buffer.view[number * width :][:width] for number in range(k)}
         reached: dict[int, int] = {}
 
-        async def fill_slot(number: int, untried: list[int], patient: bool) -> None:
+        async def fill_slot(number: int, untried: list[int], without_timeout: bool) -> None:
             slot, stop = slots[number], window.stop
             while untried:
                 index = untried.pop(0)
                 length = max(0, min(stop, self.shape.payload_bytes(index)) - window.start)
-                got = await self.read(index, window.start, length, slot, patient=patient)
+                got = await self.read(index, window.start, length, slot, without_timeout=without_timeout)
                 reached[index] = stop if got == length else window.start + got
                 if got == length:
                     window.sources[index] = slot[:length]
                     del slots[number]
                     return
 
-        async def attempt(*, patient: bool) -> bool:
+        async def attempt(*, without_timeout: bool) -> bool:
             while True:
-                untried = [index for index in self._by_promise(window.start) if index not in window.sources]
+                untried = [index for index in self._indexes_by_preference(window.start) if index not in window.sources]
                 async with trio.open_nursery() as nursery:
                     for number in slots:
-                        nursery.start_soon(fill_slot, number, untried, patient)
+                        nursery.start_soon(fill_slot, number, untried, without_timeout)
                 common = sorted(reached.values(), reverse=True)[k - 1]
                 if not slots or not window.start < common < window.stop:
                     return not slots
                 window.stop = common
 
-        await self._persist(attempt)
+        await self._attempt_with_retry(attempt)
 
-    async def hashes(self) -> bytes:
+    async def read_block_hashes(self) -> bytes:
         """Return the chunk's verified block hashes, read from the trailer of any fragment."""
 
-        async def attempt(*, patient: bool) -> bool:
-            for index in self._by_promise():
-                if await self._read_tail(index, patient=patient) is not None:
+        async def attempt(*, without_timeout: bool) -> bool:
+            for index in self._indexes_by_preference():
+                if await self._read_trailer(index, without_timeout=without_timeout) is not None:
                     return True
             return False
 
         if self._hashes is None:
-            await self._persist(attempt)
+            await self._attempt_with_retry(attempt)
         assert self._hashes is not None
         return self._hashes
 
-    async def check_id(self, index: int) -> bool:
+    async def check_fragment_id(self, index: int) -> bool:
         """Check that a data fragment's id belongs to the chunk, unless the metadata row is trusted.
 
         Returns False if the bytes needed for the check cannot be read. Raises Corrupt (NoGoodCopy) if the id does not
@@ -132,35 +132,35 @@ class Sources:
             return True
         rest: bytes | None = b""
         if self._hashes is None or self.shape.payload_bytes(index) % BLOCK_BYTES:
-            rest = await self._read_tail(index, patient=False)
+            rest = await self._read_trailer(index, without_timeout=False)
         if rest is None or self._hashes is None:
             return False
         if not is_data_fragment(self.shape, self._hashes, index, rest, self.stripe.fragments[index].fragment_id):
-            raise self.mismatch(f"fragment {index} does not match the chunk's data")
+            raise self.mismatch_error(f"fragment {index} does not match the chunk's data")
         self._checked.add(index)
         return True
 
-    def mismatch(self, text: str) -> Corrupt:
+    def mismatch_error(self, text: str) -> Corrupt:
         """Return the error for fragments that match their own ids but not the chunk's id."""
         return Corrupt(
             "NoGoodCopy",
             f"the fragments recorded for chunk {self.stripe.chunk_id.hex()} do not belong to that chunk: {text}",
         )
 
-    def _by_promise(self, start: int | None = None) -> list[int]:
+    def _indexes_by_preference(self, start: int | None = None) -> list[int]:
         """Return all fragment indexes in the order in which to try them.
 
         Fragments whose payload ends before `start` come first, because they need no read. Data fragments precede
         parity, because they are likely to be in the page cache.
         """
 
-        def doubt(index: int) -> tuple[bool, bool, bool]:
+        def sort_key(index: int) -> tuple[bool, bool, bool]:
             is_needed = start is None or self.shape.payload_bytes(index) > start
-            return is_needed, not self.is_promising(index), self.suspects.get(index, False)
+            return is_needed, not self.is_likely_readable(index), self.suspects.get(index, False)
 
-        return sorted(range(self.stripe.scheme.disks), key=doubt)
+        return sorted(range(self.stripe.scheme.disks), key=sort_key)
 
-    async def _persist(self, attempt: Callable[..., Awaitable[bool]]) -> None:
+    async def _attempt_with_retry(self, attempt: Callable[..., Awaitable[bool]]) -> None:
         """Run an attempt. If it fails, look up the fragments' disks again and retry without the slow-disk timeout.
 
         Raises Corrupt (NoGoodCopy) or Unavailable (NoCopyReached) if the retry fails too.
@@ -179,67 +179,69 @@ class Sources:
             self._faults.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
         if not await attempt(patient=True):
             text = f"fewer than {self.stripe.scheme.k} fragments of chunk {self.stripe.chunk_id.hex()} could be read"
-            raise unreadable(self.stripe.chunk_id, text, self._faults, self._context)
+            raise unreadable_chunk_error(self.stripe.chunk_id, text, self._faults, self._context)
 
-    async def _read_tail(self, index: int, *, patient: bool) -> bytes | None:
+    async def _read_trailer(self, index: int, *, without_timeout: bool) -> bytes | None:
         """Read the chunk's block hashes from a fragment's trailer, and cache them.
 
         Returns the part of the fragment's payload after its last full block, or None if the fragment cannot be read.
         """
         blocks, rest = divmod(self.shape.payload_bytes(index), BLOCK_BYTES)
         length, tail = rest + self.shape.hashes_bytes, memoryview(bytearray(2 * BLOCK_BYTES))
-        if await self.read(index, blocks * BLOCK_BYTES, length, tail, patient=patient) < length:
+        if await self.read(index, blocks * BLOCK_BYTES, length, tail, without_timeout=without_timeout) < length:
             return None
         hashes = bytes(tail[rest:length])
-        if reason := invalid(self.stripe.chunk_id, self.shape.length, hashes):
-            raise self.mismatch(reason)
+        if reason := chunk_mismatch_reason(self.stripe.chunk_id, self.shape.length, hashes):
+            raise self.mismatch_error(reason)
         self._hashes = hashes
         return bytes(tail[:rest])
 
-    async def read(self, index: int, start: int, length: int, into: memoryview, *, patient: bool) -> int:
+    async def read(self, index: int, start: int, length: int, into: memoryview, *, without_timeout: bool) -> int:
         """Read bytes of a fragment from whichever of its disks works, and return how many were read. `start` must be at
         a block boundary."""
         context, fragment = self._context, self.stripe.fragments[index]
-        nodes = context.nodes.for_get(fragment.holders)
+        nodes = context.nodes.read_candidates(fragment.holders)
         if len(nodes) < len(fragment.holders):
             self._faults.append(("unreachable", f"fragment {index} is on a disk that this process does not know"))
         got, is_slow = 0, False
         for node in nodes:
             if got == length:
                 break
-            more, fault = await self._get(node, fragment.fragment_id, start + got, into[got:], length - got, patient)
+            more, fault = await self._read_from_daemon(
+                node, fragment.fragment_id, start + got, into[got:], length - got, without_timeout
+            )
             got += more
             if fault is not None:
                 is_slow |= fault[0] == "slow"
-                self._faults.append((fault[0], context.skip(fragment.fragment_id, node, *fault)))
+                self._faults.append((fault[0], context.record_fault(fragment.fragment_id, node, *fault)))
         if got < length:
             self.suspects[index] = is_slow
         return got
 
-    async def _get(
-        self, node: ChunkClient, fragment_id: bytes, start: int, into: memoryview, length: int, patient: bool
+    async def _read_from_daemon(
+        self, node: ChunkClient, fragment_id: bytes, start: int, into: memoryview, length: int, without_timeout: bool
     ) -> tuple[int, tuple[Fault, str] | None]:
         """Read bytes of a fragment from one daemon. Return the number of verified bytes, and the fault if the read is
         incomplete."""
         context, got, began = self._context, 0, trio.current_time()
-        silence_s = inf if patient else context.timings.slow_replica_s
+        silence_s = inf if without_timeout else context.timings.slow_replica_s
         try:
-            with context.nodes.reading(node), context.patience.move_on_after(silence_s) as patience:
+            with context.nodes.track_read(node), context.read_timeouts.move_on_after(silence_s) as timeout:
                 async with node.get(
                     fragment_id,
                     start,
                     length,
-                    deadline=began + GET_S,
+                    deadline=began + GET_DEADLINE_S,
                     trace_id=context.trace_id,
                     space=context.space,
                     buffer=into,
-                    on_bytes=context.patience.note_bytes,
+                    on_bytes=context.read_timeouts.record_received_bytes,
                 ) as pieces:
                     async for piece in pieces:
                         if not got:
                             context.nodes.first_piece_s[node.disk_id] = trio.current_time() - began
                         got += len(piece)
-                        patience.deadline = trio.current_time() + silence_s
+                        timeout.deadline = trio.current_time() + silence_s
         except TrilithError as error:
-            return got, (fault_of(error), error.message)
+            return got, (classify_fault(error), error.message)
         return got, None if got == length else ("slow", f"the disk sent too little data within {silence_s:g} s")

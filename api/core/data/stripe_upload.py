@@ -14,70 +14,84 @@ from typing import override
 
 import trio
 
-from api.core.data.chunk_upload import ChunkUpload, NamedChunk, Put, Resources
-from api.core.data.coding.fragments import Shape, encode
-from api.core.data.coding.placement import additions, homes
-from chunkd.protocol.client import ChunkClient, NewFile
+from api.core.data.chunk_upload import ChunkUpload, DiskPut, HashedChunk, UploadResources
+from api.core.data.coding.fragments import StripeLayout, encode
+from api.core.data.coding.placement import home_disks, plan_fragment_puts
+from chunkd.protocol.client import ChunkClient, ChunkToPut
 from cluster.tasks import in_limited_thread
 from metaraft.protocol.commands.chunks import StoredChunk, StoredFragment
-from metaraft.protocol.model import Coded, SpaceInfo
+from metaraft.protocol.model import ErasureCoded, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 
-async def encoded(chunk: NamedChunk, scheme: Coded, threads: trio.CapacityLimiter) -> NamedChunk:
+async def encode_chunk_in_thread(
+    chunk: HashedChunk, scheme: ErasureCoded, threads: trio.CapacityLimiter
+) -> HashedChunk:
     """Erasure-code a chunk in a thread, and return the chunk with its fragments.
 
     The parity is written after the data in the chunk's buffer, if it fits there.
     """
-    shape, view = Shape(scheme, chunk.size), chunk.buffer.view
+    shape, view = StripeLayout(scheme, chunk.size), chunk.buffer.view
     fits = shape.stripe_bytes <= len(view)
     parity = view[scheme.k * shape.slice_bytes :] if fits else memoryview(bytearray(scheme.m * shape.slice_bytes))
     fragments = await in_limited_thread(threads, encode, scheme, view[: chunk.size], chunk.hashes, parity)
-    return NamedChunk(chunk.chunk_id, chunk.hashes, chunk.buffer, chunk.size, fragments, chunk.cached)
+    return HashedChunk(chunk.chunk_id, chunk.hashes, chunk.buffer, chunk.size, fragments, chunk.cached)
 
 
 class StripeUpload(ChunkUpload):
     """The upload of a chunk that is stored as erasure-coded fragments."""
 
-    _scheme: Coded
+    _scheme: ErasureCoded
 
     def __init__(
-        self, shared: Resources, chunk: NamedChunk, scheme: Coded, info: SpaceInfo, *, space: int, trace_id: str
+        self,
+        shared: UploadResources,
+        chunk: HashedChunk,
+        scheme: ErasureCoded,
+        info: SpaceInfo,
+        *,
+        space: int,
+        trace_id: str,
     ) -> None:
         super().__init__(shared, chunk, scheme, info, space=space, trace_id=trace_id)
-        self._homes = homes(chunk.chunk_id, scheme, shared.nodes.targets(info).placement(scheme.pool))
+        self._homes = home_disks(chunk.chunk_id, scheme, shared.nodes.write_targets(info).placement(scheme.pool))
         self._late: set[bytes] = set()
         self._quiet_since = trio.current_time()
 
     @override
     def start(self) -> None:
         super().start()
-        self._shared.nursery.start_soon(self._watch)
+        self._shared.nursery.start_soon(self._watch_for_late_puts)
 
     @override
-    def is_durable(self, zones: Zones, puts: Collection[Put]) -> bool:
-        return len(puts) > self._scheme.k and zones.is_stripe_durable(self._scheme, self._holders(puts))
+    def is_durable(self, zones: Zones, puts: Collection[DiskPut]) -> bool:
+        return len(puts) > self._scheme.k and zones.is_stripe_durable(self._scheme, self._disks_by_fragment(puts))
 
     @override
-    def lack(self, zones: Zones, puts: Collection[Put]) -> str:
-        return f"{zones.worst_loss(self._holders(puts))[1]} of {self._scheme.k} required fragments outside one zone"
+    def describe_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
+        return (
+            f"{zones.worst_domain_loss(self._disks_by_fragment(puts))[1]} of {self._scheme.k} required fragments "
+            "outside one zone"
+        )
 
     @override
-    def _is_whole(self, puts: Collection[Put]) -> bool:
-        return len(puts) == self._scheme.disks and {*puts} == {*map(Put._make, enumerate(self._homes))}
+    def _is_fully_stored(self, puts: Collection[DiskPut]) -> bool:
+        return len(puts) == self._scheme.disks and {*puts} == {*map(DiskPut._make, enumerate(self._homes))}
 
     @override
-    def _further(self, chosen: list[Put]) -> Iterable[Put]:
+    def _additional_puts(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
         reliable = [disk_id for disk_id in self._usable if disk_id not in self._failing]
-        at_home = [] if chosen else [Put(*one) for one in enumerate(self._homes) if one[1] in reliable]
+        at_home = [] if chosen else [DiskPut(*one) for one in enumerate(self._homes) if one[1] in reliable]
         in_time = [put for put in chosen if put.disk_id not in self._late or put in self.acks]
-        more = additions(self._zones, self._scheme, self._holders(at_home + in_time), reliable)
+        more = plan_fragment_puts(self._zones, self._scheme, self._disks_by_fragment(at_home + in_time), reliable)
         if more is None:
-            more = additions(self._zones, self._scheme, self._holders(at_home + chosen), [*self._usable])
-        return [] if more is None else [*at_home, *map(Put._make, more)]
+            more = plan_fragment_puts(
+                self._zones, self._scheme, self._disks_by_fragment(at_home + chosen), [*self._usable]
+            )
+        return [] if more is None else [*at_home, *map(DiskPut._make, more)]
 
     @override
-    def _too_few(self, chosen: list[Put]) -> tuple[str, list[bytes]]:
+    def _explain_too_few_disks(self, chosen: list[DiskPut]) -> tuple[str, list[bytes]]:
         text = (
             f"an erasure-coded chunk needs {self._scheme.k} fragments that survive the loss of a zone, "
             "but too few disks accept fragments"
@@ -85,28 +99,28 @@ class StripeUpload(ChunkUpload):
         return text, [*self._usable]
 
     @override
-    def _file(self, chunk: NamedChunk, put: Put) -> NewFile:
-        fragment, shape = chunk.fragments[put.number], Shape(self._scheme, chunk.size)
+    def _file_for_put(self, chunk: HashedChunk, put: DiskPut) -> ChunkToPut:
+        fragment, shape = chunk.fragments[put.number], StripeLayout(self._scheme, chunk.size)
         file = chunk.buffer.file if fragment.blocks and shape.stripe_bytes <= chunk.buffer.size else None
         offset, cached = put.number * shape.slice_bytes, chunk.cached and put.number < self._scheme.k
-        return NewFile(fragment.fragment_id, fragment.hashes, fragment.blocks, fragment.tail, file, offset, cached)
+        return ChunkToPut(fragment.fragment_id, fragment.hashes, fragment.blocks, fragment.tail, file, offset, cached)
 
     @override
-    def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
+    def _record_put_duration(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
         self._quiet_since = trio.current_time()
 
     @override
-    def _stored(self) -> StoredChunk:
-        fragments = tuple(StoredFragment(*file, self._acks_of(number)) for number, file in enumerate(self.files))
+    def _to_stored_chunk(self) -> StoredChunk:
+        fragments = tuple(StoredFragment(*file, self._acks_for_file(number)) for number, file in enumerate(self.files))
         return StoredChunk(self.chunk_id, self._size, (), fragments)
 
-    def _holders(self, puts: Iterable[Put]) -> list[list[bytes]]:
+    def _disks_by_fragment(self, puts: Iterable[DiskPut]) -> list[list[bytes]]:
         holders: list[list[bytes]] = [[] for _ in self.files]
         for put in puts:
             holders[put.number].append(put.disk_id)
         return holders
 
-    async def _watch(self) -> None:
+    async def _watch_for_late_puts(self) -> None:
         """Replace puts that take too long with puts to other disks, until the chunk is durable or has failed."""
         while True:
             since = self._quiet_since
@@ -117,11 +131,11 @@ class StripeUpload(ChunkUpload):
             if self._quiet_since == since:
                 self._quiet_since = trio.current_time()
                 if len({put.number for put in self.acks}) >= self._scheme.k:
-                    self._replace_late()
+                    self._replace_late_puts()
 
-    def _replace_late(self) -> None:
+    def _replace_late_puts(self) -> None:
         for disk_id in {put.disk_id for put in self._running} & self._usable.keys():
             self._late.add(disk_id)
             self._failing.add(disk_id)
             self._shared.nodes.back_off(self._usable[disk_id])
-        self._proceed()
+        self._advance_upload()

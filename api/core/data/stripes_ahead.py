@@ -21,8 +21,8 @@ import trio
 from api.core.data.buffers import PIECE_BYTES, Buffer, BufferPool
 from api.core.data.replica_reader import LINGER_S, Sink
 from api.core.data.segments import Segment
-from api.core.data.stripe_sources import Sources
-from chunkd.protocol.chunk_format import cover
+from api.core.data.stripe_sources import StripeSources
+from chunkd.protocol.chunk_format import covering_block_range
 from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe
@@ -31,7 +31,7 @@ STRIPES_MAX = 3
 """The maximum number of stripes that a read may hold in memory, including the stripe being sent. A new read starts with
 one stripe less."""
 
-type Ranges = dict[int, tuple[int, int]]
+type FragmentRanges = dict[int, tuple[int, int]]
 """The block-aligned byte range (start, stop) to fetch from each data fragment, by fragment index."""
 
 
@@ -39,7 +39,7 @@ class Prefetch:
     """The prefetch of one stripe: a background task that reads ranges of its fragments into a buffer. The owner must
     call `close`."""
 
-    def __init__(self, nursery: trio.Nursery, sources: Sources, ranges: Ranges, buffer: Buffer) -> None:
+    def __init__(self, nursery: trio.Nursery, sources: StripeSources, ranges: FragmentRanges, buffer: Buffer) -> None:
         self.sources = sources
         self.ranges = ranges
         self._buffer = buffer
@@ -47,7 +47,7 @@ class Prefetch:
         self._error: Exception | None = None
         self._scope = trio.CancelScope()
         self._ended = trio.Event()
-        nursery.start_soon(self._run, buffer.keep())
+        nursery.start_soon(self._run, buffer.retain())
 
     async def bytes_from(self, index: int, at: int) -> memoryview:
         """Wait for the prefetch, and return the verified bytes of a fragment's range from offset `at` on.
@@ -79,29 +79,31 @@ class Prefetch:
     async def _read_all(self, free: memoryview) -> None:
         async with trio.open_nursery() as nursery:
             for index, (start, stop) in self.ranges.items():
-                nursery.start_soon(self._read, index, free[: stop - start])
+                nursery.start_soon(self._read_fragment, index, free[: stop - start])
                 free = free[stop - start :]
             with suppress(Corrupt):  # the reader repeats a failed check, and raises the error itself
                 for index in self.ranges:
-                    await self.sources.check_id(index)
+                    await self.sources.check_fragment_id(index)
 
-    async def _read(self, index: int, into: memoryview) -> None:
+    async def _read_fragment(self, index: int, into: memoryview) -> None:
         start, stop = self.ranges[index]
         length = min(stop, self.sources.shape.payload_bytes(index)) - start
-        self._verified[index] = into[: await self.sources.read(index, start, length, into, patient=False)]
+        self._verified[index] = into[: await self.sources.read(index, start, length, into, without_timeout=False)]
 
 
-class StripesAhead:
-    """Manages the stripe prefetches of one read, by segment. The owner must call `drop` when the read finishes."""
+class StripePrefetcher:
+    """Manages the stripe prefetches of one read, by segment. The owner must call `close_all` when the read finishes."""
 
-    def __init__(self, nursery: trio.Nursery, pool: BufferPool, sources_of: Callable[[ListedStripe], Sources]) -> None:
+    def __init__(
+        self, nursery: trio.Nursery, pool: BufferPool, sources_of: Callable[[ListedStripe], StripeSources]
+    ) -> None:
         self._nursery = nursery
         self._pool = pool
         self._sources_of = sources_of
         self._prefetches: dict[Segment, Prefetch] = {}
         self._stripes_max = STRIPES_MAX - 1
 
-    def expect(self, segments: Iterable[tuple[Segment, ListedStripe]]) -> None:
+    def prefetch_upcoming(self, segments: Iterable[tuple[Segment, ListedStripe]]) -> None:
         """Start prefetching for the segment being read and the following segments, and close the prefetches of all
         other segments."""
         expected = dict(islice(segments, self._stripes_max))
@@ -112,25 +114,25 @@ class StripesAhead:
             if segment in self._prefetches:
                 continue
             sources = self._sources_of(stripe)
-            ranges = _ranges(segment, sources.shape.slice_bytes)
-            if not all(map(sources.is_promising, ranges)) or any(map(sources.seems_congested, ranges)):
+            ranges = _fragment_ranges(segment, sources.shape.slice_bytes)
+            if not all(map(sources.is_likely_readable, ranges)) or any(map(sources.seems_congested, ranges)):
                 return
             if number == 0:
                 # The reader streams this fragment itself, so its first byte does not wait for others.
                 del ranges[min(ranges)]
             ranges = {index: one for index, one in ranges.items() if not sources.seems_cached(index, one[0])}
             if size := sum(stop - start for start, stop in ranges.values()):
-                buffer = self._pool.maybe_acquire_spare(PIECE_BYTES if size <= PIECE_BYTES else CHUNK_BYTES)
+                buffer = self._pool.maybe_acquire_if_plentiful(PIECE_BYTES if size <= PIECE_BYTES else CHUNK_BYTES)
                 if buffer is None:
                     return
                 self._prefetches[segment] = Prefetch(self._nursery, sources, ranges, buffer)
 
-    def of(self, segment: Segment) -> Prefetch | None:
-        """Return the prefetch of a segment, or None. The prefetch is valid until `expect`, `drop` or `pause` is
-        called."""
+    def prefetch_for(self, segment: Segment) -> Prefetch | None:
+        """Return the prefetch of a segment, or None. The prefetch is valid until `prefetch_upcoming`, `close_all` or
+        `pause` is called."""
         return self._prefetches.get(segment)
 
-    def drop(self) -> None:
+    def close_all(self) -> None:
         """Close all prefetches."""
         while self._prefetches:
             self._prefetches.popitem()[1].close()
@@ -138,10 +140,10 @@ class StripesAhead:
     def pause(self) -> None:
         """Close all prefetches, and start no new ones until the client has read an entire segment without pausing."""
         self._stripes_max = 0
-        self.drop()
+        self.close_all()
 
 
-class PauseWatch:
+class PauseDetectingSink:
     """Wraps a `Sink`, and calls `on_pause` whenever a wait for that sink lasts `LINGER_S` or longer."""
 
     def __init__(self, sink: Sink, on_pause: Callable[[], None]) -> None:
@@ -161,7 +163,7 @@ class PauseWatch:
         return await self.ready(linger_s) and await self._sink.take(piece)
 
 
-def _ranges(segment: Segment, step: int) -> Ranges:
-    start, stop = cover(segment.offset, segment.length, CHUNK_BYTES)
+def _fragment_ranges(segment: Segment, step: int) -> FragmentRanges:
+    start, stop = covering_block_range(segment.offset, segment.length, CHUNK_BYTES)
     indexes = range(start // step, (stop - 1) // step + 1)
     return {index: (max(0, start - index * step), min(step, stop - index * step)) for index in indexes}

@@ -19,7 +19,7 @@ from chunkd.protocol.messages import WorkerReport
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.waits import Pressure
 
-ASKED_MAX = 3
+QUERIED_DAEMONS_MAX = 3
 """The number of chunk daemons that are queried for worker reports. Each daemon has the reports of all processes that
 can reach it."""
 
@@ -49,7 +49,7 @@ class ClusterWorkers:
     pressures: dict[str, Pressure] = field(default_factory=dict)
     joining: frozenset[str] = frozenset()  # the addresses of hosts that are joining the cluster
     alerts: dict[str, bytes] = field(default_factory=dict)
-    former_alerts: tuple[bytes, ...] = ()  # the alerts of processes that have exited or stopped reporting
+    previous_alerts: tuple[bytes, ...] = ()  # the alerts of processes that have exited or stopped reporting
     unknown_proxies: tuple[str, ...] = ()
     settings_checked_at: dict[str, float] = field(default_factory=dict)
     unsupervised: frozenset[str] = frozenset()
@@ -62,21 +62,21 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
     report of its own.
     """
     reports = [] if is_command or nodes.is_extra else [WorkerReport(nodes.me.name, 0.0, nodes.workers.encode())]
-    now, age_s_max = time.time(), DOWN_S + nodes.polls.round_s(len(nodes.up()))
+    now, age_s_max = time.time(), DOWN_S + nodes.polls.round_duration_s(len(nodes.up()))
 
-    async def ask(node: ChunkClient) -> None:
+    async def fetch_reports(node: ChunkClient) -> None:
         with suppress(TrilithError):  # the daemon is down, or runs an earlier release
             reports.extend(await node.worker_reports(deadline=trio.current_time() + WAIT_S))
 
     async with trio.open_nursery() as nursery:
-        for node in sorted(nodes.responding(), key=nodes.is_failing)[:ASKED_MAX]:
-            nursery.start_soon(ask, node)
+        for node in sorted(nodes.responding(), key=nodes.is_failing)[:QUERIED_DAEMONS_MAX]:
+            nursery.start_soon(fetch_reports, node)
     found: dict[str, WorkerStates] = {}
-    former = []
+    previous = []
     for report in sorted(reports, key=lambda report: report.age_s):
         with suppress(*UNDECODABLE):
             if report.age_s >= age_s_max:
-                former.append(decode_workers(report.workers, now).alerts)
+                previous.append(decode_workers(report.workers, now).alerts)
             elif report.process not in found:
                 found[report.process] = decode_workers(report.workers, now - report.age_s)
     epoch, steward = max(((one.epoch, name) for name, one in found.items()), default=(0, ""))
@@ -104,7 +104,7 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
         pressures={name: one.pressure for name, one in found.items() if one.pressure},
         joining=frozenset(one.joining for one in found.values() if one.joining),
         alerts={name: one.alerts for name, one in found.items() if one.alerts},
-        former_alerts=tuple(filter(None, former)),
+        previous_alerts=tuple(filter(None, previous)),
         settings_checked_at={name: at for name, one in found.items() if (at := one.settings_checked_at) is not None},
         unsupervised=frozenset(name for name, one in found.items() if one.is_unsupervised),
     )

@@ -13,7 +13,7 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from cluster.errors import Unavailable
 from cluster.placement import Placement
 from cluster.text import plural
-from metaraft.protocol.classes import taking_disks
+from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.model import Disk, Scheme
 from metaraft.protocol.zones import Zones
 
@@ -24,7 +24,7 @@ class WriteTargets:
 
     def __init__(self, disks: tuple[Disk, ...]) -> None:
         self.disks = disks
-        self.zones = Zones.of(disks)
+        self.zones = Zones.from_disks(disks)
         self.both_zones = Zones(self.zones.by_disk, zones_min=2) if self.zones.count == 2 else None
         """In a cluster with exactly two zones, the durability rule under which a chunk survives the loss of either
         zone. Otherwise None."""
@@ -34,17 +34,17 @@ class WriteTargets:
     def placement(self, pool: int) -> Placement[Disk]:
         """Return the placement over the disks of a pool that accept new chunks."""
         if pool not in self._placements:
-            self._placements[pool] = Placement(taking_disks(self.disks, pool))
+            self._placements[pool] = Placement(writable_disks(self.disks, pool))
         return self._placements[pool]
 
-    def spread(self, pool: int) -> list[bytes]:
+    def disks_across_zones(self, pool: int) -> list[bytes]:
         """Return the ids of the pool's disks that accept new chunks, ordered so that distinct zones come first."""
         if pool not in self._spread:
             self._spread[pool] = [disk.disk_id for disk in self.placement(pool).order(b"")]
         return self._spread[pool]
 
 
-def next_target(
+def next_replica_disk(
     zones: Zones, scheme: Scheme, chosen: Collection[bytes], candidates: Sequence[bytes], failing: Set[bytes]
 ) -> bytes:
     """Return the disk for the next replica of a chunk.
@@ -62,7 +62,7 @@ def next_target(
     return min(candidates, key=lambda disk_id: used.count(zones.by_disk[disk_id]))
 
 
-def too_few(zones: Zones, scheme: Scheme, states: Mapping[bytes, str]) -> Unavailable | None:
+def too_few_disks_error(zones: Zones, scheme: Scheme, states: Mapping[bytes, str]) -> Unavailable | None:
     """Return an error that explains why no chunk can become durable, or None if there are enough disks.
 
     `states` maps each disk that is up and accepts new chunks to its state.
@@ -77,13 +77,13 @@ def too_few(zones: Zones, scheme: Scheme, states: Mapping[bytes, str]) -> Unavai
     text = f"{up} up{bad and f', of them {bad}'}; a write needs {scheme.write_quorum}"
     if len(ok) >= scheme.write_quorum:
         text += f" in more than one zone, but only zone {zones.by_disk[ok[0]]} accepts chunks"
-    return refusal(text, with_space=zones.is_durable(scheme, ok + full))
+    return write_refusal(text, is_for_lack_of_space=zones.is_durable(scheme, ok + full))
 
 
-def refusal(text: str, *, with_space: bool) -> Unavailable:
+def write_refusal(text: str, *, is_for_lack_of_space: bool) -> Unavailable:
     """Return the error for a write with too few disks.
 
-    The code is NoSpace if `with_space` is true, which means that the write would succeed if the full disks had free
-    space. Otherwise the code is TooFewDisks.
+    The code is NoSpace if `is_for_lack_of_space` is true, which means that the write would succeed if the full disks
+    had free space. Otherwise the code is TooFewDisks.
     """
-    return Unavailable("NoSpace" if with_space else "TooFewDisks", text, retry_after_s=1.0)
+    return Unavailable("NoSpace" if is_for_lack_of_space else "TooFewDisks", text, retry_after_s=1.0)

@@ -21,16 +21,16 @@ from itertools import islice
 import trio
 
 from api.core.data.buffers import TRIM_S, BufferPool
-from api.core.data.chunk_upload import ChunkUpload, Resources
-from api.core.data.late_acks import LateAcks, ShortReports
+from api.core.data.chunk_upload import ChunkUpload, UploadResources
+from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
 from api.core.data.nodes import Nodes
 from api.core.data.pending_chunks import PendingChunks
-from api.core.data.receiver import BodyReceiver, Packet, Received, check_size
-from api.core.encryption.cipher import ObjectKey, PartAttempt
+from api.core.data.receiver import BodyReceiver, Packet, ReceivedBody, check_body_size
+from api.core.encryption.cipher import ObjectKey, PartWriteAttempt
 from api.runtime.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
-from cluster.idle import tick
+from cluster.idle import sleep_until_poll
 from cluster.limits import CHUNK_BYTES
 from cluster.machine import whole_cores
 from cluster.memory import memory_budget
@@ -39,16 +39,26 @@ from cluster.tasks import move_on_after_running
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
-from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme, is_storable
+from metaraft.protocol.model import (
+    Body,
+    Bucket,
+    Checksum,
+    ChecksumAlgorithm,
+    Inline,
+    Part,
+    Parts,
+    Scheme,
+    is_valid_scheme,
+)
 
 _FINISH_SHARE = 0.05
 """The fraction of `timings.shutdown_s` that each of the four waits in `Writer.finish` may take."""
 
-_CHECK_S = 0.5
+_UPLOAD_CHECK_S = 0.5
 """How often running uploads are checked for chunks to renew and for buffers that they have held too long."""
 
 
-class Stored:
+class StoredBody:
     """A body that is stored but not committed yet. It can be committed as an object's `body`, or as a `part` of a
     multipart upload.
 
@@ -58,11 +68,11 @@ class Stored:
 
     def __init__(
         self,
-        received: Received,
+        received: ReceivedBody,
         expected: ExpectedDigests,
         scheme: Scheme,
         chunks: PendingChunks,
-        attempt: PartAttempt | None = None,
+        attempt: PartWriteAttempt | None = None,
     ) -> None:
         self.size: int = received.size
         self.digests: ContentDigests = received.digests
@@ -92,21 +102,21 @@ class Stored:
 
     def chunks(self) -> tuple[StoredChunk, ...]:
         """Return the chunks with all acknowledgements so far. Call this again for each commit command that is built."""
-        return self.pending.for_commit()
+        return self.pending.prepare_commit()
 
-    async def put_again(self) -> None:
+    async def renew_after_refusal(self) -> None:
         """Renew all chunks with the current revision after a commit was refused with PutAgain. Call `chunks` again
         afterwards.
 
         Raises Unavailable (PutAgain) if some chunks have been deleted. Only the client could send their bytes again.
         """
-        await self.pending.put_again()
+        await self.pending.renew_after_refusal()
 
-    def committed(self) -> None:
+    def mark_committed(self) -> None:
         """Record that the command built from the last `chunks()` has been committed. Later replicas are reported
         separately."""
         self.is_committed = True
-        self.pending.committed()
+        self.pending.mark_committed()
 
 
 class Writer:
@@ -126,9 +136,9 @@ class Writer:
         self._nodes = nodes
         self._buffers = buffers
         self._config = config
-        self._short = ShortReports(nodes, config)
-        self._late_acks = LateAcks(meta, config, self._short.add)
-        self._shared: Resources | None = None
+        self._repair_reports = UnderReplicationReporter(nodes, config)
+        self._late_acks = LateAckReporter(meta, config, self._repair_reports.add)
+        self._shared: UploadResources | None = None
         self._stragglers: dict[ChunkUpload, None] = {}
         self._uploads: dict[BodyReceiver, None] = {}
         buffers.on_shortage = self._free_memory
@@ -136,31 +146,31 @@ class Writer:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the background tasks of uploads: transfers to disks, digests, and reports after the commit."""
         if os.environ.pop(CRASHED_VARIABLE, ""):
-            self.note_crash()
+            self.record_crash()
         async with trio.open_nursery() as nursery:
             cores = max(2, whole_cores())
-            self._shared = Resources(
+            self._shared = UploadResources(
                 self._nodes,
                 self._buffers,
                 self._config,
                 # Limited by memory, because compression copies a chunk.
-                trio.CapacityLimiter(memory_budget.count(8 * CHUNK_BYTES, cores)),
+                trio.CapacityLimiter(memory_budget.scaled_count(8 * CHUNK_BYTES, cores)),
                 trio.CapacityLimiter(cores - 1),
                 nursery,
                 self._late_acks,
-                self._short,
+                self._repair_reports,
                 self._stragglers,
             )
             try:
                 nursery.start_soon(self._late_acks.run)
-                nursery.start_soon(self._short.run)
+                nursery.start_soon(self._repair_reports.run)
                 nursery.start_soon(self._trim_buffers)
                 task_status.started()
                 while True:
-                    await tick(_CHECK_S)
+                    await sleep_until_poll(_UPLOAD_CHECK_S)
                     for upload in self._uploads:
-                        upload.renew_if_long()
-                    self._free_memory(self._buffers.all_waiting)  # an upload may have held a buffer for too long by now
+                        upload.start_renewal_if_due()
+                    self._free_memory(self._buffers.all_waiters)  # an upload may have held a buffer for too long by now
             finally:
                 self._shared = None
 
@@ -171,16 +181,16 @@ class Writer:
         """
         wait_s = _FINISH_SHARE * self._config.timings.shutdown_s
         with move_on_after_running(wait_s):
-            await self._short.wait_sent()
+            await self._repair_reports.wait_for_transfers()
         await self._late_acks.finish(wait_s)
-        await self._short.finish(wait_s)
+        await self._repair_reports.finish(wait_s)
 
-    def note_crash(self) -> None:
+    def record_crash(self) -> None:
         """Make the steward scan all chunks, because a process has crashed and may have lost transfers and their
         reports."""
-        self._short.note_dropped()
+        self._repair_reports.record_dropped_report()
 
-    async def class_scheme(self, name: str) -> Scheme | None:
+    async def storage_class_scheme(self, name: str) -> Scheme | None:
         """Return the storage scheme of a storage class, or None for the empty name, which means STANDARD.
 
         Raises Refused (InvalidStorageClass) if the class is not defined.
@@ -208,12 +218,12 @@ class Writer:
         key: ObjectKey | None = None,
         number: int = 1,
         scheme: Scheme | None = None,
-    ) -> AsyncIterator[Stored]:
+    ) -> AsyncIterator[StoredBody]:
         """Read and store the entire body, and yield the result, which can be committed while the context is open.
 
         The expected digests, including those in trailers, are checked after the entire body has been read. If `inline`
         is false, even a small body is stored in chunks, as the parts of multipart uploads must be. If the context exits
-        without a call of `committed`, all transfers in flight are cancelled.
+        without a call of `mark_committed`, all transfers in flight are cancelled.
 
         If `key` is given, the body is encrypted as part `number` of that key's object. `scheme` overrides the bucket's
         scheme. The bucket's setting decides whether the body is compressed.
@@ -226,27 +236,27 @@ class Writer:
                 "ShuttingDown", "this API process is shutting down and does not accept uploads", retry_after_s=1.0
             )
         scheme = scheme or bucket.scheme
-        if not is_storable(scheme):
+        if not is_valid_scheme(scheme):
             raise Refused(
                 "UnknownScheme",
                 f"bucket {bucket.name!r} uses the storage scheme {scheme!r}, which this release does not support",
             )
-        check_size(self._config.limits, size or 0)
+        check_body_size(self._config.limits, size or 0)
         chunks = PendingChunks(self._shared, scheme, space=bucket.space, trace_id=trace_id)
         if size is not None:
-            chunks.fit(size)
+            chunks.choose_scheme_for_size(size)
         inline_max = self._inline_bytes() if inline else -1
-        attempt = None if key is None else PartAttempt(key, number)
+        attempt = None if key is None else PartWriteAttempt(key, number)
         upload = BodyReceiver(
             self._shared,
             chunks,
             inline_max=inline_max,
-            algorithms=expected.needed(),
+            algorithms=expected.required_algorithms(),
             key=None if attempt is None else attempt.key,
-            compressed=bucket.compression.covers(is_encrypted=key is not None),
+            compressed=bucket.compression.applies_to(is_encrypted=key is not None),
             cached=inline,  # skips the page cache for parts, which nobody can read until the upload is completed
         )
-        stored: Stored | None = None
+        stored: StoredBody | None = None
         is_refused = False
         self._uploads[upload] = None
         try:
@@ -254,7 +264,7 @@ class Writer:
             received.digests.check(expected)
             if expected.late is not None:
                 received.digests.check(expected.late())
-            stored = Stored(received, expected, chunks.scheme, chunks, attempt)
+            stored = StoredBody(received, expected, chunks.scheme, chunks, attempt)
             yield stored
         except Refused:
             is_refused = True
@@ -263,10 +273,10 @@ class Writer:
             del self._uploads[upload]
             upload.close()
             if stored is None or not stored.is_committed:
-                chunks.drop(is_refused=is_refused)
+                chunks.abandon(is_refused=is_refused)
 
     @asynccontextmanager
-    async def pending(self, scheme: Scheme, space: int) -> AsyncIterator[PendingChunks]:
+    async def open_pending_chunks(self, scheme: Scheme, space: int) -> AsyncIterator[PendingChunks]:
         """Yield a `PendingChunks` for chunks that the caller hashes and stores itself.
 
         The chunks count as committed if the context exits without an error. Raises Unavailable if too few disks are
@@ -281,13 +291,13 @@ class Writer:
             await chunks.check_disks()
             yield chunks
         except BaseException as error:
-            chunks.drop(is_refused=isinstance(error, Refused))
+            chunks.abandon(is_refused=isinstance(error, Refused))
             raise
-        chunks.committed()
+        chunks.mark_committed()
 
     async def _trim_buffers(self) -> None:
         while True:
-            await tick(TRIM_S)
+            await sleep_until_poll(TRIM_S)
             await self._buffers.trim()
 
     def _free_memory(self, waiting: int = 1) -> None:
@@ -295,9 +305,9 @@ class Writer:
         chunks early."""
         for straggler in list(islice(self._stragglers, waiting)):
             del self._stragglers[straggler]
-            straggler.hurry()
+            straggler.cancel_transfers_soon()
             waiting -= 1
         for upload in self._uploads:
             if not waiting:
                 return
-            waiting -= upload.maybe_cut_nowait()
+            waiting -= upload.maybe_cut_chunk_early_nowait()

@@ -9,11 +9,11 @@ from cluster.errors import Refused
 from metaraft.protocol.encryption import BucketEncryption, EncryptionMode
 from metaraft.protocol.model import Bucket
 
-_PLAIN = BucketEncryption()
+_NO_DEFAULT_ENCRYPTION = BucketEncryption()
 
 
 @record
-class Choice:
+class EncryptionChoice:
     """The server-side encryption parameters of a request or a response.
 
     If `mode` or `bucket_key` is None, the bucket's default applies. `key_id`, `context` and `bucket_key` apply to the
@@ -31,24 +31,24 @@ class Choice:
         return self.mode, self.key_id, self.context, hashlib.sha256(self.customer_key or b"").digest()
 
 
-def chosen(asked: Choice | None, bucket: Bucket) -> Choice | None:
+def resolve_encryption(requested: EncryptionChoice | None, bucket: Bucket) -> EncryptionChoice | None:
     """Return the encryption for a new object, given the request's parameters and the bucket's default. Return None for
     no encryption.
 
     Raises Refused (AccessDenied) if the bucket blocks customer-provided keys, and Refused (InvalidArgument) for an
     encryption context without SSE-KMS.
     """
-    if asked is None and bucket.encryption is None:
+    if requested is None and bucket.encryption is None:
         return None
-    asked, default = asked or Choice(None), bucket.encryption or _PLAIN
-    mode, key_id = (default.mode, default.key) if asked.mode is None else (asked.mode, asked.key_id)
+    requested, default = requested or EncryptionChoice(None), bucket.encryption or _NO_DEFAULT_ENCRYPTION
+    mode, key_id = (default.mode, default.key) if requested.mode is None else (requested.mode, requested.key_id)
     if mode == "kms":
-        bucket_key = default.bucket_key if asked.bucket_key is None else asked.bucket_key
-        return Choice(mode, key_id, asked.context, bucket_key)
-    if asked.context:
+        bucket_key = default.bucket_key if requested.bucket_key is None else requested.bucket_key
+        return EncryptionChoice(mode, key_id, requested.context, bucket_key)
+    if requested.context:
         raise Refused("InvalidArgument", "An encryption context needs x-amz-server-side-encryption: aws:kms")
     if mode == "customer" and default.blocks_customer_keys:
         raise Refused(
             "AccessDenied", "This bucket does not allow uploads that are encrypted with a customer-provided key (SSE-C)"
         )
-    return None if mode is None else Choice(mode, customer_key=asked.customer_key)
+    return None if mode is None else EncryptionChoice(mode, customer_key=requested.customer_key)

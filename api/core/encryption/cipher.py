@@ -16,10 +16,18 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from api.core.encryption.sealing import KEY_BYTES, bad_seal, derive, pairs, parse_pairs, seal, unseal
+from api.core.encryption.sealing import (
+    KEY_BYTES,
+    bad_seal_error,
+    derive_subkey,
+    encode_pairs,
+    parse_pairs,
+    seal,
+    unseal,
+)
 from cluster import import_lazily
 from metaraft.protocol.model import (
-    Assembled,
+    AssembledBody,
     Body,
     Checksum,
     ChecksumAlgorithm,
@@ -43,7 +51,7 @@ type Checksums = dict[ChecksumAlgorithm, Checksum]
 type PartList = Sequence[tuple[int, int]]
 """The number and size of each part of an object, in order."""
 
-type Where = bytes | Sequence[ChunkRef]
+type StoredContent = bytes | Sequence[ChunkRef]
 """The stored content that a part's seal covers: the ciphertext of an inline body, or the part's chunk references."""
 
 _AES_BLOCK_BYTES = 16
@@ -102,38 +110,40 @@ class ObjectKey:
     key made it.
     """
 
-    __slots__ = ("_opened", "hides_digests", "secret")
+    __slots__ = ("_unseal_cache", "hides_digests", "secret")
 
     def __init__(self, secret: bytes | None = None, *, hides_digests: bool = False) -> None:
         self.secret = secret or os.urandom(KEY_BYTES)
         self.hides_digests = hides_digests
-        self._opened: dict[str, tuple[bytes, bytes, bytes]] = {}
+        self._unseal_cache: dict[str, tuple[bytes, bytes, bytes]] = {}
 
     def _unseal(self, purpose: str, sealed: bytes, associated: bytes) -> bytes:
         """Decrypt a seal with this key. The last result for each purpose is cached, and reused if the inputs are the
         same."""
-        last = self._opened.get(purpose)
+        last = self._unseal_cache.get(purpose)
         if last is None or last[0] != sealed or last[1] != associated:
-            last = self._opened[purpose] = sealed, associated, unseal(self.secret, purpose, sealed, associated)
+            last = self._unseal_cache[purpose] = sealed, associated, unseal(self.secret, purpose, sealed, associated)
         return last[2]
 
     # ---- parts
 
-    def seal_part(self, number: int, size: int, where: Where, part: PartSecret) -> bytes:
+    def seal_part(self, number: int, size: int, stored_content: StoredContent, part: PartSecret) -> bytes:
         """Encrypt a part's key and digests. The resulting seal can only be opened with the same part number, size and
         stored content."""
         plain = part.key.secret + part.md5 + part.checksum_pairs
-        return _NUMBER.pack(number) + seal(self.secret, "part key", plain, _associated(number, size, where))
+        return _NUMBER.pack(number) + seal(
+            self.secret, "part key", plain, _part_associated_data(number, size, stored_content)
+        )
 
-    def open_part(self, number: int, size: int, where: Where, sealed: bytes) -> PartSecret:
+    def open_part(self, number: int, size: int, stored_content: StoredContent, sealed: bytes) -> PartSecret:
         """Decrypt a seal made by `seal_part`, and return the part's key and digests.
 
         `number` and `size` must come from a list of parts whose tag has been verified.
         """
-        stored = len(where) if isinstance(where, bytes) else sum(ref.length for ref in where)
+        stored = len(stored_content) if isinstance(stored_content, bytes) else sum(ref.length for ref in stored_content)
         if not sealed.startswith(_NUMBER.pack(number)) or stored != size:
-            raise bad_seal(f"the number or the size of part {number} does not match its authenticated key")
-        plain = self._unseal("part key", sealed[_NUMBER.size :], _associated(number, size, where))
+            raise bad_seal_error(f"the number or the size of part {number} does not match its authenticated key")
+        plain = self._unseal("part key", sealed[_NUMBER.size :], _part_associated_data(number, size, stored_content))
         digests = plain[KEY_BYTES:]
         return PartSecret(PartKey(plain[:KEY_BYTES]), digests[:_MD5_BYTES], digests[_MD5_BYTES:])
 
@@ -141,54 +151,54 @@ class ObjectKey:
 
     @property
     def list_key(self) -> bytes:
-        """The key that authenticates the object's list of parts (`list_tag`). It cannot decrypt any content or
+        """The key that authenticates the object's list of parts (`part_list_tag`). It cannot decrypt any content or
         digest."""
-        return derive(self.secret, "list")
+        return derive_subkey(self.secret, "list")
 
-    def check_list(self, version: Version) -> None:
+    def verify_part_list(self, version: Version) -> None:
         """Check that an encrypted version still has the parts that it was written with. Raises Corrupt (BadSeal)
         otherwise."""
         assert version.encryption is not None
-        parts, size = _packed_list(version.body)
+        parts, size = _pack_part_list(version.body)
         is_tagged = hmac.compare_digest(mac(self.list_key, parts), version.encryption.list_tag)
         if not is_tagged or size != version.size:
-            raise bad_seal("the object's list of parts does not match its authentication tag")
+            raise bad_seal_error("the object's list of parts does not match its authentication tag")
 
     # ---- digests
 
-    def shown_md5(self, number: int, md5: bytes) -> bytes:
+    def public_md5(self, number: int, md5: bytes) -> bytes:
         """Return the value that a part's metadata row and ETag contain: the MD5 of the plaintext, or a keyed hash if
         digests are hidden."""
-        return self.keyed("etag", _NUMBER.pack(number) + md5)[:_MD5_BYTES] if self.hides_digests else md5
+        return self.keyed_hash("etag", _NUMBER.pack(number) + md5)[:_MD5_BYTES] if self.hides_digests else md5
 
-    def shown_checksums(self, checksums: Checksums) -> Checksums:
+    def public_checksums(self, checksums: Checksums) -> Checksums:
         """Return the checksums to store in a metadata row. Their values are removed if digests are hidden."""
         if not self.hides_digests:
             return checksums
         return {algorithm: Checksum(b"", checksum.type) for algorithm, checksum in checksums.items()}
 
-    def keyed(self, purpose: str, data: bytes) -> bytes:
+    def keyed_hash(self, purpose: str, data: bytes) -> bytes:
         """Return a hash of the data that can only be computed with this key."""
-        return mac(derive(self.secret, purpose), data)
+        return mac(derive_subkey(self.secret, purpose), data)
 
     def seal_checksums(self, checksums: Checksums, parts: PartList) -> bytes:
         """Encrypt the checksum values that are hidden from an object's metadata row. Return empty bytes if no values
         are hidden."""
         if not (self.hides_digests and checksums):
             return b""
-        return seal(self.secret, "checksums", pairs(values_of(checksums)), pack_parts(parts))
+        return seal(self.secret, "checksums", encode_pairs(checksum_values(checksums)), pack_parts(parts))
 
     def open_checksums(self, version: Version) -> Checksums:
         """Return the checksums of an encrypted version, with any hidden values decrypted."""
         assert version.encryption is not None
-        if not has_sealed(version.checksums):
+        if not has_hidden_checksums(version.checksums):
             return version.checksums
-        parts, _ = _packed_list(version.body)
+        parts, _ = _pack_part_list(version.body)
         values = parse_pairs(self._unseal("checksums", version.encryption.checksums, parts))
-        return with_values(version.checksums, values)
+        return with_checksum_values(version.checksums, values)
 
 
-class PartAttempt:
+class PartWriteAttempt:
     """One attempt to write part `number` of an encrypted object. `key` is freshly generated, and must encrypt only this
     attempt's content."""
 
@@ -197,43 +207,47 @@ class PartAttempt:
         self._number = number
         self.key = PartKey()
 
-    def finish(self, size: int, where: Where, md5: bytes, checksums: Checksums) -> tuple[bytes, Checksums, bytes]:
+    def finish(
+        self, size: int, stored_content: StoredContent, md5: bytes, checksums: Checksums
+    ) -> tuple[bytes, Checksums, bytes]:
         """Return the MD5, the checksums and the seal to store in the part's metadata row, given the digests of the
         part's plaintext."""
         key = self._object_key
-        sealed = key.seal_part(self._number, size, where, PartSecret(self.key, md5, pairs(values_of(checksums))))
-        return key.shown_md5(self._number, md5), key.shown_checksums(checksums), sealed
+        sealed = key.seal_part(
+            self._number, size, stored_content, PartSecret(self.key, md5, encode_pairs(checksum_values(checksums)))
+        )
+        return key.public_md5(self._number, md5), key.public_checksums(checksums), sealed
 
 
-def list_tag(list_key: bytes, parts: PartList) -> bytes:
+def part_list_tag(list_key: bytes, parts: PartList) -> bytes:
     """Return the authentication tag that proves that an object has exactly these parts."""
     return mac(list_key, pack_parts(parts))
 
 
-def parts_of(body: Body) -> PartList:
+def part_numbers_and_sizes(body: Body) -> PartList:
     """Return the number and size of each part of an encrypted body, as the unverified metadata records them."""
     match body:
         case Inline():
             return ((int.from_bytes(body.seal[: _NUMBER.size]), len(body.data)),)
         case Parts():
             return [(int.from_bytes(part.seal[: _NUMBER.size]), part.size) for part in body.parts]
-        case Assembled():
+        case AssembledBody():
             return body.parts
         case _:
             return ()
 
 
-def has_sealed(checksums: Checksums) -> bool:
+def has_hidden_checksums(checksums: Checksums) -> bool:
     """Return whether any checksum's value is hidden from the metadata row and stored only in encrypted form."""
     return not all(checksum.value for checksum in checksums.values())
 
 
-def values_of(checksums: Checksums) -> dict[str, bytes]:
+def checksum_values(checksums: Checksums) -> dict[str, bytes]:
     """Return the checksum values by algorithm, in the form in which a seal stores them."""
     return {algorithm: checksum.value for algorithm, checksum in checksums.items()}
 
 
-def with_values(checksums: Checksums, values: Mapping[str, bytes]) -> Checksums:
+def with_checksum_values(checksums: Checksums, values: Mapping[str, bytes]) -> Checksums:
     """Return a row's checksums with their hidden values filled in from the decrypted `values`."""
     return {name: Checksum(values[name], checksum.type) for name, checksum in checksums.items() if name in values}
 
@@ -245,13 +259,13 @@ def mac(key: bytes, data: bytes) -> bytes:
     return running.finalize()
 
 
-def _associated(number: int, size: int, where: Where) -> bytes:
-    if isinstance(where, bytes):
-        return _PART.pack(number, size) + b"\x00" + where
-    references = [ref.chunk_id + _REFERENCE.pack(ref.offset, ref.length, ref.chunk_bytes) for ref in where]
-    if not any(ref.frames for ref in where):
+def _part_associated_data(number: int, size: int, stored_content: StoredContent) -> bytes:
+    if isinstance(stored_content, bytes):
+        return _PART.pack(number, size) + b"\x00" + stored_content
+    references = [ref.chunk_id + _REFERENCE.pack(ref.offset, ref.length, ref.chunk_bytes) for ref in stored_content]
+    if not any(ref.frames for ref in stored_content):
         return _PART.pack(number, size) + b"\x01" + b"".join(references)
-    references = [one + _encode_frames(ref) for one, ref in zip(references, where, strict=True)]
+    references = [one + _encode_frames(ref) for one, ref in zip(references, stored_content, strict=True)]
     return _PART.pack(number, size) + b"\x02" + b"".join(references)
 
 
@@ -260,9 +274,9 @@ def _encode_frames(ref: ChunkRef) -> bytes:
     return _FRAMES.pack(ref.content_bytes, len(ends)) + ends
 
 
-def _packed_list(body: Body) -> tuple[bytes, int]:
+def _pack_part_list(body: Body) -> tuple[bytes, int]:
     """Return the serialized list of a body's parts, and the sum of their sizes."""
-    if isinstance(body, Assembled):
-        return body.packed_parts, body.starts[-1]
-    parts = parts_of(body)
+    if isinstance(body, AssembledBody):
+        return body.packed_parts, body.part_offsets[-1]
+    parts = part_numbers_and_sizes(body)
     return pack_parts(parts), sum([size for _, size in parts])

@@ -11,8 +11,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from api.core.encryption.cipher import ObjectKey, PartKey, has_sealed, parts_of, with_values
-from api.core.encryption.sealing import bad_seal
+from api.core.encryption.cipher import (
+    ObjectKey,
+    PartKey,
+    has_hidden_checksums,
+    part_numbers_and_sizes,
+    with_checksum_values,
+)
+from api.core.encryption.sealing import bad_seal_error
 from metaraft.protocol.model import ChunkRef, Inline, PartHead, UploadedPart, Version
 from metaraft.protocol.queries.uploads import PartsListed
 
@@ -20,7 +26,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers import CipherContext
 
 
-class _Run(NamedTuple):
+class _KeyedRange(NamedTuple):
     """A range of the object, ending at `stop`, whose chunks belong to one part and are either all compressed or all
     uncompressed."""
 
@@ -30,7 +36,7 @@ class _Run(NamedTuple):
     has_frames: bool
 
 
-class Decryption:
+class ReadDecryptor:
     """Decrypts the data of one read, and holds the keys of the parts that the read has reached.
 
     `key` is None for an unencrypted version. Otherwise, the version's list of parts must already have been verified
@@ -42,7 +48,7 @@ class Decryption:
             "a key must be given if and only if the version is encrypted"
         )
         self._key = key
-        self._runs: list[_Run] = []
+        self._ranges: list[_KeyedRange] = []
         # The cipher context of the last piece is reused for the next piece, because creating one is slow with a cold
         # CPU cache.
         self._stream: CipherContext | None = None
@@ -57,11 +63,11 @@ class Decryption:
             key, stop = self._key.open_part(number, size, chunks, seal).key, start
             for has_frames, refs in groupby(chunks, lambda ref: ref.frames is not None):
                 stop += sum(ref.length for ref in refs)
-                self._runs.append(_Run(stop, start, key, has_frames))
+                self._ranges.append(_KeyedRange(stop, start, key, has_frames))
         elif seal:
-            raise bad_seal(f"part {number} has an encryption key, but its object has none")
+            raise bad_seal_error(f"part {number} has an encryption key, but its object has none")
 
-    def of_frames(self, start: int, offset: int) -> Callable[[memoryview], bytes] | None:
+    def compressed_chunk_decryptor(self, start: int, offset: int) -> Callable[[memoryview], bytes] | None:
         """Return a function that decrypts a compressed chunk sequentially from its stored byte `offset` on, or None if
         the version is unencrypted.
 
@@ -69,10 +75,10 @@ class Decryption:
         """
         if self._key is None:
             return None
-        run = self._run_at(start)
+        run = self._range_at(start)
         return run.key.stream_at(start - run.part_start + offset).update
 
-    def plain(self, offset: int, piece: memoryview) -> memoryview:
+    def decrypt_piece(self, offset: int, piece: memoryview) -> memoryview:
         """Return the plaintext of a piece that begins at `offset` in the object. A writable piece is decrypted in
         place.
 
@@ -85,7 +91,7 @@ class Decryption:
         rest = piece
         while rest:
             if offset != self._at or offset == self._stop:
-                run = self._run_at(offset)
+                run = self._range_at(offset)
                 self._stream = None if run.has_frames else run.key.stream_at(offset - run.part_start)
                 self._stop = run.stop
             some, rest = rest[: self._stop - offset], rest[self._stop - offset :]
@@ -94,8 +100,8 @@ class Decryption:
             self._at = offset = offset + len(some)
         return piece
 
-    def _run_at(self, offset: int) -> _Run:
-        run = self._runs[bisect_right(self._runs, offset, key=lambda run: run.stop)]
+    def _range_at(self, offset: int) -> _KeyedRange:
+        run = self._ranges[bisect_right(self._ranges, offset, key=lambda run: run.stop)]
         assert run.part_start <= offset, "open_part() must be called before the part's bytes are decrypted"
         return run
 
@@ -108,27 +114,29 @@ def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> byt
     assert (key is None) == (version.encryption is None), "a key must be given if and only if the version is encrypted"
     if key is None:
         if body.seal:
-            raise bad_seal("the object's content has an encryption key, but the object has none")
+            raise bad_seal_error("the object's content has an encryption key, but the object has none")
         return body.data
-    ((number, size),) = parts_of(body)
+    ((number, size),) = part_numbers_and_sizes(body)
     return key.open_part(number, size, body.data, body.seal).key.apply(0, body.data)
 
 
-def opened_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
+def decrypt_part_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
     """Return the metadata of a part. If `key` is given, its hidden checksum values are decrypted.
 
     Raises Corrupt if the part's seal is invalid.
     """
     head = part.head
-    if key is None or not has_sealed(head.checksums):
+    if key is None or not has_hidden_checksums(head.checksums):
         return head
     secret = key.open_part(head.number, head.size, part.chunks, head.seal)
-    return replace(head, checksums=with_values(head.checksums, secret.checksums))
+    return replace(head, checksums=with_checksum_values(head.checksums, secret.checksums))
 
 
-def opened_heads(listed: PartsListed, key: ObjectKey | None) -> tuple[PartHead, ...]:
+def decrypt_part_heads(listed: PartsListed, key: ObjectKey | None) -> tuple[PartHead, ...]:
     """Return the metadata of each part in a page of a multipart upload, with hidden checksum values decrypted if `key`
     is given."""
     if key is None:
         return listed.parts
-    return tuple(opened_head(UploadedPart(head, listed.chunks.get(head.number, ())), key) for head in listed.parts)
+    return tuple(
+        decrypt_part_head(UploadedPart(head, listed.chunks.get(head.number, ())), key) for head in listed.parts
+    )

@@ -14,11 +14,11 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from api.core.encryption.choice import Choice
+from api.core.encryption.choice import EncryptionChoice
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
 from cluster.limits import KIB
-from cluster.text import unique_fields
+from cluster.text import reject_repeated_fields
 from metaraft.protocol.encryption import EncryptionMode
 
 SSE = "x-amz-server-side-encryption"
@@ -44,7 +44,7 @@ _KEY_IN_TEXT = re.compile(r'(-customer-key(?:-md5)?(?:[:=]|"[,:] "))[^\n&"]*', r
 _CUSTOMER_REQUESTS = "Requests specifying Server Side Encryption with Customer provided keys must"
 
 
-def parse_choice(request: Request, headers: Mapping[str, str] | None = None) -> Choice | None:
+def parse_encryption_headers(request: Request, headers: Mapping[str, str] | None = None) -> EncryptionChoice | None:
     """Return the encryption that a write requests, or None if the write has no encryption headers.
 
     `headers` replaces the request's headers for a form upload. Raises Refused (InvalidArgument,
@@ -56,16 +56,18 @@ def parse_choice(request: Request, headers: Mapping[str, str] | None = None) -> 
     customer_key, algorithm = parse_customer_key(request, headers=headers), headers.get(SSE)
     if customer_key is not None and algorithm is not None:
         text = "Server Side Encryption with Customer provided key is incompatible with the encryption method specified"
-        raise _invalid(SSE, text, algorithm)
+        raise _invalid_argument_error(SSE, text, algorithm)
     mode = "customer" if customer_key is not None else None if algorithm is None else parse_algorithm(algorithm)
     if KEY_ID in headers and mode != "kms":
-        raise _invalid(SSE, f"Server Side Encryption with AWS KMS managed key requires HTTP header {SSE} : aws:kms")
+        raise _invalid_argument_error(
+            SSE, f"Server Side Encryption with AWS KMS managed key requires HTTP header {SSE} : aws:kms"
+        )
     bucket_key = headers.get(BUCKET_KEY)
     if bucket_key is not None and bucket_key.lower() not in ("true", "false"):
-        raise _invalid(BUCKET_KEY, f"{BUCKET_KEY} must be true or false", bucket_key)
+        raise _invalid_argument_error(BUCKET_KEY, f"{BUCKET_KEY} must be true or false", bucket_key)
     context = _parse_context(headers[CONTEXT]) if CONTEXT in headers else {}
     enabled = None if bucket_key is None else bucket_key.lower() == "true"
-    return Choice(mode, headers.get(KEY_ID, ""), context, enabled, customer_key)
+    return EncryptionChoice(mode, headers.get(KEY_ID, ""), context, enabled, customer_key)
 
 
 def parse_algorithm(text: str) -> EncryptionMode:
@@ -78,7 +80,7 @@ def parse_algorithm(text: str) -> EncryptionMode:
             return mode
     if text == "aws:kms:dsse":
         raise Refused("NotImplemented", "Your request needs dual-layer encryption, which is not implemented.")
-    raise _invalid(SSE, "The encryption method specified is not supported", text)
+    raise _invalid_argument_error(SSE, "The encryption method specified is not supported", text)
 
 
 def parse_customer_key(
@@ -93,52 +95,58 @@ def parse_customer_key(
     if prefix not in " ".join(headers):
         return None
     algorithm, text, md5 = (headers.get(prefix + name) for name in CUSTOMER_FIELDS)
-    if not _is_private(request):
-        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} be made over a secure connection.")
+    if not _is_secure_transport(request):
+        raise _invalid_argument_error(SSE, f"{_CUSTOMER_REQUESTS} be made over a secure connection.")
     if not algorithm:
-        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} provide a valid encryption algorithm.")
+        raise _invalid_argument_error(SSE, f"{_CUSTOMER_REQUESTS} provide a valid encryption algorithm.")
     if algorithm != "AES256":
         text = "The Encryption request you specified is not valid. Supported value: AES256."
         raise Refused("InvalidEncryptionAlgorithmError", text)
     if not text:
-        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} provide an appropriate secret key.")
+        raise _invalid_argument_error(SSE, f"{_CUSTOMER_REQUESTS} provide an appropriate secret key.")
     if not md5:
-        raise _invalid(SSE, f"{_CUSTOMER_REQUESTS} provide the client calculated MD5 of the secret key.")
-    key = _decode(text)
+        raise _invalid_argument_error(SSE, f"{_CUSTOMER_REQUESTS} provide the client calculated MD5 of the secret key.")
+    key = _decode_base64(text)
     if len(key) != _KEY_BYTES:
-        raise _invalid(SSE, "The secret key was invalid for the specified algorithm.")
-    if not hmac.compare_digest(_md5(key), _decode(md5)):
-        raise _invalid(SSE, "The calculated MD5 hash of the key did not match the hash that was provided.")
+        raise _invalid_argument_error(SSE, "The secret key was invalid for the specified algorithm.")
+    if not hmac.compare_digest(_md5(key), _decode_base64(md5)):
+        raise _invalid_argument_error(
+            SSE, "The calculated MD5 hash of the key did not match the hash that was provided."
+        )
     return key
 
 
-def encryption_headers(shown: Choice | None, *, with_context: bool = False) -> list[tuple[str, str]]:
+def encryption_headers(encryption: EncryptionChoice | None, *, with_context: bool = False) -> list[tuple[str, str]]:
     """Return the response headers that describe the encryption of an object or upload.
 
     Only the response that creates the object or upload should include the encryption context.
     """
-    if shown is None or shown.mode is None:
+    if encryption is None or encryption.mode is None:
         return []
-    if shown.mode == "customer":
-        md5 = [] if shown.customer_key is None else [(f"{CUSTOMER}key-md5", _encode(_md5(shown.customer_key)))]
+    if encryption.mode == "customer":
+        md5 = (
+            []
+            if encryption.customer_key is None
+            else [(f"{CUSTOMER}key-md5", _encode_base64(_md5(encryption.customer_key)))]
+        )
         return [(f"{CUSTOMER}algorithm", "AES256"), *md5]
-    headers = [(SSE, ALGORITHMS[shown.mode])]
-    if shown.key_id:
-        headers.append((KEY_ID, shown.key_id))
-    if shown.bucket_key:
+    headers = [(SSE, ALGORITHMS[encryption.mode])]
+    if encryption.key_id:
+        headers.append((KEY_ID, encryption.key_id))
+    if encryption.bucket_key:
         headers.append((BUCKET_KEY, "true"))
-    if with_context and shown.context:
-        headers.append((CONTEXT, _encode(json.dumps(shown.context, separators=(",", ":")).encode())))
+    if with_context and encryption.context:
+        headers.append((CONTEXT, _encode_base64(json.dumps(encryption.context, separators=(",", ":")).encode())))
     return headers
 
 
-def without_keys(text: str) -> str:
+def redact_customer_keys(text: str) -> str:
     """Replace each customer-provided key and its MD5 with `...` in a canonical request or a condition of a form's
     policy."""
     return _KEY_IN_TEXT.sub(r"\1...", text)
 
 
-def _is_private(request: Request) -> bool:
+def _is_secure_transport(request: Request) -> bool:
     """Return whether the request used TLS or came from loopback, so that it never crossed a network in plain text.
 
     Behind a trusted proxy, the scheme and the address of the original client are used.
@@ -152,32 +160,34 @@ def _is_private(request: Request) -> bool:
 
 
 def _parse_context(text: str) -> dict[str, str]:
-    raw = _decode(text)
+    raw = _decode_base64(text)
     if len(raw) > CONTEXT_BYTES_MAX:
         message = f"the encryption context has {len(raw)} bytes; at most {CONTEXT_BYTES_MAX} are allowed"
         raise Refused("InvalidArgument", message, limit={"encryption_context_bytes_max": CONTEXT_BYTES_MAX})
     try:
-        context = json.loads(raw.decode(), object_pairs_hook=_text_map)
+        context = json.loads(raw.decode(), object_pairs_hook=_to_string_dict)
     except (ValueError, RecursionError):
         context = None
     if not isinstance(context, dict):
-        raise _invalid(CONTEXT, f"The header '{CONTEXT}' shall be Base64-encoded UTF-8 JSON of a map of strings")
+        raise _invalid_argument_error(
+            CONTEXT, f"The header '{CONTEXT}' shall be Base64-encoded UTF-8 JSON of a map of strings"
+        )
     return context
 
 
-def _text_map(entries: list[tuple[str, Any]]) -> dict[str, str]:
+def _to_string_dict(entries: list[tuple[str, Any]]) -> dict[str, str]:
     """Convert the entries of a JSON object to a dictionary of strings.
 
     Raises ValueError for a repeated name, a value that is not a string, or a lone surrogate.
     """
-    found = unique_fields(entries)
+    found = reject_repeated_fields(entries)
     if not all(isinstance(value, str) for value in found.values()):
         raise ValueError
     "".join((*found, *found.values())).encode()
     return found
 
 
-def _decode(text: str) -> bytes:
+def _decode_base64(text: str) -> bytes:
     """Decode Base64 text. Return empty bytes if the text is invalid."""
     try:
         return base64.b64decode(text, validate=True)
@@ -185,7 +195,7 @@ def _decode(text: str) -> bytes:
         return b""
 
 
-def _encode(data: bytes) -> str:
+def _encode_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
@@ -193,6 +203,6 @@ def _md5(key: bytes) -> bytes:
     return hashlib.md5(key, usedforsecurity=False).digest()
 
 
-def _invalid(name: str, message: str, value: str | None = None) -> Refused:
-    shown = {} if value is None else {"ArgumentValue": value[:200]}
-    return Refused("InvalidArgument", message, detail={"ArgumentName": name, **shown})
+def _invalid_argument_error(name: str, message: str, value: str | None = None) -> Refused:
+    value_detail = {} if value is None else {"ArgumentValue": value[:200]}
+    return Refused("InvalidArgument", message, detail={"ArgumentName": name, **value_detail})

@@ -47,7 +47,7 @@ def unseal(key: bytes, purpose: str, sealed: bytes, associated: bytes) -> bytes:
     was modified.
     """
     if len(sealed) < _SEAL_BYTES_MIN or not sealed.startswith(_FORMAT):
-        raise bad_seal(f"the encrypted value of the {purpose} is missing or has an unknown format")
+        raise bad_seal_error(f"the encrypted value of the {purpose} is missing or has an unknown format")
     derived = _kdf(key, sealed[1:33], purpose, 2 * KEY_BYTES)
     if not hmac.compare_digest(derived[KEY_BYTES:], sealed[33:65]):
         raise Corrupt(
@@ -57,29 +57,29 @@ def unseal(key: bytes, purpose: str, sealed: bytes, associated: bytes) -> bytes:
     try:
         return aead.AESGCM(derived[:KEY_BYTES]).decrypt(_NONCE, sealed[65:], associated)
     except exceptions.InvalidTag:
-        raise bad_seal(f"the encrypted value of the {purpose} fails its integrity check") from None
+        raise bad_seal_error(f"the encrypted value of the {purpose} fails its integrity check") from None
 
 
-def derive(key: bytes, purpose: str) -> bytes:
+def derive_subkey(key: bytes, purpose: str) -> bytes:
     """Derive a subkey for one purpose. The subkey reveals nothing about `key`."""
     return _kdf(key, bytes(KEY_BYTES), purpose, KEY_BYTES)
 
 
-def binding(mode: EncryptionMode, key_id: str, context: Mapping[str, str]) -> bytes:
+def wrapped_key_associated_data(mode: EncryptionMode, key_id: str, context: Mapping[str, str]) -> bytes:
     """Return the associated data that binds a wrapped object key to its encryption mode, key id and context."""
-    entries = pairs({name: value.encode() for name, value in context.items()}) if context else b""
-    return _MODE_FIELDS[mode] + _field(key_id.encode()) + len(context).to_bytes(4) + entries
+    entries = encode_pairs({name: value.encode() for name, value in context.items()}) if context else b""
+    return _MODE_FIELDS[mode] + _length_prefixed(key_id.encode()) + len(context).to_bytes(4) + entries
 
 
-def pairs(entries: Mapping[str, bytes]) -> bytes:
+def encode_pairs(entries: Mapping[str, bytes]) -> bytes:
     """Serialize a mapping canonically, so that equal mappings produce equal bytes."""
     # UTF-8 preserves the order of code points, so this also sorts the names by their bytes.
-    return b"".join([_field(name.encode()) + _field(entries[name]) for name in sorted(entries)])
+    return b"".join([_length_prefixed(name.encode()) + _length_prefixed(entries[name]) for name in sorted(entries)])
 
 
 def parse_pairs(data: bytes) -> dict[str, bytes]:
-    """Parse the output of `pairs` into a dictionary. The input must be trusted, such as the contents of a verified
-    seal."""
+    """Parse the output of `encode_pairs` into a dictionary. The input must be trusted, such as the contents of a
+    verified seal."""
     fields, at = [], 0
     while at < len(data):
         start = at + 4
@@ -88,16 +88,16 @@ def parse_pairs(data: bytes) -> dict[str, bytes]:
     return {name.decode(): value for name, value in zip(fields[::2], fields[1::2], strict=True)}
 
 
-def bad_seal(why: str) -> Corrupt:
+def bad_seal_error(why: str) -> Corrupt:
     """Return the error for an encrypted object whose metadata was modified after it was written."""
     return Corrupt("BadSeal", f"the metadata of an encrypted object was changed: {why}")
 
 
-def _field(value: bytes) -> bytes:
+def _length_prefixed(value: bytes) -> bytes:
     return len(value).to_bytes(4) + value
 
 
-_MODE_FIELDS = {mode: _field(name.encode()) for mode, name in MODE_NAMES.items()}
+_MODE_FIELDS = {mode: _length_prefixed(name.encode()) for mode, name in MODE_NAMES.items()}
 
 
 def _kdf(key: bytes, salt: bytes, purpose: str, size: int) -> bytes:

@@ -3,20 +3,22 @@ metadata."""
 
 from collections.abc import Awaitable, Callable
 
-from api.core.events.records import REMOVING
+from api.core.events.records import REMOVAL_KINDS
 from cluster.errors import suppress_refused
 from metaraft.protocol.feed import Change
-from metaraft.protocol.model import Version, Which
+from metaraft.protocol.model import Version, VersionSelector
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 
 
-async def changed_version(
+async def read_changed_version(
     read: Callable[[GetObject], Awaitable[ObjectFound]], bucket: str, change: Change
 ) -> Version | None:
     """Return the object version that a change created or modified, or None if the version has since been deleted."""
-    if change.kind not in REMOVING:
+    if change.kind not in REMOVAL_KINDS:
         with suppress_refused("NoSuchBucket", "NoSuchKey", "NoSuchVersion"):
-            found = await read(GetObject(bucket, change.key, False, Which(None if change.null else change.version)))
+            found = await read(
+                GetObject(bucket, change.key, False, VersionSelector(None if change.null else change.version))
+            )
             if found.version.revision == change.version:
                 return found.version
     return None

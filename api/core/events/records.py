@@ -40,9 +40,9 @@ MINIO_EVENTS: dict[ChangeKind, str] = EVENTS | {
 }
 """The MinIO event name for each kind of change."""
 
-REMOVING = frozenset({"delete", "marker", "expire", "expire_marker"})
+REMOVAL_KINDS = frozenset({"delete", "marker", "expire", "expire_marker"})
 
-_SERVICE = "s3.amazonaws.com"
+_S3_SERVICE_PRINCIPAL = "s3.amazonaws.com"
 """The principal and source address that S3 reports for its own actions, such as lifecycle expiration.
 
 AWS's parsers accept no other text in place of an IP address.
@@ -57,21 +57,23 @@ class EventSource(NamedTuple):
     region: str
 
 
-def selects(event_type: str, name: str) -> bool:
+def event_type_matches(event_type: str, name: str) -> bool:
     """Return whether an event type such as `s3:ObjectCreated:*` includes the event `name`."""
     return event_type == name or (event_type.endswith(":*") and name.startswith(event_type[:-1]))
 
 
-def kinds_of(event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENTS) -> frozenset[ChangeKind]:
+def change_kinds_of(event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENTS) -> frozenset[ChangeKind]:
     """Return the kinds of changes that these event types select."""
-    return frozenset(kind for one in event_types for kind, name in names.items() if selects(one, f"s3:{name}"))
+    return frozenset(
+        kind for one in event_types for kind, name in names.items() if event_type_matches(one, f"s3:{name}")
+    )
 
 
 def event_record(change: Change, source: EventSource, configuration_id: str) -> dict[str, Any]:
     """Return the S3 event record for a change, ready for JSON encoding. The change's kind must be in `EVENTS`."""
     name, origin = EVENTS[change.kind], change.origin
     changed: dict[str, str | int] = {"key": quote_plus(change.key, safe="/")}
-    if change.kind not in REMOVING:
+    if change.kind not in REMOVAL_KINDS:
         changed |= {"size": change.size, "eTag": change.etag.strip('"')}
     if change.versioned:
         changed["versionId"] = change.version_id
@@ -82,8 +84,10 @@ def event_record(change: Change, source: EventSource, configuration_id: str) -> 
         "awsRegion": source.region,
         "eventTime": iso_time(change.time_ms),
         "eventName": name,
-        "userIdentity": {"principalId": origin.principal or ("Anonymous" if origin.request_id else _SERVICE)},
-        "requestParameters": {"sourceIPAddress": origin.address or _SERVICE},
+        "userIdentity": {
+            "principalId": origin.principal or ("Anonymous" if origin.request_id else _S3_SERVICE_PRINCIPAL)
+        },
+        "requestParameters": {"sourceIPAddress": origin.address or _S3_SERVICE_PRINCIPAL},
         "responseElements": {"x-amz-request-id": origin.request_id, "x-amz-id-2": ""},
         "s3": {
             "s3SchemaVersion": "1.0",
@@ -95,7 +99,7 @@ def event_record(change: Change, source: EventSource, configuration_id: str) -> 
             },
             "object": changed,
         },
-        **_event_data(change),
+        **_extra_event_data(change),
     }
 
 
@@ -116,16 +120,16 @@ def minio_metadata(version: Version | None) -> dict[str, Any]:
     """Return the fields that MinIO adds to the `object` of an event record: content type and user metadata."""
     if version is None:
         return {}
-    own = {_capitalized(f"x-amz-meta-{name}"): value for name, value in version.user_metadata.items()}
+    own = {_capitalize_header(f"x-amz-meta-{name}"): value for name, value in version.user_metadata.items()}
     headers = own | version.headers | {"content-type": version.content_type}
     return {"contentType": version.content_type, "userMetadata": headers}
 
 
-def _capitalized(header: str) -> str:
+def _capitalize_header(header: str) -> str:
     return "-".join(word.capitalize() for word in header.split("-"))
 
 
-def _event_data(change: Change) -> dict[str, Any]:
+def _extra_event_data(change: Change) -> dict[str, Any]:
     if change.kind == "transition":
         return {"lifecycleEventData": {"transitionEventData": {"destinationStorageClass": change.storage_class}}}
     if change.kind == "restored":

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from api.core.events.targets import resealed
+from api.core.events.targets import reseal_target
 from cluster.errors import Refused
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -13,7 +13,7 @@ from metaraft.protocol.targets import Target
 
 async def read_targets(meta: MetaCalls) -> tuple[Target, ...]:
     """Return all targets. Raises Unavailable if the metadata cannot be read."""
-    found = await meta.read_or(ListTargets(), None)
+    found = await meta.read_or_default(ListTargets(), None)
     return () if found is None else found.targets
 
 
@@ -28,7 +28,7 @@ async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], 
         if sealer.is_current(target.sealed):
             continue
         try:
-            command = SetTarget(resealed(target, sealer))
+            command = SetTarget(reseal_target(target, sealer))
         except Refused as error:
             warn(error.message)
         else:

@@ -32,7 +32,7 @@ def minio_arn(target: Target, region: str) -> str:
     return f"arn:minio:sqs:{region}:{own}:{target.kind}"
 
 
-def name_in(arn: str) -> str | None:
+def target_name_from_arn(arn: str) -> str | None:
     """Return the target name in an ARN, ignoring its region and account, or None if it is not a target ARN.
 
     MinIO's ARNs end in `ID:KIND`, and its first target of each kind has the id `_`.
@@ -44,7 +44,7 @@ def name_in(arn: str) -> str | None:
     return account if partition == "minio" and account not in ("", "_") else name
 
 
-def is_open_to(target: Target, account: str) -> bool:
+def allows_account(target: Target, account: str) -> bool:
     """Return whether a target's allow list lets the buckets of an account use it."""
     return account in target.accounts or ALL_ACCOUNTS in target.accounts
 
@@ -57,14 +57,14 @@ def seal_credentials(
     Releases below level 4 cannot read the result if it contains a session token.
     """
     secrets = [secret, certificate, signing_secret, *filter(None, [session_token])]
-    return sealer.seal(msgspec.json.encode(secrets).decode(), _subject(name))
+    return sealer.seal(msgspec.json.encode(secrets).decode(), _seal_context(name))
 
 
-def destination_of(target: Target, sealer: Sealer) -> Destination:
+def unseal_destination(target: Target, sealer: Sealer) -> Destination:
     """Return a target's destination with decrypted credentials. Raises Refused (NoClusterKey) if they cannot be
     decrypted."""
     try:
-        opened = sealer.unseal(target.sealed, _subject(target.name))
+        opened = sealer.unseal(target.sealed, _seal_context(target.name))
     except Corrupt:
         message = f"this host's cluster key does not decrypt the credentials of the target {target.name!r}"
         raise Refused("NoClusterKey", message) from None
@@ -72,16 +72,16 @@ def destination_of(target: Target, sealer: Sealer) -> Destination:
     return Destination(target.url, target.user, secret, target.ca, *others)
 
 
-def resealed(target: Target, sealer: Sealer) -> Target:
+def reseal_target(target: Target, sealer: Sealer) -> Target:
     """Return a target with its credentials re-encrypted with the current cluster key. Raises Refused (NoClusterKey)."""
-    opened = destination_of(target, sealer)
+    opened = unseal_destination(target, sealer)
     sealed = seal_credentials(
         sealer, target.name, opened.secret, opened.certificate, opened.signing_secret, opened.session_token
     )
     return msgspec.structs.replace(target, sealed=sealed)
 
 
-def _subject(name: str) -> str:
+def _seal_context(name: str) -> str:
     """Return the associated data that binds encrypted credentials to a target.
 
     Access keys never contain a slash, so a target's secret cannot be decrypted as a user's secret, or the reverse.

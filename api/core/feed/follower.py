@@ -15,26 +15,26 @@ import trio
 from msgspec.structs import replace
 
 from api.core.feed.watch import FeedWatch
-from api.core.feed.window import BACKOFF, Window
-from api.runtime.workers.worker import note_error
+from api.core.feed.window import BACKOFF, DeliveryWindow
+from api.runtime.workers.worker import record_error
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.feeds import ReportProgress
-from metaraft.protocol.feed import Change, Feed, Gap, Progress, Subscription
+from metaraft.protocol.feed import Change, Feed, FeedGap, Subscription, SubscriptionProgress
 from metaraft.protocol.queries.feeds import ReadChanges
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX
 
-REPORT_S = 1.0
+COMMIT_INTERVAL_S = 1.0
 """The minimum time between two commits of a subscription's cursor."""
 
 _log = get_logger("steward")
 
 
-class Handler(Protocol):
+class ChangeHandler(Protocol):
     """Delivers the changes of a subscription to their target. The handler must enforce its own timeout on each call."""
 
     @property
@@ -47,12 +47,12 @@ class Handler(Protocol):
     async def handle(self, change: Change) -> None:
         """Deliver a change. If this raises an error, the change is retried."""
 
-    async def handle_gap(self, gap: Gap) -> None:
+    async def handle_gap(self, gap: FeedGap) -> None:
         """Handle changes that the subscription has missed. This is called before any call of `handle`, and is retried
         after an error."""
 
 
-type OpenHandler = Callable[[Feed, Subscription], AbstractAsyncContextManager[Handler]]
+type OpenHandler = Callable[[Feed, Subscription], AbstractAsyncContextManager[ChangeHandler]]
 """A function that opens the handler for one generation of a subscription. It is called again after an error."""
 
 
@@ -71,7 +71,7 @@ class _Signal:
         self._event = trio.Event()
 
 
-class Follower:
+class FeedFollower:
     """Reads a change feed and delivers its changes for one generation of a subscription, on behalf of the steward of
     one lease epoch."""
 
@@ -93,93 +93,95 @@ class Follower:
         self._subscription = subscription
         self._gap = subscription.gap
         self._stored = subscription.progress, subscription.gap
-        self._window = Window(subscription.progress.cursor, 1)
+        self._window = DeliveryWindow(subscription.progress.cursor, 1)
         self._delivered, self._failures = subscription.progress.delivered, subscription.progress.failures
         self._error = subscription.progress.error, subscription.progress.error_ms
         self._is_broken = False  # true while the handler cannot be opened, or fails to handle missed changes
         self._logged = ""
-        self._work, self._room, self._progressed = _Signal(), _Signal(), _Signal()
+        self._work, self._capacity_available, self._progressed = _Signal(), _Signal(), _Signal()
 
-    def skip(self, cursor: int) -> None:
+    def skip_to(self, cursor: int) -> None:
         """Skip the changes up to the cursor stored in the metadata, which an operator may have moved forward."""
-        self._window.skip(cursor)
-        self._note_progress()
+        self._window.skip_to(cursor)
+        self._signal_progress()
 
     async def run(self, open_handler: OpenHandler) -> None:
         """Read and deliver changes, and commit the progress, until cancelled."""
         while True:
             try:
-                async with open_tasks() as nursery:
-                    nursery.start_soon(self._keep_handling, open_handler)
-                    await self._keep_reporting()
+                async with open_unwrapping_nursery() as nursery:
+                    nursery.start_soon(self._run_handler_with_retries, open_handler)
+                    await self._commit_progress_forever()
             except TrilithError as error:
-                self._note_metadata_error("progress_not_stored", error)
+                self._record_metadata_error("progress_not_stored", error)
             await trio.sleep(self._timings.reconnect_s)
 
-    async def _keep_handling(self, open_handler: OpenHandler) -> None:
+    async def _run_handler_with_retries(self, open_handler: OpenHandler) -> None:
         failures = 0
         while True:
-            self._window = Window(self._window.cursor, 1)
+            self._window = DeliveryWindow(self._window.cursor, 1)
             try:
                 async with open_handler(self._feed, self._subscription) as handler:
                     if self._gap is not None:
                         await handler.handle_gap(self._gap)
                     self._gap, self._is_broken = None, False
-                    await self._follow(handler)
+                    await self._dispatch_changes(handler)
             except Exception as error:  # noqa: BLE001 - a bug in one target's client library must not stop the steward
                 failures, self._is_broken = failures + 1, True
-                self._note_failure(error)
-            await trio.sleep(BACKOFF.after(failures))
+                self._record_failure(error)
+            await trio.sleep(BACKOFF.delay_after(failures))
 
-    async def _follow(self, handler: Handler) -> None:
-        window = self._window = Window(self._window.cursor, handler.parallel)
-        self._note_progress()
+    async def _dispatch_changes(self, handler: ChangeHandler) -> None:
+        window = self._window = DeliveryWindow(self._window.cursor, handler.parallel)
+        self._signal_progress()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_reading, handler)
+            nursery.start_soon(self._read_changes_forever, handler)
             while True:
-                while (change := window.take(trio.current_time())) is not None:
-                    nursery.start_soon(self._attempt, handler, change)
-                if window.has_room:
-                    self._room.set()
+                while (change := window.take_next(trio.current_time())) is not None:
+                    nursery.start_soon(self._deliver_change, handler, change)
+                if window.has_capacity:
+                    self._capacity_available.set()
                 await self._work.wait(window.next_attempt_at)
 
-    async def _keep_reading(self, handler: Handler) -> None:
+    async def _read_changes_forever(self, handler: ChangeHandler) -> None:
         window, bucket_id = self._window, self._feed.bucket_id
         position, subscription = window.cursor, (self._subscription.name, self.generation)
         while True:
-            while not window.has_room:
-                await self._room.wait()
+            while not window.has_capacity:
+                await self._capacity_available.wait()
             try:
                 query = ReadChanges(bucket_id, max(position, window.cursor), subscription=subscription)
                 found = await self._meta.read(query)
             except TrilithError as error:
-                self._note_metadata_error("feed_not_read", error)
+                self._record_metadata_error("feed_not_read", error)
                 await trio.sleep(self._timings.reconnect_s)
                 continue
             position = found.cursor
             window.add(found.changes, handler.wants)
-            self._note_progress()
+            self._signal_progress()
             if not found.more:
                 await self._watch.wait(bucket_id, position)
 
-    async def _attempt(self, handler: Handler, change: Change) -> None:
+    async def _deliver_change(self, handler: ChangeHandler, change: Change) -> None:
         try:
             await handler.handle(change)
         except Exception as error:  # noqa: BLE001 - a bug in one target's client library must not stop the steward
             self._window.fail(change, trio.current_time())
-            self._note_failure(error)
+            self._record_failure(error)
         else:
             self._window.finish(change)
             self._delivered += 1
-            self._note_progress()
+            self._signal_progress()
 
-    async def _keep_reporting(self) -> None:
+    async def _commit_progress_forever(self) -> None:
         """Commit the subscription's progress whenever it changes, until cancelled. Raises the errors of the metadata
         client."""
         while True:
             window, gap = self._window, self._gap
             failing = window.failing or int(self._is_broken)
-            progress = Progress(window.cursor, window.ahead, self._delivered, self._failures, failing, *self._error)
+            progress = SubscriptionProgress(
+                window.cursor, window.finished_ahead, self._delivered, self._failures, failing, *self._error
+            )
             if (progress, gap) == self._stored:
                 await self._progressed.wait()
                 continue
@@ -189,32 +191,32 @@ class Follower:
             self._subscription = replace(self._subscription, progress=progress, gap=gap)
             if not failing:
                 self._logged = ""
-            await trio.sleep(REPORT_S)
+            await trio.sleep(COMMIT_INTERVAL_S)
 
-    def _note_progress(self) -> None:
+    def _signal_progress(self) -> None:
         self._work.set()
         self._progressed.set()
 
-    def _note_failure(self, error: Exception) -> None:
+    def _record_failure(self, error: Exception) -> None:
         self._failures += 1
-        self._error = _describe(error)[1][:MESSAGE_CHARACTERS_MAX], self._meta.client.state_time_ms
+        self._error = _error_code_and_reason(error)[1][:MESSAGE_CHARACTERS_MAX], self._meta.client.state_time_ms
         self._log_once("delivery_failed", error)
-        self._note_progress()
+        self._signal_progress()
 
-    def _note_metadata_error(self, event: str, error: TrilithError) -> None:
+    def _record_metadata_error(self, event: str, error: TrilithError) -> None:
         # SubscriptionChanged only means that the steward is about to replace this follower.
         if error.code != "SubscriptionChanged":
             self._log_once(event, error)
-            note_error(error, f"bucket {self._feed.bucket}")
+            record_error(error, f"bucket {self._feed.bucket}")
 
     def _log_once(self, event: str, error: Exception) -> None:
-        code, reason = _describe(error)
+        code, reason = _error_code_and_reason(error)
         if code != self._logged:
             _log.warning(event, bucket=self._feed.bucket, target=self._subscription.name, code=code, reason=reason)
         self._logged = code
 
 
-def _describe(error: Exception) -> tuple[str, str]:
+def _error_code_and_reason(error: Exception) -> tuple[str, str]:
     """Return the code and the message of an error, or of the first error in an exception group."""
     while isinstance(error, ExceptionGroup):
         error = error.exceptions[0]

@@ -8,7 +8,7 @@ from cluster.errors import TrilithError
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.feeds import FeedState, ListFeeds, WatchFeeds
-from metaraft.protocol.retry import ATTEMPT_S
+from metaraft.protocol.retry import ATTEMPT_TIMEOUT_S
 
 PAUSE_S = 0.02
 """The minimum time between two queries for feed changes, so that a busy feed is read in batches."""
@@ -37,7 +37,7 @@ class FeedWatch:
         # By bucket id: the revision after which its feed is unchanged, as of `_revision`.
         self._changed: dict[int, int] = {}
         self._waiting: dict[trio.Event, int] = {}
-        self._is_asking = False
+        self._is_querying = False
         self._next_at = -math.inf
 
     async def wait(self, bucket_id: int, cursor: int) -> None:
@@ -46,12 +46,12 @@ class FeedWatch:
         await trio.lowlevel.checkpoint()
         try:
             while max(self._floor, self._changed.get(bucket_id, 0)) <= cursor:
-                await (self._sleep(bucket_id) if self._is_asking else self._ask())
+                await (self._wait_for_wakeup(bucket_id) if self._is_querying else self._query_changed_feeds())
         finally:
-            if self._waiting and not self._is_asking:
+            if self._waiting and not self._is_querying:
                 next(iter(self._waiting)).set()  # wakes one waiting task to run the next query
 
-    async def _sleep(self, bucket_id: int) -> None:
+    async def _wait_for_wakeup(self, bucket_id: int) -> None:
         woken = trio.Event()
         self._waiting[woken] = bucket_id
         try:
@@ -59,26 +59,26 @@ class FeedWatch:
         finally:
             del self._waiting[woken]
 
-    async def _ask(self) -> None:
-        self._is_asking = True
+    async def _query_changed_feeds(self) -> None:
+        self._is_querying = True
         try:
             await trio.sleep_until(self._next_at)
-            deadline = trio.current_time() + max(self._read_s, ATTEMPT_S)
+            deadline = trio.current_time() + max(self._read_s, ATTEMPT_TIMEOUT_S)
             found = await self._meta.read(WatchFeeds(self._revision), deadline=deadline)
         except TrilithError:
             self._next_at = trio.current_time() + _RETRY_S
             return
         finally:
-            self._is_asking = False
+            self._is_querying = False
         self._next_at = trio.current_time() + PAUSE_S
-        asked_after, self._revision = self._revision, found.revision
+        previous_revision, self._revision = self._revision, found.revision
         if found.bucket_ids is None or len(self._changed) > _REMEMBERED_MAX:
             self._floor, self._changed = found.revision, {}
         self._changed |= dict.fromkeys(found.bucket_ids or (), found.revision) | {SUBSCRIPTIONS: found.subscriptions}
         if found.bucket_ids:
             self._changed[ANY_FEED] = found.revision
         for woken, bucket_id in self._waiting.items():
-            if self._floor == found.revision or self._changed.get(bucket_id, 0) > asked_after:
+            if self._floor == found.revision or self._changed.get(bucket_id, 0) > previous_revision:
                 woken.set()
 
 

@@ -6,8 +6,8 @@ Rules:
 * A change is attempted only after all earlier changes of its key are finished.
 * A key whose change has failed is retried with backoff, and does not delay other keys. Retries use at most half of the
   concurrent deliveries.
-* After `DOWN_AFTER` consecutive first attempts have failed, the target counts as down. Only one attempt is then made at
-  a time, with pauses, until an attempt succeeds.
+* After `DOWN_AFTER_FAILURES` consecutive first attempts have failed, the target counts as down. Only one attempt is
+  then made at a time, with pauses, until an attempt succeeds.
 * The cursor stays before the oldest unfinished change. Finished changes use no memory, however far ahead of the cursor
   they are.
 """
@@ -27,7 +27,7 @@ bytes."""
 READY_MAX = 500
 """The number of keys waiting for their first delivery attempt at which the follower stops reading more changes."""
 
-DOWN_AFTER = 8
+DOWN_AFTER_FAILURES = 8
 
 BACKOFF = Backoff(0.1, 5.0)
 
@@ -39,7 +39,7 @@ RETRIES_PER_S_MAX = 50
 stay at this rate."""
 
 
-class Window:
+class DeliveryWindow:
     """The delivery queue of one subscription, which covers the changes from its cursor to the last change that was
     read."""
 
@@ -55,7 +55,7 @@ class Window:
         self._running: set[str] = set()
         self._failures: dict[str, int] = {}  # by key, how often its oldest unfinished change has failed
         self._retrying = 0
-        self._streak = 0
+        self._consecutive_failures = 0
         self._probe_at = 0.0
 
     @property
@@ -66,7 +66,7 @@ class Window:
         return max(self._skipped, 0 if self._last is None else self._last.revision)
 
     @property
-    def ahead(self) -> int:
+    def finished_ahead(self) -> int:
         """The number of finished changes after the cursor."""
         if self._last is None or not self._unfinished:
             return 0
@@ -78,13 +78,13 @@ class Window:
         return len(self._failures)
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         return len(self._unfinished) < CHANGES_MAX and len(self._ready) < READY_MAX
 
     @property
     def next_attempt_at(self) -> float:
-        """The time at which `take` will return a change, unless the state changes before then."""
-        if self._streak >= DOWN_AFTER:
+        """The time at which `take_next` will return a change, unless the state changes before then."""
+        if self._consecutive_failures >= DOWN_AFTER_FAILURES:
             return self._probe_at if self._keys and not self._running else math.inf
         if len(self._running) >= self._parallel:
             return math.inf
@@ -105,13 +105,13 @@ class Window:
                     self._ready.append(change.key)
                 self._keys[change.key].append(change)
 
-    def take(self, now: float) -> Change | None:
+    def take_next(self, now: float) -> Change | None:
         """Return a change to deliver now, or None if none is due. The caller must then call `finish` or `fail`."""
         if self.next_attempt_at > now:
             return None
-        if self._streak >= DOWN_AFTER and self._ready:
+        if self._consecutive_failures >= DOWN_AFTER_FAILURES and self._ready:
             key = self._ready.pop()  # tries the newest key, in case the target only rejects a run of older keys
-        elif self._streak >= DOWN_AFTER or self._retry_at <= now:
+        elif self._consecutive_failures >= DOWN_AFTER_FAILURES or self._retry_at <= now:
             _, key = heapq.heappop(self._retries)
             self._retrying += 1
         else:
@@ -122,26 +122,28 @@ class Window:
     def finish(self, change: Change) -> None:
         """Record that a change was delivered."""
         self._end_attempt(change)
-        self._streak = 0
+        self._consecutive_failures = 0
         self._unfinished.pop(change.revision, None)
         self._keys[change.key].popleft()
-        self._go_on(change.key)
+        self._advance_key(change.key)
 
     def fail(self, change: Change, now: float) -> None:
         """Record that the delivery of a change has failed, and schedule a retry."""
         key = change.key
         self._end_attempt(change)
-        if key not in self._failures or self._streak >= DOWN_AFTER:
-            self._streak += 1
-            self._probe_at = now + Backoff(BACKOFF.first_s, PROBE_S_MAX).after(self._streak - DOWN_AFTER + 1)
+        if key not in self._failures or self._consecutive_failures >= DOWN_AFTER_FAILURES:
+            self._consecutive_failures += 1
+            self._probe_at = now + Backoff(BACKOFF.first_s, PROBE_S_MAX).delay_after(
+                self._consecutive_failures - DOWN_AFTER_FAILURES + 1
+            )
         if change.revision <= self._skipped:
-            self._go_on(key)
+            self._advance_key(key)
             return
         failures = self._failures[key] = self._failures.get(key, 0) + 1
         longest_s = max(BACKOFF.longest_s, len(self._failures) / RETRIES_PER_S_MAX)
-        heapq.heappush(self._retries, (now + Backoff(BACKOFF.first_s, longest_s).after(failures), key))
+        heapq.heappush(self._retries, (now + Backoff(BACKOFF.first_s, longest_s).delay_after(failures), key))
 
-    def skip(self, cursor: int) -> None:
+    def skip_to(self, cursor: int) -> None:
         """Discard the unfinished changes up to a cursor without delivering them."""
         if cursor <= self.cursor:
             return
@@ -154,13 +156,13 @@ class Window:
         self._retries = sorted(retry for retry in self._retries if retry[1] not in idle)
         for key in freed:
             if key in idle:
-                self._go_on(key)
+                self._advance_key(key)
 
     def _end_attempt(self, change: Change) -> None:
         self._running.remove(change.key)
         self._retrying -= change.key in self._failures
 
-    def _go_on(self, key: str) -> None:
+    def _advance_key(self, key: str) -> None:
         """Queue the next change of a key for its first attempt, after dropping any skipped changes."""
         self._failures.pop(key, None)
         changes = self._keys[key]

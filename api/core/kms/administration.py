@@ -10,21 +10,21 @@ from msgspec.structs import asdict, replace
 from api.core.access.call import Call
 from api.core.kms.material import (
     VaultCredentials,
-    VaultNotes,
-    credentials_of,
+    VaultSharedState,
+    can_decrypt_key,
+    decrypt_credentials,
     new_key_id,
     new_version,
-    opens,
     with_credentials,
 )
-from api.core.kms.problems import WRONG_CLUSTER_KEY, KeyProblems, expiry_text
+from api.core.kms.problems import WRONG_CLUSTER_KEY, KeyHealthChecker, expiry_warning
 from api.core.kms.registry import read_keys
 from api.core.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody, VaultBody, VaultEntry
 from api.core.kms.service import KeyService
-from api.core.kms.vault_state import add_samples, notes_of
+from api.core.kms.vault_state import add_samples, read_shared_state
 from api.runtime.http.timestamps import iso_time
 from cluster.config import KEY_NAME
-from cluster.errors import Corrupt, Refused, Unavailable, refused_as, suppress_refused
+from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused, translate_refusal
 from cluster.ports import is_loopback
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
@@ -38,15 +38,15 @@ from metaraft.protocol.commands.named_keys import (
 )
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import GetEntity
-from metaraft.protocol.named_keys import EVERYBODY, NamedKey, VaultKey, invalid_name
-from metaraft.protocol.queries.named_keys import GetNamedKey, ListedKey
+from metaraft.protocol.named_keys import ANY_KEY_USER, NamedKey, VaultKey, invalid_key_name_message
+from metaraft.protocol.queries.named_keys import GetNamedKey, ListedNamedKey
 from metaraft.protocol.queries.users import GetUser
 
-_FORMER_PLACE_S = 2.0
+_PREVIOUS_VAULT_TIMEOUT_S = 2.0
 """How long to wait for a key's previous Vault server when the key moves to another server. The previous server may be
 gone, so the time is below a request's deadline."""
 
-_NOT_ROTATED = (
+_NOT_ROTATED_WARNING = (
     "these credentials are not allowed to rotate the key in Vault, so objects are rewrapped with the newest existing "
     "version of the Vault key"
 )
@@ -55,7 +55,7 @@ _NOT_ROTATED = (
 class KeyAdministration:
     """Adds, shows, changes, rotates and removes named keys."""
 
-    def __init__(self, meta: AccessMetadata, keys: KeyService, problems: KeyProblems) -> None:
+    def __init__(self, meta: AccessMetadata, keys: KeyService, problems: KeyHealthChecker) -> None:
         self._meta = meta
         self._keys = keys
         self._problems = problems
@@ -63,21 +63,25 @@ class KeyAdministration:
     async def show_all(self, call: Call) -> NamedKeyList:
         """Return all named keys, with their usage and their problems."""
         listed = await read_keys(MetaCalls(self._meta, until=call.deadline))
-        states = await self._problems.find(listed)
+        states = await self._problems.check_keys(listed)
         names: dict[str, str] = {}
-        entries = [await self._entry(one, one.key, names, call) for one in listed if one.key is not None]
+        entries = [await self._build_entry(one, one.key, names, call) for one in listed if one.key is not None]
         for entry in entries:
             entry.problem = states.problems.get(entry.name)
             if expiry := states.expiries.get(entry.name):
-                entry.warning = expiry_text(entry.name, expiry)
-        return NamedKeyList(entries, {one.name: one.unreadable for one in listed if one.unreadable})
+                entry.warning = expiry_warning(entry.name, expiry)
+        return NamedKeyList(entries, {one.name: one.unreadable_count for one in listed if one.unreadable_count})
 
     async def show(self, name: str, call: Call) -> NamedKeyEntry:
         """Return one named key with its usage, without probing Vault. Raises Refused (NoSuchNamedKey)."""
         for one in await read_keys(MetaCalls(self._meta, until=call.deadline)):
             if one.name == name and one.key is not None:
-                entry = await self._entry(one, one.key, {}, call)
-                entry.problem = None if opens(self._keys.sealer, one.needed or one.key) else WRONG_CLUSTER_KEY
+                entry = await self._build_entry(one, one.key, {}, call)
+                entry.problem = (
+                    None
+                    if can_decrypt_key(self._keys.sealer, one.key_with_needed_versions or one.key)
+                    else WRONG_CLUSTER_KEY
+                )
                 return entry
         raise _no_such_key(name)
 
@@ -85,12 +89,14 @@ class KeyAdministration:
         """Create a named key. A key in Vault is tested first. Raises Refused (NamedKeyExists, NoSuchUser,
         InvalidArgument)."""
         if not KEY_NAME.fullmatch(new.name):
-            raise Refused("InvalidArgument", invalid_name(new.name))
+            raise Refused("InvalidArgument", invalid_key_name_message(new.name))
         await self._meta.require_level(3, "encryption")
-        users, key_id = await self._ids_of(new.users, call), new_key_id()
+        users, key_id = await self._user_ids(new.users, call), new_key_id()
         vault = None
         if new.vault is not None:
-            vault = await self._in_vault(new.name, VaultKey("", "transit", new.name, "", b""), new.vault, None)
+            vault = await self._configure_and_test_vault(
+                new.name, VaultKey("", "transit", new.name, "", b""), new.vault, None
+            )
         version = new_version(self._keys.sealer, key_id, 1, in_vault=vault is not None)
         await self._commit(AddNamedKey(new.name, key_id, version, vault, users), new.name, call)
 
@@ -98,7 +104,7 @@ class KeyAdministration:
         """Enable or disable a named key, or change its users or its Vault settings. Raises Refused (NoSuchNamedKey,
         NoSuchUser, InvalidArgument)."""
         key = await self._find(name, call)
-        users = None if change.users is None else await self._ids_of(change.users, call)
+        users = None if change.users is None else await self._user_ids(change.users, call)
         vault = None
         if change.vault is not None:
             if key.vault is None:
@@ -109,8 +115,10 @@ class KeyAdministration:
                     "the name of the key in Vault cannot be changed, because no other Vault key would decrypt the "
                     "objects",
                 )
-            samples = notes_of(self._keys.sealer, key).samples if opens(self._keys.sealer, key) else ()
-            vault = await self._in_vault(name, key.vault, change.vault, VaultNotes(samples))
+            samples = (
+                read_shared_state(self._keys.sealer, key).samples if can_decrypt_key(self._keys.sealer, key) else ()
+            )
+            vault = await self._configure_and_test_vault(name, key.vault, change.vault, VaultSharedState(samples))
             if replace(vault, sealed=b"") != replace(key.vault, sealed=b""):
                 await self._require_same_key(name, key.vault, vault)
         await self._commit(ChangeNamedKey(name, change.enabled, users, vault), name, call)
@@ -124,10 +132,10 @@ class KeyAdministration:
         key, warning = await self._find(name, call), None
         number = key.versions[0].number + 1
         if key.vault is not None and key.enabled:
-            vault = await self._keys.vault(name, key.vault)
+            vault = await self._keys.vault_client(name, key.vault)
             # Probe first, to distinguish invalid credentials from a missing permission to rotate.
             await vault.probe(key.vault)
-            warning = None if await vault.rotate(key.vault) else _NOT_ROTATED
+            warning = None if await vault.rotate(key.vault) else _NOT_ROTATED_WARNING
             sample = await vault.probe(key.vault)
             await add_samples(MetaCalls(self._meta, until=call.deadline), self._keys.sealer, key, {number: sample})
         version = new_version(self._keys.sealer, key.key_id, number, in_vault=key.vault is not None)
@@ -141,7 +149,7 @@ class KeyAdministration:
         await self._commit(RemoveNamedKey(name, in_use), name, call)
 
     async def _commit(self, command: Command[Done], name: str, call: Call) -> None:
-        key = call.commit_key(type(command).__name__, "", name, None)
+        key = call.idempotency_key(type(command).__name__, "", name, None)
         await self._meta.commit(command, deadline=call.deadline, key=key, trace_id=call.trace_id)
 
     async def _find(self, name: str, call: Call) -> NamedKey:
@@ -151,29 +159,31 @@ class KeyAdministration:
             raise _no_such_key(name)
         return key
 
-    async def _in_vault(self, name: str, old: VaultKey, body: VaultBody, notes: VaultNotes | None) -> VaultKey:
+    async def _configure_and_test_vault(
+        self, name: str, old: VaultKey, body: VaultBody, shared_state: VaultSharedState | None
+    ) -> VaultKey:
         """Apply the changes in `body` to the Vault settings `old`, test that Vault can encrypt and decrypt with them,
         and return the new settings.
 
-        `notes` is None for a new key.
+        `shared_state` is None for a new key.
         """
         if body.kubernetes_role or body.auth_mount:
             await self._meta.require_level(4, "a Vault login with Kubernetes or at a custom auth path")
-        vault, credentials = self._changed(name, old, body)
-        client = await self._keys.vault(name, with_credentials(self._keys.sealer, name, vault, credentials))
+        vault, credentials = self._apply_vault_changes(name, old, body)
+        client = await self._keys.vault_client(name, with_credentials(self._keys.sealer, name, vault, credentials))
         try:
-            if credentials.logs_in and (body.secret or body.kubernetes_role):
+            if credentials.needs_login and (body.secret or body.kubernetes_role):
                 await client.log_in()
-            sample = await client.probe(vault, may_create=notes is None)
+            sample = await client.probe(vault, may_create=shared_state is None)
         # Convert to Refused, so that the client does not retry with a wrong token.
         except (Unavailable, Refused) as error:
             if error.code == "InvalidArgument":
                 raise
             raise Refused("VaultUnusable", error.message) from None
-        credentials = replace(credentials, notes=notes or VaultNotes(((1, sample),)))
+        credentials = replace(credentials, notes=shared_state or VaultSharedState(((1, sample),)))
         return with_credentials(self._keys.sealer, name, vault, credentials)
 
-    def _changed(self, name: str, old: VaultKey, body: VaultBody) -> tuple[VaultKey, VaultCredentials]:
+    def _apply_vault_changes(self, name: str, old: VaultKey, body: VaultBody) -> tuple[VaultKey, VaultCredentials]:
         given = {field: value for field, value in asdict(body).items() if value is not None}
         if body.secret is not None or body.kubernetes_role:
             given = {"secret": "", "role_id": "", "kubernetes_role": ""} | given
@@ -186,8 +196,8 @@ class KeyAdministration:
         if "url" not in given and not old.url:
             raise Refused("InvalidArgument", "a key in Vault needs the address of the Vault server")
         vault = replace(old, **{field: given.pop(field) for field in given.keys() & VaultKey.__struct_fields__})
-        vault = replace(vault, url=_valid_url(vault.url))
-        before = VaultCredentials("") if body.url else credentials_of(self._keys.sealer, name, old)
+        vault = replace(vault, url=_validate_vault_url(vault.url))
+        before = VaultCredentials("") if body.url else decrypt_credentials(self._keys.sealer, name, old)
         credentials = replace(before, **given)
         if credentials.kubernetes_role and (credentials.secret or credentials.role_id):
             raise Refused("InvalidArgument", "a Vault login with Kubernetes accepts neither a token nor a role id")
@@ -207,34 +217,38 @@ class KeyAdministration:
         The check is skipped if the old location does not work any more.
         """
         sealed = None
-        with trio.move_on_after(_FORMER_PLACE_S), suppress(Unavailable, Corrupt):
-            sealed = await (await self._keys.vault(name, old)).encrypt(old, bytes(64))
+        with trio.move_on_after(_PREVIOUS_VAULT_TIMEOUT_S), suppress(Unavailable, Corrupt):
+            sealed = await (await self._keys.vault_client(name, old)).encrypt(old, bytes(64))
         if sealed is None:
             return
         try:
-            await (await self._keys.vault(name, new)).decrypt(new, sealed)
+            await (await self._keys.vault_client(name, new)).decrypt(new, sealed)
         except Refused:
             message = (
                 f"the key {new.key!r} at the new Vault location is a different key, which would not decrypt the objects"
             )
             raise Refused("VaultUnusable", f"{message}; to move there anyway, revoke the old token first") from None
 
-    async def _ids_of(self, names: tuple[str, ...], call: Call) -> tuple[str, ...]:
+    async def _user_ids(self, names: tuple[str, ...], call: Call) -> tuple[str, ...]:
         if len(names) > KEY_USERS_MAX:
             raise Refused("InvalidArgument", f"a named key can have at most {KEY_USERS_MAX} users, not {len(names)}")
-        return tuple([name if name == EVERYBODY else await self._id_of(name, call) for name in dict.fromkeys(names)])
+        return tuple(
+            [name if name == ANY_KEY_USER else await self._user_id(name, call) for name in dict.fromkeys(names)]
+        )
 
-    async def _id_of(self, name: str, call: Call) -> str:
-        with refused_as("NoSuchEntity", "NoSuchUser", f"there is no user {name[:200]!r}"):
+    async def _user_id(self, name: str, call: Call) -> str:
+        with translate_refusal("NoSuchEntity", "NoSuchUser", f"there is no user {name[:200]!r}"):
             user = (await call.read(self._meta, GetEntity(Entity("user", "", name)))).user
         assert user is not None, "a query for a user returns a user"
         return user.canonical_id
 
-    async def _entry(self, listed: ListedKey, key: NamedKey, names: dict[str, str], call: Call) -> NamedKeyEntry:
+    async def _build_entry(
+        self, listed: ListedNamedKey, key: NamedKey, names: dict[str, str], call: Call
+    ) -> NamedKeyEntry:
         """Build the JSON entry of a named key. `names` is a cache of user names by id."""
         for user_id in key.users:
             if user_id not in names:
-                names[user_id] = user_id if user_id == EVERYBODY else await self._name_of(user_id, call)
+                names[user_id] = user_id if user_id == ANY_KEY_USER else await self._user_name(user_id, call)
         uses, vault = [use for use in listed.uses if use.key_id == key.key_id], key.vault
         return NamedKeyEntry(
             name=key.name,
@@ -247,17 +261,17 @@ class KeyAdministration:
             vault=None if vault is None else VaultEntry(vault.url, vault.mount, vault.key, vault.namespace),
             versions=sum(use.versions for use in uses),
             uploads=sum(use.uploads for use in uses),
-            outdated=listed.outdated,
+            outdated=listed.outdated_count,
         )
 
-    async def _name_of(self, user_id: str, call: Call) -> str:
+    async def _user_name(self, user_id: str, call: Call) -> str:
         """Return the name of the user with this id, or an empty string if the user was removed."""
         with suppress_refused("NoSuchUser"):
             return (await call.read(self._meta, GetUser(user_id))).user.name
         return ""
 
 
-def _valid_url(url: str) -> str:
+def _validate_vault_url(url: str) -> str:
     """Validate the URL of Vault, and return it without a trailing slash.
 
     Raises Refused (InvalidArgument). The message does not quote the URL, because it may contain a token.

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from api.core.encryption.sealing import KEY_BYTES
 from cluster.errors import Corrupt
-from cluster.sealing import Sealer, sealing_key_id, wrong_cluster_key
+from cluster.sealing import Sealer, sealing_key_id, wrong_cluster_key_error
 from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
 
 
-class VaultNotes(msgspec.Struct, frozen=True):
+class VaultSharedState(msgspec.Struct, frozen=True):
     """The state of a Vault key that all processes share (see `api.core.kms.vault_state`).
 
     `samples` has a test ciphertext for each version of the named key; no object of that version needs an older version
@@ -37,10 +37,10 @@ class VaultCredentials(msgspec.Struct, frozen=True):
     certificate: str = ""
     kubernetes_role: str = ""
     auth_mount: str = ""
-    notes: VaultNotes = VaultNotes()
+    notes: VaultSharedState = VaultSharedState()
 
     @property
-    def logs_in(self) -> bool:
+    def needs_login(self) -> bool:
         return bool(self.role_id or self.kubernetes_role)
 
     def __repr__(self) -> str:
@@ -57,25 +57,31 @@ def new_version(sealer: Sealer, key_id: str, number: int, *, in_vault: bool = Fa
     own."""
     if in_vault:
         return KeyVersion(number)
-    return KeyVersion(number, sealer.seal(os.urandom(KEY_BYTES).hex(), _of_version(key_id, number)))
+    return KeyVersion(number, sealer.seal(os.urandom(KEY_BYTES).hex(), _version_associated_data(key_id, number)))
 
 
-def version_bytes(sealer: Sealer, key: NamedKey, version: KeyVersion) -> bytes:
+def decrypt_key_material(sealer: Sealer, key: NamedKey, version: KeyVersion) -> bytes:
     """Decrypt and return the key material of a version. Raises Corrupt (BadSeal) if decryption fails."""
-    return bytes.fromhex(_unseal(sealer, key.name, version.sealed, _of_version(key.key_id, version.number)))
+    return bytes.fromhex(
+        _unseal(sealer, key.name, version.sealed, _version_associated_data(key.key_id, version.number))
+    )
 
 
 def with_credentials(sealer: Sealer, name: str, vault: VaultKey, credentials: VaultCredentials) -> VaultKey:
     """Return a copy of the Vault settings that contains these credentials, encrypted with the cluster key."""
-    return replace(vault, sealed=sealer.seal(msgspec.json.encode(credentials).decode(), _of_vault(name, vault)))
+    return replace(
+        vault, sealed=sealer.seal(msgspec.json.encode(credentials).decode(), _vault_associated_data(name, vault))
+    )
 
 
-def credentials_of(sealer: Sealer, name: str, vault: VaultKey) -> VaultCredentials:
+def decrypt_credentials(sealer: Sealer, name: str, vault: VaultKey) -> VaultCredentials:
     """Decrypt and return the credentials for a key in Vault. Raises Corrupt (BadSeal) if decryption fails."""
-    return msgspec.json.decode(_unseal(sealer, name, vault.sealed, _of_vault(name, vault)), type=VaultCredentials)
+    return msgspec.json.decode(
+        _unseal(sealer, name, vault.sealed, _vault_associated_data(name, vault)), type=VaultCredentials
+    )
 
 
-def resealed(sealer: Sealer, key: NamedKey) -> NamedKey:
+def reseal_key(sealer: Sealer, key: NamedKey) -> NamedKey:
     """Return the named key with all its secrets encrypted under the current cluster key. Secrets that no cluster key
     can decrypt stay unchanged."""
 
@@ -87,32 +93,37 @@ def resealed(sealer: Sealer, key: NamedKey) -> NamedKey:
         except Corrupt:
             return sealed
 
-    versions = (replace(one, sealed=reseal(one.sealed, _of_version(key.key_id, one.number))) for one in key.versions)
-    vault = key.vault and replace(key.vault, sealed=reseal(key.vault.sealed, _of_vault(key.name, key.vault)))
+    versions = (
+        replace(one, sealed=reseal(one.sealed, _version_associated_data(key.key_id, one.number)))
+        for one in key.versions
+    )
+    vault = key.vault and replace(
+        key.vault, sealed=reseal(key.vault.sealed, _vault_associated_data(key.name, key.vault))
+    )
     return replace(key, versions=tuple(versions), vault=vault)
 
 
-def sealed_with(key: NamedKey) -> list[str]:
+def sealing_key_hashes(key: NamedKey) -> list[str]:
     """Return the hashes of the cluster keys that encrypt a named key's secrets, as `trilith cluster-key list` shows
     them."""
     secrets = [version.sealed for version in key.versions] if key.vault is None else [key.vault.sealed]
     return sorted({sealing_key_id(sealed).hex() for sealed in secrets})
 
 
-def opens(sealer: Sealer, key: NamedKey) -> bool:
+def can_decrypt_key(sealer: Sealer, key: NamedKey) -> bool:
     """Return whether the cluster keys can decrypt all secrets of a named key."""
     try:
         for version in key.versions:
             if version.sealed:
-                version_bytes(sealer, key, version)
+                decrypt_key_material(sealer, key, version)
         if key.vault is not None:
-            credentials_of(sealer, key.name, key.vault)
+            decrypt_credentials(sealer, key.name, key.vault)
     except Corrupt:
         return False
     return True
 
 
-def _of_version(key_id: str, number: int) -> str:
+def _version_associated_data(key_id: str, number: int) -> str:
     """Return the associated data for encrypting a key version.
 
     It starts with a NUL, which no access key contains, so the encrypted secret of an access key cannot be substituted
@@ -121,7 +132,7 @@ def _of_version(key_id: str, number: int) -> str:
     return f"\0named key {key_id} {number}"
 
 
-def _of_vault(name: str, vault: VaultKey) -> str:
+def _vault_associated_data(name: str, vault: VaultKey) -> str:
     """Return the associated data for encrypting Vault credentials.
 
     It includes Vault's address, so that a tampered row cannot send the credentials or the object keys to another
@@ -135,5 +146,5 @@ def _unseal(sealer: Sealer, name: str, sealed: bytes, associated: str) -> str:
         return sealer.unseal(sealed, associated)
     except Corrupt as error:
         if error.code == "WrongClusterKey":
-            raise wrong_cluster_key(f"the key {name!r}") from None
+            raise wrong_cluster_key_error(f"the key {name!r}") from None
         raise Corrupt("BadSeal", f"the cluster key of this host does not decrypt the named key {name!r}") from None

@@ -10,7 +10,9 @@ from cluster.config import KEY_NAME
 from cluster.errors import Refused
 from metaraft.protocol.named_keys import DEFAULT_KEY
 
-KEEP_CLUSTER_KEY = "encrypted objects are lost without cluster.key: keep a copy of that file away from the cluster"
+CLUSTER_KEY_BACKUP_ADVICE = (
+    "encrypted objects are lost without cluster.key: keep a copy of that file away from the cluster"
+)
 
 _KEY_ID = re.compile(
     rf"(?:alias/|arn:aws[a-z-]*:kms:(?:[^:]*:[^:]*:(?:key|alias)/)?)?(?P<name>aws/s3|{KEY_NAME.pattern})"

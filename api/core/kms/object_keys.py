@@ -13,36 +13,36 @@ from collections import OrderedDict
 from msgspec.structs import replace
 
 from api.core.access.call import Call
-from api.core.encryption.choice import Choice
-from api.core.encryption.cipher import Checksums, ObjectKey, PartList, list_tag, parts_of
-from api.core.encryption.sealing import binding, seal, unseal
+from api.core.encryption.choice import EncryptionChoice
+from api.core.encryption.cipher import Checksums, ObjectKey, PartList, part_list_tag, part_numbers_and_sizes
+from api.core.encryption.sealing import seal, unseal, wrapped_key_associated_data
 from api.core.kms.names import key_name
-from api.core.kms.permissions import Use
+from api.core.kms.permissions import NamedKeyUse
 from api.core.kms.service import KeyService
 from api.runtime.http.records import record
-from cluster.errors import Corrupt, Refused, refused_as
+from cluster.errors import Corrupt, Refused, translate_refusal
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Inline, Upload, Version
 from metaraft.protocol.named_keys import WrappedKey
 
-type Name = tuple[str, str]
+type BucketAndKey = tuple[str, str]
 """The bucket and key of an object. They are only used to evaluate the policies of named keys."""
 
-KEPT_KEYS_MAX = 1024
+CACHED_KEYS_MAX = 1024
 """The maximum number of object keys that one process caches. Each entry takes 2 KiB more than its inline object."""
 
-_CUSTOMER_BINDING = binding("customer", "", {})
-_NEEDS_KEY = (
+_CUSTOMER_BINDING = wrapped_key_associated_data("customer", "", {})
+_KEY_REQUIRED_MESSAGE = (
     "The object was stored using a form of Server Side Encryption. The correct parameters must be provided to retrieve"
     " the object."
 )
-_UPLOAD_NEEDS_KEY = (
+_UPLOAD_KEY_REQUIRED_MESSAGE = (
     "The multipart upload initiate requested encryption. Subsequent part requests must include the appropriate"
     " encryption parameters."
 )
-_NOT_APPLICABLE = "The encryption parameters are not applicable to this object."
-_OTHER_KEY = "The provided encryption parameters did not match the ones used originally."
+_NOT_APPLICABLE_MESSAGE = "The encryption parameters are not applicable to this object."
+_KEY_MISMATCH_MESSAGE = "The provided encryption parameters did not match the ones used originally."
 
 
 @record
@@ -52,9 +52,9 @@ class NewKey:
     key: ObjectKey
     encryption: Encryption
 
-    def of_object(self, parts: PartList, checksums: Checksums) -> Encryption:
+    def encryption_for_object(self, parts: PartList, checksums: Checksums) -> Encryption:
         """Return the encryption metadata of a version with these parts and checksums."""
-        tag, sealed = list_tag(self.key.list_key, parts), self.key.seal_checksums(checksums, parts)
+        tag, sealed = part_list_tag(self.key.list_key, parts), self.key.seal_checksums(checksums, parts)
         return replace(self.encryption, list_tag=tag, checksums=sealed)
 
 
@@ -63,34 +63,38 @@ class ObjectKeys:
 
     def __init__(self, meta: AccessMetadata, named: KeyService) -> None:
         self._meta = meta
-        self._named = named
-        self._kept: OrderedDict[bytes, tuple[object, ObjectKey]] = OrderedDict()
+        self._key_service = named
+        self._cache: OrderedDict[bytes, tuple[object, ObjectKey]] = OrderedDict()
 
-    async def new(self, choice: Choice, name: Name, call: Call, key: ObjectKey | None = None) -> NewKey:
+    async def create_key(
+        self, choice: EncryptionChoice, name: BucketAndKey, call: Call, key: ObjectKey | None = None
+    ) -> NewKey:
         """Generate and wrap a random key for a new object. For a copy that shares chunks, wrap the source's `key`
         instead."""
         assert choice.mode is not None, "the bucket's default encryption mode must already be applied"
         key = key or ObjectKey(hides_digests=choice.mode != "s3")
         bucket_key = bool(choice.bucket_key)
         if choice.customer_key is None:
-            arn = _arn(name, bucket_key=bucket_key)
-            wrapped = await self._named.wrap(choice.mode, choice.key_id, choice.context, key.secret, call, arn)
+            arn = _encryption_context_arn(name, bucket_key=bucket_key)
+            wrapped = await self._key_service.wrap(choice.mode, choice.key_id, choice.context, key.secret, call, arn)
         else:
             await self._meta.require_level(3, "encryption")
             wrapped = WrappedKey(seal(choice.customer_key, "object key", key.secret, _CUSTOMER_BINDING))
         return NewKey(key, Encryption(choice.mode, wrapped, choice.context, bucket_key))
 
-    async def shared(
-        self, source: Version, key: ObjectKey | None, choice: Choice, name: Name, call: Call
+    async def encryption_for_shared_copy(
+        self, source: Version, key: ObjectKey | None, choice: EncryptionChoice, name: BucketAndKey, call: Call
     ) -> Encryption:
         """Return the encryption metadata of a copy that shares the chunks, and therefore the object key, of an
         encrypted `source`."""
         assert key is not None, "the object key of the source must already be decrypted"
         assert source.encryption is not None, "a source with an object key must be encrypted"
-        wrapped = (await self.new(choice, name, call, key)).encryption
+        wrapped = (await self.create_key(choice, name, call, key)).encryption
         return replace(wrapped, list_tag=source.encryption.list_tag, checksums=source.encryption.checksums)
 
-    async def allow_rename(self, choice: Choice | None, old: Name, new: Name, call: Call) -> None:
+    async def authorize_rename(
+        self, choice: EncryptionChoice | None, old: BucketAndKey, new: BucketAndKey, call: Call
+    ) -> None:
         """Check that the caller may decrypt an object under its old name and encrypt it under its new name. Raises
         Refused otherwise.
 
@@ -98,20 +102,23 @@ class ObjectKeys:
         """
         if choice is not None and choice.mode == "kms":
             key, bucket_key = key_name(choice.key_id), bool(choice.bucket_key)
-            await self._named.allow(Use("kms:Decrypt", key, choice.context, _arn(old, bucket_key=bucket_key)), call)
-            arn = _arn(new, bucket_key=bucket_key)
-            await self._named.allow(Use("kms:GenerateDataKey", key, choice.context, arn), call)
+            await self._key_service.authorize_use(
+                NamedKeyUse("kms:Decrypt", key, choice.context, _encryption_context_arn(old, bucket_key=bucket_key)),
+                call,
+            )
+            arn = _encryption_context_arn(new, bucket_key=bucket_key)
+            await self._key_service.authorize_use(NamedKeyUse("kms:GenerateDataKey", key, choice.context, arn), call)
 
-    async def new_upload(self, choice: Choice, name: Name, call: Call) -> Encryption:
+    async def create_upload_key(self, choice: EncryptionChoice, name: BucketAndKey, call: Call) -> Encryption:
         """Generate a key for a new multipart upload, and return the upload's encryption metadata."""
-        new = await self.new(choice, name, call)
+        new = await self.create_key(choice, name, call)
         if choice.mode != "customer":
             return new.encryption
-        list_key = await self._named.wrap_list_key(new.key.list_key, new.encryption.key.sealed, call)
+        list_key = await self._key_service.wrap_list_key(new.key.list_key, new.encryption.key.sealed, call)
         return replace(new.encryption, list_key=list_key)
 
-    async def open_version(
-        self, version: Version, name: Name, customer_key: bytes | None, call: Call
+    async def unwrap_version_key(
+        self, version: Version, name: BucketAndKey, customer_key: bytes | None, call: Call
     ) -> ObjectKey | None:
         """Decrypt the object key of a version, and verify the version's list of parts. Returns None if the version is
         unencrypted.
@@ -120,103 +127,128 @@ class ObjectKeys:
         """
         encryption = version.encryption
         if encryption is None or customer_key is not None or not isinstance(version.body, Inline):
-            return await self._open_checked(version, name, customer_key, call)
-        checked, kept = (encryption, version.size, parts_of(version.body)), self._kept.get(encryption.key.sealed)
+            return await self._unwrap_and_verify_parts(version, name, customer_key, call)
+        checked, kept = (
+            (encryption, version.size, part_numbers_and_sizes(version.body)),
+            self._cache.get(encryption.key.sealed),
+        )
         if kept is not None and kept[0] == checked:
-            await self._named.allow_unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+            await self._key_service.authorize_unwrap(
+                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+            )
             return kept[1]
-        key = await self._open_checked(version, name, None, call)
-        if key is not None and self._named.is_in_cluster(encryption.key):
-            self._kept[encryption.key.sealed] = checked, key
-            if len(self._kept) > KEPT_KEYS_MAX:
-                self._kept.popitem(last=False)
+        key = await self._unwrap_and_verify_parts(version, name, None, call)
+        if key is not None and self._key_service.is_wrapped_in_cluster(encryption.key):
+            self._cache[encryption.key.sealed] = checked, key
+            if len(self._cache) > CACHED_KEYS_MAX:
+                self._cache.popitem(last=False)
         return key
 
-    async def open_upload(self, upload: Upload, bucket: str, asked: Choice | None, call: Call) -> ObjectKey | None:
+    async def unwrap_upload_key(
+        self, upload: Upload, bucket: str, requested: EncryptionChoice | None, call: Call
+    ) -> ObjectKey | None:
         """Decrypt the object key of an upload, or return None if the upload is unencrypted.
 
-        Raises Refused (InvalidRequest) if the request's encryption parameters `asked` do not match the upload.
+        Raises Refused (InvalidRequest) if the request's encryption parameters `requested` do not match the upload.
         """
-        encryption, asked = upload.encryption, asked or Choice(None)
-        mode = asked.mode or ("kms" if asked.context else None)
+        encryption, requested = upload.encryption, requested or EncryptionChoice(None)
+        mode = requested.mode or ("kms" if requested.context else None)
         if mode is not None and (encryption is None or encryption.mode != mode):
-            raise Refused("InvalidRequest", _NOT_APPLICABLE)
-        with refused_as("WrongCustomerKey", "InvalidRequest", _OTHER_KEY):
-            return await self._open(encryption, (bucket, upload.key), asked.customer_key, call, _UPLOAD_NEEDS_KEY)
+            raise Refused("InvalidRequest", _NOT_APPLICABLE_MESSAGE)
+        with translate_refusal("WrongCustomerKey", "InvalidRequest", _KEY_MISMATCH_MESSAGE):
+            return await self._unwrap(
+                encryption, (bucket, upload.key), requested.customer_key, call, _UPLOAD_KEY_REQUIRED_MESSAGE
+            )
 
-    async def open_draft(self, encryption: Encryption, name: Name, call: Call) -> ObjectKey:
+    async def unwrap_pending_key(self, encryption: Encryption, name: BucketAndKey, call: Call) -> ObjectKey:
         """Decrypt the object key with which the steward has begun to encrypt an existing version."""
-        return ObjectKey(await self._named.unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key)))
+        return ObjectKey(
+            await self._key_service.unwrap(
+                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+            )
+        )
 
-    async def require_source(self, encryption: Encryption | None, name: Name, call: Call) -> None:
+    async def authorize_decrypt(self, encryption: Encryption | None, name: BucketAndKey, call: Call) -> None:
         """Check that the caller may decrypt with the named key of an object, if the object has one. Raises Refused
         otherwise."""
         if encryption is not None and encryption.key.name:
-            await self._named.allow_unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+            await self._key_service.authorize_unwrap(
+                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+            )
 
-    async def require_target(self, encryption: Encryption | None, name: Name, call: Call) -> None:
+    async def authorize_encrypt(self, encryption: Encryption | None, name: BucketAndKey, call: Call) -> None:
         """Check that the caller may encrypt a new object with this named key, if there is one. Raises Refused
         otherwise."""
         if encryption is not None and encryption.key.name:
-            arn = _arn(name, bucket_key=encryption.bucket_key)
-            await self._named.allow(Use("kms:GenerateDataKey", encryption.key.name, encryption.context, arn), call)
+            arn = _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+            await self._key_service.authorize_use(
+                NamedKeyUse("kms:GenerateDataKey", encryption.key.name, encryption.context, arn), call
+            )
 
-    async def list_key(self, encryption: Encryption, call: Call) -> bytes:
+    async def unwrap_part_list_key(self, encryption: Encryption, call: Call) -> bytes:
         """Decrypt the key that authenticates an SSE-C upload's list of parts, for a completion without the client's
         key."""
-        return await self._named.unwrap_list_key(encryption, call)
+        return await self._key_service.unwrap_list_key(encryption, call)
 
-    def shown(self, encryption: Encryption | None, customer_key: bytes | None = None) -> Choice | None:
+    def reported_encryption(
+        self, encryption: Encryption | None, customer_key: bytes | None = None
+    ) -> EncryptionChoice | None:
         """Convert stored encryption metadata into the form that responses report."""
         if encryption is None:
             return None
         if encryption.mode == "kms":
-            return Choice("kms", self._named.arn(encryption.key.name), encryption.context, encryption.bucket_key)
-        return Choice(encryption.mode, customer_key=customer_key)
+            return EncryptionChoice(
+                "kms", self._key_service.arn(encryption.key.name), encryption.context, encryption.bucket_key
+            )
+        return EncryptionChoice(encryption.mode, customer_key=customer_key)
 
-    def shown_for(self, choice: Choice | None) -> Choice | None:
+    def reported_encryption_for_choice(self, choice: EncryptionChoice | None) -> EncryptionChoice | None:
         """Return the encryption that responses report for an object that was written with the requested encryption
         `choice`."""
         if choice is None or choice.mode != "kms":
             return choice
-        return Choice("kms", self._named.arn(key_name(choice.key_id)), choice.context, choice.bucket_key)
+        return EncryptionChoice(
+            "kms", self._key_service.arn(key_name(choice.key_id)), choice.context, choice.bucket_key
+        )
 
-    def fingerprint(self, digest: bytes, key: ObjectKey | None) -> bytes:
+    def idempotency_digest(self, digest: bytes, key: ObjectKey | None) -> bytes:
         """Return the content digest to use in an idempotency key. It is the same in every attempt.
 
         Idempotency keys are stored, so the digest is masked if the object's encryption hides digests.
         """
-        return self.hidden(digest) if key is not None and key.hides_digests else digest
+        return self.mask_digest(digest) if key is not None and key.hides_digests else digest
 
-    def hidden(self, digest: bytes) -> bytes:
+    def mask_digest(self, digest: bytes) -> bytes:
         """Mask a digest with the cluster key, so that nobody without that key can use the result to confirm a guess of
         the content."""
-        return self._named.sealer.mark(digest.hex())
+        return self._key_service.sealer.keyed_hash(digest.hex())
 
-    async def _open_checked(
-        self, version: Version, name: Name, customer_key: bytes | None, call: Call
+    async def _unwrap_and_verify_parts(
+        self, version: Version, name: BucketAndKey, customer_key: bytes | None, call: Call
     ) -> ObjectKey | None:
-        key = await self._open(version.encryption, name, customer_key, call, _NEEDS_KEY)
+        key = await self._unwrap(version.encryption, name, customer_key, call, _KEY_REQUIRED_MESSAGE)
         if key is not None:
-            key.check_list(version)
+            key.verify_part_list(version)
         return key
 
-    async def _open(
-        self, encryption: Encryption | None, name: Name, customer_key: bytes | None, call: Call, if_missing: str
+    async def _unwrap(
+        self, encryption: Encryption | None, name: BucketAndKey, customer_key: bytes | None, call: Call, if_missing: str
     ) -> ObjectKey | None:
         if encryption is None or encryption.mode != "customer":
             if customer_key is not None:
-                raise Refused("InvalidRequest", _NOT_APPLICABLE)
+                raise Refused("InvalidRequest", _NOT_APPLICABLE_MESSAGE)
             if encryption is None:
                 return None
-            secret = await self._named.unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+            secret = await self._key_service.unwrap(
+                encryption, call, _encryption_context_arn(name, bucket_key=encryption.bucket_key)
+            )
             return ObjectKey(secret, hides_digests=encryption.mode != "s3")
         if customer_key is None:
             raise Refused("InvalidRequest", if_missing)
-        return open_with_customer_key(encryption, customer_key)
+        return unwrap_with_customer_key(encryption, customer_key)
 
 
-def open_with_customer_key(encryption: Encryption, customer_key: bytes) -> ObjectKey:
+def unwrap_with_customer_key(encryption: Encryption, customer_key: bytes) -> ObjectKey:
     """Decrypt an object key with the client's SSE-C key. Raises Refused (WrongCustomerKey) for a wrong key, and Corrupt
     for damaged metadata."""
     try:
@@ -230,7 +262,7 @@ def open_with_customer_key(encryption: Encryption, customer_key: bytes) -> Objec
     return ObjectKey(secret, hides_digests=True)
 
 
-def _arn(name: Name, *, bucket_key: bool) -> str:
+def _encryption_context_arn(name: BucketAndKey, *, bucket_key: bool) -> str:
     """Return the ARN that policies see as `aws:s3:arn` in the encryption context (S3: 'Using SSE-KMS', 'Encryption
     context')."""
     return f"arn:aws:s3:::{name[0] if bucket_key else '/'.join(name)}"

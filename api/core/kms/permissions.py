@@ -15,10 +15,10 @@ from typing import Literal, NamedTuple
 from api.core.access.policies.condition_keys import tag_keys
 from api.core.access.policies.decision import Caller, Decision, decide_for_caller
 from api.core.access.principal import Context
-from metaraft.protocol.named_keys import EVERYBODY, NamedKey, WrappedKey
+from metaraft.protocol.named_keys import ANY_KEY_USER, NamedKey, WrappedKey
 
 
-class Use(NamedTuple):
+class NamedKeyUse(NamedTuple):
     """One use of the named key `name` by a request.
 
     `context` is the client's encryption context, and `object_arn` is the ARN that S3 adds to that context. `wrapped` is
@@ -32,22 +32,24 @@ class Use(NamedTuple):
     wrapped: WrappedKey | None = None
 
 
-def decide_key(caller: Caller, use: Use, key: NamedKey, arn: str, request: Context, root: str) -> Decision:
+def decide_key_use(caller: Caller, use: NamedKeyUse, key: NamedKey, arn: str, request: Context, root: str) -> Decision:
     """Decide whether a caller may use a named key other than `default`. `root` is the canonical id of root's
     account."""
-    facts = _facts(caller, use, arn, request) if caller.condition_keys else {}
+    facts = _kms_condition_keys(caller, use, arn, request) if caller.condition_keys else {}
     by_account = decide_for_caller(caller, use.action, arn, facts)
     if by_account.by == "statement" and not by_account.allowed:
         return by_account
     own_id = caller.account if caller.kind == "root" else caller.facts.get("aws:userid")
-    if EVERYBODY in key.users or own_id in key.users:
+    if ANY_KEY_USER in key.users or own_id in key.users:
         return Decision(True, "owner", "a user of the key")
     if caller.superuser or caller.account in (root, *key.users):
         return by_account
     return Decision(False, "nothing", "the key's list of users")
 
 
-def _facts(caller: Caller, use: Use, arn: str, request: Context) -> dict[str, str | tuple[str, ...]]:
+def _kms_condition_keys(
+    caller: Caller, use: NamedKeyUse, arn: str, request: Context
+) -> dict[str, str | tuple[str, ...]]:
     _, _, _, region, account, _ = arn.split(":")
     # Condition keys ignore case, so drop every spelling of `aws:s3:arn` that comes from the client.
     context = {name: value for name, value in use.context.items() if name.lower() != "aws:s3:arn"}

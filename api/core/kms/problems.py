@@ -13,32 +13,32 @@ from typing import NamedTuple
 
 import trio
 
-from api.core.kms.material import opens
+from api.core.kms.material import can_decrypt_key
 from api.core.kms.service import KeyService
 from api.core.kms.vault import Expiry
-from api.core.kms.vault_state import notes_of
-from api.runtime.http.timestamps import iso_second
+from api.core.kms.vault_state import read_shared_state
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import TrilithError, Unavailable
 from metaraft.protocol.named_keys import NamedKey, VaultKey
-from metaraft.protocol.queries.named_keys import ListedKey
+from metaraft.protocol.queries.named_keys import ListedNamedKey
 
 PROBE_S = 2.0
 """How long a status request waits for the probe of one key in Vault."""
 
-FRESH_S = 10.0
+PROBE_CACHE_S = 10.0
 """How long a successful probe of a key is cached. Probes are limited because each appears in Vault's audit log."""
 
-FAILED_FRESH_S = 3.0
+FAILED_PROBE_CACHE_S = 3.0
 
 WRONG_CLUSTER_KEY = (
     "the cluster key of this host does not decrypt this named key, or one of its versions that objects still need"
 )
 
-_PARALLEL, _STARTING_S = 8, 1.0
+_PARALLEL, _START_WINDOW_S = 8, 1.0
 """The number of concurrent probes, and the time during which new probes may start. Keys that were not probed come first
 in the next status request."""
 
-_RESTORE = (
+_RESTORE_KEY_ADVICE = (
     "if the Vault key was deleted or recreated, restore it in Vault, but first download the objects that were written "
     "with the recreated key; otherwise lower its min_decryption_version. Alternatively, delete the objects that "
     "`trilith check --read` lists, create the key in Vault if it is missing, and run `trilith kms rotate NAME`"
@@ -60,33 +60,33 @@ class _Probe(NamedTuple):
     samples: tuple[bytes, ...]
 
 
-class _Result(NamedTuple):
+class _ProbeResult(NamedTuple):
     fresh_until: float = -math.inf
     problem: str = ""
     expiry: Expiry | None = None
 
 
-class KeyProblems:
+class KeyHealthChecker:
     """Checks that the cluster key decrypts each named key, and probes each key that is in Vault."""
 
     def __init__(self, keys: KeyService) -> None:
         self._keys = keys
-        self._results: dict[_Probe, _Result] = {}
+        self._results: dict[_Probe, _ProbeResult] = {}
 
-    async def find(self, listed: Iterable[ListedKey]) -> KeyStates:
+    async def check_keys(self, listed: Iterable[ListedNamedKey]) -> KeyStates:
         """Check the enabled named keys, and return their problems and the expiry of their credentials."""
         states, probes = KeyStates(), {}
         for one in listed:
-            if (key := one.needed) is None or not key.enabled:
+            if (key := one.key_with_needed_versions) is None or not key.enabled:
                 continue
-            if not opens(self._keys.sealer, key):
+            if not can_decrypt_key(self._keys.sealer, key):
                 states.problems[key.name] = WRONG_CLUSTER_KEY
             # Report a refused login even though this process may still have a valid token.
-            elif refusal := notes_of(self._keys.sealer, key).refusal:
+            elif refusal := read_shared_state(self._keys.sealer, key).refusal:
                 states.problems[key.name] = refusal
             elif key.vault is not None:
                 probes[key.name] = _Probe(key.name, key.vault, self._samples(one, key))
-        results = await self._refresh(probes.values())
+        results = await self._refresh_probes(probes.values())
         for name, probe in probes.items():
             result = results[probe]
             states.unprobed += result.fresh_until == -math.inf
@@ -96,48 +96,50 @@ class KeyProblems:
                 states.expiries[name] = result.expiry
         return states
 
-    def _samples(self, listed: ListedKey, key: NamedKey) -> tuple[bytes, ...]:
-        samples = list(notes_of(self._keys.sealer, key).samples)
-        if refused := self._keys.refused.get(key.key_id):
+    def _samples(self, listed: ListedNamedKey, key: NamedKey) -> tuple[bytes, ...]:
+        samples = list(read_shared_state(self._keys.sealer, key).samples)
+        if refused := self._keys.undecryptable_keys.get(key.key_id):
             samples.append((refused.version, refused.sealed))
         return tuple(sample for version, sample in samples if version in listed.used_versions)
 
-    async def _refresh(self, probes: Iterable[_Probe]) -> dict[_Probe, _Result]:
-        self._results = results = {probe: self._results.get(probe, _Result()) for probe in probes}
+    async def _refresh_probes(self, probes: Iterable[_Probe]) -> dict[_Probe, _ProbeResult]:
+        self._results = results = {probe: self._results.get(probe, _ProbeResult()) for probe in probes}
         began, waiting = trio.current_time(), iter(sorted(results, key=lambda probe: results[probe].fresh_until))
 
         async def work() -> None:
             for probe in waiting:
-                if results[probe].fresh_until <= began and trio.current_time() < began + _STARTING_S:
-                    results[probe] = self._results[probe] = await self._run(probe)
+                if results[probe].fresh_until <= began and trio.current_time() < began + _START_WINDOW_S:
+                    results[probe] = self._results[probe] = await self._run_probe(probe)
 
         async with trio.open_nursery() as nursery:
             for _ in range(min(_PARALLEL, len(results))):
                 nursery.start_soon(work)
         return results
 
-    async def _run(self, probe: _Probe) -> _Result:
+    async def _run_probe(self, probe: _Probe) -> _ProbeResult:
         problem, expiry = f"Vault at {probe.key.url} did not respond within {PROBE_S:g} s", None
         with trio.move_on_after(PROBE_S):
             try:
-                vault = await self._keys.vault(probe.name, probe.key)
+                vault = await self._keys.vault_client(probe.name, probe.key)
                 for sample in probe.samples:
                     await vault.decrypt(probe.key, sample)
                 await vault.probe(probe.key)
             except TrilithError as error:
-                problem = f"{error.message}; {_RESTORE}" if error.code == "NamedKeyUnusable" else error.message
+                problem = (
+                    f"{error.message}; {_RESTORE_KEY_ADVICE}" if error.code == "NamedKeyUnusable" else error.message
+                )
             else:
                 problem = ""
                 with suppress(Unavailable):
-                    expiry = await vault.expiry()
-        return _Result(trio.current_time() + (FAILED_FRESH_S if problem else FRESH_S), problem, expiry)
+                    expiry = await vault.credentials_expiry()
+        return _ProbeResult(trio.current_time() + (FAILED_PROBE_CACHE_S if problem else PROBE_CACHE_S), problem, expiry)
 
 
-def expiry_text(name: str, expiry: Expiry) -> str:
+def expiry_warning(name: str, expiry: Expiry) -> str:
     """Return the warning about Vault credentials that will expire."""
     when = (
         "Vault's max_lease_ttl, because it is not a periodic token"
         if expiry.at_s is None
-        else iso_second(int(1000 * expiry.at_s))
+        else iso_time_in_seconds(int(1000 * expiry.at_s))
     )
     return f"the {expiry.what} of the key {name} expires at {when}; {expiry.remedy}"

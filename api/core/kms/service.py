@@ -17,13 +17,20 @@ from msgspec.structs import replace
 
 from api.core.access.call import Call
 from api.core.access.keyring import Keyring
-from api.core.access.principal import account_id, denied
-from api.core.encryption.sealing import KEY_BYTES, binding, seal, unseal
-from api.core.kms.material import VaultCredentials, VaultNotes, credentials_of, new_key_id, new_version, version_bytes
-from api.core.kms.names import KEEP_CLUSTER_KEY, key_name, no_such_key
-from api.core.kms.permissions import Use, decide_key
+from api.core.access.principal import access_denied_error, account_id
+from api.core.encryption.sealing import KEY_BYTES, seal, unseal, wrapped_key_associated_data
+from api.core.kms.material import (
+    VaultCredentials,
+    VaultSharedState,
+    decrypt_credentials,
+    decrypt_key_material,
+    new_key_id,
+    new_version,
+)
+from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE, key_name, no_such_key
+from api.core.kms.permissions import NamedKeyUse, decide_key_use
 from api.core.kms.vault import Vault
-from api.core.kms.vault_state import login_turn
+from api.core.kms.vault_state import cluster_login_lock
 from cluster.errors import Corrupt, Refused
 from cluster.log import get_logger
 from cluster.sealing import Sealer
@@ -41,7 +48,7 @@ _log = get_logger("access")
 
 
 @dataclass(slots=True)
-class _Known:
+class _CachedNamedKey:
     """A cached named key as of an access revision, with the key material that has been decrypted so far."""
 
     key: NamedKey
@@ -59,13 +66,13 @@ class KeyService:
         """Create the service. Without a `keyring`, the principals of calls are used without refreshing their policies,
         which suits the steward."""
         self.sealer = sealer
-        self.refused: dict[str, WrappedKey] = {}
+        self.undecryptable_keys: dict[str, WrappedKey] = {}
         """The most recent object key that Vault refused to decrypt, by the id of its named key."""
         self._meta = meta
         self._keyring = keyring
         self._root = "" if keyring is None else keyring.root
         self._arn_prefix = f"arn:aws:kms:{region}:{account_id(self._root)}:key/"
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _CachedNamedKey] = {}
         self._vaults: dict[tuple[str, str, VaultCredentials], Vault] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -94,25 +101,33 @@ class KeyService:
         object, or of its bucket if that uses a bucket key. Raises Refused (NoSuchNamedKey, NamedKeyDisabled,
         AccessDenied, LevelTooLow).
         """
-        known = await self._require(Use("kms:GenerateDataKey", key_name(key_id), context, arn), call)
-        return await self._seal(known, "object key", object_key, binding(mode, known.key.key_id, context))
+        known = await self._authorize_and_track(
+            NamedKeyUse("kms:GenerateDataKey", key_name(key_id), context, arn), call
+        )
+        return await self._seal(
+            known, "object key", object_key, wrapped_key_associated_data(mode, known.key.key_id, context)
+        )
 
     async def unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> bytes:
         """Unwrap the object key of a version or upload that the call has read. Raises Refused (NamedKeyUnusable), and
         the errors of `wrap`."""
         wrapped, context = encryption.key, encryption.context
-        known = await self._require(Use("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
-        return await self._unseal(known, "object key", wrapped, binding(encryption.mode, wrapped.key_id, context))
+        known = await self._authorize_and_track(NamedKeyUse("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
+        return await self._unseal(
+            known, "object key", wrapped, wrapped_key_associated_data(encryption.mode, wrapped.key_id, context)
+        )
 
-    async def allow_unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> None:
+    async def authorize_unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> None:
         """Perform the checks of `unwrap` without unwrapping, for a caller that has cached the object key."""
-        await self._require(Use("kms:Decrypt", encryption.key.name, encryption.context, arn, encryption.key), call)
+        await self._authorize_and_track(
+            NamedKeyUse("kms:Decrypt", encryption.key.name, encryption.context, arn, encryption.key), call
+        )
 
-    async def allow(self, use: Use, call: Call) -> None:
+    async def authorize_use(self, use: NamedKeyUse, call: Call) -> None:
         """Check that the caller may use a named key in this way, without using the key. Raises Refused otherwise."""
-        await self._require(use, call)
+        await self._authorize_and_track(use, call)
 
-    def is_in_cluster(self, wrapped: WrappedKey) -> bool:
+    def is_wrapped_in_cluster(self, wrapped: WrappedKey) -> bool:
         """Return whether an object key is known to be wrapped by a named key in the cluster, rather than by Vault or by
         a client's key."""
         known = self._known.get(wrapped.name)
@@ -121,7 +136,7 @@ class KeyService:
     async def wrap_list_key(self, list_key: bytes, sealed_object_key: bytes, call: Call) -> WrappedKey:
         """Wrap the key that authenticates an SSE-C upload's list of parts. It is wrapped with the default key, so that
         completing the upload does not need the client's key."""
-        known = await self._require(Use("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
+        known = await self._authorize_and_track(NamedKeyUse("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
         return await self._seal(known, "list key", list_key, sealed_object_key)
 
     async def unwrap_list_key(self, encryption: Encryption, call: Call) -> bytes:
@@ -131,55 +146,57 @@ class KeyService:
             raise Corrupt(
                 "BadSeal", "the metadata of this SSE-C upload lacks the key that authenticates its list of parts"
             )
-        known = await self._require(Use("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call)
+        known = await self._authorize_and_track(NamedKeyUse("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call)
         return await self._unseal(known, "list key", wrapped, encryption.key.sealed)
 
     async def rewrap(self, encryption: Encryption, call: Call) -> WrappedKey:
-        """Return the key in `encryption.by_named_key`, wrapped again with the newest version of its named key. Raises
-        the errors of `wrap`."""
+        """Return the key in `encryption.key_wrapped_by_named_key`, wrapped again with the newest version of its named
+        key. Raises the errors of `wrap`."""
         if encryption.list_key is not None:
             return await self.wrap_list_key(await self.unwrap_list_key(encryption, call), encryption.key.sealed, call)
         object_key = await self.unwrap(encryption, call)
         return await self.wrap(encryption.mode, encryption.key.name, encryption.context, object_key, call)
 
-    async def vault(self, name: str, vault: VaultKey) -> Vault:
+    async def vault_client(self, name: str, vault: VaultKey) -> Vault:
         """Return the Vault client for the named key `name`, and create the client if it is not cached."""
-        credentials = replace(credentials_of(self.sealer, name, vault), notes=VaultNotes())
-        place = (vault.url, vault.namespace, credentials)
-        if place not in self._vaults:
-            self._vaults[place] = Vault(*place, partial(login_turn, self._meta, self.sealer, credentials))
-        found = self._vaults[place] = self._vaults.pop(place)
+        credentials = replace(decrypt_credentials(self.sealer, name, vault), notes=VaultSharedState())
+        client_key = (vault.url, vault.namespace, credentials)
+        if client_key not in self._vaults:
+            self._vaults[client_key] = Vault(
+                *client_key, partial(cluster_login_lock, self._meta, self.sealer, credentials)
+            )
+        found = self._vaults[client_key] = self._vaults.pop(client_key)
         if len(self._vaults) > _VAULTS_MAX:
             await self._vaults.pop(next(iter(self._vaults))).aclose()
         return found
 
-    async def _seal(self, known: _Known, purpose: str, plain: bytes, associated: bytes) -> WrappedKey:
+    async def _seal(self, known: _CachedNamedKey, purpose: str, plain: bytes, associated: bytes) -> WrappedKey:
         key, version = known.key, known.key.versions[0]
         if key.vault is None:
-            sealed = seal(self._bytes_of(known, version), purpose, plain, associated)
+            sealed = seal(self._key_material(known, version), purpose, plain, associated)
         else:
-            vault = await self.vault(key.name, key.vault)
+            vault = await self.vault_client(key.name, key.vault)
             sealed = await vault.encrypt(key.vault, plain + hashlib.sha256(associated).digest())
         return WrappedKey(sealed, key.name, key.key_id, version.number)
 
-    async def _unseal(self, known: _Known, purpose: str, wrapped: WrappedKey, associated: bytes) -> bytes:
-        key, version = known.key, known.key.version_of(wrapped)
+    async def _unseal(self, known: _CachedNamedKey, purpose: str, wrapped: WrappedKey, associated: bytes) -> bytes:
+        key, version = known.key, known.key.wrapping_version(wrapped)
         assert version is not None, "`_require` has checked that the key version exists"
         if key.vault is None:
-            return unseal(self._bytes_of(known, version), purpose, wrapped.sealed, associated)
+            return unseal(self._key_material(known, version), purpose, wrapped.sealed, associated)
         try:
-            plain = await (await self.vault(key.name, key.vault)).decrypt(key.vault, wrapped.sealed)
+            plain = await (await self.vault_client(key.name, key.vault)).decrypt(key.vault, wrapped.sealed)
         except Refused:
-            self.refused[key.key_id] = wrapped
+            self.undecryptable_keys[key.key_id] = wrapped
             raise
-        return unbound(plain, associated)
+        return verify_associated_data(plain, associated)
 
-    def _bytes_of(self, known: _Known, version: KeyVersion) -> bytes:
+    def _key_material(self, known: _CachedNamedKey, version: KeyVersion) -> bytes:
         if version.number not in known.versions:
-            known.versions[version.number] = version_bytes(self.sealer, known.key, version)
+            known.versions[version.number] = decrypt_key_material(self.sealer, known.key, version)
         return known.versions[version.number]
 
-    async def _require(self, use: Use, call: Call) -> _Known:
+    async def _authorize_and_track(self, use: NamedKeyUse, call: Call) -> _CachedNamedKey:
         """Authorize a use of a named key, and return the key. The call's later reads and commits verify that the
         decision still holds."""
 
@@ -190,12 +207,12 @@ class KeyService:
             known, revision = await self._decide(use, call)
         except Refused:
             if not call.authority.confirmed:  # the key name may have come from the cached row of a deleted bucket
-                await call.confirm()
+                await call.confirm_authorization()
             raise
-        call.authority.add(self._meta, decide_again, revision)
+        call.authority.add_decision(self._meta, decide_again, revision)
         return known
 
-    async def _decide(self, use: Use, call: Call) -> tuple[_Known, int]:
+    async def _decide(self, use: NamedKeyUse, call: Call) -> tuple[_CachedNamedKey, int]:
         """Authorize a use of a named key, and return the key and the access revision of the decision. The key is always
         read again before a denial."""
         subject = named_key_subject(use.name)
@@ -203,10 +220,14 @@ class KeyService:
         is_fresh = False
         while True:
             revision, known = self._meta.access_revision, self._known.get(use.name)
-            if is_fresh or known is None or not self._meta.access_changes.leave_valid((subject,), known.revision):
-                known, is_fresh = await self._read(use.name, call, create=use.wrapped is None), True
+            if (
+                is_fresh
+                or known is None
+                or not self._meta.access_changes.are_unchanged_since((subject,), known.revision)
+            ):
+                known, is_fresh = await self._read_and_cache(use.name, call, create=use.wrapped is None), True
             try:
-                await self._check(use, known.key, call, is_final=is_fresh)
+                await self._check_use(use, known.key, call, is_final=is_fresh)
             except Refused:
                 if is_fresh:
                     raise
@@ -215,23 +236,25 @@ class KeyService:
             if call.authority.is_unchanged(self._meta, revision):
                 return known, revision
 
-    async def _check(self, use: Use, key: NamedKey, call: Call, *, is_final: bool) -> None:
+    async def _check_use(self, use: NamedKeyUse, key: NamedKey, call: Call, *, is_final: bool) -> None:
         if key.name != DEFAULT_KEY:
             principal, arn = call.principal, self.arn(key.name)
             if self._keyring is not None:
-                principal = await self._keyring.in_force(principal, deadline=call.deadline, trace_id=call.trace_id)
+                principal = await self._keyring.refresh_principal(
+                    principal, deadline=call.deadline, trace_id=call.trace_id
+                )
                 call.authority.subjects.update(principal.subjects)
-            decision = decide_key(principal.caller, use, key, arn, call.context, self._root)
+            decision = decide_key_use(principal.caller, use, key, arn, call.context, self._root)
             if not decision.allowed:
                 if is_final:
-                    call.notes.decide(use.action, arn, decision, allowed=False)
-                raise denied(principal, f"do {use.action} with the key {key.name!r}")
+                    call.notes.record_decision(use.action, arn, decision, allowed=False)
+                raise access_denied_error(principal, f"do {use.action} with the key {key.name!r}")
         if not key.enabled:
             raise Refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
-        if use.wrapped is not None and key.version_of(use.wrapped) is None:
-            raise _removed(key.name)
+        if use.wrapped is not None and key.wrapping_version(use.wrapped) is None:
+            raise _key_removed_error(key.name)
 
-    async def _read(self, name: str, call: Call, *, create: bool) -> _Known:
+    async def _read_and_cache(self, name: str, call: Call, *, create: bool) -> _CachedNamedKey:
         """Read a named key and cache it. With `create`, a missing `default` key is created; only one of several
         concurrent attempts succeeds."""
         self._known.pop(name, None)
@@ -242,19 +265,19 @@ class KeyService:
                 key_id = new_key_id()
                 command = AddNamedKey(name, key_id, new_version(self.sealer, key_id, 1))
                 await self._meta.commit(command, deadline=call.deadline, trace_id=call.trace_id)
-                _log.warning("default_key_created", advice=KEEP_CLUSTER_KEY)
+                _log.warning("default_key_created", advice=CLUSTER_KEY_BACKUP_ADVICE)
             found = await call.read(self._meta, GetNamedKey(name))
         if found.key is None and not create:
-            raise _removed(name)
+            raise _key_removed_error(name)
         if found.key is None:
             raise no_such_key(name)
         if len(self._known) >= NAMED_KEYS_MAX:
             self._known.clear()
-        known = self._known[name] = _Known(found.key, found.access_revision)
+        known = self._known[name] = _CachedNamedKey(found.key, found.access_revision)
         return known
 
 
-def unbound(plain: bytes, associated: bytes) -> bytes:
+def verify_associated_data(plain: bytes, associated: bytes) -> bytes:
     """Verify the hash of the associated data in a plaintext from Vault, and return the object key. Raises Corrupt
     (BadSeal) on a mismatch."""
     if not hmac.compare_digest(plain[KEY_BYTES:], hashlib.sha256(associated).digest()):
@@ -262,5 +285,5 @@ def unbound(plain: bytes, associated: bytes) -> bytes:
     return plain[:KEY_BYTES]
 
 
-def _removed(name: str) -> Refused:
+def _key_removed_error(name: str) -> Refused:
     return Refused("NoSuchNamedKey", f"the object is encrypted with a key {name!r} that was removed")

@@ -18,14 +18,14 @@ import trio
 
 from api.core.kms.material import VaultCredentials
 from api.runtime.http.timestamps import parse_iso_ms
-from api.runtime.outbound.http import Service
+from api.runtime.outbound.http import ExternalHttpClient
 from api.runtime.outbound.tls import tls_context
 from cluster.errors import UNDECODABLE, Refused, Unavailable
 from cluster.ports import is_loopback
 from cluster.typed_files import read_secret
 from metaraft.protocol.named_keys import VaultKey
 
-CALL_S = 5.0
+CALL_TIMEOUT_S = 5.0
 """The timeout of one call to Vault, including the wait for a connection and a login. It is below the deadline of a
 request."""
 
@@ -42,7 +42,7 @@ _JWT_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 _HEADERS = {"x-vault-request": "true", "content-type": "application/json"}
 _REDIRECTS_MAX = 2
 
-_NO_NEW_KEY = {"type": "(the key does not exist)"}
+_PREVENT_KEY_CREATION = {"type": "(the key does not exist)"}
 """Request fields with an invalid key type, which prevent Vault from creating a missing key.
 
 An encryption creates a missing key if the token is allowed to, and restoring the real key later would lose what was
@@ -66,7 +66,7 @@ class Expiry(NamedTuple):
     remedy: str
 
 
-class _Data(msgspec.Struct):
+class _ResponseData(msgspec.Struct):
     ciphertext: str = ""
     plaintext: bytes = b""
     expiration_time: str = ""  # describes a secret id; the fields below describe a token
@@ -86,7 +86,7 @@ class _Auth(msgspec.Struct):
 
 
 class _Response(msgspec.Struct):
-    data: _Data | None = None
+    data: _ResponseData | None = None
     auth: _Auth | None = None
     errors: list[str] | None = None
 
@@ -102,15 +102,17 @@ class Vault:
         url: str,
         namespace: str,
         credentials: VaultCredentials,
-        turn: Callable[[], AbstractAsyncContextManager[None]],
+        login_lock: Callable[[], AbstractAsyncContextManager[None]],
     ) -> None:
         self._url = url
         self._headers = _HEADERS | ({"x-vault-namespace": namespace} if namespace else {})
         self._credentials = credentials
         self._auth = f"auth/{credentials.auth_mount or ('approle' if credentials.role_id else 'kubernetes')}"
-        self._token = "" if credentials.logs_in else credentials.secret
-        self._service = Service(CALL_S, partial(tls_context, credentials.ca, credentials.certificate))
-        self._turn = turn
+        self._token = "" if credentials.needs_login else credentials.secret
+        self._service = ExternalHttpClient(
+            CALL_TIMEOUT_S, partial(tls_context, credentials.ca, credentials.certificate)
+        )
+        self._login_lock = login_lock
         self._logging_in = trio.Lock()
         self._next_login_at, self._login_error = -math.inf, ""
         self._role_to_look_up = ""
@@ -118,7 +120,7 @@ class Vault:
 
     async def encrypt(self, key: VaultKey, plain: bytes, *, may_create: bool = False) -> bytes:
         """Encrypt with the newest version of a key. Raises Unavailable."""
-        body = {"plaintext": base64.b64encode(plain).decode()} | ({} if may_create else _NO_NEW_KEY)
+        body = {"plaintext": base64.b64encode(plain).decode()} | ({} if may_create else _PREVENT_KEY_CREATION)
         _, found = await self._call(f"{key.mount}/encrypt/{key.key}", body)
         if found.data is None or not found.data.ciphertext:
             raise self._unavailable("sent no ciphertext")
@@ -132,9 +134,9 @@ class Vault:
         if status == 400:
             message = (
                 f"the Vault key {key.key!r} does not decrypt data that was encrypted with its version "
-                f"{version_in(sealed)}"
+                f"{ciphertext_key_version(sealed)}"
             )
-            raise Refused("NamedKeyUnusable", f"{message}: {_reason(found)}")
+            raise Refused("NamedKeyUnusable", f"{message}: {_error_text(found)}")
         if found.data is None:
             raise self._unavailable("sent no plaintext")
         return found.data.plaintext
@@ -151,18 +153,18 @@ class Vault:
         status, _ = await self._call(f"{key.mount}/keys/{key.key}/rotate", {}, expected=403)
         return status != 403
 
-    async def renew(self) -> float:
+    async def renew_token(self) -> float:
         """Renew the token if it is renewable, and return its new lifetime in seconds, or infinity if there is nothing
         to renew. Raises Unavailable."""
-        if self._credentials.logs_in:  # with a role, the client logs in again instead of renewing
+        if self._credentials.needs_login:  # with a role, the client logs in again instead of renewing
             return math.inf
         _, found = await self._call("auth/token/renew-self", {}, expected=400)
         return found.auth.lease_duration if found.auth and found.auth.lease_duration else math.inf
 
-    async def expiry(self) -> Expiry | None:
+    async def credentials_expiry(self) -> Expiry | None:
         """Return the expiry of credentials that have just worked. Returns None if they do not expire, or are not
         allowed to look up their expiry."""
-        if not self._credentials.logs_in:
+        if not self._credentials.needs_login:
             _, found = await self._call("auth/token/lookup-self", None, expected=403)
             return None if found.data is None else _token_expiry(found.data)
         if role := self._role_to_look_up:  # look up the secret id only once after each login
@@ -185,7 +187,7 @@ class Vault:
             login = {"role": given.kubernetes_role, "jwt": await self._read_jwt()}
         status, found = await self._send(f"{self._auth}/login", login, "")
         if found.auth is None:
-            raise self._login_failure(status, _reason(found))
+            raise self._login_failure(status, _error_text(found))
         self._token, self._role_to_look_up = found.auth.client_token, (found.auth.metadata or {}).get("role_name", "")
         self._next_login_at, self._login_error = -math.inf, ""
 
@@ -196,22 +198,22 @@ class Vault:
     async def _call(self, path: str, body: dict[str, str] | None, expected: int = 200) -> tuple[int, _Response]:
         """Send a request with a valid token, and log in first if necessary. Raises Unavailable unless the status is a
         success or `expected`."""
-        with trio.move_on_after(CALL_S) as waiting:
-            token = self._token or await self._token_other_than("")
+        with trio.move_on_after(CALL_TIMEOUT_S) as waiting:
+            token = self._token or await self._refresh_token("")
             status, found = await self._send(path, body, token)
-            if status == 403 and self._credentials.logs_in and (new := await self._token_other_than(token)) != token:
+            if status == 403 and self._credentials.needs_login and (new := await self._refresh_token(token)) != token:
                 status, found = await self._send(path, body, new)
                 if status == 403 != expected:
                     self._next_login_at = trio.current_time() + LOGIN_PAUSE_S
         if waiting.cancelled_caught:
-            raise self._unavailable(f"did not respond within {CALL_S:g} s")
+            raise self._unavailable(f"did not respond within {CALL_TIMEOUT_S:g} s")
         if status in (200, 204, expected):
             return status, found
-        ended = "" if self._credentials.logs_in else f"; if the token has expired, replace it with {_SET_COMMAND}"
+        ended = "" if self._credentials.needs_login else f"; if the token has expired, replace it with {_SET_COMMAND}"
         remedy = f"; the key must exist, and a Vault policy must allow this request{ended}" if status == 403 else ""
-        raise self._unavailable(f"answered {status} to {path}: {_reason(found)}{remedy}")
+        raise self._unavailable(f"answered {status} to {path}: {_error_text(found)}{remedy}")
 
-    async def _token_other_than(self, refused: str) -> str:
+    async def _refresh_token(self, refused: str) -> str:
         """Log in if the current token is the `refused` token, and return the current token.
 
         Concurrent calls share one login. During the pause after a failure, the result of the last login is repeated.
@@ -219,7 +221,7 @@ class Vault:
         async with self._logging_in:
             if self._token == refused and trio.current_time() >= self._next_login_at:
                 try:
-                    async with self._turn() if self._credentials.role_id else nullcontext():
+                    async with self._login_lock() if self._credentials.role_id else nullcontext():
                         await self.log_in()
                 except Unavailable as error:
                     self._next_login_at, self._login_error = trio.current_time() + LOGIN_PAUSE_S, error.message
@@ -259,7 +261,7 @@ class Vault:
         sent, through = None if body is None else msgspec.json.encode(body), ""
         for _ in range(1 + _REDIRECTS_MAX):
             try:
-                status, fields, received = await self._service.exchange(url, headers, sent)
+                status, fields, received = await self._service.call_with_headers(url, headers, sent)
             except OSError as error:
                 raise self._unavailable(f"{through}cannot be reached: {error}") from None
             try:
@@ -267,7 +269,7 @@ class Vault:
                     return status, msgspec.json.decode(received or b"{}", type=_Response)
             except UNDECODABLE:
                 raise self._unavailable(f"{through}answered {status} with a body that is not Vault's JSON") from None
-            if not may_follow(url, location := fields.get("location", ""), path):
+            if not may_follow_redirect(url, location := fields.get("location", ""), path):
                 raise self._unavailable("redirects to another path, or to an address without https; check its api_addr")
             url, through = location, f"redirects to {urlsplit(location).netloc}, which "
         raise self._unavailable("redirects too many times; check the api_addr of its servers")
@@ -276,7 +278,7 @@ class Vault:
         return Unavailable("VaultUnavailable", f"Vault at {self._url} {reason}")
 
 
-def may_follow(url: str, location: str, path: str) -> bool:
+def may_follow_redirect(url: str, location: str, path: str) -> bool:
     """Return whether a redirect leads to the same API path, and protects the token and the keys as well as `url`
     does."""
     with suppress(ValueError):
@@ -286,13 +288,13 @@ def may_follow(url: str, location: str, path: str) -> bool:
     return False
 
 
-def version_in(sealed: bytes) -> int:
+def ciphertext_key_version(sealed: bytes) -> int:
     """Return the version of the Vault key in a ciphertext of the form `vault:vVERSION:...`, or 0 for any other form."""
     number = sealed.removeprefix(b"vault:v").partition(b":")[0]
     return int(number) if number.isdigit() else 0
 
 
-def _token_expiry(token: _Data) -> Expiry | None:
+def _token_expiry(token: _ResponseData) -> Expiry | None:
     """Return when a token expires, or None if it can be renewed forever.
 
     Only a periodic token can be renewed forever. Any other token is about to expire when Vault grants a shorter renewal
@@ -310,5 +312,5 @@ def _token_expiry(token: _Data) -> Expiry | None:
     return None if token.period else Expiry("token", None, remedy)
 
 
-def _reason(response: _Response) -> str:
+def _error_text(response: _Response) -> str:
     return " ".join(" ".join(response.errors or ["no reason given"]).split())[:300]

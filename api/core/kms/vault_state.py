@@ -10,9 +10,9 @@ from contextlib import asynccontextmanager, suppress
 import trio
 from msgspec.structs import replace
 
-from api.core.kms.material import VaultCredentials, VaultNotes, credentials_of, with_credentials
+from api.core.kms.material import VaultCredentials, VaultSharedState, decrypt_credentials, with_credentials
 from api.core.kms.registry import read_keys
-from api.core.kms.vault import CALL_S, SecretRefused
+from api.core.kms.vault import CALL_TIMEOUT_S, SecretRefused
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -21,7 +21,7 @@ from metaraft.protocol.commands.named_keys import ResealNamedKey
 from metaraft.protocol.named_keys import NamedKey
 from metaraft.protocol.queries.named_keys import GetNamedKey
 
-REFUSED_S = 20 * 60
+PAUSE_AFTER_REFUSAL_S = 20 * 60
 """How long all logins pause after Vault has refused a secret id. By default Vault forgets a refusal after 15
 minutes."""
 
@@ -29,28 +29,32 @@ _POLL_S = 0.05
 _RELEASE_S = 1.0
 
 
-def notes_of(sealer: Sealer, key: NamedKey) -> VaultNotes:
+def read_shared_state(sealer: Sealer, key: NamedKey) -> VaultSharedState:
     """Return the shared Vault state of a named key, which is empty if the key is not in Vault. Raises Corrupt
     (BadSeal)."""
-    return VaultNotes() if key.vault is None else credentials_of(sealer, key.name, key.vault).notes
+    return VaultSharedState() if key.vault is None else decrypt_credentials(sealer, key.name, key.vault).notes
 
 
 async def add_samples(meta: MetaCalls, sealer: Sealer, key: NamedKey, samples: Mapping[int, bytes]) -> None:
     """Store sample ciphertexts by key version, and drop the samples of deleted versions. Raises Unavailable
     (NamedKeyChanged) after a concurrent change."""
     # Read the key again, because a login may have changed its shared state.
-    present = (await meta.read(GetNamedKey(key.name))).key
-    if present is not None and present.key_id == key.key_id:
-        notes, numbers = notes_of(sealer, present), {version.number for version in present.versions}
-        kept = {number: sample for number, sample in notes.samples if number in numbers}
-        await _store(meta, sealer, present, replace(notes, samples=tuple({**kept, **samples}.items())))
+    current = (await meta.read(GetNamedKey(key.name))).key
+    if current is not None and current.key_id == key.key_id:
+        shared_state, numbers = read_shared_state(sealer, current), {version.number for version in current.versions}
+        kept = {number: sample for number, sample in shared_state.samples if number in numbers}
+        await _store_shared_state(
+            meta, sealer, current, replace(shared_state, samples=tuple({**kept, **samples}.items()))
+        )
 
 
 @asynccontextmanager
-async def login_turn(client: TimedMetadata, sealer: Sealer, credentials: VaultCredentials) -> AsyncIterator[None]:
+async def cluster_login_lock(
+    client: TimedMetadata, sealer: Sealer, credentials: VaultCredentials
+) -> AsyncIterator[None]:
     """Hold the cluster-wide lock for logging in with an AppRole. The caller must limit the wait. Raises Unavailable."""
-    meta = MetaCalls(client, until=trio.current_time() + CALL_S + _RELEASE_S)
-    key, refusal = await _take_turn(meta, sealer, credentials), ""
+    meta = MetaCalls(client, until=trio.current_time() + CALL_TIMEOUT_S + _RELEASE_S)
+    key, refusal = await _acquire_login_lock(meta, sealer, credentials), ""
     try:
         yield
     except SecretRefused as error:
@@ -58,13 +62,17 @@ async def login_turn(client: TimedMetadata, sealer: Sealer, credentials: VaultCr
         raise
     finally:
         if key is not None:
-            until_ms = client.state_time_ms + 1000 * REFUSED_S if refusal else 0
+            until_ms = client.state_time_ms + 1000 * PAUSE_AFTER_REFUSAL_S if refusal else 0
             # If the release fails, the lock expires automatically.
             with trio.move_on_after(_RELEASE_S, shield=True), suppress(TrilithError):
-                await _store(meta, sealer, key, VaultNotes(notes_of(sealer, key).samples, until_ms, refusal))
+                await _store_shared_state(
+                    meta, sealer, key, VaultSharedState(read_shared_state(sealer, key).samples, until_ms, refusal)
+                )
 
 
-async def _take_turn(meta: MetaCalls[TimedMetadata], sealer: Sealer, credentials: VaultCredentials) -> NamedKey | None:
+async def _acquire_login_lock(
+    meta: MetaCalls[TimedMetadata], sealer: Sealer, credentials: VaultCredentials
+) -> NamedKey | None:
     """Acquire the login lock, and return the named key whose shared state records the lock. Returns None if no key uses
     this secret id."""
     while True:
@@ -72,14 +80,16 @@ async def _take_turn(meta: MetaCalls[TimedMetadata], sealer: Sealer, credentials
         same = [(key, one.notes) for key, one in of_role if one.secret == credentials.secret]
         if not same:
             return None
-        key, notes = max(same, key=lambda pair: pair[1].no_login_until_ms)
+        key, shared_state = max(same, key=lambda pair: pair[1].no_login_until_ms)
         now_ms = meta.client.state_time_ms
         # Vault counts refused logins per role, so check all keys of the role.
-        if notes.refusal and any(one.notes.no_login_until_ms > now_ms for _, one in of_role):
-            raise Unavailable("VaultUnavailable", notes.refusal)
-        if notes.no_login_until_ms <= now_ms:
+        if shared_state.refusal and any(one.notes.no_login_until_ms > now_ms for _, one in of_role):
+            raise Unavailable("VaultUnavailable", shared_state.refusal)
+        if shared_state.no_login_until_ms <= now_ms:
             with suppress(Unavailable):  # another process acquired the lock first
-                return await _store(meta, sealer, key, replace(notes, no_login_until_ms=now_ms + int(1000 * CALL_S)))
+                return await _store_shared_state(
+                    meta, sealer, key, replace(shared_state, no_login_until_ms=now_ms + int(1000 * CALL_TIMEOUT_S))
+                )
         await trio.sleep(_POLL_S)
 
 
@@ -88,14 +98,16 @@ async def _keys_of_role(meta: MetaCalls, sealer: Sealer, role_id: str) -> list[t
     for one in await read_keys(meta):
         if one.key is not None and one.key.vault is not None:
             with suppress(Corrupt):  # skip a key that cannot be decrypted; the cluster status reports it
-                found.append((one.key, credentials_of(sealer, one.name, one.key.vault)))
+                found.append((one.key, decrypt_credentials(sealer, one.name, one.key.vault)))
     return [(key, credentials) for key, credentials in found if credentials.role_id == role_id]
 
 
-async def _store(meta: MetaCalls, sealer: Sealer, key: NamedKey, notes: VaultNotes) -> NamedKey:
+async def _store_shared_state(
+    meta: MetaCalls, sealer: Sealer, key: NamedKey, shared_state: VaultSharedState
+) -> NamedKey:
     """Replace the shared Vault state of a named key, provided that the key has not changed, and return the new key."""
     assert key.vault is not None, "only a key in Vault has a shared Vault state"
-    credentials = replace(credentials_of(sealer, key.name, key.vault), notes=notes)
+    credentials = replace(decrypt_credentials(sealer, key.name, key.vault), notes=shared_state)
     new = replace(key, vault=with_credentials(sealer, key.name, key.vault, credentials))
     await meta.commit(ResealNamedKey(key, new))
     return new

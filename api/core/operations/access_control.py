@@ -8,11 +8,11 @@ from collections.abc import Callable
 import trio
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.key_uses import KeyUses
-from api.core.access.keyring import Keyring, OpenExternal
+from api.core.access.key_uses import KeyUseReporter
+from api.core.access.keyring import Keyring, ResolveExternalUser
 from api.core.kms.names import key_name
 from api.core.kms.service import KeyService
-from api.core.operations.names import may_exist
+from api.core.operations.names import is_possible_bucket_name
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
@@ -26,9 +26,13 @@ def build_access_control(
     sealer: Sealer,
     root: Credentials,
     region_of: RegionOf,
-    external: OpenExternal,
-    uses: KeyUses | None = None,
+    external: ResolveExternalUser,
+    uses: KeyUseReporter | None = None,
 ) -> tuple[Keyring, KeyService, Authorizer]:
     keyring = Keyring(meta, sealer, root, trio.current_time, uses=uses, external=external)
     keys = KeyService(meta, sealer, keyring, region_of(None))
-    return keyring, keys, Authorizer(meta, keyring, may_exist, region_of, lambda key_id: keys.arn(key_name(key_id)))
+    return (
+        keyring,
+        keys,
+        Authorizer(meta, keyring, is_possible_bucket_name, region_of, lambda key_id: keys.arn(key_name(key_id))),
+    )

@@ -37,13 +37,13 @@ async def read_buckets(read: Read, query: ListBuckets) -> BucketsFound:
 
 async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
     """Read all pages of a bucket listing with `read_buckets`, and return them joined into one page."""
-    whole = page = await read_buckets(read, query)
+    joined = page = await read_buckets(read, query)
     while page.more:
         page = await read_buckets(read, replace(query, after=page.next_after or page.buckets[-1].name))
-        whole = BucketsFound(
-            whole.buckets + page.buckets, False, None, whole.usages + page.usages, whole.settings + page.settings
+        joined = BucketsFound(
+            joined.buckets + page.buckets, False, None, joined.usages + page.usages, joined.settings + page.settings
         )
-    return whole
+    return joined
 
 
 def usage_by_name(page: BucketsFound) -> dict[str, Usage]:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from api.core.access.call import Call
 from api.core.operations.commits import commit, read
-from api.core.operations.listings import listing_until
+from api.core.operations.listings import listing_deadline
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from metaraft.protocol.bucket_snapshots import Point, Snapshot
@@ -15,9 +15,9 @@ from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, EraseKey, R
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots, SnapshotsFound
-from metaraft.protocol.results import Erased
+from metaraft.protocol.results import KeyErased
 
-_LABELS_NAMED = 3
+_LABELS_IN_ERROR_MAX = 3
 
 
 class Snapshots:
@@ -37,30 +37,31 @@ class Snapshots:
 
     async def take(self, bucket: str, label: str, call: Call) -> Snapshot:
         """Create a snapshot of the bucket with this label, and return it."""
-        key = call.commit_key("AddSnapshot", bucket, "", label)
+        key = call.idempotency_key("AddSnapshot", bucket, "", label)
         return (await commit(self._meta, AddSnapshot(bucket, label), call, key)).snapshot
 
-    async def change(self, command: RemoveSnapshot | SetHistory | SetSchedules, call: Call) -> None:
+    async def commit_change(self, command: RemoveSnapshot | SetHistory | SetSchedules, call: Call) -> None:
         """Commit a command that removes a snapshot, or sets the history or the snapshot schedules of a bucket."""
-        await commit(self._meta, command, call, call.commit_key("ChangePast", command.bucket, "", command))
+        await commit(self._meta, command, call, call.idempotency_key("ChangePast", command.bucket, "", command))
 
-    async def erase(self, bucket: str, key: str, call: Call) -> Erased:
+    async def erase(self, bucket: str, key: str, call: Call) -> KeyErased:
         """Erase the versions of a key from the bucket's snapshots and history.
 
         Stops early if the request runs out of time; the result then has `more` set.
         """
-        until, versions = listing_until(self._clock(), call), 0
+        until, versions = listing_deadline(self._clock(), call), 0
         while True:
             done = await commit(self._meta, EraseKey(bucket, key), call)
             versions += done.versions
             if not done.more or self._clock() >= until:
-                return Erased(versions, done.more)
+                return KeyErased(versions, done.more)
 
-    async def point(self, bucket: str, text: str, call: Call) -> Point:
-        """Return the point in the bucket's past for a snapshot label or a timestamp. See `locate` for the errors."""
-        return (await self.locate(bucket, text, call))[1]
+    async def resolve_point(self, bucket: str, text: str, call: Call) -> Point:
+        """Return the point in the bucket's past for a snapshot label or a timestamp. See `resolve_with_time` for the
+        errors."""
+        return (await self.resolve_with_time(bucket, text, call))[1]
 
-    async def locate(self, bucket: str, text: str, call: Call) -> tuple[Bucket, Point, int]:
+    async def resolve_with_time(self, bucket: str, text: str, call: Call) -> tuple[Bucket, Point, int]:
         """Resolve a snapshot label or an ISO 8601 timestamp. Return the bucket, the point in its past, and the time of
         that point.
 
@@ -71,9 +72,9 @@ class Snapshots:
         found = await self.find(bucket, call)
         snapshots = [listed.snapshot for listed in found.snapshots]
         if ":" not in text:
-            snapshot = _labeled(bucket, snapshots, text)
+            snapshot = _find_by_label(bucket, snapshots, text)
             return found.past.bucket, Point(revision=snapshot.revision), snapshot.created_ms
-        time_ms, oldest_ms = _past_time(text), found.past.oldest_ms
+        time_ms, oldest_ms = _parse_past_time(text), found.past.oldest_ms
         if oldest_ms is None or time_ms < oldest_ms:
             reason = "keeps no history" if oldest_ms is None else f"has a history that begins at {iso_time(oldest_ms)}"
             earlier = [one for one in snapshots if one.created_ms <= time_ms]
@@ -86,16 +87,16 @@ class Snapshots:
         return found.past.bucket, Point(time_ms=time_ms), time_ms
 
 
-def _labeled(bucket: str, snapshots: list[Snapshot], label: str) -> Snapshot:
+def _find_by_label(bucket: str, snapshots: list[Snapshot], label: str) -> Snapshot:
     for snapshot in snapshots:
         if snapshot.label == label:
             return snapshot
-    newest = ", ".join(repr(one.label) for one in reversed(snapshots[-_LABELS_NAMED:]))
+    newest = ", ".join(repr(one.label) for one in reversed(snapshots[-_LABELS_IN_ERROR_MAX:]))
     others = f"its newest snapshots are {newest}" if newest else "it has no snapshots"
     raise Refused("NoSuchSnapshot", f"the bucket {bucket!r} has no snapshot {label[:100]!r}; {others}")
 
 
-def _past_time(text: str) -> int:
+def _parse_past_time(text: str) -> int:
     """Parse a timestamp and return it in Unix milliseconds.
 
     Raises Refused (InvalidTime) if it is malformed, lacks a time zone, or is in the future.

@@ -10,14 +10,14 @@ from typing import Literal, cast
 import trio
 
 from api.core.access.call import Call
-from api.core.data.coding.placement import automatic, not_carried
-from api.core.encryption.choice import Choice, chosen
+from api.core.data.coding.placement import automatic_coding, unsupported_coding_reason
+from api.core.encryption.choice import EncryptionChoice, resolve_encryption
 from api.core.kms.names import key_name, no_such_key
 from api.core.operations.bucket_pages import read_buckets
 from api.core.operations.commits import commit, read
-from api.core.operations.names import check_bucket, may_exist
+from api.core.operations.names import check_bucket_name, is_possible_bucket_name
 from api.runtime.http.cache_control import check_cache_control
-from cluster.config import CODING
+from cluster.config import CODING_PATTERN
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.limits import LIST_LIMIT_MAX
 from cluster.text import plural
@@ -34,10 +34,10 @@ from metaraft.protocol.commands.buckets import (
 from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
-from metaraft.protocol.compression import COMPRESSION_LEVEL, Compression
+from metaraft.protocol.compression import COMPRESSION_FEATURE_LEVEL, Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import COPIES_MAX, Bucket, Coded, Replicated, Scheme, Upload
+from metaraft.protocol.model import COPIES_MAX, Bucket, ErasureCoded, Replicated, Scheme, Upload
 from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
@@ -62,7 +62,7 @@ write, the plaintext has already reached the disks or the log. So `set_encryptio
 expire. `set_scheme` and `set_compression` wait too, because a commit accepts chunks of any scheme and compression.
 """
 
-EARLY_SHARE = 0.2
+EARLY_REFRESH_FRACTION = 0.2
 """The final fraction of `CACHE_S` in which one write refreshes the cached row, so that other writes need not wait for a
 read."""
 
@@ -71,10 +71,10 @@ _CACHE_MAX = 1024
 KEY_ID_CHARS_MAX = 2048
 """The maximum length of a KMS key id (AWS KMS API reference, `KeyId`)."""
 
-ABORTS_S = 30.0
+ABORT_UPLOADS_S = 30.0
 """How long one DeleteBucket request may spend on aborting multipart uploads. Clients wait for a minute, and their retry
 continues the work."""
-_ABORTS_AT_ONCE = 16
+_CONCURRENT_ABORTS = 16
 
 _LISTING_ATTEMPTS = 10
 """How many times a bucket listing that needs several queries is attempted while buckets keep changing."""
@@ -101,10 +101,10 @@ class Buckets:
         self._meta = meta
         self._scheme = scheme
         self._coded = coded
-        self._first_compression = Compression(plain=True) if compress else None
-        self.first_encryption: BucketEncryption | None = None
+        self._default_compression = Compression(plain=True) if compress else None
+        self.default_encryption: BucketEncryption | None = None
         if key:
-            self.first_encryption = BucketEncryption("s3") if key == DEFAULT_KEY else BucketEncryption("kms", key)
+            self.default_encryption = BucketEncryption("s3") if key == DEFAULT_KEY else BucketEncryption("kms", key)
         self._clock = clock
         self._cache: dict[str, tuple[float, Bucket]] = {}
         self._being_read: set[str] = set()
@@ -127,52 +127,54 @@ class Buckets:
         Raises Refused: InvalidBucketName; BucketAlreadyExists; LevelTooLow if erasure coding, a region, settings or a
         lock need a higher feature level; InvalidArgument if the disks cannot support the default erasure coding.
         """
-        check_bucket(name)
-        compression = await self.first_compression()
+        check_bucket_name(name)
+        compression = await self.default_compression()
 
         async def create(scheme: Scheme) -> Bucket:
             command = CreateBucket(
-                name, call.principal.name, scheme, region, settings or {}, lock, self.first_encryption, compression
+                name, call.principal.name, scheme, region, settings or {}, lock, self.default_encryption, compression
             )
             content: object = (scheme, region) if region else scheme
             content = content if lock is None else (content, lock)
-            return (await commit(self._meta, command, call, call.commit_key("CreateBucket", name, "", content))).bucket
+            return (
+                await commit(self._meta, command, call, call.idempotency_key("CreateBucket", name, "", content))
+            ).bucket
 
         if scheme is None and self._coded:
             try:
-                return await create(await self.coding(self._coded, call))
+                return await create(await self.parse_erasure_coding(self._coded, call))
             # With `auto`, use replicas if the cluster is too small or its feature level too low.
             except Refused as error:
                 if self._coded != "auto" or error.code not in ("InvalidArgument", "LevelTooLow"):
                     raise
         return await create(scheme or self._scheme)
 
-    async def first_coding(self, call: Call) -> str:
+    async def default_erasure_coding(self, call: Call) -> str:
         """Return the erasure coding that a new bucket would get, such as `4+2`, or an empty string if it would use
         replicas."""
         with suppress_refused("InvalidArgument"):
-            scheme = await self.coding(self._coded, call)
+            scheme = await self.parse_erasure_coding(self._coded, call)
             return f"{scheme.k}+{scheme.m}"
         return ""
 
-    async def first_compression(self) -> Compression | None:
+    async def default_compression(self) -> Compression | None:
         """Return the compression setting for a new bucket.
 
         Returns None if the feature level is too low for compression, so that such a cluster can still create buckets.
         """
-        if self._first_compression is not None:
+        if self._default_compression is not None:
             with suppress_refused("LevelTooLow"):
-                await self._meta.require_level(COMPRESSION_LEVEL, "compression")
-                return self._first_compression
+                await self._meta.require_level(COMPRESSION_FEATURE_LEVEL, "compression")
+                return self._default_compression
         return None
 
-    async def check_new(self, name: str, scheme: Scheme | None, call: Call) -> None:
+    async def check_can_create(self, name: str, scheme: Scheme | None, call: Call) -> None:
         """Check that a bucket with this name and scheme could be created, without creating it. Raises the same errors
         as `create`."""
-        check_bucket(name)
+        check_bucket_name(name)
         if scheme is None and self._coded not in ("", "auto"):
-            scheme = await self.coding(self._coded, call)
-        if isinstance(scheme, Coded):
+            scheme = await self.parse_erasure_coding(self._coded, call)
+        if isinstance(scheme, ErasureCoded):
             await self._meta.require_level(3, "erasure coding")
         with suppress_refused("NoSuchBucket"):
             await self.find(name, call)
@@ -180,38 +182,38 @@ class Buckets:
                 "BucketAlreadyExists", f"the bucket {name!r} already exists; use `trilith bucket set` to change it"
             )
 
-    async def scheme(self, copies: int | None, coded: str | None, call: Call) -> Scheme | None:
+    async def choose_scheme(self, copies: int | None, coded: str | None, call: Call) -> Scheme | None:
         """Return the storage scheme for a number of copies or an erasure coding, or None if neither is given.
 
         Raises Refused (InvalidArgument) if no write could succeed with the scheme, because a write must store a
         majority of the replicas.
         """
         if copies is None:
-            return None if coded is None else await self.coding(coded, call)
+            return None if coded is None else await self.parse_erasure_coding(coded, call)
         if coded is not None:
             raise Refused(
                 "InvalidArgument", "specify either a number of copies or erasure coding for a bucket, not both"
             )
-        disks = await self.disks(call)
+        disks = await self.count_writable_disks(call)
         copies_max = min(COPIES_MAX, max(1, 2 * disks - 1))
         if not 1 <= copies <= copies_max:
             message = f"copies is {copies}, but with {plural(disks, 'disk')} it must be 1 to {copies_max}"
             raise Refused("InvalidArgument", message, limit={"copies_max": copies_max})
         return Replicated(copies)
 
-    async def coding(self, text: str, call: Call) -> Coded:
+    async def parse_erasure_coding(self, text: str, call: Call) -> ErasureCoded:
         """Parse an erasure coding such as `4+2` or `auto`, and return its scheme.
 
         Raises Refused (InvalidArgument) if the text is malformed or the disks cannot support the scheme. The message
         lists the schemes that the disks can support.
         """
-        if (match := CODING.fullmatch(text)) is None:
+        if (match := CODING_PATTERN.fullmatch(text)) is None:
             raise Refused(
                 "InvalidArgument", f"the erasure coding {text[:20]!r} is not valid; write it like 4+2, or use auto"
             )
         disks = (await read(self._meta, GetSpace(), call)).space.disks
-        scheme = automatic(disks) if text == "auto" else Coded(int(match[1]), int(match[2]))
-        if reason := not_carried(scheme, disks):
+        scheme = automatic_coding(disks) if text == "auto" else ErasureCoded(int(match[1]), int(match[2]))
+        if reason := unsupported_coding_reason(scheme, disks):
             raise Refused("InvalidArgument", reason)
         assert scheme is not None, "if the disks support any erasure coding, `auto` finds a scheme"
         return scheme
@@ -223,22 +225,22 @@ class Buckets:
         Raises Refused (NoSuchBucket, BucketNotEmpty) without aborting any upload, and Unavailable (TooManyUploads) if
         one request cannot abort all uploads.
         """
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         self._cache.pop(name, None)
         if with_uploads:
-            await _Deletion(self._meta, self._clock, name, call).run()
+            await _BucketDeletion(self._meta, self._clock, name, call).run()
             return
-        await commit(self._meta, DeleteBucket(name=name), call, call.commit_key("DeleteBucket", name, "", None))
+        await commit(self._meta, DeleteBucket(name=name), call, call.idempotency_key("DeleteBucket", name, "", None))
 
     async def find(self, name: str, call: Call) -> BucketFound:
         """Return the bucket and its usage. Raises Refused (NoSuchBucket), and the errors of `read`."""
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         return await read(self._meta, GetBucket(name=name), call)
 
-    async def now(self, name: str, call: Call) -> BucketFound:
+    async def find_current(self, name: str, call: Call) -> BucketFound:
         """Return the bucket that currently has this name, even if the call was authorized for an earlier bucket of that
         name. Raises Refused (NoSuchBucket)."""
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         return await self._meta.read(GetBucket(name=name), deadline=call.deadline, trace_id=call.trace_id)
 
     async def list(
@@ -248,7 +250,7 @@ class Buckets:
         buckets."""
         return await read(self._meta, ListBuckets(after=after, limit=limit, prefix=prefix, owner=owner), call)
 
-    async def page(
+    async def list_visible(
         self,
         start: str,
         limit: int,
@@ -288,9 +290,9 @@ class Buckets:
 
     async def set_versioning(self, name: str, versioning: Literal["enabled", "suspended"], call: Call) -> None:
         """Enable or suspend versioning. Raises Refused (NoSuchBucket, InvalidBucketState)."""
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         command = SetVersioning(bucket=name, versioning=versioning)
-        await commit(self._meta, command, call, call.commit_key("SetVersioning", name, "", versioning))
+        await commit(self._meta, command, call, call.idempotency_key("SetVersioning", name, "", versioning))
 
     async def set_scheme(self, name: str, scheme: Scheme, call: Call) -> None:
         """Change the number of replicas or the erasure coding of a bucket.
@@ -298,10 +300,10 @@ class Buckets:
         New objects use the scheme immediately, and existing objects are converted in the background. Raises Refused
         (NoSuchBucket, InvalidScheme, InvalidBucketState, LevelTooLow).
         """
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         command = SetScheme(bucket=name, scheme=scheme)
         content = scheme.n if isinstance(scheme, Replicated) else scheme
-        await commit(self._meta, command, call, call.commit_key("SetScheme", name, "", content))
+        await commit(self._meta, command, call, call.idempotency_key("SetScheme", name, "", content))
         await trio.sleep(CACHE_S)
 
     async def set_compression(self, name: str, compression: Compression, call: Call) -> None:
@@ -310,25 +312,25 @@ class Buckets:
 
         Raises Refused (NoSuchBucket, LevelTooLow).
         """
-        _check_may_exist(name)
-        commit_key = call.commit_key("SetCompression", name, "", compression)
+        _check_bucket_name_possible(name)
+        commit_key = call.idempotency_key("SetCompression", name, "", compression)
         await commit(self._meta, SetCompression(name, compression), call, commit_key)
         await trio.sleep(CACHE_S)
 
     async def set_caching(self, command: SetCaching, call: Call) -> None:
         """Change the settings that control how HTTP caches and edges may cache the bucket's objects. Raises Refused
         (NoSuchBucket, InvalidArgument, LevelTooLow)."""
-        _check_may_exist(command.bucket)
+        _check_bucket_name_possible(command.bucket)
         check_cache_control(command.cache_control or "")
-        await commit(self._meta, command, call, call.commit_key("SetCaching", command.bucket, "", command))
+        await commit(self._meta, command, call, call.idempotency_key("SetCaching", command.bucket, "", command))
 
     async def set_lock(self, name: str, lock: BucketLock, call: Call) -> None:
         """Enable object lock, and replace the default retention.
 
         Raises Refused (NoSuchBucket, InvalidBucketState, InvalidRetentionPeriod, LevelTooLow).
         """
-        _check_may_exist(name)
-        await commit(self._meta, SetBucketLock(name, lock), call, call.commit_key("SetBucketLock", name, "", lock))
+        _check_bucket_name_possible(name)
+        await commit(self._meta, SetBucketLock(name, lock), call, call.idempotency_key("SetBucketLock", name, "", lock))
 
     async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
         """Replace or remove the default encryption of a bucket. The change applies to every write that begins after
@@ -337,18 +339,18 @@ class Buckets:
         As in S3, the key need not exist yet. Raises Refused (NoSuchBucket, LevelTooLow; NoSuchNamedKey for an invalid
         key id).
         """
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         if encryption is not None:
             if len(encryption.key) > KEY_ID_CHARS_MAX:
                 raise Refused("InvalidArgument", f"a KMS key id must have at most {KEY_ID_CHARS_MAX} characters")
             key_name(encryption.key)
         # Skip a removal that changes nothing, so that it succeeds below feature level 3.
         if encryption is not None or (await self.find(name, call)).bucket.encryption is not None:
-            commit_key = call.commit_key("SetBucketEncryption", name, "", encryption)
+            commit_key = call.idempotency_key("SetBucketEncryption", name, "", encryption)
             await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
         await trio.sleep(CACHE_S)  # wait even without a commit, because an earlier attempt may have just committed
 
-    async def require_key(self, key_id: str, call: Call) -> None:
+    async def require_named_key(self, key_id: str, call: Call) -> None:
         """Check that the named key exists or is the default key. Raises Refused (NoSuchNamedKey) otherwise."""
         name = key_name(key_id)
         if name != DEFAULT_KEY and (await read(self._meta, GetNamedKey(name), call)).key is None:
@@ -359,33 +361,33 @@ class Buckets:
 
         Object lock can never be disabled, so the cached row is only read again if it shows no lock.
         """
-        if (await self.for_writing(name, call)).lock is not None:
+        if (await self.find_for_write(name, call)).lock is not None:
             return True
-        self.forget(name)
-        return (await self.for_writing(name, call)).lock is not None
+        self.invalidate(name)
+        return (await self.find_for_write(name, call)).lock is not None
 
     async def require_lock(self, name: str, call: Call) -> None:
         """Check that a bucket has object lock enabled. Raises Refused (NoSuchBucket, NoObjectLock) otherwise."""
         if not await self.has_lock(name, call):
             raise Refused("NoObjectLock", f"the bucket {name!r} does not have object lock enabled")
 
-    async def level(self, call: Call) -> int:
+    async def feature_level(self, call: Call) -> int:
         """Return the cluster's feature level. Members of releases up to level 3 do not report it, and the result is
         then 0."""
         return (await read(self._meta, GetSpace(), call)).space.level
 
-    async def disks(self, call: Call) -> int:
+    async def count_writable_disks(self, call: Call) -> int:
         """Return the number of disks that can accept new chunks."""
         found = await read(self._meta, GetSpace(), call)
         return sum(disk.state == "active" and disk.weight > 0 for disk in found.space.disks)
 
-    async def has_class(self, name: str, call: Call) -> bool:
+    async def has_storage_class(self, name: str, call: Call) -> bool:
         """Return whether the cluster defines a storage class with this name."""
         return name in (await read(self._meta, GetSpace(), call)).space.classes
 
-    async def setting(self, name: str, setting: str, call: Call) -> BucketSettingFound:
+    async def get_setting(self, name: str, setting: str, call: Call) -> BucketSettingFound:
         """Return a bucket together with the raw bytes of one of its settings. Raises Refused (NoSuchBucket)."""
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         return await read(self._meta, GetBucketSetting(bucket=name, name=setting), call)
 
     async def set_setting(self, name: str, setting: str, value: bytes | None, call: Call) -> None:
@@ -393,9 +395,9 @@ class Buckets:
 
         `api.core.operations.settings` defines the format. Raises Refused (NoSuchBucket, BadSetting).
         """
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         command = SetBucketSetting(bucket=name, name=setting, value=value)
-        await commit(self._meta, command, call, call.commit_key("SetBucketSetting", name, "", (setting, value)))
+        await commit(self._meta, command, call, call.idempotency_key("SetBucketSetting", name, "", (setting, value)))
 
     async def replace_setting(
         self, name: str, setting: str, before: bytes | None, after: bytes | None, call: Call, change: object
@@ -407,24 +409,26 @@ class Buckets:
         `set_setting`.
         """
         command = SetBucketSetting(bucket=name, name=setting, value=after, replaces=before or b"")
-        await commit(self._meta, command, call, call.commit_key("ReplaceBucketSetting", name, "", (setting, change)))
+        await commit(
+            self._meta, command, call, call.idempotency_key("ReplaceBucketSetting", name, "", (setting, change))
+        )
 
-    async def access(self, name: str, call: Call) -> BucketAccessFound:
+    async def get_access_settings(self, name: str, call: Call) -> BucketAccessFound:
         """Return a bucket's policy, ACL and other access settings. Raises Refused (NoSuchBucket)."""
-        _check_may_exist(name)
+        _check_bucket_name_possible(name)
         return await read(self._meta, GetBucketAccess(name), call)
 
-    async def for_writing(self, name: str, call: Call, asked: Choice | None = None) -> Bucket:
+    async def find_for_write(self, name: str, call: Call, requested: EncryptionChoice | None = None) -> Bucket:
         """Return a bucket's row for preparing a write, from the cache if possible.
 
-        The row is read again if the cached row would refuse the encryption `asked`. Use the result only to prepare a
-        commit, because the commit detects whether the bucket was replaced (`Call.admit`).
+        The row is read again if the cached row would refuse the encryption `requested`. Use the result only to prepare
+        a commit, because the commit detects whether the bucket was replaced (`Call.record_authorized_bucket`).
         """
         cached, began = self._cache.get(name), self._clock()
-        valid_at = began if name in self._being_read else began + EARLY_SHARE * CACHE_S
+        valid_at = began if name in self._being_read else began + EARLY_REFRESH_FRACTION * CACHE_S
         if cached is not None and cached[0] > valid_at and call.admitted.get(name) in (None, cached[1].bucket_id):
             with suppress(Refused):
-                chosen(asked, cached[1])
+                resolve_encryption(requested, cached[1])
                 call.written[name] = cached[1]
                 return cached[1]
         self._being_read.add(name)
@@ -432,25 +436,25 @@ class Buckets:
             bucket = call.written[name] = (await self.find(name, call)).bucket
         finally:
             self._being_read.discard(name)
-        self.keep(bucket, began)
+        self.cache_row(bucket, began)
         return bucket
 
-    def keep(self, bucket: Bucket, began: float) -> None:
+    def cache_row(self, bucket: Bucket, began: float) -> None:
         """Cache a bucket row. `began` is the time at which the read of the row was sent."""
         if len(self._cache) >= _CACHE_MAX:
             self._cache.clear()
         self._cache[bucket.name] = (began + CACHE_S, bucket)
 
-    def forget(self, name: str) -> None:
+    def invalidate(self, name: str) -> None:
         """Remove a bucket's row from the cache, because it may be stale."""
         self._cache.pop(name, None)
 
-    def forget_all(self) -> None:
+    def invalidate_all(self) -> None:
         """Empty the cache."""
         self._cache.clear()
 
 
-class _Deletion:
+class _BucketDeletion:
     """Deletes a bucket together with its multipart uploads in progress. As in S3, only versions and delete markers
     prevent the deletion.
 
@@ -467,7 +471,7 @@ class _Deletion:
         self._name = name
         self._call = call
         self._step_s = call.deadline - clock()
-        self._until = clock() + ABORTS_S
+        self._until = clock() + ABORT_UPLOADS_S
 
     async def run(self) -> None:
         """Delete the bucket and abort its uploads.
@@ -475,60 +479,63 @@ class _Deletion:
         Raises Refused (NoSuchBucket, BucketNotEmpty), and Unavailable (TooManyUploads) if time runs out; a retry then
         continues the work.
         """
-        key = self._call.commit_key("DeleteBucket", self._name, "", None)
+        key = self._call.idempotency_key("DeleteBucket", self._name, "", None)
         command = DeleteBucket(name=self._name, with_uploads=True)
         while True:
             try:
-                await commit(self._meta, command, self._step(), key)
+                await commit(self._meta, command, self._call_with_new_deadline(), key)
             except Unavailable as error:
                 if error.code != "TooManyUploads":
                     raise
-                await self._abort_some()
+                await self._abort_page_of_uploads()
             except Refused as error:
                 if error.code != "LevelTooLow":
                     raise
-                await self._abort_all_unless_kept()
+                await self._abort_uploads_if_no_versions()
                 command = DeleteBucket(name=self._name)
             else:
                 return
 
-    def _step(self) -> Call:
+    def _call_with_new_deadline(self) -> Call:
         """Return a copy of the call with a new deadline, for one command or query."""
         return replace(self._call, deadline=self._clock() + self._step_s)
 
-    async def _abort_all_unless_kept(self) -> None:
+    async def _abort_uploads_if_no_versions(self) -> None:
         """Abort all uploads if the bucket has no versions.
 
         If the bucket has versions or does not exist, the following `DeleteBucket` reports that.
         """
         with suppress_refused("NoSuchBucket"):
-            found = await read(self._meta, ListVersions(bucket=self._name, limit=1), self._step())
+            found = await read(self._meta, ListVersions(bucket=self._name, limit=1), self._call_with_new_deadline())
             if not found.versions and found.next_after is None:
-                while await self._abort_some():
+                while await self._abort_page_of_uploads():
                     pass
 
-    async def _abort_some(self) -> bool:
-        """Abort one page of uploads. Return False if there were no uploads. Raises Unavailable once `ABORTS_S` have
-        passed."""
+    async def _abort_page_of_uploads(self) -> bool:
+        """Abort one page of uploads. Return False if there were no uploads. Raises Unavailable once `ABORT_UPLOADS_S`
+        have passed."""
         if self._clock() >= self._until:
             message = (
-                f"could not abort all multipart uploads of the bucket {self._name!r} within {ABORTS_S:g} s; try again"
+                f"could not abort all multipart uploads of the bucket {self._name!r} within {ABORT_UPLOADS_S:g} s; "
+                "try again"
             )
             raise Unavailable("TooManyUploads", message)
-        found = await read(self._meta, ListUploads(bucket=self._name, limit=LIST_LIMIT_MAX), self._step())
+        found = await read(
+            self._meta, ListUploads(bucket=self._name, limit=LIST_LIMIT_MAX), self._call_with_new_deadline()
+        )
         uploads, errors = iter(found.uploads), list[TrilithError]()
         async with trio.open_nursery() as nursery:
-            for _ in range(min(_ABORTS_AT_ONCE, len(found.uploads))):
-                nursery.start_soon(self._abort, uploads, errors)
+            for _ in range(min(_CONCURRENT_ABORTS, len(found.uploads))):
+                nursery.start_soon(self._abort_uploads, uploads, errors)
         if errors:
             raise errors[0]
         return bool(found.uploads)
 
-    async def _abort(self, uploads: Iterator[Upload], errors: list[TrilithError]) -> None:
+    async def _abort_uploads(self, uploads: Iterator[Upload], errors: list[TrilithError]) -> None:
         for upload in uploads:
             command = AbortUpload(bucket=self._name, key=upload.key, upload_id=upload.upload_id)
             try:
-                await commit(self._meta, command, self._step())
+                await commit(self._meta, command, self._call_with_new_deadline())
             except TrilithError as error:
                 # NoSuchUpload means that another request completed or aborted the upload.
                 if error.code != "NoSuchUpload":
@@ -536,7 +543,7 @@ class _Deletion:
                     return
 
 
-def _check_may_exist(name: str) -> None:
+def _check_bucket_name_possible(name: str) -> None:
     """Check, without a query, that a bucket could have this name. Raises Refused (NoSuchBucket) otherwise."""
-    if not may_exist(name):
+    if not is_possible_bucket_name(name):
         raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")

@@ -5,17 +5,17 @@ from collections.abc import Callable
 import trio
 from msgspec.structs import replace
 
-from api.core.access.call import Call, replaced
-from api.core.data.writer import Stored
-from api.runtime.http.conditions import with_header
+from api.core.access.call import Call, bucket_replaced_error
+from api.core.data.writer import StoredBody
+from api.runtime.http.conditions import add_failed_condition_header
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.envelope import ObjectName, Objects
+from metaraft.protocol.envelope import AuthorizedObjects, ObjectName
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
-from metaraft.protocol.quotas import OWNERS_QUOTA
+from metaraft.protocol.quotas import OWNER_QUOTA_MESSAGE_PREFIX
 
 
 async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
@@ -27,14 +27,14 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     try:
         found = await call.read(meta, query)
     except Refused as error:
-        await call.confirm()  # only an authorized caller may find out that something is missing
+        await call.confirm_authorization()  # only an authorized caller may find out that something is missing
         _hide_owners_usage(error, call)
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
-        call.authority.note_found(ObjectName(query.bucket, query.key, query.which), found.version)
-    await call.confirm()
+        call.authority.record_version(ObjectName(query.bucket, query.key, query.which), found.version)
+    await call.confirm_authorization()
     if isinstance(bucket := getattr(found, "bucket", None), Bucket):
-        call.check(bucket)
+        call.check_same_bucket(bucket)
     return found
 
 
@@ -47,24 +47,24 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
     while (done := await maybe_commit(meta, command, call, key, call.authority.objects)) is None:
         rows, owners = dict(call.rows), dict(call.owners)
         call.authority.forget_objects()
-        await call.authority.renew(call)
+        await call.authority.reauthorize(call)
         for name, old in rows.items():
             if call.rows[name].owner != old.owner:
-                raise replaced(name)
+                raise bucket_replaced_error(name)
         if call.owners != owners and not call.authority.confirmed:
             raise Unavailable("AccessChanged", "the object ownership setting of the bucket has just changed; try again")
     return done
 
 
 async def maybe_commit[R](
-    meta: Metadata, command: Command[R], call: Call, key: bytes | None, objects: Objects = ()
+    meta: Metadata, command: Command[R], call: Call, key: bytes | None, objects: AuthorizedObjects = ()
 ) -> R | None:
     """Make one attempt to commit a command, and return its result.
 
     Returns None if the call must be authorized again, because its access rules or one of the `objects` have changed. In
     that case, this process has already fetched the change.
     """
-    authority, began = call.authority, trio.current_time()
+    authorization, began = call.authority, trio.current_time()
     try:
         done = await meta.commit(
             command,
@@ -72,10 +72,10 @@ async def maybe_commit[R](
             key=key,
             trace_id=call.trace_id,
             buckets=call.admitted,
-            access_revision=authority.revision,
+            access_revision=authorization.revision,
             objects=objects,
-            access_subjects=tuple(authority.subjects),
-            origin=call.origin(),
+            access_subjects=tuple(authorization.subjects),
+            origin=call.feed_origin(),
         )
     except Refused as error:
         _hide_owners_usage(error, call)
@@ -86,8 +86,8 @@ async def maybe_commit[R](
         # The response carries the changes of the access rules.
         await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)
         return None
-    call.note_answered(began)
-    authority.confirmed = True
+    call.extend_deadline(began)
+    authorization.confirmed = True
     call.seen.update(call.admitted.values())
     return done
 
@@ -95,8 +95,8 @@ async def maybe_commit[R](
 def _hide_owners_usage(error: Refused, call: Call) -> None:
     """Replace a QuotaExceeded error with one that has no figures, if the figures would reveal the owner's total usage
     to another account."""
-    if error.code == "QuotaExceeded" and call.guest_in and error.message.startswith(OWNERS_QUOTA):
-        raise Refused(error.code, f"{OWNERS_QUOTA} would be exceeded by this request") from None
+    if error.code == "QuotaExceeded" and call.guest_in and error.message.startswith(OWNER_QUOTA_MESSAGE_PREFIX):
+        raise Refused(error.code, f"{OWNER_QUOTA_MESSAGE_PREFIX} would be exceeded by this request") from None
 
 
 class Commits:
@@ -107,17 +107,17 @@ class Commits:
         self._clock = clock
         self._commit_s = commit_s
 
-    def renew(self, call: Call) -> None:
+    def extend_deadline(self, call: Call) -> None:
         """Extend the call's deadline to at least `commit_s` from now, however long the transfer of the body has
         taken."""
         call.deadline = max(call.deadline, self._clock() + self._commit_s)
 
-    def renewed(self, call: Call) -> Call:
+    def with_new_deadline(self, call: Call) -> Call:
         """Return a copy of the call with an extended deadline, for one step of a request that has several steps."""
-        self.renew(step := replace(call))
+        self.extend_deadline(step := replace(call))
         return step
 
-    def is_over(self, call: Call) -> bool:
+    def is_past_deadline(self, call: Call) -> bool:
         """Return whether the call's deadline has passed, so that no time is left for another attempt."""
         return self._clock() >= call.deadline
 
@@ -128,7 +128,7 @@ class Commits:
         except Refused as error:
             if error.code != "PreconditionFailed":
                 raise
-            raise with_header(error) from None
+            raise add_failed_condition_header(error) from None
 
     async def maybe_commit[R](self, command: Command[R], call: Call, key: bytes | None) -> R | None:
         """Make one attempt to commit a command. Return None if the call must be authorized again.
@@ -138,7 +138,7 @@ class Commits:
         return await maybe_commit(self._meta, command, call, key)
 
     async def commit_stored[R](
-        self, stored: Stored, build: Callable[[], Command[R]], call: Call, key: bytes | None
+        self, stored: StoredBody, build: Callable[[], Command[R]], call: Call, key: bytes | None
     ) -> R:
         """Commit a command that references stored chunks. After Unavailable (PutAgain), renew the chunks and rebuild
         the command with the latest acknowledgements.
@@ -150,9 +150,9 @@ class Commits:
             try:
                 done = await self.commit(build(), call, key)
             except Unavailable as error:
-                if error.code != "PutAgain" or self.is_over(call):
+                if error.code != "PutAgain" or self.is_past_deadline(call):
                     raise
-                await stored.put_again()
+                await stored.renew_after_refusal()
             else:
-                stored.committed()
+                stored.mark_committed()
                 return done

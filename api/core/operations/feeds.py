@@ -9,7 +9,7 @@ from api.core.access.call import Call
 from api.core.feed.watch import FeedWatch
 from api.core.operations.commits import commit, read
 from cluster.errors import Refused, Unavailable
-from cluster.fairness import FairSlots, current_caller
+from cluster.fairness import FairSemaphore, current_caller
 from cluster.limits import Limits
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.feeds import SwitchFeed
@@ -29,7 +29,7 @@ class Feeds:
 
     def __init__(self, meta: Metadata, limits: Limits, clock: Callable[[], float], read_s: float) -> None:
         self._meta = meta
-        self._slots = FairSlots(lambda: limits.watchers_max)
+        self._slots = FairSemaphore(lambda: limits.watchers_max)
         self._clock = clock
         self._read_s = read_s
         self._watch = FeedWatch(meta, read_s)
@@ -37,18 +37,18 @@ class Feeds:
         self.is_stopping = False
 
     @property
-    def waiting(self) -> int:
+    def waiting_requests(self) -> int:
         """The number of requests that are waiting for changes."""
         return len(self._waits)
 
-    async def end_waits(self, stopping: trio.Event) -> None:
+    async def cancel_waits_on_stop(self, stopping: trio.Event) -> None:
         """Wait until the process is stopping, and then wake all requests that are waiting for changes."""
         await stopping.wait()
         self.is_stopping = True
         for scope in self._waits:
             scope.cancel()
 
-    async def bucket(self, name: str, call: Call) -> Bucket:
+    async def find_bucket(self, name: str, call: Call) -> Bucket:
         """Return the bucket that currently has this name. Raises Refused (NoSuchBucket; InvalidRequest if the name is a
         snapshot alias)."""
         bucket = (await read(self._meta, GetBucket(name), call)).bucket
@@ -58,14 +58,16 @@ class Feeds:
 
     async def state(self, name: str, call: Call) -> FeedState | None:
         """Return the state of a bucket's change feed, or None if the feed is off."""
-        return (await read(self._meta, GetFeed(name), call)).state if (await self.bucket(name, call)).feed else None
+        return (
+            (await read(self._meta, GetFeed(name), call)).state if (await self.find_bucket(name, call)).feed else None
+        )
 
-    async def switch(self, name: str, call: Call, *, on: bool) -> int:
+    async def set_enabled(self, name: str, call: Call, *, on: bool) -> int:
         """Turn a bucket's change feed on or off, and return the cursor for that moment. The feed stays on while it has
         a subscription."""
         return (await commit(self._meta, SwitchFeed(name, on), call)).revision
 
-    async def changes(self, bucket: Bucket, query: ReadChanges, wait_s: float, call: Call) -> ChangesFound:
+    async def read_changes(self, bucket: Bucket, query: ReadChanges, wait_s: float, call: Call) -> ChangesFound:
         """Return the next changes of a bucket, waiting up to `wait_s` for some to arrive. The caller's permissions are
         confirmed after each read.
 
@@ -77,15 +79,15 @@ class Feeds:
         while True:
             call.deadline = max(call.deadline, self._clock() + self._read_s)
             found = await read(self._meta, query, call)
-            call.check(bucket)
+            call.check_same_bucket(bucket)
             if found.changes or self._clock() >= until or self.is_stopping:
                 return found
             query = replace(query, after=found.cursor)
             if not found.more:
-                await self._wait(bucket, found.cursor, until)
+                await self._wait_for_change(bucket, found.cursor, until)
 
-    async def _wait(self, bucket: Bucket, cursor: int, until: float) -> None:
-        if not self._slots.take_nowait(caller := current_caller.get()):
+    async def _wait_for_change(self, bucket: Bucket, cursor: int, until: float) -> None:
+        if not self._slots.acquire_nowait(caller := current_caller.get()):
             message = f"too many requests are waiting for changes ({self._slots.taken}); try again"
             raise Unavailable("SlowDown", message, limit={"watchers_max": self._slots.most()}, retry_after_s=1)
         with trio.move_on_after(max(0.0, until - self._clock())) as scope:

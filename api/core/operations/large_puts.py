@@ -13,7 +13,7 @@ import trio
 
 from api.core.access.call import Call
 from api.core.operations.operations import Operations
-from api.core.operations.values import NamedPart, NewObject, Written
+from api.core.operations.values import NewObject, RequestedPart, WriteResult
 from api.runtime.http.digests import DIGESTS, Digester, ExpectedDigests
 from api.runtime.http.messages import RequestBody
 from cluster.errors import TrilithError
@@ -44,31 +44,35 @@ class LargePuts:
         expected: ExpectedDigests,
         condition: Condition,
         call: Call,
-    ) -> Written:
+    ) -> WriteResult:
         """Store a large body as the current version of the key, like `Objects.put`.
 
         The object keeps a CRC of its entire content. Any other checksum is verified but not stored.
         """
-        uploads, renewed = self.operations.uploads, self.operations.objects.renewed
+        uploads, renewed = self.operations.uploads, self.operations.objects.with_new_deadline
         # Each retry creates its own upload; only the completion is idempotent.
         attempt = replace(call, idempotency=None)
         algorithm = next((one for one in expected.algorithms if DIGESTS[one].combine), None)
         upload = await uploads.create(bucket, key, new, algorithm and (algorithm, "FULL_OBJECT"), attempt)
-        target, pieces, parts = (bucket, key, upload.upload_id), _Pieces(body, Digester(expected.needed())), []
+        target, pieces, parts = (
+            (bucket, key, upload.upload_id),
+            _BodySplitter(body, Digester(expected.required_algorithms())),
+            [],
+        )
         try:
             for number, start in enumerate(range(0, size, self.limits.put_bytes_max), 1):
                 length = min(self.limits.put_bytes_max, size - start)
                 stored = await self.operations.upload_parts.put(
                     *target,
                     number,
-                    pieces.take(length),
+                    pieces.read_part(length),
                     size=length,
                     expected=ExpectedDigests(algorithms=()),
                     call=renewed(attempt),
                     encryption=new.encryption,
                 )
-                parts.append(NamedPart(number, stored.etag))
-            content = await pieces.verified(expected), new.description, condition, *new.key_suffix()
+                parts.append(RequestedPart(number, stored.etag))
+            content = await pieces.verify_digests(expected), new.description, condition, *new.idempotency_fields()
             call.deadline = renewed(call).deadline
             return await uploads.complete(
                 *target, parts, size=size, condition=condition, call=call, encryption=new.encryption, content=content
@@ -79,7 +83,7 @@ class LargePuts:
                 await uploads.abort(*target, cleanup)
 
 
-class _Pieces:
+class _BodySplitter:
     """Splits one request body into the bodies of parts, and computes the digests of the entire body."""
 
     def __init__(self, body: RequestBody, digester: Digester) -> None:
@@ -87,7 +91,7 @@ class _Pieces:
         self._digester = digester
         self._rest = b""
 
-    async def take(self, length: int) -> AsyncIterator[bytes]:
+    async def read_part(self, length: int) -> AsyncIterator[bytes]:
         """Yield the next `length` bytes of the body, or fewer if the body ends first."""
         while length:
             if not self._rest:
@@ -99,7 +103,7 @@ class _Pieces:
             length -= len(piece)
             yield piece
 
-    async def verified(self, expected: ExpectedDigests) -> bytes:
+    async def verify_digests(self, expected: ExpectedDigests) -> bytes:
         """Read the body's final signature and trailers, verify the digests, and return the body's BLAKE3 hash. Raises
         Refused for a bad body, like `Objects.put`."""
         async for _ in self._pieces:

@@ -10,10 +10,10 @@ from api.core.operations.buckets import Buckets
 from api.core.operations.commits import commit, read
 from api.core.operations.lifecycle import stored
 from api.core.operations.lifecycle.configuration import Configuration
-from api.core.operations.lifecycle.rules import Ending, Rules
-from api.core.operations.lifecycle.scan import Read, Step, next_step
-from api.core.operations.values import Written
-from api.runtime.http.version_ids import in_commit_key
+from api.core.operations.lifecycle.rules import Rules, ScheduledAction
+from api.core.operations.lifecycle.scan import QueryRunner, ScanStepResult, scan_next_step
+from api.core.operations.values import WriteResult
+from api.runtime.http.version_ids import normalize_for_idempotency_key
 from cluster.errors import Refused, TrilithError
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
@@ -24,7 +24,7 @@ from metaraft.protocol.model import Bucket, Upload
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleScan
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.results import Restored
+from metaraft.protocol.results import ObjectRestored
 
 PLAN_STEPS_MAX = 20
 PLAN_ROWS_MAX = 10_000
@@ -63,37 +63,43 @@ class Lifecycles:
         If `replaces` is not None, the current rules must have that revision; 0 means that there must be no rules.
         Raises Refused (NoSuchBucket, InvalidRequest, InvalidStorageClass, LevelTooLow, RulesChanged).
         """
-        present = (await self._buckets.find(bucket, call)).bucket.lifecycle
+        current = (await self._buckets.find(bucket, call)).bucket.lifecycle
         # Nothing to remove; this also succeeds at a feature level without lifecycle rules.
-        if new is None and not present and not replaces:
+        if new is None and not current and not replaces:
             return
-        classes = sorted({name for rule in (() if new is None else new.rules) for name in rule.classes})
+        classes = sorted({name for rule in (() if new is None else new.rules) for name in rule.transition_classes})
         command = SetLifecycle(bucket, None if new is None else stored.encode(new), replaces, tuple(classes))
-        await commit(self._meta, command, call, call.commit_key("SetLifecycle", bucket, "", (command.rules, replaces)))
+        await commit(
+            self._meta, command, call, call.idempotency_key("SetLifecycle", bucket, "", (command.rules, replaces))
+        )
 
-    async def plan(self, bucket: str, configuration: Configuration, cursor: bytes, days: int, call: Call) -> Step:
+    async def plan(
+        self, bucket: str, configuration: Configuration, cursor: bytes, days: int, call: Call
+    ) -> ScanStepResult:
         """Return one page of what the given rules would expire or transition `days` days from now. Changes nothing.
 
         Raises Refused (NoSuchBucket, InvalidStorageClass, LevelTooLow).
         """
-        reader, rules = self._reader(call), Rules(configuration, self._cache.day_ms)
+        reader, rules = self._query_runner(call), Rules(configuration, self._cache.day_ms)
         await self._buckets.find(bucket, call)
         space = (await reader(GetSpace())).space
         if (clock := space.clock) is None:
             raise Refused("LevelTooLow", "lifecycle rules need feature level 3; see `trilith level`")
-        for name in sorted({name for rule in configuration.rules for name in rule.classes} - space.classes.keys()):
+        for name in sorted(
+            {name for rule in configuration.rules for name in rule.transition_classes} - space.classes.keys()
+        ):
             raise Refused("InvalidStorageClass", f"the storage class {name[:40]!r} is not defined")
-        at_ms = clock.for_expiry.passed_ms + days * self._cache.day_ms
-        locks_late_ms = clock.for_expiry.passed_ms - clock.passed_ms
-        page = Step([], 0, cursor)
+        at_ms = clock.for_expiry.trusted_now_ms + days * self._cache.day_ms
+        locks_late_ms = clock.for_expiry.trusted_now_ms - clock.trusted_now_ms
+        page = ScanStepResult([], 0, cursor)
         for _ in range(PLAN_STEPS_MAX):
             if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX or page.rows >= PLAN_ROWS_MAX:
                 break
-            step = await next_step(reader, bucket, rules, page.cursor, at_ms, locks_late_ms)
-            page = Step(page.due + step.due, page.rows + step.rows, step.cursor, page.locked + step.locked)
+            step = await scan_next_step(reader, bucket, rules, page.cursor, at_ms, locks_late_ms)
+            page = ScanStepResult(page.due + step.due, page.rows + step.rows, step.cursor, page.locked + step.locked)
         return page
 
-    async def restore(self, name: ObjectName, days: int, call: Call) -> Restored:
+    async def restore(self, name: ObjectName, days: int, call: Call) -> ObjectRestored:
         """Make an archived version readable for `days` days.
 
         Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument, InvalidObjectState, LevelTooLow;
@@ -102,7 +108,9 @@ class Lifecycles:
         if not 0 < days <= RESTORE_DAYS_MAX:
             raise Refused("InvalidArgument", f"an object can be restored for 1 to {RESTORE_DAYS_MAX} days, not {days}")
         command = RestoreObject(name.bucket, name.key, days, self._cache.day_ms, name.which)
-        commit_key = call.commit_key("RestoreObject", name.bucket, name.key, (days, in_commit_key(name.which)))
+        commit_key = call.idempotency_key(
+            "RestoreObject", name.bucket, name.key, (days, normalize_for_idempotency_key(name.which))
+        )
         try:
             return await commit(self._meta, command, call, commit_key)
         except Refused as error:
@@ -112,40 +120,40 @@ class Lifecycles:
 
     # ---- expiration dates for response headers
 
-    async def of_found(self, key: str, found: ObjectFound, call: Call) -> Ending | None:
+    async def expiration_of_found(self, key: str, found: ObjectFound, call: Call) -> ScheduledAction | None:
         """Return when a version that was read expires. Returns None for a noncurrent version, and for a version read
         through a snapshot alias."""
         version, may_expire = found.version, found.current and not found.alias
-        rules = await self._rules(found.bucket.name, found.bucket.lifecycle, call) if may_expire else None
-        return None if rules is None else rules.current(key, version.created_ms, version.size, version.tags)
+        rules = await self._cached_rules(found.bucket.name, found.bucket.lifecycle, call) if may_expire else None
+        return None if rules is None else rules.current_expiration(key, version.created_ms, version.size, version.tags)
 
-    async def of_written(self, new: Written, call: Call) -> Ending | None:
+    async def expiration_of_written(self, new: WriteResult, call: Call) -> ScheduledAction | None:
         """Return when a newly written version expires, or None if no rule expires it."""
-        rules = await self._rules(new.bucket, new.lifecycle, call)
-        return None if rules is None else rules.current(new.key, new.created_ms, new.size, new.tags)
+        rules = await self._cached_rules(new.bucket, new.lifecycle, call)
+        return None if rules is None else rules.current_expiration(new.key, new.created_ms, new.size, new.tags)
 
-    async def of_upload(self, bucket: Bucket, upload: Upload, call: Call) -> Ending | None:
+    async def expiration_of_upload(self, bucket: Bucket, upload: Upload, call: Call) -> ScheduledAction | None:
         """Return when a lifecycle rule aborts an upload, or None if no rule does."""
-        rules = await self._rules(bucket.name, bucket.lifecycle, call)
-        return None if rules is None else rules.upload(upload.key, upload.created_ms)
+        rules = await self._cached_rules(bucket.name, bucket.lifecycle, call)
+        return None if rules is None else rules.upload_expiration(upload.key, upload.created_ms)
 
-    async def of_new_upload(self, bucket: str, upload: Upload, call: Call) -> Ending | None:
+    async def expiration_of_new_upload(self, bucket: str, upload: Upload, call: Call) -> ScheduledAction | None:
         """Look up the bucket by name, and return when a lifecycle rule aborts the upload, or None if no rule does."""
         with suppress(TrilithError):  # a committed write must not fail just because its expiration date is unknown
-            return await self.of_upload((await self._buckets.find(bucket, call)).bucket, upload, call)
+            return await self.expiration_of_upload((await self._buckets.find(bucket, call)).bucket, upload, call)
         return None
 
-    async def _rules(self, bucket: str, lifecycle: int, call: Call) -> Rules | None:
+    async def _cached_rules(self, bucket: str, lifecycle: int, call: Call) -> Rules | None:
         """Return the lifecycle rules of a bucket, or None if it has none or they cannot be read.
 
         Errors are ignored, because a committed write must not fail just because its expiration date is unknown.
         """
         if lifecycle:
             with suppress(TrilithError):
-                return await self._cache.get(self._reader(call), bucket, lifecycle)
+                return await self._cache.get(self._query_runner(call), bucket, lifecycle)
         return None
 
-    def _reader(self, call: Call) -> Read:
+    def _query_runner(self, call: Call) -> QueryRunner:
         def reader[A](query: Query[A]) -> Awaitable[A]:
             return read(self._meta, query, call)
 

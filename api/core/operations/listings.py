@@ -10,16 +10,16 @@ from itertools import compress
 from typing import cast
 
 from api.core.access.call import Call
-from api.core.data.readability import Readability
+from api.core.data.readability import ReadabilityChecker
 from api.core.operations.commits import read
-from api.runtime.admission.request_slots import take_large_place
+from api.runtime.admission.request_slots import acquire_large_document_slot
 from cluster.errors import suppress_refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound
-from metaraft.protocol.queries.full_pages import FILL_S_MAX, FillPage, Page, page_size
+from metaraft.protocol.queries.full_pages import FILL_PAGE_S_MAX, FillPage, Page, page_size
 from metaraft.protocol.queries.full_pages import Listing as AnyListing
 from metaraft.protocol.queries.objects import (
     ListedObject,
@@ -30,31 +30,33 @@ from metaraft.protocol.queries.objects import (
     VersionsFound,
 )
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
-from metaraft.protocol.retry import level_too_low
+from metaraft.protocol.retry import level_too_low_error
 
-LISTING_S = FILL_S_MAX
+LISTING_S = FILL_PAGE_S_MAX
 """The time after which an incomplete page is returned with its continuation marker. Sparse listings have to read many
 rows."""
 
-LISTING_SHARE = 0.5
+LISTING_TIME_FRACTION = 0.5
 """The fraction of a request's remaining time after which an incomplete page is returned. The rest is reserved for the
 response to the last query, even during an election."""
 
 
-def listing_until(now: float, call: Call) -> float:
+def listing_deadline(now: float, call: Call) -> float:
     """Return the time after which a listing must not send another query."""
-    return now + min(LISTING_S, LISTING_SHARE * (call.deadline - now))
+    return now + min(LISTING_S, LISTING_TIME_FRACTION * (call.deadline - now))
 
 
 class Listing:
     """Operations that list objects, versions and multipart uploads."""
 
-    def __init__(self, meta: Metadata, clock: Callable[[], float], readability: Readability | None = None) -> None:
+    def __init__(
+        self, meta: Metadata, clock: Callable[[], float], readability: ReadabilityChecker | None = None
+    ) -> None:
         self._readability = readability
         self._meta = meta
         self._clock = clock
 
-    async def page(
+    async def list_objects(
         self,
         bucket: str,
         prefix: str,
@@ -70,18 +72,18 @@ class Listing:
         Raises Refused (NoSuchBucket; LevelTooLow if the cluster cannot return attributes).
         """
         query = ListObjects(bucket, prefix, delimiter, after, limit, with_attributes)
-        found = await self._fill(query, call)
+        found = await self._read_full_page(query, call)
         if with_attributes:
             _require_attributes(found.objects)
         return found
 
-    async def versions(
+    async def list_versions(
         self,
         bucket: str,
         prefix: str,
         delimiter: str,
         after_key: str,
-        after: Which | None,
+        after: VersionSelector | None,
         limit: int,
         call: Call,
         *,
@@ -90,7 +92,7 @@ class Listing:
         """List up to `limit` versions and common prefixes, with the newest version of each key first.
 
         The page starts after the version `after` of `after_key`, or after all versions of that key if `after` is None.
-        Raises the same errors as `page`.
+        Raises the same errors as `list_objects`.
         """
         query = ListVersions(
             bucket=bucket,
@@ -103,31 +105,35 @@ class Listing:
             limit=limit,
             with_attributes=with_attributes,
         )
-        found = await self._fill(query, call)
+        found = await self._read_full_page(query, call)
         if with_attributes:
             _require_attributes(found.versions)
         return found
 
-    async def checked_page(self, bucket: str, page: ObjectsFound, call: Call) -> tuple[ObjectsFound, set[int]]:
+    async def find_unreadable_objects(
+        self, bucket: str, page: ObjectsFound, call: Call
+    ) -> tuple[ObjectsFound, set[int]]:
         """Check which objects of a page are readable. Return the part of the page that was checked in time, and the
         revisions of its unreadable objects."""
-        objects, unreadable = await self._check(bucket, page.objects, call)
+        objects, unreadable = await self._find_unreadable(bucket, page.objects, call)
         if len(objects) < len(page.objects):
             last = objects[-1].key
             page = ObjectsFound(objects, tuple(one for one in page.prefixes if one < last), last, page.bucket)
         return page, unreadable
 
-    async def checked_versions(self, bucket: str, page: VersionsFound, call: Call) -> tuple[VersionsFound, set[int]]:
+    async def find_unreadable_versions(
+        self, bucket: str, page: VersionsFound, call: Call
+    ) -> tuple[VersionsFound, set[int]]:
         """Check which versions of a page are readable. Return the part of the page that was checked in time, and the
         revisions of its unreadable versions."""
-        versions, unreadable = await self._check(bucket, page.versions, call)
+        versions, unreadable = await self._find_unreadable(bucket, page.versions, call)
         if len(versions) < len(page.versions):
             last = versions[-1]
             prefixes = tuple(one for one in page.prefixes if one < last.key)
             page = VersionsFound(page.bucket, versions, prefixes, (last.key, last.revision))
         return page, unreadable
 
-    async def _check[E: ListedObject | ListedVersion](
+    async def _find_unreadable[E: ListedObject | ListedVersion](
         self, bucket: str, entries: tuple[E, ...], call: Call
     ) -> tuple[tuple[E, ...], set[int]]:
         """Return the entries whose readability was checked in time, and the revisions of the unreadable entries.
@@ -137,14 +143,14 @@ class Listing:
         if (readability := self._readability) is None or call.principal.kind == "anonymous":
             return entries, set()
 
-        def name(one: ListedObject | ListedVersion) -> ObjectName | None:
-            which = Which(None if one.null else one.revision) if isinstance(one, ListedVersion) else None
-            return ObjectName(bucket, one.key, which) if readability.needs_disks(one.size, one.etag) else None
+        def object_to_check(one: ListedObject | ListedVersion) -> ObjectName | None:
+            which = VersionSelector(None if one.null else one.revision) if isinstance(one, ListedVersion) else None
+            return ObjectName(bucket, one.key, which) if readability.may_have_chunks(one.size, one.etag) else None
 
-        verdicts = await readability.unreadable([*map(name, entries)], call.deadline)
+        verdicts = await readability.check_unreadable([*map(object_to_check, entries)], call.deadline)
         return entries[: len(verdicts)], {one.revision for one in compress(entries, verdicts)}
 
-    async def uploads(
+    async def list_uploads(
         self, bucket: str, prefix: str, delimiter: str, after_key: str, after_id: bytes, limit: int, call: Call
     ) -> UploadsFound:
         """List up to `limit` uploads and common prefixes, ordered by key and then by start time.
@@ -155,17 +161,17 @@ class Listing:
         query = ListUploads(
             bucket=bucket, prefix=prefix, delimiter=delimiter, after_key=after_key, after_id=after_id, limit=limit
         )
-        return await self._fill(query, call)
+        return await self._read_full_page(query, call)
 
-    async def differences(self, query: DiffBucket, call: Call) -> DiffFound:
+    async def list_differences(self, query: DiffBucket, call: Call) -> DiffFound:
         """Return up to `query.limit` differences between two states of a bucket. Raises the errors of the query."""
-        return await self._fill(query, call)
+        return await self._read_full_page(query, call)
 
-    async def _fill[F: Page](self, query: Query[F], call: Call) -> F:
+    async def _read_full_page[F: Page](self, query: Query[F], call: Call) -> F:
         """Run a listing query and return its page. If one scan does not fill the page, ask the leader to repeat the
         query and scan more rows."""
-        call.deadline += await take_large_place()
-        until, listing = listing_until(self._clock(), call), cast(AnyListing, query)
+        call.deadline += await acquire_large_document_slot()
+        until, listing = listing_deadline(self._clock(), call), cast(AnyListing, query)
         first = await read(self._meta, query, call)
         if first.next_after is not None and page_size(first) < listing.limit and self._clock() < until:
             call.deadline += LISTING_S
@@ -176,4 +182,4 @@ class Listing:
 
 def _require_attributes(entries: Sequence[ListedObject | ListedVersion]) -> None:
     if any(one.attributes is None for one in entries):  # the leader runs an older release
-        raise level_too_low(4, "A listing with metadata")
+        raise level_too_low_error(4, "A listing with metadata")

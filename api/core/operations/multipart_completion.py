@@ -10,8 +10,8 @@ import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from api.core.operations.values import NamedPart
-from api.runtime.http.digests import DIGESTS, composite, whole_crc
+from api.core.operations.values import RequestedPart
+from api.runtime.http.digests import DIGESTS, composite_checksum, full_object_crc
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
@@ -27,7 +27,7 @@ _MD5 = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
-class WholeExpected:
+class ExpectedObject:
     """The size and checksum that the client expects the completed object to have. A field is None if the client did not
     send it.
 
@@ -39,7 +39,7 @@ class WholeExpected:
     checksum_type: ChecksumType | None = None
 
 
-def check_number(number: int) -> None:
+def check_part_number(number: int) -> None:
     """Check that a part number is in the allowed range. Raises Refused (BadPartNumber) otherwise."""
     if not 1 <= number <= UPLOAD_PARTS_MAX:
         raise Refused(
@@ -49,7 +49,7 @@ def check_number(number: int) -> None:
         )
 
 
-def check_checksum(requested: tuple[ChecksumAlgorithm, ChecksumType] | None) -> None:
+def check_checksum_type(requested: tuple[ChecksumAlgorithm, ChecksumType] | None) -> None:
     """Check that the algorithm supports the requested checksum type for multipart uploads. Raises Refused
     (InvalidRequest) otherwise."""
     if requested is not None and requested[1] not in DIGESTS[requested[0]].types:
@@ -66,20 +66,20 @@ def part_algorithms(upload: Upload, requested: Sequence[ChecksumAlgorithm]) -> t
     """
     needed, _ = upload.checksum or DEFAULT_CHECKSUM
     if upload.checksum is not None and requested and needed not in requested:
-        raise _other_type(needed, requested[0])
+        raise _checksum_mismatch_error(needed, requested[0])
     return (needed, *requested) if upload.checksum is not None else (*requested, needed)
 
 
-def check_order(named: Sequence[NamedPart]) -> None:
+def check_part_order(requested_parts: Sequence[RequestedPart]) -> None:
     """Check that the list of parts is not empty, and that its numbers are valid and ascending.
 
     Raises Refused (InvalidRequest, BadPartNumber, InvalidPartOrder) otherwise.
     """
-    if not named:
+    if not requested_parts:
         raise Refused("InvalidRequest", "the request lists no parts; an object needs at least one part")
     last = 0
-    for part in named:
-        check_number(part.number)
+    for part in requested_parts:
+        check_part_number(part.number)
         if part.number <= last:
             raise Refused(
                 "InvalidPartOrder",
@@ -88,23 +88,23 @@ def check_order(named: Sequence[NamedPart]) -> None:
         last = part.number
 
 
-def object_etag(named: Sequence[NamedPart]) -> str:
+def object_etag(requested_parts: Sequence[RequestedPart]) -> str:
     """Return the ETag of the object that consists of these parts. Raises Refused (InvalidPart) if the ETag of a part is
     malformed."""
     digests = hashlib.md5(usedforsecurity=False)
-    for part in named:
-        etag = _plain(part.etag)
+    for part in requested_parts:
+        etag = _unquote_etag(part.etag)
         if _MD5.fullmatch(etag) is None:
-            raise _invalid_part(part, "its ETag is not a valid part ETag")
+            raise _invalid_part_error(part, "its ETag is not a valid part ETag")
         digests.update(bytes.fromhex(etag))
-    return f"{digests.hexdigest()}-{len(named)}"
+    return f"{digests.hexdigest()}-{len(requested_parts)}"
 
 
 def object_checksums(
     upload: Upload,
     heads: Mapping[int, PartHead],
-    named: Sequence[NamedPart],
-    expected: WholeExpected,
+    requested_parts: Sequence[RequestedPart],
+    expected: ExpectedObject,
     *,
     part_bytes_min: int,
     is_locked: bool = False,
@@ -117,8 +117,8 @@ def object_checksums(
     Raises Refused (InvalidPart, EntityTooSmall, InvalidRequest, BadDigest).
     """
     if is_locked:
-        named = [NamedPart(part.number, part.etag) for part in named]
-    parts = [_checked(heads.get(part.number), part) for part in named]
+        requested_parts = [RequestedPart(part.number, part.etag) for part in requested_parts]
+    parts = [_verify_part(heads.get(part.number), part) for part in requested_parts]
     for part in parts[:-1]:
         if part.size < part_bytes_min:
             raise Refused(
@@ -132,41 +132,45 @@ def object_checksums(
         raise Refused(
             "InvalidRequest", f"the parts have {size} bytes in total, but the request specifies {expected.size}"
         )
-    return {} if is_locked else _checksums(upload, parts, expected)
+    return {} if is_locked else _combine_checksums(upload, parts, expected)
 
 
-def _checked(head: PartHead | None, named: NamedPart) -> PartHead:
+def _verify_part(head: PartHead | None, requested_parts: RequestedPart) -> PartHead:
     if head is None:
-        raise _invalid_part(named, "it was not uploaded")
-    if head.etag != _plain(named.etag):
-        raise _invalid_part(named, f"its ETag is {head.etag}, not {_plain(named.etag)[:80]}")
-    for algorithm, value in named.checksums.items():
+        raise _invalid_part_error(requested_parts, "it was not uploaded")
+    if head.etag != _unquote_etag(requested_parts.etag):
+        raise _invalid_part_error(
+            requested_parts, f"its ETag is {head.etag}, not {_unquote_etag(requested_parts.etag)[:80]}"
+        )
+    for algorithm, value in requested_parts.checksums.items():
         found = head.checksums.get(algorithm)
         if found is None:
-            raise _invalid_part(named, f"it was uploaded without a {algorithm} checksum")
+            raise _invalid_part_error(requested_parts, f"it was uploaded without a {algorithm} checksum")
         if found.value != value:
-            raise _invalid_part(named, f"its {algorithm} is {found.value.hex()}, not {value.hex()}")
+            raise _invalid_part_error(requested_parts, f"its {algorithm} is {found.value.hex()}, not {value.hex()}")
     return head
 
 
-def _checksums(upload: Upload, parts: Sequence[PartHead], expected: WholeExpected) -> dict[ChecksumAlgorithm, Checksum]:
+def _combine_checksums(
+    upload: Upload, parts: Sequence[PartHead], expected: ExpectedObject
+) -> dict[ChecksumAlgorithm, Checksum]:
     algorithm, kind = upload.checksum or DEFAULT_CHECKSUM
     if expected.checksum_type not in (None, kind):
         text = f"the upload was created for a {kind} checksum, but the request specifies {expected.checksum_type}"
         raise Refused("InvalidRequest", text)
     values = [part.checksums[algorithm].value for part in parts]
     if kind == "COMPOSITE":
-        found = composite(algorithm, values)
+        found = composite_checksum(algorithm, values)
     else:
-        found = whole_crc(algorithm, zip(values, (part.size for part in parts), strict=True))
+        found = full_object_crc(algorithm, zip(values, (part.size for part in parts), strict=True))
     if expected.checksum is not None:
         requested, value = expected.checksum
         if requested == algorithm:
-            _compare(requested, value, (found,))
+            _verify_checksum(requested, value, (found,))
         elif upload.checksum is None and requested in _COMPARED_ONLY:
-            _compare(requested, value, _crcs(requested, parts))
+            _verify_checksum(requested, value, _combined_crcs(requested, parts))
         elif upload.checksum is None:
-            raise _other_type(None, requested)
+            raise _checksum_mismatch_error(None, requested)
         else:
             raise Refused(
                 "InvalidRequest",
@@ -175,32 +179,32 @@ def _checksums(upload: Upload, parts: Sequence[PartHead], expected: WholeExpecte
     return {algorithm: Checksum(found, kind)}
 
 
-def _compare(algorithm: ChecksumAlgorithm, value: bytes, possible: Sequence[bytes]) -> None:
+def _verify_checksum(algorithm: ChecksumAlgorithm, value: bytes, possible: Sequence[bytes]) -> None:
     if possible and value not in possible:
         raise Refused(
             "BadDigest", f"the object's {algorithm} is {possible[0].hex()}, but the request specifies {value.hex()}"
         )
 
 
-def _crcs(algorithm: ChecksumAlgorithm, parts: Sequence[PartHead]) -> tuple[bytes, ...]:
+def _combined_crcs(algorithm: ChecksumAlgorithm, parts: Sequence[PartHead]) -> tuple[bytes, ...]:
     """Return the full-object CRC and the composite CRC of the parts, or an empty tuple if some part lacks a CRC of this
     algorithm."""
     values = [part.checksums[algorithm].value for part in parts if algorithm in part.checksums]
     if DIGESTS[algorithm].combine is None or len(values) < len(parts):
         return ()
     sizes = (part.size for part in parts)
-    return whole_crc(algorithm, zip(values, sizes, strict=True)), composite(algorithm, values)
+    return full_object_crc(algorithm, zip(values, sizes, strict=True)), composite_checksum(algorithm, values)
 
 
-def _other_type(needed: ChecksumAlgorithm | None, requested: ChecksumAlgorithm) -> Refused:
+def _checksum_mismatch_error(needed: ChecksumAlgorithm | None, requested: ChecksumAlgorithm) -> Refused:
     """Return the error for a mismatch of checksum algorithms, with the same message as S3."""
     types = f"expected checksum Type: {(needed or 'null').lower()}, actual checksum Type: {requested.lower()}"
     return Refused("InvalidRequest", f"Checksum Type mismatch occurred, {types}")
 
 
-def _plain(etag: str) -> str:
+def _unquote_etag(etag: str) -> str:
     return etag.strip().removeprefix('"').removesuffix('"')
 
 
-def _invalid_part(part: NamedPart, why: str) -> Refused:
+def _invalid_part_error(part: RequestedPart, why: str) -> Refused:
     return Refused("InvalidPart", f"part {part.number} does not match the request: {why}")

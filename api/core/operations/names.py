@@ -16,7 +16,7 @@ _PREFIXES = ("xn--", "sthree-", "amzn-s3-demo-")
 _SUFFIXES = ("-s3alias", "--ol-s3", ".mrap", "--x-s3", "--table-s3")
 
 
-def may_exist(name: str) -> bool:
+def is_possible_bucket_name(name: str) -> bool:
     """Return whether an existing bucket could have this name.
 
     This is less strict than the rules for new buckets, because S3 reserves more names over the years and existing
@@ -25,7 +25,7 @@ def may_exist(name: str) -> bool:
     return _BUCKET.fullmatch(name) is not None
 
 
-def invalid_bucket(name: str) -> str | None:
+def bucket_name_error(name: str) -> str | None:
     """Return the reason why a new bucket may not have this name, or None if the name is valid."""
     if not _BUCKET.fullmatch(name):
         return "it must be 3 to 63 lower-case letters, digits, dots and hyphens, with a letter or digit at each end"
@@ -42,9 +42,9 @@ def invalid_bucket(name: str) -> str | None:
     return None
 
 
-def check_bucket(name: str) -> str:
+def check_bucket_name(name: str) -> str:
     """Return the name if a new bucket may have it. Raises Refused (InvalidBucketName)."""
-    reason = invalid_bucket(name)
+    reason = bucket_name_error(name)
     if reason is not None:
         raise Refused("InvalidBucketName", f"bucket name {name[:80]!r} is not allowed: {reason}")
     return name

@@ -9,36 +9,44 @@ import trio
 from msgspec.structs import replace
 
 from api.core.access.call import Call
-from api.core.data.pipe import filled
+from api.core.data.pipe import pipe_from_bytes
 from api.core.data.reader import Reader
-from api.core.data.segments import gone
-from api.core.encryption.choice import Choice
-from api.core.encryption.cipher import ObjectKey, has_sealed
-from api.core.encryption.decryption import inline_content, opened_head
+from api.core.data.segments import object_gone_error
+from api.core.encryption.choice import EncryptionChoice
+from api.core.encryption.cipher import ObjectKey, has_hidden_checksums
+from api.core.encryption.decryption import decrypt_part_head, inline_content
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import read
-from api.core.operations.values import ObjectToCopy, Unlocked
-from api.runtime.http.conditions import decide_read, decided_by, precondition_failed
+from api.core.operations.values import ObjectToCopy, UnlockedVersion
+from api.runtime.http.conditions import deciding_header, evaluate_read_conditions, precondition_failed
 from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.runtime.http.messages import Buffer, Stream
 from api.runtime.http.ranges import Span
 from api.runtime.http.records import record
-from api.runtime.http.version_ids import id_of
-from cluster.errors import Refused, Unavailable, refused_as
+from api.runtime.http.version_ids import version_id_of
+from cluster.errors import Refused, Unavailable, translate_refusal
 from cluster.limits import LIST_LIMIT_MAX
 from cluster.machine import whole_cores
-from metaraft.protocol.classes import class_name
+from metaraft.protocol.classes import storage_class_name
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, Inline, PartHead, Version, Which
+from metaraft.protocol.model import (
+    AssembledBody,
+    ChecksumAlgorithm,
+    DeleteMarker,
+    Inline,
+    PartHead,
+    Version,
+    VersionSelector,
+)
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 
-_AGAIN_S = 5.0
+_RELOOKUP_TIMEOUT_S = 5.0
 """The timeout for looking up a version again during a download. After a timeout, the download retries the lookup."""
 
-type Need = Literal["content", "bytes", "checksums", "headers"]
-"""Which parts of a version a response needs. `content` means both its bytes and its checksums."""
+type NeededParts = Literal["content", "bytes", "checksums", "headers"]
+"""Which parts of a version a response needs. `open_content` means both its bytes and its checksums."""
 
 
 @record
@@ -55,7 +63,7 @@ class PlainChunks:
         return self.stream()
 
 
-class Reads:
+class ObjectReads:
     """Operations that read objects."""
 
     def __init__(self, meta: Metadata, reader: Reader, keys: ObjectKeys) -> None:
@@ -71,7 +79,7 @@ class Reads:
         call: Call,
         *,
         with_holders: bool = False,
-        version: Which | None = None,
+        version: VersionSelector | None = None,
         offset: int = 0,
         length: int | None = None,
         part: int | None = None,
@@ -87,35 +95,37 @@ class Reads:
         query = GetObject(bucket, key, with_holders, version, offset, part, length)
         found = await read(self._meta, query, call)
         if isinstance(found.version.body, DeleteMarker):
-            raise _is_deleted(key, found, named=version is not None)
+            raise _delete_marker_error(key, found, named=version is not None)
         return found
 
     async def unlock(
-        self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call, need: Need = "content"
-    ) -> Unlocked:
+        self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call, need: NeededParts = "content"
+    ) -> UnlockedVersion:
         """Decrypt the object key of a version, unless the response does not need it. An SSE-C key from the client is
         always verified.
 
-        Raises the errors of `ObjectKeys.open_version`.
+        Raises the errors of `ObjectKeys.unwrap_version_key`.
         """
         version, encryption = found.version, found.version.encryption
         if encryption is None and customer_key is None:
-            return Unlocked(found)
-        shown = self._keys.shown(encryption, customer_key)
-        opens_checksums = need in ("content", "checksums") and has_sealed(version.checksums)
+            return UnlockedVersion(found)
+        shown = self._keys.reported_encryption(encryption, customer_key)
+        opens_checksums = need in ("content", "checksums") and has_hidden_checksums(version.checksums)
         is_needed = opens_checksums or need in ("content", "bytes")
         if not is_needed and customer_key is None and encryption is not None and encryption.mode != "customer":
-            return Unlocked(found, None, shown)
-        object_key = await self._keys.open_version(version, (found.bucket.name, key), customer_key, call)
+            return UnlockedVersion(found, None, shown)
+        object_key = await self._keys.unwrap_version_key(version, (found.bucket.name, key), customer_key, call)
         if object_key is not None and opens_checksums:
             found = replace(found, version=replace(version, checksums=object_key.open_checksums(version)))
-        return Unlocked(found, object_key, shown)
+        return UnlockedVersion(found, object_key, shown)
 
-    def shown_encryption(self, version: Version) -> Choice | None:
+    def reported_encryption(self, version: Version) -> EncryptionChoice | None:
         """Return the encryption of a version as responses report it to clients."""
-        return self._keys.shown(version.encryption)
+        return self._keys.reported_encryption(version.encryption)
 
-    async def maybe_unlock(self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call) -> Unlocked:
+    async def maybe_unlock(
+        self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call
+    ) -> UnlockedVersion:
         """Try to decrypt the checksums of a version. They stay encrypted if the request has no key that can decrypt
         them."""
         try:
@@ -123,15 +133,15 @@ class Reads:
         except (Refused, Unavailable):
             if customer_key is not None:
                 raise
-            return Unlocked(found, None, self._keys.shown(found.version.encryption))
+            return UnlockedVersion(found, None, self._keys.reported_encryption(found.version.encryption))
 
     async def is_unreadable(self, found: ObjectFound, key: str, call: Call) -> bool:
         """Return whether the disks are currently unable to serve this version of `key`."""
-        which = Which(None if found.version.null else found.version.revision)
+        which = VersionSelector(None if found.version.null else found.version.revision)
         name = ObjectName(found.alias or found.bucket.name, key, which)
-        return any(await self._reader.readability.unreadable([name], call.deadline))
+        return any(await self._reader.readability.check_unreadable([name], call.deadline))
 
-    def content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
+    def open_content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
         """Return a byte range of a version: as bytes if the data is inline in the metadata, otherwise as a stream that
         verifies each block.
 
@@ -144,12 +154,12 @@ class Reads:
             return b""
 
         def stream() -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
-            again = partial(self._again, found, key, call)
+            again = partial(self._refresh_version, found, key, call)
             return self._reader.open(found, span.start, span.stop, trace_id=call.trace_id, key=key, again=again)
 
         return PlainChunks(found, span, stream) if key is None else stream
 
-    async def _again(
+    async def _refresh_version(
         self, found: ObjectFound, key: ObjectKey | None, call: Call, offset: int
     ) -> tuple[ObjectFound, ObjectKey | None]:
         """Look up a version again during a download, and return it with its object key. The steward may have encrypted
@@ -157,16 +167,16 @@ class Reads:
 
         Raises Unavailable (ObjectGone) if the version was deleted, and the errors of `unlock`.
         """
-        call = replace(call, deadline=trio.current_time() + _AGAIN_S)
+        call = replace(call, deadline=trio.current_time() + _RELOOKUP_TIMEOUT_S)
         now = await self._find_again(found, call, offset=offset)
         if now is None:
-            raise gone()
-        return now, key or await self._keys.open_version(now.version, (now.bucket.name, now.key), None, call)
+            raise object_gone_error()
+        return now, key or await self._keys.unwrap_version_key(now.version, (now.bucket.name, now.key), None, call)
 
     async def _find_again(self, found: ObjectFound, call: Call, *, offset: int | None = None) -> ObjectFound | None:
         """Read the same version again, or return None if it is gone. The call's earlier authorization for the version
         is not repeated."""
-        which = Which(None if found.version.null else found.version.revision)
+        which = VersionSelector(None if found.version.null else found.version.revision)
         query = GetObject(found.alias or found.bucket.name, found.key, offset is not None, which, offset or 0)
         try:
             now = await call.read(self._meta, query)
@@ -174,7 +184,7 @@ class Reads:
             return None
         return now if now.version.revision == found.version.revision else None
 
-    async def part_heads(
+    async def list_parts(
         self, found: ObjectFound, after: int, limit: int, call: Call, key: ObjectKey | None = None
     ) -> tuple[tuple[PartHead, ...], bool]:
         """Return up to `limit` parts of an object with numbers above `after`, and whether more parts follow.
@@ -183,7 +193,7 @@ class Reads:
         the meantime.
         """
         body = found.version.body
-        if not isinstance(body, Assembled):
+        if not isinstance(body, AssembledBody):
             return (), False
         numbers = [number for number, _ in body.parts if number > after]
         heads: list[PartHead] = []
@@ -196,15 +206,15 @@ class Reads:
                     raise
                 # The steward may have rewritten the object, which moves its parts to new rows.
                 now = await self._find_again(found, call)
-                if now is None or not isinstance(now.version.body, Assembled) or now.version.body == body:
+                if now is None or not isinstance(now.version.body, AssembledBody) or now.version.body == body:
                     raise Refused("NoSuchKey", "the object was deleted while its parts were being read") from error
                 body = now.version.body
                 continue
             assert answer.parts, "a response to GetParts has at least one part"
-            heads += (opened_head(part, key) for part in answer.parts)
+            heads += (decrypt_part_head(part, key) for part in answer.parts)
         return tuple(heads), len(numbers) > len(heads)
 
-    async def source(
+    async def find_copy_source(
         self, source: ObjectToCopy, condition: Condition, call: Call, *, with_holders: bool
     ) -> ObjectFound:
         """Find the source of a copy, and check its condition. Set `with_holders` if the source's bytes will be read.
@@ -212,14 +222,14 @@ class Reads:
         Raises Refused: the errors of `find`; PreconditionFailed; InvalidObjectState if the source is archived;
         InvalidRequest if the specified version is a delete marker.
         """
-        with refused_as(
+        with translate_refusal(
             "MethodNotAllowed", "InvalidRequest", "the source of the copy is a delete marker, which has no content"
         ):
             found = await self.find(source.bucket, source.key, call, with_holders=with_holders, version=source.version)
-        verdict = decide_read(condition, found.version.etag, found.version.created_ms)
+        verdict = evaluate_read_conditions(condition, found.version.etag, found.version.created_ms)
         if verdict != "go":
-            raise precondition_failed(source.key, decided_by(condition, verdict), of_source=True)
-        refuse_archived(found, source.key)
+            raise precondition_failed(source.key, deciding_header(condition, verdict), of_source=True)
+        check_not_archived(found, source.key)
         return found
 
     async def digest(
@@ -232,7 +242,7 @@ class Reads:
     ) -> ContentDigests:
         """Read a byte range of a version, and return its digests. Raises the errors of the reader."""
         digester = Digester(algorithms)
-        content = self.content(found, span, call, key)
+        content = self.open_content(found, span, call, key)
         if isinstance(content, bytes):
             digester.update(content)
             return digester.digests()
@@ -245,7 +255,7 @@ class Reads:
         return digester.digests()
 
 
-def refuse_archived(found: ObjectFound, key: str) -> None:
+def check_not_archived(found: ObjectFound, key: str) -> None:
     """Check that a version is readable without a restore from its archive storage class. Raises Refused
     (InvalidObjectState) otherwise.
 
@@ -253,7 +263,7 @@ def refuse_archived(found: ObjectFound, key: str) -> None:
     version that has since been deleted.
     """
     if found.version.is_archived and not found.restored_until_ms and not found.alias:
-        name = class_name(found.version)
+        name = storage_class_name(found.version)
         message = (
             f"{key[:200]!r} is archived in the storage class {name}; restore it first, "
             "with `trilith thaw` or RestoreObject"
@@ -261,14 +271,14 @@ def refuse_archived(found: ObjectFound, key: str) -> None:
         raise Refused("InvalidObjectState", message, detail={"StorageClass": name})
 
 
-def opened(content: bytes | Stream) -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
-    """Open the bytes or the stream that `Reads.content` returns as an async iterator of buffers."""
-    return nullcontext(filled(content)) if isinstance(content, bytes) else content()
+def open_as_stream(content: bytes | Stream) -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
+    """Open the bytes or the stream that `ObjectReads.open_content` returns as an async iterator of buffers."""
+    return nullcontext(pipe_from_bytes(content)) if isinstance(content, bytes) else content()
 
 
-def _is_deleted(key: str, found: ObjectFound, *, named: bool) -> Refused:
+def _delete_marker_error(key: str, found: ObjectFound, *, named: bool) -> Refused:
     version = found.version
-    detail = {"delete_marker": "true", "version_id": id_of(version)}
+    detail = {"delete_marker": "true", "version_id": version_id_of(version)}
     if not named:
         return Refused(
             "NoSuchKey", f"{key[:200]!r} does not exist: its newest version is a delete marker", detail=detail

@@ -47,7 +47,7 @@ class Operations:
     keys: ObjectKeys
 
     @classmethod
-    def over(
+    def build(
         cls,
         meta: AccessMetadata,
         writer: Writer,

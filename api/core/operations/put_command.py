@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager
 
 from api.core.access.call import Call
 from api.core.data.receiver import Packet
-from api.core.data.writer import Stored, Writer
+from api.core.data.writer import StoredBody, Writer
 from api.core.kms.object_keys import NewKey
 from api.core.operations.values import NewObject
 from api.runtime.http.digests import ExpectedDigests
@@ -14,7 +14,7 @@ from metaraft.protocol.commands.objects import Condition, PutObject
 from metaraft.protocol.model import Bucket
 
 
-async def storing(
+async def store_object_body(
     writer: Writer,
     body: AsyncIterable[Packet],
     size: int | None,
@@ -23,18 +23,18 @@ async def storing(
     new: NewObject,
     new_key: NewKey | None,
     call: Call,
-) -> AbstractAsyncContextManager[Stored]:
+) -> AbstractAsyncContextManager[StoredBody]:
     """Return a context manager that stores a body with the encryption key and the storage class of a new object
     (`Writer.store`).
 
     Raises Refused (InvalidStorageClass) if the storage class is not defined.
     """
-    key, scheme = None if new_key is None else new_key.key, await writer.class_scheme(new.storage_class)
+    key, scheme = None if new_key is None else new_key.key, await writer.storage_class_scheme(new.storage_class)
     return writer.store(body, bucket=row, size=size, expected=expected, trace_id=call.trace_id, key=key, scheme=scheme)
 
 
-def put_command(
-    row: Bucket, key: str, new: NewObject, stored: Stored, new_key: NewKey | None, condition: Condition, call: Call
+def build_put_command(
+    row: Bucket, key: str, new: NewObject, stored: StoredBody, new_key: NewKey | None, condition: Condition, call: Call
 ) -> PutObject:
     """Build the command that makes a stored body the current version of a key."""
     description = new.description
@@ -49,8 +49,8 @@ def put_command(
         chunks=stored.chunks(),
         headers=description.headers,
         user_metadata=description.user_metadata,
-        checksums=stored.checksums if new_key is None else new_key.key.shown_checksums(stored.checksums),
-        owner=call.owner_in(row.name),
+        checksums=stored.checksums if new_key is None else new_key.key.public_checksums(stored.checksums),
+        owner=call.object_owner_in(row.name),
         condition=condition,
         tags=description.tags,
         acl=new.acl,
@@ -58,5 +58,5 @@ def put_command(
         storage_class=new.storage_class,
         origin=call.replica,
         original=call.original,
-        encryption=None if new_key is None else new_key.of_object(((1, stored.size),), stored.checksums),
+        encryption=None if new_key is None else new_key.encryption_for_object(((1, stored.size),), stored.checksums),
     )

@@ -7,12 +7,12 @@ from api.core.operations.commits import commit, read
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.quotas import SetQuota, SetRates
+from metaraft.protocol.commands.quotas import SetQuota, SetRateLimits
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas, QuotasFound
+from metaraft.protocol.queries.quotas import CheckQuota, GetQuotas, ListQuotas, QuotasFound
 from metaraft.protocol.quotas import Quota
 
 
@@ -23,13 +23,13 @@ class Quotas:
         self._meta = meta
         self._buckets = buckets
 
-    async def set(self, change: SetQuota | SetRates, call: Call) -> None:
+    async def set(self, change: SetQuota | SetRateLimits, call: Call) -> None:
         """Set a quota or rate limits. Raises Refused (AccessDenied, LevelTooLow), and the errors of the command."""
         require_operator(call)
-        await commit(self._meta, change, call, call.commit_key("SetQuota", "", change.name, change))
-        self._buckets.forget_all()
+        await commit(self._meta, change, call, call.idempotency_key("SetQuota", "", change.name, change))
+        self._buckets.invalidate_all()
 
-    async def of(self, bucket: Bucket, call: Call) -> dict[Quota, int]:
+    async def for_bucket(self, bucket: Bucket, call: Call) -> dict[Quota, int]:
         """Return the quotas that apply to a bucket, each with the bytes of unfinished uploads that count against it.
 
         Callers from other accounts do not see the quota of the bucket's owner.
@@ -59,7 +59,7 @@ def require_operator(call: Call) -> None:
         )
 
 
-async def check_room(
+async def check_quota(
     meta: Metadata, bucket: Bucket, key: str, size: int | None, call: Call, part: tuple[bytes, int] | None = None
 ) -> None:
     """Check that a body of this size currently fits into the quotas. Raises Refused (QuotaExceeded) otherwise.
@@ -67,7 +67,7 @@ async def check_room(
     For a part of a multipart upload, `part` is the upload id and the part number.
     """
     if bucket.limited:
-        await read(meta, CheckRoom(bucket.name, key, size or 0, part, call.idempotency is not None), call)
+        await read(meta, CheckQuota(bucket.name, key, size or 0, part, call.idempotency is not None), call)
 
 
 async def all_quotas(meta: MetaCalls) -> list[Quota]:

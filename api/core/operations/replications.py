@@ -22,21 +22,27 @@ from api.core.operations.replication.states import LinkState, link_states
 from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.replication import AskLinks, SetReplication, VerifyLinks
+from metaraft.protocol.commands.replication import RequestLinkCheck, SetReplication, VerifyLinks
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.replication import GetReplication, LinksFound, ListBacklog, ListDifferences
 from metaraft.protocol.queries.targets import ListTargets
-from metaraft.protocol.replication import VERIFYING_LEVEL, Difference, Route, Rules, Waiting
+from metaraft.protocol.replication import (
+    LINK_VERIFICATION_LEVEL,
+    BacklogEntry,
+    Difference,
+    ReplicationRoute,
+    ReplicationRuleSet,
+)
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
 FAILURES_MAX = 10
 """The maximum number of failed keys that are shown for each target. They are taken from the first page of the target's
 backlog."""
 
-_TRIALS_S = 20.0
+_TARGET_TEST_TIMEOUT_S = 20.0
 """The total timeout for testing the targets of new rules."""
 
-type CheckRoute = Callable[[Bucket, Target, Route], Awaitable[list[str]]]
+type CheckRoute = Callable[[Bucket, Target, ReplicationRoute], Awaitable[list[str]]]
 """A function that tests the target of a new rule. It returns warnings, or raises Refused (TargetLacks)."""
 
 
@@ -64,17 +70,17 @@ class Replications:
 
     async def get(self, bucket: str, call: Call) -> Replication | None:
         """Return the replication setup of a bucket, or None if it has no rules. Raises Refused (NoSuchBucket)."""
-        found = await self._find(bucket, call)
+        found = await self._read_links(bucket, call)
         if (rules := found.rules) is None:
             return None
         return Replication(
-            decode(rules), _tag(rules), link_states(found), any(route.kms for route in rules.routes), found.paused
+            decode(rules), _rules_tag(rules), link_states(found), any(route.kms for route in rules.routes), found.paused
         )
 
-    async def failures(self, bucket: str, call: Call) -> list[tuple[str, Waiting]]:
+    async def failures(self, bucket: str, call: Call) -> list[tuple[str, BacklogEntry]]:
         """Return a sample of the versions whose last replication attempt failed, each with its target."""
         failures = []
-        for link, _ in (await self._find(bucket, call)).links:
+        for link, _ in (await self._read_links(bucket, call)).links:
             page = await read(self._meta, ListBacklog(link.link_id, epoch=0), call)
             failures += [(link.target, one) for one in page.waiting if one.error][:FAILURES_MAX]
         return failures
@@ -85,7 +91,7 @@ class Replications:
         Only an operator gets the keys that exist only at the target, because they may belong to another account.
         """
         differences = []
-        for link, _ in (await self._find(bucket, call)).links:
+        for link, _ in (await self._read_links(bucket, call)).links:
             if link.verification is not None:
                 found = await read(self._meta, ListDifferences(link.link_id), call)
                 differences += [
@@ -93,16 +99,16 @@ class Replications:
                 ]
         return differences
 
-    async def check(self, bucket: str, call: Call) -> None:
+    async def request_target_check(self, bucket: str, call: Call) -> None:
         """Ask the steward to check the bucket's targets and to retry failed versions. Raises Refused (NoSuchBucket,
         LevelTooLow)."""
-        await commit(self._meta, AskLinks(bucket), call)
+        await commit(self._meta, RequestLinkCheck(bucket), call)
 
     async def verify(self, command: VerifyLinks, call: Call) -> None:
         """Begin or cancel a verification. Raises Refused (NoSuchBucket, NoSuchRule, InvalidArgument, LevelTooLow)."""
         if command.overwrites and not command.repairs:
             raise Refused("InvalidArgument", "the overwrite option can only be used together with the repair option")
-        await commit(self._meta, command, call, call.commit_key("VerifyLinks", command.bucket, "", command))
+        await commit(self._meta, command, call, call.idempotency_key("VerifyLinks", command.bucket, "", command))
 
     async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: str | None = None) -> list[str]:
         """Replace the replication rules of a bucket, or remove them if `new` is None. Return warnings about the targets
@@ -114,44 +120,46 @@ class Replications:
         RulesChanged, TargetLacks).
         """
         await self._buckets.find(bucket, call)
-        found = await MetaCalls(self._meta, until=call.deadline).read_or(GetReplication(bucket), LinksFound(()))
-        present, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
+        found = await MetaCalls(self._meta, until=call.deadline).read_or_default(GetReplication(bucket), LinksFound(()))
+        current, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
         # The configuration is unchanged, so keep the routes that an operator may have set.
-        if not is_operator and _tag(rules) == _tag(present):
+        if not is_operator and _rules_tag(rules) == _rules_tag(current):
             return []
         if not is_operator and new is not None:
-            rules = _of_user(new, found)
-        if replaces not in (None, _tag(present)) and rules != present:
+            rules = _encode_user_rules(new, found)
+        if replaces not in (None, _rules_tag(current)) and rules != current:
             raise Refused(
                 "RulesChanged", "another request has changed the replication rules of the bucket in the meantime"
             )
-        if rules == present:  # nothing to change; this also succeeds at a feature level without replication
+        if rules == current:  # nothing to change; this also succeeds at a feature level without replication
             return []
         if rules is not None:
-            _check_search(rules, found)
-            await self._check_targets(bucket, set(rules.targets).difference(present.targets if present else ()), call)
-        document = None if replaces is None else b"" if present is None else present.document
-        warnings = [] if rules is None else await self._try_targets(bucket, rules, present, call)
-        key = call.commit_key("SetReplication", bucket, "", (rules, replaces))
+            _check_search_is_safe(rules, found)
+            await self._check_targets(bucket, set(rules.targets).difference(current.targets if current else ()), call)
+        document = None if replaces is None else b"" if current is None else current.document
+        warnings = [] if rules is None else await self._test_targets(bucket, rules, current, call)
+        key = call.idempotency_key("SetReplication", bucket, "", (rules, replaces))
         await commit(self._meta, SetReplication(bucket, rules, document), call, key)
         return warnings
 
-    async def _try_targets(self, bucket: str, rules: Rules, present: Rules | None, call: Call) -> list[str]:
+    async def _test_targets(
+        self, bucket: str, rules: ReplicationRuleSet, current: ReplicationRuleSet | None, call: Call
+    ) -> list[str]:
         """Test the targets of new rules, and return warnings.
 
         A target that is down or slow does not prevent a rule, because the steward checks each version again.
         """
-        known = {(one.target, one.prefix, one.kms_key) for one in (present.routes if present else ())}
+        known = {(one.target, one.prefix, one.kms_key) for one in (current.routes if current else ())}
         new = {one.target: one for one in rules.routes if (one.target, one.prefix, one.kms_key) not in known}
         source, began, warnings = (await self._buckets.find(bucket, call)).bucket, trio.current_time(), list[str]()
         targets = [one for one in (await read(self._meta, ListTargets(), call)).targets if one.name in new]
-        with trio.move_on_after(_TRIALS_S):
+        with trio.move_on_after(_TARGET_TEST_TIMEOUT_S):
             for target in targets:
                 warnings += await self._check_route(source, target, new[target.name])
-        call.note_answered(began)
+        call.extend_deadline(began)
         return warnings
 
-    async def _find(self, bucket: str, call: Call) -> LinksFound:
+    async def _read_links(self, bucket: str, call: Call) -> LinksFound:
         # Checked first, because members of older releases lack GetReplication.
         if not (await self._buckets.find(bucket, call)).bucket.replication:
             return LinksFound(())
@@ -161,7 +169,7 @@ class Replications:
         """Check that the targets exist and that the caller may use them. The error does not reveal to an account
         whether a target exists."""
         accounts = {(await self._buckets.find(bucket, call)).bucket.owner, ALL_ACCOUNTS}
-        if (found := await MetaCalls(self._meta, until=call.deadline).read_or(ListTargets(), None)) is None:
+        if (found := await MetaCalls(self._meta, until=call.deadline).read_or_default(ListTargets(), None)) is None:
             raise Refused("LevelTooLow", "replication needs feature level 3; see `trilith level`")
         targets, is_operator = found.targets, call.is_operator
         usable = {one.name for one in targets if one.kind == "s3" and (is_operator or accounts & set(one.accounts))}
@@ -170,30 +178,37 @@ class Replications:
             raise Refused("NoSuchTarget", f"{message}; an operator defines one with `trilith target add`")
 
 
-def _of_user(new: Configuration, found: LinksFound) -> Rules:
+def _encode_user_rules(new: Configuration, found: LinksFound) -> ReplicationRuleSet:
     """Encode the rules that a user other than an operator sets, without SSE-KMS replication to targets whose routes
     change.
 
     Raises Refused (AccessDenied) if such a rule explicitly enables SSE-KMS replication.
     """
-    rules, present = encode(new), found.rules
-    approved = {name for name in rules.targets if present and present.routes_to(name) == rules.routes_to(name)}
-    if any(rule.asks_for_kms and (rule.target not in approved or rule.status != "Enabled") for rule in new.rules):
+    rules, current = encode(new), found.rules
+    approved = {name for name in rules.targets if current and current.routes_to(name) == rules.routes_to(name)}
+    if any(
+        rule.enables_kms_objects and (rule.target not in approved or rule.status != "Enabled") for rule in new.rules
+    ):
         message = "Only the root key may replicate SSE-KMS objects: leave out SseKmsEncryptedObjects"
         raise Refused("AccessDenied", f"{message}, or have an operator set the rules with the root key")
-    counts = found.level >= VERIFYING_LEVEL
+    counts = found.level >= LINK_VERIFICATION_LEVEL
     routes = (
         one if one.target in approved else replace(one, kms=False, withholds=one.kms and counts) for one in rules.routes
     )
     return replace(rules, routes=tuple(routes))
 
 
-def _check_search(rules: Rules, found: LinksFound) -> None:
+def _check_search_is_safe(rules: ReplicationRuleSet, found: LinksFound) -> None:
     """Refuse a change of the rules that would start a second search for existing versions below feature level 4.
 
     Such a search would replicate the delete markers that lifecycle has created, and so delete replicas.
     """
-    if found.level >= VERIFYING_LEVEL or found.rules is None or found.bucket is None or not found.bucket.lifecycle:
+    if (
+        found.level >= LINK_VERIFICATION_LEVEL
+        or found.rules is None
+        or found.bucket is None
+        or not found.bucket.lifecycle
+    ):
         return
     for name in found.rules.targets:
         routes = rules.routes_to(name)
@@ -205,5 +220,5 @@ def _check_search(rules: Rules, found: LinksFound) -> None:
             raise Refused("LevelTooLow", f"{message}; it needs feature level 4, see `trilith level`")
 
 
-def _tag(rules: Rules | None) -> str:
+def _rules_tag(rules: ReplicationRuleSet | None) -> str:
     return "" if rules is None else blake3(rules.document).hexdigest(16)

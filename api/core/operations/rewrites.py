@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.policies.actions import MANAGE_SNAPSHOTS
-from api.core.encryption.choice import chosen
+from api.core.encryption.choice import resolve_encryption
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.buckets import Buckets
 from api.core.operations.commits import commit, read
@@ -21,16 +21,16 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
-from metaraft.protocol.model import Bucket, Coded, Scheme
+from metaraft.protocol.model import Bucket, ErasureCoded, Scheme
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.queries.rewrites import Survey, SurveyBucket
+from metaraft.protocol.queries.rewrites import EstimateRewrite, RewriteEstimate
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 SURVEY_S = 5.0
 """How long a plan examines versions before it extrapolates the remainder. This is enough for about a million
 versions."""
 
-_SUMS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned_bytes", "written_bytes")
+_EXTRAPOLATED_FIELDS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned_bytes", "written_bytes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +43,7 @@ class Plan:
     """
 
     scheme: Scheme
-    sums: Survey
+    sums: RewriteEstimate
     is_exact: bool
     disks: int
     survives_zone: bool
@@ -67,7 +67,7 @@ class Rewrites:
         `Buckets.set_scheme`."""
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.scheme != scheme:
-            await self._guard_preserved(bucket, call)
+            await self._authorize_snapshot_rewrite(bucket, call)
         await self._buckets.set_scheme(name, scheme, call)
 
     async def set_compression(self, name: str, compression: Compression, call: Call) -> None:
@@ -81,16 +81,16 @@ class Rewrites:
             if compression.encrypted:
                 await self._authorizer.require("s3:PutEncryptionConfiguration", name, "", call, call.context)
             if compression.existing or bucket.encrypts_existing:
-                await self._guard_preserved(bucket, call)
+                await self._authorize_snapshot_rewrite(bucket, call)
         await self._buckets.set_compression(name, compression, call)
 
-    async def require_new_key(self, name: str, call: Call) -> None:
+    async def authorize_key_change(self, name: str, call: Call) -> None:
         """Check that the caller may change the encryption key of an existing version, which also affects the bucket's
         snapshots and history.
 
         Raises Refused (NoSuchBucket, AccessDenied) otherwise.
         """
-        await self._guard_preserved((await self._buckets.find(name, call)).bucket, call)
+        await self._authorize_snapshot_rewrite((await self._buckets.find(name, call)).bucket, call)
 
     async def encrypt_existing(self, name: str, call: Call) -> None:
         """Make the steward encrypt the unencrypted versions of a bucket. The caller must be allowed to use the bucket's
@@ -100,9 +100,9 @@ class Rewrites:
         """
         bucket = (await self._buckets.find(name, call)).bucket
         if not bucket.encrypts_existing:
-            await self._guard_preserved(bucket, call)
-        await self._require_key(bucket, call)
-        await commit(self._meta, EncryptExisting(name), call, call.commit_key("EncryptExisting", name, "", None))
+            await self._authorize_snapshot_rewrite(bucket, call)
+        await self._authorize_bucket_key(bucket, call)
+        await commit(self._meta, EncryptExisting(name), call, call.idempotency_key("EncryptExisting", name, "", None))
 
     async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
         """Authorize and apply a change of the bucket's default encryption.
@@ -114,11 +114,11 @@ class Rewrites:
         bucket = (await self._buckets.find(name, call)).bucket
         if bucket.encrypts_existing and bucket.encryption != encryption:
             if encryption is not None and encryption.mode is not None:
-                await self._guard_preserved(bucket, call)
-            await self._require_key(replace(bucket, encryption=encryption), call)
+                await self._authorize_snapshot_rewrite(bucket, call)
+            await self._authorize_bucket_key(replace(bucket, encryption=encryption), call)
         await self._buckets.set_encryption(name, encryption, call)
 
-    async def _guard_preserved(self, bucket: Bucket, call: Call) -> None:
+    async def _authorize_snapshot_rewrite(self, bucket: Bucket, call: Call) -> None:
         """Require the permission to manage snapshots if the bucket has a snapshot or a history.
 
         A snapshot that is taken between this check and the commit needs no protection, because it is stored as if the
@@ -136,9 +136,9 @@ class Rewrites:
                 error.code, f"{reason}, so it needs the permission {MANAGE_SNAPSHOTS}", detail=error.detail
             ) from None
 
-    async def _require_key(self, bucket: Bucket, call: Call) -> None:
-        if (choice := chosen(None, bucket)) is not None:
-            await self._keys.new(choice, (bucket.name, "*"), call)
+    async def _authorize_bucket_key(self, bucket: Bucket, call: Call) -> None:
+        if (choice := resolve_encryption(None, bucket)) is not None:
+            await self._keys.create_key(choice, (bucket.name, "*"), call)
 
     async def plan(self, name: str, scheme: Scheme | None, call: Call, *, encrypt: bool) -> Plan:
         """Estimate the effect of changing a bucket's scheme, of encrypting its unencrypted versions, or of both.
@@ -147,16 +147,16 @@ class Rewrites:
         Raises Refused (NoSuchBucket, InvalidScheme).
         """
         found = await self._buckets.find(name, call)
-        scheme, sums, until = scheme or found.bucket.scheme, Survey(cursor=b""), self._clock() + SURVEY_S
+        scheme, sums, until = scheme or found.bucket.scheme, RewriteEstimate(cursor=b""), self._clock() + SURVEY_S
         while sums.cursor is not None and (self._clock() < until or not sums.cursor):
-            page = await read(self._meta, SurveyBucket(name, scheme, encrypt, sums.cursor), call)
-            for field in ("content_bytes", *_SUMS):
+            page = await read(self._meta, EstimateRewrite(name, scheme, encrypt, sums.cursor), call)
+            for field in ("content_bytes", *_EXTRAPOLATED_FIELDS):
                 setattr(sums, field, getattr(sums, field) + getattr(page, field))
             sums.largest_bytes, sums.cursor = max(sums.largest_bytes, page.largest_bytes), page.cursor
         if sums.cursor is not None and sums.content_bytes:
-            for field in _SUMS:
+            for field in _EXTRAPOLATED_FIELDS:
                 setattr(sums, field, getattr(sums, field) * found.usage.bytes // sums.content_bytes)
-        zones = Zones.of((await read(self._meta, GetSpace(), call)).space.disks)
-        disks = scheme.m if isinstance(scheme, Coded) else min(scheme.n, len(zones.pool(0))) - 1
+        zones = Zones.from_disks((await read(self._meta, GetSpace(), call)).space.disks)
+        disks = scheme.m if isinstance(scheme, ErasureCoded) else min(scheme.n, len(zones.pool_disk_ids(0))) - 1
         survives_zone = disks > 0 and zones.count >= ZONES_MIN
-        return Plan(scheme, sums, sums.cursor is None, disks, survives_zone, len(zones.pool(scheme.pool)))
+        return Plan(scheme, sums, sums.cursor is None, disks, survives_zone, len(zones.pool_disk_ids(scheme.pool)))

@@ -17,15 +17,15 @@ from api.core.access.call import Call
 from api.core.access.check import Check
 from api.core.access.principal import Context
 from api.core.operations.commits import read
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from cluster.errors import suppress_refused
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Version, Which
+from metaraft.protocol.model import Version, VersionSelector
 from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListedVersion, ObjectsFound
-from metaraft.protocol.retry import level_too_low
-from metaraft.protocol.search import Matcher
+from metaraft.protocol.retry import level_too_low_error
+from metaraft.protocol.search import FilterMatcher
 
-AUTHORIZED_MAX = 128
+INDIVIDUALLY_AUTHORIZED_MAX = 128
 """The maximum number of objects on a page that are authorized individually.
 
 They fit in one response even with the largest tags and headers, so the cursor does not depend on the size of the tags
@@ -35,7 +35,7 @@ and headers.
 type Entry = ListedObject | ListedVersion
 
 _TAGS, _HEADERS = "s3:GetObjectTagging", "s3:GetObject"
-_OF_VERSION = {_TAGS: "s3:GetObjectVersionTagging", _HEADERS: "s3:GetObjectVersion"}
+_VERSION_ACTIONS = {_TAGS: "s3:GetObjectVersionTagging", _HEADERS: "s3:GetObjectVersion"}
 
 
 class Matches(NamedTuple):
@@ -47,7 +47,7 @@ class Matches(NamedTuple):
     next_after: str | None
 
 
-class Readable(NamedTuple):
+class ReadableAttributes(NamedTuple):
     """Whether a caller may read the tags and the headers of one object. The `headers` include its user metadata."""
 
     tags: bool
@@ -63,40 +63,46 @@ async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, cal
     actions = [*compress((_TAGS, _HEADERS), (wanted.tags, wanted.metadata))]
 
     async def may_read_all() -> bool:
-        return all([await authorizer.allows_folder(one, query.bucket, query.prefix, call, context) for one in actions])
+        return all(
+            [await authorizer.allows_on_prefix(one, query.bucket, query.prefix, call, context) for one in actions]
+        )
 
     if await may_read_all():
-        found = await _find(meta, query, call)
+        found = await _run_search(meta, query, call)
         if await may_read_all():  # check again, because the read may have revealed newer access rules
             return Matches(found.objects, 0, found.next_after)
-    public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, AUTHORIZED_MAX)
-    found = await _find(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
+    public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, INDIVIDUALLY_AUTHORIZED_MAX)
+    found = await _run_search(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
     allowed: Sequence[ListedObject] = found.objects
     for action in actions:
-        allowed = [*compress(allowed, await _allowed(authorizer, action, query.bucket, allowed, call, context))]
-    accepts = Matcher(wanted).accepts_attributes
+        allowed = [*compress(allowed, await _authorize_each(authorizer, action, query.bucket, allowed, call, context))]
+    accepts = FilterMatcher(wanted).accepts_attributes
     matches = [one for one in allowed if accepts(_attributes(one).tags, _attributes(one).user_metadata)]
     return Matches(matches, len(found.objects) - len(allowed), found.next_after)
 
 
-async def readable(
+async def readable_attributes(
     authorizer: Authorizer, bucket: str, entries: Sequence[Entry], call: Call, context: Context
-) -> list[Readable]:
+) -> list[ReadableAttributes]:
     """Return for each listing entry whether the caller may read its tags and its headers. The call must have just read
     the listing `with_attributes`."""
-    verdicts = [await _allowed(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)]
-    return [*map(Readable, *verdicts)]
+    verdicts = [
+        await _authorize_each(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)
+    ]
+    return [*map(ReadableAttributes, *verdicts)]
 
 
-async def _allowed(
+async def _authorize_each(
     authorizer: Authorizer, action: str, bucket: str, entries: Sequence[Entry], call: Call, context: Context
 ) -> list[bool]:
     def check(one: Entry) -> Check:
         if isinstance(one, ListedObject):
             return Check(action, bucket, one.key, context)
-        return Check(_OF_VERSION[action], bucket, one.key, context, Which.of(id_of(one)))
+        return Check(
+            _VERSION_ACTIONS[action], bucket, one.key, context, VersionSelector.from_version_id(version_id_of(one))
+        )
 
-    return await authorizer.allows_each(bucket, [(check(one), _attributes(one)) for one in entries], call)
+    return await authorizer.allows_for_versions(bucket, [(check(one), _attributes(one)) for one in entries], call)
 
 
 def _attributes(entry: Entry) -> Version:
@@ -104,7 +110,7 @@ def _attributes(entry: Entry) -> Version:
     return entry.attributes
 
 
-async def _find(meta: Metadata, query: FindObjects, call: Call) -> ObjectsFound:
+async def _run_search(meta: Metadata, query: FindObjects, call: Call) -> ObjectsFound:
     with suppress_refused("BadQuery"):  # the leader runs a release that cannot search
         return await read(meta, query, call)
-    raise level_too_low(4, "A search")
+    raise level_too_low_error(4, "A search")

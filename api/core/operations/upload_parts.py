@@ -10,21 +10,21 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from api.core.access.call import Call
-from api.core.data.receiver import Packet, check_size
+from api.core.data.receiver import Packet, check_body_size
 from api.core.data.writer import Writer
-from api.core.encryption.choice import Choice
+from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.cipher import ObjectKey
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import Commits
-from api.core.operations.multipart_completion import check_number, part_algorithms
-from api.core.operations.object_reads import Reads, opened
-from api.core.operations.quotas import check_room
+from api.core.operations.multipart_completion import check_part_number, part_algorithms
+from api.core.operations.object_reads import ObjectReads, open_as_stream
+from api.core.operations.quotas import check_quota
 from api.core.operations.upload_reads import UploadReads
-from api.core.operations.values import ObjectToCopy, PartStored, shown_version
+from api.core.operations.values import ObjectToCopy, PartStored, reported_version_id
 from api.runtime.http.digests import ExpectedDigests
 from api.runtime.http.messages import RequestBody
 from api.runtime.http.ranges import Span
-from api.runtime.http.version_ids import in_commit_key
+from api.runtime.http.version_ids import normalize_for_idempotency_key
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.client import Metadata
@@ -32,16 +32,16 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import Bucket, Upload
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.rewrites import goal_of
+from metaraft.protocol.rewrites import storage_goal
 
 
-class _Target(NamedTuple):
+class _TargetUpload(NamedTuple):
     """The upload that a part is written to, with its object key and its encryption as reported in responses."""
 
     bucket: Bucket
     upload: Upload
     key: ObjectKey | None
-    shown: Choice | None
+    reported_encryption: EncryptionChoice | None
 
 
 class UploadParts:
@@ -51,7 +51,7 @@ class UploadParts:
         self,
         meta: Metadata,
         uploads: UploadReads,
-        objects: Reads,
+        objects: ObjectReads,
         writer: Writer,
         commits: Commits,
         keys: ObjectKeys,
@@ -76,7 +76,7 @@ class UploadParts:
         size: int | None,
         expected: ExpectedDigests,
         call: Call,
-        encryption: Choice | None = None,
+        encryption: EncryptionChoice | None = None,
     ) -> PartStored:
         """Store a body as a part, replacing any part with the same number.
 
@@ -87,21 +87,25 @@ class UploadParts:
         Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber; InvalidRequest if the checksum algorithm differs from
         the upload's), and the errors that `Objects.put` raises for a body.
         """
-        check_number(number)
-        target = await self._open(bucket, key, upload_id, encryption, call)
+        check_part_number(number)
+        target = await self._open_upload(bucket, key, upload_id, encryption, call)
         algorithms = part_algorithms(target.upload, expected.algorithms)
-        await check_room(self._meta, target.bucket, key, size, call, (upload_id, number))
-        return await self._put(target, number, body, size, replace(expected, algorithms=algorithms), call)
+        await check_quota(self._meta, target.bucket, key, size, call, (upload_id, number))
+        return await self._store_part(target, number, body, size, replace(expected, algorithms=algorithms), call)
 
-    async def _open(self, bucket: str, key: str, upload_id: bytes, asked: Choice | None, call: Call) -> _Target:
-        found = await self._uploads.upload(bucket, key, upload_id, call)
-        object_key = await self._keys.open_upload(found.upload, bucket, asked, call)
-        shown = self._keys.shown(found.upload.encryption, None if asked is None else asked.customer_key)
-        return _Target(found.bucket, found.upload, object_key, shown)
+    async def _open_upload(
+        self, bucket: str, key: str, upload_id: bytes, requested: EncryptionChoice | None, call: Call
+    ) -> _TargetUpload:
+        found = await self._uploads.find(bucket, key, upload_id, call)
+        object_key = await self._keys.unwrap_upload_key(found.upload, bucket, requested, call)
+        shown = self._keys.reported_encryption(
+            found.upload.encryption, None if requested is None else requested.customer_key
+        )
+        return _TargetUpload(found.bucket, found.upload, object_key, shown)
 
-    async def _put(
+    async def _store_part(
         self,
-        target: _Target,
+        target: _TargetUpload,
         number: int,
         body: AsyncIterable[Packet],
         size: int | None,
@@ -118,7 +122,7 @@ class UploadParts:
             inline=False,
             key=target.key,
             number=number,
-            scheme=goal_of(row, upload).scheme,
+            scheme=storage_goal(row, upload).scheme,
         ) as stored:
 
             def command() -> PutPart:
@@ -133,10 +137,12 @@ class UploadParts:
                     chunks=stored.chunks(),
                 )
 
-            content = (upload.upload_id, number, self._keys.fingerprint(stored.digests.blake3, target.key))
-            commit_key = call.commit_key("PutPart", row.name, upload.key, content)
-            done = await self._commits.commit_stored(stored, command, self._commits.renewed(call), commit_key)
-            return PartStored(done.etag, stored.size, done.created_ms, stored.checksums, None, target.shown)
+            content = (upload.upload_id, number, self._keys.idempotency_digest(stored.digests.blake3, target.key))
+            commit_key = call.idempotency_key("PutPart", row.name, upload.key, content)
+            done = await self._commits.commit_stored(stored, command, self._commits.with_new_deadline(call), commit_key)
+            return PartStored(
+                done.etag, stored.size, done.created_ms, stored.checksums, None, target.reported_encryption
+            )
 
     async def copy(
         self,
@@ -146,37 +152,37 @@ class UploadParts:
         *,
         source_condition: Condition,
         call: Call,
-        encryption: Choice | None = None,
+        encryption: EncryptionChoice | None = None,
         source_key: bytes | None = None,
     ) -> PartStored:
         """Copy a byte range of another object to the part `target` (bucket, key, upload id, number).
 
         `span_of` returns the range, given the size of the source. `source_key` is the SSE-C key of the source.
 
-        Raises Refused (EntityTooLarge, and the errors of `put`, `Reads.source` and `span_of`), and Unavailable
-        (SourceChanged) if the source changed during every attempt.
+        Raises Refused (EntityTooLarge, and the errors of `put`, `ObjectReads.find_copy_source` and `span_of`), and
+        Unavailable (SourceChanged) if the source changed during every attempt.
         """
         bucket, key, upload_id, number = target
-        check_number(number)
-        upload = await self._open(bucket, key, upload_id, encryption, call)
+        check_part_number(number)
+        upload = await self._open_upload(bucket, key, upload_id, encryption, call)
         while True:
-            renewed = self._commits.renewed(call)
-            found = await self._objects.source(source, source_condition, renewed, with_holders=True)
+            renewed = self._commits.with_new_deadline(call)
+            found = await self._objects.find_copy_source(source, source_condition, renewed, with_holders=True)
             object_key = (await self._objects.unlock(found, source.key, source_key, renewed)).key
             span = span_of(found.version.size)
-            check_size(self._limits, span.stop - span.start)
-            await check_room(self._meta, upload.bucket, key, span.stop - span.start, renewed, (upload_id, number))
+            check_body_size(self._limits, span.stop - span.start)
+            await check_quota(self._meta, upload.bucket, key, span.stop - span.start, renewed, (upload_id, number))
             try:
-                stored = await self._copy(upload, number, source, found, object_key, span, renewed)
+                stored = await self._copy_range(upload, number, source, found, object_key, span, renewed)
             except Unavailable as error:
-                if error.code != "SourceChanged" or self._commits.is_over(call):
+                if error.code != "SourceChanged" or self._commits.is_past_deadline(call):
                     raise
             else:
-                return replace(stored, source_version_id=shown_version(found.bucket, found.version))
+                return replace(stored, source_version_id=reported_version_id(found.bucket, found.version))
 
-    async def _copy(
+    async def _copy_range(
         self,
-        target: _Target,
+        target: _TargetUpload,
         number: int,
         source: ObjectToCopy,
         found: ObjectFound,
@@ -191,10 +197,10 @@ class UploadParts:
         """
         algorithms = part_algorithms(target.upload, ())
         expected = ExpectedDigests(algorithms=algorithms)
-        content = self._objects.content(found, span, call, key)
+        content = self._objects.open_content(found, span, call, key)
         if isinstance(content, bytes) or key is not None or target.key is not None:
-            async with opened(content) as pieces:
-                return await self._put(target, number, pieces, span.stop - span.start, expected, call)
+            async with open_as_stream(content) as pieces:
+                return await self._store_part(target, number, pieces, span.stop - span.start, expected, call)
         digests = await self._objects.digest(found, span, algorithms, call)
         command = CopyPart(
             bucket=target.bucket.name,
@@ -211,13 +217,13 @@ class UploadParts:
             stop=span.stop,
             source_which=source.version,
         )
-        facts = (target.upload.upload_id, number, in_commit_key(source), span, digests.blake3)
-        commit_key = call.commit_key("CopyPart", target.bucket.name, target.upload.key, facts)
+        facts = (target.upload.upload_id, number, normalize_for_idempotency_key(source), span, digests.blake3)
+        commit_key = call.idempotency_key("CopyPart", target.bucket.name, target.upload.key, facts)
         try:
-            done = await self._commits.commit(command, self._commits.renewed(call), commit_key)
+            done = await self._commits.commit(command, self._commits.with_new_deadline(call), commit_key)
         except Refused as error:
             if error.code not in ("BadBody", "NotDurable"):
                 raise
             async with content() as pieces:
-                return await self._put(target, number, pieces, span.stop - span.start, expected, call)
+                return await self._store_part(target, number, pieces, span.stop - span.start, expected, call)
         return PartStored(done.etag, span.stop - span.start, done.created_ms, command.checksums)

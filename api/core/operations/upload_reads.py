@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from api.core.access.call import Call
-from api.core.encryption.choice import Choice
-from api.core.encryption.decryption import opened_heads
+from api.core.encryption.choice import EncryptionChoice
+from api.core.encryption.decryption import decrypt_part_heads
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import read
 from cluster.errors import Refused, Unavailable
@@ -19,11 +19,13 @@ class UploadReads:
         self._keys = keys
         self._meta = meta
 
-    async def upload(self, bucket: str, key: str, upload_id: bytes, call: Call) -> UploadFound:
+    async def find(self, bucket: str, key: str, upload_id: bytes, call: Call) -> UploadFound:
         """Return a multipart upload that is in progress. Raises Refused (NoSuchBucket, NoSuchUpload)."""
         return await read(self._meta, GetUpload(bucket=bucket, key=key, upload_id=upload_id), call)
 
-    async def parts(self, bucket: str, key: str, upload_id: bytes, after: int, limit: int, call: Call) -> PartsListed:
+    async def list_parts(
+        self, bucket: str, key: str, upload_id: bytes, after: int, limit: int, call: Call
+    ) -> PartsListed:
         """List up to `limit` parts (at most 1,000) with numbers above `after`.
 
         Raises Refused (NoSuchBucket, NoSuchUpload).
@@ -39,10 +41,10 @@ class UploadReads:
         if customer_key is None and not listed.chunks:
             return listed
         try:
-            asked = Choice(None, customer_key=customer_key)
-            key = await self._keys.open_upload(listed.upload, listed.bucket.name, asked, call)
+            asked = EncryptionChoice(None, customer_key=customer_key)
+            key = await self._keys.unwrap_upload_key(listed.upload, listed.bucket.name, asked, call)
         except (Refused, Unavailable):
             if customer_key is not None:
                 raise
             return listed
-        return replace(listed, parts=opened_heads(listed, key))
+        return replace(listed, parts=decrypt_part_heads(listed, key))

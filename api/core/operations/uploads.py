@@ -13,29 +13,29 @@ from typing import NamedTuple
 import msgspec
 
 from api.core.access.call import Call
-from api.core.encryption.choice import Choice, chosen
-from api.core.encryption.cipher import ObjectKey, list_tag
-from api.core.encryption.decryption import opened_heads
+from api.core.encryption.choice import EncryptionChoice, resolve_encryption
+from api.core.encryption.cipher import ObjectKey, part_list_tag
+from api.core.encryption.decryption import decrypt_part_heads
 from api.core.kms.object_keys import NewKey, ObjectKeys
 from api.core.operations.buckets import Buckets
 from api.core.operations.commits import Commits
 from api.core.operations.multipart_completion import (
-    WholeExpected,
-    check_checksum,
-    check_order,
+    ExpectedObject,
+    check_checksum_type,
+    check_part_order,
     object_checksums,
     object_etag,
 )
-from api.core.operations.object_reads import Reads
+from api.core.operations.object_reads import ObjectReads
 from api.core.operations.upload_reads import UploadReads
-from api.core.operations.values import NamedPart, NewObject, Written
+from api.core.operations.values import NewObject, RequestedPart, WriteResult
 from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX, UPLOAD_PARTS_MAX, Limits
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload, Which
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload, VersionSelector
 
 NO_GENERATION = 0
 """The placeholder generation for an upload that does not exist.
@@ -44,17 +44,19 @@ A completion with this generation only succeeds as the retry of a completion tha
 """
 
 
-class _Whole(NamedTuple):
+class _AssembledObject(NamedTuple):
     """The object that results from the parts of an upload, as of one generation of its list of parts."""
 
     generation: int
-    parts: Sequence[NamedPart]
+    parts: Sequence[RequestedPart]
     checksums: dict[ChecksumAlgorithm, Checksum]
     encryption: Encryption | None = None
     """The object's encryption, including the authentication tag of its list of parts and its encrypted checksums."""
     key: ObjectKey | None = None
 
-    def command(self, bucket: str, key: str, upload_id: bytes, condition: Condition, call: Call) -> CompleteUpload:
+    def build_command(
+        self, bucket: str, key: str, upload_id: bytes, condition: Condition, call: Call
+    ) -> CompleteUpload:
         return CompleteUpload(
             bucket=bucket,
             key=key,
@@ -62,7 +64,7 @@ class _Whole(NamedTuple):
             generation=self.generation,
             parts=tuple(part.number for part in self.parts),
             etag=object_etag(self.parts),
-            checksums=self.checksums if self.key is None else self.key.shown_checksums(self.checksums),
+            checksums=self.checksums if self.key is None else self.key.public_checksums(self.checksums),
             condition=condition,
             list_tag=b"" if self.encryption is None else self.encryption.list_tag,
             sealed_checksums=b"" if self.encryption is None else self.encryption.checksums,
@@ -74,7 +76,13 @@ class Uploads:
     """Operations that create, complete and abort multipart uploads."""
 
     def __init__(
-        self, reads: UploadReads, objects: Reads, buckets: Buckets, commits: Commits, keys: ObjectKeys, limits: Limits
+        self,
+        reads: UploadReads,
+        objects: ObjectReads,
+        buckets: Buckets,
+        commits: Commits,
+        keys: ObjectKeys,
+        limits: Limits,
     ) -> None:
         self._objects = objects
         self._buckets = buckets
@@ -87,9 +95,9 @@ class Uploads:
         self, bucket: str, key: str, new: NewObject, checksum: tuple[ChecksumAlgorithm, ChecksumType] | None, call: Call
     ) -> Upload:
         """Create an upload. Raises Refused (NoSuchBucket, InvalidRequest for a checksum that uploads cannot have)."""
-        check_checksum(checksum)
-        row = await self._buckets.for_writing(bucket, call, new.encryption)
-        description, choice = new.description, chosen(new.encryption, row)
+        check_checksum_type(checksum)
+        row = await self._buckets.find_for_write(bucket, call, new.encryption)
+        description, choice = new.description, resolve_encryption(new.encryption, row)
         new = replace(new, encryption=choice)
         command = CreateUpload(
             bucket=bucket,
@@ -100,15 +108,17 @@ class Uploads:
             user_metadata=description.user_metadata,
             tags=description.tags,
             checksum=checksum,
-            owner=call.owner_in(bucket),
+            owner=call.object_owner_in(bucket),
             acl=new.acl,
             lock=new.lock,
             storage_class=new.storage_class,
             origin=call.replica,
-            initiator=call.principal.caller.as_initiator if call.principal.kind == "user" else "",
-            encryption=None if choice is None else await self._keys.new_upload(choice, (bucket, key), call),
+            initiator=call.principal.caller.initiator_id if call.principal.kind == "user" else "",
+            encryption=None if choice is None else await self._keys.create_upload_key(choice, (bucket, key), call),
         )
-        commit_key = call.commit_key("CreateUpload", bucket, key, (description, checksum, *new.key_suffix()))
+        commit_key = call.idempotency_key(
+            "CreateUpload", bucket, key, (description, checksum, *new.idempotency_fields())
+        )
         try:
             done = await self._commits.commit(command, call, commit_key)
         except Refused as error:
@@ -119,25 +129,25 @@ class Uploads:
             done = await self._commits.commit(msgspec.structs.replace(command, initiator=""), call, commit_key)
         return done.upload
 
-    def shown(self, upload: Upload, asked: Choice | None) -> Choice | None:
+    def reported_encryption(self, upload: Upload, requested: EncryptionChoice | None) -> EncryptionChoice | None:
         """Return the encryption of an upload as reported in the response to the request that created it."""
-        return self._keys.shown(upload.encryption, None if asked is None else asked.customer_key)
+        return self._keys.reported_encryption(upload.encryption, None if requested is None else requested.customer_key)
 
     async def complete(
         self,
         bucket: str,
         key: str,
         upload_id: bytes,
-        parts: Sequence[NamedPart] | None,
+        parts: Sequence[RequestedPart] | None,
         *,
         size: int | None = None,
         checksum: tuple[ChecksumAlgorithm, bytes] | None = None,
         checksum_type: ChecksumType | None = None,
         condition: Condition,
         call: Call,
-        encryption: Choice | None = None,
+        encryption: EncryptionChoice | None = None,
         content: tuple[object, ...] = (),
-    ) -> Written:
+    ) -> WriteResult:
         """Complete an upload with `parts`, whose numbers must ascend, and discard all other parts. If `parts` is None,
         use all parts.
 
@@ -153,39 +163,50 @@ class Uploads:
         every attempt. An error leaves the upload unchanged.
         """
         if parts is not None:
-            check_order(parts)
+            check_part_order(parts)
             object_etag(parts)  # refuse invalid ETags before any query
-        expected = WholeExpected(size, checksum, checksum_type)
+        expected = ExpectedObject(size, checksum, checksum_type)
         content = content or (upload_id, None if parts is None else tuple(parts), expected, condition)
-        commit_key = call.commit_key("CompleteUpload", bucket, key, content)
+        commit_key = call.idempotency_key("CompleteUpload", bucket, key, content)
         while True:
             try:
-                whole = await self._whole(bucket, key, upload_id, parts, expected, encryption, call)
-                command = whole.command(bucket, key, upload_id, condition, call)
-                done = await self._commits.commit(command, self._commits.renewed(call), commit_key)
+                assembled = await self._assemble_object(bucket, key, upload_id, parts, expected, encryption, call)
+                command = assembled.build_command(bucket, key, upload_id, condition, call)
+                done = await self._commits.commit(command, self._commits.with_new_deadline(call), commit_key)
             except Unavailable as error:
-                if error.code != "UploadChanged" or self._commits.is_over(call):
+                if error.code != "UploadChanged" or self._commits.is_past_deadline(call):
                     raise
             else:
                 customer_key = None if encryption is None else encryption.customer_key
-                written = Written.of((bucket, key), done, encryption=self._keys.shown(whole.encryption, customer_key))
-                if whole.generation == NO_GENERATION:
-                    return await self._as_before(
-                        written, Which(None if done.null else done.revision), customer_key, call
+                written = WriteResult.from_commit(
+                    (bucket, key), done, encryption=self._keys.reported_encryption(assembled.encryption, customer_key)
+                )
+                if assembled.generation == NO_GENERATION:
+                    return await self._describe_earlier_result(
+                        written, VersionSelector(None if done.null else done.revision), customer_key, call
                     )
-                return written if whole.key is None else replace(written, checksums=whole.checksums)
+                return written if assembled.key is None else replace(written, checksums=assembled.checksums)
 
-    async def completion(
-        self, name: ObjectName, upload_id: bytes, parts: Sequence[NamedPart] | None, condition: Condition, call: Call
+    async def build_completion(
+        self,
+        name: ObjectName,
+        upload_id: bytes,
+        parts: Sequence[RequestedPart] | None,
+        condition: Condition,
+        call: Call,
     ) -> CompleteUpload:
         """Build the command that completes an upload inside a transaction. Raises the errors that `complete` raises
         before its commit."""
         if parts is not None:
-            check_order(parts)
-        whole = await self._whole(name.bucket, name.key, upload_id, parts, WholeExpected(None, None, None), None, call)
-        return whole.command(name.bucket, name.key, upload_id, condition, call)
+            check_part_order(parts)
+        assembled = await self._assemble_object(
+            name.bucket, name.key, upload_id, parts, ExpectedObject(None, None, None), None, call
+        )
+        return assembled.build_command(name.bucket, name.key, upload_id, condition, call)
 
-    async def _as_before(self, written: Written, which: Which, customer_key: bytes | None, call: Call) -> Written:
+    async def _describe_earlier_result(
+        self, written: WriteResult, which: VersionSelector, customer_key: bytes | None, call: Call
+    ) -> WriteResult:
         """Add the encryption and the decrypted checksums of the stored version to the result of an earlier attempt."""
         try:
             found = await self._objects.find(written.bucket, written.key, call, version=which)
@@ -196,16 +217,16 @@ class Uploads:
             return written
         return replace(written, checksums=unlocked.found.version.checksums, encryption=unlocked.encryption)
 
-    async def _whole(
+    async def _assemble_object(
         self,
         bucket: str,
         key: str,
         upload_id: bytes,
-        parts: Sequence[NamedPart] | None,
-        expected: WholeExpected,
-        asked: Choice | None,
+        parts: Sequence[RequestedPart] | None,
+        expected: ExpectedObject,
+        requested: EncryptionChoice | None,
         call: Call,
-    ) -> _Whole:
+    ) -> _AssembledObject:
         """Read all parts, check the request against them, and return the object that they form.
 
         If the upload is missing, an earlier attempt may have completed it. The state machine decides that when it
@@ -217,23 +238,23 @@ class Uploads:
         after, object_key = 0, None
         while True:
             try:
-                page = await self._reads.parts(bucket, key, upload_id, after, LIST_LIMIT_MAX, call)
+                page = await self._reads.list_parts(bucket, key, upload_id, after, LIST_LIMIT_MAX, call)
             except Refused as error:
                 if error.code != "NoSuchUpload":
                     raise
-                return _Whole(NO_GENERATION, parts or (), {})
+                return _AssembledObject(NO_GENERATION, parts or (), {})
             if generation not in (None, page.upload.generation):
                 raise Unavailable("UploadChanged", "parts of the upload changed while they were being read; try again")
             if generation is None:
-                object_key = await self._key_to_complete(page.upload, bucket, expected, asked, call)
+                object_key = await self._open_key_for_completion(page.upload, bucket, expected, requested, call)
             generation = page.upload.generation
-            heads |= {head.number: head for head in opened_heads(page, object_key)}
+            heads |= {head.number: head for head in decrypt_part_heads(page, object_key)}
             after = page.parts[-1].number if page.parts else last
             if not page.more or after >= last:
                 break
         if parts is None:
-            parts = [NamedPart(head.number, head.etag) for head in heads.values()]
-            check_order(parts)
+            parts = [RequestedPart(head.number, head.etag) for head in heads.values()]
+            check_part_order(parts)
         encryption = page.upload.encryption
         is_locked = encryption is not None and object_key is None
         # An imported version keeps the part sizes of its original, however small.
@@ -242,30 +263,31 @@ class Uploads:
         sizes = [(part.number, heads[part.number].size) for part in parts]
         given = "" if call.original is None else call.original.etag
         if given and "-" not in given and sum(size for _, size in sizes) <= self._limits.inline_bytes:
-            # Listings use the size and the ETag to determine which objects have chunks (`Readability.needs_disks`).
+            # Listings use the size and the ETag to determine which objects have chunks
+            # (`ReadabilityChecker.may_have_chunks`).
             raise Refused(
                 "InvalidArgument",
                 "a multipart object this small needs a multipart ETag (with a dash); "
                 "otherwise upload it with a single PUT",
             )
         if encryption is not None and object_key is not None:
-            encryption = NewKey(object_key, encryption).of_object(sizes, checksums)
+            encryption = NewKey(object_key, encryption).encryption_for_object(sizes, checksums)
         elif encryption is not None:
-            tag = list_tag(await self._keys.list_key(encryption, call), sizes)
+            tag = part_list_tag(await self._keys.unwrap_part_list_key(encryption, call), sizes)
             encryption = msgspec.structs.replace(encryption, list_tag=tag)
-        return _Whole(generation, parts, checksums, encryption, object_key)
+        return _AssembledObject(generation, parts, checksums, encryption, object_key)
 
-    async def _key_to_complete(
-        self, upload: Upload, bucket: str, expected: WholeExpected, asked: Choice | None, call: Call
+    async def _open_key_for_completion(
+        self, upload: Upload, bucket: str, expected: ExpectedObject, requested: EncryptionChoice | None, call: Call
     ) -> ObjectKey | None:
         """Return the object key of an upload. Returns None if the upload is unencrypted, or if the request omits an
         SSE-C key that it is allowed to omit."""
-        lacks_key = upload.encryption is not None and upload.encryption.mode == "customer" and asked is None
+        lacks_key = upload.encryption is not None and upload.encryption.mode == "customer" and requested is None
         if lacks_key and upload.checksum is None and expected.checksum is None:
             return None
-        return await self._keys.open_upload(upload, bucket, asked, call)
+        return await self._keys.unwrap_upload_key(upload, bucket, requested, call)
 
     async def abort(self, bucket: str, key: str, upload_id: bytes, call: Call) -> None:
         """Abort an upload and discard its parts. Raises Refused (NoSuchBucket, NoSuchUpload)."""
         command = AbortUpload(bucket=bucket, key=key, upload_id=upload_id)
-        await self._commits.commit(command, call, call.commit_key("AbortUpload", bucket, key, upload_id))
+        await self._commits.commit(command, call, call.idempotency_key("AbortUpload", bucket, key, upload_id))

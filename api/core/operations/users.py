@@ -15,16 +15,16 @@ from dataclasses import dataclass, field, replace
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.check import Check
-from api.core.access.external import is_stand_in, stands_for
-from api.core.access.identities import identity_of
+from api.core.access.external import is_stand_in, is_stand_in_for
+from api.core.access.identities import principal_with_policies
 from api.core.access.keyring import Keyring
-from api.core.access.new_policies import parse_new
-from api.core.access.permissions import POLICY_NAME, Grant, Right, Rights, policy_of
+from api.core.access.new_policies import parse_new_policy
+from api.core.access.permissions import POLICY_NAME, BucketPermission, Grant, Permissions, build_permissions_policy
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, IMPORT_VERSIONS, PAST_ACTIONS, READ_SNAPSHOTS
 from api.core.access.principal import Context
 from api.core.operations.commits import commit, read
-from api.core.operations.names import may_exist
-from cluster.errors import Refused, refused_as
+from api.core.operations.names import is_possible_bucket_name
+from cluster.errors import Refused, translate_refusal
 from cluster.identity import ACCESS_KEY, Credentials, invalid_key, random_credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
@@ -51,7 +51,7 @@ _CANONICAL_ID = re.compile(r"[A-Za-z0-9._-]{1,128}")
 _EMAIL = re.compile(r"[!-?A-~]+@[!-?A-~]+")
 
 
-_MAIN_ACTIONS: dict[Right, str] = {
+_TYPICAL_ACTIONS: dict[BucketPermission, str] = {
     "read": "s3:GetObject",
     "write": "s3:PutObject",
     "delete": "s3:DeleteObject",
@@ -66,15 +66,15 @@ _MAIN_ACTIONS: dict[Right, str] = {
 class NewKey:
     """The parameters of an access key to add.
 
-    If `access_key` or `secret_key` is None, it is generated. `rights`, or the policy document `policy`, restrict the
-    key to a subset of its user's permissions.
+    If `access_key` or `secret_key` is None, it is generated. `permissions`, or the policy document `policy`, restrict
+    the key to a subset of its user's permissions.
     """
 
     access_key: str | None = None
     secret_key: str | None = field(default=None, repr=False)
     expires_ms: int = 0
     description: str = ""
-    rights: Rights | None = None
+    permissions: Permissions | None = None
     policy: str = ""
     external: str = ""
 
@@ -91,7 +91,7 @@ class NewUser:
     canonical_id: str | None = None
     display_name: str | None = None
     email: str | None = None
-    rights: Rights | None = None
+    permissions: Permissions | None = None
     own_account: bool = True
     """Whether a user without permissions on buckets gets a separate account. If False, the user is in the root key's
     account and may do nothing."""
@@ -114,37 +114,38 @@ class Users:
     async def add(self, new: NewUser, call: Call) -> tuple[User, Credentials]:
         """Add a user with a first key. Raises Refused (InvalidArgument, UserExists, KeyExists, TooManyUsers,
         NoSuchBucket)."""
-        document = "" if new.rights is None else _document(new.rights, INLINE_CHARACTERS_MAX["user"])
+        document = "" if new.permissions is None else _policy_document(new.permissions, INLINE_CHARACTERS_MAX["user"])
         account = "" if new.own_account else self._root
         user = User(
             name=new.name,
             canonical_id=secrets.token_hex(32) if new.canonical_id is None else new.canonical_id,
             display_name=new.name if new.display_name is None else new.display_name,
             email=new.email or "",
-            account=account if new.rights is None else await self._owner(new.rights.buckets, call),
+            account=account if new.permissions is None else await self._common_owner(new.permissions.buckets, call),
         )
-        reason = invalid_user(user)
+        reason = user_validation_error(user)
         if reason is not None:
             raise Refused("InvalidArgument", reason)
         if user.canonical_id == self._root:
             raise Refused("UserExists", f"the canonical id {user.canonical_id!r} belongs to another user")
-        key, row = await self._key(new.key, new.name)
-        commit_key = call.commit_key("AddUser", "", new.name, (user, self._content(key, row)))
+        key, row = await self._build_access_key(new.key, new.name)
+        commit_key = call.idempotency_key("AddUser", "", new.name, (user, self._idempotency_content(key, row)))
         await commit(self._meta, AddUser(user, row), call, commit_key)
         if document:  # the user has no permissions until this commit
             rule = SetInlinePolicy(Entity("user", user.account, user.name), POLICY_NAME, document)
-            await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", new.name, document))
+            await commit(self._meta, rule, call, call.idempotency_key("SetInlinePolicy", "", new.name, document))
         return user, key
 
-    async def set_rights(self, name: str, rights: Rights | None, call: Call) -> str:
+    async def set_permissions(self, name: str, permissions: Permissions | None, call: Call) -> str:
         """Replace the permissions of a user. Return a warning about side effects or other permissions that the user
         keeps, or an empty string.
 
-        A user with a separate account moves into the account that owns the buckets. If `rights` is None, the user only
-        moves into the root key's account. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument, DeleteConflict).
+        A user with a separate account moves into the account that owns the buckets. If `permissions` is None, the user
+        only moves into the root key's account. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument,
+        DeleteConflict).
         """
-        _check_may_exist(name)
-        document = "" if rights is None else _document(rights, INLINE_CHARACTERS_MAX["user"])
+        _check_user_name_possible(name)
+        document = "" if permissions is None else _policy_document(permissions, INLINE_CHARACTERS_MAX["user"])
         try:
             found = await read(self._meta, GetEntity(Entity("user", "", name)), call)
         except Refused as error:
@@ -152,18 +153,18 @@ class Users:
                 Refused("NoSuchUser", f"there is no user {name!r}") if error.code == "NoSuchEntity" else error
             ) from None
         assert found.user is not None
-        account = self._root if rights is None else await self._owner(rights.buckets, call)
+        account = self._root if permissions is None else await self._common_owner(permissions.buckets, call)
         if not found.user.account:
-            await self._join(found.user, account, call)
+            await self._move_into_account(found.user, account, call)
         elif found.user.account != account:
-            what = "the root key" if rights is None else repr(rights.buckets[0])
+            what = "the root key" if permissions is None else repr(permissions.buckets[0])
             message = (
                 f"{what} belongs to a different account than the user {name!r}; add a separate user for that account"
             )
             raise Refused("InvalidArgument", message)
         if document:
             rule = SetInlinePolicy(Entity("user", account, name), POLICY_NAME, document)
-            await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", name, document))
+            await commit(self._meta, rule, call, call.idempotency_key("SetInlinePolicy", "", name, document))
         if not found.user.account:
             return (
                 f"{name} had an account of its own, in which it could create buckets; "
@@ -176,7 +177,7 @@ class Users:
         ]
         return f"{name} keeps the permissions from {', '.join(others)}" if others else ""
 
-    async def _join(self, user: User, account: str, call: Call) -> None:
+    async def _move_into_account(self, user: User, account: str, call: Call) -> None:
         """Turn a user with a separate account into an IAM user of `account`, without permissions.
 
         Raises Refused (InvalidArgument) if the user's own account has a bucket, because the user would lose that
@@ -195,46 +196,55 @@ class Users:
             after = page.next_after if page.more else None
         command = JoinAccount(user.name, account, secrets.token_hex(32))
         message = f"{user.name!r} has an account of its own, and moving it to another account needs feature level 3"
-        with refused_as(
+        with translate_refusal(
             "LevelTooLow",
             "InvalidArgument",
             f"{message}; add another user instead, with permissions on buckets or with --no-permissions",
         ):
             await commit(self._meta, command, call)
-        self._keyring.forget()
+        self._keyring.clear_cache()
 
     async def add_key(self, name: str, new: NewKey, call: Call) -> Credentials:
         """Add a key to a user. Raises Refused (InvalidArgument, NoSuchUser, KeyExists, TooManyKeys, NoSuchBucket,
         MalformedPolicy)."""
-        _check_may_exist(name)
-        key, row = await self._key(new, name)
-        if new.rights is not None:
-            await self._owners(new.rights.buckets, call)  # refuse a misspelt bucket now, not at the key's first use
-        commit_key = call.commit_key("AddAccessKey", "", name, self._content(key, row))
+        _check_user_name_possible(name)
+        key, row = await self._build_access_key(new, name)
+        if new.permissions is not None:
+            # Refuse a misspelt bucket now, not at the key's first use.
+            await self._bucket_owners(new.permissions.buckets, call)
+        commit_key = call.idempotency_key("AddAccessKey", "", name, self._idempotency_content(key, row))
         await commit(self._meta, AddAccessKey(row), call, commit_key)
         return key
 
-    async def lacking_rights(self, access_key: str, granted: Rights, call: Call, context: Context) -> list[Grant]:
+    async def missing_permissions(
+        self, access_key: str, granted: Permissions, call: Call, context: Context
+    ) -> list[Grant]:
         """Return the permissions in `granted` that the access key's user lacks, grouped by bucket or prefix.
 
         Each permission is tested by authorizing one typical request.
         """
-        user = replace(identity_of(await read(self._meta, GetIdentity(access_key), call)).caller, key_policy=None)
+        user = replace(
+            principal_with_policies(await read(self._meta, GetIdentity(access_key), call)).caller, key_policy=None
+        )
         found = []
-        for place, rights in ((place, grant.rights) for grant in granted.grants for place in grant.places):
-            bucket, _, prefix = place.partition("/")
-            lacking: list[Right] = []
+        for resource, permissions in (
+            (resource, grant.rights) for grant in granted.grants for resource in grant.places
+        ):
+            bucket, _, prefix = resource.partition("/")
+            lacking: list[BucketPermission] = []
             implied = [
-                right for right, action in _MAIN_ACTIONS.items() if action not in PAST_ACTIONS or right in rights
+                right
+                for right, action in _TYPICAL_ACTIONS.items()
+                if action not in PAST_ACTIONS or right in permissions
             ]
-            for right in implied if "all" in rights else rights:
+            for right in implied if "all" in permissions else permissions:
                 on_bucket = right in ("list", "past", "snapshot", "import")
                 key, facts = ("", {"s3:prefix": prefix}) if on_bucket else (f"{prefix}*", {})
-                check = Check(_MAIN_ACTIONS[right], bucket, key, context.with_facts(facts))
+                check = Check(_TYPICAL_ACTIONS[right], bucket, key, context.with_condition_keys(facts))
                 if not (await self._authorizer.explain(user, check, call)).allowed:
                     lacking.append(right)
             if lacking:
-                found.append(Grant((place,), tuple(lacking)))
+                found.append(Grant((resource,), tuple(lacking)))
         return found
 
     async def change_key(
@@ -244,17 +254,17 @@ class Users:
 
         An `expires_ms` of 0 means no expiry. Raises Refused (NoSuchAccessKey).
         """
-        _check_key_may_exist(access_key)
+        _check_access_key_possible(access_key)
         change = ChangeAccessKey(access_key, active, expires_ms)
-        await commit(self._meta, change, call, call.commit_key("ChangeAccessKey", "", access_key, change))
-        self._keyring.forget()
+        await commit(self._meta, change, call, call.idempotency_key("ChangeAccessKey", "", access_key, change))
+        self._keyring.clear_cache()
 
     async def remove(self, name: str, call: Call) -> None:
         """Remove a user and its access keys. The user's buckets are kept. Raises Refused (NoSuchUser,
         DeleteConflict)."""
-        _check_may_exist(name)
+        _check_user_name_possible(name)
         try:
-            await commit(self._meta, RemoveUser(name), call, call.commit_key("RemoveUser", "", name, None))
+            await commit(self._meta, RemoveUser(name), call, call.idempotency_key("RemoveUser", "", name, None))
         except Refused as error:
             if error.code != "DeleteConflict":
                 raise
@@ -263,14 +273,14 @@ class Users:
                 f"the same account number), and everything else with `aws iam` and an access key of {name!r}"
             )
             raise Refused(error.code, f"{error.message}; {remedy}") from error
-        self._keyring.forget()
+        self._keyring.clear_cache()
 
     async def remove_key(self, access_key: str, call: Call) -> None:
         """Remove a key. Raises Refused (NoSuchAccessKey)."""
-        _check_key_may_exist(access_key)
-        commit_key = call.commit_key("RemoveAccessKey", "", access_key, None)
+        _check_access_key_possible(access_key)
+        commit_key = call.idempotency_key("RemoveAccessKey", "", access_key, None)
         await commit(self._meta, RemoveAccessKey(access_key), call, commit_key)
-        self._keyring.forget()
+        self._keyring.clear_cache()
 
     async def list(self, after: str, limit: int, call: Call) -> UsersFound:
         """List up to `limit` users whose names sort after `after`. Raises Refused (InvalidArgument) if `after` is not a
@@ -279,10 +289,10 @@ class Users:
             raise Refused("InvalidArgument", f"the parameter after is {after[:80]!r}, which is not a valid user name")
         return await read(self._meta, ListUsers(after, limit), call)
 
-    async def _owner(self, buckets: tuple[str, ...], call: Call) -> str:
+    async def _common_owner(self, buckets: tuple[str, ...], call: Call) -> str:
         """Return the account that owns all these buckets. Raises Refused (InvalidArgument) if they belong to several
         accounts."""
-        owners = await self._owners(buckets, call)
+        owners = await self._bucket_owners(buckets, call)
         if len(set(owners.values())) > 1:
             found = ", ".join(f"{bucket} to {owner[:16]}" for bucket, owner in owners.items())
             raise Refused(
@@ -291,15 +301,15 @@ class Users:
             )
         return owners[buckets[0]]
 
-    async def _owners(self, buckets: tuple[str, ...], call: Call) -> dict[str, str]:
+    async def _bucket_owners(self, buckets: tuple[str, ...], call: Call) -> dict[str, str]:
         owners: dict[str, str] = {}
         for name in buckets:
-            if not may_exist(name):
+            if not is_possible_bucket_name(name):
                 raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")
             owners[name] = (await read(self._meta, GetBucket(name), call)).bucket.owner
         return owners
 
-    async def _key(self, new: NewKey, user: str) -> tuple[Credentials, AccessKey]:
+    async def _build_access_key(self, new: NewKey, user: str) -> tuple[Credentials, AccessKey]:
         generated = random_credentials()
         key = Credentials(
             generated.access_key if new.access_key is None else new.access_key,
@@ -310,7 +320,7 @@ class Users:
             raise Refused("InvalidArgument", reason)
         if key.access_key in (self._root, self._keyring.root_key):
             raise Refused("KeyExists", f"the access key {key.access_key!r} already exists")
-        if (new.external or is_stand_in(user)) and not stands_for(user, new.external):
+        if (new.external or is_stand_in(user)) and not is_stand_in_for(user, new.external):
             raise Refused(
                 "InvalidArgument",
                 "users from LDAP or an OpenID Connect provider must sign in and create their own access keys",
@@ -321,36 +331,36 @@ class Users:
             self._sealer.seal(key.secret_key, key.access_key),
             expires_ms=new.expires_ms,
             description=new.description,
-            policy=await _policy(self._meta, new),
+            policy=await _key_policy(self._meta, new),
             external=new.external,
         )
         return key, row
 
-    def _content(self, key: Credentials, row: AccessKey) -> tuple[object, ...]:
+    def _idempotency_content(self, key: Credentials, row: AccessKey) -> tuple[object, ...]:
         """Return the values that identify a new access key in an idempotency key.
 
         They include a fingerprint of the secret, because the encrypted secret differs each time.
         """
-        return key.access_key, self._sealer.mark(key.secret_key), row.expires_ms, row.description, row.policy
+        return key.access_key, self._sealer.keyed_hash(key.secret_key), row.expires_ms, row.description, row.policy
 
 
-async def _policy(meta: AccessMetadata, new: NewKey) -> str:
+async def _key_policy(meta: AccessMetadata, new: NewKey) -> str:
     """Return the policy document of a new access key, or an empty string if it has none. Raises Refused
     (MalformedPolicy, InvalidArgument)."""
-    if new.rights is not None:
-        return _document(new.rights, POLICY_CHARACTERS_MAX)
-    return (await parse_new(meta, new.policy, "identity")).text if new.policy else ""
+    if new.permissions is not None:
+        return _policy_document(new.permissions, POLICY_CHARACTERS_MAX)
+    return (await parse_new_policy(meta, new.policy, "identity")).text if new.policy else ""
 
 
-def _document(rights: Rights, characters_max: int) -> str:
-    document = policy_of(rights)
+def _policy_document(permissions: Permissions, characters_max: int) -> str:
+    document = build_permissions_policy(permissions)
     if len(document) > characters_max:
         message = f"the policy for these buckets has {len(document)} characters, but at most {characters_max} are"
         raise Refused("InvalidArgument", f"{message} allowed; specify fewer buckets, or shorter prefixes")
     return document
 
 
-def invalid_user(user: User) -> str | None:
+def user_validation_error(user: User) -> str | None:
     """Return the reason why a user's name, id, display name or email address is invalid, or None if all are valid."""
     if not _NAME.fullmatch(user.name):
         return f"user name {user.name[:80]!r} is not valid: use 1 to 64 letters, digits and any of _+=,.@-"
@@ -365,12 +375,12 @@ def invalid_user(user: User) -> str | None:
     return None
 
 
-def _check_may_exist(name: str) -> None:
+def _check_user_name_possible(name: str) -> None:
     """Check, without a query, that a user could have this name. Raises Refused (NoSuchUser) otherwise."""
     if not _NAME.fullmatch(name):
         raise Refused("NoSuchUser", f"there is no user {name[:80]!r}")
 
 
-def _check_key_may_exist(access_key: str) -> None:
+def _check_access_key_possible(access_key: str) -> None:
     if not ACCESS_KEY.fullmatch(access_key):
         raise Refused("NoSuchAccessKey", f"there is no access key {access_key[:128]!r}")

@@ -8,14 +8,14 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from api.core.encryption.choice import Choice
+from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.cipher import ObjectKey
 from api.runtime.http.records import record
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
-from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
+from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, VersionSelector
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import ObjectDone
 
@@ -23,7 +23,7 @@ _UPLOAD = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 
 @record
-class Description:
+class ObjectDescription:
     """The content type, headers, user metadata and tags of an object. Names are in lower case, and user metadata names
     have no header prefix."""
 
@@ -34,31 +34,31 @@ class Description:
 
 
 @record
-class Changes:
+class MetadataChanges:
     """How the metadata of a copy differs from the metadata of its source.
 
     `metadata` replaces everything except the tags, and `tags` replaces the tags; None keeps the source's values.
     `headers` are applied afterwards, and a header whose value is None is removed.
     """
 
-    metadata: Description | None = None
+    metadata: ObjectDescription | None = None
     tags: dict[str, str] | None = None
     headers: dict[str, str | None] = field(default_factory=dict)
 
 
 @record
-class NewObject[D: (Description, Changes) = Description]:
+class NewObject[D: (ObjectDescription, MetadataChanges) = ObjectDescription]:
     """Everything that a request specifies for a new object besides its content. For a copy, the description is a
-    `Changes`."""
+    `MetadataChanges`."""
 
     description: D
     acl: Acl | None = None
     lock: Lock | None = None
-    encryption: Choice | None = None
+    encryption: EncryptionChoice | None = None
     storage_class: str = ""
     """The object's storage class, or an empty string for STANDARD."""
 
-    def key_suffix(self) -> tuple[object, ...]:
+    def idempotency_fields(self) -> tuple[object, ...]:
         """Return the values that the fields after `description` contribute to an idempotency key.
 
         A field that is not set contributes nothing, so that a release without that field computes the same key.
@@ -78,11 +78,11 @@ class ObjectToCopy:
 
     bucket: str
     key: str
-    version: Which | None = None
+    version: VersionSelector | None = None
 
 
 @record
-class Written:
+class WriteResult:
     """The result of writing a version. Version ids are None if versioning is off in their bucket. For `lifecycle` and
     `tags`, see `ObjectDone`."""
 
@@ -98,10 +98,12 @@ class Written:
     source_version_id: str | None = None
     lifecycle: int = 0
     tags: dict[str, str] = field(default_factory=dict)
-    encryption: Choice | None = None
+    encryption: EncryptionChoice | None = None
 
     @classmethod
-    def of(cls, name: tuple[str, str], done: ObjectDone, *, encryption: Choice | None = None) -> "Written":
+    def from_commit(
+        cls, name: tuple[str, str], done: ObjectDone, *, encryption: EncryptionChoice | None = None
+    ) -> "WriteResult":
         """Build the result from the outcome of a command on `name`, which is (bucket, key)."""
         return cls(
             *name,
@@ -111,7 +113,7 @@ class Written:
             done.existed,
             done.size,
             done.checksums,
-            done_version(done),
+            committed_version_id(done),
             None,
             done.lifecycle,
             done.tags,
@@ -120,7 +122,7 @@ class Written:
 
 
 @record
-class Deleted:
+class DeleteResult:
     """The result of a delete: the version that was deleted permanently, or the delete marker that was created.
 
     `existed` is true if the key had a current version, or had the specified version. `delete_marker` is true if a
@@ -133,7 +135,7 @@ class Deleted:
 
 
 @dataclass(frozen=True, slots=True)
-class NamedPart:
+class RequestedPart:
     """A part in a request that completes an upload. The ETag may have quotes."""
 
     number: int
@@ -150,42 +152,42 @@ class PartStored:
     created_ms: int
     checksums: dict[ChecksumAlgorithm, Checksum]
     source_version_id: str | None = None
-    encryption: Choice | None = None
+    encryption: EncryptionChoice | None = None
 
 
-class Unlocked(msgspec.Struct, frozen=True):
+class UnlockedVersion(msgspec.Struct, frozen=True):
     """A version with its decrypted object key, and its encryption as reported in responses. If `key` is set, the
     version's checksums are decrypted too."""
 
     found: ObjectFound
     key: ObjectKey | None = None
-    encryption: Choice | None = None
+    encryption: EncryptionChoice | None = None
 
 
-def shown_version(bucket: Bucket, version: Version) -> str | None:
+def reported_version_id(bucket: Bucket, version: Version) -> str | None:
     """Return the version id to report in responses, or None if versioning was never enabled for the bucket."""
-    return None if bucket.versioning == "off" else id_of(version)
+    return None if bucket.versioning == "off" else version_id_of(version)
 
 
-def done_version(done: ObjectDone) -> str | None:
+def committed_version_id(done: ObjectDone) -> str | None:
     """Return the id of the version that a command wrote or changed, or None if versioning was never enabled for the
     bucket."""
-    return None if done.versioning == "off" else id_of(done)
+    return None if done.versioning == "off" else version_id_of(done)
 
 
-def upload_id(raw: bytes) -> str:
+def format_upload_id(raw: bytes) -> str:
     """Format an upload id as 32 hex digits."""
     return raw.hex()
 
 
 def parse_upload_id(text: str) -> bytes:
     """Parse an upload id from 32 hex digits. Raises Refused (NoSuchUpload) for any other text."""
-    raw = maybe_upload_id(text)
+    raw = maybe_parse_upload_id(text)
     if raw is None:
         raise Refused("NoSuchUpload", "there is no upload with this id; it may have been completed or aborted")
     return raw
 
 
-def maybe_upload_id(text: str) -> bytes | None:
+def maybe_parse_upload_id(text: str) -> bytes | None:
     """Parse an upload id from 32 hex digits, or return None for any other text."""
     return bytes.fromhex(text) if text and _UPLOAD.fullmatch(text) else None

@@ -7,10 +7,10 @@ from typing import Literal
 
 import trio
 
-from api.edge.cache.download import Download, Sources
+from api.edge.cache.download import Download, DownloadResources
 from api.edge.cache.files import block_set
-from api.edge.cache.fills import Counters, Fills
-from api.edge.cache.store import Store
+from api.edge.cache.fills import CacheCounters, Fills
+from api.edge.cache.store import CacheStore
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.protocol import References
 from api.runtime.http.ranges import Span
@@ -20,28 +20,30 @@ from cluster.limits import BLOCK_BYTES, Limits
 from cluster.machine import whole_cores
 from cluster.memory import memory_budget
 
-type Presence = Literal["hit", "partial", "collapsed", "miss"]
+type CacheCoverage = Literal["hit", "partial", "collapsed", "miss"]
 """How much of a body is cached. `collapsed` means that the first block is already being fetched for another request."""
 
 
 class Cache:
     """An edge's chunk cache. Fetches from the origin run in `nursery`. Call `close` to stop the cache's threads."""
 
-    def __init__(self, nursery: trio.Nursery, store: Store, upstream: Upstream, limits: Limits) -> None:
+    def __init__(self, nursery: trio.Nursery, store: CacheStore, upstream: Upstream, limits: Limits) -> None:
         self.store = store
-        self.counters = Counters()
+        self.counters = CacheCounters()
         fingerprints = Fingerprints()
         self._fills = Fills(nursery, store, upstream, self.counters, fingerprints)
         # More threads than cores, because they wait for the disk.
         threads = ThreadPoolExecutor(max(8, 2 * whole_cores()), "cache")
         memory_bytes = memory_budget.transfer_memory_bytes_max(limits)
-        self._sources = Sources(store, self._fills, fingerprints, upstream, threads, self.counters, memory_bytes)
+        self._sources = DownloadResources(
+            store, self._fills, fingerprints, upstream, threads, self.counters, memory_bytes
+        )
 
     def close(self) -> None:
         """Stop the reader threads, after waiting for the reads in progress."""
         self._sources.threads.shutdown(cancel_futures=True)
 
-    def presence(self, references: References, span: Span | None = None) -> Presence:
+    def coverage(self, references: References, span: Span | None = None) -> CacheCoverage:
         """Return how much of a body, or of a byte range in it, is cached. Only the given references are considered."""
         start, stop = span or (0, references.size)
         at, has_some, lacks_some = references.start, False, False
@@ -50,8 +52,8 @@ class Cache:
             at += one.length
             if first >= last:
                 continue
-            first, last = one.cover(first, last)
-            if not (has_some or lacks_some) and self._fills.claimed(one.chunk_id) >> first // BLOCK_BYTES & 1:
+            first, last = one.stored_range(first, last)
+            if not (has_some or lacks_some) and self._fills.blocks_in_flight(one.chunk_id) >> first // BLOCK_BYTES & 1:
                 return "collapsed"
             needed, cached = block_set(first // BLOCK_BYTES, block_count(last)), self.store.blocks_of(one.chunk_id)
             has_some |= bool(needed & cached)

@@ -20,9 +20,9 @@ from typing import NamedTuple
 import trio
 
 from api.core.data.frames import FrameReader
-from api.edge.cache.files import Read, block_set, read_blocks, read_nowait, run_length
-from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
-from api.edge.cache.store import Chunk, Store
+from api.edge.cache.files import BlockReadResult, block_set, read_blocks, read_nowait, run_length
+from api.edge.cache.fills import SLICE_BLOCKS, CacheCounters, Fills, slice_end
+from api.edge.cache.store import CachedChunk, CacheStore
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.protocol import GetReferences, References, decode, encode
 from api.runtime.http.ranges import Span
@@ -39,12 +39,12 @@ PIECE_BYTES = MIB
 AHEAD_BYTES_MAX = 8 * MIB
 """The maximum read-ahead for one client, enough for 80 MB/s at a round trip of 100 ms. Read-ahead starts at 1 MiB."""
 
-_PATIENCE_S = 30.0
+_RETRY_TIMEOUT_S = 30.0
 """How long a download keeps retrying after it has sent its first bytes, because a client cannot retry half a
 response."""
 
-_RETRY_S = 1.0
-_READS_MAX = 2
+_RETRY_INTERVAL_S = 1.0
+_DISK_READ_ATTEMPTS_MAX = 2
 """The number of attempts to read a damaged block from the disk before the disk is bypassed."""
 
 _REFERENCE_BYTES = 400
@@ -54,28 +54,28 @@ _log = get_logger("edge")
 
 
 @dataclass(slots=True)
-class Sources:
+class DownloadResources:
     """The resources that all downloads share. `memory_bytes_max` is the approximate limit for all their buffers
     together."""
 
-    store: Store
+    store: CacheStore
     fills: Fills
     fingerprints: Fingerprints
     upstream: Upstream
     threads: ThreadPoolExecutor
-    counters: Counters
+    counters: CacheCounters
     memory_bytes_max: int
     downloads: int = 0
 
 
-class _Place(NamedTuple):
+class _ChunkRange(NamedTuple):
     """The part of one chunk that a download still has to read.
 
     It covers the stored bytes [offset, end), which are in the blocks [first, stop). `content` is the same range in the
     decompressed content. `cached` is the set of blocks that were cached when the download reached the chunk.
     """
 
-    chunk: Chunk
+    chunk: CachedChunk
     ticket: bytes
     offset: int
     end: int
@@ -91,19 +91,19 @@ class Download:
     Iterating can raise Unavailable or Corrupt. The bytes returned before the error are still correct.
     """
 
-    def __init__(self, sources: Sources, references: References, span: Span) -> None:
+    def __init__(self, sources: DownloadResources, references: References, span: Span) -> None:
         self._sources = sources
         self._at, self._stop = span
         self._start = self._resumed_at = self._counted_to = span.start
-        self._held: dict[int, tuple[Chunk, int]] = {}  # chunks in use, by the index of their reference
-        self._next: Future[Read] | None = None
+        self._held: dict[int, tuple[CachedChunk, int]] = {}  # chunks in use, by the index of their reference
+        self._next: Future[BlockReadResult] | None = None
         self._piece: memoryview | None = None
         self._frames: FrameReader | None = None  # decompressor for the current reference
         self._buffer = bytearray()
         self._needs_disk = False  # whether the last inline read missed the page cache
-        self._use(references)
+        self._set_references(references)
 
-    def _use(self, references: References) -> None:
+    def _set_references(self, references: References) -> None:
         self.release()
         self._references = references
         self._starts = list(accumulate((one.length for one in references.chunks), initial=references.start))
@@ -114,10 +114,10 @@ class Download:
         while self._held:
             self._sources.store.release(self._held.popitem()[1][0])
 
-    def take_back(self, unsent: int) -> int:
+    def undo_progress(self, unsent: int) -> int:
         """Pause the download: rewind by `unsent` bytes, free the buffers, and return the memory that remains in use.
 
-        See `api.runtime.http.messages.Returnable`.
+        See `api.runtime.http.messages.RewindableBody`.
         """
         if self._piece is not None:
             self._piece.release()
@@ -131,70 +131,75 @@ class Download:
     async def __anext__(self) -> memoryview:
         if self._at == self._stop:
             raise StopAsyncIteration
-        until = trio.current_time() + (_PATIENCE_S if self._at > self._start else 0)
+        until = trio.current_time() + (_RETRY_TIMEOUT_S if self._at > self._start else 0)
         while True:
             try:
-                self._piece = await self._read_with_ticket()
+                self._piece = await self._read_renewing_tickets()
             except Unavailable as error:
                 if error.code in ("ObjectGone", "EdgeRefused") or trio.current_time() >= until:
                     raise
-                await trio.sleep(_RETRY_S)
+                await trio.sleep(_RETRY_INTERVAL_S)
             else:
                 return self._piece
 
-    async def _read_with_ticket(self) -> memoryview:
+    async def _read_renewing_tickets(self) -> memoryview:
         if self._starts[0] <= self._at < self._starts[-1]:
             # A refusal means that the ticket has expired. ObjectGone may mean that a rewrite has changed the chunks.
             with suppress_unavailable("ObjectGone"), suppress(Refused):
-                return await self._read()
+                return await self._read_next_piece()
         try:
             call = encode(GetReferences(self._references.ticket, self._at))
-            self._use(decode(await self._sources.upstream.call("references", call), References))
-            return await self._read()
+            self._set_references(decode(await self._sources.upstream.call("references", call), References))
+            return await self._read_next_piece()
         except Refused as error:
             raise Unavailable("ObjectGone", f"the edge cannot continue the download: {error.message}") from error
 
-    async def _read(self) -> memoryview:
+    async def _read_next_piece(self) -> memoryview:
         number = bisect_right(self._starts, self._at) - 1
         for passed in [one for one in self._held if one < number]:
             self._sources.store.release(self._held.pop(passed)[0])
-        place = self._place(self._at)
+        chunk_range = self._chunk_range_at(self._at)
         frames = self._references.chunks[number].frames
-        piece = await (self._stored(place) if frames is None else self._decompressed(frames, place.content))
+        piece = await (
+            self._read_stored(chunk_range) if frames is None else self._read_decompressed(frames, chunk_range.content)
+        )
         self._at += len(piece)
         new, counters = max(0, self._at - self._counted_to), self._sources.counters
         self._counted_to += new
-        if place.cached >> min(place.first, place.stop - 1) & 1:  # the last frames may be in memory already
+        # The last frames may be in memory already.
+        if chunk_range.cached >> min(chunk_range.first, chunk_range.stop - 1) & 1:
             counters.hit_bytes += new
         else:
             counters.miss_bytes += new
         if self._at < min(self._stop, self._starts[-1]) and not (self._frames and self._frames.has_content):
-            following = self._place(self._at)
-            if self._needs_disk or not self._fingerprints(following):
+            following = self._chunk_range_at(self._at)
+            if self._needs_disk or not self._known_fingerprints(following):
                 self._next = self._maybe_begin_read(following)
         return piece
 
-    async def _stored(self, place: _Place) -> memoryview:
+    async def _read_stored(self, chunk_range: _ChunkRange) -> memoryview:
         """Return the next stored bytes of a chunk range."""
-        return (await self._blocks(place))[place.offset % BLOCK_BYTES :][: place.end - place.offset]
+        return (await self._read_blocks(chunk_range))[chunk_range.offset % BLOCK_BYTES :][
+            : chunk_range.end - chunk_range.offset
+        ]
 
-    async def _decompressed(self, frames: Frames, content: Span) -> memoryview:
+    async def _read_decompressed(self, frames: Frames, content: Span) -> memoryview:
         """Return the next decompressed bytes of a range in the current chunk's content."""
         reader = self._frames = self._frames or FrameReader(frames, *content)
         while not reader.has_content:
-            reader.feed(await self._stored(self._place(self._at)))
-        piece = await reader.read(self._piece_blocks() * BLOCK_BYTES)
+            reader.feed(await self._read_stored(self._chunk_range_at(self._at)))
+        piece = await reader.read(self._blocks_per_piece() * BLOCK_BYTES)
         if content.start + len(piece) == content.stop:
             self._frames = None
         return piece
 
-    def _place(self, at: int) -> _Place:
+    def _chunk_range_at(self, at: int) -> _ChunkRange:
         """Return the chunk range from byte `at` of the body to the end of its reference, and hold that chunk in the
         cache."""
         number, store = bisect_right(self._starts, at) - 1, self._sources.store
         reference, start = self._references.chunks[number], self._starts[number]
         content = Span(reference.offset + at - start, reference.offset + min(reference.length, self._stop - start))
-        offset, end = reference.cover(*content)
+        offset, end = reference.stored_range(*content)
         if at == self._at and self._frames is not None:
             offset = self._frames.offset
         first, stop = offset // BLOCK_BYTES, block_count(end)
@@ -204,34 +209,37 @@ class Download:
             if at >= self._counted_to and not block_set(first, stop) & ~chunk.blocks:
                 store.count_hit(chunk)
         chunk, cached = self._held[number]
-        return _Place(chunk, reference.ticket, offset, end, first, stop, cached, content)
+        return _ChunkRange(chunk, reference.ticket, offset, end, first, stop, cached, content)
 
-    async def _blocks(self, place: _Place) -> memoryview:
+    async def _read_blocks(self, chunk_range: _ChunkRange) -> memoryview:
         """Return one or more verified blocks from the start of a chunk range, and fetch them if they are not cached."""
-        chunk, fills = place.chunk, self._sources.fills
+        chunk, fills = chunk_range.chunk, self._sources.fills
         reading, self._next = self._next, None
-        if not chunk.blocks >> place.first & 1:
-            fills.need(chunk, place.ticket, place.first, place.stop)  # start this fetch before any read-ahead
+        if not chunk.blocks >> chunk_range.first & 1:
+            # Start this fetch before any read-ahead.
+            fills.ensure_fill(chunk, chunk_range.ticket, chunk_range.first, chunk_range.stop)
         self._read_ahead()
-        for _ in range(_READS_MAX):
-            if reading is None and await fills.wait(chunk, place.ticket, place.first, place.stop):
-                if data := self._maybe_read_nowait(place):
+        for _ in range(_DISK_READ_ATTEMPTS_MAX):
+            if reading is None and await fills.wait_for_block(
+                chunk, chunk_range.ticket, chunk_range.first, chunk_range.stop
+            ):
+                if data := self._maybe_read_nowait(chunk_range):
                     await trio.lowlevel.checkpoint()
                     return data
-                reading = self._maybe_begin_read(place)
+                reading = self._maybe_begin_read(chunk_range)
             if reading is None:
                 break
-            read, reading = await _result(reading), None
+            read, reading = await _await_future(reading), None
             chunk.hashes = read.hashes
             if damaged := read.damaged & chunk.blocks:
                 _log.warning("cached_blocks_damaged", chunk=chunk.chunk_id.hex(), blocks=damaged.bit_count())
                 self._sources.counters.damaged_blocks += damaged.bit_count()
                 self._sources.store.set_blocks(chunk, chunk.blocks & ~damaged)
             if read.data:
-                self._sources.fingerprints.add(chunk.chunk_id, chunk.length, place.first, read.fingerprints)
+                self._sources.fingerprints.add(chunk.chunk_id, chunk.length, chunk_range.first, read.fingerprints)
                 return read.data
-        stop = slice_end(place.first, min(place.stop, place.first + self._piece_blocks()))
-        async with aclosing(fills.fetch(chunk, place.ticket, place.first, stop)) as batches:
+        stop = slice_end(chunk_range.first, min(chunk_range.stop, chunk_range.first + self._blocks_per_piece()))
+        async with aclosing(fills.fetch(chunk, chunk_range.ticket, chunk_range.first, stop)) as batches:
             return memoryview(b"".join([data async for _, data in batches]))
 
     def _read_ahead(self) -> None:
@@ -239,47 +247,51 @@ class Download:
         at, window = self._at, min(AHEAD_BYTES_MAX, SLICE_BLOCKS * BLOCK_BYTES + 2 * (self._at - self._resumed_at))
         until = min(at + window, self._stop, self._starts[-1])
         while at < until:
-            place = self._place(at)
-            stop = slice_end((place.offset + until - at - 1) // BLOCK_BYTES, place.stop)
-            self._sources.fills.read_ahead(place.chunk, place.ticket, place.first, stop)
-            at += place.content.stop - place.content.start
+            chunk_range = self._chunk_range_at(at)
+            stop = slice_end((chunk_range.offset + until - at - 1) // BLOCK_BYTES, chunk_range.stop)
+            self._sources.fills.read_ahead(chunk_range.chunk, chunk_range.ticket, chunk_range.first, stop)
+            at += chunk_range.content.stop - chunk_range.content.start
 
-    def _maybe_read_nowait(self, place: _Place) -> memoryview | None:
+    def _maybe_read_nowait(self, chunk_range: _ChunkRange) -> memoryview | None:
         """Return the cached blocks at the start of a range if they are in the page cache and have fingerprints,
         otherwise None."""
-        chunk, fingerprints = place.chunk, self._fingerprints(place)
+        chunk, fingerprints = chunk_range.chunk, self._known_fingerprints(chunk_range)
         if not fingerprints:
             return None
-        size = min(self._cached_blocks(place) * BLOCK_BYTES, chunk.length - place.first * BLOCK_BYTES)
-        if not size <= len(self._buffer) <= self._piece_blocks() * BLOCK_BYTES:
+        size = min(self._cached_block_count(chunk_range) * BLOCK_BYTES, chunk.length - chunk_range.first * BLOCK_BYTES)
+        if not size <= len(self._buffer) <= self._blocks_per_piece() * BLOCK_BYTES:
             self._buffer = bytearray(size)
         data = memoryview(self._buffer)[:size]
-        self._needs_disk = not read_nowait(chunk.path, place.first, data, fingerprints)
+        self._needs_disk = not read_nowait(chunk.path, chunk_range.first, data, fingerprints)
         return None if self._needs_disk else data
 
-    def _maybe_begin_read(self, place: _Place) -> Future[Read] | None:
+    def _maybe_begin_read(self, chunk_range: _ChunkRange) -> Future[BlockReadResult] | None:
         """Start reading the cached blocks at the start of a range in a thread. Returns None if there are no such
         blocks."""
-        chunk, count = place.chunk, self._cached_blocks(place)
+        chunk, count = chunk_range.chunk, self._cached_block_count(chunk_range)
         if not count:
             return None
-        arguments = chunk.path, chunk.chunk_id, chunk.length, chunk.hashes, place.first, place.first + count
-        return self._sources.threads.submit(read_blocks, *arguments, self._fingerprints(place))
+        arguments = chunk.path, chunk.chunk_id, chunk.length, chunk.hashes, chunk_range.first, chunk_range.first + count
+        return self._sources.threads.submit(read_blocks, *arguments, self._known_fingerprints(chunk_range))
 
-    def _fingerprints(self, place: _Place) -> bytes:
-        stop = place.first + self._cached_blocks(place)
-        return self._sources.fingerprints.get(place.chunk.chunk_id, place.first, stop)
+    def _known_fingerprints(self, chunk_range: _ChunkRange) -> bytes:
+        stop = chunk_range.first + self._cached_block_count(chunk_range)
+        return self._sources.fingerprints.get(chunk_range.chunk.chunk_id, chunk_range.first, stop)
 
-    def _cached_blocks(self, place: _Place) -> int:
+    def _cached_block_count(self, chunk_range: _ChunkRange) -> int:
         """Return how many cached blocks from the start of a range fit into the next piece."""
-        return min(run_length(place.chunk.blocks, place.first), place.stop - place.first, self._piece_blocks())
+        return min(
+            run_length(chunk_range.chunk.blocks, chunk_range.first),
+            chunk_range.stop - chunk_range.first,
+            self._blocks_per_piece(),
+        )
 
-    def _piece_blocks(self) -> int:
+    def _blocks_per_piece(self) -> int:
         share = self._sources.memory_bytes_max // (2 * max(1, self._sources.downloads))
         return max(1, min(share, PIECE_BYTES) // BLOCK_BYTES)
 
 
-async def _result[T](future: Future[T]) -> T:
+async def _await_future[T](future: Future[T]) -> T:
     """Wait for a thread pool future, and return its result.
 
     A thread pool is used because its work starts immediately, unlike a trio thread, and so runs while this task sends.

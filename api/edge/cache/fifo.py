@@ -35,19 +35,19 @@ class S3Fifo:
     def __contains__(self, name: bytes) -> bool:
         return name in self._main or name in self._small
 
-    def put(self, name: bytes, size: int, *, is_proven: bool = False) -> None:
-        """Add an item, or change its size. With `is_proven`, a new item goes directly into the main queue."""
+    def put(self, name: bytes, size: int, *, skip_small_queue: bool = False) -> None:
+        """Add an item, or change its size. With `skip_small_queue`, a new item goes directly into the main queue."""
         item = self._main.get(name) or self._small.get(name)
         if item is None:
             is_ghost = hash(name) in self._ghosts
             self._ghosts.pop(hash(name), None)
-            item = (self._main if is_proven or is_ghost else self._small)[name] = _Item(0)
+            item = (self._main if skip_small_queue or is_ghost else self._small)[name] = _Item(0)
         if name in self._small:
             self._small_size += size - item.size
         self.size += size - item.size
         item.size = size
 
-    def use(self, name: bytes) -> None:
+    def record_hit(self, name: bytes) -> None:
         """Record a cache hit for an item."""
         if item := self._main.get(name) or self._small.get(name):
             item.uses = min(item.uses + 1, _USES_MAX)

@@ -18,21 +18,21 @@ from chunkd.protocol.chunk_format import (
     DATA_OFFSET,
     HASH_BYTES,
     block_count,
+    chunk_mismatch_reason,
     decode_header,
     encode_header,
     hash_blocks,
-    invalid,
 )
 from chunkd.protocol.fingerprints import FINGERPRINT_BYTES, fingerprints_of
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
 
-_NAME = re.compile("[0-9a-f]{64}")
+_CHUNK_FILE_NAME = re.compile("[0-9a-f]{64}")
 _DISK = Disk()
 
 
-class Found(NamedTuple):
+class ScannedFile(NamedTuple):
     """A chunk file that the scan at startup found, with the set of blocks that it contains."""
 
     written_ns: int
@@ -40,7 +40,7 @@ class Found(NamedTuple):
     blocks: int
 
 
-class Read(NamedTuple):
+class BlockReadResult(NamedTuple):
     """The result of reading and verifying blocks.
 
     `damaged` is the set of blocks that failed verification. `data` contains the blocks before the first damaged one,
@@ -64,7 +64,7 @@ def run_length(blocks: int, first: int) -> int:
     return (~rest & (rest + 1)).bit_length() - 1
 
 
-def path_of(folder: str, chunk_id: bytes) -> str:
+def chunk_file_path(folder: str, chunk_id: bytes) -> str:
     """Return the path of a chunk's cache file."""
     name = chunk_id.hex()
     return f"{folder}/{name[:2]}/{name}"
@@ -86,11 +86,13 @@ def read_nowait(path: str, first: int, into: memoryview, fingerprints: bytes) ->
     return count == len(into) and fingerprints_of(into) == fingerprints
 
 
-def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: int, stop: int, known: bytes) -> Read:
+def read_blocks(
+    path: str, chunk_id: bytes, length: int, hashes: bytes, first: int, stop: int, known_fingerprints: bytes
+) -> BlockReadResult:
     """Read and verify the blocks [first, stop).
 
-    `hashes` is the chunk's verified hash list, and `known` contains the fingerprints of these blocks. Either may be
-    empty.
+    `hashes` is the chunk's verified hash list, and `known_fingerprints` contains the fingerprints of these blocks.
+    Either may be empty.
     """
     start = first * BLOCK_BYTES
     try:
@@ -98,23 +100,25 @@ def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: i
         try:
             if not hashes:
                 _, hashes = decode_header(os.pread(file, DATA_OFFSET, 0))
-                if reason := invalid(chunk_id, length, hashes):
+                if reason := chunk_mismatch_reason(chunk_id, length, hashes):
                     raise Corrupt("BadHeader", reason)
             data = memoryview(os.pread(file, min(stop * BLOCK_BYTES, length) - start, DATA_OFFSET + start))
         finally:
             os.close(file)
     except (OSError, Corrupt):
-        return Read(memoryview(b""), b"", block_set(0, block_count(length)), b"")
+        return BlockReadResult(memoryview(b""), b"", block_set(0, block_count(length)), b"")
     fingerprints = fingerprints_of(data)
-    if known and fingerprints == known:
-        return Read(data, fingerprints, 0, hashes)
+    if known_fingerprints and fingerprints == known_fingerprints:
+        return BlockReadResult(data, fingerprints, 0, hashes)
     found, expected = hash_blocks(data), hashes[first * HASH_BYTES : stop * HASH_BYTES]
     if found == expected:
-        return Read(data, fingerprints, 0, hashes)
-    places = range(0, len(expected), HASH_BYTES)
-    wrong = [at // HASH_BYTES for at in places if found[at : at + HASH_BYTES] != expected[at : at + HASH_BYTES]]
+        return BlockReadResult(data, fingerprints, 0, hashes)
+    offsets = range(0, len(expected), HASH_BYTES)
+    wrong = [at // HASH_BYTES for at in offsets if found[at : at + HASH_BYTES] != expected[at : at + HASH_BYTES]]
     damaged = sum(1 << number for number in wrong) << first
-    return Read(data[: wrong[0] * BLOCK_BYTES], fingerprints[: wrong[0] * FINGERPRINT_BYTES], damaged, hashes)
+    return BlockReadResult(
+        data[: wrong[0] * BLOCK_BYTES], fingerprints[: wrong[0] * FINGERPRINT_BYTES], damaged, hashes
+    )
 
 
 def write_blocks(path: str, length: int, hashes: bytes | None, first: int, data: bytes) -> None:
@@ -126,29 +130,29 @@ def write_blocks(path: str, length: int, hashes: bytes | None, first: int, data:
     try:
         if hashes is not None:
             os.ftruncate(file, DATA_OFFSET + length)
-            _write(file, encode_header(length, hashes), 0)
-        _write(file, data, DATA_OFFSET + first * BLOCK_BYTES)
+            _write_fully(file, encode_header(length, hashes), 0)
+        _write_fully(file, data, DATA_OFFSET + first * BLOCK_BYTES)
     finally:
         os.close(file)
 
 
-def _write(file: int, data: bytes, offset: int) -> None:
+def _write_fully(file: int, data: bytes, offset: int) -> None:
     if os.pwrite(file, data, offset) < len(data):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
-def scan(folder: str) -> Iterator[Found]:
+def scan_cache_folder(folder: str) -> Iterator[ScannedFile]:
     """Yield the chunk files in the cache folder. Files without any block are deleted; foreign or unreadable files are
     ignored."""
     for number in range(256):
         with suppress(OSError), os.scandir(f"{folder}/{number:02x}") as entries:
             for entry in entries:
-                if not (_NAME.fullmatch(entry.name) and entry.name.startswith(f"{number:02x}")):
+                if not (_CHUNK_FILE_NAME.fullmatch(entry.name) and entry.name.startswith(f"{number:02x}")):
                     continue
                 with suppress(OSError):
                     stat = entry.stat()
                     if blocks := _written_blocks(entry.path, stat):
-                        yield Found(stat.st_mtime_ns, bytes.fromhex(entry.name), blocks)
+                        yield ScannedFile(stat.st_mtime_ns, bytes.fromhex(entry.name), blocks)
                     else:
                         os.unlink(entry.path)
 

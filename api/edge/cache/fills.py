@@ -12,12 +12,12 @@ from dataclasses import dataclass, field
 import trio
 
 from api.edge.cache.files import block_set, run_length, write_blocks
-from api.edge.cache.store import Chunk, Store
+from api.edge.cache.store import CachedChunk, CacheStore
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.protocol import GetBlocks, encode
-from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
+from chunkd.protocol.chunk_format import HASH_BYTES, block_count, chunk_mismatch_reason, first_corrupt_block
 from chunkd.protocol.fingerprints import Fingerprints, fingerprints_of
-from cluster.containment import contain
+from cluster.containment import contain_error
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
@@ -29,7 +29,7 @@ FETCHES_MAX = 64
 
 
 @dataclass(slots=True)
-class Counters:
+class CacheCounters:
     """The byte and block counters of the cache.
 
     `hit_bytes` counts the chunk bytes sent to clients that were cached before the request, and `miss_bytes` counts the
@@ -59,7 +59,12 @@ class Fills:
     `nursery`."""
 
     def __init__(
-        self, nursery: trio.Nursery, store: Store, upstream: Upstream, counters: Counters, fingerprints: Fingerprints
+        self,
+        nursery: trio.Nursery,
+        store: CacheStore,
+        upstream: Upstream,
+        counters: CacheCounters,
+        fingerprints: Fingerprints,
     ) -> None:
         self._fingerprints = fingerprints
         self._nursery = nursery
@@ -68,21 +73,21 @@ class Fills:
         self._counters = counters
         self._running: dict[bytes, list[_Fill]] = {}
         self._count = 0
-        self._most = memory_budget.count(8 * MIB, FETCHES_MAX, 4)
-        self._places = trio.Semaphore(self._most)
+        self._fetches_max = memory_budget.scaled_count(8 * MIB, FETCHES_MAX, 4)
+        self._fetch_limiter = trio.Semaphore(self._fetches_max)
 
-    def claimed(self, chunk_id: bytes) -> int:
+    def blocks_in_flight(self, chunk_id: bytes) -> int:
         """Return the set of a chunk's blocks that are being fetched."""
         return sum(block_set(fill.first, fill.stop) for fill in self._running.get(chunk_id, ()))
 
-    def read_ahead(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> None:
+    def read_ahead(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> None:
         """Start fetching the missing blocks in [first, stop), as far as the limit on concurrent fetches allows."""
-        while missing := block_set(first, stop) & ~chunk.blocks & ~self.claimed(chunk.chunk_id):
-            if self._count >= self._most // 2 or not self._store.is_writable:
+        while missing := block_set(first, stop) & ~chunk.blocks & ~self.blocks_in_flight(chunk.chunk_id):
+            if self._count >= self._fetches_max // 2 or not self._store.is_writable:
                 return
-            self._start(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
+            self._start_fill(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
 
-    def need(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> _Fill | None:
+    def ensure_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _Fill | None:
         """Return the fill that fetches the missing block `first`, and start one for the blocks up to `stop` if there is
         none.
 
@@ -91,15 +96,15 @@ class Fills:
         for fill in self._running.get(chunk.chunk_id, ()):
             if fill.first <= first < fill.stop:
                 return fill
-        return self._start(chunk, ticket, first, stop) if self._store.is_writable else None
+        return self._start_fill(chunk, ticket, first, stop) if self._store.is_writable else None
 
-    async def wait(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> bool:
+    async def wait_for_block(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> bool:
         """Wait until the block `first` is cached, and return True. Return False if the block cannot be stored.
 
         Raises Unavailable, Corrupt or Refused (InvalidTicket) if the fetch fails.
         """
         while not chunk.blocks >> first & 1:
-            fill = self.need(chunk, ticket, first, stop)
+            fill = self.ensure_fill(chunk, ticket, first, stop)
             if fill is None:
                 return False
             await fill.progress.wait()
@@ -109,20 +114,22 @@ class Fills:
                 raise type(error)(error.code, error.message)
         return True
 
-    async def fetch(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> AsyncGenerator[tuple[bytes, bytes]]:
+    async def fetch(
+        self, chunk: CachedChunk, ticket: bytes, first: int, stop: int
+    ) -> AsyncGenerator[tuple[bytes, bytes]]:
         """Fetch the blocks [first, stop) from the origin, and yield each verified batch together with the chunk's hash
         list.
 
         If a host fails midway, the fetch continues at another host. Raises Unavailable, Corrupt and Refused
         (InvalidTicket).
         """
-        async with self._places:
+        async with self._fetch_limiter:
             for attempts_left in reversed(range(len(self._upstream.hosts) + 1)):
                 has_begun = False
                 try:
                     async with (
                         self._upstream.stream("blocks", encode(GetBlocks(ticket, first, stop))) as pieces,
-                        aclosing(self._verified(chunk, pieces, first, stop)) as batches,
+                        aclosing(self._verify_batches(chunk, pieces, first, stop)) as batches,
                     ):
                         has_begun = True
                         async for hashes, data in batches:
@@ -134,8 +141,8 @@ class Fills:
                 else:
                     return
 
-    async def _verified(
-        self, chunk: Chunk, pieces: AsyncGenerator[bytes], first: int, stop: int
+    async def _verify_batches(
+        self, chunk: CachedChunk, pieces: AsyncGenerator[bytes], first: int, stop: int
     ) -> AsyncGenerator[tuple[bytes, bytes]]:
         buffer, hashes, hashes_bytes = bytearray(), b"", block_count(chunk.length) * HASH_BYTES
         left = min(stop * BLOCK_BYTES, chunk.length) - first * BLOCK_BYTES
@@ -144,29 +151,29 @@ class Fills:
             if not hashes and len(buffer) >= hashes_bytes:
                 hashes = bytes(buffer[:hashes_bytes])
                 del buffer[:hashes_bytes]
-                if reason := invalid(chunk.chunk_id, chunk.length, hashes):
-                    raise _wrong(reason)
+                if reason := chunk_mismatch_reason(chunk.chunk_id, chunk.length, hashes):
+                    raise _corrupt_chunk_error(reason)
             size = left if len(buffer) >= left else len(buffer) // BLOCK_BYTES * BLOCK_BYTES
             if hashes and size:
                 data = bytes(buffer[:size])
                 del buffer[:size]
-                if (wrong := first_wrong(data, hashes, first)) is not None:
-                    raise _wrong(f"block {wrong} does not match its hash")
+                if (wrong := first_corrupt_block(data, hashes, first)) is not None:
+                    raise _corrupt_chunk_error(f"block {wrong} does not match its hash")
                 self._counters.fetched_bytes += size
                 first, left = first + block_count(size), left - size
                 yield hashes, data
         if left:
-            raise _wrong(f"{left} bytes are missing")
+            raise _corrupt_chunk_error(f"{left} bytes are missing")
 
-    def _start(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> _Fill:
-        missing = block_set(first, slice_end(first, stop)) & ~chunk.blocks & ~self.claimed(chunk.chunk_id)
+    def _start_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _Fill:
+        missing = block_set(first, slice_end(first, stop)) & ~chunk.blocks & ~self.blocks_in_flight(chunk.chunk_id)
         fill = _Fill(ticket, first, first + run_length(missing, first))
         self._running.setdefault(chunk.chunk_id, []).append(fill)
         self._count += 1
-        self._nursery.start_soon(self._run, self._store.hold(chunk.chunk_id, chunk.length), fill)
+        self._nursery.start_soon(self._run_fill, self._store.hold(chunk.chunk_id, chunk.length), fill)
         return fill
 
-    async def _run(self, chunk: Chunk, fill: _Fill) -> None:
+    async def _run_fill(self, chunk: CachedChunk, fill: _Fill) -> None:
         try:
             async with aclosing(self.fetch(chunk, fill.ticket, fill.first, fill.stop)) as batches:
                 header = True
@@ -183,12 +190,12 @@ class Fills:
         except TrilithError as error:
             fill.error = error
         except OSError as error:
-            self._store.note_failure(error)
-        except BaseException as error:  # noqa: BLE001 - `contain` re-raises what must propagate
+            self._store.record_write_failure(error)
+        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises what must propagate
             fill.error = Unavailable(
                 "InternalError", "the edge failed to fetch a chunk from its origin; see the edge's log"
             )
-            contain(error, "handler_failed", (TrilithError,))
+            contain_error(error, "handler_failed", (TrilithError,))
         finally:
             self._count -= 1
             self._running[chunk.chunk_id].remove(fill)
@@ -203,5 +210,5 @@ def slice_end(first: int, stop: int) -> int:
     return min(stop, (first // SLICE_BLOCKS + 1) * SLICE_BLOCKS)
 
 
-def _wrong(reason: str) -> Corrupt:
+def _corrupt_chunk_error(reason: str) -> Corrupt:
     return Corrupt("ChunkCorrupt", f"the edge received corrupt data from its origin: {reason}")

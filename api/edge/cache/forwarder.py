@@ -14,17 +14,19 @@ from functools import partial
 from urllib.parse import quote
 
 from api.edge.cache.cache import Cache
-from api.edge.upstream.connection import Broken, Reply
-from api.edge.upstream.hosts import Upstream, unreachable
+from api.edge.upstream.connection import ConnectionBroken, Reply
+from api.edge.upstream.hosts import Upstream, origin_unreachable_error
 from api.protocols.origin.protocol import BODY, MESSAGE_BYTES_MAX, PREFIX, References, decode
 from api.runtime.http.messages import Headers, Request, Response
 from api.runtime.http.ranges import Span
 from api.runtime.http.records import record
 
-_NOT_PASSED = frozenset({"connection", "content-length", "date", "keep-alive", "transfer-encoding", "x-request-id"})
+_DROPPED_HEADERS = frozenset(
+    {"connection", "content-length", "date", "keep-alive", "transfer-encoding", "x-request-id"}
+)
 """Response headers from the origin that are not forwarded, because the edge's own server sets them."""
 
-_STATUS = {
+_CACHE_STATUS = {
     "hit": "fwd=stale; detail=hit",
     "partial": "fwd=partial",
     "collapsed": "fwd=miss; collapsed",
@@ -36,16 +38,16 @@ _METHODS = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "POST", "PUT"})
 
 
 @record
-class Answer:
-    """The origin's answer to a forwarded request. `marks` contains the headers that are meant only for the edge.
+class OriginAnswer:
+    """The origin's answer to a forwarded request. `edge_headers` contains the headers that are meant only for the edge.
 
     If `references` is set, the response has no body yet. A response with a stream must be sent exactly once. Any other
-    answer can be reused for up to `protocol.DOWNLOAD_S`.
+    answer can be reused for up to `protocol.DOWNLOAD_TICKET_S`.
     """
 
     response: Response
     references: References | None
-    marks: Mapping[str, str]
+    edge_headers: Mapping[str, str]
 
 
 class Forwarder:
@@ -64,51 +66,55 @@ class Forwarder:
     async def handle(self, request: Request) -> Response:
         """Forward a request to the origin, and return the response for the client. Raises the errors of
         `Upstream.forward`."""
-        return self.respond(await self.ask(request))
+        return self.build_response(await self.query_origin(request))
 
-    async def ask(self, request: Request) -> Answer:
+    async def query_origin(self, request: Request) -> OriginAnswer:
         """Forward a request to the origin, and return the origin's answer. Raises the errors of `Upstream.forward`."""
         request.notes.operation = request.method if request.method in _METHODS else ""
         reply = await self._upstream.forward(request, self._via)
-        headers = tuple(one for one in reply.headers if one[0] not in _NOT_PASSED and not one[0].startswith(PREFIX))
+        headers = tuple(
+            one for one in reply.headers if one[0] not in _DROPPED_HEADERS and not one[0].startswith(PREFIX)
+        )
         marks = {name: value for name, value in reply.headers if name.startswith(PREFIX)}
         code, request_id = reply.fields.get("x-error-code", ""), reply.fields.get("x-request-id", "")
         if marks.get(BODY) == "references":
             try:
                 with closing(reply):
                     references = decode(await reply.read(MESSAGE_BYTES_MAX), References)
-            except Broken as error:
-                raise unreachable(str(error)) from error
+            except ConnectionBroken as error:
+                raise origin_unreachable_error(str(error)) from error
             response = Response(reply.status, headers, b"", None, references.size, code, None, request_id)
-            return Answer(response, references, marks)
-        stream = partial(_passed, reply) if reply.body is None else None
+            return OriginAnswer(response, references, marks)
+        stream = partial(_stream_reply_body, reply) if reply.body is None else None
         late = reply.late_headers if reply.has_open_head else None
         response = Response(reply.status, headers, reply.body or b"", stream, reply.length, code, late, request_id)
-        return Answer(response, None, marks)
+        return OriginAnswer(response, None, marks)
 
-    def respond(self, answer: Answer, span: Span | None = None, *, status: str = "", age_s: int = 0) -> Response:
+    def build_response(
+        self, answer: OriginAnswer, span: Span | None = None, *, status: str = "", age_s: int = 0
+    ) -> Response:
         """Build the client's response from an answer of the origin, optionally with only a byte range of the body.
 
         If the origin was not contacted for this request, `status` supplies the parameters of the Cache-Status header.
         """
         response, references = answer.response, answer.references
-        presence = "bypass" if references is None else self._cache.presence(references, span)
+        presence = "bypass" if references is None else self._cache.coverage(references, span)
         outcome = "hit" if status and references is None else presence
         self.outcomes["miss" if outcome == "collapsed" else outcome] += 1
         if references is not None:
             response = replace(response, stream=partial(self._cache.open, references, span))
         if span is not None:
             response = replace(response, body=response.body[span.start : span.stop], length=span.stop - span.start)
-        added: Headers = (("cache-status", f"{self._name}; {status or _STATUS[presence]}"), ("via", self._via))
+        added: Headers = (("cache-status", f"{self._name}; {status or _CACHE_STATUS[presence]}"), ("via", self._via))
         return response.with_headers((*added, ("age", str(age_s))) if status or references else added)
 
 
 @asynccontextmanager
-async def _passed(reply: Reply) -> AsyncIterator[AsyncIterator[bytes]]:
+async def _stream_reply_body(reply: Reply) -> AsyncIterator[AsyncIterator[bytes]]:
     try:
         async with aclosing(reply.pieces()) as pieces:
             yield pieces
-    except Broken as error:
-        raise unreachable(str(error)) from error
+    except ConnectionBroken as error:
+        raise origin_unreachable_error(str(error)) from error
     finally:
         reply.close()

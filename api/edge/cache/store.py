@@ -22,13 +22,13 @@ from cluster.log import get_logger
 RESERVE_BYTES = 256 * MIB
 """The disk space that the cache leaves free. On a small disk, it leaves a twentieth of the disk instead."""
 
-MEASURE_S = 1.0
+FREE_SPACE_CHECK_S = 1.0
 """The interval between checks of the free disk space, and also the pause in writing after a failed write."""
 
 _log = get_logger("edge")
 
 
-class Chunk:
+class CachedChunk:
     """A cached chunk that is in use. `blocks` is the set of blocks in its file. `hashes` is empty until the header is
     verified."""
 
@@ -41,7 +41,7 @@ class Chunk:
         self.users = 0
 
 
-class Store:
+class CacheStore:
     """The index of the chunks in the cache folder. `size_bytes` is the maximum size of the cache."""
 
     def __init__(self, folder: Path, size_bytes: int) -> None:
@@ -51,12 +51,12 @@ class Store:
         self._folder = str(folder)
         self._fifo = S3Fifo()
         self._blocks: dict[bytes, int] = {}
-        self._held: dict[bytes, Chunk] = {}
+        self._held: dict[bytes, CachedChunk] = {}
         self._capacity = size_bytes
         self._measured_at = self._failed_at = -math.inf
-        for _, chunk_id, blocks in sorted(files.scan(self._folder)):
+        for _, chunk_id, blocks in sorted(files.scan_cache_folder(self._folder)):
             self._blocks[chunk_id] = blocks
-            self._fifo.put(chunk_id, _charge(blocks), is_proven=True)
+            self._fifo.put(chunk_id, _charged_bytes(blocks), skip_small_queue=True)
         self._evict()
 
     @property
@@ -67,7 +67,7 @@ class Store:
     @property
     def is_writable(self) -> bool:
         """Whether the cache may be written, which is false for a moment after a failed write."""
-        return trio.current_time() >= self._failed_at + MEASURE_S
+        return trio.current_time() >= self._failed_at + FREE_SPACE_CHECK_S
 
     def __len__(self) -> int:
         return len(self._blocks)
@@ -77,17 +77,17 @@ class Store:
         held = self._held.get(chunk_id)
         return self._blocks.get(chunk_id, 0) if held is None else held.blocks
 
-    def hold(self, chunk_id: bytes, length: int) -> Chunk:
+    def hold(self, chunk_id: bytes, length: int) -> CachedChunk:
         """Acquire a chunk, whether it is cached or not, so that its file is not deleted. Each call needs a matching
         `release`."""
         chunk = self._held.get(chunk_id)
         if chunk is None:
-            path = files.path_of(self._folder, chunk_id)
-            chunk = self._held[chunk_id] = Chunk(chunk_id, length, path, self.blocks_of(chunk_id))
+            path = files.chunk_file_path(self._folder, chunk_id)
+            chunk = self._held[chunk_id] = CachedChunk(chunk_id, length, path, self.blocks_of(chunk_id))
         chunk.users += 1
         return chunk
 
-    def release(self, chunk: Chunk) -> None:
+    def release(self, chunk: CachedChunk) -> None:
         """Release a chunk that `hold` returned. The last release deletes the file if the chunk was evicted."""
         chunk.users -= 1
         if not chunk.users:
@@ -95,13 +95,13 @@ class Store:
             if chunk.chunk_id not in self._blocks:
                 self._delete(chunk.chunk_id)
 
-    def count_hit(self, chunk: Chunk) -> None:
+    def count_hit(self, chunk: CachedChunk) -> None:
         """Record that a request found all the blocks that it needs from this chunk in the cache."""
         if chunk.chunk_id not in self._blocks:
             self.set_blocks(chunk, chunk.blocks)
-        self._fifo.use(chunk.chunk_id)
+        self._fifo.record_hit(chunk.chunk_id)
 
-    def set_blocks(self, chunk: Chunk, blocks: int) -> None:
+    def set_blocks(self, chunk: CachedChunk, blocks: int) -> None:
         """Record which blocks a chunk's file contains, and evict chunks if the cache is then over its limit."""
         chunk.blocks = blocks
         if not blocks:
@@ -109,24 +109,24 @@ class Store:
             self._fifo.discard(chunk.chunk_id)
             return
         self._blocks[chunk.chunk_id] = blocks
-        self._fifo.put(chunk.chunk_id, _charge(blocks))
-        self._measure()
+        self._fifo.put(chunk.chunk_id, _charged_bytes(blocks))
+        self._update_capacity()
         self._evict()
 
-    def note_failure(self, error: OSError) -> None:
+    def record_write_failure(self, error: OSError) -> None:
         """Record a failed write and pause writing. If the disk or a quota is full, also evict a tenth of the cache."""
         self.failed_writes += 1
         if not self.is_writable:
             return
-        if trio.current_time() > self._failed_at + 60 * MEASURE_S:
+        if trio.current_time() > self._failed_at + 60 * FREE_SPACE_CHECK_S:
             _log.warning("cache_not_written", folder=self._folder, reason=error.strerror)
         self._failed_at = self._measured_at = trio.current_time()
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             self._capacity = self.used_bytes * 9 // 10
             self._evict()
 
-    def _measure(self) -> None:
-        if trio.current_time() < self._measured_at + MEASURE_S:
+    def _update_capacity(self) -> None:
+        if trio.current_time() < self._measured_at + FREE_SPACE_CHECK_S:
             return
         self._measured_at = trio.current_time()
         with suppress(OSError):
@@ -145,8 +145,8 @@ class Store:
         """Delete a chunk's file. This runs inline, because a thread could be late and delete a newer file with the same
         name."""
         with suppress(OSError):
-            os.unlink(files.path_of(self._folder, chunk_id))
+            os.unlink(files.chunk_file_path(self._folder, chunk_id))
 
 
-def _charge(blocks: int) -> int:
+def _charged_bytes(blocks: int) -> int:
     return DATA_OFFSET + blocks.bit_count() * BLOCK_BYTES

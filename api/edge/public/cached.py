@@ -10,8 +10,8 @@ from collections.abc import Hashable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from api.edge.cache.forwarder import Answer
-from api.runtime.http.cache_control import Lifetime
+from api.edge.cache.forwarder import OriginAnswer
+from api.runtime.http.cache_control import CacheLifetime
 from api.runtime.http.records import record
 
 _ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES, _FRAMES_BYTES = 1500, 200, 300, 200
@@ -22,15 +22,15 @@ _ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES, _FRAMES_BYTES = 1500, 200, 300, 2
 class CachedResponse:
     """A complete cached response. `since` is the time on trio's clock at which its request was sent."""
 
-    answer: Answer
+    answer: OriginAnswer
     tags: tuple[int, ...]
-    lifetime: Lifetime
+    lifetime: CacheLifetime
     since: float
     memory_bytes: int
 
 
 @dataclass(eq=False)
-class Fill:
+class PendingRequest:
     """Records the sets of tags that are evicted while a request to the origin is in progress. None stands for all
     tags."""
 
@@ -45,7 +45,7 @@ class CachedResponses:
         self.memory_bytes = 0
         self._entries: OrderedDict[Hashable, CachedResponse] = OrderedDict()
         self._by_tag: dict[int, set[Hashable]] = {}
-        self._fills: set[Fill] = set()
+        self._fills: set[PendingRequest] = set()
 
     def get(self, key: Hashable) -> CachedResponse | None:
         if (cached := self._entries.get(key)) is not None:
@@ -53,17 +53,17 @@ class CachedResponses:
         return cached
 
     @contextmanager
-    def filling(self) -> Iterator[Fill]:
-        """Yield a `Fill` that records all evictions while a request to the origin is in progress."""
-        fill = Fill()
+    def track_evictions(self) -> Iterator[PendingRequest]:
+        """Yield a `PendingRequest` that records all evictions while a request to the origin is in progress."""
+        fill = PendingRequest()
         self._fills.add(fill)
         try:
             yield fill
         finally:
             self._fills.remove(fill)
 
-    def maybe_add(self, key: Hashable, cached: CachedResponse, fill: Fill) -> None:
-        """Cache a response, unless one of its tags was evicted during the request. Call it inside `filling`."""
+    def maybe_add(self, key: Hashable, cached: CachedResponse, fill: PendingRequest) -> None:
+        """Cache a response, unless one of its tags was evicted during the request. Call it inside `track_evictions`."""
         if any(tags is None or not tags.isdisjoint(cached.tags) for tags in fill.evicted):
             return
         self.drop(key)
@@ -93,7 +93,7 @@ class CachedResponses:
             self.drop(key)
 
 
-def memory_of(answer: Answer, key_bytes: int) -> int:
+def estimate_memory_bytes(answer: OriginAnswer, key_bytes: int) -> int:
     """Return an estimate of the memory needed to cache an answer."""
     response, chunks = answer.response, () if answer.references is None else answer.references.chunks
     headers = sum(_HEADER_BYTES + len(name) + len(value) for name, value in response.headers)

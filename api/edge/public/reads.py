@@ -4,7 +4,8 @@ The origin marks the responses that may be cached (`api.core.access.sharing`). A
 data is cached. While the edge receives no evictions from the origin, a cached response is used only in place of an
 error.
 
-The `Follower` receives the origin's evictions through a long poll, and tracks whether the cached responses are current.
+The `EvictionFollower` receives the origin's evictions through a long poll, and tracks whether the cached responses are
+current.
 """
 
 import math
@@ -15,14 +16,20 @@ from typing import NamedTuple
 import trio
 
 from api.edge.cache.cache import Cache
-from api.edge.cache.forwarder import Answer, Forwarder
-from api.edge.public.cached import CachedResponse, CachedResponses, memory_of
+from api.edge.cache.forwarder import Forwarder, OriginAnswer
+from api.edge.public.cached import CachedResponse, CachedResponses, estimate_memory_bytes
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.calls import EVICTIONS, Evictions
-from api.protocols.origin.protocol import DOWNLOAD_S, TAGS, decode, encode
-from api.runtime.http.cache_control import forbids_storing, parse_directives, parse_seconds, shared_lifetime
-from api.runtime.http.conditions import CONDITION_HEADERS, decide_read, parse_conditions, parse_date_ms, range_applies
+from api.protocols.origin.protocol import DOWNLOAD_TICKET_S, TAGS, decode, encode
+from api.runtime.http.cache_control import forbids_storing, parse_directives, parse_seconds, shared_cache_lifetime
+from api.runtime.http.conditions import (
+    CONDITION_HEADERS,
+    evaluate_read_conditions,
+    parse_conditions,
+    parse_date_ms,
+    range_applies,
+)
 from api.runtime.http.messages import Request, Response
 from api.runtime.http.ranges import content_range, parse_range
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -32,30 +39,30 @@ from cluster.memory import memory_budget
 CACHED_BYTES_MAX = 64 * MIB
 """The memory limit for cached responses, which is enough for about 15,000 of them."""
 
-BRIDGE_AFTER_S = 3.0
+SERVE_STALE_AFTER_S = 3.0
 """How long a request waits for the origin before it is answered with a stale cached response, if one is allowed."""
 
-_FRESH_S_MAX = DOWNLOAD_S // 2
+_FRESH_S_MAX = DOWNLOAD_TICKET_S // 2
 """The maximum age of a response that is served as fresh. It leaves half of the ticket's lifetime for the download."""
 
-_SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
+_RANGE_AND_CONDITION_HEADERS = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _CHECKSUM_MODE = "x-amz-checksum-mode"
-_OF_ONE_REQUEST = ("x-amz-request-id", "x-amz-id-2")
-_WITH_304 = frozenset({"cache-control", "etag", "expires", "last-modified", "vary", "x-amz-version-id"})
+_PER_REQUEST_HEADERS = ("x-amz-request-id", "x-amz-id-2")
+_HEADERS_KEPT_IN_304 = frozenset({"cache-control", "etag", "expires", "last-modified", "vary", "x-amz-version-id"})
 
-SILENT_S = 3.0
+CURRENT_AFTER_POLL_S = 3.0
 """How long cached responses count as current after the start of the last successful poll.
 
 The origin answers a poll within a second, so this allows for two polls.
 """
 
-_PAUSE_S = 0.1
+_POLL_INTERVAL_MIN_S = 0.1
 """The minimum interval between two polls, so that the changes of a busy bucket arrive in batches."""
 
 _RETRY_S = 0.5
 
 
-class Follower:
+class EvictionFollower:
     """Polls the origin for evictions, and applies them to `cached` while `run` is running."""
 
     def __init__(self, upstream: Upstream, cached: CachedResponses) -> None:
@@ -75,7 +82,9 @@ class Follower:
         while True:
             began = trio.current_time()
             try:
-                message = await self._upstream.call(EVICTIONS, encode(self._cursor.revision), wait_s=2 * SILENT_S)
+                message = await self._upstream.call(
+                    EVICTIONS, encode(self._cursor.revision), wait_s=2 * CURRENT_AFTER_POLL_S
+                )
                 found = decode(message, Evictions)
             except TrilithError as error:
                 self._current_until = -math.inf
@@ -87,11 +96,11 @@ class Follower:
                 self._cached.evict(None)
             elif found.tags != ():
                 self._cached.evict(found.tags)
-            self._cursor, self._current_until = found, began + SILENT_S
-            await trio.sleep_until(began + _PAUSE_S)
+            self._cursor, self._current_until = found, began + CURRENT_AFTER_POLL_S
+            await trio.sleep_until(began + _POLL_INTERVAL_MIN_S)
 
 
-class _Key(NamedTuple):
+class _CacheKey(NamedTuple):
     """The cache key of a public read: all parts of the request that the full response depends on."""
 
     scheme: str
@@ -111,22 +120,23 @@ class PublicReads:
     def __init__(self, forwarder: Forwarder, upstream: Upstream, cache: Cache) -> None:
         self._forwarder = forwarder
         self._cache = cache
-        self.cached = CachedResponses(memory_budget.size(1 / 8, CACHED_BYTES_MAX, 4 * MIB))
-        self.follower = Follower(upstream, self.cached)
+        self.cached = CachedResponses(memory_budget.scaled_bytes(1 / 8, CACHED_BYTES_MAX, 4 * MIB))
+        self.follower = EvictionFollower(upstream, self.cached)
         self.local = 0
 
     async def handle(self, request: Request) -> Response:
-        """Handle any client request, from the response cache if possible. Raises the errors of `Forwarder.ask`."""
+        """Handle any client request, from the response cache if possible. Raises the errors of
+        `Forwarder.query_origin`."""
         if WARM_HEADER in request.headers and request.method == "GET":
-            return await _drained(self._forwarder, await self._forwarder.ask(request))
-        if (key := _key_of(request)) is not None:
-            return self._maybe_fresh(request, key) or await self._forward(request, key)
+            return await _warm_cache(self._forwarder, await self._forwarder.query_origin(request))
+        if (key := _cache_key(request)) is not None:
+            return self._maybe_serve_fresh(request, key) or await self._forward(request, key)
         response = await self._forwarder.handle(request)
         if request.method not in ("GET", "HEAD", "OPTIONS") and response.status < 400:
             self.cached.evict([_url_tag(request)])  # so that the client reads its own write (RFC 9111 4.4)
         return response
 
-    def _maybe_fresh(self, request: Request, key: _Key) -> Response | None:
+    def _maybe_serve_fresh(self, request: Request, key: _CacheKey) -> Response | None:
         cached = self.cached.get(key)
         if cached is None or not self.follower.is_current:
             return None
@@ -134,72 +144,72 @@ class PublicReads:
         age_max_s = parse_seconds(asked["max-age"]) if "max-age" in asked else math.inf
         if "no-cache" in asked or _age_s(cached) >= min(cached.lifetime.fresh_s, age_max_s, _FRESH_S_MAX):
             return None
-        return self._maybe_respond(request, cached, "hit")
+        return self._maybe_respond_from_cache(request, cached, "hit")
 
-    def _stand_in(self, key: _Key) -> CachedResponse | None:
+    def _stale_fallback(self, key: _CacheKey) -> CachedResponse | None:
         cached = self.cached.get(key)
         return cached if cached is not None and _age_s(cached) < cached.lifetime.bridging_s else None
 
-    def _maybe_bridge(self, request: Request, key: _Key) -> Response | None:
-        cached = self._stand_in(key)
-        return None if cached is None else self._maybe_respond(request, cached, "hit; detail=stale-if-error")
+    def _maybe_serve_stale(self, request: Request, key: _CacheKey) -> Response | None:
+        cached = self._stale_fallback(key)
+        return None if cached is None else self._maybe_respond_from_cache(request, cached, "hit; detail=stale-if-error")
 
-    async def _forward(self, request: Request, key: _Key) -> Response:
+    async def _forward(self, request: Request, key: _CacheKey) -> Response:
         answer = None
         try:
-            with trio.move_on_after(math.inf if self._stand_in(key) is None else BRIDGE_AFTER_S):
-                answer = await self._ask(request, key)
+            with trio.move_on_after(math.inf if self._stale_fallback(key) is None else SERVE_STALE_AFTER_S):
+                answer = await self._forward_and_cache(request, key)
         except Unavailable as error:
-            if error.code == "EdgeRefused" or (bridged := self._maybe_bridge(request, key)) is None:
+            if error.code == "EdgeRefused" or (stale := self._maybe_serve_stale(request, key)) is None:
                 raise
-            return bridged
+            return stale
         has_failed = answer is None or (answer.response.status >= 500 and answer.response.stream is None)
-        if has_failed and (bridged := self._maybe_bridge(request, key)) is not None:
-            return bridged
-        answer = answer or await self._ask(request, key)
-        if not _is_whole(request) and _may_keep(answer):
-            await self._keep_whole(request, key)
-        return self._forwarder.respond(answer)
+        if has_failed and (stale := self._maybe_serve_stale(request, key)) is not None:
+            return stale
+        answer = answer or await self._forward_and_cache(request, key)
+        if not _is_unconditional_full_get(request) and _is_cacheable(answer):
+            await self._cache_full_response(request, key)
+        return self._forwarder.build_response(answer)
 
-    async def _ask(self, request: Request, key: _Key) -> Answer:
+    async def _forward_and_cache(self, request: Request, key: _CacheKey) -> OriginAnswer:
         """Forward a request to the origin, and replace the cached response with the new answer if that is cacheable."""
         since = trio.current_time()
-        with self.cached.filling() as fill:
-            answer = await self._forwarder.ask(request)
+        with self.cached.track_evictions() as fill:
+            answer = await self._forwarder.query_origin(request)
             response = answer.response
             if response.status < 500 and response.status not in (412, 416):
                 self.cached.drop(key)
-            if response.status == 200 and _is_whole(request) and _may_keep(answer):
-                lifetime = shared_lifetime(dict(response.headers), time.time())
-                tags = (*map(int, answer.marks[TAGS].split()), _url_tag(request))
-                size = memory_of(answer, sum(len(part or "") for part in key))
+            if response.status == 200 and _is_unconditional_full_get(request) and _is_cacheable(answer):
+                lifetime = shared_cache_lifetime(dict(response.headers), time.time())
+                tags = (*map(int, answer.edge_headers[TAGS].split()), _url_tag(request))
+                size = estimate_memory_bytes(answer, sum(len(part or "") for part in key))
                 if lifetime is not None:
                     self.cached.maybe_add(key, CachedResponse(answer, tags, lifetime, since, size), fill)
         return answer
 
-    async def _keep_whole(self, request: Request, key: _Key) -> None:
+    async def _cache_full_response(self, request: Request, key: _CacheKey) -> None:
         """Fetch and cache the full response, so that later range and conditional requests can be answered locally.
 
         This is cheap, because the origin sends only chunk references.
         """
-        headers = {name: value for name, value in request.headers.items() if name not in _SELECTING}
-        with trio.move_on_after(BRIDGE_AFTER_S):
+        headers = {name: value for name, value in request.headers.items() if name not in _RANGE_AND_CONDITION_HEADERS}
+        with trio.move_on_after(SERVE_STALE_AFTER_S):
             try:
-                whole = await self._ask(replace(request, method="GET", headers=headers), key)
-                if whole.response.stream is not None:
-                    async with whole.response.stream():
+                full = await self._forward_and_cache(replace(request, method="GET", headers=headers), key)
+                if full.response.stream is not None:
+                    async with full.response.stream():
                         pass  # entering and leaving the stream closes its connection
             except TrilithError:
                 return
 
-    def _maybe_respond(self, request: Request, cached: CachedResponse, status: str) -> Response | None:
+    def _maybe_respond_from_cache(self, request: Request, cached: CachedResponse, status: str) -> Response | None:
         """Build a response from the cache, or return None if data is missing, a precondition fails or the range is
         invalid."""
-        whole, references = cached.answer.response, cached.answer.references
-        headers = [header for header in whole.headers if header[0] not in _OF_ONE_REQUEST]
-        fields, size, span = dict(headers), whole.length or 0, None
+        full, references = cached.answer.response, cached.answer.references
+        headers = [header for header in full.headers if header[0] not in _PER_REQUEST_HEADERS]
+        fields, size, span = dict(headers), full.length or 0, None
         version = fields["etag"].strip('"'), parse_date_ms(fields["last-modified"]) or 0
-        verdict = decide_read(parse_conditions(request.headers), *version)
+        verdict = evaluate_read_conditions(parse_conditions(request.headers), *version)
         if verdict == "failed":
             return None
         if verdict == "go" and range_applies(request.headers.get("if-range"), *version):
@@ -212,22 +222,24 @@ class PublicReads:
             headers.append(("content-range", content_range(span, size)))
         headers.append(("x-amz-request-id", request.request_id))
         if verdict == "not_modified":
-            repeated = (one for one in headers if one[0] in _WITH_304 or one[0].startswith("access-control-"))
-            answer = Answer(Response(304, tuple(repeated)), None, {})
+            repeated = (
+                one for one in headers if one[0] in _HEADERS_KEPT_IN_304 or one[0].startswith("access-control-")
+            )
+            answer = OriginAnswer(Response(304, tuple(repeated)), None, {})
         elif request.method == "HEAD":
-            answer = Answer(Response(206 if span else 200, tuple(headers), length=size), None, {})
-        elif references is None or self._cache.presence(references, span) == "hit":
-            answer = Answer(Response(206 if span else 200, tuple(headers), whole.body, None, size), references, {})
+            answer = OriginAnswer(Response(206 if span else 200, tuple(headers), length=size), None, {})
+        elif references is None or self._cache.coverage(references, span) == "hit":
+            answer = OriginAnswer(Response(206 if span else 200, tuple(headers), full.body, None, size), references, {})
         else:
             return None
         self.local += 1
         request.notes.operation, age_s = request.method, int(_age_s(cached))
-        return self._forwarder.respond(
+        return self._forwarder.build_response(
             answer, span, status=f"{status}; ttl={cached.lifetime.fresh_s - age_s}", age_s=age_s
         )
 
 
-def _key_of(request: Request) -> _Key | None:
+def _cache_key(request: Request) -> _CacheKey | None:
     """Return the cache key of a request, or None if the request is not a plain anonymous read."""
     headers = request.headers
     if request.method not in ("GET", "HEAD") or request.length != 0 or "authorization" in headers:
@@ -237,34 +249,34 @@ def _key_of(request: Request) -> _Key | None:
     if any(name.startswith(("x-amz-", "access-control-")) and name != _CHECKSUM_MODE for name in headers):
         return None
     host, mode = headers.get("host", ""), headers.get(_CHECKSUM_MODE, "")
-    return _Key(request.scheme, host, request.path, request.query, headers.get("origin"), mode)
+    return _CacheKey(request.scheme, host, request.path, request.query, headers.get("origin"), mode)
 
 
 def _url_tag(request: Request) -> int:
     return hash((request.headers.get("host"), request.path))
 
 
-def _is_whole(request: Request) -> bool:
-    return request.method == "GET" and _SELECTING.isdisjoint(request.headers)
+def _is_unconditional_full_get(request: Request) -> bool:
+    return request.method == "GET" and _RANGE_AND_CONDITION_HEADERS.isdisjoint(request.headers)
 
 
-def _may_keep(answer: Answer) -> bool:
+def _is_cacheable(answer: OriginAnswer) -> bool:
     response = answer.response
-    is_marked = TAGS in answer.marks and response.stream is None
-    return is_marked and shared_lifetime(dict(response.headers), time.time()) is not None
+    is_marked = TAGS in answer.edge_headers and response.stream is None
+    return is_marked and shared_cache_lifetime(dict(response.headers), time.time()) is not None
 
 
 def _age_s(cached: CachedResponse) -> float:
     return trio.current_time() - cached.since
 
 
-async def _drained(forwarder: Forwarder, answer: Answer) -> Response:
+async def _warm_cache(forwarder: Forwarder, answer: OriginAnswer) -> Response:
     """Answer a cache-warming request: fetch the body into the cache, and respond with 204.
 
     A public read gets the normal response instead. Otherwise anybody could saturate the link to the origin at no cost
     to themselves.
     """
-    response = forwarder.respond(answer)
+    response = forwarder.build_response(answer)
     if ("cdn-cache-control", "private") not in response.headers:
         return response
     if answer.references is None or answer.references.size > WARM_BYTES_MAX or response.stream is None:

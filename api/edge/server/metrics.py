@@ -16,18 +16,18 @@ from prometheus_client.core import CounterMetricFamily, Metric
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.public.reads import PublicReads
-from api.edge.upstream.hosts import Host, Upstream
-from api.operator.metrics.families import gauges, of_requests
-from api.operator.metrics.process import Requests
+from api.edge.upstream.hosts import OriginHost, Upstream
+from api.operator.metrics.families import metric_families, request_metric_families
+from api.operator.metrics.process import RequestMetrics
 from api.protocols.origin.calls import REPORT
 from api.protocols.origin.protocol import decode, encode
 from api.protocols.origin.registry import IDLE_REPORT_S, REPORT_S
-from api.runtime.http.counters import RequestCounters, Row
+from api.runtime.http.counters import MetricDefinition, RequestCounters
 from api.runtime.server.connection_limits import Connections
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.edges import EdgeReport
 
-_CACHE: tuple[Row[Cache], ...] = (
+_CACHE_METRICS: tuple[MetricDefinition[Cache], ...] = (
     (
         "trilith_edge_hit_bytes_total",
         "Bytes sent to clients that were already cached.",
@@ -66,8 +66,12 @@ _CACHE: tuple[Row[Cache], ...] = (
         lambda cache: cache.store.size_bytes,
     ),
 )
-_UP: Row[Host] = ("trilith_edge_origin_up", "Whether a host of the origin serves reads.", lambda host: not host.failure)
-_OPEN: Row[int] = ("trilith_edge_connections", "Open client connections.", float)
+_ORIGIN_UP_METRIC: MetricDefinition[OriginHost] = (
+    "trilith_edge_origin_up",
+    "Whether a host of the origin serves reads.",
+    lambda host: not host.failure,
+)
+_CONNECTIONS_METRIC: MetricDefinition[int] = ("trilith_edge_connections", "Open client connections.", float)
 
 
 @dataclass(frozen=True)
@@ -88,10 +92,12 @@ class Metrics:
     def collect(self) -> Iterator[Metric]:
         """Yield all metric families of the edge."""
         edge = (self.name,)
-        yield from of_requests({self.name: Requests.of(self.requests)})
-        yield from gauges(("edge",), _CACHE, [(edge, self.cache)])
-        yield from gauges(("edge",), (_OPEN,), [(edge, len(self.connections.open))])
-        yield from gauges(("edge", "origin"), (_UP,), [((self.name, host.url), host) for host in self.upstream.hosts])
+        yield from request_metric_families({self.name: RequestMetrics.from_counters(self.requests)})
+        yield from metric_families(("edge",), _CACHE_METRICS, [(edge, self.cache)])
+        yield from metric_families(("edge",), (_CONNECTIONS_METRIC,), [(edge, len(self.connections.open))])
+        yield from metric_families(
+            ("edge", "origin"), (_ORIGIN_UP_METRIC,), [((self.name, host.url), host) for host in self.upstream.hosts]
+        )
         text = "Responses, by how much of their bodies was cached."
         responses = CounterMetricFamily("trilith_edge_responses", text, labels=("edge", "cache"))
         for outcome in ("hit", "partial", "miss", "bypass"):
@@ -120,6 +126,6 @@ async def send_reports(upstream: Upstream, forwarder: Forwarder, cache: Cache, r
         if report != sent or now - sent_at >= IDLE_REPORT_S:
             with suppress(TrilithError):  # `Upstream` already logs the failure
                 hosts = await upstream.call(REPORT, encode(replace(report, up_s=int(now - began))), wait_s=REPORT_S)
-                upstream.learn(decode(hosts, list[str]))
+                upstream.update_hosts(decode(hosts, list[str]))
                 sent, sent_at = report, now
         await trio.sleep(REPORT_S)

@@ -18,15 +18,15 @@ from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
-from api.edge.cache.store import Store
+from api.edge.cache.store import CacheStore
 from api.edge.public.reads import PublicReads
 from api.edge.server.metrics import Metrics, send_reports
-from api.edge.upstream.hosts import WAIT_S, Upstream
+from api.edge.upstream.hosts import STALL_TIMEOUT_S, Upstream
 from api.operator.health import CHECKS, PATHS
-from api.protocols.origin.token import Token
+from api.protocols.origin.token import EdgeToken
 from api.protocols.rest import errors as native
 from api.protocols.s3.protocol import errors as s3
-from api.runtime.admission.request_slots import Places
+from api.runtime.admission.request_slots import RequestSlots
 from api.runtime.http.counters import RequestCounters
 from api.runtime.http.messages import Handler, Request, Response
 from api.runtime.server.connection_limits import Connections
@@ -39,20 +39,20 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import Limits
 from cluster.local.systemd import notify
 from cluster.log import get_logger
-from cluster.outside_tls import outside_context
+from cluster.outside_tls import outbound_tls_context
 
-GRACEFUL_S = 6.0
+SHUTDOWN_GRACE_S = 6.0
 """How long a stopping edge waits for the requests in progress."""
 
 _log = get_logger("edge")
 
 
 @dataclass(frozen=True)
-class Settings:
+class EdgeSettings:
     """The configuration of an edge. `tls` applies to clients on `port`; `metrics_port` always uses plain HTTP."""
 
-    token: Token
-    store: Store
+    token: EdgeToken
+    store: CacheStore
     port: socket.socket
     metrics_port: socket.socket | None = None
     tls: ssl.SSLContext | None = None
@@ -71,7 +71,7 @@ class Edge:
 
 
 async def run_edge(
-    settings: Settings, stopping: trio.Event, *, task_status: trio.TaskStatus[Edge] = trio.TASK_STATUS_IGNORED
+    settings: EdgeSettings, stopping: trio.Event, *, task_status: trio.TaskStatus[Edge] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Run an edge until `stopping` is set, then finish the open requests.
 
@@ -79,7 +79,7 @@ async def run_edge(
     """
     token, limits = settings.token, settings.limits
     upstream = Upstream(
-        token.origins, token.credential, origin_context(token), is_fixed=token.is_fixed, open_paths=PATHS
+        token.origins, token.credential, origin_tls_context(token), is_fixed=token.is_fixed, open_paths=PATHS
     )
     async with trio.open_nursery() as services:
         with closing(Cache(services, settings.store, upstream, limits)) as cache:
@@ -92,14 +92,14 @@ async def run_edge(
             services.cancel_scope.cancel()
 
 
-def origin_context(token: Token) -> ssl.SSLContext:
+def origin_tls_context(token: EdgeToken) -> ssl.SSLContext:
     """Return the TLS context for connections to the origin, which trusts the token's certificates and the system's CAs.
 
     Raises Refused (BadEdgeToken) if the token's certificates are invalid.
     """
     if not any(url.startswith("https:") for url in token.origins):
         return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used; avoids the slow loading of the system's CAs
-    context = outside_context()
+    context = outbound_tls_context()
     if token.certificates:
         try:
             context.load_verify_locations(cadata=token.certificates)
@@ -109,45 +109,45 @@ def origin_context(token: Token) -> ssl.SSLContext:
 
 
 async def _serve(
-    settings: Settings, edge: Edge, handler: Handler, stopping: trio.Event, task_status: trio.TaskStatus[Edge]
+    settings: EdgeSettings, edge: Edge, handler: Handler, stopping: trio.Event, task_status: trio.TaskStatus[Edge]
 ) -> None:
     name, limits, ids, counters = settings.token.name, settings.limits, request_ids(), RequestCounters()
     errors = partial(_error_response, name)
     connections = Connections(limits, errors)
     metrics = Metrics(name, counters, connections, edge.upstream, edge.cache, edge.forwarder)
 
-    async def monitor(request: Request) -> Response:
+    async def handle_monitoring(request: Request) -> Response:
         if request.path in CHECKS:
-            return _health(request.path, edge.upstream)
+            return _health_response(request.path, edge.upstream)
         if request.path != b"/metrics":
             return Response(404)
         return Response(200, (("content-type", CONTENT_TYPE_PLAIN_0_0_4),), metrics.text())
 
     def route(request: Request) -> Awaitable[Response]:
         is_check = request.path in CHECKS and request.method in ("GET", "HEAD")
-        return (monitor if is_check and not request.query and "authorization" not in request.headers else handler)(
-            request
-        )
+        return (
+            handle_monitoring if is_check and not request.query and "authorization" not in request.headers else handler
+        )(request)
 
-    new_port = partial(ObjectPort, limits=limits, ids=ids, deadline_s=WAIT_S, polled=(*CHECKS, b"/metrics"))
+    new_port = partial(ObjectPort, limits=limits, ids=ids, deadline_s=STALL_TIMEOUT_S, polled=(*CHECKS, b"/metrics"))
     origin = TrustedProxies(settings.trusted_proxies).origin
-    places = Places(limits, idle=lambda: len(connections.stalls))
-    port = new_port(route, errors, places=places, origin=origin, counters=counters)
+    request_limiter = RequestSlots(limits, idle=lambda: len(connections.stalls))
+    port = new_port(route, errors, places=request_limiter, origin=origin, counters=counters)
     listener = Listener(settings.port, settings.tls)
-    start = partial(serve, "own", ids=ids, stopping=stopping, graceful_s=GRACEFUL_S)
+    start = partial(serve, "own", ids=ids, stopping=stopping, graceful_s=SHUTDOWN_GRACE_S)
     async with trio.open_nursery() as serving:
         await serving.start(start, port, [listener], connections)
         urls = {"url": f"{'http' if settings.tls is None else 'https'}://{address_of(settings.port)}"}
         if settings.metrics_port is not None:
             listeners = [Listener(settings.metrics_port)]
-            await serving.start(start, new_port(monitor, errors), listeners, Connections(limits, errors))
+            await serving.start(start, new_port(handle_monitoring, errors), listeners, Connections(limits, errors))
             urls["metrics"] = f"http://{address_of(settings.metrics_port)}/metrics"
         _log.info("ready", **urls, cached_bytes=settings.store.used_bytes, pid=os.getpid())
         notify("READY=1")
         task_status.started(edge)
 
 
-def _health(path: bytes, upstream: Upstream) -> Response:
+def _health_response(path: bytes, upstream: Upstream) -> Response:
     is_cut_off = all(host.failure for host in upstream.hosts)
     reason = "no host of the origin serves reads" if is_cut_off else upstream.refusal
     if reason and not path.endswith(b"/live"):

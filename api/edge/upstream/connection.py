@@ -13,7 +13,7 @@ import trio
 
 from api.runtime.http.messages import Headers, Request
 from api.runtime.server.connection_limits import READ_BYTES, Stream
-from api.runtime.server.http1 import LAST_CHUNK, Chunked, chunk_line
+from api.runtime.server.http1 import LAST_CHUNK, ChunkedDecoder, chunk_line
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
 
@@ -24,7 +24,7 @@ _HEAD_BYTES_MAX = 256 * KIB
 _LIMITS = Limits()
 
 
-class Broken(Exception):
+class ConnectionBroken(Exception):
     """The connection has failed, or the peer does not speak HTTP."""
 
 
@@ -54,7 +54,7 @@ class Reply:
             line = await self._connection.receive_line()
             self.has_open_head = bool(line)
             if line:
-                yield (_header(line),)
+                yield (_parse_header_line(line),)
 
     async def pieces(self) -> AsyncGenerator[bytes]:
         """Yield the response body piece by piece. Raises Broken if the connection fails."""
@@ -66,12 +66,12 @@ class Reply:
             pass
         buffer, left = self._connection.buffer, self.length
         if left is None:
-            chunked = Chunked(_LIMITS)
+            chunked = ChunkedDecoder(_LIMITS)
             while not chunked.done:
                 try:
-                    piece = chunked.take(buffer)
+                    piece = chunked.decode_next(buffer)
                 except Refused as error:
-                    raise Broken(error.message) from error
+                    raise ConnectionBroken(error.message) from error
                 if piece:
                     yield piece
                 elif not chunked.done:
@@ -88,7 +88,9 @@ class Reply:
         fails."""
         if self.body is None:
             if self.length is None or self.length > bytes_max:
-                raise Broken(f"a response from the origin has no Content-Length, or is longer than {bytes_max} bytes")
+                raise ConnectionBroken(
+                    f"a response from the origin has no Content-Length, or is longer than {bytes_max} bytes"
+                )
             self.body = b"".join([piece async for piece in self.pieces()])
         return self.body
 
@@ -97,7 +99,7 @@ class Reply:
         connection, self._connection = self._connection, None
         if connection is not None:
             is_read = self._is_read or self.body is not None
-            connection.end(is_complete=is_read and self.fields.get("connection") != "close")
+            connection.finish_request(is_complete=is_read and self.fields.get("connection") != "close")
 
 
 class Connection:
@@ -122,13 +124,13 @@ class Connection:
         """Whether a task is blocked sending to or receiving from the peer."""
         return self._waits > 0
 
-    def is_usable(self) -> bool:
+    def is_reusable(self) -> bool:
         """Return whether an idle connection can be reused, which requires that it has received neither data nor EOF."""
-        return self._stream.idle()
+        return self._stream.is_idle()
 
     async def handshake(self) -> None:
         """Perform the TLS handshake, if the connection uses TLS. Raises Broken if it fails."""
-        with self._waiting():
+        with self._track_wait():
             await self._stream.handshake()
 
     async def exchange(self, method: str, message: bytes, upload: Request | None = None) -> Reply:
@@ -140,7 +142,7 @@ class Connection:
         try:
             reply = await self._exchange(method, message, upload)
         except BaseException:
-            self.end(is_complete=False)
+            self.finish_request(is_complete=False)
             raise
         if reply.body is not None:
             reply.close()
@@ -150,9 +152,9 @@ class Connection:
         self.has_sent_all = upload is None
         await self._send(message)
         if upload is None:
-            return await self._final_reply(method)
+            return await self._read_final_reply(method)
         if "100-continue" in upload.headers.get("expect", "").lower():
-            reply = await self._reply(method)
+            reply = await self._read_reply(method)
             if reply.status != 100:
                 return reply
         return await self._upload(upload)
@@ -164,7 +166,7 @@ class Connection:
 
         async def send_body() -> None:
             try:
-                with suppress(Broken):  # reading the response reports this failure
+                with suppress(ConnectionBroken):  # reading the response reports this failure
                     await self._send_body(request)
             except (TrilithError, OSError) as error:  # reading the client's body failed
                 outcome.append(error)
@@ -174,8 +176,8 @@ class Connection:
             self.has_begun_body = True
             nursery.start_soon(send_body)
             try:
-                outcome.insert(0, await self._final_reply(request.method))
-            except Broken as error:
+                outcome.insert(0, await self._read_final_reply(request.method))
+            except ConnectionBroken as error:
                 outcome.append(error)
             nursery.cancel_scope.cancel()
         if isinstance(outcome[0], Exception):
@@ -193,22 +195,22 @@ class Connection:
             self.has_sent_all = True
             await self._send(LAST_CHUNK)
 
-    async def _final_reply(self, method: str) -> Reply:
-        while (reply := await self._reply(method)).status < 200:
+    async def _read_final_reply(self, method: str) -> Reply:
+        while (reply := await self._read_reply(method)).status < 200:
             pass
         return reply
 
-    async def _reply(self, method: str) -> Reply:
+    async def _read_reply(self, method: str) -> Reply:
         buffer = self.buffer
-        while (end := buffer.find(b"\r\n\r\n")) < 0 and not _is_open_head(buffer):
+        while (end := buffer.find(b"\r\n\r\n")) < 0 and not _is_partial_head(buffer):
             if len(buffer) > _HEAD_BYTES_MAX:
-                raise Broken(f"the response headers have more than {_HEAD_BYTES_MAX} bytes")
+                raise ConnectionBroken(f"the response headers have more than {_HEAD_BYTES_MAX} bytes")
             buffer += await self.receive()
         first, *lines = bytes(buffer[: end if end >= 0 else -2]).split(b"\r\n")
         del buffer[: end + 4 if end >= 0 else len(buffer)]
         if not (first.startswith(b"HTTP/1.") and first[9:12].isdigit()):
-            raise Broken("the response is not HTTP")
-        reply = Reply(self, int(first[9:12]), tuple(map(_header, lines)), has_open_head=end < 0)
+            raise ConnectionBroken("the response is not HTTP")
+        reply = Reply(self, int(first[9:12]), tuple(map(_parse_header_line, lines)), has_open_head=end < 0)
         if reply.status < 200:
             return reply
         if method == "HEAD" or reply.status in (204, 304):
@@ -216,14 +218,14 @@ class Connection:
         elif reply.length is not None and reply.length <= BUFFERED_BYTES_MAX:
             await reply.read(BUFFERED_BYTES_MAX)
         elif reply.length is None and reply.fields.get("transfer-encoding") != "chunked":
-            raise Broken("a response from the origin has neither a Content-Length nor chunked encoding")
+            raise ConnectionBroken("a response from the origin has neither a Content-Length nor chunked encoding")
         return reply
 
     async def receive_line(self) -> bytes:
         """Receive and return the next header line. Raises Broken if the line is too long or the connection fails."""
         while (end := self.buffer.find(b"\r\n")) < 0:
             if len(self.buffer) > _HEAD_BYTES_MAX:
-                raise Broken(f"a header of a response has more than {_HEAD_BYTES_MAX} bytes")
+                raise ConnectionBroken(f"a header of a response has more than {_HEAD_BYTES_MAX} bytes")
             self.buffer += await self.receive()
         line = bytes(self.buffer[:end])
         del self.buffer[: end + 2]
@@ -232,25 +234,25 @@ class Connection:
     async def receive(self, bytes_max: int = BUFFERED_BYTES_MAX) -> bytes:
         """Receive more bytes from the socket, bypassing `buffer`. Raises Broken if the connection fails or is
         closed."""
-        with self._waiting():
+        with self._track_wait():
             data = await self._stream.receive_some(bytes_max)
         if not data:
-            raise Broken("the connection was closed")
+            raise ConnectionBroken("the connection was closed")
         self.received_at = self.active_at
         return data
 
     async def _send(self, data: bytes) -> None:
-        with self._waiting():
+        with self._track_wait():
             await self._stream.send_all(data)
 
     @contextmanager
-    def _waiting(self) -> Iterator[None]:
+    def _track_wait(self) -> Iterator[None]:
         self._waits += 1
         self.active_at = trio.current_time()
         try:
             yield
         except trio.BrokenResourceError as error:
-            raise Broken("the host does not respond" if self._stream.closed else str(error)) from error
+            raise ConnectionBroken("the host does not respond" if self._stream.closed else str(error)) from error
         except trio.Cancelled:
             self._is_interrupted = True  # part of a message may already have been sent
             raise
@@ -258,7 +260,7 @@ class Connection:
             self._waits -= 1
             self.active_at = trio.current_time()
 
-    def end(self, *, is_complete: bool) -> None:
+    def finish_request(self, *, is_complete: bool) -> None:
         """Finish the current request, and report to `on_end` whether the connection can be reused."""
         self._on_end(self, is_complete and self.has_sent_all and not self.buffer and not self._is_interrupted)
 
@@ -267,12 +269,12 @@ class Connection:
         self._stream.close()
 
 
-def _is_open_head(buffer: bytearray) -> bool:
+def _is_partial_head(buffer: bytearray) -> bool:
     """Return whether the buffer holds the first header lines of a long-running response, whose other headers come
     later."""
     return buffer.endswith(b"\r\n") and b"\r\ntransfer-encoding: chunked\r\ndate: " in buffer.lower()
 
 
-def _header(line: bytes) -> tuple[str, str]:
+def _parse_header_line(line: bytes) -> tuple[str, str]:
     name, _, value = line.decode(errors="replace").partition(":")
     return name.lower(), value.strip(" \t")

@@ -17,7 +17,7 @@ from urllib.parse import unquote, urlsplit
 
 import trio
 
-from api.edge.upstream.connection import Broken, Connection, Reply
+from api.edge.upstream.connection import Connection, ConnectionBroken, Reply
 from api.protocols.origin.protocol import (
     BODY,
     CALL,
@@ -35,15 +35,15 @@ from api.runtime.http.messages import Request
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
 from cluster.log import get_logger
 from cluster.ports import join_listen
-from cluster.rpc.streams import take_over
+from cluster.rpc.streams import connection_from_stream
 
-CHECK_S = 2.0
+HEALTH_CHECK_INTERVAL_S = 2.0
 """The interval between the health checks of each origin host."""
 
-SILENT_S = 5.0
+HOST_TIMEOUT_S = 5.0
 """How long a host may take to accept a connection, or to respond to a health check."""
 
-WAIT_S = 90.0
+STALL_TIMEOUT_S = 90.0
 """How long a request may wait for the origin without any progress. The origin's own timeouts are shorter."""
 
 _IDLE_S = 30.0
@@ -52,22 +52,22 @@ _IDLE_S = 30.0
 _IDLE_MAX = 64
 """The maximum number of idle connections to one host."""
 
-_READS = frozenset({"GET", "HEAD", "OPTIONS"})
+_READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
-_HOP = frozenset({"connection", "keep-alive", "proxy-connection", "te", "upgrade"})
+_HOP_BY_HOP_HEADERS = frozenset({"connection", "keep-alive", "proxy-connection", "te", "upgrade"})
 """The hop-by-hop headers, which apply only to the client's own connection (RFC 9110 7.6.1)."""
 
-_SIGNED = re.compile(r"SignedHeaders=([^,&\s]*)")
+_SIGNED_HEADERS_PATTERN = re.compile(r"SignedHeaders=([^,&\s]*)")
 
 _log = get_logger("edge")
 
 
-class Host:
+class OriginHost:
     """One host of the origin, with its connections. `failure` is empty while it is healthy."""
 
     def __init__(self, url: str, tls: ssl.SSLContext) -> None:
         parts = urlsplit(url)
-        self.url, self.authority = url, parts.netloc
+        self.url, self.host_and_port = url, parts.netloc
         self._tls = tls if parts.scheme == "https" else None
         self.name, self._port = parts.hostname or "", parts.port or (443 if self._tls else 80)
         self.watching = trio.CancelScope()
@@ -77,15 +77,15 @@ class Host:
         self.failure = ""
         self.is_silent = False
 
-    def url_at(self, name: str) -> str:
+    def url_with_host(self, name: str) -> str:
         """Return a URL with this host's scheme and port, but a different host name."""
         return f"{'https' if self._tls else 'http'}://{join_listen(name, self._port)}"
 
-    def maybe_idle(self) -> Connection | None:
+    def take_idle_connection(self) -> Connection | None:
         """Take a reusable idle connection from the pool, or return None if there is none."""
         while self._idle:
             connection = self._idle.pop()
-            if connection.is_usable():
+            if connection.is_reusable():
                 self._busy.add(connection)
                 return connection
             connection.close()
@@ -93,13 +93,13 @@ class Host:
 
     async def connect(self) -> Connection:
         """Open a new connection to this host. Raises Broken if that fails or times out."""
-        with trio.move_on_after(SILENT_S):
+        with trio.move_on_after(HOST_TIMEOUT_S):
             try:
-                stream = take_over(await trio.open_tcp_stream(self.name, self._port), self._tls, self.name)
+                stream = connection_from_stream(await trio.open_tcp_stream(self.name, self._port), self._tls, self.name)
             except OSError as error:
                 cause = error.__cause__.exceptions[0] if isinstance(error.__cause__, ExceptionGroup) else error
-                raise Broken(str(cause)) from error
-            connection = Connection(stream, self._ended)
+                raise ConnectionBroken(str(cause)) from error
+            connection = Connection(stream, self._on_request_finished)
             try:
                 await connection.handshake()
             except BaseException:
@@ -107,9 +107,9 @@ class Host:
                 raise
             self._busy.add(connection)
             return connection
-        raise Broken(f"connecting timed out after {SILENT_S:g} s")
+        raise ConnectionBroken(f"connecting timed out after {HOST_TIMEOUT_S:g} s")
 
-    def _ended(self, connection: Connection, is_reusable: bool) -> None:
+    def _on_request_finished(self, connection: Connection, is_reusable: bool) -> None:
         self._busy.discard(connection)
         self._received_at = max(self._received_at, connection.received_at)
         if is_reusable and len(self._idle) < _IDLE_MAX:
@@ -117,7 +117,7 @@ class Host:
         else:
             connection.close()
 
-    def note(self, failure: str) -> None:
+    def record_health(self, failure: str) -> None:
         """Record why the host has failed, or that it is healthy if `failure` is empty. Logs each change of state."""
         if failure and not self.failure:
             _log.warning("origin_failed", origin=self.url, reason=failure)
@@ -134,30 +134,32 @@ class Host:
         try:
             while True:
                 began = trio.current_time()
-                with trio.move_on_after(SILENT_S):
-                    self.note(await self._check())
+                with trio.move_on_after(HOST_TIMEOUT_S):
+                    self.record_health(await self._check_health())
                 now = trio.current_time()
                 received_at = max([self._received_at, *(one.received_at for one in self._busy)])
-                self.is_silent = now >= began + SILENT_S and received_at < began
+                self.is_silent = now >= began + HOST_TIMEOUT_S and received_at < began
                 if self.is_silent:
-                    self.note(f"no response for {SILENT_S:g} s")
+                    self.record_health(f"no response for {HOST_TIMEOUT_S:g} s")
                 for connection in self._busy:
                     # Active uploads get more time, because an upload may be what delays the health check.
-                    patience_s = WAIT_S if not self.is_silent else SILENT_S if connection.has_begun_body else 0
-                    if connection.is_waiting and now - connection.active_at >= patience_s:
+                    timeout_s = (
+                        STALL_TIMEOUT_S if not self.is_silent else HOST_TIMEOUT_S if connection.has_begun_body else 0
+                    )
+                    if connection.is_waiting and now - connection.active_at >= timeout_s:
                         connection.close()
                 while self._idle and (self.is_silent or self._idle[0].active_at < now - _IDLE_S):
                     self._idle.popleft().close()
-                await trio.sleep_until(began + CHECK_S)
+                await trio.sleep_until(began + HEALTH_CHECK_INTERVAL_S)
         finally:
             for connection in (*self._idle, *self._busy):
                 connection.close()
 
-    async def _check(self) -> str:
-        head = _head("GET", b"/minio/health/cluster/read", {"host": self.authority})
+    async def _check_health(self) -> str:
+        head = _encode_request_head("GET", b"/minio/health/cluster/read", {"host": self.host_and_port})
         try:
-            reply = await (self.maybe_idle() or await self.connect()).exchange("GET", head)
-        except Broken as error:
+            reply = await (self.take_idle_connection() or await self.connect()).exchange("GET", head)
+        except ConnectionBroken as error:
             return str(error)
         reply.close()
         return reply.fields.get("x-unhealthy", "the host is unavailable") if reply.status == 503 else ""
@@ -179,13 +181,13 @@ class Upstream:
         is_fixed: bool,
         open_paths: Container[bytes] = (),
     ) -> None:
-        self.hosts = [Host(url, tls) for url in urls]
-        self._given, self._tls, self._is_fixed = urls, tls, is_fixed
+        self.hosts = [OriginHost(url, tls) for url in urls]
+        self._configured_urls, self._tls, self._is_fixed = urls, tls, is_fixed
         self._nursery: trio.Nursery | None = None
         self.refusal = ""
         self._credential = credential
         self._open_paths = open_paths
-        self._turn = self._refused_at = 0
+        self._round_robin_index = self._refused_at = 0
 
     async def run(self) -> None:
         """Monitor the health of the origin's hosts until cancelled."""
@@ -193,7 +195,7 @@ class Upstream:
             for host in self.hosts:
                 self._nursery.start_soon(host.watch)
 
-    def learn(self, names: list[str]) -> None:
+    def update_hosts(self, names: list[str]) -> None:
         """Update the list of hosts from the names that the origin reports. The configured URLs are always kept.
 
         Does nothing if the token fixes the URLs, or if none of the names matches a host that the edge already uses.
@@ -201,11 +203,11 @@ class Upstream:
         model = next((host for host in self.hosts if host.name in names), None)
         if model is None or self._is_fixed or self._nursery is None:
             return
-        for host in [host for host in self.hosts if host.name not in names and host.url not in self._given]:
+        for host in [host for host in self.hosts if host.name not in names and host.url not in self._configured_urls]:
             self.hosts.remove(host)
             host.watching.cancel()
         for name in set(names) - {host.name for host in self.hosts}:
-            host = Host(model.url_at(name), self._tls)
+            host = OriginHost(model.url_with_host(name), self._tls)
             host.failure = "the host has not been checked yet"
             self.hosts.append(host)
             self._nursery.start_soon(host.watch)
@@ -218,7 +220,7 @@ class Upstream:
         body.
         """
         headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
-        for name in _HOP.intersection(headers):
+        for name in _HOP_BY_HOP_HEADERS.intersection(headers):
             if name not in _signed_headers(request):
                 del headers[name]
         if "via" not in headers:
@@ -230,9 +232,9 @@ class Upstream:
             headers[CLAIMED] = " ".join(request.claimed)
         target = request.path + b"?" + request.query if request.query else request.path
         upload = None if request.length == 0 else request
-        return await self._send(request.method, target, headers, upload=upload, is_read=request.method in _READS)
+        return await self._send(request.method, target, headers, upload=upload, is_read=request.method in _READ_METHODS)
 
-    async def call(self, name: str, message: bytes, *, wait_s: float = WAIT_S) -> bytes:
+    async def call(self, name: str, message: bytes, *, wait_s: float = STALL_TIMEOUT_S) -> bytes:
         """Make an idempotent edge call, and return its complete result.
 
         Raises the error that the origin returns, or Unavailable (OriginUnreachable, EdgeRefused).
@@ -243,9 +245,11 @@ class Upstream:
                 async for piece in pieces:
                     result += piece
                     if len(result) > MESSAGE_BYTES_MAX:
-                        raise Broken(f"the result of the edge call {name} has more than {MESSAGE_BYTES_MAX} bytes")
+                        raise ConnectionBroken(
+                            f"the result of the edge call {name} has more than {MESSAGE_BYTES_MAX} bytes"
+                        )
                 return bytes(result)
-        raise unreachable(f"the origin did not answer the call {name} within {wait_s:g} s")
+        raise origin_unreachable_error(f"the origin did not answer the call {name} within {wait_s:g} s")
 
     @asynccontextmanager
     async def stream(self, name: str, message: bytes) -> AsyncIterator[AsyncGenerator[bytes]]:
@@ -256,12 +260,12 @@ class Upstream:
         headers = {CALL: name, "content-length": str(len(message))}
         with closing(await self._send("POST", CALL_PATH + name.encode(), headers, message, is_read=True)) as reply:
             if reply.status >= 300:
-                raise _error_of(reply)
+                raise _error_from_reply(reply)
             try:
                 async with aclosing(reply.pieces()) as pieces:
                     yield pieces
-            except Broken as error:
-                raise unreachable(str(error)) from error
+            except ConnectionBroken as error:
+                raise origin_unreachable_error(str(error)) from error
 
     async def _send(
         self,
@@ -273,58 +277,58 @@ class Upstream:
         upload: Request | None = None,
         is_read: bool,
     ) -> Reply:
-        self._turn += 1
-        turn = self._turn
-        first = self._turn % len(self.hosts)
+        self._round_robin_index += 1
+        request_number = self._round_robin_index
+        first = self._round_robin_index % len(self.hosts)
         hosts = sorted(self.hosts[first:] + self.hosts[:first], key=lambda host: bool(host.failure))
         busy: Reply | None = None
         for host in hosts:
             if host.is_silent:
                 continue
-            fields = {"host": host.authority, **headers, CREDENTIAL: self._credential, FRAMES: "zstd"}
-            message = _head(method, target, fields) + body
-            reply = await self._attempt(host, method, message, upload, is_read=is_read)
+            fields = {"host": host.host_and_port, **headers, CREDENTIAL: self._credential, FRAMES: "zstd"}
+            message = _encode_request_head(method, target, fields) + body
+            reply = await self._try_host(host, method, message, upload, is_read=is_read)
             if reply is None:
                 continue
             if reply.status == 503 and is_read and upload is None and reply.body is not None:
                 busy = reply
                 continue
             is_open = target.partition(b"?")[0] in self._open_paths
-            return reply if is_open and reply.status < 400 else self._admitted(reply, turn)
+            return reply if is_open and reply.status < 400 else self._check_edge_accepted(reply, request_number)
         if busy is not None:
             return busy
-        raise unreachable("; ".join(f"{host.url}: {host.failure}" for host in hosts))
+        raise origin_unreachable_error("; ".join(f"{host.url}: {host.failure}" for host in hosts))
 
-    async def _attempt(
-        self, host: Host, method: str, message: bytes, upload: Request | None, *, is_read: bool
+    async def _try_host(
+        self, host: OriginHost, method: str, message: bytes, upload: Request | None, *, is_read: bool
     ) -> Reply | None:
         """Send a request to one host and return the reply. Returns None after a failure that is safe to retry on
         another host."""
-        idle = host.maybe_idle()
+        idle = host.take_idle_connection()
         while True:
             connection = None
             try:
                 connection = idle or await host.connect()
                 return await connection.exchange(method, message, upload)
-            except Broken as error:
+            except ConnectionBroken as error:
                 if connection is not None and not is_read and (connection.has_sent_all or not _needs_body(upload)):
                     text = "the edge lost its connection to the origin before it received a response"
                     raise OutcomeUnknown("OriginUnreachable", text) from error
                 if connection is not None and connection.has_begun_body:
-                    raise unreachable(f"{host.url}: {error}") from error
+                    raise origin_unreachable_error(f"{host.url}: {error}") from error
                 if idle is None or host.is_silent:
-                    host.note(str(error))
+                    host.record_health(str(error))
                     return None
                 idle = None  # retry on a new connection: the host may have just closed the idle one
 
-    def _admitted(self, reply: Reply, turn: int) -> Reply:
+    def _check_edge_accepted(self, reply: Reply, request_number: int) -> Reply:
         """Check that the origin treated the request as coming from an edge, and return the reply.
 
         Raises Unavailable (EdgeRefused) otherwise. A process without edge support omits the body header, and has
         authorized the request with the edge's address instead of the client's.
         """
         if BODY in reply.fields:
-            if turn > self._refused_at:  # ignores late replies to requests sent before the refusal
+            if request_number > self._refused_at:  # ignores late replies to requests sent before the refusal
                 self.refusal = ""
             return reply
         if reply.fields.get("x-error-code") == "InvalidEdgeToken":
@@ -336,18 +340,18 @@ class Upstream:
         reply.close()
         if refusal != self.refusal:
             _log.error("edge_refused", reason=refusal)
-        self.refusal, self._refused_at = refusal, self._turn
+        self.refusal, self._refused_at = refusal, self._round_robin_index
         raise Unavailable("EdgeRefused", refusal)
 
 
-def unreachable(reason: str) -> Unavailable:
+def origin_unreachable_error(reason: str) -> Unavailable:
     """Return the error for an unreachable origin. Clients do not see the reason, because it contains the origin's
     addresses."""
     return Unavailable("OriginUnreachable", "the edge cannot reach its origin", detail={"reason": reason})
 
 
 def _signed_headers(request: Request) -> list[str]:
-    found = _SIGNED.search(request.headers.get("authorization") or unquote(request.query))
+    found = _SIGNED_HEADERS_PATTERN.search(request.headers.get("authorization") or unquote(request.query))
     return found[1].split(";") if found else []
 
 
@@ -357,12 +361,12 @@ def _needs_body(upload: Request | None) -> bool:
     return upload is not None and upload.method == "PUT" and not any("copy-source" in name for name in upload.headers)
 
 
-def _head(method: str, target: bytes, headers: Mapping[str, str]) -> bytes:
+def _encode_request_head(method: str, target: bytes, headers: Mapping[str, str]) -> bytes:
     lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
     return b"%b %b HTTP/1.1\r\n%b\r\n" % (method.encode(), target, lines.encode())
 
 
-def _error_of(reply: Reply) -> TrilithError:
+def _error_from_reply(reply: Reply) -> TrilithError:
     if ERROR in reply.fields and reply.body:
         return from_wire(decode(reply.body, WireError))
     code = reply.fields.get("x-error-code", "InternalError")

@@ -10,7 +10,7 @@ import msgspec
 
 from api.host.admin.replace_disk import replace_disk
 from api.host.admin.replace_member import prepare_member, replace_member
-from api.host.admin.reshape import reshape
+from api.host.admin.reshape import reshape_server
 from api.runtime.workers.tasks import PrepareMember, Reshape, Task
 from cluster.config import FILE_NAME, MemberConfig, load
 from cluster.errors import Refused, TrilithError
@@ -23,8 +23,8 @@ def main(folder: Path, task: Task) -> None:
         if isinstance(task, PrepareMember):
             prepare_member(config, task.name, task.incarnation)
         elif isinstance(task, Reshape):
-            reshape(config, [*map(Path, task.new)])
-        elif isinstance(config.role(task.name), MemberConfig):
+            reshape_server(config, [*map(Path, task.new)])
+        elif isinstance(config.node_named(task.name), MemberConfig):
             replace_member(config, task.name)
         else:
             replace_disk(config, task.name)

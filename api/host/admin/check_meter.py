@@ -4,20 +4,20 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from api.client.progress import Meter
-from api.client.terminal import meter
+from api.client.progress import ProgressMeter
+from api.client.terminal import progress_meter
 from cluster.text import human_bytes
 
-LINES_S = 60.0
+PROGRESS_LINE_INTERVAL_S = 60.0
 """The interval between progress lines when the output goes to a log file."""
 
 
-class _Lines(Meter):
+class _LineMeter(ProgressMeter):
     def __init__(self, say: Callable[[str], None], amount: Callable[[int], str]) -> None:
         super().__init__(None)
-        self._amount = amount
+        self._format_amount = amount
         self._say = say
-        self._said_at = time.monotonic()
+        self._reported_at = time.monotonic()
         self._name, self._done = "", 0
         self._total: int | None = None
 
@@ -26,14 +26,14 @@ class _Lines(Meter):
 
     def add(self, count: int) -> None:
         self._done += count
-        if time.monotonic() >= self._said_at + LINES_S:
-            self._said_at = time.monotonic()
-            total = f" of about {self._amount(self._total)}" if self._total and self._total >= self._done else ""
-            self._say(f"{self._name}: {self._amount(self._done)}{total}")
+        if time.monotonic() >= self._reported_at + PROGRESS_LINE_INTERVAL_S:
+            self._reported_at = time.monotonic()
+            total = f" of about {self._format_amount(self._total)}" if self._total and self._total >= self._done else ""
+            self._say(f"{self._name}: {self._format_amount(self._done)}{total}")
 
 
 @contextmanager
-def check_meter(say: Callable[[str], None], *, in_bytes: bool = False) -> Iterator[Meter]:
+def open_check_meter(say: Callable[[str], None], *, in_bytes: bool = False) -> Iterator[ProgressMeter]:
     """Yield a progress bar if standard error is a terminal, or else a meter that passes progress lines to `say`."""
-    with meter(in_bytes=in_bytes) as bar:
-        yield bar if bar.is_shown else _Lines(say, human_bytes if in_bytes else "{:,}".format)
+    with progress_meter(in_bytes=in_bytes) as bar:
+        yield bar if bar.is_shown else _LineMeter(say, human_bytes if in_bytes else "{:,}".format)

@@ -11,25 +11,25 @@ from pathlib import Path
 import lmdb
 import msgspec
 
-from api.client.progress import Meter
-from api.client.terminal import print_json, reporting_errors, say
-from api.host.admin.check_meter import check_meter
+from api.client.progress import ProgressMeter
+from api.client.terminal import exit_on_error, print_json, print_message
+from api.host.admin.check_meter import open_check_meter
 from api.host.admin.saving import save_snapshot
 from cluster.config import FILE_NAME, Config, load
 from cluster.linux import fcntl
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.snapshot.snapshot_file import open_snapshot, roomy_folder
+from metaraft.snapshot.snapshot_file import choose_temporary_folder, open_snapshot
 
 _ROWS_PER_STEP = 10_000
-_END_S = 10.0
+_EXIT_TIMEOUT_S = 10.0
 
 
 class _CountingReader(LmdbReader):
     """An LMDB reader that reports the number of scanned rows to a progress meter."""
 
-    def __init__(self, txn: "lmdb.Transaction[bytes]", progress: Meter) -> None:
+    def __init__(self, txn: "lmdb.Transaction[bytes]", progress: ProgressMeter) -> None:
         super().__init__(txn)
         self._progress = progress
 
@@ -51,13 +51,13 @@ def compare_counters(config: Config) -> WrongCounters | None:
         try:
             output, _ = child.communicate()
         finally:
-            _interrupt(child)
+            _stop_child(child)
     if child.returncode < 0:
-        say(f"trilith: the process that read the metadata was killed by signal {-child.returncode}")
+        print_message(f"trilith: the process that read the metadata was killed by signal {-child.returncode}")
     return None if child.returncode else msgspec.json.decode(output, type=WrongCounters)
 
 
-def _interrupt(child: subprocess.Popen[bytes]) -> None:
+def _stop_child(child: subprocess.Popen[bytes]) -> None:
     """Stop the child process if it is still running.
 
     The child first gets time to delete its snapshot, which is as large as the database.
@@ -65,33 +65,38 @@ def _interrupt(child: subprocess.Popen[bytes]) -> None:
     try:
         with suppress(subprocess.TimeoutExpired):
             child.send_signal(signal.SIGINT)
-            child.wait(_END_S)
+            child.wait(_EXIT_TIMEOUT_S)
     finally:
         child.kill()
 
 
-@reporting_errors()
+@exit_on_error()
 def main(folder: str) -> None:
     """Save a metadata snapshot, compare its counters, and print the result as JSON. Runs in the child process."""
     config = load(Path(folder, FILE_NAME))
     logs = Path(config.home, config.run)
     with ExitStack() as opened:
-        if (roomy := roomy_folder(logs, Path(config.base))) != logs:
-            roomy = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=roomy)))
-        file = roomy / "check.snapshot"
+        if (snapshot_folder := choose_temporary_folder(logs, Path(config.base))) != logs:
+            snapshot_folder = Path(
+                opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=snapshot_folder))
+            )
+        file = snapshot_folder / "check.snapshot"
         # All checks use the same file name, under a lock, so the next check overwrites the leftovers of a killed check.
-        with (config.path(config.run) / "check.lock").open("a") as lock, check_meter(say, in_bytes=True) as progress:
+        with (
+            (config.path(config.run) / "check.lock").open("a") as lock,
+            open_check_meter(print_message, in_bytes=True) as progress,
+        ):
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                say("waiting for another check, which is copying the metadata")
+                print_message("waiting for another check, which is copying the metadata")
                 fcntl.flock(lock, fcntl.LOCK_EX)
             save_snapshot(config, file, progress, replace=True)
             txn = opened.enter_context(open_snapshot(file))
             file.unlink()  # the file stays readable until it is closed
-        with check_meter(say) as progress:
+        with open_check_meter(print_message) as progress:
             progress.start("metadata rows checked", None)
-            found = compare(_CountingReader(txn, progress))
+            found = find_wrong_counters(_CountingReader(txn, progress))
     print_json(found)
 
 

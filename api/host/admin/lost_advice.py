@@ -4,8 +4,8 @@ import shlex
 from collections.abc import Iterator
 
 from api.host.backup.catalog import Catalog
-from api.host.backup.opening import open_destination, scratch_parent
-from api.host.session import administer
+from api.host.backup.opening import open_destination, scratch_parent_folder
+from api.host.session import run_with_admin
 from api.operator.admin.check.comparison import Report
 from cluster.config import Config
 from cluster.errors import TrilithError
@@ -13,16 +13,16 @@ from cluster.text import plural
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 
-def backups_with_lost(config: Config, report: Report) -> Iterator[str]:
+def describe_backups_with_lost_chunks(config: Config, report: Report) -> Iterator[str]:
     """Yield one line for each recorded backup destination, saying how many of the lost chunks its index lists."""
     lost = sorted({bytes.fromhex(fault.chunk_id) for fault in report.faults if fault.lost})
-    found = administer(config, lambda admin: admin.meta.read_or(ListBackups(), BackupsFound()), quiet=True)
+    found = run_with_admin(config, lambda admin: admin.meta.read_or_default(ListBackups(), BackupsFound()), quiet=True)
     for name, run in found.full_backups:
         command = shlex.join(("trilith", "backup", "check", "--repair", "--from", name, "--dir", config.home))
         try:
-            with open_destination(name, scratch_parent(config), config) as destination:
-                if not destination.runs({}):
-                    destination.choose(None)  # raises the error that explains why there is no backup run
+            with open_destination(name, scratch_parent_folder(config), config) as destination:
+                if not destination.list_runs({}):
+                    destination.choose_run(None)  # raises the error that explains why there is no backup run
                 count = sum(1 for _ in Catalog(destination).select(lost).entries)
         except (TrilithError, OSError) as error:
             yield (

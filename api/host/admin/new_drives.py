@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from api.client.terminal import say
+from api.client.terminal import print_message
 from api.host.admin.disks import change_disk
-from api.host.admin.reshape import take_folder
+from api.host.admin.reshape import add_server_folder
 from api.host.background import start_detached, stop_cluster
-from api.host.recovery.steps import Recovery
-from api.host.session import administer
+from api.host.recovery.steps import RecoveryPlan
+from api.host.session import run_with_admin
 from api.host.spec import HostSpec
 from api.operator.admin.action import Observer
 from api.operator.admin.check.resume import apply_resume, plan_resume
@@ -17,7 +17,7 @@ from api.operator.admin.schema import DiskRemoval
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.host_files import is_server_folder
-from cluster.local.restored import MADE_FILE, RECOVERING
+from cluster.local.restored import MADE_FILE, RECOVERY_FOLDER
 from cluster.local.supervisor import live_config, supervisor_pid
 from cluster.local.takeover import outer_folder
 
@@ -39,7 +39,7 @@ def require_new_drives(folder: Path, drives: Sequence[str]) -> None:
             )
 
 
-def complete_server(folder: Path, plan: Recovery, drives: Sequence[str], observer: Observer) -> CommandExit:
+def finish_server_recovery(folder: Path, plan: RecoveryPlan, drives: Sequence[str], observer: Observer) -> CommandExit:
     """Start the recovered cluster on private ports, add the new drives, and stop the cluster again.
 
     If no object is missing, also remove the lost disks and resume the paused background work. The function is safe to
@@ -49,21 +49,23 @@ def complete_server(folder: Path, plan: Recovery, drives: Sequence[str], observe
         start_detached(HostSpec(folders=(folder,), listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0))
     try:
         for one in drives:
-            take_folder(live_config(folder), Path(one), observer)
+            add_server_folder(live_config(folder), Path(one), observer)
         config = live_config(folder)
         found = {node.disk_id for node in config.chunkd}
         for disk in plan.facts.disks if plan.has_all_objects else ():
             if disk.state != "removed" and disk.disk_id not in found:
                 change_disk(config, disk.node, DiskRemoval(), observer)
         if plan.has_all_objects:
-            (resumption := administer(config, partial(plan_resume, checks=True))).refuse_risk()
-            administer(config, partial(apply_resume, plan=resumption))
+            (resumption := run_with_admin(config, partial(plan_resume, checks=True))).raise_if_risky()
+            run_with_admin(config, partial(apply_resume, plan=resumption))
     finally:
         stop_cluster(folder)
-    (folder / RECOVERING / MADE_FILE).unlink()
+    (folder / RECOVERY_FOLDER / MADE_FILE).unlink()
     if not plan.has_all_objects:
-        say("some objects are missing, so the lost disks stay listed and the cluster is paused: see `trilith status`")
-    observer.line(
+        print_message(
+            "some objects are missing, so the lost disks stay listed and the cluster is paused: see `trilith status`"
+        )
+    observer.result_line(
         "the server is recovered. Start it with its usual command line; it then copies data to the new drives"
     )
     return CommandExit.OK if plan.has_all_objects else CommandExit.INCOMPLETE

@@ -10,31 +10,31 @@ from pathlib import Path
 
 import trio
 
-from api.host.session import administer
-from api.operator.admin.action import UNOBSERVED, Admin, Observer
-from api.operator.admin.disks.movement import leaving
+from api.host.session import run_with_admin
+from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer
+from api.operator.admin.disks.movement import estimate_drain
 from api.operator.admin.disks.replace import (
-    Replacement,
+    DiskReplacementPlan,
     apply_replacement,
     complete_replacement,
+    current_disk_id,
     describe_loss,
     plan_replacement,
-    running_disk,
 )
 from chunkd.prepare import prepare_replacement
-from cluster.config import ChunkdConfig, Config, refuse_missing
+from cluster.config import ChunkdConfig, Config, check_folder_available
 from cluster.errors import Refused, Unavailable
-from cluster.local.hints import status, stop_process
+from cluster.local.hints import status_command, stop_process_command
 from cluster.local.hosts import local_nodes_only
-from cluster.local.sudo import provide_drive
-from cluster.local.supervisor import RUN_NAME, ask_to_start
+from cluster.local.sudo import give_drive_to_owner
+from cluster.local.supervisor import RUN_NAME, request_start
 from cluster.process import read_pid
 from cluster.text import plural
 
-START_S = 60.0
+START_TIMEOUT_S = 60.0
 """How long a daemon may take to start on its new disk."""
 
-APPEAR_S = 5.0
+SPAWN_TIMEOUT_S = 5.0
 """How long the supervisor may take to start the process."""
 
 POLL_S = 0.05
@@ -43,7 +43,7 @@ POLL_S = 0.05
 def replace_disk(
     config: Config,
     name: str,
-    observer: Observer = UNOBSERVED,
+    observer: Observer = SILENT_OBSERVER,
     *,
     disk_id: str | None = None,
     lose_chunks: bool = False,
@@ -56,63 +56,64 @@ def replace_disk(
     old disk has the last replica of a chunk and `lose_chunks` is not set, and PrepareFailed if the folder cannot be
     formatted.
     """
-    node = config.role(name)
+    node = config.node_named(name)
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
-    refuse_missing(node)
+    check_folder_available(node)
     if not plan and node in local_nodes_only(config).chunkd and read_pid(pid_file(config, node)) is None:
-        provide_drive(config.path(node.directory))
-    started = not plan and _start(config, node)
+        give_drive_to_owner(config.path(node.directory))
+    started = not plan and _request_start_if_stopped(config, node)
 
-    async def examine(admin: Admin) -> Replacement:
+    async def make_plan(admin: Admin) -> DiskReplacementPlan:
         # An interrupted earlier command may have started the daemon.
         if started or read_pid(pid_file(config, node)) is not None:
-            await wait_started(partial(admin.nodes.wait_answered, name), pid_file(config, node))
+            await wait_started(partial(admin.nodes.wait_for_first_status, name), pid_file(config, node))
         planned = await plan_replacement(admin, node, disk_id)
         if planned.found == planned.old.disk_id and not (plan or started or lose_chunks):
             await complete_replacement(admin, node)
         return planned
 
-    planned = administer(config, examine)
+    planned = run_with_admin(config, make_plan)
     observer.warn(planned)
     if plan:
-        for line in _describe(planned, config).splitlines():
-            observer.line(line)
+        for line in _describe_replacement(planned, config).splitlines():
+            observer.result_line(line)
         return
     if planned.found == planned.old.disk_id:
         if not started:
             raise Refused(
                 "DiskInUse",
                 f"{name} runs on its disk {planned.old.disk_id.hex()}. To replace it, run "
-                f"{stop_process(name, config.base)}, mount an empty disk at {config.path(node.directory)}, "
+                f"{stop_process_command(name, config.base)}, mount an empty disk at {config.path(node.directory)}, "
                 "and run this again",
             )
-        observer.line(f"{name} is running again on its previous disk")
+        observer.result_line(f"{name} is running again on its previous disk")
         return
-    planned.refuse_risk(accepted=lose_chunks)  # must be checked before the folder is formatted
+    planned.raise_if_risky(accepted=lose_chunks)  # must be checked before the folder is formatted
     if planned.risk is not None:
-        observer.note(f"{describe_loss(planned.report)}; they are lost together with the old disk")
+        observer.notice(f"{describe_loss(planned.report)}; they are lost together with the old disk")
     if planned.found is None:
-        _prepare(config, node)
+        _format_and_start(config, node)
 
     async def act(admin: Admin) -> bytes:
-        with trio.move_on_after(START_S):
-            await admin.nodes.wait_answered(name)
-        if (found := running_disk(admin, name)) is None:
+        with trio.move_on_after(START_TIMEOUT_S):
+            await admin.nodes.wait_for_first_status(name)
+        if (found := current_disk_id(admin, name)) is None:
             raise Unavailable("NotStarted", f"the new disk was created; start {name}, and run this command again")
         await apply_replacement(admin, planned, found, lose_chunks=lose_chunks)
         return found
 
-    observer.line(
-        f"{name} is on disk {administer(config, act, quiet=True).hex()}, in place of {planned.old.disk_id.hex()}"
+    observer.result_line(
+        f"{name} is on disk {run_with_admin(config, act, quiet=True).hex()}, in place of {planned.old.disk_id.hex()}"
     )
     left = planned.report.chunks - planned.report.missing
     if left:
         chunks = plural(left, "chunk")
-        observer.note(
-            f"{chunks} had a replica on the old disk; the steward is creating new replicas, see {status(config.base)}"
+        observer.notice(
+            f"{chunks} had a replica on the old disk; the steward is creating new replicas, "
+            f"see {status_command(config.base)}"
         )
-        observer.note(
+        observer.notice(
             "keep the old disk until the status is ok, because the other replicas are verified only when they are "
             "copied"
         )
@@ -122,40 +123,40 @@ def pid_file(config: Config, node: ChunkdConfig) -> Path:
     return config.path(config.run) / f"{node.name}.pid"
 
 
-def _start(config: Config, node: ChunkdConfig) -> bool:
+def _request_start_if_stopped(config: Config, node: ChunkdConfig) -> bool:
     """Ask the supervisor to start the daemon unless it is running, because the old disk may have been mounted again.
 
     Returns whether a supervisor received the request.
     """
     if read_pid(pid_file(config, node)) is not None:
         return False
-    return ask_to_start(Path(config.base, RUN_NAME), node.name)
+    return request_start(Path(config.base, RUN_NAME), node.name)
 
 
-async def wait_started(answer: Callable[[], Awaitable[object]], pid: Path) -> None:
+async def wait_started(wait_for_response: Callable[[], Awaitable[object]], pid: Path) -> None:
     """Wait until a starting daemon responds or exits. A daemon exits if its disk is missing, for example."""
     async with trio.open_nursery() as nursery:
 
-        async def watch() -> None:
-            with trio.move_on_after(APPEAR_S):
+        async def cancel_on_exit() -> None:
+            with trio.move_on_after(SPAWN_TIMEOUT_S):
                 while read_pid(pid) is None:  # noqa: ASYNC110 - another process writes the pid file
                     await trio.sleep(POLL_S)
             while read_pid(pid) is not None:  # noqa: ASYNC110 - another process writes the pid file
                 await trio.sleep(POLL_S)
             nursery.cancel_scope.cancel()
 
-        nursery.start_soon(watch)
-        with trio.move_on_after(START_S):
-            await answer()
+        nursery.start_soon(cancel_on_exit)
+        with trio.move_on_after(START_TIMEOUT_S):
+            await wait_for_response()
         nursery.cancel_scope.cancel()
 
 
-def _describe(plan: Replacement, config: Config) -> str:
+def _describe_replacement(plan: DiskReplacementPlan, config: Config) -> str:
     """Return a description of what the disk replacement would do."""
     name, old = plan.old.node, plan.old.disk_id
     if plan.found == old:
         return f"{name} runs on its disk {old.hex()}, and nothing needs to be replaced"
-    moved = administer(config, lambda admin: leaving(admin, old))
+    moved = run_with_admin(config, lambda admin: estimate_drain(admin, old))
     text = f"{name} would get a new disk in place of {old.hex()}; {moved.describe(config)}"
     lost = plan.report.objects_missing
     return (
@@ -165,7 +166,7 @@ def _describe(plan: Replacement, config: Config) -> str:
     )
 
 
-def _prepare(config: Config, node: ChunkdConfig) -> None:
+def _format_and_start(config: Config, node: ChunkdConfig) -> None:
     """Format the folder as a new disk, and start the daemon.
 
     Raises Refused: OtherHost if the daemon belongs to another host, and PrepareFailed if the folder cannot be
@@ -182,4 +183,4 @@ def _prepare(config: Config, node: ChunkdConfig) -> None:
         prepare_replacement(config, node)
     except (Refused, OSError) as error:
         raise Refused("PrepareFailed", f"could not create a new disk for {node.name}: {error}") from error
-    ask_to_start(Path(config.base, RUN_NAME), node.name)
+    request_start(Path(config.base, RUN_NAME), node.name)

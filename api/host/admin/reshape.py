@@ -2,7 +2,7 @@
 
 Rules:
 
-* `reshape` compares the current state with the layout of a new server of the same size, so it resumes after any
+* `reshape_server` compares the current state with the layout of a new server of the same size, so it resumes after any
   interruption. The supervisor repeats it while `is_changing` is set in the layout. That flag is stored before anything
   else changes.
 * Adding drives never lowers the protection of a bucket, and does not change a bucket that is already as well protected
@@ -23,66 +23,67 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.endpoint import local
+from api.client.endpoint import local_root_access
 from api.client.http import Client, decode
 from api.core.data.coding.bucket_schemes import (
     buckets_by_scheme,
-    is_chosen,
-    losses_survived,
+    has_explicit_scheme,
     parse_scheme,
     space_factor,
+    tolerated_disk_losses,
 )
-from api.host.admin.disks import NewDisk, add_daemon, adopt_old, change_disk
+from api.host.admin.disks import NewDiskOptions, add_daemon, adopt_old_cluster_disk, change_disk
 from api.host.admin.voters import add_member, remove_member
 from api.host.background import wait_until
 from api.host.new_node import free_addresses
-from api.host.restarts import Restarts
-from api.host.session import administer, operate_members
-from api.host.sharing import Sharing, certify_node
-from api.operator.admin.action import UNOBSERVED, Admin, Observer
-from api.operator.admin.disks.remove import Removal, plan_removal
+from api.host.restarts import RestartWaiter
+from api.host.session import run_with_admin, run_with_members
+from api.host.sharing import ChangePublisher, certify_node
+from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer
+from api.operator.admin.disks.remove import DiskRemovalPlan, plan_removal
 from api.operator.admin.schema import DiskDrain, DiskRemoval
 from api.operator.schema import StatusFacts
-from api.steward.host_sync.items import SETTING
+from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import FILE_NAME, MEMBER, PLAN_SUFFIX, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.identity import speaks_tcp
+from cluster.identity import uses_tcp
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hints import status
+from cluster.local.hints import status_command
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.server_layout import (
     MEMBERS,
     ServerLayout,
     change_layout,
-    default_for,
-    default_of,
-    parity_of,
+    configured_scheme,
+    default_scheme_for,
+    parity_fragments_of,
     read_layout,
-    settings_of,
+    settings_for_scheme,
 )
 from cluster.local.supervisor import supervisor_pid, wait_until_stored
 from cluster.local.takeover import outer_folder
 from cluster.text import human_bytes, plural
 from cluster.work_folder import ServerFolder, server_folders
 from metaraft.members.folders import lock_journal
-from metaraft.members.operator import Operator
-from metaraft.members.resize import next_name
-from metaraft.protocol.addresses import with_members
+from metaraft.members.operator import MembershipClient
+from metaraft.members.resize import next_member_name
+from metaraft.protocol.addresses import config_with_membership
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.rewrites import ListRewrites
 
-WAIT_S = 120.0
-"""How long one call of `reshape` waits for the steward. The supervisor does not replace any node during that time."""
+STEWARD_TIMEOUT_S = 120.0
+"""How long one call of `reshape_server` waits for the steward. The supervisor does not replace any node during that
+time."""
 
 POLL_S = 2.0
 
-PROGRESS_S = 10.0
+PROGRESS_INTERVAL_S = 10.0
 """The interval between progress reports while a folder is being removed from the server."""
 
 
-def reshape(config: Config, new: Sequence[Path]) -> None:
+def reshape_server(config: Config, new: Sequence[Path]) -> None:
     """Add the `new` folders to the server, and carry out the remaining steps of a layout change.
 
     `is_changing` stays set in the layout if the steward needs more time. Errors of the disk and member operations
@@ -94,44 +95,46 @@ def reshape(config: Config, new: Sequence[Path]) -> None:
     )
     wait_until_stored(Path(config.base))
     for folder in new:
-        take_folder(_reloaded(config), folder)
-    _register_rest(_reloaded(config))
+        add_server_folder(_reload_config(config), folder)
+    _register_pending_disks(_reload_config(config))
     wait_until_stored(Path(config.base))  # the supervisor then lists the new folders
-    staying = _staying(config := _reloaded(config), layout.leaving)
+    staying = _remaining_folders(config := _reload_config(config), layout.leaving)
     if not is_open_to_hosts(config):
-        _fit_members(config, staying, layout.leaving)
-        _fit_default(_reloaded(config), len(staying))
-    config = _reloaded(config)
-    if wait_until(partial(_advance, config, len(staying), layout.leaving), WAIT_S, pause_s=POLL_S):
-        change_layout(config, partial(_finished, config, len(staying), layout.leaving))
+        _adjust_members(config, staying, layout.leaving)
+        _update_default_scheme(_reload_config(config), len(staying))
+    config = _reload_config(config)
+    if wait_until(partial(_advance_reshape, config, len(staying), layout.leaving), STEWARD_TIMEOUT_S, pause_s=POLL_S):
+        change_layout(config, partial(_layout_after_reshape, config, len(staying), layout.leaving))
 
 
-def fit_restored(config: Config) -> str:
+def upgrade_restored_buckets(config: Config) -> str:
     """Upgrade the buckets to the default protection for the current drives, after a smaller server's backup was
     restored.
 
     The steward rewrites the objects afterwards. Returns a description of the default if it has changed, or else "".
     """
     layout, drives = read_layout(config), len(config.chunkd)
-    if not layout.follows(config) or layout.drives >= drives:
+    if not layout.has_automatic_scheme(config) or layout.drives >= drives:
         return ""
-    _fit_default(config, drives)
-    config = _reloaded(config)
-    _administer(config, partial(_fit_buckets, read_layout(config), drives))
-    change_layout(config, partial(_finished, config, drives, ()))
-    return "" if default_of(config) == layout.automatic[0] else _describe(default_of(config))
+    _update_default_scheme(config, drives)
+    config = _reload_config(config)
+    _administer_quietly(config, partial(_convert_buckets_to_default, read_layout(config), drives))
+    change_layout(config, partial(_layout_after_reshape, config, drives, ()))
+    return "" if configured_scheme(config) == layout.automatic[0] else _describe_scheme(configured_scheme(config))
 
 
-def take_folder(config: Config, folder: Path, observer: Observer = UNOBSERVED) -> None:
+def add_server_folder(config: Config, folder: Path, observer: Observer = SILENT_OBSERVER) -> None:
     """Add a disk in one of the server's folders. If the folder already contains a disk, that disk is reused."""
-    adopt_old(config, folder, observer, plan=False, discard_newer=False)
-    taken = {node.name for node in config.nodes} | {disk.node for disk in _administer(config, Admin.space).disks}
+    adopt_old_cluster_disk(config, folder, observer, plan=False, discard_newer=False)
+    taken = {node.name for node in config.nodes} | {
+        disk.node for disk in _administer_quietly(config, Admin.read_space).disks
+    }
     fresh = (name for number in count(1) if (name := f"chunk-{number}") not in taken)
     name = next((one.name for one in sorted(folder.glob("chunk-*/")) if not one.suffix), None) or next(fresh)
-    add_daemon(config, NewDisk(name, str(folder / name)), observer)
+    add_daemon(config, NewDiskOptions(name, str(folder / name)), observer)
 
 
-def take_out(config: Config, folder: Path, observer: Observer, request: DiskRemoval) -> None:
+def remove_server_folder(config: Config, folder: Path, observer: Observer, request: DiskRemoval) -> None:
     """Ask the supervisor to remove a folder from its server, and wait until the removal is complete.
 
     Raises Refused: UnknownNode if no running server has the folder, and CannotDrain or LastCopies if the other drives
@@ -152,24 +155,25 @@ def take_out(config: Config, folder: Path, observer: Observer, request: DiskRemo
     if request.plan:
         return
     if read_layout(config).leaving:
-        observer.note(
-            f"the removal continues if you interrupt this command; {status(config.base)} also shows the progress"
+        observer.notice(
+            f"the removal continues if you interrupt this command; {status_command(config.base)} also shows the "
+            "progress"
         )
 
-    def has_ended() -> bool:
+    def is_finished() -> bool:
         return not read_layout(config).leaving or supervisor_pid(Path(config.base)) is None
 
     shown: list[str] = []
-    while not wait_until(has_ended, PROGRESS_S if shown else POLL_S, pause_s=POLL_S / 4):
+    while not wait_until(is_finished, PROGRESS_INTERVAL_S if shown else POLL_S, pause_s=POLL_S / 4):
         before, shown = shown, _read_progress(config) or shown
         for line in (line for line in shown if line not in before):
-            observer.note(line)
+            observer.notice(line)
     if supervisor_pid(Path(config.base)) is None:
         raise Unavailable(
             "NotRunning", "the server has stopped; start it again with this folder, and the removal continues"
         )
     wait_until_stored(Path(config.base))
-    observer.line(
+    observer.result_line(
         f"{folder} is taken out of the server: unmount it, and remove it from the command line. "
         "It still contains the cluster's keys"
     )
@@ -181,7 +185,7 @@ def _read_progress(config: Config) -> list[str]:
     The list is empty if the status is unavailable.
     """
     try:
-        with Client(local(config, read_endpoints(Path(config.base)).operator), attempts=1) as client:
+        with Client(local_root_access(config, read_endpoints(Path(config.base)).operator), attempts=1) as client:
             facts = decode(client.call("GET", "/status"), StatusFacts)
     except TrilithError:
         return []
@@ -196,7 +200,7 @@ def _read_progress(config: Config) -> list[str]:
 
 
 def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, request: DiskRemoval) -> None:
-    layout, drives = read_layout(config), len(_staying(config, folder.nodes))
+    layout, drives = read_layout(config), len(_remaining_folders(config, folder.nodes))
     if is_open_to_hosts(config):
         raise Refused("CannotDrain", "this cluster is open to other hosts, so drain and remove its disks by name")
     if layout.leaving or not drives:
@@ -207,11 +211,11 @@ def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, req
             else "the server would have no other folder left",
         )
     disks = [node.name for node in config.chunkd if node.name in folder.nodes]
-    for line in _administer(config, partial(_plan_smaller, layout, drives, disks)):
-        observer.line(line)
-    removals = [_administer(config, partial(plan_removal, name=name)) for name in disks]
+    for line in _administer_quietly(config, partial(_plan_shrink, layout, drives, disks)):
+        observer.result_line(line)
+    removals = [_administer_quietly(config, partial(plan_removal, name=name)) for name in disks]
     for lost in (one for one in removals if not one.serves):
-        lost.refuse_risk(accepted=request.lose_chunks)
+        lost.raise_if_risky(accepted=request.lose_chunks)
     if request.plan:
         return
     if drives < MEMBERS:
@@ -223,25 +227,25 @@ def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, req
         change_disk(config, lost.name, request)
 
 
-async def _plan_smaller(layout: ServerLayout, drives: int, leaving: Collection[str], admin: Admin) -> list[str]:
+async def _plan_shrink(layout: ServerLayout, drives: int, leaving: Collection[str], admin: Admin) -> list[str]:
     """Return lines that describe how the server changes when it shrinks to `drives` drives.
 
     Raises Refused (CannotDrain) if its objects do not fit on the remaining drives.
     """
     config = admin.config
-    default, changed, needed = _next_default(config, layout, drives), 0, 0.0
+    default, changed, needed = _default_scheme_for_drives(config, layout, drives), 0, 0.0
     if default != "auto" and parse_scheme(default).disks > drives:
         raise Refused(
             "CannotDrain",
-            f"new buckets are configured to use {_describe(default)}, which needs more drives than would remain; "
-            "lower `copies` or `coded` first",
+            f"new buckets are configured to use {_describe_scheme(default)}, "
+            "which needs more drives than would remain; lower `copies` or `coded` first",
         )
     for scheme, names in (await buckets_by_scheme(admin.meta)).items():
         for name in names:
             found, after = await admin.meta.read(GetBucket(name)), scheme
             if scheme.disks > drives:
-                changed, after = changed + 1, parse_scheme(default_for(drives) if default == "auto" else default)
-                if await is_chosen(admin.meta, name) or not layout.follows(config):
+                changed, after = changed + 1, parse_scheme(default_scheme_for(drives) if default == "auto" else default)
+                if await has_explicit_scheme(admin.meta, name) or not layout.has_automatic_scheme(config):
                     advice = f"Give it fewer copies or fragments first: `trilith bucket set {name}`"
                     raise Refused("CannotDrain", f"the bucket {name} is set to need {scheme.disks} drives. {advice}")
                 if found.bucket.lock is not None and after.disks == 1:
@@ -252,59 +256,59 @@ async def _plan_smaller(layout: ServerLayout, drives: int, leaving: Collection[s
         has = f"the other drives have {human_bytes(free)} free"
         raise Refused("CannotDrain", f"{has}, and need about {human_bytes(int(needed))}; add a drive first")
     lines = [f"{plural(drives, 'drive remains', 'drives remain')}, and about {human_bytes(int(needed))} move there"]
-    lines += [f"{plural(changed, 'bucket changes', 'buckets change')} to {_describe(default)}"] * bool(changed)
+    lines += [f"{plural(changed, 'bucket changes', 'buckets change')} to {_describe_scheme(default)}"] * bool(changed)
     return lines + ["the server then does not keep serving when a drive is lost"] * (drives < MEMBERS)
 
 
-def _describe(default: str) -> str:
+def _describe_scheme(default: str) -> str:
     return f"erasure coding {default}" if "+" in default else plural(int(default), "copy", "copies")
 
 
-def _staying(config: Config, leaving: Collection[str]) -> list[ServerFolder]:
+def _remaining_folders(config: Config, leaving: Collection[str]) -> list[ServerFolder]:
     disks = {node.name for node in config.chunkd}.difference(leaving)
     return [one for one in server_folders(config.base) if disks.intersection(one.nodes)]
 
 
-def _register_rest(config: Config) -> None:
+def _register_pending_disks(config: Config) -> None:
     """Register the disks whose addition was interrupted after their section was written to cluster.toml."""
-    known = {disk.node for disk in _administer(config, Admin.space).disks}
+    known = {disk.node for disk in _administer_quietly(config, Admin.read_space).disks}
     for node in (one for one in config.chunkd if one.name not in known and not is_open_to_hosts(config)):
-        add_daemon(config, NewDisk(node.name))
+        add_daemon(config, NewDiskOptions(node.name))
 
 
 # ---- members
 
 
-def _fit_members(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
+def _adjust_members(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
     """Add or remove members so that three folders have one member each, or one folder if the server has fewer than
     three.
 
     The number of members decreases only when a folder is being removed.
     """
-    membership = operate_members(config, Operator.leader).in_force
-    slots = {node.name: node.slot for node in with_members(config, membership).member}
-    present = [name for name, slot in slots.items() if slot in membership.assignments]
+    membership = run_with_members(config, MembershipClient.wait_for_leader).in_force
+    slots = {node.name: node.slot for node in config_with_membership(config, membership).member}
+    current = [name for name, slot in slots.items() if slot in membership.assignments]
     kept, free = list[str](), list[tuple[Path, str]]()
     for one in sorted(staying, key=lambda one: not one.works):
-        begun = [note.stem for note in Path(one.path).glob(f"meta-*{PLAN_SUFFIX}")] if one.works else []
-        own = [name for name in present if name in one.nodes]
-        if whole := [name for name in own if name not in begun or slots[name] in membership.counted]:
-            kept.append(whole[0])
+        begun = [plan_file.stem for plan_file in Path(one.path).glob(f"meta-*{PLAN_SUFFIX}")] if one.works else []
+        own = [name for name in current if name in one.nodes]
+        if established := [name for name in own if name not in begun or slots[name] in membership.quorum_slots]:
+            kept.append(established[0])
         elif one.works:
-            free.append((Path(one.path), next((name for name in begun if name in present), "")))
+            free.append((Path(one.path), next((name for name in begun if name in current), "")))
     wanted = MEMBERS if len(staying) >= MEMBERS else 1
     for folder, name in sorted(free, key=lambda pair: not pair[1])[: max(0, wanted - len(kept))]:
-        kept.append(_add_member(_reloaded(config), folder, name))
+        kept.append(_add_member(_reload_config(config), folder, name))
     if len(kept) < wanted:
         raise Unavailable("TooFewDisks", f"too few of the server's folders are usable for {plural(wanted, 'member')}")
-    if leaving or len(present) <= MEMBERS + 1:  # beyond that, keep the members that the owner added manually
-        _remove_members(config, kept[:wanted] if leaving or wanted > 1 else present, staying)
+    if leaving or len(current) <= MEMBERS + 1:  # beyond that, keep the members that the owner added manually
+        _remove_members(config, kept[:wanted] if leaving or wanted > 1 else current, staying)
 
 
 def _add_member(config: Config, folder: Path, name: str) -> str:
     """Add a member in a folder, or resume adding the member `name`. Returns the member's name."""
-    name = name or next_name(config, operate_members(config, Operator.leader).in_force)
-    if speaks_tcp(config):
+    name = name or next_member_name(config, run_with_members(config, MembershipClient.wait_for_leader).in_force)
+    if uses_tcp(config):
         certify_node(config, name, MEMBER)
     listen = next((node.listen for node in config.member if node.name == name), "")
     add_member(config, name, listen or free_addresses(config, name)[0], folder=folder)
@@ -317,12 +321,12 @@ def _remove_members(config: Config, kept: Collection[str], staying: Sequence[Ser
 
     Also delete their files from the folders that stay in the server.
     """
-    config = _reloaded(config)
-    known = with_members(config, operate_members(config, Operator.leader).in_force).member
+    config = _reload_config(config)
+    known = config_with_membership(config, run_with_members(config, MembershipClient.wait_for_leader).in_force).member
     working = {name for one in staying if one.works for name in one.nodes}
     for node in sorted({*config.member, *known}, key=lambda node: (node.name in working, node.slot)):
         if node.name not in kept:
-            remove_member(_reloaded(config), node.name)
+            remove_member(_reload_config(config), node.name)
             if node.name in working:
                 _delete_when_unused(config.path(node.directory))
 
@@ -334,66 +338,68 @@ def _delete_when_unused(folder: Path) -> None:
                 shutil.rmtree(folder, ignore_errors=True)
         return lock is not None
 
-    wait_until(delete, WAIT_S)
+    wait_until(delete, STEWARD_TIMEOUT_S)
 
 
 # ---- buckets and chunks
 
 
-def _next_default(config: Config, layout: ServerLayout, drives: int) -> str:
-    default = default_of(config)
-    return default_for(drives, parity_of(default)) if layout.follows(config) else default
+def _default_scheme_for_drives(config: Config, layout: ServerLayout, drives: int) -> str:
+    default = configured_scheme(config)
+    return default_scheme_for(drives, parity_fragments_of(default)) if layout.has_automatic_scheme(config) else default
 
 
-def _fit_default(config: Config, drives: int) -> None:
+def _update_default_scheme(config: Config, drives: int) -> None:
     """Set the default protection of new buckets to suit the number of drives, and wait until all API processes use
     it."""
     layout = read_layout(config)
-    if (default := _next_default(config, layout, drives)) != default_of(config):
+    if (default := _default_scheme_for_drives(config, layout, drives)) != configured_scheme(config):
         change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
         wait_until_stored(Path(config.base))
-        sharing, restarts = Sharing(config), Restarts(config)
-        sharing.publish({SETTING + key: msgspec.json.encode(one) for key, one in settings_of(default).items()})
+        sharing, restarts = ChangePublisher(config), RestartWaiter(config)
+        sharing.publish(
+            {SETTING_PREFIX + key: msgspec.json.encode(one) for key, one in settings_for_scheme(default).items()}
+        )
         wait_until_stored(Path(config.base))
         sharing.finish(restarts)
 
 
-def _advance(config: Config, drives: int, leaving: Collection[str]) -> bool:
+def _advance_reshape(config: Config, drives: int, leaving: Collection[str]) -> bool:
     """Do the next step in converting the buckets and draining the `leaving` disks. Returns whether everything is
     done."""
     layout = read_layout(config)
-    is_fitted = not layout.follows(config) or is_open_to_hosts(config)
-    is_fitted = is_fitted or _administer(config, partial(_fit_buckets, layout, drives))
-    for name in (node.name for node in _reloaded(config).chunkd if node.name in leaving):
-        planned = _administer(config, partial(plan_removal, name=name))
-        if planned.serves and not (is_fitted and _is_drained(config, planned)):
+    is_fitted = not layout.has_automatic_scheme(config) or is_open_to_hosts(config)
+    is_fitted = is_fitted or _administer_quietly(config, partial(_convert_buckets_to_default, layout, drives))
+    for name in (node.name for node in _reload_config(config).chunkd if node.name in leaving):
+        planned = _administer_quietly(config, partial(plan_removal, name=name))
+        if planned.serves and not (is_fitted and _drain_and_check(config, planned)):
             return False
-        change_disk(_reloaded(config), name, DiskRemoval())
+        change_disk(_reload_config(config), name, DiskRemoval())
     return is_fitted
 
 
-async def _fit_buckets(layout: ServerLayout, drives: int, admin: Admin) -> bool:
+async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: Admin) -> bool:
     """Switch the buckets that need it to the default protection. Returns whether all their objects have been
     converted."""
-    default, former = parse_scheme(default_of(admin.config)), {*map(parse_scheme, layout.automatic)}
+    default, previous = parse_scheme(configured_scheme(admin.config)), {*map(parse_scheme, layout.automatic)}
 
     def needs_default(scheme: Scheme) -> bool:
-        is_weaker = scheme in former and losses_survived(scheme) < losses_survived(default)
+        is_weaker = scheme in previous and tolerated_disk_losses(scheme) < tolerated_disk_losses(default)
         return is_weaker or (bool(layout.leaving) and scheme.disks > drives)
 
     buckets = await buckets_by_scheme(admin.meta)
     fitted = [*buckets.get(default, ())]
     for name in (name for scheme in filter(needs_default, buckets) for name in buckets[scheme]):
-        if not await is_chosen(admin.meta, name):
+        if not await has_explicit_scheme(admin.meta, name):
             fitted.append(name)
             with suppress_refused("NoSuchBucket"):
                 await admin.meta.commit(SetScheme(name, default))
-    if (await admin.space()).converting:  # check this first, because a conversion adds to the rewrite queue
+    if (await admin.read_space()).converting:  # check this first, because a conversion adds to the rewrite queue
         return False
     return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)
 
 
-def _is_drained(config: Config, planned: Removal) -> bool:
+def _drain_and_check(config: Config, planned: DiskRemovalPlan) -> bool:
     """Return whether a disk is drained, and start draining it if necessary.
 
     The drain is forced, because stripes of the previous erasure coding remain as garbage for an hour and must not block
@@ -405,15 +411,17 @@ def _is_drained(config: Config, planned: Removal) -> bool:
     return planned.risk is None
 
 
-def _finished(config: Config, drives: int, handled: tuple[str, ...], layout: ServerLayout) -> ServerLayout:
+def _layout_after_reshape(config: Config, drives: int, handled: tuple[str, ...], layout: ServerLayout) -> ServerLayout:
     if layout.leaving != handled:  # another removal was requested in the meantime
         return layout
-    return ServerLayout(drives, (default_of(config),) * layout.follows(config), retired=layout.retired)
+    return ServerLayout(
+        drives, (configured_scheme(config),) * layout.has_automatic_scheme(config), retired=layout.retired
+    )
 
 
-def _reloaded(config: Config) -> Config:
+def _reload_config(config: Config) -> Config:
     return load(Path(config.base, FILE_NAME))
 
 
-def _administer[T](config: Config, act: Callable[[Admin], Awaitable[T]]) -> T:
-    return administer(config, act, quiet=True)
+def _administer_quietly[T](config: Config, act: Callable[[Admin], Awaitable[T]]) -> T:
+    return run_with_admin(config, act, quiet=True)

@@ -16,66 +16,73 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.client.terminal import meter
+from api.client.terminal import progress_meter
 from api.core.data.coding.bucket_schemes import parse_scheme, space_factor
-from api.host.admin.reshape import fit_restored
+from api.host.admin.reshape import upgrade_restored_buckets
 from api.host.background import start_detached, stop_cluster, wait_until
-from api.host.backup.destination import Destination, Run
-from api.host.backup.fill import Filled, fill_from
+from api.host.backup.destination import Destination, RunManifest
+from api.host.backup.fill import RestoredChunks, restore_lost_chunks
 from api.host.backup.locks import Lock
-from api.host.backup.opening import canonical, open_destination, remove_abandoned_scratch
-from api.host.backup.saved import bucket_codings, open_rows
+from api.host.backup.opening import canonical_destination, open_destination, remove_abandoned_scratch
+from api.host.backup.saved import bucket_erasure_codings, open_backup_rows
 from api.host.backup.verified import (
-    Verified,
+    BackupContents,
     check_named_keys,
-    fetch_verified,
-    name_loss,
-    say_damage,
-    say_lost_keys,
+    fetch_and_verify_metadata,
+    format_run_time,
+    print_damage,
+    print_lost_access_keys,
+    report_lost_objects,
     verify_backup,
-    when,
 )
-from api.host.backup.verify import verify_content
-from api.host.foreground import READY_S
+from api.host.backup.verify import verify_run_content
+from api.host.foreground import READY_TIMEOUT_S
 from api.host.recovery.steps import adopt_disk
-from api.host.session import administer
+from api.host.session import run_with_admin
 from api.host.spec import HostSpec
 from api.operator.admin.action import Observer
 from api.operator.admin.check.consistency import Report, check_consistency
-from chunkd.adopt import Adopted, look
+from chunkd.adopt import AdoptedDisk, describe_disk
 from cluster.config import FILE_NAME, ChunkdConfig, Config, Identity, load
 from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused
 from cluster.host_files import COPY_FILE
 from cluster.identity import read_cluster_keys, write_cluster_keys
-from cluster.local.api_processes import note_automatic
-from cluster.local.create import Origin, Shape, create, require_utf8_path
+from cluster.local.api_processes import record_automatic_api_count
+from cluster.local.create import ClusterOptions, RestoreSource, initialize_cluster, require_utf8_path
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.local.owner import act_as_owner
-from cluster.local.restored import Restored, Snapshot, note_restoring, read_restored, restored_run, restoring_from
-from cluster.local.server_layout import assumed_layout, change_layout, default_for, parity_of
+from cluster.local.restored import (
+    RestoreRecord,
+    SnapshotInfo,
+    read_restore_record,
+    record_restore_source,
+    restored_backup_run,
+    unfinished_restore_source,
+)
+from cluster.local.server_layout import change_layout, default_scheme_for, infer_layout, parity_fragments_of
 from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import unpack_setup
 from cluster.local.sudo import require_access
-from cluster.local.supervisor import RUN_NAME, live_config, locked
+from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, live_config
 from cluster.local.takeover import outer_folder
-from cluster.log import quiet
+from cluster.log import log_only_errors
 from cluster.text import human_bytes
-from cluster.work_folder import is_supervised, live_folder
+from cluster.work_folder import active_folder, is_supervised
 from metaraft.backup.backup_file import read_setup
 
 
 class RestoredContent(NamedTuple):
     """The result of restoring the object data of a full backup, with the report of the check that followed.
 
-    `is_whole` is true if every object has its content. `default` describes the protection to which a server's buckets
-    are upgraded because the server has more drives than before. It is empty if they are not upgraded.
+    `is_complete` is true if every object has its content. `default` describes the protection to which a server's
+    buckets are upgraded because the server has more drives than before. It is empty if they are not upgraded.
     """
 
     run: str
-    filled: Filled
+    filled: RestoredChunks
     check: Report
-    is_whole: bool
+    is_complete: bool
     default: str
 
 
@@ -89,7 +96,7 @@ class FullRestore:
 
     source: str
     folder: Path
-    shape: Shape
+    shape: ClusterOptions
     key_file: Path | None
     credentials_file: Path | None
     run_name: str | None
@@ -101,116 +108,122 @@ class FullRestore:
     observer: Observer
 
     @contextmanager
-    def started(self) -> Iterator[Config]:
-        """Create the cluster, unless an interrupted restore already did, and start it. Call `fill` inside this context.
+    def running_cluster(self) -> Iterator[Config]:
+        """Create the cluster, unless an interrupted restore already did, and start it. Call `restore_content` inside
+        this context.
 
         The cluster of a `trilith server` runs on free ports, and is stopped when the context exits. Raises Refused
         (ClusterExists) if the folder contains another cluster, and Corrupt (BackupDamaged) if object data is missing
         from the backup.
         """
-        quiet()
+        log_only_errors()
         folder, where = self.folder, shlex.quote(str(self.folder))
         for parent in folder.parents:  # an attempt from before the folder existed left its scratch in a parent
             remove_abandoned_scratch(parent)
         if not (folder / FILE_NAME).exists():
             try:
-                self._create()
+                self._create_cluster()
             except KeyboardInterrupt:
-                self.observer.note("The restore is not finished. Run the same command again to continue")
+                self.observer.notice("The restore is not finished. Run the same command again to continue")
                 raise
-        run = restored_run(folder)
-        if not restoring_from(folder):
-            advice = f"`trilith backup check {where} --repair --from {self._source}` brings back its lost chunks"
+        run = restored_backup_run(folder)
+        if not unfinished_restore_source(folder):
+            advice = (
+                f"`trilith backup check {where} --repair --from {self._source_argument}` brings back its lost chunks"
+            )
             raise Refused(
                 "ClusterExists", f"{folder} has {'a finished restore' if run else 'a cluster'} already; {advice}"
             )
         if self.run_name not in (None, run):
             raise Refused("ClusterExists", f"{folder} has an unfinished restore of the backup run {run}")
         # If the operator has started `trilith server` meanwhile, that server keeps running.
-        stops = self.shape.is_server and not (is_supervised(live_folder(folder)) and (folder / COPY_FILE).exists())
+        stops = self.shape.is_server and not (is_supervised(active_folder(folder)) and (folder / COPY_FILE).exists())
         try:
             port = 0 if self.shape.is_server else None
-            _start(HostSpec(folders=(folder,), port=port, admin_port=port))
+            _ensure_cluster_started(HostSpec(folders=(folder,), port=port, admin_port=port))
             yield live_config(folder)
         finally:
             if stops and (ended := stop_cluster(folder)):
-                self.observer.note(ended)
-            if restoring_from(live_folder(folder)):
-                goal = f"--server {self._volumes}" if self.shape.is_server else where
-                command = f"trilith backup restore {self._source} {goal}"
-                self.observer.note(f"The restore is not finished. To continue it, run: {command}")
+                self.observer.notice(ended)
+            if unfinished_restore_source(active_folder(folder)):
+                goal = f"--server {self._server_folder_arguments}" if self.shape.is_server else where
+                command = f"trilith backup restore {self._source_argument} {goal}"
+                self.observer.notice(f"The restore is not finished. To continue it, run: {command}")
             elif stops:
-                self.observer.note(
-                    f"Start the server with its usual options and variables: trilith server {self._volumes}"
+                self.observer.notice(
+                    "Start the server with its usual options and variables: trilith server "
+                    f"{self._server_folder_arguments}"
                 )
                 paused = "Backups, replication, expiry and the freeing of space"
-                self.observer.note(f"{paused} are paused until you run: trilith resume --dir {where}")
+                self.observer.notice(f"{paused} are paused until you run: trilith resume --dir {where}")
 
     @property
-    def _volumes(self) -> str:
+    def _server_folder_arguments(self) -> str:
         config = load(self.folder / FILE_NAME)
         folders = (outer_folder(config.path(node.directory).parent) for node in config.chunkd)
         return shlex.join(map(str, dict.fromkeys(folders)))
 
     @property
-    def _source(self) -> str:
-        return shlex.quote(canonical(self.source))
+    def _source_argument(self) -> str:
+        return shlex.quote(canonical_destination(self.source))
 
-    def _create(self) -> None:
+    def _create_cluster(self) -> None:
         with (
-            meter() as progress,
-            open_destination(self.source, _existing(self.folder), None, self.key_file, progress) as destination,
+            progress_meter() as progress,
+            open_destination(
+                self.source, _nearest_existing_folder(self.folder), None, self.key_file, progress
+            ) as destination,
         ):
-            run = destination.choose(self.run_name)
-            self._require_room(run)
+            run = destination.choose_run(self.run_name)
+            self._require_free_space(run)
             with Lock(destination.store, exclusive=False).held(if_writable=True):
-                file, key_file, found = fetch_verified(destination, run)
+                file, key_file, found = fetch_and_verify_metadata(destination, run)
                 check_named_keys(found, self.key_file, may_lose=self.lose_encrypted)
-                self._require_content(destination, run, file)
+                self._verify_backup_content(destination, run, file)
             progress.start("creating the cluster", None)
-            with locked(self.folder / RUN_NAME):
+            with hold_supervisor_lock(self.folder / RUN_NAME):
                 own_file = self.folder / Identity().cluster_key
                 if key_file is not None and own_file.exists() and read_cluster_keys(own_file) == destination.own_keys:
                     # Adds the older cluster keys that this backup run needs.
                     write_cluster_keys(own_file, read_cluster_keys(key_file))
-                note_restoring(self.folder, destination.name)
-                facts = Restored(msgspec.convert(found.snapshot, Snapshot, from_attributes=True), (), run.name)
-                origin = Origin(file, facts, key_file, self.credentials_file, unpack_setup(read_setup(file)))
-                made = create(self.folder, self._shape_for(origin), origin)
+                record_restore_source(self.folder, destination.name)
+                facts = RestoreRecord(msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True), (), run.name)
+                origin = RestoreSource(file, facts, key_file, self.credentials_file, unpack_setup(read_setup(file)))
+                made = initialize_cluster(self.folder, self._shape_with_enough_disks(origin), origin)
                 if self.shape.is_server and len(made.chunkd) > 1:
-                    note_automatic(made, len(made.api))
+                    record_automatic_api_count(made, len(made.api))
                 if origin.setup is not None and origin.setup.is_server and not self.shape.address:
-                    self._note_former_size(made, len(origin.setup.config.chunkd), run)
-        say_lost_keys([key for key in found.access_keys if not key.opens])
-        self.observer.note(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {when(run)}")
+                    self._record_previous_drive_count(made, len(origin.setup.config.chunkd), run)
+        print_lost_access_keys([key for key in found.access_keys if not key.opens])
+        self.observer.notice(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {format_run_time(run)}")
 
-    def _shape_for(self, origin: Origin) -> Shape:
+    def _shape_with_enough_disks(self, origin: RestoreSource) -> ClusterOptions:
         if not self.fits_disks:
             return self.shape
-        with open_rows(origin.snapshot) as rows:
-            codings = [*bucket_codings(rows)]
+        with open_backup_rows(origin.snapshot) as rows:
+            codings = [*bucket_erasure_codings(rows)]
         if origin.setup is not None and "+" in origin.setup.config.coded:
             codings.append(parse_scheme(origin.setup.config.coded))
         return replace(self.shape, chunkds=max([self.shape.chunkds, *(one.disks for one in codings)]))
 
-    def _note_former_size(self, made: Config, former_drives: int, run: Run) -> None:
-        """Record the backed-up server's smaller drive count, so that `fill` upgrades the buckets to the protection of
-        more drives.
+    def _record_previous_drive_count(self, made: Config, previous_drives: int, run: RunManifest) -> None:
+        """Record the backed-up server's smaller drive count, so that `restore_content` upgrades the buckets to the
+        protection of more drives.
 
         Does nothing unless there are more drives than before, with enough free space for the rewrite.
         """
         drives = len(self.shape.disks)
-        if drives > former_drives:
-            default = parse_scheme(default_for(drives, parity_of(made.coded)))
+        if drives > previous_drives:
+            default = parse_scheme(default_scheme_for(drives, parity_fragments_of(made.coded)))
             # The old chunks also need space during a rewrite.
             if self._free_bytes() > (1 + space_factor(default)) * run.content_bytes:
-                change_layout(made, lambda _: assumed_layout(made, former_drives))
+                change_layout(made, lambda _: infer_layout(made, previous_drives))
 
     def _free_bytes(self) -> int:
-        folders = [_existing(Path(disk)) for disk in self.shape.disks or (self.folder,)]
+        folders = [_nearest_existing_folder(Path(disk)) for disk in self.shape.disks or (self.folder,)]
         return sum({folder.stat().st_dev: free_bytes(folder) for folder in folders}.values())
 
-    def _require_room(self, run: Run) -> None:
+    def _require_free_space(self, run: RunManifest) -> None:
         if (free := self._free_bytes()) < run.content_bytes and not self.hosts_first:
             lack = (
                 f"the backup contains {human_bytes(run.content_bytes)} of data, "
@@ -221,61 +234,61 @@ class FullRestore:
                 f"{lack}; add more --disk folders, or use --address and --hosts-first to add other hosts first",
             )
 
-    def _require_content(self, destination: Destination, run: Run, file: Path) -> None:
-        verdict = verify_content(destination, run, file, read=self.read)
-        say_damage(verdict)
+    def _verify_backup_content(self, destination: Destination, run: RunManifest, file: Path) -> None:
+        verdict = verify_run_content(destination, run, file, read=self.read)
+        print_damage(verdict)
         if verdict.lost.objects and not self.lose_chunks:
             advice = (
                 "Nothing was created. Use --run to choose another backup run, "
                 "or --lose-chunks to restore all other objects"
             )
-            raise Corrupt("BackupDamaged", f"{name_loss(verdict.lost)}. {advice}")
+            raise Corrupt("BackupDamaged", f"{report_lost_objects(verdict.lost)}. {advice}")
 
-    def fill(self, config: Config) -> RestoredContent:
+    def restore_content(self, config: Config) -> RestoredContent:
         """Copy the object data from the backup into the running cluster, and check the cluster afterwards."""
-        run = restored_run(self.folder)
-        with meter() as progress:
-            filled = fill_from(config, self.source, self.key_file, progress)
-        report = administer(config, partial(check_consistency, repair=True))
-        is_whole = not (report.objects_missing or (report.missing and report.untraced))
+        run = restored_backup_run(self.folder)
+        with progress_meter() as progress:
+            filled = restore_lost_chunks(config, self.source, self.key_file, progress)
+        report = run_with_admin(config, partial(check_consistency, repair=True))
+        is_complete = not (report.objects_missing or (report.missing and report.untraced))
         default = ""
-        if is_whole or self.lose_chunks:
-            default = fit_restored(config)
-            note_restoring(Path(config.base), "")
-        return RestoredContent(run, filled, report, is_whole, default)
+        if is_complete or self.lose_chunks:
+            default = upgrade_restored_buckets(config)
+            record_restore_source(Path(config.base), "")
+        return RestoredContent(run, filled, report, is_complete, default)
 
 
-def restore_file(
+def restore_metadata_backup(
     path: Path,
     folder: Path,
-    shape: Shape,
+    shape: ClusterOptions,
     key_file: Path | None,
     credentials_file: Path | None,
     *,
     lose_encrypted: bool,
-) -> tuple[Config, Verified]:
+) -> tuple[Config, BackupContents]:
     """Create a cluster from a metadata backup file.
 
     Raises Refused: ClusterExists if the folder already contains a cluster, and NoClusterKey if the key file cannot
     decrypt the encrypted objects. Raises Corrupt if the file is damaged.
     """
-    with locked(folder / RUN_NAME):
+    with hold_supervisor_lock(folder / RUN_NAME):
         if (folder / FILE_NAME).exists():
             raise Refused(
                 "ClusterExists", f"{folder} has a cluster already; a backup file can only be restored into a new folder"
             )
         found = verify_backup(path, key_file)
         check_named_keys(found, key_file, may_lose=lose_encrypted)
-        snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
-        origin = Origin(
-            path, Restored(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(path))
+        snapshot = msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True)
+        origin = RestoreSource(
+            path, RestoreRecord(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(path))
         )
-        return create(folder, shape, origin), found
+        return initialize_cluster(folder, shape, origin), found
 
 
 def adopt_old_disk(
     base: Path, folder: Path, name: str | None, owner: str | None
-) -> tuple[Config, ChunkdConfig, Adopted]:
+) -> tuple[Config, ChunkdConfig, AdoptedDisk]:
     """Add the old disk in `folder` to the stopped, restored cluster in `base`.
 
     Raises Refused (UnknownDisk, OtherCluster) unless the disk belongs to the cluster of the backup, or to the cluster
@@ -286,12 +299,12 @@ def adopt_old_disk(
     act_as_owner(base, starts=True)
     refuse_outside_sandbox(base, folder)
     require_access(folder, os.W_OK)
-    with locked(base / RUN_NAME):
+    with hold_supervisor_lock(base / RUN_NAME):
         config = load(base / FILE_NAME)
-        found = look(folder)
-        restored = read_restored(Path(config.base))
+        found = describe_disk(folder)
+        restored = read_restore_record(Path(config.base))
         owners = (owner or restored.snapshot.cluster_id, config.cluster_id)
-        if found.cluster_id not in owners and restored.find(found.disk_id) is None:
+        if found.cluster_id not in owners and restored.find_disk(found.disk_id) is None:
             raise Refused(
                 "UnknownDisk",
                 f"the disk in {folder} is not listed in the restored metadata, and belongs to another cluster",
@@ -305,11 +318,11 @@ def adopt_old_disk(
         return config, *adopt_disk(config, folder, name)
 
 
-def _existing(folder: Path) -> Path:
+def _nearest_existing_folder(folder: Path) -> Path:
     return next(one for one in (folder, *folder.parents) if one.is_dir())
 
 
-def _start(spec: HostSpec) -> None:
+def _ensure_cluster_started(spec: HostSpec) -> None:
     """Start the cluster unless it is running, and wait until it is ready. Raises Unavailable (NotReady) if it fails to
     start."""
     try:
@@ -318,4 +331,4 @@ def _start(spec: HostSpec) -> None:
     except subprocess.CalledProcessError as exited:
         raise Unavailable("NotReady", f"the restored cluster does not start: {exited.output}") from None
     # The supervisor of a killed restore may still be starting.
-    wait_until(lambda: os.path.exists(live_folder(spec.folder) / ENDPOINTS_FILE), READY_S, 0.1)
+    wait_until(lambda: os.path.exists(active_folder(spec.folder) / ENDPOINTS_FILE), READY_TIMEOUT_S, 0.1)

@@ -3,53 +3,63 @@
 from functools import partial
 from pathlib import Path
 
-from api.client.progress import Meter, shown
-from api.client.terminal import say
+from api.client.progress import ProgressMeter, escape_for_terminal
+from api.client.terminal import print_message
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import operator_identity
-from cluster.local.sudo import as_caller, deliver, is_output_of_root
-from cluster.log import quiet
+from cluster.local.sudo import as_invoking_user, needs_root_to_write, write_as_root
+from cluster.log import log_only_errors
 from metaraft.backup.backup_file import Manifest
-from metaraft.backup.save import Watcher, save
+from metaraft.backup.save import ProgressListener, save_backup
 
 
-def save_snapshot(config: Config, file: Path, progress: Meter, *, replace: bool, records: bool = False) -> Manifest:
+def save_snapshot(
+    config: Config, file: Path, progress: ProgressMeter, *, replace: bool, records: bool = False
+) -> Manifest:
     """Save the metadata of the running cluster to a file.
 
     Raises Refused (FileExists) if the file exists and `replace` is not set, and Unavailable if no member sends a
     snapshot.
     """
-    quiet()
+    log_only_errors()
     save_to = partial(
-        save, config, operator_identity(config), replace=replace, watcher=_Progress(progress), records=records
+        save_backup,
+        config,
+        operator_identity(config),
+        replace=replace,
+        watcher=_MeterWatcher(progress),
+        records=records,
     )
-    if not is_output_of_root(file.parent):
+    if not needs_root_to_write(file.parent):
         return save_to(file)
-    from api.host.backup.opening import scratch_folder, scratch_parent  # imported late, because it is slow to import
+    from api.host.backup.opening import (  # imported late, because it is slow to import
+        scratch_folder,
+        scratch_parent_folder,
+    )
 
     def export() -> None:
         with draft.open("rb") as content:
-            deliver(content, file)
+            write_as_root(content, file)
 
-    with as_caller():
+    with as_invoking_user():
         file.parent.stat()
         if file.exists() and not replace:
             raise Refused("FileExists", f"{file} exists; --force replaces it")
-    with scratch_folder(scratch_parent(config)) as scratch:
+    with scratch_folder(scratch_parent_folder(config)) as scratch:
         draft = scratch / "metadata"
         return save_to(draft, export=(file, export))
 
 
-class _Progress(Watcher):
-    def __init__(self, meter: Meter) -> None:
+class _MeterWatcher(ProgressListener):
+    def __init__(self, meter: ProgressMeter) -> None:
         self._meter = meter
 
-    def step(self, what: str, total: int | None) -> None:
+    def begin_step(self, what: str, total: int | None) -> None:
         self._meter.start(what, total)
 
-    def moved(self, count: int) -> None:
+    def add_progress(self, count: int) -> None:
         self._meter.add(count)
 
-    def passed_over(self, member: str, error: TrilithError) -> None:
-        say(f"no snapshot from {member}: {error.code}: {shown(error.message)}")
+    def report_skipped_member(self, member: str, error: TrilithError) -> None:
+        print_message(f"no snapshot from {member}: {error.code}: {escape_for_terminal(error.message)}")

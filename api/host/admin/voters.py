@@ -8,25 +8,30 @@ import msgspec
 
 from api.core.data.nodes import Nodes
 from api.host.new_node import free_addresses
-from api.host.session import operate_members
+from api.host.session import run_with_members
 from api.host.sharing import certify_node
-from api.operator.admin.action import UNOBSERVED, Admin, Observer
+from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer
 from api.operator.admin.hosts.locations import publish_addresses, read_members
-from api.operator.admin.hosts.removal_plan import RemovalPlan
+from api.operator.admin.hosts.removal_plan import HostRemovalPlan
 from api.operator.admin.hosts.remove import apply_host_removal, plan_host_removal
 from cluster.config import MEMBER, PLAN_SUFFIX, Config, MemberConfig, TcpAddress
 from cluster.errors import Refused, Unavailable
-from cluster.identity import speaks_tcp
+from cluster.identity import uses_tcp
 from cluster.local.hosts import is_this_host
 from cluster.local.sections import write_members
-from cluster.local.supervisor import RUN_NAME, ask_to_end
-from cluster.ports import host_of
-from metaraft.members.folders import incarnation_of
-from metaraft.members.operator import Operator, member_of
-from metaraft.members.replace import Replacement
-from metaraft.members.replacement_state import make_note, noted, sole_command
-from metaraft.members.resize import add_learner, next_name, promote_joining, remove_slot, wait_caught_up
-from metaraft.protocol.addresses import added_member, added_slot, new_address, with_members
+from cluster.local.supervisor import RUN_NAME, request_removal
+from cluster.ports import routable_host_of
+from metaraft.members.folders import read_folder_incarnation
+from metaraft.members.operator import MembershipClient, find_member_config
+from metaraft.members.replace import MemberReplacement
+from metaraft.members.replacement_state import create_plan, lock_replacement, read_plan
+from metaraft.members.resize import add_learner, next_member_name, promote_joining_members, remove_slot, wait_caught_up
+from metaraft.protocol.addresses import (
+    added_member_config,
+    config_with_membership,
+    parse_member_address,
+    slot_of_added_member,
+)
 from metaraft.protocol.client import MetaClient
 from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner, Membership, RemoveSlot
 
@@ -36,10 +41,10 @@ def add_next_member(config: Config, address: str, observer: Observer) -> str:
 
     If `address` is empty, a free address is chosen.
     """
-    membership = operate_members(config, Operator.leader).in_force
-    config = with_members(config, membership)
-    name = _unfinished(config, membership) or next_name(config, membership)
-    if speaks_tcp(config):
+    membership = run_with_members(config, MembershipClient.wait_for_leader).in_force
+    config = config_with_membership(config, membership)
+    name = _find_interrupted_addition(config, membership) or next_member_name(config, membership)
+    if uses_tcp(config):
         certify_node(config, name, MEMBER)
     listen, dial = (address, "") if address else free_addresses(config, name)
     add_member(config, name, dial or listen, observer)
@@ -47,70 +52,70 @@ def add_next_member(config: Config, address: str, observer: Observer) -> str:
 
 
 def add_member(
-    config: Config, name: str, address: str, observer: Observer = UNOBSERVED, *, folder: Path | None = None
+    config: Config, name: str, address: str, observer: Observer = SILENT_OBSERVER, *, folder: Path | None = None
 ) -> None:
     """Add the member `meta-N` on this host, or resume its addition, and promote the members that are ready to vote.
 
     The member's files go into `folder`, by default the cluster folder. Raises Refused (LevelTooLow, SlotTaken,
     TooManyMembers) if the cluster cannot accept this member, and Unavailable if there is no leader.
     """
-    slot = added_slot(name)
+    slot = slot_of_added_member(name)
     if slot is None:
         raise Refused("BadName", f"a new member cannot be called {name!r}; the name must have the form meta-NUMBER")
-    if (host := host_of(new_address(config, address))) and not is_this_host(host):
+    if (host := routable_host_of(parse_member_address(config, address))) and not is_this_host(host):
         raise Refused("OtherHost", f"{address} is not an address of this host; run this command on {host}")
-    node = added_member(slot, address)
+    node = added_member_config(slot, address)
     if folder is not None:
         node = msgspec.structs.replace(node, directory=str(folder / name))
         members = (*(one for one in config.member if one.name != name), node)
         founders = tuple(incarnation for _, incarnation in sorted(config.first_incarnations.items()))
         config = msgspec.structs.replace(config, member=members, founders=founders)
 
-    async def act(operator: Operator) -> None:
+    async def act(operator: MembershipClient) -> None:
         await operator.client.require_level(RESIZE_LEVEL, "Adding a member")
-        membership, plan = (await operator.leader()).in_force, noted(config, node)
-        if plan is None and not membership.is_assigned(slot, incarnation_of(config.path(node.directory))):
-            _require_free(membership, node)
-            plan = make_note(config, node, address=address, other_host=False)
+        membership, plan = (await operator.wait_for_leader()).in_force, read_plan(config, node)
+        if plan is None and not membership.is_assigned(slot, read_folder_incarnation(config.path(node.directory))):
+            _require_free_slot(membership, node)
+            plan = create_plan(config, node, address=address, other_host=False)
         if plan is not None:
-            await Replacement(operator, node, plan, observer.note).run()
-        observer.note(describe_voters(operator.config, await promote_joining(operator)))
+            await MemberReplacement(operator, node, plan, observer.notice).run()
+        observer.notice(describe_voters(operator.config, await promote_joining_members(operator)))
         write_members(config.base, operator.config)
 
-    with sole_command(config, node):
-        operate_members(config, act)
+    with lock_replacement(config, node):
+        run_with_members(config, act)
 
 
-def remove_member(config: Config, name: str, observer: Observer = UNOBSERVED) -> None:
+def remove_member(config: Config, name: str, observer: Observer = SILENT_OBSERVER) -> None:
     """Remove a member from the cluster, and stop its process if it runs on this host.
 
     Raises Refused (LevelTooLow, UnknownNode, LastMember, CostsQuorum) if the member cannot be removed, and Unavailable
     if there is no leader.
     """
-    membership = operate_members(config, Operator.leader).in_force
-    if (slot := _known(config, membership, name).slot) in membership.assignments:
-        left = len(membership.changed(RemoveSlot(slot), 0).assignments)
-        observer.note(f"{name} leaves the cluster, and cannot return; {left} of the members remain")
+    membership = run_with_members(config, MembershipClient.wait_for_leader).in_force
+    if (slot := _find_current_or_removed_member(config, membership, name).slot) in membership.assignments:
+        left = len(membership.with_change(RemoveSlot(slot), 0).assignments)
+        observer.notice(f"{name} leaves the cluster, and cannot return; {left} of the members remain")
         observer.confirm()
 
-    async def act(operator: Operator) -> None:
-        node = _known(config, (await operator.leader()).in_force, name)
-        observer.note(describe_voters(operator.config, await remove_slot(operator, node.slot)))
+    async def act(operator: MembershipClient) -> None:
+        node = _find_current_or_removed_member(config, (await operator.wait_for_leader()).in_force, name)
+        observer.notice(describe_voters(operator.config, await remove_slot(operator, node.slot)))
         if (folder := config.path(node.directory)).exists():
-            observer.note(f"the folder {folder} can be deleted")
+            observer.notice(f"the folder {folder} can be deleted")
         write_members(config.base, operator.config)
 
-    operate_members(config, act)
-    ask_to_end(Path(config.base, RUN_NAME), name)
+    run_with_members(config, act)
+    request_removal(Path(config.base, RUN_NAME), name)
 
 
-async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> RemovalPlan:
+async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> HostRemovalPlan:
     """Return the plan for removing a host from the cluster.
 
     Raises Refused (UnknownHost, HostNeeded, LevelTooLow) if the host cannot be removed.
     """
     admin, members = Admin(config, meta, nodes), await read_members(meta, config)
-    await publish_addresses(meta, config, await admin.space())
+    await publish_addresses(meta, config, await admin.read_space())
     plan = await plan_host_removal(admin, host, members)
     if plan.members:
         await meta.require_level(RESIZE_LEVEL, "Removing a host with a member")
@@ -124,44 +129,52 @@ async def remove_host(
     cluster."""
     # Plan again, because the user may have taken long to confirm.
     plan = await plan_removal_of_host(config, host, meta, nodes)
-    hand_over = partial(_hand_over, Operator(meta), observer)
-    return await apply_host_removal(Admin(config, meta, nodes), plan, hand_over, observer.note, lose_chunks=lose_chunks)
+    hand_over = partial(_hand_over_member, MembershipClient(meta), observer)
+    return await apply_host_removal(
+        Admin(config, meta, nodes), plan, hand_over, observer.notice, lose_chunks=lose_chunks
+    )
 
 
-async def _hand_over(operator: Operator, observer: Observer, name: str, place: TcpAddress | None) -> None:
-    """Remove the member `name`. If `place` is given, first start a successor at that address, and wait until it catches
-    up."""
-    slot = member_of(operator.config, name).slot
-    if place is not None:
-        membership = (await operator.leader()).in_force
-        successor = next((at for at, one in membership.assignments.items() if one.address == str(place)), None)
+async def _hand_over_member(
+    operator: MembershipClient, observer: Observer, name: str, successor_address: TcpAddress | None
+) -> None:
+    """Remove the member `name`. If `successor_address` is given, first start a successor at that address, and wait
+    until it catches up."""
+    slot = find_member_config(operator.config, name).slot
+    if successor_address is not None:
+        membership = (await operator.wait_for_leader()).in_force
+        successor = next(
+            (at for at, one in membership.assignments.items() if one.address == str(successor_address)), None
+        )
         if successor is None:
             # Remove first; the other four members can still tolerate a failure.
             if len(membership.assignments) >= SLOTS_MAX:
                 membership = await remove_slot(operator, slot)
-            successor = added_slot(next_name(operator.config, membership))
+            successor = slot_of_added_member(next_member_name(operator.config, membership))
             assert successor is not None
-            await add_learner(operator, AddLearner(successor, secrets.token_hex(16), str(place)))
-        observer.note(f"copying the metadata to {place.host}")
+            await add_learner(operator, AddLearner(successor, secrets.token_hex(16), str(successor_address)))
+        observer.notice(f"copying the metadata to {successor_address.host}")
         if not await wait_caught_up(operator, successor):
             await remove_slot(operator, successor)
             raise Unavailable(
                 "NotStarted",
-                f"no new member has started at {place}; run `trilith member add` on that host, "
+                f"no new member has started at {successor_address}; run `trilith member add` on that host, "
                 "and then run this command again",
             )
-    observer.note(f"{name} is removed; {describe_voters(operator.config, await remove_slot(operator, slot))}")
+    observer.notice(f"{name} is removed; {describe_voters(operator.config, await remove_slot(operator, slot))}")
     write_members(operator.config.base, operator.config)
 
 
 def describe_voters(config: Config, membership: Membership) -> str:
     """Return a sentence that says how many members vote, how many of them may fail, and which members cannot vote
     yet."""
-    count = len(membership.counted)
+    count = len(membership.quorum_slots)
     spare = count - membership.majority
     text = f"{count} {'member votes' if count == 1 else 'members vote'}, of which {spare or 'none'} may fail"
     joining = [
-        member.name for member in config.member if member.slot in membership.assignments.keys() - membership.counted
+        member.name
+        for member in config.member
+        if member.slot in membership.assignments.keys() - membership.quorum_slots
     ]
     if joining and len(membership.assignments) % 2:
         return f"{text}; {', '.join(joining)} will vote once all members are up and have caught up"
@@ -174,36 +187,36 @@ def describe_voters(config: Config, membership: Membership) -> str:
     )
 
 
-def _known(config: Config, membership: Membership, name: str) -> MemberConfig:
+def _find_current_or_removed_member(config: Config, membership: Membership, name: str) -> MemberConfig:
     """Return the configuration of a current or removed member.
 
     Raises Refused: UnknownNode if no node has this name, and WrongRole if the node is not a member.
     """
-    slot = added_slot(name)
+    slot = slot_of_added_member(name)
     if all(node.name != name for node in config.nodes):
-        config = with_members(config, membership)
+        config = config_with_membership(config, membership)
         if slot is not None and slot in membership.removed:
-            return added_member(slot, "")
-    return member_of(config, name)
+            return added_member_config(slot, "")
+    return find_member_config(config, name)
 
 
-def _unfinished(config: Config, membership: Membership) -> str | None:
+def _find_interrupted_addition(config: Config, membership: Membership) -> str | None:
     """Return the name of the member whose addition on this host was interrupted, or None."""
-    for note in sorted(Path(config.home).glob(f"meta-*{PLAN_SUFFIX}")):
-        slot = added_slot(note.stem)
-        if slot is not None and slot not in (*membership.counted, *membership.removed):
-            return note.stem
+    for plan_file in sorted(Path(config.home).glob(f"meta-*{PLAN_SUFFIX}")):
+        slot = slot_of_added_member(plan_file.stem)
+        if slot is not None and slot not in (*membership.quorum_slots, *membership.removed):
+            return plan_file.stem
     if len(membership.assignments) % 2:  # with an odd number of members, all of them should be voters
         for member in config.member:
             if (
-                member.slot in membership.assignments.keys() - membership.counted
+                member.slot in membership.assignments.keys() - membership.quorum_slots
                 and config.path(member.directory).exists()
             ):
                 return member.name
     return None
 
 
-def _require_free(membership: Membership, node: MemberConfig) -> None:
+def _require_free_slot(membership: Membership, node: MemberConfig) -> None:
     if node.slot in membership.assignments or node.slot in membership.removed:
         raise Refused("SlotTaken", f"the name {node.name} is taken by a current or removed member")
     if len(membership.assignments) >= SLOTS_MAX:

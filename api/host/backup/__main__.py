@@ -6,24 +6,24 @@
 import sys
 from pathlib import Path
 
-from api.host.backup.add import add_run, repeat_upkeep
+from api.host.backup.add import add_backup_run, retry_backup_cleanup
 from api.host.backup.termination import interrupted_by_sigterm
 from cluster.config import FILE_NAME, load
 from cluster.errors import TrilithError, suppress_refused
-from cluster.log import quiet
+from cluster.log import log_only_errors
 
 
 def main(folder: str, destination: str, keep: str) -> None:
     """Make the scheduled backup if it is still due. Otherwise retry the cleanup after the last backup, if that
     failed."""
-    quiet()
+    log_only_errors()
     try:
         with interrupted_by_sigterm():
             config = load(Path(folder, FILE_NAME))
             with suppress_refused("BackupNotDue"):
-                add_run(config, destination, int(keep), scheduled=True)
+                add_backup_run(config, destination, int(keep), scheduled=True)
                 return
-            repeat_upkeep(config, destination, int(keep))
+            retry_backup_cleanup(config, destination, int(keep))
     except (TrilithError, OSError, KeyboardInterrupt) as error:
         sys.stderr.write(str(error))
         sys.exit(1)

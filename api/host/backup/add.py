@@ -23,54 +23,61 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.client.http import status_of
-from api.client.progress import Meter
+from api.client.http import http_status_of
+from api.client.progress import ProgressMeter
 from api.core.events.registry import read_targets
-from api.host.backup.catalog import Catalog, in_packs, pack_name
+from api.host.backup.catalog import Catalog, group_into_packs, pack_name
 from api.host.backup.connection import Connection, connect
-from api.host.backup.destination import Destination, Run, new_run_name
+from api.host.backup.destination import Destination, RunManifest, new_run_name
 from api.host.backup.locks import Lock
-from api.host.backup.mounts import remember_drive, require_drive
-from api.host.backup.opening import TARGET, canonical, is_remote, open_destination, root_folder, scratch_parent
-from api.host.backup.remove import Removal, remove_runs, surplus
-from api.host.backup.repair import Mending
-from api.host.backup.saved import loss_of, open_rows, referenced, rows_of
+from api.host.backup.mounts import record_backup_mount, require_mounted_drive
+from api.host.backup.opening import (
+    TARGET_PREFIX,
+    backup_root_folder,
+    canonical_destination,
+    is_bucket_destination,
+    open_destination,
+    scratch_parent_folder,
+)
+from api.host.backup.remove import RunRemovalResult, remove_runs, runs_to_prune
+from api.host.backup.repair import BackupScrubber
+from api.host.backup.saved import find_chunk_rows, find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.stores import BucketStore
-from api.host.backup.streams import SortedRecords, in_threads, packs_at_once
+from api.host.backup.streams import SortedRecords, map_in_threads, pack_concurrency
 from api.host.backup.verify import report_damage
 from api.operator.admin.action import Admin
 from api.steward.backups import host_name
 from api.steward.repair.decoding import read_stripe
-from api.steward.repair.located import Located
+from api.steward.repair.located import LocatedChunk
 from api.steward.repair.rebuild import read_chunk
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.config import Config
-from cluster.disk import FULL
+from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
-from cluster.local.sudo import provide_folder, require_access
-from cluster.process import release_memory, use_one_heap
+from cluster.local.sudo import give_folder_to_owner, require_access
+from cluster.process import release_memory, use_single_malloc_arena
 from cluster.sealing import key_id
-from metaraft.backup.runs import RecordedRun, find_record, record_run, wait_for_turn
-from metaraft.backup.save import Watcher, save
+from metaraft.backup.runs import RecordedRun, find_backup_record, run_recorded_backup, wait_for_other_backup
+from metaraft.backup.save import ProgressListener, save_backup
 from metaraft.protocol.commands.backups import (
     BackupProgress,
     BackupRecord,
     BackupSchedule,
-    NoteOldRuns,
+    RecordBackupCleanupError,
     SetBackupSchedule,
 )
 from metaraft.protocol.locks import DAY_MS, Retention
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.rows.schema import Reader
 
-_CONFIRM_S = 30.0
+_CONFIRM_INTERVAL_S = 30.0
 """The interval at which a backup run checks that the cluster has not cancelled it."""
 
 _RETENTION_FILE = "retention"
-_STEP_DAYS_MAX = 7
+_RETENTION_ROUNDING_DAYS_MAX = 7
 
 
-class Added(msgspec.Struct):
+class BackupResult(msgspec.Struct):
     """The result of a finished backup run.
 
     `is_key_new` is true if no earlier run used the same cluster key. `removal` lists the old runs that were removed. If
@@ -79,16 +86,16 @@ class Added(msgspec.Struct):
     """
 
     destination: str
-    run: Run
+    run: RunManifest
     is_key_new: bool
-    removal: Removal | None = None
+    removal: RunRemovalResult | None = None
     not_removed: str = ""
     damaged_runs: list[str] = []
 
 
-def add_run(
+def add_backup_run(
     config: Config,
-    text: str,
+    destination_text: str,
     keep: int = 0,
     *,
     scheduled: bool = False,
@@ -96,62 +103,69 @@ def add_run(
     read: bool = False,
     force: bool = False,
     key_file: Path | None = None,
-    progress: Meter | None = None,
-) -> Added:
-    """Back up the running cluster to the destination `text`, and then keep only the newest `keep` runs, unless `keep`
-    is 0.
+    progress: ProgressMeter | None = None,
+) -> BackupResult:
+    """Back up the running cluster to the destination `destination_text`, and then keep only the newest `keep` runs,
+    unless `keep` is 0.
 
     A new `schedule` is set first, so that the backup contains it, and is undone if the run fails. With `read`, all
-    files of the destination are read back and verified. `force` skips `require_drive`. The errors of that function and
-    of `wait_for_turn`, `record_run`, `open_destination`, `Lock`, `save` and `Destination` propagate.
+    files of the destination are read back and verified. `force` skips `require_mounted_drive`. The errors of that
+    function and of `wait_for_other_backup`, `run_recorded_backup`, `open_destination`, `Lock`, `save_backup` and
+    `Destination` propagate.
     """
-    if packs_at_once() == 1:
-        use_one_heap()
-    name = canonical(text)
+    if pack_concurrency() == 1:
+        use_single_malloc_arena()
+    name = canonical_destination(destination_text)
     with connect(config) as cluster:
         if not scheduled:
-            (progress or Meter(None)).start("waiting for another backup run to finish", None)
-            cluster.call(wait_for_turn, cluster.admin.meta, name)
-        before = cluster.call(find_record, cluster.admin.meta, name)
+            (progress or ProgressMeter(None)).start("waiting for another backup run to finish", None)
+            cluster.call(wait_for_other_backup, cluster.admin.meta, name)
+        before = cluster.call(find_backup_record, cluster.admin.meta, name)
         has_runs = bool(before.schedule or (before.good and before.good.full))
         if not has_runs:  # check first, so that a mistyped path is not recorded as a failed backup
-            _require_place(cluster, text)
-        with _recorded(cluster, name, scheduled=scheduled) as record:
+            _require_valid_destination(cluster, destination_text)
+        with _recording_run(cluster, name, scheduled=scheduled) as record:
             scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
-            opened = partial(open_destination, text, scratch, config, key_file, progress)
+            opened = partial(open_destination, destination_text, scratch, config, key_file, progress)
             try:
                 with opened() as destination, _with_schedule(cluster, record, schedule, before.schedule):
-                    run, earlier = _add(cluster, destination, record, before, read=read, scheduled=scheduled)
+                    run, earlier = _write_locked_run(
+                        cluster, destination, record, before, read=read, scheduled=scheduled
+                    )
             except (TrilithError, OSError) as error:
                 # Free space by removing the oldest run, which this run would have replaced.
-                if scheduled and keep and _is_full(name, error):
+                if scheduled and keep and _is_destination_full(name, error):
                     with suppress(TrilithError, OSError), opened() as destination:
-                        remove_runs(destination, surplus(destination.runs({}), config.cluster_id, max(1, keep - 1)))
+                        remove_runs(
+                            destination, runs_to_prune(destination.list_runs({}), config.cluster_id, max(1, keep - 1))
+                        )
                 raise
-            leaving = surplus([*earlier, run], config.cluster_id, keep) if keep else []
-            damaged = [one.name for one in earlier if not one.is_whole and one.name not in leaving]
+            leaving = runs_to_prune([*earlier, run], config.cluster_id, keep) if keep else []
+            damaged = [one.name for one in earlier if not one.is_intact and one.name not in leaving]
             if run.metadata.level >= 5:
-                record.progress = replace(record.progress, mended_files=run.mended_files, damaged_runs=len(damaged))
-        removal, failure = _keep_up(opened, config, keep)
+                record.progress = replace(record.progress, repaired_files=run.mended_files, damaged_runs=len(damaged))
+        removal, failure = _prune_and_extend_retention(opened, config, keep)
         if failure:
             with suppress(TrilithError):  # safe to ignore: the failure is also returned to the caller
-                cluster.call(cluster.admin.meta.commit, NoteOldRuns(name, failure))
+                cluster.call(cluster.admin.meta.commit, RecordBackupCleanupError(name, failure))
     is_key_new = all(one.cluster_keys[:1] != run.cluster_keys[:1] for one in earlier)
-    return Added(name, run, is_key_new, removal, failure, damaged)
+    return BackupResult(name, run, is_key_new, removal, failure, damaged)
 
 
-def repeat_upkeep(config: Config, name: str, keep: int) -> None:
+def retry_backup_cleanup(config: Config, name: str, keep: int) -> None:
     """Retry the removal of old runs and the extension of the retention, if they failed after the last backup run."""
     with connect(replace(config, chunkd=())) as cluster:
-        record = cluster.call(find_record, cluster.admin.meta, name)
-        if record.needs_upkeep and (is_remote(name) or root_folder(name).is_dir()):
-            _, failure = _keep_up(partial(open_destination, name, scratch_parent(config), config), config, keep)
-            cluster.call(cluster.admin.meta.commit, NoteOldRuns(name, failure))
+        record = cluster.call(find_backup_record, cluster.admin.meta, name)
+        if record.needs_cleanup_retry and (is_bucket_destination(name) or backup_root_folder(name).is_dir()):
+            _, failure = _prune_and_extend_retention(
+                partial(open_destination, name, scratch_parent_folder(config), config), config, keep
+            )
+            cluster.call(cluster.admin.meta.commit, RecordBackupCleanupError(name, failure))
 
 
-def _keep_up(
+def _prune_and_extend_retention(
     opened: Callable[[], AbstractContextManager[Destination]], config: Config, keep: int
-) -> tuple[Removal | None, str]:
+) -> tuple[RunRemovalResult | None, str]:
     """Remove the old backup runs, and extend the Object Lock retention of the newest run.
 
     Returns what was removed, and a description of the failures, which is empty if there were none.
@@ -161,7 +175,9 @@ def _keep_up(
         try:
             with opened() as destination:
                 try:
-                    removal = remove_runs(destination, surplus(destination.runs({}), config.cluster_id, keep))
+                    removal = remove_runs(
+                        destination, runs_to_prune(destination.list_runs({}), config.cluster_id, keep)
+                    )
                 except Corrupt:  # damage in files that this backup run did not read back
                     report_damage(destination, config)
                     raise
@@ -177,21 +193,22 @@ def _keep_up(
     return removal, "; ".join(failures)
 
 
-def _is_full(name: str, error: TrilithError | OSError) -> bool:
+def _is_destination_full(name: str, error: TrilithError | OSError) -> bool:
     if isinstance(error, OSError):
-        return error.errno in FULL and Path(error.filename or "").is_relative_to(root_folder(name))
-    return status_of(error) == "507" or error.code.endswith("QuotaExceeded")
+        return error.errno in DISK_FULL_ERRNOS and Path(error.filename or "").is_relative_to(backup_root_folder(name))
+    return http_status_of(error) == "507" or error.code.endswith("QuotaExceeded")
 
 
-def _require_place(cluster: Connection, text: str) -> None:
-    if is_remote(text):
+def _require_valid_destination(cluster: Connection, destination_text: str) -> None:
+    if is_bucket_destination(destination_text):
         return
-    require_access(folder := Path(canonical(text)))
+    require_access(folder := Path(canonical_destination(destination_text)))
     if not folder.is_dir():
-        if any(target.name == text for target in cluster.call(read_targets, cluster.admin.meta)):
+        if any(target.name == destination_text for target in cluster.call(read_targets, cluster.admin.meta)):
             raise Refused(
                 "BadDestination",
-                f"the destination is ambiguous; write {TARGET}{text} for the target, or ./{text} for a new folder",
+                f"the destination is ambiguous; write {TARGET_PREFIX}{destination_text} for the target, "
+                f"or ./{destination_text} for a new folder",
             )
         if folder.exists() or not folder.parent.is_dir():
             raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is not a directory")
@@ -199,16 +216,16 @@ def _require_place(cluster: Connection, text: str) -> None:
 
 def _prepare_folders(config: Config, name: str, *, has_runs: bool, force: bool) -> Path:
     """Check the drive of the destination, and return the folder for temporary files."""
-    if not is_remote(name):
+    if not is_bucket_destination(name):
         require_access(Path(name))
         if not force:
-            require_drive(config, name, has_runs=has_runs)
-        provide_folder(root_folder(name))
-        remember_drive(config, name)
-    return scratch_parent(config)
+            require_mounted_drive(config, name, has_runs=has_runs)
+        give_folder_to_owner(backup_root_folder(name))
+        record_backup_mount(config, name)
+    return scratch_parent_folder(config)
 
 
-def _add(
+def _write_locked_run(
     cluster: Connection,
     destination: Destination,
     record: RecordedRun,
@@ -216,28 +233,29 @@ def _add(
     *,
     read: bool,
     scheduled: bool,
-) -> tuple[Run, list[Run]]:
+) -> tuple[RunManifest, list[RunManifest]]:
     """Write one backup run to the destination, under its lock. Returns the new run and the earlier runs."""
     record.steps = lambda: destination.steps
     with Lock(destination.store, exclusive=False).held() as lock:
-        mending = Mending(destination)
-        for error in mending.unreadable.values():
+        repair = BackupScrubber(destination)
+        for error in repair.unreadable.values():
             # A manual backup fails on an unknown cluster key, because the user can supply it. A scheduled backup
             # uploads everything again under the current key.
             if isinstance(error, Refused) and not (scheduled and error.code == "NoClusterKey"):
                 raise error
-        read |= before.failed is not None and before.failed.code == "BackupDamaged" and not mending.verdicts
-        run = _write_state(cluster, destination, record, mending, read=read)
-        cluster.call(record.confirm)
-        lock.require()
+        read |= before.failed is not None and before.failed.code == "BackupDamaged" and not repair.damage_reports
+        run = _write_run_content(cluster, destination, record, repair, read=read)
+        cluster.call(record.confirm_chunk_hold)
+        lock.require_still_held()
         destination.write_run(run)
-        mending.settle()
-    return run, mending.runs
+        repair.delete_handled_reports()
+    return run, repair.runs
 
 
 @contextmanager
-def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[RecordedRun]:
-    """Keep the backup run recorded in the cluster's metadata for the duration of the block, using `record_run`.
+def _recording_run(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[RecordedRun]:
+    """Keep the backup run recorded in the cluster's metadata for the duration of the block, using
+    `run_recorded_backup`.
 
     If the cluster cancels the run, the block's next call of `confirm` raises an error.
     """
@@ -249,7 +267,9 @@ def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[Re
 
     with ThreadPoolExecutor(1) as pool:
         host = host_name(cluster.admin.config)
-        recording = partial(record_run, cluster.admin.meta, name, work, full=True, scheduled=scheduled, host=host)
+        recording = partial(
+            run_recorded_backup, cluster.admin.meta, name, work, full=True, scheduled=scheduled, host=host
+        )
         recorded = pool.submit(cluster.call, recording)
         try:
             either: list[Future[Any]] = [started, recorded]
@@ -267,13 +287,13 @@ def _recorded(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[Re
 
 @contextmanager
 def _with_schedule(
-    cluster: Connection, record: RecordedRun, schedule: BackupSchedule | None, former: BackupSchedule | None
+    cluster: Connection, record: RecordedRun, schedule: BackupSchedule | None, previous: BackupSchedule | None
 ) -> Iterator[None]:
     """Set a backup schedule, and restore the previous schedule if the block fails.
 
     No steward starts another backup run while this run is recorded.
     """
-    if schedule in (None, former) or not record.revision:
+    if schedule in (None, previous) or not record.revision:
         yield
         return
     try:
@@ -281,68 +301,68 @@ def _with_schedule(
         yield
     except BaseException:
         with suppress(TrilithError):
-            cluster.call(cluster.admin.meta.commit, SetBackupSchedule(record.destination, former))
+            cluster.call(cluster.admin.meta.commit, SetBackupSchedule(record.destination, previous))
         raise
 
 
-class _Saving(Watcher):
+class _MetadataSaveWatcher(ProgressListener):
     """Shows the progress of saving the metadata, and counts that progress as activity of the backup run."""
 
     def __init__(self, destination: Destination) -> None:
         self._destination = destination
 
-    def step(self, what: str, total: int | None) -> None:
+    def begin_step(self, what: str, total: int | None) -> None:
         self._destination.progress.start(f"metadata: {what}", total)
 
-    def moved(self, count: int) -> None:
+    def add_progress(self, count: int) -> None:
         self._destination.progress.add(count)
-        self._destination.advance()
+        self._destination.count_progress()
 
 
-def _write_state(
-    cluster: Connection, destination: Destination, record: RecordedRun, mending: Mending, *, read: bool
-) -> Run:
+def _write_run_content(
+    cluster: Connection, destination: Destination, record: RecordedRun, repair: BackupScrubber, *, read: bool
+) -> RunManifest:
     """Write the metadata, the chunks and the chunk list of a backup run, and return its manifest, which is not written
     yet."""
     name, file, admin = new_run_name(), destination.scratch / "metadata", cluster.admin
-    destination.write_former_keys()
-    manifest = save(admin.config, admin.nodes.me, file, replace=False, watcher=_Saving(destination))
+    destination.write_previous_keys()
+    manifest = save_backup(admin.config, admin.nodes.me, file, replace=False, watcher=_MetadataSaveWatcher(destination))
     catalog = Catalog(destination, writes=True)
-    mending.read_packs(catalog, manifest.state_time_ms, everything=read)
-    with open_rows(file, destination.advance) as rows:
+    repair.scrub_packs(catalog, manifest.state_time_ms, everything=read)
+    with open_backup_rows(file, destination.count_progress) as rows:
         chunks = total = 0
-        for _, size in referenced(rows):
+        for _, size in referenced_chunks(rows):
             chunks, total = chunks + 1, total + size
-        present = catalog.select(chunk_id for chunk_id, _ in referenced(rows))
-        record.progress = BackupProgress(present.size, total)
-        destination.progress.start("sending the content", total - present.size)
-        lost = present.missing
+        stored = catalog.select(chunk_id for chunk_id, _ in referenced_chunks(rows))
+        record.progress = BackupProgress(stored.size, total)
+        destination.progress.start("sending the content", total - stored.size)
+        lost = stored.missing
         for _ in range(2):
-            lost = _send(cluster, destination, catalog, record, rows, lost)
+            lost = _upload_chunks(cluster, destination, catalog, record, rows, lost)
         catalog.write_index()
         release_memory()  # the threads that compress the metadata cannot reuse the packs' memory
-        loss = loss_of(rows, lost, destination.scratch)
-        id_parts = destination.write_chunk_ids(name, (chunk_id for chunk_id, _ in referenced(rows)))
+        loss = find_lost_objects(rows, lost, destination.scratch)
+        id_parts = destination.write_chunk_ids(name, (chunk_id for chunk_id, _ in referenced_chunks(rows)))
     metadata_parts = destination.write_metadata(name, file)
     record.progress = replace(record.progress, done_bytes=total, lost_chunks=loss.chunks)
     assert destination.own_keys is not None, "a destination that was opened for a cluster must have its keys"
-    run = Run(
+    run = RunManifest(
         name=name,
         metadata=manifest,
         metadata_parts=len(metadata_parts),
         id_parts=len(id_parts),
         chunks=chunks,
         content_bytes=total,
-        sent_chunks=sum(1 for _ in present.missing) - sum(1 for _ in lost),
+        sent_chunks=sum(1 for _ in stored.missing) - sum(1 for _ in lost),
         sent_bytes=catalog.written_bytes + sum(id_parts) + sum(metadata_parts),
         cluster_keys=tuple(key_id(key).hex() for key in destination.own_keys.all),
         lost=loss,
         folder=admin.config.home if admin.config.home.isprintable() else "",
     )
-    return mending.mend(catalog, run)
+    return repair.repair_earlier_runs(catalog, run)
 
 
-def _send(
+def _upload_chunks(
     cluster: Connection,
     destination: Destination,
     catalog: Catalog,
@@ -353,15 +373,23 @@ def _send(
     """Copy chunks from the cluster to the destination, and return the ids of the chunks that could not be read."""
 
     def send_pack(chunks: list[list[ListedChunk]]) -> list[tuple[ListedChunk, bool]]:
-        contents = [*zip((one[0] for one in chunks), cluster.map(partial(_read, cluster.admin), chunks), strict=True)]
+        contents = [
+            *zip(
+                (one[0] for one in chunks),
+                cluster.map(partial(_read_from_any_disk, cluster.admin), chunks),
+                strict=True,
+            )
+        ]
         catalog.write_pack((chunk.chunk_id, data) for chunk, data in contents if data)
         return [(chunk, bool(data)) for chunk, data in contents]
 
     lost, confirmed_at = SortedRecords(destination.scratch), time.monotonic()
     if chunk_ids:
         cluster.call(_wait_for_disks, cluster.admin)
-    packs = in_packs((rows_of(rows, chunk_id) for chunk_id in chunk_ids), lambda schemes: schemes[0].size)
-    for results in in_threads(send_pack, packs):
+    packs = group_into_packs(
+        (find_chunk_rows(rows, chunk_id) for chunk_id in chunk_ids), lambda schemes: schemes[0].size
+    )
+    for results in map_in_threads(send_pack, packs):
         size, now = sum(chunk.size for chunk, is_sent in results if is_sent), record.progress
         done_bytes = min(now.total_bytes, now.done_bytes + size)
         record.progress = replace(now, done_bytes=done_bytes, sent_bytes=now.sent_bytes + size)
@@ -369,8 +397,8 @@ def _send(
         for chunk, is_sent in results:
             if not is_sent:
                 lost.add(chunk.chunk_id)
-        if time.monotonic() - confirmed_at > _CONFIRM_S:
-            cluster.call(record.confirm)
+        if time.monotonic() - confirmed_at > _CONFIRM_INTERVAL_S:
+            cluster.call(record.confirm_chunk_hold)
             confirmed_at = time.monotonic()
     return lost
 
@@ -384,7 +412,7 @@ async def _wait_for_disks(admin: Admin) -> None:
                 await node.wait_connected()
 
 
-async def _read(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
+async def _read_from_any_disk(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
     """Read a chunk from the disks that the saved metadata lists for it, or else from any disk. Returns None on failure.
 
     A repair may have moved the chunk since the metadata was saved.
@@ -393,17 +421,17 @@ async def _read(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
     disks, silent = {node.disk_id: node for node in nodes.responding()}, set[bytes]()
     for everywhere, chunk in product((False, True), schemes):
         if chunk.fragments:
-            data = await read_stripe(Located.of(chunk, {}), disks, timings, silent, everywhere=everywhere)
-            if data and (await trio.to_thread.run_sync(name_chunk, data))[0] == chunk.chunk_id:
+            data = await read_stripe(LocatedChunk.of(chunk, {}), disks, timings, silent, everywhere=everywhere)
+            if data and (await trio.to_thread.run_sync(compute_id_and_hashes, data))[0] == chunk.chunk_id:
                 return data
         else:
-            sources = nodes.for_get((disks.keys() if everywhere else disks.keys() & chunk.holders) - silent)
+            sources = nodes.read_candidates((disks.keys() if everywhere else disks.keys() & chunk.holders) - silent)
             if data := await read_chunk(chunk, sources, timings, silent.add):
                 return data
     return None
 
 
-class _Extension(msgspec.Struct):
+class _RetentionRecord(msgspec.Struct):
     """A record of the last extension of the Object Lock retention.
 
     The files that `run` needs have this `retention` if they were written before `before_s`, by the store's clock.
@@ -421,27 +449,27 @@ def extend_retention(destination: Destination, cluster_id: str) -> None:
     """
     if not isinstance(store := destination.store, BucketStore):
         return
-    if not (runs := [run for run in destination.runs({}) if run.metadata.cluster_id == cluster_id]):
+    if not (runs := [run for run in destination.list_runs({}) if run.metadata.cluster_id == cluster_id]):
         return
     run = runs[-1]
     file = next((one for one in store.files("runs") if one.name == f"runs/{run.name}"), None)
     if file is None or (own := store.retention(file)) is None:
         return
     days = round((own.until_ms - 1000 * file.written_s) / DAY_MS)
-    step_ms = DAY_MS * max(1, min(_STEP_DAYS_MAX, days // 4))
+    step_ms = DAY_MS * max(1, min(_RETENTION_ROUNDING_DAYS_MAX, days // 4))
     wanted = Retention(own.mode, -(-own.until_ms // step_ms) * step_ms)
     with Lock(store, exclusive=False).held():
         catalog = Catalog(destination)
 
-        def files_of(one: Run) -> set[str]:
+        def files_needed_by(one: RunManifest) -> set[str]:
             packs = catalog.select(destination.chunk_ids(one)).by_pack()
             return {pack_name(entries[0].pack_id) for entries in packs} | {*catalog.index_files, *destination.key_files}
 
-        needed, covered, before_s = files_of(run), set[str](), 0.0
+        needed, covered, before_s = files_needed_by(run), set[str](), 0.0
         with suppress(Corrupt, Refused, *UNDECODABLE):
-            last = msgspec.json.decode(destination.read(_RETENTION_FILE), type=_Extension)
+            last = msgspec.json.decode(destination.read(_RETENTION_FILE), type=_RetentionRecord)
             if last.retention == wanted:
-                covered, before_s = files_of(destination.run(last.run)), last.before_s
+                covered, before_s = files_needed_by(destination.read_run(last.run)), last.before_s
         due = (
             one.name
             for one in chain.from_iterable(map(store.files, ("keys", "states", "packs", "index")))
@@ -449,6 +477,6 @@ def extend_retention(destination: Destination, cluster_id: str) -> None:
             if one.name not in covered or one.written_s >= before_s
         )
         destination.progress.start("extending the retention", None)
-        for _ in in_threads(partial(store.retain, wanted), due):
+        for _ in map_in_threads(partial(store.extend_retention, wanted), due):
             pass
-        destination.write(_RETENTION_FILE, msgspec.json.encode(_Extension(run.name, wanted, file.written_s)))
+        destination.write(_RETENTION_FILE, msgspec.json.encode(_RetentionRecord(run.name, wanted, file.written_s)))

@@ -19,8 +19,8 @@ from typing import NamedTuple
 from api.host.backup import blobs
 from api.host.backup.destination import Destination
 from api.host.backup.stores import FolderStore
-from api.host.backup.streams import Lookup, SortedRecords, in_threads, packs_at_once, split
-from chunkd.protocol.chunk_format import ID_BYTES, name_chunk
+from api.host.backup.streams import SortedLookup, SortedRecords, map_in_threads, pack_concurrency, split_records
+from chunkd.protocol.chunk_format import ID_BYTES, compute_id_and_hashes
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 
@@ -44,7 +44,7 @@ _PACK_NAME = re.compile(r"packs/([0-9a-f]{5})/([0-9a-f]{19})")
 _SUBJECT = "chunk"
 
 
-class Entry(NamedTuple):
+class IndexEntry(NamedTuple):
     """An index entry: the chunk has `size` bytes, and its blob begins at `offset` in the pack `pack_id`."""
 
     pack_id: bytes
@@ -57,7 +57,7 @@ class Entry(NamedTuple):
         return self.offset + self.size + blobs.OVERHEAD_BYTES
 
 
-class Content(NamedTuple):
+class ChunkContent(NamedTuple):
     """A verified chunk with its hash list."""
 
     chunk_id: bytes
@@ -65,7 +65,7 @@ class Content(NamedTuple):
     data: bytes
 
 
-class Selection(NamedTuple):
+class ChunkSelection(NamedTuple):
     """The result of looking up chunks in a backup.
 
     `entries` are the encoded index entries of the chunks that were found, `size` is their total size in bytes, and
@@ -76,20 +76,20 @@ class Selection(NamedTuple):
     size: int
     missing: SortedRecords
 
-    def by_pack(self) -> Iterator[list[Entry]]:
+    def by_pack(self) -> Iterator[list[IndexEntry]]:
         return (decode_entries(some) for _, some in groupby(self.entries, lambda record: record[:_PACK_ID_BYTES]))
 
 
-def decode_entries(records: Iterable[bytes]) -> list[Entry]:
-    return [Entry._make(_ENTRY.unpack(record)) for record in records]
+def decode_entries(records: Iterable[bytes]) -> list[IndexEntry]:
+    return [IndexEntry._make(_ENTRY.unpack(record)) for record in records]
 
 
-def _id_first(entry: Entry) -> bytes:
+def _encode_by_chunk_id(entry: IndexEntry) -> bytes:
     return entry.chunk_id + _ENTRY.pack(*entry)[:-ID_BYTES]
 
 
-def _pack_of(record: bytes) -> bytes:
-    """Return the pack id in a record that `_id_first` has encoded."""
+def _pack_id_of_record(record: bytes) -> bytes:
+    """Return the pack id in a record that `_encode_by_chunk_id` has encoded."""
     return record[ID_BYTES : ID_BYTES + _PACK_ID_BYTES]
 
 
@@ -97,10 +97,10 @@ def pack_name(pack_id: bytes) -> str:
     return f"packs/{pack_id.hex()[:5]}/{pack_id.hex()[5:]}"
 
 
-def in_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+def group_into_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
     """Group chunks so that each group fills one pack. On a machine with little memory, the packs are half as large."""
     group: list[T] = []
-    size, most = 0, PACK_BYTES if packs_at_once() > 1 else PACK_BYTES // 2
+    size, most = 0, PACK_BYTES if pack_concurrency() > 1 else PACK_BYTES // 2
     for chunk in chunks:
         if group and (size + size_of(chunk) > most or len(group) == PACK_CHUNKS_MAX):
             yield group
@@ -122,8 +122,8 @@ class Catalog:
 
     def __init__(self, destination: Destination, *, writes: bool = False, scans: bool = True) -> None:
         self._destination = destination
-        self._skipped = {"BackupDamaged", "NoClusterKey", *(() if writes else ("BackupFormat",))}
-        self._bad = SortedRecords(destination.scratch)  # the records of `_by_id` whose chunks are damaged
+        self._skipped_error_codes = {"BackupDamaged", "NoClusterKey", *(() if writes else ("BackupFormat",))}
+        self._damaged_records = SortedRecords(destination.scratch)  # the records of `_by_id` whose chunks are damaged
         self._lock = threading.Lock()
         self._unindexed: list[bytes] = []  # one item per pack, with its encoded index entries
         self.damaged: list[str] = []
@@ -131,52 +131,56 @@ class Catalog:
         destination.progress.start("reading the index", None)
         self.index_files = [file.name for file in destination.store.files("index")]
         self._entries = SortedRecords(destination.scratch)
-        for data in in_threads(self._read_index, self.index_files):
+        for data in map_in_threads(self._read_index, self.index_files):
             self.indexed += len(data) // _ENTRY.size
-            for record in split(data, _ENTRY.size):
+            for record in split_records(data, _ENTRY.size):
                 self._entries.add(record)
         self._packs = SortedRecords(destination.scratch, self._list_packs())
         self._numbers = count(int.from_bytes(max(self._packs, default=b"")[:4]) + 1)
         unindexed = (pack_id for pack_id, _, known in self.packs() if not known)
-        for entries in in_threads(self._scan, unindexed) if scans else ():
+        for entries in map_in_threads(self._scan_pack, unindexed) if scans else ():
             for entry in entries:
                 self._entries.add(_ENTRY.pack(*entry))
             if writes:
                 self.add_to_index(entries)
-        by_id = (_id_first(one) for _, _, entries in self.packs() for one in entries)
+        by_id = (_encode_by_chunk_id(one) for _, _, entries in self.packs() for one in entries)
         self._by_id = SortedRecords(destination.scratch, by_id)
 
-    def packs(self) -> Iterator[tuple[bytes, int, list[Entry]]]:
+    def packs(self) -> Iterator[tuple[bytes, int, list[IndexEntry]]]:
         """Yield the id, size and index entries of each pack, sorted by id."""
-        entries = Lookup(self._entries)
+        entries = SortedLookup(self._entries)
         for record in self._packs:
             pack_id, size = record[:_PACK_ID_BYTES], int.from_bytes(record[_PACK_ID_BYTES:])
-            yield pack_id, size, [entry for entry in decode_entries(entries.take(pack_id)) if entry.end <= size]
+            yield (
+                pack_id,
+                size,
+                [entry for entry in decode_entries(entries.take_with_prefix(pack_id)) if entry.end <= size],
+            )
 
-    def select(self, chunk_ids: Iterable[bytes]) -> Selection:
+    def select(self, chunk_ids: Iterable[bytes]) -> ChunkSelection:
         """Look up the chunks with these ids, which must be sorted. A chunk that was found to be damaged counts as
         missing."""
         entries, missing = SortedRecords(self._destination.scratch), SortedRecords(self._destination.scratch)
-        stored, bad, size = Lookup(self._by_id), Lookup(self._bad), 0
+        stored, bad, size = SortedLookup(self._by_id), SortedLookup(self._damaged_records), 0
         for chunk_id in chunk_ids:
-            if (found := stored.take(chunk_id)) and not bad.take(found[-1]):
+            if (found := stored.take_with_prefix(chunk_id)) and not bad.take_with_prefix(found[-1]):
                 entries.add(found[-1][ID_BYTES:] + chunk_id)
                 size += int.from_bytes(found[-1][-4:])
             else:
                 missing.add(chunk_id)
-        return Selection(entries, size, missing)
+        return ChunkSelection(entries, size, missing)
 
-    def select_packs(self, is_chosen: Callable[[str], bool]) -> Selection:
+    def select_packs(self, is_chosen: Callable[[str], bool]) -> ChunkSelection:
         """Select the chunks whose newest copy is in a pack whose name satisfies `is_chosen`."""
         newest = (max(records) for _, records in groupby(self._by_id, lambda record: record[:ID_BYTES]))
-        return self.select(record[:ID_BYTES] for record in newest if is_chosen(pack_name(_pack_of(record))))
+        return self.select(record[:ID_BYTES] for record in newest if is_chosen(pack_name(_pack_id_of_record(record))))
 
-    def finder(self) -> Callable[[bytes], list[Entry]]:
+    def make_entry_lookup(self) -> Callable[[bytes], list[IndexEntry]]:
         """Return a thread-safe function that returns all index entries of a chunk, the newest first."""
-        find = self._by_id.index()
+        find = self._by_id.make_prefix_finder()
         return lambda chunk_id: decode_entries(record[ID_BYTES:] + chunk_id for record in reversed(find(chunk_id)))
 
-    def read(self, entries: Sequence[Entry]) -> list[Content]:
+    def read_chunks(self, entries: Sequence[IndexEntry]) -> list[ChunkContent]:
         """Read several chunks of one pack with one request. `entries` must be sorted by offset. Damaged chunks are left
         out."""
         destination, name, start = self._destination, pack_name(entries[0].pack_id), entries[0].offset
@@ -185,31 +189,35 @@ class Catalog:
         except Corrupt:
             # Retry each chunk separately, so that a bad sector loses only one chunk.
             is_divisible = len(entries) > 1 and isinstance(destination.store, FolderStore)
-            return [content for entry in entries for content in self.read([entry])] if is_divisible else []
-        found = ((entry, self._open(data[entry.offset - start : entry.end - start])) for entry in entries)
+            return [content for entry in entries for content in self.read_chunks([entry])] if is_divisible else []
+        found = ((entry, self._decode_chunk(data[entry.offset - start : entry.end - start])) for entry in entries)
         good = [content for entry, content in found if content and content.chunk_id == entry.chunk_id]
         if len(good) < len(entries):
-            destination.note_damage(name, "has chunks that cannot be read")
+            destination.record_damage(name, "has chunks that cannot be read")
         return good
 
-    def find_damaged(self, selection: Selection, *, skips_archived: bool = False) -> None:
+    def find_damaged(self, selection: ChunkSelection, *, skips_archived: bool = False) -> None:
         """Read and verify all selected chunks. Later selections report the damaged chunks as missing."""
 
-        def damaged(entries: list[Entry]) -> list[Entry]:
+        def damaged_entries(entries: list[IndexEntry]) -> list[IndexEntry]:
             self._destination.progress.add(sum(entry.size for entry in entries))
             with suppress_refused("InvalidObjectState") if skips_archived else nullcontext():
-                good = {content.chunk_id for content in self.read(entries)}
+                good = {content.chunk_id for content in self.read_chunks(entries)}
                 return [entry for entry in entries if entry.chunk_id not in good]
             return []
 
         self._destination.progress.start("verifying the content", selection.size)
-        for entry in chain.from_iterable(in_threads(damaged, selection.by_pack())):
-            self._bad.add(_id_first(entry))
+        for entry in chain.from_iterable(map_in_threads(damaged_entries, selection.by_pack())):
+            self._damaged_records.add(_encode_by_chunk_id(entry))
 
     def damaged_packs(self) -> Iterator[bytes]:
         """Yield the pack id of each chunk that was found to be damaged and has not been uploaded again."""
-        stored = Lookup(self._by_id)
-        return (_pack_of(record) for record in self._bad if stored.take(record[:ID_BYTES])[-1:] == [record])
+        stored = SortedLookup(self._by_id)
+        return (
+            _pack_id_of_record(record)
+            for record in self._damaged_records
+            if stored.take_with_prefix(record[:ID_BYTES])[-1:] == [record]
+        )
 
     # ---- writing (thread-safe)
 
@@ -217,20 +225,20 @@ class Catalog:
         """Write one pack with these chunks, given as pairs of id and content. Call `write_index` after the last
         pack."""
         pack_id = next(self._numbers).to_bytes(4) + os.urandom(_PACK_ID_BYTES - 4)
-        entries: list[Entry] = []
+        entries: list[IndexEntry] = []
         pieces: list[Buffer] = []
         for chunk_id, data in chunks:
-            entries.append(Entry(pack_id, entries[-1].end if entries else 0, len(data), chunk_id))
+            entries.append(IndexEntry(pack_id, entries[-1].end if entries else 0, len(data), chunk_id))
             pieces += self._destination.encode(data, _SUBJECT)
         if entries:
             self._destination.store.write(pack_name(pack_id), pieces)
             with self._lock:
                 self.written_bytes += entries[-1].end
                 for entry in entries:
-                    self._by_id.add(_id_first(entry))
+                    self._by_id.add(_encode_by_chunk_id(entry))
             self.add_to_index(entries)
 
-    def add_to_index(self, entries: Iterable[Entry]) -> None:
+    def add_to_index(self, entries: Iterable[IndexEntry]) -> None:
         """Add the entries of one complete pack to the next index file."""
         with self._lock:
             self._unindexed.append(b"".join(_ENTRY.pack(*entry) for entry in entries))
@@ -249,7 +257,7 @@ class Catalog:
         try:
             data = self._destination.read(name)
         except (Corrupt, Refused) as error:
-            if error.code not in self._skipped:
+            if error.code not in self._skipped_error_codes:
                 raise
             self._destination.damaged[name] = error.message
             self.damaged.append(name)
@@ -262,25 +270,25 @@ class Catalog:
             if name := _PACK_NAME.fullmatch(file.name):
                 yield bytes.fromhex(name[1] + name[2]) + file.size.to_bytes(8)
 
-    def _scan(self, pack_id: bytes) -> list[Entry]:
+    def _scan_pack(self, pack_id: bytes) -> list[IndexEntry]:
         entries, offset = [], 0
         with suppress(Corrupt):  # stop at a damaged header, because the next blob's offset is unknown
             data = memoryview(self._destination.fetch(pack_name(pack_id)))
             self._destination.progress.add(len(data))
             while offset < len(data):
-                length = blobs.length(data[offset:])
-                if content := self._open(data[offset : offset + length]):
-                    entries.append(Entry(pack_id, offset, len(content.data), content.chunk_id))
+                length = blobs.blob_length(data[offset:])
+                if content := self._decode_chunk(data[offset : offset + length]):
+                    entries.append(IndexEntry(pack_id, offset, len(content.data), content.chunk_id))
                 offset += length
         # A run that needs its damaged chunks reports them as missing.
         self._destination.damaged.pop(pack_name(pack_id), None)
         return entries
 
-    def _open(self, blob: memoryview) -> Content | None:
+    def _decode_chunk(self, blob: memoryview) -> ChunkContent | None:
         try:
             data = self._destination.decode(blob, _SUBJECT)
         except (Corrupt, Refused) as error:
-            if error.code not in self._skipped:
+            if error.code not in self._skipped_error_codes:
                 raise
             return None
-        return Content(*name_chunk(data), data)
+        return ChunkContent(*compute_id_and_hashes(data), data)

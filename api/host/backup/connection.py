@@ -8,12 +8,12 @@ from dataclasses import dataclass
 
 import trio
 
-from api.operator.admin.action import Admin, connected
+from api.operator.admin.action import Admin, connect_to_cluster
 from cluster.config import Config
-from cluster.tasks import leaves
+from cluster.tasks import leaf_exceptions
 from metaraft.protocol.client import MetaClient
 
-_CHUNKS_AT_ONCE = 24
+_CONCURRENT_CHUNKS = 24
 """The number of chunks of one pack that are transferred concurrently. With four packs at a time, this keeps 72 disks
 busy."""
 
@@ -44,25 +44,25 @@ class Connection:
 
         async def run() -> None:
             async with trio.open_nursery() as nursery:
-                for _ in range(_CHUNKS_AT_ONCE):
+                for _ in range(_CONCURRENT_CHUNKS):
                     nursery.start_soon(work)
 
         try:
             self.call(run)
         except ExceptionGroup as errors:
-            raise next(leaves(errors)) from None
+            raise next(leaf_exceptions(errors)) from None
         return [results[number] for number in range(len(results))]
 
 
 @contextmanager
 def connect(config: Config) -> Iterator[Connection]:
     """Connect to the cluster with the operator's identity. Raises Refused (BadKeys) if the keys cannot be loaded."""
-    with in_background(connected(config)) as ((meta, nodes), token):
+    with enter_in_background_loop(connect_to_cluster(config)) as ((meta, nodes), token):
         yield Connection(Admin(config, meta, nodes), meta, token)
 
 
 @contextmanager
-def in_background[T](context: AbstractAsyncContextManager[T]) -> Iterator[tuple[T, trio.lowlevel.TrioToken]]:
+def enter_in_background_loop[T](context: AbstractAsyncContextManager[T]) -> Iterator[tuple[T, trio.lowlevel.TrioToken]]:
     """Enter an async context in a new event loop in a background thread, and yield its value and the loop's token."""
     opened, closing = Future[tuple[T, trio.lowlevel.TrioToken]](), threading.Event()
 

@@ -18,22 +18,22 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.http import status_of
-from api.client.progress import Meter
+from api.client.http import http_status_of
+from api.client.progress import ProgressMeter
 from api.host.backup import blobs
-from api.host.backup.stores import FILE_BYTES_MAX, FolderStore, Store
-from api.host.backup.streams import in_threads, split
+from api.host.backup.stores import FILE_BYTES_MAX, BackupStore, FolderStore
+from api.host.backup.streams import map_in_threads, split_records
 from chunkd.protocol.chunk_format import ID_BYTES
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.limits import MIB
-from cluster.sealing import ClusterKeys, FormerKey, key_id
+from cluster.sealing import ClusterKeys, PreviousKey, key_id
 from metaraft.backup.backup_file import Manifest
 
 RUN_NAME = re.compile(r"\d{8}-\d{6}-[0-9a-f]{6}")
 
 PART_BYTES = 4 * MIB
 _IDS_PER_PART = 32_768
-_BAD_BLOCK = (errno.EIO, errno.EBADMSG, 117)  # 117 is EUCLEAN, which only Linux defines
+_BAD_BLOCK_ERRNOS = (errno.EIO, errno.EBADMSG, 117)  # 117 is EUCLEAN, which only Linux defines
 
 
 class LostObject(msgspec.Struct, frozen=True):
@@ -45,7 +45,7 @@ class LostObject(msgspec.Struct, frozen=True):
     upload_id: str
 
 
-class Loss(msgspec.Struct, frozen=True):
+class LostContent(msgspec.Struct, frozen=True):
     """The data that is missing from a backup run.
 
     `chunks` counts the missing chunks, `objects` counts the objects that cannot be restored without them, and `named`
@@ -57,7 +57,7 @@ class Loss(msgspec.Struct, frozen=True):
     named: tuple[LostObject, ...] = ()
 
 
-class Run(msgspec.Struct, frozen=True, kw_only=True):
+class RunManifest(msgspec.Struct, frozen=True, kw_only=True):
     """The manifest of one backup run.
 
     The run's metadata references `chunks` chunks with `content_bytes` bytes, of which `sent_chunks` were new.
@@ -77,7 +77,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     sent_chunks: int
     sent_bytes: int
     cluster_keys: tuple[str, ...]
-    lost: Loss
+    lost: LostContent
     read_up_to: int = 0
     mended_files: int = 0
     damaged_files: tuple[str, ...] = ()
@@ -85,7 +85,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     folder: str = ""
 
     @property
-    def is_whole(self) -> bool:
+    def is_intact(self) -> bool:
         return not (self.lost.objects or self.damage)
 
 
@@ -103,10 +103,12 @@ class Destination:
 
     `damaged` describes each file that was found to be damaged, and `rewritten` lists the damaged files that were
     written again since. `lacks_key` is true if a blob has needed an unknown key. `steps` counts reads, writes and calls
-    of `advance`, as a measure of progress.
+    of `count_progress`, as a measure of progress.
     """
 
-    def __init__(self, name: str, store: Store, scratch: Path, *given: ClusterKeys, progress: Meter) -> None:
+    def __init__(
+        self, name: str, store: BackupStore, scratch: Path, *given: ClusterKeys, progress: ProgressMeter
+    ) -> None:
         self.name = name
         self.store = store
         self.scratch = scratch
@@ -119,9 +121,9 @@ class Destination:
         self.lacks_key = False
         self.steps = 0
         self.key_files: set[str] = set()
-        self._read_former_keys()
+        self._read_previous_keys()
 
-    def advance(self) -> None:
+    def count_progress(self) -> None:
         """Count one step of progress for work that does not access the destination."""
         self.steps += 1
 
@@ -154,11 +156,11 @@ class Destination:
     def read(self, name: str) -> bytes:
         """Read a file that consists of one blob, and return the verified content."""
         if not (data := self.fetch(name)):
-            raise self.note_damage(name, "is missing or empty")
+            raise self.record_damage(name, "is missing or empty")
         try:
             return self.decode(memoryview(data), name)
         except Corrupt as error:
-            raise self.note_damage(name, f"cannot be read: {error.message}") from error
+            raise self.record_damage(name, f"cannot be read: {error.message}") from error
         except Refused as error:
             raise Refused(error.code, f"{name} of {self.name} cannot be read: {error.message}") from error
 
@@ -173,20 +175,20 @@ class Destination:
             try:
                 return self.store.read(name, start, stop)
             except (OSError, TrilithError) as error:
-                if not _may_concern_one_file(error):
+                if not _may_be_file_damage(error):
                     raise
                 reason = str(error)
             self.run_names()
-        raise self.note_damage(name, f"cannot be read: {reason}", {"unread": name})
+        raise self.record_damage(name, f"cannot be read: {reason}", {"unread": name})
 
-    def note_damage(self, name: str, fault: str, detail: dict[str, str] | None = None) -> Corrupt:
+    def record_damage(self, name: str, fault: str, detail: dict[str, str] | None = None) -> Corrupt:
         """Record in `damaged` that a file is damaged, and return the error to raise."""
         self.damaged[name] = f"{name} of {self.name} {fault}"
         return Corrupt("BackupDamaged", self.damaged[name], detail=detail)
 
     # ---- keys
 
-    def _read_former_keys(self) -> None:
+    def _read_previous_keys(self) -> None:
         untried = {file.name for file in self.store.files("keys")}
         while names := {name for name in untried if name.startswith(tuple(f"keys/{one.hex()}" for one in self.keys))}:
             untried -= names
@@ -196,7 +198,7 @@ class Destination:
                     self.keys[key_id(key)] = key
                     self.key_files.add(name)
 
-    def write_former_keys(self) -> None:
+    def write_previous_keys(self) -> None:
         """Store the previous cluster keys encrypted under the current key, so that the current key can restore all
         runs.
 
@@ -205,58 +207,60 @@ class Destination:
         """
         assert self.own_keys is not None, "a destination that was opened for a cluster must have its keys"
         current = self.own_keys.current
-        for (new_id, new), (former_id, former), suffix in product(self.keys.items(), self.keys.items(), ("", ".copy")):
-            name = f"keys/{new_id.hex()}-{former_id.hex()}{suffix}"
-            is_needed = new == current and former not in (current, self.own_keys.next)
+        for (new_id, new), (previous_id, previous), suffix in product(
+            self.keys.items(), self.keys.items(), ("", ".copy")
+        ):
+            name = f"keys/{new_id.hex()}-{previous_id.hex()}{suffix}"
+            is_needed = new == current and previous not in (current, self.own_keys.next)
             if name not in self.key_files and (is_needed or name in self.damaged):
-                self.write(name, former, new)
+                self.write(name, previous, new)
 
-    def keys_of(self, run: Run) -> ClusterKeys | None:
+    def keys_for_run(self, run: RunManifest) -> ClusterKeys | None:
         """Return the given cluster keys, plus the previous keys that are needed to decrypt the secrets in a run's
         metadata."""
         if (own := self.own_keys) is None:
             return None
         since = datetime.fromtimestamp(run.metadata.state_time_ms // 1000, UTC)
         needed = sorted(key for one, key in self.keys.items() if one.hex() in run.cluster_keys and key not in own.all)
-        return ClusterKeys(own.current, own.next, (*own.former, *(FormerKey(key, since) for key in needed)))
+        return ClusterKeys(own.current, own.next, (*own.previous, *(PreviousKey(key, since) for key in needed)))
 
     # ---- runs
 
     def run_names(self) -> list[str]:
         return sorted(filter(RUN_NAME.fullmatch, (one.name.removeprefix("runs/") for one in self.store.files("runs"))))
 
-    def run(self, name: str) -> Run:
+    def read_run(self, name: str) -> RunManifest:
         try:
-            return msgspec.json.decode(self.read(f"runs/{name}"), type=Run)
+            return msgspec.json.decode(self.read(f"runs/{name}"), type=RunManifest)
         except UNDECODABLE as error:
-            raise self.note_damage(f"runs/{name}", f"cannot be decoded: {error}") from error
+            raise self.record_damage(f"runs/{name}", f"cannot be decoded: {error}") from error
 
-    def runs(self, unreadable: dict[str, Corrupt | Refused] | None = None) -> list[Run]:
+    def list_runs(self, unreadable: dict[str, Corrupt | Refused] | None = None) -> list[RunManifest]:
         """Return the manifests of all backup runs, the oldest first.
 
         If `unreadable` is given, an error is stored there under the run's name instead of being raised.
         """
 
-        def read(name: str) -> Run | None:
+        def read(name: str) -> RunManifest | None:
             try:
-                return self.run(name)
+                return self.read_run(name)
             except (Corrupt, Refused) as error:
                 if unreadable is None:
                     raise
                 unreadable[name] = error
                 return None
 
-        found = filter(None, in_threads(read, self.run_names()))
+        found = filter(None, map_in_threads(read, self.run_names()))
         return sorted(found, key=lambda run: (run.metadata.state_time_ms, run.metadata.index))
 
-    def choose(self, name: str | None) -> Run:
+    def choose_run(self, name: str | None) -> RunManifest:
         """Return the backup run with this name, or the newest run if `name` is None. Raises Refused (NoSuchRun) if
         there is none."""
         if name is not None:
             self.require_runs([name])
-            return self.run(name)
+            return self.read_run(name)
         unreadable: dict[str, Corrupt | Refused] = {}
-        runs = self.runs(unreadable)
+        runs = self.list_runs(unreadable)
         if unreadable and (not runs or max(unreadable)[:-6] >= runs[-1].name[:-6]):
             error = unreadable[max(unreadable)]
             raise type(error)(
@@ -272,7 +276,7 @@ class Destination:
             message = f"{self.name} has no run {unknown[0]}; `trilith backup list` shows its runs"
             raise Refused("NoSuchRun", message, detail={"status": "404"})
 
-    def write_run(self, run: Run) -> None:
+    def write_run(self, run: RunManifest) -> None:
         self.write(f"runs/{run.name}", msgspec.json.encode(run))
 
     # ---- the metadata and the chunk list of a run
@@ -283,7 +287,7 @@ class Destination:
         with file.open("rb") as opened:
             return self._write_parts(f"{run_name}.metadata", iter(partial(opened.read, PART_BYTES), b""))
 
-    def fetch_metadata(self, run: Run, file: Path) -> None:
+    def fetch_metadata(self, run: RunManifest, file: Path) -> None:
         """Download the metadata of a run into `file`."""
         self.progress.start("fetching the metadata", run.metadata.size)
         with open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
@@ -297,20 +301,20 @@ class Destination:
         self.progress.start("sending the list of chunks", None)
         return self._write_parts(f"{run_name}.ids", map(b"".join, batched(chunk_ids, _IDS_PER_PART, strict=False)))
 
-    def chunk_ids(self, run: Run) -> Iterator[bytes]:
+    def chunk_ids(self, run: RunManifest) -> Iterator[bytes]:
         """Yield the sorted ids of the chunks that a run's metadata references, including the lost chunks."""
         for part in self.read_parts(f"{run.name}.ids", run.id_parts):
-            yield from split(part, ID_BYTES)
+            yield from split_records(part, ID_BYTES)
 
     def _write_parts(self, name: str, parts: Iterable[bytes]) -> list[int]:
         def write(numbered: tuple[int, bytes]) -> int:
             self.progress.add(len(numbered[1]))
             return self.write(f"states/{name}.{numbered[0]}", zlib.compress(numbered[1], 1))
 
-        return list(in_threads(write, enumerate(parts)))
+        return list(map_in_threads(write, enumerate(parts)))
 
     def read_parts(self, name: str, count: int) -> Iterator[bytes]:
-        return in_threads(partial(self.read_part, name), range(count))
+        return map_in_threads(partial(self.read_part, name), range(count))
 
     def read_part(self, name: str, number: int) -> bytes:
         """Return one decompressed part of `RUN.metadata` or `RUN.ids`. Each metadata part except the last has
@@ -320,10 +324,10 @@ class Destination:
             part = inflating.decompress(self.read(f"states/{name}.{number}"), PART_BYTES + 1)
             if inflating.eof:
                 return part
-        raise self.note_damage(f"states/{name}.{number}", "cannot be decompressed")
+        raise self.record_damage(f"states/{name}.{number}", "cannot be decompressed")
 
 
-def _may_concern_one_file(error: OSError | TrilithError) -> bool:
+def _may_be_file_damage(error: OSError | TrilithError) -> bool:
     if isinstance(error, OSError):
-        return error.errno in _BAD_BLOCK
-    return error.code == "BrokenBody" or (status_of(error) in ("500", "503") and error.code != "SlowDown")
+        return error.errno in _BAD_BLOCK_ERRNOS
+    return error.code == "BrokenBody" or (http_status_of(error) in ("500", "503") and error.code != "SlowDown")

@@ -15,29 +15,29 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.client.progress import Meter
-from api.core.data.chunk_rows import QUERIED_MAX, read_named
-from api.core.data.coding.fragments import Fragment, Shape, encode
-from api.core.data.coding.placement import additions
+from api.client.progress import ProgressMeter
+from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, find_chunks_by_id
+from api.core.data.coding.fragments import Fragment, StripeLayout, encode
+from api.core.data.coding.placement import plan_fragment_puts
 from api.core.data.locations import find_replicas
-from api.host.backup.catalog import Catalog, Content
+from api.host.backup.catalog import Catalog, ChunkContent
 from api.host.backup.connection import Connection, connect
 from api.host.backup.destination import Destination
 from api.host.backup.locks import Lock
-from api.host.backup.opening import open_destination, scratch_parent
-from api.host.backup.streams import SortedRecords, in_threads
+from api.host.backup.opening import open_destination, scratch_parent_folder
+from api.host.backup.streams import SortedRecords, map_in_threads
 from api.operator.admin.action import Admin
-from api.steward.repair.located import Located
+from api.steward.repair.located import LocatedChunk
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
-from metaraft.protocol.model import Coded, Scheme, SpaceInfo
+from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.zones import Zones
 
 
-class Filled(msgspec.Struct):
+class RestoredChunks(msgspec.Struct):
     """The result of restoring lost chunks from a backup.
 
     `chunks` chunks with `size` bytes were restored. `missing` counts the chunks that are absent or damaged in the
@@ -49,79 +49,87 @@ class Filled(msgspec.Struct):
     missing: int = 0
 
 
-def fill_from(config: Config, text: str, key_file: Path | None = None, progress: Meter | None = None) -> Filled:
-    """Restore the chunks that the running cluster has lost from the backup destination `text`.
+def restore_lost_chunks(
+    config: Config, source: str, key_file: Path | None = None, progress: ProgressMeter | None = None
+) -> RestoredChunks:
+    """Restore the chunks that the running cluster has lost from the backup destination `source`.
 
     Raises Unavailable (TooFewDisks) if no disk accepts a chunk. The errors of `open_destination`, `Lock` and the
     metadata client propagate.
     """
-    with open_destination(text, scratch_parent(config), config, key_file, progress) as destination:
-        if not destination.runs({}):
-            destination.choose(None)  # raises the error that explains why there is no backup run
+    with open_destination(source, scratch_parent_folder(config), config, key_file, progress) as destination:
+        if not destination.list_runs({}):
+            destination.choose_run(None)  # raises the error that explains why there is no backup run
         with Lock(destination.store, exclusive=False).held(if_writable=True), connect(config) as cluster:
-            return _fill(cluster, destination)
+            return _restore_from_destination(cluster, destination)
 
 
-def _fill(cluster: Connection, destination: Destination) -> Filled:
+def _restore_from_destination(cluster: Connection, destination: Destination) -> RestoredChunks:
     destination.progress.start("finding lost chunks", None)
-    if not (lost := SortedRecords(destination.scratch, _lost(cluster))):
-        return Filled()
+    if not (lost := SortedRecords(destination.scratch, _list_lost_chunks(cluster))):
+        return RestoredChunks()
     catalog = Catalog(destination)
     selection = catalog.select(lost)
-    done = Filled(missing=sum(1 for _ in lost))
+    done = RestoredChunks(missing=sum(1 for _ in lost))
     destination.progress.start("restoring the content", selection.size)
-    for sizes in in_threads(lambda entries: fill_chunks(cluster, catalog.read(entries)), selection.by_pack()):
-        done = Filled(done.chunks + len(sizes), done.size + sum(sizes), done.missing - len(sizes))
+    for sizes in map_in_threads(
+        lambda entries: store_restored_chunks(cluster, catalog.read_chunks(entries)), selection.by_pack()
+    ):
+        done = RestoredChunks(done.chunks + len(sizes), done.size + sum(sizes), done.missing - len(sizes))
         destination.progress.add(sum(sizes))
     return done
 
 
-def _lost(cluster: Connection) -> Iterator[bytes]:
+def _list_lost_chunks(cluster: Connection) -> Iterator[bytes]:
     cursor: bytes | None = b""
     while cursor is not None:
         page = cluster.call(cluster.admin.meta.read, ListChunks(cursor))
-        yield from (chunk.chunk_id for chunk in cluster.call(_unreadable, cluster.admin, page.chunks))
+        yield from (chunk.chunk_id for chunk in cluster.call(_find_unreadable_chunks, cluster.admin, page.chunks))
         cursor = page.cursor
 
 
-async def _unreadable(admin: Admin, chunks: Sequence[ListedChunk]) -> list[ListedChunk]:
+async def _find_unreadable_chunks(admin: Admin, chunks: Sequence[ListedChunk]) -> list[ListedChunk]:
     held = defaultdict[bytes, list[bytes]](list)
     for file in (file for chunk in chunks for file in chunk.files):
         for disk_id in file.holders:
             held[disk_id].append(file.chunk_id)
     wanted = {node: held[node.disk_id] for node in admin.nodes.responding() if node.disk_id in held}
     found = await find_replicas(wanted, trio.current_time() + admin.config.timings.request_deadline_s)
-    return [chunk for chunk in chunks if Located.of(chunk, found).confirmed().state == "lost"]
+    return [chunk for chunk in chunks if LocatedChunk.of(chunk, found).confirmed_redundancy().state == "lost"]
 
 
-async def lost_among(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes]:
+async def find_lost_among(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes]:
     """Return the subset of `chunk_ids` that the cluster references but cannot read."""
-    return {chunk.chunk_id for chunk in await _unreadable(admin, await read_named(admin.meta, chunk_ids))}
+    return {
+        chunk.chunk_id for chunk in await _find_unreadable_chunks(admin, await find_chunks_by_id(admin.meta, chunk_ids))
+    }
 
 
-def fill_chunks(cluster: Connection, saved: list[Content]) -> list[int]:
+def store_restored_chunks(cluster: Connection, saved: list[ChunkContent]) -> list[int]:
     """Store chunks from a backup under every scheme with which the cluster references them, and return their sizes."""
     admin, contents = cluster.admin, {content.chunk_id: content for content in saved}
-    rows = [chunk for chunk in cluster.call(read_named, admin.meta, [*contents]) if chunk.chunk_id in contents]
+    rows = [chunk for chunk in cluster.call(find_chunks_by_id, admin.meta, [*contents]) if chunk.chunk_id in contents]
     for scheme in {chunk.scheme for chunk in rows}:
         ids = (chunk.chunk_id for chunk in rows if chunk.scheme == scheme)
-        for batch in batched(ids, QUERIED_MAX // scheme.disks, strict=False):
-            chunks = [(chunk_id, files_of(scheme, contents[chunk_id])) for chunk_id in batch]
-            stored = cluster.map(partial(store_files, admin, cluster.call(admin.space), scheme), chunks)
+        for batch in batched(ids, IDS_PER_QUERY_MAX // scheme.disks, strict=False):
+            chunks = [(chunk_id, encode_chunk_files(scheme, contents[chunk_id])) for chunk_id in batch]
+            stored = cluster.map(partial(store_chunk_files, admin, cluster.call(admin.read_space), scheme), chunks)
             cluster.call(admin.meta.commit, AddHolders(scheme, tuple(chain.from_iterable(stored))))
     return [len(content.data) for content in contents.values()]
 
 
-def files_of(scheme: Scheme, content: Content) -> list[Fragment]:
+def encode_chunk_files(scheme: Scheme, content: ChunkContent) -> list[Fragment]:
     """Return the files to store for a chunk: its fragments if `scheme` is an erasure coding, or else the chunk
     itself."""
     data = memoryview(content.data)
-    if not isinstance(scheme, Coded):
+    if not isinstance(scheme, ErasureCoded):
         return [Fragment(content.chunk_id, content.hashes, data, b"")]
-    return encode(scheme, data, content.hashes, memoryview(bytearray(scheme.m * Shape(scheme, len(data)).slice_bytes)))
+    return encode(
+        scheme, data, content.hashes, memoryview(bytearray(scheme.m * StripeLayout(scheme, len(data)).slice_bytes))
+    )
 
 
-async def store_files(
+async def store_chunk_files(
     admin: Admin, space: SpaceInfo, scheme: Scheme, chunk: tuple[bytes, list[Fragment]]
 ) -> list[StoredChunk]:
     """Store the replicas or fragments of a chunk. If a disk fails, the next disk is tried.
@@ -129,7 +137,7 @@ async def store_files(
     Raises Unavailable (TooFewDisks) if no disk accepts one of the files.
     """
     chunk_id, files = chunk
-    usable = {node.disk_id: node for node in admin.nodes.for_put(chunk_id, space, scheme.pool)}
+    usable = {node.disk_id: node for node in admin.nodes.write_candidates(chunk_id, space, scheme.pool)}
     holders: list[list[bytes]] = [[] for _ in files]
     reason = "no disk is up"
 
@@ -146,7 +154,7 @@ async def store_files(
         else:
             holders[index].append(node.disk_id)
 
-    while puts := _further(admin.nodes.targets(space).zones, scheme, holders, [*usable]):
+    while puts := _pending_puts(admin.nodes.write_targets(space).zones, scheme, holders, [*usable]):
         async with trio.open_nursery() as nursery:
             for index, disk_id in puts:
                 nursery.start_soon(put, index, usable[disk_id])
@@ -159,9 +167,11 @@ async def store_files(
     return [StoredChunk(file.fragment_id, file.size, some) for file, some in zip(files, acks, strict=True)]
 
 
-def _further(zones: Zones, scheme: Scheme, holders: list[list[bytes]], usable: list[bytes]) -> list[tuple[int, bytes]]:
+def _pending_puts(
+    zones: Zones, scheme: Scheme, holders: list[list[bytes]], usable: list[bytes]
+) -> list[tuple[int, bytes]]:
     """Return the writes that are still needed for a chunk, as pairs of file index and disk id."""
-    if not isinstance(scheme, Coded):
+    if not isinstance(scheme, ErasureCoded):
         return [(0, disk_id) for disk_id in usable if disk_id not in holders[0]][: scheme.disks - len(holders[0])]
-    homeless = [index for index, disks in enumerate(holders) if not disks]
-    return additions(zones, scheme, holders, usable) or [*zip(homeless, cycle(usable))]
+    unplaced = [index for index, disks in enumerate(holders) if not disks]
+    return plan_fragment_puts(zones, scheme, holders, usable) or [*zip(unplaced, cycle(usable))]

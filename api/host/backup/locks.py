@@ -23,15 +23,15 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from api.client.http import status_of
-from api.host.backup.stores import HOLE, Listed, Store
+from api.client.http import http_status_of
+from api.host.backup.stores import SPARSE_CONTENT, BackupStore, ListedFile
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.process import start_time
-from cluster.tasks import repeating
+from cluster.process import process_start_time
+from cluster.tasks import repeat_in_thread
 from cluster.text import plural
 
 EXPIRY_S = 1200.0
-WAIT_S = 60.0
+ACQUIRE_TIMEOUT_S = 60.0
 """How long a command waits for the lock. This is longer than a superseded backup run keeps running."""
 
 _RENEWAL_S, _RETRY_S = 180.0, 30.0
@@ -40,8 +40,8 @@ _RENEWAL_S, _RETRY_S = 180.0, 30.0
 With these values, few lock files accumulate in a store that forbids deletes, and renewals may fail for seven minutes.
 """
 
-_FLOCKED = "f10c00000"  # marks a flock holder; hex for older releases, longer than the random part
-_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
+_FLOCK_MARKER = "f10c00000"  # marks a flock holder; hex for older releases, longer than the random part
+_LOCK_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
 """Matches the name of a lock. Each file of the lock has this name plus a sequence number, which earlier releases
 omit."""
 
@@ -49,13 +49,13 @@ omit."""
 class Lock:
     """One process's lock on a store."""
 
-    def __init__(self, store: Store, *, exclusive: bool) -> None:
+    def __init__(self, store: BackupStore, *, exclusive: bool) -> None:
         self._store = store
         self._exclusive = exclusive
         self._name = ""
         self._files: list[str] = []
         self._numbers = count()
-        self._holder = f"{_machine()}-{os.getpid()}-{start_time(os.getpid())}"
+        self._holder = f"{_pid_namespace_id()}-{os.getpid()}-{process_start_time(os.getpid())}"
         self._has_flock = False
         self._written_at = _now()
 
@@ -68,26 +68,26 @@ class Lock:
         """
         with ExitStack() as flock:
             try:
-                self._begin_attempt(flock)
+                self._begin_acquiring(flock)
             except (TrilithError, OSError) as error:
-                if not if_writable or not (isinstance(error, Refused | OSError) or status_of(error) == "507"):
+                if not if_writable or not (isinstance(error, Refused | OSError) or http_status_of(error) == "507"):
                     raise
                 yield self
                 return
             try:
                 self._wait_for_others(flock)
-                with repeating(self._renew, _RETRY_S):
+                with repeat_in_thread(self._renew, _RETRY_S):
                     yield self
             finally:
                 with suppress(TrilithError, OSError):  # if the release fails, the lock expires later
                     self._release()
 
-    def require(self) -> None:
+    def require_still_held(self) -> None:
         """Check that the lock has been held without a gap. Raises Unavailable (LockExpired) otherwise."""
         if _now() - self._written_at > EXPIRY_S / 2:
             raise Unavailable("LockExpired", "the lock on the destination was not renewed in time; repeat the command")
 
-    def _begin_attempt(self, flock: ExitStack) -> None:
+    def _begin_acquiring(self, flock: ExitStack) -> None:
         """Try to acquire the flock, and write the first lock file under a new name.
 
         If the flock is busy, only the lock files decide who has the lock, because a frozen process keeps its flock
@@ -95,23 +95,23 @@ class Lock:
         """
         self._has_flock = self._store.try_flock(flock, exclusive=self._exclusive)
         kind, token = "exclusive" if self._exclusive else "shared", secrets.token_hex(4)
-        self._name = f"locks/{kind}-{self._holder}-{_FLOCKED * self._has_flock}{token}"
-        self._write()
+        self._name = f"locks/{kind}-{self._holder}-{_FLOCK_MARKER * self._has_flock}{token}"
+        self._write_lock_file()
 
     def _next_file(self) -> str:
         return f"{self._name}{next(self._numbers):06x}"
 
-    def _write(self) -> None:
+    def _write_lock_file(self) -> None:
         began = _now()
         self._files.append(self._next_file())  # list the file first, because even a failed write may create it
-        self._store.write(self._files[-1], [HOLE])
-        self.require()
+        self._store.write(self._files[-1], [SPARSE_CONTENT])
+        self.require_still_held()
         self._written_at = began
 
     def _renew(self) -> None:
         if _now() - self._written_at >= _RENEWAL_S:
-            with suppress(TrilithError, OSError):  # `require` reports a lock that has expired
-                self._write()
+            with suppress(TrilithError, OSError):  # `require_still_held` reports a lock that has expired
+                self._write_lock_file()
                 while len(self._files) > 2 and self._store.delete(self._files[0], or_hide=True):
                     del self._files[0]
 
@@ -121,37 +121,37 @@ class Lock:
             self._store.write(self._next_file(), [])
 
     def _wait_for_others(self, flock: ExitStack) -> None:
-        deadline, pause_s = _now() + WAIT_S, 0.2
+        deadline, pause_s = _now() + ACQUIRE_TIMEOUT_S, 0.2
         while True:
             try:
-                return self._refuse_others()
+                return self._check_conflicting_locks()
             except Unavailable as error:
                 if error.code != "DestinationBusy" or _now() >= deadline:
                     raise
             self._release()  # back off, because the other process may be waiting for this one
             flock.close()
-            time.sleep(pause_s := min(WAIT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
-            self._begin_attempt(flock)
+            time.sleep(pause_s := min(ACQUIRE_TIMEOUT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
+            self._begin_acquiring(flock)
 
-    def _refuse_others(self) -> None:
-        locks = defaultdict[str, list[Listed]](list)
+    def _check_conflicting_locks(self) -> None:
+        locks = defaultdict[str, list[ListedFile]](list)
         for file in sorted(self._store.files("locks"), key=lambda file: (file.written_s, file.name)):
-            if name := _NAME.match(file.name):
+            if name := _LOCK_NAME.match(file.name):
                 locks[name[0]].append(file)
         if (own := locks.pop(self._name, None)) is None:
             raise Unavailable("BadAnswer", "the backup destination does not list a file that was just written to it")
         ended = []
         for files in locks.values():
-            name = _NAME.match(files[0].name)
+            name = _LOCK_NAME.match(files[0].name)
             assert name is not None
             conflicts = self._exclusive or name[1] == "exclusive"
-            if _has_ended(files, name, own[-1].written_s, lacks_flock=conflicts and self._has_flock):
+            if _is_stale_lock(files, name, own[-1].written_s, lacks_flock=conflicts and self._has_flock):
                 ended += files
             elif conflicts:
                 doing = "removing backup runs from" if name[1] == "exclusive" else "using"
                 where = (
                     "this machine"
-                    if name[2] == _machine()
+                    if name[2] == _pid_namespace_id()
                     else "another machine or container (or this machine before a reboot)"
                 )
                 left_s = EXPIRY_S - (own[-1].written_s - files[-1].written_s)
@@ -165,15 +165,15 @@ class Lock:
                 break  # the store would also refuse to delete the remaining, newer files
 
 
-def _has_ended(files: list[Listed], name: re.Match[str], now_s: float, *, lacks_flock: bool) -> bool:
-    if name[2] == _machine():
-        is_dead = start_time(int(name[3])) != int(name[4])
+def _is_stale_lock(files: list[ListedFile], name: re.Match[str], now_s: float, *, lacks_flock: bool) -> bool:
+    if name[2] == _pid_namespace_id():
+        is_dead = process_start_time(int(name[3])) != int(name[4])
     else:
-        is_dead = lacks_flock and name[5].startswith(_FLOCKED)
+        is_dead = lacks_flock and name[5].startswith(_FLOCK_MARKER)
     return is_dead or any(not file.size for file in files) or abs(now_s - files[-1].written_s) > EXPIRY_S
 
 
-def _machine() -> str:
+def _pid_namespace_id() -> str:
     """Return an identifier that is equal for processes that can see each other's process ids."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text()
     return blake3(f"{boot} {Path('/proc/self/ns/pid').readlink()} {os.getuid()}".encode()).hexdigest(8)

@@ -10,22 +10,22 @@ from pathlib import Path
 
 import msgspec
 
-from api.host.backup.opening import root_folder
+from api.host.backup.opening import backup_root_folder
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused
-from cluster.volumes import mount_of, volume_of
+from cluster.volumes import describe_mount, volume_of
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX
 
 _FILE = "backup-mounts.json"
 
 
-def require_drive(config: Config, folder: str, *, has_runs: bool) -> None:
+def require_mounted_drive(config: Config, folder: str, *, has_runs: bool) -> None:
     """Check that the drive of a backup folder appears to be mounted. Raises Refused (BadDestination) otherwise.
 
     `has_runs` is true if the cluster has recorded a backup in that folder. May also raise OSError.
     """
-    known, mount = _known(config).get(folder), _own_mount(config, folder)
-    if root_folder(folder).is_dir():
+    known, mount = _read_recorded_mounts(config).get(folder), _dedicated_mount(config, folder)
+    if backup_root_folder(folder).is_dir():
         if mount or not known:
             return
         fault = f"{folder} was on a drive of its own at the last backup, but is now on the system drive or a data drive"
@@ -36,28 +36,32 @@ def require_drive(config: Config, folder: str, *, has_runs: bool) -> None:
     raise Refused("BadDestination", f"{fault}; its drive may not be mounted. `--force` writes there anyway")
 
 
-def remember_drive(config: Config, folder: str) -> None:
+def record_backup_mount(config: Config, folder: str) -> None:
     with suppress(OSError):  # without this record, an empty backup folder is refused, which is safe
-        known, mount = _known(config), _own_mount(config, folder)
+        known, mount = _read_recorded_mounts(config), _dedicated_mount(config, folder)
         if known.pop(folder, "") != mount:
             newest = [*known.items(), (folder, mount)][-DESTINATIONS_MAX:]
             Path(config.home, config.run, _FILE).write_bytes(msgspec.json.encode(dict(newest)))
 
 
-def _known(config: Config) -> dict[str, str]:
+def _read_recorded_mounts(config: Config) -> dict[str, str]:
     with suppress(OSError, *UNDECODABLE):
         return msgspec.json.decode(Path(config.home, config.run, _FILE).read_bytes(), type=dict[str, str])
     return {}
 
 
-def is_beside_data(config: Config, folder: Path) -> bool:
+def shares_file_system_with_cluster(config: Config, folder: Path) -> bool:
     """Return whether a folder is on a file system that also stores the cluster's data or metadata."""
     used = [config.home, *(one.directory for one in config.chunkd), *(one.directory for one in config.member)]
     return volume_of(folder).file_system in {volume_of(config.path(one)).file_system for one in used}
 
 
-def _own_mount(config: Config, folder: str) -> str:
+def _dedicated_mount(config: Config, folder: str) -> str:
     """Return the mount that contains a backup folder, or "" if the system or the cluster also uses that file system."""
-    root = root_folder(folder)
+    root = backup_root_folder(folder)
     nearest = next(filter(os.path.isdir, (root, *root.parents)))
-    return "" if is_beside_data(config, nearest) or volume_of(nearest) == volume_of(Path("/")) else mount_of(nearest)
+    return (
+        ""
+        if shares_file_system_with_cluster(config, nearest) or volume_of(nearest) == volume_of(Path("/"))
+        else describe_mount(nearest)
+    )

@@ -18,35 +18,35 @@ import msgspec
 from msgspec.structs import replace
 
 from api.host.backup.catalog import Catalog, pack_name
-from api.host.backup.destination import Destination, Loss, Run
-from api.host.backup.saved import loss_of, open_rows, referenced
+from api.host.backup.destination import Destination, LostContent, RunManifest
+from api.host.backup.saved import find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.streams import SortedRecords
 from cluster.errors import UNDECODABLE, Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 from metaraft.backup.backup_file import read_manifest
 
-TURN_MS = 30 * 86_400_000
+SCRUB_PERIOD_MS = 30 * 86_400_000
 """The time within which every file of a backup is read back once, if the runs happen at regular intervals."""
 
-SHARE_BYTES_MIN = 64 * MIB
+SCRUB_BYTES_MIN = 64 * MIB
 """The approximate minimum that each run reads back. A small backup is therefore read back in full by every run."""
 
-_RING = 1 << 32
-_SETTLED = ".settled"
+_RING_SIZE = 1 << 32
+_HANDLED_SUFFIX = ".settled"
 """The suffix of an empty marker file that marks a damage report as handled, if the store refuses to delete the
 report."""
 
-_NAMES_MAX = 10_000
+_DAMAGED_FILES_MAX = 10_000
 """The maximum number of damaged files in one damage report. After a full report, the next run reads back everything."""
 
 
-def store_verdict(destination: Destination) -> None:
+def store_damage_report(destination: Destination) -> None:
     """Store a list of the damaged files in the destination, so that the next backup run repairs them."""
-    names = sorted(destination.damaged)[:_NAMES_MAX]
+    names = sorted(destination.damaged)[:_DAMAGED_FILES_MAX]
     destination.write(f"verdicts/{secrets.token_hex(12)}", msgspec.json.encode(names))
 
 
-class Mending:
+class BackupScrubber:
     """Reads back and repairs the files of earlier backup runs during a new run.
 
     `suspects` lists the files that are already known to be damaged.
@@ -55,31 +55,31 @@ class Mending:
     def __init__(self, destination: Destination) -> None:
         self._destination = destination
         self.unreadable: dict[str, Corrupt | Refused] = {}
-        self.runs = destination.runs(self.unreadable)
+        self.runs = destination.list_runs(self.unreadable)
         self._known = {*self.runs[-1].damaged_files} if self.runs else set()
         self.suspects = {*self._known}
-        self.verdicts = self._list_verdicts()
+        self.damage_reports = self._list_damage_reports()
         self._start = self.runs[-1].read_up_to if self.runs else 0
         self._length = 0
-        for name in self.verdicts:
+        for name in self.damage_reports:
             try:
                 self.suspects.update(msgspec.json.decode(destination.read(name), type=list[str]))
             except (Corrupt, Refused, *UNDECODABLE):
-                self._length = _RING
+                self._length = _RING_SIZE
 
-    def read_packs(self, catalog: Catalog, now_ms: int, *, everything: bool) -> None:
+    def scrub_packs(self, catalog: Catalog, now_ms: int, *, everything: bool) -> None:
         """Read back this run's share of the packs. Afterwards, `catalog` reports the damaged chunks as missing."""
         stored_bytes = sum(size for _, size, _ in catalog.packs()) + sum(run.metadata.size for run in self.runs)
         interval_ms = abs(now_ms - self.runs[-1].metadata.state_time_ms) if self.runs else 0
-        shares = min(TURN_MS // max(1, interval_ms), stored_bytes // SHARE_BYTES_MIN)
-        if everything or len(self.suspects) >= _NAMES_MAX:
+        shares = min(SCRUB_PERIOD_MS // max(1, interval_ms), stored_bytes // SCRUB_BYTES_MIN)
+        if everything or len(self.suspects) >= _DAMAGED_FILES_MAX:
             shares = 1
-        self._length = self._length or -(-_RING // max(1, shares))
-        catalog.find_damaged(catalog.select_packs(self._is_due), skips_archived=not everything)
-        if self._destination.lacks_key and self._length < _RING:  # any other pack may need the same unknown key
-            self.read_packs(catalog, now_ms, everything=True)
+        self._length = self._length or -(-_RING_SIZE // max(1, shares))
+        catalog.find_damaged(catalog.select_packs(self._is_due_for_scrub), skips_archived=not everything)
+        if self._destination.lacks_key and self._length < _RING_SIZE:  # any other pack may need the same unknown key
+            self.scrub_packs(catalog, now_ms, everything=True)
 
-    def mend(self, catalog: Catalog, new: Run) -> Run:
+    def repair_earlier_runs(self, catalog: Catalog, new: RunManifest) -> RunManifest:
         """Repair all files except the packs, after the chunks of the `new` run have been uploaded.
 
         Returns the manifest of the new run, with the results of the repair added.
@@ -88,15 +88,15 @@ class Mending:
         # Their entries have been rewritten to another index file.
         for name in () if destination.lacks_key else catalog.damaged:
             destination.write(name, b"")
-        has_news = bool(self.verdicts or destination.damaged.keys() - self._known)
+        has_news = bool(self.damage_reports or destination.damaged.keys() - self._known)
         for name, error in self.unreadable.items():
             if isinstance(error, Corrupt):
-                self._rebuild(name, catalog, error)
+                self._rebuild_manifest(name, catalog, error)
         named = {name.partition("/")[2].partition(".")[0] for name in self.suspects}
         for number, run in enumerate(self.runs):
-            is_due = not run.is_whole or run.name in named or self._is_due(run.name)
+            is_due = not run.is_intact or run.name in named or self._is_due_for_scrub(run.name)
             with suppress_refused("NoClusterKey", "InvalidObjectState"):  # a lifecycle rule may have archived the files
-                if (is_due or has_news) and (found := self._examine(run, catalog, reads_metadata=is_due)) != run:
+                if (is_due or has_news) and (found := self._recheck_run(run, catalog, reads_metadata=is_due)) != run:
                     destination.write_run(found)
                     self.runs[number] = found
         packs = {*map(pack_name, catalog.damaged_packs())}
@@ -104,33 +104,33 @@ class Mending:
         left -= destination.rewritten
         return replace(
             new,
-            read_up_to=(self._start + self._length) % _RING,
+            read_up_to=(self._start + self._length) % _RING_SIZE,
             mended_files=len(destination.damaged.keys() - left),
-            damaged_files=tuple(sorted(left)[:_NAMES_MAX]),
+            damaged_files=tuple(sorted(left)[:_DAMAGED_FILES_MAX]),
         )
 
-    def settle(self) -> None:
+    def delete_handled_reports(self) -> None:
         """Delete the damage reports that this run has handled. Call this after the new manifest is written.
 
         Raises Corrupt (BackupDamaged) if another command has stored a new report in the meantime.
         """
-        for name in self.verdicts:
+        for name in self.damage_reports:
             if not self._destination.store.delete(name, or_hide=True):
-                self._destination.store.write(name + _SETTLED, [])
-        if self._list_verdicts():
+                self._destination.store.write(name + _HANDLED_SUFFIX, [])
+        if self._list_damage_reports():
             raise Corrupt(
                 "BackupDamaged",
                 "another command found damage in the backup during this run; the next backup run repairs it",
             )
 
-    def _list_verdicts(self) -> list[str]:
+    def _list_damage_reports(self) -> list[str]:
         sizes = {file.name: file.size for file in self._destination.store.files("verdicts")}
-        return sorted(name for name, size in sizes.items() if size and name + _SETTLED not in sizes)
+        return sorted(name for name, size in sizes.items() if size and name + _HANDLED_SUFFIX not in sizes)
 
-    def _is_due(self, name: str) -> bool:
-        return name in self.suspects or (zlib.crc32(name.encode()) - self._start) % _RING < self._length
+    def _is_due_for_scrub(self, name: str) -> bool:
+        return name in self.suspects or (zlib.crc32(name.encode()) - self._start) % _RING_SIZE < self._length
 
-    def _examine(self, run: Run, catalog: Catalog, *, reads_metadata: bool) -> Run:
+    def _recheck_run(self, run: RunManifest, catalog: Catalog, *, reads_metadata: bool) -> RunManifest:
         """Check an earlier run, and return its manifest updated with the chunks and files that are now missing."""
         destination, missing = self._destination, None
         with suppress(Corrupt):
@@ -138,31 +138,31 @@ class Mending:
         try:
             if missing is None or run.damage or sum(1 for _ in missing) != run.lost.chunks:
                 destination.fetch_metadata(run, destination.scratch / "metadata")
-                return self._described(run, catalog, None if run.damage else missing)
+                return self._recompute_manifest(run, catalog, None if run.damage else missing)
             for _ in destination.read_parts(f"{run.name}.metadata", run.metadata_parts if reads_metadata else 0):
                 pass
         except Corrupt as error:
             # Drop a permanently lost chunk list from the manifest, or it would stop every later removal from freeing
             # space.
-            has_ids = missing is not None or _may_pass(error)
+            has_ids = missing is not None or _may_be_transient(error)
             return replace(run, damage=error.message, id_parts=run.id_parts if has_ids else 0)
         return run
 
-    def _described(self, run: Run, catalog: Catalog, missing: SortedRecords | None) -> Run:
+    def _recompute_manifest(self, run: RunManifest, catalog: Catalog, missing: SortedRecords | None) -> RunManifest:
         """Return a run's manifest, recomputed from its downloaded metadata.
 
         If `missing` is None, the run's chunk list is written again too.
         """
         destination = self._destination
-        with open_rows(destination.scratch / "metadata", destination.advance) as rows:
+        with open_backup_rows(destination.scratch / "metadata", destination.count_progress) as rows:
             if missing is None:
-                parts = destination.write_chunk_ids(run.name, (chunk_id for chunk_id, _ in referenced(rows)))
-                chunks, size = sum(1 for _ in referenced(rows)), sum(size for _, size in referenced(rows))
+                parts = destination.write_chunk_ids(run.name, (chunk_id for chunk_id, _ in referenced_chunks(rows)))
+                chunks, size = sum(1 for _ in referenced_chunks(rows)), sum(size for _, size in referenced_chunks(rows))
                 run = replace(run, id_parts=len(parts), chunks=chunks, content_bytes=size)
-                missing = catalog.select(chunk_id for chunk_id, _ in referenced(rows)).missing
-            return replace(run, damage="", lost=loss_of(rows, missing, destination.scratch))
+                missing = catalog.select(chunk_id for chunk_id, _ in referenced_chunks(rows)).missing
+            return replace(run, damage="", lost=find_lost_objects(rows, missing, destination.scratch))
 
-    def _rebuild(self, name: str, catalog: Catalog, cause: Corrupt) -> None:
+    def _rebuild_manifest(self, name: str, catalog: Catalog, cause: Corrupt) -> None:
         """Rebuild a damaged manifest from the run's metadata. If the metadata is damaged too, the run is unusable and
         is removed."""
         destination, file = self._destination, self._destination.scratch / "metadata"
@@ -174,10 +174,10 @@ class Mending:
             manifest = read_manifest(file)
         except (Corrupt, Refused) as error:
             is_lost = isinstance(error, Corrupt) or error.code == "NotASnapshot"
-            if is_lost and not _may_pass(cause) and not _may_pass(error):
+            if is_lost and not _may_be_transient(cause) and not _may_be_transient(error):
                 destination.store.delete(f"runs/{name}", or_hide=True)
             return
-        run = Run(
+        run = RunManifest(
             name=name,
             metadata=manifest,
             metadata_parts=parts,
@@ -187,12 +187,12 @@ class Mending:
             sent_chunks=0,
             sent_bytes=0,
             cluster_keys=tuple(one.hex() for one in destination.keys),
-            lost=Loss(),
+            lost=LostContent(),
         )
-        destination.write_run(run := self._described(run, catalog, None))
+        destination.write_run(run := self._recompute_manifest(run, catalog, None))
         self.runs.insert(0, run)
 
 
-def _may_pass(error: Corrupt | Refused) -> bool:
+def _may_be_transient(error: Corrupt | Refused) -> bool:
     """Return whether the store merely failed to read a file, so that the file may still be intact."""
     return "unread" in (error.detail or {})

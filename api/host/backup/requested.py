@@ -16,38 +16,41 @@ from api.client.names import Name
 from api.host.backup.destination import Destination
 from api.host.backup.locks import Lock
 from api.host.backup.objects import open_run
-from api.host.backup.opening import is_remote, open_destination, root_folder, scratch_parent
-from api.host.backup.to_bucket import get_into
+from api.host.backup.opening import backup_root_folder, is_bucket_destination, open_destination, scratch_parent_folder
+from api.host.backup.to_bucket import restore_into_bucket
 from api.host.backup.verify import report_damage
 from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, SavedObject, SavedRunFacts
-from api.runtime.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, TrilithError
 from cluster.limits import LIST_LIMIT_MAX
-from cluster.log import quiet
+from cluster.log import log_only_errors
 
 
-def answer(config: Config, request: BackupLs | BackupGet) -> BackupListing | Extracted:
-    if not is_remote(request.destination) and not root_folder(request.destination).is_dir():
+def handle_backup_request(config: Config, request: BackupLs | BackupGet) -> BackupListing | Extracted:
+    if not is_bucket_destination(request.destination) and not backup_root_folder(request.destination).is_dir():
         raise Refused("BadDestination", f"this host has no backup in {request.destination}")
     name = Name(request.bucket, request.prefix)
-    with open_destination(request.destination, scratch_parent(config), config) as destination:
+    with open_destination(request.destination, scratch_parent_folder(config), config) as destination:
         try:
             if isinstance(request, BackupLs):
-                return _list(destination, request)
+                return _list_backup_page(destination, request)
             with (
                 Lock(destination.store, exclusive=False).held(if_writable=True),
                 open_run(destination, request.run) as saved,
             ):
-                return get_into(config, saved, name, request.into or name.bucket, overwrite=request.overwrite)
+                return restore_into_bucket(
+                    config, saved, name, request.into or name.bucket, overwrite=request.overwrite
+                )
         finally:
             if destination.damaged:
                 report_damage(destination, config)
 
 
-def _list(destination: Destination, request: BackupLs) -> BackupListing:
+def _list_backup_page(destination: Destination, request: BackupLs) -> BackupListing:
     runs = [
-        SavedRunFacts(one.name, iso_second(one.metadata.state_time_ms), one.is_whole) for one in destination.runs({})
+        SavedRunFacts(one.name, iso_time_in_seconds(one.metadata.state_time_ms), one.is_intact)
+        for one in destination.list_runs({})
     ]
     with open_run(destination, request.run or (runs[-1].name if runs else None)) as saved:
         if request.bucket:
@@ -59,11 +62,11 @@ def _list(destination: Destination, request: BackupLs) -> BackupListing:
 
 
 def main(folder: str, verb: str, text: str, host: str) -> None:
-    quiet()
+    log_only_errors()
     decode = partial(msgspec.json.decode, text)
     request = decode(type=BackupLs) if verb == "ls" else decode(type=BackupGet)
     try:
-        sys.stdout.buffer.write(msgspec.json.encode(answer(load(Path(folder, FILE_NAME)), request)))
+        sys.stdout.buffer.write(msgspec.json.encode(handle_backup_request(load(Path(folder, FILE_NAME)), request)))
     except (TrilithError, OSError) as error:
         code, message = (
             (error.code, error.message) if isinstance(error, TrilithError) else ("BadDestination", str(error))

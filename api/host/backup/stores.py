@@ -10,25 +10,25 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
-from api.client.http import status_of
-from api.client.s3 import S3Client, path_of
-from api.client.s3_writes import lasting_lock, lock_in, md5_header, raise_lock
+from api.client.http import http_status_of
+from api.client.s3 import S3Client, s3_path
+from api.client.s3_writes import lock_from_headers, md5_header, strengthen_lock, unexpired_lock
 from api.protocols.s3.formats.locks import parse_configuration
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.disk import sync_directory, sync_file
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.linux import fcntl
-from cluster.volumes import is_on_own_drive
+from cluster.volumes import is_on_local_file_system
 from metaraft.protocol.locks import Lock, Retention
 
 FILE_BYTES_MAX = 32 * MIB
 """The maximum size of any file in a backup destination."""
 
-UNFINISHED = "unfinished"
+UNFINISHED_FOLDER = "unfinished"
 """The subfolder in which files are written before they are renamed to their final names."""
 
-HOLE = b"\0"
+SPARSE_CONTENT = b"\0"
 """File content that is stored as a sparse file in a folder. It needs no disk block, so even a full drive accepts it."""
 
 _READ_ATTEMPTS = 4
@@ -39,7 +39,7 @@ A lock file of an earlier release gains one version each minute.
 """
 
 
-class Listed(NamedTuple):
+class ListedFile(NamedTuple):
     """A file in a listing of a backup store. `written_s` is its modification time, by the store's clock."""
 
     name: str
@@ -47,7 +47,7 @@ class Listed(NamedTuple):
     written_s: float
 
 
-class Store(Protocol):
+class BackupStore(Protocol):
     """The storage of a backup destination's files. All methods may raise OSError or the errors of `S3Client`."""
 
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
@@ -56,7 +56,7 @@ class Store(Protocol):
     def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
         """Return the bytes of a file from `start` to `stop`, or empty bytes if the file is missing."""
 
-    def files(self, folder: str) -> Iterator[Listed]:
+    def files(self, folder: str) -> Iterator[ListedFile]:
         """Yield all files below a folder, in any order."""
 
     def delete(self, name: str, *, or_hide: bool = False) -> bool:
@@ -73,7 +73,7 @@ class Store(Protocol):
         return False
 
 
-class FolderStore(Store):
+class FolderStore(BackupStore):
     """A backup store in a local folder that only its owner can access. The first write creates the folder."""
 
     def __init__(self, root: Path) -> None:
@@ -82,7 +82,7 @@ class FolderStore(Store):
         self._has_written = False
 
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
-        file, draft = self._root / name, self._root / UNFINISHED / secrets.token_hex(8)
+        file, draft = self._root / name, self._root / UNFINISHED_FOLDER / secrets.token_hex(8)
         with self._creating:
             if self._has_written:
                 draft.parent.stat()  # fails if the drive was unmounted, so nothing is written into its mount point
@@ -91,8 +91,8 @@ class FolderStore(Store):
             _create_folder(file.parent)
         try:
             with open(draft, "xb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
-                if pieces == [HOLE]:
-                    opened.truncate(len(HOLE))
+                if pieces == [SPARSE_CONTENT]:
+                    opened.truncate(len(SPARSE_CONTENT))
                 else:
                     opened.writelines(pieces)
                 sync_file(opened)
@@ -117,14 +117,14 @@ class FolderStore(Store):
         except FileNotFoundError:
             return b""
 
-    def files(self, folder: str) -> Iterator[Listed]:
+    def files(self, folder: str) -> Iterator[ListedFile]:
         with suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
             for entry in entries:
                 with suppress(FileNotFoundError):  # the file was deleted during the listing
                     if entry.is_dir():
                         yield from self.files(f"{folder}/{entry.name}")
                     else:
-                        yield Listed(f"{folder}/{entry.name}", entry.stat().st_size, entry.stat().st_mtime)
+                        yield ListedFile(f"{folder}/{entry.name}", entry.stat().st_size, entry.stat().st_mtime)
 
     def delete(self, name: str, *, or_hide: bool = False) -> bool:
         try:
@@ -138,7 +138,7 @@ class FolderStore(Store):
         with suppress(OSError):
             if not self._has_written:
                 _create_folder(self._root)
-            if is_on_own_drive(self._root):
+            if is_on_local_file_system(self._root):
                 held.callback(os.close, folder := os.open(self._root, os.O_DIRECTORY))
                 fcntl.flock(folder, (fcntl.LOCK_EX if exclusive else fcntl.LOCK_SH) | fcntl.LOCK_NB)
                 return True
@@ -152,7 +152,7 @@ def _create_folder(folder: Path) -> None:
         sync_directory(folder.parent)
 
 
-class BucketStore(Store):
+class BucketStore(BackupStore):
     """A backup store in an S3 bucket, below `prefix`. All uploads share a limit of `bytes_per_s`, unless that is 0."""
 
     def __init__(self, connect: Callable[[], S3Client], bucket: str, prefix: str, bytes_per_s: int = 0) -> None:
@@ -171,32 +171,36 @@ class BucketStore(Store):
     def write(self, name: str, pieces: Sequence[Buffer]) -> None:
         data = b"".join(pieces)
         headers = md5_header(hashlib.md5(data, usedforsecurity=False).digest())  # Object Lock requires Content-MD5
-        with self._client() as client:
-            client.headers(
-                "PUT", self._path(name), headers=headers, body=lambda: _Body(data, self._allow), size=len(data)
+        with self._borrow_client() as client:
+            client.call_for_headers(
+                "PUT",
+                self._path(name),
+                headers=headers,
+                body=lambda: _ThrottledBody(data, self._throttle),
+                size=len(data),
             )
 
     def read(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
         attempts = _READ_ATTEMPTS  # the S3 client does not retry a response that breaks off
         while True:
             try:
-                with self._client() as client:
+                with self._borrow_client() as client:
                     response = client.call("GET", self._path(name), headers={"range": f"bytes={start}-{stop - 1}"})
                     response.body_bytes_max = FILE_BYTES_MAX
                     return response.body() if response.status == 206 else response.body()[start:stop]
             except Refused as error:
-                if error.code == "NoSuchKey" or status_of(error) == "416":
+                if error.code == "NoSuchKey" or http_status_of(error) == "416":
                     return b""
                 raise
             except Unavailable as error:
                 if error.code != "BrokenBody" or not (attempts := attempts - 1):
                     raise
 
-    def files(self, folder: str) -> Iterator[Listed]:
+    def files(self, folder: str) -> Iterator[ListedFile]:
         query = {"list-type": "2", "prefix": f"{self._prefix}/{folder}/"}
         while True:
-            with self._client() as client:
-                page = client.document(path_of(self._bucket), query)
+            with self._borrow_client() as client:
+                page = client.get_xml(s3_path(self._bucket), query)
             for one in page.all("Contents"):
                 size, written_ms = one.value("Size") or "", parse_iso_ms(one.value("LastModified") or "")
                 if not size.isdecimal() or written_ms is None:
@@ -205,7 +209,9 @@ class BucketStore(Store):
                         f"the listing of the bucket {self._bucket} has an entry without a valid size or modification "
                         "time",
                     )
-                yield Listed((one.value("Key") or "").removeprefix(f"{self._prefix}/"), int(size), written_ms / 1000)
+                yield ListedFile(
+                    (one.value("Key") or "").removeprefix(f"{self._prefix}/"), int(size), written_ms / 1000
+                )
             if page.value("IsTruncated") != "true":
                 return
             if (token := page.value("NextContinuationToken") or "") in ("", query.get("continuation-token")):
@@ -223,52 +229,52 @@ class BucketStore(Store):
             try:
                 self._delete(self._path(name), by_version=by_version)
             except Refused as error:
-                if status_of(error) in ("400", "403", "405", "409"):
+                if http_status_of(error) in ("400", "403", "405", "409"):
                     continue
-                if status_of(error) != "404":
+                if http_status_of(error) != "404":
                     raise
             return True
         return False
 
-    def retention(self, file: Listed) -> Retention | None:
+    def retention(self, file: ListedFile) -> Retention | None:
         """Return the Object Lock retention of a file, from its headers or else from the bucket's default.
 
         The two sources need different permissions. Raises Refused if the bucket is versioned, and so may be locked, but
         the access key has neither permission.
         """
-        with self._client() as client:
-            headers = client.headers("HEAD", path := self._path(file.name))
-            if (found := lock_in(headers).retention) is not None:
+        with self._borrow_client() as client:
+            headers = client.call_for_headers("HEAD", path := self._path(file.name))
+            if (found := lock_from_headers(headers).retention) is not None:
                 return found
             try:
-                default = parse_configuration(client.document(path_of(self._bucket), {"object-lock": ""})).default
+                default = parse_configuration(client.get_xml(s3_path(self._bucket), {"object-lock": ""})).default
             except TrilithError as error:  # stores without Object Lock return many different errors
-                if status_of(error) == "403" and headers.get("x-amz-version-id", "null") != "null":
+                if http_status_of(error) == "403" and headers.get("x-amz-version-id", "null") != "null":
                     _require_readable_retention(client, path)
                 return None
-        return None if default is None else default.starting(int(1000 * file.written_s))
+        return None if default is None else default.retention_from(int(1000 * file.written_s))
 
-    def retain(self, retention: Retention, name: str) -> None:
+    def extend_retention(self, retention: Retention, name: str) -> None:
         """Extend the Object Lock retention of a file so that it lasts at least as long as `retention`."""
-        with self._client() as client:
-            present = lock_in(client.headers("HEAD", self._path(name)))
+        with self._borrow_client() as client:
+            current = lock_from_headers(client.call_for_headers("HEAD", self._path(name)))
             # Keep the mode; changing it needs a bypass.
-            mode = (lasting_lock(present, 1000 * time.time()).retention or retention).mode
-            raise_lock(client, self._path(name), {}, present, Lock(Retention(mode, retention.until_ms)))
+            mode = (unexpired_lock(current, 1000 * time.time()).retention or retention).mode
+            strengthen_lock(client, self._path(name), {}, current, Lock(Retention(mode, retention.until_ms)))
 
     def _delete(self, path: str, *, by_version: bool) -> None:
-        with self._client() as client:
+        with self._borrow_client() as client:
             for _ in range(_VERSIONS_MAX):
-                version = client.headers("HEAD", path).get("x-amz-version-id") if by_version else None
-                client.headers("DELETE", path, query={"versionId": version} if version else None)
+                version = client.call_for_headers("HEAD", path).get("x-amz-version-id") if by_version else None
+                client.call_for_headers("DELETE", path, query={"versionId": version} if version else None)
                 if not version:
                     return
 
     def _path(self, name: str) -> str:
-        return path_of(self._bucket, f"{self._prefix}/{name}")
+        return s3_path(self._bucket, f"{self._prefix}/{name}")
 
     @contextmanager
-    def _client(self) -> Iterator[S3Client]:
+    def _borrow_client(self) -> Iterator[S3Client]:
         with self._lock:
             client = self._idle.pop() if self._idle else self._connect()
         try:
@@ -278,7 +284,7 @@ class BucketStore(Store):
             raise
         self._idle.append(client)
 
-    def _allow(self, size: int) -> int:
+    def _throttle(self, size: int) -> int:
         """Wait until the bandwidth limit allows sending, and return how many of the `size` bytes may be sent."""
         if not self._bytes_per_s:
             return size
@@ -290,7 +296,7 @@ class BucketStore(Store):
         return size
 
 
-class _Body:
+class _ThrottledBody:
     def __init__(self, data: bytes, allow: Callable[[int], int]) -> None:
         self._data = data
         self._allow = allow
@@ -303,9 +309,9 @@ class _Body:
 
 def _require_readable_retention(client: S3Client, path: str) -> None:
     try:
-        client.document(path, {"retention": ""})
+        client.get_xml(path, {"retention": ""})
     except TrilithError as error:
-        if status_of(error) == "403":
+        if http_status_of(error) == "403":
             message = (
                 "the access key lacks the permission s3:GetObjectRetention, which is needed to check whether the "
                 "bucket uses Object Lock"

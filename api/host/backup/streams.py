@@ -20,7 +20,7 @@ RECORDS_IN_MEMORY = 16_384
 """The number of records that are sorted in memory at a time. They need less than 2 MB."""
 
 _RECORDS_PER_READ = 32
-_MERGED_MAX = 1024
+_MERGE_RUNS_MAX = 1024
 """The maximum number of sorted runs that are merged in one pass. Their buffers need less than 3 MB."""
 
 
@@ -41,75 +41,77 @@ class SortedRecords:
         self._size = len(record)
         self._unsorted.append(record)
         if len(self._unsorted) >= RECORDS_IN_MEMORY:
-            self._spill()
+            self._spill_to_file()
 
     def __bool__(self) -> bool:
         return self._size > 0
 
     def __iter__(self) -> Iterator[bytes]:
-        self._spill()
-        while len(self._bounds) > _MERGED_MAX + 1:
-            self._append(self._merged(self._bounds[: _MERGED_MAX + 1]))
-            del self._bounds[:_MERGED_MAX]
-        return self._merged(self._bounds)
+        self._spill_to_file()
+        while len(self._bounds) > _MERGE_RUNS_MAX + 1:
+            self._append_run(self._merge_runs(self._bounds[: _MERGE_RUNS_MAX + 1]))
+            del self._bounds[:_MERGE_RUNS_MAX]
+        return self._merge_runs(self._bounds)
 
-    def index(self) -> Callable[[bytes], list[bytes]]:
+    def make_prefix_finder(self) -> Callable[[bytes], list[bytes]]:
         """Return a thread-safe function that finds the records with a given prefix, among the records added so far.
 
-        Unlike with `Lookup`, the prefixes may be requested in any order.
+        Unlike with `SortedLookup`, the prefixes may be requested in any order.
         """
-        self._append(iter(self))
+        self._append_run(iter(self))
         del self._bounds[:-2]
         offsets = range(self._bounds[0], self._bounds[1], self._size or 1)
 
-        def find(beginning: bytes) -> list[bytes]:
-            first = bisect_left(offsets, beginning, key=partial(os.pread, self._file.fileno(), self._size))
-            return Lookup(self._read(offsets[first], offsets.stop) if first < len(offsets) else ()).take(beginning)
+        def find(prefix: bytes) -> list[bytes]:
+            first = bisect_left(offsets, prefix, key=partial(os.pread, self._file.fileno(), self._size))
+            return SortedLookup(
+                self._read(offsets[first], offsets.stop) if first < len(offsets) else ()
+            ).take_with_prefix(prefix)
 
         return find
 
-    def _spill(self) -> None:
+    def _spill_to_file(self) -> None:
         if self._unsorted:
-            self._append(sorted(self._unsorted))
+            self._append_run(sorted(self._unsorted))
             self._unsorted = []
 
-    def _append(self, records: Iterable[bytes]) -> None:
+    def _append_run(self, records: Iterable[bytes]) -> None:
         self._file.writelines(records)
         self._file.flush()
         self._bounds.append(self._file.tell())
 
-    def _merged(self, bounds: list[int]) -> Iterator[bytes]:
+    def _merge_runs(self, bounds: list[int]) -> Iterator[bytes]:
         return (record for record, _ in groupby(heapq.merge(*(self._read(*pair) for pair in pairwise(bounds)))))
 
     def _read(self, start: int, stop: int) -> Iterator[bytes]:
         step = self._size * _RECORDS_PER_READ
         for offset in range(start, stop, step):
-            yield from split(os.pread(self._file.fileno(), min(step, stop - offset), offset), self._size)
+            yield from split_records(os.pread(self._file.fileno(), min(step, stop - offset), offset), self._size)
 
 
-class Lookup:
+class SortedLookup:
     """Finds records by prefix in a sorted stream. The prefixes must be requested in ascending order."""
 
     def __init__(self, records: Iterable[bytes]) -> None:
         self._records = iter(records)
         self._next = next(self._records, None)
 
-    def take(self, beginning: bytes) -> list[bytes]:
+    def take_with_prefix(self, prefix: bytes) -> list[bytes]:
         """Advance the stream to the given prefix, and return the records that start with it."""
         found = []
-        while self._next is not None and (head := self._next[: len(beginning)]) <= beginning:
-            if head == beginning:
+        while self._next is not None and (head := self._next[: len(prefix)]) <= prefix:
+            if head == prefix:
                 found.append(self._next)
             self._next = next(self._records, None)
         return found
 
 
-def split(data: bytes, size: int) -> Iterator[bytes]:
+def split_records(data: bytes, size: int) -> Iterator[bytes]:
     """Split `data` into records of `size` bytes, ignoring an incomplete record at the end."""
     return (data[start : start + size] for start in range(0, len(data) - size + 1, size))
 
 
-def packs_at_once() -> int:
+def pack_concurrency() -> int:
     """Return how many packs a backup processes concurrently.
 
     Each pack needs about 50 MiB, and the backup may share its memory limit with a server.
@@ -117,7 +119,7 @@ def packs_at_once() -> int:
     return max(1, min(4, memory_bytes() // (384 * MIB)))
 
 
-def in_threads[T, R](
+def map_in_threads[T, R](
     function: Callable[[T], R], items: Iterable[T], threads: int = 0, stop: Callable[[], object] = lambda: None
 ) -> Iterator[R]:
     """Apply `function` to the items in several threads, and yield the results in order, like `map`.
@@ -125,7 +127,7 @@ def in_threads[T, R](
     An error is raised only after all running calls have finished. `stop` is called before that wait, and can abort the
     calls early.
     """
-    threads = threads or packs_at_once()
+    threads = threads or pack_concurrency()
     running: deque[Future[R]] = deque()
     with ThreadPoolExecutor(threads) as pool, ExitStack() as ending:
         ending.callback(stop)

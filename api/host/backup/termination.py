@@ -10,29 +10,29 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
-from cluster.tasks import running_time
+from cluster.tasks import split_into_waits
 
-_STOP_S = 10
+_EXIT_TIMEOUT_S = 10
 """How long a backup has after SIGTERM to release its lock and its hold on garbage collection, which otherwise
 expire."""
 
 
 @contextmanager
 def interrupted_by_sigterm() -> Iterator[None]:
-    """Make SIGTERM raise KeyboardInterrupt within this block, and force the process to exit `_STOP_S` later."""
+    """Make SIGTERM raise KeyboardInterrupt within this block, and force the process to exit `_EXIT_TIMEOUT_S` later."""
     with ExitStack() as restoring:
         with suppress(ValueError):  # only the main thread can install signal handlers
-            restoring.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, _interrupt))
+            restoring.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, _handle_sigterm))
         yield
 
 
-def _interrupt(*_: object) -> None:
+def _handle_sigterm(*_: object) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    threading.Thread(target=_end_late, daemon=True).start()
+    threading.Thread(target=_exit_after_timeout, daemon=True).start()
     raise KeyboardInterrupt
 
 
-def _end_late() -> None:
-    for seconds in running_time(_STOP_S):
+def _exit_after_timeout() -> None:
+    for seconds in split_into_waits(_EXIT_TIMEOUT_S):
         time.sleep(seconds)
     os._exit(1)

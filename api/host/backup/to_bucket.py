@@ -2,8 +2,8 @@
 
 * Without `overwrite`, a key that has a current object keeps that object. The exception is an older version that an
   interrupted attempt of the same command has written, so an interrupted command can be repeated.
-* A write always becomes the newest version of its key. So `plan_key` writes only versions that are newer than all
-  existing versions of the key. The only exception is the backup's current version, with `overwrite`.
+* A write always becomes the newest version of its key. So `plan_key_restore` writes only versions that are newer than
+  all existing versions of the key. The only exception is the backup's current version, with `overwrite`.
 * Each write is conditional on the current object, so a client's concurrent write is never replaced by accident.
 """
 
@@ -20,36 +20,36 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from api.client.names import Name
-from api.core.data.chunk_rows import QUERIED_MAX
-from api.core.data.coding.placement import not_carried
-from api.core.data.readability import Readability
+from api.core.data.chunk_rows import IDS_PER_QUERY_MAX
+from api.core.data.coding.placement import unsupported_coding_reason
+from api.core.data.readability import ReadabilityChecker
 from api.core.operations.lifecycle.rules import Rules
 from api.core.operations.lifecycle.stored import decode
 from api.core.operations.permissions.links import LINK_SETTINGS
 from api.host.backup.connection import Connection, connect
-from api.host.backup.fill import fill_chunks, lost_among
-from api.host.backup.objects import SavedRun, Taken
+from api.host.backup.fill import find_lost_among, store_restored_chunks
+from api.host.backup.objects import BackupRunReader, KeyOutcome
 from api.host.backup.version_writer import VersionWriter
 from api.operator.admin.schema import Extracted
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.outside_proxy import set_proxy
-from metaraft.protocol.classes import taking_disks
+from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import Condition, DeleteObject
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Bucket, Coded, Replicated, Which
-from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
+from metaraft.protocol.model import Bucket, ErasureCoded, Replicated, VersionSelector
+from metaraft.protocol.originals import ORIGINALS_LEVEL, OriginalAttributes
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVersions
 from metaraft.protocol.results import ObjectDone
-from metaraft.rows.lookups import rows_below
+from metaraft.rows.lookups import rows_with_prefix
 from metaraft.rows.schema import setting_key
 
 
-class Plan(NamedTuple):
+class KeyRestorePlan(NamedTuple):
     """The steps that restore one key.
 
     `writes` are the versions to write, the oldest first. If there are none, `again` may specify that the backup's
@@ -63,26 +63,26 @@ class Plan(NamedTuple):
     left_out: int
 
 
-def plan_key(
+def plan_key_restore(
     saved: list[ListedVersion], live: list[ListedVersion], *, overwrite: bool, began: float = inf
-) -> Plan | None:
+) -> KeyRestorePlan | None:
     """Plan the restore of one key from its `saved` and `live` versions, both sorted newest first.
 
     `began` is the revision at which the first attempt of this restore began. Returns None if the key has a different
     object that must be kept.
     """
-    known, there, current = {*map(_identity, saved)}, {*map(_identity, live)}, saved[0]
-    markers = [*takewhile(lambda one: one.delete_marker and _identity(one) not in known, live)]
+    known, there, current = {*map(_version_identity, saved)}, {*map(_version_identity, live)}, saved[0]
+    markers = [*takewhile(lambda one: one.delete_marker and _version_identity(one) not in known, live)]
     rest = live[len(markers) :]
-    is_on_top = bool(rest) and _identity(rest[0]) == _identity(current)
+    is_on_top = bool(rest) and _version_identity(rest[0]) == _version_identity(current)
     if rest and not (markers or rest[0].delete_marker or is_on_top or overwrite):
-        is_unfinished = rest[0].revision > began and _identity(rest[0]) in known
+        is_unfinished = rest[0].revision > began and _version_identity(rest[0]) in known
         if not is_unfinished:
             return None
-    writes = missing = [one for one in saved if _identity(one) not in there]
+    writes = missing = [one for one in saved if _version_identity(one) not in there]
     if rest:
-        after_ms = -1 if _identity(rest[0]) in known else rest[0].created_ms
-        newer = takewhile(lambda one: _identity(one) not in there and one.created_ms > after_ms, saved)
+        after_ms = -1 if _version_identity(rest[0]) in known else rest[0].created_ms
+        newer = takewhile(lambda one: _version_identity(one) not in there and one.created_ms > after_ms, saved)
         null_ms = max((one.created_ms for one in rest if one.null), default=-1)
         writes = [one for one in newer if not one.null or one.created_ms > null_ms]
         if not is_on_top and writes[:1] != [current]:
@@ -91,74 +91,78 @@ def plan_key(
             writes = [current] if current in missing else []
     again = not (writes or is_on_top)
     is_hidden = not (writes or again or current.delete_marker)
-    return Plan(writes[::-1], again, markers if is_hidden else [], len(missing) - len(writes))
+    return KeyRestorePlan(writes[::-1], again, markers if is_hidden else [], len(missing) - len(writes))
 
 
-def _identity(version: ListedVersion) -> tuple[str, int, str]:
-    return id_of(version), version.created_ms, version.etag
+def _version_identity(version: ListedVersion) -> tuple[str, int, str]:
+    return version_id_of(version), version.created_ms, version.etag
 
 
-def get_into(config: Config, saved: SavedRun, name: Name, into: str, *, overwrite: bool = False) -> Extracted:
+def restore_into_bucket(
+    config: Config, saved: BackupRunReader, name: Name, into: str, *, overwrite: bool = False
+) -> Extracted:
     """Restore the objects that `name` selects into the bucket `into`, which is created if it is missing.
 
     Raises Refused (LevelTooLow) if the feature level is too low, and Unavailable (TooFewDisks) if a chunk cannot be
-    stored. The errors of `SavedRun` and of the metadata client propagate.
+    stored. The errors of `BackupRunReader` and of the metadata client propagate.
     """
-    source, keys = saved.ask(GetBucket(name.bucket)).bucket, saved.chosen(name)
+    source, keys = saved.query(GetBucket(name.bucket)).bucket, saved.matching_versions(name)
     set_proxy(config.outbound)
     with connect(config) as cluster:
         cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "restoring a version with its original id and date")
-        notes = _provide_bucket(cluster, saved, source, into)
+        messages = _ensure_bucket(cluster, saved, source, into)
         bucket = cluster.call(cluster.admin.meta.read, GetBucket(into)).bucket
         command = repr((saved.run.name, name, bucket.bucket_id)).encode()
         record = config.path(config.run) / f"get-{blake3(command).hexdigest(16)}"
-        began = _first_revision(record, cluster.call(cluster.admin.space).revision)
+        began = _first_attempt_revision(record, cluster.call(cluster.admin.read_space).revision)
         with closing(VersionWriter(cluster, saved, source, bucket)) as writer:
-            done = saved.take_all(keys, _Keys(cluster, saved, writer, name.bucket, bucket, overwrite, began).take)
-        may_expire = bool(bucket.lifecycle and done.restored) and _has_rule(cluster, into, name.key)
+            done = saved.restore_keys(
+                keys, _KeyRestorer(cluster, saved, writer, name.bucket, bucket, overwrite, began).restore_key
+            )
+        may_expire = bool(bucket.lifecycle and done.restored) and _has_lifecycle_rule(cluster, into, name.key)
     if not done.failed:
         with suppress(OSError):
             record.unlink()
     if lost := len(writer.lost_locks):
-        notes.append(
+        messages.append(
             f"{into} has no object lock, so {lost:,} of the versions were restored without their retention or legal "
             "hold"
         )
     if done.left_out and bucket.versioning == "off":
-        notes.append(f"{into} has no versioning, so only current versions were restored")
+        messages.append(f"{into} has no versioning, so only current versions were restored")
     elif done.left_out:
-        notes.append(
+        messages.append(
             "an older version cannot be inserted below a newer one; restore into a new bucket to get all versions in "
             "order"
         )
     if may_expire:
-        notes.append(
+        messages.append(
             f"the lifecycle rules of {into} use the original dates of the restored objects, "
             "and may delete the objects again"
         )
-    return replace(done, notes=notes)
+    return replace(done, notes=messages)
 
 
-def _has_rule(cluster: Connection, bucket: str, prefix: str) -> bool:
+def _has_lifecycle_rule(cluster: Connection, bucket: str, prefix: str) -> bool:
     """Return whether an enabled lifecycle rule may apply to a key with this prefix."""
     found = decode(cluster.call(cluster.admin.meta.read, GetLifecycle(bucket)))
     covered = () if found is None else Rules(found, day_ms=1).version_prefixes
     return any(one.startswith(prefix) or prefix.startswith(one) for one in covered)
 
 
-def _first_revision(record: Path, present: int) -> int:
+def _first_attempt_revision(record: Path, current: int) -> int:
     """Return the revision at which the first attempt of this restore began, which is kept in the file `record`.
 
-    If the file is lost, the only effect is that `plan_key` writes fewer versions.
+    If the file is lost, the only effect is that `plan_key_restore` writes fewer versions.
     """
     with suppress(OSError, ValueError):
         return int(record.read_text())
     with suppress(OSError):
-        record.write_text(str(present))
-    return present
+        record.write_text(str(current))
+    return current
 
 
-def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: str) -> list[str]:
+def _ensure_bucket(cluster: Connection, saved: BackupRunReader, source: Bucket, name: str) -> list[str]:
     """Create the bucket `name` if it is missing, and return messages for the user about that.
 
     Access rules and Object Lock are restored only if the bucket has its original name.
@@ -167,15 +171,19 @@ def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: 
     with suppress_refused("NoSuchBucket"):
         cluster.call(meta.read, GetBucket(name))
         return []
-    scheme, disks = source.scheme, cluster.call(cluster.admin.space).disks
-    if not_carried(scheme, disks) if isinstance(scheme, Coded) else scheme.disks > len(taking_disks(disks, 0)):
+    scheme, disks = source.scheme, cluster.call(cluster.admin.read_space).disks
+    if (
+        unsupported_coding_reason(scheme, disks)
+        if isinstance(scheme, ErasureCoded)
+        else scheme.disks > len(writable_disks(disks, 0))
+    ):
         # This cluster has too few disks for the bucket's original scheme.
         scheme = Replicated(cluster.admin.config.copies)
     command = CreateBucket(name, source.owner, scheme, source.region, {}, None, source.encryption)
     command, lacks = replace(command, compression=source.compression), "access rules and object lock"
     if name == source.name:
         start = setting_key(source.space, source.bucket_id, "")
-        settings = {key.removeprefix(start).decode(): value for key, value in rows_below(saved.rows, start)}
+        settings = {key.removeprefix(start).decode(): value for key, value in rows_with_prefix(saved.rows, start)}
         # Do not restore share links: they are invalid once their bucket is deleted, and some may have been revoked
         # after the backup.
         settings = {name: value for name, value in settings.items() if not name.startswith(LINK_SETTINGS)}
@@ -189,55 +197,66 @@ def _provide_bucket(cluster: Connection, saved: SavedRun, source: Bucket, name: 
 
 
 @dataclass(frozen=True)
-class _Keys:
+class _KeyRestorer:
     cluster: Connection
-    saved: SavedRun
+    saved: BackupRunReader
     writer: VersionWriter
     source: str
     bucket: Bucket
     overwrite: bool
     began: int
 
-    def take(self, versions: list[ListedVersion]) -> Taken:
+    def restore_key(self, versions: list[ListedVersion]) -> KeyOutcome:
         key, by_revision = versions[0].key, {one.revision: one for one in versions}
         if self.bucket.versioning == "off":
             if versions[0].delete_marker:
-                return Taken("deleted", left_out=len(versions))
+                return KeyOutcome("deleted", left_out=len(versions))
             versions = [replace(versions[0], null=True)]
-        live, current = self._live(key), versions[0]
-        there = {*map(_identity, live)}
+        live, current = self._list_live_versions(key), versions[0]
+        there = {*map(_version_identity, live)}
         for one in live:
-            self.writer.finish(key, Which.of(id_of(one)))
-        healed = sum(self._heal(by_revision[one.revision], id_of(one)) for one in versions if _identity(one) in there)
-        if (plan := plan_key(versions, live, overwrite=self.overwrite, began=self.began)) is None:
-            return Taken("newer")
-        writes = [(one, Original(id_of(one), one.created_ms, one.etag)) for one in plan.writes]
-        if plan.again and not self._is_current(current, live[0]):
-            writes.append((current, Original("", time.time_ns() // 1_000_000, current.etag)))
+            self.writer.finish_interrupted_write(key, VersionSelector.from_version_id(version_id_of(one)))
+        healed = sum(
+            self._restore_lost_chunks(by_revision[one.revision], version_id_of(one))
+            for one in versions
+            if _version_identity(one) in there
+        )
+        if (plan := plan_key_restore(versions, live, overwrite=self.overwrite, began=self.began)) is None:
+            return KeyOutcome("newer")
+        writes = [(one, OriginalAttributes(version_id_of(one), one.created_ms, one.etag)) for one in plan.writes]
+        if plan.again and not self._is_already_restored(current, live[0]):
+            writes.append((current, OriginalAttributes("", time.time_ns() // 1_000_000, current.etag)))
         newest: ListedVersion | ObjectDone | None = live[0] if live else None
         damage: Corrupt | Refused | None = None
         for listed, original in writes:
             version = self.saved.version(self.source, by_revision[listed.revision])
             try:
-                newest = self.writer.write(key, version, original, _unchanged(newest))
+                newest = self.writer.write(key, version, original, _condition_if_unchanged(newest))
             except (Corrupt, Refused) as error:  # continue, so that the later versions are still restored
                 if error.code == "PreconditionFailed":
-                    return Taken("newer")
+                    return KeyOutcome("newer")
                 is_left = listed == current and isinstance(newest, ObjectDone) and not newest.delete_marker
                 left = "; an earlier version is the current object" * is_left
-                damage = type(error)(error.code, f"version {id_of(listed)}: {error.message}{left}")
+                damage = type(error)(error.code, f"version {version_id_of(listed)}: {error.message}{left}")
         if damage is not None:
             raise damage
         for marker in plan.markers:
             # The condition protects an object that has replaced a delete marker with the version id "null".
             with suppress_refused("PreconditionFailed"):
-                self.writer.commit(DeleteObject(self.bucket.name, key, _unchanged(None), Which.of(id_of(marker))))
+                self.writer.commit(
+                    DeleteObject(
+                        self.bucket.name,
+                        key,
+                        _condition_if_unchanged(None),
+                        VersionSelector.from_version_id(version_id_of(marker)),
+                    )
+                )
         size, left_out = sum(one.size for one, _ in writes), plan.left_out + len(by_revision) - len(versions)
         if current.delete_marker:
-            return Taken("deleted", len(writes), size, left_out)
-        return Taken("restored" if writes or plan.markers or healed else "present", len(writes), size, left_out)
+            return KeyOutcome("deleted", len(writes), size, left_out)
+        return KeyOutcome("restored" if writes or plan.markers or healed else "present", len(writes), size, left_out)
 
-    def _live(self, key: str) -> list[ListedVersion]:
+    def _list_live_versions(self, key: str) -> list[ListedVersion]:
         query, found = ListVersions(self.bucket.name, key, limit=8), list[ListedVersion]()
         while True:
             page = self.cluster.call(self.cluster.admin.meta.read, query)
@@ -246,7 +265,7 @@ class _Keys:
                 return found
             query = replace(query, after_key=key, after_revision=page.next_after[1], limit=1000)
 
-    def _is_current(self, listed: ListedVersion, newest: ListedVersion) -> bool:
+    def _is_already_restored(self, listed: ListedVersion, newest: ListedVersion) -> bool:
         """Return whether the key's newest version is a copy of the saved version `listed`, written by an earlier
         command."""
         if (newest.etag, newest.delete_marker) != (listed.etag, listed.delete_marker):
@@ -258,15 +277,15 @@ class _Keys:
         described = attrgetter("size", "content_type", "headers", "user_metadata", "tags")
         return described(live) == described(self.saved.version(self.source, listed))
 
-    def _heal(self, listed: ListedVersion, live_id: str) -> bool:
+    def _restore_lost_chunks(self, listed: ListedVersion, live_id: str) -> bool:
         """Restore the lost chunks of a version that still exists in the bucket. Returns whether any were lost."""
-        cluster, name = self.cluster, ObjectName(self.bucket.name, listed.key, Which.of(live_id))
+        cluster, name = self.cluster, ObjectName(self.bucket.name, listed.key, VersionSelector.from_version_id(live_id))
         if not listed.size or not cluster.call(self._is_unreadable, name):
             return False
         for _, part in self.saved.parts(self.saved.version(self.source, listed)):
-            for ids in batched((ref.chunk_id for ref in part.chunks), QUERIED_MAX, strict=False):
-                for chunk_id in cluster.call(lost_among, cluster.admin, ids):
-                    fill_chunks(cluster, [self.saved.chunk(chunk_id)])
+            for ids in batched((ref.chunk_id for ref in part.chunks), IDS_PER_QUERY_MAX, strict=False):
+                for chunk_id in cluster.call(find_lost_among, cluster.admin, ids):
+                    store_restored_chunks(cluster, [self.saved.read_chunk(chunk_id)])
         if cluster.call(self._is_unreadable, name):
             fault = (
                 f"the version {live_id} cannot be read from any disk, and was rewritten after this backup, "
@@ -279,11 +298,11 @@ class _Keys:
 
     async def _is_unreadable(self, name: ObjectName) -> bool:
         admin = self.cluster.admin
-        readability = Readability(admin.nodes, self.cluster.client, admin.config.limits.inline_bytes)
-        return all(await readability.unreadable([name], admin.meta.deadline()))
+        readability = ReadabilityChecker(admin.nodes, self.cluster.client, admin.config.limits.inline_bytes)
+        return all(await readability.check_unreadable([name], admin.meta.deadline()))
 
 
-def _unchanged(newest: ListedVersion | ObjectDone | None) -> Condition:
+def _condition_if_unchanged(newest: ListedVersion | ObjectDone | None) -> Condition:
     if newest is None or newest.delete_marker:
         return Condition(if_none_match=("*",))
     return Condition(if_match=(newest.etag,), if_made_ms=newest.created_ms)

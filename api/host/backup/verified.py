@@ -6,26 +6,26 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.progress import Meter, shown
-from api.client.terminal import meter, say
+from api.client.progress import ProgressMeter, escape_for_terminal
+from api.client.terminal import print_message, progress_meter
 from api.core.data.space import host_of_disk
-from api.core.kms.material import opens, sealed_with
-from api.host.backup.destination import Destination, Loss, Run
-from api.host.backup.verify import Verdict
+from api.core.kms.material import can_decrypt_key, sealing_key_hashes
+from api.host.backup.destination import Destination, LostContent, RunManifest
+from api.host.backup.verify import RunVerification
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.restored import OldDisk
-from cluster.local.sudo import readable
+from cluster.local.sudo import readable_input_path
 from cluster.sealing import Sealer
 from cluster.text import plural
-from metaraft.backup.backup_file import Manifest, read_manifest, verify
+from metaraft.backup.backup_file import Manifest, read_manifest, verify_backup_file
 from metaraft.protocol.iam.model import AccessKey
 
 KEYS_SHOWN_MAX = 20
 """The maximum number of access keys that the text output lists. The JSON output lists all of them."""
 
 
-class Key(msgspec.Struct):
+class VerifiedAccessKey(msgspec.Struct):
     """A user's access key. `opens` says whether the given cluster key decrypts its secret, and is None if no cluster
     key was given."""
 
@@ -34,7 +34,7 @@ class Key(msgspec.Struct):
     opens: bool | None
 
 
-class SealedKey(msgspec.Struct):
+class VerifiedNamedKey(msgspec.Struct):
     """A named encryption key in a backup.
 
     `cluster_keys` lists the hashes of the cluster keys that encrypt it. `opens` says whether the given cluster key
@@ -46,37 +46,43 @@ class SealedKey(msgspec.Struct):
     opens: bool | None
 
 
-class Verified(msgspec.Struct):
+class BackupContents(msgspec.Struct):
     """The contents of a verified metadata backup file. `kinds` has the number of rows of each kind."""
 
     snapshot: Manifest
     kinds: dict[str, int]
     disks: tuple[OldDisk, ...]
-    access_keys: list[Key]
-    named_keys: list[SealedKey]
+    access_keys: list[VerifiedAccessKey]
+    named_keys: list[VerifiedNamedKey]
 
 
-def verify_backup(file: Path, cluster_key_file: Path | None, bar: Meter | None = None) -> Verified:
+def verify_backup(file: Path, cluster_key_file: Path | None, bar: ProgressMeter | None = None) -> BackupContents:
     """Verify every byte and every row of a metadata backup file, and return a summary of its contents.
 
     Raises Corrupt if the file is damaged, and Refused if it is not a backup that this release can read.
     """
     sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
-    with meter() if bar is None else nullcontext(bar) as progress:
+    with progress_meter() if bar is None else nullcontext(bar) as progress:
         progress.start(f"verifying {file.name}", read_manifest(file).size)
-        manifest, contents = verify(file, progress.add, lambda: progress.start("checking rows", file.stat().st_size))
+        manifest, contents = verify_backup_file(
+            file, progress.add, lambda: progress.start("checking rows", file.stat().st_size)
+        )
     disks = tuple(
         OldDisk(disk.disk_id.hex(), disk.node, disk.zone, disk.weight, disk.state, host_of_disk(disk))
         for disk in sorted(contents.disks, key=lambda disk: disk.node)
     )
-    keys = [Key(key.access_key, key.user, _opens(sealer, key) if sealer else None) for key in contents.access_keys]
-    named = [
-        SealedKey(one.name, sealed_with(one), opens(sealer, one) if sealer else None) for one in contents.named_keys
+    keys = [
+        VerifiedAccessKey(key.access_key, key.user, _can_decrypt_secret(sealer, key) if sealer else None)
+        for key in contents.access_keys
     ]
-    return Verified(manifest, contents.kinds, disks, keys, named)
+    named = [
+        VerifiedNamedKey(one.name, sealing_key_hashes(one), can_decrypt_key(sealer, one) if sealer else None)
+        for one in contents.named_keys
+    ]
+    return BackupContents(manifest, contents.kinds, disks, keys, named)
 
 
-def check_named_keys(found: Verified, key_file: Path | None, *, may_lose: bool) -> None:
+def check_named_keys(found: BackupContents, key_file: Path | None, *, may_lose: bool) -> None:
     """Check that the cluster key decrypts all named keys in the backup.
 
     Raises Refused (NoClusterKey) otherwise. With `may_lose`, only print the loss.
@@ -86,39 +92,39 @@ def check_named_keys(found: Verified, key_file: Path | None, *, may_lose: bool) 
         return
     names = ", ".join(key.name for key in lost[:KEYS_SHOWN_MAX]) + (", ..." if len(lost) > KEYS_SHOWN_MAX else "")
     lack = "no --cluster-key-file was given" if key_file is None else f"{key_file} lacks that key"
-    reason = f"the objects encrypted with the named keys {names} need {needed_cluster_keys(lost)}, and {lack}"
+    reason = f"the objects encrypted with the named keys {names} need {describe_needed_cluster_keys(lost)}, and {lack}"
     if not may_lose:
         advice = (
             "supply the cluster.key from the time of this backup, or use --lose-encrypted to restore without them. "
             "Nothing was restored"
         )
         raise Refused("NoClusterKey", f"{reason}; {advice}")
-    say(f"lost: {reason}")
+    print_message(f"lost: {reason}")
 
 
-def say_lost_keys(lost: list[Key]) -> None:
+def print_lost_access_keys(lost: list[VerifiedAccessKey]) -> None:
     """Print the access keys whose secrets the restored cluster cannot decrypt."""
     for key in lost[:KEYS_SHOWN_MAX]:
-        say(
-            f"lost: access key {shown(key.access_key)} of user {shown(key.user)}: "
+        print_message(
+            f"lost: access key {escape_for_terminal(key.access_key)} of user {escape_for_terminal(key.user)}: "
             "its secret is encrypted with another cluster key"
         )
     if len(lost) > KEYS_SHOWN_MAX:
-        say(f"lost: {plural(len(lost) - KEYS_SHOWN_MAX, 'more access key')}; --json lists them")
+        print_message(f"lost: {plural(len(lost) - KEYS_SHOWN_MAX, 'more access key')}; --json lists them")
     if lost:
-        say(
+        print_message(
             "these access keys work again if you restore with the old cluster key (--cluster-key-file); "
             "otherwise replace them with `trilith key remove` and `trilith key add`"
         )
 
 
-def needed_cluster_keys(keys: list[SealedKey]) -> str:
+def describe_needed_cluster_keys(keys: list[VerifiedNamedKey]) -> str:
     """Return a phrase that lists the cluster keys which are needed to decrypt these named keys."""
     hashes = sorted({each for key in keys for each in key.cluster_keys})
     return f"the cluster key{'s' * (len(hashes) > 1)} {', '.join(hashes)}"
 
 
-def _opens(sealer: Sealer, key: AccessKey) -> bool:
+def _can_decrypt_secret(sealer: Sealer, key: AccessKey) -> bool:
     try:
         sealer.unseal(key.sealed_secret, key.access_key)
     except Corrupt:
@@ -126,7 +132,7 @@ def _opens(sealer: Sealer, key: AccessKey) -> bool:
     return True
 
 
-def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | None, Verified]:
+def fetch_and_verify_metadata(destination: Destination, run: RunManifest) -> tuple[Path, Path | None, BackupContents]:
     """Download and verify the metadata of a backup run.
 
     Returns the metadata file, a file with the cluster keys for that run (None if no key is known), and a summary of the
@@ -134,32 +140,32 @@ def fetch_verified(destination: Destination, run: Run) -> tuple[Path, Path | Non
     """
     file, key_file = destination.scratch / "metadata", None
     destination.fetch_metadata(run, file)
-    if (keys := destination.keys_of(run)) is not None:
+    if (keys := destination.keys_for_run(run)) is not None:
         write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
     return file, key_file, verify_backup(file, key_file, destination.progress)
 
 
-def key_file_opens(destination: Destination, run: Run, key_file: Path) -> bool:
+def key_file_decrypts_run(destination: Destination, run: RunManifest, key_file: Path) -> bool:
     """Return whether `key_file` alone gives a restore the cluster key that was current at the time of the run."""
-    keys = read_cluster_keys(readable(key_file))
+    keys = read_cluster_keys(readable_input_path(key_file))
     alone = Destination(destination.name, destination.store, destination.scratch, keys, progress=destination.progress)
     return run.cluster_keys[0] in {one.hex() for one in alone.keys}
 
 
-def say_damage(verdict: Verdict) -> None:
+def print_damage(verdict: RunVerification) -> None:
     for line in verdict.damaged:
-        say(f"damaged: {shown(line)}")
+        print_message(f"damaged: {escape_for_terminal(line)}")
 
 
-def name_loss(loss: Loss) -> str:
+def report_lost_objects(loss: LostContent) -> str:
     """Print the lost objects, and return a one-line summary of the loss."""
     for one in loss.named:
         which = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
-        say(shown(f"lost: {one.bucket}/{one.key} {which}"))
+        print_message(escape_for_terminal(f"lost: {one.bucket}/{one.key} {which}"))
     if more := loss.objects - len(loss.named):
-        say(f"lost: {more} more objects")
+        print_message(f"lost: {more} more objects")
     return f"the backup lacks {plural(loss.chunks, 'chunk')} of {plural(loss.objects, 'object')}"
 
 
-def when(run: Run) -> str:
+def format_run_time(run: RunManifest) -> str:
     return datetime.fromtimestamp(run.metadata.state_time_ms / 1000, UTC).isoformat(timespec="seconds")

@@ -8,32 +8,32 @@ from msgspec.structs import replace
 
 from api.host.backup.catalog import Catalog, pack_name
 from api.host.backup.connection import connect
-from api.host.backup.destination import Destination, Loss, Run
-from api.host.backup.repair import Mending, store_verdict
-from api.host.backup.saved import NAMED_MAX, loss_of, open_rows
+from api.host.backup.destination import Destination, LostContent, RunManifest
+from api.host.backup.repair import BackupScrubber, store_damage_report
+from api.host.backup.saved import LISTED_OBJECTS_MAX, find_lost_objects, open_backup_rows
 from api.host.backup.streams import SortedRecords
 from api.steward.backups import host_name
 from cluster.config import Config
 from cluster.errors import TrilithError
-from cluster.local.owner import other_owner
+from cluster.local.owner import owner_to_switch_to
 from cluster.local.supervisor import live_config
-from metaraft.backup.runs import find_record, record_damage
+from metaraft.backup.runs import find_backup_record, record_backup_damage
 
 
-class Verdict(msgspec.Struct, frozen=True):
+class RunVerification(msgspec.Struct, frozen=True):
     """The result of verifying a backup run.
 
     `lost` is what a restore of `run` would lose. `read` is true if the chunks were read back, and false if only their
     presence was checked. `damaged` describes the damaged files.
     """
 
-    run: Run
+    run: RunManifest
     read: bool
-    lost: Loss
+    lost: LostContent
     damaged: list[str]
 
 
-def verify_content(destination: Destination, run: Run, metadata: Path, *, read: bool) -> Verdict:
+def verify_run_content(destination: Destination, run: RunManifest, metadata: Path, *, read: bool) -> RunVerification:
     """Check that the destination has all chunks of a backup run. `metadata` is the run's verified metadata file.
 
     Without `read`, only the packs that are known to be damaged are read back. The errors of `Destination` propagate.
@@ -41,16 +41,16 @@ def verify_content(destination: Destination, run: Run, metadata: Path, *, read: 
     catalog = Catalog(destination)
     if read:
         catalog.find_damaged(catalog.select(destination.chunk_ids(run)))
-    elif suspects := Mending(destination).suspects:
+    elif suspects := BackupScrubber(destination).suspects:
         selection = catalog.select(destination.chunk_ids(run))
         named = (some for some in selection.by_pack() if pack_name(some[0].pack_id) in suspects)
         ids = SortedRecords(destination.scratch, (entry.chunk_id for some in named for entry in some))
         catalog.find_damaged(catalog.select(ids))
-    with open_rows(metadata) as rows:
-        lost = loss_of(rows, catalog.select(destination.chunk_ids(run)).missing, destination.scratch)
+    with open_backup_rows(metadata) as rows:
+        lost = find_lost_objects(rows, catalog.select(destination.chunk_ids(run)).missing, destination.scratch)
     if lost.chunks > run.lost.chunks:
-        destination.note_damage(f"runs/{run.name}", "needs chunks that are missing or damaged")
-    return Verdict(run, read, lost, sorted(destination.damaged.values())[:NAMED_MAX])
+        destination.record_damage(f"runs/{run.name}", "needs chunks that are missing or damaged")
+    return RunVerification(run, read, lost, sorted(destination.damaged.values())[:LISTED_OBJECTS_MAX])
 
 
 def report_damage(destination: Destination, config: Config | None) -> bool:
@@ -59,30 +59,32 @@ def report_damage(destination: Destination, config: Config | None) -> bool:
     If `config` is None, the cluster of the newest run is used, provided that it is on this host. Returns False if the
     cluster could not be notified.
     """
-    newest = destination.runs({})[-1:]
+    newest = destination.list_runs({})[-1:]
     if not (news := sorted(destination.damaged.keys() - {name for run in newest for name in run.damaged_files})):
         return True
     with suppress(TrilithError, OSError):  # if no report is stored, the next run reads back everything
-        store_verdict(destination)
+        store_damage_report(destination)
     with suppress(TrilithError, OSError):
-        if config is None and newest and newest[0].folder and other_owner(Path(newest[0].folder)) is None:
+        if config is None and newest and newest[0].folder and owner_to_switch_to(Path(newest[0].folder)) is None:
             config = live_config(Path(newest[0].folder))
         if config is not None:
             with connect(replace(config, chunkd=())) as cluster:
-                return cluster.call(record_damage, cluster.admin.meta, destination.name, destination.damaged[news[0]])
+                return cluster.call(
+                    record_backup_damage, cluster.admin.meta, destination.name, destination.damaged[news[0]]
+                )
     return False
 
 
-def report_absence(name: str, config: Config) -> None:
+def report_missing_backup(name: str, config: Config) -> None:
     """Record a backup failure for a destination that has no runs, if this host made the last successful backup to it.
 
     Raises TrilithError if the cluster cannot be reached.
     """
     with connect(replace(config, chunkd=())) as cluster:
-        good = cluster.call(find_record, cluster.admin.meta, name).good
+        good = cluster.call(find_backup_record, cluster.admin.meta, name).good
         if good is not None and good.full and good.host == host_name(config):
             cluster.call(
-                record_damage,
+                record_backup_damage,
                 cluster.admin.meta,
                 name,
                 "the destination has no backup run; its drive may not be mounted",

@@ -17,24 +17,32 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from api.host.folders.node_locations import Contents, Mount
-from api.host.folders.own_files import Copy, Files, config_in, put_file, read_copy, read_files, write_copy
+from api.host.folders.node_locations import FolderContents, Mount
+from api.host.folders.own_files import (
+    Files,
+    HostFilesCopy,
+    config_from_files,
+    read_copy,
+    read_host_files,
+    write_copy,
+    write_or_delete_file,
+)
 from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, PLAN_SUFFIX, Config
-from cluster.disk import is_named, sync_directory
+from cluster.disk import is_same_file, sync_directory
 from cluster.errors import Refused
 from cluster.host_files import COPY_FILE
-from cluster.installed import ProgramReplaced
+from cluster.installed import VersionReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
-from cluster.local.supervisor import PID_FILE, take_lock
+from cluster.local.supervisor import PID_FILE, acquire_supervisor_lock
 from cluster.probes import WatchedFiles, probe_by_reading, probe_for_writes
-from cluster.process import CRASHED_VARIABLE, remove_pid, use_one_heap, write_pid
-from cluster.volumes import depth_of, has_aborted, is_mount_point, rotates
-from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, identity_of, is_private
+from cluster.process import CRASHED_VARIABLE, remove_pid, use_single_malloc_arena, write_pid
+from cluster.volumes import depth_in_file_system, has_file_system_aborted, is_mount_point, is_on_spinning_drive
+from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private
 
-_NODE = re.compile(r"(meta|chunk)-[0-9]+")
-_SECRET = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
+_NODE_FOLDER_NAME = re.compile(r"(meta|chunk)-[0-9]+")
+_SECRET_FILE_NAME = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
 _ON_EMPTY_DRIVES = re.compile(rf"lost\+found|\..*|{RUN_NAME}")
 
 
@@ -47,7 +55,7 @@ class FolderScan:
     """
 
     identity: str = ""
-    copy: Copy | None = None
+    copy: HostFilesCopy | None = None
     files: Files = field(default_factory=dict, repr=False)
     written: frozenset[str] = frozenset()
     disks: dict[str, FolderFormat] = field(default_factory=dict)
@@ -61,7 +69,7 @@ class FolderScan:
     @property
     def config(self) -> Config | None:
         """The configuration stored in `cluster.copy`, or in the plain cluster.toml if the folder has no valid copy."""
-        return config_in(self.copy.files if self.copy else self.files)
+        return config_from_files(self.copy.files if self.copy else self.files)
 
     @property
     def cluster_id(self) -> str:
@@ -75,7 +83,7 @@ class FolderScan:
         return named if named in ids else min(ids, default=named)
 
 
-class Access:
+class DriveAccess:
     """Runs one access to a drive at a time, in a thread. `error` is the error of the last access."""
 
     def __init__(self) -> None:
@@ -87,7 +95,7 @@ class Access:
     def hangs(self) -> bool:
         return self._thread.is_alive()
 
-    def start(self, work: Callable[[], None], *, keeps_error: bool = False) -> "Access":
+    def start(self, work: Callable[[], None], *, keeps_error: bool = False) -> "DriveAccess":
         """Start `work` in the thread, unless an earlier access still hangs.
 
         With `keeps_error`, a success does not clear the previous error, because it does not prove that the drive works.
@@ -102,7 +110,7 @@ class Access:
                 self.error = self.error if keeps_error else None
 
         if not self.hangs:
-            use_one_heap()  # forked nodes would otherwise inherit one malloc arena per thread
+            use_single_malloc_arena()  # forked nodes would otherwise inherit one malloc arena per thread
             self._thread, self._began = threading.Thread(target=run, daemon=True), time.monotonic()
             self._thread.start()
         return self
@@ -111,29 +119,29 @@ class Access:
         """Wait until the access has finished, or until `seconds` have passed since it started."""
         if self.hangs:
             self._thread.join(max(0.0, self._began + seconds - time.monotonic()))
-        if isinstance(self.error, ProgramReplaced):  # an upgrade, not a drive fault; the host must restart
+        if isinstance(self.error, VersionReplaced):  # an upgrade, not a drive fault; the host must restart
             raise self.error
 
 
-class Folder:
+class HostFolder:
     """One folder of a host, with its lock.
 
-    `known` has the configuration and key files as the host last accepted or wrote them. The methods block, and raise
-    OSError if the drive fails.
+    `known_files` has the configuration and key files as the host last accepted or wrote them. The methods block, and
+    raise OSError if the drive fails.
     """
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.reading, self.writing = Access(), Access()
-        self.known: Files | None = None
+        self.reading, self.writing = DriveAccess(), DriveAccess()
+        self.known_files: Files | None = None
         self._scan = FolderScan()
         self._lock: int | None = None
         self._published: tuple[Endpoints | None] | None = None
         self._watched = WatchedFiles()
         self.has_changed = True
-        """Whether the last call of `look` detected a change, so that the folder must be scanned again."""
+        """Whether the last call of `check_for_changes` detected a change, so that the folder must be scanned again."""
         self.rotates: bool | None = None
-        self.is_let_go = False
+        self.is_detached = False
         """Whether the host has released the folder and does not lock it, so that its drive can be unmounted."""
         self._version: object = None
 
@@ -170,33 +178,33 @@ class Folder:
                 return f"cannot be {verb} ({getattr(error, 'strerror', None) or error})"
         return ""
 
-    def contents(self, config: Config) -> Contents:
+    def contents(self, config: Config) -> FolderContents:
         """Return which nodes of the cluster this folder contains, according to the last scan. Does not block."""
         scan = self.scan
         if scan.cluster_id not in ("", config.cluster_id):
-            return Contents(is_empty=False)
+            return FolderContents(is_empty=False)
         found = {node.name: node.name for node in config.nodes if node.name in scan.nodes}
         for inner, disk in scan.disks.items():
             found |= {
                 node.name: inner for node in config.chunkd if disk.disk_id == node.disk_id or disk.node == node.name
             }
-        return Contents(found, scan.mount, scan.is_empty or scan.copy is not None, self.reading.hangs)
+        return FolderContents(found, scan.mount, scan.is_empty or scan.copy is not None, self.reading.hangs)
 
-    def read(self) -> None:
+    def lock_and_scan(self) -> None:
         """Lock the folder if it has a lock file, and scan it.
 
         Raises Refused: AlreadyRunning if another process has the lock, and CannotLock if the file system does not
         support locks.
         """
         try:
-            version, self._version = self._version, self._own_version()
-            if self.is_let_go and version == self._version:
+            version, self._version = self._version, self._stat_signature()
+            if self.is_detached and version == self._version:
                 return
-            if self._lock is not None and not is_named(self.path / RUN_NAME / LOCK_FILE, self._lock):
+            if self._lock is not None and not is_same_file(self.path / RUN_NAME / LOCK_FILE, self._lock):
                 self.release()
-            if self._lock is None and not self.is_let_go:
+            if self._lock is None and not self.is_detached:
                 with suppress(FileNotFoundError):
-                    self._lock = take_lock(self.path / RUN_NAME, creates=False)
+                    self._lock = acquire_supervisor_lock(self.path / RUN_NAME, creates=False)
                     if os.path.lexists(self.path / RUN_NAME / PID_FILE):  # the last server did not stop cleanly
                         os.environ[CRASHED_VARIABLE] = "1"
             if self._lock is not None:
@@ -208,77 +216,79 @@ class Folder:
             self.release()  # close all files, so that the drive can be unmounted
             raise
         if scan.identity != self._scan.identity or (scan.copy is None) > (self._scan.copy is None):
-            self.known = self.writing.error = None
-            self.rotates = rotates(self.path)
+            self.known_files = self.writing.error = None
+            self.rotates = is_on_spinning_drive(self.path)
         if (scan.files.keys(), scan.nodes) != (self._scan.files.keys(), self._scan.nodes):
             self._watched.close()  # the next scan starts watching the new set of files
         self._scan = scan
 
-    def look(self) -> None:
+    def check_for_changes(self) -> None:
         """Check whether the folder has changed, without waking its drive, and store the result in `has_changed`."""
-        self.has_changed = self._own_version() != self._version if self._lock is None else self._watched.have_changed()
+        self.has_changed = (
+            self._stat_signature() != self._version if self._lock is None else self._watched.have_changed()
+        )
 
-    def _own_version(self) -> object:
-        facts = _standing_for(self.path).stat()
+    def _stat_signature(self) -> object:
+        facts = _folder_to_scan(self.path).stat()
         return facts.st_dev, facts.st_ino, facts.st_mtime_ns
 
-    def let_go(self) -> None:
-        """Close all files of the folder so that its drive can be unmounted. The next successful `claim` reopens the
-        folder."""
+    def detach(self) -> None:
+        """Close all files of the folder so that its drive can be unmounted. The next successful `lock_for_writing`
+        reopens the folder."""
         with suppress(OSError):
-            self.withdraw()
-        self.is_let_go = True
+            self.unpublish_endpoints()
+        self.is_detached = True
         self.release()
 
-    def probe(self) -> None:
+    def probe_drive(self) -> None:
         """Check that the drive is writable, without writing to it. Blocks while the drive is frozen.
 
         A drive that does not spin must also be able to read a file.
         """
-        if has_aborted(self.path):
+        if has_file_system_aborted(self.path):
             raise OSError(errno.EIO, "its file system has stopped after an error")
         probe_for_writes(self.path / ".trilith-probe" if self._lock is None else self.path / RUN_NAME / LOCK_FILE)
         if self.rotates is False:
             probe_by_reading([self.path / COPY_FILE, self.path / FILE_NAME])
 
-    def claim(self) -> None:
+    def lock_for_writing(self) -> None:
         """Lock the folder, and check that it is writable. Raises Refused (AlreadyRunning, CannotLock) if locking
         fails."""
-        self.probe()
-        if self.is_let_go:
-            self.is_let_go, self._version = False, None
+        self.probe_drive()
+        if self.is_detached:
+            self.is_detached, self._version = False, None
         if self._lock is None:
             if self.path.name == INNER_NAME:
                 self.path.mkdir(exist_ok=True)
             (self.path / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
-            self._lock = take_lock(self.path / RUN_NAME)
+            self._lock = acquire_supervisor_lock(self.path / RUN_NAME)
 
-    def store(self, copy: Copy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
+    def store_files(self, copy: HostFilesCopy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
         """Write the configuration and key files of `copy` to this folder, except for the files in `spared`.
 
         If an existing file has unexpected content, that content is kept as `NAME.damaged`.
         """
-        _require_same(self.path, (scan := self._scan).identity)
-        self.claim()
-        known = self.known = {} if self.known is None else self.known
+        _require_same_drive(self.path, (scan := self._scan).identity)
+        self.lock_for_writing()
+        known = self.known_files = {} if self.known_files is None else self.known_files
         for name in sorted({*scan.files, *copy.files} - {*spared}):
             found, wanted = scan.files.get(name), copy.files.get(name)
             if found != wanted:
                 if found and found != known.get(name):
-                    put_file(self.path, f"{Path(name).name}.damaged", found)
-                put_file(self.path, name, wanted)
+                    write_or_delete_file(self.path, f"{Path(name).name}.damaged", found)
+                write_or_delete_file(self.path, name, wanted)
             known.pop(name, None)
             known.update({} if wanted is None else {name: wanted})
         if keeps_copy and scan.copy != copy:
             write_copy(self.path, copy)
 
-    def settle(self, copy: Copy) -> None:
-        """Write only the file `cluster.copy`. The last call of `store` must have written the same files that `copy`
-        contains."""
-        _require_same(self.path, self._scan.identity)
+    def write_copy_file(self, copy: HostFilesCopy) -> None:
+        """Write only the file `cluster.copy`. The last call of `store_files` must have written the same files that
+        `copy` contains."""
+        _require_same_drive(self.path, self._scan.identity)
         write_copy(self.path, copy)
 
-    def publish(self, endpoints: Endpoints | None) -> None:
+    def publish_endpoints(self, endpoints: Endpoints | None) -> None:
         """Write the pid file and the endpoints file into this folder, for a host that runs from a work folder.
 
         Scripts look for these files here. A full drive is ignored.
@@ -292,8 +302,8 @@ class Folder:
                 self._published = (endpoints,)
                 sync_directory(self.path / RUN_NAME)  # after a power cut, the next start must find the pid file
 
-    def withdraw(self) -> None:
-        """Delete the pid file and the endpoints file that `publish` wrote."""
+    def unpublish_endpoints(self) -> None:
+        """Delete the pid file and the endpoints file that `publish_endpoints` wrote."""
         if self._published is not None:
             (self.path / ENDPOINTS_FILE).unlink(missing_ok=True)
             remove_pid(self.path / RUN_NAME / PID_FILE)
@@ -305,19 +315,19 @@ class Folder:
             with suppress(OSError):
                 os.close(lock)
 
-    def mend_modes(self) -> list[str]:
+    def restrict_permissions(self) -> list[str]:
         """Remove other users' permissions from the key files and data folders.
 
         Returns the names of the secret files that other users can still access.
         """
         scan = self._scan
-        names = [*filter(_SECRET.fullmatch, (*scan.files, COPY_FILE))]
+        names = [*filter(_SECRET_FILE_NAME.fullmatch, (*scan.files, COPY_FILE))]
         names += [FILE_NAME] * bool(scan.config and scan.config.has_secrets)
         for name in (RUN_NAME, "audit", *scan.nodes):
-            _close(self.path / name, 0o077)
-        _close(self.path / FILE_NAME, 0o022)
-        _close(self.path / "metrics.token", 0o007)
-        return sorted(name for name in names if not _close(self.path / name, 0o077))
+            _clear_mode_bits(self.path / name, 0o077)
+        _clear_mode_bits(self.path / FILE_NAME, 0o022)
+        _clear_mode_bits(self.path / "metrics.token", 0o007)
+        return sorted(name for name in names if not _clear_mode_bits(self.path / name, 0o077))
 
     def check_sockets(self, config: Config) -> None:
         """Check that this folder can contain the sockets and pid files of the nodes. Raises OSError if it cannot."""
@@ -341,11 +351,11 @@ class Folder:
 
 
 def _scan_folder(folder: Path) -> FolderScan:
-    if (outer := _standing_for(folder)) != folder:
-        return FolderScan(identity_of(outer), mount=_mount_of(outer))
-    identity, names, copy = identity_of(folder), os.listdir(folder), read_copy(folder)
-    files, disks, nodes, written = read_files(folder, copy.files if copy else ()), {}, set(), set()
-    for name in (".", *filter(_NODE.fullmatch, names)):
+    if (outer := _folder_to_scan(folder)) != folder:
+        return FolderScan(folder_identity(outer), mount=_mount_of(outer))
+    identity, names, copy = folder_identity(folder), os.listdir(folder), read_copy(folder)
+    files, disks, nodes, written = read_host_files(folder, copy.files if copy else ()), {}, set(), set()
+    for name in (".", *filter(_NODE_FOLDER_NAME.fullmatch, names)):
         with suppress(Refused, OSError):
             nodes |= {name} if name != "." and os.listdir(folder / name) else set()
             disks[name] = read_format(folder / name)
@@ -355,14 +365,14 @@ def _scan_folder(folder: Path) -> FolderScan:
                 written.add(name)
     mount, is_empty = _mount_of(folder), all(map(_ON_EMPTY_DRIVES.fullmatch, names))
     replacing = frozenset(name.removesuffix(PLAN_SUFFIX) for name in names if name.endswith(PLAN_SUFFIX))
-    _require_same(folder, identity)  # an unmount during the scan must not look like an empty folder
-    is_foreign = not all(_ON_EMPTY_DRIVES.fullmatch(name) or _NODE.fullmatch(name) for name in names)
+    _require_same_drive(folder, identity)  # an unmount during the scan must not look like an empty folder
+    is_foreign = not all(_ON_EMPTY_DRIVES.fullmatch(name) or _NODE_FOLDER_NAME.fullmatch(name) for name in names)
     return FolderScan(
         identity, copy, files, frozenset(written), disks, frozenset(nodes), mount, is_empty, replacing, is_foreign
     )
 
 
-def _standing_for(folder: Path) -> Path:
+def _folder_to_scan(folder: Path) -> Path:
     """Return the folder to scan, which is the parent if the `.trilith` subfolder does not exist yet.
 
     That is the case on a new drive that replaces one of MinIO's drives.
@@ -373,15 +383,15 @@ def _standing_for(folder: Path) -> Path:
 def _mount_of(folder: Path) -> Mount:
     if folder.name == INNER_NAME and not is_mount_point(folder):
         folder = folder.parent
-    return Mount(depth_of(folder), is_mount_point(folder))
+    return Mount(depth_in_file_system(folder), is_mount_point(folder))
 
 
-def _require_same(folder: Path, identity: str) -> None:
-    if identity_of(_standing_for(folder)) != identity:
+def _require_same_drive(folder: Path, identity: str) -> None:
+    if folder_identity(_folder_to_scan(folder)) != identity:
         raise OSError(errno.ESTALE, "a drive was mounted or unmounted just now")
 
 
-def _close(path: Path, bits: int) -> bool:
+def _clear_mode_bits(path: Path, bits: int) -> bool:
     """Clear permission bits of a file, and return whether they are cleared.
 
     A symbolic link is left alone, because its target may belong to another program.

@@ -24,32 +24,32 @@ import msgspec
 from msgspec.structs import replace
 
 from api.host.folders import forks
-from api.host.folders.folder import Folder
-from api.host.folders.node_locations import Contents, Placement, Server, is_new_drive, place
+from api.host.folders.folder import HostFolder
+from api.host.folders.node_locations import FolderContents, NodePlacement, Server, is_new_drive, locate_nodes
 from api.host.folders.own_files import (
     CLUSTER_KEY,
     KEYS,
-    Copy,
     Files,
-    config_in,
+    HostFilesCopy,
+    config_from_files,
     drops_all_keys,
     is_damaged,
-    is_superseded,
-    keys_in,
-    put_file,
-    read_files,
+    is_deleted_on_purpose,
+    parse_cluster_keys,
+    read_host_files,
+    write_or_delete_file,
 )
-from api.host.folders.work import set_keys, set_link, work_folder
-from cluster.config import FILE_NAME, MISSING, Config, load
+from api.host.folders.work import open_work_folder, set_link, set_lookup_links
+from cluster.config import FILE_NAME, MISSING_FOLDER, Config, load
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import LAYOUT_FILE
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hints import recover
+from cluster.local.hints import recover_command
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_layout import MEMBERS, ServerLayout, decode_layout
-from cluster.local.supervisor import announced
+from cluster.local.supervisor import keep_pid_file
 from cluster.local.takeover import outer_folder
 from cluster.work_folder import (
     DRIVES_FILE,
@@ -62,13 +62,13 @@ from cluster.work_folder import (
     server_folders,
 )
 
-HANG_S = 5.0
+HANG_TIMEOUT_S = 5.0
 """The timeout for one access to a folder. After that, the host continues without the folder until it responds."""
 
-PATIENCE_S = 60.0
+SPIN_UP_TIMEOUT_S = 60.0
 """How long a starting host waits for folders that it cannot do without. Their drives may have to spin up."""
 
-_FORK = "a copy of this server that has run on its own"
+_FORK_DESCRIPTION = "a copy of this server that has run on its own"
 
 # Matches the folders of `cluster.local.create.socket_folder`.
 _SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")
@@ -82,18 +82,18 @@ class FolderSet(ExitStack):
 
     def __init__(self, paths: Sequence[Path], *, is_server: bool, check: Callable[[Path], None]) -> None:
         super().__init__()
-        self.folders = [Folder(path) for path in paths]
+        self.folders = [HostFolder(path) for path in paths]
         self.is_server = self.keeps_copies = is_server
         self.base = self.home = paths[0]
         self._check = check
-        self._copy = Copy()
-        self._in_work: Files = {}
-        self._placement = Placement({}, {}, {str(paths[0])}, [])
-        self._notes: dict[str, None] = {}
-        self._mistaken: set[Folder] = set()
+        self._copy = HostFilesCopy()
+        self._work_folder_files: Files = {}
+        self._placement = NodePlacement({}, {}, {str(paths[0])}, [])
+        self._notices: dict[str, None] = {}
+        self._with_invalid_config: set[HostFolder] = set()
 
     @property
-    def own(self) -> list[Folder]:
+    def used_folders(self) -> list[HostFolder]:
         """The folders that contain data of this host, or are about to receive some."""
         return [one for one in self.folders if str(one.path) in self._placement.own and one.scan.identity]
 
@@ -102,13 +102,13 @@ class FolderSet(ExitStack):
         return decode_layout(self._copy.files.get(LAYOUT_FILE, b""))
 
     @property
-    def drives(self) -> int:
+    def drive_count(self) -> int:
         """The number of folders in which the server has a disk, including folders that are missing."""
-        places = self._placement.places
-        return len({places[node.name].folder for node in self.config.chunkd if node.name in places})
+        locations = self._placement.locations
+        return len({locations[node.name].folder for node in self.config.chunkd if node.name in locations})
 
     @property
-    def new(self) -> list[Folder]:
+    def new_folders(self) -> list[HostFolder]:
         """The given folders that the server has not added yet: empty drives, and drives with an unused disk of this
         cluster."""
         mounts, retired = {one.path: one.scan.mount for one in self.folders}, self.layout.retired
@@ -122,7 +122,7 @@ class FolderSet(ExitStack):
                 one.scan.cluster_id == self.config.cluster_id
                 or (
                     not (one.scan.cluster_id or one.scan.has_foreign_files)
-                    and is_new_drive(one.path, mounts, [other.path for other in self.own])
+                    and is_new_drive(one.path, mounts, [other.path for other in self.used_folders])
                 )
             )
         ]
@@ -134,24 +134,24 @@ class FolderSet(ExitStack):
         layout, config = self.layout, self.config
         if not layout.drives or not self.is_server or not is_work_folder(self.base):
             return False
-        lacks_members = len(config.member) < MEMBERS <= self.drives and not is_open_to_hosts(config)
-        return layout.is_changing or bool(self.new) or self.drives > layout.drives or lacks_members
+        lacks_members = len(config.member) < MEMBERS <= self.drive_count and not is_open_to_hosts(config)
+        return layout.is_changing or bool(self.new_folders) or self.drive_count > layout.drives or lacks_members
 
     @property
-    def _nodes(self) -> dict[str, tuple[str, ...]]:
+    def _nodes_by_folder(self) -> dict[str, tuple[str, ...]]:
         """The names of the nodes in each folder, by the folder's path, with the disks before the members."""
         nodes: dict[str, tuple[str, ...]] = {}
-        for name, one in sorted(self._placement.places.items()):
+        for name, one in sorted(self._placement.locations.items()):
             nodes[one.folder] = (*nodes.get(one.folder, ()), name)
         return nodes
 
-    def _is_retired(self, one: Folder) -> bool:
+    def _is_retired(self, one: HostFolder) -> bool:
         path = str(one.path)
-        return path in self.layout.retired and path not in self._nodes and one not in self.new
+        return path in self.layout.retired and path not in self._nodes_by_folder and one not in self.new_folders
 
-    def folder_of(self, node: str) -> Folder | None:
+    def folder_of(self, node: str) -> HostFolder | None:
         """Return the folder that contains a member or a disk, or None if that folder was not given."""
-        found = self._placement.places.get(node)
+        found = self._placement.locations.get(node)
         return next((one for one in self.folders if found and str(one.path) == found.folder), None)
 
     def open(self, create: Callable[[], object]) -> None:
@@ -162,23 +162,23 @@ class FolderSet(ExitStack):
         cluster.
         """
         self.callback(self._release)
-        self._read_first()
+        self._initial_scan()
         if not any(one.scan.copy or FILE_NAME in one.scan.files for one in self.folders):
-            self._create(create)
-        self._choose_copy()
-        for one in self._of_cluster():
-            self._take_changes(one, is_start=True)
-        self._place()
-        self._refuse_placement()
-        self._write(self._mend_modes, is_start=True)
+            self._create_cluster(create)
+        self._choose_current_copy()
+        for one in self._cluster_folders():
+            self._accept_file_changes(one, is_start=True)
+        self._locate_nodes()
+        self._validate_placement()
+        self._write_all_folders(self._restrict_permissions, is_start=True)
         if len(self.folders) > 1 or not self.can_run_in_place():
             self.use_work_folder()
         elif self.is_server and self.folders[0].rotates:
             with suppress_refused("NoWorkFolder"):
                 self.use_work_folder()
         if not is_work_folder(self.base):
-            self.enter_context(announced(self.base / RUN_NAME))
-        self.refresh(marks=True)
+            self.enter_context(keep_pid_file(self.base / RUN_NAME))
+        self.refresh(new_generation=True)
 
     def can_run_in_place(self) -> bool:
         """Return whether the host can run directly from its only folder, without a work folder.
@@ -189,17 +189,17 @@ class FolderSet(ExitStack):
         if not one.hangs:
             with suppress(OSError):
                 if self.keeps_copies:
-                    one.store(self._copy, keeps_copy=True, spared=self._spared(one))
-                one.check_sockets(self.config if not self.is_server else self._relocated())
-                return not one.mend_modes()
+                    one.store_files(self._copy, keeps_copy=True, spared=self._files_to_preserve(one))
+                one.check_sockets(self.config if not self.is_server else self._config_with_updated_paths())
+                return not one.restrict_permissions()
         return False
 
     def use_work_folder(self) -> None:
         """Switch `base` to a temporary work folder. No node may be running."""
-        self.base = self.enter_context(work_folder([one.scan.identity for one in self.own]))
-        self._in_work = read_files(self.base)
-        self._fill_work_folder()
-        self._link()
+        self.base = self.enter_context(open_work_folder([one.scan.identity for one in self.used_folders]))
+        self._work_folder_files = read_host_files(self.base)
+        self._sync_work_folder()
+        self._update_work_folder_links()
 
     def needs_refresh(self) -> bool:
         """Return whether a file or drive has changed since the last refresh, or a drive has a problem. Does not wake
@@ -208,53 +208,55 @@ class FolderSet(ExitStack):
             return False
         if any(one.problem for one in self.folders):
             return True
-        self._read(Folder.look, HANG_S)
-        self._write(Folder.probe)
+        self._read_all_folders(HostFolder.check_for_changes, HANG_TIMEOUT_S)
+        self._write_all_folders(HostFolder.probe_drive)
         if any(one.problem or one.has_changed for one in self.folders):
             return True
-        return is_work_folder(self.base) and read_files(self.base, self._in_work) != self._in_work
+        return (
+            is_work_folder(self.base) and read_host_files(self.base, self._work_folder_files) != self._work_folder_files
+        )
 
-    def refresh(self, *, trusts_base: bool = False, marks: bool = False) -> str:
+    def refresh(self, *, trusts_base: bool = False, new_generation: bool = False) -> str:
         """Scan all folders, accept changes of files and drives, and store the new state in each folder.
 
         Returns "" if at least one drive has stored the state, and otherwise the problems of the folders. With
-        `trusts_base`, no change in `base` counts as damage. `marks` creates a new generation even if nothing has
-        changed. The host does that when it starts and stops, so that a copy of the folders which runs elsewhere is
+        `trusts_base`, no change in `base` counts as damage. `new_generation` creates a new generation even if nothing
+        has changed. The host does that when it starts and stops, so that a copy of the folders which runs elsewhere is
         recognized as a fork.
         """
         if not self.keeps_copies and not is_work_folder(self.base):
             return ""
         busy = {one for one in self.folders if one.hangs}
-        self._read(Folder.read, HANG_S)
+        self._read_all_folders(HostFolder.lock_and_scan, HANG_TIMEOUT_S)
         if is_work_folder(self.base) or trusts_base:
-            self._take_base()
-        for one in self._of_cluster():
+            self._accept_base_changes()
+        for one in self._cluster_folders():
             if one not in busy:
-                self._take_changes(one, is_start=False)
-        self._fill_work_folder()
-        self._place()
-        if self.is_server and self._relocated() != self.config:
+                self._accept_file_changes(one, is_start=False)
+        self._sync_work_folder()
+        self._locate_nodes()
+        if self.is_server and self._config_with_updated_paths() != self.config:
             with suppress(Unavailable):  # a command is editing the file; the next refresh tries again
-                edit_config(str(self.base), self._relocate)
-                self._take_base()
-        if marks and len(self.folders) > 1:
-            self._copy = forks.successor(self._copy)
-        self._write(self._store)
-        self._settle(busy)
+                edit_config(str(self.base), self._update_node_paths)
+                self._accept_base_changes()
+        if new_generation and len(self.folders) > 1:
+            self._copy = forks.next_generation(self._copy)
+        self._write_all_folders(self._store_in_folder)
+        self._settle_generation(busy)
         for one in self.folders:
-            if self._is_retired(one) and not one.is_let_go:
-                self.let_go(one)
-        self._link()
+            if self._is_retired(one) and not one.is_detached:
+                self.detach_folder(one)
+        self._update_work_folder_links()
         problems = [f"{one.path} {one.problem or 'is empty'}" for one in self.folders]
-        return "" if any(not one.problem for one in self.own) else "; ".join(problems)
+        return "" if any(not one.problem for one in self.used_folders) else "; ".join(problems)
 
     def findings(self) -> list[FolderFinding]:
         """Return the problems of the folders, as findings for the status. Does not block."""
-        found = [*filter(None, map(self._finding_of, self.folders))]
+        found = [*filter(None, map(self._finding_for_folder, self.folders))]
         explained = {name for one in found for name in one.nodes}.union(self.layout.leaving)
         nodes: list[Server] = [*self.config.chunkd, *self.config.member]
-        absent = {node.name for node in nodes if node.directory.startswith(f"{MISSING}/")} - explained
-        for path, names in () if any(one.reading.hangs for one in self.folders) else self._nodes.items():
+        absent = {node.name for node in nodes if node.directory.startswith(f"{MISSING_FOLDER}/")} - explained
+        for path, names in () if any(one.reading.hangs for one in self.folders) else self._nodes_by_folder.items():
             if absent.issuperset(names):
                 text = f"none of the given folders contains the data that was in {path}"
                 remedy = (
@@ -262,10 +264,10 @@ class FolderSet(ExitStack):
                     "Run the following command only to continue without it"
                 )
                 found.append(FolderFinding("degraded", text, ("disk", "remove", path), names, remedy, path))
-        return [*found, *(FolderFinding("advice", text) for text in self._notes)]
+        return [*found, *(FolderFinding("advice", text) for text in self._notices)]
 
-    def _finding_of(self, one: Folder) -> FolderFinding | None:
-        nodes, name = self._nodes.get(str(one.path), ()), outer_folder(one.path)
+    def _finding_for_folder(self, one: HostFolder) -> FolderFinding | None:
+        nodes, name = self._nodes_by_folder.get(str(one.path), ()), outer_folder(one.path)
 
         def cause(text: str, remedy: str, *words: str) -> FolderFinding:
             return FolderFinding("degraded", text, words, nodes, remedy, str(name))
@@ -274,7 +276,7 @@ class FolderSet(ExitStack):
             return FolderFinding(
                 "advice", f"the folder {name} was taken out of the server; remove it from the command line"
             )
-        if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.own):
+        if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.used_folders):
             return None
         if one.failure:
             failed = cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_failure(one))
@@ -293,16 +295,20 @@ class FolderSet(ExitStack):
             return FolderFinding("degraded", f"the folder {name} belongs to another cluster, and is not used")
         if self._is_fork(one):
             text = f"the folder {name} has diverged from the other folders, and is not used"
-            remedy = f"If it is from {_FORK}, move its content away, and the server refills it"
+            remedy = f"If it is from {_FORK_DESCRIPTION}, move its content away, and the server refills it"
             return cause(
                 text, f"{remedy}. If the other folders were rolled back, keep it, because it has the later changes"
             )
         disks = [node.name for node in self.config.chunkd if node.name in nodes]
-        if one not in self.own and one not in self.new and (disks or str(one.path) in self._placement.spare):
+        if (
+            one not in self.used_folders
+            and one not in self.new_folders
+            and (disks or str(one.path) in self._placement.spare)
+        ):
             if one.scan.has_foreign_files and not disks:
                 return FolderFinding("degraded", f"the folder {name} is not empty, so it is not used")
             text = f"the folder {name} is empty, and looks like a mount point without its drive"
-            if one.is_let_go:
+            if one.is_detached:
                 return cause(text, "Mount an empty drive there")
             words = ("disk", "replace", disks[0]) if disks else ("disk", "add", str(one.path))
             return cause(
@@ -310,57 +316,57 @@ class FolderSet(ExitStack):
                 "Mount a drive there. Run the following command only to use the folder without a drive of its own",
                 *words,
             )
-        if one in self._mistaken:
+        if one in self._with_invalid_config:
             text = f"{one.path / FILE_NAME} is not valid; correct it, or delete it to get the last valid one back"
             return FolderFinding("degraded", text)
         return None
 
-    def _remedy_for_failure(self, one: Folder) -> str:
+    def _remedy_for_failure(self, one: HostFolder) -> str:
         if len(self.folders) == 1:
             return "Stop the server, unmount the drive, and repair it with fsck. If it is broken, restore a backup"
-        if one.is_let_go or self._has_members_without([other for other in self.folders if other.failure]):
+        if one.is_detached or self._has_quorum_without([other for other in self.folders if other.failure]):
             return "Unmount it, and mount an empty drive in its place"
         return (
             "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one; "
             "the next start then prints the recovery command"
         )
 
-    def _has_members_without(self, lost: Sequence[Folder]) -> bool:
+    def _has_quorum_without(self, lost: Sequence[HostFolder]) -> bool:
         members = self.config.member
         return 2 * sum(self.folder_of(node.name) not in lost for node in members) > len(members)
 
-    def let_go(self, folder: Folder) -> None:
+    def detach_folder(self, folder: HostFolder) -> None:
         """Close the files of a folder whose nodes have stopped, so that its drive can be unmounted."""
-        folder.writing.start(folder.let_go, keeps_error=True).wait(HANG_S)
+        folder.writing.start(folder.detach, keeps_error=True).wait(HANG_TIMEOUT_S)
 
-    def recovery(self) -> str:
+    def recovery_command(self) -> str:
         """Return the `trilith recover` command that rebuilds a cluster from the data left in the folders. Does not
         block."""
         found = [one for one in self.folders if one.scan.disks] or self.folders
         disks = [str(one.path / inner) for one in found[1:] for inner in one.scan.disks]
         members = [str(one.path) for one in found[:3]] if len(found) > 1 else []
-        new = [one for one in self.own if one not in found and not one.problem]
+        new = [one for one in self.used_folders if one not in found and not one.problem]
         options = [word for one in new for word in ("--new-drive", str(one.path))]
-        return recover(str(found[0].path), disks, members, options)
+        return recover_command(str(found[0].path), disks, members, options)
 
     # ---- startup
 
-    def _read_first(self) -> None:
-        def read(one: Folder) -> None:
+    def _initial_scan(self) -> None:
+        def read(one: HostFolder) -> None:
             self._check(one.path)
-            one.read()
+            one.lock_and_scan()
 
-        self._read(read, HANG_S)
+        self._read_all_folders(read, HANG_TIMEOUT_S)
         if sum(bool(one.scan.config) for one in self.folders) < max(2, len(self.folders) - 1):
             for one in self.folders:
-                one.reading.wait(PATIENCE_S)
-        _raise_refusals(one.reading.error for one in self.folders)
+                one.reading.wait(SPIN_UP_TIMEOUT_S)
+        _raise_non_os_errors(one.reading.error for one in self.folders)
         is_new = not any(one.scan.config for one in self.folders)
         for one in self.folders:  # skip empty folders: an unused mount point often belongs to root
             if not one.hangs and (is_new or one.scan.config):
-                require_rights(one.path)
+                require_write_permission(one.path)
 
-    def _create(self, create: Callable[[], object]) -> None:
+    def _create_cluster(self, create: Callable[[], object]) -> None:
         for one in self.folders:  # a folder that does not respond may contain a cluster
             if one.reading.hangs:
                 raise Unavailable("DriveHangs", f"{one.path} hangs, and no other folder has a cluster")
@@ -368,12 +374,12 @@ class FolderSet(ExitStack):
                 raise one.reading.error
         first = self.folders[0]
         first.path.mkdir(parents=True, exist_ok=True)
-        first.claim()
-        with announced(first.path / RUN_NAME):
+        first.lock_for_writing()
+        with keep_pid_file(first.path / RUN_NAME):
             create()
-        self._read(Folder.read, PATIENCE_S)
+        self._read_all_folders(HostFolder.lock_and_scan, SPIN_UP_TIMEOUT_S)
 
-    def _choose_copy(self) -> None:
+    def _choose_current_copy(self) -> None:
         owners = {one.scan.cluster_id: one.path for one in self.folders if one.scan.cluster_id}
         if len(owners) > 1:
             names = " and ".join(map(str, owners.values()))
@@ -388,19 +394,21 @@ class FolderSet(ExitStack):
             if one.scan.copy or FILE_NAME in one.scan.files:
                 load(one.path / FILE_NAME)  # raises with the reason why the file is not valid
         if not scans:
-            raise Refused("BadConfig", f"no folder has a valid {FILE_NAME}; run {self.recovery()}")
-        if (chosen := forks.choose(scans)) is None or forks.is_disputed(chosen, self.folders):
-            uses = ", ".join(f"{one.path} at {_time_of(one.scan.copy)}" for one in self.folders if one.scan.copy)
+            raise Refused("BadConfig", f"no folder has a valid {FILE_NAME}; run {self.recovery_command()}")
+        if (chosen := forks.choose_majority_copy(scans)) is None or forks.has_diverged_metadata(chosen, self.folders):
+            uses = ", ".join(
+                f"{one.path} at {_format_generation_time(one.scan.copy)}" for one in self.folders if one.scan.copy
+            )
             raise Refused(
                 "BadFolder",
-                f"some of the folders are from {_FORK}, and no side has the majority. They were last used: {uses}. "
-                "Nothing was changed. Move the content of the copy's folders away, and start again. "
+                f"some of the folders are from {_FORK_DESCRIPTION}, and no side has the majority. They were last "
+                f"used: {uses}. Nothing was changed. Move the content of the copy's folders away, and start again. "
                 "If those folders had most of the metadata, the server then prints the recovery command",
             )
         self._copy = chosen
         self.keeps_copies |= any(scan.copy for scan in scans)
 
-    def _refuse_placement(self) -> None:
+    def _validate_placement(self) -> None:
         if not self.is_server:
             return
         config, first = self.config, dict[str, Path]()
@@ -413,7 +421,9 @@ class FolderSet(ExitStack):
                         f"{first[name]} and {path} both have {name}; specify only the folder that was used most "
                         "recently",
                     )
-        lost = [node.name for node in config.member if node.name in self._placement.places and node.name not in first]
+        lost = [
+            node.name for node in config.member if node.name in self._placement.locations and node.name not in first
+        ]
         if self.layout.is_changing and len(lost) < len(config.member):
             lost = []  # the configuration may have members that do not vote yet, or that have left
         if first and 2 * len(lost) >= len(config.member) and not is_open_to_hosts(config):
@@ -424,19 +434,19 @@ class FolderSet(ExitStack):
             raise Refused(
                 "NoMetadata",
                 f"the given folders lack the metadata of {', '.join(lost)}{problems}. Mount all drives, "
-                f"and specify all folders. If they are lost, run {self.recovery()}",
+                f"and specify all folders. If they are lost, run {self.recovery_command()}",
             )
         for one in self.folders:
             is_spare = str(one.path) in self._placement.spare and not one.scan.cluster_id
             if is_spare and one.scan.has_foreign_files and not self._is_retired(one):
                 raise Refused("ShapeFixed", f"{one.path} is not a disk of this host, and a new folder must be empty")
 
-    def _mend_modes(self, one: Folder) -> None:
+    def _restrict_permissions(self, one: HostFolder) -> None:
         try:
-            one.claim()
+            one.lock_for_writing()
         finally:
-            if names := one.mend_modes():
-                self._note(
+            if names := one.restrict_permissions():
+                self._add_notice(
                     f"other users can read {', '.join(names)} in {one.path}, and the file permissions cannot be "
                     "changed; restrict access to that folder (SMB: mount it with `file_mode=0600,dir_mode=0700`)"
                 )
@@ -445,14 +455,14 @@ class FolderSet(ExitStack):
 
     @property
     def config(self) -> Config:
-        config = config_in(self._copy.files)
+        config = config_from_files(self._copy.files)
         assert config is not None, "an invalid configuration must never be accepted"
         return config
 
-    def _of_cluster(self) -> list[Folder]:
+    def _cluster_folders(self) -> list[HostFolder]:
         return [one for one in self.folders if one.scan.cluster_id == self.config.cluster_id and not self._is_fork(one)]
 
-    def _is_fork(self, one: Folder) -> bool:
+    def _is_fork(self, one: HostFolder) -> bool:
         """Return whether a folder belongs to this cluster but has a diverged history.
 
         A folder whose `cluster.copy` is from the cluster before a recovery is not a fork.
@@ -460,172 +470,178 @@ class FolderSet(ExitStack):
         copy, config = one.scan.copy, one.scan.config
         if copy is None or config is None or config.cluster_id != self.config.cluster_id:
             return False
-        return not forks.knows(self._copy, copy)
+        return not forks.includes_settled_generation(self._copy, copy)
 
-    def _contents(self, one: Folder) -> Contents:
-        return Contents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self.config)
+    def _contents(self, one: HostFolder) -> FolderContents:
+        return FolderContents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self.config)
 
-    def _take_changes(self, one: Folder, *, is_start: bool) -> None:
+    def _accept_file_changes(self, one: HostFolder, *, is_start: bool) -> None:
         """Accept the files that somebody has changed in a folder, unless they are damaged or have also changed
         elsewhere."""
         scan = one.scan
-        if one.known is None:
-            one.known = dict(scan.copy.files if scan.copy else scan.files)
+        if one.known_files is None:
+            one.known_files = dict(scan.copy.files if scan.copy else scan.files)
             if scan.copy is None or scan.copy.generation not in (*self._copy.history, self._copy.generation):
-                self._keep_unknown_keys(one.known.get(CLUSTER_KEY, b""), one.path / CLUSTER_KEY)
-        self._mistaken.discard(one)
-        for name in sorted({*one.known, *scan.files}):
-            before, found, file = one.known.get(name), scan.files.get(name), one.path / name
+                self._keep_unknown_keys(one.known_files.get(CLUSTER_KEY, b""), one.path / CLUSTER_KEY)
+        self._with_invalid_config.discard(one)
+        for name in sorted({*one.known_files, *scan.files}):
+            before, found, file = one.known_files.get(name), scan.files.get(name), one.path / name
             if found == before:
                 continue
             is_routine = not is_start and one.path == self.base and name not in (FILE_NAME, *KEYS) and found != b""
-            is_routine |= found is None and is_superseded(name, scan.files, scan.written)
+            is_routine |= found is None and is_deleted_on_purpose(name, scan.files, scan.written)
             if found != self._copy.files.get(name):
                 if not is_routine and is_damaged(name, before, found, was_written=name in scan.written):
-                    self._note(
+                    self._add_notice(
                         f"{file} was {'missing' if found is None else 'damaged'}, so the server's stored copy is used"
                     )
                     continue
-                if name == FILE_NAME and config_in(scan.files) is None:
+                if name == FILE_NAME and config_from_files(scan.files) is None:
                     if is_start:
-                        _refuse_mistake(file)
-                    self._mistaken.add(one)
+                        _require_valid_config(file)
+                    self._with_invalid_config.add(one)
                     continue
                 if before != self._copy.files.get(name):
-                    self._note(f"the change to {file} is ignored, because another folder has a newer version")
+                    self._add_notice(f"the change to {file} is ignored, because another folder has a newer version")
                     continue
                 if name == CLUSTER_KEY and before and found and drops_all_keys(before, found):
-                    self._change({f"{name}.replaced-{int(time.time())}": before})
-                    self._note(
+                    self._update_copy({f"{name}.replaced-{int(time.time())}": before})
+                    self._add_notice(
                         f"{file} was replaced with a different key; the previous key is kept in {name}.replaced-*"
                     )
-                self._change({name: found})
-            one.known = _changed(one.known, {name: found})
+                self._update_copy({name: found})
+            one.known_files = _apply_file_changes(one.known_files, {name: found})
 
     def _keep_unknown_keys(self, found: bytes, file: Path) -> None:
         kept = (content for name, content in self._copy.files.items() if name.startswith(CLUSTER_KEY))
-        if keys_in(found).difference(*map(keys_in, kept)):
-            self._change({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
-            self._note(f"{file} had a key that the other folders lack; that file is kept as {CLUSTER_KEY}.replaced-*")
+        if parse_cluster_keys(found).difference(*map(parse_cluster_keys, kept)):
+            self._update_copy({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
+            self._add_notice(
+                f"{file} had a key that the other folders lack; that file is kept as {CLUSTER_KEY}.replaced-*"
+            )
 
-    def _take_base(self) -> None:
+    def _accept_base_changes(self) -> None:
         """Accept the file changes in `base` without checking for damage, because only Trilith writes to a work
         folder."""
-        before = self._in_work if is_work_folder(self.base) else self._copy.files
-        found = self._in_work = read_files(self.base, before)
-        if config_in(found) is not None and all(name in found for name in KEYS if name in before):
-            self._change({name: found.get(name) for name in {*before, *found} if found.get(name) != before.get(name)})
+        before = self._work_folder_files if is_work_folder(self.base) else self._copy.files
+        found = self._work_folder_files = read_host_files(self.base, before)
+        if config_from_files(found) is not None and all(name in found for name in KEYS if name in before):
+            self._update_copy(
+                {name: found.get(name) for name in {*before, *found} if found.get(name) != before.get(name)}
+            )
 
-    def _fill_work_folder(self) -> None:
+    def _sync_work_folder(self) -> None:
         if is_work_folder(self.base):
-            for name in {*self._in_work, *self._copy.files}:
-                if (content := self._copy.files.get(name)) != self._in_work.get(name):
-                    put_file(self.base, name, content)
-            self._in_work = self._copy.files
+            for name in {*self._work_folder_files, *self._copy.files}:
+                if (content := self._copy.files.get(name)) != self._work_folder_files.get(name):
+                    write_or_delete_file(self.base, name, content)
+            self._work_folder_files = self._copy.files
 
-    def _change(self, files: dict[str, bytes | None]) -> None:
-        new = replace(self._copy, files=_changed(self._copy.files, files))
-        if self._placement.places:
-            new = replace(new, places=self._placement.places)
+    def _update_copy(self, files: dict[str, bytes | None]) -> None:
+        new = replace(self._copy, files=_apply_file_changes(self._copy.files, files))
+        if self._placement.locations:
+            new = replace(new, places=self._placement.locations)
         if new != self._copy or not new.generation:
-            self._copy = forks.successor(new)
+            self._copy = forks.next_generation(new)
 
-    def _settle(self, busy: set[Folder]) -> None:
+    def _settle_generation(self, busy: set[HostFolder]) -> None:
         """Mark the current generation of `cluster.copy` as settled if the folders of a majority of the members have
         stored it.
 
         The `busy` folders do not count, because they were still writing an earlier generation.
         """
         if len(self.folders) > 1 and self._copy.settled != self._copy.generation:
-            stored = [one for one in self.own if not one.problem and one not in busy]
-            nodes = {name for name in self._placement.places if self.folder_of(name) in stored}
-            members = {node.name for node in self.config.member} & self._placement.places.keys()
+            stored = [one for one in self.used_folders if not one.problem and one not in busy]
+            nodes = {name for name in self._placement.locations if self.folder_of(name) in stored}
+            members = {node.name for node in self.config.member} & self._placement.locations.keys()
             if 2 * len(members & nodes) > len(members):
                 self._copy = replace(self._copy, settled=self._copy.generation, witnesses=tuple(sorted(nodes)))
-                for access in [one.writing.start(partial(one.settle, self._copy)) for one in stored]:
-                    access.wait(HANG_S)
+                for access in [one.writing.start(partial(one.write_copy_file, self._copy)) for one in stored]:
+                    access.wait(HANG_TIMEOUT_S)
 
-    def _store(self, one: Folder) -> None:
-        one.store(self._copy, keeps_copy=self.keeps_copies, spared=self._spared(one))
+    def _store_in_folder(self, one: HostFolder) -> None:
+        one.store_files(self._copy, keeps_copy=self.keeps_copies, spared=self._files_to_preserve(one))
         if is_work_folder(self.base):
             try:
-                one.publish(read_endpoints(self.base, needs_api=False))
+                one.publish_endpoints(read_endpoints(self.base, needs_api=False))
             except TrilithError:
-                one.publish(None)
+                one.publish_endpoints(None)
 
-    def _spared(self, one: Folder) -> list[str]:
-        return [FILE_NAME] * (one in self._mistaken)
+    def _files_to_preserve(self, one: HostFolder) -> list[str]:
+        return [FILE_NAME] * (one in self._with_invalid_config)
 
-    def _note(self, text: str) -> None:
-        self._notes[text] = None
+    def _add_notice(self, text: str) -> None:
+        self._notices[text] = None
 
     # ---- drives
 
-    def _place(self) -> None:
+    def _locate_nodes(self) -> None:
         if self.is_server:
             config = self.config
             nodes: list[Server] = [*config.chunkd, *config.member]
-            found = place(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
+            found = locate_nodes(nodes, self._copy.places, {str(one.path): self._contents(one) for one in self.folders})
             # With `trilith up --disk`, the cluster folder may contain the configuration but no disk.
-            plain = {str(one.path) for one in self._of_cluster() if one.scan.config and not one.scan.disks}
+            plain = {str(one.path) for one in self._cluster_folders() if one.scan.config and not one.scan.disks}
             plain &= {*found.spare}
             spare = {*found.spare} - plain - {str(one.path) for one in self.folders if self._is_fork(one)}
             self._placement = found._replace(own=found.own | plain, spare=sorted(spare))
-        self._change({})
+        self._update_copy({})
 
-    def _relocate(self, document: Document) -> None:
+    def _update_node_paths(self, document: Document) -> None:
         for section in (*document["member"], *document.get("chunkd", ())):
             section["directory"] = self._placement.directories.get(section["name"], section["directory"])
             section["listen"] = _SHARED_SOCKETS.sub(
                 f"unix:{RUN_NAME}/", section["listen"]
             )  # otherwise a copy of the folder would use the same sockets
 
-    def _relocated(self) -> Config:
-        self._relocate(document := msgspec.to_builtins(self.config))
+    def _config_with_updated_paths(self) -> Config:
+        self._update_node_paths(document := msgspec.to_builtins(self.config))
         return msgspec.convert(document, Config)
 
-    def _link(self) -> None:
+    def _update_work_folder_links(self) -> None:
         """Update the work folder: choose the folder for logs, write the list of folders, and create the links for
         commands."""
         if is_work_folder(self.base):
-            best = min(self.own, key=lambda one: (one.hangs, bool(one.problem), one.path != self.home), default=None)
+            best = min(
+                self.used_folders, key=lambda one: (one.hangs, bool(one.problem), one.path != self.home), default=None
+            )
             self.home = best.path if best else self.home
             set_link(self.base / HOME_LINK, self.home)
-            working = {str(one.path) for one in self.own if not one.problem}
-            listed = [ServerFolder(path, nodes, path in working) for path, nodes in self._nodes.items()]
+            working = {str(one.path) for one in self.used_folders if not one.problem}
+            listed = [ServerFolder(path, nodes, path in working) for path, nodes in self._nodes_by_folder.items()]
             if listed != server_folders(self.base):
                 write_file(self.base / DRIVES_FILE, msgspec.json.encode(listed), 0o600)
             ours = [one for one in self.folders if one.scan.cluster_id in ("", self.config.cluster_id)]
             paths = {path for one in ours for path in (one.path, outer_folder(one.path))}
-            set_keys(self.base, {*(one.scan.identity for one in ours), *map(path_key, paths)} - {""})
+            set_lookup_links(self.base, {*(one.scan.identity for one in ours), *map(path_key, paths)} - {""})
 
-    def _read(self, read: Callable[[Folder], None], seconds: float) -> None:
+    def _read_all_folders(self, read: Callable[[HostFolder], None], seconds: float) -> None:
         for access in [one.reading.start(partial(read, one)) for one in self.folders]:
             access.wait(seconds)
 
-    def _write(self, write: Callable[[Folder], None], *, is_start: bool = False) -> None:
-        accesses = [one.writing.start(partial(write, one)) for one in self.own]
-        for seconds in (HANG_S, PATIENCE_S) if is_start else (HANG_S,):
-            if seconds == HANG_S or all(access.hangs for access in accesses):
+    def _write_all_folders(self, write: Callable[[HostFolder], None], *, is_start: bool = False) -> None:
+        accesses = [one.writing.start(partial(write, one)) for one in self.used_folders]
+        for seconds in (HANG_TIMEOUT_S, SPIN_UP_TIMEOUT_S) if is_start else (HANG_TIMEOUT_S,):
+            if seconds == HANG_TIMEOUT_S or all(access.hangs for access in accesses):
                 for access in accesses:
                     access.wait(seconds)
         if is_start:
-            _raise_refusals(access.error for access in accesses)
+            _raise_non_os_errors(access.error for access in accesses)
 
     def _release(self) -> None:
-        self._write(Folder.withdraw)
-        self._read(Folder.release, HANG_S)
+        self._write_all_folders(HostFolder.unpublish_endpoints)
+        self._read_all_folders(HostFolder.release, HANG_TIMEOUT_S)
 
 
-def _changed(files: Files, changes: dict[str, bytes | None]) -> Files:
+def _apply_file_changes(files: Files, changes: dict[str, bytes | None]) -> Files:
     return {name: content for name, content in (files | changes).items() if content is not None}
 
 
-def _time_of(copy: Copy) -> str:
+def _format_generation_time(copy: HostFilesCopy) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(copy.generation / 1e9))
 
 
-def _raise_refusals(errors: Iterable[Exception | None]) -> None:
+def _raise_non_os_errors(errors: Iterable[Exception | None]) -> None:
     """Raise the first error that is not an OSError. OSErrors are ignored, because a failed drive must not prevent the
     start."""
     for error in errors:
@@ -633,7 +649,7 @@ def _raise_refusals(errors: Iterable[Exception | None]) -> None:
             raise error
 
 
-def require_rights(folder: Path) -> None:
+def require_write_permission(folder: Path) -> None:
     """Check that the current user may write to a folder. Raises Refused (BadFolder) otherwise."""
     existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
     if not os.access(existing, os.W_OK | os.X_OK) and not is_read_only(existing):
@@ -644,7 +660,7 @@ def require_rights(folder: Path) -> None:
         )
 
 
-def _refuse_mistake(file: Path) -> None:
+def _require_valid_config(file: Path) -> None:
     try:
         load(file)
     except Refused as error:

@@ -19,8 +19,8 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from api.host.folders.folder import Folder, FolderScan
-from api.host.folders.own_files import Copy
+from api.host.folders.folder import FolderScan, HostFolder
+from api.host.folders.own_files import HostFilesCopy
 
 HISTORY_MAX = 1000
 """The maximum number of earlier generations that `cluster.copy` lists. All older generations count as known.
@@ -29,29 +29,33 @@ The list takes 9 kB, and covers years of weekly restarts.
 """
 
 
-def successor(copy: Copy) -> Copy:
+def next_generation(copy: HostFilesCopy) -> HostFilesCopy:
     """Return a copy with the same content and the next generation number.
 
     The number has a random part, so that two forks get different numbers even if their clocks are behind.
     """
     generation = max(time.time_ns(), copy.generation + 1) + secrets.randbelow(1_000_000)
     history = (*copy.history, copy.generation)[-HISTORY_MAX:] if copy.generation else ()
-    return replace(copy, generation=generation, history=history, settled=_settled(copy))
+    return replace(copy, generation=generation, history=history, settled=_settled_generation(copy))
 
 
-def knows(own: Copy, other: Copy) -> bool:
+def includes_settled_generation(own: HostFilesCopy, other: HostFilesCopy) -> bool:
     """Return whether the history of `own` includes the settled generation of `other`."""
     listed = (*own.history, own.generation)
-    return _settled(other) in listed or _settled(other) < listed[0]
+    return _settled_generation(other) in listed or _settled_generation(other) < listed[0]
 
 
-def choose(scans: Sequence[FolderScan]) -> Copy | None:
+def choose_majority_copy(scans: Sequence[FolderScan]) -> HostFilesCopy | None:
     """Return the newest `cluster.copy` that most folders agree with, or None if two diverged histories are tied."""
-    copies = [(scan.copy or Copy(files=scan.files), scan.nodes) for scan in scans]
-    for own, _ in sorted(copies, key=lambda pair: (_settled(pair[0]), pair[0].generation), reverse=True):
-        others = [(copy, nodes) for copy, nodes in copies if copy.generation and not knows(copy, own)]
-        forks = sum(not knows(own, copy) for copy, _ in others)
-        denying = sum(knows(own, copy) and not nodes.isdisjoint(own.witnesses) for copy, nodes in others)
+    copies = [(scan.copy or HostFilesCopy(files=scan.files), scan.nodes) for scan in scans]
+    for own, _ in sorted(copies, key=lambda pair: (_settled_generation(pair[0]), pair[0].generation), reverse=True):
+        others = [
+            (copy, nodes) for copy, nodes in copies if copy.generation and not includes_settled_generation(copy, own)
+        ]
+        forks = sum(not includes_settled_generation(own, copy) for copy, _ in others)
+        denying = sum(
+            includes_settled_generation(own, copy) and not nodes.isdisjoint(own.witnesses) for copy, nodes in others
+        )
         agreeing = sum(bool(copy.generation) for copy, _ in copies) - len(others)
         if forks and agreeing == forks + denying:
             return None
@@ -60,7 +64,7 @@ def choose(scans: Sequence[FolderScan]) -> Copy | None:
     return None
 
 
-def is_disputed(chosen: Copy, folders: Sequence[Folder]) -> bool:
+def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) -> bool:
     """Return whether half of the folders look older than the `chosen` copy, but have metadata that has diverged from
     it.
 
@@ -68,17 +72,17 @@ def is_disputed(chosen: Copy, folders: Sequence[Folder]) -> bool:
     kept running. Blocks; call it in a thread.
     """
     copies = {one: one.scan.copy for one in folders if one.scan.copy}
-    newer = [one for one, copy in copies.items() if knows(copy, chosen)]
-    older = [one for one, copy in copies.items() if one not in newer and knows(chosen, copy)]
+    newer = [one for one, copy in copies.items() if includes_settled_generation(copy, chosen)]
+    older = [one for one, copy in copies.items() if one not in newer and includes_settled_generation(chosen, copy)]
     if len(older) < len(newer):
         return False
-    from metaraft.recovery.sources import sources_in  # imported late, because a normal start does not need it
+    from metaraft.recovery.sources import find_sources  # imported late, because a normal start does not need it
 
-    ours, theirs = ([each for one in side for each in sources_in(one.path)] for side in (newer, older))
-    return any(one.differs(other) for one in ours for other in theirs if one.cluster_id == other.cluster_id)
+    ours, theirs = ([each for one in side for each in find_sources(one.path)] for side in (newer, older))
+    return any(one.has_forked_from(other) for one in ours for other in theirs if one.cluster_id == other.cluster_id)
 
 
-def _settled(copy: Copy) -> int:
+def _settled_generation(copy: HostFilesCopy) -> int:
     """Return the last generation that a majority of the members' folders has stored.
 
     A copy written by an earlier release has no history, so its own generation counts as settled.

@@ -21,41 +21,41 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.client.endpoint import local
+from api.client.endpoint import local_root_access
 from api.client.http import Client, decode
-from api.client.terminal import say
-from api.host.folders.folder import Folder
+from api.client.terminal import print_message
+from api.host.folders.folder import HostFolder
 from api.host.folders.folder_set import FolderSet
-from api.runtime.workers.tasks import ReplaceNode, Reshape, run_task
+from api.runtime.workers.tasks import ReplaceNode, Reshape, run_task_in_subprocess
 from cluster.backoff import Backoff
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
 from cluster.local.endpoints import FAILED_FILE
-from cluster.local.hints import program
+from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.supervisor import STORE_SUFFIX, STORED, Child, Supervisor
 from cluster.local.takeover import outer_folder
 from cluster.text import plural
 from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, FolderFinding, is_work_folder
 
-SCAN_S = 10.0
+SCAN_INTERVAL_S = 10.0
 """The interval between two scans of the folders while all is well."""
 
-TROUBLE_S = 2.0
+TROUBLE_SCAN_INTERVAL_S = 2.0
 
-EXITS_MAX = 10
+FAILED_STARTS_MAX = 10
 """The number of failed starts after which a process counts as lost. With the restart backoff, they take a minute."""
 
 RETRY = Backoff(2.0, 600.0)
 
 RESHAPE_RETRY = Backoff(2.0, 30.0)
-_RESHAPE = "the layout"  # pseudo node name under which reshape retries are tracked
+_RESHAPE_KEY = "the layout"  # pseudo node name under which reshape retries are tracked
 
-REPLACED_S = 3600.0
+REPLACEMENT_PERIOD_S = 3600.0
 """The period within which a node is replaced at most twice. A faulty drive might otherwise damage one replacement after
 another."""
 
-_KEEP_DRIVE = (
+_KEEP_DRIVE_REMEDY = (
     "Do not replace this drive, because some objects have no other copy. Save what it still serves, then stop the "
     "server, and repair the drive with fsck"
 )
@@ -68,21 +68,22 @@ class FolderMonitor:
         self._folders = folders
         self._supervisor = supervisor
         self._config = config
-        self._shown: list[FolderFinding] | None = None
+        self._published_findings: list[FolderFinding] | None = None
         self._drives: dict[str, object] = {}
         self._retried: set[str] = set()
-        self._examined: dict[str, object] = {}  # by node name, the process that was last found to be healthy
-        self._unreplaced: dict[str, FolderFinding] = {}  # the nodes whose replacement has failed
-        self._filled_until: dict[str, float] = {}
+        self._healthy_processes: dict[str, object] = {}  # by node name, the process that was last found to be healthy
+        self._failed_replacements: dict[str, FolderFinding] = {}  # the nodes whose replacement has failed
+        self._rebuilding_until: dict[str, float] = {}
         self._failures = Counter[str]()
-        self._due: dict[str, float] = {}
+        self._next_attempt_at: dict[str, float] = {}
         self._replaced_at: dict[str, float] = {}
         self._is_busy = False
         self._reshape_error = ""
-        self._taken: list[Folder] = []  # the folders that the expansion in progress has added
-        self._is_sparing = False
-        self._to_close: list[Folder] = []  # the failed folders whose nodes have stopped
-        self._needed: list[Folder] = []  # the failed folders that are still needed to read some chunks
+        self._added_folders: list[HostFolder] = []  # the folders that the expansion in progress has added
+        self._is_handling_failed_drives = False
+        self._to_close: list[HostFolder] = []  # the failed folders whose nodes have stopped
+        # The failed folders that are still needed to read some chunks.
+        self._needed_failed_folders: list[HostFolder] = []
 
     async def run(self) -> None:
         """Watch the folders, and return when the host must restart from a work folder.
@@ -90,26 +91,30 @@ class FolderMonitor:
         Raises Unavailable (CannotServe) if a server has lost too many nodes to serve requests.
         """
         supervisor, folders = self._supervisor, self._folders
-        self._follow_drives()
+        self._react_to_drive_changes()
         async with trio.open_nursery() as nursery:
             while True:
                 is_asked, supervisor.changed = supervisor.changed.is_set(), trio.Event()
-                is_down = any(_has_ended(child) for child in supervisor.children)
+                is_down = any(_has_exited(child) for child in supervisor.children)
                 is_due = is_down or (is_asked and is_work_folder(folders.base))
                 if is_due or await trio.to_thread.run_sync(folders.needs_refresh):
                     await trio.to_thread.run_sync(self._refresh)
-                must_move = is_down and await trio.to_thread.run_sync(self._must_move)
-                self._follow_drives()
-                self._show(cause := self._fatal_cause())
+                must_move = is_down and await trio.to_thread.run_sync(self._needs_work_folder)
+                self._react_to_drive_changes()
+                self._publish_findings(cause := self._fatal_cause())
                 if must_move or (cause and folders.is_server):
                     break
-                if not self._is_sparing and len(folders.folders) > 1 and any(one.failure for one in folders.folders):
-                    self._is_sparing = True
-                    nursery.start_soon(self._spare_failed)
-                if not self._is_busy and (self._suspects() or self._is_reshape_due):
+                if (
+                    not self._is_handling_failed_drives
+                    and len(folders.folders) > 1
+                    and any(one.failure for one in folders.folders)
+                ):
+                    self._is_handling_failed_drives = True
+                    nursery.start_soon(self._handle_failed_drives)
+                if not self._is_busy and (self._nodes_to_check() or self._is_reshape_due):
                     self._is_busy = True
-                    nursery.start_soon(self._work)
-                with trio.move_on_after(self._pause_s):
+                    nursery.start_soon(self._run_next_task)
+                with trio.move_on_after(self._scan_interval_s):
                     await supervisor.changed.wait()
             nursery.cancel_scope.cancel()
         if not must_move:
@@ -120,18 +125,20 @@ class FolderMonitor:
         return any(one.problem for one in self._folders.folders)
 
     @property
-    def _pause_s(self) -> float:
+    def _scan_interval_s(self) -> float:
         if not self._folders.keeps_copies and not is_work_folder(self._folders.base):
             return math.inf
-        has_work = self._has_problems or self._suspects() or any(one.progress for one in self._shown or ())
-        return TROUBLE_S if self._supervisor.failed or has_work else SCAN_S
+        has_work = (
+            self._has_problems or self._nodes_to_check() or any(one.progress for one in self._published_findings or ())
+        )
+        return TROUBLE_SCAN_INTERVAL_S if self._supervisor.failures or has_work else SCAN_INTERVAL_S
 
     def _refresh(self) -> None:
         requests = [*(self._folders.base / RUN_NAME).glob(f"*{STORE_SUFFIX}")]
         try:
             for one in self._to_close:
-                if one.failure and not one.is_let_go:
-                    self._folders.let_go(one)
+                if one.failure and not one.is_detached:
+                    self._folders.detach_folder(one)
             cause = self._folders.refresh()
         except (TrilithError, OSError) as error:
             cause = str(error)
@@ -144,37 +151,46 @@ class FolderMonitor:
             with suppress(OSError), request.open("r+") as file:
                 file.write("" if file.read() else cause or STORED)
 
-    def _must_move(self) -> bool:
+    def _needs_work_folder(self) -> bool:
         """Return whether the host must switch to a work folder.
 
         A process cannot restart if the drive that contains its socket is full or read-only.
         """
         folders = self._folders
-        if not folders.is_server or is_work_folder(folders.base) or not folders.own or folders.own[0].hangs:
+        if (
+            not folders.is_server
+            or is_work_folder(folders.base)
+            or not folders.used_folders
+            or folders.used_folders[0].hangs
+        ):
             return False
         return not folders.can_run_in_place()
 
-    def _follow_drives(self) -> None:
+    def _react_to_drive_changes(self) -> None:
         """Restart the nodes of a drive that works again, and stop waiting for the nodes of a drive that hangs."""
         for child in self._supervisor.children:
             if (folder := self._folders.folder_of(child.name)) is None:
                 continue
-            child.is_replaceable = len(self._folders.folders) > 1 and folder in self._folders.own and not folder.problem
+            child.is_replaceable = (
+                len(self._folders.folders) > 1 and folder in self._folders.used_folders and not folder.problem
+            )
             drive = folder.scan.identity, folder.problem, child.name in folder.scan.nodes
             if self._drives.get(child.name, drive) != drive:
                 self._retried.discard(child.name)
-                self._due.pop(child.name, None)
+                self._next_attempt_at.pop(child.name, None)
             self._drives[child.name] = drive
             if folder.hangs:
-                self._supervisor.abandon_stuck()
+                self._supervisor.abandon_stuck_processes()
                 if not child.was_ready:
                     child.failure = child.failure or f"{child.name} waits for {folder.path}"
-            elif child.is_let_go:
+            elif child.is_drive_failed:
                 if child.is_replaceable:
-                    child.wanted.set()
-            elif child.given_up is not None and child.name not in self._retried and folder in self._folders.own:
+                    child.start_requested.set()
+            elif (
+                child.given_up is not None and child.name not in self._retried and folder in self._folders.used_folders
+            ):
                 self._retried.add(child.name)
-                child.wanted.set()
+                child.start_requested.set()
 
     def _fatal_cause(self) -> str:
         """Return the reason why this host cannot serve requests without an operator's help.
@@ -183,22 +199,28 @@ class FolderMonitor:
         """
         for kind in (ApiConfig,) if is_open_to_hosts(self._config) else (MemberConfig, ChunkdConfig, ApiConfig):
             children = [child for child in self._supervisor.children if isinstance(child.node, kind)]
-            lost = [child for child in children if _has_given_up(child) or child.failed_starts >= EXITS_MAX]
+            lost = [child for child in children if _has_given_up(child) or child.failed_starts >= FAILED_STARTS_MAX]
             if kind is MemberConfig and self._folders.layout.is_changing and len(lost) < len(children):
                 continue  # during a layout change, the lost members may not be voters
             if lost and len(children) - len(lost) <= (len(children) // 2 if kind is MemberConfig else 0):
-                causes = "; ".join(f"{child.name}: {child.log.last_reason() or child.failure}" for child in lost)
-                advice = f". If the metadata is lost, run {self._folders.recovery()}" * (kind is MemberConfig)
+                causes = "; ".join(
+                    f"{child.name}: {child.log.last_failure_reason() or child.failure}" for child in lost
+                )
+                advice = f". If the metadata is lost, run {self._folders.recovery_command()}" * (kind is MemberConfig)
                 return f"this server cannot serve. {causes}{advice}"
         return ""
 
     def _findings(self) -> list[FolderFinding]:
         folders = self._folders
-        needed = {str(outer_folder(one.path)) for one in self._needed if one.failure and len(folders.folders) > 1}
-        found = [replace(one, remedy=_KEEP_DRIVE) if one.folder in needed else one for one in folders.findings()]
-        found += self._unreplaced.values()
-        for one in filter(self._is_being_filled, folders.folders):
-            path, nodes = str(outer_folder(one.path)), self._names_in(one)
+        needed = {
+            str(outer_folder(one.path))
+            for one in self._needed_failed_folders
+            if one.failure and len(folders.folders) > 1
+        }
+        found = [replace(one, remedy=_KEEP_DRIVE_REMEDY) if one.folder in needed else one for one in folders.findings()]
+        found += self._failed_replacements.values()
+        for one in filter(self._is_being_rebuilt, folders.folders):
+            path, nodes = str(outer_folder(one.path)), self._node_names_in(one)
             found.append(
                 FolderFinding("degraded", f"the server is rebuilding the data on {path}", (), nodes, "", path, True)
             )
@@ -208,34 +230,34 @@ class FolderMonitor:
         if layout.leaving:
             text = f"the server is taking out {outer_folder(Path(layout.retired[-1]))}"
         else:
-            text = f"the server is growing to {plural(folders.drives + len(folders.new), 'drive')}"
+            text = f"the server is growing to {plural(folders.drive_count + len(folders.new_folders), 'drive')}"
         if self._reshape_error:
             return [*found, FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}")]
-        new = {name for one in self._taken if not one.problem for name in self._names_in(one)}
+        new = {name for one in self._added_folders if not one.problem for name in self._node_names_in(one)}
         # Includes new nodes, which are briefly down.
-        nodes = (*layout.leaving, *sorted(new - self._supervisor.failed.keys()))
+        nodes = (*layout.leaving, *sorted(new - self._supervisor.failures.keys()))
         return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
 
-    def _is_being_filled(self, folder: Folder) -> bool:
+    def _is_being_rebuilt(self, folder: HostFolder) -> bool:
         """Return whether a node in this working folder is being replaced, or is about to be."""
-        names, now = self._names_in(folder), trio.current_time()
+        names, now = self._node_names_in(folder), trio.current_time()
         children = [one for one in self._supervisor.children if one.name in names and one.is_replaceable]
-        if any(one.name in self._unreplaced or one.name in self._folders.layout.leaving for one in children):
+        if any(one.name in self._failed_replacements or one.name in self._folders.layout.leaving for one in children):
             return False
         held = folder.contents(self._folders.config).nodes
         return any(
-            now < self._filled_until.get(one.name, 0.0)
-            or (now >= self._due.get(one.name, 0.0) and (_has_given_up(one) or one.name not in held))
+            now < self._rebuilding_until.get(one.name, 0.0)
+            or (now >= self._next_attempt_at.get(one.name, 0.0) and (_has_given_up(one) or one.name not in held))
             for one in children
         )
 
-    def _show(self, fatal: str) -> None:
+    def _publish_findings(self, fatal: str) -> None:
         run, findings = self._config.path(self._config.run), self._findings()
         with suppress(OSError):
             if bool(fatal) != (run / FAILED_FILE).exists():
                 (run / FAILED_FILE).touch() if fatal else (run / FAILED_FILE).unlink()
-        if findings != self._shown:
-            shown, self._shown = self._shown or [], findings
+        if findings != self._published_findings:
+            shown, self._published_findings = self._published_findings or [], findings
             with suppress(OSError):
                 if not findings:
                     (run / FINDINGS_FILE).unlink()
@@ -243,42 +265,46 @@ class FolderMonitor:
                     (run / f"{FINDINGS_FILE}.new").write_bytes(msgspec.json.encode(findings))
                     (run / f"{FINDINGS_FILE}.new").replace(run / FINDINGS_FILE)
             for one in (one for one in findings if one not in shown):
-                text, words = one.with_remedy, one.words
+                text, words = one.text_with_remedy, one.words
                 with suppress(OSError):  # the terminal may have been closed
-                    say(f"{text}: `{program()} {' '.join(words)} --dir {self._folders.home}`" if words else text)
+                    print_message(
+                        f"{text}: `{trilith_executable()} {' '.join(words)} --dir {self._folders.home}`"
+                        if words
+                        else text
+                    )
 
     # ---- failed drives
 
-    async def _spare_failed(self) -> None:
+    async def _handle_failed_drives(self) -> None:
         """Stop the nodes on failed drives so that the drives can be unmounted, or restart them if the cluster needs
         them."""
         with suppress(TrilithError):
             facts = await self._read_status()
             failed = [one for one in self._folders.folders if one.failure]
-            names = {name for one in failed for name in self._names_in(one)}
+            names = {name for one in failed for name in self._node_names_in(one)}
             if (facts.get("under_replicated") or {}).get("unreachable"):
-                self._needed = failed
+                self._needed_failed_folders = failed
             voters = [one for one in facts["members"] if not one["joining"]]
             others = [one for one in voters if one["name"] not in names]
-            is_spare = failed != self._needed and 2 * len(others) > len(voters)
+            is_spare = failed != self._needed_failed_folders and 2 * len(others) > len(voters)
             for child in [child for child in self._supervisor.children if child.name in names]:
                 if is_spare:
-                    await self._supervisor.let_go(child)
-                elif child.is_let_go:
-                    child.wanted.set()
+                    await self._supervisor.stop_for_failed_drive(child)
+                elif child.is_drive_failed:
+                    child.start_requested.set()
             self._to_close = failed if is_spare else []
-            if not all(one.is_let_go for one in self._to_close):
+            if not all(one.is_detached for one in self._to_close):
                 self._supervisor.changed.set()
-        await trio.sleep(TROUBLE_S)
-        self._is_sparing = False
+        await trio.sleep(TROUBLE_SCAN_INTERVAL_S)
+        self._is_handling_failed_drives = False
 
-    def _names_in(self, folder: Folder | None) -> tuple[str, ...]:
+    def _node_names_in(self, folder: HostFolder | None) -> tuple[str, ...]:
         names = (child.name for child in self._supervisor.children)
         return tuple(sorted(name for name in names if folder and self._folders.folder_of(name) is folder))
 
     async def _read_status(self) -> dict[str, Any]:
         def request() -> dict[str, Any]:
-            with Client(local(self._config, self._supervisor.endpoints.operator), attempts=1) as client:
+            with Client(local_root_access(self._config, self._supervisor.endpoints.operator), attempts=1) as client:
                 return decode(client.call("GET", "/status"), dict[str, Any])
 
         return await trio.to_thread.run_sync(request, abandon_on_cancel=True)
@@ -287,44 +313,56 @@ class FolderMonitor:
 
     @property
     def _is_reshape_due(self) -> bool:
-        return self._folders.needs_reshape and trio.current_time() >= self._due.get(_RESHAPE, -math.inf)
+        return self._folders.needs_reshape and trio.current_time() >= self._next_attempt_at.get(_RESHAPE_KEY, -math.inf)
 
-    async def _work(self) -> None:
+    async def _run_next_task(self) -> None:
         """Replace one failed node, or else reshape the server. Only one task runs at a time, because each may change
         the members."""
         with suppress(TrilithError):
-            suspects, facts = self._suspects(), await self._read_status()
-            if facts["leader"] and not await self._mend(suspects, facts) and self._is_reshape_due and facts["ready"]:
+            suspects, facts = self._nodes_to_check(), await self._read_status()
+            if (
+                facts["leader"]
+                and not await self._check_and_replace_nodes(suspects, facts)
+                and self._is_reshape_due
+                and facts["ready"]
+            ):
                 await self._reshape()
         self._is_busy = False
 
     async def _reshape(self) -> None:
-        self._taken += [one for one in self._folders.new if one not in self._taken]
+        self._added_folders += [one for one in self._folders.new_folders if one not in self._added_folders]
         try:
-            await run_task(self._config, Reshape(tuple(str(one.path) for one in self._folders.new)))
+            await run_task_in_subprocess(
+                self._config, Reshape(tuple(str(one.path) for one in self._folders.new_folders))
+            )
         except (TrilithError, OSError) as error:
-            self._failures[_RESHAPE] += 1
-            self._due[_RESHAPE] = trio.current_time() + RESHAPE_RETRY.after(self._failures[_RESHAPE])
+            self._failures[_RESHAPE_KEY] += 1
+            self._next_attempt_at[_RESHAPE_KEY] = trio.current_time() + RESHAPE_RETRY.delay_after(
+                self._failures[_RESHAPE_KEY]
+            )
             # Do not report the first failure, which an election may cause.
-            self._reshape_error = str(error) if self._failures[_RESHAPE] > 1 else ""
+            self._reshape_error = str(error) if self._failures[_RESHAPE_KEY] > 1 else ""
         else:
-            self._failures[_RESHAPE], self._reshape_error, self._taken = 0, "", []
+            self._failures[_RESHAPE_KEY], self._reshape_error, self._added_folders = 0, "", []
         self._supervisor.changed.set()
 
-    def _suspects(self) -> list[Child]:
+    def _nodes_to_check(self) -> list[Child]:
         """Return the nodes on working drives that have given up, or that have not been checked since their process
         started."""
         return [
             child
             for child in self._supervisor.children
             if child.is_replaceable
-            and trio.current_time() >= self._due.get(child.name, -math.inf)
+            and trio.current_time() >= self._next_attempt_at.get(child.name, -math.inf)
             and not child.paused
             and child.name not in self._folders.layout.leaving
-            and (_has_given_up(child) or (child.was_ready and self._examined.get(child.name) is not child.process))
+            and (
+                _has_given_up(child)
+                or (child.was_ready and self._healthy_processes.get(child.name) is not child.process)
+            )
         ]
 
-    async def _mend(self, suspects: list[Child], facts: dict[str, Any]) -> bool:
+    async def _check_and_replace_nodes(self, suspects: list[Child], facts: dict[str, Any]) -> bool:
         """Check the `suspects` against the cluster status, and replace the first node that needs it. Returns whether
         one did."""
         nodes = {node["name"]: node for kind in ("members", "chunkds") for node in facts[kind]}
@@ -332,17 +370,17 @@ class FolderMonitor:
         for child in suspects:
             node = nodes.get(child.name)
             if node is None or node["host"] not in hosts:  # the node was removed, or has moved to another host
-                self._due[child.name] = trio.current_time() + REPLACED_S
-            elif _has_given_up(child) or self._is_unfinished(child, node):
-                await self._replace(child)
+                self._next_attempt_at[child.name] = trio.current_time() + REPLACEMENT_PERIOD_S
+            elif _has_given_up(child) or self._has_unfinished_replacement(child, node):
+                await self._replace_node(child)
                 return True  # stop here, because the replacement has made the status stale
             elif node["up"]:
-                self._examined[child.name] = child.process
-                if self._unreplaced.pop(child.name, None):
+                self._healthy_processes[child.name] = child.process
+                if self._failed_replacements.pop(child.name, None):
                     self._supervisor.changed.set()
         return False
 
-    def _is_unfinished(self, child: Child, node: dict[str, Any]) -> bool:
+    def _has_unfinished_replacement(self, child: Child, node: dict[str, Any]) -> bool:
         """Return whether a running node still needs to be replaced.
 
         That is the case if its last replacement was interrupted, or if its old drive is mounted again.
@@ -350,34 +388,34 @@ class FolderMonitor:
         folder = self._folders.folder_of(child.name)
         return node.get("state") == "new_disk" or bool(folder and child.name in folder.scan.replacing)
 
-    async def _replace(self, child: Child) -> None:
+    async def _replace_node(self, child: Child) -> None:
         name, folder = child.name, self._folders.folder_of(child.name)
         path = outer_folder(folder.path) if folder else ""
-        self._filled_until[name] = math.inf
+        self._rebuilding_until[name] = math.inf
         self._supervisor.changed.set()
         try:
-            await run_task(self._config, ReplaceNode(name))
+            await run_task_in_subprocess(self._config, ReplaceNode(name))
         except (TrilithError, OSError) as error:
             self._failures[name] += 1
-            self._due[name] = trio.current_time() + RETRY.after(self._failures[name])
+            self._next_attempt_at[name] = trio.current_time() + RETRY.delay_after(self._failures[name])
             # Not a failure: the owner is replacing the node manually.
             if not (isinstance(error, TrilithError) and error.code == "ReplacementUnderWay"):
                 text = f"the server could not rebuild the data on {path} yet ({name}: {error})"
-                self._unreplaced[name] = FolderFinding("degraded", text, folder=str(path))
+                self._failed_replacements[name] = FolderFinding("degraded", text, folder=str(path))
         else:
-            self._examined[name] = child.process
+            self._healthy_processes[name] = child.process
             del self._failures[name]
-            self._unreplaced.pop(name, None)
-            self._due[name] = self._replaced_at.get(name, -math.inf) + REPLACED_S
+            self._failed_replacements.pop(name, None)
+            self._next_attempt_at[name] = self._replaced_at.get(name, -math.inf) + REPLACEMENT_PERIOD_S
             self._replaced_at[name] = trio.current_time()
         # Gives the API processes time to connect to the new node.
-        self._filled_until[name] = trio.current_time() + TROUBLE_S
+        self._rebuilding_until[name] = trio.current_time() + TROUBLE_SCAN_INTERVAL_S
         self._supervisor.changed.set()
 
 
 def _has_given_up(child: Child) -> bool:
-    return child.given_up is not None and not child.wanted.is_set()
+    return child.given_up is not None and not child.start_requested.is_set()
 
 
-def _has_ended(child: Child) -> bool:
+def _has_exited(child: Child) -> bool:
     return not child.paused and child.process is not None and child.process.returncode is not None

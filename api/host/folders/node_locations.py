@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from cluster.config import MISSING, ChunkdConfig, MemberConfig
+from cluster.config import MISSING_FOLDER, ChunkdConfig, MemberConfig
 from cluster.local.takeover import outer_folder
 
 type Server = MemberConfig | ChunkdConfig
@@ -29,11 +29,11 @@ class Mount(msgspec.Struct, frozen=True):
     depth: int
     is_point: bool
 
-    def is_like(self, former: "Mount") -> bool:
-        return self.depth <= former.depth and self.is_point >= former.is_point
+    def is_mounted_like(self, previous: "Mount") -> bool:
+        return self.depth <= previous.depth and self.is_point >= previous.is_point
 
 
-class NodePlace(msgspec.Struct, frozen=True):
+class NodeLocation(msgspec.Struct, frozen=True):
     """The last known location of a node's data: the relative path `inner` in `folder`."""
 
     folder: str
@@ -41,7 +41,7 @@ class NodePlace(msgspec.Struct, frozen=True):
     mount: Mount | None = None
 
 
-class Contents(NamedTuple):
+class FolderContents(NamedTuple):
     """The contents of one of a server's folders.
 
     `nodes` maps each node to its path in the folder. `mount` is None if the folder cannot be read. `is_empty` means
@@ -54,35 +54,37 @@ class Contents(NamedTuple):
     is_closed: bool = False
 
 
-class Placement(NamedTuple):
+class NodePlacement(NamedTuple):
     """The assignment of a server's nodes to its folders.
 
     `directories` has the new value for each node whose `directory` in the configuration must change. The server may
     write to the `own` folders. The `spare` folders contain no node.
     """
 
-    places: dict[str, NodePlace]
+    locations: dict[str, NodeLocation]
     directories: dict[str, str]
     own: set[str]
     spare: list[str]
 
 
-def place(nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Mapping[str, Contents]) -> Placement:
+def locate_nodes(
+    nodes: Sequence[Server], recorded: Mapping[str, NodeLocation], given: Mapping[str, FolderContents]
+) -> NodePlacement:
     """Find the location of each node in the `given` folders. `recorded` has the locations that the last call
     returned."""
-    former = _former_places(nodes, recorded, given)
-    places: dict[str, NodePlace] = {}
+    previous = _previous_locations(nodes, recorded, given)
+    locations: dict[str, NodeLocation] = {}
     for name in (node.name for node in nodes):
         holders = [folder for folder in given if name in given[folder].nodes]
         if holders:
-            folder = former[name].folder if name in former and former[name].folder in holders else holders[0]
-            places[name] = NodePlace(folder, given[folder].nodes[name], given[folder].mount)
-    successors = {former[name].folder: one.folder for name, one in places.items() if name in former}
+            folder = previous[name].folder if name in previous and previous[name].folder in holders else holders[0]
+            locations[name] = NodeLocation(folder, given[folder].nodes[name], given[folder].mount)
+    successors = {previous[name].folder: one.folder for name, one in locations.items() if name in previous}
     if any(old != new for old, new in successors.items()):
-        outside = (node for node in nodes if node.name not in former and Path(node.directory).is_absolute())
-        former |= {node.name: NodePlace(node.directory, ".") for node in outside}
-    own, peers = {one.folder for one in places.values()}, [one.mount for one in places.values()]
-    lost = {name: one for name, one in former.items() if name not in places}
+        outside = (node for node in nodes if node.name not in previous and Path(node.directory).is_absolute())
+        previous |= {node.name: NodeLocation(node.directory, ".") for node in outside}
+    own, peers = {one.folder for one in locations.values()}, [one.mount for one in locations.values()]
+    lost = {name: one for name, one in previous.items() if name not in locations}
     blank = [folder for folder in given if not given[folder].nodes]
     successors = {one.folder: one.folder for one in lost.values() if one.folder in blank} | successors
     spare = [folder for folder in given if folder not in own and folder not in successors.values()]
@@ -90,21 +92,21 @@ def place(nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Map
         if old.folder not in successors and (free := [one for one in spare if one in blank and given[one].is_empty]):
             spare.remove(successors.setdefault(old.folder, free[0]))
         inner = name if old.inner == "." else old.inner  # a new disk needs an empty folder, so it gets a subfolder
-        places[name] = NodePlace(folder := successors.get(old.folder, old.folder), inner, old.mount)
+        locations[name] = NodeLocation(folder := successors.get(old.folder, old.folder), inner, old.mount)
         if old.folder in successors and (mount := given[folder].mount) is not None:
             models = [old.mount] if old.mount else peers
-            if all(one is None or mount.is_like(one) for one in models):
+            if all(one is None or mount.is_mounted_like(one) for one in models):
                 own.add(folder)
     directories = {}
-    for node in (node for node in nodes if node.name in places):
-        one = places[node.name]
+    for node in (node for node in nodes if node.name in locations):
+        one = locations[node.name]
         if (node.name in lost and lost[node.name].folder not in successors) or given[one.folder].is_closed:
-            wanted = f"{MISSING}/{node.name}"
+            wanted = f"{MISSING_FOLDER}/{node.name}"
         else:
             wanted = one.inner if len(given) == 1 and node.directory == one.inner else str(Path(one.folder, one.inner))
         if wanted != node.directory:
             directories[node.name] = wanted
-    return Placement(places, directories, own, spare)
+    return NodePlacement(locations, directories, own, spare)
 
 
 def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequence[Path]) -> bool:
@@ -118,13 +120,13 @@ def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequen
     parent = outer_folder(folder).parent
     beside = [one for path, one in mounts.items() if one and path != folder and outer_folder(path).parent == parent]
     if beside:
-        return all(map(mount.is_like, beside))
-    return any(one is not None and mount.is_like(one) for one in map(mounts.get, used))
+        return all(map(mount.is_mounted_like, beside))
+    return any(one is not None and mount.is_mounted_like(one) for one in map(mounts.get, used))
 
 
-def _former_places(
-    nodes: Sequence[Server], recorded: Mapping[str, NodePlace], given: Mapping[str, Contents]
-) -> dict[str, NodePlace]:
+def _previous_locations(
+    nodes: Sequence[Server], recorded: Mapping[str, NodeLocation], given: Mapping[str, FolderContents]
+) -> dict[str, NodeLocation]:
     """Return the previous locations of the nodes that were in the server's folders.
 
     Where the configuration differs from `recorded`, the configuration wins.
@@ -134,8 +136,10 @@ def _former_places(
     found = {}
     for node in nodes:
         path, old = Path(node.directory), recorded.get(node.name)
-        if old and (node.directory == f"{MISSING}/{node.name}" or old.folder / path == Path(old.folder, old.inner)):
+        if old and (
+            node.directory == f"{MISSING_FOLDER}/{node.name}" or old.folder / path == Path(old.folder, old.inner)
+        ):
             found[node.name] = old
         elif folder := next(filter(path.is_relative_to, folders), None):
-            found[node.name] = NodePlace(folder, str(path.relative_to(folder)))
+            found[node.name] = NodeLocation(folder, str(path.relative_to(folder)))
     return found

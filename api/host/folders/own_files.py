@@ -15,18 +15,18 @@ import msgspec
 from blake3 import blake3
 from msgspec.structs import replace
 
-from api.host.folders.node_locations import NodePlace
-from cluster.config import FILE_NAME, Config, Identity, checked, parse_toml
+from api.host.folders.node_locations import NodeLocation
+from cluster.config import FILE_NAME, Config, Identity, parse_toml, validate_config
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.host_files import COPY_FILE, HOST_FILES
 from cluster.identity import Credentials
-from cluster.local.public import AUTHORITY, AUTHORITY_KEY, CERTIFICATE
-from cluster.local.settings import SHARED
-from cluster.local.setup import is_inside, named_files
+from cluster.local.public import CA_CERTIFICATE, CA_KEY, CERTIFICATE
+from cluster.local.settings import SHARED_SETTINGS
+from cluster.local.setup import is_inside_cluster_folder, referenced_files
 from cluster.sealing import ClusterKeys
 from cluster.text import decode_json, decode_text
-from cluster.work_folder import own_names
+from cluster.work_folder import host_file_names
 
 type Files = dict[str, bytes]
 """File contents by relative path. A symbolic link is stored as a link, because it may keep a key off the drives on
@@ -34,12 +34,12 @@ purpose."""
 
 KEYS = CLUSTER_KEY, ROOT_KEY = Identity().cluster_key, Identity().credentials
 
-_NEEDED = {one.name for one in HOST_FILES if one.is_needed}
-_LINK = b"\0link:"
+_REQUIRED_FILES = {one.name for one in HOST_FILES if one.is_needed}
+_SYMLINK_PREFIX = b"\0link:"
 _CHECKSUM_BYTES = 32
 
 
-class Copy(msgspec.Struct, frozen=True):
+class HostFilesCopy(msgspec.Struct, frozen=True):
     """The content of the file `cluster.copy`: a versioned copy of a host's configuration and key files.
 
     `places` has the last location of each node. `history` lists the earlier generations. `witnesses` lists the nodes
@@ -48,7 +48,7 @@ class Copy(msgspec.Struct, frozen=True):
 
     generation: int = 0
     files: Files = {}
-    places: dict[str, NodePlace] = {}
+    places: dict[str, NodeLocation] = {}
     history: tuple[int, ...] = ()
     settled: int = 0
     witnesses: tuple[str, ...] = ()
@@ -57,73 +57,75 @@ class Copy(msgspec.Struct, frozen=True):
         return f"Copy({self.generation}, [hidden])"
 
 
-def read_copy(folder: Path) -> Copy | None:
+def read_copy(folder: Path) -> HostFilesCopy | None:
     """Read the `cluster.copy` file of a folder. Returns None if it is missing or damaged."""
     with suppress(OSError, *UNDECODABLE):
         data = (folder / COPY_FILE).read_bytes()
         if blake3(body := data[_CHECKSUM_BYTES:]).digest() == data[:_CHECKSUM_BYTES]:
-            found = msgspec.msgpack.decode(body, type=Copy)
-            return found if all(map(is_inside, found.files)) else None
+            found = msgspec.msgpack.decode(body, type=HostFilesCopy)
+            return found if all(map(is_inside_cluster_folder, found.files)) else None
     return None
 
 
-def write_copy(folder: Path, copy: Copy) -> None:
+def write_copy(folder: Path, copy: HostFilesCopy) -> None:
     body = msgspec.msgpack.encode(copy)
     write_file(folder / COPY_FILE, blake3(body).digest() + body, 0o600)
 
 
-def read_files(folder: Path, expected: Iterable[str] = ()) -> Files:
+def read_host_files(folder: Path, expected: Iterable[str] = ()) -> Files:
     """Read a host's standard configuration and key files, the `expected` files, and the files that the configuration
     references.
 
     A file with a bad sector is returned as empty. Raises OSError if the folder or a required file cannot be accessed.
     """
-    files = _read(folder, {*own_names(folder), *expected})
-    if (config := config_in(files)) is not None:
-        named = (*msgspec.structs.astuple(config.identity), config.metrics.token_file, *named_files(config))
-        files |= _read(folder, {*filter(is_inside, named)} - files.keys())
+    files = _read_named_files(folder, {*host_file_names(folder), *expected})
+    if (config := config_from_files(files)) is not None:
+        named = (*msgspec.structs.astuple(config.identity), config.metrics.token_file, *referenced_files(config))
+        files |= _read_named_files(folder, {*filter(is_inside_cluster_folder, named)} - files.keys())
     return files
 
 
-def _read(folder: Path, names: set[str]) -> Files:
+def _read_named_files(folder: Path, names: set[str]) -> Files:
     files = {}
     for name in names:
         try:
             is_link = name != FILE_NAME and (folder / name).is_symlink()
-            files[name] = _LINK + os.fsencode((folder / name).resolve()) if is_link else (folder / name).read_bytes()
+            files[name] = (
+                _SYMLINK_PREFIX + os.fsencode((folder / name).resolve()) if is_link else (folder / name).read_bytes()
+            )
         except (FileNotFoundError, IsADirectoryError, NotADirectoryError):
             continue
         except PermissionError:
-            if _is_needed(name):  # an optional file, such as the metrics token, may belong to another user
+            if _is_required_file(name):  # an optional file, such as the metrics token, may belong to another user
                 raise
         except OSError:
             files[name] = b""
     return files
 
 
-def put_file(folder: Path, name: str, content: bytes | None) -> None:
+def write_or_delete_file(folder: Path, name: str, content: bytes | None) -> None:
     """Durably write a file, or delete it if `content` is None. Raises OSError on failure."""
     file = folder / name
     if file.parent != folder:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if content is not None and not content.startswith(_LINK):
+    if content is not None and not content.startswith(_SYMLINK_PREFIX):
         write_file(file, content, 0o644 if name.endswith(".pem") else 0o600)
         return
     file.unlink(missing_ok=True)
     if content is not None:
-        file.symlink_to(os.fsdecode(content.removeprefix(_LINK)))
+        file.symlink_to(os.fsdecode(content.removeprefix(_SYMLINK_PREFIX)))
     sync_directory(file.parent)
 
 
-def config_in(files: Files) -> Config | None:
+def config_from_files(files: Files) -> Config | None:
     """Parse the cluster.toml among `files`, and return it, or None if it is invalid. Its `base` is not set."""
-    return _parse(files.get(FILE_NAME, b""))
+    return _parse_config(files.get(FILE_NAME, b""))
 
 
 @lru_cache(maxsize=4)
-def _parse(content: bytes) -> Config | None:
+def _parse_config(content: bytes) -> Config | None:
     with suppress(Refused):
-        return checked(parse_toml(content, Path(FILE_NAME)), Path(FILE_NAME))
+        return validate_config(parse_toml(content, Path(FILE_NAME)), Path(FILE_NAME))
     return None
 
 
@@ -132,18 +134,18 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
 
     `was_written` is true if the file was modified later than `cluster.copy`. Does no I/O.
     """
-    if before is None or (found or b"").startswith(_LINK):
+    if before is None or (found or b"").startswith(_SYMLINK_PREFIX):
         return False
     if found is None:  # commands delete optional files on purpose
-        return _is_needed(name)
+        return _is_required_file(name)
     flips = [a ^ b for a, b in zip(before, found, strict=True) if a != b] if len(before) == len(found) else []
     is_flipped = len(flips) == 1 and flips[0].bit_count() == 1
     is_cut, has_zeros = before.startswith(found), b"\0\0\0\0" in found
     if name in KEYS:
-        return is_flipped or not _is_key(name, found)
+        return is_flipped or not _is_valid_key_file(name, found)
     if name != FILE_NAME:
         return is_flipped or is_cut or has_zeros
-    old, new = _parse(before), _parse(found)
+    old, new = _parse_config(before), _parse_config(found)
     if old is None or new is None:
         # Any other invalid content is an editing mistake.
         return len(flips) == 1 or is_cut or has_zeros or not was_written
@@ -152,16 +154,16 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
     return is_flipped and not (was_written and _without_settings(old) == _without_settings(new))
 
 
-def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
+def is_deleted_on_purpose(name: str, files: Files, written: Container[str]) -> bool:
     """Return whether a missing file was deleted on purpose.
 
     That is the case for a key that the configuration has moved off the drives, and for the cluster's own CA after the
     operator has installed another certificate. `files` has the files of the same folder, and `written` lists the
     modified files.
     """
-    if name in (f"tls/{AUTHORITY}", f"tls/{AUTHORITY_KEY}"):
+    if name in (f"tls/{CA_CERTIFICATE}", f"tls/{CA_KEY}"):
         return f"tls/{CERTIFICATE}" in written
-    if name not in (*KEYS, "recipient.secret") or (config := config_in(files)) is None:
+    if name not in (*KEYS, "recipient.secret") or (config := config_from_files(files)) is None:
         return False
     moved = config.identity.credentials if name == ROOT_KEY else config.identity.cluster_key
     return os.path.isabs(moved) and os.path.exists(moved)
@@ -169,22 +171,22 @@ def is_superseded(name: str, files: Files, written: Container[str]) -> bool:
 
 def drops_all_keys(before: bytes, found: bytes) -> bool:
     """Return whether a changed `cluster.key` contains none of the previous keys. Does no I/O."""
-    old, new = keys_in(before), keys_in(found)
+    old, new = parse_cluster_keys(before), parse_cluster_keys(found)
     return bool(old and new) and old.isdisjoint(new)
 
 
-def keys_in(content: bytes) -> set[bytes]:
+def parse_cluster_keys(content: bytes) -> set[bytes]:
     """Return the keys in the content of a `cluster.key` file, or an empty set if it is invalid. Does no I/O."""
     with suppress(ValueError):
         return set(ClusterKeys.decode(decode_text(content)).all)
     return set()
 
 
-def _is_needed(name: str) -> bool:
-    return name.startswith("tls/") or name in _NEEDED
+def _is_required_file(name: str) -> bool:
+    return name.startswith("tls/") or name in _REQUIRED_FILES
 
 
-def _is_key(name: str, content: bytes) -> bool:
+def _is_valid_key_file(name: str, content: bytes) -> bool:
     try:
         ClusterKeys.decode(decode_text(content)) if name == CLUSTER_KEY else decode_json(content, Credentials)
     except ValueError:
@@ -200,4 +202,4 @@ def _without_settings(config: Config) -> Config:
     apis = tuple(replace(one, object_listen="", operator_listen="") for one in config.api)
     disks = tuple(replace(one, weight=0) for one in config.chunkd)
     blank = Config(format=0, cluster_id="")
-    return replace(config, api=apis, chunkd=disks, **{name: getattr(blank, name) for name in SHARED})
+    return replace(config, api=apis, chunkd=disks, **{name: getattr(blank, name) for name in SHARED_SETTINGS})

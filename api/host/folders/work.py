@@ -15,37 +15,37 @@ from cluster.disk import free_bytes
 from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import fcntl
-from cluster.local.supervisor import locked
-from cluster.work_folder import RUN_NAME, is_private, is_supervised, roots
+from cluster.local.supervisor import hold_supervisor_lock
+from cluster.work_folder import RUN_NAME, is_private, is_supervised, work_folder_roots
 
-_ABANDONED_S = 600.0
+_ABANDONED_AFTER_S = 600.0
 
 
 @contextmanager
-def work_folder(identities: Collection[str]) -> Iterator[Path]:
+def open_work_folder(identities: Collection[str]) -> Iterator[Path]:
     """Create and lock a work folder for the host folders with these identities, and remove it when the context exits.
 
     The work folder of a killed supervisor is reused, because its pid files identify the processes that may still be
     running. Raises Refused: AlreadyRunning if a supervisor is using the folder, and NoWorkFolder if no temporary
     directory has free space.
     """
-    root = _root()
+    root = _find_work_root()
     left = next((link.resolve() for link in map(root.joinpath, identities) if link.exists()), None)
     for other in root.iterdir():  # delete abandoned work folders, because they contain keys
         with suppress(OSError):
-            is_old = not other.is_symlink() and time.time() - other.stat().st_mtime > _ABANDONED_S
+            is_old = not other.is_symlink() and time.time() - other.stat().st_mtime > _ABANDONED_AFTER_S
             if is_old and other != left and not is_supervised(other):
                 _remove(other)
     work = left or Path(tempfile.mkdtemp(prefix="", dir=root))
     with ExitStack() as stack:
         stack.callback(os.close, held := os.open(root, os.O_RDONLY | os.O_CLOEXEC))
         fcntl.flock(held, fcntl.LOCK_SH)  # systemd-tmpfiles then leaves the folder alone (tmpfiles.d(5))
-        stack.enter_context(locked(work / RUN_NAME))
+        stack.enter_context(hold_supervisor_lock(work / RUN_NAME))
         stack.callback(_remove, work)
         yield work
 
 
-def set_keys(work: Path, keys: Collection[str]) -> None:
+def set_lookup_links(work: Path, keys: Collection[str]) -> None:
     """Create a symbolic link to the work folder under each name in `keys`, and remove all other links to it."""
     for link in work.parent.iterdir():
         with suppress(OSError):
@@ -65,17 +65,17 @@ def set_link(link: Path, target: Path) -> None:
 
 
 def _remove(work: Path) -> None:
-    set_keys(work, ())
+    set_lookup_links(work, ())
     shutil.rmtree(work, ignore_errors=True)
 
 
-def _root() -> Path:
-    for root in (places := roots(os.geteuid())):
+def _find_work_root() -> Path:
+    for root in (candidates := work_folder_roots(os.geteuid())):
         with suppress(OSError):
             root.mkdir(mode=0o700, exist_ok=True)
             if is_private(root, os.geteuid()) and os.access(root, os.W_OK) and free_bytes(root) >= MIB:
                 return root.resolve()
-    names = ", ".join(str(root.parent) for root in places)
+    names = ", ".join(str(root.parent) for root in candidates)
     raise Refused(
         "NoWorkFolder",
         f"no directory is available for the server's sockets; one of {names} must be writable by this user and have 1 "

@@ -23,37 +23,37 @@ from pathlib import Path
 
 import trio
 
-from api.client.terminal import say, unwrap_interrupt
+from api.client.terminal import print_message, unwrap_interrupt
 from api.core.data.nodes import Nodes
-from api.host.joining.invite import follow, new_invitation, only_invitation
-from api.host.joining.newcomer import Arrival, printing_errors, run_step
+from api.host.joining.invite import invitation_lock, new_invitation, sync_member_files
+from api.host.joining.newcomer import JoiningHost, printing_errors, run_blocking_step
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers
-from api.host.joining.protocol import GetNewcomer, Join, Joined, Noted, Request, Response
+from api.host.joining.protocol import Acknowledged, GetNewcomer, JoinCompleted, JoinRequest, Request, Response
 from api.host.joining.settings import apply_settings
 from api.host.run import apply_at_start
 from api.host.spec import HostSpec
-from api.host.waiting_port import serve_waiting
+from api.host.waiting_port import serve_while_waiting
 from api.operator.admin import action
 from api.operator.admin.hosts.locations import hosts_of_disks, read_members
 from api.runtime.server.sockets import bind
-from api.steward.host_sync.registration import read_registry, require_authority
+from api.steward.host_sync.registration import read_registry, require_ca_key
 from cluster import log
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.identity import speaks_tcp
-from cluster.local.create import Shape
+from cluster.identity import uses_tcp
+from cluster.local.create import ClusterOptions
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
-from cluster.local.hosts import is_named, is_this_host
-from cluster.local.listed_hosts import AUTOJOIN_FILE, pass_on_hosts, read_hosts
+from cluster.local.hosts import is_own_hostname, is_this_host
+from cluster.local.listed_hosts import AUTOJOIN_FILE, export_hosts_variable, read_hosts
 from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import live_config, supervisor_pid
 from cluster.local.takeover import refuse_minio_data
 from cluster.local.waiting import marked_as_waiting
 from cluster.ports import join_listen
 from cluster.process import write_pid
-from cluster.tasks import open_tasks
-from cluster.work_folder import RUN_NAME, live_folder
+from cluster.tasks import open_unwrapping_nursery
+from cluster.work_folder import RUN_NAME, active_folder
 from metaraft.protocol.client import MetaClient
 
 _POLL_S = 0.1
@@ -71,15 +71,15 @@ def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
     `settings` is a file for `apply_settings`. Raises Refused if the folder contains other data, or if the host list or
     the settings are not valid.
     """
-    pass_on_hosts(hosts)
+    export_hosts_variable(hosts)
     refuse_minio_data([spec.folder, *spec.disks])
-    _refuse_cluster_of_one_machine(spec.folder, hosts)
-    log.quiet()
+    _refuse_single_machine_cluster(spec.folder, hosts)
+    log.log_only_errors()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
     # ignore it here, because a thread that locks the folder cannot do so
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, _interrupt)
+        signal.signal(number, _raise_sigint)
     with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to stop this process
         return trio.run(_run_host, replace(spec, folders=(spec.folder.resolve(),)), hosts, secret_file, settings)
     return 0
@@ -97,23 +97,23 @@ class WaitingPort:
         """Set the reason why this host is waiting, and print it if it has changed."""
         if reason != self._reason:
             self.on_reason(reason)
-            say(reason)
+            print_message(reason)
         self._reason = reason
 
     async def run(self, listen: str) -> None:
         """Answer requests at `listen` with the reason why this host is waiting, until cancelled."""
         with suppress(Refused):  # the supervisor reports a port that cannot be opened
             bound = bind(listen, shared=True)  # lets the supervisor bind the port while closed connections linger
-            await serve_waiting(bound, lambda: self._reason, 1)
+            await serve_while_waiting(bound, lambda: self._reason, 1)
 
 
-def _refuse_cluster_of_one_machine(folder: Path, hosts: str) -> None:
+def _refuse_single_machine_cluster(folder: Path, hosts: str) -> None:
     """Check that the folder does not contain a single-machine cluster. Raises Refused (ClusterExists) if it does.
 
     No other host could reach that cluster, so this host would serve different objects than the other hosts.
     """
     with suppress_refused("BadConfig"):  # the supervisor reports a configuration that is not valid
-        if len(read_hosts(hosts)) > 1 and (folder / FILE_NAME).is_file() and not speaks_tcp(load(folder / FILE_NAME)):
+        if len(read_hosts(hosts)) > 1 and (folder / FILE_NAME).is_file() and not uses_tcp(load(folder / FILE_NAME)):
             raise Refused(
                 "ClusterExists",
                 f"{folder} has a cluster of its own, which no other host can reach. To join the others, use an empty "
@@ -121,7 +121,7 @@ def _refuse_cluster_of_one_machine(folder: Path, hosts: str) -> None:
             )
 
 
-def _interrupt(*_: object) -> None:
+def _raise_sigint(*_: object) -> None:
     """Turn a signal into SIGINT (Ctrl-C), which trio delivers safely while it is running."""
     signal.raise_signal(signal.SIGINT)
 
@@ -132,16 +132,16 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
     On cancellation, terminates the supervisor and waits for it to exit.
     """
     folder, port, joined = spec.folder, WaitingPort(), trio.Event()
-    async with open_tasks() as nursery:
-        async with open_tasks() as waiting, AsyncExitStack() as marked:
+    async with open_unwrapping_nursery() as nursery:
+        async with open_unwrapping_nursery() as waiting, AsyncExitStack() as marked:
             if not (folder / FILE_NAME).exists():
                 port.on_reason = marked.enter_context(marked_as_waiting(folder))
-            waiting.start_soon(port.run, join_listen(spec.listen or Shape.listen, Shape.port))
-            peers = Peers(hosts, await _own_name(hosts, port), secret_file)
-            arrival = Arrival(spec, peers, port.report)
+            waiting.start_soon(port.run, join_listen(spec.listen or ClusterOptions.listen, ClusterOptions.port))
+            peers = Peers(hosts, await _find_own_name(hosts, port), secret_file)
+            arrival = JoiningHost(spec, peers, port.report)
             if (folder / JOINING_FILE).exists() or not (folder / FILE_NAME).exists():
-                nursery.start_soon(arrival.announce, joined)
-                await arrival.obtain_files()
+                nursery.start_soon(arrival.answer_polls, joined)
+                await arrival.create_or_join_cluster()
             waiting.cancel_scope.cancel()
         if settings is not None:
             apply_settings(folder, settings)
@@ -149,30 +149,30 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
         # Omit two options: a host that has joined already has the cluster's public URL, and the `--apply` file is
         # applied only when all hosts have joined.
         line = replace(spec, disks=() if is_joining else spec.disks, public=None, apply_file=None).command()
-        run = partial(trio.run_process, line, stdin=b"", check=False, deliver_cancel=_end)
+        run = partial(trio.run_process, line, stdin=b"", check=False, deliver_cancel=_terminate)
         supervisor: trio.Process = await nursery.start(run)
         if 1 not in (os.getpid(), os.getppid()):  # not in a container, whose exit would kill a waiting `trilith down`
             with suppress(OSError):  # the drive may be full
                 (folder / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
                 write_pid(folder / RUN_NAME / AUTOJOIN_FILE, os.getpid())
 
-        async def take_part() -> None:
+        async def join_and_admit_others() -> None:
             while not _has_started(folder, supervisor):  # noqa: ASYNC110 - polls another process
                 await trio.sleep(_POLL_S)
             if is_joining:
-                await arrival.complete()
+                await arrival.finish_joining()
             joined.set()
             if spec.apply_file:
-                nursery.start_soon(_apply_when_complete, folder, peers, spec.apply_file)
+                nursery.start_soon(_apply_when_all_joined, folder, peers, spec.apply_file)
             await admit_newcomers(folder, peers)
 
-        nursery.start_soon(take_part)
+        nursery.start_soon(join_and_admit_others)
         code = await supervisor.wait()
         nursery.cancel_scope.cancel()
     return code
 
 
-async def _own_name(hosts: str, port: WaitingPort) -> str:
+async def _find_own_name(hosts: str, port: WaitingPort) -> str:
     """Return this host's name in the host list, waiting until one of the names resolves to this host.
 
     Raises Refused (BadHosts) if the list is not valid.
@@ -181,35 +181,35 @@ async def _own_name(hosts: str, port: WaitingPort) -> str:
     def find(names: list[str]) -> str:
         """Return the name that matches this host. A matching host name wins, because DNS may still have old
         addresses."""
-        return next(chain(filter(is_named, names), filter(is_this_host, names)), "")
+        return next(chain(filter(is_own_hostname, names), filter(is_this_host, names)), "")
 
-    while not (found := await run_step(find, names := read_hosts(hosts))):
+    while not (found := await run_blocking_step(find, names := read_hosts(hosts))):
         port.report(f"none of {', '.join(names)} is this host; trying again, because names may not resolve yet")
         await trio.sleep(RETRY_S)
     return found
 
 
 def _has_started(folder: Path, supervisor: trio.Process) -> bool:
-    return supervisor_pid(folder) == supervisor.pid and (live_folder(folder) / ENDPOINTS_FILE).exists()
+    return supervisor_pid(folder) == supervisor.pid and (active_folder(folder) / ENDPOINTS_FILE).exists()
 
 
-async def _apply_when_complete(folder: Path, peers: Peers, file: str) -> None:
+async def _apply_when_all_joined(folder: Path, peers: Peers, file: str) -> None:
     """Apply the declarations file once all hosts have joined, because an erasure coding may need their disks."""
     config = live_config(folder)
-    async with action.connected(config) as (meta, nodes):
+    async with action.connect_to_cluster(config) as (meta, nodes):
         while True:
             with suppress(TrilithError):  # the cluster is starting, or the file of hosts is being written
-                present, removed = await read_known_hosts(config, meta, nodes)
-                if {*peers.names()} <= present | removed:
+                current, removed = await read_known_hosts(config, meta, nodes)
+                if {*peers.names()} <= current | removed:
                     with suppress_refused("NotApplied"):
-                        await run_step(apply_at_start, file, live_config(folder), read_endpoints(folder))
+                        await run_blocking_step(apply_at_start, file, live_config(folder), read_endpoints(folder))
                         return
-                    say(f"{file} could not be applied; trying again in {RETRY_S_MAX:.0f} s")
+                    print_message(f"{file} could not be applied; trying again in {RETRY_S_MAX:.0f} s")
                     await trio.sleep(RETRY_S_MAX)
             await trio.sleep(RETRY_S)
 
 
-async def _end(process: trio.Process) -> None:
+async def _terminate(process: trio.Process) -> None:
     process.terminate()
 
 
@@ -218,12 +218,12 @@ async def admit_newcomers(folder: Path, peers: Peers) -> None:
     failures, has_followed = 0, False
     while True:
         failures += 1
-        pause_s = Backoff(RETRY_S, RETRY_S_MAX).after(failures)
+        pause_s = Backoff(RETRY_S, RETRY_S_MAX).delay_after(failures)
         with printing_errors():
-            if newcomers := (await peers.survey()).newcomers:
+            if newcomers := (await peers.poll_hosts()).newcomers:
                 has_followed = False
-                await _invite(folder, peers, newcomers)
-            if not has_followed and not (has_followed := await _try_to_follow(folder)):
+                await _invite_newcomers(folder, peers, newcomers)
+            if not has_followed and not (has_followed := await _try_sync_member_files(folder)):
                 await trio.sleep(pause_s)
                 continue
             failures, pause_s = 0, max(RETRY_S, _PAUSE_S_PER_HOST * len(peers.names()))
@@ -237,31 +237,31 @@ async def read_known_hosts(config: Config, meta: MetaClient, nodes: Nodes) -> tu
     """
     members = await read_members(meta, config)
     info = await nodes.space.read(since=trio.current_time())
-    present = {*hosts_of_disks(info).values(), *(member.host for member in members)}
-    return present, (await read_registry(config, meta)).withdrawn_hosts - present
+    current = {*hosts_of_disks(info).values(), *(member.host for member in members)}
+    return current, (await read_registry(config, meta)).revoked_hosts - current
 
 
-async def _try_to_follow(folder: Path) -> bool:
+async def _try_sync_member_files(folder: Path) -> bool:
     """Update this host's files with the current members, and return whether that worked.
 
     Members may have moved while this host was down or was inviting.
     """
     config = live_config(folder)
-    async with action.connected(config) as (meta, _):
-        with suppress(TrilithError), only_invitation(config):  # no quorum yet, or a command is inviting
-            await follow(meta, config)
+    async with action.connect_to_cluster(config) as (meta, _):
+        with suppress(TrilithError), invitation_lock(config):  # no quorum yet, or a command is inviting
+            await sync_member_files(meta, config)
             return True
     return False
 
 
-async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> None:
+async def _invite_newcomers(folder: Path, peers: Peers, newcomers: Collection[str]) -> None:
     """Keep an invitation open until all hosts that wait to join have joined.
 
     May raise TrilithError and OSError, also inside exception groups.
     """
     config, names, complete = live_config(folder), ", ".join(sorted(newcomers)), trio.Event()
-    await run_step(require_authority, config)
-    async with action.connected(config) as (meta, nodes):
+    await run_blocking_step(require_ca_key, config)
+    async with action.connect_to_cluster(config) as (meta, nodes):
         try:
             _, removed = await read_known_hosts(config, meta, nodes)
         except Unavailable as error:
@@ -272,23 +272,23 @@ async def _invite(folder: Path, peers: Peers, newcomers: Collection[str]) -> Non
             raise Refused("LockedOut", f"no invitation for {names}; {advice}")
 
         async def respond(request: Request) -> Response:
-            if isinstance(request, GetNewcomer | Joined):
-                return Noted()
+            if isinstance(request, GetNewcomer | JoinCompleted):
+                return Acknowledged()
             latest, lost = live_config(folder), None
-            if isinstance(request, Join):
-                present, locked_out = await read_known_hosts(latest, meta, nodes)
-                if request.address not in (await peers.survey()).newcomers.keys() - locked_out:
+            if isinstance(request, JoinRequest):
+                current, locked_out = await read_known_hosts(latest, meta, nodes)
+                if request.address not in (await peers.poll_hosts()).newcomers.keys() - locked_out:
                     raise Refused(
                         "UnknownHost",
                         f"{request.address} cannot join: it was removed, or {peers.own} does not list it as a host",
                     )
-                lost = request.address if request.address in present else None
+                lost = request.address if request.address in current else None
             return await (await new_invitation(latest, meta, nodes, replace=lost)).respond(request)
 
-        with only_invitation(config):
-            say(f"inviting {', '.join(sorted(invited))}")
+        with invitation_lock(config):
+            print_message(f"inviting {', '.join(sorted(invited))}")
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(peers.serve, respond, complete)
-                while (await peers.survey()).newcomers.keys() - removed:  # noqa: ASYNC110 - polls other hosts
+                while (await peers.poll_hosts()).newcomers.keys() - removed:  # noqa: ASYNC110 - polls other hosts
                     await trio.sleep(RETRY_S)
                 complete.set()

@@ -7,29 +7,29 @@ number too.
 
 from copy import replace
 
-from api.client.terminal import say
-from api.core.data.coding.bucket_schemes import buckets_by_scheme, is_chosen
-from api.host.restarts import Restarts
-from api.host.session import administer
-from api.host.sharing import Sharing
+from api.client.terminal import print_message
+from api.core.data.coding.bucket_schemes import buckets_by_scheme, has_explicit_scheme
+from api.host.restarts import RestartWaiter
+from api.host.session import run_with_admin
+from api.host.sharing import ChangePublisher
 from api.operator.admin.action import Admin
-from api.steward.host_sync.items import SETTING
+from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import Config
 from cluster.errors import TrilithError, suppress_refused
-from cluster.local.first_layout import began_as_server
+from cluster.local.first_layout import was_created_as_server
 from cluster.local.server_layout import COPIES, change_layout
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Replicated
 
-BY_HAND = "run `trilith settings set copies=3`, and `trilith bucket set NAME --copies 3` for each bucket"
+MANUAL_COPIES_ADVICE = "run `trilith settings set copies=3`, and `trilith bucket set NAME --copies 3` for each bucket"
 
 
-def gains_copies(config: Config) -> bool:
+def should_raise_copies(config: Config) -> bool:
     """Return whether the cluster is raised to three copies when its third host joins."""
-    return config.copies < COPIES and began_as_server(config)
+    return config.copies < COPIES and was_created_as_server(config)
 
 
-def raise_copies(config: Config) -> None:
+def raise_to_three_copies(config: Config) -> None:
     """Raise the default number of copies to three, and also each bucket that uses the previous default.
 
     Raises TrilithError if the cluster cannot be changed.
@@ -37,20 +37,20 @@ def raise_copies(config: Config) -> None:
 
     async def change_buckets(admin: Admin) -> None:
         for name in (await buckets_by_scheme(admin.meta)).get(Replicated(config.copies), ()):
-            if not await is_chosen(admin.meta, name):
+            if not await has_explicit_scheme(admin.meta, name):
                 with suppress_refused("NoSuchBucket"):
                     await admin.meta.commit(SetScheme(bucket=name, scheme=Replicated(COPIES)))
 
     try:
-        sharing, restarts = Sharing(config), Restarts(config)
-        sharing.publish({f"{SETTING}copies": str(COPIES).encode()})
+        sharing, restarts = ChangePublisher(config), RestartWaiter(config)
+        sharing.publish({f"{SETTING_PREFIX}copies": str(COPIES).encode()})
         try:
             sharing.finish(restarts)  # until this returns, a new bucket may get the previous default
         finally:
-            administer(config, change_buckets, quiet=True)
+            run_with_admin(config, change_buckets, quiet=True)
     except TrilithError:
-        say(f"the hosts have joined, but some buckets may lack three copies: {BY_HAND}")
+        print_message(f"the hosts have joined, but some buckets may lack three copies: {MANUAL_COPIES_ADVICE}")
         raise
     if config.is_server:  # any later change is the operator's choice, so the status gives no advice
         change_layout(config, lambda layout: replace(layout, automatic=()))
-    say("the buckets keep three copies from now on; existing objects are copied in the background")
+    print_message("the buckets keep three copies from now on; existing objects are copied in the background")

@@ -25,20 +25,20 @@ from api.host.joining.protocol import (
     REQUEST_BYTES_MAX,
     RESPONSE_BYTES_MAX,
     Failure,
+    JoinToken,
     Request,
     Response,
-    Token,
-    open_request,
-    seal,
+    sign_request,
+    verify_request,
 )
-from cluster.containment import contain
+from cluster.containment import contain_error
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
-from cluster.ports import listen_address
+from cluster.ports import resolve_listen_address
 
-REQUEST_S = 10.0
+REQUEST_TIMEOUT_S = 10.0
 """How long the invitation server waits for a joining host's request."""
 
-RESPONSE_S = 60.0
+RESPONSE_TIMEOUT_S = 60.0
 """How long the invitation server may take to respond. It has to read the metadata first."""
 
 CONNECTIONS_MAX = 16
@@ -57,7 +57,7 @@ _LENGTH = struct.Struct(">I")
 type Stream = trio.SSLStream[trio.SocketStream]
 
 
-def make_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
+def make_tls_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
     """Return the TLS server context of an invitation, for this certificate and key in PEM format."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -79,21 +79,21 @@ class InvitationServer:
     """Serves joining hosts that have the secret of `token`, by passing each of their requests to `respond`."""
 
     def __init__(
-        self, token: Token, context: ssl.SSLContext, respond: Callable[[Request], Awaitable[Response]]
+        self, token: JoinToken, context: ssl.SSLContext, respond: Callable[[Request], Awaitable[Response]]
     ) -> None:
         self._token = token
         self._context = context
         self._respond = respond
         self._connections = 0
-        self._wrong = 0
+        self._wrong_secrets = 0
         self._attacked = trio.Event()
 
     async def listen(self, complete: trio.Event) -> None:
         """Listen at the address in the token, and serve with `run`. Also raises OSError if the port cannot be
         opened."""
         host, port = self._token.host, self._token.port
-        *_, place = await trio.to_thread.run_sync(listen_address, host, port, abandon_on_cancel=True)
-        [listener] = await trio.open_tcp_listeners(port, host=place[0])
+        *_, sockaddr = await trio.to_thread.run_sync(resolve_listen_address, host, port, abandon_on_cancel=True)
+        [listener] = await trio.open_tcp_listeners(port, host=sockaddr[0])
         async with listener:
             await self.run(listener, complete)
 
@@ -104,18 +104,19 @@ class InvitationServer:
         """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(trio.serve_listeners, self._serve, [listener])
-            nursery.start_soon(self._watch_attempts, nursery.cancel_scope)
+            nursery.start_soon(self._cancel_on_too_many_attempts, nursery.cancel_scope)
             await complete.wait()
-            with trio.move_on_after(REQUEST_S):
+            with trio.move_on_after(REQUEST_TIMEOUT_S):
                 while self._connections:  # noqa: ASYNC110 - polls a counter that several tasks change
                     await trio.sleep(_POLL_S)
             nursery.cancel_scope.cancel()
-        if self._wrong >= WRONG_SECRETS_MAX:
+        if self._wrong_secrets >= WRONG_SECRETS_MAX:
             raise Refused(
-                "TooManyAttempts", f"the invitation was cancelled, because {self._wrong} requests had a wrong secret"
+                "TooManyAttempts",
+                f"the invitation was cancelled, because {self._wrong_secrets} requests had a wrong secret",
             )
 
-    async def _watch_attempts(self, scope: trio.CancelScope) -> None:
+    async def _cancel_on_too_many_attempts(self, scope: trio.CancelScope) -> None:
         await self._attacked.wait()
         scope.cancel()
 
@@ -127,31 +128,31 @@ class InvitationServer:
         stream = trio.SSLStream(plain, self._context, server_side=True)
         try:
             await self._exchange(stream)
-        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the errors that must propagate
-            contain(error, expected=(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError))
+        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the errors that must propagate
+            contain_error(error, expected=(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError))
         finally:
             self._connections -= 1
             await trio.aclose_forcefully(stream)
 
     async def _exchange(self, stream: Stream) -> None:
         nonce = secrets.token_bytes(NONCE_BYTES)
-        with trio.fail_after(REQUEST_S):
+        with trio.fail_after(REQUEST_TIMEOUT_S):
             await _send(stream, nonce)
             message = await _receive(stream, MAC_BYTES + REQUEST_BYTES_MAX)
-        with trio.fail_after(RESPONSE_S + REQUEST_S):
-            await _send(stream, msgspec.json.encode(await self._response(nonce, message)))
+        with trio.fail_after(RESPONSE_TIMEOUT_S + REQUEST_TIMEOUT_S):
+            await _send(stream, msgspec.json.encode(await self._handle_request(nonce, message)))
             await stream.aclose()
 
-    async def _response(self, nonce: bytes, message: bytes) -> Response:
+    async def _handle_request(self, nonce: bytes, message: bytes) -> Response:
         try:
-            request = open_request(self._token, nonce, message)
+            request = verify_request(self._token, nonce, message)
         except Refused as error:
-            self._wrong += error.code == "BadToken"
-            if self._wrong >= WRONG_SECRETS_MAX:
+            self._wrong_secrets += error.code == "BadToken"
+            if self._wrong_secrets >= WRONG_SECRETS_MAX:
                 self._attacked.set()
             return Failure(error.to_wire())
         try:
-            with trio.fail_after(RESPONSE_S):
+            with trio.fail_after(RESPONSE_TIMEOUT_S):
                 return await self._respond(request)
         except TrilithError as error:
             return Failure(error.to_wire())
@@ -162,7 +163,7 @@ class InvitationServer:
 class Connection:
     """A connection from a joining host to the invitation server. `address` is the joining host's local IP address."""
 
-    def __init__(self, token: Token, stream: Stream, nonce: bytes) -> None:
+    def __init__(self, token: JoinToken, stream: Stream, nonce: bytes) -> None:
         self._token = token
         self._stream = stream
         self._nonce = nonce
@@ -175,8 +176,8 @@ class Connection:
         not respond.
         """
         try:
-            with trio.fail_after(REQUEST_S + RESPONSE_S):
-                await _send(self._stream, seal(self._token, self._nonce, request))
+            with trio.fail_after(REQUEST_TIMEOUT_S + RESPONSE_TIMEOUT_S):
+                await _send(self._stream, sign_request(self._token, self._nonce, request))
                 found: Response = msgspec.json.decode(await _receive(self._stream, RESPONSE_BYTES_MAX), type=Response)
         except (trio.BrokenResourceError, trio.TooSlowError) as error:
             raise Unavailable("NoResponse", "the inviting host did not respond; run this again") from error
@@ -192,7 +193,7 @@ class Connection:
 
 
 @asynccontextmanager
-async def connected(token: Token) -> AsyncGenerator[Connection]:
+async def connect_to_invitation(token: JoinToken) -> AsyncGenerator[Connection]:
     """Connect to the invitation server that a token specifies.
 
     Raises Unavailable (NoInvitation) if it cannot be reached, and Refused (OtherInvitation) if its certificate does not
@@ -200,12 +201,12 @@ async def connected(token: Token) -> AsyncGenerator[Connection]:
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # `_greeted` compares the certificate with the token
+    context.check_hostname = False  # `_verify_and_receive_nonce` compares the certificate with the token
     context.verify_mode = ssl.CERT_NONE
     try:
-        with trio.fail_after(REQUEST_S):
+        with trio.fail_after(REQUEST_TIMEOUT_S):
             stream = trio.SSLStream(await trio.open_tcp_stream(token.host, token.port), context)
-            nonce = await _greeted(stream, token)
+            nonce = await _verify_and_receive_nonce(stream, token)
     except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
         expired = "the invitation has expired" if time.time() > token.expires_s else f"{type(error).__name__}: {error}"
         raise Unavailable(
@@ -220,7 +221,7 @@ async def connected(token: Token) -> AsyncGenerator[Connection]:
         await trio.aclose_forcefully(stream)
 
 
-async def _greeted(stream: Stream, token: Token) -> bytes:
+async def _verify_and_receive_nonce(stream: Stream, token: JoinToken) -> bytes:
     """Check the invitation's certificate against the token, then receive and return the nonce."""
     try:
         await stream.do_handshake()

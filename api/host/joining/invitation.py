@@ -20,53 +20,53 @@ import trio
 
 from api.core.data.coding.bucket_schemes import schemes_in_use
 from api.core.data.nodes import Nodes
-from api.core.data.space import awaited_disks, disks_in_use
+from api.core.data.space import disks_in_use, disks_missing_after_restore
 from api.host.joining.protocol import (
-    PORTS,
+    BASE_PORT_COUNT,
     ROLES,
+    Acknowledged,
     ClusterOrigin,
     GetNewcomer,
     GetOrigin,
-    Grant,
-    Join,
-    Joined,
-    Noted,
+    JoinCompleted,
+    JoinGrant,
+    JoinRequest,
     Request,
     Response,
 )
 from api.operator.admin.hosts.locations import (
     LostHost,
-    MemberPlace,
+    MemberLocation,
     hosts_of_disks,
+    invited_members,
     member_to_move,
-    promised_members,
     read_members,
-    weakened_by,
+    why_replacement_is_weaker,
 )
 from api.steward.host_sync.items import read_item
-from api.steward.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
-from api.steward.host_sync.sharing import apply_shared, own_recipient, share
-from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
+from api.steward.host_sync.registration import own_peer_check, read_sync_state, register_keys, revoke_host_keys
+from api.steward.host_sync.sharing import apply_shared_items, own_recipient, share_items
+from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, dump, parse_address
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.host_files import CERTIFICATE
-from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
+from cluster.identity import issue_node_certificate, read_cluster_keys, read_credentials, read_public_key
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local import public
-from cluster.local.api_processes import further_names
-from cluster.local.first_layout import LAYOUTS, began_as_server
+from cluster.local.api_processes import additional_api_names
+from cluster.local.first_layout import LAYOUTS, was_created_as_server
 from cluster.local.hosts import local_nodes_only
-from cluster.local.restored import find_restored
+from cluster.local.restored import find_restore_record
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
-from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
+from cluster.ports import FIRST_NODE_PORT, NODE_PORT_COUNT, is_loopback, join_listen, parse_listen
 from cluster.text import plural
-from metaraft.members.resize import next_name
-from metaraft.protocol.addresses import remembered, with_members
+from metaraft.members.resize import next_member_name
+from metaraft.protocol.addresses import config_with_membership, load_cached_membership
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import SpaceInfo
 
-_REACH_S = 10.0
+_CONNECT_TIMEOUT_S = 10.0
 """The timeout for connecting to a joining host. It is twice the timeout of a name server."""
 
 _CONNECTIONS_PER_API = 8
@@ -92,7 +92,7 @@ class HostAssignment(msgspec.Struct, frozen=True):
     new_member: str = ""
 
 
-def names_of(number: int) -> tuple[str, str, str]:
+def host_node_names(number: int) -> tuple[str, str, str]:
     """Return the names of the chunk daemon, the API process and the steward of the host with this number."""
     return f"chunk-{number}", f"api-{number}", f"steward-{number}"
 
@@ -125,14 +125,14 @@ class Invitation:
         self._force = force
         self._members = members
         self._report = report
-        self._places: dict[str, HostAssignment] = {}
+        self._assignments: dict[str, HostAssignment] = {}
         self._joined: set[str] = set()
         self._lock = trio.Lock()
         self.complete = trio.Event()
 
     def describe(self) -> str:
         """Return a text that says how many hosts have joined, and which hosts have started to join but not finished."""
-        begun = sorted(self._places.keys() - self._joined)
+        begun = sorted(self._assignments.keys() - self._joined)
         unfinished = (
             f"; {', '.join(begun)} can finish joining by repeating the same `trilith join` command" if begun else ""
         )
@@ -144,33 +144,33 @@ class Invitation:
         Raises Refused if the host may not join, and Unavailable if the metadata cannot be reached.
         """
         if isinstance(request, GetNewcomer):
-            return Noted()
+            return Acknowledged()
         if isinstance(request, GetOrigin):
-            return ClusterOrigin(self._config.cluster_id, find_restored(Path(self._config.base)))
+            return ClusterOrigin(self._config.cluster_id, find_restore_record(Path(self._config.base)))
         async with self._lock:
-            if isinstance(request, Joined):
-                self._note_joined(request.address)
-                return Noted()
+            if isinstance(request, JoinCompleted):
+                self._record_joined(request.address)
+                return Acknowledged()
             return await self._grant(request)
 
-    def _note_joined(self, host: str) -> None:
+    def _record_joined(self, host: str) -> None:
         if host not in self._joined:
             self._joined.add(host)
             self._report(f"{host} has joined")
         if len(self._joined) >= self._hosts:
             self.complete.set()
 
-    async def _grant(self, join: Join) -> Grant:
-        _check(join)
-        place = self._places.get(join.address)
-        if place is not None and (place.keys, len(place.chunkds)) != (join.keys, join.disks):
+    async def _grant(self, join: JoinRequest) -> JoinGrant:
+        _validate_join_request(join)
+        assignment = self._assignments.get(join.address)
+        if assignment is not None and (assignment.keys, len(assignment.chunkds)) != (join.keys, join.disks):
             raise Refused(
                 "InvitationUsed",
                 f"{join.address} has already started to join from another folder or with other disks. "
                 "Repeat that command, or create a new invitation",
             )
-        if place is None and len(self._places.keys() | self._joined) >= self._hosts:
-            others = ", ".join(sorted(self._places.keys() | self._joined))
+        if assignment is None and len(self._assignments.keys() | self._joined) >= self._hosts:
+            others = ", ".join(sorted(self._assignments.keys() | self._joined))
             hosts = plural(self._hosts, "host, which is", "hosts, which are")
             raise Refused(
                 "InvitationUsed",
@@ -187,83 +187,97 @@ class Invitation:
                 f"{join.address} has nodes of this cluster already. `trilith disk add` adds a disk there; if the host "
                 f"has lost its folder, `trilith host replace {join.address}` invites it again",
             )
-        if place is None:
-            returning = self._returning(join, info)
+        if assignment is None:
+            returning = self._returning_disks(join, info)
             if (lost := self.lost) is not None:  # revoke the lost host first, because the new host may have its address
-                await self._require_disks(lost, join, info)
-                await withdraw_host(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
-            place = self._choose(join, members, [disk.node for disk in info.disks], returning)
-            self._places[join.address] = place
+                await self._require_enough_disks(lost, join, info)
+                await revoke_host_keys(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
+            assignment = self._assign_nodes(join, members, [disk.node for disk in info.disks], returning)
+            self._assignments[join.address] = assignment
             self._report(f"{join.address} is joining")
-        grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
-        files = await certificate_for(self._config, self._meta, sorted(self._places))
-        if advice := public.advice_for(self._config.path(self._config.identity.tls), [join.address]):
+        grant = await trio.to_thread.run_sync(self._make_grant, join, assignment, members)
+        files = await public_certificate_files(self._config, self._meta, sorted(self._assignments))
+        if advice := public.name_constraint_advice(self._config.path(self._config.identity.tls), [join.address]):
             self._report(advice)
         certificates = map(str.encode, grant.certificates.values())
         files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
-        return msgspec.structs.replace(grant, tls_files=files, first_layout=LAYOUTS[began_as_server(self._config)])
+        return msgspec.structs.replace(
+            grant, tls_files=files, first_layout=LAYOUTS[was_created_as_server(self._config)]
+        )
 
-    async def _require_disks(self, lost: LostHost, join: Join, info: SpaceInfo) -> None:
+    async def _require_enough_disks(self, lost: LostHost, join: JoinRequest, info: SpaceInfo) -> None:
         buckets = await schemes_in_use(MetaCalls(self._meta, self._config.timings))
-        if reason := weakened_by(lost, join.zone, join.disks, info.disks, buckets):
+        if reason := why_replacement_is_weaker(lost, join.zone, join.disks, info.disks, buckets):
             self._report(f"with the disks of {join.address}, {reason}")
             if not self._force:
                 advice = "Join with more disks, in a zone of their own, or invite with `trilith host replace --force`"
                 raise Refused("HostNeeded", f"with the disks of this host, {reason}. {advice}")
 
-    def _returning(self, join: Join, info: SpaceInfo) -> dict[int, str]:
+    def _returning_disks(self, join: JoinRequest, info: SpaceInfo) -> dict[int, str]:
         """Return the names of the registered disks that the joining host brings back, by their position in its request.
 
         Raises Refused (DiskInUse) if one of them belongs to another host.
         """
         names = {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
         found = {position: names[one] for position, one in enumerate(join.disk_ids) if one in names}
-        free = {*(disk.node for disk in awaited_disks(info, self._config)), *(self.lost.chunkds if self.lost else ())}
+        free = {
+            *(disk.node for disk in disks_missing_after_restore(info, self._config)),
+            *(self.lost.chunkds if self.lost else ()),
+        }
         for name in found.values():
-            if name not in free or any(name in place.returning for place in self._places.values()):
+            if name not in free or any(name in assignment.returning for assignment in self._assignments.values()):
                 advice = "if that host is lost, invite this host with `trilith host replace`"
                 raise Refused("DiskInUse", f"this host brings the disk {name}, which belongs to another host; {advice}")
         return found
 
-    def _choose(
-        self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str], returning: dict[int, str]
+    def _assign_nodes(
+        self, join: JoinRequest, members: Collection[MemberLocation], chunkds: Iterable[str], returning: dict[int, str]
     ) -> HostAssignment:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")
         taken = {*chunkds, *(node.name for node in self._config.nodes), *(file.stem for file in issued)}
-        taken |= {entry.key.name for entry in own_gate(self._config).current().entries}
-        number = next(number for number in count(1) if taken.isdisjoint(names_of(number)))
-        free = (name for later in count(number) if (name := names_of(later)[0]) not in taken)
+        taken |= {entry.key.name for entry in own_peer_check(self._config).current().entries}
+        number = next(number for number in count(1) if taken.isdisjoint(host_node_names(number)))
+        free = (name for later in count(number) if (name := host_node_names(later)[0]) not in taken)
         kept = {} if self.lost else returning  # a lost host's node names are revoked, so they cannot be reused
         names = tuple(kept.get(position) or next(free) for position in range(join.disks))
-        place = partial(
-            HostAssignment, join.keys, number, names, self._further_apis(join, number), frozenset(returning.values())
+        assignment = partial(
+            HostAssignment,
+            join.keys,
+            number,
+            names,
+            self._additional_api_names(join, number),
+            frozenset(returning.values()),
         )
         if self.lost is not None and self.lost.members:
-            return place(self.lost.members)
-        reserved = {name: host for host, place in self._places.items() for name in place.members}
-        earlier = promised_members(own_gate(self._config).current(), members, join.address)
+            return assignment(self.lost.members)
+        reserved = {name: host for host, assignment in self._assignments.items() for name in assignment.members}
+        earlier = invited_members(own_peer_check(self._config).current(), members, join.address)
         # If needed, ignore earlier invitations, whose hosts may never finish.
         for moving in (earlier | reserved, reserved):
             if found := member_to_move(members, moving, f"meta-{number}"):
-                return place((found,))
-        promised = {place.new_member for place in self._places.values() if place.new_member}
+                return assignment((found,))
+        promised = {assignment.new_member for assignment in self._assignments.values() if assignment.new_member}
         if len(promised | {member.name for member in members}) < self._members:
-            return place((), new_member=next_name(self._config, remembered(self._config), promised))
-        return place(())
+            return assignment(
+                (), new_member=next_member_name(self._config, load_cached_membership(self._config), promised)
+            )
+        return assignment(())
 
-    def _further_apis(self, join: Join, number: int) -> tuple[str, ...]:
+    def _additional_api_names(self, join: JoinRequest, number: int) -> tuple[str, ...]:
         """Return the names of a joining host's API processes, apart from the first.
 
         Their number is limited by the connections that the chunk daemons accept.
         """
-        present = sum(entry.key.role == "api" for entry in own_gate(self._config).current().active)
-        room = max(1, self._config.limits.rpc_connections_max // _CONNECTIONS_PER_API - present)
-        if room < join.apis:
+        active_apis = sum(entry.key.role == "api" for entry in own_peer_check(self._config).current().active)
+        apis_max = max(1, self._config.limits.rpc_connections_max // _CONNECTIONS_PER_API - active_apis)
+        if apis_max < join.apis:
             remedy = "raise limits.rpc_connections_max, and start that host with `trilith up --apis`"
-            self._report(f"{join.address} gets {room} of {join.apis} API processes; for more, {remedy}")
-        return tuple(islice(further_names(names_of(number)[1]), min(room, join.apis) - 1))
+            self._report(f"{join.address} gets {apis_max} of {join.apis} API processes; for more, {remedy}")
+        return tuple(islice(additional_api_names(host_node_names(number)[1]), min(apis_max, join.apis) - 1))
 
-    def _make_grant(self, join: Join, place: HostAssignment, members: Collection[MemberPlace]) -> Grant:
+    def _make_grant(
+        self, join: JoinRequest, assignment: HostAssignment, members: Collection[MemberLocation]
+    ) -> JoinGrant:
         """Issue the certificates of a joining host, and return them with its configuration and the cluster's keys.
 
         Blocks; call it in a thread. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey) if a key is invalid or
@@ -271,33 +285,38 @@ class Invitation:
         """
         config = self._config
         folder = config.path(config.identity.tls)
-        names = names_of(place.number)
-        roles = dict(zip(names[1:], ROLES[2:], strict=True)) | dict.fromkeys(place.chunkds, CHUNK_DAEMON)
+        names = host_node_names(assignment.number)
+        roles = dict(zip(names[1:], ROLES[2:], strict=True)) | dict.fromkeys(assignment.chunkds, CHUNK_DAEMON)
         marked = [*roles]
-        roles |= dict.fromkeys(place.further_apis, "api")
-        roles |= dict.fromkeys(filter(None, (*place.members, place.new_member)), ROLES[0])
+        roles |= dict.fromkeys(assignment.further_apis, "api")
+        roles |= dict.fromkeys(filter(None, (*assignment.members, assignment.new_member)), ROLES[0])
         certificates = {
-            name: certify(folder, name, role, read_public_key(join.keys[role].encode())) for name, role in roles.items()
+            name: issue_node_certificate(folder, name, role, read_public_key(join.keys[role].encode()))
+            for name, role in roles.items()
         }
         for name in marked:
             write_file(folder / f"{name}.pem", certificates[name], 0o644)
         credentials = read_credentials(config.path(config.identity.credentials))
-        return Grant(
-            config=dump(config_for(config, join.address, place.number, members, place.further_apis)),
+        return JoinGrant(
+            config=dump(
+                config_for_joining_host(config, join.address, assignment.number, members, assignment.further_apis)
+            ),
             authority=(folder / "ca.pem").read_text("ascii"),
             certificates={name: certificate.decode() for name, certificate in certificates.items()},
             credentials=msgspec.json.encode(credentials).decode(),
             cluster_key=read_cluster_keys(config.path(config.identity.cluster_key)).encode().decode(),
-            chunkd=place.chunkds[0],
-            members=place.members,
-            removed=() if self.lost is None else tuple(one for one in self.lost.chunkds if one not in place.returning),
-            further_chunkds=place.chunkds[1:],
-            new_member=place.new_member,
-            restored=find_restored(Path(config.base)),
+            chunkd=assignment.chunkds[0],
+            members=assignment.members,
+            removed=()
+            if self.lost is None
+            else tuple(one for one in self.lost.chunkds if one not in assignment.returning),
+            further_chunkds=assignment.chunkds[1:],
+            new_member=assignment.new_member,
+            restored=find_restore_record(Path(config.base)),
         )
 
 
-async def certificate_for(config: Config, meta: MetaClient, hosts: list[str]) -> dict[str, bytes]:
+async def public_certificate_files(config: Config, meta: MetaClient, hosts: list[str]) -> dict[str, bytes]:
     """Return the files of the HTTPS certificate that the cluster presents to clients.
 
     If the cluster's own CA issues that certificate, it is first reissued to cover `hosts` too, and shared with all
@@ -306,19 +325,19 @@ async def certificate_for(config: Config, meta: MetaClient, hosts: list[str]) ->
     folder, synced = config.path(config.identity.tls), await read_sync_state(config, meta)
     shared = synced.files if synced is not None and synced.files.versions else None
     if shared is not None:  # this host may not have the latest certificate yet
-        await trio.to_thread.run_sync(apply_shared, config, shared, own_recipient(config))
-    if public.has_authority(folder):
-        public.issue(folder, hosts)
+        await trio.to_thread.run_sync(apply_shared_items, config, shared, own_recipient(config))
+    if public.has_public_ca(folder):
+        public.add_certificate_names(folder, hosts)
         if shared is not None:
             changes = {CERTIFICATE: read_item(config, CERTIFICATE)}
-            await share(config, meta, own_recipient(config), changes, shared.versions)
-    return public.read_public(folder)
+            await share_items(config, meta, own_recipient(config), changes, shared.versions)
+    return public.read_public_files(folder)
 
 
-def _check(join: Join) -> None:
+def _validate_join_request(join: JoinRequest) -> None:
     """Validate a join request. Raises Refused (BadRequest, BadAddress) for a request that `trilith join` would never
     send."""
-    address(f"tcp:{join.address}:0")
+    parse_address(f"tcp:{join.address}:0")
     if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
         raise Refused(
             "BadRequest",
@@ -328,33 +347,35 @@ def _check(join: Join) -> None:
         raise Refused("BadRequest", f"a host must join with 1 to {HOST_DISKS_MAX} disks")
     if not 0 < join.apis <= HOST_APIS_MAX:
         raise Refused("BadRequest", f"a host must join with 1 to {HOST_APIS_MAX} API processes")
-    if len(join.ports) != (ports := PORTS + join.disks - 1) or not all(0 < port <= 65535 for port in join.ports):
+    if len(join.ports) != (ports := BASE_PORT_COUNT + join.disks - 1) or not all(
+        0 < port <= 65535 for port in join.ports
+    ):
         raise Refused("BadRequest", f"this host must offer {ports} ports, from 1 to 65535")
     if join.keys.keys() != {*ROLES}:
         raise Refused("BadRequest", f"a joining host must send a public key for each of the roles {', '.join(ROLES)}")
 
 
-async def require_reachable(join: Join) -> None:
+async def require_reachable(join: JoinRequest) -> None:
     """Check that each port of a joining host accepts connections.
 
     Raises Refused (NotReachable) otherwise, because members that moved to that host would be unreachable.
     """
     for port in join.ports:
         try:
-            with trio.fail_after(_REACH_S):
+            with trio.fail_after(_CONNECT_TIMEOUT_S):
                 stream = await trio.open_tcp_stream(join.address, port)
         except (OSError, trio.TooSlowError) as error:
             raise Refused(
                 "NotReachable",
                 f"the inviting host cannot connect to {join.address} port {port}: {str(error) or 'timeout'}. Open the "
-                f"ports {HOST_PORT} to {HOST_PORT + HOST_PORTS - 1} between the hosts, or give another address with "
-                "--address",
+                f"ports {FIRST_NODE_PORT} to {FIRST_NODE_PORT + NODE_PORT_COUNT - 1} between the hosts, "
+                "or give another address with --address",
             ) from error
         await trio.aclose_forcefully(stream)
 
 
-def config_for(
-    config: Config, host: str, number: int, members: Iterable[MemberPlace], further_apis: Sequence[str] = ()
+def config_for_joining_host(
+    config: Config, host: str, number: int, members: Iterable[MemberLocation], additional_apis: Sequence[str] = ()
 ) -> Config:
     """Build the configuration of a joining host: its own API and steward, and all members at their current addresses.
     Chunk daemons are left out, because the metadata has their addresses."""
@@ -368,14 +389,14 @@ def config_for(
         # The same wildcard address that this host listens on.
         return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104
 
-    _, api, steward = names_of(number)
-    config = with_members(config, remembered(config))
-    places = {node.name: node.dial or node.listen for node in config.member}
-    places |= {member.name: str(member.address) for member in members}
+    _, api, steward = host_node_names(number)
+    config = config_with_membership(config, load_cached_membership(config))
+    addresses = {node.name: node.dial or node.listen for node in config.member}
+    addresses |= {member.name: str(member.address) for member in members}
     return msgspec.structs.replace(
         config,
         member=tuple(
-            msgspec.structs.replace(node, listen=places[node.name], dial="", directory=node.name, host="localhost")
+            msgspec.structs.replace(node, listen=addresses[node.name], dial="", directory=node.name, host="localhost")
             for node in config.member
         ),
         chunkd=(),
@@ -386,7 +407,7 @@ def config_for(
                 operator_listen=listen(pattern.operator_listen),
                 insecure_listen=pattern.insecure_listen,
             )
-            for name in (api, *further_apis)
+            for name in (api, *additional_apis)
         ),
         steward=(StewardConfig(name=steward),),
         run="run",

@@ -31,28 +31,37 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.client.terminal import print_result, say
-from api.host.admin.disks import NewDisk, add_daemon, change_disk
+from api.client.terminal import print_message, print_result
+from api.host.admin.disks import NewDiskOptions, add_daemon, change_disk
 from api.host.admin.replace_member import replace_member
 from api.host.admin.voters import add_member
 from api.host.background import start_detached, stop_cluster
 from api.host.first_start import public_endpoint
-from api.host.joining.exchange import connected
-from api.host.joining.invite import follow_members
-from api.host.joining.protocol import PORTS, ROLES, ClusterOrigin, GetOrigin, Grant, Join, Joined, Token
+from api.host.joining.exchange import connect_to_invitation
+from api.host.joining.invite import update_members_in_config
+from api.host.joining.protocol import (
+    BASE_PORT_COUNT,
+    ROLES,
+    ClusterOrigin,
+    GetOrigin,
+    JoinCompleted,
+    JoinGrant,
+    JoinRequest,
+    JoinToken,
+)
 from api.host.recovery.quorum import find_voters
-from api.host.recovery.returning import is_old_disk, refuse_newer
+from api.host.recovery.returning import is_old_disk, refuse_newer_state
 from api.host.recovery.surviving_files import (
-    Remains,
+    SurvivingFiles,
     find_disks,
     find_sources,
-    free_aside,
+    next_aside_folder,
     require_unused,
     set_files_aside,
 )
-from api.host.session import operate
+from api.host.session import run_with_cluster
 from api.host.spec import HostSpec
-from api.operator.admin.hosts.locations import MemberPlace, describe_survival, read_members
+from api.operator.admin.hosts.locations import MemberLocation, describe_host_fault_tolerance, read_members
 from api.operator.admin.schema import DiskRemoval
 from chunkd.adopt import adopt
 from chunkd.store.layout import read_format, require_empty
@@ -61,32 +70,32 @@ from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.host_files import FIRST_LAYOUT_FILE
-from cluster.identity import make_key, peer_role
-from cluster.local.api_processes import default_apis, note_automatic
+from cluster.identity import make_key_pair, peer_role
+from cluster.local.api_processes import default_api_count, record_automatic_api_count
 from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hints import program, recover, status
+from cluster.local.hints import recover_command, status_command, trilith_executable
 from cluster.local.public import PUBLIC_FILES
-from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restored
-from cluster.local.supervisor import RUN_NAME, live_config, locked, supervisor_pid, wait_until_stored
+from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restore_record
+from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, live_config, supervisor_pid, wait_until_stored
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
-from cluster.ports import host_ports, listen_address, require_reachable_name
-from cluster.twin_files import has_format
-from cluster.work_folder import live_folder
-from metaraft.members.folders import incarnation_of
+from cluster.ports import free_node_ports, require_reachable_name, resolve_listen_address
+from cluster.twin_files import has_format_file
+from cluster.work_folder import active_folder
+from metaraft.members.folders import read_folder_incarnation
 
-RETRIED_S = 600.0
+RETRY_TIMEOUT_S = 600.0
 """How long a step of a join is retried. Another host may be joining at the same time, and members move one by one."""
 
-_WRITTEN = ("tls", "credentials.json", "cluster.key")
+_FILES_WRITTEN_BY_JOIN = ("tls", "credentials.json", "cluster.key")
 _RETRY_S = 2.0
-_PASSING = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
+_TRANSIENT_CODES = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
 """The refusal codes that are worth a retry: another member is catching up, or another command has not finished yet."""
 
-_ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
+_ERROR_LINE = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
 
 
-class State(msgspec.Struct, frozen=True):
+class JoinState(msgspec.Struct, frozen=True):
     """The saved state of an unfinished join.
 
     `keys` has a private and a public key (PEM) for each role. `disks` lists the disk folders, and `disk_ids` has the
@@ -97,7 +106,7 @@ class State(msgspec.Struct, frozen=True):
     address: str = ""
     zone: str = ""
     ports: tuple[int, ...] = ()
-    grant: Grant | None = None
+    grant: JoinGrant | None = None
     disks: tuple[str, ...] = ()
     disk_ids: dict[str, str] = {}
 
@@ -105,8 +114,8 @@ class State(msgspec.Struct, frozen=True):
         return f"State({self.address!r}, [hidden])"
 
 
-def write_host(
-    token: Token,
+def fetch_and_write_host_files(
+    token: JoinToken,
     folder: Path,
     listen: str | None,
     zone: str | None,
@@ -123,8 +132,8 @@ def write_host(
     refuse_unfinished_recovery(folder)
     state = _read_state(folder)
     if state is None or state.grant is None:
-        state = _prepare(token, folder, state, disks, discard_newer=discard_newer)
-        state = _ask(token, folder, state, listen, zone, apis or default_apis())
+        state = _prepare_join(token, folder, state, disks, discard_newer=discard_newer)
+        state = _request_grant(token, folder, state, listen, zone, apis or default_api_count())
     elif not {*map(os.path.realpath, disks)} <= {*map(os.path.realpath, state.disks)}:
         raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
     assert state.grant is not None
@@ -133,10 +142,10 @@ def write_host(
 
 def start_supervisor(folder: Path) -> None:
     """Start this host in the background, and retry if the start fails for a transient reason."""
-    _retried(partial(_start_supervisor, folder))
+    _retry_transient(partial(_start_supervisor, folder))
 
 
-def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
+def complete_join(token: JoinToken, folder: Path, apis: int | None = None) -> bool:
     """Add this host's disks and members to the cluster. Its supervisor must be running.
 
     Returns whether all processes of this host are running.
@@ -145,31 +154,31 @@ def complete_join(token: Token, folder: Path, apis: int | None = None) -> bool:
     assert state is not None
     assert state.grant is not None
     _add_disks(folder, state, state.grant)
-    for port, member in zip(state.ports[1:PORTS], state.grant.members, strict=False):
-        say(f"moving the metadata member {member} to this host")
-        _retried(partial(_move_member, folder, member, TcpAddress(state.address, port)))
+    for port, member in zip(state.ports[1:BASE_PORT_COUNT], state.grant.members, strict=False):
+        print_message(f"moving the metadata member {member} to this host")
+        _retry_transient(partial(_move_member, folder, member, TcpAddress(state.address, port)))
     if added := state.grant.new_member:
-        say(f"adding the metadata member {added}")
-        _retried(lambda: add_member(live_config(folder), added, str(TcpAddress(state.address, state.ports[1]))))
+        print_message(f"adding the metadata member {added}")
+        _retry_transient(lambda: add_member(live_config(folder), added, str(TcpAddress(state.address, state.ports[1]))))
     for chunkd in state.grant.removed:
-        _remove(folder, chunkd)
+        _remove_lost_disk(folder, chunkd)
     config = live_config(folder)
     members = _read_members(config)
-    follow_members(config, members)
-    note_automatic(config, None if apis else default_apis())
-    _retried(partial(_forget_state, folder))
+    update_members_in_config(config, members)
+    record_automatic_api_count(config, None if apis else default_api_count())
+    _retry_transient(partial(_delete_state, folder))
     with suppress(TrilithError):  # the invitation may be closed, but this host has joined anyway
-        trio.run(_report, token, state.address)
+        trio.run(_report_joined, token, state.address)
     failed = _failed_services(config)
     names = ", ".join(sorted(state.grant.certificates.keys() - failed))
     print_result(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
     if failed:
-        say("\n".join(failed.values()))
+        print_message("\n".join(failed.values()))
     elif endpoint := public_endpoint(config, state.address):
-        say(f"clients reach this host at {endpoint}")
-    say(
-        f"{describe_survival(members)}\n{status(str(folder))} shows when the cluster can survive the loss of any one "
-        "host"
+        print_message(f"clients reach this host at {endpoint}")
+    print_message(
+        f"{describe_host_fault_tolerance(members)}\n{status_command(str(folder))} shows when the cluster can survive "
+        "the loss of any one host"
     )
     return not failed
 
@@ -186,41 +195,43 @@ def _failed_services(config: Config) -> dict[str, str]:
     return {}
 
 
-def _read_state(folder: Path) -> State | None:
+def _read_state(folder: Path) -> JoinState | None:
     """Return the saved state of an interrupted join, or None. Raises Corrupt (BadState) if the file cannot be
     decoded."""
     file = folder / JOINING_FILE
     try:
-        return msgspec.json.decode(file.read_bytes(), type=State)
+        return msgspec.json.decode(file.read_bytes(), type=JoinState)
     except FileNotFoundError:
         return None
     except UNDECODABLE as error:
         raise Corrupt("BadState", f"{file} cannot be read: {error}; empty the folder, and join again") from error
 
 
-def _forget_state(folder: Path) -> None:
+def _delete_state(folder: Path) -> None:
     """Delete the saved join state, after all other changes are stored on the drive.
 
     Raises Unavailable (NotStored) if the drive does not store them.
     """
-    wait_until_stored(live := live_folder(folder))
+    wait_until_stored(live := active_folder(folder))
     (live / JOINING_FILE).unlink(missing_ok=True)
     wait_until_stored(live)
 
 
-def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, ...], *, discard_newer: bool) -> State:
+def _prepare_join(
+    token: JoinToken, folder: Path, state: JoinState | None, disks: tuple[str, ...], *, discard_newer: bool
+) -> JoinState:
     """Check the folder and the disks, generate this host's keys, and save the join state.
 
     Raises Refused (FolderNotEmpty, DiskNotEmpty, ClusterExists) if the folder or a disk has data that does not belong
     to the inviting cluster.
     """
     disks = tuple(dict.fromkeys((*(state.disk_ids if state else ()), *disks)))
-    used = [disk for disk in disks if has_format(disk)]
+    used = [disk for disk in disks if has_format_file(disk)]
     new = [disk for disk in disks if disk not in used]
     for disk in new:
         require_empty(Path(disk))
-    old = check_returning(token, folder, used, discard_newer=discard_newer)
-    if old is None and (found := [name for name in _WRITTEN if (folder / name).exists()]):
+    old = check_returning_host(token, folder, used, discard_newer=discard_newer)
+    if old is None and (found := [name for name in _FILES_WRITTEN_BY_JOIN if (folder / name).exists()]):
         raise Refused(
             "FolderNotEmpty",
             f"{folder} already contains {', '.join(found)} from another installation; choose another folder",
@@ -228,32 +239,34 @@ def _prepare(token: Token, folder: Path, state: State | None, disks: tuple[str, 
     is_volume = folder.exists() and folder.stat().st_uid == 0 != os.getuid()
     if not is_volume:  # the volume of a container belongs to root, so only the files in it can be private
         ensure_private_folder(folder)
-    pairs = {role: make_key() for role in ROLES}
+    pairs = {role: make_key_pair() for role in ROLES}
     keys = (
         state.keys
         if state
         else {role: (private.decode(), public.decode()) for role, (private, public) in pairs.items()}
     )
     disk_ids = {str(path): one.disk_id for path, one in old.disks.items()} if old else {}
-    state = _store(folder, State(keys, disks=(*disk_ids, *new), disk_ids=disk_ids))
+    state = _save_state(folder, JoinState(keys, disks=(*disk_ids, *new), disk_ids=disk_ids))
     if old is not None:
         leave_old_cluster(old)
     return state
 
 
-def is_admitted(folder: Path) -> bool:
+def has_stored_grant(folder: Path) -> bool:
     """Return whether an interrupted join has stored the inviting host's grant, so that it can continue without the
     invitation."""
     return (state := _read_state(folder)) is not None and state.grant is not None
 
 
-def _store(folder: Path, state: State) -> State:
+def _save_state(folder: Path, state: JoinState) -> JoinState:
     write_file(folder / JOINING_FILE, msgspec.json.encode(state), 0o600)
     sync_directory(folder.parent)
     return state
 
 
-def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None, apis: int) -> State:
+def _request_grant(
+    token: JoinToken, folder: Path, state: JoinState, listen: str | None, zone: str | None, apis: int
+) -> JoinState:
     """Request the certificates and configuration (the grant) from the inviting host, and save them in the join state.
 
     Raises Unavailable if the invitation does not respond, and Refused if it rejects this host.
@@ -261,44 +274,46 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
     public = {role: key for role, (_, key) in state.keys.items()}
     disk_ids = tuple(state.disk_ids.get(disk, "") for disk in state.disks)
 
-    async def ask() -> State:
-        async with connected(token) as connection:
+    async def send_request() -> JoinState:
+        async with connect_to_invitation(token) as connection:
             address = listen or connection.address
             if listen is not None:
                 require_reachable_name(listen)
             disks = max(1, len(state.disks))
-            ports = tuple(host_ports(address, PORTS + disks - 1))
-            with listening(address, ports):  # the inviting host checks that it reaches these ports
-                grant = await connection.request(Join(address, zone or address, ports, public, disks, disk_ids, apis))
-        if not isinstance(grant, Grant):
+            ports = tuple(free_node_ports(address, BASE_PORT_COUNT + disks - 1))
+            with listening_on_ports(address, ports):  # the inviting host checks that it reaches these ports
+                grant = await connection.request(
+                    JoinRequest(address, zone or address, ports, public, disks, disk_ids, apis)
+                )
+        if not isinstance(grant, JoinGrant):
             raise Refused(
                 "BadResponse",
                 "the inviting host sent an unexpected response; install the same version of Trilith on both hosts",
             )
-        old = filter(None, map(grant.restored.find, disk_ids) if grant.restored else ())
+        old = filter(None, map(grant.restored.find_disk, disk_ids) if grant.restored else ())
         usual = next((disk.zone for disk in old), address)  # new disks use the same zone as the host's returning disks
-        return State(state.keys, address, zone or usual, ports, grant, state.disks, state.disk_ids)
+        return JoinState(state.keys, address, zone or usual, ports, grant, state.disks, state.disk_ids)
 
-    return _store(folder, trio.run(ask))
+    return _save_state(folder, trio.run(send_request))
 
 
 @contextmanager
-def listening(address: str, ports: Iterable[int]) -> Iterator[None]:
+def listening_on_ports(address: str, ports: Iterable[int]) -> Iterator[None]:
     """Listen on these ports for the duration of the context, so that the inviting host can test that it reaches
     them."""
     with ExitStack() as opened:
         for port in ports:
-            family, _, _, place = listen_address(address, port)
-            opened.enter_context(socket.create_server(place, family=family))
+            family, _, _, sockaddr = resolve_listen_address(address, port)
+            opened.enter_context(socket.create_server(sockaddr, family=family))
         yield
 
 
-async def _report(token: Token, address: str) -> None:
-    async with connected(token) as connection:
-        await connection.request(Joined(address))
+async def _report_joined(token: JoinToken, address: str) -> None:
+    async with connect_to_invitation(token) as connection:
+        await connection.request(JoinCompleted(address))
 
 
-def _write_files(folder: Path, state: State, grant: Grant) -> None:
+def _write_files(folder: Path, state: JoinState, grant: JoinGrant) -> None:
     """Write this host's configuration, keys and certificates. Existing files are kept, because the operator may have
     changed them."""
     tls = folder / "tls"
@@ -316,7 +331,7 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
         (folder / FILE_NAME, grant.config, 0o600),  # settings may have secrets
     ]
     if grant.restored is not None:
-        write_restored(folder, grant.restored)
+        write_restore_record(folder, grant.restored)
     if grant.first_layout:
         write_file(folder / FIRST_LAYOUT_FILE, grant.first_layout.encode())
     for file, content, mode in files:
@@ -324,18 +339,18 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
             write_file(file, content.encode(), mode)
 
 
-def _add_disks(folder: Path, state: State, grant: Grant) -> None:
+def _add_disks(folder: Path, state: JoinState, grant: JoinGrant) -> None:
     cluster_id = live_config(folder).cluster_id
-    names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[PORTS:])
+    names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[BASE_PORT_COUNT:])
     for name, port, disk in zip(names, ports, state.disks or [None], strict=True):
-        say(f"adding its disk, {name}")
+        print_message(f"adding its disk, {name}")
         if disk in state.disk_ids and read_format(Path(disk)).cluster_id != cluster_id:
             adopt(Path(disk), cluster_id)
-        _add_disk(folder, NewDisk(name, disk, state.zone, listen=str(TcpAddress(state.address, port))))
+        _add_disk(folder, NewDiskOptions(name, disk, state.zone, listen=str(TcpAddress(state.address, port))))
 
 
-def _add_disk(folder: Path, new: NewDisk) -> None:
-    _retried(lambda: add_daemon(live_config(folder), new, is_admitted=True))
+def _add_disk(folder: Path, new: NewDiskOptions) -> None:
+    _retry_transient(lambda: add_daemon(live_config(folder), new, is_admitted=True))
 
 
 def _start_supervisor(folder: Path) -> None:
@@ -344,58 +359,61 @@ def _start_supervisor(folder: Path) -> None:
         if supervisor_pid(folder) is None:
             start_detached(HostSpec(folders=(folder,)))
     except subprocess.CalledProcessError as exited:
-        found = _ERROR.search(exited.output)
+        found = _ERROR_LINE.search(exited.output)
         code, message = found.groups() if found else ("Failed", exited.output)
         kind = Refused if exited.returncode <= CommandExit.USAGE else Unavailable
         raise kind(code, message) from None
 
 
-def _remove(folder: Path, chunkd: str) -> None:
+def _remove_lost_disk(folder: Path, chunkd: str) -> None:
     """Remove a disk of the lost host from the cluster, unless the disk has the last replica of a chunk."""
-    say(f"removing {chunkd} of the lost host")
+    print_message(f"removing {chunkd} of the lost host")
     try:
-        _retried(lambda: change_disk(live_config(folder), chunkd, DiskRemoval()))
+        _retry_transient(lambda: change_disk(live_config(folder), chunkd, DiskRemoval()))
     except Refused as error:
-        say(f"{chunkd} stays part of the cluster: {error.message}")
+        print_message(f"{chunkd} stays part of the cluster: {error.message}")
 
 
-def _read_members(config: Config) -> list[MemberPlace]:
-    return operate(config, lambda meta, _nodes: read_members(meta, config))
+def _read_members(config: Config) -> list[MemberLocation]:
+    return run_with_cluster(config, lambda meta, _nodes: read_members(meta, config))
 
 
-def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
+def _move_member(folder: Path, name: str, new_address: TcpAddress) -> None:
     """Move a member to this host, unless the member has moved to another host meanwhile."""
     config = live_config(folder)
-    node = config.role(name)
+    node = config.node_named(name)
     assert isinstance(node, MemberConfig)
     if not config.path(f"{node.directory}.replacing").exists():
         member = next(member for member in _read_members(config) if member.name == name)
         # A host that has lost its folder returns at the address that its member had.
-        if member.address == place and incarnation_of(config.path(node.directory)):
+        if member.address == new_address and read_folder_incarnation(config.path(node.directory)):
             return
         if str(member.address) != node.listen:
-            say(f"{name} has moved to {member.address} meanwhile, and stays there")
+            print_message(f"{name} has moved to {member.address} meanwhile, and stays there")
             return
-    replace_member(live_config(folder), name, str(place))
+    replace_member(live_config(folder), name, str(new_address))
 
 
-def _retried(step: Callable[[], object]) -> None:
-    """Retry a step while it fails with a transient error, for at most `RETRIED_S`. Raises the step's last error."""
-    deadline, reported = time.monotonic() + RETRIED_S, ""
+def _retry_transient(step: Callable[[], object]) -> None:
+    """Retry a step while it fails with a transient error, for at most `RETRY_TIMEOUT_S`. Raises the step's last
+    error."""
+    deadline, reported = time.monotonic() + RETRY_TIMEOUT_S, ""
     while True:
         try:
             step()
             return
         except TrilithError as error:
-            if time.monotonic() > deadline or (isinstance(error, Refused) and error.code not in _PASSING):
+            if time.monotonic() > deadline or (isinstance(error, Refused) and error.code not in _TRANSIENT_CODES):
                 raise
             if error.message != reported:
                 reported = error.message
-                say(f"{error.message}; trying again")
+                print_message(f"{error.message}; trying again")
         time.sleep(_RETRY_S)
 
 
-def check_returning(token: Token, folder: Path, disks: list[str], *, discard_newer: bool) -> Remains | None:
+def check_returning_host(
+    token: JoinToken, folder: Path, disks: list[str], *, discard_newer: bool
+) -> SurvivingFiles | None:
     """Return the files and disks of an earlier cluster that this host brings with it, or None. Changes nothing.
 
     Raises Refused if they belong to another cluster (ClusterExists, DiskNotEmpty), if their cluster still works
@@ -407,7 +425,7 @@ def check_returning(token: Token, folder: Path, disks: list[str], *, discard_new
         return None
     exists = f"{folder} has a cluster already; `trilith up {folder}` starts its processes"
     try:
-        origin = trio.run(_ask_origin, token)
+        origin = trio.run(_request_cluster_origin, token)
     except TrilithError as error:
         if has_cluster:
             raise Refused(
@@ -424,8 +442,12 @@ def check_returning(token: Token, folder: Path, disks: list[str], *, discard_new
     for path, disk in found.disks.items():
         if disk.cluster_id not in (origin.cluster_id, *related):
             require_empty(path)
-    if found.config and _runs(folder) and len((voters := find_voters(found, found.config)).running) >= voters.needed:
-        advice = f"Run `{program()} down {shlex.quote(str(folder))}`, and then run this command again"
+    if (
+        found.config
+        and _is_running(folder)
+        and len((voters := find_voters(found, found.config)).running) >= voters.needed
+    ):
+        advice = f"Run `{trilith_executable()} down {shlex.quote(str(folder))}`, and then run this command again"
         raise Refused(
             "HasQuorum", f"this host is part of the working cluster {own}, which may still accept writes. {advice}"
         )
@@ -434,31 +456,32 @@ def check_returning(token: Token, folder: Path, disks: list[str], *, discard_new
         key = () if (folder / "cluster.key").exists() else ("--cluster-key-file", "FILE")
         advice = (
             "To discard those changes, add --discard-newer. To keep them, and discard all writes since the recovery "
-            f"instead, run `trilith down` on the recovered hosts, and {recover(str(folder), disks, options=key)} here"
+            "instead, run `trilith down` on the recovered hosts, and "
+            f"{recover_command(str(folder), disks, options=key)} here"
         )
-        refuse_newer(found, origin.cluster_id, restored.snapshot, advice)
+        refuse_newer_state(found, origin.cluster_id, restored.snapshot, advice)
     return found
 
 
-def leave_old_cluster(found: Remains) -> None:
+def leave_old_cluster(found: SurvivingFiles) -> None:
     """Stop this host's old processes, and move their files aside. Safe to repeat."""
     for reason in found.unreadable:
-        say(f"left out: {reason}")
-    if _runs(found.folder):
-        say(stop_cluster(found.folder))
-    with locked(found.folder / RUN_NAME):
+        print_message(f"left out: {reason}")
+    if _is_running(found.folder):
+        print_message(stop_cluster(found.folder))
+    with hold_supervisor_lock(found.folder / RUN_NAME):
         require_unused(found.members, found.disks)
-        set_files_aside(found.folder, aside := free_aside(found.folder), found.members)
+        set_files_aside(found.folder, aside := next_aside_folder(found.folder), found.members)
     if aside.exists():
-        say(f"the old configuration and keys are in {aside}")
+        print_message(f"the old configuration and keys are in {aside}")
 
 
-def _runs(folder: Path) -> bool:
+def _is_running(folder: Path) -> bool:
     return supervisor_pid(folder) is not None
 
 
-async def _ask_origin(token: Token) -> ClusterOrigin:
-    async with connected(token) as connection:
+async def _request_cluster_origin(token: JoinToken) -> ClusterOrigin:
+    async with connect_to_invitation(token) as connection:
         origin = await connection.request(GetOrigin())
     if not isinstance(origin, ClusterOrigin):
         raise Refused(

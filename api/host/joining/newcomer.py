@@ -15,23 +15,23 @@ from typing import cast
 import trio
 
 from api.client.terminal import print_error, print_result
-from api.host.first_start import create_cluster, means_address
-from api.host.joining.join import complete_join, is_admitted, write_host
-from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, why_not_founder
+from api.host.first_start import create_cluster, is_external_address
+from api.host.joining.join import complete_join, fetch_and_write_host_files, has_stored_grant
+from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, reason_to_wait
 from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
 from api.host.spec import HostSpec
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME
 from cluster.errors import TrilithError, Unavailable
 from cluster.local.create import DRAFT_NAME
-from cluster.local.restored import ASIDE, JOINING_FILE
-from cluster.tasks import leaves
-from cluster.twin_files import disks_below, has_format
+from cluster.local.restored import JOINING_FILE, SET_ASIDE_PREFIX
+from cluster.tasks import leaf_exceptions
+from cluster.twin_files import disks_below, has_format_file
 
 _BACKOFF = Backoff(RETRY_S, RETRY_S_MAX)
 
 
-class Arrival:
+class JoiningHost:
     """Brings one new host into the cluster. `report` is called with the reason whenever the host has to wait."""
 
     def __init__(self, spec: HostSpec, peers: Peers, report: Callable[[str], None]) -> None:
@@ -39,11 +39,11 @@ class Arrival:
         self._folder = spec.folder
         self._peers = peers
         self._report = report
-        self._is_joining = is_admitted(spec.folder)
+        self._is_joining = has_stored_grant(spec.folder)
         self._is_creating = False
         self._inviter = peers.names()[0]
 
-    async def announce(self, complete: trio.Event) -> None:
+    async def answer_polls(self, complete: trio.Event) -> None:
         """Tell the other hosts, when they poll, that this host wants to join. Runs until `complete` is set."""
         while not complete.is_set():
             with printing_errors():  # the name of this host may not resolve yet
@@ -51,60 +51,62 @@ class Arrival:
                 return
             await trio.sleep(RETRY_S)
 
-    async def obtain_files(self) -> None:
+    async def create_or_join_cluster(self) -> None:
         """Create the cluster or get admitted to it, so that the folder has a configuration and keys.
 
         Raises Refused if the cluster cannot be created.
         """
         for attempt in count(1):
-            if not is_admitted(self._folder):
+            if not has_stored_grant(self._folder):
                 if not (inviting := await self._wait_for_turn()):
                     self._is_creating = True
                     (self._folder / JOINING_FILE).unlink(missing_ok=True)
-                    made = await run_step(create_cluster, self._founding_spec())
+                    made = await run_blocking_step(create_cluster, self._spec_for_new_cluster())
                     print_result(f"made cluster {made.cluster_id} in {made.base}")
                     return
                 self._inviter = sorted(inviting)[(attempt - 1) % len(inviting)]
                 self._report(f"joining the cluster of {self._inviter}")
             with printing_errors():
                 token = self._peers.token(self._inviter)
-                await run_step(write_host, token, self._folder, self._peers.own, None, self._spec.disks)
+                await run_blocking_step(
+                    fetch_and_write_host_files, token, self._folder, self._peers.own, None, self._spec.disks
+                )
                 return
-            await self._pause(attempt)
+            await self._back_off(attempt)
 
-    async def complete(self) -> None:
+    async def finish_joining(self) -> None:
         """Add this host's disks and members to the cluster. The supervisor must be running."""
         for attempt in count(1):
             self._is_joining = True
             with printing_errors():
-                await run_step(complete_join, self._peers.token(self._inviter), self._folder)
+                await run_blocking_step(complete_join, self._peers.token(self._inviter), self._folder)
             if not (self._folder / JOINING_FILE).exists():
                 return
-            await self._pause(attempt)
+            await self._back_off(attempt)
 
-    def _founding_spec(self) -> HostSpec:
+    def _spec_for_new_cluster(self) -> HostSpec:
         """Return the spec from which this host creates the cluster.
 
         It omits the listen addresses, which apply to one start only and must not be stored in the new cluster.
         """
-        address, listen = (self._peers.own, None) if means_address(self._peers.own) else (None, self._peers.own)
+        address, listen = (self._peers.own, None) if is_external_address(self._peers.own) else (None, self._peers.own)
         return replace(self._spec, address=address, listen=listen, admin_listen=None, insecure_listen=False)
 
-    async def _pause(self, attempt: int) -> None:
+    async def _back_off(self, attempt: int) -> None:
         """Back off after a failure, and let other new hosts join in the meantime."""
         self._is_joining = False
-        await trio.sleep(_BACKOFF.after(attempt))
+        await trio.sleep(_BACKOFF.delay_after(attempt))
 
     async def _wait_for_turn(self) -> list[str]:
         """Wait for this host's turn, and return the hosts that invite it. An empty list means that this host creates
         the cluster."""
         while True:
             with printing_errors():
-                answers = await self._peers.survey()
+                answers = await self._peers.poll_hosts()
                 joining = sorted(name for name, one in answers.newcomers.items() if one.is_joining)
                 if not answers.inviting:
                     self._is_joining = False
-                    if (reason := why_not_founder(self._describe(), answers.newcomers, answers.silent)) is None:
+                    if (reason := reason_to_wait(self._own_status(), answers.newcomers, answers.silent)) is None:
                         return []
                     self._report(reason)
                 elif joining:
@@ -121,23 +123,23 @@ class Arrival:
     async def _respond(self, request: Request) -> Response:
         if self._is_creating or not isinstance(request, GetNewcomer):
             raise Unavailable("NoInvitation", f"{self._peers.own} is not part of a cluster yet")
-        return self._describe()
+        return self._own_status()
 
-    def _describe(self) -> Newcomer:
-        is_unused = is_empty(self._folder, self._spec.disks)
+    def _own_status(self) -> Newcomer:
+        is_unused = has_no_cluster_data(self._folder, self._spec.disks)
         return Newcomer(self._peers.own, tuple(self._peers.names()), is_unused, self._is_joining)
 
 
-def is_empty(folder: Path, disks: tuple[str, ...]) -> bool:
+def has_no_cluster_data(folder: Path, disks: tuple[str, ...]) -> bool:
     """Return whether a host has no data of any cluster. The leftovers of an interrupted cluster creation do not
     count."""
-    if (folder / FILE_NAME).exists() or is_admitted(folder) or any(folder.glob(f"{ASIDE}-*")):
+    if (folder / FILE_NAME).exists() or has_stored_grant(folder) or any(folder.glob(f"{SET_ASIDE_PREFIX}-*")):
         return False
-    has_data = any(map(has_format, disks)) or any(disks_below(folder)) or any(folder.glob("*/journal"))
+    has_data = any(map(has_format_file, disks)) or any(disks_below(folder)) or any(folder.glob("*/journal"))
     return not has_data or (folder / DRAFT_NAME).exists()
 
 
-async def run_step[*Arguments, T](step: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+async def run_blocking_step[*Arguments, T](step: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
     """Run a blocking step in a thread. A cancellation abandons the thread, so the step must be safe to interrupt."""
     return await trio.to_thread.run_sync(step, *arguments, abandon_on_cancel=True)
 
@@ -148,5 +150,5 @@ def printing_errors() -> Iterator[None]:
     try:
         yield
     except* (TrilithError, OSError) as errors:
-        for error in leaves(errors):
+        for error in leaf_exceptions(errors):
             print_error(cast(TrilithError | OSError, error))

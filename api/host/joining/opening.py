@@ -13,36 +13,36 @@ The steward later merges the disks of this host into one zone (`api.steward.host
 import socket
 import time
 
-from api.client.terminal import say
+from api.client.terminal import print_message
 from api.core.data.space import disks_in_use, host_of_disk
 from api.host.first_start import https_settings, plain_port_warning
-from api.host.joining.copies import BY_HAND, gains_copies
-from api.host.session import administer, operate_members
+from api.host.joining.copies import MANUAL_COPIES_ADVICE, should_raise_copies
+from api.host.session import run_with_admin, run_with_members
 from api.operator.admin.action import Admin
 from api.operator.admin.hosts.locations import publish_addresses
-from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
+from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, parse_address, role_of
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate
 from cluster.local.address import address_advice
-from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host
-from cluster.local.public import PublicAccess, check_access, provide
-from cluster.local.sections import set_dials
+from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host_address
+from cluster.local.public import PublicAccess, provide_certificate, validate_public_access
+from cluster.local.sections import set_dial_addresses
 from cluster.local.server_layout import COPIES
 from cluster.local.settings import change_settings
 from cluster.ports import (
-    host_of,
-    host_ports,
+    free_node_ports,
+    is_address_in_use,
     is_loopback,
-    is_taken,
     listens_on_all_addresses,
     parse_listen,
     require_reachable_name,
+    routable_host_of,
 )
-from metaraft.members.operator import Operator
-from metaraft.members.resize import set_address
+from metaraft.members.operator import MembershipClient
+from metaraft.members.resize import commit_member_address
 from metaraft.raft.membership import RESIZE_LEVEL
 
-LISTEN_S = 60.0
+LISTEN_TIMEOUT_S = 60.0
 """How long a running node may take to listen at its new address. It normally takes a second."""
 
 _POLL_S = 0.1
@@ -54,13 +54,13 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
     Returns the new configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig) if the
     cluster cannot be opened at that address, and Unavailable if a node does not respond.
     """
-    present = own_host(config)
-    if present and host not in (None, present):
+    current = own_host_address(config)
+    if current and host not in (None, current):
         raise Refused(
             "BadAddress",
-            f"other hosts reach this one at {present}, not at {host}; use `trilith up --address` to change the address",
+            f"other hosts reach this one at {current}, not at {host}; use `trilith up --address` to change the address",
         )
-    if not present:
+    if not current:
         if is_open_to_hosts(config):
             raise Refused(
                 "BadAddress",
@@ -68,21 +68,21 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
                 + (address_advice(config) or "no member or disk has an address of this host"),
             )
         if host is None:
-            raise one_machine()
+            raise single_machine_error()
         config = _add_addresses(config, host)
     local = local_nodes_only(config)
     nodes: list[MemberConfig | ChunkdConfig] = [*local.member, *local.chunkd]
-    opened = [node for node in nodes if node.dial and not host_of(address(node.listen, config.base))]
+    opened = [node for node in nodes if node.dial and not routable_host_of(parse_address(node.listen, config.base))]
     for node in opened:
         _wait_listening(config, node)
     if members := [node for node in opened if isinstance(node, MemberConfig)]:
-        operate_members(config, lambda operator: _publish_members(operator, members))
+        run_with_members(config, lambda operator: _publish_members(operator, members))
     if opened:
-        administer(config, _publish_disks, quiet=True)
+        run_with_admin(config, _publish_disks, quiet=True)
     return config
 
 
-def one_machine() -> Refused:
+def single_machine_error() -> Refused:
     """Return the error for inviting hosts to a single-machine cluster, which has no address that they could reach."""
     return Refused(
         "OneMachine",
@@ -94,21 +94,25 @@ def one_machine() -> Refused:
 def _add_addresses(config: Config, host: str) -> Config:
     require_reachable_name(host)
     nodes: list[MemberConfig | ChunkdConfig] = [*config.member, *config.chunkd]
-    ports = host_ports(host, len(nodes))
-    operate_members(config, lambda operator: operator.client.require_level(RESIZE_LEVEL, "Opening to other hosts"))
-    say(f"opening the cluster to other hosts, at {host}")
+    ports = free_node_ports(host, len(nodes))
+    run_with_members(config, lambda operator: operator.client.require_level(RESIZE_LEVEL, "Opening to other hosts"))
+    print_message(f"opening the cluster to other hosts, at {host}")
     if config.copies < COPIES:
         then = (
             "They get three copies when the third host joins"
-            if gains_copies(config)
-            else f"After the hosts have joined, {BY_HAND}"
+            if should_raise_copies(config)
+            else f"After the hosts have joined, {MANUAL_COPIES_ADVICE}"
         )
-        say(f"the buckets keep copies = {config.copies}, but three are needed to survive the loss of a host. {then}")
+        print_message(
+            f"the buckets keep copies = {config.copies}, but three are needed to survive the loss of a host. {then}"
+        )
     folder = config.path(config.identity.tls)
     make_ca(folder, config.cluster_id)
     for node in config.nodes:
         make_node_certificate(folder, node.name, role_of(node))
-    return set_dials(config.base, {node.name: TcpAddress(host, port) for node, port in zip(nodes, ports, strict=True)})
+    return set_dial_addresses(
+        config.base, {node.name: TcpAddress(host, port) for node, port in zip(nodes, ports, strict=True)}
+    )
 
 
 def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:
@@ -116,41 +120,43 @@ def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:
 
     Raises Unavailable (NotReachable) on a timeout.
     """
-    place, until = address(node.dial, config.base), time.monotonic() + LISTEN_S
-    while isinstance(place, TcpAddress):
+    endpoint, until = parse_address(node.dial, config.base), time.monotonic() + LISTEN_TIMEOUT_S
+    while isinstance(endpoint, TcpAddress):
         try:
-            socket.create_connection((place.host, place.port), LISTEN_S).close()
+            socket.create_connection((endpoint.host, endpoint.port), LISTEN_TIMEOUT_S).close()
         except OSError as error:
-            if not is_taken(address(node.listen, config.base)):
+            if not is_address_in_use(parse_address(node.listen, config.base)):
                 return
             if time.monotonic() > until:
                 raise Unavailable(
                     "NotReachable",
-                    f"{node.name} does not listen at {place}: {error}. Its log has the reason; if it runs an earlier "
-                    f"release, run `trilith process restart {node.name}`. Then run this again",
+                    f"{node.name} does not listen at {endpoint}: {error}. Its log has the reason; "
+                    f"if it runs an earlier release, run `trilith process restart {node.name}`. Then run this again",
                 ) from error
             time.sleep(_POLL_S)
         else:
             return
 
 
-async def _publish_members(operator: Operator, members: list[MemberConfig]) -> None:
-    assignments = (await operator.leader()).in_force.assignments
+async def _publish_members(operator: MembershipClient, members: list[MemberConfig]) -> None:
+    assignments = (await operator.wait_for_leader()).in_force.assignments
     for node in members:
         assigned = assignments.get(node.slot)
         # A member that has moved away keeps its address, although cluster.toml here may still have the old one.
-        if assigned is not None and not (assigned.address and host_of(address(assigned.address, operator.config.base))):
-            await set_address(operator, node.slot, node.dial)
+        if assigned is not None and not (
+            assigned.address and routable_host_of(parse_address(assigned.address, operator.config.base))
+        ):
+            await commit_member_address(operator, node.slot, node.dial)
 
 
 async def _publish_disks(admin: Admin) -> None:
-    await publish_addresses(admin.meta.client, admin.config, await admin.space())
+    await publish_addresses(admin.meta.client, admin.config, await admin.read_space())
 
 
-def other_hosts(config: Config) -> set[str]:
+def other_host_addresses(config: Config) -> set[str]:
     """Return the addresses of the other hosts that have a disk. Raises Unavailable if the metadata cannot be read."""
-    disks = disks_in_use(administer(config, Admin.space, quiet=True))
-    return {*map(host_of_disk, disks)} - {"", own_host(config)}
+    disks = disks_in_use(run_with_admin(config, Admin.read_space, quiet=True))
+    return {*map(host_of_disk, disks)} - {"", own_host_address(config)}
 
 
 def check_public_access(config: Config, access: PublicAccess) -> None:
@@ -162,7 +168,7 @@ def check_public_access(config: Config, access: PublicAccess) -> None:
         raise Refused(
             "BadConfig", f"other machines cannot reach {access.url}; use the name or address of a host in --public-url"
         )
-    check_access(config.path(config.identity.tls), access)
+    validate_public_access(config.path(config.identity.tls), access)
     warning = plain_port_warning(config)
     for api in local_nodes_only(config).api:
         listen, port = parse_listen(api.object_listen)
@@ -188,15 +194,15 @@ def open_to_clients(config: Config, access: PublicAccess) -> Config:
     Call `check_public_access` first. Raises Refused (OtherHosts) if the cluster already has several hosts, and
     Unavailable if the metadata cannot be reached.
     """
-    host, warning = own_host(config), plain_port_warning(config)
-    if other_hosts(config):
+    host, warning = own_host_address(config), plain_port_warning(config)
+    if other_host_addresses(config):
         # The command was repeated, so there is nothing to do.
         if config.s3.public_listen and config.s3.public_url == access.url:
             return config
         raise Refused(
             "OtherHosts", "the cluster has several hosts: leave out --public-url, and see `trilith certificate --help`"
         )
-    provide(config.path(config.identity.tls), access, [host])
+    provide_certificate(config.path(config.identity.tls), access, [host])
     if warning:
-        say(warning)
+        print_message(warning)
     return change_settings(config, {"s3.public_url": access.url, **https_settings(config, host)}, write=True)

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import trio
 
-from api.host.joining.exchange import InvitationServer, connected, make_context
-from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response, Token
-from api.host.joining.shared_secret import read_secret, shared_token
+from api.host.joining.exchange import InvitationServer, connect_to_invitation, make_tls_context
+from api.host.joining.protocol import GetNewcomer, JoinToken, Newcomer, Request, Response
+from api.host.joining.shared_secret import derive_shared_token, read_secret
 from cluster.errors import TrilithError
 from cluster.local.listed_hosts import read_hosts
 
@@ -28,7 +28,7 @@ RETRY_S_MAX = 30.0
 
 
 @dataclass(frozen=True)
-class Answers:
+class PeerResponses:
     """The responses of the other hosts to one poll. `silent` has the reason for each host that gave no valid
     response."""
 
@@ -53,17 +53,17 @@ class Peers:
     def names(self) -> list[str]:
         return read_hosts(self.hosts)
 
-    def token(self, name: str) -> Token:
+    def token(self, name: str) -> JoinToken:
         """Return the token for the invitation port of the host `name`, derived from the shared secret."""
-        return shared_token(read_secret(self.secret_file), name)[0]
+        return derive_shared_token(read_secret(self.secret_file), name)[0]
 
-    async def survey(self) -> Answers:
+    async def poll_hosts(self) -> PeerResponses:
         """Ask all other hosts concurrently whether they are part of a cluster (`GetNewcomer`), and return their
         responses."""
-        answers, tokens = Answers(), [self.token(name) for name in self.names() if name != self.own]
+        answers, tokens = PeerResponses(), [self.token(name) for name in self.names() if name != self.own]
         async with trio.open_nursery() as nursery:
             for token in tokens:
-                nursery.start_soon(_ask, token, answers)
+                nursery.start_soon(_poll_host, token, answers)
         return answers
 
     async def serve(self, respond: Callable[[Request], Awaitable[Response]], complete: trio.Event) -> None:
@@ -71,11 +71,11 @@ class Peers:
 
         Raises OSError if the port cannot be opened, and Refused (TooManyAttempts) after too many wrong secrets.
         """
-        token, certificate, key = shared_token(read_secret(self.secret_file), self.own)
-        await InvitationServer(token, make_context(certificate, key), respond).listen(complete)
+        token, certificate, key = derive_shared_token(read_secret(self.secret_file), self.own)
+        await InvitationServer(token, make_tls_context(certificate, key), respond).listen(complete)
 
 
-def why_not_founder(own: Newcomer, others: Mapping[str, Newcomer], silent: Mapping[str, str]) -> str | None:
+def reason_to_wait(own: Newcomer, others: Mapping[str, Newcomer], silent: Mapping[str, str]) -> str | None:
     """Return the reason why this host must wait, or None if this host should create the cluster. Does no I/O."""
     everyone = {**others, own.name: own}
     if unknown := [f"{name} ({silent.get(name, 'no response')})" for name in own.hosts if name not in everyone]:
@@ -91,9 +91,9 @@ def why_not_founder(own: Newcomer, others: Mapping[str, Newcomer], silent: Mappi
     return None if founder == own.name else f"all hosts are empty; waiting until {founder} has created the cluster"
 
 
-async def _ask(token: Token, answers: Answers) -> None:
+async def _poll_host(token: JoinToken, answers: PeerResponses) -> None:
     try:
-        async with connected(token) as connection:
+        async with connect_to_invitation(token) as connection:
             found = await connection.request(GetNewcomer())
     except TrilithError as error:
         if error.code == "BadRequest":  # an invitation of an older release, which rejects this request

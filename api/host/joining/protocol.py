@@ -15,9 +15,9 @@ import hmac
 import msgspec
 
 from cluster.errors import UNDECODABLE, Refused, WireError
-from cluster.local.restored import Restored
+from cluster.local.restored import RestoreRecord
 
-PREFIX = "trilith1."
+TOKEN_PREFIX = "trilith1."  # noqa: S105 - not a secret
 """The prefix of every join token, which identifies the version of this protocol."""
 
 SECRET_BYTES = 16
@@ -28,7 +28,7 @@ _CHECKSUM_BYTES = 4
 REQUEST_BYTES_MAX = 16 * 1024
 RESPONSE_BYTES_MAX = 1024 * 1024
 
-PORTS = 3
+BASE_PORT_COUNT = 3
 """The number of ports that a joining host offers: one for its first disk, and two for members.
 
 A host gets at most two members, because losing three would cost a cluster of five members its majority. Each additional
@@ -39,7 +39,7 @@ ROLES = ("metaraft", "chunkd", "api", "api.steward")
 """The roles of a host's nodes. A joining host has one key pair for each role."""
 
 
-class Token(msgspec.Struct, frozen=True, array_like=True):
+class JoinToken(msgspec.Struct, frozen=True, array_like=True):
     """The content of a join token.
 
     `certificate` is the SHA-256 of the invitation's certificate (DER). `expires_s` is a Unix time, and is used only in
@@ -56,7 +56,7 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
         return f"Token({self.host!r}, {self.port}, [hidden])"
 
 
-class Join(msgspec.Struct, frozen=True, tag="join"):
+class JoinRequest(msgspec.Struct, frozen=True, tag="join"):
     """A host's request to join the cluster.
 
     `address` is where the other nodes reach the host. `disks` is the number of its disks, and `ports` lists the free
@@ -74,25 +74,25 @@ class Join(msgspec.Struct, frozen=True, tag="join"):
     apis: int = 1
 
 
-class Joined(msgspec.Struct, frozen=True, tag="joined"):
+class JoinCompleted(msgspec.Struct, frozen=True, tag="joined"):
     """Reports that the host at this address has joined and runs its nodes."""
 
     address: str
 
 
 class GetOrigin(msgspec.Struct, frozen=True, tag="get_origin"):
-    """A request for the cluster's id and origin. A host sends it before `Join` if it has disks or files of a
+    """A request for the cluster's id and origin. A host sends it before `JoinRequest` if it has disks or files of a
     cluster."""
 
 
 class GetNewcomer(msgspec.Struct, frozen=True, tag="get_newcomer"):
     """A request that asks a host whether it is waiting to join a cluster.
 
-    A host that is not part of a cluster responds with `Newcomer`, and an inviting host responds with `Noted`.
+    A host that is not part of a cluster responds with `Newcomer`, and an inviting host responds with `Acknowledged`.
     """
 
 
-type Request = Join | Joined | GetOrigin | GetNewcomer
+type Request = JoinRequest | JoinCompleted | GetOrigin | GetNewcomer
 
 
 class Newcomer(msgspec.Struct, frozen=True, tag="newcomer"):
@@ -108,11 +108,11 @@ class ClusterOrigin(msgspec.Struct, frozen=True, tag="origin"):
     """The id of the inviting cluster and, if it was restored or recovered, the state from which it was created."""
 
     cluster_id: str
-    restored: Restored | None
+    restored: RestoreRecord | None
 
 
-class Grant(msgspec.Struct, frozen=True, tag="grant"):
-    """The inviting host's response to `Join`, with everything that the new host needs.
+class JoinGrant(msgspec.Struct, frozen=True, tag="grant"):
+    """The inviting host's response to `JoinRequest`, with everything that the new host needs.
 
     `config` is the host's cluster.toml, without its chunk daemon. `certificates` maps the names of nodes to
     certificates (PEM). `members` lists the members that move to the host, and `new_member` is a member that is added
@@ -132,14 +132,14 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
     further_chunkds: tuple[str, ...] = ()
     new_member: str = ""
     tls_files: dict[str, bytes] = {}
-    restored: Restored | None = None
+    restored: RestoreRecord | None = None
     first_layout: str = ""
 
     def __repr__(self) -> str:
         return f"Grant({self.chunkd!r}, [hidden])"
 
 
-class Noted(msgspec.Struct, frozen=True, tag="noted"):
+class Acknowledged(msgspec.Struct, frozen=True, tag="noted"):
     """An empty response that acknowledges a request."""
 
 
@@ -149,31 +149,31 @@ class Failure(msgspec.Struct, frozen=True, tag="failure"):
     error: WireError
 
 
-type Response = Grant | ClusterOrigin | Newcomer | Noted | Failure
+type Response = JoinGrant | ClusterOrigin | Newcomer | Acknowledged | Failure
 
 
-def encode_token(token: Token) -> str:
+def encode_token(token: JoinToken) -> str:
     """Encode a join token as text that contains no characters which a shell would interpret."""
     content = msgspec.msgpack.encode(token)
-    return PREFIX + base64.urlsafe_b64encode(content + _checksum(content)).decode().rstrip("=")
+    return TOKEN_PREFIX + base64.urlsafe_b64encode(content + _checksum(content)).decode().rstrip("=")
 
 
-def decode_token(text: str) -> Token:
+def decode_token(text: str) -> JoinToken:
     """Decode a join token. Raises Refused (BadToken) if it is invalid; the message quotes no part of the token."""
     incomplete = Refused("BadToken", "the token is incomplete or mistyped: copy the whole line of `trilith host add`")
     if not text.startswith("trilith") or not text.isascii():
         raise incomplete
-    if not text.startswith(PREFIX):
+    if not text.startswith(TOKEN_PREFIX):
         raise Refused(
             "BadToken", "the token is from another version of Trilith: install the same version on both hosts"
         )
-    encoded = text.removeprefix(PREFIX)
+    encoded = text.removeprefix(TOKEN_PREFIX)
     try:
         raw = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
         content, checksum = raw[:-_CHECKSUM_BYTES], raw[-_CHECKSUM_BYTES:]
         if checksum != _checksum(content):
             raise incomplete
-        return msgspec.msgpack.decode(content, type=Token)
+        return msgspec.msgpack.decode(content, type=JoinToken)
     except (ValueError, *UNDECODABLE):
         raise incomplete from None
 
@@ -183,13 +183,13 @@ def _checksum(content: bytes) -> bytes:
     return hashlib.sha256(content).digest()[:_CHECKSUM_BYTES]
 
 
-def seal(token: Token, nonce: bytes, request: Request) -> bytes:
+def sign_request(token: JoinToken, nonce: bytes, request: Request) -> bytes:
     """Encode a request, and prefix it with its MAC."""
     body = msgspec.json.encode(request)
     return _mac(token, nonce, body) + body
 
 
-def open_request(token: Token, nonce: bytes, message: bytes) -> Request:
+def verify_request(token: JoinToken, nonce: bytes, message: bytes) -> Request:
     """Verify the MAC of a message, and decode its request.
 
     Raises Refused: BadToken if the MAC is wrong, and BadRequest if the request cannot be decoded.
@@ -206,5 +206,5 @@ def open_request(token: Token, nonce: bytes, message: bytes) -> Request:
     return request
 
 
-def _mac(token: Token, nonce: bytes, body: bytes) -> bytes:
+def _mac(token: JoinToken, nonce: bytes, body: bytes) -> bytes:
     return hmac.digest(token.secret, token.certificate + nonce + body, "sha256")

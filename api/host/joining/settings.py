@@ -11,7 +11,7 @@ from cluster.config import FILE_NAME, parse_toml
 from cluster.disk import write_file
 from cluster.errors import Unavailable
 from cluster.local.sections import Document, edit_config
-from cluster.local.settings import read_sections
+from cluster.local.settings import parse_shared_settings
 
 APPLIED_FILE = "settings.applied.toml"
 
@@ -26,21 +26,21 @@ def apply_settings(folder: Path, file: Path) -> None:
     change cannot be written.
     """
     text, applied = file.read_bytes(), folder / APPLIED_FILE
-    wanted = read_sections(text, file)
-    former = read_sections(applied.read_bytes(), applied) if applied.exists() else {}
+    wanted = parse_shared_settings(text, file)
+    previous = parse_shared_settings(applied.read_bytes(), applied) if applied.exists() else {}
 
     def change(document: Document) -> None:
         s3 = document.get("s3", {})
-        kept = {key: s3[key] for key in _HTTPS_KEYS if key in s3 and key not in former.get("s3", ())}
-        for name in former:
+        kept = {key: s3[key] for key in _HTTPS_KEYS if key in s3 and key not in previous.get("s3", ())}
+        for name in previous:
             document.pop(name, None)
         document.update(wanted)
         if kept and isinstance(section := document.get("s3", {}), dict):
             document["s3"] = kept | section
 
-    present = parse_toml((folder / FILE_NAME).read_bytes(), folder / FILE_NAME)
-    change(changed := dict(present))
-    if (changed, wanted) != (present, former):
+    current = parse_toml((folder / FILE_NAME).read_bytes(), folder / FILE_NAME)
+    change(changed := dict(current))
+    if (changed, wanted) != (current, previous):
         try:
             edit_config(str(folder), change, source=file)
             write_file(applied, text, 0o600)

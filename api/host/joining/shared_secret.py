@@ -17,15 +17,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.x509.oid import NameOID
 
 from api.host.joining.exchange import fingerprint
-from api.host.joining.protocol import SECRET_BYTES, Token
+from api.host.joining.protocol import SECRET_BYTES, JoinToken
 from cluster.errors import Refused
 from cluster.ports import INVITATION_PORT
 from cluster.typed_files import read_text
 
-LENGTH_MIN = 32
+SECRET_LENGTH_MIN = 32
 """The minimum length of a secret, in characters."""
 
-_BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
+_VALID_FROM, _VALID_UNTIL = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
 """The certificate's period of validity. A host checks only the certificate's hash, and ignores these dates."""
 
 
@@ -38,27 +38,32 @@ def read_secret(file: Path) -> bytes:
         secret = read_text(file).strip()
     except OSError as error:
         raise Refused("BadSecret", f"{file} cannot be read: {error.strerror}") from None
-    if len(secret) < LENGTH_MIN:
+    if len(secret) < SECRET_LENGTH_MIN:
         raise Refused(
             "BadSecret",
-            f"the secret in {file} is shorter than {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one",
+            f"the secret in {file} is shorter than {SECRET_LENGTH_MIN} characters; "
+            "`openssl rand -hex 32` makes a good one",
         )
     return secret.encode()
 
 
-def shared_token(secret: bytes, host: str) -> tuple[Token, bytes, bytes]:
+def derive_shared_token(secret: bytes, host: str) -> tuple[JoinToken, bytes, bytes]:
     """Derive from the shared secret the token for an invitation at `host`, and its certificate and private key
     (PEM)."""
-    proof, certificate, key = _derive(secret)
-    return Token(host, INVITATION_PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, key
+    proof, certificate, key = _derive_credentials(secret)
+    return (
+        JoinToken(host, INVITATION_PORT, fingerprint(certificate), proof, int(_VALID_UNTIL.timestamp())),
+        certificate,
+        key,
+    )
 
 
 @lru_cache(maxsize=1)
-def _derive(secret: bytes) -> tuple[bytes, bytes, bytes]:
+def _derive_credentials(secret: bytes) -> tuple[bytes, bytes, bytes]:
     root = hashlib.scrypt(secret, salt=b"trilith invitation", n=2**14, r=8, p=2, dklen=32)
     key = Ed25519PrivateKey.from_private_bytes(hmac.digest(root, b"key", "sha256"))
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "invitation")])
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, _BEGIN, _END)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, _VALID_FROM, _VALID_UNTIL)
     certificate = builder.sign(key, None).public_bytes(serialization.Encoding.PEM)
     private = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()

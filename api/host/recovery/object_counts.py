@@ -15,26 +15,33 @@ from pathlib import Path
 import lmdb
 import msgspec
 
-from api.operator.admin.check.consistency import NAMED_MAX
-from api.operator.admin.check.trace import object_of, version_of
+from api.operator.admin.check.consistency import LISTED_MAX
+from api.operator.admin.check.trace import listed_version_id, object_identity
 from chunkd.store import layout
 from chunkd.store.contents import State, replicas_in_pack
 from chunkd.store.pack_reader import pack_ids
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk
 from cluster.limits import Limits
-from metaraft.protocol.model import DEFAULT_SPACE, Coded, DeleteMarker, Scheme
-from metaraft.protocol.queries.chunks import Reference
+from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, ErasureCoded, Scheme
+from metaraft.protocol.queries.chunks import ChunkReferences
 from metaraft.query.chunks import all_references
-from metaraft.rows.lmdb import LmdbReader, errors, open_environment
-from metaraft.rows.lookups import chunk_schemes, decode_chunk, decode_stripe, decode_version, disks_of, rows_below
+from metaraft.rows.lmdb import LmdbReader, open_environment, translate_lmdb_errors
+from metaraft.rows.lookups import (
+    all_disks,
+    chunk_schemes,
+    decode_chunk,
+    decode_stripe,
+    decode_version,
+    rows_with_prefix,
+)
 from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, Reader, chunk_key, scheme_bytes, space_key, stripe_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 
-_IDS_AT_ONCE = 100_000
+_IDS_PER_BATCH = 100_000
 
 
-class _Where(IntEnum):
+class _ChunkSource(IntEnum):
     """Where a chunk can be read from, the best source first."""
 
     HERE = 0
@@ -43,7 +50,7 @@ class _Where(IntEnum):
     NOWHERE = 3
 
 
-class Unreadable(msgspec.Struct, frozen=True):
+class UnreadableObject(msgspec.Struct, frozen=True):
     """An object version or upload that the given disks cannot serve.
 
     `content` says where its data is: "backup", "other_disks" or "nowhere".
@@ -56,7 +63,7 @@ class Unreadable(msgspec.Struct, frozen=True):
     content: str
 
 
-class Census(msgspec.Struct):
+class ObjectCounts(msgspec.Struct):
     """How many objects the given disks can and cannot serve.
 
     `objects` counts all versions and uploads. `unreadable` counts the unreadable ones by the location of their content
@@ -66,7 +73,7 @@ class Census(msgspec.Struct):
 
     objects: int
     unreadable: dict[str, Counter[str]] = {}
-    named: list[Unreadable] = []
+    named: list[UnreadableObject] = []
     unknown_files: int = 0
 
     @property
@@ -74,7 +81,9 @@ class Census(msgspec.Struct):
         return self.objects - sum(counts.total() for counts in self.unreadable.values())
 
 
-def take_census(file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes], work: Path) -> Census:
+def count_readable_objects(
+    file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes], work: Path
+) -> ObjectCounts:
     """Count the objects in the metadata `file` that the disks can and cannot serve.
 
     `disks` maps disk ids to folders, `in_backup` yields the chunk ids of a full backup, and `work` is a temporary
@@ -83,49 +92,53 @@ def take_census(file: Path, disks: Mapping[str, Path], in_backup: Iterable[bytes
     work.mkdir()
     with (
         open_snapshot(file) as txn,
-        errors(work),
+        translate_lmdb_errors(work),
         closing(open_environment(work, Limits().map_bytes, create=True)) as env,
     ):
-        census = Census(_count_objects(rows := LmdbReader(txn)))
-        census.unknown_files = _note_missing(rows, disks, env, work)
+        census = ObjectCounts(_count_objects(rows := LmdbReader(txn)))
+        census.unknown_files = _record_missing_chunks(rows, disks, env, work)
         if not env.stat()["entries"]:
             return census
-        for chunk_ids in batched(in_backup, _IDS_AT_ONCE, strict=False):
+        for chunk_ids in batched(in_backup, _IDS_PER_BATCH, strict=False):
             with env.begin(write=True) as missing:
                 for chunk_id in chunk_ids:
                     missing.put(b"b" + chunk_id, b"")
         with env.begin() as missing:
-            for _, group in groupby(all_references(rows, DEFAULT_SPACE), object_of):
+            for _, group in groupby(all_references(rows, DEFAULT_SPACE), object_identity):
                 first, *_ = parts = [*group]
-                where = max(_where(rows, missing, one.scheme, chunk_id) for one in parts for chunk_id in one.chunk_ids)
-                if where != _Where.HERE:
-                    _note_object(census, first, where.name.lower())
+                where = max(
+                    _best_source_of_chunk(rows, missing, one.scheme, chunk_id)
+                    for one in parts
+                    for chunk_id in one.chunk_ids
+                )
+                if where != _ChunkSource.HERE:
+                    _record_unreadable_object(census, first, where.name.lower())
     return census
 
 
-def _note_object(census: Census, one: Reference, content: str) -> None:
+def _record_unreadable_object(census: ObjectCounts, one: ChunkReferences, content: str) -> None:
     counts = census.unreadable.setdefault(content, Counter())
     counts[one.bucket] += 1
-    if len(census.named) < NAMED_MAX or counts[one.bucket] == 1:
-        census.named.append(Unreadable(one.bucket, one.key, version_of(one), one.upload_id.hex(), content))
+    if len(census.named) < LISTED_MAX or counts[one.bucket] == 1:
+        census.named.append(UnreadableObject(one.bucket, one.key, listed_version_id(one), one.upload_id.hex(), content))
 
 
 def _count_objects(rows: Reader) -> int:
     versions = (
-        row for kind in (Kind.VERSION, Kind.PAST) for _, row in rows_below(rows, space_key(DEFAULT_SPACE, kind))
+        row for kind in (Kind.VERSION, Kind.PAST) for _, row in rows_with_prefix(rows, space_key(DEFAULT_SPACE, kind))
     )
-    uploads = sum(1 for _ in rows_below(rows, space_key(DEFAULT_SPACE, Kind.UPLOAD)))
+    uploads = sum(1 for _ in rows_with_prefix(rows, space_key(DEFAULT_SPACE, Kind.UPLOAD)))
     return uploads + sum(not isinstance(decode_version(row).body, DeleteMarker) for row in versions)
 
 
-def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment, work: Path) -> int:
+def _record_missing_chunks(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment, work: Path) -> int:
     """Record in `env`, for each chunk that the given disks lack, whether another disk may have it.
 
     Returns the number of chunks on the disks that have no metadata row.
     """
-    others = {one.disk_id for one in disks_of(rows) if one.state != "removed" and one.disk_id.hex() not in disks}
+    others = {one.disk_id for one in all_disks(rows) if one.state != "removed" and one.disk_id.hex() not in disks}
     layouts, schemes = [*map(layout.Layout, disks.values())], chunk_schemes(rows, DEFAULT_SPACE)
-    by_prefix, unknown = _IdsByPrefix(work, chain.from_iterable(map(_packed_or_trashed, layouts))), 0
+    by_prefix, unknown = _IdsByPrefix(work, chain.from_iterable(map(_packed_or_trashed_replicas, layouts))), 0
     for first_byte in range(256):
         rowless = by_prefix.read("live", first_byte)
         for one in layouts:
@@ -134,18 +147,18 @@ def _note_missing(rows: Reader, disks: Mapping[str, Path], env: lmdb.Environment
         here = rowless | by_prefix.read("trashed", first_byte)  # adopting a disk also restores the chunks in its trash
         with env.begin(write=True) as missing:
             for scheme in schemes:
-                for key, row in rows_below(rows, chunk_key(DEFAULT_SPACE, scheme, bytes([first_byte]))):
+                for key, row in rows_with_prefix(rows, chunk_key(DEFAULT_SPACE, scheme, bytes([first_byte]))):
                     rowless.discard(chunk_id := key[-CHUNK_ID_BYTES:])
                     if chunk_id not in here:
                         is_lost = others.isdisjoint(decode_chunk(row).holders)
-                        missing.put(key, bytes([_Where.NOWHERE if is_lost else _Where.OTHER_DISKS]))
+                        missing.put(key, bytes([_ChunkSource.NOWHERE if is_lost else _ChunkSource.OTHER_DISKS]))
         unknown += len(rowless)
     return unknown
 
 
-def _packed_or_trashed(folder: layout.Layout) -> Iterator[tuple[State, Name]]:
+def _packed_or_trashed_replicas(folder: layout.Layout) -> Iterator[tuple[State, ChunkName]]:
     """Yield the replicas that a disk stores in packs or in its trash. Replicas that cannot be read count as missing."""
-    for name in filter(None, (layout.parse_flat(file.name) for file in folder.trash.glob("*/*"))):
+    for name in filter(None, (layout.parse_flat_file_name(file.name) for file in folder.trash.glob("*/*"))):
         yield "trashed", name
     with suppress(OSError):
         for pack in pack_ids(Disk(), folder):
@@ -156,9 +169,9 @@ def _packed_or_trashed(folder: layout.Layout) -> Iterator[tuple[State, Name]]:
 class _IdsByPrefix:
     """Sorts chunk ids into one temporary file for each state and first byte."""
 
-    def __init__(self, work: Path, replicas: Iterable[tuple[State, Name]]) -> None:
+    def __init__(self, work: Path, replicas: Iterable[tuple[State, ChunkName]]) -> None:
         self._work = work
-        for some in batched(replicas, _IDS_AT_ONCE, strict=False):
+        for some in batched(replicas, _IDS_PER_BATCH, strict=False):
             groups = defaultdict[tuple[State, int], bytearray](bytearray)
             for state, (_, chunk_id) in some:
                 groups[state, chunk_id[0]] += chunk_id
@@ -174,13 +187,17 @@ class _IdsByPrefix:
         return self._work / f"{state}-{first_byte}"
 
 
-def _where(rows: Reader, missing: "lmdb.Transaction[bytes]", scheme: Scheme, chunk_id: bytes) -> _Where:
+def _best_source_of_chunk(
+    rows: Reader, missing: "lmdb.Transaction[bytes]", scheme: Scheme, chunk_id: bytes
+) -> _ChunkSource:
     in_key, files, needed = scheme_bytes(scheme), [chunk_id], 1
-    if isinstance(scheme, Coded):
+    if isinstance(scheme, ErasureCoded):
         stripe = rows.get(stripe_key(DEFAULT_SPACE, in_key, chunk_id))
         assert stripe is not None, "a referenced stripe must have a metadata row"
         files, needed = [*decode_stripe(stripe).fragments], scheme.k
-    places = sorted(int.from_bytes(missing.get(chunk_key(DEFAULT_SPACE, in_key, one)) or b"") for one in files)
+    sources = sorted(int.from_bytes(missing.get(chunk_key(DEFAULT_SPACE, in_key, one)) or b"") for one in files)
     return (
-        _Where.BACKUP if places[needed - 1] and missing.get(b"b" + chunk_id) is not None else _Where(places[needed - 1])
+        _ChunkSource.BACKUP
+        if sources[needed - 1] and missing.get(b"b" + chunk_id) is not None
+        else _ChunkSource(sources[needed - 1])
     )

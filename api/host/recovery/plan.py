@@ -14,29 +14,29 @@ from pathlib import Path
 from typing import Literal
 
 from api.host.recovery.quorum import Voters
-from api.host.recovery.surviving_files import Remains
+from api.host.recovery.surviving_files import SurvivingFiles
 from cluster.config import ApiConfig, Identity
 from cluster.errors import Refused
-from cluster.identity import speaks_tcp
-from cluster.local.address import likely_address
-from cluster.local.api_processes import default_apis
-from cluster.local.create import Shape
-from cluster.local.hints import program
+from cluster.identity import uses_tcp
+from cluster.local.address import guess_new_address
+from cluster.local.api_processes import default_api_count
+from cluster.local.create import ClusterOptions
+from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_this_host
-from cluster.local.restored import ASIDE, find_restored
+from cluster.local.restored import SET_ASIDE_PREFIX, find_restore_record
 from cluster.local.setup import Setup
 from cluster.ports import is_loopback, parse_listen
-from metaraft.mirror.writer import Notes, read_notes
-from metaraft.raft.history import outvoted
-from metaraft.raft.membership import RESIZE_LEVEL, is_batch
+from metaraft.mirror.writer import MirrorMetadata, read_mirror_metadata
+from metaraft.raft.history import find_minority_copies
+from metaraft.raft.membership import RESIZE_LEVEL, is_command_batch
 from metaraft.rebuild.logs import LogPosition
-from metaraft.recovery.newest import no_metadata
+from metaraft.recovery.newest import no_metadata_error
 from metaraft.recovery.sources import MetadataSource
 
-_TIME = "%Y-%m-%d %H:%M:%S UTC"
+_TIME_FORMAT = "%Y-%m-%d %H:%M:%S UTC"
 
 
-def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
+def choose_sources(found: SurvivingFiles, wanted: str | None) -> list[MetadataSource]:
     """Return the metadata sources with the `wanted` cluster id or path, or else the sources of the newest cluster.
 
     Clusters that were restored from each other share disk ids, and the later cluster has the higher revisions. Raises
@@ -51,10 +51,10 @@ def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
             "Specify each disk of this host with --disk, folders that contain members with --member-dir, "
             "and a backup with --backup",
         )
-    if damaged := _only_damaged(found, wanted):
+    if damaged := _sources_if_all_damaged(found, wanted):
         return damaged
     if not usable:
-        raise no_metadata(found.sources)
+        raise no_metadata_error(found.sources)
     newest = max(
         (one for one in usable if wanted in (None, one.cluster_id, str(one.path))),
         key=lambda one: one.revision,
@@ -80,18 +80,20 @@ def choose_sources(found: Remains, wanted: str | None) -> list[MetadataSource]:
                 "the folders and the backup of one cluster",
             )
     if wanted != str(newest.path):
-        return _of_one_history(chosen)
+        return _exclude_forks(chosen)
     return [newest, *(one for one in chosen if _extends_lost_changes(one, newest))]
 
 
-def _of_one_history(sources: list[MetadataSource]) -> list[MetadataSource]:
+def _exclude_forks(sources: list[MetadataSource]) -> list[MetadataSource]:
     """Return the sources that share the majority's history, and mark the other sources as forks.
 
     Raft terms and timestamps are ignored, because a fork may have the higher term and the later time.
     """
-    forks, is_decided = outvoted(sources, MetadataSource.differs)
+    forks, is_decided = find_minority_copies(sources, MetadataSource.has_forked_from)
     if not is_decided:
-        ends = "; ".join(f"{one.path} ends at {time.strftime(_TIME, time.gmtime(one.time_ms / 1000))}" for one in forks)
+        ends = "; ".join(
+            f"{one.path} ends at {time.strftime(_TIME_FORMAT, time.gmtime(one.time_ms / 1000))}" for one in forks
+        )
         raise Refused(
             "TwoHistories",
             "the copies of the metadata have different histories, because a copy of the cluster has run on its own, "
@@ -109,13 +111,15 @@ def _extends_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool
     indexes, so the log entries themselves are compared.
     """
     both = other, wanted
-    if other.end <= wanted.end or not all(one.mirror and (read_notes(one.path) or Notes()).is_ahead for one in both):
+    if other.end <= wanted.end or not all(
+        one.mirror and (read_mirror_metadata(one.path) or MirrorMetadata()).is_ahead for one in both
+    ):
         return False
-    last = deque((entry for entry in wanted.entries(LogPosition()) if is_batch(entry.data)), maxlen=1)
+    last = deque((entry for entry in wanted.entries(LogPosition()) if is_command_batch(entry.data)), maxlen=1)
     return bool(last) and last[0] in other.entries(LogPosition())
 
 
-def _only_damaged(found: Remains, wanted: str | None) -> list[MetadataSource]:
+def _sources_if_all_damaged(found: SurvivingFiles, wanted: str | None) -> list[MetadataSource]:
     """Return the sources of one cluster if none of their databases can be opened, and otherwise an empty list.
 
     That cluster is the `wanted` cluster, or else the cluster that owns the disks.
@@ -134,7 +138,7 @@ def _only_damaged(found: Remains, wanted: str | None) -> list[MetadataSource]:
     return own
 
 
-def server_folders(found: Remains) -> tuple[str, ...]:
+def server_folder_arguments(found: SurvivingFiles) -> tuple[str, ...]:
     """Return the folder arguments of `trilith server`, for a cluster that has a server's layout."""
     volumes = (one.parent if one.name.startswith("chunk-") else one for one in found.disks)
     return tuple(
@@ -142,24 +146,26 @@ def server_folders(found: Remains) -> tuple[str, ...]:
     )
 
 
-def choose_setup(found: Remains, cluster_id: str) -> tuple[bytes, Setup | None]:
+def choose_setup(found: SurvivingFiles, cluster_id: str) -> tuple[bytes, Setup | None]:
     """Return the newest saved configuration of this host, or else of any host, both packed and unpacked."""
-    setups = [*found.setups(cluster_id)]
+    setups = [*found.saved_setups(cluster_id)]
     own = (pair for pair in setups if not pair[1].host or is_this_host(pair[1].host))
     return next(own, setups[0] if setups else (b"", None))
 
 
-def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> None:
+def require_recovery_needed(voters: Voters, found: SurvivingFiles, host: str, *, force: bool) -> None:
     """Check that a recovery is needed. Raises Refused (HasQuorum) if the old cluster works, or would work once started.
 
     `host` is this host's old address. `force` allows the recovery if the members look intact but do not start.
     """
     folder = shlex.quote(str(found.folder))
-    anew = ""
-    if restored := find_restored(found.folder):
-        anew = f". To start over from the old cluster, stop this one and add --from {restored.snapshot.cluster_id}"
+    start_over_hint = ""
+    if restored := find_restore_record(found.folder):
+        start_over_hint = (
+            f". To start over from the old cluster, stop this one and add --from {restored.snapshot.cluster_id}"
+        )
     if len(voters.running) >= voters.needed:
-        advice = f"`{program()} status {folder}` shows what to fix"
+        advice = f"`{trilith_executable()} status {folder}` shows what to fix"
         if found.config is None:
             disks = shlex.join(word for disk in found.disks for word in ("--disk", str(disk)))
             others = f"Run `trilith host replace {host}` on another host, and add `{disks}` to the line that it prints"
@@ -167,48 +173,52 @@ def refuse_quorum(voters: Voters, found: Remains, host: str, *, force: bool) -> 
         names = ", ".join(sorted(voters.running))
         raise Refused(
             "HasQuorum",
-            f"the cluster needs no recovery, because a majority of its members is running ({names}). {advice}{anew}",
+            f"the cluster needs no recovery, because a majority of its members is running ({names}). "
+            f"{advice}{start_over_hint}",
         )
     if len(usable := voters.running | voters.intact) >= voters.needed and not force:
-        volumes = server_folders(found) if found.config and found.config.is_server else ()
+        volumes = server_folder_arguments(found) if found.config and found.config.is_server else ()
         start = f"server {shlex.join(volumes)}" if volumes else f"up {folder} --detach"
         raise Refused(
             "HasQuorum",
             f"a majority of the members looks intact ({', '.join(sorted(usable))}), so a recovery is probably not "
-            f"needed: start this host with `{program()} {start}`. If the members do not start, add --force{anew}",
+            f"needed: start this host with `{trilith_executable()} {start}`. If the members do not start, "
+            f"add --force{start_over_hint}",
         )
 
 
-def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: str | None) -> Shape:
+def shape_like_old_host(setup: Setup | None, voters: Voters | None, level: int, address: str | None) -> ClusterOptions:
     """Return a layout of processes and ports like the one that this host had. `address` replaces its previous address.
 
     If other hosts had members, the new cluster starts with one member, and gets the others as hosts join.
     """
     if setup is None or voters is None:
-        return Shape(chunkds=0, apis=default_apis(), address=address or "", transport="tcp" if address else "unix")
+        return ClusterOptions(
+            chunkds=0, apis=default_api_count(), address=address or "", transport="tcp" if address else "unix"
+        )
     old = setup.config
     host = address or (setup.host if setup.host and is_this_host(setup.host) else "")
     if setup.host and not host and len({*voters.hosts.values()}) > 1:
         with suppress(ValueError):  # raised if no likely address was found
-            host = str(ip_address(likely_address(setup.host)))
+            host = str(ip_address(guess_new_address(setup.host)))
     apis = [one for one in old.api if one.name in setup.nodes] or [ApiConfig(name="")]
     members = len(voters.hosts) | 1
     if len({*voters.hosts.values()}) > 1:
-        members = 1 if level >= RESIZE_LEVEL and host else Shape.members
+        members = 1 if level >= RESIZE_LEVEL and host else ClusterOptions.members
 
     def listen(text: str) -> tuple[str, int]:
         where, port = parse_listen(text)
         # Use loopback until the port has a certificate again.
         if not is_loopback(where) and not apis[0].insecure_listen:
-            return Shape.listen, port
-        return (where if is_this_host(where) else host or Shape.listen), port
+            return ClusterOptions.listen, port
+        return (where if is_this_host(where) else host or ClusterOptions.listen), port
 
     (objects, port), (admin, admin_port) = listen(apis[0].object_listen), listen(apis[0].operator_listen)
-    return Shape(
+    return ClusterOptions(
         members=members,
         chunkds=0,
         apis=len(apis),
-        transport="tcp" if host or (speaks_tcp(old) and not setup.host) else "unix",
+        transport="tcp" if host or (uses_tcp(old) and not setup.host) else "unix",
         listen=objects,
         port=port,
         admin_listen=admin,
@@ -218,15 +228,18 @@ def old_shape(setup: Setup | None, voters: Voters | None, level: int, address: s
     )
 
 
-def member_dirs(found: Remains, given: Iterable[str]) -> tuple[str, ...]:
+def choose_member_dirs(found: SurvivingFiles, given: Iterable[str]) -> tuple[str, ...]:
     """Return the folders for the new members: the given folders, or else the drives that contain old members."""
     mounts = [one for one in found.folder.glob("meta-*") if os.path.ismount(one)]
     parents = [one.parent for one in found.members if one.parent != found.folder and not os.path.ismount(one)]
     return tuple(given) or tuple(str(one) for one in dict.fromkeys((*mounts, *parents)) if os.access(one, os.W_OK))
 
 
-def key_file(found: Remains, given: Path | None, name: Literal["cluster_key", "credentials"]) -> Path | None:
+def choose_key_file(
+    found: SurvivingFiles, given: Path | None, name: Literal["cluster_key", "credentials"]
+) -> Path | None:
     """Return the `given` key file, or else the matching file in the old cluster folder, or None."""
     own = found.folder / getattr(found.config.identity if found.config else Identity(), name)
-    aside = found.folder.glob(f"{ASIDE}-*/{own.name}")  # an interrupted `trilith join` may have moved the file there
+    # An interrupted `trilith join` may have moved the file there.
+    aside = found.folder.glob(f"{SET_ASIDE_PREFIX}-*/{own.name}")
     return given or (own if own.exists() else max(aside, key=os.path.getmtime, default=None))

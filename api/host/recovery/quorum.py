@@ -12,14 +12,14 @@ from functools import partial
 
 from cryptography import x509
 
-from api.host.recovery.surviving_files import Remains
+from api.host.recovery.surviving_files import SurvivingFiles
 from cluster.config import Address, Config, UnixAddress
-from cluster.identity import AUTHORITY_NAME
-from cluster.ports import host_of, is_taken
-from metaraft.protocol.addresses import dial_address, remembered, with_members
+from cluster.identity import CA_NAME_PREFIX
+from cluster.ports import is_address_in_use, routable_host_of
+from metaraft.protocol.addresses import config_with_membership, dial_address, load_cached_membership
 from metaraft.storage.member_folder import initial_membership
 
-_CONNECT_S = 5.0
+_CONNECT_TIMEOUT_S = 5.0
 """Timeout of a connection to a member."""
 
 
@@ -38,34 +38,41 @@ class Voters:
     foreign: set[str]
 
 
-def find_voters(found: Remains, config: Config) -> Voters:
+def find_voters(found: SurvivingFiles, config: Config) -> Voters:
     """Return the voting members of the cluster that had this configuration, and check which of them are running."""
     sources = [one for one in found.sources if one.cluster_id == config.cluster_id]
-    known = (initial_membership(config), remembered(config), *(one.members for one in sources))
+    known = (initial_membership(config), load_cached_membership(config), *(one.members for one in sources))
     members = max(known, key=lambda one: one.index)
-    nodes = [node for node in with_members(config, members).member if node.slot in members.voters]
-    places = {node.name: dial_address(config, node, members) for node in nodes}
+    nodes = [node for node in config_with_membership(config, members).member if node.slot in members.voters]
+    addresses = {node.name: dial_address(config, node, members) for node in nodes}
     with ThreadPoolExecutor() as threads:
-        own = dict(zip(places, threads.map(partial(_is_own, config.cluster_id), places.values()), strict=True))
+        own = dict(
+            zip(
+                addresses, threads.map(partial(_belongs_to_cluster, config.cluster_id), addresses.values()), strict=True
+            )
+        )
     intact: set[str] = set()
-    if (present := found.config) is not None and present.cluster_id == config.cluster_id:
-        good = {one.path for one in sources if one.owner and not one.damage and members.votes(*one.owner[1:])}
-        intact = {node.name for node in present.member if present.path(node.directory) in good}
-    hosts = {name: host_of(place) for name, place in places.items()}
+    if (current := found.config) is not None and current.cluster_id == config.cluster_id:
+        good = {one.path for one in sources if one.owner and not one.damage and members.is_voter(*one.owner[1:])}
+        intact = {node.name for node in current.member if current.path(node.directory) in good}
+    hosts = {name: routable_host_of(endpoint) for name, endpoint in addresses.items()}
     running, foreign = ({name for name in own if own[name] is answer} for answer in (True, False))
     return Voters(hosts, members.majority, running, intact, foreign)
 
 
-def _is_own(cluster_id: str, place: Address) -> bool | None:
+def _belongs_to_cluster(cluster_id: str, endpoint: Address) -> bool | None:
     """Return whether the node at an address belongs to the cluster, or None if no node responds."""
-    if isinstance(place, UnixAddress):
-        return is_taken(place) or None
+    if isinstance(endpoint, UnixAddress):
+        return is_address_in_use(endpoint) or None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # safe, because no data is sent
     try:
-        with socket.create_connection((place.host, place.port), _CONNECT_S) as plain, context.wrap_socket(plain) as tls:
+        with (
+            socket.create_connection((endpoint.host, endpoint.port), _CONNECT_TIMEOUT_S) as plain,
+            context.wrap_socket(plain) as tls,
+        ):
             issuer = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"").issuer.rfc4514_string()
     except (OSError, ValueError):
         return None
     # A CA supplied by the operator does not name the cluster, so assume a match.
-    return cluster_id in issuer or AUTHORITY_NAME not in issuer
+    return cluster_id in issuer or CA_NAME_PREFIX not in issuer

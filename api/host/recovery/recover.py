@@ -15,48 +15,59 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from api.client.terminal import say
+from api.client.terminal import print_message
 from api.host.background import stop_cluster
-from api.host.backup.opening import canonical, is_destination, is_remote, open_destination
-from api.host.backup.verified import Verified, check_named_keys, verify_backup
+from api.host.backup.opening import (
+    canonical_destination,
+    is_bucket_destination,
+    is_full_backup_destination,
+    open_destination,
+)
+from api.host.backup.verified import BackupContents, check_named_keys, verify_backup
 from api.host.owner import prepare_folder
 from api.host.recovery import steps
-from api.host.recovery.losses import LOSSES_FILE, Losses, newest_state
-from api.host.recovery.object_counts import Census, take_census
+from api.host.recovery.losses import LOSSES_FILE, Losses, rebuild_newest_state
+from api.host.recovery.object_counts import ObjectCounts, count_readable_objects
 from api.host.recovery.plan import (
+    choose_key_file,
+    choose_member_dirs,
     choose_setup,
     choose_sources,
-    key_file,
-    member_dirs,
-    old_shape,
-    refuse_quorum,
-    server_folders,
+    require_recovery_needed,
+    server_folder_arguments,
+    shape_like_old_host,
 )
 from api.host.recovery.quorum import Voters, find_voters
-from api.host.recovery.surviving_files import Remains, find_disks, find_sources, free_aside, require_unused
+from api.host.recovery.surviving_files import (
+    SurvivingFiles,
+    find_disks,
+    find_sources,
+    next_aside_folder,
+    require_unused,
+)
 from cluster.config import Identity
 from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
 from cluster.identity import Credentials, read_cluster_keys, read_credentials, write_cluster_keys, write_credentials
 from cluster.local import hints
-from cluster.local.create import Shape, require_utf8_path
-from cluster.local.hints import program
+from cluster.local.create import ClusterOptions, require_utf8_path
+from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_this_host
-from cluster.local.owner import act_as_owner, refuse_files_of_root
-from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERING, OldDisk, Restored, Snapshot
+from cluster.local.owner import act_as_owner, refuse_root_owned_files
+from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERY_FOLDER, OldDisk, RestoreRecord, SnapshotInfo
 from cluster.local.services import refuse_outside_sandbox
 from cluster.local.setup import Secrets, Setup
-from cluster.local.sudo import readable, require_access
-from cluster.local.supervisor import RUN_NAME, locked, supervisor_pid
-from cluster.local.takeover import refuse_unfinished_remains
+from cluster.local.sudo import readable_input_path, require_access
+from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, supervisor_pid
+from cluster.local.takeover import refuse_interrupted_takeover_data
 from cluster.ports import require_reachable_name
 from metaraft.raft.membership import RESIZE_LEVEL
-from metaraft.recovery.salvage.objects import NOBODY
-from metaraft.recovery.sources import MetadataSource, examine, verify_member
+from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
+from metaraft.recovery.sources import MetadataSource, examine_source, verify_member
 from metaraft.rows.access import decode_user
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.rows.lookups import decode_bucket, rows_below
-from metaraft.rows.schema import Kind, prefix, user_id_key
+from metaraft.rows.lookups import decode_bucket, rows_with_prefix
+from metaraft.rows.schema import Kind, kind_prefix, user_id_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 
 
@@ -79,13 +90,13 @@ class RecoveryOptions:
     new_drives: tuple[str, ...] = ()
 
     @property
-    def goes_back(self) -> bool:
+    def rolls_back_to_backup(self) -> bool:
         """Whether the user chose to roll back to the backup file, instead of using the newest metadata."""
         return self.backup is not None and self.owner == os.path.realpath(self.backup)
 
 
 @dataclass(frozen=True)
-class Server:
+class ServerArguments:
     """The folder arguments and the root user name of a `trilith server` that is being recovered."""
 
     folders: tuple[str, ...]
@@ -93,35 +104,35 @@ class Server:
 
 
 @dataclass(frozen=True)
-class Findings:
+class RecoveryFindings:
     """What a recovery has found, before it changes anything.
 
     `state` is the rebuilt metadata, and `disks` maps disk ids to the folders to adopt. `secrets` is None if no cluster
-    key decrypts the secrets in `setup`. `has_root` says whether the root key is known. `goes_back` says whether the
-    user chose to roll back to a backup file.
+    key decrypts the secrets in `setup`. `has_root` says whether the root key is known. `rolls_back_to_backup` says
+    whether the user chose to roll back to a backup file.
     """
 
-    found: Remains
-    state: Verified
+    found: SurvivingFiles
+    state: BackupContents
     disks: dict[str, Path]
-    census: Census
+    census: ObjectCounts
     setup: Setup | None
     secrets: Secrets | None
     voters: Voters | None
-    shape: Shape
+    shape: ClusterOptions
     key_file: Path | None
     has_root: bool
     backup: str | None
     losses: Losses
-    server: Server | None
-    goes_back: bool = False
+    server: ServerArguments | None
+    rolls_back_to_backup: bool = False
 
     @property
     def missing_disks(self) -> list[OldDisk]:
         return [one for one in self.state.disks if one.state != "removed" and one.disk_id not in self.disks]
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         return self.has_all_objects and not self.missing_disks
 
     @property
@@ -138,19 +149,19 @@ class Findings:
         return sorted(hosts - {"", self.setup.host if self.setup else ""})
 
 
-class Review(NamedTuple):
+class ReviewCallbacks(NamedTuple):
     """The callbacks with which the user reviews a recovery.
 
     `show` receives what the recovery has found. `confirm` is called before any change, and raises Refused to cancel the
     recovery.
     """
 
-    show: Callable[[Findings], None]
+    show: Callable[[RecoveryFindings], None]
     confirm: Callable[[], None]
 
 
 @contextmanager
-def recovered(given: Path, options: RecoveryOptions, review: Review) -> Iterator[steps.Recovery]:
+def recover_cluster(given: Path, options: RecoveryOptions, review: ReviewCallbacks) -> Iterator[steps.RecoveryPlan]:
     """Create the recovered cluster in the folder `given`, or continue an interrupted recovery.
 
     With `options.plan`, nothing is changed. The caller starts the cluster inside this context, which locks out other
@@ -164,40 +175,40 @@ def recovered(given: Path, options: RecoveryOptions, review: Review) -> Iterator
         require_reachable_name(options.address)
         if not is_this_host(options.address):
             raise Refused("BadAddress", f"{options.address} is not an address of this host")
-    options = _as_owner(given, options)
-    with _work_folder(folder):
-        if (plan := steps.stored_plan(folder)) is not None:
-            _continue(folder, plan, options)
-        yield plan or _made_before(folder, options) or _begin(folder, options, review)
+    options = _switch_to_owner(given, options)
+    with _locked_work_folder(folder):
+        if (plan := steps.read_stored_plan(folder)) is not None:
+            _resume_recovery(folder, plan, options)
+        yield plan or _finished_recovery_plan(folder, options) or _begin_recovery(folder, options, review)
 
 
-def _as_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
+def _switch_to_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
     """Switch to the user who owns the folder, and return the options with files that this user can read."""
-    is_file = options.backup is not None and not is_destination(options.backup)
+    is_file = options.backup is not None and not is_full_backup_destination(options.backup)
     act_as_owner(folder, starts=True)
-    refuse_files_of_root(folder)
+    refuse_root_owned_files(folder)
     for disk in map(Path, options.disks):
         refuse_outside_sandbox(folder, disk)
         require_access(disk)
     for one in (*options.member_dir, *options.new_drives):
         prepare_folder(folder, Path(one), plan=options.plan)
     if options.backup and is_file:
-        file = readable(Path(options.backup))
+        file = readable_input_path(Path(options.backup))
         owner = str(file.resolve()) if options.owner == options.backup else options.owner
         options = dataclasses.replace(options, backup=str(file), owner=owner)
-    elif options.backup and not is_remote(options.backup):
+    elif options.backup and not is_bucket_destination(options.backup):
         require_access(Path(options.backup))
-    key, root = readable(options.cluster_key_file), readable(options.credentials_file)
+    key, root = readable_input_path(options.cluster_key_file), readable_input_path(options.credentials_file)
     return dataclasses.replace(options, cluster_key_file=key, credentials_file=root)
 
 
 @contextmanager
-def _work_folder(folder: Path) -> Iterator[None]:
+def _locked_work_folder(folder: Path) -> Iterator[None]:
     """Create and lock the recovery's work folder. On exit, it is deleted unless it contains a plan.
 
     Raises Refused (RecoveryUnderWay) if another recovery holds the lock.
     """
-    work, existed = folder / RECOVERING, folder.exists()
+    work, existed = folder / RECOVERY_FOLDER, folder.exists()
     work.mkdir(mode=0o700, parents=True, exist_ok=True)
     lock = lock_folder(work, busy=Refused("RecoveryUnderWay", f"another `trilith recover` is running in {folder}"))
     try:
@@ -210,29 +221,30 @@ def _work_folder(folder: Path) -> Iterator[None]:
         os.close(lock)
 
 
-def _continue(folder: Path, plan: steps.Recovery, options: RecoveryOptions) -> None:
+def _resume_recovery(folder: Path, plan: steps.RecoveryPlan, options: RecoveryOptions) -> None:
     if (own := Path(plan.aside).parent).exists() and not own.samefile(folder):
         advice = (
-            f"{hints.recover(str(own))} completes that recovery. If the copy is meant to replace the original, "
+            f"{hints.recover_command(str(own))} completes that recovery. If the copy is meant to replace the original, "
             "move it to the original path"
         )
         raise Refused("CopiedFolder", f"{folder} is a copy of {own}, whose recovery was interrupted; {advice}")
     if options.plan or not {*map(os.path.realpath, options.disks)} <= {*plan.disks, *plan.unused_disks}:
         advice = (
-            f"{hints.recover(str(folder))} completes it; afterwards, you can add more disks with `trilith disk add`"
+            f"{hints.recover_command(str(folder))} completes it; afterwards, "
+            "you can add more disks with `trilith disk add`"
         )
         raise Refused("RecoveryUnderWay", f"a recovery in {folder} was interrupted; {advice}")
-    say("continuing the interrupted recovery")
-    with locked(folder / RUN_NAME):
-        steps.carry_out(folder, plan)
+    print_message("continuing the interrupted recovery")
+    with hold_supervisor_lock(folder / RUN_NAME):
+        steps.run_recovery_steps(folder, plan)
 
 
-def _made_before(folder: Path, options: RecoveryOptions) -> steps.Recovery | None:
+def _finished_recovery_plan(folder: Path, options: RecoveryOptions) -> steps.RecoveryPlan | None:
     """Return the plan of a finished recovery whose cluster has not been started yet.
 
     Returns None if there is no such plan, or if that cluster has been lost again.
     """
-    plan = steps.stored_plan(folder, MADE_FILE)
+    plan = steps.read_stored_plan(folder, MADE_FILE)
     if plan is None or options.plan or options.force or options.owner not in (None, plan.facts.snapshot.cluster_id):
         return None
     found = find_disks(folder, ())
@@ -241,94 +253,99 @@ def _made_before(folder: Path, options: RecoveryOptions) -> steps.Recovery | Non
     return plan if voters and len(voters.running | voters.intact) >= voters.needed else None
 
 
-def _begin(folder: Path, options: RecoveryOptions, review: Review) -> steps.Recovery:
+def _begin_recovery(folder: Path, options: RecoveryOptions, review: ReviewCallbacks) -> steps.RecoveryPlan:
     """Start a new recovery: show what can be recovered, ask for confirmation, and create the cluster.
 
     With `options.plan`, return after showing the findings.
     """
-    steps.clear_work(folder)
+    steps.clear_work_folder(folder)
     found = find_disks(folder, map(Path, options.disks))
-    if not found.disks and found.config is None and options.backup and is_destination(options.backup):
-        command = f"{hints.program()} backup restore {shlex.join((canonical(options.backup), str(folder)))}"
+    if not found.disks and found.config is None and options.backup and is_full_backup_destination(options.backup):
+        command = (
+            f"{hints.trilith_executable()} backup restore "
+            f"{shlex.join((canonical_destination(options.backup), str(folder)))}"
+        )
         raise Refused(
             "NoDisk",
             f"no disk was found; specify the old disks with --disk. If none is left, run `{command}`, "
             "with new disks given by --disk",
         )
-    if options.goes_back and supervisor_pid(folder) is not None:
+    if options.rolls_back_to_backup and supervisor_pid(folder) is not None:
         raise Refused("HasQuorum", f"the cluster in {folder} is running; to go back to the backup, stop it first")
     if found.config is not None:  # check for a working cluster first, before its database is read
-        refuse_quorum(find_voters(found, found.config), found, "", force=True)
+        require_recovery_needed(find_voters(found, found.config), found, "", force=True)
     key, root = (
-        key_file(found, options.cluster_key_file, "cluster_key"),
-        key_file(found, options.credentials_file, "credentials"),
+        choose_key_file(found, options.cluster_key_file, "cluster_key"),
+        choose_key_file(found, options.credentials_file, "credentials"),
     )
     for read, file in ((read_cluster_keys, key), (read_credentials, root)):
         if file is not None:
             read(file)
-    findings = _examine(found, options, key, root)
+    findings = _examine_surviving_files(found, options, key, root)
     review.show(findings)
     check_named_keys(findings.state, key, may_lose=options.lose_encrypted or options.plan)
-    snapshot = msgspec.convert(findings.state.snapshot, Snapshot, from_attributes=True)
-    plan = steps.Recovery(
-        facts=Restored(snapshot, findings.state.disks),
+    snapshot = msgspec.convert(findings.state.snapshot, SnapshotInfo, from_attributes=True)
+    plan = steps.RecoveryPlan(
+        facts=RestoreRecord(snapshot, findings.state.disks),
         shape=findings.shape,
         disks=tuple(map(str, findings.disks.values())),
         unused_disks=tuple(str(one) for one in found.disks if one not in findings.disks.values()),
         members=tuple(map(str, found.members)),
-        aside=str(free_aside(folder)),
+        aside=str(next_aside_folder(folder)),
         advice=tuple(next_steps(findings)),
-        is_whole=findings.is_whole,
+        is_whole=findings.is_complete,
         has_all_objects=findings.has_all_objects,
     )
     if options.plan:
         return plan
     review.confirm()
-    _stop_old(findings)
-    with locked(folder / RUN_NAME):
+    _stop_old_processes(findings)
+    with hold_supervisor_lock(folder / RUN_NAME):
         require_unused(found.members, found.disks)
-        steps.begin(folder, plan, findings.key_file, root or _new_root_key(findings))
-        steps.carry_out(folder, plan)
+        steps.store_plan_and_keys(folder, plan, findings.key_file, root or _replace_lost_root_key(findings))
+        steps.run_recovery_steps(folder, plan)
     return plan
 
 
-def _examine(found: Remains, options: RecoveryOptions, given_key: Path | None, root: Path | None) -> Findings:
-    work = found.folder / RECOVERING
-    with _opened_backup(options.backup, work, given_key) as (backups, chunk_ids, key):
-        say("looking for the metadata")
+def _examine_surviving_files(
+    found: SurvivingFiles, options: RecoveryOptions, given_key: Path | None, root: Path | None
+) -> RecoveryFindings:
+    work = found.folder / RECOVERY_FOLDER
+    with _open_backup(options.backup, work, given_key) as (backups, chunk_ids, key):
+        print_message("looking for the metadata")
         found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
         sources = choose_sources(found, options.owner)
         packed, setup = choose_setup(found, sources[0].cluster_id)
         if setup is None:
-            refuse_unfinished_remains(found.folder)
-        voters = _verified_voters(found, sources, setup) if setup else None
+            refuse_interrupted_takeover_data(found.folder)
+        voters = _find_verified_voters(found, sources, setup) if setup else None
         if setup and voters:
-            refuse_quorum(voters, found, setup.host, force=options.force or options.owner is not None)
-        say("rebuilding the metadata")
-        secrets = setup.secrets(key) if setup else None
+            require_recovery_needed(voters, found, setup.host, force=options.force or options.owner is not None)
+        print_message("rebuilding the metadata")
+        secrets = setup.decrypt_secrets(key) if setup else None
         root_name = stored_root_name(root, secrets)
-        losses = newest_state(found, sources, packed, root_name, file := work / steps.METADATA_FILE)
+        losses = rebuild_newest_state(found, sources, packed, root_name, file := work / steps.METADATA_FILE)
         state = verify_backup(file, key)
         removed = {disk.disk_id for disk in state.disks if disk.state == "removed"}
         disks = {one.disk_id: path for path, one in found.disks.items() if one.disk_id not in removed}
-        say("comparing the metadata with the disks")
-        census = take_census(file, disks, chunk_ids, work / "census")
-    shape = _with_ports(old_shape(setup, voters, state.snapshot.level, options.address), options)
-    volumes = server_folders(found) if setup and setup.is_server else ()
+        print_message("comparing the metadata with the disks")
+        census = count_readable_objects(file, disks, chunk_ids, work / "census")
+    shape = _with_ports(shape_like_old_host(setup, voters, state.snapshot.level, options.address), options)
+    volumes = server_folder_arguments(found) if setup and setup.is_server else ()
     members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
-    shape = dataclasses.replace(shape, member_dir=member_dirs(found, members), is_server=bool(volumes))
+    shape = dataclasses.replace(shape, member_dir=choose_member_dirs(found, members), is_server=bool(volumes))
     server = (
-        Server(volumes, root_name or root_name_in(file) or os.getenv("MINIO_ROOT_USER", "minioadmin"))
+        ServerArguments(volumes, root_name or guess_root_name(file) or os.getenv("MINIO_ROOT_USER", "minioadmin"))
         if volumes
         else None
     )
-    findings = Findings(
+    findings = RecoveryFindings(
         found, state, disks, census, setup, secrets, voters, shape, key, bool(root_name), options.backup, losses, server
     )
-    return dataclasses.replace(findings, goes_back=options.goes_back)
+    return dataclasses.replace(findings, rolls_back_to_backup=options.rolls_back_to_backup)
 
 
-def _verified_voters(found: Remains, sources: Iterable[MetadataSource], setup: Setup) -> Voters:
+def _find_verified_voters(found: SurvivingFiles, sources: Iterable[MetadataSource], setup: Setup) -> Voters:
     """Return the state of the voting members, after verifying the members on which the old cluster's quorum depends.
 
     A member counts as intact only after all its rows have been read.
@@ -338,30 +355,30 @@ def _verified_voters(found: Remains, sources: Iterable[MetadataSource], setup: S
         return voters
     for one in sources:
         if one.kind == "member" and one.path.name not in voters.running:
-            say(f"verifying {one.path}")
+            print_message(f"verifying {one.path}")
             verify_member(one)
     return find_voters(found, setup.config)
 
 
-def _new_root_key(findings: Findings) -> Path | None:
+def _replace_lost_root_key(findings: RecoveryFindings) -> Path | None:
     """Create a new root key for a server whose root key is lost, and return its file, or None if none is needed.
 
     The key keeps the old root user name, because `trilith server` accepts a new password but not a new name.
     """
     if findings.has_root or findings.server is None:
         return None
-    file = findings.found.folder / RECOVERING / "root.json"
+    file = findings.found.folder / RECOVERY_FOLDER / "root.json"
     write_credentials(file, Credentials(findings.server.root_name, token_urlsafe(30)))
     return file
 
 
-def _with_ports(shape: Shape, options: RecoveryOptions) -> Shape:
+def _with_ports(shape: ClusterOptions, options: RecoveryOptions) -> ClusterOptions:
     ports: dict[str, Any] = {"port": options.port, "admin_port": options.admin_port}
     return dataclasses.replace(shape, **{name: port for name, port in ports.items() if port is not None})
 
 
 @contextmanager
-def _opened_backup(
+def _open_backup(
     text: str | None, work: Path, key: Path | None
 ) -> Iterator[tuple[list[Path], Iterable[bytes], Path | None]]:
     """Open a backup, and yield its metadata files, the ids of its chunks, and a file with the cluster keys.
@@ -370,18 +387,18 @@ def _opened_backup(
     """
     if text is None:
         yield [], (), key
-    elif is_destination(text):
+    elif is_full_backup_destination(text):
         with open_destination(text, work, key_file=key) as destination:
-            run = destination.choose(None)
+            run = destination.choose_run(None)
             destination.fetch_metadata(run, work / "backup")
-            if (keys := destination.keys_of(run)) is not None:
+            if (keys := destination.keys_for_run(run)) is not None:
                 write_cluster_keys(key := work / "backup.key", keys)
             yield [work / "backup"], destination.chunk_ids(run), key
     else:
         yield [Path(text).resolve(strict=True)], (), key
 
 
-def _stop_old(findings: Findings) -> None:
+def _stop_old_processes(findings: RecoveryFindings) -> None:
     """Stop this host's old processes.
 
     Raises Refused (HasQuorum) or Unavailable (ChangedElsewhere) if other hosts have returned while the operator was
@@ -389,33 +406,33 @@ def _stop_old(findings: Findings) -> None:
     """
     found, setup = findings.found, findings.setup
     if setup is not None:
-        refuse_quorum(find_voters(found, setup.config), found, setup.host, force=True)
+        require_recovery_needed(find_voters(found, setup.config), found, setup.host, force=True)
     if supervisor_pid(found.folder) is not None:
-        say(stop_cluster(found.folder))
+        print_message(stop_cluster(found.folder))
     for one in found.sources:
-        if one.kind == "member" and examine(MetadataSource("member", one.path)).changes_after(one.end).number:
+        if one.kind == "member" and examine_source(MetadataSource("member", one.path)).changes_after(one.end).number:
             raise Unavailable(
                 "ChangedElsewhere", f"{one.path} has received more changes in the meantime; run this again"
             )
 
 
-def next_steps(findings: Findings) -> Iterator[str]:
+def next_steps(findings: RecoveryFindings) -> Iterator[str]:
     """Yield the instructions that the operator should follow after the recovered cluster starts, each with its
     commands."""
     folder, missing = shlex.quote(str(findings.found.folder)), findings.missing_disks
 
     def command(words: str) -> str:
-        return f"    {program()} {words} --dir {folder}"
+        return f"    {trilith_executable()} {words} --dir {folder}"
 
     if findings.losses.counts:
         yield (
             "  Review what was lost, and reopen the access that was closed, before lifecycle rules expire hidden "
             "versions:"
         )
-        yield f"    cat {shlex.quote(str(free_aside(findings.found.folder) / LOSSES_FILE))}"
+        yield f"    cat {shlex.quote(str(next_aside_folder(findings.found.folder) / LOSSES_FILE))}"
     if others := findings.other_hosts:
         options = "" if findings.shape.address else " --address ADDRESS"
-        options += " --members 5" if findings.voters and len(findings.voters.hosts) > Shape.members else ""
+        options += " --members 5" if findings.voters and len(findings.voters.hosts) > ClusterOptions.members else ""
         yield "  Invite the other hosts, or new ones. Add their old disks to the printed join command with --disk:"
         if findings.state.snapshot.level < RESIZE_LEVEL:
             yield command(f"level --raise {RESIZE_LEVEL}")
@@ -429,8 +446,8 @@ def next_steps(findings: Findings) -> Iterator[str]:
     if missing:
         yield "  Remove the disks that are permanently lost:"
         yield from (command(f"disk remove {disk.node}") for disk in missing)
-    url, former = (findings.setup.config.s3.public_url, findings.setup.host) if findings.setup else ("", "")
-    if urlsplit(url).hostname in {*others, former} - {findings.shape.address}:
+    url, previous = (findings.setup.config.s3.public_url, findings.setup.host) if findings.setup else ("", "")
+    if urlsplit(url).hostname in {*others, previous} - {findings.shape.address}:
         yield f"  The public URL {url} does not point to this host. If no host returns with that address, change it:"
         yield command("settings set s3.public_url=URL")
     yield (
@@ -443,8 +460,8 @@ def next_steps(findings: Findings) -> Iterator[str]:
             "  Stop the cluster, and start your server with its usual options and variables (root is "
             f"{server.root_name}):"
         )
-        yield f"    {program()} down {folder}"
-        yield f"    {program()} server {shlex.join(server.folders)}"
+        yield f"    {trilith_executable()} down {folder}"
+        yield f"    {trilith_executable()} server {shlex.join(server.folders)}"
         if findings.missing_disks:
             yield "  Also add each new drive to that command line, after `trilith disk add`."
 
@@ -460,7 +477,7 @@ def stored_root_name(credentials: Path | None, secrets: Secrets | None) -> str:
     return msgspec.json.decode(content, type=Credentials).account_id if content else ""
 
 
-def root_name_in(file: Path) -> str:
+def guess_root_name(file: Path) -> str:
     """Guess the root account from a metadata backup file: the account that owns buckets or users, and is not a user's
     id.
 
@@ -468,7 +485,7 @@ def root_name_in(file: Path) -> str:
     """
     with open_snapshot(file) as txn:
         rows = LmdbReader(txn)
-        owners = Counter(decode_bucket(row).owner for _, row in rows_below(rows, prefix(Kind.BUCKET)))
-        owners.update(decode_user(row).account for _, row in rows_below(rows, prefix(Kind.USER)))
-        names = (name for name, _ in owners.most_common() if name not in ("", NOBODY))
+        owners = Counter(decode_bucket(row).owner for _, row in rows_with_prefix(rows, kind_prefix(Kind.BUCKET)))
+        owners.update(decode_user(row).account for _, row in rows_with_prefix(rows, kind_prefix(Kind.USER)))
+        names = (name for name, _ in owners.most_common() if name not in ("", LOST_AND_FOUND_OWNER))
         return next((name for name in names if rows.get(user_id_key(name)) is None), "")

@@ -16,23 +16,23 @@ from msgspec.structs import replace
 
 from api.host.recovery.losses import LOSSES_FILE
 from api.host.recovery.surviving_files import set_files_aside
-from chunkd.adopt import Adopted, adopt
+from chunkd.adopt import AdoptedDisk, adopt
 from chunkd.store.layout import read_format
 from cluster import identity
-from cluster.config import FILE_NAME, ChunkdConfig, Config, Identity, TcpAddress, address, load, role_of
+from cluster.config import FILE_NAME, ChunkdConfig, Config, Identity, TcpAddress, load, parse_address, role_of
 from cluster.disk import Disk, sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, suppress_refused
-from cluster.local.create import Origin, Shape, create, socket_folder
+from cluster.local.create import ClusterOptions, RestoreSource, initialize_cluster, socket_folder
 from cluster.local.hosts import is_this_host
 from cluster.local.restored import (
     JOINING_FILE,
     MADE_FILE,
     PLAN_FILE,
-    RECOVERING,
-    Restored,
-    place_disk,
-    read_restored,
-    write_disk,
+    RECOVERY_FOLDER,
+    RestoreRecord,
+    plan_adopted_disk,
+    read_restore_record,
+    write_disk_section,
 )
 from cluster.local.sections import Document, edit_config
 from cluster.local.setup import Setup, unpack_setup
@@ -41,10 +41,10 @@ from metaraft.backup.backup_file import read_setup
 
 METADATA_FILE = "metadata"
 
-_USUAL = Identity()
+_DEFAULT_IDENTITY = Identity()
 
 
-class Recovery(msgspec.Struct, frozen=True):
+class RecoveryPlan(msgspec.Struct, frozen=True):
     """The confirmed plan of a recovery.
 
     `members` lists the folders of the old members, and `aside` is the folder that receives the other old files.
@@ -52,8 +52,8 @@ class Recovery(msgspec.Struct, frozen=True):
     objects. `has_all_objects` is true if nothing but disks is missing.
     """
 
-    facts: Restored
-    shape: Shape
+    facts: RestoreRecord
+    shape: ClusterOptions
     disks: tuple[str, ...]
     unused_disks: tuple[str, ...]
     members: tuple[str, ...]
@@ -64,52 +64,53 @@ class Recovery(msgspec.Struct, frozen=True):
     has_all_objects: bool = False
 
 
-def stored_plan(folder: Path, name: str = PLAN_FILE) -> Recovery | None:
+def read_stored_plan(folder: Path, name: str = PLAN_FILE) -> RecoveryPlan | None:
     """Return the stored plan of an interrupted recovery, or None.
 
     With `name=MADE_FILE`, return the plan of a recovery that is complete except for starting the cluster. Raises
     Corrupt (BadState) if the file cannot be decoded.
     """
-    file = folder / RECOVERING / name
+    file = folder / RECOVERY_FOLDER / name
     try:
-        return msgspec.json.decode(file.read_bytes(), type=Recovery)
+        return msgspec.json.decode(file.read_bytes(), type=RecoveryPlan)
     except FileNotFoundError:
         return None
     except UNDECODABLE as error:
         raise Corrupt("BadState", f"{file} cannot be read: {error}; delete it, and run this again") from error
 
 
-def begin(folder: Path, plan: Recovery, cluster_key: Path | None, credentials: Path | None) -> None:
+def store_plan_and_keys(folder: Path, plan: RecoveryPlan, cluster_key: Path | None, credentials: Path | None) -> None:
     """Store the key files and the plan beside the rebuilt metadata, so that an interrupted recovery can continue."""
-    work = folder / RECOVERING
+    work = folder / RECOVERY_FOLDER
     if cluster_key is not None:
-        identity.import_cluster_key(cluster_key, work / _USUAL.cluster_key)
+        identity.import_cluster_key(cluster_key, work / _DEFAULT_IDENTITY.cluster_key)
     if credentials is not None:
-        identity.import_credentials(credentials, work / _USUAL.credentials)
+        identity.import_credentials(credentials, work / _DEFAULT_IDENTITY.credentials)
     Disk().sync_filesystem(work)
-    _store(folder, plan)
+    _write_plan(folder, plan)
 
 
-def carry_out(folder: Path, plan: Recovery) -> Config:
+def run_recovery_steps(folder: Path, plan: RecoveryPlan) -> Config:
     """Run the remaining steps of a recovery, and return the new configuration.
 
-    The errors of `create` and `adopt_disk` propagate.
+    The errors of `initialize_cluster` and `adopt_disk` propagate.
     """
-    work = folder / RECOVERING
+    work = folder / RECOVERY_FOLDER
     if not plan.is_set_aside:
         (folder / JOINING_FILE).unlink(missing_ok=True)
         set_files_aside(folder, Path(plan.aside), map(Path, plan.members))
-        _store(folder, replace(plan, is_set_aside=True))
+        _write_plan(folder, replace(plan, is_set_aside=True))
     setup = unpack_setup(read_setup(work / METADATA_FILE))
     if not (folder / FILE_NAME).exists():
         # The CA of an interrupted attempt is for another cluster id.
-        shutil.rmtree(folder / _USUAL.tls, ignore_errors=True)
+        shutil.rmtree(folder / _DEFAULT_IDENTITY.tls, ignore_errors=True)
         key, root = (
-            work / name if (work / name).exists() else None for name in (_USUAL.cluster_key, _USUAL.credentials)
+            work / name if (work / name).exists() else None
+            for name in (_DEFAULT_IDENTITY.cluster_key, _DEFAULT_IDENTITY.credentials)
         )
-        create(folder, plan.shape, Origin(work / METADATA_FILE, plan.facts, key, root, setup))
+        initialize_cluster(folder, plan.shape, RestoreSource(work / METADATA_FILE, plan.facts, key, root, setup))
     if setup is not None:
-        _use_own_certificate(folder, setup)
+        _restore_tls_settings(folder, setup)
     for disk in plan.disks:
         with suppress_refused("NoDisk"):  # skip a disk that has failed since; the status shows it as missing
             adopt_disk(load(folder / FILE_NAME), Path(disk))
@@ -119,37 +120,37 @@ def carry_out(folder: Path, plan: Recovery) -> Config:
         sync_directory(Path(plan.aside))
     (work / PLAN_FILE).rename(work / MADE_FILE)
     sync_directory(work)
-    clear_work(folder, but=MADE_FILE)
+    clear_work_folder(folder, keep=MADE_FILE)
     return load(folder / FILE_NAME)
 
 
-def clear_work(folder: Path, but: str = "") -> None:
-    """Delete everything in the recovery's work folder, except for the file named `but`."""
-    for path in (folder / RECOVERING).iterdir():
-        if path.name != but:
+def clear_work_folder(folder: Path, keep: str = "") -> None:
+    """Delete everything in the recovery's work folder, except for the file named `keep`."""
+    for path in (folder / RECOVERY_FOLDER).iterdir():
+        if path.name != keep:
             (shutil.rmtree if path.is_dir() else Path.unlink)(path)
 
 
-def adopt_disk(config: Config, folder: Path, name: str | None = None) -> tuple[ChunkdConfig, Adopted]:
+def adopt_disk(config: Config, folder: Path, name: str | None = None) -> tuple[ChunkdConfig, AdoptedDisk]:
     """Add an old disk to a stopped, restored cluster, and write its daemon's section to cluster.toml. Safe to repeat.
 
-    The errors of `place_disk` and `adopt` propagate.
+    The errors of `plan_adopted_disk` and `adopt` propagate.
     """
     base = Path(config.base)
-    disk = read_restored(base).disk(read_format(folder).disk_id, config)
-    node = place_disk(config, disk, folder, name, socket_folder(base, config.cluster_id))
-    if isinstance(address(node.listen, config.base), TcpAddress):
+    disk = read_restore_record(base).disk_or_default(read_format(folder).disk_id, config)
+    node = plan_adopted_disk(config, disk, folder, name, socket_folder(base, config.cluster_id))
+    if isinstance(parse_address(node.listen, config.base), TcpAddress):
         identity.make_node_certificate(config.path(config.identity.tls), node.name, role_of(node))
     done = adopt(folder, config.cluster_id)
-    write_disk(config.base, node)
+    write_disk_section(config.base, node)
     return node, done
 
 
-def _store(folder: Path, plan: Recovery) -> None:
-    write_file(folder / RECOVERING / PLAN_FILE, msgspec.json.encode(plan), 0o600)
+def _write_plan(folder: Path, plan: RecoveryPlan) -> None:
+    write_file(folder / RECOVERY_FOLDER / PLAN_FILE, msgspec.json.encode(plan), 0o600)
 
 
-def _use_own_certificate(folder: Path, setup: Setup) -> None:
+def _restore_tls_settings(folder: Path, setup: Setup) -> None:
     """Enable HTTPS again with the old certificate, if the old API processes had `tls_cert` and its files still
     exist."""
     old = next((one for one in setup.config.api if one.name in setup.nodes and one.tls_cert), None)

@@ -13,21 +13,21 @@ from chunkd.store.layout import FolderFormat, read_format
 from cluster.config import FILE_NAME, Config, load
 from cluster.disk import lock_folder, sync_directory
 from cluster.errors import Refused
-from cluster.host_files import COPY_FILE, HOST_FILES, OWN_FILES
+from cluster.host_files import COPY_FILE, HOST_FILES, TOP_LEVEL_FILES
 from cluster.local.endpoints import ENDPOINTS_FILE
-from cluster.local.hosts import has_moved, refuse_copy
-from cluster.local.restored import ASIDE
+from cluster.local.hosts import has_server_folder_moved, refuse_copied_folder
+from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.setup import Setup, pack_setup, unpack_setup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
 from cluster.twin_files import disks_below
-from cluster.work_folder import is_supervised, live_folder
+from cluster.work_folder import active_folder, is_supervised
 from metaraft.journal.segments import SUFFIX
-from metaraft.members.folders import lock_journal, set_aside
+from metaraft.members.folders import lock_journal, move_folder_aside
 from metaraft.mirror.reader import find_mirrors
-from metaraft.recovery.sources import MetadataSource, examine
+from metaraft.recovery.sources import MetadataSource, examine_source
 from metaraft.rows.lmdb import DATA_FILE
 
-_SET_ASIDE = (
+_SET_ASIDE_PATTERNS = (
     # Old stop requests would apply to new nodes with the same names.
     *(f"{RUN_NAME}/*{STOP_SUFFIX}*", f"{RUN_NAME}/*{END_SUFFIX}"),
     *("tls", "*.replacing", COPY_FILE, *(one.name for one in HOST_FILES if one.is_set_aside)),
@@ -35,7 +35,7 @@ _SET_ASIDE = (
 
 
 @dataclass
-class Remains:
+class SurvivingFiles:
     """The surviving files of a cluster on this host.
 
     `config` is the configuration in `folder`, if it can be read. `unreadable` has the reason for each configured disk
@@ -53,10 +53,13 @@ class Remains:
         """The folders of the old members, except those that an earlier recovery or replacement has retired."""
         return [one.path for one in self.sources if one.kind == "member" and "retired-" not in one.path.name]
 
-    def setups(self, cluster_id: str) -> Iterator[tuple[bytes, Setup]]:
+    def saved_setups(self, cluster_id: str) -> Iterator[tuple[bytes, Setup]]:
         """Yield the saved configurations of a cluster's hosts, both packed and unpacked, the newest first."""
         newest_first = sorted(self.sources, key=lambda one: (not one.is_fork, one.end), reverse=True)
-        packed = [*([pack_setup(self.config)] if self.config else []), *(one.setup() for one in newest_first)]
+        packed = [
+            *([pack_setup(self.config)] if self.config else []),
+            *(one.read_packed_setup() for one in newest_first),
+        ]
         found = [(one, setup) for one in packed if (setup := unpack_setup(one))]
         # Sort configurations with an unfinished takeover last: a drive that missed the end of the takeover must not
         # cause a second import.
@@ -65,19 +68,19 @@ class Remains:
         )
 
 
-def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
+def find_disks(folder: Path, given: Iterable[Path]) -> SurvivingFiles:
     """Find the given disks and the disks of a cluster folder, and read their formats.
 
     Raises Refused (NoDisk, BadFormat, SameDisk, CopiedFolder) if a given folder is not a valid disk, or if a disk or
     the cluster folder is a copy.
     """
-    found = Remains(folder, None, {disk.resolve(): read_format(disk) for disk in given})
+    found = SurvivingFiles(folder, None, {disk.resolve(): read_format(disk) for disk in given})
     with suppress(Refused):
-        found.config = _without_former_paths(load(folder / FILE_NAME))
+        found.config = _without_previous_paths(load(folder / FILE_NAME))
     if (config := found.config) is None:
         others = disks_below(folder)
     else:
-        refuse_copy(config)
+        refuse_copied_folder(config)
         others = [config.path(node.directory) for node in config.chunkd]
     for disk in others:
         try:
@@ -92,20 +95,20 @@ def find_disks(folder: Path, given: Iterable[Path]) -> Remains:
     return found
 
 
-def _without_former_paths(config: Config) -> Config:
+def _without_previous_paths(config: Config) -> Config:
     """If a server's folder was moved or copied, return its configuration with the node paths made relative to the
     folder.
 
     The old paths lead to the original folder, which a recovery must not touch.
     """
-    if not has_moved(config):
+    if not has_server_folder_moved(config):
         return config
     members = tuple(replace(node, directory=node.name) for node in config.member)
     return replace(config, member=members, chunkd=tuple(replace(node, directory=node.name) for node in config.chunkd))
 
 
 def find_sources(
-    found: Remains, member_dirs: Sequence[Path] = (), backups: Iterable[Path] = ()
+    found: SurvivingFiles, member_dirs: Sequence[Path] = (), backups: Iterable[Path] = ()
 ) -> list[MetadataSource]:
     """Find and examine all copies of the metadata: members, mirrors, and the given `backups`.
 
@@ -121,18 +124,20 @@ def find_sources(
             mirrors += find_mirrors(disk)
         except OSError as error:
             found.unreadable.append(str(error))
-    sources = [MetadataSource("member", one) for one in dict.fromkeys(map(Path.resolve, members)) if _is_member(one)]
+    sources = [
+        MetadataSource("member", one) for one in dict.fromkeys(map(Path.resolve, members)) if _is_member_folder(one)
+    ]
     sources += [MetadataSource("mirror", one.folder, one) for one in mirrors]
-    return [*map(examine, [*sources, *(MetadataSource("backup", file) for file in backups)])]
+    return [*map(examine_source, [*sources, *(MetadataSource("backup", file) for file in backups)])]
 
 
-def _is_member(folder: Path) -> bool:
+def _is_member_folder(folder: Path) -> bool:
     return any(folder.glob(f"journal/*{SUFFIX}")) or os.path.exists(folder / "store" / DATA_FILE)
 
 
-def free_aside(folder: Path) -> Path:
+def next_aside_folder(folder: Path) -> Path:
     """Return an unused path for the folder to which the old files are moved."""
-    return next(path for number in count(1) if not (path := folder / f"{ASIDE}-{number}").exists())
+    return next(path for number in count(1) if not (path := folder / f"{SET_ASIDE_PREFIX}-{number}").exists())
 
 
 def require_unused(members: Iterable[Path], disks: Iterable[Path]) -> None:
@@ -158,8 +163,8 @@ def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:
     """
     for member in {*members, *(one for one in folder.glob("meta-*") if one.is_dir() and not one.suffix)}:
         if os.access(member.parent, os.W_OK):
-            set_aside(member)
-    move_aside(folder, aside, [path for pattern in _SET_ASIDE for path in folder.glob(pattern)])
+            move_folder_aside(member)
+    move_aside(folder, aside, [path for pattern in _SET_ASIDE_PATTERNS for path in folder.glob(pattern)])
 
 
 def move_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
@@ -171,7 +176,7 @@ def move_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
     sync_directory(folder)
 
 
-def old_settings(folder: Path, cluster_id: str) -> list[Path]:
+def find_old_config_files(folder: Path, cluster_id: str) -> list[Path]:
     """Return the configuration and key files in a server folder of this cluster that has lost its disk, or an empty
     list.
 
@@ -179,9 +184,9 @@ def old_settings(folder: Path, cluster_id: str) -> list[Path]:
     """
     with suppress(Refused):
         config = load(folder / FILE_NAME)
-        is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(live_folder(folder))
+        is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(active_folder(folder))
         if config.cluster_id == cluster_id and config.is_server and is_emptied:
-            patterns = (*(f"{name}*" for name in OWN_FILES), COPY_FILE, ENDPOINTS_FILE, RUN_NAME, "tls", "audit")
+            patterns = (*(f"{name}*" for name in TOP_LEVEL_FILES), COPY_FILE, ENDPOINTS_FILE, RUN_NAME, "tls", "audit")
             found = sorted({path for pattern in (*patterns, "chunk-*") for path in folder.glob(pattern)})
             return sorted(found, key=lambda path: path.name == FILE_NAME)
     return []

@@ -7,23 +7,23 @@ upload, which is then aborted. No content is sent before the target has confirme
 import threading
 from collections.abc import Collection, Mapping
 
-from api.client.http import status_of
-from api.client.s3 import S3Client, path_of, reason_of
+from api.client.http import http_status_of
+from api.client.s3 import S3Client, s3_path, server_reason_of
 from api.client.s3_writes import begin_upload
 from api.core.encryption.headers import KEY_ID, SSE
 from api.migration.exporting.difference import UNENCRYPTED
 from cluster.errors import Refused
 from metaraft.protocol.named_keys import DEFAULT_KEY
 
-_TRIED_KEY = "trilith-export-trial"
+_PROBE_OBJECT_KEY = "trilith-export-trial"
 
 
-def key_name(arn: str) -> str:
+def key_name_from_arn(arn: str) -> str:
     """Return the name of a KMS key, given its ARN. The ARN format differs between stores."""
     return arn.replace("/", ":").rpartition(":")[2]
 
 
-class Encryption:
+class TargetEncryption:
     """Chooses the encryption headers for copies in one bucket of the target. Thread-safe.
 
     With `allows_plain`, objects are sent unencrypted if the target cannot encrypt. `restricted_keys` lists the KMS keys
@@ -32,23 +32,23 @@ class Encryption:
 
     def __init__(self, bucket: str, restricted_keys: Collection[str], *, allows_plain: bool) -> None:
         self._path, self._restricted_keys, self._allows_plain = (
-            path_of(bucket, _TRIED_KEY),
+            s3_path(bucket, _PROBE_OBJECT_KEY),
             restricted_keys,
             allows_plain,
         )
         self._refusals: dict[tuple[str, str], str] = {}
         self._lock = threading.Lock()
 
-    def choose(self, target: S3Client, own: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
-        """Return the encryption headers for the copy of an object with the headers `own`, and the features that the
-        copy then lacks.
+    def choose_headers(self, target: S3Client, source_headers: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
+        """Return the encryption headers for the copy of an object with the headers `source_headers`, and the features
+        that the copy then lacks.
 
         Raises Refused (CannotEncrypt) if the target cannot encrypt, Refused (RestrictedKey) if only some users may use
         the object's key, and the errors of the target.
         """
-        if not (mode := own.get(SSE, "")):
+        if not (mode := source_headers.get(SSE, "")):
             return {}, []
-        name = "" if (name := key_name(own.get(KEY_ID, ""))) == DEFAULT_KEY else name
+        name = "" if (name := key_name_from_arn(source_headers.get(KEY_ID, ""))) == DEFAULT_KEY else name
         if name in self._restricted_keys:
             message = f"the object's encryption key {name} is restricted to some users, and MinIO cannot enforce that"
             raise Refused(
@@ -57,9 +57,9 @@ class Encryption:
             )
         refusal = ""
         for choice in dict.fromkeys([(mode, name), (mode, ""), ("AES256", "")]):
-            if not (refusal := self._refusal(target, choice)):
+            if not (refusal := self._cached_refusal_reason(target, choice)):
                 lost = f"the key {name or DEFAULT_KEY}, so the target encrypts with a key of its own"
-                return _headers(*choice), [] if choice == (mode, name) else [lost]
+                return _encryption_headers(*choice), [] if choice == (mode, name) else [lost]
         if self._allows_plain:
             return {}, [UNENCRYPTED]
         raise Refused(
@@ -67,26 +67,26 @@ class Encryption:
             f"the target cannot encrypt the object ({refusal}); pass --unencrypted to store it unencrypted",
         )
 
-    def _refusal(self, target: S3Client, choice: tuple[str, str]) -> str:
+    def _cached_refusal_reason(self, target: S3Client, choice: tuple[str, str]) -> str:
         with self._lock:
             if choice not in self._refusals:
-                self._refusals[choice] = self._try(target, _headers(*choice))
+                self._refusals[choice] = self._probe_encryption(target, _encryption_headers(*choice))
             return self._refusals[choice]
 
-    def _try(self, target: S3Client, headers: dict[str, str]) -> str:
+    def _probe_encryption(self, target: S3Client, headers: dict[str, str]) -> str:
         try:
             upload = {"uploadId": begin_upload(target, self._path, headers)}
         except Refused as error:
-            if status_of(error) not in ("400", "404", "501"):
+            if http_status_of(error) not in ("400", "404", "501"):
                 raise
-            return reason_of(error)
+            return server_reason_of(error)
         try:
-            response = target.send("PUT", self._path, b"0", upload | {"partNumber": "1"})
+            response = target.send_bytes("PUT", self._path, b"0", upload | {"partNumber": "1"})
             response.body()
         finally:
             target.call("DELETE", self._path, query=upload).body()
         return "" if response.headers.get(SSE) == headers[SSE] else "it ignores the encryption headers"
 
 
-def _headers(mode: str, name: str) -> dict[str, str]:
+def _encryption_headers(mode: str, name: str) -> dict[str, str]:
     return {SSE: mode} | ({KEY_ID: name} if name else {})

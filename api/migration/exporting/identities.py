@@ -1,7 +1,7 @@
 """Translates this cluster's users, groups, policies and access keys for MinIO. Only `read_identities` does I/O.
 
 Nobody gets more permissions in MinIO than in this cluster. Anything that cannot be expressed with equal or fewer
-permissions is omitted, and listed in `Plan.lost`.
+permissions is omitted, and listed in `IdentityPlan.lost`.
 
 * An inline policy becomes a standalone policy, whose name is prefixed with the name of its user or group.
 * Restrictions from outside a user's own policies become the policy `user-NAME-limits`. They come from the Deny
@@ -19,27 +19,34 @@ from typing import NamedTuple
 
 from api.core.access.external import is_stand_in
 from api.core.access.permissions import DISABLED, DISABLED_GROUP, POLICY_NAME
-from api.core.access.policies.minio import OF_ROOT, Json, has_deny, listed
-from api.migration.exporting.policies import ARN, DENY_ALL, Translation, denials_for, document_of, for_identity
+from api.core.access.policies.minio import ROOT_KEYS_PATH, Json, as_list, has_deny
+from api.migration.exporting.policies import (
+    ARN,
+    DENY_ALL,
+    Translation,
+    make_policy_document,
+    translate_denials_for_user,
+    translate_identity_policy,
+)
 from api.migration.exporting.takeover_losses import TakeoverLosses
-from api.migration.minio.users.export import Export, ExportedGroup, ExportedKey, ExportedUser
+from api.migration.minio.users.export import ExportedGroup, ExportedKey, ExportedUser, IamExport
 from api.operator.declarations.export import export
-from api.operator.declarations.permissions import document_of_rights
+from api.operator.declarations.permissions import policy_from_permissions
 from api.operator.declarations.schema import Declaration, GroupTable, KeyTable, UserTable
-from api.operator.declarations.site import Site
-from api.operator.minio.admin.access_keys import name_and_description
-from api.operator.minio.admin.policies import for_clients
-from api.protocols.iam.entities.aws_policies import DOCUMENTS, OF_MINIO
+from api.operator.declarations.site import TargetCluster
+from api.operator.minio.admin.access_keys import split_name_and_description
+from api.operator.minio.admin.policies import to_minio_document
+from api.protocols.iam.entities.aws_policies import DOCUMENTS, MINIO_POLICIES
 from api.runtime.http.timestamps import parse_iso_ms
 from metaraft.protocol.iam.model import DIALECT
-from metaraft.protocol.named_keys import DEFAULT_KEY, EVERYBODY
+from metaraft.protocol.named_keys import ANY_KEY_USER, DEFAULT_KEY
 from metaraft.protocol.queries.named_keys import ListNamedKeys
 
-_BUILT_IN = "arn:aws:iam::aws:policy/"
+_BUILT_IN_ARN_PREFIX = "arn:aws:iam::aws:policy/"
 _ANY_ACCOUNT = "000000000000"
 
 
-class Identities(NamedTuple):
+class ClusterIdentities(NamedTuple):
     """The data for an export that can only be read on a host of the cluster. `restricted_keys` lists the KMS keys that
     only some users may use."""
 
@@ -48,7 +55,7 @@ class Identities(NamedTuple):
     losses: TakeoverLosses
 
 
-async def read_identities(site: Site) -> Identities:
+async def read_identities(site: TargetCluster) -> ClusterIdentities:
     """Read the users with their secret keys, the restricted KMS keys, and the list of items that the takeover left out.
 
     Raises Refused (LevelTooLow) if the cluster's feature level is too low, and Unavailable if the metadata cannot be
@@ -57,56 +64,56 @@ async def read_identities(site: Site) -> Identities:
     restricted, after, more = set[str](), "", True
     while more:
         page = await site.read(ListNamedKeys(after))
-        restricted |= {one.name for one in page.keys if one.key and EVERYBODY not in one.key.users}
+        restricted |= {one.name for one in page.keys if one.key and ANY_KEY_USER not in one.key.users}
         after, more = page.keys[-1].name if page.keys else "", page.more
     declaration = (await export(site, with_secrets=True)).declaration
-    return Identities(declaration, frozenset(restricted - {DEFAULT_KEY}), TakeoverLosses.of(site.config))
+    return ClusterIdentities(declaration, frozenset(restricted - {DEFAULT_KEY}), TakeoverLosses.load(site.config))
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class IdentityPlan:
     """The IAM state that the export should create in MinIO.
 
     `lost` has a report line for each item that is omitted. `denying` lists the policies that were written for MinIO and
     contain a Deny.
     """
 
-    wanted: Export
+    wanted: IamExport
     lost: list[str]
     denying: list[str]
 
 
-def plan_identities(declaration: Declaration, root_user: str, seed: str) -> Plan:
+def plan_identities(declaration: Declaration, root_user: str, seed: str) -> IdentityPlan:
     """Plan the users, groups, policies and keys to create in MinIO.
 
     `root_user` is the name of MinIO's root user. `seed` is a secret from which unguessable secret keys are derived for
     users who have no usable key.
     """
-    return _Planner(declaration, root_user, seed).run()
+    return _IdentityPlanner(declaration, root_user, seed).run()
 
 
-class _Planner:
+class _IdentityPlanner:
     def __init__(self, declaration: Declaration, root_user: str, seed: str) -> None:
         self._declared, self._root_user, self._seed = declaration, root_user, seed
         self._versioned = [name for name, bucket in declaration.bucket.items() if bucket.versioning]
         self._policies: dict[str, Translation] = {}
         self._lost: list[str] = []
 
-    def run(self) -> Plan:
+    def run(self) -> IdentityPlan:
         declared = self._declared
         self._lost += (f"role {name}: MinIO has no roles" for name in declared.role)
         for name, policy in declared.policy.items():
             if "/" not in name:
-                self._add_policy(name, for_identity(str(policy.document), self._versioned))
+                self._add_policy(name, translate_identity_policy(str(policy.document), self._versioned))
         groups = {name: group for name, group in declared.group.items() if self._is_exported("group", name, group)}
-        group_policies = {name: self._policies_of("group", name, group) for name, group in groups.items()}
+        group_policies = {name: self._plan_policies_of("group", name, group) for name, group in groups.items()}
         users = {name: user for name, user in declared.user.items() if self._is_exported("user", name, user)}
-        of_root = [name for name, user in users.items() if user.path == OF_ROOT]
-        users = {name: user for name, user in users.items() if user.path != OF_ROOT}
-        wanted = Export(
-            user_policies={name: self._user_policies(name, user, group_policies) for name, user in users.items()},
+        of_root = [name for name, user in users.items() if user.path == ROOT_KEYS_PATH]
+        users = {name: user for name, user in users.items() if user.path != ROOT_KEYS_PATH}
+        wanted = IamExport(
+            user_policies={name: self._plan_user_policies(name, user, group_policies) for name, user in users.items()},
             group_policies=group_policies,
-            users={name: self._user(name, user) for name, user in users.items()},
+            users={name: self._plan_user(name, user) for name, user in users.items()},
             groups={
                 name: ExportedGroup(
                     tuple(sorted(member for member, user in users.items() if name in (user.groups or ()))),
@@ -114,12 +121,14 @@ class _Planner:
                 )
                 for name, group in groups.items()
             },
-            keys=dict(self._keys(users, of_root)),
-            policies={name: document_of(one.statements) for name, one in self._policies.items() if one.statements},
+            keys=dict(self._plan_access_keys(users, of_root)),
+            policies={
+                name: make_policy_document(one.statements) for name, one in self._policies.items() if one.statements
+            },
         )
         documents = {name: json.loads(str(policy.document)) for name, policy in declared.policy.items()}
         denying = [name for name, document in documents.items() if DIALECT in document and has_deny(document)]
-        return Plan(wanted, [*dict.fromkeys(self._lost)], denying)
+        return IdentityPlan(wanted, [*dict.fromkeys(self._lost)], denying)
 
     def _is_exported(self, kind: str, name: str, table: GroupTable) -> bool:
         why = ""
@@ -129,7 +138,9 @@ class _Planner:
             why = "it belongs to another user's account, and MinIO has only one account"
         elif isinstance(table, UserTable) and table.boundary:
             why = "MinIO does not support permissions boundaries"
-        elif table.path == OF_ROOT and (table.inline or table.rights or table.policies != ["ClusterAdministrator"]):
+        elif table.path == ROOT_KEYS_PATH and (
+            table.inline or table.rights or table.policies != ["ClusterAdministrator"]
+        ):
             why = "it represents an access key of the root user, but its policies have been changed"
         elif kind == "user" and name == self._root_user:
             why = "the target's root user has the same name"
@@ -145,40 +156,44 @@ class _Planner:
         self._policies[name] = translation
         return (name,) if translation.statements else ()
 
-    def _add_generated(self, name: str, translation: Translation) -> tuple[str, ...]:
+    def _add_generated_policy(self, name: str, translation: Translation) -> tuple[str, ...]:
         while name in self._policies:
             name += "_"
         return self._add_policy(name, translation)
 
-    def _attached(self, given: str) -> tuple[str, ...]:
+    def _resolve_attached_policy(self, given: str) -> tuple[str, ...]:
         if given in self._declared.policy:
             return (given,) if self._policies[given].statements else ()
-        name = given.removeprefix(_BUILT_IN)
+        name = given.removeprefix(_BUILT_IN_ARN_PREFIX)
         text = DOCUMENTS[name][1]
-        if name in OF_MINIO:
-            translation = Translation(json.loads(for_clients(text))["Statement"])
+        if name in MINIO_POLICIES:
+            translation = Translation(json.loads(to_minio_document(text))["Statement"])
         else:
-            translation = for_identity(text, self._versioned)
+            translation = translate_identity_policy(text, self._versioned)
         return self._add_policy(name if name == given else f"built-in-{name}", translation)
 
-    def _policies_of(self, kind: str, name: str, table: GroupTable) -> tuple[str, ...]:
+    def _plan_policies_of(self, kind: str, name: str, table: GroupTable) -> tuple[str, ...]:
         inline = {own: str(text) for own, text in (table.inline or {}).items() if own not in (DISABLED, DISABLED_GROUP)}
-        inline |= {POLICY_NAME: document_of_rights(table.rights)} if table.rights else {}
-        names = [one for given in table.policies or () for one in self._attached(given)]
+        inline |= {POLICY_NAME: policy_from_permissions(table.rights)} if table.rights else {}
+        names = [one for given in table.policies or () for one in self._resolve_attached_policy(given)]
         for own, text in inline.items():
-            names += self._add_generated(f"{kind}-{name}-{own}", for_identity(text, self._versioned))
+            names += self._add_generated_policy(
+                f"{kind}-{name}-{own}", translate_identity_policy(text, self._versioned)
+            )
         return tuple(names)
 
-    def _user_policies(self, name: str, user: UserTable, of_groups: Mapping[str, tuple[str, ...]]) -> tuple[str, ...]:
-        names = self._policies_of("user", name, user)
+    def _plan_user_policies(
+        self, name: str, user: UserTable, of_groups: Mapping[str, tuple[str, ...]]
+    ) -> tuple[str, ...]:
+        names = self._plan_policies_of("user", name, user)
         if user.account == name:
             self._lost.append(
                 f"user {name}: the permission to create buckets and users is left out, "
                 "because MinIO has only one account"
             )
-            own = self._resources({name})
+            own = self._bucket_arns_of_owners({name})
             statements = [{"Effect": "Allow", "Action": ["s3:*"], "Resource": own}] if own else []
-            names += self._add_generated(f"user-{name}-buckets", Translation(statements))
+            names += self._add_generated_policy(f"user-{name}-buckets", Translation(statements))
         held = [
             self._policies[one]
             for one in (*names, *(one for each in user.groups or () for one in of_groups.get(each, ())))
@@ -190,9 +205,9 @@ class _Planner:
                 f"user {name}: the permission to delete versions is left out where one of the user's policies allows "
                 "deleting only objects"
             )
-        return names + self._add_generated(f"user-{name}-limits", self._limits(name, user))
+        return names + self._add_generated_policy(f"user-{name}-limits", self._build_restriction_policy(name, user))
 
-    def _limits(self, name: str, user: UserTable) -> Translation:
+    def _build_restriction_policy(self, name: str, user: UserTable) -> Translation:
         declared, limits = self._declared, Translation()
         groups = [declared.group[group] for group in user.groups or ()]
         # Old MinIO releases ignore a disabled group.
@@ -204,22 +219,24 @@ class _Planner:
             )
         others = {bucket.owner for bucket in declared.bucket.values() if bucket.owner}
         if others and user.account != name:
-            limits.statements.append({"Effect": "Deny", "Action": ["s3:*"], "Resource": self._resources(others)})
+            limits.statements.append(
+                {"Effect": "Deny", "Action": ["s3:*"], "Resource": self._bucket_arns_of_owners(others)}
+            )
         for bucket, table in declared.bucket.items():
             if table.policy:
                 text = str(table.policy).replace("${account}", _ANY_ACCOUNT)
-                found = denials_for(name, text, bucket, self._versioned)
+                found = translate_denials_for_user(name, text, bucket, self._versioned)
                 limits.statements += found.statements
                 limits.lost += (f"from the policy of bucket {bucket}: {what}" for what in found.lost)
         return limits
 
-    def _resources(self, owners: Collection[str]) -> list[str]:
+    def _bucket_arns_of_owners(self, owners: Collection[str]) -> list[str]:
         buckets = (name for name, bucket in self._declared.bucket.items() if bucket.owner in owners)
         return [resource for name in buckets for resource in (ARN + name, f"{ARN}{name}/*")]
 
     # ---- secrets
 
-    def _user(self, name: str, user: UserTable) -> ExportedUser:
+    def _plan_user(self, name: str, user: UserTable) -> ExportedUser:
         is_disabled, key = DISABLED in (user.inline or {}), self._declared.key.get(name)
         secret = hmac.new(self._seed.encode(), f"user {name}".encode(), "sha256").hexdigest()[:40]
         if key is not None and key.user == name and key.secret and not _has_expired(key):
@@ -232,15 +249,15 @@ class _Planner:
                 secret = str(key.secret)
         return ExportedUser(secret, "disabled" if is_disabled else "enabled")
 
-    def _keys(self, users: Collection[str], of_root: Collection[str]) -> Iterator[tuple[str, ExportedKey]]:
+    def _plan_access_keys(self, users: Collection[str], of_root: Collection[str]) -> Iterator[tuple[str, ExportedKey]]:
         for name, key in self._declared.key.items():
             if (name == key.user and name in users) or key.user not in (*users, *of_root) or _has_expired(key):
                 continue
             policy: Json | None = None
-            if text := (document_of_rights(key.rights) if key.rights else str(key.policy or "")):
-                found = for_identity(text, self._versioned)
+            if text := (policy_from_permissions(key.rights) if key.rights else str(key.policy or "")):
+                found = translate_identity_policy(text, self._versioned)
                 self._lost += (f"in the policy of key {name}: {what}" for what in found.lost)
-                policy = document_of(found.statements or DENY_ALL[:1])
+                policy = make_policy_document(found.statements or DENY_ALL[:1])
             if not key.secret or name in users:
                 why = (
                     "a user has the same name as this access key"
@@ -249,7 +266,7 @@ class _Planner:
                 )
                 self._lost.append(f"key {name}: {why}")
                 continue
-            label, description = name_and_description(key.description or "")
+            label, description = split_name_and_description(key.description or "")
             parent, status = (
                 self._root_user if key.user in of_root else str(key.user),
                 "off" if key.active is False else "on",
@@ -265,4 +282,4 @@ def _has_expired(key: KeyTable) -> bool:
 
 def _may_delete_versions(policy: Translation) -> bool:
     allowing = (one for one in policy.statements if not has_deny({"Statement": [one]}))
-    return any(one in ("s3:*", "s3:DeleteObjectVersion") for each in allowing for one in listed(each.get("Action")))
+    return any(one in ("s3:*", "s3:DeleteObjectVersion") for each in allowing for one in as_list(each.get("Action")))

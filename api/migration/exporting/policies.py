@@ -21,10 +21,10 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
-from api.core.access.policies.actions import ACTIONS, actions_of
+from api.core.access.policies.actions import ACTIONS, expand_action_pattern
 from api.core.access.policies.document import parse
-from api.core.access.policies.minio import Json, as_given, has_deny, listed
-from api.core.access.policies.minio_actions import ON_VERSIONS
+from api.core.access.policies.minio import Json, as_list, has_deny, strip_dialect
+from api.core.access.policies.minio_actions import VERSION_ACTIONS
 from metaraft.protocol.iam.model import DIALECT
 
 ARN = "arn:aws:s3:::"
@@ -33,7 +33,7 @@ DENY_ALL: list[Json] = [
     {"Effect": "Deny", "Action": ["admin:*"]},
 ]
 
-_NAMES = """
+_ACTION_NAMES = """
     CreateBucket DeleteBucket DeleteBucketPolicy GetBucketLocation GetBucketNotification
     GetBucketObjectLockConfiguration GetBucketPolicy GetBucketPolicyStatus GetBucketTagging GetBucketVersioning
     GetEncryptionConfiguration GetLifecycleConfiguration GetReplicationConfiguration ListBucket
@@ -45,20 +45,20 @@ _NAMES = """
     PutObjectLegalHold PutObjectRetention PutObjectTagging PutObjectVersionTagging ReplicateDelete ReplicateObject
     ReplicateTags RestoreObject ListAllMyBuckets
 """
-_ACTIONS = frozenset(f"s3:{name}" for name in _NAMES.split())
+_ACTIONS = frozenset(f"s3:{name}" for name in _ACTION_NAMES.split())
 _LISTINGS = frozenset({"s3:ListBucket", "s3:ListBucketVersions"})
-_USES_OF_KEYS = {"kms:Decrypt": "s3:GetObject", "kms:GenerateDataKey": "s3:PutObject"}
+_S3_ACTION_BY_KMS_ACTION = {"kms:Decrypt": "s3:GetObject", "kms:GenerateDataKey": "s3:PutObject"}
 
-_STRINGS = ("StringEquals", "StringLike", "StringNotEquals", "StringNotLike")
-_DATES = ("DateGreaterThan", "DateGreaterThanEquals", "DateLessThan", "DateLessThanEquals")
+_STRING_OPERATORS = ("StringEquals", "StringLike", "StringNotEquals", "StringNotLike")
+_DATE_OPERATORS = ("DateGreaterThan", "DateGreaterThanEquals", "DateLessThan", "DateLessThanEquals")
 _CONDITIONS = {
-    "s3:prefix": _STRINGS,
-    "s3:delimiter": _STRINGS,
-    "aws:Referer": _STRINGS,
-    "aws:UserAgent": _STRINGS,
-    "aws:username": _STRINGS,
+    "s3:prefix": _STRING_OPERATORS,
+    "s3:delimiter": _STRING_OPERATORS,
+    "aws:Referer": _STRING_OPERATORS,
+    "aws:UserAgent": _STRING_OPERATORS,
+    "aws:username": _STRING_OPERATORS,
     "aws:SecureTransport": ("Bool",),
-    "aws:CurrentTime": _DATES,
+    "aws:CurrentTime": _DATE_OPERATORS,
 }
 """The condition keys that have the same meaning in MinIO, with their supported operators. The keys that begin with
 `s3:` exist only in requests that list a bucket."""
@@ -84,38 +84,38 @@ class Translation:
     denies_versions: bool = False
 
 
-def document_of(statements: list[Json]) -> Json:
+def make_policy_document(statements: list[Json]) -> Json:
     """Return a policy document with these statements."""
     return {"Version": "2012-10-17", "Statement": statements}
 
 
-def meaning_of(document: object) -> object:
+def normalize_policy(document: object) -> object:
     """Return a normalized form of a policy, so that equivalent documents compare equal. MinIO returns a policy in a
     different form than the export sent."""
     if isinstance(document, dict):
         parts = ((name, value) for name, value in document.items() if value and name not in ("Sid", "Id", "ID"))
-        return frozenset((name, frozenset(map(meaning_of, listed(value)))) for name, value in parts)
+        return frozenset((name, frozenset(map(normalize_policy, as_list(value)))) for name, value in parts)
     return {"*": f"{ARN}*"}.get(str(document), str(document).lower() if isinstance(document, bool) else str(document))
 
 
-def for_identity(text: str, versioned: Collection[str]) -> Translation:
+def translate_identity_policy(text: str, versioned: Collection[str]) -> Translation:
     """Translate the policy of a user, group or access key for MinIO. `versioned` lists the buckets that have or had
     versioning."""
     document = json.loads(text)
-    statements = listed(document["Statement"])
+    statements = as_list(document["Statement"])
     if DIALECT in document:
-        return Translation([*map(_without_administration, json.loads(as_given(text))["Statement"])])
-    if not has_deny(document) and any(map(_administers, statements)):
+        return Translation([*map(_exclude_admin_actions, json.loads(strip_dialect(text))["Statement"])])
+    if not has_deny(document) and any(map(_grants_administration, statements)):
         return Translation([*_ADMINISTRATOR])
     return _Translator(document, statements, versioned).run()
 
 
-def for_anonymous(text: str, bucket: str, *, is_versioned: bool, is_blocked: bool) -> Translation:
+def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_blocked: bool) -> Translation:
     """Translate a bucket policy for MinIO, which applies it only to anonymous requests. `is_blocked` means that another
     bucket setting blocks anonymous access."""
-    document, statements, lost = _bucket_policy(text, bucket), [], []
-    for one in listed(document["Statement"]):
-        kinds, rest = _principal_types(one)
+    document, statements, lost = _parse_bucket_policy(text, bucket), [], []
+    for one in as_list(document["Statement"]):
+        kinds, rest = _split_principal_type_condition(one)
         is_for_all = "NotPrincipal" in one if one["Effect"] == "Deny" else False
         if (is_for_all or "*" in _principals(one)) and (kinds is None or "Anonymous" in kinds):
             statements += [] if is_blocked else [rest]
@@ -128,12 +128,12 @@ def for_anonymous(text: str, bucket: str, *, is_versioned: bool, is_blocked: boo
     return Translation([one | {"Principal": {"AWS": ["*"]}} for one in found.statements], lost + found.lost)
 
 
-def denials_for(user: str, text: str, bucket: str, versioned: Collection[str]) -> Translation:
+def translate_denials_for_user(user: str, text: str, bucket: str, versioned: Collection[str]) -> Translation:
     """Return the Deny statements of a bucket policy that may apply to `user`, translated into statements for that
     user's own policy."""
-    document, statements = _bucket_policy(text, bucket), []
-    for one in listed(document["Statement"]):
-        kinds, rest = _principal_types(one)
+    document, statements = _parse_bucket_policy(text, bucket), []
+    for one in as_list(document["Statement"]):
+        kinds, rest = _split_principal_type_condition(one)
         names = [name.rpartition("/")[2] if "/" in name else "*" for name in _principals(one)]
         is_spared = any(name.endswith(f":user/{user}") for name in _principals(one, "NotPrincipal"))
         applies = "*" in names or user in names or ("NotPrincipal" in one and not is_spared)
@@ -144,60 +144,64 @@ def denials_for(user: str, text: str, bucket: str, versioned: Collection[str]) -
 
 def denies_users(text: str, bucket: str) -> bool:
     """Return whether a bucket policy has a Deny that is not limited to anonymous requests."""
-    statements = listed(_bucket_policy(text, bucket)["Statement"])
-    return any(one["Effect"] == "Deny" and _principal_types(one)[0] != ["Anonymous"] for one in statements)
+    statements = as_list(_parse_bucket_policy(text, bucket)["Statement"])
+    return any(
+        one["Effect"] == "Deny" and _split_principal_type_condition(one)[0] != ["Anonymous"] for one in statements
+    )
 
 
-def _bucket_policy(text: str, bucket: str) -> Json:
+def _parse_bucket_policy(text: str, bucket: str) -> Json:
     policy: Json = json.loads(parse(text, "bucket", bucket).translation or text)
     return policy
 
 
 def _principals(statement: Json, element: str = "Principal") -> list[str]:
     given = statement.get(element, {})
-    return [given] if isinstance(given, str) else [name for names in given.values() for name in listed(names)]
+    return [given] if isinstance(given, str) else [name for names in given.values() for name in as_list(names)]
 
 
-def _principal_types(statement: Json) -> tuple[list[str] | None, Json]:
+def _split_principal_type_condition(statement: Json) -> tuple[list[str] | None, Json]:
     """Return the values of a statement's `aws:PrincipalType` condition (None if it has none), and the statement without
     that condition."""
     conditions = {operator: dict(keys) for operator, keys in statement.get("Condition", {}).items()}
     kinds = conditions.get("StringEquals", {}).pop("aws:PrincipalType", None)
     rest = statement | {"Condition": {operator: keys for operator, keys in conditions.items() if keys}}
-    return None if kinds is None else listed(kinds), rest
+    return None if kinds is None else as_list(kinds), rest
 
 
-def _without_administration(statement: Json) -> Json:
+def _exclude_admin_actions(statement: Json) -> Json:
     """Exclude admin and KMS actions from an Allow with NotAction. MinIO, unlike this cluster, would otherwise allow
     them."""
     if statement["Effect"] != "Allow" or "NotAction" not in statement:
         return statement
-    return statement | {"NotAction": [*dict.fromkeys([*listed(statement["NotAction"]), "admin:*", "kms:*"])]}
+    return statement | {"NotAction": [*dict.fromkeys([*as_list(statement["NotAction"]), "admin:*", "kms:*"])]}
 
 
-def _administers(statement: Json) -> bool:
-    is_general = not statement.get("Condition") and "*" in listed(statement.get("Resource"))
-    return is_general and {"*", "trilith:*"} <= {*listed(statement.get("Action"))}
+def _grants_administration(statement: Json) -> bool:
+    is_general = not statement.get("Condition") and "*" in as_list(statement.get("Resource"))
+    return is_general and {"*", "trilith:*"} <= {*as_list(statement.get("Action"))}
 
 
-def _covered(statement: Json) -> set[str]:
+def _matched_actions(statement: Json) -> set[str]:
     """Return the actions of this cluster that the statement's `Action` matches, or that its `NotAction` does not
     match."""
-    matched = set[str]().union(*map(actions_of, listed(statement.get("Action") or statement.get("NotAction"))))
+    matched = set[str]().union(
+        *map(expand_action_pattern, as_list(statement.get("Action") or statement.get("NotAction")))
+    )
     return matched if "Action" in statement else ACTIONS.keys() - matched
 
 
-def _denied_by_keys(statement: Json) -> set[str]:
+def _actions_denied_via_kms(statement: Json) -> set[str]:
     """Return the S3 actions that a statement prevents indirectly, by denying KMS actions.
 
     For example, a client that may not call `kms:Decrypt` cannot read an object that is encrypted with a named key.
     """
-    named = _covered(statement) if "Action" in statement else set()
-    return {action for use, action in _USES_OF_KEYS.items() if use in named}
+    named = _matched_actions(statement) if "Action" in statement else set()
+    return {action for use, action in _S3_ACTION_BY_KMS_ACTION.items() if use in named}
 
 
 def _s3_resources(statement: Json) -> list[str]:
-    found = (f"{ARN}*" if one == "*" else one for one in listed(statement.get("Resource")))
+    found = (f"{ARN}*" if one == "*" else one for one in as_list(statement.get("Resource")))
     return [one for one in found if one.startswith(ARN)]
 
 
@@ -224,16 +228,18 @@ class _Translator:
 
     def run(self) -> Translation:
         for statement in self._statements:
-            parts = self._allow(statement) if statement["Effect"] == "Allow" else self._deny(statement)
+            parts = (
+                self._translate_allow(statement) if statement["Effect"] == "Allow" else self._translate_deny(statement)
+            )
             self._result.statements += parts
         self._result.lost = [*dict.fromkeys(self._result.lost)]
         return self._result
 
-    def _allow(self, statement: Json) -> Iterator[Json]:
-        lose, covered = self._result.lost.append, _covered(statement)
+    def _translate_allow(self, statement: Json) -> Iterator[Json]:
+        lose, covered = self._result.lost.append, _matched_actions(statement)
         if any(one.startswith(("iam:", "trilith:")) for one in covered):
             lose("IAM actions and Trilith-specific actions are left out")
-        conditions, unknown = self._conditions(statement)
+        conditions, unknown = self._translate_conditions(statement)
         unknown += ["NotResource"] if "NotResource" in statement else []
         if unknown and covered & _ACTIONS:
             lose(f"an Allow statement with {unknown[0]} is left out")
@@ -241,17 +247,17 @@ class _Translator:
         resources = [one for one in _s3_resources(statement) if not self._unknown_variable.search(one)]
         for resource in sorted({*_s3_resources(statement)} - {*resources}):
             lose(f"the resource {resource} is left out, because it has a policy variable that cannot be translated")
-        if _is_about_listings(conditions) and actions - _LISTINGS:
+        if _has_listing_condition(conditions) and actions - _LISTINGS:
             lose(
-                f"{_some(actions - _LISTINGS)}: left out, because the statement has a condition that applies only to "
-                "listings"
+                f"{_summarize_actions(actions - _LISTINGS)}: left out, because the statement has a condition that "
+                "applies only to listings"
             )
             actions &= _LISTINGS
         buckets = [whole[1] for one in resources if (whole := _WHOLE_BUCKET.fullmatch(one))]
-        if actions == _ACTIONS and resources and self._allows(statement, _ACTIONS, buckets):
-            yield _statement("Allow", {"s3:*"}, resources, conditions)
+        if actions == _ACTIONS and resources and self._policy_allows(statement, _ACTIONS, buckets):
+            yield _make_statement("Allow", {"s3:*"}, resources, conditions)
             return
-        for some, patterns in _by_type(actions, resources):
+        for some, patterns in _group_by_resource_type(actions, resources):
             yield from self._allow_without_versions(statement, some, patterns, conditions)
 
     def _allow_without_versions(
@@ -262,77 +268,82 @@ class _Translator:
         In MinIO, an action on an object also covers its older versions. So if the original policy does not allow the
         action on versions, a condition or a Deny excludes the versions.
         """
-        if "s3:GetObjectVersion" in actions and not self._allows(statement, {"s3:GetObject"}, resources):
+        if "s3:GetObjectVersion" in actions and not self._policy_allows(statement, {"s3:GetObject"}, resources):
             self._result.lost.append(
                 "s3:GetObjectVersion is left out, because the policy does not also allow s3:GetObject"
             )
             actions = actions - {"s3:GetObjectVersion"}
         wider = {
-            one for one in actions & ON_VERSIONS.keys() if not self._allows(statement, {ON_VERSIONS[one]}, resources)
+            one
+            for one in actions & VERSION_ACTIONS.keys()
+            if not self._policy_allows(statement, {VERSION_ACTIONS[one]}, resources)
         }
-        versioned = [one for one in resources if wider and self._has_versions(one)]
+        versioned = [one for one in resources if wider and self._matches_versioned_bucket(one)]
         if unversioned := [one for one in resources if one not in versioned]:
-            yield from [_statement("Allow", actions, unversioned, conditions)] if actions else []
+            yield from [_make_statement("Allow", actions, unversioned, conditions)] if actions else []
         if not versioned:
             return
         if "s3:DeleteObject" in wider and not self._is_anonymous:
             wider.remove("s3:DeleteObject")  # a condition cannot check the version ids in a DeleteObjects request
             self._result.denies_versions = True
-            yield _statement("Deny", {"s3:DeleteObjectVersion"}, versioned, {})
+            yield _make_statement("Deny", {"s3:DeleteObjectVersion"}, versioned, {})
         if actions - wider:
-            yield _statement("Allow", actions - wider, versioned, conditions)
+            yield _make_statement("Allow", actions - wider, versioned, conditions)
         for action in sorted(wider & {"s3:DeleteObject", "s3:ListBucket"}):
             self._result.lost.append(
-                f"{action} is left out for versioned buckets, because in MinIO it includes {ON_VERSIONS[action]}. If "
-                f"you accept that, allow both actions in this cluster, or allow {action} in MinIO after the last "
+                f"{action} is left out for versioned buckets, because in MinIO it includes {VERSION_ACTIONS[action]}. "
+                f"If you accept that, allow both actions in this cluster, or allow {action} in MinIO after the last "
                 "export"
             )
         if current := wider - {"s3:DeleteObject", "s3:ListBucket"}:
-            yield _statement("Allow", current, versioned, _with_version(conditions, "StringEquals"))
+            yield _make_statement("Allow", current, versioned, _add_version_condition(conditions, "StringEquals"))
 
-    def _deny(self, statement: Json) -> Iterator[Json]:
-        lose, covered, resources = self._result.lost.append, _covered(statement), _s3_resources(statement)
-        conditions, unknown = self._conditions(statement)
+    def _translate_deny(self, statement: Json) -> Iterator[Json]:
+        lose, covered, resources = self._result.lost.append, _matched_actions(statement), _s3_resources(statement)
+        conditions, unknown = self._translate_conditions(statement)
         if "NotResource" in statement or any(map(self._unknown_variable.search, resources)):
             resources = self._everything
             unknown.append("NotResource" if "NotResource" in statement else "a policy variable")
         actions = covered & _ACTIONS
-        if on_keys := _denied_by_keys(statement) - actions:
-            lose(f"{_some(on_keys)}: denied entirely, because MinIO cannot deny the use of a named encryption key")
-            yield _statement("Deny", on_keys, self._everything, {})
-        if _is_about_listings(conditions) and actions - _LISTINGS:
+        if on_keys := _actions_denied_via_kms(statement) - actions:
+            lose(
+                f"{_summarize_actions(on_keys)}: denied entirely, because MinIO cannot deny the use of a named "
+                "encryption key"
+            )
+            yield _make_statement("Deny", on_keys, self._everything, {})
+        if _has_listing_condition(conditions) and actions - _LISTINGS:
             conditions = {}
             unknown.append("a condition that applies only to listings")
         if unknown and actions:
             lose(f"a Deny statement with {unknown[0]} cannot be translated exactly, so it denies more in MinIO")
-        is_general = "*" in listed(statement.get("Resource")) or "NotResource" in statement
+        is_general = "*" in as_list(statement.get("Resource")) or "NotResource" in statement
         if (
             is_general
             and self._everything == [f"{ARN}*"]
             and any(one.startswith(("iam:", "trilith:")) for one in covered)
         ):
             yield DENY_ALL[1]
-        for some, patterns in _by_type(actions, resources):
+        for some, patterns in _group_by_resource_type(actions, resources):
             # MinIO matches a bucket-level request against the resource `BUCKET/`, with a trailing slash.
             more = [f"{one}/" for one in patterns if "/" not in one and re.search(r"[*?]", one.rstrip("*"))]
             if all(ACTIONS[one] == "object" for one in some):
                 more = []
-            yield _statement("Deny", some, patterns + more, conditions)
+            yield _make_statement("Deny", some, patterns + more, conditions)
             # MinIO authorizes a request for a version with the action for the object, so that action must be denied
             # too.
-            hidden = {old for old, new in ON_VERSIONS.items() if new in some and old not in some}
-            versioned = [one for one in patterns if self._has_versions(one)]
+            hidden = {old for old, new in VERSION_ACTIONS.items() if new in some and old not in some}
+            versioned = [one for one in patterns if self._matches_versioned_bucket(one)]
             whole = hidden & ({"s3:ListBucket", "s3:DeleteObject"} if self._is_anonymous else {"s3:ListBucket"})
             if whole and versioned:
                 lose(
-                    f"{_some(whole)}: denied in versioned buckets, because MinIO cannot deny access to their versions "
-                    "separately"
+                    f"{_summarize_actions(whole)}: denied in versioned buckets, "
+                    "because MinIO cannot deny access to their versions separately"
                 )
-                yield _statement("Deny", whole, versioned + more, conditions)
+                yield _make_statement("Deny", whole, versioned + more, conditions)
             if (rest := hidden - {"s3:ListBucket", "s3:DeleteObject"}) and versioned:
-                yield _statement("Deny", rest, versioned, _with_version(conditions, "StringNotEquals"))
+                yield _make_statement("Deny", rest, versioned, _add_version_condition(conditions, "StringNotEquals"))
 
-    def _conditions(self, statement: Json) -> tuple[Json, list[str]]:
+    def _translate_conditions(self, statement: Json) -> tuple[Json, list[str]]:
         """Return the statement's conditions that have the same meaning in MinIO, and descriptions of the other
         conditions."""
         kept: Json = {}
@@ -359,25 +370,25 @@ class _Translator:
                     kept.setdefault(operator, {})[key] = values
         return kept, unknown
 
-    def _allows(self, beside: Json, actions: Collection[str], resources: list[str]) -> bool:
+    def _policy_allows(self, reference_statement: Json, actions: Collection[str], resources: list[str]) -> bool:
         """Return whether the original policy allows all the actions on each of the resources. Only statements with no
-        condition, or with the same condition as the statement `beside`, are considered."""
+        condition, or with the same condition as the statement `reference_statement`, are considered."""
         fitting = [
             _s3_resources(one)
             for one in self._statements
             if one["Effect"] == "Allow"
-            and (one.get("Condition") or None) in (None, beside.get("Condition"))
-            and _covered(one) >= {*actions}
+            and (one.get("Condition") or None) in (None, reference_statement.get("Condition"))
+            and _matched_actions(one) >= {*actions}
         ]
         return all(any(one in found or f"{ARN}*" in found for found in fitting) for one in resources)
 
-    def _has_versions(self, resource: str) -> bool:
+    def _matches_versioned_bucket(self, resource: str) -> bool:
         name, slash, _ = resource.removeprefix(ARN).partition("/")
         pattern = re.sub(r"[*?$].*", "*", name) if slash or "$" in name or "*" in name else name
         return any(fnmatchcase(bucket, pattern) for bucket in self._versioned)
 
 
-def _by_type(actions: set[str], resources: list[str]) -> Iterator[tuple[set[str], list[str]]]:
+def _group_by_resource_type(actions: set[str], resources: list[str]) -> Iterator[tuple[set[str], list[str]]]:
     """Yield the bucket actions and the object actions as separate groups, each with the resources that can match them
     in this cluster."""
     on_objects = {one for one in actions if ACTIONS[one] == "object"}
@@ -391,12 +402,12 @@ def _by_type(actions: set[str], resources: list[str]) -> Iterator[tuple[set[str]
     )
 
 
-def _statement(effect: str, actions: set[str], resources: list[str], conditions: Json) -> Json:
+def _make_statement(effect: str, actions: set[str], resources: list[str], conditions: Json) -> Json:
     found: Json = {"Effect": effect, "Action": sorted(actions), "Resource": resources}
     return found | ({"Condition": conditions} if conditions else {})
 
 
-def _with_version(conditions: Json, operator: str) -> Json:
+def _add_version_condition(conditions: Json, operator: str) -> Json:
     """Return the conditions with an added condition on the version id.
 
     `StringEquals` matches requests without a version id, which MinIO treats as an empty version id. `StringNotEquals`
@@ -405,9 +416,9 @@ def _with_version(conditions: Json, operator: str) -> Json:
     return conditions | {operator: conditions.get(operator, {}) | {"s3:versionid": [""]}}
 
 
-def _is_about_listings(conditions: Json) -> bool:
+def _has_listing_condition(conditions: Json) -> bool:
     return any(key.startswith("s3:") for keys in conditions.values() for key in keys)
 
 
-def _some(actions: set[str]) -> str:
+def _summarize_actions(actions: set[str]) -> str:
     return min(actions) + (" and other actions" if len(actions) > 1 else "")

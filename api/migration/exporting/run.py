@@ -12,25 +12,30 @@ from dataclasses import dataclass, field
 from functools import cache, partial
 
 from api.client.endpoint import Access
-from api.client.s3 import path_of
-from api.client.s3_writes import why_no_originals
-from api.migration.exporting.difference import KeyDifference, differ, has_identity, minio_id
-from api.migration.exporting.encryption import Encryption
-from api.migration.exporting.identities import Identities, plan_identities
+from api.client.s3 import s3_path
+from api.client.s3_writes import why_original_headers_unsupported
+from api.migration.exporting.difference import (
+    KeyDifference,
+    compare_key_versions,
+    has_same_id_and_date,
+    to_minio_version_id,
+)
+from api.migration.exporting.encryption import TargetEncryption
+from api.migration.exporting.identities import ClusterIdentities, plan_identities
 from api.migration.exporting.keys import KeySender
 from api.migration.exporting.settings import TargetSettings
-from api.migration.exporting.stores import ClusterClient, Kind, TargetClient, seen_from_here
+from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind, reword_for_export
 from api.migration.exporting.takeover_losses import TakeoverLosses
-from api.migration.exporting.users import Users
-from api.migration.importing.alignment import mark_of_copy, mark_of_losses
+from api.migration.exporting.users import MinioUserSync
+from api.migration.importing.alignment import copy_record_id, lost_features_record_id
 from api.migration.importing.behaviour import drops_leading_slashes
-from api.migration.importing.buckets import NEW_IDS, ends_import, side_by_side
-from api.migration.importing.inventory import UNLISTED, Inventory
-from api.migration.importing.listing import NULL, Versions, head, is_minio, list_buckets
-from api.migration.importing.record import Record
-from api.migration.importing.report import Count, Names, Report, Total, progress
-from api.migration.importing.run import JOBS_DEFAULT, Sizes
-from api.migration.importing.settings import Versioning, set_versioning, versioning
+from api.migration.importing.buckets import LOST_IDS_FEATURE, is_fatal_for_import, merge_listings
+from api.migration.importing.inventory import UNLISTED_VERSION_ID, Inventory
+from api.migration.importing.listing import NULL, Versions, head_version, is_minio, list_buckets
+from api.migration.importing.record import ImportRecord
+from api.migration.importing.report import ObjectCounts, Report, ReportedItems, SourceTotals, show_progress
+from api.migration.importing.run import JOBS_DEFAULT, BucketSizes
+from api.migration.importing.settings import Versioning, get_versioning, set_versioning
 from api.migration.importing.source import BucketEndpoint
 from api.migration.importing.source_settings import SETTINGS, has_object_acls
 from api.migration.importing.workers import Workers
@@ -39,23 +44,25 @@ from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, TrilithError
 from cluster.text import plural
 
-_ONLY_ON_A_HOST = (
+_USERS_NEED_HOST_MESSAGE = (
     "users, groups, policies and keys were not exported, and the target keeps its own. To export them, "
     "run the export on a host of the cluster, because secret keys cannot be read over the network"
 )
-_ONLY_WITH_ALL = (
+_USERS_NEED_ALL_BUCKETS_MESSAGE = (
     "users, groups, policies and keys are exported only if you do not specify any buckets; the target keeps its own"
 )
-_ONLY_TO_MINIO = (
+_USERS_NEED_MINIO_MESSAGE = (
     "users and access keys are exported only to MinIO; to copy them to another Trilith cluster, "
     "see `trilith export --help`"
 )
-_WITHHELD = "a version of this object is encrypted with a client's key (SSE-C), so only that client can copy it"
-_WEAKER_DENY = (
+_SSE_C_MESSAGE = "a version of this object is encrypted with a client's key (SSE-C), so only that client can copy it"
+_WEAKER_DENY_MESSAGE = (
     "it is exported unchanged, but MinIO does not apply its Deny statements to object attributes or to version listings"
 )
-_IDLE_DENY = "the Deny statements in the bucket policy do not apply to MinIO's users unless you export the users too"
-_OWN_IDS = "the target assigns new ids and dates to the exported versions"
+_INEFFECTIVE_DENY_MESSAGE = (
+    "the Deny statements in the bucket policy do not apply to MinIO's users unless you export the users too"
+)
+_NEW_IDS_MESSAGE = "the target assigns new ids and dates to the exported versions"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,11 +80,11 @@ class Options:
     allows_plain: bool = False
     jobs: int = JOBS_DEFAULT
     region: str = DEFAULT_REGION
-    identities: Callable[[], Identities] | None = None
+    identities: Callable[[], ClusterIdentities] | None = None
 
 
 @dataclass(slots=True)
-class BucketPlan(Sizes):
+class BucketPlan(BucketSizes):
     """What an export of one bucket would do.
 
     `objects` and `bytes` count what is still to be sent. `surplus` counts the versions that exist only at the target.
@@ -101,18 +108,18 @@ class Plan:
     """
 
     buckets: list[BucketPlan] = field(default_factory=list)
-    surplus_versions: Names = field(default_factory=Names)
-    surplus: Names = field(default_factory=Names)
+    surplus_versions: ReportedItems = field(default_factory=ReportedItems)
+    surplus: ReportedItems = field(default_factory=ReportedItems)
     changed: list[str] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
-    failed: Names = field(default_factory=Names)
+    failed: ReportedItems = field(default_factory=ReportedItems)
 
 
 class Export(contextlib.ExitStack):
     """An export, with its clients and its record of copied versions.
 
     The methods raise Refused (NoSuchBucket) if a requested bucket does not exist, Refused (NotRoot) if the target's key
-    is not its root key, and the errors for which `ends_import` is true.
+    is not its root key, and the errors for which `is_fatal_for_import` is true.
     """
 
     def __init__(self, cluster: Access, target: Access, options: Options) -> None:
@@ -126,17 +133,17 @@ class Export(contextlib.ExitStack):
             raise Refused(
                 "SameStore", f"the target {target.endpoint} is this cluster itself; specify the URL of another store"
             )
-        places: dict[str, BucketEndpoint] = {}
+        bucket_endpoints: dict[str, BucketEndpoint] = {}
         self._options, self._seed, self.report = options, cluster.secret_key, Report()
         self._connect_source = partial(ClusterClient, cluster)
-        self._connect_target = partial(TargetClient, target, options.region, places)
-        self.users: Users | None = None
+        self._connect_target = partial(TargetClient, target, options.region, bucket_endpoints)
+        self.users: MinioUserSync | None = None
         with contextlib.ExitStack() as stack:
             self._source = stack.enter_context(self._connect_source())
             self._target = stack.enter_context(self._connect_target())
-            self._at_target = () if options.buckets else tuple(list_buckets(self._target))
+            self._target_buckets = () if options.buckets else tuple(list_buckets(self._target))
             self._is_minio = any(is_minio(self._target, name) for name in ("", *options.buckets[:1]))
-            self._record = stack.enter_context(Record(f"{cluster.endpoint} for an export", target.endpoint))
+            self._record = stack.enter_context(ImportRecord(f"{cluster.endpoint} for an export", target.endpoint))
             self.push(stack.pop_all())
 
     @property
@@ -148,16 +155,16 @@ class Export(contextlib.ExitStack):
         """Compare both stores and return what an export would do, without changing anything."""
         plan = Plan()
         self._read_cluster()
-        if (users := self._users(plan.left_out, [])) is not None:
-            plan.changed = [f"{kind} {name}" for kind, name in users.changes()]
+        if (users := self._plan_user_sync(plan.left_out, [])) is not None:
+            plan.changed = [f"{kind} {name}" for kind, name in users.changed_items()]
             plan.left_out += users.lost
-            for kind, name in users.surplus():
+            for kind, name in users.surplus_items():
                 plan.surplus.add(f"{kind} {name}", "not in this cluster")
         for name in self._surplus_buckets():
-            with self._failing(name, plan.failed), Inventory(self._target, name) as there:
+            with self._record_bucket_error(name, plan.failed), Inventory(self._target, name) as there:
                 plan.surplus.add(f"bucket {name}", f"with {plural(sum(len(one) for _, one in there), 'version')}")
-        for name in self._names:
-            with self._failing(name, plan.failed):
+        for name in self._bucket_names:
+            with self._record_bucket_error(name, plan.failed):
                 self._plan_bucket(name, plan)
         self._source.close()  # a confirmation prompt may follow, during which the connections would sit idle
         self._target.close()
@@ -171,22 +178,22 @@ class Export(contextlib.ExitStack):
         with contextlib.ExitStack() as stack:
             stack.callback(self._workers.close)
             if show is not None:
-                stack.enter_context(progress(report, Total(), show, every_s))
-            self.users = self._users(report.settings, report.differences)
+                stack.enter_context(show_progress(report, SourceTotals(), show, every_s))
+            self.users = self._plan_user_sync(report.settings, report.differences)
             if self.users is not None:
-                self.users.withdraw()
-            for name in self._names:
-                with self._failing(name, report.failed):
-                    if versioning(self._target, name) is not None:
-                        self._settings(name).withdraw()
+                self.users.remove_outdated()
+            for name in self._bucket_names:
+                with self._record_bucket_error(name, report.failed):
+                    if get_versioning(self._target, name) is not None:
+                        self._bucket_settings(name).revoke_public_access()
             for name in self._surplus_buckets():
-                with self._failing(name, report.failed):
+                with self._record_bucket_error(name, report.failed):
                     self._remove_bucket(name)
-            for name in (name for name in self._names if name not in report.failed.first):
-                with self._failing(name, report.failed):
+            for name in (name for name in self._bucket_names if name not in report.failed.first):
+                with self._record_bucket_error(name, report.failed):
                     self._export_bucket(name)
             if self.users is not None:
-                self.users.add()
+                self.users.create_missing()
                 report.settings += self.users.lost
 
     def _read_cluster(self) -> None:
@@ -197,54 +204,62 @@ class Export(contextlib.ExitStack):
         """
         self._identities = self._options.identities() if self._options.identities else None
         for name in self._options.buckets:
-            if versioning(self._source, name) is None:
+            if get_versioning(self._source, name) is None:
                 raise Refused("NoSuchBucket", f"this cluster has no bucket {name!r}")
         of_all_accounts = self._identities.declaration.bucket if self._identities else ()
-        self._names = self._options.buckets or sorted({*list_buckets(self._source), *of_all_accounts})
+        self._bucket_names = self._options.buckets or sorted({*list_buckets(self._source), *of_all_accounts})
 
     def _surplus_buckets(self) -> list[str]:
         """Return the buckets that exist only at the target. Each candidate is checked individually, because this
         cluster may have buckets that the access key cannot list."""
         found = []
-        for name in (name for name in self._at_target if name not in self._names):
+        for name in (name for name in self._target_buckets if name not in self._bucket_names):
             try:
-                found += [name] if versioning(self._source, name) is None else []
+                found += [name] if get_versioning(self._source, name) is None else []
             except Refused as error:
                 found += [name] if error.code == "InvalidBucketName" else []
         return found
 
-    def _users(self, left_out: list[str], notes: list[str]) -> Users | None:
+    def _plan_user_sync(self, left_out: list[str], notes: list[str]) -> MinioUserSync | None:
         if not self._is_minio or self._options.buckets:
-            notes.append(_ONLY_WITH_ALL if self._is_minio else _ONLY_TO_MINIO)
+            notes.append(_USERS_NEED_ALL_BUCKETS_MESSAGE if self._is_minio else _USERS_NEED_MINIO_MESSAGE)
         elif self._identities is None:
-            left_out.append(_ONLY_ON_A_HOST)
+            left_out.append(_USERS_NEED_HOST_MESSAGE)
         else:
             plan = plan_identities(self._identities.declaration, self._target.access_key, self._seed)
-            notes += (f"policy {name}: {_WEAKER_DENY}" for name in plan.denying)
-            return Users(self._target, plan, deletes=self._options.deletes)
+            notes += (f"policy {name}: {_WEAKER_DENY_MESSAGE}" for name in plan.denying)
+            return MinioUserSync(self._target, plan, deletes=self._options.deletes)
         return None
 
     @contextlib.contextmanager
-    def _failing(self, name: str, failed: Names) -> Iterator[None]:
+    def _record_bucket_error(self, name: str, failed: ReportedItems) -> Iterator[None]:
         """Catch an error that affects only the bucket `name`, and add it to `failed`."""
         try:
             yield
         except TrilithError as error:
-            if ends_import(error):
+            if is_fatal_for_import(error):
                 raise
             self._source.close()  # the connection may have an unread response
             self._target.close()
             failed.add(name, f"{error.code}: {error.message}")
 
-    def _settings(self, name: str) -> TargetSettings:
+    def _bucket_settings(self, name: str) -> TargetSettings:
         return TargetSettings(
             self._source, self._target, self._record, name, is_minio=self._is_minio, deletes=self._options.deletes
         )
 
-    def _kind(self, name: str) -> Kind:
-        return "minio" if self._is_minio else "plain" if why_no_originals(self._target, name) else "trilith"
+    def _detect_target_kind(self, name: str) -> TargetKind:
+        return (
+            "minio"
+            if self._is_minio
+            else "plain"
+            if why_original_headers_unsupported(self._target, name)
+            else "trilith"
+        )
 
-    def _differences(self, here: Inventory, kind: Kind | None) -> Iterator[tuple[str, KeyDifference, dict[str, str]]]:
+    def _compare_keys(
+        self, here: Inventory, kind: TargetKind | None
+    ) -> Iterator[tuple[str, KeyDifference, dict[str, str]]]:
         """Yield each key of either store, with its differences and its entries in the record. `kind` is None if the
         bucket does not exist at the target yet."""
         name = here.bucket
@@ -258,31 +273,34 @@ class Export(contextlib.ExitStack):
                 notes = (note.replace("the source", "the target") for note in there.notes)
                 self.report.settings += [note for note in notes if note not in self.report.settings]
             copies = self._record.scan(name)
-            for key, source, target in side_by_side(iter(here), iter(there or ())):
+            for key, source, target in merge_listings(iter(here), iter(there or ())):
                 found = target
                 if kind == "minio" and there is not None and there.versioned and _is_unlisted(key, target, there):
-                    found = self._ask_for(name, key, source)
+                    found = self._head_unlisted_versions(name, key, source)
                 known = copies(key) if found else {}
-                yield key, differ(source, found, known, kind or "plain", versioned=here.versioned), known
+                yield key, compare_key_versions(source, found, known, kind or "plain", versioned=here.versioned), known
 
-    def _ask_for(self, name: str, key: str, source: Versions) -> Versions:
+    def _head_unlisted_versions(self, name: str, key: str, source: Versions) -> Versions:
         """Use HEAD requests to find the copies of the `source` versions, and the current version, of a key that MinIO
         does not list."""
-        found = [head(self._target, name, key, id_) for id_ in (*(minio_id(one.version_id) for one in source), None)]
+        found = [
+            head_version(self._target, name, key, id_)
+            for id_ in (*(to_minio_version_id(one.version_id) for one in source), None)
+        ]
         return tuple({one.version_id: one for one in found if one is not None}.values())
 
     def _plan_bucket(self, name: str, plan: Plan) -> None:
-        sizes, settings = BucketPlan(name), self._settings(name)
-        exists = versioning(self._target, name) is not None
-        plan.left_out += (f"{name}: {seen_from_here(line)}" for line in settings.left_out)
-        for setting in settings.surplus() if exists else ():
+        sizes, settings = BucketPlan(name), self._bucket_settings(name)
+        exists = get_versioning(self._target, name) is not None
+        plan.left_out += (f"{name}: {reword_for_export(line)}" for line in settings.left_out)
+        for setting in settings.surplus_settings() if exists else ():
             plan.surplus.add(f"{SETTINGS[setting].title} of {name}", "not in this cluster")
         if exists and settings.has_lock and self._options.deletes:
             plan.surplus.add(
                 f"legal holds and governance retentions in {name}", "only where they are stronger than in this cluster"
             )
         with Inventory(self._source, name) as here:
-            for key, found, _ in self._differences(here, self._kind(name) if exists else None):
+            for key, found, _ in self._compare_keys(here, self._detect_target_kind(name) if exists else None):
                 sizes.equal += len(found.pairs)
                 tags = ((version.tags, copy.tags) for version, copy in found.pairs)
                 sizes.retagged += sum(None not in pair and pair[0] != pair[1] for pair in tags)
@@ -298,17 +316,19 @@ class Export(contextlib.ExitStack):
                         f"{name}/{key}", "the target's object is newer than the object in this cluster"
                     )
                 if found.withheld:
-                    plan.failed.add(f"{name}/{key}", _WITHHELD)
+                    plan.failed.add(f"{name}/{key}", _SSE_C_MESSAGE)
         plan.buckets.append(sizes)
 
-    def _sender(self, name: str, kind: Kind, *, versioned: bool, has_lock: bool, has_acls: bool) -> KeySender:
+    def _make_key_sender(
+        self, name: str, kind: TargetKind, *, versioned: bool, has_lock: bool, has_acls: bool
+    ) -> KeySender:
         known = self._identities if kind == "minio" else None
         return KeySender(
             name,
             kind,
             self._record,
             self.report,
-            Encryption(name, known.restricted_keys if known else (), allows_plain=self._options.allows_plain),
+            TargetEncryption(name, known.restricted_keys if known else (), allows_plain=self._options.allows_plain),
             versioned=versioned,
             has_lock=has_lock,
             has_acls=has_acls,
@@ -317,7 +337,7 @@ class Export(contextlib.ExitStack):
         )
 
     @contextlib.contextmanager
-    def _jobs(self) -> Iterator[None]:
+    def _wait_for_jobs_on_exit(self) -> Iterator[None]:
         """On exit, wait for the worker jobs that were submitted inside the `with` block."""
         try:
             yield
@@ -331,51 +351,53 @@ class Export(contextlib.ExitStack):
             self.report.settings.append(f"{name}: this bucket exists only at the target; pass --delete to remove it")
             return
         with contextlib.suppress(Refused):  # the bucket must not stay public if locked versions prevent its removal
-            self._target.call("DELETE", path_of(name), query={"policy": ""}).body()
-        with Inventory(self._target, name) as there, self._jobs():
-            sender = self._sender(name, self._kind(name), versioned=there.versioned, has_lock=False, has_acls=False)
+            self._target.call("DELETE", s3_path(name), query={"policy": ""}).body()
+        with Inventory(self._target, name) as there, self._wait_for_jobs_on_exit():
+            sender = self._make_key_sender(
+                name, self._detect_target_kind(name), versioned=there.versioned, has_lock=False, has_acls=False
+            )
             for _, versions in there:
                 self._workers.submit(partial(sender.remove, versions))
-        self._target.call("DELETE", path_of(name)).body()
-        self._record.forget(name)
+        self._target.call("DELETE", s3_path(name)).body()
+        self._record.forget_bucket(name)
 
     def _create_bucket(self, name: str, *, has_lock: bool) -> None:
         """Create a bucket at the target. Object lock is requested at creation, because MinIO cannot enable it later."""
-        self._record.forget(name)
+        self._record.forget_bucket(name)
         region = [xml.element("LocationConstraint", self._options.region)]
         body = b"" if self._options.region == DEFAULT_REGION else xml.document("CreateBucketConfiguration", region)
         headers = {"x-amz-bucket-object-lock-enabled": "true"} if has_lock else {}
-        self._target.send("PUT", path_of(name), body, {}, headers).body()
+        self._target.send_bytes("PUT", s3_path(name), body, {}, headers).body()
 
     def _export_bucket(self, name: str) -> None:
-        settings, report = self._settings(name), self.report
-        if versioning(self._target, name) is None:
+        settings, report = self._bucket_settings(name), self.report
+        if get_versioning(self._target, name) is None:
             self._create_bucket(name, has_lock=settings.has_lock)
-        kind = self._kind(name)
+        kind = self._detect_target_kind(name)
         if kind == "minio" and self.users is None and settings.denies_users:
-            report.settings.append(f"{name}: {_IDLE_DENY}")
-        if kind == "plain" and _OWN_IDS not in report.differences:
-            report.differences.append(_OWN_IDS)
+            report.settings.append(f"{name}: {_INEFFECTIVE_DENY_MESSAGE}")
+        if kind == "plain" and _NEW_IDS_MESSAGE not in report.differences:
+            report.differences.append(_NEW_IDS_MESSAGE)
         with Inventory(self._source, name) as here:
             state = here.state
-            if not state and versioning(self._target, name):
+            if not state and get_versioning(self._target, name):
                 report.settings.append(
                     f"{name}: versioning: the target's bucket has versioning, which can be suspended but not turned off"
                 )
                 state = "Suspended"
             self._switch_versioning(name, state)
             has_lock, has_acls = settings.enable_target_lock(), has_object_acls(self._source, name)
-            sender = self._sender(name, kind, versioned=here.versioned, has_lock=has_lock, has_acls=has_acls)
+            sender = self._make_key_sender(name, kind, versioned=here.versioned, has_lock=has_lock, has_acls=has_acls)
             if self._options.deletes or (kind == "minio" and here.versioned):
                 self._remove_surplus(here, sender)
             self._send_missing(here, sender, settings)
             self._switch_versioning(name, state)
-        foreign_key = self._count(name, kind)
+        foreign_key = self._count_after_export(name, kind)
         lines = [*settings.copy(name, lambda: foreign_key), *settings.finish_pass()]
-        report.settings += map(seen_from_here, lines)
+        report.settings += map(reword_for_export, lines)
 
     def _switch_versioning(self, name: str, state: Versioning) -> None:
-        if state and versioning(self._target, name) != state:
+        if state and get_versioning(self._target, name) != state:
             set_versioning(self._target, name, state)
 
     def _remove_surplus(self, here: Inventory, sender: KeySender) -> None:
@@ -385,8 +407,8 @@ class Export(contextlib.ExitStack):
         also removes such a marker if a version is going to replace it.
         """
         suspend = cache(partial(self._switch_versioning, here.bucket, "Suspended"))
-        with self._jobs():
-            for _, found, _ in self._differences(here, sender.kind):
+        with self._wait_for_jobs_on_exit():
+            for _, found, _ in self._compare_keys(here, sender.kind):
                 copies = found.surplus if self._options.deletes else ()
                 if sender.kind == "minio":
                     copies += tuple(one for one in found.replaced.values() if one.marker and one.version_id == NULL)
@@ -405,16 +427,16 @@ class Export(contextlib.ExitStack):
                 set_versioning(self._target, name, "Enabled")
             settings.pause_default_retention()
 
-        with self._jobs():
-            for key, found, _ in self._differences(here, sender.kind):
+        with self._wait_for_jobs_on_exit():
+            for key, found, _ in self._compare_keys(here, sender.kind):
                 report.equal += len(found.pairs)
                 report.equal_bytes += sum(version.size for version, _ in found.pairs)
                 for version, copy in found.pairs:
                     tags = version.tags is None or version.tags != copy.tags
                     if not version.marker and (tags or sender.has_lock):
-                        self._workers.submit(partial(sender.update, version, copy, tags=tags))
+                        self._workers.submit(partial(sender.update_tags_and_lock, version, copy, tags=tags))
                 if found.withheld:
-                    report.add_failed(f"{name}/{key}", _WITHHELD)
+                    report.add_failed(f"{name}/{key}", _SSE_C_MESSAGE)
                 if found.is_conflict and not self._options.deletes:
                     report.add_conflict(
                         f"{name}/{key}", "the target has a newer object with this key; pass --delete to replace it"
@@ -425,18 +447,24 @@ class Export(contextlib.ExitStack):
                     prepare()
                     self._workers.submit(partial(sender.send, key, found))
 
-    def _count(self, name: str, kind: Kind) -> str | None:
+    def _count_after_export(self, name: str, kind: TargetKind) -> str | None:
         """List both stores again, and add the final counts to the report. Return a key whose content exists only at the
         target, if there is one."""
         report, foreign_key = self.report, None
         with Inventory(self._source, name) as here:
-            for key, found, known in self._differences(here, kind):
-                present = len(found.pairs)
-                report.count.add(Count(present + len(found.missing) + len(found.withheld), present, len(found.surplus)))
+            for key, found, known in self._compare_keys(here, kind):
+                copied_count = len(found.pairs)
+                report.count.add(
+                    ObjectCounts(
+                        copied_count + len(found.missing) + len(found.withheld), copied_count, len(found.surplus)
+                    )
+                )
                 for version, copy in found.pairs:
-                    lost = known.get(mark_of_losses(mark_of_copy(copy.version_id, copy.etag)), "").splitlines()
-                    lost += [NEW_IDS] if kind != "plain" and not has_identity(version, copy) else []
-                    report.count.add(Count(altered=bool(lost), lost=dict.fromkeys(lost, 1)))
+                    lost = known.get(
+                        lost_features_record_id(copy_record_id(copy.version_id, copy.etag)), ""
+                    ).splitlines()
+                    lost += [LOST_IDS_FEATURE] if kind != "plain" and not has_same_id_and_date(version, copy) else []
+                    report.count.add(ObjectCounts(altered=bool(lost), lost=dict.fromkeys(lost, 1)))
                 if found.missing and f"{name}/{key}" not in report.conflicts.first:
                     report.add_failed(
                         f"{name}/{key}",
@@ -448,4 +476,4 @@ class Export(contextlib.ExitStack):
 
 
 def _is_unlisted(key: str, listed: Versions, inventory: Inventory) -> bool:
-    return listed[0].version_id == UNLISTED if listed else inventory.is_hidden(key)
+    return listed[0].version_id == UNLISTED_VERSION_ID if listed else inventory.is_hidden(key)

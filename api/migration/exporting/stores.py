@@ -11,14 +11,14 @@ from api.migration.importing.source import SourceClient
 from api.operator.minio.admin.client import AdminClient
 from cluster.errors import TrilithError
 
-type Kind = Literal["minio", "trilith", "plain"]
+type TargetKind = Literal["minio", "trilith", "plain"]
 """The kind of store that an export writes to.
 
 MinIO and Trilith accept a given id and date for a version. MinIO orders the versions of a key by date, and Trilith by
 the order of the writes. A `plain` store is any other S3 store, which assigns ids and dates itself.
 """
 
-VERSION_ID = "query:versionid"
+VERSION_ID_HEADER = "query:versionid"
 """A pseudo-header that `TargetClient` converts to the query parameter `versionId`. It lets callers pass the id along
 with the other headers."""
 
@@ -41,22 +41,22 @@ class TargetClient(AdminClient, SourceClient):
     side = "target"
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """Send a request, after converting the pseudo-header `VERSION_ID` to the query parameter `versionId`."""
+        """Send a request, after converting the pseudo-header `VERSION_ID_HEADER` to the query parameter `versionId`."""
         headers, query = dict(options.get("headers") or {}), options.get("query") or {}
-        if (version_id := headers.pop(VERSION_ID, None)) is not None and "uploadId" not in query:
+        if (version_id := headers.pop(VERSION_ID_HEADER, None)) is not None and "uploadId" not in query:
             query = query | {"versionId": version_id}
         return super().call(method, path, **options | {"headers": headers, "query": query})
 
-    def send(
+    def send_bytes(
         self, method: str, path: str, body: bytes, query: dict[str, str], headers: Mapping[str, str] | None = None
     ) -> Response:
         """Send a request with a small body. A PUT gets a Content-MD5 header, which other stores require for many
         settings."""
         md5 = md5_header(hashlib.md5(body, usedforsecurity=False).digest()) if method == "PUT" and body else {}
-        return super().send(method, path, body, query, {**md5, **(headers or {})})
+        return super().send_bytes(method, path, body, query, {**md5, **(headers or {})})
 
 
-def seen_from_here(text: str) -> str:
+def reword_for_export(text: str) -> str:
     """Reword a message of the import engine for an export. The engine calls its destination "this cluster", whereas in
     an export this cluster is the source."""
     text = text.replace("this cluster", "the target").replace("not imported", "not exported")

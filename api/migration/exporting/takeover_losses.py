@@ -6,7 +6,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.migration.importing.report import NAMES_MAX
 from cluster.config import Config
 from cluster.local.takeover import REPORT_FILE
@@ -23,18 +23,20 @@ class TakeoverLosses(NamedTuple):
     unknown_until_ms: float = -1
 
     @classmethod
-    def of(cls, config: Config) -> Self:
+    def load(cls, config: Config) -> Self:
         """Load the takeover's losses from the configuration or the report file. Blocks on file I/O."""
         if not (takeover := config.takeover) or not takeover.losses:
             return cls()
         if takeover.losses <= len(takeover.first_losses):
-            return cls("".join(f"\n  {shown(name)}: " for name in takeover.first_losses))
+            return cls("".join(f"\n  {escape_for_terminal(name)}: " for name in takeover.first_losses))
         with suppress(OSError):
             if takeover.losses <= NAMES_MAX:
                 return cls(Path(config.home, REPORT_FILE).read_text(errors="replace"))
         return cls("", 1000 * (datetime.fromisoformat(takeover.finished).timestamp() + 1))
 
-    def may_have(self, bucket: str, key: str, date_ms: int) -> bool:
+    def may_include(self, bucket: str, key: str, date_ms: int) -> bool:
         """Return whether the takeover may have left out the MinIO version with this key and date."""
         names = (f"{bucket}: ", f"{bucket}/{key}: ", f"{bucket}/{key} version ")
-        return date_ms <= self.unknown_until_ms or any(f"\n  {shown(name)}" in self.report for name in names)
+        return date_ms <= self.unknown_until_ms or any(
+            f"\n  {escape_for_terminal(name)}" in self.report for name in names
+        )

@@ -6,28 +6,28 @@ from email.message import Message
 from typing import override
 from urllib.parse import unquote
 
-from api.client.http import Response, status_of
+from api.client.http import Response, http_status_of
 from api.client.s3_writes import complete_upload, part_element
 from api.core.encryption.headers import SSE
-from api.migration.exporting.encryption import Encryption
-from api.migration.exporting.stores import Kind, seen_from_here
-from api.migration.importing.alignment import mark_of_copy
-from api.migration.importing.checksums import SHOW_CHECKSUM
+from api.migration.exporting.encryption import TargetEncryption
+from api.migration.exporting.stores import TargetKind, reword_for_export
+from api.migration.importing.alignment import copy_record_id
+from api.migration.importing.checksums import CHECKSUM_MODE_HEADER
 from api.migration.importing.listing import NULL
-from api.migration.importing.metadata import describe
-from api.migration.importing.transfer import Copied, Transfer
+from api.migration.importing.metadata import build_copy_headers
+from api.migration.importing.transfer import CopyResult, Transfer
 from api.protocols.s3.formats.locks import HOLD, MODE
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.checksums import HEADERS
 from api.runtime.http.storage_classes import STORAGE_CLASS
-from api.steward.replication.comparison import plain_text
+from api.steward.replication.comparison import normalize_header_value
 from cluster.errors import Corrupt, Refused
 
 _TAG_COUNT = "x-amz-tagging-count"
 
 
 @dataclass
-class Sending(Transfer):
+class ExportTransfer(Transfer):
     """Sends one version to the target, and reads the copy's headers back, because a store may silently drop some
     headers.
 
@@ -36,68 +36,82 @@ class Sending(Transfer):
     """
 
     _: KW_ONLY
-    kind: Kind
-    encryption: Encryption
+    kind: TargetKind
+    encryption: TargetEncryption
     copy_id: str
 
     @override
-    def run(self) -> Copied:
+    def run(self) -> CopyResult:
         """Send the version, and check its copy with a HEAD request.
 
         Raises Corrupt (BadCopy) if the copy has a different size or is not encrypted, and the errors of `Transfer.run`
-        and `Encryption.choose`.
+        and `TargetEncryption.choose_headers`.
         """
-        self._sent: dict[str, str] = {}
-        self._lost: list[str] = []
+        self._sent_headers: dict[str, str] = {}
+        self._lost_features: list[str] = []
         try:
             copied = super().run()
         except Refused as error:
-            is_of_target = (error.detail or {}).get("store") == "target" and status_of(error) in ("400", "501")
+            is_of_target = (error.detail or {}).get("store") == "target" and http_status_of(error) in ("400", "501")
             if not (is_of_target and self._checksum):
                 raise
             self._drops_checksum = True  # retry without the checksum, whose algorithm the target may not support
             copied = super().run()
         if self.version.marker:
-            return Copied(mark_of_copy(self.copy_id, "")) if self.copy_id else copied
-        version_id = self.copy_id or copied.mark.partition(" ")[0]
+            return CopyResult(copy_record_id(self.copy_id, "")) if self.copy_id else copied
+        version_id = self.copy_id or copied.record_id.partition(" ")[0]
         which = {"versionId": version_id} if self.versioned else {}
-        shown = self.stores.target.headers("HEAD", self._path, query=which, headers=SHOW_CHECKSUM)
-        if shown.get("content-length") != str(self.version.size) or (SSE in self._sent and SSE not in shown):
+        shown = self.stores.target.call_for_headers("HEAD", self._path, query=which, headers=CHECKSUM_MODE_HEADER)
+        if shown.get("content-length") != str(self.version.size) or (SSE in self._sent_headers and SSE not in shown):
             raise Corrupt(
                 "BadCopy", "the target accepted the object, but reports a different size or encryption for it"
             )
         etag = shown.get("etag", "").strip('"')
-        lost = [*self._lost, *self._dropped(shown), *(["the ETags of objects"] if etag != self.version.etag else [])]
-        return Copied(mark_of_copy(shown.get("x-amz-version-id", version_id or NULL), etag), lost)
+        lost = [
+            *self._lost_features,
+            *self._describe_dropped_headers(shown),
+            *(["the ETags of objects"] if etag != self.version.etag else []),
+        ]
+        return CopyResult(copy_record_id(shown.get("x-amz-version-id", version_id or NULL), etag), lost)
 
-    def _dropped(self, shown: Message) -> list[str]:
-        sent = {name.removeprefix("quoted:"): unquote(value) for name, value in self._sent.items() if ":" in name}
-        sent |= {name: self._sent[name] for name in (MODE, STORAGE_CLASS) if name in self._sent}
-        sent |= {HOLD: "ON"} if self._sent.get(HOLD) == "ON" else {}
-        names = [name for name, value in sent.items() if plain_text(value) != plain_text(shown.get(name, ""))]
-        names += ["x-amz-tagging"] if "x-amz-tagging" in self._sent and shown.get(_TAG_COUNT, "0") == "0" else []
+    def _describe_dropped_headers(self, copy_headers: Message) -> list[str]:
+        sent = {
+            name.removeprefix("quoted:"): unquote(value) for name, value in self._sent_headers.items() if ":" in name
+        }
+        sent |= {name: self._sent_headers[name] for name in (MODE, STORAGE_CLASS) if name in self._sent_headers}
+        sent |= {HOLD: "ON"} if self._sent_headers.get(HOLD) == "ON" else {}
+        names = [
+            name
+            for name, value in sent.items()
+            if normalize_header_value(value) != normalize_header_value(copy_headers.get(name, ""))
+        ]
+        names += (
+            ["x-amz-tagging"]
+            if "x-amz-tagging" in self._sent_headers and copy_headers.get(_TAG_COUNT, "0") == "0"
+            else []
+        )
         if self._checksum and self._had_checksum:
-            names += (name for name in self._checksum.header if name not in shown)
+            names += (name for name in self._checksum.header if name not in copy_headers)
         return [f"the header {name}, which the target has not kept" for name in names]
 
     @override
-    def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
+    def _build_copy_headers(self, response: Response) -> tuple[dict[str, str], list[str]]:
         """Return the headers for the copy, and remember which features the copy lacks. Unlike an import, an export
         never drops the encryption because a request was refused."""
-        headers, lost = describe(
-            response, self.stores.extra, self._path, self._which, has_acls=self.has_acls, has_lock=self.has_lock
+        headers, lost = build_copy_headers(
+            response, self.stores.extra, self._path, self._version_query, has_acls=self.has_acls, has_lock=self.has_lock
         )
-        encryption, lacking = self.encryption.choose(self.stores.target, headers)
+        encryption, lacking = self.encryption.choose_headers(self.stores.target, headers)
         headers = {name: value for name, value in headers.items() if not name.startswith(SSE)} | encryption
         if self.has_lock and response.headers.get(HOLD) == "OFF":
             headers[HOLD] = "OFF"
-        if self._stays_standard and STORAGE_CLASS in headers:
+        if self._drops_storage_class and STORAGE_CLASS in headers:
             del headers[STORAGE_CLASS]
             lacking.append("storage classes that the target does not have")
         if self._checksum is None and self._had_checksum:
             lacking.append("checksums that the target does not accept")
-        self._sent, self._lost = headers, [*map(seen_from_here, lost), *lacking]
-        return headers | self._final, []
+        self._sent_headers, self._lost_features = headers, [*map(reword_for_export, lost), *lacking]
+        return headers | self._commit_headers, []
 
     @override
     def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
@@ -113,12 +127,12 @@ class Sending(Transfer):
         checksum itself."""
         if self._checksum is None or self.kind == "trilith":
             return {}
-        name, query = HEADERS[self._checksum.algorithm], self._which | {"partNumber": number}
-        shown = self.stores.extra.headers("HEAD", self._path, query=query, headers=SHOW_CHECKSUM)
+        name, query = HEADERS[self._checksum.algorithm], self._version_query | {"partNumber": number}
+        shown = self.stores.extra.call_for_headers("HEAD", self._path, query=query, headers=CHECKSUM_MODE_HEADER)
         return {name: shown[name]} if name in shown else {}
 
     @override
-    def _send(
+    def _put_body(
         self,
         query: dict[str, str],
         headers: dict[str, str],
@@ -127,10 +141,10 @@ class Sending(Transfer):
         expected: str | None,
     ) -> Response:
         checksum = self._part_checksum(query["partNumber"]) if query else {}
-        return super()._send(query, headers | checksum, first, again, expected)
+        return super()._put_body(query, headers | checksum, first, again, expected)
 
     @override
-    def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
+    def _complete_upload(self, upload: str, etags: list[str], etag: str) -> Response:
         """Complete the multipart upload without checking its ETag. The target may assign an ETag that is not derived
         from the parts, and `run` reads that ETag back."""
         name = f"Checksum{self._checksum.algorithm}" if self._checksum else ""
@@ -139,4 +153,4 @@ class Sending(Transfer):
             checksums = (xml.element(name, value) for value in self._part_checksum(str(number)).values())
             parts.append(part_element(number, part, "".join(checksums)))
         whole = self._checksum.header if self._checksum and not self._checksum.is_composite else {}
-        return complete_upload(self.stores.target, self._path, upload, parts, self._final | whole)[0]
+        return complete_upload(self.stores.target, self._path, upload, parts, self._commit_headers | whole)[0]

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from api.migration.importing.listing import Version, Versions
 
-_MARGIN_S = 900
+_UNRECORDED_COPY_MARGIN_S = 900
 """How much newer than its source an unrecorded copy of an unversioned object must be to count as up to date.
 
 A copy within this margin is made again, because the source may have changed after the copy in a way that a listing does
@@ -22,31 +22,31 @@ not show. The margin also covers clock skew.
 """
 
 
-def mark_of_source(version: Version) -> str:
+def source_record_id(version: Version) -> str:
     """Return the string that identifies a source version in the import record. It changes whenever the version changes,
     except for its tags."""
     etag = version.etag if version.listed_etag is None else version.listed_etag
     return f"{version.version_id} {etag} {version.modified}"
 
 
-def version_id_in(mark: str) -> str:
+def version_id_from_record_id(record_id: str) -> str:
     """Extract the version id from the string that identifies a version in the import record."""
-    return mark.partition(" ")[0]
+    return record_id.partition(" ")[0]
 
 
-def mark_of_copy(version_id: str, etag: str) -> str:
+def copy_record_id(version_id: str, etag: str) -> str:
     """Return the string that identifies a copied version in the import record."""
     return f"{version_id} {etag}"
 
 
-def mark_of_losses(copy: str) -> str:
+def lost_features_record_id(copy: str) -> str:
     """Return the name of the import record's entry that lists the features that a copy lacks, one per line. `copy` is
     the copy's record id."""
     return f" lost {copy}"
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class VersionDifference:
     """What an import must do for a key: first store `missing`, then delete `stale`.
 
     * `stale` lists earlier copies of versions that the source has deleted, or now has at another position.
@@ -63,14 +63,16 @@ class Difference:
     conflict: bool = False
 
 
-def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, versioned: bool) -> Difference:
+def compare_versions(
+    source: Versions, target: Versions, copied: Mapping[str, str], *, versioned: bool
+) -> VersionDifference:
     """Compare the versions of one key in both stores, and return what the import must do.
 
     `copied` maps the record ids of known copies to the record ids of their sources. `versioned` means that the source's
     bucket has or had versioning.
     """
     if not target:
-        return Difference(source)
+        return VersionDifference(source)
     matched = 0
     by_id = {version.version_id: version for version in source}
     originals = {each: one for each in target if (one := by_id.get(each.version_id)) and _is_exact_copy(one, each)}
@@ -80,24 +82,24 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
     found: list[tuple[str, str]] = []
     is_last_foreign = follows_loss = False
     for version in target:
-        mark = mark_of_copy(version.version_id, version.etag)
-        known = copied.get(mark)
+        record_id = copy_record_id(version.version_id, version.etag)
+        known = copied.get(record_id)
         if known is None and version in originals:
-            known = mark_of_source(originals[version])
-            found.append((mark, known))
+            known = source_record_id(originals[version])
+            found.append((record_id, known))
         wanted = source[matched] if matched < len(source) else None
         is_last_foreign = False
         counts, follows_loss = not version.unreadable, follows_loss or version.unreadable
-        if counts and wanted is not None and known == mark_of_source(wanted) and wanted.size == version.size:
+        if counts and wanted is not None and known == source_record_id(wanted) and wanted.size == version.size:
             matched += 1
         elif (
             counts
             and wanted is not None
             and known is None
             and wanted not in exactly_copied
-            and _is_copy(wanted, version, versioned=versioned)
+            and _is_unrecorded_copy(wanted, version, versioned=versioned)
         ):
-            found.append((mark, mark_of_source(wanted)))
+            found.append((record_id, source_record_id(wanted)))
             matched += 1
         elif known is not None:
             stale.append(version)
@@ -106,17 +108,19 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
             expected = source[matched:] if follows_loss else source[matched : matched + 1]
             is_last_foreign = not any(_has_same_content(one, version) for one in expected)
     missing = source[matched:]
-    return Difference(missing, tuple(stale), tuple(foreign), tuple(found), is_last_foreign and bool(missing))
+    return VersionDifference(missing, tuple(stale), tuple(foreign), tuple(found), is_last_foreign and bool(missing))
 
 
-def equal_pairs(source: Versions, target: Versions, difference: Difference) -> list[tuple[Version, Version]]:
+def pair_with_copies(
+    source: Versions, target: Versions, difference: VersionDifference
+) -> list[tuple[Version, Version]]:
     """Pair each source version that is already copied with its copy."""
     others = {*difference.stale, *difference.foreign}
     copies = [version for version in target if version not in others]
     return list(zip(source[: len(copies)], copies, strict=True))
 
 
-def has_id_and_date(source: Version, copy: Version) -> bool:
+def has_original_id_and_date(source: Version, copy: Version) -> bool:
     """Return whether a copy has the same version id and date as its original."""
     return source.version_id == copy.version_id and (
         source.modified == copy.modified or source.modified_ms == copy.modified_ms
@@ -124,7 +128,7 @@ def has_id_and_date(source: Version, copy: Version) -> bool:
 
 
 def _is_exact_copy(source: Version, target: Version) -> bool:
-    return _has_same_content(source, target) and has_id_and_date(source, target)
+    return _has_same_content(source, target) and has_original_id_and_date(source, target)
 
 
 def _has_same_content(source: Version | None, target: Version) -> bool:
@@ -135,7 +139,7 @@ def _has_same_content(source: Version | None, target: Version) -> bool:
     )
 
 
-def _is_copy(source: Version, target: Version, *, versioned: bool) -> bool:
+def _is_unrecorded_copy(source: Version, target: Version, *, versioned: bool) -> bool:
     if not _has_same_content(source, target):
         return False
-    return versioned or source.modified_s <= target.modified_s - _MARGIN_S
+    return versioned or source.modified_s <= target.modified_s - _UNRECORDED_COPY_MARGIN_S

@@ -3,10 +3,10 @@
 import time
 from collections.abc import Callable
 
-from api.client.http import status_of
-from api.client.s3 import path_of
+from api.client.http import http_status_of
+from api.client.s3 import s3_path
 from api.migration.importing.source import is_from_source
-from api.migration.importing.transfer import Stores
+from api.migration.importing.transfer import WorkerClients
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 
@@ -14,7 +14,7 @@ ATTEMPTS = 6
 """The maximum number of attempts per key. Each attempt includes the client's own retries, so an import survives an
 outage of a few minutes."""
 
-FATAL = frozenset(
+FATAL_CODES = frozenset(
     {
         "CannotRead",
         "CannotRecord",
@@ -28,14 +28,16 @@ FATAL = frozenset(
 )
 """The error codes that stop the entire import, because all other buckets would fail in the same way."""
 
-_ATTEMPTS_IF_ALONE = 3
+_ISOLATED_FAILURE_ATTEMPTS = 3
 """The number of attempts for a key that keeps failing while the source serves other requests normally."""
 _BACKOFF = Backoff(1.0, 30.0)
-_CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"})
+_VERSION_CHANGED_CODES = frozenset(
+    {"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"}
+)
 """The error codes that mean that a version has changed since it was listed, at the source or in this cluster."""
 
 
-def final_error(bucket: str, stores: Stores, attempt: Callable[[bool], None]) -> TrilithError | None:
+def retry_key_operation(bucket: str, stores: WorkerClients, attempt: Callable[[bool], None]) -> TrilithError | None:
     """Call `attempt` with retries. Return None on success, or the last error if the key has failed.
 
     The argument of `attempt` is True for a retry. Errors that would affect other keys too are raised.
@@ -44,36 +46,36 @@ def final_error(bucket: str, stores: Stores, attempt: Callable[[bool], None]) ->
         try:
             attempt(number > 1)
         except TrilithError as error:
-            if _is_final(error, number, bucket, stores):
+            if _give_up_or_back_off(error, number, bucket, stores):
                 return error
         else:
             return None
     raise AssertionError("unreachable: the last attempt must return or raise")
 
 
-def _is_final(error: TrilithError, attempt: int, bucket: str, stores: Stores) -> bool:
+def _give_up_or_back_off(error: TrilithError, attempt: int, bucket: str, stores: WorkerClients) -> bool:
     """Return whether to give up on the key after this error. If not, sleep until the next attempt is due.
 
     Raises the error if it is not specific to this key.
     """
     if isinstance(error, (Refused, Corrupt)):
-        is_general = error.code in FATAL or error.code == "NoSuchBucket"
-        if is_general and not (is_from_source(error) and _source_works(bucket, stores)):
+        is_general = error.code in FATAL_CODES or error.code == "NoSuchBucket"
+        if is_general and not (is_from_source(error) and _is_source_responding(bucket, stores)):
             raise error
-        return error.code not in _CHANGED or attempt == ATTEMPTS
-    if attempt >= _ATTEMPTS_IF_ALONE and is_from_source(error) and _source_works(bucket, stores):
+        return error.code not in _VERSION_CHANGED_CODES or attempt == ATTEMPTS
+    if attempt >= _ISOLATED_FAILURE_ATTEMPTS and is_from_source(error) and _is_source_responding(bucket, stores):
         return True
-    if attempt == ATTEMPTS or (status_of(error) == "507" and not is_from_source(error)):
+    if attempt == ATTEMPTS or (http_status_of(error) == "507" and not is_from_source(error)):
         raise error
     asked_s = error.retry_after_s
-    time.sleep(_BACKOFF.after(attempt + 1) if asked_s is None else min(asked_s, _BACKOFF.longest_s))
+    time.sleep(_BACKOFF.delay_after(attempt + 1) if asked_s is None else min(asked_s, _BACKOFF.longest_s))
     return False
 
 
-def _source_works(bucket: str, stores: Stores) -> bool:
+def _is_source_responding(bucket: str, stores: WorkerClients) -> bool:
     stores.source.close()  # the connection may have an unread response
     try:
-        stores.source.call("GET", path_of(bucket), query={"list-type": "2", "max-keys": "1"}).body()
+        stores.source.call("GET", s3_path(bucket), query={"list-type": "2", "max-keys": "1"}).body()
     except TrilithError:
         return False
     return True

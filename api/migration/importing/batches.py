@@ -7,15 +7,15 @@ from contextlib import suppress
 import msgspec
 
 from api.client.http import decode
-from api.client.s3 import S3Client, path_of
+from api.client.s3 import S3Client, s3_path
 from api.migration.importing.direct import DirectClient
 from api.migration.importing.listing import Version, Versions
-from api.protocols.s3.formats.batches import BYTES_MAX, PUTS_MAX, Outcome, Put
+from api.protocols.s3.formats.batches import BYTES_MAX, PUTS_MAX, BatchedPut, BatchedPutResult
 from api.protocols.s3.formats.originals import BATCH, QUIET
 from cluster.errors import TrilithError
 
 
-class Batches:
+class SmallObjectBatcher:
     """Collects small versions, and passes each full batch to `submit`. A batch counts as full at half of the request
     size limit, which leaves space for keys and headers."""
 
@@ -24,7 +24,7 @@ class Batches:
         self._waiting: list[Version] = []
         self._bytes = 0
 
-    def offer(self, versions: Versions) -> bool:
+    def add_if_batchable(self, versions: Versions) -> bool:
         """Add a key to the batch if it has a single version that can be read directly from local files (`plain`).
         Return whether the key was added."""
         if len(versions) > 1 or (version := versions[0]).plain is None:
@@ -42,29 +42,31 @@ class Batches:
             self._waiting, self._bytes = [], 0
 
 
-def read_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> Put | None:
+def read_as_batch_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> BatchedPut | None:
     """Read a small (`plain`) version, and return its PUT entry for a batch, with the extra `headers`. Return None if
     the version must be sent in a separate request."""
     assert version.plain is not None
     assert isinstance(source, DirectClient), "only a DirectClient lists versions that have `plain` set"
     with suppress(OSError):
-        content = source.read_plain(version.plain)
+        content = source.read_small_content(version.plain)
         digest = {"content-md5": b64encode(bytes.fromhex(version.etag)).decode()}
-        if (put := Put(version.key, {**version.plain.headers, **headers, **digest}, content)).is_valid:
+        if (put := BatchedPut(version.key, {**version.plain.headers, **headers, **digest}, content)).is_valid:
             return put
     return None
 
 
-def send_batch(client: S3Client, bucket: str, puts: Sequence[Put]) -> dict[str, dict[str, str]]:
+def send_batch(client: S3Client, bucket: str, puts: Sequence[BatchedPut]) -> dict[str, dict[str, str]]:
     """Send a batch of PUTs, and return the response headers of each key that is known to be stored.
 
     The caller copies the remaining keys with individual requests, which then report their errors.
     """
     if not puts:
         return {}
-    path, headers = path_of(bucket, puts[0].key), {BATCH: "true", QUIET: "true"}
+    path, headers = s3_path(bucket, puts[0].key), {BATCH: "true", QUIET: "true"}
     try:
-        outcomes = decode(client.send("PUT", path, msgspec.msgpack.encode(puts), {}, headers), list[Outcome])
+        outcomes = decode(
+            client.send_bytes("PUT", path, msgspec.msgpack.encode(puts), {}, headers), list[BatchedPutResult]
+        )
     except TrilithError:
         return {}
     return {put.key: one for put, one in zip(puts, outcomes, strict=True) if isinstance(one, dict)}

@@ -27,7 +27,7 @@ from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB
 
-type Changed = dict[str, dict[str, str] | None]
+type ChangedKeys = dict[str, dict[str, str] | None]
 """The changed keys, by bucket. None means that the entire bucket must be compared.
 
 A key maps to a version id if its only change is that one new version, and otherwise to an empty string.
@@ -41,36 +41,36 @@ BACKLOG_MAX = 1000
 """The maximum number of messages that a stream reader may lag behind. MinIO queues a few thousand messages, and drops
 the rest."""
 
-_SILENCE_S = 30.0
+_SILENCE_TIMEOUT_S = 30.0
 """How long a stream may be silent or delayed before it counts as broken. An idle MinIO sends a keepalive space at least
 every second."""
-_DISORDER_S = 1.0
+_REORDERING_MAX_S = 1.0
 """The maximum number of seconds by which message timestamps may be out of order."""
 _LINE_BYTES_MAX = 64 * MIB  # a trace line for a listing includes the entire response
 
 # Sorted, as MinIO's signature check requires.
 _KINDS = ("BucketCreated", "BucketRemoved", "ObjectCreated", "ObjectRemoved")
 _EVENTS = "/?" + urlencode([("events", f"s3:{kind}:*") for kind in _KINDS])
-_ADDING = ("Put", "Post", "Copy", "CompleteMultipartUpload")
+_VERSION_CREATING_EVENTS = ("Put", "Post", "Copy", "CompleteMultipartUpload")
 _TRACE = "/minio/admin/v3/trace?s3=true"
 _TIME = re.compile(rb'"(?:eventTime|time)":"([^"]*)"')
 _WITHOUT_EVENT = re.compile(rb'"X-Minio-(?:Force-Delete|Source-Replication-Request)":')
 
 
-class _Named(msgspec.Struct, rename="camel"):
+class _EventResource(msgspec.Struct, rename="camel"):
     name: str = ""
     key: str = ""
     version_id: str = ""
 
 
-class _Subject(msgspec.Struct):
-    bucket: _Named
-    object: _Named
+class _EventSubject(msgspec.Struct):
+    bucket: _EventResource
+    object: _EventResource
 
 
 class _Event(msgspec.Struct, rename="camel"):
     event_name: str
-    s3: _Subject
+    s3: _EventSubject
 
 
 class _Message(msgspec.Struct, rename="pascal"):
@@ -101,26 +101,26 @@ class StreamPosition:
         self._idle_s = math.inf
         self._arrivals: deque[float] = deque(maxlen=BACKLOG_MAX)
 
-    def idled(self, now_s: float) -> None:
+    def record_keepalive(self, now_s: float) -> None:
         """Record a keepalive space, which MinIO sends while it has no messages.
 
         The space may have been delayed in a buffer, so only the next space proves that no message was sent in between.
         """
         if now_s - self._idle_s >= 0.25:
-            self.complete_s = max(self.complete_s, self._idle_s - _DISORDER_S)
+            self.complete_s = max(self.complete_s, self._idle_s - _REORDERING_MAX_S)
         self._idle_s = now_s
 
-    def received(self, sent_s: float, now_s: float) -> bool:
+    def record_message(self, sent_s: float, now_s: float) -> bool:
         """Record a message that was sent at `sent_s` on MinIO's clock. Return False if the reader is so far behind that
         MinIO may have dropped messages."""
         self._offset_s, self._idle_s = min(self._offset_s, now_s - sent_s), math.inf
         sent_s += self._offset_s
-        self.complete_s = max(self.complete_s, sent_s - _DISORDER_S)
+        self.complete_s = max(self.complete_s, sent_s - _REORDERING_MAX_S)
         self._arrivals.append(now_s)
         return len(self._arrivals) < BACKLOG_MAX or self._arrivals[0] <= sent_s
 
 
-class Changes:
+class MinioChangeTracker:
     """Collects the changes in MinIO from its event streams, until events may have been lost. `gap` then describes the
     cause."""
 
@@ -130,35 +130,38 @@ class Changes:
         self.gap = ""
         self._connect = connect
         self._lock = threading.Lock()
-        self._changed: Changed = {}
+        self._changed: ChangedKeys = {}
         self._count = 0
         self._clients: list[S3Client] = []
-        self._started = self._read_starts()
+        self._started = self._read_server_start_times()
         try:
-            self._positions = [self._open(_TRACE, self._traced), self._open(_EVENTS, self._announced)]
+            self._positions = [
+                self._open_stream(_TRACE, self._handle_trace_line),
+                self._open_stream(_EVENTS, self._handle_event_line),
+            ]
         except BaseException:
             self.close()
             raise
         self._opened_s = time.time()
 
     def close(self) -> None:
-        self._break("the import has closed MinIO's event streams")
+        self._record_gap("the import has closed MinIO's event streams")
         for client in self._clients:
             client.interrupt()
 
-    def take(self) -> tuple[Changed, float]:
+    def take_changes(self) -> tuple[ChangedKeys, float]:
         """Return and clear the changes since the last call. Also return the Unix time up to which the changes are
         complete, provided that `gap` is empty."""
         complete_s = max(self._opened_s, min(position.complete_s for position in self._positions))
-        if time.time() - complete_s > _SILENCE_S:
-            self._break("MinIO's event stream is silent or delayed")
+        if time.time() - complete_s > _SILENCE_TIMEOUT_S:
+            self._record_gap("MinIO's event stream is silent or delayed")
         if len(self._started) > 1 and not self._has_same_servers():  # a lone server's restart closes the streams
-            self._break("one of MinIO's servers is offline or has restarted")
+            self._record_gap("one of MinIO's servers is offline or has restarted")
         with self._lock:
             changed, self._changed, self._count = self._changed, {}, 0
         return changed, complete_s
 
-    def _read_starts(self) -> dict[str, float]:
+    def _read_server_start_times(self) -> dict[str, float]:
         """Return the start time of each MinIO server, on the monotonic clock. The time is infinite for a server that is
         offline."""
         with self._connect() as client:
@@ -167,14 +170,14 @@ class Changes:
 
     def _has_same_servers(self) -> bool:
         with contextlib.suppress(TrilithError):
-            started = self._read_starts()
+            started = self._read_server_start_times()
             return all(abs(started.get(name, math.inf) - at_s) < 3 for name, at_s in self._started.items())
         return False
 
-    def _break(self, why: str) -> None:
+    def _record_gap(self, why: str) -> None:
         self.gap = self.gap or why
 
-    def _open(self, target: str, on_line: Callable[[bytes], None]) -> StreamPosition:
+    def _open_stream(self, target: str, on_line: Callable[[bytes], None]) -> StreamPosition:
         """Open a MinIO stream, and start a thread that reads it. The stream contains all changes that happen after
         MinIO's response."""
         with contextlib.ExitStack() as stack:
@@ -188,30 +191,30 @@ class Changes:
                 raise Corrupt("BadAnswer", "MinIO's event stream has no valid Date header") from error
             stack.pop_all()
         self._clients.append(client)
-        threading.Thread(target=self._read, args=(client, response, position, on_line), daemon=True).start()
+        threading.Thread(target=self._read_stream, args=(client, response, position, on_line), daemon=True).start()
         return position
 
-    def _read(
+    def _read_stream(
         self, client: S3Client, response: Response, position: StreamPosition, on_line: Callable[[bytes], None]
     ) -> None:
         rest = b""
         with client, contextlib.suppress(ValueError, msgspec.DecodeError, RecursionError):
-            while not self.gap and len(rest) < _LINE_BYTES_MAX and (piece := response.arrived()):
+            while not self.gap and len(rest) < _LINE_BYTES_MAX and (piece := response.read_available()):
                 *lines, rest = (rest + piece).lstrip().split(b"\n")
                 if not lines and not rest:
-                    position.idled(time.time())
+                    position.record_keepalive(time.time())
                 for line in lines:
                     on_line(line)
                     sent_ms = max(parse_iso_ms(text.decode()) or 0 for text in _TIME.findall(line))
-                    if not position.received(sent_ms / 1000, time.time()):
-                        self._break("MinIO sent events faster than the import could read them")
-        self._break("MinIO's event stream has closed")
+                    if not position.record_message(sent_ms / 1000, time.time()):
+                        self._record_gap("MinIO sent events faster than the import could read them")
+        self._record_gap("MinIO's event stream has closed")
 
-    def _traced(self, line: bytes) -> None:
+    def _handle_trace_line(self, line: bytes) -> None:
         if _WITHOUT_EVENT.search(line):
-            self._break("MinIO performed a forced deletion or a replicated write, which sends no event")
+            self._record_gap("MinIO performed a forced deletion or a replicated write, which sends no event")
 
-    def _announced(self, line: bytes) -> None:
+    def _handle_event_line(self, line: bytes) -> None:
         for event in msgspec.json.decode(line, type=_Message).records or ():
             bucket, key = event.s3.bucket.name, event.s3.object.key
             with self._lock:
@@ -219,5 +222,5 @@ class Changes:
                     self._changed[bucket] = None
                 elif (keys := self._changed.setdefault(bucket, {})) is not None:
                     self._count += key not in keys
-                    is_added = key not in keys and event.event_name.rpartition(":")[2] in _ADDING
+                    is_added = key not in keys and event.event_name.rpartition(":")[2] in _VERSION_CREATING_EVENTS
                     keys[key] = event.s3.object.version_id if is_added else ""

@@ -4,12 +4,12 @@ I/O."""
 from email.message import Message
 from typing import NamedTuple
 
-from api.protocols.s3.protocol.checksums import HEADERS, decode, is_value_header
+from api.protocols.s3.protocol.checksums import HEADERS, decode_checksum, is_checksum_header
 from api.runtime.http.digests import DIGESTS
 from cluster.errors import suppress_refused
 from metaraft.protocol.model import ChecksumAlgorithm
 
-SHOW_CHECKSUM = {"x-amz-checksum-mode": "ENABLED"}
+CHECKSUM_MODE_HEADER = {"x-amz-checksum-mode": "ENABLED"}
 
 _TYPE = "x-amz-checksum-type"
 
@@ -34,10 +34,10 @@ class SourceChecksum(NamedTuple):
 
 def has_checksum(headers: Message) -> bool:
     """Return whether the response headers contain any checksum."""
-    return any(is_value_header(name.lower()) for name in headers)
+    return any(is_checksum_header(name.lower()) for name in headers)
 
 
-def checksum_in(headers: Message, *, in_parts: bool) -> SourceChecksum | None:
+def parse_source_checksum(headers: Message, *, in_parts: bool) -> SourceChecksum | None:
     """Return the full object's checksum from response headers, or None if the copy cannot keep it. `in_parts` means
     that the copy is stored with a multipart upload."""
     for algorithm, name in HEADERS.items():
@@ -48,6 +48,6 @@ def checksum_in(headers: Message, *, in_parts: bool) -> SourceChecksum | None:
         kind = "COMPOSITE" if dash else headers.get(_TYPE, possible[0])
         if kind in possible:
             with suppress_refused("InvalidRequest"):
-                decode(algorithm, value)
+                decode_checksum(algorithm, value)
                 return SourceChecksum(algorithm, value, kind == "COMPOSITE")
     return None

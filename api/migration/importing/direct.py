@@ -12,19 +12,19 @@ from typing import Any
 from api.client.endpoint import Access
 from api.client.http import Response
 from api.client.s3 import S3Client
-from api.migration.importing.listing import ListsItself, Plain, Version
+from api.migration.importing.listing import DirectLister, SmallLocalContent, Version
 from cluster.errors import Refused
 
-VERIFIED = "x-trilith-verified"
+VERIFIED_HEADER = "x-trilith-verified"
 """The response header with which a `DirectClient` states that it verifies the content itself, for example by a cipher's
 authentication tags."""
 
-BY_SHARDS = "by shards"
-"""The value of the `VERIFIED` header if each shard matches its hash, but nothing proves that the shards belong
+VERIFIED_BY_SHARDS = "by shards"
+"""The value of the `VERIFIED_HEADER` header if each shard matches its hash, but nothing proves that the shards belong
 together. The report counts such copies."""
 
 
-class DirectClient(S3Client, ListsItself):
+class DirectClient(S3Client, DirectLister):
     """An in-process source that handles the S3 requests of one import thread. For example,
     `api.migration.minio.drives.client` serves them from the files of a stopped MinIO."""
 
@@ -38,11 +38,11 @@ class DirectClient(S3Client, ListsItself):
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Handle a GET or HEAD of an object or bucket setting, as an S3 server would.
 
-        Raises the error from `refused_answer` in place of an S3 error response, and Corrupt if the data is damaged.
+        Raises the error from `make_s3_error` in place of an S3 error response, and Corrupt if the data is damaged.
         """
 
     @abstractmethod
-    def read_plain(self, plain: Plain) -> bytes:
+    def read_small_content(self, plain: SmallLocalContent) -> bytes:
         """Return the content of a small version that this source has listed as `plain`. Raises OSError if its files
         cannot be read."""
 
@@ -50,13 +50,13 @@ class DirectClient(S3Client, ListsItself):
         """Return whether the source allows CORS requests from every origin, even without a CORS rule."""
         return False
 
-    def read_differently(self, _bucket: str, _version: Version, /) -> bool:
+    def try_other_shards(self, _bucket: str, _version: Version, /) -> bool:
         """Switch to other shards for a version whose content did not match its ETag. Return False if no alternative is
         left."""
         return False
 
 
-class Answer(Response):
+class DirectResponse(Response):
     """A successful response of a `DirectClient`. Header values are Latin-1, as in `http.client`."""
 
     def __init__(self, headers: Mapping[str, str], pieces: Iterable[bytes] = ()) -> None:
@@ -67,10 +67,10 @@ class Answer(Response):
             self.headers.set_raw(name, value)
         self._pieces = filter(None, pieces)
 
-    def pieces(self) -> Iterator[bytes]:
+    def iter_pieces(self) -> Iterator[bytes]:
         return self._pieces
 
 
-def refused_answer(status: int, code: str) -> Refused:
+def make_s3_error(status: int, code: str) -> Refused:
     """Return the exception that represents an S3 error response from the source."""
     return Refused(code, code, detail={"status": str(status), "store": "source"})

@@ -6,41 +6,41 @@ import time
 from collections.abc import Callable, Sequence
 from datetime import datetime
 
-from api.client.http import status_of
-from api.client.progress import shown
+from api.client.http import http_status_of
+from api.client.progress import escape_for_terminal
 from api.migration.importing.buckets import Import
-from api.migration.importing.changes import Changed, Changes
+from api.migration.importing.changes import ChangedKeys, MinioChangeTracker
 from api.migration.importing.listing import list_buckets
 from api.migration.importing.source import SourceStore
 from cluster.errors import TrilithError, Unavailable
 
-_FOLLOW_S = 1.0
+_PASS_PAUSE_S = 1.0
 """The pause between two import passes."""
-_LINE_S = 5.0
+_STATUS_INTERVAL_S = 5.0
 """The interval between status lines. For this long after a change, every pass prints a line."""
-_AWAY_S = 10.0
+_UNAVAILABLE_PAUSE_S = 10.0
 """The pause before the next pass if a store is unavailable."""
 _FINDINGS_MAX = 20
 
 
 def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], say: Callable[[str], None]) -> None:
-    """Import `buckets` (by default all) repeatedly, until Ctrl-C. Raises the refusals for which `ends_import` is
-    true."""
-    report, printed_s, changed_s = passes.report, -_LINE_S, -_LINE_S
+    """Import `buckets` (by default all) repeatedly, until Ctrl-C. Raises the refusals for which `is_fatal_for_import`
+    is true."""
+    report, printed_s, changed_s = passes.report, -_STATUS_INTERVAL_S, -_STATUS_INTERVAL_S
     seen: set[str] = set()
-    said: list[str] = []
-    with contextlib.closing(_Listener(source, say)) as listener:
+    printed_findings: list[str] = []
+    with contextlib.closing(_ChangeListener(source, say)) as listener:
         while True:
             started_s, before = time.monotonic(), (report.copied, report.deleted, report.retagged)
             try:
-                with report.restoring() if passes.finished else contextlib.nullcontext():
-                    changed, as_of_s = listener.take()
+                with report.restore_on_failure() if passes.completed_passes else contextlib.nullcontext():
+                    changed, as_of_s = listener.take_changes()
                     names = buckets or tuple(list_buckets(passes.source))
                     passes.run(names, changed)
             except Unavailable as error:
                 listener.close()  # the failed pass has consumed its events, so the next pass must list everything
-                say(f"retrying in {_AWAY_S:.0f} s: {shown(error.message)}")
-                time.sleep(_AWAY_S)
+                say(f"retrying in {_UNAVAILABLE_PAUSE_S:.0f} s: {escape_for_terminal(error.message)}")
+                time.sleep(_UNAVAILABLE_PAUSE_S)
                 continue
             seen.update(names)
             gone = sorted(seen.difference(names))
@@ -50,44 +50,44 @@ def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], s
             ended_s = time.monotonic()
             if before != (report.copied, report.deleted, report.retagged):
                 changed_s = ended_s
-            if ended_s - changed_s < _LINE_S or ended_s - printed_s >= _LINE_S:
+            if ended_s - changed_s < _STATUS_INTERVAL_S or ended_s - printed_s >= _STATUS_INTERVAL_S:
                 as_of = datetime.fromtimestamp(as_of_s).astimezone()
-                facts = f"{report.copied - before[0]:,} copied, {report.deleted - before[1]:,} deleted"
-                state = report.verdict(kept_buckets=len(gone))
-                say(f"{state} as of {as_of:%H:%M:%S} ({facts}, {ended_s - started_s:.1f} s)")
+                counts_text = f"{report.copied - before[0]:,} copied, {report.deleted - before[1]:,} deleted"
+                state = report.summarize_state(kept_buckets=len(gone))
+                say(f"{state} as of {as_of:%H:%M:%S} ({counts_text}, {ended_s - started_s:.1f} s)")
                 failures = [f"{name}: {why}" for name, why in (report.failed.first | report.conflicts.first).items()]
                 findings = (sorted(failures) + report.not_copied)[:_FINDINGS_MAX]
                 for finding in findings:
-                    if finding not in said:
-                        say(f"  {shown(finding)}")
-                printed_s, said = ended_s, findings
-            time.sleep(_FOLLOW_S)
+                    if finding not in printed_findings:
+                        say(f"  {escape_for_terminal(finding)}")
+                printed_s, printed_findings = ended_s, findings
+            time.sleep(_PASS_PAUSE_S)
 
 
-class _Listener:
+class _ChangeListener:
     """Subscribes to the source's change events if it offers them, and resubscribes after events may have been lost."""
 
     def __init__(self, source: SourceStore, say: Callable[[str], None]) -> None:
         self._source = source
         self._say = say
-        self._changes: Changes | None = None
+        self._changes: MinioChangeTracker | None = None
         self._is_refused = False
 
-    def take(self) -> tuple[Changed | None, float]:
+    def take_changes(self) -> tuple[ChangedKeys | None, float]:
         """Return the changes that the next pass must compare (None for everything), and the Unix time up to which that
         pass's result will be valid."""
         if self._changes is not None:
-            taken = self._changes.take()
+            taken = self._changes.take_changes()
             if not self._changes.gap:
                 return taken
             self._say(f"listing all buckets again, because events may be missing: {self._changes.gap}")
             self.close()
         if not self._is_refused:
             try:
-                self._changes = Changes(self._source.connect)
+                self._changes = MinioChangeTracker(self._source.connect)
             except TrilithError as error:
                 self._is_refused = not isinstance(error, Unavailable)
-                if status_of(error) == "403":
+                if http_status_of(error) == "403":
                     self._say(
                         "every pass lists all buckets; if the source is MinIO, use an administrator's access key so "
                         "that the import can follow its events instead"

@@ -34,7 +34,7 @@ _PIECES_MAX = 2048
 the keys of one call on 16 drives."""
 
 
-def stored_keys(client: S3Client, bucket: str, prefix: str) -> set[str]:
+def fetch_keys_on_drives(client: S3Client, bucket: str, prefix: str) -> set[str]:
     """Return the keys on MinIO's drives that begin with `prefix`. The result may also include other keys.
 
     Raises Corrupt (BadAnswer) if the response cannot be decoded, and the errors of MinIO.
@@ -42,7 +42,7 @@ def stored_keys(client: S3Client, bucket: str, prefix: str) -> set[str]:
     pattern = re.sub(r"[][*\\.\s]", "?", prefix) + f"*/**/{KEY_FILE}"
     response = client.call("GET", "/minio/admin/v3/inspect-data", query={"volume": bucket, "file": pattern})
     try:
-        with zipfile.ZipFile(io.BytesIO(_end_of_archive(response)), metadata_encoding="utf-8") as archive:
+        with zipfile.ZipFile(io.BytesIO(_decrypt_archive_tail(response)), metadata_encoding="utf-8") as archive:
             names = archive.namelist()
     except (InvalidTag, ValueError, NotImplementedError, zipfile.BadZipFile) as error:
         client.close()
@@ -58,15 +58,15 @@ def stored_keys(client: S3Client, bucket: str, prefix: str) -> set[str]:
     }
 
 
-def _end_of_archive(response: Response) -> bytes:
+def _decrypt_archive_tail(response: Response) -> bytes:
     """Decrypt and return the last part of the zip archive in an `inspect-data` response.
 
     The body consists of the byte 1, a key, and encrypted pieces in the format of `api.operator.minio.admin.encryption`,
     with a nonce of zeros.
     """
-    cipher = AESGCM(response.beginning(33)[1:])
+    cipher = AESGCM(response.read_prefix(33)[1:])
     tag = cipher.encrypt(bytes(12), b"", None)
-    pieces = deque(enumerate(_sealed_pieces(response), 1), _PIECES_MAX)
+    pieces = deque(enumerate(_read_encrypted_pieces(response), 1), _PIECES_MAX)
     plain = io.BytesIO()
     while pieces:
         number, piece = pieces.popleft()
@@ -75,8 +75,8 @@ def _end_of_archive(response: Response) -> bytes:
     return plain.getvalue()
 
 
-def _sealed_pieces(response: Response) -> Iterator[bytes]:
+def _read_encrypted_pieces(response: Response) -> Iterator[bytes]:
     """Yield the encrypted pieces of a response body. A truncated body lacks its final piece, which decryption
     detects."""
-    while piece := response.beginning(_SEALED_BYTES):
+    while piece := response.read_prefix(_SEALED_BYTES):
         yield piece

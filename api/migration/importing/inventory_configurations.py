@@ -10,16 +10,16 @@ from collections.abc import Iterator
 import msgspec
 from msgspec.structs import replace
 
-from api.client.inventory import inventories, inventory_path
-from api.client.s3 import S3Client, reason_of
+from api.client.inventory import inventory_path, list_inventories
+from api.client.s3 import S3Client, server_reason_of
 from api.core.operations.inventory.configuration import InventoryConfiguration, InventoryDestination
-from api.migration.importing.record import CopiedSetting, Record
+from api.migration.importing.record import CopiedSetting, ImportRecord
 from api.protocols.s3.formats.inventory import LIST_ROOT, ROOT, parse_configuration
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 
 
-def copy_inventories(target: S3Client, record: Record, bucket: str, document: bytes) -> Iterator[str]:
+def copy_inventories(target: S3Client, record: ImportRecord, bucket: str, document: bytes) -> Iterator[str]:
     """Copy the S3 Inventory configurations in `document`. Yield a report line for each configuration that does not yet
     work as it does at the source."""
     try:
@@ -29,35 +29,35 @@ def copy_inventories(target: S3Client, record: Record, bucket: str, document: by
         return
     for element in listed.all(ROOT):
         try:
-            why = _copy(target, record, bucket, element)
+            why = _copy_configuration(target, record, bucket, element)
         except Refused as error:
-            why = reason_of(error)
+            why = server_reason_of(error)
         if why:
             yield f"{bucket}: inventory configuration {element.value('Id')}: {why}"
     if listed.value("IsTruncated") == "true":
         yield f"{bucket}: only the first {len(listed.all(ROOT))} inventory configurations were copied"
 
 
-def _copy(target: S3Client, record: Record, bucket: str, element: xml.Node) -> str:
+def _copy_configuration(target: S3Client, record: ImportRecord, bucket: str, element: xml.Node) -> str:
     """Store an inventory configuration, unless somebody has changed or removed it in this cluster. Return what is left
     for the user to do, or an empty string."""
     given = parse_configuration(element)
     # Drop the account id, which is only meaningful in the source store.
     wanted = replace(given, is_enabled=False, destination=InventoryDestination(replace(given.target, account_id="")))
     name = f"inventory {given.id}"
-    copied = record.setting(bucket, name)
-    with target.rest() as client:
-        present = {one.configuration.id: one.configuration for one in inventories(client, bucket)}.get(given.id)
-        if present == replace(wanted, is_enabled=given.is_enabled):
+    copied = record.get_setting(bucket, name)
+    with target.rest_client() as client:
+        current = {one.configuration.id: one.configuration for one in list_inventories(client, bucket)}.get(given.id)
+        if current == replace(wanted, is_enabled=given.is_enabled):
             return ""
-        if present != wanted:
-            if _text(present) != (_text(None) if copied is None else copied.copy):
+        if current != wanted:
+            if _to_json(current) != (_to_json(None) if copied is None else copied.copy):
                 return "it was set or removed in this cluster, so it is not overwritten"
             client.send_json("PUT", inventory_path(bucket, given.id), wanted).body()
-            record.set_setting(bucket, name, CopiedSetting(_text(wanted), _text(wanted)))
+            record.set_setting(bucket, name, CopiedSetting(_to_json(wanted), _to_json(wanted)))
     command = f"trilith inventory set {bucket} {given.id} --frequency {given.schedule.frequency.lower()}"
     return f"its schedule is disabled; after the last import, `{command}` turns it on" if given.is_enabled else ""
 
 
-def _text(configuration: InventoryConfiguration | None) -> str:
+def _to_json(configuration: InventoryConfiguration | None) -> str:
     return msgspec.json.encode(configuration).decode()

@@ -9,7 +9,7 @@ from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 from metaraft.protocol.commands.lifecycle import is_colder
 
-_LEFT_OUT = {
+_UNSUPPORTED_ACTIONS = {
     "DelMarkerExpiration": (
         "MinIO's action DelMarkerExpiration, which removes all versions behind a delete marker, is not supported"
     ),
@@ -22,7 +22,7 @@ _TRANSITIONS = ("Transition", "NoncurrentVersionTransition")
 _ACTIONS = (*_TRANSITIONS, "Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 
 
-def copyable(document: bytes, *, transitions: bool = True) -> tuple[bytes, list[str]]:
+def filter_supported_rules(document: bytes, *, transitions: bool = True) -> tuple[bytes, list[str]]:
     """Return the supported part of a lifecycle configuration, and a report line for each omitted part. The returned
     document is empty if no rule is left."""
     try:
@@ -34,21 +34,21 @@ def copyable(document: bytes, *, transitions: bool = True) -> tuple[bytes, list[
     for number, node in enumerate(nodes, 1):
         name = node.value("ID") or f"imported-{number}"
         left_out = _strip_transitions(node, keep=transitions)
-        left_out += [why for part in (node, *node.all("Expiration")) for why in _strip(part)]
+        left_out += [why for part in (node, *node.all("Expiration")) for why in _strip_minio_actions(part)]
         node.children = [child for child in node.children if child.name != "ID" and not _is_empty_action(child)]
         node.children.append(xml.Node("ID", name))
-        left_out += _strip_refused(node)
+        left_out += _strip_rejected_actions(node)
         if any(node.find(action) for action in _ACTIONS):
-            rules += _parsed(node)
+            rules += _parse_rule(node)
         lines += (f"lifecycle rule {name!r}: {why}" for why in left_out)
     return write_configuration(Configuration(tuple(rules))) if rules else b"", lines
 
 
-def _parsed(rule: xml.Node) -> tuple[Rule, ...]:
+def _parse_rule(rule: xml.Node) -> tuple[Rule, ...]:
     return parse_configuration(xml.Node(ROOT, children=[rule])).rules
 
 
-def _strip_refused(rule: xml.Node) -> list[str]:
+def _strip_rejected_actions(rule: xml.Node) -> list[str]:
     """Remove each action that this cluster rejects in combination with the rule's conditions and earlier actions.
     Return a report line for each removed action."""
     actions, lines = [child for child in rule.children if child.name in _ACTIONS], []
@@ -56,18 +56,20 @@ def _strip_refused(rule: xml.Node) -> list[str]:
     for action in sorted(actions, key=lambda one: one.name in _TRANSITIONS):
         rule.children.append(action)
         try:
-            _parsed(rule)
+            _parse_rule(rule)
         except Refused as error:
             rule.children.pop()
             lines.append(f"its {action.name}: {error.message.partition(': ')[2]}")
     return lines
 
 
-def _strip(node: xml.Node) -> list[str]:
+def _strip_minio_actions(node: xml.Node) -> list[str]:
     """Remove the MinIO-specific actions from an element, and return descriptions of those that had an effect."""
-    found = [child for child in node.children if child.name in _LEFT_OUT]
-    node.children = [child for child in node.children if child.name not in _LEFT_OUT]
-    return [*{_LEFT_OUT[child.name]: None for child in found if child.children or child.text.strip() == "true"}]
+    found = [child for child in node.children if child.name in _UNSUPPORTED_ACTIONS]
+    node.children = [child for child in node.children if child.name not in _UNSUPPORTED_ACTIONS]
+    return [
+        *{_UNSUPPORTED_ACTIONS[child.name]: None for child in found if child.children or child.text.strip() == "true"}
+    ]
 
 
 def _strip_transitions(rule: xml.Node, *, keep: bool) -> list[str]:

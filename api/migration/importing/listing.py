@@ -13,8 +13,8 @@ from xml.etree import ElementTree
 
 import msgspec
 
-from api.client.http import ATTEMPTS, status_of
-from api.client.s3 import S3Client, path_of
+from api.client.http import ATTEMPTS, http_status_of
+from api.client.s3 import S3Client, s3_path
 from api.runtime.http.content_check import CHECK_CONTENT
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
@@ -32,10 +32,10 @@ _KEY_PAGE_KEYS = 20
 have that key as their prefix."""
 _MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
 """The fixed owner id that every MinIO server reports for all objects."""
-_DETAILS = {"metadata": "true"}
+_METADATA_QUERY = {"metadata": "true"}
 
 
-class Plain(msgspec.Struct, frozen=True, array_like=True):
+class SmallLocalContent(msgspec.Struct, frozen=True, array_like=True):
     """The headers and file locations of a small version that can be copied directly from local files.
 
     The version is stored without compression or encryption, and its ETag is the MD5 of its content. Each entry of
@@ -51,9 +51,9 @@ class Version:
     """A listed version of an object, or a delete marker (`marker`), which has neither size nor ETag.
 
     * `listed_etag` keeps the ETag from the listing after a HEAD request has replaced `etag`.
-    * `unreadable` means that this cluster cannot read the version. Only `list_copies` sets it.
+    * `unreadable` means that this cluster cannot read the version. Only `list_cluster_versions` sets it.
     * `damage` is the reason why the source cannot read the version.
-    * `tags` has the format of `tags_text`.
+    * `tags` has the format of `encode_tags`.
     * `locked` means that the version has or had an object lock.
     * `encryption` is `AES256`, `aws:kms`, `CUSTOMER_KEY` or empty.
 
@@ -71,7 +71,7 @@ class Version:
     damage: str = ""
     tags: str | None = field(default=None, compare=False)
     locked: bool | None = field(default=None, compare=False)
-    plain: Plain | None = field(default=None, compare=False)
+    plain: SmallLocalContent | None = field(default=None, compare=False)
     encryption: str | None = field(default=None, compare=False)
 
     @property
@@ -92,7 +92,7 @@ type Versions = tuple[Version, ...]
 """The versions of one key, oldest first."""
 
 
-class ListsItself(ABC):
+class DirectLister(ABC):
     """A client that lists buckets and versions directly, without S3 requests. Its listings are complete, so the import
     trusts them."""
 
@@ -106,7 +106,7 @@ class ListsItself(ABC):
         each key's newest version comes first."""
 
 
-def tags_text(tags: Mapping[str, str]) -> str:
+def encode_tags(tags: Mapping[str, str]) -> str:
     """Encode tags as a string that does not depend on their order."""
     return urlencode(sorted(tags.items())) if tags else ""
 
@@ -120,7 +120,7 @@ def is_minio(client: S3Client, bucket: str) -> bool:
     if client.server.startswith("MinIO"):
         return True
     with contextlib.suppress(TrilithError):
-        page = client.call("GET", path_of(bucket), query={"versions": "", "max-keys": "1"}, repeatable=False).body()
+        page = client.call("GET", s3_path(bucket), query={"versions": "", "max-keys": "1"}, repeatable=False).body()
         return f"<ID>{_MINIO_OWNER}</ID>".encode() in page
     return False
 
@@ -128,15 +128,15 @@ def is_minio(client: S3Client, bucket: str) -> bool:
 def list_buckets(client: S3Client) -> Iterator[str]:
     """Yield the names of all buckets. Raises Corrupt (BadListing) if the response is invalid, and the errors of the
     source."""
-    if isinstance(client, ListsItself):
+    if isinstance(client, DirectLister):
         yield from client.buckets()
         return
     query: dict[str, str] = {}
     while True:
         try:
-            page = client.document("/", query)
+            page = client.get_xml("/", query)
         except Refused as error:
-            if status_of(error) == "403" and error.code == "AccessDenied":
+            if http_status_of(error) == "403" and error.code == "AccessDenied":
                 message = (
                     "the access key for the source is not allowed to list buckets; "
                     "specify the bucket names after the URL"
@@ -162,32 +162,32 @@ def list_buckets(client: S3Client) -> Iterator[str]:
 def list_versions(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
     """Yield the versions from ListObjectVersions, in the store's order. Raises Corrupt (BadListing) if a page is
     invalid, and the errors of the store."""
-    if isinstance(client, ListsItself):
+    if isinstance(client, DirectLister):
         return client.versions(bucket, prefix)
-    return _pages(client, bucket, {"versions": ""}, prefix)
+    return _list_all_pages(client, bucket, {"versions": ""}, prefix)
 
 
-def list_details(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
+def list_versions_with_tags(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
     """Yield the versions in a bucket together with their tags. Only MinIO and Trilith support this kind of listing."""
-    return _pages(client, bucket, {"versions": "", **_DETAILS}, prefix, first_keys=_KEY_PAGE_KEYS)
+    return _list_all_pages(client, bucket, {"versions": "", **_METADATA_QUERY}, prefix, first_keys=_KEY_PAGE_KEYS)
 
 
-def list_copies(
+def list_cluster_versions(
     client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False, after: str = ""
 ) -> Iterator[Version]:
     """Yield the versions in a bucket of this cluster, starting after the key `after`. Versions that the cluster cannot
     read are flagged as `unreadable`."""
-    kind = {"versions": ""} | (_DETAILS if tags else {}) | ({"key-marker": after} if after else {})
-    return _pages(client, bucket, kind, prefix, CHECK_CONTENT, _KEY_PAGE_KEYS)
+    kind = {"versions": ""} | (_METADATA_QUERY if tags else {}) | ({"key-marker": after} if after else {})
+    return _list_all_pages(client, bucket, kind, prefix, CHECK_CONTENT, _KEY_PAGE_KEYS)
 
 
 def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
     """Yield the objects from ListObjectsV2, in the store's order. Raises Corrupt (BadListing) if a page is invalid, and
     the errors of the store."""
-    return _pages(client, bucket, {"list-type": "2"}, prefix)
+    return _list_all_pages(client, bucket, {"list-type": "2"}, prefix)
 
 
-def keys(
+def list_keys_with_versions(
     client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False, after: str = ""
 ) -> Iterator[tuple[str, Versions]]:
     """Yield each key in a bucket of this cluster with its versions, in UTF-8 byte order.
@@ -195,7 +195,9 @@ def keys(
     Raises Corrupt (BadListing) if the keys arrive in a different order, because keys would then appear to be missing.
     """
     last: str | None = None
-    for key, found in groupby(list_copies(client, bucket, prefix, tags=tags, after=after), lambda version: version.key):
+    for key, found in groupby(
+        list_cluster_versions(client, bucket, prefix, tags=tags, after=after), lambda version: version.key
+    ):
         if last is not None and key <= last:
             raise Corrupt(
                 "BadListing", f"the listing of {bucket} is out of order: the key {key!r} comes after {last!r}"
@@ -204,28 +206,29 @@ def keys(
         yield key, tuple(found)[::-1]
 
 
-def versions_of(
+def list_key_versions(
     client: S3Client, bucket: str, key: str, listing: Callable[[S3Client, str, str], Iterator[Version]] = list_versions
 ) -> Versions:
     """Return the versions of one key, or () if none is listed. The listing can stop early, because a key sorts before
     all other keys that begin with it."""
     found = takewhile(lambda version: version.key <= key, listing(client, bucket, key))
-    return oldest_first(version for version in found if version.key == key)  # SeaweedFS also lists the parent folder
+    # SeaweedFS also lists the parent folder.
+    return order_oldest_first(version for version in found if version.key == key)
 
 
-def current_in_minio(client: S3Client, bucket: str, key: str) -> Version | None:
+def fetch_current_minio_version(client: S3Client, bucket: str, key: str) -> Version | None:
     """Return the current version of a key in MinIO with its tags, or None if the key does not exist.
 
     MinIO serves the two requests that this uses without reading the key's folder, which would take 70 ms for 100,000
     keys.
     """
-    if (shown := head(client, bucket, key)) is None:
+    if (shown := head_version(client, bucket, key)) is None:
         return None
-    listed = next(_pages(client, bucket, {"list-type": "2", **_DETAILS}, key, first_keys=1), shown)
+    listed = next(_list_all_pages(client, bucket, {"list-type": "2", **_METADATA_QUERY}, key, first_keys=1), shown)
     return replace(listed, version_id=shown.version_id) if (listed.key, listed.etag) == (key, shown.etag) else shown
 
 
-def oldest_first(listed: Iterable[Version]) -> Versions:
+def order_oldest_first(listed: Iterable[Version]) -> Versions:
     """Return the listed versions of one key in reverse order (oldest first), without duplicates."""
     unique: dict[str, Version] = {}
     for version in listed:
@@ -233,26 +236,26 @@ def oldest_first(listed: Iterable[Version]) -> Versions:
     return tuple(unique.values())[::-1]
 
 
-def head(client: S3Client, bucket: str, key: str, version_id: str | None = None) -> Version | None:
+def head_version(client: S3Client, bucket: str, key: str, version_id: str | None = None) -> Version | None:
     """Look up a version, by default the current one, with a HEAD request. Return None if it does not exist."""
     query = {} if version_id is None else {"versionId": version_id}
     try:
-        header = client.headers("HEAD", path_of(bucket, key), query=query).get
+        header = client.call_for_headers("HEAD", s3_path(bucket, key), query=query).get
     except Refused as error:
-        if status_of(error) == "404":
+        if http_status_of(error) == "404":
             return None
-        if status_of(error) == "405" and version_id is not None:
+        if http_status_of(error) == "405" and version_id is not None:
             return Version(key, version_id, "", marker=True)
         raise
     if len(header("ETag", "")) >= 96 and key.endswith("/"):  # MinIO decrypts an encrypted folder's ETag only for GET
-        header = client.headers("GET", path_of(bucket, key), query=query).get
+        header = client.call_for_headers("GET", s3_path(bucket, key), query=query).get
     if not (size := header("Content-Length", "")).isdecimal():
         raise Corrupt("BadAnswer", f"the response to HEAD {bucket}/{key} has the invalid Content-Length {size!r}")
     modified, etag = header("Last-Modified", ""), header("ETag", "").strip('"')
     return Version(key, version_id or header("x-amz-version-id") or NULL, modified, etag, int(size))
 
 
-def _pages(
+def _list_all_pages(
     client: S3Client,
     bucket: str,
     kind: dict[str, str],
@@ -265,7 +268,7 @@ def _pages(
     query = {"encoding-type": "url", "max-keys": str(PAGE_KEYS), **kind} | ({"prefix": prefix} if prefix else {})
     markers = {"max-keys": str(first_keys)} if prefix and first_keys else {}
     while True:
-        page = _page(client, bucket, query | markers, headers)
+        page = _fetch_and_parse_page(client, bucket, query | markers, headers)
         namespace = page.tag[: page.tag.rfind("}") + 1]
         decode = unquote_plus if page.findtext(f"{namespace}EncodingType") == "url" else str
         kinds = {f"{namespace}{name}" for name in ("Version", "DeleteMarker", "Contents")}
@@ -274,10 +277,10 @@ def _pages(
                 "BadListing", f"the response to a listing of {bucket} has the unexpected XML root element {page.tag!r}"
             )
         nodes = [node for node in page if node.tag in kinds]
-        entries = [_version(node, namespace, decode) for node in nodes]
+        entries = [_parse_version_entry(node, namespace, decode) for node in nodes]
         if sum(1 for _ in groupby(entries, lambda entry: entry.marker)) == 2:
             latest = (node.findtext(f"{namespace}IsLatest") == "true" for node in nodes)
-            entries = list(_interleaved(entries, set(compress(entries, latest))))
+            entries = list(_interleave_delete_markers(entries, set(compress(entries, latest))))
         yield from entries
         if page.findtext(f"{namespace}IsTruncated") != "true":
             return
@@ -297,7 +300,7 @@ def _pages(
         markers = following
 
 
-def _interleaved(entries: list[Version], latest: set[Version]) -> Iterator[Version]:
+def _interleave_delete_markers(entries: list[Version], latest: set[Version]) -> Iterator[Version]:
     """Sort each delete marker into its position among the versions of its key.
 
     Some stores list all versions of a page first and then all delete markers, so a deleted object would appear to
@@ -310,30 +313,34 @@ def _interleaved(entries: list[Version], latest: set[Version]) -> Iterator[Versi
         yield from heapq.merge(*kinds, key=lambda entry: (entry in latest, entry.modified_s), reverse=True)
 
 
-def _page(client: S3Client, bucket: str, query: dict[str, str], headers: dict[str, str] | None) -> ElementTree.Element:
+def _fetch_and_parse_page(
+    client: S3Client, bucket: str, query: dict[str, str], headers: dict[str, str] | None
+) -> ElementTree.Element:
     try:
-        return _parse(_read_page(client, bucket, query, headers))
+        return _parse_listing_xml(_read_page(client, bucket, query, headers))
     except Corrupt:
         if "metadata" not in query:
             raise
     # Retry without metadata. MinIO turns each user metadata name into an XML element, even if that produces invalid
     # XML.
-    return _page(client, bucket, {name: value for name, value in query.items() if name != "metadata"}, headers)
+    return _fetch_and_parse_page(
+        client, bucket, {name: value for name, value in query.items() if name != "metadata"}, headers
+    )
 
 
 def _read_page(client: S3Client, bucket: str, query: dict[str, str], headers: dict[str, str] | None) -> bytes:
     """Fetch one page of a listing, and retry if its body is cut off. The client retries failed requests itself, but not
     broken bodies."""
     for _ in range(ATTEMPTS - 1):
-        response = client.call("GET", path_of(bucket), query=query, headers=headers)
+        response = client.call("GET", s3_path(bucket), query=query, headers=headers)
         try:
             return response.body()
         except Unavailable:
             client.close()
-    return client.call("GET", path_of(bucket), query=query, headers=headers).body()
+    return client.call("GET", s3_path(bucket), query=query, headers=headers).body()
 
 
-def _parse(raw: bytes) -> ElementTree.Element:
+def _parse_listing_xml(raw: bytes) -> ElementTree.Element:
     """Parse one page of a listing with ElementTree. `api.protocols.s3.protocol.xml` would take five times as long, and
     parsing dominates the time of a pass."""
     if b"<!DOCTYPE" in raw or b"\0" in raw:  # rejects XML entities, in any encoding
@@ -344,7 +351,7 @@ def _parse(raw: bytes) -> ElementTree.Element:
         raise Corrupt("BadListing", f"the XML of a listing cannot be parsed: {error}") from error
 
 
-def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], str]) -> Version:
+def _parse_version_entry(node: ElementTree.Element, namespace: str, decode: Callable[[str], str]) -> Version:
     text = node.findtext
     key, size = text(f"{namespace}Key"), text(f"{namespace}Size") or "0"
     if not key or not size.isdecimal():
@@ -352,7 +359,7 @@ def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], 
     tags = locked = encryption = None
     if (metadata := node.find(f"{namespace}UserMetadata")) is not None:
         tags = text(f"{namespace}UserTags") or ""
-        tags = tags and tags_text(dict(parse_qsl(tags, keep_blank_values=True)))
+        tags = tags and encode_tags(dict(parse_qsl(tags, keep_blank_values=True)))
         mode = f"{namespace}X-Amz-Server-Side-Encryption"
         encryption = CUSTOMER_KEY if metadata.findtext(f"{mode}-Customer-Algorithm") else metadata.findtext(mode) or ""
         if node.find(f"{namespace}Internal") is not None:  # only MinIO has this element, and lists locks

@@ -4,14 +4,14 @@ Notification targets cannot be read through S3. So the rules keep their ARNs, an
 same names.
 """
 
-from api.core.events.notifications.rules import is_supported
+from api.core.events.notifications.rules import is_supported_event
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 
 _ROOT = "NotificationConfiguration"
 
 
-def copyable(document: bytes) -> tuple[bytes, list[str]]:
+def filter_supported_rules(document: bytes) -> tuple[bytes, list[str]]:
     """Return the supported part of a notification configuration, and a report line for each omitted part. The returned
     document is empty if no rule is left."""
     try:
@@ -22,13 +22,17 @@ def copyable(document: bytes) -> tuple[bytes, list[str]]:
     for node in nodes:
         if node.name == "EventBridgeConfiguration":
             lacking["delivery to EventBridge is not supported"] = None
-        others = [event for event in node.all("Event") if not is_supported(event.text.strip())]
+        others = [event for event in node.all("Event") if not is_supported_event(event.text.strip())]
         lacking |= dict.fromkeys(f"this cluster does not send the events {event.text.strip()}" for event in others)
         node.children = [child for child in node.children if child not in others]
         if node.find("Event") is not None:
-            rules.append(_element(node))
+            rules.append(_serialize_element(node))
     return xml.document(_ROOT, rules) if rules else b"", [f"notifications: {what}" for what in lacking]
 
 
-def _element(node: xml.Node) -> str:
-    return xml.group(node.name, *map(_element, node.children)) if node.children else xml.element(node.name, node.text)
+def _serialize_element(node: xml.Node) -> str:
+    return (
+        xml.group(node.name, *map(_serialize_element, node.children))
+        if node.children
+        else xml.element(node.name, node.text)
+    )

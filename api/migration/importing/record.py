@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from api.client.resume_state import state_folder
-from api.migration.importing.scratch import Tables
+from api.migration.importing.scratch import LockedDatabase
 from cluster.disk import lock_file
 from cluster.errors import Refused
 
 SCAN_ROWS = 1000
-"""The number of rows that `Record.scan` reads at a time. It matches the number of keys in a page of a listing."""
+"""The number of rows that `ImportRecord.scan` reads at a time. It matches the number of keys in a page of a listing."""
 
 _TABLES = """
     PRAGMA locking_mode = EXCLUSIVE; -- saves four system calls in each commit
@@ -44,18 +44,18 @@ class CopiedSetting:
     copy: str
 
 
-class Record(Tables):
+class ImportRecord(LockedDatabase):
     """The open SQLite file of an import record, locked for this process. Thread-safe."""
 
-    def __init__(self, source: str, target: str, place: Path | None = None) -> None:
+    def __init__(self, source: str, target: str, directory: Path | None = None) -> None:
         """Open and lock the record for a pair of endpoints.
 
-        If `place` is given, the record is stored in that folder of the target, and remains valid if the target's
+        If `directory` is given, the record is stored in that folder of the target, and remains valid if the target's
         endpoint changes. Raises Refused (ImportRunning) if another process holds the lock, and Refused (CannotRecord)
         if the file cannot be used.
         """
         name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
-        path = folder() / f"{name}.db" if place is None else place / "import.db"
+        path = records_folder() / f"{name}.db" if directory is None else directory / "import.db"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._lock_descriptor = lock_file(path.with_suffix(".lock"))
@@ -76,13 +76,13 @@ class Record(Tables):
             ) from error
 
     def __exit__(self, *_: object) -> None:
-        with self._using() as database:
+        with self._locked_connection() as database:
             database.close()
             os.close(self._lock_descriptor)
 
-    def copies(self, bucket: str, key: str) -> dict[str, str]:
+    def get_copies(self, bucket: str, key: str) -> dict[str, str]:
         """Return the recorded copies of a key, as a map from each copy's record id to its source's record id. The map
-        also has the entries that list lost features (`mark_of_losses`)."""
+        also has the entries that list lost features (`lost_features_record_id`)."""
         query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
         return dict(self.execute(query, bucket, key))
 
@@ -106,7 +106,7 @@ class Record(Tables):
                 for each, copy, source in found:
                     rows.setdefault(each, {})[copy] = source
                 if last is not None and key > last:
-                    return self.copies(bucket, key)
+                    return self.get_copies(bucket, key)
             return rows.get(key, {})
 
         return copies
@@ -117,7 +117,7 @@ class Record(Tables):
     def add_all(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
         """Record several copies in one commit. Each entry consists of the object key, the copy's record id and the
         source's record id."""
-        with self._using() as database, database:
+        with self._locked_connection() as database, database:
             database.execute("BEGIN")
             database.executemany(
                 "INSERT OR REPLACE INTO copied VALUES (?, ?, ?, ?)", [(bucket, *one) for one in copies]
@@ -129,12 +129,12 @@ class Record(Tables):
         statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
         self.execute(statement, bucket, key, copy, source)
 
-    def forget(self, bucket: str) -> None:
+    def forget_bucket(self, bucket: str) -> None:
         """Remove the recorded copies and settings of a bucket that has been deleted."""
         self.execute("DELETE FROM copied WHERE bucket = ?", bucket)
         self.execute("DELETE FROM settings WHERE bucket = ?", bucket)
 
-    def setting(self, bucket: str, name: str) -> CopiedSetting | None:
+    def get_setting(self, bucket: str, name: str) -> CopiedSetting | None:
         """Return the value that an import last gave to a bucket setting, or None."""
         query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
         found = self.execute(query, bucket, name)
@@ -148,13 +148,13 @@ class Record(Tables):
             row = (bucket, name, copied.source, copied.copy)
             self.execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", *row)
 
-    def upload(self, bucket: str, key: str, source: str) -> str | None:
+    def get_upload_id(self, bucket: str, key: str, source: str) -> str | None:
         """Return the id of the unfinished multipart upload of a source version, or None."""
         query = "SELECT upload_id FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
         found = self.execute(query, bucket, key, source)
         return str(found[0][0]) if found else None
 
-    def set_upload(self, bucket: str, key: str, source: str, upload_id: str | None) -> None:
+    def set_upload_id(self, bucket: str, key: str, source: str, upload_id: str | None) -> None:
         """Record the id of a started multipart upload. None removes the entry."""
         if upload_id is None:
             statement = "DELETE FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
@@ -163,6 +163,6 @@ class Record(Tables):
             self.execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", bucket, key, source, upload_id)
 
 
-def folder() -> Path:
+def records_folder() -> Path:
     """Return the default folder for import records."""
     return state_folder() / "imports"

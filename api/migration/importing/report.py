@@ -13,17 +13,17 @@ from dataclasses import dataclass, field
 from api.client.s3 import S3Client
 from api.migration.importing.listing import list_objects, list_versions
 from cluster.errors import Refused, TrilithError
-from cluster.tasks import repeating
-from cluster.text import counted, human_bytes, human_seconds
+from cluster.tasks import repeat_in_thread
+from cluster.text import human_bytes, human_seconds, plural_with_commas
 
 NAMES_MAX = 1000
 """The maximum number of object names that a report lists. Additional objects are only counted."""
 
-_RATE_S = 30.0
+_RATE_WINDOW_S = 30.0
 """The approximate time window over which the transfer rate is averaged."""
 
 
-def with_advice(message: str) -> str:
+def add_kms_advice(message: str) -> str:
     """Return an error message, with additional advice if it suggests `trilith kms add`.
 
     By default only root may use a new named key, so other users could not read the objects.
@@ -33,7 +33,7 @@ def with_advice(message: str) -> str:
 
 
 @dataclass(slots=True)
-class Names:
+class ReportedItems:
     """A list of object names, each with the reason why it is reported. `first` keeps the first `NAMES_MAX` names, and
     `count` counts all of them."""
 
@@ -48,14 +48,14 @@ class Names:
             if len(self.first) < NAMES_MAX:
                 self.first[name] = reason
 
-    def extend(self, other: "Names") -> None:
+    def extend(self, other: "ReportedItems") -> None:
         for name, reason in other.first.items():
             self.add(name, reason)
         self.count += other.count - len(other.first)
 
 
 @dataclass(slots=True)
-class Count:
+class ObjectCounts:
     """The object counts after an import pass.
 
     * `source` counts the objects at the source, and `present` those that have a copy in this cluster.
@@ -69,7 +69,7 @@ class Count:
     altered: int = 0
     lost: dict[str, int] = field(default_factory=dict)
 
-    def add(self, other: "Count", times: int = 1) -> None:
+    def add(self, other: "ObjectCounts", times: int = 1) -> None:
         """Add the counts of a bucket or a key, multiplied by `times`."""
         self.source += times * other.source
         self.present += times * other.present
@@ -79,7 +79,7 @@ class Count:
             self.lost[what] = self.lost.get(what, 0) + times * count
 
 
-_OF_A_PASS = (
+_PER_PASS_ATTRIBUTES = (
     "equal",
     "equal_bytes",
     "unequal",
@@ -115,23 +115,23 @@ class Report:
         self.unequal = 0
         self.uncompared = 0
         self.outdated = 0
-        self.failed = Names()
-        self.conflicts = Names()
+        self.failed = ReportedItems()
+        self.conflicts = ReportedItems()
         self.settings: list[str] = []
-        self.count = Count()
+        self.count = ObjectCounts()
         self.hides_versions = self.is_partial = False
 
     @contextlib.contextmanager
-    def restoring(self) -> Iterator[None]:
+    def restore_on_failure(self) -> Iterator[None]:
         """Restore the results of the previous pass if the pass inside the `with` block does not finish."""
-        before = {name: getattr(self, name) for name in _OF_A_PASS}
+        before = {name: getattr(self, name) for name in _PER_PASS_ATTRIBUTES}
         try:
             yield
         except BaseException:
             vars(self).update(before)
             raise
 
-    def transferred(self, size: int) -> None:
+    def add_transferred(self, size: int) -> None:
         """Add the size of a sent piece of an object to the transferred bytes."""
         with self._lock:
             self.transferred_bytes += size
@@ -177,7 +177,9 @@ class Report:
     def not_copied(self) -> list[str]:
         """A report line for each setting and each object feature that was not copied."""
         return self.settings + [
-            f"{what} ({counted(count, 'object')})" for what, count in sorted(self.count.lost.items()) if count
+            f"{what} ({plural_with_commas(count, 'object')})"
+            for what, count in sorted(self.count.lost.items())
+            if count
         ]
 
     @property
@@ -185,7 +187,7 @@ class Report:
         """Whether all objects were copied."""
         return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
 
-    def verdict(self, *, kept_buckets: int) -> str:
+    def summarize_state(self, *, kept_buckets: int) -> str:
         """Return a phrase that summarizes how this cluster compares with the source after a pass.
 
         The phrase says "equal" only if no difference is known. `kept_buckets` counts the buckets that the source has
@@ -193,16 +195,16 @@ class Report:
         """
         if not self.is_complete:
             missing = max(self.failed.count + self.conflicts.count, self.count.source - self.count.present)
-            return f"{counted(missing, 'object or bucket', 'objects or buckets')} not copied"
+            return f"{plural_with_commas(missing, 'object or bucket', 'objects or buckets')} not copied"
         if self.hides_versions:
             return "all listed objects copied, but the source may have more versions,"
         if self.count.surplus:
             return f"all objects copied, and {self.count.surplus:,} more are in this cluster,"
         if kept_buckets:
-            buckets = counted(kept_buckets, "more bucket is", "more buckets are")
+            buckets = plural_with_commas(kept_buckets, "more bucket is", "more buckets are")
             return f"all objects copied, and {buckets} in this cluster,"
         if differing := len(self.not_copied):
-            settings = counted(differing, "setting or feature differs", "settings or features differ")
+            settings = plural_with_commas(differing, "setting or feature differs", "settings or features differ")
             return f"all objects copied, but {settings},"
         if self.uncompared:
             return "equal to the source except possibly for tags, which are compared only with --tags,"
@@ -210,14 +212,14 @@ class Report:
 
 
 @dataclass(slots=True)
-class Total:
+class SourceTotals:
     """The total number of objects and bytes at the source, for the progress line."""
 
     objects: int = 0
     bytes: int = 0
     is_known: bool = False
 
-    def count(self, client: S3Client, buckets: Sequence[str]) -> None:
+    def count_source(self, client: S3Client, buckets: Sequence[str]) -> None:
         """Count the objects and bytes in the buckets. An error silently stops the counting, because the import itself
         reports that error."""
         with contextlib.suppress(TrilithError, OSError), client:
@@ -231,7 +233,7 @@ class Total:
             self.is_known = True
 
 
-class Rate:
+class RateMeter:
     """Computes objects and bytes per second from samples of the counters."""
 
     def __init__(self) -> None:
@@ -240,14 +242,14 @@ class Rate:
     def add(self, now: float, objects: int, size: int) -> tuple[float, float]:
         """Add a sample, and return the objects and bytes per second since the oldest retained sample."""
         self._samples.append((now, objects, size))
-        while len(self._samples) > 2 and now - self._samples[1][0] >= _RATE_S:
+        while len(self._samples) > 2 and now - self._samples[1][0] >= _RATE_WINDOW_S:
             del self._samples[0]
         start, first_objects, first_size = self._samples[0]
         elapsed_s = max(now - start, 0.001)
         return (objects - first_objects) / elapsed_s, (size - first_size) / elapsed_s
 
 
-def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
+def format_progress_line(report: Report, total: SourceTotals, rates: tuple[float, float]) -> str:
     """Return the progress line, with the counts, the rates and the estimated remaining time."""
     done, done_bytes = report.equal + report.copied, report.equal_bytes + report.copied_bytes
     objects_per_s, bytes_per_s = rates
@@ -265,13 +267,17 @@ def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
 
 
 @contextlib.contextmanager
-def progress(report: Report, total: Total, show: Callable[[str], None], every_s: float) -> Iterator[None]:
+def show_progress(report: Report, total: SourceTotals, show: Callable[[str], None], every_s: float) -> Iterator[None]:
     """Call `show` with a progress line every `every_s` seconds while the `with` block runs."""
-    rate = Rate()
+    rate = RateMeter()
 
     def show_line() -> None:
-        show(line(report, total, rate.add(time.monotonic(), report.equal + report.copied, report.transferred_bytes)))
+        show(
+            format_progress_line(
+                report, total, rate.add(time.monotonic(), report.equal + report.copied, report.transferred_bytes)
+            )
+        )
 
     rate.add(time.monotonic(), 0, 0)
-    with repeating(show_line, every_s):
+    with repeat_in_thread(show_line, every_s):
         yield

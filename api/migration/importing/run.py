@@ -15,16 +15,16 @@ from api.client.endpoint import Access
 from api.client.http import decode
 from api.client.paths import bucket_path
 from api.client.s3 import S3Client
-from api.client.s3_writes import why_no_originals
-from api.migration.importing.buckets import WITHOUT_ORIGINALS, Import, Mover, compared, ends_import
+from api.client.s3_writes import why_original_headers_unsupported
+from api.migration.importing.buckets import NEW_IDS_NOTICE, Import, SourceRemover, compare_listings, is_fatal_for_import
 from api.migration.importing.inventory import Inventory
-from api.migration.importing.listing import keys, list_buckets
-from api.migration.importing.record import Record
-from api.migration.importing.report import Names, Report, Total, progress
-from api.migration.importing.settings import Settings, unsupported, versioning
+from api.migration.importing.listing import list_buckets, list_keys_with_versions
+from api.migration.importing.record import ImportRecord
+from api.migration.importing.report import Report, ReportedItems, SourceTotals, show_progress
+from api.migration.importing.settings import SettingsCopier, describe_unsupported_settings, get_versioning
 from api.migration.importing.source import SourceStore
 from api.migration.importing.source_settings import read_settings
-from api.migration.importing.tally import Tally
+from api.migration.importing.tally import KeyTally
 from api.migration.importing.workers import Workers
 from api.operator.schema import RoomFacts
 from api.protocols.rest.schema import BucketEntry, QuotaList
@@ -36,7 +36,7 @@ from metaraft.protocol.originals import ORIGINALS_LEVEL
 JOBS_DEFAULT = 8
 JOBS_MAX = 64
 
-_UNKNOWN_ROOM = (
+_UNKNOWN_CAPACITY_NOTICE = (
     "this access key cannot read the cluster's free space and feature level, "
     "so the plan cannot tell whether the copies will fit and keep their version ids; check `trilith status`"
 )
@@ -65,14 +65,14 @@ class Options:
     record: Path | None = None
     progress: Callable[[str], None] | None = None
     progress_s: float = 60.0
-    mover: Mover | None = None
+    mover: SourceRemover | None = None
 
 
 _DEFAULTS = Options()
 
 
 @dataclass(slots=True)
-class Sizes:
+class BucketSizes:
     """The number and size of the versions that must be copied for one bucket.
 
     `small_bytes` is the total size of the versions that are too small for erasure coding, and are therefore always
@@ -91,7 +91,7 @@ class Sizes:
 
 
 @dataclass(slots=True)
-class BucketPlan(Sizes):
+class BucketPlan(BucketSizes):
     """What an import of one bucket would do. `objects` and `bytes` count what is still to be copied. `altered` counts
     the existing copies that lack a feature of their originals."""
 
@@ -101,7 +101,7 @@ class BucketPlan(Sizes):
     conflicts: int = 0
     not_supported: list[str] = field(default_factory=list)
     differences: list[str] = field(default_factory=list)
-    damaged: Names = field(default_factory=Names)
+    damaged: ReportedItems = field(default_factory=ReportedItems)
     error: str = ""
 
 
@@ -133,20 +133,20 @@ def plan_import(
 ) -> Plan:
     """Plan the import of `buckets`, by default of all. Without `access`, plan for a cluster that does not exist yet.
 
-    Raises the errors for which `ends_import` is true.
+    Raises the errors for which `is_fatal_for_import` is true.
     """
     with source.connect() as reader:
-        names = _names(reader, buckets)
+        names = _resolve_bucket_names(reader, buckets)
         if access is None:
             return Plan([_plan_bucket(reader, name, None) for name in names])
-        with S3Client(access) as writer, Record(source.name, access.endpoint, options.record) as record:
-            planned, room = [_plan_bucket(reader, name, (writer, record)) for name in names], read_room(access)
+        with S3Client(access) as writer, ImportRecord(source.name, access.endpoint, options.record) as record:
+            planned, capacity = [_plan_bucket(reader, name, (writer, record)) for name in names], read_capacity(access)
             for plan in (each for each in planned if each.objects and not each.error):
-                if room is None or room.free_bytes is None:
-                    plan.differences.append(_UNKNOWN_ROOM)
-                if obstacle := _why_no_originals(writer, plan.name, room):
-                    plan.not_supported.append(f"{plan.name}: {WITHOUT_ORIGINALS}: {obstacle}")
-            return Plan(planned, lack_of_space(writer, room, [*planned]))
+                if capacity is None or capacity.free_bytes is None:
+                    plan.differences.append(_UNKNOWN_CAPACITY_NOTICE)
+                if obstacle := _reason_ids_are_not_kept(writer, plan.name, capacity):
+                    plan.not_supported.append(f"{plan.name}: {NEW_IDS_NOTICE}: {obstacle}")
+            return Plan(planned, describe_space_shortage(writer, capacity, [*planned]))
 
 
 def run_import(
@@ -161,15 +161,15 @@ def run_import(
     import.
 
     Another thread may read `report` during the import. If a `plan` is given, the source is not listed again to compute
-    the totals for the progress line. Raises the errors for which `ends_import` is true.
+    the totals for the progress line. Raises the errors for which `is_fatal_for_import` is true.
     """
-    with opened_import(source, access, buckets, options, report or Report(), plan) as passes:
+    with open_import(source, access, buckets, options, report or Report(), plan) as passes:
         passes.run(buckets or tuple(list_buckets(passes.source)))
     return passes.report
 
 
 @contextlib.contextmanager
-def opened_import(
+def open_import(
     source: SourceStore,
     access: Access,
     buckets: Sequence[str],
@@ -181,19 +181,21 @@ def opened_import(
     started."""
     with contextlib.ExitStack() as stack:
         reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
-        record = stack.enter_context(Record(source.name, access.endpoint, options.record))
-        names = _names(reader, buckets)
+        record = stack.enter_context(ImportRecord(source.name, access.endpoint, options.record))
+        names = _resolve_bucket_names(reader, buckets)
         workers = Workers(max(options.jobs, options.small_jobs), source.connect, lambda: S3Client(access), options.jobs)
         stack.callback(workers.close)
         if options.progress is not None:
-            stack.enter_context(progress(report, _total(source, names, plan), options.progress, options.progress_s))
+            stack.enter_context(
+                show_progress(report, _get_source_totals(source, names, plan), options.progress, options.progress_s)
+            )
         yield Import(
             reader,
             writer,
             workers,
             record,
             report,
-            tally=stack.enter_context(Tally()) if options.follows else None,
+            tally=stack.enter_context(KeyTally()) if options.follows else None,
             deletes=options.follows,
             tags=options.tags,
             opaque_etags=options.opaque_etags,
@@ -201,16 +203,16 @@ def opened_import(
         )
 
 
-def _total(source: SourceStore, names: Sequence[str], plan: Plan | None) -> Total:
+def _get_source_totals(source: SourceStore, names: Sequence[str], plan: Plan | None) -> SourceTotals:
     if plan is not None:
         objects = plan.objects + sum(each.equal + each.altered for each in plan.buckets)
-        return Total(objects, plan.bytes + sum(each.equal_bytes for each in plan.buckets), is_known=True)
-    total = Total()
-    threading.Thread(target=total.count, args=(source.connect(), names), daemon=True).start()
+        return SourceTotals(objects, plan.bytes + sum(each.equal_bytes for each in plan.buckets), is_known=True)
+    total = SourceTotals()
+    threading.Thread(target=total.count_source, args=(source.connect(), names), daemon=True).start()
     return total
 
 
-def _names(client: S3Client, buckets: Sequence[str]) -> Sequence[str]:
+def _resolve_bucket_names(client: S3Client, buckets: Sequence[str]) -> Sequence[str]:
     if len(buckets) == 1:
         _require_bucket(client, buckets[0])
     return buckets or tuple(list_buckets(client))
@@ -220,34 +222,37 @@ def _require_bucket(client: S3Client, name: str) -> None:
     """Check that a bucket exists at the source, and raise Refused (NoSuchBucket) if it does not. Other errors are
     ignored, because the import itself reports them."""
     try:
-        state = versioning(client, name)
+        state = get_versioning(client, name)
     except TrilithError:
         return
     if state is None:
         raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
 
 
-def _why_no_originals(target: S3Client, name: str, room: RoomFacts | None) -> str:
-    if versioning(target, name) is not None:
-        return why_no_originals(target, name)
-    if room is not None and room.level < ORIGINALS_LEVEL:
+def _reason_ids_are_not_kept(target: S3Client, name: str, capacity: RoomFacts | None) -> str:
+    if get_versioning(target, name) is not None:
+        return why_original_headers_unsupported(target, name)
+    if capacity is not None and capacity.level < ORIGINALS_LEVEL:
         return (
-            f"this cluster is at feature level {room.level}, but keeping ids and dates requires level {ORIGINALS_LEVEL}"
+            f"this cluster is at feature level {capacity.level}, but keeping ids and dates requires level "
+            f"{ORIGINALS_LEVEL}"
         )
     return ""
 
 
-def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, Record] | None) -> BucketPlan:
+def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, ImportRecord] | None) -> BucketPlan:
     plan = BucketPlan(name)
     try:
         with Inventory(source, name) as inventory:
             plan.damaged, plan.not_supported = inventory.damaged, [*inventory.notes]
-            if cluster is None or versioning(cluster[0], name) is None:
+            if cluster is None or get_versioning(cluster[0], name) is None:
                 for _, there in inventory:
                     for version in there:
                         plan.add(version.size)
             else:
-                for _, there, _, difference, count in compared(inventory, keys(cluster[0], name), cluster[1]):
+                for _, there, _, difference, count in compare_listings(
+                    inventory, list_keys_with_versions(cluster[0], name), cluster[1]
+                ):
                     equal = there[: len(there) - len(difference.missing)]
                     plan.conflicts += difference.conflict
                     for version in difference.missing:
@@ -256,40 +261,40 @@ def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, Record] |
                     plan.altered += count.altered
                     plan.equal_bytes += sum(version.size for version in equal)
         if cluster is None:
-            plan.not_supported += unsupported(name, found := read_settings(source, name))
+            plan.not_supported += describe_unsupported_settings(name, found := read_settings(source, name))
             plan.differences = found.differences
         else:
-            settings = Settings(source, *cluster)
-            plan.not_supported += settings.unsupported(name)
+            settings = SettingsCopier(source, *cluster)
+            plan.not_supported += settings.describe_uncopyable(name)
             plan.differences = [*settings.differences]
     except TrilithError as error:
-        if ends_import(error):
+        if is_fatal_for_import(error):
             raise
         plan.error = f"{error.code}: {error.message}"
     return plan
 
 
-class _Info(msgspec.Struct):
+class _ServerInfo(msgspec.Struct):
     trilith: RoomFacts | None = None
 
 
-def read_room(access: Access) -> RoomFacts | None:
+def read_capacity(access: Access) -> RoomFacts | None:
     """Return this cluster's free space, redundancy settings and feature level. Return None if the access key may not
     read the status, or if the cluster runs an earlier release."""
     try:
         with S3Client(access, region="") as target:  # an empty region selects the admin API
-            return decode(target.call("GET", "/minio/admin/v3/info"), _Info).trilith
+            return decode(target.call("GET", "/minio/admin/v3/info"), _ServerInfo).trilith
     except (Refused, Corrupt):
         return None
 
 
-def lack_of_space(target: S3Client, room: RoomFacts | None, buckets: list[Sizes]) -> str:
+def describe_space_shortage(target: S3Client, capacity: RoomFacts | None, buckets: list[BucketSizes]) -> str:
     """Return an explanation if the versions exceed the cluster's free space or a quota, and otherwise an empty
     string."""
     needed = 0
-    with target.rest() as client:
+    with target.rest_client() as client:
         for sizes in (each for each in buckets if each.objects):
-            copies, coded = (0, "") if room is None else (room.copies, room.coded)
+            copies, coded = (0, "") if capacity is None else (capacity.copies, capacity.coded)
             with suppress_refused("NoSuchBucket", "InvalidBucketName", "AccessDenied"):
                 bucket = decode(client.call("GET", bucket_path(sizes.name)), BucketEntry)
                 copies, coded = bucket.copies or copies, bucket.coded or ""
@@ -303,16 +308,16 @@ def lack_of_space(target: S3Client, room: RoomFacts | None, buckets: list[Sizes]
                             f"the objects to import into {sizes.name} would exceed the quota of {quota.kind} "
                             f"{quota.name}"
                         )
-            needed += disk_bytes(sizes, copies, coded)
-    if room is None or room.free_bytes is None or needed <= room.free_bytes:
+            needed += required_disk_bytes(sizes, copies, coded)
+    if capacity is None or capacity.free_bytes is None or needed <= capacity.free_bytes:
         return ""
     return (
         f"the objects do not fit into this cluster: without compression they need {human_bytes(needed)} of disk "
-        f"space, but only {human_bytes(room.free_bytes)} are free"
+        f"space, but only {human_bytes(capacity.free_bytes)} are free"
     )
 
 
-def disk_bytes(sizes: Sizes, copies: int, coded: str) -> int:
+def required_disk_bytes(sizes: BucketSizes, copies: int, coded: str) -> int:
     """Return the total disk space that the versions need, either with `copies` replicas or with an erasure code such as
     `4+2`."""
     data, parity = map(int, coded.split("+")) if coded else (1, copies - 1)

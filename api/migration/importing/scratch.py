@@ -9,7 +9,7 @@ from typing import Any, Self
 from cluster.errors import Refused
 
 
-class Tables:
+class LockedDatabase:
     """A thread-safe wrapper around an SQLite database. On an SQLite error, the methods raise Refused (CannotRecord)
     with a message that starts with `failure`."""
 
@@ -25,11 +25,11 @@ class Tables:
 
     def execute(self, statement: str, *values: object) -> list[Any]:
         """Execute an SQL statement, and return all its rows."""
-        with self._using() as database:
+        with self._locked_connection() as database:
             return database.execute(statement, values).fetchall()
 
     @contextlib.contextmanager
-    def _using(self) -> Iterator[sqlite3.Connection]:
+    def _locked_connection(self) -> Iterator[sqlite3.Connection]:
         with self._lock:
             try:
                 yield self._database
@@ -37,7 +37,7 @@ class Tables:
                 raise Refused("CannotRecord", f"{self._failure}: {error}") from error
 
 
-class Scratch(Tables):
+class TemporaryDatabase(LockedDatabase):
     """SQLite tables in a temporary file. SQLite removes the file even if the process is killed."""
 
     def __init__(self, *tables: str) -> None:

@@ -1,12 +1,13 @@
 """Copies bucket settings. Each setting is read at the source and stored unchanged in this cluster.
 
 * An import overwrites a setting only if it has the default value of a new bucket, or still has the value that an import
-  gave it (`Record`).
+  gave it (`ImportRecord`).
 * While a bucket has objects that were not imported, an import neither makes the bucket public nor adds lifecycle rules
   to it.
 * The report gives the reason for each setting that these rules protect, or that this cluster rejects.
 
-Settings are compared by their normalized values (`value_of`), because stores format the same document differently.
+Settings are compared by their normalized values (`normalize_setting`), because stores format the same document
+differently.
 """
 
 import contextlib
@@ -16,23 +17,23 @@ from functools import cache
 from typing import Literal
 from urllib.parse import quote
 
-from api.client.http import decode, status_of
+from api.client.http import decode, http_status_of
 from api.client.paths import bucket_path
-from api.client.s3 import S3Client, path_of, reason_of, root_of
+from api.client.s3 import S3Client, guess_root_element, s3_path, server_reason_of
 from api.core.access.policies.document import parse as parse_policy
-from api.core.access.policies.minio import as_given
+from api.core.access.policies.minio import strip_dialect
 from api.core.access.policies.public_access import is_public
 from api.migration.importing import behaviour, lifecycle
 from api.migration.importing.inventory_configurations import copy_inventories
-from api.migration.importing.record import CopiedSetting, Record
-from api.migration.importing.report import with_advice
+from api.migration.importing.record import CopiedSetting, ImportRecord
+from api.migration.importing.report import add_kms_advice
 from api.migration.importing.source_settings import (
-    BLOCK,
-    GROUPS,
+    DEFAULTS_WITH_ACLS,
+    GROUP_URI_PREFIX,
     LOCK,
     OWNERSHIP,
+    PUBLIC_ACCESS_BLOCK,
     SETTINGS,
-    WITH_ACLS,
     Acl,
     Grant,
     SourceSettings,
@@ -40,7 +41,7 @@ from api.migration.importing.source_settings import (
     read_settings,
 )
 from api.protocols.rest.schema import QuotaList
-from api.protocols.s3.formats.headers import NEW_BUCKETS
+from api.protocols.s3.formats.headers import NEW_BUCKET_DEFAULTS_HEADER
 from api.protocols.s3.formats.locks import write_configuration
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.operations import OPERATIONS
@@ -51,9 +52,11 @@ from metaraft.protocol.locks import BucketLock
 type Versioning = Literal["", "Enabled", "Suspended"]
 """The versioning state of a bucket, as S3 reports it. It is empty until versioning is first enabled."""
 
-_KEPT = "the source has a different value, but the setting was changed in this cluster and is not overwritten"
+_NOT_OVERWRITTEN_MESSAGE = (
+    "the source has a different value, but the setting was changed in this cluster and is not overwritten"
+)
 
-_BARE_LOCK = write_configuration(BucketLock())
+_LOCK_WITHOUT_DEFAULT_RETENTION = write_configuration(BucketLock())
 """The configuration that enables object lock without a default retention."""
 
 _UNSUPPORTED = frozenset(
@@ -61,10 +64,10 @@ _UNSUPPORTED = frozenset(
 )
 
 
-def versioning(client: S3Client, bucket: str) -> Versioning | None:
+def get_versioning(client: S3Client, bucket: str) -> Versioning | None:
     """Return the versioning state of a bucket, or None if the bucket does not exist."""
     try:
-        status = client.document(path_of(bucket), {"versioning": ""}).value("Status")
+        status = client.get_xml(s3_path(bucket), {"versioning": ""}).value("Status")
     except Refused as error:
         if error.code == "NoSuchBucket":
             return None
@@ -75,14 +78,14 @@ def versioning(client: S3Client, bucket: str) -> Versioning | None:
 def set_versioning(client: S3Client, bucket: str, state: Versioning) -> None:
     """Enable or suspend versioning."""
     document = xml.document("VersioningConfiguration", [xml.element("Status", state)])
-    client.send("PUT", path_of(bucket), document, {"versioning": ""}).body()
+    client.send_bytes("PUT", s3_path(bucket), document, {"versioning": ""}).body()
 
 
-class Settings:
+class SettingsCopier:
     """Copies bucket settings from the source. A document that this cluster has rejected is not sent again until it
     changes."""
 
-    def __init__(self, source: S3Client, target: S3Client, record: Record) -> None:
+    def __init__(self, source: S3Client, target: S3Client, record: ImportRecord) -> None:
         self._source = source
         self._target = target
         self._record = record
@@ -92,25 +95,27 @@ class Settings:
         """The differences in behaviour that applications may notice after the migration, for all buckets read so
         far."""
 
-    def _read(self, bucket: str) -> SourceSettings:
+    def _read_source_settings(self, bucket: str) -> SourceSettings:
         """Read a bucket's settings at the source. If the source allows every origin by default, add an equivalent CORS
         rule."""
         found = read_settings(self._source, bucket)
         if is_open := found.is_open and not behaviour.allows_every_origin(self._target, ""):
             found.documents["cors"] = behaviour.OPEN_CORS
-        self.differences |= dict.fromkeys(behaviour.differences(self._source, self._target, bucket, is_open=is_open))
+        self.differences |= dict.fromkeys(
+            behaviour.describe_behaviour_differences(self._source, self._target, bucket, is_open=is_open)
+        )
         self.differences |= dict.fromkeys(found.differences)
         return found
 
-    def unsupported(self, bucket: str) -> Iterator[str]:
+    def describe_uncopyable(self, bucket: str) -> Iterator[str]:
         """Yield a report line for each setting of the source bucket that an import cannot copy."""
-        return unsupported(bucket, self._read(bucket))
+        return describe_unsupported_settings(bucket, self._read_source_settings(bucket))
 
-    def versioning_to_keep(self, bucket: str, source: Versioning, present: Versioning) -> Versioning:
+    def choose_versioning(self, bucket: str, source: Versioning, current: Versioning) -> Versioning:
         """Return the versioning state that the bucket must have after a pass. That is the source's state, unless
         somebody has set a different state in this cluster."""
-        if not source or (present not in ("", source) and not self._is_replaceable(bucket, "versioning", present)):
-            return present
+        if not source or (current not in ("", source) and not self._is_replaceable(bucket, "versioning", current)):
+            return current
         return source
 
     def switch_versioning(self, bucket: str, state: Versioning, *, is_copy: bool) -> None:
@@ -127,45 +132,49 @@ class Settings:
         also reports why object lock was rejected.
         """
         try:
-            if self._source.document(path_of(bucket), {LOCK: ""}).value("ObjectLockEnabled") != "Enabled":
+            if self._source.get_xml(s3_path(bucket), {LOCK: ""}).value("ObjectLockEnabled") != "Enabled":
                 return False
-            if not self._document(bucket, LOCK):
-                self._target.send("PUT", path_of(bucket), _BARE_LOCK, {LOCK: ""}).body()
+            if not self._fetch_target_document(bucket, LOCK):
+                self._target.send_bytes("PUT", s3_path(bucket), _LOCK_WITHOUT_DEFAULT_RETENTION, {LOCK: ""}).body()
         except (Refused, Corrupt):
             return False
         return True
 
-    def retains_by_default(self, bucket: str) -> bool:
+    def has_default_retention(self, bucket: str) -> bool:
         """Return whether the bucket in this cluster has a default retention."""
-        return b"<DefaultRetention>" in self._document(bucket, LOCK)
+        return b"<DefaultRetention>" in self._fetch_target_document(bucket, LOCK)
 
-    def copy(self, bucket: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
+    def copy(self, bucket: str, find_non_imported_key: Callable[[], str | None]) -> Iterator[str]:
         """Copy all settings of a bucket, and yield a report line for each setting that was not copied.
 
-        `foreign_key` returns the key of an object in this cluster that was not imported, if there is one.
+        `find_non_imported_key` returns the key of an object in this cluster that was not imported, if there is one.
         """
-        foreign_key = cache(foreign_key)
-        found = self._read(bucket)
+        find_non_imported_key = cache(find_non_imported_key)
+        found = self._read_source_settings(bucket)
         if "inventory" in found.documents:
             self._inventories[bucket] = found.documents.pop("inventory")
         for name, setting in SETTINGS.items():
             try:
                 if name in found.documents:
-                    why = self._set(bucket, name, found.documents[name], foreign_key)
+                    why = self._store_setting(bucket, name, found.documents[name], find_non_imported_key)
                 elif setting.title in found.unreadable:
                     why = ""
                 else:
-                    why = self._withdraw(bucket, name) if setting.withdrawn else self._outlasting(bucket, name)
+                    why = (
+                        self._remove_copied_setting(bucket, name)
+                        if setting.is_removed_with_source
+                        else self._describe_leftover_setting(bucket, name)
+                    )
             except Refused as error:
-                why = with_advice(reason_of(error))
+                why = add_kms_advice(server_reason_of(error))
             if why:
                 yield f"{bucket}: {setting.title}: {why}"
         if found.acl is not None:
-            block = value_of(BLOCK, found.documents.get(BLOCK, b""))
-            yield from self._copy_acl(bucket, found.acl, block, foreign_key)
+            block = normalize_setting(PUBLIC_ACCESS_BLOCK, found.documents.get(PUBLIC_ACCESS_BLOCK, b""))
+            yield from self._copy_acl(bucket, found.acl, block, find_non_imported_key)
         if "the quota" not in found.unreadable and (why := self._copy_quota(bucket, found.quota_bytes)):
             yield f"{bucket}: the quota of {human_bytes(found.quota_bytes)}: {why}"
-        yield from _left_out(bucket, found)
+        yield from _describe_omitted_parts(bucket, found)
 
     def finish_pass(self) -> Iterator[str]:
         """Copy the inventory configurations that `copy` has collected. They are copied last, because they refer to
@@ -177,16 +186,16 @@ class Settings:
         """Set the bucket's quota in bytes. A `bytes_max` of 0 removes a quota that an import has set. Return why the
         quota was not changed, or an empty string."""
         wanted, path = str(bytes_max or ""), f"{bucket_path(bucket)}/quota"
-        if not wanted and self._record.setting(bucket, "quota") is None:
+        if not wanted and self._record.get_setting(bucket, "quota") is None:
             return ""
         try:
-            with self._target.rest() as client:
+            with self._target.rest_client() as client:
                 quotas = decode(client.call("GET", path), QuotaList).quotas
-                present = "".join(str(quota.bytes_max or "") for quota in quotas if quota.kind == "bucket")
-                if self._is_current(bucket, "quota", wanted, present):
+                current = "".join(str(quota.bytes_max or "") for quota in quotas if quota.kind == "bucket")
+                if self._is_up_to_date(bucket, "quota", wanted, current):
                     return ""
-                if not self._is_replaceable(bucket, "quota", present):
-                    return _KEPT
+                if not self._is_replaceable(bucket, "quota", current):
+                    return _NOT_OVERWRITTEN_MESSAGE
                 body = json.dumps({"bytes_max": bytes_max or None}).encode()
                 client.send_json("PUT", path, body).body()
         except Refused as error:
@@ -194,94 +203,106 @@ class Settings:
         self._record.set_setting(bucket, "quota", CopiedSetting(wanted, wanted))
         return ""
 
-    def _document(self, bucket: str, name: str) -> bytes:
+    def _fetch_target_document(self, bucket: str, name: str) -> bytes:
         """Return the document of a setting in this cluster, or empty bytes if it is not set. Raises Refused if access
         is denied."""
         try:
-            return self._target.call("GET", path_of(bucket), query={name: ""}).body()
+            return self._target.call("GET", s3_path(bucket), query={name: ""}).body()
         except Refused as error:
-            if status_of(error) == "403":
+            if http_status_of(error) == "403":
                 raise
             return b""
 
-    def _present(self, bucket: str, name: str) -> str:
-        return value_of(name, self._document(bucket, name))
+    def _current_value(self, bucket: str, name: str) -> str:
+        return normalize_setting(name, self._fetch_target_document(bucket, name))
 
-    def _is_replaceable(self, bucket: str, name: str, present: str) -> bool:
-        copied = self._record.setting(bucket, name)
+    def _is_replaceable(self, bucket: str, name: str, current: str) -> bool:
+        copied = self._record.get_setting(bucket, name)
         if copied is not None:
-            return present == copied.copy
-        return present == self._default(bucket, name) or (name == LOCK and present == value_of(LOCK, _BARE_LOCK))
+            return current == copied.copy
+        return current == self._default_value(bucket, name) or (
+            name == LOCK and current == normalize_setting(LOCK, _LOCK_WITHOUT_DEFAULT_RETENTION)
+        )
 
-    def _default(self, bucket: str, name: str) -> str:
+    def _default_value(self, bucket: str, name: str) -> str:
         """Return the value that a setting has in a new bucket of this cluster."""
-        if name in WITH_ACLS:
+        if name in DEFAULTS_WITH_ACLS:
             with contextlib.suppress(Refused):
-                if self._target.headers("GET", path_of(bucket), query={OWNERSHIP: ""}).get(NEW_BUCKETS) == "acls":
-                    return WITH_ACLS[name]
+                if (
+                    self._target.call_for_headers("GET", s3_path(bucket), query={OWNERSHIP: ""}).get(
+                        NEW_BUCKET_DEFAULTS_HEADER
+                    )
+                    == "acls"
+                ):
+                    return DEFAULTS_WITH_ACLS[name]
         return SETTINGS[name].default if name in SETTINGS else ""
 
-    def _is_current(self, bucket: str, name: str, wanted: str, present: str) -> bool:
+    def _is_up_to_date(self, bucket: str, name: str, wanted: str, current_value: str) -> bool:
         """Return whether a setting is already up to date. A value that no import has set is not recorded as imported,
         even if it equals the source's value."""
-        copied, current = self._record.setting(bucket, name), CopiedSetting(wanted, present)
-        if wanted == present and copied not in (None, current):
-            self._record.set_setting(bucket, name, current)
-        return wanted == present or copied == current
+        copied, entry = self._record.get_setting(bucket, name), CopiedSetting(wanted, current_value)
+        if wanted == current_value and copied not in (None, entry):
+            self._record.set_setting(bucket, name, entry)
+        return wanted == current_value or copied == entry
 
-    def _set(self, bucket: str, name: str, document: bytes, foreign_key: Callable[[], str | None]) -> str:
+    def _store_setting(
+        self, bucket: str, name: str, document: bytes, find_non_imported_key: Callable[[], str | None]
+    ) -> str:
         """Store a setting in this cluster. Return why it was not stored, or an empty string."""
         if name in _UNSUPPORTED:
             return "not supported by this cluster"
         if (refused := self._refused.get((bucket, name))) is not None and refused[0] == document:
             return refused[1]
-        wanted, present = value_of(name, document), self._present(bucket, name)
-        if self._is_current(bucket, name, wanted, present):
+        wanted, current = normalize_setting(name, document), self._current_value(bucket, name)
+        if self._is_up_to_date(bucket, name, wanted, current):
             return ""
-        if not self._is_replaceable(bucket, name, present):
-            return _KEPT
-        if _opens(bucket, name, document, present) and (key := foreign_key()) is not None:
-            return _would_expose(key)
+        if not self._is_replaceable(bucket, name, current):
+            return _NOT_OVERWRITTEN_MESSAGE
+        if _can_make_objects_public(bucket, name, document, current) and (key := find_non_imported_key()) is not None:
+            return _exposure_message(key)
         # Lifecycle rules that an import has already set are always updated, because the source may have changed them to
         # delete less.
-        if name == "lifecycle" and not present and (key := foreign_key()) is not None:
+        if name == "lifecycle" and not current and (key := find_non_imported_key()) is not None:
             return (
                 f"the rules could delete objects that were not imported, such as {key!r}; if that is acceptable, "
                 "set them manually"
             )
         try:
-            self._target.send("PUT", path_of(bucket), document, {name: ""}).body()
+            self._target.send_bytes("PUT", s3_path(bucket), document, {name: ""}).body()
         except Refused as error:
             if name != "lifecycle" or error.code != "InvalidStorageClass":
                 # These may succeed later, once a target, key or user exists.
                 if name not in ("notification", "encryption", "policy"):
-                    self._refused[bucket, name] = document, reason_of(error)
+                    self._refused[bucket, name] = document, server_reason_of(error)
                 raise
-            rest, _ = lifecycle.copyable(document, transitions=False)
-            failed = self._set(bucket, name, rest, foreign_key) if rest else ""
-            self._refused[bucket, name] = document, failed or f"their transitions were left out: {reason_of(error)}"
+            rest, _ = lifecycle.filter_supported_rules(document, transitions=False)
+            failed = self._store_setting(bucket, name, rest, find_non_imported_key) if rest else ""
+            self._refused[bucket, name] = (
+                document,
+                failed or f"their transitions were left out: {server_reason_of(error)}",
+            )
             return self._refused[bucket, name][1]
         self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # in case a policy denies the next read
-        self._record.set_setting(bucket, name, CopiedSetting(wanted, self._present(bucket, name)))
+        self._record.set_setting(bucket, name, CopiedSetting(wanted, self._current_value(bucket, name)))
         return ""
 
-    def _outlasting(self, bucket: str, name: str) -> str:
+    def _describe_leftover_setting(self, bucket: str, name: str) -> str:
         """Return a report line if an imported setting remains in this cluster although the source has removed it.
         Otherwise return an empty string."""
-        copied = self._record.setting(bucket, name)
-        stays = copied is not None and copied.source and copied.copy == self._present(bucket, name)
+        copied = self._record.get_setting(bucket, name)
+        stays = copied is not None and copied.source and copied.copy == self._current_value(bucket, name)
         return "the source has removed this setting, but it remains in this cluster" if stays else ""
 
-    def _withdraw(self, bucket: str, name: str) -> str:
+    def _remove_copied_setting(self, bucket: str, name: str) -> str:
         """Delete an imported setting that the source no longer has. Return a report line if a public policy remains,
         and otherwise an empty string."""
-        copied = self._record.setting(bucket, name)
+        copied = self._record.get_setting(bucket, name)
         if copied is None and name != "policy":
             return ""
-        document = self._document(bucket, name)
-        is_copy = copied is not None and copied.copy == value_of(name, document)
+        document = self._fetch_target_document(bucket, name)
+        is_copy = copied is not None and copied.copy == normalize_setting(name, document)
         if is_copy:
-            self._target.call("DELETE", path_of(bucket), query={name: ""}).body()
+            self._target.call("DELETE", s3_path(bucket), query={name: ""}).body()
         if copied is not None:
             self._record.set_setting(bucket, name, None)
         if not is_copy and name == "policy" and _is_public(bucket, document):
@@ -291,102 +312,104 @@ class Settings:
     # ---- the access control list
 
     def _copy_acl(
-        self, bucket: str, acl: Acl, source_block: str, foreign_key: Callable[[], str | None]
+        self, bucket: str, acl: Acl, source_block: str, find_non_imported_key: Callable[[], str | None]
     ) -> Iterator[str]:
         """Copy the ACL grants to groups, such as AllUsers and AuthenticatedUsers. Yield a report line if they were not
         copied."""
-        to_groups = [grant for grant in acl.grants if grant[0].startswith(GROUPS)]
+        to_groups = [grant for grant in acl.grants if grant[0].startswith(GROUP_URI_PREFIX)]
         try:
-            why = self._set_acl(bucket, to_groups, source_block, foreign_key)
+            why = self._set_acl(bucket, to_groups, source_block, find_non_imported_key)
         except Refused as error:
-            why = reason_of(error)
+            why = server_reason_of(error)
         if why:
             yield f"{bucket}: its access control list: {why}"
 
     def _set_acl(
-        self, bucket: str, grants: list[Grant], source_block: str, foreign_key: Callable[[], str | None]
+        self, bucket: str, grants: list[Grant], source_block: str, find_non_imported_key: Callable[[], str | None]
     ) -> str:
         """Set the group grants of a bucket's ACL in this cluster. Return why they were not set, or an empty string."""
-        acl = read_acl(self._target, path_of(bucket), {})
-        wanted, present = _acl_value(grants), _acl_value(acl.grants)
-        copied = self._record.setting(bucket, "acl")
+        acl = read_acl(self._target, s3_path(bucket), {})
+        wanted, current = _normalize_grants(grants), _normalize_grants(acl.grants)
+        copied = self._record.get_setting(bucket, "acl")
         if not grants:
             # Reset the ACL even if it appears empty, because a public access block can hide public grants.
-            if copied is not None and present in ("", copied.copy):
-                self._target.call("PUT", path_of(bucket), query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
+            if copied is not None and current in ("", copied.copy):
+                self._target.call("PUT", s3_path(bucket), query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
                 self._record.set_setting(bucket, "acl", None)
                 return ""
             return (
-                "the bucket is private at the source, but remains public in this cluster" if GROUPS in present else ""
+                "the bucket is private at the source, but remains public in this cluster"
+                if GROUP_URI_PREFIX in current
+                else ""
             )
-        if self._is_current(bucket, "acl", wanted, present):
+        if self._is_up_to_date(bucket, "acl", wanted, current):
             return ""
-        if not self._is_replaceable(bucket, "acl", present):
-            return _KEPT
-        if (key := foreign_key()) is not None:
-            return _would_expose(key)
+        if not self._is_replaceable(bucket, "acl", current):
+            return _NOT_OVERWRITTEN_MESSAGE
+        if (key := find_non_imported_key()) is not None:
+            return _exposure_message(key)
         if why := self._allow_acls(bucket, source_block):
             return why
         headers = {"x-amz-grant-full-control": f'id="{acl.owner}"'}
         for uri, permission in grants:
             name = f"x-amz-grant-{permission.lower().replace('_', '-')}"
             headers[name] = ", ".join(filter(None, (headers.get(name), f'uri="{uri}"')))
-        self._target.call("PUT", path_of(bucket), query={"acl": ""}, headers=headers).body()
+        self._target.call("PUT", s3_path(bucket), query={"acl": ""}, headers=headers).body()
         self._record.set_setting(bucket, "acl", CopiedSetting(wanted, wanted))
         return ""
 
     def _allow_acls(self, bucket: str, source_block: str) -> str:
         """Change the public access block and the object ownership so that they allow a public ACL. In a new bucket,
         both settings prevent it. Return why they could not be changed, or an empty string."""
-        block, ownership = self._present(bucket, BLOCK), self._present(bucket, OWNERSHIP)
+        block, ownership = self._current_value(bucket, PUBLIC_ACCESS_BLOCK), self._current_value(bucket, OWNERSHIP)
         is_blocked, is_enforced = block not in ("", source_block), ownership == SETTINGS[OWNERSHIP].default
-        if is_blocked and (source_block or not self._is_replaceable(bucket, BLOCK, block)):
+        if is_blocked and (source_block or not self._is_replaceable(bucket, PUBLIC_ACCESS_BLOCK, block)):
             return "this cluster blocks public access to the bucket"
         if is_enforced and not self._is_replaceable(bucket, OWNERSHIP, ownership):
             return "the bucket's object ownership setting in this cluster disables ACLs"
         if is_blocked:
-            self._target.call("DELETE", path_of(bucket), query={BLOCK: ""}).body()
-            self._record.set_setting(bucket, BLOCK, CopiedSetting("", ""))
+            self._target.call("DELETE", s3_path(bucket), query={PUBLIC_ACCESS_BLOCK: ""}).body()
+            self._record.set_setting(bucket, PUBLIC_ACCESS_BLOCK, CopiedSetting("", ""))
         if is_enforced:
             rule = xml.group("Rule", xml.element("ObjectOwnership", "BucketOwnerPreferred"))
             document = xml.document("OwnershipControls", [rule])
-            self._target.send("PUT", path_of(bucket), document, {OWNERSHIP: ""}).body()
-            self._record.set_setting(bucket, OWNERSHIP, CopiedSetting("", value_of(OWNERSHIP, document)))
+            self._target.send_bytes("PUT", s3_path(bucket), document, {OWNERSHIP: ""}).body()
+            self._record.set_setting(bucket, OWNERSHIP, CopiedSetting("", normalize_setting(OWNERSHIP, document)))
         return ""
 
 
-def unsupported(bucket: str, found: SourceSettings) -> Iterator[str]:
+def describe_unsupported_settings(bucket: str, found: SourceSettings) -> Iterator[str]:
     """Yield a report line for each of the source's settings that an import cannot copy."""
     yield from (f"{bucket}: {SETTINGS[name].title}" for name in found.documents if name in _UNSUPPORTED)
-    yield from _left_out(bucket, found)
+    yield from _describe_omitted_parts(bucket, found)
 
 
-def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:
+def _describe_omitted_parts(bucket: str, found: SourceSettings) -> Iterator[str]:
     """Yield a report line for each part of the settings that is never copied. This includes ACL grants to individual
     users, whose ids have no meaning in this cluster."""
     yield from (f"{bucket}: {line}" for line in found.left_out)
     grants = () if found.acl is None else found.acl.grants
-    if to_users := [f"{permission} for {who}" for who, permission in grants if not who.startswith(GROUPS)]:
+    if to_users := [f"{permission} for {who}" for who, permission in grants if not who.startswith(GROUP_URI_PREFIX)]:
         yield f"{bucket}: ACL grants to individual users are not imported: {', '.join(to_users)}"
     for code in sorted(set(found.unreadable.values())):
         titles = ", ".join(title for title, each in found.unreadable.items() if each == code)
         yield f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
 
 
-def _would_expose(key: str) -> str:
+def _exposure_message(key: str) -> str:
     return (
         f"this setting could expose objects that were not imported, such as {key!r}; if they may be public, "
         "set it manually"
     )
 
 
-def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
+def _can_make_objects_public(bucket: str, name: str, document: bytes, current: str) -> bool:
     """Return whether a setting can make objects public. This includes the public access block and the object ownership,
     because they determine whether object ACLs take effect."""
-    if name == BLOCK:
-        return not set(present.split()) <= set(value_of(name, document).split())
+    if name == PUBLIC_ACCESS_BLOCK:
+        return not set(current.split()) <= set(normalize_setting(name, document).split())
     if name == OWNERSHIP:
-        return present == SETTINGS[OWNERSHIP].default
+        return current == SETTINGS[OWNERSHIP].default
     return name == "policy" and _is_public(bucket, document)
 
 
@@ -397,28 +420,28 @@ def _is_public(bucket: str, policy: bytes) -> bool:
         return False
 
 
-def _acl_value(grants: list[Grant]) -> str:
+def _normalize_grants(grants: list[Grant]) -> str:
     return " ".join(sorted({f"{grantee}={permission}" for grantee, permission in grants}))
 
 
-def value_of(name: str, document: bytes) -> str:
+def normalize_setting(name: str, document: bytes) -> str:
     """Return a normalized value of a setting's document, which does not depend on its formatting.
 
     The value is empty if there is no document. For a public access block, the value lists the flags that are set.
     """
     try:
         if name == "policy":
-            return json.dumps(json.loads(as_given(document.decode())), sort_keys=True)
-        root = xml.parse(document, root_of(document))
+            return json.dumps(json.loads(strip_dialect(document.decode())), sort_keys=True)
+        root = xml.parse(document, guess_root_element(document))
     except (Refused, ValueError, RecursionError):
         return document.decode(errors="replace")
-    if name == BLOCK:
+    if name == PUBLIC_ACCESS_BLOCK:
         return " ".join(sorted(flag.name for flag in root.children if flag.text.strip().lower() == "true"))
-    return " ".join(map(_element_value, root.children))  # not sorted, because the order of CORS rules matters
+    return " ".join(map(_normalize_element, root.children))  # not sorted, because the order of CORS rules matters
 
 
-def _element_value(node: xml.Node) -> str:
+def _normalize_element(node: xml.Node) -> str:
     if node.name == "KMSMasterKeyID":  # compare only the key name, because ARN formats differ between stores
         return f"{node.name}({quote(node.text.replace('/', ':').rpartition(':')[2])})"
-    inner = " ".join(sorted(map(_element_value, node.children))) if node.children else quote(node.text)
+    inner = " ".join(sorted(map(_normalize_element, node.children))) if node.children else quote(node.text)
     return f"{node.name}({inner})"

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from api.client.endpoint import Access, require_endpoint
-from api.client.http import Response, status_of
+from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused, TrilithError
@@ -19,7 +19,7 @@ THROTTLED_ATTEMPTS = 30
 """The number of attempts for a request that the source throttles. Without Retry-After, these attempts last more than
 four minutes."""
 
-_MOVES_MAX = 3
+_REDIRECTS_MAX = 3
 """The maximum number of redirects per request. A store may first correct the signature's region, and then redirect to
 another endpoint."""
 
@@ -52,48 +52,56 @@ class SourceClient(S3Client):
     ) -> None:
         """Create a client for the source. Raises Refused (BadProxy) if the proxy in the environment is invalid."""
         super().__init__(access, region=region)
-        self._home = self._place = BucketEndpoint(access.endpoint, region)
-        self._places = {} if places is None else places
+        self._default_location = self._location = BucketEndpoint(access.endpoint, region)
+        self._bucket_endpoints = {} if places is None else places
         self._proxy = environment_proxy_for(access.endpoint)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Send a request to the endpoint of its bucket, following redirects. Errors are tagged with the store that
         caused them (see `is_from_source`)."""
         bucket = path.split("/")[1]
-        for moves in range(_MOVES_MAX + 1):
-            self._move(self._places.get(bucket, self._home))
+        for redirects in range(_REDIRECTS_MAX + 1):
+            self._switch_endpoint(self._bucket_endpoints.get(bucket, self._default_location))
             try:
                 return super().call(method, path, **options)
             except TrilithError as error:
                 error.detail = {**(error.detail or {}), "store": self.side}
-                place = self._named_place(bucket, error.detail) if isinstance(error, Refused) else self._place
-                if place == self._place or moves == _MOVES_MAX:
+                location = (
+                    self._redirect_location(bucket, error.detail) if isinstance(error, Refused) else self._location
+                )
+                if location == self._location or redirects == _REDIRECTS_MAX:
                     raise
-                self._places[bucket] = place
+                self._bucket_endpoints[bucket] = location
         raise AssertionError("unreachable: the last attempt must return or raise")
 
-    def attempts_for(self, error: TrilithError) -> int:
+    def max_attempts_for(self, error: TrilithError) -> int:
         """Return the maximum number of attempts after this error. Throttling gets more attempts than other errors."""
-        is_throttled = status_of(error) == "429" or error.code == "SlowDown"
-        is_throttled |= status_of(error) == "503" and (error.retry_after_s is not None or error.code == "Http503")
-        return THROTTLED_ATTEMPTS if is_throttled else super().attempts_for(error)
+        is_throttled = http_status_of(error) == "429" or error.code == "SlowDown"
+        is_throttled |= http_status_of(error) == "503" and (error.retry_after_s is not None or error.code == "Http503")
+        return THROTTLED_ATTEMPTS if is_throttled else super().max_attempts_for(error)
 
-    def _move(self, place: BucketEndpoint) -> None:
-        if place != self._place:
+    def _switch_endpoint(self, location: BucketEndpoint) -> None:
+        if location != self._location:
             self.close()
-            self._access = replace(self._access, endpoint=place.endpoint)
-            self._place, self._region, self._proxy = place, place.region, environment_proxy_for(place.endpoint)
+            self._access = replace(self._access, endpoint=location.endpoint)
+            self._location, self._region, self._proxy = (
+                location,
+                location.region,
+                environment_proxy_for(location.endpoint),
+            )
 
-    def _named_place(self, bucket: str, detail: Mapping[str, str]) -> BucketEndpoint:
+    def _redirect_location(self, bucket: str, detail: Mapping[str, str]) -> BucketEndpoint:
         """Return the endpoint and region to which an error response redirects. The URL scheme is kept, and redirects
         outside the source's domain are ignored."""
-        endpoint, region = self._place
+        endpoint, region = self._location
         if detail.get("status") not in ("301", "302", "307", "308", "400"):
-            return self._place
+            return self._location
         with contextlib.suppress(Refused):
             host = detail.get("endpoint", "").removeprefix(f"{bucket}.")
             named = require_endpoint(f"{urlsplit(endpoint).scheme}://{host}")
-            if _is_related(urlsplit(named).hostname or "", urlsplit(self._home.endpoint).hostname or ""):
+            if _is_same_domain(
+                urlsplit(named).hostname or "", urlsplit(self._default_location.endpoint).hostname or ""
+            ):
                 endpoint = named
         return BucketEndpoint(endpoint, detail.get("region", region))
 
@@ -104,7 +112,7 @@ def is_from_source(error: TrilithError) -> bool:
     return error.code == "BrokenBody" or (error.detail or {}).get("store") == "source"
 
 
-def _is_related(host: str, home: str) -> bool:
+def _is_same_domain(host: str, home: str) -> bool:
     """Return whether `host` is `home` or in the same domain, such as s3.eu-west-1.amazonaws.com for
     s3.amazonaws.com."""
     is_name = home[-1].isalpha() and ":" not in home

@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.client.http import status_of
-from api.client.s3 import S3Client, path_of, root_of
-from api.core.access.policies.minio_imports import imported_policy
+from api.client.http import http_status_of
+from api.client.s3 import S3Client, guess_root_element, s3_path
+from api.core.access.policies.minio_imports import import_bucket_policy
 from api.migration.importing import lifecycle, notifications
 from api.migration.importing.behaviour import allows_every_origin
 from api.migration.importing.direct import DirectClient
 from api.migration.importing.listing import is_minio
-from api.protocols.s3.formats.headers import KEEPS_PAST
+from api.protocols.s3.formats.headers import HAS_HISTORY_HEADER
 from api.protocols.s3.protocol import xml
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 
@@ -27,15 +27,15 @@ class Setting(NamedTuple):
     """A kind of bucket setting.
 
     `title` is its name in reports. `default` is its value in a new bucket of a cluster with default settings.
-    `withdrawn` means that the import deletes the setting when the source no longer has it.
+    `is_removed_with_source` means that the import deletes the setting when the source no longer has it.
     """
 
     title: str
     default: str = ""
-    withdrawn: bool = False
+    is_removed_with_source: bool = False
 
 
-BLOCK = "publicAccessBlock"
+PUBLIC_ACCESS_BLOCK = "publicAccessBlock"
 OWNERSHIP = "ownershipControls"
 LOCK = "object-lock"
 
@@ -43,34 +43,34 @@ SETTINGS = {
     # The import never deletes the object ownership or the public access block, because that could make the bucket
     # public.
     OWNERSHIP: Setting("object ownership", "Rule(ObjectOwnership(BucketOwnerEnforced))"),
-    BLOCK: Setting("the public access block", "BlockPublicAcls IgnorePublicAcls"),
-    "tagging": Setting("tags", withdrawn=True),
-    "cors": Setting("CORS rules", withdrawn=True),
+    PUBLIC_ACCESS_BLOCK: Setting("the public access block", "BlockPublicAcls IgnorePublicAcls"),
+    "tagging": Setting("tags", is_removed_with_source=True),
+    "cors": Setting("CORS rules", is_removed_with_source=True),
     "requestPayment": Setting("requester pays", "Payer(BucketOwner)"),
-    "lifecycle": Setting("lifecycle rules", withdrawn=True),
+    "lifecycle": Setting("lifecycle rules", is_removed_with_source=True),
     "encryption": Setting("default encryption"),
     LOCK: Setting("object lock"),
     "notification": Setting("notifications"),
     "replication": Setting("replication"),
-    "website": Setting("the website configuration", withdrawn=True),
+    "website": Setting("the website configuration", is_removed_with_source=True),
     "logging": Setting("access logging"),
     "accelerate": Setting("transfer acceleration"),
     "inventory": Setting("inventory reports"),
     "analytics": Setting("storage class analysis"),
     "metrics": Setting("request metrics"),
     "intelligent-tiering": Setting("intelligent tiering"),
-    "policy": Setting("the policy", withdrawn=True),
+    "policy": Setting("the policy", is_removed_with_source=True),
 }
 """All bucket settings by S3 query parameter, in the order in which they are copied. The policy is last, because it may
 deny changes to the other settings."""
 
-WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", BLOCK: ""}
+DEFAULTS_WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", PUBLIC_ACCESS_BLOCK: ""}
 """The default values that replace those in `SETTINGS` if a cluster has `new_buckets = "acls"`."""
 
-GROUPS = "http://acs.amazonaws.com/groups/"
+GROUP_URI_PREFIX = "http://acs.amazonaws.com/groups/"
 
 
-def name_replication(document: bytes) -> tuple[bytes, list[str]]:
+def report_replication_rules(document: bytes) -> tuple[bytes, list[str]]:
     """Return an empty document, and a report line for each replication destination.
 
     Replication cannot be copied, because a destination's address and access key cannot be read through S3.
@@ -86,14 +86,14 @@ def name_replication(document: bytes) -> tuple[bytes, list[str]]:
     ]
 
 
-_COPYABLE = {
-    "lifecycle": lifecycle.copyable,
-    "notification": notifications.copyable,
-    "replication": name_replication,
+_SETTING_FILTERS = {
+    "lifecycle": lifecycle.filter_supported_rules,
+    "notification": notifications.filter_supported_rules,
+    "replication": report_replication_rules,
 }
 """The filter functions for the settings that this cluster may support only in part, by S3 query parameter."""
 
-_ABSENT = ("404", "405", "501")
+_NOT_SET_STATUSES = ("404", "405", "501")
 """The HTTP statuses that mean that a setting is not set, or that the source does not support it."""
 
 type Grant = tuple[str, str]
@@ -132,35 +132,35 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     """Read all settings of a bucket. Raises Unavailable only if the source does not respond."""
     found = SourceSettings()
     for name, setting in SETTINGS.items():
-        with _reading(setting.title, found.unreadable):
-            document = client.call("GET", path_of(bucket), query={name: ""}).body()
-            if name in _COPYABLE and is_set(document):
-                document, left_out = _COPYABLE[name](document)
+        with _record_if_unreadable(setting.title, found.unreadable):
+            document = client.call("GET", s3_path(bucket), query={name: ""}).body()
+            if name in _SETTING_FILTERS and has_setting_value(document):
+                document, left_out = _SETTING_FILTERS[name](document)
                 found.left_out += left_out
             if name == "policy" and (client.is_minio if isinstance(client, DirectClient) else is_minio(client, bucket)):
-                document, lines = imported_policy(document, bucket)
+                document, lines = import_bucket_policy(document, bucket)
                 found.differences += [f"{bucket}: the policy: {'; '.join(lines)}"] if lines else []
-            if is_set(document):
+            if has_setting_value(document):
                 found.documents[name] = document
     if "cors" not in found.documents:
-        with _reading(SETTINGS["cors"].title, found.unreadable):
+        with _record_if_unreadable(SETTINGS["cors"].title, found.unreadable):
             found.is_open = allows_every_origin(client, bucket)
     with contextlib.suppress(TrilithError):  # the inventory reports an unreadable versioning state
-        found.left_out += _unversioned(client.document(path_of(bucket), {"versioning": ""}))
-    with _reading("its access control list", found.unreadable):
-        found.acl = read_acl(client, path_of(bucket), {})
+        found.left_out += _describe_versioning_exclusions(client.get_xml(s3_path(bucket), {"versioning": ""}))
+    with _record_if_unreadable("its access control list", found.unreadable):
+        found.acl = read_acl(client, s3_path(bucket), {})
     with contextlib.suppress(TrilithError):
-        if KEEPS_PAST in client.headers("HEAD", path_of(bucket)):
+        if HAS_HISTORY_HEADER in client.call_for_headers("HEAD", s3_path(bucket)):
             found.left_out.append(
                 "its snapshots and its history cannot be copied; to keep a snapshot, "
                 "clone it into a bucket at the source"
             )
-    with _reading("the quota", found.unreadable):
+    with _record_if_unreadable("the quota", found.unreadable):
         found.quota_bytes = read_quota(client, bucket)
     return found
 
 
-def _unversioned(versioning: xml.Node) -> list[str]:
+def _describe_versioning_exclusions(versioning: xml.Node) -> list[str]:
     """Return a report line if MinIO excludes some keys from versioning."""
     keys = [f"the prefix {one.value('Prefix')!r}" for one in versioning.all("ExcludedPrefixes")]
     keys += ["folders"] if versioning.value("ExcludeFolders") == "true" else []
@@ -201,7 +201,7 @@ def read_quota(client: S3Client, bucket: str) -> int:
 
 def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
     """Return the access control list of a bucket or an object. Raises the errors of the store."""
-    document = client.document(path, query | {"acl": ""})
+    document = client.get_xml(path, query | {"acl": ""})
     owner = next((each.value("ID") or "" for each in document.all("Owner")), "")
     grants = [
         (grantee.value("URI") or grantee.value("ID") or grantee.value("EmailAddress") or "", permission)
@@ -217,32 +217,32 @@ def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
 def has_object_acls(client: S3Client, bucket: str) -> bool:
     """Return whether the objects in a bucket can have effective ACLs. MinIO and Garage have no object ACLs, and are
     recognized because they report no bucket owner."""
-    with _reading("", {}):
-        if b"BucketOwnerEnforced" in client.call("GET", path_of(bucket), query={OWNERSHIP: ""}).body():
+    with _record_if_unreadable("", {}):
+        if b"BucketOwnerEnforced" in client.call("GET", s3_path(bucket), query={OWNERSHIP: ""}).body():
             return False
-    with _reading("", {}):
-        return bool(read_acl(client, path_of(bucket), {}).owner)
+    with _record_if_unreadable("", {}):
+        return bool(read_acl(client, s3_path(bucket), {}).owner)
     return False
 
 
 @contextlib.contextmanager
-def _reading(title: str, unreadable: dict[str, str]) -> Iterator[None]:
+def _record_if_unreadable(title: str, unreadable: dict[str, str]) -> Iterator[None]:
     """Catch an error response and add its code to `unreadable`, unless the response only means that the setting does
     not exist."""
     try:
         yield
     except TrilithError as error:
-        if error.code == "CannotRead" or (isinstance(error, Unavailable) and not status_of(error)):
+        if error.code == "CannotRead" or (isinstance(error, Unavailable) and not http_status_of(error)):
             raise
-        if status_of(error) not in _ABSENT or error.code == "NoSuchBucket":
+        if http_status_of(error) not in _NOT_SET_STATUSES or error.code == "NoSuchBucket":
             unreadable[title] = error.code
 
 
-def is_set(document: bytes) -> bool:
+def has_setting_value(document: bytes) -> bool:
     """Return whether a response document contains a value for the setting. SeaweedFS responds with a bucket listing if
     it does not support a setting."""
     try:
-        root = xml.parse(document, root_of(document))
+        root = xml.parse(document, guess_root_element(document))
     except Refused:
         return bool(document.strip())  # not XML, such as a JSON bucket policy
     return root.name != "ListBucketResult" and _has_value(root)

@@ -4,8 +4,8 @@ An object that was uploaded in one request is sent with the source's ETag as Con
 these bytes or nothing. The ETag of a multipart object is the MD5 of the parts' MD5s, and is compared before the upload
 is completed. A checksum that a client has stored is verified and kept in the same way.
 
-A cluster that does not accept an `Original` (the source's id, date and ETag) rejects parts under 5 MiB. Such parts are
-merged, and a second read compares the copy with the source's ETag.
+A cluster that does not accept an `OriginalAttributes` (the source's id, date and ETag) rejects parts under 5 MiB. Such
+parts are merged, and a second read compares the copy with the source's ETag.
 
 The ETag cannot be computed for encrypted objects, or for objects whose parts cannot be read individually. Such an
 object is read a second time, and both reads must return the same bytes. That detects corruption in transit, but not
@@ -25,48 +25,64 @@ from functools import partial
 
 from api.client.http import Response
 from api.client.parts import PART_BYTES_MIN, etag_of_parts
-from api.client.s3 import S3Client, path_of
+from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import (
     LARGE_PART_BYTES,
     SINGLE_BYTES_MAX,
     begin_upload,
     complete_upload,
-    lock_in,
+    list_stored_parts,
+    lock_from_headers,
     md5_header,
     part_element,
     put_document,
-    stored_parts,
 )
-from api.migration.importing.alignment import mark_of_copy, mark_of_losses, mark_of_source, version_id_in
-from api.migration.importing.checksums import SHOW_CHECKSUM, SourceChecksum, checksum_in, has_checksum
-from api.migration.importing.direct import VERIFIED
-from api.migration.importing.listing import NULL, Version, head
-from api.migration.importing.metadata import ENCRYPTION, describe
-from api.migration.importing.record import Record
+from api.migration.importing.alignment import (
+    copy_record_id,
+    lost_features_record_id,
+    source_record_id,
+    version_id_from_record_id,
+)
+from api.migration.importing.checksums import CHECKSUM_MODE_HEADER, SourceChecksum, has_checksum, parse_source_checksum
+from api.migration.importing.direct import VERIFIED_HEADER
+from api.migration.importing.listing import NULL, Version, head_version
+from api.migration.importing.metadata import ENCRYPTION, build_copy_headers
+from api.migration.importing.record import ImportRecord
 from api.protocols.s3.formats.locks import HOLD, MODE, lock_headers
 from api.protocols.s3.formats.originals import QUIET, original_header
 from api.runtime.http.storage_classes import STORAGE_CLASS
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
 from metaraft.protocol.locks import Lock, Retention
-from metaraft.protocol.originals import Original
+from metaraft.protocol.originals import OriginalAttributes
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
-_IN_PARTS = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
-_PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB)
+_MULTIPART_ETAG = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
+_COMMON_PART_SIZES = (
+    5 * MIB,
+    8 * MIB,
+    10 * MIB,
+    15 * MIB,
+    16 * MIB,
+    32 * MIB,
+    50 * MIB,
+    64 * MIB,
+    100 * MIB,
+    128 * MIB,
+)
 """Part sizes that clients commonly use. They are tried when the source does not report an object's parts."""
 
 _NO_SUCH_PART = frozenset({"InvalidArgument", "InvalidPart", "InvalidPartNumber", "InvalidRange", "NotImplemented"})
 """The error codes of a GET by part number if the part is empty, if the part numbers have gaps, or if the store cannot
 serve individual parts."""
 
-_ENDED = Retention("GOVERNANCE", 1000)
+_EXPIRED_RETENTION = Retention("GOVERNANCE", 1000)
 """An already expired retention. Writing a copy with it prevents the bucket's default retention from applying, and it
 can be removed afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
-class Stores:
+class WorkerClients:
     """The S3 clients of one worker thread. `extra` is a second client for the source, which is used while `source` is
     reading a body."""
 
@@ -76,14 +92,14 @@ class Stores:
 
 
 @dataclass(slots=True)
-class Copied:
+class CopyResult:
     """The result of copying one version.
 
-    `mark` identifies the copy in the import record. `lost` lists the object's features that could not be copied.
+    `record_id` identifies the copy in the import record. `lost` lists the object's features that could not be copied.
     `read_twice` means that the copy was verified only by reading the source again.
     """
 
-    mark: str
+    record_id: str
     lost: list[str] = field(default_factory=list)
     read_twice: bool = False
 
@@ -96,10 +112,10 @@ class _Part:
     headers: dict[str, str]
 
 
-_WHOLE = _Part({}, {})
+_ENTIRE_OBJECT = _Part({}, {})
 
 
-class _SmallPart(Exception):
+class _PartTooSmall(Exception):
     """Raised if a part other than the last is smaller than this cluster's minimum part size."""
 
 
@@ -122,29 +138,29 @@ class Transfer:
     * `retains_by_default` means that the bucket in this cluster has a default retention.
     """
 
-    stores: Stores
-    record: Record
+    stores: WorkerClients
+    record: ImportRecord
     bucket: str
     version: Version
     _: KW_ONLY
     versioned: bool
     condition: Mapping[str, str]
     on_bytes: Callable[[int], None]
-    original: Original | None = None
+    original: OriginalAttributes | None = None
     opaque_etags: bool = False
     has_acls: bool = False
     has_lock: bool = False
     retains_by_default: bool = False
 
     def __post_init__(self) -> None:
-        self._path = path_of(self.bucket, self.version.key)
-        self._which = {"versionId": self.version.version_id} if self.versioned else {}
-        self._stays_plain = self._stays_standard = self._drops_checksum = False
-        self._final = {**self.condition, **(original_header(self.original) if self.original else {})}
+        self._path = s3_path(self.bucket, self.version.key)
+        self._version_query = {"versionId": self.version.version_id} if self.versioned else {}
+        self._drops_encryption = self._drops_storage_class = self._drops_checksum = False
+        self._commit_headers = {**self.condition, **(original_header(self.original) if self.original else {})}
         self._checksum: SourceChecksum | None = None
-        self._has_checksum = self._has_ended_retention = False
+        self._has_checksum = self._has_expired_retention = False
 
-    def run(self) -> Copied:
+    def run(self) -> CopyResult:
         """Copy the version.
 
         Raises Corrupt (ChecksumMismatch) if verification fails, and the errors of both stores. `PreconditionFailed` or
@@ -153,17 +169,17 @@ class Transfer:
         try:
             while True:
                 try:
-                    return self._without_ended_retention(self._run())
+                    return self._remove_expired_retention(self._attempt_copy())
                 except _WrongChecksum:
                     self._drops_checksum = True
                 except Refused as error:
                     is_of_target = (error.detail or {}).get("method") in ("PUT", "POST")
-                    if error.code == "NotImplemented" and is_of_target and not self._stays_plain:
-                        self._stays_plain = True  # this cluster's feature level does not support encryption
-                    elif error.code == "InvalidStorageClass" and not self._stays_standard:
-                        self._stays_standard = True
+                    if error.code == "NotImplemented" and is_of_target and not self._drops_encryption:
+                        self._drops_encryption = True  # this cluster's feature level does not support encryption
+                    elif error.code == "InvalidStorageClass" and not self._drops_storage_class:
+                        self._drops_storage_class = True
                     elif error.code == "BadDigest":
-                        raise self._mismatch("its content does not match its MD5 or its checksum") from error
+                        raise self._mismatch_error("its content does not match its MD5 or its checksum") from error
                     else:
                         raise
                 self.stores.source.close()
@@ -171,34 +187,38 @@ class Transfer:
             self.stores.source.close()  # the connection may have an unread response
             raise
 
-    def _without_ended_retention(self, copied: Copied) -> Copied:
+    def _remove_expired_retention(self, copied: CopyResult) -> CopyResult:
         """Remove the expired placeholder retention from the copy, and return `copied`. After a crash or a refusal the
         copy keeps that retention, which has no effect."""
-        if self._has_ended_retention:
-            query = {"retention": "", "versionId": version_id_in(copied.mark)}
+        if self._has_expired_retention:
+            query = {"retention": "", "versionId": version_id_from_record_id(copied.record_id)}
             with suppress_refused("AccessDenied", "ObjectLocked", "NoSuchVersion"):
                 put_document(self.stores.target, self._path, query, b"<Retention/>", {QUIET: "true"})
         return copied
 
-    def _run(self) -> Copied:
+    def _attempt_copy(self) -> CopyResult:
         if self.version.marker:
-            response = self.stores.target.call("DELETE", self._path, headers=self._final)
+            response = self.stores.target.call("DELETE", self._path, headers=self._commit_headers)
             response.body()
-            return Copied(_mark(response, ""))
-        if _IN_PARTS.fullmatch(self.version.etag) or self.version.size > SINGLE_BYTES_MAX:
-            return self._in_parts()
-        return self._whole()
+            return CopyResult(_record_id_from_response(response, ""))
+        if _MULTIPART_ETAG.fullmatch(self.version.etag) or self.version.size > SINGLE_BYTES_MAX:
+            return self._copy_multipart()
+        return self._copy_single_part()
 
-    def _get(self, part: _Part | None = None) -> Response:
-        query, headers = ({}, SHOW_CHECKSUM) if part is None else (part.query, part.headers)
+    def _get_from_source(self, part: _Part | None = None) -> Response:
+        query, headers = ({}, CHECKSUM_MODE_HEADER) if part is None else (part.query, part.headers)
         etag = self.version.etag
         # Send If-Match only where it is reliable. SeaweedFS compares it with the current version, even if the request
         # specifies another version. For an encrypted folder, MinIO compares it with the encrypted ETag.
-        condition = {"If-Match": f'"{etag}"'} if etag and not self._which and not self._path.endswith("/") else {}
-        response = self.stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
+        condition = (
+            {"If-Match": f'"{etag}"'} if etag and not self._version_query and not self._path.endswith("/") else {}
+        )
+        response = self.stores.source.call(
+            "GET", self._path, query=self._version_query | query, headers=condition | headers
+        )
         shown = _etag(response)
-        is_of_part = "x-amz-mp-parts-count" in response.headers and not _IN_PARTS.fullmatch(shown)
-        is_other_size = part is None and _length(response) not in (-1, self.version.size)
+        is_of_part = "x-amz-mp-parts-count" in response.headers and not _MULTIPART_ETAG.fullmatch(shown)
+        is_other_size = part is None and _content_length(response) not in (-1, self.version.size)
         if is_other_size or (shown not in ("", etag) and not is_of_part):
             raise Refused(
                 "PreconditionFailed",
@@ -208,37 +228,39 @@ class Transfer:
 
     # ---- single-part objects
 
-    def _whole(self) -> Copied:
-        first, etag = self._get(), self.version.etag
+    def _copy_single_part(self) -> CopyResult:
+        first, etag = self._get_from_source(), self.version.etag
         self._read_checksum(first.headers, in_parts=False)
         is_md5 = bool(_MD5.fullmatch(etag)) and "kms" not in first.headers.get(ENCRYPTION, "") and not self.opaque_etags
-        is_verified = is_md5 or self._checksum is not None or first.headers.get(VERIFIED) == "true"
+        is_verified = is_md5 or self._checksum is not None or first.headers.get(VERIFIED_HEADER) == "true"
         expected = etag
         if not is_md5:
-            expected = _read(first)
-            first = self._get()
-        headers, lost = self._description(first)
-        headers |= self._final | (self._checksum.header if self._checksum else {})
+            expected = _md5_of_body(first)
+            first = self._get_from_source()
+        headers, lost = self._build_copy_headers(first)
+        headers |= self._commit_headers | (self._checksum.header if self._checksum else {})
         try:
-            response = self._send({}, headers, first, self._get, expected)
+            response = self._put_body({}, headers, first, self._get_from_source, expected)
         except Refused as error:
             if error.code != "BadDigest":
                 raise
-            if self._checksum and (is_md5 or VERIFIED in first.headers):
+            if self._checksum and (is_md5 or VERIFIED_HEADER in first.headers):
                 raise _WrongChecksum from error
-            if is_md5 and VERIFIED in first.headers:
+            if is_md5 and VERIFIED_HEADER in first.headers:
                 self.opaque_etags, self._drops_checksum = True, False
-                return self._whole()
+                return self._copy_single_part()
             raise
-        lost += changes(self.version, headers, response.headers, _etag(response))
-        return Copied(_mark(response, _etag(response)), lost, read_twice=not is_verified and expected != etag)
+        lost += describe_copy_differences(self.version, headers, response.headers, _etag(response))
+        return CopyResult(
+            _record_id_from_response(response, _etag(response)), lost, read_twice=not is_verified and expected != etag
+        )
 
     def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
         self._has_checksum = has_checksum(headers)
         is_kept = self._has_checksum and not self._drops_checksum
-        self._checksum = checksum_in(headers, in_parts=in_parts) if is_kept else None
+        self._checksum = parse_source_checksum(headers, in_parts=in_parts) if is_kept else None
 
-    def _send(
+    def _put_body(
         self,
         query: dict[str, str],
         headers: dict[str, str],
@@ -250,40 +272,42 @@ class Transfer:
 
         Raises Refused (BadDigest) if the body does not have the `expected` MD5.
         """
-        readings: list[_Reading] = []
+        readings: list[_BodyReader] = []
 
-        def body() -> _Reading:
+        def body() -> _BodyReader:
             if readings:
                 self.stores.source.close()  # the previous response may be unread
-            readings.append(_Reading((again() if readings and size else first).pieces(), self.on_bytes))
+            readings.append(_BodyReader((again() if readings and size else first).iter_pieces(), self.on_bytes))
             return readings[-1]
 
         if expected is not None:
             headers = headers | md5_header(bytes.fromhex(expected))
-        size = _length(first)
+        size = _content_length(first)
         if size < 0:
-            raise self._mismatch("the source's response has no Content-Length")
+            raise self._mismatch_error("the source's response has no Content-Length")
         if not size:
             first.body()  # http.client must read the empty body before the next request
         response = self.stores.target.call("PUT", self._path, query=query, headers=headers, body=body, size=size)
         response.body()
         return response
 
-    def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
-        headers, lost = describe(
-            response, self.stores.extra, self._path, self._which, has_acls=self.has_acls, has_lock=self.has_lock
+    def _build_copy_headers(self, response: Response) -> tuple[dict[str, str], list[str]]:
+        headers, lost = build_copy_headers(
+            response, self.stores.extra, self._path, self._version_query, has_acls=self.has_acls, has_lock=self.has_lock
         )
         if self.original is not None:
             headers |= original_header(self.original)
-            if self.has_lock:  # a write with an `Original` may also set an expired retention
+            if self.has_lock:  # a write with an `OriginalAttributes` may also set an expired retention
                 hold = {"ON": True, "OFF": False}.get(response.headers.get(HOLD, "").upper())
-                retention = lock_in(response.headers).retention
-                self._has_ended_retention = retention is None and self.retains_by_default
-                headers.update(lock_headers(Lock(_ENDED if self._has_ended_retention else retention, hold)))
-        if self._stays_plain:
+                retention = lock_from_headers(response.headers).retention
+                self._has_expired_retention = retention is None and self.retains_by_default
+                headers.update(
+                    lock_headers(Lock(_EXPIRED_RETENTION if self._has_expired_retention else retention, hold))
+                )
+        if self._drops_encryption:
             headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
             lost.append("server-side encryption of objects")
-        if self._stays_standard and STORAGE_CLASS in headers:
+        if self._drops_storage_class and STORAGE_CLASS in headers:
             del headers[STORAGE_CLASS]
             lost.append("storage classes that this cluster does not have")
         if self._has_checksum and self._checksum is None:
@@ -292,98 +316,106 @@ class Transfer:
             lost.append("the lack of a retention, because the bucket's default retention applies to later copies")
         # Record the losses first, or after a crash the copy would count as equal.
         if lost and self.original and self.original.version_id:
-            mark = mark_of_losses(mark_of_copy(self.original.version_id, self.version.etag))
-            self.record.add(self.bucket, self.version.key, [(mark, "\n".join(lost))])
+            record_id = lost_features_record_id(copy_record_id(self.original.version_id, self.version.etag))
+            self.record.add(self.bucket, self.version.key, [(record_id, "\n".join(lost))])
         return headers, lost
 
-    def _hides_md5(self, headers: Mapping[str, str]) -> bool:
+    def _uses_sse_kms(self, headers: Mapping[str, str]) -> bool:
         """Return whether a copy with these headers is encrypted with SSE-KMS, either explicitly or by the bucket's
         default. Its ETag is then not an MD5."""
         if ENCRYPTION in headers:
             return headers[ENCRYPTION] == "aws:kms"
         try:
-            default = self.stores.target.call("GET", path_of(self.bucket), query={"encryption": ""}).body()
+            default = self.stores.target.call("GET", s3_path(self.bucket), query={"encryption": ""}).body()
         except Refused:
             return False
         return b">aws:kms<" in default
 
-    def _mismatch(self, why: str) -> Corrupt:
+    def _mismatch_error(self, why: str) -> Corrupt:
         return Corrupt("ChecksumMismatch", f"{self.bucket}/{self.version.key} was not copied: {why}")
 
     # ---- multipart objects
 
-    def _in_parts(self) -> Copied:
+    def _copy_multipart(self) -> CopyResult:
         """Copy a multipart object with its original parts. If that is not possible, copy byte ranges instead, and
         verify them against the original parts or by a second read."""
-        source = mark_of_source(self.version)
+        source = source_record_id(self.version)
         if self.version.listed_etag is not None:
             source += f" {self.version.etag}"  # never reuse parts of an older object with the same listing entry
         self._read_checksum(
-            self.stores.source.headers("HEAD", self._path, query=self._which, headers=SHOW_CHECKSUM), in_parts=True
+            self.stores.source.call_for_headers(
+                "HEAD", self._path, query=self._version_query, headers=CHECKSUM_MODE_HEADER
+            ),
+            in_parts=True,
         )
         # Abort an upload that an earlier release or run may have started without the checksum, or without the expired
-        # retention `_ENDED`.
+        # retention `_EXPIRED_RETENTION`.
         suffixes = [self._checksum.algorithm] if self._checksum else []
         for suffix in suffixes + ["default"] * self.retains_by_default:
             for earlier in (source, f"{source} in ranges"):
-                self._abort(earlier)
+                self._abort_upload(earlier)
             source += f" {suffix}"
         in_ranges = source + " in ranges"  # so that a later run never resumes this upload with the source's parts
-        ranges = self._ranges()
+        ranges = self._split_into_ranges()
         # A single-part object that is too large for one PUT to this cluster.
-        if not _IN_PARTS.fullmatch(self.version.etag):
-            return self._upload(ranges, self._get(ranges[0]), in_ranges, [_WHOLE])
+        if not _MULTIPART_ETAG.fullmatch(self.version.etag):
+            return self._upload_parts(ranges, self._get_from_source(ranges[0]), in_ranges, [_ENTIRE_OBJECT])
         with suppress_refused(*_NO_SUCH_PART):
-            first = self._get(_by_number(1))
+            first = self._get_from_source(_part_by_number(1))
             if count := int(first.headers.get("x-amz-mp-parts-count") or 0):
-                numbered = [_by_number(number) for number in range(1, count + 1)]
-                with contextlib.suppress(_SmallPart):
-                    return self._upload(numbered, first, source, numbered)
-                self._abort(source)
-                return self._upload(ranges, self._get(ranges[0]), in_ranges, numbered)
-        self._abort(source)
-        return self._upload(ranges, self._get(ranges[0]), in_ranges, ranges)
+                numbered = [_part_by_number(number) for number in range(1, count + 1)]
+                with contextlib.suppress(_PartTooSmall):
+                    return self._upload_parts(numbered, first, source, numbered)
+                self._abort_upload(source)
+                return self._upload_parts(ranges, self._get_from_source(ranges[0]), in_ranges, numbered)
+        self._abort_upload(source)
+        return self._upload_parts(ranges, self._get_from_source(ranges[0]), in_ranges, ranges)
 
-    def _upload(self, parts: list[_Part], first: Response, source: str, originals: list[_Part]) -> Copied:
+    def _upload_parts(self, parts: list[_Part], first: Response, source: str, originals: list[_Part]) -> CopyResult:
         """Copy the object with a multipart upload of `parts`, and verify the result.
 
         `first` is the open response for the first part. The upload is stored in the import record under the id
         `source`. `originals` are the object's parts at the source, as far as they are known.
         """
-        headers, lost = self._description(first)
+        headers, lost = self._build_copy_headers(first)
         upload, stored = self._open_upload(headers | (self._checksum.upload_headers if self._checksum else {}), source)
         if 1 in stored:
             self.stores.source.close()  # discard the unread response for part 1, which is already stored
-        etags, md5s, hides_md5 = [], [], self._hides_md5(headers)
+        etags, md5s, hides_md5 = [], [], self._uses_sse_kms(headers)
         for number, part in enumerate(parts, 1):
             if number in stored:
                 etags.append(stored[number])
-                md5s.append(_read(self._get(part)) if hides_md5 else stored[number])
+                md5s.append(_md5_of_body(self._get_from_source(part)) if hides_md5 else stored[number])
                 continue
-            opened = first if number == 1 else self._get(part)
-            if self.original is None and part.query and number < len(parts) and 0 <= _length(opened) < PART_BYTES_MIN:
-                raise _SmallPart
-            query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get, part)
-            md5 = _read(opened) if hides_md5 else None
-            etags.append(_etag(self._send(query, {}, again() if md5 else opened, again, md5)))
+            opened = first if number == 1 else self._get_from_source(part)
+            if (
+                self.original is None
+                and part.query
+                and number < len(parts)
+                and 0 <= _content_length(opened) < PART_BYTES_MIN
+            ):
+                raise _PartTooSmall
+            query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get_from_source, part)
+            md5 = _md5_of_body(opened) if hides_md5 else None
+            etags.append(_etag(self._put_body(query, {}, again() if md5 else opened, again, md5)))
             md5s.append(md5 or etags[-1])
-        etag, is_md5 = etag_of_parts(etags), self._has_md5_of(originals, first)
+        etag, is_md5 = etag_of_parts(etags), self._is_etag_computed_from(originals, first)
         is_equal = etag_of_parts(md5s) == self.version.etag
-        if not is_equal and not (hides_md5 and VERIFIED in first.headers):
+        if not is_equal and not (hides_md5 and VERIFIED_HEADER in first.headers):
             try:
-                self._verify(parts, md5s, originals, upload, is_md5=is_md5)
+                self._verify_by_second_read(parts, md5s, originals, upload, is_md5=is_md5)
             except Corrupt:
-                self._abort(source)
+                self._abort_upload(source)
                 raise
-        is_verified = is_equal or is_md5 or first.headers.get(VERIFIED) == "true"
-        if not is_equal and not parts[0].query and _IN_PARTS.fullmatch(self.version.etag):
+        is_verified = is_equal or is_md5 or first.headers.get(VERIFIED_HEADER) == "true"
+        if not is_equal and not parts[0].query and _MULTIPART_ETAG.fullmatch(self.version.etag):
             lost.append("the sizes of parts")
         etag = (self.original and self.original.etag) or etag
         try:
-            response = self._complete(upload, etags, etag)
+            response = self._complete_upload(upload, etags, etag)
         except Refused as error:
             if error.code in ("BadDigest", "VersionIdTaken"):
-                self._abort(source)
+                self._abort_upload(source)
             # Retry without the checksum if the content is verified, or if a composite checksum cannot match because the
             # part sizes differ.
             if (
@@ -393,30 +425,30 @@ class Transfer:
             ):
                 raise _WrongChecksum from error
             raise
-        lost += changes(self.version, headers, response.headers, etag)
-        self.record.set_upload(self.bucket, self.version.key, source, None)
-        mark = _mark(response, etag)
+        lost += describe_copy_differences(self.version, headers, response.headers, etag)
+        self.record.set_upload_id(self.bucket, self.version.key, source, None)
+        record_id = _record_id_from_response(response, etag)
         if "x-amz-version-id" not in response.headers:  # a slow completion responds without this header
-            copy = head(self.stores.target, self.bucket, self.version.key)
-            mark = mark if copy is None or copy.etag != etag else mark_of_copy(copy.version_id, etag)
-        return Copied(mark, lost, read_twice=not is_verified and self._checksum is None)
+            copy = head_version(self.stores.target, self.bucket, self.version.key)
+            record_id = record_id if copy is None or copy.etag != etag else copy_record_id(copy.version_id, etag)
+        return CopyResult(record_id, lost, read_twice=not is_verified and self._checksum is None)
 
-    def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
+    def _is_etag_computed_from(self, parts: list[_Part], first: Response) -> bool:
         """Return whether the source's ETag was computed from the MD5s of exactly these parts. Compression does not
         matter, because MinIO computes the ETag before it compresses."""
-        if self.opaque_etags or ENCRYPTION in first.headers or VERIFIED in first.headers:
+        if self.opaque_etags or ENCRYPTION in first.headers or VERIFIED_HEADER in first.headers:
             return False
-        if (found := _IN_PARTS.fullmatch(self.version.etag)) is None:
+        if (found := _MULTIPART_ETAG.fullmatch(self.version.etag)) is None:
             return bool(_MD5.fullmatch(self.version.etag))
-        return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
+        return parts == [_part_by_number(number) for number in range(1, int(found[1]) + 1)]
 
-    def _ranges(self) -> list[_Part]:
+    def _split_into_ranges(self) -> list[_Part]:
         """Split the object into byte ranges of equal size, guessing the part size that the original client used."""
-        size, found = self.version.size, _IN_PARTS.fullmatch(self.version.etag)
+        size, found = self.version.size, _MULTIPART_ETAG.fullmatch(self.version.etag)
         step = LARGE_PART_BYTES
         if found is not None and (count := max(1, int(found[1]))):
             exact = -(-size // count // MIB) * MIB or MIB
-            step = next((each for each in _PART_BYTES if -(-size // each) == count), max(exact, PART_BYTES_MIN))
+            step = next((each for each in _COMMON_PART_SIZES if -(-size // each) == count), max(exact, PART_BYTES_MIN))
         starts = range(0, max(size, 1), step)
         return [
             _Part({}, {"Range": f"bytes={start}-{min(start + step, size) - 1}"} if size else {}) for start in starts
@@ -426,66 +458,68 @@ class Transfer:
         """Resume this version's interrupted upload, or start a new upload. Return the upload id and the ETags of the
         parts that are already stored."""
         target, key = self.stores.target, self.version.key
-        upload = self.record.upload(self.bucket, key, source)
+        upload = self.record.get_upload_id(self.bucket, key, source)
         if upload is not None:
             with suppress_refused("NoSuchUpload"):
-                return upload, {number: etag for number, etag, _ in stored_parts(target, self._path, upload)}
+                return upload, {number: etag for number, etag, _ in list_stored_parts(target, self._path, upload)}
         found = begin_upload(target, self._path, headers)
-        self.record.set_upload(self.bucket, key, source, found)
+        self.record.set_upload_id(self.bucket, key, source, found)
         return found, {}
 
-    def _verify(
+    def _verify_by_second_read(
         self, parts: list[_Part], etags: list[str], originals: list[_Part], upload: str, *, is_md5: bool
     ) -> None:
         """Verify an upload whose ETag differs from the source's ETag, by reading the source a second time. Raises
         Corrupt (ChecksumMismatch) if the content differs."""
         if is_md5 and parts == originals:
-            raise self._mismatch(
+            raise self._mismatch_error(
                 f"its copied parts result in the ETag {etag_of_parts(etags)} instead of {self.version.etag}"
             )
-        sizes = [size for _, _, size in stored_parts(self.stores.target, self._path, upload)]
+        sizes = [size for _, _, size in list_stored_parts(self.stores.target, self._path, upload)]
         if sum(sizes) != self.version.size:
-            raise self._mismatch(f"its copied parts total {sum(sizes)} bytes instead of {self.version.size}")
+            raise self._mismatch_error(f"its copied parts total {sum(sizes)} bytes instead of {self.version.size}")
         of_originals: list[str] = []
 
         def pieces() -> Iterator[bytes]:
             for part in originals:
                 found = hashlib.md5(usedforsecurity=False)
-                for piece in self._get(part).pieces():
+                for piece in self._get_from_source(part).iter_pieces():
                     found.update(piece)
                     yield piece
                 of_originals.append(found.hexdigest())
 
-        reading = _Reading(pieces(), lambda _: None)
+        reading = _BodyReader(pieces(), lambda _: None)
         for number, (size, etag) in enumerate(zip(sizes, etags, strict=True), 1):
             if reading.md5_of_next(size) != etag:
-                raise self._mismatch(f"the source returned different content for part {number} on a second read")
+                raise self._mismatch_error(f"the source returned different content for part {number} on a second read")
         if reading.read(1) or (is_md5 and self.version.etag not in (etag_of_parts(of_originals), *of_originals)):
-            raise self._mismatch(f"its parts do not match its ETag {self.version.etag}")
+            raise self._mismatch_error(f"its parts do not match its ETag {self.version.etag}")
 
-    def _abort(self, source: str) -> None:
+    def _abort_upload(self, source: str) -> None:
         """Close the source's open response, and abort the upload that the import record stores under the id `source`,
         if there is one."""
         self.stores.source.close()
-        if (upload := self.record.upload(self.bucket, self.version.key, source)) is not None:
-            self.record.set_upload(self.bucket, self.version.key, source, None)
+        if (upload := self.record.get_upload_id(self.bucket, self.version.key, source)) is not None:
+            self.record.set_upload_id(self.bucket, self.version.key, source, None)
             self.stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
 
-    def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
+    def _complete_upload(self, upload: str, etags: list[str], etag: str) -> Response:
         parts = [part_element(number, part) for number, part in enumerate(etags, 1)]
         response, stored = complete_upload(
             self.stores.target,
             self._path,
             upload,
             parts,
-            self._final | (self._checksum.header if self._checksum else {}),
+            self._commit_headers | (self._checksum.header if self._checksum else {}),
         )
         if stored != etag:
-            raise self._mismatch(f"this cluster stored it with the ETag {stored} instead of {etag}")
+            raise self._mismatch_error(f"this cluster stored it with the ETag {stored} instead of {etag}")
         return response
 
 
-def changes(version: Version, sent: Container[str], received: Container[str] | Message, etag: str) -> Iterator[str]:
+def describe_copy_differences(
+    version: Version, sent: Container[str], received: Container[str] | Message, etag: str
+) -> Iterator[str]:
     """Yield the ways in which a copy differs from its original, according to the headers and the ETag in this cluster's
     response."""
     if version.etag not in ("", etag):
@@ -494,7 +528,7 @@ def changes(version: Version, sent: Container[str], received: Container[str] | M
         yield "the lack of encryption, because this cluster encrypts by default"
 
 
-class _Reading:
+class _BodyReader:
     """A file-like reader over an iterator of body pieces."""
 
     def __init__(self, pieces: Iterator[bytes], on_bytes: Callable[[int], None]) -> None:
@@ -519,23 +553,23 @@ class _Reading:
         return found.hexdigest()
 
 
-def _read(response: Response) -> str:
+def _md5_of_body(response: Response) -> str:
     """Read an entire response body, and return its MD5."""
     found = hashlib.md5(usedforsecurity=False)
-    for piece in response.pieces():
+    for piece in response.iter_pieces():
         found.update(piece)
     return found.hexdigest()
 
 
-def _by_number(number: int) -> _Part:
+def _part_by_number(number: int) -> _Part:
     return _Part({"partNumber": str(number)}, {})
 
 
-def _mark(response: Response, etag: str) -> str:
-    return mark_of_copy(response.headers.get("x-amz-version-id", NULL), etag)
+def _record_id_from_response(response: Response, etag: str) -> str:
+    return copy_record_id(response.headers.get("x-amz-version-id", NULL), etag)
 
 
-def _length(response: Response) -> int:
+def _content_length(response: Response) -> int:
     """Return the Content-Length of a response, or -1 if it has none."""
     length = response.headers.get("Content-Length", "")
     return int(length) if length.isdecimal() else -1

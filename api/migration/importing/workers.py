@@ -9,12 +9,12 @@ from functools import partial
 from itertools import batched
 
 from api.client.s3 import S3Client
-from api.migration.importing.transfer import Stores
+from api.migration.importing.transfer import WorkerClients
 
 _WAITING_PER_THREAD = 4
 _BATCH_KEYS = 1000
 
-type Job = Callable[[Stores], None]
+type Job = Callable[[WorkerClients], None]
 
 
 class Workers:
@@ -30,31 +30,31 @@ class Workers:
         self._error: Exception | None = None
         self._count = count
         for _ in range(count):
-            stores = Stores(source(), source(), target())
-            threading.Thread(target=self._run, args=(stores,), daemon=True).start()
+            stores = WorkerClients(source(), source(), target())
+            threading.Thread(target=self._run_worker, args=(stores,), daemon=True).start()
 
     def submit(self, job: Job) -> None:
         """Queue a job, and wait while the queue is full. If an earlier job has failed, raise its error instead."""
-        self._check()
+        self._raise_job_error()
         self._jobs.put(job)
 
     def submit_large(self, job: Job) -> None:
         """Queue a job that needs large buffers in this process and in the cluster. Only a limited number of such jobs
         run concurrently."""
 
-        def limited(stores: Stores) -> None:
+        def limited(stores: WorkerClients) -> None:
             with self._large:
                 if self._error is None:
                     job(stores)
 
         self.submit(limited)
 
-    def map[T](self, function: Callable[[Stores, str], T], keys: Iterable[str]) -> Iterator[tuple[str, T]]:
+    def map[T](self, function: Callable[[WorkerClients, str], T], keys: Iterable[str]) -> Iterator[tuple[str, T]]:
         """Run `function` for each key in parallel, and yield each key with its result, in order. Raises the error of
         the first job that fails."""
         results: dict[str, T] = {}
 
-        def run(key: str, stores: Stores) -> None:
+        def run(key: str, stores: WorkerClients) -> None:
             results[key] = function(stores, key)
 
         for batch in batched(keys, _BATCH_KEYS, strict=False):
@@ -66,7 +66,7 @@ class Workers:
     def wait(self) -> None:
         """Wait until all jobs are done. If a job has failed, raises its error."""
         self._jobs.join()
-        self._check()
+        self._raise_job_error()
 
     def reset(self) -> None:
         """Wait for the remaining jobs of a failed pass, and clear the stored error."""
@@ -82,11 +82,11 @@ class Workers:
         for _ in range(self._count):
             self._jobs.put(None)
 
-    def _check(self) -> None:
+    def _raise_job_error(self) -> None:
         if self._error is not None:
             raise self._error
 
-    def _run(self, stores: Stores) -> None:
+    def _run_worker(self, stores: WorkerClients) -> None:
         while (job := self._jobs.get()) is not None:
             try:
                 if self._error is None:

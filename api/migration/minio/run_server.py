@@ -15,182 +15,199 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from api.client.endpoint import directory_of
-from api.client.terminal import say
-from api.host.first_start import checked_root_key, create_locked
+from api.client.endpoint import cluster_directory
+from api.client.terminal import print_message
+from api.host.first_start import create_cluster_in_locked_folders, validate_root_key
 from api.host.folders.folder_set import FolderSet
-from api.host.foreground import Step
-from api.host.run import open_folders, run
+from api.host.foreground import StartupStep
+from api.host.run import open_folders, run_host
 from api.host.spec import HostSpec
 from api.migration.minio.server import settings
-from api.migration.minio.server.arguments import Arguments, ServerFile, read_server_file
+from api.migration.minio.server.arguments import ServerArguments, ServerFile, read_server_file
 from api.migration.minio.server.buckets import default_buckets
 from api.migration.minio.server.folders import (
+    any_folder_has_cluster,
     cluster_folders,
-    expand,
-    foreign_folders,
-    has_data,
+    expand_folder_arguments,
+    find_unmanaged_subfolders,
     needs_takeover,
-    serve_as_owner,
+    switch_to_folder_owner,
 )
 from api.migration.minio.server.steps import (
     add_named_key,
-    encrypt_buckets,
+    check_root_key_is_unique,
+    enable_default_encryption,
     make_buckets,
-    refuse_taken_root_key,
     store_targets,
 )
-from api.operator.minio.config.guards import given_parity, refuse_less_parity, refuse_unobeyed
-from api.operator.minio.config.settings import PROTECTING, given_settings
-from api.operator.minio.config.stored import hand_over, read_stored
-from api.operator.minio.config.targets import given_targets
-from api.operator.minio.config.variables import Variables, docker_secret
+from api.operator.minio.config.guards import check_parity, refuse_unsupported_protections, requested_parity
+from api.operator.minio.config.settings import SECURITY_SETTINGS, settings_from_variables
+from api.operator.minio.config.stored import export_startup_variables, read_stored_variables
+from api.operator.minio.config.targets import targets_from_variables
+from api.operator.minio.config.variables import MinioVariables, read_docker_secret
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, suppress_refused
 from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
-from cluster.installed import execute_again
+from cluster.installed import reexec_process
 from cluster.local.create import DRAFT_NAME
 from cluster.local.hosts import is_open_to_hosts
 from cluster.local.public import KEY_PASSWORD_VARIABLE
-from cluster.local.server_layout import assumed_layout, change_layout, default_for
+from cluster.local.server_layout import change_layout, default_scheme_for, infer_layout
 from cluster.local.settings import change_settings, setting_value
-from cluster.local.takeover import hidden_clusters, outer_folder, refuse_minio_data
+from cluster.local.takeover import find_hidden_clusters, outer_folder, refuse_minio_data
 from cluster.ports import EarlyPort, is_loopback, parse_listen
 
-_BLANK = Config(format=1, cluster_id="")
-_BITNAMI = Path("/bitnami/minio")
+_DEFAULT_CONFIG = Config(format=1, cluster_id="")
+_BITNAMI_DIR = Path("/bitnami/minio")
 """The data directory of Bitnami's MinIO image. Services written for that image specify no command, and mount their
 volume at this path or at its subfolder `data`."""
 
 
-def run_server(arguments: Arguments) -> None:
+def run_server(arguments: ServerArguments) -> None:
     """Run a server until it receives a signal. If its folders contain MinIO's data, take that data over first.
 
     Raises Refused, before anything is written, if an argument or a variable cannot be applied.
     """
     _exit_at_sigterm()
     environment = dict(os.environ)
-    variables = Variables(environment | ({"MINIO_INTERFACE": arguments.interface} if arguments.interface else {}))
+    variables = MinioVariables(environment | ({"MINIO_INTERFACE": arguments.interface} if arguments.interface else {}))
     os.environ.update(variables.others)
-    yaml = _server_file(arguments.file, variables)
-    given = expand(yaml.folders or _folder_words(arguments.words, variables))
-    spec = _with_ports(variables, yaml.address or arguments.address, yaml.console_address or arguments.console_address)
-    key, values = settings.given_root_key(variables) or _root_key_in(yaml), given_settings(variables)
+    yaml = _load_server_file(arguments.file, variables)
+    given = expand_folder_arguments(yaml.folders or _folder_arguments(arguments.words, variables))
+    spec = _make_spec_with_addresses(
+        variables, yaml.address or arguments.address, yaml.console_address or arguments.console_address
+    )
+    key, values = settings.given_root_key(variables) or _root_key_from_file(yaml), settings_from_variables(variables)
     certs_dir = Path(yaml.certs_dir) if yaml.certs_dir else arguments.certs_dir
     certs_dir = certs_dir or (Path(arguments.config_dir, "certs") if arguments.config_dir else None)
-    buckets, certificate = default_buckets(variables), _certificate(certs_dir, variables)
-    values |= settings.given_authorities(Path(certificate[0]).parent if certificate else certs_dir)
-    steps, parity, paths = _steps(variables), given_parity(variables), cluster_folders(given)
+    buckets, certificate = default_buckets(variables), _find_tls_files(certs_dir, variables)
+    values |= settings.ca_folder_setting(Path(certificate[0]).parent if certificate else certs_dir)
+    steps, parity, paths = _build_startup_steps(variables), requested_parity(variables), cluster_folders(given)
     spec = replace(spec, folders=tuple(paths), copies=arguments.copies, apis=arguments.apis)
-    for_takeover = _with_secrets(variables, key) if needs_takeover(given, paths) else None
-    refuse_unobeyed(variables)
-    serve_as_owner(paths)
-    create = partial(_create, spec, key or settings.WELL_KNOWN_KEY, **_coding(parity, len(paths), spec.copies))
+    for_takeover = _resolve_secret_variables(variables, key) if needs_takeover(given, paths) else None
+    refuse_unsupported_protections(variables)
+    switch_to_folder_owner(paths)
+    create = partial(
+        _create_cluster, spec, key or settings.WELL_KNOWN_KEY, **_initial_coding_fields(parity, len(paths), spec.copies)
+    )
     if for_takeover is not None:
         _take_over(spec, given, for_takeover, certificate, create)
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # ignore restart requests until the host's processes run
     with closing(EarlyPort(spec.listen or "", spec.port or 0)) as early, open_folders(spec, create) as folders:
         config = load(folders.base / FILE_NAME)
-        refuse_less_parity(min(parity, folders.drives // 2), config.copies, config.coded)
-        _note_layout(config, folders, spec.copies)
-        config = _follow_variables(config, variables, values)
-        for line in settings.follow_root_key(config, key) if key else ():
-            say(line)
+        check_parity(min(parity, folders.drive_count // 2), config.copies, config.coded)
+        _store_drive_layout(config, folders, spec.copies)
+        config = _apply_variable_settings(config, variables, values)
+        for line in settings.apply_root_key(config, key) if key else ():
+            print_message(line)
         config = settings.store_certificate(config, certificate)
-        working = [one.path for one in folders.own if not one.problem]
+        working = [one.path for one in folders.used_folders if not one.problem]
         if len(working) == len(paths) >= 3 and not is_open_to_hosts(config):
             config = _separate_members(config, working)
         folders.refresh(trusts_base=True)
-        empty, others = foreign_folders(config, working)
-        for hidden in (found for one in working if config.takeover for found in hidden_clusters(outer_folder(one))):
-            say(
+        empty, others = find_unmanaged_subfolders(config, working)
+        for hidden in (
+            found for one in working if config.takeover for found in find_hidden_clusters(outer_folder(one))
+        ):
+            print_message(
                 f"warning: {hidden} contains a separate cluster, whose objects this server does not serve; "
                 f"run `trilith server {hidden}` to serve them"
             )
         others = [one for one in others if certs_dir is None or one != certs_dir.resolve()]
-        _warn(config, others, grows=folders.needs_reshape and folders.layout.follows(config))
-        steps[:0] = refuse_taken_root_key, partial(make_buckets, buckets, empty)
-        hand_over(variables)
-        then = run(_behind_public_ports(config, replace(spec, apply_file=arguments.apply_file)), steps, folders, early)
+        _print_startup_warnings(
+            config, others, grows=folders.needs_reshape and folders.layout.has_automatic_scheme(config)
+        )
+        steps[:0] = check_root_key_is_unique, partial(make_buckets, buckets, empty)
+        export_startup_variables(variables)
+        then = run_host(
+            _restrict_plain_http_to_loopback(config, replace(spec, apply_file=arguments.apply_file)),
+            steps,
+            folders,
+            early,
+        )
     if then == "execute":
         os.environ.clear()
         os.environ.update(environment)
-        execute_again()
+        reexec_process()
 
 
-def _server_file(option: str | None, variables: Variables) -> ServerFile:
-    if not (file := option or variables.text("CONFIG")):
+def _load_server_file(option: str | None, variables: MinioVariables) -> ServerFile:
+    if not (file := option or variables.get_text("CONFIG")):
         return ServerFile()
     variables.files.append(Path(file))
     return read_server_file(Path(file))
 
 
-def _root_key_in(file: ServerFile) -> Credentials | None:
+def _root_key_from_file(file: ServerFile) -> Credentials | None:
     key = Credentials(file.user, file.password)
-    return checked_root_key(key, "the --config file") if file.user or file.password else None
+    return validate_root_key(key, "the --config file") if file.user or file.password else None
 
 
-def _folder_words(words: Sequence[str], variables: Variables) -> Sequence[str]:
+def _folder_arguments(arguments: Sequence[str], variables: MinioVariables) -> Sequence[str]:
     """Return the arguments that specify the folders. An environment variable overrides the command line, as in MinIO,
     unless the folders on the command line already contain a cluster."""
     names = ("ARGS", "VOLUMES", "ENDPOINTS")
-    if words and (not any(map(variables.endings, names)) or has_data(words)):
-        return words
-    return variables.text(*names).split() or words or variables.text("DATA_DIR").split() or [_default_folder()]
+    if arguments and (not any(map(variables.id_suffixes, names)) or any_folder_has_cluster(arguments)):
+        return arguments
+    return (
+        variables.get_text(*names).split() or arguments or variables.get_text("DATA_DIR").split() or [_default_folder()]
+    )
 
 
-def _certificate(folder: Path | None, variables: Variables) -> tuple[str, str] | None:
+def _find_tls_files(folder: Path | None, variables: MinioVariables) -> tuple[str, str] | None:
     """Return the paths of the TLS certificate and its key, or None.
 
     MINIO_SCHEME and MINIO_CERTS_DIR are variables of Bitnami's image. Raises Refused (BadKeys) if a required file is
     missing.
     """
-    needs_tls = variables.text("SCHEME").lower() == "https"
+    needs_tls = variables.get_text("SCHEME").lower() == "https"
     found = settings.find_certificate(folder)
-    if needs_tls and not (found := found or settings.find_certificate(Path(variables.text("CERTS_DIR") or "/certs"))):
+    if needs_tls and not (
+        found := found or settings.find_certificate(Path(variables.get_text("CERTS_DIR") or "/certs"))
+    ):
         raise Refused("BadKeys", "MINIO_SCHEME is https, but public.crt and private.key are missing; see --certs-dir")
-    if found and (password := variables.text("CERT_PASSWD")):
+    if found and (password := variables.get_text("CERT_PASSWD")):
         os.environ[KEY_PASSWORD_VARIABLE] = password
     return found
 
 
-def _steps(variables: Variables) -> list[Step]:
+def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
     """Return the setup steps that the environment variables request, to run once the cluster is up. Raises Refused
     (BadConfig) for an invalid value."""
-    steps: list[Step] = [partial(store_targets, given_targets(variables))]
-    if master_key := variables.secret("KMS_SECRET_KEY") or docker_secret("kms_master_key"):
+    steps: list[StartupStep] = [partial(store_targets, targets_from_variables(variables))]
+    if master_key := variables.get_secret("KMS_SECRET_KEY") or read_docker_secret("kms_master_key"):
         name, is_named, _ = master_key.partition(":")
         if not is_named:
             raise Refused("BadConfig", "MINIO_KMS_SECRET_KEY must be a name, a colon and 32 bytes in Base64")
         steps.append(partial(add_named_key, name))
-    if variables.switch("KMS_AUTO_ENCRYPTION"):
-        steps.append(encrypt_buckets)
+    if variables.get_bool("KMS_AUTO_ENCRYPTION"):
+        steps.append(enable_default_encryption)
     return steps
 
 
-def _coding(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
+def _initial_coding_fields(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
     """Return the erasure coding setting for a new cluster. The result is empty if there are too few folders, or if the
     user has requested a number of copies."""
-    default = default_for(folders, parity)
+    default = default_scheme_for(folders, parity)
     return {"coded": default} if "+" in default and not copies else {}
 
 
-def _note_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
+def _store_drive_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
     """Store the server's drive layout if none is stored yet, and record that the user has chosen `copies`
     explicitly."""
-    layout = folders.layout if folders.layout.drives else assumed_layout(config, folders.drives)
+    layout = folders.layout if folders.layout.drives else infer_layout(config, folders.drive_count)
     if (layout := replace(layout, automatic=()) if copies == config.copies else layout) != folders.layout:
         with suppress(OSError):  # a server must also start on a full drive
             change_layout(config, lambda _: layout)
 
 
-def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:
+def _resolve_secret_variables(variables: MinioVariables, key: Credentials | None) -> dict[str, str]:
     """Return MinIO's environment variables, with the secrets read from their files. Call this while the process still
     has root's permissions."""
     root = key or settings.WELL_KNOWN_KEY
     secrets = {"ROOT_USER": root.access_key, "ROOT_PASSWORD": root.secret_key, "ACCESS_KEY": "", "SECRET_KEY": ""}
-    return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.secret("KMS_SECRET_KEY")})
+    return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.get_secret("KMS_SECRET_KEY")})
 
 
 def _take_over(
@@ -201,7 +218,7 @@ def _take_over(
     create: Callable[..., None],
 ) -> None:
     """Run the takeover of MinIO's data in a forked child process. Exits unless the takeover succeeds."""
-    from api.migration.minio.takeover.child import forked  # imported late to save memory in other servers
+    from api.migration.minio.takeover.child import run_in_child_process  # imported late to save memory in other servers
 
     def take_over() -> None:
         # Set both variables before SQLite is imported, because it reads them only then. Long listings are stored on the
@@ -212,7 +229,7 @@ def _take_over(
 
         Takeover(spec, given, variables, certificate, create).run()
 
-    with forked(take_over) as wait:
+    with run_in_child_process(take_over) as wait:
         if code := wait():
             sys.exit(CommandExit.OK if code == CommandExit.INTERRUPTED else code)
 
@@ -224,53 +241,55 @@ def _exit_at_sigterm() -> None:
 
 
 def _default_folder() -> str:
-    return str(_BITNAMI / "data" if _BITNAMI.is_dir() else directory_of(None))
+    return str(_BITNAMI_DIR / "data" if _BITNAMI_DIR.is_dir() else cluster_directory(None))
 
 
-def _with_ports(variables: Variables, address: str | None, console: str | None) -> HostSpec:
+def _make_spec_with_addresses(variables: MinioVariables, address: str | None, console: str | None) -> HostSpec:
     """Return a `HostSpec` with the addresses of the object port and the operator port, but no folders yet. Raises
     Refused (BadAddress) if an address is invalid."""
 
     def parse(text: str) -> tuple[str, int]:
         return parse_listen(f"[::]:{port}" if (port := text.removeprefix(":")).isdigit() else text)
 
-    host, port = parse(address or variables.text("ADDRESS", "API_PORT_NUMBER") or ":9000")
+    host, port = parse(address or variables.get_text("ADDRESS", "API_PORT_NUMBER") or ":9000")
     console = (
-        console or variables.text("CONSOLE_ADDRESS", "CONSOLE_PORT_NUMBER") or (":9001" if _BITNAMI.is_dir() else "")
+        console
+        or variables.get_text("CONSOLE_ADDRESS", "CONSOLE_PORT_NUMBER")
+        or (":9001" if _BITNAMI_DIR.is_dir() else "")
     )
-    admin_host, admin_port = parse(console if variables.switch("BROWSER") is not False and console else "127.0.0.1:0")
+    admin_host, admin_port = parse(console if variables.get_bool("BROWSER") is not False and console else "127.0.0.1:0")
     spec = HostSpec(folders=(), layout="server", insecure_listen=True)
     return replace(spec, listen=host, port=port, admin_listen=admin_host, admin_port=admin_port)
 
 
-def _behind_public_ports(config: Config, spec: HostSpec) -> HostSpec:
+def _restrict_plain_http_to_loopback(config: Config, spec: HostSpec) -> HostSpec:
     """Restrict plain HTTP to the loopback address for each port that the cluster serves publicly with its own
     certificate, as the other hosts do."""
 
-    def private(listen: str | None) -> str:
+    def loopback_address(listen: str | None) -> str:
         return listen if listen and is_loopback(listen) else "127.0.0.1"
 
     if not config.s3.public_listen or any(api.tls_cert for api in config.api):
         return spec
     if config.s3.public_operator:  # use the stored port, which the other hosts also use, instead of a random port
-        spec = replace(spec, admin_listen=private(spec.admin_listen), admin_port=spec.admin_port or None)
-    return replace(spec, listen=private(spec.listen))
+        spec = replace(spec, admin_listen=loopback_address(spec.admin_listen), admin_port=spec.admin_port or None)
+    return replace(spec, listen=loopback_address(spec.listen))
 
 
-def _create(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -> None:
+def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -> None:
     """Create a new cluster in the folders. The listen addresses are not stored, so `trilith up` would serve the cluster
     only on loopback."""
     folders = [one.path for one in found.folders]
     if any(one.scan.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
-        advice = f"Mount all drives, and specify all folders. If that file is lost, run {found.recovery()}"
+        advice = f"Mount all drives, and specify all folders. If that file is lost, run {found.recovery_command()}"
         raise Refused(
             "FolderNotEmpty", f"the folders contain data of a cluster, but none of them has its {FILE_NAME}. {advice}"
         )
     if "takeover" not in fields:  # check again, because a slow MinIO drive may have been missed earlier
         refuse_minio_data(folders)
-    fields.setdefault("limits", settings.first_limits(len(folders)))
+    fields.setdefault("limits", settings.initial_limits(len(folders)))
     stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)
-    create_locked(stored, key, forks=True, **fields)
+    create_cluster_in_locked_folders(stored, key, forks=True, **fields)
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
@@ -279,28 +298,30 @@ def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
     try:
         return separate_members(config, folders)
     except (Refused, OSError) as error:
-        say(
+        print_message(
             "warning: two metadata members share a folder and could not be separated, "
             f"so the server will not survive the loss of that folder: {error}"
         )
         return config
 
 
-def _follow_variables(config: Config, variables: Variables, values: dict[str, Any]) -> Config:
+def _apply_variable_settings(config: Config, variables: MinioVariables, values: dict[str, Any]) -> Config:
     """Store the settings in `values`, which come from environment variables, unless other hosts share the settings.
 
     A variable may extend or override a setting made with `mc admin config`. The other settings made that way are
     unchanged. Raises Refused (BadConfig) if a variable is invalid or cannot be applied.
     """
     unused, stored = variables.unused, {}
-    if keys := read_stored(config):
+    if keys := read_stored_variables(config):
         with suppress_refused("BadConfig"):
-            stored = given_settings(Variables(keys))
-        both = dict.fromkeys(stored) | given_settings(together := Variables(variables.with_secrets({}), keys))
+            stored = settings_from_variables(MinioVariables(keys))
+        both = dict.fromkeys(stored) | settings_from_variables(
+            together := MinioVariables(variables.with_secrets({}), keys)
+        )
         values = values | {name: value for name, value in both.items() if name in values or value != stored.get(name)}
         unused = [name for name in unused if name in together.unused]
     if unused:
-        say(f"these variables are not used: {', '.join(unused)}")
+        print_message(f"these variables are not used: {', '.join(unused)}")
     if not is_open_to_hosts(config):
         return settings.store_settings(config, values, stored)
     wanted = change_settings(config, values, write=False)
@@ -308,26 +329,29 @@ def _follow_variables(config: Config, variables: Variables, values: dict[str, An
         text = (
             f"all hosts share their settings, so {', '.join(differing)} can only be changed with `trilith settings set`"
         )
-        if any(name in PROTECTING and setting_value(config, name) == setting_value(_BLANK, name) for name in differing):
+        if any(
+            name in SECURITY_SETTINGS and setting_value(config, name) == setting_value(_DEFAULT_CONFIG, name)
+            for name in differing
+        ):
             raise Refused(
                 "BadConfig",
                 f"an environment variable cannot be applied: {text}. Start the server without the variable, "
                 "and then run that command",
             )
-        say(text)
+        print_message(text)
     return config
 
 
-def _warn(config: Config, ignored: Sequence[Path], *, grows: bool) -> None:
+def _print_startup_warnings(config: Config, ignored: Sequence[Path], *, grows: bool) -> None:
     if read_credentials(config.path(config.identity.credentials)).secret_key == settings.WELL_KNOWN_KEY.secret_key:
-        say(
+        print_message(
             "warning: the server uses the default root key, which everybody knows; "
             "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
         )
     if config.copies == 1 and not config.coded and not grows:
-        say("this cluster keeps one copy of each object, so the loss of a drive loses data")
+        print_message("this cluster keeps one copy of each object, so the loss of a drive loses data")
     if ignored:
-        say(
+        print_message(
             f"the files in these folders are not served: {', '.join(map(str, ignored))}. A folder becomes a bucket "
             "only if it is empty and has a valid bucket name; to upload files, run `trilith sync FOLDER s3://BUCKET`"
         )

@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 import msgspec
 import trio
 
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from api.core.data.nodes import Nodes
-from chunkd.protocol.hash_lists import HashLists
+from chunkd.protocol.hash_lists import HashListCache
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import operator_identity
@@ -23,19 +23,19 @@ from metaraft.protocol.model import SpaceInfo
 
 
 @asynccontextmanager
-async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
+async def connect_to_cluster(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
     """Connect to the members and the chunk daemons, and wait until every daemon has responded or timed out.
 
     Raises Refused (BadKeys) if the host's keys cannot be loaded.
     """
     me = operator_identity(config)
     meta = MetaClient(config, me)
-    nodes = Nodes.of(config, me, meta, HashLists(0))  # no hash list cache: a command reads each chunk only once
+    nodes = Nodes.of(config, me, meta, HashListCache(0))  # no hash list cache: a command reads each chunk only once
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(nodes.run)
         with trio.move_on_after(config.timings.connect_s + config.timings.reconnect_s):
-            await nodes.wait_answered()
+            await nodes.wait_for_first_status()
         yield meta, nodes
         nursery.cancel_scope.cancel()
 
@@ -43,13 +43,13 @@ async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
 class Admin:
     """The open connections to the metadata and the chunk daemons. Scans report their progress to `progress`."""
 
-    def __init__(self, config: Config, meta: Metadata, nodes: Nodes, progress: Meter | None = None) -> None:
+    def __init__(self, config: Config, meta: Metadata, nodes: Nodes, progress: ProgressMeter | None = None) -> None:
         self.config = config
         self.meta = MetaCalls(meta, config.timings)
         self.nodes = nodes
-        self.progress = progress or Meter(None)
+        self.progress = progress or ProgressMeter(None)
 
-    async def space(self) -> SpaceInfo:
+    async def read_space(self) -> SpaceInfo:
         """Read the current metadata revision and the registered disks."""
         return await self.nodes.space.read(since=trio.current_time())
 
@@ -68,7 +68,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     risk: Risk | None = None
     warnings: tuple[str, ...] = ()
 
-    def refuse_risk(self, *, accepted: bool = False) -> None:
+    def raise_if_risky(self, *, accepted: bool = False) -> None:
         """Fail if the plan has a risk that is not `accepted`, by raising Refused with the risk's code."""
         if self.risk is not None and not accepted:
             raise Refused(self.risk.refusal_code, f"{self.risk.reason}. {self.risk.advice}")
@@ -77,10 +77,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 class Observer:
     """Receives the output of an action while it runs. This base class discards the output and confirms every change."""
 
-    def line(self, text: str) -> None:
+    def result_line(self, text: str) -> None:
         """Receive one line of the action's result."""
 
-    def note(self, text: str) -> None:
+    def notice(self, text: str) -> None:
         """Receive a progress message or a piece of advice."""
 
     def warn(self, plan: Plan) -> None:
@@ -90,4 +90,4 @@ class Observer:
         """Confirm an irreversible change that the action has just described. Raise Refused to prevent the change."""
 
 
-UNOBSERVED = Observer()
+SILENT_OBSERVER = Observer()

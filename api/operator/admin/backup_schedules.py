@@ -2,20 +2,20 @@
 
 from api.operator.admin.action import Admin
 from api.operator.admin.schema import ListedSchedule, ScheduleList
-from api.runtime.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_time_in_seconds
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 
 async def list_schedules(admin: Admin) -> ScheduleList:
     """List each backup schedule with its last successful run and its next run."""
-    found, paused = await admin.meta.read_or(ListBackups(), BackupsFound()), (await admin.space()).paused
+    found, paused = await admin.meta.read_or_default(ListBackups(), BackupsFound()), (await admin.read_space()).paused
     schedules = [
         ListedSchedule(
             destination=record.destination,
             every_s=record.schedule.every_s,
             keep=record.schedule.keep or None,
-            last_good=None if record.good is None else iso_second(record.good.began_ms),
-            next=iso_second(record.due_ms),
+            last_good=None if record.good is None else iso_time_in_seconds(record.good.began_ms),
+            next=iso_time_in_seconds(record.due_ms),
             state="paused" if paused else "running" if record.running else "failed" if record.failed else "waiting",
         )
         for record in found.records

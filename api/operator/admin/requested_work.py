@@ -30,7 +30,7 @@ POLL_S = 0.2
 _SCRIPT = '"$@" >"$0.report" 2>"$0.notes"; echo $? >"$0.code"'
 
 
-class Started(msgspec.Struct, frozen=True):
+class StartedProcess(msgspec.Struct, frozen=True):
     """The record of a started background process. `request` is JSON, and `key` is the request's idempotency key."""
 
     key: str
@@ -39,7 +39,7 @@ class Started(msgspec.Struct, frozen=True):
     pid: int
 
 
-class Ended(NamedTuple):
+class ProcessResult(NamedTuple):
     """The result of a background process: its exit `code`, its standard output and its lines of standard error.
 
     A process that was stopped has no code. If a later request has overwritten the result, only `is_replaced` is set.
@@ -52,26 +52,26 @@ class Ended(NamedTuple):
 
 
 @dataclass(frozen=True)
-class RequestedWork:
+class BackgroundProcess:
     """The background process of one of the `KINDS` on this host. All methods except `wait` block."""
 
     config: Config
     kind: str
 
-    def start(self, request: msgspec.Struct, key: str, command: list[str]) -> Started:
+    def start(self, request: msgspec.Struct, key: str, command: list[str]) -> StartedProcess:
         """Start `command` in the background, and return its record.
 
         A retry of the latest request with the same idempotency `key` starts nothing, and returns the existing record.
         Raises BlockingIOError while another request is running, and OSError if the process cannot be started.
         """
         encoded = msgspec.Raw(msgspec.json.encode(request))
-        if (started := self.latest()) is not None and (started.key, started.request) == (key, encoded):
+        if (started := self.read_latest_record()) is not None and (started.key, started.request) == (key, encoded):
             return started
-        with open(lock_file(self.file(".lock")), "rb") as lock:
+        with open(lock_file(self.state_file(".lock")), "rb") as lock:
             for suffix in (".json", ".code"):
-                self.file(suffix).unlink(missing_ok=True)
+                self.state_file(suffix).unlink(missing_ok=True)
             process = subprocess.Popen(  # noqa: S603 - the request is passed only in arguments, never in the script
-                ["/bin/sh", "-c", _SCRIPT, str(self.file("")), *command],
+                ["/bin/sh", "-c", _SCRIPT, str(self.state_file("")), *command],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
@@ -79,51 +79,55 @@ class RequestedWork:
                 start_new_session=True,
             )
             threading.Thread(target=process.wait, name=self.kind, daemon=True).start()
-            started = Started(key, encoded, int(time.time() * 1000), process.pid)
+            started = StartedProcess(key, encoded, int(time.time() * 1000), process.pid)
             try:
-                write_file(self.file(".json"), msgspec.json.encode(started))
+                write_file(self.state_file(".json"), msgspec.json.encode(started))
             except OSError:  # without its record, the process could never be stopped
                 os.killpg(process.pid, signal.SIGKILL)
                 raise
         return started
 
-    async def wait(self, started: Started) -> Ended:
+    async def wait(self, started: StartedProcess) -> ProcessResult:
         """Wait until the process has exited, and return its result. Cancellation does not stop the process."""
         # Polls files that another process writes.
-        while (ended := await trio.to_thread.run_sync(self.ended, started)) is None:  # noqa: ASYNC110
+        while (ended := await trio.to_thread.run_sync(self.read_result, started)) is None:  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return ended
 
-    def ended(self, started: Started) -> Ended | None:
+    def read_result(self, started: StartedProcess) -> ProcessResult | None:
         """Return the result of the process, or None while it is still running."""
-        if self._is_running() and self.latest() == started:
+        if self._is_running() and self.read_latest_record() == started:
             return None
-        ended = Ended(self._text(".code").strip(), self._text(".report"), (*self._text(".notes").splitlines(),))
-        return ended if self.latest() == started else Ended(is_replaced=True)
+        ended = ProcessResult(
+            self._read_state_file(".code").strip(),
+            self._read_state_file(".report"),
+            (*self._read_state_file(".notes").splitlines(),),
+        )
+        return ended if self.read_latest_record() == started else ProcessResult(is_replaced=True)
 
-    def latest(self) -> Started | None:
+    def read_latest_record(self) -> StartedProcess | None:
         with suppress(*UNDECODABLE):
-            return msgspec.json.decode(self._text(".json"), type=Started)
+            return msgspec.json.decode(self._read_state_file(".json"), type=StartedProcess)
         return None
 
     def stop(self) -> None:
         """Kill the running process and its children, if there is one."""
-        if self._is_running() and (started := self.latest()) is not None:
+        if self._is_running() and (started := self.read_latest_record()) is not None:
             with suppress(ProcessLookupError):
                 os.killpg(started.pid, signal.SIGKILL)
 
-    def file(self, suffix: str) -> Path:
+    def state_file(self, suffix: str) -> Path:
         return self.config.path(self.config.run) / f"requested-{self.kind}{suffix}"
 
     def _is_running(self) -> bool:
         try:
-            with suppress(FileNotFoundError), self.file(".lock").open("rb") as lock:
+            with suppress(FileNotFoundError), self.state_file(".lock").open("rb") as lock:
                 fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except BlockingIOError:
             return True
         return False
 
-    def _text(self, suffix: str) -> str:
+    def _read_state_file(self, suffix: str) -> str:
         with suppress(FileNotFoundError):
-            return self.file(suffix).read_bytes().decode(errors="replace")
+            return self.state_file(suffix).read_bytes().decode(errors="replace")
         return ""

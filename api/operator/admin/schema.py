@@ -8,7 +8,7 @@ from api.operator.admin.action import Plan
 from cluster.exit_codes import CommandExit
 from cluster.volumes import Capacity
 
-type _Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+type _NonNegativeInt = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 class ListedDisk(msgspec.Struct, frozen=True):
@@ -50,9 +50,9 @@ class DiskSetting(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     happen.
     """
 
-    weight: _Count | None = None
+    weight: _NonNegativeInt | None = None
     zone: Annotated[str, msgspec.Meta(min_length=1, max_length=255)] | None = None
-    capacity: _Count | None = None
+    capacity: _NonNegativeInt | None = None
     force: bool = False
     plan: bool = False
 
@@ -155,20 +155,20 @@ class ScheduleList(msgspec.Struct, frozen=True):
     schedules: list[ListedSchedule]
 
 
-class _InBackup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _BackupSelection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     destination: str
     run: str | None = None
     bucket: str = ""
     prefix: str = ""
 
 
-class BackupLs(_InBackup, frozen=True):
+class BackupLs(_BackupSelection, frozen=True):
     """A request to list one page of a folder in a full backup, or of its buckets. `run` defaults to the newest run."""
 
     after: str = ""
 
 
-class BackupGet(_InBackup, frozen=True):
+class BackupGet(_BackupSelection, frozen=True):
     """The options of `trilith backup get --into`. Without `into`, the objects are restored into their original
     bucket."""
 

@@ -11,90 +11,90 @@ import trio
 
 from api.core.data.nodes import Nodes
 from api.core.data.worker_reports import publish_workers, read_workers
-from api.operator.alerts.ledger import Entry, Ledger, News, Published
-from api.operator.alerts.webhook import post
-from api.operator.kept_file import KeptFile
+from api.operator.alerts.ledger import AlertChanges, AlertLedger, PublishedAlerts, SentAlert
+from api.operator.alerts.webhook import post_alert
+from api.operator.kept_file import BestEffortJsonFile
 from api.operator.schema import StatusFacts
 from api.operator.status.report import STARTING_S
 from cluster.config import Config
 from cluster.disk import lock_folder
 from cluster.errors import UNDECODABLE, Refused, Unavailable
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.log import get_logger
 
-STEP_S = 5.0
-IDLE_STEP_S = 10.0
+POLL_INTERVAL_S = 5.0
+IDLE_POLL_INTERVAL_S = 10.0
 """The longest interval between two status polls, used while there is no problem. It is short enough that an alert is
 sent within a minute of its cause."""
 
 _log = get_logger("api")
 
 
-async def announce(
+async def send_alerts(
     config: Config, nodes: Nodes, read: Callable[[], Awaitable[StatusFacts]], joined: trio.Event
 ) -> None:
     """Send alerts until cancelled. `joined` is set when this process has first reached a quorum."""
     with trio.move_on_after(STARTING_S):
         await joined.wait()
     with ExitStack() as stack:
-        while not _take_turn(config, stack):  # noqa: ASYNC110 - polls a lock that another process holds
-            await trio.sleep(STEP_S)
-        file = KeptFile(config, "alerts.json", dict[str, Entry])
-        announcer = _Announcer(config, nodes, ledger := Ledger(nodes.me.name, await file.read() or {}))
+        while not _try_acquire_alert_lock(config, stack):  # noqa: ASYNC110 - polls a lock that another process holds
+            await trio.sleep(POLL_INTERVAL_S)
+        file = BestEffortJsonFile(config, "alerts.json", dict[str, SentAlert])
+        announcer = _AlertSender(config, nodes, ledger := AlertLedger(nodes.me.name, await file.read() or {}))
         while True:
-            await announcer.step(await read())
+            await announcer.process_status(await read())
             await file.write(ledger.own.entries)
-            with trio.move_on_after(STEP_S if ledger.own.sees else IDLE_STEP_S):
-                await doze(STEP_S)
+            with trio.move_on_after(POLL_INTERVAL_S if ledger.own.sees else IDLE_POLL_INTERVAL_S):
+                await sleep_while_idle(POLL_INTERVAL_S)
 
 
-def _take_turn(config: Config, stack: ExitStack) -> bool:
+def _try_acquire_alert_lock(config: Config, stack: ExitStack) -> bool:
     """Try to acquire the host's alert lock, and return whether this process sends the alerts for its host.
 
     If file locks do not work, every process returns true, and the ledger chooses among them.
     """
     try:
-        stack.callback(os.close, lock_folder(config.place(config.run)))
+        stack.callback(os.close, lock_folder(config.unresolved_path(config.run)))
     except (OSError, Refused) as error:
         return not isinstance(error, BlockingIOError)
     return True
 
 
-class _Announcer:
-    def __init__(self, config: Config, nodes: Nodes, ledger: Ledger) -> None:
+class _AlertSender:
+    def __init__(self, config: Config, nodes: Nodes, ledger: AlertLedger) -> None:
         self._config = config
         self._nodes = nodes
         self._ledger = ledger
         self._worker = nodes.workers.add("alerts")
 
-    async def step(self, facts: StatusFacts) -> None:
+    async def process_status(self, facts: StatusFacts) -> None:
         reported = await read_workers(self._nodes)
-        for former in filter(None, map(_decode, reported.former_alerts)):
-            self._ledger.merge(former.entries)
-        others = {name: one for name, encoded in reported.alerts.items() if (one := _decode(encoded))}
-        news = self._ledger.decide(facts, others, trio.current_time())
+        for previous in filter(None, map(_decode_published, reported.previous_alerts)):
+            self._ledger.merge(previous.entries)
+        others = {name: one for name, encoded in reported.alerts.items() if (one := _decode_published(encoded))}
+        news = self._ledger.decide_alerts(facts, others, trio.current_time())
         if news.begun or news.ended:
             await self._send(facts.state, news)
         if not self._ledger.own.failures:
-            self._worker.note_success()
+            self._worker.record_success()
         if (encoded := msgspec.msgpack.encode(self._ledger.own)) != self._nodes.workers.alerts:
             self._nodes.workers.alerts = encoded
             await publish_workers(self._nodes)
 
-    async def _send(self, state: str, news: News) -> None:
+    async def _send(self, state: str, news: AlertChanges) -> None:
         try:
-            await post(self._config, state, news)
+            await post_alert(self._config, state, news)
         except Unavailable as error:
             if not self._worker.failures:
                 _log.warning("alert_not_sent", reason=error.message)
-            self._worker.note_error(error.message)
+            self._worker.record_error(error.message)
             self._ledger.own.failures += 1
         else:
-            self._ledger.note_sent(news, int(1000 * time.time()))
+            self._ledger.record_sent(news, int(1000 * time.time()))
             _log.info("alert_sent", **{name: [one.text for one in some.values()] for name, some in vars(news).items()})
 
 
-def _decode(encoded: bytes) -> Published | None:
+def _decode_published(encoded: bytes) -> PublishedAlerts | None:
     with suppress(*UNDECODABLE):
-        return msgspec.msgpack.decode(encoded, type=Published)
+        return msgspec.msgpack.decode(encoded, type=PublishedAlerts)
     return None

@@ -4,12 +4,12 @@ import re
 
 import msgspec
 
-from api.operator.alerts.ledger import News
-from api.runtime.outbound.http import Service
+from api.operator.alerts.ledger import AlertChanges
+from api.runtime.outbound.http import ExternalHttpClient
 from cluster.config import Config
 from cluster.errors import Unavailable
 
-SILENCE_S = 10.0
+WEBHOOK_TIMEOUT_S = 10.0
 
 CONTENT_CHARACTERS_MAX = 2000
 """The maximum length of a message in Discord."""
@@ -19,26 +19,28 @@ _MARKUP = re.compile(r"[@<\]]")
 object key."""
 
 
-async def post(config: Config, state: str, news: News) -> None:
+async def post_alert(config: Config, state: str, news: AlertChanges) -> None:
     """Post one alert message to the webhook.
 
     Raises Unavailable (TargetFailed) if the delivery fails. The error message contains no part of the URL.
     """
-    body, remedy = _encode(config, state, news), "fix the webhook, or correct the setting alerts.webhook"
+    body, remedy = _encode_alert(config, state, news), "fix the webhook, or correct the setting alerts.webhook"
     try:
-        async with Service(SILENCE_S, uses_proxy=True) as service:
+        async with ExternalHttpClient(WEBHOOK_TIMEOUT_S, uses_proxy=True) as service:
             headers = {"content-type": "application/json"}
-            status, _, _ = await service.exchange(config.alerts.webhook.rstrip(), headers, body, reads_body=False)
+            status, _, _ = await service.call_with_headers(
+                config.alerts.webhook.rstrip(), headers, body, reads_body=False
+            )
     except OSError as error:
         raise Unavailable("TargetFailed", f"{error}; {remedy}") from None
     if not 200 <= status < 300:
         raise Unavailable("TargetFailed", f"the webhook responded with HTTP status {status}; {remedy}")
 
 
-def _encode(config: Config, state: str, news: News) -> bytes:
+def _encode_alert(config: Config, state: str, news: AlertChanges) -> bytes:
     lines = [f"Trilith {config.cluster_id[:8]} {config.s3.public_url}".rstrip() + f": {state}"]
     for one in news.begun.values():
-        lines += [f"Problem: {one.line}", *(f"- {detail}" for detail in one.details)]
+        lines += [f"Problem: {one.text_with_command}", *(f"- {detail}" for detail in one.details)]
     lines += [f"Ended: {one.text.partition('. ')[0]}" for one in news.ended.values()]
     text = _MARKUP.sub("\\g<0>\N{ZERO WIDTH SPACE}", "\n".join(" ".join(line.splitlines()) for line in lines))
     chats = {"text": text, "content": text[:CONTENT_CHARACTERS_MAX]}

@@ -23,21 +23,21 @@ class ConsoleAddress:
         self._host = parts.netloc.lower()
         self._pages = parts.path.rstrip("/") + _PAGES
 
-    def path(self, request: Request) -> str:
+    def browser_path(self, request: Request) -> str:
         """Return the URL path of the console's pages, as the browser sees it.
 
         Raises Refused (SignInFailed) if the browser uses a subpath that is not configured.
         """
-        named = request.headers.get("x-console", "")
-        if not named.startswith("/"):
+        sent_path = request.headers.get("x-console", "")
+        if not sent_path.startswith("/"):
             return self._pages if self._is_configured_host(request) else _PAGES
-        if named not in (_PAGES, self._pages):
-            url = request.headers.get("origin", "https://HOST") + named.removesuffix("console/")
+        if sent_path not in (_PAGES, self._pages):
+            url = request.headers.get("origin", "https://HOST") + sent_path.removesuffix("console/")
             remedy = f"set s3.console_url or MINIO_BROWSER_REDIRECT_URL to {url[:300]}"
             raise Refused("SignInFailed", f"the console is served under a subpath that is not configured: {remedy}")
-        return named
+        return sent_path
 
-    def location(self, request: Request) -> str:
+    def redirect_location(self, request: Request) -> str:
         """Return the Location header for a redirect to the console. The location is relative if a proxy may have
         stripped an unknown subpath."""
         is_plain = self._pages == _PAGES and request.headers.keys().isdisjoint(CLIENT_HEADERS)

@@ -6,7 +6,7 @@ request forgery). The cookie's SameSite attribute is not enough, because another
 but the same site.
 
 The console's pages run only the console's own scripts. Its origin serves the content of objects only inside a zip file
-or in the sandbox of `relay`.
+or in the sandbox of `relay_object`.
 """
 
 from collections.abc import Iterable
@@ -17,27 +17,27 @@ from hypercorn.typing import HTTPScope
 from quart import Blueprint, ResponseReturnValue, g
 from werkzeug import datastructures
 
-from api.operator.adapter import ANY_METHOD, OperatorResponse, request, to_quart
+from api.operator.adapter import ANY_METHOD, OperatorResponse, request, to_quart_response
 from api.operator.console.files import file_response
-from api.operator.console.gate import Gate
+from api.operator.console.gate import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
 from api.operator.console.links import Links
 from api.operator.console.passwords import PasswordSignIn
-from api.operator.console.relay import RELAY_PATH, relay
+from api.operator.console.relay import RELAY_PATH, relay_object
 from api.operator.console.sessions import Sessions
 from api.protocols.rest.errors import error_response
 from api.runtime.http.messages import Headers, Response
 from cluster.errors import Refused, TrilithError
 
 
-def is_console(path: bytes) -> bool:
+def is_console_path(path: bytes) -> bool:
     """Return whether a path belongs to the console or redirects to it. `console_blueprint` has a route for every such
     path."""
     return path in (b"/", b"/login", b"/oauth_callback") or path.startswith((b"/console", b"/browser"))
 
 
 def console_blueprint(
-    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: ApiGateway, links: Links
 ) -> Blueprint:
     """Return a blueprint with all routes of the console. Static pages are public, and API calls require a session."""
     blueprint = Blueprint("console", __name__)
@@ -47,13 +47,13 @@ def console_blueprint(
     @blueprint.route("/console", methods=ANY_METHOD)
     @blueprint.route("/login", methods=ANY_METHOD)
     async def redirect() -> ResponseReturnValue:
-        return "", 302, {"location": sessions.address.location(request.message)}
+        return "", 302, {"location": sessions.address.redirect_location(request.message)}
 
     @blueprint.route("/browser<rest:path>", methods=ANY_METHOD)
     async def follow_bookmark(path: str) -> ResponseReturnValue:
         """Redirect a bookmark of MinIO's console, `/browser/BUCKET`, to the page of that bucket."""
         bucket = quote(path.lstrip("/").partition("/")[0])
-        return "", 302, {"location": f"{sessions.address.location(request.message)}#/buckets/{bucket}"}
+        return "", 302, {"location": f"{sessions.address.redirect_location(request.message)}#/buckets/{bucket}"}
 
     @blueprint.route("/oauth_callback", methods=ANY_METHOD)
     async def come_back() -> ResponseReturnValue:
@@ -63,31 +63,31 @@ def console_blueprint(
 
     @blueprint.post("/console/zip")
     async def download_zip() -> ResponseReturnValue:
-        return to_quart(await gate.zip(request.message, await sessions.key(request.message)))
+        return to_quart_response(await gate.download_zip(request.message, await sessions.session_key(request.message)))
 
     @blueprint.get(f"{RELAY_PATH}/<rest:_path>")
     async def relayed(_path: str) -> ResponseReturnValue:
-        return to_quart(await relay(gate.s3_api, request.message))
+        return to_quart_response(await relay_object(gate.s3_api, request.message))
 
     @blueprint.route("/console<rest:_path>", methods=ANY_METHOD)
     async def page(_path: str) -> ResponseReturnValue:
-        return to_quart(file_response(request.message, request.path.removeprefix("/console/")))
+        return to_quart_response(file_response(request.message, request.path.removeprefix("/console/")))
 
     @blueprint.after_request
     async def protect(response: OperatorResponse) -> OperatorResponse:
-        objects = " ".join(links.origins(request.message))
-        response.headers = datastructures.Headers(_protected(response.headers, objects))
+        object_origins = " ".join(links.origins(request.message))
+        response.headers = datastructures.Headers(_with_security_headers(response.headers, object_origins))
         return response
 
     return blueprint
 
 
 def _api_blueprint(
-    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: ApiGateway, links: Links
 ) -> Blueprint:
     """Return a blueprint with the routes under `/console/api`, which only the console's own pages may call."""
     blueprint = Blueprint("api", __name__)
-    blueprint.register_blueprint(_gate_blueprint(sessions, gate, links))
+    blueprint.register_blueprint(_session_blueprint(sessions, gate, links))
 
     @blueprint.before_request
     async def refuse_other_origins() -> None:
@@ -96,15 +96,15 @@ def _api_blueprint(
 
     @blueprint.get("/issuers")
     async def list_issuers() -> ResponseReturnValue:
-        return to_quart(issuers.offered())
+        return to_quart_response(issuers.list_issuers())
 
     @blueprint.post("/issuers/begin")
     async def begin_sign_in() -> ResponseReturnValue:
-        return to_quart(await issuers.begin(request.message))
+        return to_quart_response(await issuers.begin(request.message))
 
     @blueprint.post("/issuers/finish")
     async def finish_sign_in() -> ResponseReturnValue:
-        return to_quart(await issuers.finish(request.message))
+        return to_quart_response(await issuers.finish(request.message))
 
     @blueprint.get("/ldap")
     async def offer_ldap() -> ResponseReturnValue:
@@ -112,19 +112,19 @@ def _api_blueprint(
 
     @blueprint.post("/ldap")
     async def sign_in_by_ldap() -> ResponseReturnValue:
-        return to_quart(await ldap.sign_in(request.message))
+        return to_quart_response(await ldap.sign_in(request.message))
 
     @blueprint.post("/session<subpath:_ignored>")
     async def sign_in(_ignored: str) -> ResponseReturnValue:
-        return to_quart(await sessions.sign_in(request.message))
+        return to_quart_response(await sessions.sign_in(request.message))
 
     @blueprint.get("/session<subpath:_ignored>")
     async def show_session(_ignored: str) -> ResponseReturnValue:
-        return to_quart(await sessions.get(request.message))
+        return to_quart_response(await sessions.describe_session(request.message))
 
     @blueprint.delete("/session<subpath:_ignored>")
     async def sign_out(_ignored: str) -> ResponseReturnValue:
-        return to_quart(await sessions.sign_out(request.message))
+        return to_quart_response(await sessions.sign_out(request.message))
 
     @blueprint.route("/session<subpath:_ignored>", methods=ANY_METHOD)
     async def wrong_method(_ignored: str) -> ResponseReturnValue:
@@ -133,33 +133,33 @@ def _api_blueprint(
     return blueprint
 
 
-def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
+def _session_blueprint(sessions: Sessions, gate: ApiGateway, links: Links) -> Blueprint:
     """Return a blueprint with the routes that require a session. Handlers find the session's credentials in `g.key`."""
     blueprint = Blueprint("gate", __name__)
 
     @blueprint.before_request
     async def open_session() -> None:
-        g.key = await sessions.key(request.message)
+        g.key = await sessions.session_key(request.message)
 
     @blueprint.route("/rest<subpath:path>", methods=ANY_METHOD)
     async def rest(path: str) -> ResponseReturnValue:
-        return to_quart(await gate.rest(request.message, path.encode("latin-1"), g.key))
+        return to_quart_response(await gate.forward_rest(request.message, path.encode("latin-1"), g.key))
 
     @blueprint.route("/operator<subpath:path>", methods=ANY_METHOD)
     async def operator(path: str) -> ResponseReturnValue:
-        return to_quart(await gate.operator(request.message, path.encode("latin-1"), g.key))
+        return to_quart_response(await gate.forward_operator(request.message, path.encode("latin-1"), g.key))
 
     @blueprint.route("/s3<subpath:path>", methods=ANY_METHOD)
     async def s3(path: str) -> ResponseReturnValue:
-        return to_quart(await gate.s3(request.message, path.encode("latin-1"), g.key))
+        return to_quart_response(await gate.forward_s3(request.message, path.encode("latin-1"), g.key))
 
     @blueprint.post("/iam<subpath:_ignored>")
     async def iam(_ignored: str) -> ResponseReturnValue:
-        return to_quart(await gate.iam(request.message, g.key))
+        return to_quart_response(await gate.forward_iam(request.message, g.key))
 
     @blueprint.post("/links<subpath:_ignored>")
     async def link(_ignored: str) -> ResponseReturnValue:
-        return to_quart(await links.post(request.message, g.key))
+        return to_quart_response(await links.create_link(request.message, g.key))
 
     @blueprint.get("/credentials")
     async def temporary_credentials() -> ResponseReturnValue:
@@ -172,15 +172,15 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
 
     @blueprint.post("/zip")
     async def plan_zip() -> ResponseReturnValue:
-        return to_quart(await gate.plan_zip(request.message, g.key))
+        return to_quart_response(await gate.plan_zip(request.message, g.key))
 
     @blueprint.get("/offers")
     async def offers() -> ResponseReturnValue:
-        return to_quart(await gate.offered(request.message, g.key))
+        return to_quart_response(await gate.list_allowed_pages(request.message, g.key))
 
     @blueprint.get("/endpoint")
     async def endpoint() -> ResponseReturnValue:
-        return links.describe(request.message)
+        return links.describe_endpoint(request.message)
 
     @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
     async def unknown(_path: str) -> ResponseReturnValue:
@@ -189,32 +189,36 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
     return blueprint
 
 
-def port_error(error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
+def operator_port_error_response(error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
     """Return the operator port's response to an error raised outside of Quart. For a path of the console, the response
     includes the security headers."""
     response = error_response(error, request_id)
-    return replace(response, headers=_protected(response.headers, "")) if is_console(scope["raw_path"]) else response
+    return (
+        replace(response, headers=_with_security_headers(response.headers, ""))
+        if is_console_path(scope["raw_path"])
+        else response
+    )
 
 
-def _protected(headers: Iterable[tuple[str, str]], objects: str) -> Headers:
+def _with_security_headers(headers: Iterable[tuple[str, str]], object_origins: str) -> Headers:
     """Return the headers of a response, plus the security headers that the response does not set itself."""
     # Drop WWW-Authenticate, which would make the browser open its own password dialog.
     kept = [header for header in headers if header[0] != "www-authenticate"]
     names = {name for name, _ in kept}
-    return (*kept, *(header for header in _protection(objects) if header[0] not in names))
+    return (*kept, *(header for header in _security_headers(object_origins) if header[0] not in names))
 
 
-def _protection(objects: str) -> Headers:
-    """Return the security headers for all console responses. `objects` lists the origins of the object port, from which
-    the browser loads previews."""
+def _security_headers(object_origins: str) -> Headers:
+    """Return the security headers for all console responses. `object_origins` lists the origins of the object port,
+    from which the browser loads previews."""
     content = (
         "default-src 'none'",
         "script-src 'self'",
         "style-src 'self'",
-        f"connect-src 'self' {objects}".rstrip(),
-        f"img-src 'self' data: {objects}".rstrip(),
-        f"media-src 'self' {objects}".rstrip(),
-        f"frame-src 'self' {objects}".rstrip(),
+        f"connect-src 'self' {object_origins}".rstrip(),
+        f"img-src 'self' data: {object_origins}".rstrip(),
+        f"media-src 'self' {object_origins}".rstrip(),
+        f"frame-src 'self' {object_origins}".rstrip(),
         "base-uri 'none'",
         "form-action 'self'",
         "frame-ancestors 'none'",

@@ -10,7 +10,7 @@ from cluster.errors import Refused
 
 type Json = str | int | float | bool | list["Json"] | dict[str, "Json"] | None
 
-_REPEATED = frozenset(
+_REPEATABLE_ELEMENTS = frozenset(
     {
         "AllowedHeader",
         "AllowedMethod",
@@ -34,7 +34,7 @@ def to_json(node: xml.Node) -> Json:
     found: dict[str, Json] = {}
     for child in node.children:
         value = to_json(child)
-        if child.name in _REPEATED:
+        if child.name in _REPEATABLE_ELEMENTS:
             items = found.setdefault(child.name, [])
             assert isinstance(items, list), "a repeatable element is always stored as a list"
             items.append(value)
@@ -54,7 +54,7 @@ def to_xml(name: str, value: Json) -> str:
         case None:
             return ""
         case bool():
-            return xml.flag(name, value)
+            return xml.boolean_element(name, value)
         case dict():
             return xml.group(name, *(to_xml(inner, item) for inner, item in value.items()))
         case list():

@@ -11,7 +11,7 @@ from cluster.errors import Refused
 
 _FOLDER = Path(__file__).parent / "static"
 
-_TYPES: Mapping[str, str] = {
+_CONTENT_TYPES: Mapping[str, str] = {
     ".css": "text/css; charset=utf-8",
     ".html": "text/html; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
@@ -25,17 +25,17 @@ def file_response(request: Request, path: str) -> Response:
 
     Raises Refused (NoSuchPath) for an unknown file, and Refused (MethodNotAllowed) for a method other than GET or HEAD.
     """
-    known = _files()
+    known = _static_files()
     if path not in known:
         raise Refused("NoSuchPath", "the console has no such page")
     if request.method not in ("GET", "HEAD"):
         message = f"the method {request.method} is not allowed for a page of the console"
         raise Refused("MethodNotAllowed", message, detail={"allow": "GET, HEAD"})
-    body, etag = _compressed(known[path])
+    body, etag = _gzip_with_etag(known[path])
     headers: Headers = (("cache-control", "no-cache"), ("etag", etag), ("vary", "Accept-Encoding"))
     if request.headers.get("if-none-match", "").removeprefix("W/") == etag:  # a compressing proxy makes the ETag weak
         return Response(304, headers)
-    headers += (("content-type", _TYPES[known[path].suffix]),)
+    headers += (("content-type", _CONTENT_TYPES[known[path].suffix]),)
     if "gzip" in request.headers.get("accept-encoding", ""):
         return Response(200, (*headers, ("content-encoding", "gzip")), body, length=len(body))
     plain = gzip.decompress(body)
@@ -43,14 +43,14 @@ def file_response(request: Request, path: str) -> Response:
 
 
 @cache
-def _files() -> Mapping[str, Path]:
+def _static_files() -> Mapping[str, Path]:
     """Return all static files by URL path. Requests are looked up in this mapping, so they cannot reach any other
     file."""
-    found = {file.relative_to(_FOLDER).as_posix(): file for file in _FOLDER.rglob("*") if file.suffix in _TYPES}
+    found = {file.relative_to(_FOLDER).as_posix(): file for file in _FOLDER.rglob("*") if file.suffix in _CONTENT_TYPES}
     return {"": found["index.html"], **found}
 
 
 @cache
-def _compressed(file: Path) -> tuple[bytes, str]:
+def _gzip_with_etag(file: Path) -> tuple[bytes, str]:
     content = file.read_bytes()
     return gzip.compress(content, 6, mtime=0), f'"{hashlib.sha256(content).hexdigest()[:32]}"'

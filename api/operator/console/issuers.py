@@ -29,18 +29,18 @@ import msgspec
 import trio
 
 from api.core.access.policies.condition_keys import Claim
-from api.operator.console.roles import Roles
+from api.operator.console.roles import RoleAssumer
 from api.operator.console.sessions import Sessions
 from api.protocols.iam.sts.web_identity import (
-    FETCH_S,
-    Discovery,
+    FETCH_TIMEOUT_S,
+    DiscoveryDocument,
     Issuers,
-    discover,
-    exchange,
     fetch,
-    is_named,
-    secure_url,
-    user_info,
+    fetch_discovery_document,
+    fetch_user_info,
+    matches_issuer,
+    require_secure_url,
+    send_request,
 )
 from api.protocols.rest.bodies import json_response, read_json
 from api.runtime.http.messages import Request, Response
@@ -52,33 +52,33 @@ from cluster.sealing import Sealer
 from cluster.typed_files import read_secret
 
 if TYPE_CHECKING:
-    from api.protocols.iam.sts.tokens import Identity
+    from api.protocols.iam.sts.tokens import TokenIdentity
 
-ATTEMPT_S = 900
+SIGN_IN_TIMEOUT_S = 900
 """How long a user has to complete the sign-in at the identity provider."""
 
-DISCOVERY_S = 300.0
+DISCOVERY_CACHE_S = 300.0
 """How long an issuer's OpenID discovery document is cached."""
 
-CALLS_MAX = 8
+ISSUER_REQUESTS_MAX = 8
 """The maximum number of concurrent requests to issuers. It is limited because unauthenticated clients can trigger these
 requests."""
 
-_BOUND_TO = "console sign-in"
+_SEAL_CONTEXT = "console sign-in"
 _BODY_BYTES_MAX = 16 * KIB
-_PAGE = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,260}(/[A-Za-z0-9._~-]{1,100}){0,10}/console/")
+_CONSOLE_URL = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,260}(/[A-Za-z0-9._~-]{1,100}){0,10}/console/")
 
 _log = get_logger("console")
 
 
-class Beginning(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class BeginSignInBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request that starts a sign-in. `page` is the URL of the console as the browser sees it."""
 
     issuer: str
     page: str
 
 
-class Ending(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class FinishSignInBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request that finishes a sign-in: the encrypted attempt from `begin`, and the parameters of the
     issuer's redirect."""
 
@@ -88,7 +88,7 @@ class Ending(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     iss: str | None = None
 
 
-class _Attempt(msgspec.Struct, frozen=True, array_like=True):
+class _SignInAttempt(msgspec.Struct, frozen=True, array_like=True):
     issuer: str
     page: str
     state: str
@@ -97,7 +97,7 @@ class _Attempt(msgspec.Struct, frozen=True, array_like=True):
     expires_s: int
 
 
-class _Tokens(msgspec.Struct, frozen=True):
+class _TokenResponse(msgspec.Struct, frozen=True):
     id_token: str | None = None
     access_token: str | None = None
     error: str | None = None
@@ -107,7 +107,7 @@ class _Tokens(msgspec.Struct, frozen=True):
 class IssuerSignIn:
     """Signs users in through the OpenID Connect issuers that are configured with a `client_id`."""
 
-    def __init__(self, issuers: tuple[OidcConfig, ...], roles: Roles, sessions: Sessions, sealer: Sealer) -> None:
+    def __init__(self, issuers: tuple[OidcConfig, ...], roles: RoleAssumer, sessions: Sessions, sealer: Sealer) -> None:
         self._configs: dict[str, OidcConfig] = {}
         for each in issuers:
             if each.client_id:  # one issuer may have several clients
@@ -116,12 +116,12 @@ class IssuerSignIn:
         self._roles = roles
         self._sessions = sessions
         self._sealer = sealer
-        self._discovered: dict[OidcConfig, tuple[float, Discovery]] = {}
-        self._calls = trio.CapacityLimiter(CALLS_MAX)
+        self._discovered: dict[OidcConfig, tuple[float, DiscoveryDocument]] = {}
+        self._calls = trio.CapacityLimiter(ISSUER_REQUESTS_MAX)
 
-    def offered(self) -> Response:
+    def list_issuers(self) -> Response:
         """Return the list of issuers that the sign-in page offers."""
-        found = [{"issuer": name, "label": _label(each)} for name, each in self._configs.items()]
+        found = [{"issuer": name, "label": _issuer_label(each)} for name, each in self._configs.items()]
         return json_response(200, {"issuers": found})
 
     async def begin(self, request: Request) -> Response:
@@ -131,15 +131,15 @@ class IssuerSignIn:
         Raises Refused (MalformedJSON, SignInFailed) for an invalid request, and Unavailable if the issuer cannot be
         reached.
         """
-        given = await _body(request, Beginning)
-        if not _PAGE.fullmatch(given.page):
-            raise _failed(f"the console's address must end in /console/, but is {given.page[:200]!r}")
-        config = self._config(given.issuer)
-        found = await self._discovery(config)
+        given = await _read_sign_in_body(request, BeginSignInBody)
+        if not _CONSOLE_URL.fullmatch(given.page):
+            raise _sign_in_error(f"the console's address must end in /console/, but is {given.page[:200]!r}")
+        config = self._issuer_config(given.issuer)
+        found = await self._cached_discovery(config)
         state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
         back = urljoin(given.page, config.redirect_url) if config.redirect_url else given.page
         scopes = config.scopes or (config.discovery_url and found.scopes_supported) or ()
-        attempt = _Attempt(given.issuer, back, state, nonce, verifier, int(time.time()) + ATTEMPT_S)
+        attempt = _SignInAttempt(given.issuer, back, state, nonce, verifier, int(time.time()) + SIGN_IN_TIMEOUT_S)
         url = _with_query(
             found.authorization_endpoint,
             response_type="code",
@@ -151,7 +151,7 @@ class IssuerSignIn:
             code_challenge=base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("="),
             code_challenge_method="S256",
         )
-        sealed = base64.b64encode(self._sealer.seal(msgspec.json.encode(attempt).decode(), _BOUND_TO)).decode()
+        sealed = base64.b64encode(self._sealer.seal(msgspec.json.encode(attempt).decode(), _SEAL_CONTEXT)).decode()
         end = found.end_session_endpoint
         sign_out_url = _with_query(end, client_id=config.client_id) if end else None
         return json_response(200, {"url": url, "attempt": sealed, "sign_out_url": sign_out_url})
@@ -164,23 +164,25 @@ class IssuerSignIn:
         no role trusts the user, and Unavailable if the issuer or the metadata cannot be reached.
         """
         request.notes.action = "sts:AssumeRoleWithWebIdentity"
-        given, began = await _body(request, Ending), trio.current_time()
-        attempt = self._attempt(given)
-        config = self._config(attempt.issuer)
-        found = await self._discovery(config)
+        given, began = await _read_sign_in_body(request, FinishSignInBody), trio.current_time()
+        attempt = self._unseal_attempt(given)
+        config = self._issuer_config(attempt.issuer)
+        found = await self._cached_discovery(config)
         # Prevents mix-up attacks (RFC 9207).
-        if given.iss is not None and not is_named(config, found.issuer, given.iss):
-            raise _failed(f"the sign-in response did not come from the identity provider {config.issuer}; try again")
-        token, access = await self._call(
-            config, "get a token from", lambda: _tokens(config, found, attempt, given.code)
+        if given.iss is not None and not matches_issuer(config, found.issuer, given.iss):
+            raise _sign_in_error(
+                f"the sign-in response did not come from the identity provider {config.issuer}; try again"
+            )
+        token, access = await self._call_issuer(
+            config, "get a token from", lambda: _exchange_code(config, found, attempt, given.code)
         )
-        identity = await self._verified(config, token, attempt)
+        identity = await self._verify_id_token(config, token, attempt)
         failure = ""
         more: tuple[Claim, ...] = ()
         try:
             if config.roles or config.user_info:
-                more = await self._call(
-                    config, "query the UserInfo endpoint of", lambda: user_info(config, found, access, identity)
+                more = await self._call_issuer(
+                    config, "query the UserInfo endpoint of", lambda: fetch_user_info(config, found, access, identity)
                 )
         except Unavailable as error:  # the claims in the ID token may be enough without UserInfo
             if config.user_info:
@@ -191,30 +193,32 @@ class IssuerSignIn:
             session = await self._roles.assume(request, config, token, identity, more, self._sessions.lasts_s)
         except Refused as error:
             raise Refused(error.code, error.message + failure) from None
-        if failure and (needed := await self._roles.needed_claims(request, session, identity)):
+        if failure and (needed := await self._roles.missing_restricting_claims(request, session, identity)):
             message = f"your role depends on claims that the ID token lacks ({', '.join(needed)})"
-            request.notes.refuse(message)
+            request.notes.record_denial(message)
             raise Unavailable("IssuerUnavailable", message + failure)
-        return await self._sessions.begin(request, session)
+        return await self._sessions.start_session(request, session)
 
-    def _config(self, issuer: str) -> OidcConfig:
+    def _issuer_config(self, issuer: str) -> OidcConfig:
         if issuer not in self._configs:
-            raise _failed(f"this host has no oidc.client_id for {issuer[:200]!r}; all hosts need the same [[oidc]]")
+            raise _sign_in_error(
+                f"this host has no oidc.client_id for {issuer[:200]!r}; all hosts need the same [[oidc]]"
+            )
         return self._configs[issuer]
 
-    def _attempt(self, given: Ending) -> _Attempt:
+    def _unseal_attempt(self, given: FinishSignInBody) -> _SignInAttempt:
         try:
-            text = self._sealer.unseal(base64.b64decode(given.attempt, validate=True), _BOUND_TO)
-            attempt = msgspec.json.decode(text, type=_Attempt)
+            text = self._sealer.unseal(base64.b64decode(given.attempt, validate=True), _SEAL_CONTEXT)
+            attempt = msgspec.json.decode(text, type=_SignInAttempt)
         except (ValueError, Corrupt):
-            raise _failed("this sign-in was not started on this cluster; try again") from None
+            raise _sign_in_error("this sign-in was not started on this cluster; try again") from None
         if not hmac.compare_digest(given.state.encode(), attempt.state.encode()):
-            raise _failed("the identity provider's response belongs to another sign-in; try again")
+            raise _sign_in_error("the identity provider's response belongs to another sign-in; try again")
         if time.time() >= attempt.expires_s:
-            raise _failed(f"the sign-in took more than {ATTEMPT_S // 60} minutes; try again")
+            raise _sign_in_error(f"the sign-in took more than {SIGN_IN_TIMEOUT_S // 60} minutes; try again")
         return attempt
 
-    async def _verified(self, config: OidcConfig, token: str, attempt: _Attempt) -> "Identity":
+    async def _verify_id_token(self, config: OidcConfig, token: str, attempt: _SignInAttempt) -> "TokenIdentity":
         try:
             identity = await self._issuers.verify(token, time.time(), config)
         except Refused as error:
@@ -222,24 +226,26 @@ class IssuerSignIn:
                 "ExpiredTokenException": "; compare the clocks of this host and the identity provider",
                 "IDPCommunicationError": "; for the reason, see the log event oidc_keys_unavailable",
             }
-            raise _failed(error.message + remedy.get(error.code, "")) from None
+            raise _sign_in_error(error.message + remedy.get(error.code, "")) from None
         claims = dict(identity.claims)
         audiences = named if isinstance(named := claims.get("oaud"), tuple) else (named,)
         is_ours = config.client_id in audiences and claims.get("azp", config.client_id) == config.client_id
         if not is_ours:
-            raise _failed(f"the ID token from {config.issuer} was not issued for the client {config.client_id!r}")
+            raise _sign_in_error(
+                f"the ID token from {config.issuer} was not issued for the client {config.client_id!r}"
+            )
         if claims.get("nonce") != attempt.nonce:
-            raise _failed("the ID token lacks the nonce of this sign-in")
+            raise _sign_in_error("the ID token lacks the nonce of this sign-in")
         return identity
 
-    async def _discovery(self, config: OidcConfig) -> Discovery:
+    async def _cached_discovery(self, config: OidcConfig) -> DiscoveryDocument:
         known = self._discovered.get(config)
         if known is None or trio.current_time() >= known[0]:
-            found = await self._call(config, "read the discovery document of", lambda: _endpoints(config))
-            known = self._discovered[config] = trio.current_time() + DISCOVERY_S, found
+            found = await self._call_issuer(config, "read the discovery document of", lambda: _fetch_discovery(config))
+            known = self._discovered[config] = trio.current_time() + DISCOVERY_CACHE_S, found
         return known[1]
 
-    async def _call[T](self, config: OidcConfig, what: str, call: Callable[[], Awaitable[T]]) -> T:
+    async def _call_issuer[T](self, config: OidcConfig, what: str, call: Callable[[], Awaitable[T]]) -> T:
         """Run `call`, a request to an issuer, with a timeout and a concurrency limit. `what` describes the request in
         the error message.
 
@@ -248,7 +254,7 @@ class IssuerSignIn:
         """
         reason = "it did not respond in time"
         try:
-            with trio.move_on_after(2 * FETCH_S):
+            with trio.move_on_after(2 * FETCH_TIMEOUT_S):
                 async with self._calls:
                     return await call()
         except (OSError, ValueError, RecursionError) as error:
@@ -259,18 +265,20 @@ class IssuerSignIn:
         raise Unavailable("IssuerUnavailable", f"the server could not {what} {config.issuer}: {reason}")
 
 
-async def _endpoints(config: OidcConfig) -> Discovery:
+async def _fetch_discovery(config: OidcConfig) -> DiscoveryDocument:
     """Fetch the issuer's discovery document, and check that its endpoint URLs are secure. Raises the errors of
     `fetch`."""
-    found = await discover(fetch, config)
-    secure_url(config, "authorization_endpoint", found.authorization_endpoint)
-    secure_url(config, "token_endpoint", found.token_endpoint)
+    found = await fetch_discovery_document(fetch, config)
+    require_secure_url(config, "authorization_endpoint", found.authorization_endpoint)
+    require_secure_url(config, "token_endpoint", found.token_endpoint)
     if found.end_session_endpoint:
-        secure_url(config, "end_session_endpoint", found.end_session_endpoint)
+        require_secure_url(config, "end_session_endpoint", found.end_session_endpoint)
     return found
 
 
-async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str) -> tuple[str, str]:
+async def _exchange_code(
+    config: OidcConfig, found: DiscoveryDocument, attempt: _SignInAttempt, code: str
+) -> tuple[str, str]:
     """Exchange the authorization code for the ID token and the access token.
 
     Raises Refused (SignInFailed) if the issuer returns no ID token, and the errors of `fetch`.
@@ -278,28 +286,28 @@ async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code:
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": attempt.page}
     form |= {"client_id": config.client_id, "code_verifier": attempt.verifier}
     headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
-    said = ""
-    for in_headers, in_form in await trio.to_thread.run_sync(_client_proofs, config):
+    message = ""
+    for in_headers, in_form in await trio.to_thread.run_sync(_client_auth_variants, config):
         sent = urlencode(form | in_form).encode()
-        status, body = await exchange(found.token_endpoint, config.ca_file, headers | in_headers, sent)
+        status, body = await send_request(found.token_endpoint, config.ca_file, headers | in_headers, sent)
         try:
-            tokens = msgspec.json.decode(body, type=_Tokens)
+            tokens = msgspec.json.decode(body, type=_TokenResponse)
         except ValueError:
-            tokens = _Tokens()
+            tokens = _TokenResponse()
         if status == 200 and tokens.id_token:
             return tokens.id_token, tokens.access_token or ""
         if status == 200:
-            raise _failed("the identity provider sent no ID token; allow the scope openid for this client")
+            raise _sign_in_error("the identity provider sent no ID token; allow the scope openid for this client")
         reason = ": ".join(text[:200] for text in (tokens.error, tokens.error_description) if text)
-        said = f"the identity provider refused the token request ({reason or f'status {status}'})"
+        message = f"the identity provider refused the token request ({reason or f'status {status}'})"
         if tokens.error == "invalid_grant":
-            raise _failed(f"{said}; the code was used already or has expired, so try again")
+            raise _sign_in_error(f"{message}; the code was used already or has expired, so try again")
         if status not in (401, 403) and tokens.error not in ("invalid_client", "unauthorized_client"):
-            raise _failed(said)
-    raise _failed(f"{said}; check oidc.client_id, and oidc.client_secret_file if the client is confidential")
+            raise _sign_in_error(message)
+    raise _sign_in_error(f"{message}; check oidc.client_id, and oidc.client_secret_file if the client is confidential")
 
 
-def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:
+def _client_auth_variants(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:
     """Return the headers and form fields for each way to authenticate the OAuth client (RFC 6749, 2.3.1). The caller
     tries both ways, because many issuers accept only one for each client and do not publish which."""
     if not (config.client_secret_file or config.client_secret):
@@ -307,19 +315,19 @@ def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, s
     try:
         secret = config.client_secret or read_secret(Path(config.client_secret_file))
     except OSError as error:
-        raise _failed(f"this host cannot read its oidc.client_secret_file: {error.strerror}") from None
+        raise _sign_in_error(f"this host cannot read its oidc.client_secret_file: {error.strerror}") from None
     pair = base64.b64encode(f"{quote_plus(config.client_id)}:{quote_plus(secret)}".encode()).decode()
     return [({"Authorization": f"Basic {pair}"}, {}), ({}, {"client_secret": secret})]
 
 
-async def _body[T](request: Request, shape: type[T]) -> T:
+async def _read_sign_in_body[T](request: Request, shape: type[T]) -> T:
     given = await read_json(request, shape, _BODY_BYTES_MAX, what="a sign-in")
     if given is None:
         raise Refused("MalformedJSON", "the request body is empty")
     return given
 
 
-def _label(config: OidcConfig) -> str:
+def _issuer_label(config: OidcConfig) -> str:
     return config.label or urlsplit(config.issuer).hostname or config.issuer
 
 
@@ -327,5 +335,5 @@ def _with_query(url: str, **parameters: str) -> str:
     return f"{url}{'&' if '?' in url else '?'}{urlencode(parameters)}"
 
 
-def _failed(why: str) -> Refused:
+def _sign_in_error(why: str) -> Refused:
     return Refused("SignInFailed", why)

@@ -64,7 +64,7 @@ class Links:
         self._cluster_id = cluster_id
         self._now = now
 
-    def describe(self, request: Request) -> dict[str, object]:
+    def describe_endpoint(self, request: Request) -> dict[str, object]:
         """Return the addresses and the cluster id that the console's pages use to find the object port. If `is_public`
         is false, `url` is only a guess."""
         return {
@@ -77,7 +77,7 @@ class Links:
 
     def origin(self, request: Request) -> str:
         """Return the base URL of the object port for S3 clients and shared links, or '' if it is unknown."""
-        return self._url or self._on_same_host(request)
+        return self._url or self._same_host_origin(request)
 
     def origins(self, request: Request) -> list[str]:
         """Return the base URLs at which this browser may reach the object port, the most likely first.
@@ -85,13 +85,13 @@ class Links:
         A browser that connected directly to the operator port already reaches this host and trusts its certificate. It
         may not reach or trust the public URL.
         """
-        found = (self._on_same_host(request) if self._is_direct(request) else "", self.origin(request))
+        found = (self._same_host_origin(request) if self._is_direct_connection(request) else "", self.origin(request))
         return [*dict.fromkeys(filter(None, found))]
 
-    def _is_direct(self, request: Request) -> bool:
+    def _is_direct_connection(self, request: Request) -> bool:
         return request.headers.get("host", "").endswith(f":{self._ports['operator']}")
 
-    def _on_same_host(self, request: Request) -> str:
+    def _same_host_origin(self, request: Request) -> str:
         """Return the URL of the object port on the host in the request's Host header, or '' if that header is
         invalid."""
         port = self._ports["object"]
@@ -101,7 +101,7 @@ class Links:
         is_default = port == {"http": 80, "https": 443}[request.scheme]
         return f"{request.scheme}://{host['name'].lower()}{'' if is_default else f':{port}'}"
 
-    async def post(self, request: Request, key: SessionKey) -> Response:
+    async def create_link(self, request: Request, key: SessionKey) -> Response:
         """Return a link that is presigned with the credentials of the session.
 
         Raises Refused (MalformedJSON, InvalidArgument, InvalidKey) if the request body is invalid.
@@ -127,7 +127,7 @@ class Links:
         if given.content_type is not None:
             more["response-content-type"] = given.content_type
         origin, relayed = given.origin, f"http://{SIGNED_HOST}"
-        if origin is None and (self._url or self._is_direct(request)):
+        if origin is None and (self._url or self._is_direct_connection(request)):
             origin = self.origin(request)
         if given.method != "GET":  # the console's relay supports only GET
             origin = origin or self.origin(request)

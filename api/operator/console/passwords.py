@@ -16,7 +16,7 @@ from cluster.errors import Refused
 from cluster.limits import KIB
 
 
-class _Given(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _PasswordBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     password: str
 
@@ -38,10 +38,10 @@ class PasswordSignIn:
         Unavailable if LDAP or the metadata cannot be reached.
         """
         request.notes.action = f"sts:{ACTION}"
-        given, began = await read_json(request, _Given, 8 * KIB, what="a sign-in"), trio.current_time()
+        given, began = await read_json(request, _PasswordBody, 8 * KIB, what="a sign-in"), trio.current_time()
         if given is None:
             raise Refused("MalformedJSON", "the request body must have the fields name and password")
         user = await self.users.sign_in(given.name, given.password, request.notes)
         request, now = replace(request, deadline=request.deadline + trio.current_time() - began), int(time.time())
         session = Session(new_credentials().secret_key, now, now + self.sessions.lasts_s, name=user.name, ldap=user)
-        return await self.sessions.begin(request, session)
+        return await self.sessions.start_session(request, session)

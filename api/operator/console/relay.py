@@ -22,13 +22,13 @@ _PDF = "application/pdf"
 _MEDIA = re.compile(r"(image|audio|video)/[a-z0-9.+-]+")
 _REQUEST_HEADERS = ("if-range", "range", "user-agent")
 _RESPONSE_HEADERS = ("accept-ranges", "content-encoding", "content-range", "etag", "last-modified", "retry-after")
-_PROTECTION = (
+_SECURITY_HEADERS = (
     ("x-frame-options", "SAMEORIGIN"),  # lets the console show previews in a frame
     ("cross-origin-opener-policy", "unsafe-none"),  # browsers refuse to load a sandboxed document with any other value
 )
 
 
-async def relay(s3_api: Handler, request: Request) -> Response:
+async def relay_object(s3_api: Handler, request: Request) -> Response:
     """Serve an object for a presigned GET request under `RELAY_PATH`. Only the signature authorizes the request, not
     the session.
 
@@ -48,4 +48,4 @@ async def relay(s3_api: Handler, request: Request) -> Response:
         kept["content-disposition"] = "attachment"
     limits = "script-src 'none'" if kind == _PDF else "sandbox; default-src 'none'"
     kept["content-security-policy"] = f"{limits}; frame-ancestors 'self'"
-    return replace(response, headers=(*kept.items(), *_PROTECTION), late_headers=None)
+    return replace(response, headers=(*kept.items(), *_SECURITY_HEADERS), late_headers=None)

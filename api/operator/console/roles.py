@@ -10,16 +10,16 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from api.core.access.external import LEVEL
-from api.core.access.identities import compiled
+from api.core.access.external import EXTERNAL_USERS_LEVEL
+from api.core.access.identities import compile_stored_policy
 from api.core.access.policies.condition_keys import SESSION_CLAIMS, Claim
 from api.core.access.sessions import Session, new_credentials, open_session
-from api.protocols.iam.external.permissions import Rights
+from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.protocol.arns import arn_of
 from api.protocols.iam.protocol.responses import VERSIONS
-from api.protocols.iam.sts.claims import USER_INFO, restricting_claims, seal_claims
+from api.protocols.iam.sts.claims import USER_INFO, missing_restricting_claims, seal_claims
 from api.protocols.s3.protocol import xml
-from api.runtime.http.messages import Handler, Request, WholeBody
+from api.runtime.http.messages import Handler, InMemoryBody, Request
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
@@ -28,14 +28,14 @@ from metaraft.protocol.iam.model import Entity, Role
 from metaraft.protocol.iam.queries import GetEntity, GetRoleIdentity
 
 if TYPE_CHECKING:
-    from api.protocols.iam.sts.tokens import Identity
+    from api.protocols.iam.sts.tokens import TokenIdentity
 
 _ACTION = "AssumeRoleWithWebIdentity"
 _SHOWN_CLAIMS = ("sub", "email", "email_verified", "groups", "roles")
 
 
 @dataclass(frozen=True, slots=True)
-class Roles:
+class RoleAssumer:
     """Assumes IAM roles for users who sign in through an issuer. The roles belong to `account`, the account of the root
     key."""
 
@@ -49,7 +49,7 @@ class Roles:
         request: Request,
         config: OidcConfig,
         token: str,
-        identity: "Identity",
+        identity: "TokenIdentity",
         user_info: tuple[Claim, ...],
         lasts_s: int,
     ) -> Session:
@@ -60,8 +60,8 @@ class Roles:
         another reason, and Unavailable if the metadata cannot be read.
         """
         identity = replace(identity, claims=identity.claims + user_info)
-        if config.gives_policies:
-            return await self._by_policies(request, config, identity, lasts_s)
+        if config.assigns_policies_directly:
+            return await self._session_from_issuer_policies(request, config, identity, lasts_s)
         reasons, name = [], _session_name(identity)
         given = {
             "RoleSessionName": name,
@@ -69,9 +69,9 @@ class Roles:
             USER_INFO: seal_claims(self.sealer, token, user_info),
         }
         for role_name in config.roles:
-            if (role := await self._find(request, role_name)) is None:
+            if (role := await self._find_role(request, role_name)) is None:
                 reasons.append(f"{role_name} does not exist")
-            elif (session := await self._assume(request, role, given)) is not None:
+            elif (session := await self._try_assume_role(request, role, given)) is not None:
                 return msgspec.structs.replace(session, expires_s=min(session.expires_s, session.issued_s + lasts_s))
             else:
                 reasons.append(f"{role_name} does not trust this user ({request.notes.decision})")
@@ -87,36 +87,44 @@ class Roles:
             f"The identity provider sent these claims: {shown[:1000]}",
         )
 
-    async def needed_claims(self, request: Request, session: Session, identity: "Identity") -> list[str]:
+    async def missing_restricting_claims(
+        self, request: Request, session: Session, identity: "TokenIdentity"
+    ) -> list[str]:
         """Return the claims that are missing from an ID token, and that the policies of the session's role could use to
         deny or restrict the user."""
         query = GetRoleIdentity(session.role_id)
         found = await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)
-        names = restricting_claims(compiled(found.role.trust_policy, "trust"), identity.provider, identity.claims)
+        names = missing_restricting_claims(
+            compile_stored_policy(found.role.trust_policy, "trust"), identity.provider, identity.claims
+        )
         for policy in filter(None, (*found.policies, found.boundary)):
-            tested = restricting_claims(compiled(policy.document, "identity"), identity.provider, identity.claims)
+            tested = missing_restricting_claims(
+                compile_stored_policy(policy.document, "identity"), identity.provider, identity.claims
+            )
             names |= tested.intersection(SESSION_CLAIMS)
         return sorted(names)
 
-    async def _by_policies(self, request: Request, config: OidcConfig, identity: "Identity", lasts_s: int) -> Session:
+    async def _session_from_issuer_policies(
+        self, request: Request, config: OidcConfig, identity: "TokenIdentity", lasts_s: int
+    ) -> Session:
         from api.protocols.iam.external.web import sign_in  # imported lazily, because most clusters have no issuer
 
-        await self.meta.require_level(LEVEL, "Policies from an issuer")
+        await self.meta.require_level(EXTERNAL_USERS_LEVEL, "Policies from an issuer")
         request.notes.user, now = _session_name(identity), int(time.time())
-        user = await sign_in(Rights(self.meta, self.account, request.deadline), config, identity.claims)
+        user = await sign_in(PermissionCollector(self.meta, self.account, request.deadline), config, identity.claims)
         return Session(new_credentials().secret_key, now, now + lasts_s, name=user.name, web=user)
 
-    async def _find(self, request: Request, name: str) -> Role | None:
+    async def _find_role(self, request: Request, name: str) -> Role | None:
         query = GetEntity(Entity("role", self.account, name))
         with suppress_refused("NoSuchEntity"):
             return (await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)).role
         return None
 
-    async def _assume(self, request: Request, role: Role, given: dict[str, str]) -> Session | None:
+    async def _try_assume_role(self, request: Request, role: Role, given: dict[str, str]) -> Session | None:
         action = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role)}
         form = urlencode(action | given | {"DurationSeconds": role.session_s_max}).encode()
         request.notes.resource = ""  # so that the logs show only the last role that was tried
-        post = replace(request, method="POST", path=b"/", query=b"", body=WholeBody(form), length=len(form))
+        post = replace(request, method="POST", path=b"/", query=b"", body=InMemoryBody(form), length=len(form))
         response = await self.iam_api(post)
         if response.error_code == "AccessDenied":
             return None
@@ -130,7 +138,7 @@ class Roles:
         return open_session(self.sealer, made.value("AccessKeyId") or "", made.value("SessionToken") or "", time.time())
 
 
-def _session_name(identity: "Identity") -> str:
+def _session_name(identity: "TokenIdentity") -> str:
     """Return the user's name for the console and the logs. Do not trust this name: users may be able to choose it at
     the issuer."""
     claims = dict(identity.claims)

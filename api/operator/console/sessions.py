@@ -17,11 +17,11 @@ import msgspec
 import trio
 from blake3 import blake3
 
-from api.core.access.administrators import Administrators
+from api.core.access.administrators import AdminAuthorizer
 from api.core.access.bearer import Authenticator
 from api.core.access.keyring import Keyring
-from api.core.access.permissions import rights_in
-from api.core.access.principal import Context, Principal, common_facts
+from api.core.access.permissions import parse_permissions_policy
+from api.core.access.principal import Context, Principal, common_condition_keys
 from api.core.access.sessions import Session, open_session, seal_session
 from api.operator.console.address import ConsoleAddress
 from api.operator.console.signing import SessionKey
@@ -38,7 +38,7 @@ from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import ListAccessKeys
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
 
-_BOUND_TO = "console cookie"
+_SEAL_CONTEXT = "console cookie"
 """The text that a session cookie's encryption is bound to, in place of an access key. Access keys contain no spaces, so
 the session token of temporary credentials, which is visible in presigned URLs, cannot be used as a console cookie."""
 
@@ -47,17 +47,17 @@ _BODY_BYTES_MAX = 4 * KIB
 _COOKIE_BYTES_MAX = 4000
 """The size limit of a session token. Browsers store up to 4,096 bytes for a cookie's name and value (RFC 6265, 6.1)."""
 
-_OF_OUTAGES = frozenset(
+_DIAGNOSTIC_PATHS = frozenset(
     b"/console/api/" + path for path in (b"session", b"operator/status", b"operator/events", b"operator/traffic")
 )
 """The paths that an operator needs to diagnose an outage. Only these paths are served while the list of signed-out
 sessions cannot be read."""
 
-_OUTAGE_S = 1.0
-"""How long a request for one of `_OF_OUTAGES` waits for the metadata before it skips the sign-out check."""
+_DIAGNOSTIC_TIMEOUT_S = 1.0
+"""How long a request for one of `_DIAGNOSTIC_PATHS` waits for the metadata before it skips the sign-out check."""
 
 
-class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class SignInBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request to sign in with an access key."""
 
     access_key: str
@@ -67,7 +67,7 @@ class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return f"SignIn({self.access_key!r}, [hidden])"
 
 
-class SessionFacts(msgspec.Struct, omit_defaults=True):
+class SessionInfo(msgspec.Struct, omit_defaults=True):
     """What the console's pages are told about the signed-in user.
 
     * `places` lists the buckets or prefixes that the user has permissions for, or is None if the user is not limited to
@@ -97,7 +97,7 @@ class Sessions:
         self,
         meta: AccessMetadata,
         keyring: Keyring,
-        administrators: Administrators,
+        administrators: AdminAuthorizer,
         sealer: Sealer,
         cluster_id: str,
         lasts_s: float,
@@ -118,22 +118,24 @@ class Sessions:
         Raises Refused (MalformedJSON) for an invalid body, Refused (InvalidCredentials) for a wrong key, and
         Unavailable if the metadata cannot be read.
         """
-        given = await read_json(request, SignIn, _BODY_BYTES_MAX, what="a key")
+        given = await read_json(request, SignInBody, _BODY_BYTES_MAX, what="a key")
         if given is None:
             raise Refused("MalformedJSON", "the request body must have the fields access_key and secret_key")
         principal = await self._authenticate(request, given)
-        parent, mark = self._keyring.mark(principal)
+        parent, mark = self._keyring.secret_fingerprint(principal)
         now = int(time.time())
         nonce = secrets.token_hex(8)  # distinguishes two sessions that start in the same second
-        return await self.begin(request, Session(nonce, now, now + self.lasts_s, parent, mark))
+        return await self.start_session(request, Session(nonce, now, now + self.lasts_s, parent, mark))
 
-    async def _authenticate(self, request: Request, given: SignIn) -> Principal:
+    async def _authenticate(self, request: Request, given: SignInBody) -> Principal:
         """Return the principal for the submitted credentials. If `access_key` is a user name, try the secret key with
         each of that user's access keys."""
 
         def by_key(access_key: str) -> Awaitable[Principal]:
             pair, deadline, trace_id = f"Bearer {access_key}:{given.secret_key}", request.deadline, request.request_id
-            return self._authenticator.authenticate(pair, deadline=deadline, trace_id=trace_id, notes=request.notes)
+            return self._authenticator.authenticate(
+                pair, deadline=deadline, trace_id=trace_id, log_fields=request.notes
+            )
 
         try:
             return await by_key(given.access_key)
@@ -145,19 +147,19 @@ class Sessions:
                         return await by_key(key.access_key)
             raise refusal from None
 
-    async def begin(self, request: Request, session: Session) -> Response:
+    async def start_session(self, request: Request, session: Session) -> Response:
         """Return a response that sets the cookie for `session` and describes the user.
 
         Raises Refused (SignInFailed) if the session does not fit in a cookie, Refused (Unauthorized) if its key or role
         is not valid, and Unavailable if the metadata cannot be read.
         """
-        token = seal_session(self._sealer, _BOUND_TO, session)
+        token = seal_session(self._sealer, _SEAL_CONTEXT, session)
         if len(token) > _COOKIE_BYTES_MAX:
             message = f"the session cookie needs {len(token)} bytes, but the limit is {_COOKIE_BYTES_MAX}"
             raise Refused("SignInFailed", f"{message}; the identity provider must send fewer session tags or groups")
-        facts = await self._facts(request, session)
+        facts = await self._session_info(request, session)
         request.notes.user, request.notes.access_key = facts.name, facts.access_key
-        cookie = self._header(request, token, session.expires_s - session.issued_s)
+        cookie = self._set_cookie_header(request, token, session.expires_s - session.issued_s)
         return json_response(200, facts, ("set-cookie", cookie))
 
     async def sign_out(self, request: Request) -> Response:
@@ -165,59 +167,64 @@ class Sessions:
         response = Response(204)
         try:
             with suppress_refused("Unauthorized", "LevelTooLow"):
-                ending = _ending(await self._valid(request))
-                await self._meta.require_level(ending.level_min, "signing out")
-                await self._meta.commit(ending, deadline=request.deadline)
+                command = _sign_out_command(await self._require_session(request))
+                await self._meta.require_level(command.level_min, "signing out")
+                await self._meta.commit(command, deadline=request.deadline)
         except (Unavailable, OutcomeUnknown) as error:
             message = f"this browser is signed out, but a copy of its cookie may stay valid: {error.message}"
             response = error_response(Unavailable(error.code, message), request.request_id)
-        return replace(response, headers=(*response.headers, ("set-cookie", self._header(request, "", 0))))
+        return replace(response, headers=(*response.headers, ("set-cookie", self._set_cookie_header(request, "", 0))))
 
-    async def get(self, request: Request) -> Response:
+    async def describe_session(self, request: Request) -> Response:
         """Return a description of the signed-in user. Raises Refused (Unauthorized) if the request has no valid
         session."""
-        return json_response(200, await self._facts(request, await self._valid(request)))
+        return json_response(200, await self._session_info(request, await self._require_session(request)))
 
-    async def key(self, request: Request) -> SessionKey:
+    async def session_key(self, request: Request) -> SessionKey:
         """Return the credentials of the request's session, and record the user for the logs.
 
         Raises Refused (Unauthorized) if the session is not valid, Unavailable if the metadata cannot be read, and
         Corrupt if the stored secret key cannot be decrypted.
         """
-        key, principal = await self._find(request, await self._valid(request))
-        principal.note(request.notes)
+        key, principal = await self._resolve_credentials(request, await self._require_session(request))
+        principal.add_to_log_fields(request.notes)
         request.notes.access_key = key.access_key
         return key
 
-    async def _valid(self, request: Request) -> Session:
+    async def _require_session(self, request: Request) -> Session:
         """Return the session of a request. Raises Refused (Unauthorized) if the session is missing, has expired or was
         signed out."""
-        session = self._open(request)
-        ending, is_diagnosis = _ending(session), request.method == "GET" and request.path in _OF_OUTAGES
-        until = trio.current_time() + _OUTAGE_S if is_diagnosis else request.deadline
+        session = self._unseal_cookie(request)
+        command, is_diagnosis = (
+            _sign_out_command(session),
+            request.method == "GET" and request.path in _DIAGNOSTIC_PATHS,
+        )
+        until = trio.current_time() + _DIAGNOSTIC_TIMEOUT_S if is_diagnosis else request.deadline
         try:
-            found = await MetaCalls(self._meta, until=until).read_or(GetSignOuts(ending.owner), SignOuts())
+            found = await MetaCalls(self._meta, until=until).read_or_default(GetSignOuts(command.owner), SignOuts())
         except Unavailable:
             if is_diagnosis:
                 return session
             raise
-        if found.has(ending.session, ending.expires_s) or found.has_all_issued_at(session.issued_s):
+        if found.is_signed_out(command.session, command.expires_s) or found.is_signed_out_everywhere_since(
+            session.issued_s
+        ):
             raise Refused("Unauthorized", "the session was signed out; sign in again")
         return session
 
-    def _open(self, request: Request) -> Session:
-        token = self._token(request.headers.get("cookie", ""))
+    def _unseal_cookie(self, request: Request) -> Session:
+        token = self._token_from_cookies(request.headers.get("cookie", ""))
         if not token:
             raise Refused("Unauthorized", "sign in with an access key and its secret key")
         try:
-            return open_session(self._sealer, _BOUND_TO, token, time.time())
+            return open_session(self._sealer, _SEAL_CONTEXT, token, time.time())
         except Refused:
             raise Refused("Unauthorized", "the session has expired or is not valid; sign in again") from None
 
-    async def _find(self, request: Request, session: Session) -> tuple[SessionKey, Principal]:
+    async def _resolve_credentials(self, request: Request, session: Session) -> tuple[SessionKey, Principal]:
         deadline, trace_id = request.deadline, request.request_id
-        if session.has_own_rights:
-            access_key = "ASIA" + self._sealer.mark(session.secret).hex()[:16].upper()
+        if session.is_role_or_external_user:
+            access_key = "ASIA" + self._sealer.keyed_hash(session.secret).hex()[:16].upper()
             key = SessionKey(access_key, session.secret, seal_session(self._sealer, access_key, session))
             try:
                 role = await self._keyring.open_session(access_key, key.token, deadline=deadline, trace_id=trace_id)
@@ -227,48 +234,48 @@ class Sessions:
             return key, role.principal
 
         def matches(secret: str) -> bool:
-            return self._sealer.has_mark(secret, session.mark)
+            return self._sealer.matches_keyed_hash(secret, session.mark)
 
-        known = await self._keyring.match(session.parent, matches, deadline=deadline, trace_id=trace_id)
+        known = await self._keyring.verify_secret(session.parent, matches, deadline=deadline, trace_id=trace_id)
         if known is None:
             raise Refused("Unauthorized", "the access key of this session is no longer valid; sign in with another one")
         return SessionKey(session.parent, known.secret), known.principal
 
-    async def _facts(self, request: Request, session: Session) -> SessionFacts:
-        key, found = await self._find(request, session)
-        principal = await self._keyring.in_force(
+    async def _session_info(self, request: Request, session: Session) -> SessionInfo:
+        key, found = await self._resolve_credentials(request, session)
+        principal = await self._keyring.refresh_principal(
             found, deadline=request.deadline, trace_id=request.request_id, fresh=True
         )
         is_root, caller = principal.kind == "root", principal.caller
-        context = Context(request.client, lambda: common_facts(request, time.time()))
-        return SessionFacts(
+        context = Context(request.client, lambda: common_condition_keys(request, time.time()))
+        return SessionInfo(
             name=session.name or principal.display_name or principal.name,
             access_key=key.access_key,
             root=is_root,
-            places=None if is_root else _places(principal),
+            places=None if is_root else _permitted_resources(principal),
             expires_s=session.expires_s,
-            actions=self._administrators.actions(principal, context),
+            actions=self._administrators.allowed_actions(principal, context),
             arn=caller.arn,
             role=caller.parent_arn.rpartition("/")[2] if session.role_id else None,
             dn=session.ldap.dn if session.ldap else "",
             issuer=session.web.issuer if session.web else "",
         )
 
-    def _token(self, cookies: str) -> str:
+    def _token_from_cookies(self, cookies: str) -> str:
         for cookie in cookies.split(";"):
             name, _, value = cookie.strip().partition("=")
             if name == self._cookie:
                 return value
         return ""
 
-    def _header(self, request: Request, token: str, age_s: int) -> str:
+    def _set_cookie_header(self, request: Request, token: str, age_s: int) -> str:
         # The Origin header reveals TLS that ends at a proxy.
         has_tls = request.scheme == "https" or request.headers.get("origin", "").startswith("https:")
-        path, secure = self.address.path(request), "; Secure" if has_tls else ""
+        path, secure = self.address.browser_path(request), "; Secure" if has_tls else ""
         return f"{self._cookie}={token}; Path={path}; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
 
 
-def _ending(session: Session) -> SignOut:
+def _sign_out_command(session: Session) -> SignOut:
     """Return the metadata command that signs a session out. Its hashes use only session fields that exist in every
     release."""
     owner = (session.parent, session.role_id, session.name)
@@ -276,7 +283,7 @@ def _ending(session: Session) -> SignOut:
     return SignOut(next(hashes), next(hashes), session.expires_s)
 
 
-def _places(principal: Principal) -> tuple[str, ...] | None:
+def _permitted_resources(principal: Principal) -> tuple[str, ...] | None:
     """Return the buckets and prefixes that a user or access key has permissions for. Return None for the root key, and
     if any policy was not generated by `api.core.access.permissions`."""
     caller = principal.caller
@@ -286,7 +293,11 @@ def _places(principal: Principal) -> tuple[str, ...] | None:
         return None
     else:
         policies = [attached.policy for attached in caller.identity_policies]
-    found = [rights_in(policy.text) for policy in policies]
+    found = [parse_permissions_policy(policy.text) for policy in policies]
     if None in found:
         return None
-    return tuple(dict.fromkeys(place for rights in found if rights is not None for place in rights.places))
+    return tuple(
+        dict.fromkeys(
+            resource for permissions in found if permissions is not None for resource in permissions.resources
+        )
+    )

@@ -7,10 +7,10 @@ from copy import replace
 from dataclasses import dataclass, field
 
 from api.core.access.bearer import SESSION_HEADER
-from api.protocols.s3.auth.canonical_request import as_sent, canonical_paths
+from api.protocols.s3.auth.canonical_request import canonical_paths, encode_as_sent
 from api.protocols.s3.auth.payload import HEADER
 from api.protocols.s3.auth.signer import sign_headers
-from api.runtime.http.messages import Request, WholeBody
+from api.runtime.http.messages import InMemoryBody, Request
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,12 +27,12 @@ class SessionKey:
         return {SESSION_HEADER: self.token} if self.token else {}
 
 
-def signed(request: Request, key: SessionKey, service: str, body: bytes, now: float) -> Request:
+def sign_with_session_key(request: Request, key: SessionKey, service: str, body: bytes, now: float) -> Request:
     """Return a copy of the request with `body`, signed for `service`. User-Agent is the only original header that is
     kept."""
     md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
     headers = {"content-md5": md5, "host": "localhost", HEADER: hashlib.sha256(body).hexdigest(), **key.headers}
-    target = f"{canonical_paths(request.path)[0]}?{as_sent(request.query)}"
+    target = f"{canonical_paths(request.path)[0]}?{encode_as_sent(request.query)}"
     headers |= sign_headers(key, request.method, target, headers, now, service)
     agent = {name: value for name, value in request.headers.items() if name == "user-agent"}
-    return replace(request, headers=agent | headers, body=WholeBody(body), length=len(body))
+    return replace(request, headers=agent | headers, body=InMemoryBody(body), length=len(body))

@@ -1,8 +1,8 @@
 """Collects the data for the console's charts: requests, bytes and response times of this API process, and disk usage.
 
-Every `STEP_S` seconds, the increase of the request counters (the same counters as in the metrics) becomes one sample.
-Samples are kept for `KEPT_S`, so a chart is full as soon as it opens. Requests to the operator port are excluded,
-because the console itself sends them.
+Every `SAMPLE_INTERVAL_S` seconds, the increase of the request counters (the same counters as in the metrics) becomes
+one sample. Samples are kept for `SAMPLE_RETENTION_S`, so a chart is full as soon as it opens. Requests to the operator
+port are excluded, because the console itself sends them.
 """
 
 import time
@@ -15,15 +15,15 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue
 
-from api.core.data.layout import capacity_of
+from api.core.data.layout import responding_capacity
 from api.core.data.nodes import Nodes
 from api.operator.adapter import request
-from api.runtime.http.counters import DURATIONS_S, UNKNOWN, RequestCounters
+from api.runtime.http.counters import DURATIONS_S, UNKNOWN_OPERATION, RequestCounters
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 
-STEP_S = 5
-KEPT_S = 1800
+SAMPLE_INTERVAL_S = 5
+SAMPLE_RETENTION_S = 1800
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -41,13 +41,13 @@ class Sample(msgspec.Struct, frozen=True):
     total_bytes: int
 
 
-class Traffic:
+class TrafficSampler:
     """Samples the request counters periodically, and keeps the recent samples for the console's charts."""
 
     def __init__(self, counters: RequestCounters, nodes: Nodes) -> None:
         self._counters = counters
         self._nodes = nodes
-        self._samples: deque[Sample] = deque(maxlen=KEPT_S // STEP_S)
+        self._samples: deque[Sample] = deque(maxlen=SAMPLE_RETENTION_S // SAMPLE_INTERVAL_S)
         self._before = self._totals()
 
     def _totals(self) -> list[int]:
@@ -57,24 +57,25 @@ class Traffic:
         requests = [
             (status, count)
             for (name, status, _), count in counters.requests.items()
-            if _is_shown(name) or (name == UNKNOWN and status >= 500)  # rejected unparsed, under overload
+            # Rejected unparsed, under overload.
+            if _is_charted_operation(name) or (name == UNKNOWN_OPERATION and status >= 500)
         ]
         failed = sum(count for status, count in requests if status >= 500)
-        times = [histogram.counts for name, histogram in counters.first_bytes.items() if _is_shown(name)]
+        times = [histogram.counts for name, histogram in counters.first_bytes.items() if _is_charted_operation(name)]
         by_bucket = map(sum, zip([0] * (len(DURATIONS_S) + 1), *times, strict=True))
         total = sum(count for _, count in requests)
         return [total, failed, counters.received_bytes, counters.sent_bytes, *by_bucket]
 
-    def since(self, at_s: int) -> list[Sample]:
+    def samples_since(self, at_s: int) -> list[Sample]:
         """Return the samples taken after `at_s`, oldest first."""
         return [sample for sample in self._samples if sample.at_s > at_s]
 
-    def sample(self, seconds: float) -> None:
+    def record_sample(self, seconds: float) -> None:
         """Record a sample for the interval that just ended, which lasted `seconds`."""
         totals = self._totals()
         requests, errors, received, sent, *times = map(sub, totals, self._before)
         self._before = totals
-        space = capacity_of(self._nodes)
+        space = responding_capacity(self._nodes)
         sample = Sample(
             at_s=int(time.time()),
             requests=round(requests / seconds, 2),
@@ -89,16 +90,16 @@ class Traffic:
         self._samples.append(sample)
 
     async def run(self) -> None:
-        """Record a sample every `STEP_S` seconds until cancelled."""
+        """Record a sample every `SAMPLE_INTERVAL_S` seconds until cancelled."""
         began = trio.current_time()
         while True:
-            await trio.sleep_until(began + STEP_S)
+            await trio.sleep_until(began + SAMPLE_INTERVAL_S)
             ended = trio.current_time()
-            self.sample(ended - began)
+            self.record_sample(ended - began)
             began = ended
 
 
-def traffic_blueprint(traffic: Traffic, process: str) -> Blueprint:
+def traffic_blueprint(traffic: TrafficSampler, process: str) -> Blueprint:
     """Return a blueprint with the route `/traffic`, which lists the samples after `?since=` (Unix seconds). `process`
     is the name of this API process."""
     blueprint = Blueprint("traffic", __name__)
@@ -109,13 +110,13 @@ def traffic_blueprint(traffic: Traffic, process: str) -> Blueprint:
         since = request.parameters("since").get("since", "0")
         if not (since.isascii() and since.isdigit() and len(since) < 20):
             raise Refused("InvalidArgument", f"since is {since[:40]!r}; it must be a time in Unix seconds")
-        return {"process": process, "step_s": STEP_S, "samples": traffic.since(int(since))}
+        return {"process": process, "step_s": SAMPLE_INTERVAL_S, "samples": traffic.samples_since(int(since))}
 
     return blueprint
 
 
-def _is_shown(operation: str) -> bool:
-    return operation not in (UNKNOWN, "EdgePoll") and not operation.startswith("operator:")
+def _is_charted_operation(operation: str) -> bool:
+    return operation not in (UNKNOWN_OPERATION, "EdgePoll") and not operation.startswith("operator:")
 
 
 def quantile(counts: Sequence[int], share: float) -> float:

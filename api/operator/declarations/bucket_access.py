@@ -9,48 +9,48 @@ from typing import get_args
 
 from msgspec.structs import astuple
 
-from api.core.access.identities import bucket_rules, encode_setting, stored_policy
+from api.core.access.identities import bucket_rules, encode_setting, encode_stored_policy
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.document import Policy, parse
-from api.core.operations.permissions.access_modes import report, split_policy, with_mode
-from api.core.operations.permissions.bucket_access import accept_acl, accept_policy
-from api.operator.declarations.kinds import Fields, Part
-from api.operator.declarations.schema import Blocked, BucketTable
-from api.operator.declarations.site import ROOT, Site
+from api.core.operations.permissions.access_modes import build_access_report, policy_with_mode, split_policy
+from api.core.operations.permissions.bucket_access import check_acl_allowed, check_policy_allowed
+from api.operator.declarations.kinds import FieldGroup, Fields
+from api.operator.declarations.schema import BucketTable, PublicAccessFlag
+from api.operator.declarations.site import ROOT, TargetCluster
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetBucketSetting
 from metaraft.protocol.iam import model
 from metaraft.protocol.iam.model import Grant, Permission, PublicAccessBlock
 
-_FLAGS: tuple[Blocked, ...] = get_args(Blocked.__value__)
+_FLAGS: tuple[PublicAccessFlag, ...] = get_args(PublicAccessFlag.__value__)
 _GROUPS = {"*": model.ALL_USERS, "*users": model.AUTHENTICATED_USERS, "*logs": model.LOG_DELIVERY}
 """The names of the predefined ACL groups in a declaration. They cannot clash with user names, which have no star."""
 
 
-async def _rules(site: Site, name: str) -> Rules:
-    return bucket_rules(await site.buckets.access(name, site.call()))
+async def _read_access_rules(site: TargetCluster, name: str) -> Rules:
+    return bucket_rules(await site.buckets.get_access_settings(name, site.new_call()))
 
 
-def _block(flags: list[Blocked]) -> PublicAccessBlock:
+def _public_access_block(flags: list[PublicAccessFlag]) -> PublicAccessBlock:
     return PublicAccessBlock(*(flag in flags for flag in _FLAGS))
 
 
-def _for_new_rules(rules: Rules, table: BucketTable) -> Rules:
-    return rules if table.block_public is None else replace(rules, block=_block([]))
+def _rules_for_validation(rules: Rules, table: BucketTable) -> Rules:
+    return rules if table.block_public is None else replace(rules, block=_public_access_block([]))
 
 
-async def _read_block(site: Site, name: str) -> Fields:
-    block = astuple((await _rules(site, name)).block)
+async def _read_public_access_block(site: TargetCluster, name: str) -> Fields:
+    block = astuple((await _read_access_rules(site, name)).block)
     return {"block_public": [flag for flag, is_set in zip(_FLAGS, block, strict=True) if is_set]}
 
 
-async def _write_block(site: Site, name: str, table: BucketTable) -> None:
-    value = encode_setting(_block(table.block_public or []))
+async def _write_public_access_block(site: TargetCluster, name: str, table: BucketTable) -> None:
+    value = encode_setting(_public_access_block(table.block_public or []))
     await site.commit(SetBucketSetting(name, model.BUCKET_PUBLIC_ACCESS_BLOCK, value))
 
 
-async def _read_acl(site: Site, name: str) -> Fields:
-    rules, acl = await _rules(site, name), dict[str, list[Permission]]()
+async def _read_acl(site: TargetCluster, name: str) -> Fields:
+    rules, acl = await _read_access_rules(site, name), dict[str, list[Permission]]()
     names = {uri: group for group, uri in _GROUPS.items()} | {site.root: "*root"}
     for grant in () if rules.ownership == "BucketOwnerEnforced" else rules.acl:
         if grant.grantee != rules.owner and (who := names.get(grant.grantee) or await site.account_name(grant.grantee)):
@@ -58,50 +58,52 @@ async def _read_acl(site: Site, name: str) -> Fields:
     return {"ownership": rules.ownership, "acl": acl}
 
 
-async def _write_acl(site: Site, name: str, table: BucketTable) -> None:
-    rules = await _rules(site, name)
+async def _write_acl(site: TargetCluster, name: str, table: BucketTable) -> None:
+    rules = await _read_access_rules(site, name)
     ownership, grants = table.ownership or rules.ownership, [Grant(rules.owner, "FULL_CONTROL")]
     for who, permissions in (table.acl or {}).items():
-        grantee = _GROUPS.get(who) or await site.account(ROOT if who == "*root" else who)
+        grantee = _GROUPS.get(who) or await site.account_canonical_id(ROOT if who == "*root" else who)
         grants += (Grant(grantee, permission) for permission in permissions)
     if len(grants) > model.GRANTS_MAX:
         raise Refused("InvalidArgument", f"an ACL can have at most {model.GRANTS_MAX} grants")
-    accept_acl(replace(_for_new_rules(rules, table), ownership=ownership), tuple(grants))
+    check_acl_allowed(replace(_rules_for_validation(rules, table), ownership=ownership), tuple(grants))
     await site.commit(SetBucketSetting(name, model.BUCKET_ACL, encode_setting(tuple(grants))))
     await site.commit(SetBucketSetting(name, model.BUCKET_OWNERSHIP, encode_setting(ownership)))
 
 
-async def _read_policy(site: Site, name: str) -> Fields:
-    policy = (await _rules(site, name)).policy
+async def _read_policy(site: TargetCluster, name: str) -> Fields:
+    policy = (await _read_access_rules(site, name)).policy
     if policy is None:
         return {"access": "private", "policy": None}
-    mode, written = split_policy(policy.text, name)[0], await site.written_bound_policy(policy, "bucket", name)
-    if written == site.written_policy(with_mode(None, name, mode) or ""):
+    mode, written = split_policy(policy.text, name)[0], await site.format_bound_policy(policy, "bucket", name)
+    if written == site.format_policy(policy_with_mode(None, name, mode) or ""):
         return {"access": mode, "policy": None}
     return {"access": None, "policy": written}
 
 
-async def _write_policy(site: Site, name: str, table: BucketTable) -> None:
-    rules = await _rules(site, name)
+async def _write_policy(site: TargetCluster, name: str, table: BucketTable) -> None:
+    rules = await _read_access_rules(site, name)
     policy = rules.policy
     if table.policy is not None:
         policy = await site.parse_policy(table.policy, "bucket", name) if table.policy else None
     if table.access is not None:
-        policy = _with_document(policy, with_mode(None if policy is None else policy.text, name, table.access), name)
+        policy = _replace_policy_document(
+            policy, policy_with_mode(None if policy is None else policy.text, name, table.access), name
+        )
     if policy is not None and (table.policy or table.access != "private"):
-        accept_policy(policy, _for_new_rules(rules, table))
-    stored = None if policy is None else stored_policy(policy.text, policy.incarnations).encode()
+        check_policy_allowed(policy, _rules_for_validation(rules, table))
+    stored = None if policy is None else encode_stored_policy(policy.text, policy.incarnations).encode()
     await site.commit(SetBucketSetting(name, model.BUCKET_POLICY, stored))
 
 
-async def _check_mode(site: Site, name: str, table: BucketTable) -> None:
+async def _check_access_mode(site: TargetCluster, name: str, table: BucketTable) -> None:
     """Check that no other rule contradicts the declared access mode. Raises Refused (InvalidArgument) if one does.
 
     If the table itself declares the contradicting rule and the mode is not private, only add a warning, because an
     export can contain that combination.
     """
-    rules = await _rules(site, name)
-    exposures = [one.by for one in report(rules, name).still_public if one.certain]
+    rules = await _read_access_rules(site, name)
+    exposures = [one.by for one in build_access_report(rules, name).still_public if one.certain]
     if table.access in ("private", "authenticated-read") and exposures:
         reason = f"it remains public through {' and '.join(exposures)}"
         remedy = 'declare a `policy` or `acl` without that public access; `policy = ""` and `acl = {}` remove them'
@@ -117,7 +119,7 @@ async def _check_mode(site: Site, name: str, table: BucketTable) -> None:
     site.warnings.append(message)
 
 
-def _with_document(before: Policy | None, document: str | None, name: str) -> Policy | None:
+def _replace_policy_document(before: Policy | None, document: str | None, name: str) -> Policy | None:
     """Parse a new bucket policy `document`, and keep it bound to the same users as the policy `before`."""
     if document is None:
         return None
@@ -125,7 +127,7 @@ def _with_document(before: Policy | None, document: str | None, name: str) -> Po
 
 
 PARTS = [
-    Part(_read_block, _write_block),
-    Part(_read_acl, _write_acl),
-    Part(_read_policy, _write_policy, only_given=True, check=_check_mode),
+    FieldGroup(_read_public_access_block, _write_public_access_block),
+    FieldGroup(_read_acl, _write_acl),
+    FieldGroup(_read_policy, _write_policy, only_given=True, check=_check_access_mode),
 ]

@@ -4,32 +4,32 @@ from functools import partial
 
 import msgspec
 
-from api.core.events.notifications.buckets import Notifications
+from api.core.events.notifications.buckets import BucketNotifications
 from api.core.events.notifications.rules import Rule
-from api.core.events.notifications.schema import EVENT_WORDS, default_rule_id
-from api.core.events.targets import name_in, queue_arn
+from api.core.events.notifications.schema import EVENT_ALIASES, default_rule_id
+from api.core.events.targets import queue_arn, target_name_from_arn
 from api.core.operations.lifecycle import configuration as lifecycle
 from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.replication import configuration as replication
 from api.core.operations.replications import Replications
-from api.operator.declarations.kinds import Fields, Part
+from api.operator.declarations.kinds import FieldGroup, Fields
 from api.operator.declarations.schema import (
     BucketTable,
     LifecycleRule,
-    Move,
-    NoncurrentMove,
+    NoncurrentTransition,
     NotificationRule,
     ReplicationRule,
+    Transition,
 )
-from api.operator.declarations.site import Site
-from api.operator.declarations.units import size_in, written_size
+from api.operator.declarations.site import TargetCluster
+from api.operator.declarations.units import format_exact_size, parse_amount
 from api.steward.replication.examination import check_route
 from metaraft.protocol.queries.replication import GetReplication
 
 _BY_CLASS = "varies_by_storage_class"
 
 
-def _filter(prefix: str, tags: dict[str, str], **sizes: int) -> Fields:
+def _s3_filter(prefix: str, tags: dict[str, str], **sizes: int) -> Fields:
     """Build the S3 `Filter` element for a prefix, tags and size limits."""
     pairs = [{"Key": key, "Value": value} for key, value in tags.items()]
     others: Fields = {"Prefix": prefix, **sizes} if prefix else {**sizes}
@@ -41,20 +41,20 @@ def _filter(prefix: str, tags: dict[str, str], **sizes: int) -> Fields:
 # ---- lifecycle
 
 
-def _lifecycles(site: Site) -> Lifecycles:
+def _lifecycle_operations(site: TargetCluster) -> Lifecycles:
     return Lifecycles(site.meta, site.buckets, site.config.timings.lifecycle_day_s)
 
 
-async def _read_lifecycle(site: Site, name: str) -> Fields:
-    found = await _lifecycles(site).get(name, site.call())
+async def _read_lifecycle(site: TargetCluster, name: str) -> Fields:
+    found = await _lifecycle_operations(site).get(name, site.new_call())
     stored = lifecycle.Configuration(()) if found is None else found.configuration
     return {
-        "lifecycle": [_from_lifecycle(rule) for rule in stored.rules],
+        "lifecycle": [_lifecycle_rule_from_s3(rule) for rule in stored.rules],
         "archive_small": stored.transition_default_minimum_object_size == _BY_CLASS,
     }
 
 
-def _from_lifecycle(rule: lifecycle.Rule) -> LifecycleRule:
+def _lifecycle_rule_from_s3(rule: lifecycle.Rule) -> LifecycleRule:
     scope, expiration = rule.scope, rule.expiration or lifecycle.Expiration()
     noncurrent = rule.noncurrent_version_expiration or lifecycle.NoncurrentExpiration()
     above, below = scope.object_size_greater_than, scope.object_size_less_than
@@ -64,36 +64,37 @@ def _from_lifecycle(rule: lifecycle.Rule) -> LifecycleRule:
         enabled=rule.status == "Enabled",
         prefix=scope.prefix or "",
         tags={tag.key: tag.value for tag in scope.tags},
-        larger_than=above and written_size(above),
-        smaller_than=below and written_size(below),
+        larger_than=above and format_exact_size(above),
+        smaller_than=below and format_exact_size(below),
         expire_days=expiration.days,
         expire_date=expiration.date and expiration.date[:10],
         expire_markers=expiration.expired_object_delete_marker,
         noncurrent_days=noncurrent.noncurrent_days,
         keep_versions=noncurrent.newer_noncurrent_versions,
         abort_uploads_days=None if uploads is None else uploads.days_after_initiation,
-        move=[Move(one.storage_class, one.days, one.date and one.date[:10]) for one in rule.transitions],
+        move=[Transition(one.storage_class, one.days, one.date and one.date[:10]) for one in rule.transitions],
         move_noncurrent=[
-            NoncurrentMove(one.storage_class, one.noncurrent_days, one.newer_noncurrent_versions)
+            NoncurrentTransition(one.storage_class, one.noncurrent_days, one.newer_noncurrent_versions)
             for one in rule.noncurrent_version_transitions
         ],
     )
 
 
-def _to_lifecycle(rule: LifecycleRule) -> lifecycle.Rule:
+def _lifecycle_rule_to_s3(rule: LifecycleRule) -> lifecycle.Rule:
     limits = {"ObjectSizeGreaterThan": rule.larger_than, "ObjectSizeLessThan": rule.smaller_than}
-    sizes = {name: size_in(size) for name, size in limits.items() if size is not None}
-    expiration = lifecycle.Expiration(_midnight(rule.expire_date), rule.expire_days, rule.expire_markers)
+    sizes = {name: parse_amount(size) for name, size in limits.items() if size is not None}
+    expiration = lifecycle.Expiration(_date_to_midnight_utc(rule.expire_date), rule.expire_days, rule.expire_markers)
     noncurrent, days = lifecycle.NoncurrentExpiration(rule.noncurrent_days, rule.keep_versions), rule.abort_uploads_days
     return lifecycle.Rule(
         id=rule.id,
-        filter=msgspec.convert(_filter(rule.prefix, rule.tags, **sizes), lifecycle.Filter),
+        filter=msgspec.convert(_s3_filter(rule.prefix, rule.tags, **sizes), lifecycle.Filter),
         status="Enabled" if rule.enabled else "Disabled",
         expiration=None if expiration == lifecycle.Expiration() else expiration,
         noncurrent_version_expiration=None if noncurrent == lifecycle.NoncurrentExpiration() else noncurrent,
         abort_incomplete_multipart_upload=None if days is None else lifecycle.AbortUploads(days),
         transitions=tuple(
-            lifecycle.Transition(date=_midnight(one.date), days=one.days, storage_class=one.to) for one in rule.move
+            lifecycle.Transition(date=_date_to_midnight_utc(one.date), days=one.days, storage_class=one.to)
+            for one in rule.move
         ),
         noncurrent_version_transitions=tuple(
             lifecycle.NoncurrentTransition(
@@ -104,27 +105,27 @@ def _to_lifecycle(rule: LifecycleRule) -> lifecycle.Rule:
     )
 
 
-def _midnight(date: str | None) -> str | None:
+def _date_to_midnight_utc(date: str | None) -> str | None:
     return date if date is None or "T" in date else f"{date}T00:00:00Z"
 
 
-async def _write_lifecycle(site: Site, name: str, table: BucketTable) -> None:
+async def _write_lifecycle(site: TargetCluster, name: str, table: BucketTable) -> None:
     before = (await _read_lifecycle(site, name))["lifecycle"]
-    rules = msgspec.to_builtins([_to_lifecycle(rule) for rule in table.lifecycle or ()])
+    rules = msgspec.to_builtins([_lifecycle_rule_to_s3(rule) for rule in table.lifecycle or ()])
     small = {"TransitionDefaultMinimumObjectSize": _BY_CLASS} if table.archive_small else {}
     new = lifecycle.parse({"Rules": rules, **small}) if rules else None
-    await _lifecycles(site).put(name, new, site.call())
-    added = [rule for rule in (() if new is None else new.rules) if _from_lifecycle(rule) not in before]
+    await _lifecycle_operations(site).put(name, new, site.new_call())
+    added = [rule for rule in (() if new is None else new.rules) if _lifecycle_rule_from_s3(rule) not in before]
     deletes = any(one.status == "Enabled" and (one.expiration or one.noncurrent_version_expiration) for one in added)
-    if deletes and (await site.buckets.find(name, site.call())).usage.objects:
+    if deletes and (await site.buckets.find(name, site.new_call())).usage.objects:
         site.warnings.append(f"the new lifecycle rules of {name} also expire the objects that the bucket already has")
 
 
 # ---- notifications
 
 
-async def _read_notifications(site: Site, name: str) -> Fields:
-    words = {event: word for word, event in EVENT_WORDS.items()}
+async def _read_notifications(site: TargetCluster, name: str) -> Fields:
+    words = {event: word for word, event in EVENT_ALIASES.items()}
     rules = [
         NotificationRule(
             rule.arn if rule.is_for_minio else rule.target,  # keep a MinIO ARN: it selects MinIO's filter semantics
@@ -133,38 +134,38 @@ async def _read_notifications(site: Site, name: str) -> Fields:
             rule.prefix,
             rule.suffix,
         )
-        for rule in await Notifications(site.meta, site.sealer).get(name, site.call())
+        for rule in await BucketNotifications(site.meta, site.sealer).get(name, site.new_call())
     ]
     return {"notification": rules}
 
 
-def _to_notification(rule: NotificationRule) -> Rule:
-    target = name_in(rule.target) or rule.target
+def _notification_rule_to_s3(rule: NotificationRule) -> Rule:
+    target = target_name_from_arn(rule.target) or rule.target
     return Rule(
         rule.id or default_rule_id(target, rule.prefix, rule.suffix),
         target,
         queue_arn(target) if target == rule.target else rule.target,
-        tuple(EVENT_WORDS.get(word, word) for word in rule.events),
+        tuple(EVENT_ALIASES.get(word, word) for word in rule.events),
         tuple((part, value) for part, value in (("prefix", rule.prefix), ("suffix", rule.suffix)) if value),
     )
 
 
-async def _write_notifications(site: Site, name: str, table: BucketTable) -> None:
-    rules = [_to_notification(rule) for rule in table.notification or ()]
-    await Notifications(site.meta, site.sealer).put(name, rules, site.call(), test=False)
+async def _write_notifications(site: TargetCluster, name: str, table: BucketTable) -> None:
+    rules = [_notification_rule_to_s3(rule) for rule in table.notification or ()]
+    await BucketNotifications(site.meta, site.sealer).put(name, rules, site.new_call(), test=False)
 
 
 # ---- replication
 
 
-async def _read_replication(site: Site, name: str) -> Fields:
+async def _read_replication(site: TargetCluster, name: str) -> Fields:
     stored = (await site.read(GetReplication(name))).rules
     if stored is None:
         return {"replication": []}
     rules = [
         ReplicationRule(
             target=rule.target,
-            id="" if rule.id == replication.default_id(rule.target, rule.route.prefix) else rule.id,
+            id="" if rule.id == replication.default_replication_rule_id(rule.target, rule.route.prefix) else rule.id,
             enabled=rule.status == "Enabled",
             prefix=rule.route.prefix,
             tags=rule.route.tags,
@@ -181,15 +182,15 @@ async def _read_replication(site: Site, name: str) -> Fields:
     return {"replication": rules}
 
 
-def _to_replication(priority: int, rule: ReplicationRule) -> replication.Rule:
+def _replication_rule_to_s3(priority: int, rule: ReplicationRule) -> replication.Rule:
     return replication.Rule(
-        id=rule.id or replication.default_id(rule.target, rule.prefix),
+        id=rule.id or replication.default_replication_rule_id(rule.target, rule.prefix),
         priority=priority,
-        filter=msgspec.convert(_filter(rule.prefix, rule.tags), replication.Filter),
-        status=replication.switch(rule.enabled).status,
-        source_selection_criteria=None if rule.kms else replication.Criteria(replication.switch(False)),
-        existing_object_replication=replication.switch(rule.existing),
-        delete_marker_replication=replication.switch(rule.deletes),
+        filter=msgspec.convert(_s3_filter(rule.prefix, rule.tags), replication.Filter),
+        status=replication.make_switch(rule.enabled).status,
+        source_selection_criteria=None if rule.kms else replication.Criteria(replication.make_switch(False)),
+        existing_object_replication=replication.make_switch(rule.existing),
+        delete_marker_replication=replication.make_switch(rule.deletes),
         destination=replication.Destination(
             replication.ARN_PREFIX + rule.target,
             storage_class=rule.storage_class or None,
@@ -198,16 +199,18 @@ def _to_replication(priority: int, rule: ReplicationRule) -> replication.Rule:
     )
 
 
-async def _write_replication(site: Site, name: str, table: BucketTable) -> None:
-    rules = msgspec.to_builtins([_to_replication(*numbered) for numbered in enumerate(table.replication or (), 1)])
+async def _write_replication(site: TargetCluster, name: str, table: BucketTable) -> None:
+    rules = msgspec.to_builtins(
+        [_replication_rule_to_s3(*numbered) for numbered in enumerate(table.replication or (), 1)]
+    )
     replications = Replications(site.meta, site.buckets, partial(check_route, site.sealer))
     site.warnings.extend(
-        await replications.put(name, replication.parse({"Rules": rules}) if rules else None, site.call())
+        await replications.put(name, replication.parse({"Rules": rules}) if rules else None, site.new_call())
     )
 
 
 PARTS = [
-    Part(_read_lifecycle, _write_lifecycle),
-    Part(_read_notifications, _write_notifications),
-    Part(_read_replication, _write_replication),
+    FieldGroup(_read_lifecycle, _write_lifecycle),
+    FieldGroup(_read_notifications, _write_notifications),
+    FieldGroup(_read_replication, _write_replication),
 ]

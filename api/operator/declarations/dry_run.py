@@ -16,9 +16,9 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.iam.changes import AccessChanges
 from metaraft.protocol.queries import QueryResult
-from metaraft.protocol.queries.dry_run import Rehearse, RowChanges
+from metaraft.protocol.queries.dry_run import DryRunCommand, RowChanges
 from metaraft.protocol.results import Failed, Result
-from metaraft.protocol.retry import error_of
+from metaraft.protocol.retry import exception_for_failure
 
 _RECENT_ROWS = 24
 _RECENT_ROW_BYTES_MAX = 2 * KIB
@@ -28,7 +28,7 @@ _decode_result = msgspec.msgpack.Decoder(Result).decode
 _decode_answer = msgspec.msgpack.Decoder(QueryResult).decode
 
 
-class Rehearsal:
+class DryRunMetadata:
     """An `AccessMetadata` that runs commands without committing them. Only one task may use it."""
 
     access_revision = 0
@@ -48,27 +48,27 @@ class Rehearsal:
         await self._meta.require_level(level, what)
 
     async def commit[R](self, command: Command[R], *, deadline: float, **_preconditions: Any) -> R:
-        return cast(R, await self._run(_decode_result, deadline, command=msgspec.msgpack.encode(command)))
+        return cast(R, await self._run_on_leader(_decode_result, deadline, command=msgspec.msgpack.encode(command)))
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A:
         if not self._changes:
             return await self._meta.read(query, deadline=deadline, trace_id=trace_id)
-        return cast(A, await self._run(_decode_answer, deadline, query=msgspec.msgpack.encode(query)))
+        return cast(A, await self._run_on_leader(_decode_answer, deadline, query=msgspec.msgpack.encode(query)))
 
-    async def _run(
+    async def _run_on_leader(
         self, decode: Callable[[bytes], object], deadline: float, *, command: bytes = b"", query: bytes = b""
     ) -> object:
         sent = set(self._recent)
         while True:
             rows = {key: self._changes[key] for key in sent}
-            done = await self._meta.read(Rehearse(rows, command, query), deadline=deadline)
+            done = await self._meta.read(DryRunCommand(rows, command, query), deadline=deadline)
             needed = [key for start, stop in done.read for key in self._keys_between(start, stop)]
             if sent.issuperset(needed):
                 break
             sent.update(needed)
         result = decode(done.result)
         if isinstance(result, Failed):
-            raise error_of(result)
+            raise exception_for_failure(result)
         for key in done.written.keys() - self._changes.keys():
             bisect.insort(self._keys, key)
         self._changes |= done.written

@@ -5,17 +5,17 @@ from typing import Any
 from api.operator.declarations.buckets import BUCKETS
 from api.operator.declarations.identities import GROUPS, POLICIES, ROLES, USERS
 from api.operator.declarations.keys import KEYS
-from api.operator.declarations.kinds import Fields, Kind
-from api.operator.declarations.schema import SECRETS, STORED, Declaration, Exported
-from api.operator.declarations.site import Site
+from api.operator.declarations.kinds import Fields, ResourceKind
+from api.operator.declarations.schema import SECRET_FIELDS, STORED, Declaration, ExportResult
+from api.operator.declarations.site import TargetCluster
 from api.operator.declarations.targets import TARGETS
 from cluster.errors import suppress_refused
 from metaraft.protocol.named_keys import DEFAULT_KEY
 
-KINDS: tuple[Kind[Any], ...] = (BUCKETS, USERS, KEYS, GROUPS, ROLES, POLICIES, TARGETS)
+KINDS: tuple[ResourceKind[Any], ...] = (BUCKETS, USERS, KEYS, GROUPS, ROLES, POLICIES, TARGETS)
 
 
-async def export(site: Site, *, with_secrets: bool = False) -> Exported:
+async def export(site: TargetCluster, *, with_secrets: bool = False) -> ExportResult:
     """Return a declaration of all declarable resources of the cluster, omitting default values.
 
     Raises Refused (LevelTooLow) below feature level 4, and Unavailable if the metadata cannot be read.
@@ -28,13 +28,13 @@ async def export(site: Site, *, with_secrets: bool = False) -> Exported:
                 fields: Fields = {}
                 for part in kind.parts:
                     fields |= kind.without_defaults(site, name, await part.read(site, name))
-                hidden = {} if with_secrets else dict.fromkeys(fields.keys() & SECRETS, STORED)
+                hidden = {} if with_secrets else dict.fromkeys(fields.keys() & SECRET_FIELDS, STORED)
                 tables[kind.name][name] = kind.table(**fields | hidden)
     declaration = Declaration(**tables)
-    return Exported(declaration, site.warnings + _prerequisites(declaration))
+    return ExportResult(declaration, site.warnings + _prerequisite_warnings(declaration))
 
 
-def _prerequisites(declaration: Declaration) -> list[str]:
+def _prerequisite_warnings(declaration: Declaration) -> list[str]:
     """Return a warning for each named key and storage class that the declaration uses.
 
     A file cannot declare them, because they depend on the key service or the disks of a site.

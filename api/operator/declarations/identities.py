@@ -9,15 +9,15 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from api.core.access.identities import compiled, stored_policy
+from api.core.access.identities import compile_stored_policy, encode_stored_policy
 from api.core.access.permissions import POLICY_NAME
-from api.core.operations.users import invalid_user
-from api.operator.declarations.kinds import Fields, Kind, Part
-from api.operator.declarations.permissions import rights_document, written_rights
+from api.core.operations.users import user_validation_error
+from api.operator.declarations.kinds import FieldGroup, Fields, ResourceKind
+from api.operator.declarations.permissions import checked_policy_from_permissions, permissions_from_policy
 from api.operator.declarations.quotas import quota_parts
 from api.operator.declarations.schema import GroupTable, PolicyTable, RoleTable, Table, UserTable
-from api.operator.declarations.site import ROOT, Site
-from api.operator.declarations.units import seconds_in, written_duration
+from api.operator.declarations.site import ROOT, TargetCluster
+from api.operator.declarations.units import format_exact_duration, parse_duration_s
 from api.protocols.iam.entities.aws_policies import DOCUMENTS, aws_policy
 from api.protocols.iam.protocol.arns import check_name, check_path, new_id
 from cluster.errors import Refused, suppress_refused
@@ -43,15 +43,15 @@ _TRUSTS_NOBODY = '{"Version":"2012-10-17","Statement":{"Effect":"Deny","Principa
 exist yet."""
 
 
-async def _entity(kind: EntityKind, site: Site, name: str) -> Entity:
+async def _entity_for_name(kind: EntityKind, site: TargetCluster, name: str) -> Entity:
     if kind == "user":
         return Entity(kind, "", name)
     account, _, own_name = name.rpartition("/")
-    return Entity(kind, await site.account(account), check_name("the name", own_name, kind))
+    return Entity(kind, await site.account_canonical_id(account), check_name("the name", own_name, kind))
 
 
-async def _names(kind: EntityKind, site: Site) -> list[str]:
-    users = [user async for user, _ in site.users()]
+async def _list_entity_names(kind: EntityKind, site: TargetCluster) -> list[str]:
+    users = [user async for user, _ in site.list_users()]
     if kind == "user":
         return [user.name for user in users]
     names: list[str] = []
@@ -65,65 +65,65 @@ async def _names(kind: EntityKind, site: Site) -> list[str]:
     return names
 
 
-class _EntityPart(NamedTuple):
+class _EntityFieldGroup(NamedTuple):
     """A field group whose read and write functions receive the stored IAM entity instead of its name."""
 
-    read: Callable[[Site, Entity, EntityFound], Awaitable[Fields]]
-    write: Callable[[Site, Entity, EntityFound, Any], Awaitable[None]] | None = None
+    read: Callable[[TargetCluster, Entity, EntityFound], Awaitable[Fields]]
+    write: Callable[[TargetCluster, Entity, EntityFound, Any], Awaitable[None]] | None = None
 
-    def for_kind(self, kind: EntityKind) -> Part[Any]:
-        async def call[R](function: Callable[..., Awaitable[R]], site: Site, name: str, *table: Table) -> R:
-            found = await site.read(GetEntity(await _entity(kind, site, name)))
+    def for_kind(self, kind: EntityKind) -> FieldGroup[Any]:
+        async def call[R](function: Callable[..., Awaitable[R]], site: TargetCluster, name: str, *table: Table) -> R:
+            found = await site.read(GetEntity(await _entity_for_name(kind, site, name)))
             return await function(site, Entity(kind, found.entity.account, found.entity.name), found, *table)
 
-        return Part(partial(call, self.read), None if self.write is None else partial(call, self.write))
+        return FieldGroup(partial(call, self.read), None if self.write is None else partial(call, self.write))
 
 
 # ---- fields that several kinds of entities share
 
 
-async def _read_path(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_path(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     return {"path": found.entity.path}
 
 
-async def _read_tags(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_tags(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     assert not isinstance(found.entity, Group), "a group has no tags"
     return {"tags": dict(sorted(found.entity.tags.items()))}
 
 
 async def _write_tags(
-    site: Site, entity: Entity, found: EntityFound, table: UserTable | RoleTable | PolicyTable
+    site: TargetCluster, entity: Entity, found: EntityFound, table: UserTable | RoleTable | PolicyTable
 ) -> None:
     await site.commit(
         commands.TagEntity(entity, table.tags or {}, tuple((await _read_tags(site, entity, found))["tags"]))
     )
 
 
-async def _read_inline(site: Site, entity: Entity, found: EntityFound) -> Fields:
+async def _read_inline_policies(site: TargetCluster, entity: Entity, found: EntityFound) -> Fields:
     documents = {name: (await site.read(GetPolicyDocument(entity, name))).document for name in found.inline}
-    if rights := written_rights(documents.get(POLICY_NAME, "")):
+    if permissions := permissions_from_policy(documents.get(POLICY_NAME, "")):
         del documents[POLICY_NAME]
-    return {"rights": rights, "inline": {name: site.written_policy(text) for name, text in documents.items()}}
+    return {"rights": permissions, "inline": {name: site.format_policy(text) for name, text in documents.items()}}
 
 
-async def _write_inline(site: Site, entity: Entity, found: EntityFound, table: GroupTable) -> None:
-    _require_member(entity)
+async def _write_inline_policies(site: TargetCluster, entity: Entity, found: EntityFound, table: GroupTable) -> None:
+    _require_no_own_account(entity)
     documents = {
         check_name("the name", name, "policy"): (await site.parse_policy(text, "identity")).text
         for name, text in (table.inline or {}).items()
     }
     if table.rights:
-        documents[POLICY_NAME] = await rights_document(site, table.rights)
-        for place in table.rights:
-            if (await site.bucket(place.partition("/")[0])).owner != entity.account:
-                raise Refused("InvalidArgument", f"{place!r} is not in the same account as {entity.name!r}")
+        documents[POLICY_NAME] = await checked_policy_from_permissions(site, table.rights)
+        for resource in table.rights:
+            if (await site.get_bucket(resource.partition("/")[0])).owner != entity.account:
+                raise Refused("InvalidArgument", f"{resource!r} is not in the same account as {entity.name!r}")
     for name in sorted(set(found.inline) - documents.keys()):
         await site.commit(commands.SetInlinePolicy(entity, name, None))
     for name, document in documents.items():
         await site.commit(commands.SetInlinePolicy(entity, name, document))
 
 
-def _require_member(entity: Entity) -> None:
+def _require_no_own_account(entity: Entity) -> None:
     if not entity.account:
         message = (
             f"{entity.name!r} has an account of its own, in which it already has all permissions; "
@@ -132,21 +132,21 @@ def _require_member(entity: Entity) -> None:
         raise Refused("InvalidArgument", message)
 
 
-async def _own_policy(site: Site, account: str, name: str) -> Entity | None:
+async def _find_account_policy(site: TargetCluster, account: str, name: str) -> Entity | None:
     with suppress_refused("NoSuchEntity"):
         return Entity("policy", account, (await site.read(GetEntity(Entity("policy", account, name)))).entity.name)
     return None
 
 
-async def _policy_name(site: Site, holder: Entity, policy: ManagedPolicy) -> str:
-    is_hidden = policy.account == AWS_ACCOUNT and await _own_policy(site, holder.account, policy.name)
+async def _declared_policy_name(site: TargetCluster, holder: Entity, policy: ManagedPolicy) -> str:
+    is_hidden = policy.account == AWS_ACCOUNT and await _find_account_policy(site, holder.account, policy.name)
     return _BUILT_IN + policy.name if is_hidden else policy.name
 
 
-async def _named_policy(site: Site, holder: Entity, name: str) -> Entity:
+async def _resolve_policy_name(site: TargetCluster, holder: Entity, name: str) -> Entity:
     """Return the account's policy with this name, or else the built-in policy, which is stored on first use."""
-    _require_member(holder)
-    if (own := await _own_policy(site, holder.account, name)) is not None:
+    _require_no_own_account(holder)
+    if (own := await _find_account_policy(site, holder.account, name)) is not None:
         return own
     if (built_in := aws_policy(name.removeprefix(_BUILT_IN))) is None:
         raise Refused("NoSuchPolicy", f"there is no policy {name!r}; `trilith policy list` shows the policies")
@@ -155,12 +155,12 @@ async def _named_policy(site: Site, holder: Entity, name: str) -> Entity:
     return Entity("policy", AWS_ACCOUNT, built_in.name)
 
 
-async def _read_attached(site: Site, entity: Entity, found: EntityFound) -> Fields:
-    return {"policies": sorted([await _policy_name(site, entity, policy) for policy in found.attached])}
+async def _read_attached_policies(site: TargetCluster, entity: Entity, found: EntityFound) -> Fields:
+    return {"policies": sorted([await _declared_policy_name(site, entity, policy) for policy in found.attached])}
 
 
-async def _write_attached(site: Site, entity: Entity, found: EntityFound, table: GroupTable) -> None:
-    wanted = [await _named_policy(site, entity, name) for name in table.policies or ()]
+async def _write_attached_policies(site: TargetCluster, entity: Entity, found: EntityFound, table: GroupTable) -> None:
+    wanted = [await _resolve_policy_name(site, entity, name) for name in table.policies or ()]
     for policy in (Entity("policy", one.account, one.name) for one in found.attached):
         if policy not in wanted:
             await site.commit(commands.AttachPolicy(entity, policy, attached=False))
@@ -168,20 +168,22 @@ async def _write_attached(site: Site, entity: Entity, found: EntityFound, table:
         await site.commit(commands.AttachPolicy(entity, policy))
 
 
-async def _read_boundary(site: Site, entity: Entity, found: EntityFound) -> Fields:
-    return {"boundary": "" if found.boundary is None else await _policy_name(site, entity, found.boundary)}
+async def _read_boundary(site: TargetCluster, entity: Entity, found: EntityFound) -> Fields:
+    return {"boundary": "" if found.boundary is None else await _declared_policy_name(site, entity, found.boundary)}
 
 
-async def _write_boundary(site: Site, entity: Entity, _found: EntityFound, table: UserTable | RoleTable) -> None:
-    policy = await _named_policy(site, entity, table.boundary) if table.boundary else None
+async def _write_boundary(
+    site: TargetCluster, entity: Entity, _found: EntityFound, table: UserTable | RoleTable
+) -> None:
+    policy = await _resolve_policy_name(site, entity, table.boundary) if table.boundary else None
     await site.commit(commands.SetBoundary(entity, policy))
 
 
 # ---- users and groups
 
 
-async def _create_user(site: Site, name: str, table: UserTable) -> None:
-    account = "" if table.account == name else await site.account(table.account or ROOT)
+async def _create_user(site: TargetCluster, name: str, table: UserTable) -> None:
+    account = "" if table.account == name else await site.account_canonical_id(table.account or ROOT)
     canonical_id = table.id or (new_id("user") if account else secrets.token_hex(32))
     path = check_path(table.path or "/")
     user = User(name, canonical_id, table.display_name or name, table.email or "", account=account, path=path)
@@ -191,86 +193,88 @@ async def _create_user(site: Site, name: str, table: UserTable) -> None:
             "`id` is allowed only for a user with an account of its own, and must differ from the id of the root "
             "account",
         )
-    if (reason := invalid_user(user)) is not None:
+    if (reason := user_validation_error(user)) is not None:
         raise Refused("InvalidArgument", reason)
     await site.commit(commands.CreateUser(user))
 
 
-async def _read_user(site: Site, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_user(site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     user = found.user
     assert user is not None
-    account, own_id = await site.account_name(user.owner), "" if user.account else user.canonical_id
+    account, own_id = await site.account_name(user.account_id), "" if user.account else user.canonical_id
     return {"account": account, "id": own_id, "display_name": user.display_name, "email": user.email}
 
 
-async def _read_groups(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_groups(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     return {"groups": sorted(group.name for group in found.groups)}
 
 
-async def _write_groups(site: Site, entity: Entity, found: EntityFound, table: UserTable) -> None:
-    _require_member(entity)
+async def _write_groups(site: TargetCluster, entity: Entity, found: EntityFound, table: UserTable) -> None:
+    _require_no_own_account(entity)
     for group in sorted({group.name for group in found.groups}.difference(table.groups or ())):
         await site.commit(commands.SetMembership(entity.account, group, entity.name, member=False))
     for group in table.groups or ():
         await site.commit(commands.SetMembership(entity.account, group, entity.name))
 
 
-async def _create_group(site: Site, name: str, table: GroupTable) -> None:
-    entity, path = await _entity("group", site, name), check_path(table.path or "/")
+async def _create_group(site: TargetCluster, name: str, table: GroupTable) -> None:
+    entity, path = await _entity_for_name("group", site, name), check_path(table.path or "/")
     await site.commit(commands.CreateGroup(Group(new_id("group"), entity.account, entity.name, path)))
 
 
 # ---- roles
 
 
-async def _create_role(site: Site, name: str, table: RoleTable) -> None:
+async def _create_role(site: TargetCluster, name: str, table: RoleTable) -> None:
     if not table.trust:
         raise Refused("InvalidArgument", "a new role needs `trust`, the policy that specifies who may assume it")
-    entity, path = await _entity("role", site, name), check_path(table.path or "/")
+    entity, path = await _entity_for_name("role", site, name), check_path(table.path or "/")
     await site.commit(commands.CreateRole(Role(new_id("role"), entity.account, entity.name, _TRUSTS_NOBODY, path)))
 
 
-async def _read_role(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_role(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     assert found.role is not None
-    return {"description": found.role.description, "session": written_duration(found.role.session_s_max)}
+    return {"description": found.role.description, "session": format_exact_duration(found.role.session_s_max)}
 
 
-async def _write_role(site: Site, entity: Entity, _found: EntityFound, table: RoleTable) -> None:
+async def _write_role(site: TargetCluster, entity: Entity, _found: EntityFound, table: RoleTable) -> None:
     await site.commit(
-        commands.ChangeRole(entity.account, entity.name, None, table.description, seconds_in(table.session))
+        commands.ChangeRole(entity.account, entity.name, None, table.description, parse_duration_s(table.session))
     )
 
 
-async def _read_trust(site: Site, entity: Entity, found: EntityFound) -> Fields:
+async def _read_trust_policy(site: TargetCluster, entity: Entity, found: EntityFound) -> Fields:
     assert found.role is not None
-    policy = compiled(found.role.trust_policy, "trust")
-    return {"trust": await site.written_bound_policy(policy, "trust", entity.name)}
+    policy = compile_stored_policy(found.role.trust_policy, "trust")
+    return {"trust": await site.format_bound_policy(policy, "trust", entity.name)}
 
 
-async def _write_trust(site: Site, entity: Entity, _found: EntityFound, table: RoleTable) -> None:
+async def _write_trust_policy(site: TargetCluster, entity: Entity, _found: EntityFound, table: RoleTable) -> None:
     policy = await site.parse_policy(table.trust, "trust")
-    await site.commit(commands.ChangeRole(entity.account, entity.name, stored_policy(policy.text, policy.incarnations)))
+    await site.commit(
+        commands.ChangeRole(entity.account, entity.name, encode_stored_policy(policy.text, policy.incarnations))
+    )
 
 
 # ---- named policies
 
 
-async def _create_policy(site: Site, name: str, table: PolicyTable) -> None:
-    entity, path = await _entity("policy", site, name), check_path(table.path or "/")
+async def _create_policy(site: TargetCluster, name: str, table: PolicyTable) -> None:
+    entity, path = await _entity_for_name("policy", site, name), check_path(table.path or "/")
     policy = ManagedPolicy(new_id("policy"), entity.account, entity.name, path, table.description or "")
     await site.commit(commands.CreatePolicy(policy, (await site.parse_policy(table.document, "identity")).text))
 
 
-async def _read_description(_site: Site, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_description(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     assert found.policy is not None
     return {"description": found.policy.description}
 
 
-async def _read_document(site: Site, entity: Entity, _found: EntityFound) -> Fields:
-    return {"document": site.written_policy((await site.read(GetPolicyDocument(entity))).document)}
+async def _read_document(site: TargetCluster, entity: Entity, _found: EntityFound) -> Fields:
+    return {"document": site.format_policy((await site.read(GetPolicyDocument(entity))).document)}
 
 
-async def _write_document(site: Site, entity: Entity, found: EntityFound, table: PolicyTable) -> None:
+async def _write_document(site: TargetCluster, entity: Entity, found: EntityFound, table: PolicyTable) -> None:
     document, policy = (await site.parse_policy(table.document, "identity")).text, found.policy
     assert policy is not None
     if len(policy.versions) >= POLICY_VERSIONS_MAX:
@@ -279,27 +283,42 @@ async def _write_document(site: Site, entity: Entity, found: EntityFound, table:
     await site.commit(commands.CreatePolicyVersion(entity, document, default=True))
 
 
-def _defaults(_site: Site, name: str) -> Fields:
-    return {"path": "/", "display_name": name, "session": written_duration(SESSION_S_MIN)}
+def _entity_defaults(_site: TargetCluster, name: str) -> Fields:
+    return {"path": "/", "display_name": name, "session": format_exact_duration(SESSION_S_MIN)}
 
 
-def _kind[T: Table](
-    kind: EntityKind, table: type[T], create: Callable[[Site, str, T], Awaitable[None]], *parts: Part[T] | _EntityPart
-) -> Kind[T]:
-    bound = [one.for_kind(kind) if isinstance(one, _EntityPart) else one for one in (_EntityPart(_read_path), *parts)]
-    return Kind(kind, table, "NoSuchEntity", partial(_names, kind), create, bound, _defaults)
+def _define_entity_kind[T: Table](
+    kind: EntityKind,
+    table: type[T],
+    create: Callable[[TargetCluster, str, T], Awaitable[None]],
+    *parts: FieldGroup[T] | _EntityFieldGroup,
+) -> ResourceKind[T]:
+    bound = [
+        one.for_kind(kind) if isinstance(one, _EntityFieldGroup) else one
+        for one in (_EntityFieldGroup(_read_path), *parts)
+    ]
+    return ResourceKind(kind, table, "NoSuchEntity", partial(_list_entity_names, kind), create, bound, _entity_defaults)
 
 
-_TAGS = _EntityPart(_read_tags, _write_tags)
-_MEMBERSHIPS = _EntityPart(_read_groups, _write_groups)
-_TRUST = _EntityPart(_read_trust, _write_trust)
-_DOCUMENT = _EntityPart(_read_document, _write_document)
-_GRANTS = _EntityPart(_read_inline, _write_inline), _EntityPart(_read_attached, _write_attached)
-_RIGHTS = _EntityPart(_read_boundary, _write_boundary), _TAGS, *_GRANTS
+_TAGS = _EntityFieldGroup(_read_tags, _write_tags)
+_MEMBERSHIPS = _EntityFieldGroup(_read_groups, _write_groups)
+_TRUST = _EntityFieldGroup(_read_trust_policy, _write_trust_policy)
+_DOCUMENT = _EntityFieldGroup(_read_document, _write_document)
+_GRANTS = (
+    _EntityFieldGroup(_read_inline_policies, _write_inline_policies),
+    _EntityFieldGroup(_read_attached_policies, _write_attached_policies),
+)
+_PERMISSIONS = _EntityFieldGroup(_read_boundary, _write_boundary), _TAGS, *_GRANTS
 """The field groups that define permissions. The groups that limit permissions come before the groups that grant
 them."""
 
-USERS = _kind("user", UserTable, _create_user, _EntityPart(_read_user), *quota_parts("user"), *_RIGHTS, _MEMBERSHIPS)
-GROUPS = _kind("group", GroupTable, _create_group, *_GRANTS)
-ROLES = _kind("role", RoleTable, _create_role, _EntityPart(_read_role, _write_role), *_RIGHTS, _TRUST)
-POLICIES = _kind("policy", PolicyTable, _create_policy, _EntityPart(_read_description), _TAGS, _DOCUMENT)
+USERS = _define_entity_kind(
+    "user", UserTable, _create_user, _EntityFieldGroup(_read_user), *quota_parts("user"), *_PERMISSIONS, _MEMBERSHIPS
+)
+GROUPS = _define_entity_kind("group", GroupTable, _create_group, *_GRANTS)
+ROLES = _define_entity_kind(
+    "role", RoleTable, _create_role, _EntityFieldGroup(_read_role, _write_role), *_PERMISSIONS, _TRUST
+)
+POLICIES = _define_entity_kind(
+    "policy", PolicyTable, _create_policy, _EntityFieldGroup(_read_description), _TAGS, _DOCUMENT
+)

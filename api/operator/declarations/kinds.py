@@ -5,14 +5,14 @@ from dataclasses import dataclass
 from typing import Any
 
 from api.operator.declarations.schema import Table
-from api.operator.declarations.site import Site
+from api.operator.declarations.site import TargetCluster
 
 type Fields = dict[str, Any]
-type Write[T] = Callable[[Site, str, T], Awaitable[None]]
+type WriteFunction[T] = Callable[[TargetCluster, str, T], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True)
-class Part[T: Table]:
+class FieldGroup[T: Table]:
     """A group of fields of a resource that are read and written together. The functions take the resource's name.
 
     `read` returns every field of the group, in one canonical spelling. `write` receives the file's table, in which
@@ -20,14 +20,14 @@ class Part[T: Table]:
     changed after the resource is created. `check` rejects a table that does not match the result of the dry run.
     """
 
-    read: Callable[[Site, str], Awaitable[Fields]]
-    write: Write[T] | None = None
+    read: Callable[[TargetCluster, str], Awaitable[Fields]]
+    write: WriteFunction[T] | None = None
     only_given: bool = False
-    check: Write[T] | None = None
+    check: WriteFunction[T] | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Kind[T: Table]:
+class ResourceKind[T: Table]:
     """A kind of resource in a declaration, such as buckets, with the functions that list, create and configure it.
 
     The `parts` are written in order. Reading the first part raises Refused with the code `missing` if the resource does
@@ -37,12 +37,12 @@ class Kind[T: Table]:
     name: str
     table: type[T]
     missing: str
-    names: Callable[[Site], Awaitable[list[str]]]
-    create: Write[T]
-    parts: Sequence[Part[T]]
-    defaults: Callable[[Site, str], Fields]
+    names: Callable[[TargetCluster], Awaitable[list[str]]]
+    create: WriteFunction[T]
+    parts: Sequence[FieldGroup[T]]
+    defaults: Callable[[TargetCluster, str], Fields]
 
-    def without_defaults(self, site: Site, name: str, fields: Fields) -> Fields:
+    def without_defaults(self, site: TargetCluster, name: str, fields: Fields) -> Fields:
         """Return the fields whose values differ from the defaults of a new resource."""
         defaults = self.defaults(site, name)
         return {

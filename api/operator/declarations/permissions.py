@@ -1,31 +1,41 @@
 """Converts between policies and the key `rights`, which lists the permissions on each bucket or prefix."""
 
-from api.core.access.permissions import Grant, Right, policy_of, rights_in, rights_of
-from api.operator.declarations.site import Site
+from api.core.access.permissions import (
+    BucketPermission,
+    Grant,
+    build_permissions_policy,
+    merge_grants,
+    parse_permissions_policy,
+)
+from api.operator.declarations.site import TargetCluster
 
-type RightsByPlace = dict[str, tuple[Right, ...]]
+type PermissionsByResource = dict[str, tuple[BucketPermission, ...]]
 
 
-def written_rights(document: str) -> RightsByPlace:
-    """Return the permissions that a stored policy grants, for the key `rights`.
+def permissions_from_policy(document: str) -> PermissionsByResource:
+    """Return the permissions that a stored policy grants, for the key `permissions`.
 
     The result is empty unless converting it back yields exactly the same policy.
     """
-    found = rights_in(document)
-    rights = {place: grant.rights for grant in (() if found is None else found.grants) for place in grant.places}
-    return rights if rights and document_of_rights(rights) == document else {}
+    found = parse_permissions_policy(document)
+    permissions = {
+        resource: grant.rights for grant in (() if found is None else found.grants) for resource in grant.places
+    }
+    return permissions if permissions and policy_from_permissions(permissions) == document else {}
 
 
-async def rights_document(site: Site, rights: RightsByPlace) -> str:
+async def checked_policy_from_permissions(site: TargetCluster, permissions: PermissionsByResource) -> str:
     """Build the policy that grants the permissions, after checking that their buckets exist.
 
     Raises Refused if the permissions are empty or invalid (InvalidArgument), or a bucket is missing (NoSuchBucket).
     """
-    for place in rights:
-        await site.bucket(place.partition("/")[0])
-    return document_of_rights(rights)
+    for resource in permissions:
+        await site.get_bucket(resource.partition("/")[0])
+    return policy_from_permissions(permissions)
 
 
-def document_of_rights(rights: RightsByPlace) -> str:
+def policy_from_permissions(permissions: PermissionsByResource) -> str:
     """Build the policy that grants the permissions, without checking that their buckets exist."""
-    return policy_of(rights_of(*(Grant((place,), granted) for place, granted in rights.items())))
+    return build_permissions_policy(
+        merge_grants(*(Grant((resource,), granted) for resource, granted in permissions.items()))
+    )

@@ -11,7 +11,7 @@ from quart import Blueprint, jsonify
 from quart.typing import ResponseReturnValue
 
 from api.operator.adapter import NO_STORE, request
-from api.operator.users import begin
+from api.operator.users import begin_request
 from api.protocols.rest.bodies import read_json
 from api.runtime.openapi.operations import described
 from cluster.config import Config
@@ -30,29 +30,29 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
     async def export_declaration() -> ResponseReturnValue:
         """Export the cluster's declaration as JSON, like `trilith export`, without secrets."""
         from api.operator.declarations.export import export
-        from api.operator.declarations.site import Site
+        from api.operator.declarations.site import TargetCluster
 
-        begin("admin:ExportDeclaration")
-        return jsonify(await export(Site(meta, config, sealer, root))), NO_STORE
+        begin_request("admin:ExportDeclaration")
+        return jsonify(await export(TargetCluster(meta, config, sealer, root))), NO_STORE
 
     @blueprint.post("/declaration")
     @described(body=dict[str, Any], returns=dict[str, Any])
     async def apply_declaration() -> ResponseReturnValue:
         """Apply a declaration in JSON form, like `trilith apply`, and return the changes."""
-        begin("admin:ApplyDeclaration")
-        return await run(plan=False)
+        begin_request("admin:ApplyDeclaration")
+        return await apply_or_plan(plan=False)
 
     @blueprint.post("/declaration/plan")
     @described(body=dict[str, Any], returns=dict[str, Any])
     async def plan_declaration() -> ResponseReturnValue:
         """Validate a declaration in JSON form, and return what applying it would change."""
-        begin("admin:PlanDeclaration")
-        return await run(plan=True)
+        begin_request("admin:PlanDeclaration")
+        return await apply_or_plan(plan=True)
 
-    async def run(*, plan: bool) -> ResponseReturnValue:
-        from api.operator.declarations.apply import apply
-        from api.operator.declarations.schema import APPLY_S_MAX, parse
-        from api.operator.declarations.site import Site
+    async def apply_or_plan(*, plan: bool) -> ResponseReturnValue:
+        from api.operator.declarations.apply import apply_declaration_to_cluster
+        from api.operator.declarations.schema import APPLY_S_MAX, parse_declaration
+        from api.operator.declarations.site import TargetCluster
 
         message = request.message
         values = await read_json(
@@ -60,8 +60,10 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
         )
         with trio.move_on_after(APPLY_S_MAX):
             async with one_at_a_time:
-                applied = await apply(
-                    Site(meta, config, sealer, root, root_key=root_key), parse(values or {}), plan=plan
+                applied = await apply_declaration_to_cluster(
+                    TargetCluster(meta, config, sealer, root, root_key=root_key),
+                    parse_declaration(values or {}),
+                    plan=plan,
                 )
             changed = dict.fromkeys(f"{change.kind}.{change.name}" for change in applied.changes)
             message.notes.resource = ",".join(changed)[:1000] or message.notes.resource

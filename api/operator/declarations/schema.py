@@ -7,9 +7,9 @@ from typing import Any, Literal, get_args
 
 import msgspec
 
-from api.core.access.permissions import Right
+from api.core.access.permissions import BucketPermission
 from api.core.operations.settings.website import Website
-from cluster.config import unknown_key
+from cluster.config import find_unknown_key
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Ownership, Permission
 from metaraft.protocol.targets import MessageFormat
@@ -17,14 +17,14 @@ from metaraft.protocol.targets import MessageFormat
 APPLY_S_MAX = 600.0
 """The maximum time that the cluster spends on applying one file."""
 
-SECRETS = frozenset({"secret", "password", "signing_secret", "session_token", "certificate"})
+SECRET_FIELDS = frozenset({"secret", "password", "signing_secret", "session_token", "certificate"})
 """The names of the secret fields, whose values never appear in a response."""
 
 
 class Table(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """The base class of all tables in a declaration file."""
 
-    def given(self) -> dict[str, Any]:
+    def given_fields(self) -> dict[str, Any]:
         """Return the fields that the file sets, that is, those that are not None."""
         return {name: value for name, value in msgspec.structs.asdict(self).items() if value is not None}
 
@@ -54,7 +54,7 @@ type Count = int | Literal["none"]
 type Amount = int | str
 """A number, a size such as `10GiB`, or `none`."""
 
-type Blocked = Literal["new-acls", "acls", "new-policies", "policies"]
+type PublicAccessFlag = Literal["new-acls", "acls", "new-policies", "policies"]
 """The four flags of the S3 public access block, in the order in which S3 lists them."""
 
 
@@ -64,18 +64,18 @@ class Lock(Table, frozen=True):
     years: int = 0
 
 
-class Snapshots(Table, frozen=True):
+class SnapshotSchedule(Table, frozen=True):
     every: str
     keep: int
 
 
-class Move(Table, frozen=True):
+class Transition(Table, frozen=True):
     to: str
     days: int | None = None
     date: str | None = None
 
 
-class NoncurrentMove(Table, frozen=True):
+class NoncurrentTransition(Table, frozen=True):
     to: str
     days: int
     keep_versions: int | None = None
@@ -94,8 +94,8 @@ class LifecycleRule(Table, frozen=True):
     noncurrent_days: int | None = None
     keep_versions: int | None = None
     abort_uploads_days: int | None = None
-    move: list[Move] = []
-    move_noncurrent: list[NoncurrentMove] = []
+    move: list[Transition] = []
+    move_noncurrent: list[NoncurrentTransition] = []
 
 
 class ReplicationRule(Table, frozen=True):
@@ -147,7 +147,7 @@ class BucketTable(Table, frozen=True):
     versioning: bool | Literal["suspended"] | None = None
     lock: bool | Lock | None = None
     history: str | None = None
-    snapshots: list[Snapshots] | None = None
+    snapshots: list[SnapshotSchedule] | None = None
     quota: Amount | None = None
     quota_objects: Count | None = None
     limit_requests: Count | None = None
@@ -165,7 +165,7 @@ class BucketTable(Table, frozen=True):
     tags: dict[str, str] | None = None
     requester_pays: bool | None = None
     website: bool | Website | None = None
-    block_public: list[Blocked] | None = None
+    block_public: list[PublicAccessFlag] | None = None
     ownership: Ownership | None = None
     acl: dict[str, list[Permission]] | None = None
     access: Literal["private", "public-read", "authenticated-read"] | None = None
@@ -189,7 +189,7 @@ class GroupTable(Table, frozen=True):
     """The table of a group. The tables of users and roles inherit its fields."""
 
     path: str | None = None
-    rights: dict[str, tuple[Right, ...]] | None = None
+    rights: dict[str, tuple[BucketPermission, ...]] | None = None
     policies: list[str] | None = None
     inline: dict[str, Text] | None = None
 
@@ -222,7 +222,7 @@ class KeyTable(Table, frozen=True):
     active: bool | None = None
     expires: str | None = None
     description: str | None = None
-    rights: dict[str, tuple[Right, ...]] | None = None
+    rights: dict[str, tuple[BucketPermission, ...]] | None = None
     policy: Text | None = None
 
 
@@ -268,7 +268,7 @@ class Change(msgspec.Struct, omit_defaults=True):
     after: Any = None
 
 
-class Applied(msgspec.Struct):
+class ApplyResult(msgspec.Struct):
     """The changes that were applied, or would be.
 
     `undeclared` lists the settings and access keys that declared resources have in the cluster, but not in the file.
@@ -279,28 +279,28 @@ class Applied(msgspec.Struct):
     undeclared: list[str] = []
 
 
-class Exported(msgspec.Struct):
+class ExportResult(msgspec.Struct):
     """An exported declaration, with warnings about what another cluster needs before it can be applied there."""
 
     declaration: Declaration
     warnings: list[str]
 
 
-def parse(values: dict[str, Any]) -> Declaration:
+def parse_declaration(values: dict[str, Any]) -> Declaration:
     """Convert decoded TOML or JSON into a declaration. Raises Refused (InvalidDeclaration), listing the problems."""
     kinds = {field.name: get_args(field.type)[1] for field in msgspec.structs.fields(Declaration)}
-    problems = [unknown_key(dict.fromkeys(values), Declaration, "")]
+    problems = [find_unknown_key(dict.fromkeys(values), Declaration, "")]
     for kind, shape in kinds.items():
         tables = values.get(kind, {})
         if isinstance(tables, dict) and all(isinstance(table, dict) for table in tables.values()):
-            problems += (_invalid(f"{kind}.{name}", table, shape) for name, table in tables.items())
+            problems += (_validate_table(f"{kind}.{name}", table, shape) for name, table in tables.items())
         else:
             problems.append(f"each {kind} must be a table with its name, such as [{kind}.NAME]")
-    refuse_problems([problem for problem in problems if problem])
+    raise_if_problems([problem for problem in problems if problem])
     return msgspec.convert(values, Declaration)
 
 
-def refuse_problems(problems: list[str]) -> None:
+def raise_if_problems(problems: list[str]) -> None:
     """Report the problems of a declaration, if there are any, by raising Refused (InvalidDeclaration).
 
     The message has one line for each of the first 20 problems.
@@ -310,16 +310,19 @@ def refuse_problems(problems: list[str]) -> None:
         raise Refused("InvalidDeclaration", "\n".join(problems[:20] + more))
 
 
-def _invalid(place: str, table: dict[str, Any], shape: type[Table]) -> str | None:
+def _validate_table(table_name: str, table: dict[str, Any], shape: type[Table]) -> str | None:
     if len(table) == 1 and not table.keys() & shape.__struct_fields__ and isinstance(next(iter(table.values())), dict):
-        return f"{unknown_key(table, shape, f'{place}.')} (a name with a dot needs quotes)"
+        return f"{find_unknown_key(table, shape, f'{table_name}.')} (a name with a dot needs quotes)"
     try:
         msgspec.msgpack.encode(msgspec.convert(table, shape))
     except OverflowError:
-        return f"{place}: a number is too large"
+        return f"{table_name}: a number is too large"
     except msgspec.ValidationError as error:
         reason, _, inner = str(error).replace(" | null", "").partition(" - at `$")
         if inner.startswith(".rights[...]"):
-            inner, reason = ".rights", f"{reason}; each bucket needs a list of: {', '.join(get_args(Right.__value__))}"
-        return unknown_key(table, shape, f"{place}.") or f"{place}{inner.rstrip('`')}: {reason}"
+            inner, reason = (
+                ".rights",
+                f"{reason}; each bucket needs a list of: {', '.join(get_args(BucketPermission.__value__))}",
+            )
+        return find_unknown_key(table, shape, f"{table_name}.") or f"{table_name}{inner.rstrip('`')}: {reason}"
     return None

@@ -8,7 +8,7 @@ import msgspec
 import trio
 
 from api.core.access.call import Call
-from api.core.access.new_policies import parse_new
+from api.core.access.new_policies import parse_new_policy
 from api.core.access.policies.document import Policy
 from api.core.access.policies.statements import Kind
 from api.core.access.principal import Principal, account_id
@@ -30,12 +30,12 @@ from metaraft.protocol.queries.users import GetUser, ListUsers
 ROOT = ""
 """The name of the root key's account in a declaration. Every other account has the name of its user."""
 
-_ROOT_NUMBER = "${account}"
+_ROOT_ACCOUNT_PLACEHOLDER = "${account}"
 """The placeholder in policies for the id of the root account, which differs between clusters."""
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class TargetCluster:
     """The cluster that a declaration is applied to or exported from.
 
     `root` is the canonical id of the root account, and `root_key` its access key. `meta` may be a dry run.
@@ -58,7 +58,7 @@ class Site:
         key, scheme = config.s3.new_bucket_encryption, Replicated(config.copies)
         return Buckets(self.meta, scheme, trio.current_time, key, config.coded, compress=config.compress)
 
-    def call(self, account: str = "") -> Call:
+    def new_call(self, account: str = "") -> Call:
         """Return the context for one operation, with a new deadline. `account` owns what the operation creates."""
         return Call(Principal(account or self.root, "root", "root"), self.calls.deadline(), "")
 
@@ -68,14 +68,14 @@ class Site:
     async def commit[R](self, command: Command[R]) -> R:
         return await self.calls.commit(command)
 
-    async def bucket(self, name: str) -> Bucket:
+    async def get_bucket(self, name: str) -> Bucket:
         """Return the bucket `name`. Raises Refused (NoSuchBucket) if it is missing, or is the alias of a snapshot."""
-        found = (await self.buckets.find(name, self.call())).bucket
+        found = (await self.buckets.find(name, self.new_call())).bucket
         if found.name != name:
             raise Refused("NoSuchBucket", f"{name!r} is the alias of a snapshot, not a bucket")
         return found
 
-    async def users(self) -> AsyncIterator[tuple[User, tuple[str, ...]]]:
+    async def list_users(self) -> AsyncIterator[tuple[User, tuple[str, ...]]]:
         """Yield all users, each with its access keys."""
         after, more = "", True
         while more:
@@ -85,7 +85,7 @@ class Site:
                 yield user, keys
             more = page.more
 
-    async def account(self, name: str) -> str:
+    async def account_canonical_id(self, name: str) -> str:
         """Return the canonical id of the account `name`.
 
         Raises Refused if there is no such user (NoSuchEntity), or if the user has no account of its own
@@ -111,18 +111,18 @@ class Site:
         """
         if not text:
             raise Refused("MalformedPolicy", "the policy document is missing")
-        document = str(text).replace(_ROOT_NUMBER, account_id(self.root))
+        document = str(text).replace(_ROOT_ACCOUNT_PLACEHOLDER, account_id(self.root))
         with suppress(*UNDECODABLE):  # leave invalid JSON to the policy parser, which reports the line
             document = msgspec.json.format(document, indent=-1)  # white space counts against the size limit
-        return await Accounts(self.meta, self.root).bind(
-            await parse_new(self.meta, document, kind, bucket), self.call()
+        return await Accounts(self.meta, self.root).bind_policy(
+            await parse_new_policy(self.meta, document, kind, bucket), self.new_call()
         )
 
-    def written_policy(self, stored: str) -> str:
+    def format_policy(self, stored: str) -> str:
         """Format a stored policy for a declaration file, with a placeholder for the id of the root account."""
-        return stored and msgspec.json.format(stored).replace(account_id(self.root), _ROOT_NUMBER) + "\n"
+        return stored and msgspec.json.format(stored).replace(account_id(self.root), _ROOT_ACCOUNT_PLACEHOLDER) + "\n"
 
-    async def written_bound_policy(self, policy: Policy, kind: Kind, holder: str) -> str:
+    async def format_bound_policy(self, policy: Policy, kind: Kind, holder: str) -> str:
         """Format a stored policy that has principals for a declaration file.
 
         If one of the principals was removed, the text ends in an empty line. It then differs from any declared policy,
@@ -130,6 +130,6 @@ class Site:
         """
         with suppress_refused("MalformedPolicy"):
             if (await self.parse_policy(policy.text, kind, holder)).incarnations == policy.incarnations:
-                return self.written_policy(policy.text)
+                return self.format_policy(policy.text)
         self.warnings.append(f"the stored policy of {holder} refers to a user or a role that was removed since")
-        return self.written_policy(policy.text) + "\n"
+        return self.format_policy(policy.text) + "\n"

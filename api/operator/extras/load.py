@@ -5,7 +5,7 @@ import time
 import trio
 
 from api.runtime.server.connection_limits import Connections
-from cluster.installed import is_replaced
+from cluster.installed import is_version_replaced
 
 BUSY_SHARE = 0.7
 """The share of a core that each event loop must use before more processes start.
@@ -27,5 +27,5 @@ async def wait_until_busy(connections: Connections) -> float:
         while trio.current_time() < began + ROUND_S:
             await connections.checked.park()
         share = (time.thread_time() - cpu_s) / (trio.current_time() - began)
-        if share >= BUSY_SHARE and connections.active() > 1 and not is_replaced():
+        if share >= BUSY_SHARE and connections.count_active() > 1 and not is_version_replaced():
             return share

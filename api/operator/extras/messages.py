@@ -1,7 +1,7 @@
 """The messages between the first API process and an extra process, which always run the same release.
 
 Two Unix socket pairs connect them. One pair carries client connections, and closing it stops the extra process. The
-other pair carries a `Setup`, and then each `Report` with its `Reply`.
+other pair carries a `ExtraProcessSetup`, and then each `ExtraProcessReport` with its `ReportReply`.
 """
 
 import msgspec
@@ -15,14 +15,14 @@ from cluster.rpc.streams import Connection
 REPORT_S = 0.25
 """The interval between two reports. If an extra process is killed, its counts since the last report are lost."""
 
-OF_PORT, OF_PUBLIC_PORT = b"o", b"p"
+FROM_OBJECT_PORT, FROM_PUBLIC_PORT = b"o", b"p"
 """The byte sent with passed connections. It identifies their origin: the object port or the public port."""
 
-PASSED_MAX = 64
+CONNECTIONS_PER_MESSAGE_MAX = 64
 """The maximum number of connections passed in one message. Linux allows 253 (unix(7))."""
 
 
-class Setup(msgspec.Struct, frozen=True):
+class ExtraProcessSetup(msgspec.Struct, frozen=True):
     """The configuration and keys with which the first process started. The files may have changed since then."""
 
     config: Config
@@ -34,7 +34,7 @@ class Setup(msgspec.Struct, frozen=True):
     budget_bytes: float
 
 
-class Report(msgspec.Struct, frozen=True):
+class ExtraProcessReport(msgspec.Struct, frozen=True):
     """The periodic report of an extra process. Its CPU times and counters cover the time since the previous report."""
 
     metrics: ProcessMetrics
@@ -48,7 +48,7 @@ class Report(msgspec.Struct, frozen=True):
     wants_metrics: bool
 
 
-class Reply(msgspec.Struct, frozen=True):
+class ReportReply(msgspec.Struct, frozen=True):
     """The first process's reply to a report.
 
     `surplus` is the number of connections to shed, or None if it is unchanged. `metrics` cover all processes.
@@ -58,7 +58,7 @@ class Reply(msgspec.Struct, frozen=True):
     metrics: ProcessMetrics | None
 
 
-async def send(link: Connection, message: Setup | Report | Reply) -> None:
+async def send(link: Connection, message: ExtraProcessSetup | ExtraProcessReport | ReportReply) -> None:
     """Send a length-prefixed message. Raises BrokenResourceError if the connection is broken."""
     body = msgspec.msgpack.encode(message)
     await link.send_all(len(body).to_bytes(4) + body)

@@ -17,25 +17,40 @@ import trio
 from api.core.data.worker_reports import decode_workers
 from api.operator.extras.counts import Counts, add_gauges
 from api.operator.extras.load import ROUND_S, wait_until_busy
-from api.operator.extras.messages import OF_PORT, OF_PUBLIC_PORT, PASSED_MAX, Reply, Report, Setup, receive, send
-from api.operator.extras.sizing import PROCESS_BYTES, Demand, budget_of_each, processes_max, surpluses
+from api.operator.extras.messages import (
+    CONNECTIONS_PER_MESSAGE_MAX,
+    FROM_OBJECT_PORT,
+    FROM_PUBLIC_PORT,
+    ExtraProcessReport,
+    ExtraProcessSetup,
+    ReportReply,
+    receive,
+    send,
+)
+from api.operator.extras.sizing import (
+    PROCESS_BYTES,
+    ProcessDemand,
+    budget_per_process,
+    connections_to_shed,
+    processes_max,
+)
 from api.operator.metrics.process import ProcessMetrics
-from api.operator.process import Process
-from api.runtime.server.public_port import closed_port
-from api.runtime.server.sockets import Arrival
+from api.operator.process import ApiProcessState
+from api.runtime.server.public_port import public_port_error
+from api.runtime.server.sockets import AcceptedConnection
 from api.runtime.workers.states import WorkerState, WorkerStates
 from cluster.config import FILE_NAME, ApiConfig, Config
 from cluster.identity import Credentials
-from cluster.installed import is_replaced
-from cluster.local.exits import End, describe_exit
+from cluster.installed import is_version_replaced
+from cluster.local.exits import ExitStatus, describe_exit
 from cluster.local.supervisor import role_command
 from cluster.log import get_logger
-from cluster.machine import is_memory_used_up
+from cluster.machine import is_memory_nearly_exhausted
 from cluster.memory import memory_budget
 from cluster.rpc.streams import Connection
-from cluster.tasks import cancel_after, open_tasks
+from cluster.tasks import cancel_after, open_unwrapping_nursery
 
-PAUSE_S = 10.0
+FAILURE_BACKOFF_S = 10.0
 """The backoff before another process is started after one has failed. It grows linearly with consecutive failures."""
 
 _SILENT_ROUNDS_MAX = 60
@@ -57,13 +72,13 @@ _log = get_logger("extras")
 
 
 @dataclass(eq=False)
-class _Extra:
+class _ExtraProcess:
     number: int
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)  # cancelling this scope kills the process
     ended: trio.Event = field(default_factory=trio.Event)
     pid: int = 0
     channel: socket.socket | None = None  # the socket over which client connections are passed
-    report: Report | None = None
+    report: ExtraProcessReport | None = None
     workers: WorkerStates = field(default_factory=WorkerStates)
     active: int = 0  # active connections at the start of the round, plus those passed since
     surplus: float | None = None  # the number of connections to shed, sent with the next reply
@@ -71,12 +86,12 @@ class _Extra:
     empty_rounds: int = 0
     stopping: trio.Event = field(default_factory=trio.Event)
 
-    def take(self, arrivals: list[Arrival], *, is_public: bool) -> bool:
+    def try_pass_connections(self, arrivals: list[AcceptedConnection], *, is_public: bool) -> bool:
         """Pass connections to the extra process and close them in this one. Return False if it cannot accept them."""
         self.active += len(arrivals)  # counted even if passing fails, so that other processes are tried next
         if self.channel is None or self.report is None or (is_public and not self.report.has_public_certificate):
             return False
-        origin = OF_PUBLIC_PORT if is_public else OF_PORT
+        origin = FROM_PUBLIC_PORT if is_public else FROM_OBJECT_PORT
         try:
             socket.send_fds(self.channel, [origin], [client.fileno() for client, _ in arrivals])
         except OSError:  # the process has exited, or its socket buffer is full
@@ -87,14 +102,14 @@ class _Extra:
 
 
 @dataclass(eq=False)
-class Pool(trio.abc.AsyncResource):
+class ExtraProcessPool(trio.abc.AsyncResource):
     """The pool of extra API processes. The constructor's arguments are components of the first process."""
 
     config: Config
     node: ApiConfig
     credentials: Credentials
     cluster_key: bytes
-    process: Process
+    process: ApiProcessState
     counts: Counts
     workers: WorkerStates
     own_metrics: Callable[[], ProcessMetrics]
@@ -103,10 +118,10 @@ class Pool(trio.abc.AsyncResource):
     def __post_init__(self) -> None:
         self._connections = self.counts.connections
         self._budget_bytes = memory_budget.own_bytes
-        self._most = self._wanted = 1
-        self._extras: list[_Extra] = []
-        self._takers: list[_Extra] = []
-        self._shown: list[WorkerState] = []
+        self._processes_max = self._wanted = 1
+        self._extras: list[_ExtraProcess] = []
+        self._accepting: list[_ExtraProcess] = []
+        self._published_workers: list[WorkerState] = []
         self._active = self._failures = 0
         self._cpu_s = self._loop_cpu_s = 0.0  # total CPU time of all extra processes so far
         self._paused_until = -math.inf
@@ -116,16 +131,16 @@ class Pool(trio.abc.AsyncResource):
 
         `cores` is the number of cores that this process has just used.
         """
-        self._connections.pass_on = self._pass_on
+        self._connections.pass_on = self._distribute_connections
         async with trio.open_nursery() as nursery:
             while True:
-                self._most, demand = processes_max(self.config.limits, self._budget_bytes), Demand()
-                self._end_round(demand, cores, nursery)
+                self._processes_max, demand = processes_max(self.config.limits, self._budget_bytes), ProcessDemand()
+                self._resize_and_rebalance(demand, cores, nursery)
                 while self._extras:
                     began, cpu_s = trio.current_time(), time.thread_time() + self._loop_cpu_s
                     await trio.sleep(ROUND_S)
                     cores = (time.thread_time() + self._loop_cpu_s - cpu_s) / (trio.current_time() - began)
-                    self._end_round(demand, cores, nursery)
+                    self._resize_and_rebalance(demand, cores, nursery)
                 memory_budget.own_bytes = self._budget_bytes
                 cores = await wait_until_busy(self._connections)
 
@@ -147,23 +162,23 @@ class Pool(trio.abc.AsyncResource):
                 add_gauges(total, extra.report.metrics)
         return total
 
-    def _pass_on(self, arrivals: list[Arrival], is_public: bool) -> list[Arrival]:
+    def _distribute_connections(self, arrivals: list[AcceptedConnection], is_public: bool) -> list[AcceptedConnection]:
         """Distribute new connections among the processes, and return those that this process keeps.
 
         Each message wakes a process, so the batch size grows with the number of connections in this round.
         """
-        kept: list[Arrival] = []
+        kept: list[AcceptedConnection] = []
         while arrivals:
-            size = min(PASSED_MAX, 1 + self._active // 8)
+            size = min(CONNECTIONS_PER_MESSAGE_MAX, 1 + self._active // 8)
             run, arrivals = arrivals[:size], arrivals[size:]
-            extra = min(self._takers, key=attrgetter("active"), default=None)
-            if extra is None or extra.active > self._active or not extra.take(run, is_public=is_public):
+            extra = min(self._accepting, key=attrgetter("active"), default=None)
+            if extra is None or extra.active > self._active or not extra.try_pass_connections(run, is_public=is_public):
                 self._active += len(run)
                 kept += run
         return kept
 
-    def _end_round(self, demand: Demand, cores: float, nursery: trio.Nursery) -> None:
-        self._active = self._connections.active()
+    def _resize_and_rebalance(self, demand: ProcessDemand, cores: float, nursery: trio.Nursery) -> None:
+        self._active = self._connections.count_active()
         for extra in self._extras:
             extra.active = extra.report.active if extra.report else 0
             extra.silent_rounds += 1
@@ -172,73 +187,75 @@ class Pool(trio.abc.AsyncResource):
         running = [extra for extra in self._extras if not extra.stopping.is_set()]
         active = self._active + sum(extra.active for extra in running)
         # Extra processes would pass the health checks that must fail while the port is closed.
-        most = 1 if closed_port(self.workers, "object") else self._most
-        self._wanted = min(most, demand.wanted(min(self._wanted, 1 + len(running)), cores, active))
+        most = 1 if public_port_error(self.workers, "object") else self._processes_max
+        self._wanted = min(most, demand.processes_wanted(min(self._wanted, 1 + len(running)), cores, active))
         for _ in range(self._wanted - 1 - len(self._extras)):
             self._maybe_start(nursery)
         for extra in running[self._wanted - 1 :]:
             self._retire(extra)
-        self._takers = [extra for extra in running[: self._wanted - 1] if extra.report and extra.silent_rounds == 1]
-        self._connections.surplus, *others = surpluses([self._active, *(extra.active for extra in self._takers)])
+        self._accepting = [extra for extra in running[: self._wanted - 1] if extra.report and extra.silent_rounds == 1]
+        self._connections.surplus, *others = connections_to_shed(
+            [self._active, *(extra.active for extra in self._accepting)]
+        )
         self._active -= int(self._connections.surplus)
-        for extra, surplus in zip(self._takers, others, strict=True):
+        for extra, surplus in zip(self._accepting, others, strict=True):
             extra.surplus, extra.active, extra.empty_rounds = surplus, extra.active - surplus, 0
         self._show_in_status()
 
     def _maybe_start(self, nursery: trio.Nursery) -> None:
-        if trio.current_time() < self._paused_until or is_replaced():
+        if trio.current_time() < self._paused_until or is_version_replaced():
             return
-        if memory_budget.has_room(PROCESS_BYTES) and not is_memory_used_up():
-            memory_budget.own_bytes = budget_of_each(self._budget_bytes, self._most)
+        if memory_budget.can_allocate(PROCESS_BYTES) and not is_memory_nearly_exhausted():
+            memory_budget.own_bytes = budget_per_process(self._budget_bytes, self._processes_max)
             taken = {extra.number for extra in self._extras}
-            self._extras.append(extra := _Extra(next(number for number in count(1) if number not in taken)))
+            self._extras.append(extra := _ExtraProcess(next(number for number in count(1) if number not in taken)))
             nursery.start_soon(self._supervise, extra)
 
-    def _retire(self, extra: _Extra) -> None:
+    def _retire(self, extra: _ExtraProcess) -> None:
         is_empty = extra.report is None or (extra.report.is_dispensable and extra.silent_rounds == 1)
         extra.surplus, extra.empty_rounds = math.inf, extra.empty_rounds + 1 if is_empty else 0
         if extra.empty_rounds >= _EMPTY_ROUNDS:
             self._stop(extra)
 
-    def _stop(self, extra: _Extra) -> None:
+    def _stop(self, extra: _ExtraProcess) -> None:
         extra.stopping.set()
         if extra.channel is not None:
             extra.channel.close()
-        self._takers = [other for other in self._takers if other is not extra]
+        self._accepting = [other for other in self._accepting if other is not extra]
 
     def _show_in_status(self) -> None:
         """Add the extra processes' load, and their failing or stuck workers, to the status of this process."""
         ports = [extra.report.metrics.ports["object"] for extra in self._extras if extra.report]
         self.process.extras = [(port.requests, port.connections) for port in ports]
         own = self.workers
-        for state in self._shown:
+        for state in self._published_workers:
             own.states.remove(state)
-        self._shown, own.limited = [], self.counts.rates.reached
+        self._published_workers, own.limited = [], self.counts.rates.reached
         for extra in self._extras:
             troubled = (state for state in extra.workers.states if state.failures or state.stuck_since)
-            self._shown += [replace(state, name=f"{state.name}_extra_{extra.number}") for state in troubled]
+            self._published_workers += [replace(state, name=f"{state.name}_extra_{extra.number}") for state in troubled]
             own.limited = sorted({*own.limited, *extra.workers.limited})
-        own.states += self._shown
+        own.states += self._published_workers
 
-    async def _supervise(self, extra: _Extra) -> None:
+    async def _supervise(self, extra: _ExtraProcess) -> None:
         try:
-            end: End = await self._run_process(extra)
+            exit_status: ExitStatus = await self._run_process(extra)
         except OSError as error:
-            end = error
-        if extra.stopping.is_set() and not (end and extra.report):
+            exit_status = error
+        if extra.stopping.is_set() and not (exit_status and extra.report):
             self._failures = 0
             _log.info("extra_process_ended", extra=extra.number)
         else:
             self._failures += 1
-            self._paused_until = max(self._paused_until, trio.current_time() + PAUSE_S * self._failures)
-            _log.warning("extra_process_failed", extra=extra.number, reason=f"the process {describe_exit(end)}")
+            self._paused_until = max(self._paused_until, trio.current_time() + FAILURE_BACKOFF_S * self._failures)
+            _log.warning("extra_process_failed", extra=extra.number, reason=f"the process {describe_exit(exit_status)}")
             if extra.report:  # the process was serving, so it may have accepted uploads
                 self.on_crash()
         self._stop(extra)
         self._extras.remove(extra)
         extra.ended.set()
 
-    async def _run_process(self, extra: _Extra) -> int:
+    async def _run_process(self, extra: _ExtraProcess) -> int:
         """Start an extra process, handle its reports until it exits, and return its exit code.
 
         Raises OSError if the process cannot be started.
@@ -248,16 +265,16 @@ class Pool(trio.abc.AsyncResource):
             ours, theirs = map(stack.enter_context, socket.socketpair())
             extra.channel.setblocking(False)
             link, passed = stack.enter_context(closing(Connection(ours))), (their_channel.fileno(), theirs.fileno())
-            words = map(str, ("--extra", extra.number, *passed))
-            command = role_command("api", Path(self.config.base, FILE_NAME), self.node.name, *words)
+            arguments = map(str, ("--extra", extra.number, *passed))
+            command = role_command("api", Path(self.config.base, FILE_NAME), self.node.name, *arguments)
             with their_channel, theirs:
                 child = await trio.lowlevel.open_process(command, stdin=subprocess.DEVNULL, pass_fds=passed)
             extra.pid = child.pid
             _log.info("extra_process_started", extra=extra.number, pid=child.pid)
             try:
                 with extra.scope:
-                    async with open_tasks() as nursery:
-                        nursery.start_soon(self._limit_stop, extra)
+                    async with open_unwrapping_nursery() as nursery:
+                        nursery.start_soon(self._kill_if_stop_times_out, extra)
                         with suppress(trio.BrokenResourceError):
                             await self._follow_reports(extra, link)
                         await child.wait()
@@ -266,16 +283,16 @@ class Pool(trio.abc.AsyncResource):
                 child.kill()
         return await child.wait()
 
-    async def _limit_stop(self, extra: _Extra) -> None:
+    async def _kill_if_stop_times_out(self, extra: _ExtraProcess) -> None:
         await extra.stopping.wait()
         await cancel_after(extra.scope, _STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0)
 
-    async def _follow_reports(self, extra: _Extra, link: Connection) -> None:
+    async def _follow_reports(self, extra: _ExtraProcess, link: Connection) -> None:
         given = self.config, self.node, self.credentials, self.cluster_key
         ports, up_s = (self.process.ports["object"], self.process.ports["operator"]), self.process.facts().up_s
-        await send(link, Setup(*given, ports, up_s, memory_budget.own_bytes))
+        await send(link, ExtraProcessSetup(*given, ports, up_s, memory_budget.own_bytes))
         while True:
-            extra.report = report = await receive(link, Report)
+            extra.report = report = await receive(link, ExtraProcessReport)
             extra.workers, extra.silent_rounds = decode_workers(report.workers, trio.current_time()), 0
             self.counts.add(report.metrics)
             self._cpu_s += report.cpu_s
@@ -285,4 +302,4 @@ class Pool(trio.abc.AsyncResource):
             if report.is_terminated:
                 self._stop(extra)
             surplus, extra.surplus = extra.surplus, None
-            await send(link, Reply(surplus, self.metrics() if report.wants_metrics else None))
+            await send(link, ReportReply(surplus, self.metrics() if report.wants_metrics else None))

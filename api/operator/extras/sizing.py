@@ -9,10 +9,10 @@ from cluster.limits import GIB, MIB, Limits
 from cluster.local.api_processes import DEFAULT_APIS_MAX
 from cluster.memory import memory_budget
 
-CALM_SHARE = 0.5
+TARGET_CORE_SHARE = 0.5
 """The target load per process, as a share of a core. The total load divided by it is the number of processes needed."""
 
-CALM_ROUNDS = 30
+ROUNDS_BEFORE_RETIRING = 30
 """The number of rounds for which a process must be unneeded before it retires. A start costs a second of CPU time."""
 
 PROCESS_BYTES = 96 * MIB
@@ -30,31 +30,31 @@ def processes_max(limits: Limits, budget_bytes: float) -> int:
     each = PROCESS_BYTES + max(_BUDGET_BYTES_MIN, 2 * memory_budget.transfer_memory_bytes_max(limits))
     by_memory = min((budget_bytes + PROCESS_BYTES) / each, machine.memory_bytes() / max(GIB, each))
     by_daemons = limits.rpc_connections_max / (2 * limits.chunk_connections_max)
-    return max(1, int(min(DEFAULT_APIS_MAX, machine.cores(), by_memory, by_daemons)))
+    return max(1, int(min(DEFAULT_APIS_MAX, machine.available_cores(), by_memory, by_daemons)))
 
 
-def budget_of_each(budget_bytes: float, processes: int) -> float:
+def budget_per_process(budget_bytes: float, processes: int) -> float:
     """Return the memory budget of each process if `processes` processes share `budget_bytes`."""
     return (budget_bytes - (processes - 1) * PROCESS_BYTES) / processes
 
 
-class Demand:
+class ProcessDemand:
     """Tracks how many processes the recent rounds have needed. Does no I/O."""
 
     def __init__(self) -> None:
         self._needed: list[int] = []
 
-    def wanted(self, serving: int, cores: float, active: int) -> int:
+    def processes_wanted(self, serving: int, cores: float, active: int) -> int:
         """Return the number of processes to run after a round in which `serving` processes used `cores` cores for
         `active` connections."""
-        needed = max(1, min(active, math.ceil(cores / CALM_SHARE), 2 * serving))
-        self._needed = [*self._needed, needed][-CALM_ROUNDS:]
+        needed = max(1, min(active, math.ceil(cores / TARGET_CORE_SHARE), 2 * serving))
+        self._needed = [*self._needed, needed][-ROUNDS_BEFORE_RETIRING:]
         if needed > serving and cores >= BUSY_SHARE * serving:
             return needed
         return min(serving, max(self._needed))
 
 
-def surpluses(active: Sequence[int]) -> list[int]:
+def connections_to_shed(active: Sequence[int]) -> list[int]:
     """Return how many of its active connections each process must shed to balance the load.
 
     A small imbalance is ignored, because clients would have to reconnect.

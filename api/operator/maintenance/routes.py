@@ -15,7 +15,7 @@ from api.operator.admin.action import Admin
 from api.operator.admin.backup_schedules import list_schedules
 from api.operator.admin.disks.listing import list_disks
 from api.operator.admin.requested_checks import latest_check, run_check
-from api.operator.admin.requested_work import CHECK, RESTORE, RequestedWork
+from api.operator.admin.requested_work import CHECK, RESTORE, BackgroundProcess
 from api.operator.admin.schema import (
     BackupGet,
     BackupListing,
@@ -33,10 +33,10 @@ from api.operator.admin.schema import (
     LatestRestore,
     ScheduleList,
 )
-from api.operator.maintenance.backups import latest_restore, list_run, run_restore
+from api.operator.maintenance.backups import latest_restore, list_backup_run, run_restore
 from api.operator.maintenance.slow_work import SlowWork
 from api.operator.schema import HostList, LateFailure, StatusFacts
-from api.operator.users import begin, read_body
+from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described
 from cluster.config import Config
 from metaraft.protocol.client import MetaClient
@@ -53,14 +53,14 @@ def maintenance_blueprint(
     @described(action="trilith:ReadStatus", returns=HostList)
     async def list_hosts() -> ResponseReturnValue:
         """List all hosts, with their state and the names of their disks and processes."""
-        begin("trilith:ListHosts")
+        begin_request("trilith:ListHosts")
         return jsonify(HostList((await status()).hosts)), NO_STORE
 
     @blueprint.get("/disks")
     @described("list_disks", action="trilith:ReadStatus", returns=DiskList)
     async def get_disks() -> ResponseReturnValue:
         """List all disks in use."""
-        begin("trilith:ListDisks")
+        begin_request("trilith:ListDisks")
         await nodes.polls.poll_all()
         return jsonify(await list_disks(meta, nodes)), NO_STORE
 
@@ -68,26 +68,32 @@ def maintenance_blueprint(
     @changes_disk(body=DiskSetting)
     async def set_disk(name: str) -> ResponseReturnValue:
         """Change the weight, the zone or the capacity of a disk."""
-        return change(begin("trilith:SetDisk"), name, await read_body(DiskSetting, config.limits))
+        return respond_to_disk_request(
+            begin_request("trilith:SetDisk"), name, await read_body(DiskSetting, config.limits)
+        )
 
     @blueprint.post("/disks/<name:name>/drain")
     @changes_disk(body=DiskDrain)
     async def drain_disk(name: str) -> ResponseReturnValue:
         """Start moving all chunks of a disk to the other disks, or cancel the drain."""
-        return change(begin("trilith:DrainDisk"), name, await read_body(DiskDrain, config.limits))
+        return respond_to_disk_request(
+            begin_request("trilith:DrainDisk"), name, await read_body(DiskDrain, config.limits)
+        )
 
     @blueprint.post("/disks/<name:name>/remove")
     @changes_disk(body=DiskRemoval)
     async def remove_disk(name: str) -> ResponseReturnValue:
         """Remove a disk that is drained or lost. Its chunk daemon must then be stopped from a shell on its host."""
-        return change(begin("trilith:RemoveDisk"), name, await read_body(DiskRemoval, config.limits))
+        return respond_to_disk_request(
+            begin_request("trilith:RemoveDisk"), name, await read_body(DiskRemoval, config.limits)
+        )
 
     @blueprint.post("/checks")
     @described(action="trilith:RunChecks", body=CheckRequest, returns=(CheckOutcome, LateFailure))
     async def check_cluster() -> ResponseReturnValue:
         """Compare the metadata with the replicas on the disks. A retry with the same Idempotency-Key joins that
         check."""
-        call, body = begin("trilith:RunCheck"), await read_body(CheckRequest, config.limits)
+        call, body = begin_request("trilith:RunCheck"), await read_body(CheckRequest, config.limits)
         await _authorize_again(admin, call)
         return slow.respond(partial(run_check, config, body, call.idempotency or call.trace_id))
 
@@ -95,26 +101,28 @@ def maintenance_blueprint(
     @described(action="trilith:RunChecks", returns=LatestCheck)
     async def get_latest_check() -> ResponseReturnValue:
         """Return the latest check that was requested on this host. A check continues if its client disconnects."""
-        begin("trilith:GetCheck")
+        begin_request("trilith:GetCheck")
         return jsonify(await trio.to_thread.run_sync(latest_check, config)), NO_STORE
 
     @blueprint.delete("/checks")
     @described(action="trilith:RunChecks")
     async def stop_running_check() -> ResponseReturnValue:
         """Stop the check that is running on this host."""
-        begin("trilith:StopCheck")
-        await trio.to_thread.run_sync(RequestedWork(config, CHECK).stop)
+        begin_request("trilith:StopCheck")
+        await trio.to_thread.run_sync(BackgroundProcess(config, CHECK).stop)
         return "", 204
 
-    def change(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
+    def respond_to_disk_request(call: Call, name: str, body: DiskRequest) -> ResponseReturnValue:
         from api.operator.admin.disks.requests import (
-            carry_out,  # imported late: it loads the repair code, which an API process rarely needs
+            execute_disk_request,  # imported late: it loads the repair code, which an API process rarely needs
         )
 
         async def work() -> DiskOutcome:
             await nodes.polls.poll_all()
-            left = _left_on_host(await status(), name) if isinstance(body, DiskRemoval) and not body.plan else ()
-            done = await carry_out(admin, name, body, lambda _plan: _authorize_again(admin, call))
+            left = (
+                _remaining_manual_steps(await status(), name) if isinstance(body, DiskRemoval) and not body.plan else ()
+            )
+            done = await execute_disk_request(admin, name, body, lambda _plan: _authorize_again(admin, call))
             return replace(done, lines=done.lines + left)
 
         call.notes.action += "Plan" * body.plan
@@ -125,28 +133,28 @@ def maintenance_blueprint(
 
 
 def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> None:
-    config, backup_turn = admin.config, trio.Lock()
+    config, listing_lock = admin.config, trio.Lock()
 
     @blueprint.get("/backups/schedules")
     @described(action="trilith:ReadStatus", returns=ScheduleList)
     async def list_backup_schedules() -> ResponseReturnValue:
         """List the schedules of full backups. The status shows the progress and the errors of their runs."""
-        begin("trilith:ListBackupSchedules")
+        begin_request("trilith:ListBackupSchedules")
         return jsonify(await list_schedules(admin)), NO_STORE
 
     @blueprint.post("/backups/ls")
     @described(action="trilith:RestoreObjects", body=BackupLs, returns=(BackupListing, LateFailure))
     async def list_backup() -> ResponseReturnValue:
         """List the runs of a full backup, and the buckets or one folder of a run."""
-        call, body = begin("trilith:ListBackup"), await read_body(BackupLs, config.limits)
+        call, body = begin_request("trilith:ListBackup"), await read_body(BackupLs, config.limits)
         await _authorize_again(admin, call)
-        return slow.respond(partial(list_run, admin, backup_turn, body))
+        return slow.respond(partial(list_backup_run, admin, listing_lock, body))
 
     @blueprint.post("/backups/get")
     @described(action="trilith:RestoreObjects", body=BackupGet, returns=(Extracted, LateFailure))
     async def get_from_backup() -> ResponseReturnValue:
         """Restore a key, a prefix or a bucket from a full backup. A retry waits for the same restore."""
-        call, body = begin("trilith:RestoreObjects"), await read_body(BackupGet, config.limits)
+        call, body = begin_request("trilith:RestoreObjects"), await read_body(BackupGet, config.limits)
         await _authorize_again(admin, call)
         return slow.respond(partial(run_restore, admin, body, call.idempotency or call.trace_id))
 
@@ -154,30 +162,30 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
     @described(action="trilith:RestoreObjects", returns=LatestRestore)
     async def get_latest_restore() -> ResponseReturnValue:
         """Return the latest restore that was requested on this host. A restore continues if its client disconnects."""
-        begin("trilith:GetRestore")
+        begin_request("trilith:GetRestore")
         return jsonify(await trio.to_thread.run_sync(latest_restore, config)), NO_STORE
 
     @blueprint.delete("/backups/get")
     @described(action="trilith:RestoreObjects")
     async def stop_running_restore() -> ResponseReturnValue:
         """Stop the restore that is running on this host. Objects that were already restored are kept."""
-        begin("trilith:StopRestore")
-        await trio.to_thread.run_sync(RequestedWork(config, RESTORE).stop)
+        begin_request("trilith:StopRestore")
+        await trio.to_thread.run_sync(BackgroundProcess(config, RESTORE).stop)
         return "", 204
 
 
 async def _authorize_again(admin: Admin, call: Call) -> None:
     """Authorize the request again, because its permission may have been revoked during the upload or the planning."""
     call.deadline = admin.meta.deadline()
-    await call.authority.renew(call)
+    await call.authority.reauthorize(call)
 
 
-def _left_on_host(facts: StatusFacts, name: str) -> tuple[str, ...]:
+def _remaining_manual_steps(facts: StatusFacts, name: str) -> tuple[str, ...]:
     """Return the manual steps that remain after the removal of a disk. `facts` is the status before the removal."""
     host = next((one for one in facts.hosts if name in one.disks), None)
-    place = host.name if host and host.name else "its host"
+    host_name = host.name if host and host.name else "its host"
     command = shlex.join(("trilith", "disk", "remove", name, *(("--dir", host.folder) if host and host.folder else ())))
     return (
-        f"to stop its chunk daemon, open a shell on {place} and run `{command}` before you unmount the drive",
+        f"to stop its chunk daemon, open a shell on {host_name} and run `{command}` before you unmount the drive",
         "keep the disk's folder until the status is ok",
     )

@@ -9,13 +9,13 @@ from itertools import accumulate
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 
-from api.operator.metrics.host import ProcessFacts
-from api.operator.metrics.process import Durations, Port, ProcessMetrics, Requests
-from api.runtime.http.counters import DURATIONS_S, Row
+from api.operator.metrics.host import ProcessResources
+from api.operator.metrics.process import DurationHistogram, PortMetrics, ProcessMetrics, RequestMetrics
+from api.runtime.http.counters import DURATIONS_S, MetricDefinition
 
 _BOUNDS = (*map(str, DURATIONS_S), "+Inf")
 
-_PORTS: tuple[Row[Port], ...] = (
+_PORTS: tuple[MetricDefinition[PortMetrics], ...] = (
     ("trilith_http_requests_in_progress", "Requests in progress.", lambda port: port.requests),
     (
         "trilith_http_requests_in_progress_max",
@@ -36,7 +36,7 @@ _PORTS: tuple[Row[Port], ...] = (
     ("trilith_http_stalled_connections", "Connections whose clients have stopped reading.", lambda port: port.stalled),
 )
 
-_BODIES: tuple[Row[Requests], ...] = (
+_BODIES: tuple[MetricDefinition[RequestMetrics], ...] = (
     (
         "trilith_http_received_bytes_total",
         "Bytes received in request bodies.",
@@ -45,7 +45,7 @@ _BODIES: tuple[Row[Requests], ...] = (
     ("trilith_http_sent_bytes_total", "Bytes sent in response bodies.", lambda requests: requests.sent_bytes),
 )
 
-_BUFFERS: tuple[Row[ProcessMetrics], ...] = (
+_BUFFERS: tuple[MetricDefinition[ProcessMetrics], ...] = (
     ("trilith_buffer_bytes", "Memory in use for transfer buffers.", lambda process: process.buffers.lent_bytes),
     (
         "trilith_buffer_bytes_max",
@@ -55,7 +55,7 @@ _BUFFERS: tuple[Row[ProcessMetrics], ...] = (
     ("trilith_buffer_waiting_tasks", "Transfers that wait for memory.", lambda process: process.buffers.waiting),
 )
 
-_RESOURCES: tuple[Row[ProcessFacts], ...] = (
+_RESOURCES: tuple[MetricDefinition[ProcessResources], ...] = (
     ("trilith_process_resident_memory_bytes", "Resident memory.", lambda process: process.resident_bytes),
     ("trilith_process_cpu_seconds_total", "User and system CPU time.", lambda process: process.cpu_s),
     ("trilith_process_open_fds", "Open file descriptors.", lambda process: process.open_files),
@@ -64,8 +64,8 @@ _RESOURCES: tuple[Row[ProcessFacts], ...] = (
 )
 
 
-def gauges[T](
-    labels: tuple[str, ...], table: Iterable[Row[T]], items: Collection[tuple[tuple[str, ...], T]]
+def metric_families[T](
+    labels: tuple[str, ...], table: Iterable[MetricDefinition[T]], items: Collection[tuple[tuple[str, ...], T]]
 ) -> Iterator[Metric]:
     """Yield one gauge for each row of `table`, or a counter if the metric's name ends in `_total`.
 
@@ -80,70 +80,76 @@ def gauges[T](
         yield family
 
 
-def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]:
+def process_metric_families(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]:
     """Yield the metrics of the API processes. `found` has None for a process that does not respond."""
     responds = {(name,): one is not None for name, one in found.items()}
-    yield from _series(
+    yield from _per_process_family(
         "trilith_api_up", "Whether the API process responds. If not, its other metrics are missing.", (), responds
     )
     processes = [process for process in found.values() if process is not None]
     versions = {(one.name, one.version): 1 for one in processes}
-    yield from _series("trilith_build_info", "Version of Trilith.", ("version",), versions)
+    yield from _per_process_family("trilith_build_info", "Version of Trilith.", ("version",), versions)
     extras = {(one.name,): len(one.extra_pids) for one in processes}
-    yield from _series(
+    yield from _per_process_family(
         "trilith_api_extra_processes", "Extra processes that the API process has started under load.", (), extras
     )
-    yield from of_requests({process.name: process.requests for process in processes})
+    yield from request_metric_families({process.name: process.requests for process in processes})
     ports = [((process.name, name), port) for process in processes for name, port in process.ports.items()]
-    yield from gauges(("process", "port"), _PORTS, ports)
+    yield from metric_families(("process", "port"), _PORTS, ports)
     refused = {(*labels, error): count for labels, port in ports for error, count in port.refused.items()}
-    yield from _series(
+    yield from _per_process_family(
         "trilith_http_refused_total",
         "Requests that were rejected before they reached a handler.",
         ("port", "error"),
         refused,
     )
-    yield from gauges(("process",), _BUFFERS, [((process.name,), process) for process in processes])
+    yield from metric_families(("process",), _BUFFERS, [((process.name,), process) for process in processes])
     limited = {(one.name, *row[:3]): row[3] for one in processes for row in one.limited}
-    yield from _series(
+    yield from _per_process_family(
         "trilith_rate_limit_refused_total", "Requests rejected by a rate limit.", ("kind", "name", "limit"), limited
     )
     delays = {(one.name, kind, name): value for one in processes for kind, name, value in one.delayed_s}
-    yield from _series(
+    yield from _per_process_family(
         "trilith_rate_limit_delay_seconds_total",
         "Time for which transfers were delayed by a rate limit.",
         ("kind", "name"),
         delays,
     )
     latencies = {(one.name, disk): value for one in processes for disk, value in one.latencies_s.items()}
-    yield from _series("trilith_disk_latency_seconds", "Time to the first byte of recent reads.", ("disk",), latencies)
+    yield from _per_process_family(
+        "trilith_disk_latency_seconds", "Time to the first byte of recent reads.", ("disk",), latencies
+    )
     events = {(one.name, kind): count for one in processes for kind, count in one.events.items()}
-    yield from _series("trilith_events_total", "Cluster events that the API process has observed.", ("kind",), events)
+    yield from _per_process_family(
+        "trilith_events_total", "Cluster events that the API process has observed.", ("kind",), events
+    )
 
 
-def _series[K: tuple[str, ...]](
+def _per_process_family[K: tuple[str, ...]](
     name: str, text: str, labels: tuple[str, ...], values: Mapping[K, float]
 ) -> Iterator[Metric]:
     """Build one metric family whose first label is `process`."""
-    return gauges(("process", *labels), [(name, text, float)], values.items())
+    return metric_families(("process", *labels), [(name, text, float)], values.items())
 
 
-def of_requests(processes: Mapping[str, Requests]) -> Iterator[Metric]:
+def request_metric_families(processes: Mapping[str, RequestMetrics]) -> Iterator[Metric]:
     """Yield the metrics of finished requests. `processes` is keyed by the name of the process."""
     ended = {
         (name, operation, str(status), error): count
         for name, requests in processes.items()
         for operation, status, error, count in requests.ended
     }
-    yield from _series("trilith_http_requests_total", "Finished requests.", ("operation", "status", "error"), ended)
-    yield from gauges(("process",), _BODIES, [((name,), requests) for name, requests in processes.items()])
+    yield from _per_process_family(
+        "trilith_http_requests_total", "Finished requests.", ("operation", "status", "error"), ended
+    )
+    yield from metric_families(("process",), _BODIES, [((name,), requests) for name, requests in processes.items()])
     durations = {name: requests.durations for name, requests in processes.items()}
-    yield _histograms("trilith_http_request_duration_seconds", "Time to the end of the response.", durations)
+    yield _histogram_family("trilith_http_request_duration_seconds", "Time to the end of the response.", durations)
     first_bytes = {name: requests.first_bytes for name, requests in processes.items()}
-    yield _histograms("trilith_http_first_byte_seconds", "Time to the first byte of the response.", first_bytes)
+    yield _histogram_family("trilith_http_first_byte_seconds", "Time to the first byte of the response.", first_bytes)
 
 
-def _histograms(name: str, text: str, processes: Mapping[str, Mapping[str, Durations]]) -> Metric:
+def _histogram_family(name: str, text: str, processes: Mapping[str, Mapping[str, DurationHistogram]]) -> Metric:
     family = HistogramMetricFamily(name, text, labels=("process", "operation"))
     for process, found in processes.items():
         for operation, histogram in found.items():
@@ -152,6 +158,6 @@ def _histograms(name: str, text: str, processes: Mapping[str, Mapping[str, Durat
     return family
 
 
-def of_host(processes: Iterable[ProcessFacts]) -> Iterator[Metric]:
+def host_metric_families(processes: Iterable[ProcessResources]) -> Iterator[Metric]:
     """Yield the resource metrics of the processes on this host."""
-    yield from gauges(("process",), _RESOURCES, [((process.name,), process) for process in processes])
+    yield from metric_families(("process",), _RESOURCES, [((process.name,), process) for process in processes])

@@ -15,13 +15,13 @@ from collections.abc import Iterator
 import trio
 from quart import Blueprint, ResponseReturnValue
 
-from api.core.access.bearer import pair
+from api.core.access.bearer import parse_credentials
 from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
-from api.operator.metrics.siblings import Siblings
+from api.operator.metrics.siblings import SiblingMetrics
 from api.operator.metrics.token import PREFIX, derived_tokens
-from api.operator.status.handler import Status
-from api.operator.status.report import Table
+from api.operator.status.handler import StatusReader
+from api.operator.status.report import MetricTable
 from api.runtime.http.messages import Request
 from api.runtime.openapi.operations import described
 from cluster.config import Config
@@ -49,35 +49,35 @@ def metrics_blueprint(metrics: "Metrics") -> Blueprint:
 class Metrics:
     """Collects the metrics, and checks the token that permits reading them."""
 
-    def __init__(self, config: Config, name: str, status: Status, siblings: Siblings) -> None:
+    def __init__(self, config: Config, name: str, status: StatusReader, siblings: SiblingMetrics) -> None:
         self._config = config
         self._name = name
         self._status = status
         self._siblings = siblings
         self._token_file = config.path(config.metrics.token_file)
-        self._logged = ""
+        self._logged_token_error = ""
 
-    async def has_token(self, message: Request) -> bool:
+    async def has_valid_token(self, message: Request) -> bool:
         """Return whether a request for `/metrics` has a valid token. If so, record its operation and user for the
         logs."""
         if message.path != b"/metrics":
             return False
         try:
-            given = pair(message.headers.get("authorization", "")).rpartition(":")[2]
+            given = parse_credentials(message.headers.get("authorization", "")).rpartition(":")[2]
         except Refused:
             return False
-        if is_valid := await trio.to_thread.run_sync(self._is_token, given):
+        if is_valid := await trio.to_thread.run_sync(self._is_valid_token, given):
             message.notes.operation, message.notes.user = "operator:metrics", "metrics token"
         return is_valid
 
-    def _is_token(self, given: str) -> bool:
-        tokens = [self._token()]
+    def _is_valid_token(self, given: str) -> bool:
+        tokens = [self._read_token_file()]
         if given.startswith(PREFIX):
             with contextlib.suppress(Refused):  # `api.key_files` already logs a missing cluster key
                 tokens += derived_tokens(self._config)
         return any(token != "" and hmac.compare_digest(given.encode(), token.encode()) for token in tokens)
 
-    def _token(self) -> str:
+    def _read_token_file(self) -> str:
         """Read the token from `metrics.token_file`. Return the empty string if the file is missing or unusable."""
         reason = ""
         try:
@@ -86,26 +86,26 @@ class Metrics:
             return ""
         except Refused as error:
             reason = error.message
-            if reason != self._logged:
+            if reason != self._logged_token_error:
                 _log.warning("metrics_token_unusable", reason=reason)
             return ""
         finally:
-            self._logged = reason
+            self._logged_token_error = reason
 
     async def read(self, message: Request) -> tuple[bytes, str]:
         """Return the metrics in the format that the request accepts, and the content type of that format."""
         processes: dict[str, ProcessMetrics | None] = {}
 
-        async def ask_siblings() -> None:
-            processes.update(await self._siblings.all())
+        async def collect_process_metrics() -> None:
+            processes.update(await self._siblings.read_all())
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(ask_siblings)
-            _, tables = await self._status.measure()
-        return await trio.to_thread.run_sync(self._rendered, message.headers.get("accept", ""), processes, tables)
+            nursery.start_soon(collect_process_metrics)
+            _, tables = await self._status.read_with_metrics()
+        return await trio.to_thread.run_sync(self._render, message.headers.get("accept", ""), processes, tables)
 
-    def _rendered(
-        self, accept: str, processes: dict[str, ProcessMetrics | None], tables: list[Table]
+    def _render(
+        self, accept: str, processes: dict[str, ProcessMetrics | None], tables: list[MetricTable]
     ) -> tuple[bytes, str]:
         # Imported at the first scrape, because the import takes a third as long as the start of this process.
         from prometheus_client.core import Metric
@@ -114,12 +114,14 @@ class Metrics:
 
         from api.operator.metrics import families, host
 
-        class Found(Collector):
+        class ScrapeCollector(Collector):
             def collect(_self) -> Iterator[Metric]:  # noqa: N805 - `self` is the enclosing Metrics object
-                yield from families.of_processes(processes)
-                yield from families.of_host(host.processes(self._config, self._name, processes[self._name]))
+                yield from families.process_metric_families(processes)
+                yield from families.host_metric_families(
+                    host.read_process_resources(self._config, self._name, processes[self._name])
+                )
                 for table in tables:
-                    yield from families.gauges(*table)
+                    yield from families.metric_families(*table)
 
         encode, content_type = choose_encoder(accept)
-        return encode(Found()), content_type
+        return encode(ScrapeCollector()), content_type

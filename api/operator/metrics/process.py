@@ -7,40 +7,40 @@ import msgspec
 from api.runtime.http.counters import Histogram, RequestCounters
 
 
-class Durations(msgspec.Struct):
+class DurationHistogram(msgspec.Struct):
     """A serializable histogram of durations. See `api.runtime.http.counters`."""
 
     counts: list[int]
     seconds: float
 
     @classmethod
-    def of(cls, histogram: Histogram) -> Self:
+    def from_histogram(cls, histogram: Histogram) -> Self:
         """Return a snapshot of a live histogram."""
         return cls(histogram.counts[:], histogram.seconds)
 
 
-class Requests(msgspec.Struct):
+class RequestMetrics(msgspec.Struct):
     """The finished requests of a process: their number by operation, status and error code, and their durations."""
 
     ended: list[tuple[str, int, str, int]]
-    durations: dict[str, Durations]
-    first_bytes: dict[str, Durations]
+    durations: dict[str, DurationHistogram]
+    first_bytes: dict[str, DurationHistogram]
     received_bytes: int
     sent_bytes: int
 
     @classmethod
-    def of(cls, counters: RequestCounters) -> Self:
+    def from_counters(cls, counters: RequestCounters) -> Self:
         """Return a snapshot of the live request counters."""
         return cls(
             [(*key, count) for key, count in counters.requests.items()],
-            {operation: Durations.of(one) for operation, one in counters.durations.items()},
-            {operation: Durations.of(one) for operation, one in counters.first_bytes.items()},
+            {operation: DurationHistogram.from_histogram(one) for operation, one in counters.durations.items()},
+            {operation: DurationHistogram.from_histogram(one) for operation, one in counters.first_bytes.items()},
             counters.received_bytes,
             counters.sent_bytes,
         )
 
 
-class Port(msgspec.Struct):
+class PortMetrics(msgspec.Struct):
     """The current load and the limits of a port. `refused` counts the requests that reached no handler, by error
     code."""
 
@@ -53,7 +53,7 @@ class Port(msgspec.Struct):
     waiting: int = 0
 
 
-class Buffers(msgspec.Struct):
+class BufferMetrics(msgspec.Struct):
     """The usage of the transfer buffers. `waiting` is the number of tasks that wait for a buffer."""
 
     lent_bytes: int
@@ -70,9 +70,9 @@ class ProcessMetrics(msgspec.Struct):
 
     name: str
     version: str
-    requests: Requests
-    ports: dict[str, Port]
-    buffers: Buffers
+    requests: RequestMetrics
+    ports: dict[str, PortMetrics]
+    buffers: BufferMetrics
     latencies_s: dict[str, float]
     events: dict[str, int] = {}
     limited: list[tuple[str, str, str, int]] = []

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from api.core.data.buffers import BufferPool
 from api.core.data.nodes import Nodes
 from api.operator.history import History
-from api.operator.metrics.process import Buffers, Port, ProcessMetrics, Requests
+from api.operator.metrics.process import BufferMetrics, PortMetrics, ProcessMetrics, RequestMetrics
 from api.runtime.admission.rates import RateLimiter
 from api.runtime.http.counters import RequestCounters
 from api.runtime.server.connection_limits import Connections
@@ -24,15 +24,15 @@ def metrics_reader(
 ) -> Callable[[], ProcessMetrics]:
     """Return a function that reads the current metrics. `ports` is keyed by name, and the caller may add ports
     later."""
-    program = __version__
+    version = __version__
 
     def read() -> ProcessMetrics:
         return ProcessMetrics(
             name=name,
-            version=program,
-            requests=Requests.of(counters),
-            ports={port: _port(*parts) for port, parts in ports.items()},
-            buffers=Buffers(buffers.lent_bytes, buffers.bytes_max, buffers.all_waiting),
+            version=version,
+            requests=RequestMetrics.from_counters(counters),
+            ports={port: _port_metrics(*parts) for port, parts in ports.items()},
+            buffers=BufferMetrics(buffers.lent_bytes, buffers.bytes_max, buffers.all_waiters),
             latencies_s={node.name: node.latency_s for node in nodes.status()},
             events=dict(events.counts),
             limited=[(*key, count) for key, count in rates.refused.items()],
@@ -42,13 +42,13 @@ def metrics_reader(
     return read
 
 
-def _port(app: ObjectPort, connections: Connections) -> Port:
-    return Port(
+def _port_metrics(app: ObjectPort, connections: Connections) -> PortMetrics:
+    return PortMetrics(
         requests=app.in_flight,
-        requests_max=app.places.slots.most(),
+        requests_max=app.request_slots.slots.most(),
         connections=len(connections.open),
-        connections_max=connections.most,
+        connections_max=connections.connections_max,
         stalled=len(connections.stalls),
         refused=dict(connections.refused),
-        waiting=app.places.slots.waiting.length,
+        waiting=app.request_slots.slots.waiting.length,
     )

@@ -15,8 +15,8 @@ import msgspec
 import trio
 
 from api.operator.metrics.process import ProcessMetrics
-from cluster.config import Config, UnixAddress, address
-from cluster.containment import contain
+from cluster.config import Config, UnixAddress, parse_address
+from cluster.containment import contain_error
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
@@ -35,14 +35,14 @@ _ACCEPT_PAUSE_S = 0.1
 """The pause before accepting connections again after the process ran out of file descriptors."""
 
 type ReadMetrics = Callable[[], Awaitable[dict[str, ProcessMetrics | None]]]
-"""A function that returns the metrics of all API processes by name, like `Siblings.all`."""
+"""A function that returns the metrics of all API processes by name, like `SiblingMetrics.read_all`."""
 
 _log = get_logger("metrics")
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(ProcessMetrics).decode
 
 
-class Siblings:
+class SiblingMetrics:
     """Exchanges metrics with the other API processes on the same operator port. `read` returns this process's
     metrics."""
 
@@ -54,11 +54,11 @@ class Siblings:
 
     async def run(self) -> None:
         """Serve the metrics of this process to the other API processes until cancelled. Returns if there are none."""
-        if not await self._others():
+        if not await self._sibling_names():
             return
         try:
             async with (
-                open_listener(self._address(self._me.name), self._me) as listener,
+                open_listener(self._socket_address(self._me.name), self._me) as listener,
                 trio.open_nursery() as nursery,
             ):
                 while True:
@@ -76,15 +76,15 @@ class Siblings:
         try:
             with trio.move_on_after(TIMEOUT_S), closing(await listener.authenticate(sock)) as connection:
                 await connection.send_all(_encode(self.read()))
-        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the errors that must propagate
-            contain(error, expected=(TrilithError, trio.BrokenResourceError))
+        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the errors that must propagate
+            contain_error(error, expected=(TrilithError, trio.BrokenResourceError))
 
-    async def all(self) -> dict[str, ProcessMetrics | None]:
+    async def read_all(self) -> dict[str, ProcessMetrics | None]:
         """Return the metrics of all API processes by name, starting with this one. Unresponsive processes map to
         None."""
         found: dict[str, ProcessMetrics | None] = {self._me.name: self.read()}
         async with trio.open_nursery() as nursery:
-            for name in await self._others():
+            for name in await self._sibling_names():
                 found[name] = None
                 nursery.start_soon(self._fetch, name, found)
         return found
@@ -93,7 +93,7 @@ class Siblings:
         body = bytearray()
         with trio.move_on_after(TIMEOUT_S):
             try:
-                connection = await dial(self._address(name), name, self._me)
+                connection = await dial(self._socket_address(name), name, self._me)
                 try:
                     while len(body) <= BYTES_MAX and (piece := bytes(await connection.receive())):
                         body += piece
@@ -103,23 +103,23 @@ class Siblings:
             except (TrilithError, trio.BrokenResourceError, *UNDECODABLE) as error:
                 _log.info("sibling_without_metrics", sibling=name, reason=str(error))
 
-    def _address(self, name: str) -> UnixAddress:
+    def _socket_address(self, name: str) -> UnixAddress:
         """Return the address of a process's metrics socket, which is in the same folder as the members' sockets.
 
         Raises Refused (BadAddress) if the path is too long.
         """
-        member = address(self._config.member[0].listen, self._config.base)
+        member = parse_address(self._config.member[0].listen, self._config.base)
         folder = Path(member.path).parent if isinstance(member, UnixAddress) else self._config.path(self._config.run)
-        found = address(f"unix:{folder}/{name}.metrics")
+        found = parse_address(f"unix:{folder}/{name}.metrics")
         assert isinstance(found, UnixAddress)
         return found
 
-    async def _others(self) -> tuple[str, ...]:
+    async def _sibling_names(self) -> tuple[str, ...]:
         if self._names is None:
-            self._names = await trio.to_thread.run_sync(self._find_others)
+            self._names = await trio.to_thread.run_sync(self._find_sibling_names)
         return self._names
 
-    def _find_others(self) -> tuple[str, ...]:
+    def _find_sibling_names(self) -> tuple[str, ...]:
         """Return the names of the other API processes on this host with the same listen address. May block on DNS."""
         listens = {node.name: node.operator_listen for node in self._config.api}
         same = [name for name, listen in listens.items() if listen == listens[self._me.name] and name != self._me.name]

@@ -4,7 +4,7 @@ import time
 
 from api.operator.schema import BackupFacts, Severity
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.commands.backups import BackupRecord, BackupRun, BackupSchedule
 from metaraft.protocol.model import SpaceInfo
@@ -13,16 +13,16 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 LATE_S = 300
 """The delay after which a scheduled backup that no host has started is overdue. All hosts have tried by then."""
 
-RESTARTS = 5
+INTERRUPTIONS_TOLERATED = 5
 """The number of consecutive interruptions of a backup that is tolerated.
 
 During a rolling upgrade, a backup may move from host to host and be interrupted on each.
 """
 
-_ALL: tuple[Row[list[BackupFacts]], ...] = (
+_CLUSTER_METRICS: tuple[MetricDefinition[list[BackupFacts]], ...] = (
     ("trilith_backup_exists", "Whether a full backup is recorded.", lambda found: any(one.full for one in found)),
 )
-_EACH: tuple[Row[BackupFacts], ...] = (
+_DESTINATION_METRICS: tuple[MetricDefinition[BackupFacts], ...] = (
     ("trilith_backup_age_seconds", "Time since the start of the last successful backup.", lambda one: one.age_s),
     ("trilith_backup_full", "Whether the last successful backup includes the data of objects.", lambda one: one.full),
     (
@@ -53,15 +53,15 @@ _EACH: tuple[Row[BackupFacts], ...] = (
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the backups to each destination. Below feature level 4, backups are not recorded."""
-    found = await survey.calls.read_or(ListBackups(), BackupsFound())
+    found = await survey.calls.read_or_default(ListBackups(), BackupsFound())
     if not found.is_recorded:
         return
     now_ms = found.now_ms
     if any(one.role == "leader" and one.drive_fault for one in survey.facts.members):
         now_ms = max(now_ms, int(1000 * time.time()))  # the cluster's clock stops while the metadata is read-only
-    survey.facts.backups = facts = [_facts(record, now_ms) for record in found.records]
-    report.measure(_ALL, [facts])
-    report.measure(_EACH, facts, destination="destination")
+    survey.facts.backups = facts = [_backup_facts(record, now_ms) for record in found.records]
+    report.add_metrics(_CLUSTER_METRICS, [facts])
+    report.add_metrics(_DESTINATION_METRICS, facts, destination="destination")
     newest = max((one.good.revision for one in found.records if one.good is not None), default=0)
     for record in found.records:
         host = host_with_backup(survey, record.good)
@@ -69,9 +69,11 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             sent = f": {human_bytes(run.progress.sent_bytes)} sent" if run.progress.sent_bytes else ""
             report.add("fact", f"a backup to {record.destination} is running on {run.host}{sent}")
         if record.good is not None and (record.good.revision == newest or record.schedule is not None):
-            _report_good(record.destination, record.good, None if space.paused else record.schedule, host, report)
+            _report_last_successful(
+                record.destination, record.good, None if space.paused else record.schedule, host, report
+            )
         if not space.paused:
-            _report_missing(record, newest, found.now_ms, host, report)
+            _report_failed_or_overdue(record, newest, found.now_ms, host, report)
 
 
 def host_with_backup(survey: Survey, good: BackupRun | None) -> str | None:
@@ -84,12 +86,12 @@ def host_with_backup(survey: Survey, good: BackupRun | None) -> str | None:
     )
 
 
-def _facts(record: BackupRecord, now_ms: int) -> BackupFacts:
+def _backup_facts(record: BackupRecord, now_ms: int) -> BackupFacts:
     facts = BackupFacts(record.destination, failures=record.failures)
     if (good := record.good) is not None:
         facts.age_s, facts.full = max(0, now_ms - good.began_ms) // 1000, good.full
         facts.outdated, facts.lost_chunks = bool(good.outdated_ms), good.progress.lost_chunks
-        facts.mended_files, facts.damaged_runs = good.progress.mended_files, good.progress.damaged_runs
+        facts.mended_files, facts.damaged_runs = good.progress.repaired_files, good.progress.damaged_runs
     if (run := record.running) is not None:
         facts.progress = min(1.0, run.progress.done_bytes / total) if (total := run.progress.total_bytes) else 0.0
     if record.failed is not None:
@@ -99,7 +101,7 @@ def _facts(record: BackupRecord, now_ms: int) -> BackupFacts:
     return facts
 
 
-def _report_good(
+def _report_last_successful(
     destination: str, run: BackupRun, schedule: BackupSchedule | None, host: str | None, report: Report
 ) -> None:
     severity: Severity = "degraded" if schedule else "advice"
@@ -110,8 +112,8 @@ def _report_good(
         text = f"the maintenance of the backup in {destination} did not finish: {run.message}"
         keep = ("--keep", str(schedule.keep)) if schedule and schedule.keep else ()
         report.add(severity, text, "backup", "add", destination, "--full", *keep, host=host, since_ms=run.ended_ms)
-    if mended := run.progress.mended_files:
-        text = f"the last backup to {destination} repaired {plural(mended, 'damaged file')}; its drive may be failing"
+    if repaired := run.progress.repaired_files:
+        text = f"the last backup to {destination} repaired {plural(repaired, 'damaged file')}; its drive may be failing"
         report.add("advice", text, since_ms=run.ended_ms)
     if damaged := run.progress.damaged_runs:
         text = f"the last backup to {destination} has found {plural(damaged, 'earlier run')} incomplete"
@@ -121,14 +123,14 @@ def _report_good(
         report.add(severity, text, "backup", "add", destination, "--full", host=host, since_ms=run.ended_ms)
 
 
-def _report_missing(record: BackupRecord, newest: int, now_ms: int, host: str | None, report: Report) -> None:
+def _report_failed_or_overdue(record: BackupRecord, newest: int, now_ms: int, host: str | None, report: Report) -> None:
     """Report a backup that has failed or is overdue.
 
     Without a schedule, any later successful backup clears a failure, and a failure is a problem only for a destination
     to which a full backup has succeeded before.
     """
     destination, failed, due_ms = record.destination, record.failed, record.due_ms
-    words = ("backup", "add", destination, "--full")
+    command = ("backup", "add", destination, "--full")
     if failed is not None and (due_ms is not None or failed.revision > newest):
         # A restart interrupts a backup. That must not degrade the state, or a rolling upgrade would have to wait for
         # the next complete backup.
@@ -136,17 +138,17 @@ def _report_missing(record: BackupRecord, newest: int, now_ms: int, host: str | 
         if due_ms is None:
             is_harmless = failed.code == "Interrupted" or record.good is None or not record.good.full
         else:
-            is_harmless = failed.code == "Interrupted" and record.failures <= RESTARTS and is_retried
+            is_harmless = failed.code == "Interrupted" and record.failures <= INTERRUPTIONS_TOLERATED and is_retried
         severity: Severity = "advice" if is_harmless else "degraded"
         text = f"the backup to {destination} has failed {plural(record.failures, 'time')}, last on {failed.host}"
         has_command = failed.full and record.running is None
         report.add(
             severity,
             f"{text}: {failed.code}: {failed.message}",
-            *(words if has_command else ()),
+            *(command if has_command else ()),
             host=host,
             since_ms=failed.ended_ms,
         )
     elif due_ms is not None and record.running is None and (late_s := (now_ms - due_ms) // 1000) >= LATE_S:
         text = f"the scheduled backup to {destination} is {human_seconds(late_s)} late"
-        report.add("degraded", text, *words, host=host, since_ms=due_ms)
+        report.add("degraded", text, *command, host=host, since_ms=due_ms)

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from api.operator.schema import PastFacts
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.limits import MIB
 from cluster.text import human_seconds, plural
 from metaraft.protocol.model import SpaceInfo
@@ -14,7 +14,7 @@ from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries, Sn
 LATE_S = 60
 """The delay after which a scheduled snapshot counts as stuck. A new steward takes over within seconds."""
 
-_SNAPSHOTS: tuple[Row[PastFacts], ...] = (
+_SNAPSHOTS: tuple[MetricDefinition[PastFacts], ...] = (
     ("trilith_snapshots", "Snapshots of all buckets.", lambda one: one.snapshots),
     ("trilith_snapshots_late_seconds", "How long a scheduled snapshot has been due.", lambda one: one.late_s),
     ("trilith_past_buckets", "Buckets with snapshots, a schedule or a history.", lambda one: one.buckets),
@@ -42,7 +42,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     now_ms = int(time.time() * 1000)
     survey.facts.past = facts = snapshot_facts(buckets, now_ms)
     for one in buckets:
-        if (late_s := _late_s(one, now_ms)) >= LATE_S:
+        if (late_s := _overdue_s(one, now_ms)) >= LATE_S:
             report.add_stalled(
                 f"a scheduled snapshot of {one.bucket.name} is {human_seconds(late_s)} late", one.next_ms
             )
@@ -50,14 +50,14 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         counts = f"{plural(facts.snapshots, 'snapshot')} and {plural(facts.histories, 'history', 'histories')}"
         most = f", most of it in {facts.largest}" if facts.largest else ""
         report.add("fact", f"{counts} preserve {facts.kept_bytes / MIB:,.1f} MiB of replaced and deleted objects{most}")
-    report.measure(_SNAPSHOTS, [facts])
+    report.add_metrics(_SNAPSHOTS, [facts])
 
 
 def snapshot_facts(buckets: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
     """Return the totals of snapshots and histories over all buckets."""
     largest = max(buckets, key=lambda one: one.kept.bytes, default=None)
-    latest = max(buckets, key=lambda one: _late_s(one, now_ms), default=None)
-    late_s = 0 if latest is None else _late_s(latest, now_ms)
+    latest = max(buckets, key=lambda one: _overdue_s(one, now_ms), default=None)
+    late_s = 0 if latest is None else _overdue_s(latest, now_ms)
     return PastFacts(
         buckets=len(buckets),
         snapshots=sum(one.snapshots for one in buckets),
@@ -71,5 +71,5 @@ def snapshot_facts(buckets: Sequence[SnapshotSummary], now_ms: int) -> PastFacts
     )
 
 
-def _late_s(bucket: SnapshotSummary, now_ms: int) -> int:
+def _overdue_s(bucket: SnapshotSummary, now_ms: int) -> int:
     return 0 if bucket.next_ms is None else max(0, now_ms - bucket.next_ms) // 1000

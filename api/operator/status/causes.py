@@ -13,37 +13,37 @@ from textwrap import shorten
 from msgspec.structs import replace
 
 from api.operator.schema import Finding
-from api.operator.status.report import Noted, Survey, listed
+from api.operator.status.report import ClassifiedFinding, Survey, join_names
 
-NOT_YET = "The loss of a drive cannot be tolerated yet"
+DRIVE_LOSS_NOT_TOLERATED_YET = "The loss of a drive cannot be tolerated yet"
 
 DETAILS_MAX = 8
 _DETAIL_CHARACTERS_MAX = 200
 
 
-def fold(survey: Survey, noted: Sequence[Noted]) -> list[Finding]:
+def fold_consequences(survey: Survey, noted: Sequence[ClassifiedFinding]) -> list[Finding]:
     """Return the findings, with each consequence folded into the details of the finding for its cause."""
     causes = sorted((one for one in noted if one.cause is not None), key=lambda one: one.finding.progress)
     for one in [*causes]:  # a member and a disk may both report their common drive
-        if any(other is not one and _is_on(one, other) for other in causes):
+        if any(other is not one and _is_located_on_cause(one, other) for other in causes):
             causes.remove(one)
     failures = sum(not one.finding.progress for one in causes)
     effects: list[list[Finding]] = [[] for _ in causes]
     others = []
     for one in (one for one in noted if one not in causes):
-        places = [number for number, cause in enumerate(causes) if _is_on(one, cause)]
-        if one.is_effect and causes and _may_follow(one.finding, failures):
-            places.append(0)
-        if places and (one.finding.is_problem or one.is_effect):
-            effects[places[0]].append(one.finding)
+        cause_indexes = [number for number, cause in enumerate(causes) if _is_located_on_cause(one, cause)]
+        if one.is_effect and causes and _may_be_consequence(one.finding, failures):
+            cause_indexes.append(0)
+        if cause_indexes and (one.finding.is_problem or one.is_effect):
+            effects[cause_indexes[0]].append(one.finding)
         else:
             others.append(one.finding)
     is_blocked = any(one.finding.severity == "unavailable" for one in noted)
-    folded = [_merged(survey, *pair, is_blocked=is_blocked) for pair in zip(causes, effects, strict=True)]
+    folded = [_merge_into_cause(survey, *pair, is_blocked=is_blocked) for pair in zip(causes, effects, strict=True)]
     return [*folded, *others]
 
 
-def _may_follow(effect: Finding, failures: int) -> bool:
+def _may_be_consequence(effect: Finding, failures: int) -> bool:
     """Return whether a finding can be a consequence of the current causes, of which `failures` are failures.
 
     If no cause is a failure, only temporary problems and facts qualify, because a progress finding sends no alert.
@@ -53,19 +53,21 @@ def _may_follow(effect: Finding, failures: int) -> bool:
     return effect.severity in ("degraded", "advice") or (failures == 1 and effect.is_problem)
 
 
-def _is_on(one: Noted, cause: Noted) -> bool:
+def _is_located_on_cause(one: ClassifiedFinding, cause: ClassifiedFinding) -> bool:
     assert cause.cause is not None
     return one.node in cause.cause.nodes or one.finding.host == cause.cause.host
 
 
-def _merged(survey: Survey, noted: Noted, effects: Sequence[Finding], *, is_blocked: bool) -> Finding:
+def _merge_into_cause(
+    survey: Survey, noted: ClassifiedFinding, effects: Sequence[Finding], *, is_blocked: bool
+) -> Finding:
     finding, cause = noted.finding, noted.cause
     assert cause is not None
     effects = sorted(effects, key=lambda one: one.severity != "unavailable")
     details = [one.text.partition(". ")[0] for one in effects]
     if not finding.progress and len(cause.nodes) > 1:
-        details.append(f"the affected processes are {listed([*cause.nodes])}")
-    verdict = _safety(survey) if finding.progress else _consequence(survey, is_blocked=is_blocked)
+        details.append(f"the affected processes are {join_names([*cause.nodes])}")
+    verdict = _describe_drive_tolerance(survey) if finding.progress else _describe_impact(survey, is_blocked=is_blocked)
     return replace(
         finding,
         severity="unavailable" if any(one.severity == "unavailable" for one in effects) else finding.severity,
@@ -75,23 +77,23 @@ def _merged(survey: Survey, noted: Noted, effects: Sequence[Finding], *, is_bloc
     )
 
 
-def _consequence(survey: Survey, *, is_blocked: bool) -> str:
+def _describe_impact(survey: Survey, *, is_blocked: bool) -> str:
     """Return a sentence that states whether clients are served, and whether data is at risk."""
-    facts, short = survey.facts, survey.facts.under_replicated
+    facts, under_replicated = survey.facts, survey.facts.under_replicated
     if survey.space is None:
         return "Clients are not served, and the state of the data is not known"
     service = "Clients can only read" if is_blocked else "Clients are served"
     working = sum(one.up and not one.drive_fault for one in facts.members)
     if "replicas" in facts.unknown:
         return f"{service}, and the state of the data is not known"
-    if short is not None and (short.unreachable or short.lost):
+    if under_replicated is not None and (under_replicated.unreachable or under_replicated.lost):
         return f"{service}, but some objects are unreachable"
     if survey.is_at_risk or (working < 2 and len(facts.chunkds) < 3):
         return f"{service}, {'and' if is_blocked else 'but'} data is at risk: another failure can lose objects"
     return f"{service}, and no data is at risk"
 
 
-def _safety(survey: Survey) -> str:
+def _describe_drive_tolerance(survey: Survey) -> str:
     """Return a sentence that states whether a server can tolerate the loss of a drive while its drives are changing.
 
     The loss is tolerated if all members vote, all disks work, and all chunks have the replicas of the final layout. The
@@ -100,13 +102,13 @@ def _safety(survey: Survey) -> str:
     facts, space = survey.facts, survey.space
     if len(facts.chunkds) < 3:
         return ""
-    layout, short = facts.protection, facts.under_replicated
+    layout, under_replicated = facts.protection, facts.under_replicated
     is_safe = (
         all(one.role != "unreachable" and not one.catch_up and not one.is_learner for one in survey.members)
         and all(one.state == "ok" for one in facts.chunkds)
-        and not (short or survey.is_at_risk or facts.rewrites or space is None or space.converting)
+        and not (under_replicated or survey.is_at_risk or facts.rewrites or space is None or space.converting)
         and layout is not None
         and layout.survives_drive
         and not layout.single_copy_buckets
     )
-    return "The loss of any one drive can already be tolerated" if is_safe else NOT_YET
+    return "The loss of any one drive can already be tolerated" if is_safe else DRIVE_LOSS_NOT_TOLERATED_YET

@@ -6,15 +6,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from api.operator.status.report import Certificate, Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
 from cluster.config import Config
-from cluster.local.public import CERTIFICATE, has_authority
+from cluster.local.public import CERTIFICATE, has_public_ca
 
 WARNING_S = 14 * 86400
 """How long before a certificate expires the status starts to warn. The Prometheus alert uses the same time."""
 
-_EXPIRY: Row[Certificate] = (
+_EXPIRY: MetricDefinition[Certificate] = (
     "trilith_certificate_expiry_timestamp_seconds",
     "When the certificate expires, Unix time.",
     lambda one: one.expires_s,
@@ -29,10 +29,10 @@ def read(survey: Survey, report: Report) -> None:
             report.add("degraded", f"the certificate {one.file} has expired", *one.renewal, since_ms=at_ms)
         elif left_s < WARNING_S:
             report.add("advice", f"the certificate {one.file} expires at {iso_time(at_ms)}", *one.renewal)
-    report.measure([_EXPIRY], survey.certificates, certificate="name")
+    report.add_metrics([_EXPIRY], survey.certificates, certificate="name")
 
 
-def load(config: Config) -> list[Certificate]:
+def load_certificates(config: Config) -> list[Certificate]:
     """Read this host's certificates. Blocks; call it in a thread.
 
     Certificates whose name ends in `https` are for clients, and the others are for nodes.
@@ -40,18 +40,21 @@ def load(config: Config) -> list[Certificate]:
     folder = config.path(config.identity.tls)
     renewal = ["set", "CERTIFICATE", "KEY"]
     with suppress(OSError, ValueError):  # a damaged CA cannot renew the certificate
-        if has_authority(folder):
+        if has_public_ca(folder):
             renewal = ["renew"]
-    found = [*_loaded("public https", folder / CERTIFICATE, "certificate", *renewal), *_loaded("ca", folder / "ca.pem")]
+    found = [
+        *_load_certificate("public https", folder / CERTIFICATE, "certificate", *renewal),
+        *_load_certificate("ca", folder / "ca.pem"),
+    ]
     for api in config.api:
         if api.tls_cert:
-            found += _loaded(f"{api.name} https", config.path(api.tls_cert))
+            found += _load_certificate(f"{api.name} https", config.path(api.tls_cert))
     for node in config.nodes:
-        found += _loaded(node.name, folder / f"{node.name}.pem", "process", "cert", node.name, "--renew")
+        found += _load_certificate(node.name, folder / f"{node.name}.pem", "process", "cert", node.name, "--renew")
     return found
 
 
-def _loaded(name: str, file: Path, *renewal: str) -> Iterator[Certificate]:
+def _load_certificate(name: str, file: Path, *renewal: str) -> Iterator[Certificate]:
     try:
         pem = file.read_bytes()
         # Imported late: it uses megabytes of memory, and a single machine needs no certificates.

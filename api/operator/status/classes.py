@@ -2,21 +2,21 @@
 
 from collections.abc import Collection
 
-from api.core.data.layout import capacity, name_order, usable_bytes, usable_coded_bytes
-from api.core.data.write_targets import too_few
+from api.core.data.layout import capacity, natural_sort_key, usable_bytes, usable_coded_bytes
+from api.core.data.write_targets import too_few_disks_error
 from api.operator.schema import ClassFacts
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Refused
 from cluster.text import plural
-from metaraft.protocol.classes import STANDARD, pool_disks, shortage, taking_disks
-from metaraft.protocol.model import Coded, DefinedClass, Replicated, SpaceInfo, StorageClass, scheme_for
+from metaraft.protocol.classes import STANDARD, describe_disk_shortage, pool_disks, writable_disks
+from metaraft.protocol.model import DefinedClass, ErasureCoded, Replicated, SpaceInfo, StorageClass, scheme_for_part
 from metaraft.protocol.queries.buckets import GetUsage
-from metaraft.protocol.rewrites import file_bytes
+from metaraft.protocol.rewrites import estimated_disk_bytes
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
-_CLASSES: tuple[Row[ClassFacts], ...] = (
+_CLASSES: tuple[MetricDefinition[ClassFacts], ...] = (
     ("trilith_class_objects", "Object versions in the storage class.", lambda one: one.objects),
     ("trilith_class_content_bytes", "Size of the object versions in the storage class.", lambda one: one.content_bytes),
     ("trilith_class_used_bytes", "Used space on the disks of the storage class.", lambda one: one.used_bytes),
@@ -48,47 +48,49 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         max(0, total.objects - sum(one.objects for one in others)),
     )
     reserve = survey.config.limits.disk_reserve_bytes
-    facts.classes = [_facts(one, space, statuses, reserve) for one in (standard, *others)]
+    facts.classes = [_class_facts(one, space, statuses, reserve) for one in (standard, *others)]
     facts.usable_bytes = facts.classes[0].usable_bytes
     for name, defined in space.classes.items():
         scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")
-        if reason := shortage(scheme, space.disks):
+        if reason := describe_disk_shortage(scheme, space.disks):
             report.add("degraded", f"too few disks for the class {name}: {reason}", *remedy)
-        taking = {one.disk_id for one in taking_disks(space.disks, scheme.pool)}
+        taking = {one.disk_id for one in writable_disks(space.disks, scheme.pool)}
         up = {one.disk_id: one.state for one in statuses if one.disk_id in taking}
-        if error := too_few(Zones.of(space.disks), scheme_for(scheme, 0), up):
+        if error := too_few_disks_error(Zones.from_disks(space.disks), scheme_for_part(scheme, 0), up):
             report.add("degraded", f"the class {name} does not accept writes: {error.message}")
-    report.measure(_CLASSES, facts.classes, **{"class": "name"})
+    report.add_metrics(_CLASSES, facts.classes, **{"class": "name"})
 
 
-def _facts(defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeStatus], reserve: int) -> ClassFacts:
+def _class_facts(defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeStatus], reserve: int) -> ClassFacts:
     scheme = defined.storage_class.scheme
     disks = {disk.disk_id: disk for disk in pool_disks(space.disks, scheme.pool)}
     shares = any(disk.pool != scheme.pool for disk in disks.values())
     own = [status for status in statuses if status.disk_id in disks]
-    room, drives = capacity(own), [status.volume.drive for status in own if status.volume.drive]
-    if isinstance(scheme, Coded):
+    disk_capacity, drives = capacity(own), [status.volume.drive for status in own if status.volume.drive]
+    if isinstance(scheme, ErasureCoded):
         text, usable = f"{scheme.k}+{scheme.m}", usable_coded_bytes(space.disks, statuses, scheme, reserve)
         survives = min(scheme.m, len(disks) - scheme.k)
     else:
         text = plural(scheme.n, "copy", "copies")
         usable = usable_bytes(space.disks, statuses, scheme.n, reserve, scheme.pool)
         survives = min(scheme.n, len(disks)) - 1
-    lacks = shortage(scheme, space.disks)
+    lacks = describe_disk_shortage(scheme, space.disks)
     return ClassFacts(
         name=defined.storage_class.name,
         scheme=text,
         archive=defined.storage_class.archive,
-        disks=sorted((disk.node for disk in disks.values()), key=name_order),
+        disks=sorted((disk.node for disk in disks.values()), key=natural_sort_key),
         shares_disks=shares,
         objects=defined.objects,
         content_bytes=defined.bytes,
-        used_bytes=file_bytes(scheme, defined.bytes) if shares else room.bytes_total - room.bytes_free,
+        used_bytes=estimated_disk_bytes(scheme, defined.bytes)
+        if shares
+        else disk_capacity.bytes_total - disk_capacity.bytes_free,
         usable_bytes=usable,
         survives_disks=max(0, survives),
-        survives_zone=lacks is None and survives > 0 and Zones.of(space.disks).count >= ZONES_MIN,
+        survives_zone=lacks is None and survives > 0 and Zones.from_disks(space.disks).count >= ZONES_MIN,
         shares_drives=len({*drives}) < len(drives),
         shortage=lacks,
-        copies=scheme_for(scheme, 0).disks,
-        coded=(scheme.k, scheme.m) if isinstance(scheme, Coded) else None,
+        copies=scheme_for_part(scheme, 0).disks,
+        coded=(scheme.k, scheme.m) if isinstance(scheme, ErasureCoded) else None,
     )

@@ -5,28 +5,40 @@ from itertools import islice
 
 import trio
 
-from api.core.data.coding.bucket_schemes import is_chosen, losses_survived, parse_scheme, schemes_in_use, space_factor
-from api.core.data.coding.placement import not_carried
+from api.core.data.coding.bucket_schemes import (
+    has_explicit_scheme,
+    parse_scheme,
+    schemes_in_use,
+    space_factor,
+    tolerated_disk_losses,
+)
+from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.layout import usable_coded_bytes
 from api.operator.schema import CodingFacts
 from api.operator.status.repair import repair_command
-from api.operator.status.report import Report, Survey, listed
-from api.runtime.http.counters import Row
-from cluster.local.server_layout import ServerLayout, default_for, default_of, parity_of, read_layout
+from api.operator.status.report import Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
+from cluster.local.server_layout import (
+    ServerLayout,
+    configured_scheme,
+    default_scheme_for,
+    parity_fragments_of,
+    read_layout,
+)
 from cluster.text import plural
 from cluster.work_folder import is_work_folder
-from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
+from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, scheme_for_part
 
-FRESH_S_PER_BUCKET = 0.01
+CACHE_S_PER_BUCKET = 0.01
 """How long the status caches its list of buckets, per bucket.
 
 A longer list is thus read less often, and reading it takes the same share of the time in every cluster.
 """
 
-ADVISED_MAX = 50
+ADVISED_BUCKETS_MAX = 50
 """The maximum number of buckets that are examined before another scheme is recommended. Each costs a query."""
 
-_CODINGS: tuple[Row[CodingFacts], ...] = (
+_CODINGS: tuple[MetricDefinition[CodingFacts], ...] = (
     ("trilith_coding_buckets", "Buckets that use this erasure coding scheme.", lambda one: one.buckets),
     ("trilith_coding_carried", "Whether there are enough disks and zones for this scheme.", lambda one: one.carried),
     ("trilith_coding_usable_bytes", "Free space for new objects with this scheme.", lambda one: one.usable_bytes),
@@ -43,18 +55,24 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         )
         is_progress = not repair and all(one.state == "ok" for one in survey.facts.chunkds)
         report.add("degraded", text, *repair, passing=True, progress=is_progress, is_effect=True)
-    survey.facts.bucket_copies = sorted({scheme_for(scheme, 0).disks for scheme in await survey.shared(read_schemes)})
+    survey.facts.bucket_copies = sorted(
+        {scheme_for_part(scheme, 0).disks for scheme in await survey.read_once(read_schemes)}
+    )
     layout = read_layout(survey.config) if is_work_folder(survey.config.base) else ServerLayout()
-    if layout.follows(survey.config) and not layout.is_changing and len(survey.facts.hosts) == 1:
+    if layout.has_automatic_scheme(survey.config) and not layout.is_changing and len(survey.facts.hosts) == 1:
         await _advise_coding(survey, space, layout.drives, report)
     reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
     used = await read_codings(survey)
     default = parse_scheme(survey.config.coded) if "+" in survey.config.coded else None
-    if isinstance(default, Coded) and default not in used and not not_carried(default, space.disks):
+    if (
+        isinstance(default, ErasureCoded)
+        and default not in used
+        and not unsupported_coding_reason(default, space.disks)
+    ):
         used[default] = []  # report the usable space even if the server has no bucket yet
     for scheme, names in used.items():
-        if reason := not_carried(scheme, space.disks):
-            buckets = f"{plural(len(names), 'bucket')} with erasure coding ({listed(names)})"
+        if reason := unsupported_coding_reason(scheme, space.disks):
+            buckets = f"{plural(len(names), 'bucket')} with erasure coding ({join_names(names)})"
             text = f"too few disks for {buckets if names else 'objects that are waiting to be rewritten'}: {reason}"
             report.add("degraded", text, "disk", "add", "NEW_FOLDER", node=next(iter(layout.leaving), ""))
         usable = (
@@ -70,34 +88,36 @@ async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: 
     The advice is for buckets that would need less space with it, and would survive as many failures. A bucket whose
     owner has set its scheme explicitly gets no advice.
     """
-    present = default_of(survey.config)
-    coding = parse_scheme(wanted := default_for(drives, parity_of(present)))
-    if not isinstance(coding, Coded) or not_carried(coding, space.disks):
+    current = configured_scheme(survey.config)
+    coding = parse_scheme(wanted := default_scheme_for(drives, parity_fragments_of(current)))
+    if not isinstance(coding, ErasureCoded) or unsupported_coding_reason(coding, space.disks):
         return
     larger = (
         name
-        for scheme, names in (await survey.shared(read_schemes)).items()
-        if space_factor(scheme) > space_factor(coding) and losses_survived(scheme) <= coding.m
+        for scheme, names in (await survey.read_once(read_schemes)).items()
+        if space_factor(scheme) > space_factor(coding) and tolerated_disk_losses(scheme) <= coding.m
         for name in names
     )
     gain = f"would take only {space_factor(coding):.3g} times their size with erasure coding {wanted}"
-    if names := [name for name in islice(larger, ADVISED_MAX) if not await is_chosen(survey.calls, name)]:
-        text = f"the large objects in {listed(names)} {gain}{'; convert each bucket like this' * (len(names) > 1)}"
+    if names := [
+        name for name in islice(larger, ADVISED_BUCKETS_MAX) if not await has_explicit_scheme(survey.calls, name)
+    ]:
+        text = f"the large objects in {join_names(names)} {gain}{'; convert each bucket like this' * (len(names) > 1)}"
         report.add("advice", text, "bucket", "set", names[0], "--coded", wanted)
-    elif present != wanted:
+    elif current != wanted:
         report.add("advice", f"the large objects in new buckets {gain}", "settings", "set", f"coded={wanted}")
 
 
-async def read_codings(survey: Survey) -> dict[Coded, list[str]]:
+async def read_codings(survey: Survey) -> dict[ErasureCoded, list[str]]:
     """Return each erasure coding scheme in use with the names of its buckets, the fewest fragments first."""
-    coded = {by: names for by, names in (await survey.shared(read_schemes)).items() if isinstance(by, Coded)}
+    coded = {by: names for by, names in (await survey.read_once(read_schemes)).items() if isinstance(by, ErasureCoded)}
     return dict(sorted(coded.items(), key=lambda item: (item[0].disks, item[0].m)))
 
 
 async def read_schemes(survey: Survey) -> dict[Scheme, list[str]]:
-    """Return each scheme in use with the names of its buckets. The result is cached (`FRESH_S_PER_BUCKET`)."""
+    """Return each scheme in use with the names of its buckets. The result is cached (`CACHE_S_PER_BUCKET`)."""
     fresh_until, names = survey.memory.schemes
     if trio.current_time() >= fresh_until:
         names = await schemes_in_use(survey.calls)
-        survey.memory.schemes = trio.current_time() + FRESH_S_PER_BUCKET * sum(map(len, names.values())), names
+        survey.memory.schemes = trio.current_time() + CACHE_S_PER_BUCKET * sum(map(len, names.values())), names
     return names

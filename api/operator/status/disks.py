@@ -6,30 +6,30 @@ from functools import partial
 
 import trio
 
-from api.core.data.layout import name_order
+from api.core.data.layout import natural_sort_key
 from api.core.data.nodes import Nodes, NodeState
-from api.core.data.space import awaited_disks, disks_in_use, host_of_disk, is_absent, was_removed
+from api.core.data.space import disks_in_use, disks_missing_after_restore, host_of_disk, is_absent, was_removed
 from api.operator.schema import BacklogFacts, ChunkdFacts, Severity
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Cause, Memory, Report, Survey, listed
-from api.runtime.http.counters import Row
+from api.operator.status.report import Cause, Report, StatusMemory, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
-from cluster.config import MISSING, ChunkdConfig, Config, address
-from cluster.local.hints import replace_disk
-from cluster.ports import host_of
+from cluster.config import MISSING_FOLDER, ChunkdConfig, Config, parse_address
+from cluster.local.hints import replace_disk_command
+from cluster.ports import routable_host_of
 from cluster.text import human_seconds, plural
-from cluster.twin_files import has_format
+from cluster.twin_files import has_format_file
 from cluster.volumes import Capacity
 from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
 
-_LOOK_S = 1.0
+_FOLDER_PROBE_TIMEOUT_S = 1.0
 """The timeout for inspecting the folder of a daemon that is down."""
 
 _STATES = ("ok", "starting", "down", "new_disk", "full", "failed", "read_only")
 
-_CAPACITY: tuple[Row[Capacity], ...] = (
+_CAPACITY: tuple[MetricDefinition[Capacity], ...] = (
     (
         "trilith_size_bytes",
         "Size of all disks that respond, counting each file system once.",
@@ -37,13 +37,13 @@ _CAPACITY: tuple[Row[Capacity], ...] = (
     ),
     ("trilith_free_bytes", "Free space on all disks that respond.", lambda one: one.bytes_free),
 )
-_UP: Row[ChunkdFacts] = ("trilith_disk_up", "Whether the chunk daemon responds.", lambda disk: disk.up)
-_DRAINING: Row[ChunkdFacts] = (
+_UP: MetricDefinition[ChunkdFacts] = ("trilith_disk_up", "Whether the chunk daemon responds.", lambda disk: disk.up)
+_DRAINING: MetricDefinition[ChunkdFacts] = (
     "trilith_disk_draining",
     "Whether the disk is being drained.",
     lambda disk: disk.is_draining,
 )
-_RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
+_RUNNING_DISKS: tuple[MetricDefinition[ChunkdFacts], ...] = (
     ("trilith_disk_size_bytes", "Size of the disk.", lambda disk: disk.bytes_total),
     ("trilith_disk_free_bytes", "Free space on the disk.", lambda disk: disk.bytes_free),
     ("trilith_disk_chunks", "Replicas on the disk.", lambda disk: None if disk.loading else disk.chunks),
@@ -59,7 +59,7 @@ _RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
         lambda disk: disk.scrubbed_ms / 1000 or None,
     ),
 )
-_VERIFIER: tuple[Row[VerifierStatus], ...] = (
+_VERIFIER: tuple[MetricDefinition[VerifierStatus], ...] = (
     (
         "trilith_disk_verified_replicas_total",
         "Replicas verified by a scrub, by a check or after a read.",
@@ -87,7 +87,7 @@ _VERIFIER: tuple[Row[VerifierStatus], ...] = (
     ),
 )
 
-_REPAIR = "unmount the drive, repair it with fsck, mount it again"
+_FSCK_ADVICE = "unmount the drive, repair it with fsck, mount it again"
 """The advice for a failed file system. `mount -o remount` does not bring back a file system that has shut down."""
 
 LATE_SHARE = 0.1
@@ -96,7 +96,7 @@ LATE_SHARE = 0.1
 A smaller delay comes from a busy day or from a repair.
 """
 
-_LATE: Row[NodeStatus] = (
+_LATE: MetricDefinition[NodeStatus] = (
     "trilith_disk_scrub_late_seconds",
     "How far the scrub is behind its schedule.",
     lambda status: status.verifier.scrub_late_s,
@@ -107,9 +107,15 @@ def read(survey: Survey, report: Report) -> None:
     """Report each faulty disk, a shortage of disks for writes, the scrub, and the disk metrics."""
     facts, space, disks = survey.facts, survey.space, survey.facts.chunkds
     of_classes = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
-    if lack := too_few_disks([one for one in disks if one.disk_id not in of_classes], space, survey.config.copies):
+    if lack := disk_shortage_finding(
+        [one for one in disks if one.disk_id not in of_classes], space, survey.config.copies
+    ):
         report.add(*lack, is_effect=True)
-    awaited = sorted((one.node for one in awaited_disks(space, survey.config)), key=name_order) if space else []
+    awaited = (
+        sorted((one.node for one in disks_missing_after_restore(space, survey.config)), key=natural_sort_key)
+        if space
+        else []
+    )
     for name in awaited:
         text = (
             f"{name} has been missing since the restore. Bring it back with `trilith disk add /FOLDER`, "
@@ -133,13 +139,13 @@ def read(survey: Survey, report: Report) -> None:
                 "remove the daemon before you unmount the drive"
             )
             report.add("advice", text, "disk", "remove", name, host=host)
-    present = [(disk.name, disk.state) for disk in disks]
-    report.measure_states(
-        "trilith_disk_state", "State of the daemon and its disk.", ("disk", "state"), _STATES, present
+    current = [(disk.name, disk.state) for disk in disks]
+    report.add_state_metric(
+        "trilith_disk_state", "State of the daemon and its disk.", ("disk", "state"), _STATES, current
     )
-    report.measure(_CAPACITY, [facts.capacity] if facts.capacity and facts.capacity.file_systems else [])
-    report.measure([_UP] if space is None else [_UP, _DRAINING], disks, disk="name")
-    report.measure(_RUNNING_DISKS, [disk for disk in disks if disk.bytes_total], disk="name")
+    report.add_metrics(_CAPACITY, [facts.capacity] if facts.capacity and facts.capacity.file_systems else [])
+    report.add_metrics([_UP] if space is None else [_UP, _DRAINING], disks, disk="name")
+    report.add_metrics(_RUNNING_DISKS, [disk for disk in disks if disk.bytes_total], disk="name")
     report.tables.append((("disk",), _VERIFIER, [((disk.name,), disk.verifier) for disk in disks if disk.verifier]))
     report_scrub(survey, report)
 
@@ -150,27 +156,27 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
     is_only = len(survey.facts.chunkds) == 1  # with a single disk, no other replica could fill a replacement
     force = ["--force"] * writes_fail  # without --force, the commands refuse because too few disks would be left
     members = _failed_members(survey, disk) if disk.reason else []
-    place = (disk.folder or name) + f" on {disk.host}" * (len(survey.facts.hosts) > 1 and bool(disk.host))
+    location = (disk.folder or name) + f" on {disk.host}" * (len(survey.facts.hosts) > 1 and bool(disk.host))
 
     cause = partial(Cause, name, [name, *members])
     match disk.state:
-        case "failed" if is_only or members or _is_server_folder(survey):
+        case "failed" if is_only or members or _supervisor_locks_drives(survey):
             if_lost = "restore a backup" if is_only else "mount an empty one"
-            mend = f"Stop Trilith on its host, {_REPAIR}, and start Trilith. If the drive is broken, {if_lost}"
-            add(f"the drive of {place} has failed ({name}{details})", cause=cause(mend))
+            remedy = f"Stop Trilith on its host, {_FSCK_ADVICE}, and start Trilith. If the drive is broken, {if_lost}"
+            add(f"the drive of {location} has failed ({name}{details})", cause=cause(remedy))
         case "failed":
-            mend = (
-                f"Stop the daemon with the following command, then {_REPAIR}. If the drive is broken, "
+            remedy = (
+                f"Stop the daemon with the following command, then {_FSCK_ADVICE}. If the drive is broken, "
                 "mount an empty one"
             )
-            text = f"the drive of {place} has failed ({name}{details})"
-            add(text, "process", "stop", name, *force, cause=cause(f"{mend}. The status then shows the next step"))
+            text = f"the drive of {location} has failed ({name}{details})"
+            add(text, "process", "stop", name, *force, cause=cause(f"{remedy}. The status then shows the next step"))
         case "down" if disk.reason and is_only:
-            mend = "Mount the drive again. If it is lost, restore a backup"
-            add(f"the drive of {place} is gone ({name}{details})", cause=cause(mend))
+            remedy = "Mount the drive again. If it is lost, restore a backup"
+            add(f"the drive of {location} is gone ({name}{details})", cause=cause(remedy))
         case "down" if disk.reason:
-            mend = "Mount the drive again, or replace it"
-            add(f"the drive of {place} is gone ({name}{details})", "disk", "replace", name, cause=cause(mend))
+            remedy = "Mount the drive again, or replace it"
+            add(f"the drive of {location} is gone ({name}{details})", "disk", "replace", name, cause=cause(remedy))
         case "down":
             is_passing = disk.host in survey.restarting
             add(f"{name} is down{details}", "process", "restart", name, *force, passing=is_passing, cause=cause())
@@ -178,19 +184,19 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
             hint = (
                 "The disk accepts writes again once its drive does; `dmesg` shows whether an I/O error has caused this"
             )
-            add(f"the drive of {place} is read only ({name}{details})", cause=cause(hint))
+            add(f"the drive of {location} is read only ({name}{details})", cause=cause(hint))
         case "new_disk":
             add(f"{name} has a new disk that is not in use yet{details}", "disk", "replace", name, cause=cause())
-        case "full" if added := _added_since_full(survey, disk, report):
+        case "full" if added := _disks_added_since_full(survey, disk, report):
             wait = "Wait until the steward has moved chunks to the new disks and has freed their space on this disk"
-            add(f"{name} is full{details}. The cluster has gained {listed(added)} since then. {wait}", passing=True)
+            add(f"{name} is full{details}. The cluster has gained {join_names(added)} since then. {wait}", passing=True)
         case "full":
             add(f"{name} is full{details}", "disk", "add", "NEW_FOLDER")
         case state:
             add(f"{name} is {state}{details}", passing=disk.host in survey.restarting)
 
 
-def _added_since_full(survey: Survey, full: ChunkdFacts, report: Report) -> list[str]:
+def _disks_added_since_full(survey: Survey, full: ChunkdFacts, report: Report) -> list[str]:
     """Return the disks that were added after the disk `full` became full, and that can accept its chunks.
 
     The list is empty once the steward has moved nothing for so long that these disks cannot be enough.
@@ -209,7 +215,7 @@ def _failed_members(survey: Survey, disk: ChunkdFacts) -> list[str]:
     return [one.name for one in survey.members if one.refusal == "DriveReadOnly" and one.drive in drives]
 
 
-def _is_server_folder(survey: Survey) -> bool:
+def _supervisor_locks_drives(survey: Survey) -> bool:
     """Return whether this is a `trilith server` whose supervisor holds a lock on each drive.
 
     The supervisor releases only a drive whose failure it has detected itself.
@@ -217,16 +223,16 @@ def _is_server_folder(survey: Survey) -> bool:
     return is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.is_server
 
 
-async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memory) -> None:
+async def diagnose_down_disks(chunkds: list[ChunkdFacts], config: Config, memory: StatusMemory) -> None:
     """Set the `reason` of each daemon on this host that is down because its folder is missing or unreadable."""
     down = {disk.name: disk for disk in chunkds if disk.state == "down"}
 
     async def explain(node: ChunkdConfig) -> None:
-        limiter = memory.probing.setdefault(node.name, trio.CapacityLimiter(1))
+        limiter = memory.folder_limiters.setdefault(node.name, trio.CapacityLimiter(1))
         fault = await trio.to_thread.run_sync(_folder_fault, config, node, abandon_on_cancel=True, limiter=limiter)
         down[node.name].reason = fault
 
-    with trio.move_on_after(_LOOK_S):
+    with trio.move_on_after(_FOLDER_PROBE_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for node in config.chunkd:
                 if node.name in down and node.directory:
@@ -234,7 +240,7 @@ async def explain_down(chunkds: list[ChunkdFacts], config: Config, memory: Memor
 
 
 def _folder_fault(config: Config, node: ChunkdConfig) -> str:
-    if node.directory.startswith(f"{MISSING}/"):
+    if node.directory.startswith(f"{MISSING_FOLDER}/"):
         return "its folder hangs, or was not passed to `trilith server`"
     if not node.listen.startswith("unix:") and not os.path.exists(config.log_file(node.name)):
         return ""  # the daemon may run in another container, with other mounts
@@ -245,10 +251,12 @@ def _folder_fault(config: Config, node: ChunkdConfig) -> str:
         return f"{folder} is missing"
     except OSError as error:
         return f"{folder} cannot be read ({error.strerror})"
-    return "" if has_format(folder) else f"{folder} is empty or not mounted"
+    return "" if has_format_file(folder) else f"{folder} is empty or not mounted"
 
 
-def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int) -> tuple[Severity, str] | None:
+def disk_shortage_finding(
+    chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int
+) -> tuple[Severity, str] | None:
     """Return the severity and text of a finding if writes fail or get too few replicas for lack of disks, else None."""
     scheme = Replicated(copies)
     up, needed = sum(chunkd.up for chunkd in chunkds), scheme.write_quorum
@@ -269,13 +277,13 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
     if len(writable) < needed:
         are = plural(len(writable), "disk is", "disks are")
         return "unavailable", f"{are} neither full nor read-only; a write needs {needed}"
-    zones, ids = Zones.of(disks), {bytes.fromhex(chunkd.disk_id) for chunkd in writable}
+    zones, ids = Zones.from_disks(disks), {bytes.fromhex(chunkd.disk_id) for chunkd in writable}
     if ids <= zones.by_disk.keys() and not zones.is_durable(scheme, ids):
         return "unavailable", f"only disks of the zone {writable[0].zone} accept new chunks; a write needs two zones"
     return ("degraded", f"{text}; chunks need {plural(copies, 'replica')}") if closed and len(taking) < copies else None
 
 
-def daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
+def list_daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
     """Return the chunk daemons, sorted by name. A disk in use whose daemon this process does not know counts as
     down."""
     found = [node for node in nodes.status() if space is None or not was_removed(space, node.name, node.disk_id)]
@@ -285,14 +293,14 @@ def daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
         for disk in (() if space is None else disks_in_use(space))
         if known.isdisjoint((disk.node, disk.disk_id))
     ]
-    return sorted(found, key=lambda node: name_order(node.name))
+    return sorted(found, key=lambda node: natural_sort_key(node.name))
 
 
 def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: int) -> ChunkdFacts:
     """Combine a daemon's own status with what the metadata records about its disk."""
     up = node.connected and not node.silent  # a stopped (SIGSTOP) process keeps its connection
     status = node.status if up else None
-    state, reason = _state(node, status, config.base, up=up)
+    state, reason = _daemon_state(node, status, config.base, up=up)
     disk = None if space is None else next((disk for disk in space.disks if disk.disk_id == node.disk_id), None)
     repair = None if space is None else space.repair
     return ChunkdFacts(
@@ -327,14 +335,18 @@ def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_m
 
 def _chunkd_host(name: str, disk: Disk | None, config: Config) -> str:
     configured = next((node.dial or node.listen for node in config.chunkd if node.name == name), "")
-    if disk is not None and host_of_disk(disk) and not (configured and host_of(address(configured, config.base))):
+    if (
+        disk is not None
+        and host_of_disk(disk)
+        and not (configured and routable_host_of(parse_address(configured, config.base)))
+    ):
         # Prefer the metadata: the cluster may have become multi-host since this process started.
         return host_of_disk(disk)
-    place = configured or ("" if disk is None else disk.address)
-    return tcp_host(address(place)) if place.startswith("tcp:") else ""
+    node_address = configured or ("" if disk is None else disk.address)
+    return tcp_host(parse_address(node_address)) if node_address.startswith("tcp:") else ""
 
 
-def _state(node: NodeState, status: NodeStatus | None, folder: str, *, up: bool) -> tuple[str, str]:
+def _daemon_state(node: NodeState, status: NodeStatus | None, folder: str, *, up: bool) -> tuple[str, str]:
     """Return the state of a chunk daemon, and the reason for that state."""
     if status is None:
         return ("starting" if up else "down"), ""
@@ -343,7 +355,7 @@ def _state(node: NodeState, status: NodeStatus | None, folder: str, *, up: bool)
         if status.disk_id != node.disk_id:
             return "starting", ""
         return status.state, status.reason
-    command = replace_disk(node.name, folder)
+    command = replace_disk_command(node.name, folder)
     return (
         "new_disk",
         f"it has the new disk {status.disk_id.hex()}; {command} registers it as the replacement of the old disk",
@@ -356,21 +368,23 @@ def report_scrub(survey: Survey, report: Report) -> None:
     if disks := [scrub_backlog(status, period_s) for status in survey.statuses]:
         times = [one.seconds_left for one in disks if one.seconds_left is not None]
         left, per_s = sum(one.left for one in disks), sum(one.per_s or 0 for one in disks)
-        total = BacklogFacts.of("scrub", "replica", left, per_s)
+        total = BacklogFacts.with_time_estimate("scrub", "replica", left, per_s)
         # The slowest disk decides, because each disk scrubs only itself.
         total.seconds_left = max(times) if len(times) == len(disks) else None
         report.backlogs.append(total)
     behind = {one.name: one.verifier.scrub_late_s for one in survey.statuses if one.verifier.scrub_per_s is not None}
     if late := [name for name, late_s in behind.items() if late_s >= LATE_SHARE * period_s]:
         text = (
-            f"the scrub of {listed(late)} is up to {human_seconds(max(behind.values()))} behind its period of "
+            f"the scrub of {join_names(late)} is up to {human_seconds(max(behind.values()))} behind its period of "
             f"{human_seconds(period_s)}; add disks to spread the load, or raise timings.chunk_scrub_s"
         )
         report.add("advice", text)
-    report.measure([_LATE], survey.statuses, disk="name")
+    report.add_metrics([_LATE], survey.statuses, disk="name")
 
 
 def scrub_backlog(status: NodeStatus, period_s: float) -> BacklogFacts:
     """Return the number of replicas that the current scrub of one disk has yet to verify, with its rate."""
     left, measured = math.ceil((1 - status.scrub_share) * status.chunks), status.verifier.scrub_per_s
-    return BacklogFacts.of("scrub", "replica", left, status.chunks / max(1, period_s) if measured is None else measured)
+    return BacklogFacts.with_time_estimate(
+        "scrub", "replica", left, status.chunks / max(1, period_s) if measured is None else measured
+    )

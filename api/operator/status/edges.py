@@ -1,14 +1,14 @@
 """The status section for edge caches, based on their latest reports."""
 
 from api.operator.status.report import STALLED_S, Report, Survey
-from api.protocols.origin.facts import edge_facts
+from api.protocols.origin.facts import describe_edges
 from api.protocols.origin.registry import read_edges
 from api.protocols.origin.schema import EdgeFacts
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
-_EDGES: tuple[Row[EdgeFacts], ...] = (
+_EDGES: tuple[MetricDefinition[EdgeFacts], ...] = (
     ("trilith_edges_up", "1 if the edge reports to the cluster.", lambda one: one.state == "up"),
     ("trilith_edges_hits_total", "Reads that the edge served entirely from its cache.", lambda one: one.hits),
     (
@@ -30,7 +30,7 @@ _EDGES: tuple[Row[EdgeFacts], ...] = (
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     """Add a finding for each edge that sends no reports, and report the hit rate of the other edges."""
     found = await read_edges(survey.calls)
-    survey.facts.edges = edges = edge_facts(found)
+    survey.facts.edges = edges = describe_edges(found)
     for edge, one in zip(found.edges, edges, strict=True):
         if one.state != "up":
             fault, since_ms = (
@@ -45,4 +45,4 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         hits, reads = sum(one.hits for one in up), sum(one.hits + one.misses for one in up)
         rate = f", hit rate {hits / reads:.0%}" if reads else ""
         report.add("fact", f"{plural(len(edges), 'edge')}, {len(up)} up{rate}")
-    report.measure(_EDGES, edges, edge="name")
+    report.add_metrics(_EDGES, edges, edge="name")

@@ -4,21 +4,21 @@ import time
 
 import trio
 
-from api.core.data.layout import Layout
-from api.core.kms.problems import KeyStates, expiry_text
+from api.core.data.layout import HardwareLayout
+from api.core.kms.problems import KeyStates, expiry_warning
 from api.core.kms.registry import read_keys
 from api.operator.schema import EncryptionFacts
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from cluster.volumes import volume_of
 from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import SpaceInfo
 
-ENDING_S = 24 * 3600
+CREDENTIAL_EXPIRY_WARNING_S = 24 * 3600
 """The remaining lifetime of Vault credentials below which the cluster is reported as degraded."""
 
-_ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
+_ENCRYPTION: tuple[MetricDefinition[EncryptionFacts], ...] = (
     ("trilith_kms_keys", "Named encryption keys.", lambda one: one.keys),
     ("trilith_kms_disabled_keys", "Named keys that are disabled.", lambda one: one.disabled),
     ("trilith_kms_unusable_keys", "Enabled keys that this process cannot use.", lambda one: len(one.problems)),
@@ -38,36 +38,36 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
     keys = [one.key for one in found if one.key is not None]
     drive = (await trio.to_thread.run_sync(volume_of, file)).drive if keys else ""
-    drives = {*survey.memory.drives.values(), *(site.drive for site in Layout.of(space, survey.nodes).sites)}
-    unreadable = sum(one.unreadable for one in found)
-    states = await survey.keys.find(found)
+    drives = {*survey.memory.drives.values(), *(site.drive for site in HardwareLayout.of(space, survey.nodes).sites)}
+    unreadable = sum(one.unreadable_count for one in found)
+    states = await survey.keys.check_keys(found)
     survey.facts.encryption = facts = EncryptionFacts(
         keys=len(keys),
         disabled=sum(not key.enabled for key in keys),
         encrypted=sum(use.total for one in found for use in one.uses) - unreadable,
-        outdated=sum(one.outdated for one in found),
+        outdated=sum(one.outdated_count for one in found),
         unreadable=unreadable,
         problems=states.problems,
         cluster_key_on_data_drive=is_in_each_folder or (bool(drive) and drive in drives),
     )
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")
-    if (due := sum(one.outdated for one in found if one.key and one.key.enabled)) and report.is_stalled(due):
+    if (due := sum(one.outdated_count for one in found if one.key and one.key.enabled)) and report.is_stalled(due):
         report.add_stalled(f"rewrapping after a key rotation is making no progress, with {plural(due, 'object')} left")
     _report_vault(states, report)
-    _report_notes(facts, report)
-    report.measure(_ENCRYPTION, [facts])
+    _report_summary_and_advice(facts, report)
+    report.add_metrics(_ENCRYPTION, [facts])
 
 
 def _report_vault(states: KeyStates, report: Report) -> None:
     for name, expiry in states.expiries.items():
-        is_near = expiry.at_s is not None and expiry.at_s < time.time() + ENDING_S
-        report.add("degraded" if is_near else "advice", expiry_text(name, expiry), "kms", "list")
+        is_near = expiry.at_s is not None and expiry.at_s < time.time() + CREDENTIAL_EXPIRY_WARNING_S
+        report.add("degraded" if is_near else "advice", expiry_warning(name, expiry), "kms", "list")
     if states.unprobed:
         report.add("advice", f"not checked yet: {plural(states.unprobed, 'key')} in Vault", "status")
 
 
-def _report_notes(facts: EncryptionFacts, report: Report) -> None:
+def _report_summary_and_advice(facts: EncryptionFacts, report: Report) -> None:
     if facts.keys:
         disabled = f" ({facts.disabled} disabled)" if facts.disabled else ""
         outdated = f", {facts.outdated:,} to be rewrapped" if facts.outdated else ""

@@ -3,13 +3,13 @@
 from api.core.feed.watch import read_feeds
 from api.operator.schema import FeedFacts
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.limits import MIB
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.feeds import FeedState
 
-_FEEDS: tuple[Row[FeedFacts], ...] = (
+_FEEDS: tuple[MetricDefinition[FeedFacts], ...] = (
     ("trilith_feed_buckets", "Buckets whose change feed is on.", lambda one: one.buckets),
     (
         "trilith_feed_full_buckets",
@@ -28,7 +28,7 @@ _FEEDS: tuple[Row[FeedFacts], ...] = (
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     """Report the size of all change feeds, and the buckets that reject writes because their feed is full."""
-    feeds = await survey.shared(all_feeds)
+    feeds = await survey.read_once(all_feeds)
     survey.facts.feeds = facts = FeedFacts(
         buckets=sum(state.feed.state == "on" for state in feeds),
         bytes=sum(state.stored.bytes for state in feeds),
@@ -44,7 +44,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     if facts.buckets or facts.bytes:
         size = f"{facts.bytes / MIB:,.1f} of {facts.bytes_max / MIB:,.1f} MiB"
         report.add("fact", f"change feeds: {plural(facts.buckets, 'bucket')}, {size}")
-    report.measure(_FEEDS, [facts])
+    report.add_metrics(_FEEDS, [facts])
 
 
 async def all_feeds(survey: Survey) -> list[FeedState]:

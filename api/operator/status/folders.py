@@ -6,8 +6,8 @@ from cluster.work_folder import read_findings
 
 def read(survey: Survey, report: Report) -> None:
     """Report the folders that do not work, a change of the drives, and the files that were repaired."""
-    for one in read_findings(survey.config.place(survey.config.run)):
+    for one in read_findings(survey.config.unresolved_path(survey.config.run)):
         survey.covered.update(one.nodes)
         cause = Cause(one.subject, one.nodes, one.remedy) if one.nodes or one.progress else None
-        text = one.text if cause else one.with_remedy
+        text = one.text if cause else one.text_with_remedy
         report.add(one.severity, text, *one.words, cause=cause, progress=one.progress, folder=one.folder)

@@ -3,8 +3,8 @@
 import time
 
 from api.operator.schema import BacklogFacts, Severity
-from api.operator.status.report import Report, Survey, listed
-from api.runtime.http.counters import Row
+from api.operator.status.report import Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds, plural
 
 BEHIND_S = 900.0
@@ -13,7 +13,7 @@ BEHIND_S = 900.0
 A restarted daemon deletes nothing for `horizon_s`, which needs no action by an administrator.
 """
 
-_OLDEST: Row[int] = (
+_OLDEST: MetricDefinition[int] = (
     "trilith_garbage_oldest_due_seconds",
     "How long the oldest garbage has been due for deletion.",
     float,
@@ -25,16 +25,16 @@ def read(survey: Survey, report: Report) -> None:
     if (state := survey.workers.garbage) is None:
         return
     age_s = 0 if state.due_at is None or not state.chunks else max(0, int(time.time() - state.due_at))
-    backlog = BacklogFacts.of("garbage", "chunk", state.chunks, state.per_s or None)
+    backlog = BacklogFacts.with_time_estimate("garbage", "chunk", state.chunks, state.per_s or None)
     backlog.oldest_s = age_s
-    if state.chunks and not survey.serving.keys() >= {*state.skipped_disks}:
+    if state.chunks and not survey.serving_disks.keys() >= {*state.skipped_disks}:
         backlog.seconds_left = None
     report.backlogs.append(backlog)
-    report.measure([_OLDEST], [age_s])
+    report.add_metrics([_OLDEST], [age_s])
     if state.chunks and age_s >= BEHIND_S + survey.config.timings.horizon_s:
         left = plural(state.chunks, "chunk is", "chunks are")
         text = f"garbage collection is behind: {left} due for deletion, the oldest for {human_seconds(age_s)}"
         if names := [node.name for node in survey.daemons if node.disk_id in state.skipped_disks]:
-            text += f"; it is waiting for {listed(names)}"
+            text += f"; it is waiting for {join_names(names)}"
         severity: Severity = "degraded" if any(node.nearly_full for node in survey.daemons) else "advice"
         report.add(severity, text, "disk", "list")

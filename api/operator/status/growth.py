@@ -1,21 +1,21 @@
 """The status section that forecasts when the drives will be full, and lists growing buckets (`api.operator.growth`)."""
 
-from api.operator.growth import Growth
+from api.operator.growth import GrowthTracker
 from api.operator.schema import GrowthFacts, StatusFacts
 from api.operator.status.report import Report
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds
 
 WARNING_S = 14 * 86400
 """How long before the drives are full the status starts to warn. This leaves time to buy a drive."""
 
-AHEAD_MAX = 24
+FORECAST_RATIO_MAX = 24
 """The longest forecast that causes a warning, as a multiple of the measured time.
 
 The limit keeps a single large upload from causing a warning.
 """
 
-_GROWTH: tuple[Row[GrowthFacts], ...] = (
+_GROWTH: tuple[MetricDefinition[GrowthFacts], ...] = (
     ("trilith_growth_bytes_per_day", "The recent growth of the used space.", lambda one: one.bytes_per_day),
     (
         "trilith_full_in_seconds",
@@ -25,16 +25,16 @@ _GROWTH: tuple[Row[GrowthFacts], ...] = (
 )
 
 
-def report_growth(growth: Growth, facts: StatusFacts, report: Report) -> None:
+def report_growth(growth: GrowthTracker, facts: StatusFacts, report: Report) -> None:
     """Report the growth rate, and warn if the drives will be full soon. `facts` must already have the usable space."""
-    facts.growth = found = growth.facts(_room_bytes(facts))
-    if found and found.full_in_s and found.full_in_s < min(WARNING_S, AHEAD_MAX * found.measured_s):
+    facts.growth = found = growth.facts(_usable_free_bytes(facts))
+    if found and found.full_in_s and found.full_in_s < min(WARNING_S, FORECAST_RATIO_MAX * found.measured_s):
         text = f"the drives will be full in about {human_seconds(found.full_in_s)} at the rate of the last"
         report.add("advice", f"{text} {human_seconds(found.measured_s)}", "disk", "add", "NEW_FOLDER")
-    report.measure(_GROWTH, [found] if found else [])
+    report.add_metrics(_GROWTH, [found] if found else [])
 
 
-def _room_bytes(facts: StatusFacts) -> int | None:
+def _usable_free_bytes(facts: StatusFacts) -> int | None:
     """Return the free space that replicas can use, or None. Zones of different sizes leave some space unusable."""
     if facts.capacity is None or not all(one.state in ("ok", "full") for one in facts.chunkds):
         return None

@@ -15,14 +15,14 @@ import trio
 from msgspec.structs import asdict
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.core.data.layout import capacity_of, grouped
+from api.core.data.layout import group_by, responding_capacity
 from api.core.data.nodes import Nodes
 from api.core.data.space import METADATA_SHARE
 from api.core.data.worker_reports import read_workers
-from api.core.kms.problems import KeyProblems
+from api.core.kms.problems import KeyHealthChecker
 from api.operator.adapter import NO_STORE
-from api.operator.growth import Growth
-from api.operator.process import Process
+from api.operator.growth import GrowthTracker
+from api.operator.process import ApiProcessState
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts, UnderReplicatedFacts
 from api.operator.status import (
     backups,
@@ -61,10 +61,10 @@ from api.operator.status import (
     takeover,
     workers,
 )
-from api.operator.status.causes import NOT_YET, fold
+from api.operator.status.causes import DRIVE_LOSS_NOT_TOLERATED_YET, fold_consequences
 from api.operator.status.growth import report_growth
-from api.operator.status.report import Memory, Report, Survey, Table
-from api.runtime.http.counters import Row
+from api.operator.status.report import MetricTable, Report, StatusMemory, Survey
+from api.runtime.http.counters import MetricDefinition
 from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import TrilithError
@@ -73,7 +73,7 @@ from cluster.waits import PressureGauge
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 
-OF_NODES = {
+NODE_SECTIONS = {
     "hosts": hosts.read,
     "folders": folders.read,
     "members": members.read,
@@ -92,7 +92,7 @@ OF_NODES = {
 The first two mark the nodes whose faults they explain, so that the other sections skip these nodes.
 """
 
-OF_METADATA = {
+METADATA_SECTIONS = {
     "replicas": replicas.read,
     "protection": protection.read,
     "codings": codings.read,
@@ -117,7 +117,7 @@ OF_METADATA = {
     "takeover": takeover.read,
 }
 
-SUBJECTS = (*OF_NODES, *OF_METADATA)
+SUBJECTS = (*NODE_SECTIONS, *METADATA_SECTIONS)
 
 FINDINGS_MAX = 10
 """The maximum number of findings per section and severity in the response. Additional findings are only counted."""
@@ -130,10 +130,14 @@ there."""
 
 _SEVERITIES: tuple[Severity, ...] = get_args(Severity.__value__)
 _STATES = ("ok", "degraded", "unavailable")
-_KNOWN: Row[bool] = ("trilith_subject_known", "Whether this section of the status could be read.", float)
-_FINDINGS: Row[int] = ("trilith_findings", "Findings that `trilith status` shows, excluding progress reports.", float)
-_FAILED: Row[int] = ("trilith_failed", "A drive that has failed, or a host that is down.", float)
-_BACKLOGS: tuple[Row[BacklogFacts], ...] = (
+_KNOWN: MetricDefinition[bool] = ("trilith_subject_known", "Whether this section of the status could be read.", float)
+_FINDINGS: MetricDefinition[int] = (
+    "trilith_findings",
+    "Findings that `trilith status` shows, excluding progress reports.",
+    float,
+)
+_FAILED: MetricDefinition[int] = ("trilith_failed", "A drive that has failed, or a host that is down.", float)
+_BACKLOGS: tuple[MetricDefinition[BacklogFacts], ...] = (
     ("trilith_backlog_items", "Replicas or chunks that background work has left.", lambda one: one.left),
     ("trilith_backlog_bytes", "Bytes that background work has left to process.", lambda one: one.left_bytes),
     ("trilith_backlog_items_per_second", "Items per second that background work processes.", lambda one: one.per_s),
@@ -145,7 +149,7 @@ _BACKLOGS: tuple[Row[BacklogFacts], ...] = (
 )
 
 
-def status_blueprint(status: "Status") -> Blueprint:
+def status_blueprint(status: "StatusReader") -> Blueprint:
     """Return the route `/status`."""
     blueprint = Blueprint("status", __name__)
 
@@ -160,11 +164,17 @@ def status_blueprint(status: "Status") -> Blueprint:
     return blueprint
 
 
-class Status:
+class StatusReader:
     """Reads the state of the cluster."""
 
     def __init__(
-        self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, keys: KeyProblems, account: str
+        self,
+        config: Config,
+        meta: MetaClient,
+        nodes: Nodes,
+        process: ApiProcessState,
+        keys: KeyHealthChecker,
+        account: str,
     ) -> None:
         self._config = config
         self._meta = meta
@@ -172,23 +182,23 @@ class Status:
         self._process = process
         self._keys = keys
         self._account = account
-        self._memory = Memory()
+        self._memory = StatusMemory()
         self._pressure = PressureGauge()
-        self._growth = Growth(config, process.name, MetaCalls(meta, config.timings))
+        self._growth = GrowthTracker(config, process.name, MetaCalls(meta, config.timings))
         self._seen: dict[str, dict[Hashable, float]] = {}
         self._is_timing = False
 
     async def read(self) -> StatusFacts:
         """Return the current status of the cluster."""
-        return (await self.measure())[0]
+        return (await self.read_with_metrics())[0]
 
-    async def sample(self) -> StatusFacts:
+    async def poll(self) -> StatusFacts:
         """Return the status like `read`, and also sample the resource pressure and the growth. For periodic polling."""
         self._nodes.workers.pressure = self._pressure.read()
         await self._growth.maybe_sample(facts := await self.read())
         return facts
 
-    def is_settled(self) -> bool:
+    def can_skip_poll(self) -> bool:
         """Return whether the periodic status poll can be skipped, and sample the resource pressure.
 
         The poll can be skipped if this host has joined, and no section is measuring how long a problem has lasted.
@@ -201,18 +211,18 @@ class Status:
         """Whether any status poll has found that the cluster has fully recovered since this host started."""
         return self._memory.has_caught_up
 
-    async def measure(self) -> tuple[StatusFacts, list[Table]]:
+    async def read_with_metrics(self) -> tuple[StatusFacts, list[MetricTable]]:
         """Return the status of the cluster, and its metrics. A section that could not be read has no metrics."""
         survey = await self.survey()
         reports = {name: Report(name, survey, self._seen.get(name)) for name in ("status", *SUBJECTS)}
         causes = await _read_subjects(survey, reports)
-        facts, whole = survey.facts, reports["status"]
+        facts, overall = survey.facts, reports["status"]
         facts.unknown = [name for name in SUBJECTS if name in causes]
         for host in facts.hosts:
-            host.needed = "" if host.state == "down" else stopping.why_needed(survey, host)
+            host.needed = "" if host.state == "down" else stopping.why_host_is_needed(survey, host)
         report_growth(self._growth, facts, reports["disks"])
-        for cause, names in grouped(facts.unknown, causes.__getitem__).items():
-            whole.add(
+        for cause, names in group_by(facts.unknown, causes.__getitem__).items():
+            overall.add(
                 "unknown",
                 f"the state of these sections is not known: {', '.join(names)} ({cause})",
                 is_effect=survey.space is None,
@@ -220,18 +230,21 @@ class Status:
         known = {name: report for name, report in reports.items() if name not in causes}
         self._seen |= {name: report.seen for name, report in known.items()}
         self._is_timing = any(report.is_timing for report in reports.values())
-        findings = fold(survey, [one for report in known.values() for one in report.noted])
-        _conclude(facts, findings)
+        findings = fold_consequences(survey, [one for report in known.values() for one in report.classified])
+        _apply_findings(facts, findings)
         facts.backlogs = [one for report in known.values() for one in report.backlogs]
-        whole.measure(_BACKLOGS, facts.backlogs, work="work")
-        whole.measure_states(
+        overall.add_metrics(_BACKLOGS, facts.backlogs, work="work")
+        overall.add_state_metric(
             "trilith_cluster_state",
             "The state of the cluster, as in `trilith status`.",
             ("state",),
             _STATES,
             [(facts.state,)],
         )
-        return facts, [*_counts(findings, known), *(table for report in known.values() for table in report.tables)]
+        return facts, [
+            *_finding_metrics(findings, known),
+            *(table for report in known.values() for table in report.tables),
+        ]
 
     async def survey_for_stop(self) -> Survey:
         """Return a survey with only the sections that `api.operator.status.stopping` needs."""
@@ -243,9 +256,9 @@ class Status:
     async def survey(self) -> Survey:
         """Collect the reports of all nodes, without reading any section of the status."""
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
-        pems = await trio.to_thread.run_sync(certificates.load, config)
-        address = await hosts.own_address(config, memory)
-        await hosts.read_listed(memory)
+        pems = await trio.to_thread.run_sync(certificates.load_certificates, config)
+        address = await hosts.check_own_address(config, memory)
+        await hosts.reload_autojoin_hosts(memory)
         nodes.workers.joining = nodes.workers.joining and hosts.joining_address(config)
         await nodes.polls.poll_all()
         reported, statuses = await read_workers(nodes), await meta.status()
@@ -258,7 +271,7 @@ class Status:
         slots = {member.slot for member in meta.config.member}  # a member may have been removed in the meantime
         statuses = [one for one in statuses if one.slot in slots]
         now_ms = max((one.state_time_ms for one in statuses), default=0)
-        daemons = disks.daemons(nodes, space)
+        daemons = disks.list_daemons(nodes, space)
         chunkds = [disks.chunkd_facts(node, space, config, now_ms) for node in daemons]
         for chunkd in chunkds:
             chunkd.host = memory.hosts[chunkd.name] = chunkd.host or memory.hosts.get(chunkd.name, "")
@@ -268,7 +281,7 @@ class Status:
         memory.disk_drives |= {node.name: node.status.volume.drive_name for node in daemons if node.status}
         for one in chunkds:
             one.folder, one.drive = memory.folders.get((one.host, one.name), ""), memory.disk_drives.get(one.name, "")
-        await disks.explain_down(chunkds, config, memory)
+        await disks.diagnose_down_disks(chunkds, config, memory)
         facts = StatusFacts(
             cluster_id=config.cluster_id,
             state="",
@@ -282,12 +295,12 @@ class Status:
             level=max((one.level for one in statuses), default=0),
             level_max=0 if leader is None else leader.level_max,
             under_replicated=UnderReplicatedFacts(None, 0, at_least=True),  # unknown until the replicas section is read
-            services=services.services(config, self._process.name, polled),
-            capacity=capacity_of(nodes),
+            services=services.list_services(config, self._process.name, polled),
+            capacity=responding_capacity(nodes),
             copies=config.copies,
         )
-        services.locate_own(facts, {node.name for node in nodes.up() if node.on_this_host})
-        facts.hosts = hosts.host_facts(facts, config.home, partial(capacity_of, nodes))
+        services.infer_own_host(facts, {node.name for node in nodes.up() if node.on_this_host})
+        facts.hosts = hosts.host_facts(facts, config.home, partial(responding_capacity, nodes))
         for host in facts.hosts:
             host.folder = config.home if len(facts.hosts) == 1 else memory.folders.get((host.name, ""), "")
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
@@ -306,17 +319,17 @@ class Status:
             pems,
             address,
             self._account,
-            hosts.restarting(
+            hosts.restarting_hosts(
                 facts, reported.started_s, {name for one, last in polled if one.up for name in last.stopped}
             ),
         )
 
 
 async def _read_subjects(
-    survey: Survey, reports: Mapping[str, Report], of_metadata: Collection[str] = OF_METADATA
+    survey: Survey, reports: Mapping[str, Report], of_metadata: Collection[str] = METADATA_SECTIONS
 ) -> dict[str, str]:
     """Read the status sections into `reports`. Return the sections that could not be read, each with the cause."""
-    for name, read_nodes in OF_NODES.items():
+    for name, read_nodes in NODE_SECTIONS.items():
         read_nodes(survey, reports[name])
     if (space := survey.space) is None:
         return dict.fromkeys(of_metadata, "the metadata has no quorum")
@@ -324,43 +337,43 @@ async def _read_subjects(
 
     async def read(name: str) -> None:
         try:
-            await OF_METADATA[name](survey, space, reports[name])
+            await METADATA_SECTIONS[name](survey, space, reports[name])
             del causes[name]
         except TrilithError as error:
             causes[name] = f"{error.code}: {error.message}"
 
-    with trio.move_on_after(survey.config.timings.metadata_deadline_s + survey.meta.patience_s):
+    with trio.move_on_after(survey.config.timings.metadata_deadline_s + survey.meta.deadline_extension_s):
         async with trio.open_nursery() as nursery:
             for name in of_metadata:
                 nursery.start_soon(read, name)
-    for name in pause.SILENCED if space.paused else ():
-        reports[name].noted.clear()
+    for name in pause.SECTIONS_SILENT_WHILE_PAUSED if space.paused else ():
+        reports[name].classified.clear()
         reports[name].seen.clear()
     if (own := survey.facts.own_host) and not survey.nodes.workers.joining:
         survey.memory.has_caught_up |= not stopping.why_catching_up(survey, own)
     return causes
 
 
-def _conclude(facts: StatusFacts, findings: list[Finding]) -> None:
+def _apply_findings(facts: StatusFacts, findings: list[Finding]) -> None:
     """Add the findings to `facts`, worst first, and derive the state, the reasons and the notes from them."""
     for severity in _SEVERITIES:
-        for subject, some in grouped(
+        for subject, some in group_by(
             [one for one in findings if one.severity == severity], lambda one: one.subject
         ).items():
             facts.findings += some[:FINDINGS_MAX]
             if more := some[FINDINGS_MAX:]:
                 facts.findings.append(Finding(severity, f"{subject}: {plural(len(more), 'more finding')}", subject))
-    if facts.protection is not None and any(NOT_YET in one.text for one in findings):
+    if facts.protection is not None and any(DRIVE_LOSS_NOT_TOLERATED_YET in one.text for one in findings):
         later = ", once the work in progress has finished"
         facts.protection.summary = [line + later * line.startswith("survives") for line in facts.protection.summary]
     problems = [one for one in facts.findings if one.is_problem]
-    facts.reasons = [one.line + f" ({'; '.join(one.details)})" * bool(one.details) for one in problems]
-    facts.notes = [one.line for one in facts.findings if not one.is_problem]
+    facts.reasons = [one.text_with_command + f" ({'; '.join(one.details)})" * bool(one.details) for one in problems]
+    facts.notes = [one.text_with_command for one in facts.findings if not one.is_problem]
     is_blocked = any(one.severity == "unavailable" for one in findings)
     facts.state = "unavailable" if is_blocked else "degraded" if facts.reasons else "ok"
 
 
-def _counts(findings: list[Finding], known: Container[str]) -> Iterator[Table]:
+def _finding_metrics(findings: list[Finding], known: Container[str]) -> Iterator[MetricTable]:
     counts = Counter[tuple[str, str]]((one.subject, one.severity) for one in findings if not one.progress)
     series = [(name, one) for name in SUBJECTS if name in known for one in ("unavailable", "degraded", "advice")]
     yield ("subject", "severity"), [_FINDINGS], [(labels, counts[labels]) for labels in series]

@@ -7,49 +7,49 @@ import trio
 
 from api.operator.health import CACHE_S
 from api.operator.status import stopping
-from api.operator.status.handler import Status
+from api.operator.status.handler import StatusReader
 from api.operator.status.report import Survey
 from cluster.config import Config
 from cluster.local.restored import JOINING_FILE
 
-CAUGHT_UP_S = 6.0
+CAUGHT_UP_TIMEOUT_S = 6.0
 """How long the `caught-up` check waits for the status. The check then finishes within the Helm chart's 10 s timeout."""
 
 
-class SurveyedHost:
+class StatusHealthChecks:
     """Evaluates the health checks of this host that need the status.
 
     These checks need no key, so the status is read at most once per `CACHE_S`.
     """
 
-    def __init__(self, config: Config, status: Status) -> None:
+    def __init__(self, config: Config, status: StatusReader) -> None:
         self._joining = Path(config.base, JOINING_FILE)
         self._status = status
         self._survey_lock = trio.Lock()
         self._surveyed_at = float("-inf")
         self._surveyed: Survey | None = None
         self._status_lock = trio.Lock()
-        self._trouble: tuple[float, str | None] = float("-inf"), None
+        self._cached_problems: tuple[float, str | None] = float("-inf"), None
 
-    async def trouble(self) -> str | None:
+    async def why_not_ok(self) -> str | None:
         """Return the cluster state and the names of the sections with problems, or None if the state is `ok`.
 
         The findings themselves are omitted, because they may contain bucket names, and the request is unauthenticated.
         """
         async with self._status_lock:
-            if trio.current_time() > self._trouble[0] + CACHE_S:
+            if trio.current_time() > self._cached_problems[0] + CACHE_S:
                 facts = await self._status.read()
                 subjects = ", ".join(dict.fromkeys(one.subject for one in facts.findings if one.is_problem))
-                self._trouble = trio.current_time(), f"{facts.state}: {subjects}" if subjects else None
-            return self._trouble[1]
+                self._cached_problems = trio.current_time(), f"{facts.state}: {subjects}" if subjects else None
+            return self._cached_problems[1]
 
     async def may_stop(self) -> bool:
         """Return whether this host can be stopped without affecting clients or endangering data."""
-        survey = await self._survey()
+        survey = await self._fresh_survey()
         host = survey.facts.own_host
-        return host is not None and not stopping.why_needed(survey, host)
+        return host is not None and not stopping.why_host_is_needed(survey, host)
 
-    async def catching_up(self) -> str | None:
+    async def why_catching_up(self) -> str | None:
         """Return the reason why this host must not count as ready yet although it can serve, or None.
 
         Kubernetes stops a pod when all others are ready. So one host stays unready until the cluster has recovered from
@@ -61,15 +61,15 @@ class SurveyedHost:
         if os.path.exists(self._joining):  # noqa: ASYNC240 - the directory is cached, so this does not block
             return "this host is joining the cluster"
         # On a timeout the check passes: one hanging host must not make all others unready.
-        with trio.move_on_after(CAUGHT_UP_S):
-            survey = await self._survey()
+        with trio.move_on_after(CAUGHT_UP_TIMEOUT_S):
+            survey = await self._fresh_survey()
             if (host := survey.facts.own_host) is None:
                 return "no disk of this host responds"
             if (reason := stopping.why_catching_up(survey, host)) and stopping.has_started_last(survey, host):
                 return reason
         return None
 
-    async def _survey(self) -> Survey:
+    async def _fresh_survey(self) -> Survey:
         """Return a survey that started after this call, because a host may have just stopped.
 
         Concurrent callers share one survey.

@@ -5,9 +5,9 @@ from functools import partial
 
 from api.operator.schema import Severity
 from api.operator.status.report import Report, Survey
-from api.steward.host_sync.registration import SyncState, own_gate, read_sync_state
-from api.steward.host_sync.sharing import APPLIED_FILE, late_hosts
-from cluster.node_keys.host_keys import reloaded
+from api.steward.host_sync.registration import SyncState, own_peer_check, read_sync_state
+from api.steward.host_sync.sharing import APPLIED_FILE, hosts_not_up_to_date
+from cluster.node_keys.host_keys import reload_config
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState
 
@@ -17,9 +17,9 @@ _NOT_LOCKED_OUT = "a host that was removed is not locked out"
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     """Report the synchronization between hosts, if the cluster has several hosts."""
     facts = survey.facts
-    if len(facts.hosts) > 1 or len(own_gate(survey.config).current().recipients) > 1:
+    if len(facts.hosts) > 1 or len(own_peer_check(survey.config).current().recipients) > 1:
         names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
-        report_hosts(await read_sync_state(reloaded(survey.config), survey.meta), names, report)
+        report_hosts(await read_sync_state(reload_config(survey.config), survey.meta), names, report)
 
 
 def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Report) -> None:
@@ -35,7 +35,7 @@ def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Repor
         waits = f"the keys of {', '.join(missing)} are registered" if missing else "all members and disks respond"
         report.add("advice", f"{_NOT_LOCKED_OUT} until {waits}; each host must run this release")
     states = {state.recipient: state for state in synced.hosts}
-    late = {name: late_hosts(synced, {name: version}) for name, version in synced.files.versions.items()}
+    late = {name: hosts_not_up_to_date(synced, {name: version}) for name, version in synced.files.versions.items()}
     for entry in synced.registry.recipients:
         host, state = entry.host, states.get(entry.key.public, HostState(entry.key.public))
         add = partial(report.add, host=host)

@@ -9,45 +9,47 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.core.data.layout import name_order
+from api.core.data.layout import natural_sort_key
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.report import STARTING_S, Cause, Memory, OwnAddress, Report, Survey
-from api.steward.host_sync.registration import own_gate
+from api.operator.status.report import STARTING_S, AddressCheck, Cause, Report, StatusMemory, Survey
+from api.steward.host_sync.registration import own_peer_check
 from cluster.config import Address, Config, TcpAddress
 from cluster.errors import UNDECODABLE, Refused
-from cluster.local.address import PENDING, likely_address, lost_address
-from cluster.local.hints import other_cluster, replace_host, status
-from cluster.local.hosts import pending_change
+from cluster.local.address import ADDRESS_CHANGE_PENDING_MESSAGE, guess_new_address, lost_address
+from cluster.local.hints import other_cluster_advice, replace_host_command, status_command
+from cluster.local.hosts import pending_address_change
 from cluster.local.listed_hosts import LISTED_VARIABLE, read_hosts
 from cluster.local.restored import JOINING_FILE
 from cluster.volumes import Capacity
 
 type _CapacityOf = Callable[[list[bytes]], Capacity]
 
-_LOOK_S = 1.0
+_LOOKUP_TIMEOUT_S = 1.0
 
 _NODES_START_S = 20.0
 """The time after the start of a host's API processes within which its other nodes are expected to be up."""
 
 
-async def own_address(config: Config, memory: Memory) -> OwnAddress:
+async def check_own_address(config: Config, memory: StatusMemory) -> AddressCheck:
     """Check whether this host has lost or changed its address. Reports no problem if the check fails or times out."""
 
-    def look() -> OwnAddress:
+    def inspect_address() -> AddressCheck:
         lost = lost_address(config)
-        return OwnAddress(lost, lost and likely_address(lost), pending_change(config) is not None)
+        return AddressCheck(lost, lost and guess_new_address(lost), pending_address_change(config) is not None)
 
-    with trio.move_on_after(_LOOK_S), suppress(OSError):
-        return await trio.to_thread.run_sync(look, abandon_on_cancel=True, limiter=memory.looking)
-    return OwnAddress()
+    with trio.move_on_after(_LOOKUP_TIMEOUT_S), suppress(OSError):
+        return await trio.to_thread.run_sync(inspect_address, abandon_on_cancel=True, limiter=memory.address_limiter)
+    return AddressCheck()
 
 
-async def read_listed(memory: Memory) -> None:
+async def reload_autojoin_hosts(memory: StatusMemory) -> None:
     """Reread autojoin's list of hosts into `memory`, because hosts may have been added to the file."""
     if hosts := os.environ.get(LISTED_VARIABLE):
         try:
-            with trio.move_on_after(_LOOK_S):
-                names = await trio.to_thread.run_sync(read_hosts, hosts, abandon_on_cancel=True, limiter=memory.listing)
+            with trio.move_on_after(_LOOKUP_TIMEOUT_S):
+                names = await trio.to_thread.run_sync(
+                    read_hosts, hosts, abandon_on_cancel=True, limiter=memory.host_list_limiter
+                )
                 memory.listed_hosts, memory.listing_error = names, ""
         except Refused as error:
             memory.listing_error = error.message
@@ -61,8 +63,8 @@ def read(survey: Survey, report: Report) -> None:
         )
         report.add("degraded", text, "up", "--detach", "--address", own.likely)
     elif own.is_pending:
-        report.add("degraded", PENDING)
-    _report_listed(survey, report)
+        report.add("degraded", ADDRESS_CHANGE_PENDING_MESSAGE)
+    _report_autojoin_hosts(survey, report)
     foreign = {one.host for one in survey.facts.members if one.is_foreign}
     for host in survey.facts.hosts:
         is_joining = host.state != "up" and host.name in survey.workers.joining
@@ -72,7 +74,7 @@ def read(survey: Survey, report: Report) -> None:
             _report_joining(host.name, report)
             host.remedy = ""
         elif host.name in foreign:
-            report.add("degraded", other_cluster(host.name), host=host.name)
+            report.add("degraded", other_cluster_advice(host.name), host=host.name)
         elif host.state == "down" and host.name != own.lost:
             times = [one.down_since_ms for one in survey.facts.chunkds if one.name in host.disks]
             since_ms = max(filter(None, times), default=None) if all(times) else None
@@ -80,7 +82,7 @@ def read(survey: Survey, report: Report) -> None:
             runs = survey.memory.commands.get(host.name, likely)
             # Only the administrator knows the options of `server` and `autojoin`.
             words = ("up", "--detach") if runs == "up" else ()
-            remedy = _remedy(host, "" if words else f", with the same `{runs}` command as before")
+            remedy = _host_down_remedy(host, "" if words else f", with the same `{runs}` command as before")
             report.add(
                 "degraded",
                 f"the host {host.name} is down",
@@ -97,7 +99,7 @@ def _report_joining(host: str, report: Report) -> None:
     report.add("degraded", text, host=host, passing=True)
 
 
-def _report_listed(survey: Survey, report: Report) -> None:
+def _report_autojoin_hosts(survey: Survey, report: Report) -> None:
     """Report the hosts in autojoin's list that have not joined, or are still joining. Removed hosts are skipped."""
     # Tolerate a brief error: the file may be being written.
     if (error := survey.memory.listing_error) and report.is_failing("listing", age_s=0):
@@ -105,7 +107,7 @@ def _report_listed(survey: Survey, report: Report) -> None:
     listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}
     if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may use other names for the listed hosts
         return
-    removed = own_gate(survey.config).current().withdrawn_hosts
+    removed = own_peer_check(survey.config).current().revoked_hosts
     known = {*states, *removed, *(one.host for one in survey.facts.services)}
     for name in listed:
         if name in survey.workers.joining:
@@ -119,10 +121,10 @@ def _report_listed(survey: Survey, report: Report) -> None:
 
 def describe_down(host: HostFacts) -> str:
     """Return a message that says that a host is down, and what to do about it."""
-    return f"the host {host.name} is down. {_remedy(host)}"
+    return f"the host {host.name} is down. {_host_down_remedy(host)}"
 
 
-def _remedy(host: HostFacts, how: str = "") -> str:
+def _host_down_remedy(host: HostFacts, how: str = "") -> str:
     replace = f". If it is permanently lost, invite a new host with `{host.remedy}` on a host that is up"
     return f"Start the machine, and Trilith on it{how}{replace * bool(host.remedy)}"
 
@@ -134,7 +136,7 @@ def joining_address(config: Config) -> str:
     return ""
 
 
-def restarting(facts: StatusFacts, started_s: Mapping[str, float], stopped: Container[str]) -> set[str]:
+def restarting_hosts(facts: StatusFacts, started_s: Mapping[str, float], stopped: Container[str]) -> set[str]:
     """Return the hosts that appear to be restarting: all their API processes were `stopped` cleanly or just started.
 
     Shortly after this process has started, hosts from which it has not heard yet count as restarting too.
@@ -148,9 +150,9 @@ def restarting(facts: StatusFacts, started_s: Mapping[str, float], stopped: Cont
     return found
 
 
-def tcp_host(place: Address) -> str:
+def tcp_host(node_address: Address) -> str:
     """Return the host of a TCP address, or the empty string for a Unix socket."""
-    return place.host if isinstance(place, TcpAddress) else ""
+    return node_address.host if isinstance(node_address, TcpAddress) else ""
 
 
 def host_facts(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> list[HostFacts]:
@@ -160,11 +162,13 @@ def host_facts(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> lis
     omitted.
     """
     names = {member.host for member in facts.members} | {chunkd.host for chunkd in facts.chunkds}
-    named = sorted(names - {""}, key=name_order) or [""]
-    return [_host(name, facts, folder, capacity_of, is_alone=len(named) == 1) for name in named]
+    named = sorted(names - {""}, key=natural_sort_key) or [""]
+    return [_build_host_facts(name, facts, folder, capacity_of, is_alone=len(named) == 1) for name in named]
 
 
-def _host(name: str, facts: StatusFacts, folder: str, capacity_of: _CapacityOf, *, is_alone: bool) -> HostFacts:
+def _build_host_facts(
+    name: str, facts: StatusFacts, folder: str, capacity_of: _CapacityOf, *, is_alone: bool
+) -> HostFacts:
     members = [one for one in facts.members if is_alone or one.host == name]
     disks = [one for one in facts.chunkds if is_alone or one.host == name]
     services = [one for one in facts.services if is_alone or one.host == name]
@@ -175,9 +179,9 @@ def _host(name: str, facts: StatusFacts, folder: str, capacity_of: _CapacityOf, 
         *(one.state != "down" for one in services),
     ]
     if not is_alone and not any(responds):
-        state, remedy = "down", replace_host(name, folder) if facts.leader else ""
+        state, remedy = "down", replace_host_command(name, folder) if facts.leader else ""
     else:
-        state, remedy = ("up", "") if all(works) else ("degraded", status(folder))
+        state, remedy = ("up", "") if all(works) else ("degraded", status_command(folder))
     capacity = capacity_of([bytes.fromhex(one.disk_id) for one in disks])
     return HostFacts(
         name=name,

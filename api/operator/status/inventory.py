@@ -4,13 +4,13 @@ import time
 
 from api.operator.schema import Severity
 from api.operator.status.report import FAILING_S, NAMES_MAX, Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.inventory import Inventory
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.inventory import ListInventories
 
-_INVENTORIES: tuple[Row[list[Inventory]], ...] = (
+_INVENTORIES: tuple[MetricDefinition[list[Inventory]], ...] = (
     ("trilith_inventories", "Inventories of all buckets.", len),
     (
         "trilith_inventories_running",
@@ -46,4 +46,4 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             report.add_stalled(f"{text}; the work is making no progress")
         else:
             report.add("fact", text)
-    report.measure(_INVENTORIES, [[one for _, one in found]])
+    report.add_metrics(_INVENTORIES, [[one for _, one in found]])

@@ -5,14 +5,14 @@ import time
 from api.core.operations.jobs.running import running_jobs
 from api.operator.schema import JobFacts, Severity
 from api.operator.status.report import FAILING_S, Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
 STALLED_S = 60
 """The time without progress after which a job counts as stuck. A new steward takes over within seconds."""
 
-_JOBS: tuple[Row[list[JobFacts]], ...] = (
+_JOBS: tuple[MetricDefinition[list[JobFacts]], ...] = (
     ("trilith_jobs", "Running restores, clones and renames.", len),
     (
         "trilith_jobs_changed_keys",
@@ -49,4 +49,4 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         else:
             report.add("fact", text)
     survey.facts.jobs = found
-    report.measure(_JOBS, [found])
+    report.add_metrics(_JOBS, [found])

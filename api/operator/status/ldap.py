@@ -3,15 +3,15 @@
 import trio
 
 from api.operator.status.report import Report, Survey
-from api.protocols.iam.external.permissions import policy_document
+from api.protocols.iam.external.permissions import read_policy_document
 from api.protocols.iam.ldap.directory import Directory
 from cluster.errors import Unavailable
 from metaraft.protocol.model import SpaceInfo
 
-FRESH_S = 60.0
+CACHE_S = 60.0
 """How long the result of checking the LDAP servers is cached."""
 
-_WAIT_S = 2.0
+_CHECK_TIMEOUT_S = 2.0
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
@@ -20,7 +20,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     if not ldap.urls:
         return
     if trio.current_time() >= memory.ldap[0]:
-        memory.ldap = trio.current_time() + FRESH_S, await _missing_policies(survey), await _failures(survey)
+        memory.ldap = trio.current_time() + CACHE_S, await _missing_policies(survey), await _check_ldap_servers(survey)
     _, missing, failures = memory.ldap
     for name in missing:
         report.add("degraded", f"ldap.policies refers to the policy {name}, which does not exist", "policy", "list")
@@ -30,22 +30,26 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 async def _missing_policies(survey: Survey) -> list[str]:
     names, deadline = set[str]().union(*survey.config.ldap.policies.values()), survey.calls.deadline()
-    return [one for one in sorted(names) if await policy_document(survey.meta, survey.account, one, deadline) is None]
+    return [
+        one for one in sorted(names) if await read_policy_document(survey.meta, survey.account, one, deadline) is None
+    ]
 
 
-async def _failures(survey: Survey) -> list[str]:
+async def _check_ldap_servers(survey: Survey) -> list[str]:
     """Check each LDAP server, and return the reason for each server that cannot be used."""
     directory, urls = Directory(survey.config), {*survey.config.ldap.urls}
-    reasons = {url: f"the LDAP server {url} did not respond within {_WAIT_S:g} s" for url in sorted(urls)}
+    reasons = {url: f"the LDAP server {url} did not respond within {_CHECK_TIMEOUT_S:g} s" for url in sorted(urls)}
 
     async def check(url: str) -> None:
         try:
-            await trio.to_thread.run_sync(directory.check, url, abandon_on_cancel=True, limiter=survey.memory.outside)
+            await trio.to_thread.run_sync(
+                directory.check_server, url, abandon_on_cancel=True, limiter=survey.memory.external_limiter
+            )
             del reasons[url]
         except Unavailable as error:
             reasons[url] = error.message
 
-    with trio.move_on_after(_WAIT_S):
+    with trio.move_on_after(_CHECK_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
             for url in urls:
                 nursery.start_soon(check, url)

@@ -3,12 +3,12 @@
 from api.core.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
 from api.operator.status.report import STALLED_S, Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds, plural
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.lifecycle import ScansFound
+from metaraft.protocol.queries.lifecycle import LifecycleScansFound
 
-_LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
+_LIFECYCLE: tuple[MetricDefinition[LifecycleFacts], ...] = (
     ("trilith_lifecycle_buckets", "Buckets with lifecycle rules.", lambda one: one.buckets),
     (
         "trilith_lifecycle_backlog_buckets",
@@ -46,7 +46,7 @@ _LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
         lambda one: one.skipped,
     ),
 )
-_CLOCK: Row[int] = (
+_CLOCK: MetricDefinition[int] = (
     "trilith_clock_unconfirmed_seconds",
     "How far the leader's clock is ahead of the cluster's confirmed time, or 0.",
     float,
@@ -59,17 +59,17 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     found = await due_scans(survey.calls, round(day_s * 1000))
     survey.facts.lifecycle = facts = lifecycle_facts(found, round(day_s * 1000))
     if not space.paused and facts.backlog and facts.stalled_s >= STALLED_S:
-        report.add_stalled(lifecycle_note(facts, day_s), found.passed_ms - 1000 * facts.stalled_s)
+        report.add_stalled(describe_lifecycle(facts, day_s), found.passed_ms - 1000 * facts.stalled_s)
     elif not space.paused and facts.buckets:
-        report.add("fact", lifecycle_note(facts, day_s))
+        report.add("fact", describe_lifecycle(facts, day_s))
     if space.clock is not None and space.clock.unconfirmed_ms:
         survey.facts.clock_unconfirmed_s = space.clock.unconfirmed_ms // 1000
-        report.add("advice", space.clock.advice)
-    report.measure(_LIFECYCLE, [facts])
-    report.measure([_CLOCK], [survey.facts.clock_unconfirmed_s])
+        report.add("advice", space.clock.operator_advice)
+    report.add_metrics(_LIFECYCLE, [facts])
+    report.add_metrics([_CLOCK], [survey.facts.clock_unconfirmed_s])
 
 
-def lifecycle_facts(found: ScansFound, day_ms: int) -> LifecycleFacts:
+def lifecycle_facts(found: LifecycleScansFound, day_ms: int) -> LifecycleFacts:
     """Compute the backlog and the totals of the lifecycle scans."""
     totals, now_ms = found.totals, found.passed_ms
     due_ms = [
@@ -88,7 +88,7 @@ def lifecycle_facts(found: ScansFound, day_ms: int) -> LifecycleFacts:
     )
 
 
-def lifecycle_note(facts: LifecycleFacts, day_s: float) -> str:
+def describe_lifecycle(facts: LifecycleFacts, day_s: float) -> str:
     """Return the status line about lifecycle scans, for a cluster in which a bucket has lifecycle rules."""
     state = "all scans are done"
     if facts.stalled_s >= STALLED_S:
@@ -98,7 +98,7 @@ def lifecycle_note(facts: LifecycleFacts, day_s: float) -> str:
         state = f"{facts.backlog} being scanned"
         if facts.backlog_s > max(day_s, STALLED_S):
             state += f", the oldest for {human_seconds(facts.backlog_s)}"
-    short = "" if day_s == 86400 else f"; a lifecycle day lasts only {day_s:g} s (lifecycle_day_s)"
+    day_remark = "" if day_s == 86400 else f"; a lifecycle day lasts only {day_s:g} s (lifecycle_day_s)"
     moved = f" and {facts.moved:,} moved" if facts.moved else ""
     buckets = plural(facts.buckets, "bucket")
-    return f"lifecycle: {buckets} with rules, {state}; {facts.expired:,} expired{moved} so far{short}"
+    return f"lifecycle: {buckets} with rules, {state}; {facts.expired:,} expired{moved} so far{day_remark}"

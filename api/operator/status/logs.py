@@ -14,12 +14,12 @@ from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from api.runtime.openapi.operations import described
 from cluster.errors import UNDECODABLE, Refused, TrilithError
 from cluster.local.log_search import HostLog, LogFilter, LogPage
-from cluster.rpc.logs import SEARCH_S, send_logs
+from cluster.rpc.logs import SEARCH_TIMEOUT_S, search_logs_as_json
 from metaraft.protocol.messages import Method
 
 PARAMETERS = ("host", "process", "level", "text", "written_after", "requests", "limit", "cursor", "audit")
 
-type _Ends = dict[str, dict[str, int]]
+type _LogPositions = dict[str, dict[str, int]]
 
 
 def logs_blueprint(survey: Callable[[], Awaitable[Survey]]) -> Blueprint:
@@ -31,13 +31,13 @@ def logs_blueprint(survey: Callable[[], Awaitable[Survey]]) -> Blueprint:
     async def read_logs() -> ResponseReturnValue:
         """Return the latest lines from the logs of all hosts."""
         query = request.parameters(*PARAMETERS)
-        wanted, ends = _parse(query)
-        return jsonify(await _read_page(await survey(), query.get("host"), wanted, ends)), NO_STORE
+        wanted, ends = _parse_log_query(query)
+        return jsonify(await _read_log_page(await survey(), query.get("host"), wanted, ends)), NO_STORE
 
     return blueprint
 
 
-def _parse(query: dict[str, str]) -> tuple[LogFilter, _Ends]:
+def _parse_log_query(query: dict[str, str]) -> tuple[LogFilter, _LogPositions]:
     """Parse the query into a log filter and the cursor's position in each log.
 
     Raises Refused (InvalidArgument) if a parameter is invalid.
@@ -51,7 +51,7 @@ def _parse(query: dict[str, str]) -> tuple[LogFilter, _Ends]:
         raise Refused("InvalidArgument", f"a query parameter is not valid: {error}") from error
 
 
-async def _read_page(survey: Survey, only: str | None, wanted: LogFilter, ends: _Ends) -> LogPage:
+async def _read_log_page(survey: Survey, only: str | None, wanted: LogFilter, ends: _LogPositions) -> LogPage:
     """Read one page of log lines from all hosts, or from the host `only`.
 
     Raises Refused if that host does not exist (NoSuchHost), or if the requested process has no log (NoSuchNode).
@@ -62,7 +62,7 @@ async def _read_page(survey: Survey, only: str | None, wanted: LogFilter, ends: 
     hosts = [one for one in hosts if wanted.process in (*one.members, *one.disks, *one.services)] or hosts
 
     async def read(host: HostFacts) -> None:
-        found = await _read_host(survey, host, msgspec.structs.replace(wanted, after=ends.get(host.name, {})))
+        found = await _read_host_logs(survey, host, msgspec.structs.replace(wanted, after=ends.get(host.name, {})))
         page.lines += [msgspec.structs.replace(line, host=host.name) for line in found.lines]
         page.missing += [f"{host.name or 'this host'}: {reason}" for reason in found.unreadable]
         page.more |= found.more
@@ -77,14 +77,14 @@ async def _read_page(survey: Survey, only: str | None, wanted: LogFilter, ends: 
     return LogPage(lines[-wanted.limit :], page.more or len(lines) > wanted.limit, sorted(page.missing), cursor)
 
 
-async def _read_host(survey: Survey, host: HostFacts, wanted: LogFilter) -> HostLog:
-    deadline, reason = trio.current_time() + SEARCH_S + 1, "none of its disks and members responds"
+async def _read_host_logs(survey: Survey, host: HostFacts, wanted: LogFilter) -> HostLog:
+    deadline, reason = trio.current_time() + SEARCH_TIMEOUT_S + 1, "none of its disks and members responds"
     slots = [one.slot for one in survey.facts.members if one.up and one.name in host.members]
     calls: list[Callable[[bytes], Awaitable[bytes]]] = [
         *(partial(node.logs, deadline=deadline) for node in survey.nodes.responding() if node.name in host.disks),
         *(partial(survey.meta.channel(slot).call, Method.LOGS, deadline=deadline) for slot in slots),
     ]
-    for call in [partial(send_logs, survey.config)] if host is survey.facts.own_host else calls:
+    for call in [partial(search_logs_as_json, survey.config)] if host is survey.facts.own_host else calls:
         try:
             found = msgspec.json.decode(await call(msgspec.json.encode(wanted)), type=HostLog)
         except TrilithError as error:

@@ -7,15 +7,15 @@ import msgspec
 
 from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Cause, Report, Survey, listed
-from api.runtime.http.counters import Row
+from api.operator.status.report import Cause, Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.compression import COMPRESSION_LEVEL
-from metaraft.protocol.map_use import MAP_PERCENT_WARNED, describe_map
+from metaraft.protocol.compression import COMPRESSION_FEATURE_LEVEL
+from metaraft.protocol.map_use import MAP_WARNING_PERCENT, describe_map_usage
 from metaraft.protocol.messages import MemberStatus, Role
 
-_LEVELS: tuple[Row[StatusFacts], ...] = (
+_LEVELS: tuple[MetricDefinition[StatusFacts], ...] = (
     ("trilith_feature_level", "Feature level.", lambda facts: facts.level or None),
     (
         "trilith_feature_level_max",
@@ -23,12 +23,12 @@ _LEVELS: tuple[Row[StatusFacts], ...] = (
         lambda facts: facts.level_max or None,
     ),
 )
-_TERM: Row[MemberFacts] = (
+_TERM: MetricDefinition[MemberFacts] = (
     "trilith_leader_term",
     "Raft term of the leader. It increases with each new leader.",
     lambda leader: leader.term,
 )
-_MEMBERS: tuple[Row[MemberFacts], ...] = (
+_MEMBERS: tuple[MetricDefinition[MemberFacts], ...] = (
     ("trilith_member_up", "Whether the member responds.", lambda member: member.up),
     (
         "trilith_member_healthy",
@@ -36,7 +36,7 @@ _MEMBERS: tuple[Row[MemberFacts], ...] = (
         lambda member: member.up and not member.error and not member.refusal,
     ),
 )
-_RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
+_RUNNING_MEMBERS: tuple[MetricDefinition[MemberFacts], ...] = (
     ("trilith_member_term", "Raft term.", lambda member: member.term),
     ("trilith_member_commit_index", "Newest committed log index.", lambda member: member.commit),
     ("trilith_member_applied_index", "Newest applied log index.", lambda member: member.applied),
@@ -101,12 +101,12 @@ def read(survey: Survey, report: Report) -> None:
             )
     elif leaders and leaders[0].drive_fault:
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}", is_effect=True)
-    elif _lacks_room(survey):
+    elif _lacks_free_space(survey):
         who = "the metadata member has no" if len(facts.members) == 1 else "too few metadata members have"
         report.add("unavailable", f"{who} free space, so changes that need space are refused")
     _report_scrub(survey, report)
     differing = {slot for one in survey.members for slot in one.differing}
-    forks = _report_histories(survey, report)
+    forks = _report_forks_and_rollbacks(survey, report)
     for member, own in zip(facts.members, survey.members, strict=True):
         if member.name not in survey.covered and member.slot not in forks:
             _report_member(survey, member, report, differs=member.slot in differing, is_learner=own.is_learner)
@@ -115,24 +115,25 @@ def read(survey: Survey, report: Report) -> None:
             report.add("degraded", text, host=member.host, node=member.name, progress=True)
         for copy in own.copies:
             report.add("fact", copy.describe(member.name), host=member.host, node=member.name)
-        if not member.refusal and 100 * member.database_bytes > MAP_PERCENT_WARNED * member.map_bytes:
-            text = describe_map(member.database_bytes, member.map_bytes, survey.config.limits)
+        if not member.refusal and 100 * member.database_bytes > MAP_WARNING_PERCENT * member.map_bytes:
+            text = describe_map_usage(member.database_bytes, member.map_bytes, survey.config.limits)
             report.add("advice", f"{member.name}: {text}", host=member.host, node=member.name)
     _report_voters(facts.members, report)
-    if survey.config.compress and 0 < facts.level < COMPRESSION_LEVEL:
+    if survey.config.compress and 0 < facts.level < COMPRESSION_FEATURE_LEVEL:
         text = (
-            f"compress is set, but buckets that are created below feature level {COMPRESSION_LEVEL} are not compressed"
+            f"compress is set, but buckets that are created below feature level {COMPRESSION_FEATURE_LEVEL} are not "
+            "compressed"
         )
         report.add("advice", text, "level", "--raise")
-    report.measure(_LEVELS, [facts])
-    report.measure([_TERM], leaders)
-    report.measure(_MEMBERS, facts.members, member="name")
-    report.measure(_RUNNING_MEMBERS, [one for one in facts.members if one.up], member="name")
+    report.add_metrics(_LEVELS, [facts])
+    report.add_metrics([_TERM], leaders)
+    report.add_metrics(_MEMBERS, facts.members, member="name")
+    report.add_metrics(_RUNNING_MEMBERS, [one for one in facts.members if one.up], member="name")
     roles = [(one.name, one.role) for one in facts.members]
-    report.measure_states("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
+    report.add_state_metric("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
 
 
-def _report_histories(survey: Survey, report: Report) -> set[int]:
+def _report_forks_and_rollbacks(survey: Survey, report: Report) -> set[int]:
     """Report the members that come from a fork of the cluster, or were rolled back to an older state.
 
     Return the slots (member positions) that certainly come from a fork.
@@ -147,8 +148,8 @@ def _report_histories(survey: Survey, report: Report) -> set[int]:
             report.add("degraded", text, "member", "replace", name, host=members[slot].host, node=name)
     if not forks and (names := [members[slot].name for slot in members if rivals[slot] and members[slot].up]):
         text = (
-            f"{listed(names)} have different histories, because a copy of this cluster has run on its own, and no side "
-            "has the majority: start the other members; if all run already, stop the host that is from the copy"
+            f"{join_names(names)} have different histories, because a copy of this cluster has run on its own, and no "
+            "side has the majority: start the other members; if all run already, stop the host that is from the copy"
         )
         report.add("degraded", text)
     for one in survey.members:
@@ -161,7 +162,7 @@ def _report_histories(survey: Survey, report: Report) -> set[int]:
     return forks
 
 
-def _lacks_room(survey: Survey) -> bool:
+def _lacks_free_space(survey: Survey) -> bool:
     """Return whether too few members have free space for the metadata to accept writes.
 
     A newly elected leader has not detected that yet, so the members' own reports count too.
@@ -227,6 +228,6 @@ def member_facts(status: MemberStatus, leader: MemberStatus | None, meta: MetaCl
         "error": error if leader is None else leader.differing.get(status.slot, error),
         "host": tcp_host(channel.dial),
         "is_foreign": not up and channel.is_foreign,
-        "joining": status.slot in meta.membership.assignments.keys() - meta.membership.counted,
+        "joining": status.slot in meta.membership.assignments.keys() - meta.membership.quorum_slots,
     }
     return msgspec.convert(facts, MemberFacts)

@@ -4,16 +4,16 @@ import time
 from functools import partial
 from typing import get_args
 
-from api.core.data.layout import grouped
+from api.core.data.layout import group_by
 from api.operator.schema import MemberFacts
-from api.operator.status.report import FAILING_S, Report, Survey, listed
-from api.runtime.http.counters import Row
+from api.operator.status.report import FAILING_S, Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
-MENDED_S = 7 * 86400.0
+REPAIRED_S = 7 * 86400.0
 """How long the status reports that a member has repaired itself. This is longer than a holiday weekend."""
 
-_CURRENT: tuple[Row[MirrorStatus], ...] = (
+_CURRENT: tuple[MetricDefinition[MirrorStatus], ...] = (
     ("trilith_mirror_lag_seconds", "Age of the oldest change that the mirror may lack.", lambda one: one.behind_s),
     ("trilith_mirror_bytes", "Size of the mirror.", lambda one: one.bytes_used),
 )
@@ -25,18 +25,18 @@ def read(survey: Survey, report: Report) -> None:
     mirrors = {one.name: one.mirror for one in members if one.mirror is not None}
     for member in members:
         if member.mirror is not None:
-            _report_faults(member, member.mirror, report)
-    _report_newer_state(survey, report)
-    names = grouped(list(mirrors), lambda name: mirrors[name].state)
+            _report_mirror_faults(member, member.mirror, report)
+    _report_newer_metadata_on_drives(survey, report)
+    names = group_by(list(mirrors), lambda name: mirrors[name].state)
     current = {name: mirrors[name] for name in names.get("current", ())}
     shared = [name for name, one in current.items() if one.shares_drive]
     if current:
-        places = ", ".join(f"{name} on {one.disk}" for name, one in current.items())
+        locations = ", ".join(f"{name} on {one.disk}" for name, one in current.items())
         limit = (
             " (on the member's own drive: this allows repairing damaged files, "
             "but only a backup survives the loss of that drive)"
         ) * bool(shared)
-        report.add("fact", f"mirrors of the metadata: {places}{limit}")
+        report.add("fact", f"mirrors of the metadata: {locations}{limit}")
     if starting := [name for name in names.get("starting", ()) if not mirrors[name].is_missing]:
         report.add("fact", f"no mirror of the metadata yet for {', '.join(starting)}")
     without = [*names.get("none", ()), *names.get("off", ())]
@@ -49,25 +49,27 @@ def read(survey: Survey, report: Report) -> None:
         report.add("fact", f"no mirror of the metadata for {', '.join(without)} ({cause})")
     report.tables.append((("member",), _CURRENT, [((name,), one) for name, one in current.items()]))
     states, possible = [(name, one.state) for name, one in mirrors.items()], get_args(MirrorState.__value__)
-    report.measure_states("trilith_mirror_state", "State of a member's mirror.", ("member", "state"), possible, states)
+    report.add_state_metric(
+        "trilith_mirror_state", "State of a member's mirror.", ("member", "state"), possible, states
+    )
 
 
-def _report_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) -> None:
+def _report_mirror_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) -> None:
     name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
-    if (fault := mirror.fault(name)) and mirror.state == "starting" and mirror.building:
+    if (fault := mirror.describe_problem(name)) and mirror.state == "starting" and mirror.building:
         add(fault, progress=True)
     elif fault:
         add(fault, "disk", "list", passing=mirror.state == "starting", is_effect=True)
     elif mirror.behind_s >= FAILING_S:
         behind = f"the mirror of {name} is {mirror.behind_s:.0f} s behind"
         add(f"{behind}: the drive of {mirror.disk} is slow or hangs", "disk", "list", is_effect=True)
-    if (mended := mirror.mended) and time.time() - mended.time_ms / 1000 < MENDED_S:
-        text = mended.describe(name) + ("" if mended.is_copy else "; check its drive")
-        is_plain = mended.is_copy and not mended.doubt
-        report.add("fact" if is_plain else "advice", text, host=member.host, node=name, since_ms=mended.time_ms)
+    if (repaired := mirror.mended) and time.time() - repaired.time_ms / 1000 < REPAIRED_S:
+        text = repaired.describe(name) + ("" if repaired.is_copy else "; check its drive")
+        is_plain = repaired.is_copy and not repaired.doubt
+        report.add("fact" if is_plain else "advice", text, host=member.host, node=name, since_ms=repaired.time_ms)
 
 
-def _report_newer_state(survey: Survey, report: Report) -> None:
+def _report_newer_metadata_on_drives(survey: Survey, report: Report) -> None:
     """Report that no space is being freed because a drive has, or may have, a newer state of the metadata.
 
     The finding states the reason, and both ways to resolve it.
@@ -86,7 +88,7 @@ def _report_newer_state(survey: Survey, report: Report) -> None:
     disks = sorted({disk for one in unsure if one.mirror for disk in one.mirror.awaited})
     if disks and 2 * len(unsure) >= len(members):
         text = (
-            f"no space is freed for up to a day, because newer metadata may be on {listed(disks)}, "
+            f"no space is freed for up to a day, because newer metadata may be on {join_names(disks)}, "
             "which could not be read since startup: mount the drive, or else replace or remove the disk"
         )
         report.add(

@@ -1,11 +1,11 @@
 """The status section for event notifications: the lag and the last error of each target."""
 
-from api.core.events.notifications.lag import by_target, deliveries
+from api.core.events.notifications.lag import delivery_states, group_by_target
 from api.core.events.notifications.schema import Delivery
 from api.operator.schema import NotificationFacts
 from api.operator.status.feeds import all_feeds
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.feeds import SubscriptionState
@@ -13,7 +13,7 @@ from metaraft.protocol.queries.feeds import SubscriptionState
 LATE_S = 10
 """The delivery delay from which a target gets its own finding. Delivery progress is stored once a second."""
 
-_NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
+_NOTIFICATIONS: tuple[MetricDefinition[NotificationFacts], ...] = (
     ("trilith_notification_lag_changes", "Changes that are not yet delivered to the target.", lambda one: one.lag),
     ("trilith_notification_lag_seconds", "How long the oldest undelivered change has waited.", lambda one: one.lag_s),
     ("trilith_notification_failing_keys", "Object keys whose event is waiting for a retry.", lambda one: one.failing),
@@ -29,8 +29,10 @@ _NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     """Report each target that is behind, and the totals over all targets."""
-    found = by_target(await survey.shared(all_feeds))
-    survey.facts.notifications = targets = [_summed(name, deliveries(found[name])) for name in sorted(found)]
+    found = group_by_target(await survey.read_once(all_feeds))
+    survey.facts.notifications = targets = [
+        _sum_deliveries(name, delivery_states(found[name])) for name in sorted(found)
+    ]
     late = sorted((one for one in targets if one.failing or one.lag_s >= LATE_S), key=lambda one: -one.lag_s)
     for one in late:
         stuck = [state for _, state in found[one.target] if _is_stuck(state, report)]
@@ -46,7 +48,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         missed = f", {count:,} skipped or dropped" if (count := sum(one.missed for one in targets)) else ""
         delivered = f"{sum(one.delivered for one in targets):,} delivered{missed}"
         report.add("fact", f"notifications: {plural(len(targets), 'target')}, {behind}; {delivered}")
-    report.measure(_NOTIFICATIONS, targets, target="target")
+    report.add_metrics(_NOTIFICATIONS, targets, target="target")
 
 
 def _is_stuck(state: SubscriptionState, report: Report) -> bool:
@@ -59,7 +61,7 @@ def _is_stuck(state: SubscriptionState, report: Report) -> bool:
     return state.lag > 0 and report.is_stalled(one.id, progress.cursor, progress.ahead)
 
 
-def _summed(target: str, buckets: list[Delivery]) -> NotificationFacts:
+def _sum_deliveries(target: str, buckets: list[Delivery]) -> NotificationFacts:
     latest = max(buckets, key=lambda one: (bool(one.failing), one.error_time))
     return NotificationFacts(
         target=target,

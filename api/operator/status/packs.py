@@ -1,10 +1,10 @@
 """The status section for pack files: their deleted bytes, and compactions that fail."""
 
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import PackUsage
 
-_PACKS: tuple[Row[PackUsage], ...] = (
+_PACKS: tuple[MetricDefinition[PackUsage], ...] = (
     ("trilith_disk_packs", "Pack files, which hold the small chunks.", lambda one: one.packs),
     ("trilith_disk_packed_chunks", "Replicas in packs.", lambda one: one.chunks),
     ("trilith_disk_pack_bytes", "Size of all packs.", lambda one: one.bytes),

@@ -12,24 +12,24 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
 
-from api.core.data.coding.bucket_schemes import is_chosen
-from api.core.data.coding.placement import not_carried
-from api.core.data.layout import Layout, Site, grouped
+from api.core.data.coding.bucket_schemes import has_explicit_scheme
+from api.core.data.coding.placement import unsupported_coding_reason
+from api.core.data.layout import DiskLocation, HardwareLayout, group_by
 from api.operator.schema import ProtectionFacts, StatusFacts
-from api.operator.status.codings import ADVISED_MAX, read_codings, read_schemes
-from api.operator.status.replicas import chunks_have, read_damaged, read_sample
-from api.operator.status.report import NAMES_MAX, Report, Survey, listed
+from api.operator.status.codings import ADVISED_BUCKETS_MAX, read_codings, read_schemes
+from api.operator.status.replicas import phrase_chunks_have, read_chunk_sample, read_damaged_chunks
+from api.operator.status.report import NAMES_MAX, Report, Survey, join_names
 from api.operator.status.rewrites import read_rewrites
-from api.runtime.http.counters import Row
-from cluster.local.server_layout import COPIES, awaits_copies
-from cluster.ports import host_of
+from api.runtime.http.counters import MetricDefinition
+from cluster.local.server_layout import COPIES, should_grow_to_three_copies
+from cluster.ports import routable_host_of
 from cluster.work_folder import server_folders
-from metaraft.protocol.model import Coded, Replicated, Scheme, SpaceInfo, scheme_for
+from metaraft.protocol.model import ErasureCoded, Replicated, Scheme, SpaceInfo, scheme_for_part
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
 
 _NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
 
-_PROTECTION: tuple[Row[ProtectionFacts], ...] = (
+_PROTECTION: tuple[MetricDefinition[ProtectionFacts], ...] = (
     ("trilith_survives_host_loss", "Whether the layout survives the loss of any host.", lambda one: one.survives_host),
     (
         "trilith_survives_drive_loss",
@@ -42,7 +42,7 @@ _PROTECTION: tuple[Row[ProtectionFacts], ...] = (
         lambda one: one.single_copy_buckets,
     ),
 )
-_CROWDING: tuple[Row[StatusFacts], ...] = (
+_CROWDING: tuple[MetricDefinition[StatusFacts], ...] = (
     ("trilith_crowded_chunks", "Chunks with several replicas on one host or drive.", lambda facts: facts.crowded),
     (
         "trilith_wrong_zone_disks",
@@ -54,24 +54,32 @@ _CROWDING: tuple[Row[StatusFacts], ...] = (
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report which failures the layout survives, and the misplaced chunks and wrong zones that weaken it."""
-    facts, copies, layout = survey.facts, survey.config.copies, Layout.of(space, survey.nodes)
+    facts, copies, layout = survey.facts, survey.config.copies, HardwareLayout.of(space, survey.nodes)
     members = [
-        Site(one.name, b"", "", host_of(survey.meta.channel(one.slot).dial), survey.memory.drives.get(one.slot, ""))
+        DiskLocation(
+            one.name,
+            b"",
+            "",
+            routable_host_of(survey.meta.channel(one.slot).dial),
+            survey.memory.drives.get(one.slot, ""),
+        )
         for one in facts.members
         if not one.joining and any(one.slot == member.slot for member in survey.meta.config.member)
     ]
-    coded, rewrites = await read_codings(survey), await survey.shared(read_rewrites)
-    single = sorted(one for by, names in (await survey.shared(read_schemes)).items() if by.disks == 1 for one in names)
-    if layout.may_crowd:
-        page = await survey.shared(read_sample)
+    coded, rewrites = await read_codings(survey), await survey.read_once(read_rewrites)
+    single = sorted(
+        one for by, names in (await survey.read_once(read_schemes)).items() if by.disks == 1 for one in names
+    )
+    if layout.may_share_hardware:
+        page = await survey.read_once(read_chunk_sample)
         counted = 0 if page.cursor is None or space.repair is None else space.repair.crowded
-        chunks = {one.place: one for one in (*page.chunks, *await survey.shared(read_damaged))}
-        facts.crowded = max(layout.count_crowded(chunks.values()), counted)
+        chunks = {one.row_id: one for one in (*page.chunks, *await survey.read_once(read_damaged_chunks))}
+        facts.crowded = max(layout.count_chunks_sharing_hardware(chunks.values()), counted)
         if facts.crowded:
             about, files = "" if page.cursor is None else "at least ", "replicas or fragments" if coded else "replicas"
             report.add(
                 "degraded",
-                f"{about}{chunks_have(facts.crowded)} several {files} on one host or drive",
+                f"{about}{phrase_chunks_have(facts.crowded)} several {files} on one host or drive",
                 "check",
                 passing=True,
                 is_effect=True,
@@ -79,23 +87,25 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     for wrong in layout.wrong_zones(copies):
         facts.wrong_zones.append(wrong.name)
         report.add("degraded", wrong.fault, "disk", "set", wrong.name, "--zone", wrong.zone)
-    carried = {scheme: names for scheme, names in coded.items() if not_carried(scheme, space.disks) is None}
+    carried = {
+        scheme: names for scheme, names in coded.items() if unsupported_coding_reason(scheme, space.disks) is None
+    }
     classes = {name: one.storage_class.scheme for name, one in space.classes.items()}
-    sites = _on_present_drives(survey, [*members, *layout.sites])
+    sites = _with_current_drives(survey, [*members, *layout.sites])
     members, disks = sites[: len(members)], sites[len(members) :]
-    cluster = Cluster(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
-    facts.protection = protection(cluster, single, is_spread=not facts.crowded)
-    if names := listed([one.bucket for one in rewrites]):
+    cluster = ClusterLayout(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
+    facts.protection = assess_protection(cluster, single, is_spread=not facts.crowded)
+    if names := join_names([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
     elif space.converting:  # their chunks count as under-replicated only after the conversion
         facts.protection.summary.append("objects keep their previous protection until they are converted")
-    if len({site.host for site in layout.sites}) >= COPIES and awaits_copies(survey.config):
+    if len({site.host for site in layout.sites}) >= COPIES and should_grow_to_three_copies(survey.config):
         await _advise_copies(survey, report)
-    report.measure(_PROTECTION, [facts.protection])
-    report.measure(_CROWDING, [facts])
+    report.add_metrics(_PROTECTION, [facts.protection])
+    report.add_metrics(_CROWDING, [facts])
 
 
-def _on_present_drives(survey: Survey, sites: Sequence[Site]) -> list[Site]:
+def _with_current_drives(survey: Survey, sites: Sequence[DiskLocation]) -> list[DiskLocation]:
     """Return the sites, with each node that is down assigned to the current drive of its server folder.
 
     A node that is down normally counts on the drive that it last reported. A server's folder may have received a new
@@ -103,14 +113,14 @@ def _on_present_drives(survey: Survey, sites: Sequence[Site]) -> list[Site]:
     too.
     """
     up = {one.name for nodes in (survey.facts.members, survey.facts.chunkds) for one in nodes if one.up}
-    present = {
+    current = {
         name: site.drive
         for folder in server_folders(survey.config.base)
         for site in sites
         if site.drive and site.name in up.intersection(folder.nodes)
         for name in {*folder.nodes} - up
     }
-    return [replace(site, drive=present.get(site.name, site.drive)) for site in sites]
+    return [replace(site, drive=current.get(site.name, site.drive)) for site in sites]
 
 
 async def _advise_copies(survey: Survey, report: Report) -> None:
@@ -118,67 +128,71 @@ async def _advise_copies(survey: Survey, report: Report) -> None:
 
     The buckets come first, because changing the default ends this advice.
     """
-    names = (await survey.shared(read_schemes)).get(Replicated(survey.config.copies), ())
-    buckets = [name for name in names[:ADVISED_MAX] if not await is_chosen(survey.calls, name)]
+    names = (await survey.read_once(read_schemes)).get(Replicated(survey.config.copies), ())
+    buckets = [name for name in names[:ADVISED_BUCKETS_MAX] if not await has_explicit_scheme(survey.calls, name)]
     command = ("bucket", "set", buckets[0], "--copies=3") if buckets else ("settings", "set", "copies=3")
-    which = f"these buckets: {listed(buckets)}" if buckets else "new buckets"
+    which = f"these buckets: {join_names(buckets)}" if buckets else "new buckets"
     report.add("advice", f"there are enough hosts for three copies, but fewer are configured for {which}", *command)
 
 
 @dataclass(frozen=True, slots=True)
-class Cluster:
+class ClusterLayout:
     """The layout of a cluster: the sites of its members and disks, and the schemes that they must support.
 
     `copies` is the default number of replicas, and `level` the highest feature level that all members support.
     `codings` maps each erasure coding scheme for which there are enough disks to the names of its buckets.
     """
 
-    members: Sequence[Site]
-    disks: Sequence[Site]
+    members: Sequence[DiskLocation]
+    disks: Sequence[DiskLocation]
     copies: int
     level: int
-    codings: Mapping[Coded, Sequence[str]] = field(default_factory=dict)
+    codings: Mapping[ErasureCoded, Sequence[str]] = field(default_factory=dict)
     classes: Mapping[str, Scheme] = field(default_factory=dict)
 
     @property
-    def replicated(self) -> list[Scheme]:
+    def replicated_schemes(self) -> list[Scheme]:
         """The replication schemes in use: the default scheme, and the scheme for small objects of each storage
         class."""
-        return [Replicated(self.copies), *(scheme_for(scheme, 0) for scheme in self.classes.values())]
+        return [Replicated(self.copies), *(scheme_for_part(scheme, 0) for scheme in self.classes.values())]
 
-    def domains(self, key: Callable[[Site], str]) -> dict[str, list[Site]]:
+    def failure_domains(self, key: Callable[[DiskLocation], str]) -> dict[str, list[DiskLocation]]:
         """Group the members and disks into failure domains by `key`: their host, drive or zone."""
-        return grouped([*self.members, *self.disks], key)
+        return group_by([*self.members, *self.disks], key)
 
-    def harm(self, lost: Sequence[Site]) -> str:
+    def why_loss_is_not_survived(self, lost: Sequence[DiskLocation]) -> str:
         """Return the reason why the cluster does not survive the loss of these members and disks, or the empty
         string."""
         members = [site for site in lost if not site.disk_id]
         if 2 * len(members) >= len(self.members):
-            return f"the metadata has no quorum without {listed([site.name for site in members])}"
+            return f"the metadata has no quorum without {join_names([site.name for site in members])}"
         disks = {site.disk_id: site.name for site in lost if site.disk_id}
         by_zone = self.level >= ZONES_LEVEL
         pools = {site.disk_id: site.pool for site in self.disks if site.pool}
         zones = Zones({site.disk_id: site.zone if by_zone else site.name for site in self.disks}, pools)
-        scheme, names = Replicated(self.copies), listed([*disks.values()])
-        if any(zones.is_durable(one, zones.pool(one.pool) & disks.keys()) for one in self.replicated):
+        scheme, names = Replicated(self.copies), join_names([*disks.values()])
+        if any(zones.is_durable(one, zones.pool_disk_ids(one.pool) & disks.keys()) for one in self.replicated_schemes):
             return f"a write may be acknowledged by {names} alone"
-        if disks and not zones.is_durable(scheme, zones.pool(0) - disks.keys()):
+        if disks and not zones.is_durable(scheme, zones.pool_disk_ids(0) - disks.keys()):
             return f"writes stop without {names}"
         for name, other in self.classes.items():
-            if disks and not zones.is_durable(scheme_for(other, 0), zones.pool(other.pool) - disks.keys()):
+            if disks and not zones.is_durable(
+                scheme_for_part(other, 0), zones.pool_disk_ids(other.pool) - disks.keys()
+            ):
                 return f"writes to the class {name} stop without {names}"
-        for coded in (*self.codings, *(other for other in self.classes.values() if isinstance(other, Coded))):
-            if zones.fragments_max(coded, zones.pool(coded.pool) & disks.keys()) > coded.m:
+        for coded in (*self.codings, *(other for other in self.classes.values() if isinstance(other, ErasureCoded))):
+            if zones.fragments_max(coded, zones.pool_disk_ids(coded.pool) & disks.keys()) > coded.m:
                 return f"objects with erasure coding {coded.k}+{coded.m} may have too many fragments on {names}"
         return ""
 
 
-def protection(cluster: Cluster, single_copy_buckets: Sequence[str], *, is_spread: bool = True) -> ProtectionFacts:
+def assess_protection(
+    cluster: ClusterLayout, single_copy_buckets: Sequence[str], *, is_spread: bool = True
+) -> ProtectionFacts:
     """Compute which failures a layout survives. `is_spread` is false while replicas share a host or a drive."""
-    hosts = cluster.domains(lambda site: site.host)
-    drives = cluster.domains(lambda site: site.drive)
-    host_harms, drive_harms = _harms(cluster, hosts), _harms(cluster, drives)
+    hosts = cluster.failure_domains(lambda site: site.host)
+    drives = cluster.failure_domains(lambda site: site.drive)
+    host_harms, drive_harms = _unsurvivable_losses(cluster, hosts), _unsurvivable_losses(cluster, drives)
     survives_drive = not drive_harms.keys() - {""}
     if "" in drives:  # a node has never reported its drive; losing that drive costs at most the node's host
         survives_drive &= not host_harms
@@ -189,22 +203,22 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str], *, is_sprea
     elif not is_spread and not host_harms:
         lines.append("the loss of a host cannot be tolerated yet: the steward is still spreading chunks over the hosts")
     else:
-        lines += _verdict("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
+        lines += _describe_loss_tolerance("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
         if "" not in drives and (host_harms or drive_harms):
-            lines += _drive_verdict(drives, drive_harms, is_spread=len(hosts) > 1)
-        lines += _zone_verdict(cluster, len(hosts))
-    lines += _coding_verdict(cluster)
+            lines += _describe_drive_loss(drives, drive_harms, is_spread=len(hosts) > 1)
+        lines += _describe_zone_loss(cluster, len(hosts))
+    lines += _describe_coding_tolerance(cluster)
     if single_copy_buckets:
-        lines.append(f"buckets with one copy do not survive the loss of a disk: {listed(single_copy_buckets)}")
+        lines.append(f"buckets with one copy do not survive the loss of a disk: {join_names(single_copy_buckets)}")
     return ProtectionFacts(not host_harms and is_spread, survives_drive and is_spread, len(single_copy_buckets), lines)
 
 
-def _harms(cluster: Cluster, domains: dict[str, list[Site]]) -> dict[str, str]:
-    return {name: harm for name, sites in domains.items() if (harm := cluster.harm(sites))}
+def _unsurvivable_losses(cluster: ClusterLayout, domains: dict[str, list[DiskLocation]]) -> dict[str, str]:
+    return {name: harm for name, sites in domains.items() if (harm := cluster.why_loss_is_not_survived(sites))}
 
 
-def _verdict(
-    kind: str, domains: dict[str, list[Site]], harms: dict[str, str], title: Callable[[str], str]
+def _describe_loss_tolerance(
+    kind: str, domains: dict[str, list[DiskLocation]], harms: dict[str, str], title: Callable[[str], str]
 ) -> Iterator[str]:
     if len(domains) == 1:
         yield f"one {kind}: no protection against its loss"
@@ -216,14 +230,18 @@ def _verdict(
             yield f"no protection against the loss of {title(name)}: {harm}"
 
 
-def _drive_verdict(drives: dict[str, list[Site]], harms: dict[str, str], *, is_spread: bool) -> Iterator[str]:
+def _describe_drive_loss(
+    drives: dict[str, list[DiskLocation]], harms: dict[str, str], *, is_spread: bool
+) -> Iterator[str]:
     if is_spread and len(drives) == 1:
         yield "all hosts store their data on the same drive of one machine, so there is no protection against its loss"
     else:
-        yield from _verdict("drive", drives, harms, lambda drive: f"the drive of {drives[drive][0].name}")
+        yield from _describe_loss_tolerance(
+            "drive", drives, harms, lambda drive: f"the drive of {drives[drive][0].name}"
+        )
 
 
-def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
+def _describe_zone_loss(cluster: ClusterLayout, hosts: int) -> Iterator[str]:
     """Yield the summary lines about zones, but only if zones group several hosts, as racks do.
 
     A member is in the zone of its host's disks.
@@ -231,15 +249,19 @@ def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
     zone_of = {site.host: site.zone for site in cluster.disks}
     is_by_host = all(zone_of[site.host] == site.zone for site in cluster.disks)
     if is_by_host and 1 < len(set(zone_of.values())) < len(zone_of) == hosts:
-        zones = cluster.domains(lambda site: zone_of[site.host])
-        yield from _verdict("zone", zones, _harms(cluster, zones), lambda zone: f"zone {zone}")
+        zones = cluster.failure_domains(lambda site: zone_of[site.host])
+        yield from _describe_loss_tolerance(
+            "zone", zones, _unsurvivable_losses(cluster, zones), lambda zone: f"zone {zone}"
+        )
 
 
-def _coding_verdict(cluster: Cluster) -> Iterator[str]:
+def _describe_coding_tolerance(cluster: ClusterLayout) -> Iterator[str]:
     """Yield how many disk failures each erasure coding scheme survives, with a caveat if disks share drives."""
     drives = [site.drive for site in cluster.disks if site.drive]
     shared = "; but disks share drives" if len({*drives}) < len(drives) else ""
     for scheme, names in cluster.codings.items():
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
         verdict = f"erasure coding {scheme.k}+{scheme.m} survive the loss of {disks}"
-        yield (f"buckets with {verdict}: {listed(names)}" if names else f"objects that still have {verdict}") + shared
+        yield (
+            f"buckets with {verdict}: {join_names(names)}" if names else f"objects that still have {verdict}"
+        ) + shared

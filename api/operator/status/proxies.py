@@ -2,7 +2,7 @@
 
 from ipaddress import ip_address, ip_network
 
-from api.operator.status.report import Report, Survey, listed
+from api.operator.status.report import Report, Survey, join_names
 
 
 def read(survey: Survey, report: Report) -> None:
@@ -12,7 +12,7 @@ def read(survey: Survey, report: Report) -> None:
     seen = filter(None, survey.workers.unknown_proxies)
     if found := [one for one in seen if not any(ip_address(one) in network for network in networks)]:
         text = (
-            f"requests are forwarded by {listed(found)}, so logs and limits see all those clients as one, and "
+            f"requests are forwarded by {join_names(found)}, so logs and limits see all those clients as one, and "
             "aws:SourceIp must allow the proxy too; trust the proxy if it is yours"
         )
         report.add("advice", text, "settings", "set", f"s3.trusted_proxies={','.join((*trusted, *found))}")

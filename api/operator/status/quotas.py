@@ -5,7 +5,7 @@ from contextlib import suppress
 
 from api.core.operations.quotas import all_quotas
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.errors import Refused
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.buckets import GetUsage, UsageFound
@@ -13,13 +13,13 @@ from metaraft.protocol.quotas import Quota
 
 NEARLY_FULL = 0.9
 
-_USAGE: tuple[Row[UsageFound], ...] = (
+_USAGE: tuple[MetricDefinition[UsageFound], ...] = (
     ("trilith_buckets", "Buckets.", lambda found: found.buckets),
     ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
     ("trilith_object_bytes", "Bytes of the objects, each counted once.", lambda found: found.usage.bytes),
     ("trilith_compression_saved_bytes", "Bytes that compression saves in all objects.", lambda one: one.saved_bytes),
 )
-_BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
+_BUCKET_USAGE: tuple[MetricDefinition[UsageFound], ...] = (
     ("trilith_bucket_objects", "Objects in a bucket that is listed in [metrics].", lambda found: found.usage.objects),
     ("trilith_bucket_object_bytes", "Bytes of the objects in the bucket.", lambda found: found.usage.bytes),
     (
@@ -28,7 +28,7 @@ _BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
         lambda one: one.saved_bytes,
     ),
 )
-_QUOTAS: tuple[Row[Quota], ...] = (
+_QUOTAS: tuple[MetricDefinition[Quota], ...] = (
     ("trilith_quota_bytes", "Size quota of a bucket, or of a user's buckets.", lambda one: one.limit.bytes or None),
     (
         "trilith_quota_objects",
@@ -43,17 +43,17 @@ _QUOTAS: tuple[Row[Quota], ...] = (
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     """Report the quotas that are nearly full, the fullest first, and the rate limits that are reached."""
     quotas = await all_quotas(survey.calls)
-    for one in sorted((one for one in quotas if one.share >= NEARLY_FULL), key=lambda one: -one.share):
+    for one in sorted((one for one in quotas if one.used_fraction >= NEARLY_FULL), key=lambda one: -one.used_fraction):
         is_size = one.used.bytes >= NEARLY_FULL * one.limit.bytes > 0
-        text = f"the quota of {one.kind} {one.name} is {int(100 * one.share)} % full"
+        text = f"the quota of {one.kind} {one.name} is {int(100 * one.used_fraction)} % full"
         report.add("advice", text, one.kind, "set", one.name, "--quota" if is_size else "--quota-objects", "LIMIT")
     for kind, name in survey.workers.limited:
         trace = ("trace", "--user", name) if kind == "user" else ("trace", "--bucket", name)
         report.add("advice", f"the rate limit of {kind} {name} is rejecting requests", *trace)
-    report.measure(_QUOTAS, quotas, kind="kind", name="name")
+    report.add_metrics(_QUOTAS, quotas, kind="kind", name="name")
     usage = {}
     for bucket in ("", *survey.config.metrics.buckets):
         with suppress(Refused):  # the bucket does not exist, or the leader runs the first release
             usage[bucket] = await survey.calls.read(GetUsage(bucket))
-    report.measure(_USAGE, [usage.pop("")] if "" in usage else [])
+    report.add_metrics(_USAGE, [usage.pop("")] if "" in usage else [])
     report.tables.append((("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in usage.items()]))

@@ -1,17 +1,17 @@
 """The status section for the progress of the steward's replica repair."""
 
 from api.operator.schema import BacklogFacts, RepairFacts
-from api.operator.status.report import Report, Survey, listed
-from api.runtime.http.counters import Row
-from api.runtime.workers.scan_period import HORIZONS, routine_pause_s
+from api.operator.status.report import Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
+from api.runtime.workers.scan_period import PAUSE_HORIZONS_MIN, routine_scan_pause_s
 from cluster.text import human_seconds, plural
-from metaraft.protocol.classes import taking_disks
+from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.model import RepairProgress, SpaceInfo
 
-SILENT_MS = 60_000
+PROGRESS_TIMEOUT_MS = 60_000
 """The time without stored progress after which a repair no longer counts as running."""
 
-_REPAIR: tuple[Row[RepairFacts], ...] = (
+_REPAIR: tuple[MetricDefinition[RepairFacts], ...] = (
     ("trilith_repair_active", "Whether replicas are being scanned, repaired or moved.", lambda one: one.step != "done"),
     ("trilith_repair_made_replicas", "Replicas created since the repair began.", lambda repair: repair.made),
     (
@@ -49,10 +49,10 @@ _REPAIR: tuple[Row[RepairFacts], ...] = (
 
 def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report the progress and the backlog of the repair. `survey.facts.under_replicated` must already be set."""
-    facts, short = survey.facts, survey.facts.under_replicated
-    facts.repair = repair = None if space.repair is None else _repair(space.repair)
+    facts, under_replicated = survey.facts, survey.facts.under_replicated
+    facts.repair = repair = None if space.repair is None else _repair_facts(space.repair)
     if repair and space.repair:
-        _report_counts(survey, space, space.repair, repair, report)
+        _report_replica_scans(survey, space, space.repair, repair, report)
     if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
         left = plural(repair.left, "replica") if repair.is_left_known else "an unknown number of replicas"
         report.add_stalled(f"the repair is making no progress, with {left} left to create or move")
@@ -64,27 +64,29 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
             "check",
             is_effect=True,
         )
-    has_work = short is not None or (space.repair is not None and any(space.repair.draining.values()))
+    has_work = under_replicated is not None or (space.repair is not None and any(space.repair.draining.values()))
     if repair and repair.is_left_known and (repair.left or not has_work):  # an unknown backlog has no entry
         rate = repair.bytes_per_s if repair.left else 0
         per_s = rate * repair.made / max(1, repair.made_bytes)
-        report.backlogs.append(BacklogFacts.of("repair", "replica", repair.left, per_s, repair.left_bytes, rate))
-    report.measure(_REPAIR, [repair] if repair else [])
+        report.backlogs.append(
+            BacklogFacts.with_time_estimate("repair", "replica", repair.left, per_s, repair.left_bytes, rate)
+        )
+    report.add_metrics(_REPAIR, [repair] if repair else [])
 
 
-def _report_counts(
+def _report_replica_scans(
     survey: Survey, space: SpaceInfo, progress: RepairProgress, facts: RepairFacts, report: Report
 ) -> None:
     """Set the period of the replica scans in `facts`, and report a targeted scan or an unusually long period."""
     timings = survey.config.timings
-    pause_s = routine_pause_s(progress, timings)
+    pause_s = routine_scan_pause_s(progress, timings)
     facts.count_s = progress.count_ms / 1000
     facts.count_period_s = facts.count_s + pause_s
-    if pause_s > HORIZONS * timings.horizon_s:
+    if pause_s > PAUSE_HORIZONS_MIN * timings.horizon_s:
         took, period = human_seconds(facts.count_s), human_seconds(facts.count_period_s)
         report.add("fact", f"all replicas are scanned every {period}, because a scan takes {took}")
     if progress.scan and progress.scan.disks:
-        names = listed([disk.node for disk in space.disks if disk.disk_id in progress.scan.disks])
+        names = join_names([disk.node for disk in space.disks if disk.disk_id in progress.scan.disks])
         report.add("fact", f"scanning the replicas of {names} after a restart or a pause: {progress.checked:,} so far")
 
 
@@ -94,24 +96,24 @@ def repair_command(survey: Survey, report: Report) -> tuple[str, ...]:
     The command is empty if the steward is already repairing or is about to, or if the finding about a full or read-only
     disk has the remedy.
     """
-    if survey.space is not None and len(taking_disks(survey.space.disks, 0)) < survey.config.copies:
+    if survey.space is not None and len(writable_disks(survey.space.disks, 0)) < survey.config.copies:
         return ("disk", "add", "NEW_FOLDER")
     if sum(one.state not in ("full", "read_only") for one in survey.facts.chunkds) < survey.config.copies:
         return ()
     progress = None if survey.space is None else survey.space.repair
     if (
         progress is not None
-        and survey.meta.state_time_ms < progress.changed_ms + SILENT_MS
-        and (progress.step in ("restoring", "moving") or _repair(progress).is_counting)
+        and survey.meta.state_time_ms < progress.changed_ms + PROGRESS_TIMEOUT_MS
+        and (progress.step in ("restoring", "moving") or _repair_facts(progress).is_scanning)
     ):
         return ()
-    is_uncounted = (short := survey.facts.under_replicated) is not None and short.chunks is None
-    if survey.workers.steward and (is_uncounted or not report.is_failing("repair")):
+    is_unscanned = (under_replicated := survey.facts.under_replicated) is not None and under_replicated.chunks is None
+    if survey.workers.steward and (is_unscanned or not report.is_failing("repair")):
         return ()
     return ("check", "--repair")
 
 
-def _repair(progress: RepairProgress) -> RepairFacts:
+def _repair_facts(progress: RepairProgress) -> RepairFacts:
     seconds = (progress.changed_ms - progress.started_ms) / 1000
     rate = progress.made_bytes / seconds if seconds > 0 else 0.0
     return RepairFacts(

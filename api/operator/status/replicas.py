@@ -20,30 +20,30 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from api.core.data.chunk_rows import read_named
-from api.core.data.layout import Layout
+from api.core.data.chunk_rows import find_chunks_by_id
+from api.core.data.layout import HardwareLayout
 from api.core.data.space import disks_in_use, is_absent
 from api.operator.schema import LostObjectsFacts, UnderReplicatedFacts
 from api.operator.status.backups import host_with_backup
 from api.operator.status.codings import read_codings
 from api.operator.status.repair import repair_command, report_repair
-from api.operator.status.report import Report, Survey, listed
-from api.runtime.http.counters import Row
-from api.runtime.http.timestamps import iso_second
+from api.operator.status.report import Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
+from api.runtime.http.timestamps import iso_time_in_seconds
 from api.runtime.workers.states import LostObjects
-from cluster.local.restored import restoring_from
+from cluster.local.restored import unfinished_restore_source
 from cluster.text import plural
 from metaraft.protocol.commands.backups import BackupRun
 from metaraft.protocol.model import SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.zones import Zones
 
 SAMPLE_MAX = 1000
 """The maximum number of chunk rows in the sample, and of reported chunks whose rows are read. Each is one page."""
 
-_SHORT: tuple[Row[UnderReplicatedFacts], ...] = (
+_UNDER_REPLICATED_METRICS: tuple[MetricDefinition[UnderReplicatedFacts], ...] = (
     ("trilith_under_replicated_chunks", "Chunks with too few reachable replicas.", lambda one: one.chunks),
     ("trilith_lost_chunks", "Chunks without any replica.", lambda one: None if one.chunks is None else one.lost),
 )
@@ -52,7 +52,7 @@ _SHORT: tuple[Row[UnderReplicatedFacts], ...] = (
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report lost and under-replicated chunks, and the progress of the steward's repair."""
     facts, has_codings = survey.facts, bool(await read_codings(survey))
-    if source := restoring_from(Path(survey.config.base)):
+    if source := unfinished_restore_source(Path(survey.config.base)):
         report.add(
             "degraded",
             "the restore from a backup has not finished writing the object data",
@@ -60,18 +60,18 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             "restore",
             source,
         )
-    facts.under_replicated = short = await _read_short(survey, space)
-    if short is not None and short.lost:
+    facts.under_replicated = under_replicated = await _find_under_replicated(survey, space)
+    if under_replicated is not None and under_replicated.lost:
         if (lost := survey.workers.lost) and lost.count:
             facts.lost_objects = LostObjectsFacts(lost.count, lost.names, at_least=not lost.is_complete)
         lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
-        text = f"{chunks_have(short.lost)} {lack}; {_describe_lost(facts.lost_objects)}"
-        recorded = (await survey.calls.read_or(ListBackups(), BackupsFound())).full_backups
-        if backups := _backups_with(lost or LostObjects(), recorded):
-            (name, run), *further = backups
-            saved = f"The backup in {name} has the objects up to {iso_second(run.began_ms)}"
+        text = f"{phrase_chunks_have(under_replicated.lost)} {lack}; {_describe_lost(facts.lost_objects)}"
+        recorded = (await survey.calls.read_or_default(ListBackups(), BackupsFound())).full_backups
+        if backups := _backups_that_may_contain(lost or LostObjects(), recorded):
+            (name, run), *other_backups = backups
+            saved = f"The backup in {name} has the objects up to {iso_time_in_seconds(run.began_ms)}"
             others = "`trilith check` shows what that backup lacks" + ", and what the other backups have" * bool(
-                further
+                other_backups
             )
             words = ("backup", "check", "--repair", "--from", name)
             report.add("degraded", f"{text}. {saved}; {others}", *words, host=host_with_backup(survey, run))
@@ -84,20 +84,22 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
                     "which may find the same content in one of them"
                 )
             if stuck := [one.name for one in survey.statuses if one.bad and one.state in ("full", "read_only")]:
-                advice = f"Keep {which}: a repair may succeed once {listed(stuck)} can be written to"
+                advice = f"Keep {which}: a repair may succeed once {join_names(stuck)} can be written to"
             report.add("degraded", f"{text}. {advice}", "check")
-    if short is not None:
+    if under_replicated is not None:
         # If a disk is down, the finding about that disk has the remedy.
-        are_disks_up = len(survey.serving) == len(survey.daemons)
-        has_remedy = are_disks_up and not (short.chunks is None and _awaits_count(survey, space))
+        are_disks_up = len(survey.serving_disks) == len(survey.daemons)
+        has_remedy = are_disks_up and not (under_replicated.chunks is None and _awaits_replica_scan(survey, space))
         repair = repair_command(survey, report) if has_remedy else ()
         is_progress = not repair and all(one.state == "ok" for one in facts.chunkds)
-        _report_short(short, report, repair, has_codings=has_codings, is_progress=is_progress)
-    report.measure(_SHORT, [short or UnderReplicatedFacts(0, 0)])
+        _report_under_replicated(under_replicated, report, repair, has_codings=has_codings, is_progress=is_progress)
+    report.add_metrics(_UNDER_REPLICATED_METRICS, [under_replicated or UnderReplicatedFacts(0, 0)])
     report_repair(survey, space, report)
 
 
-def _backups_with(lost: LostObjects, backups: Iterable[tuple[str, BackupRun]]) -> list[tuple[str, BackupRun]]:
+def _backups_that_may_contain(
+    lost: LostObjects, backups: Iterable[tuple[str, BackupRun]]
+) -> list[tuple[str, BackupRun]]:
     """Return the backups that may contain the lost objects, the most likely first. `backups` is sorted newest first.
 
     A backup that began before an object was written does not have that object. A backup that lacks chunks may have
@@ -107,24 +109,29 @@ def _backups_with(lost: LostObjects, backups: Iterable[tuple[str, BackupRun]]) -
     return sorted(later, key=lambda one: (one[1].revision < lost.newest, one[1].progress.lost_chunks > 0))
 
 
-async def read_sample(survey: Survey) -> ChunksFound:
+async def read_chunk_sample(survey: Survey) -> ChunksFound:
     """Read the first page of chunk rows, which is a random sample because chunk ids are hashes."""
     return await survey.calls.read(ListChunks(limit=SAMPLE_MAX))
 
 
-async def read_damaged(survey: Survey) -> list[ListedChunk]:
+async def read_damaged_chunks(survey: Survey) -> list[ListedChunk]:
     """Read the rows of the chunks with files that daemons report as corrupt or missing, without these files' disks."""
-    damaged = _damaged(survey)
-    return [_intact(one, damaged) for one in await read_named(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))]
+    damaged = _damaged_files(survey)
+    return [
+        _without_damaged_holders(one, damaged)
+        for one in await find_chunks_by_id(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))
+    ]
 
 
-def _intact(chunk: ListedChunk, damaged: Mapping[bytes, Set[bytes]]) -> ListedChunk:
+def _without_damaged_holders(chunk: ListedChunk, damaged: Mapping[bytes, Set[bytes]]) -> ListedChunk:
     """Return a chunk's row without the disks whose replica or fragment is damaged."""
     holders = tuple(one for one in chunk.holders if one not in damaged.get(chunk.chunk_id, ()))
-    return replace(chunk, holders=holders, fragments=tuple(_intact(one, damaged) for one in chunk.fragments))
+    return replace(
+        chunk, holders=holders, fragments=tuple(_without_damaged_holders(one, damaged) for one in chunk.fragments)
+    )
 
 
-def _damaged(survey: Survey) -> Mapping[bytes, Set[bytes]]:
+def _damaged_files(survey: Survey) -> Mapping[bytes, Set[bytes]]:
     """Map the id of each file that is reported as corrupt or missing to the disks that report it."""
     damaged = defaultdict[bytes, set[bytes]](set)
     for status in survey.statuses:
@@ -133,7 +140,7 @@ def _damaged(survey: Survey) -> Mapping[bytes, Set[bytes]]:
     return damaged
 
 
-def chunks_have(count: int) -> str:
+def phrase_chunks_have(count: int) -> str:
     """Return the start of a sentence about `count` chunks, such as "1 chunk has" or "2 chunks have"."""
     return plural(count, "chunk has", "chunks have")
 
@@ -147,30 +154,41 @@ def _describe_lost(lost: LostObjectsFacts | None) -> str:
     return f"{count} lost: {names}{more}"
 
 
-def _report_short(
-    short: UnderReplicatedFacts, report: Report, repair: tuple[str, ...], *, has_codings: bool, is_progress: bool
+def _report_under_replicated(
+    under_replicated: UnderReplicatedFacts,
+    report: Report,
+    repair: tuple[str, ...],
+    *,
+    has_codings: bool,
+    is_progress: bool,
 ) -> None:
     add = partial(report.add, "degraded", passing=True, progress=is_progress, is_effect=True)
-    files, about = "replicas or fragments" if has_codings else "replicas", "at least " if short.at_least else ""
-    if short.unreachable:
-        chunks, which = plural(short.unreachable, "chunk"), "it" if short.unreachable == 1 else "them"
+    files, about = (
+        "replicas or fragments" if has_codings else "replicas",
+        "at least " if under_replicated.at_least else "",
+    )
+    if under_replicated.unreachable:
+        chunks, which = (
+            plural(under_replicated.unreachable, "chunk"),
+            "it" if under_replicated.unreachable == 1 else "them",
+        )
         report.add("degraded", f"{about}{chunks} cannot be read until a disk that has {which} is back", is_effect=True)
-    if short.chunks is None:
+    if under_replicated.chunks is None:
         add(f"chunks may have too few {files}; the steward has not scanned them yet", *repair)
-    elif short.chunks > short.lost:
-        add(f"{about}{chunks_have(short.chunks - short.lost)} too few {files}", *repair)
+    elif under_replicated.chunks > under_replicated.lost:
+        add(f"{about}{phrase_chunks_have(under_replicated.chunks - under_replicated.lost)} too few {files}", *repair)
 
 
-async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts | None:
-    reachable, absent_after_s = survey.serving, survey.config.timings.absent_after_s
+async def _find_under_replicated(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts | None:
+    reachable, absent_after_s = survey.serving_disks, survey.config.timings.absent_after_s
     away = [disk for disk in disks_in_use(space) if disk.disk_id not in reachable]
-    damaged = _damaged(survey)
+    damaged = _damaged_files(survey)
     has_reports = bool(survey.nodes.queued_reports) or any(status.short for status in survey.statuses)
-    reported = await survey.shared(read_damaged)
+    reported = await survey.read_once(read_damaged_chunks)
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
-    if away or has_reports or Layout.of(space, survey.nodes).may_crowd:
-        page = await survey.shared(read_sample)
+    if away or has_reports or HardwareLayout.of(space, survey.nodes).may_share_hardware:
+        page = await survey.read_once(read_chunk_sample)
         sample, is_complete = page.chunks, page.cursor is None
 
     def is_suspect(chunk: ListedChunk) -> bool:
@@ -178,31 +196,35 @@ async def _read_short(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts 
         flight."""
         return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
 
-    suspects = {chunk.place: chunk for chunk in reported}
-    suspects |= {chunk.place: _intact(chunk, damaged) for chunk in sample if is_suspect(chunk)}
-    short, lost, unreachable = _count(suspects.values(), reachable.keys())
-    zones, working = Zones.of(space.disks), reachable.keys() - _read_only(survey)
+    suspects = {chunk.row_id: chunk for chunk in reported}
+    suspects |= {chunk.row_id: _without_damaged_holders(chunk, damaged) for chunk in sample if is_suspect(chunk)}
+    under_replicated, lost, unreachable = _count_by_redundancy(suspects.values(), reachable.keys())
+    zones, working = Zones.from_disks(space.disks), reachable.keys() - _read_only_disks(survey)
     survey.is_at_risk = not all(
-        zones.keeps(chunk.scheme, [working & {*holders} for holders in chunk.file_holders])
+        zones.is_stored_durably(chunk.scheme, [working & {*holders} for holders in chunk.file_holders])
         for chunk in (*suspects.values(), *(one for one in sample if not working >= {*one.holders}))
     )
     repair = space.repair
-    is_counted = repair is not None and (repair.step == "done" or (repair.step != "counting" and repair.chunks > 0))
-    counted_ms = repair.changed_ms if repair and is_counted else 0
+    is_scanned = repair is not None and (repair.step == "done" or (repair.step != "counting" and repair.chunks > 0))
+    scanned_ms = repair.changed_ms if repair and is_scanned else 0
     is_searching = repair is not None and repair.step == "restoring" and not repair.chunks
-    is_uncounted = has_reports or not all(is_absent(disk, counted_ms, absent_after_s) for disk in away)
+    is_unscanned = has_reports or not all(is_absent(disk, scanned_ms, absent_after_s) for disk in away)
     stored = space.under_replicated or UnderReplicated(0, chunks=0)
-    short, lost = max(short, stored.chunks or 0), max(lost, stored.lost)
-    is_unknown = stored.chunks is None or is_searching or (is_uncounted and not is_complete)
-    is_unknown |= _awaits_count(survey, space) or len(damaged) > SAMPLE_MAX
-    return UnderReplicatedFacts(short or None, lost, unreachable, is_unknown) if short or is_unknown else None
+    under_replicated, lost = max(under_replicated, stored.chunks or 0), max(lost, stored.lost)
+    is_unknown = stored.chunks is None or is_searching or (is_unscanned and not is_complete)
+    is_unknown |= _awaits_replica_scan(survey, space) or len(damaged) > SAMPLE_MAX
+    return (
+        UnderReplicatedFacts(under_replicated or None, lost, unreachable, is_unknown)
+        if under_replicated or is_unknown
+        else None
+    )
 
 
-def _read_only(survey: Survey) -> set[bytes]:
+def _read_only_disks(survey: Survey) -> set[bytes]:
     return {bytes.fromhex(one.disk_id) for one in survey.facts.chunkds if one.state == "read_only"}
 
 
-def _awaits_count(survey: Survey, space: SpaceInfo) -> bool:
+def _awaits_replica_scan(survey: Survey, space: SpaceInfo) -> bool:
     """Return whether reports of missing replicas were lost, so that a steward still has to scan all chunks.
 
     A cluster with one disk needs no scan, because no replica is written after the commit.
@@ -214,15 +236,15 @@ def _awaits_count(survey: Survey, space: SpaceInfo) -> bool:
     return are_lost and has_steward and len(disks_in_use(space)) > 1
 
 
-def _count(chunks: Iterable[ListedChunk], reachable: Set[bytes]) -> tuple[int, int, int]:
+def _count_by_redundancy(chunks: Iterable[ListedChunk], reachable: Set[bytes]) -> tuple[int, int, int]:
     """Return three counts: the chunks that are under-replicated on the reachable disks, the lost chunks, and the chunks
     that cannot be read without a disk that is down."""
-    short = lost = unreachable = 0
+    under_replicated = lost = unreachable = 0
     for chunk in chunks:
         good = [set(file.holders) for file in chunk.files]
-        served = redundancy(chunk.scheme, [disks & reachable for disks in good]).state
-        is_lost = redundancy(chunk.scheme, good).state == "lost"
-        short += served != "whole"
+        served = chunk_redundancy(chunk.scheme, [disks & reachable for disks in good]).state
+        is_lost = chunk_redundancy(chunk.scheme, good).state == "lost"
+        under_replicated += served != "whole"
         lost += is_lost
         unreachable += served == "lost" and not is_lost
-    return short, lost, unreachable
+    return under_replicated, lost, unreachable

@@ -6,7 +6,7 @@ from api.core.operations.replication.states import LinkState, link_state, link_s
 from api.operator.schema import Severity
 from api.operator.status.report import Report, Survey
 from api.operator.status.slices import read_shares
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.replication import ListBacklog
@@ -22,7 +22,7 @@ A version shows no progress while it is being sent, so replication counts as sta
 version would take at this rate.
 """
 
-_REPLICATION: tuple[Row[LinkState], ...] = (
+_REPLICATION: tuple[MetricDefinition[LinkState], ...] = (
     ("trilith_replication_lag_versions", "Versions that the target does not have yet.", lambda one: one.waiting),
     (
         "trilith_replication_lag_bytes",
@@ -73,7 +73,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         if not link.removed:
             await _report_link(survey, link, since_ms, report)
     survey.facts.replication = link_states(found)
-    report.measure(_REPLICATION, survey.facts.replication, bucket="bucket", target="target")
+    report.add_metrics(_REPLICATION, survey.facts.replication, bucket="bucket", target="target")
 
 
 async def _report_link(survey: Survey, link: Link, since_ms: int | None, report: Report) -> None:
@@ -81,7 +81,7 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
     if link.waiting and not error:  # the link's own counters cover only versions that the target has rejected
         page = await survey.calls.read(ListBacklog(link.link_id, "", KEYS_EXAMINED, epoch=0))
         key, error = next(((one.key, one.error) for one in page.waiting if one.error), ("", ""))
-    severity: Severity = "advice" if error or state.left_out or state.is_in_doubt else "fact"
+    severity: Severity = "advice" if error or state.left_out or state.is_verifying_suspect_replicas else "fact"
     if link.failed or state.differences:
         severity = "degraded"
     version_s = link.waiting_bytes / max(1, link.waiting) / BYTES_PER_S_MIN
@@ -93,26 +93,26 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
     if (job := link.verification) and link.is_verifying and not (job.reads or link.waiting):
         is_stalled = report.is_stalled(link.link_id, job.turn, link.scan, "verifying") or is_stalled
     words = ("target", "test", link.target) if link.error else ("replication", "list", link.bucket)
-    text = f"replication of {link.bucket} to {link.target}: {_describe(state, error)}"
+    text = f"replication of {link.bucket} to {link.target}: {_describe_link_state(state, error)}"
     if is_stalled and not error:
-        report.add_stalled(f"{text}; it is making no progress", since_ms, await _next_holder(survey, link))
+        report.add_stalled(f"{text}; it is making no progress", since_ms, await _steward_with_backlog(survey, link))
     else:
         report.add(
             "degraded" if is_stalled else severity, text, *(() if severity == "fact" else words), since_ms=since_ms
         )
 
 
-async def _next_holder(survey: Survey, link: Link) -> str | None:
+async def _steward_with_backlog(survey: Survey, link: Link) -> str | None:
     """Return the name of a steward that has versions to send for this replication link, or None."""
-    for holder, share in (await survey.shared(read_shares) or {}).items():
+    for holder, share in (await survey.read_once(read_shares) or {}).items():
         if (await survey.calls.read(ListBacklog(link.link_id, "", 1, epoch=share.epoch))).waiting:
             return holder
     return None
 
 
-def _describe(link: LinkState, error: str) -> str:
+def _describe_link_state(link: LinkState, error: str) -> str:
     states = ["searching for existing versions"] if link.searching else []
     if link.waiting:
         states.append(f"{plural(link.waiting, 'version')} and {link.lag_s:,.0f} s behind")
-    states += link.shortfalls
+    states += link.problem_descriptions
     return "; ".join([*states, error] if error else states) or "up to date"

@@ -13,13 +13,13 @@ import trio
 
 from api.core.data.nodes import Nodes, NodeState
 from api.core.data.worker_reports import ClusterWorkers
-from api.core.kms.problems import KeyProblems
+from api.core.kms.problems import KeyHealthChecker
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
 from chunkd.protocol.messages import NodeStatus
 from cluster.config import Config
-from cluster.local.hints import program
+from cluster.local.hints import trilith_executable
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
@@ -39,7 +39,7 @@ NAMES_MAX = 5
 
 _NUMBER = re.compile(r"(?<!\S)[\d,]+(\.\d+)?( ([KMGTP]i)?B)?(?!\S)")
 
-type Table = tuple[tuple[str, ...], Iterable[Row[Any]], list[tuple[tuple[str, ...], Any]]]
+type MetricTable = tuple[tuple[str, ...], Iterable[MetricDefinition[Any]], list[tuple[tuple[str, ...], Any]]]
 """A table of metrics: the label names, the metric definitions, and the items to measure with their label values."""
 
 
@@ -54,7 +54,7 @@ class Certificate:
 
 
 @dataclass(frozen=True)
-class OwnAddress:
+class AddressCheck:
     """The result of checking this host's address.
 
     `lost` is the address that the host no longer has, and `likely` its probable new address. `is_pending` means that an
@@ -79,7 +79,7 @@ class Cause(NamedTuple):
     host: str | None = None
 
 
-class Noted(NamedTuple):
+class ClassifiedFinding(NamedTuple):
     """A finding, with the attributes by which `api.operator.status.causes` assigns it to a cause."""
 
     finding: Finding
@@ -89,7 +89,7 @@ class Noted(NamedTuple):
 
 
 @dataclass
-class Memory:
+class StatusMemory:
     """The state that an API process keeps between status polls, such as facts that a node cannot report while down."""
 
     drives: dict[int, str] = field(default_factory=dict)  # the drive of each member, by the member's slot
@@ -103,11 +103,11 @@ class Memory:
     listed_hosts: list[str] = field(default_factory=list)  # autojoin's hosts, from the last successful read of the list
     listing_error: str = ""
     # Limits the threads that read autojoin's list.
-    listing: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
+    host_list_limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     # Limits the threads that check this host's address.
-    looking: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
+    address_limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     # Limits the threads that probe each daemon's folder.
-    probing: dict[str, trio.CapacityLimiter] = field(default_factory=dict)
+    folder_limiters: dict[str, trio.CapacityLimiter] = field(default_factory=dict)
     has_caught_up: bool = False  # whether the cluster has fully recovered since this host started
     quorum_since_s: float = 0.0  # Unix time of the first poll after an outage; infinite during an outage
     # cache: expiry time, and the buckets of each scheme.
@@ -117,7 +117,7 @@ class Memory:
     addresses: dict[str, set[str]] = field(default_factory=dict)  # DNS cache: the addresses of each host name
     resolved_until: dict[str, float] = field(default_factory=dict)  # the expiry time of each DNS cache entry
     # Limits the threads for LDAP and DNS calls.
-    outside: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))
+    external_limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))
     # One thread at most, because a drive may hang.
     minio_folders: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     # The folders with MinIO's files, and whether MinIO has run since the takeover.
@@ -134,8 +134,8 @@ class Survey:
     config: Config
     meta: MetaClient
     nodes: Nodes
-    keys: KeyProblems
-    memory: Memory
+    keys: KeyHealthChecker
+    memory: StatusMemory
     members: list[MemberStatus]
     daemons: list[NodeState]
     space: SpaceInfo | None
@@ -143,7 +143,7 @@ class Survey:
     workers: ClusterWorkers
     calls: MetaCalls
     certificates: list[Certificate]
-    address: OwnAddress = field(default_factory=OwnAddress)
+    address: AddressCheck = field(default_factory=AddressCheck)
     account: str = ""  # the account of the root key
     restarting: set[str] = field(default_factory=set)  # hosts that were stopped cleanly, or are starting
     # Nodes whose state is already explained by a finding about their host or folder.
@@ -153,7 +153,7 @@ class Survey:
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 
     @property
-    def serving(self) -> dict[bytes, NodeStatus | None]:
+    def serving_disks(self) -> dict[bytes, NodeStatus | None]:
         """The disks whose replicas count as available, each with its latest status."""
         pairs = zip(self.facts.chunkds, self.daemons, strict=True)
         return {
@@ -163,9 +163,9 @@ class Survey:
     @property
     def statuses(self) -> list[NodeStatus]:
         """The latest statuses of the available disks that have sent one."""
-        return [status for status in self.serving.values() if status is not None]
+        return [status for status in self.serving_disks.values() if status is not None]
 
-    async def shared[T](self, read: Callable[["Survey"], Awaitable[T]]) -> T:
+    async def read_once[T](self, read: Callable[["Survey"], Awaitable[T]]) -> T:
         """Return the result of `read`, which several sections need. The function runs only once per survey."""
         async with self._locks.setdefault(read, trio.Lock()):
             if read not in self._shared:
@@ -178,9 +178,9 @@ class Report:
     any."""
 
     def __init__(self, subject: str, survey: Survey, before: Mapping[Hashable, float] | None) -> None:
-        self.noted: list[Noted] = []
+        self.classified: list[ClassifiedFinding] = []
         self.backlogs: list[BacklogFacts] = []
-        self.tables: list[Table] = []
+        self.tables: list[MetricTable] = []
         self.seen: dict[Hashable, float] = {}
         self.is_timing = False  # whether a duration is being measured, so a later poll may find a problem
         self._subject = subject
@@ -189,13 +189,13 @@ class Report:
 
     @property
     def findings(self) -> list[Finding]:
-        return [one.finding for one in self.noted]
+        return [one.finding for one in self.classified]
 
     def add(
         self,
         severity: Severity,
         text: str,
-        *words: str,
+        *arguments: str,
         host: str | None = None,
         node: str = "",
         since_ms: int | None = None,
@@ -207,26 +207,26 @@ class Report:
     ) -> None:
         """Add a finding to the report.
 
-        `words` are the arguments of the suggested `trilith` command, which runs on `host` (by default this process's
-        host). `node` is the faulty process. `since_ms` must be a stored time. `passing` and `progress` are as in
-        `Finding`. `is_effect` marks a finding that any failed drive or lost host would explain.
+        `arguments` are the arguments of the suggested `trilith` command, which runs on `host` (by default this
+        process's host). `node` is the faulty process. `since_ms` must be a stored time. `passing` and `progress` are as
+        in `Finding`. `is_effect` marks a finding that any failed drive or lost host would explain.
         """
         facts, folders = self._survey.facts, self._survey.memory.folders
         own = next((one.host for one in facts.services if one.name == facts.api.name), "")
         is_here = host is None or len(facts.hosts) == 1 or host == own != ""
-        has_place = bool(words or folder) or host is not None
+        has_location = bool(arguments or folder) or host is not None
         host = own if host is None else host
         base = self._survey.config.home if is_here else folders.get((host, ""), "")
-        command = shlex.join((*words, "--dir", base) if base else words)
+        command = shlex.join((*arguments, "--dir", base) if base else arguments)
         # `up` in a wrong folder would create a cluster, so add a placeholder that a shell rejects.
-        if not base and words[:1] == ("up",):
+        if not base and arguments[:1] == ("up",):
             command += " --dir <FOLDER>"
-        command = f"{program() if is_here else 'trilith'} {command}" if words else ""
-        seen = iso_time(int(1000 * self._first_seen((_NUMBER.sub("", text), words), time.time())))
+        command = f"{trilith_executable() if is_here else 'trilith'} {command}" if arguments else ""
+        seen = iso_time(int(1000 * self._first_seen((_NUMBER.sub("", text), arguments), time.time())))
         since = None if since_ms is None else iso_time(since_ms)
-        place = (host, folder or folders.get((host, node), base)) if has_place else ("", "")
-        finding = Finding(severity, text, self._subject, *place, since, seen, command, passing or progress, progress)
-        self.noted.append(Noted(finding, node, cause, is_effect or progress))
+        location = (host, folder or folders.get((host, node), base)) if has_location else ("", "")
+        finding = Finding(severity, text, self._subject, *location, since, seen, command, passing or progress, progress)
+        self.classified.append(ClassifiedFinding(finding, node, cause, is_effect or progress))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
         """Add a finding about work that makes no progress without an error, and suggest restarting its steward.
@@ -256,29 +256,29 @@ class Report:
     def _first_seen(self, key: Hashable, now: float) -> float:
         return self.seen.setdefault(key, (self._before or {}).get(key, now))
 
-    def measure[T](self, rows: Iterable[Row[T]], items: Iterable[T], **labels: str) -> None:
+    def add_metrics[T](self, rows: Iterable[MetricDefinition[T]], items: Iterable[T], **labels: str) -> None:
         """Add metrics with one series for each item. `labels` maps each label to the item's attribute with its
         value."""
         labelled = [(tuple(getattr(one, name) for name in labels.values()), one) for one in items]
         self.tables.append((tuple(labels), rows, labelled))
 
-    def measure_states(
+    def add_state_metric(
         self,
         name: str,
         text: str,
         labels: tuple[str, ...],
         possible: Collection[str],
-        present: Iterable[tuple[str, ...]],
+        current: Iterable[tuple[str, ...]],
     ) -> None:
         """Add a gauge with one series per possible state, which is 1 for an item's current state and 0 otherwise.
 
         The state is the last label of each item.
         """
-        items = [((*item, one), one == state) for *item, state in present for one in dict.fromkeys((*possible, state))]
+        items = [((*item, one), one == state) for *item, state in current for one in dict.fromkeys((*possible, state))]
         self.tables.append((labels, [(name, text, float)], items))
 
 
-def listed(names: Sequence[str]) -> str:
+def join_names(names: Sequence[str]) -> str:
     """Join the first `NAMES_MAX` names with commas, and add how many more there are."""
     more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
     return ", ".join(names[:NAMES_MAX]) + more

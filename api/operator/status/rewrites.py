@@ -6,13 +6,13 @@ from msgspec.structs import asdict
 from api.operator.schema import RewriteFacts, Severity
 from api.operator.status.report import Report, Survey
 from api.operator.status.slices import read_shares
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites, RewritesFound
+from metaraft.protocol.queries.rewrites import ListQueuedRewrites, ListRewrites, RewritesFound
 
-_BUCKETS: Row[int] = ("trilith_rewrite_buckets", "Buckets with versions that must be rewritten.", float)
-_SUMS: tuple[Row[RewriteFacts], ...] = (
+_BUCKETS: MetricDefinition[int] = ("trilith_rewrite_buckets", "Buckets with versions that must be rewritten.", float)
+_SUMS: tuple[MetricDefinition[RewriteFacts], ...] = (
     (
         "trilith_rewrite_waiting_buckets",
         "Buckets whose rewrite waits for a key, disks or space.",
@@ -30,45 +30,46 @@ _SUMS: tuple[Row[RewriteFacts], ...] = (
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     """Report each bucket that has versions to rewrite. A failing conversion is reported as a failing worker instead."""
-    survey.facts.rewrites = rewrites = await survey.shared(read_rewrites)
+    survey.facts.rewrites = rewrites = await survey.read_once(read_rewrites)
     for one in rewrites:
         if one.obstacle or one.failed:
             severity: Severity = "degraded" if report.is_failing(one.bucket) else "advice"
-            report.add(severity, _describe(one), "bucket", "show", one.bucket)
+            report.add(severity, _describe_rewrite(one), "bucket", "show", one.bucket)
         elif report.is_stalled(one.bucket, one.done, one.staged_bytes):
             report.add_stalled(
-                f"{_describe(one)}; it is making no progress", holder=await _next_holder(survey, one.bucket)
+                f"{_describe_rewrite(one)}; it is making no progress",
+                holder=await _steward_with_backlog(survey, one.bucket),
             )
         else:
-            report.add("fact", _describe(one), is_effect=True)
+            report.add("fact", _describe_rewrite(one), is_effect=True)
     if space.converting:
         report.add(
             "fact", "objects are being converted to the new scheme or encryption of their bucket", is_effect=True
         )
-    report.measure([_BUCKETS], [len(rewrites)])
+    report.add_metrics([_BUCKETS], [len(rewrites)])
     for name, text, value_of in _SUMS:
-        report.measure([(name, text, float)], [sum(value_of(one) or 0 for one in rewrites)])
+        report.add_metrics([(name, text, float)], [sum(value_of(one) or 0 for one in rewrites)])
 
 
 async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
     """Return the rewrite progress of each bucket that has versions to rewrite."""
-    found = await survey.calls.read_or(ListRewrites(), RewritesFound({}))
+    found = await survey.calls.read_or_default(ListRewrites(), RewritesFound({}))
     return [
         msgspec.convert(asdict(one) | {"bucket": name}, RewriteFacts) for name, one in sorted(found.buckets.items())
     ]
 
 
-async def _next_holder(survey: Survey, bucket: str) -> str | None:
+async def _steward_with_backlog(survey: Survey, bucket: str) -> str | None:
     """Return the name of a steward that has versions of the bucket to rewrite, or None."""
-    for holder, share in (await survey.shared(read_shares) or {}).items():
-        if (await survey.calls.read(ListQueued(bucket, limit=1, epoch=share.epoch))).versions:
+    for holder, share in (await survey.read_once(read_shares) or {}).items():
+        if (await survey.calls.read(ListQueuedRewrites(bucket, limit=1, epoch=share.epoch))).versions:
             return holder
     return None
 
 
-def _describe(facts: RewriteFacts) -> str:
+def _describe_rewrite(facts: RewriteFacts) -> str:
     percent = 100 * (facts.done_bytes + facts.staged_bytes) // max(1, facts.done_bytes + facts.left_bytes)
-    note = f"rewriting the bucket {facts.bucket}: {min(percent, 99)} % done, {plural(facts.left, 'version')} left"
+    text = f"rewriting the bucket {facts.bucket}: {min(percent, 99)} % done, {plural(facts.left, 'version')} left"
     if facts.obstacle:
-        note += f"; it is blocked: {facts.obstacle!r}"
-    return note + (f"; {facts.failed} failed, such as {facts.failure!r}" if facts.failed else "")
+        text += f"; it is blocked: {facts.obstacle!r}"
+    return text + (f"; {facts.failed} failed, such as {facts.failure!r}" if facts.failed else "")

@@ -6,21 +6,21 @@ The processes are known from the reports of the chunk daemons (`chunkd.pollers`)
 from collections import defaultdict
 from collections.abc import Container, Sequence
 
-from api.core.data.layout import name_order
+from api.core.data.layout import natural_sort_key
 from api.operator.schema import ChunkdFacts, ServiceFacts, StatusFacts
-from api.operator.status.report import Report, Survey, listed
-from api.runtime.http.counters import Row
+from api.operator.status.report import Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import PollerReport
 from cluster.config import Config
 from cluster.limits import MIB
-from cluster.memory import MemoryBudget, memory_budget, shortage
+from cluster.memory import MemoryBudget, describe_memory_shortage, memory_budget
 
-_UP: Row[ServiceFacts] = (
+_UP: MetricDefinition[ServiceFacts] = (
     "trilith_service_up",
     "Whether the API process or steward is running.",
     lambda one: one.state == "up",
 )
-_MEMORY: tuple[Row[MemoryBudget], ...] = (
+_MEMORY: tuple[MetricDefinition[MemoryBudget], ...] = (
     ("trilith_memory_limit_bytes", "The memory limit of this host's processes.", lambda one: one.limit),
     ("trilith_memory_budget_bytes", "The part of the memory limit for buffers and caches.", lambda one: one.host_bytes),
 )
@@ -43,23 +43,23 @@ def read(survey: Survey, report: Report) -> None:
     phases = survey.workers.phases
     if waiting := sorted(name for name, phase in phases.items() if phase == "waiting"):
         unhealthy = [one.name for one in known if one.role == "api" and phases.get(one.name, "starting") == "starting"]
-        when = f"once {listed(unhealthy)} has started and is healthy" if unhealthy else "one after another"
-        text = f"the previous settings are still in use by {listed(waiting)}; they will be restarted {when}"
+        when = f"once {join_names(unhealthy)} has started and is healthy" if unhealthy else "one after another"
+        text = f"the previous settings are still in use by {join_names(waiting)}; they will be restarted {when}"
         if survey.workers.restarts_stalled:
             report.add("degraded", f"a change of settings is stalled: {text}", "settings", "list")
         else:
             report.add("advice", text)
     if extras := survey.facts.api.extra_processes:
         report.add("fact", f"{survey.facts.api.name} serves with {1 + extras} processes, because of its recent load")
-    report.measure([_UP], known, service="name", role="role")
-    _read_memory(survey, report)
+    report.add_metrics([_UP], known, service="name", role="role")
+    _report_memory_limit(survey, report)
 
 
-def _read_memory(survey: Survey, report: Report) -> None:
+def _report_memory_limit(survey: Survey, report: Report) -> None:
     """Report the memory limit of this host, if it has one."""
     if (limit := memory_budget.limit) is None:
         return
-    if text := shortage(limit, memory_budget.roles):
+    if text := describe_memory_shortage(limit, memory_budget.roles):
         report.add("advice", text)
     transfer_bytes = memory_budget.transfer_memory_bytes_max(survey.config.limits)
     report.add(
@@ -67,10 +67,10 @@ def _read_memory(survey: Survey, report: Report) -> None:
         f"this host's memory limit of {limit // MIB} MiB leaves {memory_budget.host_bytes // MIB} MiB for buffers and "
         f"caches; {survey.facts.api.name} has {transfer_bytes // MIB} MiB for transfers",
     )
-    report.measure(_MEMORY, [memory_budget])
+    report.add_metrics(_MEMORY, [memory_budget])
 
 
-def locate_own(facts: StatusFacts, local_disks: Container[str]) -> None:
+def infer_own_host(facts: StatusFacts, local_disks: Container[str]) -> None:
     """Set the host of this process from its local disks (those on Unix sockets), if the reports do not reveal it."""
     hosts = {one.host for one in facts.chunkds if one.name in local_disks}
     for one in facts.services:
@@ -78,7 +78,9 @@ def locate_own(facts: StatusFacts, local_disks: Container[str]) -> None:
             [one.host] = hosts
 
 
-def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts, PollerReport]]) -> list[ServiceFacts]:
+def list_services(
+    config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts, PollerReport]]
+) -> list[ServiceFacts]:
     """Return the API processes and stewards in the configuration of this host or of any daemon's host.
 
     `reports` has each daemon's latest report. A process is `up` if a daemon receives its polls, and `down` if none does
@@ -91,9 +93,9 @@ def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts,
         roles |= dict.fromkeys(report.apis, "api") | dict.fromkeys(report.stewards, "steward")
         for name in (*report.apis, *report.stewards):
             hosts[name].add(daemon.host)
-    present = [report for daemon, report in reports if daemon.up]
-    heard = {own_name}.union(*(report.heard for report in present))
-    otherwise = "down" if any(report.is_complete for report in present) else "unknown"
+    current = [report for daemon, report in reports if daemon.up]
+    heard = {own_name}.union(*(report.heard for report in current))
+    otherwise = "down" if any(report.is_complete for report in current) else "unknown"
     return [
         ServiceFacts(
             name=name,
@@ -101,5 +103,5 @@ def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts,
             state="up" if name in heard else otherwise,
             host=hosts[name].pop() if len(hosts[name]) == 1 else "",  # a shared configuration does not reveal the host
         )
-        for name in sorted(roles, key=lambda name: (roles[name], name_order(name)))
+        for name in sorted(roles, key=lambda name: (roles[name], natural_sort_key(name)))
     ]

@@ -1,13 +1,13 @@
 """The status section for the division of repair, rewrite and replication work among the stewards."""
 
 from api.operator.schema import ServiceFacts
-from api.operator.status.report import Report, Survey, listed
-from api.runtime.http.counters import Row
+from api.operator.status.report import Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries.slices import ListShares, SharesFound
+from metaraft.protocol.queries.slices import ListStewardShares, StewardSharesFound
 from metaraft.protocol.slices import NO_SHARE, SLICES, Share
 
-_SLICES: Row[ServiceFacts] = (
+_SLICES: MetricDefinition[ServiceFacts] = (
     "trilith_steward_slices",
     "Partitions of the background work, out of 64, that the steward works on.",
     lambda one: one.slices,
@@ -19,12 +19,12 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
     A steward that is down is reported separately.
     """
-    if (shares := await survey.shared(read_shares)) is None:
+    if (shares := await survey.read_once(read_shares)) is None:
         return
     stewards = [one for one in survey.facts.services if one.role == "steward"]
     for one in stewards:
         one.slices = 0 if one.state == "down" else shares.get(one.name, NO_SHARE).slices.bit_count()
-    report.measure([_SLICES], stewards, service="name")
+    report.add_metrics([_SLICES], stewards, service="name")
     running = [one for one in stewards if one.state == "up"]
     free = SLICES - sum(share.slices.bit_count() for share in shares.values())
     # Tolerate a hand-over between stewards, which takes seconds.
@@ -35,10 +35,10 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
             "so work such as replication is delayed"
         )
         if absent := [one.name for one in running if one.name not in shares]:
-            text += f"; {listed(absent)} may need an upgrade"
+            text += f"; {join_names(absent)} may need an upgrade"
         report.add("degraded", text, "process", "restart", steward.name, host=steward.host)
 
 
 async def read_shares(survey: Survey) -> dict[str, Share] | None:
     """Return the slices of background work that each steward holds, or None below feature level 4."""
-    return (await survey.calls.read_or(ListShares(), SharesFound(None))).shares
+    return (await survey.calls.read_or_default(ListStewardShares(), StewardSharesFound(None))).shares

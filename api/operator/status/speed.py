@@ -4,7 +4,7 @@ from functools import partial
 
 from api.operator.schema import HostFacts
 from api.operator.status.report import Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.waits import Pressure
 
 MEMBER_SYNC_S = 0.025
@@ -25,7 +25,7 @@ LINK_S = 0.02
 BUSY_LINK_S = 0.1
 """The threshold that replaces `LINK_S` for overloaded hosts, whose busy CPUs can delay round trips by this much."""
 
-_PRESSURE: tuple[Row[Pressure], ...] = (
+_PRESSURE: tuple[MetricDefinition[Pressure], ...] = (
     ("trilith_service_cpu_wait_ratio", "Share of the time that the process waits for a CPU.", lambda one: one.waiting),
     (
         "trilith_service_page_reads_per_second",
@@ -33,7 +33,7 @@ _PRESSURE: tuple[Row[Pressure], ...] = (
         lambda one: one.faults_per_s,
     ),
 )
-_LINK: Row[float] = (
+_LINK: MetricDefinition[float] = (
     "trilith_host_round_trip_seconds",
     "Duration of the fastest recent call to a disk of the host.",
     float,
@@ -46,8 +46,8 @@ def read(survey: Survey, report: Report) -> None:
     trips, strained = dict[str, float](), set[str]()
     for host in facts.hosts:
         own = [pressures[name] for name in host.services if name in pressures]
-        _report_host(survey, host, own, report)
-        if any(one.lacks_processor or one.faults_per_s for one in own):
+        _report_host_bottlenecks(survey, host, own, report)
+        if any(one.is_cpu_starved or one.faults_per_s for one in own):
             strained.add(host.name)
         daemons = (one for one in survey.daemons if host.state != "down" and one.name in host.disks)
         if times := [one.round_trip_s for one in daemons if one.round_trip_s]:
@@ -61,9 +61,9 @@ def read(survey: Survey, report: Report) -> None:
     report.tables.append((("host",), [_LINK], [((name,), one) for name, one in trips.items() if name != here]))
 
 
-def _report_host(survey: Survey, host: HostFacts, pressures: list[Pressure], report: Report) -> None:
+def _report_host_bottlenecks(survey: Survey, host: HostFacts, pressures: list[Pressure], report: Report) -> None:
     name, advise = host.name or "this host", partial(report.add, "advice", host=host.name)
-    waiting = max((one.waiting for one in pressures if one.lacks_processor), default=0.0)
+    waiting = max((one.waiting for one in pressures if one.is_cpu_starved), default=0.0)
     delays = [f"an API process waits for a CPU {100 * waiting:.0f} % of the time"] if waiting else []
     if faults := sum(one.faults_per_s for one in pressures):
         advise(f"{name} lacks memory: its API processes read {faults:.0f} pages a second back from a drive; add memory")
@@ -73,12 +73,12 @@ def _report_host(survey: Survey, host: HostFacts, pressures: list[Pressure], rep
             text = f"the database of {member.name} does not fit into memory, and its drive is slow"
             advise(f"{text}: a page takes {1000 * member.page_s:.0f} ms; use an SSD, or add memory", node=member.name)
         if member.name in host.members and member.sync_s > MEMBER_SYNC_S:
-            whole, part = f"{1000 * member.sync_s:.0f} ms", f"{1000 * member.drive_s:.1f} ms"
+            sync_time, drive_time = f"{1000 * member.sync_s:.0f} ms", f"{1000 * member.drive_s:.1f} ms"
             if member.drive_s > MEMBER_SYNC_S:
-                text = f"the drive of {member.name} needs {part} for a sync, which can slow all writes"
+                text = f"the drive of {member.name} needs {drive_time} for a sync, which can slow all writes"
                 advise(f"{text}; a member needs an SSD", node=member.name)
             elif member.processor_s > member.sync_s / 3:
-                delays.append(f"a sync of {member.name} takes {whole}, although its drive needs only {part}")
+                delays.append(f"a sync of {member.name} takes {sync_time}, although its drive needs only {drive_time}")
     for node in survey.daemons:
         if node.name in host.disks and node.status and node.status.drive_s > DISK_SYNC_S:
             text = f"the drive of {node.name} needs {1000 * node.status.drive_s:.0f} ms for a sync"

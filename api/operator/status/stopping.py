@@ -13,16 +13,16 @@ If a condition cannot be determined, the host may not stop.
 
 from collections.abc import Iterator
 
-from api.core.data.write_targets import too_few
+from api.core.data.write_targets import too_few_disks_error
 from api.operator.schema import HostFacts
-from api.operator.status.report import Survey, listed
-from metaraft.protocol.model import Coded, Replicated, SpaceInfo, scheme_for
+from api.operator.status.report import Survey, join_names
+from metaraft.protocol.model import ErasureCoded, Replicated, SpaceInfo, scheme_for_part
 
 SUBJECTS = ("replicas", "protection")
 """The status sections that the decision needs. Reading them also loads the schemes of the buckets."""
 
 
-def why_needed(survey: Survey, host: HostFacts) -> str:
+def why_host_is_needed(survey: Survey, host: HostFacts) -> str:
     """Return the reason why the host cannot be stopped safely, or the empty string if it can."""
     facts = survey.facts
     if len(facts.hosts) == 1:
@@ -31,20 +31,22 @@ def why_needed(survey: Survey, host: HostFacts) -> str:
         return "the metadata has no quorum"
     voters, behind = {one.name for one in facts.members if not one.joining}, _members_behind(survey)
     if 2 * len(voters.difference(behind, host.members)) <= len(voters):
-        return "the metadata would lose its quorum" + (f" (down or catching up: {listed(behind)})" if behind else "")
+        return "the metadata would lose its quorum" + (
+            f" (down or catching up: {join_names(behind)})" if behind else ""
+        )
     if not _serving_apis(survey).difference(host.services):
         return "no other host serves clients"
     if any(name in facts.unknown for name in SUBJECTS):
         return "the state of the replicas is not known"
-    return next(_needs_of_disks(survey, survey.space, host), "")
+    return next(_reasons_disks_are_needed(survey, survey.space, host), "")
 
 
 def why_catching_up(survey: Survey, host: HostFacts) -> str:
     """Return the reason why the cluster has not fully recovered since this host started, or the empty string."""
     idle = [one.name for one in survey.facts.chunkds if one.name in host.disks and one.state in ("down", "starting")]
     if behind := [*_members_behind(survey), *idle]:
-        return f"down or catching up: {listed(behind)}"
-    return _unfinished_repair(survey)
+        return f"down or catching up: {join_names(behind)}"
+    return _why_repair_is_unfinished(survey)
 
 
 def has_started_last(survey: Survey, host: HostFacts) -> bool:
@@ -79,36 +81,36 @@ def _members_behind(survey: Survey) -> list[str]:
     ]
 
 
-def _unfinished_repair(survey: Survey) -> str:
-    short = survey.facts.under_replicated
+def _why_repair_is_unfinished(survey: Survey) -> str:
+    under_replicated = survey.facts.under_replicated
     # Ignore lost chunks, because no repair brings them back.
-    if short is not None and (short.at_least or short.chunks != short.lost):
+    if under_replicated is not None and (under_replicated.at_least or under_replicated.chunks != under_replicated.lost):
         return "chunks lack replicas until all disks are back and the repair has finished"
     return ""
 
 
-def _needs_of_disks(survey: Survey, space: SpaceInfo, host: HostFacts) -> Iterator[str]:
+def _reasons_disks_are_needed(survey: Survey, space: SpaceInfo, host: HostFacts) -> Iterator[str]:
     up = {bytes.fromhex(one.disk_id): one for one in survey.facts.chunkds if one.up}
     if not (own := {disk_id for disk_id, one in up.items() if one.name in host.disks}):
         return
-    targets, (_, buckets) = survey.nodes.targets(space), survey.memory.schemes
+    targets, (_, buckets) = survey.nodes.write_targets(space), survey.memory.schemes
     users = {one.storage_class.scheme: f"the class {name}" for name, one in space.classes.items()}
     users |= {
         scheme: f"the bucket {names[0]}" if names else "a previous erasure coding scheme"
         for scheme, names in buckets.items()
     }
     for scheme, user in (users or {Replicated(survey.config.copies): "new buckets"}).items():
-        left = {one: up[one].state for one in targets.spread(scheme.pool) if one in up and one not in own}
-        if any(too_few(targets.zones, one, left) for one in (scheme, scheme_for(scheme, 0))):
+        left = {one: up[one].state for one in targets.disks_across_zones(scheme.pool) if one in up and one not in own}
+        if any(too_few_disks_error(targets.zones, one, left) for one in (scheme, scheme_for_part(scheme, 0))):
             yield f"too few disks would be left for writes to {user}"
-        here = own & targets.zones.pool(scheme.pool)
+        here = own & targets.zones.pool_disk_ids(scheme.pool)
         if here and scheme.disks == 1:
             yield f"each object of {user} has only one copy"
-        if isinstance(scheme, Coded) and targets.zones.fragments_max(scheme, here) > scheme.m:
+        if isinstance(scheme, ErasureCoded) and targets.zones.fragments_max(scheme, here) > scheme.m:
             yield f"objects of {user} may have too many fragments on this host"
     if survey.facts.crowded:
         yield "chunks have several replicas on one host until the steward has spread them"
-    short = survey.facts.under_replicated
+    under_replicated = survey.facts.under_replicated
     # A host whose disks have all failed may stop, unless they still serve chunks that can be read nowhere else.
-    if own & survey.serving.keys() or (short is not None and short.unreachable):
-        yield _unfinished_repair(survey)
+    if own & survey.serving_disks.keys() or (under_replicated is not None and under_replicated.unreachable):
+        yield _why_repair_is_unfinished(survey)

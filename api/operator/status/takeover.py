@@ -5,15 +5,19 @@ from pathlib import Path
 import trio
 
 from api.operator.status.report import NAMES_MAX, Report, Survey
-from api.runtime.http.counters import Row
+from api.runtime.http.counters import MetricDefinition
 from cluster.config import Config, TakeoverConfig
 from cluster.idle import is_asleep
-from cluster.local.takeover import MINIO_NAME, REPORT_FILE, may_have_run, minio_folders
+from cluster.local.takeover import MINIO_NAME, REPORT_FILE, minio_folders, minio_may_have_run
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
-_LOOK_S = 1.0  # a timeout is ignored: the `folders` section reports a hanging drive
-_LOSSES: Row[int] = ("trilith_takeover_losses", "Items of MinIO whose loss was accepted at the takeover.", float)
+_INSPECTION_TIMEOUT_S = 1.0  # a timeout is ignored: the `folders` section reports a hanging drive
+_LOSSES: MetricDefinition[int] = (
+    "trilith_takeover_losses",
+    "Items of MinIO whose loss was accepted at the takeover.",
+    float,
+)
 
 
 async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
@@ -21,16 +25,16 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     config = survey.config
     if not (state := config.takeover) or not state.finished:
         return
-    report.measure([_LOSSES], [state.losses])
+    report.add_metrics([_LOSSES], [state.losses])
     report.add("fact", f"this cluster took over the data of MinIO at {state.finished}")
     if state.losses:
         names = ", ".join(state.first_losses) + ", ..." * (state.losses > len(state.first_losses))
         text = f"the takeover from MinIO left out {plural(state.losses, 'item')}: {names}"
         report.add("advice", f"{text}; the reasons are in .trilith/{REPORT_FILE}")
     if (memory := survey.memory).minio_found is None or not is_asleep():
-        with trio.move_on_after(_LOOK_S):
+        with trio.move_on_after(_INSPECTION_TIMEOUT_S):
             memory.minio_found = await trio.to_thread.run_sync(
-                _look, config, state, abandon_on_cancel=True, limiter=memory.minio_folders
+                _inspect_minio_folders, config, state, abandon_on_cancel=True, limiter=memory.minio_folders
             )
     folders, has_run = memory.minio_found or ([], False)
     where = ", ".join(map(str, folders))
@@ -52,6 +56,6 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
             report.add("advice", f"MinIO's files are still in {where}. {advice}")
 
 
-def _look(config: Config, state: TakeoverConfig) -> tuple[list[Path], bool]:
+def _inspect_minio_folders(config: Config, state: TakeoverConfig) -> tuple[list[Path], bool]:
     folders = minio_folders(config)
-    return folders, may_have_run(state, folders)
+    return folders, minio_may_have_run(state, folders)

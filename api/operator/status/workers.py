@@ -5,30 +5,30 @@ import time
 from functools import partial
 
 from api.operator.schema import ServiceFacts, Severity, WorkerFacts
-from api.operator.status.report import Report, Survey, listed
-from api.runtime.http.counters import Row
+from api.operator.status.report import Report, Survey, join_names
+from api.runtime.http.counters import MetricDefinition
 from api.runtime.workers.states import WorkerState
 from cluster.text import plural
 
-_OF_OUTSIDE_SERVICES = ("alerts", "audit_webhook", "vault_tokens")
+_EXTERNAL_SERVICE_WORKERS = ("alerts", "audit_webhook", "vault_tokens")
 """The workers that call external services. Their error messages already include the remedy."""
 
-_OF_DRIVES = ("NoSpace", "DriveReadOnly", "DriveHangs", "WrongClusterKey")
+_DRIVE_ERROR_CODES = ("NoSpace", "DriveReadOnly", "DriveHangs", "WrongClusterKey")
 """The error codes of drive faults. They clear when the drive accepts writes again, or has the right key file."""
 
-_OF_DISKS = ("audit_file", "garbage_collection", "orphans")
+_DRIVE_DEPENDENT_WORKERS = ("audit_file", "garbage_collection", "orphans")
 """The workers that fail as a consequence of a failed drive."""
 
-_OF_PLAIN_PORTS = ("object_https", "operator_https")
+_HTTPS_WARNING_WORKERS = ("object_https", "operator_https")
 """The placeholder workers that only report a port without HTTPS (`api.runtime.server.public_port`).
 
 Their error is the whole finding, including the remedy.
 """
 
-_OF_PUBLIC_PORTS = ("object_public_port", "operator_public_port")
+_PUBLIC_PORT_WORKERS = ("object_public_port", "operator_public_port")
 """The workers that open the public ports. Even their first error means that clients cannot connect."""
 
-_WORKERS: tuple[Row[WorkerFacts], ...] = (
+_WORKERS: tuple[MetricDefinition[WorkerFacts], ...] = (
     (
         "trilith_worker_failing",
         "Whether the worker keeps failing or hangs.",
@@ -54,11 +54,12 @@ def read(survey: Survey, report: Report) -> None:
         # Only advice: this is normal during a rolling upgrade, which waits for the state `ok` before each step.
         report.add(
             "advice",
-            f"the state of the workers is not known for {listed(silent)} (just started, or running an earlier release)",
+            f"the state of the workers is not known for {join_names(silent)} (just started, "
+            "or running an earlier release)",
         )
     elif survey.workers.steward is None and any(one.role == "steward" for one in running) and report.is_stalled():
         report.add_stalled("no steward holds the lease, so no background work is done")
-    report.measure(_WORKERS, facts.workers, service="process", worker="name")
+    report.add_metrics(_WORKERS, facts.workers, service="process", worker="name")
 
 
 def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: Report) -> None:
@@ -73,13 +74,15 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
     name, add = service.name, partial(report.add, host=service.host, since_ms=int(1000 * since_s))
     severity: Severity = "degraded" if is_failing else "advice"
     text = f"the worker {state.name} of {name} has failed {plural(state.failures, 'time')}: {state.error}"
-    if state.name in _OF_PLAIN_PORTS:
+    if state.name in _HTTPS_WARNING_WORKERS:
         add(severity, f"{name}: {state.error}")
-    elif state.name in _OF_PUBLIC_PORTS:
+    elif state.name in _PUBLIC_PORT_WORKERS:
         add("degraded", f"the {state.name.partition('_')[0]} port of {name} is closed to other machines: {state.error}")
     elif state.condition == "stuck":
         add("degraded", f"the worker {state.name} of {name} hangs", "process", "restart", name)
-    elif not is_failing or state.name in _OF_OUTSIDE_SERVICES or state.error.partition(":")[0] in _OF_DRIVES:
-        add(severity, text, is_effect=state.error.partition(":")[0] in _OF_DRIVES)
+    elif (
+        not is_failing or state.name in _EXTERNAL_SERVICE_WORKERS or state.error.partition(":")[0] in _DRIVE_ERROR_CODES
+    ):
+        add(severity, text, is_effect=state.error.partition(":")[0] in _DRIVE_ERROR_CODES)
     else:  # suggest the log: the worker retries automatically, so a restart would only hide the error
-        add(severity, text, "logs", name, "--level", "warning", is_effect=state.name in _OF_DISKS)
+        add(severity, text, "logs", name, "--level", "warning", is_effect=state.name in _DRIVE_DEPENDENT_WORKERS)

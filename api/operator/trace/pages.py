@@ -11,18 +11,18 @@ import trio
 from api.core.data.nodes import Nodes
 from api.core.data.relay import broadcast, exchange
 from api.operator.trace.recorder import REPORT_S, read_watches
-from api.operator.trace.schema import Batch, TracedRequest, TracePage, Watch
+from api.operator.trace.schema import TraceBatch, TracedRequest, TraceFilter, TracePage
 from chunkd.protocol.messages import TRACE_TOPIC, RelayRequest
 from cluster.errors import Refused, Unavailable
 
 READERS_MAX = 16
 """The maximum number of concurrent traces in the cluster. Each may receive a copy of every request."""
 
-SILENT_S = 2.0
+PAGE_WAIT_S = 2.0
 """How long a page waits for the reports of all API processes."""
 
-START_S = 5.0
-"""How long the first page waits instead of `SILENT_S`. It is longer, because each process must first notice the
+FIRST_PAGE_WAIT_S = 5.0
+"""How long the first page waits instead of `PAGE_WAIT_S`. It is longer, because each process must first notice the
 reader."""
 
 PAGE_MAX = 20_000
@@ -38,13 +38,13 @@ PARAMETERS = {
 """The regular expression for each query parameter, and its description for error messages."""
 
 
-async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str, str]) -> TracePage:
+async def read_trace_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str, str]) -> TracePage:
     """Return the next page of a trace, once each API process has reported or the wait has timed out.
 
     `own_apis` are the API processes in this host's configuration. Raises Refused (InvalidArgument) for an invalid
     query, and Unavailable if too many traces are running or the relay cannot be reached.
     """
-    watch, boot, after = _parse(query)
+    watch, boot, after = _parse_trace_query(query)
     announcement = RelayRequest(TRACE_TOPIC, msgspec.msgpack.encode(watch))
     if watch not in (watches := await read_watches(nodes)):
         if len(watches) >= READERS_MAX:
@@ -52,7 +52,10 @@ async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str,
             raise Unavailable("SlowDown", text, limit={"traces_max": READERS_MAX}, retry_after_s=10)
         await broadcast(nodes, announcement)  # notify all daemons, because each process polls only a few per second
     await exchange(nodes, announcement)
-    until, expected = trio.current_time() + (SILENT_S if boot else START_S), {*own_apis, *nodes.known_apis()}
+    until, expected = (
+        trio.current_time() + (PAGE_WAIT_S if boot else FIRST_PAGE_WAIT_S),
+        {*own_apis, *nodes.known_apis()},
+    )
     requests: list[TracedRequest] = []
     dropped, gap = Counter[str](), False
     extras: dict[str, int] = {}  # the number of extra processes of each node, as its first process reports
@@ -61,7 +64,7 @@ async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str,
         page = await exchange(nodes, RelayRequest(topic=watch.topic, boot=boot, after=after))
         boot, after, gap = page.boot, page.last, gap or page.has_gap
         for message in page.messages:
-            batch = msgspec.msgpack.decode(message.body, type=Batch)
+            batch = msgspec.msgpack.decode(message.body, type=TraceBatch)
             requests += batch.requests
             dropped[message.sender] += batch.dropped
             if batch.extra_pid:
@@ -77,13 +80,13 @@ async def read_page(nodes: Nodes, own_apis: Collection[str], query: Mapping[str,
     return TracePage(requests, f"{watch.topic}.{boot.hex()}.{after}", sorted(heard), unreachable, dict(+dropped), gap)
 
 
-def _parse(query: Mapping[str, str]) -> tuple[Watch, bytes, int]:
+def _parse_trace_query(query: Mapping[str, str]) -> tuple[TraceFilter, bytes, int]:
     """Parse the query into the reader's filter and its position in the relay."""
     for name, value in query.items():
-        pattern, words = PARAMETERS[name]
+        pattern, description = PARAMETERS[name]
         if not re.fullmatch(pattern, value, re.ASCII):
-            raise Refused("InvalidArgument", f"{name} is {value[:80]!r}; it must be {words}")
+            raise Refused("InvalidArgument", f"{name} is {value[:80]!r}; it must be {description}")
     topic, boot, after = query.get("cursor", f"{secrets.token_hex(8)}..0").split(".")
     statuses = tuple(re.findall(r"\d+", query.get("status", "")))
-    watch = Watch(topic, query.get("bucket", ""), query.get("user", ""), statuses, int(query.get("ms_min", 0)))
+    watch = TraceFilter(topic, query.get("bucket", ""), query.get("user", ""), statuses, int(query.get("ms_min", 0)))
     return watch, bytes.fromhex(boot), int(after)

@@ -10,10 +10,10 @@ import trio
 
 from api.core.data.nodes import Nodes
 from api.core.data.relay import exchange
-from api.operator.trace.schema import Batch, TracedRequest, Watch
-from api.runtime.http.messages import Notes
+from api.operator.trace.schema import TraceBatch, TracedRequest, TraceFilter
+from api.runtime.http.messages import RequestLogFields
 from api.runtime.http.timestamps import iso_time
-from api.runtime.server.port import Ended, ObjectPort
+from api.runtime.server.port import FinishedRequest, ObjectPort
 from chunkd.protocol.messages import RELAY_KEPT_S, TRACE_TOPIC, RelayRequest
 from cluster.errors import TrilithError
 from metaraft.protocol.model import DEFAULT_BUCKET
@@ -26,45 +26,46 @@ BATCH_MAX = 1000
 PATH_BYTES_MAX = 1200
 
 _BUCKET_CHARS_MAX = 255
-_OF_BUCKETS = "arn:aws:s3:::"
+_S3_ARN_PREFIX = "arn:aws:s3:::"
 
 
-async def read_watches(nodes: Nodes) -> set[Watch]:
+async def read_watches(nodes: Nodes) -> set[TraceFilter]:
     """Return the filters of the readers that announced themselves recently. Raises Unavailable without a relay."""
     page = await exchange(nodes, RelayRequest(topic=TRACE_TOPIC))
-    return {msgspec.msgpack.decode(one.body, type=Watch) for one in page.messages}
+    return {msgspec.msgpack.decode(one.body, type=TraceFilter) for one in page.messages}
 
 
-class Recorder:
+class TraceRecorder:
     """Records the requests on this process's ports while a trace is running. `extras` counts its extra processes."""
 
     def __init__(self, nodes: Nodes, ports: Sequence[ObjectPort], extras: Callable[[], int]) -> None:
         self._nodes = nodes
         self._extras = extras
         self._ports = ports
-        self._batches: dict[Watch, Batch] = {}
+        self._batches: dict[TraceFilter, TraceBatch] = {}
 
     async def run(self) -> None:
         """Record and send requests whenever a trace is running, until cancelled."""
         while True:
             await self._nodes.traced.park()
             for port in self._ports:
-                port.observer = self._note
+                port.observer = self._record_request
             await self._report_while_watched()
             for port in self._ports:
                 port.observer = None
 
     async def _report_while_watched(self) -> None:
-        seen_at: dict[Watch, float] = {}  # remember readers, because a new relay does not have their announcements yet
+        # Remember readers, because a new relay does not have their announcements yet.
+        seen_at: dict[TraceFilter, float] = {}
         while True:
             with suppress(TrilithError):
                 seen_at |= dict.fromkeys(await read_watches(self._nodes), trio.current_time())
             seen_at = {watch: at for watch, at in seen_at.items() if trio.current_time() < at + RELAY_KEPT_S}
-            self._batches = {watch: self._batches.get(watch) or Batch() for watch in seen_at}
+            self._batches = {watch: self._batches.get(watch) or TraceBatch() for watch in seen_at}
             if not seen_at:
                 return
             for watch in seen_at:
-                batch, self._batches[watch] = self._batches[watch], Batch()
+                batch, self._batches[watch] = self._batches[watch], TraceBatch()
                 batch.extra_pid, batch.extras = os.getpid() if self._nodes.is_extra else 0, self._extras()
                 try:
                     await exchange(self._nodes, RelayRequest(watch.topic, msgspec.msgpack.encode(batch)))
@@ -72,7 +73,7 @@ class Recorder:
                     self._batches[watch].dropped += batch.dropped + len(batch.requests)
             await trio.sleep(REPORT_S)
 
-    def _note(self, ended: Ended) -> None:
+    def _record_request(self, ended: FinishedRequest) -> None:
         notes, path = ended.notes, ended.path[:PATH_BYTES_MAX].decode("latin-1")
         request = TracedRequest(
             time=iso_time(time.time_ns() // 1_000_000),
@@ -99,10 +100,10 @@ class Recorder:
                 batch.dropped += 1
 
 
-def _bucket_of(notes: Notes, path: str) -> str:
+def _bucket_of(notes: RequestLogFields, path: str) -> str:
     """Return the bucket of a request. If the request was rejected before authorization, derive it from the path."""
-    if notes.resource.startswith(_OF_BUCKETS):
-        return notes.resource.removeprefix(_OF_BUCKETS).partition("/")[0].removeprefix("*")
+    if notes.resource.startswith(_S3_ARN_PREFIX):
+        return notes.resource.removeprefix(_S3_ARN_PREFIX).partition("/")[0].removeprefix("*")
     if notes.resource or notes.operation.startswith("operator:") or path.startswith("/console"):
         return ""
     first, _, rest = path[1:].partition("/")

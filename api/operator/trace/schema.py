@@ -42,7 +42,7 @@ class TracePage(msgspec.Struct):
     gap: bool
 
 
-class Watch(msgspec.Struct, frozen=True, array_like=True):
+class TraceFilter(msgspec.Struct, frozen=True, array_like=True):
     """The relay topic and the filter of a trace reader. Each of `statuses` is a status prefix, such as `404` or `5`."""
 
     topic: str
@@ -61,7 +61,7 @@ class Watch(msgspec.Struct, frozen=True, array_like=True):
         )
 
 
-class Batch(msgspec.Struct, array_like=True):
+class TraceBatch(msgspec.Struct, array_like=True):
     """The traced requests that one process sends to one reader. `dropped` counts the requests that it could not send.
 
     Extra processes (`api.operator.extras`) report under the name of their node. Each sends its `extra_pid`, and the

@@ -17,8 +17,8 @@ from api.protocols.iam.entities import (
 )
 from api.protocols.iam.entities.providers import ProviderHandlers
 from api.protocols.iam.ldap.users import LdapUsers
-from api.protocols.iam.protocol.authorization import Gate
-from api.protocols.iam.protocol.request import Services
+from api.protocols.iam.protocol.authorization import IamAuthorizer
+from api.protocols.iam.protocol.request import IamServices
 from api.protocols.iam.sts import credentials
 from api.protocols.iam.sts.accounts import Accounts
 from api.protocols.iam.sts.roles import RoleHandlers
@@ -45,9 +45,9 @@ def compose_iam(
     `now` is the wall clock, against which signatures and sessions are checked. `get` fetches the signing keys of an
     OpenID Connect issuer. `region` is the value of the condition key `aws:RequestedRegion`.
     """
-    services = Services(meta, keyring, sealer, Gate(meta, keyring, like_minio=like_minio), now, region)
+    services = IamServices(meta, keyring, sealer, IamAuthorizer(meta, keyring, like_minio=like_minio), now, region)
     assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get), like_minio)
     tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
-    operations |= {} if ldap is None else ldap.table()
-    return IamDialect(services, {**operations, **assumption.table(), **ProviderHandlers(issuers).table()})
+    operations |= {} if ldap is None else ldap.operations()
+    return IamDialect(services, {**operations, **assumption.operations(), **ProviderHandlers(issuers).operations()})

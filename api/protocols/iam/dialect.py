@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from copy import replace
 
 from api.core.access.call import Call, invocation_id
-from api.core.access.principal import ANONYMOUS, Principal, common_facts
-from api.protocols.iam.protocol.request import ANY_PARAMETERS, IamRequest, Operation, Operations, Services
+from api.core.access.principal import ANONYMOUS, Principal, common_condition_keys
+from api.protocols.iam.protocol.request import ANY_PARAMETERS, IamRequest, IamServices, Operation, Operations
 from api.protocols.iam.protocol.responses import VERSIONS, Service, error_response, result_response
-from api.protocols.s3.auth.authentication import match_key
+from api.protocols.s3.auth.authentication import authenticate_access_key
 from api.protocols.s3.auth.payload import HEADER
 from api.protocols.s3.auth.signature import parse, verify
 from api.runtime.admission.documents import DocumentMemory
@@ -27,11 +27,11 @@ BODY_BYTES_MAX = 256 * KIB
 """The maximum size of a request body. The largest policy has 24 KiB including white space, and three times as much when
 it is percent-encoded."""
 
-BODIES_BYTES_MAX = 16 * MIB
+TOTAL_BODY_BYTES_MAX = 16 * MIB
 """The maximum total size of all request bodies that are being read at the same time."""
 
 _FORM = "application/x-www-form-urlencoded"
-_OTHER_PARAMETERS = frozenset({"Action", "Version"})
+_COMMON_PARAMETERS = frozenset({"Action", "Version"})
 
 
 def is_query_request(method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> bool:
@@ -48,21 +48,21 @@ def is_query_request(method: str, path: bytes, query: bytes, headers: Mapping[st
 class IamDialect:
     """Handles IAM and STS requests. Its methods turn a TrilithError into an error response and never raise it."""
 
-    def __init__(self, services: Services, operations: Operations) -> None:
+    def __init__(self, services: IamServices, operations: Operations) -> None:
         self.services = services
         self._operations = operations
-        self._memory = DocumentMemory(BODIES_BYTES_MAX)
+        self._memory = DocumentMemory(TOTAL_BODY_BYTES_MAX)
 
     async def handle(self, request: Request) -> Response:
         """Handle a request and return its response, which is an error response if the request fails."""
         service: Service = "iam"
         try:
-            request, body = await self._with_hash(request)
-            given = _parameters(request, body)
-            action, operation = self._operation(given)
+            request, body = await self._read_and_hash_body(request)
+            parameters = _parse_parameters(request, body)
+            action, operation = self._find_operation(parameters)
             service = operation.service
             request.notes.operation = request.notes.action = f"{service}:{action}"
-            result = await self._call(request, given, action, operation)
+            result = await self._call_operation(request, parameters, action, operation)
         except TrilithError as error:
             return error_response(service, error, request.request_id)
         return result_response(service, action, result, request.request_id)
@@ -71,54 +71,58 @@ class IamDialect:
         """Return the error response for a request that failed before it reached `handle`."""
         return error_response("iam", error, request_id)
 
-    async def _with_hash(self, request: Request) -> tuple[Request, bytes]:
+    async def _read_and_hash_body(self, request: Request) -> tuple[Request, bytes]:
         """Read the body, and return it with a copy of the request whose S3 payload hash header is set to the body's
         SHA-256."""
         if request.length is not None and request.length > BODY_BYTES_MAX:
-            raise _too_large()
+            raise _body_too_large_error()
         with self._memory.buffer() as data:
             async for piece in request.body:
                 self._memory.append(data, piece)
                 if len(data) > BODY_BYTES_MAX:
-                    raise _too_large()
+                    raise _body_too_large_error()
             body = bytes(data)
         headers = {**request.headers, HEADER: hashlib.sha256(body).hexdigest()}
         return replace(request, headers=headers), body
 
-    def _operation(self, given: Mapping[str, str]) -> tuple[str, Operation]:
-        action, version = given.get("Action", ""), given.get("Version", "")
+    def _find_operation(self, parameters: Mapping[str, str]) -> tuple[str, Operation]:
+        action, version = parameters.get("Action", ""), parameters.get("Version", "")
         operation = self._operations.get(action)
         if operation is None or version != VERSIONS[operation.service]:
             raise Refused("InvalidAction", f"Could not find operation {action[:80]} for version {version[:40]}")
         if ANY_PARAMETERS in operation.parameters:
             return action, operation
-        for name in filter(given.get, given):  # SDKs send an empty list as a parameter without a value
+        for name in filter(parameters.get, parameters):  # SDKs send an empty list as a parameter without a value
             first = name.partition(".")[0]
-            if first not in operation.parameters | _OTHER_PARAMETERS and not first.lower().startswith("x-amz-"):
+            if first not in operation.parameters | _COMMON_PARAMETERS and not first.lower().startswith("x-amz-"):
                 raise Refused("ValidationError", f"the parameter {name[:80]!r} of {action} is not supported")
         return action, operation
 
-    async def _call(self, request: Request, given: Mapping[str, str], action: str, operation: Operation) -> str | None:
-        principal = ANONYMOUS if operation.public else await self._sender(request, operation.service)
+    async def _call_operation(
+        self, request: Request, parameters: Mapping[str, str], action: str, operation: Operation
+    ) -> str | None:
+        principal = ANONYMOUS if operation.public else await self._authenticate(request, operation.service)
         call = Call(
             principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
         )
-        facts = common_facts(request, self.services.now()) | {"aws:requestedregion": self.services.region}
-        return await operation.handler(IamRequest(action, given, call, facts, self.services, operation.service))
+        facts = common_condition_keys(request, self.services.now()) | {"aws:requestedregion": self.services.region}
+        return await operation.handler(IamRequest(action, parameters, call, facts, self.services, operation.service))
 
-    async def _sender(self, request: Request, service: Service) -> Principal:
+    async def _authenticate(self, request: Request, service: Service) -> Principal:
         """Verify the signature of a request, and return the principal who signed it, with the principal's current
         policies."""
         claim = parse(request, services=(service,))
         if claim is None:
             raise Refused("MissingAuthenticationToken", "Request is missing Authentication Token")
         keyring, now = self.services.keyring, self.services.now()
-        known, _ = await match_key(keyring, claim, lambda secret: verify(claim, request, secret, now), request)
-        principal = await keyring.in_force(
+        known, _ = await authenticate_access_key(
+            keyring, claim, lambda secret: verify(claim, request, secret, now), request
+        )
+        principal = await keyring.refresh_principal(
             known.principal, deadline=request.deadline, trace_id=request.request_id, fresh=True
         )
         session = principal.session
-        if service == "iam" and session is not None and not session.has_own_rights:
+        if service == "iam" and session is not None and not session.is_role_or_external_user:
             raise Refused(
                 "InvalidClientTokenId",
                 "a user's temporary credentials cannot call IAM; use an access key or the credentials of a role",
@@ -126,7 +130,7 @@ class IamDialect:
         return principal
 
 
-def _parameters(request: Request, body: bytes) -> dict[str, str]:
+def _parse_parameters(request: Request, body: bytes) -> dict[str, str]:
     """Return the parameters from the query string and the body.
 
     Raises Refused (ValidationError) if they are malformed, or if a parameter has different values in the query and the
@@ -142,5 +146,5 @@ def _parameters(request: Request, body: bytes) -> dict[str, str]:
     return in_query | in_body
 
 
-def _too_large() -> Refused:
+def _body_too_large_error() -> Refused:
     return Refused("RequestEntityTooLarge", f"the body of an IAM or STS request must not exceed {BODY_BYTES_MAX} bytes")

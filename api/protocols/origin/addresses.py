@@ -8,27 +8,27 @@ from urllib.parse import urlsplit
 
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
-from cluster.local.public import AUTHORITY, CERTIFICATE, has_authority
+from cluster.local.public import CA_CERTIFICATE, CERTIFICATE, has_public_ca
 from cluster.ports import is_loopback, join_listen, own_addresses, parse_listen
 
 ORIGINS_MAX = 16
 
 
-class Listener(NamedTuple):
+class ObjectPortListener(NamedTuple):
     """The address and TLS files of this host's object port.
 
-    `chain` is the certificate chain file, if the port uses TLS. `authority` is the certificate file of the cluster's
-    own CA, if that CA issued the chain. `public_url` is the setting `s3.public_url`.
+    `chain` is the certificate chain file, if the port uses TLS. `ca_certificate` is the certificate file of the
+    cluster's own CA, if that CA issued the chain. `public_url` is the setting `s3.public_url`.
     """
 
     address: str
     port: int
     chain: Path | None
-    authority: Path | None = None
+    ca_certificate: Path | None = None
     public_url: str = ""
 
 
-def own_listener(config: Config, name: str, port: int) -> Listener:
+def public_listener(config: Config, name: str, port: int) -> ObjectPortListener:
     """Return the listener through which other machines reach an API process.
 
     It reads the configuration file again, because a public listener may have been opened since the process started.
@@ -40,8 +40,10 @@ def own_listener(config: Config, name: str, port: int) -> Listener:
     chain = config.path(own.tls_cert) if own.tls_cert else None
     if s3.public_listen and is_loopback(address):
         address, chain = s3.public_listen, folder / CERTIFICATE
-    is_own = chain == folder / CERTIFICATE and has_authority(folder)
-    return Listener(address, port, chain, folder / AUTHORITY if is_own else None, s3.public_url.rstrip("/"))
+    is_own = chain == folder / CERTIFICATE and has_public_ca(folder)
+    return ObjectPortListener(
+        address, port, chain, folder / CA_CERTIFICATE if is_own else None, s3.public_url.rstrip("/")
+    )
 
 
 def check_origin(url: str) -> str:
@@ -57,7 +59,7 @@ def check_origin(url: str) -> str:
     raise Refused("InvalidArgument", f"the origin {url[:80]!r} is not http://HOST:PORT or https://HOST:PORT")
 
 
-def token_origins(listener: Listener, hosts: Collection[str]) -> tuple[tuple[str, ...], bool]:
+def token_origins(listener: ObjectPortListener, hosts: Collection[str]) -> tuple[tuple[str, ...], bool]:
     """Return the origin URLs for a new edge token, and whether the edge must use only those URLs. Reads files.
 
     A public URL that is just the object port of one host is ignored, because the edge would fail when that host fails.
@@ -67,7 +69,7 @@ def token_origins(listener: Listener, hosts: Collection[str]) -> tuple[tuple[str
     return ((public,), True) if public and not is_one_host else (found, False)
 
 
-def default_origins(listener: Listener, hosts: Iterable[str]) -> tuple[str, ...]:
+def default_origins(listener: ObjectPortListener, hosts: Iterable[str]) -> tuple[str, ...]:
     """Return the URLs of the object port on each of the `hosts`, or on this machine's addresses if there are none.
 
     A cluster on one machine has no host addresses. If the certificate is not valid for any of the hosts, the URLs use
@@ -78,14 +80,14 @@ def default_origins(listener: Listener, hosts: Iterable[str]) -> tuple[str, ...]
         is_any = listener.address in ("0.0.0.0", "::")  # noqa: S104 - binds nothing
         found = [host for host in hosts if host] or (own_addresses() if is_any else found)
     if listener.chain is not None:
-        names = _names(listener.chain)
+        names = _certificate_host_names(listener.chain)
         found = [host for host in found if host in names] or names or found
     scheme = "http" if listener.chain is None else "https"
     urls = (f"{scheme}://{join_listen(host, listener.port)}" for host in dict.fromkeys(found))
     return tuple(urls)[:ORIGINS_MAX]
 
 
-def own_certificates(chain: Path | None) -> str:
+def certificate_to_trust(chain: Path | None) -> str:
     """Return the certificate that an edge must trust, as PEM. Reads the chain file, which may also contain a private
     key.
 
@@ -100,7 +102,7 @@ def own_certificates(chain: Path | None) -> str:
     return x509.load_pem_x509_certificates(chain.read_bytes())[-1].public_bytes(Encoding.PEM).decode()
 
 
-def _names(chain: Path) -> list[str]:
+def _certificate_host_names(chain: Path) -> list[str]:
     from cryptography import x509
 
     certificate = x509.load_pem_x509_certificates(chain.read_bytes())[0]

@@ -5,7 +5,7 @@ from msgspec.structs import astuple, replace
 
 from api.core.data.space import SpaceView, disks_in_use, host_of_disk
 from api.protocols.origin.protocol import CALL_PATH, CREDENTIAL, decode, encode
-from api.protocols.origin.registry import Registry
+from api.protocols.origin.registry import EdgeRegistry
 from api.runtime.http.messages import Request, Response
 from cluster.errors import Refused
 from metaraft.protocol.commands.edges import EdgeReport
@@ -16,7 +16,7 @@ REPORT = "report"
 EVICTIONS = "evictions"
 """The name of the call that polls for `Evictions`. Its argument is the last revision seen, or 0 at first."""
 
-POLLED = tuple(CALL_PATH + name.encode() for name in (REPORT, EVICTIONS))
+POLLED_PATHS = tuple(CALL_PATH + name.encode() for name in (REPORT, EVICTIONS))
 """The paths of the calls that edges poll continuously."""
 
 
@@ -28,13 +28,13 @@ class Evictions(msgspec.Struct, frozen=True, array_like=True):
     tags: tuple[int, ...] | None
 
 
-class RegisterCalls:
+class RegistryCallHandlers:
     """Handles the report and eviction calls of edges.
 
     Each handler receives the request of an authenticated edge and its body. The handlers raise Refused, Unavailable.
     """
 
-    def __init__(self, registry: Registry, cluster_id: str, space: SpaceView) -> None:
+    def __init__(self, registry: EdgeRegistry, cluster_id: str, space: SpaceView) -> None:
         self._space = space
         self._registry = registry
         self._cluster_id = cluster_id
@@ -43,14 +43,14 @@ class RegisterCalls:
         report = replace(decode(message, EdgeReport), address=request.client)
         if any(isinstance(count, int) and not 0 <= count < 1 << 62 for count in astuple(report)):
             raise Refused("InvalidArgument", "a counter in the edge's report is out of range")
-        await self._registry.report(request.edge, report, request.deadline)
+        await self._registry.store_report(request.edge, report, request.deadline)
         hosts = {host_of_disk(disk) for disk in disks_in_use(await self._space.read())}
         return Response(200, body=encode(sorted(hosts - {""})))
 
     async def evictions(self, request: Request, message: bytes) -> Response:
         request.notes.operation = "EdgePoll"  # logged separately: a long poll's duration is mostly waiting
-        found = await self._registry.evictions(decode(message, int))
+        found = await self._registry.wait_for_evictions(decode(message, int))
         # The edge may have been removed during the wait.
-        await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
+        await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)
         body = encode(Evictions(self._cluster_id, found.revision, found.tags))
         return Response(200, body=body, length=len(body))

@@ -6,11 +6,11 @@ from contextlib import aclosing, asynccontextmanager
 import trio
 
 from api.core.data.reader import Reader
-from api.core.data.segments import Pages, Segment, gone
+from api.core.data.segments import Segment, SegmentPages, object_gone_error
 from api.protocols.origin.protocol import (
-    DOWNLOAD_S,
+    CHUNK_TICKET_S,
+    DOWNLOAD_TICKET_S,
     REFERENCES_MAX,
-    TICKET_S,
     GetBlocks,
     GetReferences,
     Reference,
@@ -26,11 +26,11 @@ from cluster.errors import Refused
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 
 
-class Chunks:
+class EdgeChunkServer:
     """Serves chunk references and blocks to edges. Errors of the metadata client and the chunk reader propagate."""
 
     def __init__(self, meta: Metadata, reader: Reader, tickets: Tickets) -> None:
@@ -38,30 +38,33 @@ class Chunks:
         self._reader = reader
         self.tickets = tickets
 
-    async def references(self, request: Request, found: ObjectFound, span: Span, start: int = 0) -> References:
+    async def build_references(self, request: Request, found: ObjectFound, span: Span, start: int = 0) -> References:
         """Return the chunk references for a byte range of an unencrypted, chunked version, starting `start` bytes into
         the range."""
 
-        async def ask[T](query: Query[T]) -> T:
+        async def read_metadata[T](query: Query[T]) -> T:
             return await self._meta.read(query, deadline=request.deadline, trace_id=request.request_id)
 
-        pages, segments = Pages(found, span.start + start, span.stop, ask, trio.current_time), list[Segment]()
+        pages, segments = (
+            SegmentPages(found, span.start + start, span.stop, read_metadata, trio.current_time),
+            list[Segment](),
+        )
         while len(segments) < REFERENCES_MAX and (page := await pages.next()) is not None:
             segments += page.segments
         bucket, version, now = found.bucket, found.version, int(self.tickets.now())
 
-        def reference(one: Segment) -> Reference:
+        def build_reference(one: Segment) -> Reference:
             stored = one.as_stored()
             blocks = stored.offset // BLOCK_BYTES, block_count(stored.offset + stored.length)
-            grant = ChunkGrant(now + TICKET_S, bucket.space, one.chunk_id, one.chunk_bytes, one.scheme, *blocks)
+            grant = ChunkGrant(now + CHUNK_TICKET_S, bucket.space, one.chunk_id, one.chunk_bytes, one.scheme, *blocks)
             ticket = self.tickets.issue(request.edge, grant)
             return Reference(one.chunk_id, one.offset, one.length, one.frames or one.chunk_bytes, ticket)
 
         name = found.alias or bucket.name
         download = DownloadGrant(
-            now + DOWNLOAD_S, name, bucket.bucket_id, found.key, version.revision, version.null, *span
+            now + DOWNLOAD_TICKET_S, name, bucket.bucket_id, found.key, version.revision, version.null, *span
         )
-        chunks = tuple(map(reference, segments[:REFERENCES_MAX]))
+        chunks = tuple(map(build_reference, segments[:REFERENCES_MAX]))
         return References(span.stop - span.start, start, chunks, self.tickets.issue(request.edge, download))
 
     async def get_references(self, request: Request, message: bytes) -> Response:
@@ -73,16 +76,16 @@ class Chunks:
         grant = self.tickets.check(request.edge, call.ticket, DownloadGrant)
         if not 0 <= call.start < grant.stop - grant.start:
             raise Refused("InvalidArgument", f"the offset {call.start} is outside the response body")
-        which = Which(None if grant.null else grant.revision)
+        which = VersionSelector(None if grant.null else grant.revision)
         query = GetObject(grant.bucket, grant.key, False, which, grant.start + call.start)
         try:
             found = await self._meta.read(query, deadline=request.deadline, trace_id=request.request_id)
         except Refused as error:
-            raise gone() from error
+            raise object_gone_error() from error
         is_same = (found.bucket.bucket_id, found.version.revision) == (grant.bucket_id, grant.revision)
         if not is_same or found.version.encryption is not None:
-            raise gone()
-        references = await self.references(request, found, Span(grant.start, grant.stop), call.start)
+            raise object_gone_error()
+        references = await self.build_references(request, found, Span(grant.start, grant.stop), call.start)
         return Response(200, body=encode(references))
 
     async def get_blocks(self, request: Request, message: bytes) -> Response:
@@ -92,21 +95,21 @@ class Chunks:
         if not grant.first <= call.first < call.stop <= grant.stop:
             raise Refused("InvalidArgument", f"the edge's ticket does not cover the blocks {call.first} to {call.stop}")
         start, stop = call.first * BLOCK_BYTES, min(call.stop * BLOCK_BYTES, grant.chunk_bytes)
-        whole = Segment(grant.chunk_id, 0, grant.chunk_bytes, grant.scheme, grant.chunk_bytes)
-        found, hashes = await self._reader.find_chunk(grant.space, whole, request.request_id)
+        entire_chunk = Segment(grant.chunk_id, 0, grant.chunk_bytes, grant.scheme, grant.chunk_bytes)
+        found, hashes = await self._reader.find_chunk(grant.space, entire_chunk, request.request_id)
 
         @asynccontextmanager
         async def stream() -> AsyncIterator[AsyncIterator[Buffer]]:
             async with (
                 self._reader.open(found, start, stop, trace_id=request.request_id) as blocks,
-                aclosing(_after(hashes, blocks)) as pieces,
+                aclosing(_prepend(hashes, blocks)) as pieces,
             ):
                 yield pieces
 
         return Response(200, stream=stream, length=len(hashes) + stop - start)
 
 
-async def _after(first: bytes, rest: AsyncIterator[Buffer]) -> AsyncGenerator[Buffer]:
+async def _prepend(first: bytes, rest: AsyncIterator[Buffer]) -> AsyncGenerator[Buffer]:
     yield first
     async for piece in rest:
         yield piece

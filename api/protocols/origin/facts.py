@@ -8,20 +8,20 @@ from api.runtime.http.timestamps import iso_time
 from metaraft.protocol.commands.edges import Edge, EdgeReport
 from metaraft.protocol.queries.edges import EdgesFound
 
-SILENT_S = 3 * IDLE_REPORT_S
+SILENT_AFTER_S = 3 * IDLE_REPORT_S
 
 
-def edge_facts(found: EdgesFound) -> list[EdgeFacts]:
-    return [_facts(edge, found.now_ms) for edge in found.edges]
+def describe_edges(found: EdgesFound) -> list[EdgeFacts]:
+    return [_describe_edge(edge, found.now_ms) for edge in found.edges]
 
 
-def _facts(edge: Edge, now_ms: int) -> EdgeFacts:
+def _describe_edge(edge: Edge, now_ms: int) -> EdgeFacts:
     report = edge.report or EdgeReport()
     silent_s = None if edge.report is None else max(0, now_ms - edge.seen_ms) // 1000
     reads = report.hits + report.misses
     return EdgeFacts(
         name=edge.name,
-        state="new" if silent_s is None else "up" if silent_s < SILENT_S else "silent",
+        state="new" if silent_s is None else "up" if silent_s < SILENT_AFTER_S else "silent",
         created=iso_time(edge.created_ms),
         last_seen=None if silent_s is None else iso_time(edge.seen_ms),
         silent_s=silent_s,

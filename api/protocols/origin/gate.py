@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from api.core.operations.object_reads import PlainChunks
-from api.protocols.origin.calls import EVICTIONS, REPORT, RegisterCalls
-from api.protocols.origin.chunks import Chunks
+from api.protocols.origin.calls import EVICTIONS, REPORT, RegistryCallHandlers
+from api.protocols.origin.chunks import EdgeChunkServer
 from api.protocols.origin.protocol import (
     BODY,
     CALL,
@@ -26,13 +26,13 @@ from api.protocols.origin.protocol import (
     TAGS,
     encode,
 )
-from api.protocols.origin.registry import Registry
+from api.protocols.origin.registry import EdgeRegistry
 from api.protocols.rest.errors import status_of
 from api.runtime.http.cache_control import forbids_storing
 from api.runtime.http.messages import Handler, Request, Response
 from cluster.errors import Refused, TrilithError
 
-_READS = frozenset({"GET", "HEAD"})
+_READ_METHODS = frozenset({"GET", "HEAD"})
 """The HTTP methods that read the metadata anyway. For these, the edge's credential is checked without an extra query,
 both before and after the handler."""
 
@@ -41,15 +41,17 @@ class EdgeGate:
     """Middleware in front of `handler` that handles requests from edges. `calls` maps each edge call's name to its
     handler."""
 
-    def __init__(self, handler: Handler, registry: Registry, chunks: Chunks, own: RegisterCalls) -> None:
+    def __init__(
+        self, handler: Handler, registry: EdgeRegistry, chunks: EdgeChunkServer, own: RegistryCallHandlers
+    ) -> None:
         self._handler = handler
         self._registry = registry
         self.chunks = chunks
         self.calls: dict[str, Handler] = {
-            "blocks": _with_message(chunks.get_blocks),
-            "references": _with_message(chunks.get_references),
-            EVICTIONS: _with_message(own.evictions),
-            REPORT: _with_message(own.report),
+            "blocks": _with_request_body(chunks.get_blocks),
+            "references": _with_request_body(chunks.get_references),
+            EVICTIONS: _with_request_body(own.evictions),
+            REPORT: _with_request_body(own.report),
         }
 
     async def admit(self, request: Request) -> Request:
@@ -60,10 +62,12 @@ class EdgeGate:
         credential = request.headers.get(CREDENTIAL)
         if credential is None:
             return request
-        edge = await self._registry.check(credential, request.deadline, fresh=request.method not in _READS)
+        edge = await self._registry.authenticate(
+            credential, request.deadline, fresh=request.method not in _READ_METHODS
+        )
         if CALL in request.headers:
             return replace(request, edge=edge)
-        client, scheme, tls_version = _client(request.headers.get(CLIENT, ""))
+        client, scheme, tls_version = _parse_client_header(request.headers.get(CLIENT, ""))
         claimed = tuple(request.headers.get(CLAIMED, "").split())
         return replace(request, client=client, scheme=scheme, tls_version=tls_version, edge=edge, claimed=claimed)
 
@@ -71,15 +75,15 @@ class EdgeGate:
         """Handle a request that `admit` has returned: a direct request, a forwarded request, or an edge's own call."""
         if not request.edge:
             return self._handler(request)
-        return self._call(request) if CALL in request.headers else self._forwarded(request)
+        return self._handle_call(request) if CALL in request.headers else self._handle_forwarded(request)
 
-    async def _forwarded(self, request: Request) -> Response:
+    async def _handle_forwarded(self, request: Request) -> Response:
         # Remove the edge's headers, because a signature error would echo any header that the client claims to have
         # signed.
         headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
         response = await self._handler(replace(request, headers=headers))
-        if request.method in _READS:
-            await self._registry.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
+        if request.method in _READ_METHODS:
+            await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)
         if forbids_storing(request.headers):  # the edge caches nothing if it gets no tags and references
             return response.with_headers(((BODY, "content"),))
         if request.notes.cache_tags and response.status in (200, 206, 304):
@@ -87,12 +91,12 @@ class EdgeGate:
         content, reads_frames = response.stream, request.headers.get(FRAMES) == "zstd"
         if not isinstance(content, PlainChunks) or (not reads_frames and content.found.version.saved_bytes):
             return response.with_headers(((BODY, "content"),))
-        body = encode(await self.chunks.references(request, content.found, content.span))
+        body = encode(await self.chunks.build_references(request, content.found, content.span))
         return Response(
             response.status, (*response.headers, (BODY, "references")), body, None, None, response.error_code
         )
 
-    async def _call(self, request: Request) -> Response:
+    async def _handle_call(self, request: Request) -> Response:
         request.notes.operation = "EdgeCall"
         name = request.headers[CALL]
         try:
@@ -104,7 +108,7 @@ class EdgeGate:
         return response.with_headers(((BODY, "content"),))
 
 
-def _with_message(handler: Callable[[Request, bytes], Awaitable[Response]]) -> Handler:
+def _with_request_body(handler: Callable[[Request, bytes], Awaitable[Response]]) -> Handler:
     async def handle(request: Request) -> Response:
         if request.length is None or request.length > MESSAGE_BYTES_MAX:
             raise Refused(
@@ -115,7 +119,7 @@ def _with_message(handler: Callable[[Request, bytes], Awaitable[Response]]) -> H
     return handle
 
 
-def _client(header: str) -> tuple[str, str, str]:
+def _parse_client_header(header: str) -> tuple[str, str, str]:
     """Parse the edge's client header, and return the client's address, URL scheme and TLS version."""
     address, _, rest = header.partition(" ")
     scheme, _, tls_version = rest.partition(" ")

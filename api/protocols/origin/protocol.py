@@ -59,10 +59,10 @@ REFERENCES_MAX = 1024
 That many full-size chunks are 8 GiB. Their references need about 170 KB, or 270 KB if the chunks are compressed.
 """
 
-TICKET_S = 600
+CHUNK_TICKET_S = 600
 """How long the ticket of a chunk is valid."""
 
-DOWNLOAD_S = 86400
+DOWNLOAD_TICKET_S = 86400
 """How long the ticket of a download is valid. A client may pause that long (`limits.send_idle_s`)."""
 
 
@@ -75,10 +75,10 @@ class Reference(ChunkRef, frozen=True, array_like=True):
 
     ticket: bytes
 
-    def cover(self, start: int, stop: int) -> tuple[int, int]:
+    def stored_range(self, start: int, stop: int) -> tuple[int, int]:
         """Return the range of stored, possibly compressed bytes that contains the bytes [start, stop) of the chunk's
         content."""
-        return (start, stop) if self.frames is None else self.frames.cover(start, stop)
+        return (start, stop) if self.frames is None else self.frames.stored_range(start, stop)
 
 
 class References(msgspec.Struct, frozen=True, array_like=True):

@@ -5,7 +5,7 @@ import hmac
 import trio
 
 from api.core.feed.watch import ANY_FEED, FeedWatch
-from api.protocols.origin.token import digest_of
+from api.protocols.origin.token import hash_secret
 from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
@@ -22,11 +22,11 @@ IDLE_REPORT_S = 30.0
 HEARTBEAT_S = 0.8
 """The time after which the origin answers a long poll for evictions, even if there are none."""
 
-_PAUSE_S = 0.1
+_QUERY_INTERVAL_MIN_S = 0.1
 """The minimum interval between two eviction queries for one edge, which limits polling while unrelated feeds change."""
 
 
-class Registry:
+class EdgeRegistry:
     """An API process's view of the registered edges. The methods raise the errors of the metadata client.
 
     `read_s` is the timeout of one query. `waiting` is the number of requests that are waiting for evictions.
@@ -40,15 +40,15 @@ class Registry:
         self._reported_at: dict[str, float] = {}
         self.waiting = 0
 
-    async def check(self, credential: str, deadline: float, *, fresh: bool = True) -> str:
+    async def authenticate(self, credential: str, deadline: float, *, fresh: bool = True) -> str:
         """Check an edge's credential, and return the edge's name. Raises Refused (InvalidEdgeToken) if it is not valid.
 
         Without `fresh`, the result is only as recent as this process's last read of the metadata, and usually needs no
         query. So a caller that reads the metadata anyway passes `fresh=False`, and checks again after that read.
         """
         name, _, secret = credential.partition(":")
-        digest, (known, revision) = digest_of(secret), self._digests.get(name, (b"", 0))
-        is_current = not fresh and self._meta.access_changes.leave_valid((edge_subject(name),), revision)
+        digest, (known, revision) = hash_secret(secret), self._digests.get(name, (b"", 0))
+        is_current = not fresh and self._meta.access_changes.are_unchanged_since((edge_subject(name),), revision)
         if is_current and hmac.compare_digest(digest, known):
             return name
         found = await read_edges(MetaCalls(self._meta, until=deadline), name)
@@ -63,14 +63,14 @@ class Registry:
             "InvalidEdgeToken", "the cluster does not recognize this edge's token; the edge may have been removed"
         )
 
-    async def report(self, name: str, report: EdgeReport, deadline: float) -> None:
+    async def store_report(self, name: str, report: EdgeReport, deadline: float) -> None:
         """Store the report of an authenticated edge, unless its previous report is very recent."""
         now = trio.current_time()
         if name not in self._reported_at or now - self._reported_at[name] >= REPORT_S / 2:
             self._reported_at[name] = now
             await self._meta.commit(ReportEdge(name, report), deadline=deadline)
 
-    async def evictions(self, after: int) -> EvictionsFound:
+    async def wait_for_evictions(self, after: int) -> EvictionsFound:
         """Return the cache tags that edges must evict for changes after a revision. Waits up to `HEARTBEAT_S` if there
         are none."""
         until = trio.current_time() + HEARTBEAT_S
@@ -82,7 +82,7 @@ class Registry:
             self.waiting += 1
             try:
                 with trio.move_on_at(until):
-                    await trio.sleep(_PAUSE_S)
+                    await trio.sleep(_QUERY_INTERVAL_MIN_S)
                     await self._watch.wait(ANY_FEED, after)
             finally:
                 self.waiting -= 1
@@ -90,4 +90,4 @@ class Registry:
 
 async def read_edges(meta: MetaCalls, name: str | None = None) -> EdgesFound:
     """Return all edges, or only the edge with this name. Raises Unavailable if the metadata cannot be read."""
-    return await meta.read_or(ListEdges(name), EdgesFound((), 0, 0))
+    return await meta.read_or_default(ListEdges(name), EdgesFound((), 0, 0))

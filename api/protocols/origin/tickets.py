@@ -13,7 +13,7 @@ from cluster.errors import Refused
 from cluster.sealing import Sealer
 from metaraft.protocol.model import Scheme
 
-_MARK_BYTES = 16
+_MAC_BYTES = 16
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True):
@@ -59,7 +59,7 @@ class Tickets:
     def issue(self, edge: str, grant: Grant) -> bytes:
         """Return a ticket that gives a grant to one edge."""
         encoded = encode(grant)
-        return self._sealer.mark(_marked(edge, encoded)) + encoded
+        return self._sealer.keyed_hash(_text_to_sign(edge, encoded)) + encoded
 
     def check[G: Grant](self, edge: str, ticket: bytes, shape: type[G]) -> G:
         """Verify a ticket and return its grant.
@@ -67,8 +67,8 @@ class Tickets:
         Raises Refused: InvalidTicket if it has expired or was not issued to this edge, and InvalidArgument if it is
         malformed.
         """
-        mark, encoded = ticket[:_MARK_BYTES], ticket[_MARK_BYTES:]
-        if not self._sealer.has_mark(_marked(edge, encoded), mark):
+        mark, encoded = ticket[:_MAC_BYTES], ticket[_MAC_BYTES:]
+        if not self._sealer.matches_keyed_hash(_text_to_sign(edge, encoded), mark):
             raise Refused("InvalidTicket", f"the ticket was not issued to the edge {edge}")
         grant = decode(encoded, shape)
         if grant.expires_s < self.now():
@@ -76,7 +76,7 @@ class Tickets:
         return grant
 
 
-def _marked(edge: str, grant: bytes) -> str:
+def _text_to_sign(edge: str, grant: bytes) -> str:
     """Return the text that a ticket's keyed hash covers.
 
     It begins with a NUL to separate it from users' secrets, which are hashed with the same key and never contain a NUL.

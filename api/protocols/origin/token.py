@@ -14,7 +14,7 @@ from cluster.errors import UNDECODABLE, Refused
 _PREFIX = "trilith-edge-1."
 
 
-class Token(msgspec.Struct, frozen=True, array_like=True):
+class EdgeToken(msgspec.Struct, frozen=True, array_like=True):
     """The decoded token of an edge.
 
     `origins` are the URLs of the object port. The edge trusts `certificates` (PEM) in addition to the system's CAs. If
@@ -32,18 +32,18 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
         """The credential that the edge sends with each request to the origin, as `NAME:SECRET`."""
         return f"{self.name}:{self.secret}"
 
-    def text(self) -> str:
+    def to_text(self) -> str:
         return _PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
 
     def __repr__(self) -> str:
         return f"EdgeToken(name={self.name!r}, origins={self.origins!r})"
 
 
-def parse_token(text: str) -> Token:
+def parse_token(text: str) -> EdgeToken:
     """Decode an edge token. Raises Refused (BadEdgeToken) if it is malformed or truncated."""
     before, _, encoded = text.strip().partition(_PREFIX)
     try:
-        token = msgspec.msgpack.decode(base64.urlsafe_b64decode(encoded + "=="), type=Token)
+        token = msgspec.msgpack.decode(base64.urlsafe_b64decode(encoded + "=="), type=EdgeToken)
     except (ValueError, *UNDECODABLE):
         token = None
     if before or token is None or not token.origins:
@@ -56,6 +56,6 @@ def new_secret() -> str:
     return secrets.token_urlsafe(32)
 
 
-def digest_of(secret: str) -> bytes:
+def hash_secret(secret: str) -> bytes:
     """Return the hash of an edge's secret, which the cluster stores instead of the secret."""
     return blake3(secret.encode(), derive_key_context="trilith 2026 edge token v1").digest()

@@ -5,10 +5,10 @@ import msgspec
 from api.core.encryption.headers import (
     encryption_headers,
 )
-from api.core.operations.values import Written
-from api.protocols.rest.descriptions import stored
+from api.core.operations.values import WriteResult
+from api.protocols.rest.descriptions import stored_object_entry
 from api.runtime.admission.documents import document_memory
-from api.runtime.admission.request_slots import LARGE_BYTES, take_large_place
+from api.runtime.admission.request_slots import LARGE_DOCUMENT_BYTES, acquire_large_document_slot
 from api.runtime.http.messages import Request, Response
 from cluster.errors import Refused
 from cluster.text import decode_json
@@ -24,7 +24,7 @@ async def read_json[T](
     `what` describes the expected body, and `limit` is the name of the size limit; both are for error messages. Raises
     Refused: EntityTooLarge if the body exceeds `bytes_max`, MalformedJSON if it is invalid.
     """
-    body = await read_whole(request, bytes_max, limit=limit)
+    body = await read_small_body(request, bytes_max, limit=limit)
     if not body:
         return None
     try:
@@ -33,7 +33,7 @@ async def read_json[T](
         raise Refused("MalformedJSON", f"the request body is not valid JSON for {what} ({error})") from None
 
 
-async def read_whole(request: Request, bytes_max: int, *, limit: str = "json_body_bytes_max") -> bytes:
+async def read_small_body(request: Request, bytes_max: int, *, limit: str = "json_body_bytes_max") -> bytes:
     """Read an entire request body into memory.
 
     Raises Refused (EntityTooLarge) if it exceeds `bytes_max`, and Unavailable (SlowDown) if no memory is free.
@@ -51,12 +51,12 @@ async def read_whole(request: Request, bytes_max: int, *, limit: str = "json_bod
                 f"the body has more than {bytes_max} bytes, which is the limit for this call",
                 limit={limit: bytes_max},
             )
-        if len(body) > LARGE_BYTES:
-            request.deadline += await take_large_place()
+        if len(body) > LARGE_DOCUMENT_BYTES:
+            request.deadline += await acquire_large_document_slot()
         return bytes(body)
 
 
-def refuse_body(request: Request, what: str) -> None:
+def require_no_body(request: Request, what: str) -> None:
     """Check that the request has no body. Raises Refused (InvalidArgument) if its length is not 0, or is unknown."""
     if request.length != 0:
         raise Refused("InvalidArgument", f"{what} must have no body")
@@ -68,10 +68,12 @@ def json_response(status: int, value: object, *headers: tuple[str, str]) -> Resp
     return Response(status, (("content-type", "application/json"), *headers), body, length=len(body))
 
 
-def written_response(written: Written) -> Response:
+def object_written_response(written: WriteResult) -> Response:
     """Return the response for a written object: 201 if the key was new, otherwise 200."""
     headers = version_headers(written.version_id) + encryption_headers(written.encryption)
-    return json_response(200 if written.existed else 201, stored(written), ("etag", f'"{written.etag}"'), *headers)
+    return json_response(
+        200 if written.existed else 201, stored_object_entry(written), ("etag", f'"{written.etag}"'), *headers
+    )
 
 
 def version_headers(version_id: str | None) -> list[tuple[str, str]]:

@@ -8,9 +8,9 @@ from api.protocols.rest import bucket_snapshots_schema as schema
 from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.headers import page_limit
-from api.protocols.rest.listings import check_key_part, marker
-from api.protocols.rest.request import NativeRequest, Table
+from api.protocols.rest.headers import parse_page_limit
+from api.protocols.rest.listings import check_key_part, parse_start_marker
+from api.protocols.rest.request import RestRequest, RouteTable
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time
 from api.runtime.openapi.operations import described
@@ -29,7 +29,7 @@ class SnapshotHandlers:
         self._snapshots = operations.snapshots
         self._buckets = operations.buckets
 
-    def routes(self) -> Table:
+    def routes(self) -> RouteTable:
         """Return the routes of these handlers. Every operation that can destroy a preserved version needs the same
         permission."""
         manage = "trilith:ManageSnapshots"
@@ -43,13 +43,13 @@ class SnapshotHandlers:
         }
 
     @described("list_snapshots", returns=schema.Past)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """List the bucket's snapshots, snapshot schedules and history settings, with the amount of data that they
         preserve."""
         found = await self._snapshots.find(request.bucket, request.call)
         past, bucket = found.past, found.past.bucket
         body = schema.Past(
-            [_entry(bucket, listed.snapshot, listed.held) for listed in found.snapshots],
+            [_snapshot_entry(bucket, listed.snapshot, listed.held) for listed in found.snapshots],
             [schema.Schedule(one.every_ms // 1000, one.keep) for one in past.schedules],
             None if past.oldest_ms is None else schema.History(bucket.history_ms // 1000, iso_time(past.oldest_ms)),
             past.kept.objects,
@@ -59,56 +59,58 @@ class SnapshotHandlers:
         return json_response(200, body)
 
     @described("take_snapshot", body=schema.NewSnapshot, returns=schema.SnapshotEntry, status=201)
-    async def take(self, request: NativeRequest) -> Response:
+    async def take(self, request: RestRequest) -> Response:
         """Take a snapshot of the bucket. Returns 201."""
         new = await request.json(schema.NewSnapshot, 'like {"label": "before-cleanup"}')
         bucket = (await self._buckets.find(request.bucket, request.call)).bucket
         snapshot = await self._snapshots.take(request.bucket, new.label, request.call)
-        return json_response(201, _entry(bucket, snapshot, Usage()))
+        return json_response(201, _snapshot_entry(bucket, snapshot, Usage()))
 
     @described("remove_snapshot")
-    async def remove(self, request: NativeRequest) -> Response:
+    async def remove(self, request: RestRequest) -> Response:
         """Remove a snapshot. Returns 204. Data that only this snapshot preserved is freed in the background."""
-        await self._snapshots.change(RemoveSnapshot(request.bucket, request.label), request.call)
+        await self._snapshots.commit_change(RemoveSnapshot(request.bucket, request.label), request.call)
         return Response(204)
 
     @described(body=schema.NewHistory)
-    async def put_history(self, request: NativeRequest) -> Response:
+    async def put_history(self, request: RestRequest) -> Response:
         """Keep every state of the bucket for the given time window. Returns 204. Shortening the window discards the
         older history."""
         new = await request.json(schema.NewHistory, 'like {"window_s": 604800}')
-        await self._snapshots.change(SetHistory(request.bucket, 1000 * new.window_s), request.call)
+        await self._snapshots.commit_change(SetHistory(request.bucket, 1000 * new.window_s), request.call)
         return Response(204)
 
     @described()
-    async def delete_history(self, request: NativeRequest) -> Response:
+    async def delete_history(self, request: RestRequest) -> Response:
         """Turn off the bucket's history. Returns 204. Data that only the history preserved is freed in the
         background."""
-        await self._snapshots.change(SetHistory(request.bucket, 0), request.call)
+        await self._snapshots.commit_change(SetHistory(request.bucket, 0), request.call)
         return Response(204)
 
     @described(body=schema.NewSchedules)
-    async def put_schedules(self, request: NativeRequest) -> Response:
+    async def put_schedules(self, request: RestRequest) -> Response:
         """Replace all snapshot schedules of the bucket. Returns 204. The snapshots of a removed schedule are kept."""
         new = await request.json(schema.NewSchedules, 'like {"schedules": [{"every_s": 3600, "keep": 24}]}')
         schedules = tuple(Schedule(1000 * one.every_s, one.keep) for one in new.schedules)
-        await self._snapshots.change(SetSchedules(request.bucket, schedules), request.call)
+        await self._snapshots.commit_change(SetSchedules(request.bucket, schedules), request.call)
         return Response(204)
 
     @described("erase_key", returns=schema.KeyErased)
-    async def erase(self, request: NativeRequest) -> Response:
+    async def erase(self, request: RestRequest) -> Response:
         """Erase a deleted key from all snapshots and from the history."""
         done = await self._snapshots.erase(request.bucket, request.key, request.call)
         return json_response(200, schema.KeyErased(done.versions, done.more))
 
     @described("get_alias", returns=schema.Alias)
-    async def alias(self, request: NativeRequest) -> Response:
+    async def alias(self, request: RestRequest) -> Response:
         """Get the name of the read-only bucket (alias) that shows a snapshot or a time in the history."""
-        bucket, point, time_ms = await self._snapshots.locate(request.bucket, point_in(request, "at"), request.call)
+        bucket, point, time_ms = await self._snapshots.resolve_with_time(
+            request.bucket, require_point_parameter(request, "at"), request.call
+        )
         return json_response(200, schema.Alias(alias_of(bucket, point), iso_time(time_ms)))
 
 
-def point_in(request: NativeRequest, name: str) -> str:
+def require_point_parameter(request: RestRequest, name: str) -> str:
     """Return the query parameter `name`, which is a snapshot label or a time. Raises Refused (InvalidArgument) if it is
     missing."""
     if not request.query.get(name):
@@ -116,7 +118,7 @@ def point_in(request: NativeRequest, name: str) -> str:
     return request.query[name]
 
 
-def _entry(bucket: Bucket, snapshot: Snapshot, held: Usage) -> schema.SnapshotEntry:
+def _snapshot_entry(bucket: Bucket, snapshot: Snapshot, held: Usage) -> schema.SnapshotEntry:
     return schema.SnapshotEntry(
         label=snapshot.label,
         alias=alias_of(bucket, Point(revision=snapshot.revision)),
@@ -140,7 +142,7 @@ class DiffHandler:
         self._cursors = cursors
 
     @described("list_differences", returns=schema.DifferencePage)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """List the keys whose objects differ between two points in time, in content, metadata, tags, ACL or encryption
         key.
 
@@ -149,15 +151,15 @@ class DiffHandler:
         bucket, query, call = request.bucket, request.query, request.call
         await self._authorizer.require(READ_SNAPSHOTS, bucket, "", call, request.context)
         check_key_part("prefix", prefix := query.get("prefix", ""))
-        old = await self._snapshots.point(bucket, point_in(request, "from"), call)
-        new = await self._snapshots.point(bucket, query["to"], call) if query.get("to") else None
+        old = await self._snapshots.resolve_point(bucket, require_point_parameter(request, "from"), call)
+        new = await self._snapshots.resolve_point(bucket, query["to"], call) if query.get("to") else None
         scope = ("diff", bucket, prefix, repr(old), repr(new))
-        after, limit = marker(self._cursors, query, scope), page_limit(query, LIST_LIMIT_MAX)
-        found = await self._listing.differences(DiffBucket(bucket, old, new, prefix, after, limit), call)
+        after, limit = parse_start_marker(self._cursors, query, scope), parse_page_limit(query, LIST_LIMIT_MAX)
+        found = await self._listing.list_differences(DiffBucket(bucket, old, new, prefix, after, limit), call)
         cursor = None if found.next_after is None else self._cursors.seal(scope, found.next_after)
-        return json_response(200, schema.DifferencePage(list(map(_difference, found.differences)), cursor))
+        return json_response(200, schema.DifferencePage(list(map(_difference_entry, found.differences)), cursor))
 
 
-def _difference(difference: Difference) -> schema.Difference:
-    old, new = (None if one is None else descriptions.entry(one) for one in (difference.old, difference.new))
+def _difference_entry(difference: Difference) -> schema.Difference:
+    old, new = (None if one is None else descriptions.object_entry(one) for one in (difference.old, difference.new))
     return schema.Difference(difference.key, difference.kind, old, new)

@@ -4,17 +4,17 @@ from typing import Any, Literal
 
 import msgspec
 
-from api.core.data.coding.bucket_schemes import CHOSEN
+from api.core.data.coding.bucket_schemes import SCHEME_CHOSEN_SETTING
 from api.core.operations.names import decode_key
 from api.core.operations.operations import Operations
 from api.core.operations.permissions.access_modes import AccessMode, AccessReport, Openness
-from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
+from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL_HEADER, POLICY_BODY_BYTES_MAX, BucketAccess
 from api.protocols.rest import descriptions, schema
-from api.protocols.rest.bodies import json_response, read_whole
+from api.protocols.rest.bodies import json_response, read_small_body
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.headers import flag, page_limit
-from api.protocols.rest.listings import marker
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.headers import parse_boolean_parameter, parse_page_limit
+from api.protocols.rest.listings import parse_start_marker
+from api.protocols.rest.request import RestRequest
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.config import Config
@@ -76,54 +76,59 @@ class BucketHandlers:
         self._horizon_s = config.timings.horizon_s
 
     @described("create_bucket", body=NewScheme | None, returns=schema.BucketEntry, status=201)
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Create a bucket. Returns 201."""
-        scheme = await self._scheme(request, "a new bucket, which accepts only the field copies or coded")
-        settings = self._access.first_settings()
-        if scheme is not None and self._is_server and await self._buckets.level(request.call):
-            settings |= {CHOSEN: b"1"}  # not at feature level 0, where members of an old release may refuse settings
+        scheme = await self._read_scheme_from_body(
+            request, "a new bucket, which accepts only the field copies or coded"
+        )
+        settings = self._access.initial_settings()
+        if scheme is not None and self._is_server and await self._buckets.feature_level(request.call):
+            # Not at feature level 0, where members of an old release may refuse settings.
+            settings |= {SCHEME_CHOSEN_SETTING: b"1"}
         bucket = await self._buckets.create(request.bucket, request.call, scheme, settings=settings)
         return json_response(201, descriptions.bucket_entry(bucket))
 
-    async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
+    async def _read_scheme_from_body(self, request: RestRequest, what: str) -> Scheme | None:
         """Return the redundancy scheme in the request body, or None. Raises Refused (InvalidArgument) if the cluster's
         disks cannot support it."""
         body = await request.maybe_json(NewScheme, what) or NewScheme()
-        return await self._buckets.scheme(body.copies, body.coded, request.call)
+        return await self._buckets.choose_scheme(body.copies, body.coded, request.call)
 
-    async def _scheme_in_query(self, request: NativeRequest) -> Scheme | None:
+    async def _parse_scheme_from_query(self, request: RestRequest) -> Scheme | None:
         copies, coded = request.query.get("copies"), request.query.get("coded")
         if copies is not None and not (copies.isascii() and copies.isdigit() and len(copies) <= 9):
             raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
-        return await self._buckets.scheme(None if copies is None else int(copies), coded, request.call)
+        return await self._buckets.choose_scheme(None if copies is None else int(copies), coded, request.call)
 
     @described()
-    async def plan_bucket(self, request: NativeRequest) -> Response:
+    async def plan_bucket(self, request: RestRequest) -> Response:
         """Check whether the caller could create a bucket with this name and this number of copies or erasure coding.
         Returns 204 if so."""
-        await self._buckets.check_new(request.bucket, await self._scheme_in_query(request), request.call)
+        await self._buckets.check_can_create(request.bucket, await self._parse_scheme_from_query(request), request.call)
         return Response(204)
 
     @described("get_bucket", returns=schema.BucketMetadata)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get a bucket's settings and usage. HEAD is supported too."""
         found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, descriptions.bucket_metadata(found, await self._buckets.disks(request.call)))
+        return json_response(
+            200, descriptions.bucket_metadata(found, await self._buckets.count_writable_disks(request.call))
+        )
 
     @described("delete_bucket")
-    async def delete(self, request: NativeRequest) -> Response:
+    async def delete(self, request: RestRequest) -> Response:
         """Delete an empty bucket. Returns 204."""
         await self._buckets.delete(request.bucket, request.call)
         return Response(204)
 
     @described(returns=schema.BucketPage)
-    async def list_buckets(self, request: NativeRequest) -> Response:
+    async def list_buckets(self, request: RestRequest) -> Response:
         """List one page of buckets. Root sees all buckets, and a user sees their own."""
         query, call = request.query, request.call
-        limit = page_limit(query, LIST_LIMIT_MAX)
+        limit = parse_page_limit(query, LIST_LIMIT_MAX)
         owner = call.principal.name if call.principal.kind == "user" else None
         scope = ("buckets", owner or "")
-        found = await self._buckets.list(marker(self._cursors, query, scope), limit, call, owner=owner)
+        found = await self._buckets.list(parse_start_marker(self._cursors, query, scope), limit, call, owner=owner)
         # After a full page, `next_after` may reveal the name of another owner's bucket.
         full = len(found.buckets) == limit
         last = found.buckets[-1].name if found.more and full else found.next_after
@@ -133,46 +138,50 @@ class BucketHandlers:
         )
 
     @described(returns=schema.BucketCopies)
-    async def get_copies(self, request: NativeRequest) -> Response:
+    async def get_copies(self, request: RestRequest) -> Response:
         """Get a bucket's number of replicas or its erasure coding, and whether a change is in progress."""
         found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, descriptions.bucket_copies(found, await self._buckets.disks(request.call)))
+        return json_response(
+            200, descriptions.bucket_copies(found, await self._buckets.count_writable_disks(request.call))
+        )
 
     @described(body=NewScheme, returns=schema.BucketCopies)
-    async def put_copies(self, request: NativeRequest) -> Response:
+    async def put_copies(self, request: RestRequest) -> Response:
         """Change a bucket's number of replicas or its erasure coding. A bucket with snapshots or a history also needs
         `trilith:ManageSnapshots`."""
-        scheme = await self._scheme(request, "a number of copies or an erasure coding")
+        scheme = await self._read_scheme_from_body(request, "a number of copies or an erasure coding")
         if scheme is None:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
         await self._rewrites.set_scheme(request.bucket, scheme, request.call)
         if self._is_server:
-            await self._buckets.set_setting(request.bucket, CHOSEN, b"1", request.call)
+            await self._buckets.set_setting(request.bucket, SCHEME_CHOSEN_SETTING, b"1", request.call)
         return await self.get_copies(request)
 
     @described("plan_rewrite", returns=schema.RewritePlan)
-    async def plan(self, request: NativeRequest) -> Response:
+    async def plan(self, request: RestRequest) -> Response:
         """Estimate the time and space that it would take to change the number of replicas or the erasure coding, or to
         encrypt the existing objects."""
-        query, scheme = request.query, await self._scheme_in_query(request)
-        plan = await self._rewrites.plan(request.bucket, scheme, request.call, encrypt=flag(query, "encrypt"))
+        query, scheme = request.query, await self._parse_scheme_from_query(request)
+        plan = await self._rewrites.plan(
+            request.bucket, scheme, request.call, encrypt=parse_boolean_parameter(query, "encrypt")
+        )
         bytes_per_s = self._limits.rewrite_bytes_per_s(plan.pool_disks)
         return json_response(200, descriptions.rewrite_plan(plan, bytes_per_s, self._horizon_s))
 
     @described(status=202)
-    async def encrypt_existing(self, request: NativeRequest) -> Response:
+    async def encrypt_existing(self, request: RestRequest) -> Response:
         """Start encrypting the bucket's unencrypted objects in the background. Returns 202."""
         await self._rewrites.encrypt_existing(request.bucket, request.call)
         return Response(202, length=0)
 
     @described(returns=schema.BucketCompression)
-    async def get_compression(self, request: NativeRequest) -> Response:
+    async def get_compression(self, request: RestRequest) -> Response:
         """Get a bucket's compression settings."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_compression(found.bucket))
 
     @described(body=NewCompression, returns=schema.BucketCompression)
-    async def put_compression(self, request: NativeRequest) -> Response:
+    async def put_compression(self, request: RestRequest) -> Response:
         """Replace a bucket's compression settings. `encrypted` also needs `s3:PutEncryptionConfiguration`. In a bucket
         with snapshots or a history, `existing` also needs `trilith:ManageSnapshots`."""
         what = "a bucket's compression settings, with the fields compress, encrypted and existing"
@@ -184,13 +193,13 @@ class BucketHandlers:
         return json_response(200, body)
 
     @described(returns=schema.BucketVersioning)
-    async def get_versioning(self, request: NativeRequest) -> Response:
+    async def get_versioning(self, request: RestRequest) -> Response:
         """Get the versioning state of a bucket."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, schema.BucketVersioning(found.bucket.versioning))
 
     @described(body=NewVersioning, returns=schema.BucketVersioning)
-    async def put_versioning(self, request: NativeRequest) -> Response:
+    async def put_versioning(self, request: RestRequest) -> Response:
         """Enable or suspend versioning."""
         body = await request.json(
             NewVersioning,
@@ -201,14 +210,14 @@ class BucketHandlers:
         return json_response(200, schema.BucketVersioning(body.versioning))
 
     @described(returns=schema.BucketCaching)
-    async def get_caching(self, request: NativeRequest) -> Response:
+    async def get_caching(self, request: RestRequest) -> Response:
         """Get a bucket's default Cache-Control, and whether edges may serve its objects without contacting the
         origin."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_caching(found.bucket))
 
     @described(body=NewCaching | None, returns=schema.BucketCaching)
-    async def put_caching(self, request: NativeRequest) -> Response:
+    async def put_caching(self, request: RestRequest) -> Response:
         """Change a bucket's caching settings. Edges drop their cached responses for the bucket, even if no setting
         changes."""
         what = "a bucket's caching settings, with the fields cache_control and edge_responses"
@@ -221,51 +230,51 @@ class BucketHandlers:
     # ---- access
 
     @described(returns=dict[str, Any])
-    async def get_policy(self, request: NativeRequest) -> Response:
+    async def get_policy(self, request: RestRequest) -> Response:
         """Get the bucket policy as it was set."""
         policy = await self._access.policy(request.bucket, request.call)
         return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
 
-    @described(body=dict[str, Any], headers=(CONFIRM_REMOVAL,))
-    async def put_policy(self, request: NativeRequest) -> Response:
+    @described(body=dict[str, Any], headers=(CONFIRM_REMOVAL_HEADER,))
+    async def put_policy(self, request: RestRequest) -> Response:
         """Replace the bucket policy. Returns 204."""
-        document = await read_whole(request.http, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
-        confirmed = request.headers.get(CONFIRM_REMOVAL, "").lower() == "true"
+        document = await read_small_body(request.http, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
+        confirmed = request.headers.get(CONFIRM_REMOVAL_HEADER, "").lower() == "true"
         await self._access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
         return Response(204)
 
     @described()
-    async def delete_policy(self, request: NativeRequest) -> Response:
+    async def delete_policy(self, request: RestRequest) -> Response:
         """Delete the bucket policy. Returns 204, even if there is none."""
         await self._access.delete_policy(request.bucket, request.call)
         return Response(204)
 
     @described(returns=AccessReport)
-    async def get_access(self, request: NativeRequest) -> Response:
+    async def get_access(self, request: RestRequest) -> Response:
         """Get the bucket's access mode: private, public-read or authenticated-read."""
-        return json_response(200, await self._access.mode(request.bucket, request.call))
+        return json_response(200, await self._access.get_access_mode(request.bucket, request.call))
 
     @described(body=NewAccess, returns=AccessReport)
-    async def put_access(self, request: NativeRequest) -> Response:
+    async def put_access(self, request: RestRequest) -> Response:
         """Change the bucket's access mode."""
         what = "an access mode, which is private, public-read or authenticated-read"
         body = await request.json(NewAccess, 'like {"access": "public-read"}', what)
         return json_response(200, await self._access.set_mode(request.bucket, body.access, request.call))
 
     @described("make_public", body=NewPublicFolder | None, returns=AccessReport)
-    async def put_public(self, request: NativeRequest) -> Response:
+    async def put_public(self, request: RestRequest) -> Response:
         """Let everybody read the objects in a folder."""
         body = await request.maybe_json(NewPublicFolder, "a public folder, whose only field is listing")
-        return await self._set_public(request, "listed" if body and body.listing else "readable")
+        return await self._set_folder_access(request, "listed" if body and body.listing else "readable")
 
     @described("make_private", returns=AccessReport)
-    async def delete_public(self, request: NativeRequest) -> Response:
+    async def delete_public(self, request: RestRequest) -> Response:
         """Make a public folder private again. The response shows any other rules that still make the folder public."""
-        return await self._set_public(request, None)
+        return await self._set_folder_access(request, None)
 
-    async def _set_public(self, request: NativeRequest, openness: Openness | None) -> Response:
+    async def _set_folder_access(self, request: RestRequest, openness: Openness | None) -> Response:
         folder = request.query.get("folder")
         if folder is None or folder[-1:] not in ("", "/"):
             raise Refused("InvalidArgument", "the parameter folder must end with a slash, or be empty for all objects")
         folder = folder and decode_key(folder.encode())
-        return json_response(200, await self._access.set_folder(request.bucket, folder, openness, request.call))
+        return json_response(200, await self._access.set_folder_access(request.bucket, folder, openness, request.call))

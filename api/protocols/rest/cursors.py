@@ -45,9 +45,9 @@ class Cursors:
             raw = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
             marker = raw[_MAC_BYTES:].decode()
         except (binascii.Error, ValueError):
-            raise _refused() from None
+            raise _invalid_cursor_error() from None
         if not any(hmac.compare_digest(raw[:_MAC_BYTES], _mac(key, scope, marker)) for key in self._keys):
-            raise _refused()
+            raise _invalid_cursor_error()
         return marker
 
 
@@ -55,7 +55,7 @@ def _mac(key: bytes, scope: tuple[str, ...], marker: str) -> bytes:
     return blake3(msgspec.msgpack.encode((scope, marker)), key=key).digest(_MAC_BYTES)
 
 
-def _refused() -> Refused:
+def _invalid_cursor_error() -> Refused:
     return Refused(
         "InvalidCursor",
         "the cursor is not from this listing (bucket, prefix and delimiter must be the same for all pages)",

@@ -8,7 +8,7 @@ import msgspec
 from api.core.data.segments import parts_count
 from api.core.operations.replication.states import replication_status
 from api.core.operations.rewrites import Plan
-from api.core.operations.values import PartStored, Written, shown_version, upload_id
+from api.core.operations.values import PartStored, WriteResult, format_upload_id, reported_version_id
 from api.protocols.rest.schema import (
     BucketCaching,
     BucketCompression,
@@ -32,20 +32,29 @@ from api.protocols.rest.schema import (
     VersionEntry,
 )
 from api.runtime.http.timestamps import iso_time
-from api.runtime.http.version_ids import id_of
-from metaraft.protocol.classes import STANDARD, class_name
+from api.runtime.http.version_ids import version_id_of
+from metaraft.protocol.classes import STANDARD, storage_class_name
 from metaraft.protocol.compression import NO_COMPRESSION
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.locks import BucketLock, Lock
-from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Coded, PartHead, Replicated, Scheme, Upload
+from metaraft.protocol.model import (
+    Bucket,
+    Checksum,
+    ChecksumAlgorithm,
+    ErasureCoded,
+    PartHead,
+    Replicated,
+    Scheme,
+    Upload,
+)
 from metaraft.protocol.queries.buckets import BucketFound
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectFound
 from metaraft.protocol.queries.uploads import PartsListed
 from metaraft.protocol.quotas import Quota
 
 
-def hex_of(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:
+def checksum_hex(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:
     """Return the full-object checksum for `algorithm` in hex, or None if it is missing or encrypted."""
     found = checksums.get(algorithm)
     return None if found is None or found.type != "FULL_OBJECT" else found.value.hex() or None
@@ -59,7 +68,7 @@ def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
     return f"sha-256=:{base64.b64encode(found.value).decode()}:"
 
 
-def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool) -> ObjectMetadata:
+def object_metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool) -> ObjectMetadata:
     """Return the JSON with all metadata of an object version.
 
     `lock` is the part of the object lock that the caller may read. `is_hidden` means that the caller may not read all
@@ -76,47 +85,47 @@ def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool
         headers=version.headers,
         created=iso_time(version.created_ms),
         etag=version.etag,
-        sha256=hex_of(version.checksums, "SHA256"),
-        blake3=hex_of(version.checksums, "BLAKE3"),
-        crc64nvme=hex_of(version.checksums, "CRC64NVME"),
+        sha256=checksum_hex(version.checksums, "SHA256"),
+        blake3=checksum_hex(version.checksums, "BLAKE3"),
+        crc64nvme=checksum_hex(version.checksums, "CRC64NVME"),
         revision=version.revision,
-        version_id=shown_version(found.bucket, version),
+        version_id=reported_version_id(found.bucket, version),
         parts=parts_count(version),
         retention=ObjectRetention(retention.mode, iso_time(retention.until_ms)) if retention else msgspec.UNSET,
         legal_hold=msgspec.UNSET if lock.hold is None else lock.hold,
         archived=version.is_archived or msgspec.UNSET,
         restored_until=iso_time(found.restored_until_ms) if found.restored_until_ms else msgspec.UNSET,
         lock_hidden=is_hidden or msgspec.UNSET,
-        encryption=msgspec.UNSET if version.encryption is None else _encryption(version.encryption),
+        encryption=msgspec.UNSET if version.encryption is None else _object_encryption(version.encryption),
         replication=replication_status(found.bucket, version) or msgspec.UNSET,
-        storage_class=_unless_standard(class_name(version)),
+        storage_class=_omit_standard_class(storage_class_name(version)),
     )
 
 
-def _unless_standard(name: str) -> str | msgspec.UnsetType:
+def _omit_standard_class(name: str) -> str | msgspec.UnsetType:
     return msgspec.UNSET if name == STANDARD else name
 
 
-def _encryption(encryption: Encryption) -> ObjectEncryption:
+def _object_encryption(encryption: Encryption) -> ObjectEncryption:
     return ObjectEncryption(MODE_NAMES[encryption.mode], encryption.key.name if encryption.mode == "kms" else "")
 
 
-def stored(written: Written) -> ObjectStored:
+def stored_object_entry(written: WriteResult) -> ObjectStored:
     """Return the JSON for an object that was just written."""
     return ObjectStored(
         bucket=written.bucket,
         key=written.key,
         size=written.size,
         etag=written.etag,
-        sha256=hex_of(written.checksums, "SHA256"),
-        blake3=hex_of(written.checksums, "BLAKE3"),
+        sha256=checksum_hex(written.checksums, "SHA256"),
+        blake3=checksum_hex(written.checksums, "BLAKE3"),
         created=iso_time(written.created_ms),
         revision=written.revision,
         version_id=written.version_id,
     )
 
 
-def entry(listed: ListedObject, *, is_unreadable: bool = False) -> ObjectEntry:
+def object_entry(listed: ListedObject, *, is_unreadable: bool = False) -> ObjectEntry:
     """Return the JSON for an object in a listing."""
     return ObjectEntry(
         key=listed.key,
@@ -126,7 +135,7 @@ def entry(listed: ListedObject, *, is_unreadable: bool = False) -> ObjectEntry:
         content_type=listed.content_type,
         created=iso_time(listed.created_ms),
         revision=listed.revision,
-        storage_class=_unless_standard(listed.storage_class),
+        storage_class=_omit_standard_class(listed.storage_class),
         unreadable=is_unreadable or msgspec.UNSET,
     )
 
@@ -135,15 +144,15 @@ def version_entry(listed: ListedVersion) -> VersionEntry:
     """Return the JSON for a version or delete marker in a listing."""
     return VersionEntry(
         key=listed.key,
-        version_id=id_of(listed),
+        version_id=version_id_of(listed),
         latest=listed.latest,
         delete_marker=listed.delete_marker,
         size=listed.size,
         etag=None if listed.delete_marker else listed.etag,
-        sha256=hex_of(listed.checksums, "SHA256"),
+        sha256=checksum_hex(listed.checksums, "SHA256"),
         created=iso_time(listed.created_ms),
         revision=listed.revision,
-        storage_class=_unless_standard(listed.storage_class),
+        storage_class=_omit_standard_class(listed.storage_class),
     )
 
 
@@ -154,12 +163,12 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
         bucket.name,
         iso_time(bucket.created_ms),
         bucket.owner,
-        _copies(bucket.scheme),
+        _replica_count(bucket.scheme),
         bucket.versioning,
         locked,
         bucket.feed or msgspec.UNSET,
         (bucket.encryption is not None and bucket.encryption.mode is not None) or msgspec.UNSET,
-        coded=_coded(bucket.scheme),
+        coded=_format_erasure_coding(bucket.scheme),
         caching=bucket_caching(bucket) if bucket.cache_control or bucket.edge_responses else msgspec.UNSET,
         keeps_past=bool(bucket.snapshot or bucket.history_ms) or msgspec.UNSET,
         compression=msgspec.UNSET if bucket.compression == NO_COMPRESSION else bucket_compression(bucket),
@@ -184,12 +193,12 @@ def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
         bytes=found.usage.bytes,
         converting=found.converting,
         disks=disks,
-        rewriting=_rewriting(found),
+        rewriting=_rewrite_progress(found),
         compressed_bytes=found.usage.bytes - found.saved_bytes if found.saved_bytes else msgspec.UNSET,
     )
 
 
-def _rewriting(found: BucketFound) -> Rewriting | msgspec.UnsetType:
+def _rewrite_progress(found: BucketFound) -> Rewriting | msgspec.UnsetType:
     sums = found.rewriting
     if sums is None or not sums.left:
         return msgspec.UNSET
@@ -206,7 +215,7 @@ def rewrite_plan(plan: Plan, bytes_per_s: int, horizon_s: float) -> RewritePlan:
     sums, scheme = plan.sums, plan.scheme
     growth = max(0, sums.planned_bytes - sums.stored_bytes)
     return RewritePlan(
-        scheme=f"coded {scheme.k}+{scheme.m}" if isinstance(scheme, Coded) else f"copies {scheme.n}",
+        scheme=f"coded {scheme.k}+{scheme.m}" if isinstance(scheme, ErasureCoded) else f"copies {scheme.n}",
         exact=plan.is_exact,
         versions=sums.rewritten,
         bytes=sums.rewritten_bytes,
@@ -238,7 +247,11 @@ def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:
 def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
     """Return the JSON for a bucket's number of replicas or erasure coding."""
     return BucketCopies(
-        _copies(found.bucket.scheme), found.converting, disks, _coded(found.bucket.scheme), _rewriting(found)
+        _replica_count(found.bucket.scheme),
+        found.converting,
+        disks,
+        _format_erasure_coding(found.bucket.scheme),
+        _rewrite_progress(found),
     )
 
 
@@ -249,17 +262,17 @@ def bucket_lock(lock: BucketLock | None) -> ObjectLock:
     return ObjectLock(enabled=True, default=DefaultRetention(default.mode, default.days, default.years))
 
 
-def _coded(scheme: Scheme) -> str | msgspec.UnsetType:
-    return f"{scheme.k}+{scheme.m}" if isinstance(scheme, Coded) else msgspec.UNSET
+def _format_erasure_coding(scheme: Scheme) -> str | msgspec.UnsetType:
+    return f"{scheme.k}+{scheme.m}" if isinstance(scheme, ErasureCoded) else msgspec.UNSET
 
 
-def _copies(scheme: Scheme) -> int | None:
+def _replica_count(scheme: Scheme) -> int | None:
     return scheme.n if isinstance(scheme, Replicated) else None
 
 
 def upload_entry(bucket: str, upload: Upload) -> UploadEntry:
     """Return the JSON for a multipart upload, without its parts."""
-    return UploadEntry(upload_id(upload.upload_id), bucket, upload.key, iso_time(upload.created_ms))
+    return UploadEntry(format_upload_id(upload.upload_id), bucket, upload.key, iso_time(upload.created_ms))
 
 
 def upload_metadata(bucket: str, listed: PartsListed, cursor: str | None) -> UploadMetadata:
@@ -281,8 +294,8 @@ def part_entry(number: int, part: PartHead | PartStored) -> PartEntry:
         number=number,
         size=part.size,
         etag=part.etag,
-        sha256=hex_of(part.checksums, "SHA256"),
-        blake3=hex_of(part.checksums, "BLAKE3"),
-        crc64nvme=hex_of(part.checksums, "CRC64NVME"),
+        sha256=checksum_hex(part.checksums, "SHA256"),
+        blake3=checksum_hex(part.checksums, "BLAKE3"),
+        crc64nvme=checksum_hex(part.checksums, "CRC64NVME"),
         created=iso_time(part.created_ms),
     )

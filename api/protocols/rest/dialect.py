@@ -12,30 +12,30 @@ from api.core.access.authorizer import Authorizer
 from api.core.access.bearer import Authenticator
 from api.core.access.call import Call
 from api.core.access.encryption import ENCRYPTION_KEYS
-from api.core.access.preconditions import needs_read
-from api.core.access.principal import Context, Facts, Principal, common_facts, denied
+from api.core.access.preconditions import headers_need_read_permission
+from api.core.access.principal import ConditionValues, Context, Principal, access_denied_error, common_condition_keys
 from api.core.operations.names import decode_key
 from api.core.operations.operations import Operations
 from api.core.operations.permissions.bucket_access import BucketAccess
 from api.core.operations.quotas import require_operator
 from api.core.operations.transactions.transactions import Transactions
-from api.core.operations.values import ObjectToCopy, maybe_upload_id
+from api.core.operations.values import ObjectToCopy, maybe_parse_upload_id
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.bucket_snapshots import DiffHandler, SnapshotHandlers
 from api.protocols.rest.buckets import BucketHandlers
 from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.encryption import EncryptionHandlers
-from api.protocols.rest.errors import error_response, no_route
+from api.protocols.rest.errors import error_response, no_route_error
 from api.protocols.rest.feeds import FeedHandlers
 from api.protocols.rest.headers import (
     COPY_SOURCE,
     METADATA_DIRECTIVE,
-    copied,
-    copy_source,
     idempotency_key,
-    known_parameters,
-    named_version,
+    parse_copy_source,
+    parse_copy_source_header,
     refuse_lock_headers,
+    reject_unknown_parameters,
+    requested_version,
 )
 from api.protocols.rest.lifecycle import LifecycleHandlers
 from api.protocols.rest.listings import ListingHandlers
@@ -43,8 +43,8 @@ from api.protocols.rest.locks import LockHandlers
 from api.protocols.rest.objects import ObjectHandlers
 from api.protocols.rest.quotas import QuotaHandlers
 from api.protocols.rest.replication import ReplicationHandlers
-from api.protocols.rest.request import NativeRequest, Table
-from api.protocols.rest.routes import PREFIXES, Target, match_path, path_of
+from api.protocols.rest.request import RestRequest, RouteTable
+from api.protocols.rest.routes import PREFIXES, Target, match_path, path_template
 from api.protocols.rest.schema import ErrorBody
 from api.protocols.rest.search import SearchHandler
 from api.protocols.rest.transactions import TransactionHandler
@@ -52,60 +52,71 @@ from api.protocols.rest.uploads import UploadHandlers
 from api.protocols.rest.websites import WebsiteHandlers
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.storage_classes import STORAGE_CLASS
-from api.runtime.openapi.document import Json, Route, document
+from api.runtime.openapi.document import Json, Route, build_document
 from api.runtime.openapi.operations import Operation, operation_of
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 
-type Signed = Callable[[Request], Awaitable[tuple[Principal, Request, Context]]]
+type SignatureAuthenticator = Callable[[Request], Awaitable[tuple[Principal, Request, Context]]]
 """A function that authenticates a request by its AWS signature. It returns the caller, the request with its verified
 body, and the policy context."""
 
-_OF_SIGNATURES = ("ExpiredToken", "InvalidAccessKeyId", "InvalidToken", "RequestTimeTooSkewed", "SignatureDoesNotMatch")
+_SIGNATURE_ERROR_CODES = (
+    "ExpiredToken",
+    "InvalidAccessKeyId",
+    "InvalidToken",
+    "RequestTimeTooSkewed",
+    "SignatureDoesNotMatch",
+)
 """The error codes of AWS signature checks that get the status 403, as in S3."""
 
-_OF_VERSION = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s3:DeleteObjectVersion"}
+_VERSION_ACTIONS = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s3:DeleteObjectVersion"}
 """Maps an action to the action that applies instead if the request specifies a version."""
 
-_OF_LOCKS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
+_LOCK_ACTIONS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
 """The object lock actions. Their handlers do the authorization, because policies may depend on the lock in the body."""
 
-_OF_JOBS = ("jobs", "jobs_plan", "job")
+_JOB_ROUTES = ("jobs", "jobs_plan", "job")
 """The routes for jobs. Their handlers do the authorization, because it depends on the job."""
 
-_OF_HANDLERS = (*_OF_JOBS, "links", "link")
+_ROUTES_AUTHORIZED_BY_HANDLER = (*_JOB_ROUTES, "links", "link")
 """The routes whose handlers do the authorization for all methods."""
 
-_OF_INVENTORY = ("inventory", "PUT")
+_PUT_INVENTORY_ROUTE = ("inventory", "PUT")
 """The route and method for setting an inventory. Its handler does the authorization, because it depends on the report
 fields in the body."""
 
 _KEY_IN_QUERY = frozenset(
-    {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_OF_LOCKS}
+    {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_LOCK_ACTIONS}
 )
 
-_OF_ADMINISTRATORS = {
+_ADMIN_ACTIONS = {
     "quota": "trilith:ManageQuotas",
     "limits": "trilith:ManageQuotas",
     "replication": "trilith:ManageTargets",
 }
 """For each route, the administrative action that lets a caller make a PUT with the same privileges as the root key."""
 
-_BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
+_CONDITION_KEYS_BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
 """Maps a query parameter to its policy condition key."""
 
 _CREATES_OBJECT = {"object": "true", "upload": "true", "uploads": "false", "part": "false"}
 """The value of the condition key `s3:ObjectCreationOperation` for each route whose action is `s3:PutObject`."""
 
 
-class NativeDialect:
+class RestDialect:
     """Handles REST API requests, and converts each TrilithError to a JSON response."""
 
     def __init__(
-        self, authenticator: Authenticator, authorizer: Authorizer, table: Table, signed: Signed | None, limits: Limits
+        self,
+        authenticator: Authenticator,
+        authorizer: Authorizer,
+        table: RouteTable,
+        signed: SignatureAuthenticator | None,
+        limits: Limits,
     ) -> None:
         self._json_bytes_max = limits.json_body_bytes_max
         self._signed = signed
@@ -116,7 +127,7 @@ class NativeDialect:
     async def handle(self, request: Request) -> Response:
         """Handle a REST request. Errors are returned as responses, not raised."""
         try:
-            return await self._answer(request)
+            return await self._dispatch(request)
         except TrilithError as error:
             return error_response(error, request.request_id)
 
@@ -125,53 +136,55 @@ class NativeDialect:
         del method, path
         return error_response(error, request_id)
 
-    async def _answer(self, request: Request) -> Response:
+    async def _dispatch(self, request: Request) -> Response:
         route = match_path(request.path)
         methods = self.table[route.target] if route is not None else {}
         if route is not None and route.target == "transactions":
-            return await self._transaction(request)
+            return await self._handle_transaction(request)
         if request.method in methods:
             request.notes.action = methods[request.method][0]
-        principal, request, _ = await self._authenticator.sender(request)
+        principal, request, _ = await self._authenticator.authenticate_request(request)
         headers = request.headers
         if route is None or request.method not in methods:
-            return self._without_route(request, principal, methods)
+            return self._handle_unrouted(request, principal, methods)
         request.notes.operation = f"rest:{request.method} {route.target}"
         action, handler, parameters = methods[request.method]
         try:
-            bucket, query = _bucket_name(route.bucket), parse_query(request.query)
+            bucket, query = _decode_bucket_name(route.bucket), parse_query(request.query)
             key, version = "", None
             if route.target == "object":
                 key = decode_key(unquote_to_bytes(route.key))
-                if "version" in query and action in _OF_VERSION:
-                    action, version = _OF_VERSION[action], named_version(query)
+                if "version" in query and action in _VERSION_ACTIONS:
+                    action, version = _VERSION_ACTIONS[action], requested_version(query)
             elif action in _KEY_IN_QUERY or route.target == "erase":
-                key = _key_in(query)
-                version = named_version(query) if route.target == "restore" else None
+                key = _require_key_parameter(query)
+                version = requested_version(query) if route.target == "restore" else None
         except Refused:
             if principal.kind == "anonymous":
-                raise denied(principal, "") from None
+                raise access_denied_error(principal, "") from None
             raise
         call = Call(principal, request.deadline, request.request_id, idempotency_key(headers), notes=request.notes)
-        context = Context(request.client, partial(_facts, request, route.target, action, query))
+        context = Context(request.client, partial(_condition_keys, request, route.target, action, query))
         upload, part = (unquote_to_bytes(raw).decode("latin-1") for raw in (route.upload, route.part))
         label = unquote_to_bytes(route.label).decode(errors="replace") if route.label else ""
-        native = NativeRequest(request, bucket, key, upload, part, query, call, context, self._json_bytes_max, label)
-        if request.method == "PUT" and route.target in _OF_ADMINISTRATORS and principal.kind != "anonymous":
-            await self._note_administrator(route.target, call, context)
-        source = await self._authorize(native, route.target, action, version)
-        known_parameters(query, *parameters)
+        rest_request = RestRequest(
+            request, bucket, key, upload, part, query, call, context, self._json_bytes_max, label
+        )
+        if request.method == "PUT" and route.target in _ADMIN_ACTIONS and principal.kind != "anonymous":
+            await self._check_administrator(route.target, call, context)
+        source = await self._authorize(rest_request, route.target, action, version)
+        reject_unknown_parameters(query, *parameters)
         refuse_lock_headers(headers)
         try:
-            return await handler(native)
+            return await handler(rest_request)
         except Refused as error:
             if source is not None:
-                await self._authorizer.hide_missing(error, source.bucket, source.key, call, context)
+                await self._authorizer.hide_missing_object(error, source.bucket, source.key, call, context)
             elif request.method in ("GET", "HEAD"):
-                await self._authorizer.hide_missing(error, bucket, key, call, context)
+                await self._authorizer.hide_missing_object(error, bucket, key, call, context)
             raise
 
-    async def _transaction(self, request: Request) -> Response:
+    async def _handle_transaction(self, request: Request) -> Response:
         """Authenticate a transaction request, and run its handler, which authorizes each operation. Anonymous requests
         are refused."""
         methods = self.table["transactions"]
@@ -179,40 +192,40 @@ class NativeDialect:
             try:
                 principal, request, context = await self._signed(request)
             except Refused as error:
-                if error.code not in _OF_SIGNATURES:
+                if error.code not in _SIGNATURE_ERROR_CODES:
                     raise
                 return replace(error_response(error, request.request_id), status=403)
         else:
-            principal, request, _ = await self._authenticator.sender(request)
-            context = Context(request.client, partial(common_facts, request, time.time()))
+            principal, request, _ = await self._authenticator.authenticate_request(request)
+            context = Context(request.client, partial(common_condition_keys, request, time.time()))
         if request.method not in methods or principal.kind == "anonymous":
-            return self._without_route(request, principal, methods)
+            return self._handle_unrouted(request, principal, methods)
         request.notes.operation = "rest:POST transactions"
-        known_parameters(parse_query(request.query))
+        reject_unknown_parameters(parse_query(request.query))
         refuse_lock_headers(request.headers)
         call = Call(
             principal, request.deadline, request.request_id, idempotency_key(request.headers), notes=request.notes
         )
-        native = NativeRequest(request, "", "", "", "", {}, call, context, self._json_bytes_max)
-        return await methods[request.method][1](native)
+        rest_request = RestRequest(request, "", "", "", "", {}, call, context, self._json_bytes_max)
+        return await methods[request.method][1](rest_request)
 
-    def _without_route(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
+    def _handle_unrouted(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
         """Handle a request that matches no route: serve the OpenAPI document at `/openapi.json`, and raise Refused for
         anything else."""
         if principal.kind == "anonymous":  # do not reveal to anonymous callers which paths exist
-            raise denied(principal, "")
+            raise access_denied_error(principal, "")
         if (request.method, request.path) != ("GET", b"/openapi.json"):
-            raise no_route(request, methods, PREFIXES)
-        return json_response(200, self._document)
+            raise no_route_error(request, methods, PREFIXES)
+        return json_response(200, self._openapi_document)
 
     @cached_property
-    def _document(self) -> Json:
+    def _openapi_document(self) -> Json:
         routes = [
             Route(
                 method,
-                path_of(target),
-                _in_table(operation, method, query),
-                _tag(target),
+                path_template(target),
+                _add_route_parameters(operation, method, query),
+                _openapi_tag(target),
                 action and f"Needs `{action}`.",
             )
             for target, methods in self.table.items()
@@ -223,20 +236,20 @@ class NativeDialect:
             "Manage the buckets and objects of a Trilith cluster. This API is served on the object port, "
             "by default 9000."
         )
-        return document("Trilith REST API", text, routes, ErrorBody)
+        return build_document("Trilith REST API", text, routes, ErrorBody)
 
-    async def _note_administrator(self, target: Target, call: Call, context: Context) -> None:
+    async def _check_administrator(self, target: Target, call: Call, context: Context) -> None:
         """Record in `call` that the caller is an administrator for this route, if so.
 
         Raises Refused (AccessDenied) if any other caller tries to change a quota or a rate limit.
         """
         with suppress_refused("AccessDenied"):
-            await self._authorizer.administrators.require(_OF_ADMINISTRATORS[target], call, context)
+            await self._authorizer.administrators.require(_ADMIN_ACTIONS[target], call, context)
         if target in ("quota", "limits"):
             require_operator(call)  # checked first, because a denied S3 action would suggest that granting it is enough
 
     async def _authorize(
-        self, request: NativeRequest, target: Target, action: str, version: Which | None
+        self, request: RestRequest, target: Target, action: str, version: VersionSelector | None
     ) -> ObjectToCopy | None:
         """Authorize the request. If it is a copy, also authorize reading the source, and return the source.
 
@@ -245,35 +258,39 @@ class NativeDialect:
         require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
         bucket, key = request.bucket, request.key
         try:
-            if action in _OF_LOCKS or target in _OF_HANDLERS or (target, request.http.method) == _OF_INVENTORY:
-                await self._authorizer.require_any((action,), bucket, call)
+            if (
+                action in _LOCK_ACTIONS
+                or target in _ROUTES_AUTHORIZED_BY_HANDLER
+                or (target, request.http.method) == _PUT_INVENTORY_ROUTE
+            ):
+                await self._authorizer.authorize_any((action,), bucket, call)
             else:
-                await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))
+                await require(action, bucket, key, call, context, version, upload=maybe_parse_upload_id(request.upload))
         except Refused as error:
             # 401 instead of 404, because wget sends credentials only after a challenge.
             if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":
-                raise denied(call.principal, "") from None
+                raise access_denied_error(call.principal, "") from None
             raise
-        if needs_read(action, headers):
-            await self._authorizer.require_read(ObjectName(bucket, key, version), call, context)
+        if headers_need_read_permission(action, headers):
+            await self._authorizer.authorize_read(ObjectName(bucket, key, version), call, context)
         if COPY_SOURCE not in headers or action != "s3:PutObject":
             return None
-        source = copied(headers)
+        source = parse_copy_source(headers)
         reading = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
         await require(reading, source.bucket, source.key, call, context, source.version)
         return source
 
 
-def _in_table(operation: Operation, method: str, query: tuple[str, ...]) -> Operation:
+def _add_route_parameters(operation: Operation, method: str, query: tuple[str, ...]) -> Operation:
     retries = () if method in ("GET", "HEAD") else ("Idempotency-Key",)
     return replace(operation, query=query, headers=operation.headers + retries)
 
 
-def _tag(target: Target) -> str:
+def _openapi_tag(target: Target) -> str:
     """Return the tag under which the OpenAPI document groups a route."""
     if target in ("uploads", "upload", "part"):
         return "uploads"
-    if target in _OF_JOBS:
+    if target in _JOB_ROUTES:
         return "jobs"
     if target in ("snapshots", "snapshot", "schedules", "history", "alias", "diff", "erase"):
         return "snapshots"
@@ -282,46 +299,50 @@ def _tag(target: Target) -> str:
     return "objects" if target in ("object", "listing", "versions", "retention", "hold", "restore") else "buckets"
 
 
-def _facts(request: Request, target: Target, action: str, query: Mapping[str, str]) -> Facts:
+def _condition_keys(request: Request, target: Target, action: str, query: Mapping[str, str]) -> ConditionValues:
     """Return the values of the policy condition keys for a REST request. They are the same as for the equivalent S3
     request."""
-    facts = {_BY_PARAMETER[name]: value for name, value in query.items() if name in _BY_PARAMETER}
+    facts = {
+        _CONDITION_KEYS_BY_PARAMETER[name]: value
+        for name, value in query.items()
+        if name in _CONDITION_KEYS_BY_PARAMETER
+    }
     if action == "s3:PutObject":
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[target]
         keys = (*ENCRYPTION_KEYS, f"s3:{STORAGE_CLASS}")
         facts |= {key: value for key in keys if (value := request.headers.get(key.removeprefix("s3:")))}
     if COPY_SOURCE in request.headers:
         with suppress(Refused):  # an invalid copy source is refused later
-            facts["s3:x-amz-copy-source"] = "/".join(copy_source(request.headers[COPY_SOURCE]))
+            facts["s3:x-amz-copy-source"] = "/".join(parse_copy_source_header(request.headers[COPY_SOURCE]))
         if METADATA_DIRECTIVE in request.headers:
             facts["s3:x-amz-metadata-directive"] = request.headers[METADATA_DIRECTIVE].upper()
-    return common_facts(request, time.time()) | facts
+    return common_condition_keys(request, time.time()) | facts
 
 
-def _bucket_name(raw: bytes) -> str:
+def _decode_bucket_name(raw: bytes) -> str:
     try:
         return unquote_to_bytes(raw).decode()
     except UnicodeDecodeError:
         raise Refused("InvalidBucketName", "the bucket name is not valid UTF-8") from None
 
 
-def _key_in(query: Mapping[str, str]) -> str:
+def _require_key_parameter(query: Mapping[str, str]) -> str:
     if "key" not in query:
         raise Refused("InvalidArgument", "query parameter 'key' is missing; set it to the object's key")
     return decode_key(query["key"].encode())
 
 
-def compose_native(
+def compose_rest(
     config: Config,
     operations: Operations,
     access: BucketAccess,
     authenticator: Authenticator,
     cursors: Cursors,
-    signed: Signed | None = None,
-    more: Table | None = None,
-) -> NativeDialect:
-    """Build the REST API with all its routes, plus the additional routes in `more`. `signed` authenticates transactions
-    that have an AWS signature."""
+    signed: SignatureAuthenticator | None = None,
+    extra_routes: RouteTable | None = None,
+) -> RestDialect:
+    """Build the REST API with all its routes, plus the additional routes in `extra_routes`. `signed` authenticates
+    transactions that have an AWS signature."""
     limits = config.limits
     buckets = BucketHandlers(operations, access, cursors, config)
     listings = ListingHandlers(operations.listing, cursors)
@@ -338,7 +359,7 @@ def compose_native(
     diff = DiffHandler(operations, access.authorizer, cursors)
     transactions = TransactionHandler(Transactions(operations), access.authorizer, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
-    return NativeDialect(
+    return RestDialect(
         authenticator,
         access.authorizer,
         {
@@ -429,7 +450,7 @@ def compose_native(
             },
             **snapshots.routes(),
             **SearchHandler(operations.meta, access.authorizer, cursors).routes(),
-            **(more or {}),
+            **(extra_routes or {}),
             "diff": {"GET": ("s3:ListBucket", diff.get, ("from", "to", "prefix", "limit", "cursor"))},
             "feed": {
                 "GET": ("s3:GetBucketNotification", feeds.get, ()),

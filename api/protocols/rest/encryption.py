@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from api.core.operations.buckets import Buckets
 from api.core.operations.rewrites import Rewrites
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.request import RestRequest
 from api.protocols.rest.schema import DefaultEncryption
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
@@ -22,19 +22,19 @@ class EncryptionHandlers:
     rewrites: Rewrites
 
     @described("get_encryption", returns=DefaultEncryption)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get the bucket's default encryption. `mode` is null if the bucket has none."""
         found = await self.buckets.find(request.bucket, request.call)
         return json_response(200, default_encryption(found.bucket.encryption))
 
     @described("put_encryption", body=DefaultEncryption, returns=DefaultEncryption)
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Replace the default encryption."""
         what = "a default encryption, whose mode must be SSE-S3, SSE-KMS or null"
         body = await request.json(DefaultEncryption, 'like {"mode": "SSE-S3"}', what)
         if body.key and body.mode != "SSE-KMS":
             raise Refused("InvalidArgument", "a key can be specified only with the encryption mode SSE-KMS")
-        await self.buckets.require_key(body.key or "", request.call)
+        await self.buckets.require_named_key(body.key or "", request.call)
         blocks = body.block_customer_keys or None
         match body.mode:
             case None:
@@ -47,7 +47,7 @@ class EncryptionHandlers:
         return json_response(200, default_encryption(encryption))
 
     @described("delete_encryption")
-    async def delete(self, request: NativeRequest) -> Response:
+    async def delete(self, request: RestRequest) -> Response:
         """Remove the default encryption, so that new objects are stored unencrypted. Returns 204."""
         await self.buckets.set_encryption(request.bucket, None, request.call)
         return Response(204)

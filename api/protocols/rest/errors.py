@@ -135,7 +135,7 @@ def error_response(error: TrilithError, request_id: str) -> Response:
     return Response(status, tuple(headers), body, length=len(body), error_code=code)
 
 
-def no_route(request: Request, methods: Iterable[str], prefixes: Iterable[bytes]) -> Refused:
+def no_route_error(request: Request, methods: Iterable[str], prefixes: Iterable[bytes]) -> Refused:
     """Return the error for an unknown path, or for a method that is not among the path's `methods`."""
     shown, allowed = request.path[:200].decode("latin-1"), ", ".join(sorted(methods))
     if allowed:

@@ -17,10 +17,10 @@ from blake3 import blake3
 
 from api.core.access.authorizer import Authorizer
 from api.core.operations.feeds import ORIGIN_ACTION, Feeds
-from api.core.operations.permissions.access_modes import report
+from api.core.operations.permissions.access_modes import build_access_report
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.request import RestRequest
 from api.protocols.rest.schema import BucketFeed, ChangeEntry, ChangePage
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
@@ -30,7 +30,7 @@ from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.feed import Change
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
+from metaraft.protocol.queries.feeds import OLDEST_CURSOR, ReadChanges
 
 WAIT_S, WAIT_S_MAX = 20, 50
 """The default and the maximum time that a request waits for a change. Proxies time out after a minute."""
@@ -57,7 +57,7 @@ class FeedHandlers:
         self._cluster = blake3(cluster_id.encode()).hexdigest(4)
 
     @described("get_feed", returns=BucketFeed)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get the state of the bucket's change feed: whether it is on, what keeps it on, and how much it stores."""
         state = await self._feeds.state(request.bucket, request.call)
         if state is None:
@@ -67,52 +67,56 @@ class FeedHandlers:
         return json_response(200, found)
 
     @described("put_feed", body=NewFeed, returns=BucketFeed)
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Switch the bucket's change feed on or off."""
         body = await request.json(
             NewFeed, 'like {"feed": true} or {"feed": false}', "the change feed setting, whose only field is feed"
         )
-        await self._feeds.switch(request.bucket, request.call, on=body.feed)
+        await self._feeds.set_enabled(request.bucket, request.call, on=body.feed)
         return await self.get(request)
 
     @described("list_changes", returns=ChangePage)
-    async def changes(self, request: NativeRequest) -> Response:
+    async def changes(self, request: RestRequest) -> Response:
         """List the next changes of the bucket. If there are none, the request waits up to `wait` seconds, and then
         returns an empty page."""
         call, since = request.call, request.query.get("since")
-        limit, wait_s = _number(request, "limit", 1, LIST_LIMIT_MAX), _number(request, "wait", 0, WAIT_S_MAX, WAIT_S)
+        limit, wait_s = (
+            _parse_integer_parameter(request, "limit", 1, LIST_LIMIT_MAX),
+            _parse_integer_parameter(request, "wait", 0, WAIT_S_MAX, WAIT_S),
+        )
         prefix = request.query.get("prefix", "")
         if len(prefix.encode()) > KEY_BYTES_MAX:
             raise Refused("InvalidArgument", f"the prefix must not exceed {KEY_BYTES_MAX} bytes")
-        bucket = await self._feeds.bucket(request.bucket, call)
+        bucket = await self._feeds.find_bucket(request.bucket, call)
         is_guest = await self._is_guest(request)
         since = None if is_guest and since == "start" else since
-        query = ReadChanges(bucket.bucket_id, *self._start(bucket, since), prefix, limit)
-        admitted = self._admitted_at(since) if is_guest else None
+        query = ReadChanges(bucket.bucket_id, *self._parse_since(bucket, since), prefix, limit)
+        admitted = self._access_revision_of_cursor(since) if is_guest else None
         try:
-            found = await self._feeds.changes(bucket, query, wait_s, call)
+            found = await self._feeds.read_changes(bucket, query, wait_s, call)
         except Refused as error:
-            if error.code == "FeedOff" and query.after not in (None, OLDEST):
+            if error.code == "FeedOff" and query.after not in (None, OLDEST_CURSOR):
                 raise Refused(
                     "CursorExpired", f"{error.message}, so the changes after the cursor were not recorded"
                 ) from None
             raise
         if admitted is not None and not self._authorizer.has_same_rules(bucket.name, admitted):
             raise Refused("CursorExpired", "the access rules of the bucket have changed since the cursor was issued")
-        cursor = partial(self._guests_cursor, self._authorizer.revision) if is_guest else self._cursor
+        cursor = partial(self._format_guest_cursor, self._authorizer.revision) if is_guest else self._format_cursor
         name = ObjectName(request.bucket, "")
         with_origin = bool(found.changes) and await self._authorizer.allows(ORIGIN_ACTION, name, call, request.context)
         entries = [
-            self._entry(cursor(bucket, change.revision), change, with_origin=with_origin) for change in found.changes
+            self._change_entry(cursor(bucket, change.revision), change, with_origin=with_origin)
+            for change in found.changes
         ]
         page = ChangePage(entries, cursor(bucket, found.cursor), found.more)
         return json_response(200, page, ("cache-control", "no-store"))
 
-    async def _is_guest(self, request: NativeRequest) -> bool:
+    async def _is_guest(self, request: RestRequest) -> bool:
         """Return whether the caller is a guest: someone who may have access only because the bucket is public, and may
         not read its past changes."""
         call, name = request.call, request.bucket
-        access = report(await self._authorizer.check(name, call, lambda _: None), name)
+        access = build_access_report(await self._authorizer.check_bucket_rules(name, call, lambda _: None), name)
         is_public = access.access != "private" or any(one.certain for one in access.still_public)
         if not is_public and call.principal.kind != "anonymous":
             return False
@@ -121,7 +125,7 @@ class FeedHandlers:
                 return False
         return True
 
-    def _admitted_at(self, since: str | None) -> int:
+    def _access_revision_of_cursor(self, since: str | None) -> int:
         """Return the revision of the access rules at which a guest's cursor was issued. Raises Refused (CursorExpired)
         if `since` is not a guest cursor."""
         if since is None:
@@ -134,11 +138,11 @@ class FeedHandlers:
             f"reading the earlier changes of a public bucket requires the permission {_PAST_ACTIONS[0]}",
         )
 
-    def _guests_cursor(self, access_revision: int, bucket: Bucket, revision: int) -> str:
-        cursor = self._cursor(bucket, revision)
+    def _format_guest_cursor(self, access_revision: int, bucket: Bucket, revision: int) -> str:
+        cursor = self._format_cursor(bucket, revision)
         return f"{cursor}.{self._cursors.seal(('feed', cursor), str(access_revision))}"
 
-    def _start(self, bucket: Bucket, since: str | None) -> tuple[int | None, int | None]:
+    def _parse_since(self, bucket: Bucket, since: str | None) -> tuple[int | None, int | None]:
         """Parse `since` into (revision, time in milliseconds), of which at most one is set.
 
         Raises Refused: InvalidCursor if it is malformed, CursorExpired if it belongs to another bucket or cluster.
@@ -146,7 +150,7 @@ class FeedHandlers:
         if since is None:
             return None, None
         if since == "start":
-            return OLDEST, None
+            return OLDEST_CURSOR, None
         if (cursor := _CURSOR.fullmatch(since)) is not None:
             if cursor[1] != self._feed_id(bucket):
                 message = (
@@ -162,10 +166,10 @@ class FeedHandlers:
     def _feed_id(self, bucket: Bucket) -> str:
         return f"{self._cluster}.{bucket.bucket_id:x}"
 
-    def _cursor(self, bucket: Bucket, revision: int) -> str:
+    def _format_cursor(self, bucket: Bucket, revision: int) -> str:
         return f"{self._feed_id(bucket)}.{revision:x}"
 
-    def _entry(self, cursor: str, change: Change, *, with_origin: bool) -> ChangeEntry:
+    def _change_entry(self, cursor: str, change: Change, *, with_origin: bool) -> ChangeEntry:
         entry = ChangeEntry(
             cursor=cursor,
             time=iso_time(change.time_ms),
@@ -184,10 +188,12 @@ class FeedHandlers:
         return entry
 
 
-def _number(request: NativeRequest, name: str, least: int, most: int, default: int | None = None) -> int:
+def _parse_integer_parameter(
+    request: RestRequest, name: str, minimum: int, maximum: int, default: int | None = None
+) -> int:
     text = request.query.get(name)
     if text is None:
-        return most if default is None else default
-    if not (text.isascii() and text.isdigit() and len(text) < 10 and least <= int(text) <= most):
-        raise Refused("InvalidArgument", f"{name} must be a number from {least} to {most}, not {text[:40]!r}")
+        return maximum if default is None else default
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and minimum <= int(text) <= maximum):
+        raise Refused("InvalidArgument", f"{name} must be a number from {minimum} to {maximum}, not {text[:40]!r}")
     return int(text)

@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from urllib.parse import unquote_to_bytes
 
 from api.core.operations.names import decode_key
-from api.core.operations.values import Description, ObjectToCopy
+from api.core.operations.values import ObjectDescription, ObjectToCopy
 from api.runtime.http.digests import ExpectedDigests
 from api.runtime.http.version_ids import parse_version
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
-from metaraft.protocol.model import ChecksumAlgorithm, Which
+from metaraft.protocol.model import ChecksumAlgorithm, VersionSelector
 
 STORED_HEADERS = ("cache-control", "content-disposition", "content-encoding", "content-language", "expires")
 """Standard headers that are stored with an object and returned (S3: 'System-defined object metadata')."""
@@ -44,17 +44,17 @@ def expected_digests(headers: Mapping[str, str]) -> ExpectedDigests:
         value = headers.get(name)
         if value is None:
             continue
-        found = _sha256_of(name, value)
+        found = _parse_sha256_digest(name, value)
         if found is not None and sha256 is not None and found != sha256:
             raise Refused(
                 "InvalidDigest", f"the SHA-256 in the header {name} differs from the SHA-256 in another digest header"
             )
         sha256 = found or sha256
-    digests: dict[ChecksumAlgorithm, bytes] = {} if md5 is None else {"MD5": _decode("content-md5", md5, 16)}
+    digests: dict[ChecksumAlgorithm, bytes] = {} if md5 is None else {"MD5": _decode_digest("content-md5", md5, 16)}
     return ExpectedDigests(digests if sha256 is None else {**digests, "SHA256": sha256})
 
 
-def _sha256_of(name: str, value: str) -> bytes | None:
+def _parse_sha256_digest(name: str, value: str) -> bytes | None:
     for item in value.split(","):
         algorithm, equals, text = item.strip().partition("=")
         if algorithm.strip().lower() not in ("sha-256", "sha256"):
@@ -67,11 +67,11 @@ def _sha256_of(name: str, value: str) -> bytes | None:
             text = match.group(1)
         if not equals:
             raise Refused("InvalidDigest", f"{name} {value[:120]!r} has no value for sha-256")
-        return _decode(name, text, 32)
+        return _decode_digest(name, text, 32)
     return None
 
 
-def _decode(name: str, text: str, size: int) -> bytes:
+def _decode_digest(name: str, text: str, size: int) -> bytes:
     try:
         raw = base64.b64decode(text.strip(), validate=True)
     except (binascii.Error, ValueError):
@@ -81,7 +81,7 @@ def _decode(name: str, text: str, size: int) -> bytes:
     return raw
 
 
-def description(headers: Mapping[str, str], limits: Limits) -> Description:
+def parse_object_metadata(headers: Mapping[str, str], limits: Limits) -> ObjectDescription:
     """Parse an object's content type, stored headers and user metadata from the request headers.
 
     Raises Refused (MetadataTooLarge, InvalidHeader) if the user metadata is too large or has an empty name.
@@ -90,11 +90,11 @@ def description(headers: Mapping[str, str], limits: Limits) -> Description:
     size = 0
     for name, value in headers.items():
         if name.startswith(METADATA_PREFIX):
-            short = name[len(METADATA_PREFIX) :]
-            if not short:
+            metadata_name = name[len(METADATA_PREFIX) :]
+            if not metadata_name:
                 raise Refused("InvalidHeader", f"header {name!r} has no name after the prefix")
-            metadata[short] = value
-            size += len(short) + len(value.encode())
+            metadata[metadata_name] = value
+            size += len(metadata_name) + len(value.encode())
     if size > limits.user_metadata_bytes_max:
         raise Refused(
             "MetadataTooLarge",
@@ -103,10 +103,10 @@ def description(headers: Mapping[str, str], limits: Limits) -> Description:
             limit={"user_metadata_bytes_max": limits.user_metadata_bytes_max},
         )
     stored = {name: headers[name] for name in STORED_HEADERS if name in headers}
-    return Description(headers.get("content-type") or DEFAULT_CONTENT_TYPE, stored, metadata)
+    return ObjectDescription(headers.get("content-type") or DEFAULT_CONTENT_TYPE, stored, metadata)
 
 
-def body_size(length: int | None, limits: Limits) -> int | None:
+def check_body_size(length: int | None, limits: Limits) -> int | None:
     """Return the Content-Length after checking it against the limit for one PUT. Raises Refused (EntityTooLarge) if it
     is larger."""
     if length is not None and length > limits.put_bytes_max:
@@ -118,7 +118,7 @@ def body_size(length: int | None, limits: Limits) -> int | None:
     return length
 
 
-def copy_source(value: str) -> tuple[str, str]:
+def parse_copy_source_header(value: str) -> tuple[str, str]:
     """Parse X-Copy-Source into a bucket and a key. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey) if it is
     invalid."""
     raw_bucket, _, raw_key = value.removeprefix("/").partition("/")
@@ -131,11 +131,13 @@ def copy_source(value: str) -> tuple[str, str]:
     return bucket, decode_key(unquote_to_bytes(raw_key.encode()))
 
 
-def copied(headers: Mapping[str, str]) -> ObjectToCopy:
-    """Return the source object that X-Copy-Source and X-Copy-Source-Version specify. Raises the errors of `copy_source`
-    and `parse_version`."""
+def parse_copy_source(headers: Mapping[str, str]) -> ObjectToCopy:
+    """Return the source object that X-Copy-Source and X-Copy-Source-Version specify. Raises the errors of
+    `parse_copy_source_header` and `parse_version`."""
     version = headers.get(COPY_SOURCE_VERSION)
-    return ObjectToCopy(*copy_source(headers[COPY_SOURCE]), None if version is None else parse_version(version))
+    return ObjectToCopy(
+        *parse_copy_source_header(headers[COPY_SOURCE]), None if version is None else parse_version(version)
+    )
 
 
 def replaces_metadata(headers: Mapping[str, str]) -> bool:
@@ -159,26 +161,26 @@ def idempotency_key(headers: Mapping[str, str]) -> str | None:
     return value
 
 
-def page_limit(query: Mapping[str, str], most: int) -> int:
-    """Return the page size in the `limit` parameter, by default `most`. Raises Refused (InvalidArgument) unless it is
-    between 1 and `most`."""
+def parse_page_limit(query: Mapping[str, str], maximum: int) -> int:
+    """Return the page size in the `limit` parameter, by default `maximum`. Raises Refused (InvalidArgument) unless it
+    is between 1 and `maximum`."""
     text = query.get("limit")
     if text is None:
-        return most
-    if not (text.isascii() and text.isdigit() and len(text) <= 9 and 1 <= int(text) <= most):
+        return maximum
+    if not (text.isascii() and text.isdigit() and len(text) <= 9 and 1 <= int(text) <= maximum):
         raise Refused(
-            "InvalidArgument", f"limit is {text[:40]!r}; 1 to {most} are allowed", limit={"list_limit_max": most}
+            "InvalidArgument", f"limit is {text[:40]!r}; 1 to {maximum} are allowed", limit={"list_limit_max": maximum}
         )
     return int(text)
 
 
-def named_version(query: Mapping[str, str]) -> Which | None:
+def requested_version(query: Mapping[str, str]) -> VersionSelector | None:
     """Return the version that the `version` parameter selects, or None for the current version. Raises Refused
     (InvalidArgument) for an invalid id."""
     return None if "version" not in query else parse_version(query["version"])
 
 
-def part_number(text: str) -> int:
+def parse_part_number(text: str) -> int:
     """Parse the part number in a path. Raises Refused (BadPartNumber) if it is not a number."""
     if not (text.isascii() and text.isdigit() and len(text) <= 9):
         raise Refused(
@@ -189,7 +191,7 @@ def part_number(text: str) -> int:
     return int(text)
 
 
-def known_parameters(query: Mapping[str, str], *names: str) -> None:
+def reject_unknown_parameters(query: Mapping[str, str], *names: str) -> None:
     """Check that the query has only the parameters `names`, so that a misspelt parameter is not ignored. Raises Refused
     (InvalidArgument) otherwise."""
     for name in query:
@@ -198,7 +200,7 @@ def known_parameters(query: Mapping[str, str], *names: str) -> None:
             raise Refused("InvalidArgument", f"query parameter {name[:80]!r} is not known here; allowed: {allowed}")
 
 
-def flag(query: Mapping[str, str], name: str) -> bool:
+def parse_boolean_parameter(query: Mapping[str, str], name: str) -> bool:
     """Parse a boolean query parameter. It is false if absent, and true if it has no value. Raises Refused
     (InvalidArgument) for other values than true and false."""
     text = query.get(name, "false")

@@ -3,7 +3,7 @@
 import msgspec
 
 from api.core.operations.bucket_snapshots import Snapshots
-from api.core.operations.jobs.actors import Acting
+from api.core.operations.jobs.actors import CallWithContext
 from api.core.operations.jobs.jobs import Jobs
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
@@ -18,13 +18,13 @@ from api.protocols.rest.jobs_schema import (
     RestoreOrder,
     job_entry,
 )
-from api.protocols.rest.request import NativeRequest, Table
+from api.protocols.rest.request import RestRequest, RouteTable
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
-from metaraft.protocol.jobs import Counts, Reserved, Scope
+from metaraft.protocol.jobs import Counts, JobScope, QuotaReservations
 
-_decode_reserved = msgspec.json.Decoder(Reserved).decode
+_decode_reserved = msgspec.json.Decoder(QuotaReservations).decode
 
 
 class JobHandlers:
@@ -35,7 +35,7 @@ class JobHandlers:
         self._snapshots = snapshots
         self._cursors = cursors
 
-    def routes(self) -> Table:
+    def routes(self) -> RouteTable:
         """Return the routes of these handlers. The handlers do the authorization, because it depends on the job's
         prefix."""
         action = "s3:ListBucket"
@@ -46,29 +46,29 @@ class JobHandlers:
         }
 
     @described("start_job", body=JobOrder, returns=JobEntry, status=(200, 202))
-    async def start(self, request: NativeRequest) -> Response:
+    async def start(self, request: RestRequest) -> Response:
         """Start a restore, a clone or a rename. Returns 202, or 200 for a rename of few keys, which completes
         immediately and atomically.
 
         Each key needs the permissions for a copy and a delete. Reading a snapshot or a time needs
         `trilith:ReadSnapshots`. A restore, or a clone of the current state, also needs `trilith:CreateSnapshots`.
         """
-        job = await self._jobs.start(await self._scope(request), _acting(request))
+        job = await self._jobs.start(await self._read_job_scope(request), _caller_with_context(request))
         return json_response(202 if job.state == "running" else 200, job_entry(job))
 
     @described("plan_job", body=JobOrder, returns=PlanPage)
-    async def plan(self, request: NativeRequest) -> Response:
+    async def plan(self, request: RestRequest) -> Response:
         """Get one page of the changes that a job would make, without changing anything."""
-        scope, cursor = await self._scope(request), request.query.get("cursor")
+        scope, cursor = await self._read_job_scope(request), request.query.get("cursor")
         listing = ("plan", scope.kind, scope.bucket, scope.prefix)
         after, _, reserved = ("" if cursor is None else self._cursors.open(listing, cursor)).partition("\0")
-        batch = await self._jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _acting(request))
+        batch = await self._jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _caller_with_context(request))
         counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
         counts.weaker = batch.weaker
         steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
         steps += [PlannedStep(pair.key, "keep", pair.size) for pair in batch.kept]
         for pair in batch.allowed:
-            counts.count(pair.source, pair.target)
+            counts.count_change(pair.source, pair.target)
             if pair.source is None:
                 steps.append(PlannedStep(pair.key, "delete", pair.size))
             else:
@@ -77,47 +77,54 @@ class JobHandlers:
         next_cursor = None if batch.until is None else self._cursors.seal(listing, batch.until + forecast)
         return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
 
-    async def _scope(self, request: NativeRequest) -> Scope:
+    async def _read_job_scope(self, request: RestRequest) -> JobScope:
         """Parse the job in the request body, check that the caller may read its source, and return its scope."""
         what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
         order: JobOrder
         order = await request.json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
         reads_snapshots = not isinstance(order, RenameOrder)
-        await self._jobs.require_source(bucket, order.prefix, _acting(request), reads_snapshots=reads_snapshots)
+        await self._jobs.authorize_source(
+            bucket, order.prefix, _caller_with_context(request), reads_snapshots=reads_snapshots
+        )
         match order:
             case RestoreOrder(to, prefix, keep_new):
-                point = await self._snapshots.point(bucket, to, request.call)
-                return Scope("restore", bucket, point, prefix, bucket, prefix, keeps_new=keep_new)
+                point = await self._snapshots.resolve_point(bucket, to, request.call)
+                return JobScope("restore", bucket, point, prefix, bucket, prefix, keeps_new=keep_new)
             case CloneOrder(into, at, prefix):
-                origin = None if at is None else await self._snapshots.point(bucket, at, request.call)
-                return Scope("clone", bucket, origin, prefix, into, prefix)
+                origin = None if at is None else await self._snapshots.resolve_point(bucket, at, request.call)
+                return JobScope("clone", bucket, origin, prefix, into, prefix)
             case RenameOrder(prefix, to_prefix, to_bucket, overwrite):
-                return Scope("rename", bucket, None, prefix, to_bucket or bucket, to_prefix, overwrites=overwrite)
+                return JobScope("rename", bucket, None, prefix, to_bucket or bucket, to_prefix, overwrites=overwrite)
 
     @described("list_jobs", returns=JobList)
-    async def list(self, request: NativeRequest) -> Response:
+    async def list(self, request: RestRequest) -> Response:
         """List the running and recently finished jobs that the caller has started, or whose source the caller may
         list."""
-        jobs = await self._jobs.list(request.bucket, _acting(request))
+        jobs = await self._jobs.list(request.bucket, _caller_with_context(request))
         return json_response(200, JobList([*map(job_entry, jobs)]))
 
     @described("get_job", returns=JobEntry)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get the state of one job. It must be a job that the caller may list."""
-        return json_response(200, job_entry(await self._jobs.find(request.bucket, _id(request), _acting(request))))
+        return json_response(
+            200, job_entry(await self._jobs.find(request.bucket, _parse_job_id(request), _caller_with_context(request)))
+        )
 
     @described("cancel_job", returns=JobEntry)
-    async def cancel(self, request: NativeRequest) -> Response:
+    async def cancel(self, request: RestRequest) -> Response:
         """Cancel a job. The changes that it has already made are kept. Cancelling another caller's job needs
         `trilith:ManageSnapshots`."""
-        return json_response(200, job_entry(await self._jobs.cancel(request.bucket, _id(request), _acting(request))))
+        return json_response(
+            200,
+            job_entry(await self._jobs.cancel(request.bucket, _parse_job_id(request), _caller_with_context(request))),
+        )
 
 
-def _acting(request: NativeRequest) -> Acting:
-    return Acting(request.call, request.context)
+def _caller_with_context(request: RestRequest) -> CallWithContext:
+    return CallWithContext(request.call, request.context)
 
 
-def _id(request: NativeRequest) -> int:
+def _parse_job_id(request: RestRequest) -> int:
     text = request.label
     if not (text.isascii() and text.isdigit() and len(text) < 19):
         raise Refused("NoSuchJob", f"a job id must be a number, not {text[:40]!r}")

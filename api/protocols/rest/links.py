@@ -6,7 +6,7 @@ import msgspec
 
 from api.core.operations.permissions.links import Link, Links
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import NativeRequest, Table
+from api.protocols.rest.request import RestRequest, RouteTable
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time
 from api.runtime.openapi.operations import described
@@ -46,7 +46,7 @@ class LinkHandlers:
     def __init__(self, links: Links) -> None:
         self._links = links
 
-    def routes(self) -> Table:
+    def routes(self) -> RouteTable:
         """Return the routes of these handlers."""
         return {
             "links": {"GET": ("s3:GetObject", self.all, ()), "POST": ("s3:GetObject", self.post, ())},
@@ -54,27 +54,27 @@ class LinkHandlers:
         }
 
     @described("list_links", returns=LinkList)
-    async def all(self, request: NativeRequest) -> Response:
+    async def all(self, request: RestRequest) -> Response:
         """List the share links that have not expired."""
-        found = await self._links.visible(request.bucket, request.call, request.context)
-        return json_response(200, LinkList([self._entry(request, link) for link in found]))
+        found = await self._links.list_visible(request.bucket, request.call, request.context)
+        return json_response(200, LinkList([self._link_entry(request, link) for link in found]))
 
     @described("create_link", body=NewLink, returns=LinkEntry, status=201)
-    async def post(self, request: NativeRequest) -> Response:
+    async def post(self, request: RestRequest) -> Response:
         """Create a share link to an object or a folder. Returns 201."""
         new = await request.json(NewLink, 'like {"key": "photos/", "expires_s": 86400}', "a share link")
         call, context = request.call, request.context
         link = await self._links.create(request.bucket, new.key, new.version, new.expires_s, call, context)
-        return json_response(201, self._entry(request, link))
+        return json_response(201, self._link_entry(request, link))
 
     @described("withdraw_link", status=204)
-    async def delete(self, request: NativeRequest) -> Response:
+    async def delete(self, request: RestRequest) -> Response:
         """Revoke a share link. Returns 204."""
-        await self._links.withdraw(request.bucket, request.label, request.call, request.context)
+        await self._links.revoke(request.bucket, request.label, request.call, request.context)
         return Response(204)
 
-    def _entry(self, request: NativeRequest, link: Link) -> LinkEntry:
+    def _link_entry(self, request: RestRequest, link: Link) -> LinkEntry:
         times = iso_time(link.created_s * 1000), iso_time(link.expires_s * 1000) if link.expires_s else None
         owner = link.owner.rpartition("/" if "/" in link.owner else ":")[2]
-        path = self._links.own_path(request.bucket, link, request.call.principal)
+        path = self._links.path_for_creator(request.bucket, link, request.call.principal)
         return LinkEntry(link.id, link.key, link.version, owner, *times, path)

@@ -7,21 +7,21 @@ from api.core.operations.listings import Listing
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.headers import page_limit
-from api.protocols.rest.request import NativeRequest
-from api.runtime.http.content_check import CHECK_CONTENT, checks_content
+from api.protocols.rest.headers import parse_page_limit
+from api.protocols.rest.request import RestRequest
+from api.runtime.http.content_check import CHECK_CONTENT, requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 
 _KEY_END = "\0"
 """The separator between the key and the revision or upload id in a marker. Neither part can contain it."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Page:
+class _PageRequest:
     """The parameters of a requested listing page. `scope` identifies the listing in its cursors, and `marker` is the
     position after which the page begins."""
 
@@ -40,26 +40,26 @@ class ListingHandlers:
         self._cursors = cursors
 
     @described("list_objects", returns=schema.ObjectPage, headers=(*CHECK_CONTENT,))
-    async def objects(self, request: NativeRequest) -> Response:
+    async def objects(self, request: RestRequest) -> Response:
         """List the current versions of the objects in a bucket."""
-        page = self._page(request, "objects")
-        found = await self._listing.page(
+        page = self._parse_page_request(request, "objects")
+        found = await self._listing.list_objects(
             request.bucket, page.prefix, page.delimiter, page.marker, page.limit, request.call
         )
         unreadable: set[int] = set()
-        if checks_content(request.headers):
-            found, unreadable = await self._listing.checked_page(request.bucket, found, request.call)
+        if requests_content_check(request.headers):
+            found, unreadable = await self._listing.find_unreadable_objects(request.bucket, found, request.call)
         cursor = None if found.next_after is None else self._cursors.seal(page.scope, found.next_after)
-        entries = [descriptions.entry(one, is_unreadable=one.revision in unreadable) for one in found.objects]
+        entries = [descriptions.object_entry(one, is_unreadable=one.revision in unreadable) for one in found.objects]
         return json_response(200, schema.ObjectPage(entries, found.prefixes, cursor))
 
     @described("list_versions", returns=schema.VersionPage)
-    async def versions(self, request: NativeRequest) -> Response:
+    async def versions(self, request: RestRequest) -> Response:
         """List the versions and delete markers in a bucket. For each key, the newest comes first."""
-        page = self._page(request, "versions")
+        page = self._parse_page_request(request, "versions")
         key, _, revision = page.marker.rpartition(_KEY_END)
-        after = Which(int(revision)) if revision else None
-        found = await self._listing.versions(
+        after = VersionSelector(int(revision)) if revision else None
+        found = await self._listing.list_versions(
             request.bucket, page.prefix, page.delimiter, key, after, page.limit, request.call
         )
         cursor = None
@@ -70,11 +70,11 @@ class ListingHandlers:
         return json_response(200, schema.VersionPage(entries, found.prefixes, cursor))
 
     @described("list_uploads", returns=schema.UploadPage)
-    async def uploads(self, request: NativeRequest) -> Response:
+    async def uploads(self, request: RestRequest) -> Response:
         """List the multipart uploads in progress. For each key, the oldest comes first."""
-        page = self._page(request, "uploads")
+        page = self._parse_page_request(request, "uploads")
         key, _, upload = page.marker.rpartition(_KEY_END)
-        found = await self._listing.uploads(
+        found = await self._listing.list_uploads(
             request.bucket, page.prefix, page.delimiter, key, bytes.fromhex(upload), page.limit, request.call
         )
         cursor = None
@@ -84,17 +84,17 @@ class ListingHandlers:
         entries = [descriptions.upload_entry(request.bucket, upload) for upload in found.uploads]
         return json_response(200, schema.UploadPage(entries, found.prefixes, cursor))
 
-    def _page(self, request: NativeRequest, what: str) -> _Page:
+    def _parse_page_request(self, request: RestRequest, what: str) -> _PageRequest:
         query = request.query
         for name in ("prefix", "delimiter", "after"):
             check_key_part(name, query.get(name, ""))
         prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
         scope = (what, request.bucket, prefix, delimiter)
-        limit = page_limit(query, LIST_LIMIT_MAX)
-        return _Page(prefix, delimiter, limit, scope, marker(self._cursors, query, scope))
+        limit = parse_page_limit(query, LIST_LIMIT_MAX)
+        return _PageRequest(prefix, delimiter, limit, scope, parse_start_marker(self._cursors, query, scope))
 
 
-def marker(cursors: Cursors, query: Mapping[str, str], scope: tuple[str, ...]) -> str:
+def parse_start_marker(cursors: Cursors, query: Mapping[str, str], scope: tuple[str, ...]) -> str:
     """Return the position after which the page begins, from the parameter `cursor` or `after`.
 
     Raises Refused: InvalidArgument if both are given, InvalidCursor if the cursor is invalid.

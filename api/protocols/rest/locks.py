@@ -5,25 +5,25 @@ import time
 import msgspec
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.locks import lock_facts, may_bypass
+from api.core.access.locks import lock_condition_keys, may_bypass_governance
 from api.core.access.principal import Context
 from api.core.operations.operations import Operations
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response, version_headers
-from api.protocols.rest.headers import flag, named_version
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.headers import parse_boolean_parameter, requested_version
+from api.protocols.rest.request import RestRequest
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import parse_iso_ms
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Mode, Retention
+from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Retention, RetentionMode
 
 
 class NewDefault(msgspec.Struct, forbid_unknown_fields=True):
     """A default retention in `days` or `years`."""
 
-    mode: Mode
+    mode: RetentionMode
     days: int = 0
     years: int = 0
 
@@ -37,7 +37,7 @@ class NewLock(msgspec.Struct, forbid_unknown_fields=True):
 class NewRetention(msgspec.Struct, forbid_unknown_fields=True):
     """The JSON body that sets the retention of a version. `until` is a time in ISO 8601."""
 
-    mode: Mode
+    mode: RetentionMode
     until: str
 
 
@@ -51,13 +51,13 @@ class LockHandlers:
         self._authorizer = authorizer
 
     @described("get_lock", returns=schema.ObjectLock)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get whether a bucket has object lock, and its default retention."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_lock(found.bucket.lock))
 
     @described("put_lock", body=NewLock, returns=schema.ObjectLock)
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Enable object lock, and replace the default retention."""
         new = (await request.json(NewLock, 'like {"default": {"mode": "GOVERNANCE", "days": 30}}')).default
         default = None if new is None else DefaultRetention(new.mode, new.days, new.years)
@@ -67,7 +67,7 @@ class LockHandlers:
         return json_response(200, descriptions.bucket_lock(BucketLock(default)))
 
     @described(body=NewRetention)
-    async def put_retention(self, request: NativeRequest) -> Response:
+    async def put_retention(self, request: RestRequest) -> Response:
         """Set the retention of an object version. Returns 204."""
         new = await request.json(NewRetention, 'like {"mode": "GOVERNANCE", "until": "2040-01-31T00:00:00Z"}')
         until_ms = parse_iso_ms(new.until)
@@ -76,32 +76,34 @@ class LockHandlers:
         return await self._set_retention(request, Retention(new.mode, until_ms))
 
     @described()
-    async def delete_retention(self, request: NativeRequest) -> Response:
+    async def delete_retention(self, request: RestRequest) -> Response:
         """Remove the retention of an object version. Returns 204."""
         return await self._set_retention(request, None)
 
-    async def _set_retention(self, request: NativeRequest, retention: Retention | None) -> Response:
+    async def _set_retention(self, request: RestRequest, retention: Retention | None) -> Response:
         name, context = await self._authorize(request, "s3:PutObjectRetention", Lock(retention))
-        bypass = flag(request.query, "bypass") and await may_bypass(self._authorizer, name, request.call, context)
+        bypass = parse_boolean_parameter(request.query, "bypass") and await may_bypass_governance(
+            self._authorizer, name, request.call, context
+        )
         version_id = await self._objects.set_retention(name, retention, request.call, bypass=bypass)
         return Response(204, tuple(version_headers(version_id)))
 
     @described()
-    async def put_hold(self, request: NativeRequest) -> Response:
+    async def put_hold(self, request: RestRequest) -> Response:
         """Set a legal hold on an object version. Returns 204."""
         return await self._set_hold(request, hold=True)
 
     @described()
-    async def delete_hold(self, request: NativeRequest) -> Response:
+    async def delete_hold(self, request: RestRequest) -> Response:
         """Remove the legal hold from an object version. Returns 204."""
         return await self._set_hold(request, hold=False)
 
-    async def _set_hold(self, request: NativeRequest, *, hold: bool) -> Response:
+    async def _set_hold(self, request: RestRequest, *, hold: bool) -> Response:
         name, _ = await self._authorize(request, "s3:PutObjectLegalHold", Lock(hold=hold))
-        return Response(204, tuple(version_headers(await self._objects.set_hold(name, hold, request.call))))
+        return Response(204, tuple(version_headers(await self._objects.set_legal_hold(name, hold, request.call))))
 
-    async def _authorize(self, request: NativeRequest, action: str, lock: Lock) -> tuple[ObjectName, Context]:
-        name = ObjectName(request.bucket, request.key, named_version(request.query))
-        context = request.context.with_facts(lock_facts(lock, time.time()))
+    async def _authorize(self, request: RestRequest, action: str, lock: Lock) -> tuple[ObjectName, Context]:
+        name = ObjectName(request.bucket, request.key, requested_version(request.query))
+        context = request.context.with_condition_keys(lock_condition_keys(lock, time.time()))
         await self._authorizer.require(action, name.bucket, name.key, request.call, context, name.which)
         return name, context

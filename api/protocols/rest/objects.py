@@ -3,41 +3,46 @@
 from functools import partial
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.locks import may_bypass, sees_whole_lock, visible_lock
-from api.core.access.sharing import WITH_304, with_cache_headers
-from api.core.encryption.headers import SOURCE_CUSTOMER, encryption_headers, parse_choice, parse_customer_key
-from api.core.operations.object_reads import refuse_archived
+from api.core.access.locks import may_bypass_governance, may_read_entire_lock, visible_lock
+from api.core.access.sharing import HEADERS_REPEATED_IN_304, with_cache_headers
+from api.core.encryption.headers import (
+    SOURCE_CUSTOMER,
+    encryption_headers,
+    parse_customer_key,
+    parse_encryption_headers,
+)
+from api.core.operations.object_reads import check_not_archived
 from api.core.operations.objects import Objects
-from api.core.operations.values import Changes, NewObject, Unlocked, shown_version
+from api.core.operations.values import MetadataChanges, NewObject, UnlockedVersion, reported_version_id
 from api.protocols.rest import descriptions, schema
-from api.protocols.rest.bodies import json_response, refuse_body, version_headers, written_response
+from api.protocols.rest.bodies import json_response, object_written_response, require_no_body, version_headers
 from api.protocols.rest.headers import (
     COPY_SOURCE,
     METADATA_PREFIX,
-    body_size,
-    copied,
-    description,
+    check_body_size,
     expected_digests,
-    flag,
-    named_version,
+    parse_boolean_parameter,
+    parse_copy_source,
+    parse_object_metadata,
     replaces_metadata,
+    requested_version,
 )
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.request import RestRequest
 from api.runtime.http.conditions import (
     CONDITION_HEADERS,
-    decide_read,
-    decided_by,
+    deciding_header,
+    evaluate_read_conditions,
     http_date,
     parse_conditions,
     precondition_failed,
     range_applies,
 )
-from api.runtime.http.content_check import CHECK_CONTENT, checks_content
+from api.runtime.http.content_check import CHECK_CONTENT, requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.http.ranges import Span, content_range, parse_range, range_hint
-from api.runtime.http.storage_classes import class_headers, requested_class
+from api.runtime.http.storage_classes import requested_storage_class, storage_class_headers
 from api.runtime.openapi.operations import described
-from api.runtime.openapi.parameters import CONDITIONS, CONTENT, NEW_OBJECT
+from api.runtime.openapi.parameters import CONDITIONS, CONTENT_HEADERS, NEW_OBJECT_HEADERS
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
@@ -58,9 +63,9 @@ class ObjectHandlers:
         body=bytes | None,
         returns=schema.ObjectStored,
         status=(200, 201),
-        headers=CONTENT + CONDITIONS + NEW_OBJECT,
+        headers=CONTENT_HEADERS + CONDITIONS + NEW_OBJECT_HEADERS,
     )
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Upload an object, or copy it from X-Copy-Source. Returns 201 if the key was new, otherwise 200."""
         headers = request.headers
         condition = parse_conditions(headers)
@@ -75,38 +80,38 @@ class ObjectHandlers:
             request.bucket,
             request.key,
             NewObject(
-                description(headers, self._limits),
-                encryption=parse_choice(request.http),
-                storage_class=requested_class(headers),
+                parse_object_metadata(headers, self._limits),
+                encryption=parse_encryption_headers(request.http),
+                storage_class=requested_storage_class(headers),
             ),
             request.http.body,
-            size=body_size(request.http.length, self._limits),
+            size=check_body_size(request.http.length, self._limits),
             expected=expected,
             condition=condition,
             call=request.call,
         )
-        return written_response(written)
+        return object_written_response(written)
 
-    async def _copy(self, request: NativeRequest) -> Response:
+    async def _copy(self, request: RestRequest) -> Response:
         headers = request.headers
-        refuse_body(request.http, f"a request with {COPY_SOURCE}")
-        source = copied(headers)
+        require_no_body(request.http, f"a request with {COPY_SOURCE}")
+        source = parse_copy_source(headers)
         names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
         written = await self._objects.copy(
             source,
             (request.bucket, request.key),
             NewObject(
-                Changes(description(headers, self._limits) if replaces_metadata(headers) else None),
-                encryption=parse_choice(request.http),
-                storage_class=requested_class(headers),
+                MetadataChanges(parse_object_metadata(headers, self._limits) if replaces_metadata(headers) else None),
+                encryption=parse_encryption_headers(request.http),
+                storage_class=requested_storage_class(headers),
             ),
             source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
             condition=parse_conditions(headers),
             call=request.call,
-            require_tags=partial(self._authorizer.require_tags, *names, request.call, request.context),
+            require_tags=partial(self._authorizer.authorize_tag_copy, *names, request.call, request.context),
             source_key=parse_customer_key(request.http, SOURCE_CUSTOMER),
         )
-        return written_response(written)
+        return object_written_response(written)
 
     @described(
         "get_object",
@@ -114,7 +119,7 @@ class ObjectHandlers:
         status=(200, 206, 304),
         headers=("Range", *CONDITIONS, *CHECK_CONTENT),
     )
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Download an object or a byte range of it. With `?metadata`, get its metadata as JSON instead. `?version=ID`
         selects a version other than the current one. HEAD returns the same headers without a body."""
         headers, key = request.headers, request.key
@@ -126,25 +131,28 @@ class ObjectHandlers:
             key,
             request.call,
             with_holders=not (head or as_json),
-            version=named_version(request.query),
+            version=requested_version(request.query),
             offset=offset,
             length=length,
         )
         unlocked = await self._unlock(request, found)
         found, version = unlocked.found, unlocked.found.version
-        fields = with_cache_headers(_representation(found), found, headers, request.call)
+        fields = with_cache_headers(_object_headers(found), found, headers, request.call)
         for name in CONDITION_HEADERS:
             if name in headers:
                 condition = parse_conditions(headers)
-                match decide_read(condition, version.etag, version.created_ms):
+                match evaluate_read_conditions(condition, version.etag, version.created_ms):
                     case "failed":
-                        raise precondition_failed(key, decided_by(condition, "failed"))
+                        raise precondition_failed(key, deciding_header(condition, "failed"))
                     case "not_modified":
-                        return Response(304, (*_validators(found), *(one for one in fields if one[0] in WITH_304)))
+                        return Response(
+                            304,
+                            (*_validator_headers(found), *(one for one in fields if one[0] in HEADERS_REPEATED_IN_304)),
+                        )
                     case "go":
                         break
         if as_json:
-            return await self._metadata(request, found)
+            return await self._metadata_response(request, found)
         span: Span | None = None
         if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
             span = parse_range(headers["range"], version.size)
@@ -158,12 +166,12 @@ class ObjectHandlers:
         length = span.stop - span.start
         if head:
             return Response(status, tuple(fields), length=length)
-        content = self._objects.content(found, span, request.call, unlocked.key)
+        content = self._objects.open_content(found, span, request.call, unlocked.key)
         if isinstance(content, bytes):
             return Response(status, tuple(fields), content, length=length)
         return Response(status, tuple(fields), stream=content, length=length)
 
-    async def _unlock(self, request: NativeRequest, found: ObjectFound) -> Unlocked:
+    async def _unlock(self, request: RestRequest, found: ObjectFound) -> UnlockedVersion:
         """Unlock an encrypted object as far as the request needs.
 
         A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
@@ -173,27 +181,29 @@ class ObjectHandlers:
             return await self._objects.maybe_unlock(*arguments)
         if request.http.method == "HEAD":
             return await self._objects.unlock(*arguments, "checksums")
-        refuse_archived(found, request.key)
+        check_not_archived(found, request.key)
         return await self._objects.unlock(*arguments)
 
-    async def _metadata(self, request: NativeRequest, found: ObjectFound) -> Response:
-        name = ObjectName(request.bucket, request.key, named_version(request.query))
+    async def _metadata_response(self, request: RestRequest, found: ObjectFound) -> Response:
+        name = ObjectName(request.bucket, request.key, requested_version(request.query))
         lock, call, context = found.version.lock, request.call, request.context
-        is_hidden = found.bucket.lock is not None and not await sees_whole_lock(self._authorizer, name, call, context)
+        is_hidden = found.bucket.lock is not None and not await may_read_entire_lock(
+            self._authorizer, name, call, context
+        )
         if is_hidden:
             lock = await visible_lock(self._authorizer, name, lock, call, context)
-        described = descriptions.metadata(name.key, found, lock, is_hidden=is_hidden)
-        if checks_content(request.headers) and await self._objects.is_unreadable(found, name.key, call):
+        described = descriptions.object_metadata(name.key, found, lock, is_hidden=is_hidden)
+        if requests_content_check(request.headers) and await self._objects.is_unreadable(found, name.key, call):
             described.unreadable = True
         return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
 
     @described("delete_object", headers=CONDITIONS)
-    async def delete(self, request: NativeRequest) -> Response:
+    async def delete(self, request: RestRequest) -> Response:
         """Delete an object, or create a delete marker in a versioned bucket. With `?version=ID`, delete that version
         permanently. Returns 204, even if the object does not exist."""
-        name, call = ObjectName(request.bucket, request.key, named_version(request.query)), request.call
-        asks = flag(request.query, "bypass") and name.which is not None
-        bypass = asks and await may_bypass(self._authorizer, name, call, request.context)
+        name, call = ObjectName(request.bucket, request.key, requested_version(request.query)), request.call
+        is_bypass_requested = parse_boolean_parameter(request.query, "bypass") and name.which is not None
+        bypass = is_bypass_requested and await may_bypass_governance(self._authorizer, name, call, request.context)
         deleted = await self._objects.delete(
             name.bucket, name.key, parse_conditions(request.headers), call, version=name.which, bypass=bypass
         )
@@ -202,16 +212,16 @@ class ObjectHandlers:
 
 
 def _version_headers(found: ObjectFound) -> list[tuple[str, str]]:
-    return version_headers(shown_version(found.bucket, found.version))
+    return version_headers(reported_version_id(found.bucket, found.version))
 
 
-def _validators(found: ObjectFound) -> list[tuple[str, str]]:
+def _validator_headers(found: ObjectFound) -> list[tuple[str, str]]:
     version = found.version
     modified = http_date(version.created_ms)
     return [("etag", f'"{version.etag}"'), ("last-modified", modified), *_version_headers(found)]
 
 
-def _representation(found: ObjectFound) -> list[tuple[str, str]]:
+def _object_headers(found: ObjectFound) -> list[tuple[str, str]]:
     version = found.version
     headers = [
         ("content-type", version.content_type),
@@ -221,18 +231,18 @@ def _representation(found: ObjectFound) -> list[tuple[str, str]]:
         ("x-revision", str(version.revision)),
         ("x-content-type-options", "nosniff"),
         *_version_headers(found),
-        *class_headers(found.version),
-        *_digest(version),
+        *storage_class_headers(found.version),
+        *_checksum_headers(version),
     ]
     headers += version.headers.items()
     headers += [(METADATA_PREFIX + name, value) for name, value in version.user_metadata.items()]
     return headers
 
 
-def _digest(version: Version) -> list[tuple[str, str]]:
+def _checksum_headers(version: Version) -> list[tuple[str, str]]:
     """Return the header with a full-object checksum: the SHA-256, or the CRC64NVME for a multipart object."""
     sha256 = descriptions.repr_digest(version.checksums)
     if sha256 is not None:
         return [("repr-digest", sha256)]
-    crc = descriptions.hex_of(version.checksums, "CRC64NVME")
+    crc = descriptions.checksum_hex(version.checksums, "CRC64NVME")
     return [] if crc is None else [("x-crc64nvme", crc)]

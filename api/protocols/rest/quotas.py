@@ -5,10 +5,10 @@ from msgspec import UNSET, UnsetType
 from api.core.operations.operations import Operations
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.request import RestRequest
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
-from metaraft.protocol.commands.quotas import SetQuota, SetRates
+from metaraft.protocol.commands.quotas import SetQuota, SetRateLimits
 from metaraft.protocol.quotas import UNLIMITED, QuotaKind
 
 
@@ -20,47 +20,47 @@ class QuotaHandlers:
         self._quotas = operations.quotas
 
     @described("get_quota", returns=schema.QuotaList)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get the quota of the bucket and the quota of its owner."""
         found = await self._buckets.find(request.bucket, request.call)
-        quotas = await self._quotas.of(found.bucket, request.call)
+        quotas = await self._quotas.for_bucket(found.bucket, request.call)
         return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
     @described("put_quota", body=schema.QuotaChange, returns=schema.QuotaList)
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Change the bucket's quota. Omitted limits stay unchanged, and null removes a limit."""
         what = "a quota, whose bytes_max and objects_max must be numbers above 0, or null"
         body = await request.json(schema.QuotaChange, 'like {"bytes_max": 1073741824}', what)
-        await self._quotas.set(quota_command("bucket", request.bucket, body), request.call)
+        await self._quotas.set(build_quota_command("bucket", request.bucket, body), request.call)
         return await self.get(request)
 
     @described("get_rate_limits", returns=schema.RateLimits)
-    async def get_rates(self, request: NativeRequest) -> Response:
+    async def get_rates(self, request: RestRequest) -> Response:
         """Get the rate limits of the bucket."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.rate_limits(found.bucket.rates))
 
     @described("put_rate_limits", body=schema.RateLimits, returns=schema.RateLimits)
-    async def put_rates(self, request: NativeRequest) -> Response:
+    async def put_rates(self, request: RestRequest) -> Response:
         """Change the bucket's rate limits. Omitted limits stay unchanged, and null removes a limit."""
         what = (
             "rate limits, where requests_per_s is null or at least 1, and bytes_per_s is null or at least "
             f"{schema.RATE_BYTES_MIN}"
         )
         body = await request.json(schema.RateLimits, 'like {"requests_per_s": 100}', what)
-        await self._quotas.set(rates_command("bucket", request.bucket, body), request.call)
+        await self._quotas.set(build_rates_command("bucket", request.bucket, body), request.call)
         return await self.get_rates(request)
 
 
-def rates_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRates:
-    """Convert a request body with rate limits to a `SetRates` command."""
-    return SetRates(kind, name, _limit(change.requests_per_s), _limit(change.bytes_per_s))
+def build_rates_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRateLimits:
+    """Convert a request body with rate limits to a `SetRateLimits` command."""
+    return SetRateLimits(kind, name, _to_command_limit(change.requests_per_s), _to_command_limit(change.bytes_per_s))
 
 
-def quota_command(kind: QuotaKind, name: str, change: schema.QuotaChange) -> SetQuota:
+def build_quota_command(kind: QuotaKind, name: str, change: schema.QuotaChange) -> SetQuota:
     """Convert a request body with quota limits to a `SetQuota` command."""
-    return SetQuota(kind, name, _limit(change.bytes_max), _limit(change.objects_max))
+    return SetQuota(kind, name, _to_command_limit(change.bytes_max), _to_command_limit(change.objects_max))
 
 
-def _limit(value: int | UnsetType | None) -> int | None:
+def _to_command_limit(value: int | UnsetType | None) -> int | None:
     return None if value is UNSET else value or UNLIMITED

@@ -8,18 +8,18 @@ import msgspec
 from api.core.operations.replication.configuration import DOCUMENT_BYTES_MAX, Configuration, parse
 from api.core.operations.replication.states import LinkState
 from api.core.operations.replications import Replications
-from api.protocols.rest.bodies import json_response, read_json, read_whole
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.bodies import json_response, read_json, read_small_body
+from api.protocols.rest.request import RestRequest
 from api.runtime.http.messages import Response
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from api.runtime.openapi.operations import described
-from cluster.errors import Refused, refused_as
+from cluster.errors import Refused, translate_refusal
 from cluster.limits import KIB
 from cluster.text import decode_json
 from metaraft.protocol.commands.replication import VerifyLinks
 from metaraft.protocol.replication import DifferenceKind
 
-WARNING = "x-trilith-warning"
+WARNING_HEADER = "x-trilith-warning"
 """The response header for a warning about the target of a new replication rule, such as a missing feature. Its value is
 percent-encoded."""
 
@@ -87,7 +87,7 @@ class ReplicationHandlers:
     replications: Replications
 
     @described("get_replication", returns=BucketReplication)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get the bucket's replication rules, and the replication lag of each target."""
         found = await self.replications.get(request.bucket, request.call)
         if found is None:
@@ -95,21 +95,21 @@ class ReplicationHandlers:
         return json_response(200, BucketReplication(*found))
 
     @described("list_replication_failures", returns=Failures)
-    async def failures(self, request: NativeRequest) -> Response:
+    async def failures(self, request: RestRequest) -> Response:
         """List a sample of the versions that could not be replicated."""
         found = await self.replications.failures(request.bucket, request.call)
-        shown = [Failure(target, one.key, id_of(one), one.error) for target, one in found]
+        shown = [Failure(target, one.key, version_id_of(one), one.error) for target, one in found]
         return json_response(200, Failures(shown))
 
     @described("check_replication")
-    async def check(self, request: NativeRequest) -> Response:
+    async def check(self, request: RestRequest) -> Response:
         """Check the replication targets, and retry the failed versions immediately. Returns 204. The entries in `links`
         show `checking` until this is done."""
-        await self.replications.check(request.bucket, request.call)
+        await self.replications.request_target_check(request.bucket, request.call)
         return Response(204)
 
     @described("verify_replication", body=VerifyRequest)
-    async def verify(self, request: NativeRequest) -> Response:
+    async def verify(self, request: RestRequest) -> Response:
         """Start comparing the bucket with its replication targets. Returns 204. The entries in `links` show the
         progress."""
         asked = (
@@ -121,39 +121,41 @@ class ReplicationHandlers:
         return Response(204)
 
     @described("cancel_replication_verification")
-    async def cancel(self, request: NativeRequest) -> Response:
+    async def cancel(self, request: RestRequest) -> Response:
         """Cancel the comparisons with the replication targets, and discard their results. Returns 204."""
         command = VerifyLinks(request.bucket, request.query.get("target", ""), cancels=True)
         await self.replications.verify(command, request.call)
         return Response(204)
 
     @described("list_replication_differences", returns=ReplicaDifferences)
-    async def differences(self, request: NativeRequest) -> Response:
+    async def differences(self, request: RestRequest) -> Response:
         """List a sample of the differences that the latest comparisons with the replication targets have found."""
         found = await self.replications.differences(request.bucket, request.call)
         shown = [ReplicaDifference(target, one.kind, one.key, one.version_id, one.detail) for target, one in found]
         return json_response(200, ReplicaDifferences(shown))
 
     @described("put_replication", body=Configuration, headers=("If-Match",))
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Replace the bucket's replication rules. Returns 204, with an `x-trilith-warning` header for each warning
         about the target of a new rule."""
-        body = await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
+        body = await read_small_body(request.http, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
         try:
             document = decode_json(body, dict[str, object])
         except ValueError as error:
             raise Refused("InvalidArgument", f"the replication rules must be a JSON object: {error}") from None
-        return await self._replace(request, parse(document))
+        return await self._replace_rules(request, parse(document))
 
     @described("delete_replication", headers=("If-Match",))
-    async def delete(self, request: NativeRequest) -> Response:
+    async def delete(self, request: RestRequest) -> Response:
         """Remove the bucket's replication rules. Returns 204, even if there are none."""
-        return await self._replace(request, None)
+        return await self._replace_rules(request, None)
 
-    async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
+    async def _replace_rules(self, request: RestRequest, new: Configuration | None) -> Response:
         condition = request.headers.get("if-match")
-        with refused_as("RulesChanged", "PreconditionFailed"):
+        with translate_refusal("RulesChanged", "PreconditionFailed"):
             warnings = await self.replications.put(
                 request.bucket, new, request.call, condition and condition.strip('"')
             )
-        return Response(204, tuple((WARNING, quote(one[:_WARNING_CHARACTERS_MAX], safe=" `';:")) for one in warnings))
+        return Response(
+            204, tuple((WARNING_HEADER, quote(one[:_WARNING_CHARACTERS_MAX], safe=" `';:")) for one in warnings)
+        )

@@ -12,7 +12,7 @@ from cluster.errors import Refused
 
 
 @dataclass(frozen=True, slots=True)
-class NativeRequest:
+class RestRequest:
     """An authenticated and authorized REST request.
 
     The path components and `query` are decoded, and are empty if the request does not have them. `upload` and `part`
@@ -52,7 +52,7 @@ class NativeRequest:
         return body
 
 
-type Handler = Callable[[NativeRequest], Awaitable[Response]]
-type Table = Mapping[Target, Mapping[str, tuple[str, Handler, tuple[str, ...]]]]
+type Handler = Callable[[RestRequest], Awaitable[Response]]
+type RouteTable = Mapping[Target, Mapping[str, tuple[str, Handler, tuple[str, ...]]]]
 """The routing table. For each kind of path and HTTP method, it has the action to authorize, the handler and the allowed
 query parameters."""

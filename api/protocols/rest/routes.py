@@ -123,7 +123,7 @@ TRANSACTIONS = transactions.PATH.encode()
 
 _DEFAULT = DEFAULT_BUCKET.encode()
 
-_IN_BUCKET: dict[bytes, Target] = {
+_BUCKET_SUBPATHS: dict[bytes, Target] = {
     b"objects": "listing",
     b"search": "search",
     b"plan": "bucket_plan",
@@ -191,14 +191,14 @@ def match_path(path: bytes) -> Route | None:
     bucket, slash, rest = path[9:].partition(b"/")
     if not slash:
         return Route("bucket", bucket)
-    return Route("object", bucket, rest[8:]) if rest.startswith(b"objects/") else _in_bucket(bucket, rest)
+    return Route("object", bucket, rest[8:]) if rest.startswith(b"objects/") else _match_bucket_subpath(bucket, rest)
 
 
-def path_of(target: Target) -> str:
+def path_template(target: Target) -> str:
     """Return the path template of a route, with placeholders such as `{bucket}`."""
     if target == "transactions":
         return transactions.PATH
-    in_bucket = {each: f"/{rest.decode()}" for rest, each in _IN_BUCKET.items()}
+    in_bucket = {each: f"/{rest.decode()}" for rest, each in _BUCKET_SUBPATHS.items()}
     in_bucket |= {
         "bucket": "",
         "object": "/objects/{key}",
@@ -213,9 +213,9 @@ def path_of(target: Target) -> str:
     return "/buckets" if target == "buckets" else "/buckets/{bucket}" + in_bucket[target]
 
 
-def _in_bucket(bucket: bytes, rest: bytes) -> Route | None:
-    if rest in _IN_BUCKET:
-        return Route(_IN_BUCKET[rest], bucket)
+def _match_bucket_subpath(bucket: bytes, rest: bytes) -> Route | None:
+    if rest in _BUCKET_SUBPATHS:
+        return Route(_BUCKET_SUBPATHS[rest], bucket)
     match rest.split(b"/"):
         case [b"snapshots", label]:
             return Route("snapshot", bucket, label=label)

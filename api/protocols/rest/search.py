@@ -9,9 +9,9 @@ from api.core.operations.search import search
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.headers import page_limit
-from api.protocols.rest.listings import check_key_part, marker
-from api.protocols.rest.request import NativeRequest, Table
+from api.protocols.rest.headers import parse_page_limit
+from api.protocols.rest.listings import check_key_part, parse_start_marker
+from api.protocols.rest.request import RestRequest, RouteTable
 from api.runtime.http.messages import Response, parse_query
 from api.runtime.http.timestamps import parse_iso_ms
 from api.runtime.openapi.operations import described
@@ -32,12 +32,12 @@ class SearchHandler:
     authorizer: Authorizer
     cursors: Cursors
 
-    def routes(self) -> Table:
+    def routes(self) -> RouteTable:
         """Return the route of this handler."""
         return {"search": {"GET": ("s3:ListBucket", self.get, (*_CONDITIONS, "prefix", "limit", "cursor"))}}
 
     @described("find_objects", returns=schema.SearchPage)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Find the current objects that match all conditions. A page may be empty although more pages follow.
 
         `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`.
@@ -45,31 +45,33 @@ class SearchHandler:
         given = request.query
         check_key_part("prefix", prefix := given.get("prefix", ""))
         scope = ("search", request.bucket, prefix)
-        after, limit = marker(self.cursors, given, scope), page_limit(given, LIST_LIMIT_MAX)
-        query = FindObjects(request.bucket, _filter(given), prefix, after, limit)
+        after, limit = parse_start_marker(self.cursors, given, scope), parse_page_limit(given, LIST_LIMIT_MAX)
+        query = FindObjects(request.bucket, _parse_filter(given), prefix, after, limit)
         found = await search(self.meta, self.authorizer, query, request.call, request.context)
         cursor = None if found.next_after is None else self.cursors.seal(scope, found.next_after)
-        return json_response(200, schema.SearchPage([*map(descriptions.entry, found.objects)], found.denied, cursor))
+        return json_response(
+            200, schema.SearchPage([*map(descriptions.object_entry, found.objects)], found.denied, cursor)
+        )
 
 
-def _filter(given: Mapping[str, str]) -> Filter:
+def _parse_filter(given: Mapping[str, str]) -> Filter:
     wanted = Filter(
         match=given.get("match"),
         path=given.get("path"),
-        larger=_size(given, "larger"),
-        smaller=_size(given, "smaller"),
-        before_ms=_time(given, "created_before"),
-        after_ms=_time(given, "created_after"),
+        larger=_parse_size_parameter(given, "larger"),
+        smaller=_parse_size_parameter(given, "smaller"),
+        before_ms=_parse_time_parameter(given, "created_before"),
+        after_ms=_parse_time_parameter(given, "created_after"),
         content_type=given.get("type"),
         tags=parse_query(given.get("tags", "").encode()),
-        metadata=_metadata(given.get("meta", "")),
+        metadata=_parse_metadata_filter(given.get("meta", "")),
     )
     if (reason := wanted.invalid()) is not None:
         raise Refused("InvalidArgument", reason)
     return wanted
 
 
-def _metadata(text: str) -> dict[str, str]:
+def _parse_metadata_filter(text: str) -> dict[str, str]:
     """Parse the `meta` search parameter into user metadata by lower-case name. The `x-amz-meta-` prefix of a name is
     optional."""
     given = parse_query(text.encode())
@@ -81,7 +83,7 @@ def _metadata(text: str) -> dict[str, str]:
     return stored
 
 
-def _size(given: Mapping[str, str], name: str) -> int | None:
+def _parse_size_parameter(given: Mapping[str, str], name: str) -> int | None:
     if name not in given:
         return None
     if not re.fullmatch("[0-9]{1,19}", given[name]):
@@ -89,7 +91,7 @@ def _size(given: Mapping[str, str], name: str) -> int | None:
     return int(given[name])
 
 
-def _time(given: Mapping[str, str], name: str) -> int | None:
+def _parse_time_parameter(given: Mapping[str, str], name: str) -> int | None:
     if name not in given:
         return None
     if (time_ms := parse_iso_ms(given[name])) is None:

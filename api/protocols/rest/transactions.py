@@ -7,9 +7,9 @@ from dataclasses import dataclass, replace
 from msgspec import UNSET
 
 from api.core.access.authorizer import Authorizer
-from api.core.encryption.choice import Choice
+from api.core.encryption.choice import EncryptionChoice
 from api.core.operations.names import decode_key
-from api.core.operations.transactions.permissions import Rights
+from api.core.operations.transactions.permissions import StepAuthorizer
 from api.core.operations.transactions.steps import (
     Check,
     Complete,
@@ -19,15 +19,22 @@ from api.core.operations.transactions.steps import (
     Rename,
     Step,
     Tag,
-    numbered,
-    operation_of,
+    attribute_errors_to_step,
+    failed_step_number,
 )
 from api.core.operations.transactions.transactions import Transactions
-from api.core.operations.values import Changes, Description, NamedPart, NewObject, done_version, parse_upload_id
-from api.protocols.rest.bodies import json_response, read_whole
+from api.core.operations.values import (
+    MetadataChanges,
+    NewObject,
+    ObjectDescription,
+    RequestedPart,
+    committed_version_id,
+    parse_upload_id,
+)
+from api.protocols.rest.bodies import json_response, read_small_body
 from api.protocols.rest.errors import error_code
-from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, description, expected_digests
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, expected_digests, parse_object_metadata
+from api.protocols.rest.request import RestRequest
 from api.protocols.rest.transactions_schema import (
     AnyOperation,
     CheckOperation,
@@ -42,13 +49,13 @@ from api.protocols.rest.transactions_schema import (
     Transaction,
     TransactionDone,
 )
-from api.runtime.http.conditions import parse_tags
+from api.runtime.http.conditions import parse_entity_tags
 from api.runtime.http.digests import Digester
-from api.runtime.http.messages import Notes, ObjectNote, Response
-from api.runtime.http.storage_classes import STORAGE_CLASS, requested_class
+from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
+from api.runtime.http.storage_classes import STORAGE_CLASS, requested_storage_class
 from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
 from api.runtime.http.timestamps import iso_time
-from api.runtime.http.version_ids import parse_version, which_id
+from api.runtime.http.version_ids import parse_version, selector_version_id
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
@@ -58,7 +65,7 @@ from metaraft.protocol.commands.transactions import OPERATIONS_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.results import ObjectDone
 
-_OF_OPERATIONS = (
+_PER_OPERATION_HEADERS = (
     "if-",
     "x-amz-acl",
     "x-amz-expected-bucket-owner",
@@ -81,42 +88,44 @@ class TransactionHandler:
     limits: Limits
 
     @described("run_transaction", body=Transaction, returns=TransactionDone)
-    async def post(self, request: NativeRequest) -> Response:
+    async def post(self, request: RestRequest) -> Response:
         """Apply up to 100 operations atomically. Each operation needs the same permissions as a separate request. An
         error has the zero-based index of the failed operation in `operation`; a failed condition returns 412. Signature
         Version 4 is accepted too."""
-        operations = await self._operations(request)
+        operations = await self._read_operations(request)
         steps: list[Step] = []
-        notes = [Notes() for _ in operations]
+        notes = [RequestLogFields() for _ in operations]
         code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
         try:
             for number, operation in enumerate(operations):
-                with numbered(number):
-                    steps.append(step_of(operation, self.limits))
-            done = await self.transactions.run(steps, Rights(self.authorizer, request.context), request.call, notes)
+                with attribute_errors_to_step(number):
+                    steps.append(operation_to_step(operation, self.limits))
+            done = await self.transactions.run(
+                steps, StepAuthorizer(self.authorizer, request.context), request.call, notes
+            )
             code = ""
         except TrilithError as error:
             code = error_code(error)
-            if (failed := operation_of(error)) is not None:
-                error.message = f"operation {failed} ({_shown(operations[failed])}): {error.message}"
+            if (failed := failed_step_number(error)) is not None:
+                error.message = f"operation {failed} ({_describe_operation(operations[failed])}): {error.message}"
             raise
         finally:
             request.call.notes.objects = [
-                note for one in zip(steps, notes, strict=False) for note in _noted(*one, code)
+                note for one in zip(steps, notes, strict=False) for note in _audit_records(*one, code)
             ]
-        results = [_result(*one) for one in zip(operations, steps, done.results, strict=True)]
+        results = [_operation_result(*one) for one in zip(operations, steps, done.results, strict=True)]
         return json_response(200, TransactionDone(iso_time(done.time_ms), results))
 
-    async def _operations(self, request: NativeRequest) -> list[AnyOperation]:
+    async def _read_operations(self, request: RestRequest) -> list[AnyOperation]:
         for name in request.headers:
-            if name.startswith(_OF_OPERATIONS):
+            if name.startswith(_PER_OPERATION_HEADERS):
                 raise Refused(
                     "InvalidHeader",
                     f"header {name[:80]!r} is not allowed in a transaction; use the fields of the individual "
                     "operations",
                 )
         expected = expected_digests(request.headers)
-        body = await read_whole(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
+        body = await read_small_body(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
         # The HTTP deadline was extended if reading the body waited for memory.
         request.call.deadline = max(request.call.deadline, request.http.deadline)
         if expected.values:
@@ -135,32 +144,34 @@ class TransactionHandler:
         return operations
 
 
-def _op(operation: AnyOperation) -> str:
+def _operation_name(operation: AnyOperation) -> str:
     return str(operation.__struct_config__.tag)
 
 
-def _shown(operation: AnyOperation) -> str:
-    return f"{_op(operation)} {f'{operation.bucket}/{operation.key}'[:200]!r}"
+def _describe_operation(operation: AnyOperation) -> str:
+    return f"{_operation_name(operation)} {f'{operation.bucket}/{operation.key}'[:200]!r}"
 
 
-def _result(operation: AnyOperation, step: Step, done: ObjectDone) -> OperationResult:
-    result = OperationResult(_op(operation), operation.bucket, operation.key, done.existed)
+def _operation_result(operation: AnyOperation, step: Step, done: ObjectDone) -> OperationResult:
+    result = OperationResult(_operation_name(operation), operation.bucket, operation.key, done.existed)
     if isinstance(step, Check) and not done.existed:
         return result
-    result.version_id = done_version(done) if step.name.which is None else which_id(step.name.which)
+    result.version_id = committed_version_id(done) if step.name.which is None else selector_version_id(step.name.which)
     result.delete_marker = done.delete_marker
     if not isinstance(step, Delete | Tag):  # permission to delete or tag does not allow reading the ETag and size
         result.etag, result.size = done.etag, done.size
     return result
 
 
-def _noted(step: Step, notes: Notes, code: str) -> list[ObjectNote]:
+def _audit_records(step: Step, notes: RequestLogFields, code: str) -> list[ObjectOutcome]:
     """Return the audit log records for a step. A rename has two records, and its authorization decision goes into the
     record for the deleted source."""
     decision = "" if notes.decision is None else f"{notes.action}: {notes.decision}"
     named = [(step.source, decision), (step.name, "")] if isinstance(step, Rename) else [(step.name, decision)]
     return [
-        ObjectNote(f"{name.bucket}/{name.key}", "" if name.which is None else which_id(name.which), code, decided_by)
+        ObjectOutcome(
+            f"{name.bucket}/{name.key}", "" if name.which is None else selector_version_id(name.which), code, decided_by
+        )
         for name, decided_by in named
     ]
 
@@ -173,21 +184,25 @@ _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
-def step_of(operation: AnyOperation, limits: Limits) -> Step:
+def operation_to_step(operation: AnyOperation, limits: Limits) -> Step:
     """Validate an operation, and convert it to a transaction step. Raises Refused if it is invalid."""
-    bucket, condition = operation.bucket, _condition(operation)
-    name = _name(bucket, operation.key, getattr(operation, "version_id", None))
+    bucket, condition = operation.bucket, _parse_condition(operation)
+    name = _parse_object_name(bucket, operation.key, getattr(operation, "version_id", None))
     match operation:
         case PutOperation():
-            return _put(operation, name, condition, limits)
+            return _build_put_step(operation, name, condition, limits)
         case CopyOperation(source=source):
             replaces = (operation.content_type, operation.headers, operation.metadata) != (None, None, None)
-            described = _description(operation, limits)
-            changes = Changes(described if replaces else None, None if operation.tags is None else described.tags)
-            copied = _name(bucket if source.bucket is None else source.bucket, source.key, source.version_id)
-            return Copy(name, condition, copied, _condition(source), _new(operation, changes))
+            described = _parse_metadata(operation, limits)
+            changes = MetadataChanges(
+                described if replaces else None, None if operation.tags is None else described.tags
+            )
+            copied = _parse_object_name(
+                bucket if source.bucket is None else source.bucket, source.key, source.version_id
+            )
+            return Copy(name, condition, copied, _parse_condition(source), _build_new_object(operation, changes))
         case RenameOperation(source=old):
-            return Rename(name, condition, _name(bucket, old.key, None), _condition(old))
+            return Rename(name, condition, _parse_object_name(bucket, old.key, None), _parse_condition(old))
         case DeleteOperation():
             return Delete(name, condition, operation.bypass and name.which is not None)
         case TagOperation():
@@ -196,70 +211,76 @@ def step_of(operation: AnyOperation, limits: Limits) -> Step:
             return Check(name, condition)
 
 
-def _put(put: PutOperation, name: ObjectName, condition: Condition, limits: Limits) -> Put | Complete:
+def _build_put_step(put: PutOperation, name: ObjectName, condition: Condition, limits: Limits) -> Put | Complete:
     if [put.text, put.base64, put.upload_id].count(None) != 2:
-        raise _invalid("a put operation must have exactly one of text, base64 and upload_id")
+        raise _invalid_argument_error("a put operation must have exactly one of text, base64 and upload_id")
     if put.upload_id is None:
         if put.parts is not None:
-            raise _invalid("a put operation can have parts only together with upload_id")
+            raise _invalid_argument_error("a put operation can have parts only together with upload_id")
         content = put.base64 or (put.text or "").encode()
-        return Put(name, condition, _new(put, _description(put, limits)), content)
+        return Put(name, condition, _build_new_object(put, _parse_metadata(put, limits)), content)
     if {put.content_type, put.storage_class, put.encryption} != {None} or put.headers or put.metadata or put.tags:
-        raise _invalid(
+        raise _invalid_argument_error(
             "a put operation with upload_id cannot set metadata, tags, storage class or encryption; "
             "set them when you create the upload"
         )
-    parts = None if put.parts is None else tuple(NamedPart(part.number, part.etag) for part in put.parts)
+    parts = None if put.parts is None else tuple(RequestedPart(part.number, part.etag) for part in put.parts)
     return Complete(name, condition, parse_upload_id(put.upload_id), parts)
 
 
-def _new[D: (Description, Changes)](operation: PutOperation | CopyOperation, described: D) -> NewObject[D]:
+def _build_new_object[D: (ObjectDescription, MetadataChanges)](
+    operation: PutOperation | CopyOperation, described: D
+) -> NewObject[D]:
     asked, choice = operation.encryption, None
     if asked is not None:
         if asked.key and asked.mode != "SSE-KMS":
-            raise _invalid("a key can be specified only with the encryption mode SSE-KMS")
-        choice = Choice("kms" if asked.mode == "SSE-KMS" else "s3", asked.key)
-    storage_class = "" if operation.storage_class is None else requested_class({STORAGE_CLASS: operation.storage_class})
+            raise _invalid_argument_error("a key can be specified only with the encryption mode SSE-KMS")
+        choice = EncryptionChoice("kms" if asked.mode == "SSE-KMS" else "s3", asked.key)
+    storage_class = (
+        "" if operation.storage_class is None else requested_storage_class({STORAGE_CLASS: operation.storage_class})
+    )
     return NewObject(described, encryption=choice, storage_class=storage_class)
 
 
-def _description(operation: PutOperation | CopyOperation, limits: Limits) -> Description:
+def _parse_metadata(operation: PutOperation | CopyOperation, limits: Limits) -> ObjectDescription:
     headers = {name.lower(): value for name, value in (operation.headers or {}).items()}
     if other := headers.keys() - STORED_HEADERS:
-        raise _invalid(
+        raise _invalid_argument_error(
             f"the header {min(other)[:80]!r} cannot be stored with an object; allowed: {', '.join(STORED_HEADERS)}"
         )
     headers["content-type"] = operation.content_type or ""
     for name, value in (operation.metadata or {}).items():
         if not name.isascii() or not _HEADER_NAME.fullmatch(name.lower()):
-            raise _invalid(
+            raise _invalid_argument_error(
                 f"the metadata name {name[:80]!r} has characters that are not allowed in an HTTP header name"
             )
         headers[METADATA_PREFIX + name.lower()] = value
-    described = description({name: _header_value(name, value) for name, value in headers.items()}, limits)
+    described = parse_object_metadata(
+        {name: _validate_header_value(name, value) for name, value in headers.items()}, limits
+    )
     return replace(described, tags=check_tags(operation.tags or {}, OBJECT_TAGS_MAX))
 
 
-def _header_value(name: str, value: str) -> str:
+def _validate_header_value(name: str, value: str) -> str:
     if len(value) > HEADER_CHARACTERS_MAX or _CONTROL.search(value):
-        raise _invalid(
+        raise _invalid_argument_error(
             f"the value of {name[:80]} must have at most {HEADER_CHARACTERS_MAX} characters, and no control characters"
         )
     return value.strip()
 
 
-def _name(bucket: str, key: str, version_id: str | None) -> ObjectName:
+def _parse_object_name(bucket: str, key: str, version_id: str | None) -> ObjectName:
     return ObjectName(bucket, decode_key(key.encode()), None if version_id is None else parse_version(version_id))
 
 
-def _condition(given: AnyOperation | CopySource | RenameSource) -> Condition:
-    match = None if given.if_match is UNSET else _header_value("if_match", given.if_match)
-    none_match = None if given.if_none_match is UNSET else _header_value("if_none_match", given.if_none_match)
-    condition = Condition(parse_tags(match, weak=False), parse_tags(none_match, weak=True))
+def _parse_condition(given: AnyOperation | CopySource | RenameSource) -> Condition:
+    match = None if given.if_match is UNSET else _validate_header_value("if_match", given.if_match)
+    none_match = None if given.if_none_match is UNSET else _validate_header_value("if_none_match", given.if_none_match)
+    condition = Condition(parse_entity_tags(match, weak=False), parse_entity_tags(none_match, weak=True))
     if condition.if_none_match == ():  # an empty list of ETags would be satisfied by every object
-        raise _invalid('if_none_match must be an ETag or "*"')
+        raise _invalid_argument_error('if_none_match must be an ETag or "*"')
     return condition
 
 
-def _invalid(message: str) -> Refused:
+def _invalid_argument_error(message: str) -> Refused:
     return Refused("InvalidArgument", message)

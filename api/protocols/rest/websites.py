@@ -3,9 +3,9 @@
 import msgspec
 
 from api.core.operations.buckets import Buckets
-from api.core.operations.settings.website import WEBSITE, Website, checked, hosts_of
+from api.core.operations.settings.website import WEBSITE, Website, validate_website, website_hosts
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import NativeRequest
+from api.protocols.rest.request import RestRequest
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.config import Config
@@ -27,22 +27,22 @@ class WebsiteHandlers:
         self._config = config
 
     @described("get_website", returns=WebsiteReport)
-    async def get(self, request: NativeRequest) -> Response:
+    async def get(self, request: RestRequest) -> Response:
         """Get the bucket's website configuration."""
-        return self._report(request, await WEBSITE.get(self._buckets, request.bucket, request.call))
+        return self._website_response(request, await WEBSITE.get(self._buckets, request.bucket, request.call))
 
     @described("put_website", body=Website, returns=WebsiteReport)
-    async def put(self, request: NativeRequest) -> Response:
+    async def put(self, request: RestRequest) -> Response:
         """Replace the bucket's website configuration."""
         body = await request.json(Website, 'like {"index": "index.html"}', "a website configuration")
-        await WEBSITE.put(self._buckets, request.bucket, checked(body), request.call)
-        return self._report(request, body)
+        await WEBSITE.put(self._buckets, request.bucket, validate_website(body), request.call)
+        return self._website_response(request, body)
 
     @described("delete_website", returns=WebsiteReport)
-    async def delete(self, request: NativeRequest) -> Response:
+    async def delete(self, request: RestRequest) -> Response:
         """Stop serving the website."""
         await WEBSITE.put(self._buckets, request.bucket, None, request.call)
-        return self._report(request, None)
+        return self._website_response(request, None)
 
-    def _report(self, request: NativeRequest, website: Website | None) -> Response:
-        return json_response(200, WebsiteReport(website, hosts_of(request.bucket, self._config.s3.websites)))
+    def _website_response(self, request: RestRequest, website: Website | None) -> Response:
+        return json_response(200, WebsiteReport(website, website_hosts(request.bucket, self._config.s3.websites)))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from blake3 import blake3
 
 from api.core.access.keyring import Keyring
-from api.core.events.notifications.buckets import Notifications
+from api.core.events.notifications.buckets import BucketNotifications
 from api.core.operations.inventory.inventories import Inventories
 from api.core.operations.large_puts import LargePuts
 from api.core.operations.operations import Operations
@@ -19,34 +19,34 @@ from api.protocols.s3.buckets.configurations import ConfigurationHandlers
 from api.protocols.s3.buckets.encryption import EncryptionHandlers
 from api.protocols.s3.buckets.inventory import InventoryHandlers
 from api.protocols.s3.buckets.lifecycle import LifecycleHandlers
-from api.protocols.s3.buckets.listening import Listening
+from api.protocols.s3.buckets.listening import ListenHandler
 from api.protocols.s3.buckets.listings import ListingHandlers
 from api.protocols.s3.buckets.notifications import NotificationHandlers
 from api.protocols.s3.buckets.replication import ReplicationHandlers
 from api.protocols.s3.cross_origin import CorsHandlers, default_rules
-from api.protocols.s3.dialect import Components, S3Dialect
+from api.protocols.s3.dialect import S3Components, S3Dialect
 from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.minio.extension import Extension
 from api.protocols.s3.minio.forced_deletes import ForcedDeletes
 from api.protocols.s3.objects.attributes import AttributesHandler
 from api.protocols.s3.objects.copy import CopyHandler
 from api.protocols.s3.objects.delete_many import DeleteObjectsHandler
-from api.protocols.s3.objects.encryption import ObjectKeyHandler
+from api.protocols.s3.objects.encryption import ObjectEncryptionHandler
 from api.protocols.s3.objects.get import DownloadHandlers
 from api.protocols.s3.objects.locks import LockHandlers
 from api.protocols.s3.objects.parts import PartHandlers
-from api.protocols.s3.objects.post import FormPosts
+from api.protocols.s3.objects.post import FormUploadHandler
 from api.protocols.s3.objects.put import ObjectHandlers
 from api.protocols.s3.objects.rename import RenameHandler
 from api.protocols.s3.objects.restore import RestoreHandler
 from api.protocols.s3.objects.tagging import TaggingHandlers
 from api.protocols.s3.objects.uploads import UploadHandlers
-from api.protocols.s3.permissions.acls import Acls
-from api.protocols.s3.permissions.bucket_rules import BucketRuleHandlers
-from api.protocols.s3.permissions.new_buckets import NewBuckets
-from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.permissions.acls import AclResolver
+from api.protocols.s3.permissions.bucket_rules import BucketAccessHandlers
+from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.permissions.object_acls import ObjectAclHandlers
-from api.protocols.s3.permissions.originals import Originals
+from api.protocols.s3.permissions.originals import ImportHeaders
 from api.protocols.s3.protocol.long_responses import LongResponses
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.runtime.http.messages import Response
@@ -57,7 +57,7 @@ _HOST_ID_CONTEXT = "trilith 2026 s3 host id v1"
 
 
 @dataclass(frozen=True, slots=True)
-class S3:
+class S3Service:
     """The S3 request handler, and the background service that it needs for long-running responses."""
 
     dialect: S3Dialect
@@ -70,33 +70,33 @@ def compose_s3(
     operations: Operations,
     keyring: Keyring,
     access: BucketAccess,
-    notifications: Notifications,
+    notifications: BucketNotifications,
     now: Callable[[], float] = time.time,
-) -> S3:
+) -> S3Service:
     """Build the S3 API for the API process `name`. `now` is the wall clock, which is used to validate signatures and
     form policies."""
     host_id = blake3(f"{config.cluster_id}/{name}".encode(), derive_key_context=_HOST_ID_CONTEXT).hexdigest()
     long_responses = LongResponses(host_id)
-    parts = s3_components(config, host_id, operations, keyring, access, notifications, long_responses, now)
-    return S3(S3Dialect(parts), long_responses)
+    parts = build_s3_components(config, host_id, operations, keyring, access, notifications, long_responses, now)
+    return S3Service(S3Dialect(parts), long_responses)
 
 
-def s3_components(
+def build_s3_components(
     config: Config,
     host_id: str,
     operations: Operations,
     keyring: Keyring,
     access: BucketAccess,
-    notifications: Notifications,
+    notifications: BucketNotifications,
     long_responses: LongResponses,
     now: Callable[[], float] = time.time,
-) -> Components:
+) -> S3Components:
     """Build the handlers and services that `S3Dialect` uses. `long_responses` must be running before requests
     arrive."""
-    buckets, section, authorizer, acls = operations.buckets, config.s3, access.authorizer, Acls(access)
-    new_objects = NewObjects(acls, section.like_minio)
+    buckets, section, authorizer, acls = operations.buckets, config.s3, access.authorizer, AclResolver(access)
+    new_objects = NewObjectAuthorizer(acls, section.like_minio)
     regions = Regions(section.region)
-    posts = FormPosts(
+    posts = FormUploadHandler(
         keyring,
         authorizer,
         buckets,
@@ -110,37 +110,39 @@ def s3_components(
         section.like_minio,
     )
     authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now, like_minio=section.like_minio)
-    originals = Originals(operations.meta, authorizer)
-    return Components(
+    originals = ImportHeaders(operations.meta, authorizer)
+    return S3Components(
         originals=originals,
         authentication=authentication,
         authorizer=authorizer,
         buckets=buckets,
         cors=CorsHandlers(buckets, default_rules(section)),
         posts=posts,
-        listening=Listening(authentication, authorizer, operations, regions, now, with_metadata=section.like_minio),
+        listening=ListenHandler(authentication, authorizer, operations, regions, now, with_metadata=section.like_minio),
         handlers={
-            **BucketHandlers(buckets, NewBuckets(acls), regions, originals).table(),
-            **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, operations.listing, regions, authorizer).table(),
-            **ConfigurationHandlers(buckets).table(),
-            **NotificationHandlers(notifications).table(),
-            **EncryptionHandlers(buckets, operations.rewrites).table(),
-            **LifecycleHandlers(operations.lifecycles).table(),
-            **InventoryHandlers(Inventories(operations.meta, authorizer, keyring, section.like_minio)).table(),
-            **ReplicationHandlers(operations.replications).table(),
-            **object_handlers(operations, new_objects, config.limits, long_responses, section.domains),
+            **BucketHandlers(buckets, NewBucketAuthorizer(acls), regions, originals).by_operation(),
+            **BucketAccessHandlers(acls).by_operation(),
+            **ListingHandlers(buckets, operations.listing, regions, authorizer).by_operation(),
+            **ConfigurationHandlers(buckets).by_operation(),
+            **NotificationHandlers(notifications).by_operation(),
+            **EncryptionHandlers(buckets, operations.rewrites).by_operation(),
+            **LifecycleHandlers(operations.lifecycles).by_operation(),
+            **InventoryHandlers(Inventories(operations.meta, authorizer, keyring, section.like_minio)).by_operation(),
+            **ReplicationHandlers(operations.replications).by_operation(),
+            **build_object_handlers(operations, new_objects, config.limits, long_responses, section.domains),
         },
         domains=section.domains,
         host_id=host_id,
         regions=regions,
         now=now,
-        extensions=_extensions(operations, new_objects, config.limits),
+        extensions=_build_minio_extensions(operations, new_objects, config.limits),
         like_minio=section.like_minio,
     )
 
 
-def _extensions(operations: Operations, new_objects: NewObjects, limits: Limits) -> Mapping[str, Extension]:
+def _build_minio_extensions(
+    operations: Operations, new_objects: NewObjectAuthorizer, limits: Limits
+) -> Mapping[str, Extension]:
     authorizer = new_objects.acls.access.authorizer
     large_puts = LargePuts(operations, limits)
     objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, operations.lifecycles, large_puts)
@@ -151,12 +153,12 @@ def _extensions(operations: Operations, new_objects: NewObjects, limits: Limits)
 
         return await put_archive(objects, request, ordinary)
 
-    return {"PutObject": put, "DeleteObject": deletes.of_object, "DeleteBucket": deletes.of_bucket}
+    return {"PutObject": put, "DeleteObject": deletes.delete_object, "DeleteBucket": deletes.delete_bucket}
 
 
-def object_handlers(
+def build_object_handlers(
     operations: Operations,
-    new_objects: NewObjects,
+    new_objects: NewObjectAuthorizer,
     limits: Limits,
     long_responses: LongResponses,
     domains: tuple[str, ...],
@@ -187,7 +189,7 @@ def object_handlers(
         "GetObjectTagging": tagging.get,
         "PutObjectTagging": tagging.put,
         "DeleteObjectTagging": tagging.delete,
-        "UpdateObjectEncryption": ObjectKeyHandler(operations.objects, operations.rewrites).put,
+        "UpdateObjectEncryption": ObjectEncryptionHandler(operations.objects, operations.rewrites).put,
         "RestoreObject": RestoreHandler(lifecycles).post,
         "GetObjectAcl": object_acls.get,
         "PutObjectAcl": object_acls.put,
@@ -197,5 +199,5 @@ def object_handlers(
         "CompleteMultipartUpload": uploads.complete,
         "AbortMultipartUpload": uploads.abort,
         "ListParts": uploads.list_parts,
-        **LockHandlers(operations.buckets, operations.objects, authorizer).table(),
+        **LockHandlers(operations.buckets, operations.objects, authorizer).by_operation(),
     }

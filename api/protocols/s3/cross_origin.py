@@ -17,7 +17,7 @@ from api.core.access.call import Call
 from api.core.operations.buckets import Buckets
 from api.core.operations.settings.cors import CORS, CorsRule, CorsRules
 from api.protocols.s3.protocol.responses import empty_response
-from api.protocols.s3.settings.cors import HEADER_NAME, METHODS, USUALLY_EXPOSED
+from api.protocols.s3.settings.cors import DEFAULT_EXPOSED_HEADERS, HEADER_NAME, METHODS
 from api.runtime.http.messages import Request, Response
 from cluster.config import S3Config
 from cluster.errors import Refused, suppress_refused
@@ -56,29 +56,31 @@ class CorsHandlers:
         if method not in METHODS:
             shown = "null" if method is None else method[:40]
             raise Refused("BadRequest", f"Invalid Access-Control-Request-Method: {shown}")
-        rules = await self._rules(bucket, call)
+        rules = await self._read_rules(bucket, call)
         detail = {"Method": method}
         if not rules:
             message = "CORSResponse: CORS is not enabled for this bucket."
             raise Refused("AccessForbidden", message, detail=detail)
-        headers = cors_headers(rules, CorsRequest(origin, method, requested_headers(request.headers.get(_HEADERS))))
+        headers = cors_headers(
+            rules, CorsRequest(origin, method, parse_requested_headers(request.headers.get(_HEADERS)))
+        )
         if headers is None:
             raise Refused("AccessForbidden", _NOT_ALLOWED, detail=detail)
         return empty_response(*headers)
 
-    async def headers(self, request: Request, bucket: str, call: Call) -> tuple[tuple[str, str], ...]:
+    async def response_headers(self, request: Request, bucket: str, call: Call) -> tuple[tuple[str, str], ...]:
         """Return the CORS headers for the response to a request that has an Origin header.
 
         If the bucket has rules, the result includes Vary for the sake of caches, even if no rule allows this origin.
         """
-        rules = await self._rules(bucket, call)
+        rules = await self._read_rules(bucket, call)
         if not rules:
             return ()
         # S3 honours this header outside preflights too; browsers do not send it.
         method = request.headers.get(_METHOD, request.method)
         return cors_headers(rules, CorsRequest(request.headers["origin"], method)) or (VARY,)
 
-    async def _rules(self, bucket: str, call: Call) -> CorsRules:
+    async def _read_rules(self, bucket: str, call: Call) -> CorsRules:
         if not bucket:
             return self.default
         with suppress_refused("NoSuchBucket"):
@@ -93,7 +95,7 @@ def default_rules(section: S3Config) -> CorsRules:
     credentials.
     """
     origins = section.cors_origins or (("*",) if section.like_minio else ())
-    return (CorsRule(tuple(METHODS), origins, ("*",), (*USUALLY_EXPOSED, "*")),) if origins else ()
+    return (CorsRule(tuple(METHODS), origins, ("*",), (*DEFAULT_EXPOSED_HEADERS, "*")),) if origins else ()
 
 
 # ---- matching rules
@@ -108,7 +110,7 @@ class CorsRequest(msgspec.Struct, frozen=True):
     headers: tuple[str, ...] = ()
 
 
-def requested_headers(value: str | None) -> tuple[str, ...]:
+def parse_requested_headers(value: str | None) -> tuple[str, ...]:
     """Return the distinct names in Access-Control-Request-Headers, in lower case."""
     names = (name.strip().lower() for name in (value or "").split(","))
     return tuple(dict.fromkeys(name for name in names if name))
@@ -123,13 +125,13 @@ def cors_headers(rules: Iterable[CorsRule], request: CorsRequest) -> tuple[tuple
     for rule in rules:
         if request.method not in rule.methods:
             continue
-        origin = next((pattern for pattern in rule.origins if matches(pattern, request.origin)), None)
+        origin = next((pattern for pattern in rule.origins if matches_wildcard(pattern, request.origin)), None)
         if origin is not None and _allows_headers(rule.headers, request.headers):
-            return _headers(rule, request, origin)
+            return _build_response_headers(rule, request, origin)
     return None
 
 
-def matches(pattern: str, text: str) -> bool:
+def matches_wildcard(pattern: str, text: str) -> bool:
     """Return whether `text` matches `pattern`, in which one `*` stands for any number of characters."""
     before, star, after = pattern.partition("*")
     if not star:
@@ -141,10 +143,10 @@ def _allows_headers(patterns: Sequence[str], names: Sequence[str]) -> bool:
     lower = [pattern.lower() for pattern in patterns]
     exact = {pattern for pattern in lower if "*" not in pattern}
     wildcards = [pattern for pattern in lower if "*" in pattern]
-    return all(name in exact or any(matches(pattern, name) for pattern in wildcards) for name in names)
+    return all(name in exact or any(matches_wildcard(pattern, name) for pattern in wildcards) for name in names)
 
 
-def _headers(rule: CorsRule, request: CorsRequest, pattern: str) -> tuple[tuple[str, str], ...]:
+def _build_response_headers(rule: CorsRule, request: CorsRequest, pattern: str) -> tuple[tuple[str, str], ...]:
     any_origin = pattern == "*"
     found = [
         ("access-control-allow-origin", "*" if any_origin else request.origin),

@@ -15,55 +15,60 @@ from functools import partial
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call, invocation_id
-from api.core.access.policies.actions import action_of
-from api.core.access.preconditions import needs_read
+from api.core.access.policies.actions import action_for_operation
+from api.core.access.preconditions import headers_need_read_permission
 from api.core.access.principal import ANONYMOUS, Context
 from api.core.operations.buckets import Buckets
-from api.core.operations.names import decode_key, may_exist
-from api.core.operations.values import maybe_upload_id
+from api.core.operations.names import decode_key, is_possible_bucket_name
+from api.core.operations.values import maybe_parse_upload_id
 from api.protocols.s3.auth.authentication import SignatureAuthentication
 from api.protocols.s3.auth.signature import is_signed
-from api.protocols.s3.buckets.listening import Listening, is_listening
-from api.protocols.s3.control import ControlApi, is_control_call
+from api.protocols.s3.buckets.listening import ListenHandler, is_listen_request
+from api.protocols.s3.control import ControlApi, is_s3_control_request
 from api.protocols.s3.cross_origin import CorsHandlers
-from api.protocols.s3.formats.headers import without_empty
-from api.protocols.s3.formats.multipart_form import is_form
+from api.protocols.s3.formats.headers import without_empty_headers
+from api.protocols.s3.formats.multipart_form import is_multipart_form
 from api.protocols.s3.formats.originals import BATCH, ORIGINAL, QUIET, REVISION
-from api.protocols.s3.formats.owners import EXPECTED_OWNER, require_owner
+from api.protocols.s3.formats.owners import EXPECTED_OWNER, check_expected_owner
 from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.formats.replication import REPLICA
 from api.protocols.s3.minio.extension import Extension
-from api.protocols.s3.minio.spellings import as_in_minio
-from api.protocols.s3.objects.post import FormPosts
-from api.protocols.s3.permissions.condition_keys import request_facts
-from api.protocols.s3.permissions.originals import Originals
-from api.protocols.s3.permissions.replicas import admit_replica
-from api.protocols.s3.protocol.address import Address, resolve
+from api.protocols.s3.minio.spellings import normalize_minio_request
+from api.protocols.s3.objects.post import FormUploadHandler
+from api.protocols.s3.permissions.condition_keys import request_condition_keys
+from api.protocols.s3.permissions.originals import ImportHeaders
+from api.protocols.s3.permissions.replicas import authorize_replicated_write
+from api.protocols.s3.protocol.address import Address, resolve_address
 from api.protocols.s3.protocol.errors import error_response
 from api.protocols.s3.protocol.operation import Operation, Target
-from api.protocols.s3.protocol.request import Authenticated, Handler, S3Request
-from api.protocols.s3.protocol.routing import methods, route, unknown_parameter
-from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE, SNOWBALL, not_implemented, refuse_unsupported
+from api.protocols.s3.protocol.request import AuthenticatedRequest, Handler, S3Request
+from api.protocols.s3.protocol.routing import allowed_methods, find_unknown_parameter, route
+from api.protocols.s3.protocol.unsupported_headers import (
+    FORCE_DELETE,
+    SNOWBALL,
+    check_request_supported,
+    not_implemented,
+)
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.version_ids import parse_version
 from cluster.errors import Refused, TrilithError
-from metaraft.protocol.bucket_snapshots import SUFFIX
+from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 
-_WITHOUT_ORIGIN = (("vary", "Origin"),)
+_VARY_ORIGIN = (("vary", "Origin"),)
 """The Vary header for responses to requests without an Origin.
 
 Without it, a cache would serve a response that lacks CORS headers to a page that needs them (Fetch, 'CORS protocol and
 HTTP caches'). It is sent whether or not the bucket has CORS rules, which saves reading the rules.
 """
 
-_FORMER_BUCKET = re.compile(r"[A-Za-z0-9._-]{3,255}")
+_LEGACY_BUCKET_NAME = re.compile(r"[A-Za-z0-9._-]{3,255}")
 """Matches the bucket names that Amazon S3 allowed until 2018. For these, S3 returns NoSuchBucket instead of
 InvalidBucketName."""
 
-_DECIDED_BY_BODY = {
+_AUTHORIZED_BY_HANDLER = {
     "PutObjectTagging": ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
     "PutObjectRetention": ("s3:PutObjectRetention",),
     "PutObjectLegalHold": ("s3:PutObjectLegalHold",),
@@ -75,20 +80,20 @@ maps to the actions that it may need."""
 
 
 @dataclass(frozen=True, slots=True)
-class Components:
+class S3Components:
     """The services and settings that `S3Dialect` uses. `handlers` and `extensions` are keyed by operation name."""
 
     authentication: SignatureAuthentication
     authorizer: Authorizer
     buckets: Buckets
     cors: CorsHandlers
-    posts: FormPosts
-    listening: Listening
+    posts: FormUploadHandler
+    listening: ListenHandler
     handlers: Mapping[str, Handler]
     domains: tuple[str, ...]
     host_id: str
     regions: Regions
-    originals: Originals
+    originals: ImportHeaders
     now: Callable[[], float] = time.time
     extensions: Mapping[str, Extension] = field(default_factory=dict)
     like_minio: bool = False
@@ -97,19 +102,19 @@ class Components:
 class S3Dialect:
     """Handles S3 requests. Its methods never raise a TrilithError."""
 
-    def __init__(self, parts: Components) -> None:
+    def __init__(self, parts: S3Components) -> None:
         self._components = parts
         self._control = ControlApi(parts.authentication, parts.authorizer, parts.buckets, parts.now)
 
     def handle(self, request: Request) -> Awaitable[Response]:
         """Handle an S3 or S3 Control request. Errors are returned as responses, not raised."""
-        return self._respond_to_control(request) if is_control_call(request) else self.respond(request)
+        return self._respond_to_control(request) if is_s3_control_request(request) else self.respond(request)
 
     async def _respond_to_control(self, request: Request) -> Response:
-        return self._with_ids(await self._control.handle(request), request.request_id)
+        return self._add_request_ids(await self._control.handle(request), request.request_id)
 
     async def respond(
-        self, request: Request, *, shows_missing: bool = False, sender: Authenticated | None = None
+        self, request: Request, *, shows_missing: bool = False, sender: AuthenticatedRequest | None = None
     ) -> Response:
         """Handle an S3 request, and return the response with CORS headers and request ids.
 
@@ -120,107 +125,122 @@ class S3Dialect:
         try:
             response = await self._dispatch(request, sender, shows_missing=shows_missing)
         except TrilithError as error:
-            self._note_attempt(request)
+            self._record_attempted_action(request)
             if error.code == "NoSuchBucket" and not shows_missing:
-                error = self._for_missing_bucket(error, request)
+                error = self._translate_missing_bucket_error(error, request)
             response = self._error_response(error, request.request_id, request.method, request.path)
         if "origin" in request.headers and request.method != "OPTIONS":
-            response = await self._with_cors(request, response)
+            response = await self._add_cors_headers(request, response)
         elif request.notes.operation in ("GetObject", "HeadObject") and "authorization" not in request.headers:
-            response = response.with_headers(_WITHOUT_ORIGIN)
-        return self._with_ids(response, request.request_id)
+            response = response.with_headers(_VARY_ORIGIN)
+        return self._add_request_ids(response, request.request_id)
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
         """Return the S3 error response for a request that failed before it was dispatched."""
-        return self._with_ids(self._error_response(error, request_id, method, path), request_id)
+        return self._add_request_ids(self._error_response(error, request_id, method, path), request_id)
 
     def _error_response(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
         resource = path.decode("latin-1")
         return error_response(error, request_id, self._components.host_id, resource, head=method == "HEAD")
 
-    def _for_missing_bucket(self, error: TrilithError, request: Request) -> TrilithError:
+    def _translate_missing_bucket_error(self, error: TrilithError, request: Request) -> TrilithError:
         """Return the error to report in place of NoSuchBucket.
 
         A name that no bucket can have gets InvalidBucketName. In MinIO mode, anonymous callers get AccessDenied, which
         hides which buckets exist. Otherwise the error is returned unchanged.
         """
-        name, like_minio = (self._address(request).bucket or b"").decode(errors="replace"), self._components.like_minio
-        if not (may_exist(name) or name.endswith(SUFFIX) or (not like_minio and _FORMER_BUCKET.fullmatch(name))):
+        name, like_minio = (
+            (self._resolve_address(request).bucket or b"").decode(errors="replace"),
+            self._components.like_minio,
+        )
+        if not (
+            is_possible_bucket_name(name)
+            or name.endswith(ALIAS_SUFFIX)
+            or (not like_minio and _LEGACY_BUCKET_NAME.fullmatch(name))
+        ):
             return Refused("InvalidBucketName", "The specified bucket is not valid.", detail={"bucket": name[:255]})
         is_anonymous = not is_signed(request.headers.get("authorization", ""), request.query)
         if like_minio and is_anonymous and request.notes.operation not in ("Preflight", "PostObject"):
             return Refused("AccessDenied", "Access Denied")
         return error
 
-    def _note_attempt(self, request: Request) -> None:
+    def _record_attempted_action(self, request: Request) -> None:
         """Record for the logs the action and resource of a request that failed before authorization, as far as they can
         be parsed."""
         if request.notes.resource:
             return
         with suppress(Refused):
-            address = self._address(request)
+            address = self._resolve_address(request)
             name = b"/".join(part for part in (address.bucket, address.key) if part) or b"*"
             request.notes.resource = f"arn:aws:s3:::{name.decode(errors='replace')}"
             query = parse_query(request.query)
-            operation = _operation(_target(address), request, query)
-            request.notes.action = action_of(operation.name, version="versionId" in query)
+            operation = _resolve_operation(_target_kind(address), request, query)
+            request.notes.action = action_for_operation(operation.name, version="versionId" in query)
 
     async def _dispatch(  # noqa: PLR0912, PLR0915 - the hot path
-        self, request: Request, sender: Authenticated | None = None, *, shows_missing: bool = False
+        self, request: Request, sender: AuthenticatedRequest | None = None, *, shows_missing: bool = False
     ) -> Response:
         """Authenticate, route and authorize a request, then run its handler.
 
         `sender` is given if the request is already authenticated: for a PUT inside a batch, and for a share link.
         """
-        address = self._address(request)
-        target, bucket = _target(address), _bucket_name(address.bucket or b"")
+        address = self._resolve_address(request)
+        target, bucket = _target_kind(address), _decode_bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":
             call = Call(ANONYMOUS, request.deadline, request.request_id)
             request.notes.operation = "Preflight"
             return await self._components.cors.preflight(request, bucket, call)
-        if request.method == "POST" and target == "bucket" and is_form(request.headers.get("content-type", "")):
+        if (
+            request.method == "POST"
+            and target == "bucket"
+            and is_multipart_form(request.headers.get("content-type", ""))
+        ):
             request.notes.operation = "PostObject"
             return await self._components.posts.handle(request, bucket)
-        if target == "bucket" and is_listening(request):
+        if target == "bucket" and is_listen_request(request):
             return await self._components.listening.handle(request, bucket)
         if sender is None:
             sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
         if "" in request.headers.values():
-            request = replace(request, headers=without_empty(request.headers, request.method))
+            request = replace(request, headers=without_empty_headers(request.headers, request.method))
         query = parse_query(request.query) if request.query else {}
         raw_key, like_minio = address.key, self._components.like_minio
         if like_minio:
-            request, raw_key, query = as_in_minio(request, raw_key, query)
-        operation = _operation(target, request, query)
+            request, raw_key, query = normalize_minio_request(request, raw_key, query)
+        operation = _resolve_operation(target, request, query)
         request.notes.operation = operation.name
         key = "" if raw_key is None else decode_key(raw_key)
-        facts = partial(request_facts, request, operation.name, query, sender.signature, self._components.now())
+        facts = partial(
+            request_condition_keys, request, operation.name, query, sender.signature, self._components.now()
+        )
         context, invocation = Context(request.client, facts), invocation_id(request.headers)
         call = Call(
             sender.principal, request.deadline, request.request_id, invocation, notes=request.notes, context=context
         )
-        if "versionId" in query and REVISION in request.headers and _names_revision(operation, request):
+        if "versionId" in query and REVISION in request.headers and _honours_revision_header(operation, request):
             query = {
                 **query,
-                "versionId": await self._components.originals.id_at(bucket, key, query["versionId"], call),
+                "versionId": await self._components.originals.version_id_for_revision(
+                    bucket, key, query["versionId"], call
+                ),
             }
         try:
             await self._authorize(operation, query, bucket, key, call, context, request.headers)
         except Refused as error:
             if operation.name != "HeadBucket" or error.code == "NoSuchBucket":
                 raise
-            raise await self._with_region(error, bucket, call) from error
+            raise await self._add_region_to_error(error, bucket, call) from error
         if EXPECTED_OWNER in request.headers and operation.target != "service" and operation.name != "CreateBucket":
-            await require_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
-        refuse_unsupported(operation, request)
+            await check_expected_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
+        check_request_supported(operation, request)
         is_extended = SNOWBALL in request.headers or FORCE_DELETE in request.headers
-        handler = self._extended if is_extended else self._components.handlers[operation.name]
+        handler = self._run_minio_extension if is_extended else self._components.handlers[operation.name]
         admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context, like_minio)
         if REPLICA in request.headers:
-            await admit_replica(self._components.authorizer, admitted)
+            await authorize_replicated_write(self._components.authorizer, admitted)
         if ORIGINAL in request.headers or QUIET in request.headers:
-            await self._components.originals.admit(admitted)
+            await self._components.originals.authorize_and_record(admitted)
         if BATCH in request.headers:
             from api.protocols.s3.objects.batches import put_batch
 
@@ -229,14 +249,14 @@ class S3Dialect:
             response = await handler(admitted)
         except Refused as error:
             if operation.method in ("GET", "HEAD") and not (shows_missing or like_minio):
-                await self._components.authorizer.hide_missing(error, bucket, key, call, context)
+                await self._components.authorizer.hide_missing_object(error, bucket, key, call, context)
             raise
         if not call.authority.confirmed:
             # Any metadata read confirms that the cached access rules were current.
-            await self._components.buckets.disks(call)
+            await self._components.buckets.count_writable_disks(call)
         return response
 
-    async def _extended(self, request: S3Request) -> Response:
+    async def _run_minio_extension(self, request: S3Request) -> Response:
         ordinary = self._components.handlers[request.operation.name]
         extension = self._components.extensions.get(request.operation.name)
         return await (ordinary(request) if extension is None else extension(request, ordinary))
@@ -253,74 +273,76 @@ class S3Dialect:
     ) -> None:
         authorizer = self._components.authorizer
         if operation.name == "DeleteObjects":  # the handler authorizes the deletion of each object
-            call.notes.attempt("s3:DeleteObject", f"arn:aws:s3:::{bucket}")
-            await authorizer.require_any(("s3:DeleteObject", "s3:DeleteObjectVersion"), bucket, call)
+            call.notes.record_action("s3:DeleteObject", f"arn:aws:s3:::{bucket}")
+            await authorizer.authorize_any(("s3:DeleteObject", "s3:DeleteObjectVersion"), bucket, call)
             return
-        if operation.name in _DECIDED_BY_BODY:
-            await authorizer.require_any(_DECIDED_BY_BODY[operation.name], bucket, call)
+        if operation.name in _AUTHORIZED_BY_HANDLER:
+            await authorizer.authorize_any(_AUTHORIZED_BY_HANDLER[operation.name], bucket, call)
             return
         if operation.name == "CreateBucket" and call.principal.kind != "anonymous":
-            call.notes.attempt("s3:CreateBucket", f"arn:aws:s3:::{bucket}")
-            await authorizer.require_any(("s3:CreateBucket",), "", call)
+            call.notes.record_action("s3:CreateBucket", f"arn:aws:s3:::{bucket}")
+            await authorizer.authorize_any(("s3:CreateBucket",), "", call)
             return
         if operation.name == "ListBuckets" and self._components.like_minio and call.principal.kind != "anonymous":
-            call.notes.attempt("s3:ListAllMyBuckets", "arn:aws:s3:::*")  # the handler authorizes each bucket
+            call.notes.record_action("s3:ListAllMyBuckets", "arn:aws:s3:::*")  # the handler authorizes each bucket
             return
-        action = action_of(operation.name, version="versionId" in query)
-        version, upload = (_version_of(query), maybe_upload_id(query.get("uploadId", ""))) if query else (None, None)
+        action = action_for_operation(operation.name, version="versionId" in query)
+        version, upload = (
+            (_requested_version(query), maybe_parse_upload_id(query.get("uploadId", ""))) if query else (None, None)
+        )
         await authorizer.require(action, bucket, key, call, context, version, upload=upload)
         if operation.name == "GetObjectAttributes":  # also needs the permission for GetObject
-            reading = action_of("GetObject", version="versionId" in query)
+            reading = action_for_operation("GetObject", version="versionId" in query)
             await authorizer.require(reading, bucket, key, call, context, version)
-        elif operation.method not in ("GET", "HEAD") and needs_read(action, headers):
-            await authorizer.require_read(ObjectName(bucket, key, version), call, context)
+        elif operation.method not in ("GET", "HEAD") and headers_need_read_permission(action, headers):
+            await authorizer.authorize_read(ObjectName(bucket, key, version), call, context)
 
-    async def _with_region(self, error: Refused, bucket: str, call: Call) -> Refused:
+    async def _add_region_to_error(self, error: Refused, bucket: str, call: Call) -> Refused:
         """Add the bucket's region to a HeadBucket error, because SDKs look up the region without credentials."""
         try:
-            found = await self._components.buckets.for_writing(bucket, call)
+            found = await self._components.buckets.find_for_write(bucket, call)
         except Refused:
             found = None
-        return Refused(error.code, error.message, detail={"bucket_region": self._components.regions.of(found)})
+        return Refused(error.code, error.message, detail={"bucket_region": self._components.regions.region_of(found)})
 
-    def _address(self, request: Request) -> Address:
-        return resolve(request.headers.get("host", ""), request.path, self._components.domains)
+    def _resolve_address(self, request: Request) -> Address:
+        return resolve_address(request.headers.get("host", ""), request.path, self._components.domains)
 
-    async def _with_cors(self, request: Request, response: Response) -> Response:
-        bucket = self._address(request).bucket or b""
+    async def _add_cors_headers(self, request: Request, response: Response) -> Response:
+        bucket = self._resolve_address(request).bucket or b""
         call = Call(ANONYMOUS, request.deadline, request.request_id)
         try:
-            added = await self._components.cors.headers(request, _bucket_name(bucket), call)
+            added = await self._components.cors.response_headers(request, _decode_bucket_name(bucket), call)
         except TrilithError:  # the response is still valid, though a browser blocks it without CORS headers
             request.notes.cache_tags = ()
             return response
         return response.with_headers(added)
 
-    def _with_ids(self, response: Response, request_id: str) -> Response:
+    def _add_request_ids(self, response: Response, request_id: str) -> Response:
         ids = (("x-amz-request-id", request_id), ("x-amz-id-2", self._components.host_id))
         return response.with_headers(ids)
 
 
-def _bucket_name(raw: bytes) -> str:
+def _decode_bucket_name(raw: bytes) -> str:
     try:
         return raw.decode()
     except UnicodeDecodeError:
         raise Refused("InvalidBucketName", "the bucket name is not valid UTF-8") from None
 
 
-def _target(address: Address) -> Target:
+def _target_kind(address: Address) -> Target:
     if address.bucket is None:
         return "service"
     return "bucket" if address.key is None else "object"
 
 
-def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Operation:
+def _resolve_operation(target: Target, request: Request, query: Mapping[str, str]) -> Operation:
     found = route(target, request.method, query, request.headers)
-    unknown = unknown_parameter(found, _without_hoisted(query, request.headers)) if query else None
+    unknown = find_unknown_parameter(found, _without_hoisted_conditions(query, request.headers)) if query else None
     if unknown is not None:
         raise not_implemented(f"an operation on the subresource {unknown[:80]!r}")
     if found is None:
-        allowed = ", ".join(methods(target))
+        allowed = ", ".join(allowed_methods(target))
         message = (
             f"{request.method} with these parameters is not a valid {target} operation; allowed methods: {allowed}"
         )
@@ -332,14 +354,14 @@ def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Op
     return found
 
 
-def _without_hoisted(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
+def _without_hoisted_conditions(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
     """Return the query without the conditional parameters (such as `if-match`) that have already been copied to the
     headers."""
     hoisted = headers.keys() & CONDITION_HEADERS
     return {name: value for name, value in query.items() if name.lower() not in hoisted}
 
 
-def _names_revision(operation: Operation, request: Request) -> bool:
+def _honours_revision_header(operation: Operation, request: Request) -> bool:
     """Return whether the `REVISION` header is honoured for this request.
 
     It is honoured only in a HeadObject with an Authorization header, so that it cannot redirect a presigned URL or a
@@ -348,7 +370,7 @@ def _names_revision(operation: Operation, request: Request) -> bool:
     return operation.name == "HeadObject" and "authorization" in request.headers
 
 
-def _version_of(query: Mapping[str, str]) -> Which | None:
+def _requested_version(query: Mapping[str, str]) -> VersionSelector | None:
     """Return the version that `versionId` selects, or None if it is absent or invalid. The handler refuses an invalid
     id later."""
     try:

@@ -16,16 +16,16 @@ from api.core.access.call import invocation_id
 from api.core.access.principal import Context, Principal
 from api.protocols.s3.auth.authentication import SignatureAuthentication
 from api.protocols.s3.auth.payload import HEADER
-from api.protocols.s3.permissions.condition_keys import request_facts
+from api.protocols.s3.permissions.condition_keys import request_condition_keys
 from api.runtime.admission.documents import document_memory
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
 
 
 @dataclass(frozen=True, slots=True)
-class SignedCalls:
-    """Authenticates REST requests that have an AWS signature; implements `api.protocols.rest.dialect.Signed`. The body
-    may have at most `bytes_max` bytes."""
+class RestSignatureAuthenticator:
+    """Authenticates REST requests that have an AWS signature; implements
+    `api.protocols.rest.dialect.SignatureAuthenticator`. The body may have at most `bytes_max` bytes."""
 
     authentication: SignatureAuthentication
     bytes_max: int
@@ -34,24 +34,24 @@ class SignedCalls:
         """Verify the signature, and return the caller, the request with its verified body, and its policy context.
         Raises Refused if the signature is invalid."""
         if HEADER not in request.headers:  # generic SigV4 signers hash the body but do not send x-amz-content-sha256
-            request = await self._with_hash(request)
+            request = await self._add_payload_hash(request)
         sender = await self.authentication.authenticate_control(request)
         headers = request.headers
         if (invocation := invocation_id(headers)) is not None:
             headers = {"idempotency-key": invocation, **headers}
-        facts = partial(request_facts, request, "", {}, sender.signature, time.time())
+        facts = partial(request_condition_keys, request, "", {}, sender.signature, time.time())
         request = replace(request, headers=headers, body=sender.payload.body(), length=sender.payload.size)
         return sender.principal, request, Context(request.client, facts)
 
-    async def _with_hash(self, request: Request) -> Request:
+    async def _add_payload_hash(self, request: Request) -> Request:
         with document_memory.buffer() as body:
             async for piece in request.body:
                 document_memory.append(body, piece)
                 if len(body) > self.bytes_max:
                     raise Refused("EntityTooLarge", f"the request body is larger than {self.bytes_max} bytes")
 
-        async def again() -> AsyncIterator[bytes]:
+        async def replay_body() -> AsyncIterator[bytes]:
             yield bytes(body)
 
         headers = {**request.headers, HEADER: hashlib.sha256(body).hexdigest()}
-        return replace(request, headers=headers, body=again(), length=len(body))
+        return replace(request, headers=headers, body=replay_body(), length=len(body))

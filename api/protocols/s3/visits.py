@@ -9,21 +9,21 @@ from urllib.parse import quote, unquote, urlencode
 
 from api.core.access.call import Call
 from api.core.access.principal import ANONYMOUS, Principal
-from api.core.operations.permissions.links import PARAMETER, Link, Links, link_path
+from api.core.operations.permissions.links import LINK_PARAMETER, Link, Links, link_path
 from api.protocols.s3.auth.claims import IN_QUERY
 from api.protocols.s3.auth.signing_key import ALGORITHM
 from api.protocols.s3.dialect import S3Dialect
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.address import PathStyleHost, resolve
-from api.protocols.s3.protocol.request import Authenticated, EnclosedPayload, Signature
+from api.protocols.s3.protocol.address import PathStyleHost, resolve_address
+from api.protocols.s3.protocol.request import AuthenticatedRequest, InMemoryPayload, Signature
 from api.runtime.admission.request_slots import current_ticket
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import NO_BODY, Headers, Request, Response, parse_query
-from api.runtime.http.sandbox import sandbox_for
+from api.runtime.http.sandbox import sandbox_headers
 from cluster.errors import TrilithError
 from cluster.text import human_bytes
 
-_PASSED = frozenset({*CONDITION_HEADERS, "if-range", "range", "origin", "referer", "user-agent"})
+_FORWARDED_HEADERS = frozenset({*CONDITION_HEADERS, "if-range", "range", "origin", "referer", "user-agent"})
 
 _PRIVATE: Headers = (
     ("cache-control", "private, no-cache"),  # caches must stop serving a link once it is revoked
@@ -33,7 +33,7 @@ _PRIVATE: Headers = (
 _WITHOUT_SCRIPTS = (("content-security-policy", "sandbox allow-downloads"),)
 """The header that disables scripts in a shared HTML page, because a script could leak the link's token."""
 
-_OF_PAGE: Headers = (
+_PAGE_HEADERS: Headers = (
     ("content-type", "text/html; charset=utf-8"),
     ("content-security-policy", "default-src 'none'; style-src 'unsafe-inline'"),
     *_PRIVATE,
@@ -46,7 +46,7 @@ _STYLE = (
 )
 
 
-class Visits:
+class ShareLinkHandler:
     """Handles the requests that have the token of a share link in their query.
 
     It looks up the token in `links`, and has `s3` serve the object or the listing with the permissions of the link's
@@ -59,82 +59,82 @@ class Visits:
         self._domains = domains
 
     async def handle(self, request: Request) -> Response:
-        """Handle a request that has a link token (`PARAMETER`) in its query. Errors are returned as HTML pages, not
-        raised."""
+        """Handle a request that has a link token (`LINK_PARAMETER`) in its query. Errors are returned as HTML pages,
+        not raised."""
         request.notes.operation = "OpenLink"
         try:
-            return await self._visit(request)
+            return await self._serve_link(request)
         except TrilithError as error:
             return self.error(error, request.request_id, request.method, request.path)
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
         """Return the HTML page for an error."""
-        return _for_people(self._s3.error(error, request_id, method, path))
+        return _render_error_page(self._s3.error(error, request_id, method, path))
 
-    async def _visit(self, request: Request) -> Response:
-        address = resolve(request.headers.get("host", ""), request.path, self._domains)
+    async def _serve_link(self, request: Request) -> Response:
+        address = resolve_address(request.headers.get("host", ""), request.path, self._domains)
         bucket, key = ((one or b"").decode(errors="replace") for one in (address.bucket, address.key))
         query = parse_query(request.query)
-        token = query.get(PARAMETER, "")
+        token = query.get(LINK_PARAMETER, "")
         opened = await self._links.open(bucket, token, Call(ANONYMOUS, request.deadline, request.request_id))
         if opened is None or request.method not in ("GET", "HEAD") or not opened[0].covers(key):
-            request.notes.attempt("s3:GetObject", f"arn:aws:s3:::{bucket}/{key}")
-            request.notes.refuse("the share link is invalid, expired or revoked, or does not cover this request")
-            return _for_people(Response(403, error_code="AccessDenied"))
+            request.notes.record_action("s3:GetObject", f"arn:aws:s3:::{bucket}/{key}")
+            request.notes.record_denial("the share link is invalid, expired or revoked, or does not cover this request")
+            return _render_error_page(Response(403, error_code="AccessDenied"))
         link, owner = opened
         request.notes.access_key = link.access_key
         if (ticket := current_ticket.get()) is not None:
-            await ticket.enter(request, owner)
+            await ticket.admit(request, owner)
         if key[-1:] not in ("", "/"):
             version = {} if link.version is None else {"versionId": link.version}
-            response = await self._as_owner(request, link, owner, f"/{bucket}/{quote(key)}", version)
+            response = await self._request_as_owner(request, link, owner, f"/{bucket}/{quote(key)}", version)
             if response.status >= 400:
-                return _for_people(response)
+                return _render_error_page(response)
             kept = tuple(one for one in response.headers if one[0] != "cache-control")
-            return replace(response, headers=(*kept, *_PRIVATE, *(_WITHOUT_SCRIPTS if sandbox_for(kept) else ())))
+            return replace(response, headers=(*kept, *_PRIVATE, *(_WITHOUT_SCRIPTS if sandbox_headers(kept) else ())))
         listing = {"list-type": "2", "prefix": key, "delimiter": "/", "encoding-type": "url"}
         listing["continuation-token"] = query.get("after", "")
-        response = await self._as_owner(replace(request, method="GET"), link, owner, f"/{bucket}", listing)
+        response = await self._request_as_owner(replace(request, method="GET"), link, owner, f"/{bucket}", listing)
         if response.status != 200:
-            return _for_people(response)
+            return _render_error_page(response)
         start = len(bucket) + 1 if address.virtual else 0
-        return _folder(xml.parse(response.body, "ListBucketResult"), link, bucket, key, token, start)
+        return _render_folder_page(xml.parse(response.body, "ListBucketResult"), link, bucket, key, token, start)
 
-    async def _as_owner(
+    async def _request_as_owner(
         self, visit: Request, link: Link, owner: Principal, path: str, query: dict[str, str]
     ) -> Response:
-        headers = {name: value for name, value in visit.headers.items() if name in _PASSED}
+        headers = {name: value for name, value in visit.headers.items() if name in _FORWARDED_HEADERS}
         headers["host"] = PathStyleHost(visit.headers.get("host", ""))
         sent = replace(
             visit, path=path.encode(), query=urlencode(query).encode(), headers=headers, body=NO_BODY, length=0
         )
         # So policies that restrict presigned URLs also apply to links.
         signature = Signature(IN_QUERY, ALGORITHM, link.created_s)
-        return await self._s3.respond(sent, sender=Authenticated(owner, EnclosedPayload(b""), sent, signature))
+        return await self._s3.respond(sent, sender=AuthenticatedRequest(owner, InMemoryPayload(b""), sent, signature))
 
 
-def _folder(listed: xml.Node, link: Link, bucket: str, folder: str, token: str, start: int) -> Response:
+def _render_folder_page(listed: xml.Node, link: Link, bucket: str, folder: str, token: str, start: int) -> Response:
     """Render the HTML page that lists a shared folder.
 
     The first `start` characters of each link's path are dropped, which removes the bucket if it is in the host name.
     """
 
-    def row(key: str, text: str, note: str = "", more: str = "") -> str:
+    def render_row(key: str, text: str, note: str = "", more: str = "") -> str:
         path = link_path(bucket, key, token)[start:] + more
         return f'<li><a href="{xml.escape(path)}">{xml.escape(text)}</a><span>{note}</span></li>'
 
-    rows = [] if folder == link.key else [row(folder[: folder.rfind("/", 0, -1) + 1], "Parent folder")]
+    rows = [] if folder == link.key else [render_row(folder[: folder.rfind("/", 0, -1) + 1], "Parent folder")]
     for entry in (*listed.all("CommonPrefixes"), *listed.all("Contents")):
         key, size = unquote(entry.value("Key") or entry.value("Prefix") or ""), entry.value("Size")
         if key != folder:
-            rows.append(row(key, key[len(folder) :], "" if size is None else human_bytes(int(size))))
+            rows.append(render_row(key, key[len(folder) :], "" if size is None else human_bytes(int(size))))
     if after := listed.value("NextContinuationToken"):
-        rows.append(row(folder, "Next page", more=f"&after={quote(after, safe='')}"))
+        rows.append(render_row(folder, "Next page", more=f"&after={quote(after, safe='')}"))
     content = f"<ul>{''.join(rows)}</ul>" if rows else "<p>This folder is empty.</p>"
-    return _page(200, f"{bucket}/{folder}"[:-1].rpartition("/")[2] or "/", content)
+    return _render_page(200, f"{bucket}/{folder}"[:-1].rpartition("/")[2] or "/", content)
 
 
-def _for_people(failed: Response) -> Response:
+def _render_error_page(failed: Response) -> Response:
     """Convert an S3 error response to an HTML page for visitors. The page does not reveal whether a link has expired or
     never existed."""
     title, advice = (
@@ -146,13 +146,15 @@ def _for_people(failed: Response) -> Response:
     elif failed.status >= 500:
         title, advice = "The file is not available at the moment", "Try again later."
     kept = tuple(one for one in failed.headers if one[0] in ("retry-after", "content-range"))
-    return replace(_page(failed.status, title, f"<p>{advice}</p>"), error_code=failed.error_code).with_headers(kept)
+    return replace(_render_page(failed.status, title, f"<p>{advice}</p>"), error_code=failed.error_code).with_headers(
+        kept
+    )
 
 
-def _page(status: int, title: str, content: str) -> Response:
+def _render_page(status: int, title: str, content: str) -> Response:
     body = (
         '<!doctype html><html lang="en"><meta charset="utf-8">'
         f'<meta name="viewport" content="width=device-width"><title>{xml.escape(title)}</title><style>{_STYLE}</style>'
         f"<main><h1>{xml.escape(title)}</h1>{content}</main></html>"
     ).encode()
-    return Response(status, _OF_PAGE, body, length=len(body))
+    return Response(status, _PAGE_HEADERS, body, length=len(body))

@@ -16,7 +16,7 @@ from api.core.operations.buckets import Buckets
 from api.core.operations.settings.website import WEBSITE, Redirect, Website
 from api.protocols.s3.dialect import S3Dialect
 from api.protocols.s3.formats.headers import REDIRECT
-from api.protocols.s3.protocol.address import host_name, scheme_of
+from api.protocols.s3.protocol.address import host_name, public_scheme
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import Headers, Request, Response
 from cluster import import_lazily
@@ -24,10 +24,10 @@ from cluster.errors import Refused, TrilithError
 
 html = import_lazily("html")
 
-_SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
+_CONDITION_AND_RANGE_HEADERS = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _VALIDATORS = frozenset({"etag", "last-modified", "accept-ranges", "cache-control", "expires"})
 _METHODS = "GET, HEAD, OPTIONS"
-_IN_URL = "/:@!$&'()*+,;="
+_URL_SAFE_CHARACTERS = "/:@!$&'()*+,;="
 
 
 @lru_cache(maxsize=16)
@@ -48,7 +48,7 @@ class WebsiteDialect:
         self._buckets = buckets
         self._websites = websites
 
-    def bucket_of(self, host: str) -> str | None:
+    def bucket_for_host(self, host: str) -> str | None:
         """Return the bucket whose website is served under this Host header, or None."""
         return website_bucket(host, self._websites)
 
@@ -66,9 +66,9 @@ class WebsiteDialect:
         return _error_page(self._s3.error(error, request_id, "HEAD", path), request_id, method)
 
     async def _serve(self, request: Request) -> Response:
-        bucket = self.bucket_of(request.headers.get("host", "")) or ""
+        bucket = self.bucket_for_host(request.headers.get("host", "")) or ""
         if request.method == "OPTIONS":
-            return await self._read(request, bucket, b"")
+            return await self._read_object(request, bucket, b"")
         if request.method not in ("GET", "HEAD"):
             raise Refused(
                 "MethodNotAllowed", f"a website allows only the methods {_METHODS}", detail={"allow": _METHODS}
@@ -78,34 +78,36 @@ class WebsiteDialect:
             raise Refused("NoSuchWebsiteConfiguration", "the bucket has no website configuration")
         key = unquote_to_bytes(request.path[1:])
         if website.redirect_all is not None:
-            return _redirected(request, website.redirect_all, key)
-        return _by_rule(request, website, key, None) or await self._page(request, website, bucket, key)
+            return _redirect_to_key(request, website.redirect_all, key)
+        return _apply_routing_rules(request, website, key, None) or await self._serve_page(
+            request, website, bucket, key
+        )
 
-    async def _page(self, request: Request, website: Website, bucket: str, key: bytes) -> Response:
+    async def _serve_page(self, request: Request, website: Website, bucket: str, key: bytes) -> Response:
         index, is_folder = (website.index or "").encode(), not key or key.endswith(b"/")
         page_key = key + index if is_folder else key
-        page = described = await self._read(request, bucket, page_key)
+        page = described = await self._read_object(request, bucket, page_key)
         if page.status in (412, 416):  # a redirect comes before conditions and ranges (RFC 9110 13.2.1)
-            described = await self._read(_unconditional(request, "HEAD"), bucket, page_key)
+            described = await self._read_object(_without_conditions(request, "HEAD"), bucket, page_key)
         if (target := dict(described.headers).get(REDIRECT)) is not None:
-            return _redirect(301, target)
+            return _redirect_response(301, target)
         if page.status < 400:
             return page
         if page.status in (403, 404) and not is_folder:
-            folder = await self._read(_unconditional(request, "HEAD"), bucket, key + b"/" + index)
+            folder = await self._read_object(_without_conditions(request, "HEAD"), bucket, key + b"/" + index)
             if folder.status == 200:
-                return _redirected(request, Redirect(status=302), key + b"/")
+                return _redirect_to_key(request, Redirect(status=302), key + b"/")
             page = folder if folder.status >= 500 else page  # report the server error, because the folder may exist
-        if redirect := _by_rule(request, website, key, page.status):
+        if redirect := _apply_routing_rules(request, website, key, page.status):
             return redirect
         if website.error is not None and page.status in (403, 404):
-            own = await self._read(_unconditional(request, request.method), bucket, website.error.encode())
+            own = await self._read_object(_without_conditions(request, request.method), bucket, website.error.encode())
             if own.status == 200:  # drop the error document's ETag, dates and caching headers
                 headers = tuple(header for header in own.headers if header[0] not in _VALIDATORS)
                 return replace(own, status=page.status, headers=headers, error_code=page.error_code)
         return _error_page(page, request.request_id, request.method)
 
-    async def _read(self, request: Request, bucket: str, key: bytes) -> Response:
+    async def _read_object(self, request: Request, bucket: str, key: bytes) -> Response:
         """Read a key anonymously through the S3 API. The Authorization header is dropped, because it may be the
         password of a proxy."""
         headers = {name: value for name, value in request.headers.items() if name not in ("host", "authorization")}
@@ -113,12 +115,12 @@ class WebsiteDialect:
         return await self._s3.respond(replace(request, path=path, query=b"", headers=headers), shows_missing=True)
 
 
-def _unconditional(request: Request, method: str) -> Request:
-    headers = {name: value for name, value in request.headers.items() if name not in _SELECTING}
+def _without_conditions(request: Request, method: str) -> Request:
+    headers = {name: value for name, value in request.headers.items() if name not in _CONDITION_AND_RANGE_HEADERS}
     return replace(request, method=method, headers=headers)
 
 
-def _by_rule(request: Request, website: Website, key: bytes, error: int | None) -> Response | None:
+def _apply_routing_rules(request: Request, website: Website, key: bytes, error: int | None) -> Response | None:
     """Return the redirect of the first routing rule that matches the key and `error`, or None.
 
     `error` is the HTTP status of reading the key, or None before the key is read.
@@ -127,31 +129,31 @@ def _by_rule(request: Request, website: Website, key: bytes, error: int | None) 
         prefix, to = (rule.prefix or "").encode(), rule.redirect
         if rule.error == error and key.startswith(prefix):
             if to.key is not None:
-                return _redirected(request, to, to.key.encode())
-            return _redirected(request, to, key if to.prefix is None else to.prefix.encode() + key[len(prefix) :])
+                return _redirect_to_key(request, to, to.key.encode())
+            return _redirect_to_key(request, to, key if to.prefix is None else to.prefix.encode() + key[len(prefix) :])
     return None
 
 
-def _redirected(request: Request, to: Redirect, key: bytes) -> Response:
+def _redirect_to_key(request: Request, to: Redirect, key: bytes) -> Response:
     """Return a redirect response to a key. A key from the rule may include a query or a fragment, as single-page
     applications use.
 
     The Location has no host unless the rule needs one, because a CDN in front may use another host name than this
     request.
     """
-    path = quote(key, _IN_URL)
+    path = quote(key, _URL_SAFE_CHARACTERS)
     if (written := to.key or to.prefix) is not None:
-        path = quote(written, _IN_URL + "?#%") + quote(key[len(written.encode()) :], _IN_URL)
+        path = quote(written, _URL_SAFE_CHARACTERS + "?#%") + quote(key[len(written.encode()) :], _URL_SAFE_CHARACTERS)
     if request.query and "?" not in path and "#" not in path:
-        path += "?" + quote(request.query, _IN_URL + "?%")
+        path += "?" + quote(request.query, _URL_SAFE_CHARACTERS + "?%")
     if not (to.protocol or to.host):  # a leading `/` of the key is encoded, or browsers would read `//name` as a host
-        return _redirect(to.status or 301, f"/%2F{path[1:]}" if path.startswith("/") else f"/{path}")
-    origin = f"{to.protocol or scheme_of(request)}://{to.host or request.headers['host']}"
-    return _redirect(to.status or 301, f"{origin}/{path}")
+        return _redirect_response(to.status or 301, f"/%2F{path[1:]}" if path.startswith("/") else f"/{path}")
+    origin = f"{to.protocol or public_scheme(request)}://{to.host or request.headers['host']}"
+    return _redirect_response(to.status or 301, f"{origin}/{path}")
 
 
-def _redirect(status: int, location: str) -> Response:
-    return Response(status, (("location", quote(location, _IN_URL + "?#%[]")),), length=0)
+def _redirect_response(status: int, location: str) -> Response:
+    return Response(status, (("location", quote(location, _URL_SAFE_CHARACTERS + "?#%[]")),), length=0)
 
 
 def _error_page(failed: Response, request_id: str, method: str) -> Response:

@@ -6,7 +6,7 @@ Only the bytes that have arrived count towards the limit, so a slow client uses 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from api.runtime.admission.request_slots import LARGE_BYTES
+from api.runtime.admission.request_slots import LARGE_DOCUMENT_BYTES
 from cluster.errors import Unavailable
 from cluster.fairness import current_caller, is_within_share
 from cluster.limits import MIB
@@ -20,20 +20,22 @@ _BYTES_MIN = 9 * MIB
 
 
 class DocumentMemory:
-    """Provides buffers for request documents, and limits their total size to `most` bytes, or less under a small memory
-    budget."""
+    """Provides buffers for request documents, and limits their total size to `bytes_max` bytes, or less under a small
+    memory budget."""
 
-    def __init__(self, most: int, small_bytes: int = 0) -> None:
+    def __init__(self, bytes_max: int, small_bytes: int = 0) -> None:
         """A document of up to `small_bytes` is never refused."""
         self._small_bytes = small_bytes
-        self._most = most
+        self._configured_bytes_max = bytes_max
         self._bytes = 0
-        self._held: dict[str, int] = {}  # bytes by caller
+        self._bytes_by_caller: dict[str, int] = {}  # bytes by caller
 
     @property
-    def most(self) -> int:
+    def bytes_max(self) -> int:
         """The limit on the total size of all buffers, in bytes."""
-        return memory_budget.size(1 / 4, self._most, min(self._most, _BYTES_MIN))
+        return memory_budget.scaled_bytes(
+            1 / 4, self._configured_bytes_max, min(self._configured_bytes_max, _BYTES_MIN)
+        )
 
     @contextmanager
     def buffer(self) -> Iterator[bytearray]:
@@ -43,28 +45,28 @@ class DocumentMemory:
             yield data
         finally:
             self._bytes -= len(data)
-            if left := self._held.pop(caller := current_caller.get(), 0) - len(data):
-                self._held[caller] = left
+            if left := self._bytes_by_caller.pop(caller := current_caller.get(), 0) - len(data):
+                self._bytes_by_caller[caller] = left
 
     def append(self, data: bytearray, piece: bytes) -> None:
         """Append bytes to a buffer.
 
         Raises Unavailable (SlowDown) if the memory limit or the caller's share of it is exhausted.
         """
-        caller, free = current_caller.get(), self.most - self._bytes
-        held = self._held.get(caller, 0)
+        caller, free = current_caller.get(), self.bytes_max - self._bytes
+        held = self._bytes_by_caller.get(caller, 0)
         is_large = len(data) + len(piece) > self._small_bytes
         if is_large and (len(piece) > free or not is_within_share(caller, held, free)):
             raise Unavailable(
                 "SlowDown",
                 f"the server is busy reading {self._bytes} bytes of other request bodies; try again",
-                limit={"documents_bytes_max": self.most},
+                limit={"documents_bytes_max": self.bytes_max},
                 retry_after_s=1,
             )
         self._bytes += len(piece)
-        self._held[caller] = held + len(piece)
+        self._bytes_by_caller[caller] = held + len(piece)
         data += piece
 
 
-document_memory = DocumentMemory(DOCUMENTS_BYTES_MAX, LARGE_BYTES)
+document_memory = DocumentMemory(DOCUMENTS_BYTES_MAX, LARGE_DOCUMENT_BYTES)
 """The memory limit shared by all XML and JSON request bodies of this process."""

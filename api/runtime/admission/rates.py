@@ -26,12 +26,12 @@ long. Clients time out after about a minute."""
 
 REPORT_S = 0.25
 
-_KEPT_S = 10.0
+_TRACKING_S = 10.0
 """How long a process keeps tracking a rate limit after it last served a request under that limit."""
 
 _REACHED_MAX = 20
 
-type Limited = tuple[str, str]
+type LimitSubject = tuple[str, str]
 """The subject of a rate limit: its kind (`user` or `bucket`) and its name."""
 
 type ExchangeReports = Callable[[bytes], Awaitable[Iterable[bytes]]]
@@ -42,7 +42,7 @@ _decode = msgspec.msgpack.Decoder(list[tuple[str, str, int, int]]).decode
 
 
 @dataclass(slots=True)
-class _Meter:
+class _TokenBuckets:
     """The token buckets of one user or bucket, for requests and for bytes.
 
     Each token bucket is stored as the time at which its balance is zero. That time is in the future while the balance
@@ -72,44 +72,44 @@ class RateLimiter:
     """
 
     def __init__(self) -> None:
-        self._meters: dict[Limited, _Meter] = {}
+        self._meters: dict[LimitSubject, _TokenBuckets] = {}
         self._in_use = trio.Event()
         self.refused = Counter[tuple[str, str, str]]()
-        self.reached: list[Limited] = []
-        self.delayed_s: dict[Limited, float] = {}
+        self.reached: list[LimitSubject] = []
+        self.delayed_s: dict[LimitSubject, float] = {}
 
-    def count_request(self, limited: Limited, rates: Rates) -> None:
+    def count_request(self, subject: LimitSubject, rates: Rates) -> None:
         """Count a request against the current rate limit of a user or bucket.
 
         Raises Unavailable (SlowDown) if the limit is exceeded.
         """
         now = trio.current_time()
-        meter = self._meter(limited, rates, now)
+        meter = self._token_buckets_for(subject, rates, now)
         if meter.rates != rates:
-            meter = self._meters[limited] = _Meter(rates, now)
+            meter = self._meters[subject] = _TokenBuckets(rates, now)
         # The tolerance ignores rounding errors.
         if (rate := rates.requests_per_s) and (early_s := meter.requests_at + 1 / rate - now) > 1e-6:
-            raise self._refusal(limited, "requests", rate, early_s)
+            raise self._record_refusal(subject, "requests", rate, early_s)
         meter.spend(1, 0, now)
         meter.unreported_requests += 1
 
-    def check_backlog(self, limited: Limited) -> None:
+    def check_backlog(self, subject: LimitSubject) -> None:
         """Check that a new transfer would not be delayed for too long by the bandwidth limit.
 
         Raises Unavailable (SlowDown) otherwise.
         """
-        meter = self._meters.get(limited)
+        meter = self._meters.get(subject)
         if meter is not None and (early_s := meter.bytes_at - trio.current_time() - BACKLOG_S_MAX) > 0:
-            raise self._refusal(limited, "bytes", meter.rates.bytes_per_s, early_s)
+            raise self._record_refusal(subject, "bytes", meter.rates.bytes_per_s, early_s)
 
-    def count_bytes(self, limited: Limited, rates: Rates, size: int) -> float:
+    def count_bytes(self, subject: LimitSubject, rates: Rates, size: int) -> float:
         """Count `size` bytes of a body against the bandwidth limit, and return how many seconds to delay them."""
         now = trio.current_time()
-        meter = self._meter(limited, rates, now)
+        meter = self._token_buckets_for(subject, rates, now)
         meter.spend(0, size, now)
         meter.unreported_bytes += size
         if wait_s := max(0.0, meter.bytes_at - now):
-            self.delayed_s[limited] = self.delayed_s.get(limited, 0.0) + wait_s
+            self.delayed_s[subject] = self.delayed_s.get(subject, 0.0) + wait_s
         return wait_s
 
     async def run(self, exchange: ExchangeReports) -> None:
@@ -119,34 +119,34 @@ class RateLimiter:
             await trio.sleep(REPORT_S)
             # While the exchange fails, this process counts only its own requests.
             with suppress(TrilithError, *UNDECODABLE):
-                for report in await exchange(self._report()):
+                for report in await exchange(self._encode_usage_report()):
                     for kind, name, requests, size in _decode(report):
                         if (meter := self._meters.get((kind, name))) is not None:
                             meter.spend(requests, size, trio.current_time())
-            oldest = trio.current_time() - _KEPT_S
+            oldest = trio.current_time() - _TRACKING_S
             self._meters = {key: one for key, one in self._meters.items() if max(one.used_at, one.bytes_at) > oldest}
             self.reached[:] = [key for key, one in self._meters.items() if one.refused_at > oldest][:_REACHED_MAX]
             if not self._meters:
                 self._in_use = trio.Event()
 
-    def _report(self) -> bytes:
+    def _encode_usage_report(self) -> bytes:
         spent = []
-        for limited, meter in self._meters.items():
+        for subject, meter in self._meters.items():
             if meter.unreported_requests or meter.unreported_bytes:
-                spent.append((*limited, meter.unreported_requests, meter.unreported_bytes))
+                spent.append((*subject, meter.unreported_requests, meter.unreported_bytes))
                 meter.unreported_requests = meter.unreported_bytes = 0
         return msgspec.msgpack.encode(spent) if spent else b""
 
-    def _meter(self, limited: Limited, rates: Rates, now: float) -> _Meter:
-        if (meter := self._meters.get(limited)) is None:
-            meter = self._meters[limited] = _Meter(rates)
+    def _token_buckets_for(self, subject: LimitSubject, rates: Rates, now: float) -> _TokenBuckets:
+        if (meter := self._meters.get(subject)) is None:
+            meter = self._meters[subject] = _TokenBuckets(rates)
             self._in_use.set()
         meter.used_at = now
         return meter
 
-    def _refusal(self, limited: Limited, unit: str, rate: int, early_s: float) -> Unavailable:
-        kind, name = limited
-        self._meters[limited].refused_at = trio.current_time()
+    def _record_refusal(self, subject: LimitSubject, unit: str, rate: int, early_s: float) -> Unavailable:
+        kind, name = subject
+        self._meters[subject].refused_at = trio.current_time()
         self.refused[kind, name, f"{unit}_per_s"] += 1
         message = f"the {kind} {name!r} has reached its rate limit of {rate} {unit} per second; try again"
         return Unavailable("SlowDown", message, limit={f"{unit}_per_s": rate}, retry_after_s=math.ceil(early_s))

@@ -4,8 +4,8 @@ callers.
 A request counts towards a user's share only after it has authenticated as that user. Every other request counts towards
 the share of its client address. So a request with credentials acquires its slot during authentication, which does not
 wait if the key is cached. If authentication fails or the body is read first, the request acquires a slot for its
-address. Credentials that are not cached need a metadata query before the request has a slot, and `look_up_place` limits
-these queries.
+address. Credentials that are not cached need a metadata query before the request has a slot, and
+`credential_lookup_slot` limits these queries.
 """
 
 import math
@@ -17,12 +17,12 @@ from typing import Protocol
 import msgspec
 import trio
 
-from api.runtime.admission.rates import Limited, RateLimiter
-from api.runtime.admission.time_sharing import Turns
+from api.runtime.admission.rates import LimitSubject, RateLimiter
+from api.runtime.admission.time_sharing import CallerTimeShare
 from api.runtime.http.messages import Request
-from api.runtime.http.networks import network_of
+from api.runtime.http.networks import client_network
 from cluster.errors import Unavailable
-from cluster.fairness import FairSlots, current_caller
+from cluster.fairness import FairSemaphore, current_caller
 from cluster.limits import KIB, MIB, Limits
 from cluster.memory import memory_budget
 from metaraft.protocol.iam.rates import Rates
@@ -34,23 +34,23 @@ the same."""
 LOOK_UP_WAIT_S = 1.0
 """How long a request waits for its turn to look up its credentials."""
 
-SHARED_S = 10.0
+TIME_SHARING_S = 10.0
 """How long a port keeps time-sharing the event loop among callers after it has seen two different callers."""
 
-FREE_BYTES = 64 * KIB
+UNTHROTTLED_BYTES = 64 * KIB
 """The number of bytes of each body that a request may transfer without waiting for another time-sharing turn."""
 
-LARGE_BYTES = 16 * KIB
-"""The size above which a request that keeps a document in memory must call `take_large_place`."""
+LARGE_DOCUMENT_BYTES = 16 * KIB
+"""The size above which a request that keeps a document in memory must call `acquire_large_document_slot`."""
 
-LARGE_WAIT_S = 20.0
+LARGE_DOCUMENT_WAIT_S = 20.0
 """How long a request waits for a slot for large documents."""
 
 _CALLERS_MAX = 4096
 """The number of tracked callers at which the time-sharing state of idle callers is discarded."""
 
 
-class Proven(Protocol):
+class AuthenticatedCaller(Protocol):
     """The attributes of an authenticated caller that admission needs. `api.core.access.principal.Principal` implements
     them."""
 
@@ -64,11 +64,11 @@ class Proven(Protocol):
     def rates(self) -> Rates | None: ...
 
 
-class Places:
+class RequestSlots:
     """The slots for the concurrent requests of one port.
 
-    `most` and `idle` are passed to `FairSlots`. `connections` is the set of the port's open connections. If `wait_s` is
-    0, a request acquires a slot for its client address on arrival, or is refused immediately.
+    `most` and `idle` are passed to `FairSemaphore`. `connections` is the set of the port's open connections. If
+    `wait_s` is 0, a request acquires a slot for its client address on arrival, or is refused immediately.
     """
 
     def __init__(
@@ -81,29 +81,29 @@ class Places:
         connections: Sized = (),
         rates: RateLimiter | None = None,
     ) -> None:
-        self.highest = limits.requests_in_flight_max
-        self.slots = FairSlots(most or (lambda: self.highest), idle)
-        self.look_ups = FairSlots(lambda: self.highest)
-        large_max = memory_budget.count(8 * MIB, self.highest, 4)
-        self.large = FairSlots(lambda: large_max) if large_max < self.highest else None
+        self.configured_max = limits.requests_in_flight_max
+        self.slots = FairSemaphore(most or (lambda: self.configured_max), idle)
+        self.lookup_slots = FairSemaphore(lambda: self.configured_max)
+        large_max = memory_budget.scaled_count(8 * MIB, self.configured_max, 4)
+        self.large_document_slots = FairSemaphore(lambda: large_max) if large_max < self.configured_max else None
         self.wait_s = wait_s
         self.connections = connections
         self.rates = rates or RateLimiter()
         self.last_caller = ""
         self.shared_until = -math.inf
         self.is_shared = False
-        self._turns: dict[str, Turns] = {}
+        self._turns: dict[str, CallerTimeShare] = {}
 
-    def turns_of(self, caller: str) -> Turns:
+    def time_share_of(self, caller: str) -> CallerTimeShare:
         """Return the time-sharing state of a caller, and create the state if the caller is new."""
         if caller not in self._turns:
             if len(self._turns) >= _CALLERS_MAX:
                 self._turns = {name: turns for name, turns in self._turns.items() if not turns.is_idle}
-            self._turns[caller] = Turns()
+            self._turns[caller] = CallerTimeShare()
         return self._turns[caller]
 
 
-class Ticket(msgspec.Struct):
+class AdmissionTicket(msgspec.Struct):
     """The admission state of one request: its slots, its caller and its rate limits.
 
     `began` is the arrival time of the request. If `has_place` is true, the request holds a slot, which the port
@@ -111,76 +111,78 @@ class Ticket(msgspec.Struct):
     contains the rate limits that apply to the request.
     """
 
-    places: Places
+    places: RequestSlots
     began: float
     claim: Callable[[str], None]
     client: str = ""
     caller: str = ""
     has_place: bool = False
-    limits: dict[Limited, Rates] | None = None
+    limits: dict[LimitSubject, Rates] | None = None
     paced_until: float = -math.inf
     large_caller: str | None = None  # the caller charged with this request's slot for large documents, if it holds one
     responds: bool = False
 
-    async def enter(self, request: Request | None = None, proven: Proven | None = None) -> None:
+    async def admit(self, request: Request | None = None, authenticated: AuthenticatedCaller | None = None) -> None:
         """Acquire a request slot for the authenticated user, or for the client address if there is no user.
 
         Only the first call for a request acquires a slot. The time spent waiting extends the deadline of `request`.
         Raises Unavailable (SlowDown) if no slot becomes free in time, or a rate limit is exceeded.
         """
-        user = "" if proven is None else proven.sender
-        if request is not None and proven is not None:
-            request.notes.user = proven.display_name  # so that a refusal is logged with the user
+        user = "" if authenticated is None else authenticated.sender
+        if request is not None and authenticated is not None:
+            request.notes.user = authenticated.display_name  # so that a refusal is logged with the user
             request.notes.login = "" if " " in user else user  # senders other than users have a space in their name
         if not self.caller:
-            places, slots = self.places, self.places.slots
-            caller = self.caller = f"user {user}" if user else network_of(self.client)
+            request_slots, slots = self.places, self.places.slots
+            caller = self.caller = f"user {user}" if user else client_network(self.client)
             current_caller.set(caller)
-            has_others = len(slots.held) > (caller in slots.held) or places.last_caller not in ("", caller)
+            has_others = len(slots.held) > (caller in slots.held) or request_slots.last_caller not in ("", caller)
             # Also start time sharing if there are many connections. Otherwise the first request of a second caller
             # would wait for long rounds of the event loop.
-            if has_others or len(places.connections) > places.highest:
-                places.shared_until = self.began + SHARED_S
-            places.last_caller = caller
-            may_have_waited = places.is_shared = self.began < places.shared_until
-            if places.is_shared:
-                await places.turns_of(caller).take()
+            if has_others or len(request_slots.connections) > request_slots.configured_max:
+                request_slots.shared_until = self.began + TIME_SHARING_S
+            request_slots.last_caller = caller
+            may_have_waited = request_slots.is_shared = self.began < request_slots.shared_until
+            if request_slots.is_shared:
+                await request_slots.time_share_of(caller).take_turn()
             self.claim(caller)
             # An overload lowers the number of slots. A user who holds no slot has not caused the overload, so the
             # configured maximum applies to that user.
-            if not slots.take_nowait(caller, places.highest if user and caller not in slots.held else None):
+            if not slots.acquire_nowait(
+                caller, request_slots.configured_max if user and caller not in slots.held else None
+            ):
                 may_have_waited = True
-                if not await slots.take(caller, trio.current_time() + places.wait_s, follows_queue=True):
-                    raise _too_many(slots.most(), slots.held.get(caller, 0))
+                if not await slots.acquire(caller, trio.current_time() + request_slots.wait_s, follows_queue=True):
+                    raise _too_many_requests_error(slots.most(), slots.held.get(caller, 0))
             self.has_place = True
             if may_have_waited and request is not None:
                 request.deadline += trio.current_time() - self.began
-        if proven is not None and proven.rates is not None:
-            self.limit(("user", user), proven.rates)
+        if authenticated is not None and authenticated.rates is not None:
+            self.apply_rate_limit(("user", user), authenticated.rates)
 
-    def needs_large_place(self) -> bool:
+    def needs_large_document_slot(self) -> bool:
         return self.large_caller is None and not self.responds
 
-    def leave_large_place(self) -> None:
+    def release_large_document_slot(self) -> None:
         """Release the slot for large documents, if the request holds one.
 
         This is called when the response begins, so that a slow client does not keep the slot.
         """
         self.responds = True
-        if self.large_caller is not None and self.places.large is not None:
-            self.places.large.release(self.large_caller)
+        if self.large_caller is not None and self.places.large_document_slots is not None:
+            self.places.large_document_slots.release(self.large_caller)
             self.large_caller = None
 
-    def limit(self, limited: Limited, rates: Rates) -> None:
+    def apply_rate_limit(self, subject: LimitSubject, rates: Rates) -> None:
         """Count the request against the rate limit of a user or a bucket, unless it is already counted.
 
         Raises Unavailable (SlowDown) if the limit is exceeded.
         """
-        if limited not in (limits := self.limits or {}):
-            self.places.rates.count_request(limited, rates)
-            self.limits = limits | {limited: rates}
+        if subject not in (limits := self.limits or {}):
+            self.places.rates.count_request(subject, rates)
+            self.limits = limits | {subject: rates}
 
-    async def pace(self, size: int, before: int, *, may_refuse: bool, may_wait: bool = True) -> None:
+    async def throttle(self, size: int, before: int, *, may_refuse: bool, may_wait: bool = True) -> None:
         """Wait until the rate limits and time sharing allow the next `size` bytes of a body. `before` is the number of
         bytes already transferred.
 
@@ -189,23 +191,23 @@ class Ticket(msgspec.Struct):
         """
         if self.limits:
             rates, now = self.places.rates, trio.current_time()
-            for limited in self.limits if may_refuse and size and not before else ():
-                rates.check_backlog(limited)
-            for limited, limit in self.limits.items() if size else ():
-                self.paced_until = max(self.paced_until, now + rates.count_bytes(limited, limit, size))
+            for subject in self.limits if may_refuse and size and not before else ():
+                rates.check_backlog(subject)
+            for subject, limit in self.limits.items() if size else ():
+                self.paced_until = max(self.paced_until, now + rates.count_bytes(subject, limit, size))
             if may_wait and self.paced_until > now:
                 await trio.sleep_until(self.paced_until)
-        if self.places.is_shared and before + size > FREE_BYTES:
-            await self.places.turns_of(self.caller).take()
+        if self.places.is_shared and before + size > UNTHROTTLED_BYTES:
+            await self.places.time_share_of(self.caller).take_turn()
 
 
-current_ticket = ContextVar[Ticket | None]("ticket", default=None)
+current_ticket = ContextVar[AdmissionTicket | None]("ticket", default=None)
 """The admission ticket of the request that this task serves. Internal requests that the console makes for that request
 share the ticket."""
 
 
 @asynccontextmanager
-async def look_up_place(owner: str = "") -> AsyncIterator[None]:
+async def credential_lookup_slot(owner: str = "") -> AsyncIterator[None]:
     """Hold a slot for a credential lookup, to limit the lookups by requests that are not admitted yet.
 
     The lookup counts towards the share of `owner`, the owner of the credentials, or of the client address if `owner` is
@@ -215,16 +217,16 @@ async def look_up_place(owner: str = "") -> AsyncIterator[None]:
     if ticket is None or ticket.has_place:
         yield
         return
-    slots, caller = ticket.places.look_ups, owner or network_of(ticket.client)
-    if not slots.take_nowait(caller) and not await slots.take(caller, trio.current_time() + LOOK_UP_WAIT_S):
-        raise _too_many(slots.most(), slots.held.get(caller, 0))
+    slots, caller = ticket.places.lookup_slots, owner or client_network(ticket.client)
+    if not slots.acquire_nowait(caller) and not await slots.acquire(caller, trio.current_time() + LOOK_UP_WAIT_S):
+        raise _too_many_requests_error(slots.most(), slots.held.get(caller, 0))
     try:
         yield
     finally:
         slots.release(caller)
 
 
-async def take_large_place() -> float:
+async def acquire_large_document_slot() -> float:
     """Acquire a slot for keeping a large document or a page of a listing in memory, and return the seconds spent
     waiting.
 
@@ -233,24 +235,28 @@ async def take_large_place() -> float:
     deadline. Raises Unavailable (SlowDown) if no slot becomes free in time.
     """
     ticket = current_ticket.get()
-    if ticket is None or (slots := ticket.places.large) is None or not ticket.needs_large_place():
+    if (
+        ticket is None
+        or (slots := ticket.places.large_document_slots) is None
+        or not ticket.needs_large_document_slot()
+    ):
         return 0.0
-    caller, began = ticket.caller or network_of(ticket.client), trio.current_time()
-    if not slots.take_nowait(caller) and not await slots.take(caller, began + LARGE_WAIT_S):
+    caller, began = ticket.caller or client_network(ticket.client), trio.current_time()
+    if not slots.acquire_nowait(caller) and not await slots.acquire(caller, began + LARGE_DOCUMENT_WAIT_S):
         message = (
             f"the server's memory limit allows only {slots.most()} concurrent listings or large request bodies; "
             "try again"
         )
         raise Unavailable("SlowDown", message, retry_after_s=1)
     # Another task of this request has acquired a slot or begun the response meanwhile.
-    if not ticket.needs_large_place():
+    if not ticket.needs_large_document_slot():
         slots.release(caller)
     else:
         ticket.large_caller = caller
     return trio.current_time() - began
 
 
-def _too_many(most: int, held: int) -> Unavailable:
+def _too_many_requests_error(most: int, held: int) -> Unavailable:
     message = (
         f"this caller has {held} requests in progress, which is its share of the server's limit of {most} concurrent "
         "requests; try again"

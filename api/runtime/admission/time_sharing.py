@@ -15,7 +15,7 @@ More turns make the rounds longer. Fewer turns make the batches of metadata read
 """
 
 
-class Turns:
+class CallerTimeShare:
     """Limits how many tasks of one caller proceed in each round of the event loop.
 
     No background task is needed: in each round, one of the waiting tasks wakes the tasks for the next round.
@@ -31,7 +31,7 @@ class Turns:
         """Whether no task is waiting for a turn."""
         return self._waker is None
 
-    async def take(self) -> None:
+    async def take_turn(self) -> None:
         """Use one of the caller's turns. Yields to the event loop only if the caller has no turn left in this round."""
         if self._left:
             self._left -= 1

@@ -13,11 +13,11 @@ _DIRECTIVE = re.compile(rf'({_TOKEN})(?:=({_TOKEN}|"[ !#-~]*"))?')
 _LIST = re.compile(rf"{_DIRECTIVE.pattern}(?: *, *{_DIRECTIVE.pattern})*")
 
 _SECONDS_MAX = 1 << 31  # RFC 9111 1.2.2
-_WITH_SECONDS = ("max-age", "s-maxage", "stale-if-error", "stale-while-revalidate")
-_FOR_SHARED = ("public", "private", "s-maxage", "proxy-revalidate")
+_DIRECTIVES_WITH_SECONDS = ("max-age", "s-maxage", "stale-if-error", "stale-while-revalidate")
+_SHARED_CACHE_DIRECTIVES = ("public", "private", "s-maxage", "proxy-revalidate")
 
 
-class Lifetime(NamedTuple):
+class CacheLifetime(NamedTuple):
     """How long a cached response may be used.
 
     The response is fresh up to the age `fresh_s`. Up to the age `bridging_s`, it may be served stale if the origin
@@ -41,7 +41,7 @@ def parse_seconds(argument: str) -> int:
     return min(int(argument[:11]), _SECONDS_MAX) if argument.isascii() and argument.isdigit() else 0
 
 
-def shared_lifetime(headers: Mapping[str, str], now_s: float) -> Lifetime | None:
+def shared_cache_lifetime(headers: Mapping[str, str], now_s: float) -> CacheLifetime | None:
     """Return how long a shared cache may serve a new response without contacting the origin, or None if it may not.
 
     Heuristic freshness is not used. `now_s` is Unix time.
@@ -55,12 +55,12 @@ def shared_lifetime(headers: Mapping[str, str], now_s: float) -> Lifetime | None
         fresh_s = max(0, int((parse_date_ms(headers.get("expires")) or 0) / 1000 - now_s))
     is_strict = "must-revalidate" in found or "proxy-revalidate" in found
     stale_s = 0 if is_strict else parse_seconds(found.get("stale-if-error", ""))
-    return Lifetime(fresh_s, fresh_s + stale_s if stale_s else 0) if fresh_s or stale_s else None
+    return CacheLifetime(fresh_s, fresh_s + stale_s if stale_s else 0) if fresh_s or stale_s else None
 
 
-def made_private(value: str) -> str:
+def make_private(value: str) -> str:
     """Return a Cache-Control value with `private` added and the directives for shared caches removed."""
-    kept = (found[0] for found in _DIRECTIVE.finditer(value) if found[1].lower() not in _FOR_SHARED)
+    kept = (found[0] for found in _DIRECTIVE.finditer(value) if found[1].lower() not in _SHARED_CACHE_DIRECTIVES)
     return ", ".join(("private", *kept))
 
 
@@ -75,7 +75,7 @@ def check_cache_control(value: str) -> None:
             "InvalidArgument", f"{value[:80]!r} is not a valid Cache-Control value; use a value such as {example!r}"
         )
     for name, argument in parse_directives(value).items():
-        if name in _WITH_SECONDS and not argument.isdigit():
+        if name in _DIRECTIVES_WITH_SECONDS and not argument.isdigit():
             raise Refused("InvalidArgument", f"{name} needs a number of seconds, as in {example!r}")
 
 

@@ -24,7 +24,7 @@ type Verdict = Literal["go", "not_modified", "failed"]
 
 CONDITION_HEADERS = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
 
-_MEMBER = re.compile(r'(?:"[^"]*"|[^,])+')
+_LIST_ITEM = re.compile(r'(?:"[^"]*"|[^,])+')
 _TAG = re.compile(r'(W/)?"([^\x00-\x20"\x7f]*)"|([^\s",]+)')
 _DATE_FORMATS = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %d %H:%M:%S %Y")
 
@@ -35,21 +35,21 @@ def parse_conditions(headers: Mapping[str, str], prefix: str = "") -> Condition:
     if headers.keys().isdisjoint([prefix + name for name in CONDITION_HEADERS] if prefix else CONDITION_HEADERS):
         return NO_CONDITION
     return Condition(
-        if_match=parse_tags(headers.get(prefix + "if-match"), weak=False),
-        if_none_match=parse_tags(headers.get(prefix + "if-none-match"), weak=True),
+        if_match=parse_entity_tags(headers.get(prefix + "if-match"), weak=False),
+        if_none_match=parse_entity_tags(headers.get(prefix + "if-none-match"), weak=True),
         if_modified_since_ms=parse_date_ms(headers.get(prefix + "if-modified-since")),
         if_unmodified_since_ms=parse_date_ms(headers.get(prefix + "if-unmodified-since")),
     )
 
 
-def parse_tags(value: str | None, *, weak: bool) -> tuple[str, ...] | None:
+def parse_entity_tags(value: str | None, *, weak: bool) -> tuple[str, ...] | None:
     """Return the well-formed entity tags in a header value, or `("*",)` for the wildcard.
 
     If `weak` is false, weak tags are omitted, as strong comparison requires.
     """
     if value is None:
         return None
-    members = [member.strip() for member in _MEMBER.findall(value)]
+    members = [member.strip() for member in _LIST_ITEM.findall(value)]
     if set(members) == {"*"}:
         return ("*",)
     found = [tag for member in members if member != "*" and (tag := _TAG.fullmatch(member))]
@@ -70,7 +70,7 @@ def parse_date_ms(value: str | None) -> int | None:
     return None
 
 
-def parse_shown_ms(text: str) -> int | None:
+def parse_http_or_iso_date_ms(text: str) -> int | None:
     """Parse a time that is either an HTTP date or in ISO 8601. Return Unix milliseconds, or None if the time is
     invalid."""
     found = parse_date_ms(text)
@@ -87,37 +87,37 @@ def _imf_fixdate(seconds: int) -> str:
     return formatdate(seconds, usegmt=True)
 
 
-def decide_read(condition: Condition, etag: str, created_ms: int) -> Verdict:
+def evaluate_read_conditions(condition: Condition, etag: str, created_ms: int) -> Verdict:
     """Evaluate the conditions of a GET or HEAD against an object version, with the precedence of RFC 9110 13.2.2."""
     seconds = created_ms // 1000
     if condition.if_match is not None:
-        if not _matches(condition.if_match, etag):
+        if not _matches_etag(condition.if_match, etag):
             return "failed"
     elif condition.if_unmodified_since_ms is not None and seconds > condition.if_unmodified_since_ms // 1000:
         return "failed"
     if condition.if_none_match is not None:
-        if _matches(condition.if_none_match, etag):
+        if _matches_etag(condition.if_none_match, etag):
             return "not_modified"
     elif condition.if_modified_since_ms is not None and seconds <= condition.if_modified_since_ms // 1000:
         return "not_modified"
     return "go"
 
 
-def write_must_fail(condition: Condition, version: tuple[str, int] | None) -> str | None:
+def failing_write_condition(condition: Condition, version: tuple[str, int] | None) -> str | None:
     """Return the name of the conditional header that would make a write fail, or None if the conditions hold.
 
     `version` is the ETag and creation time of the current version, or None if the key has no object.
     """
     if version is None:
         return None if condition.if_match is None else "If-Match"
-    verdict = decide_read(condition, *version)
+    verdict = evaluate_read_conditions(condition, *version)
     if verdict == "failed" or (verdict == "not_modified" and condition.if_none_match is not None):
-        return decided_by(condition, verdict)
+        return deciding_header(condition, verdict)
     return None
 
 
-def decided_by(condition: Condition, verdict: Verdict) -> str:
-    """Return the name of the header that caused `decide_read` to return a verdict other than `go`."""
+def deciding_header(condition: Condition, verdict: Verdict) -> str:
+    """Return the name of the header that caused `evaluate_read_conditions` to return a verdict other than `go`."""
     if verdict == "failed":
         return "If-Unmodified-Since" if condition.if_match is None else "If-Match"
     return "If-Modified-Since" if condition.if_none_match is None else "If-None-Match"
@@ -126,24 +126,28 @@ def decided_by(condition: Condition, verdict: Verdict) -> str:
 def precondition_failed(key: str, header: str, *, missing: bool = False, of_source: bool = False) -> Refused:
     """Return the PreconditionFailed error for a conditional header. `missing` means that the object does not exist."""
     message = f"the {header} condition is not met by the current state of {key[:200]!r}"
-    return Refused("PreconditionFailed", message, detail=_detail(header, missing=missing, of_source=of_source))
+    return Refused(
+        "PreconditionFailed", message, detail=_condition_error_detail(header, missing=missing, of_source=of_source)
+    )
 
 
-def with_header(error: Refused) -> Refused:
+def add_failed_condition_header(error: Refused) -> Refused:
     """Add the name of the failed conditional header to the details of an error from the state machine.
 
     The state machine identifies the header only in its message. The new message omits the ETag and the size of the
     object, because the caller may lack permission to read the object.
     """
-    for beginning, header, missing in _REASONS:
+    for beginning, header, missing in _HEADERS_BY_MESSAGE_PREFIX:
         if error.message.startswith(beginning):
             key = error.message.partition(": ")[2]
             message = error.message if missing else f"the {header} condition is not met by the current state of {key}"
-            return Refused(error.code, message, detail={**(error.detail or {}), **_detail(header, missing=missing)})
+            return Refused(
+                error.code, message, detail={**(error.detail or {}), **_condition_error_detail(header, missing=missing)}
+            )
     return error
 
 
-_REASONS = (
+_HEADERS_BY_MESSAGE_PREFIX = (
     ("If-Match was given and there is no", "If-Match", True),
     ("If-Match", "If-Match", False),
     ("it was modified after", "If-Unmodified-Since", False),
@@ -160,7 +164,7 @@ messages are replicated results, so they are the same on all members and in all 
 """
 
 
-def _detail(header: str, *, missing: bool, of_source: bool = False) -> dict[str, str]:
+def _condition_error_detail(header: str, *, missing: bool, of_source: bool = False) -> dict[str, str]:
     return {"source_condition" if of_source else "condition": header} | ({"missing": "true"} if missing else {})
 
 
@@ -178,5 +182,5 @@ def range_applies(if_range: str | None, etag: str, created_ms: int) -> bool:
     return text.strip('"') == etag and not text.startswith("W/")
 
 
-def _matches(tags: tuple[str, ...], etag: str) -> bool:
+def _matches_etag(tags: tuple[str, ...], etag: str) -> bool:
     return tags == ("*",) or etag in tags

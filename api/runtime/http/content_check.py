@@ -14,6 +14,6 @@ UNREADABLE = "trilith-unreadable"
 """The header in a HeadObject response that marks the object's data as unreadable."""
 
 
-def checks_content(headers: Mapping[str, str]) -> bool:
+def requests_content_check(headers: Mapping[str, str]) -> bool:
     """Return whether a request asks the server to check that the object's data is readable."""
     return headers.get(_CHECK) == "true"

@@ -6,13 +6,13 @@ Counting is on the path of every request, so these are plain dictionaries and li
 from bisect import bisect_left
 from collections.abc import Callable
 
-type Row[T] = tuple[str, str, Callable[[T], float | None]]
+type MetricDefinition[T] = tuple[str, str, Callable[[T], float | None]]
 """The definition of a metric: its name, its help text, and a function that returns an item's value or None."""
 
 DURATIONS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0)
 """The upper bounds of the duration histogram's buckets, excluding the final infinite bucket."""
 
-UNKNOWN = "unknown"
+UNKNOWN_OPERATION = "unknown"
 """The operation label for a request that was refused before its operation was identified."""
 
 
@@ -48,12 +48,14 @@ class RequestCounters:
         self.received_bytes = 0
         self.sent_bytes = 0
 
-    def ended(self, operation: str, status: int, code: str, first_byte_s: float | None, seconds: float) -> None:
+    def record_request(
+        self, operation: str, status: int, code: str, first_byte_s: float | None, seconds: float
+    ) -> None:
         """Count a finished request, its total duration, and its time to first byte if a response was started.
 
         A `status` of 0 means that the server aborted the request without a response.
         """
-        operation = operation or UNKNOWN
+        operation = operation or UNKNOWN_OPERATION
         key = (operation, status or 599, code)
         self.requests[key] = self.requests.get(key, 0) + 1
         durations = self.durations.get(operation)

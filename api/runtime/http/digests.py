@@ -33,13 +33,13 @@ Hashing this much takes about 130 us, which is also the cost of a switch to a th
 thread.
 """
 
-NATIVE: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME", "SHA256", "BLAKE3")
+DEFAULT_CHECKSUMS: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME", "SHA256", "BLAKE3")
 """The checksums that are stored by default. S3 clients see the first one."""
 
-_ALWAYS: tuple[ChecksumAlgorithm, ...] = ("MD5", "BLAKE3")
+_ALWAYS_COMPUTED: tuple[ChecksumAlgorithm, ...] = ("MD5", "BLAKE3")
 
 
-class Running(Protocol):
+class IncrementalHash(Protocol):
     """The interface of an incremental hash, as in hashlib."""
 
     def update(self, piece: Buffer, /) -> object:
@@ -74,7 +74,7 @@ class Algorithm:
     """
 
     size: int
-    begin: Callable[[], Running]
+    begin: Callable[[], IncrementalHash]
     types: tuple[ChecksumType, ...] = ("COMPOSITE",)
     combine: Callable[[int, int, int], int] | None = None
 
@@ -103,16 +103,16 @@ class ExpectedDigests:
 
     `values` has the declared digests as raw bytes. `algorithms` lists the checksums to compute and store, in order.
     `late` is called after the entire content has been read, and returns the digests declared in trailers; their
-    algorithms must already be among those that `needed` returns. `sha256_code` is the error code for a SHA-256
-    mismatch, because S3 has a separate code for the digest that the signature covers.
+    algorithms must already be among those that `required_algorithms` returns. `sha256_code` is the error code for a
+    SHA-256 mismatch, because S3 has a separate code for the digest that the signature covers.
     """
 
     values: Mapping[ChecksumAlgorithm, bytes] = field(default_factory=dict)
-    algorithms: tuple[ChecksumAlgorithm, ...] = NATIVE
+    algorithms: tuple[ChecksumAlgorithm, ...] = DEFAULT_CHECKSUMS
     late: Callable[[], "ExpectedDigests"] | None = None
     sha256_code: str = "BadDigest"
 
-    def needed(self) -> tuple[ChecksumAlgorithm, ...]:
+    def required_algorithms(self) -> tuple[ChecksumAlgorithm, ...]:
         """Return the algorithms to compute in addition to MD5 and BLAKE3, which are always computed."""
         return tuple(dict.fromkeys((*self.algorithms, *self.values)))
 
@@ -157,8 +157,10 @@ class Digester:
     """Computes MD5, BLAKE3 and the given `algorithms` incrementally. It may be used from any thread, but not
     concurrently."""
 
-    def __init__(self, algorithms: Iterable[ChecksumAlgorithm] = NATIVE) -> None:
-        self._running = {algorithm: DIGESTS[algorithm].begin() for algorithm in dict.fromkeys((*_ALWAYS, *algorithms))}
+    def __init__(self, algorithms: Iterable[ChecksumAlgorithm] = DEFAULT_CHECKSUMS) -> None:
+        self._running = {
+            algorithm: DIGESTS[algorithm].begin() for algorithm in dict.fromkeys((*_ALWAYS_COMPUTED, *algorithms))
+        }
 
     def update(self, piece: Buffer) -> None:
         """Add bytes to all hashes."""
@@ -170,7 +172,7 @@ class Digester:
         return ContentDigests({algorithm: running.digest() for algorithm, running in self._running.items()})
 
 
-def whole_crc(algorithm: ChecksumAlgorithm, parts: Iterable[tuple[bytes, int]]) -> bytes:
+def full_object_crc(algorithm: ChecksumAlgorithm, parts: Iterable[tuple[bytes, int]]) -> bytes:
     """Return the FULL_OBJECT checksum of a multipart object, given the CRC and the size of each part in order."""
     known = DIGESTS[algorithm]
     assert known.combine is not None, "only CRCs are of type FULL_OBJECT"
@@ -180,7 +182,7 @@ def whole_crc(algorithm: ChecksumAlgorithm, parts: Iterable[tuple[bytes, int]]) 
     return total.to_bytes(known.size, "big")
 
 
-def composite(algorithm: ChecksumAlgorithm, values: Sequence[bytes]) -> bytes:
+def composite_checksum(algorithm: ChecksumAlgorithm, values: Sequence[bytes]) -> bytes:
     """Return the COMPOSITE checksum of an object, given the checksums of its parts. S3 displays it with the suffix
     `-N`."""
     running = DIGESTS[algorithm].begin()

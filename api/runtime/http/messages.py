@@ -46,12 +46,12 @@ SINGLE_HEADERS = frozenset(
 """The headers that may appear only once, because they are not lists. A request that repeats one is ambiguous, and is
 refused (RFC 9110 5.3)."""
 
-POLLS = frozenset(
+POLLED_OPERATIONS = frozenset(
     {"minio:metrics", *(f"operator:{subject}" for subject in ("events", "metrics", "status", "trace", "traffic"))}
 )
 """The operations that monitoring tools and the console poll continuously."""
 
-_READ = re.compile(
+_INTERPRETED_HEADER = re.compile(
     "amz-sdk-.*|authorization|cache-control|content-.*|date|.*digest|expect|expires|host|idempotency-key|if-.*|origin"
     "|range|transfer-encoding|x-forwarded-proto|x-(?:amz|copy|metadata|minio)-.*|x-trilith-replica"
     "|x-trilith-batch|x-trilith-original|x-trilith-keeps-originals|x-trilith-quiet|trilith-check-content"
@@ -72,7 +72,7 @@ class RequestBody(Protocol):
         ...
 
 
-class WholeBody:
+class InMemoryBody:
     """A request body that is already entirely in memory."""
 
     def __init__(self, body: bytes) -> None:
@@ -95,10 +95,10 @@ NO_BODY: RequestBody = _NoBody()
 
 
 @runtime_checkable
-class Returnable(Protocol):
+class RewindableBody(Protocol):
     """An iterator over a response body that can take unsent bytes back, so that a stalled client holds no buffers."""
 
-    def take_back(self, unsent: int) -> int:
+    def undo_progress(self, unsent: int) -> int:
         """Take back the last `unsent` bytes of the most recent piece, and yield them again with the next piece.
 
         The caller must stop using the piece. Returns the approximate number of bytes of memory that stay in use.
@@ -106,7 +106,7 @@ class Returnable(Protocol):
 
 
 @record
-class ObjectNote:
+class ObjectOutcome:
     """The outcome for one object in a request that affects several objects. `code` is the error code, or empty on
     success."""
 
@@ -116,7 +116,7 @@ class ObjectNote:
     decided_by: str
 
 
-class Notes(msgspec.Struct):
+class RequestLogFields(msgspec.Struct):
     """The fields that logs and metrics record about a request: its caller, its operation and the authorization
     decision.
 
@@ -131,14 +131,14 @@ class Notes(msgspec.Struct):
     resource: str = ""
     decision: object = None
     operation: str = ""
-    objects: list[ObjectNote] | None = None
+    objects: list[ObjectOutcome] | None = None
     cache_tags: tuple[int, ...] = ()
     """The cache tags under which an edge may cache the response. Empty if the response must not be cached."""
     login: str = ""
     """The name of the user who owns the request's access key. In contrast, `user` may be a display name or a role
     session."""
 
-    def attempt(self, action: str, resource: str) -> None:
+    def record_action(self, action: str, resource: str) -> None:
         """Record the action and the resource of the request.
 
         Only the first call has an effect, because later calls are for additional permissions that the request needs.
@@ -146,16 +146,16 @@ class Notes(msgspec.Struct):
         if not self.resource:
             self.action, self.resource = action, resource
 
-    def decide(self, action: str, resource: str, decision: object, *, allowed: bool) -> None:
+    def record_decision(self, action: str, resource: str, decision: object, *, allowed: bool) -> None:
         """Record an authorization decision. A decision about an additional permission is only recorded if it denies the
         request."""
-        self.attempt(action, resource)
+        self.record_action(action, resource)
         if action == self.action and resource == self.resource:
             self.decision = decision
         elif not allowed:
             self.decision = f"{decision} ({action} on {resource})"
 
-    def refuse(self, reason: str) -> None:
+    def record_denial(self, reason: str) -> None:
         """Record that the request was denied by something other than a policy or an ACL. The reason must not contain
         secrets."""
         self.decision = f"denied: {reason}"
@@ -179,7 +179,7 @@ class Request(msgspec.Struct):
     request_id: str
     deadline: float
     scheme: str = "http"
-    notes: Notes = msgspec.field(default_factory=Notes)
+    notes: RequestLogFields = msgspec.field(default_factory=RequestLogFields)
     tls_version: str = ""
     """The TLS version of the client's connection, such as `1.3`. Empty without TLS, and behind a proxy, where it is
     unknown."""
@@ -219,23 +219,23 @@ def parse_headers(raw: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
     Raises Refused (InvalidHeader) if a header that Trilith interprets is not UTF-8, or a header in SINGLE_HEADERS is
     repeated.
     """
-    fields = list(map(_decoded, raw))
+    fields = list(map(_decode_header, raw))
     headers = dict(fields)
-    return headers if len(headers) == len(fields) else _joined(fields)
+    return headers if len(headers) == len(fields) else _join_repeated_headers(fields)
 
 
 @lru_cache(maxsize=32)  # a client repeats most of its headers in every request
-def _decoded(header: tuple[bytes, bytes]) -> tuple[str, str]:
+def _decode_header(header: tuple[bytes, bytes]) -> tuple[str, str]:
     name = header[0].decode("latin-1")
     try:
         return name, header[1].decode()
     except UnicodeDecodeError:
-        if _READ.fullmatch(name) is not None:
+        if _INTERPRETED_HEADER.fullmatch(name) is not None:
             raise Refused("InvalidHeader", f"the value of header {name!r} is not UTF-8") from None
         return name, header[1].decode("latin-1")  # other headers are opaque bytes (RFC 9110 5.5)
 
 
-def _joined(fields: list[tuple[str, str]]) -> dict[str, str]:
+def _join_repeated_headers(fields: list[tuple[str, str]]) -> dict[str, str]:
     values: dict[str, list[str]] = {}
     for name, value in fields:
         if name in values and name in SINGLE_HEADERS:

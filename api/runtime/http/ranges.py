@@ -30,16 +30,16 @@ def parse_range(header: str | None, size: int) -> Span | None:
     The range is never empty, and ends at or before `size`. Raises Refused (InvalidRange, status 416) if the range
     contains no byte of the object.
     """
-    requested = _one_range(header)
+    requested = _parse_single_range(header)
     if header is None or requested is None:
         return None
     first, last = requested
     if first is None:
         if last == 0:
-            raise _refused(header, size, "the range is empty")
+            raise _invalid_range_error(header, size, "the range is empty")
         return Span(max(0, size - last), size) if size else None
     if first >= size:
-        raise _refused(header, size, "the range starts after the end of the object")
+        raise _invalid_range_error(header, size, "the range starts after the end of the object")
     return Span(first, min(last + 1, size))
 
 
@@ -48,7 +48,7 @@ def range_hint(header: str | None) -> tuple[int, int | None]:
 
     A negative start is relative to the end of the object.
     """
-    if (requested := _one_range(header)) is None:
+    if (requested := _parse_single_range(header)) is None:
         return 0, None
     first, last = requested
     if first is None:
@@ -61,7 +61,7 @@ def content_range(span: Span, size: int) -> str:
     return f"bytes {span.start}-{span.stop - 1}/{size}"
 
 
-def _one_range(header: str | None) -> tuple[int | None, int] | None:
+def _parse_single_range(header: str | None) -> tuple[int | None, int] | None:
     """Return the first and last byte of a header's range, or (None, n) for the last n bytes.
 
     Returns None unless the header contains exactly one valid range.
@@ -76,7 +76,7 @@ def _one_range(header: str | None) -> tuple[int | None, int] | None:
     return (first, last) if first <= last else None
 
 
-def _refused(header: str, size: int, why: str) -> Refused:
+def _invalid_range_error(header: str, size: int, why: str) -> Refused:
     return Refused(
         "InvalidRange",
         f"the range {header[:80]!r} is not valid for an object of {size} bytes: {why}",

@@ -40,12 +40,14 @@ SECRET_SUFFIX = "-customer-key"  # noqa: S105 - the suffix of a header name, not
 
 TAG_BYTES = 16
 _IV_BYTES = 12
-_FORM = rf"{SCHEME} ([!-9;-~]+):([0-9]{{1,12}}):([0-9a-f]{{32}}):(none|plain|encrypted):([!-9;-~]*):([0-9a-f]{{64}})"
+_AUTHORIZATION_PATTERN = (
+    rf"{SCHEME} ([!-9;-~]+):([0-9]{{1,12}}):([0-9a-f]{{32}}):(none|plain|encrypted):([!-9;-~]*):([0-9a-f]{{64}})"
+)
 
 type Content = Literal["none", "plain", "encrypted"]
 
 
-class Claim(NamedTuple):
+class SignedFields(NamedTuple):
     """The fields of the Authorization header that precede the signature.
 
     `signed_at` is in Unix seconds. `names` lists the signed headers in lowercase.
@@ -71,13 +73,13 @@ class Claim(NamedTuple):
         return f"{SCHEME} {':'.join(fields)}"
 
 
-def parse_authorization(authorization: str) -> tuple[Claim, str] | None:
+def parse_authorization(authorization: str) -> tuple[SignedFields, str] | None:
     """Return the signed fields and the signature of an Authorization header, or None if the header has a different
     format."""
-    if (found := re.fullmatch(_FORM, authorization)) is None:
+    if (found := re.fullmatch(_AUTHORIZATION_PATTERN, authorization)) is None:
         return None
     names = tuple(dict.fromkeys(filter(None, found[5].split(";"))))
-    return Claim(found[1], int(found[2]), found[3], cast(Content, found[4]), names), found[6]
+    return SignedFields(found[1], int(found[2]), found[3], cast(Content, found[4]), names), found[6]
 
 
 class RequestKey:
@@ -99,11 +101,11 @@ class RequestKey:
 
     def decrypt(self, data: bytes) -> bytes:
         """Decrypt the output of `encrypt`. Raises ValueError if the data was modified or the key is wrong."""
-        decryption = Decryption(self.cipher(data[:_IV_BYTES]))
-        return decryption.feed(data[_IV_BYTES:]) + decryption.end()
+        decryption = StreamDecryptor(self.cipher(data[:_IV_BYTES]))
+        return decryption.feed(data[_IV_BYTES:]) + decryption.finish()
 
 
-class Decryption:
+class StreamDecryptor:
     """Decrypts a stream that ends with its authentication tag.
 
     The last byte of the plaintext is held back until the tag is verified, so a reader never receives all of a modified
@@ -115,12 +117,12 @@ class Decryption:
         self._held = b""
 
     def feed(self, piece: bytes) -> bytes:
-        """Decrypt the next piece and return its plaintext. The plaintext is unverified until `end` succeeds."""
+        """Decrypt the next piece and return its plaintext. The plaintext is unverified until `finish` succeeds."""
         data = self._held + piece
         self._held = data[-TAG_BYTES - 1 :]
         return self._decryptor.update(memoryview(data)[: -TAG_BYTES - 1])
 
-    def end(self) -> bytes:
+    def finish(self) -> bytes:
         """Verify the authentication tag and return the remaining plaintext. Raises ValueError if any byte was
         modified."""
         from cryptography.exceptions import InvalidTag

@@ -20,28 +20,28 @@ _CATEGORIES = frozenset("LZN")
 _RESERVED = "aws:"
 
 
-def check_tags(tags: dict[str, str], most: int) -> dict[str, str]:
-    """Check that S3 allows the tags and that there are at most `most` of them, and return them.
+def check_tags(tags: dict[str, str], tags_max: int) -> dict[str, str]:
+    """Check that S3 allows the tags and that there are at most `tags_max` of them, and return them.
 
     Raises Refused (InvalidTag) otherwise.
     """
-    if len(tags) > most:
-        raise Refused("InvalidTag", f"There are {len(tags)} tags; at most {most} are allowed")
+    if len(tags) > tags_max:
+        raise Refused("InvalidTag", f"There are {len(tags)} tags; at most {tags_max} are allowed")
     for key, value in tags.items():
-        if not 0 < len(key) <= KEY_CHARACTERS_MAX or not _allowed(key):
-            raise _invalid("key", key, f"1 to {KEY_CHARACTERS_MAX}")
-        if len(value) > VALUE_CHARACTERS_MAX or not _allowed(value):
-            raise _invalid("value", value, f"0 to {VALUE_CHARACTERS_MAX}")
+        if not 0 < len(key) <= KEY_CHARACTERS_MAX or not _has_only_allowed_characters(key):
+            raise _invalid_tag_error("key", key, f"1 to {KEY_CHARACTERS_MAX}")
+        if len(value) > VALUE_CHARACTERS_MAX or not _has_only_allowed_characters(value):
+            raise _invalid_tag_error("value", value, f"0 to {VALUE_CHARACTERS_MAX}")
         if key.lower().startswith(_RESERVED):
             raise Refused("InvalidTag", f"System tags cannot be added/updated by requester: {key[:80]!r}")
     return tags
 
 
-def _allowed(text: str) -> bool:
+def _has_only_allowed_characters(text: str) -> bool:
     return all(character in _PUNCTUATION or unicodedata.category(character)[0] in _CATEGORIES for character in text)
 
 
-def _invalid(what: str, text: str, length: str) -> Refused:
+def _invalid_tag_error(what: str, text: str, length: str) -> Refused:
     return Refused(
         "InvalidTag",
         f"The tag {what} {text[:80]!r} ({len(text)} characters) is not allowed: it must have {length} letters, digits,"

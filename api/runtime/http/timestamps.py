@@ -8,20 +8,20 @@ from functools import lru_cache
 def iso_time(time_ms: int) -> str:
     """Format Unix milliseconds in ISO 8601, such as `2026-01-31T12:00:00.000Z`."""
     second, ms = divmod(time_ms, 1000)
-    return f"{_second(second)}.{ms:03d}Z"
+    return f"{_format_seconds(second)}.{ms:03d}Z"
 
 
-def iso_second(time_ms: int) -> str:
+def iso_time_in_seconds(time_ms: int) -> str:
     """Format Unix milliseconds in ISO 8601, rounded down to the second as in S3.
 
     Clients compare the times in a listing with Last-Modified, which has no milliseconds
     (`aws s3 sync --exact-timestamps`).
     """
-    return f"{_second(time_ms // 1000)}.000Z"
+    return f"{_format_seconds(time_ms // 1000)}.000Z"
 
 
 @lru_cache(maxsize=1024)
-def _second(second: int) -> str:
+def _format_seconds(second: int) -> str:
     """Format Unix seconds as a date and time. The result is cached, because the objects in a listing were often created
     within a few seconds."""
     at = time.gmtime(second)

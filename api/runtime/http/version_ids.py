@@ -5,13 +5,13 @@ from copy import replace
 from typing import Any, Protocol
 
 from cluster.errors import Refused
-from metaraft.protocol.model import Which
-from metaraft.protocol.originals import NULL, is_version_id, version_id
+from metaraft.protocol.model import VersionSelector
+from metaraft.protocol.originals import NULL_VERSION_ID, is_version_id, version_id
 
-__all__ = ["NULL", "id_of", "in_commit_key", "parse_version", "which_id"]
+__all__ = ["NULL_VERSION_ID", "normalize_for_idempotency_key", "parse_version", "selector_version_id", "version_id_of"]
 
 
-class Identified(Protocol):
+class HasVersionId(Protocol):
     """An object version, or any value with the fields from which a version id is built."""
 
     @property
@@ -22,30 +22,34 @@ class Identified(Protocol):
     def stored_id(self) -> str: ...
 
 
-def id_of(one: Identified) -> str:
+def version_id_of(one: HasVersionId) -> str:
     """Return the version id that clients see for an object version."""
     return version_id(one.revision, one.null, one.stored_id)
 
 
-def parse_version(text: str) -> Which:
+def parse_version(text: str) -> VersionSelector:
     """Parse a version id into a selector for that version. Raises Refused (InvalidArgument) if the id is malformed."""
     if not is_version_id(text):
         raise Refused("InvalidArgument", "Invalid version id specified")
-    return Which.of(text)
+    return VersionSelector.from_version_id(text)
 
 
-def which_id(which: Which) -> str:
+def selector_version_id(which: VersionSelector) -> str:
     """Return the version id for a version selector that was parsed from a request."""
     return version_id(which.revision or 0, which.revision is None, which.version_id)
 
 
-def in_commit_key(value: Any) -> object:
-    """Normalize the version selectors (`Which`) in a value, for use in an idempotency key.
+def normalize_for_idempotency_key(value: Any) -> object:
+    """Normalize the version selectors (`VersionSelector`) in a value, for use in an idempotency key.
 
     A version id that releases below feature level 5 support gets the form that it has in those releases. So a retry
     during an upgrade still finds the result of the first attempt.
     """
-    if isinstance(value, Which):
+    if isinstance(value, VersionSelector):
         return value if value.revision == 0 else (value.revision,)
     names = [name for name in ("which", "version", "name", "source") if hasattr(value, name)]
-    return replace(value, **{name: in_commit_key(getattr(value, name)) for name in names}) if names else value
+    return (
+        replace(value, **{name: normalize_for_idempotency_key(getattr(value, name)) for name in names})
+        if names
+        else value
+    )

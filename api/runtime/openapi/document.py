@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, get_args
 import msgspec
 
 from api.runtime.openapi.operations import Operation
-from api.runtime.openapi.parameters import PARAMETERS, REQUIRED
+from api.runtime.openapi.parameters import PARAMETERS, REQUIRED_PARAMETERS
 from trilith import __version__
 
 type Json = dict[str, Any]
@@ -43,20 +43,20 @@ class Route(NamedTuple):
     needs: str
 
 
-def document(title: str, text: str, routes: Sequence[Route], error: type) -> Json:
+def build_document(title: str, text: str, routes: Sequence[Route], error: type) -> Json:
     """Return the OpenAPI document of an API. `error` is the type of the body of every error response."""
-    used = (shape for route in routes for shape in (_body(route.operation)[0], *route.operation.returns))
+    used = (shape for route in routes for shape in (_request_body_type(route.operation)[0], *route.operation.returns))
     shapes = [shape for shape in dict.fromkeys((error, *used)) if shape is not None and shape not in _NOT_JSON]
     schemas, components = msgspec.json.schema_components(shapes, ref_template=_COMPONENTS + "{name}")
-    named = {_short(name): schema for name, schema in components.items()}
+    named = {_short_schema_name(name): schema for name, schema in components.items()}
     assert len(named) == len(components), "two types in the OpenAPI document have the same short name"
     content = _NOT_JSON | {
-        shape: {"application/json": {"schema": _portable(schema)}}
+        shape: {"application/json": {"schema": _simplify_schema(schema)}}
         for shape, schema in zip(shapes, schemas, strict=True)
     }
     paths: dict[str, Json] = {}
     for route in routes:
-        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, content, error)
+        paths.setdefault(route.path, {})[route.method.lower()] = _describe_operation(route, content, error)
     return {
         "openapi": "3.1.0",
         "info": {"title": title, "version": __version__, "description": text},
@@ -64,13 +64,13 @@ def document(title: str, text: str, routes: Sequence[Route], error: type) -> Jso
         "paths": dict(sorted(paths.items())),
         "components": {
             # Client generators name their classes after the titles, and the default titles are not unique.
-            "schemas": {name: _portable(schema) | {"title": name} for name, schema in sorted(named.items())},
+            "schemas": {name: _simplify_schema(schema) | {"title": name} for name, schema in sorted(named.items())},
             "securitySchemes": _SECURITY,
         },
     }
 
 
-def _portable(schema: Any) -> Any:
+def _simplify_schema(schema: Any) -> Any:
     """Return a schema that client generators can read.
 
     References get short names. The `"items": false` of tuples is removed, because generators cannot read it and
@@ -78,16 +78,18 @@ def _portable(schema: Any) -> Any:
     """
     match schema:
         case dict():
-            return {name: _portable(value) for name, value in schema.items() if (name, value) != ("items", False)}
+            return {
+                name: _simplify_schema(value) for name, value in schema.items() if (name, value) != ("items", False)
+            }
         case list() | tuple():
-            return list(map(_portable, schema))
+            return list(map(_simplify_schema, schema))
         case str() if schema.startswith(_COMPONENTS):
-            return _COMPONENTS + _short(schema.removeprefix(_COMPONENTS))
+            return _COMPONENTS + _short_schema_name(schema.removeprefix(_COMPONENTS))
         case _:
             return schema
 
 
-def _short(name: str) -> str:
+def _short_schema_name(name: str) -> str:
     """Shorten a schema name, for example `lifecycle.configuration.Rule` to `LifecycleRule`.
 
     msgspec prefixes a name with its module if two types have that name.
@@ -97,7 +99,7 @@ def _short(name: str) -> str:
     return "".join(subjects[-1:]).title().replace("_", "") + last
 
 
-def _operation(route: Route, content: dict[object, Json], error: type) -> Json:
+def _describe_operation(route: Route, content: dict[object, Json], error: type) -> Json:
     operation, is_head = route.operation, route.method == "HEAD"
     name = f"head_{operation.name.removeprefix('get_')}" if is_head else operation.name
 
@@ -115,9 +117,9 @@ def _operation(route: Route, content: dict[object, Json], error: type) -> Json:
         "description": f"{operation.text}\n\n{route.needs}".strip(),
         "tags": [route.tag],
         "parameters": [
-            *(_parameter(each, "path") for each in re.findall(r"\{(\w+)\}", route.path)),
-            *(_parameter(each, "query") for each in operation.query),
-            *(_parameter(each, "header") for each in operation.headers),
+            *(_describe_parameter(each, "path") for each in re.findall(r"\{(\w+)\}", route.path)),
+            *(_describe_parameter(each, "query") for each in operation.query),
+            *(_describe_parameter(each, "header") for each in operation.headers),
         ],
         "responses": responses
         | {
@@ -126,13 +128,13 @@ def _operation(route: Route, content: dict[object, Json], error: type) -> Json:
             )
         },
     }
-    body, is_required = _body(operation)
+    body, is_required = _request_body_type(operation)
     if body is not None:
         found["requestBody"] = {"required": is_required, "content": content[body]}
     return found
 
 
-def _body(operation: Operation) -> tuple[object, bool]:
+def _request_body_type(operation: Operation) -> tuple[object, bool]:
     """Return the type of the request body, and whether the body is required."""
     match get_args(operation.body):
         case (shape, optional) if optional is NoneType:
@@ -141,8 +143,8 @@ def _body(operation: Operation) -> tuple[object, bool]:
             return operation.body, True
 
 
-def _parameter(name: str, place: str) -> Json:
+def _describe_parameter(name: str, location: str) -> Json:
     kind, text = PARAMETERS.get(name, ("string", ""))
-    is_required = place == "path" or (place == "query" and name in REQUIRED)
-    found = {"name": name, "in": place, "required": is_required, "schema": {"type": kind}}
+    is_required = location == "path" or (location == "query" and name in REQUIRED_PARAMETERS)
+    found = {"name": name, "in": location, "required": is_required, "schema": {"type": kind}}
     return found | ({"description": text} if text else {})

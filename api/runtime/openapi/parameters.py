@@ -91,13 +91,17 @@ PARAMETERS: dict[str, tuple[str, str]] = {
     "x-amz-storage-class": ("string", "The name of a storage class."),
 }
 
-REQUIRED = frozenset({"action", "at", "from", "id", "key"})
+REQUIRED_PARAMETERS = frozenset({"action", "at", "from", "id", "key"})
 """The query parameters that are required on every route that accepts them."""
 
-NEW_OBJECT = ("x-amz-storage-class", "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id")
+NEW_OBJECT_HEADERS = (
+    "x-amz-storage-class",
+    "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+)
 """The headers of a request that creates an object or starts a multipart upload."""
 
-CONTENT = ("Content-MD5", "Repr-Digest", "X-Copy-Source", "X-Copy-Source-Version")
+CONTENT_HEADERS = ("Content-MD5", "Repr-Digest", "X-Copy-Source", "X-Copy-Source-Version")
 """The headers of a request that uploads or copies content."""
 
 CONDITIONS = ("If-Match", "If-None-Match")

@@ -20,7 +20,7 @@ import trio
 from cluster import import_lazily
 from cluster.limits import KIB
 from cluster.outside_proxy import proxy_url
-from cluster.outside_tls import outside_context
+from cluster.outside_tls import outbound_tls_context
 
 if TYPE_CHECKING:
     import httpx2
@@ -35,10 +35,10 @@ RESPONSE_BYTES_MAX = 256 * KIB
 """The maximum size of a response body. The largest expected body is the key set of an OpenID Connect issuer."""
 
 CONNECTIONS_MAX = 32
-"""The maximum number of connections that one `Service` opens."""
+"""The maximum number of connections that one `ExternalHttpClient` opens."""
 
 
-class Service(trio.abc.AsyncResource):
+class ExternalHttpClient(trio.abc.AsyncResource):
     """An HTTP client with a connection pool for one external server.
 
     `tls` creates the TLS context, and is called in a thread at the first request. If `uses_proxy` is true, the client
@@ -46,9 +46,13 @@ class Service(trio.abc.AsyncResource):
     """
 
     def __init__(
-        self, silence_s: float, tls: Callable[[], ssl.SSLContext] = outside_context, *, uses_proxy: bool = False
+        self,
+        idle_timeout_s: float,
+        tls: Callable[[], ssl.SSLContext] = outbound_tls_context,
+        *,
+        uses_proxy: bool = False,
     ) -> None:
-        self._silence_s = silence_s
+        self._idle_timeout_s = idle_timeout_s
         self._open = partial(_open_transport, tls=tls, uses_proxy=uses_proxy)
         self._transport: httpx2.AsyncHTTPTransport | None = None
         self._opening = trio.Lock()
@@ -59,10 +63,10 @@ class Service(trio.abc.AsyncResource):
         A user name and password in the URL are sent with Basic authentication. Raises OSError if the request fails, and
         passes on the errors of `tls`.
         """
-        status, _, received = await self.exchange(url, headers, body)
+        status, _, received = await self.call_with_headers(url, headers, body)
         return status, received
 
-    async def exchange(
+    async def call_with_headers(
         self, url: str, headers: Mapping[str, str], body: bytes | None = None, *, reads_body: bool = True
     ) -> tuple[int, Mapping[str, str], bytes]:
         """Send a request as `call` does, and return the status, the headers and the body of the response."""
@@ -73,13 +77,17 @@ class Service(trio.abc.AsyncResource):
                         self._transport = await trio.to_thread.run_sync(self._open, url)
                 response = await self._transport.handle_async_request(self._request(url, headers, body))
                 async with aclosing(response):
-                    return response.status_code, response.headers, await _read(response) if reads_body else b""
+                    return (
+                        response.status_code,
+                        response.headers,
+                        await _read_limited_body(response) if reads_body else b"",
+                    )
         except (trio.TooSlowError, httpx2.TimeoutException):
             raise TimeoutError("the server did not respond in time") from None
         except httpx2.ProxyError as error:
             raise OSError(f"the proxy has refused the connection: {error}") from None
         except (httpx2.HTTPError, httpx2.InvalidURL, UnicodeError) as error:
-            raise _system_error(error) or OSError(f"the HTTP request failed: {type(error).__name__}") from None
+            raise _underlying_os_error(error) or OSError(f"the HTTP request failed: {type(error).__name__}") from None
 
     async def aclose(self) -> None:
         """Close the connections. A later call opens new ones."""
@@ -92,7 +100,7 @@ class Service(trio.abc.AsyncResource):
         if userinfo := httpx2.URL(url).userinfo:
             login = unquote_to_bytes(userinfo if b":" in userinfo else userinfo + b":")
             sent["authorization"] = f"Basic {b64encode(login).decode()}"
-        method, limits = "GET" if body is None else "POST", {"timeout": httpx2.Timeout(self._silence_s).as_dict()}
+        method, limits = "GET" if body is None else "POST", {"timeout": httpx2.Timeout(self._idle_timeout_s).as_dict()}
         return httpx2.Request(method, url, headers={**sent, **headers}, content=body, extensions=limits)
 
 
@@ -120,11 +128,11 @@ def _environment_proxy(server: "httpx2.URL") -> "httpx2.Proxy | None":
     if not address or proxy_bypass(server.netloc.decode()):
         return None
     if scheme == "https" and server.scheme == "http":
-        return httpx2.Proxy(f"https://{address}", ssl_context=outside_context())
+        return httpx2.Proxy(f"https://{address}", ssl_context=outbound_tls_context())
     return httpx2.Proxy(f"http://{address}")  # as in urllib, a tunnel begins without TLS whatever the scheme
 
 
-async def _read(response: "httpx2.Response") -> bytes:
+async def _read_limited_body(response: "httpx2.Response") -> bytes:
     body = bytearray()
     with trio.CancelScope() as reading:
         async for piece in response.aiter_raw():
@@ -136,7 +144,7 @@ async def _read(response: "httpx2.Response") -> bytes:
     return bytes(body)
 
 
-def _system_error(error: BaseException | None) -> OSError | None:
+def _underlying_os_error(error: BaseException | None) -> OSError | None:
     """Return the socket or TLS error that caused an httpx2 error, or None. The text of the httpx2 error itself is often
     empty."""
     while error is not None and not (isinstance(error, OSError) and error.errno):

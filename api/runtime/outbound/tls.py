@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from cluster.errors import Refused
-from cluster.outside_tls import outside_context
+from cluster.outside_tls import outbound_tls_context
 from cluster.rpc.shared_memory import create_memory_file
 
 
@@ -17,13 +17,13 @@ def tls_context(ca: str, certificate: str) -> ssl.SSLContext:
     (InvalidArgument) if either text is not valid PEM.
     """
     try:
-        with _in_memory(ca) as path:
-            context = outside_context(path if ca else None)
+        with _memory_file_path(ca) as path:
+            context = outbound_tls_context(path if ca else None)
     except OSError:
         raise Refused("InvalidArgument", "the target's CA is not a certificate in PEM format") from None
     if certificate:
         try:
-            with _in_memory(certificate) as path:
+            with _memory_file_path(certificate) as path:
                 context.load_cert_chain(path, password=b"")  # without a password, OpenSSL would prompt on the terminal
         except OSError:
             message = "the client's certificate must be in PEM format, followed by its key without a passphrase"
@@ -32,7 +32,7 @@ def tls_context(ca: str, certificate: str) -> ssl.SSLContext:
 
 
 @contextmanager
-def _in_memory(text: str) -> Iterator[str]:
+def _memory_file_path(text: str) -> Iterator[str]:
     """Yield the path of an in-memory file that contains the text.
 
     `ssl` can load a key only from a file, and the key must not be written to a disk.

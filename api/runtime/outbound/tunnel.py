@@ -18,12 +18,12 @@ async def open_stream(host: str, port: int) -> trio.SocketStream:
 
     The caller must set a timeout. Raises OSError if the connection fails or the proxy refuses it.
     """
-    place = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
-    if (proxy := proxy_for(f"//{place}")) is None:
+    host_and_port = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
+    if (proxy := proxy_for(f"//{host_and_port}")) is None:
         return await trio.open_tcp_stream(host, port)
     stream = await open_proxy(proxy)
     try:
-        status = await _connect(stream, place, proxy)
+        status = await _send_connect_request(stream, host_and_port, proxy)
         if not 200 <= status < 300:
             raise OSError(f"the proxy has refused the connection: {status or 'no response in HTTP'}")
     except BaseException:
@@ -40,12 +40,14 @@ async def open_proxy(proxy: Proxy) -> trio.SocketStream:
         raise OSError(f"the proxy {proxy.host}:{proxy.port} cannot be reached") from None
 
 
-async def _connect(stream: trio.SocketStream, place: str, proxy: Proxy) -> int:
+async def _send_connect_request(stream: trio.SocketStream, host_and_port: str, proxy: Proxy) -> int:
     """Send a CONNECT request to the proxy, and return the status of its response, or 0 if there is no valid
     response."""
     head = b""
     try:
-        await stream.send_all(f"CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n{proxy.header_lines}\r\n".encode())
+        await stream.send_all(
+            f"CONNECT {host_and_port} HTTP/1.1\r\nHost: {host_and_port}\r\n{proxy.header_lines}\r\n".encode()
+        )
         while not head.endswith(b"\r\n\r\n"):
             # Byte by byte, because the server's greeting may directly follow the headers.
             byte = await stream.receive_some(1)

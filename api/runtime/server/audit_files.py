@@ -23,14 +23,14 @@ from typing import NamedTuple
 
 from cluster.config import FILE_NAME
 from cluster.limits import KIB, MIB
-from cluster.local.setup import is_inside
+from cluster.local.setup import is_inside_cluster_folder
 from cluster.work_folder import RUN_NAME, is_work_folder, server_folders
 
 FILE_BYTES_MAX = 64 * MIB
 """The size at which the audit file is rotated. The file is renamed to `.1`, after `.1` has been renamed to `.2`, and so
 on."""
 
-FILES = 5
+FILES_KEPT = 5
 """The number of audit files that are kept, including the current file."""
 
 WAIT_S = 2.0
@@ -43,7 +43,7 @@ _COMPARED_BYTES = 4 * KIB
 _LINE_START = b'{"time":"'
 
 
-class _State(NamedTuple):
+class _CopyState(NamedTuple):
     """The state of one copy of the audit log: the time in its last line, and the sizes of its files, with the current
     file first."""
 
@@ -59,17 +59,17 @@ class AuditFiles:
     """
 
     def __init__(self, file: Path, base: str, directory: str) -> None:
-        self.has_copies = is_work_folder(base) and is_inside(directory)
+        self.has_copies = is_work_folder(base) and is_inside_cluster_folder(directory)
         self._file, self._base, self._directory = file, base, directory
         self._threads: dict[Path, threading.Thread] = {}
         self._current: set[Path] = set()  # the copies that had all lines after the last call of `append`
         self._retry_at = 0.0
 
     @property
-    def is_due(self) -> bool:
+    def needs_catch_up(self) -> bool:
         """Whether a copy may be missing lines, so that `append` should be called to update it. Does not access the
         drives."""
-        self._current &= (copies := {*self._copies()})
+        self._current &= (copies := {*self._copy_paths()})
         return copies != self._current and time.monotonic() >= self._retry_at
 
     def append(self, lines: bytes) -> None:
@@ -82,28 +82,32 @@ class AuditFiles:
             return
         with open(Path(self._base, RUN_NAME, f"{self._file.name}.lock"), "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # the extra processes of a node share its files
-            former, self._current, self._retry_at = self._current, set(), time.monotonic() + RETRY_S
-            states = self._on_each(copies := self._copies() or [self._file], _state)
-            latest = max(states, key=lambda file: (file in former, states[file].last_time, sum(states[file].sizes)))
-            whole = [file for file in states if states[file] == states[latest]]
+            previous, self._current, self._retry_at = self._current, set(), time.monotonic() + RETRY_S
+            states = self._access_in_parallel(copies := self._copy_paths() or [self._file], _read_copy_state)
+            latest = max(states, key=lambda file: (file in previous, states[file].last_time, sum(states[file].sizes)))
+            up_to_date = [file for file in states if states[file] == states[latest]]
             with suppress(OSError):
-                caught_up = self._on_each(states.keys() - whole, partial(_catch_up, latest=latest), patient=False)
-                whole += [file for file in caught_up if caught_up[file] == states[latest]]
-            self._current = {*(self._on_each(whole, partial(_append, lines=lines)) if lines else whole)}
+                caught_up = self._access_in_parallel(
+                    states.keys() - up_to_date, partial(_catch_up, latest=latest), waits_for_first=False
+                )
+                up_to_date += [file for file in caught_up if caught_up[file] == states[latest]]
+            self._current = {
+                *(self._access_in_parallel(up_to_date, partial(_append, lines=lines)) if lines else up_to_date)
+            }
             if len(self._current) == len(copies):
                 self._retry_at = 0.0
 
-    def _copies(self) -> list[Path]:
+    def _copy_paths(self) -> list[Path]:
         folders = server_folders(self._base) if self.has_copies else ()
         return [Path(one.path, self._directory, self._file.name) for one in folders if one.works]
 
-    def _on_each[T](
-        self, files: Collection[Path], access: Callable[[Path], T], *, patient: bool = True
+    def _access_in_parallel[T](
+        self, files: Collection[Path], access: Callable[[Path], T], *, waits_for_first: bool = True
     ) -> dict[Path, T]:
         """Call `access` for each file in its own thread, and return the results of the calls that succeed in time.
 
-        If `patient` is true, waits without a timeout for the first success, because all drives may have to spin up.
-        Raises OSError if no call succeeds.
+        If `waits_for_first` is true, waits without a timeout for the first success, because all drives may have to spin
+        up. Raises OSError if no call succeeds.
         """
         results: dict[Path, T] = {}
         errors: list[OSError] = []
@@ -124,21 +128,21 @@ class AuditFiles:
                 self._threads[file].join(max(0.0, deadline - time.monotonic()))
             if results:
                 return results.copy()
-            if not patient or len(errors) == len(free):
+            if not waits_for_first or len(errors) == len(free):
                 raise errors[0] if errors else OSError(errno.ETIMEDOUT, "no drive of the audit log responds")
 
 
-def _numbered(file: Path, number: int) -> Path:
+def _rotated_path(file: Path, number: int) -> Path:
     return file.with_name(f"{file.name}.{number}") if number else file
 
 
-def _size(file: Path) -> int:
+def _size_or_zero(file: Path) -> int:
     with suppress(FileNotFoundError):
         return file.stat().st_size
     return 0
 
 
-def _state(file: Path) -> _State:
+def _read_copy_state(file: Path) -> _CopyState:
     """Return the state of one copy of the audit log.
 
     Raises OSError if the server's folder is missing, so that no line is written to a mount point whose drive is not
@@ -148,53 +152,56 @@ def _state(file: Path) -> _State:
         raise FileNotFoundError(
             errno.ENOENT, f"the server's directory that should contain {file} is empty; check that its drive is mounted"
         )
-    return _State(_last_time(file), tuple(_size(_numbered(file, number)) for number in range(FILES)))
+    return _CopyState(
+        _last_line_time(file), tuple(_size_or_zero(_rotated_path(file, number)) for number in range(FILES_KEPT))
+    )
 
 
-def _read(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
+def _read_at(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
     with file.open("rb") as opened:
         opened.seek(max(0, start))
         return opened.read(length)
 
 
-def _last_time(file: Path) -> bytes:
+def _last_line_time(file: Path) -> bytes:
     """Return the timestamp in the last line of a copy, or empty bytes if the copy has no lines."""
-    for one in (file, _numbered(file, 1)):
-        for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size(one)) else ():  # one line may list 1,000 objects
-            _, found, rest = _read(one, size - length, length).rpartition(_LINE_START)
+    for one in (file, _rotated_path(file, 1)):
+        # One line may list 1,000 objects.
+        for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size_or_zero(one)) else ():
+            _, found, rest = _read_at(one, size - length, length).rpartition(_LINE_START)
             if found:
                 return rest.partition(b'"')[0]
     return b""
 
 
-def _is_start_of(file: Path, other: Path) -> bool:
+def _is_prefix_of(file: Path, other: Path) -> bool:
     """Return whether the content of `file` is a prefix of the content of `other`.
 
     Only the last bytes of `file` are compared. That is enough, because the lines contain random request ids.
     """
-    start = max(0, (size := _size(file)) - _COMPARED_BYTES)
-    return size <= _size(other) and _read(file, start, size - start) == _read(other, start, size - start)
+    start = max(0, (size := _size_or_zero(file)) - _COMPARED_BYTES)
+    return size <= _size_or_zero(other) and _read_at(file, start, size - start) == _read_at(other, start, size - start)
 
 
-def _catch_up(file: Path, latest: Path) -> _State:
+def _catch_up(file: Path, latest: Path) -> _CopyState:
     """Make a copy equal to the `latest` one, and return its state."""
     file.parent.mkdir(mode=0o700, exist_ok=True)
-    sources = [_numbered(latest, number) for number in range(FILES)]
-    for number in reversed(range(FILES)):  # the latest copy may have been rotated meanwhile
-        if _size(own := _numbered(file, number)):
-            same = next((at for at, source in enumerate(sources) if at >= number and _is_start_of(own, source)), None)
+    sources = [_rotated_path(latest, number) for number in range(FILES_KEPT)]
+    for number in reversed(range(FILES_KEPT)):  # the latest copy may have been rotated meanwhile
+        if _size_or_zero(own := _rotated_path(file, number)):
+            same = next((at for at, source in enumerate(sources) if at >= number and _is_prefix_of(own, source)), None)
             if same is not None:
-                own.replace(_numbered(file, same))
-            elif _size(sources[-1]) and _last_time(own) < _read(sources[-1], len(_LINE_START)):
+                own.replace(_rotated_path(file, same))
+            elif _size_or_zero(sources[-1]) and _last_line_time(own) < _read_at(sources[-1], len(_LINE_START)):
                 own.unlink()  # the file is older than all files that the latest copy keeps
             else:
                 own.rename(f"{file}.other-{time.time_ns()}")
     for number, source in enumerate(sources):
-        if _size(own := _numbered(file, number)) < _size(source):
+        if _size_or_zero(own := _rotated_path(file, number)) < _size_or_zero(source):
             with source.open("rb") as old, open(own, "ab", opener=_open_private) as new:
                 old.seek(new.tell())
                 shutil.copyfileobj(old, new)
-    return _state(file)
+    return _read_copy_state(file)
 
 
 def _open_private(path: str, flags: int) -> int:
@@ -213,9 +220,9 @@ def _append(file: Path, lines: bytes) -> None:
             os.ftruncate(fd, size - written)  # a partial line would corrupt the next line
             raise OSError(errno.ENOSPC, f"only {written} of {len(lines)} bytes could be written to {file}")
         if size >= FILE_BYTES_MAX and file.exists() and os.path.samestat(file.stat(), os.fstat(fd)):
-            for number in range(FILES - 1, 0, -1):
-                older = _numbered(file, number - 1)
+            for number in range(FILES_KEPT - 1, 0, -1):
+                older = _rotated_path(file, number - 1)
                 if older.exists():
-                    older.replace(_numbered(file, number))
+                    older.replace(_rotated_path(file, number))
     finally:
         os.close(fd)

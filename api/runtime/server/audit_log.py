@@ -18,16 +18,16 @@ from urllib.parse import unquote, urlsplit
 import msgspec
 import trio
 
-from api.runtime.http.messages import POLLS, Notes, Request
+from api.runtime.http.messages import POLLED_OPERATIONS, Request, RequestLogFields
 from api.runtime.http.timestamps import iso_time
-from api.runtime.outbound.http import Service
+from api.runtime.outbound.http import ExternalHttpClient
 from api.runtime.outbound.retry_after import retry_after_s
 from api.runtime.server.audit_files import AuditFiles
 from api.runtime.workers.states import WorkerState
 from cluster.backoff import Backoff
 from cluster.config import AUDIT_TOKEN_USER, AuditConfig
 from cluster.errors import Refused, Unavailable
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.log import get_logger
 from cluster.tasks import move_on_after_running
 from cluster.text import plural, printable_json
@@ -52,10 +52,10 @@ NAME_CHARS_MAX = 1200
 BATCH_S = 0.5
 """How long audit lines are collected before they are written as one batch."""
 
-COPY_S = 1.0
+COPY_CHECK_S = 1.0
 """How often a server checks whether the copy of the audit log in one of its folders is missing lines."""
 
-WEBHOOK_S = 10.0
+WEBHOOK_IDLE_TIMEOUT_S = 10.0
 """The idle timeout for a POST to the audit webhook."""
 
 RETRY = Backoff(0.5, 10.0)
@@ -64,14 +64,14 @@ RETRY_AFTER_S_MAX = 60.0
 """The longest Retry-After delay from the webhook that is honored. It is limited because the queue keeps filling during
 the delay."""
 
-LOSS_SHOWN_S = 3600.0
+LOSS_REPORTED_S = 3600.0
 """The minimum time for which the status keeps reporting lost audit lines after the destination has recovered."""
 
-_REJECTING = frozenset({400, 413, 422})
-_OF_EDGES = frozenset({"EdgeCall", "EdgePoll"})
-_UNLOGGED = _OF_EDGES | POLLS
-_READING = frozenset({"GET", "HEAD", "OPTIONS"})
-_REFUSED = frozenset({401, 403})
+_BODY_REJECTED_STATUSES = frozenset({400, 413, 422})
+_EDGE_OPERATIONS = frozenset({"EdgeCall", "EdgePoll"})
+_UNLOGGED = _EDGE_OPERATIONS | POLLED_OPERATIONS
+_READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+_DENIED_STATUSES = frozenset({401, 403})
 
 _log = get_logger("audit")
 _encode = msgspec.json.Encoder().encode
@@ -86,7 +86,7 @@ class ObjectEntry(msgspec.Struct, omit_defaults=True):
     decided_by: str = ""
 
 
-class Line(msgspec.Struct, omit_defaults=True):
+class AuditLine(msgspec.Struct, omit_defaults=True):
     """The audit log line for one request.
 
     If `user` is empty, the request was anonymous, or failed to authenticate with `access_key`. `decided_by` says what
@@ -134,22 +134,24 @@ class AuditLog:
             self._destinations.append(_Destination("file", self._files.append))
             if config.webhook:
                 # Each POST runs in its own event loop in the thread, so that cancelling `run` does not abort the POST.
-                webhook = _Destination("webhook", lambda lines: trio.run(_post, config.webhook, lines), wait_resumed)
+                webhook = _Destination(
+                    "webhook", lambda lines: trio.run(_post_to_webhook, config.webhook, lines), wait_resumed
+                )
                 self._destinations.append(webhook)
         self.workers = [destination.state for destination in self._destinations]
 
     @property
-    def is_settled(self) -> bool:
+    def is_flushed(self) -> bool:
         """Whether all lines have been written, and no lost lines remain to be reported in the status."""
-        return all(destination.is_settled for destination in self._destinations)
+        return all(destination.is_flushed for destination in self._destinations)
 
-    def note(self, request: Request, status: int, code: str) -> None:
+    def record_request(self, request: Request, status: int, code: str) -> None:
         """Queue the audit line for a finished request, if this kind of request is audited."""
-        is_read = request.method in _READING or request.notes.operation in _OF_EDGES
-        is_optional = is_read and status not in _REFUSED
+        is_read = request.method in _READ_METHODS or request.notes.operation in _EDGE_OPERATIONS
+        is_optional = is_read and status not in _DENIED_STATUSES
         if not self._destinations or (is_optional and (not self._has_reads or request.notes.operation in _UNLOGGED)):
             return
-        line = _line(request, request.notes, status, code, self._now())
+        line = _build_audit_line(request, request.notes, status, code, self._now())
         for destination in self._destinations:
             destination.put_nowait(line, QUEUE_MAX // 2 if is_optional else QUEUE_MAX)
 
@@ -160,10 +162,10 @@ class AuditLog:
             for destination in self._destinations:
                 nursery.start_soon(destination.run)
             while self._destinations and self._files.has_copies:
-                if self._files.is_due:
+                if self._files.needs_catch_up:
                     with suppress(OSError):
                         await trio.to_thread.run_sync(self._files.append, b"", abandon_on_cancel=True)
-                await doze(COPY_S)
+                await sleep_while_idle(COPY_CHECK_S)
             await trio.sleep_forever()
 
 
@@ -181,28 +183,28 @@ class _Destination:
         self._name = name
         self._write = write
         self.state = WorkerState(f"audit_{name}")
-        self._queue: list[Line] = []
+        self._queue: list[AuditLine] = []
         self._queued = trio.Event()
         self._queued_objects = 0
         self._dropped = 0  # lines dropped after the last line in the queue
         self._failed = 0  # lines of all failed writes since the last success
-        self._taken: list[Line] = []  # lines removed from the queue but not written yet
+        self._pending: list[AuditLine] = []  # lines removed from the queue but not written yet
         self._unconfirmed = 0
         self._lines_max = QUEUE_MAX  # the maximum number of lines in one write
         self._is_failing = False
         self._lost, self._lost_at = 0, -math.inf
 
     @property
-    def is_settled(self) -> bool:
-        return not (self._queue or self._taken or self.state.failures)
+    def is_flushed(self) -> bool:
+        return not (self._queue or self._pending or self.state.failures)
 
-    def put_nowait(self, line: Line, queue_max: int) -> None:
+    def put_nowait(self, line: AuditLine, queue_max: int) -> None:
         objects = self._queued_objects + len(line.objects)
         if len(self._queue) >= queue_max or objects > QUEUED_OBJECTS_MAX:
             self._dropped += 1
-            self._note_loss(1)
+            self._record_loss(1)
             return
-        self._queue.append(_after_dropped(line, self._dropped))
+        self._queue.append(_add_dropped_count(line, self._dropped))
         self._queued_objects, self._dropped = objects, 0
         self._queued.set()
 
@@ -219,7 +221,7 @@ class _Destination:
         finally:
             with move_on_after_running(1, shield=True):
                 await self._flush()
-            if left := len(self._taken) + len(self._queue) + self._unconfirmed:
+            if left := len(self._pending) + len(self._queue) + self._unconfirmed:
                 _log.warning(
                     "audit_log_failed",
                     destination=self._name,
@@ -229,24 +231,24 @@ class _Destination:
     async def _flush(self) -> float:
         """Write all queued lines. Return the delay before a retry, or 0 if no retry is needed."""
         try:
-            await self._write_taken()
-            self._taken, self._queue = self._queue, []
+            await self._write_pending()
+            self._pending, self._queue = self._queue, []
             self._queued_objects, self._queued = 0, trio.Event()
-            await self._write_taken()
+            await self._write_pending()
         except Unavailable as error:
-            self._note_failure(
+            self._record_failure(
                 "audit lines are lost because the queue is full"
                 if self._dropped
                 else "audit lines are queued for a retry",
                 error,
             )
-            return max(RETRY.after(self.state.failures), min(error.retry_after_s or 0, RETRY_AFTER_S_MAX))
+            return max(RETRY.delay_after(self.state.failures), min(error.retry_after_s or 0, RETRY_AFTER_S_MAX))
         return 0
 
-    async def _write_taken(self) -> None:
-        while self._taken:
-            batch, self._taken = self._taken[: self._lines_max], self._taken[self._lines_max :]
-            counted = [_after_dropped(batch[0], self._failed), *batch[1:]]
+    async def _write_pending(self) -> None:
+        while self._pending:
+            batch, self._pending = self._pending[: self._lines_max], self._pending[self._lines_max :]
+            counted = [_add_dropped_count(batch[0], self._failed), *batch[1:]]
             lines = b"".join(printable_json(_encode(line)) + b"\n" for line in counted)
             try:
                 await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
@@ -254,48 +256,48 @@ class _Destination:
                 self._unconfirmed += len(batch)
                 raise
             except Unavailable:
-                self._taken[:0] = batch
+                self._pending[:0] = batch
                 raise
             except (Refused, OSError, ValueError) as error:
                 if isinstance(error, Refused) and len(batch) > 1:
-                    self._taken[:0], self._lines_max = batch, len(batch) // 2
+                    self._pending[:0], self._lines_max = batch, len(batch) // 2
                     continue
                 self._failed = sum(1 + line.dropped for line in counted)
-                self._note_loss(len(batch))
-                self._note_failure("audit lines are lost", error)
-                if self._taken:  # pause between batches, because the webhook may reject every line
+                self._record_loss(len(batch))
+                self._record_failure("audit lines are lost", error)
+                if self._pending:  # pause between batches, because the webhook may reject every line
                     await trio.sleep(BATCH_S)
             else:
-                self._note_success()
+                self._record_success()
 
-    def _note_loss(self, count: int) -> None:
+    def _record_loss(self, count: int) -> None:
         self._lost, self._lost_at = self._lost + count, trio.current_time()
 
-    def _note_failure(self, effect: str, error: Exception) -> None:
+    def _record_failure(self, effect: str, error: Exception) -> None:
         """Record a failed write for the status. Only the first failure after a success is logged."""
         if not self._is_failing:
             _log.warning("audit_log_failed", destination=self._name, reason=str(error))
         self._is_failing = True
-        self.state.note_error(f"{effect}: {error}")
+        self.state.record_error(f"{effect}: {error}")
 
-    def _note_success(self) -> None:
+    def _record_success(self) -> None:
         self._failed, self._is_failing = 0, False
         self._lines_max = min(self._lines_max + self._lines_max // 4 + 1, QUEUE_MAX)
-        self.state.note_success()
-        if trio.current_time() < self._lost_at + LOSS_SHOWN_S:
-            self.state.note_error(
+        self.state.record_success()
+        if trio.current_time() < self._lost_at + LOSS_REPORTED_S:
+            self.state.record_error(
                 f"the audit log works again, but has lost {plural(self._lost, 'line')}; "
                 "the field `dropped` marks the gaps"
             )
 
 
-def _after_dropped(line: Line, count: int) -> Line:
+def _add_dropped_count(line: AuditLine, count: int) -> AuditLine:
     """Return the line with `count` added to its `dropped` field. Makes a copy, because all destinations share the
     original line."""
     return msgspec.structs.replace(line, dropped=line.dropped + count) if count else line
 
 
-async def _post(webhook: str, lines: bytes) -> None:
+async def _post_to_webhook(webhook: str, lines: bytes) -> None:
     """POST audit lines to the webhook.
 
     Raises Refused if the webhook rejects the body, and Unavailable for any other failure. Errors never contain the
@@ -306,36 +308,39 @@ async def _post(webhook: str, lines: bytes) -> None:
         headers["authorization"] = unquote(url.password or "")
     remedy = "fix the webhook, or correct the setting audit.webhook"
     try:
-        async with Service(WEBHOOK_S, uses_proxy=True) as service:
-            status, fields, _ = await service.exchange(webhook.rstrip(), headers, lines, reads_body=False)
+        async with ExternalHttpClient(WEBHOOK_IDLE_TIMEOUT_S, uses_proxy=True) as service:
+            status, fields, _ = await service.call_with_headers(webhook.rstrip(), headers, lines, reads_body=False)
     except OSError as error:
         raise Unavailable("TargetFailed", f"{error}; {remedy}") from None
     if not 200 <= status < 300:
-        kind, pause_s = Refused if status in _REJECTING else Unavailable, retry_after_s(fields.get("retry-after", ""))
+        kind, pause_s = (
+            Refused if status in _BODY_REJECTED_STATUSES else Unavailable,
+            retry_after_s(fields.get("retry-after", "")),
+        )
         raise kind("TargetFailed", f"the webhook responded with status {status}; {remedy}", retry_after_s=pause_s)
 
 
-def _line(request: Request, notes: Notes, status: int, code: str, now: float) -> Line:
-    decided_by = str(notes.decision or "")
-    if status in _REFUSED and not decided_by.startswith("denied"):
+def _build_audit_line(request: Request, log_fields: RequestLogFields, status: int, code: str, now: float) -> AuditLine:
+    decided_by = str(log_fields.decision or "")
+    if status in _DENIED_STATUSES and not decided_by.startswith("denied"):
         decided_by = f"denied: {code}"  # uses the code, because the error message may quote a token
     objects = tuple(
         ObjectEntry(each.key[:NAME_CHARS_MAX], each.version_id[:NAME_CHARS_MAX], each.code, each.decided_by)
-        for each in notes.objects or ()
+        for each in log_fields.objects or ()
     )
-    return Line(
+    return AuditLine(
         iso_time(int(now * 1000)),
         request.request_id,
         request.client,
         request.method,
         status,
-        notes.user,
-        notes.access_key,
-        notes.account,
-        notes.action,
-        (notes.resource or request.path.decode("latin-1"))[:NAME_CHARS_MAX],
+        log_fields.user,
+        log_fields.access_key,
+        log_fields.account,
+        log_fields.action,
+        (log_fields.resource or request.path.decode("latin-1"))[:NAME_CHARS_MAX],
         code,
         decided_by,
-        notes.operation,
+        log_fields.operation,
         objects,
     )

@@ -22,20 +22,22 @@ class Certificate:
 
     def __init__(self, certificate: str, key: str, *, is_main: bool = True) -> None:
         self._files = certificate, key
-        self._seen = self._versions()
+        self._loaded_versions = self._file_versions()
         self.context = self._context = tls_context(certificate, key)
         """The TLS context for listeners. Its SNI callback switches each connection to the latest certificate."""
-        self.context.sni_callback = self._choose
-        self._by_name = _in_subfolders(Path(certificate)) if is_main else {}
+        self.context.sni_callback = self._select_certificate
+        self._by_name = _load_additional_certificates(Path(certificate)) if is_main else {}
 
-    def _choose(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, context: ssl.SSLContext) -> None:
+    def _select_certificate(
+        self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, context: ssl.SSLContext
+    ) -> None:
         name = (name or "").lower()
         if other := self._by_name.get(name) or self._by_name.get(f"*.{name.partition('.')[2]}"):
-            other._choose(connection, name, context)
+            other._select_certificate(connection, name, context)
             return
-        seen = self._versions()
-        if seen != self._seen:
-            self._seen = seen
+        seen = self._file_versions()
+        if seen != self._loaded_versions:
+            self._loaded_versions = seen
             try:
                 self._context = tls_context(*self._files)
             except Refused as error:
@@ -44,11 +46,11 @@ class Certificate:
                 _log.info("certificate_renewed", file=self._files[0])
         connection.context = self._context
 
-    def _versions(self) -> list[tuple[int, int, int] | None]:
-        return [_version(file) for file in self._files if file]
+    def _file_versions(self) -> list[tuple[int, int, int] | None]:
+        return [_file_version(file) for file in self._files if file]
 
 
-def _in_subfolders(main: Path) -> dict[str, Certificate]:
+def _load_additional_certificates(main: Path) -> dict[str, Certificate]:
     """Return the additional certificates in the subdirectories next to the main certificate, by DNS name.
 
     This is the layout of MinIO's certificate directory, which has one subdirectory for each additional certificate and
@@ -70,7 +72,7 @@ def _in_subfolders(main: Path) -> dict[str, Certificate]:
     return found
 
 
-def _version(file: str) -> tuple[int, int, int] | None:
+def _file_version(file: str) -> tuple[int, int, int] | None:
     try:
         found = os.stat(file)
     except OSError:

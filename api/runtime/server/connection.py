@@ -21,9 +21,9 @@ from hypercorn.typing import ConnectionState, HTTPScope
 from api.runtime.http.conditions import http_date
 from api.runtime.http.messages import Buffer, Headers
 from api.runtime.server.connection_limits import (
-    FIRST_S,
+    FIRST_REQUEST_GRACE_S,
     HANDSHAKE_S,
-    HEAD_S,
+    HEAD_TIMEOUT_S,
     LINGER_S,
     ClientGone,
     Connections,
@@ -34,36 +34,36 @@ from api.runtime.server.connection_limits import (
 from api.runtime.server.exchanges import Exchange
 from api.runtime.server.http1 import (
     LAST_CHUNK,
-    Chunked,
-    Head,
+    ChunkedDecoder,
+    RequestHead,
     chunk_line,
     drop_empty_lines,
-    find_head,
+    find_head_end,
     header_lines,
     parse_head,
     response_head,
 )
 from api.runtime.server.sending import Sender, TakeBack
 from cluster.errors import Refused
-from cluster.ports import plain_address
+from cluster.ports import unmap_ipv4_address
 from cluster.rpc.streams import TlsConnection
 
 _JOIN_BYTES_MAX = 72 * 1024
 """The maximum combined size at which a response's head and body are joined into one send. Up to this size, a second
 system call costs more than the copy."""
 
-_READS_IN_A_ROW = 4
+_CONSECUTIVE_READS_MAX = 4
 """The maximum number of consecutive reads of a body before the task yields to the event loop. Yielding costs as much as
 one read (measured)."""
 
 _HEAD_READ_BYTES = 32 * 1024
 """The size of a socket read while waiting for a request head. It is enough for the head and a small body."""
 
-_BATCH_MIN = 6
+_BATCH_CONNECTIONS_MIN = 6
 """The minimum number of open connections at which requests are batched. Smaller batches do not make up for their
 additional rounds of the event loop."""
 
-_STEP_S = 0.0003
+_BUSY_GAP_S = 0.0003
 """The longest gap between serving two connections at which the process counts as busy. A longer gap means that the
 process was waiting for input."""
 
@@ -109,11 +109,13 @@ class Connection:
         """
         stream = self._stream
         try:
-            self.client, self.server = map(plain_address, (stream.socket.getpeername(), stream.socket.getsockname()))
+            self.client, self.server = map(
+                unmap_ipv4_address, (stream.socket.getpeername(), stream.socket.getsockname())
+            )
         except OSError:  # the client closed the connection before it was served
             return
         address = self.sender.address = self.client[0]
-        full = self.connections.refusal(address)
+        full = self.connections.check_new_connection(address)
         if full is not None:
             await reject_connection(stream, self.connections.refuse(full, next(self._ids), address))
             return
@@ -124,27 +126,27 @@ class Connection:
                     with trio.fail_after(HANDSHAKE_S):
                         await stream.handshake()
                     self.tls_version = stream.tls_version
-                while await self._one_request():
+                while await self._serve_one_request():
                     self._is_reused = True
                 # Send close_notify only after a complete response. After an error, its absence tells the client that
                 # the response is truncated.
                 if self.tls_version:
                     with trio.move_on_after(LINGER_S):
-                        await stream.send_end()
+                        await stream.send_eof()
         finally:
             self.connections.discard(self, address)
             self.connections.unclaim(self.caller)
 
     def close_if_idle(self) -> None:
         """Close the connection if it is waiting for a request and none is arriving."""
-        if self._idle and self._stream.idle():
-            self._scope.deadline = self.now() + (0 if self._had_request else FIRST_S)
+        if self._idle and self._stream.is_idle():
+            self._scope.deadline = self.now() + (0 if self._had_request else FIRST_REQUEST_GRACE_S)
 
     def close_overdue(self) -> None:
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
         self._scope.cancel()
 
-    def shed(self) -> bool:
+    def try_shed(self) -> bool:
         """Return whether to close this connection to shed load, and if so, subtract it from `Connections.surplus`.
 
         A connection is kept if its client has already sent another request. A new connection may be about to close
@@ -154,20 +156,20 @@ class Connection:
         self.connections.surplus -= is_shed
         return is_shed
 
-    def _follows_another(self) -> bool:
+    def _record_activity_and_check_busy(self) -> bool:
         """Record activity on this connection, and return whether the process served another connection immediately
         before."""
-        (client, at), now = self.connections.last_step, self.now()
-        self.connections.last_step = self.client, now
-        return client != self.client and now < at + _STEP_S
+        (client, at), now = self.connections.last_activity, self.now()
+        self.connections.last_activity = self.client, now
+        return client != self.client and now < at + _BUSY_GAP_S
 
     def _has_input(self) -> bool:
-        return bool(self.buffer) or not self._stream.idle()
+        return bool(self.buffer) or not self._stream.is_idle()
 
-    async def _one_request(self) -> bool:
+    async def _serve_one_request(self) -> bool:
         """Serve one request. Returns whether the connection stays open."""
         try:
-            head = await self._head()
+            head = await self._read_head()
         except Refused as error:
             response = self.connections.refuse(error, next(self._ids), self.client[0], bytes(self.buffer))
             await self.sender.send(response)
@@ -176,13 +178,18 @@ class Connection:
         if head is None:
             return False
         exchange = _Exchange(self, head)
-        self._reads_left = 0 if head.expects_continue else _READS_IN_A_ROW  # the body has often arrived with the head
-        if head.length == 0 and len(self.connections.open) >= _BATCH_MIN and self._follows_another():
+        # The body has often arrived with the head.
+        self._reads_left = 0 if head.expects_continue else _CONSECUTIVE_READS_MAX
+        if (
+            head.length == 0
+            and len(self.connections.open) >= _BATCH_CONNECTIONS_MIN
+            and self._record_activity_and_check_busy()
+        ):
             exchange.is_batched = True
             await trio.lowlevel.cancel_shielded_checkpoint()
         await self._app(exchange)
-        if len(self.connections.open) >= _BATCH_MIN:
-            self.connections.last_step = self.client, self.now()
+        if len(self.connections.open) >= _BATCH_CONNECTIONS_MIN:
+            self.connections.last_activity = self.client, self.now()
         if not exchange.ended:
             return False  # the application failed: closing shows the client that the response is incomplete
         if not exchange.close:
@@ -193,7 +200,7 @@ class Connection:
             await lingering_close(self._stream)
         return False
 
-    async def _head(self) -> Head | None:
+    async def _read_head(self) -> RequestHead | None:
         """Read and parse the head of the next request. Return None if the connection closes or times out.
 
         Raises Refused if the head is malformed or too large.
@@ -203,12 +210,13 @@ class Connection:
         if buffer:
             await trio.lowlevel.checkpoint()
         idle_until = self.now() + self.limits.keep_alive_s
-        at_once = not self._had_request  # the first request has usually arrived by the time the connection is accepted
+        # The first request has usually arrived by the time the connection is accepted.
+        read_immediately = not self._had_request
         while True:
             if buffer.startswith(b"\r"):
                 drop_empty_lines(buffer)
             if buffer:
-                end = find_head(buffer, searched, self.limits)
+                end = find_head_end(buffer, searched, self.limits)
                 if end >= 0:
                     self.overdue_at = math.inf
                     head = parse_head(bytes(buffer[:end]), self.limits)
@@ -219,17 +227,17 @@ class Connection:
                         self._scope.deadline = math.inf
                     return head
                 if not searched:
-                    self.overdue_at = self.now() + HEAD_S
+                    self.overdue_at = self.now() + HEAD_TIMEOUT_S
                 searched = len(buffer)
             elif self.stopping.is_set():
                 if self._had_request:
                     return None
-                self._scope.deadline = min(self._scope.deadline, self.now() + FIRST_S)
+                self._scope.deadline = min(self._scope.deadline, self.now() + FIRST_REQUEST_GRACE_S)
             else:
                 searched, self.overdue_at = 0, idle_until
             self._idle = not buffer
-            data = await self._stream.receive_some(_HEAD_READ_BYTES, at_once=at_once)
-            self._idle = at_once = False
+            data = await self._stream.receive_some(_HEAD_READ_BYTES, at_once=read_immediately)
+            self._idle = read_immediately = False
             if not data:
                 return None
             buffer += data
@@ -242,8 +250,8 @@ class Connection:
         """
         stream = self._stream
         if not (self._reads_left and (data := stream.receive_some_nowait(stream.read_bytes))):
-            self._reads_left = _READS_IN_A_ROW
-            data = await stream.receive_some_announced(announced, until)
+            self._reads_left = _CONSECUTIVE_READS_MAX
+            data = await stream.receive_some_expected(announced, until)
         self._reads_left = self._reads_left - 1 if len(data) == stream.read_bytes else 0
         return data
 
@@ -261,7 +269,7 @@ class _Exchange:
     _in_chunks = False
     ended = is_batched = False
 
-    def __init__(self, connection: Connection, head: Head) -> None:
+    def __init__(self, connection: Connection, head: RequestHead) -> None:
         self._connection = connection
         self.method, minor, length, self._expects_continue = head.method, head.minor, head.length, head.expects_continue
         self.path, _, self.query = head.target.partition(b"?")
@@ -271,7 +279,7 @@ class _Exchange:
         self._minor = minor
         self.has_late_headers = minor > 0  # in HTTP/1.0 a truncated head would look like a response without a body
         self._left = length or 0
-        self._chunked = None if length is not None else Chunked(connection.limits)
+        self._chunked = None if length is not None else ChunkedDecoder(connection.limits)
         self.body_read = length == 0
         self._before_response = _CONTINUE if self._expects_continue and length == 0 else b""
         self.close = not head.keep_alive
@@ -295,7 +303,7 @@ class _Exchange:
             "extensions": {},
         }
 
-    def claim(self, caller: str) -> None:
+    def claim_connection(self, caller: str) -> None:
         connection = self._connection
         if caller != connection.caller:
             connection.connections.unclaim(connection.caller)
@@ -311,14 +319,18 @@ class _Exchange:
             with trio.fail_at(until):
                 await self._connection.sender.send(_CONTINUE)
         try:
-            data = await (self._piece(until) if self._chunked is None else self._chunk(self._chunked, until))
+            data = await (
+                self._receive_with_length(until)
+                if self._chunked is None
+                else self._receive_chunked(self._chunked, until)
+            )
         except (OSError, trio.BrokenResourceError):
             data = None
         if data is None:
             self.close = True
         return data
 
-    async def _piece(self, until: float) -> bytes | None:
+    async def _receive_with_length(self, until: float) -> bytes | None:
         if buffer := self._connection.buffer:
             data = bytes(buffer)
             buffer.clear()
@@ -331,13 +343,13 @@ class _Exchange:
         self.body_read = not self._left
         return data
 
-    async def _chunk(self, chunked: Chunked, until: float) -> bytes | None:
+    async def _receive_chunked(self, chunked: ChunkedDecoder, until: float) -> bytes | None:
         buffer = self._connection.buffer
         while True:
-            data = chunked.take(buffer)
+            data = chunked.decode_next(buffer)
             # Merge small chunks: each additional piece would cost a timer, and SDKs send even a small body in several
             # chunks.
-            while buffer and len(data) + len(buffer) <= _HEAD_READ_BYTES and (more := chunked.take(buffer)):
+            while buffer and len(data) + len(buffer) <= _HEAD_READ_BYTES and (more := chunked.decode_next(buffer)):
                 data += more
             self.body_read = chunked.done
             if data or chunked.done:
@@ -357,7 +369,7 @@ class _Exchange:
         self._in_chunks = left is None and self._minor > 0  # in HTTP/1.0 closing the connection ends the body
         self.close = self.close or not self.body_read or self._connection.stopping.is_set()
         if self._connection.connections.surplus and not self.close:
-            self.close = self._connection.shed()
+            self.close = self._connection.try_shed()
         if length is not None:
             headers += (("content-length", str(length)),)
         elif self._in_chunks:
@@ -365,7 +377,7 @@ class _Exchange:
         head = response_head(status, headers, http_date(time.time_ns() // 1_000_000), close=self.close)
         self._response_head = self._before_response + head
 
-    async def send_late(self, headers: Headers) -> None:
+    async def send_late_headers(self, headers: Headers) -> None:
         head, self._response_head = self._response_head, b"\r\n"
         assert head is not None, "start() must be called before late headers are sent"
         await self._connection.sender.send(head.removesuffix(b"\r\n") + header_lines(headers))

@@ -20,11 +20,11 @@ from hypercorn.typing import HTTPScope
 
 from api.runtime.http.conditions import http_date
 from api.runtime.http.messages import Response
-from api.runtime.server.http1 import final_response, outline
-from api.runtime.server.sockets import Arrival
+from api.runtime.server.http1 import approximate_scope, encode_closing_response
+from api.runtime.server.sockets import AcceptedConnection
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import is_within_share
-from cluster.idle import tick
+from cluster.idle import sleep_until_poll
 from cluster.limits import KIB, Limits
 from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.log import get_logger
@@ -36,10 +36,10 @@ _log = get_logger("http")
 READ_BYTES = 256 * KIB
 """The size of one socket read, which is also the maximum size of a piece of a request body."""
 
-HEAD_S = 5.5
+HEAD_TIMEOUT_S = 5.5
 """The time within which a request head must be complete, counted from its first byte."""
 
-FIRST_S = 1.0
+FIRST_REQUEST_GRACE_S = 1.0
 """How long a newly connected client has to begin its first request while the server is stopping."""
 
 HANDSHAKE_S = 10.0
@@ -59,7 +59,7 @@ type Stream = streams.Connection
 type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
 """A function that returns the response for an error, in the format of the request's protocol.
 
-The scope may be incomplete, like a scope from `http1.outline`.
+The scope may be incomplete, like a scope from `http1.approximate_scope`.
 """
 
 
@@ -71,7 +71,7 @@ class ClientGone(OSError):
     """The client has closed the connection or stopped reading."""
 
 
-class Closable(Protocol):
+class ClosableConnection(Protocol):
     """An open connection that the server can close. `overdue_at` is its timeout on trio's clock, or infinity while a
     request is running."""
 
@@ -84,36 +84,36 @@ class Closable(Protocol):
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
 
 
-class Sending(Protocol):
+class StallableSender(Protocol):
     """The sending side of a connection. `address` is the client's IP address."""
 
     address: str
 
-    def give_back(self) -> int:
+    def release_buffers(self) -> int:
         """Release borrowed buffers because the client has stalled. Return the approximate number of bytes of memory
         that stay in use."""
 
-    def drop(self) -> None:
+    def reset_connection(self) -> None:
         """Reset the connection, and discard what is in its socket's buffer."""
 
 
-class Stalls:
+class StallTracker:
     """Tracks the sends that are waiting for their clients to read, and detects which clients have stalled."""
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         # When each wait began, on trio's clock; both dicts are ordered oldest first.
-        self._waiting: dict[Sending, float] = {}
-        self._stalled: dict[Sending, int] = {}  # the bytes of memory that each stalled send holds
+        self._waiting: dict[StallableSender, float] = {}
+        self._stalled: dict[StallableSender, int] = {}  # the bytes of memory that each stalled send holds
 
     def __len__(self) -> int:
         return len(self._stalled)
 
-    def begin(self, sending: Sending) -> None:
+    def begin_wait(self, sending: StallableSender) -> None:
         """Record that a send has started to wait for its client."""
         self._waiting[sending] = trio.current_time()
 
-    def end(self, sending: Sending) -> None:
+    def end_wait(self, sending: StallableSender) -> None:
         """Record that a send has stopped waiting for its client."""
         del self._waiting[sending]
         self._stalled.pop(sending, None)
@@ -127,7 +127,7 @@ class Stalls:
             elif now - since < STALL_S:
                 break
             elif sending not in self._stalled:
-                self._stalled[sending] = sending.give_back()
+                self._stalled[sending] = sending.release_buffers()
         while len(self._stalled) > limits.stalled_connections_max:
             self.close_oldest("stalled_connections_max")
         while sum(self._stalled.values()) > memory_budget.stalled_bytes_max(limits):
@@ -142,18 +142,18 @@ class Stalls:
                 return True
         return False
 
-    def close_older(self, least_s: float) -> None:
+    def close_stalled_longer_than(self, least_s: float) -> None:
         """Close the stalled connections that have waited for longer than `least_s`."""
         now = trio.current_time()
         for sending in list(self._stalled):
             if now - self._waiting[sending] > least_s:
                 self._drop(sending, "shutdown_s")
 
-    def _drop(self, sending: Sending, limit: str) -> None:
+    def _drop(self, sending: StallableSender, limit: str) -> None:
         stalled_s = round(trio.current_time() - self._waiting[sending], 1)
         _log.info("stalled_connection_ended", client=sending.address, stalled_s=stalled_s, limit=limit)
         self._stalled.pop(sending, None)
-        sending.drop()
+        sending.reset_connection()
 
 
 class Connections:
@@ -161,18 +161,18 @@ class Connections:
 
     def __init__(self, limits: Limits, error_response: ErrorResponse) -> None:
         self.limits = limits
-        self.most = memory_budget.connections_max(limits)
-        self.stalls = Stalls(limits)
+        self.connections_max = memory_budget.connections_max(limits)
+        self.stalls = StallTracker(limits)
         self._error_response = error_response
-        self.open: set[Closable] = set()
+        self.open: set[ClosableConnection] = set()
         self._addresses: Counter[str] = Counter()
         self._callers: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()  # the number of refused requests, by error code
-        self.last_step = ("", 0), 0.0  # the client and the time of the latest start or completion of a request
+        self.last_activity = ("", 0), 0.0  # the client and the time of the latest start or completion of a request
         # The remaining attributes are for `api.operator.extras`.
         self.checked = trio.lowlevel.ParkingLot()
         """Tasks that wait here are woken after each periodic check at which more than one connection is open."""
-        self.pass_on: Callable[[list[Arrival], bool], list[Arrival]] | None = None
+        self.pass_on: Callable[[list[AcceptedConnection], bool], list[AcceptedConnection]] | None = None
         """A callback that may pass new connections to extra processes.
 
         It receives the connections and whether they arrived at the public port, and returns the connections that this
@@ -183,7 +183,7 @@ class Connections:
         self.waiting: Callable[[], int] = self.stalls.__len__
         """Returns the number of requests that are only waiting, either for a stalled client or in a long poll."""
 
-    def active(self) -> int:
+    def count_active(self) -> int:
         """Return the number of busy connections, which have a request in progress or have just finished one.
 
         Requests that are only waiting, for a stalled client or in a long poll, do not count.
@@ -191,7 +191,7 @@ class Connections:
         recent = trio.current_time() + self.limits.keep_alive_s - _WATCH_S
         return max(0, sum(connection.overdue_at > recent for connection in self.open) - self.waiting())
 
-    def refusal(self, address: str) -> TrilithError | None:
+    def check_new_connection(self, address: str) -> TrilithError | None:
         """Return the error to send if a new connection from this address would exceed a limit, or None if it may be
         accepted.
 
@@ -199,11 +199,11 @@ class Connections:
         """
         limits, stalls = self.limits, self.stalls
         name = "connections_max"
-        if len(self.open) >= self.most and not stalls.close_oldest(name):
-            return _over(name, self.most)
+        if len(self.open) >= self.connections_max and not stalls.close_oldest(name):
+            return _connection_limit_error(name, self.connections_max)
         name = "connections_per_address_max"
         if self._addresses[address] >= limits.connections_per_address_max and not stalls.close_oldest(name, address):
-            return _over(name, limits.connections_per_address_max)
+            return _connection_limit_error(name, limits.connections_per_address_max)
         return None
 
     def refuse(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
@@ -213,18 +213,18 @@ class Connections:
         `head` is the part of the request that was received.
         """
         self.refused[error.code] += 1
-        scope = outline(head)
+        scope = approximate_scope(head)
         response = self._error_response(error, request_id, scope)
         _log.info("refused", request_id=request_id, status=response.status, reason=error.message, client=client)
         date = http_date(int(time.time() * 1000))
-        return final_response(response, request_id, date, head_only=scope["method"] == "HEAD")
+        return encode_closing_response(response, request_id, date, head_only=scope["method"] == "HEAD")
 
-    def add(self, connection: Closable, address: str) -> None:
+    def add(self, connection: ClosableConnection, address: str) -> None:
         """Add an open connection."""
         self.open.add(connection)
         self._addresses[address] += 1
 
-    def discard(self, connection: Closable, address: str) -> None:
+    def discard(self, connection: ClosableConnection, address: str) -> None:
         """Remove a closed connection."""
         self.open.discard(connection)
         self._addresses[address] -= 1
@@ -238,12 +238,12 @@ class Connections:
         Stalled connections count as free, because a new connection closes one of them.
         """
         for name, most, used in (
-            ("connections_max", self.most, len(self.open)),
+            ("connections_max", self.connections_max, len(self.open)),
             ("connections_per_address_max", self.limits.connections_per_address_max, self._addresses[address]),
         ):
             others = max(0, used - 1 - len(self.stalls))
             if not is_within_share(caller, min(self._callers[caller], others), max(1, most - others)):
-                return _over(name, most)
+                return _connection_limit_error(name, most)
         self._callers[caller] += 1
         return None
 
@@ -256,15 +256,15 @@ class Connections:
         """Close connections that wait for a request, and those whose clients have read nothing for `graceful_s`."""
         for connection in self.open:
             connection.close_if_idle()
-        self.stalls.close_older(graceful_s)
+        self.stalls.close_stalled_longer_than(graceful_s)
 
-    async def watch(self) -> None:
+    async def enforce_timeouts(self) -> None:
         """Close overdue connections until cancelled.
 
         All connections share this timer, because a timer for each would cost more than parsing the request.
         """
         while True:
-            await (trio.sleep if self.open else tick)(_WATCH_S)
+            await (trio.sleep if self.open else sleep_until_poll)(_WATCH_S)
             now = trio.current_time()
             for connection in self.open:
                 if connection.overdue_at < now:
@@ -291,7 +291,7 @@ async def lingering_close(stream: Stream) -> None:
     """Close the sending side, and discard for LINGER_S what the client still sends (RFC 9112 9.6)."""
     with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):  # the client may close first
         if not stream.tls_version:
-            await stream.send_end()
+            await stream.send_eof()
         while await stream.receive_some(READ_BYTES):
             pass
 
@@ -309,7 +309,7 @@ async def reject_connection(stream: Stream, answer: bytes) -> None:
         await lingering_close(stream)
 
 
-def _over(limit: str, value: int) -> TrilithError:
+def _connection_limit_error(limit: str, value: int) -> TrilithError:
     return Unavailable(
         "SlowDown",
         f"the server has too many connections (the limit {limit} is {value}); try again",

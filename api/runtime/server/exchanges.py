@@ -42,7 +42,7 @@ class Exchange(Protocol):
     def scope(self) -> HTTPScope:
         """The request's head as an ASGI scope."""
 
-    def claim(self, caller: str) -> None:
+    def claim_connection(self, caller: str) -> None:
         """Count the connection towards a caller's share of the connection limits.
 
         Raises Unavailable (SlowDown) if the caller has too many connections. The connection is then closed after the
@@ -60,7 +60,7 @@ class Exchange(Protocol):
         """Set the status and the headers of the response, which are sent with the next send. `length` is the
         Content-Length, or None."""
 
-    async def send_late(self, headers: Headers) -> None:
+    async def send_late_headers(self, headers: Headers) -> None:
         """Send the response head so far with additional headers, but without the blank line that completes the head.
 
         Raises ClientGone if the client has disconnected.
@@ -92,7 +92,7 @@ class AsgiExchange:
         self._send: Callable[[Any], Awaitable[None]] = send  # typed as Any, because a body may be any buffer
         self._start: dict[str, object] | None = None
 
-    def claim(self, caller: str) -> None:
+    def claim_connection(self, caller: str) -> None:
         """Do nothing, because ASGI does not expose connections."""
 
     async def receive(self, until: float) -> bytes | None:
@@ -111,7 +111,7 @@ class AsgiExchange:
             fields.append((b"content-length", b"%d" % length))
         self._start = {"type": "http.response.start", "status": status, "headers": fields}
 
-    async def send_late(self, headers: Headers) -> None:
+    async def send_late_headers(self, headers: Headers) -> None:
         """Raise AssertionError, because ASGI cannot send a response head incrementally."""
         raise AssertionError(f"ASGI cannot send {len(headers)} additional headers after the response has started")
 

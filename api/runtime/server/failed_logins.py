@@ -10,12 +10,14 @@ from math import exp2
 import trio
 
 from api.runtime.http.messages import Handler, Request, Response
-from api.runtime.http.networks import network_of
+from api.runtime.http.networks import client_network
 
-CODES = frozenset({"InvalidAccessKeyId", "InvalidClientTokenId", "InvalidCredentials", "SignatureDoesNotMatch"})
+FAILED_LOGIN_CODES = frozenset(
+    {"InvalidAccessKeyId", "InvalidClientTokenId", "InvalidCredentials", "SignatureDoesNotMatch"}
+)
 """The error codes that indicate a wrong access key or signature."""
 
-FREE = 10
+UNDELAYED_FAILURES = 10
 """The number of failed logins from an address that are not delayed, because applications with an outdated key retry
 their requests."""
 
@@ -39,27 +41,27 @@ class FailedLogins:
         self._counts: OrderedDict[str, tuple[float, float]] = OrderedDict()
         self._waiting = 0
 
-    def slowed(self, handler: Handler) -> Handler:
+    def with_login_delay(self, handler: Handler) -> Handler:
         """Wrap a handler so that its responses to failed authentications are delayed."""
 
         async def handle(request: Request) -> Response:
             response = await handler(request)
-            if response.error_code in CODES and self._waiting < WAITING_MAX:
+            if response.error_code in FAILED_LOGIN_CODES and self._waiting < WAITING_MAX:
                 self._waiting += 1
                 try:
-                    await trio.sleep(self.failed(request.client, trio.current_time()))
+                    await trio.sleep(self.record_failure(request.client, trio.current_time()))
                 finally:
                     self._waiting -= 1
             return response
 
         return handle
 
-    def failed(self, client: str, now: float) -> float:
+    def record_failure(self, client: str, now: float) -> float:
         """Count a failed login, and return how many seconds to delay the response."""
-        address = network_of(client)
+        address = client_network(client)
         count, at = self._counts.pop(address, (0.0, now))
         count = count * exp2((at - now) / HALF_LIFE_S) + 1
         self._counts[address] = count, now
         if len(self._counts) > ADDRESSES_MAX:
             self._counts.popitem(last=False)
-        return min(self._delay_s_max, 0.1 * (count - FREE)) if count > FREE else 0.0
+        return min(self._delay_s_max, 0.1 * (count - UNDELAYED_FAILURES)) if count > UNDELAYED_FAILURES else 0.0

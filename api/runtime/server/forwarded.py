@@ -16,7 +16,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import NamedTuple
 
-from api.runtime.http.networks import CLIENT_HEADERS, is_public
+from api.runtime.http.networks import CLIENT_HEADERS, is_public_address
 
 _HOPS_MAX = 16
 """The maximum number of addresses that are read from a proxy header, starting at its end."""
@@ -47,7 +47,7 @@ class TrustedProxies:
     def __init__(self, networks: Iterable[str], *, like_minio: bool = False) -> None:
         self._networks = [ipaddress.ip_network(text, strict=False) for text in networks]
         self._like_minio = like_minio
-        self._hop = lru_cache(maxsize=256)(self._read_hop)
+        self._hop = lru_cache(maxsize=256)(self._parse_hop)
 
     def origin(self, peer: str, scheme: str, headers: Mapping[str, str]) -> Origin:
         """Return the client's address, its scheme and the untrusted claimed addresses, for a request received from
@@ -55,15 +55,18 @@ class TrustedProxies:
         if not self._networks and headers.keys().isdisjoint(CLIENT_HEADERS):
             return peer, scheme, ()
         sender, client = self._hop(peer), peer
-        chains = [self._chain(name, headers[name]) for name in CLIENT_HEADERS if headers.get(name)]
+        chains = [self._parse_proxy_chain(name, headers[name]) for name in CLIENT_HEADERS if headers.get(name)]
         claims = [hop for chain in chains for hop in chain if not hop.is_trusted]
         if sender.is_trusted:
-            client, scheme = _client(peer, chains[0] if chains else []), _scheme(headers) or scheme
+            client, scheme = (
+                _first_untrusted_address(peer, chains[0] if chains else []),
+                _forwarded_scheme(headers) or scheme,
+            )
         elif sender.is_public:
             claims = [hop for hop in claims if hop.is_public and self._like_minio]
         return client, scheme, tuple({hop.address: None for hop in claims if hop.address != client})
 
-    def _chain(self, name: str, value: str) -> list[_Hop]:
+    def _parse_proxy_chain(self, name: str, value: str) -> list[_Hop]:
         """Return the addresses in a proxy header in reverse order, up to and including the first untrusted public
         address."""
         chain = []
@@ -73,7 +76,7 @@ class TrustedProxies:
                 break
         return chain
 
-    def _read_hop(self, text: str) -> _Hop:
+    def _parse_hop(self, text: str) -> _Hop:
         """Parse and classify one address from a proxy header, after removing its port, brackets and IPv6 zone."""
         if text.startswith("["):
             text = text[1:].partition("]")[0]
@@ -85,10 +88,12 @@ class TrustedProxies:
             return _Hop(_UNKNOWN, is_trusted=False, is_public=False)
         if isinstance(address, ipaddress.IPv6Address):
             address = address.ipv4_mapped or address
-        return _Hop(str(address), any(address in network for network in self._networks), is_public(str(address)))
+        return _Hop(
+            str(address), any(address in network for network in self._networks), is_public_address(str(address))
+        )
 
 
-def _client(peer: str, chain: list[_Hop]) -> str:
+def _first_untrusted_address(peer: str, chain: list[_Hop]) -> str:
     client = peer
     for hop in chain:
         if hop.address == _UNKNOWN:  # entries before an invalid one cannot be trusted
@@ -99,7 +104,7 @@ def _client(peer: str, chain: list[_Hop]) -> str:
     return client
 
 
-def _scheme(headers: Mapping[str, str]) -> str:
+def _forwarded_scheme(headers: Mapping[str, str]) -> str:
     named = headers.get("x-forwarded-proto") or ",".join(_PROTO.findall(headers.get("forwarded", "")))
     last = named.rpartition(",")[2].strip().lower()
     return last if last in ("http", "https") else ""

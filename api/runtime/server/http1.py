@@ -45,7 +45,7 @@ _DIGITS = re.compile(rb"[0-9]{1,18}")
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[\t\x20-\x7e\x80-\xff]*)?\r\n")
 _FRAMING = frozenset({b"host", b"content-length", b"transfer-encoding", b"connection", b"expect"})
 
-SHOWN_BYTES_MAX = 4096
+LOGGED_PATH_BYTES_MAX = 4096
 """The maximum length of a path in a log line or an error. It is enough for a bucket name and a percent-encoded key of
 1,024 bytes."""
 
@@ -54,7 +54,7 @@ _CACHED_HEAD_BYTES_MAX = 2048
 every request."""
 
 
-class Head(msgspec.Struct, frozen=True):
+class RequestHead(msgspec.Struct, frozen=True):
     """The parsed request line and headers of a request. Header names are lowercase. `length` is None if the body is
     chunked.
 
@@ -76,7 +76,7 @@ def drop_empty_lines(buffer: bytearray) -> None:
         del buffer[:2]
 
 
-def find_head(buffer: bytearray, searched: int, limits: Limits) -> int:
+def find_head_end(buffer: bytearray, searched: int, limits: Limits) -> int:
     """Return the position of the blank line that ends a request head, or -1 if the head is incomplete.
 
     `searched` is the number of bytes that an earlier call has already searched. Raises Refused if the head is too large
@@ -93,7 +93,7 @@ def find_head(buffer: bytearray, searched: int, limits: Limits) -> int:
         )
     end = _find_blank_line(buffer, searched, limits)
     if end < 0 and buffer and buffer[0] < 0x21 and buffer != b"\r":
-        raise _bad("not valid HTTP/1.1: illegal request line")
+        raise _bad_request_error("not valid HTTP/1.1: illegal request line")
     return end
 
 
@@ -107,8 +107,8 @@ def find_trailers_end(buffer: bytearray, searched: int, limits: Limits) -> int:
     end = _find_blank_line(buffer, searched, limits)
     if end < 0:
         return -1
-    if any(line.startswith(_FOLDS) for line in _lines(bytes(buffer[:end]))[1:]):
-        raise _bad_lines()
+    if any(line.startswith(_FOLDS) for line in _split_lines(bytes(buffer[:end]))[1:]):
+        raise _malformed_lines_error()
     return end + 4
 
 
@@ -122,114 +122,120 @@ def _find_blank_line(buffer: bytearray, searched: int, limits: Limits) -> int:
             limit={"request_head_bytes_max": most},
         )
     if end < 0 and _BARE_LF.search(buffer, searched):
-        raise _bad_lines()
+        raise _malformed_lines_error()
     return end
 
 
-def _lines(block: bytes) -> list[bytes]:
+def _split_lines(block: bytes) -> list[bytes]:
     """Split a request head or trailers into lines. Raises Refused if there is a forbidden control character, such as a
     bare CR or LF."""
     lines = block.split(b"\r\n")
     if len(block.translate(None, _TEXT)) != 2 * (len(lines) - 1):
-        raise _bad_lines()
+        raise _malformed_lines_error()
     return lines
 
 
-def parse_head(block: bytes, limits: Limits) -> Head:
+def parse_head(block: bytes, limits: Limits) -> RequestHead:
     """Parse a request head, given without its final blank line. Raises Refused if the head is malformed or has too many
     headers."""
-    lines = _lines(block)
+    lines = _split_lines(block)
     if len(lines) - 1 > limits.request_headers_max:
         raise Refused(
             "TooManyHeaders",
             f"there are {len(lines) - 1} headers; at most {limits.request_headers_max} are allowed",
             limit={"request_headers_max": limits.request_headers_max},
         )
-    method, target, authority, minor = _request_line(lines[0])
-    headers = list(map(_cached_header if len(block) <= _CACHED_HEAD_BYTES_MAX else _header, lines[1:]))
-    length, keep_alive, expects_continue = _framing(minor, *[header for header in headers if header[0] in _FRAMING])
-    if authority is not None:  # the host in an absolute URL overrides the Host header (RFC 9112 3.2.2)
+    method, target, url_host, minor = _parse_request_line(lines[0])
+    headers = list(map(_cached_header if len(block) <= _CACHED_HEAD_BYTES_MAX else _parse_header_line, lines[1:]))
+    length, keep_alive, expects_continue = _parse_framing_headers(
+        minor, *[header for header in headers if header[0] in _FRAMING]
+    )
+    if url_host is not None:  # the host in an absolute URL overrides the Host header (RFC 9112 3.2.2)
         headers = [header for header in headers if header[0] != b"host"]
-        headers.append((b"host", authority))
-    return Head(method, target, minor, headers, length, keep_alive, expects_continue)
+        headers.append((b"host", url_host))
+    return RequestHead(method, target, minor, headers, length, keep_alive, expects_continue)
 
 
 @lru_cache(maxsize=16)
-def _framing(minor: int, *headers: tuple[bytes, bytes]) -> tuple[int | None, bool, bool]:
+def _parse_framing_headers(minor: int, *headers: tuple[bytes, bytes]) -> tuple[int | None, bool, bool]:
     """Validate the headers that control framing. Return the body's length, whether the connection stays open, and
     whether the client expects `100 Continue`."""
     framing: dict[bytes, list[bytes]] = {}
     for name, value in headers:
         framing.setdefault(name, []).append(value)
-    host = _single(framing, b"host")
+    host = _single_header_value(framing, b"host")
     if host is None and minor:
-        raise _bad("the Host header is missing")
+        raise _bad_request_error("the Host header is missing")
     if host is not None and _HOST.fullmatch(host) is None:
-        raise _bad("the Host header is not HOST or HOST:PORT")
-    expectations = _members(framing, b"expect") if minor else []
+        raise _bad_request_error("the Host header is not HOST or HOST:PORT")
+    expectations = _header_list_items(framing, b"expect") if minor else []
     if any(expectation != b"100-continue" for expectation in expectations):
         raise Refused("ExpectationFailed", "the only supported value of the Expect header is 100-continue")
-    return _length(framing, minor), minor == 1 and b"close" not in _members(framing, b"connection"), bool(expectations)
+    return (
+        _body_length(framing, minor),
+        minor == 1 and b"close" not in _header_list_items(framing, b"connection"),
+        bool(expectations),
+    )
 
 
-def _request_line(line: bytes) -> tuple[str, bytes, bytes | None, int]:
+def _parse_request_line(line: bytes) -> tuple[str, bytes, bytes | None, int]:
     """Parse a request line into the method, the target, the host and port if the target is a URL, and the minor HTTP
     version for the response."""
     found = _REQUEST_LINE.fullmatch(line)
     if found is None:
-        raise _bad("not valid HTTP/1.1: illegal request line")
+        raise _bad_request_error("not valid HTTP/1.1: illegal request line")
     method, target, minor = found.groups()
     if minor is None:
-        raise _bad("only HTTP/1.1 and 1.0 are supported")
+        raise _bad_request_error("only HTTP/1.1 and 1.0 are supported")
     if method == b"CONNECT":
         raise Refused("NotImplemented", "CONNECT is not supported: this is not a proxy")
-    authority = None
+    url_host = None
     if not target.startswith(b"/"):
-        target, authority = _other_target(method, target)
+        target, url_host = _parse_non_path_target(method, target)
     if not target.isascii():
         target = _HIGH.sub(lambda match: b"%%%02X" % match[0][0], target)
-    return method.decode(), target, authority, 0 if minor == b"0" else 1
+    return method.decode(), target, url_host, 0 if minor == b"0" else 1
 
 
-def _other_target(method: bytes, target: bytes) -> tuple[bytes, bytes | None]:
+def _parse_non_path_target(method: bytes, target: bytes) -> tuple[bytes, bytes | None]:
     """Return the path, and the host and port, of a request target that is `*` or an absolute URL (RFC 9112 3.2.2,
     3.2.4)."""
     if target == b"*" and method == b"OPTIONS":
         return target, None
     url = _ABSOLUTE.fullmatch(target)
     if url is None or url[1].startswith(b":") or _HOST.fullmatch(url[1]) is None:
-        raise _bad("the request target must be a path that begins with /, or an http URL")
-    authority, path = url.groups()
+        raise _bad_request_error("the request target must be a path that begins with /, or an http URL")
+    url_host, path = url.groups()
     if not path and method == b"OPTIONS":
-        return b"*", authority
-    return path if path.startswith(b"/") else b"/" + path, authority
+        return b"*", url_host
+    return path if path.startswith(b"/") else b"/" + path, url_host
 
 
-def _header(line: bytes) -> tuple[bytes, bytes]:
+def _parse_header_line(line: bytes) -> tuple[bytes, bytes]:
     """Parse a header line into its lowercase name and its value."""
     name, colon, value = line.partition(b":")
     if _TOKEN.fullmatch(name) is None:
         if line.startswith(_FOLDS):
-            raise _bad_lines()
-        raise _bad("a header's name is empty or has an invalid character, such as a space")
+            raise _malformed_lines_error()
+        raise _bad_request_error("a header's name is empty or has an invalid character, such as a space")
     if not colon:
-        raise _bad("a header line has no colon")
+        raise _bad_request_error("a header line has no colon")
     return name.lower(), value.strip(b" \t")
 
 
-_cached_header = lru_cache(maxsize=256)(_header)
+_cached_header = lru_cache(maxsize=256)(_parse_header_line)
 
 
-def _single(framing: dict[bytes, list[bytes]], name: bytes) -> bytes | None:
+def _single_header_value(framing: dict[bytes, list[bytes]], name: bytes) -> bytes | None:
     values = framing.get(name)
     if values is None:
         return None
     if len(values) > 1:
-        raise _bad(f"header {name.decode()!r} is given more than once")
+        raise _bad_request_error(f"header {name.decode()!r} is given more than once")
     return values[0]
 
 
-def _members(framing: dict[bytes, list[bytes]], name: bytes) -> list[bytes]:
+def _header_list_items(framing: dict[bytes, list[bytes]], name: bytes) -> list[bytes]:
     """Return the comma-separated items of a header in lowercase, without empty items (RFC 9110 5.6.1)."""
     values = framing.get(name)
     if values is None:
@@ -237,12 +243,12 @@ def _members(framing: dict[bytes, list[bytes]], name: bytes) -> list[bytes]:
     return [member for each in b",".join(values).lower().split(b",") if (member := each.strip(b" \t"))]
 
 
-def _length(framing: dict[bytes, list[bytes]], minor: int) -> int | None:
+def _body_length(framing: dict[bytes, list[bytes]], minor: int) -> int | None:
     codings = framing.get(b"transfer-encoding")
-    length = _single(framing, b"content-length")
+    length = _single_header_value(framing, b"content-length")
     if codings is not None:
         if length is not None or not minor:
-            raise _bad(
+            raise _bad_request_error(
                 "Transfer-Encoding is not allowed with Content-Length or in HTTP/1.0, "
                 "because the end of the body would be ambiguous"
             )
@@ -250,7 +256,9 @@ def _length(framing: dict[bytes, list[bytes]], minor: int) -> int | None:
         if coding == b"chunked":
             return None
         if b"chunked" in coding and not coding.endswith(b"chunked"):
-            raise _bad("chunked must be the last transfer coding, because otherwise the end of the body is ambiguous")
+            raise _bad_request_error(
+                "chunked must be the last transfer coding, because otherwise the end of the body is ambiguous"
+            )
         raise Refused("NotImplemented", "the only supported transfer coding is chunked")
     return _content_length(length)
 
@@ -259,7 +267,7 @@ def _content_length(text: bytes | None) -> int:
     if text is None:
         return 0
     if _DIGITS.fullmatch(text) is None:
-        raise _bad("Content-Length is not a number of at most 18 digits")
+        raise _bad_request_error("Content-Length is not a number of at most 18 digits")
     return int(text)
 
 
@@ -267,11 +275,11 @@ def parse_chunk_line(line: bytes | bytearray) -> int:
     """Return the size of a chunk, given its size line including the CRLF. Raises Refused if the line is malformed."""
     match = _CHUNK_LINE.fullmatch(line)
     if match is None:
-        raise _bad("invalid chunked encoding: a chunk's size line must consist of hex digits and CRLF")
+        raise _bad_request_error("invalid chunked encoding: a chunk's size line must consist of hex digits and CRLF")
     return int(match[1], 16)
 
 
-class Chunked:
+class ChunkedDecoder:
     """Incrementally decodes a body with chunked transfer encoding. `left` is the number of bytes remaining in the
     current chunk."""
 
@@ -283,7 +291,7 @@ class Chunked:
         self._searched = 0  # the number of trailer bytes searched so far
         self.done = False
 
-    def take(self, buffer: bytearray) -> bytes:
+    def decode_next(self, buffer: bytearray) -> bytes:
         """Remove and return the next bytes of the body from the buffer. Return b"" if the buffer has none or the body
         is complete.
 
@@ -303,13 +311,13 @@ class Chunked:
                 if len(buffer) < 2:
                     return b""
                 if buffer[:2] != b"\r\n":
-                    raise _bad("invalid chunked encoding: a chunk does not end in CRLF")
+                    raise _bad_request_error("invalid chunked encoding: a chunk does not end in CRLF")
                 del buffer[:2]
                 self._closing = False
             end = buffer.find(b"\n", 0, CHUNK_LINE_BYTES_MAX)
             if end < 0:
                 if len(buffer) >= CHUNK_LINE_BYTES_MAX:
-                    raise _bad(
+                    raise _bad_request_error(
                         f"invalid chunked encoding: a chunk's size line is longer than {CHUNK_LINE_BYTES_MAX} bytes"
                     )
                 return b""
@@ -326,7 +334,7 @@ class Chunked:
             self.done = True
 
 
-def outline(raw: bytes) -> HTTPScope:
+def approximate_scope(raw: bytes) -> HTTPScope:
     """Return an approximate ASGI scope for a rejected request head. It is only good enough to choose the format of the
     error response."""
     line, *lines = raw.split(b"\n")
@@ -336,7 +344,7 @@ def outline(raw: bytes) -> HTTPScope:
     known = {
         "type": "http",
         "method": method.decode("latin-1"),
-        "raw_path": _INVISIBLE.sub(lambda match: b"%%%02X" % match[0][0], path[:SHOWN_BYTES_MAX]),
+        "raw_path": _INVISIBLE.sub(lambda match: b"%%%02X" % match[0][0], path[:LOGGED_PATH_BYTES_MAX]),
         "query_string": query,
         "headers": headers,
     }
@@ -357,14 +365,14 @@ def header_lines(headers: Headers) -> bytes:
     """Serialize headers as lines. Raises AssertionError if a header contains CR, LF or NUL, which would be a bug in
     Trilith."""
     names, values = zip(*headers, strict=True) if headers else ((), ())
-    lines = (_template(names) % values).encode()
+    lines = (_header_lines_template(names) % values).encode()
     if not lines.count(b"\n") == lines.count(b"\r") == len(headers) or b"\0" in lines:
         raise AssertionError("a response header contains CR, LF or NUL")
     return lines
 
 
 @lru_cache(maxsize=64)
-def _template(names: tuple[str, ...]) -> str:
+def _header_lines_template(names: tuple[str, ...]) -> str:
     """Return a format string for header lines with these names, with `%s` for each value.
 
     In S3 responses, the names are spelled as Amazon S3 spells them: standard names are capitalized, and `x-` names are
@@ -385,15 +393,15 @@ def chunk_line(size: int) -> bytes:
     return b"%x\r\n" % size
 
 
-def final_response(response: Response, request_id: str, date: str, *, head_only: bool) -> bytes:
+def encode_closing_response(response: Response, request_id: str, date: str, *, head_only: bool) -> bytes:
     """Serialize a complete response, with a header that closes the connection."""
     headers = (*response.headers, ("x-request-id", request_id), ("content-length", str(len(response.body))))
     return response_head(response.status, headers, date, close=True) + (b"" if head_only else response.body)
 
 
-def _bad(message: str) -> Refused:
+def _bad_request_error(message: str) -> Refused:
     return Refused("BadRequest", message)
 
 
-def _bad_lines() -> Refused:
-    return _bad("the request headers contain a control character, a bare CR or LF, or a folded line")
+def _malformed_lines_error() -> Refused:
+    return _bad_request_error("the request headers contain a control character, a bare CR or LF, or a folded line")

@@ -8,9 +8,9 @@ from h11._receivebuffer import ReceiveBuffer
 
 from api.runtime.server.http1 import (
     CHUNK_LINE_BYTES_MAX,
-    Head,
+    RequestHead,
     drop_empty_lines,
-    find_head,
+    find_head_end,
     find_trailers_end,
     parse_chunk_line,
     parse_head,
@@ -18,7 +18,7 @@ from api.runtime.server.http1 import (
 from cluster.errors import Refused
 from cluster.limits import Limits
 
-_HIDDEN = frozenset({b"expect", b"upgrade"})
+_HIDDEN_FROM_H11 = frozenset({b"expect", b"upgrade"})
 """The headers that are hidden from h11, because h11 would handle them by its own rules."""
 
 
@@ -32,7 +32,7 @@ class StrictBuffer(ReceiveBuffer):
         self._searched = 0
         self.head = b""
 
-    def drop(self) -> None:
+    def discard_all(self) -> None:
         """Discard all buffered bytes."""
         self._extract(len(self._data))
 
@@ -55,14 +55,14 @@ class StrictBuffer(ReceiveBuffer):
         drop_empty_lines(self._data)
         self.head = b""
         try:
-            end = find_head(self._data, self._searched, self._limits)
+            end = find_head_end(self._data, self._searched, self._limits)
         except Refused:
             self.head = bytes(self._data)
             raise
         if end < 0:
             return None
         self.head = bytes(self._extract(end + 4)[:-4])
-        return _lines(parse_head(self.head, self._limits))
+        return _head_to_h11_lines(parse_head(self.head, self._limits))
 
     def maybe_extract_next_line(self) -> bytearray | None:
         """Return the size line of a chunk, or None if the line is incomplete. Raises Refused if the line is malformed
@@ -76,14 +76,14 @@ class StrictBuffer(ReceiveBuffer):
         return None if line is None else bytearray(b"%x\r\n" % parse_chunk_line(line))
 
     def is_next_line_obviously_invalid_request_line(self) -> bool:
-        """Return False, because `find_head` has already checked the start of the request line."""
+        """Return False, because `find_head_end` has already checked the start of the request line."""
         return False
 
 
-def _lines(head: Head) -> list[bytearray]:
+def _head_to_h11_lines(head: RequestHead) -> list[bytearray]:
     """Convert a parsed request head back into lines that h11 can parse."""
     lines = [b"%b %b HTTP/1.%d" % (head.method.encode(), head.target, head.minor)]
-    lines += [b"%b: %b" % header for header in head.headers if header[0] not in _HIDDEN]
+    lines += [b"%b: %b" % header for header in head.headers if header[0] not in _HIDDEN_FROM_H11]
     if head.expects_continue:
         lines.append(b"expect: 100-continue")
     return [bytearray(line) for line in lines]

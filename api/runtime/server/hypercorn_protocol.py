@@ -82,14 +82,14 @@ class StrictProtocol(H11Protocol):
         self._connections = connections
         self._ids = ids
         self._head = b""  # the response head, held back until the first body bytes or the end of the response
-        task_group.before_receive = self._continue
+        task_group.before_receive = self._send_continue_if_expected
 
     @property
     def head_has_begun(self) -> bool:
         """Whether the client has sent part of a request head, but not all of it."""
         return self.connection.their_state is h11.IDLE and bool(self.connection.trailing_data[0])
 
-    async def _continue(self) -> None:
+    async def _send_continue_if_expected(self) -> None:
         if self.connection.they_are_waiting_for_100_continue:
             await self._send_h11_event(h11.InformationalResponse(status_code=100, headers=[]))
 
@@ -101,20 +101,20 @@ class StrictProtocol(H11Protocol):
                 unread = self.connection.their_state is h11.SEND_BODY
                 if unread or self.context.terminated.is_set():
                     headers.append((b"connection", b"close"))
-                self._head = self._encoded(h11.Response(headers=headers, status_code=event.status_code))
+                self._head = self._encode_response_head(h11.Response(headers=headers, status_code=event.status_code))
             case Body():
-                await self._flush(self._encoded_parts(h11.Data(data=event.data)))
+                await self._flush(self._encode_event(h11.Data(data=event.data)))
             case EndBody():
-                await self._flush(self._encoded_parts(h11.EndOfMessage()))
+                await self._flush(self._encode_event(h11.EndOfMessage()))
             case StreamClosed():
                 await self._maybe_recycle()
             case _:
                 raise NotImplementedError(f"the HTTP/1.1 server does not support the event {type(event).__name__}")
 
-    def _encoded(self, event: h11.Response) -> bytes:
-        return b"".join(self._encoded_parts(event))
+    def _encode_response_head(self, event: h11.Response) -> bytes:
+        return b"".join(self._encode_event(event))
 
-    def _encoded_parts(self, event: h11.Event) -> list[bytes]:
+    def _encode_event(self, event: h11.Event) -> list[bytes]:
         try:
             return self.connection.send_with_data_passthrough(event) or []
         except h11.LocalProtocolError:
@@ -133,7 +133,7 @@ class StrictProtocol(H11Protocol):
     async def _handle_events(self) -> None:
         while True:
             if self.connection.their_state is h11.MUST_CLOSE:  # nothing follows the last request (RFC 9112 9.6)
-                self._buffer.drop()
+                self._buffer.discard_all()
                 break
             try:
                 event = self.connection.next_event()
@@ -219,7 +219,7 @@ class StrictTaskGroup(TaskGroup):
 
         async def run() -> None:
             with receive_channel:
-                await _run(app, scope, receive, send)
+                await _run_application(app, scope, receive, send)
 
         async def put(event: ASGIReceiveEvent) -> None:
             # Never block on a disconnect event, because the application's own last send also triggers that event.
@@ -235,13 +235,13 @@ class StrictTaskGroup(TaskGroup):
         return put
 
 
-async def _run(
+async def _run_application(
     app: AppWrapper, scope: Scope, receive: Any, send: Callable[[ASGISendEvent | None], Awaitable[None]]
 ) -> None:
     try:
         await app(scope, receive, send, trio.to_thread.run_sync, trio.from_thread.run)
     except Exception as error:  # noqa: BLE001 - a failing request must not stop the process
-        if not _is_gone(error):
+        if not _is_client_disconnect(error):
             _log.error("application_failed", exc_info=error)
     try:
         await send(None)
@@ -249,7 +249,7 @@ async def _run(
         return
 
 
-def _is_gone(error: Exception) -> bool:
+def _is_client_disconnect(error: Exception) -> bool:
     if isinstance(error, ExceptionGroup):
         return error.split(ClientGone)[1] is None
     return isinstance(error, ClientGone)

@@ -26,7 +26,7 @@ from hypercorn.utils import wrap_app
 
 from api.runtime.server.connection_limits import (
     HANDSHAKE_S,
-    HEAD_S,
+    HEAD_TIMEOUT_S,
     READ_BYTES,
     ClientGone,
     Connections,
@@ -36,7 +36,7 @@ from api.runtime.server.connection_limits import (
     send_all,
 )
 from api.runtime.server.hypercorn_protocol import StrictProtocol, StrictTaskGroup
-from cluster.ports import plain_address
+from cluster.ports import unmap_ipv4_address
 
 _SEND_IDLE_S = 60.0
 """How long a client may read nothing before it is disconnected. Hypercorn cannot release the buffers that a stalled
@@ -73,11 +73,11 @@ class StrictServer(TCPServer):
         """
         stream = self._stream
         try:
-            client = plain_address(stream.socket.getpeername())
+            client = unmap_ipv4_address(stream.socket.getpeername())
         except OSError:  # the client closed the connection before it was served
             return
         address = client[0]
-        full = self._connections.refusal(address)
+        full = self._connections.check_new_connection(address)
         if full is not None:
             await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
             return
@@ -85,7 +85,7 @@ class StrictServer(TCPServer):
         try:
             with trio.fail_after(HANDSHAKE_S):
                 await stream.handshake()
-            await self._serve(client, plain_address(stream.socket.getsockname()))
+            await self._serve(client, unmap_ipv4_address(stream.socket.getsockname()))
         finally:
             self._connections.discard(self, address)
 
@@ -126,7 +126,7 @@ class StrictServer(TCPServer):
             if not data:
                 break
             if self._idle and self._head_deadline is None and self._protocol.head_has_begun:
-                self._head_deadline = trio.current_time() + HEAD_S
+                self._head_deadline = trio.current_time() + HEAD_TIMEOUT_S
         if self._ending:
             await lingering_close(self._stream)
         else:

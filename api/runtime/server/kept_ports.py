@@ -20,11 +20,11 @@ _listening = WeakValueDictionary[str, socket.socket]()
 _kept: dict[str, int] = {}
 
 
-def note_listening(listen: str, bound: socket.socket) -> None:
+def register_listener(listen: str, bound: socket.socket) -> None:
     _listening[listen] = bound
 
 
-def inherited(listen: str) -> socket.socket | None:
+def take_inherited_socket(listen: str) -> socket.socket | None:
     """Return the socket that listened on this address before the restart, or None. Each socket is returned only
     once."""
     descriptors = json.loads(os.environ.get(KEPT_PORTS_VARIABLE, "{}"))
@@ -37,11 +37,11 @@ def inherited(listen: str) -> socket.socket | None:
     return bound
 
 
-def close_unused() -> None:
+def close_unused_inherited_sockets() -> None:
     """Close the inherited sockets that the new settings do not use. Otherwise connections would wait in their backlogs
     forever."""
     for listen in json.loads(os.environ.get(KEPT_PORTS_VARIABLE, "{}")):
-        if unused := inherited(listen):
+        if unused := take_inherited_socket(listen):
             unused.close()
 
 
@@ -49,20 +49,20 @@ def was_restarted() -> bool:
     return KEPT_PORTS_VARIABLE in os.environ
 
 
-def keep_ports() -> None:
+def keep_ports_open() -> None:
     """Duplicate the listening sockets, so that the ports stay open when the server closes its own sockets."""
     for listen, bound in _listening.items():
         if listen not in _kept and bound.fileno() >= 0:
             _kept[listen] = os.dup(bound.fileno())
 
 
-def are_kept() -> bool:
+def has_kept_ports() -> bool:
     return bool(_kept)
 
 
-def restart_if_kept() -> None:
-    """If `keep_ports` has kept any ports, re-execute this process's command line with the same pid. Raises OSError if
-    the exec fails."""
+def restart_if_ports_kept() -> None:
+    """If `keep_ports_open` has kept any ports, re-execute this process's command line with the same pid. Raises OSError
+    if the exec fails."""
     if _kept:
         # Inherited sockets that this process has not reused yet.
         _kept.update(json.loads(os.environ.get(KEPT_PORTS_VARIABLE, "{}")))

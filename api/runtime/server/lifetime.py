@@ -11,19 +11,19 @@ import trio
 from cluster.exit_codes import RoleExit
 from cluster.log import get_logger
 from cluster.process import keep_freed_memory
-from cluster.tasks import running_time
+from cluster.tasks import split_into_waits
 
 _log = get_logger("api")
 
-_HARD_SHARE = 0.9
+_FORCED_EXIT_SHARE = 0.9
 """The fraction of `shutdown_s` after which the process exits even if something hangs, so that the supervisor need not
 kill it."""
 
-_LOG_S = 0.2
+_EXIT_LOG_WAIT_S = 0.2
 """How long a forced exit waits for its log line to be written. The log's drive may be the cause of the hang."""
 
 
-def tune_process() -> None:
+def tune_memory_management() -> None:
     """Tune memory management.
 
     The allocator keeps freed memory in the process, because page faults dominate the cost of buffers. Python's garbage
@@ -35,7 +35,7 @@ def tune_process() -> None:
     gc.set_threshold(20_000, 20, 50)
 
 
-async def await_signal(
+async def await_shutdown_signal(
     stopping: trio.Event, shutdown_s: float, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Wait for SIGTERM or SIGINT, and then begin the shutdown."""
@@ -49,13 +49,13 @@ async def await_signal(
 
 def begin_shutdown(stopping: trio.Event, shutdown_s: float) -> None:
     """Set `stopping`, and force the process to exit if it is still running shortly before `shutdown_s` has passed."""
-    threading.Thread(target=_exit_after, args=(_HARD_SHARE * shutdown_s,), daemon=True).start()
+    threading.Thread(target=_exit_after, args=(_FORCED_EXIT_SHARE * shutdown_s,), daemon=True).start()
     stopping.set()
 
 
 def _exit_after(seconds: float) -> None:
-    for wait_s in running_time(seconds):
+    for wait_s in split_into_waits(seconds):
         time.sleep(wait_s)
-    threading.Timer(_LOG_S, os._exit, (RoleExit.INTERNAL,)).start()
+    threading.Timer(_EXIT_LOG_WAIT_S, os._exit, (RoleExit.INTERNAL,)).start()
     _log.error("stop_timed_out", seconds=seconds)
     os._exit(RoleExit.INTERNAL)

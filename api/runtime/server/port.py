@@ -14,15 +14,24 @@ import msgspec
 import trio
 from hypercorn.typing import ASGIReceiveCallable, ASGISendCallable, HTTPScope
 
-from api.runtime.admission.request_slots import FREE_BYTES, Places, Ticket, current_ticket
+from api.runtime.admission.request_slots import UNTHROTTLED_BYTES, AdmissionTicket, RequestSlots, current_ticket
 from api.runtime.http.counters import RequestCounters
-from api.runtime.http.messages import NO_BODY, POLLS, Handler, Notes, Request, Response, Returnable, parse_headers
+from api.runtime.http.messages import (
+    NO_BODY,
+    POLLED_OPERATIONS,
+    Handler,
+    Request,
+    RequestLogFields,
+    Response,
+    RewindableBody,
+    parse_headers,
+)
 from api.runtime.server.connection_limits import ClientGone, ErrorResponse
 from api.runtime.server.exchanges import AsgiExchange, Exchange
 from api.runtime.server.forwarded import Origin, TrustedProxies
 from api.runtime.server.request_log import RequestLog
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.fairness import OWN_WORK, current_caller
+from cluster.fairness import BACKGROUND_CALLER, current_caller
 from cluster.limits import Limits
 from cluster.log import get_logger
 
@@ -41,14 +50,14 @@ _NO_PROXIES = TrustedProxies(())
 _log = get_logger("http")
 
 
-class Ended(msgspec.Struct, frozen=True):
+class FinishedRequest(msgspec.Struct, frozen=True):
     """The summary of a finished request, which is passed to the observer of a port."""
 
     request_id: str
     client: str
     method: str
     path: bytes
-    notes: Notes
+    notes: RequestLogFields
     status: int
     code: str
     seconds: float
@@ -65,7 +74,7 @@ class TimedBody:
 
     __slots__ = ("_counters", "_exchange", "_limits", "_received", "_ticket", "_waited", "total")
 
-    def __init__(self, exchange: Exchange, limits: Limits, counters: RequestCounters, ticket: Ticket) -> None:
+    def __init__(self, exchange: Exchange, limits: Limits, counters: RequestCounters, ticket: AdmissionTicket) -> None:
         self._ticket = ticket
         self._counters = counters
         self._exchange = exchange
@@ -80,29 +89,31 @@ class TimedBody:
     async def __anext__(self) -> bytes:
         exchange, ticket = self._exchange, self._ticket
         if not ticket.caller:
-            await ticket.enter()
+            await ticket.admit()
         while not exchange.body_read:
             began, idle_s = exchange.now(), self._limits.body_idle_s
             try:
                 data = await exchange.receive(began + idle_s)
             except trio.TooSlowError:
-                raise _too_slow(
+                raise _request_timeout_error(
                     f"the client sent no data of the request body for {idle_s:g} s", {"body_idle_s": idle_s}
                 ) from None
             if data is None:
                 raise Refused(
                     "IncompleteBody", f"the connection closed after only {self.total} bytes of the request body"
                 )
-            self._measure(len(data), exchange.now() - began)
-            if ticket.limits or (self.total > FREE_BYTES and ticket.places.is_shared):
+            self._count_bytes_and_check_rate(len(data), exchange.now() - began)
+            if ticket.limits or (self.total > UNTHROTTLED_BYTES and ticket.places.is_shared):
                 # The delay for the last piece is deferred to the response, so that it does not use up the request's
                 # deadline.
-                await ticket.pace(len(data), self.total - len(data), may_refuse=True, may_wait=not exchange.body_read)
+                await ticket.throttle(
+                    len(data), self.total - len(data), may_refuse=True, may_wait=not exchange.body_read
+                )
             if data:
                 return data
         raise StopAsyncIteration
 
-    def _measure(self, size: int, waited: float) -> None:
+    def _count_bytes_and_check_rate(self, size: int, waited: float) -> None:
         self._counters.received_bytes += size
         self.total += size
         self._received += size
@@ -110,7 +121,7 @@ class TimedBody:
         if self._waited >= RATE_WINDOW_S:
             least = self._limits.body_rate_bytes_per_s_min
             if self._received < least * self._waited:
-                raise _too_slow(
+                raise _request_timeout_error(
                     f"the request body arrived too slowly: less than {least} bytes per second for {RATE_WINDOW_S:g} s",
                     {"body_rate_bytes_per_s_min": least},
                 )
@@ -129,8 +140,8 @@ class ObjectPort:
         ids: Iterator[str],
         *,
         deadline_s: float,
-        places: Places | None = None,
-        audit: Callable[[Request, int, str], object] = lambda _request, _status, _code: None,
+        places: RequestSlots | None = None,
+        audit: Callable[[Request, int, str], object] = lambda _build_request, _status, _code: None,
         origin: Callable[[str, str, Mapping[str, str]], Origin] = _NO_PROXIES.origin,
         admit: Callable[[Request], Awaitable[Request]] | None = None,
         polled: Container[bytes] = (),
@@ -153,16 +164,16 @@ class ObjectPort:
         self._origin = origin
         self._admit = admit
         self._polled = polled
-        self.places = places or Places(limits)
+        self.request_slots = places or RequestSlots(limits)
         self._request_log = RequestLog()
         self._spans = spans
-        self.observer: Callable[[Ended], None] | None = None  # called for each request that is logged
+        self.observer: Callable[[FinishedRequest], None] | None = None  # called for each request that is logged
         self._counters = counters or RequestCounters()
 
     @property
     def in_flight(self) -> int:
         """The number of admitted requests that are in progress."""
-        return self.places.slots.taken
+        return self.request_slots.slots.taken
 
     async def __call__(self, scope: HTTPScope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
         """Serve one request of an ASGI server."""
@@ -172,61 +183,77 @@ class ObjectPort:
         """Serve one request. Raises ClientGone if the client disconnects or the response must be aborted."""
         began = exchange.now()
         request_id = next(self._ids)
-        ticket = Ticket(self.places, began, exchange.claim)
-        reply, notes, client = _Reply(exchange, request_id, self._counters, ticket), Notes(), exchange.peer
+        ticket = AdmissionTicket(self.request_slots, began, exchange.claim_connection)
+        reply, log_fields, client = (
+            _ResponseWriter(exchange, request_id, self._counters, ticket),
+            RequestLogFields(),
+            exchange.peer,
+        )
         request: Request | None = None
-        span = None if self._spans is None else self._spans.begin(request_id, exchange.method, exchange.headers)
+        span = (
+            None
+            if self._spans is None
+            else self._spans.begin_request_span(request_id, exchange.method, exchange.headers)
+        )
         current_ticket.set(ticket)
         try:
-            request = self._request(exchange, request_id, ticket, notes)
-            if not self.places.wait_s or not ("authorization" in request.headers or b"Signature=" in request.query):
-                await ticket.enter(request)
+            request = self._build_request(exchange, request_id, ticket, log_fields)
+            if not self.request_slots.wait_s or not (
+                "authorization" in request.headers or b"Signature=" in request.query
+            ):
+                await ticket.admit(request)
             if self._admit is not None:
                 request = await self._admit(request)
             response = await self._handler(request)
             if not ticket.caller and (response.status >= 400 or request.method in ("GET", "HEAD", "OPTIONS")):
-                await ticket.enter()  # the request has no slot yet, because its credentials were wrong or unchecked
+                await ticket.admit()  # the request has no slot yet, because its credentials were wrong or unchecked
             await reply.send(response)
         except TrilithError as error:
-            await self._failed(reply, error)
+            await self._send_error_response(reply, error)
         except ClientGone:
             reply.status = 499
             raise
         except Exception:  # noqa: BLE001 - a failing request must not stop the server; the traceback is logged
             _log.exception("handler_failed", request_id=request_id)
-            await self._failed(reply, _internal_error())
+            await self._send_error_response(reply, _internal_error())
         finally:
             if ticket.has_place:
-                self.places.slots.release(ticket.caller)
-            ticket.leave_large_place()
+                self.request_slots.slots.release(ticket.caller)
+            ticket.release_large_document_slot()
             current_ticket.set(None)
-            current_caller.set(OWN_WORK)
+            current_caller.set(BACKGROUND_CALLER)
             status, code, seconds = reply.status, reply.code, exchange.now() - began
-            self._counters.ended(notes.operation, status, code, reply.started_at and reply.started_at - began, seconds)
-            if status != 200 or (exchange.path not in self._polled and notes.operation not in POLLS):
+            self._counters.record_request(
+                log_fields.operation, status, code, reply.started_at and reply.started_at - began, seconds
+            )
+            if status != 200 or (exchange.path not in self._polled and log_fields.operation not in POLLED_OPERATIONS):
                 client = client if request is None else request.client
-                method, path, user = exchange.method, exchange.path, notes.user
-                self._request_log.request(
+                method, path, user = exchange.method, exchange.path, log_fields.user
+                self._request_log.log_request(
                     request_id, method, path, status, reply.sent, seconds, code, client=client, user=user
                 )
                 if self.observer is not None:
                     read = request.body.total if request and isinstance(request.body, TimedBody) else 0
                     self.observer(
-                        Ended(request_id, client, method, path, notes, status, code, seconds, read, reply.sent)
+                        FinishedRequest(
+                            request_id, client, method, path, log_fields, status, code, seconds, read, reply.sent
+                        )
                     )
             if span is not None and self._spans is not None:
-                self._spans.end(span, request_id, notes.operation, status, code)
+                self._spans.end_request_span(span, request_id, log_fields.operation, status, code)
             if request is not None:
                 self._audit(request, status, code)
 
-    async def _failed(self, reply: "_Reply", error: TrilithError) -> None:
+    async def _send_error_response(self, reply: "_ResponseWriter", error: TrilithError) -> None:
         if reply.started:  # part of the body was sent: only closing the connection can signal the error
             _log.error("download_aborted", request_id=reply.request_id, code=error.code, reason=error.message)
             reply.status, reply.code = 599, error.code
             raise ClientGone(error.code) from error
         await reply.send(self._error_response(error, reply.request_id, reply.exchange.scope))
 
-    def _request(self, exchange: Exchange, request_id: str, ticket: Ticket, notes: Notes) -> Request:
+    def _build_request(
+        self, exchange: Exchange, request_id: str, ticket: AdmissionTicket, log_fields: RequestLogFields
+    ) -> Request:
         headers = parse_headers(exchange.headers)
         length = None if "transfer-encoding" in headers else int(headers.get("content-length", 0))
         client, scheme, claimed = self._origin(exchange.peer, exchange.scheme, headers)
@@ -235,17 +262,30 @@ class ObjectPort:
         ticket.client, deadline = client, ticket.began + self._deadline_s
         tls = exchange.tls_version if client == exchange.peer else ""
         return Request(
-            method, path, query, headers, body, length, client, request_id, deadline, scheme, notes, tls, "", claimed
+            method,
+            path,
+            query,
+            headers,
+            body,
+            length,
+            client,
+            request_id,
+            deadline,
+            scheme,
+            log_fields,
+            tls,
+            "",
+            claimed,
         )
 
 
-class _Reply(msgspec.Struct):
+class _ResponseWriter(msgspec.Struct):
     """Sends the response to one request, and records what the request log needs."""
 
     exchange: Exchange
     request_id: str
     counters: RequestCounters
-    ticket: Ticket
+    ticket: AdmissionTicket
     started: bool = False
     started_at: float | None = None
     status: int = 0
@@ -254,40 +294,40 @@ class _Reply(msgspec.Struct):
 
     async def send(self, response: Response) -> None:
         exchange, ticket = self.exchange, self.ticket
-        ticket.leave_large_place()
+        ticket.release_large_document_slot()
         is_download = exchange.method == "GET"  # other methods have already taken effect, so they cannot be refused
         if response.stream is None or exchange.method == "HEAD":
             if ticket.limits and response.status < 300 and exchange.method != "HEAD":
-                await ticket.pace(len(response.body), 0, may_refuse=is_download)
+                await ticket.throttle(len(response.body), 0, may_refuse=is_download)
             slots = ticket.places.slots
             # Wait for the batch only while half of the slots are free, so that batching never makes other requests wait
             # for a slot.
             if exchange.is_batched and len(response.body) <= _BATCHED_BYTES_MAX and 2 * slots.taken <= slots.most():
                 await trio.lowlevel.cancel_shielded_checkpoint()
-            self._start(response)
+            self._start_response(response)
             await exchange.send(response.body, more=False)
-            self._count(len(response.body))
+            self._count_sent_bytes(len(response.body))
             return
         async with response.stream() as pieces:
             if response.late_headers is not None and exchange.has_late_headers:
-                self._start(response)
-                await exchange.send_late(())
+                self._start_response(response)
+                await exchange.send_late_headers(())
                 async with aclosing(response.late_headers()) as late_headers:
                     async for headers in late_headers:
-                        await exchange.send_late(headers)
-            take_back = pieces.take_back if isinstance(pieces, Returnable) else None
+                        await exchange.send_late_headers(headers)
+            take_back = pieces.undo_progress if isinstance(pieces, RewindableBody) else None
             async for piece in pieces:  # the head is sent only once the first bytes are verified
                 size = len(piece)  # read the size first, because a piece that is taken back is released
-                if ticket.limits or (self.sent + size > FREE_BYTES and ticket.places.is_shared):
-                    await ticket.pace(size, self.sent, may_refuse=is_download)
+                if ticket.limits or (self.sent + size > UNTHROTTLED_BYTES and ticket.places.is_shared):
+                    await ticket.throttle(size, self.sent, may_refuse=is_download)
                 if not self.started:
-                    self._start(response)
-                self._count(size - await exchange.send(piece, more=True, take_back=take_back))
+                    self._start_response(response)
+                self._count_sent_bytes(size - await exchange.send(piece, more=True, take_back=take_back))
             if not self.started:
-                self._start(response)
+                self._start_response(response)
             await exchange.send(b"", more=False)
 
-    def _start(self, response: Response) -> None:
+    def _start_response(self, response: Response) -> None:
         self.status, self.code, self.started_at = response.status, response.error_code, self.exchange.now()
         length = response.length
         if length is None and response.stream is None and response.status not in (204, 304):
@@ -296,7 +336,7 @@ class _Reply(msgspec.Struct):
         self.exchange.start(response.status, headers, length)
         self.started = response.stream is not None
 
-    def _count(self, size: int) -> None:
+    def _count_sent_bytes(self, size: int) -> None:
         self.sent += size
         self.counters.sent_bytes += size
 
@@ -305,5 +345,5 @@ def _internal_error() -> Unavailable:
     return Unavailable("InternalError", "the request failed because of an internal error; see the log of the server")
 
 
-def _too_slow(message: str, limit: dict[str, int | float | str]) -> Refused:
+def _request_timeout_error(message: str, limit: dict[str, int | float | str]) -> Refused:
     return Refused("RequestTimeout", message, limit=limit)

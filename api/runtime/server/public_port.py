@@ -15,8 +15,8 @@ from api.runtime.server.sockets import Listener, bind
 from api.runtime.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.errors import Refused
-from cluster.local.changes import POLL_S, wait_configured
-from cluster.local.first_layout import began_as_server
+from cluster.local.changes import POLL_S, wait_for_config_value
+from cluster.local.first_layout import was_created_as_server
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.log import get_logger
 from cluster.ports import is_loopback, join_listen
@@ -37,22 +37,22 @@ async def open_public_port(
     local_host, port = local.getsockname()[:2]
     is_private = name == "operator" and not config.s3.public_operator
     if is_private and config.s3.public_listen and not (has_tls or is_loopback(local_host)) and config.is_server:
-        workers.add("operator_https").note_error(
+        workers.add("operator_https").record_error(
             f"the console at port {port} serves plain HTTP to other machines; run `trilith settings set "
             "s3.public_operator=true`, and restart `trilith server`"
         )
     if is_private or (has_tls and not is_loopback(local_host)):
         await trio.sleep_forever()
-    host = await wait_configured(config, lambda present: present.s3.public_listen or None)
+    host = await wait_for_config_value(config, lambda current: current.s3.public_listen or None)
     if is_loopback(host):
         await trio.sleep_forever()
     if not is_loopback(local_host):
-        workers.add(f"{name}_https").note_error(
+        workers.add(f"{name}_https").record_error(
             f"port {port} serves plain HTTP to other machines; restart `trilith server` on this host, or start "
             "`trilith up` with that port on loopback"
         )
         await trio.sleep_forever()
-    if host == "0.0.0.0" and began_as_server(config):  # noqa: S104 - MinIO also listens on IPv6 for this address
+    if host == "0.0.0.0" and was_created_as_server(config):  # noqa: S104 - MinIO also listens on IPv6 for this address
         host = "::"
     folder, logged = config.path(config.identity.tls), ""
     # Otherwise the second socket could not bind to the same port.
@@ -66,15 +66,15 @@ async def open_public_port(
             if error.code != logged:
                 _log.error("not_listening", code=error.code, reason=error.message)
             logged = error.code
-            state.note_error(f"{error.code}: {error.message}")
+            state.record_error(f"{error.code}: {error.message}")
             await trio.sleep(POLL_S)
         else:
-            state.note_success()
+            state.record_success()
             _log.info("listening", **{name: f"https://{join_listen(host, port)}"})
             return Listener(bound, context)
 
 
-def closed_port(workers: WorkerStates, name: PortName | None = None) -> str:
+def public_port_error(workers: WorkerStates, name: PortName | None = None) -> str:
     """Return the error that keeps the public port `name` (or any public port) from opening, or an empty string if there
     is none."""
     return next(

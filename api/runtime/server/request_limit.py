@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from cluster.errors import TrilithError
-from cluster.idle import is_idle, tick
+from cluster.idle import is_idle, sleep_until_poll
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 
@@ -43,15 +43,15 @@ class RequestLimit:
         self,
         read: Callable[[], Awaitable[object]],
         in_flight: Callable[[], int],
-        patience_s: Callable[[], float] = lambda: 0.0,
+        disk_delay_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """Measure the metadata latency and adapt the limit, until cancelled.
 
-        `read` performs a linearizable read. `in_flight` returns the number of requests in progress. `patience_s`
+        `read` performs a linearizable read. `in_flight` returns the number of requests in progress. `disk_delay_s`
         returns the part of the latency that slow disks cause, which fewer requests would not reduce.
         """
         while True:
-            await (trio.sleep if in_flight() else tick)(PROBE_S)
+            await (trio.sleep if in_flight() else sleep_until_poll)(PROBE_S)
             if is_idle() and not in_flight() and self.requests_max == self._highest:
                 continue
             began = trio.current_time()
@@ -59,7 +59,7 @@ class RequestLimit:
                 await read()
             except TrilithError:
                 continue
-            self.adapt(trio.current_time() - began - patience_s(), in_flight())
+            self.adapt(trio.current_time() - began - disk_delay_s(), in_flight())
 
     def adapt(self, read_s: float, in_flight: int) -> None:
         """Lower or raise the limit, given that a metadata read took `read_s` seconds."""

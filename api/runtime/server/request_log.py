@@ -15,7 +15,7 @@ from functools import lru_cache
 import msgspec
 import structlog
 
-from api.runtime.server.http1 import SHOWN_BYTES_MAX
+from api.runtime.server.http1 import LOGGED_PATH_BYTES_MAX
 from cluster.log import LineLogger
 from cluster.text import printable_json
 
@@ -32,7 +32,7 @@ def request_ids() -> Iterator[str]:
     return (f"{number & _ID_MASK:016x}" for number in itertools.count(start, _ID_STEP))
 
 
-class _Facts(msgspec.Struct, omit_defaults=True, gc=False):
+class _LogLineFields(msgspec.Struct, omit_defaults=True, gc=False):
     request_id: str
     method: str
     path: str
@@ -53,7 +53,7 @@ class RequestLog:
         self._common = encode({"event": "request", **bound, "level": "info", "part": "http"})[1:-1]
         self._out = LineLogger(sys.stderr)
 
-    def request(
+    def log_request(
         self,
         request_id: str,
         method: str,
@@ -71,13 +71,13 @@ class RequestLog:
         `size` is the size of the response body. `code` is the error code, or empty. `client` is the client's address.
         `user` is the user whose key signed the request.
         """
-        shown, ms = path[:SHOWN_BYTES_MAX].decode("latin-1"), int(seconds * 100_000 + 0.5) / 100
-        facts = _Facts(request_id, method, shown, status, size, ms, client, user, code)
+        logged_path, ms = path[:LOGGED_PATH_BYTES_MAX].decode("latin-1"), int(seconds * 100_000 + 0.5) / 100
+        fields = _LogLineFields(request_id, method, logged_path, status, size, ms, client, user, code)
         second, micros = divmod(time.time_ns() // 1000, 1_000_000)
-        line = b'%b,%b,"time":"%b.%06dZ"}' % (encode(facts)[:-1], self._common, _second(second), micros)
+        line = b'%b,%b,"time":"%b.%06dZ"}' % (encode(fields)[:-1], self._common, _format_seconds(second), micros)
         self._out.msg(printable_json(line))
 
 
 @lru_cache(maxsize=2)
-def _second(second: int) -> bytes:
+def _format_seconds(second: int) -> bytes:
     return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S").encode()

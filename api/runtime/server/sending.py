@@ -13,9 +13,9 @@ from collections.abc import Callable
 import trio
 
 from api.runtime.http.messages import Buffer
-from api.runtime.server.connection_limits import ClientGone, Stalls, Stream
+from api.runtime.server.connection_limits import ClientGone, StallTracker, Stream
 
-_NOTHING = memoryview(b"")
+_EMPTY_VIEW = memoryview(b"")
 
 type TakeBack = Callable[[int], int]
 """A callback that takes back unsent bytes from a stalled send. It receives their number, and returns how many bytes of
@@ -25,11 +25,11 @@ memory stay in use."""
 class Sender:
     """The sending side of one connection. Only one task may send at a time."""
 
-    def __init__(self, stream: Stream, stalls: Stalls) -> None:
+    def __init__(self, stream: Stream, stalls: StallTracker) -> None:
         self._stream = stream
         self._stalls = stalls
         self._own_bytes = 0  # the number of unsent bytes of the `own` argument of `send`
-        self._lent = _NOTHING  # the unsent part of the borrowed buffer; no other view of it may outlive a stall
+        self._lent = _EMPTY_VIEW  # the unsent part of the borrowed buffer; no other view of it may outlive a stall
         self._take_back: TakeBack | None = None
         self._returned_bytes = 0
         self.address = ""
@@ -53,16 +53,16 @@ class Sender:
                 self._own_bytes = len(own)
                 if not (own or self._lent or stream.unsent):
                     return self._returned_bytes
-                await self._wait()
+                await self._wait_writable()
                 if self._returned_bytes:
-                    self._check()
+                    self._check_connected()
                 sent = stream.send_nowait(own, self._lent)
         except (trio.BrokenResourceError, OSError) as error:
             raise ClientGone(f"the client has disconnected: {str(error) or type(error).__name__}") from error
         finally:
-            self._take_back, self._lent = None, _NOTHING
+            self._take_back, self._lent = None, _EMPTY_VIEW
 
-    def _check(self) -> None:
+    def _check_connected(self) -> None:
         """Check that the client is still connected, so that a download does not refetch the unsent bytes for nothing.
 
         Raises OSError if the socket has a pending error.
@@ -71,23 +71,23 @@ class Sender:
         if error:
             raise OSError(error, os.strerror(error))
 
-    async def _wait(self) -> None:
-        self._stalls.begin(self)
+    async def _wait_writable(self) -> None:
+        self._stalls.begin_wait(self)
         try:
             await self._stream.wait_writable()
         finally:
-            self._stalls.end(self)
+            self._stalls.end_wait(self)
 
-    def give_back(self) -> int:
+    def release_buffers(self) -> int:
         """Release the borrowed buffer because the client has stalled. Return the approximate number of bytes of memory
         that stay in use."""
         # Call `take_back` only once, although the client may stall again while `own` is sent.
         take_back, self._take_back = self._take_back, None
         if take_back is None:
             return self._own_bytes + len(self._lent)
-        self._returned_bytes, self._lent = len(self._lent), _NOTHING
+        self._returned_bytes, self._lent = len(self._lent), _EMPTY_VIEW
         return self._own_bytes + take_back(self._returned_bytes)
 
-    def drop(self) -> None:
+    def reset_connection(self) -> None:
         """Reset the connection; a send in progress raises ClientGone."""
         self._stream.reset()

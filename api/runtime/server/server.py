@@ -21,9 +21,9 @@ from api.runtime.server.connection import Connection
 from api.runtime.server.connection_limits import CLIENT_ERRORS, Connections, Stream
 from api.runtime.server.exchanges import Exchange
 from api.runtime.server.hypercorn_server import hypercorn_handler
-from api.runtime.server.kept_ports import are_kept
+from api.runtime.server.kept_ports import has_kept_ports
 from api.runtime.server.sockets import Listener
-from cluster.containment import contain
+from cluster.containment import contain_error
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.ports import BACKLOG
@@ -41,7 +41,7 @@ _ACCEPT_PAUSE_S = 0.1
 
 _log = get_logger("server")
 
-type Server = Literal["own", "hypercorn"]
+type ServerKind = Literal["own", "hypercorn"]
 
 
 class Application(Protocol):
@@ -55,7 +55,7 @@ class Application(Protocol):
 
 
 async def serve(
-    server: Server,
+    server: ServerKind,
     app: Application,
     listeners: Sequence[Listener],
     connections: Connections,
@@ -73,41 +73,41 @@ async def serve(
     """
     context = WorkerContext(None)
 
-    def by_own(stream: Stream) -> Awaitable[None]:
+    def serve_with_own_server(stream: Stream) -> Awaitable[None]:
         return Connection(stream, app.serve, connections, ids, stopping).run()
 
-    handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
+    handle = serve_with_own_server if server == "own" else hypercorn_handler(app, connections, ids, context)
 
-    async def accepted(client: socket.socket, tls: ssl.SSLContext | None) -> None:
+    async def serve_connection(client: socket.socket, tls: ssl.SSLContext | None) -> None:
         try:
             with closing(tcp_connection(client, tls)) as stream:
-                if (size := memory_budget.socket_bytes(len(connections.open) + 1)) is not None:
+                if (size := memory_budget.socket_buffer_bytes(len(connections.open) + 1)) is not None:
                     stream.limit_buffers(size)
                 await handle(stream)
-        except BaseException as error:  # noqa: BLE001 - `contain` re-raises the exceptions that must propagate
+        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the exceptions that must propagate
             client.close()
-            contain(error, expected=CLIENT_ERRORS)
+            contain_error(error, expected=CLIENT_ERRORS)
 
-    def take_arrivals(listener: Listener, most: int) -> None:
-        arrivals = listener.arrivals(most)
+    def accept_pending(listener: Listener, most: int) -> None:
+        arrivals = listener.accept_pending(most)
         if connections.pass_on is not None:
             arrivals = connections.pass_on(arrivals, listener not in listeners)
         for client, tls in arrivals:
-            requests.start_soon(accepted, client, tls, name="connection")
+            requests.start_soon(serve_connection, client, tls, name="connection")
 
     async def accept(listener: Listener) -> None:
         try:
             while True:
                 await trio.lowlevel.wait_readable(listener.socket)
                 try:
-                    take_arrivals(listener, _ACCEPTS_MAX)
+                    accept_pending(listener, _ACCEPTS_MAX)
                 except OSError as error:
                     _log.warning("not_accepting", reason=error.strerror)
                     await trio.sleep(_ACCEPT_PAUSE_S)
         finally:
             with closing(listener), suppress(OSError):
-                if stopping.is_set() and not are_kept():
-                    take_arrivals(listener, 2 * BACKLOG)
+                if stopping.is_set() and not has_kept_ports():
+                    accept_pending(listener, 2 * BACKLOG)
 
     async def accept_later(opened: Callable[[], Awaitable[Listener]]) -> None:
         await accept(await opened())
@@ -119,7 +119,7 @@ async def serve(
                     accepting.start_soon(accept, listener)
                 if open_later is not None:
                     accepting.start_soon(accept_later, open_later)
-                accepting.start_soon(connections.watch)
+                accepting.start_soon(connections.enforce_timeouts)
                 task_status.started()
                 await stopping.wait()
                 accepting.cancel_scope.cancel()

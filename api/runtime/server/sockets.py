@@ -6,11 +6,11 @@ import ssl
 
 import trio
 
-from api.runtime.server.kept_ports import inherited, note_listening
+from api.runtime.server.kept_ports import register_listener, take_inherited_socket
 from cluster.errors import Refused
-from cluster.ports import BACKLOG, join_listen, parse_listen, socket_for
+from cluster.ports import BACKLOG, join_listen, make_listen_socket, parse_listen
 
-type Arrival = tuple[socket.socket, ssl.SSLContext | None]
+type AcceptedConnection = tuple[socket.socket, ssl.SSLContext | None]
 
 
 def bind(listen: str, *, shared: bool) -> socket.socket:
@@ -19,16 +19,16 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
 
     Raises Refused (CannotListen) if the address cannot be bound.
     """
-    bound = inherited(listen) or _new_socket(listen, shared=shared)
+    bound = take_inherited_socket(listen) or _new_socket(listen, shared=shared)
     if not listen.endswith(":0"):  # port 0 is not a unique address, because both ports may specify it
-        note_listening(listen, bound)
+        register_listener(listen, bound)
     return bound
 
 
 def _new_socket(listen: str, *, shared: bool) -> socket.socket:
     host, port = parse_listen(listen)
     try:
-        bound, address = socket_for(host, port)
+        bound, address = make_listen_socket(host, port)
     except OSError as error:
         raise Refused("CannotListen", f"cannot listen on {listen}: {error}") from error
     try:
@@ -51,12 +51,12 @@ class Listener:
         bound.setblocking(False)
         self.socket, self.tls = bound, tls
 
-    def arrivals(self, most: int) -> list[Arrival]:
+    def accept_pending(self, most: int) -> list[AcceptedConnection]:
         """Accept and return up to `most` pending connections.
 
         Raises OSError if the process has too few file descriptors or too little memory to accept even one.
         """
-        found: list[Arrival] = []
+        found: list[AcceptedConnection] = []
         try:
             while len(found) < most:
                 found.append((self.socket.accept()[0], self.tls))

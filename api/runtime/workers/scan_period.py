@@ -6,11 +6,11 @@ import math
 from cluster.limits import Timings
 from metaraft.protocol.model import RepairProgress
 
-HORIZONS = 4
+PAUSE_HORIZONS_MIN = 4
 """The minimum pause between routine replica scans, in multiples of `timings.horizon_s`. The search for orphans uses the
 same pause."""
 
-REST = 19
+PAUSE_PER_SCAN_DURATION = 19
 """The pause after a long replica scan, as a multiple of the scan's duration. With this value, scans run a twentieth of
 the time."""
 
@@ -22,10 +22,10 @@ A slower scan has mostly been waiting, which should not postpone the next scan.
 """
 
 
-def routine_pause_s(last: RepairProgress, timings: Timings, quick_pause_s: float = math.inf) -> float:
+def routine_scan_pause_s(last: RepairProgress, timings: Timings, quick_pause_s: float = math.inf) -> float:
     """Return the seconds from the end of a replica scan to the next routine scan.
 
     `quick_pause_s` shortens the pause if the last scan was quick.
     """
-    rest_s = REST * min(last.count_ms / 1000, last.chunks * CHUNK_S_MAX)
-    return max(min(HORIZONS * timings.horizon_s, quick_pause_s), rest_s)
+    rest_s = PAUSE_PER_SCAN_DURATION * min(last.count_ms / 1000, last.chunks * CHUNK_S_MAX)
+    return max(min(PAUSE_HORIZONS_MIN * timings.horizon_s, quick_pause_s), rest_s)

@@ -52,10 +52,10 @@ class WorkerState(msgspec.Struct, array_like=True):
             return "failing" if self.error_at - self.failing_since >= FAILING_S else "retrying"
         return "paused" if self.is_paused else "starting" if self.succeeded_at is None else "ok"
 
-    def note_success(self) -> None:
+    def record_success(self) -> None:
         self.succeeded_at, self.failures, self.failing_since = trio.current_time(), 0, None
 
-    def note_error(self, error: str) -> None:
+    def record_error(self, error: str) -> None:
         # A path in the message may contain surrogates, which cannot be encoded.
         self.error = error[:_ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
         self.error_at = trio.current_time()
@@ -116,7 +116,7 @@ class WorkerStates(msgspec.Struct, array_like=True):
     joining: str = ""
     """The address of an API process's host while that host is joining the cluster, and otherwise empty."""
     alerts: bytes = b""
-    """An encoded `api.operator.alerts.ledger.Published`, if this process sends alerts."""
+    """An encoded `api.operator.alerts.ledger.PublishedAlerts`, if this process sends alerts."""
     unknown_proxy: tuple[str, float] | None = None
     """The most recent private address that forwarded a request without being a trusted proxy, and the time of that
     request."""

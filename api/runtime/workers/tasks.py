@@ -35,7 +35,7 @@ class Reshape(msgspec.Struct, frozen=True, tag="reshape"):
 type Task = ReplaceNode | PrepareMember | Reshape
 
 
-async def run_task(config: Config, task: Task) -> None:
+async def run_task_in_subprocess(config: Config, task: Task) -> None:
     """Run a task in a separate process, and wait for it to finish. Cancellation terminates the process.
 
     Raises the task's own error if the task fails, Unavailable (TaskFailed) if the process crashes, and OSError if the

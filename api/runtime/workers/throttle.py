@@ -10,16 +10,16 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from api.runtime.workers.worker import note_progress
+from api.runtime.workers.worker import record_progress
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.steward import ReserveTime
+from metaraft.protocol.commands.steward import ReserveRateLimitTime
 from metaraft.protocol.slices import ALL_SLICES, Share
 
 SLEEP_PER_STEP = 3.0
 """The sleep after a step, as a multiple of the step's duration. With this value, the steward works at most a quarter of
 the time."""
 
-RESERVED_S = 0.25
+RESERVATION_S_MIN = 0.25
 """The shortest time span that a steward reserves of a shared rate limit. It results in four metadata commands per
 second for each busy limit."""
 
@@ -30,11 +30,11 @@ async def throttled(sleep_per_step: float = SLEEP_PER_STEP) -> AsyncIterator[Non
     began = trio.current_time()
     yield
     pause_s = sleep_per_step * (trio.current_time() - began)
-    note_progress(pause_s)
+    record_progress(pause_s)
     await trio.sleep(pause_s)
 
 
-class Pace:
+class BandwidthLimiter:
     """Delays transfers so that their combined bandwidth stays within a rate."""
 
     def __init__(self) -> None:
@@ -44,11 +44,11 @@ class Pace:
         """Wait until a transfer of this many bytes may start."""
         start_at = max(trio.current_time(), self._start_at)
         self._start_at = start_at + size / max(1, bytes_per_s)
-        note_progress(start_at - trio.current_time())
+        record_progress(start_at - trio.current_time())
         await trio.sleep_until(start_at)
 
 
-class SharedPace(Pace):
+class SharedBandwidthLimiter(BandwidthLimiter):
     """Delays the transfers of all stewards that use the same `name`, so that their combined bandwidth stays within a
     rate.
 
@@ -68,8 +68,8 @@ class SharedPace(Pace):
         needed_s = size / max(1, bytes_per_s)
         async with self._lock:
             if needed_s > self._reserved_s and self._share.slices != ALL_SLICES:
-                span_ms = math.ceil(1000 * max(RESERVED_S, needed_s - self._reserved_s))
-                reserved = await self._meta.commit(ReserveTime(self._name, span_ms, self._share.epoch))
+                span_ms = math.ceil(1000 * max(RESERVATION_S_MIN, needed_s - self._reserved_s))
+                reserved = await self._meta.commit(ReserveRateLimitTime(self._name, span_ms, self._share.epoch))
                 self._start_at = max(self._start_at, trio.current_time() + reserved.wait_ms / 1000 - self._reserved_s)
                 self._reserved_s += span_ms / 1000
             self._reserved_s -= needed_s

@@ -17,11 +17,11 @@ import trio
 from api.runtime.workers.states import FAILING_S, WorkerState, WorkerStates
 from cluster.backoff import Backoff
 from cluster.errors import TrilithError
-from cluster.idle import doze
+from cluster.idle import sleep_while_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
 
-QUIET_S = 20.0
+RECOVERED_AFTER_S = 20.0
 """How long a never-ending step must run without an error to count as recovered. Its tasks retry more often than
 this."""
 
@@ -53,14 +53,14 @@ class Worker:
 
 
 @dataclass(slots=True)
-class _Step:
+class _StepContext:
     state: WorkerState
     proven_at: float  # from this time on, progress counts as success: the step has outlasted the last failed step
     may_succeed: bool = True
     error_at: float = -math.inf
 
 
-_step = ContextVar[_Step | None]("step", default=None)
+_current_step = ContextVar[_StepContext | None]("step", default=None)
 
 
 async def run_workers(workers: Iterable[Worker], timings: Timings, states: WorkerStates | None = None) -> None:
@@ -73,75 +73,75 @@ async def run_workers(workers: Iterable[Worker], timings: Timings, states: Worke
     try:
         async with trio.open_nursery() as nursery:
             for worker, state in running:
-                nursery.start_soon(_repeat, worker, state, timings, nursery.cancel_scope)
+                nursery.start_soon(_run_worker_loop, worker, state, timings, nursery.cancel_scope)
     finally:
         for _, state in running:
             states.states.remove(state)
 
 
-def note_error(error: TrilithError, subject: str) -> None:
+def record_error(error: TrilithError, subject: str) -> None:
     """Record that the current worker step has failed for one disk, bucket or key, while it continues with the
     others."""
-    if step := _step.get():
-        step.state.note_error(f"{error.code}: {subject}: {error.message}")
+    if step := _current_step.get():
+        step.state.record_error(f"{error.code}: {subject}: {error.message}")
         step.may_succeed, step.error_at = False, trio.current_time()
 
 
-def note_postponed() -> None:
+def record_postponed() -> None:
     """Record that the current worker step has postponed the retry of failed work, so that the step does not count as a
     success."""
-    if step := _step.get():
+    if step := _current_step.get():
         step.may_succeed = False
 
 
-def note_paused(*, is_paused: bool) -> None:
+def record_paused(*, is_paused: bool) -> None:
     """Record whether the current worker step is idle because the cluster is paused."""
-    if step := _step.get():
+    if step := _current_step.get():
         step.state.is_paused = is_paused
 
 
-def note_progress(pause_s: float = 0.0) -> None:
+def record_progress(pause_s: float = 0.0) -> None:
     """Record that the current worker step is making progress, and will continue after `pause_s`.
 
     A step may take hours, so progress can also count as a success.
     """
-    if step := _step.get():
+    if step := _current_step.get():
         step.state.due_at = max(step.state.due_at or 0.0, trio.current_time() + pause_s)
         if step.may_succeed and trio.current_time() >= step.proven_at:
-            step.state.note_success()
+            step.state.record_success()
 
 
-def note_round() -> None:
+def record_round_completed() -> None:
     """Record that a never-ending worker step, which supervises long-running tasks, has completed a round."""
-    if step := _step.get():
+    if step := _current_step.get():
         step.state.due_at = trio.current_time()
-        if trio.current_time() >= step.error_at + QUIET_S:
-            step.state.note_success()
+        if trio.current_time() >= step.error_at + RECOVERED_AFTER_S:
+            step.state.record_success()
 
 
-async def _repeat(worker: Worker, state: WorkerState, timings: Timings, all_workers: trio.CancelScope) -> None:
+async def _run_worker_loop(worker: Worker, state: WorkerState, timings: Timings, all_workers: trio.CancelScope) -> None:
     """Run the steps of one worker in a loop. An error code is logged only once, until a step succeeds or fails with a
     different code."""
     log = worker.log or partial(_log.warning, "job_failed", job=worker.name)
     wait_s, logged, failed_after_s = worker.delay_s, "", 0.0
     while True:
         state.due_at = trio.current_time() + max(0.0, wait_s)
-        await (trio.sleep if state.failures or wait_s < _POLL_S_MIN else doze)(max(0.0, wait_s))
+        await (trio.sleep if state.failures or wait_s < _POLL_S_MIN else sleep_while_idle)(max(0.0, wait_s))
         began = trio.current_time()
-        _step.set(step := _Step(state, began + 2 * failed_after_s + FAILING_S))
+        _current_step.set(step := _StepContext(state, began + 2 * failed_after_s + FAILING_S))
         try:
             wait_s, logged = await worker.step(), ""
             if step.may_succeed:
-                state.note_success()
+                state.record_success()
         except (TrilithError, OSError) as error:
             code = error.code if isinstance(error, TrilithError) else type(error).__name__
             reason = error.message if isinstance(error, TrilithError) else str(error)
-            state.note_error(f"{code}: {reason}")
+            state.record_error(f"{code}: {reason}")
             if code != logged:
                 log(code=code, reason=reason)
             if code == "StaleSteward":
                 all_workers.cancel()
-            wait_s, logged = Backoff(timings.reconnect_s, worker.backoff_s_max).after(state.failures), code
+            wait_s, logged = Backoff(timings.reconnect_s, worker.backoff_s_max).delay_after(state.failures), code
         if state.error_at is not None and state.error_at >= began:
             failed_after_s = state.error_at - began
         elif not state.failures:

@@ -68,8 +68,8 @@ class Recipient:
         ephemeral = wrapped[:_KEY_BYTES]
         try:
             secret = self._key.exchange(x25519.X25519PublicKey.from_public_bytes(ephemeral))
-            key = _wrapping(secret, ephemeral, self.public).decrypt(_NONCE, wrapped[_KEY_BYTES:], None)
-            plain = aead.AESGCM(key).decrypt(_NONCE, files.sealed, _associated(files.revision, files.versions))
+            key = _wrapping_cipher(secret, ephemeral, self.public).decrypt(_NONCE, wrapped[_KEY_BYTES:], None)
+            plain = aead.AESGCM(key).decrypt(_NONCE, files.sealed, _associated_data(files.revision, files.versions))
         except (ValueError, exceptions.InvalidTag):
             raise Corrupt(
                 "BadSeal", f"revision {files.revision} of the shared keys and settings cannot be decrypted"
@@ -77,7 +77,7 @@ class Recipient:
         return msgspec.msgpack.decode(plain, type=dict[str, bytes])
 
 
-def seal(
+def seal_shared_files(
     items: Mapping[str, bytes], revision: int, versions: dict[str, int], recipients: Iterable[bytes]
 ) -> SharedFiles:
     """Encrypt the items for the hosts with these public keys. Raises Refused (TooLarge) if the items exceed the size
@@ -86,22 +86,22 @@ def seal(
     if len(plain) > SHARED_BYTES_MAX:
         message = f"the shared keys and settings would have {len(plain)} bytes; at most {SHARED_BYTES_MAX} are allowed"
         raise Refused("TooLarge", message)
-    sealed = aead.AESGCM(key).encrypt(_NONCE, plain, _associated(revision, versions))
-    return SharedFiles(revision, versions, sealed, {public: _wrap(key, public) for public in recipients})
+    sealed = aead.AESGCM(key).encrypt(_NONCE, plain, _associated_data(revision, versions))
+    return SharedFiles(revision, versions, sealed, {public: _wrap_key(key, public) for public in recipients})
 
 
-def _wrap(key: bytes, public: bytes) -> bytes:
+def _wrap_key(key: bytes, public: bytes) -> bytes:
     theirs, own = serialization.load_der_public_key(public), x25519.X25519PrivateKey.generate()
     if not isinstance(theirs, x25519.X25519PublicKey):
         raise Refused("BadKeys", "a host in the key registry has an encryption key that is not an X25519 key")
     ephemeral = own.public_key().public_bytes_raw()
-    return ephemeral + _wrapping(own.exchange(theirs), ephemeral, public).encrypt(_NONCE, key, None)
+    return ephemeral + _wrapping_cipher(own.exchange(theirs), ephemeral, public).encrypt(_NONCE, key, None)
 
 
-def _wrapping(secret: bytes, ephemeral: bytes, public: bytes) -> "aead.AESGCM":
+def _wrapping_cipher(secret: bytes, ephemeral: bytes, public: bytes) -> "aead.AESGCM":
     info = b"trilith 1 shared files" + ephemeral + public
     return aead.AESGCM(hkdf.HKDF(hashes.SHA256(), _KEY_BYTES, None, info).derive(secret))
 
 
-def _associated(revision: int, versions: dict[str, int]) -> bytes:
+def _associated_data(revision: int, versions: dict[str, int]) -> bytes:
     return msgspec.msgpack.encode((revision, sorted(versions.items())))

@@ -13,35 +13,35 @@ from msgspec.structs import replace
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
 from api.steward.host_sync.envelope import Recipient
-from api.steward.host_sync.items import SETTING, files_of, read_item
-from api.steward.host_sync.registration import SyncState, change_registry, own_gate, own_sponsor, read_sync_state
+from api.steward.host_sync.items import SETTING_PREFIX, item_files, read_item
+from api.steward.host_sync.registration import SyncState, change_registry, own_peer_check, own_sponsor, read_sync_state
 from api.steward.host_sync.sharing import (
-    apply_shared,
+    apply_shared_items,
+    decrypt_shared_items,
     deferred_changes,
-    foreign_items,
     forget_items,
-    opened,
+    items_from_fork,
     own_recipient,
-    share,
+    share_items,
 )
-from api.steward.host_sync.survey import SERVERS, survey
+from api.steward.host_sync.survey import SERVER_ROLES, collect_node_keys
 from cluster.config import FILE_NAME, Config
 from cluster.errors import TrilithError
-from cluster.host_files import AUTHORITY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY
-from cluster.identity import NodeIdentity, file_version, has_authority
+from cluster.host_files import CA_KEY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY
+from cluster.identity import NodeIdentity, file_version, has_ca_key
 from cluster.idle import idle_since
-from cluster.local.key_files import apis_with_other_keys
+from cluster.local.key_files import apis_with_outdated_keys
 from cluster.local.settings import setting_keys
 from cluster.log import get_logger
-from cluster.node_keys.host_keys import HostKeys, host_keys, reloaded
-from cluster.node_keys.peer_check import stored_key
+from cluster.node_keys.host_keys import HostKeys, collect_host_keys, reload_config
+from cluster.node_keys.peer_check import read_node_key
 from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, with_keys_in_use
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetHostState
 from metaraft.protocol.node_keys import HostState
 
-ROUND_S = 1.0
+ROUND_INTERVAL_S = 1.0
 """The pause between two synchronization rounds. A round in which nothing has changed costs one small query."""
 
 COMPARE_S, IDLE_COMPARE_S = 10.0, 110.0
@@ -76,26 +76,26 @@ class HostSync:
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep this host in sync until cancelled. If the cluster has several hosts, run one short round before
         reporting as started."""
-        if len(own_gate(self._config).current().recipients) > 1:
+        if len(own_peer_check(self._config).current().recipients) > 1:
             # After an error, the worker started below retries immediately.
             with trio.move_on_after(FIRST_ROUND_S), suppress(TrilithError, OSError):
                 await self._step()
         task_status.started()
-        worker = Worker("host_sync", self._step, ROUND_S, log=partial(_log.info, "shared_files_not_followed"))
+        worker = Worker("host_sync", self._step, ROUND_INTERVAL_S, log=partial(_log.info, "shared_files_not_followed"))
         await run_workers([worker], self._config.timings, states)
 
     async def _step(self) -> float:
-        await self.round(skips_settled=True)
-        return ROUND_S
+        await self.sync_once(skips_settled=True)
+        return ROUND_INTERVAL_S
 
-    async def round(self, *, skips_settled: bool = False) -> None:
+    async def sync_once(self, *, skips_settled: bool = False) -> None:
         """Run each synchronization step once. With `skips_settled`, skip the round if nothing has changed since a
         recent round.
 
         Raises TrilithError and OSError.
         """
         if (version := file_version(Path(self._config.base, FILE_NAME))) != self._config_version:
-            self._config = await trio.to_thread.run_sync(reloaded, self._config)
+            self._config = await trio.to_thread.run_sync(reload_config, self._config)
             self._config_version = version
         config, meta = self._config, self._meta
         self._synced = synced = await read_sync_state(config, meta, self._synced)
@@ -107,14 +107,14 @@ class HostSync:
         is_recent = trio.current_time() < settled_at + (IDLE_COMPARE_S if idle_since() < settled_at else COMPARE_S)
         if skips_settled and settled == inputs and is_recent:
             return
-        if await self._register(synced.registry, keys, recipient):
+        if await self._register_own_keys(synced.registry, keys, recipient):
             synced = await read_sync_state(config, meta) or synced
-        if (items := opened(synced, recipient)) is not None:
-            state = await self._follow_files(synced, recipient, items)
+        if (items := decrypt_shared_items(synced, recipient)) is not None:
+            state = await self._sync_shared_files(synced, recipient, items)
             if synced.registry.enforced and state in synced.hosts and not (state.problem or state.differing):
                 self._settled = inputs, trio.current_time()
         if not synced.registry.enforced and trio.current_time() >= self._survey_at:
-            await survey(config, meta, self._me, own_sponsor(config))
+            await collect_node_keys(config, meta, self._me, own_sponsor(config))
             self._survey_at = trio.current_time() + SURVEY_S
 
     async def _own_keys(self) -> tuple[HostKeys, Recipient]:
@@ -123,16 +123,18 @@ class HostSync:
         version = (self._config_version, file_version(config.path(config.identity.tls)))
         # Retry without an address, since the host name may not have resolved yet.
         if self._own is None or self._own[0] != version or not self._own[1].address:
-            self._own = await trio.to_thread.run_sync(lambda: (version, host_keys(config), own_recipient(config)))
+            self._own = await trio.to_thread.run_sync(
+                lambda: (version, collect_host_keys(config), own_recipient(config))
+            )
         return self._own[1:]
 
-    async def _register(self, registry: Registry, own: HostKeys, recipient: Recipient) -> bool:
+    async def _register_own_keys(self, registry: Registry, own: HostKeys, recipient: Recipient) -> bool:
         """Register the keys that this host uses, and return whether that changed the registry."""
-        clients = [key for key in own.keys if key.role not in SERVERS]
+        clients = [key for key in own.keys if key.role not in SERVER_ROLES]
         if not clients:
             return False
         # Until the registry is enforced, any certificate is accepted, so this host may be one that was replaced. Only
-        # `survey` can rule that out.
+        # `collect_node_keys` can rule that out.
         known = next(filter(None, map(registry.find, clients)), None)
         if not registry.enforced and known is None and own.address:
             return False
@@ -147,7 +149,7 @@ class HostSync:
         await change_registry(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
         return True
 
-    async def _leave_fork(self, synced: SyncState, items: dict[str, bytes]) -> set[str]:
+    async def _discard_fork_versions(self, synced: SyncState, items: dict[str, bytes]) -> set[str]:
         """Forget the item versions that this host applied on a fork of the cluster, which the log does not have.
 
         Returns the items that keep the fork's content, because the log has no version of them. The only host of a
@@ -156,7 +158,7 @@ class HostSync:
         config = self._config
         if len(synced.registry.recipients) < 2:
             return set()
-        if not (names := {*await trio.to_thread.run_sync(foreign_items, config, synced.files, items)}):
+        if not (names := {*await trio.to_thread.run_sync(items_from_fork, config, synced.files, items)}):
             return names
         again = await read_sync_state(config, self._meta)  # another process may have applied a newer revision
         if again is None or again.files != synced.files:
@@ -167,30 +169,30 @@ class HostSync:
             await trio.to_thread.run_sync(forget_items, config, names - unshared)
         return unshared
 
-    async def _follow_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:
+    async def _sync_shared_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:
         config, meta, files = self._config, self._meta, synced.files
-        of_fork = await self._leave_fork(synced, items)
+        of_fork = await self._discard_fork_versions(synced, items)
         wanted = {name for state in synced.hosts for name in state.differing if _can_share(config, name)}
         if wanted := wanted - items.keys() - of_fork:
-            files = await share(
+            files = await share_items(
                 config, meta, recipient, {one: read_item(config, one) for one in wanted}, files.versions
             )
-        elif AUTHORITY not in items and has_authority(config.path(config.identity.tls)):
-            files = await share(config, meta, recipient, {AUTHORITY: read_item(config, AUTHORITY)})
+        elif CA_KEY not in items and has_ca_key(config.path(config.identity.tls)):
+            files = await share_items(config, meta, recipient, {CA_KEY: read_item(config, CA_KEY)})
         elif (
-            MINIO_CONFIG not in {*items, *of_fork} and files_of(config, MINIO_CONFIG)[0].exists()
+            MINIO_CONFIG not in {*items, *of_fork} and item_files(config, MINIO_CONFIG)[0].exists()
         ):  # the file was created before the cluster had other hosts
-            files = await share(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
+            files = await share_items(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
-            files = await share(config, meta, recipient, {})
+            files = await share_items(config, meta, recipient, {})
         if deferred := await trio.to_thread.run_sync(deferred_changes, config, files):
-            files = await share(config, meta, recipient, deferred, files.versions)
-        state = await trio.to_thread.run_sync(apply_shared, config, files, recipient)
-        foreign_keys = await trio.to_thread.run_sync(_foreign_keys, config, synced, recipient)
+            files = await share_items(config, meta, recipient, deferred, files.versions)
+        state = await trio.to_thread.run_sync(apply_shared_items, config, files, recipient)
+        foreign_keys = await trio.to_thread.run_sync(_nodes_with_foreign_keys_here, config, synced, recipient)
         state = replace(state, foreign_keys=foreign_keys, differing=tuple(sorted({*state.differing, *of_fork})))
         if state in synced.hosts:
             self._reported = state
-        elif state != self._reported and not await trio.to_thread.run_sync(apis_with_other_keys, config):
+        elif state != self._reported and not await trio.to_thread.run_sync(apis_with_outdated_keys, config):
             await MetaCalls(meta, config.timings).commit(SetHostState(state))
             self._reported = state  # report it only once, in case another process on this host computes another state
         return state
@@ -198,13 +200,13 @@ class HostSync:
 
 def _can_share(config: Config, name: str) -> bool:
     """Return whether an item is expected to be equal on all hosts, even before any host has shared it."""
-    return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING + key for key in setting_keys(config)))
+    return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING_PREFIX + key for key in setting_keys(config)))
 
 
-def _foreign_keys(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:
+def _nodes_with_foreign_keys_here(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:
     """Return the nodes of other hosts whose private keys are stored on this host. While it has those keys, this host
     cannot be locked out."""
     folder = config.path(config.identity.tls)
     own = {entry.host for entry in synced.registry.recipients if entry.key.public == recipient.public}
     others = [entry.key for entry in synced.registry.active if entry.host not in own]
-    return tuple(sorted({key.name for key in others if key == stored_key(folder, key.name)}))
+    return tuple(sorted({key.name for key in others if key == read_node_key(folder, key.name)}))

@@ -10,24 +10,24 @@ from pathlib import Path
 
 import msgspec
 
-from api.steward.host_sync.restarts import note_change
+from api.steward.host_sync.restarts import mark_processes_outdated
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.host_files import CERTIFICATE, CLUSTER_KEY, HOST_FILES
 from cluster.identity import read_cluster_keys
-from cluster.local.address import apply_change, own_servers
+from cluster.local.address import apply_address_change, find_local_servers
 from cluster.local.hosts import AddressChange
-from cluster.local.public import extend_if_due, is_extension_of
-from cluster.local.settings import change_settings, setting_value, use_certificate
+from cluster.local.public import extend_validity_if_due, is_renewal_of
+from cluster.local.settings import change_settings, setting_value, use_public_certificate
 from cluster.sealing import ClusterKeys, key_id
 
 CERTIFICATE_USE = "choice of the certificate"
 """The name of a shared item without content. Each new version of it switches the API processes that have their own
 certificate to the shared certificate. It is separate from `CERTIFICATE`, which also changes when a host joins."""
-SETTING = "setting "
+SETTING_PREFIX = "setting "
 """The prefix of the names of shared items that are settings, as in `setting s3.region`."""
-ADDRESS = "address of "
+ADDRESS_PREFIX = "address of "
 """The prefix of the names of shared items that hold a host's `AddressChange`. They are applied by the hosts whose
 cluster.toml lists that host's nodes."""
 
@@ -38,7 +38,7 @@ encode_contents = msgspec.msgpack.Encoder().encode
 decode_contents = msgspec.msgpack.Decoder(Contents).decode
 
 
-def files_of(config: Config, name: str) -> tuple[Path, ...]:
+def item_files(config: Config, name: str) -> tuple[Path, ...]:
     """Return the files of a shared item, in the order in which they are written. An item that only a later release
     knows has none."""
     return tuple(config.host_file(one.name) for one in HOST_FILES if one.shared_as == name)
@@ -46,21 +46,21 @@ def files_of(config: Config, name: str) -> tuple[Path, ...]:
 
 def read_item(config: Config, name: str) -> bytes:
     """Return this host's current content of a shared item, which is a setting or a group of files. Raises OSError."""
-    if name.startswith(SETTING):
-        return msgspec.json.encode(setting_value(config, name.removeprefix(SETTING)))
-    return encode_contents([file.read_bytes() if file.exists() else None for file in files_of(config, name)])
+    if name.startswith(SETTING_PREFIX):
+        return msgspec.json.encode(setting_value(config, name.removeprefix(SETTING_PREFIX)))
+    return encode_contents([file.read_bytes() if file.exists() else None for file in item_files(config, name)])
 
 
-def has_item(config: Config, name: str, content: bytes) -> bool:
+def item_has_content(config: Config, name: str, content: bytes) -> bool:
     """Return whether this host's copy of a shared item has this content. Raises OSError and Refused (BadConfig)."""
-    if name.startswith(SETTING):
-        key = name.removeprefix(SETTING)
+    if name.startswith(SETTING_PREFIX):
+        key = name.removeprefix(SETTING_PREFIX)
         wanted = change_settings(config, {key: msgspec.json.decode(content)}, write=False)
         return bool(setting_value(wanted, key) == setting_value(config, key))
     if name == CERTIFICATE:  # copies may differ, because each host renews its own certificate
         (*own, mine), (*shared, theirs) = decode_contents(read_item(config, name)), decode_contents(content)
-        return own == shared and (mine == theirs or is_extension_of(config.path(config.identity.tls), theirs or b""))
-    return not files_of(config, name) or read_item(config, name) == content
+        return own == shared and (mine == theirs or is_renewal_of(config.path(config.identity.tls), theirs or b""))
+    return not item_files(config, name) or read_item(config, name) == content
 
 
 def write_items(config: Config, items: Mapping[str, bytes]) -> None:
@@ -69,48 +69,48 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     Raises OSError, Refused (BadConfig) and Unavailable (ConfigInUse).
     """
     for name, content in items.items():
-        if files_of(config, name):
+        if item_files(config, name):
             _write_files(config, name, decode_contents(content))
-        elif name.startswith(ADDRESS):
-            _follow_address(config, msgspec.json.decode(content, type=AddressChange))
+        elif name.startswith(ADDRESS_PREFIX):
+            _apply_address_change(config, msgspec.json.decode(content, type=AddressChange))
     values = {
-        name.removeprefix(SETTING): msgspec.json.decode(content)
+        name.removeprefix(SETTING_PREFIX): msgspec.json.decode(content)
         for name, content in items.items()
-        if name.startswith(SETTING)
+        if name.startswith(SETTING_PREFIX)
     }
     if values:
-        note_change(config, change_settings(config, values, write=True))
+        mark_processes_outdated(config, change_settings(config, values, write=True))
     if CERTIFICATE in items:  # renew it if due: it may have been shared long ago, or by an earlier release
-        extend_if_due(config.path(config.identity.tls))
+        extend_validity_if_due(config.path(config.identity.tls))
     if CERTIFICATE_USE in items:
-        files_of(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
-        note_change(config, use_certificate(config))
+        item_files(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
+        mark_processes_outdated(config, use_public_certificate(config))
 
 
-def _follow_address(config: Config, change: AddressChange) -> None:
+def _apply_address_change(config: Config, change: AddressChange) -> None:
     # Ignore this host's own change, because it may have moved again since.
-    is_own = any(node.name in change.nodes for node in own_servers(config)[1])
+    is_own = any(node.name in change.nodes for node in find_local_servers(config)[1])
     if change.cluster_id == config.cluster_id and not is_own:
-        after = apply_change(config, change)
+        after = apply_address_change(config, change)
         if after.chunkd != config.chunkd:  # members need no restart: running processes find them through the log
-            note_change(config, after)
+            mark_processes_outdated(config, after)
 
 
 def _write_files(config: Config, name: str, contents: Contents) -> None:
-    for file, content in zip(files_of(config, name), contents, strict=True):
+    for file, content in zip(item_files(config, name), contents, strict=True):
         if content is None:
             file.unlink(missing_ok=True)
         elif not file.exists() or file.read_bytes() != content:
             if name == CLUSTER_KEY:
-                keep_unknown_key(file, ClusterKeys.decode(content.decode()).all)
+                back_up_cluster_key(file, ClusterKeys.decode(content.decode()).all)
             file.parent.mkdir(mode=0o700, exist_ok=True)
             write_file(file, content, 0o644 if file.suffix == ".pem" else 0o600)
 
 
-def keep_unknown_key(file: Path, wanted: Collection[bytes] = ()) -> None:
+def back_up_cluster_key(file: Path, wanted: Collection[bytes] = ()) -> None:
     """Back up the cluster key file if its current key is not among the `wanted` keys, because losing that key would
     lose everything that it encrypted."""
     with suppress(Refused):  # the file has no valid key, so there is nothing to back up
-        present = read_cluster_keys(file)
-        if present.current not in wanted:
-            write_file(file.with_name(f"{file.name}.{key_id(present.current).hex()}"), present.encode(), 0o600)
+        existing = read_cluster_keys(file)
+        if existing.current not in wanted:
+            write_file(file.with_name(f"{file.name}.{key_id(existing.current).hex()}"), existing.encode(), 0o600)

@@ -11,39 +11,39 @@ import trio
 from msgspec.structs import replace
 
 from api.core.data.space import disks_in_use
-from api.steward.host_sync.items import ADDRESS, SETTING, read_item
+from api.steward.host_sync.items import ADDRESS_PREFIX, SETTING_PREFIX, read_item
 from api.steward.host_sync.registration import change_registry, read_sync_state
-from api.steward.host_sync.sharing import apply_shared, opened, own_recipient, share
+from api.steward.host_sync.sharing import apply_shared_items, decrypt_shared_items, own_recipient, share_items
 from cluster.config import Config
 from cluster.errors import suppress_refused
 from cluster.host_files import CERTIFICATE
 from cluster.local import public
-from cluster.local.address import changed_url, place_of
+from cluster.local.address import local_node_address, url_with_new_address
 from cluster.local.hosts import AddressChange, local_nodes_only
-from cluster.node_keys.host_keys import host_keys, reloaded
-from cluster.node_keys.registry import with_address
+from cluster.node_keys.host_keys import collect_host_keys, reload_config
+from cluster.node_keys.registry import with_host_address
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RegisterDisk, RenameZone
 from metaraft.protocol.model import Disk
 from metaraft.protocol.queries.chunks import GetSpace
 
-_PUBLIC_URL = f"{SETTING}s3.public_url"
+_PUBLIC_URL = f"{SETTING_PREFIX}s3.public_url"
 
 
-async def publish(config: Config, meta: Metadata, change: AddressChange) -> None:
+async def publish_address_change(config: Config, meta: Metadata, change: AddressChange) -> None:
     """Publish this host's new address for its disks, its keys and the shared files. The addresses of members are not
     changed, because only an operator may do that.
 
     Raises TrilithError and OSError.
     """
     await _publish_disks(config, meta, change)
-    keys = (await trio.to_thread.run_sync(host_keys, config)).keys
-    await change_registry(config, meta, lambda before: with_address(before, keys, change.former, change.address))
+    keys = (await trio.to_thread.run_sync(collect_host_keys, config)).keys
+    await change_registry(config, meta, lambda before: with_host_address(before, keys, change.former, change.address))
     here = await trio.to_thread.run_sync(local_nodes_only, config)
     # A host without an API process or steward does not use the shared files.
     if change.leaving and (here.api or here.steward):
-        await _share(config, meta, change)
+        await _share_address_change(config, meta, change)
 
 
 async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) -> None:
@@ -53,10 +53,10 @@ async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) 
         # A failed rename is harmless: the zone also works under its old name.
         with suppress_refused("LevelTooLow", "ZoneExists", "InvalidDisk"):
             await calls.commit(RenameZone(zone, change.address))
-    places = {node.name: place_of(config, node) for node in config.chunkd if node.name in change.nodes}
+    addresses = {node.name: local_node_address(config, node) for node in config.chunkd if node.name in change.nodes}
     for disk in disks_in_use((await calls.read(GetSpace())).space):
-        if places.get(disk.node, disk.address) != disk.address:
-            await calls.commit(RegisterDisk(replace(disk, address=places[disk.node])))
+        if addresses.get(disk.node, disk.address) != disk.address:
+            await calls.commit(RegisterDisk(replace(disk, address=addresses[disk.node])))
 
 
 def _zones_of_host(disks: Collection[Disk], change: AddressChange) -> set[str]:
@@ -66,23 +66,26 @@ def _zones_of_host(disks: Collection[Disk], change: AddressChange) -> set[str]:
     }
 
 
-async def _share(config: Config, meta: Metadata, change: AddressChange) -> None:
+async def _share_address_change(config: Config, meta: Metadata, change: AddressChange) -> None:
     """Share the address change with the other hosts: update the certificate for clients, the public URL, and this
     host's nodes in their configurations."""
     if (synced := await read_sync_state(config, meta)) is None:
         return
     recipient = await trio.to_thread.run_sync(own_recipient, config)
 
-    def wanted() -> dict[str, bytes]:
-        apply_shared(config, synced.files, recipient)  # first apply the changes made while this host was offline
-        items = {ADDRESS + min(change.nodes): msgspec.json.encode(replace(change, leaving=(), peers=()))}
-        if public.has_authority(folder := config.path(config.identity.tls)):
-            public.issue(folder, [change.address])
+    def updated_items() -> dict[str, bytes]:
+        apply_shared_items(config, synced.files, recipient)  # first apply the changes made while this host was offline
+        items = {ADDRESS_PREFIX + min(change.nodes): msgspec.json.encode(replace(change, leaving=(), peers=()))}
+        if public.has_public_ca(folder := config.path(config.identity.tls)):
+            public.add_certificate_names(folder, [change.address])
             items[CERTIFICATE] = read_item(config, CERTIFICATE)
-        if urlsplit(url := changed_url(reloaded(config).s3.public_url, change)).hostname == change.address:
+        if (
+            urlsplit(url := url_with_new_address(reload_config(config).s3.public_url, change)).hostname
+            == change.address
+        ):
             items[_PUBLIC_URL] = msgspec.json.encode(url)
         return items
 
-    items = await trio.to_thread.run_sync(wanted)
-    if changes := dict(items.items() - (opened(synced, recipient) or {}).items()):
-        await share(config, meta, recipient, changes, synced.files.versions)
+    items = await trio.to_thread.run_sync(updated_items)
+    if changes := dict(items.items() - (decrypt_shared_items(synced, recipient) or {}).items()):
+        await share_items(config, meta, recipient, changes, synced.files.versions)

@@ -10,19 +10,25 @@ from msgspec.structs import replace
 
 from cluster.config import CHUNK_DAEMON, Config
 from cluster.errors import Refused
-from cluster.identity import operator_name, speaks_tcp
-from cluster.node_keys.peer_check import PeerCheck, encode_registry, peer_check_in, stored_key
-from cluster.node_keys.registry import Registry, Sponsor, key_in, with_keys, without_hosts
+from cluster.identity import choose_operator_node, uses_tcp
+from cluster.node_keys.peer_check import PeerCheck, encode_registry, peer_check_in, read_node_key
+from cluster.node_keys.registry import (
+    Registry,
+    RegistrySigner,
+    key_from_certificate,
+    with_hosts_revoked,
+    with_keys_added,
+)
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.node_keys import SetRegistry
 from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 
-ATTEMPTS = 20
+COMMIT_ATTEMPTS = 20
 """How many times a change is attempted if other hosts keep committing their changes first."""
 
-_AUTHORITY_S = 10.0
+_CA_KEY_WAIT_S = 10.0
 """How long a command waits for the CA's key, on a host that has just joined."""
 
 
@@ -36,19 +42,19 @@ class SyncState:
     version: int = 0
 
 
-def own_gate(config: Config) -> PeerCheck:
+def own_peer_check(config: Config) -> PeerCheck:
     return peer_check_in(config.path(config.identity.tls), config.cluster_id)
 
 
-def own_sponsor(config: Config) -> Sponsor:
+def own_sponsor(config: Config) -> RegistrySigner:
     """Return the key with which this host signs registry changes, preferring one that the other hosts already trust.
     Raises Refused (BadKeys) if it cannot be read."""
     folder = config.path(config.identity.tls)
-    keys = [entry.key for entry in own_gate(config).current().active if entry.key.role != CHUNK_DAEMON]
-    name = next((key.name for key in keys if key == stored_key(folder, key.name)), None)
-    file = folder / f"{name or operator_name(config)}.key"
+    keys = [entry.key for entry in own_peer_check(config).current().active if entry.key.role != CHUNK_DAEMON]
+    name = next((key.name for key in keys if key == read_node_key(folder, key.name)), None)
+    file = folder / f"{name or choose_operator_node(config)}.key"
     try:
-        return Sponsor(file.read_bytes())
+        return RegistrySigner(file.read_bytes())
     except OSError as error:
         raise Refused("BadKeys", f"the key file {file} cannot be used: {error}") from error
 
@@ -59,12 +65,12 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     Returns `last` itself if nothing has changed since, and None if the cluster has no registry, because it is below
     feature level 3 or uses only Unix sockets. Raises Unavailable.
     """
-    if not speaks_tcp(config):
+    if not uses_tcp(config):
         return None
-    check = own_gate(config)
+    check = own_peer_check(config)
     known = check.current()
     version = last.version if last is not None and last.registry == known else 0
-    found = await MetaCalls(meta, config.timings).read_or(GetNodeKeys(known.signature, version), None)
+    found = await MetaCalls(meta, config.timings).read_or_default(GetNodeKeys(known.signature, version), None)
     if found is None or found.level < NODE_KEYS_LEVEL:
         return None
     if version and found.version == version:
@@ -90,14 +96,14 @@ async def change_registry(config: Config, meta: Metadata, change: Callable[[Regi
         changed = change(synced.registry)
         if changed == synced.registry:
             return changed
-        changed = own_sponsor(config).next_revision(changed)
+        changed = own_sponsor(config).sign_next_revision(changed)
         try:
             await MetaCalls(meta, config.timings).commit(SetRegistry(changed))
         except Refused as error:
-            if error.code != "TrustChanged" or (attempts := attempts + 1) == ATTEMPTS:
+            if error.code != "TrustChanged" or (attempts := attempts + 1) == COMMIT_ATTEMPTS:
                 raise
         else:
-            await own_gate(config).adopt(changed)
+            await own_peer_check(config).adopt(changed)
             return changed
     return None
 
@@ -107,20 +113,22 @@ async def register_keys(config: Config, meta: Metadata, host: str, certificates:
 
     Returns the content of the file `tls/register` for that host. Raises TrilithError.
     """
-    keys = [key_in(ssl.PEM_cert_to_DER_cert(certificate.decode())) for certificate in certificates]
+    keys = [key_from_certificate(ssl.PEM_cert_to_DER_cert(certificate.decode())) for certificate in certificates]
 
     def add(registry: Registry) -> Registry:
-        if any(registry.is_withdrawn(key) for key in keys):
+        if any(registry.is_revoked(key) for key in keys):
             raise Refused("LockedOut", f"these keys of {host} were revoked; join again with an empty folder")
-        return with_keys(registry, host, keys, own_sponsor(config))
+        return with_keys_added(registry, host, keys, own_sponsor(config))
 
     return encode_registry(await change_registry(config, meta, add) or Registry(config.cluster_id))
 
 
-async def withdraw_host(config: Config, meta: Metadata, addresses: Collection[str], chunkds: Collection[str]) -> bool:
+async def revoke_host_keys(
+    config: Config, meta: Metadata, addresses: Collection[str], chunkds: Collection[str]
+) -> bool:
     """Revoke all keys of the host that has these addresses and chunk daemons. Return whether that locks the host out,
     which requires an enforced registry. Raises TrilithError."""
-    registry = await change_registry(config, meta, lambda before: without_hosts(before, addresses, chunkds))
+    registry = await change_registry(config, meta, lambda before: with_hosts_revoked(before, addresses, chunkds))
     return registry is not None and registry.enforced
 
 
@@ -139,14 +147,14 @@ def rotation_advice() -> str:
     )
 
 
-def require_authority(config: Config) -> None:
+def require_ca_key(config: Config) -> None:
     """Wait briefly until this host has the CA's private key. Blocks; call it in a thread.
 
     Raises Refused (NoAuthority) if the key does not arrive.
     """
     folder = config.path(config.identity.tls)
     is_expected = (folder / "register").exists() and bool(config.api or config.steward)
-    until = time.monotonic() + (_AUTHORITY_S if is_expected else 0)
+    until = time.monotonic() + (_CA_KEY_WAIT_S if is_expected else 0)
     while not (folder / "ca.key").exists():
         if time.monotonic() >= until:
             raise Refused(

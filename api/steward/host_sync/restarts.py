@@ -14,38 +14,38 @@ import trio
 
 from api.runtime.workers.states import WorkerStates
 from cluster.config import Config
-from cluster.idle import tick
+from cluster.idle import sleep_until_poll
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.process import read_pid
 
 _CHECK_S = 1.0
-_SERVICES = "settings.changed"
-_ALL = "limits.changed"
+_SETTINGS_MARKER = "settings.changed"
+_LIMITS_MARKER = "limits.changed"
 
 _STARTED = time.time()  # taken at import, which precedes the reading of the configuration
 
 
-def note_change(before: Config, after: Config) -> None:
+def mark_processes_outdated(before: Config, after: Config) -> None:
     """Mark the processes of this host as out of date if the configuration has changed. Raises OSError."""
     run = Path(after.base, RUN_NAME)
     if after != before:
         run.mkdir(mode=0o700, exist_ok=True)
         if (after.limits, after.timings) != (before.limits, before.timings):
-            (run / _ALL).touch()
-        (run / _SERVICES).touch()
+            (run / _LIMITS_MARKER).touch()
+        (run / _SETTINGS_MARKER).touch()
 
 
 def needs_restart(config: Config) -> bool:
     """Return whether processes of this host use outdated settings, and will not restart automatically."""
     run = Path(config.base, RUN_NAME)
     if read_pid(run / PID_FILE) is None:
-        return _written(run / _SERVICES) > _STARTED
-    return _written(run / _ALL) > _written(run / PID_FILE)
+        return _modified_at(run / _SETTINGS_MARKER) > _STARTED
+    return _modified_at(run / _LIMITS_MARKER) > _modified_at(run / PID_FILE)
 
 
 def is_outdated(config: Config) -> bool:
     """Return whether the settings have changed since this process started."""
-    return _STARTED < _written(Path(config.base, RUN_NAME, _SERVICES)) <= time.time()
+    return _STARTED < _modified_at(Path(config.base, RUN_NAME, _SETTINGS_MARKER)) <= time.time()
 
 
 async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
@@ -56,7 +56,7 @@ async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
     """
     run = Path(config.base, RUN_NAME)
     while True:
-        await tick(_CHECK_S, ticks=2)
+        await sleep_until_poll(_CHECK_S, ticks=2)
         now = trio.current_time()
         if not is_outdated(config):
             report.settings_checked_at = now
@@ -66,7 +66,7 @@ async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
             report.is_unsupervised = True
 
 
-def _written(file: Path) -> float:
+def _modified_at(file: Path) -> float:
     try:
         return file.stat().st_mtime
     except OSError:

@@ -20,17 +20,24 @@ import msgspec
 import trio
 from blake3 import blake3
 
-from api.steward.host_sync.envelope import KEY_FILE, Recipient, seal
-from api.steward.host_sync.items import SETTING, files_of, has_item, keep_unknown_key, read_item, write_items
-from api.steward.host_sync.registration import ATTEMPTS, SyncState, read_sync_state
+from api.steward.host_sync.envelope import KEY_FILE, Recipient, seal_shared_files
+from api.steward.host_sync.items import (
+    SETTING_PREFIX,
+    back_up_cluster_key,
+    item_files,
+    item_has_content,
+    read_item,
+    write_items,
+)
+from api.steward.host_sync.registration import COMMIT_ATTEMPTS, SyncState, read_sync_state
 from api.steward.host_sync.restarts import needs_restart
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
-from cluster.host_files import AUTHORITY, CLUSTER_KEY
+from cluster.host_files import CA_KEY, CLUSTER_KEY
 from cluster.linux import fcntl
 from cluster.local import public
-from cluster.node_keys.host_keys import reloaded
+from cluster.node_keys.host_keys import reload_config
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.node_keys import SetSharedFiles
@@ -42,7 +49,7 @@ RENEWAL_CHECK_S = 3600.0
 """How often an API process checks whether the certificate for clients needs renewal."""
 
 
-class _Applied(msgspec.Struct, frozen=True):
+class _AppliedItems(msgspec.Struct, frozen=True):
     """The content of `shared.json`: which version of each shared item this host has applied.
 
     `deferred` has the local changes that are not shared yet. It omits the content of file items, so that keys stay in
@@ -56,7 +63,7 @@ class _Applied(msgspec.Struct, frozen=True):
 
 
 @contextmanager
-def _locked(config: Config) -> Iterator[None]:
+def _lock_shared_files(config: Config) -> Iterator[None]:
     """Hold the lock that prevents other processes of this host from changing the shared files."""
     with open(Path(config.base, f"{APPLIED_FILE}.lock"), "a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -72,12 +79,12 @@ def own_recipient(config: Config) -> Recipient:
     Blocks; call it in a thread. Raises OSError and Refused (BadKeys).
     """
     beside = config.path(config.identity.cluster_key).parent
-    with _locked(config):
+    with _lock_shared_files(config):
         is_usable = (beside / KEY_FILE).exists() or os.access(beside, os.W_OK)
         return Recipient(beside if is_usable else config.path(config.identity.tls))
 
 
-def opened(synced: SyncState, recipient: Recipient) -> dict[str, bytes] | None:
+def decrypt_shared_items(synced: SyncState, recipient: Recipient) -> dict[str, bytes] | None:
     """Decrypt the shared items and return them by name, or None if no other host has encrypted them for this host yet.
     Raises Corrupt (BadSeal)."""
     recipients = {entry.key.public for entry in synced.registry.recipients}
@@ -89,7 +96,7 @@ def opened(synced: SyncState, recipient: Recipient) -> dict[str, bytes] | None:
     return recipient.open(synced.files)
 
 
-async def share(
+async def share_items(
     config: Config,
     meta: Metadata,
     recipient: Recipient,
@@ -101,9 +108,9 @@ async def share(
     `known` has the item versions on which the changes are based. Raises Unavailable if another host has changed such an
     item (ChangedElsewhere) or this host cannot decrypt the items yet (NotShared), and TrilithError.
     """
-    for _ in range(ATTEMPTS):
+    for _ in range(COMMIT_ATTEMPTS):
         synced = await read_sync_state(config, meta)
-        if synced is None or (items := opened(synced, recipient)) is None:
+        if synced is None or (items := decrypt_shared_items(synced, recipient)) is None:
             raise Unavailable("NotShared", "this host has not received the shared keys and settings; try again")
         before, revision = synced.files.versions, synced.files.revision + 1
         for name in changes:
@@ -112,7 +119,9 @@ async def share(
                     "ChangedElsewhere", f"another host has just changed the {name}; run this command again"
                 )
         versions = {name: before[name] for name in items} | dict.fromkeys(changes, revision)
-        files = seal({**items, **changes}, revision, versions, [one.key.public for one in synced.registry.recipients])
+        files = seal_shared_files(
+            {**items, **changes}, revision, versions, [one.key.public for one in synced.registry.recipients]
+        )
         with suppress_refused("TrustChanged"):
             await MetaCalls(meta, config.timings).commit(SetSharedFiles(files))
             return files
@@ -121,15 +130,15 @@ async def share(
     )
 
 
-def defer(config: Config, changes: Mapping[str, bytes]) -> None:
+def apply_locally_and_defer(config: Config, changes: Mapping[str, bytes]) -> None:
     """Change items on this host only, and record them to be shared later (see `deferred_changes`).
 
     Blocks; call it in a thread. Raises the errors of `write_items`.
     """
-    with _locked(config):
+    with _lock_shared_files(config):
         write_items(config, changes)
         record = _read_applied(config)
-        record.deferred.update({name: b"" if files_of(config, name) else changes[name] for name in changes})
+        record.deferred.update({name: b"" if item_files(config, name) else changes[name] for name in changes})
         _write_applied(config, record)
 
 
@@ -140,13 +149,13 @@ def deferred_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
     """
     record = _read_applied(config)
     return {
-        name: read_item(config, name) if files_of(config, name) else content
+        name: read_item(config, name) if item_files(config, name) else content
         for name, content in record.deferred.items()
         if files.versions.get(name, 0) <= record.versions.get(name, 0)
     }
 
 
-def foreign_items(config: Config, files: SharedFiles, items: Mapping[str, bytes]) -> list[str]:
+def items_from_fork(config: Config, files: SharedFiles, items: Mapping[str, bytes]) -> list[str]:
     """Return the items of which this host has applied a version that is not in `files`, as happens after a fork.
 
     Blocks; call it in a thread. Raises OSError.
@@ -161,37 +170,37 @@ def foreign_items(config: Config, files: SharedFiles, items: Mapping[str, bytes]
 
 
 def forget_items(config: Config, names: Collection[str]) -> None:
-    """Forget which versions of these items were applied, so that `apply_shared` writes them again.
+    """Forget which versions of these items were applied, so that `apply_shared_items` writes them again.
 
     Blocks; call it in a thread. Raises OSError.
     """
-    with _locked(config):
+    with _lock_shared_files(config):
         record = _read_applied(config)
-        if CLUSTER_KEY in names and (file := files_of(config, CLUSTER_KEY)[0]).exists():
-            keep_unknown_key(file)
+        if CLUSTER_KEY in names and (file := item_files(config, CLUSTER_KEY)[0]).exists():
+            back_up_cluster_key(file)
         for name in names:
             record.versions.pop(name, None)
         _write_applied(config, record)
 
 
-def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> HostState:
+def apply_shared_items(config: Config, files: SharedFiles, recipient: Recipient) -> HostState:
     """Write the shared items that have a new version to this host, compare the others with the local files, and return
     the host's state.
 
     Blocks; call it in a thread. Raises OSError, Corrupt (BadSeal) and Refused (BadConfig).
     """
     items, problems = recipient.open(files) or {}, []
-    with _locked(config):
+    with _lock_shared_files(config):
         record = _read_applied(config)
         applied = record.versions
         new = [name for name in items if files.versions[name] > applied.get(name, 0)]
-        if AUTHORITY in items and AUTHORITY not in new and not files_of(config, AUTHORITY)[0].exists():
-            new.append(AUTHORITY)
+        if CA_KEY in items and CA_KEY not in new and not item_files(config, CA_KEY)[0].exists():
+            new.append(CA_KEY)
         # Apply all settings in one step, since they may only be valid together.
-        settings = [name for name in new if name.startswith(SETTING)]
+        settings = [name for name in new if name.startswith(SETTING_PREFIX)]
         for names in filter(None, [*([name] for name in new if name not in settings), settings]):
             try:
-                write_items(reloaded(config), {name: items[name] for name in names})
+                write_items(reload_config(config), {name: items[name] for name in names})
             except (OSError, TrilithError) as error:
                 problems.append(f"{', '.join(names)}: {error}")
             else:
@@ -199,9 +208,9 @@ def apply_shared(config: Config, files: SharedFiles, recipient: Recipient) -> Ho
                     applied[name], record.digests[name] = files.versions[name], _digest(items[name])
                     record.deferred.pop(name, None)
                 _write_applied(config, record)
-        config = reloaded(config) if new else config
-        present = [name for name in items if applied.get(name) == files.versions[name]]
-        differing = tuple(sorted(name for name in present if not _has(config, name, items[name])))
+        config = reload_config(config) if new else config
+        up_to_date = [name for name in items if applied.get(name) == files.versions[name]]
+        differing = tuple(sorted(name for name in up_to_date if not _has_content(config, name, items[name])))
     return HostState(recipient.public, applied, differing, "; ".join(problems)[:1000], needs_restart(config))
 
 
@@ -209,15 +218,15 @@ async def renew_certificate(config: Config) -> float:
     """Renew this host's certificate for clients if that is due, and return the seconds until the next check."""
 
     def renew() -> None:
-        with _locked(config):
-            public.extend_if_due(folder)
+        with _lock_shared_files(config):
+            public.extend_validity_if_due(folder)
 
-    if ((folder := config.path(config.identity.tls)) / public.AUTHORITY_KEY).exists():
+    if ((folder := config.path(config.identity.tls)) / public.CA_KEY).exists():
         await trio.to_thread.run_sync(renew)
     return RENEWAL_CHECK_S
 
 
-def late_hosts(synced: SyncState, versions: Mapping[str, int]) -> list[str]:
+def hosts_not_up_to_date(synced: SyncState, versions: Mapping[str, int]) -> list[str]:
     """Return the addresses of the hosts that have not yet reported applying these item versions."""
     applied = {state.recipient: state.versions for state in synced.hosts}
     return sorted(
@@ -229,9 +238,9 @@ def late_hosts(synced: SyncState, versions: Mapping[str, int]) -> list[str]:
     )
 
 
-def _has(config: Config, name: str, content: bytes) -> bool:
+def _has_content(config: Config, name: str, content: bytes) -> bool:
     try:
-        return has_item(config, name, content)
+        return item_has_content(config, name, content)
     except (OSError, Refused):
         return False
 
@@ -240,14 +249,14 @@ def _digest(content: bytes) -> str:
     return blake3(content).hexdigest()
 
 
-def _read_applied(config: Config) -> _Applied:
+def _read_applied(config: Config) -> _AppliedItems:
     with suppress(FileNotFoundError, *UNDECODABLE):
-        found = msgspec.json.decode(Path(config.base, APPLIED_FILE).read_bytes(), type=_Applied)
+        found = msgspec.json.decode(Path(config.base, APPLIED_FILE).read_bytes(), type=_AppliedItems)
         if found.cluster_id == config.cluster_id:
             return found
-    return _Applied(config.cluster_id)
+    return _AppliedItems(config.cluster_id)
 
 
-def _write_applied(config: Config, record: _Applied) -> None:
+def _write_applied(config: Config, record: _AppliedItems) -> None:
     # Readable only by the owner, because a setting may be a password.
     write_file(Path(config.base, APPLIED_FILE), msgspec.json.encode(record), 0o600)

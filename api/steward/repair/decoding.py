@@ -10,15 +10,15 @@ from contextlib import suppress
 
 import trio
 
-from api.core.data.coding.fragments import Fragment, Shape, encode_one
-from api.core.data.coding.reed_solomon import solve
-from api.steward.repair.located import Located
-from chunkd.protocol.chunk_format import block_count, name_chunk
+from api.core.data.coding.fragments import Fragment, StripeLayout, encode_fragment
+from api.core.data.coding.reed_solomon import compute_fragments
+from api.steward.repair.located import LocatedChunk
+from chunkd.protocol.chunk_format import block_count, compute_id_and_hashes
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import BLOCK_BYTES, Timings
 from cluster.log import get_logger
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 from metaraft.protocol.queries.chunks import ListedChunk
 
 type OnCorrupt = Callable[[tuple[ChunkClient, bytes]], object]
@@ -28,7 +28,11 @@ _log = get_logger("repair")
 
 
 async def decode_fragments(
-    stripe: Located, disks: Mapping[bytes, ChunkClient], timings: Timings, silent: set[bytes], indexes: Collection[int]
+    stripe: LocatedChunk,
+    disks: Mapping[bytes, ChunkClient],
+    timings: Timings,
+    silent: set[bytes],
+    indexes: Collection[int],
 ) -> dict[int, Fragment]:
     """Recreate the fragments with these indexes from the rest of their stripe, and return those that match the ids in
     the stripe's row. A corrupt source fragment is quarantined."""
@@ -36,25 +40,25 @@ async def decode_fragments(
     content = await read_stripe(stripe, disks, timings, silent, background=True, on_corrupt=corrupt.append)
     for disk, fragment_id in dict.fromkeys(corrupt):
         with suppress(TrilithError):
-            await disk.report(fragment_id, deadline=trio.current_time() + timings.request_deadline_s)
+            await disk.report_corrupt(fragment_id, deadline=trio.current_time() + timings.request_deadline_s)
     if content is None:
         return {}
-    fragments = fragments_of(stripe.chunk, content, indexes)
+    fragments = encode_fragments(stripe.chunk, content, indexes)
     if len(fragments) < len(indexes):
         _log.error("fragments_disagree", chunk=stripe.chunk.chunk_id.hex())
     return fragments
 
 
-def fragments_of(stripe: ListedChunk, content: bytearray, indexes: Collection[int]) -> dict[int, Fragment]:
+def encode_fragments(stripe: ListedChunk, content: bytearray, indexes: Collection[int]) -> dict[int, Fragment]:
     """Encode the fragments with these indexes from a chunk's content, and return by index those that match the ids in
     the stripe's row. Each fragment's trailer contains the chunk's id, so wrong content yields no fragment."""
-    scheme, hashes = _shape(stripe).scheme, name_chunk(content)[1]
-    encoded = {index: encode_one(scheme, memoryview(content), hashes, index) for index in sorted(indexes)}
+    scheme, hashes = _stripe_shape(stripe).scheme, compute_id_and_hashes(content)[1]
+    encoded = {index: encode_fragment(scheme, memoryview(content), hashes, index) for index in sorted(indexes)}
     return {index: one for index, one in encoded.items() if one.fragment_id == stripe.fragments[index].chunk_id}
 
 
 async def read_stripe(
-    stripe: Located,
+    stripe: LocatedChunk,
     disks: Mapping[bytes, ChunkClient],
     timings: Timings,
     silent: set[bytes],
@@ -69,9 +73,9 @@ async def read_stripe(
     The disks in `silent` are skipped, and disks that do not respond are added to it. With `everywhere`, fragments are
     also requested from disks that their rows do not list. A `background` read counts against the budgets of the disks.
     """
-    shape = _shape(stripe.chunk)
+    shape = _stripe_shape(stripe.chunk)
     k, content = shape.scheme.k, bytearray(shape.length)
-    payloads = shape.slices(memoryview(content))
+    payloads = shape.data_payloads(memoryview(content))
     # For each block, the fragments in which its bytes are known. A data fragment that ends early is known to be padded
     # with zeros.
     known = [
@@ -88,7 +92,7 @@ async def read_stripe(
             if index not in payloads:
                 payloads[index] = memoryview(bytearray(shape.payload_bytes(index)))
             file = disks[disk_id], one.file.chunk_id
-            for block in await _read(
+            for block in await _read_valid_blocks(
                 *file, payloads[index], wanted, timings, silent, on_corrupt, background=background
             ):
                 known[block].add(index)
@@ -104,11 +108,11 @@ async def read_stripe(
     for block, some in enumerate(known):
         views = {index: payload[block * BLOCK_BYTES :][:BLOCK_BYTES] for index, payload in payloads.items()}
         if lacking := {index: views[index] for index in range(k) if index not in some}:
-            solve(k, shape.scheme.m, {index: views[index] for index in sorted(some)[:k]}, lacking)
+            compute_fragments(k, shape.scheme.m, {index: views[index] for index in sorted(some)[:k]}, lacking)
     return content
 
 
-async def _read(
+async def _read_valid_blocks(
     disk: ChunkClient,
     fragment_id: bytes,
     payload: memoryview,
@@ -141,6 +145,6 @@ async def _read(
     return valid
 
 
-def _shape(stripe: ListedChunk) -> Shape:
-    assert isinstance(stripe.scheme, Coded), "only erasure-coded chunks have fragments"
-    return Shape(stripe.scheme, stripe.size)
+def _stripe_shape(stripe: ListedChunk) -> StripeLayout:
+    assert isinstance(stripe.scheme, ErasureCoded), "only erasure-coded chunks have fragments"
+    return StripeLayout(stripe.scheme, stripe.size)

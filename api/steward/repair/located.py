@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from api.steward.repair.replica_plan import DiskSet
 from metaraft.protocol.queries.chunks import ListedChunk
-from metaraft.protocol.redundancy import Redundancy, redundancy
+from metaraft.protocol.redundancy import Redundancy, chunk_redundancy
 from metaraft.protocol.zones import Zones
 
-type Found = Mapping[bytes, Set[bytes]]
+type FileIdsByDisk = Mapping[bytes, Set[bytes]]
 """Maps each disk whose daemon responded to the ids of the files that it has."""
 
 
@@ -29,15 +29,15 @@ class LocatedFile:
     made: set[bytes] = field(default_factory=set)
 
     @property
-    def is_short(self) -> bool:
+    def is_under_replicated(self) -> bool:
         """Whether too few disks have confirmed that they store the file."""
         return len(self.confirmed) < self.file.copies
 
-    def unknown(self, found: Found) -> set[bytes]:
+    def unlisted_disks(self, found: FileIdsByDisk) -> set[bytes]:
         """Return the disks that have the file although its metadata row does not list them."""
         return {disk_id for disk_id, ids in found.items() if self.file.chunk_id in ids} - self.there
 
-    def add(self, disk_ids: Iterable[bytes], *, made: bool) -> None:
+    def add_disks(self, disk_ids: Iterable[bytes], *, made: bool) -> None:
         """Record that additional disks have the file. `made` means that repair has just created it there."""
         for disk_id in disk_ids:
             self.there.add(disk_id)
@@ -47,7 +47,7 @@ class LocatedFile:
 
 
 @dataclass(frozen=True, slots=True)
-class Located:
+class LocatedChunk:
     """A chunk, and the disks that have each of its files (replicas or fragments), in the order of
     `ListedChunk.files`."""
 
@@ -55,7 +55,7 @@ class Located:
     files: tuple[LocatedFile, ...]
 
     @classmethod
-    def of(cls, chunk: ListedChunk, found: Found) -> Self:
+    def of(cls, chunk: ListedChunk, found: FileIdsByDisk) -> Self:
         """Locate a chunk on the disks that its metadata rows list, given what their daemons reported."""
         files = []
         for file in chunk.files:
@@ -63,22 +63,22 @@ class Located:
             files.append(LocatedFile(file, confirmed | ({*file.holders} - found.keys()), confirmed))
         return cls(chunk, tuple(files))
 
-    def listed(self) -> ListedChunk:
+    def with_current_holders(self) -> ListedChunk:
         """Return the chunk with its holders updated to include the disks added since its rows were read."""
         files = tuple(replace(one.file, holders=tuple(sorted({*one.file.holders, *one.there}))) for one in self.files)
         return replace(self.chunk, fragments=files) if self.chunk.fragments else files[0]
 
-    def expected(self, absent: Set[bytes] = frozenset()) -> Redundancy:
+    def expected_redundancy(self, absent: Set[bytes] = frozenset()) -> Redundancy:
         """Return the chunk's redundancy, assuming that all unresponsive daemons come back, except those of the `absent`
         disks."""
-        return redundancy(self.chunk.scheme, [one.there - absent for one in self.files])
+        return chunk_redundancy(self.chunk.scheme, [one.there - absent for one in self.files])
 
     @property
     def has_lost_file(self) -> bool:
         """Whether a disk that the chunk's rows list lacks its file, or has it in quarantine."""
         return any(not one.there.issuperset(one.file.holders) for one in self.files)
 
-    def is_sound(self, disks: DiskSet) -> bool:
+    def is_healthy(self, disks: DiskSet) -> bool:
         """Return whether the chunk needs no work, apart from a possible move to its preferred disks.
 
         That is the case if it has exactly the required number of files, each on a separate disk that accepts chunks, in
@@ -87,19 +87,19 @@ class Located:
         chunk, copies = self.chunk, self.chunk.copies
         if any(not len(one.there) == len(one.file.holders) == copies for one in self.files):
             return False
-        if len(disks.taking(chunk.scheme.pool) & {*chunk.holders}) != chunk.scheme.disks:
+        if len(disks.eligible_disks(chunk.scheme.pool) & {*chunk.holders}) != chunk.scheme.disks:
             return False
         if chunk.fragments:
-            return disks.zones.keeps(chunk.scheme, chunk.file_holders)
-        return not disks.zones.is_crowded(chunk.scheme, chunk.holders)
+            return disks.zones.is_stored_durably(chunk.scheme, chunk.file_holders)
+        return not disks.zones.has_avoidable_zone_sharing(chunk.scheme, chunk.holders)
 
     def is_fragile(self, zones: Zones, absent: Set[bytes]) -> bool:
         """Return whether the chunk is an erasure-coded stripe that is readable, but would not survive the loss of a
         zone."""
-        if not self.chunk.fragments or self.expected().state == "lost":
+        if not self.chunk.fragments or self.expected_redundancy().state == "lost":
             return False
-        return not zones.keeps(self.chunk.scheme, [one.there - absent for one in self.files])
+        return not zones.is_stored_durably(self.chunk.scheme, [one.there - absent for one in self.files])
 
-    def confirmed(self) -> Redundancy:
+    def confirmed_redundancy(self) -> Redundancy:
         """Return the chunk's redundancy, counting only the files that responding daemons have confirmed."""
-        return redundancy(self.chunk.scheme, [one.confirmed for one in self.files])
+        return chunk_redundancy(self.chunk.scheme, [one.confirmed for one in self.files])

@@ -11,32 +11,32 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
-from api.core.data.layout import Layout
+from api.core.data.layout import HardwareLayout
 from api.core.data.nodes import Nodes
-from api.runtime.workers.worker import note_progress
+from api.runtime.workers.worker import record_progress
 from api.steward.repair.replica_plan import DiskSet
-from api.steward.repair.replicas import Replicas
-from api.steward.repair.scan_totals import total
-from api.steward.repair.scanner import Scanner, query_of
+from api.steward.repair.replicas import ReplicaManager
+from api.steward.repair.scan_totals import sum_tallies
+from api.steward.repair.scanner import Scanner, first_page_query
 from cluster.backoff import Backoff
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import ReportRepair
-from metaraft.protocol.model import COUNTS_LEVEL, RepairProgress, Scan
+from metaraft.protocol.model import REPLICA_SCAN_LEVEL, RepairProgress, RepairScan
 from metaraft.protocol.queries.chunks import GetSliceScans
-from metaraft.protocol.scans import SliceScan, Tally
+from metaraft.protocol.scans import ScanTally, SliceScan
 from metaraft.protocol.slices import SLICES, Share
 
-REPORT_S = 10.0
+SAVE_INTERVAL_S = 10.0
 """How often the repair progress is stored in the metadata."""
 
-_POLLS = Backoff(0.1, 1.0)
+_POLL_BACKOFF = Backoff(0.1, 1.0)
 """The backoff between polls of a shared scan's progress."""
 
 
-class Progress:
+class RepairProgressTracker:
     """Runs scans and tracks the repair progress under one epoch of the lease.
 
     `on_shared` is called when a scan is ready for all stewards to work on, and is None if stewards do not share scans.
@@ -47,7 +47,7 @@ class Progress:
         self,
         meta: MetaCalls[TimedMetadata],
         nodes: Nodes,
-        replicas: Replicas,
+        replicas: ReplicaManager,
         epoch: int,
         on_shared: Callable[[], object] | None,
     ) -> None:
@@ -60,8 +60,8 @@ class Progress:
         self._on_shared = on_shared
         self._saved_at = -math.inf
         self._saving = trio.Lock()
-        self._noted = Tally()
-        self._counts_disks = False
+        self._recorded_tally = ScanTally()
+        self._is_scanning_disks = False
 
     def change(self, **changes: Any) -> None:
         self.now = replace(self.now, **changes)
@@ -70,9 +70,9 @@ class Progress:
         """Update the progress, and store it in the metadata for the other stewards and the operator. Fields that the
         feature level does not support are omitted."""
         self.change(**changes)
-        if not self._counts_disks:
+        if not self._is_scanning_disks:
             self.change(changed_ms=self._meta.client.state_time_ms)
-        if self._nodes.space.level < COUNTS_LEVEL:
+        if self._nodes.space.level < REPLICA_SCAN_LEVEL:
             self.change(count_ms=0)
         self._saved_at = trio.current_time()
         try:
@@ -91,18 +91,18 @@ class Progress:
             else:
                 self.is_stored = False
 
-    async def note_made(self, sizes: Sequence[int]) -> None:
+    async def record_created_files(self, sizes: Sequence[int]) -> None:
         """Add replicas or fragments that were created outside a scan to the progress."""
-        self._add_made(len(sizes), sum(sizes))
+        self._add_created_files(len(sizes), sum(sizes))
         if self.now.step in ("restoring", "moving"):
-            await self._save_sometimes()
+            await self._save_if_due()
 
-    async def check_disks(self, disks: DiskSet) -> None:
+    async def check_disks_unchanged(self, disks: DiskSet) -> None:
         """Check that the disks in use still match `disks`. Raises Refused (DisksChanged) otherwise."""
-        if self._replicas.disks(await self._nodes.space.read()).identity != disks.identity:
+        if self._replicas.current_disks(await self._nodes.space.read()).identity != disks.identity:
             raise Refused("DisksChanged", "the cluster's disks have changed since the repair was planned")
 
-    async def scan(self, scan: Scan, disks: DiskSet, cursor: bytes = b"") -> Tally:
+    async def scan(self, scan: RepairScan, disks: DiskSet, cursor: bytes = b"") -> ScanTally:
         """Run a scan, and return its tally.
 
         A scan with a number resumes at the cursors of its slices. With a `cursor`, this process resumes the scan alone.
@@ -110,10 +110,10 @@ class Progress:
         """
         step = self.now.step if scan.disks else scan.step
         self.change(disks=disks.identity, step=step, cursor=cursor, checked=0, scan=scan if scan.number else None)
-        self._noted = Tally()
+        self._recorded_tally = ScanTally()
         if self._on_shared and not cursor and (scan.number or await self._is_large(scan, disks)):
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
-            self._noted = (await self._read_slices(number))[0]
+            self._recorded_tally = (await self._read_slices(number))[0]
             await self.save(scan=replace(scan, number=number))
             if self.now.scan is not None:  # the feature level supports shared scans
                 await self._nodes.space.read(since=trio.current_time())
@@ -123,69 +123,71 @@ class Progress:
             await self.save()
         return await self._scan_alone(scan, disks, SliceScan(None, 0, cursor))
 
-    async def count_disks(self, scan: Scan, disks: DiskSet, last: RepairProgress) -> Tally:
+    async def scan_disks(self, scan: RepairScan, disks: DiskSet, last: RepairProgress) -> ScanTally:
         """Run a replica scan of only some disks, and return its tally. The progress of the finished repair `last` is
         left unchanged."""
-        self.now, self._counts_disks = last, True
+        self.now, self._is_scanning_disks = last, True
         try:
             found = await self.scan(scan, disks)
             await self.save(checked=last.chunks)
         finally:
-            self._counts_disks = False
+            self._is_scanning_disks = False
         return found
 
-    async def _is_large(self, scan: Scan, disks: DiskSet) -> bool:
+    async def _is_large(self, scan: RepairScan, disks: DiskSet) -> bool:
         """Return whether a scan is worth sharing among the stewards, because it has several pages or much data to
         decode."""
-        page = await self._meta.read(query_of(scan, disks))
+        page = await self._meta.read(first_page_query(scan, disks))
         coded_bytes = sum(chunk.size for chunk in page.chunks if chunk.fragments)
         return page.cursor is not None or (scan.step == "restoring" and coded_bytes > CHUNK_BYTES)
 
-    async def _scan_alone(self, scan: Scan, disks: DiskSet, part: SliceScan) -> Tally:
+    async def _scan_alone(self, scan: RepairScan, disks: DiskSet, part: SliceScan) -> ScanTally:
         async def checkpoint() -> None:
-            self._note(part.tally)
-            await self.check_disks(disks)
+            self._record_tally(part.tally)
+            await self.check_disks_unchanged(disks)
             # Only these scans can be resumed from the stored step and cursor.
             if scan.chunks == "all" and scan.spare_max is None:
                 self.change(cursor=part.cursor or b"")
             if part.tally.chunks:
-                await self._save_sometimes()
+                await self._save_if_due()
 
-        layout = Layout.of(await self._nodes.space.read(), self._nodes)
+        layout = HardwareLayout.of(await self._nodes.space.read(), self._nodes)
         await Scanner(self._meta, self._replicas, scan, disks, layout, Share(self.epoch), checkpoint).run([part])
-        self._note(part.tally)
+        self._record_tally(part.tally)
         self.change(cursor=b"", scan=None)
         return part.tally
 
-    async def _await_slices(self, number: int, disks: DiskSet) -> Tally:
+    async def _await_slices(self, number: int, disks: DiskSet) -> ScanTally:
         polls = 0
         while True:
             polls += 1
-            await trio.sleep(_POLLS.after(polls))
+            await trio.sleep(_POLL_BACKOFF.delay_after(polls))
             tally, has_ended = await self._read_slices(number)
-            if tally != self._noted:
-                note_progress()
-            self._note(tally)
-            await self.check_disks(disks)
-            if has_ended or (self._counts_disks and (tally.missing or tally.unanswered)):
+            if tally != self._recorded_tally:
+                record_progress()
+            self._record_tally(tally)
+            await self.check_disks_unchanged(disks)
+            if has_ended or (self._is_scanning_disks and (tally.missing or tally.unanswered)):
                 self.change(scan=None)
                 return tally
-            await self._save_sometimes()
+            await self._save_if_due()
 
-    async def _read_slices(self, number: int) -> tuple[Tally, bool]:
+    async def _read_slices(self, number: int) -> tuple[ScanTally, bool]:
         """Return the tally of a shared scan, and whether all its slices are finished."""
-        found = await self._meta.read_or(GetSliceScans(number), None)
+        found = await self._meta.read_or_default(GetSliceScans(number), None)
         parts = () if found is None else found.slices
-        return total([part.tally for part in parts]), sum(part.cursor is None for part in parts) == SLICES
+        return sum_tallies([part.tally for part in parts]), sum(part.cursor is None for part in parts) == SLICES
 
-    def _note(self, tally: Tally) -> None:
+    def _record_tally(self, tally: ScanTally) -> None:
         """Update the progress from the tally of a running scan. `left` may be an estimate, so only a replica scan sets
         it to 0."""
-        self._add_made(tally.made - self._noted.made, tally.made_bytes - self._noted.made_bytes)
+        self._add_created_files(
+            tally.made - self._recorded_tally.made, tally.made_bytes - self._recorded_tally.made_bytes
+        )
         self.change(checked=tally.chunks)
-        self._noted = replace(tally)
+        self._recorded_tally = replace(tally)
 
-    def _add_made(self, files: int, size: int) -> None:
+    def _add_created_files(self, files: int, size: int) -> None:
         now = self.now
         self.change(
             made=now.made + files,
@@ -194,6 +196,6 @@ class Progress:
             left_bytes=max(0, now.left_bytes - size) if files < now.left else 0,
         )
 
-    async def _save_sometimes(self) -> None:
-        if trio.current_time() >= self._saved_at + REPORT_S:
+    async def _save_if_due(self) -> None:
+        if trio.current_time() >= self._saved_at + SAVE_INTERVAL_S:
             await self.save()

@@ -11,12 +11,12 @@ from typing import Self
 
 import trio
 
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
-from cluster.placement import place
+from cluster.placement import rank_disks
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
@@ -27,7 +27,7 @@ _log = get_logger("repair")
 
 
 @dataclass(frozen=True, slots=True)
-class Quarantined:
+class QuarantinedReplicas:
     """The quarantined (corrupt) replicas of each disk. A daemon lists at most 1,000; `complete` is true if no list was
     truncated."""
 
@@ -46,7 +46,7 @@ class Quarantined:
 
 async def find_quarantined(
     disks: Iterable[ChunkClient], timings: Timings, on_silent: Callable[[bytes], object]
-) -> Quarantined:
+) -> QuarantinedReplicas:
     """Query the daemons for their quarantined replicas. `on_silent` is called with the disk id of each daemon that does
     not respond."""
     found: dict[bytes, NodeStatus] = {}
@@ -60,7 +60,7 @@ async def find_quarantined(
     async with trio.open_nursery() as nursery:
         for disk in disks:
             nursery.start_soon(query, disk)
-    return Quarantined.of(found)
+    return QuarantinedReplicas.of(found)
 
 
 async def read_chunk(
@@ -77,7 +77,7 @@ async def read_chunk(
         before = len(data)
         for disk in tuple(sources):
             try:
-                await _read_on(data, chunk, disk, timings)
+                await _append_valid_blocks(data, chunk, disk, timings)
             except Corrupt:
                 pass  # the disk may still have a valid later block
             except TrilithError as error:
@@ -91,7 +91,7 @@ async def read_chunk(
     return data
 
 
-async def _read_on(data: bytearray, chunk: ListedChunk, disk: ChunkClient, timings: Timings) -> None:
+async def _append_valid_blocks(data: bytearray, chunk: ListedChunk, disk: ChunkClient, timings: Timings) -> None:
     """Append the chunk's next blocks from one disk to `data`, up to the first corrupt block. Raises the errors of
     `ChunkClient.get`."""
     deadline = trio.current_time() + timings.request_deadline_s
@@ -100,7 +100,9 @@ async def _read_on(data: bytearray, chunk: ListedChunk, disk: ChunkClient, timin
             data += piece
 
 
-async def rebuild(meta: Metadata, chunk: ListedChunk, disks: Sequence[ChunkClient], timings: Timings) -> bytes | None:
+async def rebuild_chunk(
+    meta: Metadata, chunk: ListedChunk, disks: Sequence[ChunkClient], timings: Timings
+) -> bytes | None:
     """Reassemble a chunk from its valid blocks on different disks, and store it again. Return the disk that now has an
     intact replica, or None.
 
@@ -109,15 +111,15 @@ async def rebuild(meta: Metadata, chunk: ListedChunk, disks: Sequence[ChunkClien
     data = await read_chunk(chunk, disks, timings, lambda _disk_id: None)
     if data is None:
         return None
-    chunk_id, hashes = name_chunk(data)
+    chunk_id, hashes = compute_id_and_hashes(data)
     assert chunk_id == chunk.chunk_id, "a chunk assembled from verified blocks must have the expected id"
     calls = MetaCalls(meta, timings)
     space = (await calls.read(GetSpace())).space
     by_id = {disk.disk_id: disk for disk in disks}
     active = [disk for disk in space.disks if disk.state == "active" and disk.disk_id in by_id]
-    members = Zones.of(space.disks).pool(chunk.scheme.pool)
+    members = Zones.from_disks(space.disks).pool_disk_ids(chunk.scheme.pool)
     # Prefer the disks of the chunk's own pool, but fall back to other pools.
-    for target in sorted(place(chunk_id, active), key=lambda disk: disk.disk_id not in members):
+    for target in sorted(rank_disks(chunk_id, active), key=lambda disk: disk.disk_id not in members):
         disk = by_id[target.disk_id]
         deadline = trio.current_time() + timings.request_deadline_s
         try:

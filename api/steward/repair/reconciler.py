@@ -36,48 +36,48 @@ from itertools import batched
 import trio
 from msgspec.structs import replace
 
-from api.core.data.chunk_rows import QUERIED_MAX, batches, read_named, read_rows
-from api.core.data.chunk_sample import read_sample
+from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, batches_by_scheme, find_chunks_by_id, read_chunk_rows
+from api.core.data.chunk_sample import read_chunk_sample
 from api.core.data.nodes import Nodes
-from api.runtime.workers.scan_period import routine_pause_s
-from api.runtime.workers.throttle import SharedPace
-from api.runtime.workers.worker import Worker, note_error, note_postponed
+from api.runtime.workers.scan_period import routine_scan_pause_s
+from api.runtime.workers.throttle import SharedBandwidthLimiter
+from api.runtime.workers.worker import Worker, record_error, record_postponed
 from api.steward.repair import scanner
-from api.steward.repair.located import Located
-from api.steward.repair.lost_objects import LostSearch
-from api.steward.repair.progress import Progress
+from api.steward.repair.located import LocatedChunk
+from api.steward.repair.lost_objects import LostObjectSearch
+from api.steward.repair.progress import RepairProgressTracker
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
-from api.steward.repair.replicas import OnSurplus, Replicas, Work
-from api.steward.repair.scan_totals import add_plan
-from api.steward.repair.scan_triggers import CountTriggers
+from api.steward.repair.replicas import OnSurplus, ReplicaManager, RestoreResult
+from api.steward.repair.scan_totals import add_plan_to_tally
+from api.steward.repair.scan_triggers import ReplicaScanTriggers
 from api.steward.repair.shared_scans import SharedScans
-from api.steward.repair.writer_reports import confirm_count, restore_short
+from api.steward.repair.writer_reports import confirm_replica_scan, restore_under_replicated
 from cluster.backoff import Backoff
 from cluster.errors import Unavailable, suppress_refused
 from cluster.idle import is_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
-from cluster.tasks import open_calls
+from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.commands.steward import CountUnderReplicated
-from metaraft.protocol.model import COUNTS_LEVEL, RepairProgress, Scan, SpaceInfo
+from metaraft.protocol.commands.steward import RecordUnderReplicated
+from metaraft.protocol.model import REPLICA_SCAN_LEVEL, RepairProgress, RepairScan, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
-from metaraft.protocol.scans import Tally
+from metaraft.protocol.scans import ScanTally
 from metaraft.protocol.slices import Share
 
 POLL_S = 2.0
 """How often the steward checks if there is something to repair."""
 
-PAUSE_S = 30.0
+RETRY_PAUSE_S = 30.0
 """The shortest pause before a failed repair is retried."""
 
 SETTLE_S = 5.0
 """How long to wait before rechecking under-replicated chunks, so that the last replicas of new chunks have arrived and
 been reported."""
 
-DRAINING_S = 300.0
+DRAINING_CHECK_INTERVAL_S = 300.0
 """How often all chunks are checked while a disk is draining.
 
 The checks are repeated because uploads that began before the drain may still store chunks on that disk.
@@ -91,17 +91,18 @@ _log = get_logger("steward")
 
 
 @dataclass(slots=True)
-class _Attempt:
+class _RepairAttempt:
     """The last attempt to repair all chunks.
 
-    `disks` is the identity of the disk set, `at` is the time of the attempt, and `in_vain` counts consecutive attempts
-    without progress. `was_short` is true if the metadata recorded under-replicated chunks when it was last read.
+    `disks` is the identity of the disk set, `at` is the time of the attempt, and `attempts_without_progress` counts
+    consecutive attempts without progress. `was_under_replicated` is true if the metadata recorded under-replicated
+    chunks when it was last read.
     """
 
     disks: bytes = b""
     at: float = 0.0
-    in_vain: int = 0
-    was_short: bool = False
+    attempts_without_progress: int = 0
+    was_under_replicated: bool = False
     has_failed: bool = False
 
 
@@ -126,16 +127,16 @@ class Reconciler:
         self._nodes = nodes
         self._timings = timings
         self._repair = Repair(meta, timings, bytes_per_s)
-        self._replicas = Replicas(meta, nodes, timings, self._repair, on_surplus)
+        self._replicas = ReplicaManager(meta, nodes, timings, self._repair, on_surplus)
         self._is_shared = is_shared
         self._scan_shared = trio.Event()
         self._tried: dict[bytes, float] = {}
         self._progress = self._new_progress(0)
-        self._lost = LostSearch(self._meta, nodes, self._replicas, 0, self.check_soon)
+        self._lost = LostObjectSearch(self._meta, nodes, self._replicas, 0, self.check_soon)
         self._unanswered: tuple[str, ...] = ()
-        self._counted_from = 0  # the revision at which the last replica scan began
+        self._scan_start_revision = 0  # the revision at which the last replica scan began
         self._check_soon = False
-        self._triggers = CountTriggers()
+        self._triggers = ReplicaScanTriggers()
         self._reporting = trio.Lock()
 
     def check_soon(self) -> None:
@@ -143,29 +144,29 @@ class Reconciler:
         self._check_soon = True
 
     def workers(self, epoch: int) -> list[Worker]:
-        self._triggers = CountTriggers()
+        self._triggers = ReplicaScanTriggers()
         # Discard the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
         # would end the new lease.
         self._progress = self._new_progress(epoch)
-        self._lost = LostSearch(self._meta, self._nodes, self._replicas, epoch, self.check_soon)
+        self._lost = LostObjectSearch(self._meta, self._nodes, self._replicas, epoch, self.check_soon)
         return [
             Worker("watch_disks", self._watch_nodes, POLL_S),
-            Worker("repair_all", partial(self._repair_if_due, epoch, _Attempt()), POLL_S),
-            Worker("repair_short", self._restore_short, POLL_S),
+            Worker("repair_all", partial(self._repair_if_due, epoch, _RepairAttempt()), POLL_S),
+            Worker("repair_short", self._restore_under_replicated, POLL_S),
             Worker("repair_reported", self._restore_reported, POLL_S),
-            Worker("lost_objects", self._name_lost, POLL_S),
+            Worker("lost_objects", self._find_lost_objects, POLL_S),
         ]
 
     def share_worker(self, share: Share) -> Worker:
         """Return the worker that scans the chunks in this steward's share of a shared scan."""
         # Use epoch 0 for the rate limiter: the lease's workers use it too and outlast the share, so the share's epoch
         # must not fence them.
-        self._repair.pace = SharedPace(self._meta, replace(share, epoch=0), "repair")
+        self._repair.pace = SharedBandwidthLimiter(self._meta, replace(share, epoch=0), "repair")
         scans = SharedScans(self._meta, self._nodes, self._replicas, share)
 
         async def step() -> float:
             self._scan_shared = trio.Event()
-            await scans.work()
+            await scans.run_current_scan()
             if is_idle():
                 return POLL_S
             with trio.move_on_after(POLL_S):
@@ -174,104 +175,118 @@ class Reconciler:
 
         return Worker("repair_slices", step, POLL_S)
 
-    def _new_progress(self, epoch: int) -> Progress:
-        return Progress(self._meta, self._nodes, self._replicas, epoch, self._wake if self._is_shared else None)
+    def _new_progress(self, epoch: int) -> RepairProgressTracker:
+        return RepairProgressTracker(
+            self._meta, self._nodes, self._replicas, epoch, self._wake_share_worker if self._is_shared else None
+        )
 
-    def _wake(self) -> None:
+    def _wake_share_worker(self) -> None:
         self._scan_shared.set()
 
     async def _watch_nodes(self) -> float:
-        self._triggers.note_nodes(self._nodes.status())
+        self._triggers.record_daemon_states(self._nodes.status())
         return POLL_S
 
-    async def _restore_short(self) -> float:
-        await confirm_count(self._nodes, self._timings, self._triggers)
-        more = await restore_short(self._nodes, self._timings, self._restore_named, self._note_left)
+    async def _restore_under_replicated(self) -> float:
+        await confirm_replica_scan(self._nodes, self._timings, self._triggers)
+        more = await restore_under_replicated(
+            self._nodes, self._timings, self._restore_chunks_by_id, self._record_unrepaired
+        )
         return 0.0 if more else POLL_S
 
-    async def _note_left(self, short: int) -> None:
+    async def _record_unrepaired(self, under_replicated: int) -> None:
         """Record in the metadata that reported chunks remain under-replicated. Their reports are about to be dropped,
         and the next replica scan may take hours."""
         async with self._reporting:
             is_known = (await self._read_space()).under_replicated is not None
-            self._triggers.note_left(short, known_short=is_known)
-            if short and not is_known:
+            self._triggers.record_unrepaired(under_replicated, known_under_replicated=is_known)
+            if under_replicated and not is_known:
                 # Revision 0 does not invalidate a running replica scan.
                 with suppress_refused("LevelTooLow", "DisksChanged"):
-                    await self._meta.commit(CountUnderReplicated(0, short, 0, self._progress.epoch))
+                    await self._meta.commit(RecordUnderReplicated(0, under_replicated, 0, self._progress.epoch))
 
     async def _restore_reported(self) -> float:
         await self.repair_reported()
         return POLL_S
 
-    async def _name_lost(self) -> float:
+    async def _find_lost_objects(self) -> float:
         await self._lost.step()
         return POLL_S
 
-    async def _repair_if_due(self, epoch: int, tried: _Attempt) -> float:
+    async def _repair_if_due(self, epoch: int, tried: _RepairAttempt) -> float:
         """Check and repair all chunks if that is due. The pause between attempts doubles while they make no
         progress."""
         space = await self._nodes.space.read()
-        disks, last = self._replicas.disks(space), space.repair or self._progress.now
+        disks, last = self._replicas.current_disks(space), space.repair or self._progress.now
         identity = disks.identity
-        longest_s = routine_pause_s(last, self._timings)
-        interval_s = routine_pause_s(last, self._timings, DRAINING_S) if disks.draining else longest_s
+        longest_s = routine_scan_pause_s(last, self._timings)
+        interval_s = (
+            routine_scan_pause_s(last, self._timings, DRAINING_CHECK_INTERVAL_S) if disks.draining else longest_s
+        )
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
-        triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
+        triggered = self._triggers.is_due(trio.current_time(), known_under_replicated=not is_done)
         # `trilith check` has found that the chunks are repaired.
-        is_mended = tried.was_short and space.under_replicated is None
-        tried.was_short = space.under_replicated is not None
+        is_repaired = tried.was_under_replicated and space.under_replicated is None
+        tried.was_under_replicated = space.under_replicated is not None
         if is_done:
             due = self._meta.client.state_time_ms >= last.changed_ms + interval_s * 1000
         else:
-            pause_s = Backoff(PAUSE_S, max(longest_s, PAUSE_S)).after(tried.in_vain + 1)
+            pause_s = Backoff(RETRY_PAUSE_S, max(longest_s, RETRY_PAUSE_S)).delay_after(
+                tried.attempts_without_progress + 1
+            )
             due = (
-                is_mended
+                is_repaired
                 or last.scan is not None
                 or identity != tried.disks
                 or trio.current_time() >= tried.at + pause_s
             )
-        if triggered and is_done and not (due or self._check_soon) and self._may_count_only_disks(space, last):
-            await self._count_returned(epoch, disks, last)
+        if triggered and is_done and not (due or self._check_soon) and self._may_scan_only_returned_disks(space, last):
+            await self._scan_returned_disks(epoch, disks, last)
         elif due or triggered or self._check_soon:
             self._check_soon = False
-            tried.in_vain = 0 if triggered or identity != tried.disks else tried.in_vain + 1
+            tried.attempts_without_progress = (
+                0 if triggered or identity != tried.disks else tried.attempts_without_progress + 1
+            )
             tried.disks, tried.at, tried.has_failed = identity, trio.current_time(), True
             if await self.repair_all(epoch):
-                tried.in_vain = 0
+                tried.attempts_without_progress = 0
             tried.at, tried.has_failed = trio.current_time(), bool(self._unanswered)
         elif tried.has_failed and not is_done:
-            note_postponed()
+            record_postponed()
         return POLL_S
 
     # ---- disks that have returned
 
-    def _may_count_only_disks(self, space: SpaceInfo, last: RepairProgress) -> bool:
+    def _may_scan_only_returned_disks(self, space: SpaceInfo, last: RepairProgress) -> bool:
         """Return whether it suffices to scan only the disks that have returned.
 
         A small cluster never does that, because it scans all chunks in seconds, and then also moves the replicas that
         belong on those disks.
         """
-        return self._triggers.needs_only_disks and space.level >= COUNTS_LEVEL and last.chunks > scanner.SAMPLED_MAX
+        return (
+            self._triggers.only_disks_returned
+            and space.level >= REPLICA_SCAN_LEVEL
+            and last.chunks > scanner.SAMPLED_MAX
+        )
 
-    async def _count_returned(self, epoch: int, disks: DiskSet, last: RepairProgress) -> None:
+    async def _scan_returned_disks(self, epoch: int, disks: DiskSet, last: RepairProgress) -> None:
         """Scan the files of the disks whose daemons have returned, and schedule a check of all chunks if a file is
         missing."""
         if self._triggers.is_loading:
             return
-        disk_ids, may_continue = self._triggers.begin_disks()
+        disk_ids, may_continue = self._triggers.begin_disk_scan()
         if not disk_ids:
             return
         stored = last.scan if may_continue and last.scan and last.scan.disks == disk_ids else None
-        self._progress.epoch, began, running = epoch, trio.current_time(), self._running()
+        self._progress.epoch, began, running = epoch, trio.current_time(), self._running_daemons()
         with suppress_refused("DisksChanged"):
-            found = await self._progress.count_disks(stored or Scan("counting", disks=disk_ids), disks, last)
-            self._triggers.note_scanned(trio.current_time(), trio.current_time() - began, found.chunks)
+            found = await self._progress.scan_disks(stored or RepairScan("counting", disks=disk_ids), disks, last)
+            self._triggers.record_scan_duration(trio.current_time(), trio.current_time() - began, found.chunks)
             _log.info("disks_counted", disks=len(disk_ids), chunks=found.chunks, missing=found.missing)
-            if found.missing or self._missed(found, running):
+            if found.missing or self._unresponsive_during_scan(found, running):
                 self.check_soon()
             # If a disk did not respond, the scan stopped early and the others are scanned again.
-            self._triggers.end_disks(found.unanswered or disk_ids)
+            self._triggers.finish_disk_scan(found.unanswered or disk_ids)
 
     # ---- chunks that daemons report
 
@@ -281,7 +296,7 @@ class Reconciler:
         A chunk that cannot be repaired is tried again after a while.
         """
         now = trio.current_time()
-        self._tried = {chunk_id: at for chunk_id, at in self._tried.items() if at > now - PAUSE_S}
+        self._tried = {chunk_id: at for chunk_id, at in self._tried.items() if at > now - RETRY_PAUSE_S}
         statuses = [node.status for node in self._nodes.status() if node.status is not None]
         reported = {replica.chunk_id for status in statuses for replica in (*status.bad, *status.missing)}
         chunk_ids = sorted(reported.difference(self._tried))
@@ -289,18 +304,20 @@ class Reconciler:
             return 0
         self._tried |= dict.fromkeys(chunk_ids, now)
         made = 0
-        for batch in batched(chunk_ids, QUERIED_MAX, strict=False):
-            work = await self._restore_named(batch)
+        for batch in batched(chunk_ids, IDS_PER_QUERY_MAX, strict=False):
+            work = await self._restore_chunks_by_id(batch)
             made += work.made
-            self._lost.note_lost(work.lost)
+            self._lost.record_lost_chunks(work.lost)
         return made
 
-    async def _restore_named(self, ids: Sequence[bytes]) -> Work:
+    async def _restore_chunks_by_id(self, ids: Sequence[bytes]) -> RestoreResult:
         """Restore the missing replicas of the chunks with these ids, under all their schemes. An id may also refer to a
         fragment."""
-        disks = self._replicas.disks(await self._read_space())
-        located = await self._replicas.restore(await read_named(self._meta, ids), disks, self._progress.note_made)
-        return self._replicas.judge(located, disks)
+        disks = self._replicas.current_disks(await self._read_space())
+        located = await self._replicas.restore(
+            await find_chunks_by_id(self._meta, ids), disks, self._progress.record_created_files
+        )
+        return self._replicas.summarize_restore(located, disks)
 
     # ---- all chunks
 
@@ -312,49 +329,49 @@ class Reconciler:
         """
         self._progress.epoch = epoch
         with suppress_refused("DisksChanged"):
-            return await self._repair_for(await self._read_space())
+            return await self._repair_while_improving(await self._read_space())
         return True
 
-    async def _repair_for(self, space: SpaceInfo) -> bool:
+    async def _repair_while_improving(self, space: SpaceInfo) -> bool:
         """Scan and repair all chunks repeatedly, as long as each round leaves less to do than the previous round."""
-        disks, progress = self._replicas.disks(space), self._progress
+        disks, progress = self._replicas.current_disks(space), self._progress
         await self._replicas.await_daemons(disks)
         last = space.repair or progress.now
         scan, is_same = last.scan, last.disks == disks.identity
         if scan is None and last.cursor and last.step in ("restoring", "moving"):
-            scan = Scan("moving", places_all=True) if last.step == "moving" else Scan("restoring")
+            scan = RepairScan("moving", places_all=True) if last.step == "moving" else RepairScan("restoring")
         if scan is not None and (scan.disks or (not is_same and scan.chunks != "short")):
             scan = None
         if scan and scan.step == "counting" and space.under_replicated and scan.number < space.under_replicated.since:
             scan = None  # do not resume: the metadata would refuse the result of this outdated scan
-        self._begin(last, disks, is_continued=scan is not None)
+        self._reset_progress(last, disks, is_continued=scan is not None)
         places_all = not is_same or last.step in ("restoring", "moving") or last.left > 0
         made = progress.now.made
         if scan is not None and scan.step == "counting":
-            found = await self._count(scan, disks)
+            found = await self._run_replica_scan(scan, disks)
         else:
             if scan is not None and scan.chunks == "short":
-                is_urgent = scan.after_second_failure or disks.failures > scan.failures
-                await self._search(replace(scan, after_second_failure=is_urgent), disks)
+                is_urgent = scan.after_second_failure or disks.failed_disk_count > scan.failures
+                await self._run_search(replace(scan, after_second_failure=is_urgent), disks)
             elif scan is not None:
                 await progress.scan(scan, disks, last.cursor)
             await self._search_where_needed(space, disks)
-            found = await self._count(Scan("counting", places_all=places_all), disks)
+            found = await self._run_replica_scan(RepairScan("counting", places_all=places_all), disks)
         has_helped = (scan is not None and scan.step != "counting") or progress.now.made > made
-        if not found.to_do:
+        if not found.remaining_work:
             return has_helped or not (found.lost or self._unanswered)
-        first, before = found.to_do, math.inf
-        while 0 < found.to_do < before:
-            before, places_all = found.to_do, places_all or found.moving > 0
-            await self._restore_found(found, disks)
-            if await self._end_early(found, disks):
+        first, before = found.remaining_work, math.inf
+        while 0 < found.remaining_work < before:
+            before, places_all = found.remaining_work, places_all or found.moving > 0
+            await self._restore_scan_findings(found, disks)
+            if await self._maybe_finish_early(found, disks):
                 return True
             if progress.is_stored:  # skip moves at level 1, where the metadata cannot drop surplus replicas
-                await progress.scan(Scan("moving", places_all=places_all), disks)
-            found = await self._count(Scan("counting", places_all=places_all), disks)
-        return has_helped or found.to_do < first
+                await progress.scan(RepairScan("moving", places_all=places_all), disks)
+            found = await self._run_replica_scan(RepairScan("counting", places_all=places_all), disks)
+        return has_helped or found.remaining_work < first
 
-    def _begin(self, last: RepairProgress, disks: DiskSet, *, is_continued: bool) -> None:
+    def _reset_progress(self, last: RepairProgress, disks: DiskSet, *, is_continued: bool) -> None:
         """Reset the progress at the start of a repair attempt.
 
         The findings of the last replica scan are kept until the next scan, because commands rely on them. Only the
@@ -376,60 +393,62 @@ class Reconciler:
         """
         # Unless a cause is known, assume that a few rows with too few holders belong to new chunks whose last replicas
         # are late.
-        ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_MAX
-        short, made_max = Scan("restoring", "short", failures=disks.failures), math.inf
+        ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_IDS_MAX
+        search, made_max = RepairScan("restoring", "short", failures=disks.failed_disk_count), math.inf
         # A search that is not shared starts over after a second disk failure, and its sample then shows only the second
         # disk.
         is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
-        while sample := await self._sample_work(short, disks, ignored):
+        while sample := await self._sample_work(search, disks, ignored):
             failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
-            await self._search(replace(short, after_second_failure=is_repeated or len(failed) > 1), disks)
+            await self._run_search(replace(search, after_second_failure=is_repeated or len(failed) > 1), disks)
             if not 0 < (made := self._progress.now.made - before) <= made_max:
                 break
             made_max = made / 2
-        if disks.draining and await self._sample_work(Scan("moving", "draining"), disks, 0):
-            await self._search(Scan("moving", "draining"), disks)
+        if disks.draining and await self._sample_work(RepairScan("moving", "draining"), disks, 0):
+            await self._run_search(RepairScan("moving", "draining"), disks)
 
-    async def _sample_work(self, scan: Scan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
+    async def _sample_work(self, scan: RepairScan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
         """Return a sample of the chunks that a search would work on, or an empty list if the search would create at
         most `ignored` files.
 
         The estimated backlog is stored in the progress. After a disk loss, the first page is a sufficient sample.
         """
-        query = replace(scanner.query_of(scan, disks), limit=SAMPLE_PAGE_MAX)
+        query = replace(scanner.first_page_query(scan, disks), limit=SAMPLE_PAGE_MAX)
         page = await self._meta.read(query)
         sample = [(chunk, 1.0) for chunk in page.chunks]
-        estimate = self._estimate(scan, disks, sample)
+        estimate = self._estimate_backlog(scan, disks, sample)
         if estimate.left <= ignored and page.cursor is not None:
-            sample = await read_sample(self._meta, query)
-            estimate = self._estimate(scan, disks, sample)
+            sample = await read_chunk_sample(self._meta, query)
+            estimate = self._estimate_backlog(scan, disks, sample)
         if estimate.left <= ignored:
             return []
         self._progress.now = estimate
         return [chunk for chunk, _ in sample]
 
-    async def _search(self, scan: Scan, disks: DiskSet) -> None:
+    async def _run_search(self, scan: RepairScan, disks: DiskSet) -> None:
         """Run a search for chunks that need work, and concurrently estimate its backlog from a sample."""
-        query = replace(scanner.query_of(scan, disks), limit=SAMPLE_PAGE_MAX)
+        query = replace(scanner.first_page_query(scan, disks), limit=SAMPLE_PAGE_MAX)
 
         async def estimate() -> None:
-            self._progress.now = self._estimate(scan, disks, await read_sample(self._meta, query))
+            self._progress.now = self._estimate_backlog(scan, disks, await read_chunk_sample(self._meta, query))
 
-        async with open_calls() as nursery:
+        async with open_first_error_nursery() as nursery:
             nursery.start_soon(estimate)
             await self._progress.scan(scan, disks)
         self._progress.change(left=0, left_bytes=0)
 
-    def _estimate(self, scan: Scan, disks: DiskSet, sample: Sequence[tuple[ListedChunk, float]]) -> RepairProgress:
+    def _estimate_backlog(
+        self, scan: RepairScan, disks: DiskSet, sample: Sequence[tuple[ListedChunk, float]]
+    ) -> RepairProgress:
         """Return the progress, updated with the backlog of a search as estimated from a sample of metadata rows."""
-        plans = self._replicas.plan((Located.of(chunk, {}) for chunk, _ in sample), disks)
+        plans = self._replicas.plan((LocatedChunk.of(chunk, {}) for chunk, _ in sample), disks)
         left = left_bytes = fragile = 0.0
         draining = defaultdict[bytes, float](float)
         for (one, plan), (chunk, weight) in zip(plans, sample, strict=True):
             fragile += weight * one.is_fragile(disks.zones, disks.absent)
             for disk_id in sorted(disks.draining.intersection(chunk.holders)) if scan.step == "moving" else ():
                 draining[disk_id] += weight
-            if (plan.lacking or scan.step == "moving") and one.expected(disks.absent).state != "lost":
+            if (plan.lacking or scan.step == "moving") and one.expected_redundancy(disks.absent).state != "lost":
                 left += weight * plan.missing
                 left_bytes += weight * plan.missing_bytes(chunk)
         now = self._progress.now
@@ -442,77 +461,86 @@ class Reconciler:
             draining=now.draining | {disk_id: round(chunks) for disk_id, chunks in draining.items()},
         )
 
-    async def _restore_found(self, found: Tally, disks: DiskSet) -> None:
+    async def _restore_scan_findings(self, found: ScanTally, disks: DiskSet) -> None:
         """Restore the under-replicated chunks that a replica scan has found, starting with those closest to loss.
 
         Each group of equal risk needs another scan, unless the replica scan has kept all its ids.
         """
         progress = self._progress
-        if found.short > found.lost:
+        if found.under_replicated > found.lost:
             await progress.save(step="restoring", checked=0)
         for spare, count in sorted(found.by_spare.items()):
             if len(found.names[spare]) < count:
                 is_last = 0 < spare == max(found.by_spare)
-                await progress.scan(Scan("restoring", spare_max=None if is_last else spare), disks)
+                await progress.scan(RepairScan("restoring", spare_max=None if is_last else spare), disks)
                 continue
-            for scheme, chunk_ids in batches(found.names[spare]):
-                await progress.check_disks(disks)
-                await self._replicas.restore(await read_rows(self._meta, scheme, chunk_ids), disks, progress.note_made)
+            for scheme, chunk_ids in batches_by_scheme(found.names[spare]):
+                await progress.check_disks_unchanged(disks)
+                await self._replicas.restore(
+                    await read_chunk_rows(self._meta, scheme, chunk_ids), disks, progress.record_created_files
+                )
 
-    async def _end_early(self, found: Tally, disks: DiskSet) -> bool:
+    async def _maybe_finish_early(self, found: ScanTally, disks: DiskSet) -> bool:
         """Finish the repair of a large cluster without additional passes, if the last replica scan listed every chunk
         that needed work and all of them are repaired. Return whether the repair was finished."""
         has_other_work = found.moving or found.surplus or found.lost or found.fragile or disks.draining
-        if has_other_work or self._unanswered or found.chunks <= scanner.SAMPLED_MAX or not _names_all(found):
+        if (
+            has_other_work
+            or self._unanswered
+            or found.chunks <= scanner.SAMPLED_MAX
+            or not _lists_all_under_replicated(found)
+        ):
             return False
-        now = await self._recheck(found, disks)
-        if now.short or now.to_do or now.unanswered:
+        now = await self._recheck_under_replicated(found, disks)
+        if now.under_replicated or now.remaining_work or now.unanswered:
             return False
-        await self._store_count(now, disks)
+        await self._store_scan_result(now, disks)
         return True
 
-    async def count(self, epoch: int) -> Tally:
+    async def scan_replicas(self, epoch: int) -> ScanTally:
         """Run a replica scan of all chunks as a routine pass does, without repairing anything. Raises Refused
         (DisksChanged)."""
         self._progress.epoch, space = epoch, await self._read_space()
-        disks = self._replicas.disks(space)
-        self._begin(space.repair or self._progress.now, disks, is_continued=False)
-        return await self._count(Scan("counting"), disks)
+        disks = self._replicas.current_disks(space)
+        self._reset_progress(space.repair or self._progress.now, disks, is_continued=False)
+        return await self._run_replica_scan(RepairScan("counting"), disks)
 
-    async def _count(self, scan: Scan, disks: DiskSet) -> Tally:
+    async def _run_replica_scan(self, scan: RepairScan, disks: DiskSet) -> ScanTally:
         """Run a replica scan of all chunks, and store the number of under-replicated chunks in the metadata."""
-        space, began, running = await self._read_space(), trio.current_time(), self._running()
-        self._counted_from = scan.number or space.revision
-        self._triggers.note_nodes(self._nodes.status())
+        space, began, running = await self._read_space(), trio.current_time(), self._running_daemons()
+        self._scan_start_revision = scan.number or space.revision
+        self._triggers.record_daemon_states(self._nodes.status())
         if not scan.number:  # a resumed scan does not cover the events since it first started
-            self._triggers.note_begun()
+            self._triggers.record_scan_started()
         try:
             found = await self._progress.scan(scan, disks)
         finally:
-            self._triggers.note_scanned(trio.current_time(), trio.current_time() - began, self._progress.now.checked)
+            self._triggers.record_scan_duration(
+                trio.current_time(), trio.current_time() - began, self._progress.now.checked
+            )
         if not scan.number:
             self._progress.change(count_ms=round(1000 * (trio.current_time() - began)))
-        if found.short and _names_all(found):
+        if found.under_replicated and _lists_all_under_replicated(found):
             # Otherwise recheck first: the missing replicas may still be in flight.
             if found.lost or space.under_replicated is not None:
-                await self._report_count(found)
+                await self._report_under_replicated(found)
             await trio.sleep(SETTLE_S)
-            found = await self._recheck(found, disks)
-        self._unanswered = self._missed(found, running)
+            found = await self._recheck_under_replicated(found, disks)
+        self._unanswered = self._unresponsive_during_scan(found, running)
         for name in self._unanswered:
-            note_error(
+            record_error(
                 Unavailable("NoResponse", "the replica scan is incomplete, because the chunk daemon did not respond"),
                 name,
             )
-        await self._store_count(found, disks)
-        self._triggers.note_finished()
+        await self._store_scan_result(found, disks)
+        self._triggers.record_scan_finished()
         return found
 
-    async def _store_count(self, found: Tally, disks: DiskSet) -> None:
-        if found.short or not self._unanswered:
-            await self._report_count(found)
+    async def _store_scan_result(self, found: ScanTally, disks: DiskSet) -> None:
+        if found.under_replicated or not self._unanswered:
+            await self._report_under_replicated(found)
         await self._progress.save(
-            step="counting" if found.short or found.to_do or self._unanswered else "done",
+            step="counting" if found.under_replicated or found.remaining_work or self._unanswered else "done",
             chunks=found.chunks,
             left=found.missing + found.moving,
             left_bytes=found.missing_bytes + found.moving_bytes,
@@ -523,48 +551,52 @@ class Reconciler:
             unanswered=self._unanswered,
         )
 
-    def _missed(self, found: Tally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
+    def _unresponsive_during_scan(self, found: ScanTally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
         """Return the names of the daemons that did not respond during a replica scan, although they were `running`
         before it and still are.
 
         Any other unresponsive daemon is known to be down, and its return triggers another scan.
         """
-        return tuple(sorted(name for name, disk_id, _ in running & self._running() if disk_id in found.unanswered))
+        return tuple(
+            sorted(name for name, disk_id, _ in running & self._running_daemons() if disk_id in found.unanswered)
+        )
 
-    def _running(self) -> set[tuple[str, bytes, int]]:
+    def _running_daemons(self) -> set[tuple[str, bytes, int]]:
         """Return (name, disk id, connection count) for each responding daemon whose disk has not failed."""
         statuses = ((node, self._nodes.last_status(node)) for node in self._nodes.responding())
         working = (node for node, status in statuses if status is None or status.state != "failed")
         return {(node.name, node.disk_id, node.connections) for node in working}
 
-    async def _recheck(self, found: Tally, disks: DiskSet) -> Tally:
+    async def _recheck_under_replicated(self, found: ScanTally, disks: DiskSet) -> ScanTally:
         """Check the chunks that a replica scan found under-replicated once more, and return the corrected tally."""
-        names = [place for some in found.names.values() for place in some]
+        names = [row_key for some in found.names.values() for row_key in some]
         found = replace(found, lost=0, by_spare={}, names={}, missing=0, missing_bytes=0)
-        for scheme, chunk_ids in batches(names):
-            located = await self._replicas.locate(await read_rows(self._meta, scheme, chunk_ids))
+        for scheme, chunk_ids in batches_by_scheme(names):
+            located = await self._replicas.locate(await read_chunk_rows(self._meta, scheme, chunk_ids))
             assumed = (file.there - file.confirmed for one in located for file in one.files)
             found.unanswered = sorted({*found.unanswered}.union(*assumed))
             for one, plan in self._replicas.plan(located, disks):
-                add_plan(found, one, plan, disks.absent, len(names))
+                add_plan_to_tally(found, one, plan, disks.absent, len(names))
         return found
 
-    async def _report_count(self, found: Tally) -> None:
+    async def _report_under_replicated(self, found: ScanTally) -> None:
         async with self._reporting:
-            short = found.short
+            under_replicated = found.under_replicated
             # The scan may have read these chunks' rows before they were reported.
-            if not short and (short := self._triggers.left_short):
-                self._triggers.note_left(short, known_short=False)
+            if not under_replicated and (under_replicated := self._triggers.unrepaired_count):
+                self._triggers.record_unrepaired(under_replicated, known_under_replicated=False)
             with suppress_refused("LevelTooLow"):
-                counted = CountUnderReplicated(self._counted_from, short, found.lost, self._progress.epoch)
+                counted = RecordUnderReplicated(
+                    self._scan_start_revision, under_replicated, found.lost, self._progress.epoch
+                )
                 await self._meta.commit(counted)
-        self._lost.note_count(found)
-        _log.info("under_replication_counted", chunks=short, lost=found.lost)
+        self._lost.record_replica_scan(found)
+        _log.info("under_replication_counted", chunks=under_replicated, lost=found.lost)
 
     async def _read_space(self) -> SpaceInfo:
         return await self._nodes.space.read(since=trio.current_time())
 
 
-def _names_all(found: Tally) -> bool:
+def _lists_all_under_replicated(found: ScanTally) -> bool:
     """Return whether a replica scan's tally lists the ids of all its under-replicated chunks."""
-    return found.short == sum(map(len, found.names.values()))
+    return found.under_replicated == sum(map(len, found.names.values()))

@@ -24,14 +24,14 @@ from typing import Literal
 
 import trio
 
-from api.core.data.chunk_rows import QUERIED_MAX, Place
+from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey
 from api.core.data.coding.fragments import Fragment
 from api.core.data.space import disks_in_use
-from api.runtime.workers.throttle import Pace
-from api.runtime.workers.worker import note_progress
+from api.runtime.workers.throttle import BandwidthLimiter
+from api.runtime.workers.worker import record_progress
 from api.steward.repair.decoding import decode_fragments
-from api.steward.repair.located import Located, LocatedFile
-from api.steward.repair.rebuild import rebuild
+from api.steward.repair.located import LocatedChunk, LocatedFile
+from api.steward.repair.rebuild import rebuild_chunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.stripe_plan import plan_chunk
 from chunkd.protocol.client import ChunkClient
@@ -40,7 +40,7 @@ from cluster.errors import Corrupt, TrilithError
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Timings
 from cluster.log import get_logger
 from cluster.memory import memory_budget
-from cluster.tasks import open_calls
+from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
@@ -59,7 +59,7 @@ stripes of up to `SMALL_STRIPE_BYTES` are decoded."""
 
 SMALL_STRIPE_BYTES = 2 * MIB
 
-COMMIT_S = 1.0
+COMMIT_INTERVAL_S = 1.0
 """How often new files are committed to the metadata, and later calls get a newer revision. An acknowledgement becomes
 invalid once the horizon has passed its revision, which takes three minutes while a disk is nearly full
 (`timings.horizon_full_s`)."""
@@ -67,17 +67,17 @@ invalid once the horizon has passed its revision, which takes three minutes whil
 OVERLOADED_RETRIES = 2
 """How many times a copy is retried after an overloaded daemon has refused it."""
 
-_TRANSIENT = ("NotConnected", "Overloaded", "ShuttingDown")
+_TRANSIENT_ERROR_CODES = ("NotConnected", "Overloaded", "ShuttingDown")
 """The error codes with which a copy fails immediately, and which the source daemon may have caused."""
 
-_OF_TARGET = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
+_TARGET_ERROR_CODES = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
 """The error codes of a copy that only the target daemon raises."""
 
-type Outcome = Literal["source failed", "target failed", "either failed"]
+type CopyFailure = Literal["source failed", "target failed", "either failed"]
 """Which daemon caused a copy to fail. `either failed` is a stall or a lost connection, which does not show which daemon
 caused it."""
 
-type Made = dict[Place, set[bytes]]
+type NewHolders = dict[ChunkKey, set[bytes]]
 """The new holders of each replicated chunk and of each fragment."""
 
 
@@ -104,7 +104,7 @@ class DecodeTask:
     """A task to recreate fragments by decoding the rest of their stripe. `targets` maps each fragment's index to the
     disks that should store it."""
 
-    stripe: Located
+    stripe: LocatedChunk
     targets: Mapping[int, Sequence[bytes]]
 
 
@@ -129,7 +129,7 @@ class _Failures:
         left = [source for source in sources if (source, target) not in self.pairs]
         return min(left, key=suspect.__contains__, default=None)
 
-    def note(self, outcome: Outcome, task: CopyTask, source: bytes, target: bytes) -> None:
+    def record_failure(self, outcome: CopyFailure, task: CopyTask, source: bytes, target: bytes) -> None:
         """Record a failed copy. A target also counts as failed if a chunk has several sources and copies from all of
         them failed."""
         if outcome == "either failed":
@@ -140,7 +140,8 @@ class _Failures:
 
 
 type OnMade = Callable[[Sequence[int]], Awaitable[object]]
-"""A callback that receives the sizes of new files after their commit. It is called at least once every `COMMIT_S`."""
+"""A callback that receives the sizes of new files after their commit. It is called at least once every
+`COMMIT_INTERVAL_S`."""
 
 
 @dataclass(slots=True)
@@ -154,7 +155,7 @@ class _Copy:
     sources: list[bytes] = field(default_factory=list)
     retries: int = OVERLOADED_RETRIES
 
-    def route(self, failures: _Failures) -> tuple[bytes, bytes] | None:
+    def next_route(self, failures: _Failures) -> tuple[bytes, bytes] | None:
         """Return the (source, target) to try next, or None if none is left."""
         while (source := failures.next_source(self.sources, self.target)) is None:
             self.target, self.sources = next(self.targets, b""), self.task.ordered_sources()
@@ -164,9 +165,9 @@ class _Copy:
 
 
 @dataclass(slots=True)
-class _Run:
-    """The state of one call of `Repair.make`. `seen` is the revision to send with the next calls, and `acks` has the
-    acknowledgements that are not committed yet."""
+class _RepairRun:
+    """The state of one call of `Repair.create_files`. `seen` is the revision to send with the next calls, and `acks`
+    has the acknowledgements that are not committed yet."""
 
     disks: Mapping[bytes, ChunkClient]
     seen: int
@@ -185,7 +186,7 @@ class Repair:
     def __init__(self, meta: Metadata, timings: Timings, bytes_per_s: float | None = None) -> None:
         self._meta = MetaCalls(meta, timings)
         self._bytes_per_s = bytes_per_s
-        self.pace = Pace()
+        self.pace = BandwidthLimiter()
         self._timings = timings
         self._disks_version = 0
         self._reading = defaultdict[bytes, trio.Semaphore](lambda: trio.Semaphore(CALLS_PER_DISK))
@@ -193,7 +194,9 @@ class Repair:
         self._small_stripes = trio.CapacityLimiter(DECODED_MIN)
         self._large_stripes = trio.CapacityLimiter(DECODED_MIN)
 
-    async def report(self, unknown: Sequence[tuple[LocatedFile, set[bytes]]], disks: Iterable[ChunkClient]) -> int:
+    async def register_unlisted_files(
+        self, unknown: Sequence[tuple[LocatedFile, set[bytes]]], disks: Iterable[ChunkClient]
+    ) -> int:
         """Register files that were found on disks which their metadata rows do not list, and return how many were
         added.
 
@@ -203,7 +206,7 @@ class Repair:
             return 0
         space = (await self._meta.read(GetSpace())).space
         registered = {disk.disk_id for disk in disks_in_use(space)}
-        added: Made = {}
+        added: NewHolders = {}
         for disk in [disk for disk in disks if disk.disk_id in registered]:
             mine = [one.file for one, there in unknown if disk.disk_id in there]
             if not mine:
@@ -217,38 +220,40 @@ class Repair:
                 continue
             for file, good in zip(mine, renewed, strict=True):
                 if good:
-                    added.setdefault(file.place, set()).add(disk.disk_id)
-        renewed_files = ((one.file, disk_id) for one, _ in unknown for disk_id in sorted(added.get(one.file.place, ())))
-        await self._add([(file, Ack(disk_id, space.revision)) for file, disk_id in renewed_files])
+                    added.setdefault(file.row_id, set()).add(disk.disk_id)
+        renewed_files = (
+            (one.file, disk_id) for one, _ in unknown for disk_id in sorted(added.get(one.file.row_id, ()))
+        )
+        await self._commit_holders([(file, Ack(disk_id, space.revision)) for file, disk_id in renewed_files])
         for one, _ in unknown:
-            one.add(added.get(one.file.place, ()), made=False)
+            one.add_disks(added.get(one.file.row_id, ()), made=False)
         return sum(map(len, added.values()))
 
     async def restore(
         self,
-        short: Sequence[Located],
+        under_replicated: Sequence[LocatedChunk],
         disks: Iterable[ChunkClient],
         absent: frozenset[bytes] = frozenset(),
         nearly_full: frozenset[bytes] = frozenset(),
     ) -> int:
         """Plan and create the replicas and fragments that these chunks lack, and return their number. Files on `absent`
         disks do not count."""
-        if not short:
+        if not under_replicated:
             return 0
         by_id = {disk.disk_id: disk for disk in disks}
         space = (await self._meta.read(GetSpace())).space
         used = replace(DiskSet.of(space.disks, 0, math.inf), absent=absent)
-        plans = [(one, plan_chunk(one, used, by_id.keys(), nearly_full)) for one in short]
-        return await self.carry_out([(one, plan) for one, plan in plans if plan.lacking], by_id)
+        plans = [(one, plan_chunk(one, used, by_id.keys(), nearly_full)) for one in under_replicated]
+        return await self.execute_plans([(one, plan) for one, plan in plans if plan.lacking], by_id)
 
-    async def carry_out(
+    async def execute_plans(
         self,
-        plans: Sequence[tuple[Located, ChunkPlan]],
+        plans: Sequence[tuple[LocatedChunk, ChunkPlan]],
         disks: Mapping[bytes, ChunkClient],
         on_made: OnMade | None = None,
     ) -> int:
-        """Create the replicas and fragments that the plans require, record them in each `Located`, and return their
-        number."""
+        """Create the replicas and fragments that the plans require, record them in each `LocatedChunk`, and return
+        their number."""
         tasks: list[CopyTask | DecodeTask] = []
         for one, plan in plans:
             decoded = {}
@@ -257,84 +262,86 @@ class Repair:
                     tasks.append(CopyTask(found.file, sources, wanted.targets, wanted.missing))
                 elif wanted.missing and wanted.lacking and one.chunk.fragments:
                     decoded[index] = wanted.targets
-            if decoded and one.confirmed().state != "lost":
+            if decoded and one.confirmed_redundancy().state != "lost":
                 tasks.append(DecodeTask(one, decoded))
-        return _record(await self.make(tasks, disks, on_made), (one for one, _ in plans))
+        return _record_new_files(await self.create_files(tasks, disks, on_made), (one for one, _ in plans))
 
-    async def salvage(self, lost: Located, disks: Sequence[ChunkClient], on_made: OnMade | None = None) -> int:
+    async def salvage(self, lost: LocatedChunk, disks: Sequence[ChunkClient], on_made: OnMade | None = None) -> int:
         """Recover an otherwise lost chunk from the valid blocks of its corrupt files. Record the new files in `lost`,
         and return their number."""
         if not lost.chunk.fragments:
-            disk_id = await rebuild(self._meta.client, lost.chunk, disks, self._timings)
-            return _record({} if disk_id is None else {lost.chunk.place: {disk_id}}, [lost])
+            disk_id = await rebuild_chunk(self._meta.client, lost.chunk, disks, self._timings)
+            return _record_new_files({} if disk_id is None else {lost.chunk.row_id: {disk_id}}, [lost])
         by_id = {disk.disk_id: disk for disk in disks}
         targets = {
             index: [disk_id for disk_id in one.file.holders if disk_id in by_id]
             for index, one in enumerate(lost.files)
             if not one.there
         }
-        return _record(await self.make([DecodeTask(lost, targets)], by_id, on_made), [lost])
+        return _record_new_files(await self.create_files([DecodeTask(lost, targets)], by_id, on_made), [lost])
 
-    async def make(
+    async def create_files(
         self, tasks: Sequence[CopyTask | DecodeTask], disks: Mapping[bytes, ChunkClient], on_made: OnMade | None = None
-    ) -> Made:
+    ) -> NewHolders:
         """Run copy and decode tasks, and commit the new files to the metadata as they are created.
 
         Raises the errors of the metadata client and of `on_made`.
         """
-        made: Made = {}
+        made: NewHolders = {}
         if not tasks:
             return made
         useful = min(max(DECODED_MIN, len(disks) // 2), DECODED_MAX)
-        self._large_stripes.total_tokens = memory_budget.count(3 * (CHUNK_BYTES + 2 * SMALL_STRIPE_BYTES), useful)
+        self._large_stripes.total_tokens = memory_budget.scaled_count(
+            3 * (CHUNK_BYTES + 2 * SMALL_STRIPE_BYTES), useful
+        )
         self._small_stripes.total_tokens = 2 * self._large_stripes.total_tokens
-        run = _Run(disks, await self._revision())
-        async with open_calls() as nursery:
-            nursery.start_soon(self._make, tasks, run)
+        run = _RepairRun(disks, await self._read_current_revision())
+        async with open_first_error_nursery() as nursery:
+            nursery.start_soon(self._run_tasks, tasks, run)
             while run.acks or not run.ended.is_set():
-                with trio.move_on_after(COMMIT_S):
+                with trio.move_on_after(COMMIT_INTERVAL_S):
                     await run.ended.wait()
                 acks, run.acks = run.acks, []
-                await self._add(acks)
+                await self._commit_holders(acks)
                 for file, ack in acks:
-                    made.setdefault(file.place, set()).add(ack.disk_id)
+                    made.setdefault(file.row_id, set()).add(ack.disk_id)
                 if on_made is not None:
                     await on_made([file.size for file, _ in acks])
                 if not run.ended.is_set():
-                    await self._refresh(run)
+                    await self._refresh_revision(run)
         return made
 
-    async def _refresh(self, run: _Run) -> None:
-        run.seen = await self._revision()
+    async def _refresh_revision(self, run: _RepairRun) -> None:
+        run.seen = await self._read_current_revision()
 
-    async def _revision(self) -> int:
+    async def _read_current_revision(self) -> int:
         found = await self._meta.read(GetSpace(self._disks_version))
         self._disks_version = found.disks_version
         return found.space.revision
 
-    async def _make(self, tasks: Sequence[CopyTask | DecodeTask], run: _Run) -> None:
+    async def _run_tasks(self, tasks: Sequence[CopyTask | DecodeTask], run: _RepairRun) -> None:
         copies: list[_Copy] = []
-        async with open_calls() as nursery:
+        async with open_first_error_nursery() as nursery:
             for task in tasks:
                 if isinstance(task, DecodeTask):
-                    nursery.start_soon(self._decode, task, run)
+                    nursery.start_soon(self._decode_and_store, task, run)
                 else:
                     targets = iter(task.targets)
                     copies += (_Copy(task, targets) for _ in range(task.count))
             self._start_copies(copies, run, nursery)
         run.ended.set()
 
-    def _start_copies(self, copies: Iterable[_Copy], run: _Run, nursery: trio.Nursery) -> None:
+    def _start_copies(self, copies: Iterable[_Copy], run: _RepairRun, nursery: trio.Nursery) -> None:
         routes = defaultdict[tuple[bytes, bytes], list[_Copy]](list)
         for copy in copies:
-            if route := copy.route(run.failures):
+            if route := copy.next_route(run.failures):
                 routes[route].append(copy)
         for route, some in routes.items():
-            for batch in _batches(some):
-                nursery.start_soon(self._copy_in_turn, batch, route, run, nursery)
+            for batch in _split_into_batches(some):
+                nursery.start_soon(self._copy_when_disks_free, batch, route, run, nursery)
 
-    async def _copy_in_turn(
-        self, batch: Sequence[_Copy], route: tuple[bytes, bytes], run: _Run, nursery: trio.Nursery
+    async def _copy_when_disks_free(
+        self, batch: Sequence[_Copy], route: tuple[bytes, bytes], run: _RepairRun, nursery: trio.Nursery
     ) -> None:
         """Copy a batch as soon as both disks allow another call, and retry the failed copies with other sources or
         targets."""
@@ -342,14 +349,16 @@ class Repair:
         async with self._writing[target], self._reading[source]:
             # An earlier batch on this route may have failed during the wait.
             if run.failures.next_source([source], target):
-                batch = await self._copy(batch, run.disks[source], run.disks[target], run)
+                batch = await self._copy_batch(batch, run.disks[source], run.disks[target], run)
         self._start_copies(batch, run, nursery)
 
-    async def _copy(self, batch: Sequence[_Copy], source: ChunkClient, target: ChunkClient, run: _Run) -> list[_Copy]:
+    async def _copy_batch(
+        self, batch: Sequence[_Copy], source: ChunkClient, target: ChunkClient, run: _RepairRun
+    ) -> list[_Copy]:
         """Copy chunks between two daemons, and return the copies that failed. A corrupt source replica is
         quarantined."""
         for copy in batch:
-            await self._wait_for_ceiling(copy.task.chunk.size)
+            await self._wait_for_rate_limit(copy.task.chunk.size)
         ack, failed, logged = Ack(target.disk_id, run.seen), [], set()
         chunk_ids = [copy.task.chunk.chunk_id for copy in batch]
         errors = await target.copy_many(chunk_ids, source, ack.seen, deadline=self._deadline())
@@ -358,14 +367,16 @@ class Repair:
         for copy, chunk_id, error in zip(batch, chunk_ids, errors, strict=True):
             if error is None:
                 continue
-            if _is_of_replica(error) or error.code not in logged:
+            if _is_source_replica_error(error) or error.code not in logged:
                 names = {"chunk": chunk_id.hex(), "source": source.name, "node": target.name}
                 _log.warning("replica_not_made", code=error.code, reason=error.message, **names)
                 logged.add(error.code)
-            if _is_of_replica(error):
+            if _is_source_replica_error(error):
                 with suppress(TrilithError):
-                    await source.report(chunk_id, deadline=deadline)
-            run.failures.note(_blame(error, target), copy.task, source.disk_id, target.disk_id)
+                    await source.report_corrupt(chunk_id, deadline=deadline)
+            run.failures.record_failure(
+                _classify_copy_failure(error, target), copy.task, source.disk_id, target.disk_id
+            )
             copy.sources.remove(source.disk_id)
             if error.code == "Overloaded" and copy.retries:
                 copy.retries -= 1
@@ -373,20 +384,20 @@ class Repair:
             failed.append(copy)
         return failed
 
-    async def _decode(self, task: DecodeTask, run: _Run) -> None:
+    async def _decode_and_store(self, task: DecodeTask, run: _RepairRun) -> None:
         """Recreate the fragments of a task by decoding their stripe, and store them on their target disks."""
         stripe, failures = task.stripe.chunk, run.failures
         async with self._small_stripes if stripe.size <= SMALL_STRIPE_BYTES else self._large_stripes:
             if all(failures.targets.issuperset(targets) for targets in task.targets.values()):
                 return
-            await self._wait_for_ceiling(stripe.size)
+            await self._wait_for_rate_limit(stripe.size)
             fragments = await decode_fragments(task.stripe, run.disks, self._timings, failures.sources, task.targets)
             for index, fragment in fragments.items():
                 for target in [disk_id for disk_id in task.targets[index] if disk_id not in failures.targets]:
                     async with self._writing[target]:
-                        await self._put(stripe.fragments[index], fragment, run.disks[target], run)
+                        await self._put_fragment(stripe.fragments[index], fragment, run.disks[target], run)
 
-    async def _put(self, file: ListedChunk, fragment: Fragment, node: ChunkClient, run: _Run) -> None:
+    async def _put_fragment(self, file: ListedChunk, fragment: Fragment, node: ChunkClient, run: _RepairRun) -> None:
         data, seen, deadline = b"".join((fragment.blocks, fragment.tail)), run.seen, self._deadline()
         try:
             await node.put(
@@ -405,31 +416,33 @@ class Repair:
         replica is quarantined."""
         for disk in disks:
             async with self._reading[disk.disk_id]:
-                await self._wait_for_ceiling(chunk.size)
+                await self._wait_for_rate_limit(chunk.size)
                 with suppress(TrilithError):
-                    return await disk.report(chunk.chunk_id, deadline=self._deadline(), background=True) == "good"
+                    return (
+                        await disk.report_corrupt(chunk.chunk_id, deadline=self._deadline(), background=True) == "good"
+                    )
         return False
 
-    async def _wait_for_ceiling(self, size: int) -> None:
-        note_progress()
+    async def _wait_for_rate_limit(self, size: int) -> None:
+        record_progress()
         if self._bytes_per_s is not None:
             await self.pace.wait(size, self._bytes_per_s)
 
     def _deadline(self) -> float:
         return trio.current_time() + self._timings.request_deadline_s
 
-    async def _add(self, acks: Iterable[tuple[ListedChunk, Ack]]) -> None:
+    async def _commit_holders(self, acks: Iterable[tuple[ListedChunk, Ack]]) -> None:
         by_file = defaultdict[ListedChunk, list[Ack]](list)
         for file, ack in acks:
             by_file[file].append(ack)
         for scheme in dict.fromkeys(file.scheme for file in by_file):
             files = (file for file in by_file if file.scheme == scheme)
             stored = [StoredChunk(file.chunk_id, file.size, tuple(by_file[file])) for file in files]
-            for batch in batched(stored, QUERIED_MAX, strict=False):
+            for batch in batched(stored, IDS_PER_QUERY_MAX, strict=False):
                 await self._meta.commit(AddHolders(scheme, batch))
 
 
-def _batches(copies: Iterable[_Copy]) -> Iterator[list[_Copy]]:
+def _split_into_batches(copies: Iterable[_Copy]) -> Iterator[list[_Copy]]:
     """Split the copies that have the same source and target into batches of one call each."""
     batch, batch_bytes = list[_Copy](), 0
     for copy in copies:
@@ -445,22 +458,22 @@ def _batches(copies: Iterable[_Copy]) -> Iterator[list[_Copy]]:
         yield batch
 
 
-def _is_of_replica(error: TrilithError) -> bool:
+def _is_source_replica_error(error: TrilithError) -> bool:
     """Return whether the error of a copy means that the source's replica is corrupt or missing."""
     return isinstance(error, Corrupt) or error.code == "NoSuchChunk"
 
 
-def _blame(error: TrilithError, target: ChunkClient) -> Outcome:
-    if _is_of_replica(error):
+def _classify_copy_failure(error: TrilithError, target: ChunkClient) -> CopyFailure:
+    if _is_source_replica_error(error):
         return "source failed"
-    if error.code in _OF_TARGET or not target.connected:
+    if error.code in _TARGET_ERROR_CODES or not target.connected:
         return "target failed"
-    return "source failed" if error.code in _TRANSIENT else "either failed"
+    return "source failed" if error.code in _TRANSIENT_ERROR_CODES else "either failed"
 
 
-def _record(made: Made, located: Iterable[Located]) -> int:
+def _record_new_files(made: NewHolders, located: Iterable[LocatedChunk]) -> int:
     """Record new files in the located chunks that they belong to, and return their number."""
     for one in located:
         for found in one.files:
-            found.add(made.get(found.file.place, ()), made=True)
+            found.add_disks(made.get(found.file.row_id, ()), made=True)
     return sum(map(len, made.values()))

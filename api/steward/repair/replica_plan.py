@@ -23,7 +23,7 @@ from api.core.data.space import is_absent
 from cluster.placement import Placement
 from metaraft.protocol.model import Disk
 from metaraft.protocol.queries.chunks import ListedChunk
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.zones import Zones
 
 
@@ -32,13 +32,13 @@ class DiskSet:
     """The cluster's disks as repair sees them. `identity` is a hash that changes whenever anything changes that affects
     where replicas belong."""
 
-    places: tuple[Disk, ...]
+    placeable: tuple[Disk, ...]
     zones: Zones
     absent: frozenset[bytes]
     draining: frozenset[bytes]
     identity: bytes
     removed: tuple[Disk, ...] = ()
-    _taking: dict[int, Set[bytes]] = field(default_factory=dict, compare=False)
+    _eligible_disks: dict[int, Set[bytes]] = field(default_factory=dict, compare=False)
     _placements: dict[int, Placement[Disk]] = field(default_factory=dict, compare=False)
 
     @classmethod
@@ -46,43 +46,49 @@ class DiskSet:
         """Build the disk set as of `state_time_ms`, which determines which disks count as absent."""
         used = sorted((disk for disk in disks if disk.state != "removed"), key=lambda disk: disk.disk_id)
         absent = frozenset(disk.disk_id for disk in used if is_absent(disk, state_time_ms, absent_after_s))
-        facts = [(disk.disk_id, disk.seat, disk.zone, disk.weight, disk.state, disk.disk_id in absent) for disk in used]
+        attributes = [
+            (disk.disk_id, disk.seat, disk.zone, disk.weight, disk.state, disk.disk_id in absent) for disk in used
+        ]
         pools = [(disk.disk_id, disk.pool) for disk in used if disk.pool]
         drives = [(disk.disk_id, disk.drive) for disk in used if disk.drive]
         return cls(
-            places=tuple(disk for disk in used if disk.state == "active" and disk.disk_id not in absent),
-            zones=Zones.of(used),
+            placeable=tuple(disk for disk in used if disk.state == "active" and disk.disk_id not in absent),
+            zones=Zones.from_disks(used),
             absent=absent,
             draining=frozenset(disk.disk_id for disk in used if disk.state == "draining"),
-            identity=blake2b(msgspec.msgpack.encode([*facts, *pools, *drives]), digest_size=8).digest(),
+            identity=blake2b(msgspec.msgpack.encode([*attributes, *pools, *drives]), digest_size=8).digest(),
             removed=tuple(disk for disk in disks if disk.state == "removed"),
         )
 
     @property
-    def failures(self) -> int:
+    def failed_disk_count(self) -> int:
         """The number of disks that are absent or removed."""
         return len(self.absent) + len(self.removed)
 
-    def order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
+    def placement_order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
         """Return the disks among `usable` that accept chunks of this chunk's scheme, in placement order."""
-        order = self.placement(chunk.scheme.pool).order(chunk.chunk_id, usable, chunk.scheme.per_drive)
+        order = self.placement(chunk.scheme.pool).order(chunk.chunk_id, usable, chunk.scheme.files_per_drive_max)
         return [disk.disk_id for disk in order]
 
     def placement(self, pool: int) -> Placement[Disk]:
         if pool not in self._placements:
-            self._placements[pool] = Placement(disk for disk in self.places if disk.disk_id in self.taking(pool))
+            self._placements[pool] = Placement(
+                disk for disk in self.placeable if disk.disk_id in self.eligible_disks(pool)
+            )
         return self._placements[pool]
 
-    def taking(self, pool: int) -> Set[bytes]:
+    def eligible_disks(self, pool: int) -> Set[bytes]:
         """Return the ids of the disks on which chunks of a pool may be placed."""
-        if pool not in self._taking:
-            self._taking[pool] = self.zones.pool(pool) & {disk.disk_id for disk in self.places if disk.weight}
-        return self._taking[pool]
+        if pool not in self._eligible_disks:
+            self._eligible_disks[pool] = self.zones.pool_disk_ids(pool) & {
+                disk.disk_id for disk in self.placeable if disk.weight
+            }
+        return self._eligible_disks[pool]
 
     def replacements(self, removed: Collection[bytes]) -> set[bytes]:
         """Return the ids of the disks that have replaced these removed disks."""
         seats = {disk.seat or disk.disk_id for disk in self.removed if disk.disk_id in removed}
-        return {disk.disk_id for disk in self.places if disk.seat in seats} if seats else set()
+        return {disk.disk_id for disk in self.placeable if disk.seat in seats} if seats else set()
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +126,7 @@ class ChunkPlan:
         return sum(len(plan.surplus) for plan in self.files)
 
     @property
-    def to_do(self) -> bool:
+    def needs_work(self) -> bool:
         """Whether the chunk needs work: it lacks files, or files are to be created or dropped."""
         return bool(self.lacking or self.missing or self.surplus)
 
@@ -138,29 +144,33 @@ def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: S
     replica."""
     wanted = chunk.scheme.disks
     counting = frozenset(there - disks.absent)
-    order = disks.order(chunk, counting | able)
-    if missing := redundancy(chunk.scheme, [counting]).lacking:
-        free = _for_restoring(chunk, counting, [disk_id for disk_id in order if disk_id not in there], disks.zones)
+    order = disks.placement_order(chunk, counting | able)
+    if missing := chunk_redundancy(chunk.scheme, [counting]).lacking:
+        free = _rank_restore_targets(
+            chunk, counting, [disk_id for disk_id in order if disk_id not in there], disks.zones
+        )
         return ReplicaPlan(lacking=missing, missing=min(missing, len(free)), targets=free)
     home = order[:wanted]
     targets = tuple(disk_id for disk_id in home if disk_id not in counting)
     if targets:
         return ReplicaPlan(missing=len(targets), targets=targets)
-    kept = _kept(chunk, home + sorted(counting.difference(home)), disks.zones)
+    kept = _replicas_to_keep(chunk, home + sorted(counting.difference(home)), disks.zones)
     if kept is None:
         return ReplicaPlan()
     gone = frozenset(chunk.holders).difference(there)  # holders whose replica is lost or in quarantine
     return ReplicaPlan(surplus=tuple(sorted((counting | gone).difference(kept))), kept=kept)
 
 
-def _for_restoring(chunk: ListedChunk, counting: Set[bytes], free: list[bytes], zones: Zones) -> tuple[bytes, ...]:
+def _rank_restore_targets(
+    chunk: ListedChunk, counting: Set[bytes], free: list[bytes], zones: Zones
+) -> tuple[bytes, ...]:
     """Sort the candidate disks for missing replicas: first the holders that have lost their replica, then disks in
     other zones.
 
     While the chunk would not survive the loss of a zone, disks in other zones come first.
     """
     near = {zones.by_disk.get(disk_id) for disk_id in counting}
-    at_risk = not zones.survives(counting)
+    at_risk = not zones.survives_zone_loss(counting)
 
     def rank(disk_id: bytes) -> tuple[bool, bool, bool]:
         is_near = zones.by_disk[disk_id] in near
@@ -169,7 +179,7 @@ def _for_restoring(chunk: ListedChunk, counting: Set[bytes], free: list[bytes], 
     return tuple(sorted(free, key=rank))
 
 
-def _kept(chunk: ListedChunk, holders: list[bytes], zones: Zones) -> tuple[bytes, ...] | None:
+def _replicas_to_keep(chunk: ListedChunk, holders: list[bytes], zones: Zones) -> tuple[bytes, ...] | None:
     """Choose the replicas to keep: as many of the first holders as the scheme requires, plus one if the chunk is not
     durable otherwise. Return None if no choice is durable."""
     first, others = tuple(holders[: chunk.scheme.disks]), holders[chunk.scheme.disks :]

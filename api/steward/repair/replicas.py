@@ -13,11 +13,11 @@ from itertools import batched, compress
 
 import trio
 
-from api.core.data.chunk_rows import Place
+from api.core.data.chunk_rows import ChunkKey
 from api.core.data.locations import find_replicas
 from api.core.data.nodes import Nodes
-from api.steward.repair.located import Located, LocatedFile
-from api.steward.repair.rebuild import Quarantined
+from api.steward.repair.located import LocatedChunk, LocatedFile
+from api.steward.repair.rebuild import QuarantinedReplicas
 from api.steward.repair.repair import OnMade, Repair
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from api.steward.repair.spreading import plan_spread
@@ -26,37 +26,37 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
-from cluster.tasks import open_calls
+from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
+from metaraft.protocol.commands.chunks import DropSurplusReplicas, SurplusReplica
 from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 
-_TRIES = 2
+_QUERY_ATTEMPTS = 2
 """How many times a daemon is queried for one page of chunks. A single lost response should not make an entire replica
 scan incomplete."""
 
 _DROPPED_MAX = 1000
-"""Maximum number of surplus replicas in one `DropSurplus` command."""
+"""Maximum number of surplus replicas in one `DropSurplusReplicas` command."""
 
 _log = get_logger("steward")
 
 
 @dataclass(slots=True)
-class Work:
+class RestoreResult:
     """The result of repairing some chunks.
 
     * `made` counts the new files.
-    * `lost` has the chunks that remain lost, and `short` counts the chunks that remain under-replicated.
+    * `lost` has the chunks that remain lost, and `under_replicated` counts the chunks that remain under-replicated.
     * `failed` has the ids of the chunks that remain under-replicated although a disk could have accepted them.
     * `crowded` counts the chunks with replicas in the same zone, of which one could move to another zone, and the
       stripes with fragments to move or drop.
     """
 
     made: int = 0
-    lost: list[Place] = field(default_factory=list)
-    short: int = 0
+    lost: list[ChunkKey] = field(default_factory=list)
+    under_replicated: int = 0
     crowded: int = 0
     failed: list[bytes] = field(default_factory=list)
 
@@ -64,7 +64,7 @@ class Work:
 type OnSurplus = Callable[[Sequence[SurplusReplica]], object]
 
 
-class Replicas:
+class ReplicaManager:
     """Locates, restores, moves and drops the replicas of chunks. `on_surplus` is called with the dropped replicas,
     which have become orphans."""
 
@@ -77,7 +77,7 @@ class Replicas:
         self._repair = repair
         self._on_surplus = on_surplus
 
-    def disks(self, space: SpaceInfo) -> DiskSet:
+    def current_disks(self, space: SpaceInfo) -> DiskSet:
         """Return the cluster's disks as of the current state time."""
         return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)
 
@@ -87,13 +87,13 @@ class Replicas:
         This process may have just started, or may not have connected to a new disk yet, and an entire scan would then
         omit that disk.
         """
-        expected = {disk.disk_id for disk in disks.places if disk.down_since_ms is None}
+        expected = {disk.disk_id for disk in disks.placeable if disk.down_since_ms is None}
         with trio.move_on_after(3 * self._timings.reconnect_s):
             # There is no event to wait on.
             while expected.difference(node.disk_id for node in self._nodes.responding()):  # noqa: ASYNC110
                 await trio.sleep(self._timings.reconnect_s / 10)
 
-    async def locate(self, chunks: Sequence[ListedChunk]) -> list[Located]:
+    async def locate(self, chunks: Sequence[ListedChunk]) -> list[LocatedChunk]:
         """Query the daemons for the files of these chunks, and return where each file is.
 
         A chunk that its holders cannot supply is searched for on all disks. The disks that have it are added to its
@@ -105,13 +105,13 @@ class Replicas:
                 for disk_id in file.holders:
                     named[disk_id].append(file.chunk_id)
         found: dict[bytes, set[bytes]] = {}
-        for _ in range(_TRIES):
+        for _ in range(_QUERY_ATTEMPTS):
             wanted = {node: named[node.disk_id] for node in self._nodes.responding() if node.disk_id not in found}
             found |= await find_replicas(wanted, self._meta.deadline())
-        located = [Located.of(chunk, found) for chunk in chunks]
+        located = [LocatedChunk.of(chunk, found) for chunk in chunks]
         unconfirmed = [(one, file) for one in located for file in one.files if not file.confirmed]
-        if without_source := [file for one, file in unconfirmed if one.confirmed().state == "lost"]:
-            await self._add_unknown(without_source)
+        if without_source := [file for one, file in unconfirmed if one.confirmed_redundancy().state == "lost"]:
+            await self._find_unlisted_files(without_source)
         return located
 
     async def count_missing(self, chunks: Sequence[ListedChunk], disk_ids: Sequence[bytes]) -> tuple[int, set[bytes]]:
@@ -120,34 +120,34 @@ class Replicas:
         files = [file for chunk in chunks for file in chunk.files]
         named = {one: ids for one in disk_ids if (ids := {file.chunk_id for file in files if one in file.holders})}
         found: dict[bytes, set[bytes]] = {}
-        for _ in range(_TRIES):
+        for _ in range(_QUERY_ATTEMPTS):
             nodes = (node for node in self._nodes.responding() if node.disk_id in named.keys() - found.keys())
             found |= await find_replicas({node: sorted(named[node.disk_id]) for node in nodes}, self._meta.deadline())
         return sum(len(named[disk_id] - there) for disk_id, there in found.items()), named.keys() - found.keys()
 
-    async def _add_unknown(self, short: Sequence[LocatedFile]) -> None:
+    async def _find_unlisted_files(self, files: Sequence[LocatedFile]) -> None:
         """Search for the files on disks that their rows do not list, and add the disks that have them to the rows."""
         nodes = self._nodes.responding()
-        wanted = {node: [one.file.chunk_id for one in short if node.disk_id not in one.there] for node in nodes}
+        wanted = {node: [one.file.chunk_id for one in files if node.disk_id not in one.there] for node in nodes}
         found = await find_replicas(wanted, self._meta.deadline())
-        await self._repair.report([(one, one.unknown(found)) for one in short], nodes)
+        await self._repair.register_unlisted_files([(one, one.unlisted_disks(found)) for one in files], nodes)
 
     def plan(
-        self, located: Iterable[Located], disks: DiskSet, *, spread: bool = False
-    ) -> list[tuple[Located, ChunkPlan]]:
+        self, located: Iterable[LocatedChunk], disks: DiskSet, *, spread: bool = False
+    ) -> list[tuple[LocatedChunk, ChunkPlan]]:
         """Return each chunk with its repair plan. With `spread`, `api.steward.repair.spreading` chooses the target
         disks."""
         states = {state.disk_id: state.status for state in self._nodes.status()}
         responding = [node.disk_id for node in self._nodes.responding()]
         able = {disk_id for disk_id in responding if (status := states[disk_id]) is None or status.state == "ok"}
         nearly_full = {disk_id for disk_id, status in states.items() if status is not None and status.nearly_full}
-        roomy = able - nearly_full
-        plans = ((one, plan_spread(one, disks, roomy) if spread else None) for one in located)
+        with_free_space = able - nearly_full
+        plans = ((one, plan_spread(one, disks, with_free_space) if spread else None) for one in located)
         return [(one, plan or plan_chunk(one, disks, able, nearly_full)) for one, plan in plans]
 
     async def restore(
         self, chunks: Sequence[ListedChunk], disks: DiskSet, on_made: OnMade, *, spread: bool = False
-    ) -> list[Located]:
+    ) -> list[LocatedChunk]:
         """Create the missing files of the chunks that are under-replicated or have lost a file.
 
         A lost file is replaced even if enough files remain, because in the middle of a move they may share a zone. For
@@ -156,70 +156,72 @@ class Replicas:
         located = await self.locate(chunks)
         await self.salvage(located, on_made)
         plans = self.plan(located, disks, spread=spread)
-        await self._make([(one, plan) for one, plan in plans if plan.lacking or one.has_lost_file], on_made)
+        await self._create_files([(one, plan) for one, plan in plans if plan.lacking or one.has_lost_file], on_made)
         return located
 
-    def judge(self, located: Sequence[Located], disks: DiskSet) -> Work:
+    def summarize_restore(self, located: Sequence[LocatedChunk], disks: DiskSet) -> RestoreResult:
         """Summarize what `restore` has repaired of these chunks, and what remains to be done."""
-        work = Work(made=sum(len(found.made) for one in located for found in one.files))
-        work.lost = [one.chunk.place for one in located if one.expected().state == "lost"]
+        work = RestoreResult(made=sum(len(found.made) for one in located for found in one.files))
+        work.lost = [one.chunk.row_id for one in located if one.expected_redundancy().state == "lost"]
         for one, plan in self.plan(located, disks):
-            work.short += plan.lacking > 0
-            if plan.lacking and plan.missing and one.confirmed().state != "lost":
+            work.under_replicated += plan.lacking > 0
+            if plan.lacking and plan.missing and one.confirmed_redundancy().state != "lost":
                 work.failed.append(one.chunk.chunk_id)
             elif one.chunk.fragments:
-                work.crowded += not plan.lacking and plan.to_do
+                work.crowded += not plan.lacking and plan.needs_work
             elif plan.missing and not plan.lacking:
-                work.crowded += disks.zones.is_crowded(one.chunk.scheme, one.files[0].there)
+                work.crowded += disks.zones.has_avoidable_zone_sharing(one.chunk.scheme, one.files[0].there)
         return work
 
-    async def salvage(self, located: Sequence[Located], on_made: OnMade | None = None) -> None:
+    async def salvage(self, located: Sequence[LocatedChunk], on_made: OnMade | None = None) -> None:
         """Recover the lost chunks that are still in a disk's trash, or whose corrupt files have enough valid blocks."""
-        if not (lost := [one for one in located if one.expected().state == "lost"]):
+        if not (lost := [one for one in located if one.expected_redundancy().state == "lost"]):
             return
-        async with open_calls() as nursery:
+        async with open_first_error_nursery() as nursery:
             for node in self._nodes.responding():
                 nursery.start_soon(self._undelete, lost, node)
-        quarantined = Quarantined.of({state.disk_id: state.status for state in self._nodes.status() if state.status})
+        quarantined = QuarantinedReplicas.of(
+            {state.disk_id: state.status for state in self._nodes.status() if state.status}
+        )
         for one in lost:
-            if one.expected().state == "lost" and quarantined.may_have(one.chunk):
+            if one.expected_redundancy().state == "lost" and quarantined.may_have(one.chunk):
                 await self._repair.salvage(one, self._nodes.responding(), on_made)
 
-    async def _undelete(self, lost: Sequence[Located], node: ChunkClient) -> None:
+    async def _undelete(self, lost: Sequence[LocatedChunk], node: ChunkClient) -> None:
         files = [found for one in lost for found in one.files if node.disk_id in {*found.file.holders} - found.there]
         if files:
             with suppress(TrilithError):  # the disk accepts no writes, or its daemon runs an earlier release
                 there = await node.undelete([found.file.chunk_id for found in files], deadline=self._meta.deadline())
                 for found in compress(files, there):
-                    found.add([node.disk_id], made=True)
+                    found.add_disks([node.disk_id], made=True)
 
     async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int, on_made: OnMade) -> None:
         """Create files on the disks where they belong, then drop the files that have become surplus."""
         located = await self.locate(chunks)
-        await self._make(self.plan(located, disks), on_made)
-        await self._drop([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
+        await self._create_files(self.plan(located, disks), on_made)
+        await self._drop_surplus([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
 
-    async def _drop(self, crowded: Sequence[Located], disks: DiskSet, epoch: int) -> None:
+    async def _drop_surplus(self, crowded: Sequence[LocatedChunk], disks: DiskSet, epoch: int) -> None:
         """Drop the surplus files of chunks.
 
         All files that a chunk keeps must exist on working disks. A replica or a fragment is dropped only if a kept file
         with the same bytes was just created, or passes verification.
         """
-        made = {found.file.place: found.made for one in crowded for found in one.files}
+        made = {found.file.row_id: found.made for one in crowded for found in one.files}
         # Locate again, because copying may have taken minutes.
-        located = await self.locate([one.listed() for one in crowded])
+        located = await self.locate([one.with_current_holders() for one in crowded])
         states = {state.disk_id: state.status for state in self._nodes.status()}
         working = {disk_id for disk_id, status in states.items() if status is not None and status.state != "failed"}
         nodes = {node.disk_id: node for node in self._nodes.responding() if node.disk_id in working}
         surplus: dict[Scheme, list[SurplusReplica]] = {}
 
         async def check(file: ListedChunk, plan: ReplicaPlan) -> None:
-            new = made[file.place] & {*plan.kept}
+            new = made[file.row_id] & {*plan.kept}
             if new or await self._repair.verify(file, [nodes[disk_id] for disk_id in plan.kept]):
                 replicas = surplus.setdefault(file.scheme, [])
                 replicas += [SurplusReplica(file.chunk_id, disk_id, plan.kept) for disk_id in plan.surplus]
 
-        async with open_calls() as nursery:
+        async with open_first_error_nursery() as nursery:
             for one, plan in self.plan(located, disks):
                 if plan.is_confirmed(found.confirmed & nodes.keys() for found in one.files):
                     for file, of_file in zip(one.chunk.files, plan.files, strict=True):
@@ -227,11 +229,13 @@ class Replicas:
                             nursery.start_soon(check, file, of_file)
         for scheme, replicas in surplus.items():
             for batch in batched(replicas, _DROPPED_MAX, strict=False):
-                await self._meta.commit(DropSurplus(scheme, batch, epoch))
+                await self._meta.commit(DropSurplusReplicas(scheme, batch, epoch))
                 self._on_surplus(batch)
 
-    async def _make(self, wanted: Sequence[tuple[Located, ChunkPlan]], on_made: OnMade) -> None:
-        """Create the files that the plans require, and record them in each chunk's `Located`."""
-        made = await self._repair.carry_out(wanted, {node.disk_id: node for node in self._nodes.responding()}, on_made)
+    async def _create_files(self, wanted: Sequence[tuple[LocatedChunk, ChunkPlan]], on_made: OnMade) -> None:
+        """Create the files that the plans require, and record them in each chunk's `LocatedChunk`."""
+        made = await self._repair.execute_plans(
+            wanted, {node.disk_id: node for node in self._nodes.responding()}, on_made
+        )
         if made:
             _log.info("replicas_made", replicas=made)

@@ -5,18 +5,18 @@ from collections.abc import Sequence, Set
 
 from msgspec.structs import asdict
 
-from api.steward.repair.located import Located
+from api.steward.repair.located import LocatedChunk
 from api.steward.repair.replica_plan import ChunkPlan
-from metaraft.protocol.scans import Tally
+from metaraft.protocol.scans import ScanTally
 
-_NUMBERS = [name for name, default in asdict(Tally()).items() if default == 0]
+_COUNTER_FIELDS = [name for name, default in asdict(ScanTally()).items() if default == 0]
 
 
-def add_plan(tally: Tally, one: Located, plan: ChunkPlan, absent: Set[bytes], names_max: int) -> None:
+def add_plan_to_tally(tally: ScanTally, one: LocatedChunk, plan: ChunkPlan, absent: Set[bytes], names_max: int) -> None:
     """Add the work that a chunk's plan requires to the tally. `names_max` limits the size of each group in
-    `Tally.names`."""
+    `ScanTally.names`."""
     files = size = 0
-    if plan.missing and one.confirmed().state != "lost":
+    if plan.missing and one.confirmed_redundancy().state != "lost":
         files, size = plan.missing, plan.missing_bytes(one.chunk)
     if not plan.lacking:
         tally.moving += files
@@ -25,18 +25,20 @@ def add_plan(tally: Tally, one: Located, plan: ChunkPlan, absent: Set[bytes], na
         return
     tally.missing += files
     tally.missing_bytes += size
-    tally.lost += one.expected().state == "lost"
-    spare = max(0, one.expected(absent).spare)
+    tally.lost += one.expected_redundancy().state == "lost"
+    spare = max(0, one.expected_redundancy(absent).tolerable_losses)
     tally.by_spare[spare] = tally.by_spare.get(spare, 0) + 1
     if len(names := tally.names.setdefault(spare, [])) < names_max:
-        names.append(one.chunk.place)
+        names.append(one.chunk.row_id)
 
 
-def total(tallies: Sequence[Tally]) -> Tally:
+def sum_tallies(tallies: Sequence[ScanTally]) -> ScanTally:
     """Return the sum of several tallies that cover different chunks."""
-    whole = Tally(**{name: sum(getattr(one, name) for one in tallies) for name in _NUMBERS})
-    whole.by_spare = dict(sum((Counter(one.by_spare) for one in tallies), Counter[int]()))
-    whole.draining = dict(sum((Counter(one.draining) for one in tallies), Counter[bytes]()))
-    whole.names = {spare: [name for one in tallies for name in one.names.get(spare, ())] for spare in whole.by_spare}
-    whole.unanswered = sorted({disk_id for one in tallies for disk_id in one.unanswered})
-    return whole
+    combined = ScanTally(**{name: sum(getattr(one, name) for one in tallies) for name in _COUNTER_FIELDS})
+    combined.by_spare = dict(sum((Counter(one.by_spare) for one in tallies), Counter[int]()))
+    combined.draining = dict(sum((Counter(one.draining) for one in tallies), Counter[bytes]()))
+    combined.names = {
+        spare: [name for one in tallies for name in one.names.get(spare, ())] for spare in combined.by_spare
+    }
+    combined.unanswered = sorted({disk_id for one in tallies for disk_id in one.unanswered})
+    return combined

@@ -30,42 +30,42 @@ CHUNK_S_MAX = 0.001
 which should not delay the next scan."""
 
 
-class CountTriggers:
+class ReplicaScanTriggers:
     """Tracks the events that require a new replica scan, during one term of a steward's lease.
 
-    `left_short` is a lower bound on the reported chunks that could not be restored since the last scan began.
+    `unrepaired_count` is a lower bound on the reported chunks that could not be restored since the last scan began.
     """
 
     def __init__(self) -> None:
         self._daemons: set[tuple[bytes, bytes, int]] = set()  # (disk id, boot id, number of dropped reports)
-        self._at_begin = self._counted = self._daemons
+        self._at_begin = self._covered_by_scan = self._daemons
         self._seen: dict[bytes, tuple[bytes, int]] = {}  # disk id -> last (boot id, number of dropped reports)
         self._unwritable: set[bytes] = set()  # the disks that accepted no writes at their last status
         self._returned: set[bytes] = set()
-        self._in_count: set[bytes] = set()  # the disks covered by an unfinished scan of returned disks
+        self._disks_in_scan: set[bytes] = set()  # the disks covered by an unfinished scan of returned disks
         self._loading: set[bytes] = set()
-        self._able: set[bytes] = set()
+        self._writable: set[bytes] = set()
         self._changed = False
-        self._able_again = False
-        self._left = False
-        self.left_short = 0
+        self._is_writable_again = False
+        self._has_unrepaired = False
+        self.unrepaired_count = 0
         self._unfinished = False
         self._not_before = -math.inf
 
-    def note_nodes(self, nodes: Iterable[NodeState]) -> None:
+    def record_daemon_states(self, nodes: Iterable[NodeState]) -> None:
         """Record the current states of all daemons, and detect the changes that require a replica scan."""
         statuses = [node.status for node in nodes if node.status and node.connected and not node.silent]
         daemons = {(status.disk_id, status.boot, status.short_dropped) for status in statuses}
         able = {status.disk_id for status in statuses if status.state == "ok"}
         for status in statuses:
             if (status.disk_id, status.boot, status.short_dropped) not in self._daemons:
-                self._note_daemon(status)
+                self._record_daemon_change(status)
         self._unwritable = (self._unwritable | {status.disk_id for status in statuses}) - able
         self._loading = {status.disk_id for status in statuses if status.loading}
-        self._able_again |= not able <= self._able
-        self._daemons, self._able = daemons, able
+        self._is_writable_again |= not able <= self._writable
+        self._daemons, self._writable = daemons, able
 
-    def _note_daemon(self, status: NodeStatus) -> None:
+    def _record_daemon_change(self, status: NodeStatus) -> None:
         """Record that a daemon is new, has returned or has lost reports. Lost reports require a full scan, because they
         may have listed chunks on any disk."""
         boot, dropped = self._seen.get(status.disk_id, (None, 0))
@@ -76,67 +76,67 @@ class CountTriggers:
         else:
             self._returned.add(status.disk_id)
 
-    def note_left(self, short: int, *, known_short: bool) -> None:
-        """Record that reported chunks still need work, and that `short` of them are under-replicated.
+    def record_unrepaired(self, under_replicated: int, *, known_under_replicated: bool) -> None:
+        """Record that reported chunks still need work, and that `under_replicated` of them are under-replicated.
 
-        `known_short` is true if the metadata already records under-replicated chunks.
+        `known_under_replicated` is true if the metadata already records under-replicated chunks.
         """
-        self._left = True
-        self._changed |= short > 0 and not known_short
+        self._has_unrepaired = True
+        self._changed |= under_replicated > 0 and not known_under_replicated
         # Use the maximum, not the sum, because a chunk may be reported twice.
-        self.left_short = max(self.left_short, short)
+        self.unrepaired_count = max(self.unrepaired_count, under_replicated)
 
-    def note_begun(self) -> None:
+    def record_scan_started(self) -> None:
         """Record that a full replica scan has started, which covers all earlier events."""
-        self._changed = self._able_again = self._left = False
-        self.left_short = 0
+        self._changed = self._is_writable_again = self._has_unrepaired = False
+        self.unrepaired_count = 0
         self._unfinished = True
         self._at_begin = self._daemons
-        self._returned, self._in_count = set(), set()
+        self._returned, self._disks_in_scan = set(), set()
 
     @property
-    def needs_only_disks(self) -> bool:
+    def only_disks_returned(self) -> bool:
         """Whether the return of daemons is the only event since the last scan. If that scan left no work, only their
         disks need scanning."""
-        return not (self._changed or self._left or self._unfinished)
+        return not (self._changed or self._has_unrepaired or self._unfinished)
 
     @property
     def is_loading(self) -> bool:
         """Whether a daemon that has returned is still listing its chunks, so that its disk cannot be scanned yet."""
         return not self._loading.isdisjoint(self._returned)
 
-    def begin_disks(self) -> tuple[tuple[bytes, ...], bool]:
+    def begin_disk_scan(self) -> tuple[tuple[bytes, ...], bool]:
         """Start a scan of the disks that have returned. Return their ids, and whether an interrupted scan of them may
         be resumed.
 
         A disk that is down again is skipped until it next returns.
         """
         may_continue = not self._returned
-        self._in_count = (self._in_count | self._returned) & {disk_id for disk_id, _, _ in self._daemons}
+        self._disks_in_scan = (self._disks_in_scan | self._returned) & {disk_id for disk_id, _, _ in self._daemons}
         self._returned = set()
-        return tuple(sorted(self._in_count)), may_continue
+        return tuple(sorted(self._disks_in_scan)), may_continue
 
-    def end_disks(self, disk_ids: Iterable[bytes]) -> None:
-        """Record that the scan started by `begin_disks` is over for these disks."""
-        self._in_count.difference_update(disk_ids)
+    def finish_disk_scan(self, disk_ids: Iterable[bytes]) -> None:
+        """Record that the scan started by `begin_disk_scan` is over for these disks."""
+        self._disks_in_scan.difference_update(disk_ids)
 
-    def note_scanned(self, now: float, took_s: float, chunks: int) -> None:
+    def record_scan_duration(self, now: float, took_s: float, chunks: int) -> None:
         """Delay the next scan, after a scan that read `chunks` chunk rows in `took_s` seconds has finished or
         failed."""
         self._not_before = now + SLEEP_PER_STEP * min(took_s, chunks * CHUNK_S_MAX)
 
-    def note_finished(self) -> None:
+    def record_scan_finished(self) -> None:
         """Record that the result of the replica scan has been stored."""
         self._unfinished = False
-        self._counted = self._at_begin
+        self._covered_by_scan = self._at_begin
 
-    def is_counted(self, status: NodeStatus) -> bool:
+    def is_covered_by_scan(self, status: NodeStatus) -> bool:
         """Return whether a complete replica scan has run since this daemon last lost a report."""
-        return (status.disk_id, status.boot, status.short_dropped) in self._counted
+        return (status.disk_id, status.boot, status.short_dropped) in self._covered_by_scan
 
-    def is_due(self, now: float, *, known_short: bool) -> bool:
-        """Return whether a replica scan is due. `known_short` is true if the last scan found work that is not
-        finished."""
-        wanted = self._able_again if known_short else self._left
-        has_returned = bool(self._returned or self._in_count)
+    def is_due(self, now: float, *, known_under_replicated: bool) -> bool:
+        """Return whether a replica scan is due. `known_under_replicated` is true if the last scan found work that is
+        not finished."""
+        wanted = self._is_writable_again if known_under_replicated else self._has_unrepaired
+        has_returned = bool(self._returned or self._disks_in_scan)
         return (wanted or has_returned or self._changed or self._unfinished) and now >= self._not_before

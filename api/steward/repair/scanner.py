@@ -17,18 +17,18 @@ from itertools import batched
 import trio
 from msgspec.structs import replace
 
-from api.core.data.chunk_rows import Place
-from api.core.data.layout import Layout
+from api.core.data.chunk_rows import ChunkKey
+from api.core.data.layout import HardwareLayout
 from api.runtime.workers.throttle import SLEEP_PER_STEP, throttled
-from api.runtime.workers.worker import note_progress
-from api.steward.repair.located import Located
+from api.runtime.workers.worker import record_progress
+from api.steward.repair.located import LocatedChunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
-from api.steward.repair.replicas import Replicas
-from api.steward.repair.scan_totals import add_plan
+from api.steward.repair.replicas import ReplicaManager
+from api.steward.repair.scan_totals import add_plan_to_tally
 from cluster.limits import MIB
-from cluster.tasks import open_calls
+from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.model import Scan
+from metaraft.protocol.model import RepairScan
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.slices import SLICES, Share
@@ -49,7 +49,7 @@ BATCHES_MIN = 4
 """At least this many batches may run concurrently. More start as long as fewer than `CHUNKS_PER_DISK` chunks per disk
 are in progress."""
 
-REMEMBERED_MAX = 10_000
+REMEMBERED_IDS_MAX = 10_000
 """Maximum number of chunk ids that a replica scan keeps for each level of remaining redundancy (number of spare
 files)."""
 
@@ -65,7 +65,7 @@ READ_S_MAX = 0.01
 waiting."""
 
 
-def query_of(scan: Scan, disks: DiskSet) -> ListChunks:
+def first_page_query(scan: RepairScan, disks: DiskSet) -> ListChunks:
     """Return the metadata query for the first page of a scan."""
     if scan.chunks == "short":
         return ListChunks(limit=PAGE_MAX, lacking=1, absent=tuple(sorted(disks.absent)))
@@ -79,10 +79,10 @@ class Scanner:
     def __init__(
         self,
         meta: MetaCalls,
-        replicas: Replicas,
-        scan: Scan,
+        replicas: ReplicaManager,
+        scan: RepairScan,
         disks: DiskSet,
-        layout: Layout,
+        layout: HardwareLayout,
         share: Share,
         checkpoint: Callable[[], Awaitable[None]],
     ) -> None:
@@ -93,11 +93,11 @@ class Scanner:
         self._layout = layout
         self._share = share
         self._checkpoint = checkpoint
-        self._query = query_of(scan, disks)
+        self._query = first_page_query(scan, disks)
         self._reading = trio.Lock()
         self._read_at = 0.0
         self._located_s = 0.0
-        self._in_progress: set[Place] = set()
+        self._in_progress: set[ChunkKey] = set()
         self._batches = self._urgent_batches = 0
         self._batch_ended = trio.Event()
 
@@ -108,59 +108,59 @@ class Scanner:
         """
         if self._scan.step == "counting":
             for part in parts:
-                await (self._count_disks if self._scan.disks else self._count)(part)
+                await (self._check_disks_in_slice if self._scan.disks else self._tally_slice)(part)
             return
-        async with open_calls() as nursery:
+        async with open_first_error_nursery() as nursery:
             if self._scan.after_second_failure:
                 ended = trio.Event()
                 nursery.start_soon(self._restore_urgent, parts, ended)
                 with trio.move_on_after(HEAD_START_S):
                     await ended.wait()
-            await self._work(parts, self._query, is_urgent=False)
+            await self._repair_slices(parts, self._query, is_urgent=False)
 
     async def _restore_urgent(self, parts: Sequence[SliceScan], ended: trio.Event) -> None:
-        anew = [replace(part, cursor=b"") for part in parts]
-        await self._work(anew, replace(self._query, lacking=2), is_urgent=True)
+        from_start = [replace(part, cursor=b"") for part in parts]
+        await self._repair_slices(from_start, replace(self._query, lacking=2), is_urgent=True)
         ended.set()
 
-    async def _count(self, part: SliceScan) -> None:
+    async def _tally_slice(self, part: SliceScan) -> None:
         disks, tally = self._disks, part.tally
         while part.cursor is not None:
-            page = await self._read(self._query, part, part.cursor)
-            located, plans = await self._examine(page, part)
+            page = await self._read_page(self._query, part, part.cursor)
+            located, plans = await self._locate_and_plan(page, part)
             for one, plan in plans:
-                add_plan(tally, one, plan, disks.absent, _part_of(REMEMBERED_MAX, part))
+                add_plan_to_tally(tally, one, plan, disks.absent, _limit_for_slice(REMEMBERED_IDS_MAX, part))
                 tally.fragile += one.is_fragile(disks.zones, disks.absent)
                 for disk_id in sorted(disks.draining.intersection(one.chunk.holders)):
                     tally.draining[disk_id] = tally.draining.get(disk_id, 0) + 1
             assumed = (file.there - file.confirmed for one in located for file in one.files)
             tally.unanswered = sorted({*tally.unanswered}.union(*assumed))
             tally.garbage_bytes += page.garbage_bytes
-            tally.crowded += self._layout.count_crowded(page.chunks)
+            tally.crowded += self._layout.count_chunks_sharing_hardware(page.chunks)
             tally.chunks += len(page.chunks)
             part.cursor = page.cursor
 
-    async def _count_disks(self, part: SliceScan) -> None:
+    async def _check_disks_in_slice(self, part: SliceScan) -> None:
         """Check that the scan's disks have the files that the metadata lists for them in one slice.
 
         Stops at the first missing file or unresponsive disk, because another replica scan must follow in that case.
         """
         while part.cursor is not None:
-            page = await self._read(self._query, part, part.cursor)
+            page = await self._read_page(self._query, part, part.cursor)
             async with throttled():
                 missing, unanswered = await self._replicas.count_missing(page.chunks, self._scan.disks)
                 part.tally.missing, part.tally.unanswered = missing, sorted(unanswered)
                 part.tally.chunks += max(1, len(page.chunks))  # count an empty page as 1, so that it shows as progress
                 part.cursor = None if missing or unanswered else page.cursor
 
-    async def _work(self, parts: Sequence[SliceScan], query: ListChunks, *, is_urgent: bool) -> None:
-        async with open_calls() as nursery:
+    async def _repair_slices(self, parts: Sequence[SliceScan], query: ListChunks, *, is_urgent: bool) -> None:
+        async with open_first_error_nursery() as nursery:
             for part in parts:
                 cursor, earlier = part.cursor, list[trio.Event]()
                 chunks: list[ListedChunk] = []
                 while cursor is not None:
-                    page = await self._read(query, part, cursor)
-                    chunks += await self._select(page, part)
+                    page = await self._read_page(query, part, cursor)
+                    chunks += await self._select_chunks_needing_work(page, part)
                     # Count an empty page as 1, so that it shows as progress.
                     part.tally.chunks += max(1, len(page.chunks))
                     cursor = page.cursor
@@ -168,56 +168,58 @@ class Scanner:
                         continue
                     for batch in batched(chunks, self._batch_size(chunks), strict=False):
                         earlier.append(trio.Event())
-                        admitted = await self._admit(batch, is_urgent=is_urgent)
-                        nursery.start_soon(partial(self._work_on, admitted, part, earlier[-1], is_urgent=is_urgent))
+                        admitted = await self._admit_batch(batch, is_urgent=is_urgent)
+                        nursery.start_soon(
+                            partial(self._repair_batch, admitted, part, earlier[-1], is_urgent=is_urgent)
+                        )
                     passed = trio.Event()
-                    nursery.start_soon(self._advance, part, cursor, earlier, passed)
+                    nursery.start_soon(self._advance_cursor, part, cursor, earlier, passed)
                     chunks, earlier = [], [passed]
 
     def _batch_size(self, chunks: Sequence[ListedChunk]) -> int:
         by_bytes = BATCH_BYTES * len(chunks) // max(1, sum(chunk.size for chunk in chunks))
-        size = max(1, by_bytes, CHUNKS_PER_DISK * len(self._disks.places) // BATCHES_MIN)
+        size = max(1, by_bytes, CHUNKS_PER_DISK * len(self._disks.placeable) // BATCHES_MIN)
         return min(size, BATCH_CHUNKS) if self._scan.step == "moving" else size
 
-    async def _admit(self, batch: Sequence[ListedChunk], *, is_urgent: bool) -> list[ListedChunk]:
+    async def _admit_batch(self, batch: Sequence[ListedChunk], *, is_urgent: bool) -> list[ListedChunk]:
         """Wait until another batch may start, and return those of its chunks that are not already in progress.
 
         Normal batches wait for the urgent batches, which they would otherwise overtake in the queues of the disks and
         the rate limiter.
         """
         windows = 2 if is_urgent else 1
-        chunks_max = windows * CHUNKS_PER_DISK * len(self._disks.places)
+        chunks_max = windows * CHUNKS_PER_DISK * len(self._disks.placeable)
         while (self._urgent_batches and not is_urgent) or (
             self._batches >= windows * BATCHES_MIN and len(self._in_progress) >= chunks_max
         ):
             await self._batch_ended.wait()
-        new = {chunk.place: chunk for chunk in batch if chunk.place not in self._in_progress}
+        new = {chunk.row_id: chunk for chunk in batch if chunk.row_id not in self._in_progress}
         self._in_progress.update(new)
         self._batches += 1
         self._urgent_batches += is_urgent
         return [*new.values()]
 
-    async def _work_on(
+    async def _repair_batch(
         self, chunks: Sequence[ListedChunk], part: SliceScan, ended: trio.Event, *, is_urgent: bool
     ) -> None:
-        async def note_made(sizes: Sequence[int]) -> None:
+        async def on_files_created(sizes: Sequence[int]) -> None:
             part.tally.made += len(sizes)
             part.tally.made_bytes += sum(sizes)
             await self._checkpoint()
 
         await self._checkpoint()
         if self._scan.step == "moving":
-            await self._replicas.move(chunks, self._disks, self._share.epoch, note_made)
+            await self._replicas.move(chunks, self._disks, self._share.epoch, on_files_created)
         else:
-            await self._replicas.restore(chunks, self._disks, note_made, spread=self._scan.chunks == "short")
-        self._in_progress.difference_update(chunk.place for chunk in chunks)
+            await self._replicas.restore(chunks, self._disks, on_files_created, spread=self._scan.chunks == "short")
+        self._in_progress.difference_update(chunk.row_id for chunk in chunks)
         self._batches -= 1
         self._urgent_batches -= is_urgent
         self._batch_ended.set()
         self._batch_ended = trio.Event()
         ended.set()
 
-    async def _advance(
+    async def _advance_cursor(
         self, part: SliceScan, cursor: bytes | None, earlier: Sequence[trio.Event], passed: trio.Event
     ) -> None:
         for event in earlier:
@@ -225,20 +227,24 @@ class Scanner:
         part.cursor = cursor
         passed.set()
 
-    async def _select(self, page: ChunksFound, part: SliceScan) -> Sequence[ListedChunk]:
+    async def _select_chunks_needing_work(self, page: ChunksFound, part: SliceScan) -> Sequence[ListedChunk]:
         """Return the chunks of a page that need work in this scan."""
         if self._scan.chunks != "all":
             return page.chunks
-        _, plans = await self._examine(page, part)
+        _, plans = await self._locate_and_plan(page, part)
         if self._scan.step == "moving":
-            return [one.chunk for one, plan in plans if plan.to_do]
+            return [one.chunk for one, plan in plans if plan.needs_work]
         spare_max, absent = self._scan.spare_max, self._disks.absent
-        short = [one for one, plan in plans if plan.lacking]
-        return [one.chunk for one in short if spare_max is None or one.expected(absent).spare <= spare_max]
+        under_replicated = [one for one, plan in plans if plan.lacking]
+        return [
+            one.chunk
+            for one in under_replicated
+            if spare_max is None or one.expected_redundancy(absent).tolerable_losses <= spare_max
+        ]
 
-    async def _examine(
+    async def _locate_and_plan(
         self, page: ChunksFound, part: SliceScan
-    ) -> tuple[list[Located], list[tuple[Located, ChunkPlan]]]:
+    ) -> tuple[list[LocatedChunk], list[tuple[LocatedChunk, ChunkPlan]]]:
         """Locate the chunks of a page, and plan those that may need work.
 
         The pause afterwards is based on the faster of the last two pages: busy disks slow down both pages, while a
@@ -248,13 +254,13 @@ class Scanner:
         located = await self._replicas.locate(page.chunks)
         self._located_s = trio.current_time() - began
         pause_s = SLEEP_PER_STEP * min(before_s, self._located_s)
-        note_progress(pause_s)
+        record_progress(pause_s)
         await trio.sleep(pause_s)
-        placed = len(located) if self._scan.places_all else _part_of(SAMPLED_MAX, part) - part.tally.chunks
-        planned = [one for number, one in enumerate(located) if number < placed or not one.is_sound(self._disks)]
+        placed = len(located) if self._scan.places_all else _limit_for_slice(SAMPLED_MAX, part) - part.tally.chunks
+        planned = [one for number, one in enumerate(located) if number < placed or not one.is_healthy(self._disks)]
         return located, self._replicas.plan(planned, self._disks)
 
-    async def _read(self, query: ListChunks, part: SliceScan, cursor: bytes) -> ChunksFound:
+    async def _read_page(self, query: ListChunks, part: SliceScan, cursor: bytes) -> ChunksFound:
         """Read a page of chunk rows, pausing so that all stewards together use at most a third of a member's time."""
         await self._checkpoint()
         async with self._reading:
@@ -267,10 +273,10 @@ class Scanner:
                 # Pause less, because three members share the pages of such a search.
                 rests = 1 if query.lacking else SLEEP_PER_STEP
                 self._read_at = trio.current_time() + rests * took_s / self._share.fraction
-        note_progress()
+        record_progress()
         return page
 
 
-def _part_of(limit: int, part: SliceScan) -> int:
+def _limit_for_slice(limit: int, part: SliceScan) -> int:
     """Return one slice's portion of a limit that applies to all chunks."""
     return limit if part.number is None else limit // SLICES

@@ -10,22 +10,22 @@ from itertools import batched
 import msgspec
 import trio
 
-from api.core.data.layout import Layout
+from api.core.data.layout import HardwareLayout
 from api.core.data.nodes import Nodes
-from api.steward.repair.replicas import Replicas
+from api.steward.repair.replicas import ReplicaManager
 from api.steward.repair.scanner import Scanner
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.steward import ReportSlices
-from metaraft.protocol.model import Scan, SpaceInfo
+from metaraft.protocol.model import RepairScan, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSliceScans
 from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.slices import Share
 
-SAVE_S = 5.0
+SAVE_INTERVAL_S = 5.0
 """How often a steward stores the progress of its slices."""
 
-_SAVED_MAX = 16
+_SLICES_PER_COMMAND = 16
 """Maximum number of slices saved in one command. This keeps the command below 1 MiB even with the longest lists of
 under-replicated chunks."""
 
@@ -33,7 +33,7 @@ under-replicated chunks."""
 class SharedScans:
     """Runs the cluster's current repair scan on the slices in one steward's share."""
 
-    def __init__(self, meta: MetaCalls, nodes: Nodes, replicas: Replicas, share: Share) -> None:
+    def __init__(self, meta: MetaCalls, nodes: Nodes, replicas: ReplicaManager, share: Share) -> None:
         self._meta = meta
         self._nodes = nodes
         self._replicas = replicas
@@ -43,49 +43,53 @@ class SharedScans:
         self._saved_at = 0.0
         self._saving = trio.Lock()
 
-    async def work(self) -> None:
+    async def run_current_scan(self) -> None:
         """Run the current scan on this steward's slices until it is finished or replaced by another scan.
 
         Raises the errors of the metadata client.
         """
         space = await self._nodes.space.read()
-        if (scan := self._current(space)) is None:
+        if (scan := self._current_scan(space)) is None:
             return
-        self._parts = await self._load(scan)
+        self._parts = await self._load_slices(scan)
         if all(part.cursor is None for part in self._parts):
             return
         self._saved = {part.number: msgspec.msgpack.encode(part) for part in self._parts}
         self._saved_at = trio.current_time()
 
         async def checkpoint() -> None:
-            if self._current(await self._nodes.space.read()) != scan:
+            if self._current_scan(await self._nodes.space.read()) != scan:
                 raise Refused(
                     "DisksChanged",
                     "the repair scan has ended, or the cluster's disks have changed since it was planned",
                 )
-            if trio.current_time() >= self._saved_at + SAVE_S:
-                await self._save()
+            if trio.current_time() >= self._saved_at + SAVE_INTERVAL_S:
+                await self._save_slices()
 
-        disks = self._replicas.disks(space)
+        disks = self._replicas.current_disks(space)
         await self._replicas.await_daemons(disks)
-        layout = Layout.of(space, self._nodes)
+        layout = HardwareLayout.of(space, self._nodes)
         with suppress_refused("DisksChanged"):
             await Scanner(self._meta, self._replicas, scan, disks, layout, self._share, checkpoint).run(self._parts)
-        await self._save()
+        await self._save_slices()
 
-    def _current(self, space: SpaceInfo) -> Scan | None:
+    def _current_scan(self, space: SpaceInfo) -> RepairScan | None:
         repair = space.repair
-        return repair.scan if repair and repair.scan and repair.disks == self._replicas.disks(space).identity else None
+        return (
+            repair.scan
+            if repair and repair.scan and repair.disks == self._replicas.current_disks(space).identity
+            else None
+        )
 
-    async def _load(self, scan: Scan) -> list[SliceScan]:
+    async def _load_slices(self, scan: RepairScan) -> list[SliceScan]:
         stored = {part.number: part for part in (await self._meta.read(GetSliceScans(scan.number))).slices}
-        return [stored.get(number) or SliceScan(number, scan.number) for number in self._share.numbers]
+        return [stored.get(number) or SliceScan(number, scan.number) for number in self._share.slice_numbers]
 
-    async def _save(self) -> None:
+    async def _save_slices(self) -> None:
         self._saved_at = trio.current_time()
         async with self._saving:
             encoded = {part.number: msgspec.msgpack.encode(part) for part in self._parts}
             changed = [part for part in self._parts if encoded[part.number] != self._saved[part.number]]
-            for batch in batched(changed, _SAVED_MAX, strict=False):
+            for batch in batched(changed, _SLICES_PER_COMMAND, strict=False):
                 await self._meta.commit(ReportSlices(batch, self._share.epoch))
             self._saved = encoded

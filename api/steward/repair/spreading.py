@@ -8,28 +8,28 @@ whose zone may hold another file of the chunk. It moves to its proper disk once 
 from collections import Counter
 from collections.abc import Set
 
-from api.steward.repair.located import Located
+from api.steward.repair.located import LocatedChunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 
 CHOICES_MIN = 4
 """Repair spreads a file only if it has at least this many disks to choose from. With fewer, the speedup is not worth
 copying each file twice."""
 
 
-def plan_spread(one: Located, disks: DiskSet, roomy: Set[bytes]) -> ChunkPlan | None:
-    """Plan a chunk's missing files on temporary targets among `roomy`, the disks with enough free space. Return None if
-    the normal plan applies."""
+def plan_spread(one: LocatedChunk, disks: DiskSet, with_free_space: Set[bytes]) -> ChunkPlan | None:
+    """Plan a chunk's missing files on temporary targets among `with_free_space`, the disks with enough free space.
+    Return None if the normal plan applies."""
     chunk, zone_of = one.chunk, disks.zones.by_disk
     counting = [found.there - disks.absent for found in one.files]
     lacking = [max(0, chunk.copies - len(some)) for some in counting]
-    left = one.expected(disks.absent)
+    left = one.expected_redundancy(disks.absent)
     has_damage = any({*found.file.holders} - found.there - disks.absent for found in one.files)
     if has_damage or left.state != "repairable" or sum(lacking) != left.lacking:
         return None
-    zone_max = chunk.scheme.m if isinstance(chunk.scheme, Coded) else 1
+    zone_max = chunk.scheme.m if isinstance(chunk.scheme, ErasureCoded) else 1
     in_zone = Counter(zone_of.get(disk_id) for some in counting for disk_id in some)
-    unused = roomy - {*chunk.holders} - disks.replacements(chunk.removed)
+    unused = with_free_space - {*chunk.holders} - disks.replacements(chunk.removed)
     choices = [disk.disk_id for _, disk in disks.placement(chunk.scheme.pool).scores(chunk.chunk_id, unused)]
     plans = []
     for count in lacking:

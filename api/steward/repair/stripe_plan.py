@@ -13,19 +13,19 @@
 
 from collections.abc import Sequence, Set
 
-from api.core.data.coding.placement import additions
-from api.steward.repair.located import Located
+from api.core.data.coding.placement import plan_fragment_puts
+from api.steward.repair.located import LocatedChunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan, plan_replicas
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 from metaraft.protocol.queries.chunks import ListedChunk
-from metaraft.protocol.redundancy import assign, redundancy
+from metaraft.protocol.redundancy import chunk_redundancy, match_fragments_to_disks
 from metaraft.protocol.zones import Zones
 
-type _Layout = list[set[bytes]]
+type _StripeLayout = list[set[bytes]]
 """For each fragment of a stripe, the set of disks that store it."""
 
 
-def plan_chunk(one: Located, disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes] = frozenset()) -> ChunkPlan:
+def plan_chunk(one: LocatedChunk, disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes] = frozenset()) -> ChunkPlan:
     """Return the repair plan for a chunk, whether it is replicated or erasure-coded."""
     if one.chunk.fragments:
         return plan_stripe(one.chunk, [found.there for found in one.files], disks, able, nearly_full)
@@ -39,26 +39,26 @@ def plan_stripe(
     """Return the repair plan for an erasure-coded stripe. `there` has the disks that store each fragment, and `able`
     the disks that can accept another fragment."""
     scheme = stripe.scheme
-    assert isinstance(scheme, Coded), "only erasure-coded chunks have fragments"
+    assert isinstance(scheme, ErasureCoded), "only erasure-coded chunks have fragments"
     counting = [set(some & disks.zones.by_disk.keys() - disks.absent) for some in there]
-    found = redundancy(scheme, counting)
+    found = chunk_redundancy(scheme, counting)
     if found.state == "lost":
         return ChunkPlan(found.lacking, tuple(ReplicaPlan() for _ in counting))
     holding = set[bytes]().union(*counting)
-    order = disks.order(stripe, holding | able)
+    order = disks.placement_order(stripe, holding | able)
     # Full disks first, since they can only keep the fragment that they have.
     home = sorted(order[: scheme.disks], key=able.__contains__)
-    layout = _at_home(stripe, counting, home, able)
-    if not disks.zones.keeps(scheme, layout):
-        roomy = [disk_id for disk_id in order if disk_id in able and disk_id not in nearly_full]
-        for index, disk_id in additions(disks.zones, scheme, layout, roomy) or ():
+    layout = _fill_home_disks(stripe, counting, home, able)
+    if not disks.zones.is_stored_durably(scheme, layout):
+        with_free_space = [disk_id for disk_id in order if disk_id in able and disk_id not in nearly_full]
+        for index, disk_id in plan_fragment_puts(disks.zones, scheme, layout, with_free_space) or ():
             layout[index].add(disk_id)
     if found.lacking or layout != counting:
         new = [tuple(sorted(after - before)) for before, after in zip(counting, layout, strict=True)]
         plans = (ReplicaPlan(int(not now), len(targets), targets) for now, targets in zip(counting, new, strict=True))
         return ChunkPlan(found.lacking, tuple(plans))
     others = sorted(holding.difference(home), key=lambda disk_id: (disk_id in disks.draining, disk_id))
-    kept = _kept(scheme, counting, [*home, *others], disks.zones)
+    kept = _fragments_to_keep(scheme, counting, [*home, *others], disks.zones)
     if kept is None:
         return ChunkPlan(0, tuple(ReplicaPlan() for _ in counting))
     # A row may also list a disk whose file is lost or in quarantine. Absent disks stay holders.
@@ -69,13 +69,15 @@ def plan_stripe(
     )
 
 
-def _at_home(stripe: ListedChunk, counting: _Layout, home: Sequence[bytes], able: Set[bytes]) -> _Layout:
+def _fill_home_disks(
+    stripe: ListedChunk, counting: _StripeLayout, home: Sequence[bytes], able: Set[bytes]
+) -> _StripeLayout:
     """Return the layout after assigning fragments to the stripe's free home disks. Fragments that no disk has are
     assigned first.
 
     A disk that has lost a fragment gets the same fragment again, which replaces the corrupt file in its quarantine.
     """
-    own = assign(counting, home)
+    own = match_fragments_to_disks(counting, home)
     free = [disk_id for disk_id in home if disk_id not in own.values() and disk_id in able]
     left = sorted((index for index in range(len(counting)) if index not in own), key=lambda index: len(counting[index]))
     del left[len(free) :]
@@ -87,16 +89,18 @@ def _at_home(stripe: ListedChunk, counting: _Layout, home: Sequence[bytes], able
     return layout
 
 
-def _kept(scheme: Coded, counting: _Layout, order: Sequence[bytes], zones: Zones) -> _Layout | None:
+def _fragments_to_keep(
+    scheme: ErasureCoded, counting: _StripeLayout, order: Sequence[bytes], zones: Zones
+) -> _StripeLayout | None:
     """Choose the files to keep: one copy of each fragment, on the earliest disks of `order`, plus the copies that
     durability needs. Return None if the stripe is not durable even with all its files."""
-    if not zones.keeps(scheme, counting):
+    if not zones.is_stored_durably(scheme, counting):
         return None
-    own, kept = assign(counting, order), [set(some) for some in counting]
+    own, kept = match_fragments_to_disks(counting, order), [set(some) for some in counting]
     for disk_id in reversed(order):
         for index, some in enumerate(kept):
             if disk_id in some and own[index] != disk_id:
                 some.remove(disk_id)
-                if not zones.keeps(scheme, kept):
+                if not zones.is_stored_durably(scheme, kept):
                     some.add(disk_id)
     return kept

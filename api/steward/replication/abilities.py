@@ -20,26 +20,26 @@ from urllib.parse import unquote
 
 import trio
 
-from api.client.http import Response, status_of
-from api.client.s3 import S3Client, path_of, reason_of
+from api.client.http import Response, http_status_of
+from api.client.s3 import S3Client, s3_path, server_reason_of
 from api.client.s3_writes import md5_header
 from api.core.encryption.headers import ALGORITHMS, KEY_ID, SSE
 from api.protocols.s3.formats.headers import REDIRECT
 from api.protocols.s3.formats.locks import HOLD
 from api.protocols.s3.protocol import xml
-from api.steward.replication.target import Remote
+from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
 
-LACK_S = 30.0
+UNSUPPORTED_CACHE_S = 30.0
 """How long the result that a target lacks a feature is cached. It expires because the operator may fix the target."""
 
-NAME = "trilith-test"
-BYTE = b"t"
+TRIAL_NAME = "trilith-test"
+TRIAL_BODY = b"t"
 """The suffix of the object key (above) and the content that each trial uses."""
 
-ODD_KEYS = {
+UNUSUAL_KEY_PATTERNS = {
     "a leading slash": (re.compile(r"^/"), "/{}"),
     "two slashes": (re.compile(r"//"), "{}//a"),
     "a folder . or ..": (re.compile(r"(^|/)\.\.?(/|$)"), "{}/./a"),
@@ -50,13 +50,13 @@ ODD_KEYS = {
 _SHIELD_S = 10.0
 """How long the start or the abort of a trial upload is shielded from cancellation."""
 
-_PLAIN = re.compile(r"(?:[\w=-][\w .=-]*/?)*")
-_MERGES = "the store saves such a key under a different name"
+_PLAIN_KEY_PREFIX = re.compile(r"(?:[\w=-][\w .=-]*/?)*")
+_KEY_ALTERED_REASON = "the store saves such a key under a different name"
 _WRONG_MD5 = md5_header(bytes(16))
 _BAD_DIGEST = ("BadDigest", "InvalidDigest")
 
 
-class Upload(NamedTuple):
+class TrialUpload(NamedTuple):
     """A multipart upload started by a trial, with the object key and the headers that the target returned."""
 
     path: str
@@ -68,40 +68,46 @@ class Upload(NamedTuple):
 def is_unsupported(error: TrilithError) -> bool:
     """Return whether an error may mean that the store does not support a header or a request."""
     is_other = error.code in (*_BAD_DIGEST, "ExpiredToken", "InvalidToken", "RequestTimeout")
-    return status_of(error) in ("400", "405", "501") and not is_other
+    return http_status_of(error) in ("400", "405", "501") and not is_other
 
 
-def loss_refused(target: Target, loss: str, reason: str) -> Refused:
-    """Return the error for a version whose replica would lose a property in `LOSSES`, such as its tags."""
+def loss_not_allowed_error(target: Target, loss: str, reason: str) -> Refused:
+    """Return the error for a version whose replica would lose a property in `DROPPABLE_PROPERTIES`, such as its
+    tags."""
     command = f"trilith target set {target.name} --allow-loss {','.join((*target.losses, loss))}"
     return Refused(
         "TargetLacks", f"the target does not keep the {loss} ({reason}); to replicate anyway, run `{command}`"
     )
 
 
-def key_near(key: str) -> str:
+def trial_key_for(key: str) -> str:
     """Return an object key for trials that shares a prefix with `key` and contains no unusual characters."""
-    plain = _PLAIN.match(key.removesuffix(NAME)[:200])
-    return (plain[0] if plain else "") + NAME
+    plain = _PLAIN_KEY_PREFIX.match(key.removesuffix(TRIAL_NAME)[:200])
+    return (plain[0] if plain else "") + TRIAL_NAME
 
 
-async def remembered[*A](
-    lack_of: Callable[[Remote, str, *A], Awaitable[str]], remote: Remote, key: str, *arguments: *A
+async def run_cached_trial[*A](
+    why_unsupported: Callable[[RemoteTarget, str, *A], Awaitable[str]], remote: RemoteTarget, key: str, *arguments: *A
 ) -> str:
     """Run a trial with an object key similar to `key`, or return its cached result. All transfers to the target share
     it."""
-    trial = remote.trials[lack_of, arguments]
+    trial = remote.trials[why_unsupported, arguments]
     async with trial.lock:
         if trio.current_time() >= trial.until:
-            trial.lack = await lack_of(remote, key_near(key), *arguments)
-            trial.until = trio.current_time() + (LACK_S if trial.lack else math.inf)
+            trial.lack = await why_unsupported(remote, trial_key_for(key), *arguments)
+            trial.until = trio.current_time() + (UNSUPPORTED_CACHE_S if trial.lack else math.inf)
         return trial.lack
 
 
-async def keeps[*A](
-    loss: str, lack_of: Callable[[Remote, str, *A], Awaitable[str]], remote: Remote, key: str, *arguments: *A
+async def target_preserves[*A](
+    loss: str,
+    why_unsupported: Callable[[RemoteTarget, str, *A], Awaitable[str]],
+    remote: RemoteTarget,
+    key: str,
+    *arguments: *A,
 ) -> bool:
-    """Return whether the target preserves a property in `LOSSES`, such as tags, so that the property should be sent.
+    """Return whether the target preserves a property in `DROPPABLE_PROPERTIES`, such as tags, so that the property
+    should be sent.
 
     Raises Refused (TargetLacks) if it does not and the operator has not allowed that loss.
     """
@@ -109,42 +115,45 @@ async def keeps[*A](
     if remote.is_trilith and not is_allowed:  # a Trilith target refuses what it cannot preserve
         return True
     try:
-        lack = await remembered(lack_of, remote, key, *arguments)
+        lack = await run_cached_trial(why_unsupported, remote, key, *arguments)
     except Refused as error:
-        if status_of(error) != "403" or loss == "encryption":
+        if http_status_of(error) != "403" or loss == "encryption":
             raise
         return True  # a policy may deny only the trial; the replica is compared after the write
     if lack and not is_allowed:
-        raise loss_refused(remote.target, loss, lack)
+        raise loss_not_allowed_error(remote.target, loss, lack)
     return not lack
 
 
-async def check_key(remote: Remote, key: str) -> None:
+async def check_key_supported(remote: RemoteTarget, key: str) -> None:
     """Check that the target can store this object key unchanged.
 
     Raises Refused (TargetLacks) if the target would refuse the key, or would confuse it with another key's replica.
     """
-    for oddity, (pattern, _) in () if remote.is_trilith else ODD_KEYS.items():
-        if pattern.search(key) and (lack := await remembered(lack_of_key, remote, key, oddity)):
+    for oddity, (pattern, _) in () if remote.is_trilith else UNUSUAL_KEY_PATTERNS.items():
+        if pattern.search(key) and (lack := await run_cached_trial(why_key_unsupported, remote, key, oddity)):
             advice = "rename the object, and delete the versions of this key"
             raise Refused("TargetLacks", f"the target does not keep a key with {oddity} ({lack}); {advice}")
 
 
-async def lack_of_key(remote: Remote, key: str, oddity: str) -> str:
-    """Return why the target cannot store object keys with one of the `ODD_KEYS` patterns, or an empty string if it
-    can."""
+async def why_key_unsupported(remote: RemoteTarget, key: str, oddity: str) -> str:
+    """Return why the target cannot store object keys with one of the `UNUSUAL_KEY_PATTERNS` patterns, or an empty
+    string if it can."""
     # SeaweedFS also normalizes dots and backslashes, but its response reveals only that it merges slashes.
-    if oddity != "two slashes" and await remembered(lack_of_key, remote, key, "two slashes") == _MERGES:
-        return _MERGES
-    odd = ODD_KEYS[oddity][1].format(key)
+    if (
+        oddity != "two slashes"
+        and await run_cached_trial(why_key_unsupported, remote, key, "two slashes") == _KEY_ALTERED_REASON
+    ):
+        return _KEY_ALTERED_REASON
+    odd = UNUSUAL_KEY_PATTERNS[oddity][1].format(key)
     try:
         async with trial_upload(remote, odd, {}) as upload:
-            return "" if odd in (upload.key, unquote(upload.key)) else _MERGES
+            return "" if odd in (upload.key, unquote(upload.key)) else _KEY_ALTERED_REASON
     except Refused as error:
-        return _refusal(error)
+        return _unsupported_reason(error)
 
 
-async def lack_of_encryption(remote: Remote, key: str, mode: EncryptionMode, kms_key: str) -> str:
+async def why_encryption_unsupported(remote: RemoteTarget, key: str, mode: EncryptionMode, kms_key: str) -> str:
     """Return why the target cannot encrypt in this mode, or an empty string if it can.
 
     A store that encrypts confirms this in its response to the start of an upload or to a part.
@@ -156,36 +165,36 @@ async def lack_of_encryption(remote: Remote, key: str, mode: EncryptionMode, kms
     for _ in range(2):  # retry a 500 once: it is permanent on SeaweedFS without a KMS, but may be transient
         try:
             async with trial_upload(remote, key, headers) as upload:
-                shown = (await _put_byte(remote, upload)).get(SSE) or upload.headers.get(SSE)
+                shown = (await _put_trial_part(remote, upload)).get(SSE) or upload.headers.get(SSE)
         except TrilithError as error:
-            if status_of(error) != "500":
-                return _refusal(error)
-            lack = f"the store returns an error: {reason_of(error)}"
+            if http_status_of(error) != "500":
+                return _unsupported_reason(error)
+            lack = f"the store returns an error: {server_reason_of(error)}"
         else:
             return "" if shown in (ALGORITHMS[mode], ALGORITHMS["kms"]) else f"the store ignores SSE-{mode.upper()}"
     return lack
 
 
-async def lack_of_tags(remote: Remote, key: str) -> str:
+async def why_tags_unsupported(remote: RemoteTarget, key: str) -> str:
     """Return why the target cannot store tags, or an empty string if it can.
 
     Some stores refuse the tagging header. Others ignore the header, and refuse requests to read tags.
     """
     try:
-        async with trial_upload(remote, key, {"x-amz-tagging": f"{NAME}=1"}) as upload:
+        async with trial_upload(remote, key, {"x-amz-tagging": f"{TRIAL_NAME}=1"}) as upload:
             # For a missing key, SeaweedFS responds with 500, or searches for 12 s unless the request specifies a
             # version.
-            show = partial(_maybe_document, remote, upload.path)
+            show = partial(_get_xml_or_none, remote, upload.path)
             try:
                 await show({"tagging": "", "versionId": "null"}, "403", "404", "500")
             except Refused:
                 await show({"tagging": ""}, "403", "404", "500")
     except Refused as error:
-        return _refusal(error)
+        return _unsupported_reason(error)
     return ""
 
 
-async def lack_of_lock(remote: Remote, key: str) -> str:
+async def why_lock_unsupported(remote: RemoteTarget, key: str) -> str:
     """Return why the target cannot lock objects, or an empty string if it can.
 
     The bucket's Object Lock configuration decides. If the access key may not read it, the trial starts an upload with a
@@ -193,27 +202,27 @@ async def lack_of_lock(remote: Remote, key: str) -> str:
     """
     disabled = "the target's bucket has no object lock"
     try:
-        found = await _maybe_document(remote, path_of(remote.target.bucket), {"object-lock": ""}, "403")
+        found = await _get_xml_or_none(remote, s3_path(remote.target.bucket), {"object-lock": ""}, "403")
         if found is not None:
             return "" if found.value("ObjectLockEnabled") == "Enabled" else disabled
         async with trial_upload(remote, key, {HOLD: "ON"}):
             return ""
     except Refused as error:
-        return disabled if status_of(error) == "404" else _refusal(error)
+        return disabled if http_status_of(error) == "404" else _unsupported_reason(error)
 
 
-async def lack_of_parts(remote: Remote, key: str) -> str:
+async def why_multipart_unsupported(remote: RemoteTarget, key: str) -> str:
     """Return why the target cannot accept multipart uploads, or an empty string if it can. The trial upload is
     aborted."""
     try:
         async with trial_upload(remote, key, {}) as upload:
-            await _put_byte(remote, upload)
+            await _put_trial_part(remote, upload)
     except Refused as error:
-        return _refusal(error)
+        return _unsupported_reason(error)
     return ""
 
 
-async def lack_of_redirect(remote: Remote, key: str) -> str:
+async def why_redirect_unsupported(remote: RemoteTarget, key: str) -> str:
     """Return why the target refuses the website redirect header, or an empty string if it accepts the header.
 
     A store that silently ignores the header is detected later, when the replica is compared.
@@ -222,60 +231,60 @@ async def lack_of_redirect(remote: Remote, key: str) -> str:
         async with trial_upload(remote, key, {REDIRECT: "/"}):
             return ""
     except Refused as error:
-        return _refusal(error)
+        return _unsupported_reason(error)
 
 
-async def refusal_of_put(remote: Remote, key: str, headers: dict[str, str]) -> Refused | None:
+async def try_put_with_wrong_md5(remote: RemoteTarget, key: str, headers: dict[str, str]) -> Refused | None:
     """Send a one-byte PUT with these headers and a wrong MD5, and return the error with which the target refuses it.
 
     Returns None if the target does not verify MD5s, in which case such a request would create an object.
     """
     async with trial_upload(remote, key, {}) as upload:
         with suppress_refused(*_BAD_DIGEST):
-            await _put_byte(remote, upload, _WRONG_MD5)
+            await _put_trial_part(remote, upload, _WRONG_MD5)
             return None
     try:
-        stored = await remote.run(lambda client: _put(client, upload.path, {}, headers | _WRONG_MD5))
+        stored = await remote.run(lambda client: _put_trial_body(client, upload.path, {}, headers | _WRONG_MD5))
     except Refused as error:
         return error
     which = stored.get("x-amz-version-id")
-    await _remove(remote, upload.path, {"versionId": which} if which else {})
+    await _clean_up_trial(remote, upload.path, {"versionId": which} if which else {})
     return None
 
 
-async def guards_new_keys(remote: Remote, key: str) -> bool:
+async def enforces_if_none_match(remote: RemoteTarget, key: str) -> bool:
     """Return whether the target enforces If-None-Match. This can only be tested on a `key` that exists at the target.
 
     To protect that object, it gets a request only after the target has refused the same wrong MD5 for another key.
     """
-    condition, path = {"if-none-match": "*"}, path_of(remote.target.bucket, key)
+    condition, path = {"if-none-match": "*"}, s3_path(remote.target.bucket, key)
     try:
-        error = await refusal_of_put(remote, key_near(key), condition)
+        error = await try_put_with_wrong_md5(remote, trial_key_for(key), condition)
         if error is not None and error.code in _BAD_DIGEST:
-            await remote.run(lambda client: _put(client, path, {}, condition | _WRONG_MD5))
+            await remote.run(lambda client: _put_trial_body(client, path, {}, condition | _WRONG_MD5))
     except TrilithError as refusal:
-        return status_of(refusal) == "412"
+        return http_status_of(refusal) == "412"
     return False
 
 
-async def lack_of_header(remote: Remote, key: str, name: str, value: str) -> str:
+async def why_header_unsupported(remote: RemoteTarget, key: str, name: str, value: str) -> str:
     """Return why the target does not support an optional PUT header, or an empty string if it does."""
-    if (error := await refusal_of_put(remote, key, {name: value})) is None:
+    if (error := await try_put_with_wrong_md5(remote, key, {name: value})) is None:
         return "the store does not verify Content-MD5"
-    return _refusal(error) if is_unsupported(error) else ""
+    return _unsupported_reason(error) if is_unsupported(error) else ""
 
 
 @asynccontextmanager
-async def trial_upload(remote: Remote, key: str, headers: dict[str, str]) -> AsyncIterator[Upload]:
+async def trial_upload(remote: RemoteTarget, key: str, headers: dict[str, str]) -> AsyncIterator[TrialUpload]:
     """Yield a new multipart upload at the target, and abort it when the block exits, even on cancellation."""
-    path = path_of(remote.target.bucket, key)
+    path = s3_path(remote.target.bucket, key)
 
-    def begin(client: S3Client) -> Upload:
-        response = _begin(client, path, headers)
+    def begin(client: S3Client) -> TrialUpload:
+        response = _start_upload(client, path, headers)
         found = xml.parse(response.body(), "InitiateMultipartUploadResult")
         if not (upload_id := found.value("UploadId")):
             raise Refused("BadAnswer", "the target did not return an id for a new multipart upload")
-        return Upload(path, upload_id, found.value("Key") or key, response.headers)
+        return TrialUpload(path, upload_id, found.value("Key") or key, response.headers)
 
     with trio.move_on_after(_SHIELD_S, shield=True) as scope:  # shielded: aborting needs the upload's id
         upload = await remote.run(begin)
@@ -284,52 +293,52 @@ async def trial_upload(remote: Remote, key: str, headers: dict[str, str]) -> Asy
     try:
         yield upload
     finally:
-        await _remove(remote, path, {"uploadId": upload.upload_id})
+        await _clean_up_trial(remote, path, {"uploadId": upload.upload_id})
 
 
-async def _put_byte(remote: Remote, upload: Upload, md5: dict[str, str] | None = None) -> Message:
+async def _put_trial_part(remote: RemoteTarget, upload: TrialUpload, md5: dict[str, str] | None = None) -> Message:
     """Upload a single byte as part 1 of a trial upload, and return the response headers."""
-    headers = md5 or md5_header(hashlib.md5(BYTE, usedforsecurity=False).digest())
+    headers = md5 or md5_header(hashlib.md5(TRIAL_BODY, usedforsecurity=False).digest())
     query = {"partNumber": "1", "uploadId": upload.upload_id}
-    return await remote.run(lambda client: _put(client, upload.path, query, headers))
+    return await remote.run(lambda client: _put_trial_body(client, upload.path, query, headers))
 
 
-def _begin(client: S3Client, path: str, headers: dict[str, str]) -> Response:
+def _start_upload(client: S3Client, path: str, headers: dict[str, str]) -> Response:
     """Start a multipart upload. After a 403, retry with encryption, because a bucket policy may deny unencrypted
     writes."""
     try:
         return client.call("POST", path, query={"uploads": ""}, headers=headers)
     except Refused as error:
-        for algorithm in ALGORITHMS.values() if status_of(error) == "403" and SSE not in headers else ():
+        for algorithm in ALGORITHMS.values() if http_status_of(error) == "403" and SSE not in headers else ():
             with suppress(Refused):
                 return client.call("POST", path, query={"uploads": ""}, headers=headers | {SSE: algorithm})
         raise
 
 
-def _put(client: S3Client, path: str, query: dict[str, str], headers: dict[str, str]) -> Message:
-    response = client.send("PUT", path, BYTE, query, headers)
+def _put_trial_body(client: S3Client, path: str, query: dict[str, str], headers: dict[str, str]) -> Message:
+    response = client.send_bytes("PUT", path, TRIAL_BODY, query, headers)
     response.body()
     return response.headers
 
 
-async def _remove(remote: Remote, path: str, query: dict[str, str]) -> None:
+async def _clean_up_trial(remote: RemoteTarget, path: str, query: dict[str, str]) -> None:
     with trio.move_on_after(_SHIELD_S, shield=True), suppress(TrilithError):
         await remote.request("DELETE", path, query)
         return
-    remote.has_litter = True
+    remote.has_trial_leftovers = True
 
 
-async def _maybe_document(remote: Remote, path: str, query: dict[str, str], *statuses: str) -> xml.Node | None:
+async def _get_xml_or_none(remote: RemoteTarget, path: str, query: dict[str, str], *statuses: str) -> xml.Node | None:
     try:
-        return await remote.run(lambda client: client.document(path, query))
+        return await remote.run(lambda client: client.get_xml(path, query))
     except TrilithError as error:
-        if status_of(error) not in statuses:
+        if http_status_of(error) not in statuses:
             raise
         return None
 
 
-def _refusal(error: TrilithError) -> str:
+def _unsupported_reason(error: TrilithError) -> str:
     """Return the text for an error which means that a feature is unsupported. Re-raises any other error."""
     if not is_unsupported(error):
         raise error
-    return f"the store refuses the request: {reason_of(error)[:200]}"
+    return f"the store refuses the request: {server_reason_of(error)[:200]}"

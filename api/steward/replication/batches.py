@@ -7,9 +7,9 @@ import trio
 
 from cluster.errors import OutcomeUnknown, TrilithError
 
-SIZE = 48
-WAIT_S = 0.1
-"""How long a batch waits for another item before it is committed. A batch with `SIZE` items is committed
+BATCH_ITEMS_MAX = 48
+BATCH_WAIT_S = 0.1
+"""How long a batch waits for another item before it is committed. A batch with `BATCH_ITEMS_MAX` items is committed
 immediately."""
 
 
@@ -21,7 +21,7 @@ class _Batch[T]:
     error: TrilithError | None = field(default_factory=lambda: OutcomeUnknown("Interrupted", "the batch was cancelled"))
 
 
-class Batches[T]:
+class CommitBatcher[T]:
     """Collects items into batches for `commit`. The task that adds the first item of a batch commits that batch."""
 
     def __init__(self, commit: Callable[[tuple[T, ...]], Awaitable[object]]) -> None:
@@ -30,16 +30,16 @@ class Batches[T]:
 
     async def add(self, item: T) -> None:
         """Add an item, and return once its batch is committed. Raises the batch's error if the commit fails."""
-        if len(self._open.items) == SIZE or self._open.timer.cancel_called or self._open.ended.is_set():
+        if len(self._open.items) == BATCH_ITEMS_MAX or self._open.timer.cancel_called or self._open.ended.is_set():
             self._open = _Batch()
         batch = self._open
         batch.items.append(item)
-        batch.timer.deadline = trio.current_time() + (WAIT_S if len(batch.items) < SIZE else 0)
-        await (self._run(batch) if len(batch.items) == 1 else batch.ended.wait())
+        batch.timer.deadline = trio.current_time() + (BATCH_WAIT_S if len(batch.items) < BATCH_ITEMS_MAX else 0)
+        await (self._wait_and_commit(batch) if len(batch.items) == 1 else batch.ended.wait())
         if batch.error is not None:
             raise batch.error
 
-    async def _run(self, batch: _Batch[T]) -> None:
+    async def _wait_and_commit(self, batch: _Batch[T]) -> None:
         try:
             with batch.timer:
                 await trio.sleep_forever()

@@ -7,14 +7,14 @@ from typing import Any
 
 from api.client.endpoint import Access
 from api.client.http import Response
-from api.client.s3 import S3Client, path_of
+from api.client.s3 import S3Client, s3_path
 from api.core.events.senders import Destination
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from api.runtime.outbound.tls import tls_context
 from cluster.outside_proxy import proxy_for
 from metaraft.protocol.targets import TARGETS_MAX, Target
 
-_making_context = threading.Lock()
+_context_lock = threading.Lock()
 
 
 class TargetClient(S3Client):
@@ -33,18 +33,18 @@ class TargetClient(S3Client):
         """Send a request like `Client.call`, but remove the bucket from the path if the target uses virtual-host
         addressing."""
         if self._target.virtual_host:
-            path = path.removeprefix(path_of(self._target.bucket)) or "/"
+            path = path.removeprefix(s3_path(self._target.bucket)) or "/"
         return super().call(method, path, **options)
 
     def tls_context(self) -> ssl.SSLContext:
         """Return the TLS context that all connections to this target share, because loading the system's CAs is
         slow."""
-        with _making_context:
-            return _context(self._destination, self._target.revision)
+        with _context_lock:
+            return _cached_tls_context(self._destination, self._target.revision)
 
 
 @lru_cache(TARGETS_MAX)
-def _context(destination: Destination, _revision: int) -> ssl.SSLContext:
+def _cached_tls_context(destination: Destination, _revision: int) -> ssl.SSLContext:
     """Return a cached TLS context. The target's revision is part of the cache key, so each change reloads the system's
     CAs."""
     return tls_context(destination.ca, destination.certificate)

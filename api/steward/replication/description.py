@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from api.client.parts import PART_BYTES_MIN
 from api.client.s3 import forwarded_header
-from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, lasting_lock, tagging_header
-from api.core.encryption.choice import Choice
+from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, tagging_header, unexpired_lock
+from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.headers import encryption_headers
 from api.protocols.s3.formats.headers import METADATA, object_headers
 from api.protocols.s3.formats.locks import lock_headers
@@ -18,9 +18,9 @@ from api.runtime.http.digests import DIGESTS
 from api.runtime.http.ranges import Span
 from cluster.limits import KIB, MIB, UPLOAD_PARTS_MAX
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
-from metaraft.protocol.replication import Route
+from metaraft.protocol.replication import ReplicationRoute
 
-ORIGIN = f"{METADATA}trilith-origin"
+ORIGIN_METADATA_HEADER = f"{METADATA}trilith-origin"
 """The user metadata header that records a replica's origin (its source version) in a store other than Trilith."""
 
 EQUAL_PART_BYTES = 64 * MIB
@@ -45,7 +45,7 @@ class Piece:
     checksums: dict[ChecksumAlgorithm, Checksum] = field(default_factory=dict)
 
 
-def pieces_of(version: Version, heads: Sequence[PartHead], part_bytes_min: int = PART_BYTES_MIN) -> list[Piece]:
+def upload_pieces(version: Version, heads: Sequence[PartHead], part_bytes_min: int = PART_BYTES_MIN) -> list[Piece]:
     """Return the pieces in which to upload a version.
 
     The original parts are kept so that the ETag stays the same, unless S3 does not allow their sizes.
@@ -63,7 +63,7 @@ def pieces_of(version: Version, heads: Sequence[PartHead], part_bytes_min: int =
     sizes = [head.size for head in heads]
     if sizes and min(sizes[:-1], default=part_bytes_min) >= part_bytes_min and max(sizes) <= SINGLE_BYTES_MAX:
         return pieces
-    return _cut(version.size, LARGE_PART_BYTES)
+    return _split_into_parts(version.size, LARGE_PART_BYTES)
 
 
 def equal_pieces(pieces: list[Piece]) -> list[Piece]:
@@ -72,24 +72,28 @@ def equal_pieces(pieces: list[Piece]) -> list[Piece]:
     Returns the given list itself if it already qualifies.
     """
     size = pieces[-1].span.stop
-    like_first = _cut(size, max(pieces[0].span.stop, PART_BYTES_MIN))
+    like_first = _split_into_parts(size, max(pieces[0].span.stop, PART_BYTES_MIN))
     if [(one.number, one.span) for one in pieces] == [(one.number, one.span) for one in like_first]:
         return pieces
-    return _cut(size, max(EQUAL_PART_BYTES, math.ceil(size / UPLOAD_PARTS_MAX)))
+    return _split_into_parts(size, max(EQUAL_PART_BYTES, math.ceil(size / UPLOAD_PARTS_MAX)))
 
 
-def _cut(size: int, part_bytes: int) -> list[Piece]:
+def _split_into_parts(size: int, part_bytes: int) -> list[Piece]:
     starts = enumerate(range(0, max(size, 1), part_bytes), 1)
     return [Piece(number, Span(start, min(start + part_bytes, size))) for number, start in starts]
 
 
-def has_room_for_origin(version: Version) -> bool:
-    """Return whether a version's user metadata stays within S3's size limit if the `ORIGIN` header is added."""
+def origin_header_fits(version: Version) -> bool:
+    """Return whether a version's user metadata stays within S3's size limit if the `ORIGIN_METADATA_HEADER` header is
+    added."""
     sizes = {name: len(value) for name, value in object_headers(version) if name.startswith(METADATA)}
-    return sum(len(name) + size for name, size in (sizes | {ORIGIN: _ORIGIN_BYTES_MAX}).items()) <= _METADATA_BYTES_MAX
+    return (
+        sum(len(name) + size for name, size in (sizes | {ORIGIN_METADATA_HEADER: _ORIGIN_BYTES_MAX}).items())
+        <= _METADATA_BYTES_MAX
+    )
 
 
-def plain_description(key: str, version: Version) -> tuple[str, ...] | None:
+def simple_metadata_shape(key: str, version: Version) -> tuple[str, ...] | None:
     """Return the content type and the user metadata names of a simple version, or None if the version is not simple.
 
     A version is simple if it has nothing else that a store could drop. A key that ends in a slash is not simple,
@@ -99,7 +103,7 @@ def plain_description(key: str, version: Version) -> tuple[str, ...] | None:
     return (version.content_type, *version.user_metadata) if is_plain and key.isprintable() else None
 
 
-def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm | None:
+def choose_checksum_algorithm(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm | None:
     """Return the first of the version's checksum algorithms that the target can verify and store, or None."""
     for algorithm, checksum in version.checksums.items():
         types = DIGESTS[algorithm].types if pieces and pieces[0].number else ("FULL_OBJECT",)
@@ -108,7 +112,7 @@ def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm
     return None
 
 
-def object_description(version: Version, route: Route, now_ms: float, *, raw: bool) -> dict[str, str]:
+def replica_request_headers(version: Version, route: ReplicationRoute, now_ms: float, *, raw: bool) -> dict[str, str]:
     """Return the request headers that give a replica the metadata, tags, lock and encryption of a version.
 
     With `raw`, all user metadata is sent, in UTF-8 exactly as it is stored.
@@ -119,15 +123,17 @@ def object_description(version: Version, route: Route, now_ms: float, *, raw: bo
         shown |= {METADATA + name: value for name, value in version.user_metadata.items()}
     else:
         shown.pop(SNOWBALL, None)  # MinIO would extract the replica as an archive, overwriting other keys
-    shown.pop(ORIGIN, None)
+    shown.pop(ORIGIN_METADATA_HEADER, None)
     headers = dict(forwarded_header(name, value.encode().decode("latin-1")) for name, value in shown.items())
     if version.tags:
         headers["x-amz-tagging"] = tagging_header(version.tags)
     if route.storage_class:
         headers["x-amz-storage-class"] = route.storage_class
     if version.lock is not None:
-        headers.update(lock_headers(lasting_lock(version.lock, now_ms)))
+        headers.update(lock_headers(unexpired_lock(version.lock, now_ms)))
     if (encryption := version.encryption) is not None:
-        choice = Choice(encryption.mode, route.kms_key if encryption.mode == "kms" else "", encryption.context)
+        choice = EncryptionChoice(
+            encryption.mode, route.kms_key if encryption.mode == "kms" else "", encryption.context
+        )
         headers.update(encryption_headers(choice, with_context=True))
     return headers

@@ -18,29 +18,36 @@ import trio
 from msgspec.structs import replace
 
 from api.runtime.workers.throttle import SLEEP_PER_STEP
-from api.runtime.workers.worker import note_error
-from api.steward.replication.batches import Batches
+from api.runtime.workers.worker import record_error
+from api.steward.replication.batches import CommitBatcher
 from api.steward.replication.replica import Replica
-from api.steward.replication.retries import Retries
-from api.steward.replication.source import Cluster
-from api.steward.replication.target import PARALLEL, Remote
+from api.steward.replication.retries import RetrySchedule
+from api.steward.replication.source import SourceCluster
+from api.steward.replication.target import PARALLEL_KEYS_MAX, RemoteTarget
 from api.steward.replication.transfer import Transfer
 from api.steward.replication.verifier import Verifier
 from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.log import get_logger
 from metaraft.protocol.commands.replication import (
-    NoteDeliveries,
-    NoteDelivery,
-    NoteLinkChecked,
-    NoteLinkError,
-    RecheckKey,
+    RecordDeliveries,
+    RecordDelivery,
+    RecordLinkChecked,
+    RecordLinkError,
+    RequeueKey,
 )
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.originals import ORIGINALS_LEVEL
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog
 from metaraft.protocol.queries.targets import GetTarget
-from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, Route, Waiting, route_of
+from metaraft.protocol.replication import (
+    LINK_VERIFICATION_LEVEL,
+    BacklogEntry,
+    Delivery,
+    Link,
+    ReplicationRoute,
+    matching_route,
+)
 
 PROBE_S_MAX = 10.0
 """The maximum backoff for probing an unusable target, and also the probe interval while a link has a backlog."""
@@ -51,13 +58,13 @@ IDLE_PROBE_S = 60.0
 RETRY_S_MAX = 60.0
 """The maximum backoff for retrying a key that has failed."""
 
-_FRESH_S = 5.0
+_RELOAD_VERSION_AFTER_S = 5.0
 """The longest wait for a connection after which a version is sent without checking that it still exists."""
 
-_RECHECK_S = 2.0
+_RECHECK_TIMEOUT_S = 2.0
 """How long a stopping steward tries to record that a key needs a recheck because its request may arrive late."""
 
-_OVERTAKEN = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged", "NoSlices")
+_CONCURRENT_CHANGE_CODES = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged", "NoSlices")
 """Error codes that are not logged, because they only mean that something was deleted or changed during a step, or that
 the feature level was raised."""
 
@@ -70,34 +77,40 @@ class LinkSender:
     `open_remote` returns the client for the target, and may raise a TrilithError.
     """
 
-    def __init__(self, cluster: Cluster, link: Link, open_remote: Callable[[], Remote]) -> None:
+    def __init__(self, cluster: SourceCluster, link: Link, open_remote: Callable[[], RemoteTarget]) -> None:
         self._cluster = cluster
         self._link = link
         self._open_remote = open_remote
-        self._error = link.obstacles.of(cluster.share)
+        self._error = link.obstacles.reason_for_share(cluster.share)
         self._is_usable = False
-        self._routes: tuple[Route, ...] = ()
+        self._routes: tuple[ReplicationRoute, ...] = ()
         self._level = 0
         self._checked_turn = 0  # highest backlog `turn` seen before the routes and the target were last read
         self._busy: dict[str, trio.CancelScope] = {}
         self._queued: set[str] = set()  # keys that wait for a connection behind the copy of existing versions
-        self._notes = Batches[NoteDelivery](lambda notes: cluster.meta.commit(NoteDeliveries(notes, cluster.epoch)))
-        self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
+        self._delivery_batches = CommitBatcher[RecordDelivery](
+            lambda notes: cluster.meta.commit(RecordDeliveries(notes, cluster.epoch))
+        )
+        self._retries = RetrySchedule(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
         self._checked_at, self._failed_checks = -math.inf, 0
-        self._asked, self._has_failed_since = 0, False
+        self._handled_check_request, self._has_failed_since = 0, False
         self._is_repairing = False
 
     async def run(self, next_poll: Callable[[], Awaitable[Link]]) -> None:
         """Replicate until cancelled. `next_poll` waits for the steward's next poll, and returns the updated link."""
         async with trio.open_nursery() as nursery:
             with suppress(TrilithError):  # avoids waiting for the first poll; the loop retries and logs errors
-                await self._watch(self._link)
-            nursery.start_soon(self._repeat, self._watch, next_poll)
-            nursery.start_soon(self._repeat, self._verify, next_poll)
+                await self._maybe_check_target(self._link)
+            nursery.start_soon(self._repeat_after_each_poll, self._maybe_check_target, next_poll)
+            nursery.start_soon(self._repeat_after_each_poll, self._maybe_run_verification, next_poll)
             for express in (False, True):
-                nursery.start_soon(self._repeat, partial(self._pass, nursery, express=express), next_poll)
+                nursery.start_soon(
+                    self._repeat_after_each_poll, partial(self._scan_backlog, nursery, express=express), next_poll
+                )
 
-    async def _repeat(self, step: Callable[[Link], Awaitable[None]], next_poll: Callable[[], Awaitable[Link]]) -> None:
+    async def _repeat_after_each_poll(
+        self, step: Callable[[Link], Awaitable[None]], next_poll: Callable[[], Awaitable[Link]]
+    ) -> None:
         failures = 0
         while True:
             try:
@@ -109,11 +122,11 @@ class LinkSender:
                 await trio.sleep(self._backoff_s(failures))
 
     def _backoff_s(self, failures: int) -> float:
-        return Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).after(failures)
+        return Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).delay_after(failures)
 
     # ---- checking the target
 
-    async def _watch(self, link: Link) -> None:
+    async def _maybe_check_target(self, link: Link) -> None:
         """Check the target if a check is due or the operator has requested one.
 
         A requested check is marked as answered only when none of the stored failures can be outdated.
@@ -121,39 +134,44 @@ class LinkSender:
         pause_s = PROBE_S_MAX if link.waiting else IDLE_PROBE_S
         if not self._is_usable:
             pause_s = self._backoff_s(self._failed_checks)
-        if link.asked > self._asked or trio.current_time() >= self._checked_at + pause_s:
-            await self._check(link)
-        if link.asked > self._asked:
+        if link.asked > self._handled_check_request or trio.current_time() >= self._checked_at + pause_s:
+            await self._check_target(link)
+        if link.asked > self._handled_check_request:
             # A key that may not be uploaded again yet still counts as failing.
-            self._asked, self._has_failed_since = link.asked, not self._retries.hasten(trio.current_time())
+            self._handled_check_request, self._has_failed_since = (
+                link.asked,
+                not self._retries.retry_early(trio.current_time()),
+            )
         still_fails = (link.failed > 0 and self._has_failed_since) or not self._is_usable
         if link.asked and (still_fails or (not link.failed and self._cluster.share.slices & ~link.answered)):
-            checked = NoteLinkChecked(link.link_id, link.asked, epoch=self._cluster.epoch, still_fails=still_fails)
+            checked = RecordLinkChecked(link.link_id, link.asked, epoch=self._cluster.epoch, still_fails=still_fails)
             await self._cluster.meta.commit(checked)
 
-    async def _check(self, link: Link) -> None:
+    async def _check_target(self, link: Link) -> None:
         """Probe the target, and check that it still has the last replica that was sent.
 
         A target that was restored or recreated responds normally, but has lost that replica.
         """
-        if is_usable := await self._probe():
-            await self._read_settings(self._open_remote(), self._checked_turn)
-            if self._cluster.tends(link) and await self._has_lost(link):
-                await self._cluster.meta.commit(NoteLinkChecked(link.link_id, has_lost=True, epoch=self._cluster.epoch))
+        if is_usable := await self._probe_target():
+            await self._reload_settings(self._open_remote(), self._checked_turn)
+            if self._cluster.is_responsible_for(link) and await self._has_lost_last_replica(link):
+                await self._cluster.meta.commit(
+                    RecordLinkChecked(link.link_id, has_lost=True, epoch=self._cluster.epoch)
+                )
         self._is_usable = is_usable and not self._error
         self._checked_at, self._failed_checks = trio.current_time(), 0 if is_usable else self._failed_checks + 1
 
-    async def _has_lost(self, link: Link) -> bool:
+    async def _has_lost_last_replica(self, link: Link) -> bool:
         key, revision = link.last_sent or ("", None)
-        if not key or (found := await self._cluster.find(link.bucket, key, Which(revision))) is None:
+        if not key or (found := await self._cluster.find_version(link.bucket, key, VersionSelector(revision))) is None:
             return False
         replica = Replica(self._cluster, self._open_remote(), link.link_id, key, found)
         with suppress(TrilithError):  # a single unreadable key must not stop the link
             is_gone = replica.delivery.state == "completed" and await replica.find() is None
-            return is_gone and await replica.is_kept() and await replica.is_unchanged()
+            return is_gone and await replica.is_retained_by_target() and await replica.is_source_unchanged()
         return False
 
-    async def _probe(self) -> bool:
+    async def _probe_target(self) -> bool:
         """Return whether the target is usable, and record the link's error whenever it changes."""
         try:
             await self._open_remote().probe()
@@ -162,22 +180,22 @@ class LinkSender:
             error = failure.message
         self._is_usable &= not error
         if error != self._error:
-            await self._cluster.meta.commit(NoteLinkError(self._link.link_id, error, self._cluster.epoch))
+            await self._cluster.meta.commit(RecordLinkError(self._link.link_id, error, self._cluster.epoch))
             self._error = error
             _log.info("replication_target", bucket=self._link.bucket, target=self._link.target, error=error)
         return not error
 
-    async def _verify(self, link: Link) -> None:
+    async def _maybe_run_verification(self, link: Link) -> None:
         is_repairing = link.is_verifying and link.verification is not None and link.verification.repairs
         if is_repairing and not self._is_repairing:
             self._retries.clear()
         self._is_repairing = is_repairing
-        if link.is_verifying and self._is_usable and self._cluster.tends(link):
-            await Verifier(self._cluster, self._open_remote(), link, self._probe).run()
+        if link.is_verifying and self._is_usable and self._cluster.is_responsible_for(link):
+            await Verifier(self._cluster, self._open_remote(), link, self._probe_target).run()
 
     # ---- sending the backlog
 
-    async def _pass(self, nursery: trio.Nursery, link: Link, *, express: bool) -> None:
+    async def _scan_backlog(self, nursery: trio.Nursery, link: Link, *, express: bool) -> None:
         """Go through the backlog once, and start a task for each due key that has none.
 
         The pass does not wait for these tasks, so a large object does not delay other objects.
@@ -185,7 +203,7 @@ class LinkSender:
         if not link.waiting:
             self._retries.clear()
             return
-        if express and (self._level < VERIFYING_LEVEL or not (link.copying or link.scan)):
+        if express and (self._level < LINK_VERIFICATION_LEVEL or not (link.copying or link.scan)):
             return
         share, start, with_others = self._cluster.share, "", trio.current_time() >= self._retries.others_at
         while self._is_usable:
@@ -197,7 +215,7 @@ class LinkSender:
             if not page:  # throttle: skipping other stewards' keys must not overload the leader
                 await trio.sleep(SLEEP_PER_STEP * (trio.current_time() - began) / share.fraction)
                 continue
-            await self._read_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
+            await self._reload_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
             if any(waiting.error for waiting in page):  # throttle: rereading failed keys must not overload the leader
                 await trio.sleep((trio.current_time() - began) / share.fraction)
             for waiting in page:
@@ -207,11 +225,11 @@ class LinkSender:
                 if self._is_due(waiting, with_others):
                     await self._start_key(nursery, remote, waiting, express)
 
-    def _is_due(self, waiting: Waiting, with_others: bool) -> bool:
+    def _is_due(self, waiting: BacklogEntry, with_others: bool) -> bool:
         is_free = self._is_usable and waiting.key not in self._busy
         return is_free and self._retries.is_due(waiting, trio.current_time(), with_others=with_others)
 
-    async def _read_settings(self, remote: Remote, turn: int) -> None:
+    async def _reload_settings(self, remote: RemoteTarget, turn: int) -> None:
         """Reload the link's routes and confirm that the target is unchanged, for all backlog entries up to `turn`.
 
         Raises Refused (LinkChanged) if `remote` is outdated. The steward then replaces this sender at its next poll.
@@ -226,31 +244,35 @@ class LinkSender:
                 self._retries.clear()
             self._checked_turn, self._routes = turn, routes
 
-    async def _start_key(self, nursery: trio.Nursery, remote: Remote, waiting: Waiting, express: bool) -> None:
+    async def _start_key(
+        self, nursery: trio.Nursery, remote: RemoteTarget, waiting: BacklogEntry, express: bool
+    ) -> None:
         """Acquire a concurrency permit, and start the task that sends a key.
 
         This avoids a checkpoint if a permit is free. Otherwise keys would finish as fast as they start, and never fill
         a commit batch.
         """
-        room = remote.express_slots if express else remote.window
+        semaphore = remote.express_slots if express else remote.window
         try:
-            room.acquire_nowait()
+            semaphore.acquire_nowait()
         except trio.WouldBlock:
-            await room.acquire()
-        nursery.start_soon(self._send_key, remote, waiting, express, room)
+            await semaphore.acquire()
+        nursery.start_soon(self._send_key, remote, waiting, express, semaphore)
 
-    async def _send_key(self, remote: Remote, waiting: Waiting, express: bool, room: trio.Semaphore) -> None:
+    async def _send_key(
+        self, remote: RemoteTarget, waiting: BacklogEntry, express: bool, semaphore: trio.Semaphore
+    ) -> None:
         try:
             if self._is_due(waiting, with_others=True):  # the other pass may have started this key in the meantime
                 with trio.CancelScope() as self._busy[waiting.key]:
                     await self._send_versions(remote, waiting, express)
                     del self._busy[waiting.key]
         finally:
-            room.release()
+            semaphore.release()
 
-    async def _send_versions(self, remote: Remote, waiting: Waiting, express: bool) -> None:
+    async def _send_versions(self, remote: RemoteTarget, waiting: BacklogEntry, express: bool) -> None:
         try:
-            while self._is_usable and await self._send(remote, waiting, express):
+            while self._is_usable and await self._send_version(remote, waiting, express):
                 query = ListBacklog(self._link.link_id, waiting.key, 1, express, epoch=0)
                 page = (await self._cluster.meta.read(query)).waiting
                 if not page or page[0].key != waiting.key:
@@ -259,42 +281,47 @@ class LinkSender:
         except TrilithError as error:
             self._log_failure(error)
 
-    async def _send(self, remote: Remote, waiting: Waiting, express: bool) -> bool:
+    async def _send_version(self, remote: RemoteTarget, waiting: BacklogEntry, express: bool) -> bool:
         """Send one version and record the result. Returns whether the key may have more versions to send."""
         if waiting.turn > self._checked_turn:
-            await self._read_settings(remote, waiting.turn)
+            await self._reload_settings(remote, waiting.turn)
         cluster, link, key = self._cluster, self._link, waiting.key
-        found = await cluster.find(link.bucket, key, Which(None if waiting.null else waiting.revision))
+        found = await cluster.find_version(
+            link.bucket, key, VersionSelector(None if waiting.null else waiting.revision)
+        )
         found_at = trio.current_time()
-        if found is None or not _still_waits(waiting, found.version.delivery(link.link_id)):
+        if found is None or not _is_still_pending(waiting, found.version.delivery_on_link(link.link_id)):
             return False
         replica = Replica(cluster, remote, link.link_id, key, found)
-        route = route_of(self._routes, link.target, key, found.version.tags) or Route(link.target)
-        note = partial(self._note_progress, waiting)
-        transfer = Transfer(remote, cluster.reads, cluster.new_call, note, replica=replica, route=route)
+        route = matching_route(self._routes, link.target, key, found.version.tags) or ReplicationRoute(link.target)
+        record_progress = partial(self._record_progress, waiting)
+        transfer = Transfer(remote, cluster.reads, cluster.new_call, record_progress, replica=replica, route=route)
         try:
             try:
-                async with nullcontext() if express else self._slot(remote, key):
-                    is_stale = trio.current_time() > found_at + _FRESH_S and not await replica.is_unchanged()
+                async with nullcontext() if express else self._connection_permit(remote, key):
+                    is_stale = (
+                        trio.current_time() > found_at + _RELOAD_VERSION_AFTER_S
+                        and not await replica.is_source_unchanged()
+                    )
                     if is_stale or not self._is_usable:
                         return True
                     result = await transfer.run()
             except TrilithError as error:
                 if error.code == "StaleSteward":
                     raise
-                await self._note_failure(waiting, transfer.delivery, error, transfer.uploads)
+                await self._record_failure(waiting, transfer.delivery, error, transfer.wasted_uploads)
                 return False
-            await (self._note_missing(waiting) if result is None else self._note_result(waiting, result, express))
+            await (self._record_missing(waiting) if result is None else self._record_result(waiting, result, express))
         except BaseException:
             if transfer.has_written and not remote.is_trilith:
-                await self._recheck(key)
+                await self._request_recheck(key)
             raise
         if result is not None:
-            self._retries.note_success(key)
+            self._retries.record_success(key)
         return not found.current
 
     @asynccontextmanager
-    async def _slot(self, remote: Remote, key: str) -> AsyncIterator[None]:
+    async def _connection_permit(self, remote: RemoteTarget, key: str) -> AsyncIterator[None]:
         """Hold one of the target's connection permits for a key. While the key waits for it, the express pass may take
         the key over."""
         self._queued.add(key)
@@ -303,7 +330,7 @@ class LinkSender:
             self._queued.remove(key)
             yield
 
-    async def _note_result(self, waiting: Waiting, delivery: Delivery, express: bool) -> None:
+    async def _record_result(self, waiting: BacklogEntry, delivery: Delivery, express: bool) -> None:
         """Commit the result of a delivery.
 
         The commit is batched only while more keys are in progress than there are connections, so that no connection is
@@ -311,57 +338,63 @@ class LinkSender:
         """
         if self._level < ORIGINALS_LEVEL:
             delivery = replace(delivery, revision=0)
-        if len(self._busy) > PARALLEL and not express and self._level >= NoteDeliveries.level_min:
-            await self._notes.add(NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery))
+        if len(self._busy) > PARALLEL_KEYS_MAX and not express and self._level >= RecordDeliveries.level_min:
+            await self._delivery_batches.add(RecordDelivery(waiting.key, waiting.revision, waiting.turn, delivery))
         else:
-            await self._note(waiting, delivery)
+            await self._record_delivery(waiting, delivery)
 
-    async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "", *, is_missing: bool = False) -> None:
+    async def _record_delivery(
+        self, waiting: BacklogEntry, delivery: Delivery, error: str = "", *, is_missing: bool = False
+    ) -> None:
         version = (waiting.key, waiting.revision, waiting.turn)
-        await self._cluster.meta.commit(NoteDelivery(*version, delivery, error, self._cluster.epoch, is_missing))
+        await self._cluster.meta.commit(RecordDelivery(*version, delivery, error, self._cluster.epoch, is_missing))
 
-    async def _note_progress(self, waiting: Waiting, delivery: Delivery) -> None:
+    async def _record_progress(self, waiting: BacklogEntry, delivery: Delivery) -> None:
         """Record the progress of an unfinished attempt. The state and the error of the previous attempt are kept."""
-        await self._note(waiting, replace(delivery, state="failed" if waiting.failed else "pending"), waiting.error)
+        await self._record_delivery(
+            waiting, replace(delivery, state="failed" if waiting.failed else "pending"), waiting.error
+        )
 
-    async def _note_missing(self, waiting: Waiting) -> None:
+    async def _record_missing(self, waiting: BacklogEntry) -> None:
         """Record that a version's replica is missing at the target, so that the version is sent again.
 
         Below level 4, the version is sent with its first origin, so the target accepts it only if no later version has
         arrived.
         """
-        sends_anew = self._level >= VERIFYING_LEVEL
-        delivery = Delivery(self._link.link_id, "superseded" if sends_anew else "pending")
-        await self._note(waiting, delivery, is_missing=sends_anew)
+        sends_again = self._level >= LINK_VERIFICATION_LEVEL
+        delivery = Delivery(self._link.link_id, "superseded" if sends_again else "pending")
+        await self._record_delivery(waiting, delivery, is_missing=sends_again)
 
-    async def _note_failure(self, waiting: Waiting, delivery: Delivery, error: TrilithError, uploads: int) -> None:
+    async def _record_failure(
+        self, waiting: BacklogEntry, delivery: Delivery, error: TrilithError, uploads: int
+    ) -> None:
         """Record a failed attempt, unless the entire target is unusable.
 
         The version is marked FAILED only if a retry is unlikely to succeed.
         """
-        if await self._probe():
-            lasts = self._retries.note_failure(waiting, trio.current_time(), uploads=uploads)
+        if await self._probe_target():
+            lasts = self._retries.record_failure(waiting, trio.current_time(), uploads=uploads)
             has_failed = lasts or waiting.failed or isinstance(error, Refused | Corrupt)
             delivery = replace(delivery, state="failed" if has_failed else "pending")
-            await self._note(waiting, delivery, f"{error.code}: {error.message}")
+            await self._record_delivery(waiting, delivery, f"{error.code}: {error.message}")
             self._has_failed_since |= has_failed
 
-    async def _recheck(self, key: str) -> None:
+    async def _request_recheck(self, key: str) -> None:
         """Mark a key for a recheck, so that the next steward sends its newest version again.
 
         An interrupted request may reach the target after another steward has sent newer versions, and not every store
         refuses such a late request.
         """
-        with trio.move_on_after(_RECHECK_S, shield=True), suppress(TrilithError):
-            await self._cluster.meta.commit(RecheckKey(self._link.link_id, key))
+        with trio.move_on_after(_RECHECK_TIMEOUT_S, shield=True), suppress(TrilithError):
+            await self._cluster.meta.commit(RequeueKey(self._link.link_id, key))
 
     def _log_failure(self, error: TrilithError) -> None:
-        if error.code not in _OVERTAKEN:
+        if error.code not in _CONCURRENT_CHANGE_CODES:
             _log.warning("replication_interrupted", bucket=self._link.bucket, code=error.code, reason=error.message)
-            note_error(error, f"bucket {self._link.bucket}")
+            record_error(error, f"bucket {self._link.bucket}")
 
 
-def _still_waits(waiting: Waiting, delivery: Delivery | None) -> bool:
+def _is_still_pending(waiting: BacklogEntry, delivery: Delivery | None) -> bool:
     """Return whether a version still needs to be sent as its backlog entry says.
 
     A version that was queued again since then may have to wait until an older version is sent.

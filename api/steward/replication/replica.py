@@ -13,24 +13,24 @@ from urllib.parse import unquote_plus
 from blake3 import blake3
 from msgspec.structs import replace
 
-from api.client.http import status_of
-from api.client.s3 import path_of
+from api.client.http import http_status_of
+from api.client.s3 import s3_path
 from api.protocols.s3.formats.originals import REVISION
-from api.protocols.s3.formats.replication import REPLICA, maybe_origin
-from api.runtime.http.version_ids import NULL, id_of
-from api.steward.replication.description import ORIGIN, has_room_for_origin
-from api.steward.replication.source import Cluster
-from api.steward.replication.target import Remote
+from api.protocols.s3.formats.replication import REPLICA, maybe_parse_origin
+from api.runtime.http.version_ids import NULL_VERSION_ID, version_id_of
+from api.steward.replication.description import ORIGIN_METADATA_HEADER, origin_header_fits
+from api.steward.replication.source import SourceCluster
+from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
-from metaraft.protocol.model import DeleteMarker, Which
-from metaraft.protocol.originals import revision_in
+from metaraft.protocol.model import DeleteMarker, VersionSelector
+from metaraft.protocol.originals import revision_from_version_id
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
 
 _PAGES_MAX = 100
 """The maximum number of listing pages of one key's versions that are searched for a replica."""
 
-_CLOCKS_MS = 2000
+_CLOCK_TOLERANCE_MS = 2000
 """The tolerance for a Last-Modified date from another site, which has a resolution of one second and a different
 clock."""
 
@@ -41,28 +41,28 @@ class Replica:
     The methods raise the errors of the target and of the metadata client.
     """
 
-    def __init__(self, cluster: Cluster, remote: Remote, link: int, key: str, found: ObjectFound) -> None:
+    def __init__(self, cluster: SourceCluster, remote: RemoteTarget, link: int, key: str, found: ObjectFound) -> None:
         self.key, self.found = key, found
-        self.delivery = found.version.delivery(link) or Delivery(link)
-        self.path = path_of(remote.target.bucket, key)
+        self.delivery = found.version.delivery_on_link(link) or Delivery(link)
+        self.path = s3_path(remote.target.bucket, key)
         self.is_marker = isinstance(found.version.body, DeleteMarker)
-        self._origin_header = REPLICA if remote.is_trilith else ORIGIN
+        self._origin_header = REPLICA if remote.is_trilith else ORIGIN_METADATA_HEADER
         self.was_restored = bool(cluster.ancestors)
         self._cluster, self._remote = cluster, remote
         own = self.delivery.origin or replace(found.version.origin, revision=found.version.revision)
-        writer = cluster.id_at(own.revision)
+        writer = cluster.cluster_id_at(own.revision)
         self._is_from_backup = writer != cluster.cluster_id
         self._may_have_original = bool(own.source) and remote.is_trilith
-        self.origin = found.version.origin if self._may_have_original else replace(own, source=self._source(writer))
+        self.origin = found.version.origin if self._may_have_original else replace(own, source=self._source_id(writer))
 
-    async def head(self, which: str = "", headers: dict[str, str] | None = None) -> Message | None:
+    async def head(self, version_id: str = "", headers: dict[str, str] | None = None) -> Message | None:
         """Return the headers of a version at the target (by default the current version), or None if it does not
         exist."""
         try:
-            return await self._remote.request("HEAD", self.path, self._remote.version_query(which), headers)
+            return await self._remote.request("HEAD", self.path, self._remote.version_query(version_id), headers)
         except Refused as error:
-            if status_of(error) in ("404", "405") or (
-                status_of(error) == "400" and which not in ("", NULL)
+            if http_status_of(error) in ("404", "405") or (
+                http_status_of(error) == "400" and version_id not in ("", NULL_VERSION_ID)
             ):  # the version id is from a different store
                 return None
             raise
@@ -71,21 +71,21 @@ class Replica:
         """Return the headers of the replica, or None. If its version id is unknown, it is found only while it is
         current."""
         known = self.delivery.version_id
-        if not known and (shown := await self.original(headers)) is not None:
-            return shown
+        if not known and (target_headers := await self.head_original(headers)) is not None:
+            return target_headers
         if not known and self._remote.is_trilith:
-            known = id_of(self.found.version)
-        for which in (known, "") if self._remote.version_query(known) else ("",):
-            if (shown := await self.head(which, headers)) is not None and self.is_in(shown):
-                return shown
+            known = version_id_of(self.found.version)
+        for version_id in (known, "") if self._remote.version_query(known) else ("",):
+            if (target_headers := await self.head(version_id, headers)) is not None and self.matches(target_headers):
+                return target_headers
         return None
 
-    async def search(self, headers: dict[str, str] | None = None) -> Message | None:
+    async def search_versions(self, headers: dict[str, str] | None = None) -> Message | None:
         """Search all versions of the key at the target for the replica, and return its headers or None.
 
         Raises Refused (TooManyVersions) if the listing is too long.
         """
-        version, bucket = self.found.version, path_of(self._remote.target.bucket)
+        version, bucket = self.found.version, s3_path(self._remote.target.bucket)
         query = {"versions": "", "prefix": self.key, "encoding-type": "url"}
         for _ in range(_PAGES_MAX):
             page = await self._remote.run(methodcaller("document", bucket, query))
@@ -95,10 +95,10 @@ class Replica:
                 has_size = one.value("Size") == str(version.size)
                 if (
                     has_size
-                    and (shown := await self.head(one.value("VersionId") or NULL, headers))
-                    and self.is_in(shown)
+                    and (target_headers := await self.head(one.value("VersionId") or NULL_VERSION_ID, headers))
+                    and self.matches(target_headers)
                 ):
-                    return shown
+                    return target_headers
             marker = page.find("NextKeyMarker")
             last = max((decode(key.text) for one in page.all("Version") if (key := one.find("Key"))), default=self.key)
             if page.value("IsTruncated") != "true" or marker is None or last != self.key:
@@ -106,116 +106,127 @@ class Replica:
             query |= {"key-marker": decode(marker.text), "version-id-marker": page.value("NextVersionIdMarker") or ""}
         raise Refused("TooManyVersions", f"the target lists over {_PAGES_MAX} pages of versions for this key")
 
-    async def original(self, headers: dict[str, str] | None = None) -> Message | None:
+    async def head_original(self, headers: dict[str, str] | None = None) -> Message | None:
         """Return the headers of the original at the target, if this version was itself replicated from there. Otherwise
         None."""
         if not self._may_have_original:
             return None
-        shown = await self.head(f"{self.origin.revision:016x}", (headers or {}) | {REVISION: "true"})
-        return shown if shown is not None and self.is_in(shown) else None
+        target_headers = await self.head(f"{self.origin.revision:016x}", (headers or {}) | {REVISION: "true"})
+        return target_headers if target_headers is not None and self.matches(target_headers) else None
 
-    def has_origin(self, shown: Message) -> bool:
+    def has_origin(self, target_headers: Message) -> bool:
         """Return whether an object at the target carries this version's origin.
 
         The origin's `source` field is ignored, because a restore by a release of level 3 changed it.
         """
-        origin = self._origin_in(shown)
+        origin = self._parse_origin(target_headers)
         return origin is not None and replace(origin, source=self.origin.source) == self.origin
 
-    def is_in(self, shown: Message) -> bool:
+    def matches(self, target_headers: Message) -> bool:
         """Return whether an object at the target is this version's replica, or the original that this version was
         copied from."""
-        if self.has_origin(shown):
+        if self.has_origin(target_headers):
             return True
-        version, which = self.found.version, id_in(shown)
-        has_size = shown.get("content-length") == str(version.size)
-        has_etag = shown.get("etag") == f'"{version.etag}"'
-        has_date = _date_ms(shown) // 1000 == version.created_ms // 1000
-        if self._remote.is_trilith and which == id_of(version) and has_size and has_etag and has_date:
+        version, version_id = self.found.version, version_id_from_headers(target_headers)
+        has_size = target_headers.get("content-length") == str(version.size)
+        has_etag = target_headers.get("etag") == f'"{version.etag}"'
+        has_date = _last_modified_ms(target_headers) // 1000 == version.created_ms // 1000
+        if self._remote.is_trilith and version_id == version_id_of(version) and has_size and has_etag and has_date:
             return True  # also covers a version that both sites have imported
         if self._may_have_original:
-            has_own_etag = _revision(shown) == self.origin.revision and version.encryption is not None
-            return has_size and (has_etag or has_own_etag) and _date_ms(shown) <= self.origin.order_ms
-        lacks_origin = self._origin_header not in shown and not self._remote.is_trilith  # the header may not have fit
-        may_be_current = self.found.current and (has_etag or not has_room_for_origin(version))
-        if which == NULL:  # Garage returns a version id for a write, but not for a HEAD
+            has_own_etag = (
+                _revision_from_headers(target_headers) == self.origin.revision and version.encryption is not None
+            )
+            return has_size and (has_etag or has_own_etag) and _last_modified_ms(target_headers) <= self.origin.order_ms
+        # The header may not have fit.
+        lacks_origin = self._origin_header not in target_headers and not self._remote.is_trilith
+        may_be_current = self.found.current and (has_etag or not origin_header_fits(version))
+        if version_id == NULL_VERSION_ID:  # Garage returns a version id for a write, but not for a HEAD
             return lacks_origin and bool(self.delivery.version_id) and may_be_current
-        return lacks_origin and which == self.delivery.version_id
+        return lacks_origin and version_id == self.delivery.version_id
 
-    def is_followed_by(self, shown: Message) -> bool:
+    def is_superseded_by(self, target_headers: Message) -> bool:
         """Return whether an object at the target is the replica of a later version.
 
         For a version from a backup, later replicas from any source count, because several clusters may have been
         restored from that backup.
         """
-        origin = self._origin_in(shown)
+        origin = self._parse_origin(target_headers)
         is_comparable = origin is not None and (self._is_from_backup or origin.source == self.origin.source)
-        return origin is not None and is_comparable and origin.follows(self.origin)
+        return origin is not None and is_comparable and origin.is_newer_than(self.origin)
 
-    async def would_destroy(self, current: Message) -> bool:
+    async def would_destroy_newer_object(self, current: Message) -> bool:
         """Return whether a write would destroy an object that was written after the backup this cluster was restored
         from.
 
         An object without an origin is assumed to be such an object, unless it is older than the version or has the same
         content.
         """
-        if (origin := self._origin_in(current)) is None:
+        if (origin := self._parse_origin(current)) is None:
             is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
             is_newer = self._is_from_backup and is_other and self._may_be_later(current)
         else:
             sources = (
-                self._source(one.cluster_id) for one in self._cluster.ancestors if origin.revision > one.revision
+                self._source_id(one.cluster_id) for one in self._cluster.ancestors if origin.revision > one.revision
             )
             is_newer = origin.source in sources
         return (
-            is_newer and self.delivery.purpose != "overwrite" and not await keeps_versions(self._remote, default=False)
+            is_newer
+            and self.delivery.purpose != "overwrite"
+            and not await is_versioning_enabled(self._remote, default=False)
         )
 
-    async def is_ahead(self, current: Message | None) -> bool:
+    async def is_target_ahead(self, current: Message | None) -> bool:
         """Return whether the target's current object is newer than all versions of the key in this cluster."""
-        newest = None if current is None else await self.newest()
-        if current is None or newest is None or newest.is_in(current):
+        newest = None if current is None else await self.of_newest_version()
+        if current is None or newest is None or newest.matches(current):
             return False
-        origin = self._origin_in(current)
+        origin = self._parse_origin(current)
         is_clients = origin is None and self._remote.is_trilith and newest._may_be_later(current)
         return (
-            is_clients or (origin is not None and origin.follows(newest.origin)) or await newest.would_destroy(current)
+            is_clients
+            or (origin is not None and origin.is_newer_than(newest.origin))
+            or await newest.would_destroy_newer_object(current)
         )
 
-    async def newest(self) -> "Replica | None":
+    async def of_newest_version(self) -> "Replica | None":
         """Return the Replica for the key's newest version in this cluster, or None if the key has no versions."""
-        found = await self._cluster.find(self.found.bucket.name, self.key)
+        found = await self._cluster.find_version(self.found.bucket.name, self.key)
         return None if found is None else Replica(self._cluster, self._remote, self.delivery.link, self.key, found)
 
-    async def is_kept(self) -> bool:
+    async def is_retained_by_target(self) -> bool:
         """Return whether the target can be expected to have this replica. A target without versioning keeps only
         current versions."""
         return self.found.current or (
-            (self.delivery.version_id != NULL or (self.found.version.null and self._remote.keeps_originals))
-            and await keeps_versions(self._remote, default=bool(self.delivery.version_id))
+            (self.delivery.version_id != NULL_VERSION_ID or (self.found.version.null and self._remote.keeps_originals))
+            and await is_versioning_enabled(self._remote, default=bool(self.delivery.version_id))
         )
 
-    async def is_unchanged(self) -> bool:
+    async def is_source_unchanged(self) -> bool:
         """Reread the version and return whether it is unchanged, in which case the target's responses still apply to
         it."""
         version = self.found.version
-        again = await self._cluster.find(
-            self.found.bucket.name, self.key, Which(None if version.null else version.revision)
+        again = await self._cluster.find_version(
+            self.found.bucket.name, self.key, VersionSelector(None if version.null else version.revision)
         )
         return again is not None and (again.version, again.current) == (version, self.found.current)
 
-    def _may_be_later(self, shown: Message) -> bool:
+    def _may_be_later(self, target_headers: Message) -> bool:
         """Return whether an object without an origin may be newer than this version.
 
         If the dates are too close to tell, the revision of the original decides.
         """
-        precedes_original = self._may_have_original and 0 < _revision(shown) < self.origin.revision
-        return _date_ms(shown) + (0 if precedes_original else _CLOCKS_MS) > self.origin.order_ms
+        precedes_original = (
+            self._may_have_original and 0 < _revision_from_headers(target_headers) < self.origin.revision
+        )
+        return (
+            _last_modified_ms(target_headers) + (0 if precedes_original else _CLOCK_TOLERANCE_MS) > self.origin.order_ms
+        )
 
-    def _origin_in(self, shown: Message) -> VersionOrigin | None:
-        return maybe_origin(shown.get(self._origin_header, ""))
+    def _parse_origin(self, target_headers: Message) -> VersionOrigin | None:
+        return maybe_parse_origin(target_headers.get(self._origin_header, ""))
 
-    def _source(self, cluster_id: str) -> str:
+    def _source_id(self, cluster_id: str) -> str:
         """Return the `source` field of an origin, a hash of the cluster and the bucket.
 
         For stores other than Trilith the hash includes the key, because a copy of an object there inherits the origin.
@@ -224,31 +235,31 @@ class Replica:
         return blake3(f"{cluster_id}/{bucket.bucket_id}/{bucket.created_ms}/{key}".encode()).hexdigest(16)
 
 
-async def keeps_versions(remote: Remote, *, default: bool) -> bool:
+async def is_versioning_enabled(remote: RemoteTarget, *, default: bool) -> bool:
     """Return whether the target's bucket has versioning enabled, or `default` if the access key may not read that
     setting."""
     try:
-        found = await remote.run(lambda client: client.document(path_of(remote.target.bucket), {"versioning": ""}))
+        found = await remote.run(lambda client: client.get_xml(s3_path(remote.target.bucket), {"versioning": ""}))
     except Refused as error:
-        return default and status_of(error) == "403"
+        return default and http_status_of(error) == "403"
     return found.value("Status") == "Enabled"
 
 
-def id_in(shown: Message) -> str:
+def version_id_from_headers(target_headers: Message) -> str:
     """Return the version id in the headers of a response."""
-    return shown.get("x-amz-version-id", NULL)
+    return target_headers.get("x-amz-version-id", NULL_VERSION_ID)
 
 
-def stated_revision(shown: Message) -> int:
+def reported_revision(target_headers: Message) -> int:
     """Return the revision that a Trilith target reports for a replica that keeps its original version id, or 0."""
-    text = shown.get(REVISION, "")
+    text = target_headers.get(REVISION, "")
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else 0
 
 
-def _revision(shown: Message) -> int:
-    return stated_revision(shown) or revision_in(id_in(shown))
+def _revision_from_headers(target_headers: Message) -> int:
+    return reported_revision(target_headers) or revision_from_version_id(version_id_from_headers(target_headers))
 
 
-def _date_ms(shown: Message) -> int:
-    date = parsedate_tz(shown.get("last-modified", ""))
+def _last_modified_ms(target_headers: Message) -> int:
+    date = parsedate_tz(target_headers.get("last-modified", ""))
     return 0 if date is None or not 1970 <= date[0] <= 9999 else 1000 * mktime_tz(date)

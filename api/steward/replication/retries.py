@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 
 from cluster.backoff import Backoff
-from metaraft.protocol.replication import Waiting
+from metaraft.protocol.replication import BacklogEntry
 
 KEYS_MAX = 10_000
 """The maximum number of keys per link with their own backoff. All other failed keys share one backoff."""
@@ -20,7 +20,7 @@ _SHARED_PAUSE = 5.0
 
 
 @dataclass(slots=True)
-class _Failures:
+class _KeyFailures:
     revision: int
     first_at: float
     due_at: float = 0.0
@@ -29,20 +29,20 @@ class _Failures:
     uploaded_at: tuple[float, ...] = (-math.inf,) * len(_UPLOAD_PAUSES)  # times of the most recent uploads
 
 
-class Retries:
+class RetrySchedule:
     """The retry schedule for the failed keys of one link. `others_at` is the retry time for keys without their own
     backoff."""
 
     def __init__(self, backoff: Backoff) -> None:
         self.others_at = -math.inf
         self._backoff = backoff
-        self._keys: dict[str, _Failures] = {}
+        self._keys: dict[str, _KeyFailures] = {}
 
-    def is_due(self, waiting: Waiting, now: float, *, with_others: bool) -> bool:
-        failures = self._of(waiting)
+    def is_due(self, waiting: BacklogEntry, now: float, *, with_others: bool) -> bool:
+        failures = self._failures_of(waiting)
         return (with_others or not waiting.error) if failures is None else now >= failures.due_at
 
-    def note_failure(self, waiting: Waiting, now: float, *, uploads: int) -> bool:
+    def record_failure(self, waiting: BacklogEntry, now: float, *, uploads: int) -> bool:
         """Record a failed attempt and schedule the retry.
 
         Returns whether the version has failed for so long or so often that the cause is probably permanent.
@@ -53,27 +53,29 @@ class Retries:
             return bool(waiting.error)
         # Assumes that a previous steward already uploaded it.
         earlier = len(_UPLOAD_PAUSES) - 1 if waiting.failed else 0
-        failures = self._keys[waiting.key] = self._of(waiting) or _Failures(waiting.revision, now, uploads=earlier)
+        failures = self._keys[waiting.key] = self._failures_of(waiting) or _KeyFailures(
+            waiting.revision, now, uploads=earlier
+        )
         failures.attempts += 1
-        pause_s = self._backoff.after(failures.attempts)
+        pause_s = self._backoff.delay_after(failures.attempts)
         for _ in range(uploads):
             pause_s = longest_s * _UPLOAD_PAUSES[failures.uploads % len(_UPLOAD_PAUSES)]
             failures.uploads += 1
             failures.uploaded_at = (*failures.uploaded_at[1:], now)
-        failures.due_at = max(now + pause_s, self._allowed_at(failures))
+        failures.due_at = max(now + pause_s, self._next_upload_allowed_at(failures))
         lasts = failures.attempts >= len(_UPLOAD_PAUSES) and now - failures.first_at >= longest_s
-        return lasts or now < self._allowed_at(failures)
+        return lasts or now < self._next_upload_allowed_at(failures)
 
-    def note_success(self, key: str) -> None:
+    def record_success(self, key: str) -> None:
         self._keys.pop(key, None)
 
-    def hasten(self, now: float) -> bool:
+    def retry_early(self, now: float) -> bool:
         """Make each key due as soon as the limit on repeated uploads allows, and return whether all keys are due now.
 
         The backoff for their later failures is not reset.
         """
         for failures in self._keys.values():
-            failures.due_at = self._allowed_at(failures)
+            failures.due_at = self._next_upload_allowed_at(failures)
         return now >= self.others_at and all(now >= failures.due_at for failures in self._keys.values())
 
     def clear(self) -> None:
@@ -81,9 +83,9 @@ class Retries:
         self.others_at = -math.inf
         self._keys.clear()
 
-    def _allowed_at(self, failures: _Failures) -> float:
+    def _next_upload_allowed_at(self, failures: _KeyFailures) -> float:
         return failures.uploaded_at[0] + sum(_UPLOAD_PAUSES) * self._backoff.longest_s
 
-    def _of(self, waiting: Waiting) -> _Failures | None:
+    def _failures_of(self, waiting: BacklogEntry) -> _KeyFailures | None:
         failures = self._keys.get(waiting.key)
         return failures if failures is not None and failures.revision == waiting.revision else None

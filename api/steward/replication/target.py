@@ -16,33 +16,33 @@ from typing import Any
 
 import trio
 
-from api.client.http import PIECE_BYTES, Response, status_of
-from api.client.s3 import S3Client, path_of
+from api.client.http import PIECE_BYTES, Response, http_status_of
+from api.client.s3 import S3Client, s3_path
 from api.core.events.senders import Destination
-from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, lack_in
+from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_originals_unsupported
 from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
 from api.runtime.http.messages import Buffer
-from api.runtime.http.version_ids import NULL
-from api.runtime.workers.throttle import Pace
+from api.runtime.http.version_ids import NULL_VERSION_ID
+from api.runtime.workers.throttle import BandwidthLimiter
 from api.steward.replication.client import TargetClient
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import KIB, MIB
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.targets import Target
 
-PARALLEL = 16
+PARALLEL_KEYS_MAX = 16
 """The maximum number of keys sent to one target concurrently (300 small objects a second at a round trip of 50 ms)."""
 
-WINDOW = 128
+KEYS_IN_PROGRESS_MAX = 128
 """The maximum number of keys in progress for one target. Most of them wait for a connection or for a batched commit."""
 
-PARTS_PARALLEL = 8
+PARALLEL_PARTS_MAX = 8
 """The maximum number of parts sent to one target concurrently, in addition to one part for each key."""
 
 RETRY_AFTER_S_MAX = 600.0
 """The longest pause that a target can request with Retry-After."""
 
-SILENCE_S = 30.0
+CONNECTION_TIMEOUT_S = 30.0
 """The timeout for a connection to the target on which no data moves."""
 
 RESPONSE_BYTES_MAX = 4 * MIB
@@ -55,13 +55,13 @@ version ids."""
 _IDLE_S = 4.0
 """The maximum idle time of a connection that is reused, because many servers close idle connections after 5 s."""
 
-_WHOLE_BYTES_MAX = 256 * KIB
+_BUFFERED_BODY_BYTES_MAX = 256 * KIB
 """The maximum size of a body that is read into memory before its request, which avoids the pipe to the client's
 thread."""
 
-_THROTTLED = ("SlowDown", "Http503", "ServiceUnavailable")
+_THROTTLING_CODES = ("SlowDown", "Http503", "ServiceUnavailable")
 
-_REASONS = {
+_REASON_BY_STATUS = {
     "301": "the bucket is in another region",
     "400": "the region may be wrong, or the session token may have expired",
     "403": "the access key is wrong or has expired, or lacks the permission s3:ListBucket",
@@ -71,7 +71,7 @@ _REASONS = {
 type Body = AbstractAsyncContextManager[AsyncIterator[Buffer]]
 
 
-def checked_id(text: str) -> str:
+def check_id_length(text: str) -> str:
     """Check the length of a version or upload id from the target, and return the id. Raises Unavailable (BadAnswer)."""
     if len(text) > ID_CHARACTERS_MAX:
         raise Unavailable(
@@ -83,13 +83,13 @@ def checked_id(text: str) -> str:
 class _Client(TargetClient):
     def __init__(self, target: Target, destination: Destination) -> None:
         super().__init__(target, destination)
-        self._timeout_s, self._attempts = SILENCE_S, 1
+        self._timeout_s, self._attempts = CONNECTION_TIMEOUT_S, 1
         self.abandoned = threading.Event()
 
     def call(self, method: str, path: str, **options: Any) -> Response:
         response = super().call(method, path, **options)
         response.body_bytes_max = RESPONSE_BYTES_MAX
-        checked_id(response.headers.get("x-amz-version-id", "null"))
+        check_id_length(response.headers.get("x-amz-version-id", "null"))
         return response
 
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
@@ -115,7 +115,7 @@ class _Pipe:
 
 
 @dataclass(slots=True)
-class Trial:
+class CachedTrial:
     """The cached result of a feature trial (`api.steward.replication.abilities`), which expires at the time `until`."""
 
     lock: trio.Lock = field(default_factory=trio.Lock)
@@ -123,13 +123,14 @@ class Trial:
     until: float = -math.inf
 
 
-class Remote:
+class RemoteTarget:
     """The async client for one replication target. Its methods raise the errors of `S3Client`.
 
     `is_trilith` and `why_no_originals` are set by `probe`.
 
-    `lacks` contains the optional S3 features that the target has refused. `confirmed` contains the shapes of metadata
-    that the target is known to preserve. `has_litter` means that a trial could not clean up after itself.
+    `unsupported_features` contains the optional S3 features that the target has refused. `confirmed_shapes` contains
+    the shapes of metadata that the target is known to preserve. `has_trial_leftovers` means that a trial could not
+    clean up after itself.
 
     If the target throttles a request with Retry-After, all later requests wait for that time.
 
@@ -137,34 +138,35 @@ class Remote:
     """
 
     def __init__(
-        self, target: Target, destination: Destination, pace: Pace | None = None, fraction: float = 1.0
+        self, target: Target, destination: Destination, pace: BandwidthLimiter | None = None, fraction: float = 1.0
     ) -> None:
         self.target = target
-        self.window = trio.Semaphore(WINDOW)
-        self.slots = trio.Semaphore(PARALLEL)
-        self.express_slots = trio.Semaphore(PARALLEL)  # for new writes while existing versions are being copied
+        self.window = trio.Semaphore(KEYS_IN_PROGRESS_MAX)
+        self.slots = trio.Semaphore(PARALLEL_KEYS_MAX)
+        # For new writes while existing versions are being copied.
+        self.express_slots = trio.Semaphore(PARALLEL_KEYS_MAX)
         self.is_trilith = False
-        self.why_no_originals = lack_in(None)
-        self.part_slots = trio.Semaphore(PARTS_PARALLEL)
-        self.lacks: set[Hashable] = set()
-        self.confirmed: set[Hashable] = set()
-        self.trials: defaultdict[Hashable, Trial] = defaultdict(Trial)
-        self.has_litter = False
+        self.why_no_originals = why_originals_unsupported(None)
+        self.part_slots = trio.Semaphore(PARALLEL_PARTS_MAX)
+        self.unsupported_features: set[Hashable] = set()
+        self.confirmed_shapes: set[Hashable] = set()
+        self.trials: defaultdict[Hashable, CachedTrial] = defaultdict(CachedTrial)
+        self.has_trial_leftovers = False
         self.new_keys = 0  # number of consecutive keys that did not exist at the target
-        self.guards_new_keys: bool | None = None  # whether the target enforces If-None-Match; None until tested
+        self.enforces_if_none_match: bool | None = None  # whether the target enforces If-None-Match; None until tested
         self._is_reached = False
         self._resume_at = -math.inf
         self._destination = destination
         self._idle: list[tuple[float, _Client]] = []
         self._threads = trio.CapacityLimiter(math.inf)  # unlimited, because `slots` limits the threads per target
-        self._pace, self._fraction = pace or Pace(), fraction
+        self._pace, self._fraction = pace or BandwidthLimiter(), fraction
         self._in_flight: dict[trio.Event, _Pipe | None] = {}
 
     def stop(self) -> None:
         """Stop starting requests and sending bodies. The affected tasks block until they are cancelled."""
         self._resume_at = math.inf
 
-    async def wait_responses(self) -> None:
+    async def wait_for_responses(self) -> None:
         """After `stop`, wait for the requests that may still take effect at the target. Incomplete uploads cannot, and
         are skipped."""
         for ended, pipe in list(self._in_flight.items()):
@@ -183,28 +185,30 @@ class Remote:
             return
         self._is_reached = False
         try:
-            response = await self.request("HEAD", path_of(self.target.bucket), None, {KEEPS_ORIGINALS: "?"})
+            response = await self.request("HEAD", s3_path(self.target.bucket), None, {KEEPS_ORIGINALS: "?"})
         except Refused as error:
-            reason = _REASONS.get(status_of(error), error.message)
-            if region := (error.detail or {}).get("region") if status_of(error) in ("301", "400") else None:
+            reason = _REASON_BY_STATUS.get(http_status_of(error), error.message)
+            if region := (error.detail or {}).get("region") if http_status_of(error) in ("301", "400") else None:
                 reason = f"the bucket is in the region {region}"
             message = f"the bucket {self.target.bucket!r} at {self.target.url} cannot be used: {reason}"
             raise Refused("BadTarget", message) from error
         self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
-        self.why_no_originals = lack_in(response.get(KEEPS_ORIGINALS))
+        self.why_no_originals = why_originals_unsupported(response.get(KEEPS_ORIGINALS))
 
     @property
     def keeps_originals(self) -> bool:
         """Whether replicas at this target keep the version ids, dates and ETags of their source versions."""
         return self.is_trilith and not self.why_no_originals
 
-    def version_query(self, which: str) -> dict[str, str]:
+    def version_query(self, version_id: str) -> dict[str, str]:
         """Return the query parameters that select a version at the target, or the current object if the id is empty.
 
         Unless the target keeps original version ids, the id `null` means that it is unversioned, so the current object
         is selected.
         """
-        return {"versionId": which} if which and (which != NULL or self.keeps_originals) else {}
+        return (
+            {"versionId": version_id} if version_id and (version_id != NULL_VERSION_ID or self.keeps_originals) else {}
+        )
 
     async def request(
         self,
@@ -222,16 +226,20 @@ class Remote:
         """
         options = {"query": query, "headers": headers, "size": size}
         if body is None:
-            return await self.run(lambda client: client.headers(method, path, **options))
+            return await self.run(lambda client: client.call_for_headers(method, path, **options))
         await self._wait_while_throttled()  # wait before the body is buffered in memory
-        if size is not None and size <= _WHOLE_BYTES_MAX and not self.target.bytes_per_s:
+        if size is not None and size <= _BUFFERED_BODY_BYTES_MAX and not self.target.bytes_per_s:
             async with body as pieces:
-                whole = b"".join([bytes(piece) async for piece in pieces])
-            return await self.run(lambda one: one.headers(method, path, body=lambda: io.BytesIO(whole), **options))
+                data = b"".join([bytes(piece) async for piece in pieces])
+            return await self.run(
+                lambda one: one.call_for_headers(method, path, body=lambda: io.BytesIO(data), **options)
+            )
         pipe = _Pipe(size or 0)
-        async with open_tasks() as nursery:
-            nursery.start_soon(self._fill, pipe, body)
-            received = await self.run(lambda client: client.headers(method, path, body=lambda: pipe, **options), pipe)
+        async with open_unwrapping_nursery() as nursery:
+            nursery.start_soon(self._fill_pipe, pipe, body)
+            received = await self.run(
+                lambda client: client.call_for_headers(method, path, body=lambda: pipe, **options), pipe
+            )
             nursery.cancel_scope.cancel()
         return received
 
@@ -261,8 +269,10 @@ class Remote:
             self._idle.append((trio.current_time(), client))
             raise
         except BaseException as error:
-            if isinstance(error, Unavailable) and (status_of(error) == "429" or error.code.startswith(_THROTTLED)):
-                pause_s = min(error.retry_after_s or 0, RETRY_AFTER_S_MAX) if status_of(error) else 0
+            if isinstance(error, Unavailable) and (
+                http_status_of(error) == "429" or error.code.startswith(_THROTTLING_CODES)
+            ):
+                pause_s = min(error.retry_after_s or 0, RETRY_AFTER_S_MAX) if http_status_of(error) else 0
                 self._resume_at = max(self._resume_at, trio.current_time() + pause_s)
             client.abandoned.set()
             client.interrupt()
@@ -279,17 +289,17 @@ class Remote:
         while trio.current_time() < self._resume_at:  # noqa: ASYNC110 - `_resume_at` may change during the sleep
             await trio.sleep_until(self._resume_at)
 
-    async def _fill(self, pipe: _Pipe, body: Body) -> None:
+    async def _fill_pipe(self, pipe: _Pipe, body: Body) -> None:
         rate = self.target.bytes_per_s or math.inf
         # Choose the step size so that each connection sends about once a second.
-        step = int(min(PIECE_BYTES, max(KIB, rate * self._fraction / PARALLEL)))
+        step = int(min(PIECE_BYTES, max(KIB, rate * self._fraction / PARALLEL_KEYS_MAX)))
         with pipe.writer:
             try:
                 async with body as pieces:
                     async for piece in pieces:
-                        whole = bytes(piece)  # copy, because the reader reclaims a buffer that is held for long
-                        for start in range(0, len(whole), step):
-                            some = whole[start : start + step]
+                        data = bytes(piece)  # copy, because the reader reclaims a buffer that is held for long
+                        for start in range(0, len(data), step):
+                            some = data[start : start + step]
                             if self.target.bytes_per_s:
                                 await self._pace.wait(len(some), rate)
                                 await trio.sleep(len(some) / rate)

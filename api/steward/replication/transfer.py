@@ -11,71 +11,74 @@ from email.message import Message
 
 from msgspec.structs import replace
 
-from api.client.http import status_of
+from api.client.http import http_status_of
 from api.client.s3 import S3Client
 from api.client.s3_writes import (
-    lock_in,
+    lock_from_headers,
     put_document,
-    raise_lock,
+    strengthen_lock,
     tagging_document,
 )
 from api.core.access.call import Call
-from api.core.operations.object_reads import Reads
-from api.protocols.s3.formats.replication import REPLICA, origin_text
-from api.runtime.http.version_ids import NULL
+from api.core.operations.object_reads import ObjectReads
+from api.protocols.s3.formats.replication import REPLICA, format_origin
+from api.runtime.http.version_ids import NULL_VERSION_ID
 from api.steward.replication.abilities import (
-    check_key,
-    guards_new_keys,
-    keeps,
-    lack_of_lock,
-    lack_of_tags,
-    loss_refused,
+    check_key_supported,
+    enforces_if_none_match,
+    loss_not_allowed_error,
+    target_preserves,
+    why_lock_unsupported,
+    why_tags_unsupported,
 )
-from api.steward.replication.comparison import changed_headers, covers, differences, tags_of
-from api.steward.replication.description import ORIGIN, plain_description
-from api.steward.replication.replica import Replica, id_in, stated_revision
-from api.steward.replication.target import Remote
-from api.steward.replication.writer import Writer
+from api.steward.replication.comparison import changed_headers, find_differences, lock_satisfies, read_replica_tags
+from api.steward.replication.description import ORIGIN_METADATA_HEADER, simple_metadata_shape
+from api.steward.replication.replica import Replica, reported_revision, version_id_from_headers
+from api.steward.replication.target import RemoteTarget
+from api.steward.replication.writer import ReplicaWriter
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.limits import KIB, MIB
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Inline, Parts
-from metaraft.protocol.replication import Delivery, Route
+from metaraft.protocol.replication import Delivery, ReplicationRoute
 
-_ASK_FIRST_BYTES = MIB
+_HEAD_FIRST_ABOVE_BYTES = MIB
 """The size above which a version is sent to another Trilith only after a HEAD has shown that it is missing there."""
 
 _NEW_KEYS_MIN = 32
-_GUESS_BYTES_MAX = 128 * KIB
+_SKIP_HEAD_BYTES_MAX = 128 * KIB
 """The maximum size of a version that is written without a preceding HEAD, after `_NEW_KEYS_MIN` consecutive new keys.
 
 This applies only to stores other than Trilith.
 """
 
-_CONFIRMED_MAX = 1000
+_CONFIRMED_SHAPES_MAX = 1000
 """The maximum number of metadata shapes that are remembered as preserved by a target."""
 
 
 class Transfer:
     """One attempt to create or update the `replica` of a version at the target.
 
-    `new_call` creates the context for a read. `note` records intermediate state, such as the id of a multipart upload.
+    `new_call` creates the context for a read. `record_progress` records intermediate state, such as the id of a
+    multipart upload.
     """
 
     def __init__(
         self,
-        remote: Remote,
-        reads: Reads,
+        remote: RemoteTarget,
+        reads: ObjectReads,
         new_call: Callable[[], Call],
-        note: Callable[[Delivery], Awaitable[None]],
+        record_progress: Callable[[Delivery], Awaitable[None]],
         *,
         replica: Replica,
-        route: Route,
+        route: ReplicationRoute,
     ) -> None:
         key, found, self.delivery = replica.key, replica.found, replica.delivery
-        self._writer = Writer(remote, reads, new_call, self._note_upload, key, found, route, self.delivery.upload_id)
+        self._writer = ReplicaWriter(
+            remote, reads, new_call, self._record_upload, key, found, route, self.delivery.upload_id
+        )
         self._remote = remote
-        self._note = note
+        self._record_progress = record_progress
         self._replica = replica
         self._key = key
         self._version = found.version
@@ -87,7 +90,7 @@ class Transfer:
         return self._writer.has_written
 
     @property
-    def uploads(self) -> int:
+    def wasted_uploads(self) -> int:
         """The number of uploads of the content that were wasted, if this attempt has failed."""
         writer = self._writer
         return 0 if self._replica.is_marker else writer.aborted + (writer.has_written or writer.has_lost_parts)
@@ -99,67 +102,73 @@ class Transfer:
         """
         if self._version.encryption is not None and self._version.encryption.mode == "customer":
             return Delivery(self.delivery.link, "failed")  # only the client has the SSE-C key
-        await check_key(self._remote, self._key)
+        await check_key_supported(self._remote, self._key)
         if self.delivery.version_id or self.delivery.purpose == "change":
-            return await self._follow_change()
-        if (created := await self._maybe_create()) is not None:
+            return await self._replicate_change()
+        if (created := await self._maybe_write_without_head()) is not None:
             return created
-        asks = not self._is_trilith or self._version.size > _ASK_FIRST_BYTES or self._replica.was_restored
-        current = await self._replica.head() if asks else None
+        needs_head = not self._is_trilith or self._version.size > _HEAD_FIRST_ABOVE_BYTES or self._replica.was_restored
+        current = await self._replica.head() if needs_head else None
         self._remote.new_keys = self._remote.new_keys + 1 if current is None else 0
-        if asks and (settled := await self._settled(current)) is not None:
+        if needs_head and (settled := await self._resolve_without_write(current)) is not None:
             return settled
         try:
             written = await self._writer.write(self._replica, current)
         except Refused as error:
             if error.code == "ReplicaSuperseded":
-                return await self._settled(await self._replica.head()) or await self._superseded()
-            if status_of(error) == "412":
+                return (
+                    await self._resolve_without_write(await self._replica.head()) or await self._abort_as_superseded()
+                )
+            if http_status_of(error) == "412":
                 raise Unavailable("TargetChanged", "the object at the target was changed concurrently") from error
             raise
-        delivery = await self._written(written)
-        if self._remote.guards_new_keys is None and self._is_likely_new:
-            self._remote.guards_new_keys = False  # prevents concurrent transfers from repeating the trial
-            self._remote.guards_new_keys = await guards_new_keys(self._remote, self._key)
+        delivery = await self._confirm_write(written)
+        if self._remote.enforces_if_none_match is None and self._is_likely_new:
+            self._remote.enforces_if_none_match = False  # prevents concurrent transfers from repeating the trial
+            self._remote.enforces_if_none_match = await enforces_if_none_match(self._remote, self._key)
         return delivery
 
     # ---- checking the target's existing objects
 
-    async def _follow_change(self) -> Delivery | None:
+    async def _replicate_change(self) -> Delivery | None:
         """Update the existing replica after a change to its version. Returns the new state, or None if a new replica is
         needed."""
         replica, version = self._replica, self._version
         if replica.is_marker:
             return replace(self.delivery, state="completed")
-        if (shown := await replica.find()) is not None:
+        if (replica_headers := await replica.find()) is not None:
             may_be_newly_encrypted = (
                 version.encryption and not version.origin.source and self.delivery.state == "pending"
             )
-            if not may_be_newly_encrypted or "encryption" not in await differences(
-                self._remote, self._key, version, id_in(shown), shown
+            if not may_be_newly_encrypted or "encryption" not in await find_differences(
+                self._remote, self._key, version, version_id_from_headers(replica_headers), replica_headers
             ):
-                return await self._update(id_in(shown), shown)
+                return await self._update_tags_and_lock(version_id_from_headers(replica_headers), replica_headers)
         await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
-        if await replica.is_kept() and not await replica.is_ahead(await replica.head()):
+        if await replica.is_retained_by_target() and not await replica.is_target_ahead(await replica.head()):
             return None
-        return await (self._superseded() if shown is None else self._update(id_in(shown), shown))
+        return await (
+            self._abort_as_superseded()
+            if replica_headers is None
+            else self._update_tags_and_lock(version_id_from_headers(replica_headers), replica_headers)
+        )
 
-    async def _settled(self, current: Message | None) -> Delivery | None:
+    async def _resolve_without_write(self, current: Message | None) -> Delivery | None:
         """Return the version's final state if the target's current object makes a write unnecessary, otherwise None."""
         if current is None:
             if self._replica.is_marker:
                 await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
-            return Delivery(self.delivery.link, "completed", NULL) if self._replica.is_marker else None
+            return Delivery(self.delivery.link, "completed", NULL_VERSION_ID) if self._replica.is_marker else None
         if self._replica.has_origin(current):
-            return await self._update(id_in(current), current)
-        if self._replica.is_followed_by(current) or await self._replica.original() is not None:
-            return await self._superseded()
-        if await self._replica.would_destroy(current):
+            return await self._update_tags_and_lock(version_id_from_headers(current), current)
+        if self._replica.is_superseded_by(current) or await self._replica.head_original() is not None:
+            return await self._abort_as_superseded()
+        if await self._replica.would_destroy_newer_object(current):
             message = "the target has the only copy of an object that is newer than this cluster's backup"
             raise Refused("NewerReplica", f"{message}; `trilith replication verify --repair --overwrite` replaces it")
         return None
 
-    async def _superseded(self) -> Delivery:
+    async def _abort_as_superseded(self) -> Delivery:
         await self._writer.abort()
         return Delivery(self.delivery.link, "superseded")
 
@@ -169,80 +178,82 @@ class Transfer:
     def _is_likely_new(self) -> bool:
         """Whether the key is probably new at the target, so that a HEAD before the write would cost more than it
         saves."""
-        is_small = isinstance(self._version.body, Inline | Parts) and self._version.size <= _GUESS_BYTES_MAX
-        is_plain = is_small and plain_description(self._key, self._version) is not None
+        is_small = isinstance(self._version.body, Inline | Parts) and self._version.size <= _SKIP_HEAD_BYTES_MAX
+        is_plain = is_small and simple_metadata_shape(self._key, self._version) is not None
         return is_plain and not self._is_trilith and self._remote.new_keys >= _NEW_KEYS_MIN
 
-    async def _maybe_create(self) -> Delivery | None:
+    async def _maybe_write_without_head(self) -> Delivery | None:
         """Write without a HEAD, on the condition that the key does not exist at the target. Returns None if nothing was
         written."""
-        if not (self._remote.guards_new_keys and self._is_likely_new):
+        if not (self._remote.enforces_if_none_match and self._is_likely_new):
             return None
         try:
             written = await self._writer.write(self._replica, None)
         except Refused as error:
-            if status_of(error) != "412":
+            if http_status_of(error) != "412":
                 raise
             self._remote.new_keys = 0
             return None
-        return await self._written(written)
+        return await self._confirm_write(written)
 
-    async def _note_upload(self, upload_id: str) -> None:
+    async def _record_upload(self, upload_id: str) -> None:
         self.delivery = replace(self.delivery, state="pending", upload_id=upload_id)
-        await self._note(self.delivery)
+        await self._record_progress(self.delivery)
 
-    async def _written(self, which: str | None) -> Delivery:
+    async def _confirm_write(self, version_id: str | None) -> Delivery:
         """Confirm a write, and return the version's new state.
 
         A store other than Trilith may have ignored part of the request. So the replica's headers are read back, unless
         that store has preserved metadata of the same shape before.
         """
-        remote, kind = self._remote, plain_description(self._key, self._version)
-        if which is not None and (self._is_trilith or self._replica.is_marker or kind in remote.confirmed):
-            return Delivery(self.delivery.link, "completed", which, revision=self._writer.revision)
-        shown = await self._replica.head(which or "")
+        remote, kind = self._remote, simple_metadata_shape(self._key, self._version)
+        if version_id is not None and (self._is_trilith or self._replica.is_marker or kind in remote.confirmed_shapes):
+            return Delivery(self.delivery.link, "completed", version_id, revision=self._writer.revision)
+        replica_headers = await self._replica.head(version_id or "")
         if self._is_trilith:
-            return await self._settled(shown) or Delivery(self.delivery.link, "completed", NULL)
-        if shown is None:
+            return await self._resolve_without_write(replica_headers) or Delivery(
+                self.delivery.link, "completed", NULL_VERSION_ID
+            )
+        if replica_headers is None:
             raise Refused("TargetLacks", "the target accepted the object, but then reported that it does not exist")
-        if ORIGIN in shown and not self._replica.has_origin(shown):
+        if ORIGIN_METADATA_HEADER in replica_headers and not self._replica.has_origin(replica_headers):
             raise Unavailable("TargetChanged", "the object at the target was changed concurrently")
-        if which is None:
-            return await self._update(id_in(shown), shown)
-        completed = await self._compared(which, shown)
-        if kind is not None and len(remote.confirmed) < _CONFIRMED_MAX:
-            remote.confirmed.add(kind)
+        if version_id is None:
+            return await self._update_tags_and_lock(version_id_from_headers(replica_headers), replica_headers)
+        completed = await self._verify_replica(version_id, replica_headers)
+        if kind is not None and len(remote.confirmed_shapes) < _CONFIRMED_SHAPES_MAX:
+            remote.confirmed_shapes.add(kind)
         return completed
 
-    async def _update(self, which: str, shown: Message) -> Delivery:
-        """Update the tags and the lock of an existing replica to match the version. `shown` contains the replica's
-        headers."""
+    async def _update_tags_and_lock(self, version_id: str, replica_headers: Message) -> Delivery:
+        """Update the tags and the lock of an existing replica to match the version. `replica_headers` contains the
+        replica's headers."""
         remote, key, tags, lock = self._remote, self._key, self._version.tags, self._version.lock or Lock()
-        self.delivery = replace(self.delivery, version_id=which, upload_id="")
-        present, there = lock_in(shown), await tags_of(remote, key, which)
-        if not covers(present, lock) and await keeps("lock", lack_of_lock, remote, key):
-            await self._change(
-                lambda client, marks: raise_lock(
-                    client, self._replica.path, remote.version_query(which), present, lock, marks
+        self.delivery = replace(self.delivery, version_id=version_id, upload_id="")
+        current_lock, target_tags = lock_from_headers(replica_headers), await read_replica_tags(remote, key, version_id)
+        if not lock_satisfies(current_lock, lock) and await target_preserves("lock", why_lock_unsupported, remote, key):
+            await self._send_change(
+                lambda client, marks: strengthen_lock(
+                    client, self._replica.path, remote.version_query(version_id), current_lock, lock, marks
                 )
             )
-        if there != tags and await keeps("tags", lack_of_tags, remote, key):
-            query, document = {"tagging": "", **remote.version_query(which)}, tagging_document(tags)
+        if target_tags != tags and await target_preserves("tags", why_tags_unsupported, remote, key):
+            query, document = {"tagging": "", **remote.version_query(version_id)}, tagging_document(tags)
             # An access key that may neither read nor write tags cannot have left any tags to remove.
-            with nullcontext() if tags or there else suppress_refused("AccessDenied"):
-                await self._change(
+            with nullcontext() if tags or target_tags else suppress_refused("AccessDenied"):
+                await self._send_change(
                     lambda client, marks: put_document(client, self._replica.path, query, document, marks)
                 )
-        return await self._compared(which, await self._replica.head(which) or shown)
+        return await self._verify_replica(version_id, await self._replica.head(version_id) or replica_headers)
 
-    async def _change(self, request: Callable[[S3Client, dict[str, str]], object]) -> None:
+    async def _send_change(self, request: Callable[[S3Client, dict[str, str]], object]) -> None:
         """Send a change of tags or lock, with the headers that stop another Trilith from replicating it back.
 
         A Trilith below level 4 refuses these headers. It replicates back only changes to versions that originated
         there, so only those changes must wait for its upgrade.
         """
         if self._is_trilith:
-            marks = {REPLICA: origin_text(replace(self._replica.origin, revision=self._version.revision))}
+            marks = {REPLICA: format_origin(replace(self._replica.origin, revision=self._version.revision))}
             with suppress_refused("InvalidArgument", "NotImplemented"):
                 await self._remote.run(lambda client: request(client, marks))
                 return
@@ -253,17 +264,21 @@ class Transfer:
                 )
         await self._remote.run(lambda client: request(client, {}))
 
-    async def _compared(self, which: str, shown: Message) -> Delivery:
+    async def _verify_replica(self, version_id: str, replica_headers: Message) -> Delivery:
         """Compare the replica with the version, and return the state `completed` if they match.
 
         Raises Refused (TargetLacks) if they differ. The replica's id is recorded even then, so a retry uploads nothing.
         """
-        self.delivery = replace(self.delivery, version_id=which, upload_id="")
-        match await differences(self._remote, self._key, self._version, which, shown):
+        self.delivery = replace(self.delivery, version_id=version_id, upload_id="")
+        match await find_differences(self._remote, self._key, self._version, version_id, replica_headers):
             case ["size", *_]:
-                sizes = f"{shown['content-length'][:20]} bytes instead of {self._version.size}"
+                sizes = f"{replica_headers['content-length'][:20]} bytes instead of {self._version.size}"
                 raise Refused("TargetLacks", f"the target does not keep the content: the replica has {sizes}")
             case [loss, *_]:
-                what = ", ".join(changed_headers(self._version, shown))[:200] if loss == "headers" else f"its {loss}"
-                raise loss_refused(self._remote.target, loss, f"the replica differs in {what}")
-        return Delivery(self.delivery.link, "completed", which, revision=stated_revision(shown))
+                what = (
+                    ", ".join(changed_headers(self._version, replica_headers))[:200]
+                    if loss == "headers"
+                    else f"its {loss}"
+                )
+                raise loss_not_allowed_error(self._remote.target, loss, f"the replica differs in {what}")
+        return Delivery(self.delivery.link, "completed", version_id, revision=reported_revision(replica_headers))

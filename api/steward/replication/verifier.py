@@ -14,34 +14,42 @@ from urllib.parse import unquote_plus
 
 import trio
 
-from api.client.s3 import S3Client, path_of
+from api.client.s3 import S3Client, s3_path
 from api.core.operations.replication.configuration import decode, encode
 from api.runtime.http.content_check import CHECK_CONTENT, UNREADABLE
 from api.runtime.http.ranges import Span
-from api.runtime.http.version_ids import id_of
-from api.runtime.workers.throttle import Pace
-from api.steward.replication.abilities import check_key
-from api.steward.replication.comparison import differences
-from api.steward.replication.replica import Replica, id_in
-from api.steward.replication.source import Cluster
-from api.steward.replication.target import Remote
+from api.runtime.http.version_ids import version_id_of
+from api.runtime.workers.throttle import BandwidthLimiter
+from api.steward.replication.abilities import check_key_supported
+from api.steward.replication.comparison import find_differences
+from api.steward.replication.replica import Replica, version_id_from_headers
+from api.steward.replication.source import SourceCluster
+from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import GIB, KEY_BYTES_MAX, KIB
-from cluster.tasks import open_tasks
-from metaraft.protocol.commands.replication import NoteVerified, ReplicaRepair
-from metaraft.protocol.model import Which
+from cluster.tasks import open_unwrapping_nursery
+from metaraft.protocol.commands.replication import RecordVerificationStep, ReplicaRepair
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions
 from metaraft.protocol.queries.replication import GetReplication, ListBacklog
-from metaraft.protocol.replication import Difference, DifferenceKind, Link, Position, Route, Verification, route_of
+from metaraft.protocol.replication import (
+    Difference,
+    DifferenceKind,
+    Link,
+    ReplicationRoute,
+    Verification,
+    VerificationCursor,
+    matching_route,
+)
 
-PAGE = 100
+STEP_ITEMS_MAX = 100
 """The number of versions or keys that one verification step handles."""
 
-READ_BYTES_MAX = GIB
+STEP_READ_BYTES_MAX = GIB
 """The amount of content after which a verification step finishes early, so that little is repeated after a steward
 failover."""
 
-PARALLEL = 8
+PARALLEL_COMPARISONS_MAX = 8
 """The number of versions that are compared concurrently. The target's other connections stay free for the backlog."""
 
 _ATTEMPTS = 3
@@ -62,11 +70,13 @@ class _Finding(NamedTuple):
 class Verifier:
     """Runs the verification of a replication link. `probe` returns whether the target is usable."""
 
-    def __init__(self, cluster: Cluster, remote: Remote, link: Link, probe: Callable[[], Awaitable[bool]]) -> None:
+    def __init__(
+        self, cluster: SourceCluster, remote: RemoteTarget, link: Link, probe: Callable[[], Awaitable[bool]]
+    ) -> None:
         self._cluster, self._remote, self._link, self._probe = cluster, remote, link, probe
-        self._routes: tuple[Route, ...] = ()
-        self._asked_routes: tuple[Route, ...] = ()  # what the rules request, regardless of who set them
-        self._limiter, self._pace = trio.Semaphore(PARALLEL), Pace()
+        self._routes: tuple[ReplicationRoute, ...] = ()
+        self._requested_routes: tuple[ReplicationRoute, ...] = ()  # what the rules request, regardless of who set them
+        self._limiter, self._pace = trio.Semaphore(PARALLEL_COMPARISONS_MAX), BandwidthLimiter()
 
     async def run(self) -> None:
         """Run steps until the verification finishes or has to wait. Raises the errors of the metadata client and the
@@ -77,10 +87,16 @@ class Verifier:
             if link is None or found.rules is None or (job := link.verification) is None or job.position is None:
                 return
             has_older = since_ms is not None and since_ms <= job.date_ms and not link.failed
-            if link.scan is not None or (has_older and job.position == Position()):
+            if link.scan is not None or (has_older and job.position == VerificationCursor()):
                 return
-            self._link, self._routes, self._asked_routes = link, found.rules.routes, encode(decode(found.rules)).routes
-            step = await (self._versions if job.position.side == "source" else self._keys)(job, job.position)
+            self._link, self._routes, self._requested_routes = (
+                link,
+                found.rules.routes,
+                encode(decode(found.rules)).routes,
+            )
+            step = await (self._verify_source_page if job.position.side == "source" else self._verify_target_page)(
+                job, job.position
+            )
             # Rules out a missing bucket, which looks like missing keys.
             if step.differences and not await self._probe():
                 return
@@ -88,31 +104,35 @@ class Verifier:
 
     # ---- checking the source's versions
 
-    async def _versions(self, job: Verification, position: Position) -> NoteVerified:
-        query = ListVersions(self._link.bucket, after_key=position.after, after_revision=position.revision, limit=PAGE)
+    async def _verify_source_page(self, job: Verification, position: VerificationCursor) -> RecordVerificationStep:
+        query = ListVersions(
+            self._link.bucket, after_key=position.after, after_revision=position.revision, limit=STEP_ITEMS_MAX
+        )
         page = await self._cluster.meta.read(query)
-        following = Position("target") if page.next_after is None else Position("source", *page.next_after)
+        following = (
+            VerificationCursor("target") if page.next_after is None else VerificationCursor("source", *page.next_after)
+        )
         results: list[tuple[ListedVersion, _Finding | None]] = []
         size = 0
-        async with open_tasks() as nursery:
+        async with open_unwrapping_nursery() as nursery:
             for one in page.versions:
-                nursery.start_soon(self._check, job, one, results)
-                if job.reads and (size := size + one.size) > READ_BYTES_MAX:
-                    following = Position("source", one.key, one.revision)
+                nursery.start_soon(self._check_version, job, one, results)
+                if job.reads and (size := size + one.size) > STEP_READ_BYTES_MAX:
+                    following = VerificationCursor("source", one.key, one.revision)
                     break
         results.sort(key=lambda result: (result[0].key, result[0].revision))
         found = [(one, finding) for one, finding in results if finding is not None]
         repairable = (
             ("missing", "differs", "not_deleted", *(("newer",) if job.overwrites else ())) if job.repairs else ()
         )
-        return NoteVerified(
+        return RecordVerificationStep(
             self._link.link_id,
             job.turn,
             following,
             checked=len(results),
             checked_bytes=sum(one.size for one, _ in results),
             differences=tuple(
-                Difference(kind, one.key, id_of(one), detail[:_DETAIL_CHARACTERS_MAX])
+                Difference(kind, one.key, version_id_of(one), detail[:_DETAIL_CHARACTERS_MAX])
                 for one, (kind, detail, _) in found
             ),
             repairs=tuple(
@@ -124,41 +144,45 @@ class Verifier:
             epoch=self._cluster.epoch,
         )
 
-    async def _check(
+    async def _check_version(
         self, job: Verification, one: ListedVersion, results: list[tuple[ListedVersion, _Finding | None]]
     ) -> None:
         """Compare one version with its replica and append the result, if the rules say that the target should have
         it."""
         async with self._limiter, self._remote.slots:
-            found = await self._cluster.find(self._link.bucket, one.key, Which(None if one.null else one.revision))
+            found = await self._cluster.find_version(
+                self._link.bucket, one.key, VersionSelector(None if one.null else one.revision)
+            )
             if found is None:
                 return
             replica = Replica(self._cluster, self._remote, self._link.link_id, one.key, found)
-            if self._is_meant(replica):
-                finding = await self._unsent(replica) or await self._compare_with_retries(replica, reads=job.reads)
-                results.append((one, finding if finding is not None and await replica.is_unchanged() else None))
+            if self._should_be_replicated(replica):
+                finding = await self._finding_if_unsent(replica) or await self._compare_with_retries(
+                    replica, reads=job.reads
+                )
+                results.append((one, finding if finding is not None and await replica.is_source_unchanged() else None))
 
-    def _is_meant(self, replica: Replica) -> bool:
+    def _should_be_replicated(self, replica: Replica) -> bool:
         version = replica.found.version
-        route = route_of(self._asked_routes, self._link.target, replica.key, version.tags)
+        route = matching_route(self._requested_routes, self._link.target, replica.key, version.tags)
         if route is None or (version.encryption_mode == "kms" and not route.kms):
             return False
-        if version.delivery(self._link.link_id) is not None:
+        if version.delivery_on_link(self._link.link_id) is not None:
             return True
         return route.existing and (not replica.is_marker or (route.markers and bool(version.origin.source)))
 
-    async def _unsent(self, replica: Replica) -> _Finding | None:
+    async def _finding_if_unsent(self, replica: Replica) -> _Finding | None:
         """Return the finding for a version that is excluded from replication or still in the backlog, otherwise
         None."""
         version, link = replica.found.version, self._link
-        route = route_of(self._routes, link.target, replica.key, version.tags)
+        route = matching_route(self._routes, link.target, replica.key, version.tags)
         if version.encryption_mode == "customer":
             return _Finding("left_out", "SSE-C")
         if version.encryption_mode == "kms" and route is not None and not route.kms and not replica.delivery.version_id:
             return _Finding("left_out", "SSE-KMS")
         if replica.delivery.state in ("pending", "failed"):
             page = (await self._cluster.meta.read(ListBacklog(link.link_id, replica.key, 1, epoch=0))).waiting
-            if page and page[0].key == replica.key and version.delivery(link.link_id) is not None:
+            if page and page[0].key == replica.key and version.delivery_on_link(link.link_id) is not None:
                 is_held = page[0].error.partition(":")[0] == "NewerReplica"  # the stored error starts with its code
                 return _Finding("newer") if is_held else _Finding("waiting", page[0].error)
         return None
@@ -176,48 +200,57 @@ class Verifier:
             await trio.sleep(attempts * self._cluster.timings.reconnect_s)
 
     async def _compare(self, replica: Replica, *, reads: bool) -> _Finding | None:
-        await check_key(self._remote, replica.key)
-        finding = await (self._compare_current if replica.found.current else self._compare_older)(replica, reads)
-        if finding is not None and not finding.replica_id and await replica.is_ahead(await replica.head()):
+        await check_key_supported(self._remote, replica.key)
+        finding = await (self._compare_current if replica.found.current else self._compare_noncurrent)(replica, reads)
+        if finding is not None and not finding.replica_id and await replica.is_target_ahead(await replica.head()):
             return _Finding("newer")  # a repair would hide or destroy the target's newer object
         return finding
 
     async def _compare_current(self, replica: Replica, reads: bool) -> _Finding | None:
-        shown = await replica.head(headers=CHECK_CONTENT)
+        replica_headers = await replica.head(headers=CHECK_CONTENT)
         if replica.is_marker:
-            return None if shown is None else _Finding("not_deleted")
-        if shown is None:
+            return None if replica_headers is None else _Finding("not_deleted")
+        if replica_headers is None:
             return _Finding("missing")
-        if not replica.is_in(shown):
+        if not replica.matches(replica_headers):
             return _Finding("differs", "a different object is current at the target")
-        return await self._compare_with(replica, shown, reads)
+        return await self._compare_with_headers(replica, replica_headers, reads)
 
-    async def _compare_older(self, replica: Replica, reads: bool) -> _Finding | None:
+    async def _compare_noncurrent(self, replica: Replica, reads: bool) -> _Finding | None:
         if replica.is_marker:  # a noncurrent delete marker has no effect
             return None
-        if (shown := await replica.find(CHECK_CONTENT)) is not None:
-            return await self._compare_with(replica, shown, reads)
-        if not await replica.is_kept():
+        if (replica_headers := await replica.find(CHECK_CONTENT)) is not None:
+            return await self._compare_with_headers(replica, replica_headers, reads)
+        if not await replica.is_retained_by_target():
             return None
-        if not replica.delivery.version_id and (shown := await replica.search(CHECK_CONTENT)) is not None:
-            return await self._compare_with(replica, shown, reads)
+        if (
+            not replica.delivery.version_id
+            and (replica_headers := await replica.search_versions(CHECK_CONTENT)) is not None
+        ):
+            return await self._compare_with_headers(replica, replica_headers, reads)
         return _Finding("missing")
 
-    async def _compare_with(self, replica: Replica, shown: Message, reads: bool) -> _Finding | None:
-        version, which = replica.found.version, id_in(shown)
-        names: list[str] = [*await differences(self._remote, replica.key, version, which, shown)]
-        etag = shown.get("etag", "").strip('"')
-        is_plain = version.encryption is None and "x-amz-server-side-encryption" not in shown
+    async def _compare_with_headers(self, replica: Replica, replica_headers: Message, reads: bool) -> _Finding | None:
+        version, version_id = replica.found.version, version_id_from_headers(replica_headers)
+        names: list[str] = [*await find_differences(self._remote, replica.key, version, version_id, replica_headers)]
+        etag = replica_headers.get("etag", "").strip('"')
+        is_plain = version.encryption is None and "x-amz-server-side-encryption" not in replica_headers
         is_comparable = is_plain and not version.has_given_etag
         has_other_md5 = is_comparable and etag != version.etag and all(map(_MD5.fullmatch, (etag, version.etag)))
-        if has_other_md5 or UNREADABLE in shown or (reads and not await self._has_content(replica, which)):
+        if (
+            has_other_md5
+            or UNREADABLE in replica_headers
+            or (reads and not await self._content_matches(replica, version_id))
+        ):
             names.append("content")
-        return _Finding("differs", ", ".join(names), which if {*names} <= {"tags", "lock"} else "") if names else None
+        return (
+            _Finding("differs", ", ".join(names), version_id if {*names} <= {"tags", "lock"} else "") if names else None
+        )
 
-    async def _has_content(self, replica: Replica, which: str) -> bool:
-        def digest_there(client: S3Client) -> bytes:
+    async def _content_matches(self, replica: Replica, version_id: str) -> bool:
+        def digest_replica(client: S3Client) -> bytes:
             digest = hashlib.sha256()
-            for piece in client.call("GET", replica.path, query=self._remote.version_query(which)).pieces():
+            for piece in client.call("GET", replica.path, query=self._remote.version_query(version_id)).iter_pieces():
                 digest.update(piece)
             return digest.digest()
 
@@ -226,15 +259,15 @@ class Verifier:
             await self._pace.wait(size, rate)
         unlocked = await reads.unlock(replica.found, replica.key, None, new_call())
         here = await reads.digest(unlocked.found, Span(0, size), ("SHA256",), new_call(), unlocked.key)
-        return here.values["SHA256"] == await self._remote.run(digest_there)
+        return here.values["SHA256"] == await self._remote.run(digest_replica)
 
     # ---- checking the target's keys
 
-    async def _keys(self, job: Verification, position: Position) -> NoteVerified:
+    async def _verify_target_page(self, job: Verification, position: VerificationCursor) -> RecordVerificationStep:
         link = self._link
         try:
             keys, token = await self._remote.run(
-                lambda client: _list(client, self._remote.target.bucket, position.after)
+                lambda client: _list_target_keys(client, self._remote.target.bucket, position.after)
             )
         except TrilithError as error:
             if not isinstance(error, Refused) and error.code != "BadAnswer":
@@ -242,25 +275,31 @@ class Verifier:
             failure = Difference(
                 "unreadable", "", "", f"cannot list the target's bucket: {error.message}"[:_DETAIL_CHARACTERS_MAX]
             )
-            return NoteVerified(link.link_id, job.turn, None, differences=(failure,), epoch=self._cluster.epoch)
+            return RecordVerificationStep(
+                link.link_id, job.turn, None, differences=(failure,), epoch=self._cluster.epoch
+            )
         prefixes = tuple(route.prefix for route in self._routes if route.target == link.target)
         extra = [
             Difference("extra", key)
             for key in keys
-            if key.startswith(prefixes) and await self._cluster.find(link.bucket, key) is None
+            if key.startswith(prefixes) and await self._cluster.find_version(link.bucket, key) is None
         ]
-        following = Position("target", token) if token else None
-        return NoteVerified(link.link_id, job.turn, following, differences=tuple(extra), epoch=self._cluster.epoch)
+        following = VerificationCursor("target", token) if token else None
+        return RecordVerificationStep(
+            link.link_id, job.turn, following, differences=tuple(extra), epoch=self._cluster.epoch
+        )
 
 
-def _list(client: S3Client, bucket: str, token: str) -> tuple[list[str], str]:
+def _list_target_keys(client: S3Client, bucket: str, token: str) -> tuple[list[str], str]:
     """Return one page of the target's keys, and the continuation token, which is empty on the last page."""
-    query = {"list-type": "2", "max-keys": str(PAGE), "encoding-type": "url"}
-    page = client.document(path_of(bucket), query | ({"continuation-token": token} if token else {}))
+    query = {"list-type": "2", "max-keys": str(STEP_ITEMS_MAX), "encoding-type": "url"}
+    page = client.get_xml(s3_path(bucket), query | ({"continuation-token": token} if token else {}))
     keys = [node.text for one in page.all("Contents") if (node := one.find("Key")) is not None]
     if page.value("EncodingType") == "url":
         keys = [*map(unquote_plus, keys)]
     is_last, following = page.value("IsTruncated") != "true", page.value("NextContinuationToken") or ""
-    if len(keys) > PAGE or not (is_last or (following != token and 0 < len(following) <= _TOKEN_CHARACTERS_MAX)):
+    if len(keys) > STEP_ITEMS_MAX or not (
+        is_last or (following != token and 0 < len(following) <= _TOKEN_CHARACTERS_MAX)
+    ):
         raise Unavailable("BadAnswer", "a page of the target's listing is too long, or has no valid continuation token")
     return [key[:KEY_BYTES_MAX] for key in keys], "" if is_last else following

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING
 import trio
 
 from api.core.events.registry import read_targets
-from api.core.events.targets import destination_of
-from api.core.operations.object_reads import Reads
+from api.core.events.targets import unseal_destination
+from api.core.operations.object_reads import ObjectReads
 from api.core.operations.replication.states import read_links
-from api.runtime.workers.throttle import SharedPace, throttled
-from api.runtime.workers.worker import Worker, note_error, note_round
-from api.steward.replication.source import Cluster
+from api.runtime.workers.throttle import SharedBandwidthLimiter, throttled
+from api.runtime.workers.worker import Worker, record_error, record_round_completed
+from api.steward.replication.source import SourceCluster
 from cluster import import_lazily
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
-from cluster.idle import doze, note_activity
+from cluster.idle import record_activity, sleep_while_idle
 from cluster.log import get_logger
 from cluster.sealing import Sealer
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.replication import AdvanceLink
@@ -45,7 +45,7 @@ POLL_S = 0.25
 IDLE_POLL_S = 0.5
 """How often the steward polls while the cluster has no replication links. It bounds the delay of the first link."""
 
-QUIET_S = 10.0
+SLOW_POLLING_AFTER_S = 10.0
 """The idle time after which polling slows down, so that all stewards together poll only as often as one.
 
 Idle means that no link has a backlog or has changed.
@@ -60,36 +60,36 @@ SLEEP_PER_STEP = 1.0
 _log = get_logger("steward")
 
 
-def replication_worker(config: Config, meta: Metadata, reads: Reads, sealer: Sealer, share: Share) -> Worker:
-    cluster = Cluster(config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings, share)
-    links = _Links(cluster, sealer)
+def replication_worker(config: Config, meta: Metadata, reads: ObjectReads, sealer: Sealer, share: Share) -> Worker:
+    cluster = SourceCluster(config.cluster_id, MetaCalls(meta, config.timings), reads, config.timings, share)
+    links = _LinkManager(cluster, sealer)
     return Worker("replication", links.run, RETRY_S, finish=links.finish)
 
 
-class _Links:
+class _LinkManager:
     """Starts and stops the sender tasks of all replication links."""
 
-    def __init__(self, cluster: Cluster, sealer: Sealer) -> None:
+    def __init__(self, cluster: SourceCluster, sealer: Sealer) -> None:
         self._cluster = cluster
         self._sealer = sealer
         self._links: dict[int, Link] = {}
         self._polled = trio.Event()
         self._tasks: dict[int, tuple[Target, trio.CancelScope]] = {}
-        self._remotes: dict[Target, remotes.Remote] = {}
+        self._remotes: dict[Target, remotes.RemoteTarget] = {}
         self._changed_at = trio.current_time()
         self._is_finishing = False
 
     async def run(self) -> float:
         """Replicate until a metadata request fails. All transfers then stop, because another steward may take over."""
         try:
-            async with open_tasks() as nursery:
-                nursery.start_soon(self._advance)
+            async with open_unwrapping_nursery() as nursery:
+                nursery.start_soon(self._advance_scans)
                 while True:
                     await self._poll(nursery)
-                    note_round()
-                    is_quiet = trio.current_time() > self._changed_at + QUIET_S
+                    record_round_completed()
+                    is_quiet = trio.current_time() > self._changed_at + SLOW_POLLING_AFTER_S
                     pause_s = POLL_S if self._links else IDLE_POLL_S
-                    await doze(pause_s / self._cluster.share.fraction if is_quiet else pause_s)
+                    await sleep_while_idle(pause_s / self._cluster.share.fraction if is_quiet else pause_s)
         finally:
             self._tasks.clear()
             self._close_remotes(())
@@ -100,8 +100,8 @@ class _Links:
         for remote in self._remotes.values():
             remote.stop()
         for remote in list(self._remotes.values()):
-            with trio.move_on_at(began + remotes.SILENCE_S):
-                await remote.wait_responses()
+            with trio.move_on_at(began + remotes.CONNECTION_TIMEOUT_S):
+                await remote.wait_for_responses()
 
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
@@ -117,21 +117,21 @@ class _Links:
         }
         if links != self._links or any(link.waiting for link in links.values()):
             self._links, self._changed_at = links, trio.current_time()
-            note_activity()
+            record_activity()
         for link_id, (target, scope) in list(self._tasks.items()):
             if wanted.get(link_id) != target:
                 scope.cancel()
         for link_id in wanted.keys() - self._tasks.keys():
             self._tasks[link_id] = wanted[link_id], trio.CancelScope()
-            nursery.start_soon(self._send, links[link_id])
+            nursery.start_soon(self._run_sender, links[link_id])
         self._close_remotes({target for target, _ in self._tasks.values()})
         self._polled.set()
         self._polled = trio.Event()
 
-    async def _send(self, link: Link) -> None:
+    async def _run_sender(self, link: Link) -> None:
         target, scope = self._tasks[link.link_id]
         with scope:
-            sender = senders.LinkSender(self._cluster, link, partial(self._remote, target))
+            sender = senders.LinkSender(self._cluster, link, partial(self._get_remote, target))
             await sender.run(partial(self._next_poll, link.link_id))
         del self._tasks[link.link_id]
 
@@ -141,27 +141,29 @@ class _Links:
             if (link := self._links.get(link_id)) is not None:
                 return link
 
-    def _remote(self, target: Target) -> "remotes.Remote":
+    def _get_remote(self, target: Target) -> "remotes.RemoteTarget":
         """Return the client for a target. All links to one target share its connections and its bandwidth limit.
 
         Raises Refused (NoClusterKey) if the target's credentials cannot be decrypted.
         """
         if target not in self._remotes:
             share = self._cluster.share
-            pace = SharedPace(self._cluster.meta, share, f"target {target.name} {target.bytes_per_s}")
-            self._remotes[target] = remotes.Remote(target, destination_of(target, self._sealer), pace, share.fraction)
+            pace = SharedBandwidthLimiter(self._cluster.meta, share, f"target {target.name} {target.bytes_per_s}")
+            self._remotes[target] = remotes.RemoteTarget(
+                target, unseal_destination(target, self._sealer), pace, share.fraction
+            )
             if self._is_finishing:
                 self._remotes[target].stop()
         return self._remotes[target]
 
-    def _close_remotes(self, but: Collection[Target]) -> None:
-        for target in self._remotes.keys() - but:
+    def _close_remotes(self, keep: Collection[Target]) -> None:
+        for target in self._remotes.keys() - keep:
             self._remotes.pop(target).close()
 
-    async def _advance(self) -> None:
+    async def _advance_scans(self) -> None:
         """Run the scans for existing versions, and delete the backlogs of removed links, until cancelled."""
         while True:
-            tended = filter(self._cluster.tends, self._links.values())
+            tended = filter(self._cluster.is_responsible_for, self._links.values())
             due = [link for link in tended if link.removed or link.scan is not None]
             for link in due:
                 try:
@@ -169,7 +171,7 @@ class _Links:
                         await self._cluster.meta.commit(AdvanceLink(link.link_id, self._cluster.epoch))
                 except TrilithError as error:
                     _log.warning("replication_interrupted", code=error.code, reason=error.message)
-                    note_error(error, f"bucket {link.bucket}")
+                    record_error(error, f"bucket {link.bucket}")
                     await trio.sleep(RETRY_S)
             if not due:
                 await self._polled.wait()

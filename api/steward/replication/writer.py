@@ -4,7 +4,8 @@ The target verifies each request by its Content-MD5. A multipart upload is recor
 that the next attempt can resume it, even on another steward.
 
 A store other than Trilith may refuse conditions, a checksum algorithm, a storage class or parts of unequal size. The
-content is then sent again without that feature, and `Remote.lacks` remembers the refusal for later versions.
+content is then sent again without that feature, and `RemoteTarget.unsupported_features` remembers the refusal for later
+versions.
 """
 
 import time
@@ -16,70 +17,77 @@ from functools import partial
 import trio
 from msgspec.structs import replace
 
-from api.client.http import status_of
+from api.client.http import http_status_of
 from api.client.parts import PART_BYTES_MIN
-from api.client.s3 import path_of
-from api.client.s3_writes import begin_upload, complete_upload, lasting_lock, md5_header, part_element, stored_parts
+from api.client.s3 import s3_path
+from api.client.s3_writes import (
+    begin_upload,
+    complete_upload,
+    list_stored_parts,
+    md5_header,
+    part_element,
+    unexpired_lock,
+)
 from api.core.access.call import Call
 from api.core.encryption.cipher import ObjectKey
-from api.core.operations.object_reads import Reads, opened
+from api.core.operations.object_reads import ObjectReads, open_as_stream
 from api.protocols.s3.formats.headers import REDIRECT
 from api.protocols.s3.formats.originals import ORIGINAL, original_header
-from api.protocols.s3.formats.replication import REPLICA, origin_text
-from api.protocols.s3.protocol.checksums import elements_of, headers_of
+from api.protocols.s3.formats.replication import REPLICA, format_origin
+from api.protocols.s3.protocol.checksums import checksum_elements, checksum_headers
 from api.runtime.http.digests import Digester
-from api.runtime.http.storage_classes import class_headers
-from api.runtime.http.version_ids import NULL, id_of
+from api.runtime.http.storage_classes import storage_class_headers
+from api.runtime.http.version_ids import NULL_VERSION_ID, version_id_of
 from api.steward.replication import abilities
-from api.steward.replication.abilities import is_unsupported, keeps
+from api.steward.replication.abilities import is_unsupported, target_preserves
 from api.steward.replication.description import (
-    ORIGIN,
+    ORIGIN_METADATA_HEADER,
     Piece,
-    algorithm_of,
+    choose_checksum_algorithm,
     equal_pieces,
-    has_room_for_origin,
-    object_description,
-    pieces_of,
+    origin_header_fits,
+    replica_request_headers,
+    upload_pieces,
 )
-from api.steward.replication.replica import Replica, stated_revision
-from api.steward.replication.target import Remote, checked_id
+from api.steward.replication.replica import Replica, reported_revision
+from api.steward.replication.target import RemoteTarget, check_id_length
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, DeleteMarker, Version
-from metaraft.protocol.originals import Original
+from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.replication import Route
+from metaraft.protocol.replication import ReplicationRoute
 
-_SIMPLE = "simple:"
+_SIMPLE_UPLOAD_PREFIX = "simple:"
 """The prefix of a recorded upload id which marks that the upload uses equal-sized parts and no checksum."""
 
-_CLASS = "x-amz-storage-class"
+_STORAGE_CLASS_HEADER = "x-amz-storage-class"
 
 
 @dataclass(slots=True)
-class Writer:
+class ReplicaWriter:
     """Writes the version `found` of `key` to the target. `new_call` creates the context for a read.
 
-    `upload_id` identifies a multipart upload in progress, and `note_upload` records a new one. `has_written` means that
-    a request was sent that may have changed the key's current version. `has_lost_parts` means that the target has
+    `upload_id` identifies a multipart upload in progress, and `record_upload` records a new one. `has_written` means
+    that a request was sent that may have changed the key's current version. `has_lost_parts` means that the target has
     discarded the upload of an earlier attempt. `aborted` counts the uploads that this attempt has aborted.
     """
 
-    remote: Remote
-    reads: Reads
+    remote: RemoteTarget
+    reads: ObjectReads
     new_call: Callable[[], Call]
-    note_upload: Callable[[str], Awaitable[None]]
+    record_upload: Callable[[str], Awaitable[None]]
     key: str
     found: ObjectFound
-    route: Route
+    route: ReplicationRoute
     upload_id: str
     has_written: bool = False
     has_lost_parts: bool = False
     aborted: int = 0
     revision: int = 0
-    """The revision that the target reported for the written replica (`stated_revision`)."""
+    """The revision that the target reported for the written replica (`reported_revision`)."""
     _object_key: ObjectKey | None = None
 
     async def write(self, replica: Replica, current: Message | None) -> str | None:
@@ -90,27 +98,38 @@ class Writer:
         """
         remote, version, origin = self.remote, self.found.version, replica.origin
         if remote.is_trilith:
-            guard = marks = {REPLICA: origin_text(origin)}
+            guard = marks = {REPLICA: format_origin(origin)}
             if remote.keeps_originals:
-                is_sent_anew = replica.delivery.origin is not None
+                is_sent_again = replica.delivery.origin is not None
                 guard = marks | original_header(
-                    Original(id_of(version), version.created_ms, version.etag, is_sent_anew)
+                    OriginalAttributes(version_id_of(version), version.created_ms, version.etag, is_sent_again)
                 )
         else:
             guard = {"if-none-match": "*"} if current is None else {"if-match": current.get("etag", "*")}
-            marks = {ORIGIN: origin_text(origin)} if has_room_for_origin(version) else {}
+            marks = {ORIGIN_METADATA_HEADER: format_origin(origin)} if origin_header_fits(version) else {}
         if isinstance(version.body, DeleteMarker):
-            response = await self._guarded("DELETE", partial(remote.request, "DELETE", self._path, None), guard)
-            return response.get("x-amz-version-id", NULL)
-        headers = object_description(await self._kept(), self.route, time.time() * 1000, raw=remote.is_trilith) | marks
+            response = await self._send_conditionally(
+                "DELETE", partial(remote.request, "DELETE", self._path, None), guard
+            )
+            return response.get("x-amz-version-id", NULL_VERSION_ID)
+        headers = (
+            replica_request_headers(
+                await self._without_unsupported_properties(), self.route, time.time() * 1000, raw=remote.is_trilith
+            )
+            | marks
+        )
         pieces = await self._read_pieces(keeps_small_parts=ORIGINAL in guard)
-        send = self._upload if pieces[0].number else self._put_whole
-        own_class = dict(class_headers(version)).get(_CLASS)
-        if own_class and _CLASS not in headers and (_CLASS, own_class) not in remote.lacks:
+        send = self._upload_multipart if pieces[0].number else self._put_in_one_request
+        own_class = dict(storage_class_headers(version)).get(_STORAGE_CLASS_HEADER)
+        if (
+            own_class
+            and _STORAGE_CLASS_HEADER not in headers
+            and (_STORAGE_CLASS_HEADER, own_class) not in remote.unsupported_features
+        ):
             with suppress_refused("InvalidStorageClass"):
-                return await send(pieces, headers | {_CLASS: own_class}, guard)
+                return await send(pieces, headers | {_STORAGE_CLASS_HEADER: own_class}, guard)
             if not remote.is_trilith:  # a Trilith may add the class later, and refuses before the upload
-                remote.lacks.add((_CLASS, own_class))
+                remote.unsupported_features.add((_STORAGE_CLASS_HEADER, own_class))
         return await send(pieces, headers, guard)
 
     async def abort(self) -> None:
@@ -118,84 +137,90 @@ class Writer:
         if self.upload_id:
             self.aborted += 1
             try:
-                await self.remote.request("DELETE", self._path, {"uploadId": self.upload_id.removeprefix(_SIMPLE)})
+                await self.remote.request(
+                    "DELETE", self._path, {"uploadId": self.upload_id.removeprefix(_SIMPLE_UPLOAD_PREFIX)}
+                )
             except Refused as error:
-                if status_of(error) != "404":
+                if http_status_of(error) != "404":
                     raise
             self.upload_id = ""
 
     @property
     def _path(self) -> str:
-        return path_of(self.remote.target.bucket, self.key)
+        return s3_path(self.remote.target.bucket, self.key)
 
-    async def _kept(self) -> Version:
+    async def _without_unsupported_properties(self) -> Version:
         """Return the version without the properties that the target does not support and whose loss the operator
         allows."""
         remote, key, version = self.remote, self.key, self.found.version
 
-        async def encrypts(mode: EncryptionMode) -> bool:
+        async def can_encrypt(mode: EncryptionMode) -> bool:
             kms_key = self.route.kms_key if mode == "kms" else ""
-            return await keeps("encryption", abilities.lack_of_encryption, remote, key, mode, kms_key)
+            return await target_preserves(
+                "encryption", abilities.why_encryption_unsupported, remote, key, mode, kms_key
+            )
 
         own = version.encryption
-        if own is not None and not await encrypts(own.mode):
+        if own is not None and not await can_encrypt(own.mode):
             weaker = replace(own, mode="s3", context={})
-            version = replace(version, encryption=weaker if await encrypts("s3") else None)
-        if version.tags and not await keeps("tags", abilities.lack_of_tags, remote, key):
+            version = replace(version, encryption=weaker if await can_encrypt("s3") else None)
+        if version.tags and not await target_preserves("tags", abilities.why_tags_unsupported, remote, key):
             version = replace(version, tags={})
-        is_locked = version.lock is not None and lasting_lock(version.lock, time.time() * 1000) != Lock()
-        if is_locked and not await keeps("lock", abilities.lack_of_lock, remote, key):
+        is_locked = version.lock is not None and unexpired_lock(version.lock, time.time() * 1000) != Lock()
+        if is_locked and not await target_preserves("lock", abilities.why_lock_unsupported, remote, key):
             version = replace(version, lock=None)
-        if REDIRECT in version.headers and not await keeps("headers", abilities.lack_of_redirect, remote, key):
+        if REDIRECT in version.headers and not await target_preserves(
+            "headers", abilities.why_redirect_unsupported, remote, key
+        ):
             version = replace(version, headers={name: one for name, one in version.headers.items() if name != REDIRECT})
         return version
 
     async def _read_pieces(self, *, keeps_small_parts: bool) -> list[Piece]:
         unlocked = await self.reads.unlock(self.found, self.key, None, self.new_call())
         self.found, self._object_key = unlocked.found, unlocked.key
-        heads, _ = await self.reads.part_heads(self.found, 0, UPLOAD_PARTS_MAX, self.new_call(), self._object_key)
+        heads, _ = await self.reads.list_parts(self.found, 0, UPLOAD_PARTS_MAX, self.new_call(), self._object_key)
         if any(head.size < PART_BYTES_MIN for head in heads[:-1]) and self.remote.is_trilith:
             await self.abort()  # an earlier attempt may have used different part boundaries
-        return pieces_of(self.found.version, heads, 0 if keeps_small_parts else PART_BYTES_MIN)
+        return upload_pieces(self.found.version, heads, 0 if keeps_small_parts else PART_BYTES_MIN)
 
-    def _may_simplify(self, error: Refused) -> bool:
+    def _may_retry_without_feature(self, error: Refused) -> bool:
         return not self.remote.is_trilith and is_unsupported(error) and error.code != "InvalidStorageClass"
 
-    async def _guarded[T](
+    async def _send_conditionally[T](
         self, method: str, send: Callable[[dict[str, str]], Awaitable[T]], guard: dict[str, str]
     ) -> T:
         """Send a bodiless request with the conditional headers in `guard`, or without them if the store refuses
         them."""
         feature, self.has_written = f"a condition on {method}", True
-        if feature not in self.remote.lacks:
+        if feature not in self.remote.unsupported_features:
             try:
                 return await send(guard)
             except Refused as error:
-                if not self._may_simplify(error):
+                if not self._may_retry_without_feature(error):
                     raise
         result = await send({})
-        self.remote.lacks.add(feature)
+        self.remote.unsupported_features.add(feature)
         return result
 
     # ---- single-request uploads
 
-    async def _put_whole(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str:
-        lacks, algorithm = self.remote.lacks, algorithm_of(self.found.version, pieces)
+    async def _put_in_one_request(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str:
+        lacks, algorithm = self.remote.unsupported_features, choose_checksum_algorithm(self.found.version, pieces)
         while True:
             sent, self.has_written = {*guard, algorithm} - lacks, True
             guarded = headers | {name: value for name, value in guard.items() if name in sent}
             try:
-                response = await self._put(pieces[0], algorithm if algorithm in sent else None, {}, guarded)
+                response = await self._put_piece(pieces[0], algorithm if algorithm in sent else None, {}, guarded)
             except Refused as error:
-                if self._may_simplify(error):
-                    await self._find_lacks(algorithm)
+                if self._may_retry_without_feature(error):
+                    await self._detect_unsupported_headers(algorithm)
                 if not sent & lacks:
                     raise
             else:
-                self.revision = stated_revision(response)
-                return response.get("x-amz-version-id", NULL)
+                self.revision = reported_revision(response)
+                return response.get("x-amz-version-id", NULL_VERSION_ID)
 
-    async def _find_lacks(self, algorithm: ChecksumAlgorithm | None) -> None:
+    async def _detect_unsupported_headers(self, algorithm: ChecksumAlgorithm | None) -> None:
         """Find out which optional headers the target refuses, using one-byte trials.
 
         This avoids a second upload of the content if the refusal had another cause.
@@ -203,45 +228,51 @@ class Writer:
         trials = [(name, (name, value)) for name, value in (("if-none-match", "*"), ("if-match", '"0"'))]
         if algorithm is not None:
             digester = Digester([algorithm])
-            digester.update(abilities.BYTE)
+            digester.update(abilities.TRIAL_BODY)
             checksums = {algorithm: Checksum(digester.digests().values[algorithm])}
-            trials += [(algorithm, header) for header in headers_of(checksums, with_type=False)]
+            trials += [(algorithm, header) for header in checksum_headers(checksums, with_type=False)]
         for feature, header in trials:
-            if await abilities.remembered(abilities.lack_of_header, self.remote, self.key, *header):
-                self.remote.lacks.add(feature)
+            if await abilities.run_cached_trial(abilities.why_header_unsupported, self.remote, self.key, *header):
+                self.remote.unsupported_features.add(feature)
 
-    async def _put(
+    async def _put_piece(
         self, piece: Piece, algorithm: ChecksumAlgorithm | None, query: dict[str, str], headers: dict[str, str]
     ) -> Message:
         span, key = piece.span, self._object_key
         md5 = piece.md5 or (await self.reads.digest(self.found, span, ("MD5",), self.new_call(), key)).values["MD5"]
         headers = headers | md5_header(md5)
         if algorithm is not None:
-            headers.update(headers_of({algorithm: piece.checksums[algorithm]}, with_type=False))
-        body = opened(self.reads.content(self.found, span, self.new_call(), key))
+            headers.update(checksum_headers({algorithm: piece.checksums[algorithm]}, with_type=False))
+        body = open_as_stream(self.reads.open_content(self.found, span, self.new_call(), key))
         return await self.remote.request("PUT", self._path, query, headers, body, span.stop - span.start)
 
     # ---- multipart uploads
 
-    async def _upload(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str | None:
-        algorithm, equal = algorithm_of(self.found.version, pieces), equal_pieces(pieces)
+    async def _upload_multipart(
+        self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]
+    ) -> str | None:
+        algorithm, equal = choose_checksum_algorithm(self.found.version, pieces), equal_pieces(pieces)
         form = ("parts", algorithm, equal is pieces)
-        is_simple = self.upload_id.startswith(_SIMPLE) if self.upload_id else form in self.remote.lacks
+        is_simple = (
+            self.upload_id.startswith(_SIMPLE_UPLOAD_PREFIX)
+            if self.upload_id
+            else form in self.remote.unsupported_features
+        )
         if not is_simple:
             try:
-                return await self._upload_as("", pieces, algorithm, headers, guard)
+                return await self._run_multipart_upload("", pieces, algorithm, headers, guard)
             except Refused as error:
-                if not self._may_simplify(error) or (algorithm is None and equal is pieces):
+                if not self._may_retry_without_feature(error) or (algorithm is None and equal is pieces):
                     raise
             await self.abort()
-        written = await self._upload_as(_SIMPLE, equal, None, headers, guard)
+        written = await self._run_multipart_upload(_SIMPLE_UPLOAD_PREFIX, equal, None, headers, guard)
         if not is_simple:
-            self.remote.lacks.add(form)
+            self.remote.unsupported_features.add(form)
         return written
 
-    async def _upload_as(
+    async def _run_multipart_upload(
         self,
-        mark: str,
+        id_prefix: str,
         pieces: list[Piece],
         algorithm: ChecksumAlgorithm | None,
         headers: dict[str, str],
@@ -253,19 +284,19 @@ class Writer:
         stored = await self._stored_parts()
         if stored is None:
             begun = await self.remote.run(partial(begin_upload, path=self._path, headers=headers))
-            self.upload_id = mark + checked_id(begun)
-            await self.note_upload(self.upload_id)
-        upload, etags, parts = self.upload_id.removeprefix(_SIMPLE), dict(stored or {}), []
+            self.upload_id = id_prefix + check_id_length(begun)
+            await self.record_upload(self.upload_id)
+        upload, etags, parts = self.upload_id.removeprefix(_SIMPLE_UPLOAD_PREFIX), dict(stored or {}), []
         etags |= await self._put_parts([one for one in pieces if not etags.get(one.number)], algorithm, upload)
         for piece in pieces:
-            checksum = elements_of({algorithm: piece.checksums[algorithm]}, with_type=False) if algorithm else ""
+            checksum = checksum_elements({algorithm: piece.checksums[algorithm]}, with_type=False) if algorithm else ""
             parts.append(part_element(piece.number, etags[piece.number], checksum))
 
         async def complete(sent: dict[str, str]) -> Message:
             return await self.remote.run(lambda one: complete_upload(one, self._path, upload, parts, sent)[0].headers)
 
-        response, self.upload_id = await self._guarded("POST", complete, guard), ""
-        self.revision = stated_revision(response)
+        response, self.upload_id = await self._send_conditionally("POST", complete, guard), ""
+        self.revision = reported_revision(response)
         # The caller must inspect the replica if the upload was resumed, because it has the tags and the lock from when
         # it began. The same holds for a slow completion, which returns no version id.
         return response.get("x-amz-version-id") if stored is None else None
@@ -273,12 +304,12 @@ class Writer:
     async def _stored_parts(self) -> dict[int, str] | None:
         """Return the ETags of the parts that an earlier attempt uploaded, by part number, or None if there is no such
         upload."""
-        if not (upload := self.upload_id.removeprefix(_SIMPLE)):
+        if not (upload := self.upload_id.removeprefix(_SIMPLE_UPLOAD_PREFIX)):
             return None
         try:
-            parts = await self.remote.run(lambda client: list(stored_parts(client, self._path, upload)))
+            parts = await self.remote.run(lambda client: list(list_stored_parts(client, self._path, upload)))
         except Refused as error:
-            if status_of(error) != "404":
+            if http_status_of(error) != "404":
                 raise
             self.has_lost_parts = True
             return None
@@ -295,13 +326,15 @@ class Writer:
                 query = {"partNumber": str(piece.number), "uploadId": upload}
                 if left and self.remote.part_slots.value:
                     self.remote.part_slots.acquire_nowait()
-                    nursery.start_soon(send_in_slot)
+                    nursery.start_soon(send_with_permit)
                 try:
-                    etags[piece.number] = (await self._put(piece, algorithm, query, {})).get("etag", "").strip('"')
+                    etags[piece.number] = (
+                        (await self._put_piece(piece, algorithm, query, {})).get("etag", "").strip('"')
+                    )
                 except TrilithError as error:
                     errors.append(error)
 
-        async def send_in_slot() -> None:
+        async def send_with_permit() -> None:
             try:
                 await send()
             finally:

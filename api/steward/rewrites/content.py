@@ -10,16 +10,16 @@ from msgspec.structs import replace
 from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.data.buffers import BufferPool
-from api.core.data.chunk_upload import NamedChunk
+from api.core.data.chunk_upload import HashedChunk
 from api.core.data.pending_chunks import PendingChunks
 from api.core.data.reader import Reader
 from api.core.data.writer import Writer
-from api.core.encryption.choice import chosen
+from api.core.encryption.choice import resolve_encryption
 from api.core.encryption.cipher import ObjectKey
 from api.core.kms.object_keys import NewKey, ObjectKeys
 from api.runtime.http.digests import ExpectedDigests
-from api.runtime.workers.worker import note_progress
-from chunkd.protocol.chunk_format import name_chunk
+from api.runtime.workers.worker import record_progress
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.encryption import Encryption
@@ -29,14 +29,14 @@ from metaraft.protocol.queries.objects import ObjectFound
 
 _STEWARD = Principal("steward", "root")
 _NO_DIGESTS = ExpectedDigests(algorithms=())
-_OPENED = Encryption("s3", WrappedKey(b""))
+_PLACEHOLDER_ENCRYPTION = Encryption("s3", WrappedKey(b""))
 """A placeholder that marks a version as encrypted, for a reader that is given the object key directly."""
 
-type Paced = Callable[[int], Awaitable[None]]
+type WaitForRateLimit = Callable[[int], Awaitable[None]]
 """A rate limiter: waits until this many bytes of content may be stored."""
 
 
-class Content(Protocol):
+class RewriteContent(Protocol):
     """The operations on data and keys that a rewrite needs. It is a protocol because the simulator has neither data nor
     keys.
 
@@ -44,7 +44,7 @@ class Content(Protocol):
     exits without an error.
     """
 
-    async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
+    async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
         """Return an object key under the bucket's encryption, and whether it is the `drafted` key of an earlier
         attempt. Raises Unavailable."""
 
@@ -53,12 +53,12 @@ class Content(Protocol):
         Unavailable."""
 
     def store(
-        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced
+        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: WaitForRateLimit
     ) -> AbstractAsyncContextManager[tuple[Part, PendingChunks]]:
         """Store a part in new chunks, compressed if the bucket is configured so, and encrypted with `key`. A part that
         is already encrypted must use that same key."""
 
-    def recode(
+    def store_under_scheme(
         self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
     ) -> AbstractAsyncContextManager[PendingChunks]:
         """Store the entire chunk that a reference points to under another redundancy scheme. The chunk keeps its id."""
@@ -68,7 +68,7 @@ class Content(Protocol):
 
 
 class StoredContent:
-    """The real implementation of `Content`, which reads and writes the cluster's chunks."""
+    """The real implementation of `RewriteContent`, which reads and writes the cluster's chunks."""
 
     def __init__(self, reader: Reader, writer: Writer, buffers: BufferPool, keys: ObjectKeys, timings: Timings) -> None:
         self._reader = reader
@@ -77,45 +77,45 @@ class StoredContent:
         self._keys = keys
         self._timings = timings
 
-    async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
+    async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
         """Return an object key under the bucket's encryption, and whether it is the `drafted` key of an earlier
         attempt.
 
         The key leaves digests readable, because the version keeps its ETag.
         """
-        call, name = self._call(), (bucket.name, key)
-        choice, kept = chosen(None, bucket), None
+        call, name = self._steward_call(), (bucket.name, key)
+        choice, kept = resolve_encryption(None, bucket), None
         if choice is None:
             raise Refused("NotQueued", "encryption has been turned off for the bucket")
         if drafted is not None:
             with suppress(Refused, Corrupt):  # the draft's named key was rotated or removed in the meantime
-                kept = await self._keys.open_draft(drafted, name, call)
+                kept = await self._keys.unwrap_pending_key(drafted, name, call)
         try:
-            return await self._keys.new(choice, name, call, kept or ObjectKey()), kept is not None
+            return await self._keys.create_key(choice, name, call, kept or ObjectKey()), kept is not None
         except (Refused, Corrupt) as error:
             raise Unavailable(error.code, error.message) from error
 
     async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
         """Unwrap and return the object key of an encrypted version. Raises Refused (KeyUnusable) if that is refused."""
         try:
-            opened = await self._keys.open_version(version, (bucket.name, key), None, self._call())
+            opened = await self._keys.unwrap_version_key(version, (bucket.name, key), None, self._steward_call())
         except Refused as error:
             raise Refused("KeyUnusable", error.message) from error
         assert opened is not None, "an encrypted version must have an object key"
         return opened
 
-    def _call(self) -> Call:
+    def _steward_call(self) -> Call:
         return Call(_STEWARD, trio.current_time() + self._timings.metadata_deadline_s, "")
 
     @asynccontextmanager
     async def store(
-        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced
+        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: WaitForRateLimit
     ) -> AsyncIterator[tuple[Part, PendingChunks]]:
         """Read a part and store it in new chunks, encrypted with `key` if given. Yield the new part and its pending
         chunks."""
         source_key = key if source.seal else None
         async with (
-            self._open(bucket, source, source_key) as pieces,
+            self._open_part(bucket, source, source_key) as pieces,
             self._writer.store(
                 _PacedPieces(pieces, paced),
                 bucket=bucket,
@@ -128,32 +128,32 @@ class StoredContent:
                 scheme=scheme,
             ) as stored,
         ):
-            part = stored.part if source_key is None else _resealed(source_key, number, source, stored.part)
+            part = stored.part if source_key is None else _reseal_part(source_key, number, source, stored.part)
             yield part, stored.pending
-            stored.committed()
+            stored.mark_committed()
 
     @asynccontextmanager
-    async def recode(
+    async def store_under_scheme(
         self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
     ) -> AsyncIterator[PendingChunks]:
         """Read a chunk and store the same bytes under another redundancy scheme. Yield the pending chunks."""
         size = chunk.chunk_bytes
-        async with self._writer.pending(scheme, bucket.space) as pending:
+        async with self._writer.open_pending_chunks(scheme, bucket.space) as pending:
             buffer = await self._buffers.acquire_for_upload(pending.buffer_bytes(size))
             try:
                 await buffer.prepare()
-                async with self._open(bucket, _as_stored(chunk, source, size)) as pieces:
+                async with self._open_part(bucket, _raw_chunk_part(chunk, source, size)) as pieces:
                     filled = 0
                     async for piece in pieces:
                         buffer.view[filled : filled + len(piece)] = piece
                         filled += len(piece)
-                chunk_id, hashes = await trio.to_thread.run_sync(name_chunk, buffer.view[:size])
+                chunk_id, hashes = await trio.to_thread.run_sync(compute_id_and_hashes, buffer.view[:size])
                 if chunk_id != chunk.chunk_id:
                     raise Corrupt(
                         "BadChunk",
                         f"chunk {chunk.chunk_id.hex()} was corrupted in the steward's memory after it was read",
                     )
-                upload = await pending.store(NamedChunk(chunk_id, hashes, buffer, size))
+                upload = await pending.store(HashedChunk(chunk_id, hashes, buffer, size))
             finally:
                 buffer.release()
             await upload.wait_stored()
@@ -161,22 +161,24 @@ class StoredContent:
 
     async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
         """Check that a chunk is readable, by reading one verified block of it."""
-        async with self._open(bucket, _as_stored(chunk, scheme, 1)):
-            note_progress()
+        async with self._open_part(bucket, _raw_chunk_part(chunk, scheme, 1)):
+            record_progress()
 
-    def _open(
+    def _open_part(
         self, bucket: Bucket, part: Part, key: ObjectKey | None = None
     ) -> AbstractAsyncContextManager[AsyncIterator[memoryview]]:
-        version = Version(0, 0, part.size, "", "", Parts((part,)), encryption=None if key is None else _OPENED)
+        version = Version(
+            0, 0, part.size, "", "", Parts((part,)), encryption=None if key is None else _PLACEHOLDER_ENCRYPTION
+        )
         return self._reader.open(ObjectFound(bucket, version), 0, part.size, trace_id="", key=key)
 
 
-def _as_stored(chunk: ChunkRef, scheme: Scheme, size: int) -> Part:
+def _raw_chunk_part(chunk: ChunkRef, scheme: Scheme, size: int) -> Part:
     """Return a part whose content is the first `size` raw bytes of a chunk, without decompression or decryption."""
     return Part(size, b"", (ChunkRef(chunk.chunk_id, 0, size, chunk.chunk_bytes),), scheme)
 
 
-def _resealed(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
+def _reseal_part(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
     """Return the new part, resealed with the digests from the old part's seal, which may be stored nowhere else.
 
     Raises Corrupt if the old part was sealed under another part number.
@@ -188,7 +190,7 @@ def _resealed(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
 class _PacedPieces:
     """A rate-limited iterator over pieces of data. It is a class because, unlike a generator, it needs no closing."""
 
-    def __init__(self, pieces: AsyncIterator[memoryview], paced: Paced) -> None:
+    def __init__(self, pieces: AsyncIterator[memoryview], paced: WaitForRateLimit) -> None:
         self._pieces = pieces
         self._paced = paced
 

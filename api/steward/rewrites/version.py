@@ -19,19 +19,19 @@ from itertools import batched
 from msgspec.structs import replace
 
 from api.core.data.pending_chunks import PendingChunks
-from api.core.encryption.cipher import ObjectKey, PartAttempt
+from api.core.encryption.cipher import ObjectKey, PartWriteAttempt
 from api.core.kms.object_keys import NewKey
-from api.steward.rewrites.content import Content
-from api.steward.rewrites.free_space import Room
+from api.steward.rewrites.content import RewriteContent
+from api.steward.rewrites.free_space import RewriteAdmission
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.rewrites import ATTEMPT_BYTES, Rewrite, StagePart, staged_references_max
-from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
+from metaraft.protocol.commands.rewrites import ATTEMPT_ID_BYTES, Rewrite, StagePart, staged_references_max
+from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, Inline, Part, Parts, Version
 from metaraft.protocol.queries.named_keys import GetNamedKey
 from metaraft.protocol.queries.objects import GetParts
-from metaraft.protocol.queries.rewrites import GetQueued, ListedQueued
-from metaraft.protocol.rewrites import Draft, goal_of, part_sizes, stays_plain
+from metaraft.protocol.queries.rewrites import GetQueuedVersion, ListedRewrite
+from metaraft.protocol.rewrites import RewriteDraft, locked_unencrypted_message, part_sizes, storage_goal
 
 type _Visit = Callable[[int, Part], Awaitable[None]]
 
@@ -42,81 +42,81 @@ class Rewriter:
     client."""
 
     meta: MetaCalls
-    content: Content
-    room: Room
+    content: RewriteContent
+    admission: RewriteAdmission
     epoch: int
 
-    async def rewrite(self, bucket: str, listed: ListedQueued) -> None:
+    async def rewrite(self, bucket: str, listed: ListedRewrite) -> None:
         """Rewrite one queued version of an object.
 
-        Raises Refused (NotQueued) if the version does not need this rewrite any more, and the errors of `Content` and
-        `Room`.
+        Raises Refused (NotQueued) if the version does not need this rewrite any more, and the errors of
+        `RewriteContent` and `RewriteAdmission`.
         """
-        found = await self.meta.read(GetQueued(bucket, listed.key, listed.revision))
+        found = await self.meta.read(GetQueuedVersion(bucket, listed.key, listed.revision))
         # The goal must be current: the writer compresses by the bucket's settings.
-        if goal_of(found.bucket, found.version) != listed.queued.goal:
+        if storage_goal(found.bucket, found.version) != listed.queued.goal:
             raise Refused(
                 "NotQueued", "the bucket's settings have changed since the object version was queued for a rewrite"
             )
-        await _Attempt(self, found.bucket, found.version, listed).run()
+        await _RewriteAttempt(self, found.bucket, found.version, listed).run()
 
 
-class _Attempt:
+class _RewriteAttempt:
     """One attempt to rewrite one object version."""
 
-    def __init__(self, rewriter: Rewriter, bucket: Bucket, version: Version, listed: ListedQueued) -> None:
+    def __init__(self, rewriter: Rewriter, bucket: Bucket, version: Version, listed: ListedRewrite) -> None:
         self._rewriter = rewriter
         self._content = rewriter.content
         self._bucket = bucket
         self._version = version
         self._listed = listed
         self._goal = listed.queued.goal
-        self._name = os.urandom(ATTEMPT_BYTES)
+        self._name = os.urandom(ATTEMPT_ID_BYTES)
         self._key: NewKey | None = None
         self._object_key: ObjectKey | None = None
 
     async def run(self) -> None:
         version, draft, sizes = self._version, self._listed.queued.draft, part_sizes(self._version.body)
         if self._goal.encrypt:
-            await self._refuse_outside_key()
+            await self._refuse_vault_key_if_locked()
             drafted = None if draft is None else draft.encryption
-            self._key, is_kept = await self._content.key(self._bucket, self._listed.key, drafted)
+            self._key, is_kept = await self._content.new_object_key(self._bucket, self._listed.key, drafted)
             self._object_key, draft = self._key.key, draft if is_kept else None
         elif self._goal.needs_new_chunks and version.encryption is not None:
             self._object_key = await self._content.open_key(self._bucket, self._listed.key, version)
         left = [number for number, _ in sizes]
-        if draft is not None and await self._is_intact(draft, left[: draft.parts]):
+        if draft is not None and await self._is_draft_intact(draft, left[: draft.parts]):
             self._name, left = draft.attempt, left[draft.parts :]
         if isinstance(version.body, Inline):
-            await self._swap(((1, version.size),), self._encrypted_inline(version.body))
+            await self._swap_in_draft(((1, version.size),), self._encrypt_inline_body(version.body))
             return
         if left:
             left_bytes = sum(size for _, size in sizes[-len(left) :])
-            await self._rewriter.room.check(self._goal.scheme_of(version.size), left_bytes)
+            await self._rewriter.admission.check_capacity(self._goal.scheme_for_size(version.size), left_bytes)
         for number, part in enumerate(version.body.parts, 1) if isinstance(version.body, Parts) else ():
             if number in left:
                 await self._stage_part(number, part)
-        if isinstance(version.body, Assembled):
-            await self._each_part(version.body.upload_id, left, self._stage_part)
+        if isinstance(version.body, AssembledBody):
+            await self._for_each_part(version.body.upload_id, left, self._stage_part)
         # Check again, because disks may have failed during the rewrite.
-        await self._rewriter.room.check(self._goal.scheme_of(version.size), 0)
-        await self._swap(sizes, None)
+        await self._rewriter.admission.check_capacity(self._goal.scheme_for_size(version.size), 0)
+        await self._swap_in_draft(sizes, None)
 
-    async def _refuse_outside_key(self) -> None:
+    async def _refuse_vault_key_if_locked(self) -> None:
         """Refuse to encrypt a locked version with a key that is stored in Vault.
 
         Raises Refused (ObjectLocked) before any data is moved. From feature level 4 on, the swap command also checks
         this, by state time.
         """
         lock, default = self._version.lock, self._bucket.encryption
-        if lock is None or default is None or default.strength < 2:
+        if lock is None or default is None or default.protection_level < 2:
             return
         if lock.hold or (lock.retention is not None and lock.retention.until_ms > time.time() * 1000):
             key = (await self._rewriter.meta.read(GetNamedKey(default.key_name))).key
             if key is not None and key.vault is not None:
-                raise Refused("ObjectLocked", stays_plain(key.name))
+                raise Refused("ObjectLocked", locked_unencrypted_message(key.name))
 
-    async def _each_part(self, upload_id: bytes, numbers: Sequence[int], visit: _Visit) -> None:
+    async def _for_each_part(self, upload_id: bytes, numbers: Sequence[int], visit: _Visit) -> None:
         """Call `visit` for each of the numbered parts of a multipart upload, in order."""
         while numbers:
             query = GetParts(upload_id, tuple(numbers[:LIST_LIMIT_MAX]), with_holders=False)
@@ -125,7 +125,7 @@ class _Attempt:
                 await visit(one.head.number, one.head.with_chunks(one.chunks))
             numbers = numbers[len(parts) :]
 
-    async def _is_intact(self, draft: Draft, numbers: Sequence[int]) -> bool:
+    async def _is_draft_intact(self, draft: RewriteDraft, numbers: Sequence[int]) -> bool:
         """Return whether the chunks of a draft's complete parts can still be read."""
 
         async def probe(_number: int, part: Part) -> None:
@@ -133,7 +133,7 @@ class _Attempt:
                 await self._content.probe(self._bucket, part.scheme, ref)
 
         try:
-            await self._each_part(draft.upload_id, numbers, probe)
+            await self._for_each_part(draft.upload_id, numbers, probe)
         except Corrupt:
             return False
         return True
@@ -141,25 +141,27 @@ class _Attempt:
     # ---- staging
 
     async def _stage_part(self, number: int, source: Part) -> None:
-        scheme, listed, room = self._goal.scheme_of(source.size), self._listed, self._rewriter.room
+        scheme, listed, admission = self._goal.scheme_for_size(source.size), self._listed, self._rewriter.admission
         encryption = None if self._key is None else self._key.encryption
         names = (self._bucket.name, listed.key, listed.revision, self._name, number)
         command = StagePart(*names, scheme, 0, (), (), b"", encryption, self._rewriter.epoch)
         if self._goal.needs_new_chunks:
             command = replace(command, compress=self._goal.compress, decompress=self._goal.decompress)
-            paced = partial(room.wait, scheme)
+            paced = partial(admission.wait_for_rate_limit, scheme)
             storing = self._content.store(self._bucket, source, number, scheme, self._object_key, paced)
             async with storing as (part, pending):
-                await self._stage(replace(command, seal=part.seal), part.chunks, pending)
+                await self._stage_references(replace(command, seal=part.seal), part.chunks, pending)
         elif source.scheme == scheme or not source.chunks:
-            await self._stage(command, source.chunks, None)
+            await self._stage_references(command, source.chunks, None)
         else:
             for start, ref in enumerate(source.chunks):
-                await room.wait(scheme, ref.chunk_bytes)
-                async with self._content.recode(self._bucket, source.scheme, ref, scheme) as pending:
-                    await self._stage(replace(command, start=start), (ref,), pending)
+                await admission.wait_for_rate_limit(scheme, ref.chunk_bytes)
+                async with self._content.store_under_scheme(self._bucket, source.scheme, ref, scheme) as pending:
+                    await self._stage_references(replace(command, start=start), (ref,), pending)
 
-    async def _stage(self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None) -> None:
+    async def _stage_references(
+        self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None
+    ) -> None:
         """Add chunk references to the draft, starting at `command.start`. If their acknowledgements have expired, renew
         them and retry once."""
         try:
@@ -167,13 +169,13 @@ class _Attempt:
         except Unavailable as error:
             if error.code != "PutAgain" or pending is None:
                 raise
-            await pending.put_again()
+            await pending.renew_after_refusal()
             await self._stage_batches(command, references, pending)
 
     async def _stage_batches(
         self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None
     ) -> None:
-        stored = {} if pending is None else {chunk.chunk_id: chunk for chunk in pending.for_commit()}
+        stored = {} if pending is None else {chunk.chunk_id: chunk for chunk in pending.prepare_commit()}
         for batch in [*batched(references, staged_references_max(command.scheme), strict=False)] or [()]:
             chunks = tuple(stored[ref.chunk_id] for ref in batch) if stored else ()
             await self._rewriter.meta.commit(replace(command, references=batch, chunks=chunks))
@@ -183,14 +185,14 @@ class _Attempt:
 
     # ---- swapping
 
-    def _encrypted_inline(self, body: Inline) -> Inline:
+    def _encrypt_inline_body(self, body: Inline) -> Inline:
         assert self._key is not None, "an inline body is only rewritten in order to encrypt it, so there must be a key"
-        attempt = PartAttempt(self._key.key, 1)
+        attempt = PartWriteAttempt(self._key.key, 1)
         data = attempt.key.apply(0, body.data)
         _, _, seal = attempt.finish(len(data), data, hashlib.md5(body.data, usedforsecurity=False).digest(), {})
         return Inline(data, seal)
 
-    async def _swap(self, sizes: Sequence[tuple[int, int]], inline: Inline | None) -> None:
-        encryption = None if self._key is None else self._key.of_object(sizes, {})
+    async def _swap_in_draft(self, sizes: Sequence[tuple[int, int]], inline: Inline | None) -> None:
+        encryption = None if self._key is None else self._key.encryption_for_object(sizes, {})
         names = (self._bucket.name, self._listed.key, self._listed.revision, self._name)
         await self._rewriter.meta.commit(Rewrite(*names, encryption, inline, self._rewriter.epoch))

@@ -21,8 +21,8 @@ from awscrt.checksums import crc64nvme
 from blake3 import blake3
 from msgspec.structs import replace
 
-from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, first_version
-from chaos.harness.processes import Roles
+from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, read_first_version
+from chaos.harness.processes import ClusterProcesses
 from chunkd.protocol.chunk_format import ID_BYTES, chunk_id, hash_block
 from chunkd.store.layout import Layout, make_pack_folder
 from chunkd.store.pack_format import (
@@ -31,8 +31,8 @@ from chunkd.store.pack_format import (
     PackId,
     Record,
     encode_entry,
-    encode_head,
     encode_index,
+    encode_record_header,
     record_bytes,
 )
 from chunkd.store.pack_table import TABLE_ENTRY, Pack, PackTable, group_of
@@ -42,7 +42,7 @@ from cluster.config import Config, MirrorConfig
 from cluster.disk import Disk
 from metaraft.protocol.model import DEFAULT_SPACE, Chunk, Parts, Version
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import chunk_key, scheme_bytes, version_key, versions_key
+from metaraft.rows.schema import chunk_key, scheme_bytes, version_key, versions_prefix
 from metaraft.state.counters import Counters
 
 OLD_DAYS = 100
@@ -55,25 +55,25 @@ entire key range would copy every page of the B-tree."""
 _FIRST_PACK = 1000  # higher than the numbers of the packs that the chunk daemons wrote
 
 
-def content_of(number: int) -> bytes:
+def object_content(number: int) -> bytes:
     """Return the content of the generated object with this number. Numbers start at 1, because object 0 is stored
     through the S3 API."""
     return b"%0*d" % (OBJECT_BYTES, number)
 
 
-def key_of(number: int) -> str:
+def object_key(number: int) -> str:
     """Return the 62-byte key of the object with this number. The key order is unrelated to the order of the numbers and
     of the chunk ids."""
-    return f"{_md5(content_of(number)).hex()}/{number:025}.jpg"
+    return f"{_md5(object_content(number)).hex()}/{number:025}.jpg"
 
 
-def is_old(number: int) -> bool:
+def is_backdated(number: int) -> bool:
     return number % 10 == 9
 
 
-async def build(folder: Path, objects: int, say: Callable[[str], None]) -> None:
+async def build_cluster(folder: Path, objects: int, say: Callable[[str], None]) -> None:
     """Create a stopped cluster with three members and three disks, whose default bucket contains `objects` objects."""
-    roles = Roles(folder)
+    roles = ClusterProcesses(folder)
     limits = replace(roles.config.limits, inline_bytes=0, free_percent_min=0.0)
     roles.configure(config := replace(roles.config, limits=limits, mirror=MirrorConfig(enabled=False)))
     load = await BulkLoad.begin(roles)
@@ -81,13 +81,13 @@ async def build(folder: Path, objects: int, say: Callable[[str], None]) -> None:
     ids = await trio.to_thread.run_sync(_write_packs, config, objects)
     by_key, by_id = [array("I") for _ in range(_GROUPS)], [array("I") for _ in range(_GROUPS)]
     for number in range(1, objects):
-        by_key[_md5(content_of(number))[0] >> 4].append(number)
+        by_key[_md5(object_content(number))[0] >> 4].append(number)
         by_id[ids[number * ID_BYTES] >> 4].append(number)
     for group in range(_GROUPS):
         await trio.to_thread.run_sync(_write_rows, load, by_key[group], by_id[group], ids)
         say(f"wrote {group + 1} of {_GROUPS} parts of the database")
     say("copying the database to the members")
-    await trio.to_thread.run_sync(load.install)
+    await trio.to_thread.run_sync(load.install_on_members)
     load.remove()
 
 
@@ -100,32 +100,32 @@ def _write_packs(config: Config, objects: int) -> bytes:
     for layout in layouts:
         make_pack_folder(Disk(), layout)
     ids = bytearray(ID_BYTES)
-    for pack, numbers in _packs(objects):
+    for pack, numbers in _plan_packs(objects):
         data, entries = bytearray(), bytearray()
         for number in numbers:
-            hashes = hash_block(content := content_of(number))
+            hashes = hash_block(content := object_content(number))
             ids += (name := chunk_id(OBJECT_BYTES, hashes))
             record = Record(pack.number, len(data), OBJECT_BYTES, (DEFAULT_SPACE, name))
-            data += encode_head(pack, record, 0) + hashes + content
+            data += encode_record_header(pack, record, 0) + hashes + content
             entries += encode_entry(record)
         data += bytes(-len(data) % PAGE_BYTES)
         for suffix, body in (".pack", bytes(data)), (".index", encode_index(pack, len(data), bytes(entries))):
-            layouts[0].pack(pack, suffix).write_bytes(body)
+            layouts[0].pack_path(pack, suffix).write_bytes(body)
             for layout in layouts[1:]:
-                os.link(layouts[0].pack(pack, suffix), layout.pack(pack, suffix))
-    _save_table(layouts, objects, bytes(ids))
+                os.link(layouts[0].pack_path(pack, suffix), layout.pack_path(pack, suffix))
+    _save_pack_table(layouts, objects, bytes(ids))
     return bytes(ids)
 
 
-def _save_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> None:
+def _save_pack_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> None:
     """Write each disk's pack table, which maps chunk ids to their positions in the packs.
 
     Without this file, a chunk daemon would need 20 µs per chunk to rebuild the table from the pack indexes.
     """
     table, size = PackTable(0, time.time), record_bytes(OBJECT_BYTES)
     groups = defaultdict[int, bytearray](bytearray)
-    for pack, numbers in _packs(objects):
-        table.packs[pack.number] = Pack(pack, layouts[0].pack(pack).stat().st_size, size * len(numbers))
+    for pack, numbers in _plan_packs(objects):
+        table.packs[pack.number] = Pack(pack, layouts[0].pack_path(pack).stat().st_size, size * len(numbers))
         for at, number in enumerate(numbers):
             name = ids[number * ID_BYTES : (number + 1) * ID_BYTES]
             groups[group_of((DEFAULT_SPACE, name))] += TABLE_ENTRY.pack(name, pack.number, at * size, OBJECT_BYTES)
@@ -137,7 +137,7 @@ def _save_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> None:
         save_table(Disk(), layout, table)
 
 
-def _packs(objects: int) -> Iterator[tuple[PackId, range]]:
+def _plan_packs(objects: int) -> Iterator[tuple[PackId, range]]:
     """Yield the id of each pack, with the range of object numbers that it stores."""
     for at, first in enumerate(range(1, objects, PACK_RECORDS_MAX)):
         pack = PackId(_FIRST_PACK + at, Random(at).randbytes(SALT_BYTES))
@@ -148,10 +148,10 @@ def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], 
     """Insert the version rows for the object numbers in `versions`, and the chunk rows for the numbers in `chunks`."""
     with load.transaction() as rows:
         counters = Counters(rows)
-        bucket, first = first_version(counters)
-        young, old = (_template(first, days) for days in (0, OLD_DAYS))
+        bucket, first = read_first_version(counters)
+        young, old = (_make_row_template(first, days) for days in (0, OLD_DAYS))
         for number in versions:
-            content, revision = content_of(number), counters.revise(bucket.space)
+            content, revision = object_content(number), counters.next_revision(bucket.space)
             values = {
                 b"revision": msgspec.msgpack.encode(revision),
                 b"etag": (md5 := _md5(content)).hex().encode(),
@@ -160,8 +160,8 @@ def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], 
                 b"BLAKE3": blake3(content).digest(),
                 b"CRC64NVME": crc64nvme(content).to_bytes(8),
             }
-            key = versions_key(bucket.space, bucket.bucket_id, key_of(number).encode())
-            rows.insert(version_key(key, revision), (old if is_old(number) else young) % values)
+            key = versions_prefix(bucket.space, bucket.bucket_id, object_key(number).encode())
+            rows.insert(version_key(key, revision), (old if is_backdated(number) else young) % values)
         scheme, chunk = scheme_bytes(bucket.scheme), encode_row(Chunk(OBJECT_BYTES, 1, None, tuple(counters.disks)))
         for number in chunks:
             rows.insert(chunk_key(bucket.space, scheme, ids[number * ID_BYTES : (number + 1) * ID_BYTES]), chunk)
@@ -172,7 +172,7 @@ def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], 
         counters.flush()
 
 
-def _template(version: Version, age_days: int) -> bytes:
+def _make_row_template(version: Version, age_days: int) -> bytes:
     """Return the encoded row of a version as a template for the `%` operator.
 
     Filling in the template is several times faster than encoding each row.

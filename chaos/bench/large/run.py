@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 import trio
 
-from chaos.bench.large.build import build
-from chaos.bench.large.site import Site, Writes, database_files
+from chaos.bench.large.build import build_cluster
+from chaos.bench.large.site import LargeCluster, WriteCounts, database_files
 from chaos.bench.large.steps import STEPS
 from cluster.config import FILE_NAME, load
 from cluster.limits import MIB
@@ -20,7 +20,7 @@ MEMORY_BYTES_MIN = 256 * MIB
 _RESULTS = "results.json"
 
 
-class Cost(msgspec.Struct):
+class StepCost(msgspec.Struct):
     """The measured cost of one step.
 
     `cpu_s` is the CPU time of all processes, including the time spent on the clients' writes. `grown_bytes` is the
@@ -43,7 +43,7 @@ class Results(msgspec.Struct):
     objects: int
     database_bytes: int
     memory_bytes: int
-    costs: dict[str, Cost] = {}
+    costs: dict[str, StepCost] = {}
 
 
 async def run(folder: Path, objects: int, steps: Collection[str], say: Callable[[str], None]) -> Results:
@@ -56,34 +56,34 @@ async def run(folder: Path, objects: int, steps: Collection[str], say: Callable[
         results = msgspec.json.decode((folder / _RESULTS).read_bytes(), type=Results)
     else:
         shutil.rmtree(folder, ignore_errors=True)
-        await build(folder, objects, say)
+        await build_cluster(folder, objects, say)
         size = database_files(load(folder / FILE_NAME))[0].stat().st_size
-        _save(folder, results := Results(objects, size, max(MEMORY_BYTES_MIN, size // 4)))
+        _save_results(folder, results := Results(objects, size, max(MEMORY_BYTES_MIN, size // 4)))
     if left := [name for name in STEPS if name in steps and name not in results.costs]:
         say("starting the cluster")
-        async with Site.running(folder, objects, results.memory_bytes, say) as site:
+        async with LargeCluster.running(folder, objects, results.memory_bytes, say) as site:
             for name in left:
                 say(f"running the step {name}")
-                results.costs[name] = await _measure(site, name)
+                results.costs[name] = await _measure_step(site, name)
                 await site.verify()
-                _save(folder, results)
+                _save_results(folder, results)
     return results
 
 
-async def _measure(site: Site, name: str) -> Cost:
-    files, writes = database_files(site.roles.config), Writes()
+async def _measure_step(site: LargeCluster, name: str) -> StepCost:
+    files, writes = database_files(site.roles.config), WriteCounts()
     before = {(found := file.stat()).st_ino: found.st_size for file in files}
     began, cpu_s, written = trio.current_time(), site.cpu_s(), site.written_bytes()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(site.write, writes)
+        nursery.start_soon(site.write_continuously, writes)
         objects = await STEPS[name](site)
         nursery.cancel_scope.cancel()
     seconds, cpu_s = trio.current_time() - began, site.cpu_s() - cpu_s
     grown = max(found.st_size - before.get(found.st_ino, found.st_size) for found in map(Path.stat, files))
     least = min(count - written[pid] for pid, count in site.written_bytes().items() if pid in written)
-    return Cost(objects, round(seconds, 1), round(cpu_s, 1), writes.stored, writes.failed, grown, least)
+    return StepCost(objects, round(seconds, 1), round(cpu_s, 1), writes.stored, writes.failed, grown, least)
 
 
-def _save(folder: Path, results: Results) -> None:
+def _save_results(folder: Path, results: Results) -> None:
     (draft := folder / f"{_RESULTS}.new").write_bytes(msgspec.json.format(msgspec.json.encode(results)))
     draft.replace(folder / _RESULTS)

@@ -13,18 +13,18 @@ from typing import Any, Self
 import trio
 
 from chaos.bench.bulk_load import OBJECT_BYTES
-from chaos.bench.large.build import content_of, is_old, key_of
-from chaos.bench.servers import Servers
-from chaos.bench.throughput import Target
+from chaos.bench.large.build import is_backdated, object_content, object_key
+from chaos.bench.servers import ServerProcesses
+from chaos.bench.throughput import TargetBucket
 from chaos.harness.http_client import Connection, ConnectionFailed
-from chaos.harness.local_cluster import NO_STATE
-from chaos.harness.memory_groups import drop_from_cache, memory_group
-from chaos.harness.processes import Roles
+from chaos.harness.local_cluster import NO_USER_STATE_ENV
+from chaos.harness.memory_groups import drop_from_cache, memory_limited_cgroup
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import Config
 from cluster.exit_codes import RoleExit
 from cluster.identity import OPERATOR_NAME, load_identity
 from cluster.local.create import STEWARD_NAME
-from metaraft.members.operator import Operator, connected
+from metaraft.members.operator import MembershipClient, connect_to_members
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import DEFAULT_BUCKET
@@ -36,13 +36,13 @@ PUTS_PER_S = 5
 _WRITERS = 2
 _SAMPLES = 200
 _POLL_S = 1.0
-_RESPONSE_S = 60.0
-_START_S = 1800.0
+_RESPONSE_TIMEOUT_S = 60.0
+_START_TIMEOUT_S = 1800.0
 _COMMANDS = "commands"
 
 
 @dataclass
-class Writes:
+class WriteCounts:
     """The numbers of PUTs that succeeded and that failed."""
 
     stored: int = 0
@@ -53,28 +53,28 @@ def database_files(config: Config) -> list[Path]:
     return [store_directory(config, member) / DATA_FILE for member in config.member]
 
 
-def _has_started(status: dict[str, Any]) -> bool:
+def _has_cluster_started(status: dict[str, Any]) -> bool:
     are_up = all(node["up"] and not node.get("loading") for node in (*status["members"], *status["chunkds"]))
     return are_up and status["leader"] is not None
 
 
-class Site:
+class LargeCluster:
     """The running cluster of `trilith chaos large`.
 
     Each member has its own cgroup, and the `trilith` commands share another. The steward is started only when a step
     needs it, because it begins with a replica scan whose cost would be attributed to the other steps.
     """
 
-    operator: Operator
+    operator: MembershipClient
 
-    def __init__(self, roles: Roles, objects: int, say: Callable[[str], None]) -> None:
+    def __init__(self, roles: ClusterProcesses, objects: int, say: Callable[[str], None]) -> None:
         self.roles = roles
         self.objects = objects
         self.say = say
-        self.replaced = ""
+        self.member_being_replaced = ""
         """The name of the member that was killed in order to be replaced. It is empty once the replacement has
         started."""
-        self._confined: dict[str, list[str]] = {}
+        self._cgroup_wrappers: dict[str, list[str]] = {}
 
     @classmethod
     @asynccontextmanager
@@ -85,29 +85,29 @@ class Site:
 
         Raises Refused (NoCgroups) if memory limits cannot be set, and RuntimeError if a process exits unexpectedly.
         """
-        site = cls(roles := Roles(folder), objects, say)
+        site = cls(roles := ClusterProcesses(folder), objects, say)
         config = roles.config
         for file in database_files(config):
             await trio.to_thread.run_sync(drop_from_cache, file)
         with ExitStack() as stack:
             for name in (_COMMANDS, *(member.name for member in config.member)):
-                site._confined[name] = stack.enter_context(memory_group(name, memory_bytes))
-            stack.callback(roles.end)
+                site._cgroup_wrappers[name] = stack.enter_context(memory_limited_cgroup(name, memory_bytes))
+            stack.callback(roles.stop_all)
             for node in config.nodes:
                 if node.name != STEWARD_NAME:
                     site.start(node.name)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(site._supervise)
-                wait = partial(roles.wait_for_status, _has_started, timeout_s=_START_S)
+                wait = partial(roles.wait_for_status, _has_cluster_started, timeout_s=_START_TIMEOUT_S)
                 await trio.to_thread.run_sync(wait, abandon_on_cancel=True)
-                async with connected(config, load_identity(config, OPERATOR_NAME)) as site.operator:
+                async with connect_to_members(config, load_identity(config, OPERATOR_NAME)) as site.operator:
                     yield site
                 nursery.cancel_scope.cancel()
 
     def start(self, name: str) -> None:
         """Start the named process unless it is already running."""
         if name not in self.roles.processes or self.roles.processes[name].poll() is not None:
-            self.roles.start(name, wait=False, wrap=self._confined.get(name, ()))
+            self.roles.start(name, wait=False, wrap=self._cgroup_wrappers.get(name, ()))
 
     async def _supervise(self) -> None:
         """Restart a member that exits to request a restart, and start a replaced member once its new folder exists.
@@ -118,22 +118,22 @@ class Site:
         while True:
             for name, process in self.roles.processes.copy().items():
                 code = process.poll()
-                if code is None or (name == self.replaced and not folders[name].exists()):
+                if code is None or (name == self.member_being_replaced and not folders[name].exists()):
                     continue
-                if code != RoleExit.AGAIN and name != self.replaced:
+                if code != RoleExit.AGAIN and name != self.member_being_replaced:
                     raise RuntimeError(f"{name} exited with code {code}; see {self.roles.log_file(name)}")
-                self.replaced = "" if name == self.replaced else self.replaced
+                self.member_being_replaced = "" if name == self.member_being_replaced else self.member_being_replaced
                 self.start(name)
             await trio.sleep(0.1)
 
-    async def until(self, condition: Callable[[], Awaitable[bool]]) -> None:
+    async def wait_until(self, condition: Callable[[], Awaitable[bool]]) -> None:
         while not await condition():  # noqa: ASYNC110 - polls the state of other processes
             await trio.sleep(_POLL_S)
 
-    async def command(self, *arguments: str | Path) -> None:
+    async def run_command(self, *arguments: str | Path) -> None:
         """Run a `trilith` command on this cluster. Raises RuntimeError if the command fails."""
-        line = [*self._confined[_COMMANDS], sys.executable, "-P", "-m", "api.cli.main", *map(str, arguments)]
-        variables = os.environ | NO_STATE | {"TRILITH_DIR": str(self.roles.folder)}
+        line = [*self._cgroup_wrappers[_COMMANDS], sys.executable, "-P", "-m", "api.cli.main", *map(str, arguments)]
+        variables = os.environ | NO_USER_STATE_ENV | {"TRILITH_DIR": str(self.roles.folder)}
         if "--endpoint" in arguments:
             access = self.roles.access()
             variables |= {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
@@ -146,7 +146,7 @@ class Site:
         """Return the total CPU time of all processes so far, including processes that have exited."""
         running = tuple(one.pid for one in self.roles.processes.values() if one.poll() is None)
         times = os.times()
-        return Servers(running).cpu_s() + times.children_user + times.children_system
+        return ServerProcesses(running).cpu_s() + times.children_user + times.children_system
 
     def written_bytes(self) -> dict[int, int]:
         """Return the bytes that each member's process has written to the drive so far, by pid."""
@@ -154,22 +154,22 @@ class Site:
         counters = {pid: Path(f"/proc/{pid}/io").read_text().split() for pid in pids}
         return {pid: int(words[words.index("write_bytes:") + 1]) for pid, words in counters.items()}
 
-    async def members(self) -> list[MemberStatus]:
+    async def member_statuses(self) -> list[MemberStatus]:
         return await self.operator.client.status()
 
     async def read[T](self, query: Query[T]) -> T:
-        return await self.operator.client.read(query, deadline=trio.current_time() + _RESPONSE_S)
+        return await self.operator.client.read(query, deadline=trio.current_time() + _RESPONSE_TIMEOUT_S)
 
-    async def built_objects_left(self) -> int:
+    async def count_prebuilt_objects(self) -> int:
         """Return how many of the prebuilt objects still exist.
 
-        The number follows from the bucket's usage, because each object that `write` stores is one byte larger than a
-        prebuilt object.
+        The number follows from the bucket's usage, because each object that `write_continuously` stores is one byte
+        larger than a prebuilt object.
         """
         usage = (await self.read(GetUsage(DEFAULT_BUCKET))).usage
         return usage.objects - (usage.bytes - OBJECT_BYTES * usage.objects)
 
-    async def write(self, writes: Writes, clients: int = _WRITERS, per_s: float = PUTS_PER_S) -> None:
+    async def write_continuously(self, writes: WriteCounts, clients: int = _WRITERS, per_s: float = PUTS_PER_S) -> None:
         """PUT new objects with random keys among the prebuilt keys, until cancelled."""
 
         async def put_repeatedly(connection: Connection) -> None:
@@ -182,10 +182,10 @@ class Site:
                 writes.failed += status != 200
                 await trio.sleep_until(due)
 
-        with closing(Target(self.roles.access(), s3=True)) as target:
+        with closing(TargetBucket(self.roles.access(), s3=True)) as target:
             async with trio.open_nursery() as nursery:
                 for _ in range(clients):
-                    nursery.start_soon(put_repeatedly, target.connection())
+                    nursery.start_soon(put_repeatedly, target.new_connection())
 
     async def verify(self) -> None:
         """Check the content of a sample of the objects, and check that all members have the same rows.
@@ -193,24 +193,24 @@ class Site:
         Raises RuntimeError on a difference, and trio.TooSlowError if the members do not reach the same log index in
         time.
         """
-        left = await self.built_objects_left()
-        with closing(Target(self.roles.access(), s3=True)) as target:
-            connection = target.connection()
+        left = await self.count_prebuilt_objects()
+        with closing(TargetBucket(self.roles.access(), s3=True)) as target:
+            connection = target.new_connection()
             for number in Random().choices(range(1, self.objects), k=_SAMPLES):
-                response = await connection.request("GET", target.path(key_of(number)))
-                may_be_gone = is_old(number) and left < self.objects
-                must_be_gone = is_old(number) and left <= self.objects - self.objects // 10
-                is_right = may_be_gone if response.status == 404 else response.body == content_of(number)
+                response = await connection.request("GET", target.path(object_key(number)))
+                may_be_gone = is_backdated(number) and left < self.objects
+                must_be_gone = is_backdated(number) and left <= self.objects - self.objects // 10
+                is_right = may_be_gone if response.status == 404 else response.body == object_content(number)
                 if not is_right or (must_be_gone and response.status != 404):
-                    raise RuntimeError(f"GET {key_of(number)} returned {response.status}: {response.body[:500]!r}")
+                    raise RuntimeError(f"GET {object_key(number)} returned {response.status}: {response.body[:500]!r}")
 
-        async def are_equal() -> bool:
-            found = {(one.applied, one.set_hash) for one in await self.members()}
+        async def members_agree() -> bool:
+            found = {(one.applied, one.set_hash) for one in await self.member_statuses()}
             if len(found) > len(dict(found)):
                 raise RuntimeError(
                     f"the members have different metadata at the same log index (index, set hash): {found}"
                 )
             return len(found) == 1
 
-        with trio.fail_after(_START_S):
-            await self.until(are_equal)
+        with trio.fail_after(_START_TIMEOUT_S):
+            await self.wait_until(members_agree)

@@ -11,7 +11,7 @@ from subprocess import PIPE
 from typing import Self
 
 from chaos.bench.minio.stores import BUCKET, CODED_BUCKET, Store
-from chaos.harness.programs import output_of
+from chaos.harness.programs import run_program
 from cluster.errors import Unavailable
 from cluster.limits import GIB, KIB, MIB
 
@@ -53,7 +53,7 @@ WORKLOADS = {
 
 
 @dataclass(frozen=True)
-class Speed:
+class WorkloadSpeed:
     """The measured operations per second, and the servers' CPU time per operation."""
 
     per_s: float
@@ -70,14 +70,14 @@ class Speed:
 def build_client(folder: Path) -> Path:
     """Compile the Go client into `folder`, and return the executable's path. Raises Refused (ProgramFailed) if the
     build fails."""
-    output_of("go", "build", "-C", Path(__file__).parent / "client", "-buildvcs=false", "-o", folder / "client")
+    run_program("go", "build", "-C", Path(__file__).parent / "client", "-buildvcs=false", "-o", folder / "client")
     return folder / "client"
 
 
-def measure(
-    client: Path, store: Store, name: str, seconds: float, around: AbstractContextManager[object] | None = None
-) -> Speed:
-    """Run one round of a workload on a store. The timed part runs inside the context manager `around`.
+def measure_round(
+    client: Path, store: Store, name: str, seconds: float, during_timing: AbstractContextManager[object] | None = None
+) -> WorkloadSpeed:
+    """Run one round of a workload on a store. The timed part runs inside the context manager `during_timing`.
 
     Raises Unavailable (BenchmarkFailed) if an operation fails, and OSError if a server has exited.
     """
@@ -93,7 +93,7 @@ def measure(
         try:
             assert process.stdout is not None
             process.stdout.readline()  # waits until the client has stored the initial objects
-            with around or nullcontext():
+            with during_timing or nullcontext():
                 before_s = {role: servers.cpu_s() for role, servers in store.roles().items()}
                 output, error = process.communicate("\n")
                 used_s = {role: servers.cpu_s() - before_s[role] for role, servers in store.roles().items()}
@@ -103,4 +103,4 @@ def measure(
         raise Unavailable("BenchmarkFailed", f"{workload.title} failed on {store.name}: {error.strip()}")
     operations, took_s = map(float, output.split())
     roles = {role: 1000 * cpu_s / operations for role, cpu_s in used_s.items()}
-    return Speed(operations / took_s, sum(roles.values()), roles)
+    return WorkloadSpeed(operations / took_s, sum(roles.values()), roles)

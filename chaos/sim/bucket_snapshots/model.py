@@ -20,7 +20,7 @@ class Object(NamedTuple):
     tags: tuple[tuple[str, str], ...]
 
 
-class Shown(NamedTuple):
+class VisibleVersion(NamedTuple):
     """A version as a client sees it. A delete marker has no `object`."""
 
     key: str
@@ -30,46 +30,46 @@ class Shown(NamedTuple):
     object: Object | None
 
 
-type Copy = tuple[Shown, ...]
+type BucketState = tuple[VisibleVersion, ...]
 """All versions of a bucket by key, the newest of each key first."""
 
 type Objects = dict[tuple[str, str], Object]
 """The current objects by bucket and key."""
 
 
-def current(copy: Copy) -> dict[str, Shown]:
+def current_versions(copy: BucketState) -> dict[str, VisibleVersion]:
     """Return the newest version of each key, and omit the keys whose newest version is a delete marker."""
     newest = {one.key: one for one in reversed(copy)}
     return {key: one for key, one in newest.items() if one.object is not None}
 
 
-def objects_of(copy: Copy) -> dict[str, Object]:
+def objects_of(copy: BucketState) -> dict[str, Object]:
     """Return the current objects by key."""
-    return {key: one.object for key, one in current(copy).items() if one.object is not None}
+    return {key: one.object for key, one in current_versions(copy).items() if one.object is not None}
 
 
-class Past:
+class BucketHistoryModel:
     """Every state that one bucket has been in, and which of these states its snapshots and history must keep."""
 
     def __init__(self) -> None:
         self.snapshots: dict[int, int] = {}
         """For each snapshot's revision, the index of its bucket state in `_copies`."""
         self.erased: list[str] = []
-        self._copies: list[Copy] = [()]
+        self._copies: list[BucketState] = [()]
         self._times_ms = [0]
         self._history_ms = self._since_ms = 0
 
     @property
-    def present(self) -> Copy:
+    def current_state(self) -> BucketState:
         return self._copies[-1]
 
-    def note(self, copy: Copy, now_ms: int) -> None:
+    def record_state(self, copy: BucketState, now_ms: int) -> None:
         """Record the state of the bucket after a command, if it has changed."""
-        if copy != self.present:
+        if copy != self.current_state:
             self._copies.append(copy)
             self._times_ms.append(now_ms)
 
-    def note_snapshots(self, revisions: Iterable[int]) -> None:
+    def record_snapshots(self, revisions: Iterable[int]) -> None:
         """Record which snapshots exist. A new snapshot refers to the current state of the bucket."""
         self.snapshots = {one: self.snapshots.get(one, len(self._copies) - 1) for one in revisions}
 
@@ -83,46 +83,46 @@ class Past:
 
     def erase(self, key: str) -> None:
         """Remove the overwritten and deleted versions of a key from all recorded states."""
-        alive = {one.revision for one in self.present}
+        alive = {one.revision for one in self.current_state}
         self._copies = [tuple(one for one in copy if one.key != key or one.revision in alive) for copy in self._copies]
         self.erased.append(key)
 
-    def at(self, point: Point) -> Copy:
+    def state_at(self, point: Point) -> BucketState:
         """Return the state of the bucket at a snapshot's revision, or at a time."""
         number = self.snapshots[point.revision] if point.revision else bisect_right(self._times_ms, point.time_ms) - 1
         return self._copies[number]
 
-    def changes_ms(self, since_ms: int) -> list[int]:
+    def change_times_ms(self, since_ms: int) -> list[int]:
         """Return the times at which the bucket changed after `since_ms`."""
         return self._times_ms[bisect_right(self._times_ms, since_ms) :]
 
-    def ended_in(self, snapshots: Iterable[int]) -> dict[int, Shown]:
+    def superseded_versions_in(self, snapshots: Iterable[int]) -> dict[int, VisibleVersion]:
         """Return the versions that these snapshots show and that have since been overwritten or deleted, by
         revision."""
-        alive = {one.revision for one in self.present}
-        copies = (self.at(Point(revision)) for revision in snapshots)
+        alive = {one.revision for one in self.current_state}
+        copies = (self.state_at(Point(revision)) for revision in snapshots)
         return {one.revision: one for copy in copies for one in copy if one.revision not in alive}
 
 
-def transacted(objects: Objects, operations: Sequence[Operation]) -> Objects | int:
+def apply_transaction(objects: Objects, operations: Sequence[Operation]) -> Objects | int:
     """Return the objects after a transaction, or the index of the first operation that must fail."""
     objects = dict(objects)
     for number, operation in enumerate(operations):
-        place = operation.bucket, operation.key
-        if not _holds(operation.condition, objects.get(place)):
+        location = operation.bucket, operation.key
+        if not _condition_holds(operation.condition, objects.get(location)):
             return number
         try:
             match operation:
                 case PutObject(etag=etag) | CompleteUpload(etag=etag):
-                    objects[place] = Object(etag, ())
+                    objects[location] = Object(etag, ())
                 case CopyObject():
-                    objects[place] = objects[operation.source_bucket, operation.source_key]
+                    objects[location] = objects[operation.source_bucket, operation.source_key]
                 case RenameObject():
-                    objects[place] = objects.pop((operation.bucket, operation.source_key))
+                    objects[location] = objects.pop((operation.bucket, operation.source_key))
                 case SetTags():
-                    objects[place] = Object(objects[place].etag, tuple(operation.tags.items()))
+                    objects[location] = Object(objects[location].etag, tuple(operation.tags.items()))
                 case DeleteObject():
-                    objects.pop(place, None)
+                    objects.pop(location, None)
                 case CheckObject():
                     pass
         except KeyError:
@@ -130,16 +130,18 @@ def transacted(objects: Objects, operations: Sequence[Operation]) -> Objects | i
     return objects
 
 
-def _holds(condition: Condition, found: Object | None) -> bool:
+def _condition_holds(condition: Condition, found: Object | None) -> bool:
     if condition.if_match is not None:
         return found is not None and found.etag in condition.if_match
     return condition.if_none_match is None or found is None
 
 
-def restored(key: str, source: Mapping[str, Object], began: Copy, before: Copy) -> Object | None:
+def expected_after_restore(
+    key: str, source: Mapping[str, Object], state_at_start: BucketState, before: BucketState
+) -> Object | None:
     """Return the object that a key must have after a restore or clone job has processed it.
 
     A key that a client has written since the job began keeps its object.
     """
-    is_untouched = current(began).get(key) == current(before).get(key)
+    is_untouched = current_versions(state_at_start).get(key) == current_versions(before).get(key)
     return (source if is_untouched else objects_of(before)).get(key)

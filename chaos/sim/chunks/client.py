@@ -16,7 +16,7 @@ from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.chunks.world import Process, World
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import NodeStatus, Verdict
-from cluster.config import ChunkdConfig, address
+from cluster.config import ChunkdConfig, parse_address
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from metaraft.protocol.client import Metadata
@@ -32,15 +32,15 @@ class SimulatedClient(ChunkClient):
         self.disk_id = bytes.fromhex(node.disk_id)
         self.zone = node.zone
         self.weight = node.weight
-        self.address = address(node.listen)
+        self.address = parse_address(node.listen)
         self.on_this_host = False
         self._world = world
         self._process = process
         self._daemon = daemon
-        self._named = node
+        self._node_config = node
 
     @classmethod
-    def to_all(cls, world: World, process: Process, daemons: dict[str, Daemon], meta: Metadata) -> Nodes:
+    def connect_to_all(cls, world: World, process: Process, daemons: dict[str, Daemon], meta: Metadata) -> Nodes:
         """Connect a process to all chunk daemons, including the daemons that are added later."""
 
         def client(node: ChunkdConfig, *_: object) -> ChunkClient:
@@ -49,17 +49,17 @@ class SimulatedClient(ChunkClient):
         me = NodeIdentity(world.config.cluster_id, process.name)
         return Nodes([client(node) for node in world.config.chunkd], meta, world.config, me, client)
 
-    def on_disk(self, disk_id: bytes) -> "SimulatedClient":
-        node = msgspec.structs.replace(self._named, disk_id=disk_id.hex())
+    def for_disk(self, disk_id: bytes) -> "SimulatedClient":
+        node = msgspec.structs.replace(self._node_config, disk_id=disk_id.hex())
         return SimulatedClient(self._world, self._process, self._daemon, node)
 
     @property
     def connections(self) -> int:  # type: ignore[override]  # a plain attribute in the real client
-        return self._daemon.starts + self._process.cuts(self.name)
+        return self._daemon.starts + self._process.disconnect_count(self.name)
 
     @property
     def connected(self) -> bool:
-        return self._daemon.running and self._process.reaches(self.name)
+        return self._daemon.running and self._process.can_reach(self.name)
 
     async def wait_connected(self) -> None:
         while not self.connected:
@@ -110,13 +110,15 @@ class SimulatedClient(ChunkClient):
             )
         await self._deliver(partial(self._daemon.read, chunk_id), deadline)
         self._world.counts["fragments read by the steward"] += 1
-        yield one_piece(stripes.data[chunk_id][offset : offset + length])
+        yield single_piece_stream(stripes.data[chunk_id][offset : offset + length])
 
-    async def have(self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1) -> list[bool]:
+    async def has_chunks(
+        self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1
+    ) -> list[bool]:
         return await self._deliver(partial(self._daemon.have, ids, self.disk_id), deadline)
 
     async def undelete(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> list[bool]:
-        return await self.have(ids, deadline=deadline)  # a simulated disk has no trash
+        return await self.has_chunks(ids, deadline=deadline)  # a simulated disk has no trash
 
     async def renew(
         self, ids: Sequence[bytes], seen: int, *, deadline: float, trace_id: str = "", space: int = 1
@@ -127,30 +129,30 @@ class SimulatedClient(ChunkClient):
         self, ids: Sequence[bytes], horizon: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> list[bool]:
         message = partial(self._daemon.delete, ids, horizon, self.disk_id)
-        return await self._deliver(message, deadline, repeated=0.1)
+        return await self._deliver(message, deadline, duplicate_probability=0.1)
 
-    async def present(
+    async def send_current_revision(
         self, boot: bytes, revision: int, level: int = 0, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> None:
-        await self._deliver(partial(self._daemon.present, boot, revision), deadline)
+        await self._deliver(partial(self._daemon.set_current_revision, boot, revision), deadline)
 
     async def list(
         self, after: bytes = b"", limit: int = 1000, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> tuple[tuple[bytes, ...], bool]:
-        return await self._deliver(partial(self._daemon.page, after, limit), deadline)
+        return await self._deliver(partial(self._daemon.list_chunks, after, limit), deadline)
 
-    async def report(
+    async def report_corrupt(
         self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1, background: bool = False
     ) -> Verdict:
         return await self._deliver(partial(self._daemon.report, chunk_id), deadline)
 
-    async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
-        await self._deliver(lambda: self._daemon.short.add(ids, dropped=dropped), deadline)
+    async def report_under_replicated(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
+        await self._deliver(lambda: self._daemon.under_replicated.add(ids, dropped=dropped), deadline)
 
-    async def next_short(
-        self, done: Sequence[bytes] = (), *, counted: int = 0, deadline: float
+    async def next_under_replicated(
+        self, done: Sequence[bytes] = (), *, dropped_before_scan: int = 0, deadline: float
     ) -> tuple[tuple[bytes, ...], bool]:
-        return await self._deliver(lambda: self._daemon.short.next_page(done, counted), deadline)
+        return await self._deliver(lambda: self._daemon.under_replicated.next_page(done, dropped_before_scan), deadline)
 
     async def status(
         self, *, deadline: float, trace_id: str = "", workers: bytes = b"", is_last: bool = False
@@ -168,58 +170,62 @@ class SimulatedClient(ChunkClient):
         self, ids: Sequence[bytes], source: ChunkClient, seen: int, deadline: float
     ) -> Sequence[TrilithError | None]:
         assert isinstance(source, SimulatedClient)
-        errors = await source._deliver(partial(errors_of, source._daemon.read, ids), deadline)
+        errors = await source._deliver(partial(collect_errors, source._daemon.read, ids), deadline)
         read = [chunk_id for chunk_id in ids if chunk_id not in errors]
         store = partial(self._daemon.copy, seen=seen, disk_id=self.disk_id)
-        errors |= await self._deliver(partial(errors_of, store, read), deadline)
+        errors |= await self._deliver(partial(collect_errors, store, read), deadline)
         return [errors.get(chunk_id) for chunk_id in ids]
 
-    async def _deliver[T](self, message: Callable[[], T], deadline: float, repeated: float = 0.003) -> T:
+    async def _deliver[T](self, message: Callable[[], T], deadline: float, duplicate_probability: float = 0.003) -> T:
         """Deliver a message, and return the daemon's response.
 
-        `repeated` is the probability that the message arrives a second time.
+        `duplicate_probability` is the probability that the message arrives a second time.
         """
         world, connection = self._world, self.connections
         if not self.connected:
             await trio.lowlevel.checkpoint()
             raise Unavailable("NotConnected", f"{self.name} is not connected")
-        arrives = self._arrival()
-        if world.disturbed(repeated):
-            self._arrive_late(arrives + world.random.random() * world.config.timings.horizon_s, message)
+        arrives = self._arrival_time()
+        if world.fault_chance(duplicate_probability):
+            self._deliver_later(arrives + world.random.random() * world.config.timings.horizon_s, message)
         try:
             await world.clock.sleep_until(min(arrives, deadline))
         except trio.Cancelled:
-            if world.disturbed(0.5):
-                self._arrive_late(arrives, message)
+            if world.fault_chance(0.5):
+                self._deliver_later(arrives, message)
             raise
         if arrives > deadline:
-            self._arrive_late(arrives, message)
+            self._deliver_later(arrives, message)
             raise Unavailable("DeadlineExceeded", f"{self.name} did not respond before the deadline")
         if connection != self.connections or not self.connected:
             raise Unavailable("ConnectionLost", f"the connection to {self.name} was lost")
         response = message()
-        if world.disturbed(0.05):
-            await world.clock.sleep(world.delay())
-            if connection != self.connections or world.disturbed(0.1):
+        if world.fault_chance(0.05):
+            await world.clock.sleep(world.random_message_delay())
+            if connection != self.connections or world.fault_chance(0.1):
                 raise Unavailable("ConnectionLost", f"the connection to {self.name} was lost")
-        await self._process.resumed()
+        await self._process.wait_until_resumed()
         return response
 
-    def _arrival(self) -> float:
+    def _arrival_time(self) -> float:
         """Return the time at which a message that is sent now reaches the daemon."""
-        return max(trio.current_time() + self._world.delay(), self._daemon.paused_until, self._process.paused_until)
+        return max(
+            trio.current_time() + self._world.random_message_delay(),
+            self._daemon.paused_until,
+            self._process.paused_until,
+        )
 
-    def _arrive_late(self, at: float, message: Callable[[], object]) -> None:
+    def _deliver_later(self, at: float, message: Callable[[], object]) -> None:
         daemon, process = self._daemon, self._daemon.starts
 
         def arrive() -> None:
             if daemon.running and daemon.starts == process:
                 message()
 
-        self._world.arrive_late(at, arrive)
+        self._world.deliver_later(at, arrive)
 
 
-def one_piece(data: bytes) -> AsyncIterator[bytes]:
+def single_piece_stream(data: bytes) -> AsyncIterator[bytes]:
     """Return an async iterator that yields `data` as its only item."""
     send, receive = trio.open_memory_channel[bytes](1)
     with send:
@@ -227,7 +233,7 @@ def one_piece(data: bytes) -> AsyncIterator[bytes]:
     return receive
 
 
-def errors_of(call: Callable[[bytes], None], ids: Sequence[bytes]) -> dict[bytes, TrilithError]:
+def collect_errors(call: Callable[[bytes], None], ids: Sequence[bytes]) -> dict[bytes, TrilithError]:
     """Call `call` for each chunk of a batch, and return the errors by chunk id."""
     errors = {}
     for chunk_id in ids:

@@ -4,12 +4,12 @@ import msgspec
 import trio
 
 from api.core.data.nodes import Nodes
-from api.steward.process import maintain
+from api.steward.process import run_maintenance_workers
 from chaos.sim.chunks.client import SimulatedClient
 from chaos.sim.chunks.daemon import Daemon, Disk
-from chaos.sim.chunks.damage import Damage
+from chaos.sim.chunks.damage import DamageInjector
 from chaos.sim.chunks.invariants import InvariantChecker
-from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.stripe_invariants import StripeChecker
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.workload import ARCHIVE, Workload
@@ -20,7 +20,7 @@ from metaraft.protocol.calls import MetaCalls
 BUCKETS = {"two": 2, "three": 3, ARCHIVE: 3}
 """The names of the buckets, each with its initial number of copies."""
 
-CLIENTS = 14
+CLIENTS_PER_API = 14
 """The number of clients of each API process."""
 
 ZONES = 3
@@ -34,8 +34,10 @@ class Cluster:
     def __init__(self, world: World, size: int) -> None:
         self.world = world
         self.checker = InvariantChecker(world) if world.stripes is None else StripeChecker(world, world.stripes)
-        self.damage = Damage(self.checker, {} if world.stripes is None else world.stripes.stripe_of)
-        self.state = State(world, lambda keys, command: self.checker.on_change(self.state.rows, keys, command))
+        self.damage = DamageInjector(self.checker, {} if world.stripes is None else world.stripes.stripe_of)
+        self.state = SimulatedMetadata(
+            world, lambda keys, command: self.checker.on_change(self.state.rows, keys, command)
+        )
         self.daemons: dict[str, Daemon] = {}
         self.apis = [Process(world, f"api{number}") for number in (1, 2)]
         self.stewards = [Process(world, f"steward{number}") for number in (1, 2)]
@@ -55,7 +57,7 @@ class Cluster:
         self.checker.disks[disk.disk_id] = disk
         return disk
 
-    def discard(self, disk: Disk) -> None:
+    def discard_disk(self, disk: Disk) -> None:
         """Mark a removed disk as permanently lost, and check that no chunk depended on it."""
         disk.lost = True
         self.checker.check_all()
@@ -63,17 +65,17 @@ class Cluster:
     def connect(self, process: Process) -> tuple[MetadataClient, Nodes]:
         """Return a metadata client and chunk daemon clients for the process."""
         meta = MetadataClient(self.world, process, self.state)
-        return meta, SimulatedClient.to_all(self.world, process, self.daemons, meta)
+        return meta, SimulatedClient.connect_to_all(self.world, process, self.daemons, meta)
 
     async def run(self) -> None:
         """Run all processes until cancelled."""
         async with trio.open_nursery() as nursery:
             for api in self.apis:
-                nursery.start_soon(api.run, self._serve)
+                nursery.start_soon(api.run, self._run_api_process)
             for steward in self.stewards:
-                nursery.start_soon(steward.run, self._maintain)
+                nursery.start_soon(steward.run, self._run_steward)
 
-    async def _serve(self, process: Process) -> None:
+    async def _run_api_process(self, process: Process) -> None:
         """Run an API process and its clients until cancelled."""
         meta, nodes = self.connect(process)
         uploader = Uploader(self.world, nodes, meta, self.damage)
@@ -83,11 +85,11 @@ class Cluster:
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
             await nursery.start(uploader.run)
-            for _ in range(CLIENTS):
+            for _ in range(CLIENTS_PER_API):
                 nursery.start_soon(workload.run_client)
 
-    async def _maintain(self, process: Process) -> None:
+    async def _run_steward(self, process: Process) -> None:
         meta, nodes = self.connect(process)
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
-            await maintain(self.world.config, process.name, meta, nodes)
+            await run_maintenance_workers(self.world.config, process.name, meta, nodes)

@@ -3,20 +3,22 @@
 from functools import cache
 from random import Random
 
-from api.core.data.coding.fragments import Fragment, Shape, encode
-from chunkd.protocol.chunk_format import name_chunk
-from metaraft.protocol.model import Coded
+from api.core.data.coding.fragments import Fragment, StripeLayout, encode
+from chunkd.protocol.chunk_format import compute_id_and_hashes
+from metaraft.protocol.model import ErasureCoded
 
 CHUNK_BYTES = 1000
 
-CONTENTS = 1000
+POOL_SIZE = 1000
 """The number of distinct chunks that objects are made of. Many of them lose their last reference and are stored again
 later."""
 
-_DATA = {name_chunk(data)[0]: data for data in (Random(n).randbytes(CHUNK_BYTES) for n in range(CONTENTS + 200))}
+_DATA = {
+    compute_id_and_hashes(data)[0]: data for data in (Random(n).randbytes(CHUNK_BYTES) for n in range(POOL_SIZE + 200))
+}
 
-POOL = tuple(_DATA)[:CONTENTS]
-ARCHIVED = tuple(_DATA)[CONTENTS:]
+POOL = tuple(_DATA)[:POOL_SIZE]
+ARCHIVE_POOL = tuple(_DATA)[POOL_SIZE:]
 """The ids of the chunks that long-lived objects are made of."""
 
 
@@ -24,17 +26,17 @@ class Stripes:
     """The fragments of all simulated chunks under one erasure coding scheme. `stripe_of` maps fragment ids to chunk
     ids."""
 
-    def __init__(self, scheme: Coded) -> None:
+    def __init__(self, scheme: ErasureCoded) -> None:
         self.scheme = scheme
-        self.fragments = {chunk_id: self._encoded(data) for chunk_id, data in _DATA.items()}
+        self.fragments = {chunk_id: self._encode_fragments(data) for chunk_id, data in _DATA.items()}
         self.ids = {chunk_id: [one.fragment_id for one in some] for chunk_id, some in self.fragments.items()}
         self.stripe_of = {name: chunk_id for chunk_id, names in self.ids.items() for name in names}
         # Every fragment is smaller than a block, so all its bytes are in its tail.
         self.data = {one.fragment_id: one.tail for some in self.fragments.values() for one in some}
 
-    def _encoded(self, data: bytes) -> list[Fragment]:
-        parity = memoryview(bytearray(self.scheme.m * Shape(self.scheme, len(data)).slice_bytes))
-        encoded = encode(self.scheme, memoryview(data), name_chunk(data)[1], parity)
+    def _encode_fragments(self, data: bytes) -> list[Fragment]:
+        parity = memoryview(bytearray(self.scheme.m * StripeLayout(self.scheme, len(data)).slice_bytes))
+        encoded = encode(self.scheme, memoryview(data), compute_id_and_hashes(data)[1], parity)
         return [one._replace(blocks=memoryview(b"")) for one in encoded]  # drops the reference to the parity buffer
 
 

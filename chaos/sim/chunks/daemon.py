@@ -1,7 +1,7 @@
 """A simulated chunk daemon and its disk, which apply the rules of `chunkd.store.store` to a dict.
 
-The daemon tracks acknowledged revisions with the product's own `Seen` class. Each method runs when its message arrives
-and takes no time, because the real store serializes put, renew, delete and report for each chunk.
+The daemon tracks acknowledged revisions with the product's own `SeenRevisions` class. Each method runs when its message
+arrives and takes no time, because the real store serializes put, renew, delete and report for each chunk.
 """
 
 import math
@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 import trio
 
 from chunkd.protocol.messages import ChunkId, CorruptReplica, DiskState, NodeStatus, Verdict
-from chunkd.store.seen_revisions import Seen
-from chunkd.store.under_replicated import ShortChunks
+from chunkd.store.seen_revisions import SeenRevisions
+from chunkd.store.under_replicated import UnderReplicatedChunks
 from cluster.config import ChunkdConfig
 from cluster.errors import Corrupt, Refused, Unavailable
 
@@ -59,15 +59,15 @@ class Daemon:
         self.starts += 1
         self.running = True
         self.failed = False
-        self.seen = Seen(self.starts.to_bytes(16))
+        self.seen = SeenRevisions(self.starts.to_bytes(16))
         self._missing: set[bytes] = set()
-        self.short = ShortChunks()
+        self.under_replicated = UnderReplicatedChunks()
 
     def stop(self) -> None:
         """Stop the daemon."""
         self.running = False
 
-    def recover(self) -> None:
+    def restart_if_failed(self) -> None:
         """Restart the process if its disk has failed."""
         if self.failed and self.running:
             self.start()
@@ -84,7 +84,7 @@ class Daemon:
             if len(disk.replicas) >= disk.capacity:
                 raise Unavailable("DiskFull", "no space left")
             disk.replicas[chunk_id] = True
-        self.seen.note((1, chunk_id), seen)
+        self.seen.record((1, chunk_id), seen)
         self._clear_fault(chunk_id)
 
     def copy(self, chunk_id: bytes, seen: int, disk_id: bytes) -> None:
@@ -98,18 +98,18 @@ class Daemon:
         there = [chunk_id in self.disk.replicas for chunk_id in ids]
         for chunk_id, has in zip(ids, there, strict=True):
             if has:
-                self.seen.note((1, chunk_id), seen)
+                self.seen.record((1, chunk_id), seen)
         return there
 
     def delete(self, ids: Sequence[bytes], horizon: int, disk_id: bytes) -> list[bool]:
         """Delete each chunk that was only acknowledged at revisions below `horizon`, and return which chunks are
         gone."""
         self._check_writable(disk_id)
-        self.seen.note_horizon(1, horizon)
+        self.seen.record_horizon(1, horizon)
         return [self._delete(chunk_id, horizon) for chunk_id in ids]
 
     def _delete(self, chunk_id: bytes, horizon: int) -> bool:
-        if self.seen.of((1, chunk_id)) >= horizon:
+        if self.seen.upper_bound((1, chunk_id)) >= horizon:
             return False
         existed = self.disk.replicas.pop(chunk_id, None) is not None
         self._clear_fault(chunk_id)
@@ -119,10 +119,10 @@ class Daemon:
 
     def have(self, ids: Sequence[bytes], disk_id: bytes) -> list[bool]:
         """Return for each chunk whether the disk has a replica."""
-        self._check_disk(disk_id)
+        self._check_disk_id(disk_id)
         return [chunk_id in self.disk.replicas for chunk_id in ids]
 
-    def page(self, after: bytes, limit: int) -> tuple[tuple[bytes, ...], bool]:
+    def list_chunks(self, after: bytes, limit: int) -> tuple[tuple[bytes, ...], bool]:
         """Return up to `limit` chunk ids greater than `after`, and whether more follow."""
         found = sorted(chunk_id for chunk_id in self.disk.replicas if chunk_id > after)
         return tuple(found[:limit]), len(found) > limit
@@ -153,7 +153,7 @@ class Daemon:
         for chunk_id in [chunk_id for chunk_id, good in self.disk.replicas.items() if not good]:
             self.report(chunk_id)
 
-    def present(self, boot: bytes, revision: int) -> None:
+    def set_current_revision(self, boot: bytes, revision: int) -> None:
         """Set the current revision, which stands in for the acknowledged revisions that the daemon lost when it
         restarted."""
         self.seen.set_current_revision(1, boot, revision)
@@ -177,16 +177,16 @@ class Daemon:
             bad_count=len(disk.quarantined),
             missing=tuple(CorruptReplica(1, chunk_id) for chunk_id in sorted(self._missing)),
             nearly_full=used >= NEARLY_FULL * disk.capacity,
-            short=len(self.short),
-            short_dropped=self.short.dropped,
+            short=len(self.under_replicated),
+            short_dropped=self.under_replicated.dropped,
         )
 
-    def _check_disk(self, disk_id: bytes) -> None:
+    def _check_disk_id(self, disk_id: bytes) -> None:
         if disk_id != self.disk.disk_id:
             raise Refused("WrongDisk", f"the disk id in the request does not match the disk of {self.name}")
 
     def _check_writable(self, disk_id: bytes) -> None:
-        self._check_disk(disk_id)
+        self._check_disk_id(disk_id)
         if self.failed:
             raise Unavailable("DiskFailed", "the disk has failed")
 

@@ -29,11 +29,11 @@ class _Upload:
 
     def __init__(self, chunk_ids: Iterable[bytes]) -> None:
         self.chunk_ids = frozenset(chunk_ids)
-        self.hurt: set[bytes] = set()
+        self.damaged_chunks: set[bytes] = set()
         self.until = math.inf
 
 
-class Damage:
+class DamageInjector:
     """Decides which replicas may be destroyed, and destroys them. `stripe_of` maps fragments to their chunks."""
 
     def __init__(self, checker: InvariantChecker, stripe_of: Mapping[bytes, bytes]) -> None:
@@ -42,7 +42,7 @@ class Damage:
         self._uploads: deque[_Upload] = deque()
 
     @contextmanager
-    def uploading(self, chunk_ids: Sequence[bytes]) -> Iterator[None]:
+    def protect_upload(self, chunk_ids: Sequence[bytes]) -> Iterator[None]:
         """Protect the chunks of an upload during the context and a little longer, because its commit may be applied
         late."""
         upload = _Upload(chunk_ids)
@@ -58,40 +58,40 @@ class Damage:
         """Silently corrupt a replica unless the product relies on it. Return whether the replica was corrupted."""
         if not self._may_destroy(disk, chunk_id):
             return False
-        self._note(disk, chunk_id)
+        self._record_damage(disk, chunk_id)
         disk.replicas[chunk_id] = False
         return True
 
-    def lose(self, disk: Disk, chunk_id: bytes) -> bool:
+    def lose_replica(self, disk: Disk, chunk_id: bytes) -> bool:
         """Silently delete a replica unless the product relies on it. Return whether the replica was deleted."""
         if not self._may_destroy(disk, chunk_id):
             return False
-        self._note(disk, chunk_id)
+        self._record_damage(disk, chunk_id)
         del disk.replicas[chunk_id]
         return True
 
-    def lose_all(self, disk: Disk) -> bool:
+    def lose_disk(self, disk: Disk) -> bool:
         """Destroy an entire disk unless the product relies on one of its replicas. Return whether the disk was
         destroyed."""
         if not all(self._may_destroy(disk, chunk_id) for chunk_id in disk.replicas):
             return False
         for chunk_id in disk.replicas:
-            self._note(disk, chunk_id)
+            self._record_damage(disk, chunk_id)
         disk.lost = True
         return True
 
-    def _note(self, disk: Disk, chunk_id: bytes) -> None:
+    def _record_damage(self, disk: Disk, chunk_id: bytes) -> None:
         disk.damaged.add(chunk_id)
         chunk_id = self._stripe_of.get(chunk_id, chunk_id)
         for upload in self._uploads:
             if chunk_id in upload.chunk_ids:
-                upload.hurt.add(chunk_id)
+                upload.damaged_chunks.add(chunk_id)
 
     def _may_destroy(self, disk: Disk, chunk_id: bytes) -> bool:
         if not disk.replicas[chunk_id]:
             return True
         if disk.relied_on.get(chunk_id, -math.inf) > trio.current_time() - RELIED_ON_S:
             return False
-        if any(self._stripe_of.get(chunk_id, chunk_id) in upload.hurt for upload in self._uploads):
+        if any(self._stripe_of.get(chunk_id, chunk_id) in upload.damaged_chunks for upload in self._uploads):
             return False
         return not self._checker.is_needed(disk.disk_id, chunk_id)

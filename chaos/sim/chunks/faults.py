@@ -6,7 +6,7 @@ from collections.abc import Callable
 import trio
 
 from chaos.sim.chunks.cluster import Cluster
-from chaos.sim.chunks.contents import ARCHIVED, POOL
+from chaos.sim.chunks.contents import ARCHIVE_POOL, POOL
 from chaos.sim.chunks.daemon import Daemon, Disk
 from chaos.sim.chunks.world import TIMINGS, Process
 
@@ -19,7 +19,7 @@ corrupt replicas."""
 
 
 class Faults:
-    """Injects random faults while `World.is_faulty` is set. Afterwards, `end` undoes the faults."""
+    """Injects random faults while `World.is_faulty` is set. Afterwards, `undo_faults` undoes the faults."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -54,17 +54,17 @@ class Faults:
             world.trace("", "fault: {}", name)
             fault()
 
-    def end(self) -> None:
+    def undo_faults(self) -> None:
         """Undo all faults, except for the damage to replicas, which the product must repair."""
         for daemon in self._cluster.daemons.values():
             daemon.disk.capacity = float("inf")
             if (daemon.failed or not daemon.running) and not daemon.disk.lost:
                 daemon.start()
-            self._world.arrive_late(self._until(SCRUB_S), daemon.scrub)
+            self._world.deliver_later(self._random_end_time(SCRUB_S), daemon.scrub)
 
     # ---- daemons and disks
 
-    def _daemon(self) -> Daemon:
+    def _random_daemon(self) -> Daemon:
         return self._world.random.choice([*self._cluster.daemons.values()])
 
     def _restart_daemons(self) -> None:
@@ -75,7 +75,7 @@ class Faults:
 
     def _stop_daemon(self) -> None:
         """Stop a daemon for a while, sometimes long enough for its replicas to be recreated on other disks."""
-        daemon, running = self._daemon(), [daemon for daemon in self._cluster.daemons.values() if daemon.running]
+        daemon, running = self._random_daemon(), [daemon for daemon in self._cluster.daemons.values() if daemon.running]
         if not daemon.running or len(running) <= 3:
             return
         daemon.stop()
@@ -84,14 +84,14 @@ class Faults:
             if not daemon.running and not daemon.disk.lost:
                 daemon.start()
 
-        self._world.arrive_late(self._until(2 * TIMINGS.absent_after_s), start)
+        self._world.deliver_later(self._random_end_time(2 * TIMINGS.absent_after_s), start)
 
     def _pause_daemon(self) -> None:
-        self._daemon().paused_until = self._until(8)
+        self._random_daemon().paused_until = self._random_end_time(8)
 
     def _disconnect(self) -> None:
         process = self._world.random.choice([*self._cluster.apis, *self._cluster.stewards])
-        process.disconnect(self._daemon().name, self._until(8))
+        process.disconnect(self._random_daemon().name, self._random_end_time(8))
 
     def _cut_off_zone(self) -> None:
         """Disconnect all daemons of one zone, sometimes long enough for their replicas to be recreated on other disks.
@@ -101,7 +101,7 @@ class Faults:
         if self._zone_returns > trio.current_time():
             return
         disks = self._cluster.checker.registered.values()
-        zone, until = self._world.random.choice([*disks]).zone, self._until(1.5 * TIMINGS.absent_after_s)
+        zone, until = self._world.random.choice([*disks]).zone, self._random_end_time(1.5 * TIMINGS.absent_after_s)
         self._zone_returns = until
         for process in (*self._cluster.apis, *self._cluster.stewards):
             for name in [disk.node for disk in disks if disk.zone == zone]:
@@ -109,44 +109,44 @@ class Faults:
 
     def _fail_disk(self) -> None:
         """Make a random disk reject writes until its daemon is restarted."""
-        daemon = self._daemon()
+        daemon = self._random_daemon()
         daemon.failed = True
-        self._world.arrive_late(self._until(15), daemon.recover)
+        self._world.deliver_later(self._random_end_time(15), daemon.restart_if_failed)
 
     def _fill_disk(self) -> None:
-        disk = self._daemon().disk
+        disk = self._random_daemon().disk
         disk.capacity = len(disk.replicas) + self._world.random.randint(0, 10)
 
         def empty() -> None:
             disk.capacity = float("inf")
 
-        self._world.arrive_late(self._until(20), empty)
+        self._world.deliver_later(self._random_end_time(20), empty)
 
     def _corrupt_replicas(self) -> None:
         """Corrupt some chunks on all disks but one."""
-        for disk, chunk_id in self._replicas():
+        for disk, chunk_id in self._pick_replicas():
             self._world.counts["corrupt replicas"] += self._cluster.damage.corrupt(disk, chunk_id)
 
     def _lose_replicas(self) -> None:
         """Silently delete the replicas of some chunks from all disks but one."""
-        for disk, chunk_id in self._replicas():
-            self._world.counts["lost replicas"] += self._cluster.damage.lose(disk, chunk_id)
+        for disk, chunk_id in self._pick_replicas():
+            self._world.counts["lost replicas"] += self._cluster.damage.lose_replica(disk, chunk_id)
 
-    def _replicas(self) -> list[tuple[Disk, bytes]]:
+    def _pick_replicas(self) -> list[tuple[Disk, bytes]]:
         """Pick a few random chunks, and return all their replicas, or three fragments of each with erasure coding."""
-        chosen = self._world.random.sample(POOL, 10) + self._world.random.sample(ARCHIVED, 20)
+        chosen = self._world.random.sample(POOL, 10) + self._world.random.sample(ARCHIVE_POOL, 20)
         if (stripes := self._world.stripes) is not None:
             chosen = [name for chunk_id in chosen for name in self._world.random.sample(stripes.ids[chunk_id], 3)]
         disks = [daemon.disk for daemon in self._cluster.daemons.values()]
         return [(disk, chunk_id) for chunk_id in chosen for disk in disks if chunk_id in disk.replicas]
 
     def _scrub(self) -> None:
-        self._daemon().scrub()
+        self._random_daemon().scrub()
 
     # ---- metadata, APIs and stewards
 
     def _stop_metadata(self) -> None:
-        self._cluster.state.available_from = self._until(3)
+        self._cluster.state.available_from = self._random_end_time(3)
 
     def _kill_api(self) -> None:
         self._world.random.choice(self._cluster.apis).kill()
@@ -157,7 +157,7 @@ class Faults:
     def _pause_process(self) -> None:
         """Pause an API process or a steward. A steward may lose its lease, and then continue with stale data."""
         process: Process = self._world.random.choice([*self._cluster.apis, *self._cluster.stewards])
-        process.paused_until = self._until(15)
+        process.paused_until = self._random_end_time(15)
 
-    def _until(self, longest_s: float) -> float:
+    def _random_end_time(self, longest_s: float) -> float:
         return trio.current_time() + longest_s * self._world.random.random()

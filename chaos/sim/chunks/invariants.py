@@ -17,32 +17,32 @@ from collections.abc import Iterable
 
 from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.world import World
-from cluster.placement import place
+from cluster.placement import rank_disks
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.objects import CopyObject, PutObject
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import Chunk, ChunkRef, DeleteMarker, Part, Parts
 from metaraft.protocol.model import Disk as DiskRow
 from metaraft.rows.lookups import (
+    all_disks,
     decode_chunk,
     decode_part_chunks,
     decode_part_head,
     decode_trash,
     decode_usage,
     decode_version,
-    disks_of,
 )
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.quotas import wrong_quotas
+from metaraft.rows.quotas import find_quota_errors
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     SCHEME_BYTES,
     VERSION_HEAD_BYTES,
     Kind,
     parse_scheme,
+    prefix_range_end,
     scheme_bytes,
     space_key,
-    successor,
 )
 
 type _Counts = Counter[tuple[bytes, bytes]]
@@ -65,12 +65,12 @@ class InvariantChecker:
         referenced = []
         for key in keys:
             if key[0] == Kind.DISK:
-                self._disks_changed(rows)
+                self._on_disks_changed(rows)
                 continue
             chunk_id, scheme = key[-CHUNK_ID_BYTES:], key[-CHUNK_ID_BYTES - SCHEME_BYTES : -CHUNK_ID_BYTES]
             value = rows.get(key)
             if value is None:
-                self._forget(chunk_id, scheme)
+                self._forget_chunk_row(chunk_id, scheme)
                 continue
             chunk = decode_chunk(value)
             schemes = self.rows.setdefault(chunk_id, {})
@@ -80,22 +80,22 @@ class InvariantChecker:
                 referenced.append((chunk_id, scheme, before, chunk))
         # After all rows are updated, because a stripe has several rows.
         for chunk_id, scheme, before, chunk in referenced:
-            self._check(chunk_id, chunk)
+            self._check_chunk(chunk_id, chunk)
             if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):
                 self._check_zones(chunk_id, chunk, "acknowledged")
             if before is not None and before.count and before.holders != chunk.holders:
-                self._check_dropped(chunk_id, parse_scheme(scheme).disks, before, chunk)
+                self._check_dropped_holders(chunk_id, parse_scheme(scheme).disks, before, chunk)
 
-    def _forget(self, chunk_id: bytes, scheme: bytes) -> None:
+    def _forget_chunk_row(self, chunk_id: bytes, scheme: bytes) -> None:
         schemes = self.rows.get(chunk_id)
         if schemes is not None:
             schemes.pop(scheme, None)
             if not schemes:
                 del self.rows[chunk_id]
 
-    def _disks_changed(self, rows: MemoryRows) -> None:
+    def _on_disks_changed(self, rows: MemoryRows) -> None:
         before = self.registered
-        self.registered = {disk.disk_id: disk for disk in disks_of(rows) if disk.state != "removed"}
+        self.registered = {disk.disk_id: disk for disk in all_disks(rows) if disk.state != "removed"}
         if before.keys() != self.registered.keys():
             self.check_all()
 
@@ -104,16 +104,16 @@ class InvariantChecker:
         self._world.counts["deleted replicas"] += 1
         for chunk in self.rows.get(chunk_id, {}).values():
             if chunk.count:
-                self._check(chunk_id, chunk)
+                self._check_chunk(chunk_id, chunk)
 
     def check_all(self) -> None:
         """Check every referenced chunk."""
         for chunk_id, schemes in self.rows.items():
             for chunk in schemes.values():
                 if chunk.count:
-                    self._check(chunk_id, chunk)
+                    self._check_chunk(chunk_id, chunk)
 
-    def _check(self, chunk_id: bytes, chunk: Chunk) -> None:
+    def _check_chunk(self, chunk_id: bytes, chunk: Chunk) -> None:
         is_good = False
         for disk_id in chunk.holders:
             disk = self.disks[disk_id]
@@ -132,13 +132,13 @@ class InvariantChecker:
         if not self.is_readable(chunk_id):
             self._world.fail("durability", f"no intact replica of chunk {chunk_id.hex()[:8]} is left: {chunk}")
 
-    def _check_dropped(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
+    def _check_dropped_holders(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
         dropped = self.registered.keys() & set(before.holders).difference(after.holders)
         if dropped and len(self.registered.keys() & set(after.holders)) < copies:
             self._world.fail(
                 "holders",
-                f"chunk {chunk_id.hex()[:8]} has too few replicas after it was dropped from {_short(dropped)}: "
-                f"before {before}, after {after}",
+                f"chunk {chunk_id.hex()[:8]} has too few replicas after it was dropped from "
+                f"{_format_disk_ids(dropped)}: before {before}, after {after}",
             )
         if dropped:
             self._check_zones(chunk_id, after, "left")
@@ -150,23 +150,23 @@ class InvariantChecker:
                 "zones", f"chunk {chunk_id.hex()[:8]} was {how} with replicas only in zone {', '.join(held)}: {chunk}"
             )
 
-    def good_on(self, chunk_id: bytes) -> list[bytes]:
+    def disks_with_intact_replica(self, chunk_id: bytes) -> list[bytes]:
         """Return the ids of the disks that store an intact replica of the chunk."""
         return [disk.disk_id for disk in self.disks.values() if disk.replicas.get(chunk_id) and not disk.lost]
 
     def is_readable(self, chunk_id: bytes) -> bool:
         """Return whether the chunk's data can still be read from the disks."""
-        return bool(self.good_on(chunk_id))
+        return bool(self.disks_with_intact_replica(chunk_id))
 
     def is_needed(self, disk_id: bytes, chunk_id: bytes) -> bool:
         """Return whether the product relies on this replica, because no other disk that the metadata lists has an
         intact one."""
-        others = set(self.good_on(chunk_id)) & self.registered.keys() - {disk_id}
+        others = set(self.disks_with_intact_replica(chunk_id)) & self.registered.keys() - {disk_id}
         return any(others.isdisjoint(chunk.holders) for chunk in self.rows.get(chunk_id, {}).values() if chunk.count)
 
     # ---- checks at the end of a run
 
-    def check_counts(self, rows: MemoryRows) -> None:
+    def check_reference_counts(self, rows: MemoryRows) -> None:
         """Recount all chunk references and objects, and compare the results with the stored reference counts and
         usage."""
         counts: _Counts = Counter()
@@ -177,18 +177,20 @@ class InvariantChecker:
                 case Kind.VERSION:
                     version = decode_version(value)
                     if isinstance(version.body, Parts):
-                        _count(counts, version.body.parts)
+                        _count_part_references(counts, version.body.parts)
                     if not isinstance(version.body, DeleteMarker):
                         bucket = key[1:VERSION_HEAD_BYTES]
                         usage[bucket] += version.size
                         objects[bucket] += 1
                 case Kind.TRASH:
-                    _count(counts, decode_trash(value).parts)
+                    _count_part_references(counts, decode_trash(value).parts)
                 case Kind.PART_CHUNKS:
                     head = rows.get(bytes([Kind.PART]) + key[1:])
                     assert head is not None, "a part has a row for its chunks, but no header row"
-                    _add(counts, scheme_bytes(decode_part_head(head).scheme), decode_part_chunks(value))
-        found = self._stored_counts(rows)
+                    _count_chunk_references(
+                        counts, scheme_bytes(decode_part_head(head).scheme), decode_part_chunks(value)
+                    )
+        found = self._stored_reference_counts(rows)
         if found != dict(counts):
             wrong = sorted(key[1].hex()[:8] for key in found.keys() | counts.keys() if found.get(key, 0) != counts[key])
             self._world.fail("reference counts", f"the reference counts of {len(wrong)} chunks are wrong: {wrong[:5]}")
@@ -199,10 +201,10 @@ class InvariantChecker:
                     self._world.fail(
                         "usage", f"the stored bucket usage is {counted}, but the bucket has {objects[key[1:]]} objects"
                     )
-        for fault in wrong_quotas(rows, 1):
+        for fault in find_quota_errors(rows, 1):
             self._world.fail("usage", fault)
 
-    def _stored_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
+    def _stored_reference_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
         """Return the stored reference count of each referenced chunk, by scheme and chunk id."""
         return {
             (scheme, chunk_id): chunk.count
@@ -211,24 +213,27 @@ class InvariantChecker:
             if chunk.count
         }
 
-    def _homes(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
+    def _placement_disks(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
         """Return the ids of the disks that placement selects for the chunk."""
         active = [disk for disk in self.registered.values() if disk.state == "active"]
-        return [disk.disk_id for disk in place(chunk_id, active)[: parse_scheme(scheme).disks]]
+        return [disk.disk_id for disk in rank_disks(chunk_id, active)[: parse_scheme(scheme).disks]]
 
-    def unsettled(self, rows: MemoryRows) -> str | None:
+    def unsettled_reason(self, rows: MemoryRows) -> str | None:
         """Describe a difference from the expected final state, or return None if the cluster has settled."""
         for kind in (Kind.TRASH, Kind.ZERO, Kind.CONVERSION, Kind.UPLOAD):
             start = space_key(1, kind)
-            if rows.first(start, successor(start)) is not None:
+            if rows.first(start, prefix_range_end(start)) is not None:
                 return f"the metadata still has {kind.name} rows"
         wanted: dict[bytes, set[bytes]] = {disk_id: set() for disk_id in self.registered}
         for chunk_id, schemes in self.rows.items():
             for scheme, chunk in schemes.items():
-                home = set(self._homes(chunk_id, scheme))
+                home = set(self._placement_disks(chunk_id, scheme))
                 holders = self.registered.keys() & set(chunk.holders)
                 if holders != home:
-                    return f"chunk {chunk_id.hex()[:8]} is on {_short(holders)}, but belongs on {_short(home)}"
+                    return (
+                        f"chunk {chunk_id.hex()[:8]} is on {_format_disk_ids(holders)}, "
+                        f"but belongs on {_format_disk_ids(home)}"
+                    )
                 for disk_id in home:
                     wanted[disk_id].add(chunk_id)
         for disk_id, chunks in wanted.items():
@@ -244,15 +249,15 @@ class InvariantChecker:
         return None
 
 
-def _count(counts: _Counts, parts: Iterable[Part]) -> None:
+def _count_part_references(counts: _Counts, parts: Iterable[Part]) -> None:
     for part in parts:
-        _add(counts, scheme_bytes(part.scheme), part.chunks)
+        _count_chunk_references(counts, scheme_bytes(part.scheme), part.chunks)
 
 
-def _add(counts: _Counts, scheme: bytes, refs: Iterable[ChunkRef]) -> None:
+def _count_chunk_references(counts: _Counts, scheme: bytes, refs: Iterable[ChunkRef]) -> None:
     for ref in refs:
         counts[scheme, ref.chunk_id] += 1
 
 
-def _short(disks: Iterable[bytes]) -> str:
+def _format_disk_ids(disks: Iterable[bytes]) -> str:
     return ", ".join(sorted(disk_id.hex()[:4] for disk_id in disks)) or "no disk"

@@ -16,17 +16,17 @@ from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.envelope import Batch, Envelope, Objects
-from metaraft.protocol.feed import Origin
+from metaraft.protocol.envelope import AuthorizedObjects, Batch, Envelope
+from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
-from metaraft.protocol.levels import version_needed
+from metaraft.protocol.levels import required_level
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.query.dispatch import run_query
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import LEVEL, Kind
-from metaraft.state.machine import Machine, initialize
+from metaraft.state.machine import Machine, initialize_state_rows
 
 ROWS_MAX = 10_000
 
@@ -43,12 +43,12 @@ class WatchedRows(MemoryRows):
         super().__init__()
         self.changed: dict[bytes, None] = {}
 
-    def _note(self, key: bytes, sign: int) -> None:
+    def _update_set_hash(self, key: bytes, sign: int) -> None:
         if key[0] in (Kind.CHUNK, Kind.DISK):
             self.changed[key] = None
 
 
-class State:
+class SimulatedMetadata:
     """The simulated metadata: the real state machine over in-memory rows.
 
     `on_change` is called with the keys of the changed chunk rows and disk rows, and with the command that changed them.
@@ -62,7 +62,7 @@ class State:
         rows: WatchedRows | None = None,
     ) -> None:
         self.rows = WatchedRows() if rows is None else rows
-        initialize(self.rows, level)
+        initialize_state_rows(self.rows, level)
         self.available_from = -math.inf
         self._machine = Machine(self.rows)
         self._world = world
@@ -91,7 +91,7 @@ class State:
 class MetadataClient:
     """The simulated metadata client of one process. It implements `metaraft.protocol.client.TimedMetadata`."""
 
-    def __init__(self, world: World, process: Process, state: State) -> None:
+    def __init__(self, world: World, process: Process, state: SimulatedMetadata) -> None:
         self._world = world
         self._process = process
         self._state = state
@@ -110,9 +110,9 @@ class MetadataClient:
         trace_id: str = "",
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
-        objects: Objects = (),
+        objects: AuthorizedObjects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
-        origin: Origin | None = None,
+        origin: ChangeOrigin | None = None,
     ) -> R:
         """Apply a command after a simulated delay, at most once per idempotency key, and return its result."""
         world, state = self._world, self._state
@@ -120,7 +120,7 @@ class MetadataClient:
         not_after_ms = world.now_ms + int(1000 * (deadline - trio.current_time())) + 1000
         envelope = _encode(
             Envelope(
-                version=max(version_needed(known), 2 if access_revision else 1),
+                version=max(required_level(known), 2 if access_revision else 1),
                 space=DEFAULT_SPACE,
                 key=key or world.random.randbytes(16),
                 not_after_ms=not_after_ms,
@@ -132,48 +132,52 @@ class MetadataClient:
                 origin=origin,
             )
         )
-        arrives = self._arrival()
+        arrives = self._arrival_time()
         try:
-            await self._wait(arrives, deadline)
+            await self._wait_for_arrival(arrives, deadline)
         except trio.Cancelled:
-            if world.disturbed(0.5):
-                world.arrive_late(arrives, lambda: state.apply(known, envelope))
+            if world.fault_chance(0.5):
+                world.deliver_later(arrives, lambda: state.apply(known, envelope))
             raise
-        if world.disturbed(0.01):
+        if world.fault_chance(0.01):
             fate = world.random.random()
             if fate < 0.3:
                 state.apply(known, envelope)
             elif fate < 0.8:
-                world.arrive_late(arrives + 3 * world.random.random(), lambda: state.apply(known, envelope))
+                world.deliver_later(arrives + 3 * world.random.random(), lambda: state.apply(known, envelope))
             raise OutcomeUnknown("OutcomeUnknown", "the command may have been applied")
         result = state.apply(known, envelope)
-        if world.disturbed(0.05):
-            await self._world.clock.sleep(world.delay())
-        await self._process.resumed()
+        if world.fault_chance(0.05):
+            await self._world.clock.sleep(world.random_message_delay())
+        await self._process.wait_until_resumed()
         if isinstance(result, Failed):
-            raise _error(result)
+            raise _to_exception(result)
         return cast(R, result)
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A:
         """Run a query after a simulated delay. The result reflects every command that was applied before the call."""
-        await self._wait(self._arrival(), deadline)
+        await self._wait_for_arrival(self._arrival_time(), deadline)
         answer = self._state.answer(cast(AnyQuery, query))
-        if self._world.disturbed(0.05):
-            await self._world.clock.sleep(self._world.delay())
-        await self._process.resumed()
+        if self._world.fault_chance(0.05):
+            await self._world.clock.sleep(self._world.random_message_delay())
+        await self._process.wait_until_resumed()
         if isinstance(answer, Failed):
-            raise _error(answer)
+            raise _to_exception(answer)
         return cast(A, answer)
 
-    def _arrival(self) -> float:
+    def _arrival_time(self) -> float:
         """Return the time at which a message that is sent now reaches the leader."""
-        return max(trio.current_time() + self._world.delay(), self._process.paused_until, self._state.available_from)
+        return max(
+            trio.current_time() + self._world.random_message_delay(),
+            self._process.paused_until,
+            self._state.available_from,
+        )
 
-    async def _wait(self, arrives: float, deadline: float) -> None:
+    async def _wait_for_arrival(self, arrives: float, deadline: float) -> None:
         await self._world.clock.sleep_until(min(arrives, deadline))
         if arrives > deadline:
             raise Unavailable("NoQuorum", "no leader responded before the deadline")
 
 
-def _error(failed: Failed) -> TrilithError:
+def _to_exception(failed: Failed) -> TrilithError:
     return (Refused if failed.kind == "refused" else Unavailable)(failed.code, failed.message)

@@ -12,7 +12,7 @@ from api.core.data.space import disks_in_use
 from api.operator.admin.action import Admin
 from api.operator.admin.disks.add import apply_addition, plan_addition
 from api.operator.admin.disks.change import apply_change, plan_change, plan_drain
-from api.operator.admin.disks.movement import loses_coding
+from api.operator.admin.disks.movement import why_coding_is_unsupported
 from api.operator.admin.disks.remove import apply_removal, plan_removal
 from api.operator.admin.disks.replace import apply_replacement, plan_replacement
 from chaos.sim.chunks.cluster import BUCKETS, ZONES, Cluster
@@ -25,14 +25,14 @@ from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 
-ACTIVE_MIN = 4
+ACTIVE_DISKS_MIN = 4
 """The minimum number of disks that accept new chunks. It is one more than the number of copies of a bucket."""
 
 NODES_MAX = 8
 
 RETRY_S = 5.0
 
-MISTAKE_S = 60.0
+MISTAKEN_DRAIN_S = 60.0
 """The time until a mistaken drain is cancelled (the steward has moved replicas by then)."""
 
 
@@ -76,7 +76,7 @@ class Operator:
                 await change()
                 self._world.counts[f"operator: {change.__name__.strip('_').replace('_', ' ')}"] += 1
         if self._world.chance(0.3):  # done last, because draining so many disks stops all writes
-            await self._insist(self._drain_too_much)
+            await self._retry_until_success(self._drain_too_much)
             self._world.counts["operator: drain too much"] += 1
 
     async def change_copies(self) -> None:
@@ -90,64 +90,68 @@ class Operator:
     # ---- changes
 
     async def _add_node(self) -> None:
-        if len(disks_in_use(await self._admin.space())) >= NODES_MAX:
+        if len(disks_in_use(await self._admin.read_space())) >= NODES_MAX:
             return
         node = self._cluster.add_daemon()
         disk = Disk(bytes.fromhex(node.disk_id), node.name, node.zone, node.weight, address=node.listen)
-        await self._insist(lambda: self._register(disk))
+        await self._retry_until_success(lambda: self._register(disk))
 
     async def _register(self, disk: Disk) -> None:
         await apply_addition(
-            self._admin.meta, plan_addition(self._world.config, (await self._admin.space()).disks, disk)
+            self._admin.meta, plan_addition(self._world.config, (await self._admin.read_space()).disks, disk)
         )
 
     async def _remove_node(self) -> None:
         """Drain a node, and remove it when it has no chunks left."""
-        disk, disks = await self._dispensable(ACTIVE_MIN), (await self._admin.space()).disks
-        if disk is None or await loses_coding(self._admin, disks, replace(disk, state="removed")):
+        disk, disks = await self._pick_dispensable_disk(ACTIVE_DISKS_MIN), (await self._admin.read_space()).disks
+        if disk is None or await why_coding_is_unsupported(self._admin, disks, replace(disk, state="removed")):
             return
-        if await loses_coding(self._admin, disks, replace(disk, weight=0)):  # a draining disk still counts for its zone
+        # A draining disk still counts for its zone.
+        if await why_coding_is_unsupported(self._admin, disks, replace(disk, weight=0)):
             return
         plan = await plan_drain(self._admin, disk.node)
-        await self._insist(lambda: apply_change(self._admin, plan, force=True))  # simulated disks report no free bytes
-        await self._insist(lambda: self._remove(disk.node))
+        # Simulated disks report no free bytes.
+        await self._retry_until_success(lambda: apply_change(self._admin, plan, force=True))
+        await self._retry_until_success(lambda: self._remove_drained_node(disk.node))
         daemon = self._cluster.daemons[disk.node]
         daemon.stop()
-        self._cluster.discard(daemon.disk)
+        self._cluster.discard_disk(daemon.disk)
 
-    async def _remove(self, name: str) -> None:
+    async def _remove_drained_node(self, name: str) -> None:
         plan = await plan_removal(self._admin, name)
         if plan.report.chunks:  # the simulator destroys a removed disk, so it must be empty first
             raise Refused("NotDrained", f"{name} still stores {plan.report.chunks} chunks")
         await apply_removal(self._admin, plan)
 
     async def _change_weight(self) -> None:
-        disk = self._world.random.choice(disks_in_use(await self._admin.space()))
+        disk = self._world.random.choice(disks_in_use(await self._admin.read_space()))
         plan = await plan_change(self._admin, disk.node, weight=self._world.random.choice((50, 100, 200)))
         await apply_change(self._admin, plan)
 
     async def _change_zone(self) -> None:
-        disk = await self._dispensable(0)
+        disk = await self._pick_dispensable_disk(0)
         if disk is not None:
             plan = await plan_change(self._admin, disk.node, zone=f"zone{self._world.random.randrange(ZONES)}")
             if plan.risk is None:
-                await self._insist(lambda: apply_change(self._admin, plan))
+                await self._retry_until_success(lambda: apply_change(self._admin, plan))
 
     async def _drain_too_much(self) -> None:
         """Drain all zones but the largest by force, and cancel these drains later."""
-        disks = disks_in_use(await self._admin.space())
+        disks = disks_in_use(await self._admin.read_space())
         [(kept, _)] = Counter(disk.zone for disk in disks).most_common(1)
         others = [disk.disk_id for disk in disks if disk.zone != kept and disk.state == "active"]
         for disk_id in others:
-            await self._insist(partial(self._admin.meta.commit, ChangeDisk(disk_id, state="draining")))
-        await trio.sleep(MISTAKE_S)
+            await self._retry_until_success(partial(self._admin.meta.commit, ChangeDisk(disk_id, state="draining")))
+        await trio.sleep(MISTAKEN_DRAIN_S)
         for disk_id in others:
-            await self._insist(partial(self._admin.meta.commit, ChangeDisk(disk_id, state="active")))
+            await self._retry_until_success(partial(self._admin.meta.commit, ChangeDisk(disk_id, state="active")))
 
-    async def _dispensable(self, others_min: int) -> Disk | None:
+    async def _pick_dispensable_disk(self, others_min: int) -> Disk | None:
         """Pick a random disk that accepts chunks. Return None unless at least `others_min` other disks, in more than
         one zone, accept chunks too."""
-        active = [disk for disk in disks_in_use(await self._admin.space()) if disk.state == "active" and disk.weight]
+        active = [
+            disk for disk in disks_in_use(await self._admin.read_space()) if disk.state == "active" and disk.weight
+        ]
         disk = active.pop(self._world.random.randrange(len(active)))
         return disk if len(active) >= others_min and len({other.zone for other in active}) > 1 else None
 
@@ -158,24 +162,24 @@ class Operator:
 
     async def _replace_disk(self) -> None:
         """Destroy a random disk, and replace it with an empty one."""
-        disks = [disk for disk in disks_in_use(await self._admin.space()) if disk.state == "active"]
+        disks = [disk for disk in disks_in_use(await self._admin.read_space()) if disk.state == "active"]
         daemon = self._cluster.daemons[self._world.random.choice(disks).node]
-        if not self._cluster.damage.lose_all(daemon.disk):
+        if not self._cluster.damage.lose_disk(daemon.disk):
             return
         daemon.stop()
         await trio.sleep(2 * TIMINGS.absent_after_s * self._world.random.random())
         daemon.disk = self._cluster.new_disk()
         daemon.start()
-        await self._insist(lambda: self._replace(daemon.node))
+        await self._retry_until_success(lambda: self._register_replacement(daemon.node))
 
-    async def _replace(self, node: ChunkdConfig) -> None:
+    async def _register_replacement(self, node: ChunkdConfig) -> None:
         plan = await plan_replacement(self._admin, node)
         if plan.found is None:
             raise Unavailable("NotStarted", "the disk cannot be replaced yet")
         if plan.found != plan.old.disk_id:
             await apply_replacement(self._admin, plan, plan.found)
 
-    async def _insist(self, change: Callable[[], Awaitable[object]]) -> None:
+    async def _retry_until_success(self, change: Callable[[], Awaitable[object]]) -> None:
         """Repeat a change until it succeeds."""
         while True:
             try:

@@ -13,7 +13,7 @@ from typing import override
 from chaos.sim.chunks.contents import Stripes
 from chaos.sim.chunks.invariants import InvariantChecker
 from chaos.sim.chunks.world import World
-from cluster.placement import place
+from cluster.placement import rank_disks
 from metaraft.protocol.model import Chunk
 from metaraft.rows.lookups import decode_stripe
 from metaraft.rows.memory import MemoryRows
@@ -31,7 +31,10 @@ class StripeChecker(InvariantChecker):
 
     @override
     def is_readable(self, chunk_id: bytes) -> bool:
-        return sum(bool(self.good_on(name)) for name in self._stripes.ids[chunk_id]) >= self._stripes.scheme.k
+        return (
+            sum(bool(self.disks_with_intact_replica(name)) for name in self._stripes.ids[chunk_id])
+            >= self._stripes.scheme.k
+        )
 
     @override
     def is_needed(self, disk_id: bytes, chunk_id: bytes) -> bool:
@@ -39,22 +42,25 @@ class StripeChecker(InvariantChecker):
 
         The check treats all fragments on the disk as lost, because the entire disk may be destroyed.
         """
-        rows = self._rows(self._stripes.stripe_of[chunk_id])
+        rows = self._fragment_rows(self._stripes.stripe_of[chunk_id])
         others = self.registered.keys() - {disk_id}
-        left = sum(not others.isdisjoint({*row.holders}.intersection(self.good_on(name))) for name, row in rows.items())
+        left = sum(
+            not others.isdisjoint({*row.holders}.intersection(self.disks_with_intact_replica(name)))
+            for name, row in rows.items()
+        )
         return left < self._stripes.scheme.k and any(not row.garbage for row in rows.values())
 
-    def _rows(self, stripe_id: bytes) -> dict[bytes, Chunk]:
+    def _fragment_rows(self, stripe_id: bytes) -> dict[bytes, Chunk]:
         return {name: self.rows[name][self._scheme] for name in self._stripes.ids[stripe_id] if name in self.rows}
 
     @override
     def _check_durable(self, chunk_id: bytes, chunk: Chunk) -> None:
-        if not self.good_on(chunk_id) and not self.is_readable(chunk.stripe):
+        if not self.disks_with_intact_replica(chunk_id) and not self.is_readable(chunk.stripe):
             self._world.fail("durability", f"too few intact fragments of stripe {chunk.stripe.hex()[:8]} are left")
 
     @override
-    def _check_dropped(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
-        good = self.registered.keys() & self.good_on(chunk_id)
+    def _check_dropped_holders(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
+        good = self.registered.keys() & self.disks_with_intact_replica(chunk_id)
         if self.registered.keys() & {*before.holders}.difference(after.holders):
             if not good.isdisjoint(before.holders) and good.isdisjoint(after.holders):
                 self._world.fail(
@@ -67,7 +73,10 @@ class StripeChecker(InvariantChecker):
     def _check_zones(self, chunk_id: bytes, chunk: Chunk, how: str) -> None:
         by_zone = len({disk.zone for disk in self.registered.values()}) >= 3
         zone_of = {disk_id: disk.zone if by_zone else disk.node for disk_id, disk in self.registered.items()}
-        held = [{zone_of[one] for one in row.holders if one in zone_of} for row in self._rows(chunk.stripe).values()]
+        held = [
+            {zone_of[one] for one in row.holders if one in zone_of}
+            for row in self._fragment_rows(chunk.stripe).values()
+        ]
         for zone in sorted({*zone_of.values()}):
             if sum(bool(zones - {zone}) for zones in held) < self._stripes.scheme.k:
                 self._world.fail(
@@ -77,10 +86,10 @@ class StripeChecker(InvariantChecker):
                 )
 
     @override
-    def _stored_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
+    def _stored_reference_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
         stripes = {key[-CHUNK_ID_BYTES:]: decode_stripe(row) for key, row in rows.items() if key[0] == Kind.STRIPE}
         referenced = {(self._scheme, name): 1 for one in stripes.values() if one.count for name in one.fragments}
-        if super()._stored_counts(rows) != referenced:
+        if super()._stored_reference_counts(rows) != referenced:
             self._world.fail(
                 "reference counts",
                 "the set of referenced fragments does not match the fragments of the referenced stripes",
@@ -88,13 +97,13 @@ class StripeChecker(InvariantChecker):
         return {(self._scheme, chunk_id): stripe.count for chunk_id, stripe in stripes.items() if stripe.count}
 
     @override
-    def _homes(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
+    def _placement_disks(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
         """Return the disk on which a fragment belongs: any placement disk of its stripe that no earlier fragment
         uses."""
         stripe_id = self._stripes.stripe_of[chunk_id]
         active = [disk for disk in self.registered.values() if disk.state == "active"]
-        free = [disk.disk_id for disk in place(stripe_id, active)[: self._stripes.scheme.disks]]
-        for name, row in self._rows(stripe_id).items():
+        free = [disk.disk_id for disk in rank_disks(stripe_id, active)[: self._stripes.scheme.disks]]
+        for name, row in self._fragment_rows(stripe_id).items():
             own = next((disk_id for disk_id in free if disk_id in row.holders), free[0])
             if name == chunk_id:
                 return [own]

@@ -5,8 +5,8 @@ from contextlib import nullcontext
 
 import trio
 
-from api.core.data.writer import Stored
-from chaos.sim.chunks.contents import ARCHIVED, POOL
+from api.core.data.writer import StoredBody
+from chaos.sim.chunks.contents import ARCHIVE_POOL, POOL
 from chaos.sim.chunks.invariants import InvariantChecker
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import TIMINGS, World
@@ -57,8 +57,8 @@ class Workload:
             self._create_upload: 3,
             self._put_part: 8,
             self._copy_part: 2,
-            self._complete: 3,
-            self._abort: 1,
+            self._complete_upload: 3,
+            self._abort_upload: 1,
         }
         self._operations = [operation for operation, weight in weights.items() for _ in range(weight)]
 
@@ -73,7 +73,7 @@ class Workload:
             share = ARCHIVE_SHARE if world.counts["operations"] > ARCHIVE_FILLED else 0.5
             bucket = ARCHIVE if world.chance(share) else random.choice(self._names)
             key = str(random.randrange(KEYS))
-            scope = trio.move_on_after(0.1 * random.random()) if world.disturbed(0.03) else nullcontext()
+            scope = trio.move_on_after(0.1 * random.random()) if world.fault_chance(0.03) else nullcontext()
             with scope:  # some clients disconnect, at any step
                 try:
                     await operation(bucket, key)
@@ -82,22 +82,22 @@ class Workload:
                 else:
                     world.counts["completed operations"] += 1
 
-    async def _bucket(self, name: str) -> Bucket:
+    async def _cached_bucket(self, name: str) -> Bucket:
         """Return a bucket's settings, usually from a cache, so that its number of copies may be out of date."""
         if name not in self._buckets or self._world.chance(0.1):
             self._buckets[name] = (await self._meta.read(GetBucket(name))).bucket
         return self._buckets[name]
 
-    def _chunks(self, name: str) -> list[bytes]:
-        pool = ARCHIVED if name == ARCHIVE else POOL
+    def _random_chunks(self, name: str) -> list[bytes]:
+        pool = ARCHIVE_POOL if name == ARCHIVE else POOL
         return self._world.random.sample(pool, self._world.random.choice((1, 1, 1, 1, 2, 3)))
 
     # ---- objects
 
     async def _put(self, name: str, key: str) -> None:
-        bucket = await self._bucket(name)
+        bucket = await self._cached_bucket(name)
 
-        def build(stored: Stored) -> PutObject:
+        def build(stored: StoredBody) -> PutObject:
             return PutObject(
                 bucket=name,
                 bucket_id=bucket.bucket_id,
@@ -109,7 +109,7 @@ class Workload:
                 chunks=stored.chunks(),
             )
 
-        await self._uploader.upload(self._chunks(name), bucket.scheme, build)
+        await self._uploader.upload(self._random_chunks(name), bucket.scheme, build)
 
     async def _delete(self, name: str, key: str) -> None:
         await self._meta.commit(DeleteObject(name, key))
@@ -144,9 +144,9 @@ class Workload:
         if not self._uploads:
             return
         name, key, upload_id = self._world.random.choice(self._uploads)
-        bucket = await self._bucket(name)
+        bucket = await self._cached_bucket(name)
 
-        def build(stored: Stored) -> PutPart:
+        def build(stored: StoredBody) -> PutPart:
             return PutPart(
                 bucket=name,
                 bucket_id=bucket.bucket_id,
@@ -158,7 +158,7 @@ class Workload:
                 chunks=stored.chunks(),
             )
 
-        await self._uploader.upload(self._chunks(name), bucket.scheme, build)
+        await self._uploader.upload(self._random_chunks(name), bucket.scheme, build)
 
     async def _copy_part(self, source: str, source_key: str) -> None:
         if not self._uploads:
@@ -181,7 +181,7 @@ class Workload:
         )
         await self._meta.commit(command)
 
-    async def _complete(self, _name: str, _key: str) -> None:
+    async def _complete_upload(self, _name: str, _key: str) -> None:
         """Complete an upload with some of its parts."""
         if not self._uploads:
             return
@@ -190,14 +190,14 @@ class Workload:
         numbers = tuple(part.number for part in found.parts if self._world.chance(0.8))
         command = CompleteUpload(name, key, upload_id, found.upload.generation, numbers, "")
         await self._meta.commit(command)
-        self._forget((name, key, upload_id))
+        self._forget_upload((name, key, upload_id))
 
-    async def _abort(self, _name: str, _key: str) -> None:
+    async def _abort_upload(self, _name: str, _key: str) -> None:
         if self._uploads:
             upload = self._world.random.choice(self._uploads)
             await self._meta.commit(AbortUpload(*upload))
-            self._forget(upload)
+            self._forget_upload(upload)
 
-    def _forget(self, upload: Upload) -> None:
+    def _forget_upload(self, upload: Upload) -> None:
         if upload in self._uploads:
             self._uploads.remove(upload)

@@ -60,12 +60,12 @@ class World:
         self.transcript = transcript
         self.counts: Counter[str] = Counter()
         self.config = Config(format=1, cluster_id="simulated", timings=TIMINGS, limits=LIMITS)
-        self.operations = 0
+        self.operations_left = 0
         """The number of operations that clients have yet to start."""
         self.is_faulty = False
-        self.late = 0
+        self.late_messages = 0
         """The number of messages in flight whose senders have stopped waiting for a response."""
-        self.broken = ""
+        self.violation = ""
         """The description of the first invariant violation, which stops the run. Empty if there was none."""
         self._nursery: trio.Nursery
 
@@ -81,9 +81,9 @@ class World:
 
     def take_operation(self) -> bool:
         """Count one more client operation as started. Return False if the run has no operations left."""
-        if not self.operations:
+        if not self.operations_left:
             return False
-        self.operations -= 1
+        self.operations_left -= 1
         self.counts["operations"] += 1
         return True
 
@@ -91,11 +91,11 @@ class World:
         """Return True with the given probability."""
         return self.random.random() < probability
 
-    def disturbed(self, probability: float) -> bool:
+    def fault_chance(self, probability: float) -> bool:
         """Return True with the given probability while faults are injected, and False at other times."""
         return self.is_faulty and self.random.random() < probability
 
-    def delay(self) -> float:
+    def random_message_delay(self) -> float:
         """Return a random message delay in seconds: usually a few milliseconds, and rarely up to half of
         `horizon_s`."""
         draw = self.random.random()
@@ -103,14 +103,14 @@ class World:
             return self.random.random() * (TIMINGS.horizon_s / 2 if draw < 0.001 else 1.0)
         return 0.001 + 0.02 * draw * draw
 
-    def arrive_late(self, at: float, message: Callable[[], object]) -> None:
+    def deliver_later(self, at: float, message: Callable[[], object]) -> None:
         """Deliver a message whose sender does not wait for the result."""
-        self.late += 1
+        self.late_messages += 1
         self._nursery.start_soon(self._deliver, at, message)
 
     async def _deliver(self, at: float, message: Callable[[], object]) -> None:
         await self.clock.sleep_until(at)
-        self.late -= 1
+        self.late_messages -= 1
         with suppress(TrilithError):
             message()
 
@@ -119,9 +119,9 @@ class World:
 
         It does not raise an exception, because the product's code might catch it.
         """
-        if not self.broken:
-            self.broken = f"{invariant}: {what}"
-            self.trace("!!", "{}", self.broken)
+        if not self.violation:
+            self.violation = f"{invariant}: {what}"
+            self.trace("!!", "{}", self.violation)
             self._nursery.cancel_scope.cancel()
 
     def trace(self, actor: str, text: str, *arguments: object) -> None:
@@ -146,11 +146,11 @@ class Process:
         self._cut_off[daemon] = until
         self._cuts[daemon] += 1
 
-    def reaches(self, daemon: str) -> bool:
+    def can_reach(self, daemon: str) -> bool:
         """Return whether the process can currently connect to the daemon."""
         return self._cut_off.get(daemon, -math.inf) <= trio.current_time()
 
-    def cuts(self, daemon: str) -> int:
+    def disconnect_count(self, daemon: str) -> int:
         """Return how often the connection to the daemon has been cut."""
         return self._cuts[daemon]
 
@@ -162,7 +162,7 @@ class Process:
             self._world.trace(self.name, "process exited")
             await self._world.clock.sleep(5 * self._world.random.random())
 
-    async def resumed(self) -> None:
+    async def wait_until_resumed(self) -> None:
         """Wait until the process is not paused, so that a paused process handles a response late."""
         if self.paused_until > trio.current_time():
             await self._world.clock.sleep_until(self.paused_until)

@@ -14,10 +14,10 @@ from chaos.sim.oracle.invariants import Violation
 DIRECT_READERS = 2
 """The number of readers that read a member's database directly. With two, one can read while the other is paused."""
 
-LEADER_S = 5.0
+ELECTION_DEADLINE_S = 5.0
 """After all faults have stopped, the time within which all members must follow one leader."""
 
-EQUAL_S = 60.0
+CONVERGENCE_DEADLINE_S = 60.0
 """After all faults have stopped, the time within which all members must have equal logs and databases."""
 
 
@@ -37,57 +37,59 @@ class Cluster(Environment):
             for number in range(1, draw.randint(3, 6) + 1)
         ]
         for member in self.members.values():
-            world.at(world.random_delay(0.1), member.start)
+            world.schedule(world.random_delay(0.1), member.start)
         for client in self.clients:
-            world.at(world.random_delay(0.3), client.begin)
+            world.schedule(world.random_delay(0.3), client.start_next_call)
         for number in range(1, DIRECT_READERS + 1):
-            DirectReader(self, number, lambda: self.clients).begin()
-        HostReader(self, DIRECT_READERS + 1, lambda: self.clients).begin()
-        RemoteReader(self, DIRECT_READERS + 2, lambda: self.clients).begin()
-        ListingReader(self, DIRECT_READERS + 2 + 1, lambda: self.clients).begin()
+            DirectReader(self, number, lambda: self.clients).schedule_next_read()
+        HostReader(self, DIRECT_READERS + 1, lambda: self.clients).schedule_next_read()
+        RemoteReader(self, DIRECT_READERS + 2, lambda: self.clients).schedule_next_read()
+        ListingReader(self, DIRECT_READERS + 2 + 1, lambda: self.clients).schedule_next_read()
 
     # ---- recovery after the faults have stopped
 
     def heal(self) -> None:
         """Undo all network, disk and process faults, and start the members that are down."""
         self.world.trace("--", "all faults are stopped")
-        self.short_of_space.clear()
+        self.low_on_space.clear()
         self.network.repair()
         for member in self.members.values():
             member.sync_s = 0.001
             member.crash_after = member.sync_crash_after = None
             member.fsyncs_fail = member.full = member.power_fails_next = False
             member.resume()
-            member.repair()
+            member.undo_corruption_and_start()
         for client in self.clients:
             client.paused = False
 
-    def running(self) -> list[Process]:
+    def running_processes(self) -> list[Process]:
         """Return the processes of all running members."""
         return [member.process for member in self.members.values() if member.process is not None]
 
     def _running_members(self) -> list[Process] | None:
         """Return the processes of the members in the committed membership, or None if any of them is down."""
         slots = self.checker.membership.assignments
-        running = [process for process in self.running() if process.slot in slots]
+        running = [process for process in self.running_processes() if process.slot in slots]
         return running if len(running) == len(slots) else None
 
-    def leading(self) -> int | None:
+    def newest_leader(self) -> int | None:
         """Return the slot of the leader with the newest term, or None if no member is a leader."""
-        leaders = [(process.logic.status.term, process.slot) for process in self.running() if process.logic.leads]
+        leaders = [
+            (process.logic.status.term, process.slot) for process in self.running_processes() if process.logic.is_leader
+        ]
         return max(leaders)[1] if leaders else None
 
-    def leader(self) -> int | None:
+    def agreed_leader(self) -> int | None:
         """Return the slot of the leader that all members follow in the same term, or None if they do not agree on
         one."""
         views = {(each.logic.status.leader, each.logic.status.term) for each in self._running_members() or ()}
         return views.pop()[0] if len(views) == 1 else None
 
-    def difference(self) -> str | None:
+    def describe_divergence(self) -> str | None:
         """Describe how the members differ from each other or from the committed log. Return None if they all agree."""
         running = self._running_members()
         if running is None:
-            return f"only {len(self.running())} members are running"
+            return f"only {len(self.running_processes())} members are running"
         states = {(each.journal.last_index, each.database.applied, each.database.set_hash) for each in running}
         if len(states) > 1:
             return f"the members have different (last index, applied index, checksum of all rows): {sorted(states)}"
@@ -99,7 +101,7 @@ class Cluster(Environment):
             )
         return None
 
-    def wait(self, seconds: float, done: Callable[[], bool]) -> bool:
+    def run_until(self, seconds: float, done: Callable[[], bool]) -> bool:
         """Run the simulation until `done` returns True. Return False if that does not happen within `seconds`."""
         end = self.world.now + seconds
         while not done():
@@ -108,7 +110,7 @@ class Cluster(Environment):
             self.world.run(0.1)
         return True
 
-    def _acknowledges_more_than(self, count: int) -> bool:
+    def _probe_for_new_acknowledgement(self, count: int) -> bool:
         """Return whether more than `count` commands were acknowledged. If not, make a client send another command.
 
         The client's first command may fail with an unknown outcome, because the client's idea of the state machine's
@@ -117,26 +119,33 @@ class Cluster(Environment):
         if self.checker.counts["acknowledged commands"] > count:
             return True
         if self.clients[0].idle:
-            self.clients[0].start_last()
+            self.clients[0].start_final_call()
         return False
 
     def heal_and_check(self) -> None:
         """Stop all faults, and check that the cluster recovers completely in time. Raises Violation if it does not."""
         self.heal()
-        if not self.wait(LEADER_S, lambda: self.leader() is not None):
-            statuses = [process.logic.status for process in self.running()]
+        if not self.run_until(ELECTION_DEADLINE_S, lambda: self.agreed_leader() is not None):
+            statuses = [process.logic.status for process in self.running_processes()]
             raise Violation(
-                "liveness", f"the members do not agree on a leader {LEADER_S} s after the last fault: {statuses}"
+                "liveness",
+                f"the members do not agree on a leader {ELECTION_DEADLINE_S} s after the last fault: {statuses}",
             )
         begin = self.world.now
         for client in self.clients:
             client.stopping = True
-        if not self.wait(EQUAL_S, lambda: all(client.idle for client in self.clients)):
-            raise Violation("liveness", f"some client calls still have no response {EQUAL_S} s after the last fault")
-        before = self.checker.counts["acknowledged commands"]
-        if not self.wait(LEADER_S, lambda: self._acknowledges_more_than(before)):
-            raise Violation("liveness", f"no new command was acknowledged within {LEADER_S} s")
-        if not self.wait(EQUAL_S - (self.world.now - begin), lambda: self.difference() is None):
+        if not self.run_until(CONVERGENCE_DEADLINE_S, lambda: all(client.idle for client in self.clients)):
             raise Violation(
-                "liveness", f"the members still differ {EQUAL_S} s after the last fault: {self.difference()}"
+                "liveness", f"some client calls still have no response {CONVERGENCE_DEADLINE_S} s after the last fault"
+            )
+        before = self.checker.counts["acknowledged commands"]
+        if not self.run_until(ELECTION_DEADLINE_S, lambda: self._probe_for_new_acknowledgement(before)):
+            raise Violation("liveness", f"no new command was acknowledged within {ELECTION_DEADLINE_S} s")
+        if not self.run_until(
+            CONVERGENCE_DEADLINE_S - (self.world.now - begin), lambda: self.describe_divergence() is None
+        ):
+            raise Violation(
+                "liveness",
+                f"the members still differ {CONVERGENCE_DEADLINE_S} s after the last fault: "
+                f"{self.describe_divergence()}",
             )

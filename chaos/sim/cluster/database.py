@@ -16,9 +16,9 @@ from typing import NamedTuple
 from cluster.disk import Disk, write_all
 from cluster.limits import Limits
 from metaraft.query import dispatch
-from metaraft.query.dispatch import Answer
+from metaraft.query.dispatch import QueryAnswer
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, NO_MEMBERS, Membership, is_command_batch
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import LEVEL, Kind
@@ -27,8 +27,8 @@ from metaraft.state import machine
 from metaraft.state.machine import Machine
 
 CLUSTER_ID = "simulated"
-MEMBER = Path("/member")
-DATABASE = MEMBER / "store" / DATA_FILE
+MEMBER_DIRECTORY = Path("/member")
+DATABASE = MEMBER_DIRECTORY / "store" / DATA_FILE
 
 NAME_BYTES = 8
 
@@ -52,7 +52,7 @@ class Snapshot(NamedTuple):
         return self.info.blake3
 
 
-class Rows(MemoryRows):
+class UndoableRows(MemoryRows):
     """Rows that record their changes, as (key, value before, value after)."""
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class Rows(MemoryRows):
         self.changes: _Changes = []
 
     @classmethod
-    def of(cls, rows: MemoryRows) -> "Rows":
+    def copy_of(cls, rows: MemoryRows) -> "UndoableRows":
         """Return an independent copy of `rows`."""
         other = cls()
         other._values, other._keys, other.set_hash = dict(rows._values), list(rows._keys), rows.set_hash
@@ -95,25 +95,25 @@ class Database:
     """The open database of a simulated member. Its rows survive a restart of the process, but its state machine does
     not."""
 
-    def __init__(self, rows: Rows, limits: Limits) -> None:
+    def __init__(self, rows: UndoableRows, limits: Limits) -> None:
         self.rows = rows
         self.failed = False
         self._limits = limits
         self._machine = Machine(rows)
         self._in_transaction = False
         self._unsynced: list[_Changes] = []
-        self._publish()
+        self._refresh_applied_state()
         rows.changes = []
 
     @classmethod
-    def create(cls) -> Rows:
+    def initial_rows(cls) -> UndoableRows:
         """Return the initial rows of a new member."""
-        rows = Rows()
-        machine.initialize(rows, LEVEL)
+        rows = UndoableRows()
+        machine.initialize_state_rows(rows, LEVEL)
         rows.put(_APPLIED_KEY, (0).to_bytes(8, "big"))
         return rows
 
-    def _publish(self) -> None:
+    def _refresh_applied_state(self) -> None:
         self.applied = int.from_bytes(self.rows.get(_APPLIED_KEY) or b"", "big")
         self.state_time_ms = self._machine.state_time_ms
         self.level = self._machine.level
@@ -130,9 +130,9 @@ class Database:
         for entry in entries:
             assert entry.index == applied + 1, "log entries must be applied in order, without a gap"
             applied = entry.index
-            if entry.data[:1] == CHANGE:
+            if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
                 self._machine.change_members(entry.index, entry.data, founders)
-            results.append(self._machine.apply(entry.data) if is_batch(entry.data) else [])
+            results.append(self._machine.apply(entry.data) if is_command_batch(entry.data) else [])
         self._machine.flush()
         self.rows.put(_APPLIED_KEY, applied.to_bytes(8, "big"))
         self._in_transaction = True
@@ -145,10 +145,10 @@ class Database:
         self._unsynced.append(self.rows.changes)
         del self._unsynced[:-UNSYNCED_MAX]
         self.rows.changes = []
-        self._publish()
+        self._refresh_applied_state()
 
     @contextmanager
-    def _committed(self) -> Iterator[Rows]:
+    def _committed_view(self) -> Iterator[UndoableRows]:
         """Yield the rows with the changes of the open transaction temporarily undone."""
         changes = self.rows.changes
         self.rows.undo(changes)
@@ -157,14 +157,14 @@ class Database:
         finally:
             self.rows.redo(changes)
 
-    def run_query_nowait(self, ask: bytes) -> Answer:
+    def run_query_nowait(self, query: bytes) -> QueryAnswer:
         """Run an encoded query on the committed rows, and return its answer."""
-        with self._committed() as rows:
-            return dispatch.run_query(rows, ask, self._limits.scan_rows_max)
+        with self._committed_view() as rows:
+            return dispatch.run_query(rows, query, self._limits.scan_rows_max)
 
     def committed_rows(self) -> MemoryRows:
         """Return a copy of the committed rows."""
-        with self._committed() as rows:
+        with self._committed_view() as rows:
             return rows.copy()
 
     def sync(self) -> int:
@@ -172,7 +172,7 @@ class Database:
         self._unsynced = []
         return self.applied
 
-    def end(self, random: Random, *, power_cut: bool) -> int:
+    def roll_back_after_crash(self, random: Random, *, power_cut: bool) -> int:
         """Undo the transactions that are lost when the process dies. Return how many committed transactions a power cut
         undid."""
         lost = [self.rows.changes]
@@ -194,7 +194,7 @@ def create_database_file(disk: Disk, name: str) -> None:
     disk.sync_directory(DATABASE.parent)
 
 
-def database_of(disk: Disk) -> str:
+def read_database_name(disk: Disk) -> str:
     """Return the snapshot name that is stored in the member's simulated database file."""
     fd = disk.open(DATABASE)
     name = disk.read(fd, NAME_BYTES, 0)

@@ -32,11 +32,11 @@ from metaraft.protocol.queries.objects import GetObject, ListObjects
 INTERVAL_S = 0.02
 """Mean time between two reads."""
 
-PAUSED, PAUSE_S = 0.002, 1.5
+PAUSE_PROBABILITY, PAUSE_S = 0.002, 1.5
 """The probability of a pause between two steps of a read, and the maximum length of the pause, which is longer than an
 election."""
 
-FOLLOWS = 0.01
+RECONNECT_PROBABILITY = 0.01
 """The probability that the reader, before a read, drops the notices of member processes that have exited."""
 
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
@@ -58,16 +58,16 @@ class DirectReader:
         self._query = GetObject("bucket", "key", with_holders=False)
         self._must_see = 0
 
-    def begin(self) -> None:
+    def schedule_next_read(self) -> None:
         """Schedule the next read after a random delay."""
-        self._world.at(2 * INTERVAL_S * self._random.random(), self._start)
+        self._world.schedule(2 * INTERVAL_S * self._random.random(), self._start_read)
 
     def has_lost_a_member(self) -> bool:
         """Return whether one of the member processes whose notices this reader uses has exited."""
         return any(process.member.process is not process for process in self._processes.values())
 
-    def _start(self) -> None:
-        if self._random.random() < FOLLOWS:
+    def _start_read(self) -> None:
+        if self._random.random() < RECONNECT_PROBABILITY:
             self._processes = {slot: one for slot, one in self._processes.items() if one.member.process is one}
         for slot, member in self._cluster.members.items():
             if member.process is not None:
@@ -86,48 +86,48 @@ class DirectReader:
                 pass
         checker = self._cluster.checker
         self._must_see = max(checker.seen_index, checker.applied_index)
-        self._confirm()
+        self._confirm_and_read()
 
-    def _confirm(self) -> None:
+    def _confirm_and_read(self) -> None:
         self._read_notices([])
 
     def _read_notices(self, found: list[Notice | None]) -> None:
         processes = [*self._processes.values()]
         while len(found) < len(processes):
             found.append(notices.decode_notice(processes[len(found)].notice))
-            if self._pauses(self._read_notices, found):
+            if self._maybe_pause(self._read_notices, found):
                 return
-        leader = notices.readable_member(found, len(found), self._query.key, -inf)
+        leader = notices.find_readable_local_member(found, len(found), self._query.key, -inf)
         if leader is None or self.has_lost_a_member():
             self._cluster.count("direct reads that fell back to the leader")
-            self.begin()
-        elif not self._pauses(self._read_database, processes[leader]):
+            self.schedule_next_read()
+        elif not self._maybe_pause(self._read_database, processes[leader]):
             self._read_database(processes[leader])
 
     def _read_database(self, process: Process) -> None:
         if not process.lost_power:  # a power cut also stops the reader, which runs on the same host
-            self._check(process, self._answer_of(process))
-        self.begin()
+            self._check_answer(process, self._run_query_on(process))
+        self.schedule_next_read()
 
     def _sent_query(self) -> GetObject | ListObjects:
         return self._query
 
-    def _answer_of(self, process: Process) -> QueryResult:
+    def _run_query_on(self, process: Process) -> QueryResult:
         request = encode(QueryRequest(DEFAULT_SPACE, self._sent_query()))
         return _decode_answer.decode(process.database.run_query_nowait(request).encoded)
 
-    def _check(self, process: Process, answer: QueryResult) -> None:
+    def _check_answer(self, process: Process, answer: QueryResult) -> None:
         try:
-            self._cluster.checker.read(self._sent_query(), answer, self._must_see, counted_as="direct reads")
+            self._cluster.checker.check_read(self._sent_query(), answer, self._must_see, counted_as="direct reads")
         except Violation:  # only wrong reads are traced: correct ones would crowd out the other events
             self._world.trace(self._name, "reads the database of {} directly", process.member.name)
             raise
 
-    def _pauses[T](self, step: Callable[[T], None], argument: T) -> bool:
+    def _maybe_pause[T](self, step: Callable[[T], None], argument: T) -> bool:
         """With a small probability, schedule `step` to run after a pause and return True. Otherwise return False."""
-        if self._random.random() >= PAUSED:
+        if self._random.random() >= PAUSE_PROBABILITY:
             return False
-        self._world.at(PAUSE_S * self._random.random(), step, argument)
+        self._world.schedule(PAUSE_S * self._random.random(), step, argument)
         return True
 
 
@@ -137,27 +137,27 @@ class HostReader(DirectReader):
 
     _local: Process
 
-    def _confirm(self) -> None:
+    def _confirm_and_read(self) -> None:
         running = [member.process for member in self._cluster.members.values() if member.process is not None]
         if not running:
-            self.begin()
+            self.schedule_next_read()
             return
         self._random.shuffle(running)
         self._local, *others = running
         own = notices.decode_notice(self._local.notice)
         assert own is not None, "a notice cannot be partly written in the simulation"
-        self._ask((own, [], others[: self._random.randint(own.majority - 1, len(self._cluster.members))]))
+        self._request_notices((own, [], others[: self._random.randint(own.majority - 1, len(self._cluster.members))]))
 
-    def _ask(self, state: tuple[Notice, list[Notice | None], list[Process]]) -> None:
+    def _request_notices(self, state: tuple[Notice, list[Notice | None], list[Process]]) -> None:
         own, found, others = state
         while others:
             if (process := others.pop()).member.process is process:
-                found.append(notices.decode_notice(process.notice_about(own.applied)))
-            if self._pauses(self._ask, state):
+                found.append(notices.decode_notice(process.notice_for_remote_reader(own.applied)))
+            if self._maybe_pause(self._request_notices, state):
                 return
-        if notices.readable_member([own, *found], 1, self._query.key, -inf) is None:
+        if notices.find_readable_local_member([own, *found], 1, self._query.key, -inf) is None:
             self._cluster.count("direct reads that fell back to the leader")
-            self.begin()
+            self.schedule_next_read()
         else:
             self._cluster.count("direct reads confirmed by other hosts")
             self._read_database(self._local)
@@ -167,36 +167,36 @@ class RemoteReader(DirectReader):
     """A direct reader without a member on its host. It sends its query to a random member, and requests the notices of
     other members. The calls arrive in any order."""
 
-    _asked: Process
+    _queried_process: Process
     _found: list[Notice | None]
     _answer: QueryResult
 
-    def _confirm(self) -> None:
+    def _confirm_and_read(self) -> None:
         running = [member.process for member in self._cluster.members.values() if member.process is not None]
         if not running:
-            self.begin()
+            self.schedule_next_read()
             return
         calls = self._random.sample(running, self._random.randint(len(running) // 2 + 1, len(running)))
-        self._asked, self._found = self._random.choice(calls), [None]
-        self._call(calls)
+        self._queried_process, self._found = self._random.choice(calls), [None]
+        self._call_members(calls)
 
-    def _call(self, calls: list[Process]) -> None:
+    def _call_members(self, calls: list[Process]) -> None:
         while calls:
             if (process := calls.pop()).member.process is process:
-                self._respond(process)
-            if self._pauses(self._call, calls):
+                self._collect_response(process)
+            if self._maybe_pause(self._call_members, calls):
                 return
-        if notices.answers_hold(self._found, self._query.key, -inf):
+        if notices.is_leader_answer_current(self._found, self._query.key, -inf):
             self._cluster.count("direct reads answered by the leader")
-            self._check(self._asked, self._answer)
+            self._check_answer(self._queried_process, self._answer)
         else:
             self._cluster.count("direct reads that fell back to the leader")
-        self.begin()
+        self.schedule_next_read()
 
-    def _respond(self, process: Process) -> None:
-        notice = notices.decode_notice(process.notice_about(process.database.applied))
-        if process is self._asked:
-            self._found[0], self._answer = notice, self._answer_of(process)
+    def _collect_response(self, process: Process) -> None:
+        notice = notices.decode_notice(process.notice_for_remote_reader(process.database.applied))
+        if process is self._queried_process:
+            self._found[0], self._answer = notice, self._run_query_on(process)
         else:
             self._found.append(notice)
 
@@ -205,28 +205,28 @@ class ListingReader(DirectReader):
     """A direct reader that computes a read index from the notices of some members, and then lists a bucket at a random
     member."""
 
-    def begin(self) -> None:
+    def schedule_next_read(self) -> None:
         # Less often, because a listing is expensive to check against the model.
-        self._world.at(4 * INTERVAL_S, super().begin)
+        self._world.schedule(4 * INTERVAL_S, super().schedule_next_read)
 
     def _sent_query(self) -> ListObjects:
         return ListObjects(self._query.bucket)
 
-    def _confirm(self) -> None:
+    def _confirm_and_read(self) -> None:
         asked = self._random.sample([*self._processes.values()], self._random.randint(0, len(self._processes)))
-        self._ask((asked, []))
+        self._collect_notices_and_list((asked, []))
 
-    def _ask(self, state: tuple[list[Process], list[Notice | None]]) -> None:
+    def _collect_notices_and_list(self, state: tuple[list[Process], list[Notice | None]]) -> None:
         asked, found = state
         while asked:
             if (process := asked.pop()).member.process is process:
                 found.append(notices.decode_notice(process.notice))
-            if self._pauses(self._ask, state):
+            if self._maybe_pause(self._collect_notices_and_list, state):
                 return
-        if (index := notices.read_index(found, -inf)) is not None:
+        if (index := notices.confirmed_read_index(found, -inf)) is not None:
             process = self._random.choice([*self._processes.values()])
             if notices.has_applied(notices.decode_notice(process.notice), index):
                 self._cluster.count("direct listings")
                 self._read_database(process)
                 return
-        self.begin()
+        self.schedule_next_read()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from cluster.disk import Disk, StrPath
 
-type Keep = Callable[[int], int]
+type SurvivingBytes = Callable[[int], int]
 """A function that, given the length of a pending write, returns how many of its leading bytes survive a power cut."""
 
 
@@ -23,7 +23,7 @@ class _File:
         self.pending: list[tuple[int, bytes | None]] = []  # (offset, data), or (size, None) for a change of size
 
     def change(self, offset: int, data: bytes | None) -> None:
-        _apply(self.cache, offset, data)
+        _apply_write(self.cache, offset, data)
         self.pending.append((offset, data))
 
     def copy(self) -> "_File":
@@ -31,17 +31,17 @@ class _File:
         other.cache, other.durable, other.pending = bytearray(self.cache), bytearray(self.durable), list(self.pending)
         return other
 
-    def after_power_cut(self, keep: Keep) -> "_File":
+    def after_power_cut(self, keep: SurvivingBytes) -> "_File":
         other = _File()
         other.durable[:] = self.durable
         for offset, data in self.pending:
             kept = keep(1 if data is None else len(data))
             if kept:
-                _apply(other.durable, offset, None if data is None else data[:kept])
+                _apply_write(other.durable, offset, None if data is None else data[:kept])
         other.cache[:] = other.durable
         return other
 
-    def tear(self, sector_bytes: int) -> None:
+    def split_writes_into_sectors(self, sector_bytes: int) -> None:
         pieces: list[tuple[int, bytes | None]] = []
         for offset, data in self.pending:
             if data is None:
@@ -56,17 +56,17 @@ class _File:
 
     def sync(self) -> None:
         for offset, data in self.pending:
-            _apply(self.durable, offset, data)
+            _apply_write(self.durable, offset, data)
         self.pending = []
 
 
 @lru_cache
-def _folder(path: Path) -> Path:
+def _cached_parent(path: Path) -> Path:
     """Return `path.parent` from a cache, because computing it is the most expensive path operation in this module."""
     return path.parent
 
 
-def _apply(content: bytearray, offset: int, data: bytes | None) -> None:
+def _apply_write(content: bytearray, offset: int, data: bytes | None) -> None:
     if data is None:
         del content[offset:]
         content.extend(bytes(offset - len(content)))
@@ -94,7 +94,7 @@ class MemoryDisk(Disk):
         self._last_fd = 2
         self._randoms = 0
 
-    def _call(self, name: str) -> None:
+    def _record_call(self, name: str) -> None:
         self.calls.append(name)
         self.on_call(name)
 
@@ -103,10 +103,10 @@ class MemoryDisk(Disk):
         return self._last_fd
 
     def make_directory(self, directory: Path) -> None:
-        self._call("make_directory")
+        self._record_call("make_directory")
 
-    def names(self, directory: StrPath) -> list[str]:
-        return [path.name for path in self.names_cached if _folder(path) == directory]
+    def list_directory(self, directory: StrPath) -> list[str]:
+        return [path.name for path in self.names_cached if _cached_parent(path) == directory]
 
     def lock(self, path: Path) -> int:
         if path in self._locks.values():
@@ -123,7 +123,7 @@ class MemoryDisk(Disk):
         return fd
 
     def create(self, path: Path) -> int:
-        self._call("create")
+        self._record_call("create")
         self.names_pending.append(("link", path, path))
         self.names_cached[path] = _File()
         return self.open(path)
@@ -140,27 +140,27 @@ class MemoryDisk(Disk):
         return bytes(self._open[fd].cache[offset : offset + length])
 
     def write(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
-        self._call("write")
+        self._record_call("write")
         some = b"".join(buffers)[: self.write_bytes_max]
         self._open[fd].change(offset, some)
         return len(some)
 
     def allocate(self, fd: int, offset: int, length: int) -> None:
-        self._call("allocate")
+        self._record_call("allocate")
         if offset + length > len(self._open[fd].cache):
             self._open[fd].change(offset + length, None)
 
-    def free(self, directory: Path) -> int:
+    def available_bytes(self, directory: Path) -> int:
         """Always report plenty of free space. A later write can still fail with a simulated full disk."""
         return 1 << 40
 
     def truncate(self, fd: int, size: int) -> None:
-        self._call("truncate")
+        self._record_call("truncate")
         self._open[fd].change(size, None)
 
     def fdatasync(self, fd: int) -> None:
         try:
-            self._call("fdatasync")
+            self._record_call("fdatasync")
         except OSError:
             self._open[fd].pending = []
             raise
@@ -170,19 +170,19 @@ class MemoryDisk(Disk):
         self.fdatasync(fd)
 
     def sync_directory(self, directory: Path) -> None:
-        self._call("sync_directory")
-        elsewhere = {path: file for path, file in self.names_durable.items() if _folder(path) != directory}
-        here = {path: file for path, file in self.names_cached.items() if _folder(path) == directory}
+        self._record_call("sync_directory")
+        elsewhere = {path: file for path, file in self.names_durable.items() if _cached_parent(path) != directory}
+        here = {path: file for path, file in self.names_cached.items() if _cached_parent(path) == directory}
         self.names_durable = elsewhere | here
-        self.names_pending = [change for change in self.names_pending if _folder(change[1]) != directory]
+        self.names_pending = [change for change in self.names_pending if _cached_parent(change[1]) != directory]
 
     def rename(self, source: Path, target: Path) -> None:
-        self._call("rename")
+        self._record_call("rename")
         self.names_pending.append(("rename", source, target))
         self.names_cached[target] = self.names_cached.pop(source)
 
     def unlink(self, path: Path) -> None:
-        self._call("unlink")
+        self._record_call("unlink")
         self.names_pending.append(("unlink", path, path))
         del self.names_cached[path]
 
@@ -196,16 +196,16 @@ class MemoryDisk(Disk):
 
     # ---- crashes
 
-    def tear(self, sector_bytes: int) -> None:
+    def split_writes_into_sectors(self, sector_bytes: int) -> None:
         """Split the pending writes into sectors, so that a power cut keeps or loses each sector separately."""
         for file in self._files().values():
-            file.tear(sector_bytes)
+            file.split_writes_into_sectors(sector_bytes)
 
     def kill(self) -> "MemoryDisk":
         """Return the disk as it is after a process crash: the page cache is kept, and no file is open."""
         return self.copy()
 
-    def power_cut(self, keep: Keep, names_kept: Collection[int] = ()) -> "MemoryDisk":
+    def power_cut(self, keep: SurvivingBytes, names_kept: Collection[int] = ()) -> "MemoryDisk":
         """Return the disk as it is after a power cut. Everything on the returned disk is durable.
 
         `keep` decides how much of each pending write survives. `names_kept` has the indexes of the pending directory

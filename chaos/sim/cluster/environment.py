@@ -13,8 +13,8 @@ from chaos.sim.oracle.invariants import InvariantChecker
 from chaos.sim.oracle.model import ROWS_MAX
 from cluster.limits import KIB, MIB, Limits, Timings
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.server.step import SECOND_BATCH_MIN
-from metaraft.snapshot.log_retention import Allowance
+from metaraft.server.step import SECOND_BATCH_COMMANDS_MIN
+from metaraft.snapshot.log_retention import RetentionLimits
 
 SIZES = (1, 3, 3, 5)
 """The cluster sizes from which a seed picks. A repeated size is picked more often."""
@@ -38,7 +38,7 @@ one entry.
 
 SCRIPTED_SIZE = 5
 
-TAILS, TAIL_BYTES = 0.5, 2 * KIB
+SHORT_TAIL_SHARE, TAIL_BYTES = 0.5, 2 * KIB
 """The share of seeds in which some members retain very little log for lagging members, and how many bytes they
 retain."""
 
@@ -46,12 +46,12 @@ TAIL_BYTES_MAX = 64 * MIB
 """How many bytes of log the remaining members retain for lagging members. This is enough for the entire log."""
 
 
-def keeping(tail_bytes: int) -> Allowance:
+def log_retention_allowance(tail_bytes: int) -> RetentionLimits:
     """Return the log retention limits of a member that is configured to retain `tail_bytes` of its log."""
-    return Allowance(tail_bytes, tail_bytes, TAIL_BYTES_MAX)
+    return RetentionLimits(tail_bytes, tail_bytes, TAIL_BYTES_MAX)
 
 
-def incarnation_of(slot: int) -> str:
+def initial_incarnation(slot: int) -> str:
     """Return the initial incarnation id of the member in a slot."""
     return f"{slot:032x}"
 
@@ -74,7 +74,9 @@ class Environment:
         self.scripted = 1 - kind < SCRIPTED and size in (None, SCRIPTED_SIZE)
         drawn = SCRIPTED_SIZE if self.scripted else draw.choice(COLLIDING_SIZES if self.colliding else SIZES)
         self.slots = tuple(range(1, (size or drawn) + 1))
-        self.membership = Membership({slot: SlotAssignment(incarnation_of(slot)) for slot in self.slots[:founders]})
+        self.membership = Membership(
+            {slot: SlotAssignment(initial_incarnation(slot)) for slot in self.slots[:founders]}
+        )
         longest_s = 0.55 if self.colliding else Timings().election_timeout_max_s
         # The leader fallback timeout is twice as long as in the product, so that a deposed leader that does not hear
         # from its successor carries on for longer. No guarantee may depend on that leader stepping down.
@@ -86,15 +88,17 @@ class Environment:
             journal_cache_bytes=draw.choice((0, 4, 256)) * KIB,
             scan_rows_max=ROWS_MAX,
         )
-        tail_bytes = (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(TAILS) else (TAIL_BYTES_MAX,)
-        self.allowances = {slot: keeping(draw.choice(tail_bytes)) for slot in self.slots}
+        tail_bytes = (
+            (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(SHORT_TAIL_SHARE) else (TAIL_BYTES_MAX,)
+        )
+        self.allowances = {slot: log_retention_allowance(draw.choice(tail_bytes)) for slot in self.slots}
         """How much log each member retains for lagging members, by slot."""
         self.verify_extra_s = 0.0
         """How much longer than usual a member takes to verify a snapshot."""
-        self.second_batch_min = SECOND_BATCH_MIN if world.seed % 2 else 1
+        self.second_batch_min = SECOND_BATCH_COMMANDS_MIN if world.seed % 2 else 1
         """The threshold for sending a second batch of commands while one is in flight. Half of the seeds lower it to 1,
         because with the product's value these few clients would rarely have two batches in flight."""
-        self.short_of_space: dict[int, bool] = {}
+        self.low_on_space: dict[int, bool] = {}
         """For each member whose drive is low on space, by slot: whether the drive is completely full."""
         self.checker = InvariantChecker(self.slots, self.membership)
         self.network = Network(world, self.count)

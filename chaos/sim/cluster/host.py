@@ -59,30 +59,30 @@ class HostedProcess:
         for other in members.values():
             if other is not self.member:
                 changed = partial(self.run, on_change, other.slot)
-                self.channels[other.slot] = self.network.channel(self.member, other, changed)
+                self.channels[other.slot] = self.network.open_channel(self.member, other, changed)
 
     def disconnect(self, *, power_cut: bool) -> None:
         """Close the channels of an exited process. Its peers see a reset immediately, or only later after a power
         cut."""
         for channel in self.channels.values():
-            self.network.forget(channel)
-        self.network.process_ended(self.member, at_once=not power_cut)
+            self.network.close_channel(channel)
+        self.network.on_process_exit(self.member, immediately=not power_cut)
 
-    def run(self, what: Callable[..., None], *arguments: object) -> None:
-        """Call `what` now, or after the pause if the process is paused. Do nothing if the process has exited."""
+    def run(self, callback: Callable[..., None], *arguments: object) -> None:
+        """Call `callback` now, or after the pause if the process is paused. Do nothing if the process has exited."""
         if self.member.process is not self:
             return
         if self.member.paused:
-            self._deferred.append((what, arguments))
+            self._deferred.append((callback, arguments))
         else:
-            what(*arguments)
+            callback(*arguments)
 
     def run_deferred(self) -> None:
         """Schedule all calls that were deferred while the process was paused."""
         deferred, self._deferred = self._deferred, []
-        for what, arguments in deferred:
-            self.later(0.0, what, *arguments)
+        for callback, arguments in deferred:
+            self.call_later(0.0, callback, *arguments)
 
-    def later(self, delay_s: float, what: Callable[..., None], *arguments: object) -> None:
-        """Call `what` after a delay, unless the process has exited by then."""
-        self.world.at(delay_s, self.run, what, *arguments)
+    def call_later(self, delay_s: float, callback: Callable[..., None], *arguments: object) -> None:
+        """Call `callback` after a delay, unless the process has exited by then."""
+        self.world.schedule(delay_s, self.run, callback, *arguments)

@@ -10,24 +10,24 @@ from typing import Any
 
 from chaos.sim.cluster.database import (
     CLUSTER_ID,
-    MEMBER,
+    MEMBER_DIRECTORY,
     NAME_BYTES,
     Database,
-    Rows,
     Snapshot,
+    UndoableRows,
     create_database_file,
-    database_of,
+    read_database_name,
 )
 from chaos.sim.cluster.disk import MemoryDisk
-from chaos.sim.cluster.environment import Environment, incarnation_of
+from chaos.sim.cluster.environment import Environment, initial_incarnation
 from chaos.sim.cluster.host import HostedProcess, Machine
 from chaos.sim.oracle.invariants import Violation
 from chaos.sim.oracle.journal_model import WatchedJournal
 from cluster.errors import Corrupt, Unavailable
 from metaraft.journal.journal import Journal
-from metaraft.raft.core import Core
+from metaraft.raft.core import RaftCore
 from metaraft.server.step import MemberLogic
-from metaraft.snapshot.install import finish
+from metaraft.snapshot.install import finish_snapshot_install
 from metaraft.state import machine
 
 SECTOR_BYTES = 512
@@ -40,7 +40,7 @@ RESTART_S = 0.5
 """Mean time until a crashed process is restarted. The real supervisor waits 0.2 s at first, and then longer."""
 
 
-JOURNAL = MEMBER / "journal"
+JOURNAL = MEMBER_DIRECTORY / "journal"
 
 
 class Crash(Exception):
@@ -71,16 +71,16 @@ class MemberProcess(HostedProcess, ABC):
         )
         if member.flipped_bit is not None:
             self.journal.verify_from(0)  # a real member detects corruption in applied entries only when it reads them
-        self.journal.begin(cluster.checker.twins[member.slot], cluster.checker)
-        cluster.checker.opened(member.slot, self.journal)
-        finish(MEMBER, self.journal, member.disk)
-        if (database := database_of(member.disk)) != member.database:
+        self.journal.attach_model(cluster.checker.journal_models[member.slot], cluster.checker)
+        cluster.checker.on_journal_opened(member.slot, self.journal)
+        finish_snapshot_install(MEMBER_DIRECTORY, self.journal, member.disk)
+        if (database := read_database_name(member.disk)) != member.database:
             member.install_snapshot(database)
         self.database = Database(member.rows, cluster.limits)
-        self.core = Core(
+        self.core = RaftCore(
             slot=member.slot,
             incarnation=member.incarnation,
-            membership=machine.membership(member.rows) or cluster.membership,
+            membership=machine.read_membership(member.rows) or cluster.membership,
             journal=self.journal,
             applied=self.database.applied,
             now=world.now,
@@ -103,9 +103,9 @@ class Member[P: MemberProcess](Machine[P]):
         super().__init__(cluster.world, slot)
         self.cluster = cluster
         self._new_process = new_process
-        self.incarnation = incarnation_of(slot)
+        self.incarnation = initial_incarnation(slot)
         self.disk = MemoryDisk()
-        self.rows: Rows = Database.create()
+        self.rows: UndoableRows = Database.initial_rows()
         self.database = bytes(NAME_BYTES).hex()
         """The name of the snapshot from which the database rows were installed, or all zeros if they were created on
         this machine."""
@@ -148,12 +148,12 @@ class Member[P: MemberProcess](Machine[P]):
         except Crash:
             self.crash()
         except (OSError, Unavailable) as error:  # Unavailable means that the disk is full; a later start may succeed
-            self.fail(error)
+            self.exit_on_error(error)
         except Corrupt as error:
             if self.flipped_bit is None:
                 raise Violation("durability", f"{self.name} cannot start after a crash: {error}") from error
             self.cluster.count("corruptions detected at startup")
-            self.fail(error)
+            self.exit_on_error(error)
         else:
             if self.flipped_bit is not None:
                 raise Violation(
@@ -166,17 +166,17 @@ class Member[P: MemberProcess](Machine[P]):
     def install_snapshot(self, name: str) -> None:
         """Replace the database rows with the rows of a snapshot."""
         snapshot = self.snapshots[name]
-        self.database, self.rows = name, Rows.of(snapshot.rows)
+        self.database, self.rows = name, UndoableRows.copy_of(snapshot.rows)
         self.cluster.count("snapshots installed")
-        self.cluster.checker.applied(self.slot, snapshot.info.index, snapshot.rows.set_hash)
+        self.cluster.checker.on_applied(self.slot, snapshot.info.index, snapshot.rows.set_hash)
 
     def restart(self, process: P) -> None:
         """Restart the process immediately, as the supervisor does when a member exits to install a snapshot."""
         if self.process is process:
-            self.end(power_cut=False)
-            self.world.at(0.0, self.start)
+            self.kill(power_cut=False)
+            self.world.schedule(0.0, self.start)
 
-    def repair(self) -> None:
+    def undo_corruption_and_start(self) -> None:
         """Undo a flipped bit, and start the process if it is not running."""
         if self.flipped_bit is not None:
             self.disk.flip_bit(*self.flipped_bit)
@@ -185,28 +185,28 @@ class Member[P: MemberProcess](Machine[P]):
 
     def crash(self) -> None:
         """Stop the process at its scheduled crash point, and restart it after a random delay."""
-        self._stop()
-        self.world.at(self.world.random_delay(RESTART_S), self._start_again)
+        self._stop_process()
+        self.world.schedule(self.world.random_delay(RESTART_S), self._restart_after_crash)
 
-    def _start_again(self) -> None:
+    def _restart_after_crash(self) -> None:
         self.start()
         if self.power_fails_next and self.process is not None:
             self.power_fails_next = False
             self.sync_crash_after, self.power_fails = 1, True
 
-    def end(self, *, power_cut: bool) -> None:
+    def kill(self, *, power_cut: bool) -> None:
         """Kill the process, or cut the power of the machine."""
         self.power_fails = power_cut
-        self._stop()
+        self._stop_process()
 
-    def fail(self, error: Exception) -> None:
+    def exit_on_error(self, error: Exception) -> None:
         """Make the process exit because of a disk error."""
         self.cluster.count("processes that exited on a disk error")
         self.world.trace(self.name, "exits: {}", error)
         self.power_fails = False
-        self._stop()
+        self._stop_process()
 
-    def _stop(self) -> None:
+    def _stop_process(self) -> None:
         process, self.process = self.process, None
         self.crash_after, self.sync_crash_after, self.paused = None, None, False
         random = self.world.random
@@ -218,21 +218,21 @@ class Member[P: MemberProcess](Machine[P]):
             self.crash_after = None
         self.disk.on_call = lambda name: None
         if process is not None:
-            lost = process.database.end(random, power_cut=self.power_fails)
+            lost = process.database.roll_back_after_crash(random, power_cut=self.power_fails)
             self.world.trace(self.name, "dies{}; {} transactions are lost", " in a power cut" * self.power_fails, lost)
             process.disconnect(power_cut=self.power_fails)
         else:
             self.rows.undo(self.rows.changes)
             self.rows.changes = []
         if self.power_fails:
-            self.disk.tear(SECTOR_BYTES)
+            self.disk.split_writes_into_sectors(SECTOR_BYTES)
             keeps, tears = random.choice((0.0, 0.5, 0.9, 1.0)), random.choice((0.1, 0.5))
             names = [at for at in range(len(self.disk.names_pending)) if self.world.chance(keeps)]
-            self.disk = self.disk.power_cut(lambda length: self._kept(length, keeps, tears), names)
+            self.disk = self.disk.power_cut(lambda length: self._surviving_bytes(length, keeps, tears), names)
         else:
             self.disk = self.disk.kill()
 
-    def _kept(self, length: int, keeps: float, tears: float) -> int:
+    def _surviving_bytes(self, length: int, keeps: float, tears: float) -> int:
         """Return how many bytes of a written sector survive a power cut: a random prefix if the sector tears, otherwise
         all or none."""
         if self.world.chance(tears):

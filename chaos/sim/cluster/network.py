@@ -32,13 +32,13 @@ FRAMES_MAX = 400
 FIRST_RETRY_S, RETRY_S_MAX = 0.05, 1.0
 """The first and the longest delay between connection attempts, as in `cluster.rpc.client`."""
 
-REPEATED_MAX = 8
+DUPLICATED_FRAMES_MAX = 8
 """The number of most recently delivered frames of a broken connection that may arrive twice."""
 
-NOTICE_S = 4.0
+DETECTION_S = 4.0
 """Mean time until a host detects a dead connection and closes it, through keepalives or a stalled send queue."""
 
-STALE_S = 0.4
+STALE_FRAME_DELAY_S = 0.4
 """Mean delay of the frames that still arrive after their connection broke. It is about one election timeout."""
 
 
@@ -87,7 +87,7 @@ class Stream:
     link: Link
     pid: int
     in_flight: deque[_Frame] = field(default_factory=deque)
-    arrived: deque[_Frame] = field(default_factory=lambda: deque(maxlen=REPEATED_MAX))
+    arrived: deque[_Frame] = field(default_factory=lambda: deque(maxlen=DUPLICATED_FRAMES_MAX))
     last_arrival: float = 0.0
     broken: bool = False
 
@@ -116,13 +116,13 @@ class Network:
         self.world = world
         self.channels: list[Channel] = []
         self.links: defaultdict[tuple[int, int], Link] = defaultdict(Link)
-        self.repeats = 0.0
+        self.duplicate_probability = 0.0
         """Probability that a frame of a broken connection arrives twice."""
         self._count = count
 
     # ---- connections
 
-    def channel(self, sender: Host, to: Host, on_change: Callable[[bool], None]) -> Channel:
+    def open_channel(self, sender: Host, to: Host, on_change: Callable[[bool], None]) -> Channel:
         """Open a channel from `sender` to `to`, and start connecting."""
         links = self.links[sender.host, to.host], self.links[to.host, sender.host]
         channel = Channel(sender, to, links, on_change)
@@ -130,24 +130,24 @@ class Network:
         self._dial(channel, 0, FIRST_RETRY_S)
         return channel
 
-    def forget(self, channel: Channel) -> None:
+    def close_channel(self, channel: Channel) -> None:
         """Permanently close a channel whose process has exited."""
-        self._drop(channel)
+        self._drop_connection(channel)
         channel.dials = -1
         self.channels.remove(channel)
 
-    def process_ended(self, host: Host, *, at_once: bool) -> None:
+    def on_process_exit(self, host: Host, *, immediately: bool) -> None:
         """Break the connections to a host whose process has exited.
 
-        With `at_once`, the host's kernel resets them immediately. Otherwise the peers detect the broken connections
+        With `immediately`, the host's kernel resets them immediately. Otherwise the peers detect the broken connections
         later.
         """
         for channel in self.channels:
             if channel.to is host and channel.outgoing is not None:
-                after = self.world.random_delay(0.001 if at_once else NOTICE_S)
-                self.world.at(after, self._reset, channel, channel.outgoing)
+                after = self.world.random_delay(0.001 if immediately else DETECTION_S)
+                self.world.schedule(after, self._reset_connection, channel, channel.outgoing)
 
-    def _reset(self, channel: Channel, stream: Stream) -> None:
+    def _reset_connection(self, channel: Channel, stream: Stream) -> None:
         if channel.outgoing is stream:
             self.break_connection(channel, "the remote process has exited")
 
@@ -155,18 +155,20 @@ class Network:
         """Break the channel's connection if it has one, and schedule a reconnect."""
         if channel.outgoing is None:
             return
-        self.world.trace(_name(channel.sender.host), "loses its connection to {}: {}", _name(channel.to.host), why)
-        self._drop(channel)
+        self.world.trace(
+            _host_name(channel.sender.host), "loses its connection to {}: {}", _host_name(channel.to.host), why
+        )
+        self._drop_connection(channel)
         channel.dials += 1
         channel.on_change(False)
-        self.world.at(FIRST_RETRY_S, self._dial, channel, channel.dials, 2 * FIRST_RETRY_S)
+        self.world.schedule(FIRST_RETRY_S, self._dial, channel, channel.dials, 2 * FIRST_RETRY_S)
 
     def _dial(self, channel: Channel, dials: int, delay_s: float) -> None:
         if channel.dials != dials or channel.outgoing is not None:
             return
         outgoing, incoming = channel.links
         if outgoing.closed or incoming.closed or not channel.to.pid or not channel.sender.pid:
-            self.world.at(delay_s, self._dial, channel, dials, min(2 * delay_s, RETRY_S_MAX))
+            self.world.schedule(delay_s, self._dial, channel, dials, min(2 * delay_s, RETRY_S_MAX))
             return
         channel.outgoing = Stream(channel, outgoing, channel.to.pid)
         channel.incoming = Stream(channel, incoming, channel.sender.pid)
@@ -174,7 +176,7 @@ class Network:
         incoming.streams.append(channel.incoming)
         channel.on_change(True)
 
-    def _drop(self, channel: Channel) -> None:
+    def _drop_connection(self, channel: Channel) -> None:
         """Drop the channel's connection. The first frames in flight may still arrive, possibly late or twice; the
         others are lost."""
         random = self.world.random
@@ -184,18 +186,22 @@ class Network:
             stream.broken = True
             stream.link.streams.remove(stream)
             kept = random.randint(0, len(stream.in_flight)) if self.world.chance(0.5) else 0
-            late = self.world.random_delay(STALE_S) if self.world.chance(0.5) else 0.0
-            for place, frame in enumerate(stream.in_flight):
-                if place >= kept or not frame.scheduled:
+            late = self.world.random_delay(STALE_FRAME_DELAY_S) if self.world.chance(0.5) else 0.0
+            for position, frame in enumerate(stream.in_flight):
+                if position >= kept or not frame.scheduled:
                     frame.lost = True
                     continue
                 if late:
                     frame.lost = True
-                    self.world.at(late, self._deliver, stream, frame)
+                    self.world.schedule(late, self._deliver, stream, frame)
             for frame in (*stream.arrived, *stream.in_flight):
-                if channel.sender.host < FIRST_CLIENT and self.repeats and self.world.chance(self.repeats):
+                if (
+                    channel.sender.host < FIRST_CLIENT
+                    and self.duplicate_probability
+                    and self.world.chance(self.duplicate_probability)
+                ):
                     self._count("frames delivered twice")
-                    self.world.at(self.world.random_delay(2 * STALE_S), self._deliver, stream, frame)
+                    self.world.schedule(self.world.random_delay(2 * STALE_FRAME_DELAY_S), self._deliver, stream, frame)
             stream.in_flight.clear()
         channel.outgoing = channel.incoming = None
 
@@ -227,7 +233,7 @@ class Network:
             stream.last_arrival,
             begin + link.delay_s + link.jitter_s * world.random.random() + frame.size / link.bytes_per_s,
         )
-        world.at(stream.last_arrival - world.now, self._arrive, stream, frame)
+        world.schedule(stream.last_arrival - world.now, self._arrive, stream, frame)
 
     def _arrive(self, stream: Stream, frame: _Frame) -> None:
         if frame.lost:
@@ -250,29 +256,31 @@ class Network:
             link = self.links[sender, to]
             link.delay_s, link.jitter_s = delay_s, jitter_s
 
-    def close(self, sender: int, to: int, *, at_once: bool) -> None:
+    def close(self, sender: int, to: int, *, immediately: bool) -> None:
         """Block traffic in one direction, and break the connections that use it.
 
-        They break immediately with `at_once`, and otherwise when their endpoints detect the outage.
+        They break immediately with `immediately`, and otherwise when their endpoints detect the outage.
         """
         link = self.links[sender, to]
         if link.closed:
             return
         link.closed = True
-        self.world.at(0.0 if at_once else self.world.random_delay(NOTICE_S), self._notice, link)
+        self.world.schedule(
+            0.0 if immediately else self.world.random_delay(DETECTION_S), self._detect_closed_link, link
+        )
 
-    def hold(self, sender: int, to: int) -> None:
+    def hold_frames(self, sender: int, to: int) -> None:
         """Hold back the frames in one direction, without breaking connections."""
         self.links[sender, to].closed = True
 
-    def _notice(self, link: Link) -> None:
+    def _detect_closed_link(self, link: Link) -> None:
         if link.closed:
             for channel in [channel for channel in self.channels if link in channel.links]:
                 self.break_connection(channel, "the link is blocked")
 
     def repair(self) -> None:
         """Undo all network faults: open all links and make them fast, also for the frames in flight."""
-        self.repeats = 0.0
+        self.duplicate_probability = 0.0
         self.open_all()
         for link in self.links.values():
             link.reset()
@@ -300,5 +308,5 @@ class Network:
                     self._schedule(stream, frame)
 
 
-def _name(host: int) -> str:
+def _host_name(host: int) -> str:
     return f"S{host}" if host < FIRST_CLIENT else f"C{host - FIRST_CLIENT}"

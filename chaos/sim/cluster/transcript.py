@@ -9,10 +9,10 @@ import msgspec
 
 from metaraft.raft.messages import AppendEntries, AppendResponse, PreVote, PreVoteResponse, RequestVote, VoteResponse
 
-LAST = 150
+EVENTS_KEPT = 150
 """The number of recent events that are kept to be printed after a violation. They cover a few virtual seconds."""
 
-_CUT = re.compile(r"(?<=[^']{40})[^']{20,}'")
+_LONG_STRING_TAIL = re.compile(r"(?<=[^']{40})[^']{20,}'")
 """Matches the tail of a long quoted string or bytes value, which is omitted from the transcript."""
 
 type Line = tuple[float, str, str, tuple[object, ...]]
@@ -23,7 +23,7 @@ class Transcript:
     recorded."""
 
     def __init__(self, echo: Callable[[str], None] | None = None) -> None:
-        self._lines: deque[Line] = deque(maxlen=LAST)
+        self._lines: deque[Line] = deque(maxlen=EVENTS_KEPT)
         self._echo = echo
 
     def record(self, at: float, actor: str, text: str, arguments: tuple[object, ...]) -> None:
@@ -31,20 +31,20 @@ class Transcript:
         line = (at, actor, text, arguments)
         self._lines.append(line)
         if self._echo is not None:
-            self._echo(formatted(line))
+            self._echo(format_event(line))
 
-    def last(self) -> list[str]:
+    def recent_lines(self) -> list[str]:
         """Return the most recent events as lines of text, oldest first."""
-        return [formatted(line) for line in self._lines]
+        return [format_event(line) for line in self._lines]
 
 
-def formatted(line: Line) -> str:
+def format_event(line: Line) -> str:
     """Format an event as a line of text."""
     at, actor, text, arguments = line
-    return f"{at:10.6f}  {actor:<3} {text.format(*(described(argument) for argument in arguments))}"
+    return f"{at:10.6f}  {actor:<3} {text.format(*(describe_value(argument) for argument in arguments))}"
 
 
-def described(value: object) -> object:
+def describe_value(value: object) -> object:
     """Format a value for the transcript: describe a Raft message in the terms of the Raft paper, and truncate long
     strings in other structs."""
     match value:
@@ -58,16 +58,16 @@ def described(value: object) -> object:
         case PreVote(term, number, last_index, last_term):
             return f"PreVote {number} (term {term}, last {last_index}/{last_term})"
         case PreVoteResponse(term, requester_term, number, granted):
-            return f"response to PreVote {number} of term {requester_term} (term {term}, {_granted(granted)})"
+            return f"response to PreVote {number} of term {requester_term} (term {term}, {_format_vote(granted)})"
         case RequestVote(term, last_index, last_term):
             return f"RequestVote (term {term}, last {last_index}/{last_term})"
         case VoteResponse(term, granted):
-            return f"response to RequestVote (term {term}, {_granted(granted)})"
+            return f"response to RequestVote (term {term}, {_format_vote(granted)})"
         case msgspec.Struct():
-            return _CUT.sub("...'", repr(value))
+            return _LONG_STRING_TAIL.sub("...'", repr(value))
         case _:
             return value
 
 
-def _granted(granted: bool) -> str:
+def _format_vote(granted: bool) -> str:
     return "granted" if granted else "not granted"

@@ -14,9 +14,9 @@ from cluster.errors import OutcomeUnknown
 from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, TendSnapshots
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, MaintainSnapshots, RemoveSnapshot
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
-from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.chunks import Ack, MarkGarbage, ReleaseChunkReferences, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, DeleteObject, DeleteObjects, Deletion, PutObject
 from metaraft.protocol.commands.steward import Touch
@@ -38,7 +38,7 @@ COUNTERS = ("counter-1", "counter-2")
 DISKS = tuple(bytes([number]) * 16 for number in range(1, 5))
 CHUNKS = tuple(sha256(bytes([number])).digest() for number in range(10))
 
-SECONDS = (0.3, 1.0, 3.0, 3.0, 8.0)
+TIMEOUTS_S = (0.3, 1.0, 3.0, 3.0, 8.0)
 """The timeouts, in seconds, from which each call picks one at random."""
 
 
@@ -60,7 +60,7 @@ class Workload:
         self.pause_s = pause_s
         self._random = random
         self._number = number
-        self._kinds = _READ_KINDS if reads else _KINDS
+        self._kinds = _READ_REQUEST_WEIGHTS if reads else _REQUEST_WEIGHTS
         self._made = 0
         self._revision = 0
         self._bucket_ids: dict[str, int] = {}
@@ -77,34 +77,34 @@ class Workload:
 
     # ---- requests
 
-    def next(self) -> Request:
+    def next_request(self) -> Request:
         """Return the client's next request: an initial setup command, or else a random request."""
         if self._first:
-            return self._request(self._first.pop(0))
+            return self._wrap_in_request(self._first.pop(0))
         (make,) = self._random.choices(list(self._kinds), list(self._kinds.values()))
-        return self._request(make(self))
+        return self._wrap_in_request(make(self))
 
-    def touch(self) -> Request:
+    def noop_request(self) -> Request:
         """Return a request with a command that changes nothing."""
-        return self._request(Touch())._replace(seconds=8.0)
+        return self._wrap_in_request(Touch())._replace(seconds=8.0)
 
-    def _request(self, content: AnyCommand | AnyQuery) -> Request:
+    def _wrap_in_request(self, content: AnyCommand | AnyQuery) -> Request:
         if isinstance(content, Query):
-            return Request(self._random.choice(SECONDS), query=content)
+            return Request(self._random.choice(TIMEOUTS_S), query=content)
         self._made += 1
         key = self._number.to_bytes(8, "big") + self._made.to_bytes(8, "big")
-        return Request(self._random.choice(SECONDS), content, key)
+        return Request(self._random.choice(TIMEOUTS_S), content, key)
 
-    def _place(self) -> tuple[str, str]:
+    def _random_location(self) -> tuple[str, str]:
         return self._random.choice(BUCKETS), self._random.choice(KEYS)
 
-    def _value(self) -> bytes:
+    def _unique_value(self) -> bytes:
         self._made += 1
         return b"%d-%d-" % (self._number, self._made) + b"." * self._random.choice((0, 10, 200, 900))
 
     def _put(self) -> PutObject:
-        bucket, key = self._place()
-        return self._put_value(bucket, key, self._value(), Condition())
+        bucket, key = self._random_location()
+        return self._put_value(bucket, key, self._unique_value(), Condition())
 
     def _put_value(self, bucket: str, key: str, data: bytes, condition: Condition) -> PutObject:
         etag = sha256(data).hexdigest()[:32]
@@ -112,16 +112,16 @@ class Workload:
         return PutObject(bucket, bucket_id, key, len(data), etag, "text/plain", Inline(data), condition=condition)
 
     def _put_if_absent(self) -> AnyCommand:
-        bucket, key = self._place()
-        return self._put_value(bucket, key, self._value(), Condition(if_none_match=("*",)))
+        bucket, key = self._random_location()
+        return self._put_value(bucket, key, self._unique_value(), Condition(if_none_match=("*",)))
 
     def _put_if_match(self) -> PutObject:
-        bucket, key = self._place()
+        bucket, key = self._random_location()
         etag = self._etags.get((bucket, key))
         condition = Condition(if_match=(etag,)) if etag else Condition(if_none_match=("*",))
-        return self._put_value(bucket, key, self._value(), condition)
+        return self._put_value(bucket, key, self._unique_value(), condition)
 
-    def _count_up(self) -> AnyCommand | AnyQuery:
+    def _increment_counter(self) -> AnyCommand | AnyQuery:
         """Increment a counter: read it, then write the next value on condition that it is unchanged."""
         bucket, key = self._random.choice(BUCKETS), self._random.choice(COUNTERS)
         if (bucket, key) not in self._etags:
@@ -131,15 +131,15 @@ class Workload:
         condition = Condition(if_match=(etag,)) if etag else Condition(if_none_match=("*",))
         return self._put_value(bucket, key, data, condition)
 
-    def _stored(self, count: int) -> tuple[tuple[ChunkRef, ...], tuple[StoredChunk, ...]]:
+    def _random_stored_chunks(self, count: int) -> tuple[tuple[ChunkRef, ...], tuple[StoredChunk, ...]]:
         names = [self._random.choice(CHUNKS) for _ in range(count)]
         acks = tuple(Ack(disk, self._revision) for disk in self._random.sample(DISKS, 3))
         refs = tuple(ChunkRef(name, 0, CHUNK_BYTES, CHUNK_BYTES) for name in names)
         return refs, tuple(StoredChunk(name, CHUNK_BYTES, acks) for name in dict.fromkeys(names))
 
     def _put_chunks(self) -> PutObject:
-        bucket, key = self._place()
-        refs, stored = self._stored(self._random.randint(1, 3))
+        bucket, key = self._random_location()
+        refs, stored = self._random_stored_chunks(self._random.randint(1, 3))
         size = CHUNK_BYTES * len(refs)
         self._made += 1
         etag = f"chunks-{self._number}-{self._made}"
@@ -147,7 +147,7 @@ class Workload:
         return PutObject(bucket, self._bucket_ids.get(bucket, 1), key, size, etag, "text/plain", body, stored)
 
     def _delete(self) -> AnyCommand:
-        bucket, key = self._place()
+        bucket, key = self._random_location()
         etag = self._etags.get((bucket, key))
         condition = Condition(if_match=(etag,)) if etag and self._random.random() < 0.3 else Condition()
         if key in _DELETED_WITH_OTHERS:
@@ -156,7 +156,9 @@ class Workload:
 
     def _rename(self) -> RenameObject:
         """Return a random rename command, usually for an object that the client has seen."""
-        bucket, source = self._random.choice([*(place for place, etag in self._etags.items() if etag), self._place()])
+        bucket, source = self._random.choice(
+            [*(location for location, etag in self._etags.items() if etag), self._random_location()]
+        )
         condition = Condition(if_none_match=("*",)) if self._random.random() < 0.3 else Condition()
         return RenameObject(bucket, source, self._random.choice(KEYS), condition=condition)
 
@@ -164,33 +166,33 @@ class Workload:
         """Return a random transaction on both buckets. Often one of its later operations is refused."""
         makers: tuple[Callable[[], Operation], ...] = (
             *(self._put, self._put, self._put_chunks, self._put_chunks, self._put_if_match, self._rename),
-            lambda: DeleteObject(*self._place()),
-            lambda: CheckObject(*self._place(), Condition(if_none_match=("*",))),
+            lambda: DeleteObject(*self._random_location()),
+            lambda: CheckObject(*self._random_location(), Condition(if_none_match=("*",))),
         )
         return Transact(tuple(make() for make in self._random.choices(makers, k=self._random.randint(2, 4))))
 
-    def _snapshot(self) -> AnyCommand:
+    def _snapshot_command(self) -> AnyCommand:
         bucket, label = self._random.choice(BUCKETS), self._random.choice(LABELS)
         add = AddSnapshot(bucket, label)
-        choices: list[AnyCommand] = [add, add, RemoveSnapshot(bucket, label), TendSnapshots(bucket)]
+        choices: list[AnyCommand] = [add, add, RemoveSnapshot(bucket, label), MaintainSnapshots(bucket)]
         return self._random.choice(choices)
 
-    def _get_snapshots(self) -> AnyQuery:
+    def _get_from_snapshot(self) -> AnyQuery:
         """Return a query that reads a random key from one of the last snapshots that the client has taken."""
         return GetObject(self._random.choice(self._aliases[-2:] or BUCKETS), self._random.choice(KEYS))
 
-    def _upload(self) -> AnyCommand | AnyQuery:
+    def _upload_step(self) -> AnyCommand | AnyQuery:
         """Return a random step of a multipart upload: create it, put a part, list its parts, complete it or abort
         it."""
         if not self._uploads or (len(self._uploads) < 3 and self._random.random() < 0.2):
-            bucket, key = self._place()
+            bucket, key = self._random_location()
             self._made += 1
             return CreateUpload(bucket, key, (self._number << 32 | self._made).to_bytes(8, "big"), "text/plain")
         bucket, key, upload_id = self._random.choice(self._uploads)
         listed = self._listed.get(upload_id)
         choice = self._random.random()
         if choice < 0.45:
-            refs, stored = self._stored(self._random.randint(1, 2))
+            refs, stored = self._random_stored_chunks(self._random.randint(1, 2))
             part = Part(CHUNK_BYTES * len(refs), b"m" * 16, refs, SCHEME)
             self._made += 1
             etag = f"part-{self._number}-{self._made}"
@@ -208,18 +210,18 @@ class Workload:
         return AbortUpload(bucket, key, upload_id)
 
     def _dereference(self) -> AnyCommand:
-        return Dereference(self._random.choice((1, 3, 100)))
+        return ReleaseChunkReferences(self._random.choice((1, 3, 100)))
 
     def _mark_garbage(self) -> AnyCommand:
         return MarkGarbage(max(0, self._revision - self._random.choice((0, 5, 50))), self._random.choice((1, 10)))
 
-    def _bucket(self) -> AnyCommand:
+    def _create_or_delete_bucket(self) -> AnyCommand:
         name = self._random.choice(BUCKETS)
         choice = self._random.random()
         return DeleteBucket(name, choice < 0.15) if choice < 0.3 else CreateBucket(name, "owner", SCHEME)
 
     def _get(self) -> AnyQuery:
-        return GetObject(*self._place(), with_holders=self._random.random() < 0.5)
+        return GetObject(*self._random_location(), with_holders=self._random.random() < 0.5)
 
     def _get_counter(self) -> AnyQuery:
         return GetObject(self._random.choice(BUCKETS), self._random.choice(COUNTERS))
@@ -244,7 +246,7 @@ class Workload:
 
     # ---- responses
 
-    def finished(self, request: Request, outcome: object) -> Request | None:
+    def record_outcome(self, request: Request, outcome: object) -> Request | None:
         """Remember the values in a call's outcome. If a command's outcome is unknown, sometimes return its request, to
         be retried with the same idempotency key."""
         if isinstance(outcome, OutcomeUnknown):
@@ -263,10 +265,10 @@ class Workload:
                 self._aliases.append(alias_of(bucket, Point(revision=snapshot.revision)))
             case ObjectFound(bucket, version):
                 assert isinstance(request.query, GetObject)
-                place = bucket.name, request.query.key
-                self._etags[place] = version.etag
+                location = bucket.name, request.query.key
+                self._etags[location] = version.etag
                 if isinstance(version.body, Inline) and version.body.data[:1].isdigit():
-                    self._counts[place] = int(version.body.data.partition(b" ")[0].partition(b"-")[0])
+                    self._counts[location] = int(version.body.data.partition(b" ")[0].partition(b"-")[0])
             case ObjectsFound(next_after=after, bucket=found) if found is not None and after is not None:
                 self._after[found.name] = after
             case UploadDone(upload):
@@ -277,10 +279,10 @@ class Workload:
             case SpaceFound(space):
                 self._revision = space.revision
             case _:
-                self._forget(request)
+                self._forget_target(request)
         return None
 
-    def _forget(self, request: Request) -> None:
+    def _forget_target(self, request: Request) -> None:
         """Update the client's memory after a request that returned nothing to remember, or whose target does not
         exist."""
         match request.query or request.command:
@@ -293,23 +295,23 @@ class Workload:
                 pass
 
 
-type Make = Callable[[Workload], AnyCommand | AnyQuery]
+type RequestFactory = Callable[[Workload], AnyCommand | AnyQuery]
 
-_KINDS: dict[Make, int] = {
+_REQUEST_WEIGHTS: dict[RequestFactory, int] = {
     Workload._put: 14,
     Workload._put_if_absent: 5,
     Workload._put_if_match: 5,
-    Workload._count_up: 10,
+    Workload._increment_counter: 10,
     Workload._put_chunks: 9,
     Workload._delete: 6,
     Workload._transact: 8,
     Workload._rename: 3,
-    Workload._snapshot: 5,
-    Workload._get_snapshots: 4,
-    Workload._upload: 18,
+    Workload._snapshot_command: 5,
+    Workload._get_from_snapshot: 4,
+    Workload._upload_step: 18,
     Workload._dereference: 5,
     Workload._mark_garbage: 2,
-    Workload._bucket: 2,
+    Workload._create_or_delete_bucket: 2,
     Workload._get: 14,
     Workload._get_counter: 3,
     Workload._list: 8,
@@ -320,7 +322,7 @@ _KINDS: dict[Make, int] = {
 }
 """The functions that generate a client's requests, each with its relative frequency."""
 
-_READ_KINDS: dict[Make, int] = {
+_READ_REQUEST_WEIGHTS: dict[RequestFactory, int] = {
     Workload._get_space: 5,
     Workload._get: 2,
     Workload._get_counter: 2,

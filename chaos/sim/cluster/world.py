@@ -36,19 +36,19 @@ class World:
         """The correct time, in milliseconds since the epoch."""
         return EPOCH_MS + int((self.now - START_S) * 1000)
 
-    def at(self, delay_s: float, what: Callable[..., None], *arguments: object) -> None:
+    def schedule(self, delay_s: float, callback: Callable[..., None], *arguments: object) -> None:
         """Schedule a call. Calls due at the same time run in the order in which they were scheduled."""
         self._order += 1
-        heapq.heappush(self._queue, (self.now + max(0.0, delay_s), self._order, what, arguments))
+        heapq.heappush(self._queue, (self.now + max(0.0, delay_s), self._order, callback, arguments))
 
     def run(self, seconds: float) -> None:
         """Run the events of the next `seconds`."""
         end = self.now + seconds
         queue = self._queue
         while queue and queue[0][0] <= end:
-            self.now, _, what, arguments = heapq.heappop(queue)
+            self.now, _, callback, arguments = heapq.heappop(queue)
             self.events += 1
-            what(*arguments)
+            callback(*arguments)
         self.now = end
 
     def chance(self, probability: float) -> bool:

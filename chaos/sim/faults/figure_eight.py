@@ -8,29 +8,29 @@ leader's own entry yet. (d) The new leader is cut off. U, whose last term is new
 those two followers, and overwrites the entry. So no leader may have treated the entry as committed.
 """
 
-from chaos.sim.faults.scenario import LOOK_S, Scenario
+from chaos.sim.faults.scenario import POLL_S, Scenario
 
 
 class FigureEight(Scenario):
     """Plays figure 8 of the Raft paper. Each append must carry only one entry, or the state of step (c) never
     occurs."""
 
-    succeeded = "entries of earlier terms overwritten on a majority"
+    success_counter = "entries of earlier terms overwritten on a majority"
 
     def begin(self) -> None:
         """Step (a): isolate the leader and one follower, and let the clients reach only these two."""
-        follower = self.world.random.choice(self.rest)
+        follower = self.world.random.choice(self.followers)
         self._old = [self.leader, follower]
-        self._others = [slot for slot in self.rest if slot != follower]
+        self._others = [slot for slot in self.followers if slot != follower]
         self.partition([self.leader], self._others)
-        self.hold(self.clients, self._others)
-        self.when(self._follower_has_more, lambda: self.when(self._has_votes, self._silence))
+        self.hold_frames(self.clients, self._others)
+        self.when(self._follower_has_extra_entry, lambda: self.when(self._successor_has_votes, self._silence_successor))
 
-    def _follower_has_more(self) -> bool:
+    def _follower_has_extra_entry(self) -> bool:
         self._old_index = 1 + max(self.last_index(slot) for slot in self._others)
         return self.last_index(self._old[1]) >= self._old_index
 
-    def _has_votes(self) -> bool:
+    def _successor_has_votes(self) -> bool:
         """Step (b): return whether one of the other three members has won the votes of the other two, but has not
         received them yet."""
         for slot in self._others:
@@ -42,23 +42,23 @@ class FigureEight(Scenario):
                 return True
         return False
 
-    def _silence(self) -> None:
+    def _silence_successor(self) -> None:
         """Hold back everything that the new leader sends, while its votes still reach it."""
-        self.hold([self._successor], self.rest)
+        self.hold_frames([self._successor], self.followers)
         self.partition(self._old, [self._successor])
-        self.when(self._has_own_entry, self._elect_again)
+        self.when(self._successor_has_own_entry, self._reelect_old_side)
 
-    def _has_own_entry(self) -> bool:
-        return self.leads([self._successor]) is not None and self.last_index(self._successor) >= self._old_index
+    def _successor_has_own_entry(self) -> bool:
+        return self.leader_among([self._successor]) is not None and self.last_index(self._successor) >= self._old_index
 
-    def _elect_again(self) -> None:
+    def _reelect_old_side(self) -> None:
         """Step (c): isolate the successor, so that its voters elect one of the two members that have the old entry."""
         self.partition([self._successor], self.cluster.slots)
         self.reconnect(self._old, self._voters)
-        self.when(self._leads_again, lambda: self.when(self._voter_has_old_entry, self._hold_appends))
+        self.when(self._old_side_leads_again, lambda: self.when(self._voter_has_old_entry, self._hold_appends))
 
-    def _leads_again(self) -> bool:
-        self._again = self.leads(self._old, self._term) or 0
+    def _old_side_leads_again(self) -> bool:
+        self._again = self.leader_among(self._old, self._term) or 0
         return bool(self._again)
 
     def _voter_has_old_entry(self) -> bool:
@@ -68,17 +68,19 @@ class FigureEight(Scenario):
 
     def _hold_appends(self) -> None:
         """Hold back the leader's next appends, but not the responses to its earlier appends."""
-        self.hold([self._again], self._voters)
-        self.when(self._knows_majority, self._replace)
+        self.hold_frames([self._again], self._voters)
+        self.when(self._leader_counts_majority, self._overwrite_old_entry)
 
-    def _knows_majority(self) -> bool:
+    def _leader_counts_majority(self) -> bool:
         """Return whether the leader knows that a majority has the old entry."""
         status = self.status(self._again)
         matches = () if status is None else status.match.values()
         return 1 + sum(match >= self._old_index for match in matches) > len(self.cluster.slots) // 2
 
-    def _replace(self) -> None:
+    def _overwrite_old_entry(self) -> None:
         """Step (d): let the voters, which have the old entry, elect the successor, which then overwrites the entry."""
         self.partition(self._old, [*self._voters, self._successor])
         self.reconnect([self._successor], self._voters)
-        self.when(lambda: self.leads([self._successor], self._term + 1) is not None, lambda: self.succeed(10 * LOOK_S))
+        self.when(
+            lambda: self.leader_among([self._successor], self._term + 1) is not None, lambda: self.succeed(10 * POLL_S)
+        )

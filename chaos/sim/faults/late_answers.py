@@ -7,7 +7,7 @@ report the outcome of its clients' commands as unknown. The clients cannot reach
 
 from chaos.sim.faults.scenario import Scenario
 
-ALONE_S = 2.5
+CLIENTS_ISOLATED_S = 2.5
 """How long the clients can reach only the deposed leader. It is long enough for calls with a 3 s timeout to expire."""
 
 
@@ -15,39 +15,39 @@ class LateAnswers(Scenario):
     """Deposes a leader after its commands were replicated, but before it knows that they are committed."""
 
     slots_min = 3
-    succeeded = "leaders deposed before they knew of their commits"
+    success_counter = "leaders deposed before they knew of their commits"
 
     def begin(self) -> None:
         """Disconnect the clients from all members except the leader."""
         for client in self.clients:
-            for slot in self.rest:
-                self.cluster.network.close(client, slot, at_once=True)
-        self.when(self._has_call, self._hold_responses)
+            for slot in self.followers:
+                self.cluster.network.close(client, slot, immediately=True)
+        self.when(self._leader_has_pending_command, self._hold_responses)
 
-    def _has_call(self) -> bool:
+    def _leader_has_pending_command(self) -> bool:
         """Return whether a client's command has just arrived at the leader."""
         process = self.cluster.members[self.leader].process
         return process is not None and process.logic.commits.pending > 0
 
     def _hold_responses(self) -> None:
-        self.hold(self.rest, [self.leader])
-        self.when(self._all_have_all, self._silence)
+        self.hold_frames(self.followers, [self.leader])
+        self.when(self._followers_have_uncommitted_log, self._silence_leader)
 
-    def _all_have_all(self) -> bool:
+    def _followers_have_uncommitted_log(self) -> bool:
         """Return whether all followers have the leader's entire log, while the leader does not yet know that it is
         committed."""
         status, last_index = self.status(self.leader), self.last_index(self.leader)
         if status is None or status.commit == last_index:
             return False
-        return all(self.last_index(slot) == last_index for slot in self.rest)
+        return all(self.last_index(slot) == last_index for slot in self.followers)
 
-    def _silence(self) -> None:
-        self.hold([self.leader], self.rest)
-        self.when(lambda: self.leads(self.rest) is not None, self._depose)
+    def _silence_leader(self) -> None:
+        self.hold_frames([self.leader], self.followers)
+        self.when(lambda: self.leader_among(self.followers) is not None, self._depose_leader)
 
-    def _depose(self) -> None:
+    def _depose_leader(self) -> None:
         """Reconnect the old leader to the new leader, so that the old leader steps down."""
-        successor = self.leads(self.rest)
+        successor = self.leader_among(self.followers)
         assert successor is not None
         self.reconnect([self.leader], [successor])
-        self.succeed(ALONE_S)
+        self.succeed(CLIENTS_ISOLATED_S)

@@ -5,9 +5,9 @@ are held back, L is cut off from all other members, and they elect a new leader.
 receives it and acknowledges entries beyond the snapshot. Then the snapshot arrives.
 """
 
-from chaos.sim.faults.scenario import LOOK_S, Scenario
+from chaos.sim.faults.scenario import POLL_S, Scenario
 
-CUT_S = 5.0
+COMPACTION_WAIT_S = 5.0
 """How long to wait for the leader to compact its log, which it does once a second."""
 
 
@@ -15,19 +15,19 @@ class LateSnapshot(Scenario):
     """Delays a snapshot until the member that requested it has caught up from the log."""
 
     slots_min = 3
-    succeeded = "snapshots that arrived after the member had caught up"
+    success_counter = "snapshots that arrived after the member had caught up"
 
     def begin(self) -> None:
         """Cut off one follower. Its connections are broken, because frames that are only held back would eventually
         arrive."""
-        self._lagging = self.world.random.choice(self.rest)
-        self._others = [slot for slot in self.rest if slot != self._lagging]
+        self._lagging = self.world.random.choice(self.followers)
+        self._others = [slot for slot in self.followers if slot != self._lagging]
         for other in (self.leader, *self._others, *self.clients):
-            self.cluster.network.close(self._lagging, other, at_once=True)
-            self.cluster.network.close(other, self._lagging, at_once=True)
-        self.when(self._lags, self._connect_to_leader, wait_s=CUT_S)
+            self.cluster.network.close(self._lagging, other, immediately=True)
+            self.cluster.network.close(other, self._lagging, immediately=True)
+        self.when(self._needs_snapshot, self._connect_to_leader, wait_s=COMPACTION_WAIT_S)
 
-    def _lags(self) -> bool:
+    def _needs_snapshot(self) -> bool:
         """Return whether the leader has dropped log entries that the lagging member needs."""
         journal = self.journal(self.leader)
         return journal is not None and 0 < self.last_index(self._lagging) < journal.first_index
@@ -35,22 +35,22 @@ class LateSnapshot(Scenario):
     def _connect_to_leader(self) -> None:
         """Reconnect the lagging member to the leader only, so that it requests a snapshot."""
         self.reconnect([self._lagging], [self.leader])
-        self.when(self._fetches, self._depose)
+        self.when(self._is_fetching_snapshot, self._depose_leader)
 
-    def _fetches(self) -> bool:
+    def _is_fetching_snapshot(self) -> bool:
         process = self.cluster.members[self._lagging].process
         fetching = None if process is None else process.snapshots.fetching
         self._index = 0 if fetching is None else fetching.info.index
         return self._index > 0
 
-    def _depose(self) -> None:
+    def _depose_leader(self) -> None:
         """Isolate the leader, and let the other members continue together with the lagging member."""
-        self.hold([self.leader], [self._lagging])
+        self.hold_frames([self.leader], [self._lagging])
         self.partition([self.leader], self._others)
         self.reconnect([self._lagging], [*self._others, *self.clients])
-        self.when(lambda: self.last_index(self._lagging) > self._index, self._deliver)
+        self.when(lambda: self.last_index(self._lagging) > self._index, self._deliver_snapshot)
 
-    def _deliver(self) -> None:
+    def _deliver_snapshot(self) -> None:
         """Let the delayed snapshot reach the member."""
-        self.open([self.leader], [self._lagging])
-        self.succeed(50 * LOOK_S)
+        self.release_frames([self.leader], [self._lagging])
+        self.succeed(50 * POLL_S)

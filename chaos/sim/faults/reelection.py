@@ -6,9 +6,9 @@ leader is cut off, F's frames are held back, and the remaining two members can r
 Finally F's old responses arrive. L must not count them for its new term.
 """
 
-from chaos.sim.faults.scenario import LOOK_S, Scenario
+from chaos.sim.faults.scenario import POLL_S, Scenario
 
-HELD_MIN = 2
+EXTRA_ENTRIES_MIN = 2
 """The minimum number of entries that only the leader and the chosen follower have. The next two terms add this many
 entries, so the follower's delayed responses refer to the indexes of those new entries."""
 
@@ -20,46 +20,50 @@ class Reelection(Scenario):
     dropped.
     """
 
-    succeeded = "leaders deposed and elected again"
+    success_counter = "leaders deposed and elected again"
 
     def begin(self) -> None:
         """Isolate the leader and one follower, and let the clients reach only these two."""
-        self._follower = self.world.random.choice(self.rest)
-        self._others = [slot for slot in self.rest if slot != self._follower]
+        self._follower = self.world.random.choice(self.followers)
+        self._others = [slot for slot in self.followers if slot != self._follower]
         self.partition([self.leader], self._others)
-        self.hold(self.clients, self._others)
-        self.hold([self._follower], [self.leader])
-        self.when(self._follower_has_more, lambda: self.when(self._is_deposed, self._depose))
+        self.hold_frames(self.clients, self._others)
+        self.hold_frames([self._follower], [self.leader])
+        self.when(
+            self._follower_has_extra_entries, lambda: self.when(self._successor_has_taken_over, self._depose_leader)
+        )
 
-    def _follower_has_more(self) -> bool:
+    def _follower_has_extra_entries(self) -> bool:
         """Return whether the follower has enough entries that no other member except the leader has."""
-        return self.last_index(self._follower) >= HELD_MIN + max(self.last_index(slot) for slot in self._others)
+        return self.last_index(self._follower) >= EXTRA_ENTRIES_MIN + max(
+            self.last_index(slot) for slot in self._others
+        )
 
-    def _is_deposed(self) -> bool:
-        self._successor = self.leads(self._others) or 0
-        return bool(self._successor) and self._follows(self._follower)
+    def _successor_has_taken_over(self) -> bool:
+        self._successor = self.leader_among(self._others) or 0
+        return bool(self._successor) and self._follows_successor(self._follower)
 
-    def _depose(self) -> None:
+    def _depose_leader(self) -> None:
         """Reconnect the old leader to the new leader, so that the old leader steps down."""
-        self.hold([self.leader], [self._follower])
+        self.hold_frames([self.leader], [self._follower])
         self.reconnect([self.leader], [self._successor])
-        self.when(lambda: self._follows(self.leader), self._elect_again)
+        self.when(lambda: self._follows_successor(self.leader), self._reelect_old_leader)
 
-    def _elect_again(self) -> None:
+    def _reelect_old_leader(self) -> None:
         """Cut off the new leader, and arrange the links so that only the old leader can win a majority."""
         rest = [slot for slot in self._others if slot != self._successor]
         self.partition([self._successor], self.cluster.slots)
-        self.hold([self._follower], rest)
+        self.hold_frames([self._follower], rest)
         self.partition(rest, rest)
         self.reconnect([self.leader], rest)
-        self.when(lambda: self.cluster.leading() == self.leader, self._deliver)
+        self.when(lambda: self.cluster.newest_leader() == self.leader, self._deliver_old_responses)
 
-    def _deliver(self) -> None:
+    def _deliver_old_responses(self) -> None:
         """Deliver the follower's delayed responses from the leader's first term."""
-        self.open([self._follower], [self.leader])
-        self.succeed(10 * LOOK_S)
+        self.release_frames([self._follower], [self.leader])
+        self.succeed(10 * POLL_S)
 
-    def _follows(self, slot: int) -> bool:
+    def _follows_successor(self, slot: int) -> bool:
         """Return whether a member has the same term and log length as the new leader."""
         own, other = self.status(slot), self.status(self._successor)
         return own is not None and other is not None and (own.term, own.last_index) == (other.term, other.last_index)

@@ -14,7 +14,7 @@ from chaos.sim.cluster.cluster import Cluster
 from metaraft.journal.journal import Journal
 from metaraft.raft.core import CoreStatus
 
-LOOK_S = 0.01
+POLL_S = 0.01
 """The interval at which a scenario checks its condition. In seeds with scripted scenarios, frames between members take
 longer than this."""
 
@@ -27,14 +27,14 @@ class Scenario(ABC):
     succeeded."""
 
     slots_min = 5
-    succeeded = ""
+    success_counter = ""
     """The name of the report counter that counts the scenario's successful runs."""
 
     def __init__(self, cluster: Cluster, leader: int, end: Callable[[], None]) -> None:
         self.cluster = cluster
         self.world = cluster.world
         self.leader = leader
-        self.rest = [slot for slot in cluster.slots if slot != leader]
+        self.followers = [slot for slot in cluster.slots if slot != leader]
         self.clients = [client.host for client in cluster.clients]
         self.abandoned = False
         """Set when fault injection has stopped, so that the scenario takes no more steps."""
@@ -46,24 +46,24 @@ class Scenario(ABC):
 
     # ---- steps
 
-    def when(self, holds: Callable[[], bool], then: Callable[[], None], wait_s: float = STEP_S) -> None:
-        """Call `then` as soon as the condition `holds` is true. Give up the scenario if that does not happen within
+    def when(self, condition: Callable[[], bool], then: Callable[[], None], wait_s: float = STEP_S) -> None:
+        """Call `then` as soon as the condition `condition` is true. Give up the scenario if that does not happen within
         `wait_s`."""
         if self.abandoned:
             return
-        if holds():
+        if condition():
             then()
         elif wait_s > 0:
-            self.world.at(LOOK_S, self.when, holds, then, wait_s - LOOK_S)
+            self.world.schedule(POLL_S, self.when, condition, then, wait_s - POLL_S)
         else:
             self._end()
 
     def succeed(self, after_s: float) -> None:
         """Finish the scenario as a success, after a delay that lets the last step take effect."""
-        self.world.at(after_s, self.when, lambda: True, self._succeeded)
+        self.world.schedule(after_s, self.when, lambda: True, self._record_success)
 
-    def _succeeded(self) -> None:
-        self.cluster.count(self.succeeded)
+    def _record_success(self) -> None:
+        self.cluster.count(self.success_counter)
         self._end()
 
     # ---- the state of the members
@@ -83,10 +83,10 @@ class Scenario(ABC):
         journal = self.journal(slot)
         return 0 if journal is None else journal.last_index
 
-    def leads(self, slots: Collection[int], above: int = 0) -> int | None:
+    def leader_among(self, slots: Collection[int], above: int = 0) -> int | None:
         """Return the slot of the newest leader if it is one of `slots` and its term is greater than `above`. Otherwise
         return None."""
-        slot = self.cluster.leading()
+        slot = self.cluster.newest_leader()
         if slot is None or slot not in slots:
             return None
         status = self.status(slot)
@@ -94,13 +94,13 @@ class Scenario(ABC):
 
     # ---- links
 
-    def hold(self, senders: Collection[int], receivers: Collection[int]) -> None:
+    def hold_frames(self, senders: Collection[int], receivers: Collection[int]) -> None:
         """Hold back frames from the senders to the receivers."""
         for sender, to in product(senders, receivers):
             if sender != to:
-                self.cluster.network.hold(sender, to)
+                self.cluster.network.hold_frames(sender, to)
 
-    def open(self, senders: Collection[int], receivers: Collection[int]) -> None:
+    def release_frames(self, senders: Collection[int], receivers: Collection[int]) -> None:
         """Let frames pass from the senders to the receivers again."""
         for sender, to in product(senders, receivers):
             if sender != to:
@@ -108,10 +108,10 @@ class Scenario(ABC):
 
     def partition(self, some: Collection[int], others: Collection[int]) -> None:
         """Hold back frames between two groups, in both directions."""
-        self.hold(some, others)
-        self.hold(others, some)
+        self.hold_frames(some, others)
+        self.hold_frames(others, some)
 
     def reconnect(self, some: Collection[int], others: Collection[int]) -> None:
         """Let frames between two groups pass again, in both directions."""
-        self.open(some, others)
-        self.open(others, some)
+        self.release_frames(some, others)
+        self.release_frames(others, some)

@@ -46,11 +46,11 @@ SCENARIOS = ("re-elected leader", "replaced entry", "late answers", "stale reads
 """The fault kinds that are scripted scenarios. A scripted seed uses only these, so that no other fault disturbs
 them."""
 
-BETWEEN_MEMBERS = frozenset({"partition", "long absence"})
+MULTI_MEMBER_KINDS = frozenset({"partition", "long absence"})
 """The kinds of faults that need more than one member."""
 
 
-def kind(name: str, *, elections: bool = False) -> Callable[[Inject], Inject]:
+def fault_kind(name: str, *, elections: bool = False) -> Callable[[Inject], Inject]:
     """Return a decorator that registers a kind of fault. The order of registration determines which faults a seed
     picks."""
 
@@ -71,11 +71,11 @@ class Faults:
         self.cluster = cluster
         self.world = cluster.world
         self.network = cluster.network
-        self.going = False
+        self.is_injecting = False
         draw = self.world.random
         kinds = list(KINDS)
         if len(cluster.slots) == 1:
-            kinds = [kind for kind in kinds if kind not in BETWEEN_MEMBERS]
+            kinds = [kind for kind in kinds if kind not in MULTI_MEMBER_KINDS]
         if cluster.colliding:
             kinds = [kind for kind in kinds if kind in ELECTION_KINDS]
         self._kinds = draw.sample(kinds, draw.randint(1, min(len(kinds), KINDS_MAX)))
@@ -85,34 +85,34 @@ class Faults:
         self._partitions = 0
         self._scenario: Scenario | None = None
 
-    def begin(self) -> None:
+    def start_injecting(self) -> None:
         """Start injecting faults."""
-        self.going = True
-        self._next()
+        self.is_injecting = True
+        self._inject_next_fault()
 
-    def end(self) -> None:
+    def stop_injecting(self) -> None:
         """Stop injecting faults. Active faults stay in effect until the cluster is healed.
 
         A scripted cluster keeps running until its current scenario has finished. Otherwise the longest scenarios would
         hardly ever reach their goal.
         """
-        self.going = False
+        self.is_injecting = False
         if self.cluster.scripted:
-            self.cluster.wait(SCENARIO_S_MAX, lambda: self._scenario is None)
+            self.cluster.run_until(SCENARIO_S_MAX, lambda: self._scenario is None)
         if self._scenario is not None:
             self._scenario.abandoned = True
 
-    def _next(self) -> None:
-        if not self.going:
+    def _inject_next_fault(self) -> None:
+        if not self.is_injecting:
             return
         kind = self.world.random.choice(self._kinds)
         if KINDS[kind](self):
             self.cluster.count(f"fault: {kind}")
-        self.world.at(self.world.random_delay(self._pause_s), self._next)
+        self.world.schedule(self.world.random_delay(self._pause_s), self._inject_next_fault)
 
     def _random_member(self) -> Member[Process]:
         """Return a random member, with a bias towards the leader if there is one."""
-        leader = self.cluster.leading()
+        leader = self.cluster.newest_leader()
         if leader is not None and self.world.chance(LEADER_CHANCE):
             return self.cluster.members[leader]
         return self.cluster.members[self.world.random.choice(self.cluster.slots)]
@@ -126,40 +126,40 @@ class Faults:
     def _hosts(self) -> list[int]:
         return [*self.cluster.slots, *(client.host for client in self.cluster.clients)]
 
-    def _after(self, mean_s: float, what: Callable[..., None], *arguments: object) -> None:
-        self.world.at(self.world.random_delay(mean_s), what, *arguments)
+    def _schedule_after_random_delay(self, mean_s: float, what: Callable[..., None], *arguments: object) -> None:
+        self.world.schedule(self.world.random_delay(mean_s), what, *arguments)
 
     def _trace(self, what: str, *arguments: object) -> None:
         self.world.trace("--", what, *arguments)
 
     # ---- processes and machines
 
-    @kind("kill", elections=True)
+    @fault_kind("kill", elections=True)
     def kill(self) -> bool:
         """Kill a random member's process, as `kill -9` does. Its machine keeps running."""
-        return self._end(self._random_member(), power_cut=False)
+        return self._kill_member(self._random_member(), power_cut=False)
 
-    @kind("power cut", elections=True)
+    @fault_kind("power cut", elections=True)
     def cut_power(self) -> bool:
         """Cut the power of a random member's machine."""
-        return self._end(self._random_member(), power_cut=True)
+        return self._kill_member(self._random_member(), power_cut=True)
 
-    @kind("kill all")
+    @fault_kind("kill all")
     def kill_all(self) -> bool:
         """Kill all members at the same time, either with `kill -9` or with power cuts."""
         power_cut = self.world.chance(0.6)
-        ended = [self._end(member, power_cut=power_cut) for member in self.cluster.members.values()]
+        ended = [self._kill_member(member, power_cut=power_cut) for member in self.cluster.members.values()]
         return any(ended)
 
-    def _end(self, member: Member[Process], *, power_cut: bool) -> bool:
+    def _kill_member(self, member: Member[Process], *, power_cut: bool) -> bool:
         if member.process is None:
             return False
-        member.end(power_cut=power_cut)
-        self._after(RESTART_S, self._start, member)
+        member.kill(power_cut=power_cut)
+        self._schedule_after_random_delay(RESTART_S, self._start_if_injecting, member)
         return True
 
-    @kind("die soon")
-    def die_soon(self) -> bool:
+    @fault_kind("die soon")
+    def crash_soon(self) -> bool:
         """Schedule a random member to crash at one of its next crash points."""
         member = self._random_member()
         if member.process is None or member.crash_after is not None:
@@ -168,29 +168,29 @@ class Faults:
         member.power_fails = self.world.chance(0.6)
         return True
 
-    @kind("power cut in a sync", elections=True)
-    def cut_power_syncing(self) -> bool:
+    @fault_kind("power cut in a sync", elections=True)
+    def cut_power_during_sync(self) -> bool:
         """Cut the power of a random member during its next disk sync. A busy member spends most of its time in
         syncs."""
-        return self._end_syncing(self._random_member(), power_cut=True)
+        return self._crash_during_sync(self._random_member(), power_cut=True)
 
-    @kind("kill in a sync", elections=True)
-    def kill_syncing(self) -> bool:
+    @fault_kind("kill in a sync", elections=True)
+    def kill_during_sync(self) -> bool:
         """Kill a random member during its next sync, and cut its power during the first sync after its restart.
 
         By then, the restarted process has read unsynced data from the page cache.
         """
-        return self._end_syncing(self._random_member(), power_cut=False)
+        return self._crash_during_sync(self._random_member(), power_cut=False)
 
-    def _end_syncing(self, member: Member[Process], *, power_cut: bool) -> bool:
+    def _crash_during_sync(self, member: Member[Process], *, power_cut: bool) -> bool:
         if member.process is None or member.crash_after is not None:
             return False
         member.sync_crash_after = self.world.random.choice(SYNC_CALLS)
         member.power_fails, member.power_fails_next = power_cut, not power_cut
         return True
 
-    @kind("die starting")
-    def die_starting(self) -> bool:
+    @fault_kind("die starting")
+    def crash_during_startup(self) -> bool:
         """Start a stopped member, and make it crash while it opens its journal."""
         member = self._random_member()
         if member.process is not None:
@@ -200,8 +200,8 @@ class Faults:
         member.start()
         return True
 
-    @kind("start")
-    def start(self) -> bool:
+    @fault_kind("start")
+    def start_member_early(self) -> bool:
         """Start a stopped member earlier than its supervisor would."""
         member = self._random_member()
         if member.process is not None:
@@ -209,11 +209,11 @@ class Faults:
         member.start()
         return True
 
-    def _start(self, member: Member[Process]) -> None:
-        if self.going:
+    def _start_if_injecting(self, member: Member[Process]) -> None:
+        if self.is_injecting:
             member.start()
 
-    @kind("pause", elections=True)
+    @fault_kind("pause", elections=True)
     def pause(self) -> bool:
         """Pause a random member's process for a while, as SIGSTOP and SIGCONT do."""
         member = self._random_member()
@@ -221,51 +221,51 @@ class Faults:
             return False
         self._trace("{} is paused", member.name)
         member.paused = True
-        self._after(FAULT_S, member.resume)
+        self._schedule_after_random_delay(FAULT_S, member.resume)
         return True
 
     # ---- network
 
-    @kind("close one way", elections=True)
+    @fault_kind("close one way", elections=True)
     def close_one_way(self) -> bool:
         """Block the traffic in one direction between two random hosts for a while."""
-        return self._close(*self._random_hosts(), at_once=self.world.chance(0.5))
+        return self._block_link(*self._random_hosts(), immediately=self.world.chance(0.5))
 
-    def _close(self, sender: int, to: int, *, at_once: bool) -> bool:
+    def _block_link(self, sender: int, to: int, *, immediately: bool) -> bool:
         self._trace("traffic from host {} to host {} is blocked", sender, to)
-        self.network.close(sender, to, at_once=at_once)
-        self._after(FAULT_S, self.network.open, sender, to)
+        self.network.close(sender, to, immediately=immediately)
+        self._schedule_after_random_delay(FAULT_S, self.network.open, sender, to)
         return True
 
-    @kind("close both ways", elections=True)
+    @fault_kind("close both ways", elections=True)
     def close_both_ways(self) -> bool:
         """Block the traffic between two random hosts for a while. If both are members, this is a partial network
         partition."""
         one, other = self._random_hosts()
         at_once = self.world.chance(0.5)
-        return self._close(one, other, at_once=at_once) and self._close(other, one, at_once=at_once)
+        return self._block_link(one, other, immediately=at_once) and self._block_link(other, one, immediately=at_once)
 
-    @kind("partition", elections=True)
+    @fault_kind("partition", elections=True)
     def partition(self) -> bool:
         """Cut off some members, often only the leader, from the other members. Some clients may be cut off with
         them."""
         draw = self.world.random
         slots = self.cluster.slots
-        leader = self.cluster.leading()
+        leader = self.cluster.newest_leader()
         alone = self.world.chance(0.5)
         aside = {leader} if alone and leader else set(draw.sample(slots, draw.randint(1, len(slots) // 2)))
         aside |= {client.host for client in self.cluster.clients if self.world.chance(0.4)}
         at_once = self.world.chance(0.6)
-        self._end_partition(self._partitions)
+        self._heal_partition(self._partitions)
         self._trace("hosts {} are cut off from the others", sorted(aside))
         for sender in self._hosts():
             for to in self._hosts():
                 if (sender in aside) != (to in aside):
-                    self.network.close(sender, to, at_once=at_once)
-        self.world.at(0.5 + self.world.random_delay(FAULT_S), self._end_partition, self._partitions)
+                    self.network.close(sender, to, immediately=at_once)
+        self.world.schedule(0.5 + self.world.random_delay(FAULT_S), self._heal_partition, self._partitions)
         return True
 
-    def _end_partition(self, partition: int) -> None:
+    def _heal_partition(self, partition: int) -> None:
         """Heal the partition with this number if it is still the current one.
 
         Only one partition is active at a time, because otherwise no majority would be left.
@@ -274,52 +274,52 @@ class Faults:
             self._partitions += 1
             self.network.open_all()
 
-    @kind("long absence")
-    def stay_away(self) -> bool:
+    @fault_kind("long absence")
+    def isolate_member_for_long(self) -> bool:
         """Cut off a member for so long that the other members may drop the log entries that it needs."""
         away = self._random_member().slot
         away_s = AWAY_S + self.world.random_delay(FAULT_S)
         self._trace("S{} is cut off for a long time", away)
         for host in self._hosts():
             for sender, to in ((host, away), (away, host)) if host != away else ():
-                self.network.close(sender, to, at_once=True)
-                self.world.at(away_s, self.network.open, sender, to)
+                self.network.close(sender, to, immediately=True)
+                self.world.schedule(away_s, self.network.open, sender, to)
         return True
 
     # ---- scripted scenarios, each described in its own module
 
-    @kind("re-elected leader", elections=True)
-    def reelect(self) -> bool:
+    @fault_kind("re-elected leader", elections=True)
+    def start_reelection_scenario(self) -> bool:
         return self._start_scenario(Reelection)
 
-    @kind("replaced entry", elections=True)
-    def replace_entry(self) -> bool:
+    @fault_kind("replaced entry", elections=True)
+    def start_figure_eight_scenario(self) -> bool:
         return self._start_scenario(FigureEight)
 
-    @kind("late answers", elections=True)
-    def answer_late(self) -> bool:
+    @fault_kind("late answers", elections=True)
+    def start_late_answers_scenario(self) -> bool:
         return self._start_scenario(LateAnswers)
 
-    @kind("stale reads", elections=True)
-    def read_at_deposed(self) -> bool:
+    @fault_kind("stale reads", elections=True)
+    def start_stale_reads_scenario(self) -> bool:
         return self._start_scenario(StaleReads)
 
-    @kind("late snapshot", elections=True)
-    def deliver_snapshot_late(self) -> bool:
-        leader = self.cluster.leading()
+    @fault_kind("late snapshot", elections=True)
+    def start_late_snapshot_scenario(self) -> bool:
+        leader = self.cluster.newest_leader()
         if leader is None or self.cluster.allowances[leader].tail == TAIL_BYTES_MAX:
             return False
         return self._start_scenario(LateSnapshot)
 
-    @kind("slow leader")
-    def slow_leader(self) -> bool:
+    @fault_kind("slow leader")
+    def start_slow_leader_scenario(self) -> bool:
         return self._start_scenario(SlowLeader)
 
     def _start_scenario(self, scenario: type[Scenario]) -> bool:
-        leader = self.cluster.leading()
+        leader = self.cluster.newest_leader()
         if leader is None or len(self.cluster.slots) < scenario.slots_min or self._scenario is not None:
             return False
-        self._end_partition(self._partitions)
+        self._heal_partition(self._partitions)
         self._trace("scenario {} begins against S{}", scenario.__name__, leader)
         self._scenario = scenario(self.cluster, leader, self._end_scenario)
         self._scenario.begin()
@@ -332,17 +332,17 @@ class Faults:
 
     # ---- links and connections
 
-    @kind("hold back", elections=True)
-    def hold_back(self) -> bool:
+    @fault_kind("hold back", elections=True)
+    def hold_back_frames(self) -> bool:
         """Hold back the frames in one direction for a while, and then deliver them together. The connection breaks only
         if the delay is long."""
         sender, to = self._random_hosts()
         self._trace("frames from host {} to {} are held back", sender, to)
-        self.network.close(sender, to, at_once=False)
-        self._after(0.3, self.network.open, sender, to)
+        self.network.close(sender, to, immediately=False)
+        self._schedule_after_random_delay(0.3, self.network.open, sender, to)
         return True
 
-    @kind("slow link")
+    @fault_kind("slow link")
     def slow_link(self) -> bool:
         """Give a random link new latency, jitter, loss and bandwidth, which may be better or worse than before."""
         link, draw = self.network.links[self._random_hosts()], self.world.random
@@ -352,7 +352,7 @@ class Faults:
         link.bytes_per_s = draw.choice((1e9, 1e9, 64 * 1024.0))
         return True
 
-    @kind("break connection")
+    @fault_kind("break connection")
     def break_connection(self) -> bool:
         """Break a random connection. Its frames in flight may arrive late."""
         channel = self.world.random.choice(self.network.channels) if self.network.channels else None
@@ -361,45 +361,45 @@ class Faults:
         self.network.break_connection(channel, "injected fault")
         return True
 
-    @kind("repeat frames", elections=True)
-    def repeat(self) -> bool:
+    @fault_kind("repeat frames", elections=True)
+    def toggle_duplicate_frames(self) -> bool:
         """Randomly turn on or off the duplicate delivery of frames from broken connections."""
-        self.network.repeats = self.world.random.choice((0.0, 0.3))
+        self.network.duplicate_probability = self.world.random.choice((0.0, 0.3))
         return True
 
     # ---- disks
 
-    @kind("slow disk")
+    @fault_kind("slow disk")
     def slow_disk(self) -> bool:
         """Give a random member's disk a new sync time, which may be slower or faster than before."""
         self._random_member().sync_s = self.world.random.choice((0.001, 0.001, 0.01, 0.1, 0.6))
         return True
 
-    @kind("failed fsync")
+    @fault_kind("failed fsync")
     def fail_fsync(self) -> bool:
         """Make the next fsync of a random member fail."""
         member = self._random_member()
         if member.process is None:
             return False
         member.fsyncs_fail = True
-        self._after(3 * FAULT_S, self._start, member)
+        self._schedule_after_random_delay(3 * FAULT_S, self._start_if_injecting, member)
         return True
 
-    @kind("full disk")
+    @fault_kind("full disk")
     def fill_disk(self) -> bool:
         """Make a random member's disk full for a while."""
         member = self._random_member()
         self._trace("{}'s disk is full", member.name)
         member.full = True
-        self._after(FAULT_S, self._free_disk, member)
+        self._schedule_after_random_delay(FAULT_S, self._end_full_disk, member)
         return True
 
-    def _free_disk(self, member: Member[Process]) -> None:
+    def _end_full_disk(self, member: Member[Process]) -> None:
         member.full = False
-        self._start(member)
+        self._start_if_injecting(member)
 
-    @kind("corruption")
-    def corrupt(self) -> bool:
+    @fault_kind("corruption")
+    def corrupt_journal(self) -> bool:
         """Cut a member's power, and flip a bit in the synced part of its journal.
 
         The member must refuse to start until the disk is repaired, which here means that the bit flips back.
@@ -408,35 +408,35 @@ class Faults:
         if member.process is None or member.flipped_bit is not None:
             return False
         ranges = member.process.journal.synced_ranges
-        member.end(power_cut=True)
+        member.kill(power_cut=True)
         path, end = self.world.random.choice(ranges)
         if not member.disk.exists(path):
             return False
         member.flipped_bit = path, self.world.random.randrange(8 * end)
         self._trace("bit {1} of {0} flips on {2}", *member.flipped_bit, member.name)
         member.disk.flip_bit(*member.flipped_bit)
-        self._after(RESTART_S, self._start, member)
-        self._after(2 * FAULT_S, self._repair, member)
+        self._schedule_after_random_delay(RESTART_S, self._start_if_injecting, member)
+        self._schedule_after_random_delay(2 * FAULT_S, self._undo_corruption, member)
         return True
 
-    def _repair(self, member: Member[Process]) -> None:
-        if self.going:
-            member.repair()
+    def _undo_corruption(self, member: Member[Process]) -> None:
+        if self.is_injecting:
+            member.undo_corruption_and_start()
 
-    @kind("short of space")
-    def run_short(self) -> bool:
+    @fault_kind("short of space")
+    def run_low_on_space(self) -> bool:
         """Make the drives of one or two members low on space, or full, for a while."""
         for slot in (self._random_member().slot, self._random_member().slot):
-            self.cluster.short_of_space[slot] = self.world.chance(0.5)
-            self._after(FAULT_S, self._free_space, slot)
+            self.cluster.low_on_space[slot] = self.world.chance(0.5)
+            self._schedule_after_random_delay(FAULT_S, self._end_low_space, slot)
         return True
 
-    def _free_space(self, slot: int) -> None:
-        self.cluster.short_of_space.pop(slot, None)
+    def _end_low_space(self, slot: int) -> None:
+        self.cluster.low_on_space.pop(slot, None)
 
     # ---- clocks and clients
 
-    @kind("clock jump")
+    @fault_kind("clock jump")
     def jump_clock(self) -> bool:
         """Make a random member's wall clock jump forwards or backwards."""
         member = self._random_member()
@@ -444,10 +444,10 @@ class Faults:
         self._trace("{}'s wall clock is {} ms ahead", member.name, member.wall_offset_ms)
         return True
 
-    @kind("paused client")
+    @fault_kind("paused client")
     def pause_client(self) -> bool:
         """Pause a random client for a while."""
         client = self.world.random.choice(self.cluster.clients)
         client.paused = True
-        self._after(2 * FAULT_S, client.resume)
+        self._schedule_after_random_delay(2 * FAULT_S, client.resume)
         return True

@@ -11,11 +11,11 @@ class SlowLeader(Scenario):
     """Slows down the leader's disk, so that its followers apply entries before it does."""
 
     slots_min = 3
-    succeeded = "slow leaders"
+    success_counter = "slow leaders"
 
     def begin(self) -> None:
         """Slow down the leader's disk for a while."""
         member = self.cluster.members[self.leader]
-        self.world.at(SLOW_S, setattr, member, "sync_s", member.sync_s)
+        self.world.schedule(SLOW_S, setattr, member, "sync_s", member.sync_s)
         member.sync_s = SYNC_S
         self.succeed(SLOW_S)

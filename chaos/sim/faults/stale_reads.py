@@ -17,22 +17,26 @@ class StaleReads(Scenario):
     """Makes clients read from a deposed leader and from its successor at the same time."""
 
     slots_min = 3
-    succeeded = "leaders deposed while clients were reading from them"
+    success_counter = "leaders deposed while clients were reading from them"
 
     def begin(self) -> None:
         """Pick the clients that stay with the leader, and wait until only the leader knows of the last commit."""
-        self._near = self.world.random.sample(self.clients, len(self.clients) // 2)
-        self.when(self._knows_alone, self._cut_off)
+        self._clients_of_old_leader = self.world.random.sample(self.clients, len(self.clients) // 2)
+        self.when(self._only_leader_knows_commit, self._cut_off_leader)
 
-    def _knows_alone(self) -> bool:
+    def _only_leader_knows_commit(self) -> bool:
         leader = self.status(self.leader)
-        others = [status for slot in self.rest if (status := self.status(slot)) is not None]
-        return leader is not None and len(others) == len(self.rest) and all(it.commit < leader.commit for it in others)
+        others = [status for slot in self.followers if (status := self.status(slot)) is not None]
+        return (
+            leader is not None
+            and len(others) == len(self.followers)
+            and all(it.commit < leader.commit for it in others)
+        )
 
-    def _cut_off(self) -> None:
+    def _cut_off_leader(self) -> None:
         """Partition the leader from its followers, so that each client reaches only one side."""
-        self.partition([self.leader], self.rest)
+        self.partition([self.leader], self.followers)
         for client in self.clients:
-            for slot in self.rest if client in self._near else [self.leader]:
-                self.cluster.network.close(client, slot, at_once=True)
-        self.when(lambda: self.leads(self.rest) is not None, lambda: self.succeed(DEPOSED_S))
+            for slot in self.followers if client in self._clients_of_old_leader else [self.leader]:
+                self.cluster.network.close(client, slot, immediately=True)
+        self.when(lambda: self.leader_among(self.followers) is not None, lambda: self.succeed(DEPOSED_S))

@@ -1,13 +1,13 @@
 """Simulates one disk that receives 2,000 puts per second, each of which turns an earlier chunk into garbage.
 
 A full day has 173 million puts, which would take the state machine hours. So a run is either shorter, with a shorter
-`horizon_s`, or includes only the puts that fall into some shards of the daemon's `Seen` table. Shards are independent,
-so each of these shards gets exactly its load of a full day, but the steward gets less.
+`horizon_s`, or includes only the puts that fall into some shards of the daemon's `SeenRevisions` table. Shards are
+independent, so each of these shards gets exactly its load of a full day, but the steward gets less.
 """
 
 import trio
 
-from api.steward.horizon import period_s
+from api.steward.horizon import round_period_s
 from chaos.sim.garbage.site import Site
 from chaos.sim.simulate import Outcome
 from chunkd.store.seen_revisions import SHARDS
@@ -28,12 +28,12 @@ def simulate(seed: int, *, seconds: float, horizon_s: float, shards: int = SHARD
 
     async def overwrite(site: Site) -> None:
         world, (daemon,), per_s = site.world, site.daemons, PUTS_PER_S * shards / SHARDS
-        round_s = period_s(world.config.timings, nearly_full=False)
+        round_s = round_period_s(world.config.timings, nearly_full=False)
         recent = round(per_s * (horizon_s + LATE_PERIODS * round_s))
         chunks = min(_OBJECT_CHUNKS_MAX, round(per_s * round_s / 4))
         while trio.current_time() < seconds:
             heads = world.random.choices(range(shards), k=chunks)
-            site.put("key", [head.to_bytes(2) + world.random.randbytes(30) for head in heads])
+            site.put_object("key", [head.to_bytes(2) + world.random.randbytes(30) for head in heads])
             for what, count in (("replicas", len(daemon.disk.replicas)), ("acknowledgements", daemon.seen.count())):
                 world.counts[f"peak number of {what}"] = max(count, world.counts[f"peak number of {what}"])
                 site.require(
@@ -41,4 +41,4 @@ def simulate(seed: int, *, seconds: float, horizon_s: float, shards: int = SHARD
                 )
             await trio.sleep(chunks / per_s)
 
-    return Site(seed, 1, horizon_s).play(overwrite)
+    return Site(seed, 1, horizon_s).run_scenario(overwrite)

@@ -28,10 +28,10 @@ type Scenario = Callable[[Site], Awaitable[None]]
 
 def simulate(seed: int, *, transcript: Transcript | None = None, scenario: Scenario | None = None) -> Outcome:
     """Play one garbage collection scenario. By default, consecutive seeds cycle through all scenarios."""
-    return Site(seed, 3, HORIZON_S, transcript).play(scenario or SCENARIOS[seed % len(SCENARIOS)])
+    return Site(seed, 3, HORIZON_S, transcript).run_scenario(scenario or SCENARIOS[seed % len(SCENARIOS)])
 
 
-async def down_disk(site: Site) -> None:
+async def check_down_disk(site: Site) -> None:
     """Check that the garbage on a disk that is down is marked only once, and is deleted when the disk returns."""
     make_garbage(site, 10)
     await trio.sleep_until(25)
@@ -44,28 +44,28 @@ async def down_disk(site: Site) -> None:
     await _expect_replicas(site, 52, [0, 0, 0])
 
 
-async def slow_disk(site: Site) -> None:
+async def check_slow_disk(site: Site) -> None:
     """Check that a slow disk delays neither the other disks nor later garbage, and eventually deletes the garbage that
     its full queue had to skip."""
-    site.call_s[site.daemons[0]] = 15.0
+    site.delete_call_s[site.daemons[0]] = 15.0
     make_garbage(site, 3300)
     await trio.sleep_until(6)
     make_garbage(site, 10)
     await _expect_replicas(site, 44, [3310, 0, 0])
-    site.call_s[site.daemons[0]] = 0.0
+    site.delete_call_s[site.daemons[0]] = 0.0
     await _expect_replicas(site, 56, [0, 0, 0])
 
 
-async def backlog(site: Site) -> None:
+async def check_deletion_backlog(site: Site) -> None:
     """Check that the disks work through a backlog of ten seconds of deletions with hardly any pause."""
-    site.call_s.update(dict.fromkeys(site.daemons, 1.0))
+    site.delete_call_s.update(dict.fromkeys(site.daemons, 1.0))
     make_garbage(site, 1000)
     await _expect_replicas(site, 48, [0, 0, 0])
 
 
-async def long_marking(site: Site) -> None:
+async def check_horizon_during_slow_marking(site: Site) -> None:
     """Check that the garbage collection horizon keeps advancing while marking waits for slow disks."""
-    site.call_s.update(dict.fromkeys(site.daemons, 15.0))
+    site.delete_call_s.update(dict.fromkeys(site.daemons, 15.0))
     make_garbage(site, 700)
     await trio.sleep_until(10)
     revision = site.state.revision()
@@ -77,7 +77,7 @@ async def long_marking(site: Site) -> None:
     )
 
 
-async def backup(site: Site) -> None:
+async def check_backup_holds_garbage(site: Site) -> None:
     """Check that garbage which a running backup needs is kept, and is deleted when the backup finishes."""
     revision = site.commit(StartBackup("/backup", "host", full=True)).revision
     make_garbage(site, 10)
@@ -86,7 +86,7 @@ async def backup(site: Site) -> None:
     await _expect_replicas(site, 45, [0, 0, 0])
 
 
-async def restart(site: Site) -> None:
+async def check_daemon_restart(site: Site) -> None:
     """Check that a restarted daemon refuses deletions for `HORIZON_S`, and that the steward retries them afterwards."""
     await trio.sleep_until(30)
     make_garbage(site, 10)
@@ -96,21 +96,21 @@ async def restart(site: Site) -> None:
     await _expect_replicas(site, 100, [0, 0, 0])
 
 
-async def late_acknowledgement(site: Site) -> None:
+async def check_late_acknowledgement(site: Site) -> None:
     """Check that a replica is also deleted if it is registered after the collector has already passed its chunk."""
     (chunk_id,) = make_garbage(site, 1)
     await trio.sleep_until(25)
     site.steward.disconnect(site.daemons[0].name, 1000)
     await _expect_replicas(site, 40, [1, 0, 0])
-    site.commit(AddHolders(site.scheme, (site.store(chunk_id, site.daemons[2:]),)))
+    site.commit(AddHolders(site.scheme, (site.store_chunk(chunk_id, site.daemons[2:]),)))
     await _expect_replicas(site, 100, [1, 0, 0])
 
 
-async def no_garbage(site: Site) -> None:
+async def check_acknowledgements_expire(site: Site) -> None:
     """Check that daemons drop old acknowledgements from memory even if there is no garbage to delete."""
-    site.put("kept", [site.world.random.randbytes(32)])
+    site.put_object("kept", [site.world.random.randbytes(32)])
     for _ in range(40):
-        site.put("empty", [])
+        site.put_object("empty", [])
         await trio.sleep(1)
     site.require(
         not any(one.seen.count() for one in site.daemons),
@@ -119,31 +119,31 @@ async def no_garbage(site: Site) -> None:
     )
 
 
-async def pause(site: Site) -> None:
+async def check_paused_cluster(site: Site) -> None:
     """Check that while a restored cluster is paused, daemons delete nothing but still drop old acknowledgements."""
     site.state.rows.put(PAUSE_KEY, b"")
     await site.nodes.space.read(since=trio.current_time())
     make_garbage(site, 10)
-    await no_garbage(site)
+    await check_acknowledgements_expire(site)
     await _expect_replicas(site, 45, [11, 11, 11])
 
 
-async def reuse_in_queue(site: Site) -> None:
+async def check_reuse_of_queued_garbage(site: Site) -> None:
     """Check that garbage chunks survive if they are referenced again while they wait in a deletion queue.
 
     The chunks stay in the queue until the garbage collection horizon has also passed the time of their reuse.
     """
-    site.call_s[site.daemons[0]] = 25.0
+    site.delete_call_s[site.daemons[0]] = 25.0
     ids = make_garbage(site, 300)
     await trio.sleep_until(38)
-    site.put("again", ids)
+    site.put_object("again", ids)
     await trio.sleep_until(42)
     make_garbage(site, 1)
     await trio.sleep_until(115)
-    _expect_whole(site, ids)
+    _expect_intact(site, ids)
 
 
-async def late_deletion(site: Site) -> None:
+async def check_late_deletion(site: Site) -> None:
     """Check that a delayed deletion does not remove a chunk that was stored again.
 
     The deletion arrives after the daemon has forgotten the new put, and after an old put of a chunk with the same id
@@ -152,41 +152,41 @@ async def late_deletion(site: Site) -> None:
     ids, daemon = make_garbage(site, 1), site.daemons[0]
     await _expect_replicas(site, 38, [0, 0, 0])
     horizon, disk_id = (await site.nodes.space.read()).horizon, daemon.disk.disk_id
-    site.put("again", ids)
+    site.put_object("again", ids)
     for at in (39, 80):
         await trio.sleep_until(at)
         daemon.put(ids[0][:8] + bytes(24), 0, disk_id)
         daemon.delete(ids, horizon, disk_id)
         site.commit(DropGarbage(horizon, (GarbageChunk(site.scheme, ids[0], (disk_id,)),)))
-        _expect_whole(site, ids)
+        _expect_intact(site, ids)
 
 
-async def surplus(site: Site) -> None:
+async def check_surplus_replicas(site: Site) -> None:
     """Check that replicas which repair has dropped as surplus are deleted after `HORIZON_S`, without a sweep for
     orphans."""
     site.scheme = Replicated(2)
     site.commit(SetScheme(BUCKET, site.scheme))
-    site.put("kept", [chunk_id := site.world.random.randbytes(32)])
+    site.put_object("kept", [chunk_id := site.world.random.randbytes(32)])
     await trio.sleep_until(15)
-    site.store(chunk_id, site.daemons)  # stored again, so that the first orphan sweep (at 30 s) cannot delete it
+    site.store_chunk(chunk_id, site.daemons)  # stored again, so that the first orphan sweep (at 30 s) cannot delete it
     await trio.sleep_until(140)
     replicas = sum(len(daemon.disk.replicas) for daemon in site.daemons)
     site.require(replicas == 2, "pace", f"a chunk that needs two copies has {replicas} replicas")
 
 
 SCENARIOS: tuple[Scenario, ...] = (
-    down_disk,
-    slow_disk,
-    backlog,
-    long_marking,
-    backup,
-    restart,
-    late_acknowledgement,
-    no_garbage,
-    pause,
-    reuse_in_queue,
-    late_deletion,
-    surplus,
+    check_down_disk,
+    check_slow_disk,
+    check_deletion_backlog,
+    check_horizon_during_slow_marking,
+    check_backup_holds_garbage,
+    check_daemon_restart,
+    check_late_acknowledgement,
+    check_acknowledgements_expire,
+    check_paused_cluster,
+    check_reuse_of_queued_garbage,
+    check_late_deletion,
+    check_surplus_replicas,
 )
 
 
@@ -194,7 +194,7 @@ def make_garbage(site: Site, chunks: int) -> list[bytes]:
     """Store and delete this number of chunks, and return their ids."""
     ids = [site.world.random.randbytes(32) for _ in range(chunks)]
     for batch in batched(ids, 500, strict=False):
-        site.put("garbage", batch)
+        site.put_object("garbage", batch)
     site.commit(DeleteObject(BUCKET, "garbage"))
     return ids
 
@@ -205,7 +205,7 @@ async def _expect_replicas(site: Site, at: float, expected: list[int]) -> None:
     site.require(found == expected, "pace", f"after {at} s the disks have {found} replicas, not {expected}")
 
 
-def _expect_whole(site: Site, ids: list[bytes]) -> None:
+def _expect_intact(site: Site, ids: list[bytes]) -> None:
     found = site.state.answer(GetHolders(site.scheme, tuple(ids)))
     assert isinstance(found, HoldersFound)
     for daemon in site.daemons:

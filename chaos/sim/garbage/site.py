@@ -7,15 +7,15 @@ from typing import cast
 import msgspec
 import trio
 
-from api.steward.process import maintain
+from api.steward.process import run_maintenance_workers
 from chaos.sim.chunks.client import SimulatedClient
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.daemon import Daemon, Disk
-from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.world import Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_chunks import outcome_of, run_seed
+from chaos.sim.simulate_chunks import build_outcome, run_seed
 from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands import AnyCommand
@@ -30,7 +30,7 @@ from metaraft.rows.schema import LEVEL
 BUCKET = "b"
 
 
-class _CountingState(State):
+class _CountingState(SimulatedMetadata):
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
         if isinstance(result := super().apply(command, envelope), GarbageMarked):
             self._world.counts["marked chunks"] += len(result.chunks)
@@ -40,8 +40,8 @@ class _CountingState(State):
 class Site:
     """A small simulated cluster in which a garbage collection scenario runs.
 
-    `call_s` has the time that each daemon needs for a delete call. The default is one operation of a spinning disk, as
-    for chunks in a pack.
+    `delete_call_s` has the time that each daemon needs for a delete call. The default is one operation of a spinning
+    disk, as for chunks in a pack.
     """
 
     def __init__(self, seed: int, disks: int, horizon_s: float, transcript: Transcript | None = None) -> None:
@@ -52,14 +52,14 @@ class Site:
         self.daemons: list[Daemon] = []
         for number in range(disks):
             disk = Disk(world.random.randbytes(16))
-            self.daemons.append(Daemon(node_config(number, disk.disk_id, f"host{number}"), disk, self._note_deleted))
-        self.call_s = dict.fromkeys(self.daemons, 1 / 150)
+            self.daemons.append(Daemon(node_config(number, disk.disk_id, f"host{number}"), disk, self._record_deleted))
+        self.delete_call_s = dict.fromkeys(self.daemons, 1 / 150)
         configured = tuple(daemon.node for daemon in self.daemons)
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(horizon_s=horizon_s))
 
-    def play(self, scenario: Callable[["Site"], Awaitable[None]]) -> Outcome:
+    def run_scenario(self, scenario: Callable[["Site"], Awaitable[None]]) -> Outcome:
         """Run a scenario while the steward runs, and return the outcome."""
-        call_s = self.call_s
+        call_s = self.delete_call_s
 
         class Client(SimulatedClient):
             async def delete(
@@ -70,15 +70,15 @@ class Site:
 
         async def main(nursery: trio.Nursery) -> None:
             meta = MetadataClient(self.world, self.steward, self.state)
-            self.nodes = Client.to_all(self.world, self.steward, {one.name: one for one in self.daemons}, meta)
+            self.nodes = Client.connect_to_all(self.world, self.steward, {one.name: one for one in self.daemons}, meta)
             await nursery.start(self.nodes.run)
             await self.nodes.wait_registered()
             self.commit(CreateBucket(BUCKET, "owner", self.scheme))
-            nursery.start_soon(maintain, self.world.config, self.steward.name, meta, self.nodes)
+            nursery.start_soon(run_maintenance_workers, self.world.config, self.steward.name, meta, self.nodes)
             await scenario(self)
 
         run_seed(self.world, main)
-        return outcome_of(self.world, len(self.daemons), "disks")
+        return build_outcome(self.world, len(self.daemons), "disks")
 
     def commit[R](self, command: Command[R]) -> R:
         """Apply a command immediately, assert that it succeeds, and return its result."""
@@ -88,7 +88,7 @@ class Site:
         assert not isinstance(result, Failed), result
         return cast(R, result)
 
-    def store(self, chunk_id: bytes, daemons: Sequence[Daemon]) -> StoredChunk:
+    def store_chunk(self, chunk_id: bytes, daemons: Sequence[Daemon]) -> StoredChunk:
         """Store a chunk on these daemons, and return their acknowledgements."""
         seen = self.state.revision()
         for daemon in daemons:
@@ -96,17 +96,17 @@ class Site:
         self.world.counts["puts"] += len(daemons)
         return StoredChunk(chunk_id, 1, tuple(Ack(daemon.disk.disk_id, seen) for daemon in daemons))
 
-    def put(self, key: str, ids: Sequence[bytes]) -> None:
+    def put_object(self, key: str, ids: Sequence[bytes]) -> None:
         """Store an object of these chunks on all disks."""
         body = Parts((Part(len(ids), bytes(16), tuple(ChunkRef(one, 0, 1, 1) for one in ids), self.scheme),))
-        chunks = tuple(self.store(chunk_id, self.daemons) for chunk_id in ids)
+        chunks = tuple(self.store_chunk(chunk_id, self.daemons) for chunk_id in ids)
         self.commit(PutObject(BUCKET, 1, key, len(ids), "", "", body, chunks=chunks))
 
-    def require(self, holds: object, invariant: str, otherwise: str) -> None:
-        """Stop the run with a violation of `invariant` unless `holds` is true. `otherwise` is the message of the
+    def require(self, condition: object, invariant: str, message: str) -> None:
+        """Stop the run with a violation of `invariant` unless `condition` is true. `message` is the message of the
         violation."""
-        if not holds:
-            self.world.fail(invariant, otherwise)
+        if not condition:
+            self.world.fail(invariant, message)
 
-    def _note_deleted(self, _disk: Disk, _chunk_id: bytes) -> None:
+    def _record_deleted(self, _disk: Disk, _chunk_id: bytes) -> None:
         self.world.counts["deleted replicas"] += 1

@@ -13,12 +13,12 @@ from contextlib import asynccontextmanager, contextmanager
 import trio
 
 from chaos.sim.chunks.world import Process
-from chaos.sim.lifecycle.invariants import Contents
+from chaos.sim.lifecycle.invariants import BucketContents
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from cluster.errors import Unavailable
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.lifecycle import Expire
-from metaraft.protocol.feed import Change, Feed, Gap, Subscription
+from metaraft.protocol.commands.lifecycle import ApplyExpiries
+from metaraft.protocol.feed import Change, Feed, FeedGap, Subscription
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
 from metaraft.rows.feeds import changes_after, decode_change, feed_of
 from metaraft.rows.lookups import find_bucket
@@ -27,7 +27,7 @@ from metaraft.rows.schema import Reader
 _ADDING = frozenset({"put", "post", "copy", "complete"})
 _MARKING, _REMOVING = ("marker", "expire_marker"), ("delete", "expire")
 
-type _Described = tuple[int, bool, bool, int, str]
+type _VersionSummary = tuple[int, bool, bool, int, str]
 
 
 class FeedChecker:
@@ -36,10 +36,10 @@ class FeedChecker:
     def __init__(self, world: ClockedWorld, rows: Reader) -> None:
         self._world = world
         self._rows = rows
-        self._last: dict[str, Contents] = {}
+        self._last: dict[str, BucketContents] = {}
         self.changes: dict[str, list[Change]] = {}
 
-    def floor(self, bucket: str) -> int:
+    def trimmed_revision(self, bucket: str) -> int:
         """Return the revision up to which the bucket's change feed has been trimmed."""
         found = find_bucket(self._rows, bucket)
         feed = feed_of(self._rows, found.space, found.bucket_id) if isinstance(found, Bucket) else None
@@ -52,7 +52,7 @@ class FeedChecker:
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
         if not isinstance(bucket, Bucket) or not bucket.feed:
             return
-        after = Contents(self._rows, bucket.name)
+        after = BucketContents(self._rows, bucket.name)
         before, self._last[bucket.name] = self._last.get(bucket.name, after), after
         known = self.changes.setdefault(bucket.name, [])
         rows = changes_after(self._rows, bucket.space, bucket.bucket_id, known[-1].revision if known else 0)
@@ -60,19 +60,19 @@ class FeedChecker:
         known += new
         for change in new:
             self._world.counts[f"change: {change.kind}"] += 1
-            if change.kind.startswith("expire") != isinstance(command, Expire):
+            if change.kind.startswith("expire") != isinstance(command, ApplyExpiries):
                 self._world.fail("feed", f"{command} recorded a change of the wrong kind: {change}")
         for key in sorted(before.versions.keys() | after.versions.keys() | {change.key for change in new}):
             old, now = before.versions.get(key, []), after.versions.get(key, [])
-            if not _explains([change for change in new if change.key == key], old, now):
+            if not _changes_explain_versions([change for change in new if change.key == key], old, now):
                 self._world.fail(
                     "feed", f"{command} turned {old} into {now}, which does not match its recorded changes {new}"
                 )
 
 
-def _explains(changes: list[Change], before: list[Version], after: list[Version]) -> bool:
+def _changes_explain_versions(changes: list[Change], before: list[Version], after: list[Version]) -> bool:
     """Return whether replaying these changes of one key turns the versions `before` into the versions `after`."""
-    versions = [_described(version) for version in before]
+    versions = [_version_summary(version) for version in before]
     for change in changes:
         named = change.version, change.null, change.is_marker, change.size, change.etag
         if change.kind in _ADDING or change.kind in _MARKING:
@@ -85,17 +85,17 @@ def _explains(changes: list[Change], before: list[Version], after: list[Version]
             versions.remove(named)
     old = {version.revision: version for version in before}
     changed = {version.revision for version in after if old.get(version.revision, version) != version}
-    return versions == [*map(_described, after)] and changed <= {change.version for change in changes}
+    return versions == [*map(_version_summary, after)] and changed <= {change.version for change in changes}
 
 
-def _described(version: Version) -> _Described:
+def _version_summary(version: Version) -> _VersionSummary:
     return version.revision, version.null, isinstance(version.body, DeleteMarker), version.size, version.etag
 
 
 class Target:
     """A simulated target that records what one subscription has delivered.
 
-    It rejects all deliveries while it is down, and the changes of the key in `rejected`.
+    It rejects all deliveries while it is down, and the changes of the key in `rejected_key`.
     """
 
     def __init__(self, world: ClockedWorld, checker: FeedChecker, bucket: str, *, blocks: bool) -> None:
@@ -103,28 +103,28 @@ class Target:
         self._checker = checker
         self._bucket = bucket
         self._blocks = blocks
-        self._got: set[int] = set()
-        self._gaps: list[Gap] = []
+        self._received_revisions: set[int] = set()
+        self._gaps: list[FeedGap] = []
         self.down_until = 0.0
-        self.rejected = ""
+        self.rejected_key = ""
 
-    async def receive(self, what: Change | Gap, sender: Process) -> None:
+    async def receive(self, what: Change | FeedGap, sender: Process) -> None:
         """Receive a change or a gap. A simulated failure may occur before or after the target has recorded it."""
         world = self._world
-        await world.clock.sleep(world.delay())
-        await sender.resumed()
-        is_rejected = trio.current_time() < self.down_until or getattr(what, "key", None) == self.rejected
-        if (world.is_faulty and is_rejected) or world.disturbed(0.05):
+        await world.clock.sleep(world.random_message_delay())
+        await sender.wait_until_resumed()
+        is_rejected = trio.current_time() < self.down_until or getattr(what, "key", None) == self.rejected_key
+        if (world.is_faulty and is_rejected) or world.fault_chance(0.05):
             raise Unavailable("TargetDown", "the target is down")
-        if isinstance(what, Gap):
-            self._note_gap(what)
+        if isinstance(what, FeedGap):
+            self._record_gap(what)
         else:
-            self._note_change(what)
-        await world.clock.sleep(world.delay())
-        if world.disturbed(0.05):
+            self._record_change(what)
+        await world.clock.sleep(world.random_message_delay())
+        if world.fault_chance(0.05):
             raise Unavailable("TargetDown", "the acknowledgement was lost")
 
-    def _note_gap(self, gap: Gap) -> None:
+    def _record_gap(self, gap: FeedGap) -> None:
         self._world.counts["gaps"] += 1
         self._gaps.append(gap)
         if self._blocks:
@@ -132,20 +132,22 @@ class Target:
                 "delivery", f"a blocking target of bucket {self._bucket} received {gap}, but must never miss changes"
             )
 
-    def _note_change(self, change: Change) -> None:
-        self._world.counts["repeated deliveries" if change.revision in self._got else "first deliveries"] += 1
-        self._got.add(change.revision)
-        floor = self._checker.floor(self._bucket)
+    def _record_change(self, change: Change) -> None:
+        self._world.counts[
+            "repeated deliveries" if change.revision in self._received_revisions else "first deliveries"
+        ] += 1
+        self._received_revisions.add(change.revision)
+        floor = self._checker.trimmed_revision(self._bucket)
         for earlier in reversed(self._checker.changes[self._bucket]):
             if earlier.key == change.key and earlier.revision < change.revision:
-                if earlier.revision > floor and earlier.revision not in self._got:
+                if earlier.revision > floor and earlier.revision not in self._received_revisions:
                     self._world.fail("order", f"{change} arrived before the earlier change {earlier}")
                 return
 
-    def missing(self) -> Change | None:
+    def first_missing_change(self) -> Change | None:
         """Return a change that was neither delivered nor covered by a delivered gap, or None."""
         for change in self._checker.changes.get(self._bucket, ()):
-            if change.revision not in self._got and not any(
+            if change.revision not in self._received_revisions and not any(
                 gap.from_ms <= change.time_ms <= gap.to_ms for gap in self._gaps
             ):
                 return change
@@ -154,7 +156,7 @@ class Target:
 
 class Delivery:
     """Passes the changes of one subscription from a steward to its simulated target. It implements
-    `api.core.feed.follower.Handler`."""
+    `api.core.feed.follower.ChangeHandler`."""
 
     parallel = 4
 
@@ -168,7 +170,7 @@ class Delivery:
     async def handle(self, change: Change) -> None:
         await self._target.receive(change, self._sender)
 
-    async def handle_gap(self, gap: Gap) -> None:
+    async def handle_gap(self, gap: FeedGap) -> None:
         await self._target.receive(gap, self._sender)
 
 

@@ -10,8 +10,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from api.runtime.http.version_ids import id_of
-from chaos.sim.lifecycle.invariants import Contents
+from api.runtime.http.version_ids import version_id_of
+from chaos.sim.lifecycle.invariants import BucketContents
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands import AnyCommand
@@ -19,7 +19,7 @@ from metaraft.protocol.commands.locks import SetLegalHold
 from metaraft.protocol.commands.objects import DeleteObjects
 from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.protocol.locks import DAY_MS, DefaultRetention, Lock
-from metaraft.protocol.model import Bucket, DeleteMarker, Version, Which
+from metaraft.protocol.model import Bucket, DeleteMarker, Version, VersionSelector
 from metaraft.rows.lookups import find_bucket
 from metaraft.rows.schema import Reader
 
@@ -30,7 +30,7 @@ class LockChecker:
     def __init__(self, world: ClockedWorld, rows: Reader) -> None:
         self._world = world
         self._rows = rows
-        self._last: dict[str, Contents] = {}
+        self._last: dict[str, BucketContents] = {}
 
     @contextmanager
     def watch(self, command: AnyCommand) -> Iterator[None]:
@@ -39,24 +39,24 @@ class LockChecker:
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
         if not isinstance(bucket, Bucket) or bucket.lock is None:
             return
-        after = Contents(self._rows, bucket.name)
+        after = BucketContents(self._rows, bucket.name)
         before, self._last[bucket.name] = self._last.get(bucket.name, after), after
         if bucket.versioning != "enabled":
             self._world.fail("lock", f"{command} suspended versioning on a bucket with object lock")
         for key in sorted(before.versions.keys() | after.versions.keys()):
             left = {version.revision: version for version in after.versions.get(key, ())}
             for old in before.versions.get(key, ()):
-                self._check_old(command, old, left.pop(old.revision, None))
+                self._check_existing_version(command, old, left.pop(old.revision, None))
             for new in left.values():
-                self._check_new(command, new, before, bucket.lock.default)
+                self._check_new_version(command, new, before, bucket.lock.default)
 
-    def _check_old(self, command: AnyCommand, old: Version, new: Version | None) -> None:
+    def _check_existing_version(self, command: AnyCommand, old: Version, new: Version | None) -> None:
         if old.lock is None or (new is not None and new.lock == old.lock):
             return
         retention = old.lock.retention
         if retention is not None and retention.until_ms <= self._world.true_ms:
             retention = None
-        if retention is not None and retention.mode == "GOVERNANCE" and _bypasses(command, old):
+        if retention is not None and retention.mode == "GOVERNANCE" and _bypasses_governance(command, old):
             self._world.counts["bypassed retentions"] += 1
             retention = None
         if new is None:
@@ -72,7 +72,9 @@ class LockChecker:
                 "lock", f"{command} violated an object lock at {self._world.true_ms} ms: it turned {old} into {new}"
             )
 
-    def _check_new(self, command: AnyCommand, new: Version, before: Contents, default: DefaultRetention | None) -> None:
+    def _check_new_version(
+        self, command: AnyCommand, new: Version, before: BucketContents, default: DefaultRetention | None
+    ) -> None:
         asked: Lock | None = getattr(command, "lock", None)
         if isinstance(command, CompleteUpload):
             asked = next(upload.lock for upload in before.uploads if upload.upload_id == command.upload_id)
@@ -92,7 +94,10 @@ class LockChecker:
             )
 
 
-def _bypasses(command: AnyCommand, version: Version) -> bool:
+def _bypasses_governance(command: AnyCommand, version: Version) -> bool:
     if not isinstance(command, DeleteObjects):
         return bool(getattr(command, "bypass", False))
-    return any(one and one.bypass and one.which == Which.of(id_of(version)) for one in command.deletions)
+    return any(
+        one and one.bypass and one.which == VersionSelector.from_version_id(version_id_of(version))
+        for one in command.deletions
+    )

@@ -9,7 +9,7 @@ import msgspec
 import trio
 
 from chaos.sim.chunks.clock import VirtualClock
-from chaos.sim.chunks.metadata import State
+from chaos.sim.chunks.metadata import SimulatedMetadata
 from chaos.sim.chunks.world import World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import EPOCH_MS
@@ -30,7 +30,7 @@ class ClockedWorld(World):
         super().__init__(seed, transcript, clock)
         self.ahead_ms = 0
         self.leader = StateClock()
-        self.leader.lead(0, clock.current_time(), self.wall_ms)
+        self.leader.start_leading(0, clock.current_time(), self.wall_ms)
 
     @property
     def true_ms(self) -> int:
@@ -52,10 +52,10 @@ class ClockedWorld(World):
         """Simulate a restart of all members, after which the leader derives the time only from its log and its wall
         clock."""
         floor_ms, self.leader = self.now_ms, StateClock()
-        self.leader.lead(floor_ms, trio.current_time(), self.wall_ms)
+        self.leader.start_leading(floor_ms, trio.current_time(), self.wall_ms)
 
 
-class ClockedState(State):
+class ClockedState(SimulatedMetadata):
     """The simulated metadata with the leader's clock. Each of the `watchers` wraps the application of every command in
     a context manager."""
 
@@ -67,7 +67,9 @@ class ClockedState(State):
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
         """Apply one command, which is encoded in `envelope`."""
         world = self._clocked
-        batch = Batch(world.now_ms, (msgspec.Raw(envelope),), world.leader.read(trio.current_time(), world.wall_ms))
+        batch = Batch(
+            world.now_ms, (msgspec.Raw(envelope),), world.leader.take_reading(trio.current_time(), world.wall_ms)
+        )
         with ExitStack() as stack:
             for watch in self.watchers:
                 stack.enter_context(watch(command))

@@ -8,7 +8,7 @@ import trio
 
 from api.core.operations.lifecycle import stored
 from api.core.operations.lifecycle.configuration import parse
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import ClockedWorld
 from cluster.errors import TrilithError
@@ -18,9 +18,9 @@ from metaraft.protocol.commands.lifecycle import SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, DeleteObjects, Deletion, PutObject, SetTags
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
-from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Mode, Retention
-from metaraft.protocol.model import Inline, Part, Replicated, Which
-from metaraft.protocol.originals import NULL, Original
+from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Retention, RetentionMode
+from metaraft.protocol.model import Inline, Part, Replicated, VersionSelector
+from metaraft.protocol.originals import NULL_VERSION_ID, OriginalAttributes
 from metaraft.protocol.queries.objects import ListVersions
 
 BUCKETS = ("plain", "versioned", "locked")
@@ -45,10 +45,10 @@ class Workload:
             self._import: 4 * (world.seed % 4),
             self._delete: 10,
             self._delete_version: 16,
-            self._tag: 12,
-            self._lock: 20,
+            self._set_tags: 12,
+            self._set_hold_or_retention: 20,
             self._write_locked: 6,
-            self._set_default: 1,
+            self._set_default_retention: 1,
             self._create_upload: 2,
             self._set_rules: 3,
             self._switch_versioning: 1,
@@ -74,13 +74,15 @@ class Workload:
     async def _put(self, bucket: str, key: str) -> None:
         data = bytes(self._random.randrange(4))
         await self._meta.commit(
-            PutObject(bucket, self._ids[bucket], key, len(data), "", "", Inline(data), tags=self._tags())
+            PutObject(bucket, self._ids[bucket], key, len(data), "", "", Inline(data), tags=self._random_tags())
         )
 
     async def _import(self, bucket: str, key: str) -> None:
         """Import a version or a delete marker with an old date and one of a few version ids."""
         date_ms = (self._world.true_ms // DAY_MS - self._random.randrange(4)) * DAY_MS
-        original = Original(self._random.choice((NULL, "a" * 16, "b" * 32, "of-another-store")), date_ms)
+        original = OriginalAttributes(
+            self._random.choice((NULL_VERSION_ID, "a" * 16, "b" * 32, "of-another-store")), date_ms
+        )
         if self._world.chance(0.2):
             await self._meta.commit(DeleteObject(bucket, key, original=original))
         else:
@@ -93,27 +95,27 @@ class Workload:
         await self._meta.commit(DeleteObject(bucket, key))
 
     async def _delete_version(self, bucket: str, key: str) -> None:
-        which, bypass = await self._some_version(bucket, key), self._world.chance(0.3)
+        which, bypass = await self._random_version(bucket, key), self._world.chance(0.3)
         if self._world.chance(0.5):
             await self._meta.commit(DeleteObject(bucket, key, which=which, bypass=bypass))
         else:
             await self._meta.commit(DeleteObjects(bucket, (Deletion(key, which=which, bypass=bypass),)))
 
-    async def _tag(self, bucket: str, key: str) -> None:
-        await self._meta.commit(SetTags(bucket, key, self._tags(), await self._some_version(bucket, key)))
+    async def _set_tags(self, bucket: str, key: str) -> None:
+        await self._meta.commit(SetTags(bucket, key, self._random_tags(), await self._random_version(bucket, key)))
 
-    async def _lock(self, bucket: str, key: str) -> None:
-        which = await self._some_version(bucket, key)
+    async def _set_hold_or_retention(self, bucket: str, key: str) -> None:
+        which = await self._random_version(bucket, key)
         if self._world.chance(0.5):
             await self._meta.commit(SetLegalHold(bucket, key, self._world.chance(0.4), which))
         else:
-            retention = self._retention() if self._world.chance(0.8) else None
+            retention = self._random_retention() if self._world.chance(0.8) else None
             await self._meta.commit(SetRetention(bucket, key, retention, which, self._world.chance(0.3)))
 
     async def _write_locked(self, _bucket: str, key: str) -> None:
         """Put, copy or complete an object in the bucket with object lock, often with a lock of its own."""
         bucket, chance = "locked", self._world.chance
-        lock = Lock(self._retention() if chance(0.6) else None, chance(0.1)) if chance(0.7) else None
+        lock = Lock(self._random_retention() if chance(0.6) else None, chance(0.1)) if chance(0.7) else None
         if chance(0.3):
             await self._meta.commit(PutObject(bucket, self._ids[bucket], key, 0, "", "", Inline(b""), lock=lock))
         elif chance(0.5):
@@ -126,19 +128,19 @@ class Workload:
             await self._meta.commit(PutPart(bucket, self._ids[bucket], key, upload.upload_id, 1, "", part))
             await self._meta.commit(CompleteUpload(bucket, key, upload.upload_id, 1, (1,), ""))
 
-    async def _set_default(self, _bucket: str, _key: str) -> None:
+    async def _set_default_retention(self, _bucket: str, _key: str) -> None:
         """Set or clear the default retention of the bucket with object lock.
 
         A default retention is measured in real days, so its versions stay locked for the rest of the run. It is
         therefore set only rarely.
         """
-        default = DefaultRetention(self._mode(), 1) if self._world.chance(0.15) else None
+        default = DefaultRetention(self._random_lock_mode(), 1) if self._world.chance(0.15) else None
         await self._meta.commit(SetBucketLock("locked", BucketLock(default)))
 
-    def _retention(self) -> Retention:
-        return Retention(self._mode(), self._world.true_ms + self._random.randrange(4 * DAY_MS))
+    def _random_retention(self) -> Retention:
+        return Retention(self._random_lock_mode(), self._world.true_ms + self._random.randrange(4 * DAY_MS))
 
-    def _mode(self) -> Mode:
+    def _random_lock_mode(self) -> RetentionMode:
         return "GOVERNANCE" if self._world.chance(0.5) else "COMPLIANCE"
 
     async def _create_upload(self, bucket: str, key: str) -> None:
@@ -149,10 +151,10 @@ class Workload:
             await self._meta.commit(SetVersioning(bucket, "enabled" if self._world.chance(0.7) else "suspended"))
 
     async def _set_rules(self, bucket: str, _key: str) -> None:
-        rules = [self._rule() for _ in range(self._random.randrange(5))]
+        rules = [self._random_rule() for _ in range(self._random.randrange(5))]
         await self._meta.commit(SetLifecycle(bucket, stored.encode(parse({"Rules": rules})) if rules else None))
 
-    def _rule(self) -> dict[str, object]:
+    def _random_rule(self) -> dict[str, object]:
         choice, chance = self._random.choice, self._world.chance
         days, newer = {"NoncurrentDays": choice((1, 2))}, {"NewerNoncurrentVersions": choice((1, 2))}
         expirations: list[object] = [{"Days": choice((1, 1, 2, 3))}] * 3
@@ -172,12 +174,12 @@ class Workload:
         ]
         return rule | dict(self._random.sample(actions, choice((1, 2))))
 
-    def _tags(self) -> dict[str, str]:
+    def _random_tags(self) -> dict[str, str]:
         return {"kind": self._random.choice(("temp", "kept"))}
 
-    async def _some_version(self, bucket: str, key: str) -> Which | None:
+    async def _random_version(self, bucket: str, key: str) -> VersionSelector | None:
         found = await self._meta.read(ListVersions(bucket, key))
         if not found.versions:
             return None
         version = self._random.choice(found.versions)
-        return Which.of(id_of(version))
+        return VersionSelector.from_version_id(version_id_of(version))

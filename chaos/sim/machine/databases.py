@@ -21,19 +21,19 @@ from typing import Any, Self
 import lmdb
 
 from chaos.crash.file_model import PAGE_BYTES
-from chaos.sim.machine.files import locate
+from chaos.sim.machine.files import resolve_path
 from chaos.sim.machine.scheduler import WORLD, replace
 
-_open = lmdb.open
+_real_lmdb_open = lmdb.open
 
 
 @dataclass
-class _Handle:
+class _SharedDatabase:
     real: Any
     users: int = 0
 
 
-_handles: dict[int, _Handle] = {}  # open databases by inode number
+_handles: dict[int, _SharedDatabase] = {}  # open databases by inode number
 
 
 class Environment:
@@ -43,17 +43,17 @@ class Environment:
         file = os.path.realpath(os.path.join(path, "data.mdb") if options.get("subdir", True) else path)
         handle = _handles.get(posix.stat(file).st_ino) if os.path.exists(file) else None
         if handle is None or not handle.users:
-            handle = _handles[posix.stat(file).st_ino] = _Handle(_open(path, **options))
+            handle = _handles[posix.stat(file).st_ino] = _SharedDatabase(_real_lmdb_open(path, **options))
         elif not options.get("readonly"):  # the handle is only used by readers that have outlived the last writer
             handle.real.close()
-            handle.real = _open(path, **options)
+            handle.real = _real_lmdb_open(path, **options)
         assert options.get("sync", True), "commits without any sync are not simulated"
-        drive = locate(file)[0]
+        drive = resolve_path(file)[0]
         self.inode = drive.inode(file) if drive else None
         self.syncs_header = options.get("metasync", True)
         self._handle, self._process, self._is_open = handle, WORLD.process, True
         handle.users += 1
-        self._process.held[self] = self.close
+        self._process.cleanups[self] = self.close
 
     def __getattr__(self, name: str) -> Any:
         if not self._is_open:
@@ -66,7 +66,7 @@ class Environment:
     def close(self, *_: object) -> None:
         if self._is_open:
             self._is_open = False
-            self._process.held.pop(self, None)
+            self._process.cleanups.pop(self, None)
             self._handle.users -= 1
             if not self._handle.users:
                 self._handle.real.close()
@@ -75,7 +75,7 @@ class Environment:
 
     def begin(self, *, write: bool = False, **options: Any) -> Any:
         real = self.__getattr__("begin")(write=write, **options)
-        return _Writing(self, real) if write else real
+        return _WriteTransaction(self, real) if write else real
 
     def sync(self, _force: bool = False) -> None:
         if self.inode is not None:
@@ -91,13 +91,13 @@ class Environment:
                 rest = rest[os.write(fd, rest) :]
 
 
-class _Writing:
+class _WriteTransaction:
     """An LMDB write transaction whose commit goes through the simulated drive."""
 
     def __init__(self, database: Environment, real: Any) -> None:
         self._database, self._real = database, real
         self.get, self.put = real.get, real.put
-        WORLD.process.held[self] = partial(WORLD.thread.call, real.abort)
+        WORLD.process.cleanups[self] = partial(WORLD.thread.run_on_thread, real.abort)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
@@ -110,10 +110,10 @@ class _Writing:
 
         A transaction in a `with` block is often empty, and then does not reach the drive.
         """
-        (self._store if kind is None else self.abort)()
+        (self._commit_and_track_headers if kind is None else self.abort)()
 
     def abort(self) -> None:
-        WORLD.process.held.pop(self, None)
+        WORLD.process.cleanups.pop(self, None)
         self._real.abort()
 
     def commit(self) -> None:
@@ -123,13 +123,13 @@ class _Writing:
             with _as_lmdb_errors(), ExitStack() as failed:
                 failed.callback(self.abort)
                 if not inode.drive.free_bytes and inode.size <= (database.info()["last_pgno"] + 1) * mmap.PAGESIZE:
-                    raise inode.drive.error(errno.ENOSPC)
+                    raise inode.drive.injected_error(errno.ENOSPC)
                 inode.drive.maybe_fail_sync(inode)
                 failed.pop_all()
-        self._store()
+        self._commit_and_track_headers()
 
-    def _store(self) -> None:
-        WORLD.process.held.pop(self, None)
+    def _commit_and_track_headers(self) -> None:
+        WORLD.process.cleanups.pop(self, None)
         if (inode := self._database.inode) is None:
             self._real.commit()
             return

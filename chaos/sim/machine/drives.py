@@ -26,11 +26,11 @@ from typing import NamedTuple
 
 from chaos.crash.file_model import PAGE_BYTES, SECTOR_BYTES
 from chaos.sim.machine.network import os_error
-from chaos.sim.machine.scheduler import WORLD, Host, Thread, ignore, wall_time
+from chaos.sim.machine.scheduler import WORLD, Host, Thread, do_nothing, wall_time
 
 TOTAL_BYTES = 100 << 30
 
-_calls = Counter[int]()  # number of drive calls by hash of the call stack
+_calls_by_stack = Counter[int]()  # number of drive calls by hash of the call stack
 
 
 @dataclass(eq=False)
@@ -52,7 +52,7 @@ class Inode:
     def size(self) -> int:
         return posix.fstat(self.fd).st_size
 
-    def before_change(self, start: int, end: int) -> None:
+    def save_durable_range(self, start: int, end: int) -> None:
         """Save the durable content of a byte range before it is overwritten, so that a power cut can restore it."""
         self.drive.changed[self] = None
         for page in range(start // PAGE_BYTES, -(-end // PAGE_BYTES)):
@@ -78,7 +78,7 @@ class Inode:
     def make_durable(self) -> None:
         self.dirty, self.durable_size = {}, self.size
 
-    def lose_changes(self, is_kept: Callable[[], bool]) -> None:
+    def lose_unsynced_changes(self, is_kept: Callable[[], bool]) -> None:
         size = self.size
         kept_size = size if is_kept() else self.durable_size
         for page, before in (self.dirty | self.failed).items():
@@ -94,7 +94,7 @@ class Inode:
         self.make_durable()
 
 
-class Name(NamedTuple):
+class DirectoryEntry(NamedTuple):
     """A directory entry: the directory, and the name in it."""
 
     folder: Inode
@@ -109,9 +109,9 @@ class _Move(NamedTuple):
     """
 
     inode: Inode
-    source: Name
-    target: Name
-    replaced: Name | None
+    source: DirectoryEntry
+    target: DirectoryEntry
+    replaced: DirectoryEntry | None
 
 
 class Drive:
@@ -127,7 +127,7 @@ class Drive:
         self.failing_syncs = 0
         self.frozen_until = 0.0
         self.watchers: list[Thread] = []
-        self.on_removal: Callable[[str], object] = ignore
+        self.on_removal: Callable[[str], object] = do_nothing
         self.changed: dict[Inode, None] = {}
         self._inodes: dict[int, Inode] = {}
         self._moves: list[_Move] = []
@@ -135,7 +135,7 @@ class Drive:
         for one in (folder, attic):
             one.mkdir(parents=True)
         self.inode(str(folder)).touch()
-        self._shelf, self._attic = attic, self.inode(str(attic))
+        self._attic_path, self._attic = attic, self.inode(str(attic))
 
     def inode(self, path: str) -> Inode:
         """Return the Inode for a path, without following a symbolic link. Raises OSError if the path does not exist."""
@@ -152,25 +152,25 @@ class Drive:
     def begin_call(self) -> None:
         """Begin a call to the drive: sometimes let other threads or faults run first, and wait while the drive is
         frozen."""
-        frame, place = sys._getframe(), 0
+        frame, stack_hash = sys._getframe(), 0
         for _ in range(10):
             frame = frame.f_back or frame
-            place = hash((place, frame.f_code.co_name))
-        _calls[place] += 1
-        if is_watched := self.watchers and WORLD.random.random() < 0.2 / _calls[place]:
+            stack_hash = hash((stack_hash, frame.f_code.co_name))
+        _calls_by_stack[stack_hash] += 1
+        if is_watched := self.watchers and WORLD.random.random() < 0.2 / _calls_by_stack[stack_hash]:
             WORLD.wake_all(self.watchers)
         if is_watched or WORLD.random.random() < 0.1:
             WORLD.sleep(1e-4)
         while WORLD.now < self.frozen_until:
             WORLD.wait(self.frozen_until)
 
-    def take_space(self, size: int) -> None:
+    def consume_space(self, size: int) -> None:
         """Deduct `size` bytes from the free space. Raises OSError (ENOSPC) if there is not enough."""
         if size > self.free_bytes:
-            raise self.error(errno.ENOSPC)
+            raise self.injected_error(errno.ENOSPC)
         self.free_bytes -= size
 
-    def error(self, code: int) -> OSError:
+    def injected_error(self, code: int) -> OSError:
         WORLD.process.had_fault = True
         return os_error(code)
 
@@ -183,7 +183,7 @@ class Drive:
         if self.failing_syncs:
             self.failing_syncs -= 1
             inode.failed, inode.dirty = inode.failed | inode.dirty, {}
-            raise self.error(errno.EIO)
+            raise self.injected_error(errno.EIO)
 
     def sync(self, inode: Inode | None) -> None:
         """Sync a file or a directory, or the entire drive if `inode` is None. Raises OSError if a sync failure is
@@ -195,31 +195,31 @@ class Drive:
         for one in self.changed if inode is None else [inode]:
             one.make_durable()
         if inode not in self.changed:
-            self._keep(lambda move: inode in (None, move.source.folder, move.target.folder))
+            self._make_moves_durable(lambda move: inode in (None, move.source.folder, move.target.folder))
         if is_early:
             self.wait_for_sync()
 
-    def note_created(self, path: str) -> None:
+    def record_created(self, path: str) -> None:
         self.inode(path).touch()
-        self._note(_Move(self.inode(path), self._in_attic(), self._name(path), None))
+        self._record_move(_Move(self.inode(path), self._new_attic_entry(), self._entry_of(path), None))
 
     def remove(self, path: str) -> None:
-        inode, source, target = self.inode(path), self._name(path), self._in_attic()
+        inode, source, target = self.inode(path), self._entry_of(path), self._new_attic_entry()
         _rename(source, target)
         self.on_removal(path)
         self.free_bytes += inode.size if inode in self.changed else 0
-        self._note(_Move(inode, source, target, None))
+        self._record_move(_Move(inode, source, target, None))
 
     def rename(self, path: str, new: str) -> None:
-        inode, source, target, replaced = self.inode(path), self._name(path), self._name(new), None
+        inode, source, target, replaced = self.inode(path), self._entry_of(path), self._entry_of(new), None
         if source == target:
             return
         if Path(new).exists(follow_symlinks=False) and not (
             Path(new).is_dir(follow_symlinks=False) and posix.listdir(new)
         ):
-            _rename(target, replaced := self._in_attic())
+            _rename(target, replaced := self._new_attic_entry())
         posix.rename(path, new)
-        self._note(_Move(inode, source, target, replaced))
+        self._record_move(_Move(inode, source, target, replaced))
 
     # ---- power
 
@@ -234,9 +234,9 @@ class Drive:
         for inode in self.changed:
             if inode.dirty or inode.failed or inode.size != inode.durable_size:
                 modified = posix.fstat(inode.fd).st_mtime
-                inode.lose_changes(is_kept)
+                inode.lose_unsynced_changes(is_kept)
                 posix.utime(inode.fd, (modified, modified))
-        self._keep(is_kept)
+        self._make_moves_durable(is_kept)
         while self._moves:
             move = self._moves.pop()
             _rename(move.target, move.source)
@@ -247,30 +247,30 @@ class Drive:
 
     def erase(self) -> None:
         """Replace the contents of the drive with an empty directory. Open files stay usable."""
-        posix.mkdir(empty := self._shelf / self._in_attic().text)
-        self.exchange(empty)
+        posix.mkdir(empty := self._attic_path / self._new_attic_entry().text)
+        self.swap_contents(empty)
 
-    def copy(self) -> Path:
+    def copy_contents(self) -> Path:
         """Copy the current contents of the drive, and return the path of the copy, which can be passed to
-        `exchange`."""
-        _copy_tree(self.folder, copy := self._shelf / self._in_attic().text)
+        `swap_contents`."""
+        _copy_tree(self.folder, copy := self._attic_path / self._new_attic_entry().text)
         return copy
 
-    def exchange(self, other: Path) -> Path:
+    def swap_contents(self, other: Path) -> Path:
         """Replace the contents of the drive with the directory `other`, and return where the previous contents are
         kept.
 
         Open files stay usable.
         """
-        posix.rename(self.folder, former := self._shelf / self._in_attic().text)
+        posix.rename(self.folder, previous := self._attic_path / self._new_attic_entry().text)
         posix.rename(other, self.folder)
         self.inode(str(self.folder)).touch()
         self._moves = []
-        return former
+        return previous
 
-    def _keep(self, is_chosen: Callable[[_Move], bool]) -> None:
+    def _make_moves_durable(self, is_chosen: Callable[[_Move], bool]) -> None:
         """Make the selected directory changes durable, together with the earlier changes that they depend on."""
-        needed: set[Inode | Name] = set()
+        needed: set[Inode | DirectoryEntry] = set()
         removed: set[Inode] = set()
         left = []
         for move in reversed(self._moves):
@@ -284,17 +284,17 @@ class Drive:
                 left.append(move)
         self._moves = left[::-1]
 
-    def _note(self, move: _Move) -> None:
+    def _record_move(self, move: _Move) -> None:
         self._moves.append(move)
         move.source.folder.touch()
         move.target.folder.touch()
 
-    def _name(self, path: str) -> Name:
+    def _entry_of(self, path: str) -> DirectoryEntry:
         folder, _, text = path.rpartition("/")
-        return Name(self.inode(folder), text)
+        return DirectoryEntry(self.inode(folder), text)
 
-    def _in_attic(self) -> Name:
-        return Name(self._attic, str(next(self._numbers)))
+    def _new_attic_entry(self) -> DirectoryEntry:
+        return DirectoryEntry(self._attic, str(next(self._numbers)))
 
 
 def _copy_tree(source: Path, target: Path) -> None:
@@ -315,5 +315,5 @@ def _copy_tree(source: Path, target: Path) -> None:
         posix.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
 
 
-def _rename(source: Name, target: Name) -> None:
+def _rename(source: DirectoryEntry, target: DirectoryEntry) -> None:
     posix.rename(source.text, target.text, src_dir_fd=source.folder.fd, dst_dir_fd=target.folder.fd)

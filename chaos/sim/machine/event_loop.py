@@ -12,10 +12,10 @@ from outcome import Error
 from trio._core import _run, _thread_cache
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
-from chaos.sim.machine.network import NETWORK, End, os_error
-from chaos.sim.machine.scheduler import WORLD, numbered, replace
+from chaos.sim.machine.network import NETWORK, Endpoint, os_error
+from chaos.sim.machine.scheduler import WORLD, deterministic_id, replace
 
-PASS_S = 5e-6
+LOOP_ITERATION_S = 5e-6
 """The virtual time that one iteration of an event loop takes. It makes the clock advance even while a loop never
 waits."""
 
@@ -28,14 +28,14 @@ class Poller:
     """Replaces trio's epoll-based I/O manager with one that polls simulated sockets."""
 
     def __init__(self) -> None:
-        self._readers: dict[End, Task] = {}
-        self._writers: dict[End, Task] = {}
-        self._changed: list[End] = []
+        self._readers: dict[Endpoint, Task] = {}
+        self._writers: dict[Endpoint, Task] = {}
+        self._changed: list[Endpoint] = []
         self._thread = WORLD.thread
         self._is_waiting = False
 
-    def get_events(self, timeout_s: float) -> list[End]:
-        WORLD.now += PASS_S
+    def get_events(self, timeout_s: float) -> list[Endpoint]:
+        WORLD.now += LOOP_ITERATION_S
         if timeout_s and not self._changed:
             self._is_waiting = True
             WORLD.wait(WORLD.now + timeout_s)
@@ -45,7 +45,7 @@ class Poller:
         changed, self._changed = self._changed, []
         return changed
 
-    def process_events(self, changed: list[End]) -> None:
+    def process_events(self, changed: list[Endpoint]) -> None:
         for end in changed:
             if end in self._readers and end.is_readable():
                 reschedule(self._readers.pop(end))
@@ -53,38 +53,38 @@ class Poller:
                 reschedule(self._writers.pop(end))
 
     def wait_readable(self, file: Any) -> Awaitable[None]:
-        return self._wait(_end_of(file), self._readers)
+        return self._wait(_endpoint_of(file), self._readers)
 
     def wait_writable(self, file: Any) -> Awaitable[None]:
-        return self._wait(_end_of(file), self._writers)
+        return self._wait(_endpoint_of(file), self._writers)
 
     def notify_closing(self, file: Any) -> None:
         for tasks in (self._readers, self._writers):
-            if (task := tasks.pop(_end_of(file), None)) is not None:
+            if (task := tasks.pop(_endpoint_of(file), None)) is not None:
                 reschedule(task, Error(trio.ClosedResourceError("another task closed this socket")))
 
     def close(self) -> None:
         """Do nothing, because the poller holds no resources."""
 
-    def _wait(self, end: End, tasks: dict[End, Task]) -> Awaitable[None]:
+    def _wait(self, end: Endpoint, tasks: dict[Endpoint, Task]) -> Awaitable[None]:
         def abort(_: object) -> Abort:
             del tasks[end]
             return Abort.SUCCEEDED
 
         if end in tasks:
             raise trio.BusyResourceError("another task is already waiting for this socket")
-        tasks[end], end.on_change = current_task(), self._note
-        self._note(end)
+        tasks[end], end.on_change = current_task(), self._on_endpoint_changed
+        self._on_endpoint_changed(end)
         return wait_task_rescheduled(abort)  # noqa: ASYNC105 - the caller awaits it
 
-    def _note(self, end: End) -> None:
+    def _on_endpoint_changed(self, end: Endpoint) -> None:
         if (end in self._readers and end.is_readable()) or (end in self._writers and end.is_writable()):
             self._changed.append(end)
             if self._is_waiting:
                 WORLD.wake(self._thread)
 
 
-def _end_of(file: Any) -> End:
+def _endpoint_of(file: Any) -> Endpoint:
     if (end := NETWORK.ends.get(file if isinstance(file, int) else file.fileno())) is None:
         raise os_error(errno.EBADF)
     return end
@@ -120,9 +120,9 @@ def install() -> None:
     # Without these hashes, memory addresses would decide the order in which tasks are cancelled and equal deadlines
     # expire.
     replace(_run.Task, __hash__=lambda task: task._counter)
-    replace(_run.CancelStatus, __hash__=numbered)
-    replace(_run.CancelScope, __hash__=numbered)
-    vars(_run)["id"] = numbered
+    replace(_run.CancelStatus, __hash__=deterministic_id)
+    replace(_run.CancelScope, __hash__=deterministic_id)
+    vars(_run)["id"] = deterministic_id
     replace(_thread_cache, set_os_thread_name=None, IDLE_TIMEOUT=-1)
-    WORLD.keep_apart(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache)
+    WORLD.make_process_local(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache)
     replace(trio, open_signal_receiver=_open_signal_receiver)

@@ -29,8 +29,8 @@ DRIVES: dict[str, Drive] = {}
 """The mounted simulated drives, by the path of their directory with a trailing slash."""
 
 _inodes: dict[int, Inode] = {}  # by file descriptor of a simulated process
-_holders: dict[int, Process] = {}
-_numbers: dict[tuple[int, int], tuple[int, int]] = {}
+_descriptor_owners: dict[int, Process] = {}
+_simulated_inode_numbers: dict[tuple[int, int], tuple[int, int]] = {}
 _serials = itertools.count(1)
 _flock = fcntl.flock
 
@@ -40,7 +40,7 @@ def mount(drive: Drive) -> Drive:
     return drive
 
 
-def locate(path: Any, dir_fd: int | None = None) -> tuple[Drive | None, str]:
+def resolve_path(path: Any, dir_fd: int | None = None) -> tuple[Drive | None, str]:
     """Return the simulated drive of a path (or None), and the absolute path with the symbolic links in its directories
     resolved.
 
@@ -48,7 +48,7 @@ def locate(path: Any, dir_fd: int | None = None) -> tuple[Drive | None, str]:
     """
     fd = posix.open((parts := os.path.split(os.fsdecode(path)))[0] or ".", os.O_PATH, dir_fd=dir_fd)
     try:
-        return _on_drive(os.path.normpath(os.path.join(_path_of(fd), parts[1])))
+        return _find_drive(os.path.normpath(os.path.join(_path_of(fd), parts[1])))
     finally:
         posix.close(fd)
 
@@ -58,7 +58,7 @@ def drive_of(file: Any) -> Drive | None:
     exist."""
     fd = posix.dup(file) if isinstance(file, int) else posix.open(file, os.O_PATH)
     try:
-        return _on_drive(_path_of(fd))[0]
+        return _find_drive(_path_of(fd))[0]
     finally:
         posix.close(fd)
 
@@ -67,7 +67,7 @@ def _path_of(fd: int) -> str:
     return posix.readlink(f"/proc/self/fd/{fd}")
 
 
-def _on_drive(text: str) -> tuple[Drive | None, str]:
+def _find_drive(text: str) -> tuple[Drive | None, str]:
     inside = f"{text}/"
     for folder, drive in DRIVES.items():
         if inside.startswith(folder):
@@ -80,29 +80,29 @@ def _on_drive(text: str) -> tuple[Drive | None, str]:
 
 def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None) -> int:
     if flags & os.O_TMPFILE == os.O_TMPFILE:
-        return _hold(posix.open(path, flags, mode), None)
-    if flags & (os.O_CREAT | os.O_TRUNC) and (drive := locate(path, dir_fd)[0]):
+        return _track_descriptor(posix.open(path, flags, mode), None)
+    if flags & (os.O_CREAT | os.O_TRUNC) and (drive := resolve_path(path, dir_fd)[0]):
         drive.begin_call()
     is_new = flags & os.O_CREAT and not posix.access(path, os.F_OK, dir_fd=dir_fd)
     fd = posix.open(path, flags & ~os.O_TRUNC, mode, dir_fd=dir_fd)
-    drive, path = _on_drive(_path_of(fd))
-    _hold(fd, drive.inode(path) if drive else None)
+    drive, path = _find_drive(_path_of(fd))
+    _track_descriptor(fd, drive.inode(path) if drive else None)
     if is_new and drive:
-        drive.note_created(path)
+        drive.record_created(path)
     elif flags & os.O_TRUNC and posix.fstat(fd).st_size:
         _truncate(fd, 0)
     return fd
 
 
-def _hold(fd: int, inode: Inode | None) -> int:
-    _holders[fd] = WORLD.process
-    WORLD.process.held[fd] = partial(_disable, fd)
+def _track_descriptor(fd: int, inode: Inode | None) -> int:
+    _descriptor_owners[fd] = WORLD.process
+    WORLD.process.cleanups[fd] = partial(_close_for_exited_process, fd)
     if inode is not None:
         _inodes[fd] = inode
     return fd
 
 
-def _disable(fd: int) -> None:
+def _close_for_exited_process(fd: int) -> None:
     """Close the file of an exited process by pointing its descriptor at /dev/null.
 
     The descriptor number stays in use, because a finalizer may still close it.
@@ -112,20 +112,20 @@ def _disable(fd: int) -> None:
     posix.close(null)
 
 
-def _forget(fd: int) -> None:
+def _untrack_descriptor(fd: int) -> None:
     _inodes.pop(fd, None)
-    _holders.pop(fd, WORLD.process).held.pop(fd, None)
+    _descriptor_owners.pop(fd, WORLD.process).cleanups.pop(fd, None)
 
 
 def _close(fd: int) -> None:
-    _forget(fd)
+    _untrack_descriptor(fd)
     posix.close(fd)
 
 
-def pass_on(fd: int) -> Callable[[], int]:
+def share_descriptor(fd: int) -> Callable[[], int]:
     """Duplicate a descriptor for another simulated process. Return a function that this process calls to receive the
     duplicate."""
-    return partial(_hold, posix.dup(fd), _inodes.get(fd))
+    return partial(_track_descriptor, posix.dup(fd), _inodes.get(fd))
 
 
 def _lock(file: Any, how: int) -> None:
@@ -150,8 +150,8 @@ def _pwrite(fd: int, data: Buffer, offset: int | None = None) -> int:
     if start is None:
         start = size if flags & os.O_APPEND else os.lseek(fd, 0, os.SEEK_CUR)
     view = view[: max(1, size + inode.drive.free_bytes - start)]
-    inode.drive.take_space(max(0, start + len(view) - size))
-    inode.before_change(start, start + len(view))
+    inode.drive.consume_space(max(0, start + len(view) - size))
+    inode.save_durable_range(start, start + len(view))
     written = posix.write(fd, view) if offset is None else posix.pwrite(fd, view, offset)
     inode.touch()
     if flags & os.O_DSYNC:
@@ -177,18 +177,18 @@ def _pread(fd: int, length: int, offset: int) -> bytes:
 
 def _maybe_fail_read(fd: int) -> None:
     if (inode := _inodes.get(fd)) and inode.is_unreadable and WORLD.process.host is inode.drive.host:
-        raise inode.drive.error(errno.EIO)
+        raise inode.drive.injected_error(errno.EIO)
 
 
 def _truncate(file: Any, size: int, *, only_grows: bool = False) -> None:
-    drive, path = (None, "") if isinstance(file, int) else locate(file)
+    drive, path = (None, "") if isinstance(file, int) else resolve_path(file)
     if (inode := drive.inode(path) if drive else _inodes.get(file)) is None:
         posix.truncate(file, max(size, posix.stat(file).st_size * only_grows))
         return
     inode.drive.begin_call()
     if size > inode.size or not only_grows:
-        inode.drive.take_space(size - inode.size)
-        inode.before_change(size, inode.size)
+        inode.drive.consume_space(size - inode.size)
+        inode.save_durable_range(size, inode.size)
         posix.truncate(file, size)
         inode.touch()
 
@@ -207,7 +207,7 @@ def _sync(file: Any) -> None:
         inode.drive.sync(inode)
 
 
-def _advise(fd: int, _offset: int, length: int, advice: int) -> None:
+def _fadvise(fd: int, _offset: int, length: int, advice: int) -> None:
     if advice == os.POSIX_FADV_DONTNEED and not length and (inode := _inodes.get(fd)) and inode.failed:
         inode.drop_cache()
 
@@ -230,16 +230,16 @@ def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True)
     """Simulate `os.stat` deterministically: inodes are numbered in the order of their first stat, and each drive is a
     separate device."""
     found = posix.stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
-    if (numbers := _numbers.get((found.st_dev, found.st_ino))) is None:
-        drive = drive_of(path) if follow_symlinks and dir_fd is None else locate(path, dir_fd)[0]
+    if (numbers := _simulated_inode_numbers.get((found.st_dev, found.st_ino))) is None:
+        drive = drive_of(path) if follow_symlinks and dir_fd is None else resolve_path(path, dir_fd)[0]
         numbers = (next(_serials), [*DRIVES.values()].index(drive) + 1) if drive else (found.st_ino, 0)
-        _numbers[found.st_dev, found.st_ino] = numbers
+        _simulated_inode_numbers[found.st_dev, found.st_ino] = numbers
     times = (*(found[8],) * 3, *(found.st_mtime,) * 3, *(found.st_mtime_ns,) * 3)
     blocks = PAGE_BYTES, -(-found.st_size // 512), 0
     return os.stat_result((found.st_mode, *numbers, found.st_nlink, USER, USER, found.st_size, *times, *blocks))
 
 
-class Output(io.BytesIO):
+class CallbackStream(io.BytesIO):
     """A writable stream that passes all data to a callback."""
 
     def __init__(self, take: Callable[[bytes], object]) -> None:
@@ -263,7 +263,7 @@ class _File(io.FileIO):
 
     def close(self) -> None:
         if not self.closed and self.closefd:
-            _forget(self.fileno())
+            _untrack_descriptor(self.fileno())
         super().close()
 
 
@@ -275,11 +275,11 @@ def _open_file(opener: Callable[[Any, int], int] | None, path: Any, flags: int) 
     """
     fd = opener(path, flags) if opener else _open(path, flags, 0o666)
     if stat.S_ISDIR(posix.fstat(fd).st_mode):
-        _forget(fd)
+        _untrack_descriptor(fd)
     return fd
 
 
-def _open_object(
+def _builtin_open(
     file: Any,
     mode: str = "r",
     buffering: int = -1,
@@ -291,9 +291,9 @@ def _open_object(
 ) -> Any:
     opened: Any
     if file in NETWORK.ends:
-        return Output(partial(os.write, file)).as_text()
+        return CallbackStream(partial(os.write, file)).as_text()
     if str(file).startswith(("/proc/", "/sys/")):
-        opened = io.BytesIO(_system_file(str(file)).encode())
+        opened = io.BytesIO(_read_proc_file(str(file)).encode())
     else:
         file = file if isinstance(file, int) else os.fspath(file)
         opened = _File(file, mode.replace("t", ""), closefd, partial(_open_file, opener))
@@ -303,7 +303,7 @@ def _open_object(
     return opened if "b" in mode else io.TextIOWrapper(opened, encoding, errors, newline, buffering == 1)
 
 
-def _system_file(path: str) -> str:
+def _read_proc_file(path: str) -> str:
     host, drives = WORLD.process.host, [None, *DRIVES.values()]
     if path == "/proc/sys/kernel/random/boot_id":
         return f"{host.name}-{host.booted_at:.6f}\n"
@@ -325,24 +325,24 @@ def _system_file(path: str) -> str:
 
 
 def _mkdir(path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
-    drive, path = locate(path, dir_fd)
+    drive, path = resolve_path(path, dir_fd)
     if drive is not None and not os.path.lexists(path):
         drive.begin_call()
-        drive.take_space(PAGE_BYTES)
+        drive.consume_space(PAGE_BYTES)
     posix.mkdir(path, mode)
     if drive is not None:
-        drive.note_created(path)
+        drive.record_created(path)
 
 
 def _symlink(target: Any, path: Any, *_: object) -> None:
-    drive, path = locate(path)
+    drive, path = resolve_path(path)
     posix.symlink(target, path)
     if drive is not None:
-        drive.note_created(path)
+        drive.record_created(path)
 
 
 def _remove(remove: Callable[[str], None], path: Any, *, dir_fd: int | None = None) -> None:
-    drive, path = locate(path, dir_fd)
+    drive, path = resolve_path(path, dir_fd)
     if drive is not None:
         drive.begin_call()
     is_folder = stat.S_ISDIR(posix.lstat(path).st_mode)
@@ -353,7 +353,7 @@ def _remove(remove: Callable[[str], None], path: Any, *, dir_fd: int | None = No
 
 
 def _rename(source: Any, target: Any) -> None:
-    (drive, source), (other, target) = locate(source), locate(target)
+    (drive, source), (other, target) = resolve_path(source), resolve_path(target)
     if drive is not other:
         raise os_error(errno.EXDEV)
     if drive is None:
@@ -368,15 +368,15 @@ def _utime(path: Any, times: Any = None, **named: Any) -> None:
 
 
 def install() -> None:
-    replace(os, open=_open, close=_close, dup=lambda fd: pass_on(fd)(), statvfs=_statvfs, utime=_utime)
+    replace(os, open=_open, close=_close, dup=lambda fd: share_descriptor(fd)(), statvfs=_statvfs, utime=_utime)
     replace(os, write=_pwrite, pwrite=_pwrite, pwritev=_pwritev, preadv=_preadv, fsync=_sync, fdatasync=_sync)
-    replace(os, pread=_pread, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=_advise)
+    replace(os, pread=_pread, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=_fadvise)
     replace(os, mkdir=_mkdir, rename=_rename, replace=_rename, listdir=lambda path=".": sorted(posix.listdir(path)))
     replace(os, **{name: partial(_remove, getattr(posix, name)) for name in ("unlink", "remove", "rmdir")})
     replace(os, stat=_stat, fstat=_stat, lstat=partial(_stat, follow_symlinks=False), symlink=_symlink)
     replace(fcntl, flock=_lock)
-    replace(builtins, open=_open_object)
-    replace(io, open=_open_object)
+    replace(builtins, open=_builtin_open)
+    replace(io, open=_builtin_open)
     vars(shutil).update(_USE_CP_SENDFILE=False, _USE_CP_COPY_FILE_RANGE=False)
     # The descriptor-based `rmtree` cannot be used: it compares simulated inode numbers from `os.fstat` with real ones
     # from `os.scandir`.

@@ -37,20 +37,20 @@ class Network:
         self.delay_s = 0.0002
         self.window_bytes = 1 << 20
         self.delays_s: dict[tuple[Host, Host], float] = {}
-        self.ends: dict[int, End] = {}
-        self.listeners: dict[tuple[Host, str | int], list[End]] = {}
+        self.ends: dict[int, Endpoint] = {}
+        self.listeners: dict[tuple[Host, str | int], list[Endpoint]] = {}
         self.descriptors = itertools.count(_FIRST_DESCRIPTOR)
         self.ports = itertools.cycle(range(32768, 61000))
 
-    def carries(self, sender: Host, receiver: Host) -> bool:
+    def can_deliver(self, sender: Host, receiver: Host) -> bool:
         return sender.is_on and receiver.is_on and self.delays_s.get((sender, receiver)) != inf
 
-    def probe(self) -> None:
+    def send_keepalives(self) -> None:
         """Send keep-alive probes on all connections between hosts, and repeat this every second."""
         for end in [*self.ends.values()]:
             if (peer := end.peer) is None or peer.host is end.host or end.is_broken:
                 continue
-            if self.carries(end.host, peer.host) and self.carries(peer.host, end.host):
+            if self.can_deliver(end.host, peer.host) and self.can_deliver(peer.host, end.host):
                 end.silent_s = 0
                 if peer.is_broken or peer.booted_at != peer.host.booted_at:
                     end.fail(errno.ECONNRESET)
@@ -58,25 +58,25 @@ class Network:
                 end.silent_s += 1
                 if end.silent_s >= SILENCE_S_MAX and end.options.get((socket.SOL_SOCKET, socket.SO_KEEPALIVE)):
                     end.fail(errno.ETIMEDOUT)
-        WORLD.after(1, self.probe)
+        WORLD.call_later(1, self.send_keepalives)
 
 
 NETWORK = Network()
 
 
-class End:
+class Endpoint:
     """A simulated socket or one end of a pipe, at the level of the kernel. None of its methods blocks."""
 
     def __init__(self, family: int, host: Host) -> None:
         self.family, self.host, self.booted_at = family, host, host.booted_at
         self.name: Any = "" if family == socket.AF_UNIX else ("0.0.0.0", 0)  # noqa: S104 - not a real socket
         self.options: dict[tuple[int, int], Any] = {}
-        self.peer: End | None = None
-        self.arrivals: deque[End] | None = None  # connections that wait to be accepted; None unless listening
+        self.peer: Endpoint | None = None
+        self.accept_queue: deque[Endpoint] | None = None  # connections that wait to be accepted; None unless listening
         self.error = self.silent_s = 0
         self.is_broken = self.is_closed = False
         self.waiters: list[Thread] = []
-        self.on_change: Callable[[End], None] | None = None
+        self.on_change: Callable[[Endpoint], None] | None = None
         self.timeout_s = inf  # timeout of blocking calls
         self._holders: set[Process] = set()
         self._received: deque[tuple[memoryview, Any]] = deque()
@@ -93,45 +93,45 @@ class End:
 
     def share(self, process: Process) -> None:
         """Keep the endpoint open until `process` has also closed it."""
-        process.held[self] = partial(self.close, process)
+        process.cleanups[self] = partial(self.close, process)
         self._holders.add(process)
 
-    def share_with_holders(self, other: "End") -> None:
+    def share_with_holders(self, other: "Endpoint") -> None:
         """Share this endpoint with all processes that have the endpoint `other` open."""
         for process in other._holders:
             self.share(process)
 
     def is_readable(self) -> bool:
-        return bool(self._received or self._has_ended or self.arrivals or self.is_broken)
+        return bool(self._received or self._has_ended or self.accept_queue or self.is_broken)
 
     def is_writable(self) -> bool:
         return self.is_broken or (self.peer is not None and self._unread_bytes < NETWORK.window_bytes)
 
     def listen(self) -> None:
-        self.arrivals = deque()
-        NETWORK.listeners.setdefault(_place(self.host, self.name), []).append(self)
+        self.accept_queue = deque()
+        NETWORK.listeners.setdefault(_listener_key(self.host, self.name), []).append(self)
 
     def connect(self, host: Host, name: Any) -> None:
         """Start connecting to an address on a host. The endpoint later becomes writable, with either `peer` or `error`
         set."""
 
         def arrive() -> None:
-            other = End(self.family, host)
-            if not (listeners := NETWORK.listeners.get(_place(host, name))):
+            other = Endpoint(self.family, host)
+            if not (listeners := NETWORK.listeners.get(_listener_key(host, name))):
                 other._transmit(self.host, partial(self.fail, errno.ECONNREFUSED))
                 return
-            listener = WORLD.random.choice(_best_for(name, listeners))
-            assert listener.arrivals is not None
+            listener = WORLD.random.choice(_matching_listeners(name, listeners))
+            assert listener.accept_queue is not None
             other.name, other.peer = name, self
             other._transmit(self.host, partial(establish, other))
-            listener.arrivals.append(other)
-            listener._changed()
+            listener.accept_queue.append(other)
+            listener._notify_waiters()
 
-        def establish(other: End) -> None:
+        def establish(other: Endpoint) -> None:
             self.peer = other
-            self._changed()
+            self._notify_waiters()
             if self.is_closed:
-                self._reset()
+                self._send_reset()
 
         self._transmit(host, arrive)
 
@@ -142,15 +142,15 @@ class End:
         """
         if self.is_broken or self._is_shut or (peer := self.peer) is None:
             raise os_error(errno.EPIPE)
-        if (room := NETWORK.window_bytes - self._unread_bytes) <= 0:
+        if (window_left := NETWORK.window_bytes - self._unread_bytes) <= 0:
             raise BlockingIOError(errno.EAGAIN, "the send window is full")
-        if taken := memoryview(bytes(data[:room])):
+        if taken := memoryview(bytes(data[:window_left])):
             self._unread_bytes += len(taken)
-            self._transmit(peer.host, partial(peer._arrive, taken, attached))
+            self._transmit(peer.host, partial(peer._on_data, taken, attached))
         return len(taken)
 
-    def receive(self, most: int) -> tuple[bytes, Any]:
-        """Return up to `most` received bytes, and the ancillary data that was attached to the last of them.
+    def receive(self, max_bytes: int) -> tuple[bytes, Any]:
+        """Return up to `max_bytes` received bytes, and the ancillary data that was attached to the last of them.
 
         Raises BlockingIOError if no data has arrived, and OSError if the connection has failed.
         """
@@ -162,64 +162,64 @@ class End:
             if self._has_ended or self.is_broken:
                 return b"", None
             raise BlockingIOError(errno.EAGAIN, "no data has arrived yet")
-        while received and most and attached is None:
+        while received and max_bytes and attached is None:
             piece, attached = received.popleft()
-            if len(piece) > most:
-                received.appendleft((piece[most:], None))
-                piece = piece[:most]
+            if len(piece) > max_bytes:
+                received.appendleft((piece[max_bytes:], None))
+                piece = piece[:max_bytes]
             pieces.append(piece)
-            most -= len(piece)
+            max_bytes -= len(piece)
         data, peer = b"".join(pieces), self.peer
         assert peer is not None
         peer._unread_bytes -= len(data)
         if peer._unread_bytes + len(data) >= NETWORK.window_bytes:
-            peer._changed()
+            peer._notify_waiters()
         return data, attached
 
-    def shut(self) -> None:
+    def shutdown_sending(self) -> None:
         """Shut down the sending side, so that the peer reads the end of the stream."""
         if self.peer is not None and not self._is_shut:
             self._is_shut = True
-            self._transmit(self.peer.host, self.peer._end)
+            self._transmit(self.peer.host, self.peer._on_end_of_stream)
 
     def close(self, process: Process) -> None:
-        process.held.pop(self, None)
+        process.cleanups.pop(self, None)
         self._holders.discard(process)
         if self._holders:
             return
         self.is_closed = True
         del NETWORK.ends[self._descriptor]
-        if self.arrivals is not None:
-            NETWORK.listeners[_place(self.host, self.name)].remove(self)
-            for waiting in self.arrivals:
-                waiting._reset()
+        if self.accept_queue is not None:
+            NETWORK.listeners[_listener_key(self.host, self.name)].remove(self)
+            for waiting in self.accept_queue:
+                waiting._send_reset()
         elif self._received:
-            self._reset()
+            self._send_reset()
         else:
-            self.shut()
+            self.shutdown_sending()
 
     def fail(self, code: int) -> None:
         if not self.is_broken:
             self.is_broken, self.error = True, 0 if self._has_ended else code
-            self._changed()
+            self._notify_waiters()
 
-    def _reset(self) -> None:
+    def _send_reset(self) -> None:
         if self.peer is not None:
             self._transmit(self.peer.host, partial(self.peer.fail, errno.ECONNRESET))
 
-    def _end(self) -> None:
+    def _on_end_of_stream(self) -> None:
         self._has_ended = True
         self.is_broken |= self.family == socket.AF_UNIX and self.peer is not None and self.peer.is_closed
-        self._changed()
+        self._notify_waiters()
 
-    def _arrive(self, data: memoryview, attached: Any) -> None:
+    def _on_data(self, data: memoryview, attached: Any) -> None:
         if self.is_closed or self.is_broken:
-            self._reset()
+            self._send_reset()
         else:
             self._received.append((data, attached))
-            self._changed()
+            self._notify_waiters()
 
-    def _changed(self) -> None:
+    def _notify_waiters(self) -> None:
         if self.waiters:
             WORLD.wake_all(self.waiters)
         if self.on_change is not None:
@@ -232,37 +232,37 @@ class End:
         delay_s = NETWORK.delays_s.get((self.host, host), inf)
         delay_s = (NETWORK.delay_s if delay_s == inf else delay_s) * (0.5 + WORLD.random.random())
         if not self._packets:
-            WORLD.after(delay_s, self._deliver)
+            WORLD.call_later(delay_s, self._deliver_next_packet)
         self._packets.append((WORLD.now + delay_s, host, arrive))
 
-    def _deliver(self) -> None:
+    def _deliver_next_packet(self) -> None:
         _, host, arrive = self._packets[0]
         if self.booted_at != self.host.booted_at:
             self._packets.clear()
-        elif NETWORK.carries(self.host, host):
+        elif NETWORK.can_deliver(self.host, host):
             arrive()
             self._packets.popleft()
             if self._packets:
-                WORLD.after(self._packets[0][0] - WORLD.now, self._deliver)
+                WORLD.call_later(self._packets[0][0] - WORLD.now, self._deliver_next_packet)
         elif self.is_broken or (self.is_closed and self.peer is None):
             self._packets.clear()
         else:
-            WORLD.after(RETRANSMIT_S, self._deliver)
+            WORLD.call_later(RETRANSMIT_S, self._deliver_next_packet)
 
 
 def open_pair(flags: int = 0) -> tuple[int, int]:
     """Return the descriptors of two connected endpoints, like `os.pipe2`."""
-    one, other = End(socket.AF_UNIX, WORLD.process.host), End(socket.AF_UNIX, WORLD.process.host)
+    one, other = Endpoint(socket.AF_UNIX, WORLD.process.host), Endpoint(socket.AF_UNIX, WORLD.process.host)
     one.peer, other.peer = other, one
     one.timeout_s = other.timeout_s = 0 if flags & os.O_NONBLOCK else inf
     return one.open(), other.open()
 
 
-def _place(host: Host, name: Any) -> tuple[Host, str | int]:
+def _listener_key(host: Host, name: Any) -> tuple[Host, str | int]:
     return host, name if isinstance(name, str) else name[1]
 
 
-def _best_for(name: Any, listeners: list[End]) -> list[End]:
+def _matching_listeners(name: Any, listeners: list[Endpoint]) -> list[Endpoint]:
     """Return the listeners on a port that best match an address: those bound to that address, else those bound to all
     addresses, else all."""
     exact, everywhere = ([one for one in listeners if one.name[0] == wanted] for wanted in (name[0], "0.0.0.0"))  # noqa: S104

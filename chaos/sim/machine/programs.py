@@ -20,22 +20,22 @@ from typing import Any, NoReturn, Self, cast
 import trio
 from outcome import Outcome, capture
 
-from chaos.sim.machine.files import DRIVES, USER, Output
+from chaos.sim.machine.files import DRIVES, USER, CallbackStream
 from chaos.sim.machine.network import NETWORK, open_pair, os_error
-from chaos.sim.machine.scheduler import WORLD, Host, Process, ignore, replace
+from chaos.sim.machine.scheduler import WORLD, Host, Process, do_nothing, replace
 
 CORES = 2
 MEMORY_PAGES = 2 << 20
 
 
-on_line: list[Callable[[str], None]] = []
+line_callbacks: list[Callable[[str], None]] = []
 """Callbacks that receive each line that a simulated process prints. They are called in the thread that prints the
 line."""
 
 _output_files: dict[Process, Any] = {}  # the output file of each process, which its children inherit by default
 
 
-class Program:
+class SimulatedPopen:
     """A replacement for `subprocess.Popen` that runs `python -m MODULE` as a simulated process.
 
     The process gets input only from `communicate`. If it has a `preexec_fn` or a pipe as its input, it gets SIGTERM
@@ -47,11 +47,13 @@ class Program:
         if self.args[0] == str(Path(sys.executable).with_name("trilith")):
             self.args[:1] = sys.executable, "-m", "api.cli.main"
         assert self.args[0] == sys.executable, f"cannot simulate {self.args[0]}: only Python modules can be run"
-        self._words = self.args[self.args.index("-m") + 1 :]
+        self._module_argv = self.args[self.args.index("-m") + 1 :]
         self._is_text = any(map(options.get, ("text", "encoding", "errors")))
         self._environment = dict(options.get("env") or os.environ)
         self._captured = bytearray(), bytearray()
-        self.process = WORLD.start_process(" ".join(self._words), host or WORLD.process.host, self._run)
+        self.process = WORLD.start_process(
+            " ".join(self._module_argv), host or WORLD.process.host, self._run_main_block
+        )
         self.pid, self._input = self.process.pid, ""
         if options.get("start_new_session") or options.get("process_group") == 0:
             self.process.group = self.pid
@@ -61,26 +63,26 @@ class Program:
         output: Any = options.get("stdout") or inherited
         if hasattr(output, "fileno"):
             output = _output_files[self.process] = io.FileIO(posix.dup(output.fileno()), "w", closefd=False)
-        self._stdout = self._stderr = self._stream(output, self._captured[0])
+        self._stdout = self._stderr = self._output_stream(output, self._captured[0])
         # A child of a node process writes to the node's log.
         if options.get("stderr") is None and "--node" in WORLD.process.name:
             self._stderr = cast(io.TextIOWrapper, sys.stderr)
         elif options.get("stderr") != subprocess.STDOUT:
-            self._stderr = self._stream(options.get("stderr") or inherited, self._captured[1])
+            self._stderr = self._output_stream(options.get("stderr") or inherited, self._captured[1])
         for fd in options.get("pass_fds", ()):
             NETWORK.ends[fd].share(self.process)
         if options.get("preexec_fn") or options.get("stdin") == subprocess.PIPE:
-            WORLD.process.held[self] = self.terminate
+            WORLD.process.cleanups[self] = self.terminate
         if not self.process.host.is_on:
             self.kill()
 
-    def _stream(self, target: Any, captured: bytearray) -> io.TextIOWrapper:
+    def _output_stream(self, target: Any, captured: bytearray) -> io.TextIOWrapper:
         """Return a text stream for the process's stdout or stderr. Output to a file bypasses the simulated drive's
         faults."""
         pipe, file = NETWORK.ends.get(target), posix.dup(target.fileno()) if hasattr(target, "fileno") else None
 
         def take(data: bytes) -> None:
-            for line, notify in product(data.decode(errors="replace").splitlines(), on_line):
+            for line, notify in product(data.decode(errors="replace").splitlines(), line_callbacks):
                 notify(line)
             if pipe is not None:
                 pipe.send(memoryview(data))
@@ -89,14 +91,14 @@ class Program:
             elif target == subprocess.PIPE:
                 captured.extend(data)
 
-        return Output(take).as_text()
+        return CallbackStream(take).as_text()
 
-    def _run(self) -> int:
-        replace(sys, argv=self._words, stdout=self._stdout, stderr=self._stderr)
+    def _run_main_block(self) -> int:
+        replace(sys, argv=self._module_argv, stdout=self._stdout, stderr=self._stderr)
         if self._input:
             replace(sys, stdin=io.TextIOWrapper(io.BufferedReader(io.BytesIO(self._input.encode())), "utf-8"))
         os.environ.update(self._environment)
-        module = importlib.import_module(self._words[0])
+        module = importlib.import_module(self._module_argv[0])
         if hasattr(module, "__path__"):
             module = importlib.import_module(f"{module.__name__}.__main__")
         # Run only the `__main__` block, and not the entire module again, so that patches of the module stay in effect.
@@ -138,7 +140,7 @@ class _TrioProcess(trio.abc.ReceiveStream):
     """A replacement for `trio.Process`. It doubles as the stream of the process's output, which is available once the
     process has exited."""
 
-    def __init__(self, program: Program) -> None:
+    def __init__(self, program: SimulatedPopen) -> None:
         self._program = program
         self._was_read = False
         self.stdio = self.stdout = self
@@ -173,9 +175,9 @@ def call_in_process[T](name: str, host: Host, function: Callable[[], T], timeout
         return 0
 
     child = WORLD.start_process(name, host, main)
-    parent.held[child] = partial(WORLD.end, child)
+    parent.cleanups[child] = partial(WORLD.terminate, child)
     was_killed = WORLD.join(child, timeout_s if host.is_on else 0) == -signal.SIGKILL
-    WORLD.end(child)
+    WORLD.terminate(child)
     parent.had_fault |= child.had_fault or was_killed
     if not outcomes:
         raise ChildProcessError(f"{name} was killed")
@@ -187,7 +189,7 @@ def cut_power(host: Host) -> None:
     host.is_on = False
     for process in WORLD.processes.values():
         if process.host is host:
-            WORLD.end(process)
+            WORLD.terminate(process)
     for drive in DRIVES.values():
         if drive.host is host:
             drive.cut_power()
@@ -199,7 +201,7 @@ def boot(host: Host) -> None:
 
 async def _open_process(command: Sequence[Any], **options: Any) -> _TrioProcess:
     await trio.lowlevel.checkpoint()
-    return _TrioProcess(Program(command, **options))
+    return _TrioProcess(SimulatedPopen(command, **options))
 
 
 async def _run_process(command: Sequence[Any], *, task_status: Any = trio.TASK_STATUS_IGNORED, **options: Any) -> Any:
@@ -218,7 +220,7 @@ async def _run_process(command: Sequence[Any], *, task_status: Any = trio.TASK_S
     return done
 
 
-def _find(pid: int) -> Process:
+def _find_live_process(pid: int) -> Process:
     found = WORLD.processes.get(pid)
     if found is None or found.code is not None or found.host is not WORLD.process.host:
         raise os_error(errno.ESRCH)
@@ -233,22 +235,22 @@ def _signal_group(group: int, number: int) -> None:
 
 
 def _open_pidfd(pid: int) -> int:
-    process, (ours, theirs) = _find(pid), open_pair()
+    process, (ours, theirs) = _find_live_process(pid), open_pair()
     NETWORK.ends[theirs].share(process)
     os.close(theirs)
     return ours
 
 
-def _set_handler(number: int, handler: object) -> signal.Handlers:
+def _set_signal_handler(number: int, handler: object) -> signal.Handlers:
     """Simulate `signal.signal`. Only SIG_IGN is honoured: a handler function never runs, and its signal terminates the
     process."""
     WORLD.process.handlers.pop(number, None)
     if handler == signal.SIG_IGN:
-        WORLD.process.handlers[number] = ignore
+        WORLD.process.handlers[number] = do_nothing
     return signal.SIG_DFL
 
 
-def _refuse(*_: object) -> NoReturn:
+def _fail_unsupported_call(*_: object) -> NoReturn:
     raise AssertionError("the product made a system call that the simulator does not support")
 
 
@@ -256,12 +258,12 @@ def install() -> None:
     read, write, sysconf = os.read, os.write, os.sysconf
     no_input = SimpleNamespace(fileno=lambda: 0, isatty=lambda: False, readline=lambda: "")
     replace(sys, executable="/simulated/python", stdin=no_input)
-    WORLD.keep_apart(sys, "stdin", lambda: no_input)
+    WORLD.make_process_local(sys, "stdin", lambda: no_input)
     replace(os, environ={}, isatty=lambda _fd: False)
-    WORLD.keep_apart(os, "environ", dict)
+    WORLD.make_process_local(os, "environ", dict)
     for name in ("argv", "stdout", "stderr"):
-        WORLD.keep_apart(sys, name, list)
-    replace(subprocess, Popen=Program)
+        WORLD.make_process_local(sys, name, list)
+    replace(subprocess, Popen=SimulatedPopen)
     replace(trio, run_process=_run_process)
     replace(trio.lowlevel, open_process=_open_process)
     vars(os)["pidfd_open"] = _open_pidfd  # some builds of Python lack os.pidfd_open
@@ -271,16 +273,22 @@ def install() -> None:
         write=lambda fd, data: write(fd, data) if fd > 2 else (sys.stdout, sys.stderr)[fd - 1].buffer.write(data),
         getpid=lambda: WORLD.process.pid,
         getppid=lambda: WORLD.process.parent_pid,
-        kill=lambda pid, number: WORLD.send_signal(_find(pid), number),
+        kill=lambda pid, number: WORLD.send_signal(_find_live_process(pid), number),
         killpg=_signal_group,
-        _exit=lambda code: WORLD.end(WORLD.process, code),
-        nice=ignore,
+        _exit=lambda code: WORLD.terminate(WORLD.process, code),
+        nice=do_nothing,
         sysconf=lambda name: MEMORY_PAGES if name == "SC_PHYS_PAGES" else sysconf(name),
         getresuid=lambda: (USER,) * 3,
         **dict.fromkeys(("getuid", "geteuid", "getgid", "getegid"), lambda: USER),
         **dict.fromkeys(("cpu_count", "process_cpu_count"), lambda: CORES),
-        **dict.fromkeys(("fork", "execv", "execve", "dup2", "chdir", "link"), _refuse),
+        **dict.fromkeys(("fork", "execv", "execve", "dup2", "chdir", "link"), _fail_unsupported_call),
     )
-    replace(signal, signal=_set_handler, getsignal=lambda _number: signal.SIG_DFL, raise_signal=_refuse, alarm=ignore)
+    replace(
+        signal,
+        signal=_set_signal_handler,
+        getsignal=lambda _number: signal.SIG_DFL,
+        raise_signal=_fail_unsupported_call,
+        alarm=do_nothing,
+    )
     replace(signal, set_wakeup_fd=lambda *_, **__: -1)
-    replace(faulthandler, enable=ignore, disable=ignore)
+    replace(faulthandler, enable=do_nothing, disable=do_nothing)

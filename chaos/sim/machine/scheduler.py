@@ -40,7 +40,7 @@ class Process:
     """A simulated process.
 
     `code` is its exit code, the negated number of the signal that killed it, or None while it runs. The functions in
-    `held` release the resources that the process has open.
+    `cleanups` release the resources that the process has open.
     """
 
     name: str
@@ -53,7 +53,7 @@ class Process:
     is_paused: bool = False
     had_fault: bool = False
     handlers: dict[int, Callable[[int], None]] = field(default_factory=dict)
-    held: dict[object, Callable[[], object]] = field(default_factory=dict)
+    cleanups: dict[object, Callable[[], object]] = field(default_factory=dict)
     waiters: list["Thread"] = field(default_factory=list)
     postponed: list["Thread"] = field(default_factory=list)
 
@@ -76,7 +76,7 @@ class Thread:
             caller.gate.release()
             self.gate.acquire()
 
-    def call(self, errand: Callable[[], object]) -> None:
+    def run_on_thread(self, errand: Callable[[], object]) -> None:
         """Run a non-blocking function on this thread, even if the thread's process has exited."""
         if self is WORLD.thread:
             errand()
@@ -99,7 +99,7 @@ class World:
         self.process = Process("director", Host("outside", "192.0.2.100"), _FIRST_PID, [])
         self.thread = Thread(self.process)
         self.processes = {self.process.pid: self.process}
-        self.on_end: list[Callable[[Process], None]] = []
+        self.exit_callbacks: list[Callable[[Process], None]] = []
         self._variables: list[tuple[object, str, Callable[[], object]]] = []
         self._ready: list[Thread] = []
         self._timers: list[tuple[float, int, Thread | Callable[[], object]]] = []
@@ -107,7 +107,7 @@ class World:
 
     # ---- processes
 
-    def keep_apart(self, owner: object, name: str, new: Callable[[], object]) -> None:
+    def make_process_local(self, owner: object, name: str, new: Callable[[], object]) -> None:
         """Give each simulated process its own value of a global variable. Call this before the first process starts."""
         self._variables.append((owner, name, new))
         self.process.variables.append(getattr(owner, name))
@@ -116,17 +116,17 @@ class World:
         process = Process(name, host, _FIRST_PID + len(self.processes), [new() for _, _, new in self._variables])
         self.processes[process.pid], process.parent_pid = process, self.process.pid
         process.group = self.process.group
-        self.start_thread(lambda: self.end(process, main()), process)
+        self.start_thread(lambda: self.terminate(process, main()), process)
         return process
 
-    def end(self, process: Process, code: int = -signal.SIGKILL) -> None:
+    def terminate(self, process: Process, code: int = -signal.SIGKILL) -> None:
         """Terminate a process immediately. If the calling thread belongs to that process, the call never returns."""
         if process.code is None:
             process.code = code
-            for notify in self.on_end:
+            for notify in self.exit_callbacks:
                 notify(process)
-            while process.held:
-                process.held.popitem()[1]()
+            while process.cleanups:
+                process.cleanups.popitem()[1]()
             self.wake_all(process.waiters)
         if process is self.process:
             self.wait()
@@ -137,7 +137,7 @@ class World:
             self._ready += process.postponed
             process.postponed.clear()
         elif number not in process.handlers:
-            self.end(process, -number)
+            self.terminate(process, -number)
         elif process.code is None:
             process.handlers[number](number)
 
@@ -164,7 +164,7 @@ class World:
         _thread.start_new_thread(run, ())
         self._ready.append(thread)
 
-    def after(self, delay_s: float, action: Callable[[], object]) -> None:
+    def call_later(self, delay_s: float, action: Callable[[], object]) -> None:
         """Schedule a function to run after a delay, at a thread switch. The function must not block."""
         heappush(self._timers, (self.now + delay_s, next(self._numbers), action))
 
@@ -198,19 +198,19 @@ class World:
         me.wait_number = next(self._numbers)
         if until != inf:
             heappush(self._timers, (until, me.wait_number, me))
-        if (thread := self._choose()) is me:
+        if (thread := self._pick_next_thread()) is me:
             return
         if thread.process is not me.process:
             leaving, entering = me.process.variables, thread.process.variables
-            for place, (owner, name, _) in enumerate(self._variables):
-                leaving[place] = getattr(owner, name)
-                setattr(owner, name, entering[place])
+            for position, (owner, name, _) in enumerate(self._variables):
+                leaving[position] = getattr(owner, name)
+                setattr(owner, name, entering[position])
         self.thread, self.process = thread, thread.process
         self.switches += 1
         thread.gate.release()
         me.park()
 
-    def _choose(self) -> Thread:
+    def _pick_next_thread(self) -> Thread:
         ready, timers = self._ready, self._timers
         while True:
             while not ready or (timers and timers[0][0] <= self.now):
@@ -240,15 +240,17 @@ def monotonic_time() -> float:
     return WORLD.now - WORLD.process.host.booted_at
 
 
-_numbered: dict[int, tuple[int, object]] = {}
+_deterministic_ids: dict[int, tuple[int, object]] = {}
 
 
-def numbered(one: object) -> int:
+def deterministic_id(one: object) -> int:
     """Return a unique number for an object, like `id`, but the same in every run.
 
     The object is kept alive, so that no other object gets its address.
     """
-    return (_numbered.get(id(one)) or _numbered.setdefault(id(one), (len(_numbered), one)))[0]
+    return (_deterministic_ids.get(id(one)) or _deterministic_ids.setdefault(id(one), (len(_deterministic_ids), one)))[
+        0
+    ]
 
 
 def replace(owner: object, **attributes: object) -> None:
@@ -259,5 +261,5 @@ def replace(owner: object, **attributes: object) -> None:
         setattr(owner, name, value)
 
 
-def ignore(*_arguments: object, **_named: object) -> None:
+def do_nothing(*_arguments: object, **_named: object) -> None:
     """Do nothing. This replaces functions that would affect the real process."""

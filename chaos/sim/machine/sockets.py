@@ -14,10 +14,10 @@ from math import inf
 from typing import Any, Self
 
 from chaos.sim.machine import files
-from chaos.sim.machine.network import NETWORK, End, open_pair, os_error
+from chaos.sim.machine.network import NETWORK, Endpoint, open_pair, os_error
 from chaos.sim.machine.scheduler import WORLD, Host, replace
 
-_LOCAL = ("127.0.0.1", "0.0.0.0", "")  # noqa: S104 - not a real socket
+_LOCAL_ADDRESSES = ("127.0.0.1", "0.0.0.0", "")  # noqa: S104 - not a real socket
 _getaddrinfo = socket.getaddrinfo
 _wrap_bio = ssl.SSLContext.wrap_bio
 _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
@@ -30,18 +30,18 @@ class Socket:
     def __init__(
         self, family: int = socket.AF_INET, type: int = socket.SOCK_STREAM, proto: int = 0, fileno: int | None = None
     ) -> None:
-        self._fd = End(family, WORLD.process.host).open() if fileno is None else fileno
-        self.family, self.type, self.proto = self._end.family, type, proto
+        self._fd = Endpoint(family, WORLD.process.host).open() if fileno is None else fileno
+        self.family, self.type, self.proto = self._endpoint.family, type, proto
         self._readers, self._is_closed = 0, False
 
     @property
-    def _end(self) -> End:
+    def _endpoint(self) -> Endpoint:
         if (end := NETWORK.ends.get(self._fd)) is None:
             raise os_error(errno.EBADF)
         return end
 
-    def _once(self, is_ready: Callable[[End], bool]) -> End:
-        end = self._end
+    def _wait_until(self, is_ready: Callable[[Endpoint], bool]) -> Endpoint:
+        end = self._endpoint
         if end.timeout_s and not WORLD.wait_for(lambda: is_ready(end), end.waiters, end.timeout_s):
             raise TimeoutError("timed out")
         return end
@@ -73,39 +73,39 @@ class Socket:
     __exit__ = __del__ = close
 
     def setblocking(self, blocks: bool) -> None:
-        self._end.timeout_s = inf if blocks else 0
+        self._endpoint.timeout_s = inf if blocks else 0
 
     def set_inheritable(self, _is_inheritable: bool) -> None:
         """Do nothing, because a simulated process inherits only the descriptors in `pass_fds`."""
 
     def settimeout(self, seconds: float | None) -> None:
-        self._end.timeout_s = inf if seconds is None else seconds
+        self._endpoint.timeout_s = inf if seconds is None else seconds
 
     def setsockopt(self, level: int, option: int, value: object) -> None:
-        self._end.options[level, option] = value
+        self._endpoint.options[level, option] = value
 
     def getsockopt(self, level: int, option: int, _size: int = 0) -> Any:
         match level, option:
             case socket.SOL_SOCKET, socket.SO_PEERCRED:
                 return struct.pack("3i", 0, os.geteuid(), os.getegid())
             case socket.SOL_SOCKET, socket.SO_ACCEPTCONN:
-                return self._end.arrivals is not None
+                return self._endpoint.accept_queue is not None
             case socket.SOL_SOCKET, socket.SO_ERROR:
-                return self._end.error
-        return self._end.options.get((level, option), 0)
+                return self._endpoint.error
+        return self._endpoint.options.get((level, option), 0)
 
     def getsockname(self) -> Any:
-        return self._end.name
+        return self._endpoint.name
 
     def getpeername(self) -> Any:
-        if (peer := self._end.peer) is None or self._end.is_broken:
+        if (peer := self._endpoint.peer) is None or self._endpoint.is_broken:
             raise os_error(errno.ENOTCONN)
         return peer.name
 
     def bind(self, name: Any) -> None:
-        end = self._end
+        end = self._endpoint
         if self.family != socket.AF_UNIX:
-            if name[0] not in (*_LOCAL, end.host.address):
+            if name[0] not in (*_LOCAL_ADDRESSES, end.host.address):
                 raise os_error(errno.EADDRNOTAVAIL)
             if NETWORK.listeners.get((end.host, name[1])) and not self.getsockopt(
                 socket.SOL_SOCKET, socket.SO_REUSEPORT
@@ -115,10 +115,10 @@ class Socket:
         end.name = name
 
     def listen(self, _backlog: int = 0) -> None:
-        self._end.listen()
+        self._endpoint.listen()
 
     def accept(self) -> tuple["Socket", Any]:
-        if not (arrivals := self._once(End.is_readable).arrivals):
+        if not (arrivals := self._wait_until(Endpoint.is_readable).accept_queue):
             raise os_error(errno.EAGAIN)
         end = arrivals.popleft()
         return Socket(fileno=end.open()), end.peer and end.peer.name
@@ -128,21 +128,21 @@ class Socket:
             raise os_error(code)
 
     def connect_ex(self, name: Any) -> int:
-        end = self._end
+        end = self._endpoint
         host: Host | None = end.host
         if self.family != socket.AF_UNIX:
-            end.name = "127.0.0.1" if name[0] in _LOCAL else end.host.address, next(NETWORK.ports)
-            host = host if name[0] in _LOCAL else NETWORK.hosts.get(name[0])
+            end.name = "127.0.0.1" if name[0] in _LOCAL_ADDRESSES else end.host.address, next(NETWORK.ports)
+            host = host if name[0] in _LOCAL_ADDRESSES else NETWORK.hosts.get(name[0])
         if host is None or self.type == socket.SOCK_DGRAM:
             return 0 if host else errno.ENETUNREACH
         end.connect(host, name)
-        return end.error if self._once(End.is_writable).is_writable() else errno.EINPROGRESS
+        return end.error if self._wait_until(Endpoint.is_writable).is_writable() else errno.EINPROGRESS
 
     def shutdown(self, _how: int) -> None:
-        self._end.shut()
+        self._endpoint.shutdown_sending()
 
     def send(self, data: Buffer, _flags: int = 0) -> int:
-        return self._once(End.is_writable).send(memoryview(data).cast("B"))
+        return self._wait_until(Endpoint.is_writable).send(memoryview(data).cast("B"))
 
     def sendmsg(self, parts: Iterable[Buffer]) -> int:
         return self.send(b"".join(parts))
@@ -154,7 +154,7 @@ class Socket:
 
     def recv(self, most: int, flags: int = 0) -> bytes:
         assert not flags or flags == socket.MSG_WAITALL, "MSG_WAITALL is the only recv flag that is simulated"
-        return self._once(End.is_readable).receive(most)[0]
+        return self._wait_until(Endpoint.is_readable).receive(most)[0]
 
     def recv_into(self, buffer: Buffer, most: int = 0, flags: int = 0) -> int:
         view = memoryview(buffer)
@@ -164,8 +164,8 @@ class Socket:
 
     def send_fds(self, parts: Iterable[Buffer], fds: list[int]) -> int:
         assert self.family == socket.AF_UNIX, "file descriptors can only be passed over a Unix socket"
-        end = self._once(End.is_writable)
-        passed = [partial(int, fd) if fd in NETWORK.ends else files.pass_on(fd) for fd in fds]
+        end = self._wait_until(Endpoint.is_writable)
+        passed = [partial(int, fd) if fd in NETWORK.ends else files.share_descriptor(fd) for fd in fds]
         sent = end.send(memoryview(b"".join(parts)), passed)
         for fd in fds:
             if fd in NETWORK.ends and end.peer is not None:
@@ -173,7 +173,7 @@ class Socket:
         return sent
 
     def recv_fds(self, most: int, *_: int) -> tuple[bytes, list[int], int, None]:
-        data, passed = self._once(End.is_readable).receive(most)
+        data, passed = self._wait_until(Endpoint.is_readable).receive(most)
         return data, [take() for take in passed or ()], 0, None
 
     def recvmsg_into(self, buffers: list[memoryview], *_: int) -> tuple[int, list[tuple[int, int, bytes]], int, None]:
@@ -195,9 +195,9 @@ class SecureSocket(Socket):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
         self.getpeercert, self.get_unverified_chain = self._tls.getpeercert, self._tls.get_unverified_chain
-        self._complete(self._tls.do_handshake)
+        self._run_tls_step(self._tls.do_handshake)
 
-    def _complete[T](self, step: Callable[[], T]) -> T:
+    def _run_tls_step[T](self, step: Callable[[], T]) -> T:
         while True:
             try:
                 return step()
@@ -213,11 +213,11 @@ class SecureSocket(Socket):
                 self._incoming.write_eof()
 
     def send(self, data: Buffer, _flags: int = 0) -> int:
-        return self._complete(partial(self._tls.write, data))
+        return self._run_tls_step(partial(self._tls.write, data))
 
     def recv(self, most: int, flags: int = 0) -> bytes:
         try:
-            return self._complete(partial(self._tls.read, most))
+            return self._run_tls_step(partial(self._tls.read, most))
         except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
             return b""
 
@@ -237,18 +237,18 @@ class Poll:
         return [(fd, select.POLLIN) for fd in self._fds if fd not in NETWORK.ends or NETWORK.ends[fd].is_readable()]
 
 
-def _without_dates(context: ssl.SSLContext, *given: Any, **named: Any) -> ssl.SSLObject:
+def _wrap_bio_without_date_check(context: ssl.SSLContext, *given: Any, **named: Any) -> ssl.SSLObject:
     """Call `wrap_bio` with the check of certificate dates turned off, because OpenSSL would use the real clock."""
     context.verify_flags |= _NO_CHECK_TIME
     return _wrap_bio(context, *given, **named)
 
 
-def _resolve(host: Any, port: Any, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:
+def _numeric_getaddrinfo(host: Any, port: Any, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0) -> Any:
     host = "127.0.0.1" if host in ("localhost", b"localhost") else host
     return _getaddrinfo(host, port, family, type, proto, flags | socket.AI_NUMERICHOST)
 
 
-def _also_for_pipes(for_files: Callable[..., Any], for_pipes: Callable[..., Any]) -> Callable[..., Any]:
+def _dispatch_by_descriptor(for_files: Callable[..., Any], for_pipes: Callable[..., Any]) -> Callable[..., Any]:
     def call(fd: int, *arguments: Any) -> Any:
         if fd not in NETWORK.ends:
             return for_files(fd, *arguments)
@@ -268,17 +268,17 @@ def install() -> None:
         socketpair=lambda: tuple(Socket(fileno=fd) for fd in open_pair()),
         send_fds=Socket.send_fds,
         recv_fds=Socket.recv_fds,
-        getaddrinfo=_resolve,
+        getaddrinfo=_numeric_getaddrinfo,
         has_dualstack_ipv6=lambda: False,
         **dict.fromkeys(("gethostname", "getfqdn"), lambda: WORLD.process.host.name),
     )
     replace(ssl, SSLSocket=SecureSocket)
-    replace(ssl.SSLContext, wrap_bio=_without_dates, wrap_socket=partialmethod(SecureSocket))
+    replace(ssl.SSLContext, wrap_bio=_wrap_bio_without_date_check, wrap_socket=partialmethod(SecureSocket))
     replace(select, poll=Poll)
     replace(
         os,
         pipe2=open_pair,
-        read=_also_for_pipes(os.read, Socket.recv),
-        write=_also_for_pipes(os.write, Socket.send),
-        close=_also_for_pipes(os.close, Socket.close),
+        read=_dispatch_by_descriptor(os.read, Socket.recv),
+        write=_dispatch_by_descriptor(os.write, Socket.send),
+        close=_dispatch_by_descriptor(os.close, Socket.close),
     )

@@ -11,7 +11,16 @@ from collections.abc import Callable
 from math import inf
 from typing import Any
 
-from chaos.sim.machine.scheduler import WORLD, Process, Thread, ignore, monotonic_time, numbered, replace, wall_time
+from chaos.sim.machine.scheduler import (
+    WORLD,
+    Process,
+    Thread,
+    deterministic_id,
+    do_nothing,
+    monotonic_time,
+    replace,
+    wall_time,
+)
 
 _module_locks: list["Lock"] = []
 """The locks that were created at import time. All simulated processes share them, so they must be released when their
@@ -45,7 +54,7 @@ class Lock:
             WORLD.wake_all(self._waiters)
 
     def __hash__(self) -> int:
-        return numbered(self)  # the default would let addresses in memory decide the order of a set of locks
+        return deterministic_id(self)  # the default would let addresses in memory decide the order of a set of locks
 
     def locked(self) -> bool:
         return self.holder is not None
@@ -63,7 +72,7 @@ def _release_module_locks(process: Process) -> None:
             lock.release()
 
 
-def _start(thread: Any) -> None:
+def _start_thread(thread: Any) -> None:
     def run() -> None:
         thread.run()
         thread.ended.set()
@@ -72,7 +81,7 @@ def _start(thread: Any) -> None:
     WORLD.start_thread(run)
 
 
-def _at_wall_time[T](convert: Callable[[float], T]) -> Callable[..., T]:
+def _defaulting_to_wall_time[T](convert: Callable[[float], T]) -> Callable[..., T]:
     return lambda seconds=None: convert(wall_time() if seconds is None else seconds)
 
 
@@ -82,12 +91,12 @@ def install() -> None:
     replace(threading, Lock=Lock, _allocate_lock=Lock, _CRLock=reentrant, _time=monotonic_time)
     replace(
         threading.Thread,
-        __hash__=numbered,  # a thread pool joins its threads in set order, which must be deterministic
-        start=_start,
-        join=lambda thread, timeout=None: ignore(thread.ended.wait(timeout)),
+        __hash__=deterministic_id,  # a thread pool joins its threads in set order, which must be deterministic
+        start=_start_thread,
+        join=lambda thread, timeout=None: do_nothing(thread.ended.wait(timeout)),
         is_alive=lambda thread: hasattr(thread, "ended") and not thread.ended.is_set(),
     )
-    WORLD.on_end.append(_release_module_locks)
+    WORLD.exit_callbacks.append(_release_module_locks)
     replace(queue, SimpleQueue=vars(queue)["_PySimpleQueue"], time=monotonic_time)
     strftime, seed = time.strftime, random.Random.seed
     replace(
@@ -97,7 +106,7 @@ def install() -> None:
         sleep=WORLD.sleep,
         clock_gettime=lambda clock: wall_time() if clock == time.CLOCK_REALTIME else monotonic_time(),
         strftime=lambda form, moment=None: strftime(form, moment or time.gmtime()),
-        **dict.fromkeys(("gmtime", "localtime"), _at_wall_time(time.gmtime)),
+        **dict.fromkeys(("gmtime", "localtime"), _defaulting_to_wall_time(time.gmtime)),
         **dict.fromkeys(("monotonic", "perf_counter"), monotonic_time),
         **dict.fromkeys(("monotonic_ns", "perf_counter_ns"), lambda: int(monotonic_time() * 1e9)),
         **dict.fromkeys(("process_time", "thread_time"), lambda: 0.0),
@@ -106,4 +115,4 @@ def install() -> None:
     replace(random, _urandom=WORLD.random.randbytes)
     replace(random.Random, seed=lambda self, a=None: seed(self, WORLD.random.getrandbits(64) if a is None else a))
     gc.disable()  # a garbage collection would run one simulated process's finalizers in another
-    replace(gc, enable=ignore, collect=ignore, freeze=ignore)
+    replace(gc, enable=do_nothing, collect=do_nothing, freeze=do_nothing)

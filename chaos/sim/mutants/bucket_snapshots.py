@@ -12,17 +12,17 @@ from msgspec.structs import replace
 from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate_rewrites import simulate_bucket_snapshots
 from metaraft.protocol.commands.transactions import RenameObject, Transact
-from metaraft.protocol.jobs import mark_of
+from metaraft.protocol.jobs import version_fingerprint
 from metaraft.protocol.model import Inline
 from metaraft.rows.bucket_snapshots import timeline
-from metaraft.rows.bucket_snapshots.versions import is_covered
-from metaraft.rows.bucket_snapshots.view import View
-from metaraft.rows.jobs import object_in
+from metaraft.rows.bucket_snapshots.versions import must_preserve
+from metaraft.rows.bucket_snapshots.view import BucketView
+from metaraft.rows.jobs import current_object_in_view
 from metaraft.state import jobs, objects, versions
 from metaraft.state import transactions as operations
 from metaraft.state.bucket_snapshots import history, snapshots, trimming
 from metaraft.state.counters import Counters
-from metaraft.state.jobs import Steps
+from metaraft.state.jobs import JobStepApplier
 from metaraft.state.transactions import UndoLog
 from metaraft.state.trash import release_body
 
@@ -57,49 +57,51 @@ def _(*_: Any) -> None:
     """a refused transaction keeps the effects of its earlier operations"""
 
 
-@_snapshot_mutant("ignores a check", operations, "unmet", _ATOMIC)
+@_snapshot_mutant("ignores a check", operations, "check_condition", _ATOMIC)
 def _(*_: Any) -> None:
     """a failed condition of a check or a rename does not abort its transaction"""
 
 
-def _release_no_body(original: Any, counters: Counters, bucket: Any, found: Any) -> Any:
+def _release_without_body(original: Any, counters: Counters, bucket: Any, found: Any) -> Any:
     return original(counters, bucket, replace(found, version=replace(found.version, body=Inline(b""))))
 
 
-@_snapshot_mutant("keeps no references", versions, "_remove", _EXACT, (trimming, "release_version", _release_no_body))
-def _(original: Any, counters: Counters, place: Any, found: Any, revision: int) -> Any:
+@_snapshot_mutant(
+    "keeps no references", versions, "_delete_version_row", _EXACT, (trimming, "release_version", _release_without_body)
+)
+def _(original: Any, counters: Counters, location: Any, found: Any, revision: int) -> Any:
     """an old version that a snapshot keeps releases its chunks immediately, instead of when it is trimmed"""
-    released = original(counters, place, found, revision)
-    is_kept = is_covered(place.bucket, found.version.revision)
-    return release_body(counters, place.bucket.space, found.version.body) if is_kept else released
+    released = original(counters, location, found, revision)
+    is_kept = must_preserve(location.bucket, found.version.revision)
+    return release_body(counters, location.bucket.space, found.version.body) if is_kept else released
 
 
-@_snapshot_mutant("trims under a snapshot", trimming, "is_shown", _EXACT)
+@_snapshot_mutant("trims under a snapshot", trimming, "is_needed_by_snapshot", _EXACT)
 def _(original: Any, rows: Any, revisions: list[int], *rest: Any) -> Any:
     """trimming of old versions ignores the oldest snapshot"""
     return original(rows, revisions[1:], *rest)
 
 
-@_snapshot_mutant("trims within the window", history, "oldest_time", _EXACT)
+@_snapshot_mutant("trims within the window", history, "oldest_history_time", _EXACT)
 def _(original: Any, bucket: Any, *rest: Any) -> Any:
     """trimming of old versions treats the bucket's history as half of its configured length"""
     return original(replace(bucket, history_ms=bucket.history_ms // 2), *rest)
 
 
-@_snapshot_mutant("reads one revision too far", View, "__init__", _EXACT)
-def _(original: Any, self: View, rows: Any, bucket: Any, revision: int | None) -> None:
+@_snapshot_mutant("reads one revision too far", BucketView, "__init__", _EXACT)
+def _(original: Any, self: BucketView, rows: Any, bucket: Any, revision: int | None) -> None:
     """a snapshot or point in time also shows the first change after it"""
     original(self, rows, bucket, revision and revision + 1)
 
 
-@_snapshot_mutant("reads one millisecond too early", timeline, "_revision_at_time", _EXACT)
+@_snapshot_mutant("reads one millisecond too early", timeline, "_resolve_history_time", _EXACT)
 def _(original: Any, rows: Any, bucket: Any, time_ms: int, *rest: Any) -> Any:
     """a read at a point in time omits the changes made in that same millisecond"""
     earlier = original(rows, bucket, time_ms - 1, *rest)
     return earlier if isinstance(earlier, int) else original(rows, bucket, time_ms, *rest)
 
 
-@_snapshot_mutant("forgets previous tags", objects, "keep_former", _EXACT)
+@_snapshot_mutant("forgets previous tags", objects, "preserve_attributes", _EXACT)
 def _(*_: Any) -> None:
     """tags that are set later also appear in older snapshots"""
 
@@ -109,18 +111,23 @@ def _(*_: Any) -> None:
     """a trimmed version never releases its chunk references"""
 
 
-@_snapshot_mutant("trims nothing after a removal", snapshots, "with_sweep", _FREED)
+@_snapshot_mutant("trims nothing after a removal", snapshots, "extend_sweep", _FREED)
 def _(_original: Any, unchanged: Any, *_: Any) -> Any:
     """versions that only a removed snapshot needed are never freed"""
     return unchanged
 
 
 @_snapshot_mutant(
-    "restores over a newer write", Steps, "take", "restore: a write after the start of the restore is kept"
+    "restores over a newer write",
+    JobStepApplier,
+    "apply_step",
+    "restore: a write after the start of the restore is kept",
 )
-def _(original: Any, self: Steps, step: Any, counts: Any) -> Any:
+def _(original: Any, self: JobStepApplier, step: Any, counts: Any) -> Any:
     """a restore overwrites objects that a client has written since the restore began"""
-    return original(self, replace(step, target=mark_of(object_in(self.views()[1], step.key))), counts)
+    return original(
+        self, replace(step, target=version_fingerprint(current_object_in_view(self.views()[1], step.key))), counts
+    )
 
 
 @_snapshot_mutant(

@@ -8,36 +8,36 @@ from chaos.sim.cluster.process import Process
 from chaos.sim.mutants.mutant import mutant
 from chaos.sim.simulate import simulate_scenario
 from metaraft.direct import notices
-from metaraft.direct.notices import NoticeWriter
+from metaraft.direct.notices import NoticeEncoder
 from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.protocol.command_and_query import Command
 from metaraft.raft.core import CoreStatus
 from metaraft.state.machine import decode_batch
 
-_note_keys = UnappliedKeys.note_proposed
+_original_record_proposed = UnappliedKeys.record_proposed
 
 
-def _note_when_executed(original: Any, self: Process, number: int) -> None:
+def _record_keys_at_execution(original: Any, self: Process, number: int) -> None:
     if number == self._slices:
         for index in range(self.database.applied + 1, self._commit + 1):
             if data := self.journal.entry(index).data:
-                _note_keys(self.logic.unapplied, index, decode_batch(data))
-        self._publish()
+                _original_record_proposed(self.logic.unapplied, index, decode_batch(data))
+        self._publish_notice()
     original(self, number)
 
 
 @mutant(
     "names keys when executed",
     UnappliedKeys,
-    "note_proposed",
+    "record_proposed",
     "an earlier version of Trilith",
-    (Process, "_execute_entries", _note_when_executed),
+    (Process, "_execute_entries", _record_keys_at_execution),
 )
 def _(*_: Any) -> None:
     """the leader's notice lists a key only when it executes the write, which a follower may have applied earlier"""
 
 
-@mutant("reads unapplied keys directly", notices, "_may_lack", "direct reads, condition 3")
+@mutant("reads unapplied keys directly", notices, "_may_lack_write_to", "direct reads, condition 3")
 def _(*_: Any) -> bool:
     """a key is read directly although the database may lack a write to it"""
     return False
@@ -49,34 +49,34 @@ def _(*_: Any) -> tuple[str, ...]:
     return ()
 
 
-@mutant("reads directly without a majority", notices, "confirmed_leader", "direct reads, condition 1")
+@mutant("reads directly without a majority", notices, "find_leader_current_for_key", "direct reads, condition 1")
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     """a direct reader trusts the leader's notice without confirmation from a majority"""
     return original([notice and notice._replace(majority=1) for notice in found], key, not_before)
 
 
-@mutant("offers a database that lags", NoticeWriter, "encode", "direct reads, the notice")
-def _(original: Any, self: NoticeWriter, status: CoreStatus, _applied: int, *rest: Any, **named: Any) -> Any:
+@mutant("offers a database that lags", NoticeEncoder, "encode", "direct reads, the notice")
+def _(original: Any, self: NoticeEncoder, status: CoreStatus, _applied: int, *rest: Any, **named: Any) -> Any:
     """a new leader's database is read before it has applied the entries of earlier terms"""
     return original(self, status, status.commit, *rest, **named)
 
 
-@mutant("trusts a follower that lags", UnappliedKeys, "after", "direct reads on several hosts")
+@mutant("trusts a follower that lags", UnappliedKeys, "keys_changed_after", "direct reads on several hosts")
 def _(_original: Any, self: UnappliedKeys, _index: int) -> int:
     """the leader's notice lists the keys that its own database lacks, not the keys that the follower's lacks"""
     return self.keys
 
 
-@mutant("takes answers of any member", notices, "answers_hold", "direct reads without a database")
+@mutant("takes answers of any member", notices, "is_leader_answer_current", "direct reads without a database")
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     """a direct reader accepts a member's answer although the notices confirm another member as the leader"""
-    return original(found, key, not_before) or (found[0] and notices.leader_of_majority(found, not_before))
+    return original(found, key, not_before) or (found[0] and notices.find_confirmed_leader(found, not_before))
 
 
 @mutant(
     "takes answers without a majority",
     notices,
-    "answers_hold",
+    "is_leader_answer_current",
     "direct reads without a database",
     simulator=partial(simulate_scenario, "stale reads"),
 )
@@ -91,7 +91,7 @@ def _(original: Any, notice: Any, index: int) -> Any:
     return original(notice, index - 1)
 
 
-@mutant("lists without a majority", notices, "read_index", "direct listings")
+@mutant("lists without a majority", notices, "confirmed_read_index", "direct listings")
 def _(original: Any, found: Any, not_before: float) -> Any:
     """a listing trusts the leader's commit index without confirmation from a majority"""
     return original([notice and notice._replace(majority=1) for notice in found], not_before)

@@ -10,12 +10,12 @@ import trio
 
 from api.steward import garbage_collector, garbage_queues
 from api.steward.garbage_collector import GarbageCollector
-from api.steward.garbage_queues import DeletionQueues, Skipped
-from api.steward.garbage_round import Rest, Round
+from api.steward.garbage_queues import DeletionQueues, SkippedGarbage
+from api.steward.garbage_round import GarbageRound, Throttle
 from api.steward.orphans import OrphanSweep
 from chaos.sim.garbage import overwrites, scenarios
-from chaos.sim.mutants.mutant import Faulty, mutant
-from chunkd.store.seen_revisions import SHARDS, Shard
+from chaos.sim.mutants.mutant import FaultyFunction, mutant
+from chunkd.store.seen_revisions import SHARDS, RevisionShard
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.chunks import MarkGarbage
 from metaraft.state import chunks
@@ -24,114 +24,126 @@ _SOURCE = "garbage collection"
 _TWO_HOURS = partial(overwrites.simulate, seconds=7200, horizon_s=3600, shards=1)
 
 
-def _found_by(scenario: scenarios.Scenario, name: str, owner: Any, attribute: str) -> Callable[[Faulty], Faulty]:
+def _scenario_mutant(
+    scenario: scenarios.Scenario, name: str, owner: Any, attribute: str
+) -> Callable[[FaultyFunction], FaultyFunction]:
     return mutant(name, owner, attribute, _SOURCE, simulator=partial(scenarios.simulate, scenario=scenario))
 
 
-@mutant("forgets the newest puts", Shard, "note", _SOURCE, simulator=_TWO_HOURS)
-def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
+@mutant("forgets the newest puts", RevisionShard, "record", _SOURCE, simulator=_TWO_HOURS)
+def _(original: Any, self: RevisionShard, prefix: bytes, seen: int) -> None:
     """after a million puts, a daemon forgets all acknowledgements and treats every chunk as recently written"""
     original(self, prefix, seen)
     if len(self.revisions) > 1_000_000 // SHARDS:
         self.drop_oldest(len(self.revisions))
 
 
-@_found_by(scenarios.late_deletion, "forgets without a floor", Shard, "drop_oldest")
-def _(_: Any, self: Shard, count: int) -> None:
+@_scenario_mutant(scenarios.check_late_deletion, "forgets without a floor", RevisionShard, "drop_oldest")
+def _(_: Any, self: RevisionShard, count: int) -> None:
     """a daemon drops old acknowledgements without raising the revision that it assumes for unknown chunks"""
     self._remove(0, count)
 
 
-@_found_by(scenarios.late_deletion, "shares the last revision", Shard, "note")
-def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
+@_scenario_mutant(scenarios.check_late_deletion, "shares the last revision", RevisionShard, "record")
+def _(original: Any, self: RevisionShard, prefix: bytes, seen: int) -> None:
     """chunks with the same id prefix share the last acknowledged revision, instead of the highest"""
-    if (index := self._index(prefix)) is not None:
+    if (index := self._index_of(prefix)) is not None:
         self._remove(index, index + 1)
     original(self, prefix, seen)
 
 
-@_found_by(scenarios.late_deletion, "drops a batch unchecked", chunks, "_drop_holders")
+@_scenario_mutant(scenarios.check_late_deletion, "drops a batch unchecked", chunks, "_drop_holders")
 def _(original: Any, counters: Any, space: int, dropped: Any, _horizon: int) -> Any:
     """`DropGarbage` removes disks from the metadata of a chunk that was referenced again"""
     return original(counters, space, dropped, None)
 
 
-@_found_by(scenarios.reuse_in_queue, "deletes under the newest horizon", garbage_queues, "next_batch")
+@_scenario_mutant(
+    scenarios.check_reuse_of_queued_garbage, "deletes under the newest horizon", garbage_queues, "next_batch"
+)
 def _(original: Any, queue: Any) -> Any:
     """a queued replica is deleted with a later garbage collection horizon than it was marked with"""
     return max(mark.horizon for mark in queue.values()), original(queue)[1]
 
 
-@_found_by(scenarios.no_garbage, "sends the horizon only with garbage", garbage_collector, "send_horizon")
+@_scenario_mutant(
+    scenarios.check_acknowledgements_expire, "sends the horizon only with garbage", garbage_collector, "send_horizon"
+)
 async def _(*_: Any) -> None:
     """a daemon that has no garbage never drops old acknowledgements from memory"""
 
 
-@_found_by(scenarios.pause, "sends no horizon in the pause", GarbageCollector, "step_in_pause")
+@_scenario_mutant(
+    scenarios.check_paused_cluster, "sends no horizon in the pause", GarbageCollector, "step_while_paused"
+)
 async def _(*_: Any) -> None:
     """the daemons of a paused cluster never drop old acknowledgements from memory"""
 
 
-@_found_by(scenarios.long_marking, "holds the horizon while marking", MetaCalls, "commit")
+@_scenario_mutant(scenarios.check_horizon_during_slow_marking, "holds the horizon while marking", MetaCalls, "commit")
 async def _(original: Any, self: MetaCalls, command: Any) -> Any:
     """the garbage collection horizon stops advancing during a large backlog"""
     only_raises = isinstance(command, MarkGarbage) and command.limit == 1
     return await original(self, msgspec.structs.replace(command, horizon=0) if only_raises else command)
 
 
-@_found_by(scenarios.slow_disk, "waits for the slowest disk", DeletionQueues, "needs_more")
+@_scenario_mutant(scenarios.check_slow_disk, "waits for the slowest disk", DeletionQueues, "needs_more")
 def _(original: Any, self: DeletionQueues, disks: set[bytes]) -> bool:
     """the steward marks more garbage only when the deletion queues of all disks are running low"""
     return all(original(self, {disk_id}) for disk_id in disks)
 
 
-@_found_by(scenarios.slow_disk, "works in turns", GarbageCollector, "_run_period")
-async def _(original: Any, self: GarbageCollector, round_: Round, queues: DeletionQueues) -> bool:
+@_scenario_mutant(scenarios.check_slow_disk, "works in turns", GarbageCollector, "_run_period")
+async def _(original: Any, self: GarbageCollector, round_: GarbageRound, queues: DeletionQueues) -> bool:
     """lowering reference counts and marking garbage wait until all deletions have finished"""
     await original(self, round_, queues)
     await round_.wait_until(lambda: not round_.running)
     return True
 
 
-@_found_by(scenarios.slow_disk, "forgets skipped replicas", DeletionQueues, "_skip")
+@_scenario_mutant(scenarios.check_slow_disk, "forgets skipped replicas", DeletionQueues, "_skip_replica")
 def _(*_: Any) -> None:
     """garbage that did not fit into a deletion queue is not marked again"""
 
 
-@_found_by(scenarios.backlog, "rests despite a backlog", Rest, "after")
-async def _(_: Any, _self: Rest, work_s: float) -> None:
+@_scenario_mutant(scenarios.check_deletion_backlog, "rests despite a backlog", Throttle, "pause_after")
+async def _(_: Any, _self: Throttle, work_s: float) -> None:
     """the collector always pauses three times as long as it worked, even with a backlog"""
     await trio.sleep(3 * work_s)
 
 
-@_found_by(scenarios.down_disk, "keeps no cursor", garbage_collector, "garbage_cursor")
+@_scenario_mutant(scenarios.check_down_disk, "keeps no cursor", garbage_collector, "garbage_cursor")
 def _(*_: Any) -> bytes:
     """every round marks the garbage of a disk that is down again"""
     return b""
 
 
-@_found_by(scenarios.down_disk, "ignores a returning disk", GarbageCollector, "_unusable")
+@_scenario_mutant(scenarios.check_down_disk, "ignores a returning disk", GarbageCollector, "_unusable_disks")
 def _(_: Any, self: GarbageCollector, _queues: DeletionQueues) -> set[bytes]:
     """the garbage of a disk is not marked again when the disk returns"""
     return self._registered
 
 
-@_found_by(scenarios.backup, "passes a backup's hold", GarbageCollector, "_holds")
+@_scenario_mutant(
+    scenarios.check_backup_holds_garbage, "passes a backup's hold", GarbageCollector, "_backup_hold_revisions"
+)
 async def _(*_: Any) -> list[int]:
     """the collector's cursor skips garbage that a running backup still holds"""
     return []
 
 
-@_found_by(scenarios.restart, "forgets refused deletions", Skipped, "note_kept")
+@_scenario_mutant(
+    scenarios.check_daemon_restart, "forgets refused deletions", SkippedGarbage, "record_refused_deletion"
+)
 def _(*_: Any) -> None:
     """a deletion that a daemon has refused is never retried with a later horizon"""
 
 
-@_found_by(scenarios.late_acknowledgement, "never marks all garbage", GarbageCollector, "_maybe_mark_all")
+@_scenario_mutant(scenarios.check_late_acknowledgement, "never marks all garbage", GarbageCollector, "_maybe_mark_all")
 async def _(*_: Any) -> None:
     """the collector's cursor does not return to the start once an hour"""
 
 
-@_found_by(scenarios.surplus, "forgets dropped replicas", OrphanSweep, "note_dropped")
+@_scenario_mutant(scenarios.check_surplus_replicas, "forgets dropped replicas", OrphanSweep, "schedule_deletion")
 def _(*_: Any) -> None:
     """replicas that repair has dropped are not deleted until the next sweep for orphans"""

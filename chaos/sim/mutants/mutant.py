@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from chaos.sim.simulate import Outcome, simulate
 
-type Faulty = Callable[..., Any]
+type FaultyFunction = Callable[..., Any]
 """A buggy replacement for a function of the product. It is called with the original function, followed by the
 arguments."""
 
@@ -21,8 +21,8 @@ class Mutant(NamedTuple):
     source: str
     owner: Any
     attribute: str
-    faulty: Faulty
-    also: tuple[tuple[Any, str, Faulty], ...] = ()
+    faulty: FaultyFunction
+    also: tuple[tuple[Any, str, FaultyFunction], ...] = ()
     """Additional (owner, attribute, replacement) patches, for a bug that more than one rule prevents."""
     simulate: Callable[[int], Outcome] = simulate
     """The simulator that must find this mutant."""
@@ -32,11 +32,11 @@ class Mutant(NamedTuple):
         """Patch the bug into the product for the duration of the context."""
         with contextlib.ExitStack() as stack:
             for owner, attribute, faulty in ((self.owner, self.attribute, self.faulty), *self.also):
-                stack.enter_context(patch.object(owner, attribute, _replacement(vars(owner)[attribute], faulty)))
+                stack.enter_context(patch.object(owner, attribute, _bind_original(vars(owner)[attribute], faulty)))
             yield
 
 
-def _replacement(original: Any, faulty: Faulty) -> Any:
+def _bind_original(original: Any, faulty: FaultyFunction) -> Any:
     def call(*arguments: Any, **named: Any) -> Any:
         return faulty(original, *arguments, **named)
 
@@ -51,13 +51,13 @@ def mutant(
     owner: Any,
     attribute: str,
     source: str,
-    *also: tuple[Any, str, Faulty],
+    *also: tuple[Any, str, FaultyFunction],
     simulator: Callable[[int], Outcome] = simulate,
-) -> Callable[[Faulty], Faulty]:
+) -> Callable[[FaultyFunction], FaultyFunction]:
     """Return a decorator that registers a function as a mutant. The function's docstring states what the mutant
     breaks."""
 
-    def register(faulty: Faulty) -> Faulty:
+    def register(faulty: FaultyFunction) -> FaultyFunction:
         assert faulty.__doc__ is not None
         MUTANTS.append(Mutant(name, faulty.__doc__, source, owner, attribute, faulty, also, simulator))
         return faulty

@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from api.runtime.workers.throttle import Pace, SharedPace
+from api.runtime.workers.throttle import BandwidthLimiter, SharedBandwidthLimiter
 from api.steward.repair import replicas
-from api.steward.repair.located import Located
-from api.steward.repair.progress import Progress
+from api.steward.repair.located import LocatedChunk
+from api.steward.repair.progress import RepairProgressTracker
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import Repair
 from api.steward.repair.scanner import Scanner
@@ -40,9 +40,12 @@ def _(*_: Any) -> None:
 
 
 @_repair_mutant(
-    "stays on the other disks", Progress, "scan", "repair: replicas move to the replacement disk afterwards"
+    "stays on the other disks",
+    RepairProgressTracker,
+    "scan",
+    "repair: replicas move to the replacement disk afterwards",
 )
-async def _(original: Any, self: Progress, scan: Any, *more: Any) -> Any:
+async def _(original: Any, self: RepairProgressTracker, scan: Any, *more: Any) -> Any:
     """placement is not recomputed although the set of disks has changed"""
     return await original(self, replace(scan, places_all=False), *more)
 
@@ -50,7 +53,7 @@ async def _(original: Any, self: Progress, scan: Any, *more: Any) -> Any:
 @_repair_mutant(
     "copies under an old revision",
     Repair,
-    "_refresh",
+    "_refresh_revision",
     "repair: a copy commits before the garbage collection horizon passes it",
 )
 async def _(*_: Any) -> None:
@@ -58,50 +61,53 @@ async def _(*_: Any) -> None:
 
 
 @_repair_mutant(
-    "has a ceiling for each steward", SharedPace, "wait", "repair: the rate limit applies to the entire cluster"
+    "has a ceiling for each steward",
+    SharedBandwidthLimiter,
+    "wait",
+    "repair: the rate limit applies to the entire cluster",
 )
 async def _(_: Any, *arguments: Any) -> None:
     """each steward repairs at the full rate that is allowed for the cluster"""
-    await Pace.wait(*arguments)
+    await BandwidthLimiter.wait(*arguments)
 
 
-@_repair_mutant("repairs alone", Progress, "_is_large", _SLICES)
+@_repair_mutant("repairs alone", RepairProgressTracker, "_is_large", _SLICES)
 async def _(*_: Any) -> bool:
     """the steward that holds the lease does all the repair work alone"""
     return False
 
 
-@_repair_mutant("passes unfinished pages", Scanner, "_advance", _SLICES)
+@_repair_mutant("passes unfinished pages", Scanner, "_advance_cursor", _SLICES)
 async def _(original: Any, self: Scanner, part: Any, cursor: Any, _earlier: Any, passed: Any) -> None:
     """the scan cursor advances past a page whose copies are still in progress"""
     await original(self, part, cursor, (), passed)
 
 
-@_repair_mutant("forgets the cursors", SharedScans, "_load", _SLICES)
+@_repair_mutant("forgets the cursors", SharedScans, "_load_slices", _SLICES)
 async def _(original: Any, self: SharedScans, scan: Any) -> Any:
     """a steward that takes over a slice of the scan starts it again from the beginning"""
     return [SliceScan(part.number, part.scan) for part in await original(self, scan)]
 
 
-@_repair_mutant("discards a search", Reconciler, "_search", _SLICES)
+@_repair_mutant("discards a search", Reconciler, "_run_search", _SLICES)
 async def _(original: Any, self: Reconciler, scan: Any, disks: Any) -> None:
     """a second disk failure, or a new lease holder, restarts the search for lost replicas from the beginning"""
     await original(self, replace(scan, number=0), disks)
 
 
-@_repair_mutant("ends with the first slice", Progress, "_read_slices", _REPORTS)
-async def _(original: Any, self: Progress, number: int) -> Any:
+@_repair_mutant("ends with the first slice", RepairProgressTracker, "_read_slices", _REPORTS)
+async def _(original: Any, self: RepairProgressTracker, number: int) -> Any:
     """a replica scan counts as complete although some of its slices have not finished"""
     return (await original(self, number))[0], True
 
 
-@_repair_mutant("trusts a daemon that did not answer", Reconciler, "_missed", _REPORTS)
+@_repair_mutant("trusts a daemon that did not answer", Reconciler, "_unresponsive_during_scan", _REPORTS)
 def _(*_: Any) -> Any:
     """a replica scan counts as complete although a daemon did not respond in time"""
     return ()
 
 
-@_repair_mutant("trusts the rows", Located, "is_sound", _REPORTS)
+@_repair_mutant("trusts the rows", LocatedChunk, "is_healthy", _REPORTS)
 def _(*_: Any) -> bool:
     """a routine replica scan trusts the metadata, and overlooks a file that has vanished"""
     return True

@@ -33,7 +33,7 @@ from chaos.sim.mutants.mutant import MUTANTS, Mutant
 SEEDS = 200
 """The number of seeds within which each mutant must be found."""
 
-_HOW_CHARACTERS = 160
+_MESSAGE_CHARACTERS_MAX = 160
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -50,7 +50,7 @@ class Finding(msgspec.Struct, frozen=True):
 _decode = msgspec.json.Decoder(Finding).decode
 
 
-def run(mutant: Mutant, seeds: Iterable[int]) -> Finding:
+def search_for_mutant(mutant: Mutant, seeds: Iterable[int]) -> Finding:
     """Plant the mutant, run seeds until one violates an invariant, and return the result."""
     tried, seed = 0, -1
     with mutant.planted():
@@ -59,19 +59,19 @@ def run(mutant: Mutant, seeds: Iterable[int]) -> Finding:
             broken = mutant.simulate(seed).broken
             if broken:
                 invariant, _, how = broken.partition(": ")
-                return Finding(mutant.name, tried, seed, invariant, how[:_HOW_CHARACTERS])
+                return Finding(mutant.name, tried, seed, invariant, how[:_MESSAGE_CHARACTERS_MAX])
     return Finding(mutant.name, tried, seed)
 
 
-def named(names: Sequence[str]) -> list[Mutant]:
+def mutants_by_name(names: Sequence[str]) -> list[Mutant]:
     """Return the mutants with these names, or all mutants if `names` is empty. Raises KeyError for an unknown name."""
     known = {mutant.name: mutant for mutant in MUTANTS}
     return [known[name] for name in names] if names else list(MUTANTS)
 
 
-def side_by_side(names: Sequence[str], seeds: int, jobs: int) -> list[Finding]:
+def search_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[Finding]:
     """Search for the named mutants in `jobs` parallel processes, and return the results in order."""
-    names = [mutant.name for mutant in named(names)]
+    names = [mutant.name for mutant in mutants_by_name(names)]
     command = [sys.executable, "-P", "-m", "chaos", "mutants", "--json", "--seeds", str(seeds)]
     running = [
         # Runs our own `chaos` package.
@@ -88,7 +88,7 @@ def side_by_side(names: Sequence[str], seeds: int, jobs: int) -> list[Finding]:
     return [findings[name] for name in names]
 
 
-def table(findings: Iterable[Finding]) -> str:
+def format_table(findings: Iterable[Finding]) -> str:
     """Format the results as a Markdown table."""
     known = {mutant.name: mutant for mutant in MUTANTS}
     lines = ["| Mutant | What it breaks | Known from | Seeds needed | Seed | Found by |", "|---|---|---|---|---|---|"]

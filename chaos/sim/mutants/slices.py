@@ -7,7 +7,7 @@ from typing import Any
 
 import trio
 
-from api.runtime.workers.throttle import Pace, SharedPace
+from api.runtime.workers.throttle import BandwidthLimiter, SharedBandwidthLimiter
 from api.steward import lease as steward_lease
 from api.steward.lease import StewardLease
 from chaos.sim.mutants.mutant import mutant
@@ -25,13 +25,13 @@ _FAIR = "slices: each running steward gets a fair share"
 _LEVEL = "slices: from feature level 4 on, holding the lease does not grant any slices"
 
 
-@_slice_mutant("gives out held slices", slices, "_free", _ALONE)
+@_slice_mutant("gives out held slices", slices, "_unassigned_slices", _ALONE)
 def _(original: Any, held: Any) -> Any:
     """the slices that the first steward holds are treated as free, and given to another steward"""
     return original(held[1:] or held)
 
 
-@_slice_mutant("ends a share early", slices, "is_current", _ALONE)
+@_slice_mutant("ends a share early", slices, "is_unexpired", _ALONE)
 def _(original: Any, counters: Any, renewed_ms: int) -> Any:
     """a working steward loses its share of the slices when it is late for a single renewal"""
     return original(counters, renewed_ms - 6000)
@@ -55,25 +55,25 @@ def _(*_: Any) -> bool:
     return True
 
 
-@_slice_mutant("overlooks the holder of the lease", slices, "_awaits_lease_holder", _ALONE)
+@_slice_mutant("overlooks the holder of the lease", slices, "_must_wait_for_lease_holder", _ALONE)
 def _(*_: Any) -> bool:
     """slices are handed out while the lease holder still works on all keys, as it does below feature level 4"""
     return False
 
 
-@_slice_mutant("renews a share by its name", slices, "_is_named", _EPOCH)
+@_slice_mutant("renews a share by its name", slices, "_is_senders_share", _EPOCH)
 def _(_original: Any, one: Any, command: Any) -> Any:
     """a late renewal, or a new process with the same name, can change a steward's share of the slices"""
     return one.holder == command.holder
 
 
-@_slice_mutant("accepts an expired share", slices, "_has_slices", _EPOCH)
+@_slice_mutant("accepts an expired share", slices, "_epoch_has_slices", _EPOCH)
 def _(_original: Any, _counters: Any, epoch: int) -> bool:
     """a steward's commands are applied although its share of the slices has expired"""
     return epoch > LEASE_EPOCH_MAX
 
 
-@_slice_mutant("keeps the share of a dead steward", slices, "is_current", _FAIR)
+@_slice_mutant("keeps the share of a dead steward", slices, "is_unexpired", _FAIR)
 def _(*_: Any) -> bool:
     """the slices of a dead steward never expire"""
     return True
@@ -85,34 +85,36 @@ def _(original: Any, held: Any, own: Any) -> Any:
     return original(held, own) | own.share.slices
 
 
-@_slice_mutant("accepts the lease for slices", slices, "_has_slices", _LEVEL)
+@_slice_mutant("accepts the lease for slices", slices, "_epoch_has_slices", _LEVEL)
 def _(original: Any, counters: Any, epoch: int) -> Any:
     """the commands of a steward from an earlier release, which has no slices, are applied"""
-    return original(counters, epoch) or epoch == lease.lease_of(counters).epoch
+    return original(counters, epoch) or epoch == lease.read_lease(counters).epoch
 
 
-@_slice_mutant("lists work for an earlier release", backlogs, "share_to_list", _LEVEL)
+@_slice_mutant("lists work for an earlier release", backlogs, "share_for_query", _LEVEL)
 def _(original: Any, rows: Any, epoch: int | None) -> Any:
     """a steward from an earlier release gets the keys of all slices"""
     return original(rows, epoch or 0)
 
 
-@_slice_mutant("leaves the lease to an earlier release", lease, "_has_shares", _LEVEL)
+@_slice_mutant("leaves the lease to an earlier release", lease, "_has_unexpired_shares", _LEVEL)
 def _(*_: Any) -> bool:
     """a steward from an earlier release, which has no share of the slices, keeps the lease"""
     return False
 
 
-@_slice_mutant("paces each steward alone", SharedPace, "wait", "slices: a rate limit applies to the entire cluster")
+@_slice_mutant(
+    "paces each steward alone", SharedBandwidthLimiter, "wait", "slices: a rate limit applies to the entire cluster"
+)
 def _(_original: Any, *arguments: Any) -> Any:
     """each steward uses the full rate that is allowed for the cluster"""
-    return Pace.wait(*arguments)
+    return BandwidthLimiter.wait(*arguments)
 
 
 @_slice_mutant(
     "clears the errors of others",
     replication,
-    "with_obstacle",
+    "replace_obstacle",
     "slices: each steward's share records its own replication error",
 )
 def _(original: Any, counters: Any, obstacles: Any, epoch: int, text: str) -> Any:

@@ -10,20 +10,20 @@ from unittest.mock import patch
 
 from api.core.data.replica_reader import Sink
 from api.core.data.stripe_reader import StripeReader
-from api.core.data.stripe_sources import Window
+from api.core.data.stripe_sources import DecodingWindow
 from api.host.backup import saved, stores
 from api.host.folders import forks
 from api.host.joining import newcomer
 from api.steward.orphans import OrphanSweep
-from chaos.sim.machine.scheduler import EPOCH_S, ignore
-from chaos.sim.mutants.mutant import Faulty, mutant
+from chaos.sim.machine.scheduler import EPOCH_S, do_nothing
+from chaos.sim.mutants.mutant import FaultyFunction, mutant
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_whole import Request, simulate
 from chunkd.store import compaction
 from chunkd.store.compaction import Compaction
 from chunkd.store.locks import GroupFsync
 from chunkd.store.pack_writer import PackWriter
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from chunkd.store.writer import FileWriter
 from cluster.disk import Disk
@@ -31,15 +31,17 @@ from cluster.limits import BLOCK_BYTES
 from metaraft.direct import reader
 from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
-from metaraft.mirror.effects import effect_of
-from metaraft.mirror.writer import Writer
+from metaraft.mirror.effects import classify_entry
+from metaraft.mirror.writer import MirrorWriter
 from metaraft.raft.messages import VoteResponse
-from metaraft.rows.tree import Gaps
+from metaraft.rows.tree import GapVerifier
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.ready_loop import ReadyLoop
 
 
-def _mutant(name: str, owner: Any, attribute: str, source: str, choices: str) -> Callable[[Faulty], Faulty]:
+def _whole_product_mutant(
+    name: str, owner: Any, attribute: str, source: str, choices: str
+) -> Callable[[FaultyFunction], FaultyFunction]:
     def simulator(seed: int) -> Outcome:
         ((_, result),) = simulate([Request(seed, choices=tuple(choices.split()), mutant=name)])
         return Outcome(seed, 0, result.virtual_s, 0, result.counts, result.broken)
@@ -47,21 +49,23 @@ def _mutant(name: str, owner: Any, attribute: str, source: str, choices: str) ->
     return mutant(name, owner, attribute, source, simulator=simulator)
 
 
-def _leaving_out(call: str, original: Any, self: Any, *arguments: Any) -> Any:
+def _call_without_disk_operation(call: str, original: Any, self: Any, *arguments: Any) -> Any:
     """Call the method `original` of an object after patching its disk to permanently ignore the operation `call`."""
     self._disk = copy.copy(self._disk)
     setattr(self._disk, call, lambda *_: None)
     return original(self, *arguments)
 
 
-@_mutant("acks a pack before its sync", PackWriter, "_write", "packs", "one-folder power-cut")
+@_whole_product_mutant("acks a pack before its sync", PackWriter, "_write_records", "packs", "one-folder power-cut")
 def _(original: Any, self: PackWriter, *arguments: Any) -> None:
     """a batch of pack records is synced only when the next batch is written"""
     self._folder.disk.fdatasync(self._fd)
-    _leaving_out("fdatasync", original, self, *arguments)
+    _call_without_disk_operation("fdatasync", original, self, *arguments)
 
 
-@_mutant("votes before its sync", ReadyLoop, "_begin_step", "Raft, figure 2", "four-drives cut-after-vote")
+@_whole_product_mutant(
+    "votes before its sync", ReadyLoop, "_begin_step", "Raft, figure 2", "four-drives cut-after-vote"
+)
 def _(original: Any, self: ReadyLoop, inbox: Any) -> Any:
     """a member sends a vote before the vote is synced to its journal"""
     ready = original(self, inbox)
@@ -71,7 +75,9 @@ def _(original: Any, self: ReadyLoop, inbox: Any) -> Any:
     return ready
 
 
-@_mutant("removes a pack too early", Compaction, "_copy_some", "packs", "one-folder cut-after-removal")
+@_whole_product_mutant(
+    "removes a pack too early", Compaction, "_copy_next_records", "packs", "one-folder cut-after-removal"
+)
 def _(original: Any, self: Compaction, job: Any, *, is_low: bool) -> None:
     """a pack compaction removes the source pack before the copied records are durable"""
     packs = self._packs
@@ -80,7 +86,7 @@ def _(original: Any, self: Compaction, job: Any, *, is_low: bool) -> None:
         if (
             sum(record.size for record in job.records if record not in job.deleted) < compaction.STEP_BYTES
         ):  # the compaction finishes in this single step
-            self._folder.layout.pack(job.pack.id).unlink()
+            self._folder.layout.pack_path(job.pack.id).unlink()
             self._folder.disk.sync_directory(self._folder.layout.packs)
         packs.writer.append(chunks)
 
@@ -90,45 +96,47 @@ def _(original: Any, self: Compaction, job: Any, *, is_low: bool) -> None:
     original(faulty, job, is_low=is_low)
 
 
-@_mutant("deletes beyond the horizon", Store, "delete", "garbage collection", "one-folder late-deletion")
+@_whole_product_mutant("deletes beyond the horizon", Store, "delete", "garbage collection", "one-folder late-deletion")
 def _(original: Any, self: Store, names: Any, _horizon: int) -> Any:
     """the chunk store deletes a chunk that was stored again after the garbage collection horizon"""
     return original(self, names, 1 << 62)
 
 
-@_mutant("does not sync a pack's name", PackWriter, "_pack_for", "packs", "one-folder power-cut")
+@_whole_product_mutant("does not sync a pack's name", PackWriter, "_pack_for", "packs", "one-folder power-cut")
 def _(*arguments: Any) -> Any:
     """records are acknowledged in a new pack whose directory has not been synced"""
-    return _leaving_out("sync_directory", *arguments)
+    return _call_without_disk_operation("sync_directory", *arguments)
 
 
-@_mutant("does not sync a chunk's file", FileWriter, "sync", "chunk store", "one-folder power-cut")
+@_whole_product_mutant("does not sync a chunk's file", FileWriter, "sync", "chunk store", "one-folder power-cut")
 def _(*arguments: Any) -> Any:
     """a large chunk's file gets its final name before its data is durable"""
-    return _leaving_out("fdatasync", *arguments)
+    return _call_without_disk_operation("fdatasync", *arguments)
 
 
-@_mutant("syncs one file of a group", Store, "_finish_files", "chunk store", "one-folder power-cut large")
+@_whole_product_mutant("syncs one file of a group", Store, "_finish_files", "chunk store", "one-folder power-cut large")
 def _(original: Any, self: Store, writers: Any, seen: int) -> Any:
     """only the first file in a group of chunk files is synced"""
     for writer in writers[1:]:
-        _leaving_out("fdatasync", ignore, writer)
+        _call_without_disk_operation("fdatasync", do_nothing, writer)
     return original(self, writers, seen)
 
 
-@_mutant("does not sync a chunk's name", GroupFsync, "sync", "chunk store", "one-folder power-cut")
+@_whole_product_mutant("does not sync a chunk's name", GroupFsync, "sync", "chunk store", "one-folder power-cut")
 def _(*_: Any) -> None:
     """a large chunk is acknowledged before its directory is synced"""
 
 
-@_mutant("does not sync the journal", Journal, "sync", "Raft, figure 2", "one-folder power-cut")
+@_whole_product_mutant("does not sync the journal", Journal, "sync", "Raft, figure 2", "one-folder power-cut")
 def _(original: Any, self: Journal) -> None:
     """a command is acknowledged while its log entry is only in the page cache"""
     with patch.object(self._disk, "fdatasync"):
         original(self)
 
 
-@_mutant("repeats a failed sync", Disk, "fdatasync", "fsync failures (ATC 2020)", "one-folder failed-sync")
+@_whole_product_mutant(
+    "repeats a failed sync", Disk, "fdatasync", "fsync failures (ATC 2020)", "one-folder failed-sync"
+)
 def _(original: Any, self: Disk, fd: int) -> None:
     """a failed sync is retried, and the retry succeeds without storing the data that the first sync lost"""
     try:
@@ -137,88 +145,118 @@ def _(original: Any, self: Disk, fd: int) -> None:
         original(self, fd)
 
 
-@_mutant("does not sync a backup", stores, "sync_directory", "backups", "one-folder backup")
+@_whole_product_mutant("does not sync a backup", stores, "sync_directory", "backups", "one-folder backup")
 def _(*_: Any) -> None:
     """a backup is reported as successful before its directory entries are durable"""
 
 
-@_mutant("lets a mirror fall behind", Writer, "_take", "mirrors", "one-folder recovery")
-def _(original: Any, self: Writer, commit: int) -> None:
+@_whole_product_mutant(
+    "lets a mirror fall behind", MirrorWriter, "_read_pending_entries", "mirrors", "one-folder recovery"
+)
+def _(original: Any, self: MirrorWriter, commit: int) -> None:
     """a metadata mirror lacks the last hundred log entries"""
-    original(self, max(self._taken, commit - 100))
+    original(self, max(self._last_read_index, commit - 100))
 
 
-@_mutant("founds a second cluster", newcomer, "why_not_founder", "autojoin", "three-hosts emptied")
+@_whole_product_mutant("founds a second cluster", newcomer, "reason_to_wait", "autojoin", "three-hosts emptied")
 def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
     """a host that comes back empty founds a new cluster because no other host responds"""
     # The first start of the cluster is not affected.
     return original(own, others, silent) if others or time.time() < EPOCH_S + 5 else None
 
 
-@_mutant("takes any record for a valid replica", Store, "_has_verified", "packs", "four-drives flipped-bits")
-def _(original: Any, self: Store, name: Name, seen: int) -> Any:
+@_whole_product_mutant(
+    "takes any record for a valid replica", Store, "_has_valid_replica", "packs", "four-drives flipped-bits"
+)
+def _(original: Any, self: Store, name: ChunkName, seen: int) -> Any:
     """a put of a small chunk that has a corrupt record is acknowledged and not written, so the replica never heals"""
     return (self.packs.is_loaded and self.packs.table.find(name) is not None) or original(self, name, seen)
 
 
-@_mutant("lists without waiting", reader, "has_applied", "direct listings", "three-hosts cold-pages")
+@_whole_product_mutant("lists without waiting", reader, "has_applied", "direct listings", "three-hosts cold-pages")
 def _(*_: Any) -> bool:
     """an API process lists from the database on its host before the database has applied the read index"""
     return True
 
 
-@_mutant("skips the first entry that a follower lacks", UnappliedKeys, "after", "reads", "three-hosts slow-links")
+@_whole_product_mutant(
+    "skips the first entry that a follower lacks",
+    UnappliedKeys,
+    "keys_changed_after",
+    "reads",
+    "three-hosts slow-links",
+)
 def _(original: Any, self: UnappliedKeys, index: int) -> Any:
     """the leader's notice omits the keys of one entry, so a direct read at a follower misses an acknowledged write"""
     return original(self, index + 1)
 
 
-@_mutant(
+@_whole_product_mutant(
     "cuts a decoded piece from the start of its block",
     StripeReader,
-    "_pass_from_window",
+    "_forward_from_decoding_window",
     "stripes",
     "four-drives coded flipped-bits",
 )
-async def _(original: Any, self: StripeReader, window: Window, index: int, at: int, stop: int, sink: Sink) -> Any:
+async def _(
+    original: Any, self: StripeReader, window: DecodingWindow, index: int, at: int, stop: int, sink: Sink
+) -> Any:
     """a range that begins inside a block of a failed fragment gets verified bytes from the wrong offset"""
     inside = at % BLOCK_BYTES
     return await original(self, window, index, at - inside, stop - inside, sink)
 
 
-@_mutant("judges a mirror's backlog by its last entry", Writer, "_take", "mirrors", "one-folder recovery")
-def _(original: Any, self: Writer, commit: int) -> Any:
+@_whole_product_mutant(
+    "judges a mirror's backlog by its last entry",
+    MirrorWriter,
+    "_read_pending_entries",
+    "mirrors",
+    "one-folder recovery",
+)
+def _(original: Any, self: MirrorWriter, commit: int) -> Any:
     """a mirror keeps changes only in memory if a routine log entry follows them, and is still reported as current"""
     original(self, commit)
-    self._effect = effect_of(self._pending[-1].data)
+    self._effect = classify_entry(self._pending[-1].data)
 
 
-@_mutant("backs up only the first scheme", saved, "chunk_schemes", "backups", "four-drives coded backup")
+@_whole_product_mutant("backs up only the first scheme", saved, "chunk_schemes", "backups", "four-drives coded backup")
 def _(original: Any, *arguments: Any) -> Any:
     """a backup saves only the chunks of one storage scheme, and reports no loss"""
     return list(original(*arguments))[:1]
 
 
-@_mutant(
-    "mistakes a healthy chunk for an under-replicated one", OrphanSweep, "_short", "garbage", "four-drives absent-disk"
+@_whole_product_mutant(
+    "mistakes a healthy chunk for an under-replicated one",
+    OrphanSweep,
+    "_under_replicated_chunks",
+    "garbage",
+    "four-drives absent-disk",
 )
 async def _(original: Any, self: OrphanSweep, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> Any:
     """the orphan sweep compares with <= instead of <, so it never frees a surplus replica of a referenced chunk"""
     return await original(self, {chunk_id: (copies + 1, holders) for chunk_id, (copies, holders) in needed.items()})
 
 
-@_mutant("takes a fork's folder for its own", forks, "knows", "forks", "four-drives forked-copy rotated-key encrypted")
+@_whole_product_mutant(
+    "takes a fork's folder for its own",
+    forks,
+    "includes_settled_generation",
+    "forks",
+    "four-drives forked-copy rotated-key encrypted",
+)
 def _(*_: Any) -> bool:
     """a server takes its keys from the newest folder, even if that folder is from a forked copy of the cluster"""
     return True
 
 
-@_mutant("lets a fork take part in Raft", PeerHistories, "_contradicts", "forks", "three-hosts forked-copy")
+@_whole_product_mutant(
+    "lets a fork take part in Raft", PeerHistories, "_conflicts_with", "forks", "three-hosts forked-copy"
+)
 def _(*_: Any) -> bool:
     """a member exchanges votes and entries with a member of a forked copy of the cluster"""
     return False
 
 
-@_mutant("believes a damaged page", Gaps, "verify", "corruption", "one-folder damaged-page")
+@_whole_product_mutant("believes a damaged page", GapVerifier, "verify", "corruption", "one-folder damaged-page")
 def _(*_: Any) -> None:
     """a read does not verify the database pages between two rows, so a corrupt row count makes a row seem absent"""

@@ -19,16 +19,16 @@ from collections.abc import Sequence
 
 import msgspec
 
-from chaos.sim.oracle.journal_model import Twin, WatchedJournal
-from chaos.sim.oracle.model import same
+from chaos.sim.oracle.journal_model import JournalModel, WatchedJournal
+from chaos.sim.oracle.model import results_equal
 from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
-from chaos.sim.oracle.model_queries import agrees, expected_answer
+from chaos.sim.oracle.model_queries import expected_answer, matches_model
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE, Membership, decode_change, is_batch
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Membership, decode_change, is_command_batch
 from metaraft.raft.messages import Message, RequestVote, VoteResponse
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
@@ -54,7 +54,7 @@ class InvariantChecker:
     Raft or linearizability."""
 
     def __init__(self, slots: Sequence[int], membership: Membership) -> None:
-        self.twins = {slot: Twin() for slot in slots}
+        self.journal_models = {slot: JournalModel() for slot in slots}
         self.counts: Counter[str] = Counter()
         self.committed: list[Entry] = [Entry(1, 0, b"")]  # log entry 1 is at list position 0
         self.seen_index = 1
@@ -63,7 +63,8 @@ class InvariantChecker:
         """The highest log index that any member has applied."""
         self.membership = membership
         """The committed membership."""
-        self._in_force = dict.fromkeys(slots, membership)  # the membership that each member used after its last step
+        # The membership that each member used after its last step.
+        self._active_memberships = dict.fromkeys(slots, membership)
         self._alone = len(slots) == 1
         self._leaders: dict[int, tuple[int, int]] = {}
         self._entries: dict[tuple[int, int], tuple[bytes, int | None]] = {}
@@ -73,13 +74,13 @@ class InvariantChecker:
         self._expected: dict[int, list[tuple[bytes, Result]]] = {}
         self._results: dict[int, list[bytes]] = {}
         self._models: list[tuple[int, SnapshotModel]] = [(1, SnapshotModel())]
-        self._places: dict[bytes, int] = {}
-        self._given: dict[bytes, dict[bytes, int]] = {}
+        self._index_by_key: dict[bytes, int] = {}
+        self._results_by_key: dict[bytes, dict[bytes, int]] = {}
         self._denied: set[bytes] = set()
 
     # ---- logs and elections
 
-    def added(self, entry: Entry, prev_term: int | None) -> None:
+    def on_entry_added(self, entry: Entry, prev_term: int | None) -> None:
         """Check log matching for an entry that a member has added to its log.
 
         A single-member cluster is exempt: after a crash it may add a different entry at the same index, because no
@@ -91,16 +92,16 @@ class InvariantChecker:
         if known != (entry.data, prev_term):
             raise Violation("log matching", f"log entry {entry.index} of term {entry.term} differs between members")
 
-    def opened(self, slot: int, journal: WatchedJournal) -> None:
+    def on_journal_opened(self, slot: int, journal: WatchedJournal) -> None:
         """Check that a journal that a member has just opened contains everything that was synced, and nothing that was
         never written."""
-        difference = self.twins[slot].difference(journal)
+        difference = self.journal_models[slot].reconcile_after_restart(journal)
         if difference is not None:
             raise Violation("durability", f"S{slot}: {difference}")
         for index in range(max(journal.first_index + 1, journal.last_index - 20), journal.last_index + 1):
-            self.added(journal.entry(index), journal.term_at(index - 1))
+            self.on_entry_added(journal.entry(index), journal.term_at(index - 1))
 
-    def sent(self, slot: int, to: int, message: Message) -> None:
+    def on_message_sent(self, slot: int, to: int, message: Message) -> None:
         """Check a message that a member has sent: a member may vote for only one candidate in a term."""
         match message:
             case RequestVote():
@@ -113,23 +114,23 @@ class InvariantChecker:
         if known != voted:
             raise Violation("election safety", f"S{slot} voted for both S{known} and S{voted} in term {message.term}")
 
-    def stepped(self, slot: int, pid: int, status: CoreStatus, journal: WatchedJournal) -> None:
+    def on_step(self, slot: int, pid: int, status: CoreStatus, journal: WatchedJournal) -> None:
         """Check a member's leadership and its new commits after a step of its Ready loop."""
-        before, self._in_force[slot] = self._in_force[slot], status.membership
-        is_unsynced = self.twins[slot].term != status.term and _is_majority({slot}, status.membership)
+        before, self._active_memberships[slot] = self._active_memberships[slot], status.membership
+        is_unsynced = self.journal_models[slot].term != status.term and _is_majority({slot}, status.membership)
         if status.state == "leader" and not is_unsynced:
             self._check_leader(slot, pid, status.term, journal, before)
-            self._check_matches(slot, status, journal)
+            self._check_match_indexes(slot, status, journal)
         for index in range(len(self.committed) + 1, status.commit + 1):
             # Uses the old membership, because a step commits before it changes members.
-            self._commit(journal.entry(index), status.term, before)
+            self._on_commit(journal.entry(index), status.term, before)
 
-    def _check_matches(self, slot: int, status: CoreStatus, journal: WatchedJournal) -> None:
+    def _check_match_indexes(self, slot: int, status: CoreStatus, journal: WatchedJournal) -> None:
         """Check that each entry that a leader counts as replicated is on the follower's disk, unless the follower has a
         newer term."""
         for other, index in status.match.items():
-            twin, term = self.twins[other], journal.term_at(index)
-            if index and term is not None and twin.term <= status.term and not twin.holds(index, term):
+            twin, term = self.journal_models[other], journal.term_at(index)
+            if index and term is not None and twin.term <= status.term and not twin.has_durable_entry(index, term):
                 raise Violation(
                     "log matching",
                     f"leader S{slot} counts entry {index} as replicated to S{other}, which does not have it on disk",
@@ -156,19 +157,21 @@ class InvariantChecker:
         elif known != (slot, pid):
             raise Violation("election safety", f"S{known[0]} and S{slot} both led term {term}")
 
-    def _commit(self, entry: Entry, term: int, membership: Membership) -> None:
+    def _on_commit(self, entry: Entry, term: int, membership: Membership) -> None:
         """Check that a newly committed entry is on the disks of a majority, and execute it on the model."""
         assert entry.index == len(self.committed) + 1
-        holders = [slot for slot, twin in self.twins.items() if twin.holds(entry.index, entry.term)]
+        holders = [
+            slot for slot, twin in self.journal_models.items() if twin.has_durable_entry(entry.index, entry.term)
+        ]
         if not _is_majority({*holders}, membership):
             raise Violation(
                 "durability", f"entry {entry.index} is committed, but is only on the disks of members {holders}"
             )
         self.committed.append(entry)
         self._committed_in.append(term)
-        if entry.data[:1] == CHANGE:
+        if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
             change = decode_change(entry.data)
-            self.membership = self.membership.changed(change, entry.index)
+            self.membership = self.membership.with_change(change, entry.index)
             self.counts[f"committed changes: {type(change).__name__}"] += 1
         self._execute_on_model(entry)
 
@@ -176,11 +179,11 @@ class InvariantChecker:
 
     def _execute_on_model(self, entry: Entry) -> None:
         """Compute the expected results of a log entry with the reference model."""
-        if not is_batch(entry.data):
+        if not is_command_batch(entry.data):
             return
         model = self._models[-1][1].copy()
         batch = _decode_batch(entry.data)
-        model.begin(batch.state_time_ms, batch.reading)
+        model.begin_entry(batch.state_time_ms, batch.reading)
         expected: list[tuple[bytes, Result]] = []
         for raw in batch.envelopes:
             envelope = _decode_envelope(raw)
@@ -191,12 +194,12 @@ class InvariantChecker:
                     raise Violation(
                         "outcomes", f"entry {entry.index} contains a command that was reported to its client as failed"
                     )
-                self._places.setdefault(envelope.key, entry.index)
-        model.end()
+                self._index_by_key.setdefault(envelope.key, entry.index)
+        model.end_entry()
         self._expected[entry.index] = expected
         self._models.append((entry.index, model))
 
-    def executed(self, slot: int, entries: Sequence[Entry], results: Sequence[Sequence[bytes]]) -> None:
+    def on_executed(self, slot: int, entries: Sequence[Entry], results: Sequence[Sequence[bytes]]) -> None:
         """Check that the entries that a member has executed are the committed ones, and that their results are
         correct."""
         for entry, encoded in zip(entries, results, strict=True):
@@ -207,26 +210,26 @@ class InvariantChecker:
                 )
             found, known = list(encoded), self._results.get(entry.index)
             if known is None:
-                self._compare(slot, entry.index, found)
+                self._compare_with_model(slot, entry.index, found)
             elif known != found:
                 raise Violation(
                     "state machine safety",
                     f"S{slot} computed different results for entry {entry.index} than another member",
                 )
 
-    def _compare(self, slot: int, index: int, found: list[bytes]) -> None:
+    def _compare_with_model(self, slot: int, index: int, found: list[bytes]) -> None:
         """Compare the results from the first execution of an entry with the results of the model."""
         expected = self._expected.pop(index, [])
         for (key, mine), encoded in zip(expected, found, strict=True):
             theirs = _decode_result.decode(encoded)
-            if not same(mine, theirs):
+            if not results_equal(mine, theirs):
                 raise Violation(
                     "exactly once", f"S{slot} computed {theirs} for entry {index}, but the model expects {mine}"
                 )
-            self._given.setdefault(key, {}).setdefault(encoded, index)
+            self._results_by_key.setdefault(key, {}).setdefault(encoded, index)
         self._results[index] = found
 
-    def applied(self, slot: int, index: int, set_hash: int) -> None:
+    def on_applied(self, slot: int, index: int, set_hash: int) -> None:
         """Check that a member's rows after a database commit equal the rows of every other member at the same index."""
         self.applied_index = max(self.applied_index, index)
         if self._hashes.setdefault(index, set_hash) != set_hash:
@@ -236,28 +239,30 @@ class InvariantChecker:
 
     # ---- responses to clients
 
-    def acknowledged(self, key: bytes, result: bytes) -> None:
+    def on_acknowledged(self, key: bytes, result: bytes) -> None:
         """Check that the result that a client received is a result that its command really had."""
-        given = self._given.get(key, {})
+        given = self._results_by_key.get(key, {})
         if result not in given:
             got, results = _decode_result.decode(result), [_decode_result.decode(one) for one in given]
             raise Violation("outcomes", f"a client received {got}, but the actual results of its command are {results}")
         self.seen_index = max(self.seen_index, given[result])
         self.counts["acknowledged commands"] += 1
 
-    def denied(self, key: bytes) -> None:
+    def on_reported_as_failed(self, key: bytes) -> None:
         """Record that a client was told that its command did not take effect, and check that it has not.
 
         The command must never take effect later either.
         """
-        if key in self._places:
+        if key in self._index_by_key:
             raise Violation(
                 "outcomes",
-                f"a client was told that its command failed, but entry {self._places[key]} contains the command",
+                f"a client was told that its command failed, but entry {self._index_by_key[key]} contains the command",
             )
         self._denied.add(key)
 
-    def read(self, query: AnyQuery, answer: QueryResult | Failed, must_see: int, counted_as: str = "reads") -> None:
+    def check_read(
+        self, query: AnyQuery, answer: QueryResult | Failed, must_see: int, counted_as: str = "reads"
+    ) -> None:
         """Check that the answer to a read is linearizable. `must_see` is the highest index that any client had observed
         when the read began."""
         models = self._models
@@ -265,7 +270,7 @@ class InvariantChecker:
         while models[first][0] > must_see:
             first -= 1
         for index, model in models[first:]:
-            if agrees(model, query, answer):
+            if matches_model(model, query, answer):
                 self.seen_index = max(self.seen_index, index)
                 self.counts[counted_as] += 1
                 return

@@ -12,10 +12,10 @@ from metaraft.journal.records import RECORD_BYTES
 from metaraft.raft.log import Entry
 
 
-class Watch(Protocol):
+class JournalObserver(Protocol):
     """An observer that is notified of each entry that a journal adds."""
 
-    def added(self, entry: Entry, prev_term: int | None) -> None:
+    def on_entry_added(self, entry: Entry, prev_term: int | None) -> None:
         """Handle an entry that a member has added to its log."""
 
 
@@ -25,7 +25,7 @@ class _Change(NamedTuple):
     other: int | None
 
 
-class Twin:
+class JournalModel:
     """A model of what one member's journal must keep across a crash: the terms of the entries from index `first` on,
     the current term and the vote."""
 
@@ -41,21 +41,21 @@ class Twin:
         """The index of the last durable log entry."""
         return self.first + len(self.terms) - 1
 
-    def holds(self, index: int, term: int) -> bool:
+    def has_durable_entry(self, index: int, term: int) -> bool:
         """Return whether the entry is durable in this journal, or was durable before the log was compacted."""
         return index < self.first or (index <= self.last_index and self.terms[index - self.first] == term)
 
-    def change(self, kind: str, number: int, other: int | None = None) -> None:
+    def record_change(self, kind: str, number: int, other: int | None = None) -> None:
         """Record a change to the journal that is not durable yet."""
         self.pending.append(_Change(kind, number, other))
 
-    def synced(self) -> None:
+    def mark_synced(self) -> None:
         """Mark all pending changes as durable."""
         for change in self.pending:
-            self._make(change)
+            self._apply_change(change)
         self.pending = []
 
-    def _make(self, change: _Change) -> None:
+    def _apply_change(self, change: _Change) -> None:
         kind, number, other = change
         if kind == "add":
             self.terms.append(other or 0)
@@ -71,7 +71,7 @@ class Twin:
         del self.terms[: max(0, first - self.first)]
         self.first = max(self.first, first)
 
-    def difference(self, journal: Journal) -> str | None:
+    def reconcile_after_restart(self, journal: Journal) -> str | None:
         """Describe how a journal that was just opened differs from every state that it may legally have.
 
         If it matches one of these states, update the model to that state and return None.
@@ -82,7 +82,7 @@ class Twin:
         )
         for change in (None, *self.pending):
             if change is not None:
-                self._make(change)
+                self._apply_change(change)
             terms = self.terms[max(0, journal.first_index - self.first) :] if self.first <= journal.first_index else []
             if (terms, self.term, self.voted_for) == (kept, journal.term, journal.voted_for):
                 self.cut(journal.first_index)
@@ -97,13 +97,13 @@ class Twin:
 class WatchedJournal(Journal):
     """The real journal, extended to report every change to its durability model in `twin`."""
 
-    twin: Twin
-    watch: Watch
+    twin: JournalModel
+    watch: JournalObserver
     synced_ranges: list[tuple[Path, int]]
     """The segment files, each with the number of bytes that were synced when the journal was opened. The journal must
     detect any flipped bit in these ranges."""
 
-    def begin(self, twin: Twin, watch: Watch) -> None:
+    def attach_model(self, twin: JournalModel, watch: JournalObserver) -> None:
         """Attach the durability model and the observer to a journal that was just opened."""
         self.twin, self.watch = twin, watch
         active = self._active
@@ -115,28 +115,28 @@ class WatchedJournal(Journal):
     def add(self, index: int, term: int, data: bytes) -> None:
         prev_term = self.term_at(index - 1)
         super().add(index, term, data)
-        self.twin.change("add", index, term)
-        self.watch.added(Entry(index, term, data), prev_term)
+        self.twin.record_change("add", index, term)
+        self.watch.on_entry_added(Entry(index, term, data), prev_term)
 
     def truncate_from(self, index: int) -> None:
         if index <= self.last_index:
-            self.twin.change("truncate", index)
+            self.twin.record_change("truncate", index)
         super().truncate_from(index)
 
     def reset(self, index: int, term: int) -> None:
         super().reset(index, term)
-        self.twin.change("reset", index, term)
+        self.twin.record_change("reset", index, term)
 
     def set_term(self, term: int, voted_for: int | None) -> None:
         if (term, voted_for) != (self.term, self.voted_for):
-            self.twin.change("term", term, voted_for)
+            self.twin.record_change("term", term, voted_for)
         super().set_term(term, voted_for)
 
     def sync(self) -> None:
         super().sync()
-        self.twin.synced()
+        self.twin.mark_synced()
 
-    def cut(self, below_index: int, segments_max: int | None = None) -> bool:
-        more = super().cut(below_index, segments_max)
+    def compact(self, below_index: int, segments_max: int | None = None) -> bool:
+        more = super().compact(below_index, segments_max)
         self.twin.cut(self.first_index)
         return more

@@ -12,27 +12,27 @@ from typing import Any, NamedTuple, Self
 
 import msgspec
 
-from metaraft.protocol.clock import Clock, Reading
+from metaraft.protocol.clock import Clock, ClockReading
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
-from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.chunks import Ack, MarkGarbage, ReleaseChunkReferences, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, DeleteObject, DeleteObjects, PutObject
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.envelope import Envelope
-from metaraft.protocol.model import Assembled, Bucket, Chunk, Disk, PartHead, Parts, Replicated, Upload, Version
+from metaraft.protocol.model import AssembledBody, Bucket, Chunk, Disk, PartHead, Parts, Replicated, Upload, Version
 from metaraft.protocol.results import (
     BucketDone,
     DeletionDone,
-    Dereferenced,
     Failed,
     GarbageChunk,
     GarbageMarked,
     ObjectDone,
     ObjectsDeleted,
     PartDone,
+    ReferencesReleased,
     Result,
     UploadDone,
 )
@@ -54,27 +54,27 @@ ROWS_MAX = 12
 """The maximum number of rows that one listing reads. It is the `limits.scan_rows_max` of the simulated members."""
 
 
-type PartKept = tuple[PartHead, tuple[bytes, ...]]
+type PartWithChunks = tuple[PartHead, tuple[bytes, ...]]
 """The header of an uploaded part, and the ids of its chunks."""
 
 
-class _Begun(NamedTuple):
+class _OpenUpload(NamedTuple):
     """A multipart upload in progress, with its parts by number."""
 
     bucket: str
     upload: Upload
-    parts: dict[int, PartKept]
+    parts: dict[int, PartWithChunks]
 
 
-class _Completed(NamedTuple):
+class _CompletedUpload(NamedTuple):
     """A completed multipart upload: its ETag, the result of the completion, and its parts in order."""
 
     etag: str
     done: ObjectDone
-    parts: tuple[PartKept, ...]
+    parts: tuple[PartWithChunks, ...]
 
 
-def refused(code: str) -> Failed:
+def refusal_with_code(code: str) -> Failed:
     """Return a refusal with this error code. Its message is empty, because messages are not compared."""
     return Failed("refused", code, "")
 
@@ -83,7 +83,7 @@ def _unavailable(code: str) -> Failed:
     return Failed("unavailable", code, "")
 
 
-def same(one: object, other: object) -> bool:
+def results_equal(one: object, other: object) -> bool:
     """Return whether two command results or query answers are equal, ignoring the messages of refusals."""
     if isinstance(one, Failed) and isinstance(other, Failed):
         return (one.kind, one.code, one.detail) == (other.kind, other.code, other.detail)
@@ -104,12 +104,12 @@ class Model:
         self.bucket_ids = 0
         self.buckets: dict[str, Bucket] = {}
         self.objects: dict[tuple[str, str], Version] = {}
-        self.uploads: dict[bytes, _Begun] = {}
-        self.completed: dict[bytes, _Completed] = {}
+        self.uploads: dict[bytes, _OpenUpload] = {}
+        self.completed: dict[bytes, _CompletedUpload] = {}
         self.chunks: dict[bytes, Chunk] = {}
         self.disks: dict[bytes, Disk] = {}
         self.trash: tuple[bytes, ...] = ()
-        self.known: dict[bytes, Result] = {}
+        self.results_by_key: dict[bytes, Result] = {}
         self._kept: list[tuple[int, int, list[bytes]]] = []
         self._entries = 0
         self._new: list[bytes] = []
@@ -133,21 +133,21 @@ class Model:
 
     # ---- commands
 
-    def begin(self, state_time_ms: int, reading: Reading | None = None) -> None:
+    def begin_entry(self, state_time_ms: int, reading: ClockReading | None = None) -> None:
         """Begin a log entry: advance the clocks, and expire old command results."""
         step_ms = max(0, state_time_ms - self.time_ms)
         self.time_ms += step_ms
         self._results_ms += min(step_ms, reading.elapsed_ms) if reading and self.clock else step_ms
         if reading is not None:
             first = Clock(reading.wall_ms, min(self.time_ms, reading.wall_ms))
-            self.clock = first if self.clock is None else self.clock.after(reading)
-        self.date_ms = self.time_ms if self.clock is None else self.clock.date_ms(self.time_ms)
+            self.clock = first if self.clock is None else self.clock.advanced_by(reading)
+        self.date_ms = self.time_ms if self.clock is None else self.clock.write_timestamp_ms(self.time_ms)
         while self._kept and self._kept[0][0] <= self._results_ms // MINUTE_MS:
             for key in self._kept.pop(0)[2]:
-                del self.known[key]
+                del self.results_by_key[key]
         self._new, self._until_ms = [], 0
 
-    def end(self) -> None:
+    def end_entry(self) -> None:
         """Finish a log entry, and schedule the expiry of the results of its commands."""
         if self._new:
             self._entries += 1
@@ -157,14 +157,14 @@ class Model:
     def execute(self, envelope: Envelope) -> Result:
         """Execute a command, and return its result. A repeated command returns its first result for as long as that
         result is kept."""
-        known = self.known.get(envelope.key)
+        known = self.results_by_key.get(envelope.key)
         if known is not None:
             return known
         if self.time_ms > envelope.not_after_ms:
-            return refused("TooLate")
+            return refusal_with_code("TooLate")
         result = self.apply(envelope.command)
         if not (isinstance(result, Failed) and result.kind == "unavailable"):
-            self.known[envelope.key] = result
+            self.results_by_key[envelope.key] = result
             self._new.append(envelope.key)
             self._until_ms = max(self._until_ms, envelope.not_after_ms)
         return result
@@ -173,7 +173,7 @@ class Model:
         """Apply a command without checking for repetition, and return its result."""
         return _COMMANDS[type(command)](self, command)
 
-    def _revise(self) -> int:
+    def _next_revision(self) -> int:
         self.revision += 1
         return self.revision
 
@@ -185,13 +185,13 @@ class Model:
         if command.disk.disk_id in self.disks:
             return Done(self.revision)
         self.disks[command.disk.disk_id] = command.disk
-        return Done(self._revise())
+        return Done(self._next_revision())
 
     def create_bucket(self, command: CreateBucket) -> Result:
         """Create a bucket with an id that no other bucket has had."""
         if command.name in self.buckets:
-            return refused("BucketAlreadyExists")
-        self._revise()
+            return refusal_with_code("BucketAlreadyExists")
+        self._next_revision()
         self.bucket_ids += 1
         bucket = Bucket(command.name, self.bucket_ids, 1, self.date_ms, command.owner, command.scheme)
         self.buckets[command.name] = bucket
@@ -201,32 +201,32 @@ class Model:
         """Delete an empty bucket, with its uploads if the command allows it."""
         name = command.name
         if name not in self.buckets:
-            return refused("NoSuchBucket")
+            return refusal_with_code("NoSuchBucket")
         uploads = [(up.upload.key.encode(), upload_id) for upload_id, up in self.uploads.items() if up.bucket == name]
         if any(bucket == name for bucket, _ in self.objects) or (uploads and not command.with_uploads):
-            return refused("BucketNotEmpty")
+            return refusal_with_code("BucketNotEmpty")
         for _, upload_id in sorted(uploads):
-            self._end_upload(upload_id)
-        self._free_preserved(name)
+            self._discard_upload(upload_id)
+        self._release_unneeded_versions(name)
         del self.buckets[name]
-        return Done(self._revise())
+        return Done(self._next_revision())
 
-    def _free_preserved(self, bucket: str) -> None:
+    def _release_unneeded_versions(self, bucket: str) -> None:
         """Release the old versions that no snapshot needs. This base model keeps no old versions, so it does
         nothing."""
 
     def put_object(self, command: PutObject) -> Result:
         bucket = self.buckets.get(command.bucket)
         if bucket is None or bucket.bucket_id != command.bucket_id:
-            return refused("NoSuchBucket")
-        if self._unmet(command.bucket, command.key, command.condition):
-            return refused("PreconditionFailed")
+            return refusal_with_code("NoSuchBucket")
+        if self._is_condition_unmet(command.bucket, command.key, command.condition):
+            return refusal_with_code("PreconditionFailed")
         if isinstance(command.body, Parts):
             names = [ref.chunk_id for part in command.body.parts for ref in part.chunks]
-            if not self._refer(names, command.chunks):
+            if not self._add_references(names, command.chunks):
                 return _unavailable("PutAgain")
         version = Version(
-            revision=self._revise(),
+            revision=self._next_revision(),
             created_ms=self.date_ms,
             size=command.size,
             etag=command.etag,
@@ -234,17 +234,17 @@ class Model:
             body=command.body,
             owner=command.owner,
         )
-        return self._replace(command.bucket, command.key, version)
+        return self._replace_object(command.bucket, command.key, version)
 
-    def _replace(self, bucket: str, key: str, version: Version, unlisted: tuple[bytes, ...] = ()) -> ObjectDone:
+    def _replace_object(self, bucket: str, key: str, version: Version, unlisted: tuple[bytes, ...] = ()) -> ObjectDone:
         before = self.objects.get((bucket, key))
         self.objects[bucket, key] = version
         if before is not None:
-            self._end_version(bucket, key, before)
+            self._retire_version(bucket, key, before)
         self.trash += unlisted
         return ObjectDone(version.revision, version.created_ms, version.etag, before is not None, size=version.size)
 
-    def _end_version(self, _bucket: str, _key: str, version: Version, /) -> None:
+    def _retire_version(self, _bucket: str, _key: str, version: Version, /) -> None:
         self.trash += self._references_of(version)
 
     def _references_of(self, version: Version) -> tuple[bytes, ...]:
@@ -252,23 +252,23 @@ class Model:
         match version.body:
             case Parts(parts):
                 return tuple(ref.chunk_id for part in parts for ref in part.chunks)
-            case Assembled(upload_id):
-                return names_of(self.completed.pop(upload_id).parts)
+            case AssembledBody(upload_id):
+                return chunk_ids_of(self.completed.pop(upload_id).parts)
             case _:
                 return ()
 
-    def _unmet(self, bucket: str, key: str, condition: Condition) -> bool:
+    def _is_condition_unmet(self, bucket: str, key: str, condition: Condition) -> bool:
         version = self.objects.get((bucket, key))
         if condition.if_match is not None and (version is None or version.etag not in condition.if_match):
             return True
         return condition.if_none_match is not None and version is not None
 
-    def _refer(self, names: Iterable[bytes], stored: Iterable[StoredChunk]) -> bool:
+    def _add_references(self, names: Iterable[bytes], stored: Iterable[StoredChunk]) -> bool:
         """Add a reference to each chunk in `names`. Return False and change nothing unless each chunk was stored on
         enough disks."""
         fresh: dict[bytes, tuple[int, list[bytes]]] = {}
         for chunk in stored:
-            disks = self._acknowledging(chunk.acks)
+            disks = self._acknowledging_disks(chunk.acks)
             if len(disks) < SCHEME.write_quorum:
                 return False
             fresh[chunk.chunk_id] = chunk.size, disks
@@ -280,7 +280,7 @@ class Model:
             self.chunks[name] = Chunk(size, 1 if before is None else before.count + 1, None, holders)
         return True
 
-    def _acknowledging(self, acks: Iterable[Ack]) -> list[bytes]:
+    def _acknowledging_disks(self, acks: Iterable[Ack]) -> list[bytes]:
         if any(ack.seen < self.horizon for ack in acks):
             return []
         return [ack.disk_id for ack in acks if ack.disk_id in self.disks]
@@ -288,19 +288,19 @@ class Model:
     def delete_object(self, command: DeleteObject) -> Result:
         """Delete an object. Deleting a missing object is not an error."""
         if command.bucket not in self.buckets:
-            return refused("NoSuchBucket")
-        if self._unmet(command.bucket, command.key, command.condition):
-            return refused("PreconditionFailed")
+            return refusal_with_code("NoSuchBucket")
+        if self._is_condition_unmet(command.bucket, command.key, command.condition):
+            return refusal_with_code("PreconditionFailed")
         before = self.objects.pop((command.bucket, command.key), None)
         if before is None:
             return ObjectDone(self.revision, self.date_ms, "", existed=False)
-        self._end_version(command.bucket, command.key, before)
-        return ObjectDone(self._revise(), self.date_ms, "", existed=True)
+        self._retire_version(command.bucket, command.key, before)
+        return ObjectDone(self._next_revision(), self.date_ms, "", existed=True)
 
     def delete_objects(self, command: DeleteObjects) -> Result:
         """Delete several objects, one after another."""
         if command.bucket not in self.buckets:
-            return refused("NoSuchBucket")
+            return refusal_with_code("NoSuchBucket")
         deleted = ObjectsDeleted({}, {}, "off")
         for number, one in enumerate(command.deletions):
             match one and self.delete_object(DeleteObject(command.bucket, one.key, one.condition)):
@@ -312,13 +312,13 @@ class Model:
 
     def create_upload(self, command: CreateUpload) -> Result:
         if command.bucket not in self.buckets:
-            return refused("NoSuchBucket")
-        upload_id = self._revise().to_bytes(8, "big") + command.nonce
+            return refusal_with_code("NoSuchBucket")
+        upload_id = self._next_revision().to_bytes(8, "big") + command.nonce
         upload = Upload(upload_id, command.key, self.date_ms, 0, command.owner, command.content_type)
-        self.uploads[upload_id] = _Begun(command.bucket, upload, {})
+        self.uploads[upload_id] = _OpenUpload(command.bucket, upload, {})
         return UploadDone(upload)
 
-    def begun(self, bucket: str, key: str, upload_id: bytes) -> _Begun | None:
+    def find_open_upload(self, bucket: str, key: str, upload_id: bytes) -> _OpenUpload | None:
         """Return the multipart upload in progress with this bucket, key and id, or None."""
         begun = self.uploads.get(upload_id)
         return begun if begun is not None and (begun.bucket, begun.upload.key) == (bucket, key) else None
@@ -327,89 +327,89 @@ class Model:
         """Add a part to an upload, replacing any part with the same number."""
         bucket = self.buckets.get(command.bucket)
         if bucket is None or bucket.bucket_id != command.bucket_id:
-            return refused("NoSuchBucket")
-        begun = self.begun(command.bucket, command.key, command.upload_id)
+            return refusal_with_code("NoSuchBucket")
+        begun = self.find_open_upload(command.bucket, command.key, command.upload_id)
         if begun is None:
-            return refused("NoSuchUpload")
+            return refusal_with_code("NoSuchUpload")
         names = tuple(ref.chunk_id for ref in command.part.chunks)
-        if not self._refer(names, command.chunks):
+        if not self._add_references(names, command.chunks):
             return _unavailable("PutAgain")
-        self._revise()
+        self._next_revision()
         replaced = begun.parts.get(command.number)
         self.trash += () if replaced is None else replaced[1]
         part, number = command.part, command.number
         head = PartHead(number, self.date_ms, command.etag, part.size, part.md5, part.scheme, len(names))
         upload = msgspec.structs.replace(begun.upload, generation=begun.upload.generation + 1)
-        self.uploads[command.upload_id] = _Begun(begun.bucket, upload, {**begun.parts, number: (head, names)})
+        self.uploads[command.upload_id] = _OpenUpload(begun.bucket, upload, {**begun.parts, number: (head, names)})
         return PartDone(number, self.date_ms, command.etag)
 
     def complete_upload(self, command: CompleteUpload) -> Result:
         """Complete a multipart upload. A repeated completion returns the result of the first."""
         if command.bucket not in self.buckets:
-            return refused("NoSuchBucket")
-        begun = self.begun(command.bucket, command.key, command.upload_id)
+            return refusal_with_code("NoSuchBucket")
+        begun = self.find_open_upload(command.bucket, command.key, command.upload_id)
         if begun is None:
             completed = self.completed.get(command.upload_id)
             version = self.objects.get((command.bucket, command.key))
             if completed is None or version is None or version.revision != completed.done.revision:
-                return refused("NoSuchUpload")
-            return completed.done if completed.etag == command.etag else refused("NoSuchUpload")
+                return refusal_with_code("NoSuchUpload")
+            return completed.done if completed.etag == command.etag else refusal_with_code("NoSuchUpload")
         if command.generation != begun.upload.generation:
             return _unavailable("UploadChanged")
         if any(number not in begun.parts for number in command.parts):
-            return refused("InvalidPart")
-        if self._unmet(command.bucket, command.key, command.condition):
-            return refused("PreconditionFailed")
+            return refusal_with_code("InvalidPart")
+        if self._is_condition_unmet(command.bucket, command.key, command.condition):
+            return refusal_with_code("PreconditionFailed")
         sizes = tuple((number, begun.parts[number][0].size) for number in command.parts)
         version = Version(
-            revision=self._revise(),
+            revision=self._next_revision(),
             created_ms=self.date_ms,
             size=sum(size for _, size in sizes),
             etag=command.etag,
             content_type=begun.upload.content_type,
-            body=Assembled(command.upload_id, sizes),
+            body=AssembledBody(command.upload_id, sizes),
             owner=begun.upload.owner,
         )
         del self.uploads[command.upload_id]
         unlisted = (begun.parts[number] for number in sorted(begun.parts) if number not in command.parts)
-        done = self._replace(command.bucket, command.key, version, names_of(unlisted))
+        done = self._replace_object(command.bucket, command.key, version, chunk_ids_of(unlisted))
         parts = tuple(begun.parts[number] for number in command.parts)
-        self.completed[command.upload_id] = _Completed(command.etag, done, parts)
+        self.completed[command.upload_id] = _CompletedUpload(command.etag, done, parts)
         return done
 
     def abort_upload(self, command: AbortUpload) -> Result:
         if command.bucket not in self.buckets:
-            return refused("NoSuchBucket")
-        if self.begun(command.bucket, command.key, command.upload_id) is None:
-            return refused("NoSuchUpload")
-        return Done(self._end_upload(command.upload_id))
+            return refusal_with_code("NoSuchBucket")
+        if self.find_open_upload(command.bucket, command.key, command.upload_id) is None:
+            return refusal_with_code("NoSuchUpload")
+        return Done(self._discard_upload(command.upload_id))
 
-    def _end_upload(self, upload_id: bytes) -> int:
+    def _discard_upload(self, upload_id: bytes) -> int:
         begun = self.uploads.pop(upload_id)
-        self.trash += names_of(begun.parts[number] for number in sorted(begun.parts))
-        return self._revise()
+        self.trash += chunk_ids_of(begun.parts[number] for number in sorted(begun.parts))
+        return self._next_revision()
 
-    def dereference(self, command: Dereference) -> Result:
+    def dereference(self, command: ReleaseChunkReferences) -> Result:
         """Drop the chunk references that are in the trash, oldest first."""
         if not self.trash:
-            return Dereferenced(0, more=False)
-        revision = self._revise()
+            return ReferencesReleased(0, more=False)
+        revision = self._next_revision()
         down, self.trash = self.trash[: command.limit], self.trash[command.limit :]
         for name in down:
             before = self.chunks[name]
             zero_since = revision if before.count == 1 else None
             self.chunks[name] = msgspec.structs.replace(before, count=before.count - 1, zero_since=zero_since)
-        return Dereferenced(len(down), more=bool(self.trash))
+        return ReferencesReleased(len(down), more=bool(self.trash))
 
     def mark_garbage(self, command: MarkGarbage) -> Result:
         """Mark chunks as garbage if they have had no reference since before the command's horizon."""
         if command.horizon > self.revision:
-            return refused("HorizonTooNew")
+            return refusal_with_code("HorizonTooNew")
         zero = [(chunk.zero_since, name) for name, chunk in self.chunks.items() if chunk.zero_since is not None]
         due = sorted(each for each in zero if each[0] < command.horizon)
         found = due[: command.limit]
         self.horizon = max(self.horizon, command.horizon)
-        self._revise()
+        self._next_revision()
         garbage = []
         for _, name in found:
             chunk = self.chunks[name]
@@ -422,7 +422,7 @@ class Model:
         return GarbageMarked(self.horizon, tuple(garbage), cursor)
 
 
-def names_of(parts: Iterable[PartKept]) -> tuple[bytes, ...]:
+def chunk_ids_of(parts: Iterable[PartWithChunks]) -> tuple[bytes, ...]:
     """Return the chunk ids of the parts, in order."""
     return tuple(name for _, names in parts for name in names)
 
@@ -439,6 +439,6 @@ _COMMANDS: dict[type[Any], Callable[[Model, Any], Result]] = {
     PutPart: Model.put_part,
     CompleteUpload: Model.complete_upload,
     AbortUpload: Model.abort_upload,
-    Dereference: Model.dereference,
+    ReleaseChunkReferences: Model.dereference,
     MarkGarbage: Model.mark_garbage,
 }

@@ -5,10 +5,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, names_of, refused, same
+from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, chunk_ids_of, refusal_with_code, results_equal
 from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
 from metaraft.protocol.bucket_snapshots import Point, alias_of
-from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
+from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
 from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBucket, ListBuckets
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
@@ -17,14 +17,14 @@ from metaraft.protocol.queries.uploads import ListParts, PartsListed
 from metaraft.rows.schema import LEVEL
 
 
-def agrees(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
+def matches_model(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
     """Return whether the model gives this answer to the query.
 
     The `ended` field of a snapshot's version is ignored, because the model does not track it.
     """
     if isinstance(answer, ObjectFound) and answer.version.ended:
         answer = replace(answer, version=replace(answer.version, ended=0))
-    return same(expected_answer(model, query), answer)
+    return results_equal(expected_answer(model, query), answer)
 
 
 def expected_answer(model: SnapshotModel, query: AnyQuery) -> QueryResult:
@@ -33,11 +33,11 @@ def expected_answer(model: SnapshotModel, query: AnyQuery) -> QueryResult:
     return found
 
 
-def _objects_of(model: SnapshotModel, name: str) -> tuple[Bucket | None, Mapping[str, Version]]:
+def _resolve_bucket_and_objects(model: SnapshotModel, name: str) -> tuple[Bucket | None, Mapping[str, Version]]:
     """Resolve a bucket name or a snapshot alias, and return the bucket and the objects that it shows."""
     if name in model.buckets:
         return model.buckets[name], {key: version for (bucket, key), version in model.objects.items() if bucket == name}
-    for taken in model.taken:
+    for taken in model.snapshots:
         if alias_of(bucket := model.buckets[taken.bucket], Point(revision=taken.snapshot.revision)) == name:
             return bucket, taken.objects
     return None, {}
@@ -46,7 +46,7 @@ def _objects_of(model: SnapshotModel, name: str) -> tuple[Bucket | None, Mapping
 def _get_bucket(model: SnapshotModel, query: GetBucket) -> QueryResult:
     bucket = model.buckets.get(query.name)
     if bucket is None:
-        return refused("NoSuchBucket")
+        return refusal_with_code("NoSuchBucket")
     sizes = [version.size for (name, _), version in model.objects.items() if name == query.name]
     return BucketFound(bucket, Usage(sum(sizes), len(sizes)))
 
@@ -58,22 +58,22 @@ def _list_buckets(model: SnapshotModel, _query: ListBuckets) -> QueryResult:
 def _get_object(model: SnapshotModel, query: GetObject) -> QueryResult:
     """Return the current version of an object, its parts if it came from a multipart upload, and the disks that store
     its chunks."""
-    bucket, versions = _objects_of(model, query.bucket)
+    bucket, versions = _resolve_bucket_and_objects(model, query.bucket)
     if bucket is None:
-        return refused("NoSuchBucket")
+        return refusal_with_code("NoSuchBucket")
     version = versions.get(query.key)
     if version is None:
-        return refused("NoSuchKey")
+        return refusal_with_code("NoSuchKey")
     names: tuple[bytes, ...] = ()
     parts: tuple[UploadedPart, ...] = ()
     match version.body if query.with_holders else None:
         case Parts(own):
             names = tuple(ref.chunk_id for part in own for ref in part.chunks)
-        case Assembled(upload_id):
+        case AssembledBody(upload_id):
             completed = model.completed[upload_id].parts
-            parts = tuple(UploadedPart(head, _references(chunks)) for head, chunks in completed)
-            names = names_of(completed)
-    key = query.key if isinstance(version.body, Parts | Assembled) else ""
+            parts = tuple(UploadedPart(head, _chunk_references(chunks)) for head, chunks in completed)
+            names = chunk_ids_of(completed)
+    key = query.key if isinstance(version.body, Parts | AssembledBody) else ""
     holders = {name: model.chunks[name].holders for name in names}
     return ObjectFound(bucket, version, holders, parts, key=key, alias=query.bucket * (query.bucket != bucket.name))
 
@@ -90,33 +90,33 @@ def _get_space(model: SnapshotModel, _query: GetSpace) -> QueryResult:
 def _list_parts(model: SnapshotModel, query: ListParts) -> QueryResult:
     bucket = model.buckets.get(query.bucket)
     if bucket is None:
-        return refused("NoSuchBucket")
-    begun = model.begun(query.bucket, query.key, query.upload_id)
+        return refusal_with_code("NoSuchBucket")
+    begun = model.find_open_upload(query.bucket, query.key, query.upload_id)
     if begun is None:
-        return refused("NoSuchUpload")
+        return refusal_with_code("NoSuchUpload")
     heads = [begun.parts[number][0] for number in sorted(begun.parts) if number > query.after]
     return PartsListed(bucket, begun.upload, tuple(heads[: query.limit]), more=len(heads) > query.limit)
 
 
 def _list_objects(model: SnapshotModel, query: ListObjects) -> QueryResult:
     """Return one page of keys and common prefixes."""
-    bucket, versions = _objects_of(model, query.bucket)
+    bucket, versions = _resolve_bucket_and_objects(model, query.bucket)
     if bucket is None:
-        return refused("NoSuchBucket")
+        return refusal_with_code("NoSuchBucket")
     objects: list[ListedObject] = []
     prefixes: list[str] = []
     last: str | None = None
-    passed = _group(query.after, query) if query.after else None
+    passed = _common_prefix(query.after, query) if query.after else None
     more = False
     for key in sorted(versions):
-        group = _group(key, query)
+        group = _common_prefix(key, query)
         if not key.startswith(query.prefix) or key <= query.after or (group is not None and group == passed):
             continue
         if len(objects) + len(prefixes) == min(query.limit, ROWS_MAX):
             more = True
             break
         if group is None:
-            objects.append(_listed(key, versions[key]))
+            objects.append(_to_listed_object(key, versions[key]))
             last = key
         else:
             prefixes.append(group)
@@ -124,11 +124,11 @@ def _list_objects(model: SnapshotModel, query: ListObjects) -> QueryResult:
     return ObjectsFound(tuple(objects), tuple(prefixes), last if more else None, bucket)
 
 
-def _references(names: Iterable[bytes]) -> tuple[ChunkRef, ...]:
+def _chunk_references(names: Iterable[bytes]) -> tuple[ChunkRef, ...]:
     return tuple(ChunkRef(name, 0, CHUNK_BYTES, CHUNK_BYTES) for name in names)
 
 
-def _group(key: str, query: ListObjects) -> str | None:
+def _common_prefix(key: str, query: ListObjects) -> str | None:
     """Return the common prefix under which a listing groups the key, or None if the key is listed individually."""
     if not query.delimiter or not key.startswith(query.prefix):
         return None
@@ -136,7 +136,7 @@ def _group(key: str, query: ListObjects) -> str | None:
     return query.prefix + head + found if found else None
 
 
-def _listed(key: str, version: Version) -> ListedObject:
+def _to_listed_object(key: str, version: Version) -> ListedObject:
     return ListedObject(
         key, version.revision, version.created_ms, version.size, version.etag, version.content_type, version.owner, None
     )

@@ -9,18 +9,18 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 
 from api.core.data.buffers import SMALL_BYTES, BufferPool
-from api.core.data.chunk_upload import NamedChunk
+from api.core.data.chunk_upload import HashedChunk
 from api.core.data.coding.fragments import Fragment
 from api.core.data.pending_chunks import PendingChunks
 from api.core.data.writer import Writer
 from api.core.encryption.cipher import ObjectKey, PartKey, PartSecret
 from api.core.kms.object_keys import NewKey
-from api.steward.rewrites.content import Paced
+from api.steward.rewrites.content import WaitForRateLimit
 from chaos.sim.chunks.world import World
 from cluster.errors import Unavailable
 from metaraft.protocol.compression import FRAME_BYTES, Frames
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.model import Bucket, ChunkRef, Coded, Part, Scheme, Version
+from metaraft.protocol.model import Bucket, ChunkRef, ErasureCoded, Part, Scheme, Version
 from metaraft.protocol.named_keys import WrappedKey
 
 type Ciphertexts = dict[bytes, tuple[bytes, bytes]]
@@ -28,8 +28,8 @@ type Ciphertexts = dict[bytes, tuple[bytes, bytes]]
 
 
 class SimulatedContent:
-    """A simulated `api.steward.rewrites.content.Content` for one process. Object keys are stored unwrapped in the
-    metadata."""
+    """A simulated `api.steward.rewrites.content.RewriteContent` for one process. Object keys are stored unwrapped in
+    the metadata."""
 
     def __init__(self, world: World, writer: Writer, buffers: BufferPool, ciphertexts: Ciphertexts) -> None:
         self._world = world
@@ -38,29 +38,29 @@ class SimulatedContent:
         self._ciphertexts = ciphertexts
 
     @asynccontextmanager
-    async def stored(self, chunks: Sequence[ChunkRef], scheme: Scheme) -> AsyncIterator[PendingChunks]:
+    async def store_pending(self, chunks: Sequence[ChunkRef], scheme: Scheme) -> AsyncIterator[PendingChunks]:
         """Store chunks, and yield them as pending. Some writers stall first, until their acknowledgements have
         expired."""
-        async with self._writer.pending(scheme, 1) as pending:
+        async with self._writer.open_pending_chunks(scheme, 1) as pending:
             for ref in chunks:
                 buffer = await self._buffers.acquire(SMALL_BYTES)
-                named = NamedChunk(ref.chunk_id, b"", buffer, ref.chunk_bytes, _fragments(ref, scheme))
-                upload = pending.replicate(named)
+                named = HashedChunk(ref.chunk_id, b"", buffer, ref.chunk_bytes, _dummy_fragments(ref, scheme))
+                upload = pending.start_upload(named)
                 buffer.release()
                 await upload.wait_stored()
-            if self._world.disturbed(0.01):
+            if self._world.fault_chance(0.01):
                 await self._world.clock.sleep(2 * self._world.config.timings.horizon_s * self._world.random.random())
             yield pending
 
-    async def key(self, _bucket: Bucket, _key: str, drafted: Encryption | None, /) -> tuple[NewKey, bool]:
+    async def new_object_key(self, _bucket: Bucket, _key: str, drafted: Encryption | None, /) -> tuple[NewKey, bool]:
         """Return an object key, and whether it is the key of the existing draft.
 
         The simulated key service is sometimes unavailable, and sometimes cannot unwrap the draft's key.
         """
-        await self._world.clock.sleep(self._world.delay())
-        if self._world.disturbed(0.01):
+        await self._world.clock.sleep(self._world.random_message_delay())
+        if self._world.fault_chance(0.01):
             raise Unavailable("VaultUnavailable", "the key service does not respond")
-        kept = None if drafted is None or self._world.disturbed(0.5) else drafted.key.sealed
+        kept = None if drafted is None or self._world.fault_chance(0.5) else drafted.key.sealed
         secret = kept or self._world.random.randbytes(32)
         return NewKey(ObjectKey(secret), Encryption("s3", WrappedKey(secret))), kept is not None
 
@@ -71,49 +71,59 @@ class SimulatedContent:
 
     @asynccontextmanager
     async def store(
-        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced, /
+        self,
+        bucket: Bucket,
+        source: Part,
+        number: int,
+        scheme: Scheme,
+        key: ObjectKey | None,
+        paced: WaitForRateLimit,
+        /,
     ) -> AsyncIterator[tuple[Part, PendingChunks]]:
         """Rewrite a part by storing a new chunk for each of its chunks, and yield the new part and the pending
         chunks."""
         await paced(source.size)
-        secret, compressed = self._world.random.randbytes(32), bucket.compression.covers(is_encrypted=key is not None)
+        secret, compressed = (
+            self._world.random.randbytes(32),
+            bucket.compression.applies_to(is_encrypted=key is not None),
+        )
         chunks, seal = [], b""
-        for place, ref in enumerate(source.chunks):
-            stored = _halved(ref.length) if compressed else ref.length
-            chunks.append(ChunkRef(sha256(secret + bytes([place])).digest(), 0, ref.length, stored))
+        for position, ref in enumerate(source.chunks):
+            stored = _frames_compressed_to_half(ref.length) if compressed else ref.length
+            chunks.append(ChunkRef(sha256(secret + bytes([position])).digest(), 0, ref.length, stored))
             original, _ = self._ciphertexts.get(ref.chunk_id, (ref.chunk_id, b""))
             self._ciphertexts[chunks[-1].chunk_id] = original, b"" if key is None else secret
         if key is not None:
             seal = key.seal_part(number, source.size, chunks, PartSecret(PartKey(secret), source.md5, b""))
-        async with self.stored(chunks, scheme) as pending:
+        async with self.store_pending(chunks, scheme) as pending:
             yield Part(source.size, source.md5, tuple(chunks), scheme, seal=seal, compressed=compressed), pending
 
     @asynccontextmanager
-    async def recode(
+    async def store_under_scheme(
         self, _bucket: Bucket, _source: Scheme, chunk: ChunkRef, scheme: Scheme, /
     ) -> AsyncIterator[PendingChunks]:
         """Store a chunk with another replication or erasure coding scheme."""
-        async with self.stored((chunk,), scheme) as pending:
+        async with self.store_pending((chunk,), scheme) as pending:
             yield pending
 
     async def probe(self, _bucket: Bucket, _scheme: Scheme, _chunk: ChunkRef, /) -> None:
         """Count a probe of a chunk of a resumed draft. The probe always succeeds, because this simulator destroys no
         files."""
         self._world.counts["chunks of resumed drafts"] += 1
-        await self._world.clock.sleep(self._world.delay())
+        await self._world.clock.sleep(self._world.random_message_delay())
 
 
-def files_of(chunk: ChunkRef, scheme: Scheme) -> list[bytes]:
+def file_ids_of(chunk: ChunkRef, scheme: Scheme) -> list[bytes]:
     """Return the ids of a chunk's fragments, or the chunk's own id if it is replicated."""
-    if not isinstance(scheme, Coded):
+    if not isinstance(scheme, ErasureCoded):
         return [chunk.chunk_id]
     return [sha256(chunk.chunk_id + bytes([scheme.k, scheme.m, index])).digest() for index in range(scheme.disks)]
 
 
-def _halved(size: int) -> Frames:
-    return Frames.of(size, (min(FRAME_BYTES, size - at) // 2 for at in range(0, size, FRAME_BYTES)))
+def _frames_compressed_to_half(size: int) -> Frames:
+    return Frames.from_lengths(size, (min(FRAME_BYTES, size - at) // 2 for at in range(0, size, FRAME_BYTES)))
 
 
-def _fragments(chunk: ChunkRef, scheme: Scheme) -> list[Fragment]:
-    ids = files_of(chunk, scheme) if isinstance(scheme, Coded) else []
+def _dummy_fragments(chunk: ChunkRef, scheme: Scheme) -> list[Fragment]:
+    ids = file_ids_of(chunk, scheme) if isinstance(scheme, ErasureCoded) else []
     return [Fragment(fragment_id, b"", memoryview(b""), b"tail") for fragment_id in ids]

@@ -14,26 +14,26 @@ from msgspec.structs import replace
 from api.core.encryption.cipher import ObjectKey
 from api.core.encryption.decryption import inline_content
 from chaos.sim.chunks.daemon import Disk
-from chaos.sim.chunks.metadata import State
+from chaos.sim.chunks.metadata import SimulatedMetadata
 from chaos.sim.chunks.world import World
 from chaos.sim.rewrites.content import Ciphertexts
 from cluster.errors import Corrupt
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.rewrites import Rewrite, StagePart
-from metaraft.protocol.model import Assembled, Inline, Part, Parts, Version
+from metaraft.protocol.model import AssembledBody, Inline, Part, Parts, Version
 from metaraft.protocol.results import Failed, Result
-from metaraft.protocol.rewrites import goal_of, part_sizes
+from metaraft.protocol.rewrites import part_sizes, storage_goal
 from metaraft.protocol.zones import Zones
 from metaraft.rows.lookups import (
+    all_disks,
     chunk_schemes,
     decode_bucket,
     decode_chunk,
     decode_version,
-    disks_of,
     find_part,
-    rows_below,
+    rows_with_prefix,
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -41,18 +41,18 @@ from metaraft.rows.schema import (
     VERSION_HEAD_BYTES,
     Kind,
     chunk_key,
+    kind_prefix,
     parse_scheme,
-    prefix,
     space_key,
     version_key,
 )
 
-_VERSIONS = (Kind.VERSION, Kind.PAST)
-_UNTOUCHED = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.QUOTA, Kind.FEED)
-_UNFINISHED = (Kind.REWRITE, Kind.CONVERSION, Kind.TRASH, Kind.ZERO, Kind.UPLOAD)
+_VERSION_ROW_KINDS = (Kind.VERSION, Kind.PAST)
+_UNTOUCHED_ROW_KINDS = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.QUOTA, Kind.FEED)
+_UNFINISHED_ROW_KINDS = (Kind.REWRITE, Kind.CONVERSION, Kind.TRASH, Kind.ZERO, Kind.UPLOAD)
 
 
-class CheckedState(State):
+class CheckedState(SimulatedMetadata):
     """The simulated metadata, extended to check the invariants after each rewrite command."""
 
     def __init__(self, world: World, ciphertexts: Ciphertexts, disks: Sequence[Disk]) -> None:
@@ -64,16 +64,16 @@ class CheckedState(State):
         """Apply one command. For a rewrite command, check that it changes only how the version is stored."""
         if not isinstance(command, StagePart | Rewrite):
             return super().apply(command, envelope)
-        others, before = [*self._rows(*_UNTOUCHED)], dict(self._rows(*_VERSIONS))
+        others, before = [*self._rows_of_kinds(*_UNTOUCHED_ROW_KINDS)], dict(self._rows_of_kinds(*_VERSION_ROW_KINDS))
         ending = version_key(b"", command.revision)
-        meant = {key: self._meaning(decode_version(row)) for key, row in before.items() if key.endswith(ending)}
+        meant = {key: self._logical_version(decode_version(row)) for key, row in before.items() if key.endswith(ending)}
         result = super().apply(command, envelope)
         outcome = f"refused with {result.code}" if isinstance(result, Failed) else "applied"
         self._world.counts[f"{type(command).__name__} {outcome}"] += 1
-        if others != [*self._rows(*_UNTOUCHED)]:
+        if others != [*self._rows_of_kinds(*_UNTOUCHED_ROW_KINDS)]:
             self._world.fail("unchanged", f"the rewrite command {command} changed a usage count, a quota or a feed")
-        for key, row in self._rows(*_VERSIONS):
-            if row != before[key] and (meaning := self._meaning(decode_version(row))) != meant.get(key):
+        for key, row in self._rows_of_kinds(*_VERSION_ROW_KINDS):
+            if row != before[key] and (meaning := self._logical_version(decode_version(row))) != meant.get(key):
                 self._world.fail(
                     "unchanged",
                     f"a rewrite changed the metadata or content of a version from {meant.get(key)} to {meaning}",
@@ -92,51 +92,51 @@ class CheckedState(State):
                     f"{chunk}",
                 )
 
-    def unsettled(self) -> str | None:
+    def unsettled_reason(self) -> str | None:
         """Describe a difference from the expected final state, or return None if the cluster has settled."""
-        for key, _ in self._rows(*_UNFINISHED):
+        for key, _ in self._rows_of_kinds(*_UNFINISHED_ROW_KINDS):
             return f"the metadata still has {Kind(key[0]).name} rows"
         needed = set()
-        for key, row in self._rows(*_VERSIONS):
-            version, bucket = decode_version(row), self.rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
+        for key, row in self._rows_of_kinds(*_VERSION_ROW_KINDS):
+            version, bucket = decode_version(row), self.rows.get(kind_prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
             assert bucket is not None, "the bucket must exist, because the workload never deletes buckets"
-            goal, parts = goal_of(decode_bucket(bucket), version), self._parts(version)
+            goal, parts = storage_goal(decode_bucket(bucket), version), self._parts(version)
             if goal.needs_new_chunks or any(map(goal.needs_rewrite, parts)):
                 return f"the version with revision {version.revision} has not been rewritten to {goal}"
-            if isinstance(version.body, Assembled):
+            if isinstance(version.body, AssembledBody):
                 needed |= {version.body.upload_id + number.to_bytes(2) for number, _ in version.body.parts}
-        if leaked := {key[len(space_key(1)) :] for key, _ in self._rows(Kind.PART)} - needed:
+        if leaked := {key[len(space_key(1)) :] for key, _ in self._rows_of_kinds(Kind.PART)} - needed:
             return f"{len(leaked)} parts belong to no version"
-        zones = Zones.of(disks_of(self.rows))
-        for key, row in self._rows(Kind.CHUNK):
+        zones = Zones.from_disks(all_disks(self.rows))
+        for key, row in self._rows_of_kinds(Kind.CHUNK):
             scheme = parse_scheme(key[-CHUNK_ID_BYTES - SCHEME_BYTES : -CHUNK_ID_BYTES])
-            if not zones.pool(scheme.pool) >= set(decode_chunk(row).holders):
+            if not zones.pool_disk_ids(scheme.pool) >= set(decode_chunk(row).holders):
                 return f"a file with scheme {scheme} is on a disk of another storage class"
-        named = {key[-CHUNK_ID_BYTES:] for key, _ in self._rows(Kind.CHUNK)}
+        named = {key[-CHUNK_ID_BYTES:] for key, _ in self._rows_of_kinds(Kind.CHUNK)}
         files = sum(len(disk.replicas.keys() - named) for disk in self._disks)
         return f"the disks have {files} files that the metadata does not list" if files else None
 
-    def check_counts(self) -> None:
+    def check_reference_counts(self) -> None:
         """Verify all reference counts, and check that every version can be decrypted."""
-        if (wrong := compare(self.rows)) != WrongCounters():
+        if (wrong := find_wrong_counters(self.rows)) != WrongCounters():
             self._world.fail("reference counts", str(wrong))
-        for _, row in self._rows(*_VERSIONS):
-            self._meaning(decode_version(row))
+        for _, row in self._rows_of_kinds(*_VERSION_ROW_KINDS):
+            self._logical_version(decode_version(row))
 
-    def _meaning(self, version: Version) -> tuple[Version, object]:
+    def _logical_version(self, version: Version) -> tuple[Version, object]:
         """Return what a rewrite must preserve: the version without its body and encryption, and its decrypted
         content."""
         try:
-            content = self._content(version)
+            content = self._decrypted_content(version)
         except Corrupt as error:
             self._world.fail("content", f"the version with revision {version.revision} cannot be read: {error.message}")
             content = None
         return replace(version, body=Inline(b""), encryption=None), content
 
-    def _content(self, version: Version) -> object:
+    def _decrypted_content(self, version: Version) -> object:
         key = None if version.encryption is None else ObjectKey(version.encryption.key.sealed)
         if key is not None:
-            key.check_list(version)
+            key.verify_part_list(version)
         if isinstance(version.body, Inline):
             return inline_content(version, version.body, key)
         content = []
@@ -149,13 +149,13 @@ class CheckedState(State):
 
     def _parts(self, version: Version) -> list[Part]:
         body = version.body
-        if not isinstance(body, Assembled):
+        if not isinstance(body, AssembledBody):
             return [*body.parts] if isinstance(body, Parts) else []
         parts = [part for number, _ in body.parts if (part := find_part(self.rows, 1, body.upload_id, number))]
         if len(parts) < len(body.parts):
             raise Corrupt("NoSuchPart", "a part of the version is missing")
         return parts
 
-    def _rows(self, *kinds: Kind) -> Iterator[tuple[bytes, bytes]]:
+    def _rows_of_kinds(self, *kinds: Kind) -> Iterator[tuple[bytes, bytes]]:
         for kind in kinds:
-            yield from rows_below(self.rows, space_key(1, kind))
+            yield from rows_with_prefix(self.rows, space_key(1, kind))

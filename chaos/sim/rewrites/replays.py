@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, TrilithError
 from metaraft.protocol.command_and_query import Command
@@ -20,7 +20,7 @@ from metaraft.protocol.commands.rewrites import Rewrite, StagePart
 class ReplayingClient(MetadataClient):
     """The metadata client of one process, which loses some rewrite commands and replays them later."""
 
-    def __init__(self, world: World, process: Process, state: State) -> None:
+    def __init__(self, world: World, process: Process, state: SimulatedMetadata) -> None:
         super().__init__(world, process, state)
         # Lost commands by the revision of their version.
         self._lost: defaultdict[int, list[StagePart | Rewrite]] = defaultdict(list)
@@ -30,10 +30,10 @@ class ReplayingClient(MetadataClient):
         itself."""
         if isinstance(command, StagePart | Rewrite):
             world, lost = self._world, self._lost[command.revision]
-            if lost and world.disturbed(0.4):
+            if lost and world.fault_chance(0.4):
                 with suppress(TrilithError):
                     await super().commit(replace(world.random.choice(lost), epoch=0), deadline=deadline)
-            if world.disturbed(0.15):
+            if world.fault_chance(0.15):
                 lost.append(command)
                 raise OutcomeUnknown("OutcomeUnknown", "the command may have been applied")
         return await super().commit(command, deadline=deadline, **more)

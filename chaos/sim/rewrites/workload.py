@@ -15,7 +15,7 @@ from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.classes import CLASS_NAMES, shortage
+from metaraft.protocol.classes import CLASS_NAMES, describe_disk_shortage
 from metaraft.protocol.commands.buckets import (
     CreateBucket,
     SetBucketEncryption,
@@ -25,22 +25,32 @@ from metaraft.protocol.commands.buckets import (
 )
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.commands.feeds import SwitchFeed
-from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
+from metaraft.protocol.commands.lifecycle import ApplyExpiries, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
-from metaraft.protocol.model import ChunkRef, Coded, Inline, Part, Parts, Replicated, Scheme, Which, scheme_for
+from metaraft.protocol.model import (
+    ChunkRef,
+    ErasureCoded,
+    Inline,
+    Part,
+    Parts,
+    Replicated,
+    Scheme,
+    VersionSelector,
+    scheme_for_part,
+)
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject
 
 BUCKETS = ("plain", "versioned")
 KEYS = tuple("abcdef")
-SCHEMES = (Replicated(2), Replicated(3), Coded(2, 1), Coded(4, 2))
-CLASSES: dict[str, Scheme] = {"STANDARD_IA": Replicated(2), "GLACIER_IR": Coded(2, 1)}
+SCHEMES = (Replicated(2), Replicated(3), ErasureCoded(2, 1), ErasureCoded(4, 2))
+CLASSES: dict[str, Scheme] = {"STANDARD_IA": Replicated(2), "GLACIER_IR": ErasureCoded(2, 1)}
 
 _RULE = {"Filter": {}, "Status": "Enabled", "Transitions": [{"Days": 0, "StorageClass": "STANDARD_IA"}]}
 """A lifecycle rule that no worker evaluates. It exists only because a transition requires its bucket to have rules."""
@@ -50,7 +60,7 @@ _POOL = tuple(
 )
 """The chunks that objects are made of. There are so few that objects, drafts and garbage often share them."""
 
-type Act = Callable[[str, str], Awaitable[None]]
+type ClientOperation = Callable[[str, str], Awaitable[None]]
 """One client operation, which is called with a bucket name and a key."""
 
 
@@ -72,14 +82,14 @@ class Workload:
             await self._meta.commit(SetLifecycle(name, stored.encode(parse({"Rules": [_RULE]}))))
         await self._meta.commit(SetVersioning("versioned", "enabled"))
 
-    def acts(self) -> list[Act]:
+    def client_operations(self) -> list[ClientOperation]:
         """Return the operations from which a client picks at random. Repeated entries are picked more often."""
         return [
-            *(self._put, self._put, self._put_inline, self._upload, self._upload),
-            *(self._copy, self._copy, self._tag, self._transition, self._delete, self._delete),
+            *(self._put, self._put, self._put_inline, self._multipart_upload, self._multipart_upload),
+            *(self._copy, self._copy, self._set_tags, self._transition, self._delete, self._delete),
         ]
 
-    def operators(self) -> list[Callable[[], Awaitable[None]]]:
+    def operator_tasks(self) -> list[Callable[[], Awaitable[None]]]:
         """Return the operator tasks that run alongside the clients."""
         return [self._run_operator, self._run_class_operator]
 
@@ -90,7 +100,7 @@ class Workload:
         The API refuses such an erasure coding scheme, but the simulated operators commit it directly.
         """
         space = (await self._meta.read(GetSpace())).space
-        if any(shortage(scheme, space.disks) for scheme in await buckets_by_scheme(self._meta)):
+        if any(describe_disk_shortage(scheme, space.disks) for scheme in await buckets_by_scheme(self._meta)):
             for name in space.classes:
                 await self._meta.commit(SetClassDisks(name, ()))
 
@@ -99,7 +109,9 @@ class Workload:
         while self._world.take_operation():
             await self._world.clock.sleep(3 * self._random.random())
             with suppress(TrilithError):
-                await self._random.choice(self.acts())(self._random.choice(BUCKETS), self._random.choice(KEYS))
+                await self._random.choice(self.client_operations())(
+                    self._random.choice(BUCKETS), self._random.choice(KEYS)
+                )
 
     async def _run_operator(self) -> None:
         """Change the scheme, the compression or the encryption of a bucket at random intervals, until cancelled."""
@@ -132,63 +144,67 @@ class Workload:
                         self._world.counts[f"{type(command).__name__} applied"] += 1
             await self._world.clock.sleep(30 * self._random.random())
 
-    def _class(self) -> str:
+    def _random_storage_class(self) -> str:
         return self._random.choice(("", "", "", "", *CLASSES))
 
-    async def _part(self, name: str, storage_class: str) -> tuple[int, Part]:
+    async def _random_part(self, name: str, storage_class: str) -> tuple[int, Part]:
         """Return the id of a bucket, and a part of random chunks in the scheme of the bucket or the storage class."""
         bucket, scheme = (await self._meta.read(GetBucket(name))).bucket, CLASSES.get(storage_class)
         scheme = bucket.scheme if scheme is None else replace(scheme, pool=CLASS_NAMES.index(storage_class))
         chunks = tuple(self._random.sample(_POOL, self._random.randint(1, 3)))
         size = sum(ref.length for ref in chunks)
-        return bucket.bucket_id, Part(size, self._random.randbytes(16), chunks, scheme_for(scheme, size))
+        return bucket.bucket_id, Part(size, self._random.randbytes(16), chunks, scheme_for_part(scheme, size))
 
     async def _put(self, name: str, key: str) -> None:
-        bucket_id, part = await self._part(name, storage_class := self._class())
-        async with self._content.stored(part.chunks, part.scheme) as pending:
+        bucket_id, part = await self._random_part(name, storage_class := self._random_storage_class())
+        async with self._content.store_pending(part.chunks, part.scheme) as pending:
             command = PutObject(name, bucket_id, key, part.size, part.md5.hex(), "", Parts((part,)))
-            await self._meta.commit(replace(command, chunks=pending.for_commit(), storage_class=storage_class))
+            await self._meta.commit(replace(command, chunks=pending.prepare_commit(), storage_class=storage_class))
 
     async def _put_inline(self, name: str, key: str) -> None:
         bucket_id, data = (await self._meta.read(GetBucket(name))).bucket.bucket_id, self._random.randbytes(20)
         await self._meta.commit(PutObject(name, bucket_id, key, len(data), data.hex(), "", Inline(data)))
 
-    async def _upload(self, name: str, key: str) -> None:
-        await self._meta.commit(await self._staged(name, key))
+    async def _multipart_upload(self, name: str, key: str) -> None:
+        await self._meta.commit(await self._stage_multipart_upload(name, key))
 
-    async def _staged(self, name: str, key: str) -> CompleteUpload:
-        command = CreateUpload(name, key, self._random.randbytes(8), "", storage_class=self._class())
+    async def _stage_multipart_upload(self, name: str, key: str) -> CompleteUpload:
+        command = CreateUpload(name, key, self._random.randbytes(8), "", storage_class=self._random_storage_class())
         upload_id = (await self._meta.commit(command)).upload.upload_id
         numbers = sorted(self._random.sample(range(1, 6), self._random.randint(1, 3)))
         for number in numbers:
-            bucket_id, part = await self._part(name, command.storage_class)
-            async with self._content.stored(part.chunks, part.scheme) as pending:
+            bucket_id, part = await self._random_part(name, command.storage_class)
+            async with self._content.store_pending(part.chunks, part.scheme) as pending:
                 await self._meta.commit(
-                    PutPart(name, bucket_id, key, upload_id, number, "", part, pending.for_commit())
+                    PutPart(name, bucket_id, key, upload_id, number, "", part, pending.prepare_commit())
                 )
         return CompleteUpload(name, key, upload_id, len(numbers), tuple(numbers), upload_id.hex())
 
     async def _copy(self, name: str, key: str) -> None:
-        await self._meta.commit(await self._copy_of(self._random.choice(BUCKETS), self._random.choice(KEYS), name, key))
+        await self._meta.commit(
+            await self._build_copy_command(self._random.choice(BUCKETS), self._random.choice(KEYS), name, key)
+        )
 
-    async def _copy_of(self, source_bucket: str, source_key: str, name: str, key: str) -> CopyObject:
+    async def _build_copy_command(self, source_bucket: str, source_key: str, name: str, key: str) -> CopyObject:
         version = (await self._meta.read(GetObject(source_bucket, source_key))).version
         await self._world.clock.sleep(self._random.random())
         command = CopyObject(source_bucket, source_key, name, key, source_revision=version.revision)
-        return replace(command, encryption=version.encryption, storage_class=self._class())
+        return replace(command, encryption=version.encryption, storage_class=self._random_storage_class())
 
     async def _transition(self, name: str, key: str) -> None:
         """Transition a version to a random storage class, as a lifecycle rule does."""
         found = await self._meta.read(GetObject(name, key))
         await self._world.clock.sleep(self._random.random())
         expiry = Expiry("current", key, 0, found.version.revision, storage_class=self._random.choice([*CLASSES]))
-        done = await self._meta.commit(Expire(name, found.bucket.lifecycle, (expiry,)))
+        done = await self._meta.commit(ApplyExpiries(name, found.bucket.lifecycle, (expiry,)))
         self._world.counts["transitions"] += done.moved
 
-    async def _tag(self, name: str, key: str) -> None:
+    async def _set_tags(self, name: str, key: str) -> None:
         await self._meta.commit(SetTags(name, key, {"tag": str(self._random.random())}))
 
     async def _delete(self, name: str, key: str) -> None:
         """Permanently delete the newest version of a key."""
         version = (await self._meta.read(GetObject(name, key))).version
-        await self._meta.commit(DeleteObject(name, key, which=Which(None if version.null else version.revision)))
+        await self._meta.commit(
+            DeleteObject(name, key, which=VersionSelector(None if version.null else version.revision))
+        )

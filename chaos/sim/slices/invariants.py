@@ -14,11 +14,11 @@ from collections import defaultdict
 
 import trio
 
-from chaos.sim.chunks.metadata import State
+from chaos.sim.chunks.metadata import SimulatedMetadata
 from chaos.sim.chunks.world import World
-from metaraft.check.features import wrong_shares
+from metaraft.check.features import find_overlapping_shares
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.replication import NoteLinkError
+from metaraft.protocol.commands.replication import RecordLinkError
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.queries import AnyQuery, QueryResult
@@ -29,7 +29,7 @@ from metaraft.rows.lookups import feature_level
 from metaraft.rows.slices import LEASE_EPOCH_MAX
 
 
-class CheckedState(State):
+class CheckedState(SimulatedMetadata):
     """The simulated metadata, extended to check the invariants of slices. It starts at feature level 3.
 
     `sent` has the keys of all requests that the stewards have sent.
@@ -49,21 +49,21 @@ class CheckedState(State):
         match command, result:
             case AcquireLease(holder), LeaseGranted(epoch):
                 self.lease_holder = holder
-                self._note_granted(Share(epoch))
+                self._record_granted_share(Share(epoch))
             case RenewShare(holder), ShareGranted(lease_epoch, share):
                 self.lease_holder = holder if lease_epoch else self.lease_holder
-                self._note_granted(share)
-            case NoteLinkError(epoch=epoch), _ if not isinstance(result, Failed):
-                self._check_accepted(epoch)
+                self._record_granted_share(share)
+            case RecordLinkError(epoch=epoch), _ if not isinstance(result, Failed):
+                self._check_fencing(epoch)
         return result
 
     def answer(self, query: AnyQuery) -> QueryResult:
         found = super().answer(query)
         if isinstance(query, ListBacklog) and isinstance(found, BacklogFound) and found.waiting:
-            self._check_level(query.epoch or 0)
+            self._check_has_share(query.epoch or 0)
         return found
 
-    def note_request(self, key: str, epoch: int, ends_at: float) -> None:
+    def record_request(self, key: str, epoch: int, ends_at: float) -> None:
         """Record that a steward sends a request for a key, and check that no other live steward is sending the same
         key.
 
@@ -78,19 +78,19 @@ class CheckedState(State):
                 )
         self._in_flight[key][epoch] = ends_at
 
-    def _note_granted(self, share: Share) -> None:
+    def _record_granted_share(self, share: Share) -> None:
         self._world.counts["shares"] += share.epoch not in self._granted
         self._granted[share.epoch] = share, self._world.now_ms
-        for number in share.numbers:
+        for number in share.slice_numbers:
             self._epochs[number] = max(self._epochs[number], share.epoch)
-        for wrong in wrong_shares(self.rows):
+        for wrong in find_overlapping_shares(self.rows):
             self._world.fail("order", wrong)
 
-    def _check_level(self, epoch: int) -> None:
+    def _check_has_share(self, epoch: int) -> None:
         if epoch <= LEASE_EPOCH_MAX and feature_level(self.rows) >= SLICES_LEVEL:
             self._world.fail("level", "a steward without a share of the slices is still doing work")
 
-    def _check_accepted(self, epoch: int) -> None:
-        self._check_level(epoch)
-        if any(self._epochs[number] != epoch for number in self._granted[epoch][0].numbers):
+    def _check_fencing(self, epoch: int) -> None:
+        self._check_has_share(epoch)
+        if any(self._epochs[number] != epoch for number in self._granted[epoch][0].slice_numbers):
             self._world.fail("fencing", f"a command with the outdated epoch {epoch} was accepted")

@@ -5,7 +5,7 @@ from typing import Any
 
 import trio
 
-from api.runtime.workers.throttle import SharedPace
+from api.runtime.workers.throttle import SharedBandwidthLimiter
 from api.runtime.workers.worker import Worker, run_workers
 from api.steward.lease import StewardLease
 from chaos.sim.chunks.metadata import MetadataClient
@@ -13,16 +13,16 @@ from chaos.sim.chunks.world import TIMINGS, Process, World
 from chaos.sim.slices.invariants import CheckedState
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Command
-from metaraft.protocol.commands.replication import NoteLinkError
+from metaraft.protocol.commands.replication import RecordLinkError
 from metaraft.protocol.queries.replication import ListBacklog
-from metaraft.protocol.retry import level_too_low
+from metaraft.protocol.retry import level_too_low_error
 from metaraft.protocol.slices import Share
 from metaraft.rows.lookups import feature_level
 
-EARLIER = "earlier"
+OLD_RELEASE_STEWARD = "earlier"
 """The name of the steward that behaves like an earlier release without slices."""
 
-FAILING = "failing"
+FAILING_STEWARD = "failing"
 """The name of the steward that always reports an error of the replication target."""
 
 KEYS_PER_S = 4.0
@@ -31,41 +31,43 @@ REQUEST_S_MAX = 5.0
 
 async def run_steward(world: World, state: CheckedState, link: int, process: Process) -> None:
     """Run a steward that replicates the keys in its share of the backlog, until cancelled."""
-    client = _LevelledClient(world, process, state)
+    client = _LevelCheckingClient(world, process, state)
 
     def workers(share: Share) -> list[Worker]:
         meta, sending = MetaCalls(client, TIMINGS), trio.Lock()
-        pace = SharedPace(meta, share, "target")
+        pace = SharedBandwidthLimiter(meta, share, "target")
 
         async def step() -> float:
-            page = await meta.read(ListBacklog(link, epoch=None if process.name == EARLIER else share.epoch))
+            page = await meta.read(
+                ListBacklog(link, epoch=None if process.name == OLD_RELEASE_STEWARD else share.epoch)
+            )
             await pace.wait(len(page.waiting), KEYS_PER_S)
             async with sending:
                 ends_at = trio.current_time() + world.random.uniform(0, REQUEST_S_MAX)
                 for waiting in page.waiting:
-                    state.note_request(waiting.key, share.epoch, ends_at)
+                    state.record_request(waiting.key, share.epoch, ends_at)
                 await trio.sleep_until(ends_at)
-            await meta.commit(NoteLinkError(link, "no route" if process.name == FAILING else "", share.epoch))
+            await meta.commit(RecordLinkError(link, "no route" if process.name == FAILING_STEWARD else "", share.epoch))
             world.take_operation()
             return 0.0
 
         return [Worker("replication", step, 1.0, finish=sending.acquire)]
 
     lease = StewardLease(process.name, client, TIMINGS)
-    if process.name == EARLIER:
+    if process.name == OLD_RELEASE_STEWARD:
         await lease.hold(lambda epoch: run_workers(workers(Share(epoch)), TIMINGS))
     else:
-        await lease.hold(_rest, workers)
+        await lease.hold(_idle_forever, workers)
 
 
-async def _rest(_epoch: int) -> None:
+async def _idle_forever(_epoch: int) -> None:
     await trio.sleep_forever()
 
 
-class _LevelledClient(MetadataClient):
+class _LevelCheckingClient(MetadataClient):
     """A metadata client that refuses commands above the cluster's feature level, as the leader does."""
 
     async def commit[R](self, command: Command[R], *, deadline: float, **more: Any) -> R:
         if command.level_min > feature_level(self._state.rows):
-            raise level_too_low(command.level_min)
+            raise level_too_low_error(command.level_min)
         return await super().commit(command, deadline=deadline, **more)

@@ -13,15 +13,15 @@ from unittest.mock import patch
 
 import trio
 
-from api.core.data.coding.fragments import Fragment, Shape
+from api.core.data.coding.fragments import Fragment, StripeLayout
 from api.steward.repair import decoding
-from chaos.sim.chunks.client import SimulatedClient, one_piece
+from chaos.sim.chunks.client import SimulatedClient, single_piece_stream
 from chaos.sim.chunks.daemon import Daemon
-from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.world import Process, World
 from chaos.sim.speeds.contents import PaddedRows
 from chaos.sim.speeds.hardware import HASH_S_PER_BYTE, MESSAGE_S, TLS_S_PER_BYTE, Drive, Host, Members
-from chunkd.protocol.budget_timeout import BEGIN_SHARE, part_of
+from chunkd.protocol.budget_timeout import BEGIN_SHARE, partial_deadline
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import BLOCK_BYTES
@@ -42,7 +42,7 @@ ROW_S, FILE_S = 4e-6, 0.00005
 
 
 @dataclass
-class Installation:
+class SimulatedSite:
     """The simulated hardware and data that all stewards share.
 
     `sizes` has the size of each replica and fragment by id. `on_added` is called with the id of each one that a repair
@@ -59,10 +59,12 @@ class Installation:
 class TimedMetadataClient(MetadataClient):
     """The metadata client of one host's steward. Each call uses simulated CPU time on the steward and the members."""
 
-    def __init__(self, world: World, process: Process, state: State, site: Installation, host: Host) -> None:
+    def __init__(
+        self, world: World, process: Process, state: SimulatedMetadata, site: SimulatedSite, host: Host
+    ) -> None:
         super().__init__(world, process, state)
         self._site = site
-        self._turns = cycle(site.members.cores)
+        self._next_member = cycle(site.members.cores)
         self._host = host
 
     async def commit[R](self, command: Command[R], **options: Any) -> R:
@@ -77,20 +79,20 @@ class TimedMetadataClient(MetadataClient):
         site, answer = self._site, await super().read(query, deadline=deadline)
         chunks = answer.chunks if isinstance(answer, ChunksFound) else ()
         scanned, site.rows.scanned = site.rows.scanned, 0
-        member = next(self._turns) if isinstance(query, ListChunks) and query.may_lag else site.members.leader
+        member = next(self._next_member) if isinstance(query, ListChunks) and query.may_lag else site.members.leader
         await member.use(CALL_S + ROW_S * scanned + FILE_S * sum(len(chunk.files) for chunk in chunks))
-        self._host.steward.book(len(chunks) * (PLAN_S + PLAN_S_PER_DISK * len(site.drives)))
+        self._host.steward.enqueue(len(chunks) * (PLAN_S + PLAN_S_PER_DISK * len(site.drives)))
         return answer
 
-    def _arrival(self) -> float:
-        return self._host.steward.book(CALL_S) + 2 * MESSAGE_S
+    def _arrival_time(self) -> float:
+        return self._host.steward.enqueue(CALL_S) + 2 * MESSAGE_S
 
 
 class TimedChunkClient(SimulatedClient):
     """The connection from one host's steward to one chunk daemon. Each call uses simulated disk, network and CPU
     time."""
 
-    def __init__(self, world: World, process: Process, daemon: Daemon, site: Installation, host: Host) -> None:
+    def __init__(self, world: World, process: Process, daemon: Daemon, site: SimulatedSite, host: Host) -> None:
         super().__init__(world, process, daemon, daemon.node)
         self._sizes = site.sizes
         self._drive = site.drives[self.name]
@@ -104,7 +106,7 @@ class TimedChunkClient(SimulatedClient):
         assert options["background"], "repair must send its puts as background work"
         size = self._sizes[chunk_id]
         if not self.on_this_host:
-            await self._host.ceiling.wait("out", size, part_of(deadline, BEGIN_SHARE))
+            await self._host.ceiling.wait("out", size, partial_deadline(deadline, BEGIN_SHARE))
         await self._host.steward.use(CALL_S + self._socket_s_per_byte * size)
         await self._drive.put(size, self._host, deadline)
         self._daemon.copy(chunk_id, seen, self.disk_id)
@@ -118,11 +120,11 @@ class TimedChunkClient(SimulatedClient):
         assert background, "repair must send its reads as background work"
         size = self._sizes[chunk_id]
         if not self.on_this_host:
-            await self._host.ceiling.wait("in", size, part_of(deadline, BEGIN_SHARE))
+            await self._host.ceiling.wait("in", size, partial_deadline(deadline, BEGIN_SHARE))
         await self._deliver(lambda: self._daemon.read(chunk_id), deadline)
         await self._drive.get([size], self._host, deadline)
         await self._host.steward.use((self._socket_s_per_byte + HASH_S_PER_BYTE + DECODE_S_PER_BYTE) * size)
-        yield one_piece(bytes(length))
+        yield single_piece_stream(bytes(length))
 
     async def copy_from(self, chunk_id: bytes, source: ChunkClient, seen: int, *, deadline: float, **_: Any) -> None:
         await self._copy_batch([chunk_id], source, seen, deadline)
@@ -137,8 +139,8 @@ class TimedChunkClient(SimulatedClient):
             self._daemon.copy(chunk_id, seen, self.disk_id)
         return [None] * len(ids)
 
-    def _arrival(self) -> float:
-        return self._host.steward.book(CALL_S) + 2 * MESSAGE_S
+    def _arrival_time(self) -> float:
+        return self._host.steward.enqueue(CALL_S) + 2 * MESSAGE_S
 
 
 @contextmanager
@@ -151,8 +153,8 @@ def decoding_without_bytes() -> Iterator[None]:
 
     with patch.multiple(
         decoding,
-        _shape=lambda stripe: Shape(stripe.scheme, stripe.scheme.k * BLOCK_BYTES),
-        solve=lambda *_: None,
-        fragments_of=fragments_of,
+        _stripe_shape=lambda stripe: StripeLayout(stripe.scheme, stripe.scheme.k * BLOCK_BYTES),
+        compute_fragments=lambda *_: None,
+        encode_fragments=fragments_of,
     ):
         yield

@@ -8,16 +8,16 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import NamedTuple
 
-from api.core.data.coding.fragments import Shape
+from api.core.data.coding.fragments import StripeLayout
 from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.chunks.metadata import WatchedRows
 from cluster.limits import KIB, MIB
-from metaraft.protocol.model import DEFAULT_SPACE, Chunk, Coded, Replicated, Scheme, Stripe
+from metaraft.protocol.model import DEFAULT_SPACE, Chunk, ErasureCoded, Replicated, Scheme, Stripe
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import CHUNK_ID_BYTES, chunk_key, scheme_bytes, stripe_key
 
 
-class Sort(NamedTuple):
+class ChunkClass(NamedTuple):
     """A class of chunks with one scheme and size, and its share of the replicas and fragments on a disk."""
 
     scheme: Scheme
@@ -26,22 +26,34 @@ class Sort(NamedTuple):
 
     @property
     def file_bytes(self) -> int:
-        return Shape(self.scheme, self.size).fragment_bytes(0) if isinstance(self.scheme, Coded) else self.size
+        return (
+            StripeLayout(self.scheme, self.size).fragment_bytes(0)
+            if isinstance(self.scheme, ErasureCoded)
+            else self.size
+        )
 
 
-_COPIES, _CODING = Replicated(3), Coded(4, 2)
+_COPIES, _CODING = Replicated(3), ErasureCoded(4, 2)
 
-REPLICATED = (Sort(_COPIES, 64 * KIB, 0.75), Sort(_COPIES, MIB, 0.18), Sort(_COPIES, 8 * MIB, 0.07))
-CODED = (Sort(_COPIES, 64 * KIB, 0.48), Sort(_CODING, 2 * MIB, 0.19), Sort(_CODING, 8 * MIB, 0.33))
+REPLICATED_MIX = (
+    ChunkClass(_COPIES, 64 * KIB, 0.75),
+    ChunkClass(_COPIES, MIB, 0.18),
+    ChunkClass(_COPIES, 8 * MIB, 0.07),
+)
+CODED_MIX = (
+    ChunkClass(_COPIES, 64 * KIB, 0.48),
+    ChunkClass(_CODING, 2 * MIB, 0.19),
+    ChunkClass(_CODING, 8 * MIB, 0.33),
+)
 """The mix of chunks with erasure coding. Small objects are still replicated, as in a real erasure-coded bucket.
 
-In this mix and in `REPLICATED`, `DISK_FILES` files take 14 TB.
+In this mix and in `REPLICATED_MIX`, `DISK_FILES` files take 14 TB.
 """
 
 DISK_FILES = 17_000_000
 
 
-def spread[T](random: Random, hosts: Sequence[Sequence[T]], count: int, first: T | None = None) -> list[T]:
+def pick_spread_disks[T](random: Random, hosts: Sequence[Sequence[T]], count: int, first: T | None = None) -> list[T]:
     """Pick `count` random disks, spread over as many hosts as possible. `first`, if given, is included, and must be on
     the first host."""
     order = random.sample(hosts, min(count, len(hosts)))
@@ -86,8 +98,8 @@ class PaddedRows(WatchedRows):
                     yield key, row
 
 
-def fill(
-    rows: PaddedRows, hosts: Sequence[Sequence[Daemon]], mix: Sequence[Sort], files: int, random: Random
+def fill_cluster(
+    rows: PaddedRows, hosts: Sequence[Sequence[Daemon]], mix: Sequence[ChunkClass], files: int, random: Random
 ) -> dict[bytes, int]:
     """Store the chunks that have a file on the first disk, and pad the rows as if every disk had `files` files.
 
@@ -95,29 +107,31 @@ def fill(
     """
     sizes: dict[bytes, int] = {}
 
-    def store(sort: Sort, holders: Sequence[Daemon], stripe: bytes = b"") -> bytes:
+    def store(sort: ChunkClass, holders: Sequence[Daemon], stripe: bytes = b"") -> bytes:
         name = random.randbytes(CHUNK_ID_BYTES)
         sizes[name] = sort.file_bytes
         for daemon in holders:
             daemon.disk.replicas[name] = True
-        rows.put(chunk_key(DEFAULT_SPACE, scheme_bytes(sort.scheme), name), encode_row(_row(sort, holders, stripe)))
+        rows.put(
+            chunk_key(DEFAULT_SPACE, scheme_bytes(sort.scheme), name), encode_row(_chunk_row(sort, holders, stripe))
+        )
         return name
 
     for sort in mix:
         for _ in range(round(sort.share * files)):
-            holders = spread(random, hosts, sort.scheme.disks, hosts[0][0])
-            if isinstance(sort.scheme, Coded):
+            holders = pick_spread_disks(random, hosts, sort.scheme.disks, hosts[0][0])
+            if isinstance(sort.scheme, ErasureCoded):
                 name = random.randbytes(CHUNK_ID_BYTES)
                 stripe = Stripe(sort.size, 1, tuple(store(sort, [daemon], name) for daemon in holders))
                 rows.put(stripe_key(DEFAULT_SPACE, scheme_bytes(sort.scheme), name), encode_row(stripe))
             else:
                 store(sort, holders)
     for scheme, sort in {sort.scheme: sort for sort in mix}.items():
-        copies, stripe_id = (1, bytes(CHUNK_ID_BYTES)) if isinstance(scheme, Coded) else (scheme.disks, b"")
+        copies, stripe_id = (1, bytes(CHUNK_ID_BYTES)) if isinstance(scheme, ErasureCoded) else (scheme.disks, b"")
         others = sum(one.share for one in mix if one.scheme == scheme) * files * (sum(map(len, hosts)) - scheme.disks)
-        rows.pad(scheme, round(others / copies), _row(sort, [host[-1] for host in hosts[:copies]], stripe_id))
+        rows.pad(scheme, round(others / copies), _chunk_row(sort, [host[-1] for host in hosts[:copies]], stripe_id))
     return sizes
 
 
-def _row(sort: Sort, holders: Sequence[Daemon], stripe: bytes) -> Chunk:
+def _chunk_row(sort: ChunkClass, holders: Sequence[Daemon], stripe: bytes) -> Chunk:
     return Chunk(sort.file_bytes, 1, None, tuple(sorted(one.disk.disk_id for one in holders)), stripe=stripe)

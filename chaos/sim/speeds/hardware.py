@@ -12,8 +12,8 @@ from itertools import batched
 import trio
 
 from chunkd.background import READS_PER_TURN
-from chunkd.budget import Budget
-from chunkd.protocol.host_ceiling import LINK_SHARE, HostCeiling
+from chunkd.budget import DiskBudget
+from chunkd.protocol.host_ceiling import LINK_SHARE, HostBandwidthLimiter
 from chunkd.store.pack_format import PACKED_BYTES_MAX
 
 SEEK_S = 1 / 150
@@ -57,7 +57,7 @@ class Device:
         self.wait_s_max = 0.0
         self._free_at = 0.0
 
-    def book(self, seconds: float) -> float:
+    def enqueue(self, seconds: float) -> float:
         """Queue work that takes `seconds`, and return the time at which it will finish."""
         now = trio.current_time()
         self.busy_s += seconds
@@ -66,7 +66,7 @@ class Device:
         return self._free_at
 
     async def use(self, seconds: float) -> None:
-        await trio.sleep_until(self.book(seconds))
+        await trio.sleep_until(self.enqueue(seconds))
 
 
 class Members:
@@ -79,7 +79,7 @@ class Members:
     def apply(self, seconds: float) -> float:
         """Queue a command on all members, and return the time at which the leader and one follower have processed
         it."""
-        leader, *followers = (core.book(seconds) for core in self.cores)
+        leader, *followers = (core.enqueue(seconds) for core in self.cores)
         return max(leader, min(followers)) + RAFT_S
 
 
@@ -88,13 +88,13 @@ class Host:
 
     def __init__(self, link_bytes_per_s: float = LINK_BYTES_PER_S) -> None:
         self.inbound, self.outbound, self.steward = Device(), Device(), Device()
-        self.ceiling = HostCeiling(LINK_SHARE * link_bytes_per_s, clock=trio.current_time)
+        self.ceiling = HostBandwidthLimiter(LINK_SHARE * link_bytes_per_s, clock=trio.current_time)
         self._link_bytes_per_s = link_bytes_per_s
 
     async def send(self, size: int, to: "Host") -> None:
         if to is not self:
             seconds = size / self._link_bytes_per_s
-            await trio.sleep_until(max(self.outbound.book(seconds), to.inbound.book(seconds)) + MESSAGE_S)
+            await trio.sleep_until(max(self.outbound.enqueue(seconds), to.inbound.enqueue(seconds)) + MESSAGE_S)
 
 
 class Drive:
@@ -107,46 +107,46 @@ class Drive:
         self.background_s = 0.0
 
     @cached_property
-    def budget(self) -> Budget:
+    def budget(self) -> DiskBudget:
         """The disk's budget for background work. It is created on first use, because it needs the clock of a running
         event loop."""
-        return Budget()
+        return DiskBudget()
 
     async def serve_client(self, seconds: float) -> None:
-        with self.budget.client():
+        with self.budget.client_waiting():
             await self.disk.use(seconds)
 
     async def get(self, sizes: Sequence[int], reader: Host, deadline: float) -> None:
-        async with self.budget.transfer("out", deadline) as until:
+        async with self.budget.admit_transfer("out", deadline) as until:
             for some in batched(sizes, READS_PER_TURN, strict=False):
-                await self.turn([read_s(size) for size in some], until)
+                await self.run_background_calls([read_s(size) for size in some], until)
             if reader is not self.host:
                 await self.host.ceiling.wait("out", sum(sizes), until)
                 await self._core.use(TLS_S_PER_BYTE * sum(sizes))
             await self.host.send(sum(sizes), reader)
 
     async def put(self, size: int, writer: Host, deadline: float) -> None:
-        async with self.budget.transfer("in", deadline) as until:
+        async with self.budget.admit_transfer("in", deadline) as until:
             if writer is not self.host:
                 await self.host.ceiling.wait("in", size, until)
             await writer.send(size, self.host)
-            await self._store([size], until)
+            await self._hash_and_write([size], until)
 
     async def copy(self, sizes: Sequence[int], source: "Drive", deadline: float) -> None:
-        async with self.budget.transfer("in", deadline) as until:
+        async with self.budget.admit_transfer("in", deadline) as until:
             await source.get(sizes, self.host, until)
             if source.host is not self.host:
                 await self.host.ceiling.wait("in", sum(sizes), until)
-            await self._store(sizes, until)
+            await self._hash_and_write(sizes, until)
 
-    async def _store(self, sizes: Sequence[int], until: float) -> None:
+    async def _hash_and_write(self, sizes: Sequence[int], until: float) -> None:
         await self._core.use((TLS_S_PER_BYTE + HASH_S_PER_BYTE) * sum(sizes))
-        await self.turn([write_s(sizes) + HASH_S_PER_BYTE * sum(sizes)], until)
+        await self.run_background_calls([write_s(sizes) + HASH_S_PER_BYTE * sum(sizes)], until)
 
-    async def turn(self, calls_s: Sequence[float], until: float = math.inf) -> None:
+    async def run_background_calls(self, calls_s: Sequence[float], until: float = math.inf) -> None:
         """Wait for the budget to allow background work, and then run disk operations that take the times in
         `calls_s`."""
-        async with self.budget.turn(until):
+        async with self.budget.take_turn(until):
             for seconds in calls_s:
                 await self.disk.use(seconds)
                 self.background_s += seconds

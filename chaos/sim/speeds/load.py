@@ -7,9 +7,9 @@ from random import Random
 
 import trio
 
-from chaos.sim.speeds.contents import DISK_FILES, Sort, spread
+from chaos.sim.speeds.contents import DISK_FILES, ChunkClass, pick_spread_disks
 from chaos.sim.speeds.hardware import Drive, Host, Members, delete_s, read_s, write_s
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 
 WRITES_PER_S = 0.04 * DISK_FILES / 86_400
 """The number of files that each disk writes and deletes per second, if 20 million of 500 million objects are replaced
@@ -24,7 +24,9 @@ OVERWRITE_S = 0.00065
 class Load:
     """Generates random GET and PUT requests on the drives in `hosts`, and records their latencies."""
 
-    def __init__(self, hosts: Sequence[Sequence[Drive]], mix: Sequence[Sort], members: Members, random: Random) -> None:
+    def __init__(
+        self, hosts: Sequence[Sequence[Drive]], mix: Sequence[ChunkClass], members: Members, random: Random
+    ) -> None:
         self._hosts = hosts
         self._mix = mix
         self._members = members
@@ -39,7 +41,10 @@ class Load:
             while True:
                 await trio.sleep(random.expovariate((1 + GETS_PER_PUT) * sum(puts_per_s)))
                 (sort,) = random.choices(self._mix, puts_per_s)
-                drives, api = spread(random, self._hosts, sort.scheme.disks), random.choice(self._hosts)[0].host
+                drives, api = (
+                    pick_spread_disks(random, self._hosts, sort.scheme.disks),
+                    random.choice(self._hosts)[0].host,
+                )
                 nursery.start_soon(self._get if random.randint(0, GETS_PER_PUT) else self._put, sort, drives, api)
 
     def take_p99_ms(self) -> dict[str, float]:
@@ -48,18 +53,18 @@ class Load:
         latencies, self._latencies = self._latencies, defaultdict(list)
         return {kind: 1000 * sorted(some)[len(some) * 99 // 100] for kind, some in sorted(latencies.items())}
 
-    async def _get(self, sort: Sort, drives: Sequence[Drive], api: Host) -> None:
+    async def _get(self, sort: ChunkClass, drives: Sequence[Drive], api: Host) -> None:
         async def read(drive: Drive) -> None:
             await drive.serve_client(read_s(sort.file_bytes))
             await drive.host.send(sort.file_bytes, api)
 
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
-            for drive in drives[: sort.scheme.k if isinstance(sort.scheme, Coded) else 1]:
+            for drive in drives[: sort.scheme.k if isinstance(sort.scheme, ErasureCoded) else 1]:
                 nursery.start_soon(read, drive)
         self._latencies["GET"].append(trio.current_time() - began)
 
-    async def _put(self, sort: Sort, drives: Sequence[Drive], api: Host) -> None:
+    async def _put(self, sort: ChunkClass, drives: Sequence[Drive], api: Host) -> None:
         """Simulate a PUT, which waits for all its disks but one, and then for its commit. Other disks then delete the
         chunk that it replaces."""
         began, took_s = trio.current_time(), list[float]()
@@ -73,5 +78,5 @@ class Load:
             for drive in drives:
                 nursery.start_soon(write, drive)
         self._latencies["PUT"].append(took_s[-2] + self._members.apply(OVERWRITE_S) - trio.current_time())
-        for drive in spread(self._random, self._hosts, len(drives)):
-            drive.disk.book(delete_s(sort.file_bytes))
+        for drive in pick_spread_disks(self._random, self._hosts, len(drives)):
+            drive.disk.enqueue(delete_s(sort.file_bytes))

@@ -41,7 +41,7 @@ class UnguardedTally(msgspec.Struct, frozen=True):
     cpu_s: float
 
 
-def run(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
+def run_seeds(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
     """Run the seeds in one mode, and return their combined results."""
     first: Counter[str] = Counter()
     broken: Counter[str] = Counter()
@@ -59,7 +59,7 @@ def run(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
     )
 
 
-def table(tallies: Iterable[UnguardedTally]) -> str:
+def format_table(tallies: Iterable[UnguardedTally]) -> str:
     """Format the results of all modes as a Markdown table: how many seeds violated each invariant, and in how many it
     was the first violation."""
     found = list(tallies)

@@ -32,7 +32,7 @@ from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import START_S, World
 from chaos.sim.faults.schedule import Faults
 from chaos.sim.unguarded.invariants import UnguardedChecker
-from chaos.sim.unguarded.library import Dumps, Transport, UnguardedDisk, UnguardedJournal, clock, library
+from chaos.sim.unguarded.library import DumpSerializer, Transport, UnguardedDisk, UnguardedJournal, clock, library
 from cluster.limits import Timings
 
 TICK_S = 0.05
@@ -40,12 +40,12 @@ TICK_S = 0.05
 
 SIZES = (3, 3, 3, 5)
 
-CALM_S, FAULTS_S, REST_S = 1.5, 10.0, 60.0
+WARM_UP_S, FAULTS_S, CONVERGENCE_S = 1.5, 10.0, 60.0
 
 KINDS = ("pause", "close one way", "close both ways", "partition", "hold back", "slow link", "break connection")
 """The kinds of faults that are injected besides crashes: all network and process faults, except duplicated frames."""
 
-FAILURES = (
+SURVIVED_EXCEPTIONS = (
     AssertionError,
     AttributeError,
     EOFError,
@@ -70,7 +70,7 @@ class _Transport(Transport):  # type: ignore[misc]
         return self._process.send(node.id, message)
 
 
-class _List(library.SyncObj):  # type: ignore[misc]
+class _ReplicatedList(library.SyncObj):  # type: ignore[misc]
     """A replicated list of numbers, written the way a user of PySyncObj would write it."""
 
     def __init__(self, process: "UnguardedProcess", conf: SyncObjConf) -> None:
@@ -80,10 +80,10 @@ class _List(library.SyncObj):  # type: ignore[misc]
         super().__init__(Node(process.member.slot), others, conf, transport=self.connections)
         self.values: tuple[int, ...] = ()
 
-    @library.replicated  # type: ignore[untyped-decorator]
+    @library.replicated_schemes  # type: ignore[untyped-decorator]
     def put(self, value: int) -> None:
         """Append a number to the replicated list."""
-        self.process.cluster.checker.applied(self.process.member.slot, self.values, value)
+        self.process.cluster.checker.on_applied(self.process.member.slot, self.values, value)
         self.values = (*self.values, value)
 
 
@@ -103,9 +103,9 @@ class UnguardedProcess(HostedProcess):
         self.journal = UnguardedJournal(member.disk, cluster.checker, world)
         clock.now = world.now
         library.random = world.random
-        library.Serializer = lambda *_: Dumps(member.disk, lambda: world.now)
+        library.Serializer = lambda *_: DumpSerializer(member.disk, lambda: world.now)
         timings = Timings()
-        self.list = _List(
+        self.list = _ReplicatedList(
             self,
             SyncObjConf(
                 autoTick=False,
@@ -138,10 +138,10 @@ class UnguardedProcess(HostedProcess):
 
     def begin(self) -> None:
         """Connect to the other members, and start the library's loop."""
-        self.connect(self.cluster.members, self._changed)
+        self.connect(self.cluster.members, self._on_connection_changed)
         self._tick()
 
-    def _changed(self, slot: int, connected: bool) -> None:
+    def _on_connection_changed(self, slot: int, connected: bool) -> None:
         transport = self.list.connections
         (transport._onNodeConnected if connected else transport._onNodeDisconnected)(Node(slot))
 
@@ -164,11 +164,11 @@ class UnguardedProcess(HostedProcess):
         """Run the library's loop soon."""
         if not self._stepping:
             self._stepping = True
-            self.later(0.0, self._step)
+            self.call_later(0.0, self._step)
 
     def _tick(self) -> None:
         self.wake()
-        self.later(TICK_S, self._tick)
+        self.call_later(TICK_S, self._tick)
 
     def _step(self) -> None:
         self._stepping = False
@@ -176,25 +176,25 @@ class UnguardedProcess(HostedProcess):
         clock.now = self.world.now
         library.random = self.world.random
         for sender, frame in inbox:
-            self._attempt(self.list.connections._onMessageReceived, Node(sender), frame)
-        self._attempt(self.list.doTick, 0.0)
-        self._check()
+            self._call_ignoring_errors(self.list.connections._onMessageReceived, Node(sender), frame)
+        self._call_ignoring_errors(self.list.doTick, 0.0)
+        self._check_invariants()
 
-    def _attempt(self, what: Callable[..., None], *arguments: object) -> None:
+    def _call_ignoring_errors(self, what: Callable[..., None], *arguments: object) -> None:
         try:
             what(*arguments)
-        except FAILURES as error:
+        except SURVIVED_EXCEPTIONS as error:
             self.cluster.count("exceptions in the library's loop")
             self.world.trace(self.member.name, "survives the exception {}", repr(error))
 
-    def _check(self) -> None:
-        checker, log, slot = self.cluster.checker, self.journal.all(), self.member.slot
+    def _check_invariants(self) -> None:
+        checker, log, slot = self.cluster.checker, self.journal.all_entries(), self.member.slot
         if self.leads:
-            checker.led(slot, self.pid, self.term, log)
+            checker.on_leading(slot, self.pid, self.term, log)
         commit = min(int(self.list.raftCommitIndex), int(self.list.raftLastApplied))
         if commit > self._commit and log:
             for entry in log[max(0, self._commit + 1 - log[0][1]) : max(0, commit + 1 - log[0][1])]:
-                checker.committed(slot, entry, self.term)
+                checker.on_committed(slot, entry, self.term)
             self._commit = commit
 
 
@@ -213,7 +213,7 @@ class UnguardedMember(Machine[UnguardedProcess]):
             self.process = UnguardedProcess(self, self.last_pid)
             self.process.begin()
 
-    def end(self, *, power_cut: bool) -> None:
+    def kill(self, *, power_cut: bool) -> None:
         """Kill the process, or cut the power of the machine."""
         process, self.process = self.process, None
         self.paused = False
@@ -221,7 +221,7 @@ class UnguardedMember(Machine[UnguardedProcess]):
         if process is not None:
             process.disconnect(power_cut=power_cut)
         if power_cut:
-            self.disk.lose(self.world.now, self.world.random)
+            self.disk.revert_after_power_cut(self.world.now, self.world.random)
 
 
 class _UnguardedFaults(Faults):
@@ -234,8 +234,8 @@ class _UnguardedFaults(Faults):
         self._kinds = [*draw.sample(KINDS, draw.randint(1, len(KINDS))), crash, draw.choice((crash, "kill all"))]
         self._power = cluster.power
 
-    def _end(self, member: Any, *, power_cut: bool) -> bool:
-        return super()._end(member, power_cut=self._power)
+    def _kill_member(self, member: Any, *, power_cut: bool) -> bool:
+        return super()._kill_member(member, power_cut=self._power)
 
 
 class UnguardedCluster:
@@ -254,20 +254,20 @@ class UnguardedCluster:
         self._value = 0
         self.stopping = False
         for member in self.members.values():
-            world.at(world.random_delay(0.1), member.start)
+            world.schedule(world.random_delay(0.1), member.start)
         self._pause_s = world.random.choice((0.02, 0.05, 0.1))
-        world.at(0.5, self._use)
+        world.schedule(0.5, self._run_client_operation)
 
     def count(self, what: str) -> None:
         """Count an event for the report."""
         self.counts[what] += 1
 
-    def leading(self) -> int | None:
+    def newest_leader(self) -> int | None:
         """Return the slot of the leader with the newest term, or None if no member is a leader."""
         led = [(m.process.term, m.slot) for m in self.members.values() if m.process is not None and m.process.leads]
         return max(led)[1] if led else None
 
-    def _use(self) -> None:
+    def _run_client_operation(self) -> None:
         """Run one client operation, and schedule the next: add a number at a random member, or read at a member that
         believes that it is the leader."""
         draw = self.world.random
@@ -277,9 +277,9 @@ class UnguardedCluster:
                 self._put(process)
             elif process.leads:
                 self.count("reads")
-                self.checker.read(process.member.slot, process.list.values)
+                self.checker.check_read(process.member.slot, process.list.values)
         if not self.stopping:
-            self.world.at(self.world.random_delay(self._pause_s), self._use)
+            self.world.schedule(self.world.random_delay(self._pause_s), self._run_client_operation)
 
     def _put(self, process: UnguardedProcess) -> None:
         self._value += 1
@@ -303,16 +303,18 @@ class UnguardedCluster:
             member.start()
         self.world.run(1.0)
         self.stopping = True
-        end = self.world.now + REST_S
-        while self.world.now < end and not self._converged():
+        end = self.world.now + CONVERGENCE_S
+        while self.world.now < end and not self._has_converged():
             self.world.run(0.5)
-        if not self._converged():
-            self.checker.violated(
-                "convergence", "the members still differ or have no leader {} s after the last fault", REST_S
+        if not self._has_converged():
+            self.checker.record_violation(
+                "convergence", "the members still differ or have no leader {} s after the last fault", CONVERGENCE_S
             )
-        self.checker.end([member.process.list.values for member in self.members.values() if member.process is not None])
+        self.checker.check_final_states(
+            [member.process.list.values for member in self.members.values() if member.process is not None]
+        )
 
-    def _converged(self) -> bool:
+    def _has_converged(self) -> bool:
         states = set()
         for process in [member.process for member in self.members.values()]:
             assert process is not None
@@ -337,9 +339,9 @@ def simulate(seed: int, *, power: bool, compacts: bool, transcript: Transcript |
     world = World(seed, transcript or Transcript())
     cluster = UnguardedCluster(world, power=power, compacts=compacts)
     faults = _UnguardedFaults(cluster)
-    world.run(CALM_S)
-    faults.begin()
+    world.run(WARM_UP_S)
+    faults.start_injecting()
     world.run(FAULTS_S)
-    faults.end()
+    faults.stop_injecting()
     cluster.heal_and_check()
     return UnguardedOutcome(seed, world.now - START_S, dict(sorted(cluster.counts.items())), cluster.checker.broken)

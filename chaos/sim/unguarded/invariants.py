@@ -31,21 +31,21 @@ class UnguardedChecker:
         self._entries: dict[tuple[int, int], tuple[bytes, int | None]] = {}
         self._committed: dict[int, tuple[Entry, int]] = {}
 
-    def violated(self, invariant: str, how: str, *arguments: object) -> None:
+    def record_violation(self, invariant: str, how: str, *arguments: object) -> None:
         """Record a violation, unless the same invariant was violated before."""
         if invariant not in self.broken:
             self.broken[invariant] = how.format(*arguments)
             self._world.trace("!!", "{}: {}", invariant, self.broken[invariant])
 
-    def added(self, entry: Entry, prev: Entry | None) -> None:
+    def on_entry_added(self, entry: Entry, prev: Entry | None) -> None:
         """Check log matching for an entry that a member has added to its log."""
         command, index, term = entry
         found = command, prev[2] if prev is not None else None
         known = self._entries.setdefault((index, term), found)
         if known[0] != command or (None not in (known[1], found[1]) and known[1] != found[1]):
-            self.violated("log matching", "log entry {} of term {} differs between members", index, term)
+            self.record_violation("log matching", "log entry {} of term {} differs between members", index, term)
 
-    def committed(self, slot: int, entry: Entry, term: int) -> None:
+    def on_committed(self, slot: int, entry: Entry, term: int) -> None:
         """Check that an entry that a member considers committed equals the entry that other members committed at that
         index."""
         known, _ = self._committed.setdefault(entry[1], (entry, term))
@@ -53,23 +53,23 @@ class UnguardedChecker:
             how = (
                 "S{} committed an entry of term {} at index {}, but another member committed an entry of term {} there"
             )
-            self.violated("state machine safety", how, slot, entry[2], entry[1], known[2])
+            self.record_violation("state machine safety", how, slot, entry[2], entry[1], known[2])
 
-    def led(self, slot: int, pid: int, term: int, log: Sequence[Entry]) -> None:
+    def on_leading(self, slot: int, pid: int, term: int, log: Sequence[Entry]) -> None:
         """Check election safety and leader completeness for a member that is the leader of `term`."""
         known = self._leaders.get(term)
         if known is None:
             self._leaders[term] = slot, pid
-            self._complete(slot, term, log)
+            self._check_leader_completeness(slot, term, log)
         elif known != (slot, pid):
-            self.violated("election safety", "S{} and S{} both led term {}", known[0], slot, term)
+            self.record_violation("election safety", "S{} and S{} both led term {}", known[0], slot, term)
 
-    def _complete(self, slot: int, term: int, log: Sequence[Entry]) -> None:
+    def _check_leader_completeness(self, slot: int, term: int, log: Sequence[Entry]) -> None:
         terms = {index: term for _, index, term in log}
         first = min(terms, default=1)
         for index, (entry, by) in self._committed.items():
             if by < term and index >= first and terms.get(index) != entry[2]:
-                self.violated(
+                self.record_violation(
                     "leader completeness",
                     "S{} became the leader of term {} although it lacks the committed entry {}",
                     slot,
@@ -77,16 +77,16 @@ class UnguardedChecker:
                     index,
                 )
 
-    def applied(self, slot: int, values: Sequence[int], value: int) -> None:
+    def on_applied(self, slot: int, values: Sequence[int], value: int) -> None:
         """Check that a member does not apply the same command twice."""
         if value in values:
-            self.violated("applied once", "S{} applied the command {} twice", slot, value)
+            self.record_violation("applied once", "S{} applied the command {} twice", slot, value)
 
-    def read(self, slot: int, values: Sequence[int]) -> None:
+    def check_read(self, slot: int, values: Sequence[int]) -> None:
         """Check that an instantaneous read at a leader returns every value that was acknowledged or read before."""
         missing = (self.acknowledged | self._seen).difference(values)
         if missing:
-            self.violated(
+            self.record_violation(
                 "linearizable reads",
                 "a read at leader S{} does not return the value {}, which was already acknowledged or read",
                 slot,
@@ -94,11 +94,11 @@ class UnguardedChecker:
             )
         self._seen.update(values)
 
-    def end(self, states: Sequence[Sequence[int]]) -> None:
+    def check_final_states(self, states: Sequence[Sequence[int]]) -> None:
         """Check that the final state of every member contains all acknowledged commands."""
         for state in states:
             lost = self.acknowledged.difference(state)
             if lost:
-                self.violated(
+                self.record_violation(
                     "acknowledged lost", "{} acknowledged commands are lost, among them {}", len(lost), min(lost)
                 )

@@ -11,13 +11,13 @@ from typing import Any
 
 from chaos.sim.cluster.world import World
 from chaos.sim.unguarded.invariants import Entry, UnguardedChecker
-from metaraft.raft.pysyncobj_adapter import private_copy
+from metaraft.raft.pysyncobj_adapter import load_patched_syncobj
 
 WRITEBACK_S, COMMIT_S = 30.0, 5.0
 """How far a power cut can set a file back: for a file with dirty pages, and for a file that was replaced by a
 rename."""
 
-READING_S = 1e-4
+CLOCK_READ_S = 1e-4
 """How much the library's clock advances each time it is read. It must advance, because a leader that waits for a dump
 spins for an entire period."""
 
@@ -29,7 +29,7 @@ class Clock:
 
     def __call__(self) -> float:
         """Return the current time, which is slightly later on every call."""
-        self.now += READING_S
+        self.now += CLOCK_READ_S
         return self.now
 
 
@@ -49,7 +49,7 @@ class _NoResolver:
 clock = Clock()
 
 
-library: Any = private_copy(
+library: Any = load_patched_syncobj(
     {
         "monotonicTime": clock,
         "createJournal": lambda journal: journal,
@@ -63,7 +63,7 @@ Serializer: Any = importlib.import_module("pysyncobj.serializer").Serializer
 Transport: Any = importlib.import_module("pysyncobj.transport").Transport
 
 
-class File[T]:
+class UnsyncedFile[T]:
     """A simulated file that is written but never synced, so that a power cut can set it back."""
 
     def __init__(self, content: T, age_s: float) -> None:
@@ -75,7 +75,7 @@ class File[T]:
         self.content = content
         self._versions.append((now, content))
 
-    def lose(self, now: float, source: random.Random) -> None:
+    def revert_after_power_cut(self, now: float, source: random.Random) -> None:
         """Simulate a power cut by reverting the file to its content at a random recent time."""
         moment = now - self._age_s * source.random()
         self.content = next(content for at, content in reversed(self._versions) if at <= moment or at == 0.0)
@@ -86,14 +86,14 @@ class UnguardedDisk:
     """The files of a PySyncObj member, which outlive its processes."""
 
     def __init__(self) -> None:
-        self.log: File[tuple[Entry, ...]] = File((), WRITEBACK_S)
-        self.meta: File[tuple[int, int | None, int]] = File((0, None, 1), COMMIT_S)
-        self.dump: File[bytes | None] = File(None, COMMIT_S)
+        self.log: UnsyncedFile[tuple[Entry, ...]] = UnsyncedFile((), WRITEBACK_S)
+        self.meta: UnsyncedFile[tuple[int, int | None, int]] = UnsyncedFile((0, None, 1), COMMIT_S)
+        self.dump: UnsyncedFile[bytes | None] = UnsyncedFile(None, COMMIT_S)
 
-    def lose(self, now: float, source: random.Random) -> None:
+    def revert_after_power_cut(self, now: float, source: random.Random) -> None:
         """Simulate a power cut by reverting each file to a random recent state."""
         for file in (self.log, self.meta, self.dump):
-            file.lose(now, source)
+            file.revert_after_power_cut(now, source)
 
 
 class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
@@ -106,26 +106,26 @@ class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
             super().add(*entry)
         self._term, self._voted_for, self._commit = disk.meta.content
 
-    def all(self) -> list[Entry]:
+    def all_entries(self) -> list[Entry]:
         """Return all entries of the log."""
-        return [self[place] for place in range(len(self))]
+        return [self[position] for position in range(len(self))]
 
     def add(self, command: bytes, idx: int, term: int) -> None:
-        self._check.added((command, idx, term), self[-1] if len(self) else None)
+        self._check.on_entry_added((command, idx, term), self[-1] if len(self) else None)
         super().add(command, idx, term)
-        self._written()
+        self._write_log()
 
     def clear(self) -> None:
         super().clear()
-        self._written()
+        self._write_log()
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:  # noqa: N802, N803 (the library's names)
         super().deleteEntriesFrom(entryFrom)
-        self._written()
+        self._write_log()
 
     def deleteEntriesTo(self, entryTo: int) -> None:  # noqa: N802, N803 (the library's names)
         super().deleteEntriesTo(entryTo)
-        self._written()
+        self._write_log()
 
     def setCurrentTerm(self, term: int, votedForNodeId: int | None) -> None:  # noqa: N802, N803
         self._term, self._voted_for = term, votedForNodeId
@@ -149,11 +149,11 @@ class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
     def _write_meta(self) -> None:
         self._disk.meta.write(self._world.now, (self._term, self._voted_for, self._commit))
 
-    def _written(self) -> None:
-        self._disk.log.write(self._world.now, tuple(self.all()))
+    def _write_log(self) -> None:
+        self._disk.log.write(self._world.now, tuple(self.all_entries()))
 
 
-class Dumps(Serializer):  # type: ignore[misc]
+class DumpSerializer(Serializer):  # type: ignore[misc]
     """PySyncObj's serializer, with its dump file on the simulated disk."""
 
     def __init__(self, disk: UnguardedDisk, now: Callable[[], float]) -> None:
@@ -163,13 +163,13 @@ class Dumps(Serializer):  # type: ignore[misc]
 
     def serialize(self, data: Any, id: int) -> None:
         super().serialize(data, id)
-        self._keep()
+        self._write_dump()
 
     def setTransmissionData(self, data: Any) -> bool:  # noqa: N802 (the library's name)
-        whole = bool(super().setTransmissionData(data))
-        if whole:
-            self._keep()
-        return whole
+        is_complete = bool(super().setTransmissionData(data))
+        if is_complete:
+            self._write_dump()
+        return is_complete
 
-    def _keep(self) -> None:
+    def _write_dump(self) -> None:
         self._disk.dump.write(self._now(), self._Serializer__inMemorySerializedData)

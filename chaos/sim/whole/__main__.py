@@ -52,13 +52,13 @@ def main() -> None:
     _remove_abandoned_folders()
     for line in requests:
         request = msgspec.json.decode(line, type=Request)
-        with _folder_of(request.seed) as folder:
+        with _seed_directory(request.seed) as folder:
             ended, running = posix.pipe()
             if (child := posix.fork()) == 0:
-                _limit_process()
+                _configure_seed_process()
                 run_and_exit(request, folder)
             posix.close(running)
-            code = _wait_for(child, ended)
+            code = _wait_for_seed_process(child, ended)
         if code:  # a kill is a failure too, because the kernel kills a process that leaks memory
             killed = f"was killed by another program, or for exceeding {CPU_S_MAX} s of CPU time"
             how = killed if code == -signal.SIGKILL else f"exited with code {code}"
@@ -66,32 +66,32 @@ def main() -> None:
     posix._exit(0)  # skips the teardown of all modules, which would take half a second
 
 
-def _wait_for(child: int, ended: int) -> int:
-    """Wait for the process of a seed, which closes the pipe `ended` when it exits, and return its exit code.
+def _wait_for_seed_process(child: int, exit_pipe: int) -> int:
+    """Wait for the process of a seed, which closes the pipe `exit_pipe` when it exits, and return its exit code.
 
     On a signal, or if nobody reads the results any more, kill the process and raise KeyboardInterrupt.
     """
     poll = _poll()
-    for descriptor in (ended, 1):
+    for descriptor in (exit_pipe, 1):
         poll.register(descriptor, 0)
     try:
-        if ended not in dict(poll.poll()):
+        if exit_pipe not in dict(poll.poll()):
             raise KeyboardInterrupt
     finally:
-        posix.close(ended)
+        posix.close(exit_pipe)
         posix.kill(child, signal.SIGKILL)  # does not change the exit code if the process has already exited
         status = posix.waitpid(child, 0)[1]
     return posix.waitstatus_to_exitcode(status)
 
 
 @contextmanager
-def _folder_of(seed: int, lock_flags: int = 0) -> Iterator[Path]:
+def _seed_directory(seed: int, lock_flags: int = 0) -> Iterator[Path]:
     """Lock and yield the empty working directory of a seed, and remove it afterwards.
 
     A seed always uses the same path, because paths end up in messages, files and hashes. A second run of the same seed
     waits for the lock.
     """
-    from cluster.disk import is_named
+    from cluster.disk import is_same_file
 
     folder = Path(f"/dev/shm/trilith-seed-{seed}")  # noqa: S108 - the directory's owner is checked below
     while True:
@@ -104,7 +104,7 @@ def _folder_of(seed: int, lock_flags: int = 0) -> Iterator[Path]:
         except OSError:
             posix.close(lock)
             raise
-        if is_named(folder, lock):
+        if is_same_file(folder, lock):
             break
         posix.close(lock)
     try:
@@ -118,16 +118,16 @@ def _folder_of(seed: int, lock_flags: int = 0) -> Iterator[Path]:
 
 def _remove_abandoned_folders() -> None:
     """Remove the seed directories that killed runs have left in /dev/shm, to free their memory."""
-    for name in posix.listdir("/dev/shm"):  # noqa: S108 - `_folder_of` checks the owner
+    for name in posix.listdir("/dev/shm"):  # noqa: S108 - `_seed_directory` checks the owner
         if (seed := name.removeprefix("trilith-seed-")) != name and seed.isdecimal():
-            with suppress(OSError), _folder_of(int(seed), fcntl.LOCK_NB):
+            with suppress(OSError), _seed_directory(int(seed), fcntl.LOCK_NB):
                 pass
 
 
-def _limit_process() -> None:
+def _configure_seed_process() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # only the parent process may stop a seed early
         _set_handler(number, signal.SIG_IGN)
-    # PR_SET_PDEATHSIG; `end_with_parent` would use the simulated calls.
+    # PR_SET_PDEATHSIG; `make_parent_death_hook` would use the simulated calls.
     ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     faulthandler.register(signal.SIGXCPU)

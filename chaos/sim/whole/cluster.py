@@ -21,10 +21,10 @@ from chaos.sim.machine import programs
 from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.files import mount
 from chaos.sim.machine.network import NETWORK
-from chaos.sim.machine.programs import Program, call_in_process
+from chaos.sim.machine.programs import SimulatedPopen, call_in_process
 from chaos.sim.machine.scheduler import WORLD, Host, Process, replace
 from chaos.sim.simulate_whole import FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS
-from chaos.sim.whole.transcript import Transcript, name_of
+from chaos.sim.whole.transcript import Transcript, process_label
 from chunkd import upkeep
 from chunkd.store import packs
 from cluster.config import FILE_NAME, Config, dump, load
@@ -34,14 +34,14 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import operator_identity
 from cluster.limits import KIB, MIB, Timings
 from cluster.local import create
-from cluster.log import quiet
-from cluster.tasks import open_tasks
-from cluster.work_folder import live_folder
+from cluster.log import log_only_errors
+from cluster.tasks import open_unwrapping_nursery
+from cluster.work_folder import active_folder
 from metaraft.protocol.client import MetaClient
 
 RESTART_S = 1.0
 
-_KEY = "simulated", "simulated-secret"
+_ROOT_KEY = "simulated", "simulated-secret"
 _TIMINGS = {"lifecycle_day_s": TIMINGS["lifecycle_day_s"], "scrub_interval_s": 30.0, "chunk_scrub_s": 30.0}
 _SLOW_RAFT = {
     "heartbeat_s": 0.3,
@@ -54,12 +54,12 @@ _SLOW_RAFT = {
 
 @dataclass(eq=False)
 class Server:
-    """A simulated host with its drives. `memory` is its /run directory. `is_damaged` is set once a fault has destroyed
-    some of its data."""
+    """A simulated host with its drives. `run_drive` is its /run directory. `is_damaged` is set once a fault has
+    destroyed some of its data."""
 
     host: Host
     drives: list[Drive]
-    memory: Drive
+    run_drive: Drive
     command: list[object] = field(default_factory=list)
     is_damaged: bool = False
 
@@ -70,13 +70,13 @@ class Server:
     def processes(self) -> list[Process]:
         return [one for one in WORLD.processes.values() if one.host is self.host and one.code is None]
 
-    def type(self, *words: object, **options: Any) -> Program:
+    def start_command(self, *words: object, **options: Any) -> SimulatedPopen:
         """Start the command `trilith WORDS` on this host, without waiting for it."""
-        return Program([sys.executable, "-m", "api.cli.main", *words], host=self.host, **options)
+        return SimulatedPopen([sys.executable, "-m", "api.cli.main", *words], host=self.host, **options)
 
-    def run(self, *words: object) -> tuple[int, bytes]:
+    def run_command(self, *words: object) -> tuple[int, bytes]:
         """Run `trilith WORDS`, and return its exit code and output."""
-        program = self.type(*words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+        program = self.start_command(*words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         return program.wait(), program.communicate()[0]
 
     def keep_running(self) -> None:
@@ -87,12 +87,12 @@ class Server:
         names = ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD") if self.command[0] == "server" else ROOT_VARIABLES
         while self.command:
             if self.host.is_on:
-                self.type(*self.command, env=dict(zip(names, _KEY, strict=True))).wait()
+                self.start_command(*self.command, env=dict(zip(names, _ROOT_KEY, strict=True))).wait()
                 for left in self.processes():
-                    WORLD.end(left)
+                    WORLD.terminate(left)
             WORLD.sleep(RESTART_S)
 
-    def use_real_periods(self) -> None:
+    def restore_default_timings(self) -> None:
         """Restore the default `lifecycle_day_s` and `horizon_s` from the next start on. With the shortened values, a
         cluster is never idle."""
         config, real = load(file := self.folder / FILE_NAME), Timings()
@@ -101,12 +101,12 @@ class Server:
 
     def cut_power(self) -> None:
         programs.cut_power(self.host)
-        self.memory.erase()
+        self.run_drive.erase()
 
 
 class Cluster:
-    """The simulated cluster of one seed, which implements `ClientSite`. The seed picks the speed of drives and links,
-    and some settings."""
+    """The simulated cluster of one seed, which implements `WorkloadCluster`. The seed picks the speed of drives and
+    links, and some settings."""
 
     def __init__(self, seed: int, layout: str, transcript: Transcript) -> None:
         self.seed, self.layout, self.transcript = seed, layout, transcript
@@ -123,7 +123,7 @@ class Cluster:
         hosts, drives = {ONE_FOLDER: (1, 1), FOUR_DRIVES: (1, 4), THREE_HOSTS: (3, rng.choice((1, 1, 2)))}[layout]
         self.servers = [self._new_server(number, drives) for number in range(1, hosts + 1)]
         self.directory = self.servers[0].folder
-        self.meta: Any = _Metadata(self.servers[0])
+        self.meta: Any = _OnServerMetadataClient(self.servers[0])
 
     def _new_server(self, number: int, drives: int) -> Server:
         host = NETWORK.hosts[f"192.0.2.{number}"] = Host(f"host-{number}", f"192.0.2.{number}")
@@ -135,10 +135,10 @@ class Cluster:
 
     def start(self, *, drives: int | None = None) -> None:
         """Start all servers. With `drives`, a single server starts with only that many of its drives."""
-        replace(create, dump=self._with_settings)
+        replace(create, dump=self._dump_with_seed_settings)
         if WORLD.random.random() < 0.5:  # by default, only large disks save their pack table, and rarely
             replace(packs, SAVE_CHANGES_MIN=5)
-            replace(upkeep, UPKEEP_S=3.0, GRACE_S=0.0)
+            replace(upkeep, MAINTENANCE_INTERVAL_S=3.0, STARTUP_GRACE_S=0.0)
         (secret := Path("tmp", "secret").absolute()).write_text(32 * "s")
         hosts = ",".join(server.host.address for server in self.servers)
         for server in self.servers:
@@ -150,10 +150,10 @@ class Cluster:
                 server.command += [f"--disk={folder}/disk" for folder in folders]
             WORLD.start_thread(server.keep_running)
         NETWORK.hosts[WORLD.process.host.address] = WORLD.process.host  # makes the clients' webhook reachable
-        WORLD.on_end.append(self._check_exit)
-        NETWORK.probe()
+        WORLD.exit_callbacks.append(self._check_exit)
+        NETWORK.send_keepalives()
 
-    def _with_settings(self, config: Config) -> str:
+    def _dump_with_seed_settings(self, config: Config) -> str:
         limits, timings = changed(config.limits, **self._limits), changed(config.timings, **self._timings)
         return dump(changed(config, limits=limits, timings=timings))
 
@@ -161,11 +161,11 @@ class Cluster:
         """Check an exited process: a node may fail only because of its drive, or because a fault has killed a process
         that it forked."""
         if process.code and process.host.is_on:
-            self.transcript.note(f"exits with code {process.code}", process)
+            self.transcript.record(f"exits with code {process.code}", process)
         is_excused = process.had_fault or any(one.is_damaged for one in self.servers if one.host is process.host)
         if "--node" in process.name and process.code in (RoleExit.INTERNAL, RoleExit.DISK) and not is_excused:
-            self.transcript.end(
-                f"exit: {name_of(process)} exited with code {process.code} although no fault affected it"
+            self.transcript.finish_seed(
+                f"exit: {process_label(process)} exited with code {process.code} although no fault affected it"
             )
 
     async def status(self, api: int = 0) -> dict[str, Any]:
@@ -183,7 +183,7 @@ class Cluster:
     # ---- the ClientSite interface
 
     def access(self, *, operator: bool = False, api: int = 0) -> Access:
-        return Access(f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_KEY)
+        return Access(f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_ROOT_KEY)
 
     def accesses(self) -> list[Access]:
         return [self.access(api=number) for number in range(len(self.servers))]
@@ -195,14 +195,14 @@ class Cluster:
     def count(self, what: str) -> None:
         self.transcript.counts[what] += 1
 
-    def violation(self, text: str) -> NoReturn:
-        self.transcript.end(f"client: {text}")
+    def record_violation(self, text: str) -> NoReturn:
+        self.transcript.finish_seed(f"client: {text}")
 
     async def run_command(self, *arguments: object) -> tuple[int, bytes]:
-        return await trio.to_thread.run_sync(self.servers[0].run, *arguments, abandon_on_cancel=True)
+        return await trio.to_thread.run_sync(self.servers[0].run_command, *arguments, abandon_on_cancel=True)
 
 
-class _Metadata:
+class _OnServerMetadataClient:
     """A metadata client that makes each call from a new process on a server, because the sockets and keys exist only
     there."""
 
@@ -212,9 +212,9 @@ class _Metadata:
 
     async def _call(self, method: str, argument: object, *, deadline: float) -> Any:
         async def call(seconds: float) -> Any:
-            quiet()
-            config = load(live_folder(self._server.folder) / FILE_NAME)
-            async with open_tasks() as nursery:
+            log_only_errors()
+            config = load(active_folder(self._server.folder) / FILE_NAME)
+            async with open_unwrapping_nursery() as nursery:
                 await nursery.start((meta := MetaClient(config, operator_identity(config))).run)
                 result = await getattr(meta, method)(argument, deadline=trio.current_time() + seconds)
                 nursery.cancel_scope.cancel()

@@ -12,7 +12,7 @@ from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.kept_objects import BUCKET
 from cluster.exit_codes import CommandExit
 
-MIRROR_S = 2.0
+MIRROR_CATCH_UP_S = 2.0
 """How long to wait for the metadata mirrors to catch up. It is twice the time by which a mirror may lag."""
 
 START_S = 5.0
@@ -23,31 +23,31 @@ def backup(cluster: Cluster) -> None:
     """Cut the power as soon as a full backup is reported as successful, erase all other drives, and restore the cluster
     from the backup."""
     server = cluster.servers[0]
-    drive, key = cluster.new_drive(server.host, "usb"), _save_key(cluster)
+    drive, key = cluster.new_drive(server.host, "usb"), _save_cluster_key(cluster)
     saved = drive.folder / "saved"
-    _type(cluster, "backup", "add", saved, "--full", "--dir", server.folder)
+    _run_trilith(cluster, "backup", "add", saved, "--full", "--dir", server.folder)
     if WORLD.random.random() < 0.5:
-        _use_and_mend(cluster, saved)
-    _stop_all(cluster)
+        _restore_objects_and_repair_backup(cluster, saved)
+    _power_off_and_boot_first_host(cluster)
     for lost in server.drives:
         lost.erase()
     disks = [f"--disk={cluster.new_drive(server.host, f'new-{number}').folder}" for number in range(4)]
-    _type(cluster, "backup", "restore", saved, server.folder, key, *disks)
+    _run_trilith(cluster, "backup", "restore", saved, server.folder, key, *disks)
 
 
-def _use_and_mend(cluster: Cluster, saved: Path) -> None:
+def _restore_objects_and_repair_backup(cluster: Cluster, saved: Path) -> None:
     """Restore deleted objects from the backup. Then flip a bit in one of its files, and run the backup again to repair
     the file."""
     own = f"--dir={cluster.directory}"
-    _type(cluster, "rm", "--recursive", f"{BUCKET}/1", own)
-    _type(cluster, "backup", "get", saved, BUCKET, "--into", BUCKET, own)
+    _run_trilith(cluster, "rm", "--recursive", f"{BUCKET}/1", own)
+    _run_trilith(cluster, "backup", "get", saved, BUCKET, "--into", BUCKET, own)
     files = sorted(file for file in saved.glob("*/**/*") if file.is_file() and file.stat().st_size)
     with (rotten := WORLD.random.choice(files)).open("r+b") as opened:
         at = WORLD.random.randrange(rotten.stat().st_size)
-        cluster.transcript.note(f"a bit flips in {rotten} at offset {at}")
+        cluster.transcript.record(f"a bit flips in {rotten} at offset {at}")
         os.pwrite(opened.fileno(), bytes([os.pread(opened.fileno(), 1, at)[0] ^ 1]), at)
         os.fsync(opened.fileno())
-    _type(cluster, "backup", "add", saved, "--full", "--read", "--keep=1", own)
+    _run_trilith(cluster, "backup", "add", saved, "--full", "--read", "--keep=1", own)
 
 
 def recovery(cluster: Cluster) -> None:
@@ -57,13 +57,13 @@ def recovery(cluster: Cluster) -> None:
     remain.
     """
     server = cluster.servers[0]
-    WORLD.sleep(MIRROR_S)
+    WORLD.sleep(MIRROR_CATCH_UP_S)
     members = [one for drive in server.drives for one in drive.folder.glob("meta-*/") if len(cluster.servers) == 1]
     expected = CommandExit.OK if members else CommandExit.INCOMPLETE  # the disks of the other hosts are missing
-    _stop_all(cluster)
+    _power_off_and_boot_first_host(cluster)
     for folder in members:
         shutil.rmtree(folder)
-    _type(cluster, "recover", server.folder, "--yes", expected=expected)
+    _run_trilith(cluster, "recover", server.folder, "--yes", expected=expected)
 
 
 def repair(cluster: Cluster) -> None:
@@ -71,7 +71,7 @@ def repair(cluster: Cluster) -> None:
     itself."""
     command = cluster.servers[0].command
     _damage_spare_object(cluster, WORLD.random.choice(("meta-1/store/*", "meta-1/journal/*")))
-    cluster.servers[0].type(*command)
+    cluster.servers[0].start_command(*command)
     WORLD.sleep(START_S)
 
 
@@ -79,32 +79,32 @@ def salvage(cluster: Cluster) -> None:
     """Damage one object in all copies of the metadata, by one bit or beyond repair, and run `trilith recover`. No other
     bucket may be affected."""
     _damage_spare_object(cluster, "**/*", WORLD.random.choice((b"T", bytes(12), bytes(12))))
-    _type(cluster, "recover", cluster.directory, "--yes", expected=CommandExit.INCOMPLETE)
+    _run_trilith(cluster, "recover", cluster.directory, "--yes", expected=CommandExit.INCOMPLETE)
 
 
 def _damage_spare_object(cluster: Cluster, pattern: str, damage: bytes = b"T") -> None:
     """Store an inline object, cut the power, and overwrite the object's first bytes in all files that match
     `pattern`."""
-    _type(cluster, "bucket", "add", "spare", "--dir", cluster.directory)
+    _run_trilith(cluster, "bucket", "add", "spare", "--dir", cluster.directory)
     for key in "abc":
         (file := Path("tmp", key)).write_text(f"the spare object {key}")
-        _type(cluster, "put", file, f"spare/{key}", "--dir", cluster.directory)
-    WORLD.sleep(MIRROR_S)
-    _stop_all(cluster)
+        _run_trilith(cluster, "put", file, f"spare/{key}", "--dir", cluster.directory)
+    WORLD.sleep(MIRROR_CATCH_UP_S)
+    _power_off_and_boot_first_host(cluster)
     for file in sorted(filter(Path.is_file, cluster.directory.glob(pattern))):
         with file.open("r+b") as opened:
             for found in re.finditer(b"the spare object b", opened.read()):
                 os.pwrite(opened.fileno(), damage, found.start())
 
 
-def _save_key(cluster: Cluster) -> str:
+def _save_cluster_key(cluster: Cluster) -> str:
     (key := Path("tmp", "cluster.key").absolute()).touch(0o600)
     key.write_bytes((cluster.directory / key.name).read_bytes())
     return f"--cluster-key-file={key}"
 
 
-def _stop_all(cluster: Cluster) -> None:
-    cluster.transcript.note("the cluster is lost: all hosts lose power")
+def _power_off_and_boot_first_host(cluster: Cluster) -> None:
+    cluster.transcript.record("the cluster is lost: all hosts lose power")
     for server in cluster.servers:
         server.command = []
         server.cut_power()
@@ -113,9 +113,9 @@ def _stop_all(cluster: Cluster) -> None:
     boot(cluster.servers[0].host)
 
 
-def _type(cluster: Cluster, *words: object, expected: int = CommandExit.OK) -> None:
-    code, output = cluster.servers[0].run(*words)
+def _run_trilith(cluster: Cluster, *words: object, expected: int = CommandExit.OK) -> None:
+    code, output = cluster.servers[0].run_command(*words)
     if code != expected:
-        cluster.transcript.end(
+        cluster.transcript.finish_seed(
             f"disaster: `trilith {words[0]}` exited with the unexpected code {code}: {output.decode()[-600:]}"
         )

@@ -18,7 +18,7 @@ from random import Random
 
 from api.operator.extras import sizing
 from api.steward.lease import REST_AFTER_S, StewardLease
-from chaos.sim.campaign import FAULT
+from chaos.sim.campaign import FAULT_PREFIX
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
@@ -27,18 +27,18 @@ from chaos.sim.simulate_whole import REST
 from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.copies import run_fork
 from chaos.sim.whole.kept_objects import KeptObjects
-from chaos.sim.whole.transcript import name_of
-from chaos.sim.whole.votes import Votes
-from chunkd.store.contents import Replica, replicas
-from chunkd.store.seen_revisions import Name
+from chaos.sim.whole.transcript import process_label
+from chaos.sim.whole.votes import VoteChecker
+from chunkd.store.contents import Replica, list_replicas
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from cluster.limits import KIB, MIB
-from metaraft.recovery.salvage.pages import Pages
-from metaraft.rows.cold_pages import ColdPages
-from metaraft.rows.tree import BRANCH, HEADER
+from metaraft.recovery.salvage.pages import PageParser
+from metaraft.rows.cold_pages import PageFaultTracker
+from metaraft.rows.tree import BRANCH, PAGE_HEADER
 from metaraft.server import compaction
 from metaraft.storage import quarantine
-from metaraft.storage.stamp import database_of
+from metaraft.storage.stamp import database_file_path
 
 
 class Faults:
@@ -51,22 +51,22 @@ class Faults:
         self._weak = rng.choice(self._servers)
         self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(self._weak.drives)]
         self._kinds = [getattr(self, kind.replace("-", "_")) for kind in kinds if kind not in ("cut-first-start", REST)]
-        self._kept, self._votes = kept, Votes(cluster.transcript)
+        self._kept, self._votes = kept, VoteChecker(cluster.transcript)
         self._copies: dict[str, dict[Drive, Path]] = {}  # saved drive contents, by the kind of fault that uses them
         self._has_fork = False
 
-    def prepare(self) -> bool:
+    def prepare_drive_copies(self) -> bool:
         """Make the drive copies that faults need, before any client writes. Return whether this has restarted the
         cluster."""
         if self.older_copy in self._kinds:
-            self._copies["older copy"] = {drive: drive.copy() for drive in self._weak_drives}
+            self._copies["older copy"] = {drive: drive.copy_contents() for drive in self._weak_drives}
             # A member can detect that it was rolled back only if another member has recorded its later progress.
             for number in range(2):
-                self._servers[0].run("bucket", "add", f"later-{number}", "--dir", self._cluster.directory)
+                self._servers[0].run_command("bucket", "add", f"later-{number}", "--dir", self._cluster.directory)
                 WORLD.sleep(4)
         if self.forked_copy in self._kinds:
             self._copies["forked copy"] = run_fork(self._cluster, self._weak_drives, self._rng)
-            self._votes.forget()
+            self._votes.forget_votes()
         return self.forked_copy in self._kinds
 
     def follow_advice(self, reasons: str) -> None:
@@ -76,7 +76,7 @@ class Faults:
         is_named = "has run on its own" in reasons
         self._has_fork &= not is_named
         if is_named and len(self._servers) == 1:
-            self._without_power("fork moved away", [server], [drive])
+            self._power_cycle("fork moved away", [server], [drive])
         elif len(self._servers) > 1 and server.is_damaged:
             for member in filter(_is_in_use, server.folder.glob("meta-*/")):
                 if is_named or quarantine.is_quarantined(member / "store"):
@@ -86,20 +86,22 @@ class Faults:
                     words = ["process", "restart", member.name]
                 else:
                     continue
-                code, output = server.run(*words, "--dir", server.folder)
-                self._cluster.transcript.note(
+                code, output = server.run_command(*words, "--dir", server.folder)
+                self._cluster.transcript.record(
                     f"`trilith {' '.join(words)}` exits with code {code}: {output.decode()[-300:]}"
                 )
 
     @property
-    def unnamed_fork(self) -> str:
+    def unreported_fork(self) -> str:
         """A description of the problem if a fault has swapped in a forked copy that the status has not reported yet;
         otherwise empty."""
         return "the status does not report the forked copy of the cluster" * self._has_fork
 
     def inject(self, seconds: float) -> None:
         """Keep starting new faults for `seconds`, and then wait until all faults are over."""
-        threads = [threading.Thread(target=self._repeat, args=(kind, WORLD.now + seconds)) for kind in self._kinds]
+        threads = [
+            threading.Thread(target=self._inject_repeatedly, args=(kind, WORLD.now + seconds)) for kind in self._kinds
+        ]
         for thread in threads:
             thread.start()
         for thread in threads:
@@ -107,47 +109,49 @@ class Faults:
         while self.growth in self._kinds and self._spare_drives():
             self.growth()
 
-    def _repeat(self, inject: Callable[[], None], until: float) -> None:
+    def _inject_repeatedly(self, inject: Callable[[], None], until: float) -> None:
         while WORLD.now + (pause_s := self._rng.uniform(0, 2 + len(self._kinds) / 2)) < until:
             WORLD.sleep(pause_s)
             inject()
 
-    def _note(self, kind: str, what: object) -> None:
-        self._cluster.count(FAULT + kind)
-        self._cluster.transcript.note(f"{FAULT}{kind}: {what}")
+    def _record_fault(self, kind: str, what: object) -> None:
+        self._cluster.count(FAULT_PREFIX + kind)
+        self._cluster.transcript.record(f"{FAULT_PREFIX}{kind}: {what}")
 
-    def _seconds(self) -> float:
+    def _random_duration_s(self) -> float:
         """Return a random fault duration: shorter than an election timeout, shorter than a commit's deadline, or longer
         than the steward's lease."""
         return round(self._rng.uniform(0, self._rng.choice((0.5, 0.5, 3, 3, 3, 14))), 3)
 
-    def _busy_server(self) -> Server:
+    def _pick_busy_server(self) -> Server:
         """Return a random server, usually after waiting until one of its drives is in the middle of an operation."""
         server = self._rng.choice(self._servers)
-        _wait_for_work(self._rng.choice(server.drives), self._rng.choice((0, 1, 3)))
+        _wait_for_drive_activity(self._rng.choice(server.drives), self._rng.choice((0, 1, 3)))
         return server
 
-    def _drives(self, server: Server) -> list[Drive]:
+    def _pick_drives(self, server: Server) -> list[Drive]:
         return server.drives if self._rng.random() < 0.2 else [self._rng.choice(server.drives)]
 
     # ---- processes
 
     def kill(self) -> None:
-        if processes := self._busy_server().processes():
-            self._note("kill", _place(victim := self._rng.choice(processes)))
-            WORLD.end(victim)
+        if processes := self._pick_busy_server().processes():
+            self._record_fault("kill", _describe_process(victim := self._rng.choice(processes)))
+            WORLD.terminate(victim)
 
     def pause(self) -> None:
-        if processes := self._busy_server().processes():
-            self._pause(processes if self._rng.random() < 0.2 else [self._rng.choice(processes)], self._seconds())
+        if processes := self._pick_busy_server().processes():
+            self._pause_processes(
+                processes if self._rng.random() < 0.2 else [self._rng.choice(processes)], self._random_duration_s()
+            )
 
     def absent_disk(self) -> None:
         """Pause a chunk daemon for so long that the steward may recreate its replicas on other disks."""
-        if daemons := [one for one in self._busy_server().processes() if name_of(one).startswith("chunk-")]:
-            self._pause([self._rng.choice(daemons)], 20)
+        if daemons := [one for one in self._pick_busy_server().processes() if process_label(one).startswith("chunk-")]:
+            self._pause_processes([self._rng.choice(daemons)], 20)
 
-    def _pause(self, victims: Sequence[Process], seconds: float) -> None:
-        self._note("pause", f"{', '.join(map(_place, victims))} for {seconds} s")
+    def _pause_processes(self, victims: Sequence[Process], seconds: float) -> None:
+        self._record_fault("pause", f"{', '.join(map(_describe_process, victims))} for {seconds} s")
         for victim in victims:
             WORLD.send_signal(victim, signal.SIGSTOP)
         WORLD.sleep(seconds)
@@ -156,9 +160,9 @@ class Faults:
 
     def restart(self, server: Server | None = None) -> None:
         """Shut a server down cleanly. It is then restarted automatically."""
-        server = server or self._busy_server()
-        for supervisor in (one for one in server.processes() if name_of(one) in ("server", "up")):
-            self._note("restart", server.host.name)
+        server = server or self._pick_busy_server()
+        for supervisor in (one for one in server.processes() if process_label(one) in ("server", "up")):
+            self._record_fault("restart", server.host.name)
             WORLD.send_signal(supervisor, signal.SIGTERM)
             WORLD.join(supervisor)
 
@@ -166,8 +170,8 @@ class Faults:
         """Make the event loops appear to use entire CPU cores for a while, so that an extra API process is started and
         stopped."""
         began, used_s, seconds = WORLD.now, time.thread_time(), self._rng.uniform(2, 12)
-        self._note("busy", f"for {seconds:.1f} s")
-        replace(sizing, CALM_ROUNDS=2)
+        self._record_fault("busy", f"for {seconds:.1f} s")
+        replace(sizing, ROUNDS_BEFORE_RETIRING=2)
         replace(time, thread_time=lambda: used_s + min(seconds, WORLD.now - began))
         WORLD.sleep(seconds + self._rng.uniform(0, 6))
 
@@ -175,34 +179,34 @@ class Faults:
         """Delay the threads that delete chunks, while a client stores some of those chunks again."""
         delete = Store.delete
 
-        def late(store: Store, names: Sequence[Name], horizon: int) -> list[bool]:
+        def delayed_delete(store: Store, names: Sequence[ChunkName], horizon: int) -> list[bool]:
             if names:
-                self._note("late deletion", f"{len(names)} chunks")
+                self._record_fault("late deletion", f"{len(names)} chunks")
                 self._kept.store_again([chunk_id for _, chunk_id in names])
                 WORLD.sleep(self._rng.uniform(0, 2))
             return delete(store, names, horizon)
 
-        replace(Store, delete=late)
+        replace(Store, delete=delayed_delete)
         WORLD.sleep(5)
         replace(Store, delete=delete)
 
     def cold_pages(self) -> None:
         """Make all metadata databases appear to be out of the page cache, and delay the threads that access them."""
-        measured = ColdPages.measured
+        measured = PageFaultTracker.call_and_record_faults
 
-        def slowly(pages: ColdPages, work: Callable[..., object], *arguments: object) -> object:
+        def delayed_measured(pages: PageFaultTracker, work: Callable[..., object], *arguments: object) -> object:
             WORLD.sleep(self._rng.uniform(0, 2 if self._rng.random() < 0.01 else 0.02))
             return measured(pages, work, *arguments)
 
-        self._note("cold pages", "for 5 s")
-        replace(ColdPages, faults_until=math.inf, measured=slowly)
+        self._record_fault("cold pages", "for 5 s")
+        replace(PageFaultTracker, faults_until=math.inf, call_and_record_faults=delayed_measured)
         WORLD.sleep(5)
-        replace(ColdPages, faults_until=-math.inf, measured=measured)
+        replace(PageFaultTracker, faults_until=-math.inf, call_and_record_faults=measured)
 
     # ---- hosts
 
     def power_cut(self) -> None:
-        self._without_power("power cut", [self._busy_server()])
+        self._power_cycle("power cut", [self._pick_busy_server()])
 
     def cut_first_start(self) -> None:
         """Cut the power while the cluster is being created, or while hosts are joining. The caller injects this fault
@@ -210,8 +214,8 @@ class Faults:
         WORLD.sleep(self._rng.uniform(0, 6) * (len(self._servers) > 1))
         server = self._rng.choice(self._servers)
         for _ in range(self._rng.randint(1, 15)):
-            _wait_for_work(server.drives[0], 0.5)
-        self._without_power("power cut at the first start", [server])
+            _wait_for_drive_activity(server.drives[0], 0.5)
+        self._power_cycle("power cut at the first start", [server])
 
     def cut_after_removal(self) -> None:
         """Cut the power soon after a pack or a journal segment is removed."""
@@ -220,7 +224,7 @@ class Faults:
         drive.on_removal = lambda path: removed.set() if path.endswith(suffixes) else None
         if removed.wait(12):
             WORLD.sleep(self._rng.uniform(0, 3 * drive.sync_s))
-            self._without_power("power cut after a removal", [server])
+            self._power_cycle("power cut after a removal", [server])
 
     def cut_in_compaction(self) -> None:
         """Make the members compact their databases, and usually cut the power while one of them switches to its
@@ -230,30 +234,32 @@ class Faults:
         def switch_to(*arguments: object) -> None:
             if WORLD.process.host is server.host:
                 began.set()
-            original["_switch_to"](*arguments)
+            original["_switch_to_copy"](*arguments)
 
-        replace(compaction, SETTLE_S=1.0)
-        replace(compaction.Compaction, _is_due=lambda _: True, _switch_to=switch_to)
+        replace(compaction, COMPACTION_DELAY_S=1.0)
+        replace(compaction.Compaction, _is_due=lambda _: True, _switch_to_copy=switch_to)
         has_begun = began.wait(12)
-        replace(compaction.Compaction, _is_due=original["_is_due"], _switch_to=original["_switch_to"])
+        replace(compaction.Compaction, _is_due=original["_is_due"], _switch_to_copy=original["_switch_to_copy"])
         if has_begun and self._rng.random() < 0.7:
             WORLD.sleep(self._rng.uniform(0, 8 * server.drives[0].sync_s))
-            self._without_power("power cut in a compaction", [server])
+            self._power_cycle("power cut in a compaction", [server])
 
     def cut_after_vote(self) -> None:
         """Cause an election, and cut the power of the first member that sends a vote."""
-        members = [one for server in self._servers for one in server.processes() if name_of(one).startswith("meta-")]
+        members = [
+            one for server in self._servers for one in server.processes() if process_label(one).startswith("meta-")
+        ]
         for victim in self._rng.sample(members, min(2, len(members))):
-            self._note("kill", _place(victim))
-            WORLD.end(victim)
-        host = self._votes.next_voter(5)
-        self._without_power("power cut after a vote", [server for server in self._servers if server.host is host])
+            self._record_fault("kill", _describe_process(victim))
+            WORLD.terminate(victim)
+        host = self._votes.wait_for_next_voter(5)
+        self._power_cycle("power cut after a vote", [server for server in self._servers if server.host is host])
 
     def blackout(self) -> None:
-        self._busy_server()
-        self._without_power("power cut of all hosts", self._servers)
+        self._pick_busy_server()
+        self._power_cycle("power cut of all hosts", self._servers)
 
-    def _without_power(
+    def _power_cycle(
         self, kind: str, servers: Sequence[Server], replaced: Sequence[Drive] = (), copies: Mapping[Drive, Path] = {}
     ) -> None:
         """Cut the power of the servers, and boot them again after a while.
@@ -261,35 +267,35 @@ class Faults:
         The `replaced` drives come back with their contents from `copies`, or empty if there are no copies.
         """
         if servers := [server for server in servers if server.host.is_on]:
-            self._note(kind, _names(replaced) or ", ".join(server.host.name for server in servers))
+            self._record_fault(kind, _drive_names(replaced) or ", ".join(server.host.name for server in servers))
         for server in servers:
             server.cut_power()
         for drive in replaced:
-            drive.exchange(copies[drive]) if copies else drive.erase()
+            drive.swap_contents(copies[drive]) if copies else drive.erase()
         for server in self._rng.sample(servers, len(servers)):
-            WORLD.sleep(self._seconds() if len(servers) < len(self._servers) else self._rng.random())
+            WORLD.sleep(self._random_duration_s() if len(servers) < len(self._servers) else self._rng.random())
             boot(server.host)
 
-    def emptied_at_rest(self) -> None:
+    def empty_host_while_idle(self) -> None:
         """Wait until all stewards are idle with long leases, and then empty the drives of the weak host.
 
         The other stewards must take over long before the lost steward's lease expires.
         """
-        rest_ms, resting, until = StewardLease._rest_ms, set[StewardLease](), WORLD.now + 5 * REST_AFTER_S
+        rest_ms, resting, until = StewardLease._idle_extension_ms, set[StewardLease](), WORLD.now + 5 * REST_AFTER_S
 
-        def noting(lease: StewardLease) -> int | None:
+        def recording_rest_ms(lease: StewardLease) -> int | None:
             (resting.add if (found := rest_ms(lease)) else resting.discard)(lease)
             return found
 
-        replace(StewardLease, _rest_ms=noting)
+        replace(StewardLease, _idle_extension_ms=recording_rest_ms)
         for server in self._servers:
-            server.use_real_periods()
+            server.restore_default_timings()
             self.restart(server)
         while len(resting) < len(self._servers) and WORLD.now < until:
             WORLD.sleep(1)
         if len(resting) == len(self._servers):
-            WORLD.sleep(self._seconds())
-            self._note("loss at rest", self._weak.host.name)
+            WORLD.sleep(self._random_duration_s())
+            self._record_fault("loss at rest", self._weak.host.name)
             self._weak.is_damaged = False  # the cluster has healed since the earlier faults
             self.emptied()
 
@@ -297,13 +303,13 @@ class Faults:
         """Give the server additional drives, and restart it. Often cut the power while it is adding them."""
         server = self._servers[0]
         if spare := self._spare_drives():
-            self._note("growth", _names(new := spare[: self._rng.choice((1, 1, 2, 3))]))
+            self._record_fault("growth", _drive_names(new := spare[: self._rng.choice((1, 1, 2, 3))]))
             server.command = [*server.command[:-1], *(drive.folder for drive in new), server.command[-1]]
             self.restart(server)
             if self._rng.random() < 0.7:
                 for _ in range(self._rng.randint(1, 40)):
-                    _wait_for_work(self._rng.choice(new), 0.5)
-                self._without_power("power cut in a growth", [server])
+                    _wait_for_drive_activity(self._rng.choice(new), 0.5)
+                self._power_cycle("power cut in a growth", [server])
 
     def _spare_drives(self) -> list[Drive]:
         return [drive for drive in self._servers[0].drives if drive.folder not in self._servers[0].command]
@@ -311,9 +317,9 @@ class Faults:
     def wrong_clock(self) -> None:
         """Set a random host's clock wrong for a while. The error stays below the 15 minutes that S3 allows for a
         signature."""
-        host, seconds = self._rng.choice(self._servers).host, self._seconds()
+        host, seconds = self._rng.choice(self._servers).host, self._random_duration_s()
         host.offset_s = round(self._rng.uniform(-1, 1) * self._rng.choice((2, 60, 800)), 3)
-        self._note("wrong clock", f"{host.name} is off by {host.offset_s} s for {seconds} s")
+        self._record_fault("wrong clock", f"{host.name} is off by {host.offset_s} s for {seconds} s")
         WORLD.sleep(seconds)
         host.offset_s = 0.0
 
@@ -322,20 +328,20 @@ class Faults:
     def failed_sync(self) -> None:
         """Make some syncs of a random drive fail. Then restart the server or its host, as an operator would, because a
         node may stay down after a failed sync."""
-        drive = self._rng.choice((server := self._busy_server()).drives)
-        self._note("failed sync", drive.folder)
+        drive = self._rng.choice((server := self._pick_busy_server()).drives)
+        self._record_fault("failed sync", drive.folder)
         drive.failing_syncs = self._rng.choice((1, 1, 3))
-        WORLD.sleep(1 + self._seconds())
+        WORLD.sleep(1 + self._random_duration_s())
         drive.failing_syncs = 0
         if self._rng.random() < 0.5:
             self.restart(server)
         else:
-            self._without_power("power cut", [server])
+            self._power_cycle("power cut", [server])
 
     def full_drive(self) -> None:
-        drives, seconds = self._drives(self._busy_server()), self._seconds()
+        drives, seconds = self._pick_drives(self._pick_busy_server()), self._random_duration_s()
         left = self._rng.choice((0, 0, 50 * KIB, 100 * MIB))
-        self._note("full drive", f"{_names(drives)} with {left} bytes free for {seconds} s")
+        self._record_fault("full drive", f"{_drive_names(drives)} with {left} bytes free for {seconds} s")
         for drive in drives:
             drive.free_bytes = left
         WORLD.sleep(seconds)
@@ -343,21 +349,21 @@ class Faults:
             drive.free_bytes = TOTAL_BYTES // 2
 
     def frozen_drive(self) -> None:
-        drives, seconds = self._drives(self._busy_server()), self._seconds()
-        self._note("frozen drive", f"{_names(drives)} for {seconds} s")
+        drives, seconds = self._pick_drives(self._pick_busy_server()), self._random_duration_s()
+        self._record_fault("frozen drive", f"{_drive_names(drives)} for {seconds} s")
         for drive in drives:
             drive.frozen_until = WORLD.now + seconds
         WORLD.sleep(seconds)
 
-    def _some_replicas(self, drive: Drive) -> list[Replica]:
+    def _pick_replicas(self, drive: Drive) -> list[Replica]:
         disks = (disk for disk in self._cluster.disks() if disk.is_relative_to(drive.folder))
-        live = [one for disk in disks for one in replicas(disk) if one.state == "live" and one.length]
+        live = [one for disk in disks for one in list_replicas(disk) if one.state == "live" and one.length]
         return self._rng.sample(live, min(len(live), 5))
 
     def failed_reads(self) -> None:
-        drive, seconds = self._rng.choice(self._weak_drives), self._seconds()
-        inodes = [drive.inode(str(replica.path)) for replica in self._some_replicas(drive)]
-        self._note("failed reads", f"{len(inodes)} replicas on {drive.folder} for {seconds} s")
+        drive, seconds = self._rng.choice(self._weak_drives), self._random_duration_s()
+        inodes = [drive.inode(str(replica.path)) for replica in self._pick_replicas(drive)]
+        self._record_fault("failed reads", f"{len(inodes)} replicas on {drive.folder} for {seconds} s")
         for inode in inodes:
             inode.is_unreadable = True
         WORLD.sleep(seconds)
@@ -365,32 +371,32 @@ class Faults:
             inode.is_unreadable = False
 
     def flipped_bits(self) -> None:
-        for replica in self._some_replicas(drive := self._rng.choice(self._weak_drives)):
+        for replica in self._pick_replicas(drive := self._rng.choice(self._weak_drives)):
             at, fd = (
                 self._rng.randrange(replica.start, replica.offset + replica.length),
                 drive.inode(str(replica.path)).fd,
             )
-            self._note("flipped bit", f"{replica.path} at offset {at}")
+            self._record_fault("flipped bit", f"{replica.path} at offset {at}")
             posix.pwrite(fd, bytes(byte ^ 1 << at % 8 for byte in posix.pread(fd, 1, at)), at)
-            self._kept.rotten.append(replica)
+            self._kept.corrupted_replicas.append(replica)
 
     def emptied(self) -> None:
-        self._replace_weak("emptied")
+        self._replace_weak_drives("emptied")
 
     def older_copy(self) -> None:
-        self._replace_weak("older copy")
+        self._replace_weak_drives("older copy")
 
     def forked_copy(self) -> None:
-        self._replace_weak("forked copy")
+        self._replace_weak_drives("forked copy")
 
-    def _replace_weak(self, kind: str) -> None:
+    def _replace_weak_drives(self, kind: str) -> None:
         """Replace the contents of the weak drive or host during a power cut, at most once. The other hosts may restart
         at the same time."""
         if self._weak.host.is_on and not self._weak.is_damaged:
             self._weak.is_damaged, self._has_fork = True, kind == "forked copy"
-            self._votes.forget()
+            self._votes.forget_votes()
             servers = self._rng.choice(([self._weak], self._servers))
-            self._without_power(kind, servers, self._weak_drives, self._copies.get(kind, {}))
+            self._power_cycle(kind, servers, self._weak_drives, self._copies.get(kind, {}))
 
     def damaged_page(self) -> None:
         """Corrupt the database of the member on the weak drive, at most once, by lowering the node count of some pages.
@@ -399,20 +405,22 @@ class Faults:
         """
         drive = self._weak_drives[0]
         files = [
-            file for one in drive.folder.glob("meta-*/") if _is_in_use(one) and (file := database_of(one)).exists()
+            file
+            for one in drive.folder.glob("meta-*/")
+            if _is_in_use(one) and (file := database_file_path(one)).exists()
         ]
         if not files or self._weak.is_damaged or len(self._kept.bodies) < 5:
             return
         self._weak.is_damaged, fd = True, drive.inode(str(files[0])).fd
-        pages = Pages(lambda at, size: posix.pread(fd, size, at))
-        numbers = [max(pages.metas(), key=lambda meta: meta.transaction).root]
-        for page in map(pages.page, numbers):
+        pages = PageParser(lambda at, size: posix.pread(fd, size, at))
+        numbers = [max(pages.meta_pages(), key=lambda meta: meta.transaction).root]
+        for page in map(pages.parse_page, numbers):
             numbers += [node.size for node in page.nodes if page.kind == BRANCH]
-        counts = {number: count for number in numbers if (count := len(pages.page(number).nodes)) > 3}
+        counts = {number: count for number in numbers if (count := len(pages.parse_page(number).nodes)) > 3}
         for number in self._rng.sample([*counts], min(len(counts), self._rng.choice((1, 3, 20)))):
-            self._note("damaged page", f"page {number} of {files[0]}")
+            self._record_fault("damaged page", f"page {number} of {files[0]}")
             left = self._rng.randrange(3, counts[number])
-            posix.pwrite(fd, (2 * left).to_bytes(2, "little"), number * mmap.PAGESIZE + HEADER.size - 4)
+            posix.pwrite(fd, (2 * left).to_bytes(2, "little"), number * mmap.PAGESIZE + PAGE_HEADER.size - 4)
 
     # ---- keys
 
@@ -420,8 +428,8 @@ class Faults:
         """Rotate the cluster key, and sometimes remove the old key. Either command may fail or be killed."""
         server = self._rng.choice(self._servers)
         for words in (("rotate",), ("remove", "--end-sessions"))[: self._rng.choice((1, 2))]:
-            if server.host.is_on and not server.run("cluster-key", *words, "--dir", server.folder)[0]:
-                self._note("rotated key", f"{words[0]} on {server.host.name}")
+            if server.host.is_on and not server.run_command("cluster-key", *words, "--dir", server.folder)[0]:
+                self._record_fault("rotated key", f"{words[0]} on {server.host.name}")
 
     # ---- links
 
@@ -434,17 +442,17 @@ class Faults:
     def _delay_links(self, kind: str, delay_s: float) -> None:
         """Delay or cut either all links of one host, or some random one-way links, for a while. Clients still reach
         every host."""
-        links, seconds = [*permutations((server.host for server in self._servers), 2)], self._seconds()
-        host = self._busy_server().host
+        links, seconds = [*permutations((server.host for server in self._servers), 2)], self._random_duration_s()
+        host = self._pick_busy_server().host
         some = self._rng.sample(links, self._rng.randint(1, 3))
         links = some if self._rng.random() < 0.4 else [link for link in links if host in link]
-        self._note(kind, f"{', '.join(f'{one.name} to {other.name}' for one, other in links)} for {seconds} s")
+        self._record_fault(kind, f"{', '.join(f'{one.name} to {other.name}' for one, other in links)} for {seconds} s")
         NETWORK.delays_s |= dict.fromkeys(links, delay_s)
         WORLD.sleep(seconds)
         NETWORK.delays_s = {link: other for link, other in NETWORK.delays_s.items() if other != delay_s}
 
 
-def _wait_for_work(drive: Drive, timeout_s: float) -> None:
+def _wait_for_drive_activity(drive: Drive, timeout_s: float) -> None:
     drive.watchers.append(WORLD.thread)
     WORLD.wait(WORLD.now + timeout_s)
     drive.watchers.remove(WORLD.thread)
@@ -455,9 +463,9 @@ def _is_in_use(member: Path) -> bool:
     return not member.suffix
 
 
-def _place(process: Process) -> str:
-    return f"{name_of(process)} on {process.host.name}"
+def _describe_process(process: Process) -> str:
+    return f"{process_label(process)} on {process.host.name}"
 
 
-def _names(drives: Sequence[Drive]) -> str:
+def _drive_names(drives: Sequence[Drive]) -> str:
     return ", ".join(str(drive.folder) for drive in drives)

@@ -13,8 +13,8 @@ import trio
 
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.sim.whole.cluster import Cluster
-from chunkd.protocol.chunk_format import name_chunk
-from chunkd.store.contents import Replica, replicas
+from chunkd.protocol.chunk_format import compute_id_and_hashes
+from chunkd.store.contents import Replica, list_replicas
 from chunkd.store.pack_format import PACKED_BYTES_MAX
 
 BUCKET = "kept"
@@ -34,30 +34,31 @@ _INLINE_BYTES = 4096
 class KeptObjects:
     """A client that writes objects which must never be lost, and checks them.
 
-    `bodies` has the acknowledged objects by path, oldest first. `rotten` has the replicas that a fault has corrupted.
+    `bodies` has the acknowledged objects by path, oldest first. `corrupted_replicas` has the replicas that a fault has
+    corrupted.
     """
 
     def __init__(self, cluster: Cluster) -> None:
         self.bodies: dict[str, bytes] = {}
-        self.rotten: list[Replica] = []
+        self.corrupted_replicas: list[Replica] = []
         self._cluster = cluster
         self._deleted: dict[bytes, bytes] = {}  # bodies of deleted objects, by chunk id
-        self._again: list[bytes] = []
+        self._bodies_to_store_again: list[bytes] = []
         self._rng = Random(f"{cluster.seed} kept")
 
     async def run(self, interval_s: float) -> None:
         """Repeatedly write an object and read an earlier one, through random hosts, until cancelled."""
         for number in itertools.count():
-            path, is_garbage = f"/{BUCKET}/{number}", not self._again and self._rng.random() < 0.4
+            path, is_garbage = f"/{BUCKET}/{number}", not self._bodies_to_store_again and self._rng.random() < 0.4
             size = GARBAGE_BYTES if is_garbage else self._rng.choice(SIZES)
-            body = self._again.pop() if self._again else self._rng.randbytes(size)
+            body = self._bodies_to_store_again.pop() if self._bodies_to_store_again else self._rng.randbytes(size)
             is_stored = (await self._send("PUT", path, body)).status == 200
             if is_stored and not is_garbage:
                 self.bodies[path] = body
             elif is_stored and (await self._send("DELETE", path)).status == 204:
-                self._deleted[name_chunk(body)[0]] = body
+                self._deleted[compute_id_and_hashes(body)[0]] = body
             if self.bodies and not is_garbage:
-                await self._is_read(self._rng.choice([*self.bodies]))
+                await self._read_and_verify(self._rng.choice([*self.bodies]))
             await trio.sleep(self._rng.uniform(0, 2 * interval_s))
 
     async def run_bursts(self) -> None:
@@ -75,57 +76,65 @@ class KeptObjects:
                     nursery.start_soon(put, f"/{BUCKET}/{burst}-{number}", self._rng.randbytes(max(SIZES)), api)
             await trio.sleep(self._rng.uniform(0, 2 * _BURST_S))
 
-    async def store_last(self) -> None:
+    async def store_final_object(self) -> None:
         """Write one more object to the healthy cluster, to check later that even the newest write survives a
         disaster."""
         path, body = f"/{BUCKET}/last", self._rng.randbytes(100)
         if (response := await self._send("PUT", path, body)).status != 200:
-            self._cluster.transcript.end(f"healing: PUT {path} returned {response.status} {response.body[:300]!r}")
+            self._cluster.transcript.finish_seed(
+                f"healing: PUT {path} returned {response.status} {response.body[:300]!r}"
+            )
         self.bodies[path] = body
 
     def store_again(self, chunk_ids: list[bytes]) -> None:
         """Make the next writes reuse the content of the deleted objects that had these chunks."""
-        self._again += [self._deleted.pop(one) for one in chunk_ids if one in self._deleted]
+        self._bodies_to_store_again += [self._deleted.pop(one) for one in chunk_ids if one in self._deleted]
 
     async def check(self) -> None:
         """Check that all objects can be read from the healthy cluster."""
         for path in self.bodies:
-            if not await self._is_read(path):
-                self._cluster.transcript.end(f"durability: {path} cannot be read")
+            if not await self._read_and_verify(path):
+                self._cluster.transcript.finish_seed(f"durability: {path} cannot be read")
 
-    def look_at_drives(self) -> tuple[str, str]:
+    def inspect_drives(self) -> tuple[str, str]:
         """Inspect the replicas on all drives, and return two problem descriptions, each empty if there is no such
         problem.
 
         The first describes an object whose replicas are in too few failure zones. The second describes a replica that
         is corrupt, surplus or garbage.
         """
-        wanted = {name_chunk(body)[0]: path for path, body in self.bodies.items() if len(body) > _INLINE_BYTES}
+        wanted = {
+            compute_id_and_hashes(body)[0]: path for path, body in self.bodies.items() if len(body) > _INLINE_BYTES
+        }
         zones, disks, unwanted = defaultdict[str, set[str]](set), self._cluster.disks(), ""
-        for disk, replica in ((each, one) for each in disks for one in replicas(each) if one.state == "live"):
+        for disk, replica in ((each, one) for each in disks for one in list_replicas(each) if one.state == "live"):
             if replica.name[1] in self._deleted:
                 unwanted = f"{disk} still has the chunk {replica.name[1].hex()} of a deleted object"
             elif path := wanted.get(replica.name[1]):
                 zones[path].add(disk.parents[len(self._cluster.servers) > 1].name)
             with replica.path.open("rb") as file:
-                if name_chunk(os.pread(file.fileno(), replica.length, replica.offset))[0] != replica.name[1]:
+                if compute_id_and_hashes(os.pread(file.fileno(), replica.length, replica.offset))[0] != replica.name[1]:
                     unwanted = f"the chunk {replica.name[1].hex()} is corrupt in {replica.path}"
         if lost := [path for path in wanted.values() if not zones[path]]:
-            self._cluster.transcript.end(f"durability: no drive has a replica of {lost[0]}")
+            self._cluster.transcript.finish_seed(f"durability: no drive has a replica of {lost[0]}")
         if surplus := [path for path in wanted.values() if len(zones[path]) > 3]:
             unwanted = f"{surplus[0]} has a surplus replica"
         for chunk_id, path in wanted.items():
             lacking = min(3, len(disks)) - len(zones[path])
-            if lacking == 1 and any(_is_hidden(one) for one in self.rotten if one.name[1] == chunk_id):
+            if lacking == 1 and any(
+                _is_unlisted_record(one) for one in self.corrupted_replicas if one.name[1] == chunk_id
+            ):
                 unwanted = f"a record of {path} has a corrupt header"
             elif lacking > 0:
                 return f"{path} is only in {sorted(zones[path])}", unwanted
         return "", unwanted
 
-    async def _is_read(self, path: str) -> bool:
+    async def _read_and_verify(self, path: str) -> bool:
         response = await self._send("GET", path)
         if response.status not in (0, 503) and response.body != self.bodies[path]:
-            self._cluster.transcript.end(f"durability: GET {path} returned {response.status} {response.body[:300]!r}")
+            self._cluster.transcript.finish_seed(
+                f"durability: GET {path} returned {response.status} {response.body[:300]!r}"
+            )
         return response.status == 200
 
     async def _send(self, method: str, path: str, body: bytes = b"", api: int | None = None) -> Response:
@@ -140,9 +149,9 @@ class KeptObjects:
             connection.close_nowait()
 
 
-def _is_hidden(replica: Replica) -> bool:
+def _is_unlisted_record(replica: Replica) -> bool:
     """Return whether a corrupted record is still in its pack but invisible to listings. Like all bit rot, this is
     detected only by a scrub."""
     if not (replica.is_packed and replica.path.exists()):
         return False
-    return all((one.path, one.start) != (replica.path, replica.start) for one in replicas(replica.path.parents[1]))
+    return all((one.path, one.start) != (replica.path, replica.start) for one in list_replicas(replica.path.parents[1]))

@@ -22,7 +22,7 @@ import msgspec
 
 from chaos.sim.machine import files
 from chaos.sim.machine.programs import call_in_process
-from chaos.sim.machine.scheduler import WORLD, ignore, numbered, replace, wall_time
+from chaos.sim.machine.scheduler import WORLD, deterministic_id, do_nothing, replace, wall_time
 
 PACKAGES = ("cluster", "chunkd", "metaraft", "api")
 
@@ -53,46 +53,48 @@ def install() -> None:
                 importlib.import_module(found.name)
     _replace_system_calls()
     _replace_forks()
-    _follow_maps()
-    _separate_variables()
+    _follow_moved_database_maps()
+    _make_globals_process_local()
     _seed_keys_and_dates()
-    _seed_hashes()
+    _make_hashes_deterministic()
     _cache_pure_functions()
     _lower_thresholds()
 
 
 def replace_everywhere(old: object, new: object) -> None:
     """Replace a function or a class in all modules that have imported it."""
-    for module in _modules():
+    for module in _product_modules():
         vars(module).update({name: new for name, value in vars(module).items() if value is old})
 
 
-def _modules() -> Iterator[ModuleType]:
+def _product_modules() -> Iterator[ModuleType]:
     return (module for name, module in [*sys.modules.items()] if name.partition(".")[0] in PACKAGES)
 
 
 def _replace_system_calls() -> None:
     """Replace the system calls that the product makes through the C library, or on resources that all simulated hosts
     would share."""
-    from chunkd.protocol.cached_files import offered_folder
+    from chunkd.protocol.cached_files import folder_for_cached_reads
     from cluster import disk, installed, process, work_folder
     from cluster.rpc.shared_memory import SharedMemory
     from metaraft.rows import cold_pages, lock_table
     from metaraft.server import state_clock
 
     replace_everywhere(disk.allocate, files.allocate)
-    replace(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), bypass_cache=ignore)
+    replace(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), bypass_cache=do_nothing)
     replace(disk.Disk, open_nowait=lambda self, path: self.open_readonly(Path(path.decode())))
-    replace_everywhere(offered_folder, lambda path: os.path.relpath(path).encode() * (WORLD.random.random() < 0.7))
-    replace(SharedMemory, use_huge_pages=ignore)
-    replace_everywhere(process.release_memory, ignore)
-    replace_everywhere(process.keep_mapped_pages, ignore)
-    replace_everywhere(installed.guard_imports, ignore)
-    replace_everywhere(state_clock.is_synchronized, lambda: not WORLD.process.host.offset_s)
-    roots = work_folder.roots
+    replace_everywhere(
+        folder_for_cached_reads, lambda path: os.path.relpath(path).encode() * (WORLD.random.random() < 0.7)
+    )
+    replace(SharedMemory, use_huge_pages=do_nothing)
+    replace_everywhere(process.release_memory, do_nothing)
+    replace_everywhere(process.set_database_pages_locked, do_nothing)
+    replace_everywhere(installed.guard_imports, do_nothing)
+    replace_everywhere(state_clock.is_wall_clock_synchronized, lambda: not WORLD.process.host.offset_s)
+    roots = work_folder.work_folder_roots
     replace_everywhere(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
-    replace(cold_pages, major_faults=lambda: 0)
-    replace(lock_table, _IN_MEMORY="tmp")
+    replace(cold_pages, count_major_faults=lambda: 0)
+    replace(lock_table, _SHARED_MEMORY_FOLDER="tmp")
 
 
 def _lower_thresholds() -> None:
@@ -100,10 +102,10 @@ def _lower_thresholds() -> None:
     default."""
     from metaraft.storage import applier
 
-    replace(applier, LARGE_BYTES_MIN=512)
+    replace(applier, LARGE_TRANSACTION_BYTES_MIN=512)
 
 
-def _follow_maps() -> None:
+def _follow_moved_database_maps() -> None:
     """Make readers follow a database's memory map when it moves.
 
     Simulated processes share the map, and it moves when a new writer opens the database.
@@ -112,12 +114,12 @@ def _follow_maps() -> None:
 
     begin = Tree.begin
 
-    def in_present_map(tree: Tree) -> object:
+    def begin_in_current_map(tree: Tree) -> object:
         if tree.env.info()["map_addr"] != tree.address:
             vars(tree).update(vars(Tree(tree.env)))
         return begin(tree)
 
-    replace(Tree, begin=in_present_map)
+    replace(Tree, begin=begin_in_current_map)
 
 
 def _replace_forks() -> None:
@@ -134,11 +136,11 @@ def _replace_forks() -> None:
 
     replace_everywhere(forks.prepare_forks, lambda: False)
     # No exec is simulated; the supervisor restarts the process instead.
-    replace_everywhere(kept_ports.keep_ports, ignore)
-    replace(isolation, _in_fork=in_fork)
+    replace_everywhere(kept_ports.keep_ports_open, do_nothing)
+    replace(isolation, _fork_and_read_response=in_fork)
 
 
-def _separate_variables() -> None:
+def _make_globals_process_local() -> None:
     """Give each simulated process its own copy of the product's per-process module variables."""
     from structlog import _config
 
@@ -148,11 +150,11 @@ def _separate_variables() -> None:
     from cluster import idle
     from cluster.node_keys import peer_check
 
-    WORLD.keep_apart(idle, "_process", idle._Process)
-    WORLD.keep_apart(restarts, "_STARTED", wall_time)
-    WORLD.keep_apart(failover, "_failed_at", dict)
-    WORLD.keep_apart(_config, "_CONFIG", partial(copy.copy, _config._CONFIG))
-    for cached in (peer_check.peer_check_in, host_ceiling._open):
+    WORLD.make_process_local(idle, "_process", idle._IdleState)
+    WORLD.make_process_local(restarts, "_STARTED", wall_time)
+    WORLD.make_process_local(failover, "_failed_at", dict)
+    WORLD.make_process_local(_config, "_CONFIG", partial(copy.copy, _config._CONFIG))
+    for cached in (peer_check.peer_check_in, host_ceiling._open_limiter):
         replace_everywhere(cached, _cached_by_process(cached.__wrapped__))
 
 
@@ -202,21 +204,21 @@ def _cache_pure_functions() -> None:
 
     replace(Rule, _compile_builder=lambda rule, how: lambda *given, **named: build_url(rule, how, *given, **named))
     replace(hashlib, scrypt=cache(hashlib.scrypt))
-    replace(msgspec.structs, fields=partial(_fields, cache(msgspec.structs.fields)))
+    replace(msgspec.structs, fields=partial(_cached_struct_fields, cache(msgspec.structs.fields)))
     replace(Path, __truediv__=cache(Path.__truediv__))
     parse = cache(tomllib.loads)
     replace(tomllib, loads=lambda text: copy.deepcopy(parse(text)))
 
 
-def _fields(of_class: Callable[[Any], object], struct: object) -> object:
+def _cached_struct_fields(of_class: Callable[[Any], object], struct: object) -> object:
     return of_class(type(struct) if isinstance(struct, msgspec.Struct) else struct)
 
 
-def _hashes_address(kind: Any) -> bool:
+def _has_address_based_hash(kind: Any) -> bool:
     return kind.__hash__ is object.__hash__
 
 
-def _seed_hashes() -> None:
+def _make_hashes_deterministic() -> None:
     """Give the product's classes deterministic hashes.
 
     The default hash depends on the address of the object, or of a struct's class, which would then decide the order of
@@ -224,14 +226,14 @@ def _seed_hashes() -> None:
     """
     numbers = itertools.count()
 
-    def in_own_fields(one: Any) -> int:
+    def stored_serial_number(one: Any) -> int:
         return int(vars(one).get("_hash") or vars(one).setdefault("_hash", 1 + next(numbers)))
 
-    for module in _modules():
+    for module in _product_modules():
         for kind in vars(module).values():
             if not isinstance(kind, type) or kind.__module__ != module.__name__:
                 continue
-            if _hashes_address(kind):
-                replace(kind, __hash__=in_own_fields if kind.__dictoffset__ else numbered)
+            if _has_address_based_hash(kind):
+                replace(kind, __hash__=stored_serial_number if kind.__dictoffset__ else deterministic_id)
             elif issubclass(kind, msgspec.Struct) and kind.__struct_config__.frozen:
                 replace(kind, __hash__=lambda one: hash(msgspec.structs.astuple(one)))

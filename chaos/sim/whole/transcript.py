@@ -12,7 +12,7 @@ from typing import NoReturn
 from chaos.sim.machine.scheduler import WORLD, Process
 from chaos.sim.simulate_whole import Request, Result
 
-LAST = 40
+LINES_KEPT = 40
 """The number of transcript lines that are shown before a violation."""
 
 _REDUNDANT = re.compile(r', ?"(time|level|part|node|role)": ?"[^"]*"')
@@ -20,7 +20,7 @@ _REDUNDANT = re.compile(r', ?"(time|level|part|node|role)": ?"[^"]*"')
 addresses."""
 
 
-def name_of(process: Process) -> str:
+def process_label(process: Process) -> str:
     """Return the name of the node that a process runs, or else its command."""
     words = process.name.removeprefix("api.cli.main ").replace("api.host ", "up ").split()
     return words[words.index("--node") + 1] if "--node" in words else words[0]
@@ -34,35 +34,35 @@ class Transcript:
         self.counts = Counter[str]()
         self.lines: dict[str, list[int]] = {}
         self._request = request
-        self._last = deque[str](maxlen=LAST)
+        self._last = deque[str](maxlen=LINES_KEPT)
         self._digest = hashlib.sha256()
 
-    def note(self, text: str, process: Process | None = None) -> None:
+    def record(self, text: str, process: Process | None = None) -> None:
         process = process or WORLD.process
         head, event, tail = text.partition('"event":')
         text = (head + event + _REDUNDANT.sub("", tail)).replace(f"{Path.cwd()}/", "")
-        line = f"{WORLD.now:10.6f} {process.host.name:7} {name_of(process):9} {text}"
+        line = f"{WORLD.now:10.6f} {process.host.name:7} {process_label(process):9} {text}"
         self._digest.update(line.encode())
         self._last.append(line)
         if self._request.trace:
             posix.write(2, f"{line}\n".encode())
 
-    def note_output(self, line: str) -> None:
+    def record_output(self, line: str) -> None:
         """Record a line of a process's output. A logged exception fails the seed, because the product logs only
         unexpected exceptions."""
-        self.note(line)
+        self.record(line)
         if '"exception": "' in line:
-            self._fail_with(json.loads(line)["exception"])
+            self._fail_with_traceback(json.loads(line)["exception"])
 
-    def note_exception(self, error: BaseException) -> NoReturn:
-        self._fail_with("".join(traceback.format_exception(error)))
+    def record_exception(self, error: BaseException) -> NoReturn:
+        self._fail_with_traceback("".join(traceback.format_exception(error)))
 
-    def _fail_with(self, trace: str) -> NoReturn:
+    def _fail_with_traceback(self, trace: str) -> NoReturn:
         self._last.append(trace)
         cause = re.findall(r"(?m)^[ |]*(\w.*)", trace)[-1]
-        self.end(f"exception: {name_of(WORLD.process)}: {cause}")
+        self.finish_seed(f"exception: {process_label(WORLD.process)}: {cause}")
 
-    def end(self, broken: str = "") -> NoReturn:
+    def finish_seed(self, broken: str = "") -> NoReturn:
         """Print the seed's result, and exit the real process. The result's digest covers the transcript and every
         scheduling decision."""
         self._digest.update(f"{WORLD.now} {WORLD.switches} {WORLD.random.random()}".encode())

@@ -6,13 +6,13 @@ from functools import partial
 from typing import Any
 
 from chaos.sim.machine.scheduler import WORLD, Host, Thread, replace
-from chaos.sim.whole.transcript import Transcript, name_of
+from chaos.sim.whole.transcript import Transcript, process_label
 from metaraft.journal.journal import Journal
 from metaraft.raft.messages import Message, VoteResponse
 from metaraft.server.ready_loop import ReadyLoop
 
 
-class Votes:
+class VoteChecker:
     """Records the votes of all members that start after its creation, and checks that they remember their votes after a
     restart."""
 
@@ -24,30 +24,32 @@ class Votes:
         start = ReadyLoop.__init__
 
         def watched(loop: ReadyLoop, core: Any, journal: Journal, *more: Any, send: Any, **named: Any) -> None:
-            self._compare(journal)
-            start(loop, core, journal, *more, send=partial(self._send, journal.incarnation, send), **named)
+            self._check_vote_remembered(journal)
+            start(loop, core, journal, *more, send=partial(self._send_and_record, journal.incarnation, send), **named)
 
         replace(ReadyLoop, __init__=watched)
 
-    def forget(self) -> None:
+    def forget_votes(self) -> None:
         """Discard the recorded votes, because a fault has rolled a member back to a state before its later votes."""
         self._last.clear()
 
-    def next_voter(self, timeout_s: float) -> Host | None:
+    def wait_for_next_voter(self, timeout_s: float) -> Host | None:
         """Wait until a member sends a vote, and return its host, or None after the timeout."""
         before = len(self._voters)
         return self._voters[-1] if WORLD.wait_for(lambda: self._voters[before:], self._waiters, timeout_s) else None
 
-    def _send(self, incarnation: str, send: Callable[[int, Message], None], slot: int, message: Message) -> None:
+    def _send_and_record(
+        self, incarnation: str, send: Callable[[int, Message], None], slot: int, message: Message
+    ) -> None:
         send(slot, message)
         if type(message) is VoteResponse and message.granted:
             self._last[incarnation] = message.term, slot
             self._voters.append(WORLD.process.host)
             WORLD.wake_all(self._waiters)
 
-    def _compare(self, journal: Journal) -> None:
+    def _check_vote_remembered(self, journal: Journal) -> None:
         term, slot = self._last.get(journal.incarnation, (-1, 0))
         if journal.term <= term and (journal.term, journal.voted_for) != (term, slot):
-            self._transcript.end(
-                f"votes: {name_of(WORLD.process)} has forgotten its vote for slot {slot} in term {term}"
+            self._transcript.finish_seed(
+                f"votes: {process_label(WORLD.process)} has forgotten its vote for slot {slot} in term {term}"
             )

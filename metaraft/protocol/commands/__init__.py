@@ -31,7 +31,7 @@ from metaraft.protocol.commands.locks import LockCommand
 from metaraft.protocol.commands.named_keys import NamedKeyCommand
 from metaraft.protocol.commands.node_keys import NodeKeyCommand
 from metaraft.protocol.commands.objects import ObjectCommand
-from metaraft.protocol.commands.quotas import SetQuota, SetRates
+from metaraft.protocol.commands.quotas import SetQuota, SetRateLimits
 from metaraft.protocol.commands.replication import ReplicationCommand
 from metaraft.protocol.commands.rewrites import RewriteCommand
 from metaraft.protocol.commands.sign_outs import SignOut
@@ -63,7 +63,7 @@ type AnyCommand = (
     | NamedKeyCommand
     | RewriteCommand
     | SetQuota
-    | SetRates
+    | SetRateLimits
     | SignOut
     | TargetCommand
     | NodeKeyCommand

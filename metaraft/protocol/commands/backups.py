@@ -17,12 +17,12 @@ that has no schedule."""
 
 DESTINATION_BYTES_MAX = 1024
 
-EVERY_S_MAX = 366 * 86_400
+BACKUP_INTERVAL_S_MAX = 366 * 86_400
 
 TEXT_CHARACTERS_MAX = 1000
 """The maximum length of a text in the record of a backup run. Longer texts are truncated."""
 
-HOLD_MS = 300_000
+BACKUP_REPORT_TIMEOUT_MS = 300_000
 """How long a backup run may go without a progress report, in state time, before it counts as abandoned. The value is
 longer than a restart of all members."""
 
@@ -36,18 +36,18 @@ class BackupProgress(msgspec.Struct, frozen=True, array_like=True):
     """The progress of a backup run.
 
     The run has processed `done_bytes` of `total_bytes` (0 while unknown), and had to transfer `sent_bytes`.
-    `lost_chunks` counts the chunks that no disk could serve. `mended_files` counts the files that the run has repaired
-    in the destination, and `damaged_runs` counts the runs there that still cannot be fully restored.
+    `lost_chunks` counts the chunks that no disk could serve. `repaired_files` counts the files that the run has
+    repaired in the destination, and `damaged_runs` counts the runs there that still cannot be fully restored.
     """
 
     done_bytes: int = 0
     total_bytes: int = 0
     sent_bytes: int = 0
     lost_chunks: int = 0
-    mended_files: int = 0
+    repaired_files: int = 0
     damaged_runs: int = 0
 
-    added: ClassVar = {"mended_files": 5, "damaged_runs": 5}
+    added: ClassVar = {"repaired_files": 5, "damaged_runs": 5}
 
 
 class BackupRun(msgspec.Struct, frozen=True, array_like=True):
@@ -95,9 +95,9 @@ class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
     scheduled_ms: int = 0
 
     @property
-    def needs_upkeep(self) -> bool:
+    def needs_cleanup_retry(self) -> bool:
         """Whether the cleanup after the last scheduled run (removing old runs, locking files) has failed and must be
-        retried. See `NoteOldRuns`."""
+        retried. See `RecordBackupCleanupError`."""
         return bool(self.schedule and self.good and self.good.message and not self.running and not self.failed)
 
     @property
@@ -157,7 +157,7 @@ class SetBackupSchedule(Command[Done], frozen=True, tag="set_backup_schedule"):
     level_min, heavy, grows = 4, False, False
 
 
-class NoteOldRuns(Command[Done], frozen=True, tag="note_old_runs"):
+class RecordBackupCleanupError(Command[Done], frozen=True, tag="note_old_runs"):
     """Record why the cleanup after a backup (removing old runs, locking files) has failed. The text is stored as the
     `message` of the last successful run."""
 
@@ -176,4 +176,4 @@ class ForgetBackup(Command[Done], frozen=True, tag="forget_backup"):
     level_min, heavy, grows = 4, False, False
 
 
-type BackupCommand = StartBackup | ReportBackup | SetBackupSchedule | NoteOldRuns | ForgetBackup
+type BackupCommand = StartBackup | ReportBackup | SetBackupSchedule | RecordBackupCleanupError | ForgetBackup

@@ -3,7 +3,7 @@ NoSuchBucket."""
 
 from metaraft.protocol.bucket_snapshots import Schedule
 from metaraft.protocol.command_and_query import Command, Done
-from metaraft.protocol.results import Erased, SnapshotAdded, Trimmed
+from metaraft.protocol.results import KeyErased, SnapshotAdded, TrimDone
 
 
 class AddSnapshot(Command[SnapshotAdded], frozen=True, tag="add_snapshot"):
@@ -16,7 +16,7 @@ class AddSnapshot(Command[SnapshotAdded], frozen=True, tag="add_snapshot"):
 
 
 class RemoveSnapshot(Command[Done], frozen=True, tag="remove_snapshot"):
-    """Remove a snapshot. `TendSnapshots` later frees the versions that only this snapshot retained.
+    """Remove a snapshot. `MaintainSnapshots` later frees the versions that only this snapshot retained.
 
     Refused: NoSuchSnapshot; JobConflict while a job reads the snapshot.
     """
@@ -51,7 +51,7 @@ class SetSchedules(Command[Done], frozen=True, tag="set_schedules"):
     level_min, heavy, grows = 3, True, False
 
 
-class EraseKey(Command[Erased], frozen=True, tag="erase_key"):
+class EraseKey(Command[KeyErased], frozen=True, tag="erase_key"):
     """Remove the deleted and overwritten versions of a key from all snapshots and from the history. Each command
     removes one batch, oldest first.
 
@@ -72,7 +72,7 @@ class EraseKey(Command[Erased], frozen=True, tag="erase_key"):
         return (self.key,)
 
 
-class TendSnapshots(Command[Trimmed], frozen=True, tag="tend_past"):
+class MaintainSnapshots(Command[TrimDone], frozen=True, tag="tend_past"):
     """Run the snapshot maintenance that is due in a bucket: create and remove scheduled snapshots, expire old history,
     and free a batch of versions that no snapshot or history retains. Only the stored rows determine what is due, so the
     command is safe to repeat."""
@@ -83,4 +83,4 @@ class TendSnapshots(Command[Trimmed], frozen=True, tag="tend_past"):
     level_min, heavy, grows = 3, True, False
 
 
-type SnapshotCommand = AddSnapshot | RemoveSnapshot | SetHistory | SetSchedules | EraseKey | TendSnapshots
+type SnapshotCommand = AddSnapshot | RemoveSnapshot | SetHistory | SetSchedules | EraseKey | MaintainSnapshots

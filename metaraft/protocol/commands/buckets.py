@@ -59,8 +59,8 @@ class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
 
 
 class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
-    """Change the redundancy scheme (replicas or erasure coding) for a bucket's new chunks. `Convert` later converts the
-    existing chunks.
+    """Change the redundancy scheme (replicas or erasure coding) for a bucket's new chunks. `ConvertChunks` later
+    converts the existing chunks.
 
     Refused: NoSuchBucket, InvalidScheme; InvalidBucketState for lowering a bucket with object lock to one copy.
     """

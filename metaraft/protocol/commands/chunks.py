@@ -6,7 +6,7 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import Scheme
-from metaraft.protocol.results import Converted, Dereferenced, GarbageChunk, GarbageDropped, GarbageMarked
+from metaraft.protocol.results import ChunksConverted, GarbageChunk, GarbageDropped, GarbageMarked, ReferencesReleased
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True):
@@ -59,7 +59,7 @@ class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
     kept: tuple[bytes, ...]
 
 
-class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
+class DropSurplusReplicas(Command[Done], frozen=True, tag="drop_surplus"):
     """Remove surplus replicas from the rows of their chunks. The files are later deleted as orphans.
 
     A replica is removed only if all disks in its `kept` are still registered holders of the chunk. From level 3 on,
@@ -109,7 +109,7 @@ class DropGarbage(Command[GarbageDropped], frozen=True, tag="drop_garbage"):
     changed_keys = ()  # no object references garbage chunks
 
 
-class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
+class ReleaseChunkReferences(Command[ReferencesReleased], frozen=True, tag="dereference"):
     """Release up to `limit` (at most 1,000) chunk references that deleted objects still hold in trash rows. Refused:
     StaleSteward."""
 
@@ -120,7 +120,7 @@ class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
     changed_keys = ()
 
 
-class Convert(Command[Converted], frozen=True, tag="convert"):
+class ConvertChunks(Command[ChunksConverted], frozen=True, tag="convert"):
     """Convert up to `limit` (at most 1,000) chunk references to the current redundancy scheme of their bucket. Refused:
     StaleSteward."""
 
@@ -155,4 +155,6 @@ def garbage_cursor(revision: int) -> bytes:
     return revision.to_bytes(8)
 
 
-type ChunkCommand = AddHolders | DropSurplus | DropHolder | DropGarbage | Dereference | Convert | MarkGarbage
+type ChunkCommand = (
+    AddHolders | DropSurplusReplicas | DropHolder | DropGarbage | ReleaseChunkReferences | ConvertChunks | MarkGarbage
+)

@@ -70,7 +70,7 @@ class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
     level_min, heavy, grows = 2, False, False
 
 
-class NoteDown(Command[Done], frozen=True, tag="note_down"):
+class RecordDiskDown(Command[Done], frozen=True, tag="note_down"):
     """Record the state time since which a disk's daemon has been unresponsive. None means that the daemon responds
     again. Refused: NoSuchDisk, StaleSteward."""
 
@@ -81,4 +81,4 @@ class NoteDown(Command[Done], frozen=True, tag="note_down"):
     level_min, heavy, grows = 2, False, False
 
 
-type DiskCommand = RegisterDisk | ReplaceDisk | ChangeDisk | RemoveDisk | NoteDown | RenameZone
+type DiskCommand = RegisterDisk | ReplaceDisk | ChangeDisk | RemoveDisk | RecordDiskDown | RenameZone

@@ -1,10 +1,10 @@
 """Commands on change feeds and their subscriptions (`metaraft.protocol.feed`)."""
 
 from metaraft.protocol.command_and_query import Command, Done
-from metaraft.protocol.feed import Progress, Subscriber, SubscriptionId
-from metaraft.protocol.results import Trimmed
+from metaraft.protocol.feed import Subscriber, SubscriptionId, SubscriptionProgress
+from metaraft.protocol.results import TrimDone
 
-TRIMMED_MAX = 2000
+TRIMMED_CHANGES_MAX = 2000
 """The maximum number of changes that one `TrimFeed` deletes, which bounds the time to apply it."""
 
 
@@ -57,8 +57,8 @@ class ReplayChanges(Command[Done], frozen=True, tag="replay_changes"):
 
 
 class SkipChanges(Command[Done], frozen=True, tag="skip_changes"):
-    """Skip the undelivered changes of a subscription up to the revision `through`, and discard its pending `Gap`, if
-    any. `Backlog.oldest` is the change that currently blocks the cursor. Refused: NoSuchSubscription."""
+    """Skip the undelivered changes of a subscription up to the revision `through`, and discard its pending `FeedGap`,
+    if any. `Backlog.oldest` is the change that currently blocks the cursor. Refused: NoSuchSubscription."""
 
     subscription: SubscriptionId
     through: int
@@ -69,13 +69,13 @@ class SkipChanges(Command[Done], frozen=True, tag="skip_changes"):
 class ReportProgress(Command[Done], frozen=True, tag="report_progress"):
     """Store the delivery progress of a subscription.
 
-    The follower (the task that delivers the changes) handles the `Gap` of its generation before any change, and then
-    sets `past_gap`. Refused: NoSuchSubscription, SubscriptionChanged, BadCommand, StaleSteward.
+    The follower (the task that delivers the changes) handles the `FeedGap` of its generation before any change, and
+    then sets `past_gap`. Refused: NoSuchSubscription, SubscriptionChanged, BadCommand, StaleSteward.
     """
 
     subscription: SubscriptionId
     generation: int
-    progress: Progress
+    progress: SubscriptionProgress
     past_gap: bool = False
     epoch: int = 0
 
@@ -86,13 +86,13 @@ class ReportProgress(Command[Done], frozen=True, tag="report_progress"):
         return ()
 
 
-class TrimFeed(Command[Trimmed], frozen=True, tag="trim_feed"):
-    """Delete up to `TRIMMED_MAX` of the oldest changes of a feed.
+class TrimFeed(Command[TrimDone], frozen=True, tag="trim_feed"):
+    """Delete up to `TRIMMED_CHANGES_MAX` of the oldest changes of a feed.
 
     A change is deleted if it is older than `retention_ms` and all subscriptions have received it, or if its `offset` is
-    below `offset_min`. A subscription that loses a change in this way gets a `Gap`. If the subscription has `blocks`
-    set, the change is kept and the feed becomes full instead. A feed that is off is removed together with its last
-    change. Refused: StaleSteward.
+    below `offset_min`. A subscription that loses a change in this way gets a `FeedGap`. If the subscription has
+    `blocks` set, the change is kept and the feed becomes full instead. A feed that is off is removed together with its
+    last change. Refused: StaleSteward.
     """
 
     bucket_id: int

@@ -4,7 +4,7 @@ A command that identifies a report by its `revision` is refused (ReportChanged) 
 """
 
 from metaraft.protocol.command_and_query import Command, Done
-from metaraft.protocol.inventory import Definition, Position, ReportFile
+from metaraft.protocol.inventory import InventoryDefinition, Position, ReportFile
 
 
 class SetInventory(Command[Done], frozen=True, tag="set_inventory"):
@@ -16,7 +16,7 @@ class SetInventory(Command[Done], frozen=True, tag="set_inventory"):
 
     bucket: str
     name: str
-    definition: Definition | None
+    definition: InventoryDefinition | None
 
     level_min, heavy = 4, True
 
@@ -25,7 +25,7 @@ class SetInventory(Command[Done], frozen=True, tag="set_inventory"):
         return self.definition is not None
 
 
-class StartReport(Command[Done], frozen=True, tag="start_report"):
+class StartInventoryReport(Command[Done], frozen=True, tag="start_report"):
     """Start an inventory report by taking a snapshot of the bucket. The revision in the result identifies the report.
 
     Refused: ReportRunning, TooManySnapshots; ReportChanged if `if_due` is set and no report is due.
@@ -39,7 +39,7 @@ class StartReport(Command[Done], frozen=True, tag="start_report"):
     level_min, heavy, grows = 4, True, True
 
 
-class AdvanceReport(Command[Done], frozen=True, tag="advance_report"):
+class AdvanceInventoryReport(Command[Done], frozen=True, tag="advance_report"):
     """Record that an inventory report has listed the objects from `after` to `until` in `file`. `file` is None if that
     range has no objects. Refused: ReportTooLarge."""
 
@@ -58,7 +58,7 @@ class AdvanceReport(Command[Done], frozen=True, tag="advance_report"):
         return ()
 
 
-class FinishReport(Command[Done], frozen=True, tag="finish_report"):
+class FinishInventoryReport(Command[Done], frozen=True, tag="finish_report"):
     """Finish an inventory report: record its manifest, and remove its snapshot."""
 
     bucket: str
@@ -70,7 +70,7 @@ class FinishReport(Command[Done], frozen=True, tag="finish_report"):
     level_min, heavy, grows = 4, True, False
 
 
-class FailReport(Command[Done], frozen=True, tag="fail_report"):
+class FailInventoryReport(Command[Done], frozen=True, tag="fail_report"):
     """Record why a step of an inventory report has failed. The `revision` 0 means that no report could start.
 
     The report is aborted if `is_final` is set or the error has persisted for a long time. Otherwise the step is retried
@@ -87,4 +87,6 @@ class FailReport(Command[Done], frozen=True, tag="fail_report"):
     level_min, heavy, grows = 4, True, False
 
 
-type InventoryCommand = SetInventory | StartReport | AdvanceReport | FinishReport | FailReport
+type InventoryCommand = (
+    SetInventory | StartInventoryReport | AdvanceInventoryReport | FinishInventoryReport | FailInventoryReport
+)

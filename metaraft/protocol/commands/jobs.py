@@ -2,7 +2,7 @@
 
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.jobs import JobDone, JobState, Scope, Skip, Starter, Step
+from metaraft.protocol.jobs import JobDone, JobScope, JobStarter, JobState, JobStep, Skip
 
 STEPS_MAX = 250
 """The maximum number of keys that one job command processes. It bounds the time that other writes wait for the
@@ -18,8 +18,8 @@ class StartJob(Command[JobDone], frozen=True, tag="start_job"):
     `AddSnapshot` and `CreateBucket`.
     """
 
-    scope: Scope
-    starter: Starter
+    scope: JobScope
+    starter: JobStarter
     new_bucket: CreateBucket | None = None
 
     level_min, heavy, grows = 3, True, True
@@ -42,7 +42,7 @@ class AdvanceJob(Command[JobDone], frozen=True, tag="advance_job"):
     is_checking: bool
     after: str
     until: str | None
-    steps: tuple[Step, ...]
+    steps: tuple[JobStep, ...]
     owner: str = ""
     skipped: tuple[Skip, ...] = ()
     unchanged: int = 0
@@ -65,15 +65,16 @@ class SetJobState(Command[JobDone], frozen=True, tag="set_job_state"):
 
 
 class RenamePrefix(Command[JobDone], frozen=True, tag="rename_prefix"):
-    """Rename all keys under a prefix atomically, without storing a job. The keys must fit into one page of `ListPairs`.
+    """Rename all keys under a prefix atomically, without storing a job. The keys must fit into one page of
+    `ListJobPairs`.
 
     Refused: InvalidArgument, or the error of the first step that is refused. Unavailable: PrefixBusy, FeedFull;
     SourceChanged if `steps` is empty or does not cover exactly the current keys of the scope.
     """
 
-    scope: Scope
-    starter: Starter
-    steps: tuple[Step, ...]
+    scope: JobScope
+    starter: JobStarter
+    steps: tuple[JobStep, ...]
     owner: str = ""
 
     level_min, heavy, grows = 3, True, True

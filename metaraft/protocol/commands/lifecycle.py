@@ -7,8 +7,8 @@ import msgspec
 
 from cluster.limits import KIB
 from metaraft.protocol.command_and_query import Command, Done
-from metaraft.protocol.model import Which
-from metaraft.protocol.results import Expired, Restored
+from metaraft.protocol.model import VersionSelector
+from metaraft.protocol.results import ExpiriesApplied, ObjectRestored
 from metaraft.protocol.slices import SLICES
 
 RULES_BYTES_MAX = 960 * KIB
@@ -18,11 +18,11 @@ bytes for each of S3's 1,000 rules."""
 EXPIRIES_MAX = 250
 """The maximum number of expiries in one command, which bounds the time to apply it."""
 
-RANGES_LEVEL = 6
+SCAN_RANGES_LEVEL = 6
 """The feature level from which a lifecycle scan can be divided into key ranges for several stewards. Below this level,
 the steward that holds the lease runs all scans."""
 
-RANGES_MAX = 16
+SCAN_RANGES_MAX = 16
 """The maximum number of key ranges of one lifecycle scan. Each command of the scan rewrites the cursors of all
 ranges."""
 
@@ -53,7 +53,7 @@ def is_colder(storage_class: str, than: str) -> bool:
     return COLDNESS.get(storage_class, 0) > COLDNESS.get(than, 0)
 
 
-def slice_of_range(bucket_id: int, number: int, ranges: int) -> int:
+def slice_of_scan_range(bucket_id: int, number: int, ranges: int) -> int:
     """Return the slice that range `number` (out of `ranges`) of a bucket's lifecycle scan is assigned to. The steward
     that owns this slice scans the range."""
     return (bucket_id + number * SLICES // ranges) % SLICES
@@ -117,10 +117,10 @@ class ScanStep(msgspec.Struct, frozen=True, array_like=True):
     locked: int = 0
     ranges: tuple[bytes, ...] = ()
 
-    added: ClassVar = {"ranges": RANGES_LEVEL}
+    added: ClassVar = {"ranges": SCAN_RANGES_LEVEL}
 
 
-class Expire(Command[Expired], frozen=True, tag="expire"):
+class ApplyExpiries(Command[ExpiriesApplied], frozen=True, tag="expire"):
     """Apply up to `EXPIRIES_MAX` lifecycle actions in order, and store the `step` of the scan that found them.
 
     An action is skipped if it is not certainly due yet, if one of its preconditions has changed, or if it would remove
@@ -140,14 +140,14 @@ class Expire(Command[Expired], frozen=True, tag="expire"):
     range_number: int | None = None
 
     level_min, heavy, grows = 3, True, False
-    added: ClassVar = {"range_number": RANGES_LEVEL}
+    added: ClassVar = {"range_number": SCAN_RANGES_LEVEL}
 
     @property
     def changed_keys(self) -> tuple[str, ...]:
         return tuple(expiry.key for expiry in self.expiries)
 
 
-class RestoreObject(Command[Restored], frozen=True, tag="restore_object"):
+class RestoreObject(Command[ObjectRestored], frozen=True, tag="restore_object"):
     """Temporarily make an archived version readable: the current version, or the version `which`.
 
     The version stays readable until the midnight after `days` days, each of which lasts `day_ms`. This replaces the
@@ -159,7 +159,7 @@ class RestoreObject(Command[Restored], frozen=True, tag="restore_object"):
     key: str
     days: int
     day_ms: int
-    which: Which | None = None
+    which: VersionSelector | None = None
 
     level_min, heavy, grows = 3, False, False  # clients must be able to read their data even if a disk is full
 
@@ -168,4 +168,4 @@ class RestoreObject(Command[Restored], frozen=True, tag="restore_object"):
         return (self.key,)
 
 
-type LifecycleCommand = SetLifecycle | Expire | RestoreObject
+type LifecycleCommand = SetLifecycle | ApplyExpiries | RestoreObject

@@ -4,7 +4,7 @@ from typing import ClassVar
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.locks import BucketLock, Retention
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.results import ObjectDone
 
 
@@ -28,7 +28,7 @@ class SetRetention(Command[ObjectDone], frozen=True, tag="set_retention"):
     bucket: str
     key: str
     retention: Retention | None
-    which: Which | None = None
+    which: VersionSelector | None = None
     bypass: bool = False
     sender_version: str = ""
 
@@ -47,7 +47,7 @@ class SetLegalHold(Command[ObjectDone], frozen=True, tag="set_legal_hold"):
     bucket: str
     key: str
     hold: bool
-    which: Which | None = None
+    which: VersionSelector | None = None
     sender_version: str = ""
 
     added: ClassVar = {"sender_version": 4}

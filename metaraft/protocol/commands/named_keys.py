@@ -3,7 +3,7 @@
 import msgspec
 
 from metaraft.protocol.command_and_query import Command, Done
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey, WrappedKey
 from metaraft.protocol.results import ObjectDone
 
@@ -114,7 +114,7 @@ class SetObjectKey(Command[ObjectDone], frozen=True, tag="set_object_key"):
     old: WrappedKey
     new: WrappedKey
     bucket_key: bool = False
-    which: Which | None = None
+    which: VersionSelector | None = None
 
     level_min, heavy, grows = 3, False, False
 

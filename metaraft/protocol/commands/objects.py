@@ -9,8 +9,8 @@ from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
-from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, Which
-from metaraft.protocol.originals import Original
+from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, VersionSelector
+from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, ObjectsDeleted
 
@@ -71,7 +71,7 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     origin: VersionOrigin | None = None
     storage_class: str = ""
     """The name of a defined storage class, or empty for STANDARD. Other names are refused with InvalidStorageClass."""
-    original: Original | None = None
+    original: OriginalAttributes | None = None
     """The attributes that an imported version keeps from its source store, such as its version id.
     `metaraft.state.originals` has the rules and their refusals."""
 
@@ -106,7 +106,7 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     source_condition: Condition = Condition()
     condition: Condition = Condition()
     replace: tuple[str, dict[str, str], dict[str, str]] | None = None
-    source_which: Which | None = None
+    source_which: VersionSelector | None = None
     source_revision: int | None = None
     replace_tags: dict[str, str] | None = None
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
@@ -138,11 +138,11 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     bucket: str
     key: str
     condition: Condition = Condition()
-    which: Which | None = None
+    which: VersionSelector | None = None
     owner: str = ""
     bypass: bool = False
     origin: VersionOrigin | None = None
-    original: Original | None = None
+    original: OriginalAttributes | None = None
     """The attributes that an imported delete marker keeps from its source store, as in `PutObject`."""
 
     added: ClassVar = {"bypass": 3, "origin": 3, "original": 5}
@@ -159,7 +159,7 @@ class Deletion(msgspec.Struct, frozen=True, array_like=True):
 
     key: str
     condition: Condition = Condition()
-    which: Which | None = None
+    which: VersionSelector | None = None
     checks_access: bool = False
     access: ObjectAccess = None
     bypass: bool = False
@@ -191,7 +191,7 @@ class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     bucket: str
     key: str
     tags: dict[str, str]
-    which: Which | None = None
+    which: VersionSelector | None = None
     condition: Condition = Condition()
     sender_version: str = ""
     """For a change that is replicated from another site, the revision of the version at that site, as 16 hex digits."""
@@ -211,7 +211,7 @@ class SetAcl(Command[ObjectDone], frozen=True, tag="set_acl"):
     bucket: str
     key: str
     acl: Acl | None
-    which: Which | None = None
+    which: VersionSelector | None = None
 
     level_min, heavy = 2, False
 

@@ -20,7 +20,7 @@ class SetQuota(Command[Done], frozen=True, tag="set_quota"):
     level_min, heavy, grows = 3, True, False
 
 
-class SetRates(Command[Done], frozen=True, tag="set_rates"):
+class SetRateLimits(Command[Done], frozen=True, tag="set_rates"):
     """Set the rate limits of a bucket or user. None leaves a limit unchanged, and 0 removes it. Refused: NoSuchBucket,
     NoSuchUser, InvalidArgument."""
 

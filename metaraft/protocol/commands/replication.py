@@ -7,12 +7,12 @@ import msgspec
 
 from cluster.limits import KIB
 from metaraft.protocol.command_and_query import Command, Done
-from metaraft.protocol.replication import Delivery, Difference, Position, Rules
+from metaraft.protocol.replication import Delivery, Difference, ReplicationRuleSet, VerificationCursor
 
 RULES_BYTES_MAX = 960 * KIB
 """The maximum size of a bucket's encoded replication rules. The rules must fit into one command."""
 
-ROWS_MAX = 250
+LINK_SCAN_ROWS_MAX = 250
 """The maximum number of versions that one `AdvanceLink` examines, which bounds the time to apply it."""
 
 
@@ -25,7 +25,7 @@ class SetReplication(Command[Done], frozen=True, tag="set_replication"):
     """
 
     bucket: str
-    rules: Rules | None
+    rules: ReplicationRuleSet | None
     replaces: bytes | None = None
 
     level_min, heavy = 3, True
@@ -45,7 +45,7 @@ class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):
     level_min, heavy, grows = 3, True, True
 
 
-class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
+class RecordDelivery(Command[Done], frozen=True, tag="note_delivery"):
     """Record the outcome of an attempt to replicate a version in the backlog. `turn` is the value that the backlog
     entry had when the attempt started.
 
@@ -70,11 +70,11 @@ class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
         return (self.key,)
 
 
-class NoteDeliveries(Command[Done], frozen=True, tag="note_deliveries"):
-    """Apply a batch of a few dozen `NoteDelivery` commands in order. Only the epoch of the batch is checked. Refused:
+class RecordDeliveries(Command[Done], frozen=True, tag="note_deliveries"):
+    """Apply a batch of a few dozen `RecordDelivery` commands in order. Only the epoch of the batch is checked. Refused:
     StaleSteward."""
 
-    notes: tuple[NoteDelivery, ...]
+    notes: tuple[RecordDelivery, ...]
     epoch: int = 0
 
     level_min, heavy, grows = 4, True, False
@@ -84,7 +84,7 @@ class NoteDeliveries(Command[Done], frozen=True, tag="note_deliveries"):
         return tuple(one.key for one in self.notes)
 
 
-class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
+class RecordLinkError(Command[Done], frozen=True, tag="note_link_error"):
     """Record why a steward cannot use the target of a replication link. An empty `error` clears the record. Refused:
     StaleSteward."""
 
@@ -96,7 +96,7 @@ class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
     changed_keys = ()
 
 
-class RecheckKey(Command[Done], frozen=True, tag="recheck_key"):
+class RequeueKey(Command[Done], frozen=True, tag="recheck_key"):
     """Put the newest replicated version of a key back into the replication backlog. A steward that has been replaced
     sends this command if one of its requests may have reached the target late, so the command has no epoch."""
 
@@ -110,7 +110,7 @@ class RecheckKey(Command[Done], frozen=True, tag="recheck_key"):
         return (self.key,)
 
 
-class AskLinks(Command[Done], frozen=True, tag="ask_links"):
+class RequestLinkCheck(Command[Done], frozen=True, tag="ask_links"):
     """Request that the steward checks the replication targets of a bucket, and retries the failed versions immediately.
     Refused: NoSuchBucket."""
 
@@ -120,7 +120,7 @@ class AskLinks(Command[Done], frozen=True, tag="ask_links"):
     changed_keys = ()
 
 
-class NoteLinkChecked(Command[Done], frozen=True, tag="note_link_checked"):
+class RecordLinkChecked(Command[Done], frozen=True, tag="note_link_checked"):
     """Record that a steward has completed the target check with the request number `asked`.
 
     The record applies to the steward's own slices, or to all slices if `still_fails` is set. If `has_lost` reports that
@@ -164,13 +164,13 @@ class ReplicaRepair(msgspec.Struct, frozen=True, array_like=True):
     replica_id: str = ""
 
 
-class NoteVerified(Command[Done], frozen=True, tag="note_verified"):
+class RecordVerificationStep(Command[Done], frozen=True, tag="note_verified"):
     """Record one step of the verification of a replication link. The step is ignored if the verification's `turn` has
     changed meanwhile. `unsendable` is the value of the link's counter before the step. Refused: StaleSteward."""
 
     link: int
     turn: int
-    position: Position | None
+    position: VerificationCursor | None
     checked: int = 0
     checked_bytes: int = 0
     differences: tuple[Difference, ...] = ()
@@ -192,12 +192,12 @@ class NoteVerified(Command[Done], frozen=True, tag="note_verified"):
 type ReplicationCommand = (
     SetReplication
     | AdvanceLink
-    | NoteDelivery
-    | NoteDeliveries
-    | NoteLinkError
-    | RecheckKey
-    | AskLinks
-    | NoteLinkChecked
+    | RecordDelivery
+    | RecordDeliveries
+    | RecordLinkError
+    | RequeueKey
+    | RequestLinkCheck
+    | RecordLinkChecked
     | VerifyLinks
-    | NoteVerified
+    | RecordVerificationStep
 )

@@ -16,7 +16,7 @@ STAGED_ROWS_MAX = 1000
 """The maximum number of chunk, stripe and fragment rows that one `StagePart` may write, which bounds the time to apply
 it."""
 
-ATTEMPT_BYTES = 16
+ATTEMPT_ID_BYTES = 16
 
 
 def staged_references_max(scheme: Scheme) -> int:
@@ -95,7 +95,7 @@ class Rewrite(Command[Done], frozen=True, tag="rewrite"):
         return (self.key,)
 
 
-class NoteRewriteError(Command[Done], frozen=True, tag="note_rewrite_error"):
+class RecordRewriteError(Command[Done], frozen=True, tag="note_rewrite_error"):
     """Record why a version could not be rewritten.
 
     With an empty `key`, the error applies to all versions in the steward's slices, and an empty `message` clears that
@@ -113,4 +113,4 @@ class NoteRewriteError(Command[Done], frozen=True, tag="note_rewrite_error"):
     changed_keys = ()
 
 
-type RewriteCommand = EncryptExisting | StagePart | Rewrite | NoteRewriteError
+type RewriteCommand = EncryptExisting | StagePart | Rewrite | RecordRewriteError

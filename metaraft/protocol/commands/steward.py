@@ -6,7 +6,7 @@ from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.model import RepairProgress
 from metaraft.protocol.results import LeaseGranted, ShareGranted, TimeReserved
 from metaraft.protocol.scans import SliceScan
-from metaraft.protocol.slices import REST_LEVEL
+from metaraft.protocol.slices import STEWARD_REST_LEVEL
 
 
 class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
@@ -39,12 +39,12 @@ class RenewShare(Command[ShareGranted], frozen=True, tag="renew_share"):
     is_working: bool
     rest_ms: int | None = None
 
-    added: ClassVar = {"rest_ms": REST_LEVEL}
+    added: ClassVar = {"rest_ms": STEWARD_REST_LEVEL}
     level_min, heavy, grows = 4, False, False
     changed_keys = ()
 
 
-class ReserveTime(Command[TimeReserved], frozen=True, tag="reserve_time"):
+class ReserveRateLimitTime(Command[TimeReserved], frozen=True, tag="reserve_time"):
     """Reserve the next free time span of `span_ms` in which only this steward may use the cluster-wide rate limit named
     `rate`. Refused: BadCommand, StaleSteward."""
 
@@ -78,7 +78,7 @@ class ReportSlices(Command[Done], frozen=True, tag="report_slices"):
     changed_keys = ()
 
 
-class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
+class RecordUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
     """Store the number of under-replicated chunks that a replica scan has found.
 
     The scan started at `revision`, and `lost` of the chunks have no replica at all. The number stays stored until a
@@ -115,7 +115,7 @@ class ConfirmClock(Command[Done], frozen=True, tag="confirm_clock"):
     level_min, heavy, grows = 3, False, False
 
 
-class Resume(Command[Done], frozen=True, tag="resume"):
+class ResumeCluster(Command[Done], frozen=True, tag="resume"):
     """Resume a cluster that has been paused since it was restored from a backup.
 
     A restore keeps the feature level of its backup, so this command works at any level. Below level 4, the leader
@@ -136,12 +136,12 @@ class Touch(Command[Done], frozen=True, tag="touch"):
 type StewardCommand = (
     AcquireLease
     | RenewShare
-    | ReserveTime
+    | ReserveRateLimitTime
     | ReportRepair
     | ReportSlices
-    | CountUnderReplicated
+    | RecordUnderReplicated
     | RaiseLevel
     | ConfirmClock
-    | Resume
+    | ResumeCluster
     | Touch
 )

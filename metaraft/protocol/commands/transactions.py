@@ -4,13 +4,13 @@ transactions."""
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject, SetTags
 from metaraft.protocol.commands.uploads import CompleteUpload
-from metaraft.protocol.model import Which
-from metaraft.protocol.results import ObjectDone, Transacted
+from metaraft.protocol.model import VersionSelector
+from metaraft.protocol.results import ObjectDone, TransactionDone
 
 OPERATIONS_MAX = 100
 """The maximum number of operations in one transaction. DynamoDB has the same limit."""
 
-PIECES_MAX = 10_000
+TRANSACTION_PIECES_MAX = 10_000
 """The maximum total number of full chunks and parts in the objects that one transaction writes. It bounds the time to
 apply the transaction, and equals the part limit of one upload."""
 
@@ -27,7 +27,7 @@ class CheckObject(Command[ObjectDone], frozen=True, tag="check_object"):
     bucket: str
     key: str
     condition: Condition = Condition()
-    which: Which | None = None
+    which: VersionSelector | None = None
     revision: int | None = None
     tags: dict[str, str] | None = None
 
@@ -65,7 +65,7 @@ class RenameObject(Command[ObjectDone], frozen=True, tag="rename_object"):
 type Operation = PutObject | CopyObject | CompleteUpload | DeleteObject | SetTags | CheckObject | RenameObject
 
 
-class Transact(Command[Transacted], frozen=True, tag="transact"):
+class Transact(Command[TransactionDone], frozen=True, tag="transact"):
     """Apply up to `OPERATIONS_MAX` operations atomically and in order. Each operation sees the effects of the earlier
     ones.
 

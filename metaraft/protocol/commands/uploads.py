@@ -8,8 +8,8 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
-from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, Which
-from metaraft.protocol.originals import Original
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, VersionSelector
+from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, PartDone, UploadDone
 
@@ -83,7 +83,7 @@ class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
     source_revision: int
     start: int
     stop: int
-    source_which: Which | None = None
+    source_which: VersionSelector | None = None
 
     level_min, heavy, grows = 1, True, True
     changed_keys = ()
@@ -110,7 +110,7 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     sealed_checksums: bytes = b""
     """Together with `list_tag`, the values that are added to the `Encryption` of an encrypted upload when it
     completes."""
-    original: Original | None = None
+    original: OriginalAttributes | None = None
     """The attributes that an imported version keeps from its source store, as in `PutObject`. If the key already has
     that version, the upload is discarded."""
 

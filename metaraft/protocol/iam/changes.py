@@ -39,7 +39,7 @@ from blake3 import blake3
 
 from metaraft.protocol.iam.model import Entity
 
-CHANGES_MAX = 1024
+ACCESS_CHANGES_MAX = 1024
 """The number of recent access rule changes that are kept, which is about the number of requests that one API process
 has in progress. This limit and the hash of a subject are part of the storage format."""
 
@@ -51,42 +51,44 @@ EVERY_SUBJECT: Subject = 0
 """The wildcard subject. An authorization decision that lists it is invalidated by any change of access rules."""
 
 
-def key_subject(access_key: str) -> Subject:
+def access_key_subject(access_key: str) -> Subject:
     """Return the hash (subject) under which changes to an access key are tracked."""
-    return _subject("key", "", access_key)
+    return _hash_subject("key", "", access_key)
 
 
 def user_subject(name: str) -> Subject:
     """Return the hash (subject) under which changes to a user are tracked. User names are unique in the cluster, so no
     account is needed."""
-    return _subject("user", "", name)
+    return _hash_subject("user", "", name)
 
 
 def entity_subject(entity: Entity) -> Subject:
     """Return the hash (subject) under which changes to a user, group, role, managed policy or instance profile are
     tracked."""
-    return user_subject(entity.name) if entity.kind == "user" else _subject(entity.kind, entity.account, entity.name)
+    return (
+        user_subject(entity.name) if entity.kind == "user" else _hash_subject(entity.kind, entity.account, entity.name)
+    )
 
 
 @lru_cache(maxsize=1024)
 def bucket_subject(name: str) -> Subject:
     """Return the hash (subject) under which changes to a bucket's access rules are tracked."""
-    return _subject("bucket", "", name)
+    return _hash_subject("bucket", "", name)
 
 
 @lru_cache(maxsize=1024)
 def named_key_subject(name: str) -> Subject:
     """Return the hash (subject) under which changes to a named encryption key are tracked."""
-    return _subject("named key", "", name)
+    return _hash_subject("named key", "", name)
 
 
 @lru_cache(maxsize=256)
 def edge_subject(name: str) -> Subject:
     """Return the hash (subject) under which the removal of an edge is tracked."""
-    return _subject("edge", "", name)
+    return _hash_subject("edge", "", name)
 
 
-def _subject(kind: str, account: str, name: str) -> Subject:
+def _hash_subject(kind: str, account: str, name: str) -> Subject:
     """Hash the identity of a subject to 64 bits. IAM names are case-insensitive, so names that differ only in ASCII
     case get the same hash."""
     return int.from_bytes(blake3(f"{kind}\0{account}\0{name}".encode(errors="replace").lower()).digest(8))
@@ -100,7 +102,7 @@ class AccessChanges:
         self.revision = revision
         self.subjects = subjects
 
-    def leave_valid(self, subjects: Iterable[Subject], since: int) -> bool:
+    def are_unchanged_since(self, subjects: Iterable[Subject], since: int) -> bool:
         """Return whether it is certain that none of the subjects has changed after the revision `since`."""
         if since == self.revision:
             return True
@@ -109,18 +111,18 @@ class AccessChanges:
         changed_at = self._changed_at
         return all(changed_at.get(subject, 0) <= since for subject in subjects)
 
-    def after(self, revision: int) -> Subjects:
+    def subjects_changed_after(self, revision: int) -> Subjects:
         """Return the subjects that have changed after `revision`, as far as they are known."""
         return self.subjects[revision - self.revision :] if revision < self.revision else ()
 
-    def extended(self, revision: int, subjects: Subjects) -> "AccessChanges":
+    def extended_to(self, revision: int, subjects: Subjects) -> "AccessChanges":
         """Return a copy that is extended up to the newer `revision`. `subjects` lists what the last revisions up to
         `revision` have changed."""
         steps = revision - self.revision
         if steps <= 0:
             return self
         known = self.subjects + subjects[-steps:] if steps <= len(subjects) else subjects
-        return AccessChanges(revision, known[-CHANGES_MAX:])
+        return AccessChanges(revision, known[-ACCESS_CHANGES_MAX:])
 
     @cached_property
     def _changed_at(self) -> dict[Subject, int]:

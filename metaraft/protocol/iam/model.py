@@ -102,12 +102,12 @@ AWS_ACCOUNT = "aws"
 """The account that owns the built-in policies, which every account may attach (`arn:aws:iam::aws:policy/NAME`). The API
 creates each of them from its own table when it is first attached."""
 
-IGNORED_CASE_LEVEL = 3
+CASE_INSENSITIVE_LEVEL = 3
 """The feature level from which IAM names in an account, and the tag keys of users and roles, are case-insensitive."""
 
 type EntityKind = Literal["user", "group", "role", "policy", "profile"]
 
-ADDED_KINDS = {"profile": 3}
+ENTITY_KIND_LEVELS = {"profile": 3}
 """The feature level that introduced each entity kind that was added later than the IAM commands."""
 
 
@@ -123,13 +123,13 @@ class Entity(msgspec.Struct, frozen=True, array_like=True):
     name: str
 
 
-def name_order(name: str) -> tuple[str, str]:
+def name_sort_key(name: str) -> tuple[str, str]:
     """Return a sort key that orders names as IAM lists them: case-insensitively, with letter case only as a
     tie-breaker."""
     return name.lower(), name
 
 
-def tag_keys_meant(tags: Collection[str], keys: Collection[str]) -> set[str]:
+def matching_tag_keys(tags: Collection[str], keys: Collection[str]) -> set[str]:
     """Return the existing tag keys of a user or role that `keys` refer to. Each key matches exactly if possible, and
     otherwise case-insensitively."""
     absent = {key.lower() for key in keys if key not in tags}
@@ -172,7 +172,7 @@ class User(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"account": 2, "path": 2, "attached": 2, "groups": 2, "boundary": 2, "tags": 2, "rates": 4}
 
     @property
-    def owner(self) -> str:
+    def account_id(self) -> str:
         """Canonical id of the user's account, which owns what the user creates."""
         return self.account or self.canonical_id
 

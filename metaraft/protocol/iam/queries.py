@@ -145,7 +145,7 @@ class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
     limit: int = 100
 
 
-class ListMembers(Query[EntitiesFound], frozen=True, tag="list_members"):
+class ListEntityMembers(Query[EntitiesFound], frozen=True, tag="list_members"):
     """List the users of a group (IAM: GetGroup), or the entities that use a managed policy (IAM:
     ListEntitiesForPolicy).
 
@@ -176,5 +176,5 @@ class ListAccessKeys(Query[AccessKeysFound], frozen=True, tag="list_access_keys"
 
 
 type AccessQuery = (
-    GetIdentity | GetRoleIdentity | GetEntity | ListEntities | ListMembers | GetPolicyDocument | ListAccessKeys
+    GetIdentity | GetRoleIdentity | GetEntity | ListEntities | ListEntityMembers | GetPolicyDocument | ListAccessKeys
 )

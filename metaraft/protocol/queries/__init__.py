@@ -12,7 +12,7 @@ from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, DiffFound, SnapshotQuery, SnapshotResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
-from metaraft.protocol.queries.dry_run import Rehearse, Rehearsed
+from metaraft.protocol.queries.dry_run import DryRunCommand, DryRunOutcome
 from metaraft.protocol.queries.edges import EdgeQuery, EdgeResult
 from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
 from metaraft.protocol.queries.full_pages import FillPage
@@ -26,7 +26,7 @@ from metaraft.protocol.queries.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.queries.replication import ReplicationQuery, ReplicationResult
 from metaraft.protocol.queries.rewrites import RewriteQuery, RewriteResult
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
-from metaraft.protocol.queries.slices import ListShares, SharesFound
+from metaraft.protocol.queries.slices import ListStewardShares, StewardSharesFound
 from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
 from metaraft.protocol.queries.targets import TargetQuery, TargetsFound
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
@@ -54,8 +54,8 @@ type AnyQuery = (
     | InventoryQuery
     | QuotaQuery
     | GetSignOuts
-    | ListShares
-    | Rehearse
+    | ListStewardShares
+    | DryRunCommand
     | RewriteQuery
     | LifecycleQuery
     | ReplicationQuery
@@ -82,8 +82,8 @@ type QueryResult = (
     | InventoryResult
     | QuotasFound
     | SignOuts
-    | SharesFound
-    | Rehearsed
+    | StewardSharesFound
+    | DryRunOutcome
     | RewriteResult
     | Failed
 )

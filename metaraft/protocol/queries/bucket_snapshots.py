@@ -18,7 +18,7 @@ class SnapshotSummary(msgspec.Struct, frozen=True, array_like=True):
     * `oldest_ms` is the earliest time that the history can show, or None if the history is off.
     * `next_ms` is the time at which the next scheduled snapshot is due, or None without a schedule.
     * `trimming` means that some of the kept versions may be unneeded and are yet to be freed.
-    * `due` means that `TendSnapshots` has work to do.
+    * `due` means that `MaintainSnapshots` has work to do.
     """
 
     bucket: Bucket

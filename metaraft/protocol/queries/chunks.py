@@ -5,7 +5,7 @@ from typing import Annotated
 import msgspec
 
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import Chunk, Coded, Scheme, SpaceInfo
+from metaraft.protocol.model import Chunk, ErasureCoded, Scheme, SpaceInfo
 from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.slices import SLICES
 
@@ -57,10 +57,10 @@ class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
     @property
     def copies(self) -> int:
         """The number of disks that should store each of the chunk's `files`."""
-        return 1 if isinstance(self.scheme, Coded) else self.scheme.disks
+        return 1 if isinstance(self.scheme, ErasureCoded) else self.scheme.disks
 
     @property
-    def place(self) -> tuple[Scheme, bytes]:
+    def row_id(self) -> tuple[Scheme, bytes]:
         """The scheme and id that identify the chunk's row. The id alone is not enough, because a chunk may have one row
         for each scheme."""
         return self.scheme, self.chunk_id
@@ -75,7 +75,7 @@ class ChunksFound(msgspec.Struct, frozen=True, tag="chunks_found"):
     garbage_bytes: int = 0
 
 
-class NamedChunksFound(msgspec.Struct, frozen=True, tag="named_chunks_found"):
+class ChunksByIdFound(msgspec.Struct, frozen=True, tag="named_chunks_found"):
     """The result of `FindChunks`. It covers only the first `answered` ids of the query."""
 
     chunks: tuple[ListedChunk, ...]
@@ -86,7 +86,7 @@ class SliceScansFound(msgspec.Struct, frozen=True, tag="slice_scans_found"):
     slices: tuple[SliceScan, ...]
 
 
-class Reference(msgspec.Struct, frozen=True, array_like=True):
+class ChunkReferences(msgspec.Struct, frozen=True, array_like=True):
     """Some or all of the chunks that one version references under one scheme. If `upload_id` is not empty, the
     references belong to that upload in progress instead. `ended` means that the version exists only in snapshots or in
     the history."""
@@ -105,7 +105,7 @@ class Reference(msgspec.Struct, frozen=True, array_like=True):
 class ReferencesFound(msgspec.Struct, frozen=True, tag="references_found"):
     """One page of chunk references. `cursor` is where the next page starts, or None on the last page."""
 
-    references: tuple[Reference, ...]
+    references: tuple[ChunkReferences, ...]
     cursor: bytes | None
 
 
@@ -184,7 +184,7 @@ class GetSliceScans(Query[SliceScansFound], frozen=True, tag="get_slice_scans"):
     scan: int
 
 
-class FindChunks(Query[NamedChunksFound], frozen=True, tag="find_chunks"):
+class FindChunks(Query[ChunksByIdFound], frozen=True, tag="find_chunks"):
     """Find the referenced chunks, under any scheme, whose own id or fragment id is in `ids`. Only members that support
     feature level 3 have this query."""
 
@@ -234,7 +234,7 @@ type ChunkResult = (
     | OrphansFound
     | ChunksFound
     | SliceScansFound
-    | NamedChunksFound
+    | ChunksByIdFound
     | ReferencesFound
     | GarbageCounted
     | SpaceFound

@@ -8,7 +8,7 @@ type RowChanges = dict[bytes, bytes | None]
 """The new value of each changed row, or None for a deleted row. The keys and values are opaque to clients."""
 
 
-class Rehearsed(msgspec.Struct, frozen=True, tag="rehearsed"):
+class DryRunOutcome(msgspec.Struct, frozen=True, tag="rehearsed"):
     """The result of a dry run: the encoded `result`, the rows that would be `written`, and the key ranges [start, stop)
     that were `read`."""
 
@@ -17,7 +17,7 @@ class Rehearsed(msgspec.Struct, frozen=True, tag="rehearsed"):
     read: tuple[tuple[bytes, bytes], ...]
 
 
-class Rehearse(Query[Rehearsed], frozen=True, tag="rehearse"):
+class DryRunCommand(Query[DryRunOutcome], frozen=True, tag="rehearse"):
     """Dry-run an encoded `command`, or otherwise run an encoded `query`, as if the row `changes` had been applied.
 
     Unavailable: ChangedMeanwhile if the changes are inconsistent with the current rows. Members below level 4 do not

@@ -10,10 +10,10 @@ from blake3 import blake3
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.edges import Edge
 
-type Tag = int
+type CacheTag = int
 
 
-def cache_tag(bucket: str, key: str = "") -> Tag:
+def cache_tag(bucket: str, key: str = "") -> CacheTag:
     """Return the hash by which edges evict the cached responses for a key, or for the entire bucket if `key` is
     empty."""
     return int.from_bytes(blake3(f"{bucket}\0{key}".encode()).digest(8))
@@ -32,7 +32,7 @@ class EvictionsFound(msgspec.Struct, frozen=True, tag="evictions_found"):
     changed."""
 
     revision: int
-    tags: tuple[Tag, ...] | None
+    tags: tuple[CacheTag, ...] | None
 
 
 class ListEdges(Query[EdgesFound], frozen=True, tag="list_edges"):

@@ -6,7 +6,7 @@ from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.feed import Change, Feed, Subscription
 from metaraft.protocol.model import Bucket
 
-OLDEST = 0
+OLDEST_CURSOR = 0
 """The special cursor that starts at the oldest change that the feed still stores."""
 
 

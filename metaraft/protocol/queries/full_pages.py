@@ -11,7 +11,7 @@ from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 type Listing = ListObjects | ListVersions | ListUploads | DiffBucket
 type Page = ObjectsFound | VersionsFound | UploadsFound | DiffFound
 
-FILL_S_MAX = 5.0
+FILL_PAGE_S_MAX = 5.0
 """The maximum time to spend on filling a page. After this time, the incomplete page is returned with its continuation
 marker."""
 
@@ -34,7 +34,7 @@ def page_size(page: Page) -> int:
     return len(getattr(page, entries_field(page))) + len(getattr(page, "prefixes", ()))
 
 
-def following(listing: Listing, page: Page, limit: int) -> Listing:
+def next_page_query(listing: Listing, page: Page, limit: int) -> Listing:
     """Return the query for the page after `page`, which must have a `next_after`."""
     match page:
         case VersionsFound(next_after=(key, revision)):

@@ -4,7 +4,7 @@ import msgspec
 
 from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.jobs import BucketJob, Reserved, Scope, Step, mark_of
+from metaraft.protocol.jobs import BucketJob, JobScope, JobStep, QuotaReservations, version_fingerprint
 from metaraft.protocol.model import Bucket, Version
 
 
@@ -24,7 +24,7 @@ class ListJobs(Query[JobsFound], frozen=True, tag="list_jobs"):
     job_id: int | None = None
 
 
-class Pair(msgspec.Struct, frozen=True, array_like=True):
+class SourceTargetPair(msgspec.Struct, frozen=True, array_like=True):
     """A key whose source and target versions differ, so that a job must change it.
 
     The versions lack their content and metadata, and None means that there is no object. `unchanged` counts the equal
@@ -37,7 +37,7 @@ class Pair(msgspec.Struct, frozen=True, array_like=True):
     target: Version | None
     unchanged: int = 0
     no_room: str = ""
-    reserved: Reserved = {}
+    reserved: QuotaReservations = {}
 
     @property
     def size(self) -> int:
@@ -46,11 +46,11 @@ class Pair(msgspec.Struct, frozen=True, array_like=True):
         return 0 if version is None else version.size
 
     @property
-    def step(self) -> Step:
-        return Step(self.key, mark_of(self.source), mark_of(self.target))
+    def step(self) -> JobStep:
+        return JobStep(self.key, version_fingerprint(self.source), version_fingerprint(self.target))
 
 
-class PairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
+class JobPairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     """One page of the keys that a job must change, at most as many as one `AdvanceJob` may change.
 
     `unchanged` counts the equal keys between them. `until` is the last key that was examined, or None on the last page.
@@ -60,20 +60,20 @@ class PairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     """
 
     source: str
-    pairs: tuple[Pair, ...]
+    pairs: tuple[SourceTargetPair, ...]
     unchanged: int
     until: str | None
     target: Bucket
     is_limited: bool = False
     origin: Bucket | None = None
 
-    def first(self, count: int) -> "PairsFound":
+    def truncated_to(self, count: int) -> "JobPairsFound":
         """Return this page truncated to its first `count` pairs."""
         last = self.pairs[count - 1]
         return msgspec.structs.replace(self, pairs=self.pairs[:count], unchanged=last.unchanged, until=last.key)
 
 
-class ListPairs(Query[PairsFound], frozen=True, tag="list_pairs"):
+class ListJobPairs(Query[JobPairsFound], frozen=True, tag="list_pairs"):
     """Compare the keys of a job's scope, starting after `after`, with their targets as of the point `base`, or in their
     current state.
 
@@ -81,12 +81,12 @@ class ListPairs(Query[PairsFound], frozen=True, tag="list_pairs"):
     the account that will own a clone. Refused: NoSuchBucket, also if the point is not retained.
     """
 
-    scope: Scope
+    scope: JobScope
     base: Point | None = None
     after: str = ""
-    reserved: Reserved | None = None
+    reserved: QuotaReservations | None = None
     owner: str = ""
 
 
-type JobQuery = ListJobs | ListPairs
-type JobResult = JobsFound | PairsFound
+type JobQuery = ListJobs | ListJobPairs
+type JobResult = JobsFound | JobPairsFound

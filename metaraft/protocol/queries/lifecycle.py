@@ -53,7 +53,7 @@ class LifecycleFound(msgspec.Struct, frozen=True, tag="lifecycle_found"):
     scan: LifecycleScan | None
 
 
-class ScansFound(msgspec.Struct, frozen=True, tag="scans_found"):
+class LifecycleScansFound(msgspec.Struct, frozen=True, tag="scans_found"):
     """One page of the buckets whose lifecycle scan must be started or continued.
 
     `buckets` counts all buckets with rules that the page covers. `cursor` is where the next page starts, or None on the
@@ -77,7 +77,7 @@ class GetLifecycle(Query[LifecycleFound], frozen=True, tag="get_lifecycle"):
     bucket: str
 
 
-class ListScans(Query[ScansFound], frozen=True, tag="list_scans"):
+class ListLifecycleScans(Query[LifecycleScansFound], frozen=True, tag="list_scans"):
     """List the lifecycle scans that are due, in the buckets whose id is at least `cursor`. `day_ms` is the length of a
     day."""
 
@@ -98,7 +98,7 @@ class SampleKeys(Query[KeysSampled], frozen=True, tag="sample_keys"):
     last_prefix: str
 
 
-type LifecycleQuery = GetLifecycle | ListScans | SampleKeys
+type LifecycleQuery = GetLifecycle | ListLifecycleScans | SampleKeys
 
 
-type LifecycleResult = LifecycleFound | ScansFound | KeysSampled
+type LifecycleResult = LifecycleFound | LifecycleScansFound | KeysSampled

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-CONDITIONS_MAX = 16
+FILTER_CONDITIONS_MAX = 16
 """The maximum number of conditions in a lifecycle filter. Every key that is old enough is compared with each
 condition."""
 
@@ -12,7 +12,7 @@ ALWAYS_MS = 2**63 - 1
 """A timestamp later than every real date, so that a condition with it matches versions of any age."""
 
 
-class Condition(msgspec.Struct, frozen=True, array_like=True):
+class FilterCondition(msgspec.Struct, frozen=True, array_like=True):
     """One condition of a lifecycle filter, for the keys that begin with `prefix`. `of` selects what a key must have:
 
     * `current`: its newest version is not a delete marker, and was created before `before_ms`.
@@ -34,9 +34,9 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
     storage_class: str = ""
 
 
-class Sieve(msgspec.Struct, frozen=True, array_like=True):
+class LifecycleFilter(msgspec.Struct, frozen=True, array_like=True):
     """A filter for version listings. A key passes with all its versions if it meets one of the `conditions`, but other
     keys may pass too. A page ends once about `skipped_max` rows have been filtered out."""
 
-    conditions: Annotated[tuple[Condition, ...], msgspec.Meta(max_length=CONDITIONS_MAX)]
+    conditions: Annotated[tuple[FilterCondition, ...], msgspec.Meta(max_length=FILTER_CONDITIONS_MAX)]
     skipped_max: int

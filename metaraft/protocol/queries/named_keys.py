@@ -2,12 +2,12 @@
 
 import msgspec
 
-from metaraft.protocol.check import Keyless
+from metaraft.protocol.check import ObjectWithMissingKey
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.named_keys import KeyUse, NamedKey
+from metaraft.protocol.named_keys import KeyVersionUsage, NamedKey
 
-ALL_VERSIONS = 1 << 62
+ALL_KEY_VERSIONS = 1 << 62
 """A version number above all real ones. Pass it as a key's newest version to make `FindOutdatedKeys` find every use of
 the key."""
 
@@ -19,7 +19,7 @@ class NamedKeyFound(msgspec.Struct, frozen=True, tag="named_key_found"):
     access_revision: int
 
 
-class ListedKey(msgspec.Struct, frozen=True, array_like=True):
+class ListedNamedKey(msgspec.Struct, frozen=True, array_like=True):
     """A named key in a listing, with the usage of each key version that is in use.
 
     `key` is None if the key has been removed. A usage entry whose id differs from the id of `key` counts objects that
@@ -28,10 +28,10 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
 
     name: str
     key: NamedKey | None
-    uses: tuple[KeyUse, ...]
+    uses: tuple[KeyVersionUsage, ...]
 
     @property
-    def outdated(self) -> int:
+    def outdated_count(self) -> int:
         """The number of object versions and uploads that still use an older version of the key."""
         key = self.key
         if key is None:
@@ -44,7 +44,7 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
         return {use.version for use in self.uses if self.key is not None and use.key_id == self.key.key_id}
 
     @property
-    def needed(self) -> NamedKey | None:
+    def key_with_needed_versions(self) -> NamedKey | None:
         """The key with only the versions that are still needed: the newest version, and older versions that are in
         use."""
         key = self.key
@@ -54,7 +54,7 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(key, versions=tuple(one for one in key.versions if one.number in used))
 
     @property
-    def unreadable(self) -> int:
+    def unreadable_count(self) -> int:
         """The number of object versions and uploads that are unreadable because they use a removed key with this
         name."""
         return sum(use.total for use in self.uses if self.key is None or use.key_id != self.key.key_id)
@@ -63,7 +63,7 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
 class NamedKeysFound(msgspec.Struct, frozen=True, tag="named_keys_found"):
     """One page of named keys, sorted by name. `more` means that more keys follow."""
 
-    keys: tuple[ListedKey, ...]
+    keys: tuple[ListedNamedKey, ...]
     more: bool
 
 
@@ -73,7 +73,7 @@ class OutdatedKeysFound(msgspec.Struct, frozen=True, tag="outdated_keys_found"):
 
     rows: dict[bytes, Encryption]
     cursor: bytes | None
-    names: dict[bytes, Keyless] = {}
+    names: dict[bytes, ObjectWithMissingKey] = {}
 
 
 class GetNamedKey(Query[NamedKeyFound], frozen=True, tag="get_named_key"):

@@ -9,8 +9,8 @@ import msgspec
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.locks import Lock
-from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
-from metaraft.protocol.queries.lifecycle_filter import Sieve
+from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, VersionSelector
+from metaraft.protocol.queries.lifecycle_filter import LifecycleFilter
 from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.search import Filter
 
@@ -20,7 +20,7 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
 
     * `holders` maps each chunk id to the disks that store the chunk. A holder that was just added may be missing;
       `GetHolders` returns all holders.
-    * `parts` has the requested parts of an `Assembled` version.
+    * `parts` has the requested parts of an `AssembledBody` version.
     * `current` is True if the key has no newer version.
     * `stripes` has the first erasure-coded chunks that a read needs, which are not in `holders`. `GetStripes` returns
       the others.
@@ -120,8 +120,8 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
     """Read the current version of a key, or the version `which`. With `with_holders`, the result also lists the disks
     that store its chunks.
 
-    For an `Assembled` version the result also has parts. If `part` is set, it has the part with that number, if that
-    part exists. Otherwise, with `with_holders`, it has the first parts that a read from `offset` needs; a negative
+    For an `AssembledBody` version the result also has parts. If `part` is set, it has the part with that number, if
+    that part exists. Otherwise, with `with_holders`, it has the first parts that a read from `offset` needs; a negative
     offset counts from the end. These parts have up to 32 chunks together, but there is at least one part if `offset` is
     below the version's size. `GetParts` returns additional parts. With a `length`, parts, holders and stripes cover
     only this many bytes from `offset` on.
@@ -133,7 +133,7 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
     bucket: str
     key: str
     with_holders: bool = True
-    which: Which | None = None
+    which: VersionSelector | None = None
     offset: int = 0
     part: int | None = None
     length: int | None = None
@@ -172,7 +172,7 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     with_attributes: bool = False
     after_id: str = ""
     """The id of the version after which the page starts. If set, it overrides `after_revision`."""
-    sieve: Sieve | None = None
+    sieve: LifecycleFilter | None = None
     """A filter that omits keys for which no lifecycle rule can be due. It is ignored with a delimiter, in a snapshot
     alias, and by members that do not support level 6."""
     last_key: str = ""

@@ -27,7 +27,7 @@ class ListQuotas(Query[QuotasFound], frozen=True, tag="list_quotas"):
     cursor: bytes = b""
 
 
-class CheckRoom(Query[QuotasFound], frozen=True, tag="check_room"):
+class CheckQuota(Query[QuotasFound], frozen=True, tag="check_room"):
     """Check that the quotas of a bucket allow a write of `size` bytes under `key`. The write is a new version, or the
     `part` given by upload id and part number. The result lists no quotas.
 
@@ -42,4 +42,4 @@ class CheckRoom(Query[QuotasFound], frozen=True, tag="check_room"):
     may_repeat: bool = False
 
 
-type QuotaQuery = GetQuotas | ListQuotas | CheckRoom
+type QuotaQuery = GetQuotas | ListQuotas | CheckQuota

@@ -4,7 +4,7 @@ import msgspec
 
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.replication import Ancestor, Difference, Link, Rules, Waiting
+from metaraft.protocol.replication import AncestorCluster, BacklogEntry, Difference, Link, ReplicationRuleSet
 
 
 class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
@@ -13,8 +13,8 @@ class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
 
     links: tuple[tuple[Link, int | None], ...]
     bucket: Bucket | None = None
-    rules: Rules | None = None
-    ancestors: tuple[Ancestor, ...] = ()
+    rules: ReplicationRuleSet | None = None
+    ancestors: tuple[AncestorCluster, ...] = ()
     level: int = 3
     paused: bool = False
 
@@ -29,7 +29,7 @@ class BacklogFound(msgspec.Struct, frozen=True, tag="backlog_found"):
     """One page of a replication backlog: the oldest waiting version of each key, sorted by key. If the page ended while
     skipping keys of other stewards' slices, `skipped` is the last skipped key."""
 
-    waiting: tuple[Waiting, ...]
+    waiting: tuple[BacklogEntry, ...]
     skipped: str = ""
 
 

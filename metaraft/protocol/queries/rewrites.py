@@ -5,7 +5,7 @@ import msgspec
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.rewrites import Queued, RewriteProgress
+from metaraft.protocol.rewrites import QueuedRewrite, RewriteProgress
 
 
 class RewritesFound(msgspec.Struct, frozen=True, tag="rewrites_found"):
@@ -14,23 +14,23 @@ class RewritesFound(msgspec.Struct, frozen=True, tag="rewrites_found"):
     buckets: dict[str, RewriteProgress]
 
 
-class ListedQueued(msgspec.Struct, frozen=True, array_like=True):
+class ListedRewrite(msgspec.Struct, frozen=True, array_like=True):
     """A version that is queued for a rewrite. It may have been deleted, and exist only in snapshots or in the
     history."""
 
     key: str
     revision: int
-    queued: Queued
+    queued: QueuedRewrite
 
 
-class QueuedFound(msgspec.Struct, frozen=True, tag="queued_found"):
+class QueuedRewritesFound(msgspec.Struct, frozen=True, tag="queued_found"):
     """One page of the versions that are queued for a rewrite. `cursor` is None on the last page."""
 
-    versions: tuple[ListedQueued, ...]
+    versions: tuple[ListedRewrite, ...]
     cursor: bytes | None
 
 
-class Survey(msgspec.Struct, tag="survey"):
+class RewriteEstimate(msgspec.Struct, tag="survey"):
     """An estimate of what changing a bucket's scheme or encryption would rewrite, for one page of its versions.
 
     The versions have `content_bytes` in total. Their files currently occupy `stored_bytes`, and would occupy
@@ -52,7 +52,7 @@ class ListRewrites(Query[RewritesFound], frozen=True, tag="list_rewrites"):
     """List the buckets that have versions queued for a rewrite, with their progress."""
 
 
-class ListQueued(Query[QueuedFound], frozen=True, tag="list_queued"):
+class ListQueuedRewrites(Query[QueuedRewritesFound], frozen=True, tag="list_queued"):
     """List one page of a bucket's versions that are queued for a rewrite.
 
     Only versions in the slices of the steward's share `epoch` are listed (0: all slices). Versions whose target format
@@ -65,15 +65,15 @@ class ListQueued(Query[QueuedFound], frozen=True, tag="list_queued"):
     epoch: int | None = None
 
 
-class GetQueued(Query[ObjectFound], frozen=True, tag="get_queued"):
-    """Read a version that `ListQueued` has listed for a rewrite. Refused: NoSuchBucket, NotQueued."""
+class GetQueuedVersion(Query[ObjectFound], frozen=True, tag="get_queued"):
+    """Read a version that `ListQueuedRewrites` has listed for a rewrite. Refused: NoSuchBucket, NotQueued."""
 
     bucket: str
     key: str
     revision: int
 
 
-class SurveyBucket(Query[Survey], frozen=True, tag="survey_bucket"):
+class EstimateRewrite(Query[RewriteEstimate], frozen=True, tag="survey_bucket"):
     """Estimate, for one page of a bucket's versions, what would be rewritten if the bucket had `scheme`. With
     `encrypt`, assume that the versions are also encrypted. Refused: NoSuchBucket, InvalidScheme."""
 
@@ -83,5 +83,5 @@ class SurveyBucket(Query[Survey], frozen=True, tag="survey_bucket"):
     cursor: bytes = b""
 
 
-type RewriteQuery = ListRewrites | ListQueued | GetQueued | SurveyBucket
-type RewriteResult = RewritesFound | QueuedFound | Survey
+type RewriteQuery = ListRewrites | ListQueuedRewrites | GetQueuedVersion | EstimateRewrite
+type RewriteResult = RewritesFound | QueuedRewritesFound | RewriteEstimate

@@ -6,11 +6,11 @@ from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.slices import Share
 
 
-class SharesFound(msgspec.Struct, frozen=True, tag="shares_found"):
+class StewardSharesFound(msgspec.Struct, frozen=True, tag="shares_found"):
     """The unexpired share (set of slices) of each steward, by steward name. `shares` is None below feature level 4."""
 
     shares: dict[str, Share] | None
 
 
-class ListShares(Query[SharesFound], frozen=True, tag="list_shares"):
+class ListStewardShares(Query[StewardSharesFound], frozen=True, tag="list_shares"):
     """List the slices of the background work that each steward owns."""

@@ -3,7 +3,7 @@
 import msgspec
 
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 
 
 class ListedFragment(msgspec.Struct, frozen=True, array_like=True):
@@ -18,7 +18,7 @@ class ListedStripe(msgspec.Struct, frozen=True, array_like=True):
     """An erasure-coded chunk with its fragments in order, data fragments first. `count` is its reference count; at 0 it
     will become garbage."""
 
-    scheme: Coded
+    scheme: ErasureCoded
     chunk_id: bytes
     size: int
     count: int
@@ -39,17 +39,17 @@ class GetStripes(Query[StripesFound], frozen=True, tag="get_stripes"):
     Garbage is omitted. Refused: TooManyChunks, InvalidScheme."""
 
     chunk_ids: tuple[bytes, ...]
-    scheme: Coded | None = None
+    scheme: ErasureCoded | None = None
 
 
-class CodingsFound(msgspec.Struct, frozen=True, tag="codings_found"):
-    codings: tuple[Coded, ...]
+class ErasureSchemesFound(msgspec.Struct, frozen=True, tag="codings_found"):
+    codings: tuple[ErasureCoded, ...]
 
 
-class ListCodings(Query[CodingsFound], frozen=True, tag="list_codings"):
+class ListErasureSchemes(Query[ErasureSchemesFound], frozen=True, tag="list_codings"):
     """List the erasure coding schemes that referenced chunks use. A scheme with too many stripes to search counts as
     being in use."""
 
 
-type StripeQuery = GetStripes | ListCodings
-type StripeResult = StripesFound | CodingsFound
+type StripeQuery = GetStripes | ListErasureSchemes
+type StripeResult = StripesFound | ErasureSchemesFound

@@ -5,24 +5,24 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from cluster.limits import MIB, Limits
-from metaraft.check.bucket_snapshots import buckets_with
+from metaraft.check.bucket_snapshots import bucket_ids_with_rows
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.rebuild.logs import LogPosition
-from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, below
+from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, prefix_range
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import LmdbRows, open_environment, used_bytes
 from metaraft.rows.lookups import decode_name
-from metaraft.rows.schema import APPLIED_KEY, SCHEMA, Kind, prefix
-from metaraft.storage.inspect import FORMAT_KEY, Applied, Format, hash_bytes
+from metaraft.rows.schema import APPLIED_KEY, SCHEMA, Kind, kind_prefix
+from metaraft.storage.inspect import FORMAT_KEY, AppliedRow, DatabaseFormat, set_hash_to_bytes
 
-SCRATCH = ALL_ROWS[1]
+SCRATCH_PREFIX = ALL_ROWS[1]
 """The key prefix of temporary rows, which a salvage step writes for its own use and deletes when it finishes."""
 
 _TRANSACTION_BYTES = 32 * MIB
 _PAGE_BYTES = 4096
 
 
-class Draft:
+class SalvageDatabase:
     """The working database of a salvage. It implements `metaraft.rows.schema.Rows`, and allows writes during a scan.
 
     The rows reflect the log up to the entry `position`. If `exact_until` is set, revisions above it differ from the
@@ -36,11 +36,11 @@ class Draft:
         self.gaps = Gaps()
         self.exact_until: int | None = None
         self._env = open_environment(folder, Limits().map_bytes, create=True)
-        self._begin(0)
+        self._begin_transaction(0)
 
     @property
     def set_hash(self) -> bytes:
-        return hash_bytes(self._rows.set_hash)
+        return set_hash_to_bytes(self._rows.set_hash)
 
     def get(self, key: bytes) -> bytes | None:
         return self._rows.get(key)
@@ -53,20 +53,20 @@ class Draft:
             yield row
             start = row[0] + b"\0"
 
-    def each(self, *starts: Kind | bytes) -> Iterator[tuple[bytes, bytes]]:
+    def scan_prefixes(self, *starts: Kind | bytes) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of these kinds, or with these key prefixes."""
         for start in starts:
-            yield from self.scan(*below(prefix(start) if isinstance(start, Kind) else start))
+            yield from self.scan(*prefix_range(kind_prefix(start) if isinstance(start, Kind) else start))
 
     def bucket_ids(self) -> list[int]:
         """Return the sorted ids of all buckets that have a bucket row, a name or objects."""
         kinds = (Kind.BUCKET, Kind.VERSION, Kind.PAST, Kind.UPLOAD)
-        named = {decode_name(row).bucket_id for _, row in self.each(Kind.NAME)}
-        return sorted(named.union(*(buckets_with(self, DEFAULT_SPACE, kind) for kind in kinds)))
+        named = {decode_name(row).bucket_id for _, row in self.scan_prefixes(Kind.NAME)}
+        return sorted(named.union(*(bucket_ids_with_rows(self, DEFAULT_SPACE, kind) for kind in kinds)))
 
     def put(self, key: bytes, value: bytes) -> None:
         self._rows.put(key, value)
-        self._wrote(len(value))
+        self._commit_if_batch_full(len(value))
 
     insert = put
 
@@ -77,17 +77,19 @@ class Draft:
         """Delete a row if it exists."""
         if self._rows.get(key) is not None:
             self._rows.delete(key)
-            self._wrote(0)
+            self._commit_if_batch_full(0)
 
-    def clear(self, *starts: Kind | bytes) -> None:
-        for key, _ in self.each(*starts):
+    def delete_prefixes(self, *starts: Kind | bytes) -> None:
+        for key, _ in self.scan_prefixes(*starts):
             self.delete(key)
 
     def finish(self, cluster_id: str) -> int:
         """Add the format and applied-position rows that make this a valid database of the cluster, and close it.
         Returns its size in bytes."""
-        self._rows.note(FORMAT_KEY, encode_row(Format(SCHEMA, cluster_id)))
-        self._rows.note(APPLIED_KEY, encode_row(Applied(self.position.entry, self.set_hash, self.position.term)))
+        self._rows.put_local(FORMAT_KEY, encode_row(DatabaseFormat(SCHEMA, cluster_id)))
+        self._rows.put_local(
+            APPLIED_KEY, encode_row(AppliedRow(self.position.entry, self.set_hash, self.position.term))
+        )
         self._txn.commit()
         size = used_bytes(self._env)
         self._env.close()
@@ -98,13 +100,13 @@ class Draft:
         self._env.close()
         shutil.rmtree(self.folder, ignore_errors=True)
 
-    def _begin(self, set_hash: int) -> None:
+    def _begin_transaction(self, set_hash: int) -> None:
         self._txn = self._env.begin(write=True)
         self._rows = LmdbRows(self._txn, set_hash)
         self._dirty_bytes = 0
 
-    def _wrote(self, size: int) -> None:
+    def _commit_if_batch_full(self, size: int) -> None:
         self._dirty_bytes += size + _PAGE_BYTES
         if self._dirty_bytes > _TRANSACTION_BYTES:
             self._txn.commit()
-            self._begin(self._rows.set_hash)
+            self._begin_transaction(self._rows.set_hash)

@@ -5,19 +5,19 @@ from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
 from metaraft.protocol.model import Bucket, Disk
-from metaraft.recovery.salvage.gaps import Gaps, Range, below
-from metaraft.recovery.salvage.rules import RULES
-from metaraft.rows.schema import Kind, bucket_key, prefix
+from metaraft.recovery.salvage.gaps import Gaps, KeyRange, prefix_range
+from metaraft.recovery.salvage.rules import LOSS_RULES
+from metaraft.rows.schema import Kind, bucket_key, kind_prefix
 
-CLOSING_POLICY = "closed-by-recovery"
+DENY_ALL_POLICY_NAME = "closed-by-recovery"
 """The name of the deny-all policy that a salvage attaches to a user, group or role that may have lost a policy."""
 
-_BY_OBJECT = (Kind.VERSION, Kind.UPLOAD, Kind.PAST, Kind.FORMER)
+_BY_OBJECT = (Kind.VERSION, Kind.UPLOAD, Kind.PAST, Kind.PREVIOUS)
 _BY_NAME = (Kind.USER, Kind.ACCESS_KEY, Kind.TARGET, Kind.EDGE, Kind.NAMED_KEY, Kind.SETTING, Kind.SUBSCRIPTION)
 _IN_BUCKET = (*_BY_OBJECT, Kind.SETTING, Kind.INVENTORY, Kind.SUBSCRIPTION, Kind.SNAPSHOT, Kind.TIMELINE)
 
 
-class Lost(NamedTuple):
+class LossFinding(NamedTuple):
     """A report that a salvage has lost data. `what` describes the data, and `first` and `last` bound the affected
     names; an empty name means no bound. `is_certain` is False for a gap, which may have been empty."""
 
@@ -28,11 +28,11 @@ class Lost(NamedTuple):
     is_certain: bool = True
 
 
-class Closed(NamedTuple):
+class BlockedFinding(NamedTuple):
     """A report that a salvage has blocked or hidden something for safety.
 
     The kind `object` is hidden by the delete marker with the `revision`. The kind `copy` is a doubtful version that was
-    moved to a separate bucket, and `former` is its original name. For the kind `bucket`, `former` is its previous
+    moved to a separate bucket, and `previous` is its original name. For the kind `bucket`, `previous` is its previous
     policy.
     """
 
@@ -41,14 +41,14 @@ class Closed(NamedTuple):
     reason: str
     account: str = ""
     revision: int = 0
-    former: str = ""
+    previous: str = ""
 
 
-type Report = Callable[[Lost | Closed], None]
+type FindingReporter = Callable[[LossFinding | BlockedFinding], None]
 
 
 @dataclass(frozen=True)
-class Surroundings:
+class HostContext:
     """The information that the recovering host has apart from the metadata rows.
 
     `root` is the name of the root user, and `copies` is the default number of replicas for buckets. `founding_level` is
@@ -64,21 +64,22 @@ class Surroundings:
     now_s: int
 
 
-def name_gaps(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[Lost]:
+def describe_gaps(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[LossFinding]:
     """Yield a report of possible loss for each gap in the row kinds that cannot be rebuilt, starting with objects."""
-    for kind, (_, noun) in sorted(RULES.items(), key=lambda rule: rule[0] != Kind.VERSION):
-        starts = {"": prefix(kind)}
+    for kind, (_, noun) in sorted(LOSS_RULES.items(), key=lambda rule: rule[0] != Kind.VERSION):
+        starts = {"": kind_prefix(kind)}
         if kind in _IN_BUCKET:
-            is_past = kind in (Kind.PAST, Kind.FORMER, Kind.SNAPSHOT)
+            is_past = kind in (Kind.PAST, Kind.PREVIOUS, Kind.SNAPSHOT)
             possible = (one for one in buckets.values() if one.snapshot or one.history_ms or not is_past)
             starts = {one.name: bucket_key(one.space, one.bucket_id, kind) for one in possible}
         for bucket, start in starts.items() if noun else ():
             names = (
-                _names(start, one) if kind in _BY_OBJECT + _BY_NAME else ("", "") for one in gaps.within(below(start))
+                _name_bounds(start, one) if kind in _BY_OBJECT + _BY_NAME else ("", "")
+                for one in gaps.intersection(prefix_range(start))
             )
-            yield from (Lost(noun, bucket, *one, is_certain=False) for one in dict.fromkeys(names))
+            yield from (LossFinding(noun, bucket, *one, is_certain=False) for one in dict.fromkeys(names))
 
 
-def _names(start: bytes, keys: Range) -> tuple[str, str]:
+def _name_bounds(start: bytes, keys: KeyRange) -> tuple[str, str]:
     first, last = (key[len(start) :].partition(b"\0")[0] if key.startswith(start) else b"" for key in keys)
     return first.removesuffix(b"\1").decode(errors="replace"), last.removesuffix(b"\1").decode(errors="replace")

@@ -22,16 +22,23 @@ from metaraft.protocol.commands import (
 )
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam import commands as iam
-from metaraft.recovery.salvage.draft import Draft
-from metaraft.recovery.salvage.gaps import Range, below, only
+from metaraft.recovery.salvage.draft import SalvageDatabase
+from metaraft.recovery.salvage.gaps import KeyRange, prefix_range, single_key_range
 from metaraft.rows.jobs import find_job
 from metaraft.rows.lookups import decode_bucket, decode_name
-from metaraft.rows.named_keys import named_key_key
-from metaraft.rows.schema import Kind, access_key_key, bucket_key, name_key, prefix, space_key, user_key
+from metaraft.rows.named_keys import named_key_row_key
+from metaraft.rows.schema import Kind, access_key_row_key, bucket_key, bucket_name_key, kind_prefix, space_key, user_key
 
-_ADDING = (iam.AddUser, iam.CreateUser, iam.AddAccessKey, iam.CreateGroup, iam.CreateRole, iam.CreateProfile)
+_ADDITIVE_IAM_COMMANDS = (
+    iam.AddUser,
+    iam.CreateUser,
+    iam.AddAccessKey,
+    iam.CreateGroup,
+    iam.CreateRole,
+    iam.CreateProfile,
+)
 
-_WHOLE_KIND: dict[type, Kind] = {
+_COMMANDS_AFFECTING_ENTIRE_KIND: dict[type, Kind] = {
     backups.SetBackupSchedule: Kind.BACKUP,
     backups.ForgetBackup: Kind.BACKUP,
     edges.RemoveEdge: Kind.EDGE,
@@ -44,7 +51,7 @@ _WHOLE_KIND: dict[type, Kind] = {
     targets.SetTarget: Kind.TARGET,
     targets.RemoveTarget: Kind.TARGET,
 }
-_KIND_IN_BUCKET: dict[type, Kind] = {
+_COMMANDS_AFFECTING_KIND_IN_BUCKET: dict[type, Kind] = {
     bucket_snapshots.AddSnapshot: Kind.SNAPSHOT,
     bucket_snapshots.RemoveSnapshot: Kind.SNAPSHOT,
     bucket_snapshots.SetSchedules: Kind.TIMELINE,
@@ -54,86 +61,88 @@ _KIND_IN_BUCKET: dict[type, Kind] = {
 }
 
 
-def is_upkeep(command: object) -> bool:
+def is_background_work(command: object) -> bool:
     """Return whether a command is background work that can be lost safely: clients see the same objects and permissions
     without it, or the steward will redo it."""
     is_stewards = bool(getattr(command, "epoch", 0)) and not isinstance(command, jobs.AdvanceJob)
     return is_stewards or isinstance(command, iam.ReportKeyUse)
 
 
-class Footprint:
+class CommandFootprint:
     """Computes the key ranges of the rows that the command in an envelope may have changed."""
 
-    def __init__(self, rows: Draft, envelope: Envelope) -> None:
+    def __init__(self, rows: SalvageDatabase, envelope: Envelope) -> None:
         self._rows, self._envelope = rows, envelope
 
-    def of(self, command: Any) -> Iterator[Range]:
-        if type(command) in _WHOLE_KIND:
-            yield below(prefix(_WHOLE_KIND[type(command)]))
-        elif type(command) in _KIND_IN_BUCKET:
-            yield from self._in_bucket(command.bucket, _KIND_IN_BUCKET[type(command)])
+    def affected_ranges(self, command: Any) -> Iterator[KeyRange]:
+        if type(command) in _COMMANDS_AFFECTING_ENTIRE_KIND:
+            yield prefix_range(kind_prefix(_COMMANDS_AFFECTING_ENTIRE_KIND[type(command)]))
+        elif type(command) in _COMMANDS_AFFECTING_KIND_IN_BUCKET:
+            yield from self._ranges_in_bucket(command.bucket, _COMMANDS_AFFECTING_KIND_IN_BUCKET[type(command)])
         elif hasattr(command, "bucket"):
-            yield from self._of_bucket_command(command)
+            yield from self._ranges_of_bucket_command(command)
         else:
-            yield from self._of_other(command)
+            yield from self._ranges_of_other_command(command)
 
-    def _of_bucket_command(self, command: Any) -> Iterator[Range]:
+    def _ranges_of_bucket_command(self, command: Any) -> Iterator[KeyRange]:
         match command:
             case buckets.SetBucketSetting():
-                yield from self._in_bucket(command.bucket, Kind.SETTING, command.name.encode())
+                yield from self._ranges_in_bucket(command.bucket, Kind.SETTING, command.name.encode())
             case uploads.CreateUpload() | uploads.AbortUpload() | uploads.PutPart() | uploads.CopyPart():
-                yield from self._in_bucket(command.bucket, Kind.UPLOAD, command.key.encode() + b"\0")
+                yield from self._ranges_in_bucket(command.bucket, Kind.UPLOAD, command.key.encode() + b"\0")
             case transactions.RenameObject():
-                yield from self._objects(command.bucket, (command.source_key, command.key))
+                yield from self._ranges_of_objects(command.bucket, (command.source_key, command.key))
             case transactions.CheckObject():
                 pass
             case _ if (keys := (command.key,) if hasattr(command, "key") else command.changed_keys) is not None:
-                yield from self._objects(command.bucket, keys)
+                yield from self._ranges_of_objects(command.bucket, keys)
             case _:
-                yield from self._in_bucket(command.bucket, Kind.BUCKET)
+                yield from self._ranges_in_bucket(command.bucket, Kind.BUCKET)
 
-    def _of_other(self, command: object) -> Iterator[Range]:
+    def _ranges_of_other_command(self, command: object) -> Iterator[KeyRange]:
         match command:
             case transactions.Transact():
-                yield from (keys for one in command.operations for keys in self.of(one))
+                yield from (keys for one in command.operations for keys in self.affected_ranges(one))
             case jobs.AdvanceJob() | jobs.RenamePrefix():
-                yield from self._of_steps(command)
+                yield from self._ranges_of_job_steps(command)
             case buckets.CreateBucket() | buckets.DeleteBucket():
-                yield from self._in_bucket(command.name, Kind.BUCKET)
-                yield only(name_key(command.name))
+                yield from self._ranges_in_bucket(command.name, Kind.BUCKET)
+                yield single_key_range(bucket_name_key(command.name))
             case named_keys.ChangeNamedKey() | named_keys.RemoveNamedKey() | named_keys.RotateNamedKey():
-                yield only(named_key_key(command.name))
+                yield single_key_range(named_key_row_key(command.name))
             case iam.RemoveAccessKey() | iam.ChangeAccessKey():
-                yield only(access_key_key(command.access_key))
+                yield single_key_range(access_key_row_key(command.access_key))
             case iam.RemoveUser() | iam.JoinAccount():
-                yield only(user_key(command.name))
-            case _ if type(command).__module__ == iam.__name__ and not isinstance(command, _ADDING):
+                yield single_key_range(user_key(command.name))
+            case _ if type(command).__module__ == iam.__name__ and not isinstance(command, _ADDITIVE_IAM_COMMANDS):
                 # A gap in the inline policies blocks all users, groups and roles.
-                yield below(prefix(Kind.INLINE_POLICY))
+                yield prefix_range(kind_prefix(Kind.INLINE_POLICY))
 
-    def _of_steps(self, command: jobs.AdvanceJob | jobs.RenamePrefix) -> Iterator[Range]:
+    def _ranges_of_job_steps(self, command: jobs.AdvanceJob | jobs.RenamePrefix) -> Iterator[KeyRange]:
         space, keys = self._envelope.space, [step.key for step in command.steps]
         job = command if isinstance(command, jobs.RenamePrefix) else find_job(self._rows, space, command.job_id)
         if job is None:
-            yield below(space_key(space, Kind.VERSION))
+            yield prefix_range(space_key(space, Kind.VERSION))
         else:
-            yield from self._objects(job.scope.to_bucket, map(job.scope.target_key, keys))
-            yield from self._objects(job.scope.bucket, keys if job.scope.kind == "rename" else ())
+            yield from self._ranges_of_objects(job.scope.to_bucket, map(job.scope.target_key, keys))
+            yield from self._ranges_of_objects(job.scope.bucket, keys if job.scope.kind == "rename" else ())
 
-    def _objects(self, bucket: str, keys: Iterable[str]) -> Iterator[Range]:
+    def _ranges_of_objects(self, bucket: str, keys: Iterable[str]) -> Iterator[KeyRange]:
         for key in keys:
             for kind in (Kind.VERSION, Kind.PAST):
-                yield from self._in_bucket(bucket, kind, key.encode() + b"\0")
+                yield from self._ranges_in_bucket(bucket, kind, key.encode() + b"\0")
 
-    def _in_bucket(self, name: str, kind: Kind, rest: bytes = b"") -> Iterator[Range]:
-        return (below(bucket_key(self._envelope.space, one, kind) + rest) for one in self._ids(name))
+    def _ranges_in_bucket(self, name: str, kind: Kind, rest: bytes = b"") -> Iterator[KeyRange]:
+        return (
+            prefix_range(bucket_key(self._envelope.space, one, kind) + rest) for one in self._possible_bucket_ids(name)
+        )
 
-    def _ids(self, name: str) -> Iterable[int]:
+    def _possible_bucket_ids(self, name: str) -> Iterable[int]:
         """Return the ids that the bucket with this name may have. There may be several if its name row is lost."""
         rows = self._rows
         if (known := dict(self._envelope.buckets).get(name)) is not None:
             return [known]
-        if name_key(name) not in rows.gaps:
-            return [decode_name(row).bucket_id] if (row := rows.get(name_key(name))) else []
-        names = {key: decode_bucket(row).name for key, row in rows.each(Kind.BUCKET) if key not in rows.gaps}
+        if bucket_name_key(name) not in rows.gaps:
+            return [decode_name(row).bucket_id] if (row := rows.get(bucket_name_key(name))) else []
+        names = {key: decode_bucket(row).name for key, row in rows.scan_prefixes(Kind.BUCKET) if key not in rows.gaps}
         return [one for one in rows.bucket_ids() if names.get(bucket_key(self._envelope.space, one), name) == name]

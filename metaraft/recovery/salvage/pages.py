@@ -13,8 +13,8 @@ from typing import Literal, NamedTuple
 from awscrt.checksums import crc32c
 
 from cluster.limits import KIB, MIB
-from metaraft.rows.checksums import RESIDUE
-from metaraft.rows.tree import BRANCH, FAR_VALUE, HEADER, LEAF, NODE, OVERFLOW
+from metaraft.rows.checksums import CRC32C_RESIDUE
+from metaraft.rows.tree import BRANCH, LEAF, NODE_HEADER, OVERFLOW, OVERFLOW_REFERENCE, PAGE_HEADER
 
 NO_PAGE = (1 << 64) - 1
 
@@ -22,7 +22,7 @@ _META = struct.Struct("=I20x" + "6xHQQQ8xQ" * 2 + "QQ")
 _PAGE_SIZE = struct.Struct("=48xI")
 _MAGIC = 0xBEEFC0DE
 _POLYNOMIAL = 0x82F63B78  # the reflected CRC32C polynomial
-_SECTOR = bytes(512)
+_ZEROED_SECTOR = bytes(512)
 
 _VALUE_BYTES_MAX = 64 * MIB
 """The largest plausible size of a value. It is far above any real row, so a larger size indicates damage."""
@@ -32,7 +32,7 @@ _CORRECTED_BYTES_MAX = 64 * KIB
 damage looks like one flipped bit: 1 in 8,000 at this size."""
 
 
-class Meta(NamedTuple):
+class MetaPage(NamedTuple):
     """One of the two meta pages (headers) of an LMDB file."""
 
     root: int
@@ -64,7 +64,7 @@ class Page(NamedTuple):
     is_tiled: bool
 
 
-class Row(NamedTuple):
+class SalvagedRow(NamedTuple):
     """A row that was read from a damaged database. `stored` is the value followed by its checksum. In the state `wiped`
     only the key is usable, and in the state `bad` nothing is."""
 
@@ -73,7 +73,7 @@ class Row(NamedTuple):
     state: Literal["good", "corrected", "wiped", "bad"]
 
 
-class Pages:
+class PageParser:
     """Parses the pages of an LMDB database whose bytes `read(offset, size)` returns. Without `page_bytes`, the page
     size is taken from the first header."""
 
@@ -81,65 +81,75 @@ class Pages:
         self._read = read
         self._page_bytes: int = page_bytes or _PAGE_SIZE.unpack(read(0, _PAGE_SIZE.size))[0]
 
-    def metas(self) -> Iterator[Meta]:
+    def meta_pages(self) -> Iterator[MetaPage]:
         """Yield the valid meta pages that point to a tree."""
         for number in (0, 1):
-            magic, *fields, last, transaction = _META.unpack(self._body(number, _META.size))
+            magic, *fields, last, transaction = _META.unpack(self._read_page_body(number, _META.size))
             (_, *free_sizes, free_root), (depth, *sizes, root) = fields[:5], fields[5:]
             if magic == _MAGIC and root != NO_PAGE:
-                yield Meta(root, depth, free_root, last - 1 - sum(sizes) - sum(free_sizes), last, transaction)
+                yield MetaPage(root, depth, free_root, last - 1 - sum(sizes) - sum(free_sizes), last, transaction)
 
-    def page(self, number: int) -> Page:
+    def parse_page(self, number: int) -> Page:
         data = self._read(number * self._page_bytes, self._page_bytes)
-        own, transaction, flags, lower, upper = HEADER.unpack_from(data)
-        kind, body = flags if own == number else 0, data[HEADER.size :]
+        own, transaction, flags, lower, upper = PAGE_HEADER.unpack_from(data)
+        kind, body = flags if own == number else 0, data[PAGE_HEADER.size :]
         if kind == OVERFLOW or (own != number and flags != LEAF):
             return Page(kind, transaction, [], is_tiled=False)
         nodes, spans = [], []
         for at in memoryview(body)[: lower & ~1].cast("H"):
-            size, node_flags, key_bytes = NODE.unpack(body[at : at + NODE.size].ljust(NODE.size, b"\0"))
-            key_at, is_far = at + NODE.size, node_flags == 1
+            size, node_flags, key_bytes = NODE_HEADER.unpack(
+                body[at : at + NODE_HEADER.size].ljust(NODE_HEADER.size, b"\0")
+            )
+            key_at, is_far = at + NODE_HEADER.size, node_flags == 1
             start = key_at + key_bytes + key_bytes % 2
-            stop = start + (0 if flags == BRANCH else FAR_VALUE.size if is_far else size)
+            stop = start + (0 if flags == BRANCH else OVERFLOW_REFERENCE.size if is_far else size)
             nodes.append(Node(body[key_at : key_at + key_bytes], size, body[start:stop], is_far, at >= upper))
             spans.append((at, stop + stop % 2))
         edges = [upper, *(edge for span in sorted(spans) for edge in span), len(body)]
         return Page(kind, transaction, nodes, edges[::2] == edges[1::2])
 
-    def value(self, node: Node, transaction: int) -> bytes:
+    def node_value(self, node: Node, transaction: int) -> bytes:
         """Return the value of a leaf node as of `transaction`. Returns empty bytes if its overflow pages are lost or
         have been reused."""
         if not node.is_far:
             return node.data
-        if len(node.data) != FAR_VALUE.size or node.size > _VALUE_BYTES_MAX:
+        if len(node.data) != OVERFLOW_REFERENCE.size or node.size > _VALUE_BYTES_MAX:
             return b""
-        [number] = FAR_VALUE.unpack(node.data)
-        page = self.page(number)
-        return self._body(number, node.size) if page.kind == OVERFLOW and page.transaction <= transaction else b""
+        [number] = OVERFLOW_REFERENCE.unpack(node.data)
+        page = self.parse_page(number)
+        return (
+            self._read_page_body(number, node.size)
+            if page.kind == OVERFLOW and page.transaction <= transaction
+            else b""
+        )
 
-    def row(self, node: Node, page: Page, transaction: int) -> Row:
-        key, stored = node.key, self.value(node, transaction)
-        if key and len(stored) >= 4 and crc32c(key + stored) == RESIDUE:
-            return Row(key, stored, "good")
-        if page.is_tiled and stored and (right := _corrected(key + stored)):
-            return Row(right[: len(key)], right[len(key) :], "corrected")
-        is_wiped = page.is_tiled and node.is_far and (_SECTOR in stored or not any(stored[-4:]))
-        return Row(key, b"", "wiped" if is_wiped else "bad")
+    def parse_row(self, node: Node, page: Page, transaction: int) -> SalvagedRow:
+        key, stored = node.key, self.node_value(node, transaction)
+        if key and len(stored) >= 4 and crc32c(key + stored) == CRC32C_RESIDUE:
+            return SalvagedRow(key, stored, "good")
+        if page.is_tiled and stored and (right := _correct_flipped_bit(key + stored)):
+            return SalvagedRow(right[: len(key)], right[len(key) :], "corrected")
+        is_wiped = page.is_tiled and node.is_far and (_ZEROED_SECTOR in stored or not any(stored[-4:]))
+        return SalvagedRow(key, b"", "wiped" if is_wiped else "bad")
 
-    def _body(self, number: int, size: int) -> bytes:
-        return self._read(number * self._page_bytes + HEADER.size, size)
+    def _read_page_body(self, number: int, size: int) -> bytes:
+        return self._read(number * self._page_bytes + PAGE_HEADER.size, size)
 
 
-class PageFile(Pages):
+class PageFile(PageParser):
     """The pages of an open database file. Regions that cannot be read are returned as zeros."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
-        super().__init__(self._read_file, max((4 * KIB << shift for shift in range(5)), key=self._numbered_pages))
+        super().__init__(
+            self._read_file, max((4 * KIB << shift for shift in range(5)), key=self._count_correctly_numbered_pages)
+        )
         self.count = -(-os.fstat(descriptor).st_size // self._page_bytes)
 
-    def _numbered_pages(self, page_bytes: int) -> int:
-        return sum(HEADER.unpack(self._read_file(one * page_bytes, HEADER.size))[0] == one for one in range(1, 256))
+    def _count_correctly_numbered_pages(self, page_bytes: int) -> int:
+        return sum(
+            PAGE_HEADER.unpack(self._read_file(one * page_bytes, PAGE_HEADER.size))[0] == one for one in range(1, 256)
+        )
 
     def _read_file(self, offset: int, size: int) -> bytes:
         try:
@@ -148,10 +158,10 @@ class PageFile(Pages):
             return bytes(size)
 
 
-def _corrected(data: bytes) -> bytes:
+def _correct_flipped_bit(data: bytes) -> bytes:
     """Return `data` with the single flipped bit corrected that explains its wrong checksum. Returns empty bytes if no
     single bit does."""
-    error, effect = crc32c(data) ^ RESIDUE, 1
+    error, effect = crc32c(data) ^ CRC32C_RESIDUE, 1
     for bit in reversed(range(8 * len(data) if len(data) <= _CORRECTED_BYTES_MAX else 0)):
         effect = effect >> 1 ^ _POLYNOMIAL * (effect & 1)
         if effect == error:

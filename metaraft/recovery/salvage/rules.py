@@ -7,7 +7,7 @@ from typing import NamedTuple
 from metaraft.rows.schema import Kind
 
 
-class Loss(enum.Enum):
+class LossHandling(enum.Enum):
     COUNTED = enum.auto()
     """Bookkeeping rows. They are recomputed or reset, and a command that succeeds without them has had the correct
     effect."""
@@ -21,17 +21,21 @@ class Loss(enum.Enum):
     lost-and-found bucket."""
 
 
-class Rule(NamedTuple):
+class LossRule(NamedTuple):
     """How a salvage handles lost rows of one kind. If `noun` is set, each gap is reported to the operator under that
     description."""
 
-    loss: Loss
+    loss: LossHandling
     noun: str = ""
 
 
-_COUNTED, _INDEXED, _GUARDED = Rule(Loss.COUNTED), Rule(Loss.INDEXED), Rule(Loss.GUARDED)
+_COUNTED, _INDEXED, _GUARDED = (
+    LossRule(LossHandling.COUNTED),
+    LossRule(LossHandling.INDEXED),
+    LossRule(LossHandling.GUARDED),
+)
 
-RULES: dict[Kind, Rule] = {
+LOSS_RULES: dict[Kind, LossRule] = {
     # Cluster-wide rows, handled by `metaraft.recovery.salvage.repair` and `metaraft.backup.restore`.
     Kind.LOCAL: _COUNTED,
     Kind.STATE: _COUNTED,  # if lost, no retention expires until the clock is confirmed
@@ -46,22 +50,25 @@ RULES: dict[Kind, Rule] = {
     Kind.UNDER_REPLICATED: _COUNTED,
     Kind.REPAIR: _COUNTED,
     Kind.SLICE_SCAN: _COUNTED,
-    Kind.DISK: Rule(Loss.GUARDED, "the states and storage classes of disks"),  # the host's disks are registered again
-    Kind.CLASS: Rule(Loss.GUARDED, "unused storage classes"),  # versions store a copy of their class
-    Kind.TARGET: Rule(Loss.DROPPED, "targets"),  # replication and notifications to them are dropped too
-    Kind.EDGE: Rule(Loss.DROPPED, "edges"),
-    Kind.BACKUP: Rule(Loss.DROPPED, "backup schedules"),
+    # The host's disks are registered again.
+    Kind.DISK: LossRule(LossHandling.GUARDED, "the states and storage classes of disks"),
+    Kind.CLASS: LossRule(LossHandling.GUARDED, "unused storage classes"),  # versions store a copy of their class
+    Kind.TARGET: LossRule(LossHandling.DROPPED, "targets"),  # replication and notifications to them are dropped too
+    Kind.EDGE: LossRule(LossHandling.DROPPED, "edges"),
+    Kind.BACKUP: LossRule(LossHandling.DROPPED, "backup schedules"),
     # Access control rows, handled by `metaraft.recovery.salvage.access`.
-    Kind.USER: Rule(Loss.DROPPED, "users"),  # a lost user's access keys, groups and boundary are dropped too
-    Kind.ACCESS_KEY: Rule(Loss.DROPPED, "access keys"),
-    Kind.GROUP: Rule(Loss.DROPPED, "groups"),  # the users of a lost group are denied all access
-    Kind.ROLE: Rule(Loss.DROPPED, "roles"),
-    Kind.PROFILE: Rule(Loss.DROPPED, "instance profiles"),
-    Kind.POLICY: Rule(Loss.DROPPED, "named policies"),  # identities that use a lost policy are denied all access
-    Kind.POLICY_DOCUMENT: Rule(Loss.DROPPED),  # a lost document is replaced by one that denies everything
+    # A lost user's access keys, groups and boundary are dropped too.
+    Kind.USER: LossRule(LossHandling.DROPPED, "users"),
+    Kind.ACCESS_KEY: LossRule(LossHandling.DROPPED, "access keys"),
+    Kind.GROUP: LossRule(LossHandling.DROPPED, "groups"),  # the users of a lost group are denied all access
+    Kind.ROLE: LossRule(LossHandling.DROPPED, "roles"),
+    Kind.PROFILE: LossRule(LossHandling.DROPPED, "instance profiles"),
+    # Identities that use a lost policy are denied all access.
+    Kind.POLICY: LossRule(LossHandling.DROPPED, "named policies"),
+    Kind.POLICY_DOCUMENT: LossRule(LossHandling.DROPPED),  # a lost document is replaced by one that denies everything
     Kind.INLINE_POLICY: _GUARDED,  # identities that may have lost one are denied all access
-    Kind.SIGN_OUT: Rule(Loss.DROPPED),  # if lost, all console sessions are signed out
-    Kind.NAMED_KEY: Rule(Loss.GUARDED, "encryption keys"),  # a doubtful key is disabled
+    Kind.SIGN_OUT: LossRule(LossHandling.DROPPED),  # if lost, all console sessions are signed out
+    Kind.NAMED_KEY: LossRule(LossHandling.GUARDED, "encryption keys"),  # a doubtful key is disabled
     Kind.USER_ID: _INDEXED,  # the id of a lost user stays reserved
     Kind.USER_EMAIL: _INDEXED,
     Kind.USER_KEY: _INDEXED,
@@ -71,39 +78,41 @@ RULES: dict[Kind, Rule] = {
     Kind.ACCOUNT: _COUNTED,
     Kind.ACCESS_CHANGES: _COUNTED,
     # Bucket rows, handled by `metaraft.recovery.salvage.buckets`.
-    Kind.BUCKET: Rule(Loss.GUARDED, "entire buckets"),  # recreated and blocked if its name or objects survive
+    # Recreated and blocked if its name or objects survive.
+    Kind.BUCKET: LossRule(LossHandling.GUARDED, "entire buckets"),
     Kind.NAME: _INDEXED,
-    Kind.SETTING: Rule(Loss.DROPPED, "settings"),  # the bucket is blocked if it may have lost an access setting
-    Kind.QUOTA: Rule(Loss.GUARDED, "quotas"),
-    Kind.LIFECYCLE_RULES: Rule(Loss.DROPPED),  # if the rules are lost, no object expires
+    # The bucket is blocked if it may have lost an access setting.
+    Kind.SETTING: LossRule(LossHandling.DROPPED, "settings"),
+    Kind.QUOTA: LossRule(LossHandling.GUARDED, "quotas"),
+    Kind.LIFECYCLE_RULES: LossRule(LossHandling.DROPPED),  # if the rules are lost, no object expires
     Kind.LIFECYCLE_SCAN: _COUNTED,
     Kind.LIFECYCLE_TOTALS: _COUNTED,
-    Kind.INVENTORY: Rule(Loss.DROPPED, "inventories"),
+    Kind.INVENTORY: LossRule(LossHandling.DROPPED, "inventories"),
     Kind.INVENTORY_DUE: _COUNTED,
     Kind.REPORT_FILE: _COUNTED,  # running inventory reports are restarted
     Kind.REPLICATION: _GUARDED,  # a bucket with doubtful rules or links stops replicating
     Kind.BACKLOG: _COUNTED,
-    Kind.SUBSCRIPTION: Rule(Loss.DROPPED, "notifications"),
+    Kind.SUBSCRIPTION: LossRule(LossHandling.DROPPED, "notifications"),
     Kind.FEED: _COUNTED,
     Kind.CHANGE: _COUNTED,  # if changes are lost, the feed restarts, which its readers detect
-    Kind.JOB: Rule(Loss.DROPPED, "running jobs"),  # surviving jobs are marked as failed
+    Kind.JOB: LossRule(LossHandling.DROPPED, "running jobs"),  # surviving jobs are marked as failed
     Kind.ENDED_JOB: _COUNTED,
     # Object rows, handled by `metaraft.recovery.salvage.objects`.
     # A delete marker hides older versions; a lost version's lock is lost with it.
-    Kind.VERSION: Rule(Loss.GUARDED, "objects"),
+    Kind.VERSION: LossRule(LossHandling.GUARDED, "objects"),
     Kind.NULL: _INDEXED,
     Kind.GIVEN_ID: _INDEXED,
-    Kind.UPLOAD: Rule(Loss.DROPPED, "unfinished uploads"),
+    Kind.UPLOAD: LossRule(LossHandling.DROPPED, "unfinished uploads"),
     Kind.PART: _GUARDED,  # an object with a lost part is lost
     Kind.PART_CHUNKS: _GUARDED,
     Kind.STRIPE: _GUARDED,  # a lost stripe loses its object: only this row has the order of the fragments
     # Snapshot and history rows, handled by `metaraft.recovery.salvage.snapshots`.
     # An older version never appears instead of a lost one.
-    Kind.PAST: Rule(Loss.GUARDED, "versions in snapshots and history"),
-    Kind.FORMER: Rule(Loss.DROPPED, "previous tags and ACLs in snapshots and history"),
-    Kind.SNAPSHOT: Rule(Loss.DROPPED, "snapshots"),
-    Kind.TIMELINE: Rule(Loss.DROPPED, "snapshot schedules"),
-    Kind.TICK: Rule(Loss.DROPPED),  # if lost, the bucket's history restarts
+    Kind.PAST: LossRule(LossHandling.GUARDED, "versions in snapshots and history"),
+    Kind.PREVIOUS: LossRule(LossHandling.DROPPED, "previous tags and ACLs in snapshots and history"),
+    Kind.SNAPSHOT: LossRule(LossHandling.DROPPED, "snapshots"),
+    Kind.TIMELINE: LossRule(LossHandling.DROPPED, "snapshot schedules"),
+    Kind.TICK: LossRule(LossHandling.DROPPED),  # if lost, the bucket's history restarts
     Kind.LABEL: _INDEXED,
     Kind.ENDED: _COUNTED,
     Kind.KEPT: _COUNTED,
@@ -122,5 +131,5 @@ RULES: dict[Kind, Rule] = {
 }
 
 
-def kinds_with(loss: Loss) -> frozenset[Kind]:
-    return frozenset(kind for kind, rule in RULES.items() if rule.loss is loss)
+def kinds_with_handling(loss: LossHandling) -> frozenset[Kind]:
+    return frozenset(kind for kind, rule in LOSS_RULES.items() if rule.loss is loss)

@@ -5,11 +5,11 @@ from typing import NamedTuple
 
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import DeleteMarker, Version
-from metaraft.rows.bucket_snapshots.view import Row, View
-from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, successor
+from metaraft.rows.bucket_snapshots.view import BucketView, Row
+from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, prefix_range_end
 
 
-class Compared(NamedTuple):
+class KeyComparison(NamedTuple):
     """The result of comparing one key in two views of a bucket.
 
     If the key has `changed`, `old` and `new` are its objects in the two views, or None where it has no object.
@@ -25,7 +25,9 @@ class Compared(NamedTuple):
         return self.old is not None or self.new is not None
 
 
-def differences(old: View, new: View, prefix: bytes, after: bytes, *, for_restore: bool = False) -> Iterator[Compared]:
+def compare_views(
+    old: BucketView, new: BucketView, prefix: bytes, after: bytes, *, for_restore: bool = False
+) -> Iterator[KeyComparison]:
     """Compare two views of a bucket, and yield a result for each key that has `prefix` and sorts after `after`.
 
     Keys that are unchanged or in neither view are yielded too, so the caller can bound the work and continue after any
@@ -36,24 +38,24 @@ def differences(old: View, new: View, prefix: bytes, after: bytes, *, for_restor
     decrypt it.
     """
     start = old.base + prefix
-    position, stop = max(start, old.base + after + b"\x01") if after else start, successor(start)
-    while steps := [step for view in (old, new) if (step := view.step(position, stop)) is not None]:
+    position, stop = max(start, old.base + after + b"\x01") if after else start, prefix_range_end(start)
+    while steps := [step for view in (old, new) if (step := view.next_merged_row(position, stop)) is not None]:
         key = min(step.row_key for step in steps)[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
         position = old.base + key + b"\x01"
-        rows = old.current(key), new.current(key)
-        if rows[0] == rows[1] and not old.has_former and not new.has_former:
-            yield Compared(key)
+        rows = old.current_version_row(key), new.current_version_row(key)
+        if rows[0] == rows[1] and not old.has_previous_attributes and not new.has_previous_attributes:
+            yield KeyComparison(key)
             continue
-        before, now = _object(old, rows[0]), _object(new, rows[1])
+        before, now = _object_from_row(old, rows[0]), _object_from_row(new, rows[1])
         is_equal = before is not None and now is not None and is_same_object(before, now)
         if is_equal and before is not None and now is not None and not old.bucket.encrypts_existing:
             was_plain, is_plain = before.encryption is None, now.encryption is None
             is_equal = was_plain == is_plain or (is_plain and for_restore)
-        yield Compared(key) if is_equal else Compared(key, before, now)
+        yield KeyComparison(key) if is_equal else KeyComparison(key, before, now)
 
 
-def _object(view: View, row: Row | None) -> Version | None:
-    version = None if row is None else view.version(row)
+def _object_from_row(view: BucketView, row: Row | None) -> Version | None:
+    version = None if row is None else view.decode_version(row)
     return None if version is None or isinstance(version.body, DeleteMarker) else version
 
 
@@ -67,18 +69,18 @@ def is_same_object(one: Version, other: Version) -> bool:
     fields = ("size", "etag", "content_type", "headers", "user_metadata")
     if any(getattr(one, name) != getattr(other, name) for name in fields):
         return False
-    if _has_other_key(one.encryption, other.encryption):
+    if _need_different_keys(one.encryption, other.encryption):
         return False
     # Equal ETags are not enough, because an MD5 collision can be crafted. So the checksums are compared too.
     pairs = [(one.checksums[name], other.checksums[name]) for name in one.checksums.keys() & other.checksums.keys()]
     return all(first == second for first, second in pairs if first.type == second.type)
 
 
-def _has_other_key(one: Encryption | None, other: Encryption | None) -> bool:
+def _need_different_keys(one: Encryption | None, other: Encryption | None) -> bool:
     """Return whether two versions need different encryption keys. Copying an object onto itself can change the key and
     keep the ETag.
 
-    The case of an unencrypted version and a version under a named key is left to `differences`.
+    The case of an unencrypted version and a version under a named key is left to `compare_views`.
     """
     if one is None or other is None:
         either = one or other

@@ -4,11 +4,11 @@ from bisect import bisect_left
 
 import msgspec
 
-from metaraft.protocol.bucket_snapshots import LABEL, Snapshot
+from metaraft.protocol.bucket_snapshots import LABEL_PATTERN, Snapshot
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, first_former, revision_of
-from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, successor
+from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, first_attribute_change_after, revision_from_row_key
+from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, prefix_range_end
 
 _decode_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
@@ -19,12 +19,12 @@ def snapshot_key(bucket: Bucket, revision: int) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.SNAPSHOT) + revision.to_bytes(REVISION_BYTES)
 
 
-def label_key(bucket: Bucket, label: str) -> bytes:
+def snapshot_label_key(bucket: Bucket, label: str) -> bytes:
     """Return the key of the row that maps a snapshot's label to its revision."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.LABEL) + label.encode()
 
 
-def snapshot_at(rows: Reader, bucket: Bucket, revision: int) -> Snapshot | Failed:
+def find_snapshot_by_revision(rows: Reader, bucket: Bucket, revision: int) -> Snapshot | Failed:
     """Return the snapshot with this revision, or the error NoSuchSnapshot if there is none."""
     row = rows.get(snapshot_key(bucket, revision)) if 0 < revision <= REVISION_MAX else None
     if row is None:
@@ -32,21 +32,21 @@ def snapshot_at(rows: Reader, bucket: Bucket, revision: int) -> Snapshot | Faile
     return _decode_snapshot(row)
 
 
-def labeled(rows: Reader, bucket: Bucket, label: str) -> Snapshot | Failed:
+def find_snapshot_by_label(rows: Reader, bucket: Bucket, label: str) -> Snapshot | Failed:
     """Return the snapshot with this label, or the error NoSuchSnapshot if there is none."""
-    row = rows.get(label_key(bucket, label)) if LABEL.fullmatch(label) else None
+    row = rows.get(snapshot_label_key(bucket, label)) if LABEL_PATTERN.fullmatch(label) else None
     if row is None:
         return refused("NoSuchSnapshot", f"the bucket {bucket.name!r} has no snapshot {label[:100]!r}")
-    return snapshot_at(rows, bucket, _decode_revision(row))
+    return find_snapshot_by_revision(rows, bucket, _decode_revision(row))
 
 
 def snapshots_of(rows: Reader, bucket: Bucket) -> list[Snapshot]:
     """Return all snapshots of a bucket, oldest first."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.SNAPSHOT)
-    return [_decode_snapshot(value) for _, value in rows.scan(start, successor(start))]
+    return [_decode_snapshot(value) for _, value in rows.scan(start, prefix_range_end(start))]
 
 
-def first_snapshot(rows: Reader, bucket: Bucket, revision: int) -> int:
+def oldest_snapshot_since(rows: Reader, bucket: Bucket, revision: int) -> int:
     """Return the revision of the oldest snapshot taken at or after `revision`.
 
     `revision` must be older than the bucket's newest snapshot.
@@ -56,7 +56,7 @@ def first_snapshot(rows: Reader, bucket: Bucket, revision: int) -> int:
     return int.from_bytes(row[0][-REVISION_BYTES:])
 
 
-def span_of(snapshots: list[int], revision: int, ended: int) -> tuple[int, int] | None:
+def snapshot_span(snapshots: list[int], revision: int, ended: int) -> tuple[int, int] | None:
     """Return the newest and the oldest snapshot that contain a version which existed from `revision` until `ended`, or
     None if no snapshot does.
 
@@ -66,12 +66,12 @@ def span_of(snapshots: list[int], revision: int, ended: int) -> tuple[int, int] 
     return (snapshots[stop - 1], snapshots[first]) if first < stop else None
 
 
-def is_shown(rows: Reader, snapshots: list[int], row_key: bytes, ended: int) -> bool:
+def is_needed_by_snapshot(rows: Reader, snapshots: list[int], row_key: bytes, ended: int) -> bool:
     """Return whether any snapshot needs a preserved row (PAST or `FORMER`). `ended` is the revision that wrote the
     row."""
     version_row = row_key if row_key[0] == Kind.PAST else row_key[:-REVISION_BYTES]
-    span = span_of(snapshots, revision_of(version_row), ended)
+    span = snapshot_span(snapshots, revision_from_row_key(version_row), ended)
     if span is None or row_key[0] == Kind.PAST:
         return span is not None
-    first = first_former(rows, version_row, span[0])
+    first = first_attribute_change_after(rows, version_row, span[0])
     return first is not None and first[0] == row_key

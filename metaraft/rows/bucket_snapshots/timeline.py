@@ -13,15 +13,15 @@ from metaraft.protocol.bucket_snapshots import Point, Schedule
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.snapshots import labeled, snapshot_at
-from metaraft.rows.schema import STATE_KEY, Kind, Reader, Space, State, bucket_key, space_key, successor
+from metaraft.rows.bucket_snapshots.snapshots import find_snapshot_by_label, find_snapshot_by_revision
+from metaraft.rows.schema import STATE_KEY, Kind, Reader, Space, State, bucket_key, prefix_range_end, space_key
 
 _TIME_BYTES = 8
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _DATE_MS_MAX = 253_402_300_799_999  # the end of the year 9999
 
 
-class Era(msgspec.Struct, frozen=True, array_like=True):
+class HistoryEra(msgspec.Struct, frozen=True, array_like=True):
     """A period of a bucket's history during which the clock was not set back. It began at `since_ms`, after
     `revision`."""
 
@@ -29,7 +29,7 @@ class Era(msgspec.Struct, frozen=True, array_like=True):
     since_ms: int
 
 
-class Scheduled(msgspec.Struct, frozen=True, array_like=True):
+class ScheduleState(msgspec.Struct, frozen=True, array_like=True):
     """A snapshot schedule with its state: when it last took a snapshot, if ever, and when it was added."""
 
     schedule: Schedule
@@ -65,14 +65,14 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True):
     """
 
     snapshots: int = 0
-    schedules: tuple[Scheduled, ...] = ()
-    eras: tuple[Era, ...] = ()
+    schedules: tuple[ScheduleState, ...] = ()
+    eras: tuple[HistoryEra, ...] = ()
     floor: int = 0
     latest_ms: int = 0
     sweep: tuple[int, int] | None = None
     pins: tuple[Point, ...] = ()
 
-    def is_set_back(self, date_ms: int) -> bool:
+    def is_clock_set_back(self, date_ms: int) -> bool:
         """Return whether the clock has been set back so far that the history must start a new era."""
         return bool(self.eras) and self.latest_ms > date_ms + TOLERANCE_MS
 
@@ -94,17 +94,17 @@ def timeline_of(rows: Reader, bucket: Bucket) -> Timeline:
     return Timeline() if row is None else decode_timeline(row)
 
 
-def tick_key(bucket: Bucket, era: Era, time_ms: int) -> bytes:
+def tick_key(bucket: Bucket, era: HistoryEra, time_ms: int) -> bytes:
     """Return the key of a TICK row, which maps a time to a revision. These keys sort in the order of the revisions in
     their rows."""
-    return _ticks_key(bucket, era) + time_ms.to_bytes(_TIME_BYTES)
+    return _era_ticks_prefix(bucket, era) + time_ms.to_bytes(_TIME_BYTES)
 
 
-def _ticks_key(bucket: Bucket, era: Era) -> bytes:
+def _era_ticks_prefix(bucket: Bucket, era: HistoryEra) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.TICK) + era.revision.to_bytes(8)
 
 
-def stored_present(rows: Reader, space: int) -> tuple[State, int]:
+def read_state_and_revision(rows: Reader, space: int) -> tuple[State, int]:
     """Return the stored cluster state and the newest revision of a space.
 
     This is for queries. Commands must use their `Counters`, because the rows may lack unflushed changes.
@@ -115,37 +115,45 @@ def stored_present(rows: Reader, space: int) -> tuple[State, int]:
     return _decode_state(state), _decode_space(row).revision
 
 
-def revision_at(rows: Reader, bucket: Bucket, point: Point, present: tuple[State, int] | None = None) -> int | Failed:
+def revision_at(rows: Reader, bucket: Bucket, point: Point, current: tuple[State, int] | None = None) -> int | Failed:
     """Return the revision of a bucket that a snapshot or a point in time refers to.
 
-    A command passes the cluster state and the newest revision from its counters as `present`.
+    A command passes the cluster state and the newest revision from its counters as `current`.
 
     Returns the error NoSuchSnapshot if the snapshot does not exist, and OutsideHistory if the history does not cover
     the time. Returns the retryable error TimeNotReached until the log has an entry with a later date.
     """
     if not point.label and not point.revision:
-        return _revision_at_time(rows, bucket, point.time_ms, *(present or stored_present(rows, bucket.space)))
-    found = labeled(rows, bucket, point.label) if point.label else snapshot_at(rows, bucket, point.revision)
+        return _resolve_history_time(
+            rows, bucket, point.time_ms, *(current or read_state_and_revision(rows, bucket.space))
+        )
+    found = (
+        find_snapshot_by_label(rows, bucket, point.label)
+        if point.label
+        else find_snapshot_by_revision(rows, bucket, point.revision)
+    )
     return found if isinstance(found, Failed) else found.revision
 
 
-def _revision_at_time(rows: Reader, bucket: Bucket, time_ms: int, state: State, revision: int) -> int | Failed:
+def _resolve_history_time(rows: Reader, bucket: Bucket, time_ms: int, state: State, revision: int) -> int | Failed:
     timeline = timeline_of(rows, bucket)
-    oldest_ms = oldest_time(bucket, timeline, state)
+    oldest_ms = oldest_history_time(bucket, timeline, state)
     if oldest_ms is None:
         return refused("OutsideHistory", f"the bucket {bucket.name!r} keeps no history, so it has no state at a time")
     if time_ms < oldest_ms:
-        return refused("OutsideHistory", f"the history of the bucket {bucket.name!r} begins at {date_text(oldest_ms)}")
+        return refused(
+            "OutsideHistory", f"the history of the bucket {bucket.name!r} begins at {format_iso_time(oldest_ms)}"
+        )
     if time_ms >= state.date_ms:
-        message = f"that time has not passed yet; the cluster's time is {date_text(state.date_ms)}"
+        message = f"that time has not passed yet; the cluster's time is {format_iso_time(state.date_ms)}"
         return Failed("unavailable", "TimeNotReached", message)
-    found, is_certain = located(rows, bucket, timeline, time_ms, revision)
+    found, is_certain = find_revision_at_time(rows, bucket, timeline, time_ms, revision)
     if not is_certain:
         return refused("OutsideHistory", "the cluster's clock was wrong around that time; choose another time")
     return found
 
 
-def oldest_time(bucket: Bucket, timeline: Timeline, state: State) -> int | None:
+def oldest_history_time(bucket: Bucket, timeline: Timeline, state: State) -> int | None:
     """Return the earliest time that can be read from a bucket's history, or None if the history is off."""
     if not timeline.eras:
         return None
@@ -153,47 +161,51 @@ def oldest_time(bucket: Bucket, timeline: Timeline, state: State) -> int | None:
     return max(timeline.eras[0].since_ms, min([state.passed_ms - bucket.history_ms, *pinned]))
 
 
-def located(rows: Reader, bucket: Bucket, timeline: Timeline, time_ms: int, revision: int) -> tuple[int, bool]:
+def find_revision_at_time(
+    rows: Reader, bucket: Bucket, timeline: Timeline, time_ms: int, revision: int
+) -> tuple[int, bool]:
     """Return the revision of a bucket at a time in its history, and whether that result is certain.
 
     The result is uncertain if the next change of the bucket was dated by a clock that was later set back. `revision` is
     the newest revision.
     """
     eras = timeline.eras
-    place = sum(era.since_ms <= time_ms for era in eras) - 1
-    tick = rows.first(tick_key(bucket, eras[place], time_ms + 1), successor(_ticks_key(bucket, eras[place])))
-    if place == len(eras) - 1:
+    era_index = sum(era.since_ms <= time_ms for era in eras) - 1
+    tick = rows.first(
+        tick_key(bucket, eras[era_index], time_ms + 1), prefix_range_end(_era_ticks_prefix(bucket, eras[era_index]))
+    )
+    if era_index == len(eras) - 1:
         return revision if tick is None else decode_tick(tick[1]), True
-    following = eras[place + 1]
+    following = eras[era_index + 1]
     if tick is None:
         return following.revision, False
     return decode_tick(tick[1]), int.from_bytes(tick[0][-_TIME_BYTES:]) <= following.since_ms
 
 
-def first_tick(rows: Reader, bucket: Bucket) -> tuple[bytes, int] | None:
+def oldest_tick(rows: Reader, bucket: Bucket) -> tuple[bytes, int] | None:
     """Return the key and the revision of a bucket's oldest TICK row (which maps a time to a revision), or None."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.TICK)
-    row = rows.first(start, successor(start))
+    row = rows.first(start, prefix_range_end(start))
     return None if row is None else (row[0], decode_tick(row[1]))
 
 
-def is_due(rows: Reader, bucket: Bucket, timeline: Timeline, state: State, revision: int) -> bool:
-    """Return whether the command `TendSnapshots` has work to do in a bucket. `revision` is the newest revision."""
-    if timeline.sweep is not None or timeline.is_set_back(state.date_ms):
+def is_snapshot_maintenance_due(rows: Reader, bucket: Bucket, timeline: Timeline, state: State, revision: int) -> bool:
+    """Return whether the command `MaintainSnapshots` has work to do in a bucket. `revision` is the newest revision."""
+    if timeline.sweep is not None or timeline.is_clock_set_back(state.date_ms):
         return True
     if any(one.is_due(state.date_ms) for one in timeline.schedules):
         return True
-    if (tick := first_tick(rows, bucket)) is None:
+    if (tick := oldest_tick(rows, bucket)) is None:
         return False
-    oldest_ms = oldest_time(bucket, timeline, state)
-    return oldest_ms is None or tick[1] < located(rows, bucket, timeline, oldest_ms, revision)[0]
+    oldest_ms = oldest_history_time(bucket, timeline, state)
+    return oldest_ms is None or tick[1] < find_revision_at_time(rows, bucket, timeline, oldest_ms, revision)[0]
 
 
-def date_of(time_ms: int) -> datetime:
+def datetime_from_ms(time_ms: int) -> datetime:
     """Convert a time in milliseconds to a UTC datetime, capped at the end of the year 9999."""
     return _EPOCH + timedelta(milliseconds=min(time_ms, _DATE_MS_MAX))
 
 
-def date_text(time_ms: int) -> str:
+def format_iso_time(time_ms: int) -> str:
     """Format a time in milliseconds as ISO 8601."""
-    return date_of(time_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return datetime_from_ms(time_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")

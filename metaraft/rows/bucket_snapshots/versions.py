@@ -10,12 +10,12 @@ import msgspec
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Usage, Version
-from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, prefix, successor, version_key
+from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, kind_prefix, prefix_range_end, version_key
 
 REVISION_BYTES = 8
 
 
-class Former(msgspec.Struct, frozen=True, array_like=True):
+class PreviousAttributes(msgspec.Struct, frozen=True, array_like=True):
     """The tags, ACL and lock that a version had before a change. A client can change these attributes without creating
     a new version."""
 
@@ -24,99 +24,101 @@ class Former(msgspec.Struct, frozen=True, array_like=True):
     lock: Lock | None
 
 
-class Heads(msgspec.Struct, frozen=True, array_like=True):
+class HeadRevisions(msgspec.Struct, frozen=True, array_like=True):
     """The revisions of a key's current version and of its null version. A value is 0 if the key has no such version."""
 
     current: int
     null: int
 
 
-_decode_heads = msgspec.msgpack.Decoder(Heads).decode
+_decode_heads = msgspec.msgpack.Decoder(HeadRevisions).decode
 _decode_fields = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
-_decode_former = msgspec.msgpack.Decoder(Former).decode
+_decode_previous_attributes = msgspec.msgpack.Decoder(PreviousAttributes).decode
 decode_usage = msgspec.msgpack.Decoder(Usage).decode
-_ENDED = Version.__struct_fields__.index("ended")
-_PAST, _FORMER = prefix(Kind.PAST), prefix(Kind.FORMER)
+_ENDED_FIELD_INDEX = Version.__struct_fields__.index("ended")
+_PAST_PREFIX, _ATTRIBUTES_PREFIX = kind_prefix(Kind.PAST), kind_prefix(Kind.PREVIOUS)
 
 
-def is_covered(bucket: Bucket, revision: int) -> bool:
+def must_preserve(bucket: Bucket, revision: int) -> bool:
     """Return whether a snapshot or the history needs the version with this revision, so that it must be preserved if it
     is removed now."""
     return revision < bucket.snapshot or bucket.history_ms > 0
 
 
-def stored_version(rows: Reader, row_key: bytes) -> tuple[bytes, bytes] | None:
+def find_live_or_preserved_row(rows: Reader, row_key: bytes) -> tuple[bytes, bytes] | None:
     """Return the key and the value of a version's row, whether the version is live (VERSION) or preserved (PAST), or
     None.
 
     The first byte of `row_key`, which is the row kind, is ignored.
     """
-    for key in (prefix(Kind.VERSION) + row_key[1:], preserved_key(row_key)):
+    for key in (kind_prefix(Kind.VERSION) + row_key[1:], preserved_version_key(row_key)):
         if (value := rows.get(key)) is not None:
             return key, value
     return None
 
 
-def preserved_key(version_row: bytes) -> bytes:
+def preserved_version_key(version_row: bytes) -> bytes:
     """Convert the row key of a live version (VERSION) to the key under which it is preserved (PAST). Also works for key
     prefixes."""
-    return _PAST + version_row[1:]
+    return _PAST_PREFIX + version_row[1:]
 
 
-def revision_of(version_row: bytes) -> int:
+def revision_from_row_key(version_row: bytes) -> int:
     """Return the revision that is encoded in the row key of a live or preserved version."""
     return REVISION_MAX - int.from_bytes(version_row[-REVISION_BYTES:])
 
 
-def ended_of(value: bytes) -> int:
+def decode_end_revision(value: bytes) -> int:
     """Return the revision at which a preserved version was overwritten or deleted, given the value of its PAST row."""
-    ended: int = _decode_revision(_decode_fields(value)[_ENDED])
+    ended: int = _decode_revision(_decode_fields(value)[_ENDED_FIELD_INDEX])
     return ended
 
 
-def former_key(version_row: bytes, changed: int) -> bytes:
+def previous_attributes_key(version_row: bytes, changed: int) -> bytes:
     """Return the key of the `FORMER` row that preserves a version's attributes from before the revision `changed`."""
-    return _FORMER + version_row[1:] + changed.to_bytes(REVISION_BYTES)
+    return _ATTRIBUTES_PREFIX + version_row[1:] + changed.to_bytes(REVISION_BYTES)
 
 
-def first_former(rows: Reader, version_row: bytes, revision: int) -> tuple[bytes, bytes] | None:
+def first_attribute_change_after(rows: Reader, version_row: bytes, revision: int) -> tuple[bytes, bytes] | None:
     """Return the `FORMER` row that the first change of a version's attributes after `revision` has written, or None."""
-    return rows.first(former_key(version_row, revision + 1), successor(_FORMER + version_row[1:]))
+    return rows.first(
+        previous_attributes_key(version_row, revision + 1), prefix_range_end(_ATTRIBUTES_PREFIX + version_row[1:])
+    )
 
 
-def as_it_was(rows: Reader, version_row: bytes, version: Version, revision: int) -> Version:
+def version_as_of(rows: Reader, version_row: bytes, version: Version, revision: int) -> Version:
     """Return `version` with the tags, ACL and lock that it had at `revision`.
 
     A snapshot or the history must cover that revision.
     """
-    row = first_former(rows, version_row, revision)
+    row = first_attribute_change_after(rows, version_row, revision)
     if row is None:
         return version
-    former = _decode_former(row[1])
-    return msgspec.structs.replace(version, tags=former.tags, acl=former.acl, lock=former.lock)
+    attributes = _decode_previous_attributes(row[1])
+    return msgspec.structs.replace(version, tags=attributes.tags, acl=attributes.acl, lock=attributes.lock)
 
 
-def heads_row(versions: bytes) -> bytes:
-    """Return the row key of an object's version 0, under which the object's `Heads` are preserved. No real version has
-    the revision 0."""
+def heads_row_key(versions: bytes) -> bytes:
+    """Return the row key of an object's version 0, under which the object's `HeadRevisions` are preserved. No real
+    version has the revision 0."""
     return version_key(versions, 0)
 
 
-def heads_after(rows: Reader, versions: bytes, revision: int) -> Heads | None:
-    """Return the current and the null version (`Heads`) that a key had at `revision`, if a later change has preserved
-    them. Otherwise return None."""
-    row = first_former(rows, heads_row(versions), revision)
+def find_preserved_heads(rows: Reader, versions: bytes, revision: int) -> HeadRevisions | None:
+    """Return the current and the null version (`HeadRevisions`) that a key had at `revision`, if a later change has
+    preserved them. Otherwise return None."""
+    row = first_attribute_change_after(rows, heads_row_key(versions), revision)
     return None if row is None else _decode_heads(row[1])
 
 
-def listing_key(bucket: Bucket, row_key: bytes, revision: int) -> bytes:
+def ended_index_key(bucket: Bucket, row_key: bytes, revision: int) -> bytes:
     """Return the key of the ENDED row that indexes the preserved row `row_key` by the revision that wrote it."""
-    has_heads = row_key[0] == Kind.FORMER and revision_of(row_key[:-REVISION_BYTES]) == 0
-    return ended_key(bucket, revision) + (b"\x00" if has_heads else b"")
+    has_heads = row_key[0] == Kind.PREVIOUS and revision_from_row_key(row_key[:-REVISION_BYTES]) == 0
+    return ended_index_prefix(bucket, revision) + (b"\x00" if has_heads else b"")
 
 
-def ended_key(bucket: Bucket, revision: int) -> bytes:
+def ended_index_prefix(bucket: Bucket, revision: int) -> bytes:
     """Return the lowest key of the ENDED rows of a revision, which index the rows that this revision preserved."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.ENDED) + revision.to_bytes(REVISION_BYTES)
 
@@ -131,7 +133,7 @@ def preserved_usage_key(bucket: Bucket, *snapshots: int) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.KEPT) + revisions
 
 
-def preserved_usage(rows: Reader, key: bytes) -> Usage:
+def read_usage_total(rows: Reader, key: bytes) -> Usage:
     """Return the usage total that is stored in the row `key`, or zero if there is no such row."""
     row = rows.get(key)
     return Usage() if row is None else decode_usage(row)

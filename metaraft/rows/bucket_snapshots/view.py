@@ -3,8 +3,8 @@ rows).
 
 Both kinds of rows have the same order, so the merge takes the lesser of two rows. One seek skips all versions of a key
 that are newer than the revision. A listing reads the versions that had ended by then one by one, unless versioning is
-off. A lookup skips these versions by using the `Heads` that `metaraft.state.bucket_snapshots.preserving` writes, so it
-costs a few seeks for any key.
+off. A lookup skips these versions by using the `HeadRevisions` that `metaraft.state.bucket_snapshots.preserving`
+writes, so it costs a few seeks for any key.
 
 All row keys in this module have the form of VERSION keys, even for PAST rows.
 """
@@ -15,41 +15,41 @@ from typing import NamedTuple
 import msgspec
 
 from metaraft.protocol.bucket_snapshots import alias_of, parse_alias
-from metaraft.protocol.model import Bucket, Version, Which
+from metaraft.protocol.model import Bucket, Version, VersionSelector
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.bucket_snapshots.timeline import revision_at
 from metaraft.rows.bucket_snapshots.versions import (
     REVISION_BYTES,
-    as_it_was,
-    ended_of,
-    heads_after,
-    preserved_key,
-    revision_of,
+    decode_end_revision,
+    find_preserved_heads,
+    preserved_version_key,
+    revision_from_row_key,
+    version_as_of,
 )
-from metaraft.rows.lookups import decode_bucket, no_bucket
+from metaraft.rows.lookups import decode_bucket, no_such_bucket_error
 from metaraft.rows.schema import (
     REVISION_MAX,
     Kind,
     Reader,
     State,
     bucket_key,
-    null_key,
-    prefix,
-    successor,
+    kind_prefix,
+    null_version_key,
+    prefix_range_end,
     version_key,
-    versions_key,
-    versions_stop,
+    versions_prefix,
+    versions_range_end,
 )
-from metaraft.rows.version_ids import candidates
+from metaraft.rows.version_ids import candidate_revisions
 
 type Row = tuple[bytes, bytes]
 
-_VERSION = prefix(Kind.VERSION)
+_VERSION = kind_prefix(Kind.VERSION)
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
 
 
-class Step(NamedTuple):
+class MergedRow(NamedTuple):
     """One row from the merge of live and preserved versions.
 
     `value` is None if that version did not exist at the view's revision. `following` is the row key at which to
@@ -61,14 +61,14 @@ class Step(NamedTuple):
     following: bytes
 
 
-class _Cursor:
+class _CachingCursor:
     """A cursor over a bucket's rows of one kind. It caches its last result, so a merge seeks only in the kind that it
     has advanced."""
 
     def __init__(self, rows: Reader, base: bytes) -> None:
         self._rows = rows
         self._kind = base[:1]
-        self._stop = successor(base)
+        self._stop = prefix_range_end(base)
         self._start: bytes | None = None
         self._row: Row | None = None
 
@@ -79,7 +79,7 @@ class _Cursor:
         return self._row
 
 
-class View:
+class BucketView:
     """A read-only view of a bucket's versions at a past revision, or of its current state if `revision` is None.
 
     A snapshot or the history must cover the revision. The view must not be used after a write to the rows that it has
@@ -91,10 +91,10 @@ class View:
         self.bucket = bucket
         self.revision = REVISION_MAX if revision is None else revision
         self.base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
-        self._live = _Cursor(rows, self.base)
-        self._past = None if revision is None else _Cursor(rows, preserved_key(self.base))
+        self._live = _CachingCursor(rows, self.base)
+        self._past = None if revision is None else _CachingCursor(rows, preserved_version_key(self.base))
 
-    def step(self, start: bytes, stop: bytes) -> Step | None:
+    def next_merged_row(self, start: bytes, stop: bytes) -> MergedRow | None:
         """Return the first live or preserved version in the key range [start, stop), or None. Costs at most two
         seeks."""
         live = self._live.first(start)
@@ -103,23 +103,27 @@ class View:
         if row is None or row[0] >= stop:
             return None
         row_key, versions = row[0], row[0][:-REVISION_BYTES]
-        if revision_of(row_key) > self.revision:
-            return Step(row_key, None, version_key(versions, self.revision))
-        following = versions_stop(versions) if self.bucket.versioning == "off" else row_key + b"\x00"
-        return Step(row_key, row[1] if row is live or ended_of(row[1]) > self.revision else None, following)
+        if revision_from_row_key(row_key) > self.revision:
+            return MergedRow(row_key, None, version_key(versions, self.revision))
+        following = versions_range_end(versions) if self.bucket.versioning == "off" else row_key + b"\x00"
+        return MergedRow(
+            row_key, row[1] if row is live or decode_end_revision(row[1]) > self.revision else None, following
+        )
 
-    def current(self, key: bytes) -> Row | None:
+    def current_version_row(self, key: bytes) -> Row | None:
         """Return the row of a key's newest version in this view, which may be a delete marker, or None."""
-        versions = self._versions_of(key)
-        stop = versions_stop(versions)
-        step = self.step(version_key(versions, self.revision), stop)
+        versions = self._versions_prefix(key)
+        stop = versions_range_end(versions)
+        step = self.next_merged_row(version_key(versions, self.revision), stop)
         if step is not None and step.value is None:
             revision = self._current_revision(versions)
-            step = self.step(version_key(versions, revision), stop) if 0 < revision <= self.revision else None
+            step = (
+                self.next_merged_row(version_key(versions, revision), stop) if 0 < revision <= self.revision else None
+            )
         while step is not None:  # loops more than once only if `trilith check` has erased a lost version
             if step.value is not None:
                 return step.row_key, step.value
-            step = self.step(step.following, stop)
+            step = self.next_merged_row(step.following, stop)
         return None
 
     def _current_revision(self, versions: bytes) -> int:
@@ -128,66 +132,71 @@ class View:
 
         If the key had no version, the result is 0 or later than the view's revision.
         """
-        if (heads := heads_after(self.rows, versions, self.revision)) is not None:
+        if (heads := find_preserved_heads(self.rows, versions, self.revision)) is not None:
             return heads.current
-        live = self.rows.first(versions, versions_stop(versions))
-        return 0 if live is None else revision_of(live[0])
+        live = self.rows.first(versions, versions_range_end(versions))
+        return 0 if live is None else revision_from_row_key(live[0])
 
-    def named(self, key: bytes, which: Which) -> Row | None:
+    def specified_version_row(self, key: bytes, which: VersionSelector) -> Row | None:
         """Return the row of the version that `which` specifies, or None. A null version cannot be specified by its
         revision."""
         if which.revision is None:
-            return self._null(key)
-        for revision in candidates(self.rows, self._versions_of(key), which):
-            if (row := self._at(key, revision)) is not None:
+            return self._null_version_row(key)
+        for revision in candidate_revisions(self.rows, self._versions_prefix(key), which):
+            if (row := self._row_at_revision(key, revision)) is not None:
                 version = _decode_version(row[1])
-                if which.names(revision, version.null, version.stored_id):
+                if which.matches(revision, version.null, version.stored_id):
                     return row
         return None
 
-    def version(self, row: Row) -> Version:
+    def decode_version(self, row: Row) -> Version:
         """Decode the version in a row, with the tags, ACL and lock that it had at the view's revision."""
         version = _decode_version(row[1])
-        return as_it_was(self.rows, row[0], version, self.revision) if self.has_former else version
+        return version_as_of(self.rows, row[0], version, self.revision) if self.has_previous_attributes else version
 
     @cached_property
-    def has_former(self) -> bool:
+    def has_previous_attributes(self) -> bool:
         """Whether the bucket has preserved attributes, so that a version's tags, ACL or lock in this view may differ
         from its row."""
-        start = bucket_key(self.bucket.space, self.bucket.bucket_id, Kind.FORMER)
-        return self._past is not None and self.rows.first(start, successor(start)) is not None
+        start = bucket_key(self.bucket.space, self.bucket.bucket_id, Kind.PREVIOUS)
+        return self._past is not None and self.rows.first(start, prefix_range_end(start)) is not None
 
-    def _versions_of(self, key: bytes) -> bytes:
-        return versions_key(self.bucket.space, self.bucket.bucket_id, key)
+    def _versions_prefix(self, key: bytes) -> bytes:
+        return versions_prefix(self.bucket.space, self.bucket.bucket_id, key)
 
-    def _at(self, key: bytes, revision: int) -> Row | None:
+    def _row_at_revision(self, key: bytes, revision: int) -> Row | None:
         if not 0 <= revision <= self.revision:
             return None
-        row_key = version_key(self._versions_of(key), revision)
-        step = self.step(row_key, row_key + b"\x00")
+        row_key = version_key(self._versions_prefix(key), revision)
+        step = self.next_merged_row(row_key, row_key + b"\x00")
         return None if step is None or step.value is None else (row_key, step.value)
 
-    def _null(self, key: bytes) -> Row | None:
+    def _null_version_row(self, key: bytes) -> Row | None:
         """Return the row of a key's null version in this view, or None.
 
-        The null version is either the current version, or is recorded in the preserved `Heads`, or is still live.
+        The null version is either the current version, or is recorded in the preserved `HeadRevisions`, or is still
+        live.
         """
-        current = self.current(key)
+        current = self.current_version_row(key)
         if current is None or _decode_version(current[1]).null:
             return current
-        versions = self._versions_of(key)
-        if self._past is not None and (heads := heads_after(self.rows, versions, self.revision)) is not None:
-            return self._at(key, heads.null)
-        if (named := self.rows.get(null_key(self.bucket.space, self.bucket.bucket_id, key))) is not None:
-            return self._at(key, _decode_revision(named))
-        live = self.rows.first(versions, versions_stop(versions))
-        return self._at(key, revision_of(live[0])) if live is not None and _decode_version(live[1]).null else None
+        versions = self._versions_prefix(key)
+        if self._past is not None and (heads := find_preserved_heads(self.rows, versions, self.revision)) is not None:
+            return self._row_at_revision(key, heads.null)
+        if (named := self.rows.get(null_version_key(self.bucket.space, self.bucket.bucket_id, key))) is not None:
+            return self._row_at_revision(key, _decode_revision(named))
+        live = self.rows.first(versions, versions_range_end(versions))
+        return (
+            self._row_at_revision(key, revision_from_row_key(live[0]))
+            if live is not None and _decode_version(live[1]).null
+            else None
+        )
 
 
-def view_of_alias(rows: Reader, space: int, name: str, present: tuple[State, int] | None = None) -> View | Failed:
+def view_of_alias(rows: Reader, space: int, name: str, current: tuple[State, int] | None = None) -> BucketView | Failed:
     """Return the view of the snapshot or point in time that the bucket alias `name` refers to.
 
-    Call this only if no bucket has that name. A command passes the cluster state and the newest revision as `present`.
+    Call this only if no bucket has that name. A command passes the cluster state and the newest revision as `current`.
 
     Returns the error NoSuchBucket if the alias is not valid. Callers without any permission get that error too, so its
     message reveals nothing about the bucket.
@@ -195,9 +204,9 @@ def view_of_alias(rows: Reader, space: int, name: str, present: tuple[State, int
     parsed = parse_alias(name)
     row = None if parsed is None else rows.get(bucket_key(space, parsed[0]))
     if parsed is None or row is None or alias_of(bucket := decode_bucket(row), parsed[1]) != name:
-        return no_bucket(name)
-    revision = revision_at(rows, bucket, parsed[1], present)
+        return no_such_bucket_error(name)
+    revision = revision_at(rows, bucket, parsed[1], current)
     if isinstance(revision, Failed):
         gone = "its snapshot does not exist" if parsed[1].revision else "its time is outside the bucket's history"
         return refused("NoSuchBucket", f"the alias {name!r} names no bucket: {gone}")
-    return View(rows, bucket, revision)
+    return BucketView(rows, bucket, revision)

@@ -9,10 +9,10 @@ from metaraft.protocol.commands.bucket_snapshots import SetHistory
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Result, refused
 from metaraft.rows.bucket_snapshots.timeline import (
-    Era,
+    HistoryEra,
     Timeline,
-    located,
-    oldest_time,
+    find_revision_at_time,
+    oldest_history_time,
     tick_key,
     timeline_key,
     timeline_of,
@@ -36,23 +36,23 @@ def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Resu
         return Done(counters.revision(bucket.space))
     if not command.history_ms and any(not pin.revision for pin in timeline_of(counters.rows, bucket).pins):
         return refused("JobConflict", "a running job reads the history; wait for it or cancel it")
-    revision, date_ms = counters.revise(bucket.space), counters.state.date_ms
-    timeline = moved_on(counters, bucket, timeline_of(counters.rows, bucket))
+    revision, date_ms = counters.next_revision(bucket.space), counters.state.date_ms
+    timeline = expire_history(counters, bucket, timeline_of(counters.rows, bucket))
     if not command.history_ms:
-        timeline = replace(_raised(timeline, revision), eras=(), floor=0, latest_ms=0)
+        timeline = replace(_raise_history_floor(timeline, revision), eras=(), floor=0, latest_ms=0)
     elif not bucket.history_ms:
-        timeline = replace(timeline, eras=(Era(revision, date_ms),), floor=revision, latest_ms=date_ms)
+        timeline = replace(timeline, eras=(HistoryEra(revision, date_ms),), floor=revision, latest_ms=date_ms)
     put_timeline(counters, bucket, timeline)
     counters.put_bucket(replace(bucket, history_ms=command.history_ms))
     return Done(revision)
 
 
-def note_time(counters: Counters, bucket: Bucket, revision: int) -> None:
+def record_change_time(counters: Counters, bucket: Bucket, revision: int) -> None:
     """Record the time of the change `revision`, in a bucket that has its history enabled.
 
     If the clock has gone back slightly, the change gets the latest time recorded so far.
     """
-    timeline = _in_era(timeline_of(counters.rows, bucket), counters.state.date_ms, revision - 1)
+    timeline = _start_era_if_clock_set_back(timeline_of(counters.rows, bucket), counters.state.date_ms, revision - 1)
     time_ms = max(timeline.latest_ms, counters.state.date_ms)
     key = tick_key(bucket, timeline.eras[-1], time_ms)
     if counters.rows.get(key) is None:
@@ -60,38 +60,38 @@ def note_time(counters: Counters, bucket: Bucket, revision: int) -> None:
         put_timeline(counters, bucket, replace(timeline, latest_ms=time_ms))
 
 
-def moved_on(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
+def expire_history(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
     """Return the timeline without the expired part of the history.
 
     The current command must already have incremented the revision.
     """
     revision = counters.revision(bucket.space)
-    timeline = _in_era(timeline, counters.state.date_ms, revision)
-    oldest_ms = oldest_time(bucket, timeline, counters.state)
+    timeline = _start_era_if_clock_set_back(timeline, counters.state.date_ms, revision)
+    oldest_ms = oldest_history_time(bucket, timeline, counters.state)
     if oldest_ms is None:
         return timeline
-    floor, _ = located(counters.rows, bucket, timeline, oldest_ms, revision)
+    floor, _ = find_revision_at_time(counters.rows, bucket, timeline, oldest_ms, revision)
     first = [era for era in timeline.eras if era.since_ms <= oldest_ms][-1]
-    eras = (Era(first.revision, oldest_ms), *(era for era in timeline.eras if era.since_ms > oldest_ms))
-    return replace(_raised(timeline, floor), eras=eras, latest_ms=max(timeline.latest_ms, oldest_ms))
+    eras = (HistoryEra(first.revision, oldest_ms), *(era for era in timeline.eras if era.since_ms > oldest_ms))
+    return replace(_raise_history_floor(timeline, floor), eras=eras, latest_ms=max(timeline.latest_ms, oldest_ms))
 
 
-def _in_era(timeline: Timeline, date_ms: int, revision: int) -> Timeline:
+def _start_era_if_clock_set_back(timeline: Timeline, date_ms: int, revision: int) -> Timeline:
     """Return the timeline, with a new era starting after `revision` if the clock has been set back.
 
     Times that occur twice then refer to the new era.
     """
-    if not timeline.is_set_back(date_ms):
+    if not timeline.is_clock_set_back(date_ms):
         return timeline
-    eras = (*(era for era in timeline.eras if era.since_ms < date_ms), Era(revision, date_ms))[-ERAS_MAX:]
-    return replace(_raised(timeline, eras[0].revision), eras=eras, latest_ms=date_ms)
+    eras = (*(era for era in timeline.eras if era.since_ms < date_ms), HistoryEra(revision, date_ms))[-ERAS_MAX:]
+    return replace(_raise_history_floor(timeline, eras[0].revision), eras=eras, latest_ms=date_ms)
 
 
-def _raised(timeline: Timeline, floor: int) -> Timeline:
-    return replace(with_sweep(timeline, timeline.floor, floor), floor=max(timeline.floor, floor))
+def _raise_history_floor(timeline: Timeline, floor: int) -> Timeline:
+    return replace(extend_sweep(timeline, timeline.floor, floor), floor=max(timeline.floor, floor))
 
 
-def with_sweep(timeline: Timeline, after: int, through: int) -> Timeline:
+def extend_sweep(timeline: Timeline, after: int, through: int) -> Timeline:
     """Return the timeline with its `sweep` extended, so that trimming examines the rows that ended in the revisions
     (after, through]."""
     if after >= through:

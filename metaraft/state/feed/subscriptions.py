@@ -12,27 +12,33 @@ from metaraft.protocol.commands.feeds import (
     SwitchFeed,
 )
 from metaraft.protocol.feed import (
-    CONFIG_BYTES_MAX,
+    SUBSCRIPTION_CONFIG_BYTES_MAX,
     SUBSCRIPTIONS_MAX,
     Feed,
-    Progress,
     Subscription,
     SubscriptionId,
+    SubscriptionProgress,
 )
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
-from metaraft.rows.feeds import find_subscription, first_change, put_subscription, subscription_key, subscriptions_of
+from metaraft.rows.feeds import (
+    find_subscription,
+    first_change_after,
+    put_subscription,
+    subscription_key,
+    subscriptions_of,
+)
 from metaraft.rows.targets import find_target
-from metaraft.state.feed.changes import feed_on
+from metaraft.state.feed.changes import get_enabled_feed
 from metaraft.state.feed.counters import Counters
 
 
 def switch_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Result:
     """Enable or disable the change feed of a bucket. The feed stays on while subscriptions or edges need it."""
     if command.on or bucket.feed:
-        feed = start_feed(counters, bucket)
+        feed = ensure_feed_enabled(counters, bucket)
         feed.switched = command.on
-        settle_feed(counters, bucket.space, feed)
+        update_feed_state(counters, bucket.space, feed)
     return Done(counters.revision(bucket.space))
 
 
@@ -42,7 +48,7 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
     before = {one.name: one for one in subscriptions_of(rows, space, bucket.bucket_id)}
     if command.replaces not in (None, {name: one.subscriber.config for name, one in before.items()}):
         return refused("RulesChanged", f"the rules of the bucket {bucket.name!r} have just been changed")
-    reason = _invalid(command)
+    reason = _invalid_subscriptions(command)
     if reason is not None:
         return refused("BadSubscription", reason)
     for subscriber in command.subscribers:
@@ -50,53 +56,53 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
             return target
     if {one.subscriber for one in before.values()} == set(command.subscribers):
         return Done(counters.revision(space))
-    feed = start_feed(counters, bucket)
-    revision = revise_subscriptions(counters, space)
+    feed = ensure_feed_enabled(counters, bucket)
+    revision = bump_subscriptions_revision(counters, space)
     for subscriber in command.subscribers:
         old = before.pop(subscriber.name, None)
         if old is None:
-            new = Subscription(bucket.bucket_id, subscriber, revision, revision, Progress(revision))
+            new = Subscription(bucket.bucket_id, subscriber, revision, revision, SubscriptionProgress(revision))
             put_subscription(rows, space, new)
         elif old.subscriber != subscriber:
-            put_subscription(rows, space, restarted(replace(old, subscriber=subscriber), revision))
+            put_subscription(rows, space, with_new_generation(replace(old, subscriber=subscriber), revision))
     for old in before.values():
         rows.delete(subscription_key(space, old.id))
-    settle_feed(counters, space, feed)
+    update_feed_state(counters, space, feed)
     return Done(revision)
 
 
-def _invalid(command: SetSubscriptions) -> str | None:
+def _invalid_subscriptions(command: SetSubscriptions) -> str | None:
     names = [one.name for one in command.subscribers]
     if len(names) > SUBSCRIPTIONS_MAX:
         return f"a bucket has at most {SUBSCRIPTIONS_MAX} subscriptions, not {len(names)}"
     if len(set(names)) < len(names):
         return "a bucket has at most one subscription for each target"
-    if (size := sum(len(one.config) for one in command.subscribers)) > CONFIG_BYTES_MAX:
-        return f"the configuration has {size} bytes; at most {CONFIG_BYTES_MAX} are allowed"
+    if (size := sum(len(one.config) for one in command.subscribers)) > SUBSCRIPTION_CONFIG_BYTES_MAX:
+        return f"the configuration has {size} bytes; at most {SUBSCRIPTION_CONFIG_BYTES_MAX} are allowed"
     return None
 
 
 def remove_subscription(counters: Counters, space: int, command: RemoveSubscription) -> Result:
     """Remove a subscription to a change feed."""
-    found = _find(counters, space, command.subscription)
+    found = _find_feed_and_subscription(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
     counters.rows.delete(subscription_key(space, command.subscription))
-    settle_feed(counters, space, found[0])
-    return Done(revise_subscriptions(counters, space))
+    update_feed_state(counters, space, found[0])
+    return Done(bump_subscriptions_revision(counters, space))
 
 
 def replay_changes(counters: Counters, space: int, command: ReplayChanges) -> Result:
     """Move the cursor of a subscription back, so that changes are delivered again."""
-    found = _find(counters, space, command.subscription)
+    found = _find_feed_and_subscription(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
     feed, subscription = found
     if command.after < feed.floor:
         return refused("CursorExpired", f"the feed of the bucket {feed.bucket!r} does not reach back that far")
     progress = replace(subscription.progress, cursor=min(subscription.progress.cursor, command.after))
-    revision = revise_subscriptions(counters, space)
-    put_subscription(counters.rows, space, restarted(replace(subscription, progress=progress), revision))
+    revision = bump_subscriptions_revision(counters, space)
+    put_subscription(counters.rows, space, with_new_generation(replace(subscription, progress=progress), revision))
     return Done(revision)
 
 
@@ -106,26 +112,28 @@ def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result
     The delivery is not restarted unless there was a gap, so it does not repeat the changes that it has finished beyond
     the new cursor.
     """
-    found = _find(counters, space, command.subscription)
+    found = _find_feed_and_subscription(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
     feed, subscription = found
     progress = subscription.progress
     cursor = max(progress.cursor, min(command.through, counters.revision(space)))
-    skipped = number_after(counters, space, feed, cursor) - number_after(counters, space, feed, progress.cursor)
+    skipped = next_change_number(counters, space, feed, cursor) - next_change_number(
+        counters, space, feed, progress.cursor
+    )
     missed = subscription.missed + max(min(skipped, 1), skipped - progress.ahead)
     subscription = replace(subscription, progress=replace(progress, cursor=cursor), missed=missed)
-    revision = revise_subscriptions(counters, space)
+    revision = bump_subscriptions_revision(counters, space)
     if subscription.gap is not None:
-        subscription = restarted(replace(subscription, gap=None), revision)
+        subscription = with_new_generation(replace(subscription, gap=None), revision)
     put_subscription(counters.rows, space, subscription)
-    settle_feed(counters, space, feed)
+    update_feed_state(counters, space, feed)
     return Done(revision)
 
 
-def report_progress(counters: Counters, space: int, command: ReportProgress) -> Result:
+def record_subscription_progress(counters: Counters, space: int, command: ReportProgress) -> Result:
     """Store the delivery progress of a subscription. A progress report never moves the cursor back."""
-    found = _find(counters, space, command.subscription)
+    found = _find_feed_and_subscription(counters, space, command.subscription)
     if isinstance(found, Failed):
         return found
     (feed, subscription), progress = found, command.progress
@@ -141,37 +149,39 @@ def report_progress(counters: Counters, space: int, command: ReportProgress) -> 
     gap = None if command.past_gap else subscription.gap
     put_subscription(counters.rows, space, replace(subscription, progress=progress, gap=gap))
     if feed.full:
-        settle_feed(counters, space, feed)
+        update_feed_state(counters, space, feed)
     return Done(counters.revision(space))
 
 
-def end_feed(counters: Counters, bucket: Bucket) -> None:
+def mark_feed_deleted(counters: Counters, bucket: Bucket) -> None:
     """Mark the change feed of a bucket as deleted. Its subscriptions still receive the remaining changes."""
     if bucket.feed:
-        feed_on(counters, bucket).state = "deleted"
-        counters.feeds.announce(bucket.space, bucket.bucket_id, counters.revise(bucket.space))
+        get_enabled_feed(counters, bucket).state = "deleted"
+        counters.feeds.mark_changed(bucket.space, bucket.bucket_id, counters.next_revision(bucket.space))
 
 
-def revise_subscriptions(counters: Counters, space: int) -> int:
+def bump_subscriptions_revision(counters: Counters, space: int) -> int:
     """Increment the revision, and record it as the latest change of subscriptions so that the steward reloads them.
     Returns the revision."""
-    revision = counters.feeds.changed_feeds(space).subscriptions = counters.revise(space)
+    revision = counters.feeds.changed_feeds(space).subscriptions = counters.next_revision(space)
     return revision
 
 
-def restarted(subscription: Subscription, generation: int) -> Subscription:
+def with_new_generation(subscription: Subscription, generation: int) -> Subscription:
     """Return the subscription with a new generation, which makes its delivery restart at the cursor."""
     return replace(subscription, generation=generation, progress=replace(subscription.progress, ahead=0, failing=0))
 
 
-def number_after(counters: Counters, space: int, feed: Feed, cursor: int) -> int:
+def next_change_number(counters: Counters, space: int, feed: Feed, cursor: int) -> int:
     """Return the sequence number of the first change after a cursor, or of the next change to be written if there is
     none."""
-    change = first_change(counters.rows, space, feed.bucket_id, cursor)
+    change = first_change_after(counters.rows, space, feed.bucket_id, cursor)
     return feed.changes if change is None else change.number
 
 
-def _find(counters: Counters, space: int, name: SubscriptionId) -> tuple[Feed, Subscription] | Failed:
+def _find_feed_and_subscription(
+    counters: Counters, space: int, name: SubscriptionId
+) -> tuple[Feed, Subscription] | Failed:
     subscription = find_subscription(counters.rows, space, name)
     if subscription is None:
         return refused("NoSuchSubscription", f"the bucket has no subscription of the target {name.name!r}")
@@ -180,36 +190,36 @@ def _find(counters: Counters, space: int, name: SubscriptionId) -> tuple[Feed, S
     return feed, subscription
 
 
-def start_feed(counters: Counters, bucket: Bucket) -> Feed:
+def ensure_feed_enabled(counters: Counters, bucket: Bucket) -> Feed:
     """Enable the change feed of a bucket, creating it if necessary, and return the feed."""
     feed = counters.feeds.get(bucket.space, bucket.bucket_id)
     feed = feed or counters.feeds.add(bucket.space, Feed(bucket.bucket_id, bucket.name, bucket.owner, bucket.region))
     if feed.state == "off":
-        _turn(counters, feed, on=True)
+        _set_feed_enabled(counters, feed, on=True)
     return feed
 
 
-def settle_feed(counters: Counters, space: int, feed: Feed) -> None:
+def update_feed_state(counters: Counters, space: int, feed: Feed) -> None:
     """Update the state of a change feed after its subscriptions or settings have changed.
 
     Clears `full` if no blocking subscription has undelivered changes, and disables the feed if nothing uses it.
     """
     subscriptions = subscriptions_of(counters.rows, space, feed.bucket_id)
     feed.full = feed.full and any(
-        one.subscriber.blocks and number_after(counters, space, feed, one.progress.cursor) < feed.changes
+        one.subscriber.blocks and next_change_number(counters, space, feed, one.progress.cursor) < feed.changes
         for one in subscriptions
     )
     if feed.state == "on" and not (feed.switched or feed.edges or subscriptions):
-        _turn(counters, feed, on=False)
+        _set_feed_enabled(counters, feed, on=False)
 
 
-def _turn(counters: Counters, feed: Feed, *, on: bool) -> None:
+def _set_feed_enabled(counters: Counters, feed: Feed, *, on: bool) -> None:
     bucket = counters.bucket(feed.bucket)
     assert bucket is not None, "the feed of a deleted bucket is never turned on or off"
     feed.state = "on" if on else "off"
-    feed.floor, feed.floor_ms = counters.revise(bucket.space), counters.state.date_ms
+    feed.floor, feed.floor_ms = counters.next_revision(bucket.space), counters.state.date_ms
     counters.put_bucket(replace(bucket, feed=on))
-    counters.feeds.announce(bucket.space, bucket.bucket_id, feed.floor)
+    counters.feeds.mark_changed(bucket.space, bucket.bucket_id, feed.floor)
     # API processes cache a bucket together with its access rules, and must reload it now: they include the request's
     # origin in a command only if the bucket's feed is on.
-    counters.revise_access()
+    counters.bump_access_revision()

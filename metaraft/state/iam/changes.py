@@ -13,20 +13,20 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBu
 from metaraft.protocol.commands.edges import RemoveEdge, SetCaching
 from metaraft.protocol.commands.feeds import SetSubscriptions, SwitchFeed
 from metaraft.protocol.commands.jobs import StartJob
-from metaraft.protocol.commands.quotas import SetRates
+from metaraft.protocol.commands.quotas import SetRateLimits
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.iam.changes import (
     Subjects,
+    access_key_subject,
     bucket_subject,
     edge_subject,
     entity_subject,
-    key_subject,
     named_key_subject,
     user_subject,
 )
 from metaraft.protocol.iam.model import AccessKey, Entity
 from metaraft.protocol.named_keys import NamedKey
-from metaraft.rows.access import entity_of
+from metaraft.rows.access import entity_reference
 
 
 # Not typed as the union of all commands, which mypy takes seconds to narrow.
@@ -43,12 +43,12 @@ def changed_subjects(command: Command[object]) -> Subjects:
             return (bucket_subject(name),)
         case StartJob(new_bucket=CreateBucket(name=name)):
             return (bucket_subject(name),)
-        case SetRates(kind=kind, name=name):
+        case SetRateLimits(kind=kind, name=name):
             return (bucket_subject(name) if kind == "bucket" else user_subject(name),)
         case RemoveEdge(name=name):
             return (edge_subject(name),)
         case access.AddUser(user=user, key=key):
-            return user_subject(user.name), key_subject(key.access_key)
+            return user_subject(user.name), access_key_subject(key.access_key)
         case access.RemoveUser(name=name) | access.JoinAccount(name=name) | access.SetMembership(user=name):
             return (user_subject(name),)
         case (
@@ -56,7 +56,7 @@ def changed_subjects(command: Command[object]) -> Subjects:
             | access.RemoveAccessKey(access_key=name)
             | access.ChangeAccessKey(access_key=name)
         ):
-            return (key_subject(name),)
+            return (access_key_subject(name),)
         case (
             named_keys.AddNamedKey(name=name)
             | named_keys.ChangeNamedKey(name=name)
@@ -78,7 +78,7 @@ def _changed_entities(command: Command[object]) -> tuple[Entity, ...]:
             | access.CreatePolicy(policy=new)
             | access.CreateProfile(profile=new)
         ):
-            return (entity_of(new),)
+            return (entity_reference(new),)
         case access.RenameEntity(entity=entity, name=str(name)):
             return entity, Entity(entity.kind, entity.account, name)
         case (

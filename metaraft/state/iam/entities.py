@@ -26,8 +26,8 @@ from metaraft.protocol.iam.model import (
     ACCOUNT_POLICIES_MAX,
     ACCOUNT_PROFILES_MAX,
     ACCOUNT_ROLES_MAX,
+    CASE_INSENSITIVE_LEVEL,
     DESCRIPTION_CHARACTERS_MAX,
-    IGNORED_CASE_LEVEL,
     NAME_CHARACTERS_MAX,
     SESSION_S_MAX,
     SESSION_S_MIN,
@@ -39,47 +39,47 @@ from metaraft.protocol.iam.model import (
     ManagedPolicy,
     Role,
     User,
-    tag_keys_meant,
+    matching_tag_keys,
 )
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     NAME_BYTES_MAX,
     AnyEntity,
     account_counts,
-    document_key,
     entity_by_id,
     entity_key,
-    entity_of,
+    entity_name_key,
+    entity_reference,
     id_of,
-    inline_key,
+    inline_policies_prefix,
+    instance_profiles_of,
     kind_of,
-    members_key,
-    name_key,
-    profiles_of,
+    members_prefix,
+    policy_document_key,
 )
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import successor, user_key
-from metaraft.state.iam.access_keys import keys_of
-from metaraft.state.iam.documents import invalid_document, invalid_policy
-from metaraft.state.iam.policies import add_version, release_policies
-from metaraft.state.iam.users import account_in_use, drop_user, rename_user
+from metaraft.rows.schema import prefix_range_end, user_key
+from metaraft.state.iam.access_keys import list_access_keys
+from metaraft.state.iam.documents import invalid_documents_size, invalid_policy_size
+from metaraft.state.iam.policies import add_policy_version, remove_identity_policies
+from metaraft.state.iam.users import check_account_empty, delete_user_rows, rename_user
 from metaraft.state.iam.writer import (
     Writer,
-    changed,
-    count_entity,
-    find,
+    done_with_access_change,
+    done_without_change,
+    find_conflicting_names,
     invalid_account,
     invalid_name,
     invalid_path,
     invalid_tags,
     invalid_text,
-    namesakes,
+    lookup_entity,
     no_such_entity,
     put_entity,
-    unchanged,
+    update_entity_count,
 )
 
-_ACCOUNT_MAX = {
+_ENTITIES_PER_ACCOUNT_MAX = {
     "group": ACCOUNT_GROUPS_MAX,
     "role": ACCOUNT_ROLES_MAX,
     "policy": ACCOUNT_POLICIES_MAX,
@@ -90,7 +90,7 @@ _ACCOUNT_MAX = {
 # ---- creating
 
 
-def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> Failed | None:
+def _check_new_entity(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> Failed | None:
     """Return the error that prevents the creation of an IAM entity, or None if it can be created."""
     kind = kind_of(entity)
     reason = (
@@ -101,19 +101,19 @@ def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy | Instance
     )
     if reason is not None:
         return refused("BadEntity", reason)
-    if taken := namesakes(writer, entity):
+    if taken := find_conflicting_names(writer, entity):
         return refused("EntityAlreadyExists", f"there is a {kind} {taken[0]!r} in this account already")
     if entity_by_id(writer.rows, kind, id_of(entity)) is not None:
         return refused("EntityAlreadyExists", f"there is a {kind} with the id {id_of(entity)!r} already")
     count = getattr(account_counts(writer.rows, entity.account), kind)
-    if count >= _ACCOUNT_MAX[kind]:
+    if count >= _ENTITIES_PER_ACCOUNT_MAX[kind]:
         return refused("LimitExceeded", f"the account has {count} entities of the kind {kind}, which is the limit")
     return None
 
 
-def _insert(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> None:
-    writer.rows.insert(name_key(entity_of(entity)), encode_row(id_of(entity)))
-    count_entity(writer, kind_of(entity), entity.account, 1)
+def _insert_entity(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> None:
+    writer.rows.insert(entity_name_key(entity_reference(entity)), encode_row(id_of(entity)))
+    update_entity_count(writer, kind_of(entity), entity.account, 1)
     put_entity(writer, entity)
 
 
@@ -122,11 +122,11 @@ def create_group(writer: Writer, space: int, command: CreateGroup) -> Result:
     group = command.group
     if group.attached:
         return refused("BadEntity", "a new group has no policies")
-    failed = _uncreatable(writer, group)
+    failed = _check_new_entity(writer, group)
     if failed is not None:
         return failed
-    _insert(writer, msgspec.structs.replace(group, created_ms=writer.state.date_ms))
-    return changed(writer, space)
+    _insert_entity(writer, msgspec.structs.replace(group, created_ms=writer.state.date_ms))
+    return done_with_access_change(writer, space)
 
 
 def create_role(writer: Writer, space: int, command: CreateRole) -> Result:
@@ -134,11 +134,11 @@ def create_role(writer: Writer, space: int, command: CreateRole) -> Result:
     role = command.role
     if role.attached or role.boundary:
         return refused("BadEntity", "a new role has no policies")
-    failed = _uncreatable(writer, role) or _invalid_role(role) or invalid_tags(role.tags)
+    failed = _check_new_entity(writer, role) or _invalid_role(role) or invalid_tags(role.tags)
     if failed is not None:
         return failed
-    _insert(writer, msgspec.structs.replace(role, created_ms=writer.state.date_ms))
-    return changed(writer, space)
+    _insert_entity(writer, msgspec.structs.replace(role, created_ms=writer.state.date_ms))
+    return done_with_access_change(writer, space)
 
 
 def _invalid_role(role: Role) -> Failed | None:
@@ -147,20 +147,20 @@ def _invalid_role(role: Role) -> Failed | None:
         reason = f"a role's longest session has {SESSION_S_MIN} to {SESSION_S_MAX} seconds, not {role.session_s_max}"
     if reason is not None:
         return refused("BadEntity", reason)
-    reason = invalid_document((role.trust_policy,), TRUST_POLICY_CHARACTERS_MAX)
+    reason = invalid_documents_size((role.trust_policy,), TRUST_POLICY_CHARACTERS_MAX)
     return None if reason is None else refused("LimitExceeded", reason)
 
 
 def create_policy(writer: Writer, space: int, command: CreatePolicy) -> Result:
     """Create a managed policy with a first version."""
     given = command.policy
-    failed = _uncreatable(writer, given) or invalid_tags(given.tags)
+    failed = _check_new_entity(writer, given) or invalid_tags(given.tags)
     if failed is not None:
         return failed
     reason = invalid_text("a description", given.description, DESCRIPTION_CHARACTERS_MAX)
     if reason is not None:
         return refused("BadEntity", reason)
-    reason = invalid_policy(command.document, writer.state.level)
+    reason = invalid_policy_size(command.document, writer.state.level)
     if reason is not None:
         return refused("LimitExceeded", reason)
     policy = ManagedPolicy(
@@ -173,9 +173,9 @@ def create_policy(writer: Writer, space: int, command: CreatePolicy) -> Result:
         newest=0,
         tags=given.tags,
     )
-    _insert(writer, policy)
-    add_version(writer, policy, command.document, default=True)
-    return changed(writer, space)
+    _insert_entity(writer, policy)
+    add_policy_version(writer, policy, command.document, default=True)
+    return done_with_access_change(writer, space)
 
 
 def create_profile(writer: Writer, space: int, command: CreateProfile) -> Result:
@@ -183,11 +183,11 @@ def create_profile(writer: Writer, space: int, command: CreateProfile) -> Result
     profile = command.profile
     if profile.role:
         return refused("BadEntity", "a new instance profile has no role")
-    failed = _uncreatable(writer, profile) or invalid_tags(profile.tags)
+    failed = _check_new_entity(writer, profile) or invalid_tags(profile.tags)
     if failed is not None:
         return failed
-    _insert(writer, msgspec.structs.replace(profile, created_ms=writer.state.date_ms))
-    return changed(writer, space)
+    _insert_entity(writer, msgspec.structs.replace(profile, created_ms=writer.state.date_ms))
+    return done_with_access_change(writer, space)
 
 
 # ---- deleting
@@ -195,30 +195,30 @@ def create_profile(writer: Writer, space: int, command: CreateProfile) -> Result
 
 def delete_entity(writer: Writer, space: int, command: DeleteEntity) -> Result:
     """Delete a user, group, role or managed policy that is not in use."""
-    entity = find(writer, command.entity)
+    entity = lookup_entity(writer, command.entity)
     if entity is None:
         return no_such_entity(command.entity)
-    use = _use_of(writer, entity)
+    use = _describe_entity_use(writer, entity)
     if use is not None:
         return refused("DeleteConflict", f"the {command.entity.kind} {entity.name!r} {use}")
     if isinstance(entity, User):
-        failed = account_in_use(writer, entity)
+        failed = check_account_empty(writer, entity)
         if failed is not None:
             return failed
-        release_policies(writer, entity)
-        drop_user(writer, entity)
-        return changed(writer, space)
+        remove_identity_policies(writer, entity)
+        delete_user_rows(writer, entity)
+        return done_with_access_change(writer, space)
     if isinstance(entity, ManagedPolicy):
-        writer.rows.delete(document_key(entity.policy_id, entity.default))
+        writer.rows.delete(policy_document_key(entity.policy_id, entity.default))
     elif not isinstance(entity, InstanceProfile):
-        release_policies(writer, entity)
-    writer.rows.delete(name_key(entity_of(entity)))
+        remove_identity_policies(writer, entity)
+    writer.rows.delete(entity_name_key(entity_reference(entity)))
     writer.rows.delete(entity_key(kind_of(entity), id_of(entity)))
-    count_entity(writer, kind_of(entity), entity.account, -1)
-    return changed(writer, space)
+    update_entity_count(writer, kind_of(entity), entity.account, -1)
+    return done_with_access_change(writer, space)
 
 
-def _use_of(writer: Writer, entity: AnyEntity) -> str | None:
+def _describe_entity_use(writer: Writer, entity: AnyEntity) -> str | None:
     """Return a phrase that says how an entity is still in use, such as "has users", or None if it can be deleted."""
     if isinstance(entity, ManagedPolicy):
         if entity.attachments or entity.boundaries:
@@ -228,19 +228,19 @@ def _use_of(writer: Writer, entity: AnyEntity) -> str | None:
         return "has a role" if entity.role else None
     if entity.attached:
         return "has attached policies"
-    if _any(writer, inline_key(entity)):
+    if _has_rows_with_prefix(writer, inline_policies_prefix(entity)):
         return "has inline policies"
-    if isinstance(entity, Group) and _any(writer, members_key(entity.group_id)):
+    if isinstance(entity, Group) and _has_rows_with_prefix(writer, members_prefix(entity.group_id)):
         return "has users"
-    if isinstance(entity, Role) and next(profiles_of(writer.rows, entity), None) is not None:
+    if isinstance(entity, Role) and next(instance_profiles_of(writer.rows, entity), None) is not None:
         return "is in an instance profile"
     if isinstance(entity, User) and entity.groups:
         return "is in groups"
-    return "has access keys" if isinstance(entity, User) and keys_of(writer, entity.name) else None
+    return "has access keys" if isinstance(entity, User) and list_access_keys(writer, entity.name) else None
 
 
-def _any(writer: Writer, start: bytes) -> bool:
-    return writer.rows.first(start, successor(start)) is not None
+def _has_rows_with_prefix(writer: Writer, start: bytes) -> bool:
+    return writer.rows.first(start, prefix_range_end(start)) is not None
 
 
 # ---- changing
@@ -248,7 +248,7 @@ def _any(writer: Writer, start: bytes) -> bool:
 
 def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
     """Change the name or path of a user or group."""
-    entity = find(writer, command.entity)
+    entity = lookup_entity(writer, command.entity)
     if entity is None:
         return no_such_entity(command.entity)
     if not isinstance(entity, User | Group):
@@ -261,26 +261,28 @@ def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
         return refused("BadEntity", reason)
     renamed = msgspec.structs.replace(entity, name=name, path=path)
     if renamed == entity:
-        return unchanged(writer, space)
-    place = user_key(name) if isinstance(entity, User) else name_key(entity_of(renamed))
-    if name != entity.name and (writer.rows.get(place) is not None or {*namesakes(writer, renamed)} - {entity.name}):
+        return done_without_change(writer, space)
+    new_row_key = user_key(name) if isinstance(entity, User) else entity_name_key(entity_reference(renamed))
+    if name != entity.name and (
+        writer.rows.get(new_row_key) is not None or {*find_conflicting_names(writer, renamed)} - {entity.name}
+    ):
         return refused("EntityAlreadyExists", f"there is a {kind} {name!r} already")
     if isinstance(entity, User):
         rename_user(writer, entity, name, path)
-        return changed(writer, space)
+        return done_with_access_change(writer, space)
     if name != entity.name:
-        writer.rows.delete(name_key(entity_of(entity)))
-        writer.rows.insert(place, encode_row(entity.group_id))
+        writer.rows.delete(entity_name_key(entity_reference(entity)))
+        writer.rows.insert(new_row_key, encode_row(entity.group_id))
     put_entity(writer, renamed)
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
 def change_role(writer: Writer, space: int, command: ChangeRole) -> Result:
     """Change the trust policy, description or maximum session duration of a role."""
-    place = Entity("role", command.account, command.name)
-    role = find(writer, place)
+    role_entity = Entity("role", command.account, command.name)
+    role = lookup_entity(writer, role_entity)
     if not isinstance(role, Role):
-        return no_such_entity(place)
+        return no_such_entity(role_entity)
     names = ("trust_policy", "description", "session_s_max")
     values = {name: getattr(command, name) for name in names if getattr(command, name) is not None}
     after = msgspec.structs.replace(role, **values)
@@ -288,43 +290,43 @@ def change_role(writer: Writer, space: int, command: ChangeRole) -> Result:
     if failed is not None:
         return failed
     if after == role:
-        return unchanged(writer, space)
+        return done_without_change(writer, space)
     put_entity(writer, after)
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
 def tag_entity(writer: Writer, space: int, command: TagEntity) -> Result:
     """Change the tags of a user, role, managed policy or instance profile."""
-    entity = find(writer, command.entity)
+    entity = lookup_entity(writer, command.entity)
     if entity is None:
         return no_such_entity(command.entity)
     if isinstance(entity, Group):
         return refused("BadEntity", "a group has no tags")
     removed = {*command.removed}
-    if isinstance(entity, User | Role) and writer.state.level >= IGNORED_CASE_LEVEL:
-        removed |= tag_keys_meant(entity.tags, (*command.removed, *command.tags)) - command.tags.keys()
+    if isinstance(entity, User | Role) and writer.state.level >= CASE_INSENSITIVE_LEVEL:
+        removed |= matching_tag_keys(entity.tags, (*command.removed, *command.tags)) - command.tags.keys()
     kept = {name: value for name, value in entity.tags.items() if name not in removed}
     tags = kept | command.tags
     failed = invalid_tags(tags)
     if failed is not None:
         return failed
     if tags == entity.tags:
-        return unchanged(writer, space)
+        return done_without_change(writer, space)
     put_entity(writer, msgspec.structs.replace(entity, tags=tags))
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
-def set_membership(writer: Writer, space: int, command: SetMembership) -> Result:
+def set_group_membership(writer: Writer, space: int, command: SetMembership) -> Result:
     """Add a user to a group, or remove the user from the group."""
-    group = find(writer, Entity("group", command.account, command.group))
+    group = lookup_entity(writer, Entity("group", command.account, command.group))
     if not isinstance(group, Group):
         return no_such_entity(Entity("group", command.account, command.group))
-    user = find(writer, Entity("user", group.account, command.user))
+    user = lookup_entity(writer, Entity("user", group.account, command.user))
     if not isinstance(user, User):
         return no_such_entity(Entity("user", command.account, command.user))
-    row_key = members_key(group.group_id) + user.canonical_id.encode()
+    row_key = members_prefix(group.group_id) + user.canonical_id.encode()
     if command.member and group.group_id in user.groups:
-        return unchanged(writer, space)
+        return done_without_change(writer, space)
     if command.member:
         if len(user.groups) >= USER_GROUPS_MAX:
             return refused(
@@ -338,18 +340,18 @@ def set_membership(writer: Writer, space: int, command: SetMembership) -> Result
         writer.rows.delete(row_key)
         groups = tuple(one for one in user.groups if one != group.group_id)
     put_entity(writer, msgspec.structs.replace(user, groups=groups))
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
 def set_profile_role(writer: Writer, space: int, command: SetProfileRole) -> Result:
     """Add a role to an instance profile, or remove the role from the profile."""
-    profile = find(writer, command.profile)
+    profile = lookup_entity(writer, command.profile)
     if not isinstance(profile, InstanceProfile):
         return no_such_entity(command.profile)
-    role = find(writer, Entity("role", profile.account, command.role))
+    role = lookup_entity(writer, Entity("role", profile.account, command.role))
     if not isinstance(role, Role):
         return no_such_entity(Entity("role", profile.account, command.role))
-    row_key = members_key(role.role_id) + profile.profile_id.encode()
+    row_key = members_prefix(role.role_id) + profile.profile_id.encode()
     if command.member:
         if profile.role:
             return refused("LimitExceeded", f"the instance profile {profile.name!r} has a role, and can have only one")
@@ -359,4 +361,4 @@ def set_profile_role(writer: Writer, space: int, command: SetProfileRole) -> Res
     else:
         writer.rows.delete(row_key)
     put_entity(writer, msgspec.structs.replace(profile, role=role.name if command.member else ""))
-    return changed(writer, space)
+    return done_with_access_change(writer, space)

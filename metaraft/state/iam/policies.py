@@ -31,16 +31,24 @@ from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     Identity,
     account_of,
-    document_key,
-    inline_key,
     inline_policies,
+    inline_policies_prefix,
     kind_of,
     policy_by_id,
-    use_key,
+    policy_document_key,
+    policy_use_key,
 )
-from metaraft.rows.spellings import stored_name
-from metaraft.state.iam.documents import invalid_document, invalid_policy
-from metaraft.state.iam.writer import Writer, changed, find, invalid_name, no_such_entity, put_entity, unchanged
+from metaraft.rows.spellings import resolve_stored_name
+from metaraft.state.iam.documents import invalid_documents_size, invalid_policy_size
+from metaraft.state.iam.writer import (
+    Writer,
+    done_with_access_change,
+    done_without_change,
+    invalid_name,
+    lookup_entity,
+    no_such_entity,
+    put_entity,
+)
 
 INLINE_POLICIES_MAX = 100
 """The maximum number of inline policies of one user, group or role. One command may have to delete them all."""
@@ -53,7 +61,7 @@ def find_identity(writer: Writer, entity: Entity) -> Identity | Failed:
 
     Returns the error NoSuchEntity if it does not exist, and BadEntity if it is of a kind that cannot have policies.
     """
-    found = find(writer, entity)
+    found = lookup_entity(writer, entity)
     if isinstance(found, ManagedPolicy | InstanceProfile):
         return refused("BadEntity", f"a {entity.kind} has no policies")
     return found or no_such_entity(entity)
@@ -61,11 +69,11 @@ def find_identity(writer: Writer, entity: Entity) -> Identity | Failed:
 
 def find_policy(writer: Writer, entity: Entity) -> ManagedPolicy | Failed:
     """Return the managed policy that `entity` refers to, or the error NoSuchEntity if it does not exist."""
-    found = find(writer, entity)
+    found = lookup_entity(writer, entity)
     return found if isinstance(found, ManagedPolicy) else no_such_entity(entity)
 
 
-def _usable_policy(writer: Writer, identity: Identity, entity: Entity) -> ManagedPolicy | Failed:
+def _find_attachable_policy(writer: Writer, identity: Identity, entity: Entity) -> ManagedPolicy | Failed:
     """Return a managed policy that can be attached to an identity.
 
     Returns the error NoSuchEntity if the policy does not exist, or belongs neither to the identity's account nor to
@@ -79,10 +87,12 @@ def _usable_policy(writer: Writer, identity: Identity, entity: Entity) -> Manage
 # ---- uses
 
 
-def _use(writer: Writer, identity: Identity, policy: ManagedPolicy, change: int, *, boundary: bool = False) -> None:
+def _update_policy_use(
+    writer: Writer, identity: Identity, policy: ManagedPolicy, change: int, *, boundary: bool = False
+) -> None:
     """Record that an identity starts (`change` 1) or stops (-1) using a policy, as an attachment or as its
     `boundary`."""
-    row_key = use_key(policy.policy_id, identity, boundary=boundary)
+    row_key = policy_use_key(policy.policy_id, identity, boundary=boundary)
     if change > 0:
         writer.rows.insert(row_key, b"")
     else:
@@ -96,53 +106,53 @@ def attach_policy(writer: Writer, space: int, command: AttachPolicy) -> Result:
     identity = find_identity(writer, command.entity)
     if isinstance(identity, Failed):
         return identity
-    policy = _usable_policy(writer, identity, command.policy)
+    policy = _find_attachable_policy(writer, identity, command.policy)
     if isinstance(policy, Failed):
         return policy
     before = identity.attached
     if command.attached and policy.policy_id in before:
-        return unchanged(writer, space)
+        return done_without_change(writer, space)
     if not command.attached and policy.policy_id not in before:
         return refused("NoSuchEntity", f"the policy {policy.name!r} is not attached to {identity.name!r}")
     if command.attached and len(before) >= ATTACHED_POLICIES_MAX:
         return refused("LimitExceeded", f"{identity.name!r} has {len(before)} attached policies, which is the limit")
     after = (*before, policy.policy_id) if command.attached else tuple(one for one in before if one != policy.policy_id)
     put_entity(writer, msgspec.structs.replace(identity, attached=after))
-    _use(writer, identity, policy, 1 if command.attached else -1)
-    return changed(writer, space)
+    _update_policy_use(writer, identity, policy, 1 if command.attached else -1)
+    return done_with_access_change(writer, space)
 
 
-def set_boundary(writer: Writer, space: int, command: SetBoundary) -> Result:
+def set_permissions_boundary(writer: Writer, space: int, command: SetBoundary) -> Result:
     """Replace or remove the permissions boundary of a user or role."""
     identity = find_identity(writer, command.entity)
     if isinstance(identity, Failed):
         return identity
     if isinstance(identity, Group):
         return refused("BadEntity", "a group has no permissions boundary")
-    policy = None if command.policy is None else _usable_policy(writer, identity, command.policy)
+    policy = None if command.policy is None else _find_attachable_policy(writer, identity, command.policy)
     if isinstance(policy, Failed):
         return policy
     if policy is None and not identity.boundary:
         return refused("NoSuchEntity", f"{identity.name!r} has no permissions boundary")
     after = "" if policy is None else policy.policy_id
     if after == identity.boundary:
-        return unchanged(writer, space)
+        return done_without_change(writer, space)
     if identity.boundary:
-        _use(writer, identity, policy_by_id(writer.rows, identity.boundary), -1, boundary=True)
+        _update_policy_use(writer, identity, policy_by_id(writer.rows, identity.boundary), -1, boundary=True)
     if policy is not None:
-        _use(writer, identity, policy, 1, boundary=True)
+        _update_policy_use(writer, identity, policy, 1, boundary=True)
     put_entity(writer, msgspec.structs.replace(identity, boundary=after))
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
-def release_policies(writer: Writer, identity: Identity) -> None:
+def remove_identity_policies(writer: Writer, identity: Identity) -> None:
     """Detach the policies of an identity that is being deleted, remove its permissions boundary, and delete its inline
     policies."""
     for policy_id in identity.attached:
-        _use(writer, identity, policy_by_id(writer.rows, policy_id), -1)
+        _update_policy_use(writer, identity, policy_by_id(writer.rows, policy_id), -1)
     if not isinstance(identity, Group) and identity.boundary:
-        _use(writer, identity, policy_by_id(writer.rows, identity.boundary), -1, boundary=True)
-    start = inline_key(identity)
+        _update_policy_use(writer, identity, policy_by_id(writer.rows, identity.boundary), -1, boundary=True)
+    start = inline_policies_prefix(identity)
     for name in [name for name, _ in inline_policies(writer.rows, identity)]:
         writer.rows.delete(start + name.encode())
 
@@ -159,25 +169,25 @@ def set_inline_policy(writer: Writer, space: int, command: SetInlinePolicy) -> R
     if reason is not None:
         return refused("BadEntity", reason)
     documents = dict(inline_policies(writer.rows, identity))
-    name = stored_name(writer.rows, inline_key(identity), command.name, writer.state.level)
+    name = resolve_stored_name(writer.rows, inline_policies_prefix(identity), command.name, writer.state.level)
     before = documents.pop(name, None)
-    row_key = inline_key(identity) + name.encode()
+    row_key = inline_policies_prefix(identity) + name.encode()
     if command.document is None:
         if before is None:
             return refused("NoSuchEntity", f"{identity.name!r} has no inline policy {command.name!r}")
         writer.rows.delete(row_key)
-        return changed(writer, space)
+        return done_with_access_change(writer, space)
     if before == command.document:
-        return unchanged(writer, space)
+        return done_without_change(writer, space)
     if len(documents) >= INLINE_POLICIES_MAX:
         return refused(
             "LimitExceeded", f"{identity.name!r} has {INLINE_POLICIES_MAX} inline policies, which is the limit"
         )
-    reason = invalid_document((*documents.values(), command.document), INLINE_CHARACTERS_MAX[kind_of(identity)])
+    reason = invalid_documents_size((*documents.values(), command.document), INLINE_CHARACTERS_MAX[kind_of(identity)])
     if reason is not None:
         return refused("LimitExceeded", reason)
     writer.rows.put(row_key, command.document.encode())
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
 # ---- versions
@@ -192,17 +202,17 @@ def create_policy_version(writer: Writer, space: int, command: CreatePolicyVersi
         return refused(
             "LimitExceeded", f"the policy {policy.name!r} has {POLICY_VERSIONS_MAX} versions; delete one first"
         )
-    reason = invalid_policy(command.document, writer.state.level)
+    reason = invalid_policy_size(command.document, writer.state.level)
     if reason is not None:
         return refused("LimitExceeded", reason)
-    add_version(writer, policy, command.document, default=command.default)
-    return changed(writer, space)
+    add_policy_version(writer, policy, command.document, default=command.default)
+    return done_with_access_change(writer, space)
 
 
-def add_version(writer: Writer, policy: ManagedPolicy, document: str, *, default: bool) -> None:
+def add_policy_version(writer: Writer, policy: ManagedPolicy, document: str, *, default: bool) -> None:
     """Add a version to a policy, and write the policy's row."""
     now, number = writer.state.date_ms, policy.newest + 1
-    writer.rows.insert(document_key(policy.policy_id, number), document.encode())
+    writer.rows.insert(policy_document_key(policy.policy_id, number), document.encode())
     after = msgspec.structs.replace(
         policy,
         changed_ms=now,
@@ -224,12 +234,12 @@ def change_policy_version(writer: Writer, space: int, command: ChangePolicyVersi
     if default and command.delete:
         return refused("DeleteConflict", f"the version {command.number} is the default one of {policy.name!r}")
     if default:
-        return unchanged(writer, space)
+        return done_without_change(writer, space)
     if command.delete:
-        writer.rows.delete(document_key(policy.policy_id, command.number))
+        writer.rows.delete(policy_document_key(policy.policy_id, command.number))
         left = tuple(version for version in policy.versions if version.number != command.number)
         policy = msgspec.structs.replace(policy, versions=left)
     else:
         policy = msgspec.structs.replace(policy, default=command.number)
     put_entity(writer, msgspec.structs.replace(policy, changed_ms=writer.state.date_ms))
-    return changed(writer, space)
+    return done_with_access_change(writer, space)

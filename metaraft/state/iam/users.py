@@ -14,26 +14,32 @@ from metaraft.rows.access import (
     NAME_BYTES_MAX,
     AccountCounts,
     account_counts,
-    entity_of,
-    members_key,
-    name_key,
+    entity_name_key,
+    entity_reference,
+    members_prefix,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import user_email_key, user_id_key, user_key
-from metaraft.state.iam.access_keys import drop_keys, insert_key, invalid_key, move_keys, taken_key
-from metaraft.state.iam.policies import release_policies
+from metaraft.state.iam.access_keys import (
+    check_access_key_unused,
+    delete_user_access_keys,
+    insert_access_key,
+    invalid_access_key,
+    reassign_access_keys,
+)
+from metaraft.state.iam.policies import remove_identity_policies
 from metaraft.state.iam.writer import (
     Writer,
-    changed,
-    count_entity,
-    find,
+    done_with_access_change,
+    find_conflicting_names,
     invalid_account,
     invalid_name,
     invalid_path,
     invalid_tags,
-    namesakes,
+    lookup_entity,
     put_entity,
+    update_entity_count,
 )
 
 USERS_MAX = 10_000
@@ -44,7 +50,7 @@ DISPLAY_NAME_BYTES_MAX = 256
 EMAIL_BYTES_MAX = 254
 """The maximum length of an email address. RFC 5321, 4.5.3.1.3, allows 256 octets including the angle brackets."""
 
-_CODES_OF_IAM = {"UserExists": "EntityAlreadyExists", "BadUser": "BadEntity", "TooManyUsers": "LimitExceeded"}
+_IAM_ERROR_CODES = {"UserExists": "EntityAlreadyExists", "BadUser": "BadEntity", "TooManyUsers": "LimitExceeded"}
 
 
 def _invalid_user(writer: Writer, user: User) -> str | None:
@@ -63,28 +69,28 @@ def _invalid_user(writer: Writer, user: User) -> str | None:
 def add_user(writer: Writer, space: int, command: AddUser) -> Result:
     """Create a user with its first access key."""
     user, key = command.user, command.key
-    reason = _invalid_user(writer, user) or invalid_key(key, writer.state.level)
+    reason = _invalid_user(writer, user) or invalid_access_key(key, writer.state.level)
     if reason is None and key.user != user.name:
         reason = f"the key is of the user {key.user!r}, not {user.name!r}"
-    failed = _refusal(writer, user, reason) or taken_key(writer, key) or _too_many(writer)
+    failed = _check_new_user(writer, user, reason) or check_access_key_unused(writer, key) or _check_user_limit(writer)
     if failed is not None:
         return failed
     _insert_user(writer, user)
-    insert_key(writer, key)
-    return changed(writer, space)
+    insert_access_key(writer, key)
+    return done_with_access_change(writer, space)
 
 
 def create_user(writer: Writer, space: int, command: CreateUser) -> Result:
     """Create a user without access keys."""
     user = command.user
-    failed = _refusal(writer, user, _invalid_user(writer, user)) or _too_many(writer)
+    failed = _check_new_user(writer, user, _invalid_user(writer, user)) or _check_user_limit(writer)
     if failed is not None:
-        return msgspec.structs.replace(failed, code=_CODES_OF_IAM.get(failed.code, failed.code))
+        return msgspec.structs.replace(failed, code=_IAM_ERROR_CODES.get(failed.code, failed.code))
     _insert_user(writer, user)
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
-def _refusal(writer: Writer, user: User, reason: str | None) -> Failed | None:
+def _check_new_user(writer: Writer, user: User, reason: str | None) -> Failed | None:
     """Return the error that prevents adding a user, or None.
 
     `reason` describes an invalid value that the caller has already found, if any.
@@ -94,7 +100,7 @@ def _refusal(writer: Writer, user: User, reason: str | None) -> Failed | None:
     rows = writer.rows
     if rows.get(user_key(user.name)) is not None:
         return refused("UserExists", f"there is a user {user.name!r} already")
-    if user.account and (taken := namesakes(writer, user)):
+    if user.account and (taken := find_conflicting_names(writer, user)):
         return refused("UserExists", f"there is a user {taken[0]!r} already")
     if rows.get(user_id_key(user.canonical_id)) is not None:
         return refused("UserExists", f"the canonical id {user.canonical_id!r} is or was another user's")
@@ -103,7 +109,7 @@ def _refusal(writer: Writer, user: User, reason: str | None) -> Failed | None:
     return invalid_tags(user.tags)
 
 
-def _too_many(writer: Writer) -> Failed | None:
+def _check_user_limit(writer: Writer) -> Failed | None:
     users = writer.state.users
     if users < USERS_MAX:
         return None
@@ -116,27 +122,27 @@ def _insert_user(writer: Writer, user: User) -> None:
     if user.email:
         writer.rows.insert(user_email_key(user.email), encode_row(user.name))
     if user.account:
-        writer.rows.insert(name_key(entity_of(user)), encode_row(user.canonical_id))
-        count_entity(writer, "user", user.account, 1)
+        writer.rows.insert(entity_name_key(entity_reference(user)), encode_row(user.canonical_id))
+        update_entity_count(writer, "user", user.account, 1)
     writer.state.users += 1
 
 
 def remove_user(writer: Writer, space: int, command: RemoveUser) -> Result:
     """Delete a user with its access keys, memberships and policies."""
-    user = find(writer, Entity("user", "", command.name))
+    user = lookup_entity(writer, Entity("user", "", command.name))
     if not isinstance(user, User):
         return refused("NoSuchUser", f"there is no user {command.name!r}")
-    failed = account_in_use(writer, user)
+    failed = check_account_empty(writer, user)
     if failed is not None:
         return failed
-    drop_keys(writer, user.name)
-    _drop_all_but_keys(writer, space, user)
-    return changed(writer, space)
+    delete_user_access_keys(writer, user.name)
+    _delete_user_except_keys(writer, space, user)
+    return done_with_access_change(writer, space)
 
 
 def join_account(writer: Writer, space: int, command: JoinAccount) -> Result:
     """Turn a root user into an IAM user of another account."""
-    old = find(writer, Entity("user", "", command.name))
+    old = lookup_entity(writer, Entity("user", "", command.name))
     if not isinstance(old, User):
         return refused("NoSuchUser", f"there is no user {command.name!r}")
     if old.account or command.account in ("", old.canonical_id, command.canonical_id):
@@ -144,27 +150,27 @@ def join_account(writer: Writer, space: int, command: JoinAccount) -> Result:
     new = User(old.name, command.canonical_id, old.display_name, old.email, account=command.account, rates=old.rates)
     if reason := _invalid_user(writer, new):
         return refused("BadUser", reason)
-    if taken := namesakes(writer, new):
+    if taken := find_conflicting_names(writer, new):
         return refused("UserExists", f"the account has a user {taken[0]!r} already")
     if writer.rows.get(user_id_key(new.canonical_id)) is not None:
         return refused("UserExists", f"the canonical id {new.canonical_id!r} is or was another user's")
-    if (failed := account_in_use(writer, old)) is not None:
+    if (failed := check_account_empty(writer, old)) is not None:
         return failed
-    _drop_all_but_keys(writer, space, old)
+    _delete_user_except_keys(writer, space, old)
     _insert_user(writer, new)
-    return changed(writer, space)
+    return done_with_access_change(writer, space)
 
 
-def _drop_all_but_keys(writer: Writer, space: int, user: User) -> None:
+def _delete_user_except_keys(writer: Writer, space: int, user: User) -> None:
     for group_id in user.groups:
-        writer.rows.delete(members_key(group_id) + user.canonical_id.encode())
-    release_policies(writer, user)
-    drop_user(writer, user)
+        writer.rows.delete(members_prefix(group_id) + user.canonical_id.encode())
+    remove_identity_policies(writer, user)
+    delete_user_rows(writer, user)
     if writer.rows.get(quota := account_quota_key(space, user.canonical_id)) is not None:
         writer.rows.delete(quota)
 
 
-def account_in_use(writer: Writer, user: User) -> Failed | None:
+def check_account_empty(writer: Writer, user: User) -> Failed | None:
     """Return the error DeleteConflict if `user` is the root user of an account that still has IAM entities, or None."""
     counts = AccountCounts() if user.account else account_counts(writer.rows, user.canonical_id)
     if counts == AccountCounts():
@@ -175,15 +181,15 @@ def account_in_use(writer: Writer, user: User) -> Failed | None:
     return refused("DeleteConflict", f"the account of {user.name!r} still has entities of IAM: {found}")
 
 
-def drop_user(writer: Writer, user: User) -> None:
+def delete_user_rows(writer: Writer, user: User) -> None:
     """Delete the rows of a user. The user's keys, group memberships and policies must already be removed."""
     rows = writer.rows
     if user.email:
         rows.delete(user_email_key(user.email))
     if user.account:
         rows.delete(user_id_key(user.canonical_id))
-        rows.delete(name_key(entity_of(user)))
-        count_entity(writer, "user", user.account, -1)
+        rows.delete(entity_name_key(entity_reference(user)))
+        update_entity_count(writer, "user", user.account, -1)
     else:
         rows.put(user_id_key(user.canonical_id), encode_row(""))
     rows.delete(user_key(user.name))
@@ -200,7 +206,7 @@ def rename_user(writer: Writer, user: User, name: str, path: str) -> None:
         if user.email:
             rows.put(user_email_key(user.email), encode_row(renamed.name))
         if user.account:
-            rows.delete(name_key(entity_of(user)))
-            rows.insert(name_key(entity_of(renamed)), encode_row(user.canonical_id))
-        move_keys(writer, user.name, renamed.name)
+            rows.delete(entity_name_key(entity_reference(user)))
+            rows.insert(entity_name_key(entity_reference(renamed)), encode_row(user.canonical_id))
+        reassign_access_keys(writer, user.name, renamed.name)
     put_entity(writer, renamed)

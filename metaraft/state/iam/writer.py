@@ -29,15 +29,15 @@ from metaraft.rows.access import (
     account_key,
     decode_name,
     entity_key,
-    entity_of,
+    entity_names_prefix,
+    entity_reference,
     find_entity,
     id_of,
     kind_of,
-    names_key,
 )
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import Rows, State, access_key_key, user_id_key, user_key
-from metaraft.rows.spellings import spellings
+from metaraft.rows.schema import Rows, State, access_key_row_key, user_id_key, user_key
+from metaraft.rows.spellings import find_case_variants
 
 
 class Writer(Protocol):
@@ -46,23 +46,23 @@ class Writer(Protocol):
     rows: Rows
     state: State
 
-    def revise(self, space: int) -> int:
+    def next_revision(self, space: int) -> int:
         """Increment the revision of a space and return it."""
 
     def revision(self, space: int) -> int:
         """Return the newest revision of a space."""
 
-    def revise_access(self) -> None:
+    def bump_access_revision(self) -> None:
         """Increment the access revision, because access rules have changed."""
 
 
-def changed(writer: Writer, space: int) -> Done:
+def done_with_access_change(writer: Writer, space: int) -> Done:
     """Increment the revision and the access revision, and return the result of a command that changed access rules."""
-    writer.revise_access()
-    return Done(writer.revise(space))
+    writer.bump_access_revision()
+    return Done(writer.next_revision(space))
 
 
-def unchanged(writer: Writer, space: int) -> Done:
+def done_without_change(writer: Writer, space: int) -> Done:
     """Return the result of a command that succeeded without changing anything."""
     return Done(writer.revision(space))
 
@@ -70,16 +70,18 @@ def unchanged(writer: Writer, space: int) -> Done:
 # ---- rows
 
 
-def find(writer: Writer, entity: Entity) -> AnyEntity | None:
+def lookup_entity(writer: Writer, entity: Entity) -> AnyEntity | None:
     """Return the stored user, group, role, policy or instance profile that `entity` refers to, or None."""
     return find_entity(writer.rows, entity, writer.state.level)
 
 
-def namesakes(writer: Writer, entity: AnyEntity) -> list[str]:
+def find_conflicting_names(writer: Writer, entity: AnyEntity) -> list[str]:
     """Return the existing names in the entity's account that conflict with its name, for example by differing only in
     case."""
-    named = entity_of(entity)
-    return spellings(writer.rows, names_key(named.kind, named.account), named.name, writer.state.level)
+    named = entity_reference(entity)
+    return find_case_variants(
+        writer.rows, entity_names_prefix(named.kind, named.account), named.name, writer.state.level
+    )
 
 
 def put_entity(writer: Writer, entity: AnyEntity) -> None:
@@ -90,10 +92,10 @@ def put_entity(writer: Writer, entity: AnyEntity) -> None:
 
 def put_access_key(writer: Writer, key: AccessKey) -> None:
     """Write the row of an access key."""
-    writer.rows.put(access_key_key(key.access_key), encode_row(key))
+    writer.rows.put(access_key_row_key(key.access_key), encode_row(key))
 
 
-def count_entity(writer: Writer, kind: EntityKind, account: str, change: int) -> None:
+def update_entity_count(writer: Writer, kind: EntityKind, account: str, change: int) -> None:
     """Add `change` to an account's count of entities of one kind."""
     counts = account_counts(writer.rows, account)
     setattr(counts, kind, getattr(counts, kind) + change)

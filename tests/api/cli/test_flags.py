@@ -11,7 +11,7 @@ from collections import defaultdict
 import click
 import pytest
 
-from api.cli.options import takes_cluster
+from api.cli.options import pass_selected_cluster
 from tests.api.cli.listed import listed_commands, listed_options
 from tests.api.cli.objects.scripted import KEYS
 from tests.api.cli.served import invoke
@@ -167,7 +167,7 @@ def test_an_option_takes_a_value_in_all_commands_or_in_none() -> None:
 
 
 def test_a_command_that_takes_a_cluster_gets_it_from_its_options():
-    bundling = takes_cluster(print).__code__
+    bundling = pass_selected_cluster(print).__code__
     for name, command in interface.commands():
         layers = [command.callback or print]
         while hasattr(layers[-1], "__wrapped__"):

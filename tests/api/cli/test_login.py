@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from api.client import known_clusters, profiles
-from api.client.endpoint import find_remote
+from api.client.endpoint import find_remote_access
 from cluster.config import FILE_NAME
 from cluster.errors import Refused
 from cluster.local import public
@@ -31,12 +31,12 @@ async def test_a_profile_from_either_port_serves_the_commands_of_both() -> None:
         await trilith("login", objects, code=4, **KEYS | {"AWS_SECRET_ACCESS_KEY": "wrong-secret"})
         await trilith("login", objects, "--name", "../up", code=1, **KEYS)
         assert "--secret-key-file" in (await trilith("login", objects, code=4)).stderr
-        assert profiles.names() == []
+        assert profiles.profile_names() == []
         await trilith("login", objects, **KEYS)
         await trilith("login", operator, "--name", "work", **KEYS)
         expected = profiles.Profile((objects,), ACCESS, SECRET, operator_endpoints=(operator,))
         assert profiles.read("127.0.0.1") == profiles.read("work") == expected
-        assert profiles.file_of("work").stat().st_mode & 0o777 == 0o600
+        assert profiles.profile_file("work").stat().st_mode & 0o777 == 0o600
         assert "default" in (await trilith("ls")).stdout
         assert "using the profile work" in (await trilith("user", "list")).stderr
         assert json.loads((await trilith("backup", "schedules", "--json")).stdout) == {"schedules": []}
@@ -45,7 +45,7 @@ async def test_a_profile_from_either_port_serves_the_commands_of_both() -> None:
     assert SECRET not in (await trilith("profile", "list", "--json")).output
     assert "TwoClusters" in (await trilith("--profile", "work", "ls", "--dir", "data", code=1)).stderr
     await trilith("profile", "remove", "work")
-    assert (profiles.names(), profiles.default()) == (["127.0.0.1"], "")
+    assert (profiles.profile_names(), profiles.default_name()) == (["127.0.0.1"], "")
     assert "the profiles are: 127.0.0.1" in (await trilith("--profile", "work", "ls", code=1)).stderr
 
 
@@ -62,16 +62,16 @@ async def test_the_operator_port_is_used_only_if_it_responds_as_that_port() -> N
 async def test_the_clusters_own_authority_is_trusted_only_by_its_pin() -> None:
     async with running_cluster(chunkds=1) as cluster:
         tls = cluster.config.path("tls")
-        public.provide(tls, public.PublicAccess("https://127.0.0.1"), [])
+        public.provide_certificate(tls, public.PublicAccess("https://127.0.0.1"), [])
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(tls / public.CERTIFICATE, tls / public.KEY)
         async with served(cluster, tls=context) as s3, served(cluster, operator=True, tls=context):
             login = ("login", s3.endpoint)
             assert public.key_pin(tls) in (await trilith(*login, code=1, **KEYS)).stderr
             assert "WrongCertificate" in (await trilith(*login, "--pin", "sha256//other", code=1, **KEYS)).stderr
-            assert profiles.names() == []
+            assert profiles.profile_names() == []
             await trilith(*login, "--pin", public.key_pin(tls), **KEYS)
-            assert profiles.authority_file("127.0.0.1").read_bytes() == (tls / public.AUTHORITY).read_bytes()
+            assert profiles.ca_file("127.0.0.1").read_bytes() == (tls / public.CA_CERTIFICATE).read_bytes()
             await trilith("user", "list")
 
 
@@ -79,25 +79,25 @@ def test_the_default_profile_yields_to_everything_that_names_a_cluster(monkeypat
     for name, value in (NO_KEYS | KEYS).items():
         monkeypatch.setenv(name, value)
     (tmp_path / FILE_NAME).touch()
-    known_clusters.remember(tmp_path)
+    known_clusters.remember_cluster(tmp_path)
     for name in ("usual", "named"):
         profiles.save(name, profiles.Profile((f"http://{name}.invalid", "http://next.invalid"), ACCESS, SECRET), b"")
-    assert find_remote(None, None) is None
+    assert find_remote_access(None, None) is None
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
-    assert find_remote(None, None, operator=True) is None  # the cluster that was started here
+    assert find_remote_access(None, None, operator=True) is None  # the cluster that was started here
     monkeypatch.delenv("AWS_ENDPOINT_URL")
     profiles.set_default("usual")
-    assert find_remote(None, None).endpoints == ("http://usual.invalid", "http://next.invalid")
+    assert find_remote_access(None, None).endpoints == ("http://usual.invalid", "http://next.invalid")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
-    assert find_remote(None, None).endpoint == "http://exported.invalid"
+    assert find_remote_access(None, None).endpoint == "http://exported.invalid"
     monkeypatch.setenv("TRILITH_DIR", str(tmp_path))
-    assert find_remote(None, None) is None
+    assert find_remote_access(None, None) is None
     monkeypatch.setenv("TRILITH_PROFILE", "named")
-    assert find_remote(None, None).endpoint == "http://named.invalid"
-    assert find_remote(str(tmp_path), None) is None
-    profiles.file_of("named").write_text("{")
+    assert find_remote_access(None, None).endpoint == "http://named.invalid"
+    assert find_remote_access(str(tmp_path), None) is None
+    profiles.profile_file("named").write_text("{")
     with pytest.raises(Refused, match="is damaged"):
-        find_remote(None, None)
+        find_remote_access(None, None)
 
 
 async def test_a_secret_goes_to_another_machine_without_tls_only_after_consent(monkeypatch) -> None:

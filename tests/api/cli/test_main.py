@@ -7,8 +7,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from api.cli.commands import PREDECESSORS
-from api.cli.grammar import Verbs
+from api.cli.commands import LEGACY_COMMANDS
+from api.cli.grammar import CommandGroup
 from api.cli.main import main
 from tests.api.cli.listed import listed_commands
 
@@ -70,7 +70,7 @@ def test_the_help_begins_with_twelve_commands_and_lists_no_predecessor() -> None
     text = CliRunner().invoke(main, ["--help"], terminal_width=80).output
     first = text.partition("Start here:\n")[2].partition("\n\n")[0]
     assert " ".join(line.split()[0] for line in first.splitlines()) == FIRST_WEEK
-    assert [name for name in PREDECESSORS if f"\n  {name} " in text] == []
+    assert [name for name in LEGACY_COMMANDS if f"\n  {name} " in text] == []
 
 
 def test_each_group_lists_the_long_verbs_and_accepts_the_short_ones() -> None:
@@ -78,7 +78,7 @@ def test_each_group_lists_the_long_verbs_and_accepts_the_short_ones() -> None:
     assert groups.keys() >= {"host", "disk", "bucket", "user", "group", "key", "backup"}
     for name, group in groups.items():
         context = click.Context(group)
-        assert isinstance(group, Verbs), name
+        assert isinstance(group, CommandGroup), name
         # `backup ls` does what `backup list` does, and also lists objects.
         for short, long in (("ls", "list"), ("rm", "remove"))[name == "backup" :]:
             assert short not in group.list_commands(context), name

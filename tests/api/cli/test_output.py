@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 from api.cli.main import main
 from api.cli.options import json_option
-from api.cli.output import meter, print_json, say
-from api.client.progress import shown
-from api.client.terminal import exit_code, reporting_errors, unwrap_interrupt
+from api.cli.output import print_json, print_message, progress_meter
+from api.client.progress import escape_for_terminal
+from api.client.terminal import exit_code, exit_on_error, unwrap_interrupt
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import human_bytes
@@ -46,7 +46,7 @@ def test_each_kind_of_error_has_its_exit_code(
 ) -> None:
     assert exit_code(error) == code
 
-    @reporting_errors()
+    @exit_on_error()
     def failing() -> None:
         raise error
 
@@ -62,7 +62,7 @@ def test_each_kind_of_error_has_its_exit_code(
 def test_json_output_includes_the_error(capsys: pytest.CaptureFixture[str]) -> None:
     @click.command()
     @json_option
-    @reporting_errors()
+    @exit_on_error()
     def failing(*, as_json: bool) -> None:
         raise Refused("NoSuchKey", "no key\n'x'", detail={"status": "404", "request_id": "r1"})
 
@@ -76,11 +76,11 @@ def test_json_output_includes_the_error(capsys: pytest.CaptureFixture[str]) -> N
 
 
 def test_ctrl_c_and_usage_errors_have_their_own_exit_codes() -> None:
-    @reporting_errors()
+    @exit_on_error()
     def interrupted() -> None:
         raise KeyboardInterrupt
 
-    @reporting_errors()
+    @exit_on_error()
     def wrong() -> None:
         raise click.UsageError("no")
 
@@ -106,11 +106,11 @@ def test_an_interrupt_is_unwrapped_from_nurseries_and_other_groups_are_not(kind:
 @pytest.mark.probe
 def test_a_closed_pipe_ends_the_command_without_a_message() -> None:
     program = (
-        "from api.client.terminal import reporting_errors\n"
+        "from api.client.terminal import exit_on_error\n"
         "import click\n"
         "def body():\n"
         "    while True: click.echo('x' * 4096)\n"
-        "reporting_errors()(body)()\n"
+        "exit_on_error()(body)()\n"
     )
     with subprocess.Popen(
         [sys.executable, "-P", "-c", program], stdout=subprocess.PIPE, stderr=subprocess.PIPE
@@ -125,13 +125,13 @@ def test_a_closed_pipe_ends_the_command_without_a_message() -> None:
 
 @given(st.text())
 def test_all_names_are_shown_on_one_line(text: str) -> None:
-    assert shown(text).isprintable()
+    assert escape_for_terminal(text).isprintable()
     if text.isprintable():
-        assert shown(text) == text
+        assert escape_for_terminal(text) == text
 
 
 def test_control_characters_are_escaped() -> None:
-    assert shown("a\nb\x1b[2J\u202eé😀") == "a\\nb\\x1b[2J\\u202eé😀"
+    assert escape_for_terminal("a\nb\x1b[2J\u202eé😀") == "a\\nb\\x1b[2J\\u202eé😀"
 
 
 def test_json_output_is_utf8_in_every_locale(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,7 +145,7 @@ def test_json_output_is_utf8_in_every_locale(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_message_that_cannot_be_written_is_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     with io.TextIOWrapper(io.FileIO("/dev/full", "w"), write_through=True) as full:
         monkeypatch.setattr(sys, "stderr", full)
-        say("message")
+        print_message("message")
 
 
 @pytest.mark.parametrize(("in_bytes", "figure"), [(True, "12.3/? kB"), (False, "12,345")])
@@ -156,7 +156,7 @@ def test_progress_has_a_unit_only_if_it_counts_bytes(
     monkeypatch.setattr(screen, "isatty", lambda: True)
     monkeypatch.setattr(sys, "stderr", screen)
     monkeypatch.setenv("TERM", "xterm")
-    with meter(in_bytes=in_bytes) as bar:
+    with progress_meter(in_bytes=in_bytes) as bar:
         bar.start("chunks", None)
         bar.add(12_345)
     assert figure in screen.getvalue()
@@ -166,14 +166,14 @@ def test_progress_has_a_unit_only_if_it_counts_bytes(
 def test_progress_is_shown_only_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     pipe = io.StringIO()
     monkeypatch.setattr(sys, "stderr", pipe)
-    with meter() as quiet:
+    with progress_meter() as quiet:
         quiet.start("name", 10)
         quiet.add(10)
     assert pipe.getvalue() == ""
     controller, terminal = os.openpty()
     with open(terminal, "w") as stderr, open(controller, "rb", buffering=0) as screen:
         monkeypatch.setattr(sys, "stderr", stderr)
-        with meter() as bar:
+        with progress_meter() as bar:
             bar.start("[/red]name", 10)  # a key is not interpreted as markup
             bar.add(10)
         stderr.flush()

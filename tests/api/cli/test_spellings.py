@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 import pytest
 
-from api.cli.commands import LISTED, PREDECESSORS
+from api.cli.commands import LEGACY_COMMANDS, LISTED_COMMANDS
 from tests.api.cli.listed import listed_commands, listed_options
 
 ROOT = Path(__file__).parents[3]
@@ -26,7 +26,8 @@ def unlisted(text: str) -> Iterator[str]:
         name, *rest = line.split()
         name = name.rstrip(".,:")
         if name not in commands:
-            if name in PREDECESSORS or (opening and name not in LISTED):  # else the word may be the Unix user
+            # Else the word may be the Unix user.
+            if name in LEGACY_COMMANDS or (opening and name not in LISTED_COMMANDS):
                 yield " ".join(line.split()[:2])
             continue
         is_alone = getattr(commands[name], "invoke_without_command", False) and rest and not rest[0][0].isalpha()

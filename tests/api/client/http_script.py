@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from api.runtime.http.ports import PORTS_PATH
-from api.runtime.http.signatures import Decryption, RequestKey, parse_authorization
+from api.runtime.http.signatures import RequestKey, StreamDecryptor, parse_authorization
 
 SECRETS = ("SK", "root-secret")
 """The secret keys that the server knows."""
@@ -142,8 +142,8 @@ def read_body(sock: socket.socket, seen: Seen) -> None:
     _read_raw_body(sock, seen)
     parsed = parse_authorization(seen.header("Authorization"))
     if parsed and parsed[0].content == "encrypted":
-        decryption = Decryption(RequestKey(seen.signed_with.partition(":")[2], parsed[0].nonce).cipher())
-        seen.body = decryption.feed(seen.body) + decryption.end()
+        decryption = StreamDecryptor(RequestKey(seen.signed_with.partition(":")[2], parsed[0].nonce).cipher())
+        seen.body = decryption.feed(seen.body) + decryption.finish()
 
 
 def _read_raw_body(sock: socket.socket, seen: Seen) -> None:

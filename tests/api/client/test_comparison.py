@@ -33,9 +33,9 @@ def test_the_bytes_of_a_file_are_compared_with_the_checksum_of_the_object(tmp_pa
         steps = [answering(200, json.dumps(FACTS | {"crc64nvme": crc}).encode())] if digest is None else []
         with client_for(*steps) as (_, client):
             entry = ObjectEntry(key="a", size=size, etag="e-1", created=WHEN, sha256=digest)
-            assert comparison.has_bytes_of(client, "box", entry, file) is equal
+            assert comparison.has_same_content(client, "box", entry, file) is equal
     with client_for(answering(200, json.dumps(FACTS | {"crc64nvme": CRC}).encode())) as (_, client):
-        assert not comparison.has_bytes_of(
+        assert not comparison.has_same_content(
             client, "box", ObjectEntry(key="a", size=9, etag="replaced-1", created=WHEN), file
         )
 
@@ -45,18 +45,18 @@ def test_one_page_answers_for_a_small_prefix_and_requests_for_a_large_one() -> N
         return json.dumps({"objects": [FACTS], "prefixes": [], "cursor": cursor}).encode()
 
     with client_for(answering(200, page(None))) as (script, client):
-        find = comparison.finder(client, Name("box", "in"))
+        find = comparison.make_object_lookup(client, Name("box", "in"))
         assert [entry and entry.size for entry in (find(Name("box", "a")), find(Name("box", "b")))] == [9, None]
     assert "prefix=in%2F" in script.seen[0].target
     found, missing = answering(200, json.dumps(FACTS).encode()), answering(404, error("NoSuchKey"))
     with client_for(answering(200, page("more")), found, missing) as (_, client):
-        find = comparison.finder(client, Name("box", ""))
+        find = comparison.make_object_lookup(client, Name("box", ""))
         assert [entry and entry.size for entry in (find(Name("box", "a")), find(Name("box", "b")))] == [9, None]
 
 
 def test_who_may_not_list_stores_all_files() -> None:
     with client_for(answering(403, error("AccessDenied"))) as (_, client):
-        assert comparison.finder(client, Name("box", ""))(Name("box", "a")) is None
+        assert comparison.make_object_lookup(client, Name("box", ""))(Name("box", "a")) is None
     missing = answering(404, error("NoSuchBucket"))
     with client_for(missing) as (_, client), pytest.raises(Refused, match="told so"):
-        comparison.finder(client, Name("box", ""))
+        comparison.make_object_lookup(client, Name("box", ""))

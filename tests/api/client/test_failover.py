@@ -70,7 +70,7 @@ def test_only_an_upload_with_a_retry_ahead_gives_up_on_a_host_that_holds_it_back
         for repeatable in (True, False):
             with client_of(host.endpoint, down) as client:
                 client.call("PUT", "/objects/x", body=body, size=3, repeatable=repeatable)
-    assert limits_ms == [1000 * failover.LOST_S, 0, 0]
+    assert limits_ms == [1000 * failover.LOST_HOST_TIMEOUT_S, 0, 0]
 
 
 def test_a_presigned_request_keeps_the_host_that_it_has_signed(down):
@@ -114,7 +114,7 @@ def test_each_address_gets_a_short_wait_before_any_gets_a_long_one(monkeypatch):
 def test_a_floating_address_gets_time_to_move(host, attempts):
     refusal = Unavailable("CannotConnect", "refused")
     refusal.__cause__ = ConnectionRefusedError()
-    assert client_of(f"https://{host}").attempts_for(refusal) == attempts
+    assert client_of(f"https://{host}").max_attempts_for(refusal) == attempts
 
 
 def test_a_list_of_endpoints_has_one_scheme():

@@ -15,7 +15,7 @@ from api.client.endpoint import Access
 from api.client.http import ATTEMPTS, Client, UploadSource, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path
-from api.protocols.rest.headers import copy_source as parsed_copy_source
+from api.protocols.rest.headers import parse_copy_source_header as parsed_copy_source
 from api.protocols.rest.routes import match_path
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import make_ca, make_node_certificate

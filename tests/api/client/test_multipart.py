@@ -17,7 +17,7 @@ from api.client.http import Client
 from api.client.multipart import UploadOptions
 from api.client.names import Name
 from api.client.parts import PART_BYTES_MIN
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from api.protocols.rest.schema import QuotaEntry
 from cluster.errors import Refused
 from tests.api.local_operations import etag_of
@@ -33,7 +33,7 @@ UPLOADS = "/buckets/default/uploads"
 ONE_BY_ONE = UploadOptions(PART_BYTES_MIN, jobs=1)
 
 
-class TriggeringMeter(Meter):
+class TriggeringMeter(ProgressMeter):
     """Calls `action` once, when `count` bytes were read."""
 
     def __init__(self, count: int, action: Callable[[], None]) -> None:
@@ -63,11 +63,13 @@ class FileUpload:
     data: bytes
     notes: list[str] = field(default_factory=list)
 
-    async def put(self, how: UploadOptions = ONE_BY_ONE, meter: Meter | None = None, **headers: str) -> dict[str, Any]:
+    async def put(
+        self, how: UploadOptions = ONE_BY_ONE, meter: ProgressMeter | None = None, **headers: str
+    ) -> dict[str, Any]:
         """Upload the file."""
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
         return await trio.to_thread.run_sync(
-            multipart.put_parts, self.access, self.file, X, meter or Meter(None), sent, how, self.notes.append
+            multipart.put_parts, self.access, self.file, X, meter or ProgressMeter(None), sent, how, self.notes.append
         )
 
     async def interrupt(self, stored: int, how: UploadOptions = ONE_BY_ONE) -> str:
@@ -87,7 +89,7 @@ class FileUpload:
 
         def fetch() -> None:
             with Client(self.access) as client:
-                objects.get_file(client, X, copy, Meter(None))
+                objects.get_file(client, X, copy, ProgressMeter(None))
 
         await trio.to_thread.run_sync(fetch)
         return copy.read_bytes()
@@ -99,7 +101,7 @@ def resume_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def kept_files() -> list[Path]:
-    return list(resume_state.folder().iterdir())
+    return list(resume_state.uploads_folder().iterdir())
 
 
 @asynccontextmanager
@@ -225,7 +227,7 @@ async def test_a_file_that_changes_during_the_upload_is_not_stored(tmp_path: Pat
 
 async def test_two_processes_never_share_an_upload(tmp_path: Path) -> None:
     async with uploading(tmp_path) as p:
-        with resume_state.open_state(p.access.endpoint, X, p.file), raises_code(Refused, "UploadUnderWay"):
+        with resume_state.open_resume_file(p.access.endpoint, X, p.file), raises_code(Refused, "UploadUnderWay"):
             await p.put()
         assert await p.uploads() == []
 
@@ -246,7 +248,14 @@ async def test_a_missing_bucket_is_refused_and_no_state_is_kept(tmp_path: Path) 
     async with uploading(tmp_path) as p:
         with raises_code(Refused, "NoSuchBucket"):
             await trio.to_thread.run_sync(
-                multipart.put_parts, p.access, p.file, Name("none", "x"), Meter(None), {}, ONE_BY_ONE, p.notes.append
+                multipart.put_parts,
+                p.access,
+                p.file,
+                Name("none", "x"),
+                ProgressMeter(None),
+                {},
+                ONE_BY_ONE,
+                p.notes.append,
             )
         assert (kept_files(), p.notes) == ([], [])
 

@@ -14,7 +14,7 @@ from api.client import listings, objects
 from api.client.endpoint import Access
 from api.client.http import Client
 from api.client.names import Name
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from cluster.errors import Corrupt, Refused, Unavailable
 from tests.api.client.http_script import answering, error
 from tests.api.client.scripted_client import client_for
@@ -32,7 +32,7 @@ def names_in(folder: Path) -> list[str]:
 def test_a_fetched_file_has_the_objects_bytes_and_the_default_mode(tmp_path: Path) -> None:
     file = tmp_path / "new" / ("😀" * 60)
     with client_for(COMPLETE) as (_, client):
-        assert objects.get_file(client, X, file, Meter(None)) == 5
+        assert objects.get_file(client, X, file, ProgressMeter(None)) == 5
     assert file.read_bytes() == b"hello"
     assert names_in(file.parent) == [file.name]
     mask = os.umask(0)
@@ -45,13 +45,13 @@ def test_a_replaced_file_keeps_its_mode(tmp_path: Path) -> None:
     file.write_bytes(b"old")
     file.chmod(0o600)
     with client_for(COMPLETE) as (_, client):
-        objects.get_file(client, X, file, Meter(None))
+        objects.get_file(client, X, file, ProgressMeter(None))
     assert (file.read_bytes(), stat.S_IMODE(file.stat().st_mode)) == (b"hello", 0o600)
 
 
 def test_an_interrupted_download_starts_from_scratch(tmp_path: Path) -> None:
     with client_for(INCOMPLETE, COMPLETE) as (_, client):
-        objects.get_file(client, X, tmp_path / "x", Meter(None))
+        objects.get_file(client, X, tmp_path / "x", ProgressMeter(None))
     assert (tmp_path / "x").read_bytes() == b"hello"
 
 
@@ -64,7 +64,7 @@ def test_a_failed_download_leaves_only_the_old_file(tmp_path: Path) -> None:
         ((answering(404, error("NoSuchKey")),), Refused),
     ):
         with client_for(*steps) as (_, client), pytest.raises(kind):
-            objects.get_file(client, X, tmp_path / "x", Meter(None))
+            objects.get_file(client, X, tmp_path / "x", ProgressMeter(None))
         assert (tmp_path / "x").read_bytes() == b"old"
         assert names_in(tmp_path) == ["x"]
 
@@ -75,19 +75,19 @@ def test_an_object_in_parts_is_verified_by_its_crc(tmp_path: Path) -> None:
         step = answering(200, body, headers=f"X-Crc64nvme: {sent}\r\n")
         with client_for(step) as (_, client):
             if valid:
-                assert objects.get_file(client, X, tmp_path / "x", Meter(None)) == 5
+                assert objects.get_file(client, X, tmp_path / "x", ProgressMeter(None)) == 5
             else:
                 with pytest.raises(Corrupt, match="checksum"):
-                    objects.get_file(client, X, tmp_path / "x", Meter(None))
+                    objects.get_file(client, X, tmp_path / "x", ProgressMeter(None))
     assert (tmp_path / "x").read_bytes() == b"hello"
 
 
 def test_symbolic_links_are_followed_and_folders_refused(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to("file")
     with client_for(COMPLETE) as (_, client):
-        objects.get_file(client, X, tmp_path / "link", Meter(None))
+        objects.get_file(client, X, tmp_path / "link", ProgressMeter(None))
         with pytest.raises(Refused, match="is a folder"):
-            objects.get_file(client, X, tmp_path, Meter(None))
+            objects.get_file(client, X, tmp_path, ProgressMeter(None))
     assert (tmp_path / "link").is_symlink()
     assert (tmp_path / "file").read_bytes() == b"hello"
 
@@ -99,7 +99,7 @@ def test_a_pipe_is_written_to_and_not_replaced(tmp_path: Path) -> None:
     reader = threading.Thread(target=lambda: received.append(pipe.read_bytes()))
     reader.start()
     with client_for(COMPLETE) as (_, client):
-        objects.get_file(client, X, pipe, Meter(None))
+        objects.get_file(client, X, pipe, ProgressMeter(None))
     reader.join()
     assert received == [b"hello"]
     assert pipe.is_fifo()
@@ -113,7 +113,7 @@ def test_a_stored_object_is_compared_with_the_sent_bytes(tmp_path: Path) -> None
     (tmp_path / "x.txt").write_bytes(b"hello")
     right = answering(201, stored_as(b"hello"))
     with client_for(answering(503, error("SlowDown")), right) as (script, client):
-        made = objects.put_file(client, tmp_path / "x.txt", X, Meter(None), {})
+        made = objects.put_file(client, tmp_path / "x.txt", X, ProgressMeter(None), {})
     assert made["size"] == 5
     assert [seen.body for seen in script.seen] == [b"hello"] * 2
     assert script.seen[0].header("Content-Type") == "text/plain"
@@ -121,7 +121,7 @@ def test_a_stored_object_is_compared_with_the_sent_bytes(tmp_path: Path) -> None
         client_for(answering(201, stored_as(b"jello"))) as (_, client),
         pytest.raises(Corrupt, match="delete the object"),
     ):
-        objects.put_file(client, tmp_path / "x.txt", X, Meter(None), {})
+        objects.put_file(client, tmp_path / "x.txt", X, ProgressMeter(None), {})
 
 
 @pytest.mark.parametrize(
@@ -133,7 +133,7 @@ def test_the_content_type_is_guessed_only_for_files_without_an_encoding(
 ) -> None:
     (tmp_path / name).write_bytes(b"")
     with client_for(answering(201, stored_as(b""))) as (script, client):
-        objects.put_file(client, tmp_path / name, X, Meter(None), {})
+        objects.put_file(client, tmp_path / name, X, ProgressMeter(None), {})
     assert script.seen[0].header("Content-Type") == content_type
 
 
@@ -141,7 +141,7 @@ def test_a_missing_file_and_a_folder_have_different_errors(tmp_path: Path) -> No
     with Client(Access("http://127.0.0.1:1", "AK", "SK")) as client:
         for path, code in ((tmp_path / "none", "NoSuchFile"), (tmp_path, "NotAFile")):
             with pytest.raises(Refused) as raised:
-                objects.put_file(client, path, X, Meter(None), {})
+                objects.put_file(client, path, X, ProgressMeter(None), {})
             assert raised.value.code == code
 
 
@@ -150,6 +150,6 @@ def test_all_pages_of_a_listing_are_read() -> None:
     first = f'{{"objects":[{entry % "a"}],"prefixes":[],"cursor":"c+/="}}'.encode()
     last = f'{{"objects":[{entry % "b"}],"prefixes":[],"cursor":null}}'.encode()
     with client_for(answering(200, first), answering(200, last)) as (script, client):
-        assert [found.key for found in listings.keys(client, Name("box", "p &/"))] == ["a", "b"]
+        assert [found.key for found in listings.list_objects(client, Name("box", "p &/"))] == ["a", "b"]
     assert script.seen[0].target == "/buckets/box/objects?limit=1000&prefix=p%20%26%2F"
     assert script.seen[1].target.endswith("&cursor=c%2B%2F%3D")

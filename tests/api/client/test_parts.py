@@ -21,17 +21,17 @@ from api.client.parts import (
     PART_BYTES,
     PART_BYTES_MAX,
     PART_BYTES_MIN,
-    Sender,
+    PartUploader,
     Upload,
     part_bytes_for,
-    pieces,
+    split_into_parts,
 )
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from api.protocols.rest.schema import PartEntry
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 from tests.api.client.http_script import Script, Seen, Step, answering, error, scripted
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 X = Name("box", "a/b ü")
 DATA = b"first one" + b"second 1!" + b"last"
@@ -40,7 +40,7 @@ DATA = b"first one" + b"second 1!" + b"last"
 @given(st.integers(1, 10**6), st.integers(1, 10**4))
 def test_the_parts_cover_the_whole_file(size: int, part_bytes: int) -> None:
     part_bytes = max(part_bytes, -(-size // 1000))
-    cut = pieces(size, part_bytes)
+    cut = split_into_parts(size, part_bytes)
     assert [piece.number for piece in cut] == list(range(1, len(cut) + 1))
     assert [piece.offset for piece in cut] == [part_bytes * number for number in range(len(cut))]
     assert all(piece.size == part_bytes for piece in cut[:-1])
@@ -67,7 +67,7 @@ def part(data: bytes, number: int = 1, other: dict[str, object] | None = None) -
     return json.dumps(facts).encode()
 
 
-class CountingMeter(Meter):
+class CountingMeter(ProgressMeter):
     """Counts the bytes of the progress bar."""
 
     def __init__(self) -> None:
@@ -87,10 +87,10 @@ def opened(tmp_path: Path) -> Iterator[BinaryIO]:
         yield file
 
 
-def sender(script: Script, opened: BinaryIO, meter: Meter, *there: PartEntry) -> Sender:
+def sender(script: Script, opened: BinaryIO, meter: ProgressMeter, *there: PartEntry) -> PartUploader:
     """Sends DATA in parts of nine bytes, except the parts `there`, which the server has."""
     upload = Upload(X, "cafe", 9, {entry.number: entry for entry in there})
-    return Sender(Access(script.endpoint, "AK", "SK"), opened.fileno(), upload, meter)
+    return PartUploader(Access(script.endpoint, "AK", "SK"), opened.fileno(), upload, meter)
 
 
 def test_only_missing_parts_are_sent(opened: BinaryIO) -> None:
@@ -98,7 +98,7 @@ def test_only_missing_parts_are_sent(opened: BinaryIO) -> None:
     with scripted(answering(200, part(DATA[:9])), answering(200, part(DATA[18:], 3))) as script:
         meter = CountingMeter()
         sending = sender(script, opened, meter, there)
-        sending.run(pieces(len(DATA), 9), 1)
+        sending.run(split_into_parts(len(DATA), 9), 1)
     assert [(seen.target, seen.body) for seen in script.seen] == [
         ("/buckets/box/uploads/cafe/parts/1?key=a%2Fb%20%C3%BC", DATA[:9]),
         ("/buckets/box/uploads/cafe/parts/3?key=a%2Fb%20%C3%BC", DATA[18:]),
@@ -113,7 +113,7 @@ def test_bytes_of_a_retry_are_counted_once(opened: BinaryIO) -> None:
     with scripted(busy, answering(200, part(DATA[:9]))) as script:
         meter = CountingMeter()
         sending = sender(script, opened, meter, other)
-        sending.run(pieces(len(DATA), 9)[:1], 1)
+        sending.run(split_into_parts(len(DATA), 9)[:1], 1)
     assert [seen.body for seen in script.seen] == [DATA[:9]] * 2
     assert (meter.bytes, sending.resumed) == (9, 0)
 
@@ -121,9 +121,9 @@ def test_bytes_of_a_retry_are_counted_once(opened: BinaryIO) -> None:
 @pytest.mark.parametrize("wrong", [{"etag": "0" * 32}, {"sha256": "0" * 64}, {"size": 8}])
 def test_a_part_that_is_stored_with_other_bytes_is_an_error(opened: BinaryIO, wrong: dict[str, object]) -> None:
     with scripted(answering(200, part(DATA[:9], other=wrong))) as script:
-        sending = sender(script, opened, Meter(None))
+        sending = sender(script, opened, ProgressMeter(None))
         with pytest.raises(Corrupt, match="part 1 of box/a/b"):
-            sending.run(pieces(len(DATA), 9)[:1], 1)
+            sending.run(split_into_parts(len(DATA), 9)[:1], 1)
     assert sending.etags == {}
 
 
@@ -131,9 +131,9 @@ def test_a_part_that_is_stored_with_other_bytes_is_an_error(opened: BinaryIO, wr
 def test_a_failed_part_stops_all_threads(opened: BinaryIO, jobs: int) -> None:
     before = set(threading.enumerate())  # other threads of this process may end meanwhile
     with scripted(answering(403, error("AccessDenied"))) as script:  # the server accepts only this request
-        sending = sender(script, opened, Meter(None))
+        sending = sender(script, opened, ProgressMeter(None))
         with pytest.raises(Refused) as refused:
-            sending.run(pieces(len(DATA), 9), jobs)
+            sending.run(split_into_parts(len(DATA), 9), jobs)
     assert refused.value.code == "AccessDenied"
     assert sending.etags == {}
     assert set(threading.enumerate()) <= before
@@ -150,9 +150,9 @@ def test_an_interrupt_ends_threads_that_wait_for_a_response(opened: BinaryIO) ->
     before = set(threading.enumerate())
     steps: list[Step] = [answering(200, part(DATA[:9])), interrupting]
     with scripted(*steps) as script:
-        sending = sender(script, opened, Meter(None))
+        sending = sender(script, opened, ProgressMeter(None))
         with pytest.raises(KeyboardInterrupt):
-            sending.run(pieces(len(DATA), 9), 1)
+            sending.run(split_into_parts(len(DATA), 9), 1)
         assert list(sending.etags) == [1]
     assert set(threading.enumerate()) <= before
 
@@ -168,13 +168,13 @@ def test_an_interrupt_while_the_threads_start_ends_those_that_run(opened: Binary
 
     def submit_and_interrupt(pool, work):
         submit(pool, work)
-        assert arrived.wait(PATIENCE_S)
+        assert arrived.wait(TIMEOUT_S)
         raise KeyboardInterrupt
 
     monkeypatch.setattr(ThreadPoolExecutor, "submit", submit_and_interrupt)
     with scripted(waiting) as script:
-        sending = sender(script, opened, Meter(None))
+        sending = sender(script, opened, ProgressMeter(None))
         with pytest.raises(KeyboardInterrupt):
-            sending.run(pieces(len(DATA), 9), 2)
-        assert closed.wait(PATIENCE_S)
+            sending.run(split_into_parts(len(DATA), 9), 2)
+        assert closed.wait(TIMEOUT_S)
     assert sending._stopping.is_set()

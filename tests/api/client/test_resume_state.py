@@ -10,12 +10,12 @@ import pytest
 
 from api.client import resume_state
 from api.client.names import Name
-from api.client.resume_state import State
+from api.client.resume_state import UploadState
 from cluster.errors import Refused
 
 ENDPOINT = "http://127.0.0.1:9000"
 X = Name("box", "x")
-STATE = State(ENDPOINT, "box", "x", "/f", {"Content-Type": "text/plain"}, 10, 20, "id", 5)
+STATE = UploadState(ENDPOINT, "box", "x", "/f", {"Content-Type": "text/plain"}, 10, 20, "id", 5)
 
 
 @pytest.fixture(autouse=True)
@@ -25,21 +25,21 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_the_state_is_read_again_and_only_its_owner_has_access(folder: Path) -> None:
-    with resume_state.open_state(ENDPOINT, X, Path("/f")) as kept:
+    with resume_state.open_resume_file(ENDPOINT, X, Path("/f")) as kept:
         assert kept.read() is None
         kept.write(msgspec.structs.replace(STATE, file="a much longer name"))
         kept.write(STATE)
-    with resume_state.open_state(ENDPOINT, X, Path("/f")) as kept:
+    with resume_state.open_resume_file(ENDPOINT, X, Path("/f")) as kept:
         assert kept.read() == STATE
     (file,) = folder.iterdir()
     assert (file.stat().st_mode & 0o777, folder.stat().st_mode & 0o777) == (0o600, 0o700)
 
 
 def test_without_a_state_there_is_no_file(folder: Path) -> None:
-    with resume_state.open_state(ENDPOINT, X, Path("/f")):
+    with resume_state.open_resume_file(ENDPOINT, X, Path("/f")):
         pass
     assert list(folder.iterdir()) == []
-    with resume_state.open_state(ENDPOINT, X, Path("/f")) as kept:
+    with resume_state.open_resume_file(ENDPOINT, X, Path("/f")) as kept:
         kept.write(STATE)
         kept.clear()
         assert kept.read() is None
@@ -60,8 +60,8 @@ def test_each_endpoint_bucket_key_and_file_has_its_own_state(
     folder: Path, endpoint: str, name: Name, file: str
 ) -> None:
     with (
-        resume_state.open_state(ENDPOINT, X, Path("/f")) as kept,
-        resume_state.open_state(endpoint, name, Path(file)) as other,
+        resume_state.open_resume_file(ENDPOINT, X, Path("/f")) as kept,
+        resume_state.open_resume_file(endpoint, name, Path(file)) as other,
     ):
         kept.write(STATE)
         assert other.read() is None
@@ -70,11 +70,11 @@ def test_each_endpoint_bucket_key_and_file_has_its_own_state(
 def test_all_paths_of_a_file_have_the_same_state(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "f").touch()
     (tmp_path / "link").symlink_to("f")
-    with resume_state.open_state(ENDPOINT, X, tmp_path / "f") as kept:
+    with resume_state.open_resume_file(ENDPOINT, X, tmp_path / "f") as kept:
         kept.write(STATE)
     monkeypatch.chdir(tmp_path)
     for name in ("f", "link", "../" + tmp_path.name + "/f"):
-        with resume_state.open_state(ENDPOINT, X, Path(name)) as kept:
+        with resume_state.open_resume_file(ENDPOINT, X, Path(name)) as kept:
             assert kept.read() == STATE
 
 
@@ -91,11 +91,11 @@ def test_all_paths_of_a_file_have_the_same_state(tmp_path: Path, monkeypatch: py
     ],
 )
 def test_an_invalid_state_is_ignored(folder: Path, raw: bytes) -> None:
-    with resume_state.open_state(ENDPOINT, X, Path("/f")) as kept:
+    with resume_state.open_resume_file(ENDPOINT, X, Path("/f")) as kept:
         kept.write(STATE)
     (file,) = folder.iterdir()
     file.write_bytes(raw)
-    with resume_state.open_state(ENDPOINT, X, Path("/f")) as kept:
+    with resume_state.open_resume_file(ENDPOINT, X, Path("/f")) as kept:
         assert kept.read() is None
 
 
@@ -105,7 +105,7 @@ def test_another_process_is_refused_while_the_state_is_open() -> None:
         "from pathlib import Path\n"
         "from api.client import resume_state\n"
         "from api.client.names import Name\n"
-        f"with resume_state.open_state({ENDPOINT!r}, Name('box', 'x'), Path('/f')):\n"
+        f"with resume_state.open_resume_file({ENDPOINT!r}, Name('box', 'x'), Path('/f')):\n"
         "    pass\n"
     )
 
@@ -113,9 +113,9 @@ def test_another_process_is_refused_while_the_state_is_open() -> None:
         done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
         return done.stderr
 
-    with resume_state.open_state(ENDPOINT, X, Path("/f")):
+    with resume_state.open_resume_file(ENDPOINT, X, Path("/f")):
         assert "is being stored as box/x by another process" in other()
-        with pytest.raises(Refused), resume_state.open_state(ENDPOINT, X, Path("/f")):
+        with pytest.raises(Refused), resume_state.open_resume_file(ENDPOINT, X, Path("/f")):
             pass
     assert other() == ""
 
@@ -128,4 +128,4 @@ def test_the_folder_is_that_of_the_xdg_specification(monkeypatch: pytest.MonkeyP
         ("relative", "/home/ann/.local/state"),
     ):
         monkeypatch.setenv("XDG_STATE_HOME", base)
-        assert resume_state.folder() == Path(expected, "trilith", "uploads")
+        assert resume_state.uploads_folder() == Path(expected, "trilith", "uploads")

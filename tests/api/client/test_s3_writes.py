@@ -6,12 +6,12 @@ from types import SimpleNamespace
 import pytest
 
 from api.client import s3_writes
-from api.client.s3_writes import raise_lock
-from api.protocols.s3.formats.locks import BYPASS, parse_hold, parse_retention
+from api.client.s3_writes import strengthen_lock
+from api.protocols.s3.formats.locks import BYPASS, parse_legal_hold, parse_retention
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 from metaraft.protocol.locks import Lock, Retention
-from metaraft.state.locks import weakening
+from metaraft.state.locks import check_retention_not_weakened
 
 NOW_S = 2_000_000_000
 RETENTIONS = {"--": None} | {
@@ -46,17 +46,17 @@ class Store:
         assert query["versionId"] == "v"
         self.requests += 1
         new = parse_retention(xml.parse(body, "Retention"), NOW_S) if "retention" in query else self.retention
-        state, bypass = SimpleNamespace(passed_ms=NOW_S * 1000), BYPASS in headers
-        if (bypass and not self.may_bypass) or weakening(state, self.retention, new, bypass=bypass):
+        state, bypass = SimpleNamespace(trusted_now_ms=NOW_S * 1000), BYPASS in headers
+        if (bypass and not self.may_bypass) or check_retention_not_weakened(state, self.retention, new, bypass=bypass):
             raise Refused("AccessDenied", "denied", detail={"status": "403"})
         self.retention = new
         if "legal-hold" in query:
-            self.hold = parse_hold(xml.parse(body, "LegalHold"))
+            self.hold = parse_legal_hold(xml.parse(body, "LegalHold"))
         return SimpleNamespace(body=bytes)
 
 
 @pytest.mark.parametrize("name", RESULTS)
-def test_a_lock_is_raised_with_the_fewest_requests_and_rights(name, monkeypatch):
+def test_a_lock_is_raised_with_the_fewest_requests_and_permissions(name, monkeypatch):
     monkeypatch.setattr(s3_writes, "time", SimpleNamespace(time=lambda: NOW_S))
     row, holds = zip(WANTED.split(), RESULTS[name].split(), strict=True), (None, False, True)
     for (asked, result), held, hold, may_bypass in product(row, holds, holds, (False, True)):
@@ -64,9 +64,9 @@ def test_a_lock_is_raised_with_the_fewest_requests_and_rights(name, monkeypatch)
         store = Store(present, may_bypass)
         if result == "no" or (result.endswith("!") and not may_bypass):
             with pytest.raises(Refused, match="^denied" if result == "no" else "s3:BypassGovernanceRetention"):
-                raise_lock(store, "/b/k", {"versionId": "v"}, present, wanted)
+                strengthen_lock(store, "/b/k", {"versionId": "v"}, present, wanted)
             assert (store.retention, store.hold) == (present.retention, bool(held or hold))
         else:
-            assert raise_lock(store, "/b/k", {"versionId": "v"}, present, wanted) == bool(store.requests)
+            assert strengthen_lock(store, "/b/k", {"versionId": "v"}, present, wanted) == bool(store.requests)
             assert (store.retention, store.hold) == (RETENTIONS[result[:2]], bool(held if hold is None else hold))
             assert store.requests == (result != name) + (store.hold != bool(held))

@@ -150,7 +150,7 @@ def test_a_claim_to_be_an_earlier_release_does_not_get_the_secret_without_tls():
 
 @pytest.mark.parametrize("is_local", [False, True])
 def test_an_earlier_release_gets_the_secret_on_its_host_or_by_the_users_choice(monkeypatch, tmp_path, is_local):
-    monkeypatch.setenv(signing.SEND_SECRET, "" if is_local else "1")
+    monkeypatch.setenv(signing.SEND_SECRET_VARIABLE, "" if is_local else "1")
     with scripted(EARLIER_RELEASE, answering(200)) as script:
         with Client(Access(script.endpoint, "AK", "SK", directory=tmp_path if is_local else None)) as client:
             client.send_json("POST", "/users", {})

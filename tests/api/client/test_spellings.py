@@ -5,9 +5,9 @@ import sys
 
 import pytest
 
-from api.cli.objects.sync import Options, Result, _delete_files
+from api.cli.objects.sync import SyncOptions, SyncResult, _delete_files
 from api.client import names
-from api.client.spellings import Spellings, folded
+from api.client.spellings import NameCollisionGuard, fold_case_and_unicode
 from cluster.errors import Refused
 
 COMPOSED, DECOMPOSED = "caf\u00e9", "cafe\u0301"
@@ -16,8 +16,10 @@ COMPOSED, DECOMPOSED = "caf\u00e9", "cafe\u0301"
 @pytest.fixture
 def spellings(tmp_path, monkeypatch):
     """For a folder that ignores case and Unicode form."""
-    monkeypatch.setattr(os.path, "lexists", lambda path: folded(path) in map(folded, tmp_path.rglob("*")))
-    return Spellings(tmp_path)
+    monkeypatch.setattr(
+        os.path, "lexists", lambda path: fold_case_and_unicode(path) in map(fold_case_and_unicode, tmp_path.rglob("*"))
+    )
+    return NameCollisionGuard(tmp_path)
 
 
 @pytest.mark.parametrize(("first", "second"), [("A", "a"), ("D/a", "d/a"), (DECOMPOSED, COMPOSED)])
@@ -27,7 +29,7 @@ def test_a_second_key_for_one_file_is_refused(tmp_path, spellings, first, second
     file.touch()
     with pytest.raises(Refused, match="another spelling"):
         spellings.claim(tmp_path / second)
-    Spellings(tmp_path).claim(file)
+    NameCollisionGuard(tmp_path).claim(file)
 
 
 def test_a_file_that_is_listed_in_another_unicode_form_is_updated_and_not_deleted(tmp_path, spellings):
@@ -35,7 +37,7 @@ def test_a_file_that_is_listed_in_another_unicode_form_is_updated_and_not_delete
     spellings.claim(tmp_path / COMPOSED)
     (tmp_path / COMPOSED).hardlink_to(tmp_path / DECOMPOSED)
     (tmp_path / COMPOSED.upper()).touch()
-    _delete_files(tmp_path, [tmp_path / COMPOSED], Options(checksum=False, delete=True, plan=False), Result())
+    _delete_files(tmp_path, [tmp_path / COMPOSED], SyncOptions(checksum=False, delete=True, plan=False), SyncResult())
     assert {*os.listdir(tmp_path)} == {COMPOSED, DECOMPOSED}
 
 
@@ -45,4 +47,4 @@ def test_drives_and_backslashes_make_a_path_only_on_windows(monkeypatch, path):
     with monkeypatch.context() as windows:
         windows.setattr(sys, "platform", "win32")
         assert [*map(names.is_local_path, (path, f"box/{path}", f"s3://box/{path}"))] == [True, False, False]
-        assert names.target_for(names.parse("box"), names.with_slashes(path)).key == "a"
+        assert names.copy_destination(names.parse_name("box"), names.with_slashes(path)).key == "a"

@@ -3,13 +3,13 @@
 import click
 import pytest
 
-from api.cli.options import Duration
+from api.cli.options import DurationType
 from api.cli.times import parse_time
 from api.core.operations.inventory.configuration import check_configuration
 from api.operator.declarations.file.reading import read_declaration
-from api.operator.declarations.inventories import _to_s3
+from api.operator.declarations.inventories import _inventory_rule_to_s3
 from api.operator.declarations.schema import InventoryRule
-from api.operator.declarations.units import seconds_in
+from api.operator.declarations.units import parse_duration_s
 from cluster.errors import Refused
 
 
@@ -58,14 +58,14 @@ def test_a_doubtful_value_gets_a_warning(read, line, warning):
 
 
 def test_a_capital_m_is_neither_minutes_nor_months():
-    for parse in (seconds_in, Duration(), lambda text: parse_time(f"{text} ago", 1e9)):
+    for parse in (parse_duration_s, DurationType(), lambda text: parse_time(f"{text} ago", 1e9)):
         assert parse("6m")
         with pytest.raises((Refused, click.BadParameter)):
             parse("6M")
 
 
 def test_no_report_gets_keys_that_s3_cannot_reach():
-    given = _to_s3(InventoryRule("all", "bucket//reports"))
+    given = _inventory_rule_to_s3(InventoryRule("all", "bucket//reports"))
     check_configuration(given, "all", like_minio=False)
     with pytest.raises(Refused, match="slash"):
         check_configuration(given, "all", like_minio=True)

@@ -7,18 +7,18 @@ from functools import partial
 import h11
 import trio
 
-from api.edge.cache.store import Store
-from api.edge.server.process import Settings, run_edge
-from api.protocols.origin.token import Token, digest_of, new_secret
+from api.edge.cache.store import CacheStore
+from api.edge.server.process import EdgeSettings, run_edge
+from api.protocols.origin.token import EdgeToken, hash_secret, new_secret
 from api.runtime.server.exchanges import asgi_send
 from api.runtime.server.server import serve
 from api.runtime.server.sockets import Listener, bind
 from cluster.limits import MIB
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from metaraft.protocol.commands.edges import AddEdge
 from tests.api.whole_cluster import KEY
 from tests.http_response import HttpResponse
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 class ByAsgi:
@@ -42,7 +42,8 @@ class OriginHost:
     def __init__(self, cluster, nursery, tls=None, app=None):
         self._apps, self._nursery, self._tls = cluster.apps, nursery, tls
         self._app = cluster.apps.object if app is None else ByAsgi(app)
-        self.address = f"127.0.0.1:{free_ports(1)[0]}"  # the kernel gives it to nobody while the host is killed
+        # The kernel gives it to nobody while the host is killed.
+        self.address = f"127.0.0.1:{free_loopback_ports(1)[0]}"
 
     @property
     def url(self):
@@ -120,7 +121,7 @@ async def exchange(stream, method, path, body, headers):
 async def add_edge(cluster, name):
     """Register an edge, and return its secret."""
     secret = new_secret()
-    await cluster.apps.meta.commit(AddEdge(name, digest_of(secret)), deadline=trio.current_time() + PATIENCE_S)
+    await cluster.apps.meta.commit(AddEdge(name, hash_secret(secret)), deadline=trio.current_time() + TIMEOUT_S)
     return secret
 
 
@@ -144,9 +145,9 @@ async def running_edge(
     secret = secret or await add_edge(cluster, name)
     async with trio.open_nursery() as nursery:
         started = [await OriginHost(cluster, nursery, origin_tls, origin_app).start() for _ in range(hosts)]
-        token = Token(name, secret, (*(host.url for host in started), *more_origins), certificates)
+        token = EdgeToken(name, secret, (*(host.url for host in started), *more_origins), certificates)
         with bind("127.0.0.1:0", shared=False) as port:
-            chosen = Settings(token, Store(folder, size), port, **settings)
+            chosen = EdgeSettings(token, CacheStore(folder, size), port, **settings)
             async with trio.open_nursery() as running:
                 yield RunningEdge(await running.start(run_edge, chosen, trio.Event()), chosen, started, trust)
                 running.cancel_scope.cancel()

@@ -22,7 +22,7 @@ from tests.api.protocols.s3.published_site import HOST, publish
 from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, running_cluster
 from tests.clients.brokers.servers import certificate
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 DATA = Random(1).randbytes(300 * KIB + 7)
 PER_REQUEST = {"date", "x-request-id", "x-amz-request-id", "cache-status", "via", "age"}
@@ -151,7 +151,7 @@ async def test_a_head_that_the_origin_sends_slowly_is_passed_on_as_it_comes(tmp_
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         near = Client(edge, ACCESS, SECRET)
         await near("PUT", "/default/a", DATA)
-        monkeypatch.setattr(long_responses, "BEGIN_S", 0)
+        monkeypatch.setattr(long_responses, "RESPONSE_DELAY_S_MAX", 0)
         monkeypatch.setattr(long_responses, "KEEPALIVE_S", 0.01)
         handle, may_end = cluster.apps.s3.long_responses.handle, trio.Event()
 
@@ -250,7 +250,7 @@ async def test_a_removed_edge_serves_nothing_from_its_cache(tmp_path):
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         await cluster.put("/objects/a", DATA)
         assert (await edge.get("/objects/a")).body == DATA
-        await cluster.apps.meta.commit(RemoveEdge("near"), deadline=trio.current_time() + PATIENCE_S)
+        await cluster.apps.meta.commit(RemoveEdge("near"), deadline=trio.current_time() + TIMEOUT_S)
         for method, body in (("GET", None), ("PUT", b"new")):
             got = await edge.call(method, "/objects/a", body)
             assert (got.status, got.json["code"]) == (503, "EdgeRefused")
@@ -260,11 +260,11 @@ async def test_a_removed_edge_serves_nothing_from_its_cache(tmp_path):
 
 @pytest.mark.parametrize("status", [200, 403])
 async def test_a_decision_of_an_origin_that_ignores_edges_is_not_passed_on(tmp_path, status):
-    async def former(_scope, _receive, send):
+    async def previous(_scope, _receive, send):
         await send({"type": "http.response.start", "status": status, "headers": [(b"content-length", b"0")]})
         await send({"type": "http.response.body"})
 
-    async with running_cluster() as cluster, running_edge(cluster, tmp_path, origin_app=former) as edge:
+    async with running_cluster() as cluster, running_edge(cluster, tmp_path, origin_app=previous) as edge:
         assert (await edge.get("/objects/a")).json["code"] == "EdgeRefused"
 
 
@@ -299,7 +299,7 @@ async def test_a_read_leaves_a_frozen_host_and_a_write_reports_its_unknown_outco
             await cluster.put("/objects/a", DATA)
             working, silent = edge.upstream.hosts
             monkeypatch.setattr(working, "failure", "the frozen host comes first")
-            monkeypatch.setattr(working, "note", lambda _failure: None)
+            monkeypatch.setattr(working, "record_health", lambda _failure: None)
             statuses = {}
 
             async def send(method):

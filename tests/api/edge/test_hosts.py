@@ -8,7 +8,7 @@ import trio
 from api.edge.server import metrics
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin import calls
-from cluster.local.public import AUTHORITY_PATH
+from cluster.local.public import CA_URL_PATH
 from tests.api.edge.running_edge import OriginHost, running_edge
 from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
@@ -21,8 +21,8 @@ async def test_an_edge_follows_the_hosts_of_its_cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(calls, "host_of_disk", str)
     monkeypatch.setattr(metrics, "IDLE_REPORT_S", 0)
     async with running_cluster() as cluster, trio.open_nursery() as nursery:
-        listening, learn, added = trio.Event(), Upstream.learn, OriginHost(cluster, nursery)
-        monkeypatch.setattr(Upstream, "learn", lambda *given: listening.is_set() and learn(*given))
+        listening, learn, added = trio.Event(), Upstream.update_hosts, OriginHost(cluster, nursery)
+        monkeypatch.setattr(Upstream, "update_hosts", lambda *given: listening.is_set() and learn(*given))
         monkeypatch.setattr(metrics, "REPORT_S", 1)
         async with running_edge(cluster, tmp_path) as edge:
             added.address = f"127.0.0.2:{edge.hosts[0].address.rpartition(':')[2]}"
@@ -41,7 +41,7 @@ async def test_an_edge_follows_the_hosts_of_its_cluster(tmp_path, monkeypatch):
 async def test_chosen_addresses_and_a_load_balancer_are_kept(name, is_fixed):
     upstream = Upstream((f"http://{name}:1",), "", ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), is_fixed=is_fixed)
     async with trio.open_nursery() as upstream._nursery:
-        upstream.learn(["127.0.0.1", "127.0.0.2"])
+        upstream.update_hosts(["127.0.0.1", "127.0.0.2"])
         upstream._nursery.cancel_scope.cancel()
     assert [host.name for host in upstream.hosts] == [name]
 
@@ -61,7 +61,7 @@ async def test_a_client_neither_closes_the_connections_to_the_origin_nor_makes_t
         for method, path in (
             ("GET", "/minio/health/live?probe"),
             ("OPTIONS", "/minio/health/live"),
-            ("GET", AUTHORITY_PATH),
+            ("GET", CA_URL_PATH),
         ):
             got, direct = await edge.call(method, path, key=None), await cluster.call(method, path, key=None)
             assert (got.status, edge.upstream.refusal) == (direct.status, ""), path

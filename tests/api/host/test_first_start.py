@@ -7,23 +7,23 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from api.cli.local.host_options import host_spec
+from api.cli.local.host_options import build_host_spec
 from api.cli.main import main
-from api.host.first_start import ROOT_VARIABLES, advice_for_clients, root_key, stale_url_advice
-from api.host.run import _check_first_start
+from api.host.first_start import ROOT_VARIABLES, advice_for_clients, read_root_key, stale_url_advice
+from api.host.run import _check_creation_options
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, S3Config, load
 from cluster.errors import Refused
 from cluster.identity import Credentials, read_credentials
 from cluster.local import create
-from cluster.local.public import PublicAccess, key_pin, names_of
+from cluster.local.public import PublicAccess, certificate_names, key_pin
 from tests.api.whole_cluster import make_config
 
 
 @pytest.fixture
 def unprepared(monkeypatch: pytest.MonkeyPatch) -> None:
     """`init` starts no processes that prepare folders."""
-    monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
+    monkeypatch.setattr(create, "_prepare_node_folders", lambda *_, **__: None)
 
 
 @pytest.mark.usefixtures("unprepared")
@@ -43,16 +43,16 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     assert tuple(node.directory for node in config.chunkd) == disks
     assert read_credentials(folder / "credentials.json") == Credentials("admin", "long-secret")
     assert (config.api[0].object_listen, config.s3.public_listen) == ("127.0.0.1:9000", "0.0.0.0")
-    assert names_of(folder / "tls") == ["s3.example.com", "10.1.1.1"]
+    assert certificate_names(folder / "tls") == ["s3.example.com", "10.1.1.1"]
     assert f"--pinnedpubkey {key_pin(folder / 'tls')} https://s3.example.com:9000/" in advice_for_clients(config, "")
     without_url = replace(config, s3=replace(config.s3, public_url=""))
     assert advice_for_clients(without_url, "").startswith("Clients: https://s3.example.com:9000\n")
 
-    _check_first_start(
+    _check_creation_options(
         config, HostSpec(folders=(folder,), disks=disks, public=PublicAccess("https://s3.example.com:9000"))
     )
     with pytest.raises(Refused) as refused:
-        _check_first_start(config, HostSpec(folders=(folder,), disks=(str(tmp_path / "c"),)))
+        _check_creation_options(config, HostSpec(folders=(folder,), disks=(str(tmp_path / "c"),)))
     assert refused.value.code == "ShapeFixed"
     assert "ShapeFixed" in CliRunner().invoke(main, ["up", str(folder), "--address", "192.0.2.1"]).output
 
@@ -62,7 +62,7 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     ("words", "listen"),
     [("localhost:9000", "127.0.0.1"), ("[::1]:9000", "[::1]"), ("localhost:9000 --s3-listen 0.0.0.0", "0.0.0.0")],
 )
-def test_a_loopback_url_serves_tls_and_opens_no_further_address(tmp_path: Path, words: str, listen: str) -> None:
+def test_a_loopback_url_serves_tls_and_opens_no_additional_address(tmp_path: Path, words: str, listen: str) -> None:
     done = CliRunner().invoke(main, ["init", str(tmp_path), *f"--public-url https://{words}".split()])
     assert done.exit_code == 0, done.output
     config = load(tmp_path / FILE_NAME)
@@ -106,7 +106,7 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
 )
 def test_listen_of_init_keeps_both_meanings(given: dict[str, object], address: str, listen: str) -> None:
     unset = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen", "legacy_listen"))
-    shape = host_spec(Path(), unset | {"insecure_listen": False} | given).shape()
+    shape = build_host_spec(Path(), unset | {"insecure_listen": False} | given).shape()
     assert (shape.address, shape.listen, shape.public) == (address, listen, None)
     transport, chunkds = ("tcp", 1) if address else ("unix", 3)
     assert (shape.transport, shape.chunkds) == (transport, given.get("chunkds", chunkds))
@@ -131,14 +131,14 @@ def test_options_that_contradict_each_other_create_nothing(tmp_path: Path, optio
 
 
 def test_a_root_key_is_read_from_a_file_and_never_quoted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert root_key(None) is None
+    assert read_root_key(None) is None
     monkeypatch.setenv(ROOT_VARIABLES[1], "only-a-secret")
     file = tmp_path / "key.json"
     file.write_text(json.dumps({"access_key": "admin", "secret_key": "long-secret"}))
-    assert root_key(file) == Credentials("admin", "long-secret")
+    assert read_root_key(file) == Credentials("admin", "long-secret")
     file.write_text('{"access_key": "admin", "secret_key": " a secret with spaces around it "}')
     for source in (None, file):
         with pytest.raises(Refused) as refused:
-            root_key(source)
+            read_root_key(source)
         assert "a-secret" not in refused.value.message
         assert "with spaces" not in refused.value.message

@@ -18,7 +18,7 @@ from cluster.config import ApiConfig, Config, MemberConfig, S3Config
 from cluster.errors import Refused
 from cluster.identity import make_cluster_key, make_credentials
 from cluster.limits import GIB
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess
 
 
@@ -26,27 +26,32 @@ def test_a_port_that_is_open_on_all_addresses_is_printed_so(monkeypatch: pytest.
     monkeypatch.setattr(foreground, "listens_on_all_addresses", lambda port: port == 9000)
     config = SimpleNamespace(s3=S3Config(public_listen="0.0.0.0"), api=[SimpleNamespace(object_listen="127.0.0.1:0")])
     assert (
-        foreground.objects_shown(config, "http://127.0.0.1:9000") == "http://127.0.0.1:9000 (HTTPS for other machines)"
+        foreground.display_object_url(config, "http://127.0.0.1:9000")
+        == "http://127.0.0.1:9000 (HTTPS for other machines)"
     )
     config.s3 = S3Config()
-    objects = foreground.objects_shown(config, "https://127.0.0.1:9000")
-    operator = foreground.operator_shown(config, "http://127.0.0.1:9001")
-    text = foreground.welcome(Path("data"), Path("logs"), objects, operator, "http://127.0.0.1:9001")
+    objects = foreground.display_object_url(config, "https://127.0.0.1:9000")
+    operator = foreground.display_operator_url(config, "http://127.0.0.1:9001")
+    text = foreground.ready_message(Path("data"), Path("logs"), objects, operator, "http://127.0.0.1:9001")
     assert "objects   https://0.0.0.0:9000 (all addresses of this host)\n  operator  http://127.0.0.1:9001\n" in text
-    assert foreground.as_listened("http://[::1]:9000").startswith("http://[::]:9000 ")
+    assert foreground.display_listen_url("http://[::1]:9000").startswith("http://[::]:9000 ")
 
 
 def test_a_public_operator_port_is_not_printed_as_plain_http_on_all_addresses():
     config = SimpleNamespace(s3=S3Config(public_listen="0.0.0.0", public_operator=True), api=[ApiConfig(name="a")])
-    assert foreground.operator_shown(config, "http://127.0.0.1:1") == "http://127.0.0.1:1 (HTTPS for other machines)"
+    assert (
+        foreground.display_operator_url(config, "http://127.0.0.1:1") == "http://127.0.0.1:1 (HTTPS for other machines)"
+    )
 
 
 def test_printed_example_commands_can_be_copied_unchanged() -> None:
     folder = Path("/a b/c'd")
-    text = foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2", "http://p:2")
+    text = foreground.ready_message(folder, folder / "logs", "http://o:1", "http://p:2", "http://p:2")
     command = next(line for line in text.splitlines() if " ls " in line)
     assert shlex.split(command)[-4:] == ["ls", "default", "--dir", str(folder)]
-    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o:1", "http://p:2", "http://p:2")
+    assert "--dir" not in foreground.ready_message(
+        Path("data"), folder / "logs", "http://o:1", "http://p:2", "http://p:2"
+    )
 
 
 def test_the_detached_process_gets_the_same_spec() -> None:
@@ -72,11 +77,11 @@ def test_a_new_cluster_has_api_processes_for_the_machine(
 ) -> None:
     if quota is not None:
         (tmp_path / "cpu.max").write_text(f"{quota}\n")
-    monkeypatch.setattr(machine, "_groups", lambda _controller: [tmp_path])
+    monkeypatch.setattr(machine, "_cgroup_folders", lambda _controller: [tmp_path])
     monkeypatch.setattr(machine, "memory_bytes", lambda: 256 * GIB)
     monkeypatch.setattr(os, "process_cpu_count", lambda: cores)
-    assert HostSpec(folders=(), members=5, port=0).shape() == Shape(members=5, port=0, apis=apis)
-    assert HostSpec(folders=(), apis=3).shape() == Shape(apis=3)
+    assert HostSpec(folders=(), members=5, port=0).shape() == ClusterOptions(members=5, port=0, apis=apis)
+    assert HostSpec(folders=(), apis=3).shape() == ClusterOptions(apis=3)
 
 
 @pytest.mark.exhaustive

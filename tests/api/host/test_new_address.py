@@ -3,12 +3,12 @@
 import msgspec
 import pytest
 
-from api.host.new_address import record_change
-from api.steward.host_sync.items import ADDRESS, write_items
+from api.host.new_address import record_address_change
+from api.steward.host_sync.items import ADDRESS_PREFIX, write_items
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, S3Config, dump, load
 from cluster.errors import Refused
-from cluster.local.address import apply_change, changed_url, lost_address
-from cluster.local.hosts import AddressChange, local_nodes_only, moved_to, pending_change
+from cluster.local.address import apply_address_change, lost_address, url_with_new_address
+from cluster.local.hosts import AddressChange, local_nodes_only, moved_member_address, pending_address_change
 
 OLD, OTHER, NEW, NEWER = (f"192.0.2.{number}" for number in (1, 2, 11, 21))
 
@@ -21,9 +21,9 @@ def addresses(monkeypatch):
         return False
 
     own = {NEW, NEWER}
-    monkeypatch.setattr("cluster.local.hosts._is_own", own.__contains__)
-    monkeypatch.setattr("api.host.new_address._responds", responds)
-    monkeypatch.setattr("api.host.new_address.likely_address", lambda _: NEW)
+    monkeypatch.setattr("cluster.local.hosts._is_own_address", own.__contains__)
+    monkeypatch.setattr("api.host.new_address._node_responds", responds)
+    monkeypatch.setattr("api.host.new_address.guess_new_address", lambda _: NEW)
     return own
 
 
@@ -65,24 +65,32 @@ def test_a_refusal_changes_nothing(tmp_path, addresses, new, level, code):
     config = host(tmp_path, level=level)
     addresses.add(OTHER)
     with pytest.raises(Refused) as refused:
-        record_change(config, new, ())
-    assert (refused.value.code, pending_change(config), load(tmp_path / FILE_NAME)) == (code, None, config)
+        record_address_change(config, new, ())
+    assert (refused.value.code, pending_address_change(config), load(tmp_path / FILE_NAME)) == (code, None, config)
 
 
 def test_an_interrupted_change_can_be_repeated_or_followed_by_another(tmp_path):
     config = host(tmp_path)
     (tmp_path / "meta-1/listen").write_text(f"tcp:{OLD}:7")
     assert lost_address(config) == OLD
-    assert [record_change(load(tmp_path / FILE_NAME), new, ()) for new in (NEW, NEW, NEWER)] == [True, False, True]
-    after = apply_change(config, change := pending_change(config))
-    assert (change.leaving, lost_address(after), moved_to(after, after.member[0])) == ((OLD, NEW), "", f"tcp:{NEWER}:7")
+    assert [record_address_change(load(tmp_path / FILE_NAME), new, ()) for new in (NEW, NEW, NEWER)] == [
+        True,
+        False,
+        True,
+    ]
+    after = apply_address_change(config, change := pending_address_change(config))
+    assert (change.leaving, lost_address(after), moved_member_address(after, after.member[0])) == (
+        (OLD, NEW),
+        "",
+        f"tcp:{NEWER}:7",
+    )
     assert dump(after) == dump(config).replace(OLD, NEWER)
     assert [node.name for node in local_nodes_only(after).nodes] == ["meta-1", "chunk-1", "api-1"]
 
 
 def test_other_hosts_follow_in_their_files(tmp_path):
     change = AddressChange("c", NEW, ("meta-1", "chunk-1"), (OLD,))
-    write_items(host(tmp_path, 2), {ADDRESS + "chunk-1": msgspec.json.encode(change)})
+    write_items(host(tmp_path, 2), {ADDRESS_PREFIX + "chunk-1": msgspec.json.encode(change)})
     assert [node.dial for node in load(tmp_path / FILE_NAME).chunkd[:2]] == [f"tcp:{NEW}:2", f"tcp:{OTHER}:2"]
 
 
@@ -91,4 +99,4 @@ def test_other_hosts_follow_in_their_files(tmp_path):
     [(f"https://{OLD}/", "https://[2001:db8::1]/"), (f"https://{OLD}0:1", f"https://{OLD}0:1"), ("", "")],
 )
 def test_only_a_url_with_the_old_address_changes(url, changed):
-    assert changed_url(url, AddressChange("c", "2001:db8::1", leaving=(OLD,))) == changed
+    assert url_with_new_address(url, AddressChange("c", "2001:db8::1", leaving=(OLD,))) == changed

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.host.readiness import awaited, describe, exit_code, may_find_more, missing
+from api.host.readiness import describe_missing, exit_code, find_missing, may_discover_more_nodes, startup_wait_reason
 
 ALL = {"meta-1", "meta-2", "meta-3", "chunk-1", "chunk-2", "api-1", "steward-1"}
 FIRST = {"meta-1", "chunk-1", "api-1"}
@@ -38,21 +38,21 @@ def facts(*down, leader="meta-1", ready=True, blocked="", disk="ok"):
     ],
 )
 def test_a_start_waits_neither_for_failed_nodes_nor_for_other_hosts(status, own, failed, expected):
-    assert awaited(status, own, failed) == expected
+    assert startup_wait_reason(status, own, failed) == expected
 
 
 def test_other_hosts_are_awaited_for_a_moment():
-    assert may_find_more(facts("meta-3", leader=None), FIRST)
-    assert may_find_more(facts("chunk-2"), FIRST)
-    assert may_find_more(facts(leader=None), FIRST)
-    assert not may_find_more(facts(), FIRST)
-    assert not may_find_more(facts("meta-2"), ALL)
+    assert may_discover_more_nodes(facts("meta-3", leader=None), FIRST)
+    assert may_discover_more_nodes(facts("chunk-2"), FIRST)
+    assert may_discover_more_nodes(facts(leader=None), FIRST)
+    assert not may_discover_more_nodes(facts(), FIRST)
+    assert not may_discover_more_nodes(facts("meta-2"), ALL)
 
 
 def test_a_host_is_ready_without_other_hosts_and_without_a_member_that_has_moved():
-    assert missing(facts(), ALL, {}) is None
-    assert missing(facts("meta-3", "chunk-2"), FIRST, {}) is None
-    assert missing(facts(), ALL, {"meta-2": "meta-2 was replaced"}) is None
+    assert find_missing(facts(), ALL, {}) is None
+    assert find_missing(facts("meta-3", "chunk-2"), FIRST, {}) is None
+    assert find_missing(facts(), ALL, {"meta-2": "meta-2 was replaced"}) is None
 
 
 @pytest.mark.parametrize(
@@ -70,13 +70,15 @@ def test_a_host_is_ready_without_other_hosts_and_without_a_member_that_has_moved
     ],
 )
 def test_any_other_host_says_what_is_missing(status, own, failed, serves, code, line):
-    found = missing(status, own, {name: f"{name} failed" for name in failed})
+    found = find_missing(status, own, {name: f"{name} failed" for name in failed})
     assert (found.serves, exit_code(found)) == (serves, code)
-    assert f"  {line}" in describe(found).splitlines()
-    assert "ready" not in describe(found)
+    assert f"  {line}" in describe_missing(found).splitlines()
+    assert "ready" not in describe_missing(found)
 
 
 def test_a_start_without_a_quorum_names_a_fork():
     text = "meta-1, meta-2 have different histories, because a copy of this cluster has run on its own"
     findings = [{"subject": "members", "severity": "degraded", "text": text, "command": ""}]
-    assert f"  {text}" in describe(missing(facts("meta-3", leader=None) | {"findings": findings}, FIRST, {}))
+    assert f"  {text}" in describe_missing(
+        find_missing(facts("meta-3", leader=None) | {"findings": findings}, FIRST, {})
+    )

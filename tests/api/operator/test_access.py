@@ -167,15 +167,15 @@ async def test_root_is_the_root_key_unless_a_user_has_that_name() -> None:
         assert (await explain(cluster, "s3:GetObject", "default/k", user="root")).startswith("denied")
 
 
-async def test_a_new_key_has_a_warning_for_rights_that_its_user_lacks() -> None:
+async def test_a_new_key_has_a_warning_for_permissions_that_its_user_lacks() -> None:
     async with running_cluster() as cluster:
         await cluster.put("/buckets/other")
         await operator(
             cluster, "POST", "/users", {"name": "app", "buckets": ["default/a/"], "rights": ["read", "list"]}
         )
 
-        async def warning(place: str, *rights: str) -> str:
-            answer = await operator(cluster, "POST", "/users/app/keys", {"buckets": [place], "rights": rights})
+        async def warning(place: str, *permissions: str) -> str:
+            answer = await operator(cluster, "POST", "/users/app/keys", {"buckets": [place], "rights": permissions})
             assert answer.status == 201
             return str(answer.json.get("warning", ""))
 

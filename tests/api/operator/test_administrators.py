@@ -97,7 +97,7 @@ async def test_an_administrator_does_what_only_root_could() -> None:
         assert await (await Person(cluster).use(narrow["access_key"], narrow["secret_key"])).actions() == set()
 
 
-async def test_a_right_that_is_withdrawn_while_the_body_arrives_has_no_effect() -> None:
+async def test_a_right_that_is_revoked_while_the_body_arrives_has_no_effect() -> None:
     async with running_cluster(chunkds=1) as cluster:
         root = await root_of(cluster)
         admin = await root.add_user("admin", "ClusterAdministrator")
@@ -113,7 +113,7 @@ async def test_a_right_that_is_withdrawn_while_the_body_arrives_has_no_effect() 
         assert [user["name"] for user in (await root.operate("GET", "/users")).json["users"]] == ["admin"]
 
 
-async def test_all_rights_in_the_account_lead_to_none_of_an_administrator() -> None:
+async def test_all_permissions_in_the_account_lead_to_none_of_an_administrator() -> None:
     everything, granting = f"{BUILT_IN}AdministratorAccess", f"{BUILT_IN}ClusterAdministrator"
     within = {"StringEquals": {"iam:PermissionsBoundary": everything}}
     async with running_cluster(chunkds=1) as cluster:
@@ -158,7 +158,7 @@ async def test_manage_own_keys_reaches_no_other_user() -> None:
 async def test_temporary_credentials_of_the_root_key_do_not_administer() -> None:
     async with running_cluster(chunkds=1) as cluster:
         sealer = cluster.apps.sealer
-        token = seal_session(sealer, "ASIAROOT", Session("secret", 0, 2**40, ACCESS, sealer.mark(SECRET)))
+        token = seal_session(sealer, "ASIAROOT", Session("secret", 0, 2**40, ACCESS, sealer.keyed_hash(SECRET)))
         key = {"authorization": "Bearer ASIAROOT:secret", "x-amz-security-token": token}
         for app, path in ((cluster.apps.operator, "/status"), (cluster.apps.object, "/buckets")):
             assert (

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from api.operator.console.gate import Gate
-from api.operator.status.handler import Status
+from api.operator.console.gate import ApiGateway
+from api.operator.status.handler import StatusReader
 from api.runtime.http.messages import Response
 from tests.api.operator.console.signed_in import signed_in
 from tests.api.whole_cluster import refused, running_cluster
@@ -47,7 +47,7 @@ async def test_an_upload_through_the_console_is_read_as_fast_as_it_is_stored(mon
             ahead.append(len(counted) - len(ahead))
         return Response(201)
 
-    monkeypatch.setattr(Gate, "rest", store_slowly)
+    monkeypatch.setattr(ApiGateway, "forward_rest", store_slowly)
     async with signed_in() as (cluster, browser):
         session, app = {"x-console": "1", "cookie": browser.cookie}, pieces_read_by(cluster.apps.operator, counted)
         response = await cluster.call("PUT", "/console/api/rest/objects/k", [b"x"] * 10, key=session, app=app)
@@ -59,7 +59,7 @@ async def test_a_bug_in_a_view_is_an_internal_error_in_json(monkeypatch: pytest.
         raise ZeroDivisionError
 
     async with signed_in() as (cluster, browser):
-        monkeypatch.setattr(Status, "measure", fail)
+        monkeypatch.setattr(StatusReader, "read_with_metrics", fail)
         for path in ("/status", "/metrics"):  # the view of the metrics raises a group
             refused(await cluster.call("GET", path, app=cluster.apps.operator), 500, "InternalError")
             refused(await browser.call("GET", f"/operator{path}"), 500, "InternalError")

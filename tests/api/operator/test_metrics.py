@@ -12,7 +12,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse_text
 
 from api.operator.metrics.process import ProcessMetrics
-from api.operator.metrics.siblings import Siblings
+from api.operator.metrics.siblings import SiblingMetrics
 from api.operator.metrics.token import PREFIX, derived_tokens
 from api.runtime.http.counters import DURATIONS_S, RequestCounters
 from cluster.config import MetricsConfig
@@ -33,8 +33,8 @@ from metaraft.protocol.commands.replication import SetReplication
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.iam.rates import Rates
 from metaraft.protocol.messages import MemberStatus, MirrorStatus
-from metaraft.protocol.model import Coded
-from metaraft.protocol.replication import Rules
+from metaraft.protocol.model import ErasureCoded
+from metaraft.protocol.replication import ReplicationRuleSet
 from metaraft.protocol.targets import Target
 from tests.api.operator.scraping import samples, scrape, value
 from tests.api.protocols.rest.bodies import LARGE, SMALL
@@ -136,7 +136,9 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
         cluster.apps.rates.count_bytes(("user", "ann"), Rates(bytes_per_s=1), 1000)
         with pytest.raises(Unavailable):
             cluster.apps.rates.check_backlog(("user", "ann"))
-        await cluster.apps.meta.commit(CreateBucket("coded", "root", Coded(2, 1)), deadline=trio.current_time() + 60)
+        await cluster.apps.meta.commit(
+            CreateBucket("coded", "root", ErasureCoded(2, 1)), deadline=trio.current_time() + 60
+        )
         rule = b'{"id": "a", "target": "hook", "events": ["s3:ObjectAcl:Put"]}'
         for path, body in (
             ("/targets", b'{"name": "hook", "url": "http://127.0.0.1:1"}'),
@@ -146,13 +148,13 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
             await cluster.call("POST", path, body, app=cluster.apps.operator)
         await cluster.apps.meta.commit(SetTarget(Target("far", "s3", "")), deadline=trio.current_time() + 60)
         await cluster.call("PUT", "/buckets/coded/versioning", b'{"versioning": "enabled"}')
-        rules = SetReplication("coded", Rules(b"", ("far",), ()))
+        rules = SetReplication("coded", ReplicationRuleSet(b"", ("far",), ()))
         await cluster.apps.meta.commit(rules, deadline=trio.current_time() + 60)
         meta, start = MetaCalls(cluster.apps.meta, cluster.config.timings), StartBackup("/b", "host", full=True)
         await meta.commit(ReportBackup("/b", (await meta.commit(start)).revision, BackupProgress(), ended=True))
         for command in (start, SetBackupSchedule("/b", BackupSchedule(86400))):
             await meta.commit(command)
-        await cluster.apps.status.sample()
+        await cluster.apps.status.poll()
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}
@@ -219,7 +221,7 @@ async def test_the_token_of_a_cluster_key_needs_no_file_and_is_valid_until_that_
         write_cluster_keys(file, both)
         old, new = derived_tokens(cluster.config)
         assert [await status(old), await status(new), await status(old, "/status")] == [200, 200, 401]
-        write_cluster_keys(file, both.switched(datetime.now(UTC)))
+        write_cluster_keys(file, both.with_next_key_activated(datetime.now(UTC)))
         own = token_file(cluster)
         assert [await status(old), await status(new), await status(own)] == [200, 200, 200]
         write_cluster_keys(file, ClusterKeys(b"n" * 32))
@@ -249,7 +251,7 @@ async def test_processes_that_share_the_port_report_each_other() -> None:
             found.name = "api-2"
             return found
 
-        other = Siblings(cluster.config, NodeIdentity(cluster.config.cluster_id, "api-2"), read)
+        other = SiblingMetrics(cluster.config, NodeIdentity(cluster.config.cluster_id, "api-2"), read)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(other.run)
             with trio.fail_after(30):
@@ -264,7 +266,7 @@ async def test_processes_that_share_the_port_report_each_other() -> None:
 def test_a_duration_is_counted_in_the_bucket_of_its_upper_bound() -> None:
     counters = RequestCounters()
     for seconds in (0.001, 0.0011, 1000.0):
-        counters.ended("", 0, "", None, seconds)
+        counters.record_request("", 0, "", None, seconds)
     histogram = counters.durations["unknown"]
     assert (histogram.counts[0], histogram.counts[1], histogram.counts[-1]) == (1, 1, 1)
     assert len(histogram.counts) == len(DURATIONS_S) + 1

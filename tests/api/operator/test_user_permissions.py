@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from api.core.access.permissions import Grant, policy_of, rights_of
+from api.core.access.permissions import Grant, build_permissions_policy, merge_grants
 from metaraft.protocol.iam.commands import SetInlinePolicy
 from metaraft.protocol.iam.model import Entity
 from tests.api.users import ANN, add, cluster_of_ann_and_bob, operator
@@ -36,7 +36,7 @@ async def statuses(cluster: WholeCluster, key: dict[str, str]) -> dict[str, int]
 NOTHING = dict.fromkeys(("put", "get", "list", "delete", "remove", "other", "make"), 403)
 
 
-async def test_a_user_with_rights_may_do_that_in_the_account_of_the_bucket_and_nothing_else() -> None:
+async def test_a_user_with_permissions_may_do_that_in_the_account_of_the_bucket_and_nothing_else() -> None:
     async with cluster_of_ann_and_bob() as cluster:
         assert (await cluster.call("PUT", "/buckets/photos", key=ANN)).status == 201
         assert (await cluster.call("PUT", "/buckets/photos/objects/cat", b"cat", key=ANN)).status == 201
@@ -52,7 +52,7 @@ async def test_a_user_with_rights_may_do_that_in_the_account_of_the_bucket_and_n
         ]
 
 
-async def test_the_rights_of_a_user_can_be_replaced() -> None:
+async def test_the_permissions_of_a_user_can_be_replaced() -> None:
     async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         await cluster.put("/buckets/photos")
@@ -111,7 +111,7 @@ async def test_the_secret_of_a_key_is_returned_even_if_the_key_expires_meanwhile
         assert made.json["secret_key"]
 
 
-async def test_a_retry_adds_a_user_with_rights_once() -> None:
+async def test_a_retry_adds_a_user_with_permissions_once() -> None:
     async with running_cluster() as cluster:
         body = {
             "name": "app",
@@ -125,7 +125,7 @@ async def test_a_retry_adds_a_user_with_rights_once() -> None:
             assert (await operator(cluster, "POST", "/users", body, idempotency_key="k1")).status == 201
 
 
-async def test_invalid_rights_are_refused_and_add_nothing() -> None:
+async def test_invalid_permissions_are_refused_and_add_nothing() -> None:
     async with cluster_of_ann_and_bob() as cluster:
         await cluster.call("PUT", "/buckets/anns", key=ANN)
         for given, status, code in (
@@ -156,7 +156,7 @@ async def test_grants_differ_by_bucket_and_a_change_names_the_policies_that_stay
         assert made["rights"] == "read on photos; write, list on default"
         assert await statuses(cluster, bearer(made)) == NOTHING | {"get": 200, "other": 200}
         assert "x-warning" not in (await operator(cluster, "PUT", "/users/app", {"grants": grants})).headers
-        wide = policy_of(rights_of(Grant(("photos",), ("all",))))
+        wide = build_permissions_policy(merge_grants(Grant(("photos",), ("all",))))
         rule = SetInlinePolicy(Entity("user", "", "app"), "Wide", wide)
         await cluster.apps.meta.commit(rule, deadline=trio.current_time() + 60)
         changed = await operator(cluster, "PUT", "/users/app", {"grants": grants[:1]})

@@ -57,7 +57,7 @@ class ExpiringBucket:
     async def work(self, day=None):
         if day is not None:
             self.at(day)
-        await Expiration(self.meta, Timings()).work(0)
+        await Expiration(self.meta, Timings()).run_due_scans(0)
         return self.left()
 
     def left(self, bucket="b"):

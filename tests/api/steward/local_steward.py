@@ -10,7 +10,7 @@ import trio
 
 from api.runtime.http.conditions import NO_CONDITION
 from api.steward.garbage_collector import GarbageCollector
-from api.steward.garbage_round import Tally
+from api.steward.garbage_round import RoundTally
 from api.steward.horizon import Horizon
 from cluster.errors import Unavailable
 from metaraft.protocol.command_and_query import Command, Query
@@ -42,20 +42,20 @@ class Steward:
         changed = msgspec.structs.replace(self._o.disks.config.timings, **timings)
         return GarbageCollector(self._o.meta, self._o.disks.nodes, self.horizon, changed)
 
-    async def round(self) -> Tally:
+    async def round(self) -> RoundTally:
         """One round."""
-        tally = Tally()
-        await self.collector.round(self.epoch, tally)
+        tally = RoundTally()
+        await self.collector.run_round(self.epoch, tally)
         return tally
 
     async def later(self) -> None:
         """Write something unrelated, and advance the time by an hour."""
         await self._o.put(f"unrelated-{self._o.meta.state.machine.revision()}", b"small")
         state = self._o.meta.state
-        self.horizon.note(state.now_ms, state.machine.revision())
+        self.horizon.add_sample(state.now_ms, state.machine.revision())
         state.now_ms += HOUR_MS
 
-    async def rounds(self, count: int = 3) -> Tally:
+    async def rounds(self, count: int = 3) -> RoundTally:
         """Rounds with an hour between them; the tally of the last one."""
         tally = await self.round()
         for _ in range(count - 1):

@@ -6,13 +6,13 @@ import trio
 
 from api.steward.repair.reconciler import Reconciler
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.model import CODED_BYTES_MIN, Coded
+from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded
 from metaraft.protocol.queries.chunks import ListChunks
 from tests.api.steward.local_steward import steward
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.seeded import random_bytes
 
-SCHEME = Coded(4, 2)
+SCHEME = ErasureCoded(4, 2)
 
 
 class Stripes:
@@ -24,7 +24,7 @@ class Stripes:
         self.ids = [client.disk_id for client in o.disks.clients]
 
     async def commit(self, command):
-        return await self.o.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+        return await self.o.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
     async def put(self, key, size=CODED_BYTES_MIN + 70_000, files=6):
         """Store an object, and return its stripe once the rows name this many files."""
@@ -35,7 +35,7 @@ class Stripes:
 
     async def stripe(self, key):
         [ref] = (await self.o.find(key)).version.body.parts[0].chunks
-        page = await self.o.meta.read(ListChunks(), deadline=trio.current_time() + PATIENCE_S)
+        page = await self.o.meta.read(ListChunks(), deadline=trio.current_time() + TIMEOUT_S)
         return next(chunk for chunk in page.chunks if chunk.chunk_id == ref.chunk_id)
 
     async def layout(self, key):

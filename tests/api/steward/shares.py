@@ -4,13 +4,13 @@ import sys
 
 import trio
 
-from metaraft.protocol.queries.slices import ListShares
+from metaraft.protocol.queries.slices import ListStewardShares
 from metaraft.protocol.slices import SLICES
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 
 async def read(cluster, query):
-    return await cluster.apps.meta.read(query, deadline=trio.current_time() + PATIENCE_S)
+    return await cluster.apps.meta.read(query, deadline=trio.current_time() + TIMEOUT_S)
 
 
 def is_fair(sizes, stewards):
@@ -20,7 +20,7 @@ def is_fair(sizes, stewards):
 async def fair_shares(cluster, stewards):
     """Wait until that number of stewards has divided the slices, and return their shares by name."""
     found = await until(
-        lambda: read(cluster, ListShares()),
+        lambda: read(cluster, ListStewardShares()),
         lambda found: is_fair([share.slices.bit_count() for share in found.shares.values()], stewards),
     )
     return found.shares

@@ -1,6 +1,6 @@
 """No referenced replica is deleted, whatever the horizon is, and however late or often messages arrive.
 
-The state machine and the memory of the daemons (`Seen`) are the real ones; each disk has one chunk, or not.
+The state machine and the memory of the daemons (`SeenRevisions`) are the real ones; each disk has one chunk, or not.
 """
 
 from contextlib import suppress
@@ -8,10 +8,17 @@ from random import Random
 
 import pytest
 
-from chunkd.store.seen_revisions import Seen
+from chunkd.store.seen_revisions import SeenRevisions
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.command_and_query import Command
-from metaraft.protocol.commands.chunks import Ack, AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.chunks import (
+    Ack,
+    AddHolders,
+    DropHolder,
+    MarkGarbage,
+    ReleaseChunkReferences,
+    StoredChunk,
+)
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 from metaraft.protocol.results import GarbageMarked
@@ -33,17 +40,17 @@ class Disk:
 
     def restart(self) -> None:
         self.boots += 1
-        self.seen = Seen(str(self.boots).encode())
+        self.seen = SeenRevisions(str(self.boots).encode())
 
     def put(self, seen: int) -> None:
         self.has_chunk = True
-        self.seen.note(NAME, seen)
+        self.seen.record(NAME, seen)
 
     def delete(self, horizon: int) -> bool:
         """As `chunkd.store.store.Store.delete`; False also if the daemon refuses."""
-        self.seen.note_horizon(1, horizon)
+        self.seen.record_horizon(1, horizon)
         try:
-            if self.seen.of(NAME) >= horizon:
+            if self.seen.upper_bound(NAME) >= horizon:
                 return False
         except Unavailable:
             return False
@@ -90,7 +97,7 @@ class World:
 
     def delete_object(self) -> None:
         self.metadata.do(DeleteObject("b", "key"))
-        self.metadata.do(Dereference(1000))
+        self.metadata.do(ReleaseChunkReferences(1000))
 
     def mark_garbage(self) -> None:
         marked = self.metadata.do(MarkGarbage(self.old_revision(), 1000))

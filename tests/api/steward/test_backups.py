@@ -18,13 +18,16 @@ from tests.polling import until
 
 
 def test_a_host_leaves_a_run_to_others_if_it_lacks_the_folder_or_has_failed(tmp_path):
-    assert backups.delay_s(BackupRecord(str(tmp_path)), "here") == backups.WITHOUT_FOLDER_S
+    assert backups.start_delay_s(BackupRecord(str(tmp_path)), "here") == backups.DELAY_WITHOUT_FOLDER_S
     had_it = BackupRecord(str(tmp_path), good=BackupRun(1, "here", True, 0, 0))
-    assert backups.delay_s(had_it, "here") == backups.AFTER_FAILURE_S
+    assert backups.start_delay_s(had_it, "here") == backups.DELAY_AFTER_FAILURE_S
     (tmp_path / backups.ROOT).mkdir()
     for destination in (str(tmp_path), "target:far"):
-        for host, delay_s in (("another host", 0), ("here", backups.AFTER_FAILURE_S)):
-            assert backups.delay_s(BackupRecord(destination, failed=BackupRun(1, host, True, 0, 0)), "here") == delay_s
+        for host, delay_s in (("another host", 0), ("here", backups.DELAY_AFTER_FAILURE_S)):
+            assert (
+                backups.start_delay_s(BackupRecord(destination, failed=BackupRun(1, host, True, 0, 0)), "here")
+                == delay_s
+            )
 
 
 @pytest.mark.exhaustive
@@ -38,7 +41,7 @@ async def test_a_schedule_keeps_its_runs_moves_on_and_writes_into_no_mount_point
     def runs():
         return {file.name for file in mount.glob(f"{backups.ROOT}/runs/*")}
 
-    for name in ("POLL_S", "AFTER_FAILURE_S", "WITHOUT_FOLDER_S"):
+    for name in ("POLL_S", "DELAY_AFTER_FAILURE_S", "DELAY_WITHOUT_FOLDER_S"):
         monkeypatch.setattr(backups, name, 0.2)
     mount, drive = tmp_path / "mount", tmp_path / "drive"
     async with watched(1, members=1, stewards=2) as w:

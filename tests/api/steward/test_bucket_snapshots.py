@@ -2,11 +2,11 @@
 
 import pytest
 
-from api.steward.bucket_snapshots import SnapshotTending
+from api.steward.bucket_snapshots import SnapshotMaintenance
 from cluster.errors import Refused
 from cluster.limits import Timings
 from metaraft.protocol.bucket_snapshots import Schedule
-from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetSchedules, TendSnapshots
+from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, MaintainSnapshots, RemoveSnapshot, SetSchedules
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import AcquireLease
@@ -26,7 +26,7 @@ async def meta():
 
 
 async def step(meta, epoch=0):
-    while await SnapshotTending(meta, Timings()).step(epoch) <= 0:
+    while await SnapshotMaintenance(meta, Timings()).step(epoch) <= 0:
         pass
 
 
@@ -50,7 +50,7 @@ async def test_two_stewards_take_one_snapshot_and_a_deleted_bucket_stops_neither
         meta.state.do(SetSchedules(bucket, (Schedule(60_000, 3),)))
 
     async def overtake(command):
-        if command == TendSnapshots("b"):
+        if command == MaintainSnapshots("b"):
             meta.state.do(command)
             meta.state.do(DeleteBucket("c"))
 
@@ -59,7 +59,7 @@ async def test_two_stewards_take_one_snapshot_and_a_deleted_bucket_stops_neither
     assert (len(meta.commits), len(labels(meta.state))) == (2, 1)
 
 
-async def test_a_former_steward_takes_no_snapshot(meta):
+async def test_a_previous_steward_takes_no_snapshot(meta):
     meta.state.do(SetSchedules("b", (Schedule(60_000, 3),)))
     epoch = meta.state.do(AcquireLease("new", 0)).epoch
     with pytest.raises(Refused, match="the present epoch is 1"):

@@ -14,7 +14,7 @@ from api.steward.conversion import BucketConversion
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.rows.schema import scheme_bytes
@@ -43,7 +43,7 @@ class Converter:
 @pytest.fixture(autouse=True)
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
-    monkeypatch.setattr(conversion, "REFERENCES", 2)
+    monkeypatch.setattr(conversion, "REFERENCES_PER_COMMAND", 2)
 
 
 @asynccontextmanager
@@ -96,7 +96,7 @@ async def test_an_upload_that_began_before_the_change_succeeds(tmp_path: Path) -
             assert row.scheme == Replicated(before)
             data = random_bytes(DATA_BYTES)
             await set_copies(o, after)
-            o.do.buckets.keep(row, inf)  # as in the cache of another API process
+            o.do.buckets.cache_row(row, inf)  # as in the cache of another API process
             await o.put(f"late{after}", data)
             await converter.settle()
             assert await o.get(f"late{after}") == data
@@ -129,7 +129,7 @@ async def test_a_failed_step_is_repeated_and_a_replaced_steward_stops(tmp_path: 
         async def fail() -> None:
             raise Unavailable("NoQuorum", "no quorum")
 
-        o.meta.after = once(Convert, fail)
+        o.meta.after = once(ConvertChunks, fail)
         with pytest.raises(Unavailable):
             await converter.conversion.convert(s.epoch)
         assert await converter.conversion.convert(s.epoch) == 3
@@ -143,7 +143,7 @@ async def test_the_steward_works_only_when_there_is_something_to_convert(tmp_pat
         nursery.start_soon(run_workers, [converter.conversion.worker(s.epoch)], o.disks.config.timings)
         await o.put("k", random_bytes(DATA_BYTES))
         await trio.testing.wait_all_tasks_blocked()
-        assert not any(isinstance(command, Convert) for command in o.meta.commits)
+        assert not any(isinstance(command, ConvertChunks) for command in o.meta.commits)
         await set_copies(o, 2)
         await until(lambda: schemes(o) == {scheme_bytes(Replicated(2))})
         nursery.cancel_scope.cancel()

@@ -5,13 +5,13 @@ from collections import Counter
 import trio
 from msgspec.structs import replace
 
-from api.core.data.coding.placement import homes
-from api.steward.disk_facts import align_disks, drive_changes
+from api.core.data.coding.placement import home_disks
+from api.steward.disk_facts import drive_label_changes, sync_disk_attributes
 from cluster.limits import GIB
 from cluster.placement import Placement
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
-from metaraft.protocol.model import Coded, Disk
+from metaraft.protocol.model import Disk, ErasureCoded
 from tests.api.steward.local_steward import steward, stop_daemon
 from tests.api.steward.local_stripes import coded
 from tests.polling import until
@@ -22,7 +22,7 @@ async def test_a_new_drive_gets_the_capacity_of_the_drive_that_it_replaces(tmp_p
         meta, nodes, new = MetaCalls(o.meta, o.disks.config.timings), o.disks.nodes, b"n" * 16
 
         async def align():
-            await align_disks(meta, nodes, space := await nodes.space.read(since=trio.current_time()))
+            await sync_disk_attributes(meta, nodes, space := await nodes.space.read(since=trio.current_time()))
             return [disk for disk in space.disks if disk.capacity]
 
         await o.disks.clients[0].set_capacity(5 * GIB, deadline=meta.deadline())  # as below level 5
@@ -43,7 +43,7 @@ async def test_fragments_that_share_a_drive_are_separated(tmp_path):
         await s.put("before")
         assert sum(disk < 3 for [disk] in await s.layout("before")) == 3
         view = s.o.disks.nodes.space
-        for change in drive_changes((await view.read()).disks, dict(zip(s.ids, "xxxpqrs", strict=True))):
+        for change in drive_label_changes((await view.read()).disks, dict(zip(s.ids, "xxxpqrs", strict=True))):
             await s.commit(change)
         await view.read(since=trio.current_time())
         await s.put("after")
@@ -56,12 +56,12 @@ async def test_fragments_that_share_a_drive_are_separated(tmp_path):
 def test_labels_move_only_crowded_chunks_and_outlast_a_boot_and_a_silent_disk():
     disks = [Disk(bytes([number]), f"n{number}", zone, 100) for number, zone in enumerate("aaaabbbb")]
     drives = {disk.disk_id: drive for disk, drive in zip(disks, "xxxypqrs", strict=True)}
-    labels = {change.disk_id: change.drive for change in drive_changes(disks, drives)}
+    labels = {change.disk_id: change.drive for change in drive_label_changes(disks, drives)}
     labelled = [replace(disk, drive=labels.get(disk.disk_id, b"")) for disk in disks]
-    assert not drive_changes(labelled, {disk_id: drive.upper() for disk_id, drive in drives.items()})
-    assert not drive_changes(labelled, dict([*drives.items()][1:]))
+    assert not drive_label_changes(labelled, {disk_id: drive.upper() for disk_id, drive in drives.items()})
+    assert not drive_label_changes(labelled, dict([*drives.items()][1:]))
     for number in range(100):
-        before, after = (homes(bytes([number]), Coded(4, 2), Placement(some)) for some in (disks, labelled))
+        before, after = (home_disks(bytes([number]), ErasureCoded(4, 2), Placement(some)) for some in (disks, labelled))
         assert Counter(map(drives.get, after))["x"] == 2
         assert after == before or Counter(map(drives.get, before))["x"] == 3
         replicas = Placement(labelled).order(bytes([number]))[:3]

@@ -12,19 +12,19 @@ from msgspec.msgpack import encode
 from api.core.data.nodes import NodeState
 from api.core.operations.values import ObjectToCopy
 from api.steward import garbage_collector, garbage_queues
-from api.steward.garbage_round import Tally
+from api.steward.garbage_round import RoundTally
 from api.steward.horizon import Horizon
 from chunkd.store.pack_format import PACKED_BYTES_MAX
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.clock import TOLERANCE_MS, Reading
+from metaraft.protocol.clock import TOLERANCE_MS, ClockReading
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
-from metaraft.protocol.commands.chunks import Dereference, DropGarbage, DropHolder, MarkGarbage
+from metaraft.protocol.commands.chunks import DropGarbage, DropHolder, MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.model import STEWARD_LEASE_MS
-from metaraft.protocol.retry import level_too_low
+from metaraft.protocol.retry import level_too_low_error
 from tests.api.local_operations import LocalOperations
 from tests.api.refusals import raises_code, refusal
 from tests.api.steward.local_steward import (
@@ -64,19 +64,19 @@ async def test_an_unreferenced_chunk_is_deleted_from_every_disk_after_the_horizo
         await stored(o, "a")
         kept = await stored(o, "b")
         await delete(o, "a")
-        assert await s.round() == Tally(references=1)
+        assert await s.round() == RoundTally(references=1)
         await o.put("unrelated", b"small")
-        s.horizon.note(o.meta.state.now_ms, o.meta.state.machine.revision())
+        s.horizon.add_sample(o.meta.state.now_ms, o.meta.state.machine.revision())
         o.meta.state.now_ms += HOUR_MS - 1
-        assert await s.round() == Tally()
+        assert await s.round() == RoundTally()
         assert sorted(replicas(o).values()) == [3, 3]
         o.meta.state.now_ms += 1
-        assert await s.round() == Tally(deleted=3)
+        assert await s.round() == RoundTally(deleted=3)
         assert sorted(replicas(o).values()) == [3]
         assert sorted(replicas(o, "trashed").values()) == [3]
         assert len(rows(o)) == 1
         await assert_whole(o, "b", kept)
-        assert await s.rounds() == Tally()
+        assert await s.rounds() == RoundTally()
 
 
 async def test_while_a_disk_is_nearly_full_a_deleted_object_is_collected_within_minutes(tmp_path: Path) -> None:
@@ -87,7 +87,7 @@ async def test_while_a_disk_is_nearly_full_a_deleted_object_is_collected_within_
         s.collector = s.with_timings()
         minutes = 0
         while replicas(o):
-            s.horizon.note(o.meta.state.now_ms, o.meta.state.machine.revision(), nearly_full=True)
+            s.horizon.add_sample(o.meta.state.now_ms, o.meta.state.machine.revision(), nearly_full=True)
             await s.round()
             o.meta.state.now_ms += 60_000
             minutes += 1
@@ -125,19 +125,19 @@ async def test_replaced_objects_and_parts_and_an_emptied_bucket_leave_nothing(tm
 
 
 async def test_much_garbage_is_collected_in_small_steps(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(garbage_collector, "REFERENCES", 3)
-    monkeypatch.setattr(garbage_collector, "MARKED", 3)
-    monkeypatch.setattr(garbage_queues, "DELETED", 2)
+    monkeypatch.setattr(garbage_collector, "REFERENCES_PER_COMMAND", 3)
+    monkeypatch.setattr(garbage_collector, "MARKED_PER_COMMAND", 3)
+    monkeypatch.setattr(garbage_queues, "DELETED_PER_CALL", 2)
     async with steward(tmp_path) as (o, s):
         keys = [f"k{number}" for number in range(8)]
         for key in keys:
             await stored(o, key)
         await delete(o, *keys)
         o.meta.commits.clear()
-        assert await s.round() == Tally(references=8)
-        assert await s.rounds(2) == Tally(deleted=24)
+        assert await s.round() == RoundTally(references=8)
+        assert await s.rounds(2) == RoundTally(deleted=24)
         assert replicas(o) == Counter()
-        assert sum(isinstance(command, Dereference) for command in o.meta.commits) == 3 + 2
+        assert sum(isinstance(command, ReleaseChunkReferences) for command in o.meta.commits) == 3 + 2
         assert sum(isinstance(command, MarkGarbage) for command in o.meta.commits) == 1 + 1 + 3
 
 
@@ -146,7 +146,7 @@ async def test_below_level_4_each_replica_is_dropped_by_a_command_of_its_own(tmp
 
     async def refuse(command):
         if isinstance(command, DropGarbage):
-            raise level_too_low(4)
+            raise level_too_low_error(4)
         if isinstance(command, DropHolder) and failures:
             raise failures.pop()
 
@@ -226,13 +226,13 @@ async def test_a_daemon_that_was_down_deletes_after_its_return(tmp_path: Path) -
     async with steward(tmp_path) as (o, s):
         await unreferenced(o, s)
         await stop_daemon(o, 1)
-        assert await s.rounds(2) == Tally(deleted=2, waiting=1)
+        assert await s.rounds(2) == RoundTally(deleted=2, waiting=1)
         [row] = rows(o).values()
         assert row.holders == (o.disks.clients[1].disk_id,)
-        assert await s.rounds(2) == Tally(), "the chunk is not marked again while its disk is down"
+        assert await s.rounds(2) == RoundTally(), "the chunk is not marked again while its disk is down"
         await o.disks.start(1)
         await introduced(o)
-        assert await s.rounds(2) == Tally(deleted=1)
+        assert await s.rounds(2) == RoundTally(deleted=1)
         assert replicas(o) == Counter()
         assert rows(o) == {}
 
@@ -246,10 +246,10 @@ async def test_a_restarted_daemon_keeps_what_it_may_have_acknowledged_until_a_la
         await o.disks.stop(1)
         await o.disks.start(1)
         await introduced(o)
-        assert await s.round() == Tally(deleted=2, kept=1)
-        assert await s.round() == Tally(), "the daemon would refuse again under this horizon"
+        assert await s.round() == RoundTally(deleted=2, kept=1)
+        assert await s.round() == RoundTally(), "the daemon would refuse again under this horizon"
         await s.later()
-        assert await s.round() == Tally(deleted=1)
+        assert await s.round() == RoundTally(deleted=1)
         assert replicas(o) == Counter()
 
 
@@ -268,15 +268,15 @@ async def test_a_failing_daemon_is_tried_once_per_round(tmp_path, monkeypatch, i
             raise OSError(errno.EMFILE, "too many open files")
 
         with monkeypatch.context() as patched:
-            patched.setattr(garbage_queues, "DELETED", 1)
+            patched.setattr(garbage_queues, "DELETED_PER_CALL", 1)
             if is_packed:
                 patched.setattr(OPEN_STORES[tmp_path / "n2"].packs, "delete", fail)
             else:
                 patched.setattr(o.disks.files[1], "rename", lambda source, _target: fail([source], erase=False))
             for times in (1, 2):
-                assert await s.round() == Tally(deleted=6 if times == 1 else 0, waiting=3)
+                assert await s.round() == RoundTally(deleted=6 if times == 1 else 0, waiting=3)
                 assert len(tried) == times
-        assert await s.round() == Tally(deleted=3)
+        assert await s.round() == RoundTally(deleted=3)
         assert replicas(o) == Counter()
 
 
@@ -295,9 +295,9 @@ async def test_an_abandoned_upload_is_aborted_and_a_younger_one_kept(tmp_path: P
         week_s = o.disks.config.timings.upload_abandoned_s
         assert week_s == 7 * 24 * 3600
         o.meta.state.now_ms += int(week_s * 1000) - 1
-        assert await s.round() == Tally()
+        assert await s.round() == RoundTally()
         o.meta.state.now_ms += 1
-        assert await s.round() == Tally(uploads=1, references=1)
+        assert await s.round() == RoundTally(uploads=1, references=1)
         await refusal("NoSuchUpload", o.part(old, 2, b"more"))
         await o.complete(young, part)
         await s.rounds()
@@ -317,7 +317,7 @@ async def test_an_upload_that_is_completed_in_time_is_not_aborted(tmp_path: Path
 
         o.meta.before = once(AbortUpload, complete)
         o.meta.state.now_ms += 8 * 24 * HOUR_MS
-        assert await s.round() == Tally()
+        assert await s.round() == RoundTally()
         await s.rounds()
         await assert_whole(o, "a", data)
 
@@ -331,19 +331,19 @@ async def test_a_clock_that_is_ahead_aborts_no_young_upload(tmp_path, wall_ms, s
     async with steward(tmp_path) as (o, s):
         state, began_ms = o.meta.state, o.meta.state.now_ms
         s.collector = s.with_timings(upload_abandoned_s=45)
-        state.machine.apply(encode(Batch(began_ms, (), Reading(began_ms, 0))))
+        state.machine.apply(encode(Batch(began_ms, (), ClockReading(began_ms, 0))))
         await o.begin("a")
         for age_ms, aborted in ((30_000, 0), (60_000, 1)):
             state.now_ms = began_ms + age_ms + state_ms
-            state.machine.apply(encode(Batch(state.now_ms, (), Reading(began_ms + age_ms + wall_ms, 30_000))))
+            state.machine.apply(encode(Batch(state.now_ms, (), ClockReading(began_ms + age_ms + wall_ms, 30_000))))
             state.machine.flush()
-            assert await s.round() == Tally(uploads=aborted)
+            assert await s.round() == RoundTally(uploads=aborted)
 
 
 # ---- stewards that were replaced, and members that do not respond
 
 
-@pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropGarbage])
+@pytest.mark.parametrize("kind", [AbortUpload, ReleaseChunkReferences, MarkGarbage, DropGarbage])
 @pytest.mark.exhaustive
 async def test_a_steward_that_was_replaced_stops_at_its_next_command(tmp_path: Path, kind: type[Command]) -> None:
     async with steward(tmp_path) as (o, s):
@@ -372,7 +372,7 @@ async def test_a_steward_that_was_replaced_stops_at_its_next_command(tmp_path: P
         assert await o.get("a") == data
 
 
-@pytest.mark.parametrize("kind", [AbortUpload, Dereference, MarkGarbage, DropGarbage])
+@pytest.mark.parametrize("kind", [AbortUpload, ReleaseChunkReferences, MarkGarbage, DropGarbage])
 async def test_the_next_round_completes_an_interrupted_one(tmp_path: Path, kind: type[Command]) -> None:
     async with steward(tmp_path) as (o, s):
         await unreferenced(o, s)
@@ -389,11 +389,11 @@ async def test_the_next_round_completes_an_interrupted_one(tmp_path: Path, kind:
         await s.round()
         assert replicas(o) == Counter()
         assert rows(o) == {}
-        assert await s.round() == Tally()
+        assert await s.round() == RoundTally()
 
 
 async def test_a_backup_holds_deleted_chunks_until_they_fill_a_disk(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("metaraft.rows.backups.HOLD_MS", 100 * HOUR_MS)
+    monkeypatch.setattr("metaraft.rows.backups.BACKUP_REPORT_TIMEOUT_MS", 100 * HOUR_MS)
     async with steward(tmp_path) as (o, s):
         await stored(o, "before")
         await stored(o, "during")
@@ -407,7 +407,7 @@ async def test_a_backup_holds_deleted_chunks_until_they_fill_a_disk(tmp_path: Pa
         await s.rounds()
         assert sorted(replicas(o).values()) == [3]
         monkeypatch.setattr(NodeState, "nearly_full", True)
-        assert await s.round() == Tally(deleted=3)
+        assert await s.round() == RoundTally(deleted=3)
         assert "is nearly full" in o.meta.state.do(report).message
 
 
@@ -422,7 +422,7 @@ async def test_an_idle_steward_collects_on_time_with_few_rounds(tmp_path, monkey
         for minute in range(180):
             before = len(o.meta.commits)
             await worker.step()
-            s.horizon.note(o.meta.state.now_ms + 1, o.meta.state.machine.revision())
+            s.horizon.add_sample(o.meta.state.now_ms + 1, o.meta.state.machine.revision())
             o.meta.state.now_ms += 60_000
             rounds += [minute] * (len(o.meta.commits) > before)
             collected += [minute] * (not replicas(o))

@@ -2,8 +2,8 @@
 
 import pytest
 
-from api.steward.host_zones import merged_disks, stops_writes
-from metaraft.protocol.model import Coded, Disk, Replicated, Scheme
+from api.steward.host_zones import disks_with_merged_zones, would_stop_writes
+from metaraft.protocol.model import Disk, ErasureCoded, Replicated, Scheme
 
 
 def grown(first: int, *others: int, pool: int = 0) -> list[Disk]:
@@ -24,7 +24,7 @@ def grown(first: int, *others: int, pool: int = 0) -> list[Disk]:
 
 
 def zones(disks: list[Disk]) -> dict[str, str]:
-    return {disk.node: disk.zone for disk in merged_disks(disks)}
+    return {disk.node: disk.zone for disk in disks_with_merged_zones(disks)}
 
 
 def test_the_zones_of_one_machine_merge_when_it_gets_a_second_host() -> None:
@@ -35,7 +35,7 @@ def test_the_zones_of_one_machine_merge_when_it_gets_a_second_host() -> None:
 
 def test_an_interrupted_merge_is_completed() -> None:
     disks = grown(3, 1)
-    disks[:2] = merged_disks(disks)[:2]
+    disks[:2] = disks_with_merged_zones(disks)[:2]
     assert zones(disks) == {"chunk-3": "10.0.0.1"}
 
 
@@ -49,12 +49,12 @@ def test_a_zone_that_an_operator_has_named_stays() -> None:
     [
         (Replicated(3), grown(3, 1), False),
         (Replicated(5), grown(6, 1, 1), False),
-        (Coded(2, 1), grown(3, 1), False),
-        (Coded(4, 2), grown(6, 1), True),  # it could be written until the third host joins
-        (Coded(4, 2), grown(6, 2, 1), True),
-        (Coded(4, 2), grown(6, 2, 2), False),
+        (ErasureCoded(2, 1), grown(3, 1), False),
+        (ErasureCoded(4, 2), grown(6, 1), True),  # it could be written until the third host joins
+        (ErasureCoded(4, 2), grown(6, 2, 1), True),
+        (ErasureCoded(4, 2), grown(6, 2, 2), False),
         (Replicated(3, pool=1), grown(6, 1, 1, pool=1), True),
     ],
 )
 def test_zones_are_not_merged_while_that_would_stop_writes(scheme: Scheme, disks: list[Disk], stops: bool) -> None:
-    assert stops_writes([scheme], disks, merged_disks(disks)) == stops
+    assert would_stop_writes([scheme], disks, disks_with_merged_zones(disks)) == stops

@@ -8,13 +8,13 @@ import trio
 from trio.testing import MockClock
 
 from api.runtime.workers import worker as workers
-from api.runtime.workers.throttle import SharedPace
-from api.steward.lease import IDLE_RENEW_S, RENEW_S, StewardLease
+from api.runtime.workers.throttle import SharedBandwidthLimiter
+from api.steward.lease import IDLE_RENEW_INTERVAL_S, RENEW_INTERVAL_S, StewardLease
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Command, Query
-from metaraft.protocol.commands.steward import AcquireLease, RenewShare, ReserveTime
+from metaraft.protocol.commands.steward import AcquireLease, RenewShare, ReserveRateLimitTime
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from tests.api.local_metadata import FakeMetadata
 from tests.metaraft.metadata import START_MS
@@ -31,8 +31,8 @@ class Clocked(FakeMetadata):
         self.before = self._arrive_now
 
     async def _arrive_now(self, command: Command | Query) -> None:
-        assert isinstance(command, AcquireLease | RenewShare | ReserveTime)
-        if not isinstance(command, ReserveTime) and command.holder in self.cut_off:
+        assert isinstance(command, AcquireLease | RenewShare | ReserveRateLimitTime)
+        if not isinstance(command, ReserveRateLimitTime) and command.holder in self.cut_off:
             await trio.sleep(Timings().metadata_deadline_s)
             raise Unavailable("NoQuorum", "cut off")
         self.state.now_ms = START_MS + math.ceil(trio.current_time() * 1000)
@@ -69,24 +69,24 @@ async def test_another_process_takes_over_after_the_lease(autojump_clock: MockCl
         nursery.start_soon(second.run)
         await trio.sleep(100)
         first.scope.cancel()
-        await trio.sleep(LEASE_S + RENEW_S)
+        await trio.sleep(LEASE_S + RENEW_INTERVAL_S)
         second.scope.cancel()
     [(epoch, began, ended)] = first.spans
     assert (epoch, began) == (1, 0)
     [(epoch, began, _)] = second.spans
     assert epoch == 2
-    assert LEASE_S - RENEW_S <= began - ended <= LEASE_S + RENEW_S
+    assert LEASE_S - RENEW_INTERVAL_S <= began - ended <= LEASE_S + RENEW_INTERVAL_S
 
 
 async def test_an_idle_steward_stores_the_time_at_midnight_when_restores_end(autojump_clock, monkeypatch):
     monkeypatch.setattr("api.steward.lease.is_idle", lambda: True)
-    monkeypatch.setattr("api.steward.lease.doze", lambda _: trio.Event().wait())
+    monkeypatch.setattr("api.steward.lease.sleep_while_idle", lambda _: trio.Event().wait())
     meta, midnight_s = Clocked(), 86_400 + -START_MS / 1000 % 86_400
     await trio.sleep_until(midnight_s - 100)
-    with trio.move_on_at(midnight_s + IDLE_RENEW_S):
+    with trio.move_on_at(midnight_s + IDLE_RENEW_INTERVAL_S):
         await Worker("a", meta).run()
     last_command_s = (meta.state.machine.state_time_ms - START_MS) / 1000
-    assert midnight_s < last_command_s < midnight_s + 2 * RENEW_S
+    assert midnight_s < last_command_s < midnight_s + 2 * RENEW_INTERVAL_S
 
 
 async def test_a_holder_that_cannot_renew_works_until_it_learns_of_its_successor(autojump_clock: MockClock) -> None:
@@ -110,7 +110,7 @@ async def test_a_holder_that_cannot_renew_works_until_it_learns_of_its_successor
         await trio.sleep(LEASE_S)
         assert [epoch for epoch, _, _ in first.spans] == [1]
         second.scope.cancel()
-        await trio.sleep(LEASE_S + 2 * RENEW_S)
+        await trio.sleep(LEASE_S + 2 * RENEW_INTERVAL_S)
         first.scope.cancel()
     assert [epoch for epoch, _, _ in second.spans] == [2]
     assert [epoch for epoch, _, _ in first.spans] == [1, 3]
@@ -123,10 +123,10 @@ async def test_work_that_returns_as_stale_waits_for_the_lease(autojump_clock: Mo
         nursery.start_soon(worker.run)
         await trio.sleep(20)
         worker.lost.set()
-        await trio.sleep(LEASE_S + 2 * RENEW_S)
+        await trio.sleep(LEASE_S + 2 * RENEW_INTERVAL_S)
         worker.scope.cancel()
     assert [epoch for epoch, _, _ in worker.spans] == [1, 2]
-    assert worker.spans[1][1] - worker.spans[0][2] > LEASE_S - RENEW_S - 0.01
+    assert worker.spans[1][1] - worker.spans[0][2] > LEASE_S - RENEW_INTERVAL_S - 0.01
 
 
 async def test_the_lease_is_acquired_as_soon_as_there_is_a_quorum(autojump_clock: MockClock) -> None:
@@ -148,7 +148,7 @@ async def test_the_busy_stewards_get_one_rate_together_and_each_renews_with_one_
     meta, sent = Clocked(), []
 
     def share_workers(name, share):
-        pace = SharedPace(MetaCalls(meta, Timings()), share, "rate")
+        pace = SharedBandwidthLimiter(MetaCalls(meta, Timings()), share, "rate")
 
         async def send():
             await pace.wait(100, 1000)
@@ -167,4 +167,4 @@ async def test_the_busy_stewards_get_one_rate_together_and_each_renews_with_one_
         await trio.sleep(30)
         nursery.cancel_scope.cancel()
     assert (len(sent), set(sent)) == (pytest.approx(300 if busy else 0, rel=0.03), set(busy))
-    assert sum(not isinstance(one, ReserveTime) for one in meta.commits) == 3 * round(30 / RENEW_S)
+    assert sum(not isinstance(one, ReserveRateLimitTime) for one in meta.commits) == 3 * round(30 / RENEW_INTERVAL_S)

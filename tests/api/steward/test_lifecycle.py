@@ -8,24 +8,24 @@ import trio
 from msgspec.structs import replace
 
 from api.core.operations.lifecycle import scan
-from api.core.operations.lifecycle.rules import _Enabled
+from api.core.operations.lifecycle.rules import _CompiledRule
 from api.core.operations.lifecycle.scan import STEP_ROWS
-from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
+from api.operator.status.lifecycle import describe_lifecycle, lifecycle_facts
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import run_workers
-from api.steward.garbage_round import Tally
+from api.steward.garbage_round import RoundTally
 from api.steward.lifecycle import Expiration
 from cluster.errors import Unavailable
 from cluster.limits import Timings
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
-from metaraft.protocol.commands.lifecycle import Expire, SetLifecycle
+from metaraft.protocol.commands.lifecycle import ApplyExpiries, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.locks import BucketLock, DefaultRetention
 from metaraft.protocol.model import DeleteMarker
-from metaraft.protocol.queries.lifecycle import GetLifecycle, ListScans
+from metaraft.protocol.queries.lifecycle import GetLifecycle, ListLifecycleScans
 from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.rows.schema import Kind, bucket_key
@@ -48,8 +48,8 @@ async def test_an_object_goes_at_the_midnight_after_its_age_if_it_meets_all_cond
 
 
 async def test_a_version_is_compared_only_with_the_rules_for_its_tags(monkeypatch):
-    site, compared, matches = ExpiringBucket(), [], _Enabled.matches
-    monkeypatch.setattr(_Enabled, "matches", lambda rule, *facts: compared.append(rule) or matches(rule, *facts))
+    site, compared, matches = ExpiringBucket(), [], _CompiledRule.matches
+    monkeypatch.setattr(_CompiledRule, "matches", lambda rule, *facts: compared.append(rule) or matches(rule, *facts))
     for key in ("1", "2", "900"):
         site.do(replace(put(key, b"x"), tags={"other": "1", "days": key}))
     site.rules(*(days(count, Tag={"Key": "days", "Value": str(count)}) for count in range(1, 1001)))
@@ -108,7 +108,7 @@ async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_ac
     read = site.count_rows()
 
     async def die(command):
-        if isinstance(command, Expire):
+        if isinstance(command, ApplyExpiries):
             raise Unavailable("Killed", "the steward has ended")
 
     site.meta.after = die
@@ -117,7 +117,7 @@ async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_ac
         for hour in range(12, 24):
             site.at(day + hour / 24)
             with pytest.raises(Unavailable) if hour < 15 else nullcontext():
-                await Expiration(site.meta, Timings()).work(0)
+                await Expiration(site.meta, Timings()).run_due_scans(0)
         assert len(set(read)) == count
         assert len(read) <= count + 2 * 3, "each page also reads two rows after it"
 
@@ -136,7 +136,7 @@ async def test_new_rules_take_effect_while_other_buckets_are_being_scanned(autoj
     site.at(2)
 
     async def slowly(call):
-        if isinstance(call, Expire | ListVersions):
+        if isinstance(call, ApplyExpiries | ListVersions):
             await trio.sleep(1)
 
     site.meta.before = slowly
@@ -146,9 +146,9 @@ async def test_new_rules_take_effect_while_other_buckets_are_being_scanned(autoj
     with trio.fail_after(60):
         while site.left("new"):  # noqa: ASYNC110 - the loop of a worker
             await trio.sleep(max(0, await worker.step()))
-    assert len(site.meta.state.ask(ListScans(DAY_MS)).due) > 40
+    assert len(site.meta.state.ask(ListLifecycleScans(DAY_MS)).due) > 40
     with trio.fail_after(3600):
-        while site.meta.state.ask(ListScans(DAY_MS)).due:
+        while site.meta.state.ask(ListLifecycleScans(DAY_MS)).due:
             await worker.step()
 
 
@@ -160,9 +160,9 @@ async def test_unreadable_rules_stop_only_their_bucket_and_show_as_a_stuck_backl
     site.rules(days(1))
     assert await site.work(2) == []
     site.at(2.5)
-    facts = lifecycle_facts(site.meta.state.ask(ListScans(DAY_MS)), DAY_MS)
+    facts = lifecycle_facts(site.meta.state.ask(ListLifecycleScans(DAY_MS)), DAY_MS)
     assert (facts.buckets, facts.backlog, facts.backlog_s, facts.stalled_s, facts.expired) == (2, 1, 172_800, 43_200, 1)
-    assert "no scan has advanced for 720 minutes" in lifecycle_note(facts, 86_400)
+    assert "no scan has advanced for 720 minutes" in describe_lifecycle(facts, 86_400)
 
 
 async def test_the_worker_fails_until_unreadable_rules_are_replaced(autojump_clock):
@@ -194,9 +194,11 @@ async def test_check_finds_a_missing_row_of_rules():
     site = ExpiringBucket()
     site.rules(days(1))
     rows = site.meta.state.rows
-    assert compare(rows).lifecycle == []
+    assert find_wrong_counters(rows).lifecycle == []
     rows.delete(bucket_key(1, 1, Kind.LIFECYCLE_SCAN))
-    assert compare(rows).lifecycle == ["the lifecycle metadata row LIFECYCLE_SCAN of the bucket with id 1 is missing"]
+    assert find_wrong_counters(rows).lifecycle == [
+        "the lifecycle metadata row LIFECYCLE_SCAN of the bucket with id 1 is missing"
+    ]
 
 
 async def test_a_locked_version_goes_after_its_retention_in_real_days_however_short_the_day_of_rules_is():
@@ -206,7 +208,7 @@ async def test_a_locked_version_goes_after_its_retention_in_real_days_however_sh
     site.rules(days(1) | {"NoncurrentVersionExpiration": {"NoncurrentDays": 1}})
     for day, left, skipped in ((1, 2, 0), (2.49, 2, 1), (2.51, 0, 0)):
         site.at(day)
-        await Expiration(site.meta, Timings(lifecycle_day_s=10)).work(0)
+        await Expiration(site.meta, Timings(lifecycle_day_s=10)).run_due_scans(0)
         assert (len(site.left()), site.meta.state.ask(GetLifecycle("b")).scan.skipped) == (left, skipped)
 
 
@@ -220,6 +222,6 @@ async def test_the_age_of_abandoned_uploads_yields_to_a_rule(tmp_path):
         state.do(SetLifecycle("bucket", encoded(*rules)))
         for later, left in ((2, ["long/a", "other"]), (20, ["long/a"]), (10, [])):
             state.now_ms += later * DAY_MS
-            await stew.collector.round(stew.epoch, Tally())
-            await Expiration(o.meta, Timings()).work(stew.epoch)
+            await stew.collector.run_round(stew.epoch, RoundTally())
+            await Expiration(o.meta, Timings()).run_due_scans(stew.epoch)
             assert [upload.key for upload in state.ask(ListUploads("bucket")).uploads] == left

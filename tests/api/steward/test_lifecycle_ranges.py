@@ -15,12 +15,12 @@ from api.steward.lifecycle import Expiration
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.commands.lifecycle import RANGES_MAX, Expire, ScanStep, slice_of_range
+from metaraft.protocol.commands.lifecycle import SCAN_RANGES_MAX, ApplyExpiries, ScanStep, slice_of_scan_range
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.queries.lifecycle import GetLifecycle, SampleKeys
-from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, Condition, Sieve
+from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, FilterCondition, LifecycleFilter
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.rows.schema import LEVEL, Kind, bucket_key
@@ -57,16 +57,16 @@ def some_rule(random):
 async def findings(site, rules, cursors, read):
     due, rows = [], 0
     for cursor in cursors:
-        step = scan.Step([], 0, cursor)
+        step = scan.ScanStepResult([], 0, cursor)
         while step.cursor is not None:
-            step = await scan.next_step(read, "b", rules, step.cursor, site.meta.state.now_ms)
+            step = await scan.scan_next_step(read, "b", rules, step.cursor, site.meta.state.now_ms)
             due, rows = due + step.due, rows + step.rows
     return due, rows
 
 
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("seed", range(4))
-async def test_neither_the_sieve_nor_ranges_change_what_a_scan_finds(seed):
+async def test_neither_the_filter_nor_ranges_change_what_a_scan_finds(seed):
     random, site, found = Random(seed), Classes("enabled"), 0
     for number in range(90):
         site.at(1 + number / 10)
@@ -85,8 +85,8 @@ async def test_neither_the_sieve_nor_ranges_change_what_a_scan_finds(seed):
         rules = Rules(stored.decode(await read(GetLifecycle("b"))), DAY_MS)
         expected = await findings(site, rules, [b""], read_all)
         assert await findings(site, rules, [b""], read) == expected
-        first = await scan.next_step(read, "b", rules, b"", site.meta.state.now_ms)
-        ranges = () if first.cursor is None else await scan.divide(read, "b", rules, first.cursor)
+        first = await scan.scan_next_step(read, "b", rules, b"", site.meta.state.now_ms)
+        ranges = () if first.cursor is None else await scan.split_scan(read, "b", rules, first.cursor)
         due, rows = await findings(site, rules, ranges, read)
         assert (first.due + due, first.rows + rows) == expected
         found += len(expected[0])
@@ -111,8 +111,8 @@ async def divided(site):
     site.rules(days(1) | {"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}})
     site.at(2)
     epoch, shares = shares_of(site, "xyz")
-    await worker_of(site).work(epoch)
-    assert len(site.meta.state.ask(GetLifecycle("b")).scan.ranges) == RANGES_MAX
+    await worker_of(site).run_due_scans(epoch)
+    assert len(site.meta.state.ask(GetLifecycle("b")).scan.ranges) == SCAN_RANGES_MAX
     return epoch, shares
 
 
@@ -122,13 +122,13 @@ async def test_stewards_divide_one_bucket_and_continue_after_each_restart():
     _, shares = await divided(site)
 
     async def die(command):
-        if isinstance(command, Expire):
+        if isinstance(command, ApplyExpiries):
             raise Unavailable("Killed", "the steward has ended")
 
     site.meta.after = die
     for share in itertools.islice(itertools.cycle(shares), 120):
         with pytest.raises(Unavailable) if has_work(site, share) else nullcontext():
-            await worker_of(site).work(share)
+            await worker_of(site).run_due_scans(share)
     done = site.meta.state.ask(GetLifecycle("b")).scan
     assert (done.cursor, done.ranges, done.rows, done.expired, done.skipped) == (None, (), 201, 201, 0)
     assert (site.left(), site.meta.state.ask(ListUploads("b")).uploads) == ([], ())
@@ -138,7 +138,9 @@ async def test_stewards_divide_one_bucket_and_continue_after_each_restart():
 
 def has_work(site, share):
     ranges = site.meta.state.ask(GetLifecycle("b")).scan.ranges
-    return any(one is not None and share.has(slice_of_range(1, at, len(ranges))) for at, one in enumerate(ranges))
+    return any(
+        one is not None and share.has_slice(slice_of_scan_range(1, at, len(ranges))) for at, one in enumerate(ranges)
+    )
 
 
 @pytest.mark.usefixtures("small_steps")
@@ -146,17 +148,18 @@ async def test_only_the_holder_of_an_open_range_moves_its_cursor():
     site = ExpiringBucket()
     epoch, shares = await divided(site)
     found = site.meta.state.ask(GetLifecycle("b"))
-    other, own = sorted(shares, key=lambda share: share.has(slice_of_range(1, 0, RANGES_MAX)))[1:]
-    end = Expire("b", found.bucket.lifecycle, (), ScanStep(found.scan.began_ms, 0, None), own.epoch, 0)
+    other, own = sorted(shares, key=lambda share: share.has_slice(slice_of_scan_range(1, 0, SCAN_RANGES_MAX)))[1:]
+    end = ApplyExpiries("b", found.bucket.lifecycle, (), ScanStep(found.scan.began_ms, 0, None), own.epoch, 0)
     of_other_scan = replace(end, step=ScanStep(1, 0, None))
-    for wrong in (replace(end, epoch=other.epoch), replace(end, range_number=RANGES_MAX), of_other_scan):
+    for wrong in (replace(end, epoch=other.epoch), replace(end, range_number=SCAN_RANGES_MAX), of_other_scan):
         assert site.meta.state.code(wrong) == "RulesChanged"
     assert site.meta.state.code(replace(end, epoch=own.epoch + 99)) == "StaleSteward"
     site.do(end)
     assert site.meta.state.code(end) == "RulesChanged"
 
-    site.do(Expire("b", found.bucket.lifecycle, (), ScanStep(found.scan.began_ms, 0, found.scan.cursor), epoch))
-    await Expiration(site.meta, Timings()).work(epoch)  # as a steward of an earlier release, which ignores the ranges
+    site.do(ApplyExpiries("b", found.bucket.lifecycle, (), ScanStep(found.scan.began_ms, 0, found.scan.cursor), epoch))
+    # As a steward of an earlier release, which ignores the ranges.
+    await Expiration(site.meta, Timings()).run_due_scans(epoch)
     assert site.left() == []
 
 
@@ -178,7 +181,7 @@ def test_a_database_is_sampled_evenly_and_a_young_row_takes_few_calls(tmp_path):
         assert all(0 <= later - earlier <= 30 for earlier, later in itertools.pairwise(places))
         sys.setprofile(lambda _frame, event, _value: event == "call" and next(calls))
         try:
-            page = ask(rows, ListVersions("b", sieve=Sieve((Condition("current", START_MS),), 1500)))
+            page = ask(rows, ListVersions("b", sieve=LifecycleFilter((FilterCondition("current", START_MS),), 1500)))
         finally:
             sys.setprofile(None)
     store.close()
@@ -187,7 +190,7 @@ def test_a_database_is_sampled_evenly_and_a_young_row_takes_few_calls(tmp_path):
 
 
 @pytest.mark.parametrize("before_ms", [0, ALWAYS_MS])
-def test_the_sieve_detects_a_corrupt_row(tmp_path, before_ms):
+def test_the_filter_detects_a_corrupt_row(tmp_path, before_ms):
     filled(tmp_path / "s", 20)[0].close()
     with writing(tmp_path / "s") as txn:
         cursor = txn.cursor()
@@ -195,5 +198,5 @@ def test_the_sieve_detects_a_corrupt_row(tmp_path, before_ms):
         txn.put(bytes(cursor.key()), bytes(cursor.value()).replace(b"text/plain", b"text/plein"))
     store = open_store(tmp_path / "s")
     with pytest.raises(Corrupt, match="checksum"), store.reader() as rows:
-        ask(rows, ListVersions("b", sieve=Sieve((Condition("current", before_ms),), 100)))
+        ask(rows, ListVersions("b", sieve=LifecycleFilter((FilterCondition("current", before_ms),), 100)))
     store.close()

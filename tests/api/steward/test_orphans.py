@@ -115,7 +115,7 @@ async def test_an_orphan_that_is_referenced_just_before_its_deletion_is_kept(
         assert sorted(replicas(o).values()) == [3]
 
 
-async def stored_without_a_former_holder(o: LocalOperations, s: Steward) -> tuple[bytes, int]:
+async def stored_without_a_previous_holder(o: LocalOperations, s: Steward) -> tuple[bytes, int]:
     """Store a chunk again after it was deleted, while a disk that still has the old replica is down."""
     data = await stored(o, "a")
     (row,) = rows(o).values()
@@ -135,7 +135,7 @@ async def stored_without_a_former_holder(o: LocalOperations, s: Steward) -> tupl
 
 async def test_the_old_replica_of_a_disk_that_is_no_longer_a_holder_is_deleted(tmp_path: Path) -> None:
     async with steward(tmp_path, nodes=4) as (o, s):
-        data, _ = await stored_without_a_former_holder(o, s)
+        data, _ = await stored_without_a_previous_holder(o, s)
         assert sorted(replicas(o).values()) == [4]
         assert await sweep(o) == 1
         await assert_whole(o, "a", data)
@@ -147,7 +147,7 @@ async def test_an_orphan_is_kept_and_used_while_its_chunk_has_too_few_replicas(
 ) -> None:
     monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(tmp_path) as (o, s):
-        data, number = await stored_without_a_former_holder(o, s)
+        data, number = await stored_without_a_previous_holder(o, s)
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         for other in {0, 1, 2} - {number}:  # as after the restore of a backup: other disks have the data
             o.disks.chunk_file(other, chunk_id).unlink()
@@ -158,7 +158,7 @@ async def test_an_orphan_is_kept_and_used_while_its_chunk_has_too_few_replicas(
 
 
 async def test_a_disk_is_swept_in_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(orphans, "PAGE", 2)
+    monkeypatch.setattr(orphans, "PAGE_CHUNKS", 2)
     async with steward(tmp_path) as (o, s):
         kept = {key: await stored(o, key) for key in ("a", "b", "c")}
         for key in ("d", "e", "f", "g"):
@@ -187,7 +187,7 @@ async def test_a_sweep_for_another_disk_is_refused(tmp_path: Path) -> None:
 
 
 async def test_a_failing_daemon_is_left_for_the_next_sweep(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(orphans, "HORIZONS", 1)
+    monkeypatch.setattr(orphans, "SWEEP_INTERVAL_HORIZONS", 1)
     async with steward(tmp_path) as (o, s):
         await interrupted_write(o, "lost")
         await s.rounds(2)

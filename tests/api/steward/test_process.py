@@ -29,8 +29,8 @@ from tests.seeded import random_bytes
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the times that cannot be configured."""
     monkeypatch.setattr(horizon, "PERIOD_S_MIN", 0.1)
-    monkeypatch.setattr(lease, "RENEW_S", 0.5)
-    monkeypatch.setattr(orphans, "HORIZONS", 1)
+    monkeypatch.setattr(lease, "RENEW_INTERVAL_S", 0.5)
+    monkeypatch.setattr(orphans, "SWEEP_INTERVAL_HORIZONS", 1)
     monkeypatch.setattr(throttle, "SLEEP_PER_STEP", 0.0)
     monkeypatch.setattr(lease_rows, "STEWARD_LEASE_MS", 2000)
 

@@ -4,13 +4,13 @@ import pytest
 from msgspec.structs import replace
 
 from api.core.operations.lifecycle import stored
-from api.core.operations.lifecycle.rules import MOVED_BYTES_MIN, Rules
+from api.core.operations.lifecycle.rules import TRANSITION_BYTES_MIN, Rules
 from metaraft.protocol.commands.classes import RemoveClass
-from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
+from metaraft.protocol.commands.lifecycle import ApplyExpiries, Expiry, SetLifecycle
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.locks import BucketLock, DefaultRetention
 from metaraft.protocol.queries.lifecycle import GetLifecycle
-from metaraft.protocol.results import Expired
+from metaraft.protocol.results import ExpiriesApplied
 from tests.api.steward.lifecycle_site import (
     ANY_SIZE,
     DAY_MS,
@@ -81,8 +81,8 @@ async def test_small_objects_move_only_if_the_rules_say_so(minimum, conditions, 
     site.rules(moves(conditions, STANDARD_IA=1, GLACIER=2))
     configuration = stored.decode(site.meta.state.ask(GetLifecycle("b")))
     rules = Rules(replace(configuration, transition_default_minimum_object_size=minimum), DAY_MS)
-    for size, classes in ((MOVED_BYTES_MIN - 1, small), (MOVED_BYTES_MIN, [IA, GLACIER])):
-        assert [one.storage_class for one in rules.current_moves("a", 0, size, {})] == classes
+    for size, classes in ((TRANSITION_BYTES_MIN - 1, small), (TRANSITION_BYTES_MIN, [IA, GLACIER])):
+        assert [one.storage_class for one in rules.current_transitions("a", 0, size, {})] == classes
 
 
 async def test_apply_skips_a_transition_whose_facts_have_changed():
@@ -98,8 +98,10 @@ async def test_apply_skips_a_transition_whose_facts_have_changed():
         replace(due, action="noncurrent", revision=old, successor=new + 99),
         replace(due, action="noncurrent", revision=old, successor=new, newer=1),
     )
-    assert site.do(Expire("b", lifecycle, stale)) == Expired(0, len(stale), 0)
-    assert site.do(Expire("b", lifecycle, (due, due, replace(due, storage_class=IA)))) == Expired(0, 2, 1)
+    assert site.do(ApplyExpiries("b", lifecycle, stale)) == ExpiriesApplied(0, len(stale), 0)
+    assert site.do(ApplyExpiries("b", lifecycle, (due, due, replace(due, storage_class=IA)))) == ExpiriesApplied(
+        0, 2, 1
+    )
     assert site.left() == [GLACIER, "STANDARD"]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.bench.cpu_profile import parse_report, shares_of
+from chaos.bench.cpu_profile import compute_cause_shares, parse_report
 from cluster.errors import Refused
 
 KERNEL = " 20 ;[kernel.kallsyms] ;[k] memcpy_orig\n"
@@ -20,11 +20,13 @@ USER = """
 
 def test_a_sample_gets_its_cause_by_name_or_by_address():
     md5 = dict.fromkeys(parse_report("1;libcrypto.so.3;[.] 0x0000000000221a55"), "MD5")
-    percent = {cause: round(100 * share) for cause, share in shares_of(parse_report(KERNEL + USER), md5).items()}
+    percent = {
+        cause: round(100 * share) for cause, share in compute_cause_shares(parse_report(KERNEL + USER), md5).items()
+    }
     digests = {"MD5": 11, "SHA-256": 9, "BLAKE3": 8}
     assert percent == {"Python": 30, "kernel": 20, "TLS": 12, **digests, "copies": 7, "other": 3}
 
 
 def test_a_profile_that_lacks_the_kernel_is_refused():
     with pytest.raises(Refused, match="as root"):
-        shares_of(parse_report(USER), {})
+        compute_cause_shares(parse_report(USER), {})

@@ -10,12 +10,12 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.operator.admin.action import connected
+from api.operator.admin.action import connect_to_cluster
 from chaos.__main__ import main
 from chaos.bench import bulk_load
 from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad
-from chaos.bench.scaling import fits
-from chaos.harness.processes import Roles
+from chaos.bench.scaling import fits_on_disk
+from chaos.harness.processes import ClusterProcesses
 from cluster.limits import GIB, MIB
 from metaraft.protocol.model import Usage
 from metaraft.protocol.queries.buckets import GetBucket
@@ -66,7 +66,7 @@ def test_a_size_gets_one_copy_or_is_skipped_if_space_is_short(tmp_path: Path, mo
 
 
 def test_what_fits_leaves_the_free_space_that_members_need() -> None:
-    assert [fits(size * GIB, 250 * GIB, 70 * GIB) for size in (50, 60)] == [True, False]
+    assert [fits_on_disk(size * GIB, 250 * GIB, 70 * GIB) for size in (50, 60)] == [True, False]
 
 
 @pytest.mark.parametrize("option", ["--keys=0", "--apis=1,,2", "--sizes=much"])
@@ -76,12 +76,12 @@ def test_an_invalid_step_is_a_usage_error(option: str) -> None:
 
 @pytest.mark.probe
 async def test_loaded_keys_have_the_right_usage_and_set_hash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bulk_load, "BATCH", 300)
-    roles = Roles(tmp_path)
+    monkeypatch.setattr(bulk_load, "KEYS_PER_TRANSACTION", 300)
+    roles = ClusterProcesses(tmp_path)
     load = await BulkLoad.begin(roles)
-    load.grow(1000)
-    load.install()
-    async with roles.running(), connected(roles.config) as (meta, _):
+    load.grow_to(1000)
+    load.install_on_members()
+    async with roles.running(), connect_to_cluster(roles.config) as (meta, _):
         found = await meta.read(GetBucket("default"), deadline=trio.current_time() + 30)
     assert found.usage == Usage(1000 * OBJECT_BYTES, 1000)
     for member in roles.config.member:

@@ -8,11 +8,11 @@ import trio
 from trio.testing import MockClock
 
 from chaos.bench import against_limits, comparison
-from chaos.bench.machine_limits import Machine, loopback_exchanges_per_s
-from chaos.bench.throughput import Streamed, UsedUp, timed
+from chaos.bench.machine_limits import MachineLimits, loopback_exchanges_per_s
+from chaos.bench.throughput import StreamedContent, WorkloadExhausted, measure_throughput
 from cluster.limits import KIB, MIB
 
-MACHINE = Machine(
+MACHINE = MachineLimits(
     cores=2,
     fdatasync_4k_p50_ms=1,
     fdatasync_4k_p99_ms=2,
@@ -32,22 +32,22 @@ async def test_a_scenario_ends_with_its_time_or_its_stock(autojump_clock: MockCl
 
     async def take() -> None:
         if not left:
-            raise UsedUp
+            raise WorkloadExhausted
         left.pop()
         await trio.sleep(1)
 
-    figure = await timed("take", 2, 0, 20.4, lambda _: take)
+    figure = await measure_throughput("take", 2, 0, 20.4, lambda _: take)
     assert (figure.operations, figure.p50_ms) == (counted, 1000)
     assert figure.per_s == pytest.approx(2, abs=0.1)
 
 
 async def test_operations_that_outlast_the_time_give_their_true_rate(autojump_clock: MockClock) -> None:
-    figure = await timed("slow", 4, 0, 2, lambda _: partial(trio.sleep, 5))
+    figure = await measure_throughput("slow", 4, 0, 2, lambda _: partial(trio.sleep, 5))
     assert (figure.operations, figure.per_s) == (4, 0.8)
 
 
 def test_each_mib_of_streamed_content_is_different() -> None:
-    content = Streamed(2 * MIB + 20)
+    content = StreamedContent(2 * MIB + 20)
     pieces = [bytes(piece) for _ in range(2) for piece in content]
     assert [len(piece) for piece in pieces] == [MIB, MIB, 20] * 2
     assert len(set(pieces)) == 6
@@ -62,9 +62,9 @@ def test_loopback_exchanges_may_be_larger_than_the_buffer() -> None:
 async def test_each_workload_has_cpu_time_and_its_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     small = tuple((name, min(clients, 2), min(size, MIB), make) for name, clients, size, make in comparison.WORKLOADS)
     monkeypatch.setattr(comparison, "WORKLOADS", small)
-    monkeypatch.setattr(comparison, "LISTED", 10)
+    monkeypatch.setattr(comparison, "LISTED_KEYS", 10)
     monkeypatch.setattr(against_limits, "LARGE_BYTES", MIB + KIB)
-    monkeypatch.setattr(against_limits, "measure", lambda _: MACHINE)
+    monkeypatch.setattr(against_limits, "measure_machine_limits", lambda _: MACHINE)
     report = await against_limits.run(tmp_path, seconds=0.1, say=print)
     assert [figure.name for figure in report.figures[: len(small)]] == [f"S3 {name}" for name, *_ in small]
     assert all(figure.operations and figure.cpu_ms is not None for figure in report.figures)

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 
 from chaos.combined import account
-from chaos.combined.account import describe_keys, first_impossible
-from chaos.combined.site import Fault
+from chaos.combined.account import describe_nonlinearizable_keys, find_first_impossible_operation
+from chaos.combined.site import InjectedFault
 from chaos.load.history import ABSENT, History, Operation
-from chaos.load.run_log import begun
+from chaos.load.run_log import new_run_result
 
 
 def history() -> list[Operation]:
@@ -26,19 +26,19 @@ def history() -> list[Operation]:
 
 
 def test_the_first_impossible_response_is_found() -> None:
-    assert first_impossible(history()).client == 7
+    assert find_first_impossible_operation(history()).client == 7
     appeared = [Operation("get", "k", ABSENT, 0, 1), Operation("get", "k", 1, 1, 2), Operation("put", "k", 1, 3, 4)]
-    assert first_impossible(appeared) is appeared[1]
+    assert find_first_impossible_operation(appeared) is appeared[1]
 
 
 def test_an_account_has_operations_and_faults_up_to_the_violation() -> None:
     faults = [
-        Fault("kill", "meta-1", 80, 81),
-        Fault("pause", "api-1", 103.5, 104.5),
-        Fault("wipe", "chunk-1", 106.5),
-        Fault("rot", "chunk-2", 108, 109),
+        InjectedFault("kill", "meta-1", 80, 81),
+        InjectedFault("pause", "api-1", 103.5, 104.5),
+        InjectedFault("wipe", "chunk-1", 106.5),
+        InjectedFault("rot", "chunk-2", 108, 109),
     ]
-    lines = describe_keys({"good": history()[:4], "k": history()}, faults, 100.0)
+    lines = describe_nonlinearizable_keys({"good": history()[:4], "k": history()}, faults, 100.0)
     assert [line for line in lines if line.startswith(("good", "k"))] == [
         "k: the last of these responses is impossible after the earlier operations"
     ]
@@ -52,15 +52,15 @@ def test_an_account_has_operations_and_faults_up_to_the_violation() -> None:
 
 
 def test_the_kept_files_have_the_command_the_violations_and_all_operations(tmp_path: Path) -> None:
-    run = begun("run", "kill,rot", seed=5, clients=1)
+    run = new_run_result("run", "kill,rot", seed=5, clients=1)
     run.violations, run.lost = ["k: violated"], 1
     load = SimpleNamespace(history=History({"k": history()}, ["GET k: wrong bytes from offset 3 on"]))
     site: Any = SimpleNamespace(
         harness=SimpleNamespace(load=load, run=run),
-        faults=[Fault("kill", "meta-1", 105, 106)],
+        faults=[InjectedFault("kill", "meta-1", 105, 106)],
         roles=SimpleNamespace(folder=tmp_path / "c"),
     )
-    account.write(tmp_path, site, 100.0)
+    account.write_violation_report(tmp_path, site, 100.0)
     text = (tmp_path / account.ACCOUNT_FILE).read_text()
     for part in ("trilith chaos run --seed 5 --faults kill,rot", "* GET k: wrong bytes", "client 7: get returned 1"):
         assert part in text

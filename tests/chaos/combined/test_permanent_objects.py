@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.combined.permanent_objects import COPIES, OBJECTS, are_equal
+from chaos.combined.permanent_objects import COPIES, OBJECTS, is_evenly_distributed
 
 MEAN = OBJECTS * COPIES // 4
 
@@ -18,4 +18,4 @@ MEAN = OBJECTS * COPIES // 4
     ],
 )
 def test_all_replicas_and_equal_shares_are_needed(shares: tuple[int, ...], equal: bool) -> None:
-    assert are_equal({str(number): share for number, share in enumerate(shares)}) is equal
+    assert is_evenly_distributed({str(number): share for number, share in enumerate(shares)}) is equal

@@ -7,8 +7,8 @@ from pathlib import Path, PurePath
 import pytest
 
 from chaos.crash import search as crash_states
-from chaos.crash.check import Found, Step, find_loss
-from chaos.crash.file_model import Files
+from chaos.crash.check import RecoveredState, ReferenceEntry, describe_lost_state
+from chaos.crash.file_model import FileSystemModel
 from chaos.crash.search import Recording, Report
 
 pytestmark = pytest.mark.probe
@@ -20,12 +20,14 @@ OPERATIONS = 24
 def recording() -> Iterator[Recording]:
     with tempfile.TemporaryDirectory(prefix="tl") as folder:
         recorded = Recording(Path(folder), OPERATIONS)
-        recorded.make()
+        recorded.record_workload()
         yield recorded
 
 
-def search(recording: Recording, states_max: int | None, kind: type[Files] = Files) -> Report:
-    return crash_states.search(recording, subsets=2, seed=7, states_max=states_max, say=lambda text: None, kind=kind)
+def search(recording: Recording, states_max: int | None, kind: type[FileSystemModel] = FileSystemModel) -> Report:
+    return crash_states.check_crash_states(
+        recording, subsets=2, seed=7, states_max=states_max, say=lambda text: None, kind=kind
+    )
 
 
 def test_crash_states_open_with_everything_acknowledged(recording: Recording) -> None:
@@ -36,7 +38,7 @@ def test_crash_states_open_with_everything_acknowledged(recording: Recording) ->
     assert {"pwrite64", "writev", "fdatasync", "fsync", "rename"} <= set(report.calls)
 
 
-class UnsyncedJournal(Files):
+class UnsyncedJournal(FileSystemModel):
     """A disk that ignores syncs of the journal."""
 
     def sync(self, path: PurePath, since: int) -> None:
@@ -45,7 +47,7 @@ class UnsyncedJournal(Files):
             super().sync(path, since)
 
 
-class UnsyncedStore(Files):
+class UnsyncedStore(FileSystemModel):
     """A disk that ignores syncs of the database."""
 
     def sync(self, path: PurePath, since: int) -> None:
@@ -55,23 +57,23 @@ class UnsyncedStore(Files):
 
 
 @pytest.mark.parametrize("kind", [UnsyncedJournal, UnsyncedStore])
-def test_the_search_detects_missing_syncs(recording: Recording, kind: type[Files]) -> None:
+def test_the_search_detects_missing_syncs(recording: Recording, kind: type[FileSystemModel]) -> None:
     assert search(recording, 60, kind).violations
 
 
 @pytest.mark.parametrize(
     ("found", "missing"),
     [
-        (Found(last=7, term=3, voted_for=1), ""),
-        (Found(last=9, term=4, voted_for=None), ""),  # it saw a later term
-        (Found(last=6, term=3, voted_for=1), "entry 7"),
-        (Found(last=7, term=2, voted_for=1), "term is 2"),
-        (Found(last=7, term=3, voted_for=None), "vote of term 3"),
-        (Found(last=7, term=3, voted_for=2), "vote of term 3"),
+        (RecoveredState(last=7, term=3, voted_for=1), ""),
+        (RecoveredState(last=9, term=4, voted_for=None), ""),  # it saw a later term
+        (RecoveredState(last=6, term=3, voted_for=1), "entry 7"),
+        (RecoveredState(last=7, term=2, voted_for=1), "term is 2"),
+        (RecoveredState(last=7, term=3, voted_for=None), "vote of term 3"),
+        (RecoveredState(last=7, term=3, voted_for=2), "vote of term 3"),
     ],
 )
-def test_an_acknowledged_entry_requires_its_term_and_the_vote_in_it(found: Found, missing: str) -> None:
-    wrong = find_loss(found, Step(7, 3, b"", ""), 1)
+def test_an_acknowledged_entry_requires_its_term_and_the_vote_in_it(found: RecoveredState, missing: str) -> None:
+    wrong = describe_lost_state(found, ReferenceEntry(7, 3, b"", ""), 1)
     assert missing in wrong
     assert bool(wrong) == bool(missing)
 
@@ -83,8 +85,10 @@ def test_crash_states_of_200_operations_open_with_everything_acknowledged(
 ) -> None:
     with tempfile.TemporaryDirectory(prefix="tl") as folder:
         recorded = Recording(Path(folder), 200)
-        recorded.make()
-        report = crash_states.search(recorded, subsets=4, seed=11, states_max=states_max, say=lambda text: None)
+        recorded.record_workload()
+        report = crash_states.check_crash_states(
+            recorded, subsets=4, seed=11, states_max=states_max, say=lambda text: None
+        )
     assert report.violations == []
     assert report.distinct > distinct
     assert report.calls["rename"] > 1  # segments were created,

@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from api.protocols.rest.schema import ObjectEntry
-from chaos.faults.clocks import wrong_order
+from chaos.faults.clocks import find_timestamp_order_violations
 
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -26,4 +26,4 @@ def test_a_later_write_has_no_earlier_timestamp(first_s, second_s, violations):
         ObjectEntry(key=key, size=0, etag="", created=str(BEGAN + timedelta(seconds=seconds)), revision=revision)
         for key, seconds, revision in (("z", first_s, 1), ("a", second_s, 2))
     )
-    assert len(wrong_order([second, first], BEGAN)) == violations
+    assert len(find_timestamp_order_violations([second, first], BEGAN)) == violations

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 import trio
 
-from chaos.faults.disk_errors import tracer_of, wait_ended
+from chaos.faults.disk_errors import tracer_pid_of, wait_for_member_exit
 
 
 @pytest.fixture
@@ -20,11 +20,11 @@ def running() -> Iterator[subprocess.Popen[bytes]]:
 
 async def test_a_serving_member_without_tracer_is_an_error(running: subprocess.Popen[bytes]) -> None:
     with pytest.raises(RuntimeError, match="does not trace"):
-        await wait_ended(running, serves=lambda: True, traced=lambda: tracer_of(running.pid) != 0)
+        await wait_for_member_exit(running, is_serving=lambda: True, traced=lambda: tracer_pid_of(running.pid) != 0)
 
 
 async def test_a_traced_member_that_still_serves_did_not_reach_the_call(running: subprocess.Popen[bytes]) -> None:
-    assert not await wait_ended(running, serves=lambda: True, traced=lambda: True, reached_s=0.05)
+    assert not await wait_for_member_exit(running, is_serving=lambda: True, traced=lambda: True, reached_s=0.05)
 
 
 async def test_a_member_that_ended_reached_the_call_even_if_its_tracer_is_gone(
@@ -32,7 +32,7 @@ async def test_a_member_that_ended_reached_the_call_even_if_its_tracer_is_gone(
 ) -> None:
     running.kill()
     with trio.fail_after(60):
-        assert await wait_ended(running, serves=lambda: False, traced=lambda: False)
+        assert await wait_for_member_exit(running, is_serving=lambda: False, traced=lambda: False)
 
 
 def test_the_tracer_of_a_process_is_found() -> None:

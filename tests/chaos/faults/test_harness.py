@@ -1,20 +1,20 @@
 """The length of a run, and which rounds count as faults."""
 
-from chaos.faults.harness import Extent, FaultSkipped, inject_until_hit
+from chaos.faults.harness import FaultSkipped, RunLength, inject_until_hit
 from chaos.load import run_log
 
 
 def test_a_run_ends_at_its_number_of_faults_or_minutes_whichever_is_first() -> None:
-    assert not Extent(3).reached(2, 1e9)
-    assert Extent(3).reached(3, 0)
-    assert Extent(minutes=2).reached(0, 120)
-    assert not Extent(minutes=2).reached(1000, 119)
-    assert Extent(3, 2).reached(3, 1)
-    assert Extent(3, 2).reached(1, 121)
+    assert not RunLength(3).is_reached(2, 1e9)
+    assert RunLength(3).is_reached(3, 0)
+    assert RunLength(minutes=2).is_reached(0, 120)
+    assert not RunLength(minutes=2).is_reached(1000, 119)
+    assert RunLength(3, 2).is_reached(3, 1)
+    assert RunLength(3, 2).is_reached(1, 121)
 
 
 async def test_a_missed_fault_is_repeated_and_a_skipped_one_is_not_counted() -> None:
-    run = run_log.begun("kill", "leader", seed=1, clients=1)
+    run = run_log.new_run_result("kill", "leader", seed=1, clients=1)
     moments = iter([None, 7.0])
 
     async def hit_at_second_attempt(_number: int) -> float | None:

@@ -3,8 +3,8 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from chaos.fuzz.damage import shorter
-from chaos.fuzz.run import Report, Sent, run
+from chaos.fuzz.damage import shorter_variants
+from chaos.fuzz.run import BatchOutcome, Report, run
 from cluster.limits import KIB
 
 
@@ -24,12 +24,12 @@ class Server:
                 self.logged.append("Traceback")
             armed = armed or b"a" in data
 
-    def faults(self) -> list[str]:
+    def collect_failures(self) -> list[str]:
         """Tracebacks since the last call."""
         logged, self.logged = self.logged, []
         return logged
 
-    def memory(self) -> dict[str, int]:
+    def memory_by_process(self) -> dict[str, int]:
         """A leak of 1 KiB per input."""
         return {"server": self.received * KIB}
 
@@ -44,20 +44,20 @@ class Words:
     async def prepare(self, number: int) -> None:
         """Nothing is needed."""
 
-    def case(self, number: int) -> bytes:
+    def generate_case(self, number: int) -> bytes:
         """The word of this number."""
         return self.words.get(number, b"word")
 
-    async def send(self, cases: Sequence[bytes]) -> Sent:
+    async def send(self, cases: Sequence[bytes]) -> BatchOutcome:
         """Each gets a response."""
         self.server.receive(cases)
-        return Sent(Counter(ok=len(cases)))
+        return BatchOutcome(Counter(ok=len(cases)))
 
-    def smaller(self, case: bytes) -> Iterator[bytes]:
+    def simpler_variants(self, case: bytes) -> Iterator[bytes]:
         """Shorter words."""
-        return shorter(case)
+        return shorter_variants(case)
 
-    def show(self, case: bytes) -> str:
+    def describe_case(self, case: bytes) -> str:
         """The word."""
         return case.decode()
 
@@ -72,16 +72,16 @@ async def test_the_smallest_input_of_a_fault_is_found() -> None:
     assert report.fault == "Traceback"
     assert report.smallest == ["a", "bc"]
     assert report.cases == 500
-    assert "smallest input:\na\nbc" in report.text()
+    assert "smallest input:\na\nbc" in report.format_text()
 
 
 async def test_the_growth_of_memory_is_measured() -> None:
     report = await fuzz({})
     assert not report.fault
     assert report.responses == {"ok": 1000}
-    assert report.slope("server") == KIB
-    assert "+1000.00 KiB per 1,000 cases" in report.text()
+    assert report.memory_growth_per_case("server") == KIB
+    assert "+1000.00 KiB per 1,000 cases" in report.format_text()
 
 
 def test_a_run_of_one_batch_shows_no_growth():
-    assert Report(20, 1, memory={"server": [(0, 0), (20, KIB), (20, 2 * KIB)]}).slope("server") == 0
+    assert Report(20, 1, memory={"server": [(0, 0), (20, KIB), (20, 2 * KIB)]}).memory_growth_per_case("server") == 0

@@ -8,11 +8,11 @@ from typing import Literal
 import pytest
 import trio
 
-from chaos.harness.proxy import DAMAGES, Damage, Proxy
+from chaos.harness.proxy import CORRUPTION_KINDS, CorruptionKind, Proxy
 from cluster.config import TcpAddress
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.limits import KIB, MIB
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from cluster.rpc.server import Channel
 from tests.cluster.rpc.connection_pair import Pair, running
 from tests.cluster.rpc.service import ECHO, NOTE, RecordingService, soon
@@ -27,7 +27,7 @@ async def echo_behind() -> AsyncIterator[tuple[Proxy, int]]:
             async for data in stream:
                 await stream.send_all(data)
 
-    port, target = free_ports(2)
+    port, target = free_loopback_ports(2)
     async with trio.open_nursery() as nursery:
         listeners = await trio.open_tcp_listeners(target, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, echo, listeners)
@@ -81,11 +81,11 @@ async def test_a_cut_link_resets_old_and_new_connections_until_it_heals() -> Non
             assert await received(stream, 1) == b"y"
 
 
-@pytest.mark.parametrize("kind", DAMAGES)
-async def test_damage_corrupts_one_piece_and_reports_the_end_of_its_connection(kind: Damage) -> None:
+@pytest.mark.parametrize("kind", CORRUPTION_KINDS)
+async def test_damage_corrupts_one_piece_and_reports_the_end_of_its_connection(kind: CorruptionKind) -> None:
     async with echo_behind() as (proxy, port):
         stream = await trio.open_tcp_stream("127.0.0.1", port)
-        damaged = proxy.forward.damage(kind)
+        damaged = proxy.forward.corrupt_next_piece(kind)
         sent = bytes(range(200))
         await stream.send_all(sent)
         await damaged.done.wait()
@@ -110,7 +110,7 @@ async def test_delay_and_rate_slow_data_down() -> None:
 async def behind_proxy(pair: Pair) -> tuple[Proxy, Channel]:
     """A proxy in front of the pair's server, and a channel connected through it."""
     assert isinstance(pair.address, TcpAddress)
-    [port] = free_ports(1)
+    [port] = free_loopback_ports(1)
     proxy = Proxy(port, pair.address.port, Random(3))
     await pair.nursery.start(proxy.run)
     channel = Channel(TcpAddress("127.0.0.1", port), "server", "test", pair.me, pair.limits, pair.timings)
@@ -128,20 +128,20 @@ async def test_a_call_that_times_out_behind_a_long_message_does_not_interrupt_it
         with pytest.raises((OutcomeUnknown, Unavailable), match="before the"):
             await channel.call(ECHO, b"", deadline=soon(1))
         with trio.fail_after(60):  # it takes 32 s
-            await world.note_came.wait()
+            await world.record_came.wait()
         assert world.notes == [bytes(2 * MIB)]
         assert world.peers == [("client", True)]
 
 
 @pytest.mark.parametrize("way", ["forward", "back"])
-@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize("damage", CORRUPTION_KINDS)
 @pytest.mark.exhaustive
 async def test_lost_or_corrupt_bytes_end_the_connection_and_the_next_one_works(
-    damage: Damage, way: Literal["forward", "back"], autojump_clock: object
+    damage: CorruptionKind, way: Literal["forward", "back"], autojump_clock: object
 ) -> None:
     async with running(RecordingService().service, "tls") as pair:
         proxy, channel = await behind_proxy(pair)
-        damaged = getattr(proxy, way).damage(damage)
+        damaged = getattr(proxy, way).corrupt_next_piece(damage)
         with suppress(OutcomeUnknown):  # a duplicated piece is a valid call or response, followed by invalid data
             await channel.call(ECHO, bytes(16000), deadline=soon(1))
         with trio.fail_after(pair.timings.transfer_idle_s + 1):

@@ -20,7 +20,7 @@ NOW = 1_790_000_000.0
     ],
 )
 def test_a_signature_is_valid_with_its_secret_only(target: str, body: bytes | None) -> None:
-    lines = Signer("AK", "SECRET", "127.0.0.1:9000", now=lambda: NOW).headers("PUT", target, body)
+    lines = Signer("AK", "SECRET", "127.0.0.1:9000", now=lambda: NOW).signature_headers("PUT", target, body)
     headers = dict(line.split(": ", 1) for line in lines.splitlines())
     request = message("PUT", target, {"host": "127.0.0.1:9000", **headers})
     claim = parse(request)

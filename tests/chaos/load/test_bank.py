@@ -12,10 +12,10 @@ import pytest
 import trio
 
 from api.client.endpoint import Access
-from chaos.harness.http_client import ConnectionFailed, NotSent, Response
+from chaos.harness.http_client import ConnectionFailed, RequestNotSent, Response
 from chaos.load import bank as bank_module
-from chaos.load.bank import BUCKET, Bank
-from chaos.load.recovery_time import Progress
+from chaos.load.bank import BUCKET, BankWorkload
+from chaos.load.recovery_time import WriteTimeline
 
 DEFECTS = {
     "keeps a refused half": "have the wrong total balance",
@@ -55,7 +55,7 @@ class Store:
         await trio.sleep(self.random.uniform(0, 0.3 if headers else 0.01))
         fate = self.random.random()
         if fate < 0.04:
-            raise (NotSent if fate < 0.02 else ConnectionFailed)
+            raise (RequestNotSent if fate < 0.02 else ConnectionFailed)
         response = self.respond(method, target.split("/")[1:], body, headers.partition(": ")[2].strip())
         await trio.sleep(self.random.uniform(0, 0.01))
         if fate > 0.9:
@@ -126,8 +126,8 @@ async def checked(monkeypatch, defect, seconds):
     store = Store(defect)
     monkeypatch.setattr(bank_module, "Connection", lambda *_, **__: store)
     monkeypatch.setattr(bank_module, "SNAPSHOTS_KEPT", 4)
-    bank = Bank([Access("http://store", "key", "secret")], 1, Progress())
-    await bank.open()
+    bank = BankWorkload([Access("http://store", "key", "secret")], 1, WriteTimeline())
+    await bank.create_accounts()
     with trio.move_on_after(seconds):
         await bank.run(4)
     return bank, await bank.check()

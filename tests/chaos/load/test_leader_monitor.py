@@ -2,13 +2,13 @@
 
 import pytest
 
-from chaos.load.leader_monitor import Connected, could_have_leader, has_leader
+from chaos.load.leader_monitor import ConnectivityCheck, could_have_leader, has_working_leader
 from metaraft.protocol.messages import MemberStatus
 
 NAMES = ("a", "b", "c")
 
 
-def cut(*pairs: str) -> Connected:
+def cut(*pairs: str) -> ConnectivityCheck:
     """All links work except those between these pairs."""
     return lambda one, other: not {one + other, other + one} & set(pairs)
 
@@ -35,14 +35,14 @@ ALL_FOLLOW_A = [status(name, 1, "a") for name in NAMES]
     ],
 )
 def test_a_leader_counts_while_a_majority_that_it_can_reach_follows_it(
-    statuses: list[MemberStatus], connected: Connected, expected: bool
+    statuses: list[MemberStatus], connected: ConnectivityCheck, expected: bool
 ) -> None:
-    assert has_leader(statuses, connected, 3) is expected
+    assert has_working_leader(statuses, connected, 3) is expected
 
 
 @pytest.mark.parametrize(
     ("connected", "possible"),
     [(cut(), True), (cut("ab", "ac"), True), (cut("ab"), True), (cut("ab", "ac", "bc"), False)],
 )
-def test_no_leader_is_possible_without_a_connected_majority(connected: Connected, possible: bool) -> None:
+def test_no_leader_is_possible_without_a_connected_majority(connected: ConnectivityCheck, possible: bool) -> None:
     assert could_have_leader(NAMES, connected) is possible

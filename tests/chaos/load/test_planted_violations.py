@@ -12,8 +12,8 @@ from api.client.endpoint import Access
 from chaos.combined import account
 from chaos.harness.http_client import Response
 from chaos.load import dialects
-from chaos.load.load import FULL_MIX, Load
-from chaos.load.verdict import find_violations, lost
+from chaos.load.load import FULL_MIX, ClientLoad
+from chaos.load.verdict import count_lost_writes, find_violations
 
 DEFECTS = ("lost write", "stale read", "resurrected key", "incomplete list", "wrong bytes", "wrong range")
 
@@ -32,7 +32,7 @@ class Store:
         self.defect = defect
         self.random = Random(5)
         self.objects: dict[str, tuple[str, bytes]] = {}
-        self.former: dict[str, tuple[str, bytes]] = {}
+        self.previous: dict[str, tuple[str, bytes]] = {}
         self.uploads: list[list[bytes]] = []
 
     def is_wrong(self, defect: str) -> bool:
@@ -89,20 +89,20 @@ class Store:
 
     def store(self, key: str, etag: str, data: bytes) -> Response:
         if not self.is_wrong("lost write"):
-            self.former[key] = self.objects.get(key, (etag, data))
+            self.previous[key] = self.objects.get(key, (etag, data))
             self.objects[key] = etag, data
         return Response(200)
 
     def delete(self, key: str, _: bytes, __: dict[str, str]) -> Response:
-        self.former[key] = self.objects.pop(key, self.former.get(key, ("", b"")))
+        self.previous[key] = self.objects.pop(key, self.previous.get(key, ("", b"")))
         return Response(204)
 
     def get(self, key: str, _: bytes, headers: dict[str, str]) -> Response:
-        if key not in self.objects and self.former.get(key, ("",))[0] and self.is_wrong("resurrected key"):
-            self.objects[key] = self.former[key]
+        if key not in self.objects and self.previous.get(key, ("",))[0] and self.is_wrong("resurrected key"):
+            self.objects[key] = self.previous[key]
         if key not in self.objects:
             return Response(404)
-        etag, data = (self.former if self.is_wrong("stale read") else self.objects)[key]
+        etag, data = (self.previous if self.is_wrong("stale read") else self.objects)[key]
         if "Range" not in headers:
             if self.is_wrong("wrong bytes"):
                 data = data[:-1] + bytes([data[-1] ^ 1])
@@ -117,14 +117,14 @@ class Store:
         """Nothing is open."""
 
 
-async def load_on(store: Store, monkeypatch: pytest.MonkeyPatch) -> Load:
+async def load_on(store: Store, monkeypatch: pytest.MonkeyPatch) -> ClientLoad:
     """Run the load for some (virtual) time, and read all keys."""
     monkeypatch.setattr(dialects, "Connection", lambda _access: store)
     access = Access("http://127.0.0.1:1", "a", "s")
-    load = Load(access, access, clients=8, keys=12, seed=3, large=False, mix=FULL_MIX)
+    load = ClientLoad(access, access, clients=8, keys=12, seed=3, large=False, mix=FULL_MIX)
     with trio.move_on_after(20):
         await load.run()
-    await load.read_back()
+    await load.read_back_all_keys()
     return load
 
 
@@ -134,7 +134,7 @@ async def test_a_store_that_keeps_its_promises_has_no_violation(
 ) -> None:
     load = await load_on(Store(), monkeypatch)
     assert find_violations(load) == []
-    assert lost(load) == 0
+    assert count_lost_writes(load) == 0
     answered = {
         "PUT 200",
         "PUT if 412",
@@ -159,5 +159,5 @@ async def test_each_broken_promise_is_found(
         assert any("wrong bytes from" in text or "bytes instead of" in text for text in load.history.violations)
     else:
         assert load.history.violations == []
-        lines = account.describe_keys(load.history.operations, [], 0.0)
+        lines = account.describe_nonlinearizable_keys(load.history.operations, [], 0.0)
         assert any("the last of these responses is impossible" in line for line in lines)

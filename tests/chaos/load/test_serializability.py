@@ -6,7 +6,12 @@ from random import Random
 
 import pytest
 
-from chaos.load.serializability import FIRST, Transaction, contradiction, happened
+from chaos.load.serializability import (
+    INITIAL_VALUE,
+    Transaction,
+    effective_transactions,
+    find_serializability_violation,
+)
 
 
 def write(begin, end, **changes):
@@ -62,24 +67,24 @@ RIGHT = {
 @pytest.mark.parametrize("name", WRONG)
 def test_an_anomaly_is_found(name):
     assert not is_explained(WRONG[name])
-    assert contradiction(WRONG[name])
+    assert find_serializability_violation(WRONG[name])
 
 
 @pytest.mark.parametrize("name", RIGHT)
 def test_a_correct_history_is_accepted(name):
     assert is_explained(RIGHT[name])
-    assert contradiction(RIGHT[name]) is None
+    assert find_serializability_violation(RIGHT[name]) is None
 
 
 def test_a_contradiction_names_only_the_transactions_of_its_cycle():
-    found = contradiction([read(0, 1, c=0), *WRONG["a stale read"], read(5, 6, c=0)])
+    found = find_serializability_violation([read(0, 1, c=0), *WRONG["a stale read"], read(5, 6, c=0)])
     assert all(str(one) in found for one in WRONG["a stale read"])
     assert "'c'" not in found
 
 
 def test_an_unknown_outcome_counts_once_and_only_if_it_was_seen():
     seen, unseen, reader = write(0, None, **BOTH), write(0, None, c=(0, 1)), read(8, 9, a=1, b=1, c=0)
-    assert happened([seen, unseen, reader]) == [reader, seen]
+    assert effective_transactions([seen, unseen, reader]) == [reader, seen]
 
 
 def is_explained(history, values=None):
@@ -90,21 +95,21 @@ def is_explained(history, values=None):
         is_explained([other for other in history if other is not one], values | one.writes)
         for one in history
         if one.begin <= min(ends)
-        and all(values.get(key, FIRST) == value for key, value in one.reads.items())
-        and (one.outdated is None or values.get(one.outdated[0], FIRST) != one.outdated[1])
+        and all(values.get(key, INITIAL_VALUE) == value for key, value in one.reads.items())
+        and (one.outdated is None or values.get(one.outdated[0], INITIAL_VALUE) != one.outdated[1])
     )
 
 
 def random_history(random, length, wrong):
     """A store that acts on an earlier state, or drops one of its writes, with the probability `wrong`."""
-    states, history = [dict.fromkeys("abc", FIRST)], []
+    states, history = [dict.fromkeys("abc", INITIAL_VALUE)], []
     for number in range(1, length + 1):
         state = random.choice(states) if random.random() < wrong else states[-1]
         keys = random.sample("abc", random.randint(1, 3))
         one = Transaction(str(number), number - 3 * random.random(), number + 3 * random.random())
         history.append(one)
-        if random.random() < 0.2 and state[keys[0]] != FIRST:
-            one.outdated = keys[0], FIRST
+        if random.random() < 0.2 and state[keys[0]] != INITIAL_VALUE:
+            one.outdated = keys[0], INITIAL_VALUE
             continue
         one.reads = {key: state[key] for key in keys}
         one.writes = dict.fromkeys(keys[: random.randint(0, 2)], number)
@@ -120,12 +125,12 @@ def test_the_checker_agrees_with_a_search_through_all_orders():
     for seed in range(1500):
         history = random_history(Random(seed), 6, wrong=0.15)
         verdicts[expected := is_explained(history)] += 1
-        assert (contradiction(history) is None) == expected, history
+        assert (find_serializability_violation(history) is None) == expected, history
     assert min(verdicts[True], verdicts[False]) > 300
 
 
 def test_one_stale_read_is_found_in_a_long_history():
     history = random_history(Random(1), 5000, wrong=0)
-    assert contradiction(history) is None
+    assert find_serializability_violation(history) is None
     early = next(one for one in history[2000:] if one.end and one.reads)
-    assert contradiction([*history, read(2100, 2101, **early.reads)])
+    assert find_serializability_violation([*history, read(2100, 2101, **early.reads)])

@@ -21,7 +21,7 @@ from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.network import NETWORK, SILENCE_S_MAX
 from chaos.sim.machine.scheduler import WORLD, Host
 from cluster.disk import sync_directory, write_file
-from cluster.process import allow_open_files
+from cluster.process import raise_open_files_limit
 
 
 def new_drive():
@@ -168,11 +168,11 @@ def rule_a_cut_link_holds_bytes_back_until_the_keep_alive_ends():
         return 0
 
     WORLD.start_process("echo", host := new_drive().host, echo)
-    NETWORK.probe()
+    NETWORK.send_keepalives()
     client = socket.create_connection((host.address, 7))
     client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     NETWORK.delays_s[host, WORLD.process.host], began = inf, WORLD.now
-    WORLD.after(2, NETWORK.delays_s.clear)
+    WORLD.call_later(2, NETWORK.delays_s.clear)
     client.send(b"a")
     assert (client.recv(10), round(WORLD.now - began)) == (b"a", 2)
     time.sleep(1)
@@ -184,7 +184,7 @@ def rule_a_cut_link_holds_bytes_back_until_the_keep_alive_ends():
 
 if __name__ == "__main__":
     sys.excepthook = lambda *error: (traceback.print_exception(*error), posix._exit(1))
-    allow_open_files()
+    raise_open_files_limit()
     for part in (threads, files, sockets, databases):
         part.install()
     for rule in [rule for name, rule in globals().items() if name.startswith("rule_")]:

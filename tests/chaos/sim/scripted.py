@@ -14,7 +14,13 @@ from structlog.testing import capture_logs
 
 from chaos.sim.cluster.client import Client
 from chaos.sim.cluster.cluster import Cluster
-from chaos.sim.cluster.environment import SCRIPTED_DELAY_S, SCRIPTED_SIZE, TAIL_BYTES, TAIL_BYTES_MAX, keeping
+from chaos.sim.cluster.environment import (
+    SCRIPTED_DELAY_S,
+    SCRIPTED_SIZE,
+    TAIL_BYTES,
+    TAIL_BYTES_MAX,
+    log_retention_allowance,
+)
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.workload import Request, Workload
 from chaos.sim.cluster.world import World
@@ -34,7 +40,7 @@ CLIENTS = range(10, 15)
 class Absence(LateSnapshot):
     """A member is cut off until it needs a snapshot, and then gets the snapshot without any disturbance."""
 
-    succeeded = "long absences"
+    success_counter = "long absences"
 
     def _connect_to_leader(self) -> None:
         self.succeed(0.0)
@@ -43,19 +49,19 @@ class Absence(LateSnapshot):
 class StaleReader(StaleReads):
     """The client that only reads stays with the deposed leader. A client whose write times out would leave it."""
 
-    def _cut_off(self) -> None:
-        self._near = self.clients[-1:]
-        super()._cut_off()
+    def _cut_off_leader(self) -> None:
+        self._clients_of_old_leader = self.clients[-1:]
+        super()._cut_off_leader()
 
 
 class Restart(Scenario):
     """The members that voted for the leader are killed and started again."""
 
-    succeeded = "restarts of the followers"
+    success_counter = "restarts of the followers"
 
     def begin(self) -> None:
-        for slot in self.rest:
-            self.cluster.members[slot].end(power_cut=False)
+        for slot in self.followers:
+            self.cluster.members[slot].kill(power_cut=False)
             self.cluster.members[slot].start()
         self.succeed(0.5)
 
@@ -71,9 +77,9 @@ class Alternating(Workload):
             self.script = [GetSpace()]
         self.timeout_s = timeout_s
 
-    def next(self) -> Request:
+    def next_request(self) -> Request:
         self.script.append(self.script.pop(0))
-        return self._request(self.script[-1])._replace(seconds=self.timeout_s)
+        return self._wrap_in_request(self.script[-1])._replace(seconds=self.timeout_s)
 
 
 def timeout_of_slot(elector: Elector) -> float:
@@ -86,13 +92,13 @@ def idle_cluster(seed: int, transcript: Transcript | None) -> Cluster:
     cluster = Cluster(World(seed, transcript or Transcript()), SCRIPTED_SIZE, scripted=True)
     cluster.limits = msgspec.structs.replace(cluster.limits, journal_segment_bytes=2 * KIB)
     cluster.second_batch_min = 1  # two commands get an entry each
-    cluster.allowances = dict.fromkeys(cluster.slots, keeping(TAIL_BYTES_MAX))
+    cluster.allowances = dict.fromkeys(cluster.slots, log_retention_allowance(TAIL_BYTES_MAX))
     for client in cluster.clients:
         client.stopping = True
     cluster.world.run(0.5)
     cluster.heal_and_check()
     cluster.network.slow_down(cluster.slots, SCRIPTED_DELAY_S, 0.0)  # healing made the links fast
-    cluster.allowances[cluster.leader()] = keeping(TAIL_BYTES)
+    cluster.allowances[cluster.agreed_leader()] = log_retention_allowance(TAIL_BYTES)
     return cluster
 
 
@@ -103,12 +109,14 @@ def play(scenario: type[Scenario], seed: int, timeout_s: float = 3.0, transcript
         cluster.clients = [Client(cluster, number, Alternating(number, timeout_s)) for number in CLIENTS]
         for client in cluster.clients:
             client.stopping = True
-            client.start_last()  # its response tells the client the leader and the state time
-        assert cluster.wait(10, lambda: all(client.idle for client in cluster.clients) and not cluster.difference())
-        scenario(cluster, cluster.leader(), lambda: ended.append(True)).begin()
+            client.start_final_call()  # its response tells the client the leader and the state time
+        assert cluster.run_until(
+            10, lambda: all(client.idle for client in cluster.clients) and not cluster.describe_divergence()
+        )
+        scenario(cluster, cluster.agreed_leader(), lambda: ended.append(True)).begin()
         for number, client in enumerate(cluster.clients):
             client.stopping = False
-            cluster.world.at(0.005 * number, client.begin)
-        assert cluster.wait(60, lambda: bool(ended))
+            cluster.world.schedule(0.005 * number, client.start_next_call)
+        assert cluster.run_until(60, lambda: bool(ended))
         cluster.heal_and_check()
     return cluster.checker.counts

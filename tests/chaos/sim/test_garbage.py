@@ -34,10 +34,10 @@ def test_a_disk_with_2000_puts_a_second_frees_what_is_due(seconds, horizon_s, sh
 
 def test_the_steward_reports_backlog_rate_and_age(monkeypatch):
     monkeypatch.setattr("chaos.sim.chunks.metadata.ROWS_MAX", 500)
-    monkeypatch.setattr(garbage_backlog, "TIMES_MAX", 4)
+    monkeypatch.setattr(garbage_backlog, "DUE_TIMES_MAX", 4)
 
     async def scenario(site):
-        site.call_s.update(dict.fromkeys(site.daemons, 1.0))
+        site.delete_call_s.update(dict.fromkeys(site.daemons, 1.0))
         make_garbage(site, 1100)
         await trio.sleep_until(25)
         state, slow = site.nodes.workers.garbage, site.daemons[0]
@@ -58,7 +58,7 @@ def test_the_steward_reports_backlog_rate_and_age(monkeypatch):
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_each_sweep_covers_the_next_part_of_a_large_disk(is_replaced, monkeypatch):
     monkeypatch.setattr(orphans, "PART_REPLICAS_MAX", 16)
-    monkeypatch.setattr(orphans, "PAGE", 1)
+    monkeypatch.setattr(orphans, "PAGE_CHUNKS", 1)
 
     async def scenario(site):
         ids = [
@@ -67,7 +67,7 @@ def test_each_sweep_covers_the_next_part_of_a_large_disk(is_replaced, monkeypatc
             for rest in (0, 255)
             if first % 64 in (0, 1, 62, 63)
         ]
-        site.put("kept", ids)
+        site.put_object("kept", ids)
         await trio.sleep(3)
         looked_up = []
 

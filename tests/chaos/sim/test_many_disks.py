@@ -6,12 +6,12 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api.steward.process import maintain
+from api.steward.process import run_maintenance_workers
 from chaos.__main__ import main
-from chaos.sim.many_disks import SCHEME, Site, simulated
+from chaos.sim.many_disks import SCHEME, Site, run_on_simulated_site
 from chunkd.protocol.failure_detector import DOWN_S, SUSPECT_S
 from chunkd.protocol.poll_schedule import POLLS_MAX
-from cluster.placement import place
+from cluster.placement import rank_disks
 from metaraft.protocol.commands.disks import ChangeDisk
 
 DISKS = 4 * POLLS_MAX
@@ -34,7 +34,7 @@ def state_of(nodes, name):
 
 def test_each_daemon_has_its_turn_and_counts_as_up_meanwhile():
     async def play(site: Site):
-        async with site.process("api") as (_, nodes, _):
+        async with site.start_process("api") as (_, nodes, _):
             for daemon in site.daemons.values():
                 daemon.disk.replicas[b"chunk"] = True
             await trio.sleep(DISKS / POLLS_MAX + 3)
@@ -43,12 +43,12 @@ def test_each_daemon_has_its_turn_and_counts_as_up_meanwhile():
                 await trio.sleep(0.7)
                 assert {(state.liveness, state.silent) for state in nodes.status()} == {("up", False)}
 
-    simulated(DISKS, play)
+    run_on_simulated_site(DISKS, play)
 
 
 def test_the_status_gets_the_present_state_of_all_daemons_even_if_one_hangs():
     async def play(site: Site):
-        async with site.process("api") as (_, nodes, _):
+        async with site.start_process("api") as (_, nodes, _):
             for daemon in site.daemons.values():
                 daemon.disk.replicas[b"chunk"] = True
             await trio.sleep(1.1)
@@ -61,12 +61,12 @@ def test_the_status_gets_the_present_state_of_all_daemons_even_if_one_hangs():
             await trio.sleep(SUSPECT_S)
             assert [state.name for state in nodes.status() if state.liveness != "up"] == [hung]
 
-    simulated(DISKS, play)
+    run_on_simulated_site(DISKS, play)
 
 
 def test_a_daemon_that_restarts_or_fails_a_request_is_polled_without_its_turn():
     async def play(site: Site):
-        async with site.process("api") as (_, nodes, _):
+        async with site.start_process("api") as (_, nodes, _):
             for name in ("node1", "node30", "node60"):
                 daemon = site.daemons[name]
                 daemon.start()
@@ -78,26 +78,29 @@ def test_a_daemon_that_restarts_or_fails_a_request_is_polled_without_its_turn():
                 await trio.sleep(1.5)
                 assert state_of(nodes, name).status.state == "failed"
 
-    simulated(DISKS, play)
+    run_on_simulated_site(DISKS, play)
 
 
 @pytest.mark.exhaustive
 def test_a_process_learns_from_the_steward_that_a_daemon_hangs(monkeypatch):
     async def play(site: Site):
-        async with site.process("api") as (_, nodes, _), site.process("steward") as (meta, watched, nursery):
-            nursery.start_soon(maintain, site.world.config, "steward", meta, watched)
+        async with (
+            site.start_process("api") as (_, nodes, _),
+            site.start_process("steward") as (meta, watched, nursery),
+        ):
+            nursery.start_soon(run_maintenance_workers, site.world.config, "steward", meta, watched)
             monkeypatch.setattr("chunkd.protocol.poll_schedule.POLLS_MAX", 0)  # no turn comes
             await trio.sleep(3)
             site.daemons["node7"].paused_until = float("inf")
             await trio.sleep(DOWN_S + SUSPECT_S + 4)
             assert [state.name for state in nodes.status() if state.liveness != "up"] == ["node7"]
 
-    simulated(DISKS, play)
+    run_on_simulated_site(DISKS, play)
 
 
 def test_the_best_disks_for_a_chunk_begin_the_order_of_all_that_are_up():
     async def play(site: Site):
-        async with site.process("api") as (meta, nodes, _):
+        async with site.start_process("api") as (meta, nodes, _):
             site.daemons["node3"].stop()
             await meta.commit(
                 ChangeDisk(site.daemons["node4"].disk.disk_id, weight=0), deadline=trio.current_time() + 5
@@ -106,12 +109,12 @@ def test_the_best_disks_for_a_chunk_begin_the_order_of_all_that_are_up():
             assert [disk.node for disk in space.disks if not disk.weight] == ["node4"]
             up, lengths = [disk for disk in space.disks if disk.node != "node3"], set()
             for number in range(100):
-                best = [node.name for node in nodes.for_put(bytes([number]), space, count=8)]
-                assert best == [disk.node for disk in place(bytes([number]), up)][: len(best)]
+                best = [node.name for node in nodes.write_candidates(bytes([number]), space, count=8)]
+                assert best == [disk.node for disk in rank_disks(bytes([number]), up)][: len(best)]
                 lengths.add(len(best))
             assert lengths == {8, DISKS - 2}
-            for disk_id in nodes.targets(space).spread(0)[:-10]:
+            for disk_id in nodes.write_targets(space).disks_across_zones(0)[:-10]:
                 site.daemons[nodes.node(disk_id).name].stop()
-            assert nodes.too_few(space, SCHEME) is None
+            assert nodes.too_few_disks_error(space, SCHEME) is None
 
-    simulated(DISKS, play)
+    run_on_simulated_site(DISKS, play)

@@ -44,7 +44,7 @@ each_mutant = pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: muta
 @pytest.mark.filterwarnings("always:The mutant:UserWarning")
 @each_mutant
 def test_each_planted_fault_is_found(mutant: Mutant) -> None:
-    found = search.run(mutant, seeds_of(mutant))
+    found = search.search_for_mutant(mutant, seeds_of(mutant))
     assert found.invariant, f"not found in {found.tried} seeds"
     assert found.invariant in (invariants_of(mutant) or [found.invariant]), found
     if found.tried > 1:
@@ -58,7 +58,7 @@ def test_each_planted_fault_is_found(mutant: Mutant) -> None:
 def test_each_planted_fault_is_found_from_fresh_seeds(mutant: Mutant) -> None:
     """If one seed in 200 finds a mutant, 2,000 seeds miss it once in 22,000 searches."""
     first = int(os.environ[SIM_SEED])
-    assert search.run(mutant, range(first, first + 10 * search.SEEDS)).invariant
+    assert search.search_for_mutant(mutant, range(first, first + 10 * search.SEEDS)).invariant
 
 
 def test_mutants_have_unique_names_and_restore_the_code() -> None:
@@ -76,7 +76,7 @@ def test_mutants_have_unique_names_and_restore_the_code() -> None:
 @pytest.mark.exhaustive
 def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, timeout_s: float, invariant: str) -> None:
     assert play(scenario, 1, timeout_s)[scenario.succeeded] == 1
-    (mutant,) = search.named([name])
+    (mutant,) = search.mutants_by_name([name])
     with mutant.planted(), pytest.raises(Violation, match=f"^{invariant}: "):
         play(scenario, 1, timeout_s)
 
@@ -94,7 +94,7 @@ def test_a_seed_of_the_unguarded_library_always_gives_the_same_history() -> None
 
 
 @pytest.mark.exhaustive
-def test_the_command_unguarded_has_its_former_name_as_a_hidden_alias() -> None:
+def test_the_command_unguarded_has_its_previous_name_as_a_hidden_alias() -> None:
     names = ("unguarded", "bare")
     now, before = (CliRunner().invoke(main, [name, "--seeds", "0-0"], catch_exceptions=False) for name in names)
     assert now.output == before.output
@@ -107,7 +107,7 @@ def test_the_command_unguarded_has_its_former_name_as_a_hidden_alias() -> None:
 def test_a_generated_part_of_a_page_is_replaced_and_the_rest_stays(tmp_path: Path) -> None:
     file = tmp_path / "page.md"
     file.write_text("before\n<!-- x: produced, do not edit -->\nold\n<!-- end of x -->\nafter\n")
-    report.put(file, "x", "new")
+    report.replace_section(file, "x", "new")
     assert file.read_text() == "before\n<!-- x: produced, do not edit -->\nnew\n<!-- end of x -->\nafter\n"
     with pytest.raises(ValueError, match="no part 'y'"):
-        report.put(file, "y", "new")
+        report.replace_section(file, "y", "new")

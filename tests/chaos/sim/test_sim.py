@@ -12,11 +12,11 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import campaign
-from chaos.sim.campaign import Tally, run, together
+from chaos.sim.campaign import Tally, run, sum_tallies
 from chaos.sim.cluster import environment
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import FAULTS_S, simulate
-from metaraft.raft.engine import Member
+from metaraft.raft.engine import RaftEngine
 from tests.parts import SIM_SEED
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -89,10 +89,10 @@ def test_no_invariant_is_violated_by_fresh_seeds(seeds: int) -> None:
 
 @pytest.mark.usefixtures("three_members")
 def test_a_violation_is_reported_with_the_last_events(monkeypatch: pytest.MonkeyPatch) -> None:
-    def commit_all(member: Member) -> None:
+    def commit_all(member: RaftEngine) -> None:
         member._SyncObj__raftCommitIndex = member.log.last_index
 
-    monkeypatch.setattr(Member, "advance_commit", commit_all)
+    monkeypatch.setattr(RaftEngine, "advance_commit", commit_all)
     reports: list[str] = []
     tally = run(range(1), until=float("inf"), seconds=FAULTS_S, echo=reports.append)
     assert tally.broken["0"].startswith("durability: ")
@@ -108,7 +108,7 @@ def test_trace_prints_a_whole_history_and_a_violation_exits_with_1(monkeypatch: 
     good = CliRunner().invoke(main, ["sim", "--seed", "4", "--seconds", "1", "--trace"])
     assert good.exit_code == 0
     assert good.output.count("\n") > 200
-    monkeypatch.setattr(Member, "send_appends", lambda *_, **__: None)
+    monkeypatch.setattr(RaftEngine, "send_appends", lambda *_, **__: None)
     bad = CliRunner().invoke(main, ["sim", "--seeds", "4-4", "--seconds", "1"])
     assert bad.exit_code == 1
     assert "seed 4 violated liveness" in bad.output
@@ -139,8 +139,8 @@ def test_parallel_jobs_stop_after_the_given_minutes_and_their_tally_can_be_summe
     options = ["--seeds", "0-1000000", "--minutes", "0.0001", "--seconds", "1", "--jobs", "2", "--tally", str(tallies)]
     assert CliRunner().invoke(main, ["sim", *options]).exit_code == 0
     summed = CliRunner().invoke(main, ["sim", "--sum", "--tally", str(tallies), "--json"])
-    assert msgspec.json.decode(summed.output, type=Tally) == campaign.summed(tallies)
-    assert campaign.summed(tallies).seeds == 2
+    assert msgspec.json.decode(summed.output, type=Tally) == campaign.sum_tally_file(tallies)
+    assert campaign.sum_tally_file(tallies).seeds == 2
 
 
 @pytest.mark.slow
@@ -148,10 +148,10 @@ def test_tallies_are_summed(tmp_path: Path) -> None:
     tally = run(range(3), until=float("inf"), seconds=1.0, echo=pytest.fail)
     assert (tally.first_seed, tally.last_seed, tally.seeds, tally.broken) == (0, 2, 3, {})
     file = tmp_path / "tallies"
-    file.write_bytes(2 * campaign.encoded(tally))
-    twice: Tally = campaign.summed(file)
-    assert twice == together([tally, tally])
+    file.write_bytes(2 * campaign.encode_tally(tally))
+    twice: Tally = campaign.sum_tally_file(file)
+    assert twice == sum_tallies([tally, tally])
     assert twice.seeds == 6
     assert twice.counts["reads"] == 2 * tally.counts["reads"]
-    assert "6 seeds (0 to 2)" in campaign.report(twice)
-    assert "0 violations" in campaign.report(twice)
+    assert "6 seeds (0 to 2)" in campaign.format_report(twice)
+    assert "0 violations" in campaign.format_report(twice)

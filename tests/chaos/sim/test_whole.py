@@ -158,5 +158,7 @@ def test_impossible_options_are_refused(words):
 @pytest.mark.exhaustive
 def test_coverage_counts_the_lines_of_each_part():
     packs = Path(__file__).parents[3].glob("chunkd/store/pack*.py")
-    rows = line_coverage.table({f"chunkd/store/{file.name}": set(range(2000)) for file in packs}).splitlines()[2:]
+    rows = line_coverage.coverage_table({f"chunkd/store/{file.name}": set(range(2000)) for file in packs}).splitlines()[
+        2:
+    ]
     assert [row.split(" | ")[-1] for row in rows] == [f"{100 * (one == 'packs')} % |" for one in line_coverage.PARTS]

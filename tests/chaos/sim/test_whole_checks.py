@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import trio
 
-from chaos.combined.backups import Backups
+from chaos.combined.backups import BackupWorkload
 from chaos.sim.whole.kept_objects import KeptObjects
-from chunkd.store.contents import replicas
+from chunkd.store.contents import list_replicas
 from cluster.config import FILE_NAME
 from tests.chunkd.chunk_files import as_chunk, set_revision
 from tests.chunkd.daemon import open_disk
@@ -25,15 +25,15 @@ def test_only_a_header_that_a_fault_has_hit_counts_as_corrupt_instead_of_missing
         assert store.put_many([as_chunk(body)], 1) == [None]
     kept = KeptObjects(SimpleNamespace(seed=1, servers=[None], disks=lambda: disks))
     kept.bodies["/kept/1"], missing = body, ("/kept/1 is only in ['b', 'c']", "")
-    assert kept.look_at_drives() == ("", "")
+    assert kept.inspect_drives() == ("", "")
 
-    (replica,) = replicas(disks[0])
+    (replica,) = list_replicas(disks[0])
     overwrite(replica.path, replica.start, bytes(replica.offset - replica.start))
-    assert kept.look_at_drives() == missing
-    kept.rotten.append(replica)
-    assert kept.look_at_drives() == ("", "a record of /kept/1 has a corrupt header")
+    assert kept.inspect_drives() == missing
+    kept.corrupted_replicas.append(replica)
+    assert kept.inspect_drives() == ("", "a record of /kept/1 has a corrupt header")
     replica.path.unlink()
-    assert kept.look_at_drives() == missing
+    assert kept.inspect_drives() == missing
 
 
 async def test_the_backups_of_an_emptied_host_are_verified_once_it_has_joined_again(tmp_path, autojump_clock):
@@ -43,7 +43,9 @@ async def test_the_backups_of_an_emptied_host_are_verified_once_it_has_joined_ag
         commands.append((name, config.exists()))
         return 0, b"saved run one"
 
-    backups = Backups(SimpleNamespace(directory=tmp_path, run_command=run_command, count=len), tmp_path)
+    backups = BackupWorkload(
+        SimpleNamespace(directory=tmp_path, run_command=run_command, increment_count=len), tmp_path
+    )
     config.touch()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(backups.run)

@@ -24,12 +24,12 @@ def test_an_id_is_the_derived_hash_of_length_and_block_hashes(size: int) -> None
     twin = blake3(derive_key_context="trilith 2026 chunk v1")
     twin.update(size.to_bytes(8, "little"))
     twin.update(hashes)
-    assert chunk_format.name_chunk(data) == (twin.digest(), hashes)
-    assert chunk_format.invalid(twin.digest(), size, hashes) is None
+    assert chunk_format.compute_id_and_hashes(data) == (twin.digest(), hashes)
+    assert chunk_format.chunk_mismatch_reason(twin.digest(), size, hashes) is None
 
 
 def test_an_id_never_changes() -> None:
-    chunk_id, _ = chunk_format.name_chunk(b"trilith")
+    chunk_id, _ = chunk_format.compute_id_and_hashes(b"trilith")
     assert chunk_id.hex() == "2906891830f5ba537e34bf126a0b0ff3b59353d547f0d5c362fb8c3fb8b62db7"
 
 
@@ -63,7 +63,7 @@ def test_any_bytes_as_a_header_are_refused(data: bytes) -> None:
 
 
 def test_an_id_length_or_hash_list_that_does_not_match_is_reported() -> None:
-    chunk_id, hashes = chunk_format.name_chunk(b"x" * 70_000)
+    chunk_id, hashes = chunk_format.compute_id_and_hashes(b"x" * 70_000)
     for name, length, listed, words in [
         (chunk_id[:31], 70_000, hashes, "must be 32 bytes long"),
         (chunk_id, 0, b"", "1 to"),
@@ -73,7 +73,7 @@ def test_an_id_length_or_hash_list_that_does_not_match_is_reported() -> None:
         (chunk_id, 70_000, hashes[32:] + hashes[:32], "do not belong"),
         (bytes(32), 70_000, hashes, "do not belong"),
     ]:
-        assert words in (chunk_format.invalid(name, length, listed) or "")
+        assert words in (chunk_format.chunk_mismatch_reason(name, length, listed) or "")
 
 
 @given(st.integers(1, 5 * BLOCK_BYTES), st.data())
@@ -81,26 +81,26 @@ def test_an_id_length_or_hash_list_that_does_not_match_is_reported() -> None:
 def test_the_first_wrong_block_is_found(size: int, data: st.DataObject) -> None:
     content = bytearray(filled(size))
     hashes = chunk_format.hash_blocks(content)
-    assert chunk_format.first_wrong(content, hashes, 0) is None
+    assert chunk_format.first_corrupt_block(content, hashes, 0) is None
     at = data.draw(st.integers(0, size - 1))
     content[at] ^= 0x40
     number = at // BLOCK_BYTES
-    assert chunk_format.first_wrong(content, hashes, 0) == number
+    assert chunk_format.first_corrupt_block(content, hashes, 0) == number
     rest = memoryview(content)[number * BLOCK_BYTES :]
-    assert chunk_format.first_wrong(rest, hashes, number) == number
-    assert chunk_format.first_wrong(rest[BLOCK_BYTES:], hashes, number + 1) is None
+    assert chunk_format.first_corrupt_block(rest, hashes, number) == number
+    assert chunk_format.first_corrupt_block(rest[BLOCK_BYTES:], hashes, number + 1) is None
 
 
 def test_more_data_than_hashes_is_wrong() -> None:
     hashes = chunk_format.hash_blocks(bytes(BLOCK_BYTES))
-    assert chunk_format.first_wrong(bytes(2 * BLOCK_BYTES), hashes, 0) == 1
+    assert chunk_format.first_corrupt_block(bytes(2 * BLOCK_BYTES), hashes, 0) == 1
 
 
 @given(st.integers(1, CHUNK_BYTES), st.data())
 def test_a_cover_is_the_smallest_range_of_whole_blocks(chunk: int, data: st.DataObject) -> None:
     offset = data.draw(st.integers(0, chunk - 1))
     length = data.draw(st.integers(1, chunk - offset))
-    start, stop = chunk_format.cover(offset, length, chunk)
+    start, stop = chunk_format.covering_block_range(offset, length, chunk)
     assert start % BLOCK_BYTES == 0
     assert stop % BLOCK_BYTES == 0 or stop == chunk
     assert start <= offset < start + BLOCK_BYTES

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chunkd.protocol.slow_detector import PASSED_OVER_S, SlowDetector
+from chunkd.protocol.slow_detector import AVOID_SLOW_DAEMON_S, SlowDetector
 
 SLOW, FAST, CANCELLED = (1.0, 0.01, True), (0.01, 0.01, True), (0.01, 0.01, False)
 
@@ -23,21 +23,21 @@ def test_puts_one_after_another(puts: list[tuple[float, float, bool]], is_slow: 
     detector, now = SlowDetector(), 0.0
     for took_s, fastest_s, complete in puts:
         now += 5
-        detector.note_put(now, took_s, fastest_s, complete=complete)
+        detector.record_put(now, took_s, fastest_s, complete=complete)
     assert detector.is_slow(now) == is_slow
 
 
 def test_one_stall_counts_once() -> None:
     detector = SlowDetector()
     for _ in range(20):
-        detector.note_put(10.0, 2.0, 0.01, complete=True)
+        detector.record_put(10.0, 2.0, 0.01, complete=True)
     assert not detector.is_slow(10.0)
 
 
 def test_a_slow_daemon_is_tried_again_and_one_slow_put_is_enough_then() -> None:
     detector = SlowDetector()
     for now in (2.0, 4.0, 6.0):
-        detector.note_put(now, 1.0, 0.01, complete=True)
-    assert not detector.is_slow(6.0 + PASSED_OVER_S)
-    detector.note_put(100.0, 1.0, 0.01, complete=True)
+        detector.record_put(now, 1.0, 0.01, complete=True)
+    assert not detector.is_slow(6.0 + AVOID_SLOW_DAEMON_S)
+    detector.record_put(100.0, 1.0, 0.01, complete=True)
     assert detector.is_slow(100.0)

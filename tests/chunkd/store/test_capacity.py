@@ -17,7 +17,7 @@ LIMITS = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0)
 
 
 def used(store) -> int:
-    total, free = store.capacity.space()
+    total, free = store.capacity.total_and_free_bytes()
     return total - free
 
 
@@ -43,7 +43,7 @@ def test_files_in_quarantine_and_trash_count_until_they_are_erased(tmp_path: Pat
     store.capacity.set(32 * MIB)
     name = put(store, data)
     corrupt(file_of(tmp_path, name), "flip")
-    assert store.report(name) == "bad"
+    assert store.verify_and_quarantine(name) == "bad"
     assert (used(store), store.quarantined_bytes, store.health.errors) == (FILE, FILE, 1)
     put(store, data)
     assert (used(store), store.quarantined_bytes) == (FILE, 0)

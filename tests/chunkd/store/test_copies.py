@@ -32,7 +32,7 @@ def history(root, random):
                 for _ in range(random.randint(0, 2)):
                     store.compact()
                 if random.random() < 0.2:
-                    store.upkeep()
+                    store.run_maintenance()
                 paths = sorted([folder / "format", *folder.glob("packs/*")])
                 yield {path.relative_to(folder): path.read_bytes() for path in paths}, stored.copy()
             assert store.compaction.usage().compactions
@@ -53,11 +53,11 @@ def test_files_of_different_times_have_all_unchanged_chunks(tmp_path, monkeypatc
                 (tmp_path / str(number) / path).write_bytes(content)
         unchanged = dict(during[0][1].items() & during[-1][1].items())
         for refusal in (OSError(errno.EROFS, "injected"), None, None):
-            monkeypatch.setattr(store_module, "write_refusal", lambda _, refusal=refusal: refusal)
+            monkeypatch.setattr(store_module, "predict_write_error", lambda _, refusal=refusal: refusal)
             with closing(open_disk(tmp_path, UnsyncedDisk(), name=str(number), wall=lambda: 4e9)) as store:
                 compact(store)
-                store.upkeep()
-                assert all(store.have([*unchanged]))
+                store.run_maintenance()
+                assert all(store.has_chunks([*unchanged]))
                 assert {name: read(store, name) for name in unchanged} == unchanged
 
 
@@ -74,12 +74,12 @@ def test_a_compacted_pack_stays_while_a_copy_may_need_it(tmp_path, end):
     with closing(open_disk(tmp_path, UnsyncedDisk(), timings=NO_TRASH, wall=lambda: now)) as store:
         set_revision(store, 1)
         compact(store)
-        assert (pack.exists(), store.have([kept, deleted])) == (True, [True, False])
+        assert (pack.exists(), store.has_chunks([kept, deleted])) == (True, [True, False])
         now += 3600 * (end == "day")
         store.capacity.set(int(end == "full"))
         store.delete([kept] * (end == "deleted"), 9)
         compact(store)
-        assert (pack.exists(), store.have([kept])) == (False, [end != "deleted"])
+        assert (pack.exists(), store.has_chunks([kept])) == (False, [end != "deleted"])
 
 
 def test_deleted_chunks_whose_bytes_exist_come_back(tmp_path):

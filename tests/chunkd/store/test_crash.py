@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from chunkd.protocol.chunk_format import name_chunk
-from chunkd.store.health import Health
+from chunkd.protocol.chunk_format import compute_id_and_hashes
+from chunkd.store.health import DiskHealth
 from chunkd.store.layout import Layout, chunk_names
 from chunkd.store.reader import verify_replica
 from chunkd.store.store import Store
@@ -19,8 +19,8 @@ from tests.disk import FaultyDisk, PowerCut
 STEPS_MAX = 60
 DATA = Random(1).randbytes(150_000)
 OTHER = Random(2).randbytes(1000)
-NAME = 1, name_chunk(DATA)[0]
-OTHER_NAME = 1, name_chunk(OTHER)[0]
+NAME = 1, compute_id_and_hashes(DATA)[0]
+OTHER_NAME = 1, compute_id_and_hashes(OTHER)[0]
 
 
 def put_fresh(store: Store) -> None:
@@ -36,7 +36,7 @@ def delete(store: Store) -> None:
 
 
 def report(store: Store) -> None:
-    store.report(NAME)
+    store.verify_and_quarantine(NAME)
 
 
 SCENARIOS: dict[str, tuple[str, Callable[[Store], None]]] = {
@@ -88,7 +88,7 @@ def cut_at(root: Path, step: int, before: str, act: Callable[[Store], None], *, 
     layout = Layout(root / "disk")
     found = list(chunk_names(Disk(), layout))
     for name in found:
-        wrong = verify_replica(Disk(), layout.chunk(name), name[1], sync=False, health=Health())
+        wrong = verify_replica(Disk(), layout.chunk_path(name), name[1], sync=False, health=DiskHealth())
         assert wrong is None or (before == "bad" and name == NAME), wrong
     assert store.count == len(found)
     assert read(store, OTHER_NAME) == OTHER

@@ -10,13 +10,13 @@ import pytest
 
 from chunkd.store import layout, packs
 from chunkd.store import store as store_module
-from chunkd.store.contents import replicas
-from chunkd.store.pack_format import HEAD_BYTES
+from chunkd.store.contents import list_replicas
+from chunkd.store.pack_format import RECORD_HEADER_BYTES
 from chunkd.store.scrub import Scrub
 from cluster.errors import Unavailable
 from cluster.limits import GIB
-from cluster.mirror_folders import own_disk_id
-from cluster.twin_files import twins
+from cluster.mirror_folders import verified_disk_id
+from cluster.twin_files import twin_paths
 from tests.chunkd.chunk_files import as_chunk, file_of, flip, put, read, set_revision
 from tests.chunkd.daemon import CLUSTER, open_disk
 from tests.chunkd.modelled_disk import UnsyncedDisk
@@ -44,8 +44,8 @@ def contents(tmp_path, monkeypatch):
         chunks = [as_chunk(random_bytes(size)) for size in (5000, 3000, 70_000, 300_000)]
         store.put_many(chunks, 1)
         store.delete([put(store, DELETED)], 9)
-        store.upkeep()
-        Scrub(store, store.report, tmp_path / "disk", 1).save()
+        store.run_maintenance()
+        Scrub(store, store.verify_and_quarantine, tmp_path / "disk", 1).save()
     return {name: bytes(data) for name, data, *_ in chunks}
 
 
@@ -65,37 +65,39 @@ def test_damage_to_any_file_costs_only_the_content_that_it_hit(tmp_path, content
         intact = {name: data for name, data in contents.items() if data in left}
         with closing(open_disk(tmp_path, UnsyncedDisk())) as store:
             assert {name: read(store, name) for name in intact} == intact, path
-            assert {name for name in contents if store.report(name) == "good"} == intact.keys(), path
+            assert {name for name in contents if store.verify_and_quarantine(name) == "good"} == intact.keys(), path
             errors = store.health.errors
-            assert all(store.report(name) == "good" for name in intact)
+            assert all(store.verify_and_quarantine(name) == "good" for name in intact)
             assert (store.health.state, store.health.errors, store.capacity.bytes_max) == ("ok", errors, 50 * GIB)
-            assert Scrub(store, store.report, folder, 1).done_ms == 0
-        assert all(one.read_bytes() == before[one] for name in ("format", "capacity") for one in twins(folder / name))
+            assert Scrub(store, store.verify_and_quarantine, folder, 1).done_ms == 0
+        assert all(
+            one.read_bytes() == before[one] for name in ("format", "capacity") for one in twin_paths(folder / name)
+        )
         shutil.rmtree(folder)
 
 
 def test_no_flipped_bit_and_no_cut_changes_the_identity_of_a_disk(tmp_path):
-    layout.prepare(tmp_path, CLUSTER, "12" * 16, "n1", UnsyncedDisk())
+    layout.format_disk(tmp_path, CLUSTER, "12" * 16, "n1", UnsyncedDisk())
     found, content = layout.read_format(tmp_path), (tmp_path / "format").read_bytes()
     flipped = [(int.from_bytes(content) ^ 1 << bit).to_bytes(len(content)) for bit in range(8 * len(content))]
     for damaged in flipped + [content[:size] for size in range(len(content))]:
         (tmp_path / "format").write_bytes(damaged)
-        assert (layout.read_format(tmp_path), own_disk_id(tmp_path, CLUSTER)) == (found, found.disk_id)
+        assert (layout.read_format(tmp_path), verified_disk_id(tmp_path, CLUSTER)) == (found, found.disk_id)
 
 
 def test_what_an_earlier_release_writes_decides_and_gets_its_copy(tmp_path):
-    layout.prepare(folder := tmp_path / "disk", "former-cluster", "0" * 32, disk=UnsyncedDisk())
+    layout.format_disk(folder := tmp_path / "disk", "former-cluster", "0" * 32, disk=UnsyncedDisk())
     facts = json.loads((folder / "format").read_bytes()) | {"cluster_id": CLUSTER}
     (folder / "format").write_text(json.dumps(facts) + "\n")
     (folder / "capacity").write_text("1000\n")
     open_disk(tmp_path, UnsyncedDisk()).close()
-    assert [json.loads(one.read_bytes()) for one in twins(folder / "format")] == [facts] * 2
-    assert [one.read_bytes().strip() for one in twins(folder / "capacity")] == [b"1000"] * 2
+    assert [json.loads(one.read_bytes()) for one in twin_paths(folder / "format")] == [facts] * 2
+    assert [one.read_bytes().strip() for one in twin_paths(folder / "capacity")] == [b"1000"] * 2
 
 
-@pytest.mark.parametrize("offset", [0, 6, 20, 41, 45, 50, HEAD_BYTES])
+@pytest.mark.parametrize("offset", [0, 6, 20, 41, 45, 50, RECORD_HEADER_BYTES])
 def test_a_scan_finds_the_content_behind_a_damaged_head(tmp_path, contents, offset):
-    for one in [one for one in replicas(tmp_path / "disk") if one.is_packed]:
+    for one in [one for one in list_replicas(tmp_path / "disk") if one.is_packed]:
         flip(one.path, one.start + offset)
     for path in (*tmp_path.glob("disk/packs/*.index"), tmp_path / "disk/packs/table"):
         path.unlink()
@@ -104,7 +106,7 @@ def test_a_scan_finds_the_content_behind_a_damaged_head(tmp_path, contents, offs
 
 
 @pytest.mark.parametrize("code", [errno.EROFS, errno.ENOSPC])
-def test_a_disk_that_takes_no_writes_is_read_and_mended_once_it_takes_them(tmp_path, contents, monkeypatch, code):
+def test_a_disk_that_takes_no_writes_is_read_and_repaired_once_it_takes_them(tmp_path, contents, monkeypatch, code):
     folder, disk, refusal = tmp_path / "disk", FaultyDisk(), OSError(code, "injected")
     for path in list(folder.rglob("*")):
         with suppress(OSError):
@@ -113,12 +115,12 @@ def test_a_disk_that_takes_no_writes_is_read_and_mended_once_it_takes_them(tmp_p
         path.unlink()
     os.truncate(next(folder.glob("packs/*.log")), 10)
     disk.fault = lambda call, _: refusal if call.startswith(("create", "make", "write")) else None
-    monkeypatch.setattr(store_module, "write_refusal", lambda _: refusal if code == errno.EROFS else None)
+    monkeypatch.setattr(store_module, "predict_write_error", lambda _: refusal if code == errno.EROFS else None)
     with closing(open_disk(tmp_path, disk)) as store:
-        store.upkeep()
+        store.run_maintenance()
         store.empty_trash()
         assert {name: read(store, name) for name in contents} == contents
-        assert len(store.page(1, b"", 9)[0]) == len(contents) + 1
+        assert len(store.list_page(1, b"", 9)[0]) == len(contents) + 1
         with pytest.raises(Unavailable, match="injected"):
             put(store, b"new")
         refusal = None

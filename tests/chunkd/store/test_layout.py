@@ -13,37 +13,37 @@ DISK = "0" * 32
 
 
 def test_a_prepared_disk_has_256_folders_per_space_and_is_private(tmp_path: Path) -> None:
-    folder.prepare(tmp_path / "disk", CLUSTER, DISK)
-    folder.check(tmp_path / "disk", CLUSTER, DISK)
+    folder.format_disk(tmp_path / "disk", CLUSTER, DISK)
+    folder.check_disk_identity(tmp_path / "disk", CLUSTER, DISK)
     prefixes = sorted(path.name for path in (tmp_path / "disk" / "space-1").iterdir())
     assert prefixes == [f"{number:02x}" for number in range(256)]
     assert (tmp_path / "disk").stat().st_mode & 0o077 == 0
 
 
 def test_a_second_prepare_is_refused(tmp_path: Path) -> None:
-    folder.prepare(tmp_path / "disk", CLUSTER, DISK)
+    folder.format_disk(tmp_path / "disk", CLUSTER, DISK)
     with pytest.raises(Refused) as raised:
-        folder.prepare(tmp_path / "disk", CLUSTER, DISK)
+        folder.format_disk(tmp_path / "disk", CLUSTER, DISK)
     assert raised.value.code == "DiskNotEmpty"
 
 
 def test_a_folder_with_other_files_is_not_prepared(tmp_path: Path) -> None:
     (tmp_path / "photo.jpg").write_bytes(b"x")
     with pytest.raises(Refused, match=r"photo\.jpg"):
-        folder.prepare(tmp_path, CLUSTER, DISK)
+        folder.format_disk(tmp_path, CLUSTER, DISK)
 
 
 def test_a_new_ext4_file_system_counts_as_empty(tmp_path: Path) -> None:
     (tmp_path / "lost+found").mkdir()
-    folder.prepare(tmp_path, CLUSTER, DISK)
+    folder.format_disk(tmp_path, CLUSTER, DISK)
     open_disk(tmp_path.parent, name=tmp_path.name).close()
 
 
 def test_an_interrupted_prepare_is_completed(tmp_path: Path) -> None:
     (tmp_path / "temp" / "space-1" / "00").mkdir(parents=True)
     (tmp_path / "temp" / "format").write_bytes(b"half")
-    folder.prepare(tmp_path, CLUSTER, DISK)
-    folder.check(tmp_path, CLUSTER, DISK)
+    folder.format_disk(tmp_path, CLUSTER, DISK)
+    folder.check_disk_identity(tmp_path, CLUSTER, DISK)
     open_disk(tmp_path.parent, name=tmp_path.name).close()
 
 
@@ -58,12 +58,12 @@ def test_an_interrupted_prepare_is_completed(tmp_path: Path) -> None:
     ],
 )
 def test_another_disk_is_not_used(tmp_path: Path, cluster_id: str, disk_id: str, text: bytes | None, code: str) -> None:
-    folder.prepare(tmp_path / "disk", CLUSTER, DISK)
+    folder.format_disk(tmp_path / "disk", CLUSTER, DISK)
     if text is not None:
         (tmp_path / "disk" / "format").write_bytes(text)
         (tmp_path / "disk" / "format.copy").write_bytes(text)
     with pytest.raises(Refused) as raised:
-        folder.check(tmp_path / "disk", cluster_id, disk_id)
+        folder.check_disk_identity(tmp_path / "disk", cluster_id, disk_id)
     assert raised.value.code == code
 
 
@@ -72,7 +72,7 @@ def test_an_unmounted_disk_is_not_an_empty_one(tmp_path: Path, *, there: bool) -
     if there:
         (tmp_path / "disk").mkdir()
     with pytest.raises(Refused, match="mounted") as raised:
-        folder.check(tmp_path / "disk", CLUSTER, DISK)
+        folder.check_disk_identity(tmp_path / "disk", CLUSTER, DISK)
     assert raised.value.code == "NoDisk"
 
 
@@ -88,7 +88,7 @@ def test_a_disk_is_used_by_one_daemon_at_a_time(tmp_path: Path) -> None:
 @pytest.mark.parametrize("space", [-1, 4096, 2**32 - 1])
 def test_spaces_are_bounded(tmp_path: Path, space: int) -> None:
     with pytest.raises(Refused) as raised:
-        folder.Layout(tmp_path).space(space)
+        folder.Layout(tmp_path).space_path(space)
     assert raised.value.code == "BadSpace"
 
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from chunkd.store.locks import GroupFsync, NameLocks
-from tests.polling import PATIENCE_S, block_until
+from chunkd.store.locks import ChunkLocks, GroupFsync
+from tests.polling import TIMEOUT_S, block_until
 
 
 def waiting(syncs, folder):
@@ -16,14 +16,14 @@ def waiting(syncs, folder):
 
 
 def test_a_lock_excludes_other_holders_of_its_name_only() -> None:
-    locks = NameLocks()
+    locks = ChunkLocks()
     inside: list[str] = []
     entered, leave = threading.Event(), threading.Event()
 
     def first() -> None:
         with locks.hold("a"):
             entered.set()
-            leave.wait(PATIENCE_S)
+            leave.wait(TIMEOUT_S)
             inside.append("first")
 
     def second() -> None:
@@ -32,13 +32,13 @@ def test_a_lock_excludes_other_holders_of_its_name_only() -> None:
 
     threads = [threading.Thread(target=first), threading.Thread(target=second)]
     threads[0].start()
-    assert entered.wait(PATIENCE_S)
+    assert entered.wait(TIMEOUT_S)
     threads[1].start()
     with locks.hold("b"):
         assert inside == []
     leave.set()
     for thread in threads:
-        thread.join(PATIENCE_S)
+        thread.join(TIMEOUT_S)
     assert inside == ["first", "second"]
     assert len(locks) == 0
 
@@ -51,7 +51,7 @@ def test_threads_that_ask_during_an_fsync_share_the_next_one() -> None:
         started.append(len(done))
         if len(started) == 1:
             running.set()
-            leave.wait(PATIENCE_S)
+            leave.wait(TIMEOUT_S)
 
     syncs = GroupFsync(sync_directory)
     done: list[int] = []
@@ -62,7 +62,7 @@ def test_threads_that_ask_during_an_fsync_share_the_next_one() -> None:
 
     first = threading.Thread(target=sync, args=(0,))
     first.start()
-    assert running.wait(PATIENCE_S)
+    assert running.wait(TIMEOUT_S)
     others = [threading.Thread(target=sync, args=(number,)) for number in range(1, 9)]
     for thread in others:
         thread.start()
@@ -70,7 +70,7 @@ def test_threads_that_ask_during_an_fsync_share_the_next_one() -> None:
     assert done == []
     leave.set()
     for thread in (first, *others):
-        thread.join(PATIENCE_S)
+        thread.join(TIMEOUT_S)
     assert len(started) == 2
     assert sorted(done) == list(range(9))
 
@@ -85,7 +85,7 @@ def test_a_failed_fsync_fails_for_all_threads_that_share_it(error: Exception) ->
         count += 1
         if count == 1:
             running.set()
-            leave.wait(PATIENCE_S)
+            leave.wait(TIMEOUT_S)
             return
         raise error
 
@@ -100,13 +100,13 @@ def test_a_failed_fsync_fails_for_all_threads_that_share_it(error: Exception) ->
 
     threads = [threading.Thread(target=sync) for _ in range(4)]
     threads[0].start()
-    assert running.wait(PATIENCE_S)
+    assert running.wait(TIMEOUT_S)
     for thread in threads[1:]:
         thread.start()
     block_until(lambda: waiting(syncs, Path("x")) >= 3)
     leave.set()
     for thread in threads:
-        thread.join(PATIENCE_S)
+        thread.join(TIMEOUT_S)
     assert len(failures) == 3
     assert count == 2
 
@@ -118,7 +118,7 @@ def test_after_a_failed_fsync_the_next_one_fails_without_being_tried() -> None:
     def sync_directory(folder: Path) -> None:
         synced.append(folder)
         running.set()
-        leave.wait(PATIENCE_S)
+        leave.wait(TIMEOUT_S)
         if len(synced) == 1:
             raise OSError(5, "EIO")
 
@@ -133,12 +133,12 @@ def test_after_a_failed_fsync_the_next_one_fails_without_being_tried() -> None:
 
     threads = [threading.Thread(target=sync) for _ in range(3)]
     threads[0].start()
-    assert running.wait(PATIENCE_S)
+    assert running.wait(TIMEOUT_S)
     for thread in threads[1:]:
         thread.start()
     block_until(lambda: waiting(syncs, Path("x")) >= 2)
     leave.set()
     for thread in threads:
-        thread.join(PATIENCE_S)
+        thread.join(TIMEOUT_S)
     assert failures == [5, 5, 5]
     assert len(synced) == 1

@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 
-from chunkd.store.pack_writer import Chunk
+from chunkd.store.pack_writer import ChunkToPack
 from tests.chunkd.chunk_files import as_chunk, put, read
 from tests.chunkd.daemon import open_disk
 from tests.chunkd.modelled_disk import UnsyncedDisk
@@ -24,17 +24,17 @@ pytestmark = pytest.mark.exhaustive
 
 FILL_TABLE = """
 import os, random, sys, time
-from chunkd.__main__ import keep_memory
+from chunkd.__main__ import configure_malloc
 from chunkd.store.pack_format import Record
 from chunkd.store.pack_table import PackTable
 
 def resident():
     return int(open("/proc/self/statm").read().split()[1]) * os.sysconf("SC_PAGESIZE")
 
-keep_memory()
+configure_malloc()
 count, ids, before, table = int(sys.argv[1]), random.Random(1), resident(), PackTable(0, time.time)
 for number in range(count):
-    table.enter(Record(1, number, 1, (1, ids.randbytes(32))))
+    table.add_record(Record(1, number, 1, (1, ids.randbytes(32))))
 print((resident() - before) / table.count)
 """
 
@@ -51,8 +51,8 @@ class Counted(UnsyncedDisk):
 
     listed = read_bytes = 0
 
-    def names(self, directory):
-        found = super().names(directory)
+    def list_directory(self, directory):
+        found = super().list_directory(directory)
         self.listed += len(found) * (threading.current_thread().name != "load")
         return found
 
@@ -70,12 +70,12 @@ def fill(root: Path, count: int, kind: str):
             (root / "disk" / "space-1" / f"{prefix:02x}").mkdir(exist_ok=True)
         for batch in batched((ids.randbytes(32) for _ in range(count)), 1000, strict=False):
             if kind == "packs":
-                store.packs.append([Chunk((1, one), data, hashes) for one in batch])
+                store.packs.append([ChunkToPack((1, one), data, hashes) for one in batch])
                 continue
             (source := root / batch[0].hex()).touch()
             for one in batch:
                 os.link(source, f"{root}/disk/space-1/{one[0]:02x}/{one.hex()}")
-        store.upkeep()
+        store.run_maintenance()
     return name
 
 
@@ -90,7 +90,7 @@ def test_neither_the_first_requests_nor_a_listing_read_more_on_a_larger_disk(tmp
         store.wait_loaded()
         loaded_s, began_cpu, listed, page, more = time.monotonic() - began, time.thread_time(), 0, [b""], True
         while more:
-            page, more = store.page(1, page[-1], 1000)
+            page, more = store.list_page(1, page[-1], 1000)
             listed += len(page)
         listing_s = time.thread_time() - began_cpu
     shutil.rmtree(tmp_path / "disk")

@@ -6,9 +6,9 @@ from random import Random
 
 import pytest
 
-from chaos.fuzz.damage import damage
+from chaos.fuzz.damage import mutate_bytes
 from chunkd.store import compaction, packs
-from chunkd.store.contents import replicas, restore_trash
+from chunkd.store.contents import list_replicas, restore_trash
 from chunkd.store.pack_format import MARKER
 from tests.chunkd.chunk_files import as_chunk, compact, put, read, set_revision
 from tests.chunkd.daemon import open_disk
@@ -30,7 +30,7 @@ def fill(root):
                 contents |= {name: bytes(data) for name, data, *_ in chunks}
             store.delete(random.sample([*contents], 4), 100)
             if is_first:
-                store.upkeep()
+                store.run_maintenance()
     return contents
 
 
@@ -38,7 +38,7 @@ def spoil(random, file):
     data = file.read_bytes()
     at, size = random.randrange(len(data)), random.choice((1, 4, 50, 4096))
     overwritten = data[:at] + random.randbytes(size) + data[at + size :]
-    file.write_bytes(random.choice((damage(random, data, TOKENS), overwritten[: len(data)], data[:at], 2 * data)))
+    file.write_bytes(random.choice((mutate_bytes(random, data, TOKENS), overwritten[: len(data)], data[:at], 2 * data)))
 
 
 def record_of(replica):
@@ -46,9 +46,9 @@ def record_of(replica):
 
 
 def readable(store, contents):
-    good = {name for name in contents if store.report(name) == "good"}
+    good = {name for name in contents if store.verify_and_quarantine(name) == "good"}
     assert all(read(store, name) == contents[name] for name in good)
-    assert set(store.page(1, b"", 100)[0]) == {chunk_id for _, chunk_id in good}
+    assert set(store.list_page(1, b"", 100)[0]) == {chunk_id for _, chunk_id in good}
     return good
 
 
@@ -60,7 +60,7 @@ def test_damaged_files_cost_only_the_records_that_were_changed(tmp_path, monkeyp
     monkeypatch.setattr(packs, "SAVE_CHANGES_MIN", 1)
     monkeypatch.setattr(compaction, "SMALL_PACKS_MAX", 0)
     contents, disk = fill(tmp_path), tmp_path / "disk"
-    live = {one: record_of(one) for one in replicas(disk) if one.state == "live"}
+    live = {one: record_of(one) for one in list_replicas(disk) if one.state == "live"}
     shutil.move(disk, tmp_path / "valid")
     for seed in range(rounds):
         shutil.copytree(tmp_path / "valid", disk)
@@ -68,7 +68,7 @@ def test_damaged_files_cost_only_the_records_that_were_changed(tmp_path, monkeyp
         for file in random.sample(files, random.randint(1, len(files))):
             spoil(random, file)
         intact = {one.name for one, record in live.items() if record_of(one) == record}
-        assert intact <= {one.name for one in replicas(disk)} <= contents.keys(), seed
+        assert intact <= {one.name for one in list_replicas(disk)} <= contents.keys(), seed
         if seed % 3 == 2:
             restore_trash(disk)
         with closing(open_disk(tmp_path, SparseDisk())) as store:

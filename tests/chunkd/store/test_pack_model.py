@@ -72,7 +72,7 @@ class Run:
         self.now += self.random.choice([100_000, 3_000_000])
 
     def upkeep(self):
-        self.store.upkeep()
+        self.store.run_maintenance()
 
     def fill(self):
         self.disk.pages_left = self.random.choice([0, 0, 2, 6]) if self.disk.pages_left is None else None
@@ -105,8 +105,8 @@ class Run:
         self.stored = listed  # a lost mark leaves an orphan, on which the steward may then rely
 
     def crash_state(self):
-        choices = list(self.disk.files.choices(self.random, 4))
-        return self.disk.files.after(self.random.choice(choices))
+        choices = list(self.disk.files.crash_outcomes(self.random, 4))
+        return self.disk.files.contents_after_crash(self.random.choice(choices))
 
     def write_state(self, files, name):
         shutil.rmtree(self.root / name, ignore_errors=True)
@@ -125,7 +125,7 @@ class Run:
             assert self.listed(store) >= stored
 
     def listed(self, store):
-        names = {name for name, has in zip(self.chunks, store.have(list(self.chunks)), strict=True) if has}
+        names = {name for name, has in zip(self.chunks, store.has_chunks(list(self.chunks)), strict=True) if has}
         assert store.count == len(names)
         assert all(read(store, name) == self.chunks[name][1] for name in names)
         return names
@@ -148,9 +148,9 @@ def test_many_crash_states_lose_nothing(tmp_path, seed):
 
 
 def punch_at_once(folder, pack, holes):
-    with folder._opened(folder.layout.pack(pack.id)) as fd:
+    with folder._open_or_create(folder.layout.pack_path(pack.id)) as fd:
         for start, end in holes:
-            folder.disk.punch(fd, start, end - start)
+            folder.disk.punch_hole(fd, start, end - start)
 
 
 @pytest.mark.exhaustive
@@ -159,7 +159,7 @@ def punch_at_once(folder, pack, holes):
     [
         (ModelledDisk, "fdatasync", lambda disk, fd: disk._paths[fd].suffix == ".pack" or disk.fsync(fd)),
         (ModelledDisk, "sync_directory", lambda disk, path: path.name == "packs" or disk._sync(path / "temp", path)),
-        (PackFolder, "_punch", punch_at_once),
+        (PackFolder, "_punch_holes", punch_at_once),
     ],
     ids=["no sync of a pack", "no sync of the folder", "holes before their marks"],
 )

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from chunkd.store import compaction, pack_reader, pack_writer, packs, saved_table
-from chunkd.store.contents import replicas, restore_trash
+from chunkd.store.contents import list_replicas, restore_trash
 from chunkd.store.layout import read_format
 from chunkd.store.pack_format import PACKED_BYTES_MAX, PAGE_BYTES
 from chunkd.store.scrub import Scrub
@@ -50,7 +50,7 @@ class Packed:
         return [name for name, *_ in chunks]
 
     def check(self, names):
-        assert self.store.page(1, b"", 10_000) == (sorted(name[1] for name in names), False)
+        assert self.store.list_page(1, b"", 10_000) == (sorted(name[1] for name in names), False)
         assert self.store.count == len(names)
         assert all(read(self.store, name) == self.data[name] for name in names)
 
@@ -69,7 +69,7 @@ class Packed:
         return any(self.data[name][-32:] in path.read_bytes() for path in self.files())
 
     def place(self, name):
-        return next(one for one in replicas(self.root / "disk") if one.name == name)
+        return next(one for one in list_replicas(self.root / "disk") if one.name == name)
 
 
 @pytest.fixture
@@ -89,9 +89,9 @@ def refuse(*_arguments):
 
 def test_packs_begin_at_level_4_and_old_files_stay(packed, tmp_path):
     store = packed.start(packs=False)
-    store.packs.note_level(3)
+    store.packs.record_feature_level(3)
     old = packed.fill(10)
-    store.packs.note_level(4)
+    store.packs.record_feature_level(4)
     put(store, packed.data[old[0]])
     assert (read_format(tmp_path / "disk").format, packed.files()) == (1, [])
     new = packed.fill(10)
@@ -103,14 +103,14 @@ def test_packs_begin_at_level_4_and_old_files_stay(packed, tmp_path):
     packed.check(old + new)
     ids = sorted(name[1] for name in old + new)
     for start, after in enumerate([b"", *ids]):
-        assert store.page(1, after, 3) == (ids[start : start + 3], start + 3 < len(ids))
+        assert store.list_page(1, after, 3) == (ids[start : start + 3], start + 3 < len(ids))
 
 
 def test_chunks_of_5_to_200_kib_cost_little_more_than_their_size(packed):
     store, random = packed.start(), Random(1)
     for _ in range(300):  # one at a time, which needs the most padding
         packed.fill(1, int(5 * KIB * 40 ** random.random()))
-    store.upkeep()
+    store.run_maintenance()
     store.close()
     assert packed.size() <= 1.1 * sum(map(len, packed.data.values()))
     assert len(packed.files("*")) == 3
@@ -124,7 +124,7 @@ def test_the_puts_that_wait_share_one_sync_and_are_hidden_until_then(packed, cod
 
     def at_sync(call, path):
         if call == "fdatasync":
-            shown.append(sum(store.have([chunk[0] for chunk in chunks])))
+            shown.append(sum(store.has_chunks([chunk[0] for chunk in chunks])))
             if len(shown) > 1:
                 return code and OSError(code, "injected")
             others.extend(pool.submit(store.put, *chunk[:3], 1) for chunk in chunks[1:])
@@ -158,16 +158,20 @@ def test_a_record_that_was_unreadable_for_a_while_leaves_the_quarantine_for_good
     [name] = packed.fill(1)
     place = packed.place(name)
     flip(place.path, place.offset)
-    assert store.report(name) == "bad"
+    assert store.verify_and_quarantine(name) == "bad"
     flip(place.path, place.offset)
     with monkeypatch.context() as full:
         full.setattr(store.packs.writer, "append", refuse)
         with pytest.raises(Unavailable, match="no space"):
             put(store, packed.data[name])
-        assert (store.report(name), store.quarantined(), read(store, name)) == ("bad", [name], packed.data[name])
-    put(store, packed.data[name]) if by == "repair" else store.report(name)
+        assert (store.verify_and_quarantine(name), store.quarantined_chunks(), read(store, name)) == (
+            "bad",
+            [name],
+            packed.data[name],
+        )
+    put(store, packed.data[name]) if by == "repair" else store.verify_and_quarantine(name)
     assert packed.place(name).state == "live"
-    assert packed.start().quarantined() == []
+    assert packed.start().quarantined_chunks() == []
     packed.check([name])
 
 
@@ -180,14 +184,18 @@ def test_a_corrupt_record_is_in_quarantine_until_it_is_stored_again(packed):
     packed.compact_for_a_day()
     assert not any(map(packed.has_content, deleted))
     for _ in range(3):
-        assert (store.quarantined(), store.renew([bad], 2), store.report(bad)) == ([bad], [False], "bad")
+        assert (store.quarantined_chunks(), store.renew([bad], 2), store.verify_and_quarantine(bad)) == (
+            [bad],
+            [False],
+            "bad",
+        )
         assert read(store, bad)[:BLOCK_BYTES] == packed.data[bad][:BLOCK_BYTES]
         packed.check([kept])
         store = packed.start()
-        store.upkeep()
+        store.run_maintenance()
     put(store, packed.data[bad])
     compact(store)
-    assert (store.quarantined(), place.path.exists()) == ([], False)
+    assert (store.quarantined_chunks(), place.path.exists()) == ([], False)
     packed.check([bad, kept])
 
 
@@ -204,7 +212,7 @@ def test_a_damaged_page_costs_only_the_records_in_it(packed, page, has_index):
     if not has_index:
         flip(packed.files("*.index")[0], 20)
     store = packed.start()
-    assert [name for name in names if store.report(name) != "good"] == hit
+    assert [name for name in names if store.verify_and_quarantine(name) != "good"] == hit
     for name in hit:
         put(store, packed.data[name])
     packed.check(names)
@@ -214,7 +222,7 @@ def test_a_record_of_zeros_is_corrupt_and_counts_as_an_error_of_the_disk(packed)
     store = packed.start()
     bad, kept = packed.fill(2)
     overwrite(packed.files()[0], 0, bytes(packed.place(kept).start))
-    assert (store.report(bad), store.quarantined(), store.health.errors) == ("bad", [bad], 1)
+    assert (store.verify_and_quarantine(bad), store.quarantined_chunks(), store.health.errors) == ("bad", [bad], 1)
     put(packed.start(), packed.data[bad])
     packed.check([bad, kept])
 
@@ -229,7 +237,7 @@ def test_damage_that_a_scan_finds_counts_once_as_an_error_of_the_disk(packed):
         flip(place.path, place.offset)
     store = packed.start()
     store.packs.records_after(None, 0)  # the scrub scans the pack again
-    assert (store.quarantined(), store.health.errors) == ([bad.name], 1)
+    assert (store.quarantined_chunks(), store.health.errors) == ([bad.name], 1)
 
 
 def test_a_pack_inside_an_object_is_not_taken_for_records(packed):
@@ -276,8 +284,8 @@ def test_a_deleted_or_cut_pack_is_noticed_and_may_be_put_back(packed, kept, is_o
     content = path.read_bytes()
     os.truncate(path, packed.place(names[kept]).start) if kept else path.unlink()
     later = packed.fill(1)
-    assert store.have(names) == [True] * kept + [False] * (4 - kept)
-    assert (store.missing(), store.health.errors) == (sorted(names[kept:]), 1)
+    assert store.has_chunks(names) == [True] * kept + [False] * (4 - kept)
+    assert (store.missing_chunks(), store.health.errors) == (sorted(names[kept:]), 1)
     packed.check(names[:kept] + later)
     path.write_bytes(content)
     packed.check(names + later)
@@ -290,7 +298,7 @@ def test_a_deletion_that_one_start_could_not_read_never_hits_a_later_put(packed,
     names = packed.fill(2)
     store.delete(names[:1], 9)
     if is_saved:
-        store.upkeep()
+        store.run_maintenance()
     store.close()
     disk.fault = lambda called, path: OSError(errno.EIO, "") if called == call and path.suffix in (".log", "") else None
     put(packed.start(disk), packed.data[names[0]])
@@ -302,7 +310,7 @@ def test_a_log_that_is_shorter_than_the_saved_table_says_takes_new_marks(packed)
     store = packed.start()
     first, second = packed.fill(2)
     store.delete([first], 9)
-    store.upkeep()
+    store.run_maintenance()
     packed.files("*.log")[0].unlink()
     packed.start().delete([second], 9)
     packed.start()
@@ -317,7 +325,7 @@ def test_a_scrub_reads_each_pack_in_order_and_continues_after_a_restart(packed, 
     for _ in range(9):
         scrub = Scrub(store, verified.append, tmp_path / "disk", DAY_S)
         assert not scrub.done_ms
-        shares.append(scrub.share)
+        shares.append(scrub.progress)
         scrub.step()
         scrub.save()
     assert [name for name in verified if name not in files] == newer + older + newer[:1]
@@ -341,7 +349,7 @@ def test_the_space_of_deleted_chunks_returns_after_the_trash(packed, monkeypatch
     assert store.compaction.usage().trash_bytes > 270 * 5000
     packed.now += 3600
     packed.compact_for_a_day()
-    assert 50_000 * MIB - store.capacity.space()[1] == packed.size() < 0.2 * before
+    assert 50_000 * MIB - store.capacity.total_and_free_bytes()[1] == packed.size() < 0.2 * before
     packed.check(names[::10])
 
 
@@ -354,7 +362,7 @@ def test_deleted_content_leaves_within_30_days_and_the_trash_survives_that(packe
     store = packed.start(timings=Timings(trash_s=1.25 * DAY_S))
     store.delete([recent], 9)
     packed.compact_for_a_day()
-    store.upkeep()
+    store.run_maintenance()
     assert not packed.has_content(old)
     packed.check(others)
     store.close()
@@ -405,10 +413,10 @@ def test_the_error_of_a_compaction_ends_with_its_cause(packed, monkeypatch, is_l
         failing.setattr(compaction, "EXPIRED_SHARE", 0.1)  # afterwards the pack is not due
         assert store.compaction.step(is_low=is_low)
         assert not store.compaction.step(is_low=is_low)
-    assert "no space" in store.compaction.usage(is_low=is_low).error
+    assert "no space" in store.compaction.usage(is_nearly_full=is_low).error
     packed.now += later_s
     compact(store)
-    assert not store.compaction.usage(is_low=is_low).error
+    assert not store.compaction.usage(is_nearly_full=is_low).error
     packed.check(names[3:])
 
 
@@ -419,7 +427,7 @@ def test_a_pack_that_stays_for_a_day_does_not_show_an_old_error(packed, monkeypa
     place = packed.place(names[8])
     flip(place.path, place.offset)
     with monkeypatch.context() as failing:
-        failing.setattr(store.packs.loader, "read", refuse)
+        failing.setattr(store.packs.loader, "load_pack", refuse)
         compact(store)
     assert "no space" in store.compaction.usage().error
     packed.now += compaction.RETRY_S
@@ -436,14 +444,14 @@ def test_readers_writers_and_upkeep_run_beside_compaction(packed, monkeypatch):
         chunk = as_chunk(bytes([number]) * 9000)
         for _ in range(25):
             store.put(*chunk[:3], 1)
-            store.compact() if number else store.upkeep()
+            store.compact() if number else store.run_maintenance()
             assert (read(store, chunk[0]), read(store, kept[number])) == (chunk[1], packed.data[kept[number]])
-            assert (store.report(kept[number]), store.have(kept)) == ("good", [True] * 4)
-            assert (store.delete([chunk[0]], 9), store.have([chunk[0]])) == ([True], [False])
+            assert (store.verify_and_quarantine(kept[number]), store.has_chunks(kept)) == ("good", [True] * 4)
+            assert (store.delete([chunk[0]], 9), store.has_chunks([chunk[0]])) == ([True], [False])
 
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(churn, range(4)))
-    assert (store.health.errors, store.missing(), store.compaction.usage().error) == (0, [], "")
+    assert (store.health.errors, store.missing_chunks(), store.compaction.usage().error) == (0, [], "")
     assert store.compaction.usage().compactions
     packed.start()
     packed.check(kept)
@@ -461,7 +469,7 @@ def test_a_loading_store_serves_and_reports_nothing_as_missing(packed, monkeypat
 
     store = packed.start()
     saved, again, file = *packed.fill(2), *packed.fill(1, 300_000)
-    store.upkeep()
+    store.run_maintenance()
     (unsaved,) = packed.fill(1)
     store.delete([again], 9)
     monkeypatch.setattr(packs, "LOADING_WAIT_S", 0)
@@ -469,9 +477,19 @@ def test_a_loading_store_serves_and_reports_nothing_as_missing(packed, monkeypat
     store = packed.start(Held(), loaded=False)
     for name in (saved, file, put(store, packed.data[again]), *packed.fill(1)):
         assert read(store, name) == packed.data[name]
-    assert (store.is_loading, store.have([file]), store.compact()) == (True, [True], False)
-    calls = [(store.open_chunk, unsaved), (store.report, unsaved), (store.have, [unsaved]), (store.files, [unsaved])]
-    for call, *arguments in [*calls, (store.page, 1, b"", 9), (store.delete, [saved], 9), (store.renew, [unsaved], 2)]:
+    assert (store.is_loading, store.has_chunks([file]), store.compact()) == (True, [True], False)
+    calls = [
+        (store.open_chunk, unsaved),
+        (store.verify_and_quarantine, unsaved),
+        (store.has_chunks, [unsaved]),
+        (store.replica_files, [unsaved]),
+    ]
+    for call, *arguments in [
+        *calls,
+        (store.list_page, 1, b"", 9),
+        (store.delete, [saved], 9),
+        (store.renew, [unsaved], 2),
+    ]:
         with pytest.raises(Unavailable, match="still loading"):
             call(*arguments)
     release.set()
@@ -484,7 +502,7 @@ def test_a_loading_store_serves_and_reports_nothing_as_missing(packed, monkeypat
 def test_a_start_reads_only_the_packs_that_changed_since_the_table_was_saved(packed):
     packed.start(FaultyDisk())
     packed.fill(3)
-    packed.start().upkeep()
+    packed.start().run_maintenance()
     packed.fill(3)
     packed.start(disk := FaultyDisk())
     opened = {name for call, name in disk.calls if call == "open_readonly" and name.endswith((".index", ".pack"))}
@@ -497,14 +515,14 @@ def test_a_damaged_table_costs_nothing(packed, offset):
     store = packed.start()
     names = packed.fill(5)
     store.delete(names[:1], 9)
-    store.upkeep()
+    store.run_maintenance()
     flip(packed.files("table")[0], offset)
     packed.start()
     packed.check(names[1:])
 
 
 def test_puts_while_the_table_is_saved_are_found(packed, monkeypatch):
-    def encode_beside_puts(table, encode=saved_table._encode):
+    def encode_beside_puts(table, encode=saved_table._encode_table):
         for part in islice(parts := encode(table), 3):
             packed.fill(2)
             yield part
@@ -512,6 +530,6 @@ def test_puts_while_the_table_is_saved_are_found(packed, monkeypatch):
 
     store = packed.start()
     packed.fill(5)
-    monkeypatch.setattr(saved_table, "_encode", encode_beside_puts)
-    store.upkeep()
+    monkeypatch.setattr(saved_table, "_encode_table", encode_beside_puts)
+    store.run_maintenance()
     assert packed.start().count == 11

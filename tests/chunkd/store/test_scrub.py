@@ -6,7 +6,7 @@ import pytest
 
 from chunkd.store.layout import SCRUB
 from chunkd.store.scrub import Scrub
-from chunkd.store.seen_revisions import Name
+from chunkd.store.seen_revisions import ChunkName
 from tests.chunkd.chunk_files import corrupt, file_of, put
 from tests.chunkd.daemon import open_disk
 from tests.seeded import random_bytes
@@ -33,57 +33,57 @@ class Clock:
 def test_each_replica_is_verified_once_in_the_interval(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store, clock = open_disk(tmp_path), Clock()
     names = sorted(put(store, random_bytes(5000)) for _ in range(20))
-    verified: list[Name] = []
-    report = store.report
-    monkeypatch.setattr(store, "report", lambda name: verified.append(name) or report(name))
-    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S, clock)
+    verified: list[ChunkName] = []
+    report = store.verify_and_quarantine
+    monkeypatch.setattr(store, "verify_and_quarantine", lambda name: verified.append(name) or report(name))
+    scrub = Scrub(store, store.verify_and_quarantine, tmp_path / "disk", DAY_S, clock)
     clock.run(scrub, DAY_S - 1)
     assert verified == names
     for name in names[3:18:7]:
         corrupt(file_of(tmp_path, name), "flip")
     clock.run(scrub, 1.3 * DAY_S)  # corrupt replicas do not count, so the others are verified later
     assert verified[20:40] == names
-    assert store.quarantined() == names[3:18:7]
+    assert store.quarantined_chunks() == names[3:18:7]
     store.close()
 
 
 def test_a_disk_that_fills_is_verified_in_the_same_interval(tmp_path: Path) -> None:
     store, clock = open_disk(tmp_path), Clock()
-    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S, clock)
+    scrub = Scrub(store, store.verify_and_quarantine, tmp_path / "disk", DAY_S, clock)
     put(store, random_bytes(5000))
     clock.run(scrub, 1)
     names = sorted(put(store, random_bytes(5000)) for _ in range(20))
     for name in names:
         corrupt(file_of(tmp_path, name), "flip")
     clock.run(scrub, 3 * DAY_S)  # the last ones are slower, because corrupt ones do not count
-    assert store.quarantined() == names
+    assert store.quarantined_chunks() == names
     store.close()
 
 
 def test_a_scrub_pauses_for_a_repair_but_not_for_long(tmp_path: Path) -> None:
     store, clock = open_disk(tmp_path), Clock()
     corrupt(file_of(tmp_path, put(store, random_bytes(5000))), "flip")
-    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S, clock)
+    scrub = Scrub(store, store.verify_and_quarantine, tmp_path / "disk", DAY_S, clock)
     for corrupt_count in (0, 1):
         clock.now += 0.04 * DAY_S
         scrub.step(is_repairing=True)
-        assert len(store.quarantined()) == corrupt_count
+        assert len(store.quarantined_chunks()) == corrupt_count
     store.close()
 
 
 def test_a_scrub_continues_in_the_next_process(tmp_path: Path) -> None:
     store = open_disk(tmp_path)
     names = sorted(put(store, random_bytes(5000)) for _ in range(4))
-    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S)
+    scrub = Scrub(store, store.verify_and_quarantine, tmp_path / "disk", DAY_S)
     scrub.step()
     scrub.save()
     store.close()
     for name in names:
         corrupt(file_of(tmp_path, name), "flip")
     store = open_disk(tmp_path)
-    following = Scrub(store, store.report, tmp_path / "disk", DAY_S)
+    following = Scrub(store, store.verify_and_quarantine, tmp_path / "disk", DAY_S)
     following.step()
-    assert store.quarantined() == [names[1]]
+    assert store.quarantined_chunks() == [names[1]]
     store.close()
 
 
@@ -93,6 +93,6 @@ def test_an_unreadable_position_starts_the_scrub_again(tmp_path: Path, content: 
     (name,) = [put(store, random_bytes(5000))]
     corrupt(file_of(tmp_path, name), "flip")
     (tmp_path / "disk" / SCRUB).write_bytes(content)
-    Scrub(store, store.report, tmp_path / "disk", DAY_S).step()
-    assert store.quarantined() == [name]
+    Scrub(store, store.verify_and_quarantine, tmp_path / "disk", DAY_S).step()
+    assert store.quarantined_chunks() == [name]
     store.close()

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from chunkd.protocol.chunk_format import PIECE_BYTES, name_chunk
-from chunkd.store.layout import prepare, read_format
-from chunkd.store.seen_revisions import Name
+from chunkd.protocol.chunk_format import PIECE_BYTES, compute_id_and_hashes
+from chunkd.store.layout import format_disk, read_format
+from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.keep_marks import clear_marks, set_mark
+from cluster.keep_marks import clear_keep_marks, set_keep_mark
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
 from tests.chunkd.daemon import CLUSTER, open_disk
@@ -36,7 +36,7 @@ def test_what_was_put_is_read_also_after_a_restart(tmp_path: Path, size: int) ->
     store.close()
     store = open_disk(tmp_path)
     assert read(store, name) == data
-    assert (store.have([name]), store.count) == ([True], 1)
+    assert (store.has_chunks([name]), store.count) == ([True], 1)
     store.close()
 
 
@@ -64,8 +64,8 @@ def test_an_existing_replica_is_synced_and_read_in_full_before_it_counts(tmp_pat
     data = random_bytes(3 * PIECE_BYTES)
     name = put(store, data)
     disk.calls.clear()
-    _, hashes = name_chunk(data)
-    assert store.begin(name, len(data), hashes, 9) is None
+    _, hashes = compute_id_and_hashes(data)
+    assert store.begin_put(name, len(data), hashes, 9) is None
     calls = [call for call, _ in disk.calls]
     assert calls.index("fdatasync") < calls.index("read_into")
     assert calls.count("read_into") >= 1 + 3
@@ -82,7 +82,7 @@ def test_a_put_replaces_a_corrupt_replica(store: Store, tmp_path: Path, damage: 
     corrupt(path, damage)
     put(store, data, seen=2)
     assert read(store, name) == data
-    assert (store.count, store.quarantined()) == (1, [])
+    assert (store.count, store.quarantined_chunks()) == (1, [])
     assert list((tmp_path / "disk" / "quarantine").iterdir()) == []
 
 
@@ -94,8 +94,8 @@ def test_a_reported_corrupt_replica_is_quarantined_and_its_valid_blocks_stay_rea
     data = random_bytes(200_000)
     name = put(store, data)
     corrupt(file_of(tmp_path, name), damage)
-    assert store.report(name) == "bad"
-    assert (store.have([name]), store.count, store.quarantined()) == ([False], 0, [name])
+    assert store.verify_and_quarantine(name) == "bad"
+    assert (store.has_chunks([name]), store.count, store.quarantined_chunks()) == ([False], 0, [name])
     if damage in ("header", "empty"):
         with pytest.raises(Corrupt):
             store.open_chunk(name)
@@ -107,11 +107,11 @@ def test_a_reported_corrupt_replica_is_quarantined_and_its_valid_blocks_stay_rea
         assert block == data[:BLOCK_BYTES]
     store.close()
     store = open_disk(tmp_path)
-    assert store.quarantined() == [name]
-    assert store.report(name) == "bad"
+    assert store.quarantined_chunks() == [name]
+    assert store.verify_and_quarantine(name) == "bad"
     assert store.renew([name], 5) == [False]
     put(store, data)
-    assert (store.report(name), store.quarantined(), read(store, name)) == ("good", [], data)
+    assert (store.verify_and_quarantine(name), store.quarantined_chunks(), read(store, name)) == ("good", [], data)
     store.close()
 
 
@@ -120,7 +120,7 @@ def test_a_repaired_replica_is_not_bad_again_if_its_file_in_quarantine_returns(t
     store = open_disk(tmp_path)
     name = put(store, data := random_bytes(1000))
     corrupt(file_of(tmp_path, name), "header")
-    assert store.report(name) == "bad"
+    assert store.verify_and_quarantine(name) == "bad"
     (file,) = tmp_path.glob("disk/quarantine/*")
     damaged = file.read_bytes()
     store.packs.is_enabled = packs
@@ -128,15 +128,15 @@ def test_a_repaired_replica_is_not_bad_again_if_its_file_in_quarantine_returns(t
     store.close()
     file.write_bytes(damaged)
     store = open_disk(tmp_path)
-    assert (store.quarantined(), file.exists(), read(store, name)) == ([], False, data)
+    assert (store.quarantined_chunks(), file.exists(), read(store, name)) == ([], False, data)
     store.close()
 
 
 def test_a_report_of_a_valid_or_missing_replica_changes_nothing(store: Store) -> None:
     name = put(store, b"good")
-    assert store.report(name) == "good"
-    assert store.report((1, bytes(32))) == "missing"
-    assert (store.count, store.quarantined()) == (1, [])
+    assert store.verify_and_quarantine(name) == "good"
+    assert store.verify_and_quarantine((1, bytes(32))) == "missing"
+    assert (store.count, store.quarantined_chunks()) == (1, [])
 
 
 def test_two_swapped_files_are_both_corrupt(store: Store, tmp_path: Path) -> None:
@@ -148,20 +148,20 @@ def test_two_swapped_files_are_both_corrupt(store: Store, tmp_path: Path) -> Non
     for name in names:
         with pytest.raises(Corrupt):
             store.open_chunk(name)
-        assert store.report(name) == "bad"
+        assert store.verify_and_quarantine(name) == "bad"
 
 
 def test_wrong_bytes_are_refused_and_leave_no_file(store: Store, tmp_path: Path) -> None:
     data = bytearray(random_bytes(3 * BLOCK_BYTES))
-    chunk_id, hashes = name_chunk(data)
-    writer = store.begin((1, chunk_id), len(data), hashes, 1)
+    chunk_id, hashes = compute_id_and_hashes(data)
+    writer = store.begin_put((1, chunk_id), len(data), hashes, 1)
     assert writer is not None
     writer.write(memoryview(data)[:BLOCK_BYTES])
     data[BLOCK_BYTES] ^= 1
     with pytest.raises(Refused) as raised:
         writer.write(memoryview(data)[BLOCK_BYTES:])
     assert raised.value.code == "ChunkMismatch"
-    store.discard(writer)
+    store.discard_writer(writer)
     assert has_no_chunk_files(tmp_path)
 
 
@@ -173,14 +173,14 @@ def test_a_hash_list_that_does_not_match_the_id_is_refused_before_disk_access(tm
     disk = FaultyDisk()
     store = open_disk(tmp_path, disk)
     disk.calls.clear()
-    chunk_id, hashes = name_chunk(b"x")
+    chunk_id, hashes = compute_id_and_hashes(b"x")
     for name, length, listed in [
         ((1, chunk_id), 2, hashes),
         ((1, bytes(32)), 1, hashes),
         ((1, chunk_id), 1, bytes(32)),
     ]:
         with pytest.raises(Refused) as raised:
-            store.begin(name, length, listed, 1)
+            store.begin_put(name, length, listed, 1)
         assert raised.value.code == "ChunkMismatch"
     assert disk.calls == []
     store.close()
@@ -201,17 +201,19 @@ def test_a_name_is_not_shown_before_its_folder_is_synced(tmp_path: Path) -> None
     disk = FaultyDisk()
     store = open_disk(tmp_path, disk)
     data = random_bytes(10)
-    name = 1, name_chunk(data)[0]
+    name = 1, compute_id_and_hashes(data)[0]
     shown: list[tuple[bool, bool, list[bytes]]] = []
 
     def look(call: str, path: Path) -> None:
         if call == "sync_directory":
-            shown.append((file_of(tmp_path, name).exists(), store.have([name])[0], store.page(1, b"", 10)[0]))
+            shown.append(
+                (file_of(tmp_path, name).exists(), store.has_chunks([name])[0], store.list_page(1, b"", 10)[0])
+            )
 
     disk.fault = look
     put(store, data)
     assert shown == [(True, False, [])]
-    assert store.page(1, b"", 10)[0] == [name[1]]
+    assert store.list_page(1, b"", 10)[0] == [name[1]]
     store.close()
 
 
@@ -224,7 +226,7 @@ def test_only_names_seen_below_the_horizon_are_deleted(store: Store) -> None:
     assert store.renew([renewed], 12) == [True]
     missing = (1, bytes(32))
     assert store.delete([old, new, renewed, missing], 10) == [True, False, False, True]
-    assert store.have([old, new, renewed]) == [False, True, True]
+    assert store.has_chunks([old, new, renewed]) == [False, True, True]
     assert store.count == 2
     assert store.delete([new, renewed], 12) == [True, False]
 
@@ -307,17 +309,17 @@ def test_pages_list_every_chunk_once_in_order(store: Store) -> None:
     found: list[bytes] = []
     more = True
     while more:
-        page, more = store.page(1, found[-1] if found else b"", 7)
+        page, more = store.list_page(1, found[-1] if found else b"", 7)
         assert len(page) <= 7
         found += page
     assert found == names
-    assert store.page(3, b"", 10) == ([], False)
+    assert store.list_page(3, b"", 10) == ([], False)
 
 
 def test_spaces_are_separate(tmp_path: Path) -> None:
     store = open_disk(tmp_path)
     name = put(store, b"x", space=2)
-    assert store.have([name, (1, name[1])]) == [True, False]
+    assert store.has_chunks([name, (1, name[1])]) == [True, False]
     with pytest.raises(Refused):
         store.open_chunk((1, name[1]))
     store.close()
@@ -349,7 +351,7 @@ def in_threads(count: int, call: Callable[[int], None]) -> list[TrilithError]:
 
 def test_concurrent_puts_of_one_chunk_store_it_once(store: Store, tmp_path: Path) -> None:
     data = random_bytes(300_000)
-    names: list[Name] = []
+    names: list[ChunkName] = []
     assert in_threads(8, lambda number: names.append(put(store, data, seen=number))) == []
     assert set(names) == {names[0]}
     assert store.count == 1
@@ -363,13 +365,13 @@ def test_concurrent_puts_of_one_chunk_store_it_once(store: Store, tmp_path: Path
 def test_concurrent_deletes_never_remove_a_chunk_acknowledged_for_a_later_revision(store: Store) -> None:
     set_revision(store, 1)
     data = random_bytes(5000)
-    name = 1, name_chunk(data)[0]
+    name = 1, compute_id_and_hashes(data)[0]
 
     def act(number: int) -> None:
         for step in range(20):
             if number % 2:
                 put(store, data, seen=100)
-                assert store.have([name]) == [True]  # from here on no delete below 100 may remove it
+                assert store.has_chunks([name]) == [True]  # from here on no delete below 100 may remove it
             else:
                 store.delete([name], step)
 
@@ -387,19 +389,19 @@ def test_concurrent_puts_of_many_chunks(store: Store) -> None:
 
     assert in_threads(8, act) == []
     assert store.count == 64
-    assert all(read(store, (1, name_chunk(item)[0])) == item for item in data)
+    assert all(read(store, (1, compute_id_and_hashes(item)[0])) == item for item in data)
     assert len(store._locks) == 0
 
 
 def test_a_file_that_was_put_back_is_not_reported_missing_once_it_was_looked_for(store: Store) -> None:
     back, gone = put(store, b"back"), (1, bytes(32))
     for name in (back, gone):
-        store.note_missing(name)
-    assert (store.have([back, gone]), store.missing()) == ([True, False], [gone])
+        store.record_missing(name)
+    assert (store.has_chunks([back, gone]), store.missing_chunks()) == ([True, False], [gone])
 
 
 def test_a_disk_behind_a_symbolic_link_is_used(tmp_path: Path) -> None:
-    prepare(tmp_path / "mounted", CLUSTER, "0" * 32)
+    format_disk(tmp_path / "mounted", CLUSTER, "0" * 32)
     (tmp_path / "disk").symlink_to("mounted")
     store = open_disk(tmp_path)
     assert store.state()[0] == "ok"
@@ -412,8 +414,8 @@ def test_a_disk_with_the_mark_of_a_newer_state_erases_nothing(tmp_path: Path) ->
     trashed, live = put(store, b"x"), put(store, b"y")
     store.delete([trashed], 10)
     store._trash._wall = lambda: 1e12
-    set_mark(folder, cluster_id := read_format(folder).cluster_id, 1)
+    set_keep_mark(folder, cluster_id := read_format(folder).cluster_id, 1)
     assert (store.empty_trash(), store.delete([live], 10)) == (0, [False])
-    clear_marks(folder, cluster_id)
+    clear_keep_marks(folder, cluster_id)
     assert (store.empty_trash(), store.delete([live], 10)) == (1, [True])
     store.close()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
+from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
 from chunkd.protocol.messages import DiskState
 from chunkd.store.store import Store
 from cluster.errors import Corrupt, Unavailable
@@ -65,20 +65,20 @@ def test_a_put_that_fails_leaves_no_file(
     kept = put(store, b"kept")
     disk.fail(call, code)
     data = random_bytes(100)
-    name = 1, name_chunk(data)[0]
+    name = 1, compute_id_and_hashes(data)[0]
     with pytest.raises(Unavailable) as raised:
         put(store, data)
     assert raised.value.code == error_code
     disk.heal()
     assert store.state()[0] == state
-    assert store.have([name, kept]) == [False, True]
+    assert store.has_chunks([name, kept]) == [False, True]
     assert [path.name for path in (tmp_path / "disk").rglob("*") if path.is_file()].count(name[1].hex()) == 0
     assert list((tmp_path / "disk" / "temp").iterdir()) == []
     assert read(store, kept) == b"kept"
     assert store.count == 1
     if state == "ok":
         put(store, data)
-        assert store.have([name]) == [True]
+        assert store.has_chunks([name]) == [True]
     else:
         with pytest.raises(Unavailable) as again:
             put(store, data)
@@ -195,12 +195,16 @@ def test_a_replica_is_not_corrupt_because_too_many_files_are_open(store: Store, 
     name = put(store, b"good")
     disk.fail("open_readonly", errno.EMFILE)
     with pytest.raises(Unavailable, match="out of file descriptors"):
-        store.report(name)
+        store.verify_and_quarantine(name)
     with pytest.raises(Unavailable) as raised:
         store.open_chunk(name)
     assert raised.value.code == "Overloaded"
     disk.heal()
-    assert (store.report(name), store.have([name]), store.quarantined()) == ("good", [True], [])
+    assert (store.verify_and_quarantine(name), store.has_chunks([name]), store.quarantined_chunks()) == (
+        "good",
+        [True],
+        [],
+    )
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.ENOMEM])
@@ -222,12 +226,12 @@ def test_space_is_reserved_for_running_puts(disk: FailingDisk, tmp_path: Path) -
     store = open_disk(tmp_path, disk, limits=Limits(disk_reserve_bytes=0))
     disk.free_bytes = DATA_OFFSET + 150
     data = [random_bytes(100), random_bytes(100)]
-    (first, first_hashes), (second, second_hashes) = map(name_chunk, data)
-    writer = store.begin((1, first), 100, first_hashes, 1)
+    (first, first_hashes), (second, second_hashes) = map(compute_id_and_hashes, data)
+    writer = store.begin_put((1, first), 100, first_hashes, 1)
     assert writer is not None
     with pytest.raises(Unavailable):
-        store.begin((1, second), 100, second_hashes, 1)
-    store.discard(writer)
+        store.begin_put((1, second), 100, second_hashes, 1)
+    store.discard_writer(writer)
     put(store, data[1])
     store.close()
 
@@ -239,7 +243,7 @@ def test_an_unreadable_replica_is_corrupt_and_the_disk_stays_ok(store: Store, di
     with pytest.raises(Corrupt) as raised:
         store.open_chunk(name)
     assert raised.value.code == "ReadFailed"
-    assert store.report(name) == "bad"
+    assert store.verify_and_quarantine(name) == "bad"
     disk.heal()
     assert store.state()[0] == "ok"
     put(store, b"x")
@@ -262,9 +266,9 @@ def test_a_corrupt_replica_on_a_read_only_disk_does_not_count(store: Store, disk
     corrupt(file_of(tmp_path, names[0]), "flip")
     disk.fail("rename", errno.EROFS)
     with pytest.raises(Unavailable):
-        store.report(names[0])
-    assert store.report(names[1]) == "good"
-    assert (store.have(names), store.missing()) == ([False, True], names[:1])
+        store.verify_and_quarantine(names[0])
+    assert store.verify_and_quarantine(names[1]) == "good"
+    assert (store.has_chunks(names), store.missing_chunks()) == ([False, True], names[:1])
 
 
 def test_a_disk_whose_chunks_cannot_be_listed_has_failed(tmp_path):

@@ -16,9 +16,9 @@ import trio
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from api.core.events.senders import KINDS, Destination, Message, load
+from api.core.events.senders import KIND_BY_SCHEME, Destination, Message, load_sender_module
 from api.runtime.outbound.tls import tls_context
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.environments import debian, jars, program
 from tests.polling import block_until
 
@@ -37,7 +37,7 @@ def certificate(folder, name):
 
 def send(destination, *bodies):
     async def run():
-        kind = load(KINDS[destination.url.partition(":")[0]])
+        kind = load_sender_module(KIND_BY_SCHEME[destination.url.partition(":")[0]])
         kind.check(destination)
         async with kind.connect(destination) as sender:
             for body in bodies:
@@ -49,7 +49,7 @@ def send(destination, *bodies):
 class Server:
     def __init__(self, folder):
         self.folder, self.process = folder, None
-        self.port, self.plain_port, self.third_port, self.fourth_port = free_ports(4)
+        self.port, self.plain_port, self.third_port, self.fourth_port = free_loopback_ports(4)
         self.variables = {"PATH": os.environ["PATH"], "HOME": str(folder)}
         self.ca = certificate(folder, "server")
         certificate(folder, "client")

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from api.core.events.senders import Destination
 from api.migration.minio.server import steps
-from api.operator.minio.config.targets import given_targets
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.targets import targets_from_variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Unavailable
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Nats, Server, send
@@ -71,7 +71,7 @@ async def test_both_formats_get_their_events_after_an_outage(redis):
         fields = {"ENABLE": "on", "ADDRESS": f"127.0.0.1:{redis.plain_port}", "KEY": f"{name}&#", "PASSWORD": PASSWORD}
         given |= {f"REDIS_{field}_{name}": value for field, value in fields.items()}
         rules += rule(f"arn:minio:sqs::{name}:redis", "s3:ObjectCreated:* s3:ObjectRemoved:*")
-    targets = given_targets(Variables({f"MINIO_NOTIFY_{name}": value for name, value in given.items()}))
+    targets = targets_from_variables(MinioVariables({f"MINIO_NOTIFY_{name}": value for name, value in given.items()}))
     async with running_site() as site:
         for name, to in targets.items():
             await site.trilith(
@@ -154,6 +154,6 @@ def test_nats_accepts_a_file_of_credentials(tmp_path):
 
 async def test_a_server_of_level_4_starts_without_its_target_in_redis(monkeypatch, capsys):
     async with running_site(steward=False, level=4) as site:
-        monkeypatch.setattr(steps, "local", lambda *_: site.operator)
+        monkeypatch.setattr(steps, "local_root_access", lambda *_: site.operator)
         await trio.to_thread.run_sync(steps.store_targets, {"JOBS": {"url": "redis://127.0.0.1:1?list=a"}}, None, site)
     assert "warning: the MINIO_NOTIFY_ variables of JOBS" in capsys.readouterr().err

@@ -10,12 +10,12 @@ import pytest
 import trio
 
 from api.core.events.senders import Message
-from api.core.events.senders.nats import _Stream, connect
+from api.core.events.senders.nats import _StreamState, connect
 from api.runtime.outbound.tls import tls_context
 from cluster.errors import Unavailable
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Nats, RabbitMq
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore:.*BlockingConnection:DeprecationWarning")]
 
@@ -61,7 +61,7 @@ async def degraded_by(site, cause):
         await trio.sleep(0.5)
         return (await site.cluster.call("GET", "/status", app=site.cluster.apps.operator)).json["reasons"]
 
-    await until(reasons, lambda found: any(cause in reason for reason in found), timeout_s=2 * PATIENCE_S)
+    await until(reasons, lambda found: any(cause in reason for reason in found), timeout_s=2 * TIMEOUT_S)
 
 
 async def test_one_stream_has_all_events_of_two_targets_and_of_a_replay(nats):
@@ -180,9 +180,9 @@ async def test_a_stream_that_nats_does_not_list_gets_the_events_after_a_pause(na
     async def unlisted(*_):
         return ""
 
-    monkeypatch.setattr("api.core.events.senders.nats._Connection._listed_stream", unlisted)
-    known = _Stream()
-    monkeypatch.setattr("api.core.events.senders.nats._Stream", lambda: known)
+    monkeypatch.setattr("api.core.events.senders.nats._Connection._find_stream_name", unlisted)
+    known = _StreamState()
+    monkeypatch.setattr("api.core.events.senders.nats._StreamState", lambda: known)
     async with notifying(nats, one=nats.url) as site:
         known.missing_until = time.monotonic() + 5  # as after a missed acknowledgement
         keys = await write(site, "k", 1)

@@ -16,10 +16,10 @@ from aws_lambda_powertools.utilities.data_classes import S3Event
 from api.core.events.senders import Destination
 from cluster import outside_proxy
 from cluster.errors import Unavailable
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.clients.brokers.servers import PASSWORD, USER, Kafka, Nats, RabbitMq, certificate, send
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore:.*BlockingConnection:DeprecationWarning")]
 
@@ -39,7 +39,7 @@ def test_messages_of_one_key_arrive_in_order(broker):
 
 
 def test_a_server_that_is_down_is_passed_over(broker):
-    (unused,) = free_ports(1)
+    (unused,) = free_loopback_ports(1)
     send(replace(broker.destination, url=broker.url.replace("://", f"://127.0.0.1:{unused},")), b'"second server"')
     assert b'"second server"' in broker.received()
 
@@ -129,7 +129,7 @@ async def test_each_event_arrives_in_order_across_a_restart(broker):
             elif size == 2 * ROUNDS // 3:
                 assert (await until(delivery, lambda found: found["error"]))["lag"] >= len(KEYS)
                 await trio.to_thread.run_sync(broker.start)
-        await until(delivery, lambda found: not found["lag"], timeout_s=2 * PATIENCE_S)
+        await until(delivery, lambda found: not found["lag"], timeout_s=2 * TIMEOUT_S)
 
     sizes = defaultdict(dict)
     for body in await trio.to_thread.run_sync(broker.received):

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from markdown_it import MarkdownIt
 
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from tests.clients.environments import environment
 from tests.driver import trilith
 from tests.folders import short_folder
@@ -39,7 +39,7 @@ def generate(site):
 @pytest.mark.clients
 def test_a_browser_reads_the_manual_through_an_edge():
     python = environment("console", HERE.with_name("console") / "requirements.txt")
-    with short_folder() as folder, Roles(patient(folder / "c")) as roles, EdgeProcess(roles, "near") as edge:
+    with short_folder() as folder, ClusterProcesses(patient(folder / "c")) as roles, EdgeProcess(roles, "near") as edge:
         site, host = folder / "site", f"manual.s3-website.localhost:{edge.port}"
         pages, start = generate(site), f"http://{host}/"
         trilith("website", "manual", str(site), access=roles.access())

@@ -45,8 +45,8 @@ def main(site: str, path: str) -> None:
         root.page.goto(site)  # the object port leads to the console
         root.settle()
         key = {"access_key": "reader", "secret_key": "the-secret-of-reader"}
-        rights = {"buckets": ["files"], "rights": ["read", "list"]}
-        root.call("POST", "operator/users", json.dumps({"name": "reader", **key, **rights}))
+        permissions = {"buckets": ["files"], "rights": ["read", "list"]}
+        root.call("POST", "operator/users", json.dumps({"name": "reader", **key, **permissions}))
         root.press("Sign out")
         root.field("Access key or user name").wait_for()
         root.sign_in(*key.values())

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chaos.harness.processes import Roles
+from chaos.harness.processes import ClusterProcesses
 from cluster.config import S3Config
-from cluster.local.create import Shape
+from cluster.local.create import ClusterOptions
 from cluster.oidc import OidcConfig
 from tests.api.protocols.iam.issuer import running_issuer
 from tests.clients.environments import environment
@@ -22,7 +22,7 @@ HERE = Path(__file__).parent
 def visit(*arguments, **sections) -> None:
     python = environment("console", HERE / "requirements.txt")
     with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder:
-        roles = Roles(Path(folder, "c"), Shape(members=1, apis=3))
+        roles = ClusterProcesses(Path(folder, "c"), ClusterOptions(members=1, apis=3))
         roles.configure(msgspec.structs.replace(roles.config, **sections))
         with roles:
             access = roles.access()

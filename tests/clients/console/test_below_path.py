@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.environments import debian, environment
 from tests.clients.proxies import NGINX_MAIN, is_listening
 from tests.folders import short_folder
@@ -32,7 +32,7 @@ server {
 @pytest.mark.parametrize("has_public_url", [False, True], ids=["relayed", "public"])
 def test_the_console_works_below_a_path_and_no_stored_page_has_its_session(has_public_url) -> None:
     python, nginx = environment("console", HERE / "requirements.txt"), debian("nginx", "/usr/sbin/nginx")
-    outer, objects, console = free_ports(3)
+    outer, objects, console = free_loopback_ports(3)
     site = f"http://127.0.0.1:{outer}"  # at this address the browser finds no other port
     variables = {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": PASSWORD, "MINIO_BROWSER_REDIRECT_URL": site + PATH}
     variables |= {

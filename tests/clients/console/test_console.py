@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 import trio
 
-from chaos.bench.listings import load
-from chaos.harness.processes import Roles
+from chaos.bench.listings import create_filled_bucket
+from chaos.harness.processes import ClusterProcesses
 from tests.api.host.backup.site import running_site
 from tests.api.served_cluster import served
 from tests.clients.environments import environment
 from tests.driver import NEEDED, TRILITH, Http, Site
 from tests.driver.real import Drive
 from tests.folders import short_folder
-from tests.long_timeouts import be_patient, patient
+from tests.long_timeouts import patient, use_long_timeouts
 from tests.polling import block_until
 
 HERE = Path(__file__).parent
@@ -27,12 +27,12 @@ HERE = Path(__file__).parent
 OBJECTS = int(os.environ.get("TRILITH_CONSOLE_OBJECTS", "100000"))
 
 
-def cause_events(roles: Roles) -> None:
+def cause_events(roles: ClusterProcesses) -> None:
     """Stop a chunk daemon until the API has recorded an event."""
     http = Http(roles.access(operator=True))
     roles.stop("chunk-2")
     block_until(lambda: b'kind="node_down",process="api-1"} 0.0' not in http("GET", "/metrics").body)
-    roles.restore()
+    roles.restart_and_resume_all()
 
 
 @pytest.mark.clients
@@ -40,9 +40,9 @@ def cause_events(roles: Roles) -> None:
 def test_a_browser_walks_through_all_pages_of_the_console(objects: int) -> None:
     """The console sorts 10,000 names at first, so each size is above that."""
     python = environment("console", HERE / "requirements.txt")
-    with short_folder() as folder, Roles(patient(folder / "c")) as roles:
+    with short_folder() as folder, ClusterProcesses(patient(folder / "c")) as roles:
         access = roles.access()
-        trio.run(load, roles.config, "large", objects, 1)
+        trio.run(create_filled_bucket, roles.config, "large", objects, 1)
         cause_events(roles)
         add_archive = ["class", "add", "GLACIER", "--archive", "--dir", roles.folder]
         subprocess.run([sys.executable, "-P", "-m", "api.cli.main", *add_archive], check=True)
@@ -88,7 +88,7 @@ def test_the_pictures_of_the_manual_can_be_taken(tmp_path) -> None:
         for server in site.servers:
             give_drives(server)
         first.run("init", folder, "--address", first.address, *layout)
-        be_patient(first.folder)
+        use_long_timeouts(first.folder)
         first.run("up", folder, "--detach")
         with first.invitation("host", "add", "--count=2", "--dir", folder) as token:
             for server in others:

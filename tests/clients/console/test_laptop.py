@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.harness.namespaces import address_of, name_of
+from chaos.harness.namespaces import host_address, namespace_name
 from cluster.config import FILE_NAME, load
 from tests.clients.environments import environment
 from tests.driver import NEEDED, Site, join, trilith
@@ -21,8 +21,8 @@ pytestmark = [pytest.mark.clients, NEEDED]
 
 HERE = Path(__file__).parent
 LAPTOP = 4
-PATIENCE_S = 400
-PUBLIC_URL = f"https://{address_of(1)}:9000"
+TIMEOUT_S = 400
+PUBLIC_URL = f"https://{host_address(1)}:9000"
 
 
 @pytest.fixture
@@ -42,12 +42,12 @@ def hosts(monkeypatch):
 
 
 def on_laptop(*words, code=0, typed=""):
-    return trilith(*words, code=code, input=typed, enter=("ip", "netns", "exec", name_of(LAPTOP)))
+    return trilith(*words, code=code, input=typed, enter=("ip", "netns", "exec", namespace_name(LAPTOP)))
 
 
 def wait_for(condition) -> None:
     """Each look starts programs, so there is one a second."""
-    block_until(lambda: condition() or time.sleep(1), timeout_s=PATIENCE_S)
+    block_until(lambda: condition() or time.sleep(1), timeout_s=TIMEOUT_S)
 
 
 def disks() -> dict[str, dict]:
@@ -56,14 +56,21 @@ def disks() -> dict[str, dict]:
 
 def is_ready(host: int, port: int) -> bool:
     """Whether the laptop gets a response over TLS."""
-    url = f"https://{address_of(host)}:{port}/minio/health/ready"
-    return subprocess.call(["ip", "netns", "exec", name_of(LAPTOP), "curl", "-fsk", "--noproxy", "*", url]) == 0
+    url = f"https://{host_address(host)}:{port}/minio/health/ready"
+    return subprocess.call(["ip", "netns", "exec", namespace_name(LAPTOP), "curl", "-fsk", "--noproxy", "*", url]) == 0
 
 
 def browse(host: int, key: dict[str, str], *arguments: str) -> None:
-    line = ["ip", "netns", "exec", name_of(host), environment("console", HERE / "requirements.txt"), HERE / "laptop.py"]
+    line = [
+        "ip",
+        "netns",
+        "exec",
+        namespace_name(host),
+        environment("console", HERE / "requirements.txt"),
+        HERE / "laptop.py",
+    ]
     keys = {"AWS_ACCESS_KEY_ID": key["access_key"], "AWS_SECRET_ACCESS_KEY": key["secret_key"]}
-    subprocess.run([*line, *arguments], env=os.environ | keys, timeout=3 * PATIENCE_S, check=True)
+    subprocess.run([*line, *arguments], env=os.environ | keys, timeout=3 * TIMEOUT_S, check=True)
 
 
 def test_disks_are_drained_and_removed_from_a_machine_that_is_no_host(hosts, tmp_path: Path) -> None:
@@ -72,14 +79,14 @@ def test_disks_are_drained_and_removed_from_a_machine_that_is_no_host(hosts, tmp
     one.run("policy", "attach", "ClusterAdministrator", "--user", "ann")
     printed = one.run("certificate", "list")
     pin = re.search(r"trilith login \S+ --pin (\S+)", printed)[1]
-    urls = ",".join(f"https://{address_of(host)}:9000" for host in (2, 3, 1))
+    urls = ",".join(f"https://{host_address(host)}:9000" for host in (2, 3, 1))
     login = ("login", urls, "--pin", pin, "--access-key", key["access_key"], "--secret-key-file", "-")
     assert "s3.public_operator=true" in on_laptop(*login, typed=key["secret_key"]).stderr
     assert "PortClosed" in on_laptop("status", code=5).stderr
 
     three.run("settings", "set", "s3.public_operator=true")
     wait_for(lambda: all(is_ready(host, 9001) for host in (1, 2, 3)))
-    assert f"https://{address_of(2)}:9001" in on_laptop(*login, typed=key["secret_key"]).stdout
+    assert f"https://{host_address(2)}:9001" in on_laptop(*login, typed=key["secret_key"]).stdout
     scraping = one.run("metrics", "scrape-config")
     assert "scheme: https" in scraping
     assert "public-ca.pem" in scraping
@@ -88,21 +95,21 @@ def test_disks_are_drained_and_removed_from_a_machine_that_is_no_host(hosts, tmp
     for number in range(30):
         (tmp_path / f"{number}.bin").write_bytes(random_bytes(100_000 + number))
     on_laptop("put", "-r", str(tmp_path), "default/")
-    assert all(address_of(host) in on_laptop("host", "list").stdout for host in (1, 2, 3))
+    assert all(host_address(host) in on_laptop("host", "list").stdout for host in (1, 2, 3))
     first = disks()["chunk-1"]
-    assert (first["host"], first["folder"]) == (address_of(1), str(one.folder / "chunk-1"))
-    assert f"on {address_of(1)} (--dir {one.folder})" in on_laptop("disk", "replace", "chunk-1", code=1).stderr
+    assert (first["host"], first["folder"]) == (host_address(1), str(one.folder / "chunk-1"))
+    assert f"on {host_address(1)} (--dir {one.folder})" in on_laptop("disk", "replace", "chunk-1", code=1).stderr
 
     assert "NotDrained" in on_laptop("disk", "remove", "chunk-1", "--yes", code=1).stderr
     assert "is being drained" in on_laptop("disk", "drain", "chunk-1", typed="y\n").stdout
     wait_for(lambda: disks()["chunk-1"]["chunks_left"] == 0)
     removed = on_laptop("disk", "remove", "chunk-1", "--yes").stdout
-    one.run(*shlex.split(re.search(rf"shell on {address_of(1)}: run `trilith (.*)`", removed)[1]))
+    one.run(*shlex.split(re.search(rf"shell on {host_address(1)}: run `trilith (.*)`", removed)[1]))
     assert "chunk-1" not in [node.name for node in load(one.folder / FILE_NAME).chunkd]
 
     browse(1, key, "http://127.0.0.1:9001")
-    browse(LAPTOP, key, f"https://{address_of(2)}:9001", pin.removeprefix("sha256//"), "chunk-2", "chunk-3")
-    assert sorted(disk["host"] for disk in disks().values()) == [address_of(host) for host in (1, 2, 3)]
+    browse(LAPTOP, key, f"https://{host_address(2)}:9001", pin.removeprefix("sha256//"), "chunk-2", "chunk-3")
+    assert sorted(disk["host"] for disk in disks().values()) == [host_address(host) for host in (1, 2, 3)]
     one.run("down")  # it starts with the section of the removed disk, and does not take that disk back
     one.run("up", "--detach")
     one.wait_ok()

@@ -9,7 +9,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chaos.harness.processes import Roles, Shape
+from chaos.harness.processes import ClusterOptions, ClusterProcesses
 from cluster.config import AuditConfig
 from tests.clients.environments import environment
 from tests.folders import short_folder
@@ -22,7 +22,7 @@ ALERT = {"event": "alert_sent", "level": "info", "time": "2026-01-01T00:00:00.00
 def test_a_browser_shares_folders_and_objects_and_no_log_has_a_link(tmp_path) -> None:
     python = environment("console", HERE / "requirements.txt")
     with short_folder() as folder:
-        roles = Roles(folder / "c", Shape(members=1, apis=1))
+        roles = ClusterProcesses(folder / "c", ClusterOptions(members=1, apis=1))
         roles.configure(msgspec.structs.replace(roles.config, audit=AuditConfig(enabled=True, reads=True)))
 
         def run(*words):

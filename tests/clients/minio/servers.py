@@ -6,7 +6,7 @@ from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from typing import NamedTuple
 
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.clients.environments import FOLDER
 from tests.folders import DISK, short_folder
 from tests.polling import block_until
@@ -21,7 +21,7 @@ class Server(NamedTuple):
 @contextmanager
 def running(command, variables):
     """A server in a new folder, once it is ready, with the id of its process and the address of its console."""
-    address, console = (f"127.0.0.1:{port}" for port in free_ports(2))
+    address, console = (f"127.0.0.1:{port}" for port in free_loopback_ports(2))
     server = Server(f"http://{address}")
     with short_folder(DISK) as folder, (folder / "log").open("w") as log:
         environ = {

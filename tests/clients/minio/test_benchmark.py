@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.bench.minio.workloads import WORKLOADS
-from chaos.harness.namespaces import ip
+from chaos.harness.namespaces import run_ip_command
 from cluster.exit_codes import CommandExit
 from tests.clients.environments import PROGRAMS
 from tests.driver import NEEDED
@@ -82,4 +82,4 @@ def test_ctrl_c_leaves_nothing_behind(table, file, tmp_path):
             os.killpg(process.pid, signal.SIGINT)
     assert process.returncode == CommandExit.INTERRUPTED
     assert_nothing_is_left(tmp_path)
-    assert f"trilith-{process.pid}-" not in ip("netns", "list")
+    assert f"trilith-{process.pid}-" not in run_ip_command("netns", "list")

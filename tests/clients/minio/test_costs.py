@@ -9,7 +9,7 @@ from statistics import median
 
 import pytest
 
-from chaos.harness.processes import proportional_bytes
+from chaos.harness.processes import proportional_memory_bytes
 from cluster.limits import MIB
 from tests.clients.environments import program
 from tests.clients.minio.servers import responds, running
@@ -26,7 +26,7 @@ def memory_mib(pid):
     for one in pids:
         for offset, file, resident, anonymous in _MAPPING.findall(Path(f"/proc/{one}/smaps").read_text()):
             files[file, offset] = max(files[file, offset], (int(resident) - int(anonymous)) * 1024)
-    return (files.total() + sum(proportional_bytes(one) for one in pids)) / MIB
+    return (files.total() + sum(proportional_memory_bytes(one) for one in pids)) / MIB
 
 
 def first_start(command):

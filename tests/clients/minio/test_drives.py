@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from api.client.s3 import S3Client
-from api.migration.minio.drives.survey import fingerprint, survey
+from api.migration.minio.drives.survey import compute_fingerprint, survey_volume
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
 from cluster.errors import Refused
@@ -56,19 +56,19 @@ def test_an_upgraded_minio_with_earlier_formats_and_then_a_stale_drive(tmp_path)
     for drive in drives:
         for minor, key in enumerate(("plain/file", "plain/blocks", "versions/middle-null")):
             write_earlier_format(drive / key / "xl.meta", minor)
-    before = fingerprint(Volume(drives, {}))
+    before = compute_fingerprint(Volume(drives, {}))
     stale = shutil.copytree(drives[0], tmp_path / "stale")
     with running_minio(program("minio"), ["d{1...4}"], {}, tmp_path) as (access, mc), S3Client(access) as client:
         for *which, shown in facts["versions"]:
             assert not shown or shown_version(client, *which)["md5"] == shown["md5"]
-        assert fingerprint(Volume(drives, {})) == before
+        assert compute_fingerprint(Volume(drives, {})) == before
         client.call("DELETE", "/plain/a-b").body()
-        client.send("PUT", "/plain/a", b"replaced", {}).body()
+        client.send_bytes("PUT", "/plain/a", b"replaced", {}).body()
         mc("tag set old/plain/crc32 new=tag")
         mc("rb old/empty")
         mc("admin user rm old auditor")
         versions = [[*which, shown_version(client, *which)] for *which, _ in facts["versions"] if which[1] != "a-b"]
     for some in ([stale, *drives[1:]], [stale, *drives[2:]]):
         assert_readable(some, {"versions": versions})
-        found = survey(Volume(some, VARIABLES))
+        found = survey_volume(Volume(some, VARIABLES))
         assert (len(found.buckets), found.users) == (4, 6)

@@ -16,7 +16,7 @@ from timeit import timeit
 import pytest
 
 from chaos.bench.minio.workloads import WORKLOADS, build_client
-from chaos.harness.processes import proportional_bytes
+from chaos.harness.processes import proportional_memory_bytes
 from cluster.limits import MIB
 from tests.clients.environments import program
 from tests.driver import TRILITH
@@ -73,7 +73,7 @@ def start_of(server):
     while not server.store.serves():
         assert server.process.poll() is None, server.said
         with suppress(OSError):  # a process has ended
-            peak = max(peak, sum(map(proportional_bytes, family(server.process.pid))))
+            peak = max(peak, sum(map(proportional_memory_bytes, family(server.process.pid))))
         time.sleep(min(1, 0.1 + (time.monotonic() - began) / 50))  # each sample takes CPU time from the server
     return time.monotonic() - began, cpu_s(server.process.pid), peak
 

@@ -9,7 +9,7 @@ import pytest
 
 from cluster.errors import Refused
 from cluster.local import sudo
-from cluster.local.owner import act_as_owner, owner_of, refuse_files_of_root
+from cluster.local.owner import act_as_owner, owner_of, refuse_root_owned_files
 from tests.folders import DISK, short_folder
 
 pytestmark = [
@@ -30,7 +30,7 @@ def cluster(monkeypatch):
             (top / "c" / name).touch(0o600)
         for one in top.rglob("*"):
             os.chown(one, OWNER, OWNER)
-        monkeypatch.setattr(sudo, "_PROGRAM", ())  # the checkout may be in root's home
+        monkeypatch.setattr(sudo, "_INSTALLATION_FILES", ())  # the checkout may be in root's home
         monkeypatch.setattr("tempfile.tempdir", str(top / "c"))
         yield top / "c"
 
@@ -55,7 +55,7 @@ def test_the_files_of_the_cluster_decide_and_not_the_volume(cluster):
     assert owner_of(cluster).st_uid == OTHER
 
 
-def test_root_keeps_its_rights_only_for_the_paths_that_it_names(cluster):
+def test_root_keeps_its_permissions_only_for_the_paths_that_it_names(cluster):
     (private := cluster.with_name("private")).mkdir(0o700)
     (private / "key").write_text("secret")
     (private / "live").symlink_to("key")
@@ -63,18 +63,18 @@ def test_root_keeps_its_rights_only_for_the_paths_that_it_names(cluster):
     @in_fork
     def _():
         act_as_owner(cluster)
-        assert sudo.readable(private / "live").read_text() == "secret"
-        sudo.deliver(io.BytesIO(b"saved"), private / "output")
-        sudo.provide_folder(cluster.parent / "new/disk")
+        assert sudo.readable_input_path(private / "live").read_text() == "secret"
+        sudo.write_as_root(io.BytesIO(b"saved"), private / "output")
+        sudo.give_folder_to_owner(cluster.parent / "new/disk")
         with pytest.raises(Refused, match="chown"):
-            sudo.provide_folder(private)
+            sudo.give_folder_to_owner(private)
         with pytest.raises(Refused, match="mount its drive"):
-            sudo.provide_drive(cluster.parent / "unnamed")
+            sudo.give_drive_to_owner(cluster.parent / "unnamed")
         (link := cluster / "link").symlink_to(private)
-        for step in (sudo.readable, lambda file: sudo.deliver(io.BytesIO(), file)):
+        for step in (sudo.readable_input_path, lambda file: sudo.write_as_root(io.BytesIO(), file)):
             with pytest.raises(OSError, match="refusing to follow"):
                 step(link / "key")
-        sudo.give_up_root()
+        sudo.drop_root_permanently()
         with pytest.raises(PermissionError):
             os.seteuid(0)
 
@@ -103,4 +103,4 @@ def test_files_of_root_are_named_with_the_remedy(cluster):
     def _():
         act_as_owner(cluster)
         with pytest.raises(Refused, match=f"cluster.toml in .*, which root owns; .*chown -R {OWNER}"):
-            refuse_files_of_root(cluster)
+            refuse_root_owned_files(cluster)

@@ -8,9 +8,9 @@ import pytest
 from cryptography import x509
 
 from cluster.errors import Refused
-from cluster.identity import make_ca, make_node_certificate, self_signed, tls_identity
+from cluster.identity import load_tls_identity, make_ca, make_node_certificate, make_self_signed_certificate
 from cluster.local import public
-from cluster.local.public import AUTHORITY, CERTIFICATE, KEY, PublicAccess
+from cluster.local.public import CA_CERTIFICATE, CERTIFICATE, KEY, PublicAccess
 
 
 def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> None:
@@ -31,38 +31,40 @@ def serving(folder: Path) -> ssl.SSLContext:
 
 
 def trusting(folder: Path) -> ssl.SSLContext:
-    return ssl.create_default_context(cafile=folder / AUTHORITY)
+    return ssl.create_default_context(cafile=folder / CA_CERTIFICATE)
 
 
 def test_an_issued_certificate_is_valid_for_the_url_the_names_and_the_hosts(tmp_path: Path) -> None:
-    public.provide(tmp_path, PublicAccess("https://S3.example.com:9000", ("*.s3.example.com",)), ["10.0.0.1", "fd::1"])
+    public.provide_certificate(
+        tmp_path, PublicAccess("https://S3.example.com:9000", ("*.s3.example.com",)), ["10.0.0.1", "fd::1"]
+    )
     for name in ("s3.example.com", "photos.s3.example.com", "10.0.0.1", "fd::1"):
         handshake(trusting(tmp_path), serving(tmp_path), name)
     with pytest.raises(ssl.SSLCertVerificationError):
         handshake(trusting(tmp_path), serving(tmp_path), "10.0.0.2")
-    assert {file.name for file in tmp_path.iterdir() if file.stat().st_mode & 0o077} == {CERTIFICATE, AUTHORITY}
+    assert {file.name for file in tmp_path.iterdir() if file.stat().st_mode & 0o077} == {CERTIFICATE, CA_CERTIFICATE}
 
 
-def test_a_further_host_changes_nothing_for_clients_and_a_new_authority_does(tmp_path: Path) -> None:
-    public.issue(tmp_path, ["10.0.0.1"])
+def test_an_additional_host_changes_nothing_for_clients_and_a_new_authority_does(tmp_path: Path) -> None:
+    public.add_certificate_names(tmp_path, ["10.0.0.1"])
     client, pin = trusting(tmp_path), public.key_pin(tmp_path)
-    public.issue(tmp_path, ["10.0.0.2"])
+    public.add_certificate_names(tmp_path, ["10.0.0.2"])
     for name in ("10.0.0.1", "10.0.0.2"):
         handshake(client, serving(tmp_path), name)
     assert public.key_pin(tmp_path) == pin
-    former = serving(tmp_path)
-    public.renew(tmp_path, ["10.0.0.1"])
-    assert public.names_of(tmp_path) == ["10.0.0.1"]
+    previous = serving(tmp_path)
+    public.replace_ca_and_certificate(tmp_path, ["10.0.0.1"])
+    assert public.certificate_names(tmp_path) == ["10.0.0.1"]
     assert public.key_pin(tmp_path) != pin
     with pytest.raises(ssl.SSLCertVerificationError):
-        handshake(trusting(tmp_path), former, "10.0.0.1")
+        handshake(trusting(tmp_path), previous, "10.0.0.1")
 
 
 def test_a_certificate_for_clients_does_not_pass_as_that_of_a_node(tmp_path: Path) -> None:
     make_ca(tmp_path, "cluster")
     make_node_certificate(tmp_path, "meta-1", "metaraft")
-    public.issue(tmp_path, ["meta-2"])
-    node = tls_identity(tmp_path, "cluster", "meta-1")
+    public.add_certificate_names(tmp_path, ["meta-2"])
+    node = load_tls_identity(tmp_path, "cluster", "meta-1")
     with pytest.raises(ssl.SSLCertVerificationError):
         handshake(node.client_context, serving(tmp_path), "meta-2")
     client = ssl.create_default_context(cafile=tmp_path / "ca.pem")
@@ -72,50 +74,50 @@ def test_a_certificate_for_clients_does_not_pass_as_that_of_a_node(tmp_path: Pat
 
 
 def test_the_certificate_of_the_operator_replaces_the_authority(tmp_path: Path) -> None:
-    certificate, key = self_signed("own")
+    certificate, key = make_self_signed_certificate("own")
     (tmp_path / "both.pem").write_bytes(key + certificate)
-    (tmp_path / "other.key").write_bytes(self_signed("other")[1])
+    (tmp_path / "other.key").write_bytes(make_self_signed_certificate("other")[1])
     folder = tmp_path / "tls"
-    public.provide(folder, PublicAccess("https://a"), [])
+    public.provide_certificate(folder, PublicAccess("https://a"), [])
     with pytest.raises(Refused, match="cannot be used"):
-        public.install(folder, tmp_path / "both.pem", tmp_path / "other.key")
-    assert public.has_authority(folder)
-    public.install(folder, tmp_path / "both.pem", tmp_path / "both.pem")
+        public.install_certificate(folder, tmp_path / "both.pem", tmp_path / "other.key")
+    assert public.has_public_ca(folder)
+    public.install_certificate(folder, tmp_path / "both.pem", tmp_path / "both.pem")
     assert (folder / CERTIFICATE).read_bytes() == certificate  # everybody may read this file
-    assert public.read_public(folder).keys() == {CERTIFICATE, KEY}
+    assert public.read_public_files(folder).keys() == {CERTIFICATE, KEY}
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "*", "ä.example"])
 def test_a_bad_name_is_refused_before_anything_is_written(tmp_path: Path, name: str) -> None:
     with pytest.raises(Refused, match="neither an IP address nor a DNS name"):
-        public.issue(tmp_path, [name])
+        public.add_certificate_names(tmp_path, [name])
     assert not any(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("first", ["s3.example.com", "10.0.0.1"])
 @pytest.mark.parametrize("name", ["example.org", "example.com", "xs3.example.com", "2001:db8::1", "240.0.0.1"])
 def test_the_authority_cannot_certify_other_sites(tmp_path, first, name):
-    public.issue(tmp_path, [first])
-    assert public.issue(tmp_path, [name, "192.168.1.1"]) == [name]
+    public.add_certificate_names(tmp_path, [first])
+    assert public.add_certificate_names(tmp_path, [name, "192.168.1.1"]) == [name]
     handshake(trusting(tmp_path), serving(tmp_path), "192.168.1.1")
     with pytest.raises(Refused, match=f"--new-ca {name}"):
-        public.require_permitted(tmp_path, [name])
-    public._certify(tmp_path, [public._general_name(name)])
+        public.require_permitted_names(tmp_path, [name])
+    public._write_certificate(tmp_path, [public._parse_general_name(name)])
     with pytest.raises(ssl.SSLCertVerificationError, match="permitted subtree violation"):
         handshake(trusting(tmp_path), serving(tmp_path), name)
 
 
 @pytest.mark.parametrize(("host", "later"), [("a.dc.example.org", "b.dc.example.org"), ("2001:db8::1", "2001:db8::2")])
 def test_the_neighbours_of_the_first_host_can_join(tmp_path, host, later):
-    public.provide(tmp_path, PublicAccess("https://s3.example.com"), [host])
-    assert public.issue(tmp_path, [later, "*.s3.example.com"]) == []
+    public.provide_certificate(tmp_path, PublicAccess("https://s3.example.com"), [host])
+    assert public.add_certificate_names(tmp_path, [later, "*.s3.example.com"]) == []
     handshake(trusting(tmp_path), serving(tmp_path), later)
 
 
 def test_an_authority_without_constraints_goes_on_certifying_any_name(tmp_path, monkeypatch):
-    monkeypatch.setattr(public, "_constraints", lambda *_: public.x509.OCSPNoCheck())
-    public.issue(tmp_path, ["s3.example.com"])
-    assert (public.issue(tmp_path, ["example.org"]), public.limits_of(tmp_path)) == ([], None)
+    monkeypatch.setattr(public, "_build_name_constraints", lambda *_: public.x509.OCSPNoCheck())
+    public.add_certificate_names(tmp_path, ["s3.example.com"])
+    assert (public.add_certificate_names(tmp_path, ["example.org"]), public.permitted_names(tmp_path)) == ([], None)
     handshake(trusting(tmp_path), serving(tmp_path), "example.org")
 
 
@@ -123,9 +125,9 @@ def test_an_authority_without_constraints_goes_on_certifying_any_name(tmp_path, 
 def test_a_certificate_renews_itself_and_keeps_its_pin_and_authority(tmp_path, monkeypatch, days, is_due):
     with monkeypatch.context() as patch:
         patch.setattr(public, "LIFETIME_MAX", timedelta(days=days))
-        public.issue(tmp_path, ["s3.example.com"])
+        public.add_certificate_names(tmp_path, ["s3.example.com"])
     client, pin, before = trusting(tmp_path), public.key_pin(tmp_path), (tmp_path / CERTIFICATE).read_bytes()
-    public.extend_if_due(tmp_path)
+    public.extend_validity_if_due(tmp_path)
     after = x509.load_pem_x509_certificate(pem := (tmp_path / CERTIFICATE).read_bytes())
     assert (pem != before, public.key_pin(tmp_path)) == (is_due, pin)
     assert timedelta(days=190) < after.not_valid_after_utc - after.not_valid_before_utc < timedelta(days=397)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.local.role_logs import last_error, last_reason, reason_in, set_aside
+from cluster.local.role_logs import last_logged_error, last_logged_reason, reason_in_last_line, rotate_if_large
 
 
 @pytest.mark.parametrize(
@@ -20,10 +20,10 @@ from cluster.local.role_logs import last_error, last_reason, reason_in, set_asid
     ],
 )
 def test_reason_is_that_of_the_last_line(log: bytes, reason: str, tmp_path: Path) -> None:
-    assert reason_in(log) == reason
+    assert reason_in_last_line(log) == reason
     (tmp_path / "x.log").write_bytes(log)
-    assert last_reason(tmp_path / "x.log") == reason
-    assert last_reason(tmp_path / "none.log") == ""
+    assert last_logged_reason(tmp_path / "x.log") == reason
+    assert last_logged_reason(tmp_path / "none.log") == ""
 
 
 @pytest.mark.parametrize(
@@ -38,18 +38,18 @@ def test_reason_is_that_of_the_last_line(log: bytes, reason: str, tmp_path: Path
 )
 def test_the_last_error_is_that_of_the_last_line(tmp_path: Path, line: bytes, error: str) -> None:
     (tmp_path / "x.log").write_bytes(line)
-    assert last_error(tmp_path / "x.log") == error
+    assert last_logged_error(tmp_path / "x.log") == error
 
 
 def test_log_that_is_too_large_is_rotated_while_it_is_written(tmp_path: Path) -> None:
     log = tmp_path / "api-1.log"
     with log.open("ab", buffering=0) as writer:
         writer.write(b"12345678")
-        set_aside(log, 8)
+        rotate_if_large(log, 8)
         assert log.read_bytes() == b"12345678"
         writer.write(b"9")
-        set_aside(log, 8)
+        rotate_if_large(log, 8)
         writer.write(b"new")
     assert log.read_bytes() == b"new"
     assert (tmp_path / "api-1.log.1").read_bytes() == b"123456789"
-    set_aside(tmp_path / "none.log", 8)
+    rotate_if_large(tmp_path / "none.log", 8)

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from api.client.known_clusters import with_services
+from api.client.known_clusters import remembered_and_service_clusters
 from cluster.errors import Refused
 from cluster.local import services
-from cluster.local.systemd import unit
+from cluster.local.systemd import cluster_unit
 
 
 @pytest.fixture
@@ -15,15 +15,17 @@ def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(services, "UNIT_FOLDERS", (tmp_path,))
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     (folder := tmp_path / "it's 50% $HOME").mkdir()
-    (tmp_path / "store.service").write_text(unit("/bin/trilith", str(folder), "trilith", [Path("/home/a disk")]))
+    (tmp_path / "store.service").write_text(
+        cluster_unit("/bin/trilith", str(folder), "trilith", [Path("/home/a disk")])
+    )
     (tmp_path / "store.service.d").mkdir()
     return folder
 
 
 def test_a_service_counts_once_it_has_a_cluster(cluster):
-    assert with_services() == []
+    assert remembered_and_service_clusters() == []
     (cluster / "cluster.toml").touch()
-    assert with_services() == [cluster]
+    assert remembered_and_service_clusters() == [cluster]
 
 
 @pytest.mark.parametrize(

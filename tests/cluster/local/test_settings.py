@@ -7,9 +7,9 @@ from itertools import product
 import pytest
 
 from cluster.config import FILE_NAME, load
-from cluster.limits import RENAMED
-from cluster.local.settings import change_settings, use_certificate
-from cluster.local.toml_text import with_values
+from cluster.limits import RENAMED_SETTINGS
+from cluster.local.settings import change_settings, use_public_certificate
+from cluster.local.toml_text import edit_toml_text
 
 TOP = '# 1\nformat = 1 # 2\ncluster_id = "c"\n'
 MEMBER = '\n# 3\n\n# 4\n[[member]] # 5\nname = "m"\nslot = 1\nincarnation = ""\nlisten = "unix:m"\ndirectory = "m"\n'
@@ -41,11 +41,11 @@ def comments(text):
 @pytest.mark.parametrize("form", FORMS)
 def test_every_form_takes_every_change_and_keeps_its_comments(form):
     text = TOP + FORMS[form] + MEMBER
-    assert with_values(text, tomllib.loads(text)) == text
+    assert edit_toml_text(text, tomllib.loads(text)) == text
     others = [{}, {"sigv2": True}, {"region": "r", "public_url": "\x1b"}]
     for domains, other in product([None, [], ["c"], ["b", "a"], ["a", "c", "b"]], others):
         wanted = tomllib.loads(text) | {"copies": 2, "s3": other | ({} if domains is None else {"domains": domains})}
-        after = with_values(text, wanted)
+        after = edit_toml_text(text, wanted)
         assert {"s3": {}} | tomllib.loads(after) == wanted
         assert MEMBER in after
         assert domains is None or comments(after) == comments(text)
@@ -64,9 +64,9 @@ def test_the_comments_of_issuers_stay_with_them(tmp_path):
     assert changed(tmp_path, TOP + a + MEMBER, {"oidc": []}) == TOP + MEMBER
 
 
-def test_a_setting_under_its_former_name_is_changed_and_removed(tmp_path):
-    former, present = next(iter(RENAMED["timings"].items()))
-    text = f"{TOP}{MEMBER}[timings]\n{former} = 600 # ours\n"
+def test_a_setting_under_its_previous_name_is_changed_and_removed(tmp_path):
+    previous, present = next(iter(RENAMED_SETTINGS["timings"].items()))
+    text = f"{TOP}{MEMBER}[timings]\n{previous} = 600 # ours\n"
     assert changed(tmp_path, text, {f"timings.{present}": 700}) == text.replace("600", "700")
     assert changed(tmp_path, text, {f"timings.{present}": None}) == f"{TOP}{MEMBER}[timings]\n"
 
@@ -86,5 +86,5 @@ def test_the_file_keeps_its_encoding_and_its_line_ends(tmp_path, newline, mark, 
 def test_only_processes_with_a_certificate_get_the_shared_one(tmp_path):
     text = f'{TOP}api = [\n  {{name = "a", "tls_cert" = "own"}},  # 6\n  {{name = "b", tls_cert = ""}},\n]\n{MEMBER}'
     (file := tmp_path / FILE_NAME).write_text(text)
-    use_certificate(load(file))
+    use_public_certificate(load(file))
     assert file.read_text() == text.replace("own", "tls/public.pem")

@@ -3,7 +3,7 @@
 import json
 import os
 
-from cluster.local.shown_log import PERIOD_S, REPEATS_MAX, BackgroundWriter, Warnings
+from cluster.local.shown_log import PERIOD_S, REPEATS_MAX, BackgroundWriter, WarningEcho
 
 
 def line(level, event, **more):
@@ -16,13 +16,13 @@ def shown(warnings, output, now=0.0):
 
 def test_only_warnings_errors_and_tracebacks_are_shown():
     request, warning = line("info", "request", path='"level": "error"\nx'), line("warning", "disk_down")
-    assert shown(Warnings("a"), request * 2) == []
-    assert shown(Warnings("a"), request + warning + request) == [warning.decode().strip()]
-    assert shown(Warnings("a"), request + b"Traceback\n") == ["a: Traceback"]
+    assert shown(WarningEcho("a"), request * 2) == []
+    assert shown(WarningEcho("a"), request + warning + request) == [warning.decode().strip()]
+    assert shown(WarningEcho("a"), request + b"Traceback\n") == ["a: Traceback"]
 
 
 def test_a_repeated_event_is_limited_and_hides_no_other():
-    warnings, flood = Warnings("a"), line("warning", "overloaded") * 1000
+    warnings, flood = WarningEcho("a"), line("warning", "overloaded") * 1000
     *_, note, other = first = shown(warnings, flood + line("critical", "failed"))
     assert (len(first), "run/a.log" in note, "failed" in other) == (REPEATS_MAX + 2, True, True)
     assert shown(warnings, flood, PERIOD_S - 1) == []

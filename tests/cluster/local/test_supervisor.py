@@ -17,13 +17,13 @@ from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.local.supervisor import (
     PID_FILE,
     RUN_NAME,
-    End,
+    ExitStatus,
     Supervisor,
-    ask_to_end,
-    ask_to_start,
-    ask_to_stop,
     describe_exit,
-    locked,
+    hold_supervisor_lock,
+    request_removal,
+    request_start,
+    request_stop,
     role_command,
 )
 from cluster.process import read_pid, write_pid
@@ -43,34 +43,34 @@ from tests.polling import until
         (OSError(11, "Try again"), "could not be started ([Errno 11] Try again)"),
     ],
 )
-def test_each_end_of_a_process_has_a_description(end: End, text: str) -> None:
+def test_each_end_of_a_process_has_a_description(end: ExitStatus, text: str) -> None:
     assert describe_exit(end) == text
 
 
 def test_one_supervisor_at_a_time_has_the_folder(tmp_path: Path) -> None:
     run = tmp_path / "run"
     (tmp_path / ENDPOINTS_FILE).write_text("of one that was killed")
-    with locked(run):
+    with hold_supervisor_lock(run):
         assert not (tmp_path / ENDPOINTS_FILE).exists()
         assert read_pid(run / PID_FILE) == os.getpid()
         (tmp_path / ENDPOINTS_FILE).write_text("ours")
-        with pytest.raises(Refused, match=f"process {os.getpid()}") as raised, locked(run):
+        with pytest.raises(Refused, match=f"process {os.getpid()}") as raised, hold_supervisor_lock(run):
             pass
         assert raised.value.code == "AlreadyRunning"
         assert (tmp_path / ENDPOINTS_FILE).exists()
         assert read_pid(run / PID_FILE) == os.getpid()
     assert not (run / PID_FILE).exists()
     assert run.stat().st_mode & 0o777 == 0o700
-    with locked(run):
+    with hold_supervisor_lock(run):
         pass
 
 
 def test_a_start_request_does_not_kill_a_supervisor_that_has_no_children_yet(tmp_path: Path) -> None:
     run = tmp_path / "run"
     before = signal.getsignal(signal.SIGUSR1)
-    with locked(run):
+    with hold_supervisor_lock(run):
         assert signal.getsignal(signal.SIGUSR1) is signal.SIG_IGN
-        assert ask_to_start(run, "meta-1")
+        assert request_start(run, "meta-1")
     assert signal.getsignal(signal.SIGUSR1) is before
 
 
@@ -78,8 +78,8 @@ def test_a_start_request_does_not_kill_a_supervisor_that_has_no_children_yet(tmp
 async def test_a_start_request_before_the_start_of_all_roles_is_dropped(tmp_path: Path) -> None:
     made = supervisor(tmp_path, Messages())
     run = tmp_path / "run"
-    with locked(run):
-        ask_to_start(run, "chunk-1")
+    with hold_supervisor_lock(run):
+        request_start(run, "chunk-1")
         assert list(run.glob("*.start"))
         async with made.running():
             assert not list(run.glob("*.start"))
@@ -118,7 +118,7 @@ async def test_a_killed_process_is_restarted_with_backoff(tmp_path: Path) -> Non
             "meta-1 was killed by SIGKILL; restarting it in 0.0 s",
         ]
         assert made.children[0].restarts >= 2
-        assert made.given_up == frozenset()
+        assert made.stopped_names == frozenset()
 
 
 @pytest.mark.probe
@@ -151,7 +151,7 @@ async def test_some_exit_codes_are_reported_and_not_followed_by_a_restart(tmp_pa
         text = await messages.next()
         assert text.startswith(f"chunk-1 exited with code {code}")
         assert "is not restarted: the disk is gone; see " in text
-        assert made.given_up == {"chunk-1"}
+        assert made.stopped_names == {"chunk-1"}
         assert made.children[1].given_up == code
     assert made.children[1].restarts == 0
 
@@ -163,12 +163,12 @@ async def test_a_process_that_stays_down_is_started_on_request(tmp_path: Path, f
     script = "echo life >> lives; test $(wc -l < lives) != 1 || exit 78; echo up > second; exec sleep 600"
     made = supervisor(tmp_path, messages, folder, chunk=shell(script))
     run = tmp_path / RUN_NAME  # independent of the folder of the roles' files
-    assert not ask_to_start(run, "chunk-1")  # no supervisor runs
-    with locked(run):
+    assert not request_start(run, "chunk-1")  # no supervisor runs
+    with hold_supervisor_lock(run):
         async with made.running():
             assert "is not restarted" in await messages.next()
-            assert ask_to_start(run, "chunk-1")
-            await until(lambda: (tmp_path / "second").exists() and not made.given_up)
+            assert request_start(run, "chunk-1")
+            await until(lambda: (tmp_path / "second").exists() and not made.stopped_names)
             assert not list(run.glob("*.start"))
 
 
@@ -180,18 +180,18 @@ async def test_a_start_request_is_fulfilled_once_the_process_is_ready(tmp_path: 
     messages = Messages()
     made = supervisor(tmp_path, messages, chunk=shell(script))
     child, run = made.children[1], tmp_path / "run"
-    with locked(run):
+    with hold_supervisor_lock(run):
         async with made.running():
             with trio.fail_after(60):
                 await until(lambda: child.process is not None)
-                ask_to_start(run, "chunk-1")
-                await child.wanted.wait()
+                request_start(run, "chunk-1")
+                await child.start_requested.wait()
             await trio.to_thread.run_sync((tmp_path / "serve").write_text, "x\n")
             await until(lambda: child.was_ready)
             await trio.to_thread.run_sync((tmp_path / "end").write_text, "x\n")
             assert "exited with code 78 (CONFIG) and is not restarted" in await messages.next()
-            assert not child.wanted.is_set()
-            assert made.given_up == {"chunk-1"}
+            assert not child.start_requested.is_set()
+            assert made.stopped_names == {"chunk-1"}
     assert (tmp_path / "lives").read_text() == "life\n"
 
 
@@ -302,24 +302,24 @@ async def test_closed_terminal_and_full_disk_do_not_end_the_supervisor(tmp_path:
 
 @pytest.mark.probe
 async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Supervisor, "_command", lambda *_: SLEEP)
+    monkeypatch.setattr(Supervisor, "_command_line", lambda *_: SLEEP)
     messages = Messages()
     made, run = supervisor(tmp_path, messages), tmp_path / "run"
     known = config(tmp_path)
     added = msgspec.structs.replace(known.chunkd[0], name="chunk-2")
     (tmp_path / FILE_NAME).write_text(dump(msgspec.structs.replace(known, chunkd=(*known.chunkd, added))))
-    with locked(run), trio.fail_after(60):
+    with hold_supervisor_lock(run), trio.fail_after(60):
         async with made.running():
-            ask_to_start(run, "chunk-9")
+            request_start(run, "chunk-9")
             assert "chunk-9 is not started: no node is called" in await messages.next()
-            ask_to_start(run, "chunk-2")
+            request_start(run, "chunk-2")
             await until(lambda: read_pid(run / "chunk-2.pid") is not None)
             for name in ("api-1", "chunk-9", "chunk-2"):
-                ask_to_end(run, name)
+                request_removal(run, name)
             assert await messages.next() == "chunk-2 was stopped and removed, as requested"
             assert read_pid(run / "chunk-2.pid") is None
             assert [child.name for child in made.children] == ["meta-1", "chunk-1", "api-1", "steward-1"]
-            ask_to_end(run, "meta-1")
+            request_removal(run, "meta-1")
             assert await messages.next() == "meta-1 was stopped and removed, as requested"
             assert [child.name for child in made.children] == ["chunk-1", "api-1", "steward-1"]
 
@@ -328,23 +328,23 @@ async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch:
 async def test_a_node_stays_stopped_on_request_until_it_is_started(tmp_path: Path) -> None:
     messages, run = Messages(), tmp_path / "run"
     made = supervisor(tmp_path, messages, meta=shell("echo 1 > /dev/fd/$TRILITH_READY_FD; exec sleep 600"))
-    assert not ask_to_stop(run, "meta-1")  # no supervisor runs
+    assert not request_stop(run, "meta-1")  # no supervisor runs
     run.mkdir()
     (run / "meta-1.stopped").touch()  # of an earlier supervisor
-    with locked(run), trio.fail_after(60):
+    with hold_supervisor_lock(run), trio.fail_after(60):
         async with made.running():
             for _ in range(2):
                 await until((run / "meta-1.ready").exists)
                 assert not (run / "meta-1.stopped").exists()
-                assert ask_to_stop(run, "meta-1")
+                assert request_stop(run, "meta-1")
                 assert await messages.next() == "meta-1 is stopped, as requested"
                 assert (run / "meta-1.stopped").exists()
                 assert not (run / "meta-1.ready").exists()
                 assert read_pid(run / "meta-1.pid") is None
-                assert made.given_up == {"meta-1"}
-                ask_to_start(run, "meta-1")
+                assert made.stopped_names == {"meta-1"}
+                request_start(run, "meta-1")
             await until((run / "meta-1.ready").exists)
-            ask_to_stop(run, "meta-1")  # ends with the others, although it waits
+            request_stop(run, "meta-1")  # ends with the others, although it waits
     assert [child.restarts for child in made.children] == [0, 0, 0, 0]
 
 
@@ -355,15 +355,15 @@ async def test_a_node_that_is_ending_can_be_ended_and_started_again(
     os.mkfifo(tmp_path / "started")
     os.mkfifo(tmp_path / "end")
     slow = shell("trap 'read x < end; exit 0' TERM; echo up > started; while :; do sleep 0.01; done")
-    monkeypatch.setattr(Supervisor, "_command", lambda *_: SLEEP)
+    monkeypatch.setattr(Supervisor, "_command_line", lambda *_: SLEEP)
     messages = Messages()
     made, run = supervisor(tmp_path, messages, chunk=slow), tmp_path / "run"
     child = made.children[1]
     (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
-    with locked(run), trio.fail_after(60):
+    with hold_supervisor_lock(run), trio.fail_after(60):
         async with made.running():
             await trio.to_thread.run_sync(read_lines, tmp_path / "started", 1)
-            for ask in (ask_to_end, ask_to_end, ask_to_start, ask_to_end, ask_to_start):
+            for ask in (request_removal, request_removal, request_start, request_removal, request_start):
                 ask(run, "chunk-1")
                 await until(lambda: not [*run.glob("*.start"), *run.glob("*.end")])
             assert child in made.children
@@ -381,7 +381,7 @@ async def test_no_request_ends_the_supervisor(tmp_path: Path, monkeypatch: pytes
     for folder in ("a.end", "b.start", "chunk-1.pid"):
         (run / folder).mkdir(parents=True)
     file = tmp_path / FILE_NAME
-    with locked(run), trio.fail_after(60):
+    with hold_supervisor_lock(run), trio.fail_after(60):
         async with made.running():
             reported = {await messages.next() for _ in range(4)}
             assert {text.partition(":")[0] for text in reported} == {
@@ -391,12 +391,12 @@ async def test_no_request_ends_the_supervisor(tmp_path: Path, monkeypatch: pytes
             }
             for text in ('format = 1\n[[chunkd]]\nname = "chu', "format = 1\nchunkd = 3"):
                 file.write_text(text)
-                ask_to_start(run, "chunk-2")
+                request_start(run, "chunk-2")
                 while "chunk-2 is not started" not in await messages.next():
                     pass
             file.unlink()
             file.mkdir()
-            ask_to_start(run, "c\udcff")
+            request_start(run, "c\udcff")
             while "Is a directory" not in await messages.next():
                 pass
             assert all(child.process is not None and child.process.poll() is None for child in made.children)

@@ -11,16 +11,16 @@ from msgspec.structs import replace
 
 from cluster.config import TcpAddress
 from cluster.errors import Refused, TrilithError
-from cluster.identity import make_ca, make_node_certificate, tls_identity
+from cluster.identity import load_tls_identity, make_ca, make_node_certificate
 from cluster.limits import Limits, Timings
 from cluster.node_keys import peer_check
-from cluster.node_keys.peer_check import FILE_NAME, PeerCheck, peer_check_of, stored_key
-from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, Sponsor, with_keys, without_hosts
+from cluster.node_keys.peer_check import FILE_NAME, PeerCheck, peer_check_of, read_node_key
+from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, RegistrySigner, with_hosts_revoked, with_keys_added
 from cluster.rpc import catch_up, client
 from cluster.rpc.handshake import connect
 from cluster.rpc.server import Channel, serve
 from tests.cluster.rpc.service import ECHO, RecordingService
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 CLUSTER = "cluster-1"
 
@@ -38,9 +38,9 @@ class Node:
         make_ca(root / "ca", CLUSTER)
         self.folder, self.host, self.name = shutil.copytree(root / "ca", root / host), host, name
         make_node_certificate(self.folder, name, role)
-        self.me = tls_identity(self.folder, CLUSTER, name)
-        self.key = stored_key(self.folder, name)
-        self.sponsor = Sponsor((self.folder / f"{name}.key").read_bytes())
+        self.me = load_tls_identity(self.folder, CLUSTER, name)
+        self.key = read_node_key(self.folder, name)
+        self.sponsor = RegistrySigner((self.folder / f"{name}.key").read_bytes())
         self.check = peer_check_of(self.me)
 
     @asynccontextmanager
@@ -57,7 +57,7 @@ class Node:
     async def calls(self, server):
         """The error code of a call on a new connection; empty if it is served."""
         try:
-            (await connect(server.address, "test", "mux", server.name, self.me, PATIENCE_S)).close()
+            (await connect(server.address, "test", "mux", server.name, self.me, TIMEOUT_S)).close()
         except TrilithError as error:
             return error.code
         before = len(server.service.peers)
@@ -72,18 +72,18 @@ class Node:
         channel = Channel(server.address, server.name, "test", self.me, Limits(), Timings())
         server.nursery.start_soon(channel.run)
         await channel.wait_connected()
-        assert await channel.call(ECHO, b"hello", deadline=trio.current_time() + PATIENCE_S) == b"hello"
+        assert await channel.call(ECHO, b"hello", deadline=trio.current_time() + TIMEOUT_S) == b"hello"
         return channel
 
 
 def added(registry, sponsor, *nodes):
     for node in nodes:
-        registry = with_keys(registry, node.host, [node.key], sponsor.sponsor)
-    return sponsor.sponsor.next_revision(registry)
+        registry = with_keys_added(registry, node.host, [node.key], sponsor.sponsor)
+    return sponsor.sponsor.sign_next_revision(registry)
 
 
 def removed(registry, sponsor, node):
-    return sponsor.sponsor.next_revision(without_hosts(registry, [node.host], []))
+    return sponsor.sponsor.sign_next_revision(with_hosts_revoked(registry, [node.host], []))
 
 
 async def three_hosts(root):
@@ -106,7 +106,7 @@ async def test_s31_a_certificate_of_the_ca_does_not_count_without_a_registered_k
         assert minted.check.current().revision == 0
 
 
-async def test_s31_a_withdrawn_key_loses_its_open_connections_in_both_directions(tmp_path):
+async def test_s31_a_revoked_key_loses_its_open_connections_in_both_directions(tmp_path):
     registry, api, daemon, member = await three_hosts(tmp_path)
     async with daemon.serving(), member.serving():
         kept = await api.channel_to(daemon)
@@ -141,7 +141,7 @@ async def test_a_host_that_was_down_catches_up_from_a_host_that_it_never_knew(tm
 
 
 @pytest.mark.exhaustive
-async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_registry(tmp_path):
+async def test_s31_a_revoked_host_cannot_sponsor_keys_or_offer_a_registry(tmp_path):
     registry, api, daemon, member = await three_hosts(tmp_path)
     present = removed(registry, api, member)
     await daemon.check.adopt(present)
@@ -151,8 +151,8 @@ async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_registry(tmp_
     async with daemon.serving():
         for offered in (
             own,
-            minted.sponsor.next_revision(own),
-            minted.sponsor.next_revision(replace(own, revision=200, entries=(*own.entries[:-1], claimed))),
+            minted.sponsor.sign_next_revision(own),
+            minted.sponsor.sign_next_revision(replace(own, revision=200, entries=(*own.entries[:-1], claimed))),
             replace(own, revision=300, sponsor=api.key.public),
         ):
             for node in (member, minted):
@@ -162,7 +162,7 @@ async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_registry(tmp_
     assert daemon.service.peers == []
 
 
-async def test_s31_a_host_that_missed_a_withdrawal_does_not_pass_the_withdrawn_hosts_register_on(tmp_path):
+async def test_s31_a_host_that_missed_a_revocation_does_not_pass_the_revoked_hosts_register_on(tmp_path):
     registry, api, daemon, member = await three_hosts(tmp_path)
     present = removed(registry, api, member)
     await daemon.check.adopt(present)
@@ -180,13 +180,13 @@ async def test_s31_a_host_that_missed_a_withdrawal_does_not_pass_the_withdrawn_h
 async def test_a_forged_registry_is_replaced_also_if_its_file_was_read_while_it_was_stored(tmp_path, monkeypatch):
     registry, api, _, member = await three_hosts(tmp_path)
     forged, present = added(replace(registry, revision=100), member), removed(registry, api, member)
-    store = api.check._store
+    store = api.check._write_file
 
     def store_and_read(*registers):
         store(*registers)
         trio.from_thread.run_sync(api.check.current)  # as a new connection does
 
-    monkeypatch.setattr(api.check, "_store", store_and_read)
+    monkeypatch.setattr(api.check, "_write_file", store_and_read)
     await api.check.adopt(forged)
     await PeerCheck(api.folder, CLUSTER).adopt(present, forged=forged)
     assert api.check.current() == present
@@ -200,7 +200,7 @@ async def test_nobody_takes_a_registry_that_a_chunk_daemon_has_signed(tmp_path):
     assert api.check.current() == registry
 
 
-async def test_a_registry_that_is_not_enforced_refuses_only_withdrawn_keys(tmp_path):
+async def test_a_registry_that_is_not_enforced_refuses_only_revoked_keys(tmp_path):
     api, gone, unknown = (Node(tmp_path, host, f"api-{host}") for host in "abc")
     await api.check.adopt(removed(added(Registry(CLUSTER), api, api, gone), api, gone))
     async with api.serving():
@@ -211,11 +211,11 @@ async def test_processes_of_one_folder_accept_each_other_before_their_keys_are_r
     _, api, _, _ = await three_hosts(tmp_path)
     make_node_certificate(api.folder, "chunk-7", "chunkd")
     async with api.serving():
-        me = tls_identity(api.folder, CLUSTER, "chunk-7")
-        (await connect(api.address, "test", "mux", api.name, me, PATIENCE_S)).close()
+        me = load_tls_identity(api.folder, CLUSTER, "chunk-7")
+        (await connect(api.address, "test", "mux", api.name, me, TIMEOUT_S)).close()
         (api.folder / "chunk-7.key").rename(tmp_path / "moved.key")
         with pytest.raises(Refused, match="chunk-7 is not registered"):
-            await connect(api.address, "test", "mux", api.name, me, PATIENCE_S)
+            await connect(api.address, "test", "mux", api.name, me, TIMEOUT_S)
 
 
 async def test_a_corrupt_file_admits_nobody_and_that_of_another_cluster_is_ignored(tmp_path):
@@ -234,7 +234,7 @@ async def four_hosts(root):
     registry = Registry(CLUSTER, enforced=True)
     for node in nodes:
         recipient = NodeKey(f"api-{node.host}", RECIPIENT, node.host.encode())
-        registry = with_keys(registry, node.host, [recipient], nodes[0].sponsor)
+        registry = with_keys_added(registry, node.host, [recipient], nodes[0].sponsor)
     registry = added(registry, nodes[0], *nodes)
     for node in nodes:
         await node.check.adopt(registry)
@@ -243,12 +243,12 @@ async def four_hosts(root):
 
 async def test_a_starting_process_learns_of_a_removal_before_it_serves(tmp_path, monkeypatch):
     monkeypatch.setattr(catch_up, "MEMBER", "test")
-    monkeypatch.setattr(catch_up, "CATCH_UP_S", PATIENCE_S)
+    monkeypatch.setattr(catch_up, "CATCH_UP_S", TIMEOUT_S)
     registry, staying, gone, returning, _ = await four_hosts(tmp_path)
     await staying.check.adopt(removed(registry, staying, gone))
     async with staying.serving(), gone.serving():
         members = [SimpleNamespace(name=one.name, dial=str(one.address)) for one in (gone, staying)]
-        await catch_up.catch_up(SimpleNamespace(member=members, base=""), returning.me)
+        await catch_up.catch_up_key_registry(SimpleNamespace(member=members, base=""), returning.me)
     async with returning.serving():
         assert await gone.calls(returning) == "LockedOut"
         assert await staying.calls(returning) == ""
@@ -259,7 +259,7 @@ async def test_a_host_that_reaches_no_member_waits_for_a_third_host(tmp_path, wa
     registry, third, doubted, member, daemon = await four_hosts(tmp_path)
     if was_removed:
         await third.check.adopt(removed(registry, third, doubted))
-    assert all(one.check.begin_doubt(3) for one in (member, daemon))
+    assert all(one.check.mark_possibly_stale(3) for one in (member, daemon))
     async with daemon.serving(), member.serving():
         assert await doubted.calls(daemon) == "NotConnected"
         assert await third.calls(member) == ""  # two members are a quorum

@@ -4,11 +4,19 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.errors import Refused
-from cluster.identity import make_key
+from cluster.identity import make_key_pair
 from cluster.node_keys import registry as module
-from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, Sponsor, with_keys, with_keys_in_use, without_hosts
+from cluster.node_keys.registry import (
+    RECIPIENT,
+    NodeKey,
+    Registry,
+    RegistrySigner,
+    with_hosts_revoked,
+    with_keys_added,
+    with_keys_in_use,
+)
 
-SPONSOR = Sponsor(make_key()[0])
+SPONSOR = RegistrySigner(make_key_pair()[0])
 DISK, API, OWN = NodeKey("chunk-1", "chunkd", b"d"), NodeKey("api-1", "api", b"a"), NodeKey("api-1", RECIPIENT, b"r")
 RENEWED = NodeKey("chunk-1", "chunkd", b"e")
 
@@ -21,19 +29,19 @@ def hosts(registry):
     return {entry.key: entry.host for entry in registry.active}
 
 
-FIRST = committed(with_keys(Registry("c", enforced=True), "h1", [DISK, API, OWN], SPONSOR))
+FIRST = committed(with_keys_added(Registry("c", enforced=True), "h1", [DISK, API, OWN], SPONSOR))
 
 
 @pytest.mark.parametrize("host", ["h1", ""])
-def test_a_former_key_counts_until_its_host_uses_the_renewed_one(host):
-    both = committed(with_keys(FIRST, host, [RENEWED], SPONSOR))
+def test_a_previous_key_counts_until_its_host_uses_the_renewed_one(host):
+    both = committed(with_keys_added(FIRST, host, [RENEWED], SPONSOR))
     assert with_keys_in_use(both, "h1", [DISK, API, OWN], SPONSOR) == both
     after = with_keys_in_use(both, "h1", [RENEWED, API, OWN], SPONSOR)
     assert hosts(after) == {RENEWED: "h1", API: "h1", OWN: "h1"}
     assert with_keys_in_use(after, "h1", [DISK, API, OWN], SPONSOR) == after
 
 
-def test_a_host_does_not_withdraw_the_key_that_another_host_has_for_the_same_name():
+def test_a_host_does_not_revoke_the_key_that_another_host_has_for_the_same_name():
     assert hosts(with_keys_in_use(FIRST, "h2", [RENEWED], SPONSOR)) == hosts(FIRST) | {RENEWED: "h2"}
 
 
@@ -42,33 +50,35 @@ def test_all_keys_of_a_host_follow_its_new_address():
 
 
 @pytest.mark.parametrize(("addresses", "disks"), [(["h1"], []), ([], ["chunk-1"])])
-def test_a_host_is_withdrawn_by_its_address_or_by_a_disk(addresses, disks):
-    after = without_hosts(FIRST, addresses, disks)
+def test_a_host_is_revoked_by_its_address_or_by_a_disk(addresses, disks):
+    after = with_hosts_revoked(FIRST, addresses, disks)
     assert after.active == []
     assert not after.admits(replace(API, name="api-2"))
-    assert with_keys(after, "h1", [API, replace(API, name="api-2")], SPONSOR) == after
+    assert with_keys_added(after, "h1", [API, replace(API, name="api-2")], SPONSOR) == after
 
 
-def test_a_repeated_withdrawal_spares_a_successor_with_the_same_address():
+def test_a_repeated_revocation_spares_a_successor_with_the_same_address():
     successor = NodeKey("chunk-4", "chunkd", b"s")
-    after = with_keys(without_hosts(FIRST, ["h1"], ["chunk-1"]), "h1", [successor], SPONSOR)
-    assert hosts(without_hosts(after, ["h1"], ["chunk-1"])) == {successor: "h1"}
+    after = with_keys_added(with_hosts_revoked(FIRST, ["h1"], ["chunk-1"]), "h1", [successor], SPONSOR)
+    assert hosts(with_hosts_revoked(after, ["h1"], ["chunk-1"])) == {successor: "h1"}
 
 
-def test_a_full_register_drops_withdrawn_keys_before_it_refuses(monkeypatch):
+def test_a_full_register_drops_revoked_keys_before_it_refuses(monkeypatch):
     monkeypatch.setattr(module, "NODE_KEYS_MAX", 3)
     with pytest.raises(Refused, match="at most 3 keys"):
-        with_keys(FIRST, "h2", [RENEWED], SPONSOR)
-    after = with_keys(without_hosts(FIRST, ["h1"], []), "h2", [RENEWED], SPONSOR)
+        with_keys_added(FIRST, "h2", [RENEWED], SPONSOR)
+    after = with_keys_added(with_hosts_revoked(FIRST, ["h1"], []), "h2", [RENEWED], SPONSOR)
     assert [entry.key for entry in after.entries] == [API, OWN, RENEWED]
     assert not after.admits(DISK)
 
 
-def test_a_member_that_has_moved_with_a_new_key_is_not_withdrawn_with_its_former_host():
+def test_a_member_that_has_moved_with_a_new_key_is_not_revoked_with_its_previous_host():
     old, new = NodeKey("meta-1", "metaraft", b"m"), NodeKey("meta-1", "metaraft", b"n")
-    api = NodeKey("api-2", "api", SPONSOR.entry(FIRST, old, "").sponsor)
-    before = committed(with_keys(with_keys(FIRST, "h1", [old], Sponsor(make_key()[0])), "h2", [api], SPONSOR))
-    certified = committed(with_keys(before, "h1", [new], SPONSOR))  # on h2, while the member still runs on h1
+    api = NodeKey("api-2", "api", SPONSOR.sign_entry(FIRST, old, "").sponsor)
+    before = committed(
+        with_keys_added(with_keys_added(FIRST, "h1", [old], RegistrySigner(make_key_pair()[0])), "h2", [api], SPONSOR)
+    )
+    certified = committed(with_keys_added(before, "h1", [new], SPONSOR))  # on h2, while the member still runs on h1
     moved = with_keys_in_use(certified, "h2", [new, api], SPONSOR)
-    assert hosts(without_hosts(moved, ["h1"], [])) == {api: "h2", new: "h2"}
+    assert hosts(with_hosts_revoked(moved, ["h1"], [])) == {api: "h2", new: "h2"}
     assert with_keys_in_use(before, "h2", [old, api], SPONSOR) == before  # a copied key stays that of both

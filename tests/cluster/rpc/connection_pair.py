@@ -11,7 +11,7 @@ from typing import Literal
 import trio
 
 from cluster.config import Address, TcpAddress, UnixAddress
-from cluster.identity import NodeIdentity, make_ca, make_node_certificate, tls_identity
+from cluster.identity import NodeIdentity, load_tls_identity, make_ca, make_node_certificate
 from cluster.limits import Limits, Timings
 from cluster.rpc.server import Channel, Service, TransferPool, serve
 from cluster.rpc.streams import Connection
@@ -42,7 +42,7 @@ def identity(name: str, transport: Transport, cluster_id: str = CLUSTER) -> Node
         return NodeIdentity(cluster_id, name)
     folder = Path(tls_folder().name)
     make_node_certificate(folder, name)
-    return tls_identity(folder, cluster_id, name)
+    return load_tls_identity(folder, cluster_id, name)
 
 
 def where(folder: Path, transport: Transport) -> Address:

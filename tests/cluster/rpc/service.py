@@ -19,7 +19,7 @@ class RecordingService:
         self.hanging = 0
         self.replies: list[Reply] = []
         self.notes: list[bytes] = []
-        self.note_came = trio.Event()
+        self.record_came = trio.Event()
         self.peers: list[tuple[str, bool]] = []
         self.service = Service(
             "test",
@@ -74,7 +74,7 @@ class RecordingService:
 
     def note(self, request: Request) -> None:
         self.notes.append(request.body)
-        self.note_came.set()
+        self.record_came.set()
 
 
 def soon(seconds: float = 10.0) -> float:

@@ -54,7 +54,7 @@ def bytes_of(frame: Frame) -> bytes:
 
 
 def held(parser: FrameParser) -> int:
-    return len(parser._held)
+    return len(parser._partial)
 
 
 @given(sent=st.lists(frames, max_size=8), cuts=st.lists(st.integers(0, 8000), max_size=20))

@@ -59,7 +59,7 @@ async def abuse(pair: Pair, rng: Random, mode: Mode | None) -> None:
             if rng.random() < 0.3:
                 await trio.lowlevel.checkpoint()
     except trio.BrokenResourceError:
-        assert not connection.idle()  # the server closed the connection
+        assert not connection.is_idle()  # the server closed the connection
     finally:
         connection.close()
 

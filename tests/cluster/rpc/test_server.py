@@ -25,7 +25,7 @@ from tests.cluster.rpc.service import (
     soon,
 )
 from tests.descriptors import watch_descriptors
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 TRANSPORTS: list[Transport] = ["unix", "tls"]
 
@@ -69,19 +69,19 @@ async def test_responses_may_come_in_another_order_and_from_outside_the_read_loo
                 nursery.start_soon(call_once, body)
             await until(lambda: len(world.replies) == 3)
             for number, reply in reversed(list(enumerate(world.replies))):
-                assert reply.wanted
+                assert reply.is_awaited
                 reply.ok(str(number).encode())
-                assert not reply.wanted
+                assert not reply.is_awaited
     assert sorted(responses) == [b"0", b"1", b"2"]
 
 
 async def test_a_channel_reconnects_to_a_new_address() -> None:
     async with running(RecordingService().service) as first, running(RecordingService().service) as second:
         channel = await first.channel()
-        channel.redial(first.address)  # no change
+        channel.change_address(first.address)  # no change
         await trio.testing.wait_all_tasks_blocked()
         assert channel.connected
-        channel.redial(second.address)
+        channel.change_address(second.address)
         await until(lambda: not channel.connected)
         first.server_scope.cancel()
         await until(lambda: channel.connected)
@@ -154,7 +154,7 @@ async def test_a_call_without_a_response_is_unknown_at_its_deadline(method: int,
             await channel.call(method, b"", deadline=began + 3)
         assert caught.value.code == "DeadlineExceeded"
         assert trio.current_time() - began == pytest.approx(3, abs=0.01)
-        await until(lambda: world.hanging == 0 and not any(reply.wanted for reply in world.replies))
+        await until(lambda: world.hanging == 0 and not any(reply.is_awaited for reply in world.replies))
         assert await channel.call(ECHO, b"on", deadline=soon()) == b"on"
 
 
@@ -219,7 +219,7 @@ async def test_a_channel_connects_again_when_the_server_is_back() -> None:
             assert channel._session is not None
             channel._session._connection.close()
             await until(lambda: not channel.connected)
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TIMEOUT_S):
                 await channel.wait_connected()
             assert await channel.call(ECHO, b"back", deadline=soon()) == b"back"
 
@@ -259,7 +259,7 @@ async def test_a_cancel_at_any_point_leaves_channel_and_server_usable(transport:
                 nursery.cancel_scope.cancel()
             assert calls_waiting(channel) == 0
             assert await channel.call(ECHO, str(point).encode(), deadline=soon()) == str(point).encode()
-            await until(lambda: world.hanging == 0 and not any(reply.wanted for reply in world.replies))
+            await until(lambda: world.hanging == 0 and not any(reply.is_awaited for reply in world.replies))
         assert channel.connected
         assert world.peers == [("client", True)]
 
@@ -290,7 +290,7 @@ async def test_a_response_after_the_connection_was_lost_is_dropped() -> None:
             await until(lambda: len(world.replies) == 1)
             pair.server_scope.cancel()
         world.replies[0].ok(b"to nobody")
-        assert not world.replies[0].wanted
+        assert not world.replies[0].is_awaited
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)

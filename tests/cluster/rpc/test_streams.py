@@ -12,7 +12,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.rpc.streams import TlsConnection, TlsRecords
+from cluster.rpc.streams import TlsConnection, TlsRecordTracker
 from tests.cluster.rpc.connection_pair import identity
 from tests.seeded import random_bytes
 
@@ -21,7 +21,7 @@ from tests.seeded import random_bytes
 async def test_ends_of_records_are_found_however_the_stream_is_split(sizes: list[int], pieces: list[int]) -> None:
     stream = b"".join(b"\x17\x03\x03" + size.to_bytes(2) + bytes(size) for size in sizes)
     ends = {sum(sizes[:count]) + 5 * count for count in range(len(sizes) + 1)}
-    records, place = TlsRecords(), 0
+    records, place = TlsRecordTracker(), 0
     for piece in (*pieces, len(stream)):
         data = memoryview(stream)[place : place + piece]
         place += len(data)
@@ -102,18 +102,18 @@ async def test_a_damaged_record_is_reported_after_the_bytes_before_it() -> None:
         data[-1] ^= 1
         inject(far, data)
         view = memoryview(bytearray(100))
-        assert view[: await near.receive_next(view)] == b"sound"
+        assert view[: await near.wait_and_receive_into(view)] == b"sound"
         assert near.receive_nowait(view) == 0
-        assert not near.idle()
+        assert not near.is_idle()
         with pytest.raises(trio.BrokenResourceError, match=r"bad record mac|record layer failure"):  # OpenSSL varies
-            await near.receive_next(view)
+            await near.wait_and_receive_into(view)
 
 
 async def test_a_reader_that_gathers_packets_sees_the_progress_of_a_slow_link() -> None:
     async with connected_pair() as (near, far):
         view = memoryview(bytearray(4 * 1024 * 1024))
         await far.send_all(b"a little")
-        assert view[: await near.receive_announced(view)] == b"a little"
+        assert view[: await near.receive_expected_into(view)] == b"a little"
         assert near.socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 1
 
 
@@ -128,15 +128,15 @@ async def test_silence_is_a_fault_only_within_a_record(size, begun, autojump_clo
             await near.receive_into(memoryview(bytearray(100)))
 
 
-async def test_the_rest_of_a_record_and_the_end_are_received_without_further_arrivals():
+async def test_the_rest_of_a_record_and_the_end_are_received_without_additional_arrivals():
     async with connected_pair() as (near, far):
         await far.send_all(b"abcdef")
         assert await near.receive_some(2) == b"ab"
-        assert not near.idle()
+        assert not near.is_idle()
         assert await near.receive_some(4) == b"cdef"
-        assert near.idle()
+        assert near.is_idle()
         await far.send_all(b"last")
-        await far.send_end()
+        await far.send_eof()
         assert [await near.receive_some(100) for _ in range(3)] == [b"last", b"", b""]
 
 
@@ -156,8 +156,8 @@ async def test_a_buffer_may_change_once_a_full_socket_has_taken_its_bytes():
 async def test_a_closed_connection_is_broken_for_each_call():
     async with connected_pair() as (near, _):
         near.close()
-        assert not near.idle()
-        for call in (near.receive, near.send_end, lambda: near.send_all(b"x")):
+        assert not near.is_idle()
+        for call in (near.receive, near.send_eof, lambda: near.send_all(b"x")):
             with pytest.raises(trio.BrokenResourceError):
                 await call()
 

@@ -82,10 +82,10 @@ async def test_a_busy_process_may_need_longer_than_connect_s_to_open_a_transfer(
 async def test_a_connection_that_stays_unused_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running(Disk().service) as pair, pair.pool() as pool:
         await put(pool, b"data")
-        monkeypatch.setattr("cluster.rpc.transfer.UNUSED_S", 3600)
+        monkeypatch.setattr("cluster.rpc.transfer.IDLE_CONNECTION_S", 3600)
         pool.close_unused()
         assert idle(pool) == 1
-        monkeypatch.setattr("cluster.rpc.transfer.UNUSED_S", 0)
+        monkeypatch.setattr("cluster.rpc.transfer.IDLE_CONNECTION_S", 0)
         pool.close_unused()
         assert idle(pool) == 0
         assert await get(pool) == b"data"

@@ -10,7 +10,7 @@ from cluster.errors import Corrupt
 from cluster.rpc import handshake
 from cluster.rpc.server import Request
 from cluster.rpc.trace_context import SAMPLED
-from cluster.tracing.spans import RATIO_VARIABLE, VARIABLES, open_exporter, traced
+from cluster.tracing.spans import RATIO_VARIABLE, VARIABLES, open_exporter, with_tracing
 from tests.cluster.rpc.connection_pair import running
 from tests.cluster.rpc.service import ECHO, FAIL, INLINE, RecordingService, soon
 from tests.cluster.tracing.collector import attributes, collecting
@@ -32,8 +32,8 @@ def collector(monkeypatch: pytest.MonkeyPatch):
 def export(collector, status: int = 200, code: str = "", traceparent: str = "") -> list:
     """The spans of one request."""
     exporter = open_exporter("api", "api-1")
-    span = exporter.begin(REQUEST, "GET", [(b"traceparent", traceparent.encode())])
-    exporter.end(span, REQUEST, "GetObject", status, code)
+    span = exporter.begin_request_span(REQUEST, "GET", [(b"traceparent", traceparent.encode())])
+    exporter.end_request_span(span, REQUEST, "GetObject", status, code)
     exporter._processor.shutdown()  # unlike `flush`, it waits on a busy machine too
     assert not SAMPLED
     return [span for _, span in collector.spans]
@@ -41,15 +41,15 @@ def export(collector, status: int = 200, code: str = "", traceparent: str = "") 
 
 async def test_each_call_of_a_sampled_request_has_a_span_in_its_trace(collector) -> None:
     exporter, service = open_exporter("chunkd", "chunk-1"), RecordingService().service
-    root = exporter.begin(REQUEST, "GET", [(b"traceparent", f"00-{TRACE}-{PARENT}-01".encode())])
-    async with running(traced(service, exporter)) as pair:
+    root = exporter.begin_request_span(REQUEST, "GET", [(b"traceparent", f"00-{TRACE}-{PARENT}-01".encode())])
+    async with running(with_tracing(service, exporter)) as pair:
         channel = await pair.channel()
         for method in (ECHO, INLINE):
             for trace_id in (REQUEST, OTHER, ""):
                 assert await channel.call(method, b"x", deadline=soon(), trace_id=trace_id) == b"x"
         with pytest.raises(Corrupt) as failed:
             await channel.call(FAIL, b"", deadline=soon(), trace_id=REQUEST)
-    exporter.end(root, REQUEST, "", 200, "")
+    exporter.end_request_span(root, REQUEST, "", 200, "")
     exporter._processor.shutdown()
     *parts, _ = [span for _, span in collector.spans]
     assert [span.name for span in parts] == [f"{service.name} {method}" for method in (ECHO, INLINE, FAIL)]
@@ -131,4 +131,4 @@ def test_a_process_runs_without_traces(
     captured = capsys.readouterr()
     assert reason in captured.err + captured.out if reason else "not_traced" not in captured.err + captured.out
     service = RecordingService().service
-    assert traced(service, None) is service
+    assert with_tracing(service, None) is service

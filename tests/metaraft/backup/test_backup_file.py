@@ -11,7 +11,14 @@ import pytest
 
 from cluster.errors import Corrupt, Refused
 from metaraft.backup import backup_file
-from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, decode_footer, encode_footer, read_manifest, verify
+from metaraft.backup.backup_file import (
+    FOOTER_BYTES,
+    Manifest,
+    decode_footer,
+    encode_footer,
+    read_manifest,
+    verify_backup_file,
+)
 from metaraft.protocol.iam.commands import AddUser
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.rows.schema import SCHEMA
@@ -30,10 +37,10 @@ def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_the_manifest_describes_the_contents(good: Path) -> None:
     read: list[int] = []
-    manifest, contents = verify(good, read.append, lambda: read.append(0))
+    manifest, contents = verify_backup_file(good, read.append, lambda: read.append(0))
     store = open_store(good.parent / "old")
     try:
-        facts = store.facts()
+        facts = store.summarize()
     finally:
         store.close()
     assert (manifest.cluster_id, manifest.index, manifest.term, manifest.version) == (CLUSTER, 41, 7, "1.2.3")
@@ -58,17 +65,17 @@ def test_any_changed_byte_is_detected(good: Path, tmp_path: Path) -> None:
             was = os.pread(opened.fileno(), 1, place)
             os.pwrite(opened.fileno(), bytes([was[0] ^ 1 << random.randrange(8)]), place)
             with pytest.raises((Corrupt, Refused)) as caught:
-                verify(bad)
+                verify_backup_file(bad)
             assert caught.value.code in ("SnapshotDamaged", "SnapshotFormat", "NotASnapshot")
             os.pwrite(opened.fileno(), was, place)
-    verify(bad)
+    verify_backup_file(bad)
 
 
 @pytest.mark.parametrize("missing", [1, 100, 4096, 50_000])
 def test_a_truncated_file_is_refused(good: Path, tmp_path: Path, missing: int) -> None:
     (tmp_path / "short").write_bytes(good.read_bytes()[:-missing])
     with pytest.raises(Refused, match="is not a snapshot"):
-        verify(tmp_path / "short")
+        verify_backup_file(tmp_path / "short")
 
 
 def test_a_file_with_a_hole_or_extra_bytes_is_corrupt(good: Path, tmp_path: Path) -> None:
@@ -76,14 +83,14 @@ def test_a_file_with_a_hole_or_extra_bytes_is_corrupt(good: Path, tmp_path: Path
     for changed in (data[4096:], data[:4096] + data, bytes(4096) + data[4096:]):
         (tmp_path / "changed").write_bytes(changed)
         with pytest.raises(Corrupt, match="is corrupt"):
-            verify(tmp_path / "changed")
+            verify_backup_file(tmp_path / "changed")
 
 
 @pytest.mark.parametrize("text", [b"", b"hello", bytes(10_000)])
 def test_another_kind_of_file_is_refused(tmp_path: Path, text: bytes) -> None:
     (tmp_path / "other").write_bytes(text)
     with pytest.raises(Refused, match="is not a snapshot"):
-        verify(tmp_path / "other")
+        verify_backup_file(tmp_path / "other")
 
 
 def manifest(**changes: object) -> Manifest:
@@ -128,7 +135,7 @@ def test_rows_that_do_not_match_the_manifest_are_detected_though_every_byte_is_v
     for change in ({"rows": found.rows + 1}, {"revision": 5}, {"set_hash": "00" * 16}, {"cluster_id": "another"}):
         lie.write_bytes(database + encode_footer(msgspec.structs.replace(found, **change)))
         with pytest.raises(Corrupt, match="do not match its manifest"):
-            verify(lie)
+            verify_backup_file(lie)
 
 
 def test_any_changed_field_changes_the_footer(good: Path) -> None:

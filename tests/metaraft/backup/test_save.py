@@ -15,26 +15,26 @@ import msgspec
 import pytest
 import trio
 
-from cluster.config import Config, address
+from cluster.config import Config, parse_address
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.limits import KIB, Timings
 from cluster.rpc.server import TransferPool
 from metaraft.backup import backup_stream
 from metaraft.backup import save as save_module
-from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, verify
-from metaraft.backup.save import Watcher, fetch, save
+from metaraft.backup.backup_file import FOOTER_BYTES, Manifest, verify_backup_file
+from metaraft.backup.save import ProgressListener, download_snapshot, save_backup
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.messages import SERVICE
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.rows.schema import Kind, bucket_key
-from metaraft.snapshot.copier import Copy
+from metaraft.snapshot.copier import DatabaseCopy
 from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
 from tests.long_timeouts import PATIENT
 from tests.metaraft.cluster import Members, cluster_folder, equal_rows, identity, members_of, running_members, soon
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 
 class Usage(NamedTuple):
@@ -45,7 +45,7 @@ class Usage(NamedTuple):
     free: int
 
 
-class Heard(Watcher):
+class Heard(ProgressListener):
     """Records the progress."""
 
     def __init__(self) -> None:
@@ -53,48 +53,53 @@ class Heard(Watcher):
         self.bytes = 0
         self.passed: list[tuple[str, str]] = []
 
-    def step(self, what: str, total: int | None) -> None:
+    def begin_step(self, what: str, total: int | None) -> None:
         self.steps.append(what)
 
-    def moved(self, count: int) -> None:
+    def add_progress(self, count: int) -> None:
         self.bytes += count
 
-    def passed_over(self, member: str, error: TrilithError) -> None:
+    def report_skipped_member(self, member: str, error: TrilithError) -> None:
         self.passed.append((member, error.code))
 
 
 @pytest.fixture(autouse=True)
 def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
     """A save has its own clock, and leaves out the members whose status is late."""
-    monkeypatch.setattr("metaraft.protocol.client.STATUS_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr("metaraft.protocol.client.STATUS_TIMEOUT_S", TIMEOUT_S)
 
 
 @pytest.fixture
 def endless_first_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first snapshot ends only if it is stopped."""
-    write, waits = Copy.write, [trio.sleep_forever]
+    write, waits = DatabaseCopy.write_to_file, [trio.sleep_forever]
 
     async def write_late(copy, file):
         if waits and copy.purpose == "a backup":
             await waits.pop()()
         return await write(copy, file)
 
-    monkeypatch.setattr(Copy, "write", write_late)
+    monkeypatch.setattr(DatabaseCopy, "write_to_file", write_late)
 
 
 async def saved(
-    members: Members, file: Path, *, replace: bool = False, heard: Watcher | None = None, deadline_s: float = PATIENCE_S
+    members: Members,
+    file: Path,
+    *,
+    replace: bool = False,
+    heard: ProgressListener | None = None,
+    deadline_s: float = TIMEOUT_S,
 ) -> Manifest:
     """Save as the command does, in a trio run of its own."""
-    timings = msgspec.structs.replace(members.config.timings, metadata_deadline_s=deadline_s, connect_s=PATIENCE_S)
+    timings = msgspec.structs.replace(members.config.timings, metadata_deadline_s=deadline_s, connect_s=TIMEOUT_S)
     config = msgspec.structs.replace(members.config, timings=timings)
-    work = partial(save, config, identity(config, "operator"), file, replace=replace, watcher=heard or Heard())
+    work = partial(save_backup, config, identity(config, "operator"), file, replace=replace, watcher=heard or Heard())
     return await trio.to_thread.run_sync(work)
 
 
 def pool_of(config: Config) -> TransferPool:
     """Connections for a transfer with the first member."""
-    dial = address(config.member[0].listen, config.base)
+    dial = parse_address(config.member[0].listen, config.base)
     return TransferPool(dial, "meta-1", SERVICE, identity(config, "operator"), config.limits, config.timings)
 
 
@@ -125,8 +130,8 @@ async def fill(client: MetaClient, count: int) -> None:
 async def test_all_writes_acknowledged_before_the_save_are_in_it_while_writes_go_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(save_module, "FOLLOWERS_S", PATIENCE_S)
-    monkeypatch.setattr(save_module, "CATCH_UP_S", PATIENCE_S)
+    monkeypatch.setattr(save_module, "FOLLOWERS_ONLY_S", TIMEOUT_S)
+    monkeypatch.setattr(save_module, "CATCH_UP_TIMEOUT_S", TIMEOUT_S)
     with cluster_folder() as config:
         async with members_of(config) as (members, client), trio.open_nursery() as nursery:
             await fill(client, 20)
@@ -143,7 +148,7 @@ async def test_all_writes_acknowledged_before_the_save_are_in_it_while_writes_go
                 heard = Heard()
                 file = tmp_path / str(number)
                 manifest = await saved(members, file, heard=heard)
-                assert verify(file)[0] == manifest
+                assert verify_backup_file(file)[0] == manifest
                 assert keys_in(file) >= before | {f"k{number:05}" for number in range(20)}
                 assert manifest.cluster_id == config.cluster_id
                 leader = f"meta-{client.leader}"
@@ -176,7 +181,7 @@ async def test_an_existing_file_stays_unless_it_is_to_be_replaced(tmp_path: Path
         assert caught.value.code == "FileExists"
         assert (tmp_path / "file").read_text() == "mine"
         manifest = await saved(members, tmp_path / "file", replace=True)
-        assert verify(tmp_path / "file")[0] == manifest
+        assert verify_backup_file(tmp_path / "file")[0] == manifest
 
 
 async def test_without_a_majority_nothing_is_saved(tmp_path: Path) -> None:
@@ -188,7 +193,7 @@ async def test_without_a_majority_nothing_is_saved(tmp_path: Path) -> None:
         assert names_in(tmp_path) == []
         await members.start(1)
         manifest = await saved(members, tmp_path / "file")
-        assert verify(tmp_path / "file")[0] == manifest
+        assert verify_backup_file(tmp_path / "file")[0] == manifest
 
 
 async def test_after_a_corrupt_transfer_another_member_is_tried(
@@ -209,7 +214,7 @@ async def test_after_a_corrupt_transfer_another_member_is_tried(
         monkeypatch.setattr(os, "pread", flipping)
         heard = Heard()
         manifest = await saved(members, tmp_path / "file", heard=heard)
-        assert verify(tmp_path / "file")[0] == manifest
+        assert verify_backup_file(tmp_path / "file")[0] == manifest
         assert [code for _, code in heard.passed] == ["CopyDamaged"]
 
 
@@ -255,19 +260,19 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
 async def test_a_member_with_a_full_disk_refuses_and_another_one_is_tried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write, errors = Copy.write, [OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))]
+    write, errors = DatabaseCopy.write_to_file, [OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))]
 
     async def fail_once(copy, file):
         if errors:
             raise errors.pop()
         return await write(copy, file)
 
-    monkeypatch.setattr(Copy, "write", fail_once)
+    monkeypatch.setattr(DatabaseCopy, "write_to_file", fail_once)
     async with running_members() as (members, client):
         await fill(client, 1)
         heard = Heard()
         manifest = await saved(members, tmp_path / "file", heard=heard)
-        assert verify(tmp_path / "file")[0] == manifest
+        assert verify_backup_file(tmp_path / "file")[0] == manifest
         assert [code for _, code in heard.passed] == ["CopyFailed"]
 
 
@@ -278,7 +283,7 @@ async def test_a_refusing_member_is_skipped_and_the_last_error_is_raised(
         await fill(client, 1)
         names = [f"meta-{slot}" for slot in (1, 2, 3)]
         refusing = set(names)
-        real = save_module.fetch
+        real = save_module.download_snapshot
 
         async def fetching(pool: TransferPool, name: str, *arguments: Any) -> SnapshotInfo:
             if name in refusing:
@@ -286,14 +291,14 @@ async def test_a_refusing_member_is_skipped_and_the_last_error_is_raised(
                 raise Refused("SomethingNew", "a newer program refuses this")
             return await real(pool, name, *arguments)
 
-        monkeypatch.setattr(save_module, "fetch", fetching)
+        monkeypatch.setattr(save_module, "download_snapshot", fetching)
         heard = Heard()
         with pytest.raises(Refused, match="a newer program"):
             await saved(members, tmp_path / "file", heard=heard)
         assert sorted(heard.passed) == [(name, "SomethingNew") for name in names]
         assert names_in(tmp_path) == []
         refusing -= {"meta-2"}
-        assert await saved(members, tmp_path / "file") == verify(tmp_path / "file")[0]
+        assert await saved(members, tmp_path / "file") == verify_backup_file(tmp_path / "file")[0]
 
 
 def test_what_an_earlier_attempt_has_written_counts_as_free_space(
@@ -304,9 +309,9 @@ def test_what_an_earlier_attempt_has_written_counts_as_free_space(
     monkeypatch.setattr(shutil, "disk_usage", lambda _where: Usage(1 << 30, 1 << 30, 0))
     descriptor = os.open(tmp_path / "file", os.O_RDWR)
     try:
-        save_module._require_room(descriptor, written - FOOTER_BYTES)
+        save_module._require_free_space(descriptor, written - FOOTER_BYTES)
         with pytest.raises(Refused, match="has space for") as refused:
-            save_module._require_room(descriptor, written)
+            save_module._require_free_space(descriptor, written)
         assert refused.value.code == "NoRoom"
     finally:
         os.close(descriptor)
@@ -328,7 +333,7 @@ async def test_a_second_save_to_the_same_file_is_refused(tmp_path: Path) -> None
                 nursery.start_soon(try_it)
         assert len([done for done in results if isinstance(done, Manifest)]) == 1
         assert next(done for done in results if isinstance(done, str)) in ("SaveUnderWay", "FileExists")
-        assert verify(tmp_path / "file")
+        assert verify_backup_file(tmp_path / "file")
 
 
 def test_a_snapshot_that_was_just_completed_is_not_overwritten_as_a_partial_file(
@@ -373,13 +378,13 @@ async def test_a_client_that_disconnects_stops_the_snapshot(tmp_path: Path) -> N
             folder = config.path(config.member[0].directory)
             with (tmp_path / "file").open("wb") as target:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(fetch, pool_of(config), "meta-1", 0, target.fileno(), Heard())
+                    nursery.start_soon(download_snapshot, pool_of(config), "meta-1", 0, target.fileno(), Heard())
                     await until(lambda: backup_stream.BACKUP_FILE in names_in(folder))
                     assert nursery.child_tasks, "the transfer is in progress"
                     nursery.cancel_scope.cancel()
             assert names_in(folder) == [backup_stream.BACKUP_FILE, "journal", "store"]
             await until(lambda: names_in(folder), lambda names: names == ["journal", "store"])
-            assert await saved(members, tmp_path / "next") == verify(tmp_path / "next")[0]
+            assert await saved(members, tmp_path / "next") == verify_backup_file(tmp_path / "next")[0]
 
 
 @pytest.mark.usefixtures("endless_first_snapshot")
@@ -401,7 +406,7 @@ async def test_a_member_that_disconnects_during_the_transfer_is_skipped(tmp_path
             (slot,) = await until(copying)
             await members.stop(slot)
         assert [member for member, _ in heard.passed] == [f"meta-{slot}"]
-        assert done == [verify(tmp_path / "file")[0]]
+        assert done == [verify_backup_file(tmp_path / "file")[0]]
 
 
 @pytest.mark.usefixtures("endless_first_snapshot")
@@ -413,22 +418,22 @@ async def test_a_member_creates_one_backup_at_a_time(tmp_path: Path, monkeypatch
             copy = config.path(config.member[0].directory) / backup_stream.BACKUP_FILE
             with (tmp_path / "file").open("wb") as target:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(fetch, pool_of(config), "meta-1", 0, target.fileno(), Heard())
+                    nursery.start_soon(download_snapshot, pool_of(config), "meta-1", 0, target.fileno(), Heard())
                     await until(copy.exists)
                     with pytest.raises(Unavailable, match="is creating another"):
-                        await fetch(pool_of(config), "meta-1", 0, target.fileno(), Heard())
+                        await download_snapshot(pool_of(config), "meta-1", 0, target.fileno(), Heard())
                     nursery.cancel_scope.cancel()
             await until(lambda: not copy.exists())
-            assert await saved(members, tmp_path / "next") == verify(tmp_path / "next")[0]
+            assert await saved(members, tmp_path / "next") == verify_backup_file(tmp_path / "next")[0]
 
 
 async def test_the_index_covers_all_acknowledged_writes_and_only_a_leader_returns_it() -> None:
     async with running_members() as (members, client):
         await fill(client, 5)
-        index = await client.index(deadline=soon())
+        index = await client.read_index(deadline=soon())
         assert index >= 6
         found = await until(client.status, equal_rows)
         assert all(status.applied >= index for status in found)
         await members.stop(1, 2)
         with pytest.raises((Unavailable, OutcomeUnknown)):
-            await client.index(deadline=trio.current_time() + 2)
+            await client.read_index(deadline=trio.current_time() + 2)

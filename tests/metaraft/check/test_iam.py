@@ -1,6 +1,6 @@
 """Rows of access control that do not match the others are found."""
 
-from metaraft.check.iam import wrong_access_rows
+from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.iam.commands import AttachPolicy, SetBoundary, SetInlinePolicy, SetMembership
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import Metadata
@@ -35,13 +35,13 @@ def test_each_row_that_is_missing_is_found() -> None:
         if key[0] in DERIVED | PRIMARY:
             kinds.add(key[0])
             metadata.rows.delete(key)
-            found = list(wrong_access_rows(metadata.rows))
+            found = list(find_iam_errors(metadata.rows))
             assert found, key
             if key[0] in DERIVED:
                 assert found == [f"the IAM metadata row {Kind(key[0]).name} {key[1:].hex()} is missing"]
             metadata.rows.insert(key, value)
     assert kinds == DERIVED | PRIMARY
-    assert list(wrong_access_rows(metadata.rows)) == []
+    assert list(find_iam_errors(metadata.rows)) == []
 
 
 def test_each_row_that_belongs_to_nothing_is_found() -> None:
@@ -50,7 +50,7 @@ def test_each_row_that_belongs_to_nothing_is_found() -> None:
         if key[0] in DERIVED | {Kind.INLINE_POLICY}:
             other = key[:2] + b"?" + key[2:]
             metadata.rows.insert(other, value)
-            (found,) = wrong_access_rows(metadata.rows)
+            (found,) = find_iam_errors(metadata.rows)
             assert (
                 found == f"the IAM metadata row {Kind(key[0]).name} {other[1:].hex()} is orphaned: nothing refers to it"
             )
@@ -62,7 +62,7 @@ def test_a_wrong_name_is_found() -> None:
     for key, value in metadata.rows.items():
         if key[0] in (Kind.USER_ID, Kind.USER_EMAIL, Kind.ENTITY_NAME, Kind.ACCOUNT):
             metadata.rows.put(key, value + b"?")
-            assert list(wrong_access_rows(metadata.rows)) == [
+            assert list(find_iam_errors(metadata.rows)) == [
                 f"the IAM metadata row {Kind(key[0]).name} {key[1:].hex()} has the wrong value"
             ]
             metadata.rows.put(key, value)

@@ -7,12 +7,12 @@ import msgspec
 import pytest
 
 from metaraft.check import references
-from metaraft.check.references import compare
-from metaraft.protocol.check import ChunkCount, UsageCount, WrongCounters
+from metaraft.check.references import find_wrong_counters
+from metaraft.protocol.check import ChunkRefcountMismatch, UsageMismatch, WrongCounters
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Chunk, Usage
-from metaraft.rows.schema import Kind, bucket_key, chunk_key, owner_key, scheme_bytes
+from metaraft.rows.schema import Kind, bucket_key, chunk_key, owner_usage_key, scheme_bytes
 from tests.metaraft.databases import Twin, run
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, put, put_chunks, with_bucket
 from tests.metaraft.versions import assembled, begin, dereference, put_parts
@@ -27,8 +27,8 @@ def test_the_counters_are_right_after_any_commands(seed: int) -> None:
     for number, entry in enumerate(islice(run(seed), 300)):
         twin.apply(entry)
         if number % 50 == 0:
-            assert compare(twin.rows) == NOTHING
-    assert compare(twin.rows) == NOTHING
+            assert find_wrong_counters(twin.rows) == NOTHING
+    assert find_wrong_counters(twin.rows) == NOTHING
 
 
 def some_objects() -> Metadata:
@@ -57,19 +57,19 @@ def change_count(metadata: Metadata, name: str, change: Callable[[int], int]) ->
 
 @pytest.mark.parametrize("at_once", [1, 1_000_000])
 def test_each_wrong_count_is_found(monkeypatch: pytest.MonkeyPatch, at_once: int) -> None:
-    monkeypatch.setattr(references, "_AT_ONCE_MAX", at_once)
+    monkeypatch.setattr(references, "_CHUNKS_PER_PASS_MAX", at_once)
     metadata = some_objects()
-    assert compare(metadata.rows) == NOTHING
+    assert find_wrong_counters(metadata.rows) == NOTHING
     change_count(metadata, "two", lambda count: count + 1)
     change_count(metadata, "g", lambda _count: 0)
     metadata.rows.delete(chunk_key(1, scheme_bytes(COPIES), chunk_id("c")))
-    found = compare(metadata.rows)
+    found = find_wrong_counters(metadata.rows)
     assert found.wrong_chunks == 3
     assert sorted(found.chunks, key=lambda one: one.chunk_id) == sorted(
         [
-            ChunkCount(COPIES, chunk_id("two").hex(), 1, 2),
-            ChunkCount(COPIES, chunk_id("g").hex(), 1, 0),
-            ChunkCount(COPIES, chunk_id("c").hex(), 1, None),
+            ChunkRefcountMismatch(COPIES, chunk_id("two").hex(), 1, 2),
+            ChunkRefcountMismatch(COPIES, chunk_id("g").hex(), 1, 0),
+            ChunkRefcountMismatch(COPIES, chunk_id("c").hex(), 1, None),
         ],
         key=lambda one: one.chunk_id,
     )
@@ -77,20 +77,20 @@ def test_each_wrong_count_is_found(monkeypatch: pytest.MonkeyPatch, at_once: int
 
 def test_wrong_usage_is_found() -> None:
     metadata = some_objects()
-    bucket, owner = bucket_key(1, 1, Kind.BUCKET_USAGE), owner_key(1, "ann")
+    bucket, owner = bucket_key(1, 1, Kind.BUCKET_USAGE), owner_usage_key(1, "ann")
     right = msgspec.msgpack.decode(metadata.rows.get(bucket) or b"", type=Usage)
     metadata.rows.put(bucket, msgspec.msgpack.encode(Usage(right.bytes + 5, right.objects)))
     metadata.rows.delete(owner)
-    assert compare(metadata.rows).usage == [
-        UsageCount("b", "", right, Usage(right.bytes + 5, right.objects)),
-        UsageCount("", "ann", Usage(4, 1), Usage()),
+    assert find_wrong_counters(metadata.rows).usage == [
+        UsageMismatch("b", "", right, Usage(right.bytes + 5, right.objects)),
+        UsageMismatch("", "ann", Usage(4, 1), Usage()),
     ]
 
 
 def test_named_chunks_are_bounded_and_all_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(references, "NAMED_MAX", 1)
+    monkeypatch.setattr(references, "CHUNKS_LISTED_MAX", 1)
     metadata = some_objects()
     for name in "ab":
         change_count(metadata, name, lambda count: count + 1)
-    found = compare(metadata.rows)
+    found = find_wrong_counters(metadata.rows)
     assert (found.wrong_chunks, len(found.chunks)) == (2, 1)

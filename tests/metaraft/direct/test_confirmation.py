@@ -9,22 +9,22 @@ from msgspec.msgpack import decode, encode
 from outcome import Error, Value
 
 from cluster.errors import Refused
-from metaraft.direct.confirmation import PAUSE_S, Confirmation, LocalMember
+from metaraft.direct.confirmation import PAUSE_AFTER_FAILURE_S, LeaderConfirmation, LocalMember
 from metaraft.direct.notices import (
     ALL_KEYS,
     NO_VOTE,
     QUERIES_MAX,
-    Answers,
+    FindResponse,
     Notice,
-    answers_hold,
-    encode_keys,
+    confirmed_read_index,
+    encode_key_bitmap,
     encode_notice,
-    read_index,
-    readable_member,
+    find_readable_local_member,
+    is_leader_answer_current,
 )
 from metaraft.protocol.messages import Method
 
-LEADER = Notice(5, 2, True, inf, encode_keys(0), 2, 7)
+LEADER = Notice(5, 2, True, inf, encode_key_bitmap(0), 2, 7)
 FOLLOWER = LEADER._replace(readable=False)
 
 
@@ -39,14 +39,14 @@ class Member:
         self.calls += 1
         response = encode_notice(self.notice)
         if method is Method.FIND:
-            response = encode(Answers(response, [(query, 1, ()) for query in decode(body)]))
+            response = encode(FindResponse(response, [(query, 1, ()) for query in decode(body)]))
         outcome = Value(response) if self.error is None else Error(self.error)
         trio.lowlevel.current_trio_token().run_sync_soon(take, outcome)
 
 
 def confirmation_on(host, others):
     local = [LocalMember(member, None, None, None) for member in host]
-    confirmation = Confirmation(lambda: (local, [member.notice for member in host]), 0.3, lambda: 10.0)
+    confirmation = LeaderConfirmation(lambda: (local, [member.notice for member in host]), 0.3, lambda: 10.0)
     confirmation.channels += [*host, *others]
     return confirmation
 
@@ -56,18 +56,18 @@ async def reads(here, others, leader, pauses_s):
     confirmation, direct = confirmation_on([here], others), []
     for pause_s in pauses_s:
         await trio.sleep(pause_s)
-        found, _ = confirmation.join(leader)
+        found, _ = confirmation.join_round(leader)
         await found.ended.wait()
-        direct.append(readable_member(found.notices, len(found.members), "k", 9.7) is not None)
+        direct.append(find_readable_local_member(found.notices, len(found.members), "k", 9.7) is not None)
     return direct
 
 
 async def answers(confirmation, leader, queries):
     """The confirmed answer to each of these queries, which arrive together. A member's answer is the query."""
     found = []
-    for joined, position in [confirmation.join(leader, query) for query in queries]:
+    for joined, position in [confirmation.join_round(leader, query) for query in queries]:
         await joined.ended.wait()
-        holds = answers_hold(joined.notices, "k", 9.7) and position < len(joined.answers)
+        holds = is_leader_answer_current(joined.notices, "k", 9.7) and position < len(joined.answers)
         found.append(joined.answers[position][0] if holds else None)
     return found
 
@@ -75,7 +75,11 @@ async def answers(confirmation, leader, queries):
 @pytest.mark.parametrize("useless", [{"membership": NO_VOTE}, {"term": 4}, {"membership": 1}])
 async def test_a_member_whose_notice_confirms_nothing_is_asked_last(autojump_clock, useless):
     leader, first = Member(LEADER), Member(FOLLOWER._replace(**useless))
-    assert await reads(leader, [first, Member(FOLLOWER)], leader, [0, 2 * PAUSE_S, 0]) == [False, True, True]
+    assert await reads(leader, [first, Member(FOLLOWER)], leader, [0, 2 * PAUSE_AFTER_FAILURE_S, 0]) == [
+        False,
+        True,
+        True,
+    ]
     assert first.calls == 1
 
 
@@ -89,16 +93,16 @@ async def test_a_local_member_that_hangs_or_is_cut_off_does_not_cost_each_read_a
 async def test_a_notice_does_not_expire_while_its_round_runs():
     now, leader = 10.0, Member(LEADER)
     local = [LocalMember(Member(FOLLOWER), None, None, None)]
-    confirmation = Confirmation(lambda: (local, [FOLLOWER._replace(at=9.72)]), 0.3, lambda: now)
+    confirmation = LeaderConfirmation(lambda: (local, [FOLLOWER._replace(at=9.72)]), 0.3, lambda: now)
     confirmation.channels.append(leader)
-    found, _ = confirmation.join(leader)
+    found, _ = confirmation.join_round(leader)
     now += 0.1
     await found.ended.wait()
-    assert read_index(found.notices, found.not_before) == LEADER.commit
+    assert confirmed_read_index(found.notices, found.not_before) == LEADER.commit
 
 
 async def test_writes_that_the_database_lacks_do_not_pause_the_rounds(autojump_clock):
-    leader = Member(LEADER._replace(lacking=encode_keys(ALL_KEYS)))
+    leader = Member(LEADER._replace(lacking=encode_key_bitmap(ALL_KEYS)))
     assert not any(await reads(Member(FOLLOWER), [leader], leader, [0] * 3))
     assert leader.calls == 3
 

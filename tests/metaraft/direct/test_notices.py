@@ -8,18 +8,18 @@ from metaraft.direct.notices import (
     NOT_OFFERED,
     NOTICE_BYTES,
     Notice,
-    NoticeWriter,
-    confirmed_leader,
+    NoticeEncoder,
     decode_notice,
-    encode_keys,
+    encode_key_bitmap,
     encode_notice,
-    key_bit,
-    readable_member,
+    find_leader_current_for_key,
+    find_readable_local_member,
+    key_to_bitmap,
 )
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.membership import AddLearner, Membership, PromoteLearner, RemoveSlot, SlotAssignment
 
-NONE = encode_keys(0)
+NONE = encode_key_bitmap(0)
 LEADER, FOLLOWER = Notice(5, 2, True, 10.0, NONE, 2, 7), Notice(5, 2, False, 10.0, NONE, 2, 7)
 
 CASES = {
@@ -31,9 +31,12 @@ CASES = {
     "two of five": ([LEADER._replace(majority=3), FOLLOWER._replace(majority=3)], None),
     "the others are being written": ([LEADER, None, None], None),
     "its database lacks earlier terms": ([FOLLOWER, FOLLOWER, FOLLOWER], None),
-    "it lacks this key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("k") | key_bit("a")), 2, 7), FOLLOWER], None),
-    "it lacks another key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("a")), 2, 7), FOLLOWER], 0),
-    "it may lack any key": ([Notice(5, 2, True, 10.0, encode_keys(ALL_KEYS), 2, 7), FOLLOWER], None),
+    "it lacks this key": (
+        [Notice(5, 2, True, 10.0, encode_key_bitmap(key_to_bitmap("k") | key_to_bitmap("a")), 2, 7), FOLLOWER],
+        None,
+    ),
+    "it lacks another key": ([Notice(5, 2, True, 10.0, encode_key_bitmap(key_to_bitmap("a")), 2, 7), FOLLOWER], 0),
+    "it may lack any key": ([Notice(5, 2, True, 10.0, encode_key_bitmap(ALL_KEYS), 2, 7), FOLLOWER], None),
     "deposed": ([LEADER, Notice(6, 2, False, 10.0, NONE, 2, 7), Notice(6, 2, False, 10.0, NONE, 2, 7)], None),
     "deposed, with a successor": (
         [LEADER, Notice(6, 2, True, 10.0, NONE, 2, 7), Notice(6, 2, False, 10.0, NONE, 2, 7)],
@@ -63,13 +66,13 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_a_leader_needs_a_majority_of_voters_in_its_term(case: str) -> None:
     notices, leader = CASES[case]
-    assert confirmed_leader(notices, "k", not_before=9.0) == leader
+    assert find_leader_current_for_key(notices, "k", not_before=9.0) == leader
 
 
 def test_a_notice_has_the_majority_of_the_membership_in_force() -> None:
-    writer, membership, found = NoticeWriter(1, "a"), Membership({1: SlotAssignment("a")}), []
+    writer, membership, found = NoticeEncoder(1, "a"), Membership({1: SlotAssignment("a")}), []
     for index, change in enumerate((AddLearner(2, "b", ""), PromoteLearner(2, "b"), RemoveSlot(2)), 2):
-        membership = membership.changed(change, index)
+        membership = membership.with_change(change, index)
         status = CoreStatus("leader", 1, 1, index, index, {}, 0, (), membership, may_read=True)
         found.append(decode_notice(writer.encode(status, index, 0, 10.0, offered=True)).majority)
     assert found == [1, 2, 1]
@@ -97,4 +100,4 @@ def test_a_notice_that_is_partly_written_counts_as_none() -> None:
     ],
 )
 def test_a_local_database_is_read_if_the_notice_of_the_leader_is_about_it(notices, local, read):
-    assert readable_member(notices, local, "k", not_before=9.0) == read
+    assert find_readable_local_member(notices, local, "k", not_before=9.0) == read

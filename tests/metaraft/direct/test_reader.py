@@ -19,8 +19,8 @@ from cluster.errors import Refused
 from cluster.limits import Limits, Timings
 from cluster.rpc import client
 from cluster.rpc.server import Channel
-from metaraft.direct.confirmation import Confirmation
-from metaraft.direct.notices import decode_notice, encode_keys, key_bit
+from metaraft.direct.confirmation import LeaderConfirmation
+from metaraft.direct.notices import decode_notice, encode_key_bitmap, key_to_bitmap
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
@@ -29,13 +29,13 @@ from metaraft.protocol.messages import Method
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.rows.lmdb import LMDB_MAJOR
-from metaraft.rows.lock_table import linked_folder
+from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.storage.member_folder import store_directory
 from tests.long_timeouts import PATIENT
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
@@ -94,15 +94,17 @@ async def test_each_read_sees_the_write_that_another_client_has_just_made(monkey
             assert await world.read() == b"%d" % number
         await world.writer.commit(DeleteObject("b", "k"), deadline=soon())
         await world.wait_direct()
-        monkeypatch.setattr(world.client, "_run", lambda *_: pytest.fail("the leader was asked"))
+        monkeypatch.setattr(world.client, "_run_call", lambda *_: pytest.fail("the leader was asked"))
         with pytest.raises(Refused) as refused:
             await world.read()
         assert refused.value.code == "NoSuchKey"
         assert world.client.access_revision > 0
 
 
-async def test_no_read_uses_the_former_file_of_a_compacted_database() -> None:
-    always = "from metaraft.server import compaction as c; c.SETTLE_S = 0; c.Compaction._is_due = lambda _: True"
+async def test_no_read_uses_the_previous_file_of_a_compacted_database() -> None:
+    always = (
+        "from metaraft.server import compaction as c; c.COMPACTION_DELAY_S = 0; c.Compaction._is_due = lambda _: True"
+    )
     async with running(program=["-c", f"{always}; from metaraft.__main__ import main; main()"]) as world:
         logs, numbers = [world.processes.config.path(f"{slot}.log") for slot in (1, 2, 3)], itertools.count()
 
@@ -143,7 +145,7 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
             await world.wait_direct()
             await world.write(b"%d" % number)
             await world.processes.kill(slot := world.writer.leader)
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TIMEOUT_S):
                 while (found := await world.reader.read(QUERY, DEFAULT_SPACE)) is None:
                     await trio.lowlevel.checkpoint()
             assert found[0].version.body == Inline(b"%d" % number)
@@ -152,7 +154,7 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
 
 async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -> None:
     """Followers may apply the write, and show it, before the leader has executed it."""
-    leader_stays = Timings(**PATIENT | {"leader_fallback_s": PATIENCE_S})
+    leader_stays = Timings(**PATIENT | {"leader_fallback_s": TIMEOUT_S})
     async with running(timings=leader_stays) as world:
         await world.wait_direct()
         followers = {1, 2, 3} - {world.writer.leader}
@@ -162,7 +164,7 @@ async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -
             await world.wait_direct(direct=False)
             notices = [decode_notice(member.notice[:]) for member in world.reader._members]
             world.processes.signal(signal.SIGCONT, *followers)
-        assert any(notice is not None and notice.lacking == encode_keys(key_bit("k")) for notice in notices)
+        assert any(notice is not None and notice.lacking == encode_key_bitmap(key_to_bitmap("k")) for notice in notices)
 
 
 async def test_the_database_of_a_paused_leader_is_not_read_once_another_one_leads() -> None:
@@ -215,7 +217,7 @@ async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> Non
 async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as world:
         await world.wait_direct()
-        monkeypatch.setattr(GapVerifyingReader, "only", lambda *_: (b"key", b"\xc1"))
+        monkeypatch.setattr(GapVerifyingReader, "find_single_row", lambda *_: (b"key", b"\xc1"))
         assert not await world.is_direct()
         assert await world.read() == b"first"
 
@@ -244,7 +246,7 @@ async def test_a_listing_has_the_last_write_and_the_leader_does_not_run_it(monke
     here, is_local = set(), Channel.is_local.fget
     monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
     monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
-    monkeypatch.setattr("metaraft.direct.reader.SKIPPED_S", 0)
+    monkeypatch.setattr("metaraft.direct.reader.SLOW_PATH_BACKOFF_S", 0)
     async with running(timings=Timings(**PATIENT | {"heartbeat_s": 0.45})) as world:
         leader, direct = world.writer.leader, 0
         if role != "none":
@@ -263,15 +265,15 @@ async def test_a_listing_has_the_last_write_and_the_leader_does_not_run_it(monke
 async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself(monkeypatch) -> None:
     def noting(folder, table):
         tables[folder] = table
-        return linked_folder(folder, table)
+        return folder_with_lock_table(folder, table)
 
     tables = {}
-    monkeypatch.setattr("metaraft.direct.reader.linked_folder", noting)
+    monkeypatch.setattr("metaraft.direct.reader.folder_with_lock_table", noting)
     async with running() as world:
         await world.wait_direct()
         slot, config = world.writer.leader, world.processes.config
         folder = store_directory(config, config.member[slot - 1])
-        with linked_folder(folder, tables[folder]) as linked:
+        with folder_with_lock_table(folder, tables[folder]) as linked:
             dying = f"held = lmdb.open({str(linked)!r}, readonly=True, lib_version={LMDB_MAJOR}).begin(); os._exit(0)"
             await trio.run_process([sys.executable, "-c", f"import lmdb, os; {dying}"], pass_fds=[tables[folder]])
         await world.wait_direct(direct=False)
@@ -314,10 +316,10 @@ async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_w
 
 
 async def test_an_expected_read_uses_the_earlier_call_once_and_only_if_nothing_was_learnt_since(monkeypatch):
-    here, is_local, rounds, join = set(), Channel.is_local.fget, [], Confirmation.join
+    here, is_local, rounds, join = set(), Channel.is_local.fget, [], LeaderConfirmation.join_round
     monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
     monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
-    monkeypatch.setattr(Confirmation, "join", lambda *arguments: rounds.append(1) or join(*arguments))
+    monkeypatch.setattr(LeaderConfirmation, "join_round", lambda *arguments: rounds.append(1) or join(*arguments))
     async with running() as world:
         here.add(f"meta-{world.writer.leader % 3 + 1}")
         await until(lambda: world.reader._members)
@@ -331,13 +333,13 @@ async def test_an_expected_read_uses_the_earlier_call_once_and_only_if_nothing_w
             return len(rounds)
 
         mine, other = "1" * 16, "2" * 16
-        client.expect_read(mine)
+        client.prepare_read(mine)
         assert [await rounds_of(mine), await rounds_of(mine)] == [0, 1]
-        client.expect_read(other)
+        client.prepare_read(other)
         assert await rounds_of(mine) == 1
-        client.expect_read(mine)
+        client.prepare_read(mine)
         await client.commit(put("k", b"second"), deadline=soon())
         assert await rounds_of(mine) == 1
-        client.expect_read(mine)
-        client._known.access_changes = client.access_changes.extended(client.access_revision + 1, ())
+        client.prepare_read(mine)
+        client._cluster_view.access_changes = client.access_changes.extended_to(client.access_revision + 1, ())
         assert await rounds_of(mine) == 1

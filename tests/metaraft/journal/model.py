@@ -106,9 +106,9 @@ class JournalModel:
             raise
         self.synced = len(self.states) - 1
 
-    def mark_idle(self) -> None:
+    def write_idle_mark(self) -> None:
         """Write a mark, which proves that the last sync happened."""
-        self.journal.mark_idle()
+        self.journal.write_idle_mark()
         self.marked = self.synced
 
     def certain(self, found: State) -> bool:
@@ -124,9 +124,9 @@ def history(twin: JournalModel) -> None:
         twin.add(bytes([at]) * (90 + at))
     twin.sync()
     twin.add(b"")
-    twin.mark_idle()
+    twin.write_idle_mark()
     twin.sync()
-    twin.mark_idle()
+    twin.write_idle_mark()
     for at in range(5):
         twin.add(b"lost %d" % at * 9)
         twin.sync()
@@ -138,7 +138,7 @@ def history(twin: JournalModel) -> None:
         twin.add(b"more %d" % at * 12)
         twin.add(b"and %d" % at)
         twin.sync()
-    twin.journal.cut(5)
+    twin.journal.compact(5)
     twin.set_term(6, None)
     twin.add(b"last of an older batch")
     twin.sync()
@@ -156,7 +156,7 @@ def history_with_resets(twin: JournalModel) -> None:
         twin.sync()
     twin.reset(20, 2)
     twin.sync()
-    twin.journal.cut(20)
+    twin.journal.compact(20)
     twin.add(b"first after it")
     twin.sync()
     for at in range(8):
@@ -168,9 +168,9 @@ def history_with_resets(twin: JournalModel) -> None:
     twin.set_term(7, None)
     twin.add(b"of the same batch")
     twin.sync()
-    twin.mark_idle()
-    twin.journal.cut(24)
+    twin.write_idle_mark()
+    twin.journal.compact(24)
     twin.reset(1 << 40, 7)
     twin.add(b"far away" * 90)
     twin.sync()
-    twin.journal.cut(1 << 40)
+    twin.journal.compact(1 << 40)

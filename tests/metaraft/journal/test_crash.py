@@ -91,7 +91,7 @@ def test_a_restarted_log_keeps_term_and_vote_and_can_drop_the_older_segments() -
         twin.sync()
     twin.reset(1000, 5)
     twin.sync()
-    twin.journal.cut(1000)
+    twin.journal.compact(1000)
     assert len([path for path in twin.disk.names_cached if path.suffix == ".segment"]) == 1
     journal = open_on(twin.disk.kill())
     assert (journal.term, journal.voted_for) == (8, 1)
@@ -120,7 +120,7 @@ def test_an_interrupted_cut_leaves_a_log_that_begins_earlier() -> None:
         twin.add(b"%d" % at * 60)
         twin.sync()
     last = twin.journal.last_index
-    for disk, _ in moments(lambda: twin.journal.cut(last), twin.disk):
+    for disk, _ in moments(lambda: twin.journal.compact(last), twin.disk):
         for after in cuts(disk):
             found = state_of(open_on(after))
             assert same(found, twin.state)
@@ -161,7 +161,7 @@ def test_a_flipped_bit_is_detected_unless_it_is_in_the_last_unmarked_batch(marke
     twin = JournalModel()
     short_history(twin)
     if marked:
-        twin.mark_idle()
+        twin.write_idle_mark()
     assert (twin.marked == twin.synced) == marked
     refused = 0
     for name, offset, disk in flipped(twin.disk):
@@ -191,7 +191,7 @@ def test_a_missing_segment_is_refused(lost: str) -> None:
 def test_a_truncated_segment_is_refused_or_loses_only_the_tail_of_the_newest_one(segment: int) -> None:
     twin = JournalModel()
     short_history(twin)
-    twin.mark_idle()
+    twin.write_idle_mark()
     twin.add(b"proves that the mark was synced")
     twin.sync()
     path = sorted(path for path in twin.disk.names_cached if path.suffix == ".segment")[segment]
@@ -245,8 +245,8 @@ def test_a_failed_disk_call_is_never_retried_and_loses_nothing_synced(failing: s
         count = len(twin.disk.calls)
         for call in (
             twin.journal.sync,
-            twin.journal.mark_idle,
-            lambda twin=twin: twin.journal.cut(3),
+            twin.journal.write_idle_mark,
+            lambda twin=twin: twin.journal.compact(3),
             lambda twin=twin: twin.journal.add(twin.journal.last_index + 1, 9, b""),
             lambda twin=twin: twin.journal.set_term(9, None),
             lambda twin=twin: twin.journal.truncate_from(twin.journal.last_index),

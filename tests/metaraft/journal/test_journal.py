@@ -17,7 +17,7 @@ from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.journal import Entry, Journal, JournalFailed
 from tests.descriptors import watch_descriptors
 from tests.disk import FaultyDisk
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 OWNER: dict[str, Any] = {"cluster_id": "a-cluster", "slot": 1, "incarnation": "ef" * 16}
 SMALL = Limits(journal_segment_bytes=4096, journal_cache_bytes=2000)
@@ -49,15 +49,15 @@ def segments(folder: Path) -> list[str]:
 
 def test_a_tail_is_the_fewest_newest_segments_with_that_many_bytes(folder: Path) -> None:
     journal = opened(folder)
-    assert journal.tail_from(0) == journal.tail_from(1 << 40) == 1
+    assert journal.compaction_index_keeping(0) == journal.compaction_index_keeping(1 << 40) == 1
     filled(journal, 200)
     whole = len(segments(folder))
     for wanted in (1, 4096, 10_000):
-        journal.cut(journal.tail_from(wanted))
+        journal.compact(journal.compaction_index_keeping(wanted))
         left = len(segments(folder))
         assert journal.bytes >= wanted
         assert left - 1 <= -(-wanted // 4096) < whole
-        journal.cut(journal.last_index)
+        journal.compact(journal.last_index)
         filled(journal, 200)
     journal.close()
 
@@ -127,11 +127,11 @@ def test_a_cut_drops_whole_segments_and_keeps_term_vote_and_the_last_entry(folde
     journal.set_term(7, 3)
     filled(journal, 200)
     before, size = segments(folder), journal.bytes
-    journal.cut(100)
+    journal.compact(100)
     assert 70 < journal.first_index <= 100
     assert len(segments(folder)) < len(before)
     assert journal.bytes < size
-    journal.cut(10_000)
+    journal.compact(10_000)
     first = journal.first_index
     assert 2 < first <= journal.last_index == 201
     journal.close()
@@ -148,12 +148,12 @@ def test_a_cut_can_be_made_segment_by_segment(folder: Path) -> None:
     filled(journal, 200)
     whole = len(segments(folder))
     rounds = 1
-    while journal.cut(150, 1):
+    while journal.compact(150, 1):
         rounds += 1
         assert len(segments(folder)) == whole - rounds + 1
     first = journal.first_index
     assert rounds > 2
-    assert not journal.cut(150)
+    assert not journal.compact(150)
     assert journal.first_index == first
     assert len(segments(folder)) == whole - rounds
     journal.close()
@@ -164,7 +164,7 @@ def test_a_cut_keeps_entries_until_those_that_replace_them_are_synced(folder: Pa
     filled(journal, 200)
     journal.truncate_from(20)
     journal.add(20, 2, b"not synced")
-    journal.cut(20)
+    journal.compact(20)
     assert journal.first_index < 20
     journal.close()
     journal = opened(folder)
@@ -175,18 +175,18 @@ def test_a_cut_keeps_entries_until_those_that_replace_them_are_synced(folder: Pa
 def test_a_mark_is_written_once_and_changes_no_state(folder: Path) -> None:
     journal = opened(folder)
     size = journal.bytes
-    journal.mark_idle()
+    journal.write_idle_mark()
     assert journal.bytes == size  # the opening left a mark
     filled(journal, 1)
     size = journal.bytes
-    journal.mark_idle()
+    journal.write_idle_mark()
     assert journal.bytes > size
     assert not journal.dirty
     size = journal.bytes
-    journal.mark_idle()
+    journal.write_idle_mark()
     assert journal.bytes == size
     journal.add(3, 1, b"")
-    journal.mark_idle()
+    journal.write_idle_mark()
     assert journal.dirty
     journal.close()
 
@@ -284,7 +284,7 @@ def test_offsets_over_four_gibibytes(folder: Path) -> None:
     filled(journal, 50)
     journal.truncate_from(40)
     filled(journal, 10)
-    assert journal._index.locate(49)[0].position > 5 * GIB
+    assert journal._index.find_run(49)[0].position > 5 * GIB
     assert journal.bytes > 5 * GIB
     assert [entry.data[:4] for entry in journal.entries(2, 50, 1 << 20)] == [n.to_bytes(4) for n in range(2, 50)]
     journal.close()
@@ -302,12 +302,12 @@ def test_changes_during_a_sync_belong_to_the_next_one(folder: Path, segment_byte
     def wait(call: str, _: Path) -> None:
         if call == "fdatasync":
             begun.set()
-            assert ended.wait(PATIENCE_S)
+            assert ended.wait(TIMEOUT_S)
 
     disk.fault = wait
     syncing = threading.Thread(target=journal.sync)
     syncing.start()
-    assert begun.wait(PATIENCE_S)
+    assert begun.wait(TIMEOUT_S)
     journal.truncate_from(3)
     journal.add(3, 2, b"second")
     journal.set_term(3, None)
@@ -335,8 +335,8 @@ def test_concurrent_adding_reading_cutting_and_syncing(folder: Path) -> None:
         try:
             while not done.is_set():
                 journal.sync()
-                journal.cut(journal.last_index - 300)
-                journal.mark_idle()
+                journal.compact(journal.last_index - 300)
+                journal.write_idle_mark()
         except BaseException as error:  # noqa: BLE001 - checked in the test's own thread
             errors.append(error)
 
@@ -488,7 +488,7 @@ def test_padding_changes_no_byte_of_a_segment_that_matters(folder: Path, segment
     limits = Limits(journal_segment_bytes=segment_bytes)
     for _ in range(2):
         journal = opened(folder, limits)
-        journal.pads = True
+        journal.pads_with_zeros = True
         filled(journal, 200, size=3000)
         active = journal._active
         assert active.padded <= active.allocated == active.path.stat().st_size
@@ -534,8 +534,8 @@ def test_a_skimmed_journal_reads_no_sealed_records_needs_no_memory_for_them_and_
     assert sum(trace.size for trace in traces) < journal.last_index  # less than a byte for each entry
     for index in Random(1).sample(range(2, 30_010), 30):
         assert journal.entry(index) == Entry(index, 1 + index // 3000, index.to_bytes(4) * (index % 9))
-    assert journal.bytes_after(journal.last_index) == 0
-    assert journal.bytes_after(17_000) == pytest.approx(13_009 * 56, rel=0.01)
+    assert journal.estimate_bytes_after(journal.last_index) == 0
+    assert journal.estimate_bytes_after(17_000) == pytest.approx(13_009 * 56, rel=0.01)
     journal.close()
 
 

@@ -8,7 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from cluster.limits import Limits
 from metaraft.journal.entry_cache import EntryCache
-from metaraft.raft.membership import CHANGE
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX
 from tests.examples import examples
 from tests.metaraft.journal.model import JournalModel, same, state_of
 
@@ -33,7 +33,7 @@ class JournalAndModel(RuleBasedStateMachine):
 
     @rule()
     def change_members(self) -> None:
-        self.twin.add(CHANGE + b"any change")
+        self.twin.add(MEMBERSHIP_CHANGE_PREFIX + b"any change")
 
     @rule(back=st.integers(min_value=0, max_value=12))
     def truncate(self, back: int) -> None:
@@ -59,14 +59,14 @@ class JournalAndModel(RuleBasedStateMachine):
         assert not self.twin.journal.dirty
 
     @rule()
-    def mark_idle(self) -> None:
-        self.twin.mark_idle()
+    def write_idle_mark(self) -> None:
+        self.twin.write_idle_mark()
 
     @rule(kept=st.integers(min_value=-2, max_value=20))
     def cut(self, kept: int) -> None:
         journal = self.twin.journal
         first, below = journal.first_index, journal.last_index - kept
-        journal.cut(below)
+        journal.compact(below)
         assert first <= journal.first_index <= max(first, min(below, journal.last_index))
 
     @rule(seed=st.integers(min_value=0, max_value=2**32))
@@ -97,7 +97,9 @@ class JournalAndModel(RuleBasedStateMachine):
         journal = self.twin.journal
         start = journal.last_index - back
         kept = journal.entries(journal.first_index, journal.last_index + 1, 1 << 30)
-        assert journal.membership_changes(start) == [e for e in kept if e.index >= start and e.data[:1] == CHANGE]
+        assert journal.membership_changes(start) == [
+            e for e in kept if e.index >= start and e.data[:1] == MEMBERSHIP_CHANGE_PREFIX
+        ]
 
     @rule(start=st.integers(0, 40), length=st.integers(1, 10), bytes_max=st.integers(0, 3000))
     def read(self, start: int, length: int, bytes_max: int) -> None:

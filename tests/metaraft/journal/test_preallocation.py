@@ -2,7 +2,12 @@
 
 import pytest
 
-from metaraft.journal.preallocation import SMALL_BYTES_MAX, Preallocation, accepted_when_full, can_preallocate
+from metaraft.journal.preallocation import (
+    SMALL_APPEND_BYTES_MAX,
+    Preallocation,
+    can_preallocate,
+    filter_messages_that_fit,
+)
 from metaraft.journal.records import RECORD_BYTES
 from metaraft.raft.messages import AppendEntries, Message, RequestVote
 
@@ -21,13 +26,13 @@ def accepted(
     """The messages that are accepted."""
     return [
         message
-        for _, _, message in accepted_when_full([(2, "2.1", message) for message in messages], journal, database)
+        for _, _, message in filter_messages_that_fit([(2, "2.1", message) for message in messages], journal, database)
     ]
 
 
 def test_below_half_a_piece_the_next_is_allocated_and_below_a_quarter_commands_are_refused() -> None:
-    assert [Preallocation(left, 400).wanted for left in (200, 199)] == [False, True]
-    assert [Preallocation(left, 400).used_up for left in (100, 99)] == [False, True]
+    assert [Preallocation(left, 400).needs_next_piece for left in (200, 199)] == [False, True]
+    assert [Preallocation(left, 400).is_used_up for left in (100, 99)] == [False, True]
 
 
 def test_preallocation_leaves_as_much_space_free_as_it_takes() -> None:
@@ -51,5 +56,5 @@ def test_votes_and_heartbeats_are_accepted_with_any_space(left: int) -> None:
 def test_a_used_up_database_accepts_membership_changes_and_nothing_larger() -> None:
     used_up = Preallocation(PIECE // 16, PIECE)
     small = append(200)
-    assert accepted([small, append(SMALL_BYTES_MAX)], PLENTY, used_up) == [small]
+    assert accepted([small, append(SMALL_APPEND_BYTES_MAX)], PLENTY, used_up) == [small]
     assert accepted([small], PLENTY, Preallocation(PIECE // 16 - 1, PIECE)) == []

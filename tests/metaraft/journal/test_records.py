@@ -8,14 +8,14 @@ from metaraft.journal.records import (
     FORMAT,
     HEADER_BYTES,
     RECORD_BYTES,
-    Codec,
-    Header,
     Read,
+    RecordCodec,
     RecordKind,
+    SegmentHeader,
     decode_header,
 )
 
-HEADER = Header("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"saltsalt")
+HEADER = SegmentHeader("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"saltsalt")
 U64 = st.integers(0, 2**64 - 1)
 
 
@@ -39,7 +39,7 @@ def test_a_record_is_read_as_it_was_written(kind: RecordKind, position: int, bac
 def test_a_record_of_another_position_segment_or_length_is_invalid() -> None:
     codec = HEADER.codec
     raw = codec.encode(RecordKind.ENTRY, 600, 512, 9, 2, b"data") + b"data"
-    other = Header("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"tlas4321").codec
+    other = SegmentHeader("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"tlas4321").codec
     assert codec.decode(raw, 0, 600) is not None
     assert codec.decode(raw, 0, 608) is None
     assert other.decode(raw, 0, 600) is None
@@ -48,7 +48,7 @@ def test_a_record_of_another_position_segment_or_length_is_invalid() -> None:
         assert codec.decode(raw[:short], 0, 600) is None
 
 
-def written(codec: Codec, base: int, sizes: list[int], batch: int = 1) -> tuple[bytes, list[int]]:
+def written(codec: RecordCodec, base: int, sizes: list[int], batch: int = 1) -> tuple[bytes, list[int]]:
     """Encode entries of these sizes from `base` on, `batch` to a sync; returns their bytes and positions."""
     raw, positions, synced = b"", [], base
     for at, size in enumerate(sizes):
@@ -66,9 +66,11 @@ def test_a_walk_finds_records_larger_than_its_window_and_across_its_end(base: in
     sizes = [0, 700_000, 3 << 20, 1, 0, (1 << 20) - RECORD_BYTES, (1 << 20) - RECORD_BYTES - 1, 500, 1 << 20]
     codec = HEADER.codec
     raw, positions = written(codec, base, sizes)
-    found = [(record.position, len(record.data)) for record in codec.walk(reader(raw, base), base, base + len(raw))]
+    found = [
+        (record.position, len(record.data)) for record in codec.iter_records(reader(raw, base), base, base + len(raw))
+    ]
     assert found == list(zip(positions, sizes, strict=True))
-    assert [record.index for record in codec.walk(reader(raw, base), positions[3], base + len(raw))] == [
+    assert [record.index for record in codec.iter_records(reader(raw, base), positions[3], base + len(raw))] == [
         4,
         5,
         6,
@@ -82,30 +84,30 @@ def test_a_walk_ends_before_an_invalid_record_and_at_zeros() -> None:
     codec = HEADER.codec
     raw, positions = written(codec, 0, [100] * 5)
     padded = raw + bytes(5000)
-    assert len(list(codec.walk(reader(padded), 0, len(padded)))) == 5
+    assert len(list(codec.iter_records(reader(padded), 0, len(padded)))) == 5
     broken = bytearray(padded)
     broken[positions[3] + 50] ^= 4
-    assert len(list(codec.walk(reader(bytes(broken)), 0, len(padded)))) == 3
+    assert len(list(codec.iter_records(reader(bytes(broken)), 0, len(padded)))) == 3
 
 
 def test_only_a_record_of_a_later_batch_proves_that_an_invalid_one_was_synced() -> None:
     codec = HEADER.codec
     raw, positions = written(codec, 0, [400_000] * 9, batch=3)
     read = reader(raw)
-    assert codec.find_proof(read, positions[6], len(raw)) is None  # the last batch proves nothing about itself
-    assert codec.find_proof(read, positions[8], len(raw)) is None
-    proof = codec.find_proof(read, positions[5], len(raw))
+    assert codec.find_sync_proof(read, positions[6], len(raw)) is None  # the last batch proves nothing about itself
+    assert codec.find_sync_proof(read, positions[8], len(raw)) is None
+    proof = codec.find_sync_proof(read, positions[5], len(raw))
     assert proof is not None
     assert proof.synced == positions[6]
-    assert codec.find_proof(reader(raw[: positions[6]]), positions[4], positions[6]) is None
+    assert codec.find_sync_proof(reader(raw[: positions[6]]), positions[4], positions[6]) is None
 
 
 def test_records_inside_an_entrys_data_prove_nothing() -> None:
     codec = HEADER.codec
-    other = Header("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"a guess!").codec
+    other = SegmentHeader("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"a guess!").codec
     forged = b"".join(other.encode(RecordKind.MARK, at, at, 0, 0) for at in range(40, 40_000, RECORD_BYTES))
     raw = codec.encode(RecordKind.ENTRY, 0, 0, 1, 1, forged) + forged
-    assert codec.find_proof(reader(raw), 0, len(raw)) is None
+    assert codec.find_sync_proof(reader(raw), 0, len(raw)) is None
 
 
 def test_a_header_is_read_as_written_and_any_flipped_bit_is_detected() -> None:
@@ -129,4 +131,4 @@ def test_a_header_of_another_format_returns_its_version(monkeypatch: pytest.Monk
 
 def test_names_that_do_not_fit_are_refused() -> None:
     with pytest.raises(ValueError, match="holds at most"):
-        Header("x" * 500, 1, "ab" * 16, 1, 1, 0, b"saltsalt").encode()
+        SegmentHeader("x" * 500, 1, "ab" * 16, 1, 1, 0, b"saltsalt").encode()

@@ -13,9 +13,9 @@ import trio.testing
 
 from cluster.config import Config, MemberConfig
 from cluster.errors import OutcomeUnknown, Unavailable
-from metaraft.members.operator import Operator, connected, member_of
-from metaraft.members.replace import Replacement
-from metaraft.members.replacement_state import make_note, noted
+from metaraft.members.operator import MembershipClient, connect_to_members, find_member_config
+from metaraft.members.replace import MemberReplacement
+from metaraft.members.replacement_state import create_plan, read_plan
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from tests.load import load_in_tasks
@@ -31,17 +31,19 @@ from tests.metaraft.cluster import (
     processes_of,
     soon,
 )
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 PAUSE_S = 0.02
 """Pause between a client's buckets: there may be 10,000."""
 
 
-async def run_replacement(operator: Operator, config: Config, node: MemberConfig, tell, address: str = "") -> None:
+async def run_replacement(
+    operator: MembershipClient, config: Config, node: MemberConfig, tell, address: str = ""
+) -> None:
     """Replace or add a member, or do the rest of that."""
-    plan = noted(config, node) or make_note(config, node, address=address, other_host=False)
-    with trio.fail_after(PATIENCE_S):
-        await Replacement(operator, node, plan, tell).run()
+    plan = read_plan(config, node) or create_plan(config, node, address=address, other_host=False)
+    with trio.fail_after(TIMEOUT_S):
+        await MemberReplacement(operator, node, plan, tell).run()
 
 
 @dataclass
@@ -69,13 +71,13 @@ class LoadedMembers:
     config: Config
     processes: Processes
     client: MetaClient
-    operator: Operator
+    operator: MembershipClient
     load: NewBuckets
     messages: list[str] = field(default_factory=list)
 
     def node(self, name: str) -> MemberConfig:
         """A member's configuration."""
-        return member_of(self.config, name)
+        return find_member_config(self.config, name)
 
     def folder(self, name: str) -> Path:
         return self.config.path(self.node(name).directory)
@@ -90,7 +92,7 @@ class LoadedMembers:
     def start(self, slot: int, program: list[str] | None = None) -> None:
         """Start a member whose process has ended, or is about to."""
         if (ended := self.processes.running.get(slot)) is not None:
-            ended.wait(PATIENCE_S)
+            ended.wait(TIMEOUT_S)
         self.processes.start(slot, program=program)
 
     async def replace(self, name: str, *, address: str = "", tell: Callable[[str], None] | None = None) -> None:
@@ -112,7 +114,7 @@ class LoadedMembers:
         await until(self.status, one_leader)
         acknowledged = set(self.load.acknowledged)
         assert not acknowledged - set(await bucket_names(self.client))
-        members = await self.operator.members()
+        members = await self.operator.list_members()
         assert [member.state for member in members] == ["voter"] * len(members), members
 
 
@@ -121,7 +123,7 @@ async def site(*, members: int = 3) -> AsyncIterator[LoadedMembers]:
     """This many processes, and two clients that load them."""
     with cluster_folder(members=members) as config, processes_of(config) as processes:
         processes.start(*(member.slot for member in config.member))
-        async with client_of(config) as client, connected(config, identity(config, "operator")) as operator:
+        async with client_of(config) as client, connect_to_members(config, identity(config, "operator")) as operator:
             cluster = LoadedMembers(config, processes, client, operator, NewBuckets())
             steps = [partial(cluster.load.create, client, f"load-{number}") for number in (1, 2)]
             async with load_in_tasks(*steps, pause_s=PAUSE_S):
@@ -133,7 +135,7 @@ async def site(*, members: int = 3) -> AsyncIterator[LoadedMembers]:
 
 async def leader(site: LoadedMembers) -> int:
     """The leader."""
-    return (await site.operator.leader()).slot
+    return (await site.operator.wait_for_leader()).slot
 
 
 def all_answer(found: list[MemberStatus]) -> bool:

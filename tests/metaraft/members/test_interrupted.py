@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from cluster.exit_codes import CommandExit
-from metaraft.members.replacement_state import noted
+from metaraft.members.replacement_state import read_plan
 from tests.metaraft.cluster import cluster_folder
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 @pytest.mark.probe
@@ -25,7 +25,7 @@ from tests.polling import PATIENCE_S
 )
 def test_an_interrupted_command_has_its_own_exit_code_and_leaves_no_file(command: list[str], tmp_path: Path) -> None:
     with cluster_folder() as config, socket.socket(socket.AF_UNIX) as silent:
-        silent.settimeout(PATIENCE_S)
+        silent.settimeout(TIMEOUT_S)
         silent.bind(f"{config.base}/s/1")
         silent.listen()
         process = subprocess.Popen(
@@ -37,7 +37,7 @@ def test_an_interrupted_command_has_its_own_exit_code_and_leaves_no_file(command
         try:
             with silent.accept()[0]:
                 process.send_signal(signal.SIGINT)
-                told = process.communicate(timeout=PATIENCE_S)[1]
+                told = process.communicate(timeout=TIMEOUT_S)[1]
         finally:
             process.kill()
             process.wait()
@@ -45,4 +45,4 @@ def test_an_interrupted_command_has_its_own_exit_code_and_leaves_no_file(command
         assert b"Traceback" not in told
         assert b"KeyboardInterrupt" not in told
         assert list(tmp_path.iterdir()) == []
-        assert noted(config, config.member[2]) is None
+        assert read_plan(config, config.member[2]) is None

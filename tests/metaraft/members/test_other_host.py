@@ -16,14 +16,14 @@ import trio
 
 from cluster.config import FILE_NAME, Config, load
 from cluster.exit_codes import RoleExit
-from cluster.local.create import Shape
-from cluster.ports import free_ports
+from cluster.local.create import ClusterOptions
+from cluster.ports import free_loopback_ports
 from tests.folders import short_folder
 from tests.load import load_in_tasks
 from tests.long_timeouts import patient
 from tests.metaraft.cluster import Processes, client_of, equal_rows, processes_of
 from tests.metaraft.members.loaded_members import PAUSE_S, NewBuckets
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
@@ -36,7 +36,7 @@ PRINTED = re.compile(r"on the new host, run: trilith (member prepare .+), then s
 def config() -> Iterator[Config]:
     """A cluster whose processes use TLS."""
     with short_folder() as folder:
-        yield load(patient(folder / "here", Shape(chunkds=1, transport="tcp")) / FILE_NAME)
+        yield load(patient(folder / "here", ClusterOptions(chunkds=1, transport="tcp")) / FILE_NAME)
 
 
 def _new_host(config: Config) -> Path:
@@ -81,7 +81,7 @@ async def _move(config: Config, processes: Processes, there: Path, address: str)
 
 async def test_a_member_moves_to_another_host_by_the_documented_steps_and_printed_commands(config: Config) -> None:
     here, there = Path(config.base), _new_host(config)
-    [port] = free_ports(1)
+    [port] = free_loopback_ports(1)
     address = f"tcp:127.0.0.1:{port}"
     with processes_of(config) as processes:
         processes.start(1, 2, 3)
@@ -89,7 +89,7 @@ async def test_a_member_moves_to_another_host_by_the_documented_steps_and_printe
             buckets = NewBuckets()
             async with load_in_tasks(partial(buckets.create, client, "load"), pause_s=PAUSE_S):
                 await buckets.more(5)
-                with trio.fail_after(PATIENCE_S):
+                with trio.fail_after(TIMEOUT_S):
                     messages = await _move(config, processes, there, address)
                 assert f"{MOVED} is replaced" in messages
                 moved = json.loads(await _trilith(here, "member", "list", "--json"))[2]

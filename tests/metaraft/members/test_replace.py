@@ -18,13 +18,13 @@ import trio.testing
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import RoleExit
-from metaraft.members.folders import prepare_successor
-from metaraft.members.replace import Replacement
-from metaraft.members.replacement_state import make_note, note_file
+from metaraft.members.folders import create_successor_folder
+from metaraft.members.replace import MemberReplacement
+from metaraft.members.replacement_state import create_plan, plan_file_path
 from metaraft.protocol.commands.steward import RaiseLevel
 from tests.metaraft.cluster import soon
 from tests.metaraft.members.loaded_members import LoadedMembers, all_answer, leader, site
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 pytestmark = pytest.mark.probe
 
@@ -83,7 +83,7 @@ async def test_a_replaced_leader_transfers_leadership_and_its_old_disk_no_longer
         elsewhere = _with_the_old_disk(cluster, name)
         before = {status.slot: status.term for status in await cluster.status()}
         command = [sys.executable, "-P", "-m", "metaraft", "--config", str(elsewhere), "--node", name]
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             ended = await trio.run_process(command, check=False, capture_stderr=True)
         assert ended.returncode == RoleExit.CONFIG
         assert f"`trilith member replace {name}`".encode() in ended.stderr
@@ -115,7 +115,7 @@ async def test_a_replacement_interrupted_anywhere_is_completed_by_the_same_comma
                 interrupted += 1
         # Replaced, created, started; the lag is reported only if it is known before the successor votes.
         assert interrupted >= 3
-        assert not note_file(cluster.config, cluster.node("meta-3")).exists()
+        assert not plan_file_path(cluster.config, cluster.node("meta-3")).exists()
 
 
 @pytest.mark.simulated
@@ -127,23 +127,24 @@ async def test_a_member_moves_to_another_address_and_all_others_find_it() -> Non
         await transfer(cluster, 1)
         await cluster.load.more()
         await cluster.replace("meta-1")  # and stays there
-        assert (await cluster.operator.members())[0].address == "unix:s/moved"
+        assert (await cluster.operator.list_members())[0].address == "unix:s/moved"
 
 
 @pytest.mark.simulated
 async def test_a_member_moves_to_another_host_where_its_folder_is_created() -> None:
     async with site() as cluster:
         node, there = cluster.node("meta-3"), "unix:s/there"
-        plan = make_note(cluster.config, node, address=there, other_host=True)
+        plan = create_plan(cluster.config, node, address=there, other_host=True)
         there_node = msgspec.structs.replace(node, directory="other-host")  # from that host's file
-        replacement = Replacement(cluster.operator, node, plan, cluster.tell)
+        replacement = MemberReplacement(cluster.operator, node, plan, cluster.tell)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(replacement.run)
             assert await cluster.processes.wait(3) == RoleExit.CONFIG  # its slot belongs to the successor
-            prepare_successor(cluster.config, there_node, plan.successor, listen=there)
-            prepare_successor(cluster.config, there_node, plan.successor, listen=there)  # a repetition does nothing
+            create_successor_folder(cluster.config, there_node, plan.successor, listen=there)
+            # A repetition does nothing.
+            create_successor_folder(cluster.config, there_node, plan.successor, listen=there)
             with pytest.raises(Refused) as refused:
-                prepare_successor(cluster.config, there_node, "0" * 32, listen=there)
+                create_successor_folder(cluster.config, there_node, "0" * 32, listen=there)
             assert refused.value.code == "MemberExists"
             others = [member for member in cluster.config.member if member.slot != 3]
             cluster.processes.start_by(3, _file(cluster.config, *others, there_node))
@@ -159,10 +160,10 @@ def _file(config: Config, *members: MemberConfig) -> Path:
 
 async def transfer(cluster: LoadedMembers, to: int) -> None:
     """Repeat a transfer while its target is still starting or catching up."""
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         while True:
             with suppress(Unavailable):
-                return await cluster.operator.move(to)
+                return await cluster.operator.transfer_leadership(to)
             await cluster.load.more(5)
 
 
@@ -187,14 +188,14 @@ async def test_a_replacement_that_would_cost_the_quorum_is_refused() -> None:
             with pytest.raises((Refused, Unavailable)) as refused:
                 await cluster.replace(f"meta-{what}")
             assert refused.value.code in ("CostsQuorum", "NotCaughtUp")
-            note_file(cluster.config, cluster.node(f"meta-{what}")).unlink()
+            plan_file_path(cluster.config, cluster.node(f"meta-{what}")).unlink()
         cluster.processes.start(first)
-        assert [member.state for member in await cluster.operator.members()] == ["voter"] * 3
+        assert [member.state for member in await cluster.operator.list_members()] == ["voter"] * 3
 
 
 def _level_command(site: LoadedMembers, *arguments: str) -> "subprocess.CompletedProcess[str]":
     command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", site.config.base, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
 
 
 async def test_members_are_upgraded_one_by_one_and_then_the_level_is_raised() -> None:

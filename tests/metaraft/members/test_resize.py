@@ -13,9 +13,15 @@ from msgspec.structs import replace
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.local.sections import write_members
-from metaraft.members.operator import Operator, connected
-from metaraft.members.resize import next_name, next_promotion, promote_joining, remove_slot, set_address
-from metaraft.protocol.addresses import MEMBERS_FILE, added_member, write_listen
+from metaraft.members.operator import MembershipClient, connect_to_members
+from metaraft.members.resize import (
+    commit_member_address,
+    next_member_name,
+    next_promotion,
+    promote_joining_members,
+    remove_slot,
+)
+from metaraft.protocol.addresses import MEMBERS_FILE, added_member_config, write_listen_address
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
@@ -34,12 +40,12 @@ class ResizedMembers:
     first: Config
     members: Members
     client: MetaClient
-    operator: Operator
+    operator: MembershipClient
     nursery: trio.Nursery
     buckets: list[str] = field(default_factory=list)
 
     async def add(self, slot: int) -> Membership:
-        node = added_member(slot, f"unix:s/{slot}")
+        node = added_member_config(slot, f"unix:s/{slot}")
 
         def start(text: str) -> None:
             if re.search(f"start {node.name} now", text):
@@ -47,7 +53,7 @@ class ResizedMembers:
                 self.nursery.start_soon(self.members.start, slot)
 
         await run_replacement(self.operator, self.first, node, start, node.listen)
-        return await promote_joining(self.operator)
+        return await promote_joining_members(self.operator)
 
     async def serves(self, client: MetaClient | None = None) -> None:
         """A write is acknowledged, and a read shows all that were."""
@@ -63,7 +69,7 @@ async def site(members: int, level: int = LEVEL) -> AsyncIterator[ResizedMembers
     with cluster_folder(level=level, members=members) as config:
         async with (
             members_of(config) as (running, client),
-            connected(config, identity(config, "meta-1")) as operator,
+            connect_to_members(config, identity(config, "meta-1")) as operator,
             trio.open_nursery() as nursery,
         ):
             cluster = ResizedMembers(config, running, client, operator, nursery)
@@ -76,11 +82,11 @@ async def test_one_member_grows_to_five_and_shrinks_to_another_one() -> None:
     async with site(1) as cluster:
         for slot, voters in ((2, {1}), (3, {1, 2, 3}), (4, {1, 2, 3}), (5, {1, 2, 3, 4, 5})):
             membership = await cluster.add(slot)
-            assert membership.voters == membership.counted == voters
+            assert membership.voters == membership.quorum_slots == voters
             await cluster.serves()
         assert len(await until(cluster.client.status, equal_rows)) == 5
         with pytest.raises(Refused, match="5 members"):
-            await cluster.operator.change(AddLearner(6, "6" * 32, "unix:s/6"))
+            await cluster.operator.change_membership(AddLearner(6, "6" * 32, "unix:s/6"))
 
         await cluster.members.stop(1, 2)
         await cluster.serves()
@@ -97,7 +103,7 @@ async def test_one_member_grows_to_five_and_shrinks_to_another_one() -> None:
             await cluster.serves(late)
         config = write_members(cluster.first.base, cluster.operator.config)
         assert [member.name for member in config.member] == ["meta-5"]
-        assert next_name(config, membership, {"meta-6"}) == "meta-7"
+        assert next_member_name(config, membership, {"meta-6"}) == "meta-7"
 
         await cluster.add(6)  # it replays the log from the first entry, when only meta-1 was a member
         await cluster.serves()
@@ -121,10 +127,12 @@ async def test_joining_members_vote_without_a_command_if_one_was_down_while_the_
     async with site(1) as cluster:
         await cluster.add(2)
         await cluster.members.stop(2)
-        await until(cluster.operator.leader, lambda leader: 2 not in leader.lacking)
+        await until(cluster.operator.wait_for_leader, lambda leader: 2 not in leader.lacking)
         assert (await cluster.add(3)).voters == {1}
         await cluster.members.start(2)
-        await until(cluster.operator.leader, lambda leader: leader.committed and leader.in_force.voters == {1, 2, 3})
+        await until(
+            cluster.operator.wait_for_leader, lambda leader: leader.committed and leader.in_force.voters == {1, 2, 3}
+        )
         await cluster.members.stop(1)
         await cluster.serves()
 
@@ -146,10 +154,10 @@ async def test_a_member_that_has_missed_the_growth_follows_a_leader_that_it_neve
 async def test_a_member_keeps_its_incarnation_at_a_new_address() -> None:
     async with site(3) as cluster:
         node = cluster.first.member[1]
-        membership = await set_address(cluster.operator, 2, "unix:s/moved")
+        membership = await commit_member_address(cluster.operator, 2, "unix:s/moved")
         assert membership.assignments[2] == SlotAssignment(node.incarnation, address="unix:s/moved")
         await cluster.members.stop(2)
-        write_listen(cluster.first.path(node.directory), "unix:s/moved")
+        write_listen_address(cluster.first.path(node.directory), "unix:s/moved")
         await cluster.members.start(2)
         await until(cluster.client.status, equal_rows)
         await cluster.members.stop(1)
@@ -161,7 +169,7 @@ async def test_the_members_are_fixed_below_level_3() -> None:
         incarnation = cluster.first.member[1].incarnation
         for change in (AddLearner(4, "4" * 32, "unix:s/4"), RemoveSlot(2), ChangeAddress(2, incarnation, "unix:s/x")):
             with pytest.raises(Refused, match="feature level 3"):
-                await cluster.operator.change(change)
+                await cluster.operator.change_membership(change)
 
 
 @pytest.mark.parametrize("content", [b"", b"{", b'{"another cluster": [{"9": ["a", true, "unix:s/9"]}, 5, [1]]}'])

@@ -13,25 +13,25 @@ import pytest
 import trio
 
 from api.cli.metadata.member import replace
-from api.host.admin.replace_member import folder_to_be, needed
+from api.host.admin.replace_member import describe_folder_change, describe_required_voters
 from cluster.config import FILE_NAME, Config, MemberConfig, UnixAddress
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from metaraft.members import replace as replacing
-from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor
-from metaraft.members.operator import LEADER_S, Operator, connected
+from metaraft.members.folders import create_successor_folder, lock_journal, read_folder_incarnation
+from metaraft.members.operator import LEADER_TIMEOUT_S, MembershipClient, connect_to_members
 from metaraft.members.replacement_state import (
     MADE_SUFFIX,
-    Plan,
-    forget_note,
-    make_note,
-    note_file,
-    note_made,
-    noted,
-    sole_command,
-    was_made,
+    ReplacementPlan,
+    create_plan,
+    delete_plan,
+    lock_replacement,
+    plan_file_path,
+    read_plan,
+    record_folder_created,
+    was_folder_created,
 )
-from metaraft.protocol.addresses import new_address
+from metaraft.protocol.addresses import parse_member_address
 from metaraft.raft.membership import Change, PromoteLearner, SlotAssignment
 from metaraft.storage.member_folder import initial_membership
 from tests.api.cli.served import invoke
@@ -51,7 +51,7 @@ class LostMember:
     """Three members in this trio run, and an operator who replaces the third."""
 
     members: Members
-    operator: Operator
+    operator: MembershipClient
     nursery: trio.Nursery
     messages: list[str] = field(default_factory=list)
     node: MemberConfig = field(init=False)
@@ -73,7 +73,7 @@ class LostMember:
 
     async def assignments(self) -> dict[int, SlotAssignment]:
         """The slot assignments."""
-        return (await self.operator.leader()).in_force.assignments
+        return (await self.operator.wait_for_leader()).in_force.assignments
 
 
 @asynccontextmanager
@@ -82,7 +82,7 @@ async def site() -> AsyncIterator[LostMember]:
     with cluster_folder() as config:
         async with (
             members_of(config) as (members, _),
-            connected(config, identity(config, "operator")) as operator,
+            connect_to_members(config, identity(config, "operator")) as operator,
             trio.open_nursery() as nursery,
         ):
             cluster = LostMember(members, operator, nursery)
@@ -116,7 +116,7 @@ async def test_a_successor_whose_disk_is_lost_before_it_votes_is_replaced_by_ano
     async with site() as cluster:
         with pytest.raises(Interrupted):
             await cluster.replace(interrupted_at("created the new member's", cluster.tell))
-        lost = incarnation_of(cluster.folder)
+        lost = read_folder_incarnation(cluster.folder)
         assert (await cluster.assignments())[3].incarnation == lost
         shutil.rmtree(cluster.folder)
         await cluster.replace()
@@ -124,8 +124,8 @@ async def test_a_successor_whose_disk_is_lost_before_it_votes_is_replaced_by_ano
         assignments = await cluster.assignments()
         assert assignments[3].retired == (cluster.node.incarnation, lost)
         assert assignments[3].voter
-        assert assignments[3].incarnation == incarnation_of(cluster.folder)
-        assert not note_file(cluster.members.config, cluster.node).exists()
+        assert assignments[3].incarnation == read_folder_incarnation(cluster.folder)
+        assert not plan_file_path(cluster.members.config, cluster.node).exists()
 
 
 @pytest.mark.slow
@@ -134,25 +134,25 @@ async def test_a_successor_created_while_the_old_process_was_waited_for_is_kept(
 ) -> None:
     async with site() as cluster:
         config = cluster.members.config
-        plan = make_note(config, cluster.node, address="", other_host=False)
+        plan = create_plan(config, cluster.node, address="", other_host=False)
 
         def lock(folder: Path) -> ExitStack | None:
             if not folder.exists():
-                prepare_successor(config, cluster.node, plan.successor, listen="")
+                create_successor_folder(config, cluster.node, plan.successor, listen="")
             return lock_journal(folder)
 
         monkeypatch.setattr(replacing, "lock_journal", lock)
         await cluster.replace()
         assert not [text for text in cluster.messages if "was renamed" in text]
-        assert incarnation_of(cluster.folder) == plan.successor
+        assert read_folder_incarnation(cluster.folder) == plan.successor
 
 
 @pytest.mark.exhaustive
 async def test_a_lost_successor_that_votes_is_replaced_by_another_though_the_plan_still_exists() -> None:
     async with site() as cluster:
         config = cluster.members.config
-        lost = make_note(config, cluster.node, address="", other_host=False).successor
-        note = note_file(config, cluster.node)
+        lost = create_plan(config, cluster.node, address="", other_host=False).successor
+        note = plan_file_path(config, cluster.node)
         noted_before = note.read_bytes()
         await cluster.replace()
         note.write_bytes(noted_before)  # just before the end
@@ -165,19 +165,19 @@ async def test_a_lost_successor_that_votes_is_replaced_by_another_though_the_pla
         assert assignments[3].voter
 
 
-class Killing(Operator):
+class Killing(MembershipClient):
     """An operator whose successor crashes before each promotion."""
 
-    def __init__(self, operator: Operator, members: Members) -> None:
+    def __init__(self, operator: MembershipClient, members: Members) -> None:
         super().__init__(operator.client)
         self._members = members
 
-    async def change(self, change: Change) -> None:
+    async def change_membership(self, change: Change) -> None:
         if isinstance(change, PromoteLearner):
             if 3 in self._members.running:
                 await self._members.stop(3)
-            await until(self.leader, lambda leader: 3 not in leader.lacking)
-        await super().change(change)
+            await until(self.wait_for_leader, lambda leader: 3 not in leader.lacking)
+        await super().change_membership(change)
 
 
 @pytest.mark.exhaustive
@@ -187,7 +187,7 @@ async def test_a_replacement_outlasts_a_time_without_a_leader() -> None:
         async def start_while_a_voter_is_away() -> None:
             await cluster.members.stop(1)
             await cluster.members.start(3)
-            await trio.sleep(LEADER_S + 5)
+            await trio.sleep(LEADER_TIMEOUT_S + 5)
             await cluster.members.start(1)
 
         def tell(text: str) -> None:
@@ -207,20 +207,20 @@ async def test_a_successor_that_crashes_or_has_a_wrong_address_ends_the_command_
 ) -> None:
     async with site() as cluster:
         config = cluster.members.config
-        monkeypatch.setattr(replacing, "START_S", 1.0)  # the timeout for silent successors
+        monkeypatch.setattr(replacing, "SUCCESSOR_TIMEOUT_S", 1.0)  # the timeout for silent successors
         silent, operator = [], cluster.operator
         cluster.operator = Killing(operator, cluster.members)
         with pytest.raises(Unavailable, match="add --new-successor") as dead:
             await cluster.replace()
         silent.append(dead.value)
         cluster.operator = operator
-        wrong = make_note(config, cluster.node, address="unix:nowhere/3", other_host=False)
+        wrong = create_plan(config, cluster.node, address="unix:nowhere/3", other_host=False)
         with pytest.raises(Unavailable, match=f"id {wrong.successor}. does not respond at unix:nowhere/3") as lost:
             await cluster.replace(cluster.messages.append)
         silent.append(lost.value)
         assert [error.code for error in silent] == ["NotStarted"] * 2
         monkeypatch.undo()
-        make_note(config, cluster.node, address=cluster.node.listen, other_host=False)  # as --new-successor does
+        create_plan(config, cluster.node, address=cluster.node.listen, other_host=False)  # as --new-successor does
         await cluster.replace()
         assignment = (await cluster.assignments())[3]
         assert (len(assignment.retired), assignment.retired[-1], assignment.voter) == (3, wrong.successor, True)
@@ -232,14 +232,14 @@ async def test_a_successor_that_crashes_or_has_a_wrong_address_ends_the_command_
 def test_an_invalid_address_is_refused(address: str, code: str) -> None:
     with cluster_folder() as config:
         if not code:
-            assert new_address(config, address) == UnixAddress(f"{config.base}/s/3")
+            assert parse_member_address(config, address) == UnixAddress(f"{config.base}/s/3")
             return
         with pytest.raises(Refused) as refused:
-            new_address(config, address)
+            parse_member_address(config, address)
         assert refused.value.code == code
         tcp = msgspec.structs.replace(config.member[0], listen="tcp:127.0.0.1:1")
         with pytest.raises(Refused, match="specify a port"):
-            new_address(msgspec.structs.replace(config, member=(tcp,)), "tcp:127.0.0.1:0")
+            parse_member_address(msgspec.structs.replace(config, member=(tcp,)), "tcp:127.0.0.1:0")
 
 
 @pytest.mark.exhaustive
@@ -258,25 +258,25 @@ async def test_on_another_host_only_the_expected_successor_is_created() -> None:
 def test_only_one_command_at_a_time_uses_a_members_folder(command: str, arguments: list[str]) -> None:
     with cluster_folder() as config:
         node, folder = some_member(config)
-        with sole_command(config, node):
+        with lock_replacement(config, node):
             done = invoke("member", command, *arguments, "--dir", config.base, code=1)
             assert "ReplacementUnderWay" in done.stderr
         assert not folder.exists()
-        assert noted(config, node) is None
-        with sole_command(config, node), sole_command(config, config.member[0]):
+        assert read_plan(config, node) is None
+        with lock_replacement(config, node), lock_replacement(config, config.member[0]):
             pass
 
 
 def test_a_completed_replacement_does_not_remove_the_plan_of_another() -> None:
     with cluster_folder() as config:
         node = config.member[2]
-        first = make_note(config, node, address="", other_host=False)
-        second = make_note(config, node, address="", other_host=False)
-        forget_note(config, node, first)
-        assert noted(config, node) == second
+        first = create_plan(config, node, address="", other_host=False)
+        second = create_plan(config, node, address="", other_host=False)
+        delete_plan(config, node, first)
+        assert read_plan(config, node) == second
         for _ in range(2):
-            forget_note(config, node, second)
-            assert noted(config, node) is None
+            delete_plan(config, node, second)
+            assert read_plan(config, node) is None
 
 
 @pytest.mark.exhaustive
@@ -288,16 +288,16 @@ async def test_the_plan_reports_a_missing_folder_and_nothing_changes_without_con
         assert done.returncode == 1
         assert b"lost, or on another host? Then run this there, or use --other-host" in done.stderr
         assert b"NotConfirmed" in done.stderr
-        assert noted(config, cluster.node) is None
+        assert read_plan(config, cluster.node) is None
         assert (await cluster.assignments())[3].incarnation == cluster.node.incarnation
 
 
 def test_the_plan_describes_what_happens_to_the_folder(tmp_path: Path) -> None:
-    assert "is renamed, not deleted" in folder_to_be(tmp_path, begun=False)
-    assert "another host" not in folder_to_be(tmp_path / "gone", begun=True)  # it was renamed already
+    assert "is renamed, not deleted" in describe_folder_change(tmp_path, is_resumed=False)
+    assert "another host" not in describe_folder_change(tmp_path / "gone", is_resumed=True)  # it was renamed already
 
 
-def test_former_names_of_options_have_the_same_effect_and_are_hidden() -> None:
+def test_previous_names_of_options_have_the_same_effect_and_are_hidden() -> None:
     new = replace.make_context("replace", ["meta-1", "--other-host", "--new-successor"])
     old = replace.make_context("replace", ["meta-1", "--elsewhere", "--anew"])
     assert old.params == new.params
@@ -309,42 +309,42 @@ def test_former_names_of_options_have_the_same_effect_and_are_hidden() -> None:
 def test_a_plan_written_by_an_older_program_is_read() -> None:
     with cluster_folder() as config:
         node = config.member[2]
-        file = note_file(config, node)
+        file = plan_file_path(config, node)
         file.write_text(f'{{"slot":3,"successor":"{FIRST}","address":"tcp:h:1","elsewhere":true}}')
-        assert noted(config, node) == Plan(3, FIRST, "tcp:h:1", other_host=True)
+        assert read_plan(config, node) == ReplacementPlan(3, FIRST, "tcp:h:1", other_host=True)
 
 
 @pytest.mark.parametrize(("slots", "said"), [(3, "2 of the other 2 voters"), (5, "3 of the other 4 voters")])
 def test_the_plan_says_how_many_other_members_are_needed(slots: int, said: str) -> None:
     with cluster_folder(members=slots) as config:
-        assert said in needed(initial_membership(config), config.member[0])
+        assert said in describe_required_voters(initial_membership(config), config.member[0])
 
 
 def test_the_folder_of_an_incarnation_is_created_only_once() -> None:
     with cluster_folder() as config:
         node, folder = some_member(config)
         for _ in range(2):  # a repetition does nothing
-            prepare_successor(config, node, FIRST, listen="")
-            assert incarnation_of(folder) == FIRST
+            create_successor_folder(config, node, FIRST, listen="")
+            assert read_folder_incarnation(folder) == FIRST
         with pytest.raises(Refused) as refused:
-            prepare_successor(config, node, SECOND, listen="")
+            create_successor_folder(config, node, SECOND, listen="")
         assert refused.value.code == "MemberExists"
         shutil.rmtree(folder)
         for lost in (FIRST, node.incarnation):
             with pytest.raises(Refused, match="--new-successor") as refused:
-                prepare_successor(config, node, lost, listen="")
+                create_successor_folder(config, node, lost, listen="")
             assert refused.value.code == "MadeBefore"
             assert not folder.exists()
-        prepare_successor(config, node, SECOND, listen="")
+        create_successor_folder(config, node, SECOND, listen="")
 
 
 def test_an_incarnation_recorded_before_a_crash_is_not_created_either() -> None:
     """A crash between the record and the rename: the folder may have been in place."""
     with cluster_folder() as config:
         node, folder = some_member(config)
-        note_made(config, node, FIRST)
+        record_folder_created(config, node, FIRST)
         with pytest.raises(Refused):
-            prepare_successor(config, node, FIRST, listen="")
+            create_successor_folder(config, node, FIRST, listen="")
         assert not folder.exists()
 
 
@@ -352,22 +352,22 @@ def test_a_torn_line_hides_no_later_one() -> None:
     with cluster_folder() as config:
         node = config.member[2]
         config.path(node.directory + MADE_SUFFIX).write_text(f"\n{FIRST[:7]}")
-        note_made(config, node, SECOND)
-        assert was_made(config, node, SECOND)
-        assert not was_made(config, node, FIRST)
+        record_folder_created(config, node, SECOND)
+        assert was_folder_created(config, node, SECOND)
+        assert not was_folder_created(config, node, FIRST)
 
 
 def test_an_undecodable_plan_is_refused_with_advice() -> None:
     with cluster_folder() as config:
         for data in (b"{", b'{"slot": 1, "successor": "\xff"}'):
-            note_file(config, config.member[0]).write_bytes(data)
+            plan_file_path(config, config.member[0]).write_bytes(data)
             with pytest.raises(Corrupt, match="remove it and start over"):
-                noted(config, config.member[0])
+                read_plan(config, config.member[0])
 
 
 @pytest.mark.parametrize("options", [[], ["--snapshot", "some-file"]])
 @pytest.mark.exhaustive
-def test_no_further_member_of_an_existing_cluster_can_be_prepared(options: list[str]) -> None:
+def test_no_additional_member_of_an_existing_cluster_can_be_prepared(options: list[str]) -> None:
     with cluster_folder() as config:
         node, folder = some_member(config)
         file = Path(config.base, f"other-{FILE_NAME}")

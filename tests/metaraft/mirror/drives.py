@@ -8,11 +8,11 @@ import trio
 from chunkd.store import layout
 from cluster.config import ChunkdConfig
 from cluster.disk import Disk
-from cluster.local.sections import add_section
+from cluster.local.sections import add_chunkd_section
 from metaraft.mirror import drive, keeper, verification, writer
 from tests.metaraft.metadata import disk_id
 
-WRITE_AT = drive.write_at
+WRITE_AT = drive.write_durably_at
 COPY_BASE = keeper.MirrorKeeper._copy_base
 
 
@@ -21,7 +21,7 @@ def add_disk(config, number, cluster_id=None, folder=""):
     name, its_id = f"chunk-{number}", disk_id(number).hex()
     (path := config.path(folder := folder or name)).mkdir(parents=True)
     label(path, number, cluster_id or config.cluster_id)
-    add_section(config.base, ChunkdConfig(name=name, disk_id=its_id, listen=f"unix:s/{name}", directory=folder))
+    add_chunkd_section(config.base, ChunkdConfig(name=name, disk_id=its_id, listen=f"unix:s/{name}", directory=folder))
     return path
 
 
@@ -42,17 +42,19 @@ class Drives:
         self.hanging = 0
         self.writes = 0
         for module in (drive, keeper):
-            patch.setattr(module, "device_of", lambda folder: folder.name if "chunk" in folder.name else "system")
-        patch.setattr(writer, "write_at", self._write_at)
+            patch.setattr(module, "device_id_of", lambda folder: folder.name if "chunk" in folder.name else "system")
+        patch.setattr(writer, "write_durably_at", self._write_at)
         patch.setattr(keeper.MirrorKeeper, "_copy_base", self._copy_base)
-        patch.setattr(keeper, "verify_in_child", lambda *what: trio.to_thread.run_sync(verification.verify, *what))
+        patch.setattr(
+            keeper, "verify_mirror_in_child", lambda *what: trio.to_thread.run_sync(verification.verify_mirror, *what)
+        )
         patch.setattr(keeper, "INTERVAL_S", 0.1)
-        patch.setattr(keeper, "READ_FACTS_S", 0.5)
+        patch.setattr(keeper, "DRIVE_SCAN_INTERVAL_S", 0.5)
 
     async def _copy_base(self, copy, its_drive, folder):
-        await its_drive.call(writer.create_base, folder)
-        await its_drive.call(self._write_at, base := folder.path / "base", 0, b"")
-        return await copy.write(base)
+        await its_drive.run_in_thread(writer.create_mirror_folder, folder)
+        await its_drive.run_in_thread(self._write_at, base := folder.path / "base", 0, b"")
+        return await copy.write_to_file(base)
 
     def _write_at(self, file: Path, offset, data, appends=True):
         part = "entries" if offset else "base"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from metaraft.mirror.effects import Effect, effect_of
+from metaraft.mirror.effects import EntryEffect, classify_entry
 from metaraft.protocol.commands.bucket_snapshots import EraseKey
 from metaraft.protocol.commands.rewrites import Rewrite
 from metaraft.protocol.commands.steward import AcquireLease, RaiseLevel, Touch
@@ -13,12 +13,12 @@ from tests.metaraft.metadata import batch, envelope, key_of
 @pytest.mark.parametrize(
     ("command", "effect"),
     [
-        (AcquireLease("steward-1", 1), Effect.ROUTINE),
-        (RaiseLevel(2), Effect.CHANGES),
-        (Rewrite("b", "erase_key", 1, b""), Effect.CHANGES),
-        (Rewrite("b", "k", 1, b"", Encryption("s3", None)), Effect.ERASES),
-        (EraseKey("b", "k"), Effect.ERASES),
+        (AcquireLease("steward-1", 1), EntryEffect.ROUTINE),
+        (RaiseLevel(2), EntryEffect.CHANGES),
+        (Rewrite("b", "erase_key", 1, b""), EntryEffect.CHANGES),
+        (Rewrite("b", "k", 1, b"", Encryption("s3", None)), EntryEffect.ERASES),
+        (EraseKey("b", "k"), EntryEffect.ERASES),
     ],
 )
 def test_the_strongest_command_of_an_entry_decides(command, effect):
-    assert effect_of(batch(1, [envelope(one, key_of(1), 1) for one in (Touch(), command, Touch())])) is effect
+    assert classify_entry(batch(1, [envelope(one, key_of(1), 1) for one in (Touch(), command, Touch())])) is effect

@@ -20,17 +20,17 @@ from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
 from cluster.local.setup import unpack_setup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
-from metaraft.backup.backup_file import verify
+from metaraft.backup.backup_file import verify_backup_file
 from metaraft.journal.records import HEADER_BYTES
 from metaraft.mirror import drive, keeper, newer_state, verification
 from metaraft.mirror.reader import find_mirrors
-from metaraft.mirror.writer import Notes, write_notes
+from metaraft.mirror.writer import MirrorMetadata, write_mirror_metadata
 from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
 from metaraft.protocol.commands.named_keys import RemoveNamedKey
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Disk
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.snapshot.copier import Copy
+from metaraft.snapshot.copier import DatabaseCopy
 from metaraft.storage.database import Store
 from tests.folders import short_folder
 from tests.metaraft.cluster import SMALL, cluster_folder, members_of, soon
@@ -82,7 +82,7 @@ class Host:
         await self.status(lambda one: one.last_index == index == self.member.store.applied and not one.problem)
         await until(lambda: len(mirror_folders(self.disk(number))) == 1)
         [mirror] = find_mirrors(self.disk(number))
-        assert replayed(mirror) == self.member.store.facts().set_hash
+        assert replayed(mirror) == self.member.store.summarize().set_hash
         return mirror
 
     async def restart(self):
@@ -91,12 +91,12 @@ class Host:
 
 
 def replayed(mirror):
-    verify(mirror.base)
+    verify_backup_file(mirror.base_file)
     with short_folder() as folder:
-        shutil.copy(mirror.base, folder / DATA_FILE)
+        shutil.copy(mirror.base_file, folder / DATA_FILE)
         with closing(Store.open(folder, cluster_id=mirror.cluster_id, limits=SMALL)) as store:
             store.apply(list(mirror.entries()))
-            return store.facts().set_hash
+            return store.summarize().set_hash
 
 
 def flip(file, position):
@@ -122,7 +122,7 @@ async def test_routine_entries_wait_for_a_change_or_a_stop_and_a_restart_continu
         await host.status(lambda one: one.behind_s == 0)
         assert (drives.writes, mirror.stopped_cleanly()) == (writes, False)
         await host.member.drain(1)
-        assert (mirror.stopped_cleanly(), replayed(mirror)) == (True, host.member.store.facts().set_hash)
+        assert (mirror.stopped_cleanly(), replayed(mirror)) == (True, host.member.store.summarize().set_hash)
         await host.restart()
         await host.status(lambda one: one.state == "current")
         assert not mirror.stopped_cleanly()
@@ -140,7 +140,7 @@ async def test_a_stop_right_after_the_start_leaves_a_mirror():
 async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
     async with host_with(1) as host:
         mirror = await host.mirrored()
-        file, good = mirror.base, list(mirror.entries())
+        file, good = mirror.base_file, list(mirror.entries())
         size = file.stat().st_size
         await host.mirrored()
         await host.members.stop(1)
@@ -153,7 +153,7 @@ async def test_a_torn_end_is_cut_off_and_damage_before_it_is_reported():
         flip(file, size + 50)
         entries = mirror.entries()
         assert [next(entries) for _ in good] == good
-        with pytest.raises(Corrupt, match=f"byte {size - mirror.log_place()[1]}"):
+        with pytest.raises(Corrupt, match=f"byte {size - mirror.locate_log()[1]}"):
             next(entries)
         await host.members.start(1)
         await host.mirrored(instead_of=mirror.folder)
@@ -163,7 +163,7 @@ async def test_a_mirror_with_a_note_of_damage_is_not_continued_after_a_restart()
     async with host_with(1) as host:
         mirror = await host.mirrored()
         await host.members.stop(1)
-        write_notes(mirror.folder, Notes(damage="the scrub has found a bad row"))
+        write_mirror_metadata(mirror.folder, MirrorMetadata(damage="the scrub has found a bad row"))
         await host.members.start(1)
         assert await host.mirrored(instead_of=mirror.folder) != mirror
 
@@ -173,7 +173,7 @@ async def test_a_mirror_with_a_note_of_damage_is_not_continued_after_a_restart()
 async def test_the_scrub_has_a_damaged_mirror_replaced(name):
     async with host_with(1) as host:
         mirror = await host.mirrored()
-        flip(mirror.base, (name == "entries") * mirror.log_place()[1] + HEADER_BYTES + 1)
+        flip(mirror.base_file, (name == "entries") * mirror.locate_log()[1] + HEADER_BYTES + 1)
         change_settings(host.config, {"timings.chunk_scrub_s": 0.001}, write=True)
         assert name in (await host.status(lambda one: one.state == "failed")).problem
         change_settings(host.config, {"timings.chunk_scrub_s": None}, write=True)
@@ -183,9 +183,9 @@ async def test_the_scrub_has_a_damaged_mirror_replaced(name):
 @pytest.mark.slow
 async def test_child_processes_copy_and_verify(monkeypatch):
     monkeypatch.setattr(keeper.MirrorKeeper, "_copy_base", COPY_BASE)
-    monkeypatch.setattr(keeper, "verify_in_child", verification.verify_in_child)
+    monkeypatch.setattr(keeper, "verify_mirror_in_child", verification.verify_mirror_in_child)
     async with host_with(1) as host:
-        flip((await host.mirrored()).base, 9000)
+        flip((await host.mirrored()).base_file, 9000)
         with pytest.raises(Corrupt, match="BLAKE3"):
             await host.member.mirror.scrub()
 
@@ -201,7 +201,7 @@ async def test_a_cut_of_the_log_needs_no_new_base_but_entries_that_outgrow_it_do
         await host.restart()
         assert await host.mirrored() == mirror
         monkeypatch.setattr(keeper, "ENTRIES_BYTES_MIN", 0)
-        await until(lambda: mirror.base.stat().st_size < 200 * KIB)
+        await until(lambda: mirror.base_file.stat().st_size < 200 * KIB)
         assert await host.mirrored() == mirror
 
 
@@ -209,8 +209,8 @@ async def test_a_mirror_with_a_file_of_entries_is_read_and_renewed_under_its_nam
     async with host_with(1) as host:
         rows = replayed(mirror := await host.mirrored())
         await host.members.stop(1)
-        content, (_, offset) = mirror.base.read_bytes(), mirror.log_place()
-        mirror.base.write_bytes(content[:offset])
+        content, (_, offset) = mirror.base_file.read_bytes(), mirror.locate_log()
+        mirror.base_file.write_bytes(content[:offset])
         (entries := mirror.folder / "entries").write_bytes(content[offset:])
         assert replayed(mirror) == rows
         await host.members.start(1)
@@ -226,15 +226,15 @@ async def test_a_new_base_follows_an_erasure_also_after_a_restart(monkeypatch):
         await host.mirrored()
         await host.restart()
         assert await host.mirrored() == mirror
-        monkeypatch.setattr(keeper, "ERASED_S_MAX", 0.0)
-        await until(lambda: b"unwanted" not in mirror.base.read_bytes()[mirror.log_place()[1] :])
+        monkeypatch.setattr(keeper, "ERASURE_DELAY_S_MAX", 0.0)
+        await until(lambda: b"unwanted" not in mirror.base_file.read_bytes()[mirror.locate_log()[1] :])
         assert await host.mirrored() == mirror
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("erases", [False, True])
 async def test_only_an_erasure_during_the_copy_of_a_base_calls_for_another_one(erases, monkeypatch):
-    write, reasons = Copy.write, ["outgrown"]
+    write, reasons = DatabaseCopy.write_to_file, ["outgrown"]
 
     async def write_beside_a_command(copy, file):
         with suppress(Refused):
@@ -247,14 +247,16 @@ async def test_only_an_erasure_during_the_copy_of_a_base_calls_for_another_one(e
         await host.mirrored()
         await until(lambda: host.member.store.applied == host.member.journal.last_index)
         old = host.member.mirror._current
-        monkeypatch.setattr(Copy, "write", write_beside_a_command)
+        monkeypatch.setattr(DatabaseCopy, "write_to_file", write_beside_a_command)
         monkeypatch.setattr(keeper.MirrorKeeper, "_reason_to_renew", lambda *_: reasons.pop() if reasons else "")
         new = await until(lambda: host.member.mirror._current, lambda found: found not in (old, None))
-        assert (new.notes.erased_s is not None) == erases
+        assert (new.metadata.erased_s is not None) == erases
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step", ["Copy.write", "verify_in_child", "Writer.succeed"])
+@pytest.mark.parametrize(
+    "step", ["DatabaseCopy.write_to_file", "verify_mirror_in_child", "MirrorWriter.publish_in_place_of"]
+)
 async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, monkeypatch):
     reached = trio.Event()
 
@@ -287,17 +289,19 @@ async def test_the_mirror_moves_when_its_disk(cause, drives, monkeypatch):
                 drives.faults["chunk-1"] = OSError(errno.EIO, "Input/output error")
                 await host.change()
             case "fills":
-                monkeypatch.setattr(Files, "space", lambda _, path: (1 << 40, MIB if path == host.disk(1) else 1 << 39))
+                monkeypatch.setattr(
+                    Files, "total_and_free_bytes", lambda _, path: (1 << 40, MIB if path == host.disk(1) else 1 << 39)
+                )
             case "is drained":
                 await host.commit(ChangeDisk(disk_id(1), state="draining"))
             case "leaves":
                 edit_config(host.config.base, lambda document: document["chunkd"].pop(0))
             case "is adopted":
                 label(host.disk(1), 1, "another")
-        before = mirror.base.read_bytes()
+        before = mirror.base_file.read_bytes()
         await host.mirrored(2)
         if cause == "is adopted":
-            assert mirror.base.read_bytes() == before
+            assert mirror.base_file.read_bytes() == before
         else:
             await until(lambda: not mirror_folders(host.disk(1)))
 
@@ -316,10 +320,10 @@ async def test_a_full_drive_refuses_no_change_and_its_mirror_continues_later(dri
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["base", "entries"])
 async def test_a_hanging_drive_holds_back_no_request_no_log_and_no_stop(file, drives, monkeypatch):
-    monkeypatch.setattr(drive, "HANG_S", 3600.0)
-    monkeypatch.setattr(keeper, "STOP_S", 0.01)
-    monkeypatch.setattr("metaraft.server.member.NOTE_S", 0.05)
-    monkeypatch.setattr("metaraft.server.member.CUT_EVERY_S", 0.0)
+    monkeypatch.setattr(drive, "DRIVE_TIMEOUT_S", 3600.0)
+    monkeypatch.setattr(keeper, "STOP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr("metaraft.server.member.STATUS_EXCHANGE_INTERVAL_S", 0.05)
+    monkeypatch.setattr("metaraft.server.member.LOG_COMPACTION_INTERVAL_S", 0.0)
     async with host_with(0, limits=SHORT_LOG) as host:
         host.add_disk(1)
         old = (await host.mirrored()).folder if file == "entries" else None
@@ -339,7 +343,7 @@ async def test_a_hanging_drive_holds_back_no_request_no_log_and_no_stop(file, dr
 
 
 async def test_a_drive_that_hangs_from_the_start_takes_one_thread_and_is_avoided(drives, monkeypatch, clock):
-    read, hung = drive.own_disk_id, []
+    read, hung = drive.verified_disk_id, []
     release = drives.faults["chunk-1"] = threading.Event()
 
     def hang(folder, cluster_id):
@@ -348,17 +352,17 @@ async def test_a_drive_that_hangs_from_the_start_takes_one_thread_and_is_avoided
             release.wait()
         return read(folder, cluster_id)
 
-    monkeypatch.setattr(drive, "own_disk_id", hang)
+    monkeypatch.setattr(drive, "verified_disk_id", hang)
     async with host_with(2) as host:
         await host.change()
         await until(lambda: hung and clock.threads == 1)
-        clock.jump(drive.HANG_S)
+        clock.jump(drive.DRIVE_TIMEOUT_S)
         await host.mirrored(2)
         assert len(hung) == 1
 
 
 async def test_only_a_disk_of_this_cluster_on_another_drive_is_written(monkeypatch):
-    monkeypatch.setattr(keeper, "device_of", lambda _folder: "chunk-1")
+    monkeypatch.setattr(keeper, "device_id_of", lambda _folder: "chunk-1")
     async with host_with(1) as host:
         host.add_disk(2, "another")
         host.add_disk(3)
@@ -374,19 +378,19 @@ async def test_a_mirror_on_the_own_drive_makes_room_for_its_successor_and_moves_
     def space(_, folder):
         return 1 << 30, 10 * MIB - sum(one.stat().st_size for one in folder.glob("mirrors/*[!l]/base"))
 
-    monkeypatch.setattr(keeper, "device_of", lambda _folder: "chunk-1")
+    monkeypatch.setattr(keeper, "device_id_of", lambda _folder: "chunk-1")
     async with host_with(1) as host:
-        host.member.mirror.serve_mending(None)
+        host.member.mirror.enable_repair_support(None)
         mirror = await host.mirrored()
-        assert (host.member.mirror.status().shares_drive, mirror.setup()) == (True, b"")
+        assert (host.member.mirror.status().shares_drive, mirror.read_host_settings()) == (True, b"")
         for _ in range(3):
             await host.commit(Touch(bytes(800 * KIB)))
         await host.mirrored()
         with monkeypatch.context() as patch:
-            patch.setattr(Files, "space", space)
+            patch.setattr(Files, "total_and_free_bytes", space)
             await host.mirrored(instead_of=mirror.folder)
         host.add_disk(2)
-        assert (await host.mirrored(2)).setup()
+        assert (await host.mirrored(2)).read_host_settings()
         await until(lambda: not mirror_folders(host.disk(1)))
 
 
@@ -412,14 +416,17 @@ async def test_a_mirror_on_the_own_drive_needs_no_setup_beside_a_copy_of_the_set
     (tmp_path / file).touch()
     async with host_with(0) as host:
         host.member.mirror._device = "own"
-        assert host.member.mirror._needs_setup(SimpleNamespace(device=device, resolved=tmp_path / "disk")) == is_needed
+        assert (
+            host.member.mirror._needs_host_settings(SimpleNamespace(device=device, resolved=tmp_path / "disk"))
+            == is_needed
+        )
 
 
 async def test_the_setup_follows_the_settings_and_the_setting_removes_the_mirror():
     async with host_with(1) as host:
         mirror = await host.mirrored()
         change_settings(host.config, {"s3.region": "north"}, write=True)
-        await until(lambda: unpack_setup(mirror.setup()).config.s3.region == "north")
+        await until(lambda: unpack_setup(mirror.read_host_settings()).config.s3.region == "north")
         change_settings(host.config, {"mirror.enabled": False}, write=True)
         await until(lambda: not mirror_folders(host.disk(1)))
         assert host.member.mirror.status().state == "off"
@@ -427,7 +434,7 @@ async def test_the_setup_follows_the_settings_and_the_setting_removes_the_mirror
         await host.mirrored()
 
 
-async def test_the_mirror_of_a_former_member_goes_and_that_of_a_former_cluster_waits_for_the_resume(monkeypatch):
+async def test_the_mirror_of_a_previous_member_goes_and_that_of_a_previous_cluster_waits_for_the_resume(monkeypatch):
     monkeypatch.setattr(keeper, "is_paused", lambda _rows: True)
     async with host_with(1) as host:
         of_cluster = MirrorFolder(host.disk(1), "0", 1, "0" * 16, is_partial=False)
@@ -516,7 +523,7 @@ async def test_a_member_that_ends_while_it_notes_a_late_drive_does_not_seem_set_
         await until((host.config.path("meta-1") / newer_state.FILE).exists)
         await host.change()
         with monkeypatch.context() as patch:
-            patch.setattr(newer_state.NewerState, "_write", lambda state: attempts.append(state.awaited))
+            patch.setattr(newer_state.NewerMirrorTracker, "_write", lambda state: attempts.append(state.awaited_disks))
             away.rename(host.disk(1))
             await until(lambda: attempts.count(()) > 20)
             await host.members.stop(1)

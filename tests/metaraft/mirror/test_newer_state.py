@@ -5,46 +5,46 @@ from pathlib import Path
 
 import pytest
 
-from metaraft.mirror.newer_state import AWAITED_S, NewerState
+from metaraft.mirror.newer_state import UNREAD_DRIVE_WAIT_S, NewerMirrorTracker
 
 MIRROR = Path("/a/mirrors/one")
 
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch):
-    monkeypatch.setattr("metaraft.mirror.newer_state._SAVE_S", 120)
+    monkeypatch.setattr("metaraft.mirror.newer_state._SAVE_TIMEOUT_S", 120)
 
 
 def started(folder, index):
-    state = NewerState(folder, index)
-    state.expect(["a", "b"])
-    assert {*state.awaited} >= {"b"}
-    state.note_read("b", [])
+    state = NewerMirrorTracker(folder, index)
+    state.mark_disks_unread(["a", "b"])
+    assert {*state.awaited_disks} >= {"b"}
+    state.record_drive_read("b", [])
     return state
 
 
 async def test_a_late_drive_is_compared_with_the_journal_of_the_start_that_missed_it(tmp_path):
     await started(tmp_path, 10).save()
     state = started(tmp_path, 500)
-    state.note_continued()
-    assert state.awaited == ("a",)
-    assert [state.is_ahead("a", MIRROR, index) for index in (10, 11)] == [False, True]
-    state.note_read("a", [MIRROR])
+    state.record_matching_mirror()
+    assert state.awaited_disks == ("a",)
+    assert [state.is_mirror_ahead("a", MIRROR, index) for index in (10, 11)] == [False, True]
+    state.record_drive_read("a", [MIRROR])
     await state.save()
     state = started(tmp_path, 600)
-    assert state.ahead == (str(MIRROR),)
-    assert not state.is_ahead("a", MIRROR.with_name("later"), 600)
-    state.note_read("a", [])
+    assert state.mirrors_ahead == (str(MIRROR),)
+    assert not state.is_mirror_ahead("a", MIRROR.with_name("later"), 600)
+    state.record_drive_read("a", [])
     await state.save()
-    assert (state.ahead, state.awaited, [*tmp_path.iterdir()]) == ((), (), [])
+    assert (state.mirrors_ahead, state.awaited_disks, [*tmp_path.iterdir()]) == ((), (), [])
 
 
 async def test_a_dead_drive_is_not_awaited_for_good(tmp_path, monkeypatch):
     continued, removed, dead = (started(tmp_path, 10) for _ in range(3))
-    continued.note_continued()
+    continued.record_matching_mirror()
     removed.keep_only(["b"])
-    assert (continued.awaited, removed.awaited, dead.awaited) == ((), (), ("a",))
+    assert (continued.awaited_disks, removed.awaited_disks, dead.awaited_disks) == ((), (), ("a",))
     await dead.save()
-    later_s = time.time() + AWAITED_S + 1
+    later_s = time.time() + UNREAD_DRIVE_WAIT_S + 1
     monkeypatch.setattr(time, "time", lambda: later_s)
-    assert started(tmp_path, 20).awaited == ()
+    assert started(tmp_path, 20).awaited_disks == ()

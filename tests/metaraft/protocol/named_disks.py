@@ -14,4 +14,4 @@ def disk(name, **fields):
 
 
 def zones(names):
-    return Zones.of(map(disk, names.split()))
+    return Zones.from_disks(map(disk, names.split()))

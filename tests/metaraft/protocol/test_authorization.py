@@ -8,12 +8,21 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from cluster.config import CHUNK_DAEMON, Address, ChunkdConfig, Config, MemberConfig, TcpAddress, UnixAddress, address
+from cluster.config import (
+    CHUNK_DAEMON,
+    Address,
+    ChunkdConfig,
+    Config,
+    MemberConfig,
+    TcpAddress,
+    UnixAddress,
+    parse_address,
+)
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.frames import Frame, Kind
 from cluster.rpc.server import Channel, Peer, Request, TransferPool
-from metaraft.backup.save import Watcher, fetch
+from metaraft.backup.save import ProgressListener, download_snapshot
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Touch
 from metaraft.protocol.envelope import Envelope
@@ -46,22 +55,22 @@ def test_operators_are_members_and_local_peers_with_the_operator_name(name: str,
     member = MemberConfig(name="meta-1", slot=1, incarnation="", listen="unix:s", directory="m")
     callers = PeerAuthorizer(Config(format=1, cluster_id="", member=(member,)))
     if may:
-        callers.refuse_but_operators(request(name, where))
+        callers.require_operator(request(name, where))
         return
     with pytest.raises(Refused, match=f"{name} may neither .* of a member: meta-1") as refused:
-        callers.refuse_but_operators(request(name, where))
+        callers.require_operator(request(name, where))
     assert refused.value.code == "NotAnOperator"
 
 
 @pytest.mark.parametrize(("role", "may"), [("api.steward", True), ("api", False), ("chunkd", False), ("", False)])
 @pytest.mark.parametrize("where", [TCP, UNIX])  # a member that has started there since is reached by its shortcut
 def test_a_host_without_a_member_operates_with_the_certificate_of_its_steward(role, may, where) -> None:
-    assert PeerAuthorizer(Config(format=1, cluster_id="")).operates(Peer("node-4", where, role)) == may
+    assert PeerAuthorizer(Config(format=1, cluster_id="")).is_operator(Peer("node-4", where, role)) == may
 
 
 async def refusal(config: Config, name: str, method: Method, body: bytes, role: str = "") -> str:
     """The error code of the first member's response."""
-    where = address(config.member[0].listen, config.base)
+    where = parse_address(config.member[0].listen, config.base)
     channel = Channel(
         where, "meta-1", SERVICE, replace(identity(config, name), role=role), config.limits, config.timings
     )
@@ -113,21 +122,21 @@ async def test_only_operators_change_members_move_the_leader_or_copy_the_databas
             change: Change = PromoteLearner(1, config.member[0].incarnation)
             for method, body in ((Method.CHANGE, encode(change)), (Method.MOVE_LEADER, encode(MoveLeader(1)))):
                 assert await refusal(config, "api-1", method, body) == "NotAnOperator"
-            where = address(config.member[0].listen, config.base)
+            where = parse_address(config.member[0].listen, config.base)
             pool = TransferPool(where, "meta-1", SERVICE, identity(config), config.limits, config.timings)
             with (tmp_path / "file").open("wb") as target, pytest.raises(Refused) as refused:
-                await fetch(pool, "meta-1", 0, target.fileno(), Watcher())
+                await download_snapshot(pool, "meta-1", 0, target.fileno(), ProgressListener())
             assert refused.value.code == "NotAnOperator"
 
 
 async def test_an_unfinished_copy_is_logged_with_its_requester(tmp_path: Path) -> None:
     with cluster_folder(members=1) as config, capture_logs() as logs:
         async with members_of(config):
-            where = address(config.member[0].listen, config.base)
+            where = parse_address(config.member[0].listen, config.base)
             who = identity(config, OPERATOR_NAME)
             pool = TransferPool(where, "meta-1", SERVICE, who, config.limits, config.timings)
             with (tmp_path / "file").open("wb") as target, pytest.raises(Unavailable, match="needs entry 1000"):
-                await fetch(pool, "meta-1", 1000, target.fileno(), Watcher())
+                await download_snapshot(pool, "meta-1", 1000, target.fileno(), ProgressListener())
     assert [line["by"] for line in logs if line["event"] == "copy_asked"] == [OPERATOR_NAME]
     assert not [line for line in logs if line["event"] == "copy_sent"]
 

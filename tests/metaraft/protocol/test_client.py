@@ -10,7 +10,7 @@ import pytest
 import trio
 import trio.testing
 
-from cluster.config import Config, MemberConfig, address
+from cluster.config import Config, MemberConfig, parse_address
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
@@ -25,11 +25,11 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries import QueryRequest
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.protocol.results import Failed
-from metaraft.protocol.retry import Commit, Members, Read, Send
-from metaraft.server.proposals import not_leader
+from metaraft.protocol.retry import ClusterView, CommitCall, ReadCall, Send
+from metaraft.server.proposals import not_leader_error
 from tests.folders import short_folder
 from tests.metaraft.cluster import identity, soon
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
 
@@ -73,7 +73,7 @@ class Scripted:
 
     def __init__(self, slot: int, *script: Act) -> None:
         self.slot = slot
-        self.script = list(script) or [error(not_leader(None))]
+        self.script = list(script) or [error(not_leader_error(None))]
         self.envelopes: list[Envelope] = []
         self.asks: list[QueryRequest] = []
         self.state_time_ms = NOW_MS
@@ -141,7 +141,7 @@ async def facing(*members: Scripted, down: tuple[int, ...] = (), **timings: floa
         async with trio.open_nursery() as nursery:
             for member in members:
                 if member.slot not in down:
-                    listen = address(f"unix:{folder}/{member.slot}")
+                    listen = parse_address(f"unix:{folder}/{member.slot}")
                     me = NodeIdentity(config.cluster_id, f"meta-{member.slot}")
                     await nursery.start(partial(serve, member.service, listen, me, Limits(), Timings()))
             client = MetaClient(config, identity(config), random=Random(1))  # no backoff ends just before a deadline
@@ -158,7 +158,10 @@ async def commit(client: MetaClient, seconds: float = 30.0) -> object:
 
 
 async def test_a_leader_hint_is_followed_and_remembered() -> None:
-    leader, others = Scripted(2, done), [Scripted(1, error(not_leader(2))), Scripted(3, error(not_leader(2)))]
+    leader, others = (
+        Scripted(2, done),
+        [Scripted(1, error(not_leader_error(2))), Scripted(3, error(not_leader_error(2)))],
+    )
     async with facing(others[0], leader, others[1]) as client:
         for _ in range(5):
             assert await commit(client) == Done(7)
@@ -176,7 +179,7 @@ async def test_calls_find_the_leader_without_a_hint() -> None:
 
 
 async def test_contradictory_hints_do_not_cause_a_loop() -> None:
-    members = [Scripted(1, error(not_leader(2))), Scripted(2, error(not_leader(1))), Scripted(3)]
+    members = [Scripted(1, error(not_leader_error(2))), Scripted(2, error(not_leader_error(1))), Scripted(3)]
     async with facing(*members) as client:
         with pytest.raises(Unavailable) as refused:
             await commit(client, 1.0)
@@ -185,7 +188,7 @@ async def test_contradictory_hints_do_not_cause_a_loop() -> None:
 
 
 async def test_all_attempts_of_a_commit_have_the_same_key_and_not_after() -> None:
-    shaky = Scripted(1, error(OutcomeUnknown("LeadershipLost", "?")), error(not_leader(None)), done)
+    shaky = Scripted(1, error(OutcomeUnknown("LeadershipLost", "?")), error(not_leader_error(None)), done)
     async with facing(shaky) as client:
         assert await commit(client) == Done(7)
         assert len(shaky.envelopes) == 3
@@ -193,10 +196,11 @@ async def test_all_attempts_of_a_commit_have_the_same_key_and_not_after() -> Non
 
 
 async def test_calls_move_from_a_silent_leader_to_the_newly_elected_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("metaraft.protocol.retry.ATTEMPT_S", 3600.0)  # no attempt ends before the deadline of its call
-    stopped, elected, third = Scripted(1, done, silent), Scripted(2, done), Scripted(3, error(not_leader(2)))
+    # No attempt ends before the deadline of its call.
+    monkeypatch.setattr("metaraft.protocol.retry.ATTEMPT_TIMEOUT_S", 3600.0)
+    stopped, elected, third = Scripted(1, done, silent), Scripted(2, done), Scripted(3, error(not_leader_error(2)))
     async with facing(stopped, elected, third) as client:
-        client.leads(1)
+        client.record_leader(1)
         await commit(client)
         elected.follows = third.follows = 2
         async with trio.open_nursery() as nursery:
@@ -211,7 +215,7 @@ async def test_calls_stay_with_a_slow_leader_unless_a_majority_follows_another(f
     waiting: list[Reply] = []
     slow, other, third = Scripted(1, done, waiting.append), Scripted(2), Scripted(3)
     async with facing(slow, other, third) as client:
-        client.leads(1)
+        client.record_leader(1)
         await commit(client)
         other.follows, third.follows = follows, 1 if follows == 3 else follows
         async with trio.open_nursery() as nursery:
@@ -291,7 +295,7 @@ async def test_a_refused_retry_does_not_hide_an_unknown_outcome() -> None:
 async def test_another_member_is_tried_after_a_silent_one() -> None:
     silent_one, other = Scripted(1, silent), Scripted(2, done)
     async with facing(silent_one, other) as client:
-        client.leads(1)
+        client.record_leader(1)
         assert await commit(client) == Done(7)
         assert silent_one.envelopes == other.envelopes
 
@@ -377,50 +381,50 @@ async def test_an_invalid_response_does_not_stop_the_client() -> None:
     async with facing(member, Scripted(2), down=(2,)) as client:
         status = (await client.status())[0]
         assert (status.role, "invalid response" in status.error) == ("unreachable", True)
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             await member.again.wait()
 
 
 def test_the_highest_access_revision_of_all_reads_is_kept() -> None:
-    members = Members((1,), Random(1))
-    members.changed(1, True)
+    members = ClusterView((1,), Random(1))
+    members.connection_changed(1, True)
     kept = []
     for revision in (0, 7, 5, 8):
         body = encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))), revision))
-        read = Read(members, ListBuckets(), deadline=9.0)
+        read = ReadCall(members, ListBuckets(), deadline=9.0)
         assert isinstance(read.next(1.0), Send)
-        assert read.answered(body, 1.0) == BucketsFound((), False)
+        assert read.record_response(body, 1.0) == BucketsFound((), False)
         kept.append(members.access_changes.revision)
     assert kept == [0, 7, 7, 8]
 
 
 def test_reads_tell_the_client_which_rules_have_changed() -> None:
-    members = Members((1,), Random(1))
-    members.changed(1, True)
+    members = ClusterView((1,), Random(1))
+    members.connection_changed(1, True)
     for known, revision, changed in ((0, 5, ()), (5, 7, (60, 70)), (7, 6, (60,)), (7, 8, (60, 70, 80))):
-        read = Read(members, ListBuckets(), deadline=9.0)
+        read = ReadCall(members, ListBuckets(), deadline=9.0)
         assert msgspec.msgpack.decode(read.next(1.0).body)[2] == known
         answer = msgspec.Raw(encode(BucketsFound((), False)))
-        read.answered(encode(ReadResponse(NOW_MS, answer, revision, changed)), 1.0)
+        read.record_response(encode(ReadResponse(NOW_MS, answer, revision, changed)), 1.0)
     changes = members.access_changes
     assert changes.subjects == (60, 70, 80)
-    assert [changes.leave_valid((70,), since) for since in (5, 6, 7, 8)] == [False, False, True, True]
-    assert [changes.leave_valid((1,), since) for since in (4, 5)] == [False, True]
-    assert not changes.extended(10, (100,)).leave_valid((1,), 8)  # a step is unknown
+    assert [changes.are_unchanged_since((70,), since) for since in (5, 6, 7, 8)] == [False, False, True, True]
+    assert [changes.are_unchanged_since((1,), since) for since in (4, 5)] == [False, True]
+    assert not changes.extended_to(10, (100,)).are_unchanged_since((1,), 8)  # a step is unknown
 
 
-def answer_another_call(members: Members, now: float) -> None:
-    (other := Read(members, ListBuckets(), deadline=now + 1)).next(now)
-    other.answered(encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))))), now)
+def answer_another_call(members: ClusterView, now: float) -> None:
+    (other := ReadCall(members, ListBuckets(), deadline=now + 1)).next(now)
+    other.record_response(encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))))), now)
 
 
 @pytest.mark.parametrize(("began", "answered_at"), [(1, 2), (8.6, 8.5)])
 def test_a_call_out_of_time_reports_no_quorum_if_no_leader_answers_others(began: float, answered_at: float) -> None:
-    members = Members((1,), Random(1))
-    members.changed(1, True)
-    (late := Read(members, ListBuckets(), deadline=9.0)).next(began)
+    members = ClusterView((1,), Random(1))
+    members.connection_changed(1, True)
+    (late := ReadCall(members, ListBuckets(), deadline=9.0)).next(began)
     answer_another_call(members, answered_at)
-    late.failed(Unavailable("DeadlineExceeded", "no response"))
+    late.handle_failure(Unavailable("DeadlineExceeded", "no response"))
     with pytest.raises(Unavailable) as raised:
         late.next(9.0)
     assert raised.value.code == "NoQuorum"
@@ -430,15 +434,15 @@ def test_a_call_out_of_time_reports_no_quorum_if_no_leader_answers_others(began:
 def test_a_commit_waits_beyond_its_deadline_while_the_leader_answers_others(
     answers_until: float, code: str, ends_at: float
 ) -> None:
-    members, now = Members((1,), Random(1)), 0.0
-    members.changed(1, True)
-    members.saw(NOW_MS, now)
-    late = Commit(members, Touch(), key=bytes(16), deadline=5.0)
+    members, now = ClusterView((1,), Random(1)), 0.0
+    members.connection_changed(1, True)
+    members.record_state_time(NOW_MS, now)
+    late = CommitCall(members, Touch(), key=bytes(16), deadline=5.0)
     with pytest.raises(Unavailable) as raised:  # noqa: PT012 - only `next` raises
         while True:
             if isinstance(step := late.next(now), Send):
                 assert _decode_envelope(step.body).not_after_ms > NOW_MS + 1000 * step.until
-                late.failed(Unavailable("DeadlineExceeded", "it was not proposed in time"))
+                late.handle_failure(Unavailable("DeadlineExceeded", "it was not proposed in time"))
             now = step.until if isinstance(step, Send) else now + step.seconds
             if now < answers_until:
                 answer_another_call(members, now)

@@ -12,9 +12,9 @@ from metaraft.protocol.iam.model import Entity, InstanceProfile
 from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.messages import encode
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.queries.lifecycle import ListScans
-from metaraft.query.current_time import RowsAtPresent
-from metaraft.rows.lookups import state_of
+from metaraft.protocol.queries.lifecycle import ListLifecycleScans
+from metaraft.query.current_time import RowsAtCurrentTime
+from metaraft.rows.lookups import read_cluster_state
 from metaraft.server.state_clock import StateClock
 from tests.metaraft.metadata import START_MS, Metadata, envelope, put, results, with_bucket
 
@@ -33,7 +33,7 @@ class Leader:
     def restart(self, down_ms):
         self.real_ms += down_ms
         self.timer = StateClock(synchronized=lambda: self.is_synchronized)
-        self.timer.lead(self.metadata.machine.state_time_ms, self.real_ms / 1000, self.real_ms + self.wrong_ms)
+        self.timer.start_leading(self.metadata.machine.state_time_ms, self.real_ms / 1000, self.real_ms + self.wrong_ms)
         self.do(Touch())
 
     def run(self, duration_ms):
@@ -44,7 +44,7 @@ class Leader:
         now, wall_ms, machine = self.real_ms / 1000, self.real_ms + self.wrong_ms, self.metadata.machine
         stamp = self.timer.stamp(now, wall_ms)
         sent = envelope(command, key or self.metadata.next_key(), stamp + 1000, version=machine.level)
-        applied = machine.apply(encode(Batch(stamp, (sent,), self.timer.read(now, wall_ms))))
+        applied = machine.apply(encode(Batch(stamp, (sent,), self.timer.take_reading(now, wall_ms))))
         machine.flush()
         return results(applied)[0]
 
@@ -64,10 +64,10 @@ def test_a_clock_ten_years_ahead_gains_nothing_and_leaves_no_trace_when_it_is_co
         leader.restart(0)
     for duration_ms in (1000, 5 * HOUR_MS):
         leader.run(duration_ms)
-        assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, TEN_YEARS_MS)
+        assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, TEN_YEARS_MS)
     leader.wrong_ms = 0
     leader.run(1000)
-    assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
+    assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
     assert leader.date_ms() == leader.real_ms < leader.metadata.machine.state_time_ms
     leader.do(CreateProfile(InstanceProfile("AIPA1", "account", "web")))
     assert leader.metadata.ask(GetEntity(Entity("profile", "account", "web"))).profile.created_ms == leader.real_ms
@@ -76,13 +76,13 @@ def test_a_clock_ten_years_ahead_gains_nothing_and_leaves_no_trace_when_it_is_co
 def test_a_short_restart_counts_and_a_long_one_when_it_is_confirmed():
     leader = Leader()
     leader.restart(60_000)
-    assert leader.clock.passed_ms == leader.real_ms
+    assert leader.clock.trusted_now_ms == leader.real_ms
     leader.restart(48 * HOUR_MS)
-    assert (leader.clock.passed_ms, leader.date_ms()) == (START_MS, leader.real_ms)
+    assert (leader.clock.trusted_now_ms, leader.date_ms()) == (START_MS, leader.real_ms)
     assert leader.do(ConfirmClock(leader.real_ms - HOUR_MS)).code == "ClockChanged"
-    assert leader.clock.passed_ms == START_MS
+    assert leader.clock.trusted_now_ms == START_MS
     leader.do(ConfirmClock(leader.real_ms - 5000))
-    assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
+    assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
 
 
 def test_what_is_written_after_a_pause_of_the_machine_does_not_age_by_the_confirmation():
@@ -91,7 +91,7 @@ def test_what_is_written_after_a_pause_of_the_machine_does_not_age_by_the_confir
     leader.run(1000)
     written_ms = leader.date_ms()
     leader.do(ConfirmClock(leader.clock.wall_ms))
-    assert leader.clock.passed_ms == written_ms
+    assert leader.clock.trusted_now_ms == written_ms
 
 
 def test_a_released_level_stores_no_clock():
@@ -107,14 +107,14 @@ def test_nothing_is_early(steps):
     for leader.wrong_ms, duration_ms, is_down in steps:
         (leader.restart if is_down else leader.run)(duration_ms)
         down_ms += duration_ms * is_down
-        assert leader.clock.passed_ms <= leader.real_ms + TOLERANCE_MS
+        assert leader.clock.trusted_now_ms <= leader.real_ms + TOLERANCE_MS
         assert leader.date_ms() >= leader.real_ms - down_ms - TOLERANCE_MS
 
 
 def late_ms(leader):
     """How late expiry and retention are."""
-    expiry_ms = leader.metadata.ask(ListScans(24 * HOUR_MS)).passed_ms
-    return leader.real_ms - expiry_ms, leader.real_ms - leader.clock.passed_ms
+    expiry_ms = leader.metadata.ask(ListLifecycleScans(24 * HOUR_MS)).passed_ms
+    return leader.real_ms - expiry_ms, leader.real_ms - leader.clock.trusted_now_ms
 
 
 def test_expiry_keeps_up_on_a_machine_that_is_off_each_night_and_retention_does_not():
@@ -126,7 +126,7 @@ def test_expiry_keeps_up_on_a_machine_that_is_off_each_night_and_retention_does_
         leader.is_synchronized = True
         leader.run(10 * HOUR_MS)
         assert late_ms(leader) == (0, night * 14 * HOUR_MS)
-    assert leader.clock.advice.startswith("expiry is on time, and retention is 18 days late")
+    assert leader.clock.operator_advice.startswith("expiry is on time, and retention is 18 days late")
     leader.wrong_ms = 24 * HOUR_MS  # a jump while it runs is no pause
     leader.run(1000)
     assert late_ms(leader)[0] == 0
@@ -143,9 +143,9 @@ def test_a_long_pause_and_a_pause_below_level_4_need_an_operator(level, down_ms)
 def test_a_new_leader_counts_the_time_since_the_last_entry_that_it_received():
     leader, follower = Leader(), StateClock()
     leader.run(HOUR_MS)
-    follower.note_entries(leader.real_ms / 1000)
+    follower.record_leader_entries(leader.real_ms / 1000)
     leader.real_ms += HOUR_MS
-    follower.lead(0, leader.real_ms / 1000, leader.real_ms)
+    follower.start_leading(0, leader.real_ms / 1000, leader.real_ms)
     leader.timer = follower
     leader.run(1000)
     assert leader.clock.counted_ms == leader.real_ms
@@ -153,7 +153,7 @@ def test_a_new_leader_counts_the_time_since_the_last_entry_that_it_received():
 
 def test_a_query_sees_the_time_since_the_last_entry():
     leader = Leader()
-    state = state_of(RowsAtPresent(leader.metadata.rows, HOUR_MS))
+    state = read_cluster_state(RowsAtCurrentTime(leader.metadata.rows, HOUR_MS))
     assert state.state_time_ms == state.date_ms == state.expiry_ms == leader.real_ms + HOUR_MS
 
 
@@ -176,5 +176,5 @@ def test_results_expire_by_state_time_while_older_members_may_run():
     leader = Leader(level=4)
     leader.wrong_ms = HOUR_MS
     leader.restart(0)
-    state = state_of(leader.metadata.rows)
+    state = read_cluster_state(leader.metadata.rows)
     assert state.results_ms == state.state_time_ms

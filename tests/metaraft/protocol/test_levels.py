@@ -16,7 +16,7 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
-from metaraft.protocol.commands.steward import CountUnderReplicated, RenewShare, ReportRepair, Resume, Touch
+from metaraft.protocol.commands.steward import RecordUnderReplicated, RenewShare, ReportRepair, ResumeCluster, Touch
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import (
@@ -40,9 +40,9 @@ from metaraft.protocol.iam.model import (
     Role,
     User,
 )
-from metaraft.protocol.levels import version_needed
-from metaraft.protocol.model import Checksum, Coded, Disk, Inline, Part, Parts, RepairProgress, Replicated
-from metaraft.protocol.replication import Route
+from metaraft.protocol.levels import required_level
+from metaraft.protocol.model import Checksum, Disk, ErasureCoded, Inline, Part, Parts, RepairProgress, Replicated
+from metaraft.protocol.replication import ReplicationRoute
 from metaraft.protocol.targets import Target
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEVEL
@@ -242,7 +242,7 @@ FIELDS_OF_3 = {
     "HostState": ["recipient", "versions", "differing", "problem", "needs_restart", "foreign_keys"],
     "SetReplication": ["bucket", "rules", "replaces"],
     "ReplicationRuleSet": ["document", "targets", "routes"],
-    "ReplicationRoute": [*Route.__struct_fields__[:8]],
+    "ReplicationRoute": [*ReplicationRoute.__struct_fields__[:8]],
     "AdvanceLink": ["link", "epoch"],
     "RecordDelivery": ["key", "revision", "turn", "delivery", "error", "epoch"],
     "Delivery": ["link", "state", "version_id", "upload_id"],
@@ -333,9 +333,9 @@ FIELDS_OF_5 = {
     "AccessKey": ["external"],
     "Disk": ["capacity", "drive"],
     "ChangeDisk": ["capacity", "drive"],
-    "OriginalAttributes": ["version_id", "created_ms", "etag", "is_sent_anew"],
+    "OriginalAttributes": ["version_id", "created_ms", "etag", "is_sent_again"],
     "PutObject": ["original"],
-    "BackupProgress": ["mended_files", "damaged_runs"],
+    "BackupProgress": ["repaired_files", "damaged_runs"],
     "DeleteObject": ["original"],
     "CompleteUpload": ["original"],
     "Delivery": ["revision"],
@@ -374,36 +374,36 @@ def commands_with(checksums: dict[Any, Checksum]) -> dict[str, Command]:
 
 @pytest.mark.parametrize("name", commands_with(CRC))
 def test_a_checksum_of_a_new_algorithm_needs_version_2(name: str) -> None:
-    assert version_needed(commands_with(CRC)[name]) == 1
-    assert version_needed(commands_with(NEW)[name]) == 2
+    assert required_level(commands_with(CRC)[name]) == 1
+    assert required_level(commands_with(NEW)[name]) == 2
 
 
 def test_a_target_for_redis_needs_level_5() -> None:
-    assert [version_needed(SetTarget(Target("redis", kind, ""))) for kind in ("nats", "redis")] == [3, 5]
+    assert [required_level(SetTarget(Target("redis", kind, ""))) for kind in ("nats", "redis")] == [3, 5]
 
 
 def test_only_additions_need_version_2() -> None:
-    assert version_needed(Touch()) == 1
-    assert version_needed(CreateUpload("b", "k", b"nonce123", "t/p")) == 1
-    assert version_needed(CreateBucket("b", "o", Replicated(3))) == 1
-    assert version_needed(CreateBucket("b", "o", Replicated(3), region="eu-west-1")) == 2
-    assert version_needed(DeleteBucket("b")) == 1
-    assert version_needed(DeleteBucket("b", with_uploads=True)) == 2
-    assert version_needed(ReplaceDisk(b"a" * 16, Disk(b"b" * 16, "n", "z", 1), ())) == 2
-    assert version_needed(CountUnderReplicated(1, 0, 0)) == 2
-    assert version_needed(RegisterDisk(Disk(b"b" * 16, "n", "z", 1))) == 1
-    assert version_needed(RegisterDisk(Disk(b"b" * 16, "n", "z", 1, address="tcp:h:1"))) == 2
-    assert version_needed(msgspec.structs.replace(put("k"), acl=())) == 2
+    assert required_level(Touch()) == 1
+    assert required_level(CreateUpload("b", "k", b"nonce123", "t/p")) == 1
+    assert required_level(CreateBucket("b", "o", Replicated(3))) == 1
+    assert required_level(CreateBucket("b", "o", Replicated(3), region="eu-west-1")) == 2
+    assert required_level(DeleteBucket("b")) == 1
+    assert required_level(DeleteBucket("b", with_uploads=True)) == 2
+    assert required_level(ReplaceDisk(b"a" * 16, Disk(b"b" * 16, "n", "z", 1), ())) == 2
+    assert required_level(RecordUnderReplicated(1, 0, 0)) == 2
+    assert required_level(RegisterDisk(Disk(b"b" * 16, "n", "z", 1))) == 1
+    assert required_level(RegisterDisk(Disk(b"b" * 16, "n", "z", 1, address="tcp:h:1"))) == 2
+    assert required_level(msgspec.structs.replace(put("k"), acl=())) == 2
 
 
 def test_additions_to_users_and_keys_need_version_2() -> None:
     user, key = User("ann", "1", "", ""), AccessKey("AK", "ann", b"sealed")
-    assert version_needed(AddUser(user, key)) == version_needed(AddAccessKey(key)) == 1
-    assert version_needed(AddUser(msgspec.structs.replace(user, account="2"), key)) == 2
-    assert version_needed(AddUser(msgspec.structs.replace(user, tags={"a": "b"}), key)) == 2
+    assert required_level(AddUser(user, key)) == required_level(AddAccessKey(key)) == 1
+    assert required_level(AddUser(msgspec.structs.replace(user, account="2"), key)) == 2
+    assert required_level(AddUser(msgspec.structs.replace(user, tags={"a": "b"}), key)) == 2
     inactive = msgspec.structs.replace(key, active=False)
-    assert version_needed(AddUser(user, inactive)) == version_needed(AddAccessKey(inactive)) == 2
-    assert version_needed(AddAccessKey(key, account="1")) == 2
+    assert required_level(AddUser(user, inactive)) == required_level(AddAccessKey(inactive)) == 2
+    assert required_level(AddAccessKey(key, account="1")) == 2
     assert {kind for kind in ACCESS_COMMANDS if kind.level_min != 2} == set()
 
 
@@ -461,7 +461,7 @@ def is_of_level_3(command: Any) -> bool:
     if isinstance(command, ReportRepair):
         return is_of_level_3(command.progress)
     stored = command.chunks if isinstance(command, PutObject | PutPart | AddHolders) else ()
-    if isinstance(getattr(command, "scheme", None), Coded) or any(one.fragments for one in stored):
+    if isinstance(getattr(command, "scheme", None), ErasureCoded) or any(one.fragments for one in stored):
         return True
     match command:
         case PutObject(body=Inline(seal=seal)) | PutPart(part=Part(seal=seal)) if seal:
@@ -485,7 +485,7 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
         level = 5 if uses(FIELDS_OF_5, command) else level
         level = 5 if isinstance(command, SetTarget) and command.target.kind == "redis" else level
         level = 6 if uses(FIELDS_OF_6, command) else level
-        assert version_needed(command) == (1 if command == Resume() else level), command
+        assert required_level(command) == (1 if command == ResumeCluster() else level), command
 
 
 def test_the_level_follows_from_the_declarations_of_nested_structs() -> None:
@@ -501,9 +501,9 @@ def test_the_level_follows_from_the_declarations_of_nested_structs() -> None:
 
         level_min, heavy, grows = 2, False, True
 
-    assert version_needed(Seal(None)) == version_needed(Seal({1: (Sealed(5),)})) == 2
-    assert version_needed(Seal({1: (Sealed(5), Sealed(5, nonce=b"n"))})) == 3
-    assert version_needed(Seal({1: (Sealed(5, key=b"k"),), 2: (Sealed(5, nonce=b"n"),)})) == 4
+    assert required_level(Seal(None)) == required_level(Seal({1: (Sealed(5),)})) == 2
+    assert required_level(Seal({1: (Sealed(5), Sealed(5, nonce=b"n"))})) == 3
+    assert required_level(Seal({1: (Sealed(5, key=b"k"),), 2: (Sealed(5, nonce=b"n"),)})) == 4
 
 
 def test_each_later_field_of_a_struct_of_level_1_is_declared_as_added() -> None:
@@ -524,4 +524,4 @@ def test_the_fields_of_level_5_that_its_stored_cluster_lacks_decode_as_dc667c00_
     assert msgspec.msgpack.decode(renewal, type=AnyCommand) == RenewShare("s", 1, 2, False, rest_ms=300_000)
     row = bytes.fromhex("97a162c09a07a168c308099601020304050600a0a000c000c000")
     record = msgspec.msgpack.decode(row, type=BackupRecord)
-    assert (record.good.progress.mended_files, record.good.progress.damaged_runs, encode_row(record)) == (5, 6, row)
+    assert (record.good.progress.repaired_files, record.good.progress.damaged_runs, encode_row(record)) == (5, 6, row)

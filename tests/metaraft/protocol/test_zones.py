@@ -41,14 +41,14 @@ def test_a_chunk_is_durable_on_a_quorum_that_survives_a_zone(cluster, copies, ho
     [({"state": "draining"}, True), ({"weight": 0}, True), ({"down_since_ms": 1}, True), ({"state": "removed"}, False)],
 )
 def test_only_the_removal_of_its_disks_takes_a_zone_out_of_the_count(third, counts):
-    cluster = Zones.of([*map(disk, TWO.split()), disk("c1", **third)])
+    cluster = Zones.from_disks([*map(disk, TWO.split()), disk("c1", **third)])
     assert cluster.is_durable(Replicated(3), ids("a1 a2")) is not counts
 
 
 @given(st.sets(st.sampled_from(THREE.split())))
 def test_holders_survive_if_the_loss_of_each_zone_leaves_one(holders):
     expected = all(any(name[0] != lost for name in holders) for lost in "abc")
-    assert zones(THREE).survives(name.encode() for name in holders) is expected
+    assert zones(THREE).survives_zone_loss(name.encode() for name in holders) is expected
 
 
 @pytest.mark.parametrize(
@@ -68,4 +68,4 @@ def test_holders_survive_if_the_loss_of_each_zone_leaves_one(holders):
     ],
 )
 def test_replicas_are_crowded_only_if_they_could_be_in_more_zones(cluster, copies, holders, crowded):
-    assert zones(cluster).is_crowded(Replicated(copies), ids(holders)) is crowded
+    assert zones(cluster).has_avoidable_zone_sharing(Replicated(copies), ids(holders)) is crowded

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from metaraft.protocol.model import DEFAULT_SPACE, Body, DeleteMarker, Inline, Upload, Version
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import Rows, null_key, upload_key, version_key, versions_key
+from metaraft.rows.schema import Rows, null_version_key, upload_key, version_key, versions_prefix
 from tests.metaraft.metadata import START_MS, Metadata, encode, etag
 
 type Entry = tuple[str, bool]
@@ -67,13 +67,13 @@ def version(revision: int, *, deleted: bool = False, null: bool = False, data: b
 
 def keep_version(rows: Rows, key: str, one: Version, *, bucket_id: int = 1) -> None:
     """Write a version's row."""
-    versions = versions_key(DEFAULT_SPACE, bucket_id, key.encode())
+    versions = versions_prefix(DEFAULT_SPACE, bucket_id, key.encode())
     rows.insert(version_key(versions, one.revision), encode(one))
 
 
 def keep_null(rows: Rows, key: str, revision: int, *, bucket_id: int = 1) -> None:
     """Write the NULL row, which names a null version that is not the newest."""
-    rows.put(null_key(DEFAULT_SPACE, bucket_id, key.encode()), encode(revision))
+    rows.put(null_version_key(DEFAULT_SPACE, bucket_id, key.encode()), encode(revision))
 
 
 def upload_id(revision: int) -> bytes:

@@ -5,13 +5,13 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from api.core.operations.names import invalid_bucket
-from metaraft.protocol.bucket_snapshots import SUFFIX, Point, alias_of, parse_alias
+from api.core.operations.names import bucket_name_error
+from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX, Point, alias_of, parse_alias
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetHistory
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.steward import Touch
-from metaraft.protocol.model import Bucket, DeleteMarker, Which
+from metaraft.protocol.model import Bucket, DeleteMarker, VersionSelector
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject, ListObjects, ListVersions
@@ -36,7 +36,7 @@ def change(metadata, chance):
     key, kind = chance.choice(KEYS), chance.random()
     versions = metadata.ask(ListVersions("b", key)).versions
     one = chance.choice(versions) if versions else None
-    which = one and Which(None if one.null else one.revision)
+    which = one and VersionSelector(None if one.null else one.revision)
     if kind < 0.45 or one is None:
         metadata.do(put(key, chance.choice((b"x", b"y", b"z"))))
     elif kind < 0.6:
@@ -110,8 +110,8 @@ def test_an_alias_answers_as_its_bucket_did(seed):
     for point, then in points:
         name = alias(metadata, point)
         revisions = [(one.key, one.revision) for _, rows in points for one in ask(rows, ListVersions("b")).versions]
-        named = {(key, Which(revision)) for key, revision in revisions}
-        for key, which in named | {(key, which) for key in KEYS for which in (None, Which())}:
+        named = {(key, VersionSelector(revision)) for key, revision in revisions}
+        for key, which in named | {(key, which) for key in KEYS for which in (None, VersionSelector())}:
             assert got(metadata.rows, name, key, which) == got(then, "b", key, which)
         for prefix, delimiter in (("", ""), ("", "/"), ("a/", "/")):
             objects, versions = ListObjects("b", prefix, delimiter), ListVersions("b", prefix, delimiter)
@@ -155,7 +155,7 @@ def test_the_versions_that_a_point_does_not_show_cost_no_more_than_the_limit_of_
     if versioned:
         metadata.do(SetVersioning("b", "enabled"))
     for revision in [metadata.do(put("gone")).revision for _ in range(200)]:
-        metadata.do(DeleteObject("b", "gone", which=Which(revision if versioned else None)))
+        metadata.do(DeleteObject("b", "gone", which=VersionSelector(revision if versioned else None)))
     metadata.do(put("hot", b"then"))
     name = alias(metadata, snapshot(metadata, "s"))
     for number in range(200):
@@ -183,13 +183,20 @@ def test_a_lookup_reads_a_few_rows_however_many_versions_had_ended(has_window, o
     revisions = [metadata.do(put("k")).revision for _ in range(100)]
     first = snapshot(metadata, "first")
     for revision in order([*revisions, metadata.do(put("k")).revision]):
-        metadata.do(DeleteObject("b", "k", which=Which(revision)))
+        metadata.do(DeleteObject("b", "k", which=VersionSelector(revision)))
     point = snapshot(metadata, "second")
     name = alias(metadata, point)
-    for change in (Touch(), put("k"), *(DeleteObject("b", "k", which=Which(one)) for one in (survivor, None))):
+    for change in (
+        Touch(),
+        put("k"),
+        *(DeleteObject("b", "k", which=VersionSelector(one)) for one in (survivor, None)),
+    ):
         metadata.do(change)
         rows = counting(metadata)
-        assert [got(rows, name, "k", which)[0].body.data for which in (None, Which())] == [b"survivor", b"null"]
+        assert [got(rows, name, "k", which)[0].body.data for which in (None, VersionSelector())] == [
+            b"survivor",
+            b"null",
+        ]
         assert [one[1] for one in all_differences(rows, DiffBucket("b", first, point))] == ["changed"]
         assert rows.rows_read < 50
 
@@ -227,7 +234,7 @@ def test_the_alias_of_a_time_exists_from_when_it_has_passed_until_it_leaves_the_
 def test_an_alias_is_a_valid_name_except_for_its_reserved_suffix(name, number):
     for point in (Point(revision=number), Point(time_ms=number)):
         found = alias_of(Bucket(name, number, 1, 0, "", COPIES), point)
-        assert invalid_bucket(found) == f"it must not end with {SUFFIX!r}"
+        assert bucket_name_error(found) == f"it must not end with {ALIAS_SUFFIX!r}"
         assert "." not in found
         assert parse_alias(found) == (number, point)
 

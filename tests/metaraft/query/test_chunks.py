@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
-from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.chunks import ListChunks, ListReferences, Reference, ReferencesFound
+from metaraft.protocol.queries.chunks import ChunkReferences, ListChunks, ListReferences, ReferencesFound
 from metaraft.protocol.slices import SLICES, slice_of_chunk
 from tests.metaraft.metadata import (
     COPIES,
@@ -75,7 +75,7 @@ def chunks_of(metadata: Metadata, limit: int, rows_max: int = 10_000) -> list[tu
     return found
 
 
-def references_of(metadata: Metadata, limit: int, rows_max: int = 10_000, **fields) -> list[Reference]:
+def references_of(metadata: Metadata, limit: int, rows_max: int = 10_000, **fields) -> list[ChunkReferences]:
     """The references of all pages."""
     return [one for page in pages(metadata, ListReferences(b"", limit, **fields), rows_max) for one in page.references]
 
@@ -89,7 +89,7 @@ def test_each_referenced_chunk_is_listed_once(limit: int, rows_max: int) -> None
     names += [("under way", number, n) for number in range(1, 4) for n in range(2)]
     assert sorted(id_ for scheme, id_ in found if scheme == COPIES) == sorted(map(chunk_id, names))
     assert [id_ for scheme, id_ in found if scheme == TWO] == [chunk_id("a")]
-    metadata.do(Dereference(1000))
+    metadata.do(ReleaseChunkReferences(1000))
     assert (COPIES, chunk_id("g")) not in chunks_of(metadata, limit, rows_max)
 
 
@@ -115,7 +115,7 @@ def test_each_reference_is_listed_once_with_its_object(limit: int, rows_max: int
 
 def test_references_and_chunks_match_once_the_trash_is_empty() -> None:
     metadata, _ = world()
-    metadata.do(Dereference(1000))
+    metadata.do(ReleaseChunkReferences(1000))
     referred = {(one.scheme, chunk) for one in references_of(metadata, 4) for chunk in one.chunk_ids}
     assert referred == set(chunks_of(metadata, 2))
 
@@ -154,7 +154,7 @@ def test_garbage_is_what_no_scheme_refers_to_and_counts_once() -> None:
     size = metadata.ask(ListChunks(b"")).chunks[0].size
     for bucket, garbage_bytes in (("two", 0), ("b", size)):
         metadata.do(DeleteObject(bucket, "k"))
-        metadata.do(Dereference(1000))
+        metadata.do(ReleaseChunkReferences(1000))
         assert metadata.ask(ListChunks(b"")).garbage_bytes == garbage_bytes
 
 
@@ -185,7 +185,7 @@ def test_a_search_finds_the_chunks_of_a_disk_also_after_its_removal():
     assert searched(metadata, disks=(disk_id(3),)) == held
     metadata.do(RemoveDisk(disk_id(3)))
     found = searched(metadata, disks=(disk_id(3),))
-    assert [chunk.place for chunk in found] == [chunk.place for chunk in held]
+    assert [chunk.row_id for chunk in found] == [chunk.row_id for chunk in held]
     assert {(chunk.removed, disk_id(3) in chunk.holders) for chunk in found} == {((disk_id(3),), False)}
 
 
@@ -193,8 +193,8 @@ def test_a_search_finds_the_chunks_of_a_disk_also_after_its_removal():
 def test_a_search_counts_neither_absent_nor_removed_disks(lacking):
     metadata, _ = world()
     metadata.do(RemoveDisk(disk_id(3)))
-    short = [c.place for c in searched(metadata) if c.scheme.n - (disk_id(1) in c.holders) >= lacking]
-    assert [c.place for c in searched(metadata, lacking=lacking, absent=(disk_id(2),))] == short != []
+    short = [c.row_id for c in searched(metadata) if c.scheme.n - (disk_id(1) in c.holders) >= lacking]
+    assert [c.row_id for c in searched(metadata, lacking=lacking, absent=(disk_id(2),))] == short != []
 
 
 def test_a_page_of_a_search_ends_by_the_rows_that_it_has_read():

@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from cluster.errors import Refused
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
-from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
+from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.model import Coded, Replicated, SpaceInfo, Usage
+from metaraft.protocol.model import ErasureCoded, Replicated, SpaceInfo, Usage
 from metaraft.protocol.queries.buckets import (
     BucketFound,
     BucketSettingFound,
@@ -164,7 +164,7 @@ def test_an_orphan_is_a_chunk_without_a_row_that_names_the_disk() -> None:
     horizon = 0
     assert [orphans(disk) for disk in (1, 2, 3, 4)] == [["y"], ["y"], ["y"], ["x", "y"]]
     metadata.do(DeleteObject("b", "k"))
-    metadata.do(Dereference(1000))
+    metadata.do(ReleaseChunkReferences(1000))
     metadata.do(CreateBucket("later", "o", COPIES))
     assert orphans(1) == ["y"], "a row names it, though nothing refers to it"
     horizon = metadata.machine.revision()
@@ -177,7 +177,7 @@ def test_an_orphan_is_a_chunk_without_a_row_that_names_the_disk() -> None:
 @pytest.mark.parametrize(
     ("query", "code"),
     [
-        (GetHolders(Coded(4, 0), ()), "InvalidScheme"),
+        (GetHolders(ErasureCoded(4, 0), ()), "InvalidScheme"),
         (FindOrphans(b"d" * 16, (b"x" * 32,) * 11), "TooManyChunks"),
         (GetHolders(Replicated(256), ()), "InvalidScheme"),
         (GetHolders(COPIES, (b"x" * 32,) * 11), "TooManyChunks"),

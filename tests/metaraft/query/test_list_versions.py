@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Checksum
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
-from metaraft.rows.schema import version_key, versions_key
+from metaraft.rows.schema import version_key, versions_prefix
 from tests.examples import examples
 from tests.metaraft.metadata import COPIES, START_MS, Metadata, ask, encode, error_code, etag, put, with_bucket
 from tests.metaraft.query.listings import (
@@ -231,6 +231,6 @@ def test_versions_written_before_there_were_null_ones_are_null() -> None:
     old = [getattr(made, name) for name in made.__struct_fields__[:10]]
     old[5] = ["inline", b"data"]
     old[8] = {"MD5": Checksum(b"m" * 16)}
-    metadata.rows.insert(version_key(versions_key(1, 1, b"k"), 7), encode(old))
+    metadata.rows.insert(version_key(versions_prefix(1, 1, b"k"), 7), encode(old))
     (one,) = page(metadata, ListVersions("b")).versions
     assert (one.revision, one.null, one.owner, one.checksums) == (7, True, "me", {"MD5": Checksum(b"m" * 16)})

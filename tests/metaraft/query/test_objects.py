@@ -4,10 +4,19 @@ import msgspec
 import pytest
 
 from metaraft.protocol.commands.buckets import SetVersioning
-from metaraft.protocol.model import Assembled, Chunk, ChunkRef, DeleteMarker, PartHead, UploadedPart, Version, Which
+from metaraft.protocol.model import (
+    AssembledBody,
+    Chunk,
+    ChunkRef,
+    DeleteMarker,
+    PartHead,
+    UploadedPart,
+    Version,
+    VersionSelector,
+)
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound, PartsFound
 from metaraft.protocol.results import Failed
-from metaraft.query.objects import FIRST_REFERENCES_MAX, REFERENCES_MAX, _decode
+from metaraft.query.objects import FIRST_REFERENCES_MAX, REFERENCES_MAX, _decode_version_cached
 from metaraft.rows.schema import (
     Kind,
     assembly_key,
@@ -15,7 +24,7 @@ from metaraft.rows.schema import (
     part_key,
     scheme_bytes,
     version_key,
-    versions_key,
+    versions_prefix,
 )
 from tests.metaraft.metadata import (
     COPIES,
@@ -67,16 +76,16 @@ def with_versions() -> Metadata:
     ("key", "which", "revision", "current"),
     [
         ("k", None, 30, True),
-        ("k", Which(30), 30, True),
-        ("k", Which(20), 20, False),
-        ("k", Which(), 10, False),
+        ("k", VersionSelector(30), 30, True),
+        ("k", VersionSelector(20), 20, False),
+        ("k", VersionSelector(), 10, False),
         ("n", None, 41, True),
-        ("n", Which(), 41, True),
-        ("n", Which(40), 40, False),
+        ("n", VersionSelector(), 41, True),
+        ("n", VersionSelector(40), 40, False),
     ],
 )
 def test_the_newest_or_the_named_version_is_returned(
-    key: str, which: Which | None, revision: int, current: bool
+    key: str, which: VersionSelector | None, revision: int, current: bool
 ) -> None:
     answer = found(with_versions(), GetObject("b", key, which=which))
     assert (answer.version.revision, answer.current) == (revision, current)
@@ -89,29 +98,29 @@ def test_the_newest_or_the_named_version_is_returned(
         ("missing", None, "NoSuchKey"),
         ("", None, "NoSuchKey"),
         ("k\0", None, "NoSuchKey"),
-        ("missing", Which(30), "NoSuchVersion"),
-        ("missing", Which(), "NoSuchVersion"),
-        ("", Which(), "NoSuchVersion"),
-        ("k", Which(10), "NoSuchVersion"),
-        ("n", Which(41), "NoSuchVersion"),
-        ("k", Which(31), "NoSuchVersion"),
-        ("k", Which(42), "NoSuchVersion"),
-        ("k", Which(-1), "NoSuchVersion"),
-        ("k", Which((1 << 64) - 1), "NoSuchVersion"),
-        ("other", Which(), "NoSuchVersion"),
+        ("missing", VersionSelector(30), "NoSuchVersion"),
+        ("missing", VersionSelector(), "NoSuchVersion"),
+        ("", VersionSelector(), "NoSuchVersion"),
+        ("k", VersionSelector(10), "NoSuchVersion"),
+        ("n", VersionSelector(41), "NoSuchVersion"),
+        ("k", VersionSelector(31), "NoSuchVersion"),
+        ("k", VersionSelector(42), "NoSuchVersion"),
+        ("k", VersionSelector(-1), "NoSuchVersion"),
+        ("k", VersionSelector((1 << 64) - 1), "NoSuchVersion"),
+        ("other", VersionSelector(), "NoSuchVersion"),
     ],
 )
-def test_missing_items_are_refused(key: str, which: Which | None, expected: str) -> None:
+def test_missing_items_are_refused(key: str, which: VersionSelector | None, expected: str) -> None:
     assert code(with_versions(), GetObject("b", key, which=which)) == expected
 
 
 def test_a_delete_marker_is_returned_as_such() -> None:
     metadata = with_versions()
     keep_version(metadata.rows, "k", version(50, deleted=True))
-    for which in (None, Which(50)):
+    for which in (None, VersionSelector(50)):
         answer = found(metadata, GetObject("b", "k", which=which))
         assert (answer.version.revision, answer.version.body, answer.current) == (50, DeleteMarker(), True)
-    answer = found(metadata, GetObject("b", "k", which=Which(20)))
+    answer = found(metadata, GetObject("b", "k", which=VersionSelector(20)))
     assert (answer.version.body, answer.current) == (DeleteMarker(), False)
 
 
@@ -119,8 +128,8 @@ def test_a_version_written_before_there_were_null_ones_is_null() -> None:
     metadata = with_bucket()
     made = version(7)
     old = [getattr(made, name) for name in made.__struct_fields__[:8]]
-    metadata.rows.insert(version_key(versions_key(1, 1, b"k"), 7), encode(old))
-    for which in (None, Which()):
+    metadata.rows.insert(version_key(versions_prefix(1, 1, b"k"), 7), encode(old))
+    for which in (None, VersionSelector()):
         answer = found(metadata, GetObject("b", "k", which=which))
         assert answer.version == msgspec.structs.replace(made, null=True, owner="")
 
@@ -131,7 +140,7 @@ def test_an_older_version_is_returned_with_the_holders_of_its_chunks() -> None:
     metadata.do(put_chunks("k", ["x"], acks(1, 2)))
     first = found(metadata, GetObject("b", "k")).version.revision
     metadata.do(put("k"))
-    answer = found(metadata, GetObject("b", "k", which=Which(first)))
+    answer = found(metadata, GetObject("b", "k", which=VersionSelector(first)))
     assert answer.holders == {chunk_id("x"): (disk_id(1), disk_id(2))}
 
 
@@ -159,7 +168,7 @@ def assembled(sizes: dict[int, tuple[int, int]]) -> Metadata:
         keep_part(metadata, number, chunks, size)
     parts = tuple((number, size) for number, (_, size) in sizes.items())
     total = sum(size for _, size in parts)
-    body = Assembled(UPLOAD, parts)
+    body = AssembledBody(UPLOAD, parts)
     keep_version(metadata.rows, "k", msgspec.structs.replace(version(60), size=total, body=body))
     metadata.rows.insert(assembly_key(1, UPLOAD), encode([1]))
     return metadata
@@ -208,10 +217,10 @@ def test_a_range_looks_up_only_its_own_parts_and_chunks(offset, length, chunks):
 
 
 def test_a_long_row_is_decoded_once_and_again_after_any_change():
-    body = Assembled(UPLOAD, tuple((number, 1) for number in range(1, 401)))
+    body = AssembledBody(UPLOAD, tuple((number, 1) for number in range(1, 401)))
     first, second = (encode(Version(1, 1, 400, "e" * 32, "", body, tags={"a": value})) for value in "12")
-    assert _decode(first) is _decode(bytes(bytearray(first)))
-    assert _decode(second).tags == {"a": "2"}
+    assert _decode_version_cached(first) is _decode_version_cached(bytes(bytearray(first)))
+    assert _decode_version_cached(second).tags == {"a": "2"}
 
 
 def test_an_empty_part_is_skipped() -> None:
@@ -247,7 +256,7 @@ def test_the_first_response_has_few_parts_and_at_least_one() -> None:
     assert numbers(found(metadata, GetObject("b", "k")).parts) == [100]
 
 
-def test_further_parts_are_read_by_number() -> None:
+def test_additional_parts_are_read_by_number() -> None:
     metadata = assembled({1: (1, 10), 3: (2, 20), 7: (1, 5)})
     answer = metadata.ask(GetParts(UPLOAD, (3, 7)))
     assert isinstance(answer, PartsFound)

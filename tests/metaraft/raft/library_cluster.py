@@ -21,10 +21,10 @@ from pysyncobj.syncobj import SyncObj, replicated
 from pysyncobj.transport import Transport
 
 from cluster.limits import Limits, Timings
-from metaraft.raft.core import Core, Ready
+from metaraft.raft.core import RaftCore, Ready
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE, Change, Membership, SlotAssignment
-from metaraft.raft.messages import Message, requester_of
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Change, Membership, SlotAssignment
+from metaraft.raft.messages import Message, get_requester
 from tests.metaraft.raft.memory_journal import MemoryJournal
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
@@ -274,7 +274,7 @@ def incarnation_of(slot: int) -> str:
     return f"{slot}.0"
 
 
-def new_core(slot: int, slots: Iterable[int], **given: Any) -> Core:
+def new_core(slot: int, slots: Iterable[int], **given: Any) -> RaftCore:
     """The core of a slot in its first membership, at time 0 on an empty journal; `given` replaces any argument."""
     usual = {
         "incarnation": incarnation_of(slot),
@@ -286,7 +286,7 @@ def new_core(slot: int, slots: Iterable[int], **given: Any) -> Core:
         "timings": Timings(),
         "limits": Limits(),
     }
-    return Core(slot=slot, **(usual | given))
+    return RaftCore(slot=slot, **(usual | given))
 
 
 def newly_committed(journal: MemoryJournal, applied: int, ready: Ready) -> Sequence[Entry]:
@@ -309,16 +309,16 @@ class GuardedCluster:
         self.refused: list[int] = []
         self.incarnations = {slot: incarnation_of(slot) for slot in self.slots}
         self.journals = {slot: MemoryJournal() for slot in self.slots}
-        self.cores: dict[int, Core] = {}
+        self.cores: dict[int, RaftCore] = {}
         self.committed: dict[int, list[Entry]] = {slot: [] for slot in self.slots}
         self._applied: dict[int, int] = {}
         self._proposed: dict[int, dict[int, tuple[int, int]]] = defaultdict(dict)
         for slot in self.slots if start else ():
             self.start(slot)
 
-    def start(self, slot: int, applied: int = 0, membership: Membership | None = None) -> Core:
+    def start(self, slot: int, applied: int = 0, membership: Membership | None = None) -> RaftCore:
         """Start or restart a member on its journal."""
-        core = self.cores[slot] = Core(
+        core = self.cores[slot] = RaftCore(
             slot=slot,
             incarnation=self.incarnations[slot],
             membership=membership or membership_of(self.slots),
@@ -367,7 +367,7 @@ class GuardedCluster:
         """A response that a test made up is for the member that receives it."""
         return (
             msgspec.structs.replace(message, requester=self.incarnations[slot])
-            if requester_of(message) == ""
+            if get_requester(message) == ""
             else message
         )
 
@@ -402,7 +402,11 @@ class GuardedCluster:
         return self.cores[slot].status.term
 
     def values(self, slot: int) -> list[int]:
-        return [int(entry.data) for entry in self.committed[slot] if entry.data and entry.data[:1] != CHANGE]
+        return [
+            int(entry.data)
+            for entry in self.committed[slot]
+            if entry.data and entry.data[:1] != MEMBERSHIP_CHANGE_PREFIX
+        ]
 
     def log(self, slot: int) -> list[tuple[int, int]]:
         journal = self.journals[slot]

@@ -13,5 +13,5 @@ def cluster_with_leader(size: int = 3) -> GuardedCluster:
 
 def change(cluster: GuardedCluster, what: Change, *, leader: int = 0) -> None:
     """Propose a change at a leader, which must not refuse it; no message is delivered."""
-    assert cluster.cores[leader].refusal(what, cluster.now) is None
+    assert cluster.cores[leader].check_membership_change(what, cluster.now) is None
     assert cluster.step(leader, change=what).changed is not None

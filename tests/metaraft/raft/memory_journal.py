@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from random import Random
 
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX
 
 type _Change = tuple[str, int, int | None, bytes]
 
@@ -30,7 +30,7 @@ class MemoryDisk:
 
 
 class MemoryJournal:
-    """`metaraft.raft.log.Log` with `sync` and `cut` as in the real journal. `on_add` is called for every added
+    """`metaraft.raft.log.Log` with `sync` and `compact` as in the real journal. `on_add` is called for every added
     entry."""
 
     def __init__(
@@ -71,7 +71,7 @@ class MemoryJournal:
         return self._log[start - first : stop - first]
 
     def membership_changes(self, start: int) -> Sequence[Entry]:
-        return [entry for entry in self._log if entry.index >= start and entry.data[:1] == CHANGE]
+        return [entry for entry in self._log if entry.index >= start and entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX]
 
     def add(self, index: int, term: int, data: bytes) -> None:
         assert index == self.last_index + 1, (index, self.last_index)
@@ -97,7 +97,7 @@ class MemoryJournal:
         self._unsynced = []
         self.syncs += 1
 
-    def cut(self, below_index: int) -> None:
+    def compact(self, below_index: int) -> None:
         """Drop entries below the index, except the last one."""
         below = min(below_index, self.last_index)
         if below > self.first_index:

@@ -141,11 +141,18 @@ class SimulatedCluster:
     def fault(self, mean_s: float) -> None:
         """Inject random faults, and repair earlier ones, repeatedly."""
         disk = (self._crash, self._restart, self._start, self._cut_log, self._sync_state)
-        network = (self._cut_link, self._stall, self._slow, self._break_connection, self._partition, self._mend)
+        network = (
+            self._cut_link,
+            self._check_drive_stall,
+            self._slow,
+            self._break_connection,
+            self._partition,
+            self._repair,
+        )
         time = (self._pause, self._resume)
         kinds: tuple[Callable[[], None], ...] = (*disk, *time)
         if self.links:
-            collisions = (self._restart, self._restart, self._partition, self._mend)
+            collisions = (self._restart, self._restart, self._partition, self._repair)
             kinds = (*disk, *network, *time) if self.mixed else collisions
         self.random.choice(kinds)()
         self.at(self.random.expovariate(1 / mean_s), self.fault, mean_s)
@@ -161,18 +168,18 @@ class SimulatedCluster:
         if member.alive:
             member.crash()
             if self.random.random() < 0.7:
-                self.at(self.random.random(), self._start_again, member)
+                self.at(self.random.random(), self._restart_after_crash, member)
 
     def _restart(self) -> None:
         member = self._any()
         if member.alive:
             member.crash()
-            self.at(self.random.random() * 0.02, self._start_again, member)
+            self.at(self.random.random() * 0.02, self._restart_after_crash, member)
 
     def _start(self) -> None:
-        self._start_again(self._any())
+        self._restart_after_crash(self._any())
 
-    def _start_again(self, member: SimulatedMember) -> None:
+    def _restart_after_crash(self, member: SimulatedMember) -> None:
         if not member.alive and not member.lost:
             member.start()
 
@@ -192,7 +199,7 @@ class SimulatedCluster:
     def _cut_link(self) -> None:
         self.set_up(*self._any_link(), False)
 
-    def _stall(self) -> None:
+    def _check_drive_stall(self) -> None:
         link = self._any_link()
         self.set_stalled(*link, True)
         self.at(self.random.random() * 3, self.set_stalled, *link, False)
@@ -213,7 +220,7 @@ class SimulatedCluster:
         for sender, to in self.links:
             self.set_up(sender, to, (sender in aside) == (to in aside))
 
-    def _mend(self) -> None:
+    def _repair(self) -> None:
         for sender, to in self.links:
             self.set_up(sender, to, True)
             self.set_stalled(sender, to, False)
@@ -225,7 +232,7 @@ class SimulatedCluster:
         member = self._any()
         member.sync_state()
         if member.alive and not member.journal.dirty:
-            member.journal.cut(min(self.safe_cut, member.applied))
+            member.journal.compact(min(self.safe_cut, member.applied))
 
     # ---- the operator
 
@@ -240,7 +247,7 @@ class SimulatedCluster:
             elif self.healed:
                 self._end_what_was_doubtful(leader)
             elif self.random.random() < 0.5:
-                self._hand_over(leader, self.random.choice(self.slots))
+                self._switch_to_regular_download(leader, self.random.choice(self.slots))
             elif len(self.slots) > 1:
                 self._begin_to_replace()
         self.at(self.random.expovariate(1 / mean_s), self.operate, mean_s)
@@ -259,7 +266,7 @@ class SimulatedCluster:
         assignment = status.membership.assignments[slot]
         if assignment.incarnation != successor:
             if leader.slot == slot:
-                self._hand_over(leader, self.random.choice(self.slots))
+                self._switch_to_regular_download(leader, self.random.choice(self.slots))
             elif self.random.random() < 0.2 and not (member.lost or member.incarnation == successor):
                 self.replacing = None  # the operator gives up, or the outcome is unknown
                 self.doubtful = True
@@ -292,13 +299,13 @@ class SimulatedCluster:
         self.members[member.slot] = SimulatedMember(self, member.slot, successor)
 
     def _change(self, leader: SimulatedMember, change: Change) -> None:
-        if leader.core.refusal(change, self.now) is None:
+        if leader.core.check_membership_change(change, self.now) is None:
             leader.change = change
             leader.wake()
             if not self.healed and self.random.random() < 0.3:
                 self.at(self.random.random() * 0.01, self._part, {leader.slot})
 
-    def _hand_over(self, leader: SimulatedMember, slot: int) -> None:
+    def _switch_to_regular_download(self, leader: SimulatedMember, slot: int) -> None:
         if leader.core.transfer_leadership(slot, self.now) is None:
             self.transfers += 1
             leader.wake()
@@ -309,10 +316,10 @@ class SimulatedCluster:
         self.end(self.fault, self._part)
         for link in self.links.values():
             link.delay_s, link.loss = 0.001, 0.0
-        self._mend()
+        self._repair()
         for member in (*self.members, *self.ghosts):
             member.sync_s = 0.001
-            self._start_again(member)
+            self._restart_after_crash(member)
             self._resume_one(member)
 
     def leader(self) -> SimulatedMember | None:

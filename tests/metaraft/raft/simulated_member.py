@@ -5,9 +5,9 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from cluster.limits import Limits
-from metaraft.raft.core import Core, Ready
+from metaraft.raft.core import RaftCore, Ready
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import CHANGE, Change, decode_change
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Change, decode_change
 from metaraft.raft.messages import Message
 from tests.metaraft.raft.library_cluster import newly_committed
 from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
@@ -120,7 +120,7 @@ class SimulatedMember:
         self.rounds: dict[int, list[Read]] = {}
         self.confirmed: list[Read] = []
         self.wake_at = -1.0
-        self.core = Core(
+        self.core = RaftCore(
             slot=self.slot,
             incarnation=self.incarnation,
             membership=self.membership,
@@ -182,7 +182,7 @@ class SimulatedMember:
         for slot, message in ready.messages:
             self.cluster.send(self, slot, message)
         for entry in newly_committed(self.journal, self.applied, ready):
-            self._apply(entry, ready.status.term)
+            self._schedule_apply(entry, ready.status.term)
         for confirmed in ready.reads_confirmed:
             for read in self.rounds.pop(confirmed.round):
                 read.index = confirmed.index
@@ -198,13 +198,13 @@ class SimulatedMember:
         else:
             self.set_timer()
 
-    def _apply(self, entry: Entry, term: int) -> None:
+    def _schedule_apply(self, entry: Entry, term: int) -> None:
         if entry.index != self.applied + 1:
             raise Violation(f"slot {self.slot} applied {self.applied} and is handed {entry.index}")
         self.cluster.checker.commit(entry, term)
         self.applied = entry.index
-        if entry.data[:1] == CHANGE:
-            self.membership = self.membership.changed(decode_change(entry.data), entry.index)
+        if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
+            self.membership = self.membership.with_change(decode_change(entry.data), entry.index)
         if self.proposed.pop(entry.index, None) == entry.term:
             self.cluster.checker.acknowledged = max(self.cluster.checker.acknowledged, entry.index)
             self.cluster.acknowledged += 1

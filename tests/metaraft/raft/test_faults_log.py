@@ -17,7 +17,7 @@ import pytest
 from pysyncobj.journal import FileJournal
 
 from cluster.limits import Limits
-from metaraft.raft.core import Core
+from metaraft.raft.core import RaftCore
 from metaraft.raft.log import BrokenInvariant, Entry
 from metaraft.raft.messages import AppendEntries, AppendResponse, RequestVote, VoteResponse
 from tests.metaraft.raft.library_cluster import (
@@ -77,7 +77,7 @@ def test_guarded_votes_and_acknowledgements_are_sent_after_a_sync() -> None:
     for slot in cluster.slots:
         core, journal = cluster.cores[slot], cluster.journals[slot]
 
-        def step(core: Core = core, journal: MemoryJournal = journal, real: Any = core.step, **given: Any) -> Any:
+        def step(core: RaftCore = core, journal: MemoryJournal = journal, real: Any = core.step, **given: Any) -> Any:
             nonlocal promises
             before = journal.term, journal.voted_for, journal.last_index
             ready = real(**given)
@@ -135,11 +135,11 @@ def test_guarded_leader_commits_earlier_terms_only_with_an_entry_of_its_own() ->
     assert isinstance(probe, AppendEntries)
     assert (probe.prev_index, len(probe.entries)) == (3, 1)
     drop(cluster, *range(3))
-    former = AppendEntries(2, 10**6, 2, 2, 1, ((1, b"1"),))
-    accepted = cluster.step(1, inbox=((0, former),)).messages[0][1]
+    previous = AppendEntries(2, 10**6, 2, 2, 1, ((1, b"1"),))
+    accepted = cluster.step(1, inbox=((0, previous),)).messages[0][1]
     assert isinstance(accepted, AppendResponse)
     peer = cluster.cores[0]._member.peers[1]
-    peer.sent(10**6, 2, 3, 1, 0.0)
+    peer.record_sent(10**6, 2, 3, 1, 0.0)
     assert cluster.step(0, inbox=((1, accepted),)).status.match[1] == 3  # two of three have it
     assert cluster.acknowledged == []
     settle(cluster, 0, 1)

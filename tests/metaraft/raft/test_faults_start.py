@@ -74,7 +74,7 @@ def test_unguarded_library_clears_its_journal_when_the_dump_is_newer(tmp_path: P
 
 def _cut_at(journal: MemoryJournal, index: int) -> None:
     journal.sync()
-    journal.cut(index)
+    journal.compact(index)
 
 
 def test_guarded_start_keeps_the_log_and_continues_after_the_applied_index() -> None:

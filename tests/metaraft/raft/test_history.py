@@ -4,7 +4,13 @@ from random import Random
 
 import pytest
 
-from metaraft.raft.history import Landmark, contradict, landmark_of, outvoted, with_entry
+from metaraft.raft.history import (
+    Landmark,
+    find_minority_copies,
+    histories_conflict,
+    landmark_for_entry,
+    update_landmarks,
+)
 from metaraft.raft.log import Entry
 
 
@@ -21,26 +27,26 @@ def stored(log):
     """What a database knows that has applied the log."""
     landmarks, term = (), 0
     for entry in log:
-        landmarks, term = with_entry(landmarks, term, entry), entry.term
-    return [*landmarks, landmark_of(log[-1])]
+        landmarks, term = update_landmarks(landmarks, term, entry), entry.term
+    return [*landmarks, landmark_for_entry(log[-1])]
 
 
 def test_two_copies_that_have_run_contradict_each_other_and_neither_contradicts_its_own_past():
     for draw in map(Random, range(300)):
         common = continued([Entry(1, 0, b"")], draw, b"common")
         original, fork = continued(common, draw, b"original"), continued(common, draw, b"fork")
-        assert contradict(stored(original), stored(fork))
-        assert not contradict(stored(original), stored(original[: draw.randint(1, len(original))]))
+        assert histories_conflict(stored(original), stored(fork))
+        assert not histories_conflict(stored(original), stored(original[: draw.randint(1, len(original))]))
 
 
 def test_an_original_that_goes_on_in_its_term_contradicts_a_copy_that_has_elected():
     common = continued([Entry(1, 0, b"")], Random(1), b"common")
     original = [*common, Entry(len(common) + 1, common[-1].term, b"later")]
-    assert contradict(stored(original), stored(continued(common, Random(2), b"fork")))
+    assert histories_conflict(stored(original), stored(continued(common, Random(2), b"fork")))
 
 
 def test_an_entry_of_unknown_term_or_data_contradicts_nothing():
-    assert not contradict([Landmark(9, 0), Landmark(5, 2)], [Landmark(5, 2, b"data"), Landmark(9, 3)])
+    assert not histories_conflict([Landmark(9, 0), Landmark(5, 2)], [Landmark(5, 2, b"data"), Landmark(9, 3)])
 
 
 @pytest.mark.parametrize(
@@ -48,5 +54,7 @@ def test_an_entry_of_unknown_term_or_data_contradicts_nothing():
     [("aa-", "", True), ("aab", "b", True), ("b-aa", "b", True), ("a-b", "ab", False), ("abc", "abc", False)],
 )
 def test_the_largest_side_wins_and_an_older_state_takes_no_side(copies, losers, is_decided):
-    found = outvoted([[one] for one in copies], lambda one, other: one != other and ["-"] not in (one, other))
+    found = find_minority_copies(
+        [[one] for one in copies], lambda one, other: one != other and ["-"] not in (one, other)
+    )
     assert found == ([[one] for one in losers], is_decided)

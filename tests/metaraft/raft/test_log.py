@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metaraft.raft.log import Accepted, BrokenInvariant, Conflict, last_index_with, take
+from metaraft.raft.log import AppendAccepted, AppendConflict, BrokenInvariant, append_from_leader, find_conflict_by_term
 from metaraft.raft.messages import AppendEntries
 from tests.metaraft.raft.journals import journal_of
 from tests.metaraft.raft.memory_journal import MemoryJournal
@@ -34,7 +34,7 @@ def logs(draw: st.DrawFn) -> tuple[MemoryJournal, MemoryJournal, int, AppendEntr
     stop = draw(st.integers(prev + 1, len(leader) + 1))
     kept = journal_of(follower)
     if draw(st.booleans()):
-        kept.cut(draw(st.integers(1, committed)))
+        kept.compact(draw(st.integers(1, committed)))
     whole = journal_of(leader)
     return whole, kept, committed, append_of(whole, prev, stop)
 
@@ -45,18 +45,18 @@ def test_after_an_append_the_logs_match_and_no_matching_entry_is_lost(
 ) -> None:
     leader, follower, committed, append = case
     first, before = follower.first_index, terms_of(follower)
-    taken = take(follower, append, committed)
+    taken = append_from_leader(follower, append, committed)
     after = terms_of(follower)
     ours = terms_of(leader)
     matched = next((n for n, term in enumerate(before) if ours[first - 1 + n : first + n] != [term]), len(before))
     assert after[:matched] == before[:matched]
     match taken:
-        case Accepted(index):
+        case AppendAccepted(index):
             assert index == append.prev_index + len(append.entries)
             assert after[: max(0, index - first + 1)] == ours[first - 1 : index]  # may be before `first`
             if matched == len(before):
                 assert len(after) >= len(before)
-        case Conflict(index, term):
+        case AppendConflict(index, term):
             assert after == before
             assert committed <= index <= follower.last_index
             assert follower.term_at(index) == term
@@ -69,10 +69,10 @@ def test_a_hint_never_skips_the_last_match_which_is_found_in_one_round_per_term(
 ) -> None:
     leader, follower, committed, append = case
     rounds = 0
-    while isinstance(hint := take(follower, append, committed), Conflict):
+    while isinstance(hint := append_from_leader(follower, append, committed), AppendConflict):
         meets = max(n for n in range(1, follower.last_index + 1) if _same(leader, follower, n))
         assert hint.index >= meets or hint.index >= committed
-        found = last_index_with(leader, min(hint.index, append.prev_index), hint.term)
+        found = find_conflict_by_term(leader, min(hint.index, append.prev_index), hint.term)
         assert found is not None
         assert meets <= found
         append = append_of(leader, min(found, append.prev_index - 1), leader.last_index + 1)
@@ -88,14 +88,16 @@ def _same(leader: MemoryJournal, follower: MemoryJournal, index: int) -> bool:
 def test_last_index_with_finds_the_same_as_a_linear_search(terms: list[int], first: int, index: int, term: int) -> None:
     journal = journal_of(sorted(terms), first)
     found = [n for n in range(first, min(index, journal.last_index) + 1) if (journal.term_at(n) or 0) <= term]
-    assert last_index_with(journal, index, term) == max(found, default=None)
+    assert find_conflict_by_term(journal, index, term) == max(found, default=None)
 
 
 def test_entries_below_the_first_kept_index_count_as_matching() -> None:
     follower = journal_of([0, 1, 1, 1, 1, 2])
-    follower.cut(5)
-    assert take(follower, AppendEntries(3, 1, 0, 2, 1, tuple((1, b"x") for _ in range(3))), 5) == Accepted(5)
-    assert take(follower, AppendEntries(3, 1, 0, 2, 1), 5) == Accepted(2)
+    follower.compact(5)
+    assert append_from_leader(
+        follower, AppendEntries(3, 1, 0, 2, 1, tuple((1, b"x") for _ in range(3))), 5
+    ) == AppendAccepted(5)
+    assert append_from_leader(follower, AppendEntries(3, 1, 0, 2, 1), 5) == AppendAccepted(2)
     assert terms_of(follower) == [1, 2]
 
 
@@ -103,12 +105,12 @@ def test_entries_below_the_first_kept_index_count_as_matching() -> None:
 def test_committed_entries_are_never_replaced(append: AppendEntries) -> None:
     follower = journal_of([0, 1, 1])
     with pytest.raises(BrokenInvariant, match="committed"):
-        take(follower, append, 2)
+        append_from_leader(follower, append, 2)
     assert terms_of(follower) == [0, 1, 1]
 
 
 def test_uncommitted_entries_are_replaced_from_the_first_conflict() -> None:
     follower = journal_of([0, 1, 1, 1])
-    assert take(follower, AppendEntries(9, 1, 0, 1, 0, ((1, b"2.1"), (9, b"x"))), 2) == Accepted(3)
+    assert append_from_leader(follower, AppendEntries(9, 1, 0, 1, 0, ((1, b"2.1"), (9, b"x"))), 2) == AppendAccepted(3)
     assert terms_of(follower) == [0, 1, 9]
     assert follower.entries(3, 4, 1)[0].data == b"x"

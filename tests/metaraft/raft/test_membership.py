@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from cluster.errors import Refused, TrilithError, Unavailable
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import (
-    CHANGE,
-    LAG_MAX,
-    RETIRED_KEPT,
+    LAG_ENTRIES_MAX,
+    MEMBERSHIP_CHANGE_PREFIX,
+    RETIRED_INCARNATIONS_MAX,
     Change,
     Membership,
     PromoteLearner,
@@ -37,7 +37,7 @@ from tests.metaraft.raft.memory_journal import MemoryJournal
 
 def refused(cluster: GuardedCluster, what: Change, *, leader: int = 0) -> TrilithError:
     """Why a leader refuses a change. It must not append it, either."""
-    error = cluster.cores[leader].refusal(what, cluster.now)
+    error = cluster.cores[leader].check_membership_change(what, cluster.now)
     assert error is not None
     before = cluster.journals[leader].last_index
     assert cluster.step(leader, change=what).changed is None
@@ -277,7 +277,7 @@ def test_applied_changes_are_not_read_from_the_log_again() -> None:
     replace(cluster, 2, "2.1", 1)
     known = cluster.cores[0].status.membership
     applied = cluster.journals[0].last_index
-    cluster.journals[0].cut(applied)
+    cluster.journals[0].compact(applied)
     cluster.start(0, applied, known)
     assert cluster.cores[0].status.membership == known
 
@@ -363,7 +363,7 @@ def test_only_the_assigned_learner_is_promoted_and_only_without_lag() -> None:
     assert refused(cluster, PromoteLearner(2, "2.1")).code == "NotCaughtUp"  # it does not respond
     start_successor(cluster, 2, "2.1")
     settle(cluster, 0, 1, 2)
-    for value in range(LAG_MAX + 1):
+    for value in range(LAG_ENTRIES_MAX + 1):
         cluster.propose(0, value)
     settle(cluster, 0, 1)
     assert refused(cluster, PromoteLearner(2, "2.1")).code == "NotCaughtUp"
@@ -383,15 +383,17 @@ def test_a_follower_proposes_no_change() -> None:
 def test_a_change_that_does_not_fit_changes_no_assignment() -> None:
     assignments = membership_of((0, 1, 2))
     for what in (PromoteLearner(1, "other"), ReplaceVoter(9, "new"), ReplaceVoter(1, "1.0"), PromoteLearner(9, "9.0")):
-        assert assignments.changed(what, 5) == Membership(assignments.assignments, 5)
+        assert assignments.with_change(what, 5) == Membership(assignments.assignments, 5)
 
 
 def test_an_address_is_kept_and_the_list_of_replaced_incarnations_is_limited() -> None:
     assignments = membership_of((0, 1, 2))
     for number in range(1, 30):
-        assignments = assignments.changed(ReplaceVoter(1, f"1.{number}", "unix:x" if number == 1 else ""), number)
+        assignments = assignments.with_change(ReplaceVoter(1, f"1.{number}", "unix:x" if number == 1 else ""), number)
     assert assignments.assignments[1].address == "unix:x"
-    assert assignments.assignments[1].retired == tuple(f"1.{number}" for number in range(29 - RETIRED_KEPT, 29))
+    assert assignments.assignments[1].retired == tuple(
+        f"1.{number}" for number in range(29 - RETIRED_INCARNATIONS_MAX, 29)
+    )
 
 
 @given(
@@ -402,13 +404,13 @@ def test_an_address_is_kept_and_the_list_of_replaced_incarnations_is_limited() -
 )
 def test_a_change_survives_encoding(what: Change) -> None:
     assert decode_change(encode_change(what)) == what
-    assert encode_change(what)[:1] == CHANGE
+    assert encode_change(what)[:1] == MEMBERSHIP_CHANGE_PREFIX
 
 
 @given(st.binary(max_size=60))
 def test_an_unknown_change_is_a_broken_invariant(data: bytes) -> None:
     try:
-        change_made = decode_change(CHANGE + data)
+        change_made = decode_change(MEMBERSHIP_CHANGE_PREFIX + data)
     except BrokenInvariant:
         return
     assert isinstance(change_made, ReplaceVoter | PromoteLearner)

@@ -17,7 +17,7 @@ from metaraft.raft.messages import (
     VoteResponse,
     decode_message,
     encode_message,
-    invalid,
+    find_invalid_reason,
 )
 
 NUMBERS = st.integers(0, 2**63 - 1)
@@ -48,7 +48,7 @@ def test_any_bytes_decode_to_a_valid_message_or_are_refused(body: bytes) -> None
         _, message = decode_message(body, 200)
     except Refused:
         return
-    assert invalid(message) is None
+    assert find_invalid_reason(message) is None
 
 
 @pytest.mark.parametrize(

@@ -15,10 +15,10 @@ import pytest
 from cluster.errors import Corrupt
 from metaraft.raft import core, elections, engine
 from metaraft.raft import log as core_log
-from metaraft.raft.engine import Member
-from metaraft.raft.log import Accepted, BrokenInvariant, Conflict, Log
+from metaraft.raft.engine import RaftEngine
+from metaraft.raft.log import AppendAccepted, AppendConflict, BrokenInvariant, Log
 from metaraft.raft.membership import MembershipHistory
-from metaraft.raft.messages import AppendEntries, Message, requester_of
+from metaraft.raft.messages import AppendEntries, Message, get_requester
 from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
 from tests.metaraft.raft.simulated_cluster import simulate
 from tests.metaraft.raft.simulated_member import SimulatedMember, Violation
@@ -50,19 +50,19 @@ def test_a_seed_is_reproducible() -> None:
     assert (first.steps, first.checker.entries, first.now) == (second.steps, second.checker.entries, second.now)
 
 
-def _truncates_always(log: Log, append: AppendEntries, committed: int) -> Accepted | Conflict:
-    conflict = core_log._conflict(log, append, committed)
+def _truncates_always(log: Log, append: AppendEntries, committed: int) -> AppendAccepted | AppendConflict:
+    conflict = core_log._find_conflict(log, append, committed)
     if conflict is not None:
         return conflict
     if log.last_index > append.prev_index:
         log.truncate_from(append.prev_index + 1)
     for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
         log.add(index, term, data)
-    return Accepted(append.prev_index + len(append.entries))
+    return AppendAccepted(append.prev_index + len(append.entries))
 
 
 def _commits_beyond_what_matches(real: Callable[..., Any]) -> Callable[..., Any]:
-    def on_append(self: Member, node: Any, message: AppendEntries) -> None:
+    def on_append(self: RaftEngine, node: Any, message: AppendEntries) -> None:
         real(self, node, message)
         if message.term == self.term:
             self._SyncObj__raftCommitIndex = max(self.commit, min(message.commit, self.log.last_index))
@@ -101,15 +101,15 @@ def _loses_what_it_adds(real: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _counts_whoever_has_the_slot(real: Callable[..., Any]) -> Callable[..., Any]:
-    def receive(self: Member, slot: int, incarnation: str, message: Message) -> None:
+    def receive(self: RaftEngine, slot: int, incarnation: str, message: Message) -> None:
         real(self, slot, self.membership.assignments[slot].incarnation, message)
 
     return receive
 
 
 def _takes_answers_to_others(real: Callable[..., Any]) -> Callable[..., Any]:
-    def receive(self: Member, slot: int, incarnation: str, message: Message) -> None:
-        if requester_of(message) is not None:
+    def receive(self: RaftEngine, slot: int, incarnation: str, message: Message) -> None:
+        if get_requester(message) is not None:
             message = msgspec.structs.replace(message, requester=self._incarnation)
         real(self, slot, incarnation, message)
 
@@ -124,32 +124,32 @@ def _keeps_what_was_truncated(_: Any) -> Callable[..., None]:
     def followed(self: MembershipHistory, log: Log, append: AppendEntries, commit: int) -> None:
         for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
             if index > self.current.index:
-                self.appended(index, term, data)
+                self.record_entry(index, term, data)
 
     return followed
 
 
-def _never_heals(self: Member, *, for_reads: bool) -> None:
+def _never_heals(self: RaftEngine, *, for_reads: bool) -> None:
     self.heartbeat_due = False
 
 
 MUTANTS: dict[str, tuple[Any, str, Callable[[Any], Any], int]] = {
-    "truncates matching entries": (engine, "take", lambda _: _truncates_always, 0),
-    "commits entries that may not match": (Member, "_on_append", _commits_beyond_what_matches, 4),
-    "confirms reads without a majority": (Member, "confirmed_since", lambda _: lambda *_: True, 1),
+    "truncates matching entries": (engine, "append_from_leader", lambda _: _truncates_always, 0),
+    "commits entries that may not match": (RaftEngine, "_on_append", _commits_beyond_what_matches, 4),
+    "confirms reads without a majority": (RaftEngine, "majority_confirmed_since", lambda _: lambda *_: True, 1),
     "reads before its no-op is committed": (
-        Member,
+        RaftEngine,
         "may_read",
         lambda _: property(lambda self: self.state == elections.LEADER),
         2,
     ),
     "loses synced entries": (MemoryJournal, "power_cut", _loses_what_it_adds, 0),
     "sends before the sync": (SimulatedMember, "_step", _sends_before_the_sync, 13),
-    "counts any incarnation of the slot": (Member, "receive", _counts_whoever_has_the_slot, 0),
-    "accepts responses for other incarnations": (Member, "receive", _takes_answers_to_others, 176),
-    "refuses no membership change": (core, "refusal", _changes_whenever_asked, 0),
-    "keeps truncated changes": (MembershipHistory, "followed", _keeps_what_was_truncated, 530),
-    "sends no heartbeats": (Member, "send_appends", lambda _: _never_heals, 0),
+    "counts any incarnation of the slot": (RaftEngine, "receive", _counts_whoever_has_the_slot, 0),
+    "accepts responses for other incarnations": (RaftEngine, "receive", _takes_answers_to_others, 176),
+    "refuses no membership change": (core, "check_change_allowed", _changes_whenever_asked, 0),
+    "keeps truncated changes": (MembershipHistory, "record_leader_append", _keeps_what_was_truncated, 530),
+    "sends no heartbeats": (RaftEngine, "send_appends", lambda _: _never_heals, 0),
 }
 
 

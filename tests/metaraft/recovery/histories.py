@@ -32,4 +32,4 @@ def write_member(config, slot, log, applied=None):
         Store.open(store_directory(config, node), cluster_id=config.cluster_id, limits=config.limits)
     ) as store:
         store.apply(log[:applied])
-        return config.path(node.directory), store.facts().set_hash
+        return config.path(node.directory), store.summarize().set_hash

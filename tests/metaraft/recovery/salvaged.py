@@ -7,30 +7,37 @@ from random import Random
 from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, load
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands import bucket_snapshots, buckets, chunks, locks, objects, sign_outs, steward
 from metaraft.protocol.iam import commands as iam
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, AccessKey, Entity, Group, ManagedPolicy, User
 from metaraft.protocol.iam.queries import GetIdentity
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import DeleteMarker, Which
-from metaraft.protocol.originals import Original
+from metaraft.protocol.model import DeleteMarker, VersionSelector
+from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.results import Failed
 from metaraft.raft.log import Entry
-from metaraft.rebuild.logs import EntrySpan, Log, LogPosition
-from metaraft.rebuild.routes import furthest
-from metaraft.recovery.newest import entries_of
-from metaraft.recovery.salvage.findings import Lost, Surroundings
-from metaraft.recovery.salvage.objects import NOBODY
-from metaraft.recovery.sources import MetadataSource, copy_compact, examine
+from metaraft.rebuild.logs import EntrySpan, LogPosition, ScannedLog
+from metaraft.rebuild.routes import find_longest_route
+from metaraft.recovery.newest import entries_without_membership_changes
+from metaraft.recovery.salvage.findings import HostContext, LossFinding
+from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
+from metaraft.recovery.sources import MetadataSource, copy_compact, examine_source
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
-from metaraft.rows.bucket_snapshots.view import View
-from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_version, disks_of, rows_below, state_of
+from metaraft.rows.bucket_snapshots.view import BucketView
+from metaraft.rows.lookups import (
+    all_disks,
+    decode_bucket,
+    decode_chunk,
+    decode_version,
+    read_cluster_state,
+    rows_with_prefix,
+)
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import Kind, bucket_key, object_key_of, prefix, setting_key
-from metaraft.rows.sign_outs import sign_outs_in_force
-from metaraft.state.machine import rehearse
+from metaraft.rows.schema import Kind, bucket_key, kind_prefix, object_key_of, setting_key
+from metaraft.rows.sign_outs import effective_sign_outs
+from metaraft.state.machine import apply_as_dry_run
 from metaraft.storage.database import Store
 from tests.metaraft.metadata import COPIES, ask, batch, envelope, key_of, put, results
 from tests.stored import unpack
@@ -56,7 +63,9 @@ class InMemory(EntrySpan):
 
 def log_with(entries):
     terms = [[*some] for _, some in groupby(entries, lambda one: one.term)]
-    return Log("", "c", [InMemory("", one, None, [], one[0].term, one[0].index, one[-1].index, None) for one in terms])
+    return ScannedLog(
+        "", "c", [InMemory("", one, None, [], one[0].term, one[0].index, one[-1].index, None) for one in terms]
+    )
 
 
 def in_memory(rows):
@@ -67,7 +76,7 @@ def in_memory(rows):
 
 
 def each(rows, kind):
-    return [*rows_below(rows, prefix(kind))]
+    return [*rows_with_prefix(rows, kind_prefix(kind))]
 
 
 class History:
@@ -77,7 +86,9 @@ class History:
         unpack(f"cluster-{release}", folder)
         level = load(folder / FILE_NAME).founding_level
         self.log = [
-            *entries_of(furthest(examine(MetadataSource("member", folder / "meta-1")).log.spans, LogPosition()))
+            *entries_without_membership_changes(
+                find_longest_route(examine_source(MetadataSource("member", folder / "meta-1")).log.spans, LogPosition())
+            )
         ]
         Store.create(folder / "new", cluster_id="c", founding_level=level)
         self.random, self.versions = Random(1), []
@@ -95,7 +106,7 @@ class History:
             with self.store.reader() as rows:
                 self.rows = in_memory(rows)
         held = [(disk, key[-32:]) for key, row in each(self.rows, Kind.CHUNK) for disk in decode_chunk(row).holders]
-        self.around = Surroundings("root", 3, level, tuple(disks_of(self.rows)), lambda: held, 2**32)
+        self.around = HostContext("root", 3, level, tuple(all_disks(self.rows)), lambda: held, 2**32)
 
     def _do(self, command, *, may_fail=False):
         index, now_ms = len(self.log) + 1, self.store.state_time_ms + 3000
@@ -128,9 +139,11 @@ class History:
             bucket, key, draw = choice([*self.ids]), f"k{self.random.randrange(25):02}", self.random.random()
             if draw < 0.6 or not self.versions:
                 data = self.random.randbytes(choice((10, 300, 900, 900, 4096)))
-                original = Original(f"given-{len(self.log):010}", 1) if draw < 0.2 and bucket != "flat" else None
+                original = (
+                    OriginalAttributes(f"given-{len(self.log):010}", 1) if draw < 0.2 and bucket != "flat" else None
+                )
                 done = self._do(replace(put(key, data, bucket=bucket, bucket_id=self.ids[bucket]), original=original))
-                self.versions += [(bucket, key, Which.of(done.stored_id))] * (bucket != "flat")
+                self.versions += [(bucket, key, VersionSelector.from_version_id(done.stored_id))] * (bucket != "flat")
                 continue
             old_bucket, old_key, which = choice(self.versions[-9:])
             label = str(len(self.log))
@@ -148,30 +161,30 @@ class History:
 
 def check(truth, rows, findings):
     """`rows` is changed."""
-    assert compare(rows) == WrongCounters()
-    assert state_of(rows).passed_ms <= state_of(truth).state_time_ms
+    assert find_wrong_counters(rows) == WrongCounters()
+    assert read_cluster_state(rows).passed_ms <= read_cluster_state(truth).state_time_ms
     assert all(chunk.holders for _, row in each(rows, Kind.CHUNK) if (chunk := decode_chunk(row)).count)
-    _check_rights(truth, rows)
+    _check_permissions(truth, rows)
     for key, row in each(truth, Kind.BUCKET):
         if (new := rows.get(key)) is None:
             assert any(one[0] == "entire buckets" for one in findings)
         else:
             _check_bucket(truth, rows, decode_bucket(row), decode_bucket(new), findings)
     for key, row in each(rows, Kind.BUCKET):
-        assert truth.get(key) or (one := decode_bucket(row)).owner == NOBODY or _is_closed(rows, one)
+        assert truth.get(key) or (one := decode_bucket(row)).owner == LOST_AND_FOUND_OWNER or _is_closed(rows, one)
     _delete_all(rows)
-    assert compare(rows) == WrongCounters()
+    assert find_wrong_counters(rows) == WrongCounters()
 
 
-def _check_rights(truth, rows):
+def _check_permissions(truth, rows):
     for key, _ in each(rows, Kind.ACCESS_KEY):
         old, new = (ask(one, GetIdentity(key[1:].decode())) for one in (truth, rows))
         assert replace(new.key, used=None) == replace(old.key, used=None)
         if not any('"Deny","Action":"*"' in one.document for one in filter(None, (*new.policies, new.boundary))):
             assert (new.user, new.policies, new.boundary) == (old.user, old.policies, old.boundary), (old, new)
-    ended = sign_outs_in_force(rows, SESSION.owner)
-    assert ended.has(SESSION.session, SESSION.expires_s) or ended.has_all_issued_at(2**32)
-    assert not ended.has_all_issued_at(2**32 + 1)
+    ended = effective_sign_outs(rows, SESSION.owner)
+    assert ended.is_signed_out(SESSION.session, SESSION.expires_s) or ended.is_signed_out_everywhere_since(2**32)
+    assert not ended.is_signed_out_everywhere_since(2**32 + 1)
 
 
 def _is_closed(rows, bucket):
@@ -184,12 +197,12 @@ def _essence(version):
 
 
 def _current(rows, bucket, key, revision=None):
-    row = View(rows, bucket, revision).current(key.encode())
+    row = BucketView(rows, bucket, revision).current_version_row(key.encode())
     return _essence(row and decode_version(row[1]))
 
 
 def _versions(rows, bucket):
-    found = rows_below(rows, bucket_key(1, bucket.bucket_id, Kind.VERSION))
+    found = rows_with_prefix(rows, bucket_key(1, bucket.bucket_id, Kind.VERSION))
     return [(object_key_of(key), _essence(decode_version(row))) for key, row in found]
 
 
@@ -202,7 +215,7 @@ def _check_bucket(truth, rows, old, new, findings):
         assert all(truth.get(key := setting_key(1, old.bucket_id, one)) == rows.get(key) for one in ACCESS_SETTINGS)
     before, after = _versions(truth, old), _versions(rows, new)
     assert [one for one in after if one[1] and one not in before] == [], "nothing returns, and no lock differs"
-    ranges = [one for one in findings if isinstance(one, Lost) and one[:2] == ("objects", new.name)]
+    ranges = [one for one in findings if isinstance(one, LossFinding) and one[:2] == ("objects", new.name)]
     points = {one.label: one.revision for one in snapshots_of(truth, old)}
     kept = snapshots_of(rows, new)
     for key in {key for key, _ in before}:
@@ -215,14 +228,14 @@ def _check_bucket(truth, rows, old, new, findings):
 
 
 def _delete_all(rows):
-    """The state machine asserts what `compare` does not check."""
+    """The state machine asserts what `find_wrong_counters` does not check."""
     for _, row in each(rows, Kind.BUCKET):
         bucket = decode_bucket(row)
         for one in snapshots_of(rows, bucket):
-            rehearse(rows, 1, bucket_snapshots.RemoveSnapshot(bucket.name, one.label))
-        for key, value in [*rows_below(rows, bucket_key(1, bucket.bucket_id, Kind.VERSION))]:
-            which = Which(None if (version := decode_version(value)).null else version.revision)
-            rehearse(rows, 1, objects.DeleteObject(bucket.name, object_key_of(key), which=which))
-        rehearse(rows, 1, bucket_snapshots.TendSnapshots(bucket.name, 0))
-        rehearse(rows, 1, buckets.DeleteBucket(bucket.name, with_uploads=True))
-    assert not isinstance(rehearse(rows, 1, chunks.Dereference(1000, 0)), Failed)
+            apply_as_dry_run(rows, 1, bucket_snapshots.RemoveSnapshot(bucket.name, one.label))
+        for key, value in [*rows_with_prefix(rows, bucket_key(1, bucket.bucket_id, Kind.VERSION))]:
+            which = VersionSelector(None if (version := decode_version(value)).null else version.revision)
+            apply_as_dry_run(rows, 1, objects.DeleteObject(bucket.name, object_key_of(key), which=which))
+        apply_as_dry_run(rows, 1, bucket_snapshots.MaintainSnapshots(bucket.name, 0))
+        apply_as_dry_run(rows, 1, buckets.DeleteBucket(bucket.name, with_uploads=True))
+    assert not isinstance(apply_as_dry_run(rows, 1, chunks.ReleaseChunkReferences(1000, 0)), Failed)

@@ -9,12 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.errors import Corrupt
-from metaraft.backup.backup_file import read_setup, verify
+from metaraft.backup.backup_file import read_setup, verify_backup_file
 from metaraft.protocol.commands.steward import AcquireLease
-from metaraft.rebuild.logs import Log, LogPosition
-from metaraft.recovery.newest import rebuild
-from metaraft.recovery.sources import MetadataSource, attempt, examine
-from metaraft.repair.surviving_files import Database, Remains
+from metaraft.rebuild.logs import LogPosition, ScannedLog
+from metaraft.recovery.newest import rebuild_from_sources
+from metaraft.recovery.sources import MetadataSource, examine_source, run_catching_damage
+from metaraft.repair.surviving_files import SourceDatabase, SurvivingFiles
 from metaraft.storage.quarantine import quarantine
 from tests.metaraft.cluster import SMALL, cluster_folder
 from tests.metaraft.metadata import put
@@ -30,9 +30,9 @@ def config():
 
 
 def rebuilt(config, *paths, name="file"):
-    sources = [examine(MetadataSource("member" if path.is_dir() else "backup", path)) for path in paths]
-    manifest = rebuild(sources, b"setup", file := Path(config.base, name))
-    assert (verify(file)[0], read_setup(file)) == (manifest, b"setup")
+    sources = [examine_source(MetadataSource("member" if path.is_dir() else "backup", path)) for path in paths]
+    manifest = rebuild_from_sources(sources, b"setup", file := Path(config.base, name))
+    assert (verify_backup_file(file)[0], read_setup(file)) == (manifest, b"setup")
     return manifest, sources
 
 
@@ -71,7 +71,7 @@ def test_the_journal_of_a_member_with_a_damaged_database_extends_a_backup(config
     assert manifest.set_hash == wanted
     assert member.damage
     with pytest.raises(Corrupt, match="no source has usable metadata"):
-        rebuild([member], b"", Path(config.base, "none"))
+        rebuild_from_sources([member], b"", Path(config.base, "none"))
 
 
 def test_a_damaged_journal_counts_up_to_the_damage_which_is_reported(config):
@@ -84,39 +84,43 @@ def test_a_damaged_journal_counts_up_to_the_damage_which_is_reported(config):
 
 @pytest.mark.sample(every=10)
 @pytest.mark.parametrize("seed", range(60))
-def test_recovery_uses_each_valid_entry_and_keeps_what_mending_keeps(config, seed):
+def test_recovery_uses_each_valid_entry_and_keeps_what_repair_keeps(config, seed):
     draw, lost = Random(seed), []
     applied = [draw.randrange(1, len(LOG)) for _ in config.member]
     folders = [write_member(config, slot, LOG, count)[0] for slot, count in enumerate(applied, 1)]
-    remains = Remains(config)
+    remains = SurvivingFiles(config)
     for slot, folder in enumerate(folders):
         lost.append(draw.sample(range(20), 10))
         for number in lost[-1]:
             spoil(folder.glob("journal/*.segment"), b"<%d>" % number * 2)
-        remains.journals[slot] = Log("", config.cluster_id)
-        remains.journals[slot].read_journal(folder / "journal")
+        remains.journals[slot] = ScannedLog("", config.cluster_id)
+        remains.journals[slot].scan_journal(folder / "journal")
         if slot and draw.random() < 0.5:
             os.truncate(folder / "store/data.mdb", 8192)
         else:
-            remains.databases.append(Database("", LogPosition(1, applied[slot])))
+            remains.databases.append(SourceDatabase("", LogPosition(1, applied[slot])))
     start = max(one.start.entry for one in remains.databases)
     holes = [number + 3 for number in range(20) if all(number in one for one in lost) and number + 3 > start]
     assert (
-        rebuilt(config, *folders)[0].index == min([*holes, len(LOG) + 1]) - 1 >= remains.candidates()[0].route.end.entry
+        rebuilt(config, *folders)[0].index
+        == min([*holes, len(LOG) + 1]) - 1
+        >= remains.list_rebuild_candidates()[0].route.end.entry
     )
 
 
 @pytest.mark.parametrize("entry", [b"<12><12>", b"<19><19>"])
 def test_a_journal_that_fails_at_its_second_read_costs_no_database_and_no_entry(config, entry):
-    failing, whole = (examine(MetadataSource("member", write_member(config, slot, LOG, 3)[0])) for slot in (1, 2))
+    failing, whole = (
+        examine_source(MetadataSource("member", write_member(config, slot, LOG, 3)[0])) for slot in (1, 2)
+    )
     spoil(failing.path.glob("journal/*.segment"), entry)
-    assert rebuild([failing, whole], b"", Path(config.base, "file")).index == len(LOG)
+    assert rebuild_from_sources([failing, whole], b"", Path(config.base, "file")).index == len(LOG)
     assert (bool(failing.damage), failing.start, whole.damage) == (True, whole.start, "")
 
 
 def test_upkeep_is_no_change(config):
     log = log_of(BUCKET, put("a"), AcquireLease("steward-1", 0))
-    source = examine(MetadataSource("member", write_member(config, 1, log)[0]))
+    source = examine_source(MetadataSource("member", write_member(config, 1, log)[0]))
     assert [source.changes_after(LogPosition(1, entry)) for entry in (2, 3)] == [
         (1, ["PutObject b/a"], True),
         (0, [], True),
@@ -124,4 +128,4 @@ def test_upkeep_is_no_change(config):
 
 
 def test_a_crash_while_a_database_is_read_is_damage():
-    assert "SIGSEGV" in attempt(lambda: signal.raise_signal(signal.SIGSEGV), str)
+    assert "SIGSEGV" in run_catching_damage(lambda: signal.raise_signal(signal.SIGSEGV), str)

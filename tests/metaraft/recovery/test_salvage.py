@@ -9,14 +9,14 @@ import pytest
 from cluster.errors import Corrupt
 from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.salvage import draft
-from metaraft.recovery.salvage.findings import Lost
-from metaraft.recovery.salvage.gaps import Gaps, below, only
+from metaraft.recovery.salvage.findings import LossFinding
+from metaraft.recovery.salvage.gaps import Gaps, prefix_range, single_key_range
 from metaraft.recovery.salvage.merge import salvage
 from metaraft.recovery.salvage.pages import PageFile
-from metaraft.recovery.salvage.repair import provide_state, repair
-from metaraft.recovery.salvage.rules import RULES
+from metaraft.recovery.salvage.repair import make_consistent, recreate_essential_rows
+from metaraft.recovery.salvage.rules import LOSS_RULES
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.rows.schema import Kind, prefix
+from metaraft.rows.schema import Kind, kind_prefix
 from metaraft.rows.tree import BRANCH
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
@@ -54,7 +54,7 @@ def branches(data, folder):
     (folder / "pages").write_bytes(data)
     with (folder / "pages").open("rb") as opened:
         file = PageFile(opened.fileno())
-        return [one for one in range(file.count) if file.page(one).kind == BRANCH]
+        return [one for one in range(file.count) if file.parse_page(one).kind == BRANCH]
 
 
 def damaged(data, draw, folder):
@@ -73,14 +73,16 @@ def damaged(data, draw, folder):
 
 
 def test_each_kind_of_row_has_a_rule_for_its_loss():
-    assert RULES.keys() == {*Kind}
+    assert LOSS_RULES.keys() == {*Kind}
 
 
 def test_gaps_are_a_set_of_keys():
     draw, gaps, keys = Random(1), Gaps(), set()
     for _ in range(300):
         start, stop = sorted(draw.sample(range(1, 30), 2))
-        inside = {key for one, other in gaps.within((bytes([start]), bytes([stop]))) for key in range(*one, *other)}
+        inside = {
+            key for one, other in gaps.intersection((bytes([start]), bytes([stop]))) for key in range(*one, *other)
+        }
         assert inside == keys & {*range(start, stop)}
         change, twin = draw.choice(((gaps.add, keys.update), (gaps.remove, keys.difference_update)))
         change((bytes([start]), bytes([stop])))
@@ -137,14 +139,14 @@ def test_any_damage_leaves_a_consistent_state_that_fails_closed(history, tmp_pat
 def test_the_loss_of_any_kind_or_row_fails_closed(tmp_path, release):
     history = History(tmp_path, release)
     keys = [key for key, _ in history.rows.items()]
-    for gap in (*map(only, keys[::7]), *map(below, map(prefix, [*Kind][1:]))):
-        rows, findings = draft.Draft(tmp_path / "draft", LogPosition()), []
+    for gap in (*map(single_key_range, keys[::7]), *map(prefix_range, map(kind_prefix, [*Kind][1:]))):
+        rows, findings = draft.SalvageDatabase(tmp_path / "draft", LogPosition()), []
         rows.gaps.add(gap)
         for key, value in history.rows.items():
             if key not in rows.gaps:
                 rows.put(key, value)
-        provide_state(rows, history.around)
-        repair(rows, history.around, findings.append)
+        recreate_essential_rows(rows, history.around)
+        make_consistent(rows, history.around, findings.append)
         check(history.rows, in_memory(rows), findings)
         rows.discard()
 
@@ -168,7 +170,7 @@ def test_one_damaged_object_costs_that_object_and_memory_does_not_grow(history, 
         salvage([Copy("member", file, cluster_id="c")], b"", folder / "result", history.around, findings.append)
         peaks.append(tracemalloc.get_traced_memory()[1])
         tracemalloc.stop()
-        assert findings == [Lost("objects", "b", "0006", "0008", is_certain=False)]
+        assert findings == [LossFinding("objects", "b", "0006", "0008", is_certain=False)]
         with open_snapshot(folder / "result") as txn:
             assert len(each(LmdbReader(txn), Kind.VERSION)) == count - 1
     assert peaks[1] < peaks[0] + 100_000

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, ChunkdConfig, load
 from cluster.limits import KIB
-from cluster.local.sections import add_section
+from cluster.local.sections import add_chunkd_section
 from cluster.mirror_folders import MirrorFolder
-from metaraft.backup.backup_file import finish
+from metaraft.backup.backup_file import finalize_backup_file
 from metaraft.journal.journal import Journal
 from metaraft.journal.records import RecordKind
 from metaraft.mirror import writer
@@ -19,7 +19,7 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.model import DEFAULT_SPACE, Replicated
 from metaraft.raft.log import Entry
-from metaraft.repair.start import mended_files, note_start, note_stop
+from metaraft.repair.start import record_clean_stop, record_member_start, repair_files_before_start
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import journal_directory, store_directory
 from metaraft.storage.stamp import read_stamp
@@ -50,7 +50,7 @@ class History:
         entries = [Entry(at, self.term, _batch(at, name)) for at in range(self.index + 1, self.index + 1 + count)]
         self.index += count
         for node in self.config.member:
-            note_start(self.root / node.name)
+            record_member_start(self.root / node.name)
             with opened(self.config, node) as (journal, store):
                 journal.set_term(self.term, 1)
                 store.apply([Entry(1, 0, b"")])
@@ -59,29 +59,35 @@ class History:
                     journal.sync()
                     if is_applied:
                         store.apply([entry])
-                        self.hashes[entry.index] = store.facts().set_hash
-                journal.mark_idle()
+                        self.hashes[entry.index] = store.summarize().set_hash
+                journal.write_idle_mark()
         if is_mirrored and (old := self._stored):
-            end = writer._append(self.mirror.path / "base", old.offset, old.header, old.end, entries, RecordKind.MARK)
+            end = writer._append_records(
+                self.mirror.path / "base", old.offset, old.header, old.end, entries, RecordKind.MARK
+            )
             self._stored = old._replace(end=end)
 
     def renew(self):
         """Write a new mirror, and cut the logs."""
         shutil.rmtree(self.mirror.path, ignore_errors=True)
         with opened(self.config, self.config.member[0]) as (journal, store):
-            writer.create_base(self.mirror)
+            writer.create_mirror_folder(self.mirror)
             snapshot = create_snapshot(store, base := self.mirror.path / "base")
-            self._stored = writer.begin_entries(self.mirror, journal.incarnation, self.index, self.term, snapshot.size)
-            finish(base, snapshot, "0")
-        writer.write_notes(self.mirror.path, writer.Notes())
+            self._stored = writer.create_mirror_log(
+                self.mirror, journal.incarnation, self.index, self.term, snapshot.size
+            )
+            finalize_backup_file(base, snapshot, "0")
+        writer.write_mirror_metadata(self.mirror.path, writer.MirrorMetadata())
         for node in self.config.member:
             with opened(self.config, node) as (journal, _):
-                journal.cut(self.index)
+                journal.compact(self.index)
 
     def stop(self):
         for node in self.config.member:
             with opened(self.config, node) as (_, store):
-                note_stop(self.root / node.name, last_index=self.index, applied=self.index, used_bytes=store.used_bytes)
+                record_clean_stop(
+                    self.root / node.name, last_index=self.index, applied=self.index, used_bytes=store.used_bytes
+                )
 
     def files(self):
         return {one: one.read_bytes() for one in sorted(self.root.glob("*-[0-9]/**/*")) if one.is_file()}
@@ -98,7 +104,9 @@ class History:
 def history_of(members=1):
     with cluster_folder(members=members, limits=replace(SMALL, journal_segment_bytes=4 * KIB)) as config:
         config.path("chunk-1").mkdir()
-        add_section(config.base, ChunkdConfig(name="chunk-1", disk_id="1" * 32, listen="unix:s/c", directory="chunk-1"))
+        add_chunkd_section(
+            config.base, ChunkdConfig(name="chunk-1", disk_id="1" * 32, listen="unix:s/c", directory="chunk-1")
+        )
         history = History(load(Path(config.base, FILE_NAME)))
         history.write(40)
         history.renew()
@@ -111,7 +119,7 @@ def started(root):
     config, hashes = load(root / FILE_NAME), set()
     with ExitStack() as running:
         for node in config.member:
-            running.enter_context(mended_files(config, node))
+            running.enter_context(repair_files_before_start(config, node))
             with opened(config, node) as (journal, store):
                 assert journal.first_index - 1 <= store.applied <= journal.last_index
                 store.apply([journal.entry(at) for at in range(store.applied + 1, journal.last_index + 1)])

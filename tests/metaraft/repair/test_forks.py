@@ -8,9 +8,9 @@ import pytest
 from api.host.recovery.plan import choose_sources
 from cluster.errors import Refused
 from metaraft.mirror.reader import Mirror
-from metaraft.rebuild.logs import Log, LogPosition
-from metaraft.recovery.sources import MetadataSource, examine
-from metaraft.repair.start import mended_files
+from metaraft.rebuild.logs import LogPosition, ScannedLog
+from metaraft.recovery.sources import MetadataSource, examine_source
+from metaraft.repair.start import repair_files_before_start
 from tests.metaraft.repair.histories import history_of, opened, started
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # idle threads of other tests
@@ -34,20 +34,20 @@ def put_in(history, folder, name):
 
 
 @pytest.mark.parametrize("terms", [1, 3])
-def test_a_member_from_a_fork_is_left_out_when_all_are_mended(tmp_path, terms):
+def test_a_member_from_a_fork_is_left_out_when_all_are_repaired(tmp_path, terms):
     with history_of(members=3) as history:
         fork_of(history, fork := tmp_path / "fork", terms)
         put_in(history, fork, "meta-3")
         journal = {file: content for file, content in history.files().items() if file.match("meta-3/journal/*")}
-        with mended_files(history.config, history.config.member[2]):
+        with repair_files_before_start(history.config, history.config.member[2]):
             for node in history.config.member[:2]:
                 with opened(history.config, node) as (_, store):
-                    assert store.facts().set_hash == history.hashes[history.index]
+                    assert store.summarize().set_hash == history.hashes[history.index]
         assert journal.items() <= history.files().items()
 
 
 @pytest.mark.parametrize("terms", [1, 3])
-def test_a_damaged_member_is_not_mended_from_the_mirror_of_a_fork(tmp_path, terms):
+def test_a_damaged_member_is_not_repaired_from_the_mirror_of_a_fork(tmp_path, terms):
     with history_of() as history:
         fork_of(history, fork := tmp_path / "fork", terms)
         shutil.copytree(next(fork.glob("chunk-1/*/*")), f"{str(history.mirror.path)[:-1]}1")
@@ -63,16 +63,16 @@ def test_entries_that_a_snapshot_has_replaced_are_no_part_of_the_history():
             journal.reset(200, 9)
             journal.add(201, 9, b"committed")
             journal.sync()
-        (log := Log("", "")).read_journal(history.root / "meta-1/journal")
+        (log := ScannedLog("", "")).scan_journal(history.root / "meta-1/journal")
         assert {one.entry for one in log.landmarks(LogPosition(9, 201))} == {201}
 
 
 def test_a_recovery_takes_the_history_of_most_sources_and_asks_without_one(tmp_path):
     with history_of(members=3) as history:
         fork_of(history, fork := tmp_path / "fork", 3)
-        own = [examine(MetadataSource("member", history.root / "meta-1"))]
-        own.append(examine(MetadataSource("mirror", history.mirror.path, Mirror.of(history.mirror))))
-        other = examine(MetadataSource("member", fork / "meta-2"))
+        own = [examine_source(MetadataSource("member", history.root / "meta-1"))]
+        own.append(examine_source(MetadataSource("mirror", history.mirror.path, Mirror.from_folder(history.mirror))))
+        other = examine_source(MetadataSource("member", fork / "meta-2"))
 
         def chosen(*sources, wanted=None):
             return choose_sources(SimpleNamespace(sources=sources, disks={}, config=None, members=()), wanted)

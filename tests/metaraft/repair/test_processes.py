@@ -20,7 +20,7 @@ from tests.polling import until
 pytestmark = pytest.mark.probe
 
 
-async def test_a_lone_member_restarts_to_mend_a_row_and_names_the_recovery_when_its_folder_is_gone():
+async def test_a_lone_member_restarts_to_repair_a_row_and_names_the_recovery_when_its_folder_is_gone():
     limits, timings = replace(SMALL, journal_segment_bytes=64 * KIB), Timings(scrub_interval_s=0.2)
     with cluster_folder(members=1, limits=limits, timings=timings) as config, processes_of(config) as processes:
         add_disk(config, 1)

@@ -10,12 +10,12 @@ from random import Random
 import pytest
 
 from cluster.errors import Corrupt, Refused, Unavailable
-from metaraft.mirror.newer_state import NewerState
-from metaraft.mirror.writer import read_notes
-from metaraft.rebuild.isolation import isolated
-from metaraft.rebuild.logs import EntrySpan, LogPosition, join
+from metaraft.mirror.newer_state import NewerMirrorTracker
+from metaraft.mirror.writer import read_mirror_metadata
+from metaraft.rebuild.isolation import run_in_child_process
+from metaraft.rebuild.logs import EntrySpan, LogPosition, join_spans
 from metaraft.repair import diagnosis, install, surviving_files
-from metaraft.repair.start import RESTARTS_MAX, mended_files, request_mending
+from metaraft.repair.start import RESTARTS_MAX, repair_files_before_start, request_repair
 from tests.metaraft.repair.histories import history_of, started
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # idle threads of other tests
@@ -53,30 +53,30 @@ def test_damage_to_any_one_file_loses_nothing(kind, rounds):
         for file in rounds * [*(files := history.files())]:
             history.put_back(files)
             damage(file, kind, random)
-            hashes, mended = started(history.root)
+            hashes, repaired = started(history.root)
             assert hashes == {history.hashes[history.index]}, file
-            assert mended is None or not mended.doubt, file
+            assert repaired is None or not repaired.doubt, file
 
 
 def test_a_database_that_kills_its_reader_counts_as_damaged():
     with pytest.raises(Corrupt, match="SIGBUS"):
-        isolated(lambda: signal.raise_signal(signal.SIGBUS), bool)
+        run_in_child_process(lambda: signal.raise_signal(signal.SIGBUS), bool)
 
 
 def test_a_damaged_mirror_is_noticed_before_it_is_needed():
     with history_of() as history:
         damage(history.mirror.path / "base", "flipped", Random(1))
         assert started(history.root)[1] is None
-        assert read_notes(history.mirror.path).damage
+        assert read_mirror_metadata(history.mirror.path).damage
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("members", [1, 3])
-def test_a_start_after_a_crash_neither_mends_nor_reads_a_large_database(members, monkeypatch):
+def test_a_start_after_a_crash_neither_repairs_nor_reads_a_large_database(members, monkeypatch):
     with history_of(members) as history:
         history.write(3, is_applied=False, is_mirrored=False)
-        monkeypatch.setattr(diagnosis, "SMALL_BYTES", 0)
-        monkeypatch.setattr(diagnosis, "walk_rows", None)
+        monkeypatch.setattr(diagnosis, "SMALL_DATABASE_BYTES_MAX", 0)
+        monkeypatch.setattr(diagnosis, "verify_all_rows", None)
         assert started(history.root)[1] is None
 
 
@@ -84,9 +84,9 @@ def test_the_journal_continues_the_mirror_after_a_crash():
     with history_of() as history:
         history.write(3, is_mirrored=False)
         (history.root / DATABASE).write_bytes(b"")
-        hashes, mended = started(history.root)
-        assert (hashes, mended.doubt) == ({history.hashes[history.index]}, "")
-        assert mended.sources == (f"the mirror in {history.mirror.disk}", "its journal")
+        hashes, repaired = started(history.root)
+        assert (hashes, repaired.doubt) == ({history.hashes[history.index]}, "")
+        assert repaired.sources == (f"the mirror in {history.mirror.disk}", "its journal")
 
 
 def test_a_lost_end_of_the_journal_comes_from_the_mirror_and_is_reported_as_unproven():
@@ -95,9 +95,9 @@ def test_a_lost_end_of_the_journal_comes_from_the_mirror_and_is_reported_as_unpr
         history.write(3)
         (history.root / DATABASE).write_bytes(older)
         os.truncate(segment := newest_segment(history), segment.read_bytes().rindex(b"bucket-"))
-        hashes, mended = started(history.root)
+        hashes, repaired = started(history.root)
         assert hashes == {history.hashes[history.index]}
-        assert "later changes may have been lost" in mended.doubt
+        assert "later changes may have been lost" in repaired.doubt
 
 
 def test_a_mirror_of_another_history_continues_nothing():
@@ -119,7 +119,7 @@ async def test_a_mirror_that_was_away_while_an_older_image_ran_replaces_nothing(
         history.write(1, name="former")
         history.put_back(image | {(base := history.mirror.path / "base"): base.read_bytes()})
         history.index, history.term = place
-        (newer := NewerState(history.root / "meta-1", history.index)).expect(["chunk-1"])
+        (newer := NewerMirrorTracker(history.root / "meta-1", history.index)).mark_disks_unread(["chunk-1"])
         await newer.save()
         history.write(2, is_mirrored=False)
         assert started(history.root) == ({history.hashes[history.index]}, None)
@@ -150,7 +150,7 @@ def test_an_empty_folder_is_not_filled():
 
 
 @pytest.mark.slow
-def test_a_full_drive_delays_only_the_start_that_needs_mending(monkeypatch, tmp_path):
+def test_a_full_drive_delays_only_the_start_that_needs_repair(monkeypatch, tmp_path):
     def fail(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -163,7 +163,7 @@ def test_a_full_drive_delays_only_the_start_that_needs_mending(monkeypatch, tmp_
 
 
 @pytest.mark.slow
-def test_an_interrupted_mending_is_completed(monkeypatch):
+def test_an_interrupted_repair_is_completed(monkeypatch):
     def interrupt(_folder):
         if not next(left):
             raise KeyboardInterrupt
@@ -184,9 +184,9 @@ def test_an_interrupted_mending_is_completed(monkeypatch):
 def test_damage_that_keeps_returning_ends_the_restarts():
     with history_of() as history:
         for _ in range(RESTARTS_MAX):
-            assert request_mending(history.root / "meta-1", "a bad row")
+            assert request_repair(history.root / "meta-1", "a bad row")
         assert started(history.root)[1].cause == "a bad row"
-        assert not request_mending(history.root / "meta-1", "a bad row")
+        assert not request_repair(history.root / "meta-1", "a bad row")
 
 
 @pytest.mark.slow
@@ -212,8 +212,8 @@ def test_a_copy_whose_files_are_from_any_times_has_all_from_before_it(members, c
                     is_torn = file.suffix in (".mdb", ".segment")
                     target.write_bytes(content[:at] + later[at : len(content)] if is_torn else content)
             shutil.copy(history.root / "cluster.toml", copy)
-            [found], mended = started(copy)
-            assert mended.is_copy
+            [found], repaired = started(copy)
+            assert repaired.is_copy
             assert found in [history.hashes[index] for index in range(began, history.index + 1)], seed
 
 
@@ -229,7 +229,7 @@ def test_snapshots_of_three_drives_from_different_times_give_all_members_the_new
 
 @pytest.mark.slow
 def test_no_journal_is_made_again_while_another_member_runs():
-    with history_of(3) as history, mended_files(history.config, history.config.member[1]):
+    with history_of(3) as history, repair_files_before_start(history.config, history.config.member[1]):
         shutil.copytree(folder := history.root / "meta-1", copy := history.root / "copy")
         shutil.rmtree(folder)
         shutil.rmtree(copy.rename(folder) / "journal")
@@ -242,5 +242,5 @@ def test_entries_of_a_deposed_leader_are_left_out():
         return EntrySpan("", None, None, 0, term, first, last, previous)
 
     kept, deposed, newest = span(2, 5, 9, 1), span(3, 6, 8, 2), span(4, 8, 8, 2)
-    assert join([deposed, kept, newest], LogPosition(1, 4), newest.end) == [(kept, 5, 7), (newest, 8, 8)]
-    assert join([deposed, newest], LogPosition(2, 5), newest.end) is None
+    assert join_spans([deposed, kept, newest], LogPosition(1, 4), newest.end) == [(kept, 5, 7), (newest, 8, 8)]
+    assert join_spans([deposed, newest], LogPosition(2, 5), newest.end) is None

@@ -19,9 +19,9 @@ import lmdb
 
 from cluster.errors import Corrupt
 from cluster.limits import GIB
-from metaraft.recovery.salvage.pages import Pages
+from metaraft.recovery.salvage.pages import PageParser
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
-from metaraft.rows.tree import BRANCH, END, HEADER, Gaps, Tree
+from metaraft.rows.tree import BRANCH, MAX_KEY, PAGE_HEADER, GapVerifier, Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 
 OUTCOMES = "right", "error", "wrong"
@@ -53,10 +53,10 @@ def fill(folder, count, rng):
 
 def pages_of(read):
     """The number of each page of the tree, with its kind and its range of keys."""
-    pages = Pages(read)
-    waiting, found = [(max(pages.metas(), key=lambda meta: meta.transaction).root, b"", END)], {}
+    pages = PageParser(read)
+    waiting, found = [(max(pages.meta_pages(), key=lambda meta: meta.transaction).root, b"", MAX_KEY)], {}
     for number, low, high in waiting:
-        page = pages.page(number)
+        page = pages.parse_page(number)
         found[number] = page.kind, low, high
         edges = [low, *(node.key for node in page.nodes[1:]), high]
         waiting += [(node.size, *edges[at : at + 2]) for at, node in enumerate(page.nodes) if page.kind == BRANCH]
@@ -64,9 +64,11 @@ def pages_of(read):
 
 
 def bits_of(page, part):
-    _, _, _, lower, upper = HEADER.unpack_from(page)
-    pointers = HEADER.size, HEADER.size + lower
-    start, stop = {"header": (0, HEADER.size), "pointers": pointers, "nodes": (HEADER.size + upper, PAGE)}[part]
+    _, _, _, lower, upper = PAGE_HEADER.unpack_from(page)
+    pointers = PAGE_HEADER.size, PAGE_HEADER.size + lower
+    start, stop = {"header": (0, PAGE_HEADER.size), "pointers": pointers, "nodes": (PAGE_HEADER.size + upper, PAGE)}[
+        part
+    ]
     return range(8 * start, 8 * stop)
 
 
@@ -86,7 +88,7 @@ def outcome(folder, rows, keys):
     def write(ask):
         txn = tree.env.begin(write=True, buffers=True)
         try:
-            return ask(GapVerifyingRows(txn, 0, Gaps(tree, tree.root(txn.id() - 1))))
+            return ask(GapVerifyingRows(txn, 0, GapVerifier(tree, tree.read_root(txn.id() - 1))))
         finally:
             txn.abort()
 
@@ -102,8 +104,8 @@ def outcome(folder, rows, keys):
 
     asks = [(lambda reader: [*reader.scan(keys[0], keys[-1] + b"\0")], [(key, rows[key]) for key in keys])]
     asks += [(lambda reader, key=key: reader.get(key), rows[key]) for key in some]
-    asks += [(lambda reader, key=key: reader.first(key[:-1], END), (key, rows[key])) for key in some]
-    asks += [(lambda reader, key=key: reader.only(key[:-1], key + b"\0"), (key, rows[key])) for key in some]
+    asks += [(lambda reader, key=key: reader.first(key[:-1], MAX_KEY), (key, rows[key])) for key in some]
+    asks += [(lambda reader, key=key: reader.find_single_row(key[:-1], key + b"\0"), (key, rows[key])) for key in some]
     writes = [look_up, *[replace] * (len(keys) < 10 * KEYS_MAX)]
     for attempt in [*(partial(read, *ask) for ask in asks), *(partial(write, ask) for ask in writes)]:
         try:
@@ -145,12 +147,12 @@ def main(folder, count, flips, stale):
     for number in rng.sample(rewritten, stale):
         trial("earlier content", number, earlier[number])
     # A drive that has lost a write shows such a version only if LMDB has used the same page for the same keys again.
-    former = {place: number for number, place in pages_of(lambda at, size: before[at : at + size]).items()}
-    for number in rng.sample([one for one in leaves if former.get(pages[one], one) != one], stale):
+    previous = {place: number for number, place in pages_of(lambda at, size: before[at : at + size]).items()}
+    for number in rng.sample([one for one in leaves if previous.get(pages[one], one) != one], stale):
         trial(
             "earlier version",
             number,
-            number.to_bytes(8, "little") + before[(at := former[pages[number]] * PAGE) + 8 : at + PAGE],
+            number.to_bytes(8, "little") + before[(at := previous[pages[number]] * PAGE) + 8 : at + PAGE],
         )
     print(json.dumps({"bytes": os.fstat(file).st_size, "counts": counts}))  # noqa: T201  # the parent reads it
 

@@ -10,9 +10,9 @@ import trio
 
 from metaraft.direct.reader import LISTINGS, LOOKUPS
 from metaraft.protocol.queries.objects import GetObject, ListObjects
-from metaraft.query.frequent import FREQUENT
+from metaraft.query.frequent import FREQUENT_QUERY_FUNCTIONS
 from metaraft.rows import cold_pages, thread_reader
-from metaraft.rows.cold_pages import ColdPages, MayBlock, Readers
+from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
 from metaraft.rows.lmdb import LmdbRows, open_environment
 from metaraft.rows.tree import Tree
 from tests.metaraft.metadata import put, with_bucket
@@ -27,23 +27,23 @@ def readers(tmp_path):
         with env.begin(write=True) as txn:
             for row in metadata.rows.scan(b"", b"\xff"):
                 LmdbRows(txn, 0).put(*row)
-        yield Readers(Tree(env), ColdPages())
+        yield ReadTransactionRunner(Tree(env), PageFaultTracker())
 
 
 def listing(rows, after=""):
-    return FREQUENT[ListObjects](rows, 1, ListObjects("b", after=after), 100)
+    return FREQUENT_QUERY_FUNCTIONS[ListObjects](rows, 1, ListObjects("b", after=after), 100)
 
 
 def test_each_frequent_query_is_read_directly():
-    assert {GetObject, *LISTINGS, *LOOKUPS} == FREQUENT.keys()
+    assert {GetObject, *LISTINGS, *LOOKUPS} == FREQUENT_QUERY_FUNCTIONS.keys()
 
 
 async def test_a_slow_read_leaves_the_event_loop_only_after_a_fault(readers, monkeypatch):
-    monkeypatch.setattr(cold_pages, "SLOW_S", -1)
-    monkeypatch.setattr(thread_reader, "LISTING_S", 1000)
-    monkeypatch.setattr(cold_pages, "major_faults", lambda: 0)
+    monkeypatch.setattr(cold_pages, "SLOW_READ_S", -1)
+    monkeypatch.setattr(thread_reader, "LISTING_TIME_LIMIT_S", 1000)
+    monkeypatch.setattr(cold_pages, "count_major_faults", lambda: 0)
     page = readers.read_nowait(listing)
-    monkeypatch.setattr(cold_pages, "major_faults", itertools.count(1).__next__)
+    monkeypatch.setattr(cold_pages, "count_major_faults", itertools.count(1).__next__)
     with pytest.raises(MayBlock):
         readers.read_nowait(listing)
     assert readers.pages.faults_until > readers.pages.read_began
@@ -52,16 +52,16 @@ async def test_a_slow_read_leaves_the_event_loop_only_after_a_fault(readers, mon
 
 @pytest.mark.parametrize(("is_large", "waited_s", "cold_s"), [(False, 0.005, 0.1), (False, 3, 10), (True, 0.004, 10)])
 def test_a_short_wait_makes_a_small_database_cold_only_for_a_moment(monkeypatch, is_large, waited_s, cold_s):
-    monkeypatch.setattr(cold_pages, "major_faults", itertools.count().__next__)
+    monkeypatch.setattr(cold_pages, "count_major_faults", itertools.count().__next__)
     monkeypatch.setattr(cold_pages, "time", SimpleNamespace(monotonic=iter((-waited_s, 0)).__next__))
-    pages = ColdPages()
+    pages = PageFaultTracker()
     pages.is_large = is_large
-    pages.measured(lambda: None)
+    pages.call_and_record_faults(lambda: None)
     assert pages.faults_until == pytest.approx(cold_s)
 
 
 async def test_a_slow_drive_shortens_pages_and_no_key_is_lost(readers, monkeypatch):
-    monkeypatch.setattr(thread_reader, "LISTING_S", -1)
+    monkeypatch.setattr(thread_reader, "LISTING_TIME_LIMIT_S", -1)
     pages, after = [], ""
     while after is not None:
         page = await readers.read_in_thread(listing, after)

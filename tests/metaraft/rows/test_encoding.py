@@ -15,13 +15,13 @@ from metaraft.protocol.feed import Change, ChangedFeeds, Feed, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
 from metaraft.protocol.jobs import BucketJob, Counts, JobDone
 from metaraft.protocol.model import (
-    Assembled,
+    AssembledBody,
     Bucket,
     Chunk,
     ChunkRef,
-    Coded,
     DefinedClass,
     Disk,
+    ErasureCoded,
     Inline,
     PartHead,
     Parts,
@@ -36,7 +36,7 @@ from metaraft.protocol.model import (
 )
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleTotals
 from metaraft.protocol.quotas import Quota
-from metaraft.protocol.replication import Ancestor, Difference, Link, Rules, Waiting
+from metaraft.protocol.replication import AncestorCluster, BacklogEntry, Difference, Link, ReplicationRuleSet
 from metaraft.protocol.results import (
     BucketDone,
     Failed,
@@ -45,29 +45,29 @@ from metaraft.protocol.results import (
     ObjectDone,
     ObjectsDeleted,
     Result,
-    Transacted,
+    TransactionDone,
     UploadDone,
 )
-from metaraft.protocol.rewrites import Goal, Queued, RewriteProgress
-from metaraft.protocol.scans import SliceScan, Tally
+from metaraft.protocol.rewrites import QueuedRewrite, RewriteProgress, StorageGoal
+from metaraft.protocol.scans import ScanTally, SliceScan
 from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.access import AccountCounts
 from metaraft.rows.bucket_snapshots.timeline import Timeline
-from metaraft.rows.bucket_snapshots.versions import Former, Heads
+from metaraft.rows.bucket_snapshots.versions import HeadRevisions, PreviousAttributes
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, State, Trash
-from metaraft.rows.slices import Shares
+from metaraft.rows.schema import BucketNameRow, Conversion, LeaseRow, Space, State, TrashRow, UploadAssembly
+from metaraft.rows.slices import StewardShares
 from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
     *(BackupRecord, Change, Edge, Feed, ChangedFeeds, Subscription),
-    *(Link, Rules, Waiting, Ancestor, Difference),
-    *(Queued, RewriteProgress, Shares, SliceScan),
-    *(Former, Heads, Snapshot, Timeline),
-    *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
+    *(Link, ReplicationRuleSet, BacklogEntry, AncestorCluster, Difference),
+    *(QueuedRewrite, RewriteProgress, StewardShares, SliceScan),
+    *(PreviousAttributes, HeadRevisions, Snapshot, Timeline),
+    *(State, Space, BucketNameRow, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
-    *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
+    *(Version, Upload, PartHead, tuple[ChunkRef, ...], UploadAssembly, Conversion, TrashRow, Chunk, Target, Quota),
     DefinedClass,
     *(LifecycleScan, LifecycleTotals, Stripe),
 )
@@ -112,13 +112,21 @@ def without_pools(value: Any) -> Any:
     match value:
         case Replicated(n):
             return ["copies", n]
-        case Coded(k, m):
+        case ErasureCoded(k, m):
             return ["coded", k, m]
-        case Goal() | BackupProgress():
+        case StorageGoal() | BackupProgress():
             return released_fields(value)
-        case Queued() | StorageClass() | DefinedClass() | GarbageChunk() | SliceScan() | BackupRecord() | BackupRun():
+        case (
+            QueuedRewrite()
+            | StorageClass()
+            | DefinedClass()
+            | GarbageChunk()
+            | SliceScan()
+            | BackupRecord()
+            | BackupRun()
+        ):
             return [*map(without_pools, astuple(value))]
-        case Tally():
+        case ScanTally():
             names = {spare: [[*map(without_pools, one)] for one in some] for spare, some in value.names.items()}
             return msgspec.structs.replace(value, names=names)
         case GarbageMarked():
@@ -129,7 +137,7 @@ def without_pools(value: Any) -> Any:
 def encoded_by_bb3c8c7(value: Any) -> bytes:
     """The encoders that this release had for each struct."""
     match value:
-        case Queued() | DefinedClass() | GarbageMarked() | SliceScan() | BackupRecord():
+        case QueuedRewrite() | DefinedClass() | GarbageMarked() | SliceScan() | BackupRecord():
             return encode(without_pools(value))
         case Bucket():
             return encode(released_fields(value)[: None if value.region else -1])
@@ -145,9 +153,9 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(["inline", data])
         case Parts(parts):
             return encode(["parts", [*map(released_fields, parts)]])
-        case Assembled():
+        case AssembledBody():
             return encode(["assembled", *released_fields(value)])
-        case Trash():
+        case TrashRow():
             return encode([*astuple(value)[:3], [*map(released_fields, value.parts)], value.rows])
         case Upload():
             return encode(released_fields(value)[: None if value.acl is not None else -1])
@@ -157,11 +165,11 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode([{slot: released_fields(one) for slot, one in assignments.items()}, index])
         case Change():
             return encode([*astuple(value)[:10], released_fields(value.origin), *released_fields(value)[11:]])
-        case Link() | RewriteProgress() | Waiting():
+        case Link() | RewriteProgress() | BacklogEntry():
             return encode(released_fields(value))
-        case Rules(document, targets, routes):
+        case ReplicationRuleSet(document, targets, routes):
             return encode([document, targets, [*map(released_fields, routes)]])
-        case Assembly():
+        case UploadAssembly():
             return encode(released_fields(value)[: None if value.bucket_id else -1])
         case User() | AccessKey():
             least, empty = (5, User("", "", "", "")) if isinstance(value, User) else (4, AccessKey("", "", b""))
@@ -179,7 +187,7 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode([*astuple(value)[:12], msgspec.Raw(encoded_by_bb3c8c7(value.counts)), *astuple(value)[13:16]])
         case JobDone(job):
             return encode({"type": "job_done", "job": msgspec.Raw(encoded_by_bb3c8c7(job))})
-        case Transacted():
+        case TransactionDone():
             return encode(msgspec.structs.replace(value, results=[*map(msgspec.Raw, map(encode_row, value.results))]))
         case ObjectsDeleted():
             refused = {number: msgspec.Raw(encoded_by_bb3c8c7(one)) for number, one in value.refused.items()}

@@ -4,35 +4,35 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metaraft.protocol.model import Coded, Replicated, Scheme
+from metaraft.protocol.model import ErasureCoded, Replicated, Scheme
 from metaraft.rows.schema import (
     Kind,
-    access_key_key,
+    access_key_row_key,
     assembly_key,
     bucket_key,
+    bucket_name_key,
     chunk_key,
-    invalid_key,
-    name_key,
-    null_key,
+    invalid_object_key,
+    null_version_key,
     parse_scheme,
     part_key,
     part_number,
-    parts_key,
+    prefix_range_end,
     results_key,
     scheme_bytes,
     setting_key,
     space_key,
-    successor,
     trash_key,
+    unreferenced_chunk_key,
     upload_key,
+    upload_parts_prefix,
+    user_access_keys_prefix,
     user_email_key,
     user_id_key,
     user_key,
-    user_keys_key,
     version_key,
-    versions_key,
-    versions_stop,
-    zero_key,
+    versions_prefix,
+    versions_range_end,
 )
 
 object_keys = st.text(st.characters(exclude_characters="\0", exclude_categories=["Cs"]), min_size=1, max_size=8)
@@ -41,7 +41,7 @@ upload_ids = st.binary(min_size=16, max_size=16)
 
 
 def row_of(key: str, revision: int) -> bytes:
-    return version_key(versions_key(1, 7, key.encode()), revision)
+    return version_key(versions_prefix(1, 7, key.encode()), revision)
 
 
 @given(object_keys, object_keys, revisions, revisions)
@@ -52,8 +52,8 @@ def test_versions_sort_by_key_bytes_then_newest_first(a: str, b: str, r: int, s:
 
 @given(object_keys, object_keys, revisions)
 def test_one_seek_finds_the_versions_of_a_key_and_no_other(a: str, b: str, revision: int) -> None:
-    versions = versions_key(1, 7, a.encode())
-    assert (versions <= row_of(b, revision) < versions_stop(versions)) == (a == b)
+    versions = versions_prefix(1, 7, a.encode())
+    assert (versions <= row_of(b, revision) < versions_range_end(versions)) == (a == b)
 
 
 @given(object_keys, object_keys, upload_ids, upload_ids)
@@ -68,21 +68,28 @@ def test_parts_sort_by_number_and_one_scan_finds_those_of_an_upload(
 ) -> None:
     for kind in (Kind.PART, Kind.PART_CHUNKS):
         assert (part_key(1, one, number, kind) < part_key(1, one, second, kind)) == (number < second)
-    parts = parts_key(1, one)
+    parts = upload_parts_prefix(1, one)
     assert part_number(part_key(1, one, number)) == number
-    assert (parts <= part_key(1, other, number) < successor(parts)) == (one == other)
+    assert (parts <= part_key(1, other, number) < prefix_range_end(parts)) == (one == other)
 
 
 @given(st.binary(min_size=1).filter(lambda start: start.strip(b"\xff")), st.binary())
 def test_the_successor_of_a_prefix_is_after_all_its_keys(start: bytes, more: bytes) -> None:
-    assert start + more < successor(start)
-    assert successor(start)[:-1] <= start
+    assert start + more < prefix_range_end(start)
+    assert prefix_range_end(start)[:-1] <= start
 
 
 def test_keys_start_with_their_kind() -> None:
-    versions = versions_key(1, 7, b"k")
-    keys = [space_key(1), name_key("b"), bucket_key(1, 2), trash_key(1, 3), results_key(4, 5), zero_key(1, 6, b"", b"")]
-    keys += [version_key(versions, 1), null_key(1, 7, b"k"), upload_key(1, 7, b"k", b"u" * 16)]
+    versions = versions_prefix(1, 7, b"k")
+    keys = [
+        space_key(1),
+        bucket_name_key("b"),
+        bucket_key(1, 2),
+        trash_key(1, 3),
+        results_key(4, 5),
+        unreferenced_chunk_key(1, 6, b"", b""),
+    ]
+    keys += [version_key(versions, 1), null_version_key(1, 7, b"k"), upload_key(1, 7, b"k", b"u" * 16)]
     keys += [part_key(1, b"u" * 16, 1, kind) for kind in (Kind.PART, Kind.PART_CHUNKS)]
     keys += [assembly_key(1, b"u" * 16)]
     assert [key[0] for key in keys] == [
@@ -102,8 +109,8 @@ def test_keys_start_with_their_kind() -> None:
 
 
 def test_keys_of_users_and_settings_start_with_their_kind() -> None:
-    keys = [setting_key(1, 2, "cors"), user_key("u"), user_id_key("i"), user_email_key("e"), access_key_key("a")]
-    keys.append(user_keys_key("u"))
+    keys = [setting_key(1, 2, "cors"), user_key("u"), user_id_key("i"), user_email_key("e"), access_key_row_key("a")]
+    keys.append(user_access_keys_prefix("u"))
     assert [key[0] for key in keys] == [
         Kind.SETTING,
         Kind.USER,
@@ -115,7 +122,7 @@ def test_keys_of_users_and_settings_start_with_their_kind() -> None:
 
 
 def test_each_scheme_has_its_own_keys() -> None:
-    schemes: list[Scheme] = [Replicated(1), Replicated(3), Coded(4, 2), Coded(2, 4)]
+    schemes: list[Scheme] = [Replicated(1), Replicated(3), ErasureCoded(4, 2), ErasureCoded(2, 4)]
     assert len({scheme_bytes(scheme) for scheme in schemes}) == len(schemes)
     assert [parse_scheme(scheme_bytes(scheme)) for scheme in schemes] == schemes
     assert len({chunk_key(1, scheme_bytes(scheme), b"c" * 32) for scheme in schemes}) == len(schemes)
@@ -140,4 +147,4 @@ def test_the_longest_key_fits_into_lmdb() -> None:
     ],
 )
 def test_keys_are_1_to_1024_bytes_without_nul(key: str, fine: bool) -> None:
-    assert (invalid_key(key, key.encode()) is None) == fine
+    assert (invalid_object_key(key, key.encode()) is None) == fine

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.spellings import spellings
+from metaraft.rows.spellings import find_case_variants
 
 NAMES = st.text("aAbB_1", min_size=1, max_size=4)
 
@@ -27,12 +27,12 @@ def rows_with(names):
 @given(st.sets(NAMES, max_size=60), NAMES)
 def test_all_spellings_are_found_and_no_row_is_read_twice(names, name):
     rows = rows_with(names)
-    assert spellings(rows, b"n", name, 3) == sorted(one for one in names if one.lower() == name.lower())
+    assert find_case_variants(rows, b"n", name, 3) == sorted(one for one in names if one.lower() == name.lower())
     assert rows.seeks <= len(names) + 1
-    assert spellings(rows, b"n", name, 2) == sorted(names & {name})
+    assert find_case_variants(rows, b"n", name, 2) == sorted(names & {name})
 
 
 def test_few_rows_are_read_among_many_names():
     rows = rows_with([f"{word}{number}" for word in ("app", "User", "user") for number in range(1000)])
-    assert spellings(rows, b"n", "USER500", 3) == ["User500", "user500"]
+    assert find_case_variants(rows, b"n", "USER500", 3) == ["User500", "user500"]
     assert rows.seeks <= 6

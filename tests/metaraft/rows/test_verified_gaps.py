@@ -13,7 +13,7 @@ from cluster.errors import Corrupt
 from cluster.limits import MIB
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.tree import HEADER, Gaps, Tree
+from metaraft.rows.tree import PAGE_HEADER, GapVerifier, Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader, GapVerifyingRows
 
 ROWS = [(b"key-%02d." % number, bytes([number]) * 300) for number in range(40)]
@@ -71,9 +71,11 @@ def test_a_writer_misses_no_row_whichever_key_is_damaged(file):
 
 def test_siblings_are_awaited_without_the_gil_before_they_are_copied(file, monkeypatch):
     """LMDB has not read them, and a copy of a cold page would stop the heartbeats of the member."""
-    awaited, copied, copy = [], [], Tree._page
-    monkeypatch.setattr("metaraft.rows.tree.sha256", lambda page: awaited.append(HEADER.unpack_from(page)[0]))
-    monkeypatch.setattr(Tree, "_page", lambda tree, number, last: copied.append(number) or copy(tree, number, last))
+    awaited, copied, copy = [], [], Tree._read_page
+    monkeypatch.setattr("metaraft.rows.tree.sha256", lambda page: awaited.append(PAGE_HEADER.unpack_from(page)[0]))
+    monkeypatch.setattr(
+        Tree, "_read_page", lambda tree, number, last: copied.append(number) or copy(tree, number, last)
+    )
     with opened(file.parent) as tree:
         txn, gaps = tree.begin()
         with txn:
@@ -87,7 +89,7 @@ def aborted_writer(tree):
     """Rows in a write transaction that is aborted at the end."""
     txn = tree.env.begin(write=True, buffers=True)
     try:
-        yield GapVerifyingRows(txn, 0, Gaps(tree, tree.root(txn.id() - 1)))
+        yield GapVerifyingRows(txn, 0, GapVerifier(tree, tree.read_root(txn.id() - 1)))
     finally:
         txn.abort()
 
@@ -99,7 +101,7 @@ def test_a_writer_that_remembers_gaps_agrees_with_rows_in_memory(file, seed):
     with opened(file.parent) as tree:
         for _ in range(15):
             with tree.env.begin(write=True, buffers=True) as txn:
-                writer = GapVerifyingRows(txn, model.set_hash, Gaps(tree, tree.root(txn.id() - 1)))
+                writer = GapVerifyingRows(txn, model.set_hash, GapVerifier(tree, tree.read_root(txn.id() - 1)))
                 for key in random.choices(keys, k=200):
                     stop = random.choice([key + b"\0", bytes([key[0] + 1]), random.choice(keys)])
                     if random.random() < 0.5:
@@ -155,7 +157,7 @@ def test_deletions_do_not_merge_a_damaged_page_into_its_neighbour(file):
                 txn.delete(key)
         lose_last_row(file, ROWS[11][0])
         with tree.env.begin(write=True, buffers=True) as txn:
-            writer = GapVerifyingRows(txn, 0, Gaps(tree, tree.root(2)))
+            writer = GapVerifyingRows(txn, 0, GapVerifier(tree, tree.read_root(2)))
             with pytest.raises(Corrupt, match="wrong header"):
                 [writer.delete(key) for key, _ in ROWS[:11]]
 
@@ -163,7 +165,7 @@ def test_deletions_do_not_merge_a_damaged_page_into_its_neighbour(file):
 def test_insertions_do_not_split_a_damaged_page(file):
     with opened(file.parent) as tree, tree.env.begin(write=True, buffers=True) as txn:
         lose_last_row(file, ROWS[1][0])
-        writer = GapVerifyingRows(txn, 0, Gaps(tree, tree.root(1)))
+        writer = GapVerifyingRows(txn, 0, GapVerifier(tree, tree.read_root(1)))
         with pytest.raises(Corrupt, match="wrong header"):
             [writer.insert(key + b"+", value) for key, value in ROWS[:5]]
 
@@ -176,7 +178,7 @@ def test_a_header_with_an_address_is_refused_and_not_followed(file):
         pass
 
 
-def test_a_header_that_names_an_earlier_root_serves_no_former_rows(file):
+def test_a_header_that_names_an_earlier_root_serves_no_previous_rows(file):
     with opened(file.parent) as tree:
         with tree.env.begin(write=True) as txn:
             LmdbRows(txn, 0).put(ROWS[0][0], b"new")

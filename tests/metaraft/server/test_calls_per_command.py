@@ -67,7 +67,7 @@ async def cheapest_batch(client, kind, batches, calls_max):
 
 @pytest.mark.parametrize("members", CALLS_MAX)
 async def test_commands_stay_within_their_python_calls(members, monkeypatch):
-    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    monkeypatch.setattr(LatencyEstimate, "is_fast", True)
     monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
     numbers = itertools.count()
     async with running_members(members=members) as (_, client):

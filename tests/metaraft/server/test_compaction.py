@@ -13,10 +13,10 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.repair.start import note_start
+from metaraft.repair.start import record_member_start
 from metaraft.server import compaction
 from metaraft.server.member import Member
-from metaraft.storage.stamp import database_of, read_stamp
+from metaraft.storage.stamp import database_file_path, read_stamp
 from tests.metaraft.cluster import SMALL, cluster_folder, identity, members_of, running_members, soon
 from tests.metaraft.metadata import put
 from tests.polling import until
@@ -42,28 +42,28 @@ async def read(client):
 
 
 async def test_a_database_shrinks_by_itself_and_keeps_the_writes_during_its_copy(monkeypatch):
-    follow = compaction.Compaction._follow
+    follow = compaction.Compaction._catch_up_until_close
 
     async def follow_between_writes(self, copy):
         await client.commit(put("other", b"during the copy"), deadline=soon())
-        await members.running[1]._maybe_cut()  # it must keep the entries that the copy lacks
+        await members.running[1]._maybe_compact_log()  # it must keep the entries that the copy lacks
         await follow(self, copy)
         await client.commit(put("k", b"last"), deadline=soon())
 
-    monkeypatch.setattr(compaction, "SETTLE_S", 0)
-    monkeypatch.setattr(compaction.Compaction, "_follow", follow_between_writes)
+    monkeypatch.setattr(compaction, "COMPACTION_DELAY_S", 0)
+    monkeypatch.setattr(compaction.Compaction, "_catch_up_until_close", follow_between_writes)
     async with running_members(members=1, limits=replace(SMALL, preallocate_bytes=2048 * KIB)) as (members, client):
-        member, file = members.running[1], database_of(members.config.path("meta-1"))
+        member, file = members.running[1], database_file_path(members.config.path("meta-1"))
         await fill(client, 600)
         before = file.stat().st_size
-        with member.store.reader() as former:
+        with member.store.reader() as previous:
             await until(lambda: member.store.used_bytes < 512 * KIB)
-            assert list(former.scan(b"", b"\xff"))
+            assert list(previous.scan(b"", b"\xff"))
         assert file.stat().st_size < before
-        await until(lambda: not file.with_name(compaction.FOLDER).exists())
+        await until(lambda: not file.with_name(compaction.WORK_FOLDER_NAME).exists())
         assert await read(client) == b"last"
         await client.commit(put("k", b"after"), deadline=soon())
-        await until(lambda: member.store.scrub.piece(1))
+        await until(lambda: member.store.scrub.scrub_next_piece(1))
         await members.stop(1)
         await members.start(1)
         assert await read(client) == b"after"
@@ -75,7 +75,7 @@ async def test_a_kill_at_any_step_leaves_the_same_rows_and_no_sign_of_a_copied_f
     def with_image(step):
         def run(*arguments):
             images.append(shutil.copytree(folder, folder.with_name(f"image-{len(images)}")))
-            moved.append(read_stamp(folder).has_moved(folder))
+            moved.append(read_stamp(folder).was_database_replaced(folder))
             step(*arguments)
 
         return run
@@ -84,9 +84,9 @@ async def test_a_kill_at_any_step_leaves_the_same_rows_and_no_sign_of_a_copied_f
     with cluster_folder(members=1, limits=small) as config:
         async with members_of(config) as (members, client):
             member, folder = members.running[1], config.path("meta-1")
-            note_start(folder)
+            record_member_start(folder)
             await fill(client, 5)
-            wanted = member.store.facts().set_hash
+            wanted = member.store.summarize().set_hash
             with monkeypatch.context() as patched:
                 for name in ("sync_directory", "write_stamp"):
                     patched.setattr(compaction, name, with_image(getattr(compaction, name)))
@@ -96,14 +96,14 @@ async def test_a_kill_at_any_step_leaves_the_same_rows_and_no_sign_of_a_copied_f
             node = replace(config.member[0], directory=image.name)
             with closing(Member(config, node, identity(config, node.name))) as started:
                 started.store.verify_rows()
-                assert started.store.facts().set_hash == wanted
-            assert not (image / "store" / compaction.FOLDER).exists()
+                assert started.store.summarize().set_hash == wanted
+            assert not (image / "store" / compaction.WORK_FOLDER_NAME).exists()
 
 
 async def test_the_rename_waits_for_another_copy():
     async with running_members(members=1) as (members, client), trio.open_nursery() as nursery:
         member = members.running[1]
-        with member.store.spooled() as (tree, spool):
+        with member.store.open_for_copy() as (tree, spool):
             nursery.start_soon(member.compaction.compact, member.ready_loop.applier)
             await until(lambda: member.compaction._copy)
             await fill(client, 0)
@@ -122,4 +122,4 @@ async def test_a_full_drive_only_costs_the_copy(monkeypatch, step):
         member = members.running[1]
         assert not await member.compaction.compact(member.ready_loop.applier)
         await fill(client, 0)
-        assert not members.config.path(f"meta-1/store/{compaction.FOLDER}").exists()
+        assert not members.config.path(f"meta-1/store/{compaction.WORK_FOLDER_NAME}").exists()

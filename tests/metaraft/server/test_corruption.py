@@ -14,13 +14,13 @@ from random import Random
 import msgspec
 import pytest
 
-from chaos.crash.check import Found, Step
-from chaos.crash.search import Checker
+from chaos.crash.check import RecoveredState, ReferenceEntry
+from chaos.crash.search import CheckerProcess
 from cluster.config import FILE_NAME, Config
 from cluster.limits import KIB, Limits
 from metaraft.journal.journal import Journal
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.server.crash_marker import FAULTS
+from metaraft.server.crash_marker import CRASH_SIGNALS
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import journal_directory, store_directory
 from tests.metaraft.cluster import SMALL, cluster_folder
@@ -51,21 +51,21 @@ class Original:
         )
         store = Store.open(store_directory(config, node), cluster_id=config.cluster_id, limits=LIMITS)
         with contextlib.closing(journal), contextlib.closing(store):
-            steps.append(Step(0, 0, b"", store.facts().set_hash))
+            steps.append(ReferenceEntry(0, 0, b"", store.summarize().set_hash))
             journal.set_term(1, 1)
             first = journal.entry(1)
             store.apply([first])
-            steps.append(Step(1, first.term, first.data, store.facts().set_hash))
+            steps.append(ReferenceEntry(1, first.term, first.data, store.summarize().set_hash))
             for entry in itertools.islice(run(17), ENTRIES):
                 journal.add(entry.index + 1, 1, entry.data)
                 journal.sync()
                 store.apply([journal.entry(entry.index + 1)])
-                steps.append(Step(entry.index + 1, 1, entry.data, store.facts().set_hash))
-            journal.mark_idle()
+                steps.append(ReferenceEntry(entry.index + 1, 1, entry.data, store.summarize().set_hash))
+            journal.write_idle_mark()
         self.folder = config.path(node.directory)
         self.steps = Path(config.base) / "steps"
         self.steps.write_bytes(msgspec.msgpack.encode(steps))
-        self.found = Found(last=ENTRIES + 1, applied=ENTRIES + 1, term=1, voted_for=1)
+        self.found = RecoveredState(last=ENTRIES + 1, applied=ENTRIES + 1, term=1, voted_for=1)
 
     @property
     def files(self) -> list[Path]:
@@ -81,11 +81,11 @@ def original() -> Iterator[Original]:
 
 
 @contextlib.contextmanager
-def trials(original: Original, folder: Path) -> Iterator[Callable[[Callable[[Path], None]], Found]]:
+def trials(original: Original, folder: Path) -> Iterator[Callable[[Callable[[Path], None]], RecoveredState]]:
     """A function that changes a copy of the member, and returns what a start finds there."""
-    with contextlib.closing(Checker(Path(original.config.base) / FILE_NAME, original.steps)) as checker:
+    with contextlib.closing(CheckerProcess(Path(original.config.base) / FILE_NAME, original.steps)) as checker:
 
-        def trial(damage: Callable[[Path], None]) -> Found:
+        def trial(damage: Callable[[Path], None]) -> RecoveredState:
             shutil.rmtree(folder, ignore_errors=True)
             shutil.copytree(original.folder, folder)
             damage(folder)
@@ -94,7 +94,7 @@ def trials(original: Original, folder: Path) -> Iterator[Callable[[Callable[[Pat
         yield trial
 
 
-def harmless(original: Original, found: Found) -> bool:
+def harmless(original: Original, found: RecoveredState) -> bool:
     """The whole log, term and vote, and all rows once the log is applied, because the database may lag behind it."""
     return msgspec.structs.replace(found, applied=original.found.applied) == original.found
 
@@ -141,9 +141,9 @@ def shorten(path: Path, random: Random) -> None:
 DAMAGES = (flip, zero, swap, shorten)
 
 
-def judged(original: Original, found: Found) -> str:
+def judged(original: Original, found: RecoveredState) -> str:
     """The effect of a corruption."""
-    if found.signal in FAULTS:
+    if found.signal in CRASH_SIGNALS:
         return "died"
     if found.error and not found.error.startswith("the process"):
         return "noticed"

@@ -14,10 +14,10 @@ from cluster.config import Config
 from cluster.exit_codes import RoleExit
 from cluster.limits import Timings
 from metaraft.journal.records import HEADER_BYTES
-from metaraft.members.folders import incarnation_of
-from metaraft.members.operator import connected
-from metaraft.members.replace import Replacement
-from metaraft.members.replacement_state import make_note
+from metaraft.members.folders import read_folder_incarnation
+from metaraft.members.operator import connect_to_members
+from metaraft.members.replace import MemberReplacement
+from metaraft.members.replacement_state import create_plan
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.steward import Touch
@@ -164,7 +164,10 @@ def rot_page(folder: Path) -> None:
 
 
 async def test_a_member_with_a_corrupt_journal_or_database_reports_it_and_can_be_replaced() -> None:
-    async with running() as (config, processes, client), connected(config, identity(config, "operator")) as operator:
+    async with (
+        running() as (config, processes, client),
+        connect_to_members(config, identity(config, "operator")) as operator,
+    ):
 
         def tell(text: str) -> None:
             told.append(text)
@@ -180,9 +183,9 @@ async def test_a_member_with_a_corrupt_journal_or_database_reports_it_and_can_be
         ):
             told: list[str] = []
             await end_in_order(processes, 2)
-            old = incarnation_of(folder)
+            old = read_folder_incarnation(folder)
             damage(folder)
-            assert incarnation_of(folder) == (old if aside == "incarnation" else "")
+            assert read_folder_incarnation(folder) == (old if aside == "incarnation" else "")
             async with writes(client):
                 processes.start(2)
                 assert await processes.wait(2) == RoleExit.DISK
@@ -190,11 +193,11 @@ async def test_a_member_with_a_corrupt_journal_or_database_reports_it_and_can_be
                 assert (words["level"], words["event"]) == ("critical", "disk_failed")
                 assert code in words["reason"]
                 assert "`trilith member replace meta-2`" in words["reason"]
-                plan = make_note(config, node, address="", other_host=False)
+                plan = create_plan(config, node, address="", other_host=False)
                 with trio.fail_after(60):
-                    await Replacement(operator, node, plan, tell).run()
+                    await MemberReplacement(operator, node, plan, tell).run()
             assert told[-1].startswith("meta-2 is replaced")
             name = old[:12] if aside == "incarnation" else "empty"
             assert folder.with_name(f"{folder.name}.retired-{name}").is_dir()
-            assert incarnation_of(folder) == plan.successor
+            assert read_folder_incarnation(folder) == plan.successor
             await until(client.status, equal_rows)

@@ -13,10 +13,10 @@ from cluster.exit_codes import RoleExit
 from cluster.limits import GIB, MIB
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.server import crash_marker
-from metaraft.server.crash_marker import BEFORE, FAULTS, FILE, check_last_crash
+from metaraft.server.crash_marker import CRASH_SIGNALS, MARKER_FILE, PREVIOUS_MARKER_FILE, check_last_crash
 from metaraft.storage import quarantine
 from metaraft.storage.member_folder import store_directory
-from metaraft.storage.quarantine import refuse_quarantined
+from metaraft.storage.quarantine import raise_if_quarantined
 from tests.metaraft.cluster import client_of, cluster_folder, one_leader, processes_of
 from tests.polling import until
 
@@ -28,8 +28,8 @@ PAGE_BYTES, FLAGS_AT, OFFSETS_AT, LEAF = 4096, 18, 24, 2
 CRASH = """
 import os, sys
 from pathlib import Path
-from metaraft.server.crash_marker import note_crash
-note_crash(Path(sys.argv[1]))
+from metaraft.server.crash_marker import enable_crash_marker
+enable_crash_marker(Path(sys.argv[1]))
 os.kill(os.getpid(), int(sys.argv[2]))
 """
 
@@ -54,7 +54,7 @@ def test_without_a_crash_nothing_is_checked(tmp_path: Path) -> None:
 def test_a_crash_by_a_full_disk_is_waited_for_and_never_counted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(crash_marker, "unsafe_when_full", lambda _: "its files move")
+    monkeypatch.setattr(crash_marker, "describe_full_disk_risk", lambda _: "its files move")
     for _ in range(3):
         crash(tmp_path, SIGBUS)
         monkeypatch.setattr(crash_marker, "free_bytes", lambda _: MIB)
@@ -65,11 +65,11 @@ def test_a_crash_by_a_full_disk_is_waited_for_and_never_counted(
         assert look(tmp_path, "exit 0") == RoleExit.DONE
 
 
-@pytest.mark.parametrize("number", sorted(FAULTS))
+@pytest.mark.parametrize("number", sorted(CRASH_SIGNALS))
 def test_one_crash_is_tolerated_and_a_second_one_soon_after_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: int
 ) -> None:
-    monkeypatch.setattr(crash_marker, "unsafe_when_full", lambda _: "")
+    monkeypatch.setattr(crash_marker, "describe_full_disk_risk", lambda _: "")
     crash(tmp_path, number)
     assert look(tmp_path, "exit 0") == RoleExit.DONE
     crash(tmp_path, number)
@@ -80,7 +80,7 @@ def test_one_crash_is_tolerated_and_a_second_one_soon_after_is_reported(
 def test_a_second_crash_long_after_is_tolerated_too(tmp_path: Path) -> None:
     crash(tmp_path, SIGSEGV)
     assert look(tmp_path, "exit 0") == RoleExit.DONE
-    os.utime(tmp_path / BEFORE, (1.0, 1.0))
+    os.utime(tmp_path / PREVIOUS_MARKER_FILE, (1.0, 1.0))
     crash(tmp_path, SIGSEGV)
     assert look(tmp_path, "exit 0") == RoleExit.DONE
 
@@ -89,7 +89,7 @@ def test_a_database_that_crashes_its_reader_is_quarantined(tmp_path: Path) -> No
     crash(tmp_path, SIGSEGV)
     assert look(tmp_path, "kill -BUS $$") == RoleExit.DONE
     with pytest.raises(Corrupt, match="SIGSEGV, and the process that then checked its database was killed by SIGBUS"):
-        refuse_quarantined(tmp_path)
+        raise_if_quarantined(tmp_path)
 
 
 def test_if_the_quarantine_cannot_be_written_the_member_does_not_start_either(tmp_path: Path) -> None:
@@ -103,8 +103,8 @@ def test_if_the_quarantine_cannot_be_written_the_member_does_not_start_either(tm
 def test_a_check_that_failed_to_run_clears_no_crash(tmp_path: Path, check: str, code: int) -> None:
     crash(tmp_path, SIGABRT)
     assert look(tmp_path, check) == code
-    assert (tmp_path / FILE).read_bytes().startswith(b"Fatal")
-    refuse_quarantined(tmp_path)
+    assert (tmp_path / MARKER_FILE).read_bytes().startswith(b"Fatal")
+    raise_if_quarantined(tmp_path)
 
 
 def mislead(store: Path) -> None:

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from cluster.config import Config, MemberConfig
-from metaraft.protocol.messages import Introduction, encode
+from metaraft.protocol.messages import AddressAnnouncement, encode
 from metaraft.raft.membership import AddLearner, Membership, PromoteLearner, RemoveSlot, SlotAssignment
 from metaraft.server.membership_sync import MembershipSync
 
@@ -15,7 +15,7 @@ MEMBERS = tuple(
     for slot in (1, 2, 3)
 )
 FIRST = Membership({member.slot: SlotAssignment(member.incarnation) for member in MEMBERS})
-GROWN = FIRST.changed(AddLearner(4, "4", "unix:/4"), 5).changed(PromoteLearner(4, "4"), 6)
+GROWN = FIRST.with_change(AddLearner(4, "4", "unix:/4"), 5).with_change(PromoteLearner(4, "4"), 6)
 
 
 def started(applied, in_force):
@@ -28,7 +28,7 @@ def started(applied, in_force):
     )
     config, store = Config(format=1, cluster_id="", member=MEMBERS), SimpleNamespace(membership=applied, level=3)
     sync = MembershipSync(config, MEMBERS[0], "1", store, channels, callers=None, histories=None)
-    sync.redial(in_force)
+    sync.update_connections(in_force)
     return sync, dialled
 
 
@@ -36,9 +36,9 @@ def started(applied, in_force):
 @pytest.mark.parametrize("is_applied", [False, True])
 async def test_a_member_is_dialled_until_its_removal_is_applied(autojump_clock, slot, is_applied):
     """A removal in the log may never be committed, and the member that it names may lead by now."""
-    removed = GROWN.changed(RemoveSlot(slot), 7)
+    removed = GROWN.with_change(RemoveSlot(slot), 7)
     sync, dialled = started(removed if is_applied else FIRST, removed)
     with trio.move_on_after(0.5):
         await sync.run()
-    sync.introduced(4, encode(Introduction("unix:/4", GROWN.index)))
+    sync.handle_introduction(4, encode(AddressAnnouncement("unix:/4", GROWN.index)))
     assert dialled == {other: f"unix:/{other}" for other in (2, 3, 4) if not is_applied or other != slot}

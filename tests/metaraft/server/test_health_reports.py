@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from cluster.limits import Limits
 from metaraft.protocol.messages import MemberReport
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.server.health_reports import AGE_S_MAX, FIRST_REPORT_S, HAND_OVER_S, HealthReports
+from metaraft.server.health_reports import FIRST_REPORT_TIMEOUT_S, REPORT_AGE_S_MAX, TRANSFER_INTERVAL_S, HealthReports
 
 SEATS = Membership({slot: SlotAssignment(f"{slot}.1", retired=(f"{slot}.0",)) for slot in (1, 2, 3)})
 LIMITS = Limits(log_bytes_max=1 << 32)
@@ -30,13 +30,13 @@ def weighed(*told: MemberReport, now: float = 0.0, **own) -> HealthReports:
     reports = HealthReports(1, LIMITS)
     for number, one in enumerate(told):
         reports.add(2 + number % 2, one, 0.0, 0)
-    reports.weigh(report("1.1", **own), SEATS, now)
+    reports.evaluate(report("1.1", **own), SEATS, now)
     return reports
 
 
 def code(reports: HealthReports) -> str:
     """Why growth is refused."""
-    return reports.refusal.code if reports.refusal else ""
+    return reports.growth_refusal.code if reports.growth_refusal else ""
 
 
 def test_growth_is_refused_only_while_no_majority_has_room() -> None:
@@ -47,39 +47,39 @@ def test_growth_is_refused_only_while_no_majority_has_room() -> None:
     assert code(weighed(short, long)) == code(weighed(short)) == code(weighed(report("2.1"), short=True)) == "NoSpace"
     full = weighed(report("2.0"), long)
     assert code(full) == "LogFull"
-    assert "member 3" in str(full.refusal)
+    assert "member 3" in str(full.growth_refusal)
 
 
 def test_a_leader_without_room_hands_over_to_a_member_of_a_majority_with_room() -> None:
     others, lags = (report("2.1"), report("3.1")), {2: 5, 3: 1}
-    assert weighed(*others).take_successor(lags, 0) is None
-    assert weighed(report("2.1", short=True), report("3.1"), short=True).take_successor(lags, 0) is None
+    assert weighed(*others).choose_next_leader(lags, 0) is None
+    assert weighed(report("2.1", short=True), report("3.1"), short=True).choose_next_leader(lags, 0) is None
     reports = weighed(*others, short=True)
-    assert reports.take_successor({2: 1000}, 0) is None
-    assert [reports.take_successor(lags, now) for now in (0, 1, HAND_OVER_S)] == [3, None, 3]
+    assert reports.choose_next_leader({2: 1000}, 0) is None
+    assert [reports.choose_next_leader(lags, now) for now in (0, 1, TRANSFER_INTERVAL_S)] == [3, None, 3]
 
 
 def test_a_new_leader_waits_for_reports_before_it_refuses() -> None:
     for short, meanwhile in ((True, "NotLeader"), (False, "")):
         reports, own = HealthReports(1, LIMITS), report("1.1", short=short)
-        reports.weigh(own, SEATS, 0, leads=False)
+        reports.evaluate(own, SEATS, 0, leads=False)
         reports.add(2, report("2.1", short=not short), 1, 0)
-        for now, expected in ((1, meanwhile), (FIRST_REPORT_S, "NoSpace")):
-            reports.weigh(own, SEATS, now)
+        for now, expected in ((1, meanwhile), (FIRST_REPORT_TIMEOUT_S, "NoSpace")):
+            reports.evaluate(own, SEATS, now)
             assert code(reports) == expected
 
 
 def test_every_command_is_refused_while_a_majority_needs_a_full_member() -> None:
     told = report("2.0"), report("3.1", short=True, used_up=True)
     spared = weighed(*told, report("2.1", short=True))
-    assert (spared.refusal_of_all, spared.paused, weighed(*told).paused) == (None, {3}, set())
-    refusal = weighed(*told).refusal_of_all
+    assert (spared.all_commands_refusal, spared.paused_slots, weighed(*told).paused_slots) == (None, {3}, set())
+    refusal = weighed(*told).all_commands_refusal
     assert refusal is not None
     assert (refusal.code, "member 3" in str(refusal), "even deletes" in str(refusal)) == ("NoSpace", True, True)
-    assert weighed(*told, now=AGE_S_MAX + 0.1).refusal_of_all is None
-    assert "map_bytes" in str(weighed(told[0], replace(told[1], short_of_map=True)).refusal_of_all)
+    assert weighed(*told, now=REPORT_AGE_S_MAX + 0.1).all_commands_refusal is None
+    assert "map_bytes" in str(weighed(told[0], replace(told[1], short_of_map=True)).all_commands_refusal)
     retired = report("3.0", used_up=True)
-    assert weighed(report("2.0"), report("3.1"), report("2.0"), retired).refusal_of_all is None
+    assert weighed(report("2.0"), report("3.1"), report("2.0"), retired).all_commands_refusal is None
 
 
 def test_the_level_may_be_raised_to_what_all_members_know_while_all_report() -> None:
@@ -89,8 +89,8 @@ def test_the_level_may_be_raised_to_what_all_members_know_while_all_report() -> 
 
 def test_old_reports_do_not_count() -> None:
     told = report("2.1", short=True, wall_ms=10_000), report("3.1", short=True)
-    assert code(weighed(*told, now=AGE_S_MAX)) == "NoSpace"
-    late = weighed(*told, now=AGE_S_MAX + 0.1)
+    assert code(weighed(*told, now=REPORT_AGE_S_MAX)) == "NoSpace"
+    late = weighed(*told, now=REPORT_AGE_S_MAX + 0.1)
     assert (code(late), late.level_max, late.skew_ms) == ("", 0, 0)
 
 
@@ -105,10 +105,10 @@ def test_an_old_disk_that_returned_does_not_report_for_its_slot() -> None:
 def test_changed_slot_assignments_count_at_once() -> None:
     reports = HealthReports(1, LIMITS)
     reports.add(2, report("2.1", short=True), 0.0, 0)
-    reports.weigh(report("1.1"), SEATS, 0.0)
+    reports.evaluate(report("1.1"), SEATS, 0.0)
     assert code(reports) == "NoSpace"
     successor = Membership(SEATS.assignments | {2: SlotAssignment("2.2", False, retired=("2.0", "2.1"))}, 9)
-    reports.weigh(report("1.1"), successor, 1.0)
+    reports.evaluate(report("1.1"), successor, 1.0)
     assert code(reports) == ""
 
 
@@ -134,9 +134,9 @@ def test_only_current_followers_with_room_and_of_this_release_send_snapshots():
 
 def test_a_leader_with_a_backlog_hands_over_to_a_member_without_one():
     reports = weighed(behind(report("2.1")), report("3.1"))
-    assert reports.take_successor({2: 0, 3: 5}, 0.0) is None
-    reports.weigh(behind(report("1.1")), SEATS, 0.0)
-    assert reports.take_successor({2: 0, 3: 5}, 0.0) == 3
+    assert reports.choose_next_leader({2: 0, 3: 5}, 0.0) is None
+    reports.evaluate(behind(report("1.1")), SEATS, 0.0)
+    assert reports.choose_next_leader({2: 0, 3: 5}, 0.0) == 3
 
 
 def test_one_report_that_has_waited_is_no_late_clock() -> None:

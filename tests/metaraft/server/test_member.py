@@ -9,7 +9,7 @@ import msgspec
 import pytest
 import trio
 
-from cluster.config import Config, address
+from cluster.config import Config, parse_address
 from cluster.disk import Disk
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import OPERATOR_NAME
@@ -19,14 +19,14 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
-from metaraft.protocol.messages import SERVICE, LeaderNote, Method
+from metaraft.protocol.messages import SERVICE, LeaderUpdate, Method
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket, ListBuckets
 from metaraft.protocol.results import BucketDone
 from metaraft.rows.schema import LEVEL, Kind
 from metaraft.server.member import Member
 from metaraft.storage import member_folder
 from metaraft.storage.applier import DiskFailed
-from metaraft.storage.member_folder import journal_directory, prepare, store_directory
+from metaraft.storage.member_folder import create_member_files, journal_directory, store_directory
 from tests.metaraft.cluster import (
     SMALL,
     bucket_names,
@@ -43,7 +43,7 @@ from tests.metaraft.cluster import (
 )
 from tests.metaraft.corruption import flip_row
 from tests.metaraft.server.replies import envelope
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 
 async def test_members_elect_a_leader_and_hold_the_same_rows() -> None:
@@ -99,7 +99,7 @@ async def test_a_follower_names_the_leader_and_accepts_no_command() -> None:
 async def ask(config: Config, member: str, method: int, body: bytes) -> bytes:
     node = next(node for node in config.member if node.name == member)
     channel = Channel(
-        address(node.listen, config.base), member, SERVICE, identity(config), config.limits, config.timings
+        parse_address(node.listen, config.base), member, SERVICE, identity(config), config.limits, config.timings
     )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(channel.run)
@@ -127,7 +127,7 @@ async def test_only_members_can_send_raft_messages() -> None:
                     gone.set()
 
             stranger = Channel(
-                address(node.listen, config.base),
+                parse_address(node.listen, config.base),
                 node.name,
                 SERVICE,
                 identity(config, "api-1"),
@@ -226,12 +226,14 @@ async def test_while_space_is_short_growing_commands_are_refused_and_deletes_are
 
 def fill(member, patch):
     patch.setattr(member.store, "preallocate", lambda: None)
-    patch.setattr(member.store, "_room_end", member.store.facts().used_bytes + member.store.preallocated.piece // 5)
+    patch.setattr(
+        member.store, "_preallocated_end", member.store.summarize().used_bytes + member.store.preallocated.piece // 5
+    )
 
 
 @pytest.mark.parametrize("leads", [True, False])
 async def test_one_full_member_stops_no_command_holds_no_log_back_and_catches_up(leads, monkeypatch):
-    monkeypatch.setattr("metaraft.snapshot.log_retention.KEEP_S", 3)
+    monkeypatch.setattr("metaraft.snapshot.log_retention.NO_PROGRESS_TIMEOUT_S", 3)
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024, journal_tail_bytes=64 * 1024)
     async with running_members(limits=limits) as (members, client):
         await client.commit(new_bucket("a"), deadline=soon())
@@ -256,7 +258,7 @@ async def test_one_full_member_stops_no_command_holds_no_log_back_and_catches_up
                 fill(members.running[slot], disks)
                 await client.commit(new_bucket("b"), deadline=soon())
                 await is_cut_and_blamed(str(members.config.path(f"meta-{slot}")))
-            await until(members.running[slot]._fetcher.awaited_bytes)
+            await until(members.running[slot]._fetcher.check_needed_free_bytes)
             await is_cut_and_blamed("enlarge it")
         await until(client.status, equal_rows)
         assert members.installed == [slot]
@@ -305,7 +307,7 @@ async def test_the_log_is_cut_at_every_member_below_what_all_have() -> None:
         await until(client.status, equal_rows)
 
 
-async def test_the_log_is_cut_no_further_than_the_database_is_durable() -> None:
+async def test_the_log_is_cut_no_additional_than_the_database_is_durable() -> None:
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024)
     async with running_members(members=1, limits=limits) as (members, client):
         member = members.running[1]
@@ -344,10 +346,10 @@ async def test_no_cut_removes_the_log_after_a_snapshot_that_was_offered_meanwhil
     limits = msgspec.structs.replace(SMALL, journal_segment_bytes=64 * 1024)
     async with running_members(members=1, limits=limits) as (members, client):
         member, prepared = members.running[1], trio.Event()
-        sync, cut, cuts = member.store.sync, member.ready_loop.cut, list[int]()
+        sync, cut, cuts = member.store.sync, member.ready_loop.schedule_log_compaction, list[int]()
 
         def offered_meanwhile() -> int:
-            member._retention.follow(LeaderNote(1, 0, 0, retained={2: 1}), float("inf"))
+            member._retention.follow_leader(LeaderUpdate(1, 0, 0, retained={2: 1}), float("inf"))
             return sync()
 
         def note(below: int) -> None:
@@ -356,10 +358,10 @@ async def test_no_cut_removes_the_log_after_a_snapshot_that_was_offered_meanwhil
             prepared.set()
 
         monkeypatch.setattr(member.store, "sync", offered_meanwhile)
-        monkeypatch.setattr(member.ready_loop, "cut", note)
+        monkeypatch.setattr(member.ready_loop, "schedule_log_compaction", note)
         for _ in range(40):
             await client.commit(Touch(b"x" * 16_000), deadline=soon())
-        with trio.fail_after(PATIENCE_S):
+        with trio.fail_after(TIMEOUT_S):
             await prepared.wait()
         assert cuts == [1]
 
@@ -418,7 +420,7 @@ async def test_corruption_found_by_a_read_quarantines_the_database(
             store = store_directory(config, node)
             flip_row(store, bytes([Kind.NAME]) + b"a")
             member = Member(config, node, identity(config, node.name))
-            monkeypatch.setattr(member.store.scrub, "piece", lambda seconds: False)  # only a read finds it
+            monkeypatch.setattr(member.store.scrub, "scrub_next_piece", lambda seconds: False)  # only a read finds it
 
             async def touch_it() -> None:
                 with contextlib.suppress(TrilithError):
@@ -439,7 +441,7 @@ async def test_corruption_found_by_a_read_quarantines_the_database(
 
 def test_a_member_is_created_only_once() -> None:
     with cluster_folder(members=1) as config, pytest.raises(Refused) as refused:
-        prepare(config, config.member[0])
+        create_member_files(config, config.member[0])
     assert refused.value.code == "MemberExists"
 
 
@@ -479,7 +481,7 @@ async def test_near_the_end_of_the_map_only_deletions_pass_and_they_make_room():
         member, count = members.running[1], 0
         while await add_setting(client, f"s{(count := count + 1)}", 60_000):
             await bucket_names(client)  # waits for the transaction
-            member._weigh(member._own_report())
+            member._evaluate_health(member._build_health_report())
         (status,) = await client.status()
         assert 0.9 <= status.database_bytes / status.map_bytes < 0.93
         assert "trilith settings set limits.map_bytes=1GiB" in status.shortage

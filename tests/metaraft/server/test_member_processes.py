@@ -99,7 +99,7 @@ async def test_a_paused_leader_returns_no_stale_state_when_it_resumes() -> None:
             found: list[list[str]] = []
 
             async def ask() -> None:
-                stubborn.leads(leader)  # the client still takes the paused one for the leader
+                stubborn.record_leader(leader)  # the client still takes the paused one for the leader
                 found.append(await bucket_names(stubborn))
 
             async with trio.open_nursery() as nursery:

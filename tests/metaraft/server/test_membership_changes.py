@@ -4,8 +4,8 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.raft.core import Ready
 from metaraft.raft.membership import PromoteLearner, ReplaceVoter
 from metaraft.raft.messages import AppendResponse
-from metaraft.server.membership_changes import CONFIRM_S, MembershipChanges
-from metaraft.storage.applier import Executed
+from metaraft.server.membership_changes import MAJORITY_CHECK_TIMEOUT_S, MembershipChanges
+from metaraft.storage.applier import ExecutedEntry
 from tests.metaraft.raft.library_cluster import GuardedCluster, elect
 from tests.metaraft.server.replies import Kept
 
@@ -22,27 +22,27 @@ class Leader:
     def retire(self, slot: int = 2) -> Kept:
         """Request the replacement of a voter."""
         reply = Kept()
-        self.changes.change(ReplaceVoter(slot, f"{slot}.1"), reply, self.cluster.now)
+        self.changes.request_change(ReplaceVoter(slot, f"{slot}.1"), reply, self.cluster.now)
         return reply
 
     def move(self, slot: int) -> Kept:
         """Request another leader."""
         reply = Kept()
-        self.changes.move(slot, reply, self.cluster.now)
+        self.changes.request_transfer(slot, reply, self.cluster.now)
         return reply
 
     def turn(self) -> Ready:
         """One step of the Ready loop."""
-        due = self.changes.due(self.cluster.now)
+        due = self.changes.change_to_propose(self.cluster.now)
         ready = self.cluster.step(0, change=due)
-        self.changes.proposed(due, ready.changed, ready.status)
+        self.changes.record_step_outcome(due, ready.changed, ready.status)
         self._execute()
         return ready
 
     def _execute(self) -> None:
         for entry in self.cluster.committed[0][self._told :]:
             self._told += 1
-            self.changes.executed(Executed(entry.index, entry.term, ()))
+            self.changes.handle_executed_entry(ExecutedEntry(entry.index, entry.term, ()))
 
     def rounds(self, count: int, *others: int) -> None:
         """Steps, and the responses of the others."""
@@ -53,9 +53,9 @@ class Leader:
                 self.cluster.deliver(0, other)
                 answers = tuple((other, message) for message in self.cluster.queues[other, 0])
                 self.cluster.queues[other, 0].clear()
-                due = self.changes.due(self.cluster.now)
+                due = self.changes.change_to_propose(self.cluster.now)
                 ready = self.cluster.step(0, inbox=answers, change=due)
-                self.changes.proposed(due, ready.changed, ready.status)
+                self.changes.record_step_outcome(due, ready.changed, ready.status)
                 self._execute()
 
 
@@ -79,7 +79,7 @@ def test_a_voter_is_not_replaced_while_the_remaining_ones_are_silent() -> None:
     leader = Leader()
     before = leader.cluster.journals[0].last_index
     reply = leader.retire()  # slot 1 answered a moment ago, and is down now
-    leader.rounds(int(CONFIRM_S / 0.11) + 1, 2)
+    leader.rounds(int(MAJORITY_CHECK_TIMEOUT_S / 0.11) + 1, 2)
     assert failure(reply).code == "CostsQuorum"
     assert leader.cluster.journals[0].last_index == before
     assert leader.cluster.leads(0)
@@ -107,7 +107,7 @@ def test_a_change_that_has_become_invalid_is_refused_with_the_reason() -> None:
     assignment = leader.cluster.cores[0].status.membership.assignments[2].incarnation
     leader.rounds(2, 1, 2)
     leader.rounds(10, 1)  # slot 2 has been silent since
-    leader.changes.change(PromoteLearner(2, assignment), reply, leader.cluster.now)
+    leader.changes.request_change(PromoteLearner(2, assignment), reply, leader.cluster.now)
     leader.rounds(2, 1)
     assert failure(reply).code == "NotCaughtUp"
     assert leader.cluster.leads(0)
@@ -117,7 +117,7 @@ def test_a_change_that_the_core_refused_for_a_reason_that_has_ended_can_be_retri
     leader = Leader()
     reply = leader.retire()
     leader.rounds(1)
-    leader.changes.proposed(ReplaceVoter(2, "2.1"), None, leader.cluster.cores[0].status)
+    leader.changes.record_step_outcome(ReplaceVoter(2, "2.1"), None, leader.cluster.cores[0].status)
     assert failure(reply).code == "ChangeUnderWay"
     assert leader.retire().open
 
@@ -149,9 +149,9 @@ def test_a_change_in_the_log_of_a_deposed_leader_may_have_happened() -> None:
 def test_a_change_whose_place_in_the_log_was_taken_did_not_happen() -> None:
     leader = Leader()
     reply, (index, term) = _in_the_log(leader)
-    leader.changes.executed(Executed(index - 1, term, ()))
+    leader.changes.handle_executed_entry(ExecutedEntry(index - 1, term, ()))
     assert reply.open
-    leader.changes.executed(Executed(index, term + 1, ()))
+    leader.changes.handle_executed_entry(ExecutedEntry(index, term + 1, ()))
     assert isinstance(failure(reply), Unavailable)
 
 
@@ -159,14 +159,14 @@ def test_a_transfer_is_answered_when_another_member_leads() -> None:
     leader = Leader()
     cluster = leader.cluster
     reply = leader.move(2)
-    assert leader.changes.moving
+    assert leader.changes.is_transferring
     leader.turn()
     cluster.deliver(0, 2)
     asked = tuple((2, message) for message in cluster.queues[2, 0])
     ready = cluster.step(0, inbox=asked)
-    leader.changes.proposed(None, None, ready.status)
+    leader.changes.record_step_outcome(None, None, ready.status)
     assert reply.body == b""
-    assert not leader.changes.moving
+    assert not leader.changes.is_transferring
 
 
 def test_a_transfer_that_times_out_is_reported_as_failed() -> None:
@@ -174,5 +174,5 @@ def test_a_transfer_that_times_out_is_reported_as_failed() -> None:
     reply = leader.move(2)
     leader.rounds(12, 1)
     assert failure(reply).code == "NotMoved"
-    assert not leader.changes.moving
+    assert not leader.changes.is_transferring
     assert leader.cluster.leads(0)

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from cluster.config import Config, address
+from cluster.config import Config, parse_address
 from cluster.errors import TrilithError
 from cluster.rpc.server import Channel, Request, Service, serve
-from metaraft.protocol.addresses import LISTEN_FILE, listen_address, write_listen
+from metaraft.protocol.addresses import LISTEN_FILE, listen_address, write_listen_address
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, Method
@@ -17,7 +17,7 @@ from metaraft.server.membership_sync import MembershipSync
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership, store_directory
 from tests.metaraft.cluster import SMALL, cluster_folder, identity
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 def store_of(config: Config) -> Store:
@@ -33,7 +33,7 @@ def seating_of(config: Config, store: Store, channels: dict[int, Channel]) -> Me
     node = config.member[0]
     connections = MemberChannels(config, identity(config, node.name), lambda _slot, _up: None)
     connections.by_slot.update(channels)
-    others = {"callers": PeerAuthorizer(config), "histories": SimpleNamespace(is_admitted=lambda _slot: True)}
+    others = {"callers": PeerAuthorizer(config), "histories": SimpleNamespace(has_matching_history=lambda _slot: True)}
     return MembershipSync(config, node, node.incarnation, store, connections, **others)
 
 
@@ -50,7 +50,7 @@ async def test_a_member_with_an_undecodable_response_is_asked_again_later() -> N
                 asked.set()
             return b"\x93\x01\xa1\xff\x03"
 
-        where = address(other.listen, config.base)
+        where = parse_address(other.listen, config.base)
         service = Service(SERVICE, handlers={Method.MEMBERS: garbage})
         me = identity(config, config.member[0].name)
         channel = Channel(where, other.name, SERVICE, me, config.limits, config.timings)
@@ -61,7 +61,7 @@ async def test_a_member_with_an_undecodable_response_is_asked_again_later() -> N
             nursery.start_soon(channel.run)
             await channel.wait_connected()
             nursery.start_soon(seating_of(config, store, {2: channel}).run)
-            with trio.fail_after(PATIENCE_S):
+            with trio.fail_after(TIMEOUT_S):
                 await asked.wait()
             nursery.cancel_scope.cancel()
         store.close()
@@ -71,9 +71,9 @@ def test_the_listen_address_in_a_members_folder_takes_precedence() -> None:
     with cluster_folder() as config:
         node = config.member[0]
         folder = config.path(node.directory)
-        assert listen_address(config, node) == address(node.listen, config.base)
-        write_listen(folder, "unix:s/moved")
+        assert listen_address(config, node) == parse_address(node.listen, config.base)
+        write_listen_address(folder, "unix:s/moved")
         assert (folder / LISTEN_FILE).read_text() == "unix:s/moved\n"
-        assert listen_address(config, node) == address("unix:s/moved", config.base)
+        assert listen_address(config, node) == parse_address("unix:s/moved", config.base)
         with pytest.raises((TrilithError, OSError)):
-            write_listen(folder / "nowhere", "unix:s/moved")
+            write_listen_address(folder / "nowhere", "unix:s/moved")

@@ -112,7 +112,7 @@ async def test_a_member_from_before_the_fork_takes_no_side(config):
         assert [one.forks for one in await client.status()] == [(3,), (), (1,)]
 
 
-async def test_without_a_majority_nobody_leads_until_a_further_member_starts(config):
+async def test_without_a_majority_nobody_leads_until_an_additional_member_starts(config):
     await with_fork(config)
     copy(config, "fork", "meta", [3])
     async with started(config, 1, 3) as (members, client):
@@ -160,7 +160,7 @@ async def test_a_member_that_was_set_back_less_far_than_another_lags_does_not_ca
         await until(client.status, lambda found: equal_rows(found[1:]))
     copy(config, "old", "meta", [2])
     async with started(config, 2, 3) as (members, client):
-        await until(lambda: members.running[2]._histories.is_admitted(3))
+        await until(lambda: members.running[2]._histories.has_matching_history(3))
         await members.stop(3)
         await members.start(1)
         with suppress(Unavailable):  # the two lead only if the member has caught up before the stop

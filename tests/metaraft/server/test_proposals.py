@@ -6,11 +6,11 @@ from msgspec.structs import replace
 
 from cluster.errors import Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.clock import Reading
+from metaraft.protocol.clock import ClockReading
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.objects import SetAcl
-from metaraft.protocol.commands.steward import RaiseLevel, Resume
+from metaraft.protocol.commands.steward import RaiseLevel, ResumeCluster
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam.commands import (
     AttachPolicy,
@@ -21,9 +21,9 @@ from metaraft.protocol.iam.commands import (
 from metaraft.protocol.iam.model import Entity, Grant
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, decode_commit_response, encode
 from metaraft.protocol.model import Replicated
-from metaraft.server.proposals import NESTED_BYTES_MIN, SHORT_COMMANDS_MAX, ProposalQueue
+from metaraft.server.proposals import LOW_SPACE_COMMANDS_MAX, REENCODE_BYTES_MIN, ProposalQueue
 from metaraft.state.machine import decode_batch
-from metaraft.storage.applier import Executed
+from metaraft.storage.applier import ExecutedEntry
 from tests.metaraft.server.replies import Kept, batch_of, envelope
 
 FAR = 1e9
@@ -51,12 +51,12 @@ def test_all_waiting_commands_become_one_entry_and_each_gets_its_own_result() ->
     commits = ProposalQueue(Limits())
     bodies = [envelope(number) for number in range(3)]
     replies = [add(commits, body) for body in bodies]
-    (data,) = commits.take(777, 0.0, 9)
+    (data,) = commits.take_batches(777, 0.0, 9)
     assert batch_of(data) == (777, bodies)
-    commits.proposed([(5, 2)], 1)
+    commits.record_proposed([(5, 2)], 1)
     assert commits.entries_in_flight == 1
-    assert [commits.is_awaited(index) for index in (4, 5, 6)] == [False, True, True]
-    commits.executed(Executed(5, 2, [result(10), result(11), result(12)]))
+    assert [commits.has_waiters_up_to(index) for index in (4, 5, 6)] == [False, True, True]
+    commits.handle_executed_entry(ExecutedEntry(5, 2, [result(10), result(11), result(12)]))
     assert [reply.result for reply in replies] == [Done(10), Done(11), Done(12)]
     assert [decode_commit_response(reply.body or b"").state_time_ms for reply in replies] == [777] * 3
     assert commits.pending == commits.entries_in_flight == 0
@@ -66,39 +66,39 @@ def test_an_entry_has_a_maximum_size_and_the_rest_goes_into_the_next() -> None:
     commits = ProposalQueue(Limits(entry_bytes_max=10_000))
     for number in range(25):
         add(commits, envelope(number, 1000))
-    first, second = commits.take(1, 0.0, 2)
+    first, second = commits.take_batches(1, 0.0, 2)
     assert len(first) <= 10_000
     assert len(second) <= 10_000
-    commits.proposed([(5, 1), (6, 1)], 1)
-    (third,) = commits.take(1, 0.0, 9)
+    commits.record_proposed([(5, 1), (6, 1)], 1)
+    (third,) = commits.take_batches(1, 0.0, 9)
     assert sum(len(batch_of(data)[1]) for data in (first, second, third)) == 25
 
 
 def test_another_leaders_entry_in_its_place_means_that_it_did_not_happen() -> None:
     commits = ProposalQueue(Limits())
     reply = add(commits, envelope())
-    commits.take(1, 0.0, 9)
-    commits.proposed([(5, 2)], 1)
-    commits.executed(Executed(5, 3, [result(1), result(2)]))
+    commits.take_batches(1, 0.0, 9)
+    commits.record_proposed([(5, 2)], 1)
+    commits.handle_executed_entry(ExecutedEntry(5, 3, [result(1), result(2)]))
     assert reply.refusal == ("unavailable", "LeadershipLost")
 
 
 def test_the_outcome_after_lost_leadership_depends_on_the_place_of_a_command() -> None:
     commits = ProposalQueue(Limits())
     committed = add(commits, envelope(1))
-    commits.take(1, 0.0, 9)
-    commits.proposed([(5, 2)], 1)
+    commits.take_batches(1, 0.0, 9)
+    commits.record_proposed([(5, 2)], 1)
     in_log = add(commits, envelope(2))
-    commits.take(1, 0.0, 9)
-    commits.proposed([(6, 2)], 1)
+    commits.take_batches(1, 0.0, 9)
+    commits.record_proposed([(6, 2)], 1)
     waiting = add(commits, envelope(3))
-    commits.lost(5, leader=3)
+    commits.handle_leadership_lost(5, leader=3)
     assert in_log.refusal == ("outcome_unknown", "LeadershipLost")
     assert waiting.refusal == ("unavailable", "NotLeader")
     assert waiting.failure is not None
     assert waiting.failure.detail == {"leader": "3"}
     assert committed.open
-    commits.executed(Executed(5, 2, [result(9)]))
+    commits.handle_executed_entry(ExecutedEntry(5, 2, [result(9)]))
     assert committed.result == Done(9)
     assert commits.pending == 0
 
@@ -106,8 +106,8 @@ def test_the_outcome_after_lost_leadership_depends_on_the_place_of_a_command() -
 def test_a_batch_that_the_core_refused_was_not_logged() -> None:
     commits = ProposalQueue(Limits())
     reply = add(commits, envelope())
-    commits.take(1, 0.0, 9)
-    commits.proposed([None], None)
+    commits.take_batches(1, 0.0, 9)
+    commits.record_proposed([None], None)
     assert reply.refusal == ("unavailable", "NotLeader")
     assert reply.failure is not None
     assert reply.failure.detail == {}
@@ -116,10 +116,10 @@ def test_a_batch_that_the_core_refused_was_not_logged() -> None:
 def test_commands_past_their_deadline_are_not_proposed() -> None:
     commits = ProposalQueue(Limits())
     late, good = add(commits, envelope(1), deadline=5.0), add(commits, envelope(2), deadline=7.0)
-    (data,) = commits.take(1, 6.0, 9)
+    (data,) = commits.take_batches(1, 6.0, 9)
     assert late.refusal == ("unavailable", "DeadlineExceeded")
     assert batch_of(data)[1] == [envelope(2)]
-    commits.proposed([(5, 1)], 1)
+    commits.record_proposed([(5, 1)], 1)
     assert good.open
     assert commits.pending == 1
 
@@ -132,8 +132,8 @@ def test_the_number_and_size_of_waiting_commands_are_limited() -> None:
     commits = ProposalQueue(Limits(proposals_pending_bytes_max=3000))
     replies = [add(commits, envelope(number, 1000)) for number in range(3)]
     assert [reply.open for reply in replies] == [True, True, False]
-    commits.take(1, 0.0, 9)
-    commits.proposed([(5, 1)], 1)
+    commits.take_batches(1, 0.0, 9)
+    commits.record_proposed([(5, 1)], 1)
     assert add(commits, envelope(9, 1000)).open
 
 
@@ -156,7 +156,7 @@ def test_the_number_and_size_of_waiting_commands_are_limited() -> None:
 def test_commands_that_could_not_be_applied_are_never_logged(body: bytes, code: str) -> None:
     commits = ProposalQueue(Limits())
     assert add(commits, body).refusal == ("refused", code)
-    assert not commits.waiting
+    assert not commits.waiting_count
     assert commits.pending == 0
 
 
@@ -169,7 +169,7 @@ def test_only_operators_raise_the_level() -> None:
 
 
 def test_only_operators_resume_and_only_if_all_members_know_the_command() -> None:
-    commits, body = ProposalQueue(Limits()), encode(Envelope(1, 1, b"k" * 16, 1000, Resume()))
+    commits, body = ProposalQueue(Limits()), encode(Envelope(1, 1, b"k" * 16, 1000, ResumeCluster()))
     assert add(commits, body, level_max=None).refusal == ("refused", "NotAnOperator")
     assert add(commits, body, level_max=3).refusal == ("refused", "UnknownLevel")
     assert add(commits, body, level_max=4).open
@@ -209,11 +209,11 @@ def test_while_space_is_short_access_can_be_taken_away(command: Command, accepte
 
 def test_while_space_is_short_an_entry_has_few_commands() -> None:
     commits = ProposalQueue(Limits())
-    commits.short = True
-    for number in range(SHORT_COMMANDS_MAX + 1):
+    commits.is_space_low = True
+    for number in range(LOW_SPACE_COMMANDS_MAX + 1):
         add(commits, envelope(number))
-    first, second = commits.take(1, 0.0, 2)
-    assert [len(batch_of(data)[1]) for data in (first, second)] == [SHORT_COMMANDS_MAX, 1]
+    first, second = commits.take_batches(1, 0.0, 2)
+    assert [len(batch_of(data)[1]) for data in (first, second)] == [LOW_SPACE_COMMANDS_MAX, 1]
 
 
 def test_commands_that_wait_when_the_space_is_used_up_are_refused_and_did_not_happen() -> None:
@@ -221,7 +221,7 @@ def test_commands_that_wait_when_the_space_is_used_up_are_refused_and_did_not_ha
     replies = [add(commits, envelope(number)) for number in range(3)]
     commits.refuse_waiting(Unavailable("NoSpace", "full"))
     assert [reply.refusal for reply in replies] == [("unavailable", "NoSpace")] * 3
-    assert (commits.pending, commits.waiting_bytes, commits.take(1, 0.0, 2)) == (0, 0, [])
+    assert (commits.pending, commits.waiting_bytes, commits.take_batches(1, 0.0, 2)) == (0, 0, [])
 
 
 def test_while_space_is_short_a_setting_can_be_removed_and_not_written() -> None:
@@ -238,7 +238,7 @@ def test_envelopes_are_logged_in_the_bytes_in_which_they_came() -> None:
     commits = ProposalQueue(Limits())
     body = msgspec.msgpack.encode([1, 1, b"k" * 16, 1000, {"type": "touch", "padding": b"x", "later": 1}])
     add(commits, body)
-    (data,) = commits.take(1, 0.0, 9)
+    (data,) = commits.take_batches(1, 0.0, 9)
     assert batch_of(data)[1] == [body]
 
 
@@ -246,17 +246,17 @@ def test_unknown_fields_of_a_long_envelope_are_dropped_because_they_could_be_nes
     commits = ProposalQueue(Limits())
     known = envelope()
     assert known[0] == 0x9A, "an array of ten"
-    nested = b"\x9b" + known[1:] + b"\x91" * NESTED_BYTES_MIN + b"\xc0"
+    nested = b"\x9b" + known[1:] + b"\x91" * REENCODE_BYTES_MIN + b"\xc0"
     assert add(commits, nested).open
     assert add(commits, b"\x9b" + known[1:] + b"\x91" * 1_000_000 + b"\xc0").refusal == ("refused", "BadCommand")
-    (data,) = commits.take(1, 0.0, 9)
+    (data,) = commits.take_batches(1, 0.0, 9)
     assert batch_of(data)[1] == [known]
 
 
 def test_a_decoded_batch_stands_only_for_the_entry_that_was_proposed():
     queue, checks = ProposalQueue(Limits()), {"level": 1, "level_max": 1, "refusal": None}
     assert queue.add(envelope(1, not_after_ms=5), Kept(), deadline=1.0, state_time_ms=5, **checks)
-    (entry,) = queue.take(5, 0.0, 1, Reading(6, 1))
-    queue.proposed([(7, 2)], 1)
+    (entry,) = queue.take_batches(5, 0.0, 1, ClockReading(6, 1))
+    queue.record_proposed([(7, 2)], 1)
     assert queue.batch_at(7, 2) == replace(decode_batch(entry), has_checked_versions=True)
     assert queue.batch_at(7, 3) is None

@@ -9,25 +9,25 @@ import pytest
 from cluster.errors import Corrupt
 from cluster.limits import Limits
 from metaraft.protocol.messages import decode_read_response
-from metaraft.query.dispatch import Answer
-from metaraft.server.reads import Reads
+from metaraft.query.dispatch import QueryAnswer
+from metaraft.server.reads import ReadQueue
 from tests.metaraft.server.replies import Kept
 
 FAR = 1e9
 
 
-def run_query(ask: bytes) -> Answer:
-    return Answer(msgspec.msgpack.encode(ask.decode() + "!"), access_revision=5)
+def run_query(ask: bytes) -> QueryAnswer:
+    return QueryAnswer(msgspec.msgpack.encode(ask.decode() + "!"), access_revision=5)
 
 
-def add(reads: Reads, ask: str, deadline: float = FAR) -> Kept:
+def add(reads: ReadQueue, ask: str, deadline: float = FAR) -> Kept:
     reply = Kept()
     reads.add(ask.encode(), reply, deadline=deadline)
     return reply
 
 
-def answers(reads: Reads, applied: int, run_query: Callable[[bytes], Answer] = run_query) -> bool:
-    return reads.serve(applied, 10.0, 777, run_query, slice_s=math.inf)
+def answers(reads: ReadQueue, applied: int, run_query: Callable[[bytes], QueryAnswer] = run_query) -> bool:
+    return reads.serve_confirmed(applied, 10.0, 777, run_query, slice_s=math.inf)
 
 
 def result(reply: Kept) -> object:
@@ -38,13 +38,13 @@ def result(reply: Kept) -> object:
 
 
 def test_a_read_is_answered_when_its_round_is_confirmed_and_its_index_applied() -> None:
-    reads = Reads(Limits())
+    reads = ReadQueue(Limits())
     first, second = add(reads, "a"), add(reads, "b")
-    reads.round_started(1)
+    reads.assign_to_round(1)
     third = add(reads, "c")
-    reads.round_started(2)
+    reads.assign_to_round(2)
     assert not answers(reads, 100)
-    reads.confirmed(1, 7)
+    reads.confirm_round(1, 7)
     assert not answers(reads, 6)
     assert first.open
     answers(reads, 7)
@@ -53,37 +53,37 @@ def test_a_read_is_answered_when_its_round_is_confirmed_and_its_index_applied() 
 
 
 def test_lost_leadership_fails_the_unconfirmed_reads_only() -> None:
-    reads = Reads(Limits())
+    reads = ReadQueue(Limits())
     confirmed = add(reads, "a")
-    reads.round_started(1)
-    reads.confirmed(1, 7)
+    reads.assign_to_round(1)
+    reads.confirm_round(1, 7)
     in_round = add(reads, "b")
-    reads.round_started(2)
+    reads.assign_to_round(2)
     waiting = add(reads, "c")
-    reads.lost(leader=2)
+    reads.handle_leadership_lost(leader=2)
     assert in_round.refusal == waiting.refusal == ("unavailable", "NotLeader")
-    reads.confirmed(2, 9)
+    reads.confirm_round(2, 9)
     answers(reads, 9)
     assert result(confirmed) == "a!"
     assert in_round.body is None
 
 
 def test_the_number_of_waiting_reads_is_limited() -> None:
-    reads = Reads(Limits(reads_pending_max=1))
+    reads = ReadQueue(Limits(reads_pending_max=1))
     kept, refused = add(reads, "a"), add(reads, "b")
     assert refused.refusal == ("unavailable", "Overloaded")
-    reads.round_started(1)
-    reads.confirmed(1, 1)
+    reads.assign_to_round(1)
+    reads.confirm_round(1, 1)
     answers(reads, 1)
     assert result(kept) == "a!"
     assert add(reads, "c").open
 
 
 def test_a_read_past_its_deadline_runs_no_query() -> None:
-    reads = Reads(Limits())
+    reads = ReadQueue(Limits())
     late = add(reads, "a", deadline=9.0)
-    reads.round_started(1)
-    reads.confirmed(1, 1)
+    reads.assign_to_round(1)
+    reads.confirm_round(1, 1)
 
     def never(_ask: bytes) -> bytes:
         raise AssertionError
@@ -93,22 +93,22 @@ def test_a_read_past_its_deadline_runs_no_query() -> None:
 
 
 def test_long_responses_do_not_block_the_event_loop() -> None:
-    reads = Reads(Limits())
+    reads = ReadQueue(Limits())
     replies = [add(reads, "a") for _ in range(3)]
-    reads.round_started(1)
-    reads.confirmed(1, 1)
+    reads.assign_to_round(1)
+    reads.confirm_round(1, 1)
     turns = 1
-    while reads.serve(1, 10.0, 777, run_query, slice_s=-1.0):
+    while reads.serve_confirmed(1, 10.0, 777, run_query, slice_s=-1.0):
         turns += 1
     assert turns == 3
     assert all(not reply.open for reply in replies)
 
 
 def test_a_corrupt_database_ends_the_member_and_its_readers_can_retry_elsewhere() -> None:
-    reads = Reads(Limits())
+    reads = ReadQueue(Limits())
     reply = add(reads, "a")
-    reads.round_started(1)
-    reads.confirmed(1, 1)
+    reads.assign_to_round(1)
+    reads.confirm_round(1, 1)
 
     def rotten(_ask: bytes) -> bytes:
         raise Corrupt("RowCorrupt", "a row does not match its checksum")
@@ -119,20 +119,20 @@ def test_a_corrupt_database_ends_the_member_and_its_readers_can_retry_elsewhere(
 
 
 def test_a_read_without_news_is_held_until_news_its_deadline_or_the_end_of_leadership() -> None:
-    reads, news = Reads(Limits()), set()
+    reads, news = ReadQueue(Limits()), set()
 
-    def run(ask: bytes) -> Answer:
+    def run(ask: bytes) -> QueryAnswer:
         return run_query(ask)._replace(can_wait=ask not in news)
 
     woken, due, left = add(reads, "a"), add(reads, "b", deadline=12.0), add(reads, "c")
-    reads.round_started(1)
-    reads.confirmed(1, 7)
+    reads.assign_to_round(1)
+    reads.confirm_round(1, 7)
     answers(reads, 7, run)
     news.add(b"a")
     answers(reads, 8, run)
     assert (result(woken), due.open, left.open) == ("a!", True, True)
     assert 10.0 < reads.held_until < 12.0
-    reads.serve(8, reads.held_until, 777, run, slice_s=math.inf)
+    reads.serve_confirmed(8, reads.held_until, 777, run, slice_s=math.inf)
     assert (result(due), left.open) == ("b!", True)
-    reads.lost(None)
-    assert (left.open, left.body, reads.confirmed_waiting) == (False, None, False)
+    reads.handle_leadership_lost(None)
+    assert (left.open, left.body, reads.has_confirmed_reads) == (False, None, False)

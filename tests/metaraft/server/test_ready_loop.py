@@ -22,8 +22,8 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.messages import encode
-from metaraft.query.dispatch import Answer
-from metaraft.raft.core import Core
+from metaraft.query.dispatch import QueryAnswer
+from metaraft.raft.core import RaftCore
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.raft.messages import (
     AppendEntries,
@@ -36,11 +36,11 @@ from metaraft.raft.messages import (
     VoteResponse,
 )
 from metaraft.server.ready_loop import ReadyLoop
-from metaraft.server.step import SECOND_BATCH_MIN
+from metaraft.server.step import SECOND_BATCH_COMMANDS_MIN
 from metaraft.storage.applier import INLINE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, DiskFailed
 from metaraft.storage.latency import INLINE_S_MAX, LatencyEstimate
 from tests.metaraft.server.replies import Kept, envelope
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 QUICK = Timings(election_timeout_min_s=0.1, election_timeout_max_s=0.2, heartbeat_s=0.02, leader_fallback_s=30.0)
 OWNER = {"cluster_id": "c", "slot": 1, "incarnation": "i"}
@@ -54,9 +54,9 @@ class WatchedJournal(Journal):
 
     marked: threading.Event
 
-    def mark_idle(self) -> None:
+    def write_idle_mark(self) -> None:
         """Mark, and report."""
-        super().mark_idle()
+        super().write_idle_mark()
         self.marked.set()
 
 
@@ -91,31 +91,31 @@ class GatedDatabase:
 
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """Execute when the gate opens."""
-        assert self.gate.wait(PATIENCE_S)
+        assert self.gate.wait(TIMEOUT_S)
         self.threads.append(threading.current_thread())
-        self._executed = self.applied
+        self._report_results = self.applied
         if self.failure is not None:
             raise self.failure
         results = []
         for entry in entries:
-            assert entry.index == self._executed + 1
+            assert entry.index == self._report_results + 1
             envelopes = _decode_batch(entry.data).envelopes if entry.data else ()
             results.append([encode(Done(entry.index))] * len(envelopes))
-            self._executed = entry.index
+            self._report_results = entry.index
         self.calls.append(len(entries))
         return results
 
     def commit(self) -> None:
         """Commit when the gate opens."""
         assert self.threads[-1] is threading.current_thread()
-        assert self.commit_gate.wait(PATIENCE_S)
+        assert self.commit_gate.wait(TIMEOUT_S)
         time.sleep(self.commit_s)
         self.spent_s += self.commit_s
-        self.applied = self._executed
+        self.applied = self._report_results
 
-    def run_query_nowait(self, ask: bytes) -> Answer:
+    def run_query_nowait(self, query: bytes) -> QueryAnswer:
         """The applied index."""
-        return Answer(encode([ask, self.applied]), 0)
+        return QueryAnswer(encode([query, self.applied]), 0)
 
 
 class World:
@@ -178,7 +178,7 @@ async def leading(folder: Path) -> AsyncIterator[World]:
     journal = WatchedJournal.open(folder / "j", **OWNER, limits=Limits())  # type: ignore[arg-type]
     journal.marked = threading.Event()
     database = GatedDatabase()
-    core = Core(
+    core = RaftCore(
         slot=1,
         incarnation="i",
         membership=Membership({slot: SlotAssignment("i") for slot in (1, 2, 3)}),
@@ -202,10 +202,10 @@ async def leading(folder: Path) -> AsyncIterator[World]:
     try:
         async with trio.open_nursery() as nursery:
             await nursery.start(loop.run)
-            loop.peer_changed(2, True)
-            loop.peer_changed(3, True)
-            with trio.fail_after(PATIENCE_S):
-                while not loop.leads:
+            loop.handle_connection_change(2, True)
+            loop.handle_connection_change(3, True)
+            with trio.fail_after(TIMEOUT_S):
+                while not loop.is_leader:
                     await world.hear(1)
                 yield world
             nursery.cancel_scope.cancel()
@@ -227,7 +227,7 @@ async def test_without_space_commands_are_refused_and_with_space_accepted_again(
         await answered(refused)
         assert refused.refusal == ("unavailable", "NoSpace")
         assert (world.database.rooms_asked, world.journal.last_index) == (1, last)
-        assert world.loop.leads
+        assert world.loop.is_leader
         world.database.preallocated = plenty
         await answered(taken := world.commit(3))
         assert taken.result == Done(last + 1)
@@ -237,7 +237,7 @@ async def test_what_a_cut_removes_counts_as_gone_once_it_is_requested(tmp_path: 
     async with leading(tmp_path) as world:
         await answered(*(world.commit(number) for number in range(1, 5)))
         assert world.loop.first_index == 1
-        world.loop.cut(4)
+        world.loop.schedule_log_compaction(4)
         assert world.loop.first_index == 4
         await until(lambda: world.loop.first_index != 4)
         assert world.loop.first_index == world.journal.first_index == 1
@@ -293,7 +293,7 @@ async def test_the_leader_stamps_state_time_which_rises(tmp_path: Path) -> None:
         entries = journal.entries(2, journal.last_index + 1, 1 << 20)
         stamps = [_decode_batch(entry.data).state_time_ms for entry in entries if entry.data]
         assert len(stamps) == 2
-        assert WALL_MS <= stamps[0] <= stamps[1] < WALL_MS + PATIENCE_S * 1000
+        assert WALL_MS <= stamps[0] <= stamps[1] < WALL_MS + TIMEOUT_S * 1000
 
 
 async def test_a_read_sees_all_earlier_commits_and_waits_until_they_are_applied(tmp_path: Path) -> None:
@@ -319,7 +319,7 @@ async def test_an_idle_journal_is_marked(tmp_path: Path) -> None:
     async with leading(tmp_path) as world:
         world.journal.marked.clear()
         await answered(world.commit())
-        assert await trio.to_thread.run_sync(world.journal.marked.wait, PATIENCE_S)
+        assert await trio.to_thread.run_sync(world.journal.marked.wait, TIMEOUT_S)
 
 
 @pytest.mark.parametrize("failure", [OSError(5, "EIO"), Corrupt("RowRot", "a row is rotten")])
@@ -335,30 +335,30 @@ async def test_a_failing_database_ends_the_loop(tmp_path: Path, failure: Excepti
 async def asleep(world: World) -> None:
     """The loop's task waits for an event, and all is applied."""
     await settled(world)
-    await until(lambda: world.loop._wake.sleeps)
+    await until(lambda: world.loop._wake.is_waiting)
 
 
 @pytest.mark.parametrize("quick", [True, False])
 async def test_a_step_in_the_task_of_a_connection_waits_only_for_a_quick_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick: bool
 ) -> None:
-    monkeypatch.setattr(LatencyEstimate, "quick", quick)
+    monkeypatch.setattr(LatencyEstimate, "is_fast", quick)
     monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
     async with leading(tmp_path) as world:
         await asleep(world)
         last = world.journal.last_index
-        replies = [world.commit(number) for number in range(1, SECOND_BATCH_MIN + 1)]
+        replies = [world.commit(number) for number in range(1, SECOND_BATCH_COMMANDS_MIN + 1)]
         assert (world.journal.last_index, world.journal.dirty) == (last + 1, not quick)
         replies.append(world.commit(0))
         assert (world.journal.last_index, world.journal.dirty) == ((last + 2, False) if quick else (last + 1, True))
         await answered(*replies)
-        assert [reply.result for reply in replies] == [Done(last + 1), *[Done(last + 2)] * SECOND_BATCH_MIN]
+        assert [reply.result for reply in replies] == [Done(last + 1), *[Done(last + 2)] * SECOND_BATCH_COMMANDS_MIN]
 
 
 async def test_a_sync_that_fails_in_the_task_of_a_connection_ends_the_loop_and_is_not_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    monkeypatch.setattr(LatencyEstimate, "is_fast", True)
     monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
     syncs = []
 
@@ -379,17 +379,17 @@ class Progress:
     """The progress of an applier."""
 
     def __init__(self) -> None:
-        self._moved = trio.Event()
+        self._switch_to_new_disk = trio.Event()
 
     def applied(self) -> None:
         """Something more was applied."""
-        self._moved.set()
+        self._switch_to_new_disk.set()
 
     async def until(self, applier: Applier, index: int) -> None:
         """Wait for `index`."""
         while applier.applied < index:
-            self._moved = trio.Event()
-            await self._moved.wait()
+            self._switch_to_new_disk = trio.Event()
+            await self._switch_to_new_disk.wait()
 
 
 class ListLog:
@@ -416,7 +416,7 @@ async def test_entries_without_a_waiting_client_are_gathered_into_one_transactio
     applier = Applier(ListLog(10), database, on_executed=lambda _: None, on_applied=progress.applied, linger_s=100.0)
     nursery.start_soon(applier.run)
     for index in range(1, 6):
-        applier.commit_to(index)
+        applier.advance_commit_index(index)
         await trio.sleep(10.0)
     assert database.calls == []
     await progress.until(applier, 5)
@@ -429,8 +429,8 @@ async def test_a_long_backlog_of_small_entries_is_applied_in_slices(nursery: tri
     log = ListLog(count + 1)
     applier = Applier(log, database, on_executed=lambda _: None, on_applied=progress.applied, linger_s=0.0)
     nursery.start_soon(applier.run)
-    applier.commit_to(count)
-    with trio.fail_after(PATIENCE_S):
+    applier.advance_commit_index(count)
+    with trio.fail_after(TIMEOUT_S):
         await progress.until(applier, count)
     assert database.calls == [SLICE_ENTRIES_MAX] * 3 + [10]
 
@@ -439,13 +439,13 @@ async def test_entries_with_a_waiting_client_are_applied_without_delay(nursery: 
     database, progress = GatedDatabase(), Progress()
     applier = Applier(ListLog(10), database, on_executed=lambda _: None, on_applied=progress.applied, linger_s=1e6)
     nursery.start_soon(applier.run)
-    applier.commit_to(1)
+    applier.advance_commit_index(1)
     await trio.testing.wait_all_tasks_blocked()
     assert database.calls == []
-    applier.hurry(2)
-    with trio.fail_after(PATIENCE_S):
+    applier.apply_without_delay(2)
+    with trio.fail_after(TIMEOUT_S):
         await progress.until(applier, 1)
-        applier.commit_to(2)
+        applier.advance_commit_index(2)
         await progress.until(applier, 2)
 
 
@@ -460,18 +460,18 @@ async def test_a_quick_disk_is_waited_for_on_the_event_loop_if_the_slice_is_shor
     log.make_long(61)
     applier = Applier(log, database, on_executed=lambda _: None, on_applied=progress.applied, linger_s=0.0)
     nursery.start_soon(applier.run)
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         for index in range(1, 61):
-            applier.commit_to(index)
+            applier.advance_commit_index(index)
             await progress.until(applier, index)
         assert database.threads[0] is not here  # the latency of the disk is not known yet
         assert database.threads[-1] is here
-        applier.commit_to(61)
+        applier.advance_commit_index(61)
         await progress.until(applier, 61)
         assert database.threads[-1] is not here
         database.commit_s = 20 * INLINE_S_MAX
         for index in range(62, 70):
-            applier.commit_to(index)
+            applier.advance_commit_index(index)
             await progress.until(applier, index)
         assert database.threads[-1] is not here
 
@@ -479,10 +479,10 @@ async def test_a_quick_disk_is_waited_for_on_the_event_loop_if_the_slice_is_shor
 @pytest.mark.parametrize("quick", [True, False])
 async def test_a_slow_sync_is_announced_while_it_lasts_even_if_it_blocks_the_event_loop(tmp_path, monkeypatch, quick):
     def sync_after_announcements():
-        assert all(world.slow_syncs.acquire(timeout=PATIENCE_S) for _ in range(4))
+        assert all(world.slow_syncs.acquire(timeout=TIMEOUT_S) for _ in range(4))
         sync()
 
-    monkeypatch.setattr(LatencyEstimate, "quick", quick)
+    monkeypatch.setattr(LatencyEstimate, "is_fast", quick)
     async with leading(tmp_path) as world:
         await asleep(world)
         sync, world.journal.sync = world.journal.sync, sync_after_announcements

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from itertools import islice
 from pathlib import Path
 
-from metaraft.backup.backup_file import finish
+from metaraft.backup.backup_file import finalize_backup_file
 from metaraft.protocol.command_and_query import Command
 from metaraft.raft.membership import Membership, SlotAssignment
-from metaraft.snapshot.copy_steps import Begin, Hash, Job, Read, Steps
+from metaraft.snapshot.copy_steps import Begin, CopyJob, CopyWorker, Hash, Read
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, SMALL, open_store, run
@@ -19,8 +19,8 @@ LATER_MS = START_MS + 100_000_000
 def create_snapshot(store: Store, file: Path) -> SnapshotInfo:
     """Copy a database that nothing changes meanwhile."""
     file.write_bytes(b"")
-    with store.spooled() as (tree, _):
-        steps = Steps(Job(str(store.directory), str(file), 1 << 30), tree)
+    with store.open_for_copy() as (tree, _):
+        steps = CopyWorker(CopyJob(str(store.directory), str(file), 1 << 30), tree)
         steps.run(Begin())
         copied = steps.run(Read([], True))
     stored = copied.stored
@@ -43,5 +43,5 @@ def some_snapshot(folder: Path, *, entries: int = 40, seed: int = 1, last: Seque
         snapshot = create_snapshot(store, file)
     finally:
         store.close()
-    finish(file, snapshot, "1.2.3")
+    finalize_backup_file(file, snapshot, "1.2.3")
     return file

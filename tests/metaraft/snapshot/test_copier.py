@@ -10,14 +10,14 @@ import trio
 
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import KIB, MIB, Limits
-from metaraft.backup.backup_file import finish, verify
+from metaraft.backup.backup_file import finalize_backup_file, verify_backup_file
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.messages import CopyProgress
 from metaraft.rows import ordered_rows
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.thread_reader import ThreadReader
 from metaraft.snapshot import batches, copier
-from metaraft.snapshot.copier import Copier
+from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.snapshot_file import verify_snapshot
 from metaraft.storage import spool
 from tests.metaraft.databases import SMALL, faults_of_file, new_store, open_store, run
@@ -36,11 +36,11 @@ class Source:
         self.folder, self.store, self.seed = folder, new_store(folder / "store"), seed
         self.log = list(itertools.islice(run(seed), entries + 100))
         self.store.apply(self.log[:entries])
-        self.hashes = {entries: self.store.facts().set_hash}
+        self.hashes = {entries: self.store.summarize().set_hash}
         self.on_step, self.children = lambda: None, []
         self.file = folder / "copy" / DATA_FILE
         self.file.parent.mkdir()
-        step, open_process = copier._unless_failed, trio.lowlevel.open_process
+        step, open_process = copier._run_unless_spool_failed, trio.lowlevel.open_process
 
         async def watched_step(*arguments):
             self.on_step()
@@ -52,18 +52,18 @@ class Source:
             self.children.append(await open_process(*arguments, **options))
             return self.children[-1]
 
-        patch.setattr(copier, "_unless_failed", watched_step)
+        patch.setattr(copier, "_run_unless_spool_failed", watched_step)
         patch.setattr(copier, "SYNC_BYTES", batch_bytes)
         patch.setattr(trio.lowlevel, "open_process", open_child)
 
     def write(self, count=1):
         self.store.apply(self.log[self.store.applied :][:count] or self.log[:1])
-        self.hashes[self.store.applied] = self.store.facts().set_hash
+        self.hashes[self.store.applied] = self.store.summarize().set_hash
 
     async def copy(self, **options):
         self.file.write_bytes(b"")
-        with Copier(self.store, SMALL).begin("a backup") as copy:
-            return await copy.write(self.file, **options)
+        with DatabaseCopier(self.store, SMALL).begin_copy("a backup") as copy:
+            return await copy.write_to_file(self.file, **options)
 
     def check(self, snapshot):
         verify_snapshot(self.file, snapshot)
@@ -88,7 +88,7 @@ async def test_after_a_kill_at_any_step_the_next_copy_has_the_set_hash_of_its_so
         with suppress(Killed):
             snapshot = await source.copy()
             break
-        assert not source.store.has_scans
+        assert not source.store.has_open_readers
         source.store.close()
         source.store = open_store(tmp_path / "store")
     assert fatal > 12
@@ -103,34 +103,34 @@ async def test_after_a_kill_at_any_step_the_next_copy_has_the_set_hash_of_its_so
 @pytest.mark.parametrize("is_cold", [False, True])
 @pytest.mark.parametrize("entries_per_step", [1, 20])
 async def test_a_copy_under_writes_is_a_backup_file_of_one_entry(tmp_path, monkeypatch, entries_per_step, is_cold):
-    monkeypatch.setattr(batches, "cached_bytes_max", lambda: 0 if is_cold else 1 << 40)
+    monkeypatch.setattr(batches, "cacheable_database_bytes", lambda: 0 if is_cold else 1 << 40)
     source = Source(tmp_path, monkeypatch)
     source.on_step = lambda: source.write(entries_per_step)
     source.check(snapshot := await source.copy())
     assert snapshot.index > 100
-    assert finish(source.file, snapshot, "1") == verify(source.file)[0]
+    assert finalize_backup_file(source.file, snapshot, "1") == verify_backup_file(source.file)[0]
 
 
 async def test_the_set_hash_reveals_a_change_that_the_copy_has_missed(tmp_path, monkeypatch):
     source = Source(tmp_path, monkeypatch)
     source.on_step = source.write
-    monkeypatch.setattr(spool.Spool, "add", lambda *_: None)
+    monkeypatch.setattr(spool.ChangedKeySpool, "add", lambda *_: None)
     with pytest.raises(Corrupt, match="checksum of all rows"):
         source.check(await source.copy())
 
 
 def test_a_spool_has_the_keys_of_a_commit_that_began_before_it_and_keeps_those_of_later_commits():
-    spools = spool.Spools()
-    spools.note(7, [(b"a", 0)])
-    with spools.spool() as one:
-        spools.note(8, [(b"b", 0)])
+    spools = spool.ChangedKeySpools()
+    spools.record_transaction(7, [(b"a", 0)])
+    with spools.open_spool() as one:
+        spools.record_transaction(8, [(b"b", 0)])
         for transaction, wanted in ((6, []), (7, [[b"a"]]), (8, [[b"b"]])):
-            keys, is_all = one.take(transaction, MIB)
+            keys, is_all = one.take_keys(transaction, MIB)
             assert ([*map(spool.decode_keys, keys)], is_all) == (wanted, True)
 
 
 async def test_changes_that_outrun_the_copy_end_it(tmp_path, monkeypatch):
-    monkeypatch.setattr(spool, "BYTES_MAX", 2 * KIB)
+    monkeypatch.setattr(spool, "SPOOL_BYTES_MAX", 2 * KIB)
     source = Source(tmp_path, monkeypatch)
     source.on_step = lambda: source.write(50)
     with pytest.raises(Unavailable, match="faster than it can be copied"):
@@ -141,7 +141,7 @@ async def test_a_compaction_ends_the_copy(tmp_path, monkeypatch):
     source = Source(tmp_path, monkeypatch)
     await source.copy()
     other = open_store(source.file.parent)
-    source.file, source.on_step = tmp_path / "second", lambda: source.store.exchange(other)
+    source.file, source.on_step = tmp_path / "second", lambda: source.store.swap_files_with(other)
     with pytest.raises(Unavailable, match="compacted"):
         await source.copy()
 
@@ -158,7 +158,7 @@ async def test_a_full_drive_fails_only_the_copy(tmp_path, monkeypatch):
 async def test_a_child_process_that_dies_or_hangs_fails_only_its_copy(tmp_path, monkeypatch):
     source = Source(tmp_path, monkeypatch)
     monkeypatch.setattr(copier, "THREAD_BYTES_MAX", 0)
-    monkeypatch.setattr(copier, "_EXIT_S", 0.1)
+    monkeypatch.setattr(copier, "_CHILD_EXIT_TIMEOUT_S", 0.1)
     steps = itertools.count()
     source.on_step = lambda: next(steps) == 5 and source.children[-1].kill()  # in its second transaction
     with pytest.raises(Unavailable, match="has exited"):
@@ -185,7 +185,7 @@ async def test_during_a_copy_the_source_grows_by_under_2_kb_for_each_put(tmp_pat
     def commit(*commands):
         envelopes = [envelope(one, key_of(next(numbers)), START_MS + 5000) for one in commands]
         store.apply([LogEntry(store.applied + 1, batch(START_MS, envelopes))])
-        source.hashes[store.applied] = store.facts().set_hash
+        source.hashes[store.applied] = store.summarize().set_hash
 
     def write(count=5):
         nonlocal puts
@@ -203,26 +203,26 @@ async def test_during_a_copy_the_source_grows_by_under_2_kb_for_each_put(tmp_pat
 
 async def test_all_pages_are_requested_before_their_rows_are_read(tmp_path, monkeypatch):
     source, requested = Source(tmp_path, monkeypatch), set()
-    monkeypatch.setattr(ordered_rows, "_LEAVES", 4)
-    monkeypatch.setattr(ordered_rows.OrderedRows, "_request", lambda _, pages: requested.update(pages))
-    with source.store.spooled() as (tree, _), tree.env.begin() as txn:
-        leaves = list(tree.leaves(tree.root(txn.id()), b""))
-        for key, _ in ordered_rows.OrderedRows(tree, txn).rows(b""):
+    monkeypatch.setattr(ordered_rows, "_PREFETCH_LEAVES", 4)
+    monkeypatch.setattr(ordered_rows.PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.update(pages))
+    with source.store.open_for_copy() as (tree, _), tree.env.begin() as txn:
+        leaves = list(tree.leaves(tree.read_root(txn.id()), b""))
+        for key, _ in ordered_rows.PrefetchingReader(tree, txn).rows(b""):
             assert {number for low, number in leaves if low <= key} <= requested
         assert len(requested) == txn.stat()["leaf_pages"] + txn.stat()["overflow_pages"]
 
 
 async def test_a_lifecycle_scan_in_a_thread_requests_the_leaves_of_its_range_alone(tmp_path, monkeypatch):
     source, requested = Source(tmp_path, monkeypatch), set()
-    monkeypatch.setattr(ordered_rows, "_LEAVES", 4)
-    monkeypatch.setattr(ordered_rows.OrderedRows, "_request", lambda _, pages: requested.update(pages))
-    with source.store.spooled() as (tree, _):
+    monkeypatch.setattr(ordered_rows, "_PREFETCH_LEAVES", 4)
+    monkeypatch.setattr(ordered_rows.PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.update(pages))
+    with source.store.open_for_copy() as (tree, _):
         txn, gaps = tree.begin()
         with txn:
-            leaves = list(tree.leaves(tree.root(txn.id()), b""))
+            leaves = list(tree.leaves(tree.read_root(txn.id()), b""))
             (start, _), *_, (stop, _) = some = leaves[2:-2]
             rows = ThreadReader(txn, gaps)
-            assert list(rows.skim(start, stop)) == list(rows.scan(start, stop))
+            assert list(rows.scan_without_gap_checks(start, stop)) == list(rows.scan(start, stop))
     assert requested & {number for _, number in leaves} == {number for _, number in some[:-1]}
 
 
@@ -233,21 +233,21 @@ async def test_steps_take_longer_by_the_slowdown_and_all_keep_one_rate(tmp_path,
             (SMALL, 8, [8, 16]),
             (Limits(snapshot_bytes_per_s=10), 1, [3, 6]),
         ):
-            copies, start = Copier(store, limits, factor.__int__), trio.current_time()
+            copies, start = DatabaseCopier(store, limits, factor.__int__), trio.current_time()
             for end in ends:
                 began = trio.current_time()
                 await trio.sleep(1)
-                await copies.rest(began, 30)
+                await copies.throttle(began, 30)
                 assert trio.current_time() - start == end
 
 
 async def test_a_copy_reports_its_progress(tmp_path, monkeypatch):
     source, seen = Source(tmp_path, monkeypatch), []
-    copies = Copier(source.store, SMALL)
+    copies = DatabaseCopier(source.store, SMALL)
     source.on_step = lambda: seen.append(copies.progress()[0].percent)
     source.file.touch()
-    with copies.begin("a mirror") as copy:
-        await copy.write(source.file)
+    with copies.begin_copy("a mirror") as copy:
+        await copy.write_to_file(source.file)
         copy.begin_step("check", 8)(2)
         assert copies.progress() == (CopyProgress("a mirror", "check", 25),)
     assert (seen[0], seen[-1], copies.progress()) == (0, 100, ())

@@ -19,7 +19,7 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.limits import MIB, Limits
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import (
-    UNHASHED,
+    UNHASHED_OFFER_PREFIX,
     Method,
     SnapshotPiece,
     decode_snapshot_piece,
@@ -29,8 +29,8 @@ from metaraft.protocol.messages import (
 from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.snapshot import fetch
 from metaraft.snapshot.fetch import SnapshotFetcher
-from metaraft.snapshot.install import MARKER_FILE, RestartToInstall, finish, next_file
-from metaraft.snapshot.snapshot_file import FileSink
+from metaraft.snapshot.install import MARKER_FILE, RestartToInstall, fetched_snapshot_path, finish_snapshot_install
+from metaraft.snapshot.snapshot_file import HashingFileWriter
 from metaraft.storage.applier import DiskFailed
 from tests.metaraft.databases import CLUSTER, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
@@ -48,7 +48,7 @@ class Leader:
         store.apply(list(itertools.islice(run(3), ENTRIES)))
         self.file = folder / "copy"
         self.snapshot = create_snapshot(store, self.file)
-        self.facts = store.facts()
+        self.facts = store.summarize()
         store.close()
         self.offers = [self.snapshot]
         self.spoil: Callable[[int, bytes], bytes] = lambda number, piece: piece
@@ -75,7 +75,7 @@ class Leader:
                 piece = decode_snapshot_piece(body)
                 if not piece.length:
                     return b""
-                if piece.offset == self.snapshot.size and piece.blake3.startswith(UNHASHED):
+                if piece.offset == self.snapshot.size and piece.blake3.startswith(UNHASHED_OFFER_PREFIX):
                     return self.snapshot.blake3.encode()
                 self.read.append(piece)
                 content = self.file.read_bytes()[piece.offset : piece.offset + piece.length]
@@ -124,10 +124,10 @@ class Lagging:
         """Do what the next start does; the database must then be the leader's, and the log continue after it."""
         self.journal.close()
         journal = self.open_journal()
-        assert finish(self.folder, journal, Disk()) == leader.snapshot
+        assert finish_snapshot_install(self.folder, journal, Disk()) == leader.snapshot
         assert (journal.first_index, journal.last_index, journal.term_at(ENTRIES)) == (ENTRIES, ENTRIES, 1)
         store = open_store(self.folder / "store")
-        facts = store.facts()
+        facts = store.summarize()
         assert (facts.applied, facts.set_hash) == (leader.facts.applied, leader.facts.set_hash)
         store.apply(list(itertools.islice(run(3), ENTRIES, ENTRIES + 20)))
         store.verify_rows()
@@ -201,7 +201,7 @@ async def test_a_disk_error_during_verification_ends_the_member(
     def unreadable(*_):
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(fetch, "verify_in_thread", unreadable)
+    monkeypatch.setattr(fetch, "verify_snapshot_in_thread", unreadable)
     lagging.fetcher.set_needed(2, needed=True)
     with pytest.raises(DiskFailed, match="Input/output error"):
         await lagging.fetcher.run()
@@ -232,7 +232,7 @@ async def test_an_interrupted_transfer_is_resumed(
     lagging.install(leader)
 
 
-async def test_a_member_turns_to_the_new_leader_only_when_the_former_one_fails_repeatedly(
+async def test_a_member_turns_to_the_new_leader_only_when_the_previous_one_fails_repeatedly(
     leader: Leader, lagging: Lagging, autojump_clock: trio.testing.MockClock
 ) -> None:
     asked = []
@@ -272,15 +272,15 @@ async def test_a_transfer_that_filled_the_disk_restarts_when_there_is_space(
 async def test_a_sync_that_found_the_disk_full_is_not_repeated_on_the_same_file(
     leader: Leader, lagging: Lagging, monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
 ) -> None:
-    real, synced = FileSink.sync, list[FileSink]()
+    real, synced = HashingFileWriter.sync, list[HashingFileWriter]()
 
-    def sync(sink: FileSink) -> None:
+    def sync(sink: HashingFileWriter) -> None:
         synced.append(sink)
         if len(synced) == 1:
             raise OSError(errno.ENOSPC, "No space left on device")
         real(sink)
 
-    monkeypatch.setattr(FileSink, "sync", sync)
+    monkeypatch.setattr(HashingFileWriter, "sync", sync)
     await lagging.fetch()
     assert len(synced) == len(set(synced)) == 2
     assert leader.refused == ["", ""]
@@ -354,7 +354,7 @@ async def test_a_member_that_has_caught_up_by_the_log_installs_no_snapshot(
 
     leader.spoil = caught_up
     await lagging.fetch_in_vain(lambda: leader.done > 0)
-    assert not next_file(lagging.folder).exists()
+    assert not fetched_snapshot_path(lagging.folder).exists()
 
 
 async def test_entries_acknowledged_during_the_transfer_are_kept(
@@ -373,10 +373,10 @@ async def test_entries_acknowledged_during_the_transfer_are_kept(
 
 
 async def test_a_snapshot_whose_hash_comes_last_is_checked_by_it(leader, lagging, autojump_clock):
-    leader.offers = [msgspec.structs.replace(leader.snapshot, blake3=UNHASHED)]
+    leader.offers = [msgspec.structs.replace(leader.snapshot, blake3=UNHASHED_OFFER_PREFIX)]
     leader.spoil = lambda number, piece: piece[:4000] + b"?" + piece[4001:] if number == 1 else piece  # in no row
     await lagging.fetch()
-    assert leader.refused == ["", UNHASHED]
+    assert leader.refused == ["", UNHASHED_OFFER_PREFIX]
     lagging.install(leader)
 
 

@@ -11,7 +11,7 @@ from chaos.sim.cluster.disk import MemoryDisk
 from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt, Refused
 from metaraft.rows.lmdb import DATA_FILE
-from metaraft.snapshot.install import MARKER_FILE, finish, mark, next_file
+from metaraft.snapshot.install import MARKER_FILE, fetched_snapshot_path, finish_snapshot_install, write_install_marker
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from tests.metaraft.journal.model import FOLDER, JournalModel, State, open_on, state_of
 from tests.metaraft.power_cuts import cuts, moments
@@ -45,22 +45,22 @@ def lagging() -> JournalModel:
     for at in range(12):
         twin.add(b"entry %d" % at * 20)
         twin.sync()
-    twin.mark_idle()
+    twin.write_idle_mark()
     return twin
 
 
 def marked(snapshot: SnapshotInfo = COPY) -> JournalModel:
     """The same, with a marked snapshot."""
     twin = lagging()
-    put(twin.disk, next_file(MEMBER), NEW)
-    mark(MEMBER, snapshot, twin.journal, twin.disk)
+    put(twin.disk, fetched_snapshot_path(MEMBER), NEW)
+    write_install_marker(MEMBER, snapshot, twin.journal, twin.disk)
     return twin
 
 
 def start(disk: MemoryDisk) -> tuple[State, bytes | None]:
     """What a complete start finds: the journal's state and the database."""
     journal = open_on(disk)
-    finish(MEMBER, journal, disk)
+    finish_snapshot_install(MEMBER, journal, disk)
     found = state_of(journal)
     journal.close()
     assert state_of(open_on(disk.kill())) == found
@@ -69,14 +69,14 @@ def start(disk: MemoryDisk) -> tuple[State, bytes | None]:
     return found, content(disk, DATABASE)
 
 
-BEGUN_ANEW = State(((50, 6, b""),), 7, 1), NEW
+BEGUN_AGAIN = State(((50, 6, b""),), 7, 1), NEW
 
 
 def test_a_start_installs_a_marked_snapshot_and_the_next_one_does_nothing() -> None:
     twin = marked()
     disk = twin.disk.kill()
-    assert start(disk) == start(disk) == BEGUN_ANEW
-    assert finish(MEMBER, open_on(disk.kill()), disk) is None
+    assert start(disk) == start(disk) == BEGUN_AGAIN
+    assert finish_snapshot_install(MEMBER, open_on(disk.kill()), disk) is None
 
 
 @pytest.mark.exhaustive
@@ -87,7 +87,7 @@ def test_a_start_interrupted_anywhere_is_completed_by_the_next_one() -> None:
     assert len(seen) > 10
     for moment, _ in seen:
         for crashed in (moment.kill(), *cuts(moment)):
-            assert start(crashed) == BEGUN_ANEW
+            assert start(crashed) == BEGUN_AGAIN
 
 
 def test_repeatedly_interrupted_starts_lead_to_the_same_state() -> None:
@@ -109,7 +109,7 @@ def test_repeatedly_interrupted_starts_lead_to_the_same_state() -> None:
         disk = disk.power_cut(lambda length: 0)
         disk.on_call = count
         try:
-            assert start(disk) == BEGUN_ANEW
+            assert start(disk) == BEGUN_AGAIN
         except Killed:
             continue
         break
@@ -119,18 +119,18 @@ def test_repeatedly_interrupted_starts_lead_to_the_same_state() -> None:
 @pytest.mark.slow
 def test_an_interrupted_marker_is_complete_or_missing() -> None:
     twin = lagging()
-    put(twin.disk, next_file(MEMBER), NEW)
+    put(twin.disk, fetched_snapshot_path(MEMBER), NEW)
     as_before = state_of(twin.journal), OLD
-    seen = moments(lambda: mark(MEMBER, COPY, twin.journal, twin.disk), twin.disk)
+    seen = moments(lambda: write_install_marker(MEMBER, COPY, twin.journal, twin.disk), twin.disk)
     ends = [start(crashed) for moment, _ in seen for crashed in (moment.kill(), *cuts(moment))]
-    assert all(end in (as_before, BEGUN_ANEW) for end in ends)
+    assert all(end in (as_before, BEGUN_AGAIN) for end in ends)
     assert ends[0] == as_before
-    assert ends[-1] == BEGUN_ANEW
+    assert ends[-1] == BEGUN_AGAIN
 
 
 def test_an_unmarked_snapshot_is_removed() -> None:
     twin = lagging()
-    put(twin.disk, next_file(MEMBER), b"half of a co")
+    put(twin.disk, fetched_snapshot_path(MEMBER), b"half of a co")
     put(twin.disk, MEMBER / f"{MARKER_FILE}.new", b"half of a mark")
     assert start(twin.disk.kill()) == (state_of(twin.journal), OLD)
 
@@ -139,9 +139,9 @@ def test_an_unmarked_snapshot_is_removed() -> None:
 def test_a_snapshot_that_does_not_go_beyond_the_log_is_not_marked(index: int) -> None:
     twin = lagging()
     assert twin.journal.last_index == 13
-    put(twin.disk, next_file(MEMBER), NEW)
+    put(twin.disk, fetched_snapshot_path(MEMBER), NEW)
     with pytest.raises(Refused, match="but this member's log already reaches"):
-        mark(MEMBER, msgspec.structs.replace(COPY, index=index), twin.journal, twin.disk)
+        write_install_marker(MEMBER, msgspec.structs.replace(COPY, index=index), twin.journal, twin.disk)
     assert MEMBER / MARKER_FILE not in twin.disk.names_cached
 
 
@@ -172,7 +172,7 @@ def test_a_corrupt_marker_prevents_the_start() -> None:
 def test_a_marker_without_its_snapshot_prevents_the_start_and_leaves_the_log_as_it_is() -> None:
     twin = marked()
     disk = twin.disk.kill()
-    del disk.names_cached[next_file(MEMBER)]
+    del disk.names_cached[fetched_snapshot_path(MEMBER)]
     with pytest.raises(Corrupt, match="is missing"):
         start(disk)
     assert state_of(open_on(disk.kill())) == state_of(twin.journal)

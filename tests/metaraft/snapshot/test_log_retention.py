@@ -5,10 +5,10 @@ from types import SimpleNamespace
 import pytest
 
 from cluster.limits import GIB, MIB, Limits
-from metaraft.protocol.messages import LeaderNote
+from metaraft.protocol.messages import LeaderUpdate
 from metaraft.raft.core import CoreStatus
-from metaraft.raft.membership import LAG_MAX, NO_MEMBERS
-from metaraft.snapshot.log_retention import KEEP_S, Allowance, LogRetention
+from metaraft.raft.membership import LAG_ENTRIES_MAX, NO_MEMBERS
+from metaraft.snapshot.log_retention import NO_PROGRESS_TIMEOUT_S, LogRetention, RetentionLimits
 
 SNAPSHOT, LAST = 1000, 9000
 
@@ -23,51 +23,51 @@ def retention():
 
 def cut(retention, last=LAST, *, tail=0, absent=0, most=GIB):
     """Where a log is cut whose entries have one byte each."""
-    journal = SimpleNamespace(tail_from=lambda size: max(1, last - size))
-    return retention.cut_below(journal, Allowance(tail, absent, most), last)
+    journal = SimpleNamespace(compaction_index_keeping=lambda size: max(1, last - size))
+    return retention.compaction_index(journal, RetentionLimits(tail, absent, most), last)
 
 
 def note(retained):
-    return LeaderNote(1, 0, 0, retained=retained)
+    return LeaderUpdate(1, 0, 0, retained=retained)
 
 
 def kept_from(retention, now, *, match=0, last=LAST, responds=True):
     """Where a leader cuts its log at this time, if it would otherwise keep only the last entry."""
     status = CoreStatus("leader", 1, 1, last, last, {2: match}, 0, () if match else (2,), NO_MEMBERS)
-    retention.lead(status, {2: last - match} if responds else {}, SNAPSHOT, now)
+    retention.update_as_leader(status, {2: last - match} if responds else {}, SNAPSHOT, now)
     return cut(retention, last)
 
 
 def test_the_log_is_kept_for_a_member_that_responds_and_released_for_a_silent_one(retention):
-    assert kept_from(retention, 10 * KEEP_S) == SNAPSHOT
-    assert kept_from(retention, 11 * KEEP_S - 1, responds=False) == SNAPSHOT
-    assert kept_from(retention, 11 * KEEP_S, responds=False) == LAST
+    assert kept_from(retention, 10 * NO_PROGRESS_TIMEOUT_S) == SNAPSHOT
+    assert kept_from(retention, 11 * NO_PROGRESS_TIMEOUT_S - 1, responds=False) == SNAPSHOT
+    assert kept_from(retention, 11 * NO_PROGRESS_TIMEOUT_S, responds=False) == LAST
 
 
 def test_after_the_installation_the_log_is_kept_until_the_member_has_caught_up(retention):
-    for number, match in enumerate([SNAPSHOT, 2000, 5000, LAST - LAG_MAX - 1]):
-        assert kept_from(retention, number * KEEP_S, match=match) == match
-    assert kept_from(retention, 3 * KEEP_S, match=LAST - LAG_MAX) == LAST
+    for number, match in enumerate([SNAPSHOT, 2000, 5000, LAST - LAG_ENTRIES_MAX - 1]):
+        assert kept_from(retention, number * NO_PROGRESS_TIMEOUT_S, match=match) == match
+    assert kept_from(retention, 3 * NO_PROGRESS_TIMEOUT_S, match=LAST - LAG_ENTRIES_MAX) == LAST
 
 
-def test_the_log_is_released_for_a_member_that_falls_further_behind(retention):
+def test_the_log_is_released_for_a_member_that_falls_additional_behind(retention):
     assert kept_from(retention, 0, match=SNAPSHOT) == SNAPSHOT
-    assert kept_from(retention, KEEP_S - 1, match=2000, last=2 * LAST) == SNAPSHOT
-    assert kept_from(retention, KEEP_S, match=3000, last=3 * LAST) == 3 * LAST
+    assert kept_from(retention, NO_PROGRESS_TIMEOUT_S - 1, match=2000, last=2 * LAST) == SNAPSHOT
+    assert kept_from(retention, NO_PROGRESS_TIMEOUT_S, match=3000, last=3 * LAST) == 3 * LAST
 
 
 def test_the_member_that_needs_most_decides(retention):
-    retention.follow(note({2: SNAPSHOT, 3: SNAPSHOT + 1}), 0.0)
+    retention.follow_leader(note({2: SNAPSHOT, 3: SNAPSHOT + 1}), 0.0)
     assert cut(retention) == SNAPSHOT
     assert kept_from(retention, 1, match=LAST) == SNAPSHOT + 1
 
 
 def test_a_follower_keeps_what_its_leader_keeps_and_goes_on_as_the_next_leader(retention):
     follower = LogRetention()
-    follower.follow(note(retention.starts), 0.0)
+    follower.follow_leader(note(retention.hold_start_indexes), 0.0)
     assert cut(follower) == SNAPSHOT
-    assert kept_from(follower, 10 * KEEP_S) == SNAPSHOT
-    follower.follow(note({}), 11 * KEEP_S)
+    assert kept_from(follower, 10 * NO_PROGRESS_TIMEOUT_S) == SNAPSHOT
+    follower.follow_leader(note({}), 11 * NO_PROGRESS_TIMEOUT_S)
     assert cut(follower) == LAST
 
 
@@ -100,4 +100,4 @@ def test_the_log_is_kept_for_an_absent_member_unless_it_needs_a_snapshot_anyway(
 )
 def test_the_allowance_follows_database_and_drive_unless_the_operator_has_set_it(limits, database, free, expected):
     sizes = {"log_bytes": 50 * MIB, "database_bytes": database * MIB, "free": (free - 50) * MIB, "total": 30 * GIB}
-    assert Allowance.of(Limits(**limits), **sizes) == tuple(size * MIB for size in expected)
+    assert RetentionLimits.compute(Limits(**limits), **sizes) == tuple(size * MIB for size in expected)

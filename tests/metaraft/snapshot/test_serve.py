@@ -22,9 +22,9 @@ from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import Method, SnapshotPiece, SnapshotRequest, encode
 from metaraft.rows.schema import STATE_KEY
 from metaraft.snapshot import fetch, serve
-from metaraft.snapshot.batches import Batch
-from metaraft.snapshot.copier import Copier, Copy
-from metaraft.snapshot.install import RestartToInstall, finish
+from metaraft.snapshot.batches import RowBatch
+from metaraft.snapshot.copier import DatabaseCopier, DatabaseCopy
+from metaraft.snapshot.install import RestartToInstall, finish_snapshot_install
 from metaraft.snapshot.serve import COPY_FILE, PIECE_BYTES_MAX, SnapshotServer
 from metaraft.snapshot.snapshot_file import SnapshotInfo, verify_snapshot
 from metaraft.storage.database import Store
@@ -62,7 +62,7 @@ class World:
 
     def __init__(self, folder: Path, store: Store, limits: Limits) -> None:
         self.store = store
-        self.snapshots = SnapshotServer(Copier(store, limits), folder, slot_of=slot_of)
+        self.snapshots = SnapshotServer(DatabaseCopier(store, limits), folder, slot_of=slot_of)
 
     async def offer(self, last_index=1, slot=2, refused="", *, in_batches=True) -> SnapshotInfo:
         """Request until there is one; the first request reports a refused one."""
@@ -71,7 +71,7 @@ class World:
             nonlocal refused
             wanted, refused = SnapshotRequest(last_index, refused, takes_batches=in_batches), ""
             try:
-                return await self.snapshots.offer(request(encode(wanted), slot))
+                return await self.snapshots.handle_offer(request(encode(wanted), slot))
             except Unavailable as error:
                 if error.code != "CopyUnderWay":
                     raise
@@ -80,11 +80,11 @@ class World:
         return _decode_copied(await until(ask))
 
     async def read(self, snapshot: SnapshotInfo, offset: int, length: int, slot: int = 2) -> bytes:
-        return await self.snapshots.read(request(encode(SnapshotPiece(snapshot.blake3, offset, length)), slot))
+        return await self.snapshots.handle_read(request(encode(SnapshotPiece(snapshot.blake3, offset, length)), slot))
 
     async def done(self, snapshot: SnapshotInfo, slot: int = 2) -> None:
         """The member has all of it."""
-        await self.snapshots.done(request(encode(SnapshotPiece(snapshot.blake3)), slot))
+        await self.snapshots.handle_done(request(encode(SnapshotPiece(snapshot.blake3)), slot))
 
     async def read_all(self, snapshot, slot=2):
         return b"".join([await self.read(snapshot, at, 3000, slot) for at in range(0, snapshot.size, 3000)])
@@ -97,8 +97,11 @@ class World:
         await until(lambda: len(self.store.spools.open) == count)
 
     async def call(self, _slot, method, body, _deadline):
-        handlers = {Method.SNAPSHOT_OFFER: self.snapshots.offer, Method.SNAPSHOT_READ: self.snapshots.read}
-        return await handlers.get(method, self.snapshots.done)(request(body))
+        handlers = {
+            Method.SNAPSHOT_OFFER: self.snapshots.handle_offer,
+            Method.SNAPSHOT_READ: self.snapshots.handle_read,
+        }
+        return await handlers.get(method, self.snapshots.handle_done)(request(body))
 
 
 @asynccontextmanager
@@ -128,7 +131,7 @@ async def test_a_member_gets_the_batches_of_a_changing_database_and_installs_the
                 world.write()
             if len(numbers) == 6 and fault == "lost response":
                 raise OutcomeUnknown("ConnectionLost", "the connection was lost")
-            batch = msgspec.msgpack.decode(response, type=Batch)
+            batch = msgspec.msgpack.decode(response, type=RowBatch)
             if batch.is_last and numbers.count(0) == 1 and fault == "damaged row":
                 batch.changes.append((STATE_KEY, b"no valid row"))
                 return encode(batch)
@@ -148,7 +151,7 @@ async def test_a_member_gets_the_batches_of_a_changing_database_and_installs_the
     assert numbers.count(0) == (1 if fault in ("none", "lost response") else 2)
     assert max(shares) > 0
     with closing(journal):
-        assert finish(folder, journal, Disk()).index == ENTRIES + 5
+        assert finish_snapshot_install(folder, journal, Disk()).index == ENTRIES + 5
     with closing(open_store(folder / "store")) as installed:
         assert installed.verify_rows() == wanted
 
@@ -212,7 +215,7 @@ async def test_an_impossible_range_is_refused(tmp_path: Path, offset: int, lengt
 @pytest.mark.parametrize("method", [Method.SNAPSHOT_OFFER, Method.SNAPSHOT_READ])
 async def test_an_undecodable_request_is_refused(tmp_path: Path, method: Method) -> None:
     async with serving(tmp_path) as world:
-        handler = world.snapshots.offer if method == Method.SNAPSHOT_OFFER else world.snapshots.read
+        handler = world.snapshots.handle_offer if method == Method.SNAPSHOT_OFFER else world.snapshots.handle_read
         for body in (b"", b"\xc1", encode("x"), b"\x91\xa1\xff"):
             with pytest.raises(TrilithError, match="cannot be decoded"):
                 await handler(request(body))
@@ -236,7 +239,7 @@ async def test_a_snapshot_ends_when_its_requester_has_it_or_is_silent(tmp_path, 
         with capture_logs() as logs:
             await world.done(snapshot)
             await world.until_copies(1)
-            clock.jump(serve.KEEP_S)
+            clock.jump(serve.NO_PROGRESS_TIMEOUT_S)
             await world.until_copies(0)
         assert [line["event"] for line in logs] == ["snapshot_fetched"]
 
@@ -253,7 +256,7 @@ async def test_a_failed_snapshot_is_reported_and_retried_only_after_a_while(tmp_
 
     async with serving(tmp_path) as world:
         with monkeypatch.context() as patch:
-            patch.setattr(Copy, "send", full)
+            patch.setattr(DatabaseCopy, "send_batches", full)
             with pytest.raises(Unavailable, match=r"could not be created.*the drive is full"):
                 await world.read(await world.offer(), 0, 1)
         with pytest.raises(Unavailable, match="could not be created"):

@@ -12,7 +12,7 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from metaraft.rows.checksums import SET_HASH_MODULUS
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.snapshot import row_sums
-from metaraft.snapshot.snapshot_file import FileSink, require_room, verify_snapshot
+from metaraft.snapshot.snapshot_file import HashingFileWriter, require_free_space, verify_snapshot
 from metaraft.storage.database import Store
 from tests.metaraft.corruption import writing
 from tests.metaraft.databases import Twin, faults_of_file, new_store, open_store, run
@@ -39,14 +39,14 @@ def test_a_snapshot_opens_as_a_database_and_continues_like_the_first(tmp_path: P
     assert other.verify_rows() == store.verify_rows()
     for entry in itertools.islice(run(1), 300, 400):
         assert other.apply([entry]) == store.apply([entry])
-    assert other.facts().set_hash == store.facts().set_hash != snapshot.set_hash
+    assert other.summarize().set_hash == store.summarize().set_hash != snapshot.set_hash
     other.close()
     assert not faults_of_file(tmp_path / "other")
 
 
 def test_what_a_full_disk_did_not_accept_is_not_hashed(tmp_path: Path) -> None:
     with (tmp_path / "file").open("w+b", buffering=0) as file:
-        sink = FileSink(file.fileno())
+        sink = HashingFileWriter(file.fileno())
         with files_of_at_most(5000), pytest.raises(OSError, match="File too large"):
             sink.write(bytes(range(250)) * 40)
         assert (sink.size, sink.blake3) == (5000, blake3(file.read()).hexdigest())
@@ -54,7 +54,7 @@ def test_what_a_full_disk_did_not_accept_is_not_hashed(tmp_path: Path) -> None:
 
 def test_a_snapshot_without_room_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="needs"):
-        require_room(tmp_path, 1 << 60)
+        require_free_space(tmp_path, 1 << 60)
 
 
 def test_a_truncated_or_extended_snapshot_is_refused(tmp_path: Path) -> None:
@@ -112,8 +112,11 @@ def test_a_snapshot_that_does_not_match_its_description_is_refused(tmp_path: Pat
 def test_the_slices_of_all_parts_have_each_row_once(tmp_path, monkeypatch, parts):
     store, _ = filled(tmp_path / "store", 50)
     create_snapshot(store, file := tmp_path / "copy")
-    monkeypatch.setattr(row_sums, "SLICE_ROWS", 7)
-    sums, wanted = [one for part in range(parts) for one in row_sums._slices(file, part, parts)], store.verify_rows()
+    monkeypatch.setattr(row_sums, "ROWS_PER_REPORT", 7)
+    sums, wanted = (
+        [one for part in range(parts) for one in row_sums._iter_partial_sums(file, part, parts)],
+        store.verify_rows(),
+    )
     assert sum(one.set_hash for one in sums) % SET_HASH_MODULUS == int(wanted.set_hash, 16)
     assert sum(count for one in sums for count in one.kinds.values()) == wanted.rows
 
@@ -122,10 +125,10 @@ def test_the_slices_of_all_parts_have_each_row_once(tmp_path, monkeypatch, parts
 def test_several_processes_check_the_rows_and_report_progress(tmp_path, monkeypatch):
     store, _ = filled(tmp_path / "store", 50)
     snapshot, reports = create_snapshot(store, file := tmp_path / "copy"), []
-    monkeypatch.setattr(row_sums, "ROWS_MIN", 1)
+    monkeypatch.setattr(row_sums, "ROWS_PER_PROCESS_MIN", 1)
     monkeypatch.setattr(row_sums, "whole_cores", lambda: 2)
     with monkeypatch.context() as patch:
-        patch.setattr(row_sums, "_slices", None)
+        patch.setattr(row_sums, "_iter_partial_sums", None)
         verify_snapshot(file, snapshot, reports.append)
     assert len(reports) == 2
     assert 0.9 * snapshot.size < sum(reports) <= snapshot.size

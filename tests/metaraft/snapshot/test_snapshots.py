@@ -9,13 +9,13 @@ import pytest
 import trio
 
 from cluster.limits import KIB, Limits
-from metaraft.members.operator import connected
+from metaraft.members.operator import connect_to_members
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import Touch
-from metaraft.raft.membership import LAG_MAX
-from metaraft.server.member import CUT_EVERY_S
+from metaraft.raft.membership import LAG_ENTRIES_MAX
+from metaraft.server.member import LOG_COMPACTION_INTERVAL_S
 from metaraft.snapshot.fetch import SnapshotFetcher
-from metaraft.snapshot.install import MARKER_FILE, next_file
+from metaraft.snapshot.install import MARKER_FILE, fetched_snapshot_path
 from metaraft.snapshot.serve import COPY_FILE
 from tests.load import load_in_tasks
 from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, identity, members_of, soon
@@ -30,7 +30,9 @@ TAIL = msgspec.structs.replace(
 def files(members: Members) -> set[str]:
     """Files of transfers in the members' folders."""
     folders = [Path(members.config.base, member.directory) for member in members.config.member]
-    found = [file for folder in folders for file in (folder / MARKER_FILE, folder / COPY_FILE, next_file(folder))]
+    found = [
+        file for folder in folders for file in (folder / MARKER_FILE, folder / COPY_FILE, fetched_snapshot_path(folder))
+    ]
     return {file.name for file in found if file.exists()}
 
 
@@ -69,32 +71,33 @@ async def test_a_member_that_lags_more_than_the_tail_catches_up_by_a_snapshot_un
             await until(client.status, lambda _: members.installed == [slot])
         await until(client.status, equal_rows)
         assert members.installed == [slot]
-        assert [one.ready_loop.leads for one in members.running.values() if one._snapshots._transfers] == [False]
+        assert [one.ready_loop.is_leader for one in members.running.values() if one._snapshots._transfers] == [False]
         assert {member.store.verify_rows().set_hash for member in members.running.values()} == {
-            members.running[slot].store.facts().set_hash
+            members.running[slot].store.summarize().set_hash
         }
         await until(client.status, lambda _: not files(members))
 
 
 @pytest.mark.exhaustive
 async def test_one_snapshot_is_enough_although_its_transfer_outlasts_the_tail_and_the_leader(monkeypatch) -> None:
-    fetching, go_on, receive = trio.Event(), trio.Event(), SnapshotFetcher._receive
+    fetching, go_on, receive = trio.Event(), trio.Event(), SnapshotFetcher._download
 
     async def receive_slowly(*arguments):
         fetching.set()
         await go_on.wait()
         await receive(*arguments)
 
-    monkeypatch.setattr(SnapshotFetcher, "_receive", receive_slowly)
+    monkeypatch.setattr(SnapshotFetcher, "_download", receive_slowly)
     async with one_left_behind() as (members, client, slot):
         others = set(members.running)
         await members.start(slot)
         await until(fetching.is_set)
-        await write(client, 2 * LAG_MAX * 16_000)
-        await trio.sleep(2 * CUT_EVERY_S)  # time for a wrong cut; no event shows that a member keeps its log
-        async with connected(members.config, identity(members.config, "operator")) as operator:
-            await operator.move(min(others - {(await operator.leader()).slot}))
-        await trio.sleep(2 * CUT_EVERY_S)
+        await write(client, 2 * LAG_ENTRIES_MAX * 16_000)
+        # Time for a wrong cut; no event shows that a member keeps its log.
+        await trio.sleep(2 * LOG_COMPACTION_INTERVAL_S)
+        async with connect_to_members(members.config, identity(members.config, "operator")) as operator:
+            await operator.transfer_leadership(min(others - {(await operator.wait_for_leader()).slot}))
+        await trio.sleep(2 * LOG_COMPACTION_INTERVAL_S)
         go_on.set()
         await until(client.status, equal_rows)
         assert members.installed == [slot]

@@ -16,14 +16,14 @@ import trio
 from cluster.config import FILE_NAME, Config
 from cluster.exit_codes import RoleExit
 from cluster.limits import KIB, MIB, Limits, Timings
-from metaraft.members.operator import connected
+from metaraft.members.operator import connect_to_members
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import GetBucketSetting
 from metaraft.rows.schema import LEVEL
-from metaraft.snapshot.install import MARKER_FILE, next_file
+from metaraft.snapshot.install import MARKER_FILE, fetched_snapshot_path
 from metaraft.snapshot.serve import COPY_FILE
 from tests.load import load_in_tasks
 from tests.long_timeouts import PATIENT
@@ -122,7 +122,11 @@ class World:
     def leftovers(self) -> list[str]:
         """Files that transfers left."""
         folders = [Path(self.config.base, member.directory) for member in self.config.member]
-        files = [file for folder in folders for file in (folder / MARKER_FILE, folder / COPY_FILE, next_file(folder))]
+        files = [
+            file
+            for folder in folders
+            for file in (folder / MARKER_FILE, folder / COPY_FILE, fetched_snapshot_path(folder))
+        ]
         return [str(file) for file in files if file.exists()]
 
 
@@ -183,13 +187,13 @@ def loaded(world: World):
 
 LAGGING = [
     "before metaraft.snapshot.fetch:write_batches",
-    "after metaraft.snapshot.batches:_write",
+    "after metaraft.snapshot.batches:_write_batch",
     "after metaraft.snapshot.fetch:write_batches",
-    "before metaraft.snapshot.fetch:verify_in_thread",
-    "before metaraft.snapshot.fetch:mark",
+    "before metaraft.snapshot.fetch:verify_snapshot_in_thread",
+    "before metaraft.snapshot.fetch:write_install_marker",
     "before metaraft.snapshot.install:write_all",
     "after metaraft.snapshot.install:write_all",
-    "after metaraft.snapshot.fetch:mark",
+    "after metaraft.snapshot.fetch:write_install_marker",
 ]
 """Points at the lagging member, before it ends to install the snapshot."""
 
@@ -198,18 +202,18 @@ INSTALLING = [
     "before metaraft.journal.journal:Journal.reset",
     "after metaraft.journal.journal:Journal.reset",
     "after metaraft.journal.journal:Journal.sync",
-    "before metaraft.snapshot.install:_unmark",
-    "after metaraft.snapshot.install:_unmark",
-    "after metaraft.journal.journal:Journal.cut",
+    "before metaraft.snapshot.install:_remove_marker",
+    "after metaraft.snapshot.install:_remove_marker",
+    "after metaraft.journal.journal:Journal.compact",
 ]
 """Points at its next start."""
 
 SENDING = [
-    "before metaraft.snapshot.copy_steps:Steps._read",
-    "before metaraft.snapshot.serve:_Transfer.add",
-    "before metaraft.snapshot.serve:_Transfer.read",
-    "after metaraft.snapshot.copy_steps:Steps._read",
-    "before metaraft.snapshot.serve:SnapshotServer.done",
+    "before metaraft.snapshot.copy_steps:CopyWorker._copy_next_batch",
+    "before metaraft.snapshot.serve:_SnapshotTransfer.add_piece",
+    "before metaraft.snapshot.serve:_SnapshotTransfer.read_piece",
+    "after metaraft.snapshot.copy_steps:CopyWorker._copy_next_batch",
+    "before metaraft.snapshot.serve:SnapshotServer.handle_done",
 ]
 """Points at the source."""
 
@@ -316,7 +320,7 @@ async def test_a_member_is_replaced_under_writes_while_the_maps_are_nearly_full(
             if f"start {node.name} now" in text and slot not in world.processes.running:
                 world.processes.start(slot)
 
-        async with loaded(world), connected(world.config, identity(world.config, "operator")) as operator:
+        async with loaded(world), connect_to_members(world.config, identity(world.config, "operator")) as operator:
             await run_replacement(operator, world.config, node, start)  # the load raises a refusal
         await world.comes_back()
         assert world.installed(slot)

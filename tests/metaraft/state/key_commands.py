@@ -42,7 +42,7 @@ def rewrap_all(meta: Metadata, newest: int, rows_max: int = 10_000) -> int:
     cursor, count = b"", 0
     while cursor is not None:
         found = meta.ask(FindOutdatedKeys({ID: newest}, cursor), rows_max=rows_max)
-        rewraps = tuple(Rewrap(row, one.by_named_key, wrapped(newest)) for row, one in found.rows.items())
+        rewraps = tuple(Rewrap(row, one.key_wrapped_by_named_key, wrapped(newest)) for row, one in found.rows.items())
         meta.do(RewrapKeys(rewraps))
         cursor, count = found.cursor, count + len(rewraps)
     return count

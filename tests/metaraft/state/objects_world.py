@@ -9,14 +9,29 @@ from hypothesis.stateful import Bundle, MultipleResults, RuleBasedStateMachine, 
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
-from metaraft.protocol.commands.chunks import Ack, AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.chunks import (
+    Ack,
+    AddHolders,
+    DropHolder,
+    MarkGarbage,
+    ReleaseChunkReferences,
+    StoredChunk,
+)
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject
 from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS, Chunk, Disk, Replicated, Usage
 from metaraft.protocol.queries.buckets import GetUsage, UsageFound
 from metaraft.protocol.queries.objects import ListObjects, ObjectsFound
-from metaraft.protocol.results import BucketDone, Dereferenced, Failed, GarbageMarked, LeaseGranted, ObjectDone, Result
+from metaraft.protocol.results import (
+    BucketDone,
+    Failed,
+    GarbageMarked,
+    LeaseGranted,
+    ObjectDone,
+    ReferencesReleased,
+    Result,
+)
 from metaraft.rows.schema import Kind
 from metaraft.state.machine import RESULT_KEPT_MS
 from tests.metaraft.metadata import COPIES, Metadata, chunk_id, disk_id, envelope, error_code, etag, put, put_chunks
@@ -250,14 +265,14 @@ class World(RuleBasedStateMachine):
             self.dereference(limit, epoch=steward[0])
             return
         horizon = max(0, self.metadata.machine.revision() - back)
-        for command in (Dereference(limit, steward[0]), MarkGarbage(horizon, limit, epoch=steward[0])):
+        for command in (ReleaseChunkReferences(limit, steward[0]), MarkGarbage(horizon, limit, epoch=steward[0])):
             assert error_code(self.do(command)) == "StaleSteward"
 
     @rule(limit=st.integers(1, 4))
     def dereference(self, limit: int, epoch: int = 0) -> None:
         total = self.trash.total()
-        result = self.do(Dereference(limit, epoch))
-        assert result == Dereferenced(min(limit, total), more=total > limit)
+        result = self.do(ReleaseChunkReferences(limit, epoch))
+        assert result == ReferencesReleased(min(limit, total), more=total > limit)
         self.trash = self.trash_rows()
         assert self.trash.total() == total - min(limit, total)
 

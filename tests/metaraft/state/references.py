@@ -2,9 +2,9 @@
 
 from collections import Counter
 
-from metaraft.protocol.commands.chunks import Convert
-from metaraft.protocol.model import Assembled, Parts, Version
-from metaraft.protocol.results import Converted
+from metaraft.protocol.commands.chunks import ConvertChunks
+from metaraft.protocol.model import AssembledBody, Parts, Version
+from metaraft.protocol.results import ChunksConverted
 from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind
 from tests.metaraft.metadata import Metadata
 from tests.metaraft.state.model import Counts
@@ -22,7 +22,7 @@ def recount(metadata: Metadata) -> Counts:
                 case Parts(parts):
                     for part in parts:
                         found += counted(part.scheme, part.chunks)
-                case Assembled(upload_id, parts):
+                case AssembledBody(upload_id, parts):
                     uploads[upload_id] = {number for number, _ in parts}
         elif key[0] == Kind.UPLOAD:
             upload_id = key[-UPLOAD_ID_BYTES:]
@@ -39,12 +39,12 @@ def recount(metadata: Metadata) -> Counts:
     return found
 
 
-def convert(metadata: Metadata, limit: int = 1000) -> list[Converted]:
+def convert(metadata: Metadata, limit: int = 1000) -> list[ChunksConverted]:
     """Convert until nothing is left; the counts are exact at each step."""
-    steps: list[Converted] = []
+    steps: list[ChunksConverted] = []
     while not steps or steps[-1].more:
-        done = metadata.do(Convert(limit))
-        assert isinstance(done, Converted), done
+        done = metadata.do(ConvertChunks(limit))
+        assert isinstance(done, ChunksConverted), done
         recount(metadata)
         steps.append(done)
     return steps

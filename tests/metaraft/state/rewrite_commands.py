@@ -2,20 +2,20 @@
 
 from msgspec.structs import replace
 
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import SetBucketEncryption
-from metaraft.protocol.commands.chunks import Convert, StoredChunk, StoredFragment
+from metaraft.protocol.commands.chunks import ConvertChunks, StoredChunk, StoredFragment
 from metaraft.protocol.commands.rewrites import EncryptExisting, Rewrite, StagePart
 from metaraft.protocol.encryption import BucketEncryption, Encryption
-from metaraft.protocol.model import ChunkRef, Coded, Part, Parts, Replicated
+from metaraft.protocol.model import ChunkRef, ErasureCoded, Part, Parts, Replicated
 from metaraft.protocol.named_keys import WrappedKey
-from metaraft.protocol.queries.rewrites import ListQueued
+from metaraft.protocol.queries.rewrites import ListQueuedRewrites
 from tests.metaraft.metadata import COPIES, acks, chunk_id, put_chunks
 from tests.metaraft.versions import made, versions
 
-CODED = Coded(4, 2)
+CODED = ErasureCoded(4, 2)
 MIB = 1 << 20
 FIRST, SECOND = b"1" * 16, b"2" * 16
 ENCRYPTION = Encryption("s3", WrappedKey(b"wrapped"), list_tag=b"tag")
@@ -46,7 +46,7 @@ def put_large(metadata, key, refs):
 def change(metadata, *commands):
     for command in commands:
         assert isinstance(metadata.do(command), Done)
-    while metadata.do(Convert(1000)).more:
+    while metadata.do(ConvertChunks(1000)).more:
         pass
 
 
@@ -69,8 +69,8 @@ def done(metadata, *commands):
     for command in commands:
         result = metadata.do(command)
         assert isinstance(result, Done), result
-        assert compare(metadata.rows) == WrongCounters()
+        assert find_wrong_counters(metadata.rows) == WrongCounters()
 
 
 def queued(metadata):
-    return [one.key for one in metadata.ask(ListQueued("b", epoch=0)).versions]
+    return [one.key for one in metadata.ask(ListQueuedRewrites("b", epoch=0)).versions]

@@ -9,7 +9,7 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetAcl,
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload
 from metaraft.protocol.iam.model import Acl, Grant
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import ObjectDone, UploadDone
 from metaraft.rows.schema import Kind
@@ -19,7 +19,7 @@ from tests.metaraft.versions import put_parts
 ACL: Acl = (Grant("id-ann", "FULL_CONTROL"), Grant("id-ben", "READ"))
 
 
-def acl(metadata: Metadata, key: str = "k", which: Which | None = None) -> Acl | None:
+def acl(metadata: Metadata, key: str = "k", which: VersionSelector | None = None) -> Acl | None:
     found = metadata.ask(GetObject("b", key, which=which))
     assert isinstance(found, ObjectFound), found
     return found.version.acl
@@ -47,9 +47,9 @@ def test_each_version_has_its_own_acl() -> None:
     metadata = with_object()
     metadata.do(SetVersioning("b", "enabled"))
     metadata.do(put("k"))
-    assert (acl(metadata), acl(metadata, which=Which())) == (None, ACL)
-    metadata.do(SetAcl("b", "k", ACL[:1], which=Which()))
-    assert (acl(metadata), acl(metadata, which=Which())) == (None, ACL[:1])
+    assert (acl(metadata), acl(metadata, which=VersionSelector())) == (None, ACL)
+    metadata.do(SetAcl("b", "k", ACL[:1], which=VersionSelector()))
+    assert (acl(metadata), acl(metadata, which=VersionSelector())) == (None, ACL[:1])
     metadata.do(DeleteObject("b", "k"))
     assert metadata.code(SetAcl("b", "k", ACL)) == "NoSuchKey"
 

@@ -4,12 +4,12 @@ from random import Random
 
 import pytest
 
-from metaraft.backup.restore import reset
-from metaraft.check.features import wrong_backups
+from metaraft.backup.restore import reset_rows_for_restore
+from metaraft.check.features import find_backup_errors
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.backups import (
+    BACKUP_REPORT_TIMEOUT_MS,
     DESTINATIONS_MAX,
-    HOLD_MS,
     RETRY_MS,
     BackupProgress,
     BackupSchedule,
@@ -18,9 +18,9 @@ from metaraft.protocol.commands.backups import (
     SetBackupSchedule,
     StartBackup,
 )
-from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.chunks import DropHolder, MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.commands.steward import Resume
+from metaraft.protocol.commands.steward import ResumeCluster
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.chunks import FindOrphans, GetSpace, ListChunks
 from metaraft.rows.schema import LEVEL, REVISION_MAX
@@ -46,7 +46,7 @@ def records(meta):
 def collect(meta):
     """Collect under the newest horizon. Returns the deleted chunks, and what `trilith check` finds."""
     marked = meta.do(MarkGarbage(meta.machine.revision(), 100))
-    wrong = [*wrong_backups(meta.rows, 1)]
+    wrong = [*find_backup_errors(meta.rows, 1)]
     for one in marked.chunks:
         for holder in one.holders:
             meta.do(DropHolder(one.scheme, one.chunk_id, holder, marked.horizon))
@@ -65,7 +65,7 @@ def violations(seed):
             case "delete":
                 meta.do(DeleteObject("b", draw.choice("abc")))
             case "dereference":
-                meta.do(Dereference(100))
+                meta.do(ReleaseChunkReferences(100))
             case "collect":
                 deleted, wrong = collect(meta)
                 found |= {"check"} if wrong else set()
@@ -81,8 +81,8 @@ def violations(seed):
                 if ends or not is_held:
                     del saved[run]
             case "wait":
-                meta.now_ms += HOLD_MS // 4
-    meta.now_ms += HOLD_MS
+                meta.now_ms += BACKUP_REPORT_TIMEOUT_MS // 4
+    meta.now_ms += BACKUP_REPORT_TIMEOUT_MS
     collect(meta), collect(meta)
     return found | ({"leaked"} if meta.ask(ListChunks()).garbage_bytes else set())
 
@@ -90,7 +90,7 @@ def violations(seed):
 @pytest.mark.slow
 def test_no_chunk_of_a_running_backup_is_collected_and_all_are_afterwards(monkeypatch):
     assert [violations(seed) for seed in range(5)] == [set()] * 5
-    monkeypatch.setattr(chunks, "held_since", lambda *_: REVISION_MAX)
+    monkeypatch.setattr(chunks, "oldest_full_backup_revision", lambda *_: REVISION_MAX)
     assert violations(0) == {"check", "deleted"}
 
 
@@ -100,7 +100,7 @@ def test_one_host_gets_a_scheduled_run_and_another_retries_with_backoff():
     meta.do(SetBackupSchedule("/b", DAY))
     lost = "/b", meta.do(SCHEDULED).revision
     assert meta.code(SCHEDULED) == "BackupNotDue"
-    meta.now_ms += HOLD_MS
+    meta.now_ms += BACKUP_REPORT_TIMEOUT_MS
     assert "has not reported" in report(meta, lost).message
     for wait_ms, code in ((RETRY_MS, "NoRoom"), (2 * RETRY_MS, ""), (86_400_000, "")):
         meta.now_ms += wait_ms - 1
@@ -129,10 +129,10 @@ def test_the_records_are_bounded_and_dated_files_displace_no_full_backup():
 def test_a_restore_pauses_at_each_level(level):
     meta = Metadata(level)
     assert not meta.ask(GetSpace()).space.paused
-    reset(meta.rows)
+    reset_rows_for_restore(meta.rows)
     meta.restart()
     assert meta.ask(GetSpace()).space.paused
-    meta.do(Resume())
+    meta.do(ResumeCluster())
     assert not meta.ask(GetSpace()).space.paused
 
 
@@ -140,8 +140,8 @@ def test_a_restored_cluster_has_the_schedule_but_not_the_run_that_saved_it():
     meta = with_bucket()
     meta.do(SetBackupSchedule("/b", DAY))
     meta.do(SCHEDULED)
-    reset(meta.rows)
+    reset_rows_for_restore(meta.rows)
     meta.restart()
     assert meta.code(SCHEDULED) == "BackupNotDue"
-    meta.do(Resume())
+    meta.do(ResumeCluster())
     assert isinstance(meta.do(SCHEDULED), Done)

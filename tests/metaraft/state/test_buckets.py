@@ -7,7 +7,7 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBu
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.iam.model import BUCKET_POLICY
-from metaraft.protocol.model import Bucket, Versioning, Which
+from metaraft.protocol.model import Bucket, Versioning, VersionSelector
 from metaraft.protocol.queries.buckets import BucketFound, BucketSettingFound, GetBucket, GetBucketSetting
 from metaraft.protocol.results import ObjectDone, UploadDone
 from metaraft.rows.lookups import access_revision
@@ -154,7 +154,7 @@ def test_a_bucket_with_a_delete_marker_cannot_be_deleted() -> None:
     marker = metadata.do(DeleteObject("b", "k"))
     assert isinstance(marker, ObjectDone)
     assert metadata.code(DeleteBucket("b")) == "BucketNotEmpty"
-    metadata.do(DeleteObject("b", "k", which=Which(marker.revision)))
+    metadata.do(DeleteObject("b", "k", which=VersionSelector(marker.revision)))
     assert isinstance(metadata.do(DeleteBucket("b")), Done)
 
 

@@ -7,18 +7,18 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.chunks import (
     AddHolders,
-    Dereference,
     DropGarbage,
     DropHolder,
     MarkGarbage,
+    ReleaseChunkReferences,
     StoredChunk,
     garbage_cursor,
 )
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
-from metaraft.protocol.model import Chunk, Coded, Disk, Replicated, Scheme
+from metaraft.protocol.model import Chunk, Disk, ErasureCoded, Replicated, Scheme
 from metaraft.protocol.queries.chunks import CountGarbage, GetHolders
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
-from metaraft.protocol.results import Dereferenced, Failed, GarbageChunk, GarbageMarked, ObjectDone
+from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, ObjectDone, ReferencesReleased
 from metaraft.query.chunks import count_garbage
 from metaraft.rows.schema import Kind, disk_key
 from metaraft.state.chunks import ROWS_MAX
@@ -42,9 +42,9 @@ def garbage(name: object, *disks: int, scheme: Scheme = COPIES) -> GarbageChunk:
     return GarbageChunk(scheme, chunk_id(name), tuple(disk_id(disk) for disk in disks))
 
 
-def dereference(metadata: Metadata, limit: int = 1000) -> Dereferenced:
-    result = metadata.do(Dereference(limit))
-    assert isinstance(result, Dereferenced)
+def dereference(metadata: Metadata, limit: int = 1000) -> ReferencesReleased:
+    result = metadata.do(ReleaseChunkReferences(limit))
+    assert isinstance(result, ReferencesReleased)
     return result
 
 
@@ -119,11 +119,11 @@ def test_only_dereferencing_lowers_counts() -> None:
     metadata.do(put_chunks("l", ["y"], acks(1, 2)))
     metadata.do(DeleteObject("b", "k"))
     assert (count(metadata, "x"), count(metadata, "y")) == (1, 2)
-    assert dereference(metadata) == Dereferenced(2, more=False)
+    assert dereference(metadata) == ReferencesReleased(2, more=False)
     revision = metadata.machine.revision()
     assert chunk(metadata, "x") == Chunk(100, 0, revision, (disk_id(1), disk_id(2)))
     assert count(metadata, "y") == 1
-    assert dereference(metadata) == Dereferenced(0, more=False)
+    assert dereference(metadata) == ReferencesReleased(0, more=False)
     assert metadata.machine.revision() == revision
 
 
@@ -135,7 +135,11 @@ def test_dereferencing_is_limited_and_continues_within_a_version() -> None:
     metadata.do(DeleteObject("b", "k"))
     metadata.do(DeleteObject("b", "l"))
     done = [dereference(metadata, 10) for _ in range(3)]
-    assert done == [Dereferenced(10, more=True), Dereferenced(10, more=True), Dereferenced(10, more=False)]
+    assert done == [
+        ReferencesReleased(10, more=True),
+        ReferencesReleased(10, more=True),
+        ReferencesReleased(10, more=False),
+    ]
     assert [count(metadata, name) for name in names] == [0] * 25
     assert zero_rows(metadata) == 25
 
@@ -144,8 +148,8 @@ def test_a_requested_limit_cannot_exceed_the_limit_of_a_command() -> None:
     metadata = with_bucket(disks=2)
     metadata.do(put_chunks("k", [f"c{number}" for number in range(ROWS_MAX + 1)], acks(1, 2)))
     metadata.do(DeleteObject("b", "k"))
-    assert dereference(metadata, 10**6) == Dereferenced(ROWS_MAX, more=True)
-    assert dereference(metadata, -5) == Dereferenced(1, more=False)
+    assert dereference(metadata, 10**6) == ReferencesReleased(ROWS_MAX, more=True)
+    assert dereference(metadata, -5) == ReferencesReleased(1, more=False)
 
 
 def test_a_chunk_that_is_referenced_again_is_no_garbage() -> None:
@@ -206,7 +210,7 @@ def test_commands_on_impossible_chunks_are_refused() -> None:
     assert metadata.code(DropHolder(COPIES, b"short", disk_id(1))) == "BadCommand"
     assert metadata.code(AddHolders(COPIES, (StoredChunk(b"short", 1, ()),))) == "BadCommand"
     assert metadata.code(AddHolders(COPIES, (StoredChunk(chunk_id("x"), 1, ()),) * (ROWS_MAX + 1))) == "BadCommand"
-    for scheme in (Coded(4, 0), Replicated(0), Replicated(256)):
+    for scheme in (ErasureCoded(4, 0), Replicated(0), Replicated(256)):
         assert metadata.code(DropHolder(scheme, chunk_id("x"), disk_id(1))) == "InvalidScheme"
         assert metadata.code(AddHolders(scheme, ())) == "InvalidScheme"
 
@@ -394,7 +398,7 @@ def marked_chunks(*names):
     metadata = with_bucket(disks=3)
     metadata.do(put_chunks("k", names, acks(1, 2, 3)))
     metadata.do(DeleteObject("b", "k"))
-    metadata.do(Dereference(1000))
+    metadata.do(ReleaseChunkReferences(1000))
     metadata.do(MarkGarbage(0, 1))
     return metadata, metadata.do(MarkGarbage(metadata.machine.revision(), 1000))
 

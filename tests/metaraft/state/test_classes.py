@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
-from metaraft.protocol.model import POOLS, Coded, Replicated
+from metaraft.protocol.model import POOLS, ErasureCoded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.zones import Zones
 from metaraft.rows.classes import class_key
@@ -37,9 +37,9 @@ def pools(metadata):
 
 
 def test_pool_0_keeps_its_key_bytes_and_all_pools_differ():
-    assert (scheme_bytes(Replicated(3)), scheme_bytes(Coded(4, 2))) == (b"\1\3\0", b"\2\4\2")
+    assert (scheme_bytes(Replicated(3)), scheme_bytes(ErasureCoded(4, 2))) == (b"\1\3\0", b"\2\4\2")
     for pool in POOLS:
-        for scheme in (Replicated(3, pool), Coded(4, 2, pool)):
+        for scheme in (Replicated(3, pool), ErasureCoded(4, 2, pool)):
             assert parse_scheme(scheme_bytes(scheme)) == scheme
 
 
@@ -49,10 +49,10 @@ def test_pool_0_keeps_its_key_bytes_and_all_pools_differ():
         (AddClass("STANDARD", Replicated(2)), "InvalidStorageClass"),
         (AddClass("GLACIER", Replicated(2)), "ClassExists"),
         (AddClass("GLACIER_IR", Replicated(1)), "InvalidScheme"),
-        (AddClass("GLACIER_IR", Coded(1, 1)), "InvalidScheme"),
+        (AddClass("GLACIER_IR", ErasureCoded(1, 1)), "InvalidScheme"),
         (AddClass("GLACIER_IR", Replicated(2), (disk_id(99),)), "NoSuchDisk"),
         (AddClass("GLACIER_IR", Replicated(3), COLD[2:]), "DiskInClass"),
-        (AddClass("GLACIER_IR", Coded(4, 2), COLD[3:]), "LayoutTooSmall"),
+        (AddClass("GLACIER_IR", ErasureCoded(4, 2), COLD[3:]), "LayoutTooSmall"),
         (SetClassDisks("GLACIER", (COLD[0], COLD[1], COLD[3])), "LayoutTooSmall"),  # two zones
         (SetClassDisks("GLACIER", (*COLD, disk_id(1))), "LayoutTooSmall"),  # two disks for the bucket's three copies
         (SetClassDisks("GLACIER_IR", ()), "NoSuchClass"),
@@ -69,7 +69,7 @@ def test_a_refused_command_changes_no_class(metadata, command, code):
 
 
 def test_a_disk_keeps_its_class_and_its_replacement_inherits_it(metadata):
-    metadata.do(AddClass("STANDARD_IA", Coded(4, 2), COLD))
+    metadata.do(AddClass("STANDARD_IA", ErasureCoded(4, 2), COLD))
     metadata.do(RegisterDisk(replace(disk(10), weight=5)))
     metadata.do(ReplaceDisk(disk_id(11), disk(20), ()))
     assert pools(metadata) == dict.fromkeys({*COLD, disk_id(20)} - {disk_id(11)}, 1)
@@ -78,11 +78,11 @@ def test_a_disk_keeps_its_class_and_its_replacement_inherits_it(metadata):
     assert pools(metadata) == {}
 
 
-def test_replicas_are_crowded_only_if_their_pool_has_a_further_zone(metadata):
+def test_replicas_are_crowded_only_if_their_pool_has_an_additional_zone(metadata):
     metadata.do(AddClass("STANDARD_IA", Replicated(4), COLD))
-    zones = Zones.of(metadata.ask(GetSpace()).space.disks)
-    assert not zones.is_crowded(Replicated(4, 1), COLD[:4])
-    assert zones.is_crowded(Replicated(4, 1), COLD[:2] + COLD[3:5])
+    zones = Zones.from_disks(metadata.ask(GetSpace()).space.disks)
+    assert not zones.has_avoidable_zone_sharing(Replicated(4, 1), COLD[:4])
+    assert zones.has_avoidable_zone_sharing(Replicated(4, 1), COLD[:2] + COLD[3:5])
 
 
 def test_a_class_counts_its_versions_and_uploads_and_stays_while_it_has_any(metadata):
@@ -93,9 +93,9 @@ def test_a_class_counts_its_versions_and_uploads_and_stays_while_it_has_any(meta
     upload = metadata.do(CreateUpload("b", "u", bytes(8), "t/p", storage_class="GLACIER")).upload
     counted = metadata.ask(GetSpace()).space.classes["GLACIER"]
     assert (counted.bytes, counted.objects, counted.uploads) == (2 * first.size, 2, 1)
-    assert compare(metadata.rows) == WrongCounters()
+    assert find_wrong_counters(metadata.rows) == WrongCounters()
     metadata.rows.put(class_key("GLACIER"), encode_row(replace(counted, objects=3)))
-    assert len(compare(metadata.rows).classes) == 1
+    assert len(find_wrong_counters(metadata.rows).classes) == 1
     metadata.rows.put(class_key("GLACIER"), encode_row(counted))
     for command in (DeleteObject("b", "a"), put("c"), AbortUpload("b", "u", upload.upload_id)):
         assert metadata.do(RemoveClass("GLACIER")).code == "ClassInUse"

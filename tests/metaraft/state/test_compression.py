@@ -3,13 +3,13 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.commands.buckets import SetCompression
 from metaraft.protocol.compression import Compression, Frames
 from metaraft.protocol.model import Part
 from metaraft.protocol.queries.buckets import GetBucket
-from metaraft.protocol.rewrites import goal_of
-from metaraft.rows.savings import saving_key
+from metaraft.protocol.rewrites import storage_goal
+from metaraft.rows.savings import compression_saving_key
 from metaraft.state.objects import invalid_part
 from tests.metaraft.metadata import COPIES, with_bucket
 from tests.metaraft.state.rewrite_commands import ENCRYPTION, change, done, put_large, queued, ref, stage, swap
@@ -19,7 +19,7 @@ COMPRESS = SetCompression("b", Compression(plain=True, encrypted=True, existing=
 
 
 def framed(name, size):
-    return replace(ref(name, size), stored=Frames.of(size, [10]))
+    return replace(ref(name, size), stored=Frames.from_lengths(size, [10]))
 
 
 def compressing(metadata, one, start=0, offset=0):
@@ -33,7 +33,7 @@ def compressing(metadata, one, start=0, offset=0):
 def test_a_part_with_impossible_frames_is_invalid(size, lengths):
     part = Part(100, b"", (framed("a", 100),), COPIES, compressed=True)
     assert invalid_part(part) is None
-    assert invalid_part(replace(part, chunks=(replace(part.chunks[0], stored=Frames.of(size, lengths)),)))
+    assert invalid_part(replace(part, chunks=(replace(part.chunks[0], stored=Frames.from_lengths(size, lengths)),)))
 
 
 def test_a_draft_takes_only_compressed_chunks_that_continue_at_its_offset():
@@ -46,8 +46,8 @@ def test_a_draft_takes_only_compressed_chunks_that_continue_at_its_offset():
     done(metadata, compressing(metadata, framed("b", 600), 1, 400), swap(metadata))
     change(metadata, SetCompression("b", Compression()), COMPRESS)
     assert (queued(metadata), metadata.ask(GetBucket("b")).saved_bytes) == ([], 980)
-    metadata.rows.delete(saving_key(1))
-    assert compare(metadata.rows).savings == [
+    metadata.rows.delete(compression_saving_key(1))
+    assert find_wrong_counters(metadata.rows).savings == [
         "the counter of the bytes saved by compression in all buckets is off by -980"
     ]
 
@@ -58,7 +58,9 @@ def test_no_version_waits_after_the_switch_off_or_for_the_key_of_a_client():
     change(metadata, COMPRESS)
     bucket, (version,) = metadata.ask(GetBucket("b")).bucket, versions(metadata, "k")
     for mode in ("s3", "customer"):
-        assert goal_of(bucket, replace(version, encryption=replace(ENCRYPTION, mode=mode))).compress == (mode == "s3")
+        assert storage_goal(bucket, replace(version, encryption=replace(ENCRYPTION, mode=mode))).compress == (
+            mode == "s3"
+        )
     done(metadata, compressing(metadata, framed("a", 400)))
     change(metadata, SetCompression("b", Compression()))
     assert not metadata.ask(GetBucket("b")).converting

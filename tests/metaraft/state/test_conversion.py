@@ -4,14 +4,14 @@ import pytest
 
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetScheme
-from metaraft.protocol.commands.chunks import Convert, MarkGarbage
+from metaraft.protocol.commands.chunks import ConvertChunks, MarkGarbage
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
-from metaraft.protocol.commands.steward import AcquireLease, CountUnderReplicated
+from metaraft.protocol.commands.steward import AcquireLease, RecordUnderReplicated
 from metaraft.protocol.commands.uploads import AbortUpload
-from metaraft.protocol.model import Assembled, Coded, Parts, Replicated, Scheme, UnderReplicated
+from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts, Replicated, Scheme, UnderReplicated
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
-from metaraft.protocol.results import BucketDone, Converted, LeaseGranted, PartDone
+from metaraft.protocol.results import BucketDone, ChunksConverted, LeaseGranted, PartDone
 from metaraft.rows.schema import Kind, assembly_key, scheme_bytes
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put, put_chunks, with_bucket
 from tests.metaraft.state.references import convert, recount
@@ -47,7 +47,7 @@ def scheme_of(metadata: Metadata, key: str, bucket_id: int = 1) -> set[Scheme]:
     match body:
         case Parts(parts):
             return {part.scheme for part in parts}
-        case Assembled(upload_id, parts):
+        case AssembledBody(upload_id, parts):
             rows = part_rows(metadata, upload_id)
             return {rows[number].head.scheme for number, _ in parts}
         case _:
@@ -153,7 +153,7 @@ def test_an_upload_that_began_before_the_change_commits_and_is_converted() -> No
     made(metadata, put_chunks("k", ["x"], acks(1, 2)))
     assert scheme_of(metadata, "k") == {COPIES}
     assert is_converting(metadata)
-    assert convert(metadata) == [Converted(1, more=False)]
+    assert convert(metadata) == [ChunksConverted(1, more=False)]
     assert scheme_of(metadata, "k") == {ONE}
     recount(metadata)
     assert metadata.code(put_chunks("l", ["x"], acks(1))) == "PutAgain", "it needs the quorum of its own scheme"
@@ -168,7 +168,7 @@ def test_a_part_that_was_stored_before_the_change_is_converted_with_the_complete
     assert isinstance(metadata.do(part_command(upload, 2, ["y"], scheme=ONE)), PartDone)
     made(metadata, complete_command(upload, [1, 2], 2))
     assert scheme_of(metadata, "k") == {COPIES, ONE}
-    assert convert(metadata) == [Converted(1, more=False)]
+    assert convert(metadata) == [ChunksConverted(1, more=False)]
     assert scheme_of(metadata, "k") == {ONE}
     recount(metadata)
 
@@ -242,7 +242,7 @@ def test_an_object_that_is_renamed_to_a_converted_key_is_still_converted() -> No
     assembled(metadata, "z", {1: ["x"]})
     made(metadata, put_chunks("b", ["y"], acks(1, 2)))
     set_copies(metadata, 1)
-    assert metadata.do(Convert(2)) == Converted(1, more=True)
+    assert metadata.do(ConvertChunks(2)) == ChunksConverted(1, more=True)
     made(metadata, CopyObject("b", "z", "b", "a"))
     made(metadata, DeleteObject("b", "z"))
     convert(metadata)
@@ -255,13 +255,13 @@ def test_a_new_change_begins_again_and_the_same_number_changes_nothing() -> None
     for key in "abc":
         made(metadata, put_chunks(key, [key], acks(1, 2)))
     set_copies(metadata, 1)
-    assert metadata.do(Convert(2)) == Converted(1, more=True)
+    assert metadata.do(ConvertChunks(2)) == ChunksConverted(1, more=True)
     revision = metadata.machine.revision()
     assert metadata.do(SetScheme("b", ONE)) == Done(revision)
     set_copies(metadata, 2)
     convert(metadata, 2)
     assert [scheme_of(metadata, key) for key in "abc"] == [{TWO}] * 3
-    assert metadata.do(Convert(10)) == Converted(0, more=False)
+    assert metadata.do(ConvertChunks(10)) == ChunksConverted(0, more=False)
     recount(metadata)
 
 
@@ -291,27 +291,27 @@ def test_more_copies_leave_chunks_to_be_counted_and_repaired() -> None:
     found = under_replicated(metadata)
     assert found is not None
     assert found.chunks is None
-    metadata.do(CountUnderReplicated(found.since, 1, 0))
+    metadata.do(RecordUnderReplicated(found.since, 1, 0))
     made(metadata, put_chunks("c", ["c"], acks(1, 2), scheme=TWO))
     convert(metadata)
-    metadata.do(CountUnderReplicated(found.since, 0, 0))
+    metadata.do(RecordUnderReplicated(found.since, 0, 0))
     again = under_replicated(metadata)
     assert again is not None, "that count began before the last conversion"
     assert (again.chunks, again.since) == (None, found.since)
     assert began < again.grown
-    metadata.do(CountUnderReplicated(again.grown, 0, 0))
+    metadata.do(RecordUnderReplicated(again.grown, 0, 0))
     assert under_replicated(metadata) is None
 
 
 def test_invalid_schemes_and_stale_stewards_are_refused() -> None:
     metadata = with_bucket()
-    for scheme in (Replicated(0), Replicated(16), Coded(1, 1), Coded(2, 3), Coded(14, 3)):
+    for scheme in (Replicated(0), Replicated(16), ErasureCoded(1, 1), ErasureCoded(2, 3), ErasureCoded(14, 3)):
         assert metadata.code(SetScheme("b", scheme)) == "InvalidScheme"
     assert metadata.code(SetScheme("nowhere", ONE)) == "NoSuchBucket"
     assert metadata.do(AcquireLease("s", 0)) == LeaseGranted(1)
     set_copies(metadata, 1)
-    assert metadata.code(Convert(1, epoch=2)) == "StaleSteward"
-    assert metadata.do(Convert(1, epoch=1)) == Converted(0, more=False)
+    assert metadata.code(ConvertChunks(1, epoch=2)) == "StaleSteward"
+    assert metadata.do(ConvertChunks(1, epoch=1)) == ChunksConverted(0, more=False)
 
 
 def test_a_conversion_survives_a_restart_of_the_member() -> None:
@@ -319,7 +319,7 @@ def test_a_conversion_survives_a_restart_of_the_member() -> None:
     for metadata in (one, other):
         assembled(metadata, "k", {number: [number] for number in range(1, 20)})
         set_copies(metadata, 2)
-        while metadata.do(Convert(3)).more:
+        while metadata.do(ConvertChunks(3)).more:
             if metadata is one:
                 metadata.restart()
     assert one.facts() == other.facts()

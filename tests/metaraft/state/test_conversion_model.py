@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, MultipleResults, RuleBasedStateMachine, invariant, multiple, rule
 
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme, SetVersioning
-from metaraft.protocol.commands.chunks import Convert, Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.chunks import ConvertChunks, DropHolder, MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
-from metaraft.protocol.model import Assembled, Parts, Replicated, Upload, Version
+from metaraft.protocol.model import AssembledBody, Parts, Replicated, Upload, Version
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.results import GarbageMarked, ObjectDone, PartDone, UploadDone
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind
@@ -118,15 +118,15 @@ class World(RuleBasedStateMachine):
 
     @rule(limit=st.integers(1, 4))
     def convert_some(self, limit: int) -> None:
-        self.metadata.do(Convert(limit))
+        self.metadata.do(ConvertChunks(limit))
 
     @rule(limit=st.integers(1, 4))
     def dereference(self, limit: int) -> None:
-        self.metadata.do(Dereference(limit))
+        self.metadata.do(ReleaseChunkReferences(limit))
 
     @rule(target=deletes, back=st.integers(0, 3))
     def mark_garbage(self, back: int) -> MultipleResults[DropHolder]:
-        self.metadata.do(Dereference(1000))
+        self.metadata.do(ReleaseChunkReferences(1000))
         horizon = max(0, self.metadata.machine.revision() - back)
         result = self.metadata.do(MarkGarbage(horizon, 1000))
         assert isinstance(result, GarbageMarked)
@@ -146,7 +146,7 @@ class World(RuleBasedStateMachine):
     def newest(self, place: tuple[str, str]) -> Version | None:
         for bucket, key, version in self.versions():
             if (bucket, key) == place:
-                return version if isinstance(version.body, Parts | Assembled) else None
+                return version if isinstance(version.body, Parts | AssembledBody) else None
         return None
 
     def versions(self) -> list[tuple[str, str, Version]]:
@@ -175,7 +175,7 @@ class World(RuleBasedStateMachine):
             match version.body:
                 case Parts(parts):
                     assert {part.scheme for part in parts} <= {wanted[bucket]}
-                case Assembled(upload_id, parts):
+                case AssembledBody(upload_id, parts):
                     rows = part_rows(self.metadata, upload_id)
                     for number, _ in parts:
                         assert rows[number].head.scheme.disks >= wanted[bucket].disks

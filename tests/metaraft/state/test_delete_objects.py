@@ -6,7 +6,7 @@ import pytest
 
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.objects import DELETIONS_MAX, Condition, DeleteObject, DeleteObjects, Deletion
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.results import DeletionDone, Failed
 from tests.metaraft.metadata import Metadata, etag, put, with_bucket
@@ -29,7 +29,7 @@ def test_results_and_versions_are_those_of_single_deletes(versioning: str) -> No
     conditions = (Condition(), Condition(), Condition(if_match=(etag(b"1"),)))
     for _ in range(20):
         together, alone = filled(versioning), filled(versioning)
-        whiches = (None, Which(None), *(Which(draw.randrange(20)) for _ in range(4)))
+        whiches = (None, VersionSelector(None), *(VersionSelector(draw.randrange(20)) for _ in range(4)))
         deletions = [Deletion(draw.choice("abcd"), draw.choice(conditions), draw.choice(whiches)) for _ in range(15)]
         key, command = together.next_key(), DeleteObjects("b", tuple(deletions), "owner")
         deleted = together.do(command, key=key)

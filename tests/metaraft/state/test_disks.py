@@ -6,15 +6,22 @@ import pytest
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.chunks import (
     AddHolders,
-    Dereference,
-    DropSurplus,
+    DropSurplusReplicas,
     MarkGarbage,
+    ReleaseChunkReferences,
     StoredChunk,
     SurplusReplica,
 )
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, RenameZone, ReplaceDisk
+from metaraft.protocol.commands.disks import (
+    ChangeDisk,
+    RecordDiskDown,
+    RegisterDisk,
+    RemoveDisk,
+    RenameZone,
+    ReplaceDisk,
+)
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.commands.steward import CountUnderReplicated, RaiseLevel, ReportRepair
+from metaraft.protocol.commands.steward import RaiseLevel, RecordUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.chunks import ChunksFound, GetHolders, GetSpace, HoldersFound, ListChunks, SpaceFound
 from metaraft.protocol.results import GarbageChunk, GarbageMarked
@@ -125,7 +132,7 @@ def test_garbage_on_a_replaced_disk_needs_no_deletion() -> None:
     metadata.do(put_chunks("l", ["on two that are gone"], acks(1, 3)))
     for key in ("k", "l"):
         metadata.do(DeleteObject("b", key))
-    metadata.do(Dereference(1000))
+    metadata.do(ReleaseChunkReferences(1000))
     revision = replace(metadata, 1, 4)
     replace(metadata, 3, 5)
     done = metadata.do(MarkGarbage(revision, 1000))
@@ -159,24 +166,24 @@ def test_under_replication_is_recorded_from_a_replacement_until_it_is_repaired()
     metadata = with_bucket(disks=3)
     before = metadata.machine.revision()
     assert space(metadata).under_replicated is None
-    assert metadata.do(CountUnderReplicated(before, 0, 0)) == Done(before)
-    metadata.do(CountUnderReplicated(before, 5, 0))  # as a check finds it, with no disk replaced
+    assert metadata.do(RecordUnderReplicated(before, 0, 0)) == Done(before)
+    metadata.do(RecordUnderReplicated(before, 5, 0))  # as a check finds it, with no disk replaced
     assert space(metadata).under_replicated == UnderReplicated(before, 5, 0)
 
     since = replace(metadata, 1, 4)
     assert space(metadata).under_replicated == UnderReplicated(since, None)
-    assert metadata.code(CountUnderReplicated(since - 1, 0, 0)) == "DisksChanged"
-    assert metadata.do(CountUnderReplicated(since, 5, 1)) == Done(since + 1)
-    assert metadata.do(CountUnderReplicated(since + 1, 5, 1)) == Done(since + 1)
+    assert metadata.code(RecordUnderReplicated(since - 1, 0, 0)) == "DisksChanged"
+    assert metadata.do(RecordUnderReplicated(since, 5, 1)) == Done(since + 1)
+    assert metadata.do(RecordUnderReplicated(since + 1, 5, 1)) == Done(since + 1)
     assert space(metadata).under_replicated == UnderReplicated(since, 5, 1)
-    metadata.do(CountUnderReplicated(since + 1, 0, 0))
+    metadata.do(RecordUnderReplicated(since + 1, 0, 0))
     assert space(metadata).under_replicated is None
 
 
 def test_the_count_of_a_replaced_steward_is_refused() -> None:
     metadata = with_bucket(disks=3)
     since = replace(metadata, 1, 4)
-    assert metadata.code(CountUnderReplicated(since, 0, 0, epoch=7)) == "StaleSteward"
+    assert metadata.code(RecordUnderReplicated(since, 0, 0, epoch=7)) == "StaleSteward"
 
 
 # ---- changes without a replacement
@@ -213,11 +220,11 @@ def test_a_disk_is_stored_as_at_level_1_while_it_uses_nothing_newer() -> None:
     disk = Disk(disk_id(1), "node1", "zone1", 100)
     before = metadata.rows.get(disk_key(disk.disk_id))
     assert before == encode((disk.disk_id, "node1", "zone1", 100, "active"))
-    metadata.do(NoteDown(disk.disk_id, 1234))
+    metadata.do(RecordDiskDown(disk.disk_id, 1234))
     assert space(metadata).disks == (msgspec.structs.replace(disk, down_since_ms=1234),)
     metadata.do(RegisterDisk(msgspec.structs.replace(disk, weight=100)))
     assert space(metadata).disks[0].down_since_ms == 1234
-    metadata.do(NoteDown(disk.disk_id, None))
+    metadata.do(RecordDiskDown(disk.disk_id, None))
     assert metadata.rows.get(disk_key(disk.disk_id)) == before
 
 
@@ -234,7 +241,7 @@ def test_a_surplus_holder_is_dropped_only_while_the_others_keep_the_chunk() -> N
 
     def drop(disk: int, *kept: int) -> set[int]:
         replica = SurplusReplica(chunk_id("c"), disk_id(disk), tuple(map(disk_id, kept)))
-        metadata.do(DropSurplus(COPIES, (replica,)))
+        metadata.do(DropSurplusReplicas(COPIES, (replica,)))
         return holders(metadata, "c")
 
     assert drop(1) == drop(1, 1, 2) == drop(1, 2, 5) == {1, 2, 3, 4}
@@ -264,7 +271,7 @@ def test_from_level_3_on_disks_that_the_reader_knows_are_left_out() -> None:
     metadata = with_bucket(Metadata(level=2), disks=2)
     assert metadata.ask(GetSpace(known_disks=0)) == SpaceFound(space(metadata), disks_version=0)
     metadata.do(RaiseLevel(3))
-    for change in (ChangeDisk(disk_id(1), weight=7), NoteDown(disk_id(2), 5), RemoveDisk(disk_id(1))):
+    for change in (ChangeDisk(disk_id(1), weight=7), RecordDiskDown(disk_id(2), 5), RemoveDisk(disk_id(1))):
         known = metadata.ask(GetSpace(known_disks=0))
         assert known.space == space(metadata)
         assert metadata.ask(GetSpace(known.disks_version)).space == msgspec.structs.replace(known.space, disks=())

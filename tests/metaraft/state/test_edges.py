@@ -2,7 +2,7 @@
 
 import pytest
 
-from metaraft.check.feeds import wrong_feed_rows
+from metaraft.check.feeds import find_feed_errors
 from metaraft.protocol.commands.buckets import (
     CreateBucket,
     DeleteBucket,
@@ -31,7 +31,7 @@ def meta():
     found = with_bucket()
     found.do(SetCaching("b", edge_responses=True))
     yield found
-    assert [*wrong_feed_rows(found.rows, DEFAULT_SPACE)] == []
+    assert [*find_feed_errors(found.rows, DEFAULT_SPACE)] == []
 
 
 def evicted_by(meta, *commands):
@@ -78,7 +78,7 @@ def test_what_the_feed_cannot_name_evicts_more(meta, monkeypatch):
     created = [CreateBucket(name, "owner", Replicated(3)) for name in others]
     assert evicted_by(meta, put("k"), *created, *(SwitchFeed(name, on=True) for name in others)) == (KEY,)
     assert evicted_by(meta, put("k"), TrimFeed(1, 0, 1 << 60)) == (BUCKET,)
-    monkeypatch.setattr(edges, "KEYS_MAX", 1)
+    monkeypatch.setattr(edges, "EVICTED_KEYS_MAX", 1)
     assert evicted_by(meta, put("k"), DeleteObject("b", "k")) == (BUCKET,)
     before = meta.ask(ReadEvictions(0)).revision
     assert evicted_by(meta, DeleteBucket("b")) == (BUCKET,)

@@ -3,12 +3,12 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.backup.restore import reset
-from metaraft.check.feeds import wrong_feed_rows
+from metaraft.backup.restore import reset_rows_for_restore
+from metaraft.check.feeds import find_feed_errors
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.feeds import (
-    TRIMMED_MAX,
+    TRIMMED_CHANGES_MAX,
     RemoveSubscription,
     ReplayChanges,
     ReportProgress,
@@ -19,9 +19,9 @@ from metaraft.protocol.commands.feeds import (
 )
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, DeleteObjects, Deletion, SetAcl, SetTags
 from metaraft.protocol.commands.targets import SetTarget
-from metaraft.protocol.feed import Gap, Origin, Progress, Subscriber, SubscriptionId
-from metaraft.protocol.model import DEFAULT_SPACE, Replicated, Which
-from metaraft.protocol.queries.feeds import OLDEST, GetFeed, ListFeeds, ReadChanges, WatchFeeds
+from metaraft.protocol.feed import ChangeOrigin, FeedGap, Subscriber, SubscriptionId, SubscriptionProgress
+from metaraft.protocol.model import DEFAULT_SPACE, Replicated, VersionSelector
+from metaraft.protocol.queries.feeds import OLDEST_CURSOR, GetFeed, ListFeeds, ReadChanges, WatchFeeds
 from metaraft.protocol.targets import Target
 from metaraft.rows.feeds import CHANGED_FEEDS_MAX, change_key
 from metaraft.rows.schema import Kind
@@ -38,7 +38,7 @@ def meta():
     found.do(CreateBucket("b", "owner", Replicated(3)))
     found.do(SetTarget(Target("hook", "webhook", "http://hook")))
     yield found
-    assert [*wrong_feed_rows(found.rows, DEFAULT_SPACE)] == []
+    assert [*find_feed_errors(found.rows, DEFAULT_SPACE)] == []
 
 
 def subscribe(meta, **options):
@@ -50,10 +50,10 @@ def state(meta):
 
 
 def report(meta, cursor, **options):
-    return meta.do(ReportProgress(HOOK, state(meta).subscription.generation, Progress(cursor, **options)))
+    return meta.do(ReportProgress(HOOK, state(meta).subscription.generation, SubscriptionProgress(cursor, **options)))
 
 
-def keys(meta, after=OLDEST, **options):
+def keys(meta, after=OLDEST_CURSOR, **options):
     return [change.key for change in meta.ask(ReadChanges(1, after, **options)).changes]
 
 
@@ -74,7 +74,7 @@ def test_a_bucket_without_a_feed_writes_no_row_of_one(meta):
 
 def test_each_change_is_recorded_once_with_its_kind_and_origin(meta):
     meta.do(SwitchFeed("b", on=True))
-    origin = Origin("ann", "192.0.2.1", "request")
+    origin = ChangeOrigin("ann", "192.0.2.1", "request")
     first = meta.do(put("a"), origin=origin, key=b"k" * 16)
     meta.do(put("a"), key=b"k" * 16)  # a retry
     meta.do(put("a"), origin=replace(origin, post=True))
@@ -85,8 +85,8 @@ def test_each_change_is_recorded_once_with_its_kind_and_origin(meta):
     for command in (SetTags("b", "a", {"k": "v"}), SetTags("b", "a", {}), SetAcl("b", "a", ())):
         meta.do(command)
     marker = meta.do(DeleteObject("b", "a"))
-    meta.do(DeleteObject("b", "a", which=Which(marker.revision)))
-    changes = meta.ask(ReadChanges(1, OLDEST)).changes
+    meta.do(DeleteObject("b", "a", which=VersionSelector(marker.revision)))
+    changes = meta.ask(ReadChanges(1, OLDEST_CURSOR)).changes
     kinds = ["put", "post", "copy", "delete", "tags_put", "tags_deleted", "acl", "marker", "delete"]
     assert [change.kind for change in changes] == kinds
     assert (changes[0].origin, changes[0].version, changes[0].etag) == (origin, first.revision, first.etag)
@@ -110,7 +110,7 @@ def test_the_rows_do_not_depend_on_where_transactions_end():
 def test_pages_follow_each_other_also_when_a_prefix_leaves_them_empty(meta):
     meta.do(SwitchFeed("b", on=True))
     fill(meta, ["x1", "y", "y", "y", "y", "x2", "x3"])
-    pages, after, more = [], OLDEST, True
+    pages, after, more = [], OLDEST_CURSOR, True
     while more:
         page = meta.ask(ReadChanges(1, after, prefix="x"), rows_max=2)
         pages.append([change.key for change in page.changes])
@@ -164,7 +164,7 @@ def test_the_lag_is_exact_and_a_new_configuration_keeps_the_cursor(meta):
     old = state(meta).subscription.generation
     subscribe(meta, config=b"new")
     assert state(meta).lag == 4
-    assert meta.do(ReportProgress(HOOK, old, Progress(revisions[-1]))).code == "SubscriptionChanged"
+    assert meta.do(ReportProgress(HOOK, old, SubscriptionProgress(revisions[-1]))).code == "SubscriptionChanged"
     assert report(meta, ALL).code == "BadCommand"
 
 
@@ -211,7 +211,7 @@ def test_the_cap_leaves_a_gap_until_the_follower_has_handled_it(meta):
     for change in meta.ask(ReadChanges(1, revisions[1])).changes:
         meta.do(TrimFeed(1, WEEK_MS, change.offset))
     found = state(meta).subscription
-    assert (found.gap, found.missed, state(meta).lag) == (Gap("trimmed", meta.now_ms, meta.now_ms, 2), 2, 1)
+    assert (found.gap, found.missed, state(meta).lag) == (FeedGap("trimmed", meta.now_ms, meta.now_ms, 2), 2, 1)
     report(meta, revisions[2])
     assert state(meta).subscription.gap is not None
     meta.do(ReportProgress(HOOK, found.generation, found.progress, past_gap=True))
@@ -246,7 +246,7 @@ def test_the_feed_of_a_deleted_bucket_is_delivered_and_then_removed(meta):
 
 def test_one_command_trims_a_bounded_number_of_changes(meta):
     meta.do(SwitchFeed("b", on=True))
-    meta.enter([envelope(put("k"), meta.next_key(), meta.now_ms) for _ in range(TRIMMED_MAX + 1)])
+    meta.enter([envelope(put("k"), meta.next_key(), meta.now_ms) for _ in range(TRIMMED_CHANGES_MAX + 1)])
     assert meta.do(TrimFeed(1, WEEK_MS, ALL)).more
     assert keys(meta) == ["k"]
 
@@ -266,8 +266,8 @@ def test_the_news_name_the_changed_feeds_or_say_that_any_may_have_changed(meta):
 def test_a_restored_subscription_has_its_backlog_and_a_gap(meta):
     subscribe(meta)
     fill(meta, "ab")
-    reset(meta.rows)
-    assert (state(meta).lag, state(meta).subscription.gap) == (2, Gap("restored", meta.now_ms, meta.now_ms))
+    reset_rows_for_restore(meta.rows)
+    assert (state(meta).lag, state(meta).subscription.gap) == (2, FeedGap("restored", meta.now_ms, meta.now_ms))
 
 
 @pytest.mark.parametrize(("lost", "fault"), [(1, "is missing a change before"), (2, "is missing its newest change")])
@@ -276,5 +276,5 @@ def test_the_check_of_a_snapshot_finds_a_lost_change(lost, fault):
     meta.do(CreateBucket("b", "o", Replicated(3)))
     meta.do(SwitchFeed("b", on=True))
     meta.rows.delete(change_key(DEFAULT_SPACE, 1, fill(meta, "abc")[lost]))
-    [found] = wrong_feed_rows(meta.rows, DEFAULT_SPACE)
+    [found] = find_feed_errors(meta.rows, DEFAULT_SPACE)
     assert fault in found

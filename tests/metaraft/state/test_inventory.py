@@ -3,9 +3,15 @@
 import pytest
 
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.commands.inventory import AdvanceReport, FailReport, FinishReport, SetInventory, StartReport
-from metaraft.protocol.inventory import INVENTORIES_MAX, Definition, ReportFile
-from metaraft.protocol.jobs import Starter
+from metaraft.protocol.commands.inventory import (
+    AdvanceInventoryReport,
+    FailInventoryReport,
+    FinishInventoryReport,
+    SetInventory,
+    StartInventoryReport,
+)
+from metaraft.protocol.inventory import INVENTORIES_MAX, InventoryDefinition, ReportFile
+from metaraft.protocol.jobs import JobStarter
 from metaraft.protocol.locks import DAY_MS
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
@@ -14,8 +20,8 @@ from metaraft.protocol.queries.jobs import ListJobs
 from metaraft.state.inventory import RETRY_REPORT_MS, RETRY_STEP_MS
 from tests.metaraft.metadata import Metadata
 
-DAILY = Definition(b"one", Starter("ann", "ann"), 1)
-START = StartReport("b", "i", if_due=True)
+DAILY = InventoryDefinition(b"one", JobStarter("ann", "ann"), 1)
+START = StartInventoryReport("b", "i", if_due=True)
 FILE = ReportFile(bytes(16), 10, 2)
 
 
@@ -40,26 +46,26 @@ def snapshots(meta):
 def test_a_report_is_due_at_once_and_then_once_for_all_midnights_that_have_passed(meta):
     for _ in range(2):
         assert wait_ms(meta) == 0
-        meta.do(FinishReport("b", "i", meta.do(START).revision, "manifest"))
+        meta.do(FinishInventoryReport("b", "i", meta.do(START).revision, "manifest"))
         meta.do(SetInventory("b", "i", DAILY))
         assert (wait_ms(meta), meta.do(START).code) == (DAY_MS // 2, "ReportChanged")
         meta.now_ms += 3 * DAY_MS
 
 
 def test_a_step_counts_once_and_only_for_its_own_report(meta):
-    step = AdvanceReport("b", "i", meta.do(START).revision, ("", None), ("k", None), FILE)
+    step = AdvanceInventoryReport("b", "i", meta.do(START).revision, ("", None), ("k", None), FILE)
     meta.do(step)
     assert meta.do(step).code == "ReportChanged"
     assert meta.ask(GetReportFiles("b", "i", step.revision)).files == (FILE,)
-    meta.do(SetInventory("b", "i", Definition(b"other", DAILY.starter, 1)))
+    meta.do(SetInventory("b", "i", InventoryDefinition(b"other", DAILY.starter, 1)))
     meta.do(START)
     assert (meta.do(step).code, snapshots(meta)) == ("ReportChanged", 1)
 
 
 @pytest.mark.parametrize(("file", "next_ms"), [(None, RETRY_REPORT_MS), (FILE, DAY_MS // 2 - RETRY_REPORT_MS)])
 def test_a_report_that_keeps_failing_frees_its_snapshot(meta, file, next_ms):
-    failure = FailReport("b", "i", meta.do(START).revision, "NoSpace", is_final=False)
-    meta.do(AdvanceReport("b", "i", failure.revision, ("", None), ("k", None), file))
+    failure = FailInventoryReport("b", "i", meta.do(START).revision, "NoSpace", is_final=False)
+    meta.do(AdvanceInventoryReport("b", "i", failure.revision, ("", None), ("k", None), file))
     meta.do(failure)
     assert (snapshots(meta), wait_ms(meta)) == (1, RETRY_STEP_MS)
     meta.now_ms += RETRY_REPORT_MS

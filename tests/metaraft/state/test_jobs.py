@@ -4,16 +4,16 @@ from random import Random
 
 import pytest
 
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.bucket_snapshots import Point, Schedule
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import (
     AddSnapshot,
     EraseKey,
+    MaintainSnapshots,
     RemoveSnapshot,
     SetHistory,
     SetSchedules,
-    TendSnapshots,
 )
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketEncryption, SetVersioning
 from metaraft.protocol.commands.feeds import SwitchFeed
@@ -24,23 +24,23 @@ from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.transactions import RenameObject
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.iam.model import ALL_USERS, Grant
-from metaraft.protocol.jobs import ENDED_MAX, RUNNING_PER_BUCKET_MAX, Counts, Scope, Skip, Starter
+from metaraft.protocol.jobs import FINISHED_JOBS_MAX, RUNNING_PER_BUCKET_MAX, Counts, JobScope, JobStarter, Skip
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
-from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
-from metaraft.protocol.queries.jobs import ListJobs, ListPairs
+from metaraft.protocol.queries.feeds import OLDEST_CURSOR, ReadChanges
+from metaraft.protocol.queries.jobs import ListJobPairs, ListJobs
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 from metaraft.protocol.queries.quotas import GetQuotas
-from metaraft.protocol.quotas import TWINS_MAX
+from metaraft.protocol.quotas import QUOTA_TWINS_MAX
 from metaraft.rows import jobs as job_rows
-from metaraft.rows.quotas import wrong_quotas
-from metaraft.rows.schema import Kind, prefix, successor
+from metaraft.rows.quotas import find_quota_errors
+from metaraft.rows.schema import Kind, kind_prefix, prefix_range_end
 from tests.metaraft.metadata import COPIES, Metadata, acks, put, put_chunks, with_bucket
 from tests.metaraft.state.staged_uploads import staged
 
 DISKS = acks(1, 2, 3)
-ANN = Starter("ann", "id of ann", b"actor")
+ANN = JobStarter("ann", "id of ann", b"actor")
 GOOD = Point(label="good")
 
 
@@ -52,23 +52,23 @@ def meta():
 @pytest.fixture
 def short_pages(monkeypatch):
     monkeypatch.setattr(job_rows, "STEPS_MAX", 2)
-    monkeypatch.setattr(job_rows, "EXAMINED_MAX", 3)
+    monkeypatch.setattr(job_rows, "PAGE_KEYS_MAX", 3)
 
 
 def restoring(point=GOOD, prefix=""):
-    return StartJob(Scope("restore", "b", point, prefix, "b", prefix), ANN)
+    return StartJob(JobScope("restore", "b", point, prefix, "b", prefix), ANN)
 
 
 def cloning(point=None, name="c"):
-    return StartJob(Scope("clone", "b", point, "", name, ""), ANN, CreateBucket(name, "ann", COPIES))
+    return StartJob(JobScope("clone", "b", point, "", name, ""), ANN, CreateBucket(name, "ann", COPIES))
 
 
 def renaming(prefix="a/", to_prefix="z/", to_bucket="b"):
-    return StartJob(Scope("rename", "b", None, prefix, to_bucket, to_prefix), ANN)
+    return StartJob(JobScope("rename", "b", None, prefix, to_bucket, to_prefix), ANN)
 
 
 def next_batch(meta, job):
-    found = meta.ask(ListPairs(job.scope, job.base, job.cursor))
+    found = meta.ask(ListJobPairs(job.scope, job.base, job.cursor))
     steps = tuple(pair.step for pair in found.pairs)
     return AdvanceJob(job.job_id, job.is_checking, job.cursor, found.until, steps, "ann", unchanged=found.unchanged)
 
@@ -138,9 +138,9 @@ def test_a_restore_gives_the_point_and_its_snapshot_undoes_it(meta, versioning, 
     assert objects(meta) == {key.replace("a/", "y/"): value for key, value in bad.items()}
     for label in labels(meta):
         meta.do(RemoveSnapshot("b", label))
-    while meta.do(TendSnapshots("b")).more:
+    while meta.do(MaintainSnapshots("b")).more:
         pass
-    assert compare(meta.rows) == WrongCounters()
+    assert find_wrong_counters(meta.rows) == WrongCounters()
 
 
 def test_a_restore_leaves_equal_keys_other_prefixes_and_later_writes(meta):
@@ -178,8 +178,8 @@ def test_steps_obey_locks_and_quotas_and_reach_the_feed():
     meta.do(SwitchFeed("b", True))
     job = run(meta, restoring())
     assert (job.counts, job.reasons) == (Counts(created=1, deleted=1, skipped=1, bytes=1), {"QuotaExceeded": 1})
-    assert meta.ask(GetObject("b", "held", which=Which(held))).version.lock.hold
-    changes = meta.ask(ReadChanges(1, OLDEST)).changes
+    assert meta.ask(GetObject("b", "held", which=VersionSelector(held))).version.lock.hold
+    changes = meta.ask(ReadChanges(1, OLDEST_CURSOR)).changes
     assert [(one.kind, one.key) for one in changes] == [("marker", "held"), ("copy", "small")]
 
 
@@ -205,17 +205,17 @@ def test_a_batch_is_taken_once_and_only_in_its_range(meta):
 def test_the_snapshots_of_a_job_stay_until_it_ends(meta):
     meta.do(put("a"))
     meta.do(SetSchedules("b", (Schedule(1000, 1),)))
-    meta.do(TendSnapshots("b"))
+    meta.do(MaintainSnapshots("b"))
     (first,) = labels(meta)
     meta.do(DeleteObject("b", "a"))
     job = meta.do(restoring(Point(label=first))).job
     assert {meta.code(RemoveSnapshot("b", label)) for label in (first, job.snapshot)} == {"JobConflict"}
     for _ in range(3):
         meta.now_ms += 1000
-        meta.do(TendSnapshots("b"))
+        meta.do(MaintainSnapshots("b"))
     assert finish(meta, job).counts.created == 1
     meta.now_ms += 1000
-    meta.do(TendSnapshots("b"))
+    meta.do(MaintainSnapshots("b"))
     meta.do(RemoveSnapshot("b", job.snapshot))
     assert len(labels(meta)) == 1
     assert first not in labels(meta)
@@ -231,9 +231,9 @@ def test_the_window_does_not_move_past_the_time_of_a_job(meta):
     assert (meta.code(SetHistory("b", 0)), meta.code(DeleteBucket("c"))) == ("JobConflict", "BucketNotEmpty")
     meta.do(SetHistory("b", 1))
     meta.now_ms += 60_000
-    meta.do(TendSnapshots("b"))
+    meta.do(MaintainSnapshots("b"))
     assert finish(meta, job).counts.created == 1
-    while meta.do(TendSnapshots("b")).more:
+    while meta.do(MaintainSnapshots("b")).more:
         pass
     assert meta.ask(GetSnapshots("b")).past.kept.objects == 0
     assert meta.code(cloning(point, "late")) == "OutsideHistory"
@@ -296,7 +296,7 @@ def test_a_rename_fails_before_its_first_step_if_a_key_cannot_move(meta):
 
 
 def at_once(meta, scope):
-    return RenamePrefix(scope, ANN, tuple(pair.step for pair in meta.ask(ListPairs(scope)).pairs))
+    return RenamePrefix(scope, ANN, tuple(pair.step for pair in meta.ask(ListJobPairs(scope)).pairs))
 
 
 def test_a_small_rename_moves_all_keys_or_none(meta):
@@ -315,7 +315,7 @@ def test_a_small_rename_moves_all_keys_or_none(meta):
     meta.do(SetBucketEncryption("c", None))
     assert meta.do(at_once(meta, scope)).job.counts == Counts(created=3, bytes=404)
     assert (objects(meta), [*objects(meta, "c")]) == ({}, ["z/1", "z/2", "z/3"])
-    assert compare(meta.rows) == WrongCounters()
+    assert find_wrong_counters(meta.rows) == WrongCounters()
 
 
 @pytest.mark.parametrize(
@@ -342,16 +342,18 @@ def test_jobs_and_their_pages_are_limited(meta):
     running = [meta.do(renaming(f"a{number}/", f"z{number}/")).job for number in range(RUNNING_PER_BUCKET_MAX)]
     assert meta.code(renaming("x", "y")) == "TooManyJobs"
     meta.do(SetJobState(running[0].job_id, "cancelled"))
-    for _ in range(ENDED_MAX + 1):
+    for _ in range(FINISHED_JOBS_MAX + 1):
         meta.do(SetJobState(meta.do(renaming("x", "y")).job.job_id, "cancelled"))
-    assert len(meta.ask(ListJobs("b")).jobs) == ENDED_MAX + len(meta.ask(ListJobs()).jobs) == ENDED_MAX + 7
+    assert (
+        len(meta.ask(ListJobs("b")).jobs) == FINISHED_JOBS_MAX + len(meta.ask(ListJobs()).jobs) == FINISHED_JOBS_MAX + 7
+    )
     assert {job.starter.actor for job in meta.ask(ListJobs("b")).jobs if job.state != "running"} == {b""}
     for number in range(STEPS_MAX + 1):
         meta.do(put(f"x{number}"))
-    assert len(meta.ask(ListPairs(renaming("x", "y").scope)).pairs) == STEPS_MAX
+    assert len(meta.ask(ListJobPairs(renaming("x", "y").scope)).pairs) == STEPS_MAX
     for number in range(4):
         meta.do(put_chunks(f"w{number}", range(600), DISKS))
-    assert len(meta.ask(ListPairs(cloning().scope)).pairs) == 2
+    assert len(meta.ask(ListJobPairs(cloning().scope)).pairs) == 2
 
 
 def test_a_restore_undoes_a_change_of_the_acl_alone(meta):
@@ -365,7 +367,7 @@ def test_a_restore_undoes_a_change_of_the_acl_alone(meta):
 
 def used(meta):
     found = meta.ask(GetQuotas("b"))
-    assert ([*wrong_quotas(meta.rows, 1)], found.upload_bytes) == ([], (0,))
+    assert ([*find_quota_errors(meta.rows, 1)], found.upload_bytes) == ([], (0,))
     return found.quotas[0].used.bytes
 
 
@@ -377,18 +379,18 @@ def test_a_restored_object_and_its_source_count_once_until_both_are_gone(meta, d
     job = run(meta, restoring())
     assert (job.counts.created, used(meta)) == (1, 60)
     assert meta.code(put("k", bytes(60))) == "QuotaExceeded"  # the snapshot still has the previous content
-    steps = [[DeleteObject("b", "k")], [RemoveSnapshot("b", "good"), *[TendSnapshots("b")] * 3]]
+    steps = [[DeleteObject("b", "k")], [RemoveSnapshot("b", "good"), *[MaintainSnapshots("b")] * 3]]
     for commands, left in zip(steps if deletes_first else steps[::-1], (60, 0), strict=True):
         for command in commands:
             meta.do(command)
         assert used(meta) == left
-    assert meta.rows.first(prefix(Kind.TWIN), successor(prefix(Kind.TWIN))) is None
+    assert meta.rows.first(kind_prefix(Kind.TWIN), prefix_range_end(kind_prefix(Kind.TWIN))) is None
 
 
 def test_repeated_restores_do_not_escape_a_quota_for_ever(meta):
     for command in (SetVersioning("b", "enabled"), SetQuota("bucket", "b", 100, None), put("k", bytes(60))):
         meta.do(command)
     meta.do(AddSnapshot("b", "good"))
-    for number in range(TWINS_MAX + 1):
+    for number in range(QUOTA_TWINS_MAX + 1):
         meta.do(DeleteObject("b", "k"))
-        assert (run(meta, restoring()).counts.created, used(meta)) == (number < TWINS_MAX, 60)
+        assert (run(meta, restoring()).counts.created, used(meta)) == (number < QUOTA_TWINS_MAX, 60)

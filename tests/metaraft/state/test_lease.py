@@ -3,12 +3,12 @@
 import pytest
 
 from metaraft.protocol.command_and_query import Command, Done
-from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.chunks import DropHolder, MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
-from metaraft.protocol.results import Dereferenced, GarbageMarked, LeaseGranted, UploadDone
+from metaraft.protocol.results import GarbageMarked, LeaseGranted, ReferencesReleased, UploadDone
 from metaraft.state.lease import HOLDER_BYTES_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put_chunks, with_bucket
 
@@ -69,7 +69,7 @@ def test_the_lease_survives_a_restart_of_the_members() -> None:
 def commands(upload_id: bytes, epoch: int) -> list[Command]:
     """One of each command that a steward sends."""
     return [
-        Dereference(1000, epoch),
+        ReleaseChunkReferences(1000, epoch),
         MarkGarbage(1, 1000, epoch=epoch),
         DropHolder(COPIES, chunk_id("x"), disk_id(1), epoch=epoch),
         AbortUpload("b", "up", upload_id, epoch=epoch),
@@ -107,4 +107,4 @@ def test_the_epoch_is_checked_before_anything_else() -> None:
 def test_commands_of_the_present_epoch_and_without_one_are_applied(epoch: int) -> None:
     metadata, upload_id = with_work()
     kinds = [type(metadata.do(command)) for command in commands(upload_id, epoch)]
-    assert kinds == [Dereferenced, GarbageMarked, Done, Done]
+    assert kinds == [ReferencesReleased, GarbageMarked, Done, Done]

@@ -6,15 +6,15 @@ from api.runtime.http.timestamps import parse_iso_ms
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.locks import DAY_MS, UNTIL_MS_MAX, BucketLock, DefaultRetention, Retention
-from metaraft.protocol.model import Which
+from metaraft.protocol.locks import DAY_MS, RETAIN_UNTIL_MS_MAX, BucketLock, DefaultRetention, Retention
+from metaraft.protocol.model import VersionSelector
 from tests.metaraft.metadata import COPIES, START_MS, Metadata, put
 
 
 def test_a_retention_holds_across_a_restart_and_ends_at_its_millisecond() -> None:
     meta = Metadata()
     meta.do(CreateBucket("b", "", COPIES, lock=BucketLock(DefaultRetention("COMPLIANCE", days=1))))
-    delete = DeleteObject("b", "k", which=Which(meta.do(put("k")).revision), bypass=True)
+    delete = DeleteObject("b", "k", which=VersionSelector(meta.do(put("k")).revision), bypass=True)
     meta.do(SetBucketLock("b", BucketLock()))
     meta.restart()
     meta.now_ms = START_MS + DAY_MS - 1
@@ -28,7 +28,9 @@ def test_apply_refuses_a_lock_that_the_api_would_not_send() -> None:
     meta.do(CreateBucket("plain", "", COPIES))
     meta.do(CreateBucket("b", "", COPIES, lock=BucketLock()))
     assert meta.code(SetLegalHold("plain", "k", hold=True)) == "NoObjectLock"
-    assert meta.code(SetRetention("b", "k", Retention("GOVERNANCE", UNTIL_MS_MAX + 1))) == "InvalidRetentionPeriod"
+    assert (
+        meta.code(SetRetention("b", "k", Retention("GOVERNANCE", RETAIN_UNTIL_MS_MAX + 1))) == "InvalidRetentionPeriod"
+    )
     assert meta.code(SetBucketLock("b", BucketLock(DefaultRetention("GOVERNANCE", 1, 1)))) == "InvalidRetentionPeriod"
 
 
@@ -42,4 +44,4 @@ def test_apply_refuses_a_lock_that_the_api_would_not_send() -> None:
     ],
 )
 def test_the_years_of_a_default_are_calendar_years(start: str, years: int, end: str) -> None:
-    assert DefaultRetention("GOVERNANCE", years=years).starting(parse_iso_ms(start)).until_ms == parse_iso_ms(end)
+    assert DefaultRetention("GOVERNANCE", years=years).retention_from(parse_iso_ms(start)).until_ms == parse_iso_ms(end)

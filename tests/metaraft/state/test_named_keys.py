@@ -5,7 +5,7 @@ from random import Random
 from msgspec.structs import replace
 
 from metaraft.check.named_keys import compare_key_uses
-from metaraft.protocol.check import KeyFindings, Keyless
+from metaraft.protocol.check import NamedKeyFindings, ObjectWithMissingKey
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.named_keys import (
@@ -22,13 +22,13 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.locks import BucketLock, Retention
-from metaraft.protocol.model import DEFAULT_SPACE, Which
-from metaraft.protocol.named_keys import KeyUse, KeyVersion, VaultKey, WrappedKey
+from metaraft.protocol.model import DEFAULT_SPACE, VersionSelector
+from metaraft.protocol.named_keys import KeyVersion, KeyVersionUsage, VaultKey, WrappedKey
 from metaraft.protocol.queries.named_keys import FindOutdatedKeys, GetNamedKey, ListNamedKeys
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.results import Failed, ObjectDone, UploadDone
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.named_keys import key_use_key
+from metaraft.rows.named_keys import key_use_row_key
 from tests.metaraft.metadata import COPIES, START_MS, put
 from tests.metaraft.state.key_commands import ID, OTHER_ID, put_under, rewrap_all, rotate, with_key, wrapped
 
@@ -65,18 +65,18 @@ def test_the_counts_are_exact_after_any_commands() -> None:
         if not isinstance(done, Failed):
             kinds.add(type(command))
         if isinstance(done, ObjectDone):
-            versions.append((command.bucket, command.key, Which(None if done.null else done.revision)))
+            versions.append((command.bucket, command.key, VersionSelector(None if done.null else done.revision)))
         elif isinstance(done, UploadDone):
             uploads.append((key, done.upload.upload_id))
         if step % 60 == 59:
             newest += 1
             assert not isinstance(meta.do(rotate(newest)), Failed)
         if step % 150 == 149:
-            outdated = meta.ask(ListNamedKeys()).keys[0].outdated
+            outdated = meta.ask(ListNamedKeys()).keys[0].outdated_count
             assert rewrap_all(meta, newest, rows_max=7) == outdated > 0
-            assert meta.ask(ListNamedKeys()).keys[0].outdated == 0
+            assert meta.ask(ListNamedKeys()).keys[0].outdated_count == 0
         if step % 5 == 0:
-            assert compare_key_uses(meta.rows, DEFAULT_SPACE) == KeyFindings(), command
+            assert compare_key_uses(meta.rows, DEFAULT_SPACE) == NamedKeyFindings(), command
     assert len(kinds) == 9
 
 
@@ -89,9 +89,9 @@ def test_a_key_in_use_is_removed_only_if_the_command_says_so_and_then_takes_no_w
     assert meta.code(put_under("z", wrapped())) == "NoSuchNamedKey"
     meta.do(AddNamedKey("k", OTHER_ID, KeyVersion(1, b"another")))
     assert meta.code(put_under("z", wrapped())) == "NoSuchNamedKey"
-    assert meta.ask(ListNamedKeys()).keys[0].unreadable == 2
-    lost = [Keyless("b", "x", "k"), Keyless("b", "y", "k", upload_id=upload.upload_id.hex())]
-    assert compare_key_uses(meta.rows, DEFAULT_SPACE) == KeyFindings([], 2, lost)
+    assert meta.ask(ListNamedKeys()).keys[0].unreadable_count == 2
+    lost = [ObjectWithMissingKey("b", "x", "k"), ObjectWithMissingKey("b", "y", "k", upload_id=upload.upload_id.hex())]
+    assert compare_key_uses(meta.rows, DEFAULT_SPACE) == NamedKeyFindings([], 2, lost)
     meta.do(RemoveNamedKey("k"))  # the new key has no use
     meta.do(DeleteObject("b", "x"))
     meta.do(DeleteBucket("b", with_uploads=True))
@@ -174,7 +174,7 @@ def test_keys_are_listed_in_pages() -> None:
 def test_a_wrong_count_is_found() -> None:
     meta = with_key()
     meta.do(put_under("x", wrapped()))
-    meta.rows.put(key_use_key("k", ID, 1), encode_row(KeyUse(ID, 1, versions=2)))
+    meta.rows.put(key_use_row_key("k", ID, 1), encode_row(KeyVersionUsage(ID, 1, versions=2)))
     assert compare_key_uses(meta.rows, DEFAULT_SPACE).wrong == [
         "version 1 of the encryption key k has a wrong use count for 'versions': 2 recorded, 1 found"
     ]

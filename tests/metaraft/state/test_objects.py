@@ -6,12 +6,12 @@ import pytest
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject
-from metaraft.protocol.conditions import Present, unmet
-from metaraft.protocol.model import Bucket, Coded, DeleteMarker, Inline, Parts, Replicated, Usage, Version
+from metaraft.protocol.conditions import ConditionTarget, check_condition
+from metaraft.protocol.model import Bucket, DeleteMarker, ErasureCoded, Inline, Parts, Replicated, Usage, Version
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket, GetUsage, UsageFound
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import BucketDone, Failed, ObjectDone
-from metaraft.rows.schema import Kind, owner_key
+from metaraft.rows.schema import Kind, owner_usage_key
 from metaraft.state.buckets import BUCKETS_MAX
 from tests.metaraft.metadata import (
     COPIES,
@@ -46,7 +46,7 @@ def usage(metadata: Metadata, bucket: str = "b") -> Usage:
 
 
 def owner_usage(metadata: Metadata, owner: str) -> Usage | None:
-    row = metadata.rows.get(owner_key(1, owner))
+    row = metadata.rows.get(owner_usage_key(1, owner))
     return None if row is None else msgspec.msgpack.decode(row, type=Usage)
 
 
@@ -81,8 +81,8 @@ def test_bucket_names_that_do_not_fit_a_row_key_are_refused(name: str) -> None:
     assert missing(metadata, "k", name) == "NoSuchBucket"
 
 
-@pytest.mark.parametrize("scheme", [Replicated(0), Replicated(16), Replicated(-1), Replicated(300), Coded(4, 0)])
-def test_unsupported_schemes_are_refused(scheme: Replicated | Coded) -> None:
+@pytest.mark.parametrize("scheme", [Replicated(0), Replicated(16), Replicated(-1), Replicated(300), ErasureCoded(4, 0)])
+def test_unsupported_schemes_are_refused(scheme: Replicated | ErasureCoded) -> None:
     assert Metadata().code(CreateBucket("b", "owner", scheme)) == "InvalidScheme"
 
 
@@ -211,7 +211,7 @@ def test_an_inconsistent_body_is_refused() -> None:
         replace(good, chunks=()),
         replace(good, chunks=(replace(good.chunks[0], size=99),)),
         replace(good, body=Parts((replace(part, size=99),)), size=99),
-        replace(good, body=Parts((replace(part, scheme=Coded(2, 1)),))),
+        replace(good, body=Parts((replace(part, scheme=ErasureCoded(2, 1)),))),
         replace(good, body=Parts((replace(part, chunks=(replace(ref, offset=1),)),))),
         replace(good, body=Parts((replace(part, chunks=(replace(ref, offset=-1),)),))),
         replace(good, body=Parts((replace(part, chunks=(replace(ref, length=0),), size=0),)), size=0),
@@ -329,8 +329,8 @@ _AT = 10_000_500
     ],
 )
 def test_preconditions_follow_rfc_9110(condition: Condition, holds: bool, holds_for_nothing: bool) -> None:
-    assert (unmet(condition, Present(_E, _AT), "k") is None) == holds
-    assert (unmet(condition, None, "k") is None) == holds_for_nothing
+    assert (check_condition(condition, ConditionTarget(_E, _AT), "k") is None) == holds
+    assert (check_condition(condition, None, "k") is None) == holds_for_nothing
 
 
 def test_conditions_are_evaluated_at_the_commit() -> None:

@@ -6,7 +6,7 @@ import pytest
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.model import Checksum, Coded, PartHead, Replicated, Upload, Usage, Which
+from metaraft.protocol.model import Checksum, ErasureCoded, PartHead, Replicated, Upload, Usage, VersionSelector
 from metaraft.protocol.results import PartDone
 from metaraft.state.parts import PART_REFERENCES_MAX
 from tests.metaraft.metadata import COPIES, START_MS, Metadata, acks, chunk_id, error_of, put, put_chunks, with_bucket
@@ -94,7 +94,7 @@ def test_invalid_parts_are_refused() -> None:
         "BadPartNumber": [replace(good, number=number) for number in (0, -1, 10_001, 1 << 40)],
         "BadBody": [
             replace(good, part=replace(part, size=99)),
-            replace(good, part=replace(part, scheme=Coded(2, 1))),
+            replace(good, part=replace(part, scheme=ErasureCoded(2, 1))),
             replace(good, part=replace(part, chunks=(replace(ref, offset=1),))),
             replace(good, chunks=()),
             replace(good, part=replace(part, chunks=many, size=len(many))),
@@ -183,9 +183,9 @@ def test_a_copied_part_needs_the_version_that_was_read() -> None:
     assert metadata.code(replace(command, source_revision=newer, stop=6)) == "BadBody"
     marker = made(metadata, DeleteObject("b", "s")).revision
     assert metadata.code(command) == "NoSuchKey"
-    assert metadata.code(replace(command, source_which=Which(marker))) == "VersionIsDeleteMarker"
-    assert metadata.code(replace(command, source_which=Which(1))) == "NoSuchVersion"
-    assert isinstance(metadata.do(replace(command, source_which=Which(read))), PartDone)
+    assert metadata.code(replace(command, source_which=VersionSelector(marker))) == "VersionIsDeleteMarker"
+    assert metadata.code(replace(command, source_which=VersionSelector(1))) == "NoSuchVersion"
+    assert isinstance(metadata.do(replace(command, source_which=VersionSelector(read))), PartDone)
 
 
 def test_invalid_copies_of_parts_are_refused() -> None:

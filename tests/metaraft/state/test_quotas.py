@@ -10,11 +10,11 @@ from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.iam.commands import AddUser, RemoveUser
 from metaraft.protocol.iam.model import AccessKey, User
-from metaraft.protocol.model import Replicated, Usage, Which
-from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas, ListQuotas
+from metaraft.protocol.model import Replicated, Usage, VersionSelector
+from metaraft.protocol.queries.quotas import CheckQuota, GetQuotas, ListQuotas
 from metaraft.protocol.queries.uploads import ListParts, ListUploads
 from metaraft.protocol.results import Failed
-from metaraft.rows.quotas import wrong_quotas
+from metaraft.rows.quotas import find_quota_errors
 from metaraft.state import quotas
 from tests.metaraft.metadata import Metadata, batch, envelope, put, results, with_bucket
 from tests.metaraft.versions import NONCE, begin, complete_command, copy_command, part_command, put_parts, versions
@@ -99,7 +99,10 @@ def random_command(metadata, draw):
         DeleteObject("b", key),
         CreateUpload("b", key, NONCE, "text/plain"),
         SetQuota("bucket", "b", draw.choice((0, None, 400, 900)), draw.choice((0, None, 3, 6))),
-        *(DeleteObject("b", key, which=Which(None if one.null else one.revision)) for one in versions(metadata, key)),
+        *(
+            DeleteObject("b", key, which=VersionSelector(None if one.null else one.revision))
+            for one in versions(metadata, key)
+        ),
     ]
     if draw.random() < 0.1:
         commands.append(SetVersioning("b", draw.choice(("enabled", "suspended"))))
@@ -122,9 +125,9 @@ def test_no_command_goes_over_and_a_member_that_flushes_late_decides_the_same(se
         command, before = random_command(metadata, draw), really_used(metadata)
         room = None
         if hasattr(command, "body"):
-            room = metadata.ask(CheckRoom("b", command.key, command.size))
+            room = metadata.ask(CheckQuota("b", command.key, command.size))
         elif hasattr(command, "part"):
-            room = metadata.ask(CheckRoom("b", command.key, command.part.size, (command.upload_id, command.number)))
+            room = metadata.ask(CheckQuota("b", command.key, command.part.size, (command.upload_id, command.number)))
         sent = [envelope(command, metadata.next_key(), metadata.now_ms)]
         [result] = metadata.enter(sent)
         assert results(late.machine.apply(batch(late.now_ms, sent))) == [result]
@@ -139,13 +142,13 @@ def test_no_command_goes_over_and_a_member_that_flushes_late_decides_the_same(se
     late.machine.flush()
     assert list(late.rows.items()) == list(metadata.rows.items())
     assert refused
-    assert list(wrong_quotas(metadata.rows, 1)) == []
+    assert list(find_quota_errors(metadata.rows, 1)) == []
 
 
 def test_a_wrong_count_is_found():
     metadata: Metadata = with_bucket()
     metadata.do(SetQuota("bucket", "b", 10))
     counters = metadata.machine._counters
-    counters.charge(counters.bucket("b"), 1)
-    [wrong] = wrong_quotas(metadata.rows, 1)
+    counters.charge_quotas(counters.bucket("b"), 1)
+    [wrong] = find_quota_errors(metadata.rows, 1)
     assert wrong.startswith("the quota of bucket 'b' counts Usage(bytes=1, objects=0)")

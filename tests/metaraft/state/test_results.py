@@ -11,7 +11,7 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.results import BucketDone, Failed, ObjectDone
-from metaraft.rows.results import SWEEP_ROWS
+from metaraft.rows.results import EXPIRED_ROWS_PER_ENTRY
 from metaraft.rows.schema import LEVEL, Kind
 from metaraft.state.machine import RESULT_KEPT_MS, Machine, UnknownMeaning
 from tests.metaraft.metadata import (
@@ -105,7 +105,7 @@ def test_expired_results_are_deleted_faster_than_new_ones_are_added() -> None:
     metadata.now_ms += 200_000
     for swept in range(1, 6):
         metadata.do(Touch())
-        assert result_rows(metadata) == 20 - SWEEP_ROWS * swept + swept
+        assert result_rows(metadata) == 20 - EXPIRED_ROWS_PER_ENTRY * swept + swept
     assert len(metadata.machine.results) == result_rows(metadata)
 
 
@@ -138,7 +138,7 @@ def test_an_expired_result_does_not_count_while_its_row_waits_to_be_deleted() ->
     first = metadata.do(put("k"), key=key_of(777))
     metadata.now_ms += 200_000
     second = metadata.do(put("k"), key=key_of(777))
-    assert result_rows(metadata) > SWEEP_ROWS
+    assert result_rows(metadata) > EXPIRED_ROWS_PER_ENTRY
     assert second != first
     for _ in range(5):
         assert metadata.do(put("k"), key=key_of(777)) == second

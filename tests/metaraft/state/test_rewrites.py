@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from api.steward.rewrites.version import Rewriter
 from cluster.errors import Refused
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketEncryption, SetScheme, SetVersioning
@@ -17,19 +17,19 @@ from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
 from metaraft.protocol.commands.named_keys import AddNamedKey
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
-from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError
+from metaraft.protocol.commands.rewrites import EncryptExisting, RecordRewriteError
 from metaraft.protocol.commands.steward import RenewShare
 from metaraft.protocol.encryption import BucketEncryption
-from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
+from metaraft.protocol.locks import RETAIN_UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Inline, Part, Parts, Replicated
 from metaraft.protocol.named_keys import KeyVersion, VaultKey, WrappedKey
 from metaraft.protocol.queries.backups import ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject, GetParts
-from metaraft.protocol.queries.rewrites import ListQueued, ListRewrites, SurveyBucket
+from metaraft.protocol.queries.rewrites import EstimateRewrite, ListQueuedRewrites, ListRewrites
 from metaraft.protocol.rewrites import RewriteProgress
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.rewrites import progress_key
+from metaraft.rows.rewrites import rewrite_progress_key
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import COPIES, disk_id, put, with_bucket
 from tests.metaraft.state.key_commands import OTHER_ID, with_key, wrapped
@@ -74,7 +74,7 @@ def referenced(metadata):
     """The number of referenced files once the trash is empty."""
     while dereference(metadata)[1]:
         pass
-    assert compare(metadata.rows) == WrongCounters()
+    assert find_wrong_counters(metadata.rows) == WrongCounters()
     return sum(bool(row.count) for row in chunk_rows(metadata).values())
 
 
@@ -226,7 +226,7 @@ def test_a_replaced_steward_changes_nothing(metadata):
     put_large(metadata, "k", [ref("x")])
     change(metadata, SetScheme("b", CODED))
     epoch = metadata.do(RenewShare("steward", 0, 0, is_working=False)).share.epoch
-    for command in (stage(metadata, [ref("x")]), NoteRewriteError("b", "", 0, "Code", "why"), swap(metadata)):
+    for command in (stage(metadata, [ref("x")]), RecordRewriteError("b", "", 0, "Code", "why"), swap(metadata)):
         assert metadata.code(replace(command, epoch=epoch + 1)) == "StaleSteward"
         done(metadata, replace(command, epoch=epoch))
 
@@ -235,15 +235,15 @@ def test_failures_are_counted_until_their_versions_leave_the_queue(metadata):
     revision = put_large(metadata, "k", [ref("x")]).revision
     put_large(metadata, "other", [ref("y")])
     change(metadata, SetScheme("b", CODED))
-    failure = NoteRewriteError("b", "k", revision, "NoGoodCopy", "a chunk is lost")
-    done(metadata, failure, failure, NoteRewriteError("b", "", 0, "DisksDown", "a disk is down"))
+    failure = RecordRewriteError("b", "k", revision, "NoGoodCopy", "a chunk is lost")
+    done(metadata, failure, failure, RecordRewriteError("b", "", 0, "DisksDown", "a disk is down"))
     expected = RewriteProgress(2, 2 * MIB, 0, 1, 0, 0, "k: a chunk is lost", "a disk is down")
     assert metadata.ask(GetBucket("b")).rewriting == expected
     done(metadata, stage(metadata, [ref("x")]), swap(metadata))
     found = metadata.ask(GetBucket("b"))
     assert found.rewriting == RewriteProgress(1, MIB, done=1, done_bytes=MIB)
-    metadata.rows.put(progress_key(found.bucket), encode_row(replace(found.rewriting, left=3)))
-    assert compare(metadata.rows).rewrites == [
+    metadata.rows.put(rewrite_progress_key(found.bucket), encode_row(replace(found.rewriting, left=3)))
+    assert find_wrong_counters(metadata.rows).rewrites == [
         "the rewrite progress counter `left` of the bucket with id 1 is off by +2"
     ]
 
@@ -266,12 +266,12 @@ def test_a_survey_sums_what_a_change_would_do_page_by_page(metadata):
     put_large(metadata, "large", [ref("x"), ref("y")])
     put_large(metadata, "small", [ref("z", 1000)])
     made(metadata, put("inline", b"text"))
-    whole = metadata.ask(SurveyBucket("b", CODED))
+    whole = metadata.ask(EstimateRewrite("b", CODED))
     assert (whole.rewritten, whole.rewritten_bytes, whole.cursor) == (1, 2 * MIB, None)
     assert (whole.stored_bytes, whole.planned_bytes, whole.written_bytes) == (6 * MIB + 3000, 3 * MIB + 3000, 3 * MIB)
-    assert metadata.ask(SurveyBucket("b", COPIES, encrypt=True)).rewritten == 3
-    first = metadata.ask(SurveyBucket("b", CODED), rows_max=2)
-    assert (first.content_bytes, metadata.ask(SurveyBucket("b", CODED, cursor=first.cursor)).content_bytes) == (
+    assert metadata.ask(EstimateRewrite("b", COPIES, encrypt=True)).rewritten == 3
+    first = metadata.ask(EstimateRewrite("b", CODED), rows_max=2)
+    assert (first.content_bytes, metadata.ask(EstimateRewrite("b", CODED, cursor=first.cursor)).content_bytes) == (
         2 * MIB + 4,
         1000,
     )
@@ -289,7 +289,7 @@ def test_a_swap_outdates_a_backup_that_has_only_the_metadata_of_the_version(meta
     assert bool(metadata.ask(ListBackups()).records[0].good.outdated_ms) == (is_saved and not full)
 
 
-@pytest.mark.parametrize("lock", [Lock(Retention("COMPLIANCE", UNTIL_MS_MAX)), Lock(hold=True)])
+@pytest.mark.parametrize("lock", [Lock(Retention("COMPLIANCE", RETAIN_UNTIL_MS_MAX)), Lock(hold=True)])
 async def test_a_locked_version_is_not_put_under_a_key_in_vault(lock):
     metadata = with_key(BucketLock())
     metadata.do(AddNamedKey("far", OTHER_ID, KeyVersion(1), VaultKey("https://vault", "transit", "far", "", b"x")))
@@ -303,7 +303,7 @@ async def test_a_locked_version_is_not_put_under_a_key_in_vault(lock):
 
     without_content = Rewriter(SimpleNamespace(read=read), None, None, 0)
     with pytest.raises(Refused, match="stays plain while it is locked"):
-        await without_content.rewrite("b", metadata.ask(ListQueued("b", epoch=0)).versions[-1])
+        await without_content.rewrite("b", metadata.ask(ListQueuedRewrites("b", epoch=0)).versions[-1])
     far, near = (replace(ENCRYPTION, key=key) for key in (wrapped(1, "far", OTHER_ID), wrapped()))
     body = Inline(b"atad", b"seal")
     assert metadata.code(swap(metadata, far, body)) == "ObjectLocked"

@@ -15,6 +15,6 @@ def test_no_session_returns_when_there_are_too_many_and_expired_ones_are_deleted
         meta.do(SignOut(ANN, *session))
     found = meta.ask(GetSignOuts(ANN))
     assert len(found.ended) == SIGN_OUTS_MAX
-    assert all(found.has(*session) for session in sessions)
-    assert not found.has(b"x" * 16, LATER_S + 2)
+    assert all(found.is_signed_out(*session) for session in sessions)
+    assert not found.is_signed_out(b"x" * 16, LATER_S + 2)
     assert meta.ask(GetSignOuts(BOB)) == SignOuts()

@@ -7,11 +7,11 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
 from metaraft.protocol.commands.chunks import (
     AddHolders,
-    Convert,
-    Dereference,
+    ConvertChunks,
     DropHolder,
-    DropSurplus,
+    DropSurplusReplicas,
     MarkGarbage,
+    ReleaseChunkReferences,
     StoredChunk,
     StoredFragment,
     SurplusReplica,
@@ -19,15 +19,15 @@ from metaraft.protocol.commands.chunks import (
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.queries.chunks import FindChunks, GetSpace
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.queries.stripes import GetStripes, ListCodings
+from metaraft.protocol.queries.stripes import GetStripes, ListErasureSchemes
 from metaraft.protocol.results import ObjectDone
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import Metadata, acks, chunk_id, disk_id, put_chunks, with_bucket
 
-CODED = Coded(4, 2)
+CODED = ErasureCoded(4, 2)
 HOME = "1 2 3 4 5 6"
 
 
@@ -62,7 +62,7 @@ def revision(metadata):
 
 def release(metadata, key):
     metadata.do(DeleteObject("b", key))
-    metadata.do(Dereference(1000))
+    metadata.do(ReleaseChunkReferences(1000))
 
 
 def chunk_rows(metadata):
@@ -163,7 +163,7 @@ def test_a_wrong_fragment_of_a_deleted_stripe_does_not_touch_the_stripe_that_is_
     metadata.do(MarkGarbage(0, 1))  # raises the revision
     horizon = metadata.do(MarkGarbage(revision(metadata), 5)).horizon
     metadata.do(put_stripes("k", ["x"], seen=horizon))
-    metadata.do(DropSurplus(CODED, (SurplusReplica(wrong.fragment_id, disk_id(5), (disk_id(6),)),)))
+    metadata.do(DropSurplusReplicas(CODED, (SurplusReplica(wrong.fragment_id, disk_id(5), (disk_id(6),)),)))
     assert [one.chunk_id for one in metadata.do(MarkGarbage(horizon, 1000)).chunks] == [wrong.fragment_id]
     assert shown(metadata) == (1, HOME)
 
@@ -177,18 +177,18 @@ def test_a_stripe_is_found_whose_content_is_the_fragment_of_another():
 
 def test_a_coding_is_listed_while_its_stripes_may_be_referenced():
     metadata = cluster()
-    assert metadata.ask(ListCodings()).codings == ()
+    assert metadata.ask(ListErasureSchemes()).codings == ()
     metadata.do(put_stripes("k", ["x"]))
     metadata.do(put_stripes("other", ["y"]))
     metadata.do(SetScheme("b", Replicated(3)))
     for key in ("k", "other"):
-        assert metadata.ask(ListCodings()).codings == (CODED,)
+        assert metadata.ask(ListErasureSchemes()).codings == (CODED,)
         release(metadata, key)
-    assert metadata.ask(ListCodings()).codings == ()
+    assert metadata.ask(ListErasureSchemes()).codings == ()
 
 
 @pytest.mark.parametrize("level", [3, 4])
-def test_from_level_4_a_class_leaves_the_disks_that_objects_with_a_former_coding_need(level):
+def test_from_level_4_a_class_leaves_the_disks_that_objects_with_a_previous_coding_need(level):
     metadata = cluster(level)
     metadata.do(put_stripes("k", ["x"]))
     metadata.do(SetScheme("b", Replicated(3)))
@@ -206,7 +206,9 @@ def test_a_doubled_fragment_is_surplus_only_if_the_stripe_stays_durable():
     metadata.do(put_stripes("k", ["x"], "1 2 3 4 13 24"))
 
     def drop(index, disk, kept):
-        metadata.do(DropSurplus(CODED, (SurplusReplica(chunk_id(("x", index)), disk_id(disk), (disk_id(kept),)),)))
+        metadata.do(
+            DropSurplusReplicas(CODED, (SurplusReplica(chunk_id(("x", index)), disk_id(disk), (disk_id(kept),)),))
+        )
         return shown(metadata)[1]
 
     assert drop(4, 1, 3) == "1 2 3 4 13 24"
@@ -219,7 +221,7 @@ def test_a_copy_shares_only_stripes_that_survive_a_zone():
     metadata.do(CreateBucket("plain", "owner", Replicated(3)))
     metadata.do(put_stripes("k", ["x"]))
     assert isinstance(metadata.do(CopyObject("b", "k", "plain", "safe")), ObjectDone)
-    metadata.do(Convert(1000))
+    metadata.do(ConvertChunks(1000))
     assert shown(metadata) == (2, HOME)  # fragments are not passed on as replicas
     metadata.do(ChangeDisk(disk_id(3), zone="a"))
     assert metadata.code(CopyObject("b", "k", "plain", "unsafe")) == "NotDurable"

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.limits import CHUNK_BYTES
-from metaraft.check.feeds import wrong_feed_rows
+from metaraft.check.feeds import find_feed_errors
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
-from metaraft.protocol.commands.chunks import Dereference, StoredChunk
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences, StoredChunk
 from metaraft.protocol.commands.feeds import SwitchFeed
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
@@ -14,10 +14,10 @@ from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.transactions import OPERATIONS_MAX, CheckObject, RenameObject, Transact
 from metaraft.protocol.iam.model import Grant
 from metaraft.protocol.locks import BucketLock, Lock
-from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Part, Parts, Which
-from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
+from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Part, Parts, VersionSelector
+from metaraft.protocol.queries.feeds import OLDEST_CURSOR, ReadChanges
 from metaraft.protocol.queries.objects import GetObject, ListObjects
-from metaraft.protocol.results import Transacted
+from metaraft.protocol.results import TransactionDone
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import COPIES, Metadata, chunk_id, envelope, etag, put, put_chunks, with_bucket
 from tests.metaraft.state.staged_uploads import DISKS, staged
@@ -81,7 +81,7 @@ def test_a_refused_transaction_leaves_no_trace_among_unflushed_commands(versioni
         operations = every_kind(meta)
         commands = (put("before"), middle(operations), put("after"), Transact(operations))
         results = meta.enter([envelope(one, meta.next_key(), meta.now_ms + 1) for one in commands])
-        assert isinstance(results[3], Transacted)
+        assert isinstance(results[3], TransactionDone)
         return results[1], meta.facts()
 
     failed, rows = rows_after(lambda operations: Transact((*operations[:place], FALSE, *operations[place:])))
@@ -100,14 +100,14 @@ def test_a_repeated_transaction_is_applied_once_and_an_empty_one_finds_its_resul
 
 def test_an_upload_is_completed_by_one_transaction_only(meta):
     command = Transact((put("count"), staged(meta, "staged")))
-    assert isinstance(meta.do(command), Transacted)
+    assert isinstance(meta.do(command), TransactionDone)
     assert meta.code(command) == "NoSuchUpload"
 
 
 def test_operations_share_a_quota(meta):
     meta.do(SetQuota("bucket", "b", objects_max=3))
     assert meta.code(Transact((put("third"), put("fourth")))) == "QuotaExceeded"
-    assert isinstance(meta.do(Transact((DeleteObject("b", "small"), put("third"), put("fourth")))), Transacted)
+    assert isinstance(meta.do(Transact((DeleteObject("b", "small"), put("third"), put("fourth")))), TransactionDone)
 
 
 def test_a_condition_guards_tags(meta):
@@ -121,14 +121,14 @@ def test_the_feed_marks_the_changes_of_a_transaction(meta):
     first = meta.machine.revision() + 1
     meta.do(Transact((put("one", bucket="c", bucket_id=2), put("two"), RenameObject("b", "small", "three"))))
     meta.do(put("later"))
-    changes = meta.ask(ReadChanges(1, OLDEST)).changes[2:]
+    changes = meta.ask(ReadChanges(1, OLDEST_CURSOR)).changes[2:]
     assert [(one.kind, one.key, one.transaction, one.more) for one in changes] == [
         ("put", "two", first, True),
         ("copy", "three", first, True),
         ("delete", "small", first, False),
         ("put", "later", 0, False),
     ]
-    assert [*wrong_feed_rows(meta.rows, DEFAULT_SPACE)] == []
+    assert [*find_feed_errors(meta.rows, DEFAULT_SPACE)] == []
 
 
 def test_a_transaction_has_limits():
@@ -139,7 +139,7 @@ def test_a_transaction_has_limits():
     meta.do(replace(put("0"), size=part.size, body=Parts((part,)), chunks=stored))
     renames = tuple(RenameObject("b", str(number), str(number + 1)) for number in range(16))
     assert meta.code(Transact(renames)) == "TransactionTooLarge"
-    assert isinstance(meta.do(Transact(renames[:15])), Transacted)
+    assert isinstance(meta.do(Transact(renames[:15])), TransactionDone)
 
 
 def test_a_transaction_needs_level_3():
@@ -155,7 +155,7 @@ def test_a_rename_keeps_all_but_the_revision_and_the_time(meta):
     after = meta.ask(GetObject("b", "large")).version
     assert after == replace(before, revision=done.revision, created_ms=before.created_ms + 1000)
     assert keys(meta) == ["large", "small"]
-    meta.do(Dereference(1000))
+    meta.do(ReleaseChunkReferences(1000))
     assert sum(key[0] == Kind.ZERO for key, _ in meta.facts()) == 2, "only the replaced object's chunks are released"
 
 
@@ -169,7 +169,7 @@ def test_a_rename_needs_room_only_if_the_source_stays():
 def test_a_rename_leaves_a_locked_version_under_its_key():
     meta = filled("enabled")
     meta.do(SetBucketLock("b", BucketLock()))
-    held = Which(meta.do(replace(put("held"), lock=Lock(hold=True))).revision)
+    held = VersionSelector(meta.do(replace(put("held"), lock=Lock(hold=True))).revision)
     assert meta.code(Transact((put("new"), DeleteObject("b", "held", which=held)))) == "ObjectLocked"
     meta.do(RenameObject("b", "held", "moved"))
     assert keys(meta) == ["large", "moved", "small"]

@@ -9,10 +9,18 @@ from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
-from metaraft.protocol.model import Assembled, Checksum, ChecksumAlgorithm, Upload, Usage, Versioning, Which
+from metaraft.protocol.model import (
+    AssembledBody,
+    Checksum,
+    ChecksumAlgorithm,
+    Upload,
+    Usage,
+    Versioning,
+    VersionSelector,
+)
 from metaraft.protocol.results import ObjectDone, UploadDone
-from metaraft.rows.schema import Assembly, Kind, PartRows
-from metaraft.state.buckets import UPLOADS_ENDED_MAX
+from metaraft.rows.schema import Kind, PartRows, UploadAssembly
+from metaraft.state.buckets import UPLOADS_ABORTED_MAX
 from tests.metaraft.metadata import COPIES, START_MS, Metadata, acks, error_of, etag, put, put_chunks, with_bucket
 from tests.metaraft.versions import (
     NONCE,
@@ -97,12 +105,12 @@ def test_a_completed_object_has_the_metadata_of_the_upload_and_the_listed_parts(
     done = made(metadata, complete_command(upload, [1, 10_000], 3, checksums=checksums))
     assert done == ObjectDone(done.revision, START_MS + 3, "whole", False, size=300, checksums=checksums)
     (version,) = versions(metadata)
-    assert version.body == Assembled(upload.upload_id, ((1, 200), (10_000, 100)))
+    assert version.body == AssembledBody(upload.upload_id, ((1, 200), (10_000, 100)))
     assert (version.revision, version.size, version.etag, version.owner) == (done.revision, 300, "whole", "me")
     assert (version.content_type, version.headers) == ("text/plain", {"cache-control": "no"})
     assert (version.user_metadata, version.tags, version.checksums) == ({"a": "b"}, {"c": "d"}, checksums)
     assert upload_row(metadata, upload) is None
-    assert assembly_row(metadata, upload) == Assembly(1, done.revision, False, "off")
+    assert assembly_row(metadata, upload) == UploadAssembly(1, done.revision, False, "off")
     assert usage(metadata) == Usage(300, 1)
     (trash,) = trash_rows(metadata)
     assert trash.rows == (PartRows(upload.upload_id, (2,)),)
@@ -290,7 +298,7 @@ def test_a_bucket_with_versions_is_not_deleted_with_its_uploads(marker: bool) ->
 
 def test_one_command_deletes_a_limited_number_of_uploads_or_none() -> None:
     metadata = with_bucket()
-    uploads = [begin(metadata, f"{number:04}") for number in range(UPLOADS_ENDED_MAX + 1)]
+    uploads = [begin(metadata, f"{number:04}") for number in range(UPLOADS_ABORTED_MAX + 1)]
     assert metadata.code(DeleteBucket("b", with_uploads=True)) == "TooManyUploads"
     metadata.do(AbortUpload("b", uploads[7].key, uploads[7].upload_id))
     assert isinstance(metadata.do(DeleteBucket("b", with_uploads=True)), Done)
@@ -347,7 +355,7 @@ def test_with_versioning_a_copy_onto_itself_shares_parts() -> None:
     upload, first = assembled(metadata, "k", {1: ["x"]})
     made(metadata, CopyObject("b", "k", "b", "k"))
     assert shares(metadata, upload) == 2
-    made(metadata, DeleteObject("b", "k", which=Which(first.revision)))
+    made(metadata, DeleteObject("b", "k", which=VersionSelector(first.revision)))
     assert (shares(metadata, upload), trash_rows(metadata)) == (1, [])
 
 
@@ -399,5 +407,5 @@ def test_a_completed_upload_cannot_be_aborted() -> None:
 def test_only_completing_an_upload_makes_an_assembled_body() -> None:
     metadata = with_bucket(disks=3)
     upload, _ = assembled(metadata, "k", {1: ["x"]})
-    command: PutObject = replace(put("t"), body=Assembled(upload.upload_id, ((1, 100),)), size=100)
+    command: PutObject = replace(put("t"), body=AssembledBody(upload.upload_id, ((1, 100),)), size=100)
     assert metadata.code(command) == "BadBody"

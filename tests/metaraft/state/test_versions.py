@@ -6,9 +6,9 @@ import msgspec
 import pytest
 
 from metaraft.protocol.command_and_query import Command
-from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
-from metaraft.protocol.conditions import Present, unmet
+from metaraft.protocol.conditions import ConditionTarget, check_condition
 from metaraft.protocol.model import (
     Checksum,
     ChecksumAlgorithm,
@@ -17,15 +17,15 @@ from metaraft.protocol.model import (
     Usage,
     Version,
     Versioning,
-    Which,
+    VersionSelector,
 )
 from metaraft.protocol.results import Failed, ObjectDone
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import Kind, owner_key
+from metaraft.rows.schema import Kind, owner_usage_key
 from tests.metaraft.metadata import START_MS, Metadata, acks, etag, put, put_chunks, with_bucket
 from tests.metaraft.versions import kinds, made, null_row, set_versioning, trash_rows, value, versions
 
-NULL = Which()
+NULL = VersionSelector()
 
 
 def with_versions(versioning: Versioning) -> Metadata:
@@ -103,7 +103,7 @@ def test_the_null_version_is_found_after_deleting_any_version(story: str) -> Non
         metadata = with_bucket()
         played(metadata, story)
         left = history(metadata)
-        result = made(metadata, DeleteObject("b", "k", which=NULL if gone.null else Which(gone.revision)))
+        result = made(metadata, DeleteObject("b", "k", which=NULL if gone.null else VersionSelector(gone.revision)))
         assert (result.existed, result.null, result.etag) == (True, gone.null, "")
         assert result.delete_marker == isinstance(gone.body, DeleteMarker)
         del left[place]
@@ -121,7 +121,7 @@ def test_a_key_can_be_emptied_version_by_version_in_any_order(story: str) -> Non
         played(metadata, story)
         there = versions(metadata)
         for version in reversed(there) if backwards else there:
-            made(metadata, DeleteObject("b", "k", which=NULL if version.null else Which(version.revision)))
+            made(metadata, DeleteObject("b", "k", which=NULL if version.null else VersionSelector(version.revision)))
             check_null(metadata)
         assert not {Kind.VERSION, Kind.NULL, Kind.BUCKET_USAGE, Kind.OWNER_USAGE} & set(kinds(metadata))
 
@@ -177,7 +177,14 @@ def test_deleting_a_missing_version_succeeds_without_a_mutation() -> None:
     metadata.do(put("k"))
     newest = metadata.machine.revision()
     before = metadata.facts()
-    for which in (NULL, Which(1), Which(0), Which(-1), Which((1 << 64) - 1), Which(newest + 1)):
+    for which in (
+        NULL,
+        VersionSelector(1),
+        VersionSelector(0),
+        VersionSelector(-1),
+        VersionSelector((1 << 64) - 1),
+        VersionSelector(newest + 1),
+    ):
         for key in ("k", "none", "", "k" * 2000, "a\0b"):
             done = made(metadata, DeleteObject("b", key, which=which))
             assert (done.revision, done.existed, done.delete_marker) == (newest, False, False)
@@ -198,8 +205,8 @@ def test_a_null_version_is_found_only_as_null() -> None:
     revision = made(metadata, put("k")).revision
     for versioning in ("off", "enabled", "suspended"):
         set_versioning(metadata, versioning)
-        assert not made(metadata, DeleteObject("b", "k", which=Which(revision))).existed
-        assert metadata.code(SetTags("b", "k", {}, Which(revision))) == "NoSuchVersion"
+        assert not made(metadata, DeleteObject("b", "k", which=VersionSelector(revision))).existed
+        assert metadata.code(SetTags("b", "k", {}, VersionSelector(revision))) == "NoSuchVersion"
     assert made(metadata, DeleteObject("b", "k", which=NULL)).existed
 
 
@@ -221,7 +228,7 @@ def test_keys_that_share_a_prefix_have_separate_versions() -> None:
 
 
 def usage(metadata: Metadata, owner: str) -> Usage:
-    return value(metadata, owner_key(1, owner), Usage) or Usage()
+    return value(metadata, owner_usage_key(1, owner), Usage) or Usage()
 
 
 def test_usage_counts_each_version_for_its_owner_and_no_delete_markers() -> None:
@@ -232,7 +239,7 @@ def test_usage_counts_each_version_for_its_owner_and_no_delete_markers() -> None
     assert (usage(metadata, "a"), usage(metadata, "b"), usage(metadata, "c")) == (Usage(3, 1), Usage(5, 1), Usage())
     marker, second, first = versions(metadata)
     for version in (marker, first):
-        metadata.do(DeleteObject("b", "k", which=Which(version.revision)))
+        metadata.do(DeleteObject("b", "k", which=VersionSelector(version.revision)))
     assert (usage(metadata, "a"), usage(metadata, "b"), usage(metadata, "c")) == (Usage(), Usage(5, 1), Usage())
     assert versions(metadata) == [second]
 
@@ -244,7 +251,7 @@ def test_only_deleted_versions_release_their_chunks() -> None:
     metadata.do(DeleteObject("b", "k"))
     assert trash_rows(metadata) == []
     gone = versions(metadata)[2]
-    metadata.do(DeleteObject("b", "k", which=Which(gone.revision)))
+    metadata.do(DeleteObject("b", "k", which=VersionSelector(gone.revision)))
     assert [(trash.key, trash.revision) for trash in trash_rows(metadata)] == [("k", gone.revision)]
     set_versioning(metadata, "suspended")
     metadata.do(put_chunks("k", ["z"], acks(1, 2)))
@@ -291,7 +298,7 @@ def test_the_cost_of_an_operation_does_not_depend_on_the_number_of_versions(vers
             metadata.rows.put(*row)
         metadata.restart()
         played(metadata, "a+" + "b" * count)
-        some = Which(versions(metadata)[count // 2].revision)
+        some = VersionSelector(versions(metadata)[count // 2].revision)
         set_versioning(metadata, versioning)
         commands: list[Command] = [
             put("k", b"new"),
@@ -321,9 +328,9 @@ def test_the_condition_of_a_delete_applies_to_the_named_version() -> None:
     old, new = made(metadata, put("k", b"old")), made(metadata, put("k", b"new"))
     only_old = Condition(if_match=(etag(b"old"),))
     assert metadata.code(DeleteObject("b", "k", only_old)) == "PreconditionFailed"
-    assert metadata.code(DeleteObject("b", "k", only_old, Which(new.revision))) == "PreconditionFailed"
-    assert metadata.code(DeleteObject("b", "k", only_old, Which(1))) == "PreconditionFailed"
-    assert made(metadata, DeleteObject("b", "k", only_old, Which(old.revision))).existed
+    assert metadata.code(DeleteObject("b", "k", only_old, VersionSelector(new.revision))) == "PreconditionFailed"
+    assert metadata.code(DeleteObject("b", "k", only_old, VersionSelector(1))) == "PreconditionFailed"
+    assert made(metadata, DeleteObject("b", "k", only_old, VersionSelector(old.revision))).existed
     assert history(metadata) == ["new"]
 
 
@@ -334,7 +341,7 @@ def test_conditions_treat_a_delete_marker_as_no_object() -> None:
     any_object = Condition(if_match=("*",))
     assert metadata.code(put("k", condition=any_object)) == "PreconditionFailed"
     assert metadata.code(DeleteObject("b", "k", any_object)) == "PreconditionFailed"
-    assert metadata.code(DeleteObject("b", "k", any_object, Which(marker.revision))) == "PreconditionFailed"
+    assert metadata.code(DeleteObject("b", "k", any_object, VersionSelector(marker.revision))) == "PreconditionFailed"
     assert made(metadata, put("k", condition=Condition(if_none_match=("*",)))).etag
 
 
@@ -359,8 +366,8 @@ _AT = 10_000_500
     ],
 )
 def test_a_delete_may_require_a_time_in_seconds_and_a_size(condition: Condition, holds: bool) -> None:
-    assert (unmet(condition, Present("e", _AT, 7), "k") is None) == holds
-    assert unmet(condition, None, "k") is not None
+    assert (check_condition(condition, ConditionTarget("e", _AT, 7), "k") is None) == holds
+    assert check_condition(condition, None, "k") is not None
 
 
 def test_time_and_size_conditions_apply_to_the_named_version() -> None:
@@ -370,7 +377,7 @@ def test_time_and_size_conditions_apply_to_the_named_version() -> None:
     metadata.do(put("k", b"12345"))
     asked = Condition(if_made_ms=START_MS, if_size=3)
     assert metadata.code(DeleteObject("b", "k", asked)) == "PreconditionFailed"
-    assert made(metadata, DeleteObject("b", "k", asked, Which(old.revision))).existed
+    assert made(metadata, DeleteObject("b", "k", asked, VersionSelector(old.revision))).existed
 
 
 # ---- copies
@@ -382,7 +389,7 @@ def test_a_named_version_can_be_copied_though_it_is_not_current() -> None:
     metadata.do(put("k", b"new"))
     metadata.do(DeleteObject("b", "k"))
     assert metadata.code(CopyObject("b", "k", "b", "t")) == "NoSuchKey"
-    done = made(metadata, CopyObject("b", "k", "b", "k", source_which=Which(old.revision)))
+    done = made(metadata, CopyObject("b", "k", "b", "k", source_which=VersionSelector(old.revision)))
     assert (done.existed, done.null, done.size, done.etag) == (False, False, 3, etag(b"old"))
     assert history(metadata) == ["old", "x", "new", "old"]
 
@@ -391,7 +398,11 @@ def test_a_copy_of_a_delete_marker_or_missing_version_is_refused() -> None:
     metadata = with_versions("enabled")
     metadata.do(put("k"))
     marker = made(metadata, DeleteObject("b", "k"))
-    sources = {"VersionIsDeleteMarker": Which(marker.revision), "NoSuchVersion": Which(1), "NoSuchKey": None}
+    sources = {
+        "VersionIsDeleteMarker": VersionSelector(marker.revision),
+        "NoSuchVersion": VersionSelector(1),
+        "NoSuchKey": None,
+    }
     for code, which in sources.items():
         assert metadata.code(CopyObject("b", "k", "b", "t", source_which=which)) == code
     assert metadata.code(CopyObject("b", "", "b", "t", source_which=NULL)) == "NoSuchVersion"
@@ -429,7 +440,7 @@ def test_a_copy_that_replaces_its_source_keeps_the_chunks() -> None:
     metadata.do(put_chunks("k", ["x", "y"], acks(1, 2)))
     before = versions(metadata)[0]
     made(metadata, CopyObject("b", "k", "b", "k", replace=("text/html", {}, {})))
-    metadata.do(Dereference(1000))
+    metadata.do(ReleaseChunkReferences(1000))
     after = versions(metadata)
     assert [(one.body, one.content_type) for one in after] == [(before.body, "text/html")]
     assert Kind.ZERO not in kinds(metadata)
@@ -450,7 +461,7 @@ def test_replacing_tags_changes_nothing_else_of_a_version() -> None:
         new.revision, START_MS, new.etag, True, False, size=3, versioning="enabled", stored_id=new.stored_id
     )
     assert metadata.machine.revision() == newest + 1
-    made(metadata, SetTags("b", "k", {"c": "d"}, Which(old.revision)))
+    made(metadata, SetTags("b", "k", {"c": "d"}, VersionSelector(old.revision)))
     replace = msgspec.structs.replace
     assert versions(metadata) == [replace(new, tags={"a": "b"}), replace(old, tags={"c": "d"})]
     made(metadata, SetTags("b", "k", {}))
@@ -465,5 +476,5 @@ def test_a_delete_marker_cannot_have_tags() -> None:
     metadata.do(put("k"))
     marker = made(metadata, DeleteObject("b", "k"))
     assert metadata.code(SetTags("b", "k", {})) == "NoSuchKey"
-    assert metadata.code(SetTags("b", "k", {}, Which(marker.revision))) == "VersionIsDeleteMarker"
+    assert metadata.code(SetTags("b", "k", {}, VersionSelector(marker.revision))) == "VersionIsDeleteMarker"
     assert metadata.code(SetTags("b", "k", {}, NULL)) == "NoSuchVersion"

@@ -3,7 +3,7 @@
 import pytest
 
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
+from metaraft.protocol.commands.chunks import DropSurplusReplicas, SurplusReplica
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.commands.uploads import CreateUpload, PutPart
@@ -64,7 +64,9 @@ def test_the_last_replica_outside_a_zone_is_not_surplus(level, checked):
     metadata.do(put_chunks("k", ["x"], acks(1, 2, 3, 4, 5)))
 
     def drop(disk, *kept):
-        metadata.do(DropSurplus(COPIES, (SurplusReplica(chunk_id("x"), disk_id(disk), tuple(map(disk_id, kept))),)))
+        metadata.do(
+            DropSurplusReplicas(COPIES, (SurplusReplica(chunk_id("x"), disk_id(disk), tuple(map(disk_id, kept))),))
+        )
         return holders(metadata, "x")
 
     assert drop(5, 1, 2, 4) == {1, 2, 3, 4}
@@ -73,7 +75,7 @@ def test_the_last_replica_outside_a_zone_is_not_surplus(level, checked):
 
 @pytest.mark.parametrize(("level", "refusal"), [(3, None), (4, "NotDurable")])
 def test_a_copy_checks_its_last_reference_too(level, refusal, monkeypatch):
-    monkeypatch.setattr(references, "SHARED_CHECKED_MAX", 1)
+    monkeypatch.setattr(references, "SHARED_REFERENCES_CHECKED_MAX", 1)
     metadata = cluster(level)
     metadata.do(put_chunks("k", ["x", "y"], acks(1, 4)))
     metadata.do(put_chunks("other", ["x"], acks(1, 5)))

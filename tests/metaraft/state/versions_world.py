@@ -9,15 +9,32 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
-from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.chunks import DropHolder, MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
-from metaraft.protocol.model import Assembled, DeleteMarker, Disk, Replicated, Upload, Usage, Versioning, Which
+from metaraft.protocol.model import (
+    AssembledBody,
+    DeleteMarker,
+    Disk,
+    Replicated,
+    Upload,
+    Usage,
+    Versioning,
+    VersionSelector,
+)
 from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects, ListVersions, PartsFound
 from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListStaleUploads, ListUploads, StaleUploadsFound
-from metaraft.protocol.results import Dereferenced, Failed, GarbageMarked, ObjectDone, PartDone, Result, UploadDone
-from metaraft.rows.schema import Assembly, Kind, scheme_bytes
+from metaraft.protocol.results import (
+    Failed,
+    GarbageMarked,
+    ObjectDone,
+    PartDone,
+    ReferencesReleased,
+    Result,
+    UploadDone,
+)
+from metaraft.rows.schema import Kind, UploadAssembly, scheme_bytes
 from tests.metaraft.metadata import (
     COPIES,
     Metadata,
@@ -104,7 +121,7 @@ class World(RuleBasedStateMachine):
         there = self.current(place) is not None
         return there if condition.if_match else not (condition.if_none_match and there)
 
-    def draw_source(self, data: st.DataObject) -> tuple[Place, ModelVersion | None, Which | None]:
+    def draw_source(self, data: st.DataObject) -> tuple[Place, ModelVersion | None, VersionSelector | None]:
         """A key, a version and its name; None if that is missing or a delete marker."""
         there = [(place, made) for place, history in self.history.items() for made in history]
         if not there and not data.draw(rarely):
@@ -115,8 +132,8 @@ class World(RuleBasedStateMachine):
             return place, self.current(place), None
         place, made = data.draw(st.sampled_from(there))
         if data.draw(rarely):
-            return place, None, Which(1)
-        return place, None if made.marker else made, Which(None if made.null else made.revision)
+            return place, None, VersionSelector(1)
+        return place, None if made.marker else made, VersionSelector(None if made.null else made.revision)
 
     def draw_upload(self, data: st.DataObject) -> tuple[str, Upload]:
         """A bucket and an upload in it, in most cases one in progress."""
@@ -204,7 +221,7 @@ class World(RuleBasedStateMachine):
     def delete_version(self, place: Place, which: int) -> None:
         history = self.history[place]
         found = history[which] if which < len(history) else None
-        name = Which(1) if found is None else Which(None if found.null else found.revision)
+        name = VersionSelector(1) if found is None else VersionSelector(None if found.null else found.revision)
         result = self.do(DeleteObject(*place, which=name))
         assert isinstance(result, ObjectDone)
         if found is None:
@@ -357,8 +374,8 @@ class World(RuleBasedStateMachine):
     @rule(limit=st.sampled_from([1, 2, 3, 5, 1000]))
     def dereference(self, limit: int) -> None:
         total, parts = self.trash.total(), self.rows_of(Kind.PART)
-        result = self.do(Dereference(limit))
-        assert isinstance(result, Dereferenced)
+        result = self.do(ReleaseChunkReferences(limit))
+        assert isinstance(result, ReferencesReleased)
         self.trash = trashed(self.metadata)
         assert total - self.trash.total() == result.references <= limit
         assert result.more == bool(trash_rows(self.metadata))
@@ -401,7 +418,7 @@ class World(RuleBasedStateMachine):
                 assert isinstance(version.body, DeleteMarker) == made.marker
                 if made.upload_id is not None:
                     sizes = {number: run.size for number, run in self.shared[made.upload_id].parts.items()}
-                    assert version.body == Assembled(made.upload_id, tuple(sizes.items()))
+                    assert version.body == AssembledBody(made.upload_id, tuple(sizes.items()))
 
     @invariant()
     def the_null_version_is_the_newest_or_has_a_row(self) -> None:
@@ -455,7 +472,7 @@ class World(RuleBasedStateMachine):
     @invariant()
     def shared_parts_are_counted_exactly(self) -> None:
         rows = [(key[5:], row) for key, row in self.metadata.rows.items() if key[0] == Kind.ASSEMBLY]
-        found = {upload_id: decode(row, type=Assembly).count for upload_id, row in rows}
+        found = {upload_id: decode(row, type=UploadAssembly).count for upload_id, row in rows}
         held = Counter(made.upload_id for history in self.history.values() for made in history if made.upload_id)
         assert found == held == {upload_id: one.count for upload_id, one in self.shared.items()}
 
@@ -494,9 +511,11 @@ class World(RuleBasedStateMachine):
     def every_version_is_found_by_its_name(self) -> None:
         for place, history in self.history.items():
             if not any(made.null for made in history):
-                assert isinstance(self.metadata.ask(GetObject(*place, which=Which())), Failed)
+                assert isinstance(self.metadata.ask(GetObject(*place, which=VersionSelector())), Failed)
             for made in history:
-                found = self.metadata.ask(GetObject(*place, which=Which(None if made.null else made.revision)))
+                found = self.metadata.ask(
+                    GetObject(*place, which=VersionSelector(None if made.null else made.revision))
+                )
                 assert (found.version.revision, found.version.null) == (made.revision, made.null)
                 assert found.current == (made is history[0])
                 parts = self.parts_of(made.upload_id) if made.upload_id else {}

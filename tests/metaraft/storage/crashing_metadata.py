@@ -112,7 +112,7 @@ class StoredMetadata(Metadata):
             before = self._store.applied
             self._die(self._written_now())
             assert self._store.applied == before, "nothing is there of what was not committed"
-        self._catch_up()
+        self._apply_missing_entries()
         self._show()
 
     def restart(self) -> None:
@@ -131,13 +131,13 @@ class StoredMetadata(Metadata):
         self._die(written.data)
         assert self._store.applied == written.applied
         del self._written[self._written.index(written) + 1 :]
-        self._catch_up()
+        self._apply_missing_entries()
 
     def sync(self) -> None:
         assert self._store.sync() == len(self._journal)
         self._written = [Written(self._store.applied, self._written_now())]
 
-    def lead_anew(self) -> None:
+    def lead_again(self) -> None:
         """A new leader's first entry is empty."""
         self._log()
         self._note(b"")
@@ -175,7 +175,7 @@ class StoredMetadata(Metadata):
 
     # ---- the store
 
-    def _catch_up(self) -> None:
+    def _apply_missing_entries(self) -> None:
         while self._rest():
             has = self._store.applied
             start = max(0, has - self._again)
@@ -198,7 +198,7 @@ class StoredMetadata(Metadata):
         """The set hash is the expected one for the applied index."""
         applied = self._store.applied
         expected = self._journal[applied - 1].set_hash if applied else Twin().set_hash
-        assert self._store.facts().set_hash == expected, f"at entry {applied}"
+        assert self._store.summarize().set_hash == expected, f"at entry {applied}"
 
     def _show(self) -> None:
         """Nothing waits: the rows are the database's from here on, and equal those of a state machine that never
@@ -226,49 +226,49 @@ sizes = st.lists(st.integers(1, 5), min_size=1, max_size=4)
 class Dying(RuleBasedStateMachine):
     """Additional rules for a model whose metadata is in a database."""
 
-    on_disk: StoredMetadata
+    for_disk: StoredMetadata
 
     def __init__(self) -> None:
         self.sent: list[tuple[bytes, Command, Result]] = []
         super().__init__()
 
     def new_metadata(self) -> StoredMetadata:
-        self.on_disk = StoredMetadata()
-        return self.on_disk
+        self.for_disk = StoredMetadata()
+        return self.for_disk
 
     @rule(waits=st.sampled_from([0, 0, 3, 9]), entries=sizes, transactions=sizes, again=st.integers(0, 3))
     def arrange(self, waits: int, entries: list[int], transactions: list[int], again: int) -> None:
-        self.on_disk.arrange(waits=waits, entries=entries, transactions=transactions, again=again)
+        self.for_disk.arrange(waits=waits, entries=entries, transactions=transactions, again=again)
 
     @rule()
     def settle(self) -> None:
-        self.on_disk.settle()
+        self.for_disk.settle()
 
     @rule()
     def sync(self) -> None:
-        self.on_disk.settle()
-        self.on_disk.sync()
+        self.for_disk.settle()
+        self.for_disk.sync()
 
     @rule()
     def kill(self) -> None:
-        self.on_disk.restart()
+        self.for_disk.restart()
 
     @rule()
     def die_in_the_next_transaction(self) -> None:
-        self.on_disk.die_next()
+        self.for_disk.die_next()
 
     @rule(lasted=st.integers(0, 9))
     def cut_power(self, lasted: int) -> None:
-        self.on_disk.cut_power(lasted)
+        self.for_disk.cut_power(lasted)
 
     @rule()
-    def lead_anew(self) -> None:
-        self.on_disk.lead_anew()
+    def lead_again(self) -> None:
+        self.for_disk.lead_again()
 
     @rule()
     def wait_until_results_are_gone(self) -> None:
-        self.on_disk.now_ms += RESULTS_GONE_MS
+        self.for_disk.now_ms += RESULTS_GONE_MS
         self.sent.clear()
 
     def teardown(self) -> None:
-        self.on_disk.end()
+        self.for_disk.end()

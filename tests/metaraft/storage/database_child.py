@@ -17,7 +17,7 @@ from random import Random
 from cluster.errors import Corrupt
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
-from metaraft.server.crash_marker import FAULTS
+from metaraft.server.crash_marker import CRASH_SIGNALS
 from tests.metaraft.databases import Twin, new_store, open_store, run
 
 HARMLESS, NOTICED, WRONG, DIED = 0, 10, 20, 30
@@ -69,7 +69,7 @@ def flip(directory: Path, seed: int, count: int) -> None:
             os._exit(_try(trial, ever, states))
         _, status = os.waitpid(pid, 0)
         code = os.waitstatus_to_exitcode(status)
-        results[DIED if -code in FAULTS else code] += 1
+        results[DIED if -code in CRASH_SIGNALS else code] += 1
     print(*results.values())  # noqa: T201  # the parent reads it
 
 

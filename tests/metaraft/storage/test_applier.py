@@ -11,14 +11,14 @@ import trio
 import trio.testing
 
 from metaraft.protocol.command_and_query import Command
-from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.raft.log import Entry
 from metaraft.storage.applier import (
     INLINE_BYTES_MAX,
-    LARGE_BYTES_MIN,
+    LARGE_TRANSACTION_BYTES_MIN,
     LINGER_ENTRIES_MAX,
     LINGER_S,
     SLICE_ENTRIES_MAX,
@@ -27,7 +27,7 @@ from metaraft.storage.applier import (
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
 from tests.metaraft.metadata import START_MS, batch, envelope, key_of, put, put_chunks
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 LIGHT = Touch()
 CASES: dict[str, tuple[Command, bool]] = {
@@ -38,7 +38,7 @@ CASES: dict[str, tuple[Command, bool]] = {
     "named like a heavy command": (DeleteObject("b", "copy_object"), True),
     "copy": (CopyObject("b", "large", "b", "copy"), False),
     "complete": (CompleteUpload("b", "k", b"12345678", 1, (1,), "etag"), False),
-    "dereference": (Dereference(1000), False),
+    "dereference": (ReleaseChunkReferences(1000), False),
 }
 
 
@@ -85,7 +85,7 @@ async def test_little_work_runs_on_the_event_loop_and_possibly_heavy_work_in_a_t
         linger_s=0.0,
     )
     nursery.start_soon(applier.run)
-    applier.commit_to(22)
+    applier.advance_commit_index(22)
     with trio.fail_after(30):
         await done.wait()
     assert watched.on_loop[-3:] == [True, on_loop, True]
@@ -120,19 +120,19 @@ async def test_a_backlog_that_fills_a_slice_is_applied_without_delay(nursery: tr
         linger_s=3600.0,
     )
     nursery.start_soon(applier.run)
-    applier.commit_to(2 * SLICE_ENTRIES_MAX + 1)
+    applier.advance_commit_index(2 * SLICE_ENTRIES_MAX + 1)
     with trio.fail_after(30):
         await twice.wait()
     assert applier.applied == 2 * SLICE_ENTRIES_MAX
 
 
 async def test_a_backlog_of_entries_that_each_fill_a_slice_is_delayed_only_once(nursery, monkeypatch, mock_clock):
-    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    monkeypatch.setattr(LatencyEstimate, "is_fast", True)
     backlog = Backlog()
     backlog.entries = lambda start, _stop, _bytes_max: [Entry(start, 1, b"")]
     applier = Applier(backlog, backlog, on_executed=lambda _: None, on_applied=lambda: None)
     nursery.start_soon(applier.run)
-    applier.commit_to(100)
+    applier.advance_commit_index(100)
     await trio.testing.wait_all_tasks_blocked()
     assert 100 - applier.applied == LINGER_ENTRIES_MAX - 1
     mock_clock.jump(LINGER_S)
@@ -177,7 +177,7 @@ SHARED = {
 async def test_a_transaction_stays_open_while_objects_are_only_written(
     nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock, case: str
 ) -> None:
-    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    monkeypatch.setattr(LatencyEstimate, "is_fast", True)
     commands, read_at, leads, expected = SHARED[case]
     database, executed = Transactions(commands), []
     applier = Applier(
@@ -186,12 +186,12 @@ async def test_a_transaction_stays_open_while_objects_are_only_written(
     nursery.start_soon(applier.run)
     for index in (1, 2, 3):
         if leads:
-            applier.hurry(index)
-        applier.commit_to(index)
+            applier.apply_without_delay(index)
+        applier.advance_commit_index(index)
         await trio.testing.wait_all_tasks_blocked()
         assert len(executed) == (index if leads else 0)
         if index == read_at:
-            applier.note_read(index)
+            applier.record_pending_read(index)
             await trio.testing.wait_all_tasks_blocked()
             assert applier.applied == index
     mock_clock.jump(LINGER_S)
@@ -200,28 +200,28 @@ async def test_a_transaction_stays_open_while_objects_are_only_written(
 
 
 async def test_many_entries_end_the_delay_of_a_follower(nursery, monkeypatch, mock_clock):
-    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    monkeypatch.setattr(LatencyEstimate, "is_fast", True)
     database = Transactions([WRITE] * LINGER_ENTRIES_MAX)
     applier = Applier(database, database, on_executed=lambda _: None, on_applied=lambda: None)
     nursery.start_soon(applier.run)
     for committed, applied in ((LINGER_ENTRIES_MAX - 1, 0), (LINGER_ENTRIES_MAX, LINGER_ENTRIES_MAX)):
-        applier.commit_to(committed)
+        applier.advance_commit_index(committed)
         await trio.testing.wait_all_tasks_blocked()
         assert applier.applied == applied
 
 
 @pytest.fixture
 def on_slow_disk(nursery, monkeypatch):
-    async def execute(database, count, open_s=2 * PATIENCE_S):
+    async def execute(database, count, open_s=2 * TIMEOUT_S):
         """Let a leader execute entries, each after the result of the previous one."""
-        monkeypatch.setattr(LatencyEstimate, "quick", False)
-        monkeypatch.setattr("metaraft.storage.applier.OPEN_S", open_s)
+        monkeypatch.setattr(LatencyEstimate, "is_fast", False)
+        monkeypatch.setattr("metaraft.storage.applier.TRANSACTION_OPEN_S", open_s)
         executed = []
         applier = Applier(database, database, on_executed=executed.extend, on_applied=lambda: None, linger_s=open_s)
         nursery.start_soon(applier.run)
         for index in range(1, count + 1):
-            applier.hurry(index)
-            applier.commit_to(index)
+            applier.apply_without_delay(index)
+            applier.advance_commit_index(index)
             await until(lambda: len(executed) == applier.commit)
         return applier
 
@@ -235,7 +235,7 @@ def on_slow_disk(nursery, monkeypatch):
 async def test_a_transaction_in_a_thread_takes_writes_until_a_read(on_slow_disk, second, expected):
     database = Transactions([WRITE, second, WRITE])
     applier = await on_slow_disk(database, 3)
-    applier.note_read(3)
+    applier.record_pending_read(3)
     await until(lambda: applier.applied == 3)
     assert database.committed == expected
 
@@ -257,7 +257,7 @@ async def test_all_slices_of_a_transaction_that_did_not_fit_are_executed_again(o
 
     database = FullOnce([WRITE] * 3)
     applier = await on_slow_disk(database, 3)
-    applier.note_read(3)
+    applier.record_pending_read(3)
     await until(lambda: applier.applied == 3)
     assert [database.undone] == database.committed == [[1, 2, 3]]
 
@@ -266,10 +266,10 @@ async def test_all_slices_of_a_transaction_that_did_not_fit_are_executed_again(o
 async def on_quick_disk(nursery, monkeypatch, mock_clock):
     def start(database):
         """A leader's applier, whose transactions stay open because the clock stands still."""
-        monkeypatch.setattr(LatencyEstimate, "quick", True)
+        monkeypatch.setattr(LatencyEstimate, "is_fast", True)
         applier = Applier(database, database, on_executed=lambda _: None, on_applied=lambda: None)
         nursery.start_soon(applier.run)
-        applier.hurry(SLICE_ENTRIES_MAX)
+        applier.apply_without_delay(SLICE_ENTRIES_MAX)
         return applier
 
     return start
@@ -286,10 +286,10 @@ async def test_a_slice_that_does_not_fit_into_an_open_transaction_has_all_execut
             return super().execute(entries)
 
     applier = on_quick_disk(database := FullOnce([WRITE] * 3))
-    applier.commit_to(1)
+    applier.advance_commit_index(1)
     await trio.testing.wait_all_tasks_blocked()
-    applier.commit_to(2)
-    applier.commit_to(3)
+    applier.advance_commit_index(2)
+    applier.advance_commit_index(3)
     assert (database.undone, database.open) == ([1], [])
     await trio.testing.wait_all_tasks_blocked()
     assert database.committed == [[1, 2, 3]]
@@ -301,16 +301,16 @@ async def test_after_a_large_transaction_the_next_is_committed_while_the_event_l
             return thread
 
         def commit(self):
-            assert not self.applied or gate.wait(PATIENCE_S)
+            assert not self.applied or gate.wait(TIMEOUT_S)
             super().commit()
 
     gate = threading.Event()
     with closing(DriveThread()) as thread:
-        applier = on_quick_disk(Gated([put("k", bytes(LARGE_BYTES_MIN))] * 2))
+        applier = on_quick_disk(Gated([put("k", bytes(LARGE_TRANSACTION_BYTES_MIN))] * 2))
         for index in (1, 2):
-            applier.commit_to(index)
+            applier.advance_commit_index(index)
             await trio.testing.wait_all_tasks_blocked()
-            applier.note_read(index)
+            applier.record_pending_read(index)
             await trio.testing.wait_all_tasks_blocked()
             assert applier.applied == 1
         gate.set()

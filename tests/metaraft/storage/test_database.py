@@ -18,17 +18,17 @@ from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, Limits
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.model import Inline, Usage, Which
+from metaraft.protocol.model import Inline, Usage, VersionSelector
 from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketSetting, GetUsage, ListBuckets, UsageFound
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace
 from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects, ListVersions, ObjectFound
 from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListStaleUploads, ListUploads
 from metaraft.protocol.queries.users import GetAccessKey, GetUser, ListUsers
-from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, open_file
-from metaraft.rows.lock_table import linked_folder
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, open_file_read_only
+from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import Kind, successor
+from metaraft.rows.schema import Kind, prefix_range_end
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.database import Store
 from metaraft.storage.quarantine import quarantine
@@ -74,7 +74,7 @@ def test_database_and_twin_are_equal_after_every_transaction(tmp_path: Path, see
     for size in itertools.islice(itertools.cycle([1, 5, 2, 17]), 40):
         some = list(itertools.islice(entries, size))
         assert store.apply(some) == [twin.apply(entry) for entry in some]
-        assert store.facts().set_hash == twin.set_hash
+        assert store.summarize().set_hash == twin.set_hash
     assert rows_of(store) == twin.rows.items()
     assert store.verify_rows().set_hash == twin.set_hash
     assert store.verify_rows().rows == len(twin.rows)
@@ -84,7 +84,7 @@ def test_database_and_twin_are_equal_after_every_transaction(tmp_path: Path, see
     assert answer(store, ListObjects("b")) == listed
     queries += [GetObject("b", one.key) for one in getattr(listed, "objects", ())]
     assert [answer(store, query) for query in queries] == [ask(twin.rows, query) for query in queries]
-    facts = store.facts()
+    facts = store.summarize()
     assert (facts.applied, facts.level, facts.revision) == (twin.applied, 1, twin.machine.revision())
     assert facts.state_time_ms == twin.machine.state_time_ms
     store.close()
@@ -104,7 +104,7 @@ def test_the_longest_text_in_a_query_fits_into_a_key(tmp_path: Path, text: str) 
         ListBuckets(text),
         ListBuckets(prefix=text),
         GetObject("b", text),
-        GetObject("b", text, which=Which()),
+        GetObject("b", text, which=VersionSelector()),
         GetParts(data, (1,)),
         GetUpload("b", text, b"u" * 16),
         GetUpload("b", "k", data),
@@ -139,7 +139,7 @@ def test_a_reopened_database_continues_where_it_was(tmp_path: Path) -> None:
         store.close()
     store = open_store(tmp_path / "s")
     assert rows_of(store) == twin.rows.items()
-    assert store.facts().set_hash == twin.set_hash
+    assert store.summarize().set_hash == twin.set_hash
     assert (store.state_time_ms, store.level) == (twin.machine.state_time_ms, 1)
     store.close()
 
@@ -147,9 +147,9 @@ def test_a_reopened_database_continues_where_it_was(tmp_path: Path) -> None:
 def test_applied_entries_are_skipped(store: Store) -> None:
     entries = list(itertools.islice(run(5), 12))
     store.apply(entries[:8])
-    before = store.facts().set_hash
+    before = store.summarize().set_hash
     assert store.apply(entries[:8]) == [[]] * 8
-    assert store.facts().set_hash == before
+    assert store.summarize().set_hash == before
     results = store.apply(entries[4:])
     assert results[:4] == [[]] * 4
     assert store.applied == 12
@@ -163,9 +163,9 @@ def test_a_gap_in_the_log_is_refused(store: Store) -> None:
 
 def test_an_empty_entry_only_advances_the_applied_index(tmp_path: Path) -> None:
     store = new_store(tmp_path / "s")
-    before = store.facts().set_hash
+    before = store.summarize().set_hash
     assert store.apply([LogEntry(1, b""), LogEntry(2, b"")]) == [[], []]
-    assert (store.applied, store.facts().set_hash) == (2, before)
+    assert (store.applied, store.summarize().set_hash) == (2, before)
     store.close()
     store = open_store(tmp_path / "s")
     assert store.applied == 2
@@ -357,7 +357,7 @@ def test_a_copied_twin_is_independent(tmp_path: Path) -> None:
     copy.delete(b"\x20b")
     copy.put(b"\x20a", b"1")
     assert copy.set_hash == rows.set_hash != 0
-    assert copy.first(b"\x20", successor(b"\x20")) == (b"\x20a", b"1")
+    assert copy.first(b"\x20", prefix_range_end(b"\x20")) == (b"\x20a", b"1")
     rows.delete(b"\x20a")
     assert rows.set_hash == 0
     assert rows.first(b"", b"\xff") is None
@@ -370,16 +370,16 @@ def test_space_is_preallocated_after_the_last_page_and_again_when_half_is_used(t
     file = tmp_path / "s" / DATA_FILE
     store.preallocate()
     first = file.stat()
-    assert first.st_blocks * 512 >= store.facts().used_bytes + MIB
+    assert first.st_blocks * 512 >= store.summarize().used_bytes + MIB
     store.preallocate()
     assert file.stat().st_size == first.st_size
     store.apply([BUCKET])
     index = 2
-    while store.facts().used_bytes < first.st_size - MIB // 2:
+    while store.summarize().used_bytes < first.st_size - MIB // 2:
         store.apply([put_entry(index, b"x" * 4000, b"y" * 4000, b"z" * 4000)])
         index += 1
     store.preallocate()
-    assert file.stat().st_blocks * 512 >= store.facts().used_bytes + MIB
+    assert file.stat().st_blocks * 512 >= store.summarize().used_bytes + MIB
     store.close()
     again = Store.open(tmp_path / "s", cluster_id=CLUSTER, limits=limits)
     assert again.verify_rows().applied == index - 1
@@ -407,7 +407,7 @@ def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(store: Store,
         f"    {reading} and os._exit(0)\n"
         "os._exit(0)\n"
     )
-    with linked_folder(tmp_path / "s", store.lock_table) as linked:
+    with folder_with_lock_table(tmp_path / "s", store.lock_table) as linked:
         subprocess.run([sys.executable, "-c", program, linked], check=True, pass_fds=[store.lock_table])
     assert [store.release_dead_readers(), store.release_dead_readers()] == [reading, False]
 
@@ -423,11 +423,11 @@ def test_the_kernel_reads_ahead_only_while_all_rows_are_read_and_fit_into_memory
     store = new_store(tmp_path / "s")
     assert not reads_ahead()
     with store._read_ahead:
-        store.scrub.piece(1.0)
+        store.scrub.scrub_next_piece(1.0)
         assert reads_ahead() == fits
     assert not reads_ahead()
     store.close()
-    with open_file(tmp_path / "s" / DATA_FILE):
+    with open_file_read_only(tmp_path / "s" / DATA_FILE):
         assert reads_ahead() == fits
 
 

@@ -36,7 +36,7 @@ def test_a_killed_writer_leaves_a_consistent_database_with_all_reported_entries(
         assert store.applied >= reported > 0
         while twin.applied < store.applied:
             twin.apply(next(entries))
-        assert store.verify_rows().set_hash == twin.set_hash == store.facts().set_hash
+        assert store.verify_rows().set_hash == twin.set_hash == store.summarize().set_hash
         store.close()
 
 

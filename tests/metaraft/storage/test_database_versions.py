@@ -8,11 +8,11 @@ import pytest
 
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
-from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.uploads import AbortUpload, CopyPart, CreateUpload, PutPart
-from metaraft.protocol.model import Disk, Upload, Which
+from metaraft.protocol.model import Disk, Upload, VersionSelector
 from metaraft.protocol.results import ObjectDone, PartDone, Result, UploadDone
 from metaraft.rows.schema import Kind
 from tests.metaraft.databases import Twin, faults_of_file, new_store
@@ -50,7 +50,7 @@ class Clients:
         """Any command; the sizes make rows of some bytes, and of many pages."""
         random = self._random
         key = random.choice("kl")
-        which = random.choice([None, Which(), Which(random.choice(self._made[-9:]))])
+        which = random.choice([None, VersionSelector(), VersionSelector(random.choice(self._made[-9:]))])
         choices: list[Command] = [
             put(key, random.randbytes(random.choice([0, 4096]))),
             put_chunks(key, self._names(), acks(1, 2)),
@@ -60,7 +60,7 @@ class Clients:
             SetTags("b", key, {"a": "b" * random.choice([0, 3000])}, which),
             SetVersioning("b", random.choice(["enabled", "enabled", "suspended"])),
             CreateUpload("b", key, NONCE, "text/plain"),
-            Dereference(random.choice([1, 50, 1000])),
+            ReleaseChunkReferences(random.choice([1, 50, 1000])),
         ]
         if self._uploads:
             upload, number = random.choice(self._uploads[-4:]), random.randrange(1, 5)
@@ -122,7 +122,7 @@ def test_versions_and_uploads_are_the_same_in_lmdb_and_in_memory(tmp_path: Path,
             some.append(next(run))
             kinds |= {key[0] for key, _ in twin.rows.items()}
         assert store.apply([entry for entry, _ in some]) == [answers for _, answers in some]
-        assert store.facts().set_hash == twin.set_hash
+        assert store.summarize().set_hash == twin.set_hash
     assert kinds >= {Kind.NULL, Kind.UPLOAD, Kind.PART, Kind.PART_CHUNKS, Kind.ASSEMBLY, Kind.TRASH, Kind.ZERO}
     with store.reader() as rows:
         assert list(rows.scan(bytes([Kind.STATE]), b"\xff")) == twin.rows.items()

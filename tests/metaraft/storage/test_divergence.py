@@ -5,8 +5,14 @@ from pathlib import Path
 
 import pytest
 
-from metaraft.protocol.messages import Dispute, HashPoint
-from metaraft.storage.divergence import POINT_MS, POINTS_KEPT, POINTS_REPORTED, WAIT_S, DivergenceDetector
+from metaraft.protocol.messages import Divergence, SetHashAtIndex
+from metaraft.storage.divergence import (
+    DISPUTE_TIMEOUT_S,
+    HASH_POINT_INTERVAL_MS,
+    HASH_POINTS_KEPT,
+    HASH_POINTS_PER_REPORT,
+    DivergenceDetector,
+)
 from tests.metaraft.databases import Twin, new_store, run
 from tests.metaraft.metadata import LogEntry
 
@@ -17,18 +23,18 @@ def leader_of(slots: int, told: dict[int, bytes], *, leader: int = 1, index: int
     """A leader that received these hashes at time 0."""
     comparing = DivergenceDetector(leader, range(1, slots + 1))
     for slot, found in told.items():
-        comparing.add_points(slot, [HashPoint(index, found)], 0.0)
+        comparing.add_hash_points(slot, [SetHashAtIndex(index, found)], 0.0)
     return comparing
 
 
 def stops(slots: int, told: dict[int, bytes], now: float, *, leader: int = 1) -> set[int]:
     """The members that stop after the leader has sent its dispute, each by its own point."""
-    dispute = leader_of(slots, told, leader=leader).decide(now)
+    dispute = leader_of(slots, told, leader=leader).decide_dispute(now)
     ending = set()
     for slot, found in told.items():
         member = leader_of(slots, {slot: found}, leader=slot)
         member.set_dispute(dispute, leader)
-        if member.verdict() is not None:
+        if member.find_own_difference() is not None:
             ending.add(slot)
     return ending
 
@@ -54,79 +60,79 @@ def test_members_that_differ_from_the_majority_or_else_from_the_leader_stop(
     slots: int, told: dict[int, bytes], at_once: set[int], later: set[int]
 ) -> None:
     assert stops(slots, told, 0.0) == at_once
-    assert stops(slots, told, WAIT_S) == later
+    assert stops(slots, told, DISPUTE_TIMEOUT_S) == later
 
 
 def test_the_verdict_has_the_index_both_hashes_and_whether_it_is_certain() -> None:
     certain = leader_of(3, {1: B, 2: A, 3: A}, index=41)
-    certain.decide(0.0)
-    verdict = certain.verdict()
+    certain.decide_dispute(0.0)
+    verdict = certain.find_own_difference()
     assert verdict is not None
     assert verdict.certain
     assert all(part in verdict.text for part in ("member 1", "index 41", A.hex(), B.hex(), "members 2 and 3"))
     assert "majority" not in verdict.text
     doubtful = leader_of(3, {1: A, 2: B})
-    doubtful.decide(WAIT_S)
-    assert "no majority" in doubtful.differing()[2]
+    doubtful.decide_dispute(DISPUTE_TIMEOUT_S)
+    assert "no majority" in doubtful.describe_differing_members()[2]
 
 
 def test_only_a_members_own_point_decides_about_it() -> None:
     member = leader_of(3, {3: A}, leader=3)
-    member.set_dispute(Dispute(7, {1: A, 2: A, 3: B}), 1)
-    assert member.verdict() is None
-    member.set_dispute(Dispute(8, {1: A, 2: A, 3: B}), 1)  # it has no point there
-    assert member.verdict() is None
+    member.set_dispute(Divergence(7, {1: A, 2: A, 3: B}), 1)
+    assert member.find_own_difference() is None
+    member.set_dispute(Divergence(8, {1: A, 2: A, 3: B}), 1)  # it has no point there
+    assert member.find_own_difference() is None
 
 
 def test_a_dispute_without_hashes_has_no_effect() -> None:
     member = leader_of(3, {3: A}, leader=3)
-    member.set_dispute(Dispute(7, {}), 1)
+    member.set_dispute(Divergence(7, {}), 1)
     member.set_dispute(None, 1)
-    assert member.verdict() is None
+    assert member.find_own_difference() is None
 
 
 def test_two_equal_members_overrule_the_leader_once_the_third_has_reported() -> None:
     leader = leader_of(3, {1: A, 2: B})
-    leader.decide(WAIT_S)
-    assert leader.verdict() is None
-    assert list(leader.differing()) == [2]
-    leader.add_points(3, [HashPoint(7, B)], 2 * WAIT_S)
-    leader.decide(2 * WAIT_S)
-    assert leader.verdict() is not None
-    assert list(leader.differing()) == [1]
+    leader.decide_dispute(DISPUTE_TIMEOUT_S)
+    assert leader.find_own_difference() is None
+    assert list(leader.describe_differing_members()) == [2]
+    leader.add_hash_points(3, [SetHashAtIndex(7, B)], 2 * DISPUTE_TIMEOUT_S)
+    leader.decide_dispute(2 * DISPUTE_TIMEOUT_S)
+    assert leader.find_own_difference() is not None
+    assert list(leader.describe_differing_members()) == [1]
 
 
 def test_a_member_that_agrees_again_is_no_longer_reported() -> None:
     leader = leader_of(3, {1: A, 2: A, 3: B})
-    leader.decide(0.0)
-    assert list(leader.differing()) == [3]
-    leader.add_points(1, [HashPoint(9, A)], 1.0)
-    leader.add_points(3, [HashPoint(9, B)], 1.0)
-    assert list(leader.differing()) == [3]
-    leader.add_points(1, [HashPoint(20, C)], 2.0)
-    leader.add_points(3, [HashPoint(20, C)], 2.0)
-    assert leader.differing() == {}
+    leader.decide_dispute(0.0)
+    assert list(leader.describe_differing_members()) == [3]
+    leader.add_hash_points(1, [SetHashAtIndex(9, A)], 1.0)
+    leader.add_hash_points(3, [SetHashAtIndex(9, B)], 1.0)
+    assert list(leader.describe_differing_members()) == [3]
+    leader.add_hash_points(1, [SetHashAtIndex(20, C)], 2.0)
+    leader.add_hash_points(3, [SetHashAtIndex(20, C)], 2.0)
+    assert leader.describe_differing_members() == {}
 
 
 def test_compared_is_the_newest_index_with_equal_hashes_of_a_majority() -> None:
     leader = leader_of(3, {1: A, 2: A})
-    assert leader.compared == 7
-    leader.add_points(1, [HashPoint(9, B)], 1.0)
-    assert leader.compared == 7
-    leader.add_points(3, [HashPoint(9, B)], 1.0)
-    assert leader.compared == 9
+    assert leader.last_agreed_index == 7
+    leader.add_hash_points(1, [SetHashAtIndex(9, B)], 1.0)
+    assert leader.last_agreed_index == 7
+    leader.add_hash_points(3, [SetHashAtIndex(9, B)], 1.0)
+    assert leader.last_agreed_index == 9
 
 
 def test_only_the_newest_points_are_kept_up_to_a_limit() -> None:
     leader = DivergenceDetector(1, (1, 2, 3))
-    leader.add_points(1, [HashPoint(index, A) for index in range(1, 1000)], 0.0)
-    leader.add_points(2, [HashPoint(1000 - POINTS_KEPT, B)], 0.0)
-    leader.add_points(3, [HashPoint(1, B)], 0.0)  # too long ago
-    dispute = leader.decide(WAIT_S)
+    leader.add_hash_points(1, [SetHashAtIndex(index, A) for index in range(1, 1000)], 0.0)
+    leader.add_hash_points(2, [SetHashAtIndex(1000 - HASH_POINTS_KEPT, B)], 0.0)
+    leader.add_hash_points(3, [SetHashAtIndex(1, B)], 0.0)  # too long ago
+    dispute = leader.decide_dispute(DISPUTE_TIMEOUT_S)
     assert dispute is not None
-    assert dispute.index == 1000 - POINTS_KEPT
-    leader.add_points(1, [HashPoint(index, A) for index in range(1000, 1200)], 0.0)
-    assert leader.decide(WAIT_S) is None
+    assert dispute.index == 1000 - HASH_POINTS_KEPT
+    leader.add_hash_points(1, [SetHashAtIndex(index, A) for index in range(1000, 1200)], 0.0)
+    assert leader.decide_dispute(DISPUTE_TIMEOUT_S) is None
 
 
 @pytest.mark.slow
@@ -137,27 +143,27 @@ def test_points_are_the_same_however_the_log_is_sliced(tmp_path: Path, seed: int
     assert len(wanted) > 20
     for number, sizes in enumerate(([1], [80], [3, 11, 2], [40, 1])):
         store = new_store(tmp_path / str(number))
-        found: dict[int, HashPoint] = {}
+        found: dict[int, SetHashAtIndex] = {}
         left = iter(entries)
         for size in itertools.cycle(sizes):
             some = list(itertools.islice(left, size))
             if not some:
                 break
             store.apply(some)
-            found |= {point.index: point for point in store.points}
+            found |= {point.index: point for point in store.hash_points}
         assert set(found.values()) <= set(wanted)
-        assert list(store.points) == wanted[-POINTS_REPORTED:]
+        assert list(store.hash_points) == wanted[-HASH_POINTS_PER_REPORT:]
         store.close()
 
 
-def points_of_twin(entries: list[LogEntry]) -> list[HashPoint]:
+def points_of_twin(entries: list[LogEntry]) -> list[SetHashAtIndex]:
     """The points of the twin in memory, which flushes after each entry."""
     twin, second, found = Twin(), 0, []
     for entry in entries:
         twin.apply(entry)
-        if twin.machine.state_time_ms // POINT_MS != second:
-            second = twin.machine.state_time_ms // POINT_MS
-            found.append(HashPoint(entry.index, bytes.fromhex(twin.set_hash)))
+        if twin.machine.state_time_ms // HASH_POINT_INTERVAL_MS != second:
+            second = twin.machine.state_time_ms // HASH_POINT_INTERVAL_MS
+            found.append(SetHashAtIndex(entry.index, bytes.fromhex(twin.set_hash)))
     return found
 
 
@@ -165,7 +171,7 @@ def points_of_twin(entries: list[LogEntry]) -> list[HashPoint]:
 def test_the_hash_of_a_removed_member_neither_stops_the_last_voter_nor_is_reported(decided_before):
     leader = leader_of(2, {2: B, 1: A})
     if decided_before:
-        assert leader.decide(WAIT_S) is not None
+        assert leader.decide_dispute(DISPUTE_TIMEOUT_S) is not None
     leader.set_slots([1])
-    leader.decide(WAIT_S)
-    assert (leader.verdict(), leader.differing()) == (None, {})
+    leader.decide_dispute(DISPUTE_TIMEOUT_S)
+    assert (leader.find_own_difference(), leader.describe_differing_members()) == (None, {})

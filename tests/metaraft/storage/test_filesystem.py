@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from metaraft.storage import filesystem
-from metaraft.storage.filesystem import type_of, unsafe_when_full
+from metaraft.storage.filesystem import describe_full_disk_risk, file_system_type
 
 MOUNTS = """\
 22 1 254:0 / / rw,relatime - ext4 /dev/vda rw
@@ -37,8 +37,8 @@ def test_the_nearest_mount_point_above_a_folder_decides_its_file_system(
     mounts = tmp_path / "mountinfo"
     mounts.write_text(MOUNTS)
     monkeypatch.setattr(filesystem, "_MOUNTS", mounts)
-    assert type_of(Path(folder)) == kind
-    found = unsafe_when_full(Path(folder))
+    assert file_system_type(Path(folder)) == kind
+    found = describe_full_disk_risk(Path(folder))
     assert why in found
     assert bool(why) == bool(found)
 
@@ -46,13 +46,13 @@ def test_the_nearest_mount_point_above_a_folder_decides_its_file_system(
 IN_PLACE = """
 import sys
 from pathlib import Path
-from metaraft.storage.filesystem import unsafe_when_full, write_in_place
+from metaraft.storage.filesystem import describe_full_disk_risk, disable_copy_on_write
 folder = Path(sys.argv[1], "meta-1")
 folder.mkdir()
-assert "copy-on-write" in unsafe_when_full(folder)
-write_in_place(folder)
+assert "copy-on-write" in describe_full_disk_risk(folder)
+disable_copy_on_write(folder)
 (folder / "store").mkdir()
-assert unsafe_when_full(folder / "store") == ""
+assert describe_full_disk_risk(folder / "store") == ""
 """
 
 

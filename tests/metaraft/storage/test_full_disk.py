@@ -15,10 +15,10 @@ import metaraft.storage.applier as applier_module
 from metaraft.raft.log import Entry
 from metaraft.storage.applier import Applier, DiskFailed
 from metaraft.storage.database import Store
-from metaraft.storage.scrub import Change
+from metaraft.storage.scrub import RowChange
 from tests.metaraft.databases import Twin, new_store, run
 from tests.metaraft.metadata import LogEntry
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 LAST = 20
 
@@ -62,7 +62,7 @@ class Tight:
 async def test_a_slice_that_does_not_fit_is_halved_and_then_waits_for_space(
     monkeypatch: pytest.MonkeyPatch, nursery: trio.Nursery
 ) -> None:
-    monkeypatch.setattr(applier_module, "ROOM_PAUSE_S", 0.01)
+    monkeypatch.setattr(applier_module, "FULL_DISK_RETRY_S", 0.01)
     database, there = Tight(errno.ENOSPC), trio.Event()
     applier = Applier(
         Log(),
@@ -72,19 +72,19 @@ async def test_a_slice_that_does_not_fit_is_halved_and_then_waits_for_space(
         linger_s=0.0,
     )
     nursery.start_soon(applier.run)
-    applier.commit_to(LAST)
-    assert await trio.to_thread.run_sync(database.alone.wait, PATIENCE_S)
+    applier.advance_commit_index(LAST)
+    assert await trio.to_thread.run_sync(database.alone.wait, TIMEOUT_S)
     assert database.tried[0] == LAST
     assert applier.applied == 0
     database.fits = 3
-    with trio.fail_after(PATIENCE_S):
+    with trio.fail_after(TIMEOUT_S):
         await there.wait()
     assert database.done == list(range(1, LAST + 1))
 
 
 async def test_another_disk_error_ends_the_applier(nursery: trio.Nursery) -> None:
     applier = Applier(Log(), Tight(errno.EIO), on_executed=lambda _: None, on_applied=lambda: None, linger_s=0.0)
-    applier.commit_to(1)
+    applier.advance_commit_index(1)
     with pytest.raises(DiskFailed):
         await applier.run()
 
@@ -92,12 +92,12 @@ async def test_another_disk_error_ends_the_applier(nursery: trio.Nursery) -> Non
 def full_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     """The next commit finds the disk full, as in LMDB, which writes some pages and then aborts the transaction."""
 
-    def commit(transaction: Callable[[], None], changes: Sequence[Change], index: int, set_hash: int) -> None:
+    def commit(transaction: Callable[[], None], changes: Sequence[RowChange], index: int, set_hash: int) -> None:
         monkeypatch.undo()
         cast("Any", transaction).__self__.abort()  # it is a method of an LMDB transaction
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(store.scrub, "commit", commit)
+    monkeypatch.setattr(store.scrub, "commit_and_track", commit)
 
 
 def test_a_transaction_that_did_not_fit_is_applied_later_as_if_for_the_first_time(
@@ -111,9 +111,9 @@ def test_a_transaction_that_did_not_fit_is_applied_later_as_if_for_the_first_tim
         with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
             store.apply(some)
         assert store.applied == start
-        assert store.facts().set_hash == twin.set_hash
+        assert store.summarize().set_hash == twin.set_hash
         assert store.apply(some) == [twin.apply(entry) for entry in some]
-    assert store.verify_rows().set_hash == twin.set_hash == store.facts().set_hash
+    assert store.verify_rows().set_hash == twin.set_hash == store.summarize().set_hash
     store.close()
 
 
@@ -123,16 +123,16 @@ def test_a_transaction_of_several_slices_is_invisible_until_it_ends_and_is_undon
     entries: list[LogEntry] = list(itertools.islice(run(8), 60))
     store, twin = new_store(tmp_path / "s"), Twin()
     for start in range(0, len(entries), 6):
-        some, before = entries[start : start + 6], store.facts()
+        some, before = entries[start : start + 6], store.summarize()
         expected = [twin.apply(entry) for entry in some]
         for is_full in (True, False):
             assert [store.execute([entry])[0] for entry in some] == expected
-            assert store.facts() == before
+            assert store.summarize() == before
             if is_full:
                 full_once(store, monkeypatch)
                 with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
                     store.commit()
         store.commit()
-        assert (store.applied, store.facts().set_hash) == (start + 6, twin.set_hash)
+        assert (store.applied, store.summarize().set_hash) == (start + 6, twin.set_hash)
     assert store.verify_rows().set_hash == twin.set_hash
     store.close()

@@ -11,8 +11,8 @@ import trio
 from msgspec.structs import replace
 
 from metaraft.protocol.commands.buckets import CreateBucket
-from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropGarbage, MarkGarbage, StoredChunk
-from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
+from metaraft.protocol.commands.chunks import AddHolders, DropGarbage, MarkGarbage, ReleaseChunkReferences, StoredChunk
+from metaraft.protocol.commands.lifecycle import ApplyExpiries, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, DeleteObjects, Deletion, SetTags
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload, PutPart
 from metaraft.protocol.envelope import DecodedBatch, Envelope
@@ -20,11 +20,11 @@ from metaraft.protocol.model import Parts
 from metaraft.protocol.results import Failed
 from metaraft.raft.log import Entry
 from metaraft.rows import cold_pages
-from metaraft.rows.schema import Kind, versions_key
-from metaraft.state.machine import rehearse
+from metaraft.rows.schema import Kind, versions_prefix
+from metaraft.state.machine import apply_as_dry_run
 from metaraft.storage import prefetch
 from metaraft.storage.applier import Applier
-from metaraft.storage.prefetch import THREADS_MAX, needs_rehearsal, prefetch_batches, prefetch_command
+from metaraft.storage.prefetch import THREADS_MAX, needs_prefetch_dry_run, prefetch_batches, prefetch_command
 from tests.metaraft.databases import new_store
 from tests.metaraft.metadata import (
     COPIES,
@@ -38,7 +38,7 @@ from tests.metaraft.metadata import (
     put_chunks,
     with_bucket,
 )
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 SCATTERED = {Kind.VERSION, Kind.CHUNK, Kind.STRIPE, Kind.UPLOAD, Kind.PART, Kind.PART_CHUNKS}
 """The kinds of rows of which a command needs a random one. The other rows lie next to those of earlier commands."""
@@ -50,8 +50,8 @@ def batch_of(*commands, is_proposed=False):
 
 def do_prefetched(metadata, command, kinds=SCATTERED):
     """Apply a command, and require that its prefetch has named each scattered row that it changes."""
-    assert not needs_rehearsal(bytes(envelope(command, bytes(16), 0)))
-    keys, before = tuple(prefetch._jobs_of(metadata.rows, [batch_of(command)])), {*metadata.rows.items()}
+    assert not needs_prefetch_dry_run(bytes(envelope(command, bytes(16), 0)))
+    keys, before = tuple(prefetch._list_prefetch_jobs(metadata.rows, [batch_of(command)])), {*metadata.rows.items()}
     result = metadata.do(command)
     changed = {key for key, _ in before ^ {*metadata.rows.items()} if key[0] in kinds}
     assert changed, result
@@ -59,7 +59,7 @@ def do_prefetched(metadata, command, kinds=SCATTERED):
     return result
 
 
-def test_the_rows_of_each_frequent_command_are_known_without_a_rehearsal():
+def test_the_rows_of_each_frequent_command_are_known_without_a_dry_run():
     metadata = with_bucket(disks=3)
     written = {key: do_prefetched(metadata, put_chunks(key, [key, key * 2], acks(1, 2))) for key in "abcd"}
     do_prefetched(metadata, put("a"))
@@ -67,27 +67,35 @@ def test_the_rows_of_each_frequent_command_are_known_without_a_rehearsal():
     do_prefetched(metadata, DeleteObject("b", "b"))
     do_prefetched(metadata, DeleteObjects("b", (None, Deletion("c"))))
     rules = metadata.do(SetLifecycle("b", b"rules")).revision
-    do_prefetched(metadata, Expire("b", rules, (Expiry("current", "d", 0, written["d"].revision),)))
+    do_prefetched(metadata, ApplyExpiries("b", rules, (Expiry("current", "d", 0, written["d"].revision),)))
     upload_id = metadata.do(CreateUpload("b", "u", bytes(8), "")).upload.upload_id
     whole = put_chunks("u", ["u"], acks(1, 2))
     part = {"number": 1, "etag": "", "part": whole.body.parts[0], "chunks": whole.chunks}
     do_prefetched(metadata, PutPart(bucket="b", bucket_id=1, key="u", upload_id=upload_id, **part))
     assert not isinstance(metadata.do(AbortUpload("b", "u", upload_id)), Failed)
-    at_once = prefetch._jobs_of(metadata.rows, [batch_of(Dereference(9))])
-    assert prefetch._jobs_of(metadata.rows, [batch_of(Dereference(4)), batch_of(Dereference(5))]) == at_once
-    assert do_prefetched(metadata, Dereference(100), {Kind.CHUNK}).references == 9
+    at_once = prefetch._list_prefetch_jobs(metadata.rows, [batch_of(ReleaseChunkReferences(9))])
+    assert (
+        prefetch._list_prefetch_jobs(
+            metadata.rows, [batch_of(ReleaseChunkReferences(4)), batch_of(ReleaseChunkReferences(5))]
+        )
+        == at_once
+    )
+    assert do_prefetched(metadata, ReleaseChunkReferences(100), {Kind.CHUNK}).references == 9
     metadata.do(put("later"))
     marked = do_prefetched(metadata, MarkGarbage(metadata.machine.revision(), 100))
     assert do_prefetched(metadata, DropGarbage(marked.horizon, marked.chunks)).removed == 9
 
 
-def test_another_command_is_rehearsed_once_and_an_invalid_command_hides_no_other():
+def test_another_command_is_dry_run_once_and_an_invalid_command_hides_no_other():
     rows, tags = with_bucket().rows, SetTags("b", "a", {})
-    assert needs_rehearsal(bytes(envelope(tags, bytes(16), 0)))
-    assert not needs_rehearsal(b"\xc1")
-    assert prefetch._jobs_of(rows, [batch_of(tags, is_proposed=True)]) == []
+    assert needs_prefetch_dry_run(bytes(envelope(tags, bytes(16), 0)))
+    assert not needs_prefetch_dry_run(b"\xc1")
+    assert prefetch._list_prefetch_jobs(rows, [batch_of(tags, is_proposed=True)]) == []
     invalid = replace(put("a"), body=Parts(()))
-    assert [type(job) for job in prefetch._jobs_of(rows, [batch_of(invalid, tags, put("a"))])] == [Envelope, bytes]
+    assert [type(job) for job in prefetch._list_prefetch_jobs(rows, [batch_of(invalid, tags, put("a"))])] == [
+        Envelope,
+        bytes,
+    ]
 
 
 @pytest.fixture
@@ -111,44 +119,44 @@ async def test_each_slice_of_a_cold_database_is_prefetched_once_also_in_an_open_
     entries = {index: entry_of(index, put(f"{index}-a"), put(f"{index}-b")) for index in (2, 3)}
     journal = SimpleNamespace(entries=lambda start, stop, _: [entries[index] for index in range(start, stop)])
     fetched, executed = [], []
-    monkeypatch.setattr(prefetch, "_fetch", lambda _rows, _cursor, jobs: fetched.extend(jobs))
-    monkeypatch.setattr("metaraft.storage.applier.OPEN_S", PATIENCE_S)
+    monkeypatch.setattr(prefetch, "_run_prefetch_jobs", lambda _rows, _cursor, jobs: fetched.extend(jobs))
+    monkeypatch.setattr("metaraft.storage.applier.TRANSACTION_OPEN_S", TIMEOUT_S)
     store.pages.faults_until = math.inf
     applier = Applier(
-        journal, store, on_executed=executed.extend, on_applied=lambda: None, linger_s=PATIENCE_S, readers=store.readers
+        journal, store, on_executed=executed.extend, on_applied=lambda: None, linger_s=TIMEOUT_S, readers=store.readers
     )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(applier.run)
         for index in entries:
-            applier.hurry(index)
-            applier.commit_to(index)
+            applier.apply_without_delay(index)
+            applier.advance_commit_index(index)
             await until(lambda: len(executed) == applier.commit - 1)
         await applier.wait_applied(3)
         nursery.cancel_scope.cancel()
-    assert sorted(fetched) == [versions_key(1, 1, key) for key in (b"2-a", b"2-b", b"3-a", b"3-b")]
+    assert sorted(fetched) == [versions_prefix(1, 1, key) for key in (b"2-a", b"2-b", b"3-a", b"3-b")]
 
 
 @pytest.mark.parametrize("is_cold", [False, True])
 def test_threads_start_only_for_cold_pages_and_then_wait_at_the_same_time(readers, monkeypatch, is_cold):
-    monkeypatch.setattr(cold_pages, "major_faults", lambda: len(threads) * is_cold)
-    threads, own, together = [], threading.get_ident(), threading.Barrier(THREADS_MAX, timeout=PATIENCE_S)
+    monkeypatch.setattr(cold_pages, "count_major_faults", lambda: len(threads) * is_cold)
+    threads, own, together = [], threading.get_ident(), threading.Barrier(THREADS_MAX, timeout=TIMEOUT_S)
 
-    def note_thread(*_):
+    def record_thread(*_):
         is_first = threading.get_ident() not in threads
         threads.append(threading.get_ident())
         if is_first and threading.get_ident() != own:
             together.wait()
 
-    monkeypatch.setattr(prefetch, "rehearse", note_thread)
+    monkeypatch.setattr(prefetch, "apply_as_dry_run", record_thread)
     prefetch_batches(readers, [batch_of(*itertools.repeat(SetTags("b", "a", {}), 100))])
     assert len(threads) == (100 if is_cold else 20)
     assert len({*threads} - {own}) == THREADS_MAX * is_cold
     assert not together.broken
 
 
-async def test_a_rehearsal_reads_the_rows_of_its_command_and_ignores_nonsense(readers, monkeypatch):
+async def test_a_dry_run_reads_the_rows_of_its_command_and_ignores_nonsense(readers, monkeypatch):
     results = []
-    monkeypatch.setattr(prefetch, "rehearse", lambda *arguments: results.append(rehearse(*arguments)))
+    monkeypatch.setattr(prefetch, "apply_as_dry_run", lambda *arguments: results.append(apply_as_dry_run(*arguments)))
     for encoded in (b"\xc1", bytes(envelope(SetTags("b", "a", {}), bytes(16), 0))):
         await prefetch_command(readers, encoded)
     assert [result.existed for result in results] == [True]

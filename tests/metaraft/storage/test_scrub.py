@@ -16,13 +16,13 @@ from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
 from metaraft.rows import cold_pages
-from metaraft.rows.checksums import seal
+from metaraft.rows.checksums import append_checksum
 from metaraft.rows.lmdb import LmdbRows
-from metaraft.rows.ordered_rows import OrderedRows
+from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.schema import APPLIED_KEY, Kind
 from metaraft.storage.applier import DiskFailed
 from metaraft.storage.inspect import read_applied
-from metaraft.storage.scrub import BOOKMARK_FILE, REST, Tally, scrub_forever
+from metaraft.storage.scrub import BOOKMARK_FILE, PAUSE_FACTOR, ScrubChecksum, scrub_forever
 from tests.metaraft.corruption import alter_row, writing
 from tests.metaraft.databases import new_store, open_store, run
 
@@ -38,7 +38,7 @@ def test_the_sum_is_that_of_the_current_rows_whenever_each_was_read(
 ) -> None:
     rows: dict[bytes, int] = {}
     snapshot: dict[bytes, int] | None = None
-    tally = Tally()
+    tally = ScrubChecksum()
     for step in [*steps, False, True, False]:
         if step is True:
             if snapshot is None:
@@ -46,16 +46,16 @@ def test_the_sum_is_that_of_the_current_rows_whenever_each_was_read(
                 snapshot = dict(rows)
         elif step is False:
             if snapshot is not None:
-                place = max(tally.place, bytes([random.choice(b"abcdefgh")]))
-                read = [value for key, value in snapshot.items() if tally.place <= key < place]
+                place = max(tally.position, bytes([random.choice(b"abcdefgh")]))
+                read = [value for key, value in snapshot.items() if tally.position <= key < place]
                 tally.end_piece(place, len(read), sum(read))
                 snapshot = None
         else:
             key, value = step
-            tally.changed([(key, value - rows.get(key, 0))])
+            tally.record_changes([(key, value - rows.get(key, 0))])
             rows[key] = value
         if snapshot is None:
-            assert tally.set_hash == sum(value for key, value in rows.items() if key < tally.place) % (1 << 128)
+            assert tally.set_hash == sum(value for key, value in rows.items() if key < tally.position) % (1 << 128)
 
 
 def test_scrubs_beside_a_writer_find_no_error_in_valid_rows(tmp_path: Path) -> None:
@@ -72,18 +72,18 @@ def test_scrubs_beside_a_writer_find_no_error_in_valid_rows(tmp_path: Path) -> N
     writer.start()
     pieces = 0
     while not written.is_set() or store.scrub.rounds < 3:
-        store.scrub.piece(0.0002)
+        store.scrub.scrub_next_piece(0.0002)
         pieces += 1
     writer.join()
     assert pieces > store.scrub.rounds  # some scrubs had more than one piece
-    assert store.verify_rows().set_hash == store.facts().set_hash
+    assert store.verify_rows().set_hash == store.summarize().set_hash
     store.close()
 
 
 def whole_walk(directory: Path) -> None:
     store = open_store(directory)
     try:
-        while not store.scrub.piece(0.0001):
+        while not store.scrub.scrub_next_piece(0.0001):
             pass
     finally:
         store.close()
@@ -112,7 +112,7 @@ def test_a_missing_added_or_corrupt_row_is_detected(tmp_path: Path, change: str)
         if change == "lost":
             txn.delete(key)
         elif change == "added":
-            txn.put(key + b"2", seal(key + b"2", b"x"))
+            txn.put(key + b"2", append_checksum(key + b"2", b"x"))
         else:
             txn.put(key, b"not what was written")
     with pytest.raises(Corrupt) as wrong:
@@ -129,15 +129,15 @@ def test_a_running_scrub_pins_no_page(tmp_path: Path) -> None:
         for _ in range(60):
             store.apply(list(itertools.islice(entries, 2)))
             if walks:
-                store.scrub.piece(0.0)
-        used.append(store.facts().used_bytes)
+                store.scrub.scrub_next_piece(0.0)
+        used.append(store.summarize().used_bytes)
         store.close()
     assert used[0] == used[1]
 
 
 @pytest.fixture
 def long_scrubs(monkeypatch):
-    monkeypatch.setattr("metaraft.storage.scrub.LONG_S", 0.0)
+    monkeypatch.setattr("metaraft.storage.scrub.BOOKMARK_INTERVAL_S", 0.0)
 
 
 @pytest.mark.usefixtures("long_scrubs")
@@ -145,14 +145,14 @@ def long_scrubs(monkeypatch):
 def test_a_scrub_that_is_restarted_after_each_piece_ends_with_the_right_sum(tmp_path, writes):
     store, entries, rows = new_store(tmp_path / "s"), run(3), []
     store.apply(list(itertools.islice(entries, 60)))
-    while not store.scrub.piece(0.0):
+    while not store.scrub.scrub_next_piece(0.0):
         if writes:
             store.apply(list(itertools.islice(entries, writes)))
         rows.append(store.scrub.rows)
         store.close()
         store = open_store(tmp_path / "s")
         assert (store.scrub.rows, store.scrub.is_continued) == (rows[-1], True)
-        assert store.scrub.duration_s(1000) > 0
+        assert store.scrub.estimate_duration_s(1000) > 0
     store.close()
     assert len(rows) > 3
     assert not (tmp_path / "s" / BOOKMARK_FILE).exists()
@@ -162,7 +162,7 @@ def interrupted(directory):
     """A database whose scrub has read a piece, with a bookmark in its last commit."""
     store, entries = new_store(directory), run(3)
     store.apply(list(itertools.islice(entries, 60)))
-    assert not store.scrub.piece(0.0)
+    assert not store.scrub.scrub_next_piece(0.0)
     store.apply([next(entries)])
     store.close()
 
@@ -175,7 +175,7 @@ def test_a_continued_scrub_and_the_next_one_prove_the_set_hash(tmp_path, is_pass
     with writing(tmp_path / "s") as txn:
         cursor = txn.cursor()
         assert cursor.set_range(bytes([Kind.NAME if is_passed else Kind.CHUNK]))
-        txn.put(key := bytes(cursor.key()), seal(key, b"earlier"))
+        txn.put(key := bytes(cursor.key()), append_checksum(key, b"earlier"))
     store, ended = open_store(tmp_path / "s"), []
     assert store.scrub.is_continued
 
@@ -200,7 +200,7 @@ def test_a_bookmark_holds_only_for_its_file_and_rows_and_for_some_days(tmp_path,
     else:
         with writing(directory) as txn:
             applied = read_applied(rows := LmdbRows(txn, 0))
-            rows.note(APPLIED_KEY, msgspec.msgpack.encode(msgspec.structs.replace(applied, set_hash=bytes(16))))
+            rows.put_local(APPLIED_KEY, msgspec.msgpack.encode(msgspec.structs.replace(applied, set_hash=bytes(16))))
     store = open_store(directory)
     assert (store.scrub.rows, store.scrub.is_continued) == (0, False)
     store.close()
@@ -209,11 +209,11 @@ def test_a_bookmark_holds_only_for_its_file_and_rows_and_for_some_days(tmp_path,
 @pytest.mark.parametrize("is_cold", [False, True])
 def test_the_next_leaves_are_requested_only_after_a_page_fault(tmp_path, monkeypatch, is_cold):
     requested = []
-    monkeypatch.setattr(OrderedRows, "_request", lambda _, pages: requested.extend(pages))
+    monkeypatch.setattr(PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.extend(pages))
     with closing(new_store(tmp_path / "s")) as store:
         store.apply(list(itertools.islice(run(3), 60)))
-        monkeypatch.setattr(cold_pages, "major_faults", itertools.count(step=is_cold).__next__)
-        assert not store.scrub.piece(0.0)
+        monkeypatch.setattr(cold_pages, "count_major_faults", itertools.count(step=is_cold).__next__)
+        assert not store.scrub.scrub_next_piece(0.0)
     assert bool(requested) == is_cold
 
 
@@ -221,10 +221,10 @@ async def test_only_the_reading_of_a_piece_earns_a_rest(autojump_clock):
     class Waiting:
         waited_s, is_continued = 0.9, False
 
-        def piece(self, _seconds):
+        def scrub_next_piece(self, _seconds):
             trio.from_thread.run_sync(autojump_clock.jump, 1.0)
             return True
 
     with trio.CancelScope() as scope:
         await scrub_forever(Waiting(), math.inf, scope.cancel)
-    assert trio.current_time() == pytest.approx(1 + REST * 0.1)
+    assert trio.current_time() == pytest.approx(1 + PAUSE_FACTOR * 0.1)

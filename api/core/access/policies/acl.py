@@ -16,10 +16,10 @@ from metaraft.protocol.iam.model import (
     Permission,
 )
 
-type Holder = Literal["bucket", "object"]
+type AclResource = Literal["bucket", "object"]
 """The kind of resource that an ACL is attached to."""
 
-GRANTED: dict[str, tuple[Holder, Permission]] = {
+ACL_ACTIONS: dict[str, tuple[AclResource, Permission]] = {
     "s3:ListBucket": ("bucket", "READ"),
     "s3:ListBucketVersions": ("bucket", "READ"),
     "s3:ListBucketMultipartUploads": ("bucket", "READ"),
@@ -36,12 +36,12 @@ GRANTED: dict[str, tuple[Holder, Permission]] = {
 """Maps each action that an ACL can allow to the ACL (the bucket's or the object's) and the permission that allows it.
 FULL_CONTROL also allows it."""
 
-DELETIONS = frozenset({"s3:DeleteObject", "s3:DeleteObjectVersion"})
+DELETE_ACTIONS = frozenset({"s3:DeleteObject", "s3:DeleteObjectVersion"})
 """The delete actions. WRITE in the bucket's ACL allows them, but only to the owner of the object."""
 
 PUBLIC_GROUPS = frozenset({ALL_USERS, AUTHENTICATED_USERS})
 
-_OTHERS_MAY: dict[str, tuple[tuple[str, Permission], ...]] = {
+_CANNED_GRANTS: dict[str, tuple[tuple[str, Permission], ...]] = {
     "private": (),
     "public-read": ((ALL_USERS, "READ"),),
     "public-read-write": ((ALL_USERS, "READ"), (ALL_USERS, "WRITE")),
@@ -52,7 +52,7 @@ _OTHERS_MAY: dict[str, tuple[tuple[str, Permission], ...]] = {
     "bucket-owner-full-control": (),
 }
 
-CANNED_ACLS = frozenset(_OTHERS_MAY)
+CANNED_ACLS = frozenset(_CANNED_GRANTS)
 """The valid values of `x-amz-acl`. There is no Amazon EC2 here, so `aws-exec-read` is the same as `private`."""
 
 
@@ -61,17 +61,17 @@ def canned_acl(name: str, owner: str, bucket_owner: str = "") -> Acl:
 
     `bucket_owner` is only given for objects. On a bucket, the two `bucket-owner-*` ACLs are the same as `private`.
     """
-    grants = [Grant(owner, "FULL_CONTROL"), *(Grant(*each) for each in _OTHERS_MAY[name])]
+    grants = [Grant(owner, "FULL_CONTROL"), *(Grant(*each) for each in _CANNED_GRANTS[name])]
     if name.startswith("bucket-owner-") and bucket_owner not in ("", owner):
         grants.append(Grant(bucket_owner, "READ" if name == "bucket-owner-read" else "FULL_CONTROL"))
     return tuple(grants)
 
 
-def acl_facts(acl: Acl) -> dict[str, str]:
+def acl_condition_keys(acl: Acl) -> dict[str, str]:
     """Return the `s3:x-amz-acl` condition key of a request whose canned ACL would make an object as public as this ACL
     does."""
     for name in ("public-read-write", "public-read", "authenticated-read"):
-        if Grant(*_OTHERS_MAY[name][-1]) in acl:
+        if Grant(*_CANNED_GRANTS[name][-1]) in acl:
             return {"s3:x-amz-acl": name}
     return {}
 

@@ -9,7 +9,7 @@ from difflib import get_close_matches
 from functools import cache, lru_cache
 from typing import Literal
 
-from api.core.access.policies.faults import PolicyFault, shown
+from api.core.access.policies.faults import PolicyFault, format_json_value
 
 type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy", "key", "cluster", "none", "other"]
 """The type of resource that an action applies to.
@@ -18,7 +18,7 @@ type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy
 resources that do not exist here, such as access points.
 """
 
-_TABLE: dict[tuple[str, ResourceType], str] = {
+_ACTIONS_BY_RESOURCE_TYPE: dict[tuple[str, ResourceType], str] = {
     ("s3", "bucket"): """
         CreateBucket CreateBucketMetadataTableConfiguration DeleteBucket DeleteBucketMetadataTableConfiguration
         DeleteBucketPolicy DeleteBucketWebsite GetAccelerateConfiguration GetAnalyticsConfiguration GetBucketAbac
@@ -146,7 +146,9 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
 }
 
 ACTIONS: dict[str, ResourceType] = {
-    f"{service}:{name}": resource for (service, resource), names in _TABLE.items() for name in names.split()
+    f"{service}:{name}": resource
+    for (service, resource), names in _ACTIONS_BY_RESOURCE_TYPE.items()
+    for name in names.split()
 }
 """Maps the exact name of every action to its resource type."""
 
@@ -173,7 +175,7 @@ its exact name, because `s3:*` allows replacing that policy.
 _BY_LOWER = {action.lower(): action for action in ACTIONS}
 
 
-class _Names:
+class _ActionMatcher:
     """Matches a wildcard pattern against all action names of one service simultaneously, because a policy may have a
     thousand patterns.
 
@@ -183,19 +185,20 @@ class _Names:
 
     def __init__(self, names: list[str]) -> None:
         text = "".join(f"{name.lower()}\n" for name in names)
-        places: dict[str, int] = {}
-        for place, each in enumerate(text):
-            places[each] = places.get(each, 0) | 1 << place
-        self._ends = places.pop("\n")
-        self._places = places
+        positions: dict[str, int] = {}
+        for position, each in enumerate(text):
+            positions[each] = positions.get(each, 0) | 1 << position
+        self._ends = positions.pop("\n")
+        self._positions = positions
         self._inside = (1 << len(text)) - 1 - self._ends
         self._starts = (self._ends << 1 | 1) & self._inside
         self._names = [(name, text.index(f"{name.lower()}\n") + len(name)) for name in names]
 
-        self._ending = lru_cache(maxsize=1024)(self._names_ending)  # many patterns match the same set of names
+        # Many patterns match the same set of names.
+        self._cached_names_ending_at = lru_cache(maxsize=1024)(self._names_ending_at)
 
-    def _names_ending(self, places: int) -> frozenset[str]:
-        bits = f"{places:0{self._ends.bit_length()}b}"
+    def _names_ending_at(self, positions: int) -> frozenset[str]:
+        bits = f"{positions:0{self._ends.bit_length()}b}"
         return frozenset([name for name, end in self._names if bits[-1 - end] == "1"])
 
     def matching(self, pattern: str) -> frozenset[str]:
@@ -205,15 +208,15 @@ class _Names:
             if each == "*":  # the addition's carry sets all bits from a name's first reached position to its end
                 reached |= (self._inside + (reached & self._inside)) ^ self._inside
             else:
-                reached = (reached & (self._inside if each == "?" else self._places.get(each, 0))) << 1
+                reached = (reached & (self._inside if each == "?" else self._positions.get(each, 0))) << 1
             if not reached:
                 return frozenset()
-        return self._ending(reached & self._ends)
+        return self._cached_names_ending_at(reached & self._ends)
 
 
 @cache
-def _names_of(service: str) -> _Names:
-    return _Names([action for action in ACTIONS if action.startswith(f"{service}:")])
+def _matcher_for_service(service: str) -> _ActionMatcher:
+    return _ActionMatcher([action for action in ACTIONS if action.startswith(f"{service}:")])
 
 
 _OTHER_SERVICES = """
@@ -228,7 +231,7 @@ actions. Any other service prefix may be a typo."""
 
 
 @lru_cache(maxsize=4096)
-def actions_of(pattern: str) -> frozenset[str]:
+def expand_action_pattern(pattern: str) -> frozenset[str]:
     """Return the actions that an `Action` pattern matches, ignoring case. The result may be empty.
 
     Raises PolicyFault if the pattern does not have the form of an action.
@@ -240,31 +243,40 @@ def actions_of(pattern: str) -> frozenset[str]:
         return frozenset(ACTIONS)
     service, colon, name = lower.partition(":")
     if not colon or not name or "*" in service or "?" in service:
-        raise PolicyFault(f"{shown(pattern)} is not an action; write SERVICE:NAME, such as s3:GetObject, or *")
-    return _names_of(service).matching(lower) if service in ("s3", "iam", "kms", "sts", "trilith") else frozenset()
+        raise PolicyFault(
+            f"{format_json_value(pattern)} is not an action; write SERVICE:NAME, such as s3:GetObject, or *"
+        )
+    return (
+        _matcher_for_service(service).matching(lower)
+        if service in ("s3", "iam", "kms", "sts", "trilith")
+        else frozenset()
+    )
 
 
 def cluster_actions_in(patterns: Iterable[str]) -> frozenset[str]:
     """Return the `CLUSTER_ACTIONS` that these `Action` patterns match explicitly, that is, by any pattern other than
     `*`."""
-    return CLUSTER_ACTIONS & frozenset[str]().union(*(actions_of(pattern) for pattern in patterns if pattern != "*"))
+    return CLUSTER_ACTIONS & frozenset[str]().union(
+        *(expand_action_pattern(pattern) for pattern in patterns if pattern != "*")
+    )
 
 
-def matching_actions(pattern: str) -> frozenset[str]:
+def expand_action_pattern_strictly(pattern: str) -> frozenset[str]:
     """Return the actions that an `Action` pattern matches. Raises PolicyFault if it matches none, unless it belongs to
     a well-known AWS service."""
-    found = actions_of(pattern)
+    found = expand_action_pattern(pattern)
     if not found and pattern.lower().partition(":")[0] not in OTHER_SERVICES:
         # People often write the name of the API operation instead of the action.
-        needed = action_of(pattern.removeprefix("s3:"))
+        needed = action_for_operation(pattern.removeprefix("s3:"))
         near = [needed] if needed in ACTIONS else get_close_matches(pattern, ACTIONS, 1)
         raise PolicyFault(
-            f"{shown(pattern)} matches no action of s3, iam or sts" + (f"; did you mean {near[0]}?" if near else "")
+            f"{format_json_value(pattern)} matches no action of s3, iam or sts"
+            + (f"; did you mean {near[0]}?" if near else "")
         )
     return found
 
 
-_OPERATIONS_OF = {
+_OPERATIONS_BY_ACTION = {
     "CreateBucketMetadataTableConfiguration": "CreateBucketMetadataConfiguration",
     "DeleteBucketMetadataTableConfiguration": "DeleteBucketMetadataConfiguration",
     "DeleteObject": "DeleteObjects",
@@ -312,16 +324,18 @@ _OPERATIONS_OF = {
 """Maps actions to the S3 operations that need them, where the two names differ. Operations that only directory buckets
 have (CreateSession, RenameObject) use the closest action."""
 
-_OTHER_NAMES = {name: f"s3:{action}" for action, names in _OPERATIONS_OF.items() for name in names.split()}
+_ACTION_BY_OPERATION = {
+    name: f"s3:{action}" for action, names in _OPERATIONS_BY_ACTION.items() for name in names.split()
+}
 
 
 @lru_cache(maxsize=64)
-def action_of(operation: str, *, version: bool = False) -> str:
+def action_for_operation(operation: str, *, version: bool = False) -> str:
     """Return the policy action that an S3 operation needs. Set `version` if the request specifies a version id.
 
     The operation may need other actions too, such as reading the source of a copy, or setting tags and ACLs.
     """
-    action = _OTHER_NAMES.get(operation, f"s3:{operation}")
+    action = _ACTION_BY_OPERATION.get(operation, f"s3:{operation}")
     if version and (of_version := action.replace("Object", "ObjectVersion", 1)) in ACTIONS:
         return of_version
     return action

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from functools import cache
 
-from api.core.access.policies.actions import actions_of
+from api.core.access.policies.actions import expand_action_pattern
 
 type Claim = tuple[str, str | tuple[str, ...]]
 """Name and value of a claim of a web identity."""
@@ -55,12 +55,12 @@ _TAGS = """
 
 CONDITION_KEYS = frozenset(_KEYS.lower().split())
 
-_WITH_ACL = "s3:CreateBucket s3:PutBucketAcl s3:PutObject s3:PutObjectAcl s3:PutObjectVersionAcl"
-_WITH_TAGS = """
+_ACTIONS_WITH_ACL = "s3:CreateBucket s3:PutBucketAcl s3:PutObject s3:PutObjectAcl s3:PutObjectVersionAcl"
+_ACTIONS_WITH_TAGS = """
     s3:CreateBucket s3:TagResource iam:Create* iam:Tag* sts:AssumeRole*
     sts:GetFederationToken sts:TagSession sts:SetSourceIdentity
 """
-_OF_ROLES = "sts:AssumeRole* sts:TagSession sts:SetSourceIdentity"
+_ROLE_ACTIONS = "sts:AssumeRole* sts:TagSession sts:SetSourceIdentity"
 
 _SUPPLIED = {
     """
@@ -69,9 +69,9 @@ _SUPPLIED = {
     aws:SecureTransport aws:SourceIdentity aws:SourceIp aws:TokenIssueTime aws:UserAgent aws:ViaAWSService aws:userid
     aws:username
     """: "*",
-    "aws:ResourceTag/": f"s3:* trilith:*Snapshots iam:* {_OF_ROLES}",
-    "aws:RequestTag/": _WITH_TAGS,
-    "aws:TagKeys": f"{_WITH_TAGS} s3:UntagResource iam:Untag*",
+    "aws:ResourceTag/": f"s3:* trilith:*Snapshots iam:* {_ROLE_ACTIONS}",
+    "aws:RequestTag/": _ACTIONS_WITH_TAGS,
+    "aws:TagKeys": f"{_ACTIONS_WITH_TAGS} s3:UntagResource iam:Untag*",
     """
     s3:BucketTag/ s3:ResourceAccount s3:TlsVersion s3:authType s3:signatureAge s3:signatureversion
     s3:x-amz-content-sha256
@@ -84,7 +84,7 @@ _SUPPLIED = {
     """
     s3:x-amz-acl s3:x-amz-grant-full-control s3:x-amz-grant-read s3:x-amz-grant-read-acp s3:x-amz-grant-write
     s3:x-amz-grant-write-acp
-    """: _WITH_ACL,
+    """: _ACTIONS_WITH_ACL,
     """
     s3:ObjectCreationOperation s3:x-amz-copy-source s3:x-amz-metadata-directive s3:x-amz-server-side-encryption
     s3:x-amz-server-side-encryption-aws-kms-key-id s3:x-amz-server-side-encryption-customer-algorithm
@@ -100,32 +100,32 @@ _SUPPLIED = {
     "iam:PermissionsBoundary": "iam:*User* iam:*Role* iam:*AccessKey*",
     "iam:PassedToService": "iam:PassRole",
     "iam:PolicyARN": "iam:Attach* iam:Detach*",
-    "iam:ResourceTag/": f"iam:* {_OF_ROLES}",
-    "sts:ExternalId sts:RoleSessionName sts:SourceIdentity sts:TransitiveTagKeys": _OF_ROLES,
+    "iam:ResourceTag/": f"iam:* {_ROLE_ACTIONS}",
+    "sts:ExternalId sts:RoleSessionName sts:SourceIdentity sts:TransitiveTagKeys": _ROLE_ACTIONS,
 }
 
-SUPPLIED = {key: actions.split() for keys, actions in _SUPPLIED.items() for key in keys.lower().split()}
+SUPPLIED_KEYS = {key: actions.split() for keys, actions in _SUPPLIED.items() for key in keys.lower().split()}
 """Maps each condition key that Trilith sets, in lower case, to patterns of the actions whose requests may have it.
 
 A name that ends in `/` stands for the condition keys of all tags. The claims of web identities are not listed: see
 `SESSION_CLAIMS`.
 """
 
-_OF_THE_RESOURCE = """
+_CLIENT_INDEPENDENT_NAMES = """
     aws:PrincipalAccount aws:PrincipalArn aws:PrincipalIsAWSService aws:PrincipalType aws:RequestedRegion
     aws:ResourceAccount aws:ResourceTag/ aws:SecureTransport aws:ViaAWSService aws:userid aws:username s3:BucketTag/
     s3:ExistingObjectTag/ s3:ResourceAccount s3:versionid
 """
 
-_SAME_FOR_ALL = frozenset(_OF_THE_RESOURCE.lower().split())
+_CLIENT_INDEPENDENT_KEYS = frozenset(_CLIENT_INDEPENDENT_NAMES.lower().split())
 
 ENCRYPTION_CONTEXT = "kms:encryptioncontext:"
 """The prefix of the condition keys for the KMS encryption context. It is followed by the name of a context entry."""
 
-CALL = "trilith:call"
+MINIO_ACTION_KEY = "trilith:call"
 """The condition key that holds the MinIO-specific actions of a request, such as `admin:CreateUser`. Most requests lack
 this key."""
-CALL_KEY = "trilith:callkey"
+MINIO_KMS_NAME_KEY = "trilith:callkey"
 """The condition key that holds the name of the named key in a request with one of MinIO's `kms:` actions."""
 
 _JWT = """
@@ -133,7 +133,7 @@ _JWT = """
     phone_number picture preferred_username profile scope sub upn website
 """
 
-OF_MINIO = frozenset(
+MINIO_ONLY_KEYS = frozenset(
     ["aws:groups", "ldap:groups", "ldap:user", "ldap:username", "svc:durationseconds"]
     + [f"jwt:{claim}" for claim in _JWT.split()]
 )
@@ -150,7 +150,7 @@ _CLAIM = re.compile(rf"(?!(?:aws|s3|iam|sts):[a-z])[a-z0-9.:-]+(?:/[!-~]*)?:(?:{
 `keycloak:8443/realms/staff/:sub`."""
 
 
-def known_key(name: str, level: int) -> bool:
+def is_known_key(name: str, level: int) -> bool:
     """Return whether a name is an S3, IAM, STS or global condition key that the releases of this feature level
     accept."""
     name = name.lower()
@@ -170,9 +170,9 @@ def spelling_hint(name: str) -> str:
     return f"; did you mean {names[near[0]]}{'/...' if slash else ''}?"
 
 
-def family_of(key: str) -> str:
-    """Return the name under which `SUPPLIED` would list a lower-case condition key: the key without its tag name or
-    encryption context name."""
+def key_family(key: str) -> str:
+    """Return the name under which `SUPPLIED_KEYS` would list a lower-case condition key: the key without its tag name
+    or encryption context name."""
     if key.startswith(ENCRYPTION_CONTEXT):
         return ENCRYPTION_CONTEXT
     name, slash, _ = key.partition("/")
@@ -181,24 +181,24 @@ def family_of(key: str) -> str:
 
 def depends_on_client(key: str) -> bool:
     """Return whether a lower-case condition key may differ between anonymous requests for the same URL."""
-    family = family_of(key)
-    return family in SUPPLIED and family not in _SAME_FOR_ALL
+    family = key_family(key)
+    return family in SUPPLIED_KEYS and family not in _CLIENT_INDEPENDENT_KEYS
 
 
-def is_key_of(action: str, key: str) -> bool:
-    """Return whether requests for an action may have a lower-case condition key. A key that is not in `SUPPLIED`
+def key_applies_to_action(action: str, key: str) -> bool:
+    """Return whether requests for an action may have a lower-case condition key. A key that is not in `SUPPLIED_KEYS`
     applies to all actions."""
-    family = family_of(key)
-    return family not in SUPPLIED or action in actions_with(family)
+    family = key_family(key)
+    return family not in SUPPLIED_KEYS or action in actions_with_key(family)
 
 
 @cache
-def actions_with(key: str) -> frozenset[str]:
-    """Return the actions whose requests may have this condition key, which must be in `SUPPLIED`."""
-    return frozenset[str]().union(*map(actions_of, SUPPLIED[key]))
+def actions_with_key(key: str) -> frozenset[str]:
+    """Return the actions whose requests may have this condition key, which must be in `SUPPLIED_KEYS`."""
+    return frozenset[str]().union(*map(expand_action_pattern, SUPPLIED_KEYS[key]))
 
 
-def provider_of(issuer: str) -> str:
+def provider_name(issuer: str) -> str:
     """Return an issuer's URL without the scheme, which is how ARNs and condition keys refer to the issuer."""
     return issuer.partition("://")[2]
 

@@ -31,15 +31,23 @@ from functools import lru_cache
 from operator import eq, ge, gt, le, lt
 from typing import Any, NamedTuple
 
-from api.core.access.policies.faults import PolicyFault, shown
-from api.core.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, Variable, split_arn, tokens
+from api.core.access.policies.faults import PolicyFault, format_json_value
+from api.core.access.policies.patterns import (
+    ArnPatterns,
+    Context,
+    PatternSet,
+    Token,
+    Variable,
+    split_arn,
+    tokenize_pattern,
+)
 
 _OPERATOR = re.compile(r"(?:(ForAllValues|ForAnyValue):)?([A-Za-z]+?)(IfExists)?")
 
-type Test = Callable[[str, Context], bool]
+type ValueTest = Callable[[str, Context], bool]
 """A function that returns whether a request's value matches one of the policy's values."""
 
-type Compile = Callable[[list[str], bool], tuple[Test, frozenset[Variable]]]
+type CompileValues = Callable[[list[str], bool], tuple[ValueTest, frozenset[Variable]]]
 """A function that compiles a condition's values. It receives the values and whether the policy supports variables, and
 returns a test and the variables that the values use."""
 
@@ -67,9 +75,9 @@ class Condition:
         if name not in _OPERATORS or (name == "Null" != operator):
             near = get_close_matches(operator, _OPERATORS, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
-            raise PolicyFault(f"{shown(operator)} is not a condition operator{hint}")
+            raise PolicyFault(f"{format_json_value(operator)} is not a condition operator{hint}")
         if ":" not in key:
-            raise PolicyFault(f"{operator}: {shown(key)} is not a condition key; write SERVICE:NAME")
+            raise PolicyFault(f"{operator}: {format_json_value(key)} is not a condition key; write SERVICE:NAME")
         compile_values, self._negated = _OPERATORS[name]
         try:
             self._test, self.variables = compile_values(values, variables)
@@ -81,7 +89,7 @@ class Condition:
         self._if_missing = bool(if_exists) or (self._negated if not qualifier else qualifier == "ForAllValues")
 
     @property
-    def restricts(self) -> bool:
+    def requires_listed_value(self) -> bool:
         """Whether the condition only holds for requests that have the key with one of the listed values."""
         return not self._negated and not self._if_missing and self.operator != "Null"
 
@@ -109,13 +117,13 @@ class Condition:
 # ---- tests of single values
 
 
-def _strings(*, wildcards: bool = False, any_case: bool = False) -> Compile:
-    def compile_values(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
-        parsed = [tokens(value, wildcards=wildcards, variables=variables) for value in values]
+def _string_operator(*, wildcards: bool = False, any_case: bool = False) -> CompileValues:
+    def compile_values(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
+        parsed = [tokenize_pattern(value, wildcards=wildcards, variables=variables) for value in values]
         if not any_case:
             patterns = PatternSet(parsed)
             return patterns.matches, patterns.variables
-        folded = PatternSet(tuple(map(_lower, value)) for value in parsed)
+        folded = PatternSet(tuple(map(_lowercase_token, value)) for value in parsed)
 
         def matches(text: str, context: Context) -> bool:
             if folded.variables:
@@ -127,7 +135,7 @@ def _strings(*, wildcards: bool = False, any_case: bool = False) -> Compile:
     return compile_values
 
 
-def _lower(token: Token) -> Token:
+def _lowercase_token(token: Token) -> Token:
     match token:
         case str():
             return token.lower()
@@ -137,24 +145,26 @@ def _lower(token: Token) -> Token:
             return token
 
 
-def _arns(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
-    patterns = ArnPatterns([[tokens(part, variables=variables) for part in split_arn(value)] for value in values])
+def _compile_arns(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
+    patterns = ArnPatterns(
+        [[tokenize_pattern(part, variables=variables) for part in split_arn(value)] for value in values]
+    )
     return patterns.matches, patterns.variables
 
 
-def _read_by[T](read: Callable[[str], T], what: str, compare: Callable[[T, T], bool]) -> Compile:
+def _typed_operator[T](read: Callable[[str], T], what: str, compare: Callable[[T, T], bool]) -> CompileValues:
     """Return the compiler for an operator that parses both sides before comparing them. `read` parses a value, or
     raises ValueError."""
     read = lru_cache(maxsize=1024)(read)  # all statements of a policy parse the same request values
 
-    def compile_values(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
+    def compile_values(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
         del variables  # variables are only allowed in string and ARN operators
         wanted = []
         for value in values:
             try:
                 wanted.append(read(value))
             except ValueError:
-                raise PolicyFault(f"{shown(value)} is not {what}") from None
+                raise PolicyFault(f"{format_json_value(value)} is not {what}") from None
 
         def matches(text: str, context: Context) -> bool:
             del context
@@ -172,13 +182,13 @@ def _read_by[T](read: Callable[[str], T], what: str, compare: Callable[[T, T], b
     return compile_values
 
 
-def _number(text: str) -> Decimal:
+def _parse_number(text: str) -> Decimal:
     if not re.fullmatch(r"[+-]?[0-9]{1,40}(\.[0-9]{1,40})?", text):
         raise ValueError
     return Decimal(text)
 
 
-def _moment(text: str) -> float:
+def _parse_date(text: str) -> float:
     """Parse a date in a W3C format or in epoch seconds, and return Unix seconds. Four digits are a year, and a time
     without an offset is UTC."""
     if re.fullmatch(r"[0-9]{5,20}(\.[0-9]{1,9})?", text):
@@ -191,7 +201,7 @@ def _moment(text: str) -> float:
     return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
 
-def _boolean(text: str) -> bool:
+def _parse_boolean(text: str) -> bool:
     if text.lower() not in ("true", "false"):
         raise ValueError
     return text.lower() == "true"
@@ -205,7 +215,7 @@ class _Network(NamedTuple):
     mask: int
 
 
-def _network(text: str) -> _Network:
+def _parse_network(text: str) -> _Network:
     if not re.fullmatch(r"[0-9a-fA-F:.]+(/[0-9]{1,3})?", text):
         raise ValueError  # rejects a netmask or an IPv6 zone, which `ipaddress` would accept
     network = ipaddress.ip_network(text, strict=False)
@@ -215,24 +225,24 @@ def _network(text: str) -> _Network:
     return _Network(network.version, int(network.network_address), int(network.netmask))
 
 
-def _within(found: _Network, wanted: _Network) -> bool:
+def _is_in_network(found: _Network, wanted: _Network) -> bool:
     return found.version == wanted.version and found.address & wanted.mask == wanted.address
 
 
-def _binary(values: list[str], variables: bool) -> tuple[Test, frozenset[Variable]]:
+def _compile_binary(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
     del variables
     wanted = set()
     for value in values:
         try:
             wanted.add(base64.b64decode(value, validate=True))
         except (binascii.Error, ValueError):
-            raise PolicyFault(f"{shown(value)} is not in base64") from None
+            raise PolicyFault(f"{format_json_value(value)} is not in base64") from None
     return (lambda text, _: text.encode() in wanted), frozenset()
 
 
-def _ordered(
+def _comparison_operators(
     prefix: str, read: Callable[[str], Decimal] | Callable[[str], float], what: str
-) -> dict[str, tuple[Compile, bool]]:
+) -> dict[str, tuple[CompileValues, bool]]:
     """Return the six comparison operators for numbers or dates, by name."""
     compare: dict[str, Callable[[Any, Any], bool]] = {
         "Equals": eq,
@@ -241,30 +251,32 @@ def _ordered(
         "GreaterThan": gt,
         "GreaterThanEquals": ge,
     }
-    found = {prefix + name: (_read_by(read, what, function), False) for name, function in compare.items()}
-    return found | {f"{prefix}NotEquals": (_read_by(read, what, eq), True)}
+    found = {prefix + name: (_typed_operator(read, what, function), False) for name, function in compare.items()}
+    return found | {f"{prefix}NotEquals": (_typed_operator(read, what, eq), True)}
 
 
-_ADDRESS = _read_by(_network, "an IP address or a range such as 203.0.113.0/24", _within)
-_BOOLEAN = _read_by(_boolean, "true or false", eq)
+_ADDRESS = _typed_operator(_parse_network, "an IP address or a range such as 203.0.113.0/24", _is_in_network)
+_BOOLEAN = _typed_operator(_parse_boolean, "true or false", eq)
 
-_OPERATORS: dict[str, tuple[Compile, bool]] = {
-    "StringEquals": (_strings(), False),
-    "StringNotEquals": (_strings(), True),
-    "StringEqualsIgnoreCase": (_strings(any_case=True), False),
-    "StringNotEqualsIgnoreCase": (_strings(any_case=True), True),
-    "StringLike": (_strings(wildcards=True), False),
-    "StringNotLike": (_strings(wildcards=True), True),
-    **_ordered("Numeric", _number, "a number"),
-    **_ordered("Date", _moment, "a date such as 2030-01-31T12:00:00Z, or a number of seconds since 1970"),
+_OPERATORS: dict[str, tuple[CompileValues, bool]] = {
+    "StringEquals": (_string_operator(), False),
+    "StringNotEquals": (_string_operator(), True),
+    "StringEqualsIgnoreCase": (_string_operator(any_case=True), False),
+    "StringNotEqualsIgnoreCase": (_string_operator(any_case=True), True),
+    "StringLike": (_string_operator(wildcards=True), False),
+    "StringNotLike": (_string_operator(wildcards=True), True),
+    **_comparison_operators("Numeric", _parse_number, "a number"),
+    **_comparison_operators(
+        "Date", _parse_date, "a date such as 2030-01-31T12:00:00Z, or a number of seconds since 1970"
+    ),
     "Bool": (_BOOLEAN, False),
-    "BinaryEquals": (_binary, False),
+    "BinaryEquals": (_compile_binary, False),
     "IpAddress": (_ADDRESS, False),
     "NotIpAddress": (_ADDRESS, True),
-    "ArnEquals": (_arns, False),
-    "ArnLike": (_arns, False),
-    "ArnNotEquals": (_arns, True),
-    "ArnNotLike": (_arns, True),
+    "ArnEquals": (_compile_arns, False),
+    "ArnLike": (_compile_arns, False),
+    "ArnNotEquals": (_compile_arns, True),
+    "ArnNotLike": (_compile_arns, True),
     "Null": (_BOOLEAN, False),
 }
 """Maps each operator's name to the function that compiles its values, and to whether the operator is negated."""

@@ -25,11 +25,11 @@ from typing import Literal
 
 import msgspec
 
-from api.core.access.policies.acl import DELETIONS, GRANTED
+from api.core.access.policies.acl import ACL_ACTIONS, DELETE_ACTIONS
 from api.core.access.policies.actions import ACTIONS
 from api.core.access.policies.document import Policy
 from api.core.access.policies.patterns import Context
-from api.core.access.policies.principals import ANONYMOUS_ID, EVERYBODY, Names, Reach, bound_name
+from api.core.access.policies.principals import ANONYMOUS_ID, EVERYBODY, MatchLevel, PrincipalNames, bound_name
 from api.core.access.policies.public_access import effective_acl, is_public
 from api.core.access.policies.statements import Statement
 from metaraft.protocol.iam.model import (
@@ -43,18 +43,18 @@ from metaraft.protocol.iam.model import (
 
 _POLICY_ACTIONS = frozenset({"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"})
 
-_OF_OBJECT_OWNER = frozenset(
-    {action for action, (holder, _) in GRANTED.items() if holder == "object"}
+_OBJECT_OWNER_ACTIONS = frozenset(
+    {action for action, (acl_resource, _) in ACL_ACTIONS.items() if acl_resource == "object"}
     | {"s3:GetObjectAttributes", "s3:GetObjectVersionAttributes"}
 )
 """The actions that the owner of an object controls. The owner of the bucket controls all other actions on objects."""
 
-OF_INITIATOR = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
+UPLOAD_INITIATOR_ACTIONS = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
 """The actions that the initiator of a multipart upload may perform on it without a grant."""
 
 
 @dataclass(frozen=True, slots=True)
-class Attached:
+class AttachedPolicy:
     """One of a caller's policies, with the name that decisions display for it, such as `policy ReadOnly`."""
 
     name: str
@@ -85,7 +85,7 @@ class Caller:
     provider: str = ""
     superuser: bool = False
     """Whether the caller is treated as the root of every account."""
-    identity_policies: tuple[Attached, ...] = ()
+    identity_policies: tuple[AttachedPolicy, ...] = ()
     """The policies of the user and its groups, or of the role."""
     boundary: Policy | None = None
     session_policies: tuple[Policy, ...] = ()
@@ -98,29 +98,31 @@ class Caller:
     """An id that distinguishes the caller's user or role from others that had or will have the same name."""
 
     @cached_property
-    def names(self) -> Names:
+    def principal_names(self) -> PrincipalNames:
         """The names with which a policy's `Principal` element can refer to the caller."""
         account = frozenset({self.account_id, f"CanonicalUser:{self.account}"} if self.account else ())
         match self.kind:
             case "anonymous":
-                return Names(frozenset({EVERYBODY}))
+                return PrincipalNames(frozenset({EVERYBODY}))
             case "federated":
-                return Names(frozenset({f"Federated:{self.provider}"}))
+                return PrincipalNames(frozenset({f"Federated:{self.provider}"}))
             case "session":
-                return Names(self._names_of(self.arn) | {EVERYBODY}, self._names_of(self.parent_arn), account)
+                return PrincipalNames(
+                    self._names_for_arn(self.arn) | {EVERYBODY}, self._names_for_arn(self.parent_arn), account
+                )
             case _:
-                own = account if self.kind == "root" else self._names_of(self.arn)
+                own = account if self.kind == "root" else self._names_for_arn(self.arn)
                 if self.session_policies:  # a grant to the root or user is not a direct grant to its restricted session
-                    return Names(frozenset({EVERYBODY}), own, account)
-                return Names(own | {EVERYBODY}, account=account)
+                    return PrincipalNames(frozenset({EVERYBODY}), own, account)
+                return PrincipalNames(own | {EVERYBODY}, account=account)
 
     @property
-    def as_initiator(self) -> str:
+    def initiator_id(self) -> str:
         """The string that an upload stores to identify this caller as its initiator. It is part of the storage
         format."""
         return f"{self.account_id} {bound_name(self.arn, self.incarnation)}"
 
-    def _names_of(self, arn: str) -> frozenset[str]:
+    def _names_for_arn(self, arn: str) -> frozenset[str]:
         return frozenset({arn, bound_name(arn, self.incarnation)})
 
     @cached_property
@@ -140,9 +142,9 @@ class Caller:
         return found
 
     @cached_property
-    def policies(self) -> tuple[Attached, ...]:
+    def policies(self) -> tuple[AttachedPolicy, ...]:
         """All policies of the caller, any of which can deny a request."""
-        return self.identity_policies + self.limits
+        return self.identity_policies + self.limiting_policies
 
     @cached_property
     def condition_keys(self) -> frozenset[str]:
@@ -150,17 +152,17 @@ class Caller:
         return frozenset[str]().union(*(attached.policy.condition_keys for attached in self.policies))
 
     @cached_property
-    def limits(self) -> tuple[Attached, ...]:
+    def limiting_policies(self) -> tuple[AttachedPolicy, ...]:
         """The policies that cap the caller's permissions: the permissions boundary, the session policies and the access
         key's policy. Each must also allow a request."""
-        boundary = (Attached("the permissions boundary", self.boundary),) if self.boundary else ()
-        sessions = tuple(Attached("the session policy", policy) for policy in self.session_policies)
-        return boundary + sessions + self.key_limit
+        boundary = (AttachedPolicy("the permissions boundary", self.boundary),) if self.boundary else ()
+        sessions = tuple(AttachedPolicy("the session policy", policy) for policy in self.session_policies)
+        return boundary + sessions + self.key_policy_limit
 
     @cached_property
-    def key_limit(self) -> tuple[Attached, ...]:
+    def key_policy_limit(self) -> tuple[AttachedPolicy, ...]:
         """The policy of the caller's access key, as a tuple that is empty if the key has no policy."""
-        return (Attached("the policy of the access key", self.key_policy),) if self.key_policy else ()
+        return (AttachedPolicy("the policy of the access key", self.key_policy),) if self.key_policy else ()
 
 
 @dataclass(frozen=True)
@@ -176,14 +178,14 @@ class Bucket:
     block: PublicAccessBlock = field(default_factory=PublicAccessBlock)
 
     @cached_property
-    def restricted(self) -> bool:
+    def is_restricted_to_owner(self) -> bool:
         """Whether RestrictPublicBuckets denies other accounts all access, because the bucket's policy is public."""
         return self.block.restrict_buckets and self.policy is not None and is_public(self.policy)
 
     def needs_object(self, action: str) -> bool:
         """Return whether the decision about an action depends on the object's owner and ACL, so that `decide` needs the
         `StoredObject`."""
-        return self.ownership != "BucketOwnerEnforced" and (action in _OF_OBJECT_OWNER or action in DELETIONS)
+        return self.ownership != "BucketOwnerEnforced" and (action in _OBJECT_OWNER_ACTIONS or action in DELETE_ACTIONS)
 
 
 @dataclass(frozen=True, slots=True)
@@ -236,7 +238,7 @@ class Decision(msgspec.Struct, frozen=True):
                 return f"{verdict}: not allowed by {self.source}"
 
 
-type _Granted = tuple[Reach, Decision]
+type _ResourceGrant = tuple[MatchLevel, Decision]
 
 
 def decide(
@@ -254,41 +256,45 @@ def decide(
     group, role or policy, or `*` if the action has no resource.
 
     `context` has the request's condition keys in lower case, at least the keys that `Policy.condition_keys` lists.
-    `aws:sourceip` may have several addresses: see `Statement.is_met`.
+    `aws:sourceip` may have several addresses: see `Statement.conditions_hold`.
 
     `bucket` is None if the action does not apply to an existing bucket. `stored` is required if `Bucket.needs_object`
     is true. `initiator` is the initiator of the upload that the request specifies.
     """
     assert action in ACTIONS, action
     facts = {**context, **caller.context}
-    if account := _account_of(caller, arn) if bucket is None else bucket.account_id:
+    if account := _resource_account(caller, arn) if bucket is None else bucket.account_id:
         facts["aws:resourceaccount"] = facts["s3:resourceaccount"] = account
-    if caller.policies and (denied := _denied(caller, action, arn, facts)):
+    if caller.policies and (denied := _denied_by_caller_policies(caller, action, arn, facts)):
         return denied
     if bucket is None:
         if caller.superuser or account in ("aws", caller.account_id):
-            return _by_caller(caller, action, arn, facts)
-        return _nothing("the account of the resource")
+            return _decide_by_identity(caller, action, arn, facts)
+        return _implicit_denial("the account of the resource")
 
     if denied := _denied_by_bucket(caller, action, arn, facts, bucket):
         return denied
-    if initiator and action in OF_INITIATOR and _initiated(caller, initiator):
-        return _exceeded(caller.limits, action, arn, facts) or Decision(True, "owner", "the initiator of the upload")
+    if initiator and action in UPLOAD_INITIATOR_ACTIONS and _is_initiator(caller, initiator):
+        return _denied_by_limits(caller.limiting_policies, action, arn, facts) or Decision(
+            True, "owner", "the initiator of the upload"
+        )
     owner, policy = bucket.owner, bucket.policy
-    if stored is not None and action in _OF_OBJECT_OWNER and bucket.ownership != "BucketOwnerEnforced":
+    if stored is not None and action in _OBJECT_OWNER_ACTIONS and bucket.ownership != "BucketOwnerEnforced":
         owner = stored.owner
     granted = None
     if policy is not None and owner == bucket.owner:
-        granted = _by_policy(caller, action, arn, facts, policy, "the bucket policy")
+        granted = _allowed_by_resource_policy(caller, action, arn, facts, policy, "the bucket policy")
     if bucket.ownership != "BucketOwnerEnforced" and (granted is None or granted[0] != "self"):
-        by_acl = _by_acl(caller, action, bucket, stored)
+        by_acl = _allowed_by_acl(caller, action, bucket, stored)
         # An ACL grants to the caller or its account, never to a session's role or user.
         if granted is None or (by_acl is not None and by_acl[0] == "self"):
             granted = by_acl
     own = caller.superuser or caller.account == owner
     if granted is None:
-        return _by_caller(caller, action, arn, facts) if own else _nothing("the bucket policy or an ACL")
-    return _settle(caller, granted, action, arn, facts, own=own)
+        return (
+            _decide_by_identity(caller, action, arn, facts) if own else _implicit_denial("the bucket policy or an ACL")
+        )
+    return _combine_with_caller_policies(caller, granted, action, arn, facts, own=own)
 
 
 def decide_assume_role(caller: Caller, action: str, role: Role, context: Context) -> Decision:
@@ -298,52 +304,54 @@ def decide_assume_role(caller: Caller, action: str, role: Role, context: Context
     """
     assert action in ACTIONS, action
     facts = {**context, **caller.context, "aws:resourceaccount": role.account_id}
-    if denied := _denied(caller, action, role.arn, facts):
+    if denied := _denied_by_caller_policies(caller, action, role.arn, facts):
         return denied
-    if statement := role.trust_policy.deny(action, role.arn, facts, caller.names):
-        return _by_statement(statement, "the trust policy")
-    granted = _by_policy(caller, action, role.arn, facts, role.trust_policy, "the trust policy")
+    if statement := role.trust_policy.find_deny(action, role.arn, facts, caller.principal_names):
+        return _statement_decision(statement, "the trust policy")
+    granted = _allowed_by_resource_policy(caller, action, role.arn, facts, role.trust_policy, "the trust policy")
     if granted is None or caller.kind == "anonymous":
-        return _nothing("the trust policy")
-    return _settle(caller, granted, action, role.arn, facts, own=caller.account == role.account)
+        return _implicit_denial("the trust policy")
+    return _combine_with_caller_policies(caller, granted, action, role.arn, facts, own=caller.account == role.account)
 
 
 def decide_for_caller(caller: Caller, action: str, arn: str, context: Context) -> Decision:
     """Decide whether the caller's own policies allow an action, assuming that the resource is open to the caller's
     account."""
     facts = {**context, **caller.context}
-    return _denied(caller, action, arn, facts) or _by_caller(caller, action, arn, facts)
+    return _denied_by_caller_policies(caller, action, arn, facts) or _decide_by_identity(caller, action, arn, facts)
 
 
-def _account_of(caller: Caller, arn: str) -> str:
+def _resource_account(caller: Caller, arn: str) -> str:
     """Return the account id of a resource other than an existing bucket: the account in the ARN, or else the caller's
     account."""
     return (arn != "*" and arn.split(":", 5)[4]) or caller.account_id
 
 
-def _settle(caller: Caller, granted: _Granted, action: str, arn: str, facts: Context, *, own: bool) -> Decision:
+def _combine_with_caller_policies(
+    caller: Caller, granted: _ResourceGrant, action: str, arn: str, facts: Context, *, own: bool
+) -> Decision:
     """Return the final decision for a request that the resource's policy or ACL allows, after applying the caller's own
     policies."""
     reach, decision = granted
     if caller.kind in ("anonymous", "federated"):
         return decision
     if own and reach != "account":
-        limits = caller.key_limit if reach == "self" else caller.limits
-        return _exceeded(limits, action, arn, facts) or decision
-    mine = _by_caller(caller, action, arn, facts)
+        limits = caller.key_policy_limit if reach == "self" else caller.limiting_policies
+        return _denied_by_limits(limits, action, arn, facts) or decision
+    mine = _decide_by_identity(caller, action, arn, facts)
     return mine if own or not mine.allowed else decision
 
 
-def _initiated(caller: Caller, initiator: str) -> bool:
+def _is_initiator(caller: Caller, initiator: str) -> bool:
     if caller.kind == "root":
         return initiator.partition(" ")[0] == caller.account_id
-    return initiator == caller.as_initiator
+    return initiator == caller.initiator_id
 
 
-def _denied(caller: Caller, action: str, arn: str, facts: Context) -> Decision | None:
+def _denied_by_caller_policies(caller: Caller, action: str, arn: str, facts: Context) -> Decision | None:
     for attached in caller.policies:
-        if statement := attached.policy.deny(action, arn, facts):
-            return _by_statement(statement, attached.name)
+        if statement := attached.policy.find_deny(action, arn, facts):
+            return _statement_decision(statement, attached.name)
     return None
 
 
@@ -351,68 +359,72 @@ def _denied_by_bucket(caller: Caller, action: str, arn: str, facts: Context, buc
     at_home = caller.superuser or caller.account == bucket.owner
     if bucket.policy is None or (at_home and caller.kind == "root" and action in _POLICY_ACTIONS):
         return None
-    if statement := bucket.policy.deny(action, arn, facts, caller.names):
-        return _by_statement(statement, "the bucket policy")
-    return _nothing("the public access block") if bucket.restricted and not at_home else None
+    if statement := bucket.policy.find_deny(action, arn, facts, caller.principal_names):
+        return _statement_decision(statement, "the bucket policy")
+    return _implicit_denial("the public access block") if bucket.is_restricted_to_owner and not at_home else None
 
 
-def _by_caller(caller: Caller, action: str, arn: str, facts: Context) -> Decision:
+def _decide_by_identity(caller: Caller, action: str, arn: str, facts: Context) -> Decision:
     """Decide by the caller's own account: its root status or identity policies, and the policies that limit the
     caller."""
     if caller.kind == "root":
         found = Decision(True, "owner", "the superuser" if caller.superuser else "the root of its account")
-        return _exceeded(caller.limits, action, arn, facts) or found
+        return _denied_by_limits(caller.limiting_policies, action, arn, facts) or found
     for attached in caller.identity_policies:
-        if statement := attached.policy.allow(action, arn, facts):
-            return _exceeded(caller.limits, action, arn, facts) or _by_statement(statement, attached.name)
-    return _nothing("an identity policy")
+        if statement := attached.policy.find_allow(action, arn, facts):
+            return _denied_by_limits(caller.limiting_policies, action, arn, facts) or _statement_decision(
+                statement, attached.name
+            )
+    return _implicit_denial("an identity policy")
 
 
-def _exceeded(limits: tuple[Attached, ...], action: str, arn: str, facts: Context) -> Decision | None:
+def _denied_by_limits(limits: tuple[AttachedPolicy, ...], action: str, arn: str, facts: Context) -> Decision | None:
     """Return a denial from the first limiting policy that does not allow the request, or None if all allow it."""
     for attached in limits:
-        if attached.policy.allow(action, arn, facts) is None:
-            return _nothing(attached.name)
+        if attached.policy.find_allow(action, arn, facts) is None:
+            return _implicit_denial(attached.name)
     return None
 
 
-def _by_policy(caller: Caller, action: str, arn: str, facts: Context, policy: Policy, source: str) -> _Granted | None:
+def _allowed_by_resource_policy(
+    caller: Caller, action: str, arn: str, facts: Context, policy: Policy, source: str
+) -> _ResourceGrant | None:
     """Find the statement of a resource's policy that allows the request and refers to the caller most directly. Returns
     None if no statement allows it."""
-    found: dict[Reach, Statement] = {}
-    for statement in policy.allowing(action):
-        if statement.means(caller.names) and statement.applies(arn, facts):
-            reach = "self" if statement.except_principals else caller.names.reach(statement.principals)
+    found: dict[MatchLevel, Statement] = {}
+    for statement in policy.statements_allowing(action):
+        if statement.covers_principal(caller.principal_names) and statement.applies(arn, facts):
+            reach = "self" if statement.except_principals else caller.principal_names.match_level(statement.principals)
             if reach == "self":
-                return reach, _by_statement(statement, source)
+                return reach, _statement_decision(statement, source)
             found.setdefault(reach, statement)
     for reach in ("parent", "account"):
         if reach in found:
-            return reach, _by_statement(found[reach], source)
+            return reach, _statement_decision(found[reach], source)
     return None
 
 
-def _by_acl(caller: Caller, action: str, bucket: Bucket, stored: StoredObject | None) -> _Granted | None:
-    holder, permission = GRANTED.get(action, ("bucket", "WRITE"))
-    if action not in GRANTED and not (
-        action in DELETIONS and stored is not None and caller.account == stored.owner != ""
+def _allowed_by_acl(caller: Caller, action: str, bucket: Bucket, stored: StoredObject | None) -> _ResourceGrant | None:
+    acl_resource, permission = ACL_ACTIONS.get(action, ("bucket", "WRITE"))
+    if action not in ACL_ACTIONS and not (
+        action in DELETE_ACTIONS and stored is not None and caller.account == stored.owner != ""
     ):
         return None
-    acl = bucket.acl if holder == "bucket" else stored.acl if stored is not None else ()
-    found: _Granted | None = None
+    acl = bucket.acl if acl_resource == "bucket" else stored.acl if stored is not None else ()
+    found: _ResourceGrant | None = None
     for grant in effective_acl(bucket.block, acl):
         if grant.permission not in (permission, "FULL_CONTROL"):
             continue
         if grant.grantee == ALL_USERS:
-            return "self", Decision(True, "grant", f"the ACL of the {holder}", grant=grant)
+            return "self", Decision(True, "grant", f"the ACL of the {acl_resource}", grant=grant)
         if caller.account and grant.grantee in (caller.account, AUTHENTICATED_USERS):
-            found = "account", Decision(True, "grant", f"the ACL of the {holder}", grant=grant)
+            found = "account", Decision(True, "grant", f"the ACL of the {acl_resource}", grant=grant)
     return found
 
 
-def _by_statement(statement: Statement, source: str) -> Decision:
+def _statement_decision(statement: Statement, source: str) -> Decision:
     return Decision(statement.allows, "statement", source, statement.number, statement.sid)
 
 
-def _nothing(source: str) -> Decision:
+def _implicit_denial(source: str) -> Decision:
     return Decision(False, "nothing", source)

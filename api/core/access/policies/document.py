@@ -15,10 +15,16 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
 
-from api.core.access.policies.faults import PolicyFault, PrincipalFault, shown
-from api.core.access.policies.json_text import Object, decode, members, read, text_of
+from api.core.access.policies.faults import PolicyFault, PrincipalFault, format_json_value
+from api.core.access.policies.json_text import (
+    JsonObject,
+    decode_policy_text,
+    parse_policy_json,
+    require_object,
+    require_string,
+)
 from api.core.access.policies.patterns import Context
-from api.core.access.policies.principals import EVERYBODY, Names, bound_name, is_reusable
+from api.core.access.policies.principals import EVERYBODY, PrincipalNames, bound_name, is_reusable_name
 from api.core.access.policies.statements import Kind, Statement, StatementReader
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import DIALECT
@@ -40,32 +46,34 @@ class Policy:
         self.statements = statements
         self.incarnations = incarnations
         """The ids of the specific users and roles that `bind` has bound the policy's principals to."""
-        self._allowing = _Index(tuple(statement for statement in statements if statement.allows))
-        self._denying = _Index(tuple(statement for statement in statements if not statement.allows))
+        self._allowing = _StatementsByAction(tuple(statement for statement in statements if statement.allows))
+        self._denying = _StatementsByAction(tuple(statement for statement in statements if not statement.allows))
 
-    def allowing(self, action: str) -> tuple[Statement, ...]:
+    def statements_allowing(self, action: str) -> tuple[Statement, ...]:
         """Return the statements that allow an action, regardless of their principals and resources."""
         return self._allowing[action]
 
-    def allow(self, action: str, arn: str, context: Context) -> Statement | None:
+    def find_allow(self, action: str, arn: str, context: Context) -> Statement | None:
         """Return the first statement of an identity policy that allows a request, or None."""
         for statement in self._allowing[action]:
             if statement.applies(arn, context):
                 return statement
         return None
 
-    def deny(self, action: str, arn: str, context: Context, names: Names | None = None) -> Statement | None:
+    def find_deny(
+        self, action: str, arn: str, context: Context, names: PrincipalNames | None = None
+    ) -> Statement | None:
         """Return the first statement that denies a request, or None. For a policy with principals, pass the caller's
         `names`."""
         for statement in self._denying[action]:
-            if (names is None or statement.means(names)) and statement.applies(arn, context):
+            if (names is None or statement.covers_principal(names)) and statement.applies(arn, context):
                 return statement
         return None
 
-    def keys_about(self, action: str, arn: str, names: Names) -> Iterator[str]:
+    def relevant_condition_keys(self, action: str, arn: str, names: PrincipalNames) -> Iterator[str]:
         """Yield the condition keys of the statements that may apply to a caller's action on a resource."""
         for statement in (*self._allowing[action], *self._denying[action]):
-            if statement.keys and statement.means(names) and statement.may_cover(arn):
+            if statement.keys and statement.covers_principal(names) and statement.may_match_resource(arn):
                 yield from statement.keys
 
     @cached_property
@@ -84,7 +92,7 @@ class Policy:
     def reusable_names(self) -> list[str]:
         """The sorted names of the users and roles in the policy, for each of which `bind` needs an incarnation id.
         Stored policies rely on this order."""
-        return sorted(filter(is_reusable, self.principals))
+        return sorted(filter(is_reusable_name, self.principals))
 
     def bind(self, incarnations: tuple[str, ...]) -> "Policy":
         """Return the policy bound to specific users and roles, given one incarnation id for each of the
@@ -103,7 +111,7 @@ class Policy:
         return Policy(self.text, statements, incarnations, self.translation)
 
 
-class _Index(dict[str, tuple[Statement, ...]]):
+class _StatementsByAction(dict[str, tuple[Statement, ...]]):
     """Maps each action to the statements that cover it. An entry is computed on first use."""
 
     def __init__(self, statements: tuple[Statement, ...]) -> None:
@@ -122,24 +130,24 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
     (MalformedPolicy) with a message that gives the statement, the element, its value and what is allowed.
     """
     try:
-        text = decode(document if isinstance(document, bytes) else document.encode(errors="replace"))
-        policy = members(read(text), "the policy")
-        members(policy, "the policy", (*_ELEMENTS, DIALECT) if DIALECT in policy else _ELEMENTS)
+        text = decode_policy_text(document if isinstance(document, bytes) else document.encode(errors="replace"))
+        policy = require_object(parse_policy_json(text), "the policy")
+        require_object(policy, "the policy", (*_ELEMENTS, DIALECT) if DIALECT in policy else _ELEMENTS)
         version = policy.get("Version", "2008-10-17")
         if version not in _VERSIONS:
-            raise PolicyFault(f"Version: {shown(version)} is neither {' nor '.join(_VERSIONS)}")
+            raise PolicyFault(f"Version: {format_json_value(version)} is neither {' nor '.join(_VERSIONS)}")
         if "Id" in policy:
             if kind == "identity" and level < 3:
                 raise PolicyFault("Id: this element is only allowed in bucket policies and trust policies")
-            text_of(policy["Id"], "Id")
+            require_string(policy["Id"], "Id")
         given = policy.get("Statement")
-        values = [given] if isinstance(given, Object) else given
+        values = [given] if isinstance(given, JsonObject) else given
         if not isinstance(values, list) or not values:
             raise PolicyFault("Statement: a policy needs one statement, or a list of at least one statement")
         reader = StatementReader(kind, bucket, variables=version == "2012-10-17", level=level)
         if DIALECT in policy:
-            return _of_minio(text, policy, values, reader)
-        statements = tuple(_statement(reader, number, value) for number, value in enumerate(values, 1))
+            return _compile_minio_policy(text, policy, values, reader)
+        statements = tuple(_compile_statement(reader, number, value) for number, value in enumerate(values, 1))
         if kind != "bucket":  # IAM requires unique Sids, but S3 does not
             _require_unique_sids(statements)
     except PolicyFault as fault:
@@ -148,7 +156,7 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3
     return Policy(text, statements)
 
 
-def _of_minio(text: str, policy: Object, values: Sequence[object], reader: StatementReader) -> Policy:
+def _compile_minio_policy(text: str, policy: JsonObject, values: Sequence[object], reader: StatementReader) -> Policy:
     # Imported lazily, because most clusters have no MinIO policy.
     from api.core.access.policies import minio, minio_buckets
 
@@ -157,26 +165,28 @@ def _of_minio(text: str, policy: Object, values: Sequence[object], reader: State
             f"{DIALECT}: this element is only allowed in identity and bucket policies, and its value must be MinIO"
         )
     if reader.kind == "bucket":
-        found = [minio_buckets.statement_for_s3(members(one, "the statement"), reader.bucket) for one in values]
+        found = [minio_buckets.statement_for_s3(require_object(one, "the statement"), reader.bucket) for one in values]
         numbered = [*enumerate(found, 1)]
     else:
-        numbered = minio.translated(policy)
-    statements = tuple(_statement(reader, number, read(json.dumps(one))) for number, one in numbered)
+        numbered = minio.translate_to_iam(policy)
+    statements = tuple(
+        _compile_statement(reader, number, parse_policy_json(json.dumps(one))) for number, one in numbered
+    )
     plain = {"Version": policy.get("Version", _VERSIONS[1]), "Statement": [one for _, one in numbered]}
     return Policy(text, statements, translation=json.dumps(plain, separators=(",", ":")))
 
 
-def _statement(reader: StatementReader, number: int, value: object) -> Statement:
+def _compile_statement(reader: StatementReader, number: int, value: object) -> Statement:
     try:
         return reader.read(number, value)
     except PolicyFault as fault:
-        sid = value.get("Sid") if isinstance(value, Object) else None
-        raise type(fault)(f"{place_of(number, sid if isinstance(sid, str) else '')}: {fault}") from None
+        sid = value.get("Sid") if isinstance(value, JsonObject) else None
+        raise type(fault)(f"{statement_label(number, sid if isinstance(sid, str) else '')}: {fault}") from None
 
 
-def place_of(number: int, sid: str) -> str:
+def statement_label(number: int, sid: str) -> str:
     """Return the label that identifies a statement in a message: its number, and its Sid if it has one."""
-    return f"statement {number} ({shown(sid)})" if sid else f"statement {number}"
+    return f"statement {number} ({format_json_value(sid)})" if sid else f"statement {number}"
 
 
 def _require_unique_sids(statements: tuple[Statement, ...]) -> None:
@@ -185,10 +195,10 @@ def _require_unique_sids(statements: tuple[Statement, ...]) -> None:
         first = seen.setdefault(statement.sid, statement.number)
         if statement.sid and first != statement.number:
             raise PolicyFault(
-                f"statement {statement.number}: Sid: statement {first} has {shown(statement.sid)} too; "
+                f"statement {statement.number}: Sid: statement {first} has {format_json_value(statement.sid)} too; "
                 "each Sid must be unique"
             )
 
 
-EVERYTHING = parse('{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}', "identity")
+ALLOW_ALL_POLICY = parse('{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}', "identity")
 """A policy that allows every action, which represents the permissions of an account's root."""

@@ -10,7 +10,7 @@ class PrincipalFault(PolicyFault):
     """An invalid `Principal` or `NotPrincipal` element."""
 
 
-def shown(value: object) -> str:
+def format_json_value(value: object) -> str:
     """Format a JSON value for an error message. Strings are quoted and truncated, because clients control them."""
     match value:
         case str():

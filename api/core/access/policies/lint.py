@@ -8,19 +8,19 @@ import re
 from collections.abc import Collection, Iterator
 from itertools import islice
 
-from api.core.access.policies.actions import matching_actions
+from api.core.access.policies.actions import expand_action_pattern_strictly
 from api.core.access.policies.condition_keys import (
-    CALL,
-    OF_MINIO,
+    MINIO_ACTION_KEY,
+    MINIO_ONLY_KEYS,
     SESSION_CLAIMS,
-    SUPPLIED,
-    actions_with,
-    family_of,
+    SUPPLIED_KEYS,
+    actions_with_key,
+    key_family,
     spelling_hint,
 )
-from api.core.access.policies.document import Policy, place_of
-from api.core.access.policies.faults import PolicyFault, shown
-from api.core.access.policies.statements import Kind, Statement, require_applicable
+from api.core.access.policies.document import Policy, statement_label
+from api.core.access.policies.faults import PolicyFault, format_json_value
+from api.core.access.policies.statements import Kind, Statement, check_actions_fit_resources
 
 WARNINGS_MAX = 50
 """The maximum number of warnings about one policy. It is limited because each search for a similar action takes
@@ -36,69 +36,82 @@ def lint(policy: Policy, kind: Kind, providers: Collection[str]) -> list[str]:
     """Return up to `WARNINGS_MAX` warnings about a policy. `providers` are the configured OpenID Connect issuers, as
     they appear in condition keys."""
     found = (
-        f"{place_of(statement.number, statement.sid)}: {warning}"
+        f"{statement_label(statement.number, statement.sid)}: {warning}"
         for statement in policy.statements
-        if CALL not in statement.keys
-        for warnings in (_of_actions(statement), _of_resources(statement), _of_keys(statement, kind, providers))
+        if MINIO_ACTION_KEY not in statement.keys
+        for warnings in (
+            _action_warnings(statement),
+            _resource_warnings(statement),
+            _condition_key_warnings(statement, kind, providers),
+        )
         for warning in warnings
     )
     return list(islice(found, WARNINGS_MAX))
 
 
-def _of_actions(statement: Statement) -> Iterator[str]:
+def _action_warnings(statement: Statement) -> Iterator[str]:
     element = "NotAction" if statement.except_actions else "Action"
     foreign = []
     for name in statement.written_actions:
         try:
-            if not matching_actions(name):
+            if not expand_action_pattern_strictly(name):
                 foreign.append(name)
         except PolicyFault as fault:
             yield f"{element}: {fault}"
     if foreign:
         yield (
-            f"{element}: no request to this cluster matches {', '.join(map(shown, foreign))} (actions of another "
-            "service)"
+            f"{element}: no request to this cluster matches {', '.join(map(format_json_value, foreign))} (actions of "
+            "another service)"
         )
 
 
-def _of_resources(statement: Statement) -> Iterator[str]:
+def _resource_warnings(statement: Statement) -> Iterator[str]:
     element = "NotResource" if statement.except_resources else "Resource"
     for resource in statement.written_resources:
         if resource != resource.rstrip():
             yield (
-                f"{element}: {shown(resource)} ends in white space, so it matches only names that also end in white "
-                "space"
+                f"{element}: {format_json_value(resource)} ends in white space, "
+                "so it matches only names that also end in white space"
             )
         if _MISPLACED_BUCKET.match(_VARIABLE.sub("*", resource)):
-            yield f"{element}: {shown(resource)} matches nothing; write arn:aws:s3:::BUCKET, with three colons"
+            yield (
+                f"{element}: {format_json_value(resource)} matches nothing; write arn:aws:s3:::BUCKET, "
+                "with three colons"
+            )
     if not statement.except_actions and not statement.except_resources:
         patterns = [_VARIABLE.sub("*", resource) for resource in statement.written_resources]
         try:
-            require_applicable(statement.written_actions, patterns, each=not statement.allows)
+            check_actions_fit_resources(statement.written_actions, patterns, each=not statement.allows)
         except PolicyFault as fault:
             yield str(fault)
 
 
-def _of_keys(statement: Statement, kind: Kind, providers: Collection[str]) -> Iterator[str]:
+def _condition_key_warnings(statement: Statement, kind: Kind, providers: Collection[str]) -> Iterator[str]:
     if not statement.actions:
         return
     effect = "Allow" if statement.allows else "Deny"
     for condition in statement.conditions:
-        if why := _why_missing(condition.key, statement, kind, providers):
+        if why := _why_key_is_missing(condition.key, statement, kind, providers):
             result = "this condition always holds" if condition.holds({}) else f"this {effect} never applies"
-            yield f"Condition: {shown(condition.written_key)}: {why}, so {result}{spelling_hint(condition.key)}"
+            yield (
+                f"Condition: {format_json_value(condition.written_key)}: {why}, "
+                f"so {result}{spelling_hint(condition.key)}"
+            )
     for key in sorted(statement.keys - {condition.key for condition in statement.conditions}):
-        if why := _why_missing(key, statement, kind, providers):
-            yield f"the variable {shown(f'${{{key}}}')} of this {effect} never has a value: {why}{spelling_hint(key)}"
+        if why := _why_key_is_missing(key, statement, kind, providers):
+            yield (
+                f"the variable {format_json_value(f'${{{key}}}')} of this {effect} never has a value: "
+                f"{why}{spelling_hint(key)}"
+            )
 
 
-def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
+def _why_key_is_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
     """Return the reason why no request that a statement covers can have this condition key, or None if some request
     can."""
-    if (family := family_of(key)) in SUPPLIED:
-        is_idle = statement.actions.isdisjoint(actions_with(family))
+    if (family := key_family(key)) in SUPPLIED_KEYS:
+        is_idle = statement.actions.isdisjoint(actions_with_key(family))
         return "no request for these actions has this key" if is_idle else None
-    if key in OF_MINIO:
+    if key in MINIO_ONLY_KEYS:
         return None
     for provider in providers:
         if (claim := key.removeprefix(f"{provider.lower()}:")) != key:

@@ -6,12 +6,12 @@ from itertools import accumulate
 from api.core.access.policies.decision import Bucket, Caller, Decision, decide
 from api.core.access.policies.patterns import Context
 
-READS = frozenset(
+OBJECT_READ_ACTIONS = frozenset(
     f"s3:GetObject{version}{what}" for version in ("", "Version") for what in ("", "Acl", "Attributes", "Tagging")
 )
 """The read actions that report a missing object to callers who may list its key."""
 
-_OF_LISTINGS = ("s3:prefix", "s3:delimiter", "s3:max-keys")
+_LISTING_KEYS = ("s3:prefix", "s3:delimiter", "s3:max-keys")
 
 _FOLDERS_MAX = 16
 """The maximum number of a key's parent folders that are tried as the listing prefix, from the top. Each folder costs
@@ -26,7 +26,7 @@ def decide_listing(
 
     S3 uses the key itself as the prefix, so a Deny of that prefix is final, unless the Deny only requires a delimiter.
     """
-    general = {name: value for name, value in context.items() if name not in _OF_LISTINGS} | {"s3:max-keys": "1"}
+    general = {name: value for name, value in context.items() if name not in _LISTING_KEYS} | {"s3:max-keys": "1"}
 
     def listing(prefix: str, delimiter: str = "") -> Decision:
         given = {"s3:prefix": prefix, "s3:delimiter": delimiter} if delimiter else {"s3:prefix": prefix}
@@ -38,10 +38,10 @@ def decide_listing(
     second = listing(key, "/")
     if second.by != "nothing":
         return second
-    return next((found for found in (listing(*each) for each in _wider(key)) if found.allowed), first)
+    return next((found for found in (listing(*each) for each in _parent_listings(key)) if found.allowed), first)
 
 
-def _wider(key: str) -> Iterator[tuple[str, str]]:
+def _parent_listings(key: str) -> Iterator[tuple[str, str]]:
     """Yield the prefix and delimiter of each listing of a parent folder that would show a key."""
     yield key[: key.rfind("/") + 1], "/"
     for folder in accumulate((f"{name}/" for name in key.split("/", _FOLDERS_MAX)[:-1]), initial=""):

@@ -2,7 +2,7 @@
 
 Such a policy is stored as it was given, with the additional element `"Dialect": "MinIO"`. It is translated to IAM
 statements when it is compiled, so decisions only deal with IAM's actions. A request that needs a MinIO-specific action
-carries that action in the condition key `CALL`.
+carries that action in the condition key `MINIO_ACTION_KEY`.
 """
 
 import json
@@ -13,66 +13,85 @@ from typing import Any
 
 import msgspec
 
-from api.core.access.policies.actions import ACTIONS, actions_of, matching_actions
-from api.core.access.policies.condition_keys import CALL, CALL_KEY, OF_MINIO, known_key, spelling_hint
+from api.core.access.policies.actions import ACTIONS, expand_action_pattern, expand_action_pattern_strictly
+from api.core.access.policies.condition_keys import (
+    MINIO_ACTION_KEY,
+    MINIO_KMS_NAME_KEY,
+    MINIO_ONLY_KEYS,
+    is_known_key,
+    spelling_hint,
+)
 from api.core.access.policies.conditions import Condition
-from api.core.access.policies.faults import PolicyFault, shown
-from api.core.access.policies.json_text import Object, members, texts
-from api.core.access.policies.minio_actions import ADMINISTRATION, COVERED, ON_ALL_OBJECTS, OWN, PARTS, own_actions
+from api.core.access.policies.faults import PolicyFault, format_json_value
+from api.core.access.policies.json_text import JsonObject, require_object, require_strings
+from api.core.access.policies.minio_actions import (
+    ADMIN_ACTION_EQUIVALENTS,
+    IMPLIED_ACTIONS,
+    IMPLIED_OBJECT_ACTIONS,
+    MINIO_ONLY_ACTIONS,
+    PARTIAL_ACTIONS,
+    match_minio_actions,
+)
 from api.core.access.policies.statements import ELEMENTS
 from cluster.errors import Refused
 from cluster.text import decode_json
 from metaraft.protocol.iam.model import DIALECT
 
-OF_ROOT = "/keys-of-root/"
+ROOT_KEYS_PATH = "/keys-of-root/"
 """The IAM path of the users that represent additional access keys of MinIO's root user. They have the policy
-`ADMINISTRATOR`."""
-ADMINISTRATOR = "arn:aws:iam::aws:policy/ClusterAdministrator"
+`ADMINISTRATOR_POLICY_ARN`."""
+ADMINISTRATOR_POLICY_ARN = "arn:aws:iam::aws:policy/ClusterAdministrator"
 
 type Json = dict[str, Any]
 
 _VERSION = "2012-10-17"
 _EVERYTHING = {"Action": ["*", "trilith:*"], "Resource": "*"}
 # A statement without effect, because an IAM policy needs at least one.
-_NOTHING = {"Effect": "Allow", "Action": "kms:Status", "Resource": "*"}
+_NO_OP_STATEMENT = {"Effect": "Allow", "Action": "kms:Status", "Resource": "*"}
 
 _WHOLE_BUCKET = re.compile(r"(arn:aws:s3:::[^/]+)/\**")
 """Matches a resource such as `BUCKET/*`. MinIO matches a request for a bucket as `BUCKET/`, so this resource also
 covers the bucket itself."""
-_ALL = re.compile(r"\*|arn:aws:s3:::\*+(/\**)?")
-_KEY = "arn:minio:kms:::"
+_ALL_RESOURCES = re.compile(r"\*|arn:aws:s3:::\*+(/\**)?")
+_KMS_ARN_PREFIX = "arn:minio:kms:::"
 
-_NEVER_MISSING = ("aws:referer", "aws:useragent", "s3:versionid")
+_KEYS_DEFAULTING_TO_EMPTY = ("aws:referer", "aws:useragent", "s3:versionid")
 """The condition keys that MinIO treats as an empty string when a request lacks them."""
 
 
-def from_minio(text: bytes) -> str:
+def validate_minio_policy(text: bytes) -> str:
     """Validate an identity policy from a MinIO client, and return the document to store.
 
     MinIO clients do not display warnings, so a mistyped action is an error. Raises Refused (MalformedPolicy).
     """
     try:
-        stored = marked(decode_json(text, dict[str, Any]))
+        stored = mark_as_minio(decode_json(text, dict[str, Any]))
     except ValueError as error:
         raise Refused("MalformedPolicy", f"the policy is not valid: {error}") from None
     for action in unknown_actions(stored):
-        hint = "".join(f"; did you mean {near}?" for near in get_close_matches(action, [*OWN, *ACTIONS], 1))
-        raise Refused("MalformedPolicy", f"the policy is not valid: there is no action {shown(action)}{hint}")
+        hint = "".join(
+            f"; did you mean {near}?" for near in get_close_matches(action, [*MINIO_ONLY_ACTIONS, *ACTIONS], 1)
+        )
+        raise Refused(
+            "MalformedPolicy", f"the policy is not valid: there is no action {format_json_value(action)}{hint}"
+        )
     return stored
 
 
-def marked(document: Mapping[str, Any]) -> str:
+def mark_as_minio(document: Mapping[str, Any]) -> str:
     """Normalize a MinIO policy, add the `Dialect` element, and return the document to store. Raises Refused
     (MalformedPolicy)."""
     try:
-        policy: Json = {DIALECT: "MinIO", "Version": _VERSION} | _elements(document, ("Version", "Id", "Statement"))
-        policy["Statement"] = [_elements(one, ELEMENTS) for one in listed(policy.get("Statement"))]
+        policy: Json = {DIALECT: "MinIO", "Version": _VERSION} | _normalize_elements(
+            document, ("Version", "Id", "Statement")
+        )
+        policy["Statement"] = [_normalize_elements(one, ELEMENTS) for one in as_list(policy.get("Statement"))]
     except PolicyFault as fault:
         raise Refused("MalformedPolicy", f"the policy is not valid: {fault}") from None
     return msgspec.json.encode(policy).decode()
 
 
-def as_given(stored: str) -> str:
+def strip_dialect(stored: str) -> str:
     """Return a stored policy without its `Dialect` element, as MinIO clients expect to read it."""
     policy = json.loads(stored)
     return msgspec.json.encode(policy).decode() if isinstance(policy, dict) and policy.pop(DIALECT, None) else stored
@@ -81,9 +100,13 @@ def as_given(stored: str) -> str:
 def unknown_actions(stored: str) -> Iterator[str]:
     """Yield the actions in a stored MinIO policy that neither MinIO nor Trilith has."""
     for statement in json.loads(stored)["Statement"]:
-        for action in map(str, listed(statement.get("Action")) + listed(statement.get("NotAction"))):
+        for action in map(str, as_list(statement.get("Action")) + as_list(statement.get("NotAction"))):
             try:
-                is_known = own_actions([action]) or matching_actions(action) or not action.startswith("kms:")
+                is_known = (
+                    match_minio_actions([action])
+                    or expand_action_pattern_strictly(action)
+                    or not action.startswith("kms:")
+                )
             except PolicyFault:
                 is_known = False
             if not is_known:
@@ -94,40 +117,42 @@ def is_administrator(document: Mapping[str, Any]) -> bool:
     """Return whether a policy allows everything in MinIO, as the built-in `consoleAdmin` does."""
     if has_deny(document):
         return False
-    general = [one for one in listed(document.get("Statement")) if not one.get("Condition") and _is_about_all(one)]
-    actions = [action for one in general for action in listed(one.get("Action"))]
+    general = [
+        one for one in as_list(document.get("Statement")) if not one.get("Condition") and _covers_all_resources(one)
+    ]
+    actions = [action for one in general for action in as_list(one.get("Action"))]
     return "*" in actions or ("admin:*" in actions and "s3:*" in actions)
 
 
 def has_deny(document: Mapping[str, Any]) -> bool:
     """Return whether the policy has a Deny statement. A user who loses such a policy may gain permissions."""
-    return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in listed(document.get("Statement")))
+    return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in as_list(document.get("Statement")))
 
 
 def merged_policy(documents: Iterable[str]) -> str:
     """Merge the statements of several policies into one document, for display."""
-    statements = [one for document in documents for one in listed(json.loads(document)["Statement"])]
+    statements = [one for document in documents for one in as_list(json.loads(document)["Statement"])]
     return json.dumps({"Version": _VERSION, "Statement": statements})
 
 
-def listed(value: Any) -> list[Any]:
+def as_list(value: Any) -> list[Any]:
     """Convert a policy element that is empty, a single value or a list into a list."""
     return value if isinstance(value, list) else [value] if value else []
 
 
-def _elements(given: object, known: tuple[str, ...]) -> Json:
+def _normalize_elements(given: object, known: tuple[str, ...]) -> Json:
     """Return the known, non-empty elements of a JSON object under their standard names.
 
     MinIO ignores the letter case of elements, and drops unknown elements. Here a likely typo raises PolicyFault,
     because a mistyped `Condition` must not be dropped.
     """
     if not isinstance(given, Mapping):
-        raise PolicyFault(f"{shown(given)} is not a JSON object")
+        raise PolicyFault(f"{format_json_value(given)} is not a JSON object")
     names, found = {name.lower(): name for name in known}, {}
     for written, value in given.items():
         name = names.get(written.lower())
         if name is None and (near := get_close_matches(written.lower(), names, 1, cutoff=0.75)):
-            raise PolicyFault(f"{shown(written)} is not a policy element; did you mean {names[near[0]]}?")
+            raise PolicyFault(f"{format_json_value(written)} is not a policy element; did you mean {names[near[0]]}?")
         if name in found:
             raise PolicyFault(f"{name} is given twice")
         if name and value:
@@ -138,17 +163,17 @@ def _elements(given: object, known: tuple[str, ...]) -> Json:
 # ---- the translation of identity policies
 
 
-def translated(policy: Object) -> list[tuple[int, Json]]:
+def translate_to_iam(policy: JsonObject) -> list[tuple[int, Json]]:
     """Translate a MinIO identity policy into IAM statements, each with the number of the statement that it came from.
     Raises PolicyFault if the policy is invalid."""
     found: list[tuple[int, Json]] = []
-    for number, value in enumerate(listed(policy["Statement"]), 1):
+    for number, value in enumerate(as_list(policy["Statement"]), 1):
         try:
-            given = members(value, "the statement", ELEMENTS)
+            given = require_object(value, "the statement", ELEMENTS)
             if given.get("Effect") not in ("Allow", "Deny") or ("Action" in given) == ("NotAction" in given):
                 raise PolicyFault("the statement needs the Effect Allow or Deny, and either Action or NotAction")
-            conditions = _conditions(given.get("Condition", Object()))
-            for part in (*_of_storage(given), *_of_administration(given)):
+            conditions = _translate_conditions(given.get("Condition", JsonObject()))
+            for part in (*_translate_storage_actions(given), *_translate_admin_actions(given)):
                 both = {operator: dict(keys) for operator, keys in conditions.items()}
                 for operator, keys in part.get("Condition", {}).items():
                     both.setdefault(operator, {}).update(keys)
@@ -157,46 +182,58 @@ def translated(policy: Object) -> list[tuple[int, Json]]:
             raise PolicyFault(f"statement {number}: {fault}") from None
     if is_administrator(policy):
         return [(1, {"Effect": "Allow", **_EVERYTHING})]
-    return found or [(1, _NOTHING)]
+    return found or [(1, _NO_OP_STATEMENT)]
 
 
-def _of_storage(given: Object) -> Iterator[Json]:
+def _translate_storage_actions(given: JsonObject) -> Iterator[Json]:
     """Yield the IAM statements for all actions of a MinIO statement except its `admin:` and `kms:` actions."""
     element = "Action" if "Action" in given else "NotAction"
-    written = texts(given[element], element)
-    actions = [one for one in written if not own_actions([one]) or (actions_of(one) and not one.startswith("kms:"))]
+    written = require_strings(given[element], element)
+    actions = [
+        one
+        for one in written
+        if not match_minio_actions([one]) or (expand_action_pattern(one) and not one.startswith("kms:"))
+    ]
     actions = [one for one in actions if not one.startswith("admin:")]
     if "s3:GetObjectVersion" in actions and "s3:GetObject" not in actions:
         actions.append("s3:GetObject")
-    matched = set[str]().union(*map(actions_of, actions))
-    added = [one for action, more in COVERED.items() if action in matched for one in more.split() if one not in matched]
+    matched = set[str]().union(*map(expand_action_pattern, actions))
+    added = [
+        one
+        for action, more in IMPLIED_ACTIONS.items()
+        if action in matched
+        for one in more.split()
+        if one not in matched
+    ]
     if element == "NotAction":
-        added += [one for action, more in ON_ALL_OBJECTS.items() if action in matched for one in more]
+        added += [one for action, more in IMPLIED_OBJECT_ACTIONS.items() if action in matched for one in more]
     covered = matched.union(added) if element == "Action" else ACTIONS.keys() - matched.union(added)
     if actions and element == "Action" and all(one.startswith("sts:") for one in actions):
-        yield {"Action": actions} | (_resources(given) or {"Resource": ["*"]})
+        yield {"Action": actions} | (_translate_resources(given) or {"Resource": ["*"]})
     elif actions or element == "NotAction":
-        yield from _on_resources(given, {element: actions + added or [_NOTHING["Action"]]}, covered)
-    of_acls = {one for action, more in ON_ALL_OBJECTS.items() if action in covered for one in more}
+        yield from _add_resources(given, {element: actions + added or [_NO_OP_STATEMENT["Action"]]}, covered)
+    of_acls = {one for action, more in IMPLIED_OBJECT_ACTIONS.items() if action in covered for one in more}
     if of_acls and (element == "Action" or given["Effect"] == "Deny"):
-        objects, written_on = _objects_of_buckets(given), _resources(given).get("Resource", ())
+        objects, written_on = _objects_of_buckets(given), _translate_resources(given).get("Resource", ())
         is_implied = of_acls <= covered and "Resource" in objects and {*objects["Resource"]} <= {*written_on}
         if objects and not is_implied:
             yield {"Action": sorted(of_acls)} | objects
-    own = own_actions(written)
-    for name, action in PARTS.items():
+    own = match_minio_actions(written)
+    for name, action in PARTIAL_ACTIONS.items():
         is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"  # MinIO also needs s3:DeleteBucket
         if (name in own) == (element == "Action") and action not in covered and not is_idle:
-            yield from _on_resources(given, {"Action": action, "Condition": {"StringEquals": {CALL: name}}}, {action})
+            yield from _add_resources(
+                given, {"Action": action, "Condition": {"StringEquals": {MINIO_ACTION_KEY: name}}}, {action}
+            )
 
 
-def _on_resources(given: Object, part: Json, actions: set[str]) -> Iterator[Json]:
+def _add_resources(given: JsonObject, part: Json, actions: set[str]) -> Iterator[Json]:
     """Yield a partial statement, completed with the resources of the MinIO statement `given`. `actions` are all actions
     that the part covers."""
-    if len(found := _resources(given)) != 1:
+    if len(found := _translate_resources(given)) != 1:
         raise PolicyFault("the statement needs either Resource or NotResource")
     [(element, resources)] = found.items()
-    buckets = [whole[1] for one in resources if (whole := _WHOLE_BUCKET.fullmatch(one))]
+    buckets = [bucket_match[1] for one in resources if (bucket_match := _WHOLE_BUCKET.fullmatch(one))]
     with_buckets = [*dict.fromkeys(resources + buckets)]
     if not any("*" in one.rstrip("*") or "?" in one or f"{one}/" in resources for one in buckets):
         yield part | {element: with_buckets}
@@ -208,13 +245,13 @@ def _on_resources(given: Object, part: Json, actions: set[str]) -> Iterator[Json
             yield rest | {"Action": some, element: patterns}
 
 
-def _objects_of_buckets(given: Object) -> dict[str, list[str]]:
+def _objects_of_buckets(given: JsonObject) -> dict[str, list[str]]:
     """Return the Resource or NotResource element for all objects in the buckets that a statement covers. It is empty if
     the statement covers no bucket."""
-    [(element, resources)] = _resources(given).items()
+    [(element, resources)] = _translate_resources(given).items()
     grants, found = (given["Effect"] == "Allow") == (element == "Resource"), []
     for one in resources:
-        bucket = whole[1] if (whole := _WHOLE_BUCKET.fullmatch(one)) else one
+        bucket = bucket_match[1] if (bucket_match := _WHOLE_BUCKET.fullmatch(one)) else one
         is_wider = "*" in bucket.rstrip("*") or "?" in bucket  # `*-logs/*` also matches the object `other/x-logs/k`
         if "/" not in bucket and not (grants and is_wider):
             found.append(one if one.endswith("*") else f"{bucket}/*")
@@ -223,40 +260,52 @@ def _objects_of_buckets(given: Object) -> dict[str, list[str]]:
     return {"Resource": ["*"]} if element == "NotResource" else {}
 
 
-def _resources(given: Object) -> dict[str, list[str]]:
-    found = {name: texts(given[name], name) for name in ("Resource", "NotResource") if name in given}
+def _translate_resources(given: JsonObject) -> dict[str, list[str]]:
+    found = {name: require_strings(given[name], name) for name in ("Resource", "NotResource") if name in given}
     for resource in (one for resources in found.values() for one in resources):
         if resource != "*" and not re.match(r"arn:aws:(s3:::[^/]|(iam|kms|sts):)", resource):
-            raise PolicyFault(f"Resource: {shown(resource)} is not a valid resource; write it like arn:aws:s3:::BUCKET")
-    return {name: [*map(_with_variables, resources)] for name, resources in found.items()}
+            raise PolicyFault(
+                f"Resource: {format_json_value(resource)} is not a valid resource; write it like arn:aws:s3:::BUCKET"
+            )
+    return {name: [*map(_translate_variables, resources)] for name, resources in found.items()}
 
 
-def _of_administration(given: Object) -> Iterator[Json]:
+def _translate_admin_actions(given: JsonObject) -> Iterator[Json]:
     """Yield the IAM statements for the `admin:` and `kms:` actions of a MinIO statement. As with `trilith:` actions,
     `NotAction` never allows them."""
-    denies, is_about_all = given["Effect"] == "Deny", _is_about_all(given)
-    keys = [one.removeprefix(_KEY) for one in map(str, listed(given.get("Resource"))) if one.startswith(_KEY)]
+    denies, is_about_all = given["Effect"] == "Deny", _covers_all_resources(given)
+    keys = [
+        one.removeprefix(_KMS_ARN_PREFIX)
+        for one in map(str, as_list(given.get("Resource")))
+        if one.startswith(_KMS_ARN_PREFIX)
+    ]
     if "Action" in given:
-        written = texts(given["Action"], "Action")
+        written = require_strings(given["Action"], "Action")
         general = ("admin:", "kms:") if denies or keys else "admin:"
-        own = own_actions(one for one in written if is_about_all or one.startswith(general))
+        own = match_minio_actions(one for one in written if is_about_all or one.startswith(general))
     else:
-        own = {*OWN} - own_actions(texts(given["NotAction"], "NotAction")) if denies and is_about_all else set()
+        own = (
+            {*MINIO_ONLY_ACTIONS} - match_minio_actions(require_strings(given["NotAction"], "NotAction"))
+            if denies and is_about_all
+            else set()
+        )
     if not (calls := sorted(one for one in own if not one.startswith("s3:"))):
         return
     for service in ("admin:", "kms:"):
-        if own >= own_actions([f"{service}*"]):
+        if own >= match_minio_actions([f"{service}*"]):
             calls = [one for one in calls if not one.startswith(service)] + [f"{service}*"]
-    of_keys = {"StringLikeIfExists": {CALL_KEY: keys}} if keys else {}
-    yield _EVERYTHING | {"Condition": {"StringLike": {CALL: calls}, **of_keys}}
-    elsewhere = {one if ":" in one else f"iam:{one}" for name in own for one in ADMINISTRATION.get(name, "").split()}
+    of_keys = {"StringLikeIfExists": {MINIO_KMS_NAME_KEY: keys}} if keys else {}
+    yield _EVERYTHING | {"Condition": {"StringLike": {MINIO_ACTION_KEY: calls}, **of_keys}}
+    elsewhere = {
+        one if ":" in one else f"iam:{one}" for name in own for one in ADMIN_ACTION_EQUIVALENTS.get(name, "").split()
+    }
     if denies and "admin:*" in calls:
         elsewhere = {"iam:*", "trilith:*"}
     if elsewhere:
-        yield {"Action": sorted(elsewhere), "Resource": "*", "Condition": {"Null": {CALL: "true"}}}
+        yield {"Action": sorted(elsewhere), "Resource": "*", "Condition": {"Null": {MINIO_ACTION_KEY: "true"}}}
 
 
-def _conditions(given: object) -> dict[str, Json]:
+def _translate_conditions(given: object) -> dict[str, Json]:
     found: dict[str, Json] = {}
 
     def add(operator: str, key: str, values: list[str]) -> None:
@@ -264,20 +313,26 @@ def _conditions(given: object) -> dict[str, Json]:
         # IAM ignores the letter case of keys, so upper case lets a key appear twice.
         free = [one for one in (key, key.upper()) if one not in keys]
         if not free:
-            raise PolicyFault(f"Condition: {operator} has {shown(key)} twice")
+            raise PolicyFault(f"Condition: {operator} has {format_json_value(key)} twice")
         keys[free[0]] = values
 
-    for operator, keys in members(given, "Condition").items():
+    for operator, keys in require_object(given, "Condition").items():
         if not keys:
             raise PolicyFault(f"Condition: {operator} has no condition key")
-        for written, wanted in members(keys, f"Condition: {operator}").items():
-            if not (known_key(written, 3) or known_key(f"{written}/tag", 3) or written.lower() in OF_MINIO):
-                raise PolicyFault(f"Condition: {shown(written)} is not a condition key{spelling_hint(written)}")
+        for written, wanted in require_object(keys, f"Condition: {operator}").items():
+            if not (
+                is_known_key(written, 3) or is_known_key(f"{written}/tag", 3) or written.lower() in MINIO_ONLY_KEYS
+            ):
+                raise PolicyFault(
+                    f"Condition: {format_json_value(written)} is not a condition key{spelling_hint(written)}"
+                )
             key = "aws:username" if written == "aws:userid" else written
-            values = [*map(_with_variables, texts(wanted, f"Condition: {operator}: {key}", scalars=True))]
+            values = [
+                *map(_translate_variables, require_strings(wanted, f"Condition: {operator}: {key}", scalars=True))
+            ]
             condition = Condition(operator, key, values, variables=True)
             if_missing = in_minio = condition.holds({})
-            if condition.key in _NEVER_MISSING and operator.startswith("String"):
+            if condition.key in _KEYS_DEFAULTING_TO_EMPTY and operator.startswith("String"):
                 in_minio = condition.holds({condition.key: ""})
             elif operator in ("NumericNotEquals", "DateNotEquals"):
                 in_minio = False
@@ -287,12 +342,14 @@ def _conditions(given: object) -> dict[str, Json]:
     return found
 
 
-def _with_variables(text: str) -> str:
+def _translate_variables(text: str) -> str:
     """Translate the policy variables in a MinIO string to IAM. In MinIO a user's id is its name, and a malformed
     variable is plain text."""
     return re.sub(r"\$(?=\{(?![^\s,'{}]+(,\s*'[^']*')?\}))", "${$}", text.replace("${aws:userid}", "${aws:username}"))
 
 
-def _is_about_all(statement: Mapping[str, Any]) -> bool:
-    resources = listed(statement.get("Resource"))
-    return not statement.get("NotResource") and (not resources or any(_ALL.fullmatch(str(one)) for one in resources))
+def _covers_all_resources(statement: Mapping[str, Any]) -> bool:
+    resources = as_list(statement.get("Resource"))
+    return not statement.get("NotResource") and (
+        not resources or any(_ALL_RESOURCES.fullmatch(str(one)) for one in resources)
+    )

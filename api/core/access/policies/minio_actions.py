@@ -6,7 +6,7 @@ Sources: MinIO's documentation, 'Access Management'; the responses of MinIO 2025
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-ON_VERSIONS = {
+VERSION_ACTIONS = {
     "s3:DeleteObject": "s3:DeleteObjectVersion",
     "s3:DeleteObjectTagging": "s3:DeleteObjectVersionTagging",
     "s3:GetObject": "s3:GetObjectVersion",
@@ -16,23 +16,23 @@ ON_VERSIONS = {
 }
 """Maps each action that also covers versions in MinIO to the separate action that IAM has for versions."""
 
-COVERED = ON_VERSIONS | {
+IMPLIED_ACTIONS = VERSION_ACTIONS | {
     "s3:GetBucketPolicy": "s3:GetBucketAcl s3:GetBucketWebsite",
     "s3:PutBucketPolicy": "s3:PutBucketAcl",
 }
 """Maps an action to the additional S3 actions that it implies in MinIO, on the same resources."""
 
-ON_ALL_OBJECTS = {
+IMPLIED_OBJECT_ACTIONS = {
     "s3:GetBucketPolicy": ("s3:GetObjectAcl", "s3:GetObjectVersionAcl"),
     "s3:PutBucketPolicy": ("s3:PutObjectAcl", "s3:PutObjectVersionAcl"),
 }
 """Maps a bucket action to the object actions that it implies in MinIO, on all objects of the bucket."""
 
-_ATTACHING = "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy"
+_ATTACH_POLICY_ACTIONS = "AttachGroupPolicy AttachUserPolicy DetachGroupPolicy DetachUserPolicy"
 
-ADMINISTRATION = {
+ADMIN_ACTION_EQUIVALENTS = {
     "admin:AddUserToGroup": "AddUserToGroup CreateGroup",
-    "admin:AttachUserOrGroupPolicy": _ATTACHING,
+    "admin:AttachUserOrGroupPolicy": _ATTACH_POLICY_ACTIONS,
     "admin:CreatePolicy": "CreatePolicy CreatePolicyVersion DeletePolicyVersion",
     "admin:CreateServiceAccount": "CreateAccessKey",
     "admin:CreateUser": "CreateAccessKey CreateUser",
@@ -57,20 +57,20 @@ ADMINISTRATION = {
     "admin:ServerInfo": "trilith:ReadStatus",
     "admin:SetBucketQuota": "trilith:ManageQuotas",
     "admin:StorageInfo": "trilith:ReadStatus",
-    "admin:UpdatePolicyAssociation": _ATTACHING,
+    "admin:UpdatePolicyAssociation": _ATTACH_POLICY_ACTIONS,
     "admin:UpdateServiceAccount": "UpdateAccessKey",
 }
 """Maps each MinIO admin action to the actions that it grants outside MinIO's admin API, such as in the console. Names
 without a service prefix are IAM actions."""
 
-PARTS = {
+PARTIAL_ACTIONS = {
     "s3:DeleteBucketCors": "s3:PutBucketCORS",
     "s3:ForceDeleteBucket": "s3:DeleteBucket",
     "s3:ListenBucketNotification": "s3:ListBucket",
 }
 """Maps each MinIO action that covers only some of the requests of an S3 action to that S3 action."""
 
-_OTHERS = {
+_OTHER_MINIO_ACTIONS = {
     "admin": """
         BandwidthMonitor CancelBatchJob ConfigUpdate ConsoleLog Decommission DescribeBatchJob ExportBucketMetadata
         ExportIAM ForceUnlock GetBucketTarget Heal ImportBucketMetadata ImportIAM InspectData KMSCreateKey KMSKeyStatus
@@ -87,11 +87,15 @@ _OTHERS = {
     "s3": "HeadBucket ListenNotification PutObjectFanOut ResetBucketReplicationState",
 }
 
-OWN = (*ADMINISTRATION, *PARTS, *(f"{service}:{name}" for service, names in _OTHERS.items() for name in names.split()))
+MINIO_ONLY_ACTIONS = (
+    *ADMIN_ACTION_EQUIVALENTS,
+    *PARTIAL_ACTIONS,
+    *(f"{service}:{name}" for service, names in _OTHER_MINIO_ACTIONS.items() for name in names.split()),
+)
 """All actions that only MinIO has."""
 
 
-def own_actions(patterns: Iterable[str]) -> set[str]:
+def match_minio_actions(patterns: Iterable[str]) -> set[str]:
     """Return the MinIO-specific actions that these `Action` patterns match."""
     lower = [pattern.lower() for pattern in patterns if "[" not in pattern]
-    return {name for name in OWN for pattern in lower if fnmatchcase(name.lower(), pattern)}
+    return {name for name in MINIO_ONLY_ACTIONS for pattern in lower if fnmatchcase(name.lower(), pattern)}

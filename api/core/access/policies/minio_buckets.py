@@ -5,13 +5,13 @@ from typing import Any
 
 import msgspec
 
-from api.core.access.policies.minio import Json, listed, marked
-from api.core.access.policies.minio_actions import OWN, PARTS
+from api.core.access.policies.minio import Json, as_list, mark_as_minio
+from api.core.access.policies.minio_actions import MINIO_ONLY_ACTIONS, PARTIAL_ACTIONS
 from cluster.text import decode_json
 
 _ARN = "arn:aws:s3:::"
-_NOT_IN_S3 = ("s3:ListAllMyBuckets", *(action for action in OWN if action.startswith("s3:")))
-_NO_REQUEST = ("s3:PauseReplication", "s3:InitiateReplication")
+_NOT_IN_S3 = ("s3:ListAllMyBuckets", *(action for action in MINIO_ONLY_ACTIONS if action.startswith("s3:")))
+_PLACEHOLDER_ACTIONS = ("s3:PauseReplication", "s3:InitiateReplication")
 """A bucket action and an object action that no request needs. They fill a statement that would otherwise have no
 action."""
 
@@ -19,30 +19,32 @@ action."""
 def policy_for_s3(document: bytes, bucket: str) -> bytes | None:
     """Return the document to store for a MinIO bucket policy, or None if it has no statements. A document that S3 would
     accept is returned unchanged."""
-    if (policy := decoded_policy(document)) is None:
+    if (policy := maybe_decode_policy(document)) is None:
         return document  # the policy parser will report what is wrong
     if not policy["Statement"]:
         return None
     is_same = "ID" not in policy and all(statement_for_s3(one, bucket) == one for one in policy["Statement"])
-    return document if is_same else marked(policy).encode()
+    return document if is_same else mark_as_minio(policy).encode()
 
 
 def statement_for_s3(given: Json, bucket: str) -> Json:
     """Return a statement without the parts that MinIO accepts and S3 refuses. The result allows no more than the
     original."""
-    statement, actions, resources = dict(given), listed(given.get("Action")), listed(given.get("Resource"))
-    if (own := [one for resource in resources for one in _in_bucket(resource, bucket)]) != resources:
+    statement, actions, resources = dict(given), as_list(given.get("Action")), as_list(given.get("Resource"))
+    if (own := [one for resource in resources for one in _restrict_to_bucket(resource, bucket)]) != resources:
         statement["Resource"] = own
-    # A Deny of an action in `PARTS` is kept, so that the parser refuses it. Dropping the action would silently lose the
-    # Deny.
-    dropped = [one for one in actions if one in _NOT_IN_S3 and (given.get("Effect") == "Allow" or one not in PARTS)]
+    # A Deny of an action in `PARTIAL_ACTIONS` is kept, so that the parser refuses it. Dropping the action would
+    # silently lose the Deny.
+    dropped = [
+        one for one in actions if one in _NOT_IN_S3 and (given.get("Effect") == "Allow" or one not in PARTIAL_ACTIONS)
+    ]
     if dropped:
-        idle = _NO_REQUEST[all("/" in str(one) for one in own)]
+        idle = _PLACEHOLDER_ACTIONS[all("/" in str(one) for one in own)]
         statement["Action"] = [one for one in actions if one not in dropped] or idle
     return statement
 
 
-def _in_bucket(resource: object, bucket: str) -> list[object]:
+def _restrict_to_bucket(resource: object, bucket: str) -> list[object]:
     """If the bucket part of a resource is a pattern that matches `bucket`, replace the pattern with the bucket's name.
     Return the resulting resources."""
     name, slash, key = str(resource).removeprefix(_ARN).partition("/")
@@ -53,7 +55,7 @@ def _in_bucket(resource: object, bucket: str) -> list[object]:
     return [f"{_ARN}{bucket}*/{key}"] if slash else [_ARN + bucket, f"{_ARN}{bucket}/*"]
 
 
-def decoded_policy(document: bytes) -> Json | None:
+def maybe_decode_policy(document: bytes) -> Json | None:
     """Decode a policy that has a list of statements, or return None for any other document."""
     try:
         policy = decode_json(document, dict[str, Any])

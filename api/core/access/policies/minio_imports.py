@@ -13,28 +13,33 @@ from typing import Any
 
 import msgspec
 
-from api.core.access.policies.actions import actions_of
-from api.core.access.policies.condition_keys import OF_MINIO
+from api.core.access.policies.actions import expand_action_pattern
+from api.core.access.policies.condition_keys import MINIO_ONLY_KEYS
 from api.core.access.policies.conditions import Condition
 from api.core.access.policies.faults import PolicyFault
-from api.core.access.policies.minio import Json, has_deny, listed
-from api.core.access.policies.minio_actions import COVERED, ON_VERSIONS, PARTS, own_actions
-from api.core.access.policies.minio_buckets import decoded_policy, policy_for_s3
+from api.core.access.policies.minio import Json, as_list, has_deny
+from api.core.access.policies.minio_actions import (
+    IMPLIED_ACTIONS,
+    PARTIAL_ACTIONS,
+    VERSION_ACTIONS,
+    match_minio_actions,
+)
+from api.core.access.policies.minio_buckets import maybe_decode_policy, policy_for_s3
 
-_IDLE_ALONE = {
+_INEFFECTIVE_VERSION_ACTIONS = {
     version: current
-    for current, version in ON_VERSIONS.items()
+    for current, version in VERSION_ACTIONS.items()
     if version not in ("s3:GetObjectVersion", "s3:ListBucketVersions")
 }
 """Maps each version action that has no effect in MinIO to the action that controls those requests there."""
 
-_OF_ANY_CALLER = frozenset(
+_CALLER_INDEPENDENT_KEYS = frozenset(
     {"aws:currenttime", "aws:epochtime", "aws:referer", "aws:securetransport", "aws:sourceip", "aws:useragent"}
     | {"s3:delimiter", "s3:max-keys", "s3:prefix"}
 )
 """The condition keys that have the same value in MinIO and in Trilith, for both signed and anonymous requests."""
 
-_OF_ANONYMOUS: dict[str, tuple[str, ...]] = dict.fromkeys(OF_MINIO, ()) | {
+_ANONYMOUS_KEY_VALUES: dict[str, tuple[str, ...]] = dict.fromkeys(MINIO_ONLY_KEYS, ()) | {
     "aws:principaltype": ("Anonymous",),
     "aws:userid": ("",),
     "aws:username": ("",),
@@ -42,31 +47,31 @@ _OF_ANONYMOUS: dict[str, tuple[str, ...]] = dict.fromkeys(OF_MINIO, ()) | {
 }
 """The condition keys about the caller, with the values that an anonymous request has in MinIO."""
 
-_NAME_OF_CALLER = re.compile(r"\$(?=\{(aws:user|aws:groups|jwt:|ldap:))")
+_CALLER_VARIABLE = re.compile(r"\$(?=\{(aws:user|aws:groups|jwt:|ldap:))")
 """Matches the start of a policy variable that has no value in an anonymous request. MinIO then treats the variable as
 plain text."""
 
-_FOR_USERS_TOO = (
+_APPLIES_TO_USERS_WARNING = (
     "users get with their access keys what the policy makes public, and see the bucket in their bucket lists, "
     "whereas MinIO applies the policy only to anonymous requests"
 )
 
 
-def narrowed(policy: Mapping[str, Any]) -> Json:
+def drop_ignored_actions(policy: Mapping[str, Any]) -> Json:
     """Return an identity policy without the actions that have no effect in MinIO."""
-    statements = [_without_idle_actions(one) if isinstance(one, dict) else one for one in _statements(policy)]
+    statements = [_without_ignored_actions(one) if isinstance(one, dict) else one for one in _statements(policy)]
     return {**policy, "Statement": statements} if statements != _statements(policy) else {**policy}
 
 
-def differences(policy: Mapping[str, Any]) -> Iterator[str]:
+def describe_differences(policy: Mapping[str, Any]) -> Iterator[str]:
     """Yield a description of each way in which the imported policy differs from the original, or can allow other
     requests than in MinIO."""
-    equal_keys = _OF_ANY_CALLER | _OF_ANONYMOUS.keys() - {"aws:principaltype"}
+    equal_keys = _CALLER_INDEPENDENT_KEYS | _ANONYMOUS_KEY_VALUES.keys() - {"aws:principaltype"}
     for statement in (one for one in _statements(policy) if isinstance(one, dict)):
-        yield from _differences(statement, equal_keys)
+        yield from _statement_differences(statement, equal_keys)
 
 
-def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
+def import_bucket_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
     """Convert a bucket policy from MinIO. Return the document to store, and a description of each difference in
     behavior.
 
@@ -76,21 +81,21 @@ def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
     those requests. A policy that only makes something public stays unchanged, because `mc anonymous` could not revoke
     it otherwise. Such a policy gives users nothing that they could not get without a signature.
     """
-    if (policy := decoded_policy(document)) is None:
+    if (policy := maybe_decode_policy(document)) is None:
         return document, []  # the policy parser will report what is wrong
     try:
-        found = [_for_anonymous(one) for one in policy["Statement"]]
-        statements = [_with_actions_of_minio(one) for one in found if one]
-        lines = [line for one in found if one for line in _differences(one, _OF_ANY_CALLER)]
-        allowed = _matched(
-            [str(each) for one in statements if one.get("Effect") == "Allow" for each in listed(one.get("Action"))]
+        found = [_as_seen_by_anonymous(one) for one in policy["Statement"]]
+        statements = [_align_actions_with_minio(one) for one in found if one]
+        lines = [line for one in found if one for line in _statement_differences(one, _CALLER_INDEPENDENT_KEYS)]
+        allowed = _expand_patterns(
+            [str(each) for one in statements if one.get("Effect") == "Allow" for each in as_list(one.get("Action"))]
         )
-        if any(current in allowed and version not in allowed for current, version in ON_VERSIONS.items()):
+        if any(current in allowed and version not in allowed for current, version in VERSION_ACTIONS.items()):
             lines.append("it makes only current versions public")
         if has_deny({"Statement": statements}) or any(map(_depends_on_caller, policy["Statement"])):
-            statements = [*map(_only_anonymous, statements)]
+            statements = [*map(_restrict_to_anonymous, statements)]
         elif statements:
-            lines.append(_FOR_USERS_TOO)
+            lines.append(_APPLIES_TO_USERS_WARNING)
     except (PolicyFault, msgspec.ValidationError):
         return document, []
     if idle := [str(number) for number, one in enumerate(found, 1) if not one]:
@@ -101,11 +106,11 @@ def imported_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]]:
 
 
 def _statements(policy: Mapping[str, Any]) -> list[Any]:
-    return listed(policy.get("Statement"))
+    return as_list(policy.get("Statement"))
 
 
-def _matched(patterns: list[str]) -> set[str]:
-    return set[str]().union(*map(actions_of, patterns))
+def _expand_patterns(patterns: list[str]) -> set[str]:
+    return set[str]().union(*map(expand_action_pattern, patterns))
 
 
 def _granting_element(statement: Json) -> str:
@@ -113,50 +118,52 @@ def _granting_element(statement: Json) -> str:
     return "Action" if statement.get("Effect") == "Allow" else "NotAction"
 
 
-def _idle_actions(statement: Json) -> list[str]:
+def _ignored_actions(statement: Json) -> list[str]:
     """Return the actions of a statement that would allow requests on versions in Trilith, but have no effect in
     MinIO."""
-    written = [*map(str, listed(statement.get(_granting_element(statement))))]
-    matched = _matched(written)
-    idle = {version for version, current in _IDLE_ALONE.items() if current not in matched}
-    return [one for one in written if idle & actions_of(one)]
+    written = [*map(str, as_list(statement.get(_granting_element(statement))))]
+    matched = _expand_patterns(written)
+    idle = {version for version, current in _INEFFECTIVE_VERSION_ACTIONS.items() if current not in matched}
+    return [one for one in written if idle & expand_action_pattern(one)]
 
 
-def _without_idle_actions(statement: Json) -> Json:
-    if not (idle := _idle_actions(statement)):
+def _without_ignored_actions(statement: Json) -> Json:
+    if not (idle := _ignored_actions(statement)):
         return statement
     element = _granting_element(statement)
     # A statement needs at least one action, so fall back to s3:ReplicateTags, which no request needs.
-    return statement | {element: [one for one in listed(statement[element]) if one not in idle] or ["s3:ReplicateTags"]}
+    return statement | {
+        element: [one for one in as_list(statement[element]) if one not in idle] or ["s3:ReplicateTags"]
+    }
 
 
-def _conditions(statement: Json) -> Iterator[tuple[str, str, Any]]:
+def _iter_conditions(statement: Json) -> Iterator[tuple[str, str, Any]]:
     """Yield the operator, the key and the values of each condition of a statement."""
     operators = statement.get("Condition")
     for operator, keys in operators.items() if isinstance(operators, dict) else ():
         yield from ((operator, key, values) for key, values in (keys.items() if isinstance(keys, dict) else ()))
 
 
-def _differences(statement: Json, equal_keys: frozenset[str]) -> Iterator[str]:
+def _statement_differences(statement: Json, equal_keys: frozenset[str]) -> Iterator[str]:
     """Yield a description of each way in which a statement behaves differently than in MinIO.
 
     `equal_keys` are the condition keys whose values are the same in both servers.
     """
-    yield from (f"{action} is left out, because MinIO ignores it" for action in _idle_actions(statement))
-    for operator, key, _ in _conditions(statement):
+    yield from (f"{action} is left out, because MinIO ignores it" for action in _ignored_actions(statement))
+    for operator, key, _ in _iter_conditions(statement):
         if operator == "Null" or key.lower() not in equal_keys:
             yield f"the condition {operator} on {key} can match different requests than in MinIO"
-    for resource in map(str, listed(statement.get("Resource")) + listed(statement.get("NotResource"))):
+    for resource in map(str, as_list(statement.get("Resource")) + as_list(statement.get("NotResource"))):
         if re.fullmatch(r"[^/]*[*?][^/]*", resource) and not resource.endswith("*"):
             yield f"the resource {resource} also covers buckets here, which it may not do in MinIO"
-    actions = [*map(str, listed(statement.get("Action")))]
-    matched = _matched(actions or ["s3:*"])
+    actions = [*map(str, as_list(statement.get("Action")))]
+    matched = _expand_patterns(actions or ["s3:*"])
     if statement.get("Effect") != "Allow":
         if "s3:ListBucket" in matched and "s3:ListBucketVersions" not in matched:
             yield "a Deny of listing also covers the listing of versions"
         return
-    for part, action in PARTS.items():
-        if action in matched and part not in own_actions(actions):
+    for part, action in PARTIAL_ACTIONS.items():
+        if action in matched and part not in match_minio_actions(actions):
             yield f"{action} also allows {part} here"
     if "s3:GetObjectVersion" in matched and "s3:GetObject" not in matched:
         yield "s3:GetObjectVersion alone allows reading here, but not in MinIO's releases of 2023"
@@ -170,7 +177,7 @@ def _differences(statement: Json, equal_keys: frozenset[str]) -> Iterator[str]:
 # ---- bucket policies
 
 
-def _for_anonymous(given: Json) -> Json | None:
+def _as_seen_by_anonymous(given: Json) -> Json | None:
     """Return a statement as it applies to anonymous requests in MinIO, without conditions and variables about the
     caller.
 
@@ -178,43 +185,49 @@ def _for_anonymous(given: Json) -> Json | None:
     malformed.
     """
     principal = given.get("Principal")
-    names = listed(principal.get("AWS") if isinstance(principal, dict) else principal)
+    names = as_list(principal.get("AWS") if isinstance(principal, dict) else principal)
     if not any(set(str(name)) == {"*"} for name in names):
         return None
     statement = given if names == ["*"] else given | {"Principal": "*"}
     kept: dict[str, Json] = {}
     for operator, keys in msgspec.convert(given.get("Condition") or {}, dict[str, dict[str, Any]]).items():
         for key, values in keys.items():
-            if key.lower() not in _OF_ANONYMOUS:
+            if key.lower() not in _ANONYMOUS_KEY_VALUES:
                 kept.setdefault(operator, {})[key] = values
                 continue
-            texts = [one if isinstance(one, str) else str(one).lower() for one in listed(values) or [values]]
-            if not Condition(operator, key, texts, variables=False).holds(_OF_ANONYMOUS):
+            texts = [one if isinstance(one, str) else str(one).lower() for one in as_list(values) or [values]]
+            if not Condition(operator, key, texts, variables=False).holds(_ANONYMOUS_KEY_VALUES):
                 return None
     if kept != (given.get("Condition") or {}):
         statement = {name: value for name, value in (statement | {"Condition": kept}).items() if value}
-    escaped = _NAME_OF_CALLER.sub("${$}", msgspec.json.encode(statement).decode())
+    escaped = _CALLER_VARIABLE.sub("${$}", msgspec.json.encode(statement).decode())
     return msgspec.json.decode(escaped, type=dict[str, Any])
 
 
-def _with_actions_of_minio(given: Json) -> Json:
+def _align_actions_with_minio(given: Json) -> Json:
     """Adjust a statement's actions so that it denies every request that it denies in MinIO, and allows no additional
     request."""
     element = "NotAction" if _granting_element(given) == "Action" else "Action"
-    if not (written := [*map(str, listed(given.get(element)))]):
-        return _without_idle_actions(given)
+    if not (written := [*map(str, as_list(given.get(element)))]):
+        return _without_ignored_actions(given)
     written += ["s3:GetObject"] * ("s3:GetObjectVersion" in written and "s3:GetObject" not in written)
-    matched = _matched(written)
-    added = [one for action, more in COVERED.items() if action in matched for one in more.split() if one not in matched]
+    matched = _expand_patterns(written)
+    added = [
+        one
+        for action, more in IMPLIED_ACTIONS.items()
+        if action in matched
+        for one in more.split()
+        if one not in matched
+    ]
     return given | {element: written + added}
 
 
 def _depends_on_caller(statement: Json) -> bool:
     has_variable = b"${" in msgspec.json.encode(statement)
-    return has_variable or any(key.lower() not in _OF_ANY_CALLER for _, key, _ in _conditions(statement))
+    return has_variable or any(key.lower() not in _CALLER_INDEPENDENT_KEYS for _, key, _ in _iter_conditions(statement))
 
 
-def _only_anonymous(statement: Json) -> Json:
+def _restrict_to_anonymous(statement: Json) -> Json:
     conditions = statement.get("Condition") or {}
     anonymous = conditions.get("StringEquals", {}) | {"aws:PrincipalType": ["Anonymous"]}
     return statement | {"Condition": conditions | {"StringEquals": anonymous}}

@@ -17,7 +17,7 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import NamedTuple
 
-from api.core.access.policies.faults import PolicyFault, shown
+from api.core.access.policies.faults import PolicyFault, format_json_value
 
 type Context = Mapping[str, str | tuple[str, ...]]
 """The values of condition keys, by lower-case key. A multivalued key has a tuple of values."""
@@ -43,7 +43,7 @@ _SPECIAL = re.compile(r"\$\{([^}]*)\}|\$\{|[*?]")
 _VARIABLE = re.compile(r"((?:\S*:)?[^,'\s]+)(?:,\s*'([^']*)')?")
 
 
-def tokens(text: str, *, wildcards: bool = True, variables: bool = True) -> tuple[Token, ...]:
+def tokenize_pattern(text: str, *, wildcards: bool = True, variables: bool = True) -> tuple[Token, ...]:
     """Split a pattern into text, wildcards and variables. Raises PolicyFault for a malformed variable."""
     found: list[Token] = []
     end = 0
@@ -51,12 +51,12 @@ def tokens(text: str, *, wildcards: bool = True, variables: bool = True) -> tupl
         special = match.group()
         if not (variables if special.startswith("$") else wildcards):
             continue
-        found += [text[end : match.start()], _token(special, match.group(1))]
+        found += [text[end : match.start()], _parse_special(special, match.group(1))]
         end = match.end()
-    return _joined((*found, text[end:]))
+    return _merge_text_tokens((*found, text[end:]))
 
 
-def _joined(parts: Iterable[Token]) -> tuple[Token, ...]:
+def _merge_text_tokens(parts: Iterable[Token]) -> tuple[Token, ...]:
     """Merge adjacent text tokens, and drop empty ones."""
     joined: list[Token] = []
     for part in parts:
@@ -67,7 +67,7 @@ def _joined(parts: Iterable[Token]) -> tuple[Token, ...]:
     return tuple(joined)
 
 
-def _token(special: str, inner: str | None) -> Token:
+def _parse_special(special: str, inner: str | None) -> Token:
     if special in ("*", "?"):
         return Wildcard(special)
     if inner is not None and inner in ("*", "?", "$"):
@@ -75,7 +75,7 @@ def _token(special: str, inner: str | None) -> Token:
     variable = _VARIABLE.fullmatch(inner or "")
     if variable is None:
         raise PolicyFault(
-            f"{shown(special)} is not a variable; write ${{KEY}} or ${{KEY, 'DEFAULT'}}, and ${{$}} for $"
+            f"{format_json_value(special)} is not a variable; write ${{KEY}} or ${{KEY, 'DEFAULT'}}, and ${{$}} for $"
         )
     key, default = variable.groups()
     return Variable(key.lower(), default)
@@ -95,7 +95,7 @@ class _Segment:
         self.length = len(characters)
         self._characters = [(at, character) for at, character in enumerate(characters) if character is not None]
 
-    def stands_at(self, text: str, start: int) -> bool:
+    def matches_at(self, text: str, start: int) -> bool:
         if self._text is not None:
             return text.startswith(self._text, start)
         return start + self.length <= len(text) and all(text[start + at] == wanted for at, wanted in self._characters)
@@ -105,7 +105,8 @@ class _Segment:
         if self._text is not None:
             at = text.find(self._text, start, stop)
             return at if at < 0 else at + self.length
-        found, positions = -1 << start, _positions(text)  # bit i of `found` is set if the segment may start at index i
+        # Bit i of `found` is set if the segment may start at index i.
+        found, positions = -1 << start, _character_positions(text)
         for at, wanted in self._characters:
             found &= positions.get(wanted, 0) >> at
             if not found:
@@ -115,7 +116,7 @@ class _Segment:
 
 
 @lru_cache(maxsize=16)
-def _positions(text: str) -> dict[str, int]:
+def _character_positions(text: str) -> dict[str, int]:
     """Return a bit mask for each character of a text, in which bit i is set if the character occurs at index i."""
     found: dict[str, int] = {}
     for at, character in enumerate(text):
@@ -141,9 +142,9 @@ class Glob:
 
     def matches(self, text: str) -> bool:
         if self._last is None:
-            return len(text) == self._first.length and self._first.stands_at(text, 0)
+            return len(text) == self._first.length and self._first.matches_at(text, 0)
         at, stop = self._first.length, len(text) - self._last.length
-        if at > stop or not self._first.stands_at(text, 0) or not self._last.stands_at(text, stop):
+        if at > stop or not self._first.matches_at(text, 0) or not self._last.matches_at(text, stop):
             return False
         for segment in self._middle:
             at = segment.find_end(text, at, stop)
@@ -185,15 +186,17 @@ class PatternSet:
             return True
         if self._globs and any(glob.matches(text) for glob in self._globs):
             return True
-        return bool(self._variable) and any(_matches(pattern, text, context) for pattern in self._variable)
+        return bool(self._variable) and any(
+            _matches_with_variables(pattern, text, context) for pattern in self._variable
+        )
 
-    def may_match_below(self, start: str, context: Context) -> bool:
+    def may_match_prefix(self, start: str, context: Context) -> bool:
         """Return whether some pattern may match a text that begins with `start`. A False result is certain; a True
         result is not."""
-        return any(_may_match_below(pattern, start, context) for pattern in self._patterns)
+        return any(_pattern_may_match_prefix(pattern, start, context) for pattern in self._patterns)
 
 
-def _may_match_below(pattern: tuple[Token, ...], start: str, context: Context) -> bool:
+def _pattern_may_match_prefix(pattern: tuple[Token, ...], start: str, context: Context) -> bool:
     """Return whether a pattern may match a text that begins with `start`, judging only by the pattern's text before its
     first wildcard."""
     head = ""
@@ -207,7 +210,7 @@ def _may_match_below(pattern: tuple[Token, ...], start: str, context: Context) -
     return head.startswith(start)
 
 
-def _matches(pattern: tuple[Token, ...], text: str, context: Context) -> bool:
+def _matches_with_variables(pattern: tuple[Token, ...], text: str, context: Context) -> bool:
     """Return whether a pattern with variables matches the text."""
     if isinstance(start := pattern[0], str) and not text.startswith(start):
         return False  # fast path: most patterns of a policy already fail on their leading text
@@ -240,10 +243,10 @@ class ArnPatterns:
             for arn in self._patterns
         )
 
-    def may_match_below(self, start: str, context: Context) -> bool:
+    def may_match_prefix(self, start: str, context: Context) -> bool:
         """Return whether some pattern may match an ARN that begins with `start`, which must end inside the ARN's last
         component."""
-        return any(arn[5].may_match_below(start.split(":", 5)[5], context) for arn in self._patterns)
+        return any(arn[5].may_match_prefix(start.split(":", 5)[5], context) for arn in self._patterns)
 
 
 def split_arn(text: str) -> list[str]:
@@ -251,6 +254,8 @@ def split_arn(text: str) -> list[str]:
     an ARN."""
     colons = [match.start() for match in re.finditer(r"\$\{[^}]*\}|:", text) if match.group() == ":"][:5]
     if len(colons) < 5 or not text.startswith("arn:"):
-        raise PolicyFault(f"{shown(text)} is not an ARN of the form arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE")
+        raise PolicyFault(
+            f"{format_json_value(text)} is not an ARN of the form arn:PARTITION:SERVICE:REGION:ACCOUNT:RESOURCE"
+        )
     edges = [-1, *colons, len(text)]
     return [text[start + 1 : end] for start, end in pairwise(edges)]

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Literal
 
-from api.core.access.policies.faults import PolicyFault, shown
+from api.core.access.policies.faults import PolicyFault, format_json_value
 
 EVERYBODY = "*"
 
@@ -28,14 +28,14 @@ _IDENTITY = re.compile(
     rf"|arn:aws:sts::[0-9]{{12}}:(?:assumed-role/{_NAME}/{_NAME}|federated-user/{_NAME})",
     re.ASCII,
 )
-_OTHERS = {
+_PATTERNS_BY_TYPE = {
     "CanonicalUser": re.compile(r"[\w.-]{1,128}", re.ASCII),
     "Federated": re.compile(r"[!-)+-~]{1,2048}"),
     "Service": re.compile(r"[a-z0-9-]+(?:\.[a-z0-9-]+)+"),
 }
 
 
-def principal(kind: str, value: str) -> str:
+def parse_principal(kind: str, value: str) -> str:
     """Return the canonical name for an entry of `Principal`. Raises PolicyFault if the entry is invalid."""
     if kind == "AWS":
         if re.fullmatch(r"arn:aws:iam::[0-9]{12}:root", value):
@@ -43,17 +43,19 @@ def principal(kind: str, value: str) -> str:
         if value == EVERYBODY or re.fullmatch(r"[0-9]{12}", value) or _IDENTITY.fullmatch(value):
             return value
         raise PolicyFault(
-            f"AWS: {shown(value)} is not a principal; write *, an account id of 12 digits, or the ARN of an account's"
-            " root, a user, a role or a session, without wildcards"
+            f"AWS: {format_json_value(value)} is not a principal; write *, an account id of 12 digits, "
+            "or the ARN of an account's root, a user, a role or a session, without wildcards"
         )
-    if kind not in _OTHERS:
-        raise PolicyFault(f"{shown(kind)} is not a type of principal; write AWS, {', '.join(_OTHERS)}")
-    if not _OTHERS[kind].fullmatch(value):
-        raise PolicyFault(f"{kind}: {shown(value)} is not a principal of this type")
+    if kind not in _PATTERNS_BY_TYPE:
+        raise PolicyFault(
+            f"{format_json_value(kind)} is not a type of principal; write AWS, {', '.join(_PATTERNS_BY_TYPE)}"
+        )
+    if not _PATTERNS_BY_TYPE[kind].fullmatch(value):
+        raise PolicyFault(f"{kind}: {format_json_value(value)} is not a principal of this type")
     return f"{kind}:{value}"
 
 
-def is_reusable(name: str) -> bool:
+def is_reusable_name(name: str) -> bool:
     """Return whether a principal's name can later belong to somebody else, which applies to users, roles and role
     sessions."""
     return name.startswith("arn:") and not name.split(":", 5)[5].startswith("federated-user/")
@@ -65,13 +67,13 @@ def bound_name(arn: str, incarnation: str) -> str:
     return f"{arn} {incarnation}"
 
 
-type Reach = Literal["self", "parent", "account"]
+type MatchLevel = Literal["self", "parent", "account"]
 """How directly a policy refers to a caller: the caller itself or everybody, the role or user of its session, or only
 its account."""
 
 
 @dataclass(frozen=True)
-class Names:
+class PrincipalNames:
     """The principal names that refer to a caller: its own names, the names of the role or user behind its session, and
     the names of its account."""
 
@@ -80,24 +82,24 @@ class Names:
     account: frozenset[str] = frozenset()
 
     @cached_property
-    def every(self) -> frozenset[str]:
+    def all_names(self) -> frozenset[str]:
         """The union of the caller's own, parent and account names."""
         return self.own | self.parent | self.account
 
-    def reach(self, listed: frozenset[str]) -> Reach:
+    def match_level(self, listed: frozenset[str]) -> MatchLevel:
         """Return how directly the `listed` principals refer to the caller. They must contain at least one of the
         caller's names."""
         if not listed.isdisjoint(self.own):
             return "self"
         return "account" if listed.isdisjoint(self.parent) else "parent"
 
-    def excepted(self, listed: frozenset[str], *, allows: bool) -> bool:
+    def is_exempted(self, listed: frozenset[str], *, allows: bool) -> bool:
         """Return whether a `NotPrincipal` element exempts the caller from its statement.
 
         An Allow exempts a caller if it lists any of the caller's names. A Deny must list the account, the role of a
         session, and the caller itself, because denying an account or a role denies everybody who acts for it.
         """
         if allows or EVERYBODY in listed:
-            return EVERYBODY in listed or not listed.isdisjoint(self.every)
+            return EVERYBODY in listed or not listed.isdisjoint(self.all_names)
         chain = [names for names in (self.own - {EVERYBODY}, self.parent, self.account) if names]
         return bool(chain) and all(not listed.isdisjoint(names) for names in chain)

@@ -17,7 +17,7 @@ from api.core.access.policies.principals import ANONYMOUS_ID, EVERYBODY
 from api.core.access.policies.statements import Statement
 from metaraft.protocol.iam.model import Acl, PublicAccessBlock
 
-_RESTRICTING = frozenset(
+_RESTRICTING_KEYS = frozenset(
     {
         "aws:principalaccount",
         "aws:principalarn",
@@ -32,8 +32,8 @@ _RESTRICTING = frozenset(
         "s3:x-amz-server-side-encryption-aws-kms-key-id",
     }
 )
-"""The condition keys that make a statement non-public if it requires fixed values for them. `_restricts` handles other
-keys that have special rules."""
+"""The condition keys that make a statement non-public if it requires fixed values for them. `_restricts_access` handles
+other keys that have special rules."""
 
 _OPERATORS = ("StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals", "ArnLike")
 
@@ -41,36 +41,37 @@ _OPERATORS = ("StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals
 def is_public(policy: Policy) -> bool:
     """Return whether a bucket policy is public, which means that it grants access beyond fixed principals and
     networks."""
-    return any(map(opens, policy.statements))
+    return any(map(is_public_statement, policy.statements))
 
 
-def opens(statement: Statement) -> bool:
+def is_public_statement(statement: Statement) -> bool:
     """Return whether a statement makes its policy public."""
     everybody = statement.except_principals or any(
         name == EVERYBODY or name.startswith("Federated:") for name in statement.principals
     )
-    return statement.allows and everybody and not any(map(_restricts, statement.conditions))
+    return statement.allows and everybody and not any(map(_restricts_access, statement.conditions))
 
 
-def _restricts(condition: Condition) -> bool:
-    if not condition.restricts:
+def _restricts_access(condition: Condition) -> bool:
+    if not condition.requires_listed_value:
         return False
     if condition.key == "aws:sourceip":
-        return condition.operator == "IpAddress" and all(map(_is_narrow, condition.values))
+        return condition.operator == "IpAddress" and all(map(_is_narrow_network, condition.values))
     if condition.operator not in _OPERATORS:
         return False
     if condition.key == "s3:dataaccesspointarn":
         return all(
-            len(parts := value.split(":", 5)) == 6 and all(map(_is_fixed, parts[:5])) for value in condition.values
+            len(parts := value.split(":", 5)) == 6 and all(map(_is_fixed_value, parts[:5]))
+            for value in condition.values
         )
-    return condition.key in _RESTRICTING and all(map(_is_fixed, condition.values))
+    return condition.key in _RESTRICTING_KEYS and all(map(_is_fixed_value, condition.values))
 
 
-def _is_fixed(value: str) -> bool:
+def _is_fixed_value(value: str) -> bool:
     return value.lower() != ANONYMOUS_ID and not any(character in value for character in "*?$")
 
 
-def _is_narrow(value: str) -> bool:
+def _is_narrow_network(value: str) -> bool:
     network = ipaddress.ip_network(value, strict=False)
     return network.prefixlen >= (8 if network.version == 4 else 32)
 

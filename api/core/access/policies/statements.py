@@ -16,16 +16,24 @@ from api.core.access.policies.actions import (
     OTHER_SERVICES,
     PAST_ACTIONS,
     READ_SNAPSHOTS,
-    actions_of,
     cluster_actions_in,
-    matching_actions,
+    expand_action_pattern,
+    expand_action_pattern_strictly,
 )
-from api.core.access.policies.condition_keys import known_key, spelling_hint
+from api.core.access.policies.condition_keys import is_known_key, spelling_hint
 from api.core.access.policies.conditions import Condition
-from api.core.access.policies.faults import PolicyFault, PrincipalFault, shown
-from api.core.access.policies.json_text import Object, members, text_of, texts
-from api.core.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, Variable, split_arn, tokens
-from api.core.access.policies.principals import Names, principal
+from api.core.access.policies.faults import PolicyFault, PrincipalFault, format_json_value
+from api.core.access.policies.json_text import JsonObject, require_object, require_string, require_strings
+from api.core.access.policies.patterns import (
+    ArnPatterns,
+    Context,
+    PatternSet,
+    Token,
+    Variable,
+    split_arn,
+    tokenize_pattern,
+)
+from api.core.access.policies.principals import PrincipalNames, parse_principal
 
 type Kind = Literal["identity", "bucket", "trust"]
 
@@ -77,13 +85,13 @@ class Statement:
     written_resources: tuple[str, ...]
     """The strings of `Resource` or `NotResource`, as written in the document."""
 
-    def means(self, names: Names) -> bool:
+    def covers_principal(self, names: PrincipalNames) -> bool:
         """Return whether the statement's principals include the caller with these names."""
         if self.except_principals:
-            return not names.excepted(self.principals, allows=self.allows)
-        return not self.principals.isdisjoint(names.every)
+            return not names.is_exempted(self.principals, allows=self.allows)
+        return not self.principals.isdisjoint(names.all_names)
 
-    def may_cover(self, arn: str) -> bool:
+    def may_match_resource(self, arn: str) -> bool:
         """Return whether the statement's resources could match this ARN for some request."""
         if self.resources.variables or self.arns is not None:
             return True
@@ -95,18 +103,20 @@ class Statement:
         matched = self.resources.matches(arn, context) or (self.arns is not None and self.arns.matches(arn, context))
         if matched is self.except_resources:
             return False
-        if self.conditions and not self.is_met(context):
+        if self.conditions and not self.conditions_hold(context):
             return False
         return not self.needed or all(isinstance(context.get(key), str) for key in self.needed)
 
-    def is_met(self, context: Context) -> bool:
+    def conditions_hold(self, context: Context) -> bool:
         """Return whether all conditions of the statement hold.
 
         If the client may have any of several addresses, an Allow must hold for every address, and a Deny for at least
         one.
         """
         if _SOURCE_IP in self.keys and isinstance(addresses := context.get(_SOURCE_IP), tuple) and addresses:
-            return (all if self.allows else any)(self.is_met({**context, _SOURCE_IP: one}) for one in addresses)
+            return (all if self.allows else any)(
+                self.conditions_hold({**context, _SOURCE_IP: one}) for one in addresses
+            )
         for condition in self.conditions:  # noqa: SIM110 - all() with a generator takes twice the time
             if not condition.holds(context):
                 return False
@@ -132,41 +142,43 @@ class StatementReader:
 
     def read(self, number: int, value: object) -> Statement:
         """Compile a statement."""
-        given = members(value, "the statement", ELEMENTS)
-        sid = text_of(given["Sid"], "Sid") if "Sid" in given else ""
+        given = require_object(value, "the statement", ELEMENTS)
+        sid = require_string(given["Sid"], "Sid") if "Sid" in given else ""
         if self.kind != "bucket" and sid and not (sid.isascii() and sid.isalnum()):
-            raise PolicyFault(f"Sid: {shown(sid)} may only contain the characters A-Z, a-z and 0-9")
+            raise PolicyFault(f"Sid: {format_json_value(sid)} may only contain the characters A-Z, a-z and 0-9")
         effect = given.get("Effect")
         if effect not in ("Allow", "Deny"):
-            raise PolicyFault(f"Effect: {shown(effect)} is neither Allow nor Deny" if effect else "Effect is missing")
+            raise PolicyFault(
+                f"Effect: {format_json_value(effect)} is neither Allow nor Deny" if effect else "Effect is missing"
+            )
         allows = effect == "Allow"
         try:
-            principals, except_principals = self._principals(given)
+            principals, except_principals = self._read_principals(given)
         except PolicyFault as fault:
             raise PrincipalFault(str(fault)) from None
-        names, except_actions = _either(given, "Action")
+        names, except_actions = _read_negatable_element(given, "Action")
         if except_actions and self.kind == "trust":
             raise PolicyFault("NotAction: this element is not allowed in a trust policy; list the actions in Action")
-        resources, except_resources = self._resources(given)
-        actions = [self._actions(name) for name in names]
+        resources, except_resources = self._read_resources(given)
+        actions = [self._read_action(name) for name in names]
         if self.strict and not except_actions and not except_resources:
-            require_applicable(names, resources, each=self.kind == "bucket")
+            check_actions_fit_resources(names, resources, each=self.kind == "bucket")
         matched = frozenset[str]().union(*actions)
         matched = frozenset(ACTIONS) - matched if except_actions else matched
         if allows:
             matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in(names)
-            matched -= PAST_ACTIONS if except_actions else self._withheld(names)
+            matched -= PAST_ACTIONS if except_actions else self._withheld_snapshot_actions(names)
         # READ_SNAPSHOTS is left out, because snapshot reads are denied by their S3 action.
         elif not except_actions and "s3:*" in map(str.lower, names):
             matched |= PAST_ACTIONS - {READ_SNAPSHOTS}
-        plain, arns = self._compile(resources)
-        conditions = self._conditions(given.get("Condition", Object()))
+        plain, arns = self._compile_resources(resources)
+        conditions = self._read_conditions(given.get("Condition", JsonObject()))
         variables = plain.variables | (arns.variables if arns else frozenset())
         negated = [variables] if except_resources else []
         negated += [condition.variables for condition in conditions if condition.negated]
         variables = variables.union(*(condition.variables for condition in conditions))
         if self.strict:
-            self._require_known(conditions, variables)
+            self._check_keys_known(conditions, variables)
         return Statement(
             number,
             sid,
@@ -185,58 +197,66 @@ class StatementReader:
             tuple(resources),
         )
 
-    def _withheld(self, names: list[str]) -> frozenset[str]:
+    def _withheld_snapshot_actions(self, names: list[str]) -> frozenset[str]:
         """Return the `PAST_ACTIONS` that an Allow with these `Action` patterns does not grant, even if a pattern
         matches them."""
         if self.kind == "identity":
             return frozenset()
-        is_named = any(actions_of(name) == {READ_SNAPSHOTS} for name in names)
+        is_named = any(expand_action_pattern(name) == {READ_SNAPSHOTS} for name in names)
         return PAST_ACTIONS - {READ_SNAPSHOTS} if is_named else PAST_ACTIONS
 
-    def _principals(self, given: Object) -> tuple[frozenset[str], bool]:
+    def _read_principals(self, given: JsonObject) -> tuple[frozenset[str], bool]:
         if self.kind == "identity":
             if found := {"Principal", "NotPrincipal"} & given.keys():
                 raise PolicyFault(f"{found.pop()}: this element is only allowed in bucket policies and trust policies")
             return frozenset(), False
-        element, excepted = _which(given, "Principal")
+        element, excepted = _element_or_negation(given, "Principal")
         if given[element] == "*":
             return frozenset({"*"}), excepted
-        listed = members(given[element], element)
+        listed = require_object(given[element], element)
         if not listed:
             raise PolicyFault(
                 f"{element}: the element names nobody; write *, or an object such as {{'AWS': '123456789012'}}"
             )
-        names = {_named(element, principal, kind, each) for kind in listed for each in texts(listed[kind], kind)}
+        names = {
+            _call_for_element(element, parse_principal, kind, each)
+            for kind in listed
+            for each in require_strings(listed[kind], kind)
+        }
         for name in names:
             if self.level < 3 and name.startswith("Federated:") and not _FEDERATED_AT_LEVEL_2.fullmatch(name):
-                raise PolicyFault(f"{element}: {shown(name)} may only contain letters, digits and _.:/~-")
+                raise PolicyFault(f"{element}: {format_json_value(name)} may only contain letters, digits and _.:/~-")
         return frozenset(names), excepted
 
-    def _actions(self, name: str) -> frozenset[str]:
-        found = _named("Action", matching_actions if self.strict else actions_of, name)
+    def _read_action(self, name: str) -> frozenset[str]:
+        found = _call_for_element(
+            "Action", expand_action_pattern_strictly if self.strict else expand_action_pattern, name
+        )
         if self.kind == "bucket" and name != "*" and not name.lower().startswith("s3:") and found != {READ_SNAPSHOTS}:
-            raise PolicyFault(f"Action: {shown(name)} is not an action of s3; a bucket policy controls only s3 actions")
+            raise PolicyFault(
+                f"Action: {format_json_value(name)} is not an action of s3; a bucket policy controls only s3 actions"
+            )
         if self.level < 3 and cluster_actions_in([name]):
-            raise PolicyFault(f"Action: {shown(name)} is an action for cluster administrators")
+            raise PolicyFault(f"Action: {format_json_value(name)} is an action for cluster administrators")
         if self.level < 3 and name != "*" and found & PAST_ACTIONS:
-            raise PolicyFault(f"Action: {shown(name)} is an action on a bucket's snapshots or history")
+            raise PolicyFault(f"Action: {format_json_value(name)} is an action on a bucket's snapshots or history")
         if self.kind == "trust" and not all(each.startswith("sts:") and ACTIONS[each] == "role" for each in found):
-            raise PolicyFault(f"Action: {shown(name)} is not an action that a role's trust policy controls")
+            raise PolicyFault(f"Action: {format_json_value(name)} is not an action that a role's trust policy controls")
         return found
 
-    def _resources(self, given: Object) -> tuple[list[str], bool]:
+    def _read_resources(self, given: JsonObject) -> tuple[list[str], bool]:
         if self.kind == "trust":
             if found := {"Resource", "NotResource"} & given.keys():
                 raise PolicyFault(
                     f"{found.pop()}: this element is not allowed in a trust policy, which applies only to its role"
                 )
             return ["*"], False
-        resources, excepted = _either(given, "Resource")
+        resources, excepted = _read_negatable_element(given, "Resource")
         if not self.strict:
-            resources = list(map(_completed, resources))
+            resources = list(map(_pad_arn, resources))
         for resource in resources:
             if resource != "*":
-                _named("Resource", self._check_resource, resource)
+                _call_for_element("Resource", self._check_resource, resource)
         return resources, excepted
 
     def _check_resource(self, resource: str) -> None:
@@ -246,68 +266,76 @@ class StatementReader:
         else:
             is_valid = partition in ("aws", "*") and {*service}.isdisjoint("*?$")
         if not is_valid:
-            raise PolicyFault(f"{shown(resource)} does not start with arn:aws: and a service such as s3 or iam")
+            raise PolicyFault(
+                f"{format_json_value(resource)} does not start with arn:aws: and a service such as s3 or iam"
+            )
         if self.strict and self.variables and "$" in region + account:
-            raise PolicyFault(f"{shown(resource)} has a variable before the last component of the ARN")
+            raise PolicyFault(f"{format_json_value(resource)} has a variable before the last component of the ARN")
         if self.kind == "bucket":
             after = last.removeprefix(self.bucket)
             if service != "s3" or after == last or after[:1] not in ("", "/", "*", "?"):
                 raise PolicyFault(
-                    f"{shown(resource)} is outside this bucket; write arn:aws:s3:::{self.bucket} or"
+                    f"{format_json_value(resource)} is outside this bucket; write arn:aws:s3:::{self.bucket} or"
                     f" arn:aws:s3:::{self.bucket}/KEY"
                 )
 
-    def _require_known(self, conditions: tuple[Condition, ...], variables: frozenset[Variable]) -> None:
+    def _check_keys_known(self, conditions: tuple[Condition, ...], variables: frozenset[Variable]) -> None:
         for condition in conditions:
-            if not known_key(condition.key, self.level):
-                message = f"{shown(condition.written_key)} is not a condition key of s3, iam, sts or aws"
+            if not is_known_key(condition.key, self.level):
+                message = f"{format_json_value(condition.written_key)} is not a condition key of s3, iam, sts or aws"
                 raise PolicyFault(f"Condition: {condition.operator}: {message}{spelling_hint(condition.key)}")
         of_conditions = frozenset[Variable]().union(*(condition.variables for condition in conditions))
         for variable in sorted(variables, key=lambda each: each.key):
             key, element = variable.key, "Condition" if variable in of_conditions else "Resource"
-            if not known_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
-                message = f"the variable {shown(f'${{{key}}}')} is not a known condition key{spelling_hint(key)}"
+            if not is_known_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
+                message = (
+                    f"the variable {format_json_value(f'${{{key}}}')} is not a known condition key{spelling_hint(key)}"
+                )
                 raise PolicyFault(f"{element}: {message}")
 
-    def _compile(self, resources: list[str]) -> tuple[PatternSet, ArnPatterns | None]:
+    def _compile_resources(self, resources: list[str]) -> tuple[PatternSet, ArnPatterns | None]:
         plain, arns = [], []
         for resource in resources:
             parts = ["*"] if resource == "*" else split_arn(resource)
             if any("*" in part or "?" in part for part in parts[:5]) and resource != "*":
-                arns.append([_named("Resource", self._tokens, part) for part in parts])
+                arns.append([_call_for_element("Resource", self._tokenize, part) for part in parts])
             else:
-                plain.append(_named("Resource", self._tokens, resource))
+                plain.append(_call_for_element("Resource", self._tokenize, resource))
         return PatternSet(plain), ArnPatterns(arns) if arns else None
 
-    def _tokens(self, text: str) -> tuple[Token, ...]:
-        return tokens(text, variables=self.variables)
+    def _tokenize(self, text: str) -> tuple[Token, ...]:
+        return tokenize_pattern(text, variables=self.variables)
 
-    def _conditions(self, value: object) -> tuple[Condition, ...]:
+    def _read_conditions(self, value: object) -> tuple[Condition, ...]:
         found = []
-        for operator, keys in members(value, "Condition").items():
-            by_key = members(keys, f"Condition: {operator}")
+        for operator, keys in require_object(value, "Condition").items():
+            by_key = require_object(keys, f"Condition: {operator}")
             if not by_key:
                 raise PolicyFault(f"Condition: {operator} has no condition key")
             for key, values in by_key.items():
-                wanted = texts(values, f"Condition: {operator}: {key}", scalars=True)
-                found.append(_named("Condition", Condition, operator, key, wanted, variables=self.variables))
+                wanted = require_strings(values, f"Condition: {operator}: {key}", scalars=True)
+                found.append(_call_for_element("Condition", Condition, operator, key, wanted, variables=self.variables))
         return tuple(found)
 
 
-def require_applicable(names: Sequence[str], resources: Sequence[str], *, each: bool) -> None:
+def check_actions_fit_resources(names: Sequence[str], resources: Sequence[str], *, each: bool) -> None:
     """Check that at least one of the actions applies to the resources, or with `each`, that every action does. Raises
     PolicyFault otherwise."""
     types = frozenset[str]().union(*map(resource_types, resources))
-    idle = [name for name in names if (found := actions_of(name)) and not any(ACTIONS[one] in types for one in found)]
+    idle = [
+        name
+        for name in names
+        if (found := expand_action_pattern(name)) and not any(ACTIONS[one] in types for one in found)
+    ]
     if idle and (each or len(idle) == len(names)):
         raise PolicyFault(
-            f"Action: {shown(idle[0])} never applies to Resource {shown(resources[0])}"
+            f"Action: {format_json_value(idle[0])} never applies to Resource {format_json_value(resources[0])}"
             + (" or to any other resource of the statement" if len(resources) > 1 else "")
             + "; actions on objects need BUCKET/KEY, and actions on buckets need only BUCKET"
         )
 
 
-def _completed(resource: str) -> str:
+def _pad_arn(resource: str) -> str:
     """Append `*` for each component that is missing at the end of an ARN (IAM User Guide, 'Identify AWS resources with
     Amazon Resource Names')."""
     return resource + ":*" * (5 - resource.count(":")) if resource.startswith("arn:") else resource
@@ -335,7 +363,7 @@ def resource_types(resource: str) -> frozenset[str]:
     return frozenset(found)
 
 
-def _which(given: Object, element: str) -> tuple[str, bool]:
+def _element_or_negation(given: JsonObject, element: str) -> tuple[str, bool]:
     """Return the name under which a statement has an element (`X` or `NotX`), and whether it is the negated name.
     Raises PolicyFault unless it has exactly one."""
     negation = f"Not{element}"
@@ -344,12 +372,12 @@ def _which(given: Object, element: str) -> tuple[str, bool]:
     return (negation, True) if negation in given else (element, False)
 
 
-def _either(given: Object, element: str) -> tuple[list[str], bool]:
-    name, negated = _which(given, element)
-    return texts(given[name], name), negated
+def _read_negatable_element(given: JsonObject, element: str) -> tuple[list[str], bool]:
+    name, negated = _element_or_negation(given, element)
+    return require_strings(given[name], name), negated
 
 
-def _named[**P, T](element: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def _call_for_element[**P, T](element: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function, and prefix the message of any PolicyFault that it raises with the element's name."""
     try:
         return function(*args, **kwargs)

@@ -2,11 +2,11 @@
 
 from cluster.errors import suppress_refused
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.model import Coded, Replicated, Scheme
+from metaraft.protocol.model import ErasureCoded, Replicated, Scheme
 from metaraft.protocol.queries.buckets import GetBucketSetting, ListBuckets
-from metaraft.protocol.queries.stripes import ListCodings
+from metaraft.protocol.queries.stripes import ListErasureSchemes
 
-CHOSEN = "scheme-chosen"
+SCHEME_CHOSEN_SETTING = "scheme-chosen"
 """The bucket setting that marks a scheme as explicitly chosen by the bucket's owner.
 
 When a drive is added to a server, the number of copies or the erasure coding of such a bucket does not change.
@@ -16,27 +16,27 @@ When a drive is added to a server, the number of copies or the erasure coding of
 def parse_scheme(text: str) -> Scheme:
     """Parse a storage scheme, such as `3` for three replicas or `2+2` for erasure coding."""
     first, _, parity = text.partition("+")
-    return Coded(int(first), int(parity)) if parity else Replicated(int(first))
+    return ErasureCoded(int(first), int(parity)) if parity else Replicated(int(first))
 
 
-def losses_survived(scheme: Scheme) -> int:
+def tolerated_disk_losses(scheme: Scheme) -> int:
     """Return how many disks can be lost without losing data stored with this scheme."""
-    return scheme.m if isinstance(scheme, Coded) else scheme.n - 1
+    return scheme.m if isinstance(scheme, ErasureCoded) else scheme.n - 1
 
 
 def space_factor(scheme: Scheme) -> float:
     """Return how many bytes of disk space the scheme uses for each byte of a large object."""
-    return scheme.disks / (scheme.disks - losses_survived(scheme))
+    return scheme.disks / (scheme.disks - tolerated_disk_losses(scheme))
 
 
-async def is_chosen(meta: MetaCalls, bucket: str) -> bool:
+async def has_explicit_scheme(meta: MetaCalls, bucket: str) -> bool:
     """Return whether the bucket's owner has explicitly chosen its scheme. Also returns True if the bucket does not
     exist.
 
     Raises the errors of the metadata client.
     """
     with suppress_refused("NoSuchBucket"):
-        return (await meta.read(GetBucketSetting(bucket, CHOSEN))).value is not None
+        return (await meta.read(GetBucketSetting(bucket, SCHEME_CHOSEN_SETTING))).value is not None
     return True
 
 
@@ -56,7 +56,7 @@ async def schemes_in_use(meta: MetaCalls) -> dict[Scheme, list[str]]:
     until they are rewritten. Their lists of names are empty.
     """
     found = await buckets_by_scheme(meta)
-    if (listed := await meta.read_or(ListCodings(), None)) is not None:
+    if (listed := await meta.read_or_default(ListErasureSchemes(), None)) is not None:
         for coding in listed.codings:
             if not coding.pool:  # a scheme with a pool belongs to a storage class
                 found.setdefault(coding, [])

@@ -9,16 +9,16 @@ against which decoded blocks are verified. `docs/internals/fragments.md` specifi
 import struct
 from typing import NamedTuple
 
-from api.core.data.coding.reed_solomon import solve
+from api.core.data.coding.reed_solomon import compute_fragments
 from chunkd.protocol import chunk_format
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, hash_blocks
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 
 MAGIC = b"TRIFRAGM"
 FORMAT = 1
 
-_END = struct.Struct("<32sQBBBB8s")
+_TRAILER_FOOTER = struct.Struct("<32sQBBBB8s")
 
 
 class Fragment(NamedTuple):
@@ -35,13 +35,13 @@ class Fragment(NamedTuple):
         return len(self.blocks) + len(self.tail)
 
 
-class Shape:
+class StripeLayout:
     """The sizes and offsets of the fragments of a chunk of `length` bytes.
 
     Byte `at` of the chunk is byte `at % slice_bytes` of data fragment `at // slice_bytes`.
     """
 
-    def __init__(self, scheme: Coded, length: int) -> None:
+    def __init__(self, scheme: ErasureCoded, length: int) -> None:
         self.scheme = scheme
         self.length = length
         self.slice_bytes = -(-block_count(length) // scheme.k) * BLOCK_BYTES
@@ -55,13 +55,13 @@ class Shape:
 
     def fragment_bytes(self, index: int) -> int:
         """Return the length of a fragment, including its trailer."""
-        return self.payload_bytes(index) + self.hashes_bytes + _END.size
+        return self.payload_bytes(index) + self.hashes_bytes + _TRAILER_FOOTER.size
 
-    def slices(self, data: memoryview) -> dict[int, memoryview]:
+    def data_payloads(self, data: memoryview) -> dict[int, memoryview]:
         """Split the bytes of a chunk into the payloads of its data fragments, by fragment index."""
         return {index: data[index * self.slice_bytes :][: self.slice_bytes] for index in range(self.scheme.k)}
 
-    def hashes_of(self, hashes: bytes, index: int) -> bytes:
+    def block_hashes_of(self, hashes: bytes, index: int) -> bytes:
         """Return the hashes of a data fragment's full blocks, taken from the block hashes of the chunk."""
         first, count = index * self.slice_bytes // BLOCK_BYTES, self.payload_bytes(index) // BLOCK_BYTES
         return hashes[first * HASH_BYTES :][: count * HASH_BYTES]
@@ -73,60 +73,64 @@ class Shape:
         return self.scheme.disks * self.slice_bytes
 
 
-def buffer_bytes(scheme: Coded) -> int:
+def stripe_buffer_bytes(scheme: ErasureCoded) -> int:
     """Return the buffer size that fits any stripe of a scheme, rounded up to a multiple of the huge page size."""
-    return -(-Shape(scheme, CHUNK_BYTES).stripe_bytes // (2 * MIB)) * 2 * MIB
+    return -(-StripeLayout(scheme, CHUNK_BYTES).stripe_bytes // (2 * MIB)) * 2 * MIB
 
 
-def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -> list[Fragment]:
+def encode(scheme: ErasureCoded, data: memoryview, hashes: bytes, parity: memoryview) -> list[Fragment]:
     """Encode a chunk as k + m fragments. `hashes` are the chunk's block hashes.
 
     The fragments are views into `data` and into `parity`, which is overwritten. In both buffers, each fragment starts
     at a multiple of `slice_bytes`. Raises Unavailable (CoderBroken) if the ISA-L library is missing or faulty.
     """
-    shape = Shape(scheme, len(data))
+    shape = StripeLayout(scheme, len(data))
     step = shape.slice_bytes
-    known = shape.slices(data)
+    known = shape.data_payloads(data)
     wanted = {scheme.k + row: parity[row * step :][: shape.payload_bytes(scheme.k)] for row in range(scheme.m)}
-    solve(scheme.k, scheme.m, known, wanted)
-    fragments = [_fragment(shape, hashes, index, one, shape.hashes_of(hashes, index)) for index, one in known.items()]
-    return fragments + [_fragment(shape, hashes, index, one) for index, one in wanted.items()]
+    compute_fragments(scheme.k, scheme.m, known, wanted)
+    fragments = [
+        _build_fragment(shape, hashes, index, one, shape.block_hashes_of(hashes, index)) for index, one in known.items()
+    ]
+    return fragments + [_build_fragment(shape, hashes, index, one) for index, one in wanted.items()]
 
 
-def encode_one(scheme: Coded, data: memoryview, hashes: bytes, index: int) -> Fragment:
+def encode_fragment(scheme: ErasureCoded, data: memoryview, hashes: bytes, index: int) -> Fragment:
     """Encode only the fragment with this index. The result equals that entry of `encode`.
 
     Raises Unavailable (CoderBroken) if the ISA-L library is missing or faulty.
     """
-    shape = Shape(scheme, len(data))
-    known = shape.slices(data)
+    shape = StripeLayout(scheme, len(data))
+    known = shape.data_payloads(data)
     if index in known:
-        return _fragment(shape, hashes, index, known[index], shape.hashes_of(hashes, index))
+        return _build_fragment(shape, hashes, index, known[index], shape.block_hashes_of(hashes, index))
     parity = memoryview(bytearray(shape.payload_bytes(index)))
-    solve(scheme.k, scheme.m, known, {index: parity})
-    return _fragment(shape, hashes, index, parity)
+    compute_fragments(scheme.k, scheme.m, known, {index: parity})
+    return _build_fragment(shape, hashes, index, parity)
 
 
-def is_data_fragment(shape: Shape, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
+def is_data_fragment(shape: StripeLayout, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
     """Return whether `fragment_id` is the id of data fragment `index` of the chunk with these block hashes.
 
     `rest` is the part of the fragment's payload after its last full block.
     """
     if rest and not hashes.endswith(hash_blocks(rest)):
         return False
-    own = shape.hashes_of(hashes, index) + hash_blocks(rest + _trailer(shape, hashes, index))
+    own = shape.block_hashes_of(hashes, index) + hash_blocks(rest + _build_trailer(shape, hashes, index))
     return fragment_id == chunk_format.chunk_id(shape.fragment_bytes(index), own)
 
 
-def _fragment(shape: Shape, hashes: bytes, index: int, payload: memoryview, hashed: bytes | None = None) -> Fragment:
+def _build_fragment(
+    shape: StripeLayout, hashes: bytes, index: int, payload: memoryview, hashed: bytes | None = None
+) -> Fragment:
     """Build a fragment from its payload. `hashed` contains the hashes of the payload's full blocks, if they are already
     known."""
     blocks = payload[: len(payload) // BLOCK_BYTES * BLOCK_BYTES]
-    tail = bytes(payload[len(blocks) :]) + _trailer(shape, hashes, index)
+    tail = bytes(payload[len(blocks) :]) + _build_trailer(shape, hashes, index)
     own = (hash_blocks(blocks) if hashed is None else hashed) + hash_blocks(tail)
     return Fragment(chunk_format.chunk_id(shape.fragment_bytes(index), own), own, blocks, tail)
 
 
-def _trailer(shape: Shape, hashes: bytes, index: int) -> bytes:
+def _build_trailer(shape: StripeLayout, hashes: bytes, index: int) -> bytes:
     chunk_id = chunk_format.chunk_id(shape.length, hashes)
-    return hashes + _END.pack(chunk_id, shape.length, shape.scheme.k, shape.scheme.m, index, FORMAT, MAGIC)
+    return hashes + _TRAILER_FOOTER.pack(chunk_id, shape.length, shape.scheme.k, shape.scheme.m, index, FORMAT, MAGIC)

@@ -16,23 +16,31 @@ from collections.abc import Collection, Sequence
 
 from cluster.placement import Placement
 from cluster.text import plural
-from metaraft.protocol.classes import taking_disks
-from metaraft.protocol.model import FRAGMENTS_MAX, Coded, Disk, invalid_coding
+from metaraft.protocol.classes import writable_disks
+from metaraft.protocol.model import FRAGMENTS_MAX, Disk, ErasureCoded, invalid_coding
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
-_AUTOMATIC = (Coded(8, 3), Coded(8, 4), Coded(6, 3), Coded(4, 2), Coded(3, 2), Coded(2, 2), Coded(2, 1))
+_AUTOMATIC = (
+    ErasureCoded(8, 3),
+    ErasureCoded(8, 4),
+    ErasureCoded(6, 3),
+    ErasureCoded(4, 2),
+    ErasureCoded(3, 2),
+    ErasureCoded(2, 2),
+    ErasureCoded(2, 1),
+)
 """The schemes that `auto` tries, in order. All but the last survive the loss of two disks, and a repair reads at most 8
 fragments."""
 
 
-def homes(chunk_id: bytes, scheme: Coded, placement: Placement[Disk]) -> list[bytes]:
+def home_disks(chunk_id: bytes, scheme: ErasureCoded, placement: Placement[Disk]) -> list[bytes]:
     """Return the disks on which a stripe belongs, whether they are up or not. A small cluster may have fewer disks than
     the stripe has fragments."""
-    return [disk.disk_id for disk in placement.order(chunk_id, per_drive=scheme.per_drive)[: scheme.disks]]
+    return [disk.disk_id for disk in placement.order(chunk_id, per_drive=scheme.files_per_drive_max)[: scheme.disks]]
 
 
-def additions(
-    zones: Zones, scheme: Coded, holders: Sequence[Collection[bytes]], candidates: Sequence[bytes]
+def plan_fragment_puts(
+    zones: Zones, scheme: ErasureCoded, holders: Sequence[Collection[bytes]], candidates: Sequence[bytes]
 ) -> list[tuple[int, bytes]] | None:
     """Return the (fragment index, disk) pairs to store, so that every fragment is on a disk and the stripe is durable.
 
@@ -43,10 +51,10 @@ def additions(
 
     def add(index: int, disks: Sequence[bytes]) -> None:
         on_disk = Counter(disk_id for some in held for disk_id in some)
-        in_zone = Counter(map(zones.domain, on_disk.elements()))
+        in_zone = Counter(map(zones.failure_domain, on_disk.elements()))
 
         def load(disk_id: bytes) -> tuple[bool, int, int]:
-            fragments = in_zone[zones.domain(disk_id)]
+            fragments = in_zone[zones.failure_domain(disk_id)]
             return fragments >= scheme.m, on_disk[disk_id], fragments
 
         added.append((index, min(disks, key=load)))
@@ -55,47 +63,47 @@ def additions(
     homeless = [index for index, disks in enumerate(held) if not disks]
     for index in homeless if candidates else ():
         add(index, candidates)
-    while (loss := zones.worst_loss(held))[1] < scheme.k:
-        elsewhere = [disk_id for disk_id in candidates if zones.domain(disk_id) != loss[0]]
+    while (loss := zones.worst_domain_loss(held))[1] < scheme.k:
+        elsewhere = [disk_id for disk_id in candidates if zones.failure_domain(disk_id) != loss[0]]
         if not elsewhere:
             return None
-        lost = [index for index, disks in enumerate(held) if {*map(zones.domain, disks)} == {loss[0]}]
+        lost = [index for index, disks in enumerate(held) if {*map(zones.failure_domain, disks)} == {loss[0]}]
         # Prefers fragments without a disk, which must move anyway.
         add(min(lost, key=lambda index: index not in homeless), elsewhere)
     return added
 
 
-def carried(disks: Collection[Disk]) -> list[Coded]:
+def supported_codings(disks: Collection[Disk]) -> list[ErasureCoded]:
     """Return the erasure coding schemes that these disks support, sorted by m and then by k."""
-    zones, taking = Zones.of(disks), [disk.disk_id for disk in taking_disks(disks, 0)]
-    schemes = (Coded(k, m) for m in range(FRAGMENTS_MAX) for k in range(FRAGMENTS_MAX))
-    return [scheme for scheme in schemes if invalid_coding(scheme) is None and zones.carries(scheme, taking)]
+    zones, taking = Zones.from_disks(disks), [disk.disk_id for disk in writable_disks(disks, 0)]
+    schemes = (ErasureCoded(k, m) for m in range(FRAGMENTS_MAX) for k in range(FRAGMENTS_MAX))
+    return [scheme for scheme in schemes if invalid_coding(scheme) is None and zones.can_store_stripe(scheme, taking)]
 
 
-def automatic(disks: Collection[Disk]) -> Coded | None:
+def automatic_coding(disks: Collection[Disk]) -> ErasureCoded | None:
     """Return the scheme that `auto` selects for these disks, or None if they support no erasure coding."""
-    possible = carried(disks)
+    possible = supported_codings(disks)
     return next((scheme for scheme in _AUTOMATIC if scheme in possible), None)
 
 
-def not_carried(scheme: Coded | None, disks: Collection[Disk]) -> str | None:
+def unsupported_coding_reason(scheme: ErasureCoded | None, disks: Collection[Disk]) -> str | None:
     """Explain why these disks do not support a scheme, and list the schemes that they do support. Return None if they
     support the scheme.
 
     If `scheme` is None, any erasure coding scheme is acceptable.
     """
-    possible = carried(disks)
+    possible = supported_codings(disks)
     if scheme in possible or (scheme is None and possible):
         return None
-    taking = taking_disks(disks, 0)
-    layout = f"{plural(len(taking), 'disk')} in {plural(Zones.of(taking).count, 'zone')}"
-    can = f"{layout} can support {_listed(possible) or 'no erasure coding'}"
+    taking = writable_disks(disks, 0)
+    layout = f"{plural(len(taking), 'disk')} in {plural(Zones.from_disks(taking).count, 'zone')}"
+    can = f"{layout} can support {_format_scheme_ranges(possible) or 'no erasure coding'}"
     scheme = scheme or _AUTOMATIC[-1]
-    spread = f", at most {scheme.m} of them in a zone" if Zones.of(disks).count >= ZONES_MIN else ""
+    spread = f", at most {scheme.m} of them in a zone" if Zones.from_disks(disks).count >= ZONES_MIN else ""
     return f"{invalid_coding(scheme) or f'{scheme.k}+{scheme.m} needs {scheme.disks} disks{spread}'}; {can}"
 
 
-def _listed(schemes: Sequence[Coded]) -> str:
+def _format_scheme_ranges(schemes: Sequence[ErasureCoded]) -> str:
     """Format schemes as ranges, for example `2+1, 2+2 to 4+2, 3+3`."""
     ranges = []
     for m in sorted({scheme.m for scheme in schemes}):

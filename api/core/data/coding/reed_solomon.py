@@ -19,7 +19,7 @@ from operator import xor
 from cluster.errors import Unavailable
 from cluster.isal import address_of, load_isal
 
-VECTORS = {
+TEST_VECTORS = {
     (2, 1): (b"Trilith!", "0d156929"),
     (4, 2): (b"Stones that carry a lintel.\x00\x01\x7f\x80\xff", "1ebe8b37e9acabe6727c3d9955f17d1b"),
     (8, 3): (bytes(range(7, 256, 8)), "adf80752e4b14e1b3f6a95c0"),
@@ -31,7 +31,7 @@ _REPEATS = 67  # the library uses its vector instructions only for longer buffer
 _TABLE_BYTES = 32  # for each coefficient (erasure_code.h)
 
 
-def solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
+def compute_fragments(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
     """Compute the `wanted` fragments from k `known` fragments.
 
     Both arguments map a fragment index to bytes that start at the same offset in every fragment. A known fragment that
@@ -39,10 +39,10 @@ def solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, 
     do not match the stored format.
     """
     _check_library()
-    _solve(k, m, known, wanted)
+    _compute_fragments(k, m, known, wanted)
 
 
-def _solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
+def _compute_fragments(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:
     """Compute the `wanted` fragments without testing the library first.
 
     ISA-L needs buffers of equal length, so it is called once for each range between the ends of two fragments.
@@ -61,7 +61,7 @@ def _solve(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int,
 
 def _multiply(matrix: bytes, sources: Sequence[memoryview], targets: Sequence[memoryview]) -> None:
     """Set each target to the sum of the sources, weighted by its row of the matrix."""
-    library, tables = _library(), ctypes.create_string_buffer(_TABLE_BYTES * len(matrix))
+    library, tables = _require_isal(), ctypes.create_string_buffer(_TABLE_BYTES * len(matrix))
     sources = [memoryview(bytearray(one)) if one.readonly else one for one in sources]  # ctypes needs writable buffers
     library.ec_init_tables(len(sources), len(targets), matrix, tables)
     library.ec_encode_data(len(sources[0]), len(sources), len(targets), tables, _pointers(sources), _pointers(targets))
@@ -74,7 +74,11 @@ def _pointers(views: Sequence[memoryview]) -> "ctypes.Array[ctypes.c_void_p]":
 @lru_cache(maxsize=1024)
 def _coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
     """Return the coefficient of each known fragment in the sum that produces the wanted fragment."""
-    library, matrix, inverse = _library(), ctypes.create_string_buffer((k + m) * k), ctypes.create_string_buffer(k * k)
+    library, matrix, inverse = (
+        _require_isal(),
+        ctypes.create_string_buffer((k + m) * k),
+        ctypes.create_string_buffer(k * k),
+    )
     library.gf_gen_cauchy1_matrix(matrix, k + m, k)
     rows = [matrix.raw[index * k :][:k] for index in range(k + m)]
     is_singular = library.gf_invert_matrix(
@@ -84,7 +88,7 @@ def _coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
     return bytes(reduce(xor, map(library.gf_mul, rows[wanted], inverse.raw[column::k])) for column in range(k))
 
 
-def _library() -> "ctypes.CDLL":
+def _require_isal() -> "ctypes.CDLL":
     if (library := load_isal()) is None:
         raise Unavailable(
             "CoderBroken",
@@ -96,14 +100,16 @@ def _library() -> "ctypes.CDLL":
 @cache
 def _check_library() -> None:
     """Check that ISA-L encodes and decodes the test vectors correctly. Raises Unavailable (CoderBroken) otherwise."""
-    for (k, m), (data, parity) in VECTORS.items():
-        whole, size = data + bytes.fromhex(parity), len(data) // k
-        fragments = [memoryview(whole[start : start + size] * _REPEATS) for start in range(0, len(whole), size)]
-        if not (_restores(k, fragments, range(k, k + m)) and _restores(k, fragments, range(m))):
+    for (k, m), (data, parity) in TEST_VECTORS.items():
+        stripe, size = data + bytes.fromhex(parity), len(data) // k
+        fragments = [memoryview(stripe[start : start + size] * _REPEATS) for start in range(0, len(stripe), size)]
+        if not (
+            _reconstructs_correctly(k, fragments, range(k, k + m)) and _reconstructs_correctly(k, fragments, range(m))
+        ):
             raise Unavailable("CoderBroken", f"the installed ISA-L computes wrong fragments for {k}+{m}")
 
 
-def _restores(k: int, fragments: Sequence[memoryview], lost: range) -> bool:
+def _reconstructs_correctly(k: int, fragments: Sequence[memoryview], lost: range) -> bool:
     wanted = {index: memoryview(bytearray(len(fragments[index]))) for index in lost}
-    _solve(k, len(lost), {index: one for index, one in enumerate(fragments) if index not in lost}, wanted)
+    _compute_fragments(k, len(lost), {index: one for index, one in enumerate(fragments) if index not in lost}, wanted)
     return all(fragments[index] == fragment for index, fragment in wanted.items())

@@ -6,10 +6,10 @@ import trio
 from msgspec.structs import replace
 
 from api.core.access.call import Call
-from api.core.events.notifications.messages import send_test
-from api.core.events.notifications.rules import Rule, check_rules, invalid, rules_of, subscribers_of
+from api.core.events.notifications.messages import send_test_event
+from api.core.events.notifications.rules import Rule, build_subscribers, check_rules, decode_rules, invalid_rule_error
 from api.core.events.registry import read_targets
-from api.core.events.targets import is_open_to
+from api.core.events.targets import allows_account
 from api.core.operations.commits import commit, read
 from cluster.errors import TrilithError, suppress_refused
 from cluster.sealing import Sealer
@@ -21,10 +21,10 @@ from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.feeds import GetFeed
 from metaraft.protocol.targets import Target
 
-_UNUSABLE = "Unable to validate the following destination configurations"
+_INVALID_DESTINATION_MESSAGE = "Unable to validate the following destination configurations"
 
 
-class Notifications:
+class BucketNotifications:
     """Reads and replaces the rules of buckets."""
 
     def __init__(self, meta: Metadata, sealer: Sealer) -> None:
@@ -33,7 +33,7 @@ class Notifications:
 
     async def get(self, bucket: str, call: Call) -> list[Rule]:
         """Return the notification rules of a bucket. Raises Refused (NoSuchBucket)."""
-        return rules_of((await self._read(bucket, call))[1])
+        return decode_rules((await self._read_bucket_and_rules(bucket, call))[1])
 
     async def put(self, bucket: str, rules: Sequence[Rule], call: Call, *, test: bool) -> None:
         """Replace the notification rules of a bucket. A target that remains in use keeps its undelivered events.
@@ -42,36 +42,40 @@ class Notifications:
 
         Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
         """
-        rules = await self._by_kind(rules, call)
+        rules = await self._resolve_minio_targets(rules, call)
         check_rules(rules)
-        found, stored = await self._read(bucket, call)
-        before = rules_of(stored)
+        found, stored = await self._read_bucket_and_rules(bucket, call)
+        before = decode_rules(stored)
         if not rules and not before:  # succeeds even if the cluster's level is too low for notifications
             return
-        targets = await self._usable(found, rules, before, call)
+        targets = await self._authorize_targets(found, rules, before, call)
         if test:
-            changed = {name: target for name, target in targets.items() if _of(name, rules) != _of(name, before)}
-            await self._test(bucket, rules, changed, call)
-        command = SetSubscriptions(bucket, subscribers_of(rules, targets))
-        await commit(self._meta, command, call, call.commit_key("SetNotifications", bucket, "", command))
+            changed = {
+                name: target
+                for name, target in targets.items()
+                if _rules_for_target(name, rules) != _rules_for_target(name, before)
+            }
+            await self._send_test_events(bucket, rules, changed, call)
+        command = SetSubscriptions(bucket, build_subscribers(rules, targets))
+        await commit(self._meta, command, call, call.idempotency_key("SetNotifications", bucket, "", command))
 
-    async def change(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
+    async def edit_rules(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
         """Apply `edit` to a bucket's current rules, store the result and return it. No test event is sent.
 
         Retries if the rules change concurrently. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
         """
         while True:
-            found, stored = await self._read(bucket, call)
-            before = rules_of(stored)
+            found, stored = await self._read_bucket_and_rules(bucket, call)
+            before = decode_rules(stored)
             rules = edit(before)
             check_rules(rules)
-            targets = await self._usable(found, rules, before, call)
-            command = SetSubscriptions(bucket, subscribers_of(rules, targets), stored)
+            targets = await self._authorize_targets(found, rules, before, call)
+            command = SetSubscriptions(bucket, build_subscribers(rules, targets), stored)
             with suppress_refused("RulesChanged"):
                 await commit(self._meta, command, call)
                 return rules
 
-    async def _by_kind(self, rules: Sequence[Rule], call: Call) -> Sequence[Rule]:
+    async def _resolve_minio_targets(self, rules: Sequence[Rule], call: Call) -> Sequence[Rule]:
         """Return the rules with each MinIO ARN `ID:KIND` pointed at the target named `ID-KIND`, if such a target
         exists.
 
@@ -83,7 +87,7 @@ class Notifications:
         named = ((rule, f"{rule.target}-{rule.arn.rpartition(':')[2]}") for rule in rules)
         return [replace(rule, target=name) if rule.is_for_minio and name in known else rule for rule, name in named]
 
-    async def _read(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
+    async def _read_bucket_and_rules(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
         """Return a bucket and its encoded rules, keyed by target name."""
         bucket = (await read(self._meta, GetBucket(name), call)).bucket
         # Older members do not support GetFeed.
@@ -91,7 +95,9 @@ class Notifications:
         subscribers = () if state is None else (one.subscription.subscriber for one in state.subscriptions)
         return bucket, {one.name: one.config for one in subscribers}
 
-    async def _usable(self, bucket: Bucket, rules: Sequence[Rule], before: list[Rule], call: Call) -> dict[str, Target]:
+    async def _authorize_targets(
+        self, bucket: Bucket, rules: Sequence[Rule], before: list[Rule], call: Call
+    ) -> dict[str, Target]:
         """Check that the bucket may use the target of each rule, and return the targets by name.
 
         A forbidden target causes the same error as a missing target.
@@ -102,12 +108,14 @@ class Notifications:
         for rule in rules:
             target = known.get(rule.target)
             is_granted = call.is_operator or any(old.target == rule.target for old in before)
-            if target is None or not (is_granted or is_open_to(target, bucket.owner)):
+            if target is None or not (is_granted or allows_account(target, bucket.owner)):
                 reason = f"there is no target {rule.target!r} that this bucket may use; see `trilith target add`"
-                raise invalid(f"{_UNUSABLE}: {rule.arn}: {reason}", rule.arn, reason)
+                raise invalid_rule_error(f"{_INVALID_DESTINATION_MESSAGE}: {rule.arn}: {reason}", rule.arn, reason)
         return {rule.target: known[rule.target] for rule in rules}
 
-    async def _test(self, bucket: str, rules: Sequence[Rule], targets: dict[str, Target], call: Call) -> None:
+    async def _send_test_events(
+        self, bucket: str, rules: Sequence[Rule], targets: dict[str, Target], call: Call
+    ) -> None:
         """Send the test event to the targets, and raise Refused (InvalidArgument) if one of them fails.
 
         Function ARNs are skipped, as in S3. MinIO ARNs and formats are skipped, because MinIO sends no test events.
@@ -117,9 +125,9 @@ class Notifications:
         arns = {one.target: one.arn for one in tested if one.target in targets and targets[one.target].format == "aws"}
         failed: dict[str, str] = {}
 
-        async def test(name: str) -> None:
+        async def test_target(name: str) -> None:
             try:
-                await send_test(targets[name], self._sealer, bucket, call.trace_id)
+                await send_test_event(targets[name], self._sealer, bucket, call.trace_id)
             except TrilithError as error:
                 failed[name] = (
                     error.message if call.principal.kind == "root" else "the target did not accept the test event"
@@ -128,11 +136,11 @@ class Notifications:
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             for name in arns:
-                nursery.start_soon(test, name)
-        call.note_answered(began)
+                nursery.start_soon(test_target, name)
+        call.extend_deadline(began)
         for name, reason in sorted(failed.items()):
-            raise invalid(f"{_UNUSABLE}: {arns[name]}: {reason}", arns[name], reason)
+            raise invalid_rule_error(f"{_INVALID_DESTINATION_MESSAGE}: {arns[name]}: {reason}", arns[name], reason)
 
 
-def _of(target: str, rules: Sequence[Rule]) -> list[object]:
+def _rules_for_target(target: str, rules: Sequence[Rule]) -> list[object]:
     return [(rule.arn, rule.events, rule.filters) for rule in rules if rule.target == target]

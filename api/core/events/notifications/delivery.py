@@ -9,27 +9,27 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.core.events.changed_versions import changed_version
-from api.core.events.notifications.messages import event_message, gap_message, stream_id
-from api.core.events.notifications.rules import Selector
+from api.core.events.changed_versions import read_changed_version
+from api.core.events.notifications.messages import event_message, gap_message, message_id_prefix
+from api.core.events.notifications.rules import RuleMatcher
 from api.core.events.records import EventSource, event_record, minio_record
-from api.core.events.senders import Sender, load
-from api.core.events.targets import destination_of
-from api.core.feed.follower import Handler
+from api.core.events.senders import Sender, load_sender_module
+from api.core.events.targets import unseal_destination
+from api.core.feed.follower import ChangeHandler
 from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.feed import Change, Feed, Gap, Subscription
+from metaraft.protocol.feed import Change, Feed, FeedGap, Subscription
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.targets import MessageFormat, Target
 
-PARALLEL = 32
+PARALLEL_EVENTS_MAX = 32
 """The maximum number of events in flight from one bucket to one target."""
 
 
 @dataclass(slots=True)
-class _Shared:
+class _SharedSender:
     """A reference-counted sender for one target, which is closed when its last user releases it.
 
     Once `ready` is set, either `sender` is open or `error` says why opening it failed.
@@ -42,7 +42,7 @@ class _Shared:
     unused: trio.Event = field(default_factory=trio.Event)
 
 
-class Deliveries:
+class NotificationDelivery:
     """Creates the feed handlers that deliver notifications. `run` must have started before a handler is opened."""
 
     _nursery: trio.Nursery
@@ -51,7 +51,7 @@ class Deliveries:
         self._config = config
         self._meta = MetaCalls(meta, config.timings)
         self._sealer = sealer
-        self._shared: dict[Target, _Shared] = {}
+        self._shared: dict[Target, _SharedSender] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the nursery in which the senders stay open, until cancelled."""
@@ -60,22 +60,22 @@ class Deliveries:
             await trio.sleep_forever()
 
     @asynccontextmanager
-    async def open_handler(self, feed: Feed, subscription: Subscription) -> AsyncIterator[Handler]:
+    async def open_handler(self, feed: Feed, subscription: Subscription) -> AsyncIterator[ChangeHandler]:
         """Yield the handler for one generation of a subscription. Changing the target starts a new generation.
 
         Raises Refused (MissingExtra, NoClusterKey), and the errors of the metadata client.
         """
         (target,) = (await self._meta.read(GetTarget(subscription.name))).targets
         source = EventSource(feed.bucket, feed.owner, self._config.s3.region or feed.region or "us-east-1")
-        async with self._sender(target) as sender:
+        async with self._acquire_sender(target) as sender:
             yield _Notifier(self._config.cluster_id, source, subscription, sender, target.format, self._meta)
 
     @asynccontextmanager
-    async def _sender(self, target: Target) -> AsyncIterator[Sender]:
+    async def _acquire_sender(self, target: Target) -> AsyncIterator[Sender]:
         shared = self._shared.get(target)
         if shared is None or shared.error is not None:
-            shared = self._shared[target] = _Shared()
-            self._nursery.start_soon(self._hold, target, shared)
+            shared = self._shared[target] = _SharedSender()
+            self._nursery.start_soon(self._keep_sender_open, target, shared)
         shared.users += 1
         try:
             await shared.ready.wait()
@@ -90,10 +90,10 @@ class Deliveries:
                 if self._shared.get(target) is shared:
                     del self._shared[target]
 
-    async def _hold(self, target: Target, shared: _Shared) -> None:
+    async def _keep_sender_open(self, target: Target, shared: _SharedSender) -> None:
         try:
-            kind = await trio.to_thread.run_sync(load, target.kind)
-            async with kind.connect(destination_of(target, self._sealer)) as shared.sender:
+            kind = await trio.to_thread.run_sync(load_sender_module, target.kind)
+            async with kind.connect(unseal_destination(target, self._sealer)) as shared.sender:
                 shared.ready.set()
                 await shared.unused.wait()
         except Exception as error:  # noqa: BLE001 - the follower reports it as the target's error
@@ -102,7 +102,7 @@ class Deliveries:
 
 
 class _Notifier:
-    parallel = PARALLEL
+    parallel = PARALLEL_EVENTS_MAX
 
     def __init__(
         self,
@@ -113,28 +113,30 @@ class _Notifier:
         format_: MessageFormat,
         meta: MetaCalls,
     ) -> None:
-        self._stream = stream_id(cluster_id, subscription.name)
+        self._stream = message_id_prefix(cluster_id, subscription.name)
         self._source = source
         self._generation = subscription.generation
-        self._selector = Selector(subscription.subscriber.config, format_)
+        self._selector = RuleMatcher(subscription.subscriber.config, format_)
         self._format = format_
         self._meta = meta
         self._sender = sender
 
     def wants(self, change: Change) -> bool:
-        return self._selector.rule_for(change) is not None
+        return self._selector.matching_rule_id(change) is not None
 
     async def handle(self, change: Change) -> None:
-        rule_id = self._selector.rule_for(change)
+        rule_id = self._selector.matching_rule_id(change)
         assert rule_id is not None, "handle() must only receive changes that wants() accepted"
         bucket = self._source.bucket
         if self._format == "minio":
-            record = minio_record(change, self._source, rule_id, await changed_version(self._meta.read, bucket, change))
+            record = minio_record(
+                change, self._source, rule_id, await read_changed_version(self._meta.read, bucket, change)
+            )
             body = {"EventName": record["eventName"], "Key": f"{bucket}/{change.key}", "Records": [record]}
         else:
             body = {"Records": [event_record(change, self._source, rule_id)]}
         await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
 
-    async def handle_gap(self, gap: Gap) -> None:
+    async def handle_gap(self, gap: FeedGap) -> None:
         if self._format == "aws":  # a MinIO-format receiver would reject the gap notice, blocking all later events
             await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))

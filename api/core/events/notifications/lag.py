@@ -10,29 +10,29 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Feed
 from metaraft.protocol.queries.feeds import FeedState, SubscriptionState
 
-type Subscribed = tuple[Feed, SubscriptionState]
+type FeedSubscription = tuple[Feed, SubscriptionState]
 
 
-async def subscriptions_by_target(meta: Metadata, deadline: float) -> dict[str, list[Subscribed]]:
+async def subscriptions_by_target(meta: Metadata, deadline: float) -> dict[str, list[FeedSubscription]]:
     """Read the subscriptions of all buckets, including deleted buckets, keyed by target name. Raises Unavailable."""
-    return by_target(await read_feeds(MetaCalls(meta, until=deadline)))
+    return group_by_target(await read_feeds(MetaCalls(meta, until=deadline)))
 
 
-def by_target(feeds: Iterable[FeedState]) -> dict[str, list[Subscribed]]:
+def group_by_target(feeds: Iterable[FeedState]) -> dict[str, list[FeedSubscription]]:
     """Return the notification subscriptions in these feeds, grouped by target name."""
-    found: dict[str, list[Subscribed]] = {}
+    found: dict[str, list[FeedSubscription]] = {}
     for one in feeds:
         for state in one.subscriptions:
             found.setdefault(state.subscription.name, []).append((one.feed, state))
     return found
 
 
-def deliveries(subscriptions: Iterable[Subscribed]) -> list[Delivery]:
+def delivery_states(subscriptions: Iterable[FeedSubscription]) -> list[Delivery]:
     """Return the delivery state of each subscription, sorted by bucket name."""
-    return sorted((_delivery(feed, state) for feed, state in subscriptions), key=lambda one: one.bucket)
+    return sorted((_delivery_state(feed, state) for feed, state in subscriptions), key=lambda one: one.bucket)
 
 
-def _delivery(feed: Feed, state: SubscriptionState) -> Delivery:
+def _delivery_state(feed: Feed, state: SubscriptionState) -> Delivery:
     progress = state.subscription.progress
     return Delivery(
         bucket=feed.bucket,

@@ -8,21 +8,21 @@ from typing import Any
 import msgspec
 import trio
 
-from api.core.events.senders import Message, load
-from api.core.events.targets import destination_of
+from api.core.events.senders import Message, load_sender_module
+from api.core.events.targets import unseal_destination
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import TrilithError, Unavailable
 from cluster.sealing import Sealer
-from metaraft.protocol.feed import Change, Gap
+from metaraft.protocol.feed import Change, FeedGap
 from metaraft.protocol.targets import Target
 
-TEST_S = 20.0
+TEST_TIMEOUT_S = 20.0
 """The timeout for sending a test event. Each sender times out earlier, with a more specific error."""
 
 _encode = msgspec.json.Encoder().encode
 
 
-def stream_id(cluster_id: str, target: str) -> str:
+def message_id_prefix(cluster_id: str, target: str) -> str:
     """Return the prefix for the ids of a target's messages.
 
     The prefix differs between targets, because several targets may share a receiver that drops duplicate ids.
@@ -37,7 +37,7 @@ def event_message(stream: str, generation: int, bucket: str, change: Change, bod
     return Message(f"event_{stream}_{change.revision:016x}", f"{bucket}/{change.key}", _encode(body), replayed)
 
 
-def gap_message(stream: str, bucket: str, generation: int, gap: Gap) -> Message:
+def gap_message(stream: str, bucket: str, generation: int, gap: FeedGap) -> Message:
     """Return a notice that some of a bucket's events were lost or rolled back. It has the same format as S3's test
     event."""
     notice = {
@@ -53,7 +53,7 @@ def gap_message(stream: str, bucket: str, generation: int, gap: Gap) -> Message:
     return Message(f"gap_{stream}_{generation:016x}_{bucket.replace('.', '_')}", f"{bucket}/", _encode(notice))
 
 
-async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str) -> None:
+async def send_test_event(target: Target, sealer: Sealer, bucket: str, request_id: str) -> None:
     """Send S3's test event to a target over a new connection. Raises Refused or Unavailable if that fails."""
     event: dict[str, object] = {
         "Service": "Amazon S3",
@@ -65,9 +65,14 @@ async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str
     }
     if target.format == "minio":
         event |= {"EventName": "s3:TestEvent", "Key": f"{bucket}/", "Records": []}
-    kind, destination = await trio.to_thread.run_sync(load, target.kind), destination_of(target, sealer)
-    failure: TrilithError | None = Unavailable("TargetFailed", f"the target did not respond within {TEST_S:.0f} s")
-    with trio.move_on_after(TEST_S):
+    kind, destination = (
+        await trio.to_thread.run_sync(load_sender_module, target.kind),
+        unseal_destination(target, sealer),
+    )
+    failure: TrilithError | None = Unavailable(
+        "TargetFailed", f"the target did not respond within {TEST_TIMEOUT_S:.0f} s"
+    )
+    with trio.move_on_after(TEST_TIMEOUT_S):
         async with kind.connect(destination) as sender:
             try:  # catch here, because the sender's nursery would wrap the error in an ExceptionGroup
                 await sender.send(Message(f"test_{secrets.token_hex(12)}", f"{bucket}/", _encode(event)))

@@ -20,7 +20,7 @@ from urllib.parse import unquote_plus
 import msgspec
 
 from api.core.access.policies.patterns import Glob, Wildcard
-from api.core.events.records import EVENTS, MINIO_EVENTS, kinds_of, selects
+from api.core.events.records import EVENTS, MINIO_EVENTS, change_kinds_of, event_type_matches
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.feed import Change, ChangeKind, Subscriber
@@ -31,7 +31,7 @@ RULES_MAX = 100
 
 ID_CHARACTERS_MAX = 255
 
-_NEVER = (
+_UNSENT_S3_EVENTS = (
     "s3:ReducedRedundancyLostObject",
     "s3:IntelligentTiering",
     "s3:ObjectAnnotation:Put",
@@ -39,11 +39,11 @@ _NEVER = (
 )
 """S3 event types that never occur in Trilith. A rule may still list them."""
 
-_NO_READS = "; reads cause no events, so leave them out, as in `mc event add --event put,delete`"
+_READ_EVENTS_HINT = "; reads cause no events, so leave them out, as in `mc event add --event put,delete`"
 
-_TYPES = (*(f"s3:{name}" for name in EVENTS.values()), *_NEVER)
+_S3_EVENT_TYPES = (*(f"s3:{name}" for name in EVENTS.values()), *_UNSENT_S3_EVENTS)
 
-_UNSENT_OF_MINIO = tuple(
+_UNSENT_MINIO_EVENTS = tuple(
     f"s3:{group}:{name}"
     for group, names in {
         "ObjectAccessed": "Get GetRetention GetLegalHold Head Attributes",
@@ -61,7 +61,7 @@ _UNSENT_OF_MINIO = tuple(
 )
 """MinIO event types that Trilith never sends. `mc event add` and `mc watch` request the read events by default."""
 
-_REPEATED = (
+_DUPLICATE_RULE_MESSAGE = (
     "An object key name filtering rule defined with overlapping prefixes, overlapping suffixes, or overlapping "
     "combinations of prefixes and suffixes for the same event types."
 )
@@ -87,24 +87,24 @@ class Rule(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def prefix(self) -> str:
-        return self._filter("prefix")
+        return self._filter_value("prefix")
 
     @property
     def suffix(self) -> str:
-        return self._filter("suffix")
+        return self._filter_value("suffix")
 
     @property
     def is_for_minio(self) -> bool:
         return self.arn.startswith("arn:minio:")
 
-    def _filter(self, wanted: str) -> str:
+    def _filter_value(self, wanted: str) -> str:
         return next((value for name, value in self.filters if name.lower() == wanted), "")
 
 
 _decode = msgspec.msgpack.Decoder(tuple[Rule, ...]).decode
 
 
-class Selector:
+class RuleMatcher:
     """Matches changes against the precompiled rules of one subscription.
 
     A filter matches literally, and also as S3 (form-encoded) or MinIO (with wildcards) would interpret it. A rule that
@@ -113,12 +113,12 @@ class Selector:
 
     def __init__(self, config: bytes, format_: MessageFormat) -> None:
         self._rules = [
-            (rule.id, _kinds(rule, format_), _key_filter(rule, as_written=as_written))
+            (rule.id, _selected_change_kinds(rule, format_), _key_filter(rule, as_written=as_written))
             for as_written in (True, False)
             for rule in _decode(config)
         ]
 
-    def rule_for(self, change: Change) -> str | None:
+    def matching_rule_id(self, change: Change) -> str | None:
         """Return the id of the first rule that matches a change, or None."""
         for rule_id, kinds, matches in () if change.origin.quiet else self._rules:
             if change.kind in kinds and matches(change.key):
@@ -132,12 +132,12 @@ def wildcard_filter(prefix: str, suffix: str) -> Callable[[str], bool]:
     return lambda key: start.matches(key) and end.matches(key)
 
 
-def rules_of(stored: Mapping[str, bytes]) -> list[Rule]:
+def decode_rules(stored: Mapping[str, bytes]) -> list[Rule]:
     """Decode the rules stored in a bucket's subscriptions, and return them in their original order."""
     return sorted((rule for config in stored.values() for rule in _decode(config)), key=lambda rule: rule.position)
 
 
-def subscribers_of(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tuple[Subscriber, ...]:
+def build_subscribers(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tuple[Subscriber, ...]:
     """Group rules by target, and return one subscriber for each target with its encoded rules."""
     by_target: dict[str, list[Rule]] = {}
     for position, rule in enumerate(rules):
@@ -151,71 +151,85 @@ def check_rules(rules: Sequence[Rule]) -> None:
     Raises Refused (InvalidArgument), with S3's message where S3 has one.
     """
     if len(rules) > RULES_MAX:
-        raise invalid(f"A bucket can have at most {RULES_MAX} notification configurations", "Id", rules[RULES_MAX].id)
+        raise invalid_rule_error(
+            f"A bucket can have at most {RULES_MAX} notification configurations", "Id", rules[RULES_MAX].id
+        )
     for rule in rules:
         _check_rule(rule)
     for first, second in combinations(rules, 2):
         if first.id == second.id:
-            raise invalid("Same ID used for multiple configurations. IDs must be unique.", "Id", first.id)
+            raise invalid_rule_error("Same ID used for multiple configurations. IDs must be unique.", "Id", first.id)
         if first.is_for_minio or second.is_for_minio:
             if len({(one.target, frozenset(one.events), one.prefix, one.suffix) for one in (first, second)}) == 1:
-                raise invalid(_REPEATED, "Id", f"{first.id}, {second.id}")
-        elif first.target == second.target and _overlap(first, second):
+                raise invalid_rule_error(_DUPLICATE_RULE_MESSAGE, "Id", f"{first.id}, {second.id}")
+        elif first.target == second.target and _rules_overlap(first, second):
             message = (
                 "Configurations overlap. Configurations on the same bucket cannot share a common event type."
                 if not first.filters and not second.filters
                 else "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if the "
                 "prefixes are overlapping for the same event type."
             )
-            raise invalid(message, "Id", f"{first.id}, {second.id}")
+            raise invalid_rule_error(message, "Id", f"{first.id}, {second.id}")
 
 
-def is_supported(event: str) -> bool:
+def is_supported_event(event: str) -> bool:
     """Return whether a notification rule may list this event type."""
-    return event != "s3:*" and (any(selects(event, name) for name in _TYPES) or bool(kinds_of([event], MINIO_EVENTS)))
+    return event != "s3:*" and (
+        any(event_type_matches(event, name) for name in _S3_EVENT_TYPES) or bool(change_kinds_of([event], MINIO_EVENTS))
+    )
 
 
-def is_known(event: str) -> bool:
+def is_known_event(event: str) -> bool:
     """Return whether this event type exists in S3 or MinIO, even if Trilith never sends it."""
-    return is_supported(event) or (event != "s3:*" and any(selects(event, name) for name in _UNSENT_OF_MINIO))
+    return is_supported_event(event) or (
+        event != "s3:*" and any(event_type_matches(event, name) for name in _UNSENT_MINIO_EVENTS)
+    )
 
 
-def invalid(message: str, name: str, value: str) -> Refused:
+def invalid_rule_error(message: str, name: str, value: str) -> Refused:
     """Return the error for an invalid element `name` in a notification configuration."""
     return Refused("InvalidArgument", message, detail={"ArgumentName": name, "ArgumentValue": value[:600]})
 
 
 def _check_rule(rule: Rule) -> None:
     if not 0 < len(rule.id) <= ID_CHARACTERS_MAX:
-        raise invalid(
+        raise invalid_rule_error(
             f"The ID of a notification configuration must have 1 to {ID_CHARACTERS_MAX} characters", "Id", rule.id
         )
-    if not 0 < len(rule.events) <= 2 * len(_TYPES):
-        raise invalid(f"A notification configuration must have 1 to {2 * len(_TYPES)} events", "Id", rule.id)
-    is_allowed = is_known if rule.is_for_minio and any(map(is_supported, rule.events)) else is_supported
+    if not 0 < len(rule.events) <= 2 * len(_S3_EVENT_TYPES):
+        raise invalid_rule_error(
+            f"A notification configuration must have 1 to {2 * len(_S3_EVENT_TYPES)} events", "Id", rule.id
+        )
+    is_allowed = (
+        is_known_event if rule.is_for_minio and any(map(is_supported_event, rule.events)) else is_supported_event
+    )
     for event in rule.events:
         if not is_allowed(event):
-            reads = _NO_READS if event.startswith("s3:ObjectAccessed") else ""
-            raise invalid(f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event)
+            reads = _READ_EVENTS_HINT if event.startswith("s3:ObjectAccessed") else ""
+            raise invalid_rule_error(
+                f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event
+            )
     names = [name.lower() for name, _ in rule.filters]
     for name, value in rule.filters:
         if name.lower() not in ("prefix", "suffix"):
-            raise invalid("filter rule name must be either prefix or suffix", "FilterRule.Name", name)
+            raise invalid_rule_error("filter rule name must be either prefix or suffix", "FilterRule.Name", name)
         if names.count(name.lower()) > 1:
-            raise invalid(f"Cannot specify more than one {name.lower()} rule in a filter.", "FilterRule.Name", name)
+            raise invalid_rule_error(
+                f"Cannot specify more than one {name.lower()} rule in a filter.", "FilterRule.Name", name
+            )
         if len(value.encode()) > KEY_BYTES_MAX:
             message = f"Size of filter rule value cannot exceed {KEY_BYTES_MAX} bytes in UTF-8 representation"
-            raise invalid(message, "FilterRule.Value", value)
+            raise invalid_rule_error(message, "FilterRule.Value", value)
 
 
-def _kinds(rule: Rule, format_: MessageFormat) -> frozenset[ChangeKind]:
+def _selected_change_kinds(rule: Rule, format_: MessageFormat) -> frozenset[ChangeKind]:
     """Return the kinds of changes that a rule's event types select.
 
     A type that exists in both S3 and MinIO, such as `s3:ObjectCreated:*`, has MinIO's meaning only if the target uses
     MinIO's format.
     """
-    of_minio = [event for event in rule.events if format_ == "minio" or not kinds_of([event])]
-    return kinds_of(rule.events) | kinds_of(of_minio, MINIO_EVENTS)
+    of_minio = [event for event in rule.events if format_ == "minio" or not change_kinds_of([event])]
+    return change_kinds_of(rule.events) | change_kinds_of(of_minio, MINIO_EVENTS)
 
 
 def _key_filter(rule: Rule, *, as_written: bool) -> Callable[[str], bool]:
@@ -225,9 +239,12 @@ def _key_filter(rule: Rule, *, as_written: bool) -> Callable[[str], bool]:
     return lambda key: key.startswith(prefixes) and key.endswith(suffixes)
 
 
-def _overlap(first: Rule, second: Rule) -> bool:
+def _rules_overlap(first: Rule, second: Rule) -> bool:
     return (
         (first.prefix.startswith(second.prefix) or second.prefix.startswith(first.prefix))
         and (first.suffix.endswith(second.suffix) or second.suffix.endswith(first.suffix))
-        and any(selects(one, other) or selects(other, one) for one, other in product({*first.events}, {*second.events}))
+        and any(
+            event_type_matches(one, other) or event_type_matches(other, one)
+            for one, other in product({*first.events}, {*second.events})
+        )
     )

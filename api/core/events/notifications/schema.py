@@ -7,7 +7,7 @@ from msgspec import UNSET, UnsetType
 
 from metaraft.protocol.targets import MessageFormat
 
-EVENT_WORDS = {
+EVENT_ALIASES = {
     "created": "s3:ObjectCreated:*",
     "removed": "s3:ObjectRemoved:*",
     "expired": "s3:LifecycleExpiration:*",
@@ -17,7 +17,7 @@ EVENT_WORDS = {
 }
 """The short aliases for S3 event types, such as `created`."""
 
-WITHOUT_VERSIONING = (
+UNVERSIONED_TARGET_WARNING = (
     "Without versioning on the target bucket, each replica overwrites the previous one, and deleting an object here "
     "permanently deletes its replica, unless the rule excludes delete markers (`trilith replication add --no-deletes`)"
 )
@@ -116,7 +116,7 @@ class Ability(msgspec.Struct):
     note: str = ""
 
 
-class Examined(msgspec.Struct):
+class StoreProbeResult(msgspec.Struct):
     """The result of probing another store: the features that it supports, and any warning about its bucket."""
 
     abilities: list[Ability] = []

@@ -9,12 +9,20 @@ from msgspec.structs import replace
 
 from api.core.access.call import Call
 from api.core.events.notifications import definitions
-from api.core.events.notifications.lag import deliveries, subscriptions_by_target
-from api.core.events.notifications.messages import send_test
-from api.core.events.notifications.schema import Examined, Moved, NewTarget, Skip, TargetChange, TargetEntry, Tested
+from api.core.events.notifications.lag import delivery_states, subscriptions_by_target
+from api.core.events.notifications.messages import send_test_event
+from api.core.events.notifications.schema import (
+    Moved,
+    NewTarget,
+    Skip,
+    StoreProbeResult,
+    TargetChange,
+    TargetEntry,
+    Tested,
+)
 from api.core.events.registry import read_targets
 from api.core.events.senders import Destination
-from api.core.events.targets import arn_of, destination_of
+from api.core.events.targets import arn_of, unseal_destination
 from api.core.operations.commits import commit, read
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused, TrilithError
@@ -27,12 +35,12 @@ from metaraft.protocol.feed import Feed
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import ListAccessKeys
 from metaraft.protocol.queries.chunks import GetSpace
-from metaraft.protocol.queries.feeds import OLDEST, ReadChanges, SubscriptionState
+from metaraft.protocol.queries.feeds import OLDEST_CURSOR, ReadChanges, SubscriptionState
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.queries.users import GetUser
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
-ALLOWED_MAX = 100
+ALLOWED_USERS_MAX = 100
 """The maximum number of users in a target's allow list."""
 
 _ROOT = "root"
@@ -42,7 +50,10 @@ class Targets:
     """Operations on targets, for root and administrators. Each raises Refused (NoSuchTarget) for an unknown name."""
 
     def __init__(
-        self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[Examined]]
+        self,
+        meta: AccessMetadata,
+        sealer: Sealer,
+        test_store: Callable[[Target, Destination], Awaitable[StoreProbeResult]],
     ) -> None:
         self._meta = meta
         self._test_store = test_store
@@ -53,17 +64,19 @@ class Targets:
 
         Raises Refused (InvalidArgument, MissingExtra, NoSuchUser, TargetExists, TooManyTargets, LevelTooLow).
         """
-        blank = Target(new.name, definitions.kind_of(new.url), "", accounts=(call.principal.name,), blocks=new.blocks)
+        blank = Target(
+            new.name, definitions.kind_from_url(new.url), "", accounts=(call.principal.name,), blocks=new.blocks
+        )
         if new.blocks and blank.kind == "s3":
             raise Refused(
                 "InvalidArgument",
                 "a replication target cannot be set to block writes, because replication never misses a change",
             )
-        return await self._store(blank, new, call)
+        return await self._apply_and_store(blank, new, call)
 
     async def change(self, name: str, change: TargetChange, call: Call) -> TargetEntry:
         """Change a target's settings. The target keeps its undelivered events. Raises the same errors as `add`."""
-        return await self._store(await self._find(name, call), change, call)
+        return await self._apply_and_store(await self._read_target(name, call), change, call)
 
     async def remove(self, name: str, call: Call, *, force: bool) -> None:
         """Remove a target. With `force`, also remove its notification rules and discard their undelivered events.
@@ -73,24 +86,24 @@ class Targets:
         await self._meta.require_level(3, "a target")
         for _, state in (await subscriptions_by_target(self._meta, call.deadline)).get(name, ()) if force else ():
             await commit(self._meta, RemoveSubscription(state.subscription.id), call)
-        await commit(self._meta, RemoveTarget(name), call, call.commit_key("RemoveTarget", "", name, None))
+        await commit(self._meta, RemoveTarget(name), call, call.idempotency_key("RemoveTarget", "", name, None))
 
-    async def entries(self, call: Call) -> list[TargetEntry]:
+    async def list_entries(self, call: Call) -> list[TargetEntry]:
         """Return all targets, each with the delivery state of its notifications."""
         used = await subscriptions_by_target(self._meta, call.deadline)
         return [
-            replace(await self._entry(target, call), buckets=deliveries(used.get(target.name, ())))
+            replace(await self._describe_target(target, call), buckets=delivery_states(used.get(target.name, ())))
             for target in await read_targets(MetaCalls(self._meta, until=call.deadline))
         ]
 
     async def test(self, name: str, call: Call) -> Tested:
         """Test a target from this process: send S3's test event, or for an S3 target probe the store's features."""
-        target, began, error, found = await self._find(name, call), trio.current_time(), "", Examined()
+        target, began, error, found = await self._read_target(name, call), trio.current_time(), "", StoreProbeResult()
         try:
             if target.kind == "s3":
-                found = await self._test_store(target, destination_of(target, self._sealer))
+                found = await self._test_store(target, unseal_destination(target, self._sealer))
             else:
-                await send_test(target, self._sealer, "", call.trace_id)
+                await send_test_event(target, self._sealer, "", call.trace_id)
         except TrilithError as failure:
             error = failure.message
         return Tested(
@@ -106,12 +119,12 @@ class Targets:
         if since_ms is None:
             raise Refused("InvalidArgument", f"since is {since[:40]!r}; it must be a time such as 2030-01-31T12:00Z")
         moved = []
-        for feed, state in await self._subscriptions(name, bucket, call):
-            is_whole = since_ms >= feed.floor_ms
-            start = ReadChanges(feed.bucket_id, None if is_whole else OLDEST, since_ms, limit=1)
+        for feed, state in await self._read_subscriptions(name, bucket, call):
+            is_fully_retained = since_ms >= feed.floor_ms
+            start = ReadChanges(feed.bucket_id, None if is_fully_retained else OLDEST_CURSOR, since_ms, limit=1)
             after = (await read(self._meta, start, call)).after
             await commit(self._meta, ReplayChanges(state.subscription.id, after), call)
-            moved.append(Moved(feed.bucket, begins="" if is_whole else iso_time(feed.floor_ms)))
+            moved.append(Moved(feed.bucket, begins="" if is_fully_retained else iso_time(feed.floor_ms)))
         return moved
 
     async def skip(self, name: str, skip: Skip, call: Call) -> list[Moved]:
@@ -121,7 +134,7 @@ class Targets:
         """
         newest = (await read(self._meta, GetSpace(), call)).space.revision
         moved = []
-        for feed, state in await self._subscriptions(name, skip.bucket, call):
+        for feed, state in await self._read_subscriptions(name, skip.bucket, call):
             subscription, oldest = state.subscription, state.backlog.oldest
             if skip.all and (oldest is not None or subscription.gap is not None):
                 through, skipped = newest, Moved(feed.bucket, state.lag, "" if oldest is None else oldest.key)
@@ -132,59 +145,59 @@ class Targets:
             else:
                 continue
             # A retry must not skip a second event.
-            key = call.commit_key("SkipChanges", feed.bucket, name, feed.bucket_id)
+            key = call.idempotency_key("SkipChanges", feed.bucket, name, feed.bucket_id)
             await commit(self._meta, SkipChanges(subscription.id, through), call, key)
             moved.append(skipped)
         return moved
 
-    async def _find(self, name: str, call: Call) -> Target:
+    async def _read_target(self, name: str, call: Call) -> Target:
         await self._meta.require_level(3, "a target")
         return (await read(self._meta, GetTarget(name), call)).targets[0]
 
-    async def _subscriptions(self, name: str, bucket: str, call: Call) -> list[tuple[Feed, SubscriptionState]]:
+    async def _read_subscriptions(self, name: str, bucket: str, call: Call) -> list[tuple[Feed, SubscriptionState]]:
         """Return a target's subscriptions, in one bucket or in all. Raises Refused (NoSuchRule) if there are none."""
-        await self._find(name, call)
+        await self._read_target(name, call)
         found = (await subscriptions_by_target(self._meta, call.deadline)).get(name, ())
         if chosen := [(feed, state) for feed, state in found if bucket in ("", feed.bucket)]:
             return chosen
         raise Refused("NoSuchRule", f"no {f'rule of {bucket[:80]!r}' if bucket else 'bucket'} sends events to {name!r}")
 
-    async def _store(self, before: Target, change: TargetChange, call: Call) -> TargetEntry:
+    async def _apply_and_store(self, before: Target, change: TargetChange, call: Call) -> TargetEntry:
         await self._meta.require_level(3, "a target")
         if change.session_token or change.virtual_host or change.losses:
             await self._meta.require_level(4, "a session token, a virtual host or an allowed loss")
         if change.format == "minio":
             await self._meta.require_level(4, "MinIO's message format")
         began = trio.current_time()
-        target = await trio.to_thread.run_sync(definitions.changed, before, change, self._sealer)
-        call.note_answered(began)
+        target = await trio.to_thread.run_sync(definitions.apply_change, before, change, self._sealer)
+        call.extend_deadline(began)
         if change.allow is not UNSET:
-            if len(change.allow) > ALLOWED_MAX:
+            if len(change.allow) > ALLOWED_USERS_MAX:
                 raise Refused(
                     "InvalidArgument",
-                    f"a target's allow list can have at most {ALLOWED_MAX} users; use `*` to allow all users",
+                    f"a target's allow list can have at most {ALLOWED_USERS_MAX} users; use `*` to allow all users",
                 )
-            accounts = {call.principal.name} | {await self._account(user, call) for user in change.allow}
+            accounts = {call.principal.name} | {await self._account_of_user(user, call) for user in change.allow}
             target = replace(target, accounts=tuple(sorted(accounts)))
-        key = call.commit_key("SetTarget", "", target.name, (target.url, not before.revision))
+        key = call.idempotency_key("SetTarget", "", target.name, (target.url, not before.revision))
         await commit(self._meta, SetTarget(target), call, key)
-        stored = await self._find(target.name, call)  # after a retry, this holds the first attempt's secret
-        entry = await self._entry(stored, call)
-        is_generated = change.signing_secret == "" or (change.signing_secret is UNSET and not self._opens(before))
+        stored = await self._read_target(target.name, call)  # after a retry, this holds the first attempt's secret
+        entry = await self._describe_target(stored, call)
+        is_generated = change.signing_secret == "" or (change.signing_secret is UNSET and not self._can_unseal(before))
         if stored.kind == "webhook" and is_generated:
-            entry.signing_secret = destination_of(stored, self._sealer).signing_secret
+            entry.signing_secret = unseal_destination(stored, self._sealer).signing_secret
         return entry
 
-    def _opens(self, target: Target) -> bool:
+    def _can_unseal(self, target: Target) -> bool:
         with suppress(Refused):
-            return bool(destination_of(target, self._sealer))
+            return bool(unseal_destination(target, self._sealer))
         return False
 
-    async def _account(self, user: str, call: Call) -> str:
+    async def _account_of_user(self, user: str, call: Call) -> str:
         if user == ALL_ACCOUNTS:
             return ALL_ACCOUNTS
         try:
-            return (await read(self._meta, ListAccessKeys(Entity("user", "", user)), call)).user.owner
+            return (await read(self._meta, ListAccessKeys(Entity("user", "", user)), call)).user.account_id
         except Refused as error:
             if error.code != "NoSuchEntity":
                 raise
@@ -192,7 +205,7 @@ class Targets:
                 return call.principal.name
             raise Refused("NoSuchUser", f"there is no user {user[:80]!r}") from None
 
-    async def _entry(self, target: Target, call: Call) -> TargetEntry:
+    async def _describe_target(self, target: Target, call: Call) -> TargetEntry:
         allow = []
         for account in target.accounts:
             if account in (ALL_ACCOUNTS, call.principal.name):
@@ -204,7 +217,7 @@ class Targets:
             name=target.name,
             arn=arn_of(target),
             kind=target.kind,
-            url=definitions.url_of(target),
+            url=definitions.display_url(target),
             user=target.user,
             allow=sorted(allow),
             blocks=target.blocks,

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from cluster.errors import Refused
 
-KINDS = {
+KIND_BY_SCHEME = {
     "http": "webhook",
     "https": "webhook",
     "kafka": "kafka",
@@ -71,13 +71,13 @@ class Sender(Protocol):
         """
 
 
-class SenderKind(Protocol):
+class SenderModule(Protocol):
     def check(self, destination: Destination) -> object: ...
 
     def connect(self, destination: Destination) -> AbstractAsyncContextManager[Sender]: ...
 
 
-def load(kind: str) -> SenderKind:
+def load_sender_module(kind: str) -> SenderModule:
     """Import and return the sender module for a kind of target. Raises `Refused` if its library is not installed."""
     try:
         return import_module(f"{__name__}.{kind}")

@@ -22,38 +22,47 @@ from pika.frame import Method
 from pika.spec import Basic, BasicProperties, Connection
 
 from api.core.events.senders import Destination, Message, Sender
-from api.core.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
+from api.core.events.senders.broker import (
+    BrokerError,
+    BrokerUrl,
+    invalid_url_error,
+    open_threaded_sender,
+    parse_url,
+    set_if_pending,
+)
 from api.core.events.senders.pace import Overloaded
 from api.core.events.senders.relay import route_to
 from api.runtime.outbound.tls import tls_context
 from cluster.backoff import Backoff
 
-_FORM = "amqp://HOST[:PORT][,HOST...][/VHOST]?queue=NAME or ?exchange=NAME[&routing_key=KEY], or amqps://... for TLS"
+_URL_FORMAT = (
+    "amqp://HOST[:PORT][,HOST...][/VHOST]?queue=NAME or ?exchange=NAME[&routing_key=KEY], or amqps://... for TLS"
+)
 _NAME_BYTES_MAX = 255
 _PERSISTENT = 2
 
-_FULL_QUEUE, _FULL_EXCHANGE = Backoff(0.25, 5.0), Backoff(5.0, 600.0)
+_FULL_QUEUE_BACKOFF, _FULL_EXCHANGE_BACKOFF = Backoff(0.25, 5.0), Backoff(5.0, 600.0)
 """The backoff after the broker rejects a message, for a target that is a queue and for one that is an exchange."""
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
-    return in_thread(*(partial(_Connection, destination, *server) for server in check(destination).servers))
+    return open_threaded_sender(*(partial(_Connection, destination, *server) for server in check(destination).servers))
 
 
 def check(destination: Destination) -> BrokerUrl:
     port = 5671 if destination.url.startswith("amqps:") else 5672
-    url = parse_url(destination.url, form=_FORM, port=port, options=["queue", "exchange", "routing_key"])
+    url = parse_url(destination.url, form=_URL_FORMAT, port=port, options=["queue", "exchange", "routing_key"])
     named = {option for option, value in url.options.items() if value}
     if named not in ({"queue"}, {"exchange"}, {"exchange", "routing_key"}):
-        raise invalid_url("it must specify either a queue or an exchange", _FORM)
+        raise invalid_url_error("it must specify either a queue or an exchange", _URL_FORMAT)
     if any(len(name.encode()) > _NAME_BYTES_MAX for name in (url.path, *url.options.values())):
-        raise invalid_url(
-            f"a virtual host, queue, exchange or routing key is longer than {_NAME_BYTES_MAX} bytes", _FORM
+        raise invalid_url_error(
+            f"a virtual host, queue, exchange or routing key is longer than {_NAME_BYTES_MAX} bytes", _URL_FORMAT
         )
     return url
 
 
-def _parameters(to: Destination, host: str, port: int, virtual_host: str) -> pika.ConnectionParameters:
+def _connection_parameters(to: Destination, host: str, port: int, virtual_host: str) -> pika.ConnectionParameters:
     parameters = pika.ConnectionParameters(host, port, virtual_host, client_properties={"connection_name": "trilith"})
     if to.user:
         parameters.credentials = pika.PlainCredentials(to.user, to.secret)
@@ -91,20 +100,20 @@ class _Connection:
             await self._open(*route)
 
     async def _open(self, host: str, port: int) -> None:
-        parameters = _parameters(self._destination, *self._server, self._url.path or "/")
+        parameters = _connection_parameters(self._destination, *self._server, self._url.path or "/")
         parameters.host, parameters.port = host, port  # TLS still verifies the original server name
-        opened = self._expect(0)
+        opened = self._register_future(0)
         self._connection = connection = AsyncioConnection(
-            parameters, partial(set_if_pending, opened), self._closed, self._closed
+            parameters, partial(set_if_pending, opened), self._on_closed, self._on_closed
         )
         await opened
-        connection.add_on_connection_blocked_callback(self._note_blocked)
-        connection.add_on_connection_unblocked_callback(self._note_unblocked)
-        channel = connection.channel(on_open_callback=partial(set_if_pending, opened := self._expect(0)))
-        channel.add_on_close_callback(self._closed)
-        channel.add_on_return_callback(self._returned)
+        connection.add_on_connection_blocked_callback(self._on_blocked)
+        connection.add_on_connection_unblocked_callback(self._on_unblocked)
+        channel = connection.channel(on_open_callback=partial(set_if_pending, opened := self._register_future(0)))
+        channel.add_on_close_callback(self._on_closed)
+        channel.add_on_return_callback(self._on_returned)
         await opened
-        channel.confirm_delivery(self._confirmed, partial(set_if_pending, opened := self._expect(0)))
+        channel.confirm_delivery(self._on_confirmed, partial(set_if_pending, opened := self._register_future(0)))
         await opened
         self._channel = channel
 
@@ -114,7 +123,7 @@ class _Connection:
         if result is None and not blocked.done():
             properties = BasicProperties("application/json", delivery_mode=_PERSISTENT, message_id=message.id)
             self._channel.basic_publish(self._exchange, self._routing_key, message.body, properties, mandatory=True)
-            result = self._published[message] = self._expect(next(self._tags), message.id)
+            result = self._published[message] = self._register_future(next(self._tags), message.id)
         if result is not None:
             await asyncio.wait([result, blocked], return_when=asyncio.FIRST_COMPLETED)
         if result is None or not result.done():
@@ -124,35 +133,37 @@ class _Connection:
         self._published.pop(message, None)
         result.result()
 
-    def _note_blocked(self, _: object, frame: Method[Connection.Blocked]) -> None:
+    def _on_blocked(self, _: object, frame: Method[Connection.Blocked]) -> None:
         set_if_pending(self._blocked, str(frame.method.reason))
 
-    def _note_unblocked(self, *_: object) -> None:
+    def _on_unblocked(self, *_: object) -> None:
         self._blocked = asyncio.Future()
 
-    def _expect(self, tag: int, message_id: str = "") -> asyncio.Future[Any]:
+    def _register_future(self, tag: int, message_id: str = "") -> asyncio.Future[Any]:
         self._waiting[tag] = message_id, asyncio.get_running_loop().create_future()
         return self._waiting[tag][1]
 
-    def _confirmed(self, frame: Method[Basic.Ack | Basic.Nack]) -> None:
+    def _on_confirmed(self, frame: Method[Basic.Ack | Basic.Nack]) -> None:
         last = frame.method.delivery_tag
         tags = list(takewhile(lambda tag: tag <= last, self._waiting)) if frame.method.multiple else [last]
-        self._settle(tags, self._rejection() if isinstance(frame.method, Basic.Nack) else None)
+        self._resolve_futures(tags, self._rejection_error() if isinstance(frame.method, Basic.Nack) else None)
 
-    def _rejection(self) -> Overloaded:
+    def _rejection_error(self) -> Overloaded:
         queue = f"a queue of the exchange {self._exchange}" if self._exchange else f"the queue {self._routing_key}"
         text = f"the broker rejected the message, because {queue} is full or down; empty it, or raise its limit"
-        return Overloaded("TargetUnavailable", text, _FULL_EXCHANGE if self._exchange else _FULL_QUEUE)
+        return Overloaded("TargetUnavailable", text, _FULL_EXCHANGE_BACKOFF if self._exchange else _FULL_QUEUE_BACKOFF)
 
-    def _returned(self, _channel: object, _method: object, properties: BasicProperties, _body: bytes) -> None:
+    def _on_returned(self, _channel: object, _method: object, properties: BasicProperties, _body: bytes) -> None:
         tags = [tag for tag, (message_id, _) in self._waiting.items() if message_id == properties.message_id]
         where = f"is bound to the exchange {self._exchange} for the key" if self._exchange else "has the name"
-        self._settle(tags, BrokerError(f"no queue {where} {self._routing_key!r}"))
+        self._resolve_futures(tags, BrokerError(f"no queue {where} {self._routing_key!r}"))
 
-    def _closed(self, _: object, cause: BaseException) -> None:
-        self._settle(list(self._waiting), BrokerError(f"no connection to the AMQP broker: {str(cause) or repr(cause)}"))
+    def _on_closed(self, _: object, cause: BaseException) -> None:
+        self._resolve_futures(
+            list(self._waiting), BrokerError(f"no connection to the AMQP broker: {str(cause) or repr(cause)}")
+        )
 
-    def _settle(self, tags: list[int], failure: Exception | None) -> None:
+    def _resolve_futures(self, tags: list[int], failure: Exception | None) -> None:
         for tag in tags:
             _, result = self._waiting.pop(tag, ("", None))
             if result is None or result.done():
@@ -171,7 +182,7 @@ class _Connection:
             connection.close()
             while not connection.is_closed:
                 with suppress(BrokerError):  # the channel closes first, and then the connection
-                    await self._expect(0)
+                    await self._register_future(0)
         finally:
             if not connection.is_closed:  # pika has no public way to abort a connection to an unresponsive broker
                 connection._adapter_disconnect_stream()

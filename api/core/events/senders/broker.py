@@ -13,14 +13,14 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import trio
 
 from api.core.events.senders import Message, Sender
-from api.core.events.senders.pace import Overloaded, Paced
+from api.core.events.senders.pace import Overloaded, ThrottledSender
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BROKER_WAIT_S
 
 _PARALLEL_MAX = 1024
 """The maximum number of messages in flight to one target, across all buckets."""
 
-_SERVERS_IN_WAIT = 3
+_SERVERS_SHARING_TIMEOUT = 3
 """The number of servers among which `BROKER_WAIT_S` is divided to get the connect timeout of each server.
 
 With more servers than this, each server still gets the same timeout.
@@ -45,16 +45,16 @@ def parse_url(url: str, *, form: str, port: int, options: Collection[str] = ()) 
         servers = [urlsplit(f"//{host}") for host in hosts.split(",")]
         found = tuple((server.hostname or "", server.port or port) for server in servers)
     except ValueError as error:
-        raise invalid_url(str(error), form) from None
+        raise invalid_url_error(str(error), form) from None
     if not all(host for host, _ in found):
-        raise invalid_url("a host is missing", form)
+        raise invalid_url_error("a host is missing", form)
     given = dict(parse_qsl(query, keep_blank_values=True))
     if unknown := sorted(given.keys() - set(options)):
-        raise invalid_url(f"the option {unknown[0]!r} is not supported", form)
+        raise invalid_url_error(f"the option {unknown[0]!r} is not supported", form)
     return BrokerUrl(found, unquote(path), given)
 
 
-def invalid_url(reason: str, form: str) -> Refused:
+def invalid_url_error(reason: str, form: str) -> Refused:
     return Refused("InvalidArgument", f"the target's URL is not valid: {reason}. The expected format is {form}")
 
 
@@ -83,7 +83,7 @@ class Connection(Protocol):
 
 
 @contextlib.asynccontextmanager
-async def in_thread(*servers: Callable[[], Connection]) -> AsyncIterator[Sender]:
+async def open_threaded_sender(*servers: Callable[[], Connection]) -> AsyncIterator[Sender]:
     """Yield a sender whose connections run on an asyncio loop in a separate thread. `servers` are connection
     factories."""
     loop, stopped = asyncio.new_event_loop(), asyncio.Event()
@@ -97,7 +97,7 @@ async def in_thread(*servers: Callable[[], Connection]) -> AsyncIterator[Sender]
     thread = threading.Thread(target=run, name="broker", daemon=True)
     thread.start()
     try:
-        yield Paced(_Sender(loop, publisher), _PARALLEL_MAX, BROKER_WAIT_S)
+        yield ThrottledSender(_ThreadedSender(loop, publisher), _PARALLEL_MAX, BROKER_WAIT_S)
     finally:
         loop.call_soon_threadsafe(stopped.set)
         with trio.CancelScope(shield=True):
@@ -111,27 +111,28 @@ class _Publisher:
         self._servers = deque(servers)  # ordered so that the next server to try is first
         self._connection: Connection | None = None
         self._opening: asyncio.Task[Connection] | None = None
-        self._silent = False
+        self._is_unresponsive = False
 
     async def publish(self, message: Message) -> Unavailable | None:
         """Publish a message. Return None if the broker acknowledged it, and otherwise the error."""
         try:
-            connection = await self._connected()
+            connection = await self._ensure_connected()
             try:
                 await asyncio.wait_for(connection.publish(message), BROKER_WAIT_S)
             except TimeoutError:
-                self._silent |= connection is self._connection  # a broken network link does not close the socket
+                # A broken network link does not close the socket.
+                self._is_unresponsive |= connection is self._connection
                 raise
         except Overloaded as error:
             return error
         except Exception as error:  # noqa: BLE001 - a failure in a library must not stop the steward
             kind = Overloaded if isinstance(error, TimeoutError) else Unavailable
-            return kind("TargetUnavailable", _reason(error, BROKER_WAIT_S))
+            return kind("TargetUnavailable", _describe_error(error, BROKER_WAIT_S))
         return None
 
-    async def _connected(self) -> Connection:
+    async def _ensure_connected(self) -> Connection:
         if self._opening is None or self._opening.done():
-            if self._connection is not None and self._connection.is_open and not self._silent:
+            if self._connection is not None and self._connection.is_open and not self._is_unresponsive:
                 return self._connection
             self._opening = asyncio.create_task(self._reconnect())
             # Avoids asyncio's log warning.
@@ -140,17 +141,17 @@ class _Publisher:
 
     async def _reconnect(self) -> Connection:
         await self.disconnect()
-        reasons, wait_s = [], BROKER_WAIT_S / min(len(self._servers), _SERVERS_IN_WAIT)
+        reasons, wait_s = [], BROKER_WAIT_S / min(len(self._servers), _SERVERS_SHARING_TIMEOUT)
         for _ in range(len(self._servers)):
             self._connection = connection = self._servers[0]()
             self._servers.rotate(-1)
             try:
                 await asyncio.wait_for(connection.open(), wait_s)
             except (BrokerError, OSError) as error:
-                reasons.append(_reason(error, wait_s))
+                reasons.append(_describe_error(error, wait_s))
                 await self.disconnect()
             else:
-                self._silent = False
+                self._is_unresponsive = False
                 return connection
         raise BrokerError("; ".join(dict.fromkeys(reasons)))
 
@@ -161,13 +162,13 @@ class _Publisher:
                 await asyncio.wait_for(connection.close(), 1)
 
 
-def _reason(error: Exception, wait_s: float) -> str:
+def _describe_error(error: Exception, wait_s: float) -> str:
     is_silence = isinstance(error, TimeoutError)
     return str(error) or (f"the broker did not respond within {wait_s:.2g} s" if is_silence else repr(error))
 
 
 @dataclass(frozen=True, slots=True)
-class _Sender:
+class _ThreadedSender:
     loop: asyncio.AbstractEventLoop
     publisher: _Publisher
 

@@ -24,45 +24,51 @@ from nats.errors import Error, NoServersError
 from nats.js.errors import NoStreamResponseError
 
 from api.core.events.senders import Destination, Message, Sender
-from api.core.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url
+from api.core.events.senders.broker import BrokerError, BrokerUrl, invalid_url_error, open_threaded_sender, parse_url
 from api.core.events.senders.relay import route_to
 from api.runtime.outbound.tls import tls_context
 from cluster.limits import BROKER_WAIT_S
 from cluster.ports import join_listen
 
-_FORM = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... for TLS"
+_URL_FORMAT = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... for TLS"
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
 _CREDENTIALS = re.compile(r"BEGIN NATS USER JWT-+\s+(\S+)\s.*\b(SU[A-Z2-7]{56})\b", re.DOTALL)
-_LOOKUP = "$JS.API.STREAM.NAMES"
+_STREAM_LOOKUP_SUBJECT = "$JS.API.STREAM.NAMES"
 
 RETRY_S = 600.0
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
-    stream = _Stream()
-    return in_thread(*(partial(_Connection, destination, stream, *server) for server in check(destination).servers))
+    stream = _StreamState()
+    return open_threaded_sender(
+        *(partial(_Connection, destination, stream, *server) for server in check(destination).servers)
+    )
 
 
 def check(destination: Destination) -> BrokerUrl:
-    url = parse_url(destination.url, form=_FORM, port=4222, options=["jetstream"])
+    url = parse_url(destination.url, form=_URL_FORMAT, port=4222, options=["jetstream"])
     if url.options.get("jetstream", "on") not in ("on", "off"):
-        raise invalid_url("the option jetstream must be on or off", _FORM)
+        raise invalid_url_error("the option jetstream must be on or off", _URL_FORMAT)
     if not _SUBJECT.fullmatch(url.path):
-        raise invalid_url("it must specify a subject without spaces or wildcards", _FORM)
+        raise invalid_url_error("it must specify a subject without spaces or wildcards", _URL_FORMAT)
     return url
 
 
-def _login(to: Destination) -> dict[str, Any]:
+def _auth_arguments(destination: Destination) -> dict[str, Any]:
     """Return the NATS library's authentication arguments for a password, a token, or the content of a `.creds` file."""
-    if (found := _CREDENTIALS.search(to.secret)) is None:
-        return {"user": to.user, "password": to.secret} if to.user else {"token": to.secret or None}
+    if (found := _CREDENTIALS.search(destination.secret)) is None:
+        return (
+            {"user": destination.user, "password": destination.secret}
+            if destination.user
+            else {"token": destination.secret or None}
+        )
     # The seed without its type and checksum.
     key = Ed25519PrivateKey.from_private_bytes(base64.b32decode(found[2] + "======")[2:34])
     return {"user_jwt_cb": found[1].encode, "signature_cb": lambda nonce: base64.b64encode(key.sign(nonce.encode()))}
 
 
 @dataclass(slots=True)
-class _Stream:
+class _StreamState:
     """What is known about the subject's JetStream stream, shared by all connections of a sender.
 
     `is_listed` says whether the server lists the stream, and is None until the first acknowledgement. A stream that
@@ -75,7 +81,7 @@ class _Stream:
 
 
 class _Connection:
-    def __init__(self, destination: Destination, stream: _Stream, host: str, port: int) -> None:
+    def __init__(self, destination: Destination, stream: _StreamState, host: str, port: int) -> None:
         self._destination = destination
         self._stream = stream
         self._server = host, port
@@ -92,15 +98,17 @@ class _Connection:
             await self._open(*route)
 
     async def _open(self, host: str, port: int) -> None:
-        to = self._destination
+        destination = self._destination
         try:
             await self._client.connect(
                 f"nats://{join_listen(host, port)}",
                 name="trilith",
-                tls=tls_context(to.ca, to.certificate) if to.url.startswith("natss:") else None,
+                tls=tls_context(destination.ca, destination.certificate)
+                if destination.url.startswith("natss:")
+                else None,
                 tls_hostname=self._server[0],
-                **_login(to),
-                error_cb=self._note,
+                **_auth_arguments(destination),
+                error_cb=self._on_error,
                 allow_reconnect=False,
                 max_reconnect_attempts=1,  # also limits the attempts for the first connection
                 reconnect_time_wait=0,
@@ -109,16 +117,16 @@ class _Connection:
             cause = self._error if isinstance(error, NoServersError) else error
             raise BrokerError(f"no connection to NATS: {str(cause) or repr(cause)}") from error
 
-    async def _note(self, error: Exception) -> None:
+    async def _on_error(self, error: Exception) -> None:
         self._error = error
 
     async def publish(self, message: Message) -> None:
         if self._url.options.get("jetstream") == "off":
-            await self._to_subscribers(message)
+            await self._publish_to_subscribers(message)
         else:
-            await self._to_stream(message)
+            await self._publish_to_stream(message)
 
-    async def _to_subscribers(self, message: Message) -> None:
+    async def _publish_to_subscribers(self, message: Message) -> None:
         """Publish a message without JetStream, and check that the server did not refuse it.
 
         The server handles a connection in order, so a refusal arrives before the reply to a later ping.
@@ -130,15 +138,15 @@ class _Connection:
         if self._error is not before or not self.is_open:
             raise BrokerError(f"NATS did not accept a message for the subject {self._url.path}: {self._error}")
 
-    async def _to_stream(self, message: Message) -> None:
+    async def _publish_to_stream(self, message: Message) -> None:
         subject, unique = self._url.path, f"{message.id}_{message.generation:x}" if message.generation else message.id
         known, wait_s = self._stream, 0.8 * BROKER_WAIT_S  # shorter than our timeout, which cannot report a cause
         advice = "add the subject to a stream, or add ?jetstream=off to the URL to reach only the current subscribers"
         missing = f"no JetStream stream captures the subject {subject}; {advice}"
         if time.monotonic() < known.missing_until:
-            if not (name := await self._listed_stream(wait_s)):
+            if not (name := await self._find_stream_name(wait_s)):
                 raise BrokerError(missing)
-            if await self._is_silent(name):
+            if await self._has_no_ack(name):
                 raise BrokerError(
                     f"the stream {name} has the option no_ack; turn it off, or add ?jetstream=off to the URL"
                 )
@@ -150,16 +158,16 @@ class _Connection:
             raise BrokerError(missing) from None
         except TimeoutError:  # also a denied publish, whose error arrives separately from the request
             is_refused = f'publish to "{subject.lower()}"' in str(self._error).lower()
-            if known.is_listed is not False and not is_refused and await self._responds():
+            if known.is_listed is not False and not is_refused and await self._is_server_responsive():
                 known.missing_until = time.monotonic() + RETRY_S
             cause = self._error if is_refused else f"if the subject has no stream, {advice}"
             raise TimeoutError(f"no stream has acknowledged a message for the subject {subject}: {cause}") from None
         if known.is_listed is None:
             known.is_listed = False
             with suppress(TimeoutError):
-                known.is_listed = bool(await self._listed_stream(0.1 * BROKER_WAIT_S))
+                known.is_listed = bool(await self._find_stream_name(0.1 * BROKER_WAIT_S))
 
-    async def _listed_stream(self, wait_s: float) -> str:
+    async def _find_stream_name(self, wait_s: float) -> str:
         """Return the name of the subject's stream, or "". Raises TimeoutError on a timeout or if the lookup is not
         permitted."""
         try:
@@ -167,19 +175,20 @@ class _Connection:
         except TimeoutError:
             cause = self._error or "the server did not respond"
             raise TimeoutError(
-                f"no stream has acknowledged a message, and the lookup {_LOOKUP} found no stream: {cause}"
+                f"no stream has acknowledged a message, and the lookup {_STREAM_LOOKUP_SUBJECT} found no stream: "
+                f"{cause}"
             ) from None
         except Error:
             return ""
 
-    async def _is_silent(self, stream: str) -> bool:
+    async def _has_no_ack(self, stream: str) -> bool:
         """Return whether a stream is known to have `no_ack` set. Returns False if the user may not read its
         configuration."""
         with suppress(TimeoutError, Error):
             return (await self._client.jetstream(timeout=0.1 * BROKER_WAIT_S).stream_info(stream)).config.no_ack
         return False
 
-    async def _responds(self) -> bool:
+    async def _is_server_responsive(self) -> bool:
         with suppress(TimeoutError, Error):
             await asyncio.wait_for(self._client.flush(), 0.1 * BROKER_WAIT_S)
             return True

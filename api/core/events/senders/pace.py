@@ -2,8 +2,9 @@
 measured.
 
 Rules:
-* The number of messages in flight starts at `FIRST`. It grows only as far as a target with a single worker would still
-  respond in time, because a message that has timed out stays in that worker's queue and delays its own retry.
+* The number of messages in flight starts at `INITIAL_CONCURRENCY`. It grows only as far as a target with a single
+  worker would still respond in time, because a message that has timed out stays in that worker's queue and delays its
+  own retry.
 * A sign of overload halves that number, but only once per message. So a message that always fails does not slow down
   the others for long.
 * A target that requests a pause receives nothing during the pause. The interval between messages then doubles, and
@@ -16,7 +17,7 @@ from api.core.events.senders import Message, Sender
 from cluster.backoff import Backoff
 from cluster.errors import Unavailable
 
-FIRST = 4
+INITIAL_CONCURRENCY = 4
 
 _TIMEOUT_SHARE = 0.75
 """The share of the timeout that messages may spend in the target's queue."""
@@ -25,7 +26,7 @@ _GROWTH_MIN = 0.05
 """The minimum increase in concurrency per timely success, so that a slow target with many workers also gets more
 messages."""
 
-_SPACING_S_MIN, _SPACING_S_MAX, _SPACING_KEPT = 0.005, 2.0, 0.95
+_SPACING_S_MIN, _SPACING_S_MAX, _SPACING_DECAY = 0.005, 2.0, 0.95
 
 _WAIT_S_MAX = 5.0
 """The longest time that a message waits for a pause to end.
@@ -33,7 +34,7 @@ _WAIT_S_MAX = 5.0
 In a longer pause the message fails immediately, so that each bucket shows the cause and `target skip` takes effect.
 """
 
-_REMEMBERED_MAX = 1000
+_OVERLOADING_IDS_MAX = 1000
 
 
 class Overloaded(Unavailable):
@@ -44,7 +45,7 @@ class Overloaded(Unavailable):
         self.pause = pause
 
 
-class Paced:
+class ThrottledSender:
     """Wraps a sender and adapts its rate, with at most `parallel_max` messages in flight.
 
     `timeout_s` is the wrapped sender's timeout for each message.
@@ -54,9 +55,9 @@ class Paced:
         self._sender = sender
         self._parallel_max = parallel_max
         self._timely_s = _TIMEOUT_SHARE * timeout_s
-        self._parallel = float(FIRST)
+        self._parallel = float(INITIAL_CONCURRENCY)
         self._running = 0
-        self._turn = trio.StrictFIFOLock()
+        self._queue_lock = trio.StrictFIFOLock()
         self._ended = trio.lowlevel.ParkingLot()
         self._overloading: set[str] = set()  # ids of the messages that already caused a slowdown
         self._spacing_s = 0.0
@@ -65,8 +66,8 @@ class Paced:
         self._cause = "", ""
 
     async def send(self, message: Message) -> None:
-        if self._turn.locked() or not self._has_room or self._next_at > trio.current_time():
-            await self._wait_for_turn()
+        if self._queue_lock.locked() or not self._has_capacity or self._next_at > trio.current_time():
+            await self._wait_until_allowed()
         self._running += 1
         began, running = trio.current_time(), self._running
         self._next_at = began + self._spacing_s
@@ -82,12 +83,12 @@ class Paced:
             self._ended.unpark()
 
     @property
-    def _has_room(self) -> bool:
+    def _has_capacity(self) -> bool:
         return self._running + 1 <= self._parallel
 
-    async def _wait_for_turn(self) -> None:
-        async with self._turn:
-            while (wait_s := self._next_at - trio.current_time()) > 0 or not self._has_room:
+    async def _wait_until_allowed(self) -> None:
+        async with self._queue_lock:
+            while (wait_s := self._next_at - trio.current_time()) > 0 or not self._has_capacity:
                 if wait_s > _WAIT_S_MAX:
                     raise Unavailable(*self._cause)
                 await (trio.sleep_until(self._next_at) if wait_s > 0 else self._ended.park())
@@ -96,14 +97,14 @@ class Paced:
         if began < self._paused_at:
             return
         self._pauses = 0
-        self._spacing_s = self._spacing_s * _SPACING_KEPT if self._spacing_s > _SPACING_S_MIN else 0.0
+        self._spacing_s = self._spacing_s * _SPACING_DECAY if self._spacing_s > _SPACING_S_MIN else 0.0
         if (took_s := max(trio.current_time() - began, 1e-6)) < self._timely_s:
             safe = running * self._timely_s / took_s
             growth_min = _GROWTH_MIN if running + 1 > self._parallel else 0.0
             self._parallel = min(max(safe, self._parallel + growth_min), self._parallel + 1, self._parallel_max)
 
     def _slow_down(self, message: Message, error: Overloaded, began: float) -> None:
-        if len(self._overloading) >= _REMEMBERED_MAX:
+        if len(self._overloading) >= _OVERLOADING_IDS_MAX:
             self._overloading.clear()
         if message.id not in self._overloading:
             self._overloading.add(message.id)
@@ -115,4 +116,4 @@ class Paced:
                 self._spacing_s = min(2 * max(self._spacing_s, 2 * _SPACING_S_MIN), _SPACING_S_MAX)
             self._pauses, self._paused_at = self._pauses + 1, trio.current_time()
         self._parallel, self._cause = 1.0, (error.code, error.message)
-        self._next_at = max(self._next_at, trio.current_time() + error.pause.after(max(1, self._pauses)))
+        self._next_at = max(self._next_at, trio.current_time() + error.pause.delay_after(max(1, self._pauses)))

@@ -14,24 +14,31 @@ from functools import partial
 import msgspec
 
 from api.core.events.senders import Destination, Message, Sender
-from api.core.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
+from api.core.events.senders.broker import (
+    BrokerError,
+    BrokerUrl,
+    invalid_url_error,
+    open_threaded_sender,
+    parse_url,
+    set_if_pending,
+)
 from api.core.events.senders.relay import route_to
 from api.runtime.outbound.tls import tls_context
 
-_FORM = "redis://HOST[:PORT][/DATABASE]?list=KEY or ?hash=KEY, or rediss://... for TLS"
-_DELETIONS = ("ObjectRemoved:Delete", "LifecycleExpiration:Delete")
+_URL_FORMAT = "redis://HOST[:PORT][/DATABASE]?list=KEY or ?hash=KEY, or rediss://... for TLS"
+_DELETION_EVENTS = ("ObjectRemoved:Delete", "LifecycleExpiration:Delete")
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
-    return in_thread(partial(_Connection, destination))
+    return open_threaded_sender(partial(_Connection, destination))
 
 
 def check(destination: Destination) -> BrokerUrl:
-    url = parse_url(destination.url, form=_FORM, port=6379, options=["list", "hash"])
+    url = parse_url(destination.url, form=_URL_FORMAT, port=6379, options=["list", "hash"])
     if len(url.options) != 1 or not all(url.options.values()):
-        raise invalid_url("it must specify either a list or a hash", _FORM)
+        raise invalid_url_error("it must specify either a list or a hash", _URL_FORMAT)
     if not re.fullmatch("[0-9]{0,9}", url.path):
-        raise invalid_url("the database must be a number", _FORM)
+        raise invalid_url_error("the database must be a number", _URL_FORMAT)
     return url
 
 
@@ -48,7 +55,7 @@ def command_for(message: Message, structure: str, key: str) -> tuple[str | bytes
         return "LLEN" if structure == "list" else "HLEN", key
     if structure == "list":
         return "RPUSH", key, msgspec.json.encode([{"Event": records, "EventTime": records[0]["eventTime"]}])
-    if records[0]["eventName"].endswith(_DELETIONS):
+    if records[0]["eventName"].endswith(_DELETION_EVENTS):
         return "HDEL", key, message.key
     return "HSET", key, message.key, msgspec.json.encode({"Records": records})
 
@@ -71,19 +78,21 @@ class _Connection:
             raise BrokerError(f"no connection to Redis: {error}") from error
         self.is_open, self._reading = True, asyncio.create_task(self._read_replies(reader))
         if to.user or to.secret:
-            await self._call("AUTH", *filter(None, [to.user]), to.secret)
+            await self._send_command("AUTH", *filter(None, [to.user]), to.secret)
         if self._url.path:
-            await self._call("SELECT", self._url.path)
+            await self._send_command("SELECT", self._url.path)
 
     async def publish(self, message: Message) -> None:
         [(structure, key)] = self._url.options.items()
-        await self._call(*command_for(message, structure, key))
+        await self._send_command(*command_for(message, structure, key))
 
-    async def _call(self, *words: str | bytes) -> None:
+    async def _send_command(self, *arguments: str | bytes) -> None:
         if self._writer is None or not self.is_open:
             raise BrokerError("Redis has closed the connection")
-        encoded = [word.encode() if isinstance(word, str) else word for word in words]
-        self._writer.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(one), one) for one in encoded))
+        encoded = [word.encode() if isinstance(word, str) else word for word in arguments]
+        self._writer.write(
+            b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(one), one) for one in encoded)
+        )
         self._replies.append(reply := asyncio.Future[str]())
         line = await reply
         if not re.fullmatch(r"\+OK|:[0-9]+", line):

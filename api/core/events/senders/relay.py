@@ -31,7 +31,7 @@ async def route_to(host: str, port: int) -> AsyncIterator[tuple[str, int]]:
     async def relay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         listener.close()
         from_broker, to_broker = await asyncio.open_connection(sock=socket.socket(fileno=tunnel.detach()))
-        await asyncio.gather(_copy(reader, to_broker), _copy(from_broker, writer))
+        await asyncio.gather(_copy_stream(reader, to_broker), _copy_stream(from_broker, writer))
 
     with tunnel:
         listener = await asyncio.start_server(relay, "127.0.0.1", 0)
@@ -47,7 +47,7 @@ async def _open_tunnel(host: str, port: int) -> socket.socket:
     raise TimeoutError("the proxy did not respond")
 
 
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     try:
         with suppress(OSError):
             while data := await reader.read(64 * KIB):

@@ -23,7 +23,7 @@ import httptools
 import trio
 
 from api.core.events.senders import Destination, Message, Sender
-from api.core.events.senders.pace import Overloaded, Paced
+from api.core.events.senders.pace import Overloaded, ThrottledSender
 from api.runtime.outbound.retry_after import retry_after_s
 from api.runtime.outbound.tls import tls_context
 from api.runtime.outbound.tunnel import open_proxy, open_stream
@@ -36,7 +36,7 @@ from cluster.text import human_seconds
 CONNECTIONS_MAX = 32
 """The maximum number of concurrent requests to one webhook (1,000 events a second if it responds within 30 ms)."""
 
-RESPONSE_S = 15.0
+RESPONSE_TIMEOUT_S = 15.0
 """How long a webhook may take to respond. Standard Webhooks recommends 15 to 30 s."""
 
 RESPONSE_BYTES_MAX = 64 * KIB
@@ -45,18 +45,18 @@ RESPONSE_BYTES_MAX = 64 * KIB
 RETRY_AFTER_S_MAX = 3600.0
 """The longest pause that a webhook can request with Retry-After."""
 
-_RATE_LIMITED, _GONE = Backoff(0.25, 30.0), Backoff(60.0, 600.0)
+_RATE_LIMITED_BACKOFF, _GONE_BACKOFF = Backoff(0.25, 30.0), Backoff(60.0, 600.0)
 """The backoff after the statuses 429 and 410, used if the response has no Retry-After header."""
 
-_BODY_S = 1.0
+_BODY_TIMEOUT_S = 1.0
 """How long to wait for a response's body after its headers. If the body takes longer, the connection is not reused."""
 
 _IDLE_S_MAX = 30.0
 """The maximum idle time of a connection that is reused. A firewall may have silently dropped an older one."""
 
 _SECRET_PREFIX = "whsec_"  # noqa: S105 - not a secret
-_VISIBLE = re.compile(r"[!-~]*")
-_FAILURES = (OSError, trio.BrokenResourceError, httptools.HttpParserError, httptools.HttpParserUpgrade)
+_VISIBLE_ASCII = re.compile(r"[!-~]*")
+_CONNECTION_ERRORS = (OSError, trio.BrokenResourceError, httptools.HttpParserError, httptools.HttpParserUpgrade)
 
 
 def new_signing_secret() -> str:
@@ -66,17 +66,17 @@ def new_signing_secret() -> str:
 def check(destination: Destination) -> None:
     """Check a webhook's URL, token, certificates and signing secret. Raises Refused (InvalidArgument) if one is
     invalid."""
-    if not _VISIBLE.fullmatch(destination.url):
+    if not _VISIBLE_ASCII.fullmatch(destination.url):
         raise Refused(
             "InvalidArgument", "a webhook's URL must be ASCII without spaces; percent-encode all other characters"
         )
-    if not destination.user and not _VISIBLE.fullmatch(destination.secret.replace(" ", "")):
+    if not destination.user and not _VISIBLE_ASCII.fullmatch(destination.secret.replace(" ", "")):
         raise Refused("InvalidArgument", "a webhook's token must be printable ASCII")
     if (destination.ca or destination.certificate) and not destination.url.startswith("https:"):
         raise Refused(
             "InvalidArgument", "a webhook with a CA or client certificate needs a URL that begins with https://"
         )
-    _signing_key(destination.signing_secret)
+    _decode_signing_secret(destination.signing_secret)
 
 
 @asynccontextmanager
@@ -86,12 +86,12 @@ async def connect(destination: Destination) -> AsyncIterator[Sender]:
     tls = await trio.to_thread.run_sync(tls_context, destination.ca, destination.certificate) if is_secure else None
     webhook = _Webhook(destination, tls)
     try:
-        yield Paced(webhook, CONNECTIONS_MAX, RESPONSE_S)
+        yield ThrottledSender(webhook, CONNECTIONS_MAX, RESPONSE_TIMEOUT_S)
     finally:
         webhook.close()
 
 
-def _signing_key(secret: str) -> bytes:
+def _decode_signing_secret(secret: str) -> bytes:
     with suppress(binascii.Error, ValueError):
         key = b64decode(secret.removeprefix(_SECRET_PREFIX), validate=True)
         if 24 <= len(key) <= 64:
@@ -137,14 +137,14 @@ class _Connection:
         self.idle_since: float | None = None
 
     async def exchange(self, request: bytes) -> _Response:
-        """Send a request, and return the response. Raises one of `_FAILURES`."""
+        """Send a request, and return the response. Raises one of `_CONNECTION_ERRORS`."""
         response, self.idle_since = _Response(), None
         try:
             await self._stream.send_all(request)
             while not response.status:
                 await self._receive(response)
             if response.keeps_alive and not response.is_complete:
-                with trio.move_on_after(_BODY_S), suppress(*_FAILURES):
+                with trio.move_on_after(_BODY_TIMEOUT_S), suppress(*_CONNECTION_ERRORS):
                     while not response.is_complete:
                         await self._receive(response)
             if response.keeps_alive and response.is_complete:
@@ -154,7 +154,7 @@ class _Connection:
                 self.close()
         return response
 
-    def is_fresh(self) -> bool:
+    def is_reusable(self) -> bool:
         """Return whether an idle connection can be reused: it was used recently, and has received neither data nor EOF
         since."""
         is_recent = self.idle_since is not None and trio.current_time() < self.idle_since + _IDLE_S_MAX
@@ -179,45 +179,47 @@ class _Webhook:
     def __init__(self, destination: Destination, context: ssl.SSLContext | None) -> None:
         url = urlsplit(destination.url)
         self._context = context
-        self._place, self._host, self._port = url.netloc, url.hostname or "", url.port or (443 if context else 80)
-        self._key = _signing_key(destination.signing_secret)
+        self._address, self._host, self._port = url.netloc, url.hostname or "", url.port or (443 if context else 80)
+        self._key = _decode_signing_secret(destination.signing_secret)
         # Many proxies allow CONNECT tunnels only for HTTPS.
         self._proxy = None if context else proxy_for(destination.url)
         origin, login = (f"http://{url.netloc}", self._proxy.header_lines) if self._proxy else ("", "")
         self._head = (
             f"POST {origin}{url.path or '/'}{'?' if url.query else ''}{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n"
-            f"User-Agent: Trilith\r\nContent-Type: application/json\r\n{_authorization(destination)}{login}"
+            f"User-Agent: Trilith\r\nContent-Type: application/json\r\n{_authorization_header(destination)}{login}"
         ).encode()
         self._idle: list[_Connection] = []
         self._is_closed = False
 
     async def send(self, message: Message) -> None:
         try:
-            with trio.fail_after(RESPONSE_S):
-                response = await self._post(self._request(message))
+            with trio.fail_after(RESPONSE_TIMEOUT_S):
+                response = await self._post(self._build_request(message))
         except trio.TooSlowError:
-            raise Overloaded("TargetFailed", f"{self._place} did not respond within {RESPONSE_S:.0f} s") from None
-        except _FAILURES as error:
-            raise Unavailable("TargetFailed", f"{self._place}: {_reason(error)}") from None
+            raise Overloaded(
+                "TargetFailed", f"{self._address} did not respond within {RESPONSE_TIMEOUT_S:.0f} s"
+            ) from None
+        except _CONNECTION_ERRORS as error:
+            raise Unavailable("TargetFailed", f"{self._address}: {_describe_error(error)}") from None
         if not 200 <= response.status < 300:
-            raise _failure(self._place, response)
+            raise _error_for_status(self._address, response)
 
     def close(self) -> None:
         self._is_closed = True
         while self._idle:
             self._idle.pop().close()
 
-    def _request(self, message: Message) -> bytes:
+    def _build_request(self, message: Message) -> bytes:
         name, now = message.id.encode(), int(time.time())
         signature = b64encode(hmac.digest(self._key, b"%b.%d.%b" % (name, now, message.body), "sha256"))
         fields = b"webhook-id: %b\r\nwebhook-timestamp: %d\r\nwebhook-signature: v1,%b\r\n" % (name, now, signature)
         return b"%b%bContent-Length: %d\r\n\r\n%b" % (self._head, fields, len(message.body), message.body)
 
     async def _post(self, request: bytes) -> _Response:
-        while self._idle and not self._idle[-1].is_fresh():
+        while self._idle and not self._idle[-1].is_reusable():
             self._idle.pop().close()
         if self._idle:
-            with suppress(*_FAILURES):  # the server may have just closed the idle connection
+            with suppress(*_CONNECTION_ERRORS):  # the server may have just closed the idle connection
                 return await self._exchange(self._idle.pop(), request)
         plain = await (open_proxy(self._proxy) if self._proxy else open_stream(self._host, self._port))
         return await self._exchange(_Connection(plain, self._context, self._host), request)
@@ -231,12 +233,14 @@ class _Webhook:
         return response
 
 
-def _failure(place: str, response: _Response) -> Unavailable:
+def _error_for_status(address: str, response: _Response) -> Unavailable:
     status = response.status
-    text = f"{place} responded with the status {status}"
+    text = f"{address} responded with the status {status}"
     if status == 410:
         remedy = "give the target another URL with `trilith target set`, or remove it with `trilith target remove`"
-        return Overloaded("TargetFailed", f"{text}, which means that it accepts no more events; {remedy}", _GONE)
+        return Overloaded(
+            "TargetFailed", f"{text}, which means that it accepts no more events; {remedy}", _GONE_BACKOFF
+        )
     if 300 <= status < 400:
         remedy = "give the target the new URL with `trilith target set`"
         return Unavailable("TargetFailed", f"{text}; redirects are not followed, so {remedy}")
@@ -244,13 +248,13 @@ def _failure(place: str, response: _Response) -> Unavailable:
         text += f", and requested a pause of {human_seconds(pause_s)}"
         return Overloaded("TargetFailed", text, Backoff(pause_s, pause_s))
     if status == 429:
-        return Overloaded("TargetFailed", f"{text}, so events are sent more slowly", _RATE_LIMITED)
+        return Overloaded("TargetFailed", f"{text}, so events are sent more slowly", _RATE_LIMITED_BACKOFF)
     if status in (401, 403):
         text += "; give the target valid credentials with `trilith target set`"
     return (Overloaded if status in (408, 502, 503, 504) else Unavailable)("TargetFailed", text)
 
 
-def _authorization(destination: Destination) -> str:
+def _authorization_header(destination: Destination) -> str:
     if destination.user:
         return f"Authorization: Basic {b64encode(f'{destination.user}:{destination.secret}'.encode()).decode()}\r\n"
     if not destination.secret:
@@ -259,14 +263,14 @@ def _authorization(destination: Destination) -> str:
     return f"Authorization: {scheme}{destination.secret}\r\n"
 
 
-def _reason(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     """Return the root cause of a failure, using the error text of the operating system or the TLS library."""
     if isinstance(error, httptools.HttpParserError | httptools.HttpParserUpgrade):
         return "the response is not HTTP"
     if isinstance(error, BaseExceptionGroup):  # one error for each address of the host
-        return _reason(error.exceptions[0])
+        return _describe_error(error.exceptions[0])
     if error.__cause__ is not None:
-        return _reason(error.__cause__)
+        return _describe_error(error.__cause__)
     if isinstance(error, ConnectionError) and error.errno:  # avoids trio's message, which repeats the address
         return os.strerror(error.errno)
     return getattr(error, "strerror", None) or str(error)

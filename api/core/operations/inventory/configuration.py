@@ -10,7 +10,7 @@ import msgspec
 
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
-from metaraft.protocol.inventory import NAME
+from metaraft.protocol.inventory import INVENTORY_NAME_PATTERN
 
 BUCKET_ARN = "arn:aws:s3:::"
 
@@ -107,14 +107,14 @@ class InventoryConfiguration(_Element, frozen=True):
         return "" if self.filter is None else self.filter.prefix
 
     @property
-    def has_versions(self) -> bool:
+    def includes_versions(self) -> bool:
         return self.included_object_versions == "All"
 
     @property
-    def every_days(self) -> int:
+    def interval_days(self) -> int:
         return 0 if not self.is_enabled else 1 if self.schedule.frequency == "Daily" else 7
 
-    def folder(self, bucket: str) -> str:
+    def report_prefix(self, bucket: str) -> str:
         """Return the key prefix under which this inventory stores its reports about `bucket`."""
         return "".join(f"{part}/" for part in (self.target.prefix.removesuffix("/"), bucket, self.id) if part)
 
@@ -122,42 +122,43 @@ class InventoryConfiguration(_Element, frozen=True):
 decode_configuration = msgspec.msgpack.Decoder(InventoryConfiguration).decode
 
 
-def check_configuration(given: InventoryConfiguration, name: str, *, like_minio: bool) -> None:
+def check_configuration(configuration: InventoryConfiguration, name: str, *, like_minio: bool) -> None:
     """Check that a configuration is valid and can be stored under the id `name`. Raises Refused (InvalidArgument,
     NotImplemented) otherwise."""
-    if given.target.format != "CSV":
+    if configuration.target.format != "CSV":
         raise Refused(
-            "NotImplemented", f"inventory reports must have the format CSV; {given.target.format} is not supported"
+            "NotImplemented",
+            f"inventory reports must have the format CSV; {configuration.target.format} is not supported",
         )
-    if like_minio and "/" in (given.prefix[:1], given.target.prefix[:1]):
+    if like_minio and "/" in (configuration.prefix[:1], configuration.target.prefix[:1]):
         raise Refused(
             "InvalidArgument",
             "remove the leading slash from the prefix, because keys never begin with a slash when s3.like_minio is set",
         )
-    if (reason := _invalid(given, name)) is not None:
+    if (reason := _validation_error(configuration, name)) is not None:
         raise Refused("InvalidArgument", reason)
 
 
-def _invalid(given: InventoryConfiguration, name: str) -> str | None:
-    target = given.target
-    if not NAME.fullmatch(given.id) or not given.id.strip("."):
+def _validation_error(configuration: InventoryConfiguration, name: str) -> str | None:
+    target = configuration.target
+    if not INVENTORY_NAME_PATTERN.fullmatch(configuration.id) or not configuration.id.strip("."):
         return (
-            f"{given.id[:100]!r} is not a valid inventory id; use 1 to 64 letters, digits, dots, "
+            f"{configuration.id[:100]!r} is not a valid inventory id; use 1 to 64 letters, digits, dots, "
             "hyphens and underscores"
         )
-    if given.id != name:
-        return f"the configuration has the id {given.id!r}, but the request specifies the id {name[:100]!r}"
+    if configuration.id != name:
+        return f"the configuration has the id {configuration.id!r}, but the request specifies the id {name[:100]!r}"
     if not target.bucket.startswith(BUCKET_ARN) or not target.name:
         return f"the destination must be {BUCKET_ARN}BUCKET, not {target.bucket[:100]!r}"
     for what, prefix, most in (
-        ("filter", given.prefix, KEY_BYTES_MAX),
+        ("filter", configuration.prefix, KEY_BYTES_MAX),
         ("destination", target.prefix, _DESTINATION_BYTES_MAX),
     ):
         if len(prefix.encode()) > most or any(character < " " for character in prefix):
             return f"the prefix of the {what} must have at most {most} bytes, and no control characters"
     if target.encryption is not None and None not in (target.encryption.s3, target.encryption.kms):
         return "inventory reports can be encrypted with SSE-S3 or with SSE-KMS, but not with both"
-    unknown = [field for field in given.optional_fields if field not in FIELDS]
+    unknown = [field for field in configuration.optional_fields if field not in FIELDS]
     return (
         f"inventory reports have no field {unknown[0][:100]!r}; the available fields are {', '.join(FIELDS)}"
         if unknown

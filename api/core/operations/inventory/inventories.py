@@ -8,15 +8,15 @@ import msgspec
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.keyring import Keyring
-from api.core.access.principal import denied
+from api.core.access.principal import access_denied_error
 from api.core.operations.commits import commit, read
 from api.core.operations.inventory.configuration import InventoryConfiguration, check_configuration
-from api.core.operations.inventory.permissions import require_configuring, require_report
-from api.core.operations.jobs.actors import Acting, starter_of
+from api.core.operations.inventory.permissions import authorize_configuration, authorize_report
+from api.core.operations.jobs.actors import CallWithContext, make_starter
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.commands.inventory import SetInventory, StartReport
-from metaraft.protocol.inventory import Definition, Inventory
+from metaraft.protocol.commands.inventory import SetInventory, StartInventoryReport
+from metaraft.protocol.inventory import Inventory, InventoryDefinition
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.inventory import GetInventories
@@ -32,7 +32,7 @@ class Inventories:
     keyring: Keyring
     like_minio: bool
 
-    async def all(self, bucket: str, call: Call) -> list[Inventory]:
+    async def list_all(self, bucket: str, call: Call) -> list[Inventory]:
         """Return all inventories of a bucket, ordered by id."""
         with suppress_refused("BadQuery"):  # the leader runs a release without inventories
             return [one for _, one in (await read(self.meta, GetInventories(bucket), call)).inventories]
@@ -41,39 +41,43 @@ class Inventories:
 
     async def find(self, bucket: str, name: str, call: Call) -> Inventory:
         """Return the inventory with this id. Raises Refused (NoSuchInventory) if there is none."""
-        for one in await self.all(bucket, call):
+        for one in await self.list_all(bucket, call):
             if one.name == name:
                 return one
         raise Refused("NoSuchInventory", f"the bucket {bucket!r} has no inventory {name[:100]!r}")
 
-    async def put(self, bucket: str, name: str, given: InventoryConfiguration, acting: Acting) -> None:
+    async def put(self, bucket: str, name: str, configuration: InventoryConfiguration, acting: CallWithContext) -> None:
         """Authorize the caller and store an inventory. Its reports are generated with the caller's permissions.
 
         Raises Refused (AccessDenied, InvalidArgument, NotImplemented, TooManyConfigurations, LevelTooLow).
         """
         call = acting.call
         if call.principal.kind == "anonymous":
-            raise denied(call.principal, "")
-        await require_configuring(self.authorizer, bucket, given, acting)
+            raise access_denied_error(call.principal, "")
+        await authorize_configuration(self.authorizer, bucket, configuration, acting)
         await read(self.meta, GetBucket(bucket), call)  # only checks that the bucket exists
-        check_configuration(given, name, like_minio=self.like_minio)
+        check_configuration(configuration, name, like_minio=self.like_minio)
         await self.meta.require_level(4, "An inventory")
-        await require_report(self.authorizer, bucket, given, acting)
-        starter = starter_of(self.keyring, acting, is_lasting=True)
-        command = SetInventory(bucket, name, Definition(msgspec.msgpack.encode(given), starter, given.every_days))
-        await commit(self.meta, command, call, call.commit_key("SetInventory", bucket, name, given))
+        await authorize_report(self.authorizer, bucket, configuration, acting)
+        starter = make_starter(self.keyring, acting, is_lasting=True)
+        command = SetInventory(
+            bucket,
+            name,
+            InventoryDefinition(msgspec.msgpack.encode(configuration), starter, configuration.interval_days),
+        )
+        await commit(self.meta, command, call, call.idempotency_key("SetInventory", bucket, name, configuration))
 
     async def remove(self, bucket: str, name: str, call: Call) -> None:
         """Remove an inventory if it exists. Its existing reports are kept."""
         # Avoids the commit below feature level 4, where no inventory exists.
-        if any(one.name == name for one in await self.all(bucket, call)):
+        if any(one.name == name for one in await self.list_all(bucket, call)):
             command = SetInventory(bucket, name, None)
-            await commit(self.meta, command, call, call.commit_key("SetInventory", bucket, name, None))
+            await commit(self.meta, command, call, call.idempotency_key("SetInventory", bucket, name, None))
 
-    async def start(self, bucket: str, name: str, call: Call) -> int:
+    async def start_report(self, bucket: str, name: str, call: Call) -> int:
         """Start a report of the bucket's current state, and return the report's revision.
 
-        Raises Refused (InvalidRequest) if the cluster is paused, and the errors of `StartReport`.
+        Raises Refused (InvalidRequest) if the cluster is paused, and the errors of `StartInventoryReport`.
         """
         await self.find(bucket, name, call)
         if (await read(self.meta, GetSpace(), call)).space.paused:
@@ -81,5 +85,5 @@ class Inventories:
                 "InvalidRequest",
                 "this cluster was restored and is paused; run `trilith resume` before you start an inventory report",
             )
-        key = call.commit_key("StartReport", bucket, name, None)
-        return (await commit(self.meta, StartReport(bucket, name), call, key)).revision
+        key = call.idempotency_key("StartReport", bucket, name, None)
+        return (await commit(self.meta, StartInventoryReport(bucket, name), call, key)).revision

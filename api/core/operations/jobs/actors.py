@@ -10,18 +10,25 @@ import msgspec
 
 from api.core.access.call import Call
 from api.core.access.keyring import Keyring
-from api.core.access.principal import Context, Facts, Principal
+from api.core.access.principal import ConditionValues, Context, Principal
 from api.core.access.sessions import Session
-from api.runtime.http.timestamps import iso_second
-from metaraft.protocol.jobs import Starter
+from api.runtime.http.timestamps import iso_time_in_seconds
+from metaraft.protocol.jobs import JobStarter
 
-_FACTS = ("aws:sourceip", "aws:securetransport", "aws:viaawsservice", "aws:useragent", "aws:referer", "s3:tlsversion")
+_INHERITED_CONDITION_KEYS = (
+    "aws:sourceip",
+    "aws:securetransport",
+    "aws:viaawsservice",
+    "aws:useragent",
+    "aws:referer",
+    "s3:tlsversion",
+)
 """The condition keys that a job's steps inherit from the request that started the job."""
 
 _NEVER_S = 1 << 40
 
 
-class Actor(msgspec.Struct, frozen=True, array_like=True):
+class StoredCaller(msgspec.Struct, frozen=True, array_like=True):
     """The stored identity of the caller who started a job. It is part of the storage format.
 
     `root` is the id of root's account. `mark` is a fingerprint of the secret of `access_key`. If there is neither a
@@ -36,54 +43,61 @@ class Actor(msgspec.Struct, frozen=True, array_like=True):
     facts: dict[str, str | tuple[str, ...]]
 
 
-class Acting(NamedTuple):
+class CallWithContext(NamedTuple):
     """A call, together with the request context that is used to authorize it."""
 
     call: Call
     context: Context
 
 
-decode_actor = msgspec.msgpack.Decoder(Actor).decode
+decode_actor = msgspec.msgpack.Decoder(StoredCaller).decode
 
 
-def starter_of(keyring: Keyring, acting: Acting, *, is_lasting: bool = False) -> Starter:
+def make_starter(keyring: Keyring, acting: CallWithContext, *, is_lasting: bool = False) -> JobStarter:
     """Return the record of the request's caller that a new job stores.
 
     Set `is_lasting` for a long-lived setting, such as an inventory: temporary credentials then do not expire. They
     still become invalid when their role, access key or LDAP user is removed.
     """
     principal, facts = acting.call.principal, acting.context.facts()
-    access_key, mark = keyring.mark(principal) if principal.access_key and principal.session is None else ("", b"")
+    access_key, mark = (
+        keyring.secret_fingerprint(principal) if principal.access_key and principal.session is None else ("", b"")
+    )
     session = None if principal.session is None else msgspec.structs.replace(principal.session, secret="")
     if session is not None and is_lasting:
         session = msgspec.structs.replace(session, expires_s=_NEVER_S)
-    kept = {name: facts[name] for name in _FACTS if name in facts}
-    actor = Actor(keyring.root, access_key, mark, session, acting.context.client, kept)
-    return Starter(principal.display_name or principal.name, identity_of(principal), msgspec.msgpack.encode(actor))
+    kept = {name: facts[name] for name in _INHERITED_CONDITION_KEYS if name in facts}
+    actor = StoredCaller(keyring.root, access_key, mark, session, acting.context.client, kept)
+    return JobStarter(
+        principal.display_name or principal.name, starter_identity(principal), msgspec.msgpack.encode(actor)
+    )
 
 
-def root_starter(root: str) -> Starter:
+def root_starter(root: str) -> JobStarter:
     """Return the caller record for a job that the root key starts."""
-    actor = Actor(root, "", b"", None, "", {})
-    return Starter("root", identity_of(Principal(root, "root")), msgspec.msgpack.encode(actor))
+    actor = StoredCaller(root, "", b"", None, "", {})
+    return JobStarter("root", starter_identity(Principal(root, "root")), msgspec.msgpack.encode(actor))
 
 
-def identity_of(principal: Principal) -> str:
+def starter_identity(principal: Principal) -> str:
     """Return a string that distinguishes this principal from all other callers, to recognize who started a job."""
-    return principal.caller.as_initiator
+    return principal.caller.initiator_id
 
 
-async def act_as(actor: Actor, keyring: Keyring, now: float, deadline: float, trace_id: str) -> Acting:
+async def act_as(actor: StoredCaller, keyring: Keyring, now: float, deadline: float, trace_id: str) -> CallWithContext:
     """Return a new call that acts with the identity of the caller who started a job. `now` is in Unix seconds.
 
     Raises Refused (InvalidCredentials, ExpiredToken) if the credentials are not valid any more; also Unavailable and
     Corrupt.
     """
     if actor.session is not None:
-        principal = await keyring.in_force(Principal("", "user", session=actor.session), deadline=deadline)
+        principal = await keyring.refresh_principal(Principal("", "user", session=actor.session), deadline=deadline)
     elif actor.access_key:
-        principal = (await keyring.marked(actor.access_key, actor.mark, deadline, trace_id)).principal
+        principal = (await keyring.find_by_fingerprint(actor.access_key, actor.mark, deadline, trace_id)).principal
     else:
         principal = Principal(actor.root, "root", "root")
-    facts: Facts = actor.facts | {"aws:currenttime": iso_second(int(now * 1000)), "aws:epochtime": str(int(now))}
-    return Acting(Call(principal, deadline, trace_id), Context(actor.client, lambda: facts))
+    facts: ConditionValues = actor.facts | {
+        "aws:currenttime": iso_time_in_seconds(int(now * 1000)),
+        "aws:epochtime": str(int(now)),
+    }
+    return CallWithContext(Call(principal, deadline, trace_id), Context(actor.client, lambda: facts))

@@ -10,15 +10,15 @@ from functools import partial
 from itertools import compress
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.encryption import upload_facts
-from api.core.access.policies.acl import acl_facts, canned_acl
+from api.core.access.encryption import upload_condition_keys
+from api.core.access.policies.acl import acl_condition_keys, canned_acl
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.public_access import blocks_acl
-from api.core.access.principal import Context, Facts, denied, tag_facts
-from api.core.data.readability import Readability
+from api.core.access.principal import ConditionValues, Context, access_denied_error, tag_condition_keys
+from api.core.data.readability import ReadabilityChecker
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import read
-from api.core.operations.jobs.actors import Acting
+from api.core.operations.jobs.actors import CallWithContext
 from api.core.operations.names import decode_key
 from cluster.errors import Refused, Unavailable, suppress_refused
 from metaraft.protocol.bucket_snapshots import Point
@@ -26,12 +26,12 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
-from metaraft.protocol.jobs import Reserved, Scope, Skip, Step
+from metaraft.protocol.jobs import JobScope, JobStep, QuotaReservations, Skip
 from metaraft.protocol.model import Version
-from metaraft.protocol.queries.jobs import ListPairs, Pair, PairsFound
-from metaraft.protocol.rewrites import goal_of
+from metaraft.protocol.queries.jobs import JobPairsFound, ListJobPairs, SourceTargetPair
+from metaraft.protocol.rewrites import storage_goal
 
-_OF_ONE_KEY = frozenset(
+_PER_KEY_ERRORS = frozenset(
     {
         "AccessDenied",
         "InvalidKey",
@@ -49,7 +49,9 @@ _OF_ONE_KEY = frozenset(
 )
 """Error codes that concern only one key. A job skips that key and continues with the next key."""
 
-_LOST = "the object's data is not on any responding disk, so nothing was changed; `trilith check` lists the lost data"
+_CONTENT_LOST_MESSAGE = (
+    "the object's data is not on any responding disk, so nothing was changed; `trilith check` lists the lost data"
+)
 
 
 @dataclass(slots=True)
@@ -65,56 +67,60 @@ class Batch:
     unchanged: int
     plain: int = 0
     weaker: int = 0
-    reserved: Reserved = field(default_factory=dict)
-    allowed: list[Pair] = field(default_factory=list)
-    kept: list[Pair] = field(default_factory=list)
+    reserved: QuotaReservations = field(default_factory=dict)
+    allowed: list[SourceTargetPair] = field(default_factory=list)
+    kept: list[SourceTargetPair] = field(default_factory=list)
     skipped: list[Skip] = field(default_factory=list)
 
     @property
-    def steps(self) -> tuple[Step, ...]:
+    def steps(self) -> tuple[JobStep, ...]:
         return tuple(pair.step for pair in self.allowed)
 
 
-class Batches:
+class BatchPlanner:
     """Plans and authorizes the batches of a job. Methods raise Unavailable, and Refused if the entire job cannot
     continue."""
 
-    def __init__(self, meta: Metadata, authorizer: Authorizer, keys: ObjectKeys, readability: Readability) -> None:
+    def __init__(
+        self, meta: Metadata, authorizer: Authorizer, keys: ObjectKeys, readability: ReadabilityChecker
+    ) -> None:
         self._readability = readability
         self._meta = meta
         self._authorizer = authorizer
         self._keys = keys
 
-    async def require_listing(self, bucket: str, prefix: str, acting: Acting) -> None:
+    async def authorize_listing(self, bucket: str, prefix: str, acting: CallWithContext) -> None:
         """Check that the caller may list the keys under a prefix, because a job reveals their names. Raises Refused
         otherwise."""
-        context = acting.context.with_facts({"s3:prefix": prefix})
+        context = acting.context.with_condition_keys({"s3:prefix": prefix})
         await self._authorizer.require("s3:ListBucket", bucket, "", acting.call, context)
 
-    async def require_folders(self, scope: Scope, acting: Acting) -> None:
+    async def authorize_rename_prefixes(self, scope: JobScope, acting: CallWithContext) -> None:
         """Check that the caller may change every key under both prefixes of a rename, because the rename blocks other
         writers there. Raises Refused otherwise."""
-        await self._require_folder(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
-        await self._require_folder(("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting)
+        await self._authorize_prefix(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
+        await self._authorize_prefix(("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting)
 
-    async def _require_folder(self, actions: tuple[str, ...], bucket: str, prefix: str, acting: Acting) -> None:
+    async def _authorize_prefix(
+        self, actions: tuple[str, ...], bucket: str, prefix: str, acting: CallWithContext
+    ) -> None:
         for action in actions:
             with suppress_refused("AccessDenied"):
                 return await self._authorizer.require(action, bucket, prefix, *acting, is_folder=True)
         folder = f"{bucket}/{prefix}"[:200]
-        raise denied(
+        raise access_denied_error(
             acting.call.principal, f"change every key under {folder!r} (a rename of this size locks all of these keys)"
         )
 
-    async def decide(
+    async def plan_batch(
         self,
-        scope: Scope,
+        scope: JobScope,
         base: Point | None,
         after: str,
-        acting: Acting,
+        acting: CallWithContext,
         *,
         has_target: bool = True,
-        reserved: Reserved | None = None,
+        reserved: QuotaReservations | None = None,
     ) -> Batch:
         """Plan and authorize the batch of keys that follows the key `after`.
 
@@ -123,10 +129,10 @@ class Batches:
         exceed a quota are skipped.
         """
         call = acting.call
-        query = ListPairs(scope, base, after, reserved, call.principal.name)
+        query = ListJobPairs(scope, base, after, reserved, call.principal.name)
         found = await read(self._meta, query, call)
-        await self.require_listing(found.source, scope.prefix, acting)
-        found, unreadable = await self._examined(scope, found, acting)
+        await self.authorize_listing(found.source, scope.prefix, acting)
+        found, unreadable = await self._find_unreadable_sources(scope, found, acting)
         batch = Batch(
             found.until, found.unchanged, reserved=found.pairs[-1].reserved if found.pairs else reserved or {}
         )
@@ -136,35 +142,37 @@ class Batches:
                 continue
             try:
                 if pair.source is not None:
-                    await self._require_source(scope, ObjectName(found.source, pair.key), pair.source, acting)
+                    await self._authorize_source(scope, ObjectName(found.source, pair.key), pair.source, acting)
                 if has_target:
-                    await self._require_target(scope, pair, acting)
-                self._require_possible(scope, found, pair, is_lost=pair.key in unreadable)
+                    await self._authorize_target(scope, pair, acting)
+                self._check_step_possible(scope, found, pair, is_lost=pair.key in unreadable)
             except Refused as error:
-                if error.code not in _OF_ONE_KEY:
+                if error.code not in _PER_KEY_ERRORS:
                     raise
                 batch.skipped.append(Skip(pair.key, error.code, error.message))
             else:
                 batch.allowed.append(pair)
-                batch.plain += scope.leaves_plain(pair.source, found.target)
-                batch.weaker += scope.leaves_weaker(pair.source, pair.target, found.target)
+                batch.plain += scope.leaves_unencrypted(pair.source, found.target)
+                batch.weaker += scope.weakens_encryption(pair.source, pair.target, found.target)
         call.authority.forget_objects()
         return batch
 
-    def _require_possible(self, scope: Scope, found: PairsFound, pair: Pair, *, is_lost: bool) -> None:
+    def _check_step_possible(
+        self, scope: JobScope, found: JobPairsFound, pair: SourceTargetPair, *, is_lost: bool
+    ) -> None:
         """Check that a step would neither do harm nor be refused by its commit. Raises Refused otherwise."""
         if is_lost:
-            raise Refused("ContentLost", _LOST)
+            raise Refused("ContentLost", _CONTENT_LOST_MESSAGE)
         if pair.no_room:
             raise Refused("QuotaExceeded", pair.no_room)
         source, target = pair.source, found.target
         if source is None or scope.kind != "rename" or scope.bucket == scope.to_bucket:
             return
-        if not _is_encrypted_for(source, target.encryption or BucketEncryption()):
+        if not _meets_default_encryption(source, target.encryption or BucketEncryption()):
             raise Refused(
                 "NeedsCopy", f"the bucket {target.name!r} requires a different encryption; copy the object instead"
             )
-        is_single = found.origin is not None and goal_of(found.origin, source).scheme.disks == 1
+        is_single = found.origin is not None and storage_goal(found.origin, source).scheme.disks == 1
         if is_single and target.scheme.disks > 1 and self._readability.has_chunks(source):
             raise Refused(
                 "NotDurable",
@@ -172,7 +180,9 @@ class Batches:
                 "copy the object instead",
             )
 
-    async def _examined(self, scope: Scope, found: PairsFound, acting: Acting) -> tuple[PairsFound, set[str]]:
+    async def _find_unreadable_sources(
+        self, scope: JobScope, found: JobPairsFound, acting: CallWithContext
+    ) -> tuple[JobPairsFound, set[str]]:
         """Check which source objects of a page are readable. Return the part of the page that was checked in time, and
         the keys whose sources are unreadable.
 
@@ -181,85 +191,91 @@ class Batches:
         """
         readability = self._readability
 
-        def name(pair: Pair) -> ObjectName | None:
+        def source_to_check(pair: SourceTargetPair) -> ObjectName | None:
             if pair.source is None or (pair.target is None and scope.kind != "restore"):
                 return None
             return ObjectName(found.source, pair.key) if readability.has_chunks(pair.source) else None
 
         was_settled = readability.nodes.is_settled()
-        verdicts = await readability.unreadable([*map(name, found.pairs)], acting.call.deadline)
+        verdicts = await readability.check_unreadable([*map(source_to_check, found.pairs)], acting.call.deadline)
         if any(verdicts) and not (was_settled and readability.nodes.is_settled()):
             raise Unavailable("NoCopyReached", "the disks that store some of the objects are not responding yet")
         unreadable = {pair.key for pair in compress(found.pairs, verdicts)}
-        return found.first(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable
+        return found.truncated_to(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable
 
-    async def _require_source(self, scope: Scope, name: ObjectName, version: Version, acting: Acting) -> None:
+    async def _authorize_source(
+        self, scope: JobScope, name: ObjectName, version: Version, acting: CallWithContext
+    ) -> None:
         call, context = acting
-        await _note(name, version, acting)
+        await _pin_version_for_authorization(name, version, acting)
         require = partial(self._authorizer.require, bucket=name.bucket, key=name.key, call=call, context=context)
         await require("s3:GetObject")
         if version.tags:
             await require("s3:GetObjectTagging")
         if scope.kind == "rename":
             await require("s3:DeleteObject")
-        await self._keys.require_source(version.encryption, (scope.bucket, name.key), call)
+        await self._keys.authorize_decrypt(version.encryption, (scope.bucket, name.key), call)
 
-    async def _require_target(self, scope: Scope, pair: Pair, acting: Acting) -> None:
+    async def _authorize_target(self, scope: JobScope, pair: SourceTargetPair, acting: CallWithContext) -> None:
         (call, context), version = acting, pair.source
         bucket, key = scope.to_bucket, decode_key(scope.target_key(pair.key).encode())
-        await _note(ObjectName(bucket, key), pair.target, acting)
+        await _pin_version_for_authorization(ObjectName(bucket, key), pair.target, acting)
         if version is None:
             await self._authorizer.require("s3:DeleteObject", bucket, key, call, context)
             return
         acl = version.acl if bucket == scope.bucket else None
         is_exclusive = scope.kind == "rename" and not scope.overwrites
-        context = Context(context.client, partial(_facts_of_copy, context, scope, pair, is_exclusive=is_exclusive))
+        context = Context(
+            context.client, partial(_copy_condition_keys, context, scope, pair, is_exclusive=is_exclusive)
+        )
         await self._authorizer.require("s3:PutObject", bucket, key, call, context)
         if version.tags:
             await self._authorizer.require("s3:PutObjectTagging", bucket, key, call, context)
         if acl and acl != canned_acl("private", version.owner):
-            await self._authorizer.check(bucket, call, partial(_accept, acl, acting))
+            await self._authorizer.check_bucket_rules(bucket, call, partial(_check_acl_not_blocked, acl, acting))
             await self._authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
-        await self._keys.require_target(version.encryption, (bucket, key), call)
+        await self._keys.authorize_encrypt(version.encryption, (bucket, key), call)
         if is_exclusive and pair.target is not None:
             raise Refused(
                 "KeyExists", f"{key[:200]!r} already exists, and the rename does not have the overwrite option"
             )
 
 
-def _is_encrypted_for(version: Version, default: BucketEncryption) -> bool:
+def _meets_default_encryption(version: Version, default: BucketEncryption) -> bool:
     """Return whether an object is encrypted as strongly as the bucket's default encryption requires for new objects."""
     if version.encryption is None:
         return default.mode is None
     if version.encryption.mode == "customer":
         return not default.blocks_customer_keys
-    return default.strength < 2 or version.encryption.key.name == default.key_name
+    return default.protection_level < 2 or version.encryption.key.name == default.key_name
 
 
-async def _note(name: ObjectName, version: Version | None, acting: Acting) -> None:
+async def _pin_version_for_authorization(name: ObjectName, version: Version | None, acting: CallWithContext) -> None:
     """Make the authorization of a key use the version that the batch has already read."""
 
-    async def known() -> Version | None:
+    async def known_version() -> Version | None:
         return version
 
-    await acting.call.authority.depend_on(name, known)
+    await acting.call.authority.depend_on_object(name, known_version)
 
 
-def _accept(acl: Acl, acting: Acting, rules: Rules) -> None:
+def _check_acl_not_blocked(acl: Acl, acting: CallWithContext, rules: Rules) -> None:
     if rules.ownership != "BucketOwnerEnforced" and blocks_acl(rules.block, acl):
-        raise denied(acting.call.principal, "give an object a public ACL")
+        raise access_denied_error(acting.call.principal, "give an object a public ACL")
 
 
-def _facts_of_copy(context: Context, scope: Scope, pair: Pair, *, is_exclusive: bool) -> Facts:
+def _copy_condition_keys(
+    context: Context, scope: JobScope, pair: SourceTargetPair, *, is_exclusive: bool
+) -> ConditionValues:
     """Return the condition keys of a CopyObject request that would create the same version."""
     version = pair.source
     assert version is not None, "a copy step always has a source version"
-    facts = {**context.facts(), **tag_facts(version.tags), "s3:objectcreationoperation": "true"}
+    facts = {**context.facts(), **tag_condition_keys(version.tags), "s3:objectcreationoperation": "true"}
     facts["s3:x-amz-copy-source"] = f"{scope.bucket}/{pair.key}"
     if is_exclusive:
         facts["s3:if-none-match"] = "*"
     if version.storage_class is not None:
         facts["s3:x-amz-storage-class"] = version.storage_class.name
     if version.acl and scope.bucket == scope.to_bucket:
-        facts |= acl_facts(version.acl)
-    return upload_facts(facts, version.encryption)
+        facts |= acl_condition_keys(version.acl)
+    return upload_condition_keys(facts, version.encryption)

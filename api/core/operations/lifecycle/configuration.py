@@ -15,7 +15,7 @@ import msgspec
 from blake3 import blake3
 from msgspec.structs import astuple, replace
 
-from api.core.operations.lifecycle.minio_rules import in_s3_form
+from api.core.operations.lifecycle.minio_rules import to_s3_rule
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, MIB
@@ -28,7 +28,7 @@ DOCUMENT_BYTES_MAX = 4 * MIB
 """The maximum size of a configuration's XML or JSON. It allows for indentation, with every rule as large as can be
 stored."""
 
-_TARGETS = [name for name, coldness in COLDNESS.items() if coldness]
+_TRANSITION_CLASSES = [name for name, coldness in COLDNESS.items() if coldness]
 _DAYS_MAX = 2**31 - 1
 _SIZE_MAX = 1000 * 2**40
 _DAY_MS = 86_400_000
@@ -111,7 +111,7 @@ class Rule(_Element, frozen=True, kw_only=True):
         return one.and_ or And(one.prefix, tags, one.object_size_greater_than, one.object_size_less_than)
 
     @property
-    def classes(self) -> list[str]:
+    def transition_classes(self) -> list[str]:
         """The storage classes that the rule transitions versions to."""
         current = [one.storage_class for one in self.transitions]
         return current + [one.storage_class for one in self.noncurrent_version_transitions]
@@ -134,7 +134,7 @@ def parse(document: dict[str, object]) -> Configuration:
     NotImplemented).
     """
     if isinstance(rules := document.get("Rules"), list):
-        document = document | {"Rules": [in_s3_form(rule) if isinstance(rule, dict) else rule for rule in rules]}
+        document = document | {"Rules": [to_s3_rule(rule) if isinstance(rule, dict) else rule for rule in rules]}
     try:
         given = msgspec.convert(document, Configuration, strict=False)
         msgspec.msgpack.encode(given)
@@ -144,14 +144,14 @@ def parse(document: dict[str, object]) -> Configuration:
         raise Refused(
             "MalformedXML", f"A lifecycle configuration must have 1 to {RULES_MAX} rules, not {len(given.rules)}"
         )
-    checked = tuple(_Check(number, rule).run() for number, rule in enumerate(given.rules, 1))
+    checked = tuple(_RuleValidator(number, rule).run() for number, rule in enumerate(given.rules, 1))
     [(name, count)] = Counter(rule.id for rule in checked).most_common(1)
     if count > 1:
         raise Refused("InvalidArgument", f"Rule ID must be unique. Found same ID for more than one rule: {name!r}")
     return replace(given, rules=checked)
 
 
-class _Check:
+class _RuleValidator:
     """Validates one lifecycle rule, with the same error codes as S3."""
 
     def __init__(self, number: int, rule: Rule) -> None:
@@ -162,12 +162,14 @@ class _Check:
         """Validate the rule, and return it with an id and with its dates in S3's format."""
         rule = self._rule
         if len(rule.id) > ID_CHARACTERS_MAX:
-            raise self._in_rule("InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
+            raise self._rule_error(
+                "InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}"
+            )
         self._check_filter()
         self._check_actions()
         if rule.expiration is not None:
-            rule = replace(rule, expiration=self._expiration(rule.expiration))
-        rule = replace(rule, transitions=tuple(map(self._transition, rule.transitions)))
+            rule = replace(rule, expiration=self._validate_expiration(rule.expiration))
+        rule = replace(rule, transitions=tuple(map(self._validate_transition, rule.transitions)))
         self._check_transitions(rule)
         self._check_noncurrent_transitions()
         generated = blake3(msgspec.msgpack.encode((self._number, rule))).hexdigest(8)
@@ -176,68 +178,74 @@ class _Check:
     def _check_filter(self) -> None:
         rule, scope = self._rule, self._rule.scope
         if rule.prefix is not None and rule.filter is not None:
-            raise self._in_rule(
+            raise self._rule_error(
                 "MalformedXML", "The rule has both a Filter and a Prefix; put the prefix into the Filter"
             )
         if rule.filter is not None and sum(one is not None for one in astuple(rule.filter)) > 1:
-            raise self._in_rule(
+            raise self._rule_error(
                 "MalformedXML", "A Filter can have only one condition; combine several conditions with And"
             )
         if len((scope.prefix or "").encode()) > KEY_BYTES_MAX:
-            raise self._in_rule("InvalidRequest", f"The maximum size of a prefix is {KEY_BYTES_MAX}")
+            raise self._rule_error("InvalidRequest", f"The maximum size of a prefix is {KEY_BYTES_MAX}")
         if len({tag.key for tag in scope.tags}) < len(scope.tags):
-            raise self._in_rule("InvalidRequest", "Duplicate Tag Keys are not allowed")
+            raise self._rule_error("InvalidRequest", "Duplicate Tag Keys are not allowed")
         if any(not 0 < len(tag.key) <= 128 or len(tag.value) > 256 for tag in scope.tags):
-            raise self._in_rule(
+            raise self._rule_error(
                 "InvalidRequest", "A Tag's Key must have 1 to 128 characters, and its Value at most 256"
             )
         above, below = scope.object_size_greater_than, scope.object_size_less_than
         for name, size, least in (("ObjectSizeGreaterThan", above, 0), ("ObjectSizeLessThan", below, 1)):
             if size is not None and not least <= size <= _SIZE_MAX:
-                raise self._in_rule("InvalidRequest", f"'{name}' should be between {least} and {_SIZE_MAX}")
+                raise self._rule_error("InvalidRequest", f"'{name}' should be between {least} and {_SIZE_MAX}")
         if above is not None and below is not None and above >= below:
-            raise self._in_rule("InvalidRequest", "'ObjectSizeLessThan' has to be greater than 'ObjectSizeGreaterThan'")
+            raise self._rule_error(
+                "InvalidRequest", "'ObjectSizeLessThan' has to be greater than 'ObjectSizeGreaterThan'"
+            )
 
     def _check_actions(self) -> None:
         rule = self._rule
         noncurrent, uploads = rule.noncurrent_version_expiration, rule.abort_incomplete_multipart_upload
-        if (rule.expiration, noncurrent, uploads) == (None, None, None) and not rule.classes:
-            raise self._in_rule("InvalidRequest", "At least one action needs to be specified in a rule")
+        if (rule.expiration, noncurrent, uploads) == (None, None, None) and not rule.transition_classes:
+            raise self._rule_error("InvalidRequest", "At least one action needs to be specified in a rule")
         if noncurrent == NoncurrentExpiration():
-            raise self._in_rule("MalformedXML", "NoncurrentVersionExpiration needs NoncurrentDays")
+            raise self._rule_error("MalformedXML", "NoncurrentVersionExpiration needs NoncurrentDays")
         if noncurrent is not None:
             action = "NoncurrentVersionExpiration"
-            self._check_count("NoncurrentDays", action, noncurrent.noncurrent_days)
-            self._check_count(
+            self._check_positive("NoncurrentDays", action, noncurrent.noncurrent_days)
+            self._check_positive(
                 "NewerNoncurrentVersions", action, noncurrent.newer_noncurrent_versions, NEWER_VERSIONS_MAX
             )
         if uploads is not None:
-            self._check_count("DaysAfterInitiation", "AbortIncompleteMultipartUpload", uploads.days_after_initiation)
+            self._check_positive("DaysAfterInitiation", "AbortIncompleteMultipartUpload", uploads.days_after_initiation)
             self._check_prefix_only("AbortIncompleteMultipartUpload")
 
-    def _expiration(self, expiration: Expiration) -> Expiration:
+    def _validate_expiration(self, expiration: Expiration) -> Expiration:
         date, days, markers = astuple(expiration)
         # Some tools always send ExpiredObjectDeleteMarker, and set it to false when Days or Date is given.
         if expiration == Expiration() or (date is not None) + (days is not None) + bool(markers) > 1:
-            raise self._in_rule(
+            raise self._rule_error(
                 "MalformedXML", "Expiration needs exactly one of Days, Date and ExpiredObjectDeleteMarker"
             )
-        self._check_count("Days", "Expiration", days)
+        self._check_positive("Days", "Expiration", days)
         if markers:
             self._check_prefix_only("ExpiredObjectDeleteMarker")
-        return expiration if date is None else replace(expiration, date=self._date(date))
+        return expiration if date is None else replace(expiration, date=self._normalize_date(date))
 
-    def _transition(self, transition: Transition) -> Transition:
+    def _validate_transition(self, transition: Transition) -> Transition:
         if (transition.date is None) == (transition.days is None):
-            raise self._in_rule("MalformedXML", "Transition needs exactly one of Days and Date")
-        return transition if transition.date is None else replace(transition, date=self._date(transition.date))
+            raise self._rule_error("MalformedXML", "Transition needs exactly one of Days and Date")
+        return (
+            transition if transition.date is None else replace(transition, date=self._normalize_date(transition.date))
+        )
 
     def _check_transitions(self, rule: Rule) -> None:
         expiration = rule.expiration or Expiration()
         dates = [(one.storage_class, parse_iso_ms(one.date) or 0) for one in rule.transitions if one.date]
         days = [(one.storage_class, one.days) for one in rule.transitions if one.days is not None]
         if (dates or expiration.date) and (days or expiration.days):
-            raise self._in_rule("InvalidRequest", "Found mixed 'Date' and 'Days' in Expiration and Transition actions")
+            raise self._rule_error(
+                "InvalidRequest", "Found mixed 'Date' and 'Days' in Expiration and Transition actions"
+            )
         self._check_days("Days", "Transition", days)
         self._check_order("Days", "Transition", days, expiration.days)
         self._check_order("Date", "Transition", dates, parse_iso_ms(expiration.date) if expiration.date else None)
@@ -246,7 +254,7 @@ class _Check:
         action, transitions = "NoncurrentVersionTransition", self._rule.noncurrent_version_transitions
         expiration = self._rule.noncurrent_version_expiration or NoncurrentExpiration()
         for one in transitions:
-            self._check_count("NewerNoncurrentVersions", action, one.newer_noncurrent_versions, NEWER_VERSIONS_MAX)
+            self._check_positive("NewerNoncurrentVersions", action, one.newer_noncurrent_versions, NEWER_VERSIONS_MAX)
         days = [(one.storage_class, one.noncurrent_days) for one in transitions]
         self._check_days("NoncurrentDays", action, days)
         self._check_order("NoncurrentDays", action, days, expiration.noncurrent_days)
@@ -254,48 +262,48 @@ class _Check:
     def _check_days(self, name: str, action: str, moves: Sequence[tuple[str, int]]) -> None:
         if wrong := [days for _, days in moves if not 0 <= days <= _DAYS_MAX]:
             message = f"'{name}' for {action} action must be an integer from 0 to {_DAYS_MAX}, not {wrong[0]}"
-            raise self._in_rule("InvalidArgument", message)
+            raise self._rule_error("InvalidArgument", message)
 
     def _check_order(self, name: str, action: str, moves: Sequence[tuple[str, int]], end: int | None) -> None:
         """Check that transitions to colder storage classes come later, and that the expiration time `end` comes last.
 
         `moves` has the storage class and the time of each transition.
         """
-        if wrong := [to for to, _ in moves if to not in _TARGETS]:
-            raise self._in_rule(
-                "MalformedXML", f"'StorageClass' must be one of {', '.join(_TARGETS)}, not {wrong[0][:40]!r}"
+        if wrong := [to for to, _ in moves if to not in _TRANSITION_CLASSES]:
+            raise self._rule_error(
+                "MalformedXML", f"'StorageClass' must be one of {', '.join(_TRANSITION_CLASSES)}, not {wrong[0][:40]!r}"
             )
         for (warm, first), (cold, second) in pairwise(sorted(moves, key=lambda move: COLDNESS[move[0]])):
             if warm == cold:
-                raise self._in_rule("InvalidRequest", f"'StorageClass' must be different for '{action}' actions")
+                raise self._rule_error("InvalidRequest", f"'StorageClass' must be different for '{action}' actions")
             if second <= first:
                 message = f"'{name}' in the '{action}' action for '{cold}' must be greater than '{name}' for '{warm}'"
-                raise self._in_rule("InvalidArgument", message)
+                raise self._rule_error("InvalidArgument", message)
         if end is not None and any(end <= time for _, time in moves):
             message = f"'{name}' of the expiration must be greater than '{name}' in the '{action}' action"
-            raise self._in_rule("InvalidArgument", message)
+            raise self._rule_error("InvalidArgument", message)
 
-    def _date(self, date: str) -> str:
+    def _normalize_date(self, date: str) -> str:
         date_ms = parse_iso_ms(date)
         if date_ms is None:
-            raise self._in_rule("MalformedXML", f"'Date' must be like 2030-01-31T00:00:00Z, not {date[:40]!r}")
+            raise self._rule_error("MalformedXML", f"'Date' must be like 2030-01-31T00:00:00Z, not {date[:40]!r}")
         if date_ms % _DAY_MS or not 0 <= date_ms <= _DATE_MS_MAX:
-            raise self._in_rule(
+            raise self._rule_error(
                 "InvalidArgument", f"'Date' must be at midnight GMT and not before 1970, but is {date[:40]!r}"
             )
         return iso_time(date_ms)
 
-    def _check_count(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:
+    def _check_positive(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:
         if count is not None and not 0 < count <= most:
             message = f"'{name}' for {action} action must be a positive integer of at most {most}, not {count}"
-            raise self._in_rule("InvalidArgument", message)
+            raise self._rule_error("InvalidArgument", message)
 
     def _check_prefix_only(self, action: str) -> None:
         scope = self._rule.scope
         if scope.tags or scope.object_size_greater_than or scope.object_size_less_than:
             what = "Tags" if scope.tags else "Object Size"
-            raise self._in_rule("InvalidRequest", f"{action} cannot be specified with {what}")
+            raise self._rule_error("InvalidRequest", f"{action} cannot be specified with {what}")
 
-    def _in_rule(self, code: str, message: str) -> Refused:
+    def _rule_error(self, code: str, message: str) -> Refused:
         name = f" ({self._rule.id[:80]!r})" if self._rule.id else ""
         return Refused(code, f"Rule {self._number}{name}: {message}")

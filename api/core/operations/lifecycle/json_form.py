@@ -8,8 +8,8 @@ from typing import Any
 
 from api.core.operations.lifecycle.configuration import Configuration, parse
 from api.runtime.http.timestamps import iso_time
-from cluster.errors import Refused, refused_as
-from cluster.text import decode_text, unique_fields
+from cluster.errors import Refused, translate_refusal
+from cluster.text import decode_text, reject_repeated_fields
 
 _WRAPPERS = ("LifecycleConfiguration", "config")
 """The fields that wrap the configuration in the input of `aws --cli-input-json` and in the output of `mc --json`."""
@@ -17,7 +17,7 @@ _WRAPPERS = ("LifecycleConfiguration", "config")
 _IGNORED = ("ResponseMetadata", "ExpiryUpdatedAt")
 """The fields that boto3 and MinIO add next to the rules, and that the parser ignores."""
 
-_LIMITING = (
+_RESTRICTING_FIELDS = (
     *("Prefix", "Key", "Value", "ObjectSizeGreaterThan", "ObjectSizeLessThan"),
     *("NoncurrentDays", "NewerNoncurrentVersions"),
 )
@@ -36,7 +36,7 @@ def parse_json(raw: bytes) -> Configuration:
     Raises Refused (MalformedJSON), and the errors of `configuration.parse`.
     """
     try:
-        found = _without_empty(json.loads(decode_text(raw), object_pairs_hook=unique_fields))
+        found = _drop_unset_fields(json.loads(decode_text(raw), object_pairs_hook=reject_repeated_fields))
     except (ValueError, RecursionError) as error:
         raise Refused("MalformedJSON", f"The lifecycle rules are not valid JSON: {str(error)[:300]}") from None
     if isinstance(found, dict):
@@ -45,25 +45,25 @@ def parse_json(raw: bytes) -> Configuration:
         found = {"Rules": found if isinstance(found, list) else [found]}
     document = {name: value for name, value in found.items() if name not in _IGNORED}
     if isinstance(document.get("Rules"), list):
-        document["Rules"] = [_completed(rule) if isinstance(rule, dict) else rule for rule in document["Rules"]]
-    with refused_as("MalformedXML", "MalformedJSON"):
+        document["Rules"] = [_normalize_rule(rule) if isinstance(rule, dict) else rule for rule in document["Rules"]]
+    with translate_refusal("MalformedXML", "MalformedJSON"):
         return parse(document)
 
 
-def _without_empty(value: Any) -> Any:
+def _drop_unset_fields(value: Any) -> Any:
     """Return a JSON value without the empty or placeholder fields that tools write for unset options."""
     if isinstance(value, list):
-        return [_without_empty(item) for item in value]
+        return [_drop_unset_fields(item) for item in value]
     if not isinstance(value, dict):
         return value
     for name, item in value.items():
-        if (name in _LIMITING and item in (None, {}, [])) or (name in _GROUPS and item is None):
+        if (name in _RESTRICTING_FIELDS and item in (None, {}, [])) or (name in _GROUPS and item is None):
             raise ValueError(f"{name} is {json.dumps(item)}; give it a value, or leave it out")
-    fields = {name: _without_empty(item) for name, item in value.items() if (name, item) not in _NOT_SET}
+    fields = {name: _drop_unset_fields(item) for name, item in value.items() if (name, item) not in _NOT_SET}
     return {name: item for name, item in fields.items() if item not in (None, {}, []) or name == "Rules"}
 
 
-def _completed(rule: dict[str, Any]) -> dict[str, Any]:
+def _normalize_rule(rule: dict[str, Any]) -> dict[str, Any]:
     """Convert the variants that client tools write into the standard form of a rule.
 
     `mc` omits an empty filter, writes a single transition instead of a list, and until 2022 used a shorter name for the

@@ -4,7 +4,7 @@ from typing import Any
 
 from cluster.errors import Refused
 
-_INSTEAD = {
+_ALTERNATIVES = {
     **dict.fromkeys(
         ("ExpiredObjectAllVersions", "AllVersionsExpiration", "DelMarkerExpiration"), "NoncurrentVersionExpiration"
     ),
@@ -12,17 +12,17 @@ _INSTEAD = {
 }
 """The recommended alternative for each lifecycle action that only MinIO has."""
 
-_OFF: tuple[object, ...] = ("false", False, "", {})
+_DISABLED_VALUES: tuple[object, ...] = ("false", False, "", {})
 
 
-def in_s3_form(rule: dict[str, Any]) -> dict[str, Any]:
+def to_s3_rule(rule: dict[str, Any]) -> dict[str, Any]:
     """Convert the fields of a MinIO rule into the fields of the equivalent S3 rule, without validating them.
 
     Raises Refused (NotImplemented) for an action that only MinIO has.
     """
-    rule = _without_own_actions(rule)
+    rule = _drop_minio_actions(rule)
     if isinstance(expiration := rule.get("Expiration"), dict):
-        rule["Expiration"] = _without_own_actions(expiration)
+        rule["Expiration"] = _drop_minio_actions(expiration)
     noncurrent, newer = rule.get("NoncurrentVersionExpiration"), "NewerNoncurrentVersions"
     if isinstance(noncurrent, dict) and "NoncurrentDays" in noncurrent and noncurrent.get(newer) in (0, "0"):
         rule["NoncurrentVersionExpiration"] = {name: value for name, value in noncurrent.items() if name != newer}
@@ -33,8 +33,8 @@ def in_s3_form(rule: dict[str, Any]) -> dict[str, Any]:
     return rule
 
 
-def _without_own_actions(fields: dict[str, Any]) -> dict[str, Any]:
-    for name, instead in _INSTEAD.items():
-        if fields.get(name, False) not in _OFF:
+def _drop_minio_actions(fields: dict[str, Any]) -> dict[str, Any]:
+    for name, instead in _ALTERNATIVES.items():
+        if fields.get(name, False) not in _DISABLED_VALUES:
             raise Refused("NotImplemented", f"MinIO's lifecycle action {name} is not implemented; use {instead}")
-    return {name: value for name, value in fields.items() if name not in _INSTEAD}
+    return {name: value for name, value in fields.items() if name not in _ALTERNATIVES}

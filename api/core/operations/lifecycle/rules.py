@@ -19,16 +19,16 @@ from api.core.operations.lifecycle.configuration import Configuration, Expiratio
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.limits import KIB
 from metaraft.protocol.commands.lifecycle import COLDNESS, is_colder
-from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, CONDITIONS_MAX, Condition
+from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, FILTER_CONDITIONS_MAX, FilterCondition
 
-MOVED_BYTES_MIN = 128 * KIB
+TRANSITION_BYTES_MIN = 128 * KIB
 """The minimum size of a version that a transition moves, which is S3's default."""
 
-_TAKE_SMALL = ("GLACIER", "DEEP_ARCHIVE")
+_CLASSES_FOR_ANY_SIZE = ("GLACIER", "DEEP_ARCHIVE")
 """The storage classes that accept versions of any size if the minimum size is set to `varies_by_storage_class`."""
 
 
-class Ending(NamedTuple):
+class ScheduledAction(NamedTuple):
     """An expiration or transition that the rule `rule_id` schedules for the time `due_ms`.
 
     The action only applies while the version still has the `tags`, and at least `newer` noncurrent versions are newer.
@@ -42,7 +42,7 @@ class Ending(NamedTuple):
     storage_class: str = ""
 
 
-class _Enabled:
+class _CompiledRule:
     """An enabled lifecycle rule, preprocessed for fast matching."""
 
     def __init__(self, rule: Rule) -> None:
@@ -59,7 +59,9 @@ class _Enabled:
         self.upload_days = None if uploads is None else uploads.days_after_initiation
         self.moves = [(one, parse_iso_ms(one.date or "") or 0) for one in rule.transitions]
         self.noncurrent_moves = rule.noncurrent_version_transitions
-        self.for_versions = any((self.days, self.date_ms is not None, self.markers, self.noncurrent, rule.classes))
+        self.for_versions = any(
+            (self.days, self.date_ms is not None, self.markers, self.noncurrent, rule.transition_classes)
+        )
 
     def matches(self, size: int | None, tags: Mapping[str, str]) -> bool:
         if size is None:
@@ -77,138 +79,150 @@ class Rules:
     """
 
     def __init__(self, configuration: Configuration, day_ms: int) -> None:
-        enabled = [_Enabled(rule) for rule in configuration.rules if rule.status == "Enabled"]
+        enabled = [_CompiledRule(rule) for rule in configuration.rules if rule.status == "Enabled"]
         self._day_ms = day_ms
         varies = configuration.transition_default_minimum_object_size == "varies_by_storage_class"
-        self._take_small = _TAKE_SMALL if varies else ()
+        self._take_small = _CLASSES_FOR_ANY_SIZE if varies else ()
         self.has_moves = any(rule.moves or rule.noncurrent_moves for rule in enabled)
-        self._by_prefix: dict[str, dict[tuple[str, str] | None, list[_Enabled]]] = {}
+        self._by_prefix: dict[str, dict[tuple[str, str] | None, list[_CompiledRule]]] = {}
         for rule in enabled:
             by_tag = self._by_prefix.setdefault(rule.prefix, {})
             by_tag.setdefault(next(iter(rule.tags.items()), None), []).append(rule)
         self._lengths = sorted({len(prefix) for prefix in self._by_prefix})
-        self.version_prefixes = _outermost(rule.prefix for rule in enabled if rule.for_versions)
-        self.upload_prefixes = _outermost(rule.prefix for rule in enabled if rule.upload_days)
-        self._under: dict[str, list[_Enabled]] = {prefix: [] for prefix in self.version_prefixes}
+        self.version_prefixes = _outermost_prefixes(rule.prefix for rule in enabled if rule.for_versions)
+        self.upload_prefixes = _outermost_prefixes(rule.prefix for rule in enabled if rule.upload_days)
+        self._under: dict[str, list[_CompiledRule]] = {prefix: [] for prefix in self.version_prefixes}
         for rule in enabled:
             if rule.for_versions:
                 self._under[self.version_prefixes[bisect_right(self.version_prefixes, rule.prefix) - 1]].append(rule)
 
-    def conditions(self, prefix: str, passed_ms: int) -> tuple[Condition, ...]:
+    def listing_conditions(self, prefix: str, passed_ms: int) -> tuple[FilterCondition, ...]:
         """Return filter conditions for listing the keys under `prefix`, which is one of the `version_prefixes`.
 
         Every key with an action due at `passed_ms` meets at least one condition. If there are too many conditions, they
         are merged into broader ones.
         """
-        found = [one for rule in self._under[prefix] for one in self._conditions_of(rule, passed_ms)]
-        if len(found) <= CONDITIONS_MAX:
+        found = [one for rule in self._under[prefix] for one in self._rule_conditions(rule, passed_ms)]
+        if len(found) <= FILTER_CONDITIONS_MAX:
             return tuple(found)
         kinds = [[one for one in found if one.of == kind] for kind in ("current", "noncurrent", "marker")]
         return tuple(
-            Condition(some[0].of, max(one.before_ms for one in some), newer=min(one.newer for one in some))
+            FilterCondition(some[0].of, max(one.before_ms for one in some), newer=min(one.newer for one in some))
             for some in kinds
             if some
         )
 
-    def current(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Ending | None:
+    def current_expiration(
+        self, key: str, created_ms: int, size: int, tags: Mapping[str, str]
+    ) -> ScheduledAction | None:
         """Return when a current version expires, or None if no rule expires it. The version must not be a delete
         marker."""
-        return _earliest(
-            Ending(due_ms, rule.id, rule.tags)
-            for rule in self._matching(key, size, tags)
-            if (due_ms := self._after(created_ms, rule.days) if rule.days else rule.date_ms) is not None
+        return _earliest_action(
+            ScheduledAction(due_ms, rule.id, rule.tags)
+            for rule in self._matching_rules(key, size, tags)
+            if (due_ms := self._due_after_days(created_ms, rule.days) if rule.days else rule.date_ms) is not None
         )
 
-    def noncurrent(
+    def noncurrent_expiration(
         self, key: str, since_ms: int, newer: int, size: int | None, tags: Mapping[str, str]
-    ) -> Ending | None:
+    ) -> ScheduledAction | None:
         """Return when a noncurrent version expires, or None if no rule expires it.
 
         The version has been noncurrent since `since_ms`, and `newer` noncurrent versions are newer. `size` is None for
         a delete marker.
         """
-        return _earliest(
-            self._noncurrent(rule, rule.noncurrent, since_ms)
-            for rule in self._matching(key, size, tags)
+        return _earliest_action(
+            self._schedule_noncurrent(rule, rule.noncurrent, since_ms)
+            for rule in self._matching_rules(key, size, tags)
             if rule.noncurrent is not None and newer >= (rule.noncurrent.newer_noncurrent_versions or 0)
         )
 
-    def current_moves(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Iterator[Ending]:
+    def current_transitions(
+        self, key: str, created_ms: int, size: int, tags: Mapping[str, str]
+    ) -> Iterator[ScheduledAction]:
         """Yield the scheduled transitions of a current version. The version must not be a delete marker."""
-        for rule in self._matching(key, size, tags):
+        for rule in self._matching_rules(key, size, tags):
             for move, date_ms in rule.moves:
-                if self._is_large(rule, size, move.storage_class):
-                    due_ms = date_ms if move.days is None else self._after(created_ms, move.days)
-                    yield Ending(due_ms, rule.id, rule.tags, 0, move.storage_class)
+                if self._is_large_enough(rule, size, move.storage_class):
+                    due_ms = date_ms if move.days is None else self._due_after_days(created_ms, move.days)
+                    yield ScheduledAction(due_ms, rule.id, rule.tags, 0, move.storage_class)
 
-    def noncurrent_moves(
+    def noncurrent_transitions(
         self, key: str, since_ms: int, newer: int, size: int, tags: Mapping[str, str]
-    ) -> Iterator[Ending]:
+    ) -> Iterator[ScheduledAction]:
         """Yield the scheduled transitions of a noncurrent version that is not a delete marker. The arguments are the
-        same as for `noncurrent`."""
-        for rule in self._matching(key, size, tags):
+        same as for `noncurrent_expiration`."""
+        for rule in self._matching_rules(key, size, tags):
             for move in rule.noncurrent_moves:
                 kept = move.newer_noncurrent_versions or 0
-                if newer >= kept and self._is_large(rule, size, move.storage_class):
-                    due_ms = self._after(since_ms, move.noncurrent_days)
-                    yield Ending(due_ms, rule.id, rule.tags, kept, move.storage_class)
+                if newer >= kept and self._is_large_enough(rule, size, move.storage_class):
+                    due_ms = self._due_after_days(since_ms, move.noncurrent_days)
+                    yield ScheduledAction(due_ms, rule.id, rule.tags, kept, move.storage_class)
 
-    def marker(self, key: str, created_ms: int) -> Ending | None:
+    def marker_expiration(self, key: str, created_ms: int) -> ScheduledAction | None:
         """Return when a delete marker that is the only version of its key expires, or None if no rule expires it."""
-        return _earliest(
-            Ending(self._after(created_ms, rule.days) if rule.days else 0, rule.id, {})
-            for rule in self._matching(key, None, {})
+        return _earliest_action(
+            ScheduledAction(self._due_after_days(created_ms, rule.days) if rule.days else 0, rule.id, {})
+            for rule in self._matching_rules(key, None, {})
             if rule.days or rule.markers
         )
 
-    def upload(self, key: str, created_ms: int) -> Ending | None:
+    def upload_expiration(self, key: str, created_ms: int) -> ScheduledAction | None:
         """Return when a multipart upload is aborted, or None if no rule aborts it."""
-        return _earliest(
-            Ending(self._after(created_ms, rule.upload_days), rule.id, {})
-            for rule in self._matching(key, None, {})
+        return _earliest_action(
+            ScheduledAction(self._due_after_days(created_ms, rule.upload_days), rule.id, {})
+            for rule in self._matching_rules(key, None, {})
             if rule.upload_days
         )
 
-    def _conditions_of(self, rule: _Enabled, passed_ms: int) -> Iterator[Condition]:
+    def _rule_conditions(self, rule: _CompiledRule, passed_ms: int) -> Iterator[FilterCondition]:
         def before_ms(days: int) -> int:
             """Return the time before which a version must have been created to be `days` days old. This is the inverse
-            of `_after`."""
+            of `_due_after_days`."""
             return max(-ALWAYS_MS, (passed_ms // self._day_ms - days) * self._day_ms)
 
-        def above(storage_class: str = "") -> int:
-            if storage_class and not self._is_large(rule, 0, storage_class):
-                return MOVED_BYTES_MIN - 1
+        def size_threshold(storage_class: str = "") -> int:
+            if storage_class and not self._is_large_enough(rule, 0, storage_class):
+                return TRANSITION_BYTES_MIN - 1
             return -1 if rule.above is None else rule.above
 
-        condition = partial(Condition, prefix=rule.prefix, tag=next(iter(rule.tags.items()), None), below=rule.below)
+        condition = partial(
+            FilterCondition, prefix=rule.prefix, tag=next(iter(rule.tags.items()), None), below=rule.below
+        )
         if rule.days:
-            yield condition("current", before_ms(rule.days), above=above())
+            yield condition("current", before_ms(rule.days), above=size_threshold())
         elif rule.date_ms is not None and rule.date_ms <= passed_ms:
-            yield condition("current", ALWAYS_MS, above=above())
+            yield condition("current", ALWAYS_MS, above=size_threshold())
         if (rule.days or rule.markers) and not (rule.tags or rule.above or rule.below):
             yield condition("marker", before_ms(rule.days) if rule.days else ALWAYS_MS)
         if (old := rule.noncurrent) is not None:
             since_ms = before_ms(old.noncurrent_days) if old.noncurrent_days else ALWAYS_MS
-            yield condition("noncurrent", since_ms, newer=old.newer_noncurrent_versions or 0, above=above())
+            yield condition("noncurrent", since_ms, newer=old.newer_noncurrent_versions or 0, above=size_threshold())
         for move, date_ms in rule.moves:
             if move.days is not None or date_ms <= passed_ms:
                 since_ms = ALWAYS_MS if move.days is None else before_ms(move.days)
-                yield condition("current", since_ms, above=above(move.storage_class), storage_class=move.storage_class)
+                yield condition(
+                    "current", since_ms, above=size_threshold(move.storage_class), storage_class=move.storage_class
+                )
         for later in rule.noncurrent_moves:
             name, newer = later.storage_class, later.newer_noncurrent_versions or 0
             yield condition(
-                "noncurrent", before_ms(later.noncurrent_days), newer=newer, above=above(name), storage_class=name
+                "noncurrent",
+                before_ms(later.noncurrent_days),
+                newer=newer,
+                above=size_threshold(name),
+                storage_class=name,
             )
 
-    def _noncurrent(self, rule: _Enabled, action: NoncurrentExpiration, since_ms: int) -> Ending:
-        due_ms = self._after(since_ms, action.noncurrent_days) if action.noncurrent_days else 0
-        return Ending(due_ms, rule.id, rule.tags, action.newer_noncurrent_versions or 0)
+    def _schedule_noncurrent(self, rule: _CompiledRule, action: NoncurrentExpiration, since_ms: int) -> ScheduledAction:
+        due_ms = self._due_after_days(since_ms, action.noncurrent_days) if action.noncurrent_days else 0
+        return ScheduledAction(due_ms, rule.id, rule.tags, action.newer_noncurrent_versions or 0)
 
-    def _is_large(self, rule: _Enabled, size: int, storage_class: str) -> bool:
+    def _is_large_enough(self, rule: _CompiledRule, size: int, storage_class: str) -> bool:
         has_condition = rule.above is not None or rule.below is not None
-        return size >= MOVED_BYTES_MIN or has_condition or storage_class in self._take_small
+        return size >= TRANSITION_BYTES_MIN or has_condition or storage_class in self._take_small
 
-    def _matching(self, key: str, size: int | None, tags: Mapping[str, str]) -> Iterator[_Enabled]:
+    def _matching_rules(self, key: str, size: int | None, tags: Mapping[str, str]) -> Iterator[_CompiledRule]:
         for length in self._lengths:
             if length > len(key):
                 return
@@ -216,22 +230,24 @@ class Rules:
                 for tag in (None, *tags.items()):
                     yield from (rule for rule in by_tag.get(tag, ()) if rule.matches(size, tags))
 
-    def _after(self, since_ms: int, days: int) -> int:
+    def _due_after_days(self, since_ms: int, days: int) -> int:
         return (since_ms // self._day_ms + days + 1) * self._day_ms
 
 
-def coldest_due(moves: Iterable[Ending], storage_class: str, passed_ms: int) -> Ending | None:
+def coldest_due_transition(
+    moves: Iterable[ScheduledAction], storage_class: str, passed_ms: int
+) -> ScheduledAction | None:
     """Return the transition to the coldest class that is due at `passed_ms` for a version in `storage_class`, or
     None."""
     due = (one for one in moves if one.due_ms <= passed_ms and is_colder(one.storage_class, storage_class))
     return max(due, key=lambda one: COLDNESS[one.storage_class], default=None)
 
 
-def _earliest(endings: Iterable[Ending]) -> Ending | None:
-    return min(endings, key=lambda ending: ending.due_ms, default=None)
+def _earliest_action(actions: Iterable[ScheduledAction]) -> ScheduledAction | None:
+    return min(actions, key=lambda scheduled: scheduled.due_ms, default=None)
 
 
-def _outermost(prefixes: Iterable[str]) -> list[str]:
+def _outermost_prefixes(prefixes: Iterable[str]) -> list[str]:
     found: list[str] = []
     for prefix in sorted(prefixes):  # code points sort in the same order as their UTF-8 bytes
         if not found or not prefix.startswith(found[-1]):

@@ -18,14 +18,14 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from api.core.operations.lifecycle.rules import Ending, Rules, coldest_due
-from api.runtime.http.version_ids import id_of
+from api.core.operations.lifecycle.rules import Rules, ScheduledAction, coldest_due_transition
+from api.runtime.http.version_ids import version_id_of
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.commands.lifecycle import RANGES_MAX, Action, Expiry
+from metaraft.protocol.commands.lifecycle import SCAN_RANGES_MAX, Action, Expiry
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Versioning
 from metaraft.protocol.queries.lifecycle import SampleKeys
-from metaraft.protocol.queries.lifecycle_filter import Sieve
+from metaraft.protocol.queries.lifecycle_filter import LifecycleFilter
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
@@ -41,13 +41,13 @@ STEP_QUERIES_MAX = 20
 prefixes with few rows each."""
 
 
-class Read(Protocol):
+class QueryRunner(Protocol):
     """A function that runs a metadata query, and raises the errors of the metadata client."""
 
     def __call__[A](self, query: Query[A], /) -> Awaitable[A]: ...
 
 
-class Due(NamedTuple):
+class DueAction(NamedTuple):
     """An expiration or transition that the rule `rule_id` has made due, with the size and the id of the affected
     version."""
 
@@ -57,20 +57,20 @@ class Due(NamedTuple):
     version_id: str = ""
 
 
-class Step(NamedTuple):
+class ScanStepResult(NamedTuple):
     """The result of one step of a scan, which examined `rows` rows.
 
     `cursor` is where the scan continues, or None at the end. `locked` counts the versions that would be due if object
     lock did not protect them.
     """
 
-    due: list[Due]
+    due: list[DueAction]
     rows: int
     cursor: bytes | None
     locked: int = 0
 
 
-class _Kept(msgspec.Struct, array_like=True):
+class _KeptVersions(msgspec.Struct, array_like=True):
     """A summary of the versions of one key that the scan has examined and that do not expire: their count, and the
     attributes of the oldest."""
 
@@ -105,13 +105,13 @@ class _ScanPosition(msgspec.Struct, array_like=True):
     key: str = ""
     revision: int | None = None
     upload_id: bytes = b""
-    kept: _Kept | None = None
+    kept: _KeptVersions | None = None
     last_key: str = ""
 
 
-async def next_step(
-    read: Read, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, locks_late_ms: int = 0
-) -> Step:
+async def scan_next_step(
+    read: QueryRunner, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, locks_late_ms: int = 0
+) -> ScanStepResult:
     """Run one step of a scan: find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start.
 
     An object lock's retention counts as expired `locks_late_ms` after its date.
@@ -120,8 +120,8 @@ async def next_step(
     return await _Scan(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
 
 
-async def divide(read: Read, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
-    """Split the remainder of a scan into up to `RANGES_MAX` ranges of similar size, and return their cursors.
+async def split_scan(read: QueryRunner, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
+    """Split the remainder of a scan into up to `SCAN_RANGES_MAX` ranges of similar size, and return their cursors.
 
     The first range includes the remaining uploads. Needs feature level 6.
     """
@@ -133,7 +133,7 @@ async def divide(read: Read, bucket: str, rules: Rules, cursor: bytes) -> tuple[
     sampled = (await read(SampleKeys(bucket, first, prefixes[-1]))).keys
     numbers = {key: bisect_right(prefixes, key) - 1 for key in sampled if key > first}
     keys = [key for key, number in numbers.items() if key.startswith(prefixes[number])]
-    ends = sorted({keys[part * len(keys) // RANGES_MAX] for part in range(1, RANGES_MAX)}) if keys else []
+    ends = sorted({keys[part * len(keys) // SCAN_RANGES_MAX] for part in range(1, SCAN_RANGES_MAX)}) if keys else []
     starts = [at, *(_ScanPosition(len(rules.upload_prefixes) + numbers[key], key) for key in ends)]
     for start, end in zip(starts, ends, strict=False):
         start.last_key = end
@@ -142,7 +142,7 @@ async def divide(read: Read, bucket: str, rules: Rules, cursor: bytes) -> tuple[
 
 class _Scan:
     def __init__(
-        self, read: Read, bucket: str, rules: Rules, position: _ScanPosition, passed_ms: int, unlocked_ms: int
+        self, read: QueryRunner, bucket: str, rules: Rules, position: _ScanPosition, passed_ms: int, unlocked_ms: int
     ) -> None:
         self._read = read
         self._bucket = bucket
@@ -150,11 +150,11 @@ class _Scan:
         self._at = position
         self._passed_ms = passed_ms
         self._unlocked_ms = unlocked_ms
-        self._due: list[Due] = []
+        self._due: list[DueAction] = []
         self._rows = self._skipped = 0
         self._locked = 0
 
-    async def step(self) -> Step:
+    async def step(self) -> ScanStepResult:
         last_key = self._at.last_key
         in_range = (prefix for prefix in self._rules.version_prefixes if not last_key or prefix <= last_key)
         prefixes = [*self._rules.upload_prefixes, *in_range]
@@ -168,44 +168,48 @@ class _Scan:
             elif self._rows >= STEP_ROWS:
                 break
         cursor = None if self._at.prefix >= len(prefixes) else msgspec.msgpack.encode(self._at)
-        return Step(self._due, self._rows + self._skipped, cursor, self._locked)
+        return ScanStepResult(self._due, self._rows + self._skipped, cursor, self._locked)
 
     @property
-    def _limit(self) -> int:
+    def _rows_left(self) -> int:
         return max(1, STEP_ROWS - self._rows)
 
     async def _examine_uploads(self, prefix: str) -> bool:
         """Examine one page of uploads. Return whether more rows follow under the prefix."""
         at = self._at
-        page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._limit))
+        page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._rows_left))
         for upload in page.uploads:
             at.key, at.upload_id = upload.key, upload.upload_id
-            ending = self._rules.upload(upload.key, upload.created_ms)
-            if ending is not None and ending.due_ms <= self._passed_ms:
-                self._due.append(Due(Expiry("upload", at.key, ending.due_ms, upload_id=at.upload_id), ending.rule_id))
+            scheduled = self._rules.upload_expiration(upload.key, upload.created_ms)
+            if scheduled is not None and scheduled.due_ms <= self._passed_ms:
+                self._due.append(
+                    DueAction(Expiry("upload", at.key, scheduled.due_ms, upload_id=at.upload_id), scheduled.rule_id)
+                )
         self._rows += len(page.uploads)
         return page.next_after is not None
 
     async def _examine_versions(self, prefix: str) -> bool:
         """Examine one page of versions. Return whether more rows follow under the prefix."""
         at = self._at
-        query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._limit, with_details=True)
-        sieve = Sieve(self._rules.conditions(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS)
-        page = await self._read(msgspec.structs.replace(query, sieve=sieve, last_key=at.last_key))
+        query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._rows_left, with_details=True)
+        row_filter = LifecycleFilter(
+            self._rules.listing_conditions(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS
+        )
+        page = await self._read(msgspec.structs.replace(query, sieve=row_filter, last_key=at.last_key))
         for version in page.versions:
             if version.latest:
-                self._end_key()
+                self._finish_key()
             at.key, at.revision = version.key, version.revision
-            self._examine(version, page.bucket.versioning)
+            self._examine_version(version, page.bucket.versioning)
         if page.next_after is None or page.next_after[1] is None:
-            self._end_key()
+            self._finish_key()
         if page.next_after is not None:
             at.key, at.revision = page.next_after
         self._rows += len(page.versions)
         self._skipped += page.skipped
         return page.next_after is not None
 
-    def _examine(self, version: ListedVersion, versioning: Versioning) -> None:
+    def _examine_version(self, version: ListedVersion, versioning: Versioning) -> None:
         """Propose the expiration or transition of one version, if either is due.
 
         A version that expires does not count as a successor or as a newer version, because it will be gone when the
@@ -214,18 +218,18 @@ class _Scan:
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
             since_ms = kept.noncurrent_since_ms(version)
-            ending = self._rules.noncurrent(version.key, since_ms, kept.count - 1, size, version.tags)
-            if self._propose("noncurrent", ending, version, kept.revision):
+            scheduled = self._rules.noncurrent_expiration(version.key, since_ms, kept.count - 1, size, version.tags)
+            if self._propose_if_due("noncurrent", scheduled, version, kept.revision):
                 kept.latest_ms = max(kept.latest_ms, version.created_ms)
                 return
             if size is not None and self._rules.has_moves:
-                moves = self._rules.noncurrent_moves(version.key, since_ms, kept.count - 1, size, version.tags)
-                move = coldest_due(moves, version.storage_class, self._passed_ms)
-                self._propose("noncurrent", move, version, kept.revision)
+                moves = self._rules.noncurrent_transitions(version.key, since_ms, kept.count - 1, size, version.tags)
+                move = coldest_due_transition(moves, version.storage_class, self._passed_ms)
+                self._propose_if_due("noncurrent", move, version, kept.revision)
         elif size is not None:
             self._examine_current(version, versioning)
         count = 1 if kept is None else kept.count + 1
-        self._at.kept = _Kept(
+        self._at.kept = _KeptVersions(
             count,
             version.revision,
             version.created_ms,
@@ -237,35 +241,39 @@ class _Scan:
 
     def _examine_current(self, version: ListedVersion, versioning: Versioning) -> None:
         facts = version.key, version.created_ms, version.size, version.tags
-        ending = self._rules.current(*facts)
-        is_removed = version.null and versioning != "enabled" and ending and ending.due_ms <= self._passed_ms
+        scheduled = self._rules.current_expiration(*facts)
+        is_removed = version.null and versioning != "enabled" and scheduled and scheduled.due_ms <= self._passed_ms
         if self._rules.has_moves and not is_removed:
-            move = coldest_due(self._rules.current_moves(*facts), version.storage_class, self._passed_ms)
-            self._propose("current", move, version)
-        self._propose("current", ending, version)
+            move = coldest_due_transition(
+                self._rules.current_transitions(*facts), version.storage_class, self._passed_ms
+            )
+            self._propose_if_due("current", move, version)
+        self._propose_if_due("current", scheduled, version)
 
-    def _end_key(self) -> None:
+    def _finish_key(self) -> None:
         at, kept = self._at, self._at.kept
         at.kept = None
         if kept is not None and kept.count == 1 and kept.is_marker:
-            ending = self._rules.marker(at.key, kept.created_ms)
-            if ending is not None and ending.due_ms <= self._passed_ms:
-                expiry = Expiry("marker", at.key, ending.due_ms, kept.revision)
-                self._due.append(Due(expiry, ending.rule_id, version_id=id_of(kept)))
+            scheduled = self._rules.marker_expiration(at.key, kept.created_ms)
+            if scheduled is not None and scheduled.due_ms <= self._passed_ms:
+                expiry = Expiry("marker", at.key, scheduled.due_ms, kept.revision)
+                self._due.append(DueAction(expiry, scheduled.rule_id, version_id=version_id_of(kept)))
 
-    def _propose(self, action: Action, ending: Ending | None, version: ListedVersion, successor: int = 0) -> bool:
+    def _propose_if_due(
+        self, action: Action, scheduled: ScheduledAction | None, version: ListedVersion, successor: int = 0
+    ) -> bool:
         """Add the action to the findings if it is due and object lock does not prevent it. Return whether it was
         added."""
-        if ending is None or ending.due_ms > self._passed_ms:
+        if scheduled is None or scheduled.due_ms > self._passed_ms:
             return False
         # Object lock prevents neither a transition nor a new delete marker.
-        removes = action == "noncurrent" and not ending.storage_class
+        removes = action == "noncurrent" and not scheduled.storage_class
         if removes and _is_locked(version.lock, self._unlocked_ms):
             self._locked += 1
             return False
-        facts = version.revision, ending.tags, successor, ending.newer
-        expiry = Expiry(action, version.key, ending.due_ms, *facts, storage_class=ending.storage_class)
-        self._due.append(Due(expiry, ending.rule_id, version.size, id_of(version)))
+        facts = version.revision, scheduled.tags, successor, scheduled.newer
+        expiry = Expiry(action, version.key, scheduled.due_ms, *facts, storage_class=scheduled.storage_class)
+        self._due.append(DueAction(expiry, scheduled.rule_id, version.size, version_id_of(version)))
         return True
 
 

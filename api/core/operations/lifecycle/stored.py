@@ -4,13 +4,19 @@ import msgspec
 
 from api.core.operations.lifecycle.configuration import Configuration
 from api.core.operations.lifecycle.rules import Rules
-from api.core.operations.lifecycle.scan import Read
+from api.core.operations.lifecycle.scan import QueryRunner
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
 from cluster.memory import memory_budget
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.lifecycle import RULES_BYTES_MAX
-from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, LifecycleTotals, ListScans, ScansFound
+from metaraft.protocol.queries.lifecycle import (
+    GetLifecycle,
+    LifecycleFound,
+    LifecycleScansFound,
+    LifecycleTotals,
+    ListLifecycleScans,
+)
 
 CACHE_BYTES_MAX = 8 * MIB
 """The maximum total size of the encoded rules in one process's cache. Decoded rules take about ten times as much
@@ -48,21 +54,22 @@ class RulesCache:
         self._rules: dict[int, Rules] = {}
         self._bytes = 0
 
-    async def get(self, read: Read, bucket: str, lifecycle: int) -> Rules | None:
+    async def get(self, read: QueryRunner, bucket: str, lifecycle: int) -> Rules | None:
         """Return the bucket's rules that were set at the revision `lifecycle`, or None if there are no rules or they
         have been replaced."""
         if lifecycle and lifecycle not in self._rules:
             found = await read(GetLifecycle(bucket))
             if (configuration := decode(found)) is not None:
-                if self._bytes > memory_budget.size(1 / 64, CACHE_BYTES_MAX, MIB):
+                if self._bytes > memory_budget.scaled_bytes(1 / 64, CACHE_BYTES_MAX, MIB):
                     self._rules, self._bytes = {}, 0
                 self._rules[found.bucket.lifecycle] = Rules(configuration, self.day_ms)
                 self._bytes += len(found.rules or b"")
         return self._rules.get(lifecycle)
 
 
-async def due_scans(meta: MetaCalls, day_ms: int) -> ScansFound:
-    """Return the lifecycle scans that are due, with all pages of `ListScans` joined into one. Raises Unavailable."""
-    pages = await meta.all_pages(ListScans(day_ms)) or [ScansFound((), 0, LifecycleTotals(), 0, None)]
+async def due_scans(meta: MetaCalls, day_ms: int) -> LifecycleScansFound:
+    """Return the lifecycle scans that are due, with all pages of `ListLifecycleScans` joined into one. Raises
+    Unavailable."""
+    pages = await meta.all_pages(ListLifecycleScans(day_ms)) or [LifecycleScansFound((), 0, LifecycleTotals(), 0, None)]
     due = tuple(one for page in pages for one in page.due)
     return msgspec.structs.replace(pages[-1], due=due, buckets=sum(page.buckets for page in pages))

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from api.core.access.policies.acl import public_grants
 from api.core.access.policies.decision import Bucket as Rules
-from api.core.access.policies.public_access import opens
+from api.core.access.policies.public_access import is_public_statement
 
 type AccessMode = Literal["private", "public-read", "authenticated-read"]
 
@@ -62,33 +62,39 @@ class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
     public_folders: tuple[PublicFolder, ...] = ()
 
 
-def report(rules: Rules, bucket: str) -> AccessReport:
+def build_access_report(rules: Rules, bucket: str) -> AccessReport:
     """Return the access mode of a bucket, and everything else that opens the bucket to everybody or to every user."""
     mode, others = split_policy(None if rules.policy is None else rules.policy.text, bucket)
-    exposures = () if rules.restricted else (*_by_policy(rules, bucket), *_by_acls(rules, bucket))
-    opened = [] if rules.restricted else [found for raw in others if (found := _folder_of(raw, bucket))]
+    exposures = (
+        () if rules.is_restricted_to_owner else (*_policy_exposures(rules, bucket), *_acl_exposures(rules, bucket))
+    )
+    opened = (
+        []
+        if rules.is_restricted_to_owner
+        else [found for raw in others if (found := _parse_folder_statement(raw, bucket))]
+    )
     folders = (PublicFolder(folder, (folder, "listed") in opened) for folder, kind in opened if kind == "readable")
     return AccessReport(mode, len(others), exposures, tuple(folders))
 
 
-def _by_policy(rules: Rules, bucket: str) -> Iterator[Exposure]:
+def _policy_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
     if rules.policy is None:
         return
     remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
-    written = _statements(msgspec.json.decode(rules.policy.text, type=_Document))
+    written = _raw_statements(msgspec.json.decode(rules.policy.text, type=_RawPolicy))
     # MinIO's read-write pair grants more than the mode, so it is still reported.
-    reading = _minio_pair(written, bucket, _MINIO_READ)
+    reading = _find_minio_statements(written, bucket, _MINIO_READ)
     for statement, raw in zip(rules.policy.statements, written, strict=True):
-        if (found := _folder_of(raw, bucket)) is not None:
+        if (found := _parse_folder_statement(raw, bucket)) is not None:
             name = f"{bucket}/{found[0]}"
             what = "public folder" if found[1] == "readable" else "public listing of"
             yield Exposure(f"the {what} {name}", f"`trilith share {quote(name)} --private`")
-        elif opens(statement) and _mode_of(raw, bucket) is None and raw not in reading:
+        elif is_public_statement(statement) and _parse_mode_statement(raw, bucket) is None and raw not in reading:
             sid = f" ({statement.sid})" if statement.sid else ""
             yield Exposure(f"statement {statement.number}{sid} of its policy", remedy)
 
 
-def _by_acls(rules: Rules, bucket: str) -> Iterator[Exposure]:
+def _acl_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
     if rules.ownership == "BucketOwnerEnforced" or rules.block.ignore_acls:
         return
     if grants := public_grants(rules.acl):
@@ -105,7 +111,7 @@ def _by_acls(rules: Rules, bucket: str) -> Iterator[Exposure]:
     yield Exposure("ACLs of its objects", remedy, certain=False)
 
 
-class _Document(msgspec.Struct, omit_defaults=True):
+class _RawPolicy(msgspec.Struct, omit_defaults=True):
     """A policy document whose statements are kept as raw JSON."""
 
     version: str | None = msgspec.field(default=None, name="Version")
@@ -114,7 +120,7 @@ class _Document(msgspec.Struct, omit_defaults=True):
     dialect: str | None = msgspec.field(default=None, name="Dialect")
 
 
-def _statement(mode: AccessMode, bucket: str) -> dict[str, object]:
+def _mode_statement(mode: AccessMode, bucket: str) -> dict[str, object]:
     """Return the policy statement that implements an access mode other than private."""
     statement: dict[str, object] = {
         "Sid": _SIDS[mode],
@@ -134,10 +140,13 @@ def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgs
         return "private", []
     mode: AccessMode = "private"
     others = []
-    written = _statements(msgspec.json.decode(policy, type=_Document))
-    of_minio = [*_minio_pair(written, bucket, _MINIO_READ), *_minio_pair(written, bucket, _MINIO_READ_WRITE)]
+    written = _raw_statements(msgspec.json.decode(policy, type=_RawPolicy))
+    of_minio = [
+        *_find_minio_statements(written, bucket, _MINIO_READ),
+        *_find_minio_statements(written, bucket, _MINIO_READ_WRITE),
+    ]
     for raw in written:
-        found = "public-read" if raw in of_minio else _mode_of(raw, bucket)
+        found = "public-read" if raw in of_minio else _parse_mode_statement(raw, bucket)
         if found is None:
             others.append(raw)
         elif mode != "public-read":  # if the policy has both modes, the more permissive mode wins
@@ -145,22 +154,24 @@ def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgs
     return mode, others
 
 
-def with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
+def policy_with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
     """Return the policy with its access mode replaced, or None if no statement is left."""
     _, statements = split_policy(policy, bucket)
     if mode != "private":
-        statements.append(msgspec.Raw(msgspec.json.encode(_statement(mode, bucket))))
-    return _with_statements(policy, statements)
+        statements.append(msgspec.Raw(msgspec.json.encode(_mode_statement(mode, bucket))))
+    return _replace_statements(policy, statements)
 
 
-def with_folder(policy: str | None, bucket: str, folder: str, openness: Openness | None) -> str | None:
+def policy_with_public_folder(policy: str | None, bucket: str, folder: str, openness: Openness | None) -> str | None:
     """Return the policy with the public access to a folder replaced, or removed if `openness` is None. Returns None if
     no statement is left."""
-    written = [] if policy is None else _statements(msgspec.json.decode(policy, type=_Document))
-    kept = [raw for raw in written if _folder_of(raw, bucket) not in ((folder, "readable"), (folder, "listed"))]
+    written = [] if policy is None else _raw_statements(msgspec.json.decode(policy, type=_RawPolicy))
+    kept = [
+        raw for raw in written if _parse_folder_statement(raw, bucket) not in ((folder, "readable"), (folder, "listed"))
+    ]
     kinds: tuple[Openness, ...] = () if openness is None else tuple(dict.fromkeys(("readable", openness)))
     added = [msgspec.Raw(msgspec.json.encode(_folder_statement(bucket, folder, kind))) for kind in kinds]
-    return _with_statements(policy, kept + added)
+    return _replace_statements(policy, kept + added)
 
 
 def _folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, object]:
@@ -172,7 +183,7 @@ def _folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, obj
     return {**everybody, "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{bucket}", **below}
 
 
-def _folder_of(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | None:
+def _parse_folder_statement(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | None:
     """Return the folder that a statement makes public, and in which way. Returns None if `_folder_statement` did not
     generate the statement."""
     kind: Openness = "listed"
@@ -187,24 +198,26 @@ def _folder_of(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | No
     return (folder, kind) if folder[-1:] in ("", "/") and found == _folder_statement(bucket, folder, kind) else None
 
 
-def _with_statements(policy: str | None, statements: list[msgspec.Raw]) -> str | None:
+def _replace_statements(policy: str | None, statements: list[msgspec.Raw]) -> str | None:
     if not statements:
         return None
-    old = _Document("2012-10-17") if policy is None else msgspec.json.decode(policy, type=_Document)
+    old = _RawPolicy("2012-10-17") if policy is None else msgspec.json.decode(policy, type=_RawPolicy)
     return msgspec.json.encode(replace(old, statement=msgspec.Raw(msgspec.json.encode(statements)))).decode()
 
 
-def _statements(document: _Document) -> list[msgspec.Raw]:
+def _raw_statements(document: _RawPolicy) -> list[msgspec.Raw]:
     raw = document.statement
     return msgspec.json.decode(raw, type=list[msgspec.Raw]) if bytes(raw).lstrip()[:1] == b"[" else [raw]
 
 
-def _mode_of(statement: msgspec.Raw, bucket: str) -> AccessMode | None:
+def _parse_mode_statement(statement: msgspec.Raw, bucket: str) -> AccessMode | None:
     found = msgspec.json.decode(statement)
-    return next((mode for mode in _SIDS if found == _statement(mode, bucket)), None)
+    return next((mode for mode in _SIDS if found == _mode_statement(mode, bucket)), None)
 
 
-def _minio_pair(statements: list[msgspec.Raw], bucket: str, actions: tuple[list[str], list[str]]) -> list[msgspec.Raw]:
+def _find_minio_statements(
+    statements: list[msgspec.Raw], bucket: str, actions: tuple[list[str], list[str]]
+) -> list[msgspec.Raw]:
     """Return the two statements in MinIO's format that allow everybody these actions, or an empty list unless the
     policy has both."""
     pair = [

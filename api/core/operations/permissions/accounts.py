@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from api.core.access.call import Call
 from api.core.access.identities import incarnation_of
 from api.core.access.policies.document import Policy
-from api.core.access.policies.principals import is_reusable
+from api.core.access.policies.principals import is_reusable_name
 from api.core.access.principal import account_id
 from api.core.operations.commits import read
 from cluster.errors import Refused, suppress_refused
@@ -31,16 +31,16 @@ class Accounts:
         """Return whether an account with this canonical id exists."""
         if canonical_id == self.root:
             return True
-        found = await self._find(GetUser(canonical_id), call)
+        found = await self._read_or_none(GetUser(canonical_id), call)
         return found is not None and not found.user.account
 
-    async def by_email(self, email: str, call: Call) -> str | None:
+    async def find_by_email(self, email: str, call: Call) -> str | None:
         """Return the canonical id of the account of the user with this email address, or None if there is no such
         user."""
-        found = await self._find(GetUser(email=email), call)
-        return None if found is None else found.user.owner
+        found = await self._read_or_none(GetUser(email=email), call)
+        return None if found is None else found.user.account_id
 
-    async def bind(self, policy: Policy, call: Call) -> Policy:
+    async def bind_policy(self, policy: Policy, call: Call) -> Policy:
         """Bind a policy to the users and roles that currently have the names of its principals, so that later owners of
         those names gain nothing.
 
@@ -49,7 +49,7 @@ class Accounts:
         """
         principals = sorted(policy.principals)
         accounts = {account_id(self.root): self.root, account_id(call.principal.name): call.principal.name}
-        wanted = {name: number for name in principals if (number := _account_in(name))}
+        wanted = {name: number for name in principals if (number := _parse_account_id(name))}
         if not accounts.keys() >= {*wanted.values()}:
             accounts |= await all_accounts(self.meta, call)
         incarnations: dict[str, str] = {}
@@ -57,8 +57,8 @@ class Accounts:
             number = wanted.get(name, "")
             if name.startswith("CanonicalUser:"):
                 found = await self.exists(name.partition(":")[2], call)
-            elif number in accounts and is_reusable(name):
-                entity = await self._named(accounts[number], name, call)
+            elif number in accounts and is_reusable_name(name):
+                entity = await self._find_by_arn(accounts[number], name, call)
                 found = entity is not None
                 if entity is not None:
                     incarnations[name] = incarnation_of(entity)
@@ -68,20 +68,20 @@ class Accounts:
                 raise Refused("MalformedPolicy", f"Invalid principal in policy: there is no {name[:200]!r}")
         return policy.bind(tuple(incarnations[name] for name in policy.reusable_names))
 
-    async def _named(self, account: str, arn: str, call: Call) -> User | Role | None:
+    async def _find_by_arn(self, account: str, arn: str, call: Call) -> User | Role | None:
         """Return the user or role that an ARN refers to, or None if the account does not have it."""
         kind, _, path = arn.split(":", 5)[5].partition("/")
         if kind == "assumed-role":
-            role = await self._entity("role", account, path.partition("/")[0], call)
+            role = await self._find_entity("role", account, path.partition("/")[0], call)
             return role if role is not None and role.name == path.partition("/")[0] else None
-        found = await self._entity("user" if kind == "user" else "role", account, path.rpartition("/")[2], call)
+        found = await self._find_entity("user" if kind == "user" else "role", account, path.rpartition("/")[2], call)
         return found if found is not None and found.path[1:] + found.name == path else None
 
-    async def _entity(self, kind: EntityKind, account: str, name: str, call: Call) -> User | Role | None:
-        found = await self._find(GetEntity(Entity(kind, account, name)), call)
+    async def _find_entity(self, kind: EntityKind, account: str, name: str, call: Call) -> User | Role | None:
+        found = await self._read_or_none(GetEntity(Entity(kind, account, name)), call)
         return None if found is None else found.user or found.role
 
-    async def _find[A](self, query: Query[A], call: Call) -> A | None:
+    async def _read_or_none[A](self, query: Query[A], call: Call) -> A | None:
         with suppress_refused("NoSuchUser", "NoSuchEntity"):
             return await read(self.meta, query, call)
         return None
@@ -99,7 +99,7 @@ async def all_accounts(meta: AccessMetadata, call: Call) -> dict[str, str]:
     return found
 
 
-def _account_in(principal: str) -> str:
+def _parse_account_id(principal: str) -> str:
     """Return the 12-digit account id in the name of a principal, or an empty string if the name has none."""
     if principal.startswith("arn:"):
         return principal.split(":")[4]

@@ -12,15 +12,15 @@ from functools import partial
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.identities import (
-    REMOVED,
-    block_of,
+    REMOVED_SETTING,
     bucket_rules,
-    document_of,
+    decode_ownership,
+    decode_public_access_block,
     encode_setting,
-    ownership_of,
-    stored_policy,
+    encode_stored_policy,
+    stored_policy_document,
 )
-from api.core.access.new_policies import parse_new
+from api.core.access.new_policies import parse_new_policy
 from api.core.access.policies.acl import accepts_acl
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.decision import decide
@@ -33,9 +33,9 @@ from api.core.operations.permissions.access_modes import (
     AccessMode,
     AccessReport,
     Openness,
-    report,
-    with_folder,
-    with_mode,
+    build_access_report,
+    policy_with_mode,
+    policy_with_public_folder,
 )
 from api.core.operations.permissions.accounts import Accounts
 from cluster.errors import Refused, Unavailable
@@ -50,10 +50,10 @@ from metaraft.protocol.iam.model import (
 )
 from metaraft.protocol.queries.buckets import BucketAccessFound
 
-CONFIRM_REMOVAL = "x-amz-confirm-remove-self-bucket-access"
+CONFIRM_REMOVAL_HEADER = "x-amz-confirm-remove-self-bucket-access"
 """The header with which a client confirms a policy that would prevent the client from changing the policy again."""
 
-WITH_ACLS = 'Buckets that are created with `new_buckets = "acls"` in [s3] of cluster.toml accept such an ACL.'
+ENABLE_ACLS_HINT = 'Buckets that are created with `new_buckets = "acls"` in [s3] of cluster.toml accept such an ACL.'
 """A hint that is appended to the error when a bucket's default rules refuse an ACL."""
 
 POLICY_BODY_BYTES_MAX = 4 * TEXT_BYTES_MAX
@@ -71,20 +71,20 @@ class BucketAccess:
     accounts: Accounts
     new_with_acls: bool = False
 
-    def first_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
+    def initial_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
         """Return the access settings of a new bucket that differ from the defaults. `ownership` is the object ownership
         that the client requested."""
         return settings_with_acls(ownership) if self.new_with_acls else {}
 
     async def rules(self, bucket: str, call: Call) -> Rules:
         """Return the current access rules of a bucket. Raises Refused (NoSuchBucket)."""
-        return bucket_rules(await self._read(bucket, call))
+        return bucket_rules(await self._read_access_settings(bucket, call))
 
-    async def _read(self, bucket: str, call: Call) -> BucketAccessFound:
+    async def _read_access_settings(self, bucket: str, call: Call) -> BucketAccessFound:
         """Read a bucket and its access settings. A cluster at feature level 1 has no such settings, and its members may
         not support the query."""
         if self.authorizer.has_rules:
-            return await self.buckets.access(bucket, call)
+            return await self.buckets.get_access_settings(bucket, call)
         return BucketAccessFound((await self.buckets.find(bucket, call)).bucket, {}, 0)
 
     # ---- policy
@@ -92,18 +92,18 @@ class BucketAccess:
     async def policy(self, bucket: str, call: Call) -> bytes:
         """Return a bucket's policy exactly as it was set. Raises Refused (NoSuchBucketPolicy) if the bucket has
         none."""
-        found = (await self.buckets.setting(bucket, BUCKET_POLICY, call)).value
+        found = (await self.buckets.get_setting(bucket, BUCKET_POLICY, call)).value
         if found is None:
             raise Refused("NoSuchBucketPolicy", "The bucket policy does not exist", detail={"bucket": bucket})
-        return document_of(found.decode()).encode()
+        return stored_policy_document(found.decode()).encode()
 
     async def set_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
     ) -> None:
         """Replace a bucket's policy. Raises Refused (LevelTooLow), and the errors of `check_policy`."""
         policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
-        stored = stored_policy(_as_sent(document, policy).decode(), policy.incarnations)
-        await self._set(bucket, BUCKET_POLICY, stored.encode(), call)
+        stored = encode_stored_policy(_document_to_store(document, policy).decode(), policy.incarnations)
+        await self._store_setting(bucket, BUCKET_POLICY, stored.encode(), call)
 
     async def check_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
@@ -115,39 +115,43 @@ class BucketAccess:
         """
         # Refreshes the cached rules, because no commit follows that would detect stale rules.
         await self.buckets.find(bucket, call)
-        policy = await self.accounts.bind(await parse_new(self.accounts.meta, document, "bucket", bucket), call)
+        policy = await self.accounts.bind_policy(
+            await parse_new_policy(self.accounts.meta, document, "bucket", bucket), call
+        )
 
         def accept(rules: Rules) -> None:
-            accept_policy(policy, rules)
-            if not (confirmed or _may_change(policy, bucket, rules, call, context)):
+            check_policy_allowed(policy, rules)
+            if not (confirmed or _may_still_change_policy(policy, bucket, rules, call, context)):
                 message = (
                     "this policy would not allow you to change it again; to set it anyway, "
-                    f"send the header {CONFIRM_REMOVAL}: true"
+                    f"send the header {CONFIRM_REMOVAL_HEADER}: true"
                 )
                 raise Refused("AccessDenied", message)
 
-        await self.authorizer.check(bucket, call, accept)
+        await self.authorizer.check_bucket_rules(bucket, call, accept)
         return policy
 
     async def delete_policy(self, bucket: str, call: Call) -> None:
         """Delete the policy, if there is one."""
-        await self._set(bucket, BUCKET_POLICY, None, call)
+        await self._store_setting(bucket, BUCKET_POLICY, None, call)
 
-    async def mode(self, bucket: str, call: Call) -> AccessReport:
+    async def get_access_mode(self, bucket: str, call: Call) -> AccessReport:
         """Return the access mode of a bucket, and whatever else makes the bucket public."""
-        return report(await self.rules(bucket, call), bucket)
+        return build_access_report(await self.rules(bucket, call), bucket)
 
     async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
         """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
         the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
-        return await self._edit(bucket, partial(with_mode, bucket=bucket, mode=mode), call, opens=mode != "private")
+        return await self._edit_policy(
+            bucket, partial(policy_with_mode, bucket=bucket, mode=mode), call, opens=mode != "private"
+        )
 
-    async def set_folder(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
+    async def set_folder_access(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
         """Make a folder public, or private again if `openness` is None. Raises the same errors as `set_mode`."""
-        edit = partial(with_folder, bucket=bucket, folder=folder, openness=openness)
-        return await self._edit(bucket, edit, call, opens=openness is not None)
+        edit = partial(policy_with_public_folder, bucket=bucket, folder=folder, openness=openness)
+        return await self._edit_policy(bucket, edit, call, opens=openness is not None)
 
-    async def _edit(
+    async def _edit_policy(
         self, bucket: str, edit: Callable[[str | None], str | None], call: Call, *, opens: bool
     ) -> AccessReport:
         # Bypass the cache: if nothing changes, no commit follows that would detect a stale policy.
@@ -158,35 +162,35 @@ class BucketAccess:
             policy = policy.bind(before.incarnations)
 
         def accept(rules: Rules) -> None:
-            if _stored(before) != _stored(rules.policy):
+            if _encode_stored_policy(before) != _encode_stored_policy(rules.policy):
                 raise Unavailable(
                     "AccessChanged", f"the policy of the bucket {bucket!r} has just been changed; try again"
                 )
             if policy is not None and opens:
-                accept_policy(policy, rules)
+                check_policy_allowed(policy, rules)
                 if rules.block.restrict_buckets:
-                    raise _blocked("restricts public buckets to its owner")
+                    raise _public_access_error("restricts public buckets to its owner")
 
-        rules = await self.authorizer.check(bucket, call, accept)
-        if (stored := _stored(policy)) != _stored(before):
-            await self._set(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
-        return report(replace(rules, policy=policy), bucket)
+        rules = await self.authorizer.check_bucket_rules(bucket, call, accept)
+        if (stored := _encode_stored_policy(policy)) != _encode_stored_policy(before):
+            await self._store_setting(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
+        return build_access_report(replace(rules, policy=policy), bucket)
 
     # ---- ACL, ownership, public access block
 
     async def set_acl(self, bucket: str, acl: Acl, call: Call) -> None:
         """Replace the ACL of the bucket. Under BucketOwnerEnforced an ACL has no effect, and is not stored.
 
-        Raises Refused (LevelTooLow), and the errors of `accept_acl`.
+        Raises Refused (LevelTooLow), and the errors of `check_acl_allowed`.
         """
-        rules = await self.authorizer.check(bucket, call, partial(accept_acl, acl=acl))
+        rules = await self.authorizer.check_bucket_rules(bucket, call, partial(check_acl_allowed, acl=acl))
         if rules.ownership != "BucketOwnerEnforced":
-            await self._set(bucket, BUCKET_ACL, encode_setting(acl), call)
+            await self._store_setting(bucket, BUCKET_ACL, encode_setting(acl), call)
 
     async def ownership(self, bucket: str, call: Call) -> Ownership | None:
         """Return the object ownership setting of a bucket, or None if the setting was removed."""
-        settings = (await self._read(bucket, call)).settings
-        return None if settings.get(BUCKET_OWNERSHIP) == REMOVED else ownership_of(settings)
+        settings = (await self._read_access_settings(bucket, call)).settings
+        return None if settings.get(BUCKET_OWNERSHIP) == REMOVED_SETTING else decode_ownership(settings)
 
     async def set_ownership(self, bucket: str, ownership: Ownership | None, call: Call) -> None:
         """Change who owns new objects, or remove the setting. Raises Refused (InvalidBucketAclWithObjectOwnership if
@@ -199,20 +203,26 @@ class BucketAccess:
                 message = "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting"
                 raise Refused("InvalidBucketAclWithObjectOwnership", message)
 
-        await self.authorizer.check(bucket, call, accept)
-        await self._set(bucket, BUCKET_OWNERSHIP, REMOVED if ownership is None else encode_setting(ownership), call)
+        await self.authorizer.check_bucket_rules(bucket, call, accept)
+        await self._store_setting(
+            bucket, BUCKET_OWNERSHIP, REMOVED_SETTING if ownership is None else encode_setting(ownership), call
+        )
 
-    async def block(self, bucket: str, call: Call) -> PublicAccessBlock | None:
+    async def get_public_access_block(self, bucket: str, call: Call) -> PublicAccessBlock | None:
         """Return the public access block of a bucket, or None if it was removed."""
-        settings = (await self._read(bucket, call)).settings
-        return None if settings.get(BUCKET_PUBLIC_ACCESS_BLOCK) == REMOVED else block_of(settings)
+        settings = (await self._read_access_settings(bucket, call)).settings
+        return (
+            None
+            if settings.get(BUCKET_PUBLIC_ACCESS_BLOCK) == REMOVED_SETTING
+            else decode_public_access_block(settings)
+        )
 
-    async def set_block(self, bucket: str, block: PublicAccessBlock | None, call: Call) -> None:
+    async def set_public_access_block(self, bucket: str, block: PublicAccessBlock | None, call: Call) -> None:
         """Replace or remove the public access block. Raises Refused (LevelTooLow)."""
-        value = REMOVED if block is None else encode_setting(block)
-        await self._set(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
+        value = REMOVED_SETTING if block is None else encode_setting(block)
+        await self._store_setting(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
 
-    async def _set(self, bucket: str, setting: str, value: bytes | None, call: Call) -> None:
+    async def _store_setting(self, bucket: str, setting: str, value: bytes | None, call: Call) -> None:
         """Store or remove one access setting of a bucket.
 
         Storing is refused at feature level 1, where members would keep the setting but not enforce it.
@@ -228,10 +238,10 @@ class BucketAccess:
 
 def settings_with_acls(ownership: Ownership | None = None) -> dict[str, bytes]:
     """Return the initial settings of a bucket that accepts ACLs."""
-    return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED}
+    return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED_SETTING}
 
 
-def accept_acl(rules: Rules, acl: Acl) -> None:
+def check_acl_allowed(rules: Rules, acl: Acl) -> None:
     """Check that a bucket accepts an ACL.
 
     Raises Refused: AccessControlListNotSupported if the bucket has ACLs turned off and `acl` is not just the owner's
@@ -240,36 +250,36 @@ def accept_acl(rules: Rules, acl: Acl) -> None:
     if not accepts_acl(rules.ownership, rules.owner, acl):
         message = (
             "The bucket does not allow ACLs: its owner owns all objects in it (BucketOwnerEnforced)."
-            f" PutBucketOwnershipControls changes that. {WITH_ACLS}"
+            f" PutBucketOwnershipControls changes that. {ENABLE_ACLS_HINT}"
         )
         raise Refused("AccessControlListNotSupported", message)
     if blocks_acl(rules.block, acl):
-        raise _blocked(f"refuses public ACLs. DeletePublicAccessBlock changes that. {WITH_ACLS}")
+        raise _public_access_error(f"refuses public ACLs. DeletePublicAccessBlock changes that. {ENABLE_ACLS_HINT}")
 
 
-def accept_policy(policy: Policy, rules: Rules) -> None:
+def check_policy_allowed(policy: Policy, rules: Rules) -> None:
     """Check that a bucket accepts a policy. Raises Refused (AccessDenied) if the policy is public and the bucket blocks
     public policies."""
     if blocks_policy(rules.block, policy):
-        raise _blocked("refuses public policies")
+        raise _public_access_error("refuses public policies")
 
 
-def _blocked(how: str) -> Refused:
+def _public_access_error(how: str) -> Refused:
     return Refused("AccessDenied", f"the public access block of the bucket {how}")
 
 
-def _may_change(policy: Policy, bucket: str, rules: Rules, call: Call, context: Context) -> bool:
+def _may_still_change_policy(policy: Policy, bucket: str, rules: Rules, call: Call, context: Context) -> bool:
     """Return whether the caller could still replace the policy after it takes effect."""
     changed = replace(rules, policy=policy)
     arn = f"arn:aws:s3:::{bucket}"
     return decide(call.principal.caller, "s3:PutBucketPolicy", arn, context.facts(), changed).allowed
 
 
-def _stored(policy: Policy | None) -> str | None:
-    return None if policy is None else stored_policy(policy.text, policy.incarnations)
+def _encode_stored_policy(policy: Policy | None) -> str | None:
+    return None if policy is None else encode_stored_policy(policy.text, policy.incarnations)
 
 
-def _as_sent(document: bytes, policy: Policy) -> bytes:
+def _document_to_store(document: bytes, policy: Policy) -> bytes:
     """Return the policy document as it was sent, but without a byte-order mark, which JSON parsers refuse.
 
     Returns `policy.text` instead if the document is not UTF-8, or is padded beyond the size limit.

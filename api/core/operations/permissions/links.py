@@ -29,13 +29,13 @@ from api.runtime.http.version_ids import parse_version
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.envelope import ObjectName
 
-PARAMETER = "trilith-link"
+LINK_PARAMETER = "trilith-link"
 """The query parameter that carries a link's token. The query string of a request is never logged."""
 
 LINK_SETTINGS = "links-"
 """The prefix of the names of the bucket settings that store links."""
 
-OWN_LINKS_MAX = 1000
+LINKS_PER_USER_MAX = 1000
 """The maximum number of links of one user in one bucket, so that one reader cannot use up the bucket's capacity for
 links."""
 
@@ -68,7 +68,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
         return key.startswith(self.key) if self.is_folder else key == self.key
 
     def token(self, bucket: str, secret: str) -> str:
-        """Compute the link's URL token, which is the value of the query parameter `PARAMETER`."""
+        """Compute the link's URL token, which is the value of the query parameter `LINK_PARAMETER`."""
         key = blake3(secret.encode(), derive_key_context="trilith 2026 link v1").digest()
         signed = (bucket, self.id, self.key, self.version, self.expires_s, self.salt)
         return self.id + base64.urlsafe_b64encode(blake3(msgspec.msgpack.encode(signed), key=key).digest(18)).decode()
@@ -86,7 +86,7 @@ def link_path(bucket: str, key: str, token: str) -> str:
     segment.
     """
     safe = "/" if {".", ".."}.isdisjoint(key.split("/")) else ""
-    return f"/{bucket}/{quote(key, safe=safe)}?{PARAMETER}={token}"
+    return f"/{bucket}/{quote(key, safe=safe)}?{LINK_PARAMETER}={token}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,10 +99,10 @@ class Links:
     now: Callable[[], float] = time.time
 
     async def create(
-        self, bucket: str, key: str, version: str | None, lasts_s: int, call: Call, context: Context
+        self, bucket: str, key: str, version: str | None, lifetime_s: int, call: Call, context: Context
     ) -> Link:
-        """Store a link that is valid for `lasts_s` seconds, or forever if that is 0. The caller must be allowed to read
-        what the link shares.
+        """Store a link that is valid for `lifetime_s` seconds, or forever if that is 0. The caller must be allowed to
+        read what the link shares.
 
         Raises Refused (AccessDenied, NoSuchKey, InvalidArgument; TooManyLinks if the caller or the bucket has reached
         its limit).
@@ -115,19 +115,19 @@ class Links:
                 "InvalidArgument", "the object key of a revocable link cannot begin with a slash, or be . or .."
             )
         # Derived from the idempotency key, so that a retry gets the same link.
-        seed = call.commit_key("CreateLink", bucket, key, (version, lasts_s)) or os.urandom(16)
-        owner = self._key_of(principal), principal.caller.arn
-        link = Link(seed[:6].hex(), key, version, *owner, now_s, lasts_s and now_s + lasts_s, seed[6:])
+        seed = call.idempotency_key("CreateLink", bucket, key, (version, lifetime_s)) or os.urandom(16)
+        owner = self._access_key_of(principal), principal.caller.arn
+        link = Link(seed[:6].hex(), key, version, *owner, now_s, lifetime_s and now_s + lifetime_s, seed[6:])
         await self._require_readable(bucket, link, call, context)
-        stored = await self._all(bucket, call)
+        stored = await self._read_all(bucket, call)
         if (earlier := next((one for one in stored if one.id == link.id), None)) is not None:
             return earlier
-        if sum(one.owner == link.owner for one in stored) < OWN_LINKS_MAX:
+        if sum(one.owner == link.owner for one in stored) < LINKS_PER_USER_MAX:
             with suppress_refused("BadSetting"):
-                await self._replace(bucket, link.id, (link,), call)
+                await self._replace_link(bucket, link.id, (link,), call)
                 return link
         message = (
-            f"too many links: a user can have at most {OWN_LINKS_MAX} links in a bucket, "
+            f"too many links: a user can have at most {LINKS_PER_USER_MAX} links in a bucket, "
             "and a bucket about 6,000 in total; revoke some"
         )
         raise Refused("TooManyLinks", message)
@@ -136,36 +136,38 @@ class Links:
         if link.is_folder:
             if link.version is not None:
                 raise Refused("InvalidArgument", "a link to a folder cannot specify a version")
-            listing = context.with_facts({"s3:prefix": link.key and decode_key(link.key.encode()), "s3:delimiter": "/"})
+            listing = context.with_condition_keys(
+                {"s3:prefix": link.key and decode_key(link.key.encode()), "s3:delimiter": "/"}
+            )
             await self.authorizer.require("s3:ListBucket", bucket, "", call, listing)
             return
         name = ObjectName(
             bucket, decode_key(link.key.encode()), None if link.version is None else parse_version(link.version)
         )
-        await self.authorizer.require_read(name, call, context)
+        await self.authorizer.authorize_read(name, call, context)
         try:
             await self.operations.objects.find(bucket, name.key, call, version=name.which)
         except Refused as error:
-            await self.authorizer.hide_missing(error, bucket, name.key, call, context)
+            await self.authorizer.hide_missing_object(error, bucket, name.key, call, context)
             raise
 
-    async def visible(self, bucket: str, call: Call, context: Context) -> list[Link]:
+    async def list_visible(self, bucket: str, call: Call, context: Context) -> list[Link]:
         """Return the caller's unexpired links, oldest first. A caller who may change the bucket's policy gets the links
         of all users."""
         is_manager = await self.authorizer.allows("s3:PutBucketPolicy", ObjectName(bucket, ""), call, context)
-        found = [one for one in await self._all(bucket, call) if is_manager or self._owns(call.principal, one)]
+        found = [one for one in await self._read_all(bucket, call) if is_manager or self._owns(call.principal, one)]
         return sorted(found, key=lambda one: (one.created_s, one.id))
 
-    async def withdraw(self, bucket: str, link_id: str, call: Call, context: Context) -> None:
+    async def revoke(self, bucket: str, link_id: str, call: Call, context: Context) -> None:
         """Revoke a link that is visible to the caller. Raises Refused (NoSuchLink) if there is no such link."""
-        if not any(one.id == link_id for one in await self.visible(bucket, call, context)):
+        if not any(one.id == link_id for one in await self.list_visible(bucket, call, context)):
             raise Refused("NoSuchLink", f"you have no link {link_id[:12]!r} in the bucket {bucket!r}")
-        await self._replace(bucket, link_id, (), call)
+        await self._replace_link(bucket, link_id, (), call)
 
-    def own_path(self, bucket: str, link: Link, principal: Principal) -> str | None:
+    def path_for_creator(self, bucket: str, link: Link, principal: Principal) -> str | None:
         """Return the path and query of a link's URL, or None unless the principal's access key created the link. Only
         that key can compute the token."""
-        is_own = principal.session is None and link.access_key == self._key_of(principal)
+        is_own = principal.session is None and link.access_key == self._access_key_of(principal)
         return link_path(bucket, link.key, link.token(bucket, principal.secret)) if is_own else None
 
     async def open(self, bucket: str, token: str, call: Call) -> tuple[Link, Principal] | None:
@@ -176,9 +178,9 @@ class Links:
         stored: tuple[Link, ...] = ()
         with suppress_refused("NoSuchBucket"):
             stored = await _SHARDS[token[0]].get(self.operations.buckets, bucket, call) or ()
-        if (link := next((one for one in self._alive(stored) if one.id == parsed[1]), None)) is None:
+        if (link := next((one for one in self._drop_expired(stored) if one.id == parsed[1]), None)) is None:
             return None
-        known = await self.keyring.match(
+        known = await self.keyring.verify_secret(
             link.access_key,
             lambda secret: hmac.compare_digest(token, link.token(bucket, secret)),
             deadline=call.deadline,
@@ -186,7 +188,7 @@ class Links:
         )
         return None if known is None else (link, known.principal)
 
-    def _key_of(self, principal: Principal) -> str:
+    def _access_key_of(self, principal: Principal) -> str:
         return principal.access_key or self.keyring.root_key
 
     def _owns(self, principal: Principal, link: Link) -> bool:
@@ -195,20 +197,22 @@ class Links:
         if principal.kind == "anonymous" or principal.session is not None:
             return False
         caller = principal.caller
-        return link.access_key == self._key_of(principal) or (link.owner == caller.arn and caller.key_policy is None)
+        return link.access_key == self._access_key_of(principal) or (
+            link.owner == caller.arn and caller.key_policy is None
+        )
 
-    def _alive(self, links: tuple[Link, ...]) -> tuple[Link, ...]:
+    def _drop_expired(self, links: tuple[Link, ...]) -> tuple[Link, ...]:
         return tuple(one for one in links if not 0 < one.expires_s <= self.now())
 
-    async def _all(self, bucket: str, call: Call) -> list[Link]:
+    async def _read_all(self, bucket: str, call: Call) -> list[Link]:
         shards = [await shard.get(self.operations.buckets, bucket, call) for shard in _SHARDS.values()]
-        return [link for shard in shards for link in self._alive(shard or ())]
+        return [link for shard in shards for link in self._drop_expired(shard or ())]
 
-    async def _replace(self, bucket: str, link_id: str, new: tuple[Link, ...], call: Call) -> None:
+    async def _replace_link(self, bucket: str, link_id: str, new: tuple[Link, ...], call: Call) -> None:
         """Replace the link with this id by the links in `new`, and drop the expired links from the same bucket
         setting."""
 
-        def changed(before: tuple[Link, ...] | None) -> tuple[Link, ...] | None:
-            return (*(one for one in self._alive(before or ()) if one.id != link_id), *new) or None
+        def with_link_replaced(before: tuple[Link, ...] | None) -> tuple[Link, ...] | None:
+            return (*(one for one in self._drop_expired(before or ()) if one.id != link_id), *new) or None
 
-        await _SHARDS[link_id[0]].update(self.operations.buckets, bucket, changed, call, (link_id, len(new)))
+        await _SHARDS[link_id[0]].update(self.operations.buckets, bucket, with_link_replaced, call, (link_id, len(new)))

@@ -15,7 +15,7 @@ from msgspec.structs import astuple, replace
 
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import KEY_BYTES_MAX, MIB
-from metaraft.protocol.replication import Route, Rules
+from metaraft.protocol.replication import ReplicationRoute, ReplicationRuleSet
 
 RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
@@ -128,19 +128,19 @@ class Rule(_Element, frozen=True, kw_only=True):
         return one.and_ or And(one.prefix, () if one.tag is None else (one.tag,))
 
     @property
-    def asks_for_kms(self) -> bool:
+    def enables_kms_objects(self) -> bool:
         """Whether the rule explicitly enables the replication of SSE-KMS objects."""
-        return _is_on((self.source_selection_criteria or Criteria()).sse_kms_encrypted_objects)
+        return _is_enabled((self.source_selection_criteria or Criteria()).sse_kms_encrypted_objects)
 
     @property
-    def route(self) -> Route:
+    def route(self) -> ReplicationRoute:
         destination, criteria = self.destination, self.source_selection_criteria or Criteria()
-        return Route(
+        return ReplicationRoute(
             self.target,
             self.scope.prefix or "",
             {tag.key: tag.value for tag in self.scope.tags},
-            markers=self.filter is None or _is_on(self.delete_marker_replication),
-            existing=_is_on(self.existing_object_replication),
+            markers=self.filter is None or _is_enabled(self.delete_marker_replication),
+            existing=_is_enabled(self.existing_object_replication),
             kms=criteria.sse_kms_encrypted_objects != Switch("Disabled"),
             storage_class=destination.storage_class or "",
             kms_key=(destination.encryption_configuration or Encryption()).key,
@@ -171,23 +171,23 @@ def parse(document: dict[str, object]) -> Configuration:
         )
     rules = []
     for number, rule in enumerate(given.rules, 1):
-        if (fault := _fault_of_filter(rule) or _fault_of_options(rule)) is not None:
+        if (fault := _filter_error(rule) or _options_error(rule)) is not None:
             name = f"Rule {number} ({rule.id[:80]!r})" if rule.id else f"Rule {number}"
             raise Refused(fault[0], f"{name}: {fault[1]}")
         rules.append(replace(rule, id=rule.id or blake3(msgspec.msgpack.encode((number, rule))).hexdigest(8)))
-    _check_together(rules)
+    _check_rules_consistent(rules)
     return replace(given, role=given.role or "", rules=tuple(rules))
 
 
-def encode(configuration: Configuration) -> Rules:
+def encode(configuration: Configuration) -> ReplicationRuleSet:
     """Encode a configuration for storage, together with its targets and the routes of its enabled rules."""
     rules = sorted(configuration.rules, key=lambda rule: -(rule.priority or 0))
     targets = tuple(sorted({rule.target for rule in rules}))
     routes = tuple(rule.route for rule in rules if rule.status == "Enabled")
-    return Rules(msgspec.msgpack.encode(configuration), targets, routes)
+    return ReplicationRuleSet(msgspec.msgpack.encode(configuration), targets, routes)
 
 
-def decode(rules: Rules) -> Configuration:
+def decode(rules: ReplicationRuleSet) -> Configuration:
     """Decode the configuration from the stored rules. Raises Corrupt (UnreadableSetting) if decoding fails."""
     try:
         return msgspec.msgpack.decode(rules.document, type=Configuration)
@@ -195,20 +195,20 @@ def decode(rules: Rules) -> Configuration:
         raise Corrupt("UnreadableSetting", "the replication rules of the bucket are unreadable") from error
 
 
-def default_id(target: str, prefix: str) -> str:
+def default_replication_rule_id(target: str, prefix: str) -> str:
     """Return the id that the `trilith` command gives to a rule for this target and prefix."""
     return f"{target}/{prefix}"[:ID_CHARACTERS_MAX] if prefix else target
 
 
-def switch(is_on: bool) -> Switch:
+def make_switch(is_on: bool) -> Switch:
     return Switch("Enabled" if is_on else "Disabled")
 
 
-def _is_on(switch: Switch | ReplicationTime | None) -> bool:
+def _is_enabled(switch: Switch | ReplicationTime | None) -> bool:
     return switch is not None and switch.status == "Enabled"
 
 
-def _fault_of_filter(rule: Rule) -> tuple[str, str] | None:
+def _filter_error(rule: Rule) -> tuple[str, str] | None:
     """Validate the filter of a rule. Return the error code and message, or None if the filter is valid."""
     scope = rule.scope
     if (rule.prefix is None) == (rule.filter is None):
@@ -225,12 +225,12 @@ def _fault_of_filter(rule: Rule) -> tuple[str, str] | None:
         return "InvalidRequest", "Duplicate Tag Keys are not allowed"
     if any(not 0 < len(tag.key) <= 128 or len(tag.value) > 256 for tag in scope.tags):
         return "InvalidRequest", "A Tag's Key must have 1 to 128 characters, and its Value at most 256"
-    if scope.tags and _is_on(rule.delete_marker_replication):
+    if scope.tags and _is_enabled(rule.delete_marker_replication):
         return "InvalidRequest", "Delete marker replication is not supported if any Tag filter is specified"
     return None
 
 
-def _fault_of_options(rule: Rule) -> tuple[str, str] | None:
+def _options_error(rule: Rule) -> tuple[str, str] | None:
     """Validate the id, priority, destination and options of a rule. Return the error code and message, or None if they
     are valid."""
     if len(rule.id) > ID_CHARACTERS_MAX:
@@ -251,11 +251,11 @@ def _fault_of_options(rule: Rule) -> tuple[str, str] | None:
         "DeleteReplication (repeating permanent deletions at the target)": rule.delete_replication,
     }
     return next(
-        (("NotImplemented", f"{name} is not implemented") for name, one in lacking.items() if _is_on(one)), None
+        (("NotImplemented", f"{name} is not implemented") for name, one in lacking.items() if _is_enabled(one)), None
     )
 
 
-def _check_together(rules: list[Rule]) -> None:
+def _check_rules_consistent(rules: list[Rule]) -> None:
     [(name, count)] = Counter(rule.id for rule in rules).most_common(1)
     if count > 1:
         raise Refused("InvalidArgument", f"Rule Id must be unique: {name!r}")

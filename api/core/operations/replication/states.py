@@ -10,7 +10,7 @@ from cluster.text import plural
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.queries.replication import LinksFound, ListLinks
-from metaraft.protocol.replication import REMARKS, Link, Verification
+from metaraft.protocol.replication import INFORMATIONAL_DIFFERENCE_KINDS, Link, Verification
 
 
 class VerificationState(msgspec.Struct, frozen=True):
@@ -68,13 +68,13 @@ class LinkState(msgspec.Struct, frozen=True):
         return self.verification is not None and self.verification.running
 
     @property
-    def is_in_doubt(self) -> bool:
+    def is_verifying_suspect_replicas(self) -> bool:
         """Whether a verification is running because replicas may be missing or wrong."""
         one = self.verification
         return one is not None and one.running and bool(one.cause or one.repair or one.repaired)
 
     @property
-    def shortfalls(self) -> list[str]:
+    def problem_descriptions(self) -> list[str]:
         """Short descriptions of the problems, other than lag, that keep the target from being up to date."""
         phrases = [f"{self.failed:,} failed"] if self.failed else []
         if self.left_out:
@@ -120,7 +120,7 @@ def _verification_state(one: Verification) -> VerificationState:
         cause=one.cause,
         checked=one.checked,
         checked_bytes=one.checked_bytes,
-        differences=sum(count for kind, count in one.found.items() if kind not in REMARKS),
+        differences=sum(count for kind, count in one.found.items() if kind not in INFORMATIONAL_DIFFERENCE_KINDS),
         found={str(kind): count for kind, count in one.found.items()},
         repaired=one.repaired,
     )
@@ -128,7 +128,7 @@ def _verification_state(one: Verification) -> VerificationState:
 
 async def read_links(meta: MetaCalls) -> LinksFound:
     """Return all replication links of the cluster. Raises Unavailable if the metadata cannot be read."""
-    return await meta.read_or(ListLinks(), LinksFound(()))
+    return await meta.read_or_default(ListLinks(), LinksFound(()))
 
 
 def replication_status(bucket: Bucket, version: Version) -> str | None:

@@ -22,32 +22,32 @@ class Setting[T]:
     async def get(self, buckets: Buckets, bucket: str, call: Call) -> T | None:
         """Return the setting's value, or None if it is not set. Raises Refused (NoSuchBucket), Corrupt
         (UnreadableSetting)."""
-        return self._decoded(bucket, (await buckets.setting(bucket, self._name, call)).value)
+        return self._decode_stored(bucket, (await buckets.get_setting(bucket, self._name, call)).value)
 
     async def put(self, buckets: Buckets, bucket: str, value: T | None, call: Call) -> None:
         """Set the value; None removes it. Raises Refused (NoSuchBucket, BadSetting)."""
-        await buckets.set_setting(bucket, self._name, _encoded(value), call)
+        await buckets.set_setting(bucket, self._name, _encode_value(value), call)
 
     async def update(
-        self, buckets: Buckets, bucket: str, changed: Callable[[T | None], T | None], call: Call, change: object
+        self, buckets: Buckets, bucket: str, modify: Callable[[T | None], T | None], call: Call, change: object
     ) -> None:
-        """Replace the value with the result of `changed`, and retry if a concurrent request modifies the setting.
+        """Replace the value with the result of `modify`, and retry if a concurrent request modifies the setting.
 
         `change` identifies the request across its retries. Raises Refused (LevelTooLow), and the errors of `get` and
         `put`.
         """
         while True:  # the call's deadline ends this loop
-            before = (await buckets.setting(bucket, self._name, call)).value
-            after = _encoded(changed(self._decoded(bucket, before)))
+            before = (await buckets.get_setting(bucket, self._name, call)).value
+            after = _encode_value(modify(self._decode_stored(bucket, before)))
             with suppress_unavailable("SettingChanged"):
                 return await buckets.replace_setting(bucket, self._name, before, after, call, change)
 
-    def _decoded(self, bucket: str, stored: bytes | None) -> T | None:
+    def _decode_stored(self, bucket: str, stored: bytes | None) -> T | None:
         try:
             return None if stored is None else self._decode(stored)
         except UNDECODABLE as error:
             raise Corrupt("UnreadableSetting", f"setting {self._name!r} of bucket {bucket!r} is unreadable") from error
 
 
-def _encoded(value: object) -> bytes | None:
+def _encode_value(value: object) -> bytes | None:
     return None if value is None else msgspec.msgpack.encode(value)

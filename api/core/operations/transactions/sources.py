@@ -7,15 +7,15 @@ source has been replaced meanwhile. So a transaction commits only if its predict
 from dataclasses import dataclass, field, replace
 
 from api.core.access.call import Call
-from api.core.operations.object_reads import Reads
-from api.core.operations.values import Description, NewObject
+from api.core.operations.object_reads import ObjectReads
+from api.core.operations.values import NewObject, ObjectDescription
 from cluster.errors import Refused
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.queries.objects import ObjectFound
 
 
 @dataclass(frozen=True, slots=True)
-class Predicted:
+class PredictedSource:
     """The predicted source object of a copy or rename step.
 
     `content` is a stored version, which may have a different key, or the bytes that came with the request. `revision`
@@ -29,18 +29,18 @@ class Predicted:
 
 
 @dataclass(slots=True)
-class Sources:
+class SourceTracker:
     """Finds the sources of copies and renames, and tracks what the steps planned so far do to their objects."""
 
-    reads: Reads
-    _written: dict[ObjectName, Predicted | Refused] = field(default_factory=dict)
+    reads: ObjectReads
+    _written: dict[ObjectName, PredictedSource | Refused] = field(default_factory=dict)
     _tags: dict[ObjectName, dict[str, str]] = field(default_factory=dict)
 
-    async def find(self, name: ObjectName, call: Call) -> Predicted:
+    async def find(self, name: ObjectName, call: Call) -> PredictedSource:
         """Return the source object as the next step will find it. Raises Refused (NoSuchBucket, NoSuchKey,
         NoSuchVersion, InvalidRequest)."""
         self.require_unambiguous(name)
-        found = self._written[name] if name in self._written else await self._stored(name, call)
+        found = self._written[name] if name in self._written else await self._read_stored_source(name, call)
         if isinstance(found, Refused):
             raise found
         if name not in self._tags:
@@ -61,11 +61,11 @@ class Sources:
                 )
                 raise Refused("InvalidRequest", message)
 
-    def note_written(self, name: ObjectName, properties: NewObject, content: ObjectFound | bytes) -> None:
-        self._note(name, Predicted(properties, content))
+    def record_written(self, name: ObjectName, properties: NewObject, content: ObjectFound | bytes) -> None:
+        self._record_outcome(name, PredictedSource(properties, content))
 
-    def note_completed(self, name: ObjectName) -> None:
-        self._note(
+    def record_completed(self, name: ObjectName) -> None:
+        self._record_outcome(
             name,
             Refused(
                 "InvalidRequest",
@@ -73,18 +73,18 @@ class Sources:
             ),
         )
 
-    def note_deleted(self, name: ObjectName) -> None:
+    def record_deleted(self, name: ObjectName) -> None:
         code = "NoSuchKey" if name.which is None else "NoSuchVersion"
-        self._note(name, Refused(code, f"an earlier operation deletes or renames {name.key[:200]!r}"))
+        self._record_outcome(name, Refused(code, f"an earlier operation deletes or renames {name.key[:200]!r}"))
 
-    def note_tagged(self, name: ObjectName, tags: dict[str, str]) -> None:
+    def record_tagged(self, name: ObjectName, tags: dict[str, str]) -> None:
         self._tags[name] = tags
 
-    def _note(self, name: ObjectName, outcome: Predicted | Refused) -> None:
+    def _record_outcome(self, name: ObjectName, outcome: PredictedSource | Refused) -> None:
         self._written[name] = outcome
         self._tags.pop(name, None)
 
-    async def _stored(self, name: ObjectName, call: Call) -> Predicted:
+    async def _read_stored_source(self, name: ObjectName, call: Call) -> PredictedSource:
         try:
             found = await self.reads.find(name.bucket, name.key, call, with_holders=True, version=name.which)
         except Refused as error:
@@ -94,9 +94,9 @@ class Sources:
             raise Refused(error.code, error.message) from error
         version = found.version
         properties = NewObject(
-            Description(version.content_type, version.headers, version.user_metadata, version.tags),
+            ObjectDescription(version.content_type, version.headers, version.user_metadata, version.tags),
             tuple(grant for grant in version.acl or () if grant.grantee not in (version.owner, found.bucket.owner)),
-            encryption=self.reads.shown_encryption(version),
+            encryption=self.reads.reported_encryption(version),
             storage_class="" if version.storage_class is None else version.storage_class.name,
         )
-        return Predicted(properties, found, version.revision)
+        return PredictedSource(properties, found, version.revision)

@@ -5,14 +5,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from api.core.operations.values import Changes, NamedPart, NewObject
+from api.core.operations.values import MetadataChanges, NewObject, RequestedPart
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.envelope import ObjectName
 
 
 @dataclass(frozen=True, slots=True)
-class OnObject:
+class BaseStep:
     """The base class of all steps: the object that the step writes or checks, and the condition on that object."""
 
     name: ObjectName
@@ -20,7 +20,7 @@ class OnObject:
 
 
 @dataclass(frozen=True, slots=True)
-class Put(OnObject):
+class Put(BaseStep):
     """A step that writes an object whose content came with the request."""
 
     new: NewObject
@@ -28,24 +28,24 @@ class Put(OnObject):
 
 
 @dataclass(frozen=True, slots=True)
-class Complete(OnObject):
+class Complete(BaseStep):
     """A step that completes a multipart upload. If `parts` is None, all uploaded parts are used."""
 
     upload_id: bytes
-    parts: tuple[NamedPart, ...] | None
+    parts: tuple[RequestedPart, ...] | None
 
 
 @dataclass(frozen=True, slots=True)
-class Copy(OnObject):
+class Copy(BaseStep):
     """A step that writes an object with the content of another object."""
 
     source: ObjectName
     source_condition: Condition
-    new: NewObject[Changes]
+    new: NewObject[MetadataChanges]
 
 
 @dataclass(frozen=True, slots=True)
-class Rename(OnObject):
+class Rename(BaseStep):
     """A step that moves the current version of `source` to the key `name` in the same bucket."""
 
     source: ObjectName
@@ -53,35 +53,35 @@ class Rename(OnObject):
 
 
 @dataclass(frozen=True, slots=True)
-class Delete(OnObject):
+class Delete(BaseStep):
     """A step that deletes an object or a version. `bypass` requests overriding a retention in GOVERNANCE mode."""
 
     bypass: bool
 
 
 @dataclass(frozen=True, slots=True)
-class Tag(OnObject):
+class Tag(BaseStep):
     """A step that replaces the tags of an object."""
 
     tags: dict[str, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Check(OnObject):
+class Check(BaseStep):
     """A step that only evaluates its condition, and changes nothing."""
 
 
 type Step = Put | Complete | Copy | Rename | Delete | Tag | Check
 
 
-def operation_of(error: TrilithError) -> int | None:
+def failed_step_number(error: TrilithError) -> int | None:
     """Return the number of the transaction step that caused an error, or None if no step caused it."""
     number = (error.detail or {}).get("operation")
     return None if number is None else int(number)
 
 
 @contextmanager
-def numbered(number: int) -> Iterator[None]:
+def attribute_errors_to_step(number: int) -> Iterator[None]:
     """Annotate any TrilithError that is raised in the block with the number of its step."""
     try:
         yield

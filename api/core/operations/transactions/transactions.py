@@ -14,18 +14,18 @@ from blake3 import blake3
 from api.core.access.call import Call
 from api.core.operations.commits import commit
 from api.core.operations.operations import Operations
-from api.core.operations.transactions.permissions import Rights
-from api.core.operations.transactions.plan import Plan
-from api.core.operations.transactions.sources import Sources
-from api.core.operations.transactions.steps import Step, numbered, operation_of
-from api.runtime.http.conditions import with_header
-from api.runtime.http.messages import Notes
-from api.runtime.http.version_ids import in_commit_key
+from api.core.operations.transactions.permissions import StepAuthorizer
+from api.core.operations.transactions.plan import TransactionPlan
+from api.core.operations.transactions.sources import SourceTracker
+from api.core.operations.transactions.steps import Step, attribute_errors_to_step, failed_step_number
+from api.runtime.http.conditions import add_failed_condition_header
+from api.runtime.http.messages import RequestLogFields
+from api.runtime.http.version_ids import normalize_for_idempotency_key
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_unavailable
 from metaraft.protocol.commands.transactions import Transact
-from metaraft.protocol.results import Transacted
+from metaraft.protocol.results import TransactionDone
 
-_OUTDATED = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "NamedKeyChanged"})
+_REPLAN_ERRORS = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "NamedKeyChanged"})
 """The Unavailable codes that mean that the plan used outdated metadata, so the steps must be planned again."""
 
 
@@ -36,52 +36,60 @@ class Transactions:
     operations: Operations
 
     async def run(
-        self, steps: Sequence[Step], rights: Rights, call: Call, notes: Sequence[Notes], *, is_token: bool = False
-    ) -> Transacted:
-        """Apply all steps or none. `notes` has one log record for each step, which receives the step's authorization
-        decision.
+        self,
+        steps: Sequence[Step],
+        step_authorizer: StepAuthorizer,
+        call: Call,
+        log_fields: Sequence[RequestLogFields],
+        *,
+        is_token: bool = False,
+    ) -> TransactionDone:
+        """Apply all steps or none. `log_fields` has one log record for each step, which receives the step's
+        authorization decision.
 
         A retry with the call's idempotency key gets the first result. Different steps under the same key count as a new
         transaction. With `is_token` they are refused instead (IdempotencyParameterMismatch), as S3 requires for a
         client token.
 
-        Raises the errors of the individual operations, which identify their step (`operation_of`). After Refused and
-        Unavailable nothing has changed. May also raise OutcomeUnknown.
+        Raises the errors of the individual operations, which identify their step (`failed_step_number`). After Refused
+        and Unavailable nothing has changed. May also raise OutcomeUnknown.
         """
         request = ""
         if call.idempotency is not None:
             asked = msgspec.msgpack.encode(
-                [(type(step).__name__, in_commit_key(step)) for step in steps], order="sorted"
+                [(type(step).__name__, normalize_for_idempotency_key(step)) for step in steps], order="sorted"
             )
-            request = self.operations.keys.hidden(blake3(asked).digest()).hex()
+            request = self.operations.keys.mask_digest(blake3(asked).digest()).hex()
         # Even a retry that is denied gets the first result. So the idempotency key includes the user or role, not only
         # the account.
         caller = call.principal.caller
-        key = call.commit_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
+        key = call.idempotency_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
         try:
-            done = await _Run(self.operations, steps, rights, notes, key, request).result(call)
+            done = await _TransactionRun(self.operations, steps, step_authorizer, log_fields, key, request).execute(
+                call
+            )
         except Refused as error:
-            _require_same(request, (error.detail or {}).get("request", request))
+            _check_same_request(request, (error.detail or {}).get("request", request))
             if error.code == "PreconditionFailed":
-                raise with_header(error) from None
+                raise add_failed_condition_header(error) from None
             raise
-        _require_same(request, done.request)
+        _check_same_request(request, done.request)
         return done
 
 
 @dataclass(slots=True)
-class _Run:
+class _TransactionRun:
     """Runs the attempts of one transaction request. `key` is their idempotency key, and `request` is a digest of the
     steps."""
 
     operations: Operations
     steps: Sequence[Step]
-    rights: Rights
-    notes: Sequence[Notes]
+    step_authorizer: StepAuthorizer
+    notes: Sequence[RequestLogFields]
     key: bytes | None
     request: str
 
-    async def result(self, call: Call) -> Transacted:
+    async def execute(self, call: Call) -> TransactionDone:
         try:
             await self._authorize(call)
             return await self._plan_and_commit(call)
@@ -89,70 +97,72 @@ class _Run:
             is_of_commit = "request" in (error.detail or {})
             if not is_of_commit and (earlier := await self._earlier_result(call)) is not None:
                 return earlier
-            if operation_of(error) is None and error.code in ("AccessDenied", "NoSuchBucket"):
+            if failed_step_number(error) is None and error.code in ("AccessDenied", "NoSuchBucket"):
                 # A rule changed before the commit; authorize again to find the step that is denied.
                 await self._authorize(call)
             raise
 
     async def _authorize(self, call: Call) -> None:
         for number, step in enumerate(self.steps):
-            with self._at(number, call):
-                await self.rights.require(step, call)
+            with self._in_step(number, call):
+                await self.step_authorizer.authorize(step, call)
 
     @contextmanager
-    def _at(self, number: int, call: Call) -> Iterator[None]:
+    def _in_step(self, number: int, call: Call) -> Iterator[None]:
         """Attribute the authorization decisions and errors in the block to the step with this number."""
         own, call.notes = call.notes, self.notes[number]
         try:
-            with numbered(number):
+            with attribute_errors_to_step(number):
                 yield
         finally:
             call.notes = own
 
-    async def _plan_and_commit(self, call: Call) -> Transacted:
+    async def _plan_and_commit(self, call: Call) -> TransactionDone:
         operations, commits, unshared = self.operations, self.operations.commits, set[int]()
         while True:
             admitted = dict(call.admitted)
             try:
                 async with AsyncExitStack() as stack:
-                    plan = Plan(operations, self.rights, Sources(operations.objects), stack, unshared)
-                    await self._fill(plan, commits.renewed(call))
+                    plan = TransactionPlan(
+                        operations, self.step_authorizer, SourceTracker(operations.objects), stack, unshared
+                    )
+                    await self._build_plan(plan, commits.with_new_deadline(call))
                     return await self._commit(plan, call)
             except TrilithError as error:
-                number = operation_of(error)
+                number = failed_step_number(error)
                 if number is None:
                     raise
                 if error.code == "NotDurable" and number not in unshared:
                     unshared.add(number)
                     continue
                 is_replaced = error.code == "NoSuchBucket" and admitted != call.admitted
-                if not (is_replaced or error.code in _OUTDATED) or commits.is_over(call):
+                if not (is_replaced or error.code in _REPLAN_ERRORS) or commits.is_past_deadline(call):
                     raise
-                operations.buckets.forget(self.steps[number].name.bucket)
+                operations.buckets.invalidate(self.steps[number].name.bucket)
 
-    async def _fill(self, plan: Plan, call: Call) -> None:
+    async def _build_plan(self, plan: TransactionPlan, call: Call) -> None:
         for number, step in enumerate(self.steps):
-            with self._at(number, call):
+            with self._in_step(number, call):
                 await plan.add(number, step, call)
         await plan.store()
 
-    async def _commit(self, plan: Plan, call: Call) -> Transacted:
+    async def _commit(self, plan: TransactionPlan, call: Call) -> TransactionDone:
         meta, commits = self.operations.meta, self.operations.commits
-        call = commits.renewed(call)
+        call = commits.with_new_deadline(call)
         while True:
             try:
-                done = await commit(meta, plan.command(self.request), call, self.key)
+                done = await commit(meta, plan.build_command(self.request), call, self.key)
             except Unavailable as error:
-                if error.code != "PutAgain" or commits.is_over(call):
+                if error.code != "PutAgain" or commits.is_past_deadline(call):
                     raise
                 for stored in plan.stored.values():
-                    await stored.put_again()
+                    await stored.renew_after_refusal()
             else:
                 for stored in plan.stored.values():
-                    stored.committed()
+                    stored.mark_committed()
                 return done
 
-    async def _earlier_result(self, call: Call) -> Transacted | None:
+    async def _earlier_result(self, call: Call) -> TransactionDone | None:
         """Return the result of an earlier request with the same idempotency key, or None. If that request was refused,
         raise its error.
 
@@ -161,7 +171,7 @@ class _Run:
         """
         if self.key is None:
             return None
-        deadline = self.operations.commits.renewed(call).deadline
+        deadline = self.operations.commits.with_new_deadline(call).deadline
         with suppress_unavailable("NotApplied"):
             return await self.operations.meta.commit(
                 Transact(()), deadline=deadline, key=self.key, trace_id=call.trace_id
@@ -169,7 +179,7 @@ class _Run:
         return None
 
 
-def _require_same(request: str, first: str) -> None:
+def _check_same_request(request: str, first: str) -> None:
     if request != first:
         raise Refused(
             "IdempotencyParameterMismatch",

@@ -15,16 +15,16 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
-from api.migration.minio.drives.frames import frames
-from api.operator.minio.admin.encryption import convert_pieces
+from api.migration.minio.drives.frames import split_into_frames
+from api.operator.minio.admin.encryption import encrypt_or_decrypt_pieces
 from cluster.errors import UNDECODABLE
 
 PACKAGE_BYTES, PACKAGE_OVERHEAD = 65536, 32
 
-SSE = "server-side-encryption-"
+SSE_ENTRY_PREFIX = "server-side-encryption-"
 """The name prefix of MinIO's internal metadata entries about encryption."""
 
-_SEAL = b"DAREv2-HMAC-SHA256"
+_SEAL_ALGORITHM = b"DAREv2-HMAC-SHA256"
 _AES = "AES-256-GCM"
 _ESCAPES = {code: f"\\u{code:04x}" for code in (*range(32), *b"<>&", 0x2028, 0x2029)}
 _ESCAPES |= {ord(character): json.dumps(character)[1:-1] for character in '"\\\n\r\t'}
@@ -39,7 +39,7 @@ class _SealedKey(msgspec.Struct):
     sealed: bytes = msgspec.field(name="bytes")
 
 
-class _FileHead(msgspec.Struct):
+class _EncryptedFileHeader(msgspec.Struct):
     keyid: str
     kmskey: bytes
     algorithm: str
@@ -55,49 +55,53 @@ class MasterKey:
         if text and len(self._key) != 32:
             raise ValueError("the master key is not 32 bytes long")
 
-    def object_key(self, bucket: str, key: str, internal: Mapping[str, bytes]) -> bytes:
+    def decrypt_object_key(self, bucket: str, key: str, internal: Mapping[str, bytes]) -> bytes:
         """Decrypt and return the encryption key of an object, given MinIO's internal metadata entries for the
         object."""
 
         def entry(name: str) -> bytes:
-            return b64decode(internal.get(SSE + name, b""))
+            return b64decode(internal.get(SSE_ENTRY_PREFIX + name, b""))
 
-        if (algorithm := internal.get(f"{SSE}seal-algorithm", b"")) != _SEAL:
+        if (algorithm := internal.get(f"{SSE_ENTRY_PREFIX}seal-algorithm", b"")) != _SEAL_ALGORITHM:
             raise ValueError(f"the object's encryption key is sealed with the unknown algorithm {algorithm[:40]!r}")
         path = f"{bucket}/{key}".rstrip("/")
-        context = {bucket: path} | _json(entry("context") or b"{}", dict[str, str])
-        name = internal.get(f"{SSE}s3-kms-key-id", b"").decode()
-        data_key = self._data_key(name, entry("s3-kms-sealed-key"), context)
+        context = {bucket: path} | _decode_json(entry("context") or b"{}", dict[str, str])
+        name = internal.get(f"{SSE_ENTRY_PREFIX}s3-kms-key-id", b"").decode()
+        data_key = self._decrypt_data_key(name, entry("s3-kms-sealed-key"), context)
         mode = b"SSE-KMS" if (sealed := entry("kms-sealed-key")) else b"SSE-S3"
-        return unseal(data_key, entry("iv") + mode + _SEAL + path.encode(), sealed or entry("s3-sealed-key"))
+        return unseal(data_key, entry("iv") + mode + _SEAL_ALGORITHM + path.encode(), sealed or entry("s3-sealed-key"))
 
     def decrypt_file(self, bucket: str, key: str, raw: bytes) -> bytes:
         """Decrypt one of MinIO's own configuration files, and return its content."""
         end = 5 + int.from_bytes(raw[1:5], "little")
-        head = _json(raw[5:end], _FileHead)
-        data_key = self._data_key(head.keyid, head.kmskey, {bucket: f"{bucket}/{key}"})
+        head = _decode_json(raw[5:end], _EncryptedFileHeader)
+        data_key = self._decrypt_data_key(head.keyid, head.kmskey, {bucket: f"{bucket}/{key}"})
         aead = AESGCM(data_key) if _is_aes(head.algorithm) else ChaCha20Poly1305(data_key)
         try:
-            return convert_pieces(aead, head.nonce, raw[end:], seals=False)
+            return encrypt_or_decrypt_pieces(aead, head.nonce, raw[end:], encrypts=False)
         except InvalidTag:
             raise ValueError("the file's encrypted content is damaged") from None
 
-    def _data_key(self, name: str, raw: bytes, context: Mapping[str, str]) -> bytes:
+    def _decrypt_data_key(self, name: str, raw: bytes, context: Mapping[str, str]) -> bytes:
         lack = f"it is encrypted with the key {name[:80]!r}, and MINIO_KMS_SECRET_KEY "
         if not self._key:
             raise ValueError(lack + "is not set")
         is_json = raw.startswith(b'{"aead"')
-        found = _json(raw, _SealedKey) if is_json else _SealedKey(_AES, raw[-28:-12], raw[-12:], raw[:-28])
+        found = _decode_json(raw, _SealedKey) if is_json else _SealedKey(_AES, raw[-28:-12], raw[-12:], raw[:-28])
         is_aes = _is_aes(found.aead)
-        aead = AESGCM(derive(self._key, found.iv)) if is_aes else ChaCha20Poly1305(_hchacha20(self._key, found.iv))
-        associated = ",".join(f"{_quoted(name)}:{_quoted(value)}" for name, value in sorted(context.items()))
+        aead = (
+            AESGCM(derive_subkey(self._key, found.iv)) if is_aes else ChaCha20Poly1305(_hchacha20(self._key, found.iv))
+        )
+        associated = ",".join(
+            f"{_quote_json_string(name)}:{_quote_json_string(value)}" for name, value in sorted(context.items())
+        )
         try:
             return aead.decrypt(found.nonce, found.sealed, f"{{{associated}}}".encode())
         except InvalidTag:
             raise ValueError(lack + "contains a different key") from None
 
 
-def derive(key: bytes, purpose: bytes) -> bytes:
+def derive_subkey(key: bytes, purpose: bytes) -> bytes:
     """Derive a subkey for the given purpose, with HMAC-SHA256."""
     return hmac.digest(key, purpose, "sha256")
 
@@ -106,14 +110,14 @@ def unseal(key: bytes, purpose: bytes, sealed: bytes) -> bytes:
     """Decrypt a small value with the subkey that is derived from `key` for `purpose`."""
     if not sealed:
         raise ValueError("an encrypted key or value is missing from the metadata")
-    return b"".join(decrypt(derive(key, purpose), [sealed]))
+    return b"".join(decrypt(derive_subkey(key, purpose), [sealed]))
 
 
 def decrypt(key: bytes, pieces: Iterable[bytes]) -> Iterator[bytes]:
     """Decrypt a DARE 2.0 stream, and yield its content package by package. Each package is authenticated before it is
     yielded."""
     ciphers: dict[bytes, AESGCM | ChaCha20Poly1305] = {b"\x20\0": AESGCM(key), b"\x20\1": ChaCha20Poly1305(key)}
-    packages = frames(pieces, lambda head: int.from_bytes(head[2:], "little") + 1 + PACKAGE_OVERHEAD)
+    packages = split_into_frames(pieces, lambda head: int.from_bytes(head[2:], "little") + 1 + PACKAGE_OVERHEAD)
     is_last = True
     for number, package in enumerate(packages):
         if (aead := ciphers.get(package[:2])) is None:
@@ -143,11 +147,11 @@ def _hchacha20(key: bytes, iv: bytes) -> bytes:
     return struct.pack("<8I", *((total - added) % 2**32 for total, added in zip(sums, initial, strict=True)))
 
 
-def _quoted(text: str) -> str:
+def _quote_json_string(text: str) -> str:
     return f'"{text.translate(_ESCAPES)}"'
 
 
-def _json[T](raw: bytes, shape: type[T]) -> T:
+def _decode_json[T](raw: bytes, shape: type[T]) -> T:
     try:
         return msgspec.json.decode(raw, type=shape)
     except UNDECODABLE:

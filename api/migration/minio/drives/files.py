@@ -16,11 +16,11 @@ from typing import BinaryIO
 from cluster.errors import Refused
 from cluster.work_folder import INNER_NAME
 
-SYSTEM = ".minio.sys"
+MINIO_SYSTEM_FOLDER = ".minio.sys"
 
-_NOT_MINIOS = (INNER_NAME, "lost+found")
+_IGNORED_TOP_FOLDERS = (INNER_NAME, "lost+found")
 
-ABSENT = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
+FILE_ABSENT_ERRORS = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
 """The errors that prove that a drive does not have a file. After any other OSError, the file may still exist."""
 
 NAMES_IN_MEMORY = 1000
@@ -40,10 +40,10 @@ class Drive:
 
     def open(self, path: str) -> BinaryIO:
         """Open a regular file."""
-        mode = os.lstat(whole := self.whole_path(path)).st_mode
+        mode = os.lstat(absolute := self.absolute_path(path)).st_mode
         if not stat.S_ISREG(mode):
-            raise OSError(errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL, "not a regular file", whole)
-        return open(whole, "rb", 4096)  # an explicit buffer size avoids Python's isatty() system call
+            raise OSError(errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL, "not a regular file", absolute)
+        return open(absolute, "rb", 4096)  # an explicit buffer size avoids Python's isatty() system call
 
     def read(self, path: str, bytes_max: int) -> bytes:
         """Return the content of a file. Raises OSError if it is larger than `bytes_max`."""
@@ -59,50 +59,50 @@ class Drive:
 
     def stat(self, path: str) -> os.stat_result:
         """Return the status of a file, folder or symbolic link, without following the link."""
-        return os.lstat(self.whole_path(path))
+        return os.lstat(self.absolute_path(path))
 
-    def has(self, path: str) -> bool:
+    def exists(self, path: str) -> bool:
         """Return whether a path exists. Any error counts as False."""
         with contextlib.suppress(OSError):
             return bool(self.stat(path))
         return False
 
-    def entries(self, path: str) -> Iterator[os.DirEntry[str]]:
+    def list_entries(self, path: str) -> Iterator[os.DirEntry[str]]:
         """Yield the entries of a folder, in arbitrary order."""
-        yield from _entries(self.whole_path(f"{path}/" if path else ""))
+        yield from _scan_directory(self.absolute_path(f"{path}/" if path else ""))
 
-    def whole_path(self, path: str) -> str:
+    def absolute_path(self, path: str) -> str:
         """Return the absolute path for a path on this drive. Raises OSError if the path would leave the drive, or lead
         through a symbolic link."""
-        whole, (*folders, name) = str(self.folder), path.split("/")
+        absolute, (*folders, name) = str(self.folder), path.split("/")
         if name == ".." or not {"", ".", ".."}.isdisjoint(folders) or "\0" in path:
             raise OSError(errno.ENOENT, "not a valid path on a MinIO drive", path)
         for folder in folders:
-            if self._is_link(whole := f"{whole}/{folder}"):
-                raise OSError(errno.ELOOP, "symbolic links are not followed", whole)
-        return f"{whole}/{name}"
+            if self._is_link(absolute := f"{absolute}/{folder}"):
+                raise OSError(errno.ELOOP, "symbolic links are not followed", absolute)
+        return f"{absolute}/{name}"
 
 
-def reason_for(error: OSError) -> str:
+def describe_file_error(error: OSError) -> str:
     """Return a description of a file error, with the file's name.
 
     Raises Refused (CannotRead) if the cause is missing permissions or resources, because such an error must not be
     reported as lost data.
     """
-    reason = printable(f"{error.filename or 'a file'}: {error.strerror or error}")
+    reason = escape_file_name(f"{error.filename or 'a file'}: {error.strerror or error}")
     if error.errno in (errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM):
         raise Refused("CannotRead", f"this process cannot read MinIO's files: {reason}") from error
     return reason
 
 
-def printable(name: str) -> str:
+def escape_file_name(name: str) -> str:
     """Return a file name with escapes for the bytes that are not valid UTF-8."""
     return name.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
-def invalid_key(key: str) -> str | None:
+def invalid_key_reason(key: str) -> str | None:
     """Return the reason why a path is not a valid object key, or None if it is valid."""
-    if printable(key) != key:
+    if escape_file_name(key) != key:
         return "the file name is not valid UTF-8"
     return f"the key is longer than {KEY_BYTES_MAX} bytes" if len(key.encode()) > KEY_BYTES_MAX else None
 
@@ -120,7 +120,7 @@ def walk[T](top: str, visit: Callable[[str], Generator[T, None, Iterable[str]]])
             stack.append((f"{prefix}{name}/", iter(below)))
 
 
-def state_of_files(folders: Iterable[Path]) -> int:
+def hash_file_metadata(folders: Iterable[Path]) -> int:
     """Return a hash of the names, sizes and times of all of MinIO's files, to detect changes.
 
     No file is opened, so this takes a fraction of the time of a survey. The hash is valid only in this process. It
@@ -128,8 +128,10 @@ def state_of_files(folders: Iterable[Path]) -> int:
     """
     total = 0
     for top in folders:
-        of_move = f"{top}/{SYSTEM}/format.json"  # skipped, because a move rewrites `format.json*` itself
-        stack: list[Iterator[os.DirEntry[str]]] = [(one for one in _entries(top) if one.name not in _NOT_MINIOS)]
+        of_move = f"{top}/{MINIO_SYSTEM_FOLDER}/format.json"  # skipped, because a move rewrites `format.json*` itself
+        stack: list[Iterator[os.DirEntry[str]]] = [
+            (one for one in _scan_directory(top) if one.name not in _IGNORED_TOP_FOLDERS)
+        ]
         try:
             while stack:
                 for entry in stack[-1]:
@@ -137,10 +139,10 @@ def state_of_files(folders: Iterable[Path]) -> int:
                         continue
                     total += hash(entry.path)
                     if entry.is_dir(follow_symlinks=False):
-                        stack.append(_entries(entry.path))
+                        stack.append(_scan_directory(entry.path))
                         break
-                    facts = entry.stat(follow_symlinks=False)
-                    total += hash((facts.st_ino, facts.st_size, facts.st_mtime_ns, facts.st_ctime_ns))
+                    status = entry.stat(follow_symlinks=False)
+                    total += hash((status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
                 else:
                     stack.pop()
         except OSError:
@@ -148,22 +150,22 @@ def state_of_files(folders: Iterable[Path]) -> int:
     return total
 
 
-def _entries(folder: Path | str) -> Iterator[os.DirEntry[str]]:
+def _scan_directory(folder: Path | str) -> Iterator[os.DirEntry[str]]:
     with os.scandir(folder) as entries:
         yield from entries
 
 
-def distinct(names: Iterator[str]) -> Iterator[str]:
+def sort_unique_names(names: Iterator[str]) -> Iterator[str]:
     """Consume all names immediately, and return them sorted and without duplicates. Raises Refused (CannotRecord) if a
     temporary file is needed and cannot be written."""
     first = [*islice(names, NAMES_IN_MEMORY)]
     if len(first) < NAMES_IN_MEMORY:
         return iter(sorted({*first}))
-    spilled = _distinct_in_file(chain(first, names))
+    spilled = _sort_unique_in_temp_file(chain(first, names))
     return chain([next(spilled)], spilled)
 
 
-def _distinct_in_file(names: Iterator[str]) -> Iterator[str]:
+def _sort_unique_in_temp_file(names: Iterator[str]) -> Iterator[str]:
     try:
         # An empty name is a temporary file.
         with contextlib.closing(sqlite3.connect("", check_same_thread=False)) as database:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Iterator
 
 
-def frames(pieces: Iterable[bytes], size_of: Callable[[bytes], int]) -> Iterator[bytes]:
+def split_into_frames(pieces: Iterable[bytes], size_of: Callable[[bytes], int]) -> Iterator[bytes]:
     """Yield the frames of a stream. `size_of` computes a frame's size from its first four bytes. Raises ValueError if
     the stream ends in the middle of a frame."""
     data = b""
@@ -17,7 +17,7 @@ def frames(pieces: Iterable[bytes], size_of: Callable[[bytes], int]) -> Iterator
         raise ValueError("the content is truncated")
 
 
-class Cursor:
+class RangeReader:
     """Reads byte ranges from a stream, in ascending order. `position` is the offset of the first byte that can still be
     read."""
 

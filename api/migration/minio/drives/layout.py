@@ -8,27 +8,27 @@ from typing import Annotated, Any
 
 import msgspec
 
-from api.migration.minio.drives.files import SYSTEM, Drive, reason_for
+from api.migration.minio.drives.files import MINIO_SYSTEM_FOLDER, Drive, describe_file_error
 from api.migration.minio.drives.xl_meta import SET_DRIVES_MAX
 from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import MIB
 from cluster.local.takeover import refuse_rustfs
 
-FORMAT_FILE = f"{SYSTEM}/format.json"
+FORMAT_FILE = f"{MINIO_SYSTEM_FOLDER}/format.json"
 
-CLOSED = b'{"version": "moved to Trilith", "format": "none"}\n'
+CLOSED_FORMAT_CONTENT = b'{"version": "moved to Trilith", "format": "none"}\n'
 ORIGINAL_FORMAT_FILE = f"{FORMAT_FILE}.minio"
 """The backup of MinIO's `format.json`. A move keeps the original content here, and overwrites `FORMAT_FILE` with
-`CLOSED`."""
+`CLOSED_FORMAT_CONTENT`."""
 
-_HEALING_FILE = f"{SYSTEM}/buckets/.healing.bin"
-_KNOWN = {("1", "xl", "3"), ("1", "xl-single", "3"), ("1", "fs", "2")}
+_HEALING_FILE = f"{MINIO_SYSTEM_FOLDER}/buckets/.healing.bin"
+_KNOWN_FORMATS = {("1", "xl", "3"), ("1", "xl-single", "3"), ("1", "fs", "2")}
 _FIELDS = {"version", "format", "id", "xl", "fs", "this", "sets", "distributionAlgo"}
 
 type _Pool = tuple[Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=SET_DRIVES_MAX)], ...]
 
 
-class _Details(msgspec.Struct, frozen=True):
+class _FormatDetails(msgspec.Struct, frozen=True):
     version: str = ""
     this: str = ""
     sets: _Pool = ()
@@ -38,11 +38,11 @@ class _Format(msgspec.Struct):
     version: str
     format: str
     id: str = ""
-    xl: _Details = _Details()
-    fs: _Details = _Details()
+    xl: _FormatDetails = _FormatDetails()
+    fs: _FormatDetails = _FormatDetails()
 
 
-class _Healing(msgspec.Struct, rename="pascal"):
+class _HealingStatus(msgspec.Struct, rename="pascal"):
     finished: bool = False
 
 
@@ -63,7 +63,7 @@ class Layout:
     notes: tuple[str, ...] = ()
 
     @property
-    def drives(self) -> int:
+    def drive_count(self) -> int:
         """The number of MinIO's drives, including the missing drives."""
         return sum(map(len, self.sets))
 
@@ -73,7 +73,7 @@ class Layout:
         return [folder for one in self.sets for folder in one if folder is not None]
 
     @property
-    def missing(self) -> int:
+    def missing_drive_count(self) -> int:
         return sum(one.count(None) for one in self.sets)
 
 
@@ -89,7 +89,9 @@ def read_layout(folders: Sequence[Path]) -> Layout:
         try:
             formats[folder] = _read_format(folder)
         except OSError as error:
-            notes.append(f"{folder} is skipped, because it cannot be read as a MinIO drive: {reason_for(error)}")
+            notes.append(
+                f"{folder} is skipped, because it cannot be read as a MinIO drive: {describe_file_error(error)}"
+            )
     if not formats:
         raise Refused("NotMinio", "; ".join(notes[:4]) or "no MinIO folder was specified")
     (first, common), *others = formats.items()
@@ -104,7 +106,7 @@ def read_layout(folders: Sequence[Path]) -> Layout:
             raise Refused(
                 "MixedDeployments", f"{twin} and {folder} are copies of the same drive; specify only one of them"
             )
-    pools = _pools([found.xl.sets for found in formats.values()])
+    pools = _distinct_pools([found.xl.sets for found in formats.values()])
     sets = tuple(tuple(map(by_id.get, ids)) for pool in pools for ids in pool)
     healing = frozenset(filter(_is_healing, formats))
     notes += [f"MinIO has not finished healing {folder}" for folder in sorted(healing)]
@@ -118,7 +120,7 @@ def read_layout(folders: Sequence[Path]) -> Layout:
     return Layout(common.format, common.id, sets, len(pools), healing, tuple(notes))
 
 
-def _pools(stated: list[_Pool]) -> list[_Pool]:
+def _distinct_pools(stated: list[_Pool]) -> list[_Pool]:
     """Return the distinct pools that the drives describe. If two descriptions share a drive, one of them is damaged,
     and the more frequent description wins."""
     pools, seen = [], set[str]()
@@ -134,13 +136,13 @@ def _read_format(folder: Path) -> _Format:
     its format is unknown."""
     file = folder / FORMAT_FILE
     try:
-        if (raw := Drive(folder).read(FORMAT_FILE, MIB)) == CLOSED:
+        if (raw := Drive(folder).read(FORMAT_FILE, MIB)) == CLOSED_FORMAT_CONTENT:
             raw = Drive(folder).read(ORIGINAL_FORMAT_FILE, MIB)
         found = msgspec.json.decode(raw, type=_Format)
         fields = msgspec.json.decode(raw, type=dict[str, Any])
     except UNDECODABLE as error:
         raise OSError(0, str(error)[:200], file) from None
-    if (kind := (found.version, found.format, found.xl.version or found.fs.version)) not in _KNOWN:
+    if (kind := (found.version, found.format, found.xl.version or found.fs.version)) not in _KNOWN_FORMATS:
         message = f"{file} has the unknown format {' '.join(kind)[:80]!r}; use `trilith import s3` on the running MinIO"
         raise Refused("UnknownFormat", message)
     if unknown := {*fields, *fields.get("xl", ()), *fields.get("fs", ())} - _FIELDS:
@@ -155,6 +157,6 @@ def _read_format(folder: Path) -> _Format:
 def _is_healing(folder: Path) -> bool:
     drive = Drive(folder)
     try:
-        return not msgspec.msgpack.decode(drive.read(_HEALING_FILE, 16 * MIB), type=_Healing).finished
+        return not msgspec.msgpack.decode(drive.read(_HEALING_FILE, 16 * MIB), type=_HealingStatus).finished
     except (OSError, *UNDECODABLE):
-        return drive.has(_HEALING_FILE)
+        return drive.exists(_HEALING_FILE)

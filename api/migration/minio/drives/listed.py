@@ -6,11 +6,11 @@ from itertools import batched, count
 import msgspec
 
 from api.client.s3_writes import tagging_header
-from api.migration.importing.listing import PAGE_KEYS, Plain, Version, tags_text
-from api.migration.importing.metadata import OF_MINIO
-from api.migration.importing.scratch import Scratch
-from api.migration.minio.drives.objects import Object
-from api.migration.minio.drives.shards import spans_of
+from api.migration.importing.listing import PAGE_KEYS, SmallLocalContent, Version, encode_tags
+from api.migration.importing.metadata import MINIO_METADATA_PREFIX
+from api.migration.importing.scratch import TemporaryDatabase
+from api.migration.minio.drives.objects import MinioObject
+from api.migration.minio.drives.shards import file_ranges_of_version
 from api.migration.minio.drives.stored import StoredVersion
 from api.protocols.s3.protocol.unsupported_headers import SNOWBALL
 from api.runtime.http.timestamps import iso_time
@@ -19,30 +19,30 @@ from cluster.limits import KIB
 _PLAIN_BYTES_MAX = 64 * KIB
 
 
-def listed(key: str, stored: StoredVersion, found: Object | None) -> Version:
+def make_listing_entry(key: str, stored: StoredVersion, found: MinioObject | None) -> Version:
     """Return the listing entry for a stored version, or for a delete marker if `found` is None. The ETag may be empty
     for a file in the `fs` layout."""
     modified = iso_time(stored.modified_ns // 1_000_000)
     if found is None:
         return Version(key, stored.id, modified, marker=True)
-    tags, locked = tags_text(found.tags), "object-lock-" in " ".join(stored.metadata)
-    plain = None if locked else _plain(found)
+    tags, locked = encode_tags(found.tags), "object-lock-" in " ".join(stored.metadata)
+    plain = None if locked else _locate_small_content(found)
     return Version(key, stored.id, modified, found.etag, found.size, tags=tags, locked=locked, plain=plain)
 
 
-def _plain(found: Object) -> Plain | None:
+def _locate_small_content(found: MinioObject) -> SmallLocalContent | None:
     is_small = found.size <= _PLAIN_BYTES_MAX and len(found.part_sizes) == 1
-    if not is_small or not found.has_md5 or "-" in found.etag or found.is_compressed:
+    if not is_small or not found.has_md5_etag or "-" in found.etag or found.is_compressed:
         return None
-    headers, spans = found.headers() | found.checksum, spans_of(found.stored)
+    headers, spans = found.headers() | found.checksum, file_ranges_of_version(found.stored)
     headers.pop("x-amz-checksum-type", None)
     if found.tags:
         headers["x-amz-tagging"] = tagging_header(found.tags)
-    loses_a_header = any(name.startswith((SNOWBALL, OF_MINIO)) for name in headers)
-    return None if spans is None or loses_a_header else Plain(headers, spans)
+    loses_a_header = any(name.startswith((SNOWBALL, MINIO_METADATA_PREFIX)) for name in headers)
+    return None if spans is None or loses_a_header else SmallLocalContent(headers, spans)
 
 
-class Listings(Scratch):
+class ListingCache(TemporaryDatabase):
     """The versions that a survey has found in each bucket, kept in a temporary file so that the import does not have to
     walk the drives again."""
 

@@ -18,18 +18,18 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from api.migration.minio.drives.files import ABSENT, SYSTEM, Drive
-from api.migration.minio.drives.layout import CLOSED, FORMAT_FILE, ORIGINAL_FORMAT_FILE, Layout
+from api.migration.minio.drives.files import FILE_ABSENT_ERRORS, MINIO_SYSTEM_FOLDER, Drive
+from api.migration.minio.drives.layout import CLOSED_FORMAT_CONTENT, FORMAT_FILE, ORIGINAL_FORMAT_FILE, Layout
 from cluster.disk import Disk, write_file
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.local.takeover import JOURNAL_FILE
 
-_NOTICED_S = 2.0
+_MINIO_REREAD_WAIT_S = 2.0
 """How long to wait for a running MinIO to notice that its drives are closed. MinIO rereads `format.json` after one
 second."""
 
 
-class Journal(msgspec.Struct, frozen=True):
+class MoveJournal(msgspec.Struct, frozen=True):
     """The progress of a move, as stored on each of MinIO's drives.
 
     `files` and `trees` are the files and folders that are currently being removed, relative to each drive. `versions`
@@ -44,48 +44,48 @@ class Journal(msgspec.Struct, frozen=True):
     lost: dict[str, int] = {}
 
 
-def is_closed(drive: Path) -> bool:
+def is_closed_to_minio(drive: Path) -> bool:
     """Return whether a move has replaced the drive's `format.json`, so that MinIO rejects the drive. Raises OSError if
     the file cannot be read."""
-    return (drive / FORMAT_FILE).read_bytes() == CLOSED
+    return (drive / FORMAT_FILE).read_bytes() == CLOSED_FORMAT_CONTENT
 
 
-def close_drives(drives: Iterable[Path]) -> None:
+def close_drives_to_minio(drives: Iterable[Path]) -> None:
     """Replace each `format.json` so that MinIO rejects the drives, and wait until a running MinIO has noticed. Raises
     OSError if a file cannot be written."""
-    still_open = [drive for drive in drives if not is_closed(drive)]
+    still_open = [drive for drive in drives if not is_closed_to_minio(drive)]
     for drive in still_open:
         write_file(drive / ORIGINAL_FORMAT_FILE, (drive / FORMAT_FILE).read_bytes())
-        facts = (drive / FORMAT_FILE).stat()
+        status = (drive / FORMAT_FILE).stat()
         with contextlib.suppress(PermissionError):
-            os.chown(drive / ORIGINAL_FORMAT_FILE, facts.st_uid, facts.st_gid)
-        write_file(drive / FORMAT_FILE, CLOSED)
-    time.sleep(_NOTICED_S if still_open else 0)
+            os.chown(drive / ORIGINAL_FORMAT_FILE, status.st_uid, status.st_gid)
+        write_file(drive / FORMAT_FILE, CLOSED_FORMAT_CONTENT)
+    time.sleep(_MINIO_REREAD_WAIT_S if still_open else 0)
 
 
-def open_drives(drives: Iterable[Path]) -> None:
+def reopen_drives_to_minio(drives: Iterable[Path]) -> None:
     """Restore each drive's original `format.json`, so that MinIO accepts the drives again. Raises OSError if that
     fails."""
     for drive in drives:
-        if is_closed(drive):
+        if is_closed_to_minio(drive):
             (drive / ORIGINAL_FORMAT_FILE).replace(drive / FORMAT_FILE)
-            Disk().sync_directory(drive / SYSTEM)
+            Disk().sync_directory(drive / MINIO_SYSTEM_FOLDER)
 
 
-def remove_batch(drives: Sequence[Path], journal: Journal) -> None:
+def remove_batch(drives: Sequence[Path], journal: MoveJournal) -> None:
     """Write the journal to each drive, durably remove the files that it lists, and then mark the batch as finished.
     Raises OSError if a step fails."""
-    _record(drives, journal)
-    _remove(drives, journal)
-    _record(drives, replace(journal, files=[], trees=[]))
+    _write_journal(drives, journal)
+    _remove_journal_paths(drives, journal)
+    _write_journal(drives, replace(journal, files=[], trees=[]))
 
 
-def _record(drives: Sequence[Path], journal: Journal) -> None:
+def _write_journal(drives: Sequence[Path], journal: MoveJournal) -> None:
     for drive in drives:
         write_file(drive / JOURNAL_FILE, msgspec.json.encode(journal), 0o600)
 
 
-def finish_removal(drives: Sequence[Path]) -> Journal | None:
+def replay_removal_journals(drives: Sequence[Path]) -> MoveJournal | None:
     """Repeat the removals that the drives' journals list, and return the newest journal. Return None if the move has
     not started to remove files.
 
@@ -93,9 +93,9 @@ def finish_removal(drives: Sequence[Path]) -> Journal | None:
     """
     journals, damaged = [], []
     for file in (drive / JOURNAL_FILE for drive in drives):
-        with contextlib.suppress(*ABSENT):
+        with contextlib.suppress(*FILE_ABSENT_ERRORS):
             try:
-                journals.append(msgspec.json.decode(file.read_bytes(), type=Journal))
+                journals.append(msgspec.json.decode(file.read_bytes(), type=MoveJournal))
             except UNDECODABLE:
                 damaged.append(file)
     if damaged and not journals:
@@ -103,22 +103,22 @@ def finish_removal(drives: Sequence[Path]) -> Journal | None:
         raise Corrupt("Unreadable", f"{damaged[0]} is damaged. {advice}")
     # Repeat the removals only if all drives are still closed to MinIO. Otherwise MinIO may have written the same keys
     # again.
-    if all(is_closed(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
+    if all(is_closed_to_minio(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
         for journal in {one.versions: one for one in journals if one.files}.values():
-            _remove(drives, journal)
+            _remove_journal_paths(drives, journal)
     return max(journals, key=lambda one: one.versions, default=None)
 
 
-def _remove(drives: Sequence[Path], journal: Journal) -> None:
+def _remove_journal_paths(drives: Sequence[Path], journal: MoveJournal) -> None:
     """Remove the journal's files and folders from all drives. The removals are durable on return, so the next journal
     may replace this one."""
     for drive in map(Drive, drives):
         for path in journal.files:
-            with contextlib.suppress(*ABSENT):
-                os.unlink(drive.whole_path(path))
+            with contextlib.suppress(*FILE_ABSENT_ERRORS):
+                os.unlink(drive.absolute_path(path))
         for path in journal.trees:
-            with contextlib.suppress(*ABSENT):
-                shutil.rmtree(drive.whole_path(path))
+            with contextlib.suppress(*FILE_ABSENT_ERRORS):
+                shutil.rmtree(drive.absolute_path(path))
         # Remove empty parent folders too, because in the `fs` layout an empty folder would count as an object.
         for path in reversed(journal.files + journal.trees):
             _remove_empty_parents(drive, path)
@@ -128,11 +128,11 @@ def _remove(drives: Sequence[Path], journal: Journal) -> None:
 
 def _remove_empty_parents(drive: Drive, path: str) -> None:
     """Remove the empty folders above `path`, but keep the bucket's own folder."""
-    depth = 3 if path.startswith(f"{SYSTEM}/") else 1
+    depth = 3 if path.startswith(f"{MINIO_SYSTEM_FOLDER}/") else 1
     with contextlib.suppress(OSError):  # stop at the first folder that is not empty
         while (path := path.rpartition("/")[0]).count("/") >= depth:
             with contextlib.suppress(FileNotFoundError):
-                os.rmdir(drive.whole_path(path))
+                os.rmdir(drive.absolute_path(path))
 
 
 def buckets_with_files(layout: Layout, buckets: Sequence[str]) -> list[str]:

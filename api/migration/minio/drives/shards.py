@@ -12,7 +12,7 @@ from functools import cache
 from itertools import accumulate, islice
 from typing import BinaryIO
 
-from api.migration.minio.drives.files import reason_for
+from api.migration.minio.drives.files import describe_file_error
 from api.migration.minio.drives.highway_hash import HASH_BYTES, highway_hash
 from api.migration.minio.drives.stored import Coding, Part, Shard, StoredVersion
 from cluster.errors import Corrupt
@@ -22,7 +22,7 @@ _POWERS = [*accumulate(range(254), lambda power, _: power << 1 ^ (0x11D if power
 _LOGARITHMS = {power: exponent for exponent, power in enumerate(_POWERS)}
 
 
-class Check(IntEnum):
+class ShardCheck(IntEnum):
     """How thoroughly shards are verified while they are read, from the cheapest to the most reliable method."""
 
     NONE = 0
@@ -31,40 +31,42 @@ class Check(IntEnum):
     HASHES = 2
 
 
-def stored_bytes(version: StoredVersion, index: int, check: Check) -> Iterator[bytes]:
+def read_stored_part(version: StoredVersion, index: int, check: ShardCheck) -> Iterator[bytes]:
     """Yield the bytes of a part as MinIO stored them, which may be compressed and encrypted. Raises Corrupt
     (Unreadable) if the part cannot be read."""
     part = version.parts[index]
     if version.coding is None:
         if part.stored_bytes:
             start = sum(each.stored_bytes for each in version.parts[:index])
-            yield from _of_plain_file(version.shards[0], start, part.stored_bytes)
+            yield from _read_plain_file_range(version.shards[0], start, part.stored_bytes)
         return
     with contextlib.ExitStack() as files:
         reader = _BlockReader(version.shards, version.coding, part, files)
         for number in range(-(-part.stored_bytes // version.coding.block_bytes)):
-            yield reader.block(number, check)
+            yield reader.read_block(number, check)
 
 
-def spans_of(version: StoredVersion) -> list[tuple[bytes, str, int, int]] | None:
-    """Return the file ranges (`Plain.spans`) that contain a version with one part and at most one block. Return None if
-    a data shard is missing."""
+def file_ranges_of_version(version: StoredVersion) -> list[tuple[bytes, str, int, int]] | None:
+    """Return the file ranges (`SmallLocalContent.spans`) that contain a version with one part and at most one block.
+    Return None if a data shard is missing."""
     [part], data = version.parts, version.coding.data if version.coding else 1
     shards, spans = {shard.number: shard for shard in version.shards}, []
     step = -(-part.stored_bytes // data)
     for number, start in enumerate(range(0, part.stored_bytes, step or 1)):
         if (shard := shards.get(number)) is None:
             return None
-        path, offset = (_path_of(shard, part), (shard.offset or 0) + HASH_BYTES) if version.coding else (shard.path, 0)
+        path, offset = (
+            (_shard_file_path(shard, part), (shard.offset or 0) + HASH_BYTES) if version.coding else (shard.path, 0)
+        )
         spans.append((os.fsencode(shard.drive.folder), path, offset, min(step, part.stored_bytes - start)))
     return spans
 
 
-def _path_of(shard: Shard, part: Part) -> str:
+def _shard_file_path(shard: Shard, part: Part) -> str:
     return f"{shard.path}/part.{part.number}" if shard.offset is None else shard.path
 
 
-def interpolate(known: Mapping[int, bytes], wanted: int) -> bytes:
+def reconstruct_shard(known: Mapping[int, bytes], wanted: int) -> bytes:
     """Reconstruct the shard with the number `wanted`. `known` maps shard numbers to contents, and must have as many
     entries as there are data shards."""
     if wanted in known:
@@ -72,16 +74,16 @@ def interpolate(known: Mapping[int, bytes], wanted: int) -> bytes:
     total = 0
     for number, shard in known.items():
         exponent = sum(_LOGARITHMS[wanted ^ other] - _LOGARITHMS[number ^ other] for other in known if other != number)
-        total ^= int.from_bytes(shard.translate(_products(exponent % 255)), "little")
+        total ^= int.from_bytes(shard.translate(_multiplication_table(exponent % 255)), "little")
     return total.to_bytes(len(shard), "little")
 
 
 @cache
-def _products(exponent: int) -> bytes:
+def _multiplication_table(exponent: int) -> bytes:
     return bytes(byte and _POWERS[(_LOGARITHMS[byte] + exponent) % 255] for byte in range(256))
 
 
-def _of_plain_file(shard: Shard, start: int, size: int) -> Iterator[bytes]:
+def _read_plain_file_range(shard: Shard, start: int, size: int) -> Iterator[bytes]:
     try:
         with shard.drive.open(shard.path) as file:
             file.seek(start)
@@ -89,7 +91,7 @@ def _of_plain_file(shard: Shard, start: int, size: int) -> Iterator[bytes]:
                 size -= len(piece)
                 yield piece
     except OSError as error:
-        raise Corrupt("Unreadable", reason_for(error)) from error
+        raise Corrupt("Unreadable", describe_file_error(error)) from error
 
 
 class _BlockReader:
@@ -100,41 +102,43 @@ class _BlockReader:
         self._shards = sorted(shards, key=lambda shard: shard.number)
         self._coding, self._part, self._files = coding, part, files
         self._open: dict[Shard, BinaryIO] = {}
-        self._fault = "several drives store the same shard"
+        self._last_error = "several drives store the same shard"
 
-    def block(self, number: int, check: Check) -> bytes:
+    def read_block(self, number: int, check: ShardCheck) -> bytes:
         data, _, block_bytes = self._coding
         size = min(block_bytes, self._part.stored_bytes - number * block_bytes)
         start = number * (HASH_BYTES + -(-block_bytes // data))
-        readable = self._readable(start, -(-size // data), hashed=check == Check.HASHES)
+        readable = self._read_available_shards(start, -(-size // data), hashed=check == ShardCheck.HASHES)
         known = dict(islice(readable, data))
         if len(known) < data:
-            message = f"part {self._part.number} needs {data} shards, but only {len(known)} can be read ({self._fault})"
+            message = (
+                f"part {self._part.number} needs {data} shards, but only {len(known)} can be read ({self._last_error})"
+            )
             raise Corrupt("Unreadable", message)
-        if check and (spare := next(readable, None)) and interpolate(known, spare[0]) != spare[1]:
-            if check == Check.HASHES:
+        if check and (spare := next(readable, None)) and reconstruct_shard(known, spare[0]) != spare[1]:
+            if check == ShardCheck.HASHES:
                 raise Corrupt("Unreadable", f"the shards of part {self._part.number} are inconsistent with each other")
-            return self.block(number, Check.HASHES)
-        return b"".join([interpolate(known, wanted) for wanted in range(data)])[:size]
+            return self.read_block(number, ShardCheck.HASHES)
+        return b"".join([reconstruct_shard(known, wanted) for wanted in range(data)])[:size]
 
-    def _readable(self, start: int, size: int, *, hashed: bool) -> Iterator[tuple[int, bytes]]:
+    def _read_available_shards(self, start: int, size: int, *, hashed: bool) -> Iterator[tuple[int, bytes]]:
         numbers = set()
         for shard in [*self._shards]:
             if shard.number in numbers:
                 continue
             try:
-                content = self._read(shard, start, size, hashed=hashed)
+                content = self._read_shard(shard, start, size, hashed=hashed)
             except OSError as error:
-                self._fault = reason_for(error)
+                self._last_error = describe_file_error(error)
                 self._shards.remove(shard)
                 self._shards.append(shard)
             else:
                 numbers.add(shard.number)
                 yield shard.number, content
 
-    def _read(self, shard: Shard, start: int, size: int, *, hashed: bool) -> bytes:
+    def _read_shard(self, shard: Shard, start: int, size: int, *, hashed: bool) -> bytes:
         if (file := self._open.get(shard)) is None:
-            file = self._open[shard] = self._files.enter_context(shard.drive.open(_path_of(shard, self._part)))
+            file = self._open[shard] = self._files.enter_context(shard.drive.open(_shard_file_path(shard, self._part)))
         file.seek((shard.offset or 0) + start)
         digest, content = file.read(HASH_BYTES), file.read(size)
         if len(content) < size:

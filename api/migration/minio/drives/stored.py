@@ -10,8 +10,8 @@ from api.migration.minio.drives.files import Drive
 
 PARTS_MAX = 10_000
 
-_INTERNAL = "x-minio-internal-"
-_BOOKKEEPING = (
+_INTERNAL_PREFIX = "x-minio-internal-"
+_BOOKKEEPING_PREFIXES = (
     *("inline-data", "actual-object-size", "erasure-upgraded", "healing", "data-mov", "tagging-timestamp"),
     *(
         "objectlock-legalhold-timestamp",
@@ -83,7 +83,7 @@ class StoredKey(NamedTuple):
     ignored: str = ""
 
 
-def damaged_key(name: str, reason: str) -> StoredKey:
+def make_damaged_key(name: str, reason: str) -> StoredKey:
     """Return a key that consists of a single unreadable version, with the given reason."""
     return StoredKey(name, [StoredVersion(damage=reason)])
 
@@ -93,8 +93,8 @@ def split_metadata(entries: Iterable[tuple[str, bytes]]) -> tuple[dict[str, str]
     names are converted to lower case."""
     metadata, internal = {}, {}
     for spelling, value in sorted(entries):
-        if (name := spelling.lower()).startswith(_INTERNAL) or name == "purgestatus":
-            if not (name := name.removeprefix(_INTERNAL)).startswith(_BOOKKEEPING):
+        if (name := spelling.lower()).startswith(_INTERNAL_PREFIX) or name == "purgestatus":
+            if not (name := name.removeprefix(_INTERNAL_PREFIX)).startswith(_BOOKKEEPING_PREFIXES):
                 internal[name] = value
         elif name != "x-amz-replication-status":
             metadata[name] = value.decode("latin-1")

@@ -12,24 +12,24 @@ from dataclasses import dataclass, field
 
 from blake3 import blake3
 
-from api.core.operations.names import invalid_bucket
+from api.core.operations.names import bucket_name_error
 from api.migration.importing.listing import Version
-from api.migration.importing.report import Names
-from api.migration.minio.drives.listed import Listings, listed
-from api.migration.minio.drives.objects import Object
+from api.migration.importing.report import ReportedItems
+from api.migration.minio.drives.listed import ListingCache, make_listing_entry
+from api.migration.minio.drives.objects import MinioObject
 from api.migration.minio.drives.stored import StoredKey
-from api.migration.minio.drives.users import plan_users, user_files
+from api.migration.minio.drives.users import list_iam_files, plan_users
 from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
 from api.migration.minio.users.plan import UserPlan
-from api.operator.minio.config.sections import sections_of
+from api.operator.minio.config.sections import variables_to_sections
 from api.operator.minio.config.settings import openid_settings
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from api.protocols.iam.entities.aws_policies import DOCUMENTS
 from cluster.errors import Corrupt
 from cluster.limits import KIB, MIB
-from cluster.text import counted
+from cluster.text import plural_with_commas
 
-_OBJECT_S, _BYTE_S, _COMPRESSED_BYTE_S = 0.002, 10e-9, 200e-9
+_IMPORT_S_PER_OBJECT, _IMPORT_S_PER_BYTE, _IMPORT_S_PER_COMPRESSED_BYTE = 0.002, 10e-9, 200e-9
 """The estimated import time per version, per byte, and additionally per byte that MinIO has compressed.
 
 The first two are about twice the times that were measured on two cores with the files in the page cache.
@@ -74,11 +74,11 @@ class Survey:
     saved_bytes: int = 0
     bytes_by_coding: Counter[tuple[int, int]] = field(default_factory=Counter)
     unverified: int = 0
-    headers_left_out: Names = field(default_factory=Names)
+    headers_left_out: ReportedItems = field(default_factory=ReportedItems)
     users: int = 0
-    losses: Names = field(default_factory=Names)
+    losses: ReportedItems = field(default_factory=ReportedItems)
     notes: list[str] = field(default_factory=list)
-    listings: Listings | None = None
+    listings: ListingCache | None = None
     _sum: int = 0
 
     @property
@@ -92,28 +92,32 @@ class Survey:
         return sum(each.bytes for each in self.buckets)
 
     @property
-    def coding(self) -> tuple[int, int]:
+    def dominant_coding(self) -> tuple[int, int]:
         """The erasure coding (data shards, parity shards) with which MinIO stores most of the bytes."""
         return max(self.bytes_by_coding, key=self.bytes_by_coding.__getitem__, default=(1, 0))
 
     @property
-    def seconds(self) -> float:
+    def estimated_import_s(self) -> float:
         """The estimated duration of the import."""
-        return self.objects * _OBJECT_S + self.bytes * _BYTE_S + self.compressed_bytes * _COMPRESSED_BYTE_S
+        return (
+            self.objects * _IMPORT_S_PER_OBJECT
+            + self.bytes * _IMPORT_S_PER_BYTE
+            + self.compressed_bytes * _IMPORT_S_PER_COMPRESSED_BYTE
+        )
 
     @property
     def fingerprint(self) -> str:
         """A hash of MinIO's data, which changes whenever a client changes something."""
         return f"{self._sum % 2**128:032x}"
 
-    def add_to_fingerprint(self, *facts: object) -> None:
+    def add_to_fingerprint(self, *values: object) -> None:
         """Add values to the fingerprint. Clusters store the fingerprint, so the values must have the same form in every
         release."""
-        self._sum += int.from_bytes(blake3(ascii(facts).encode()).digest(16))
+        self._sum += int.from_bytes(blake3(ascii(values).encode()).digest(16))
 
 
-def survey(
-    volume: Volume, buckets: Sequence[str] = (), *, users: bool = True, listings: Listings | None = None
+def survey_volume(
+    volume: Volume, buckets: Sequence[str] = (), *, users: bool = True, listings: ListingCache | None = None
 ) -> Survey:
     """Walk `buckets` (by default all) on MinIO's drives, fill `listings`, and return the results.
 
@@ -124,24 +128,24 @@ def survey(
     for name in () if buckets else volume.buckets(leftovers=True):
         found.notes.append(f"{name}: skipped a leftover folder that most drives lack; MinIO does not serve it either")
     for name in buckets or volume.buckets():
-        versions = _add_bucket(found, volume, name)
+        versions = _survey_bucket(found, volume, name)
         if listings:
             listings.put(name, versions)
         else:
             deque(versions, 0)
     for header, example in found.headers_left_out.first.items():
         found.notes.append(f"the header {header[:80]!r} is left out of the copies, for example from {example}")
-    for path in user_files(volume):
+    for path in list_iam_files(volume):
         with contextlib.suppress(Corrupt):
-            found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.system_file(path))
+            found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.read_system_file(path))
     if users:
         plan = plan_users(volume, DEFAULT_ROOT)
         found.users = len(plan.users) + sum(one.kind == "User" for one in plan.stand_ins.values())
-        for what, reason in (*plan.losses.items(), *_unknown_sign_in(volume, plan)):
+        for what, reason in (*plan.losses.items(), *_find_risky_sign_in_settings(volume, plan)):
             found.losses.add(what, reason)
         found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
         if not any(key.of_root for key in plan.keys.values()):  # no key confirms that MINIO_ROOT_USER is correct
-            for name, parent in plan.of_other_roots.items():
+            for name, parent in plan.owners_of_orphaned_keys.items():
                 remedy = (
                     "if that is MinIO's current root user, correct MINIO_ROOT_USER; "
                     "otherwise the key does not work in MinIO either"
@@ -150,28 +154,28 @@ def survey(
     return found
 
 
-def fingerprint(volume: Volume) -> str:
+def compute_fingerprint(volume: Volume) -> str:
     """Return the fingerprint of all data on MinIO's drives.
 
     Raises Refused (CannotRead) if this process may not read the files, and Corrupt (Unreadable) if too many drives
     cannot be listed.
     """
-    return survey(volume, users=False).fingerprint
+    return survey_volume(volume, users=False).fingerprint
 
 
-def _unknown_sign_in(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]]:
+def _find_risky_sign_in_settings(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]]:
     """Yield each sign-in setting that may grant more permissions in this cluster than in MinIO, with the reason."""
     stored: dict[str, str] = {}
     with contextlib.suppress(Corrupt):  # the takeover reports an unreadable configuration separately
-        stored = volume.config()
+        stored = volume.read_config()
     for name, value in stored.items():
-        if name.startswith("MINIO_IDENTITY_") and not sections_of({name: value}):
+        if name.startswith("MINIO_IDENTITY_") and not variables_to_sections({name: value}):
             yield (
                 f"the setting {name} of `mc admin config`",
                 "Trilith does not support this setting, which may restrict who can sign in",
             )
     here = {name.lower(): name for name in (*DOCUMENTS, *plan.policies)}
-    for issuer in openid_settings(Variables(volume.variables, stored))["oidc"]:
+    for issuer in openid_settings(MinioVariables(volume.variables, stored))["oidc"]:
         for name in issuer.get("policies", ()):
             if (meant := here.get(name.lower())) and (meant != name or plan.is_missing(name)):
                 why = (
@@ -181,9 +185,9 @@ def _unknown_sign_in(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]
                 yield f"the role policy {name} of {issuer['issuer']}", why
 
 
-def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
+def _survey_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
     found.buckets.append(BucketSurvey(name))
-    if reason := invalid_bucket(name):
+    if reason := bucket_name_error(name):
         found.losses.add(name, f"the bucket's name is not valid in S3: {reason}")
     try:
         settings = volume.bucket_settings(name)
@@ -195,47 +199,47 @@ def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
     except Corrupt as error:
         found.losses.add(f"settings of {name}", error.message)
     ignored: dict[str, tuple[int, str]] = {}
-    for key in volume.drives.keys(name):
-        yield from _add_key(found, volume, found.buckets[-1], key)
+    for key in volume.drives.walk_keys(name):
+        yield from _survey_key(found, volume, found.buckets[-1], key)
         if key.ignored:
             count, example = ignored.get(key.ignored, (0, key.name))
             ignored[key.ignored] = count + 1, example
     for what, (count, example) in ignored.items():
-        more = f" and {counted(count - 1, 'other location')}" if count > 1 else ""
+        more = f" and {plural_with_commas(count - 1, 'other location')}" if count > 1 else ""
         found.notes.append(f"{name}: skipped {what} at {example}{more}; MinIO does not serve them either")
 
 
-def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> Iterator[Version]:
-    contents, stays = list[Object](), bucket.name in found.losses.first
+def _survey_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> Iterator[Version]:
+    contents, stays = list[MinioObject](), bucket.name in found.losses.first
     for stored in key.versions:
         is_dated = bool(stored.coding) or "etag" not in stored.metadata
         size = sum(part.stored_bytes for part in stored.parts)
-        facts = () if stored.damage else (stored.id, is_dated * stored.modified_ns // 10**9, size, stored.metadata)
-        found.add_to_fingerprint(bucket.name, key.name, *facts)
+        values = () if stored.damage else (stored.id, is_dated * stored.modified_ns // 10**9, size, stored.metadata)
+        found.add_to_fingerprint(bucket.name, key.name, *values)
         try:
-            content = volume.object(bucket.name, key.name, stored)
+            content = volume.open_object(bucket.name, key.name, stored)
         except Corrupt as error:
             found.losses.add(f"{bucket.name}/{key.name}", error.message)
             yield Version(key.name, stored.id, "", damage=error.message)
             stays = True
             continue
-        yield listed(key.name, stored, content)
+        yield make_listing_entry(key.name, stored, content)
         bucket.objects += 1
         if content is not None:
             bucket.bytes += content.size
             for header in content.headers_left_out:
                 found.headers_left_out.add(header, f"{bucket.name}/{key.name}")
                 stays = True
-            _add_content(found, content, size)
+            _count_content_sizes(found, content, size)
             contents.append(content)
     found.largest_key = max(found.largest_key, (sum(one.size for one in contents), f"{bucket.name}/{key.name}"))
     for one in () if stays else contents:
-        _add_freed(found, one)
+        _count_freed_bytes(found, one)
     if contents and not stays:
         found.freed_small += _BLOCK_BYTES * len(contents[0].stored.shards)  # one metadata file per drive
 
 
-def _add_freed(found: Survey, content: Object) -> None:
+def _count_freed_bytes(found: Survey, content: MinioObject) -> None:
     stored = content.stored
     needed = stored.coding.data if stored.coding else 1
     freed = sum(part.stored_bytes for part in stored.parts) * len(stored.shards) // needed
@@ -245,7 +249,7 @@ def _add_freed(found: Survey, content: Object) -> None:
         found.freed_large += freed
 
 
-def _add_content(found: Survey, content: Object, stored_bytes: int) -> None:
+def _count_content_sizes(found: Survey, content: MinioObject, stored_bytes: int) -> None:
     size = content.size
     found.small_bytes += size if size < MIB else 0
     found.large_parts += len(content.part_sizes) if size >= MIB else 0
@@ -256,4 +260,4 @@ def _add_content(found: Survey, content: Object, stored_bytes: int) -> None:
     if coding := content.stored.coding:
         found.bytes_by_coding[coding.data, coding.parity] += size
     else:
-        found.unverified += not (content.has_md5 or content.verifies_itself)
+        found.unverified += not (content.has_md5_etag or content.is_verified_on_read)

@@ -12,7 +12,7 @@ from cluster.errors import UNDECODABLE, Corrupt
 
 QUOTA = "quota"
 
-_DOCUMENTS = {
+_SETTING_LOCATIONS = {
     "policy": ("PolicyConfigJSON", "policy.json"),
     "notification": ("NotificationConfigXML", "notification.xml"),
     "lifecycle": ("LifecycleConfigXML", "lifecycle.xml"),
@@ -27,11 +27,11 @@ _DOCUMENTS = {
 """Where MinIO stores each bucket setting, by S3 query parameter: the field in `.metadata.bin`, and the file name in
 releases that had no `.metadata.bin`."""
 
-_OTHER_FIELDS = re.compile(r"Name|Created|LockEnabled|.*UpdatedAt|BucketTargets.*")
+_IGNORED_FIELDS = re.compile(r"Name|Created|LockEnabled|.*UpdatedAt|BucketTargets.*")
 """The fields in `.metadata.bin` that can be ignored. The replication targets are reported with the setting
 `replication`."""
 
-_OF_OLD_LOCK = {
+_LEGACY_LOCK_DOCUMENTS = {
     "object-lock": b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>",
     "versioning": b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>",
 }
@@ -46,7 +46,7 @@ _DEFAULTS = {
 """The default values of MinIO's settings that affect clients, by subsystem. The other settings of these subsystems only
 tune MinIO."""
 
-_ADDRESSES = (
+_ADDRESS_SETTINGS = (
     *("endpoint", "endpoints", "url", "config_url", "server_addr", "address", "nsqd_address", "broker", "brokers"),
     *("connection_string", "dsn_string"),
 )
@@ -67,68 +67,74 @@ class _Setting(msgspec.Struct):
     value: str
 
 
-class _Removal(msgspec.Struct):
+class _Decommission(msgspec.Struct):
     is_complete: bool = msgspec.field(name="cmp", default=False)
 
 
 class _Pool(msgspec.Struct):
     folders: str = msgspec.field(name="cl")
-    removal: _Removal | None = msgspec.field(name="dec", default=None)
+    removal: _Decommission | None = msgspec.field(name="dec", default=None)
 
 
 class _Pools(msgspec.Struct):
     pools: list[_Pool] = msgspec.field(name="pls")
 
 
-def bucket_settings(read: Callable[[str], bytes | None]) -> BucketSettings:
+def parse_bucket_settings(read: Callable[[str], bytes | None]) -> BucketSettings:
     """Parse the settings of a bucket. `read` returns the content of one of MinIO's files for that bucket, or None if
     the file does not exist."""
     if (raw := read(".metadata.bin")) is None:
-        return BucketSettings({name: found for name, (_, file) in _DOCUMENTS.items() if (found := read(file))})
-    with _parsing(".metadata.bin"):
-        fields = _unpacked(raw, dict[str, Any])
-        stored = {name: found for name, (field, _) in _DOCUMENTS.items() if (found := fields.pop(field, None))}
-        documents = (_OF_OLD_LOCK if fields.get("LockEnabled") else {}) | msgspec.convert(stored, dict[str, bytes])
-    unknown = tuple(name[:80] for name, value in fields.items() if value and not _OTHER_FIELDS.fullmatch(name))
+        return BucketSettings({name: found for name, (_, file) in _SETTING_LOCATIONS.items() if (found := read(file))})
+    with _translate_parse_errors(".metadata.bin"):
+        fields = _decode_msgpack_file(raw, dict[str, Any])
+        stored = {name: found for name, (field, _) in _SETTING_LOCATIONS.items() if (found := fields.pop(field, None))}
+        documents = (_LEGACY_LOCK_DOCUMENTS if fields.get("LockEnabled") else {}) | msgspec.convert(
+            stored, dict[str, bytes]
+        )
+    unknown = tuple(name[:80] for name, value in fields.items() if value and not _IGNORED_FIELDS.fullmatch(name))
     return BucketSettings(documents, unknown)
 
 
-def pools(raw: bytes) -> list[str]:
+def parse_active_pools(raw: bytes) -> list[str]:
     """Return the pools in `pool.bin` that are not decommissioned, as they were written on MinIO's command line."""
-    with _parsing("pool.bin"):
+    with _translate_parse_errors("pool.bin"):
         return [
-            pool.folders for pool in _unpacked(raw, _Pools).pools if not (pool.removal and pool.removal.is_complete)
+            pool.folders
+            for pool in _decode_msgpack_file(raw, _Pools).pools
+            if not (pool.removal and pool.removal.is_complete)
         ]
 
 
-def config_variables(raw: bytes) -> dict[str, str]:
+def parse_config_as_variables(raw: bytes) -> dict[str, str]:
     """Return the active settings in `config.json`, converted to MinIO's environment variables."""
-    with _parsing("config.json"):
+    with _translate_parse_errors("config.json"):
         config = msgspec.json.decode(raw, type=dict[str, dict[str, list[_Setting] | None] | None])
     return {
         f"MINIO_{subsystem}_{name}".upper() + ("" if target == "_" else f"_{target}"): value
         for subsystem, targets in config.items()
         for target, settings in (targets or {}).items()
-        for name, value in _in_effect(subsystem, {one.key: one.value for one in settings or () if one.value}).items()
+        for name, value in _active_settings(
+            subsystem, {one.key: one.value for one in settings or () if one.value}
+        ).items()
     }
 
 
-def _in_effect(subsystem: str, values: dict[str, str]) -> dict[str, str]:
+def _active_settings(subsystem: str, values: dict[str, str]) -> dict[str, str]:
     if defaults := _DEFAULTS.get(subsystem):
         return {name: value for name, value in values.items() if value != defaults.get(name, value)}
-    if values.get("enable") == "off" or values.keys().isdisjoint(_ADDRESSES):
+    if values.get("enable") == "off" or values.keys().isdisjoint(_ADDRESS_SETTINGS):
         return {}
     return {"enable": "on"} | {name: value for name, value in values.items() if value not in ("off", "0", "0s")}
 
 
-def _unpacked[T](raw: bytes, shape: type[T]) -> T:
+def _decode_msgpack_file[T](raw: bytes, shape: type[T]) -> T:
     if raw[:4] != b"\1\0\1\0":
         raise ValueError(f"unexpected file header {raw[:4].hex()}")
     return msgspec.msgpack.decode(raw[4:], type=shape)
 
 
 @contextlib.contextmanager
-def _parsing(name: str) -> Iterator[None]:
+def _translate_parse_errors(name: str) -> Iterator[None]:
     try:
         yield
     except (*UNDECODABLE, ValueError, TypeError, OverflowError) as error:

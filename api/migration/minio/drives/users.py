@@ -15,39 +15,39 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import field
 
-from api.migration.minio.drives.fields import Known, decode_known
-from api.migration.minio.drives.files import SYSTEM
+from api.migration.minio.drives.fields import StrictStruct, decode_strictly
+from api.migration.minio.drives.files import MINIO_SYSTEM_FOLDER
 from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
 from api.migration.minio.users.export import (
-    Export,
     ExportedGroup,
     ExportedKey,
     ExportedUser,
+    IamExport,
     PolicyMapping,
-    nanoseconds,
+    parse_time_ns,
 )
-from api.migration.minio.users.in_force import stated_ldap
+from api.migration.minio.users.in_force import is_ldap_enabled_in_variables
 from api.migration.minio.users.plan import UserPlan
 from api.operator.minio.config.settings import ldap_settings
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.limits import MIB
 
-_FOLDER = "config/iam"
-_ALL_BYTES_MAX = 256 * MIB
+_IAM_FOLDER = "config/iam"
+_IAM_TOTAL_BYTES_MAX = 256 * MIB
 
-_ISSUED_AFTER = "siloParentRevocation"
+_PARENT_REVOCATION_CLAIM = "siloParentRevocation"
 """The claim in an access key's token that contains the `revokedBefore` time of the key's user, as it was when the key
 was created."""
 
-_CLAIMS = {
+_KNOWN_CLAIMS = {
     *("accessKey", "parent", "exp", "tokenRevokeType"),
     *("policy", "sa-policy", "sessionPolicy", "sessionPolicy-extracted"),
 }
 """The known claims in the tokens of access keys that belong to MinIO's local users."""
 
 
-class _Record(Known, rename="camel", kw_only=True):
+class _IamRecord(StrictStruct, rename="camel", kw_only=True):
     """The fields that any of MinIO's IAM files may have. Only the files of users and groups have `revoked_before`."""
 
     version: int = 0
@@ -56,7 +56,7 @@ class _Record(Known, rename="camel", kw_only=True):
     revoked_before: str = ""
 
 
-class _Credentials(Known, rename="camel"):
+class _Credentials(StrictStruct, rename="camel"):
     access_key: str = ""
     secret_key: str = ""
     status: str = ""
@@ -70,21 +70,21 @@ class _Credentials(Known, rename="camel"):
     comment: str = ""
 
 
-class _Identity(_Record):
+class _Identity(_IamRecord):
     credentials: _Credentials = field(default_factory=_Credentials)
 
 
-class _Group(_Record):
+class _Group(_IamRecord):
     status: str = "enabled"
     members: tuple[str, ...] = ()
     member_grants: dict[str, str] = field(default_factory=dict)
 
 
-class _Mapping(_Record):
+class _PolicyAttachment(_IamRecord):
     policy: str = ""
 
 
-class _Policy(_Record):
+class _Policy(_IamRecord):
     """The fields of a policy file. The policy document is decoded separately, because this class would drop its empty
     elements."""
 
@@ -101,11 +101,11 @@ class _Revocations:
         self._times: dict[str, int] = {}
         self._deleted: set[str] = set()
 
-    def add(self, holder: str, record: _Record) -> None:
-        self._times[holder] = nanoseconds(record.revoked_before)
+    def add(self, holder: str, record: _IamRecord) -> None:
+        self._times[holder] = parse_time_ns(record.revoked_before)
         self._deleted |= {holder} if record.deleted else set()
 
-    def void(self, holder: str, granted_ns: int) -> bool:
+    def is_revoked(self, holder: str, granted_ns: int) -> bool:
         """Return whether a grant to a user or group, such as `user ann`, is invalid because that user or group was
         deleted after the grant."""
         revoked_ns = self._times.get(holder, 0)
@@ -119,66 +119,70 @@ def plan_users(volume: Volume, default_root: str) -> UserPlan:
     variables are known to be MinIO's complete environment.
     """
     try:
-        variables = Variables(volume.variables, volume.config())
-        uses_ldap = bool(ldap_settings(variables)) if default_root else stated_ldap(variables)
+        variables = MinioVariables(volume.variables, volume.read_config())
+        uses_ldap = bool(ldap_settings(variables)) if default_root else is_ldap_enabled_in_variables(variables)
     except Corrupt:
-        uses_ldap = stated_ldap(Variables(volume.variables))
+        uses_ldap = is_ldap_enabled_in_variables(MinioVariables(volume.variables))
     return UserPlan(read_users(volume), volume.root_user or default_root, datetime.now(UTC), uses_ldap=uses_ldap)
 
 
-def user_files(volume: Volume) -> Iterator[str]:
+def list_iam_files(volume: Volume) -> Iterator[str]:
     """Yield the paths of MinIO's IAM files, except those of temporary credentials. An unreadable folder is yielded with
     a trailing slash."""
-    for key in volume.drives.keys(f"{SYSTEM}/{_FOLDER}"):
+    for key in volume.drives.walk_keys(f"{MINIO_SYSTEM_FOLDER}/{_IAM_FOLDER}"):
         is_folder = key.name.endswith("/") and not any(version.damage for version in key.versions)
         if key.versions and not is_folder and not key.name.startswith("sts/"):
-            yield f"{_FOLDER}/{key.name}"
+            yield f"{_IAM_FOLDER}/{key.name}"
 
 
-def read_users(volume: Volume) -> Export:
+def read_users(volume: Volume) -> IamExport:
     """Read all readable users, groups, policies and access keys. A file of an unknown kind could deny anything, so it
     makes all users count as unreadable."""
-    files: list[tuple[_Kind, str, bytes]] = []
+    files: list[tuple[_IamFileKind, str, bytes]] = []
     found: defaultdict[str, dict[str, Any]] = defaultdict(dict)
     total, revocations = 0, _Revocations()
-    for path in user_files(volume):
-        matches = ((kind, match) for kind in _KINDS if (match := re.fullmatch(f"{_FOLDER}/{kind.path}", path)))
+    for path in list_iam_files(volume):
+        matches = (
+            (kind, match) for kind in _IAM_FILE_KINDS if (match := re.fullmatch(f"{_IAM_FOLDER}/{kind.path}", path))
+        )
         if (matched := next(matches, None)) is None:
-            return _nobody(f"{SYSTEM}/{path} is not a known kind of IAM file, or cannot be listed")
+            return _all_users_unreadable(
+                f"{MINIO_SYSTEM_FOLDER}/{path} is not a known kind of IAM file, or cannot be listed"
+            )
         kind, name = matched[0], matched[1][1]
         try:
-            raw = volume.secret_file(path) or b""
-            if (total := total + len(raw)) > _ALL_BYTES_MAX:
-                return _nobody(f"MinIO's IAM files are larger than {_ALL_BYTES_MAX} bytes in total")
-            if (version := msgspec.json.decode(raw, type=_Versioned).version) > 1:
-                return _nobody(f"{SYSTEM}/{path} has the unknown format {version}")
+            raw = volume.read_encrypted_system_file(path) or b""
+            if (total := total + len(raw)) > _IAM_TOTAL_BYTES_MAX:
+                return _all_users_unreadable(f"MinIO's IAM files are larger than {_IAM_TOTAL_BYTES_MAX} bytes in total")
+            if (version := msgspec.json.decode(raw, type=_FormatVersion).version) > 1:
+                return _all_users_unreadable(f"{MINIO_SYSTEM_FOLDER}/{path} has the unknown format {version}")
             files += [(kind, name, raw)] if kind.field else []
         except (Corrupt, *UNDECODABLE) as error:
             if kind.field:
                 found["unreadable"][f"{kind.title} {name}"] = str(error)[:500]
-    for kind, name, raw in sorted(files, key=lambda file: _KINDS.index(file[0])):
+    for kind, name, raw in sorted(files, key=lambda file: _IAM_FILE_KINDS.index(file[0])):
         try:
-            if (value := kind.parse(_File(f"{kind.holder} {name}", raw, volume, revocations))) is not None:
+            if (value := kind.parse(_IamFile(f"{kind.holder} {name}", raw, volume, revocations))) is not None:
                 found[kind.field][name] = value
         except (*UNDECODABLE, ValueError) as error:
             found["unreadable"][f"{kind.title} {name}"] = str(error)[:500]
     is_of_silo = any(b'"revokedBefore"' in raw for _, _, raw in files)
-    return Export(**found, is_of_silo=is_of_silo)
+    return IamExport(**found, is_of_silo=is_of_silo)
 
 
-def _nobody(reason: str) -> Export:
+def _all_users_unreadable(reason: str) -> IamExport:
     also = (
         "OpenID Connect users therefore get the built-in policies, even if MinIO had redefined policies with those "
         "names"
     )
-    return Export(unreadable={"all users": f"{reason}; {also}"})
+    return IamExport(unreadable={"all users": f"{reason}; {also}"})
 
 
-class _Versioned(msgspec.Struct):
+class _FormatVersion(msgspec.Struct):
     version: int = 0
 
 
-class _File(NamedTuple):
+class _IamFile(NamedTuple):
     """An IAM file to parse. `holder` is the user or group that the file describes, such as `user ann`."""
 
     holder: str
@@ -187,23 +191,23 @@ class _File(NamedTuple):
     revocations: _Revocations
 
 
-def _user(file: _File) -> ExportedUser | None:
-    file.revocations.add(file.holder, record := decode_known(file.raw, _Identity))
+def _parse_user(file: _IamFile) -> ExportedUser | None:
+    file.revocations.add(file.holder, record := decode_strictly(file.raw, _Identity))
     found = record.credentials
     if record.deleted:
         return None
-    if found.parent_user or found.session_token or nanoseconds(found.expiration):
+    if found.parent_user or found.session_token or parse_time_ns(found.expiration):
         raise ValueError("the user's record has a parent, a token or an expiry, which only access keys may have")
     return ExportedUser(found.secret_key, "enabled" if found.status in ("", "on", "enabled") else "disabled")
 
 
-def _key(file: _File) -> ExportedKey | None:
+def _parse_access_key(file: _IamFile) -> ExportedKey | None:
     """Parse the file of an access key (service account), and return None if the key is deleted or revoked.
 
     The key's policy is stored in its token. The token is signed with the key's own secret, or in old releases with the
     root password.
     """
-    if (record := decode_known(file.raw, _Identity)).deleted:
+    if (record := decode_strictly(file.raw, _Identity)).deleted:
         return None
     found = record.credentials
     signed, _, signature = found.session_token.rpartition(".")
@@ -213,7 +217,9 @@ def _key(file: _File) -> ExportedKey | None:
     ):
         raise ValueError("the key's token is not signed with its secret key or with MINIO_ROOT_PASSWORD")
     claims = msgspec.json.decode(urlsafe_b64decode(f"{signed.partition('.')[2]}=="), type=dict[str, Any])
-    if file.revocations.void(f"user {found.parent_user}", nanoseconds(str(claims.pop(_ISSUED_AFTER, ""))) + 1):
+    if file.revocations.is_revoked(
+        f"user {found.parent_user}", parse_time_ns(str(claims.pop(_PARENT_REVOCATION_CLAIM, ""))) + 1
+    ):
         return None
     key = ExportedKey(
         found.parent_user,
@@ -226,40 +232,40 @@ def _key(file: _File) -> ExportedKey | None:
     )
     if claims.get("parent") != key.parent:
         raise ValueError("the key's token belongs to a different user, so MinIO rejects the key too")
-    if not key.is_external and (unknown := claims.keys() - _CLAIMS):
+    if not key.is_external and (unknown := claims.keys() - _KNOWN_CLAIMS):
         raise ValueError(f"the key's token has the unknown claim {min(unknown)[:80]!r}")
     return key
 
 
-def _policy(file: _File) -> dict[str, Any] | None:
+def _parse_policy(file: _IamFile) -> dict[str, Any] | None:
     """Return the policy document in a file, or None if the policy is deleted. Old releases store the document without a
     wrapper."""
     found = msgspec.json.decode(file.raw, type=dict[str, Any])
-    if "Policy" in found and decode_known(file.raw, _Policy).deleted:
+    if "Policy" in found and decode_strictly(file.raw, _Policy).deleted:
         return None
     return msgspec.convert(found.get("Policy", found), dict[str, Any])
 
 
-def _group(file: _File) -> ExportedGroup | None:
-    file.revocations.add(file.holder, record := decode_known(file.raw, _Group))
+def _parse_group(file: _IamFile) -> ExportedGroup | None:
+    file.revocations.add(file.holder, record := decode_strictly(file.raw, _Group))
 
-    def counts(member: str) -> bool:
-        granted_ns = nanoseconds(record.member_grants.get(member))
-        return not any(file.revocations.void(holder, granted_ns) for holder in (file.holder, f"user {member}"))
+    def is_current_member(member: str) -> bool:
+        granted_ns = parse_time_ns(record.member_grants.get(member))
+        return not any(file.revocations.is_revoked(holder, granted_ns) for holder in (file.holder, f"user {member}"))
 
-    return None if record.deleted else ExportedGroup(tuple(filter(counts, record.members)), record.status)
+    return None if record.deleted else ExportedGroup(tuple(filter(is_current_member, record.members)), record.status)
 
 
-def _mapping(file: _File) -> tuple[str, ...] | None:
-    record = decode_known(file.raw, _Mapping)
-    is_void = record.deleted or file.revocations.void(file.holder, nanoseconds(record.updated_at))
+def _parse_policy_attachment(file: _IamFile) -> tuple[str, ...] | None:
+    record = decode_strictly(file.raw, _PolicyAttachment)
+    is_void = record.deleted or file.revocations.is_revoked(file.holder, parse_time_ns(record.updated_at))
     return None if is_void else PolicyMapping(record.policy).names
 
 
-class _Kind(NamedTuple):
+class _IamFileKind(NamedTuple):
     """A kind of IAM file, and how to parse it.
 
-    `field` is the attribute of `Export` that receives the result. It is empty for a file that does not affect
+    `field` is the attribute of `IamExport` that receives the result. It is empty for a file that does not affect
     permissions. `parse` returns None for a deleted item, and raises ValueError or msgspec.DecodeError if the file is
     invalid.
     """
@@ -268,18 +274,18 @@ class _Kind(NamedTuple):
     field: str = ""
     title: str = ""
     holder: str = "user"
-    parse: Callable[[_File], object] = _mapping
+    parse: Callable[[_IamFile], object] = _parse_policy_attachment
 
 
-_KINDS = (
-    _Kind(r"users/(.+)/identity\.json", "users", "user", parse=_user),
-    _Kind(r"service-accounts/(.+)/identity\.json", "keys", "key", parse=_key),
-    _Kind(r"groups/(.+)/members\.json", "groups", "group", "group", _group),
-    _Kind(r"policies/(.+)/policy\.json", "policies", "policy", parse=_policy),
-    _Kind(r"policydb/users/(.+)\.json", "user_policies", "policies of user"),
-    _Kind(r"policydb/groups/(.+)\.json", "group_policies", "policies of group", "group"),
-    _Kind(r"policydb/sts-users/(.+)\.json", "external", "policies of external user"),
-    _Kind(r"(format\.json|policydb/service-accounts/.+|.*\.DS_Store)"),
+_IAM_FILE_KINDS = (
+    _IamFileKind(r"users/(.+)/identity\.json", "users", "user", parse=_parse_user),
+    _IamFileKind(r"service-accounts/(.+)/identity\.json", "keys", "key", parse=_parse_access_key),
+    _IamFileKind(r"groups/(.+)/members\.json", "groups", "group", "group", _parse_group),
+    _IamFileKind(r"policies/(.+)/policy\.json", "policies", "policy", parse=_parse_policy),
+    _IamFileKind(r"policydb/users/(.+)\.json", "user_policies", "policies of user"),
+    _IamFileKind(r"policydb/groups/(.+)\.json", "group_policies", "policies of group", "group"),
+    _IamFileKind(r"policydb/sts-users/(.+)\.json", "external", "policies of external user"),
+    _IamFileKind(r"(format\.json|policydb/service-accounts/.+|.*\.DS_Store)"),
 )
 """The kinds of IAM files, in the order in which they are parsed. The deletions of users and groups must be known before
 the files that they invalidate."""

@@ -6,18 +6,18 @@ from typing import NamedTuple
 
 from api.client.endpoint import Access
 from api.client.http import Client
-from api.migration.importing.report import Names, Report
+from api.migration.importing.report import Report, ReportedItems
 from api.migration.importing.run import BucketPlan, Options, Plan, run_import
-from api.migration.minio.drives.client import source_of
+from api.migration.minio.drives.client import make_volume_source
 from api.migration.minio.drives.survey import Survey
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
-from api.migration.minio.users.creation import Creation
+from api.migration.minio.users.creation import UserImporter
 from cluster.errors import Refused, suppress_refused
-from cluster.text import counted
+from cluster.text import plural_with_commas
 
 
-class Outcome(NamedTuple):
+class VolumeImportResult(NamedTuple):
     """The result of importing MinIO's drives.
 
     `losses` lists the objects, buckets, users and keys that were not imported, and `notes` all other differences.
@@ -25,13 +25,13 @@ class Outcome(NamedTuple):
     policies.
     """
 
-    losses: Names
+    losses: ReportedItems
     notes: list[str]
     unverified: int
     created: dict[str, int]
 
 
-def import_surveyed(
+def import_surveyed_volume(
     volume: Volume,
     found: Survey,
     access: Access,
@@ -40,8 +40,8 @@ def import_surveyed(
     report: Report,
     *,
     root: str | None,
-    before_objects: Callable[[Names], None] = lambda _: None,
-) -> Outcome:
+    before_objects: Callable[[ReportedItems], None] = lambda _: None,
+) -> VolumeImportResult:
     """Import the buckets that a survey has found. Calling it again resumes an interrupted import. The outcome is also
     added to `report`.
 
@@ -54,25 +54,27 @@ def import_surveyed(
     notes, losses, created = _add_named_key(volume, operator), dict(found.losses.first), {}
     if root is not None:
         users = plan_users(volume, root)
-        creation = Creation(users, access, operator)
+        creation = UserImporter(users, access, operator)
         creation.run()
         notes += [f"{what}: {reason}" for what, reason in users.notes.items()]
         losses, created = users.losses | losses, creation.created
-    before_objects(Names(len(losses) + found.losses.count - len(found.losses.first), losses))
+    before_objects(ReportedItems(len(losses) + found.losses.count - len(found.losses.first), losses))
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
-    run_import(source_of(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan)
+    run_import(
+        make_volume_source(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan
+    )
     if not report.is_complete and not report.failed.count + report.conflicts.count:
         losses["the final object count"] = (
-            f"this cluster has only {report.count.present:,} of {counted(report.count.source, 'object')}"
+            f"this cluster has only {report.count.present:,} of {plural_with_commas(report.count.source, 'object')}"
         )
     for what, reason in losses.items():
         report.add_failed(what, reason)
     report.settings += notes
     report.read_twice = max(report.read_twice, found.unverified)
-    lost = Names()
+    lost = ReportedItems()
     lost.extend(report.failed)
     lost.extend(report.conflicts)
-    return Outcome(lost, [*report.not_copied, *report.differences], report.read_twice, created)
+    return VolumeImportResult(lost, [*report.not_copied, *report.differences], report.read_twice, created)
 
 
 def _add_named_key(volume: Volume, operator: Access) -> list[str]:

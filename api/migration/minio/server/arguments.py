@@ -4,12 +4,12 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.terminal import say
+from api.client.terminal import print_message
 from cluster.errors import Refused
 from cluster.typed_files import read_text
 
 
-class Arguments(msgspec.Struct, frozen=True):
+class ServerArguments(msgspec.Struct, frozen=True):
     """The command line of `trilith server`. `words` are the folder arguments, and `file` is the YAML file given with
     `--config`."""
 
@@ -63,5 +63,5 @@ def read_server_file(file: Path) -> ServerFile:
     if not found.folders:
         raise Refused("BadConfig", f"{file} does not list any folders under `pools`")
     if found.options:
-        say(f"the FTP and SFTP options in {file} are ignored")
+        print_message(f"the FTP and SFTP options in {file} are ignored")
     return found

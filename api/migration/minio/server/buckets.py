@@ -5,36 +5,43 @@ from typing import Any
 
 from api.client.http import Client
 from api.client.paths import bucket_path
-from api.core.operations.names import check_bucket
-from api.operator.minio.config.variables import Variables
+from api.core.operations.names import check_bucket_name
+from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Refused, suppress_refused
 
 type Statement = dict[str, Any]
 
-_ON_BUCKET = {
+_BUCKET_ACTIONS = {
     "download": ("GetBucketLocation", "ListBucket"),
     "upload": ("GetBucketLocation", "ListBucketMultipartUploads"),
 }
-_ON_OBJECTS = {
+_OBJECT_ACTIONS = {
     "download": ("GetObject",),
     "upload": ("AbortMultipartUpload", "DeleteObject", "ListMultipartUploadParts", "PutObject"),
 }
-MODES = {"none": (), "private": (), "download": ("download",), "upload": ("upload",), "public": ("download", "upload")}
+ANONYMOUS_MODES = {
+    "none": (),
+    "private": (),
+    "download": ("download",),
+    "upload": ("upload",),
+    "public": ("download", "upload"),
+}
 """The kinds of anonymous access that each mode of `mc anonymous set MODE` grants."""
 
 
-def default_buckets(variables: Variables) -> dict[str, str]:
+def default_buckets(variables: MinioVariables) -> dict[str, str]:
     """Return the anonymous access mode of each bucket in MINIO_DEFAULT_BUCKETS. Raises Refused (BadConfig) for an
     unknown mode, and Refused (InvalidBucketName) for an invalid name."""
     found = {}
-    for item in variables.items("DEFAULT_BUCKETS", ",; "):
+    for item in variables.get_list("DEFAULT_BUCKETS", ",; "):
         name, _, mode = item.partition(":")
-        if mode and mode not in MODES:
+        if mode and mode not in ANONYMOUS_MODES:
             raise Refused(
                 "BadConfig",
-                f"MINIO_DEFAULT_BUCKETS has an unknown mode in {item!r}; the valid modes are {', '.join(MODES)}",
+                f"MINIO_DEFAULT_BUCKETS has an unknown mode in {item!r}; the valid modes are "
+                f"{', '.join(ANONYMOUS_MODES)}",
             )
-        found[check_bucket(name)] = mode or "none"
+        found[check_bucket_name(name)] = mode or "none"
     return found
 
 
@@ -45,21 +52,21 @@ def make_bucket(client: Client, name: str, mode: str) -> bool:
         client.call("GET", bucket_path(name)).body()
         return False
     client.call("PUT", bucket_path(name)).body()
-    if statements := with_mode([], name, "", mode):
+    if statements := apply_anonymous_mode([], name, "", mode):
         client.send_json(
             "PUT", f"{bucket_path(name)}/policy", {"Version": "2012-10-17", "Statement": statements}
         ).body()
     return True
 
 
-def with_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) -> list[Statement]:
+def apply_anonymous_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) -> list[Statement]:
     """Return the statements that a bucket policy has after `mc anonymous set MODE BUCKET/PREFIX`. Does no I/O.
 
     Raises Refused (InvalidArgument) if another statement of the policy makes the prefix more public than the mode
     allows.
     """
-    former = [one for each in MODES for one in _statements(bucket, prefix, each)]
-    kept = [one for one in statements if {name: one[name] for name in one.keys() - {"Sid"}} not in former]
+    previous = [one for each in ANONYMOUS_MODES for one in _anonymous_mode_statements(bucket, prefix, each)]
+    kept = [one for one in statements if {name: one[name] for name in one.keys() - {"Sid"}} not in previous]
     for one in kept:
         is_public = one.get("Effect") == "Allow" and one.get("Principal", "*") in ("*", {"AWS": "*"}, {"AWS": ["*"]})
         resources = one.get("Resource", "*")
@@ -70,20 +77,20 @@ def with_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) 
                     "replace the policy with `mc anonymous set-json`"
                 )
                 raise Refused("InvalidArgument", message)
-    return kept + _statements(bucket, prefix, mode)
+    return kept + _anonymous_mode_statements(bucket, prefix, mode)
 
 
-def _statements(bucket: str, prefix: str, mode: str) -> list[Statement]:
+def _anonymous_mode_statements(bucket: str, prefix: str, mode: str) -> list[Statement]:
     statements: list[Statement] = [
         {
             "Effect": "Allow",
             "Principal": {"AWS": ["*"]},
-            "Action": sorted({f"s3:{action}" for right in MODES[mode] for action in actions[right]}),
+            "Action": sorted({f"s3:{action}" for access in ANONYMOUS_MODES[mode] for action in actions[access]}),
             "Resource": [f"arn:aws:s3:::{resource}"],
         }
-        for actions, resource in ((_ON_BUCKET, bucket), (_ON_OBJECTS, f"{bucket}/{prefix}*"))
+        for actions, resource in ((_BUCKET_ACTIONS, bucket), (_OBJECT_ACTIONS, f"{bucket}/{prefix}*"))
     ]
     if prefix:
-        listing = ["s3:ListBucket"] if "download" in MODES[mode] else []
+        listing = ["s3:ListBucket"] if "download" in ANONYMOUS_MODES[mode] else []
         statements[0] |= {"Action": listing, "Condition": {"StringEquals": {"s3:prefix": [prefix]}}}
     return [one for one in statements if one["Action"]]

@@ -8,36 +8,36 @@ from functools import partial
 from itertools import chain, islice
 from pathlib import Path
 
-from api.core.operations.names import invalid_bucket
-from api.host.folders.folder import Access
-from api.host.folders.folder_set import HANG_S, PATIENCE_S
-from api.host.folders.own_files import config_in, read_copy, read_files
+from api.core.operations.names import bucket_name_error
+from api.host.folders.folder import DriveAccess
+from api.host.folders.folder_set import HANG_TIMEOUT_S, SPIN_UP_TIMEOUT_S
+from api.host.folders.own_files import config_from_files, read_copy, read_host_files
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
 from api.migration.minio.server.ranges import expand_ranges
 from cluster.config import FILE_NAME, Config
 from cluster.errors import Refused, suppress_refused
 from cluster.limits import HOST_DISKS_MAX
-from cluster.local.accounts import account_of
+from cluster.local.accounts import passwd_entry
 from cluster.local.create import DRAFT_NAME, require_utf8_path
 from cluster.local.hosts import is_this_host
-from cluster.local.owner import other_owner
-from cluster.local.restored import ASIDE
+from cluster.local.owner import owner_to_switch_to
+from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.supervisor import RUN_NAME
-from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, may_have_run, outer_folder
+from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, minio_may_have_run, outer_folder
 from cluster.twin_files import disks_below
 from cluster.work_folder import INNER_NAME
 
-_IN_EVERY_IMAGE = (*range(100), 65534)  # ids of standard accounts, such as `www-data` and `nobody`
+_STANDARD_USER_IDS = (*range(100), 65534)  # ids of standard accounts, such as `www-data` and `nobody`
 _URL = re.compile(r"https?://(([^/]+?)(?::[0-9]+)?)(/.+)")
-_OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")
+_CLUSTER_SUBFOLDER_NAME = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{SET_ASIDE_PREFIX}-.*|{RUN_NAME}|lost\+found|\..*")
 
 
-def expand(words: Iterable[str]) -> list[Path]:
+def expand_folder_arguments(arguments: Iterable[str]) -> list[Path]:
     """Expand folder arguments such as `/data{1...4}` into absolute paths. Raises Refused (BadFolder) if the folders are
     invalid, overlap or are too many."""
-    names = islice(chain.from_iterable(map(expand_ranges, words)), HOST_DISKS_MAX + 1)
-    folders = [outer_folder(_resolved(name)) for name in _paths([*names])]
+    names = islice(chain.from_iterable(map(expand_ranges, arguments)), HOST_DISKS_MAX + 1)
+    folders = [outer_folder(_resolve_path_with_timeout(name)) for name in _paths_from_urls([*names])]
     if len(folders) > HOST_DISKS_MAX:
         raise Refused("BadFolder", f"too many folders: a host can have at most {HOST_DISKS_MAX}")
     for folder in folders:
@@ -46,15 +46,15 @@ def expand(words: Iterable[str]) -> list[Path]:
     return folders
 
 
-def _resolved(name: str) -> Path:
+def _resolve_path_with_timeout(name: str) -> Path:
     """Return the absolute path with symbolic links resolved. If the drive does not respond, the links are left
     unresolved."""
     found = [Path(os.path.abspath(name))]
-    Access().start(lambda: found.append(Path(name).resolve())).wait(HANG_S)
+    DriveAccess().start(lambda: found.append(Path(name).resolve())).wait(HANG_TIMEOUT_S)
     return found[-1]
 
 
-def _paths(names: list[str]) -> list[str]:
+def _paths_from_urls(names: list[str]) -> list[str]:
     """Return the folder paths in the arguments. Like MinIO, this also accepts URLs that refer to folders on this
     host."""
     if not any("://" in name for name in names):
@@ -69,20 +69,26 @@ def _paths(names: list[str]) -> list[str]:
     return [url[3] for url in urls]
 
 
-def has_data(words: Iterable[str]) -> bool:
+def any_folder_has_cluster(arguments: Iterable[str]) -> bool:
     """Return whether any of the folders contains a Trilith cluster."""
     with suppress_refused("BadFolder"):
-        return any(_look_at_all(expand(words), lambda one: has_cluster(cluster_folder(one))).values())
+        return any(
+            _inspect_folders_concurrently(
+                expand_folder_arguments(arguments), lambda one: has_cluster(cluster_folder(one))
+            ).values()
+        )
     return False
 
 
 def cluster_folders(given: Sequence[Path]) -> list[Path]:
     """Return the cluster folder for each given folder. It is the subfolder `.trilith` on a MinIO drive, and also on an
     empty drive that is given together with MinIO drives."""
-    found = _look_at_all(given, lambda one: (has_cluster(one), cluster_folder(one) != one))
+    found = _inspect_folders_concurrently(given, lambda one: (has_cluster(one), cluster_folder(one) != one))
     if not any(is_outer for _, is_outer in found.values()):
         return [*given]
-    return [one if one in found and found[one][0] else _resolved(str(one / INNER_NAME)) for one in given]
+    return [
+        one if one in found and found[one][0] else _resolve_path_with_timeout(str(one / INNER_NAME)) for one in given
+    ]
 
 
 def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
@@ -92,31 +98,32 @@ def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
         return False
     inner = dict(zip(given, folders, strict=True))
 
-    def look(outer: Path) -> Config | None:
+    def read_config(outer: Path) -> Config | None:
         copy = read_copy(inner[outer])
-        return config_in(copy.files if copy else read_files(inner[outer]))
+        return config_from_files(copy.files if copy else read_host_files(inner[outer]))
 
-    found = _look_at_all(given, look)
+    found = _inspect_folders_concurrently(given, read_config)
     if configs := [*filter(None, found.values())]:
-        return any(one.is_taking_over or (one.takeover and may_have_run(one.takeover, found)) for one in configs)
+        return any(one.is_taking_over or (one.takeover and minio_may_have_run(one.takeover, found)) for one in configs)
     return any(os.path.exists(one / MINIO_NAME) for one in found)
 
 
-def _look_at_all[T](folders: Sequence[Path], look: Callable[[Path], T]) -> dict[Path, T]:
-    """Call `look` for all folders concurrently, and return the results for the folders whose drives respond in time."""
+def _inspect_folders_concurrently[T](folders: Sequence[Path], inspect: Callable[[Path], T]) -> dict[Path, T]:
+    """Call `inspect` for all folders concurrently, and return the results for the folders whose drives respond in
+    time."""
     found: dict[Path, T] = {}
 
-    def note(folder: Path) -> None:
-        found[folder] = look(folder)
+    def store_result(folder: Path) -> None:
+        found[folder] = inspect(folder)
 
-    accesses = [Access().start(partial(note, one)) for one in folders]
-    for seconds in (HANG_S, PATIENCE_S):
-        for access in () if found and seconds > HANG_S else accesses:
+    accesses = [DriveAccess().start(partial(store_result, one)) for one in folders]
+    for seconds in (HANG_TIMEOUT_S, SPIN_UP_TIMEOUT_S):
+        for access in () if found and seconds > HANG_TIMEOUT_S else accesses:
             access.wait(seconds)
     return found.copy()
 
 
-def serve_as_owner(folders: Sequence[Path]) -> None:
+def switch_to_folder_owner(folders: Sequence[Path]) -> None:
     """If root starts a server on folders that a local user account owns, switch to that account.
 
     MinIO's image runs as root on volumes with any user id. Such ids have no account in the image, so the process
@@ -124,23 +131,25 @@ def serve_as_owner(folders: Sequence[Path]) -> None:
     """
     owners: dict[Path, int] = {}
 
-    def look(folder: Path) -> None:
+    def record_owner(folder: Path) -> None:
         folder = folder if os.path.exists(folder) else outer_folder(folder)
-        owner = other_owner(folder)
+        owner = owner_to_switch_to(folder)
         if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # skip a new, public volume
             owners[folder] = owner.st_uid
 
-    for access in [Access().start(partial(look, one)) for one in folders if os.geteuid() == 0]:
-        access.wait(HANG_S)
-    places = (one if one in owners else outer_folder(one) for one in folders)
-    found = {one: uid for one in places if (uid := owners.get(one, 0)) not in _IN_EVERY_IMAGE and account_of(uid)}
+    for access in [DriveAccess().start(partial(record_owner, one)) for one in folders if os.geteuid() == 0]:
+        access.wait(HANG_TIMEOUT_S)
+    candidates = (one if one in owners else outer_folder(one) for one in folders)
+    found = {
+        one: uid for one in candidates if (uid := owners.get(one, 0)) not in _STANDARD_USER_IDS and passwd_entry(uid)
+    }
     for folder, uid in found.items():
         if os.path.exists(folder / FILE_NAME) or [*found.values()] == [uid] * len(folders):
             start_as_owner(HostSpec(folders=(folder,)), serves=True)
             return
 
 
-def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
+def find_unmanaged_subfolders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
     """Return the subfolders that the cluster did not create, in two lists: the empty subfolders that can become
     buckets, and all others. Subfolders next to `.minio.sys` belong to MinIO, and are omitted."""
     nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
@@ -151,19 +160,19 @@ def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path]
         if is_minios or folder in own:  # a disk from `trilith disk add` occupies its entire folder
             continue
         for one in sorted(folder.glob("*/")):
-            if _OWN.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
+            if _CLUSTER_SUBFOLDER_NAME.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
                 continue
-            if invalid_bucket(one.name) is None and os.access(one, os.R_OK) and not any(one.iterdir()):
+            if bucket_name_error(one.name) is None and os.access(one, os.R_OK) and not any(one.iterdir()):
                 empty.append(one)
             elif one != folder / config.audit.directory:
                 others.append(one)
     return empty, others
 
 
-def folders_for_restore(words: Sequence[str]) -> list[Path]:
+def folders_for_restore(arguments: Sequence[str]) -> list[Path]:
     """Return the cluster folder on each given drive, for a restore. Raises Refused (FolderNotEmpty) if a folder already
     contains data of a cluster."""
-    folders = cluster_folders(expand(words))
+    folders = cluster_folders(expand_folder_arguments(arguments))
     for one in () if (folders[0] / FILE_NAME).exists() else folders:
         require_utf8_path(one)
         # Disks that an interrupted restore has left behind are allowed, because the next attempt removes them.

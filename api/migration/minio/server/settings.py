@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 from api.client.value_warnings import has_placeholder
-from api.host.first_start import checked_root_key, root_key
-from api.operator.minio.config.variables import Variables, docker_secret
+from api.host.first_start import read_root_key, validate_root_key
+from api.operator.minio.config.variables import MinioVariables, read_docker_secret
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -15,7 +15,7 @@ from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.identity import Credentials, read_credentials, write_credentials
 from cluster.limits import MIB, Limits
 from cluster.local.hosts import is_open_to_hosts
-from cluster.local.key_files import accepted_file, is_retired
+from cluster.local.key_files import accepted_secrets_file, is_retired_secret
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
 
@@ -27,53 +27,57 @@ _CERTS_DIR = "~/.minio/certs"
 _CERTIFICATE, _KEY = "public.crt", "private.key"
 
 
-def given_root_key(variables: Variables) -> Credentials | None:
+def given_root_key(variables: MinioVariables) -> Credentials | None:
     """Return the root key from MinIO's environment variables, or else from Trilith's, or None.
 
     As in MinIO's image, the Docker secrets `access_key` and `secret_key` are used for missing variables. Raises Refused
     (NoKeys) if the key is incomplete or invalid.
     """
-    user, password = variables.secret("ROOT_USER", "ACCESS_KEY"), variables.secret("ROOT_PASSWORD", "SECRET_KEY")
+    user, password = (
+        variables.get_secret("ROOT_USER", "ACCESS_KEY"),
+        variables.get_secret("ROOT_PASSWORD", "SECRET_KEY"),
+    )
     file = os.environ.get("TRILITH_ROOT_KEY_FILE")
-    if not (user or password) and (own := root_key(Path(file) if file else None)):
+    if not (user or password) and (own := read_root_key(Path(file) if file else None)):
         return own
-    key = Credentials(user or docker_secret("access_key"), password or docker_secret("secret_key"))
+    key = Credentials(user or read_docker_secret("access_key"), password or read_docker_secret("secret_key"))
     source = (
         "MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
         if user or password
         else "the Docker secrets access_key and secret_key"
     )
-    return checked_root_key(key, source) if key.access_key or key.secret_key else None
+    return validate_root_key(key, source) if key.access_key or key.secret_key else None
 
 
-def follow_root_key(config: Config, key: Credentials) -> Iterator[str]:
+def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
     """Make `key` the only root key of a stopped single-machine cluster, and yield the messages to print.
 
     If the access key changes, root keeps its account. A password that `trilith key rotate-root` has replaced is not
     used again.
     """
-    present = read_credentials(file := config.path(config.identity.credentials))
+    current = read_credentials(file := config.path(config.identity.credentials))
     if has_placeholder(secret := key.secret_key):
         yield "warning: the root password looks like an unexpanded variable, so it is easy to guess"
-    if secret != present.secret_key and not is_open_to_hosts(config) and is_retired(config, secret):
-        secret = present.secret_key
+    if secret != current.secret_key and not is_open_to_hosts(config) and is_retired_secret(config, secret):
+        secret = current.secret_key
         yield (
             "warning: the given root password is not used, because `trilith key rotate-root` has replaced it. Set "
-            f"MINIO_ROOT_PASSWORD to the secret in {config.shown(config.identity.credentials)}, or to a new password"
+            f"MINIO_ROOT_PASSWORD to the secret in {config.display_path(config.identity.credentials)}, "
+            "or to a new password"
         )
-    wanted = Credentials(key.access_key, secret, "" if key.access_key == present.account_id else present.account_id)
-    if wanted != present and is_open_to_hosts(config):
+    wanted = Credentials(key.access_key, secret, "" if key.access_key == current.account_id else current.account_id)
+    if wanted != current and is_open_to_hosts(config):
         yield (
             "the given root key is ignored, because all hosts share the same root key; to change it, "
             "run `trilith key rotate-root`"
         )
-    elif wanted != present:
-        accepted_file(config).unlink(missing_ok=True)
+    elif wanted != current:
+        accepted_secrets_file(config).unlink(missing_ok=True)
         write_credentials(file, wanted)
         yield "the root key has changed; the previous key is rejected from now on"
 
 
-def first_limits(folders: int) -> Limits:
+def initial_limits(folders: int) -> Limits:
     """Return the limits for a new server. A single folder gets a small free space reserve, because it is often on a
     small tmpfs or on the nearly full drive of a laptop."""
     return Limits(free_bytes_min=64 * MIB, free_percent_min=1.0) if folders == 1 else Limits()
@@ -87,9 +91,9 @@ def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any
     configuration.
     """
     applied = Path(config.base, APPLIED_VARIABLES_FILE)
-    former = applied.read_text().split() if applied.exists() else []
-    config = change_settings(config, {key: stored.get(key) for key in former} | values, write=True)
-    if former != [*values]:
+    previous = applied.read_text().split() if applied.exists() else []
+    config = change_settings(config, {key: stored.get(key) for key in previous} | values, write=True)
+    if previous != [*values]:
         write_file(applied, "".join(f"{key}\n" for key in values).encode())
     return config
 
@@ -104,11 +108,11 @@ def find_certificate(folder: Path | None) -> tuple[str, str] | None:
     return files if os.path.exists(key) else None
 
 
-def given_authorities(folder: Path | None) -> dict[str, Any]:
+def ca_folder_setting(folder: Path | None) -> dict[str, Any]:
     """Return the setting that trusts the CA certificates in the subfolder `CAs` of the certificate folder. The result
     is empty if that subfolder is empty."""
-    authorities = (folder or Path(os.path.expanduser(_CERTS_DIR))).absolute() / "CAs"
-    return {"outbound.ca_folder": str(authorities)} if any(authorities.glob("*")) else {}
+    ca_folder = (folder or Path(os.path.expanduser(_CERTS_DIR))).absolute() / "CAs"
+    return {"outbound.ca_folder": str(ca_folder)} if any(ca_folder.glob("*")) else {}
 
 
 def store_certificate(config: Config, files: tuple[str, str] | None) -> Config:

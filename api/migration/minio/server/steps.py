@@ -1,4 +1,5 @@
-"""The setup steps that `trilith server` runs as soon as its cluster accepts writes (`api.host.foreground.Step`)."""
+"""The setup steps that `trilith server` runs as soon as its cluster accepts writes
+(`api.host.foreground.StartupStep`)."""
 
 import json
 from collections.abc import Sequence
@@ -6,24 +7,24 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from api.client.endpoint import local
+from api.client.endpoint import local_root_access
 from api.client.http import Client
 from api.client.paths import bucket_path
-from api.client.terminal import say
+from api.client.terminal import print_message
 from api.migration.minio.server.buckets import make_bucket
-from api.operator.minio.config.targets import Target
+from api.operator.minio.config.targets import TargetFields
 from cluster.config import Config
 from cluster.errors import Refused, suppress_refused
 from cluster.identity import read_credentials
 from cluster.local.endpoints import Endpoints
 
 
-def refuse_taken_root_key(config: Config, endpoints: Endpoints) -> None:
+def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
     """Check that root's access key is not also the access key of a user. Raises Refused (KeyExists) if it is, because
     root would shadow that key."""
     root = read_credentials(config.path(config.identity.credentials))
     after: str | None = "" if root.account else None
-    with Client(local(config, endpoints.operator)) as client:
+    with Client(local_root_access(config, endpoints.operator)) as client:
         while after is not None:
             page = json.loads(client.call("GET", "/users", query={"after": after}).body())
             for user in page["users"]:
@@ -40,9 +41,9 @@ def refuse_taken_root_key(config: Config, endpoints: Endpoints) -> None:
             after = page.get("next")
 
 
-def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoints) -> None:
+def store_targets(targets: dict[str, TargetFields], config: Config, endpoints: Endpoints) -> None:
     """Create the notification targets, or update them if they exist. Raises TrilithError if a request fails."""
-    with Client(local(config, endpoints.operator)) as client:
+    with Client(local_root_access(config, endpoints.operator)) as client:
         for name, target in targets.items():
             try:
                 with suppress_refused("NoSuchTarget"):
@@ -53,16 +54,16 @@ def store_targets(targets: dict[str, Target], config: Config, endpoints: Endpoin
                 message = f"the MINIO_NOTIFY_ variables of {name} cannot be applied: {error.message}"
                 if error.code != "LevelTooLow":  # an upgraded server raises its feature level only after startup
                     raise Refused(error.code, message) from error
-                say(f"warning: {message}")
+                print_message(f"warning: {message}")
 
 
 def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
     """Create the buckets in `modes`, and a bucket for each of the empty `folders`. The folders are then removed, so
     that a deleted bucket is not recreated at the next start."""
-    with Client(local(config, endpoints.object)) as client:
+    with Client(local_root_access(config, endpoints.object)) as client:
         for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
             if make_bucket(client, name, mode):
-                say(f"created the bucket {name}")
+                print_message(f"created the bucket {name}")
     for folder in {*folders} - {config.path(config.audit.directory)}:
         with suppress(OSError):  # a mount point cannot be removed
             folder.rmdir()
@@ -71,26 +72,26 @@ def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config,
 def add_named_key(name: str, config: Config, endpoints: Endpoints) -> None:
     """Create an encryption key with the name in MINIO_KMS_SECRET_KEY. Every user may use it, as in MinIO."""
     try:
-        with Client(local(config, endpoints.operator)) as client, suppress_refused("NamedKeyExists"):
+        with Client(local_root_access(config, endpoints.operator)) as client, suppress_refused("NamedKeyExists"):
             client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
     except Refused as error:  # the name is invalid in Trilith, or the cluster's feature level is too low
-        say(f"warning: the encryption key named in MINIO_KMS_SECRET_KEY was not created: {error.message}")
+        print_message(f"warning: the encryption key named in MINIO_KMS_SECRET_KEY was not created: {error.message}")
     if config.path(config.identity.cluster_key).is_relative_to(config.base):
-        say(
+        print_message(
             "warning: Trilith uses only the key's name from MINIO_KMS_SECRET_KEY. Anybody who obtains a drive can "
-            f"decrypt its data with {config.shown(config.identity.cluster_key)}; move that file off the drives, "
+            f"decrypt its data with {config.display_path(config.identity.cluster_key)}; move that file off the drives, "
             "and set identity.cluster_key to its new path"
         )
 
 
-def encrypt_buckets(config: Config, endpoints: Endpoints) -> None:
+def enable_default_encryption(config: Config, endpoints: Endpoints) -> None:
     """Enable default encryption on the existing buckets too, as MINIO_KMS_AUTO_ENCRYPTION does in MinIO."""
-    from api.client.listings import buckets  # imported late to save memory in other servers
-    from api.core.kms.names import KEEP_CLUSTER_KEY
+    from api.client.listings import list_buckets  # imported late to save memory in other servers
+    from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
 
-    with Client(local(config, endpoints.object)) as client:
-        for name in [bucket.name for bucket in buckets(client) if not bucket.encrypted]:
+    with Client(local_root_access(config, endpoints.object)) as client:
+        for name in [bucket.name for bucket in list_buckets(client) if not bucket.encrypted]:
             with suppress_refused("NoSuchBucket"):
-                present = json.loads(client.call("GET", path := f"{bucket_path(name)}/encryption").body())
-                client.send_json("PUT", path, present | {"mode": present["mode"] or "SSE-S3"}).body()
-                say(f"warning: {KEEP_CLUSTER_KEY}\nthe bucket {name} now encrypts new objects")
+                current = json.loads(client.call("GET", path := f"{bucket_path(name)}/encryption").body())
+                client.send_json("PUT", path, current | {"mode": current["mode"] or "SSE-S3"}).body()
+                print_message(f"warning: {CLUSTER_KEY_BACKUP_ADVICE}\nthe bucket {name} now encrypts new objects")

@@ -7,25 +7,25 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from api.client.terminal import reporting_errors
+from api.client.terminal import exit_on_error
 from cluster.exit_codes import CommandExit
-from cluster.process import end_with_parent
+from cluster.process import make_parent_death_hook
 
 
 @contextmanager
-def forked(function: Callable[[], object]) -> Iterator[Callable[[], int]]:
+def run_in_child_process(function: Callable[[], object]) -> Iterator[Callable[[], int]]:
     """Run `function` in a child process, and yield a function that waits for the child's exit code.
 
     The child prints its errors in the same way as a command. It receives SIGTERM when the `with` block exits, and is
     killed if this process dies.
     """
-    tie = end_with_parent(signal.SIGKILL)
+    tie = make_parent_death_hook(signal.SIGKILL)
     if (pid := os.fork()) == 0:
         code: int = CommandExit.REFUSED
         try:
             tie()
             atexit._clear()
-            code = _exit_code(function)
+            code = _run_for_exit_code(function)
             atexit._run_exitfuncs()  # the exit handlers wait until all output is written
         finally:
             os._exit(code)
@@ -42,9 +42,9 @@ def forked(function: Callable[[], object]) -> Iterator[Callable[[], int]]:
         os.waitpid(pid, 0)
 
 
-def _exit_code(function: Callable[[], object]) -> int:
+def _run_for_exit_code(function: Callable[[], object]) -> int:
     try:
-        with reporting_errors():
+        with exit_on_error():
             function()
     except SystemExit as ended:  # an early exit must not return 0, which means that the function completed
         return int(ended.code or CommandExit.INTERRUPTED)

@@ -14,20 +14,20 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from api.migration.importing.buckets import Compared, Mover
+from api.migration.importing.buckets import KeyComparison, SourceRemover
 from api.migration.importing.listing import Version
 from api.migration.minio.drives.layout import FORMAT_FILE
-from api.migration.minio.drives.listed import listed
-from api.migration.minio.drives.removal import Journal, close_drives, open_drives, remove_batch
+from api.migration.minio.drives.listed import make_listing_entry
+from api.migration.minio.drives.removal import MoveJournal, close_drives_to_minio, remove_batch, reopen_drives_to_minio
 from api.migration.minio.drives.volume import Volume
 from api.migration.minio.server.ranges import expand_ranges
-from api.migration.minio.takeover.plan import Space
+from api.migration.minio.takeover.plan import FileSystemSpace
 from cluster.disk import free_bytes
 from cluster.errors import Corrupt, Refused
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
 from cluster.text import human_bytes
 
-STOP_MINIO = "Stop MinIO, and start Trilith again"
+STOP_MINIO_ADVICE = "Stop MinIO, and start Trilith again"
 
 _FIRST_BATCH_BYTES, _BATCH_BYTES = 256 * MIB, 16 * GIB
 """The size limits of the first batch and of later batches. The first batch is small, so that a file system that frees
@@ -37,15 +37,15 @@ _VERSION_BYTES, _BATCH_VERSIONS = 16 * KIB, 5000
 """The metadata overhead that is added to each version's size, and the maximum number of versions in a batch, which
 keeps the journal small."""
 
-_DISPENSABLE = ("checksums ", "the sizes of parts", "ETags ", "storage classes ", "the lack of ")
+_DISPENSABLE_FEATURE_PREFIXES = ("checksums ", "the sizes of parts", "ETags ", "storage classes ", "the lack of ")
 """The prefixes of the report entries for features that a copy may lack without preventing the removal of its original.
 None of these features is content, protects the object, or identifies a version."""
 
-_FREEING_S = 60.0
+_SPACE_RELEASE_TIMEOUT_S = 60.0
 """How long to wait for removed files to free their space. ZFS and Btrfs free it only after some seconds."""
 
 
-class Move(Mover):
+class MinioKeyRemover(SourceRemover):
     """Removes MinIO's files of copied keys during a takeover, batch by batch.
 
     `journal` is None until `begin` has locked MinIO out of the drives. `expected_bytes` is the total size of all
@@ -56,8 +56,8 @@ class Move(Mover):
     def __init__(
         self,
         volume: Volume,
-        journal: Journal | None,
-        spaces: Sequence[Space],
+        journal: MoveJournal | None,
+        spaces: Sequence[FileSystemSpace],
         expected_bytes: int,
         read_back: Callable[[str, Sequence[str]], None],
         require_unchanged: Callable[[], None],
@@ -66,22 +66,22 @@ class Move(Mover):
         self._read_back, self._require_unchanged = read_back, require_unchanged
         self.journal, self._left_bytes = journal, expected_bytes
         self._has_freed = False
-        self._room = self._measure_room()
+        self._batch_bytes_max = self._compute_batch_limit()
 
-    def fits(self, versions: int, size: int) -> bool:
+    def batch_fits(self, versions: int, size: int) -> bool:
         """Return whether a batch may have `versions` versions with a total of `size` bytes. Their copies must fit into
         the free space, because MinIO's files are removed only after the entire batch is copied."""
-        return versions <= _BATCH_VERSIONS and size + versions * _VERSION_BYTES <= self._room
+        return versions <= _BATCH_VERSIONS and size + versions * _VERSION_BYTES <= self._batch_bytes_max
 
-    def release(self, bucket: str, keys: Sequence[Compared]) -> None:
+    def remove_copied_keys(self, bucket: str, keys: Sequence[KeyComparison]) -> None:
         """Verify the copies of these keys, and then remove the keys from MinIO's drives.
 
         Raises Refused (MinioChanged) if MinIO has run, Refused (NothingFreed) if the removal frees no space, OSError if
         a drive fails, and the errors of `read_back`.
         """
-        files, trees, moved = list[str](), list[str](), list[Compared]()
+        files, trees, moved = list[str](), list[str](), list[KeyComparison]()
         for one in keys:
-            if (paths := self._paths(bucket, one)) is not None:
+            if (paths := self._removable_paths(bucket, one)) is not None:
                 files += paths[0]
                 trees += paths[1]
                 moved.append(one)
@@ -89,14 +89,14 @@ class Move(Mover):
             self._read_back(bucket, [one.key for one in moved if any(version.size for version in one.source)])
             before, size = self.begin(), sum(version.size for one in moved for version in one.source)
             lost = sum((Counter(one.counted.lost) for one in moved if one.counted.lost), Counter(before.lost))
-            versions, free = before.versions + sum(len(one.source) for one in moved), self._free()
-            self.journal = Journal(files, trees, versions, before.bytes + size, dict(lost))
+            versions, free = before.versions + sum(len(one.source) for one in moved), self._total_free_bytes()
+            self.journal = MoveJournal(files, trees, versions, before.bytes + size, dict(lost))
             remove_batch(self._drives, self.journal)
             self._left_bytes -= size
-            self._require_freed(free, size)
-        self._room = self._measure_room()
+            self._require_space_freed(free, size)
+        self._batch_bytes_max = self._compute_batch_limit()
 
-    def begin(self) -> Journal:
+    def begin(self) -> MoveJournal:
         """Lock MinIO out of the drives, unless the move has already begun, and return the journal.
 
         Raises Refused (MinioChanged) if MinIO has changed its data. The drives then remain usable for MinIO.
@@ -104,50 +104,51 @@ class Move(Mover):
         if self.journal is not None:
             return self.journal
         try:
-            close_drives(self._drives)
+            close_drives_to_minio(self._drives)
             self._require_unchanged()
         except BaseException:
-            open_drives(self._drives)
+            reopen_drives_to_minio(self._drives)
             raise
-        self.journal = Journal()
+        self.journal = MoveJournal()
         remove_batch(self._drives, self.journal)
         return self.journal
 
-    def _paths(self, bucket: str, copied: Compared) -> tuple[list[str], list[str]] | None:
+    def _removable_paths(self, bucket: str, copied: KeyComparison) -> tuple[list[str], list[str]] | None:
         """Return the files and data folders to remove for a key. Return None if the drives have anything for the key
         that was not copied."""
-        stored = self._volume.drives.key(bucket, copied.key)
-        if not all(what.startswith(_DISPENSABLE) for what in copied.counted.lost):
+        stored = self._volume.drives.read_key(bucket, copied.key)
+        if not all(what.startswith(_DISPENSABLE_FEATURE_PREFIXES) for what in copied.counted.lost):
             return None
         try:
-            contents = [self._volume.object(bucket, copied.key, one) for one in stored.versions]
+            contents = [self._volume.open_object(bucket, copied.key, one) for one in stored.versions]
         except Corrupt:
             return None
-        present = [listed(copied.key, *pair) for pair in zip(stored.versions, contents, strict=True)]
-        is_same = [*map(_facts, reversed(present))] == [*map(_facts, copied.source)]
+        current = [make_listing_entry(copied.key, *pair) for pair in zip(stored.versions, contents, strict=True)]
+        is_same = [*map(_version_identity, reversed(current))] == [*map(_version_identity, copied.source)]
         if not is_same or any(one and one.headers_left_out for one in contents):
             return None
-        return self._volume.drives.paths(bucket, stored)
+        return self._volume.drives.paths_of_key(bucket, stored)
 
-    def _free(self) -> int:
+    def _total_free_bytes(self) -> int:
         return sum(free_bytes(one.folders[0]) for one in self._spaces)
 
-    def _content_that_fits(self) -> int:
+    def _content_capacity_bytes(self) -> int:
         return int(min((free_bytes(one.folders[0]) - one.reserve) / one.bytes_per_byte for one in self._spaces))
 
-    def _measure_room(self) -> int:
+    def _compute_batch_limit(self) -> int:
         """Return the size limit of the next batch. Half of the free space is left for metadata and for estimation
         errors."""
         most = _BATCH_BYTES if self._has_freed else _FIRST_BATCH_BYTES
-        return max(CHUNK_BYTES, min(self._content_that_fits() // 2, most))
+        return max(CHUNK_BYTES, min(self._content_capacity_bytes() // 2, most))
 
-    def _require_freed(self, free_before: int, size: int) -> None:
+    def _require_space_freed(self, free_before: int, size: int) -> None:
         """Wait until a removal has freed space. Raises Refused (NothingFreed) if it frees none and the remaining data
         would not fit as a copy."""
-        if self._has_freed or size < 8 * MIB or self._left_bytes <= self._content_that_fits():
+        if self._has_freed or size < 8 * MIB or self._left_bytes <= self._content_capacity_bytes():
             return
-        until = time.monotonic() + _FREEING_S
-        while self._free() - free_before < size // 20:  # a low bar, because the content may have been compressed
+        until = time.monotonic() + _SPACE_RELEASE_TIMEOUT_S
+        # A low bar, because the content may have been compressed.
+        while self._total_free_bytes() - free_before < size // 20:
             if time.monotonic() > until:
                 raise Refused(
                     "NothingFreed",
@@ -159,13 +160,13 @@ class Move(Mover):
         self._has_freed = True
 
 
-def _facts(version: Version) -> object:
+def _version_identity(version: Version) -> object:
     """Return the fields that change when a client overwrites a version. The ETag is not used, because it may be missing
     in the `fs` layout."""
     return version.version_id, version.modified, version.size
 
 
-def require_stopped(drives: Sequence[Path]) -> None:
+def require_minio_stopped(drives: Sequence[Path]) -> None:
     """Check that no MinIO is running on the drives, and raise Refused (MinioChanged) if one is detected.
 
     Processes in other containers are not visible. Closing the drives stops such a MinIO from serving, and the releases
@@ -175,20 +176,21 @@ def require_stopped(drives: Sequence[Path]) -> None:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise Refused("MinioChanged", f"MinIO is still running on these folders. {STOP_MINIO}") from None
+            raise Refused("MinioChanged", f"MinIO is still running on these folders. {STOP_MINIO_ADVICE}") from None
     for process in Path("/proc").glob("[0-9]*"):
-        if _serves(process, drives):
+        if _is_minio_on_drives(process, drives):
             raise Refused(
-                "MinioChanged", f"MinIO is still running on these folders, as process {process.name}. {STOP_MINIO}"
+                "MinioChanged",
+                f"MinIO is still running on these folders, as process {process.name}. {STOP_MINIO_ADVICE}",
             )
 
 
-def _serves(process: Path, drives: Sequence[Path]) -> bool:
+def _is_minio_on_drives(process: Path, drives: Sequence[Path]) -> bool:
     """Return whether a process is a MinIO server whose command line includes one of the drives."""
     with contextlib.suppress(OSError, Refused):
-        program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
-        if Path(program).name.startswith(("minio", "silo")) and "server" in words:
-            names = (name for word in filter(None, words) for name in expand_ranges(word))
+        executable, *arguments = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
+        if Path(executable).name.startswith(("minio", "silo")) and "server" in arguments:
+            names = (name for word in filter(None, arguments) for name in expand_ranges(word))
             seen = (process / (f"root{name}" if name.startswith("/") else f"cwd/{name}") for name in names)
             return any(folder.exists() and any(map(folder.samefile, drives)) for folder in seen)
     return False

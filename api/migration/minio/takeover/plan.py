@@ -17,18 +17,18 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Self
 
-from api.client.progress import shown
-from api.migration.importing.report import Names
-from api.migration.minio.server.settings import first_limits
-from api.migration.minio.takeover.findings import Findings
+from api.client.progress import escape_for_terminal
+from api.migration.importing.report import ReportedItems
+from api.migration.minio.server.settings import initial_limits
+from api.migration.minio.takeover.findings import TakeoverFindings
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
-from cluster.local.takeover import JOURNAL_FILE, MINIO_NAME, hidden_clusters, outer_folder
+from cluster.local.takeover import JOURNAL_FILE, MINIO_NAME, find_hidden_clusters, outer_folder
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.volumes import volume_of
 from cluster.work_folder import INNER_NAME
 
-_START_BYTES, _ROW_BYTES, _ROW_COPIES = 64 * MIB, KIB, 4
+_METADATA_BASE_BYTES, _ROW_BYTES, _ROW_COPIES = 64 * MIB, KIB, 4
 """The estimates for the size of the metadata: a fixed amount, the size of one row, and a multiplier.
 
 The multiplier accounts for half-filled database pages, the mirror and the journal. These values predict 142 MiB for
@@ -41,12 +41,12 @@ file."""
 
 _BUCKETS_SHOWN = 20
 
-VARIABLE = "TRILITH_ACCEPT_LOSSES"
-KIND_VARIABLE = "TRILITH_TAKEOVER"
+ACCEPT_LOSSES_VARIABLE = "TRILITH_ACCEPT_LOSSES"
+TAKEOVER_MODE_VARIABLE = "TRILITH_TAKEOVER"
 
 
 @dataclass(frozen=True)
-class Storage:
+class Redundancy:
     """The redundancy of the new cluster. Objects of 1 MiB or more are erasure-coded with `coding`, if it is set. All
     other objects get `copies` replicas."""
 
@@ -60,13 +60,13 @@ class Storage:
         return "{}+{}".format(*self.coding) if self.coding else ""
 
     @property
-    def factor(self) -> float:
+    def overhead_factor(self) -> float:
         """The total number of bytes stored on all disks for each byte of a large object."""
         return sum(self.coding) / self.coding[0] if self.coding else self.copies
 
 
 @dataclass(frozen=True)
-class Space:
+class FileSystemSpace:
     """The required, free and reserved bytes on one file system. Each byte of content takes at most `bytes_per_byte`
     bytes on that file system."""
 
@@ -87,7 +87,7 @@ class Space:
         return f"{needed} needed, plus a reserve of {reserve}, and {free} free in {names}{lack}"
 
 
-def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> Storage:
+def choose_redundancy(coding: tuple[int, int], disks: int, copies: int | None) -> Redundancy:
     """Choose the redundancy of the new cluster. Does no I/O.
 
     MinIO's erasure `coding` is kept, with fewer fragments if there are fewer disks, unless the user has requested
@@ -96,15 +96,15 @@ def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> S
     width = min(sum(coding), disks)
     parity = min(coding[1], width // 2)
     if copies or not parity or width < 3:
-        return Storage(copies or min(disks, 3))
-    return Storage(parity + 1, (width - parity, parity))
+        return Redundancy(copies or min(disks, 3))
+    return Redundancy(parity + 1, (width - parity, parity))
 
 
-def wants_move() -> bool | None:
+def is_move_requested() -> bool | None:
     """Return True if TRILITH_TAKEOVER requests a move, False for a copy, and None if it is not set. Raises Refused
     (BadConfig) for any other value."""
-    if (kind := os.environ.get(KIND_VARIABLE, "").strip().lower()) not in ("", "copy", "move"):
-        raise Refused("BadConfig", f"{KIND_VARIABLE} is {kind!r}; it must be copy or move")
+    if (kind := os.environ.get(TAKEOVER_MODE_VARIABLE, "").strip().lower()) not in ("", "copy", "move"):
+        raise Refused("BadConfig", f"{TAKEOVER_MODE_VARIABLE} is {kind!r}; it must be copy or move")
     return kind == "move" if kind else None
 
 
@@ -116,39 +116,41 @@ class TakeoverPlan:
     copy, whose originals a move would free immediately. All methods raise OSError if a drive cannot be inspected.
     """
 
-    findings: Findings
+    findings: TakeoverFindings
     folders: Sequence[Path]
-    storage: Storage
+    storage: Redundancy
     moves: bool
     has_copies: bool = False
 
     @classmethod
-    def of(cls, findings: Findings, folders: Sequence[Path], copies: int | None, *, moves: bool) -> Self:
-        return cls(findings, folders, choose_storage(findings.survey.coding, len(folders), copies), moves)
+    def from_findings(
+        cls, findings: TakeoverFindings, folders: Sequence[Path], copies: int | None, *, moves: bool
+    ) -> Self:
+        return cls(findings, folders, choose_redundancy(findings.survey.dominant_coding, len(folders), copies), moves)
 
     @cached_property
     def limits(self) -> Limits:
         """The limits of the new cluster. A move uses the small free space reserve of a single-folder server if the
         usual reserve would take most of the free space."""
-        usual = first_limits(len(self.folders))
-        is_tight = self.moves and any(2 * one.reserve > one.free for one in self.spaces(usual))
-        return first_limits(1) if is_tight else usual
+        usual = initial_limits(len(self.folders))
+        is_tight = self.moves and any(2 * one.reserve > one.free for one in self.space_by_file_system(usual))
+        return initial_limits(1) if is_tight else usual
 
-    def spaces(self, limits: Limits | None = None) -> list[Space]:
+    def space_by_file_system(self, limits: Limits | None = None) -> list[FileSystemSpace]:
         """Return the required, free and reserved space of each file system."""
         found, storage, folders, limits = self.findings.survey, self.storage, self.folders, limits or self.limits
-        small, large = self._sizes()
+        small, large = self._estimate_stored_bytes()
         rows = _ROW_COPIES * (found.objects * _ROW_BYTES + found.inline_bytes)
         of_minio = [one for one in folders if os.path.exists(outer_folder(one) / MINIO_NAME)]
         existing = {folder: next(one for one in (folder, *folder.parents) if one.exists()) for folder in folders}
         usage = {folder: shutil.disk_usage(existing[folder]) for folder in folders}
         groups = defaultdict[object, list[Path]](list)
-        for folder, place in existing.items():
-            groups[volume_of(place).file_system or place.stat().st_dev].append(folder)
+        for folder, existing_path in existing.items():
+            groups[volume_of(existing_path).file_system or existing_path.stat().st_dev].append(folder)
         spaces, all_bytes = [], max(1, sum(one.total for one in usage.values()))
         for group in groups.values():
             total, _, free = usage[group[0]]
-            free += sum(map(_bytes_in, group)) if self.has_copies else 0
+            free += sum(map(_folder_disk_usage, group)) if self.has_copies else 0
             is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
             share = len(group) * (1 / len(folders) if is_on_all else total / all_bytes)
             for_small, for_large = share * small + len(group) * rows, share * large
@@ -156,13 +158,17 @@ class TakeoverPlan:
                 freed_share = len({*group} & {*of_minio}) / max(1, len(of_minio))
                 for_small = max(0, for_small - freed_share * found.freed_small)
                 for_large = max(0, for_large - freed_share * found.freed_large)
-                for_large += share * storage.factor * found.largest_key[0]
+                for_large += share * storage.overhead_factor * found.largest_key[0]
             reserve = max(limits.disk_reserve_bytes, limits.free_bytes_min, total * limits.free_percent_min / 100)
-            needed = int(for_small + for_large) + len(group) * _START_BYTES
-            spaces.append(Space(tuple(group), needed, free, int(reserve), share * max(storage.copies, storage.factor)))
+            needed = int(for_small + for_large) + len(group) * _METADATA_BASE_BYTES
+            spaces.append(
+                FileSystemSpace(
+                    tuple(group), needed, free, int(reserve), share * max(storage.copies, storage.overhead_factor)
+                )
+            )
         return spaces
 
-    def _sizes(self) -> tuple[float, float]:
+    def _estimate_stored_bytes(self) -> tuple[float, float]:
         """Return the total disk space that the small versions and the large versions will take."""
         found, storage = self.findings.survey, self.storage
         kept = 1 - found.saved_bytes / found.bytes if "compress" in self.findings.settings and found.bytes else 1
@@ -170,32 +176,34 @@ class TakeoverPlan:
         chunks, padding = large // CHUNK_BYTES, -(CHUNK_BYTES // data) % _BLOCK_BYTES
         extra = parity * (chunks * padding + found.large_parts * _BLOCK_BYTES // 2)
         extra += (chunks + found.large_parts) * max(data + parity, storage.copies) * _FILE_BYTES
-        return kept * (found.small_bytes - found.inline_bytes) * storage.copies, kept * large * storage.factor + extra
+        return kept * (
+            found.small_bytes - found.inline_bytes
+        ) * storage.copies, kept * large * storage.overhead_factor + extra
 
-    def lack_of_space(self) -> str:
+    def describe_space_shortage(self) -> str:
         """Return an explanation with advice if the data does not fit, and otherwise an empty string."""
-        if not (short := "; ".join(str(one) for one in self.spaces() if not one.fits)):
+        if not (shortages := "; ".join(str(one) for one in self.space_by_file_system() if not one.fits)):
             return ""
         elsewhere = "free or add space, or start Trilith on other drives and run `trilith import minio FOLDER...`"
         size, key = self.findings.survey.largest_key
         if self.moves:
             why = (
-                f"The data may take more space in Trilith, and the largest key ({shown(key)}, "
+                f"The data may take more space in Trilith, and the largest key ({escape_for_terminal(key)}, "
                 f"{human_bytes(size)}) is temporarily stored twice"
             )
-            return f"there is not enough space to move the data: {short}. {why}. Either {elsewhere}"
-        advice = f"A move ({KIND_VARIABLE}=move) would not fit either. To continue, {elsewhere}"
-        if all(one.fits for one in replace(self, moves=True).spaces()):
+            return f"there is not enough space to move the data: {shortages}. {why}. Either {elsewhere}"
+        advice = f"A move ({TAKEOVER_MODE_VARIABLE}=move) would not fit either. To continue, {elsewhere}"
+        if all(one.fits for one in replace(self, moves=True).space_by_file_system()):
             advice = (
-                f"With {KIND_VARIABLE}=move the data fits, because a move deletes MinIO's files of each key once it "
-                "is safely stored in Trilith. After a move you cannot simply switch back to MinIO's image, "
+                f"With {TAKEOVER_MODE_VARIABLE}=move the data fits, because a move deletes MinIO's files of each key "
+                "once it is safely stored in Trilith. After a move you cannot simply switch back to MinIO's image, "
                 f"and a rollback requires `trilith export s3`. Alternatively, {elsewhere}"
             )
-        return f"there is not enough space to copy the data next to MinIO's files: {short}. {advice}"
+        return f"there is not enough space to copy the data next to MinIO's files: {shortages}. {advice}"
 
     def require_space(self) -> None:
         """Check that the data fits, and raise Refused (NoRoom) if it does not."""
-        if lack := self.lack_of_space():
+        if lack := self.describe_space_shortage():
             raise Refused("NoRoom", f"{lack}. MinIO's files are unchanged")
 
     @property
@@ -215,12 +223,15 @@ class TakeoverPlan:
             "stored    "
             f"{f'erasure-coded {storage.coded}' if storage.coding else plural(storage.copies, 'copy', 'copies')}"
         )
-        yield from (f"space     {one}" for one in self.spaces())
-        yield f"time      about {human_seconds(found.seconds * (1 + self.moves) + 10)}; clients get 503 until then"
+        yield from (f"space     {one}" for one in self.space_by_file_system())
+        yield (
+            f"time      about {human_seconds(found.estimated_import_s * (1 + self.moves) + 10)}; "
+            "clients get 503 until then"
+        )
 
 
 @cache
-def _bytes_in(folder: Path) -> int:
+def _folder_disk_usage(folder: Path) -> int:
     files = (os.path.join(below, name) for below, _, names in os.walk(folder) for name in names)
     return sum(os.lstat(file).st_blocks * 512 for file in files)
 
@@ -237,7 +248,7 @@ def refuse_partial_volume(given: Iterable[Path]) -> None:
                 "with `trilith import minio`. If you have restored all of MinIO's files from a backup, "
                 f"delete {JOURNAL_FILE} in each folder",
             )
-        for hidden in hidden_clusters(folder):
+        for hidden in find_hidden_clusters(folder):
             raise Refused(
                 "FolderNotEmpty",
                 f"{hidden} contains a Trilith cluster, whose objects would not be served after a takeover of MinIO's "
@@ -247,23 +258,23 @@ def refuse_partial_volume(given: Iterable[Path]) -> None:
             )
 
 
-def section(title: str, lines: Iterable[str]) -> str:
+def format_section(title: str, lines: Iterable[str]) -> str:
     """Return a title followed by indented lines, or an empty string if there are no lines."""
-    body = "".join(f"\n  {shown(line)}" for line in lines)
+    body = "".join(f"\n  {escape_for_terminal(line)}" for line in lines)
     return body and title + body
 
 
-def describe_losses(losses: Names) -> str:
+def describe_losses(losses: ReportedItems) -> str:
     """Return a report section that lists each item that cannot be imported, with the reason. Return an empty string if
     there are none."""
     lines, more = [f"{name}: {why}" for name, why in losses.first.items()], losses.count - len(losses.first)
-    return section("cannot be carried over:", lines + [f"and {more:,} more"] * bool(more))
+    return format_section("cannot be carried over:", lines + [f"and {more:,} more"] * bool(more))
 
 
-def require_accepted(losses: Names, *, is_moved: bool = False) -> None:
+def require_losses_accepted(losses: ReportedItems, *, is_moved: bool = False) -> None:
     """Check that the user has accepted the losses. Raises Refused (WouldLoseData) unless TRILITH_ACCEPT_LOSSES is at
     least their number."""
-    given = os.environ.get(VARIABLE, "")
+    given = os.environ.get(ACCEPT_LOSSES_VARIABLE, "")
     if losses.count > (int(given) if given.isdecimal() else 0):
         state = (
             "Everything else has been moved, and MinIO's files of these items are kept"
@@ -273,18 +284,18 @@ def require_accepted(losses: Names, *, is_moved: bool = False) -> None:
         raise Refused(
             "WouldLoseData",
             f"{plural(losses.count, 'item')} of MinIO cannot be carried over; see the list above. {state}. "
-            f"Fix the cause and start again, or accept this loss by setting {VARIABLE}={losses.count}",
+            f"Fix the cause and start again, or accept this loss by setting {ACCEPT_LOSSES_VARIABLE}={losses.count}",
         )
 
 
-def require_accepted_change(fingerprint: str, folders: Sequence[Path]) -> None:
+def require_minio_changes_accepted(fingerprint: str, folders: Sequence[Path]) -> None:
     """Check that the user has agreed to ignore MinIO's changes since the takeover. Raises Refused (MinioChanged) unless
     TRILITH_ACCEPT_LOSSES matches this fingerprint."""
-    if os.environ.get(VARIABLE) != (value := f"changes-{fingerprint[:8]}"):
+    if os.environ.get(ACCEPT_LOSSES_VARIABLE) != (value := f"changes-{fingerprint[:8]}"):
         raise Refused(
             "MinioChanged",
             "MinIO's data has changed since the takeover, so MinIO and Trilith have diverged. To keep serving "
-            f"Trilith's data and ignore MinIO's changes, set {VARIABLE}={value}; choose this if only an export has "
-            "changed MinIO. To take over MinIO's data again and discard everything that clients have written to "
-            f"Trilith, move away {shlex.join(map(str, folders))}",
+            f"Trilith's data and ignore MinIO's changes, set {ACCEPT_LOSSES_VARIABLE}={value}; choose this if only an "
+            "export has changed MinIO. To take over MinIO's data again and discard everything that clients have "
+            f"written to Trilith, move away {shlex.join(map(str, folders))}",
         )

@@ -15,30 +15,32 @@ from urllib.parse import quote, unquote
 
 from api.client.endpoint import Access
 from api.client.http import Client
-from api.client.s3 import S3Client, call_iam, root_of
-from api.core.access.external import shown_in
+from api.client.s3 import S3Client, call_iam, guess_root_element
+from api.core.access.external import name_from_stand_in_path
 from api.core.access.permissions import DISABLED, DISABLED_GROUP, DISABLING_POLICY
 from api.core.access.policies.document import parse
-from api.core.access.policies.minio import ADMINISTRATOR, OF_ROOT
+from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN, ROOT_KEYS_PATH
 from api.migration.minio.users.external import StandIn
 from api.migration.minio.users.plan import PlannedKey, UserPlan
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 
-_BUILT_IN = "arn:aws:iam::aws:policy/"
-_DENY_ALL = "AWSDenyAll"  # earlier releases attached this policy to a disabled group
-_BARRING = '{"Version":"2012-10-17","Statement":[{"Sid":"NotImported","Effect":"Deny","Action":"*","Resource":"*"}]}'
-_FORM = {"content-type": "application/x-www-form-urlencoded"}
+_BUILT_IN_ARN_PREFIX = "arn:aws:iam::aws:policy/"
+_LEGACY_DENY_ALL_POLICY = "AWSDenyAll"  # earlier releases attached this policy to a disabled group
+_DENY_ALL_PLACEHOLDER = (
+    '{"Version":"2012-10-17","Statement":[{"Sid":"NotImported","Effect":"Deny","Action":"*","Resource":"*"}]}'
+)
+_FORM_HEADERS = {"content-type": "application/x-www-form-urlencoded"}
 
 
-class Creation:
+class UserImporter:
     """Creates the users, groups, policies and keys of a plan. Items that this cluster rejects are added to the plan's
     losses."""
 
     def __init__(self, plan: UserPlan, access: Access, operator: Access) -> None:
         self._plan, self._export, self._access = plan, plan.export, access
         self._client, self._operator = S3Client(access, service="iam"), Client(operator)
-        self._arns = {name: _BUILT_IN + name for name in plan.built_in}
+        self._arns = {name: _BUILT_IN_ARN_PREFIX + name for name in plan.built_in}
         self._users: set[str] = set()
         self.created = {"users": 0, "keys": 0, "groups": 0, "policies": 0}
         self.existing: list[str] = []
@@ -51,70 +53,70 @@ class Creation:
         """
         plan = self._plan
         with self._client, self._operator:
-            account = _account(self._access)
+            account = _fetch_account_id(self._access)
             for name, text in plan.policies.items():
-                self._try(f"policy {name}", partial(self._policy, name, text, account))
-            for name in plan.barred:
-                self._bar(name, account)
+                self._try_create(f"policy {name}", partial(self._create_policy, name, text, account))
+            for name in plan.policies_needing_placeholder:
+                self._create_deny_all_placeholder(name, account)
             for name in plan.users:
-                if not self._try(f"user {name}", partial(self._user, name)):
+                if not self._try_create(f"user {name}", partial(self._create_user, name)):
                     plan.keys.pop(name, None)
-                    plan.withhold([name], "was not imported")
+                    plan.withhold_access_keys([name], "was not imported")
             for name, group in self._export.groups.items():
-                if not self._try(f"group {name}", partial(self._group, name)):
-                    self._lack_group(name, group.members or ())
-            self._stand_ins()
+                if not self._try_create(f"group {name}", partial(self._create_group, name)):
+                    self._handle_missing_membership(name, group.members or ())
+            self._create_external_identities()
             for name, key in plan.keys.items():
-                self._try(f"key {name}", partial(self._key, name, key))
+                self._try_create(f"key {name}", partial(self._create_access_key, name, key))
 
-    def _try(self, what: str, create: Callable[[], object]) -> bool:
-        with self._plan.attempt(what):
+    def _try_create(self, what: str, create: Callable[[], object]) -> bool:
+        with self._plan.record_refusal_as_loss(what):
             create()
         return what not in self._plan.losses
 
-    def _call(self, action: str, **parameters: str) -> xml.Node:
+    def _call_iam_action(self, action: str, **parameters: str) -> xml.Node:
         return call_iam(self._client, action, **parameters).find(f"{action}Result") or xml.Node("")
 
-    def _policy(self, name: str, text: str, account: str) -> None:
+    def _create_policy(self, name: str, text: str, account: str) -> None:
         arn = f"arn:aws:iam::{account}:policy/{name}"
-        if (found := self._find("Policy", name, PolicyArn=arn)) is None:
-            self._call("CreatePolicy", PolicyName=name, PolicyDocument=text)
+        if (found := self._find_entity("Policy", name, PolicyArn=arn)) is None:
+            self._call_iam_action("CreatePolicy", PolicyName=name, PolicyDocument=text)
             self.created["policies"] += 1
         else:
-            if (stored := self._document(found)) == _BARRING:
-                self._call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=text, SetAsDefault="true")
-            elif _meaning(stored) != _meaning(text):
+            if (stored := self._fetch_policy_document(found)) == _DENY_ALL_PLACEHOLDER:
+                self._call_iam_action("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=text, SetAsDefault="true")
+            elif _normalize_policy(stored) != _normalize_policy(text):
                 raise Refused("NameTaken", "this cluster already has a different policy with this name")
             self.existing.append(f"policy {name}")
         self._arns[name] = arn
 
-    def _bar(self, name: str, account: str) -> None:
+    def _create_deny_all_placeholder(self, name: str, account: str) -> None:
         """Create a deny-all placeholder under the name of a policy that could not be imported. A later import can
         replace it with the real policy."""
         arn, notes = f"arn:aws:iam::{account}:policy/{name}", self._plan.notes
         what = f"tokens of OpenID Connect that name the policy {name}"
         notes[what] = "they get the policies that exist in this cluster, and so may have more permissions than in MinIO"
         with suppress(Refused):  # the name is invalid in this cluster, or conflicts with another policy
-            if (found := self._find("Policy", name, PolicyArn=arn)) is None:
-                self._call("CreatePolicy", PolicyName=name, PolicyDocument=_BARRING)
-            if found is None or self._document(found) == _BARRING:
+            if (found := self._find_entity("Policy", name, PolicyArn=arn)) is None:
+                self._call_iam_action("CreatePolicy", PolicyName=name, PolicyDocument=_DENY_ALL_PLACEHOLDER)
+            if found is None or self._fetch_policy_document(found) == _DENY_ALL_PLACEHOLDER:
                 notes[what] = (
                     "they get no permissions, because a deny-all placeholder was created under that policy's name"
                 )
 
-    def _document(self, policy: xml.Node) -> str:
+    def _fetch_policy_document(self, policy: xml.Node) -> str:
         which = {"PolicyArn": policy.value("Arn") or "", "VersionId": policy.value("DefaultVersionId") or ""}
-        version = xml.required_child(self._call("GetPolicyVersion", **which), "PolicyVersion")
+        version = xml.required_child(self._call_iam_action("GetPolicyVersion", **which), "PolicyVersion")
         return unquote(version.value("Document") or "")
 
-    def _find(self, kind: str, name: str, **which: str) -> xml.Node | None:
+    def _find_entity(self, kind: str, name: str, **which: str) -> xml.Node | None:
         """Look up a `User`, `Group` or `Policy`, and return None if it does not exist.
 
         Raises Refused (NameTaken) if the existing name differs in letter case, because MinIO treats such names as
         different.
         """
         with suppress_refused("NoSuchEntity"):
-            found = xml.required_child(self._call(f"Get{kind}", **which), kind)
+            found = xml.required_child(self._call_iam_action(f"Get{kind}", **which), kind)
             if (stored := found.value(f"{kind}Name")) != name:
                 raise Refused(
                     "NameTaken", f"its name differs only in letter case from the existing {kind.lower()} {stored}"
@@ -122,16 +124,16 @@ class Creation:
             return found
         return None
 
-    def _new_user(self, name: str, path: str) -> bool:
+    def _ensure_user(self, name: str, path: str) -> bool:
         """Create a user, unless an earlier import has already created it. Return whether the user has the IAM path
         `path`."""
-        if (found := self._find("User", name, UserName=name)) is None:
-            self._call("CreateUser", UserName=name, Path=path)
+        if (found := self._find_entity("User", name, UserName=name)) is None:
+            self._call_iam_action("CreateUser", UserName=name, Path=path)
             self.created["users"] += 1
             return True
-        keys, has_path = self._keys_of(name), found.value("Path") == path
+        keys, has_path = self._list_access_keys(name), found.value("Path") == path
         is_imported = name in keys or keys & self._export.keys.keys()
-        expected = ["ClusterAdministrator"] if path == OF_ROOT else self._export.user_policies.get(name, ())
+        expected = ["ClusterAdministrator"] if path == ROOT_KEYS_PATH else self._export.user_policies.get(name, ())
         if not is_imported and (keys or not has_path or self._has_other_policies("User", name, expected)):
             raise Refused("NameTaken", "this cluster already has a different user with this name")
         self.existing.append(f"user {name}")
@@ -139,41 +141,47 @@ class Creation:
 
     def _has_other_policies(self, kind: str, name: str, expected: Sequence[str]) -> bool:
         which = {f"{kind}Name": name}
-        attached = xml.required_child(self._call(f"ListAttached{kind}Policies", **which), "AttachedPolicies").children
-        inline = xml.required_child(self._call(f"List{kind}Policies", **which), "PolicyNames").children
+        attached = xml.required_child(
+            self._call_iam_action(f"ListAttached{kind}Policies", **which), "AttachedPolicies"
+        ).children
+        inline = xml.required_child(self._call_iam_action(f"List{kind}Policies", **which), "PolicyNames").children
         names = {policy.value("PolicyName") for policy in attached} | {policy.text for policy in inline}
-        return not names <= {*expected, DISABLED, DISABLED_GROUP, _DENY_ALL}
+        return not names <= {*expected, DISABLED, DISABLED_GROUP, _LEGACY_DENY_ALL_POLICY}
 
-    def _keys_of(self, user: str) -> set[str]:
-        keys = xml.required_child(self._call("ListAccessKeys", UserName=user, MaxItems="1000"), "AccessKeyMetadata")
+    def _list_access_keys(self, user: str) -> set[str]:
+        keys = xml.required_child(
+            self._call_iam_action("ListAccessKeys", UserName=user, MaxItems="1000"), "AccessKeyMetadata"
+        )
         return {key.value("AccessKeyId") or "" for key in keys.children}
 
-    def _user(self, name: str) -> None:
-        self._new_user(name, "/")
+    def _create_user(self, name: str) -> None:
+        self._ensure_user(name, "/")
         if self._export.users[name].status != "enabled":
-            self._call("PutUserPolicy", UserName=name, PolicyName=DISABLED, PolicyDocument=DISABLING_POLICY)
+            self._call_iam_action("PutUserPolicy", UserName=name, PolicyName=DISABLED, PolicyDocument=DISABLING_POLICY)
         self._users.add(name)
-        self._attach_all("User", name, self._export.user_policies.get(name, ()), [name])
+        self._attach_policies("User", name, self._export.user_policies.get(name, ()), [name])
 
-    def _group(self, name: str) -> None:
+    def _create_group(self, name: str) -> None:
         group = self._export.groups[name]
-        if self._find("Group", name, GroupName=name) is None:
-            self._call("CreateGroup", GroupName=name)
+        if self._find_entity("Group", name, GroupName=name) is None:
+            self._call_iam_action("CreateGroup", GroupName=name)
             self.created["groups"] += 1
         elif self._has_other_policies("Group", name, self._export.group_policies.get(name, ())):
             raise Refused("NameTaken", "this cluster already has a group with this name and different policies")
         else:
             self.existing.append(f"group {name}")
         if group.status != "enabled":
-            self._call("PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY)
+            self._call_iam_action(
+                "PutGroupPolicy", GroupName=name, PolicyName=DISABLED_GROUP, PolicyDocument=DISABLING_POLICY
+            )
         members = [member for member in group.members or () if member in self._users]
         for member in members:
-            add = partial(self._call, "AddUserToGroup", GroupName=name, UserName=member)
-            if not self._try(f"member {member} of group {name}", add):
-                self._lack_group(name, [member])
-        self._attach_all("Group", name, self._export.group_policies.get(name, ()), members)
+            add = partial(self._call_iam_action, "AddUserToGroup", GroupName=name, UserName=member)
+            if not self._try_create(f"member {member} of group {name}", add):
+                self._handle_missing_membership(name, [member])
+        self._attach_policies("Group", name, self._export.group_policies.get(name, ()), members)
 
-    def _stand_ins(self) -> None:
+    def _create_external_identities(self) -> None:
         """Create the local users and groups that represent external identities from LDAP and OpenID Connect.
 
         Only the LDAP directory has the members of a group. So if one of these cannot be created, all LDAP users are
@@ -181,93 +189,105 @@ class Creation:
         """
         plan = self._plan
         for name, one in plan.stand_ins.items():
-            what = f"{one.kind.lower()} {shown_in(one.path)}"
-            if not self._try(what, partial(self._stand_in, name, one, what)):
-                plan.withhold([name], "was not imported")
-                plan.lacks(plan.stand_ins.keys() - plan.claimed.keys(), one.policies or self._export.policies)
-        for name, policies in plan.claimed.items():
+            what = f"{one.kind.lower()} {name_from_stand_in_path(one.path)}"
+            if not self._try_create(what, partial(self._create_external_identity, name, one, what)):
+                plan.withhold_access_keys([name], "was not imported")
+                plan.record_missing_policies(
+                    plan.stand_ins.keys() - plan.token_policies.keys(), one.policies or self._export.policies
+                )
+        for name, policies in plan.token_policies.items():
             if lost := [policy for policy in policies if f"policy {policy}" in plan.losses]:
-                plan.withhold([name], f"has the policy {lost[0]}, which was not imported")
+                plan.withhold_access_keys([name], f"has the policy {lost[0]}, which was not imported")
 
-    def _stand_in(self, name: str, one: StandIn, what: str) -> None:
+    def _create_external_identity(self, name: str, one: StandIn, what: str) -> None:
         """Create the local user or group that represents one external identity, and attach its policies.
 
         External users sign in without an access key, so withholding keys would not stop them. The user or group is
         therefore disabled if it lacks a policy that may contain a Deny.
         """
         kind, which = one.kind, {f"{one.kind}Name": name}
-        if self._find(kind, name, **which) is None:
-            self._call(f"Create{kind}", Path=one.path, **which)
+        if self._find_entity(kind, name, **which) is None:
+            self._call_iam_action(f"Create{kind}", Path=one.path, **which)
             self.created[f"{kind.lower()}s"] += 1
         else:
             self.existing.append(what)
-        attach = partial(self._attach, kind, name)
-        lost = [each for each in one.policies or () if not self._try(f"policy {each} of {what}", partial(attach, each))]
+        attach = partial(self._attach_policy, kind, name)
+        lost = [
+            each
+            for each in one.policies or ()
+            if not self._try_create(f"policy {each} of {what}", partial(attach, each))
+        ]
         if one.policies is None or any(map(self._plan.may_deny, lost)):
             inline = DISABLED if kind == "User" else DISABLED_GROUP
-            self._call(f"Put{kind}Policy", PolicyName=inline, PolicyDocument=DISABLING_POLICY, **which)
+            self._call_iam_action(f"Put{kind}Policy", PolicyName=inline, PolicyDocument=DISABLING_POLICY, **which)
             remedy = f"to enable it, run `mc admin {kind.lower()} enable`"
             self._plan.losses[f"permissions of {what}"] = (
                 f"it was imported as disabled, because a policy that may contain a Deny is missing; {remedy}"
             )
 
-    def _lack_group(self, name: str, members: Sequence[str]) -> None:
-        self._plan.lacks(members, self._export.group_policies.get(name, ()))
+    def _handle_missing_membership(self, name: str, members: Sequence[str]) -> None:
+        self._plan.record_missing_policies(members, self._export.group_policies.get(name, ()))
         if self._export.groups[name].status != "enabled":
-            self._plan.withhold(members, f"would have more permissions without membership in the disabled group {name}")
+            self._plan.withhold_access_keys(
+                members, f"would have more permissions without membership in the disabled group {name}"
+            )
 
-    def _attach_all(self, kind: str, name: str, policies: Sequence[str], users: Sequence[str]) -> None:
+    def _attach_policies(self, kind: str, name: str, policies: Sequence[str], users: Sequence[str]) -> None:
         for policy in policies:
-            if not self._try(f"policy {policy} of {kind.lower()} {name}", partial(self._attach, kind, name, policy)):
-                self._plan.lacks(users, [policy])
+            if not self._try_create(
+                f"policy {policy} of {kind.lower()} {name}", partial(self._attach_policy, kind, name, policy)
+            ):
+                self._plan.record_missing_policies(users, [policy])
 
-    def _attach(self, kind: str, name: str, policy: str) -> None:
+    def _attach_policy(self, kind: str, name: str, policy: str) -> None:
         if policy in self._arns:
-            self._call(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": self._arns[policy]})
+            self._call_iam_action(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": self._arns[policy]})
         elif f"policy {policy}" in self._plan.losses:
             raise Refused("NoSuchPolicy", "the policy was not imported")
 
-    def _key(self, name: str, key: PlannedKey) -> None:
+    def _create_access_key(self, name: str, key: PlannedKey) -> None:
         # An earlier release restricted such a root key with the policy of a user that has another IAM path. That user
         # keeps its policy, and does not become an administrator.
-        if key.of_root and self._new_user(name, OF_ROOT):
-            self._call("AttachUserPolicy", UserName=name, PolicyArn=ADMINISTRATOR)
-        if name not in self._keys_of(key.user):
+        if key.of_root and self._ensure_user(name, ROOT_KEYS_PATH):
+            self._call_iam_action("AttachUserPolicy", UserName=name, PolicyArn=ADMINISTRATOR_POLICY_ARN)
+        if name not in self._list_access_keys(key.user):
             self._operator.send_json("POST", f"/users/{quote(key.user, safe='')}/keys", key.fields).body()
             self.created["keys"] += 1
         else:
             if key.is_active and "external" not in key.fields:  # LDAP or OpenID Connect may not be configured yet
-                self._require_working(name, key.fields["secret_key"])
+                self._require_key_works(name, key.fields["secret_key"])
             self.existing.append(f"key {name}")
         if not key.is_active:
             self._operator.send_json("PUT", f"/keys/{quote(name, safe='')}", {"active": False}).body()
 
-    def _require_working(self, access_key: str, secret_key: str) -> None:
+    def _require_key_works(self, access_key: str, secret_key: str) -> None:
         try:
-            _account(replace(self._access, access_key=access_key, secret_key=secret_key, session_token=""))
+            _fetch_account_id(replace(self._access, access_key=access_key, secret_key=secret_key, session_token=""))
         except Refused:
             raise Refused(
                 "KeyExists", "this access key already exists, but is inactive or has a different secret key"
             ) from None
 
 
-def _account(access: Access) -> str:
+def _fetch_account_id(access: Access) -> str:
     """Return the account id of an access key. Raises Refused if the key is invalid."""
     with S3Client(access, service="sts") as client:
-        answer = client.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", {}, _FORM).body()
-    result = xml.parse(answer, root_of(answer)).find("GetCallerIdentityResult")
+        answer = client.send_bytes(
+            "POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", {}, _FORM_HEADERS
+        ).body()
+    result = xml.parse(answer, guess_root_element(answer)).find("GetCallerIdentityResult")
     return "" if result is None else result.value("Account") or ""
 
 
-def _meaning(document: str) -> object:
+def _normalize_policy(document: str) -> object:
     """Return a normalized form of a policy, for comparison. It is based on the translated policy, because a cluster at
     a lower feature level has stored only the translation."""
-    return _unordered(json.loads(parse(document, "identity").translation or document))
+    return _lists_to_sets(json.loads(parse(document, "identity").translation or document))
 
 
-def _unordered(value: object) -> object:
+def _lists_to_sets(value: object) -> object:
     """Recursively convert the lists in a value to sets, because MinIO exports actions and resources in a different
     order each time."""
     if isinstance(value, dict):
-        return frozenset((name, _unordered(each)) for name, each in value.items() if name != "Sid")
-    return frozenset(map(_unordered, value)) if isinstance(value, list) else value
+        return frozenset((name, _lists_to_sets(each)) for name, each in value.items() if name != "Sid")
+    return frozenset(map(_lists_to_sets, value)) if isinstance(value, list) else value

@@ -46,12 +46,12 @@ class ExportedGroup(msgspec.Struct, frozen=True):
     revoked_before: str = msgspec.field(name="revokedBefore", default="")
     grants: dict[str, str] | None = msgspec.field(name="memberGrants", default=None)
 
-    def since_revocation(self) -> "ExportedGroup":
+    def without_revoked_members(self) -> "ExportedGroup":
         """Return the group without the members that belonged to an earlier, deleted group of the same name. Raises
         ValueError if a time is invalid."""
-        if not (revoked_ns := nanoseconds(self.revoked_before)):
+        if not (revoked_ns := parse_time_ns(self.revoked_before)):
             return self
-        members = (one for one in self.members or () if nanoseconds((self.grants or {}).get(one)) > revoked_ns)
+        members = (one for one in self.members or () if parse_time_ns((self.grants or {}).get(one)) > revoked_ns)
         return msgspec.structs.replace(self, members=tuple(members))
 
 
@@ -88,7 +88,7 @@ class PolicyMapping(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Export:
+class IamExport:
     """MinIO's users, groups, policies and access keys, from its IAM export or from its drives.
 
     `external` contains the policies of users from LDAP and OpenID Connect. `unreadable` is filled only when reading the
@@ -107,7 +107,7 @@ class Export:
     is_of_silo: bool = False
 
 
-def nanoseconds(text: str | None) -> int:
+def parse_time_ns(text: str | None) -> int:
     """Parse an ISO 8601 time into Unix nanoseconds. This precision is needed because Silo orders some changes by one
     nanosecond.
 
@@ -121,7 +121,7 @@ def nanoseconds(text: str | None) -> int:
     return max(0, seconds * 10**9 + int(f"{digits[1] if digits else '':0<9.9}"))
 
 
-def read_export(path: Path | IO[bytes]) -> Export:
+def read_iam_export(path: Path | IO[bytes]) -> IamExport:
     """Read the ZIP file of MinIO's IAM export. Raises Refused (NotAnExport) if the file is invalid. The message never
     quotes its content."""
     try:
@@ -146,10 +146,10 @@ def read_export(path: Path | IO[bytes]) -> Export:
             ]
             policies = [{name: each.names for name, each in found.items()} for found in mappings]
             groups = load("groups.json", ExportedGroup)
-            return Export(
+            return IamExport(
                 load("policies.json", dict[str, Any]),
                 load("users.json", ExportedUser),
-                {name: group.since_revocation() for name, group in groups.items()},
+                {name: group.without_revoked_members() for name, group in groups.items()},
                 load("svcaccts.json", ExportedKey),
                 policies[0],
                 policies[1],

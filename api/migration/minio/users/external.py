@@ -3,10 +3,10 @@ I/O."""
 
 from typing import Literal, NamedTuple
 
-from api.core.access.external import ExternalUser, LdapUser, stand_in_name, stand_in_path, web_user
-from api.migration.minio.users.export import Export, ExportedKey
+from api.core.access.external import ExternalUser, LdapUser, stand_in_name, stand_in_path, web_user_from_claims
+from api.migration.minio.users.export import ExportedKey, IamExport
 from cluster.errors import Refused
-from cluster.oidc import role_name
+from cluster.oidc import minio_role_name
 
 
 class StandIn(NamedTuple):
@@ -18,7 +18,7 @@ class StandIn(NamedTuple):
     policies: tuple[str, ...] | None = ()
 
 
-def ldap_stand_ins(export: Export) -> dict[str, StandIn]:
+def plan_ldap_identities(export: IamExport) -> dict[str, StandIn]:
     """Return the local user or group for each LDAP DN that has policies, by name. A DN is recognized by the `=` that it
     contains."""
     found: dict[str, StandIn] = {}
@@ -34,7 +34,7 @@ def ldap_stand_ins(export: Export) -> dict[str, StandIn]:
     return found
 
 
-def external_user(export: Export, key: ExportedKey) -> ExternalUser:
+def external_user_of_key(export: IamExport, key: ExportedKey) -> ExternalUser:
     """Return the LDAP or OpenID Connect user who owns an access key.
 
     MinIO stores the policies of a user's last token under the key's parent. Raises Refused (ExternalUser) if the user
@@ -47,11 +47,11 @@ def external_user(export: Export, key: ExportedKey) -> ExternalUser:
     audiences = named if isinstance(named := claims.get("aud", ()), tuple) else (named,)
     clients = [str(one) for one in (claims.get("azp"), *audiences) if one]
     if role := str(claims.get("roleArn", "")):
-        clients = [one for one in clients if role.endswith(f"/{role_name(one)}")]
+        clients = [one for one in clients if role.endswith(f"/{minio_role_name(one)}")]
     policies = export.external.get(key.parent, ())
     if not (clients and "iss" in claims and "sub" in claims and (role or policies)):
         raise Refused(
             "ExternalUser",
             f"its user {key.parent} comes from an identity plugin, or lacks the required OpenID Connect claims",
         )
-    return web_user((claims | {"aud": clients[0]}).items(), policies)
+    return web_user_from_claims((claims | {"aud": clients[0]}).items(), policies)

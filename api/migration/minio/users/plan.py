@@ -4,8 +4,8 @@
 * An access key whose user does not exist does not work in MinIO, unless that user is the current root user. Such a key
   is not imported.
 * An OpenID Connect token can reference any policy. So a policy that is not imported gets a deny-all placeholder
-  (`barred`) if a token would get more permissions without it: because it may contain a Deny, or because it overrides a
-  built-in policy.
+  (`policies_needing_placeholder`) if a token would get more permissions without it: because it may contain a Deny, or
+  because it overrides a built-in policy.
 * Anything that works in MinIO and would not work in this cluster is reported as a loss.
 """
 
@@ -19,18 +19,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from api.client.s3 import reason_of
+from api.client.s3 import server_reason_of
 from api.core.access.external import ExternalUser, WebUser, encode_user, stand_in_name, stand_in_path
 from api.core.access.policies.document import parse
-from api.core.access.policies.minio import has_deny, is_administrator, listed, marked, unknown_actions
-from api.core.access.policies.minio_imports import differences, narrowed
-from api.migration.minio.users.export import Export, ExportedKey
-from api.migration.minio.users.external import StandIn, external_user, ldap_stand_ins
-from api.migration.minio.users.in_force import in_force
+from api.core.access.policies.minio import as_list, has_deny, is_administrator, mark_as_minio, unknown_actions
+from api.core.access.policies.minio_imports import describe_differences, drop_ignored_actions
+from api.migration.minio.users.export import ExportedKey, IamExport
+from api.migration.minio.users.external import StandIn, external_user_of_key, plan_ldap_identities
+from api.migration.minio.users.in_force import select_effective_records
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import Credentials, invalid_key
 
-_BUILT_IN = {
+_BUILT_IN_POLICY_ACTIONS = {
     "consoleAdmin": "admin:* kms:* s3:*",
     "diagnostics": """
         admin:BandwidthMonitor admin:ConsoleLog admin:OBDInfo admin:Profiling admin:Prometheus admin:ServerInfo
@@ -42,11 +42,11 @@ _BUILT_IN = {
 }
 """The built-in policies that both MinIO and this cluster have, with the actions that they allow on all buckets."""
 
-_STRICTER_IN_SILO = (
+_SILO_STRICTER_NOTICE = (
     "policies are interpreted as in MinIO. Unlike Silo, MinIO lets s3:DeleteObject also delete versions, "
     "and lets the resource BUCKET/* cover changes to the bucket's settings"
 )
-_STALE_IN_SILO = (
+_SILO_STALE_MEMBERS_NOTICE = (
     "Silo's export can list outdated members who were deleted and then recreated; "
     "compare the members with `mc admin group info` on Silo"
 )
@@ -72,46 +72,50 @@ class UserPlan:
     and `uses_ldap` is None if it is unknown whether MinIO uses LDAP.
     """
 
-    def __init__(self, export: Export, root_user: str, now: datetime, *, uses_ldap: bool | None = False) -> None:
-        export, self.notes, left_out = in_force(export, uses_ldap=uses_ldap)
+    def __init__(self, export: IamExport, root_user: str, now: datetime, *, uses_ldap: bool | None = False) -> None:
+        export, self.notes, left_out = select_effective_records(export, uses_ldap=uses_ldap)
         self.export, self._root_user, self._now = export, root_user, now
-        self._differing = defaultdict[str, list[str]](list)  # the policies affected by each difference from MinIO
+        # The policies affected by each difference from MinIO.
+        self._policies_by_difference = defaultdict[str, list[str]](list)
         self.policies: dict[str, str] = {}
-        self.built_in = _BUILT_IN.keys() - export.policies.keys() - self._unreadable("policy ")
+        self.built_in = _BUILT_IN_POLICY_ACTIONS.keys() - export.policies.keys() - self._unreadable_names("policy ")
         self.keys: dict[str, PlannedKey] = {}
         self.losses = {**export.unreadable, **left_out}
-        self.of_other_roots: dict[str, str] = {}  # the owner of each key that is skipped as belonging to an old root
-        self.stand_ins = ldap_stand_ins(export)
-        self.claimed: dict[str, tuple[str, ...]] = {}  # the policies in each OpenID Connect user's token
+        # The owner of each key that is skipped as belonging to an old root.
+        self.owners_of_orphaned_keys: dict[str, str] = {}
+        self.stand_ins = plan_ldap_identities(export)
+        self.token_policies: dict[str, tuple[str, ...]] = {}  # the policies in each OpenID Connect user's token
         self._plan_policies()
         for name, user in export.users.items():
-            with self.attempt(f"user {name}"):
-                self.keys[name] = PlannedKey(name, _fields(name, user.secret), user.status == "enabled")
+            with self.record_refusal_as_loss(f"user {name}"):
+                self.keys[name] = PlannedKey(name, _validated_key_fields(name, user.secret), user.status == "enabled")
         self.users = [*self.keys]
         for name, key in export.keys.items():
-            with self.attempt(f"key {name}"):
+            with self.record_refusal_as_loss(f"key {name}"):
                 self._plan_key(name, key)
         self._plan_groups()
-        self._withhold_keys()
-        for difference, names in self._differing.items():
+        self._withhold_keys_lacking_deny()
+        for difference, names in self._policies_by_difference.items():
             title = f"permissions granted by {', '.join(names)}"
             self.notes[title] = "; ".join(filter(None, (self.notes.get(title), difference)))
         if export.is_of_silo:
-            self.notes["permissions granted by all policies"] = _STRICTER_IN_SILO
+            self.notes["permissions granted by all policies"] = _SILO_STRICTER_NOTICE
 
     @property
-    def barred(self) -> list[str]:
+    def policies_needing_placeholder(self) -> list[str]:
         """The policies that are not imported so far and need a deny-all placeholder, so that a token that references
         them gets no permissions."""
-        lost = (one for one in (*self.export.policies, *self._unreadable("policy ")) if f"policy {one}" in self.losses)
-        return [name for name in lost if name in _BUILT_IN or self.may_deny(name)]
+        lost = (
+            one for one in (*self.export.policies, *self._unreadable_names("policy ")) if f"policy {one}" in self.losses
+        )
+        return [name for name in lost if name in _BUILT_IN_POLICY_ACTIONS or self.may_deny(name)]
 
     def is_missing(self, policy: str) -> bool:
         """Return whether MinIO has no policy with exactly this name."""
-        return policy not in {*self.export.policies, *_BUILT_IN, *self._unreadable("policy ")}
+        return policy not in {*self.export.policies, *_BUILT_IN_POLICY_ACTIONS, *self._unreadable_names("policy ")}
 
     @contextlib.contextmanager
-    def attempt(self, what: str) -> Iterator[None]:
+    def record_refusal_as_loss(self, what: str) -> Iterator[None]:
         """Catch a refusal and add it to `losses` under the name `what`. A refusal of the caller's own credentials is
         raised."""
         try:
@@ -119,26 +123,28 @@ class UserPlan:
         except Refused as error:
             if error.code in _FATAL:
                 raise
-            self.losses[what] = reason_of(error)
+            self.losses[what] = server_reason_of(error)
 
-    def lacks(self, users: Iterable[str], policies: Iterable[str]) -> None:
+    def record_missing_policies(self, users: Iterable[str], policies: Iterable[str]) -> None:
         """Record that these users will not get these policies. If one of the policies may contain a Deny, the users get
         no access keys."""
         for policy in policies:
             if self.may_deny(policy):
-                self.withhold(users, f"would have more permissions without the policy {policy}, which is missing")
+                self.withhold_access_keys(
+                    users, f"would have more permissions without the policy {policy}, which is missing"
+                )
 
     def may_deny(self, policy: str) -> bool:
         return f"policy {policy}" in self.export.unreadable or has_deny(self.export.policies.get(policy, {}))
 
-    def withhold(self, users: Iterable[str], why: str) -> None:
+    def withhold_access_keys(self, users: Iterable[str], why: str) -> None:
         """Remove the access keys of these users from the plan, and report them as losses."""
         names = {*users}
         for access_key in [access_key for access_key, key in self.keys.items() if key.user in names]:
-            with self.attempt(f"key {access_key}"):
+            with self.record_refusal_as_loss(f"key {access_key}"):
                 raise Refused("MissingDeny", f"its user {self.keys.pop(access_key).user} {why}")
 
-    def _unreadable(self, prefix: str) -> set[str]:
+    def _unreadable_names(self, prefix: str) -> set[str]:
         return {what.removeprefix(prefix) for what in self.export.unreadable if what.startswith(prefix)}
 
     def _plan_policies(self) -> None:
@@ -146,39 +152,39 @@ class UserPlan:
         mappings = (export.user_policies, export.group_policies, export.external)
         used = {name for mapping in mappings for names in mapping.values() for name in names}
         for name, document in export.policies.items():
-            with self.attempt(f"policy {name}"):
-                if _is_unchanged(name, document) or (name == "consoleAdmin" and is_administrator(document)):
+            with self.record_refusal_as_loss(f"policy {name}"):
+                if _is_unmodified_built_in(name, document) or (name == "consoleAdmin" and is_administrator(document)):
                     self.built_in.add(name)
                     continue
-                self.policies[name] = text = self._imported(f"policy {name}", document)
+                self.policies[name] = text = self._convert_policy(f"policy {name}", document)
                 if unknown := dict.fromkeys(unknown_actions(text)):
                     self.notes[f"in policy {name}"] = (
                         f"these actions have no effect in this cluster: {', '.join(unknown)}"
                     )
-                for other in (one for one in _BUILT_IN if one != name and one.lower() == name.lower()):
+                for other in (one for one in _BUILT_IN_POLICY_ACTIONS if one != name and one.lower() == name.lower()):
                     self.notes[f"permissions granted by policy {other}"] = (
                         "tokens that reference this built-in policy get no permissions from it, "
                         f"because the policy {name} differs only in letter case and hides it"
                     )
-        for name in sorted(used - export.policies.keys() - self.built_in - self._unreadable("policy ")):
+        for name in sorted(used - export.policies.keys() - self.built_in - self._unreadable_names("policy ")):
             self.notes[f"policy {name}"] = "it is attached to a user or group, but does not exist in MinIO"
 
-    def _imported(self, what: str, document: Mapping[str, Any]) -> str:
+    def _convert_policy(self, what: str, document: Mapping[str, Any]) -> str:
         """Return the text to store in this cluster for one of MinIO's policies. Raises Refused (MalformedPolicy) if the
         policy is invalid."""
-        parse(marked(document), "identity")
-        if any(one.get("Action") == [] for one in listed(document.get("Statement"))):
+        parse(mark_as_minio(document), "identity")
+        if any(one.get("Action") == [] for one in as_list(document.get("Statement"))):
             raise Refused("MalformedPolicy", "the policy has an empty Action, so MinIO cannot load it either")
-        for difference in dict.fromkeys(differences(document)):
-            self._differing[difference].append(what)
-        return parse(marked(narrowed(document)), "identity").text
+        for difference in dict.fromkeys(describe_differences(document)):
+            self._policies_by_difference[difference].append(what)
+        return parse(mark_as_minio(drop_ignored_actions(document)), "identity").text
 
     def _plan_key(self, name: str, key: ExportedKey) -> None:
-        expires, of_root = _expiry(key.expiration), key.parent not in self.export.users and not key.is_external
+        expires, of_root = _parse_expiry(key.expiration), key.parent not in self.export.users and not key.is_external
         if expires is not None and expires <= self._now:
             self.notes[f"key {name}"] = "the key has expired, and was not imported"
             return
-        external = external_user(self.export, key) if key.is_external else None
+        external = external_user_of_key(self.export, key) if key.is_external else None
         if f"user {key.parent}" in self.losses:
             raise Refused("NoSuchUser", f"its user {key.parent} was not imported")
         if of_root and not self._root_user:
@@ -187,78 +193,83 @@ class UserPlan:
         if of_root and key.parent != self._root_user:
             why = f"its owner {key.parent} is neither an existing user nor the root user {self._root_user}"
             self.notes[f"key {name}"] = f"the key does not work in MinIO either: {why}"
-            self.of_other_roots[name] = key.parent
+            self.owners_of_orphaned_keys[name] = key.parent
             return
         if name in self.export.users:
             raise Refused("KeyExists", "a user has the same name as this access key")
-        fields = _fields(name, key.secret)
+        fields = _validated_key_fields(name, key.secret)
         fields["description"] = f"[{key.name}] {key.description}".rstrip() if key.name else key.description
         if expires is not None:
             fields["expires"] = expires.isoformat()
-        if (document := _policy_of(key)) is not None:
+        if (document := _session_policy_of_key(key)) is not None:
             if not document.get("Statement"):
                 raise Refused("NoRights", "the key's policy has no statements")
-            fields["policy"] = json.loads(self._imported(f"key {name}", document))
+            fields["policy"] = json.loads(self._convert_policy(f"key {name}", document))
         user = name if of_root else key.parent
         if external is not None:
-            user, fields["external"] = self._plan_external(external), encode_user(external)
+            user, fields["external"] = self._plan_external_user(external), encode_user(external)
         self.keys[name] = PlannedKey(user, fields, key.status in ("on", "enabled"), of_root)
 
     def _plan_groups(self) -> None:
-        for name in self._unreadable("group "):
+        for name in self._unreadable_names("group "):
             self.losses[f"group {name}"] += (
                 "; if the group is disabled in MinIO, its members have more permissions in this cluster"
             )
         for name, group in self.export.groups.items():
             if group.revoked_before and group.members:
-                self.notes[f"members of group {name}"] = _STALE_IN_SILO
+                self.notes[f"members of group {name}"] = _SILO_STALE_MEMBERS_NOTICE
             if group.status != "enabled":
                 remedy = "to enable it, run `mc admin group enable`"
                 self.notes[f"permissions of group {name}"] = (
                     f"the group is disabled, so its members are denied all access; {remedy}"
                 )
 
-    def _plan_external(self, user: ExternalUser) -> str:
+    def _plan_external_user(self, user: ExternalUser) -> str:
         """Plan the local user that represents an external user, and return its name."""
         self.stand_ins.setdefault(stand_in_name(user), StandIn("User", stand_in_path(user)))
         if isinstance(user, WebUser):
-            self.claimed[stand_in_name(user)] = user.policies
+            self.token_policies[stand_in_name(user)] = user.policies
         return stand_in_name(user)
 
-    def _withhold_keys(self) -> None:
+    def _withhold_keys_lacking_deny(self) -> None:
         """Remove the access keys of users who would lack a Deny. An unreadable list of policies or members is assumed
         to contain every policy or every user."""
         export = self.export
-        every = [*export.policies, *self._unreadable("policy ")]
+        every = [*export.policies, *self._unreadable_names("policy ")]
         holders = [(f"user {name}", [name], export.user_policies.get(name, ())) for name in self.users]
-        for name in [*export.groups, *sorted(self._unreadable("group "))]:
+        for name in [*export.groups, *sorted(self._unreadable_names("group "))]:
             members = [*(export.groups[name].members or ())] if name in export.groups else self.users
             holders.append((f"group {name}", members, export.group_policies.get(name, ())))
         for what, users, policies in holders:
             lost = [one for one in policies if what in self.losses or f"policy {one}" in self.losses]
-            self.lacks(users, every if f"policies of {what}" in self.losses else lost)
+            self.record_missing_policies(users, every if f"policies of {what}" in self.losses else lost)
 
 
-def _is_unchanged(name: str, document: Mapping[str, Any]) -> bool:
+def _is_unmodified_built_in(name: str, document: Mapping[str, Any]) -> bool:
     """Return whether a policy is one of MinIO's built-in policies, with its original definition. MinIO's export
     includes the built-in policies."""
-    statements = [one for one in listed(document.get("Statement")) if isinstance(one, dict)]
+    statements = [one for one in as_list(document.get("Statement")) if isinstance(one, dict)]
     is_general = all(
         {name for name, value in one.items() if value} <= {"Sid", "Effect", "Action", "Resource"}
-        and listed(one.get("Resource")) in ([], ["arn:aws:s3:::*"])
+        and as_list(one.get("Resource")) in ([], ["arn:aws:s3:::*"])
         for one in statements
     )
-    actions = {str(action) for one in statements for action in listed(one.get("Action"))}
-    return name in _BUILT_IN and is_general and not has_deny(document) and actions == {*_BUILT_IN[name].split()}
+    actions = {str(action) for one in statements for action in as_list(one.get("Action"))}
+    return (
+        name in _BUILT_IN_POLICY_ACTIONS
+        and is_general
+        and not has_deny(document)
+        and actions == {*_BUILT_IN_POLICY_ACTIONS[name].split()}
+    )
 
 
-def _fields(access_key: str, secret_key: str) -> dict[str, Any]:
+def _validated_key_fields(access_key: str, secret_key: str) -> dict[str, Any]:
     if reason := invalid_key(Credentials(access_key, secret_key)):
         raise Refused("InvalidArgument", reason)
     return {"access_key": access_key, "secret_key": secret_key}
 
 
-def _policy_of(key: ExportedKey) -> Mapping[str, Any] | None:
+def _session_policy_of_key(key: ExportedKey) -> Mapping[str, Any] | None:
     """Return the policy that restricts an access key, or None if the key has all permissions of its user. As in MinIO,
     the token's claims take precedence."""
     claims, document = key.claims or {}, key.session_policy
@@ -272,7 +283,7 @@ def _policy_of(key: ExportedKey) -> Mapping[str, Any] | None:
     raise Refused("MalformedPolicy", "the key's policy cannot be parsed")
 
 
-def _expiry(text: str | None) -> datetime | None:
+def _parse_expiry(text: str | None) -> datetime | None:
     """Parse the expiry time of an access key. Return None if it never expires, which MinIO writes as the year 1 or
     1970."""
     if not text:

@@ -1,7 +1,7 @@
 """Saves the progress of a long check in a file, so that the next check with the same options resumes from there.
 
 Each phase of a check has a **bookmark**: a struct with the phase's cursors and with all its results up to these
-cursors. The phases run one after the other. A phase calls `note` only when its bookmark is consistent.
+cursors. The phases run one after the other. A phase calls `update` only when its bookmark is consistent.
 """
 
 import os
@@ -19,7 +19,7 @@ from metaraft.protocol.model import SpaceInfo
 
 FILE_NAME = "check.progress"
 
-SAVE_S = 30.0
+SAVE_INTERVAL_S = 30.0
 """The interval at which the progress is saved. A check that finishes sooner writes no file."""
 
 PAUSED_S_MAX = 86_400.0
@@ -27,17 +27,17 @@ PAUSED_S_MAX = 86_400.0
 
 _DIGEST_BYTES = 32
 
-type Disks = list[tuple[bytes, str, str]]
+type DiskStates = list[tuple[bytes, str, str]]
 
 
-class _Stored(msgspec.Struct, frozen=True):
+class _ProgressFile(msgspec.Struct, frozen=True):
     options: bytes
     began_ms: int
     saved_ms: int
     parts: dict[str, msgspec.Raw]
 
 
-def disks_in(space: SpaceInfo) -> Disks:
+def disk_states(space: SpaceInfo) -> DiskStates:
     """Return the id, state and zone of each disk. A bookmark about replicas is valid only while these are unchanged."""
     return sorted((disk.disk_id, disk.state, disk.zone) for disk in space.disks)
 
@@ -59,7 +59,7 @@ class Bookmarks:
         with suppress(OSError, *UNDECODABLE):
             content = file.read_bytes() if file is not None else b""
             if (encoded := content[_DIGEST_BYTES:]) and blake3(encoded).digest() == content[:_DIGEST_BYTES]:
-                stored = msgspec.msgpack.decode(encoded, type=_Stored)
+                stored = msgspec.msgpack.decode(encoded, type=_ProgressFile)
                 if stored.options == options and 0 <= self._began_ms - stored.saved_ms <= 1000 * PAUSED_S_MAX:
                     self._parts.update(stored.parts)
                     self._began_ms = self.continued_ms = stored.began_ms
@@ -71,12 +71,13 @@ class Bookmarks:
                 return msgspec.msgpack.decode(part, type=kind)
         return None
 
-    def note(self, name: str, bookmark: object) -> None:
-        """Set the bookmark of the phase `name`, and save all bookmarks if `SAVE_S` has passed. Blocks while saving."""
+    def update(self, name: str, bookmark: object) -> None:
+        """Set the bookmark of the phase `name`, and save all bookmarks if `SAVE_INTERVAL_S` has passed. Blocks while
+        saving."""
         self._parts[name] = bookmark
-        if self._file is not None and time.monotonic() >= self._saved_at + SAVE_S:
+        if self._file is not None and time.monotonic() >= self._saved_at + SAVE_INTERVAL_S:
             parts = {name: msgspec.Raw(msgspec.msgpack.encode(part)) for name, part in self._parts.items()}
-            encoded = msgspec.msgpack.encode(_Stored(self._options, self._began_ms, _now_ms(), parts))
+            encoded = msgspec.msgpack.encode(_ProgressFile(self._options, self._began_ms, _now_ms(), parts))
             with suppress(OSError):  # a full drive must not abort the check
                 write_file(self._file, blake3(encoded).digest() + encoded, 0o600)
             self._saved_at = time.monotonic()
@@ -96,14 +97,14 @@ def open_bookmarks(folder: Path, options: bytes, *, restart: bool) -> Iterator[B
         yield Bookmarks()
         return
     try:
-        _remove_old(folder, file if restart else None)
+        _remove_progress_files(folder, file if restart else None)
         yield Bookmarks(file, options)
-        _remove_old(folder, file)
+        _remove_progress_files(folder, file)
     finally:
         os.close(lock)
 
 
-def _remove_old(folder: Path, unwanted: Path | None) -> None:
+def _remove_progress_files(folder: Path, unwanted: Path | None) -> None:
     """Delete the progress file `unwanted`, and all progress files that are too old to resume.
 
     Each kind of check has its own file, so that a quick check does not discard the progress of a long one.

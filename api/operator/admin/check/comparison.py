@@ -11,29 +11,29 @@ from typing import Self
 import msgspec
 import trio
 
-from api.core.data.chunk_rows import Place
+from api.core.data.chunk_rows import ChunkKey
 from api.core.data.layout import WrongZone
 from api.operator.admin.action import Admin
 from api.operator.admin.check.bookmarks import Bookmarks
-from api.operator.admin.check.orphans import Orphans, Searched, find_old_orphans, replicas_move
-from api.operator.admin.check.reading import Read, Reading
-from api.operator.admin.check.replicas import AT_ONCE, Fault, ReplicaCheck
-from api.operator.admin.check.trace import trace, version_of
-from api.steward.orphans import sweep_parts
+from api.operator.admin.check.orphans import Orphans, OrphanSearchProgress, find_old_orphans, is_moving_replicas
+from api.operator.admin.check.reading import Verification, VerificationTotals
+from api.operator.admin.check.replicas import CONCURRENT_SCANS, ChunkFault, ReplicaCheck
+from api.operator.admin.check.trace import find_referencing_objects, listed_version_id
+from api.steward.orphans import sweep_part_count
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
-from cluster.tasks import open_calls
+from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.check import WrongCounters
-from metaraft.protocol.queries.chunks import Reference
+from metaraft.protocol.queries.chunks import ChunkReferences
 
-NAMED_MAX = 100_000
+LISTED_MAX = 100_000
 """The maximum number of chunks, and of objects, that the report lists (about 30 MB each). Counts are not limited."""
 
-CHUNKS_OF_OBJECT_MAX = 10
+CHUNKS_PER_OBJECT_MAX = 10
 """The maximum number of chunk ids that the report lists for one object."""
 
 
-class Affected(msgspec.Struct, frozen=True):
+class AffectedObject(msgspec.Struct, frozen=True):
     """An object version or unfinished upload that references chunks for which the check found differences.
 
     `upload_id` is set only for an upload. `chunks` counts the chunks with differences, `lost` counts the lost chunks
@@ -52,7 +52,7 @@ class Affected(msgspec.Struct, frozen=True):
     ended: bool = False
 
 
-class Damage(msgspec.Struct, frozen=True):
+class CorruptChunk(msgspec.Struct, frozen=True):
     """A chunk, and the names of the daemons that found their replica of it corrupt during verification."""
 
     chunk_id: str
@@ -91,8 +91,8 @@ class Report(msgspec.Struct):
     beyond: int = 0
     crowded: int = 0
     wrong_zones: list[WrongZone] = []
-    faults: list[Fault] = []
-    objects: list[Affected] = []
+    faults: list[ChunkFault] = []
+    objects: list[AffectedObject] = []
     objects_affected: int = 0
     objects_lost: int = 0
     objects_repaired: int = 0
@@ -103,9 +103,9 @@ class Report(msgspec.Struct):
     unchecked: list[str] = []
     made: int = 0
     added: int = 0
-    deleted: list[Affected] = []
-    read: Read | None = None
-    damaged: list[Damage] = []
+    deleted: list[AffectedObject] = []
+    read: VerificationTotals | None = None
+    damaged: list[CorruptChunk] = []
     disagreeing: list[str] = []
     mirrors: list[str] = []
     unwritable: dict[str, str] = {}
@@ -115,13 +115,13 @@ class Report(msgspec.Struct):
     continued_ms: int = 0
 
     @property
-    def complete(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether everything could be compared."""
         unread = self.read and (self.read.unread or self.read.keys.unchecked)
         return not (self.silent or self.unchecked or unread)
 
     @property
-    def equal(self) -> bool:
+    def has_no_differences(self) -> bool:
         """Whether the comparison found no differences."""
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
         of_keys = self.read and self.read.keys.failed
@@ -139,19 +139,19 @@ class Comparison:
         self,
         admin: Admin,
         counters: WrongCounters | None,
-        reading: Reading | None = None,
+        reading: Verification | None = None,
         bookmarks: Bookmarks | None = None,
     ) -> None:
         self._bookmarks = bookmarks or Bookmarks()
         self._admin = admin
         self._counters = counters
-        self._faults: Mapping[Place, Fault] = {}
-        self._referenced: set[Place] = set()
-        self._differing: set[Place] = set()
+        self._faults: Mapping[ChunkKey, ChunkFault] = {}
+        self._referenced: set[ChunkKey] = set()
+        self._differing: set[ChunkKey] = set()
         self._corrupt = {} if reading is None else reading.corrupt
         self._disagreeing = set() if reading is None else reading.disagreeing
         self.report = Report(read=None if reading is None else reading.read, continued_ms=self._bookmarks.continued_ms)
-        self.report.disagreeing = sorted(chunk_id.hex() for _, chunk_id in self._disagreeing)[:NAMED_MAX]
+        self.report.disagreeing = sorted(chunk_id.hex() for _, chunk_id in self._disagreeing)[:LISTED_MAX]
 
     async def run(self, *, repair: bool) -> Self:
         """Compare everything, and fill in `report`. With `repair`, the report shows what still differs after repair."""
@@ -161,7 +161,7 @@ class Comparison:
         else:
             report.counters = self._counters
         check = ReplicaCheck(self._admin, bookmarks=self._bookmarks)
-        space = await check.space()
+        space = await check.read_space()
         self._faults = await check.run(repair=repair)
         scanned = check.scanned
         report.made, report.added = scanned.made, scanned.added
@@ -170,38 +170,47 @@ class Comparison:
         report.failed, report.endangered = scanned.failed | check.failed_disks(), scanned.endangered
         report.endangered_ids = sorted(chunk_id.hex() for _, chunk_id in scanned.endangered_places)
         if repair and not check.silent:
-            await self._drop_excess(check)
-        await self._trace({*scanned.endangered_places})
+            await self._drop_surplus_holders(check)
+        await self._find_affected_objects({*scanned.endangered_places})
         if repair and (report.faulty or report.beyond):
             statuses = (node.status for node in self._admin.nodes.status())
             report.unwritable = {one.name: one.reason or one.state for one in statuses if one and one.state != "ok"}
         if report.crowded:
             report.wrong_zones = list(check.layout.wrong_zones(1))
-        report.orphans_compared = not replicas_move(space) and not space.paused
+        report.orphans_compared = not is_moving_replicas(space) and not space.paused
         if report.orphans_compared:
             await self._find_orphans()
         report.silent = sorted(check.silent)
         if report.silent or report.beyond:  # `faults` may then omit chunks that still lack replicas
             report.objects_repaired = 0
-        await check.store_count(space, report.faulty + report.beyond, report.lost)
+        await check.store_under_replicated_count(space, report.faulty + report.beyond, report.lost)
         return self
 
-    async def _drop_excess(self, check: ReplicaCheck) -> None:
+    async def _drop_surplus_holders(self, check: ReplicaCheck) -> None:
         """Remove disks without a good replica from the metadata of chunks that have enough replicas on other disks."""
-        excess = {place for place, fault in self._faults.items() if fault.is_short and fault.good >= fault.required}
+        excess = {
+            chunk_key
+            for chunk_key, fault in self._faults.items()
+            if fault.is_under_replicated and fault.good >= fault.required
+        }
         with suppress_refused("LevelTooLow"):  # feature level 1 cannot remove these disks, so the differences remain
-            await check.drop_excess(excess)
-        others = {place: fault for place, fault in self._faults.items() if place not in excess}
-        self._faults = others | await check.examine(excess)
+            await check.drop_surplus_holders(excess)
+        others = {chunk_key: fault for chunk_key, fault in self._faults.items() if chunk_key not in excess}
+        self._faults = others | await check.examine_chunks(excess)
 
     async def _find_orphans(self) -> None:
-        admin, nodes, limiter = self._admin, self._admin.nodes.up(), trio.CapacityLimiter(AT_ONCE)
-        parts, stored = sweep_parts(admin.nodes), self._bookmarks.load("orphans", dict[bytes, Searched]) or {}
-        searches = {node.disk_id: stored.get(node.disk_id) or Searched(Orphans(node.name)) for node in nodes}
+        admin, nodes, limiter = self._admin, self._admin.nodes.up(), trio.CapacityLimiter(CONCURRENT_SCANS)
+        parts, stored = (
+            sweep_part_count(admin.nodes),
+            self._bookmarks.load("orphans", dict[bytes, OrphanSearchProgress]) or {},
+        )
+        searches = {
+            node.disk_id: stored.get(node.disk_id) or OrphanSearchProgress(Orphans(node.name)) for node in nodes
+        }
         errors: dict[str, str] = {}
 
         def on_page(replicas: int) -> None:
-            self._bookmarks.note("orphans", searches)
+            self._bookmarks.update("orphans", searches)
             admin.progress.add(replicas)
 
         async def search(node: ChunkClient) -> None:
@@ -215,53 +224,59 @@ class Comparison:
 
         files = sum(node.status.chunks for node in admin.nodes.status() if node.status)
         admin.progress.start("files checked for orphaned replicas", None if stored else files)
-        async with open_calls() as nursery:
+        async with open_first_error_nursery() as nursery:
             for node in nodes:
                 nursery.start_soon(search, node)
         self.report.unchecked += [errors[node.name] for node in nodes if node.name in errors]
         self.report.orphans = [one.found for one in searches.values() if one.found.replicas]
 
     @property
-    def lost(self) -> frozenset[Place]:
+    def lost_chunks(self) -> frozenset[ChunkKey]:
         """The lost chunks that versions or uploads reference."""
-        return frozenset(place for place in self._referenced if place in self._faults and self._faults[place].lost)
+        return frozenset(
+            chunk_key for chunk_key in self._referenced if chunk_key in self._faults and self._faults[chunk_key].lost
+        )
 
     # ---- affected objects
 
-    async def _trace(self, endangered: set[Place]) -> None:
+    async def _find_affected_objects(self, endangered: set[ChunkKey]) -> None:
         """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
         self._differing = self._faults.keys() | counts | self._disagreeing | endangered
-        places = self._differing | self._corrupt.keys()
-        await trace(self._admin.meta, places, self._note, self._admin.progress, self._bookmarks)
-        faults = [fault for place, fault in self._faults.items() if place in self._referenced]
-        self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]
+        chunk_keys = self._differing | self._corrupt.keys()
+        await find_referencing_objects(
+            self._admin.meta, chunk_keys, self._record_affected_object, self._admin.progress, self._bookmarks
+        )
+        faults = [fault for chunk_key, fault in self._faults.items() if chunk_key in self._referenced]
+        self.report.faulty, self.report.faults = sum(fault.is_under_replicated for fault in faults), faults[:LISTED_MAX]
         self.report.crowded += sum(bool(fault.crowded) for fault in faults)
         self.report.lost = sum(fault.lost for fault in faults)
-        damaged = islice(self._corrupt.items(), NAMED_MAX)
-        self.report.damaged = [Damage(chunk_id.hex(), tuple(sorted(names))) for (_, chunk_id), names in damaged]
+        damaged = islice(self._corrupt.items(), LISTED_MAX)
+        self.report.damaged = [CorruptChunk(chunk_id.hex(), tuple(sorted(names))) for (_, chunk_id), names in damaged]
 
-    def _note(self, reference: Reference, places: set[Place]) -> None:
-        self._referenced |= places
-        found = affected(reference, places, self._faults)
+    def _record_affected_object(self, reference: ChunkReferences, chunk_keys: set[ChunkKey]) -> None:
+        self._referenced |= chunk_keys
+        found = describe_affected_object(reference, chunk_keys, self._faults)
         self.report.objects_affected += 1
         self.report.objects_lost += found.lost > 0
-        self.report.objects_repaired += places.isdisjoint(self._differing)
-        if len(self.report.objects) < NAMED_MAX:
+        self.report.objects_repaired += chunk_keys.isdisjoint(self._differing)
+        if len(self.report.objects) < LISTED_MAX:
             self.report.objects.append(found)
 
 
-def affected(reference: Reference, places: set[Place], faults: Mapping[Place, Fault]) -> Affected:
+def describe_affected_object(
+    reference: ChunkReferences, chunk_keys: set[ChunkKey], faults: Mapping[ChunkKey, ChunkFault]
+) -> AffectedObject:
     """Build the report entry for an object whose chunks have differences. Lost chunks are listed first."""
-    lost = {place for place in places if place in faults and faults[place].lost}
-    first = sorted(places, key=lambda place: (place not in lost, place[1]))[:CHUNKS_OF_OBJECT_MAX]
-    return Affected(
+    lost = {chunk_key for chunk_key in chunk_keys if chunk_key in faults and faults[chunk_key].lost}
+    first = sorted(chunk_keys, key=lambda chunk_key: (chunk_key not in lost, chunk_key[1]))[:CHUNKS_PER_OBJECT_MAX]
+    return AffectedObject(
         bucket=reference.bucket,
         key=reference.key,
         revision=reference.revision,
-        version_id=version_of(reference),
+        version_id=listed_version_id(reference),
         upload_id=reference.upload_id.hex(),
-        chunks=len(places),
+        chunks=len(chunk_keys),
         lost=len(lost),
         chunk_ids=tuple(chunk_id.hex() for _, chunk_id in first),
         ended=reference.ended,

@@ -15,18 +15,18 @@ Rules:
 
 import msgspec
 
-from api.core.data.chunk_rows import Place
-from api.core.data.layout import name_order
+from api.core.data.chunk_rows import ChunkKey
+from api.core.data.layout import natural_sort_key
 from api.operator.admin.action import Admin
 from api.operator.admin.check.replicas import ReplicaCheck
-from api.operator.admin.check.trace import trace, version_of
-from api.steward.repair.located import Located
-from metaraft.protocol.queries.chunks import Reference
+from api.operator.admin.check.trace import find_referencing_objects, listed_version_id
+from api.steward.repair.located import LocatedChunk
+from metaraft.protocol.queries.chunks import ChunkReferences
 
-NAMED_MAX = 100_000
+LISTED_MAX = 100_000
 """The maximum number of objects that the report lists (about 30 MB). The counts include all objects."""
 
-LACKING_MAX = 1_000_000
+TRACED_CHUNKS_MAX = 1_000_000
 """The maximum number of missing or below-quorum chunks whose objects are looked up (about 300 MB).
 
 The counts include all such chunks.
@@ -58,7 +58,7 @@ class Report(msgspec.Struct):
     * `untold` counts the replicas of such chunks that exist on disks but are not listed in the metadata.
     * `told` counts the existing replicas that a repair added to the metadata, and `made` the replicas that it created.
     * `silent` lists the daemons that did not respond, so their replicas are unknown.
-    * `untraced` counts the missing and thin chunks beyond `LACKING_MAX`. An object that is affected only by these
+    * `untraced` counts the missing and thin chunks beyond `TRACED_CHUNKS_MAX`. An object that is affected only by these
       chunks is neither listed in `objects` nor counted in `objects_*`.
     """
 
@@ -76,12 +76,12 @@ class Report(msgspec.Struct):
     made: int = 0
 
     @property
-    def lacking(self) -> int:
+    def chunks_lacking_replicas(self) -> int:
         """The number of chunks with fewer replicas than their bucket requires."""
         return self.missing + self.thin + self.under_replicated
 
     @property
-    def whole(self) -> bool:
+    def is_intact(self) -> bool:
         """Whether all chunks of every version and upload have enough replicas."""
         return self.objects_missing == self.objects_thin == self.untraced == 0
 
@@ -92,10 +92,10 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
     If `without` is a disk id, scan only the chunks of that disk, as if the disk were gone.
     """
     check, report = ReplicaCheck(admin, without), Report()
-    is_missing: dict[Place, bool] = {}
+    is_missing: dict[ChunkKey, bool] = {}
 
-    def count(one: Located) -> None:
-        chunk, found = one.chunk, one.confirmed()
+    def tally_chunk(one: LocatedChunk) -> None:
+        chunk, found = one.chunk, one.confirmed_redundancy()
         if found.good >= (found.needed + 1 if chunk.fragments else chunk.scheme.write_quorum):
             report.under_replicated += found.state != "whole"
             return
@@ -105,24 +105,27 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
         # Skip the costly object lookup: only a lost chunk prevents removing the disk.
         if without is not None and not is_lost:
             return
-        if len(is_missing) < LACKING_MAX:
-            is_missing[chunk.place] = is_lost
+        if len(is_missing) < TRACED_CHUNKS_MAX:
+            is_missing[chunk.row_id] = is_lost
         else:
             report.untraced += 1
 
-    def note(reference: Reference, places: set[Place]) -> None:
-        missing = sum(is_missing[place] for place in places)
+    def record_affected_object(reference: ChunkReferences, chunk_keys: set[ChunkKey]) -> None:
+        missing = sum(is_missing[chunk_key] for chunk_key in chunk_keys)
         report.objects_missing += missing > 0
         report.objects_thin += missing == 0
-        if len(report.objects) < NAMED_MAX:
-            name = reference.bucket, reference.key, version_of(reference), reference.upload_id.hex()
-            report.objects.append(Affected(*name, missing, len(places) - missing, reference.ended))
+        if len(report.objects) < LISTED_MAX:
+            name = reference.bucket, reference.key, listed_version_id(reference), reference.upload_id.hex()
+            report.objects.append(Affected(*name, missing, len(chunk_keys) - missing, reference.ended))
 
-    before = await admin.space()
-    await check.scan(count, repair=repair, everywhere=without is None)
+    before = await admin.read_space()
+    await check.scan(tally_chunk, repair=repair, everywhere=without is None)
     scanned = check.scanned
-    report.chunks, report.silent = scanned.chunks, sorted({*check.silent, *check.awaited.values()}, key=name_order)
+    report.chunks, report.silent = (
+        scanned.chunks,
+        sorted({*check.silent, *check.awaited.values()}, key=natural_sort_key),
+    )
     report.untold, report.told, report.made = scanned.unregistered - scanned.added, scanned.added, scanned.made
-    await check.store_count(before, report.lacking, report.missing)
-    await trace(admin.meta, is_missing.keys(), note)
+    await check.store_under_replicated_count(before, report.chunks_lacking_replicas, report.missing)
+    await find_referencing_objects(admin.meta, is_missing.keys(), record_affected_object)
     return report

@@ -16,49 +16,52 @@ from itertools import batched
 
 import msgspec
 
-from api.core.data.chunk_rows import Place
+from api.core.data.chunk_rows import ChunkKey
 from api.operator.admin.action import Admin
-from api.operator.admin.check.comparison import Affected, Comparison, affected
+from api.operator.admin.check.comparison import AffectedObject, Comparison, describe_affected_object
 from api.operator.admin.check.replicas import ReplicaCheck
-from api.operator.admin.check.trace import trace
+from api.operator.admin.check.trace import find_referencing_objects
 from api.runtime.workers.throttle import throttled
 from cluster.errors import Refused, Unavailable, suppress_refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.bucket_snapshots import EraseKey
-from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences
 from metaraft.protocol.commands.objects import Condition, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload
-from metaraft.protocol.model import Which
-from metaraft.protocol.queries.chunks import Reference
+from metaraft.protocol.model import VersionSelector
+from metaraft.protocol.queries.chunks import ChunkReferences
 from metaraft.protocol.queries.objects import GetObject
 
-_AT_ONCE = 100
+_OBJECTS_PER_SEARCH = 100
 """The number of objects that are deleted after one search of the disks."""
 
-_REFERENCES = 1000
-"""The number of references that one `Dereference` command removes. This is the command's limit."""
+_REFERENCES_PER_COMMAND = 1000
+"""The number of references that one `ReleaseChunkReferences` command removes. This is the command's limit."""
 
-_GONE = ("NoSuchBucket", "NoSuchKey", "NoSuchVersion", "NoSuchUpload", "PreconditionFailed")
+_GONE_CODES = ("NoSuchBucket", "NoSuchKey", "NoSuchVersion", "NoSuchUpload", "PreconditionFailed")
 
 
-class Deletion(msgspec.Struct, frozen=True):
+class DeletionPlan(msgspec.Struct, frozen=True):
     """A plan to permanently delete `objects`, because they reference lost `chunks`."""
 
-    chunks: frozenset[Place]
-    objects: list[Affected]
+    chunks: frozenset[ChunkKey]
+    objects: list[AffectedObject]
 
 
-def plan_deletion(comparison: Comparison) -> Deletion:
+def plan_deletion(comparison: Comparison) -> DeletionPlan:
     """Plan the deletion of the objects that a comparison has listed as lost.
 
     Raises Unavailable (DaemonsDown) if a chunk daemon did not respond to the comparison.
     """
-    _require_all(comparison.report.silent)
-    return Deletion(comparison.lost, [one for one in comparison.report.objects if one.lost])
+    _require_all_daemons_responded(comparison.report.silent)
+    return DeletionPlan(comparison.lost_chunks, [one for one in comparison.report.objects if one.lost])
 
 
 async def apply_deletion(
-    admin: Admin, plan: Deletion, on_deleted: Callable[[Affected], object], on_locked: Callable[[Affected, str], object]
+    admin: Admin,
+    plan: DeletionPlan,
+    on_deleted: Callable[[AffectedObject], object],
+    on_locked: Callable[[AffectedObject, str], object],
 ) -> None:
     """Delete each object of the plan that still has a lost chunk.
 
@@ -68,22 +71,24 @@ async def apply_deletion(
     `on_deleted` has then been called for each object that was deleted before the error.
     """
     names = {(one.revision, one.upload_id) for one in plan.objects}
-    found: list[tuple[Reference, set[Place]]] = []
+    found: list[tuple[ChunkReferences, set[ChunkKey]]] = []
 
-    def note(reference: Reference, places: set[Place]) -> None:
+    def collect_planned_object(reference: ChunkReferences, chunk_keys: set[ChunkKey]) -> None:
         if (reference.revision, reference.upload_id.hex()) in names:
-            found.append((reference, places))
+            found.append((reference, chunk_keys))
 
-    await trace(admin.meta, plan.chunks, note)
+    await find_referencing_objects(admin.meta, plan.chunks, collect_planned_object)
     check = ReplicaCheck(admin)
-    await check.space()
-    for batch in batched(found, _AT_ONCE, strict=False):
-        faults = await check.examine({place for _, places in batch for place in places}, thorough=True)
-        _require_all(check.silent)
-        for reference, places in batch:
-            one = affected(reference, places, faults)
+    await check.read_space()
+    for batch in batched(found, _OBJECTS_PER_SEARCH, strict=False):
+        faults = await check.examine_chunks(
+            {chunk_key for _, chunk_keys in batch for chunk_key in chunk_keys}, thorough=True
+        )
+        _require_all_daemons_responded(check.silent)
+        for reference, chunk_keys in batch:
+            one = describe_affected_object(reference, chunk_keys, faults)
             try:
-                if one.lost and await _delete(admin.meta, reference):
+                if one.lost and await _delete_version_or_upload(admin.meta, reference):
                     on_deleted(one)
             except Refused as error:
                 if error.code != "ObjectLocked":
@@ -92,19 +97,19 @@ async def apply_deletion(
     more = bool(found)
     while more:
         async with throttled():
-            more = (await admin.meta.commit(Dereference(_REFERENCES))).more
+            more = (await admin.meta.commit(ReleaseChunkReferences(_REFERENCES_PER_COMMAND))).more
 
 
-async def _delete(meta: MetaCalls, reference: Reference) -> bool:
+async def _delete_version_or_upload(meta: MetaCalls, reference: ChunkReferences) -> bool:
     """Delete one version or upload. Return False if it no longer exists or was overwritten."""
     bucket, key = reference.bucket, reference.key
-    with suppress_refused(*_GONE):
+    with suppress_refused(*_GONE_CODES):
         if reference.upload_id:
             await meta.commit(AbortUpload(bucket, key, reference.upload_id))
             return True
         if reference.ended:
-            return await _erase(meta, reference)
-        which = Which(None if reference.null else reference.revision)
+            return await _erase_from_snapshots(meta, reference)
+        which = VersionSelector(None if reference.null else reference.revision)
         found = await meta.read(GetObject(bucket, key, with_holders=False, which=which))
         version = found.version
         if version.revision != reference.revision:
@@ -115,17 +120,17 @@ async def _delete(meta: MetaCalls, reference: Reference) -> bool:
         command = DeleteObject(bucket, key, same, which)
         done = await meta.client.commit(command, deadline=meta.deadline(), buckets={bucket: found.bucket.bucket_id})
         if found.bucket.snapshot or found.bucket.history_ms:
-            await _erase(meta, reference)
+            await _erase_from_snapshots(meta, reference)
         return done.existed
     return False
 
 
-async def _erase(meta: MetaCalls, reference: Reference) -> bool:
+async def _erase_from_snapshots(meta: MetaCalls, reference: ChunkReferences) -> bool:
     command = EraseKey(reference.bucket, reference.key, reference.revision)
     return (await meta.commit(command)).versions > 0
 
 
-def _require_all(silent: Iterable[str]) -> None:
+def _require_all_daemons_responded(silent: Iterable[str]) -> None:
     """Check that all chunk daemons responded. Raises Unavailable (DaemonsDown) if `silent` is not empty."""
     names = ", ".join(sorted(silent))
     if names:

@@ -21,7 +21,7 @@ async def check_mirrors(meta: MetaClient, *, read: bool) -> tuple[list[str], lis
     async def check(member: MemberStatus) -> None:
         if member.mirror is None:
             return
-        if fault := member.mirror.fault(member.name):
+        if fault := member.mirror.describe_problem(member.name):
             faults.append(fault)
         elif read and member.mirror.state == "current":
             try:

@@ -14,26 +14,26 @@ from api.core.kms.registry import read_keys
 from api.core.kms.service import KeyService
 from api.operator.admin.action import Admin
 from api.runtime.workers.throttle import throttled
-from api.steward.rewrapping import PARALLEL
+from api.steward.rewrapping import CONCURRENT_REWRAPS
 from cluster.errors import Corrupt, TrilithError
-from cluster.tasks import open_tasks
-from metaraft.protocol.check import Keyless
+from cluster.tasks import open_unwrapping_nursery
+from metaraft.protocol.check import ObjectWithMissingKey
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.queries.buckets import GetBucket
-from metaraft.protocol.queries.named_keys import ALL_VERSIONS, FindOutdatedKeys
+from metaraft.protocol.queries.named_keys import ALL_KEY_VERSIONS, FindOutdatedKeys
 
-NAMED_MAX = 100_000
+LISTED_MAX = 100_000
 """The maximum number of versions and uploads that the result lists."""
 
-_CHECK = Principal("check", "root")
+_CHECK_PRINCIPAL = Principal("check", "root")
 
 
-class Undecryptable(msgspec.Struct):
-    object: Keyless
+class UndecryptableObject(msgspec.Struct):
+    object: ObjectWithMissingKey
     reason: str
 
 
-class KeysRead(msgspec.Struct):
+class ObjectKeyResults(msgspec.Struct):
     """The result of decrypting object keys: how many were `decrypted`, and how many `failed`.
 
     `objects` lists the first failures. `unchecked` maps the name of each named key that could not be tried to the
@@ -42,22 +42,22 @@ class KeysRead(msgspec.Struct):
 
     decrypted: int = 0
     failed: int = 0
-    objects: list[Undecryptable] = []
+    objects: list[UndecryptableObject] = []
     unchecked: dict[str, str] = {}
     lacks_cluster_key: bool = False  # not an error: some hosts have no cluster key, and verifying bytes needs none
 
 
-async def read_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> KeysRead:
+async def verify_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> ObjectKeyResults:
     """Try to decrypt all object keys in `scope`. Keys whose named key was removed are reported by `Comparison`."""
-    read, meta = KeysRead(), admin.meta
-    used = {one.key.key_id: ALL_VERSIONS for one in await read_keys(meta) if one.key and one.used_versions}
+    read, meta = ObjectKeyResults(), admin.meta
+    used = {one.key.key_id: ALL_KEY_VERSIONS for one in await read_keys(meta) if one.key and one.used_versions}
     if not used:
         return read
 
-    async def work(waiting: Iterator[tuple[Keyless, Encryption]]) -> None:
+    async def decrypt_waiting_keys(waiting: Iterator[tuple[ObjectWithMissingKey, Encryption]]) -> None:
         for one, encryption in waiting:
             if one.named_key not in read.unchecked and not read.lacks_cluster_key:
-                await _try(keys, one, encryption, Call(_CHECK, meta.deadline(), ""), read)
+                await _try_decrypt_object_key(keys, one, encryption, Call(_CHECK_PRINCIPAL, meta.deadline(), ""), read)
 
     bucket_id = None if scope is None else (await meta.read(GetBucket(scope.bucket))).bucket.bucket_id
     query = FindOutdatedKeys(used, named=True, bucket_id=bucket_id, prefix="" if scope is None else scope.key)
@@ -68,21 +68,23 @@ async def read_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -
                 "the leader runs an older release that does not support this check"
             )
         waiting = iter([(one, page.rows[row]) for row, one in page.names.items()])
-        async with open_tasks() as nursery:
-            for _ in range(PARALLEL):
-                nursery.start_soon(work, waiting)
+        async with open_unwrapping_nursery() as nursery:
+            for _ in range(CONCURRENT_REWRAPS):
+                nursery.start_soon(decrypt_waiting_keys, waiting)
     read.objects.sort(key=lambda one: (one.object.bucket, one.object.key))
     return read
 
 
-async def _try(keys: KeyService, one: Keyless, encryption: Encryption, call: Call, read: KeysRead) -> None:
+async def _try_decrypt_object_key(
+    keys: KeyService, one: ObjectWithMissingKey, encryption: Encryption, call: Call, read: ObjectKeyResults
+) -> None:
     try:
         await (keys.unwrap_list_key(encryption, call) if encryption.list_key else keys.unwrap(encryption, call))
     except TrilithError as error:
         if isinstance(error, Corrupt) or error.code == "NamedKeyUnusable":
             read.failed += 1
-            if len(read.objects) < NAMED_MAX:
-                read.objects.append(Undecryptable(one, error.message))
+            if len(read.objects) < LISTED_MAX:
+                read.objects.append(UndecryptableObject(one, error.message))
         elif isinstance(error.__cause__, FileNotFoundError) and error.code == "NoClusterKey":
             read.lacks_cluster_key = True
         else:

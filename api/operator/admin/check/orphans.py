@@ -14,17 +14,17 @@ from collections.abc import Callable
 import msgspec
 
 from api.runtime.workers.throttle import throttled
-from api.steward.orphans import HORIZONS, PAGE
+from api.steward.orphans import PAGE_CHUNKS, SWEEP_INTERVAL_HORIZONS
 from chunkd.protocol.client import ChunkClient
 from cluster.limits import Timings
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 
-INTERVALS = 2
+OVERDUE_SWEEP_INTERVALS = 2
 """The number of orphan sweep intervals after which the steward should have deleted an orphan."""
 
-NAMED_MAX = 1000
+LISTED_MAX = 1000
 """The maximum number of orphans that the report lists for one disk. The count includes all orphans."""
 
 
@@ -37,37 +37,42 @@ class Orphans(msgspec.Struct):
     chunk_ids: list[str] = []
 
 
-class Searched(msgspec.Struct):
+class OrphanSearchProgress(msgspec.Struct):
     """The progress of the orphan search on one disk. `after` is the last chunk id checked, or None when finished."""
 
     found: Orphans
     after: bytes | None = b""
 
 
-def replicas_move(space: SpaceInfo) -> bool:
+def is_moving_replicas(space: SpaceInfo) -> bool:
     """Return whether the steward is moving replicas, or created replicas in its latest repair."""
     return space.repair is not None and (space.repair.step in ("restoring", "moving") or space.repair.made > 0)
 
 
 async def find_old_orphans(
-    meta: MetaCalls, node: ChunkClient, timings: Timings, parts: int, searched: Searched, on_page: Callable[[int], None]
+    meta: MetaCalls,
+    node: ChunkClient,
+    timings: Timings,
+    parts: int,
+    searched: OrphanSearchProgress,
+    on_page: Callable[[int], None],
 ) -> None:
     """Search one disk for overdue orphans, and record the progress and the results in `searched`.
 
     `parts` is the number of sweeps that the steward needs to cover the disk. `on_page` is called with the number of
     replicas in each page. Raises the errors of the daemon and of the metadata client.
     """
-    old_s = INTERVALS * parts * HORIZONS * timings.horizon_s
+    old_s = OVERDUE_SWEEP_INTERVALS * parts * SWEEP_INTERVAL_HORIZONS * timings.horizon_s
     found = searched.found
     while searched.after is not None:
         async with throttled():
-            ids, more = await node.list(searched.after, PAGE, deadline=meta.deadline())
+            ids, more = await node.list(searched.after, PAGE_CHUNKS, deadline=meta.deadline())
             if not ids:
                 searched.after = None
                 break
             listed = await meta.read(FindOrphans(node.disk_id, ids))
             orphans = tuple(sorted({*listed.chunk_ids}.difference(listed.known)))
-            files = await node.files(orphans, deadline=meta.deadline()) if orphans else ()
+            files = await node.replica_files(orphans, deadline=meta.deadline()) if orphans else ()
         sizes = {
             chunk_id: file.bytes
             for chunk_id, file in zip(orphans, files, strict=True)
@@ -78,6 +83,6 @@ async def find_old_orphans(
                 del sizes[chunk_id]
         found.replicas += len(sizes)
         found.bytes += sum(sizes.values())
-        found.chunk_ids += [chunk_id.hex() for chunk_id in sizes][: NAMED_MAX - len(found.chunk_ids)]
+        found.chunk_ids += [chunk_id.hex() for chunk_id in sizes][: LISTED_MAX - len(found.chunk_ids)]
         searched.after = ids[-1] if more else None
         on_page(len(ids))

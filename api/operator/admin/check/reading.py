@@ -21,17 +21,17 @@ import msgspec
 import trio
 
 from api.client.names import Name
-from api.core.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
+from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey, batches_by_scheme, read_chunk_rows
 from api.operator.admin.action import Admin
 from api.operator.admin.check import bookmarks
-from api.operator.admin.check.bookmarks import Bookmarks, Disks, disks_in
-from api.operator.admin.check.object_keys import KeysRead
+from api.operator.admin.check.bookmarks import Bookmarks, DiskStates, disk_states
+from api.operator.admin.check.object_keys import ObjectKeyResults
 from api.runtime.workers.throttle import throttled
-from api.steward.repair.decoding import fragments_of, read_stripe
-from api.steward.repair.located import Located
+from api.steward.repair.decoding import encode_fragments, read_stripe
+from api.steward.repair.located import LocatedChunk
 from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.tasks import open_tasks
+from cluster.tasks import open_unwrapping_nursery
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
 
@@ -46,15 +46,15 @@ _AHEAD_PAGES = 20
 """The number of pages by which a daemon's verification may run ahead of the slowest daemon."""
 
 
-class _File(NamedTuple):
-    """A replica or fragment to verify. `place` is the key of its chunk's row: the scheme and the chunk id."""
+class _FileToVerify(NamedTuple):
+    """A replica or fragment to verify. `chunk_key` is the key of its chunk's row: the scheme and the chunk id."""
 
     chunk_id: bytes
     size: int
-    place: Place
+    chunk_key: ChunkKey
 
 
-class Unread(msgspec.Struct):
+class UnverifiedReplicas(msgspec.Struct):
     """The number of replicas that one daemon did not verify, and the reason."""
 
     node: str
@@ -62,7 +62,7 @@ class Unread(msgspec.Struct):
     replicas: int = 0
 
 
-class Read(msgspec.Struct):
+class VerificationTotals(msgspec.Struct):
     """The totals of a verification: the daemons read `replicas` replicas with `bytes` bytes, and found `corrupt` ones.
 
     `scope` is the bucket and the prefix, or empty for all objects. `stripes` counts the erasure-coded chunks that were
@@ -73,25 +73,26 @@ class Read(msgspec.Struct):
     replicas: int = 0
     bytes: int = 0
     corrupt: int = 0
-    unread: list[Unread] = []
+    unread: list[UnverifiedReplicas] = []
     stripes: int = 0
     disagreeing: int = 0
-    keys: KeysRead = msgspec.field(default_factory=KeysRead)
+    keys: ObjectKeyResults = msgspec.field(default_factory=ObjectKeyResults)
 
 
-class _Verified(msgspec.Struct):
-    """The saved progress of a verification, with the attributes of `Reading`. `cursor` is None when it has finished."""
+class _VerificationBookmark(msgspec.Struct):
+    """The saved progress of a verification, with the attributes of `Verification`. `cursor` is None when it has
+    finished."""
 
-    disks: Disks
+    disks: DiskStates
     total: int
     cursor: bytes | None
-    read: Read
-    unread: dict[bytes, Unread]
-    corrupt: list[tuple[Place, list[str]]]
-    disagreeing: list[Place]
+    read: VerificationTotals
+    unread: dict[bytes, UnverifiedReplicas]
+    corrupt: list[tuple[ChunkKey, list[str]]]
+    disagreeing: list[ChunkKey]
 
 
-class Reading:
+class Verification:
     """One verification of the stored bytes by the chunk daemons.
 
     `corrupt` maps each damaged chunk to the names of the daemons whose replica was corrupt. `total` is the number of
@@ -100,26 +101,26 @@ class Reading:
 
     def __init__(self, admin: Admin, scope: Name | None, marks: Bookmarks | None = None) -> None:
         self._bookmarks = marks or Bookmarks()
-        self._listed: set[Place] = set()
+        self._listed: set[ChunkKey] = set()
         self._meta = admin.meta
         self._nodes = admin.nodes
         self._timings = admin.config.timings
         self._scope = scope
         self._progress = admin.progress
-        self._unread: dict[bytes, Unread] = {}
-        self.read = Read(scope="" if scope is None else str(scope))
+        self._unread: dict[bytes, UnverifiedReplicas] = {}
+        self.read = VerificationTotals(scope="" if scope is None else str(scope))
         self.total = 0
-        self.corrupt: dict[Place, list[str]] = {}
-        self.disagreeing: set[Place] = set()
+        self.corrupt: dict[ChunkKey, list[str]] = {}
+        self.disagreeing: set[ChunkKey] = set()
 
     async def run(self) -> None:
         """Verify all replicas in the scope.
 
         Raises Refused (NoSuchBucket) if the scope's bucket does not exist, and the errors of the metadata client.
         """
-        disks = disks_in((await self._meta.read(GetSpace())).space)
+        disks = disk_states((await self._meta.read(GetSpace())).space)
         cursor: bytes | None = b""
-        old = self._bookmarks.load("read", _Verified)
+        old = self._bookmarks.load("read", _VerificationBookmark)
         if old and old.disks == disks and old.unread.keys().isdisjoint(one.disk_id for one in self._nodes.responding()):
             self.total, cursor, self.read, self._unread = old.total, old.cursor, old.read, old.unread
             self.corrupt, self.disagreeing = dict(old.corrupt), {*old.disagreeing}
@@ -128,16 +129,18 @@ class Reading:
         self._progress.start("verifying", self.total)
         self._progress.add(self.read.bytes)
         while cursor is not None:
-            async with open_tasks() as workers:
-                cursor = await self._distribute(workers, cursor)
+            async with open_unwrapping_nursery() as workers:
+                cursor = await self._distribute_round(workers, cursor)
             faults = [*self.corrupt.items()], [*self.disagreeing]
-            self._bookmarks.note("read", _Verified(disks, self.total, cursor, self.read, self._unread, *faults))
+            self._bookmarks.update(
+                "read", _VerificationBookmark(disks, self.total, cursor, self.read, self._unread, *faults)
+            )
         self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
 
     async def _count_bytes(self) -> int:
         self._progress.start("counting", None)
         total = 0
-        async with aclosing(self._pages(b"")) as pages:
+        async with aclosing(self._chunk_pages(b"")) as pages:
             async for page, _ in pages:
                 size = sum(file.size * len(file.holders) for chunk in page for file in chunk.files)
                 size += sum(chunk.size for chunk in page if chunk.fragments)
@@ -146,22 +149,24 @@ class Reading:
         self._listed.clear()
         return total
 
-    async def _distribute(self, workers: trio.Nursery, start: bytes) -> bytes | None:
+    async def _distribute_round(self, workers: trio.Nursery, start: bytes) -> bytes | None:
         """Queue each chunk of one round for verification on each disk that stores it. Return the next round's
         cursor."""
-        queues: dict[bytes, trio.MemorySendChannel[list[_File]]] = {}
-        until, cursor = trio.current_time() + bookmarks.SAVE_S, None
-        async with aclosing(self._pages(start)) as pages:
+        queues: dict[bytes, trio.MemorySendChannel[list[_FileToVerify]]] = {}
+        until, cursor = trio.current_time() + bookmarks.SAVE_INTERVAL_S, None
+        async with aclosing(self._chunk_pages(start)) as pages:
             async for page, cursor in pages:  # noqa: B007 - the last cursor is the result
                 for disk_id in {disk_id for chunk in page for disk_id in chunk.holders}:
                     if disk_id not in queues:
                         disks = (await self._meta.read(GetSpace())).space.disks
                         name = next((disk.node for disk in disks if disk.disk_id == disk_id), disk_id.hex())
-                        queues[disk_id], queued = trio.open_memory_channel[list[_File]](_AHEAD_PAGES)
+                        queues[disk_id], queued = trio.open_memory_channel[list[_FileToVerify]](_AHEAD_PAGES)
                         workers.start_soon(self._verify_disk, disk_id, name, queued)
                     files = [(one, file) for one in page for file in one.files if disk_id in file.holders]
-                    for batch in batched(files, QUERIED_MAX, strict=False):
-                        await queues[disk_id].send([_File(file.chunk_id, file.size, one.place) for one, file in batch])
+                    for batch in batched(files, IDS_PER_QUERY_MAX, strict=False):
+                        await queues[disk_id].send(
+                            [_FileToVerify(file.chunk_id, file.size, one.row_id) for one, file in batch]
+                        )
                 for stripe in (chunk for chunk in page if chunk.fragments):
                     await self._compare_fragments(stripe)
                 if trio.current_time() >= until:
@@ -177,37 +182,39 @@ class Reading:
         """
         disks = {node.disk_id: node for node in self._nodes.responding()}
         async with throttled(sleep_per_step=1.0):
-            content = await read_stripe(Located.of(stripe, {}), disks, self._timings, set())
+            content = await read_stripe(LocatedChunk.of(stripe, {}), disks, self._timings, set())
             if content is not None:
                 self.read.stripes += 1
-                if len(fragments_of(stripe, content, range(len(stripe.fragments)))) < len(stripe.fragments):
+                if len(encode_fragments(stripe, content, range(len(stripe.fragments)))) < len(stripe.fragments):
                     self.read.disagreeing += 1
                     if len(self.disagreeing) < REMEMBERED_MAX:
-                        self.disagreeing.add(stripe.place)
+                        self.disagreeing.add(stripe.row_id)
         self._progress.add(stripe.size)
 
     # ---- verifying one disk
 
-    async def _verify_disk(self, disk_id: bytes, name: str, queued: trio.MemoryReceiveChannel[list[_File]]) -> None:
+    async def _verify_disk(
+        self, disk_id: bytes, name: str, queued: trio.MemoryReceiveChannel[list[_FileToVerify]]
+    ) -> None:
         node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
         if node is None:
-            self._unread.setdefault(disk_id, Unread(name, "the chunk daemon did not respond"))
+            self._unread.setdefault(disk_id, UnverifiedReplicas(name, "the chunk daemon did not respond"))
         async for batch in queued:
             left = batch
             while left and node is not None and disk_id not in self._unread:
                 try:
-                    verdicts = await self._verify(node, left)
+                    verdicts = await self._verify_with_retries(node, left)
                 except TrilithError as error:
-                    self._unread[disk_id] = Unread(name, _reason(error))
+                    self._unread[disk_id] = UnverifiedReplicas(name, _describe_error(error))
                 else:
                     for chunk, verdict in zip(left, verdicts, strict=False):
-                        self._note(chunk, name, verdict)
+                        self._record_verdict(chunk, name, verdict)
                     left = left[len(verdicts) :]
             if left:
                 self._unread[disk_id].replicas += len(left)
                 self._progress.add(sum(chunk.size for chunk in left))
 
-    async def _verify(self, node: ChunkClient, chunks: Sequence[_File]) -> Sequence[Verdict]:
+    async def _verify_with_retries(self, node: ChunkClient, chunks: Sequence[_FileToVerify]) -> Sequence[Verdict]:
         """Have a daemon verify chunks, and return its verdicts, which may cover only the first few chunks.
 
         The call is retried for long enough that the daemon can restart.
@@ -221,19 +228,19 @@ class Reading:
                     raise
             await trio.sleep(self._timings.reconnect_s)
 
-    def _note(self, chunk: _File, name: str, verdict: Verdict) -> None:
+    def _record_verdict(self, chunk: _FileToVerify, name: str, verdict: Verdict) -> None:
         self._progress.add(chunk.size)
         if verdict != "missing":
             self.read.replicas += 1
             self.read.bytes += chunk.size
         if verdict == "bad":
             self.read.corrupt += 1
-            if chunk.place in self.corrupt or len(self.corrupt) < REMEMBERED_MAX:
-                self.corrupt.setdefault(chunk.place, []).append(name)
+            if chunk.chunk_key in self.corrupt or len(self.corrupt) < REMEMBERED_MAX:
+                self.corrupt.setdefault(chunk.chunk_key, []).append(name)
 
     # ---- listing the chunks
 
-    async def _pages(self, cursor: bytes) -> AsyncGenerator[tuple[Sequence[ListedChunk], bytes | None]]:
+    async def _chunk_pages(self, cursor: bytes) -> AsyncGenerator[tuple[Sequence[ListedChunk], bytes | None]]:
         """Yield the pages of chunks in the scope, starting after `cursor`. Each page comes with the next cursor."""
         if (scope := self._scope) is None:
             async for found in self._meta.pages(ListChunks(cursor), throttled):
@@ -248,12 +255,12 @@ class Reading:
             if len(listed) < REMEMBERED_MAX:
                 listed |= new
             chunks: list[ListedChunk] = []
-            for scheme, chunk_ids in batches(sorted(new, key=lambda place: place[1])):
-                chunks += await read_rows(self._meta, scheme, chunk_ids)
+            for scheme, chunk_ids in batches_by_scheme(sorted(new, key=lambda chunk_key: chunk_key[1])):
+                chunks += await read_chunk_rows(self._meta, scheme, chunk_ids)
             yield chunks, page.cursor
 
 
-def _reason(error: TrilithError) -> str:
+def _describe_error(error: TrilithError) -> str:
     if isinstance(error, Refused) and error.code == "NoSuchMethod":
         return "the chunk daemon runs an older release, which cannot verify on request; upgrade its host"
     return f"{error.code}: {error.message}"

@@ -26,26 +26,26 @@ from itertools import batched
 import msgspec
 import trio
 
-from api.core.data.chunk_rows import QUERIED_MAX, Place, batches, read_rows
-from api.core.data.layout import Layout, Shared
+from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey, batches_by_scheme, read_chunk_rows
+from api.core.data.layout import HardwareLayout, SharedHardware
 from api.core.data.locations import find_replicas
-from api.core.data.space import awaited_disks
+from api.core.data.space import disks_missing_after_restore
 from api.operator.admin.action import Admin
-from api.operator.admin.check.bookmarks import Bookmarks, Disks, disks_in
+from api.operator.admin.check.bookmarks import Bookmarks, DiskStates, disk_states
 from api.runtime.workers.throttle import throttled
 from api.steward.repair.decoding import read_stripe
-from api.steward.repair.located import Found, Located
+from api.steward.repair.located import FileIdsByDisk, LocatedChunk
 from api.steward.repair.rebuild import find_quarantined, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from cluster.errors import Refused, Unavailable
-from cluster.tasks import open_calls
+from cluster.tasks import open_first_error_nursery
 from cluster.work_folder import read_findings
-from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
-from metaraft.protocol.commands.steward import CountUnderReplicated
+from metaraft.protocol.commands.chunks import DropSurplusReplicas, SurplusReplica
+from metaraft.protocol.commands.steward import RecordUnderReplicated
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.slices import SLICES, SLICES_LEVEL
 
 RECHECKS = 2
@@ -58,11 +58,11 @@ FAULTS_MAX = 1_000_000
 ENDANGERED_MAX = 100_000
 """The maximum number of endangered chunks whose objects are looked up. The count includes all endangered chunks."""
 
-AT_ONCE = 4
+CONCURRENT_SCANS = 4
 """The number of slices or disks that are compared concurrently. Each is throttled, so together they use one core."""
 
 
-class Fault(msgspec.Struct, frozen=True):
+class ChunkFault(msgspec.Struct, frozen=True):
     """A chunk that lacks replicas, or that has several replicas on one host or drive.
 
     * `good` is the number of its good replicas, and `required` the number that its bucket requires.
@@ -84,20 +84,20 @@ class Fault(msgspec.Struct, frozen=True):
     unregistered: tuple[str, ...] = ()
     readable: bool = False
     crowded: tuple[str, ...] = ()
-    shared: Shared | None = None
+    shared: SharedHardware | None = None
     lost: bool = False
     coded: bool = False
     needed: int = 1
     doubled: int = 0
 
     @property
-    def is_short(self) -> bool:
+    def is_under_replicated(self) -> bool:
         """Whether the chunk lacks a replica or a fragment, as opposed to only having replicas on the same host or
         drive."""
         return bool(self.missing or self.corrupt or self.doubled) or self.good < self.required
 
 
-class Scanned(msgspec.Struct):
+class ScanProgress(msgspec.Struct):
     """The results and the saved progress of a replica scan that began at `revision`.
 
     * `cursors` has a cursor for each unfinished slice of the chunk ids. The slice None stands for all chunks.
@@ -109,7 +109,7 @@ class Scanned(msgspec.Struct):
     """
 
     revision: int = 0
-    disks: Disks = []
+    disks: DiskStates = []
     cursors: list[tuple[int | None, bytes]] | None = None
     silent: set[str] = set()
     chunks: int = 0
@@ -118,10 +118,10 @@ class Scanned(msgspec.Struct):
     unregistered: int = 0
     added: int = 0
     made: int = 0
-    suspects: list[Place] = []
+    suspects: list[ChunkKey] = []
     failed: dict[str, str] = {}
     endangered: int = 0
-    endangered_places: list[Place] = []
+    endangered_places: list[ChunkKey] = []
 
 
 class ReplicaCheck:
@@ -143,27 +143,27 @@ class ReplicaCheck:
         self._disks = {node.disk_id: node for node in admin.nodes.up() if node.disk_id != without}
         self._names: dict[bytes, str] = {}
         self.awaited: dict[bytes, str] = {}
-        self.layout = Layout(())
-        self.silent = set(admin.nodes.not_up())
-        self.scanned = Scanned()
+        self.layout = HardwareLayout(())
+        self.silent = set(admin.nodes.names_not_up())
+        self.scanned = ScanProgress()
 
-    async def space(self) -> SpaceInfo:
+    async def read_space(self) -> SpaceInfo:
         """Read the current revision and the disks. If no daemon serves a disk, add the disk's node to `silent`."""
-        found = await self._admin.space()
-        self.layout = Layout.of(found, self._admin.nodes)
+        found = await self._admin.read_space()
+        self.layout = HardwareLayout.of(found, self._admin.nodes)
         self._names = {disk.disk_id: disk.node for disk in found.disks}
         self.silent |= {
             disk.node for disk in found.disks if disk.state != "removed" and disk.disk_id not in self._disks
         }
         return found
 
-    async def scan(self, visit: Callable[[Located], object], *, repair: bool, everywhere: bool) -> None:
+    async def scan(self, visit: Callable[[LocatedChunk], object], *, repair: bool, everywhere: bool) -> None:
         """Find the replicas of each chunk, repair the chunk if `repair` is set, and pass it to `visit`.
 
         With `everywhere`, all disks are searched, not only the disks that a chunk's row lists.
         """
-        space = await self._admin.space()
-        awaited = awaited_disks(space, self._admin.config)
+        space = await self._admin.read_space()
+        awaited = disks_missing_after_restore(space, self._admin.config)
         self.awaited = {disk.disk_id: disk.node for disk in awaited if self._admin.nodes.node(disk.disk_id) is None}
         query = ListChunks(disks=() if self._without is None else (self._without,))
         scanned, progress = self.scanned, self._admin.progress
@@ -173,14 +173,14 @@ class ReplicaCheck:
         progress.start("chunks", space.repair.chunks or None if space.repair and self._without is None else None)
         progress.add(scanned.chunks)
         cursors = dict(scanned.cursors)
-        doubled: set[Place] = set()  # a search by disk returns a stripe once for each of its fragments on that disk
+        doubled: set[ChunkKey] = set()  # a search by disk returns a stripe once for each of its fragments on that disk
 
-        async def work(waiting: Iterator[int | None]) -> None:
+        async def scan_waiting_slices(waiting: Iterator[int | None]) -> None:
             for number in waiting:
                 first = msgspec.structs.replace(query, cursor=cursors[number], slice_number=number)
                 async for page in self._meta.pages(first, throttled):
-                    chunks = self._on_disk(page.chunks, doubled)
-                    for one in await self._locate(chunks, repair=repair, everywhere=everywhere):
+                    chunks = self._filter_to_excluded_disk(page.chunks, doubled)
+                    for one in await self._locate_and_repair(chunks, repair=repair, everywhere=everywhere):
                         visit(one)
                     if page.cursor is None:
                         del cursors[number]
@@ -188,103 +188,107 @@ class ReplicaCheck:
                         cursors[number] = page.cursor
                     scanned.chunks += len(chunks)
                     scanned.cursors = [*cursors.items()]
-                    self._bookmarks.note("replicas", scanned)
+                    self._bookmarks.update("replicas", scanned)
                     progress.add(len(page.chunks))
 
         waiting = iter([*cursors])
-        async with open_calls() as nursery:
-            for _ in range(AT_ONCE):
-                nursery.start_soon(work, waiting)
+        async with open_first_error_nursery() as nursery:
+            for _ in range(CONCURRENT_SCANS):
+                nursery.start_soon(scan_waiting_slices, waiting)
 
-    def _on_disk(self, chunks: Sequence[ListedChunk], doubled: set[Place]) -> Sequence[ListedChunk]:
+    def _filter_to_excluded_disk(self, chunks: Sequence[ListedChunk], doubled: set[ChunkKey]) -> Sequence[ListedChunk]:
         """Filter a page to the chunks on the excluded disk that no earlier page contained.
 
         If the scan excludes no disk, return all chunks.
         """
         if (disk_id := self._without) is None:
             return chunks
-        chunks = [chunk for chunk in chunks if disk_id in chunk.holders and chunk.place not in doubled]
-        doubled.update(one.place for one in chunks if sum(disk_id in at for at in one.file_holders) > 1)
+        chunks = [chunk for chunk in chunks if disk_id in chunk.holders and chunk.row_id not in doubled]
+        doubled.update(one.row_id for one in chunks if sum(disk_id in at for at in one.file_holders) > 1)
         return chunks
 
-    async def _locate(self, chunks: Sequence[ListedChunk], *, repair: bool, everywhere: bool) -> list[Located]:
+    async def _locate_and_repair(
+        self, chunks: Sequence[ListedChunk], *, repair: bool, everywhere: bool
+    ) -> list[LocatedChunk]:
         async with throttled():
-            there = await self._find(chunks, everywhere=everywhere)
-            located = [Located.of(chunk, there) for chunk in chunks]
+            there = await self._find_files_on_disks(chunks, everywhere=everywhere)
+            located = [LocatedChunk.of(chunk, there) for chunk in chunks]
             # Count unlisted replicas only for under-replicated files. For other files they are surplus, such as the
             # replicas on a drained disk.
-            unknown = [(file, file.unknown(there)) for one in located for file in one.files if file.is_short]
+            unknown = [
+                (file, file.unlisted_disks(there)) for one in located for file in one.files if file.is_under_replicated
+            ]
             self.scanned.unregistered += sum(len(disks) for _, disks in unknown)
             if repair:
-                added = await self._repair.report(unknown, tuple(self._disks.values()))
+                added = await self._repair.register_unlisted_files(unknown, tuple(self._disks.values()))
                 self.scanned.added += added
-                made = await self._restore(located)
+                made = await self._recreate_missing_files(located)
                 self.scanned.made += made
         return located
 
-    async def _restore(self, located: Sequence[Located]) -> int:
+    async def _recreate_missing_files(self, located: Sequence[LocatedChunk]) -> int:
         """Recreate missing replicas and fragments, and return their number.
 
         A lost chunk is first rebuilt from the valid blocks of its corrupt files, if possible.
         """
         disks, made = tuple(self._disks.values()), 0
-        if lost := [one for one in located if one.confirmed().state == "lost"]:
+        if lost := [one for one in located if one.confirmed_redundancy().state == "lost"]:
             quarantined = await find_quarantined(disks, self._timings, lambda _disk_id: None)
             for one in lost:
                 if quarantined.may_have(one.chunk):
                     made += await self._repair.salvage(one, disks)
         absent = frozenset(self.awaited)
         nearly_full = frozenset(node.disk_id for node in self._admin.nodes.status() if node.nearly_full)
-        short = [one for one in located if one.expected(absent).lacking]
-        return made + await self._repair.restore(short, disks, absent, nearly_full)
+        under_replicated = [one for one in located if one.expected_redundancy(absent).lacking]
+        return made + await self._repair.restore(under_replicated, disks, absent, nearly_full)
 
-    async def store_count(self, before: SpaceInfo, lacking: int, lost: int) -> None:
+    async def store_under_replicated_count(self, before: SpaceInfo, lacking: int, lost: int) -> None:
         """Store the number of under-replicated chunks in the metadata, where the status and the steward read it.
 
         Does nothing if the scan left out a part of the cluster. `before` is the `SpaceInfo` from before the scan.
         """
         if self._without is None and not self.silent and (lacking or before.under_replicated is not None):
             with suppress(Refused, Unavailable):  # the commit fails at feature level 1, and on read-only drives
-                await self._meta.commit(CountUnderReplicated(self.scanned.revision or before.revision, lacking, lost))
+                await self._meta.commit(RecordUnderReplicated(self.scanned.revision or before.revision, lacking, lost))
 
-    async def run(self, *, repair: bool = False) -> dict[Place, Fault]:
-        """Scan all chunks, and return the differences that persist. Call `space` first."""
-        self.scanned = scanned = self._begin(await self._admin.space())
+    async def run(self, *, repair: bool = False) -> dict[ChunkKey, ChunkFault]:
+        """Scan all chunks, and return the differences that persist. Call `read_space` first."""
+        self.scanned = scanned = self._resume_or_start_scan(await self._admin.read_space())
         suspects = scanned.suspects
         failed = {disk_id for disk_id, name in self._names.items() if name in scanned.failed}
 
-        def note(one: Located) -> None:
-            if failed and one.expected(failed).state == "lost" != one.expected().state:
+        def record_differences(one: LocatedChunk) -> None:
+            if failed and one.expected_redundancy(failed).state == "lost" != one.expected_redundancy().state:
                 scanned.endangered += 1
                 if len(scanned.endangered_places) < ENDANGERED_MAX:
-                    scanned.endangered_places.append(one.chunk.place)
-            if (fault := self._fault(one, {}, {})) is None:
+                    scanned.endangered_places.append(one.chunk.row_id)
+            if (fault := self._find_fault(one, {}, {})) is None:
                 return
             # Crowded chunks may fill only half of the suspects list, so that they cannot displace lost chunks.
-            if len(suspects) < (FAULTS_MAX if fault.is_short else FAULTS_MAX // 2):
-                suspects.append(one.chunk.place)
+            if len(suspects) < (FAULTS_MAX if fault.is_under_replicated else FAULTS_MAX // 2):
+                suspects.append(one.chunk.row_id)
             else:
-                scanned.beyond += fault.is_short
+                scanned.beyond += fault.is_under_replicated
                 scanned.crowded_beyond += bool(fault.crowded)
 
-        await self.scan(note, repair=repair, everywhere=repair)
-        suspects = sorted(suspects, key=lambda place: place[1])
-        faults: dict[Place, Fault] = {}
+        await self.scan(record_differences, repair=repair, everywhere=repair)
+        suspects = sorted(suspects, key=lambda chunk_key: chunk_key[1])
+        faults: dict[ChunkKey, ChunkFault] = {}
         for _ in range(RECHECKS if suspects else 0):
             await trio.sleep(SETTLE_S)
-            faults = await self.examine(suspects)
+            faults = await self.examine_chunks(suspects)
             suspects = [*faults]
             if not suspects:
                 break
         return faults
 
-    def _begin(self, space: SpaceInfo) -> Scanned:
+    def _resume_or_start_scan(self, space: SpaceInfo) -> ScanProgress:
         """Return the saved progress to resume from, or a new scan state.
 
         The scan starts over if the disks have changed, or if a daemon that the interrupted scan skipped is back.
         """
-        new = Scanned(space.revision, disks_in(space), failed=self.failed_disks())
-        old = self._bookmarks.load("replicas", Scanned)
+        new = ScanProgress(space.revision, disk_states(space), failed=self.failed_disks())
+        old = self._bookmarks.load("replicas", ScanProgress)
         is_valid = old is not None and (old.disks, old.failed) == (new.disks, new.failed) and old.silent <= self.silent
         scanned = old if old is not None and is_valid else new
         scanned.silent = self.silent
@@ -297,41 +301,43 @@ class ReplicaCheck:
         included.
         """
         config, statuses = self._admin.config, (node.status for node in self._admin.nodes.status())
-        reasons = {name: one.failure for one in read_findings(config.place(config.run)) for name in one.nodes}
+        reasons = {name: one.failure for one in read_findings(config.unresolved_path(config.run)) for name in one.nodes}
         reasons |= {one.name: one.reason or "I/O errors" for one in statuses if one and one.state == "failed"}
         return {node.name: reasons[node.name] for node in self._disks.values() if reasons.get(node.name)}
 
-    async def examine(self, places: Iterable[Place], *, thorough: bool = False) -> dict[Place, Fault]:
-        """Search all disks, and return the chunks among `places` that are referenced and have a fault.
+    async def examine_chunks(
+        self, chunk_keys: Iterable[ChunkKey], *, thorough: bool = False
+    ) -> dict[ChunkKey, ChunkFault]:
+        """Search all disks, and return the chunks among `chunk_keys` that are referenced and have a fault.
 
         A chunk without a good replica is read if one of its replicas may be in quarantine. With `thorough`, such a
         chunk is always read, because replicas may be quarantined or replaced during the search.
         """
-        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
-        faults: dict[Place, Fault] = {}
-        for scheme, chunk_ids in batches(places):
+        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._record_unresponsive)
+        faults: dict[ChunkKey, ChunkFault] = {}
+        for scheme, chunk_ids in batches_by_scheme(chunk_keys):
             async with throttled():
-                chunks = await read_rows(self._meta, scheme, chunk_ids)
-                there = await self._find(chunks, everywhere=True)
+                chunks = await read_chunk_rows(self._meta, scheme, chunk_ids)
+                there = await self._find_files_on_disks(chunks, everywhere=True)
                 for chunk in chunks:
-                    if (fault := self._fault(Located.of(chunk, there), there, quarantined.replicas)) is None:
+                    if (fault := self._find_fault(LocatedChunk.of(chunk, there), there, quarantined.replicas)) is None:
                         continue
                     if fault.lost and (thorough or quarantined.may_have(chunk)) and await self._is_readable(chunk):
                         fault = msgspec.structs.replace(fault, readable=True, lost=False)
-                    faults[chunk.place] = fault
+                    faults[chunk.row_id] = fault
         return faults
 
     async def _is_readable(self, chunk: ListedChunk) -> bool:
         if chunk.fragments:
             silent: set[bytes] = set()
-            content = await read_stripe(Located.of(chunk, {}), self._disks, self._timings, silent, everywhere=True)
+            content = await read_stripe(LocatedChunk.of(chunk, {}), self._disks, self._timings, silent, everywhere=True)
             for disk_id in silent:
-                self._note_silent(disk_id)
+                self._record_unresponsive(disk_id)
             return content is not None
         disks = tuple(self._disks.values())
-        return await read_chunk(chunk, disks, self._timings, self._note_silent) is not None
+        return await read_chunk(chunk, disks, self._timings, self._record_unresponsive) is not None
 
-    async def drop_excess(self, places: Iterable[Place]) -> None:
+    async def drop_surplus_holders(self, chunk_keys: Iterable[ChunkKey]) -> None:
         """Remove disks without a good replica from the rows of chunks that have enough replicas on other disks.
 
         The rows and replicas may have changed since the chunks were examined, so both are read again. A row changes
@@ -340,50 +346,52 @@ class ReplicaCheck:
 
         Raises Refused (LevelTooLow) at feature level 1.
         """
-        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
-        for scheme, chunk_ids in batches(places):
+        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._record_unresponsive)
+        for scheme, chunk_ids in batches_by_scheme(chunk_keys):
             async with throttled():
-                chunks = await read_rows(self._meta, scheme, chunk_ids)
-                there = await self._find(chunks)
+                chunks = await read_chunk_rows(self._meta, scheme, chunk_ids)
+                there = await self._find_files_on_disks(chunks)
                 excess: list[SurplusReplica] = []
-                for one in (Located.of(chunk, there) for chunk in chunks):
-                    for found in one.files if one.confirmed().state == "whole" else ():
+                for one in (LocatedChunk.of(chunk, there) for chunk in chunks):
+                    for found in one.files if one.confirmed_redundancy().state == "whole" else ():
                         file, good = found.file, tuple(sorted(found.confirmed))
                         lacking = [disk for disk in file.holders if disk not in found.there]
                         sources = [self._disks[disk] for disk in good]
                         if lacking and (not quarantined.may_have(file) or await self._repair.verify(file, sources)):
                             excess += [SurplusReplica(file.chunk_id, disk, good) for disk in lacking]
-                for batch in batched(excess, QUERIED_MAX, strict=False):
-                    await self._meta.commit(DropSurplus(scheme, batch))
+                for batch in batched(excess, IDS_PER_QUERY_MAX, strict=False):
+                    await self._meta.commit(DropSurplusReplicas(scheme, batch))
 
-    def _fault(self, one: Located, there: Found, corrupt: Found) -> Fault | None:
+    def _find_fault(self, one: LocatedChunk, there: FileIdsByDisk, corrupt: FileIdsByDisk) -> ChunkFault | None:
         """Return the fault of a chunk, or None. `there` has the good files of each disk, and `corrupt` the corrupt
         ones."""
-        chunk = one.listed()
+        chunk = one.with_current_holders()
         lacking = [(disk, at.file.chunk_id) for at in one.files for disk in at.file.holders if disk not in at.there]
-        found = one.expected()
-        shared, crowded = self.layout.crowding(chunk.scheme, *chunk.file_holders) or (None, ())
+        found = one.expected_redundancy()
+        shared, crowded = self.layout.find_shared_hardware(chunk.scheme, *chunk.file_holders) or (None, ())
         if not lacking and found.state == "whole" and not crowded:
             return None
         quarantined = {(disk, name) for disk, name in lacking if name in corrupt.get(disk, ())}
-        others = [at.unknown(there) for at in one.files]
+        others = [at.unlisted_disks(there) for at in one.files]
         anywhere = [at.there | more for at, more in zip(one.files, others, strict=True)]
-        return Fault(
+        return ChunkFault(
             chunk_id=chunk.chunk_id.hex(),
             good=found.good,
             required=chunk.scheme.disks,
-            missing=self._nodes(disk for disk, name in lacking if (disk, name) not in quarantined),
-            corrupt=self._nodes(disk for disk, _ in quarantined),
-            unregistered=self._nodes(disk for more in others for disk in more),
+            missing=self._node_names(disk for disk, name in lacking if (disk, name) not in quarantined),
+            corrupt=self._node_names(disk for disk, _ in quarantined),
+            unregistered=self._node_names(disk for more in others for disk in more),
             crowded=crowded,
             shared=shared,
-            lost=redundancy(chunk.scheme, anywhere).state == "lost",
+            lost=chunk_redundancy(chunk.scheme, anywhere).state == "lost",
             needed=found.needed,
             doubled=found.good + found.lacking - chunk.scheme.disks if chunk.fragments else 0,
             coded=bool(chunk.fragments),
         )
 
-    async def _find(self, chunks: Sequence[ListedChunk], *, everywhere: bool = False) -> dict[bytes, set[bytes]]:
+    async def _find_files_on_disks(
+        self, chunks: Sequence[ListedChunk], *, everywhere: bool = False
+    ) -> dict[bytes, set[bytes]]:
         """Return, for each disk that responds, which of the chunks it has.
 
         A disk is queried only for the chunks whose rows list it, unless `everywhere` is set.
@@ -396,13 +404,13 @@ class ReplicaCheck:
         there = await find_replicas(wanted, self._meta.deadline())
         for node, chunk_ids in wanted.items():
             if chunk_ids and node.disk_id not in there:
-                self._note_silent(node.disk_id)
+                self._record_unresponsive(node.disk_id)
         return there
 
-    def _note_silent(self, disk_id: bytes) -> None:
+    def _record_unresponsive(self, disk_id: bytes) -> None:
         node = self._disks.pop(disk_id, None)
         if node is not None:
             self.silent.add(node.name)
 
-    def _nodes(self, disks: Iterable[bytes]) -> tuple[str, ...]:
+    def _node_names(self, disks: Iterable[bytes]) -> tuple[str, ...]:
         return tuple(sorted({self._names.get(disk, disk.hex()) for disk in disks}))

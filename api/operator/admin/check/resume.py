@@ -8,14 +8,14 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from api.core.events.notifications.lag import by_target
+from api.core.events.notifications.lag import group_by_target
 from api.core.feed.watch import read_feeds
 from api.core.operations.replication.states import link_states, read_links
 from api.operator.admin.action import Admin, Plan, Risk
 from api.operator.admin.check.consistency import check_consistency
-from api.steward.orphans import PAGE
+from api.steward.orphans import PAGE_CHUNKS
 from cluster.text import plural
-from metaraft.protocol.commands.steward import Resume
+from metaraft.protocol.commands.steward import ResumeCluster
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from metaraft.protocol.queries.buckets import ListBuckets
@@ -44,9 +44,9 @@ class ResumePlan(Plan, frozen=True, kw_only=True):
 
 async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
     """List the paused work. With `checks`, also scan all chunks for objects that have lost their content."""
-    if not (await admin.space()).paused:
+    if not (await admin.read_space()).paused:
         return ResumePlan()
-    work = (*await _outside(admin), *await _inside(admin))
+    work = (*await _list_outbound_work(admin), *await _list_internal_work(admin))
     found = await check_consistency(admin) if checks else None
     if found is None or not (found.objects_missing or (found.missing and found.untraced)):
         return ResumePlan(work=work)
@@ -72,38 +72,38 @@ async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
 
 async def apply_resume(admin: Admin, plan: ResumePlan) -> None:
     """Resume the paused cluster. Raises Refused (ObjectsLost) if the plan found that resuming could lose data."""
-    plan.refuse_risk()
-    await admin.meta.commit(Resume())
+    plan.raise_if_risky()
+    await admin.meta.commit(ResumeCluster())
 
 
-async def _outside(admin: Admin) -> list[PausedWork]:
+async def _list_outbound_work(admin: Admin) -> list[PausedWork]:
     """List the paused work that sends data to other systems."""
     meta, work = admin.meta, []
-    links, subscribed = link_states(await read_links(meta)), by_target(await read_feeds(meta))
+    links, subscribed = link_states(await read_links(meta)), group_by_target(await read_feeds(meta))
     addresses = {}
-    for target in (await meta.read_or(ListTargets(), TargetsFound(()))).targets:
-        addresses[target.name] = f"{_server(target.url)}/{target.bucket}".rstrip("/")
+    for target in (await meta.read_or_default(ListTargets(), TargetsFound(()))).targets:
+        addresses[target.name] = f"{_server_url(target.url)}/{target.bucket}".rstrip("/")
         named = f"{target.name} ({addresses[target.name]})"
         if buckets := tuple(link.bucket for link in links if link.target == target.name):
             work.append(PausedWork("replication", buckets, named))
         if buckets := tuple(feed.bucket for feed, _ in subscribed.get(target.name, ())):
             work.append(PausedWork("notifications", buckets, named))
-    for record in (await meta.read_or(ListBackups(), BackupsFound())).records:
+    for record in (await meta.read_or_default(ListBackups(), BackupsFound())).records:
         if record.schedule is not None:
             address = addresses.get(record.destination.removeprefix("target:").partition("/")[0])
             work.append(PausedWork("scheduled backups", (), record.destination + (f" ({address})" if address else "")))
     if admin.config.audit.enabled and admin.config.audit.webhook:
-        work.append(PausedWork("audit log", (), _server(admin.config.audit.webhook)))
+        work.append(PausedWork("audit log", (), _server_url(admin.config.audit.webhook)))
     return work
 
 
-def _server(url: str) -> str:
+def _server_url(url: str) -> str:
     """Return the scheme, host and port of a URL, without its credentials and its path, which may be secret too."""
     parts = urlsplit(url)
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 
 
-async def _inside(admin: Admin) -> list[PausedWork]:
+async def _list_internal_work(admin: Admin) -> list[PausedWork]:
     """List the paused work within the cluster that deletes data or uses space."""
     meta = admin.meta
     buckets, summaries = await meta.all_pages(ListBuckets()), await meta.all_pages(ListSnapshotSummaries(0))
@@ -112,7 +112,7 @@ async def _inside(admin: Admin) -> list[PausedWork]:
         "lifecycle rules": [one.name for page in buckets for one in page.buckets if one.lifecycle],
         "scheduled snapshots and snapshot expiry": [one.bucket.name for page in summaries for one in page.pasts],
         "inventory reports": sorted({bucket.name for page in inventories for bucket, _ in page.inventories}),
-        "rewrites": sorted((await meta.read_or(ListRewrites(), RewritesFound({}))).buckets),
+        "rewrites": sorted((await meta.read_or_default(ListRewrites(), RewritesFound({}))).buckets),
     }
     work = [PausedWork(kind, tuple(names)) for kind, names in by_kind.items() if names]
     return [*work, PausedWork("garbage collection")]
@@ -123,7 +123,7 @@ async def _has_orphans(admin: Admin) -> bool:
     for node in admin.nodes.responding():
         after, more = b"", True
         while more:
-            ids, more = await node.list(after, PAGE, deadline=admin.meta.deadline())
+            ids, more = await node.list(after, PAGE_CHUNKS, deadline=admin.meta.deadline())
             after = max(ids, default=after)
             found = await admin.meta.read(FindOrphans(node.disk_id, ids))
             if len(found.chunk_ids) > len(found.known):

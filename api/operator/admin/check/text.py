@@ -2,17 +2,17 @@
 
 from collections.abc import Iterator
 
-from api.client.progress import shown
+from api.client.progress import escape_for_terminal
 from api.operator.admin.check import consistency
-from api.operator.admin.check.comparison import Affected, Report
-from api.operator.admin.check.object_keys import KeysRead
-from api.operator.admin.check.reading import Read
-from api.operator.admin.check.replicas import Fault
-from api.runtime.http.timestamps import iso_second
-from api.runtime.http.version_ids import which_id
+from api.operator.admin.check.comparison import AffectedObject, Report
+from api.operator.admin.check.object_keys import ObjectKeyResults
+from api.operator.admin.check.reading import VerificationTotals
+from api.operator.admin.check.replicas import ChunkFault
+from api.runtime.http.timestamps import iso_time_in_seconds
+from api.runtime.http.version_ids import selector_version_id
 from cluster.text import human_bytes, plural
-from metaraft.protocol.check import Keyless, WrongCounters
-from metaraft.protocol.model import Which
+from metaraft.protocol.check import ObjectWithMissingKey, WrongCounters
+from metaraft.protocol.model import VersionSelector
 
 SHOWN_MAX = 1000
 """The maximum number of objects that the text output lists. The JSON output lists more."""
@@ -21,7 +21,7 @@ _CHUNKS_SHOWN_MAX = 3
 """The maximum number of chunks that the text output lists for one object."""
 
 
-class Note(str):
+class Notice(str):
     """A line of advice or of information about the check. It goes to standard error, and is not part of the result."""
 
 
@@ -33,67 +33,74 @@ def describe_report(report: Report, folder: str) -> Iterator[str]:
     for orphans in report.orphans:
         yield (
             f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
-            f"have been deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
+            f"have been deleted: {_join_first_names(orphans.chunk_ids, orphans.replicas)}"
         )
-    yield from (*_counters(report.counters), *report.mirrors)
-    yield from _failed_disks(report)
+    yield from (*_describe_wrong_counters(report.counters), *report.mirrors)
+    yield from _describe_failed_disks(report)
     if report.continued_ms:
-        yield Note(f"some results are from the interrupted check that started at {iso_second(report.continued_ms)}")
+        yield Notice(
+            f"some results are from the interrupted check that started at {iso_time_in_seconds(report.continued_ms)}"
+        )
     for wrong in report.wrong_zones:
         yield wrong.describe(folder)
     if report.crowded:
-        yield Note(
+        yield Notice(
             "the steward moves replicas that share a host or drive to other zones, "
             "if disks there are up and have free space"
         )
     for name in report.silent:
-        yield Note(f"{name} did not respond: its replicas could not be checked")
+        yield Notice(f"{name} did not respond: its replicas could not be checked")
     for what in report.unchecked:
-        yield Note(f"not compared: {what}")
+        yield Notice(f"not compared: {what}")
     if not report.orphans_compared:
-        yield Note(
+        yield Notice(
             "the search for orphans was skipped, because the steward has just created or moved replicas, or is paused"
         )
     if report.beyond:
-        yield Note(
+        yield Notice(
             f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas; --repair repairs them too"
         )
     if report.added or report.made:
         made, added = plural(report.made, "replica was", "replicas were"), plural(report.added, "was", "were")
-        yield Note(f"{made} created, {added} added to the metadata")
+        yield Notice(f"{made} created, {added} added to the metadata")
     for name, reason in report.unwritable.items():
-        yield Note(f"the repair cannot store replicas on {name}: {shown(reason)}")
+        yield Notice(f"the repair cannot store replicas on {name}: {escape_for_terminal(reason)}")
     for unread in report.read.unread if report.read else ():
-        yield Note(f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {shown(unread.reason)}")
-    yield from _keys(report.read)
-    yield _bytes_read(report.read)
-    yield _summary(report)
+        yield Notice(
+            f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {escape_for_terminal(unread.reason)}"
+        )
+    yield from _describe_key_failures(report.read)
+    yield _describe_verification(report.read)
+    yield _summary_line(report)
 
 
-def _failed_disks(report: Report) -> Iterator[str]:
+def _describe_failed_disks(report: Report) -> Iterator[str]:
     for name, reason in report.failed.items():
-        yield f"the disk of {name} has failed: {shown(reason)}"
+        yield f"the disk of {name} has failed: {escape_for_terminal(reason)}"
     if report.endangered:
-        yield Note(
+        yield Notice(
             "do not replace a failed disk that has the only copy of an object; "
             "first download the objects that it can still serve"
         )
 
 
-def _keys(read: Read | None) -> Iterator[str]:
-    keys = KeysRead() if read is None else read.keys
+def _describe_key_failures(read: VerificationTotals | None) -> Iterator[str]:
+    keys = ObjectKeyResults() if read is None else read.keys
     for one in keys.objects[:SHOWN_MAX]:
-        yield f"{name_of(one.object)}: cannot be decrypted: {shown(one.reason)}"
+        yield f"{object_display_name(one.object)}: cannot be decrypted: {escape_for_terminal(one.reason)}"
     if keys.lacks_cluster_key:
-        yield Note("object keys were not checked, because this host has no cluster.key to decrypt them")
+        yield Notice("object keys were not checked, because this host has no cluster.key to decrypt them")
     for name, reason in keys.unchecked.items():
-        yield Note(f"could not check that the objects encrypted with the key {name} can be decrypted: {shown(reason)}")
+        yield Notice(
+            f"could not check that the objects encrypted with the key {name} can be decrypted: "
+            f"{escape_for_terminal(reason)}"
+        )
 
 
-def _bytes_read(read: Read | None) -> str:
+def _describe_verification(read: VerificationTotals | None) -> str:
     if read is None:
         return "the stored bytes were not verified; use --read to verify them"
-    scope = f" of {shown(read.scope)}" if read.scope else ""
+    scope = f" of {escape_for_terminal(read.scope)}" if read.scope else ""
     files = f"{read.replicas} replicas and fragments" if read.stripes else plural(read.replicas, "replica")
     stripes = (
         f"; decoded {plural(read.stripes, 'stripe')}: {read.disagreeing or 'none'} inconsistent" if read.stripes else ""
@@ -102,12 +109,12 @@ def _bytes_read(read: Read | None) -> str:
     return f"read {files}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt{stripes}{keys}"
 
 
-def _summary(report: Report) -> str:
+def _summary_line(report: Report) -> str:
     chunks = plural(report.chunks, "chunk")
-    if report.equal:
+    if report.has_no_differences:
         left = " are left" if report.damaged else ""
-        return f"{chunks}: no differences{left}{'' if report.complete else ' in what could be compared'}"
-    surplus = sum(one.is_short and one.good >= one.required and not one.doubled for one in report.faults)
+        return f"{chunks}: no differences{left}{'' if report.is_complete else ' in what could be compared'}"
+    surplus = sum(one.is_under_replicated and one.good >= one.required and not one.doubled for one in report.faults)
     counts = {
         "lost": report.lost,
         "readable only from failed disks": report.endangered,
@@ -158,35 +165,39 @@ def _summary(report: Report) -> str:
     return f"{chunks}: {', '.join(found)}; {affected} affected{more}"
 
 
-def describe_objects(report: Report, objects: list[Affected]) -> Iterator[str]:
+def describe_objects(report: Report, objects: list[AffectedObject]) -> Iterator[str]:
     """Yield a line for each of the first `SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
     # A chunk that is still faulty gets another text below.
     repaired = "" if report.silent or report.beyond else ", and is repaired"
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
     wrong |= dict.fromkeys(report.disagreeing, "has inconsistent fragments")
-    wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
+    wrong |= {fault.chunk_id: _describe_chunk_fault(fault) for fault in report.faults}
     for chunk_id in report.endangered_ids:
         endangered = "can be read only from a failed disk"
         wrong[chunk_id] = f"{wrong[chunk_id]}, and {endangered}" if chunk_id in wrong else endangered
     for one in report.counters.chunks:
-        wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
+        wrong.setdefault(one.chunk_id, _describe_reference_count(one.found, one.stored))
     for affected in objects[:SHOWN_MAX]:
         shown_ids = affected.chunk_ids[:_CHUNKS_SHOWN_MAX]
         chunks = [f"chunk {chunk_id} {wrong.get(chunk_id, '')}".rstrip() for chunk_id in shown_ids]
         if affected.chunks > len(chunks):
             chunks.append(plural(affected.chunks - len(chunks), "more chunk"))
-        yield f"{name_of(affected)}: {'; '.join(chunks)}"
+        yield f"{object_display_name(affected)}: {'; '.join(chunks)}"
 
 
-def name_of(one: Affected | consistency.Affected | Keyless) -> str:
+def object_display_name(one: AffectedObject | consistency.Affected | ObjectWithMissingKey) -> str:
     """Return the bucket, the key and the version or upload id of an object, as shown in a report."""
-    version = which_id(Which(one.revision, one.stored_id)) if isinstance(one, Keyless) else one.version_id
+    version = (
+        selector_version_id(VersionSelector(one.revision, one.stored_id))
+        if isinstance(one, ObjectWithMissingKey)
+        else one.version_id
+    )
     what = f"upload {one.upload_id}" if one.upload_id else f"{'preserved ' * one.ended}version {version}"
-    return f"{shown(one.bucket)}/{shown(one.key)} {what}"
+    return f"{escape_for_terminal(one.bucket)}/{escape_for_terminal(one.key)} {what}"
 
 
-def _fault(fault: Fault) -> str:
-    places = [
+def _describe_chunk_fault(fault: ChunkFault) -> str:
+    locations = [
         f"{what} {', '.join(names)}"
         for what, names in (
             ("missing on", fault.missing),
@@ -203,23 +214,27 @@ def _fault(fault: Fault) -> str:
         number += f", {fault.doubled} on the same disk as another fragment"
     if fault.readable:
         number += ", but can be read"
-    return f"{number}{': ' if places else ''}{', '.join(places)}"
+    return f"{number}{': ' if locations else ''}{', '.join(locations)}"
 
 
-def _count(found: int, stored: int | None) -> str:
+def _describe_reference_count(found: int, stored: int | None) -> str:
     return (
         f"has {plural(found, 'reference')}, but "
         f"{'no metadata record' if stored is None else f'a stored reference count of {stored}'}"
     )
 
 
-def _counters(counters: WrongCounters) -> Iterator[str]:
+def _describe_wrong_counters(counters: WrongCounters) -> Iterator[str]:
     """Yield a line for each wrong counter that is not reported with an affected object."""
     unused = [one for one in counters.chunks if not one.found]
     for one in unused[:SHOWN_MAX]:
-        yield f"chunk {one.chunk_id} {_count(one.found, one.stored)}"
+        yield f"chunk {one.chunk_id} {_describe_reference_count(one.found, one.stored)}"
     for usage in counters.usage:
-        name = f"bucket {shown(usage.bucket)}" if usage.bucket else f"owner {shown(usage.owner)}"
+        name = (
+            f"bucket {escape_for_terminal(usage.bucket)}"
+            if usage.bucket
+            else f"owner {escape_for_terminal(usage.owner)}"
+        )
         yield (
             f"{name}: the usage counter shows {plural(usage.stored.objects, 'object')} with {usage.stored.bytes} "
             f"bytes; there {'is' if usage.found.objects == 1 else 'are'} {usage.found.objects} with "
@@ -228,7 +243,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.access[:SHOWN_MAX]
     yield from counters.named_keys.wrong[:SHOWN_MAX]
     for keyless in counters.named_keys.keyless[:SHOWN_MAX]:
-        yield f"{name_of(keyless)}: unreadable, because its key {keyless.named_key} was removed"
+        yield f"{object_display_name(keyless)}: unreadable, because its key {keyless.named_key} was removed"
     of_features = counters.quotas, counters.feeds, counters.replication, counters.lifecycle, counters.rewrites
     for lines in (*of_features, counters.backups, counters.savings, counters.slices, counters.inventory):
         yield from lines[:SHOWN_MAX]
@@ -237,6 +252,6 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.past[:SHOWN_MAX]
 
 
-def _some(names: list[str], count: int) -> str:
+def _join_first_names(names: list[str], count: int) -> str:
     first = names[:_CHUNKS_SHOWN_MAX]
     return ", ".join(first) + (f" and {count - len(first)} more" if count > len(first) else "")

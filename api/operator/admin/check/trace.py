@@ -5,58 +5,58 @@ from collections.abc import Set as AbstractSet
 
 import msgspec
 
-from api.client.progress import Meter
-from api.core.data.chunk_rows import Place
+from api.client.progress import ProgressMeter
+from api.core.data.chunk_rows import ChunkKey
 from api.operator.admin.check.bookmarks import Bookmarks
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from api.runtime.workers.throttle import throttled
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.queries.chunks import ListReferences, Reference
+from metaraft.protocol.queries.chunks import ChunkReferences, ListReferences
 
-type OnObject = Callable[[Reference, set[Place]], object]
+type OnObject = Callable[[ChunkReferences, set[ChunkKey]], object]
 """A callback for each affected version or upload. It also receives the searched chunks that the object references.
 
-The `Reference` only identifies the object: its `chunk_ids` may be just a part of the object's chunks.
+The `ChunkReferences` only identifies the object: its `chunk_ids` may be just a part of the object's chunks.
 """
 
 _HITS_MAX = 100_000
 """The number of matching references (about 20 MB) after which the saved progress stops advancing."""
 
 
-class _Traced(msgspec.Struct):
+class _TraceBookmark(msgspec.Struct):
     """The saved progress of a search for the chunks `places`. `hits` are the matching references before `cursor`."""
 
-    places: set[Place]
+    places: set[ChunkKey]
     cursor: bytes | None = b""
-    hits: list[Reference] = []
+    hits: list[ChunkReferences] = []
 
 
-async def trace(
+async def find_referencing_objects(
     meta: MetaCalls,
-    places: AbstractSet[Place],
+    chunk_keys: AbstractSet[ChunkKey],
     on_object: OnObject,
-    progress: Meter | None = None,
+    progress: ProgressMeter | None = None,
     bookmarks: Bookmarks | None = None,
 ) -> None:
     """Call `on_object` for each version and upload that references one of the given chunks.
 
     Raises the errors of the metadata client.
     """
-    if not places:
+    if not chunk_keys:
         return
-    last: Reference | None = None
-    found: set[Place] = set()
-    unreferenced = {*places}
+    last: ChunkReferences | None = None
+    found: set[ChunkKey] = set()
+    unreferenced = {*chunk_keys}
 
-    def take(reference: Reference) -> Reference | None:
+    def record_reference(reference: ChunkReferences) -> ChunkReferences | None:
         """Record a reference, and return it with only the searched chunks, or None if it has none.
 
         One object may have many consecutive references.
         """
         nonlocal last, found
-        if not (hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places):
+        if not (hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & chunk_keys):
             return None
-        if last is not None and object_of(last) != object_of(reference):
+        if last is not None and object_identity(last) != object_identity(reference):
             on_object(last, found)
             found = set()
         last = reference
@@ -64,30 +64,30 @@ async def trace(
         unreferenced.difference_update(hit)
         return msgspec.structs.replace(reference, chunk_ids=tuple(chunk_id for _, chunk_id in hit))
 
-    progress, bookmarks = progress or Meter(None), bookmarks or Bookmarks()
-    stored = bookmarks.load("trace", _Traced)
-    traced = stored if stored and places <= stored.places else _Traced(set())
-    traced.places, traced.hits = {*places}, [*filter(None, map(take, traced.hits))]
+    progress, bookmarks = progress or ProgressMeter(None), bookmarks or Bookmarks()
+    stored = bookmarks.load("trace", _TraceBookmark)
+    traced = stored if stored and chunk_keys <= stored.places else _TraceBookmark(set())
+    traced.places, traced.hits = {*chunk_keys}, [*filter(None, map(record_reference, traced.hits))]
     progress.start("chunk references checked for affected objects", None)
     if traced.cursor is not None:
         async for page in meta.pages(ListReferences(traced.cursor), throttled):
             progress.add(len(page.references))
-            hits = [*filter(None, map(take, page.references))]
+            hits = [*filter(None, map(record_reference, page.references))]
             if len(traced.hits) < _HITS_MAX:
                 traced.cursor = page.cursor
                 traced.hits += hits
-                bookmarks.note("trace", traced)
+                bookmarks.update("trace", traced)
     if last is not None:
         on_object(last, found)
     if traced is stored:  # resumed search: a rename in the meantime may have moved a reference behind the cursor
-        await trace(meta, unreferenced, on_object, progress)
+        await find_referencing_objects(meta, unreferenced, on_object, progress)
 
 
-def version_of(reference: Reference) -> str:
+def listed_version_id(reference: ChunkReferences) -> str:
     """Return the version id of the referencing object, or the empty string for an upload."""
-    return "" if reference.upload_id else id_of(reference)
+    return "" if reference.upload_id else version_id_of(reference)
 
 
-def object_of(reference: Reference) -> tuple[str, str, int, bytes]:
+def object_identity(reference: ChunkReferences) -> tuple[str, str, int, bytes]:
     """Return a key that is equal for all references of one version or upload."""
     return reference.bucket, reference.key, reference.revision, reference.upload_id

@@ -8,20 +8,20 @@ from api.operator.admin.action import Plan
 from api.operator.admin.disks.movement import zone_warnings
 from cluster.config import Config
 from cluster.errors import Refused
-from cluster.local.hints import replace_disk
+from cluster.local.hints import replace_disk_command
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
 from metaraft.protocol.model import Disk
 
 
-class Addition(Plan, frozen=True):
+class DiskAdditionPlan(Plan, frozen=True):
     """A plan to register `disk`. `returns` is true if the disk was removed earlier and is now being restored."""
 
     disk: Disk
     returns: bool = False
 
 
-def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> Addition:
+def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> DiskAdditionPlan:
     """Plan to add `disk` to `disks`, which include the removed disks.
 
     Raises Refused (DiskExists) if a different disk is in use under the same node name.
@@ -30,15 +30,15 @@ def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> Additi
         raise Refused(
             "DiskExists",
             f"{disk.node} is registered with a different disk; to use the new disk, "
-            f"run {replace_disk(disk.node, config.base)}",
+            f"run {replace_disk_command(disk.node, config.base)}",
         )
     known = next((other for other in disks if other.disk_id == disk.disk_id), None)
     if known is not None and known.state != "removed":  # keep the zone and weight that an operator has set
-        return Addition(msgspec.structs.replace(disk, zone=known.zone, weight=known.weight))
-    return Addition(disk, returns=known is not None, warnings=tuple(zone_warnings(config, disks, disk)))
+        return DiskAdditionPlan(msgspec.structs.replace(disk, zone=known.zone, weight=known.weight))
+    return DiskAdditionPlan(disk, returns=known is not None, warnings=tuple(zone_warnings(config, disks, disk)))
 
 
-async def apply_addition(meta: MetaCalls, plan: Addition) -> None:
+async def apply_addition(meta: MetaCalls, plan: DiskAdditionPlan) -> None:
     """Register the planned disk in the metadata, and restore it if it was removed earlier."""
     await meta.commit(RegisterDisk(plan.disk))
     if plan.returns:  # done last, because a repeated plan detects unfinished work by the state "removed"

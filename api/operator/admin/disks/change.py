@@ -7,7 +7,13 @@ from msgspec.structs import replace
 
 from api.core.data.space import disks_in_use, disks_of_node
 from api.operator.admin.action import Admin, Plan, Risk
-from api.operator.admin.disks.movement import Movement, leaving, loses_coding, why_needed, zone_warnings
+from api.operator.admin.disks.movement import (
+    DataMovement,
+    estimate_drain,
+    why_coding_is_unsupported,
+    why_disk_is_needed,
+    zone_warnings,
+)
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
@@ -16,14 +22,14 @@ from cluster.text import human_bytes
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
-COUNT_S = 600.0
+SET_CAPACITY_TIMEOUT_S = 600.0
 """The time that a daemon may take to add up the sizes of its files when its capacity is set."""
 
 
 _ADVICE = "Add a disk first, or use --force"
 
 
-class Change(Plan, frozen=True):
+class DiskChangePlan(Plan, frozen=True):
     """A plan to change a disk.
 
     `disk` is the disk after `command`, which is None if only the `capacity` changes. `moved` is the data that must
@@ -32,61 +38,61 @@ class Change(Plan, frozen=True):
 
     disk: Disk
     command: ChangeDisk | None
-    moved: Movement
+    moved: DataMovement
     capacity: int | None = None
 
 
 async def plan_change(
     admin: Admin, name: str, *, weight: int | None = None, zone: str | None = None, capacity: int | None = None
-) -> Change:
+) -> DiskChangePlan:
     """Plan to set the weight, the zone or the capacity of the disk `name`.
 
     Raises Refused if the name matches no disk (UnknownNode) or several (WhichDisk), or if the capacity is below the
     reserve (CapacityTooSmall). Raises Unavailable (NotConnected) if a capacity is set while the daemon is down.
     """
-    info = await admin.space()
+    info = await admin.read_space()
     disk = find_disk(info, name, admin.config)
     changed = replace(disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone)
     if capacity is not None:
-        _daemon_for(admin, disk, capacity)
-    moved, risk = await _emptying(admin, disk) if weight == 0 else (Movement(), None)
-    if risk is None and zone is not None and (reason := await loses_coding(admin, info.disks, changed)):
+        _daemon_for_capacity_change(admin, disk, capacity)
+    moved, risk = await _plan_emptying(admin, disk) if weight == 0 else (DataMovement(), None)
+    if risk is None and zone is not None and (reason := await why_coding_is_unsupported(admin, info.disks, changed)):
         risk = Risk("CodingNotCarried", reason, _ADVICE)
     warnings = () if zone is None else tuple(zone_warnings(admin.config, info.disks, changed))
     command = None if weight is None and zone is None else ChangeDisk(disk.disk_id, weight=weight, zone=zone)
-    return Change(changed, command, moved, capacity, risk=risk, warnings=warnings)
+    return DiskChangePlan(changed, command, moved, capacity, risk=risk, warnings=warnings)
 
 
-async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> Change:
+async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> DiskChangePlan:
     """Plan to start or cancel the drain of a disk.
 
     Raises Refused if the name matches no disk (UnknownNode) or several (WhichDisk).
     """
-    disk = find_disk(await admin.space(), name, admin.config)
-    moved, risk = (Movement(), None) if cancel else await _emptying(admin, disk)
+    disk = find_disk(await admin.read_space(), name, admin.config)
+    moved, risk = (DataMovement(), None) if cancel else await _plan_emptying(admin, disk)
     command = ChangeDisk(disk.disk_id, state="active" if cancel else "draining")
-    return Change(replace(disk, state=command.state), command, moved, risk=risk)
+    return DiskChangePlan(replace(disk, state=command.state), command, moved, risk=risk)
 
 
-async def apply_change(admin: Admin, plan: Change, *, force: bool = False) -> None:
+async def apply_change(admin: Admin, plan: DiskChangePlan, *, force: bool = False) -> None:
     """Apply a planned change to a disk.
 
     Raises Refused (CannotDrain, CodingNotCarried) if the plan has a risk and `force` is false, and Unavailable
     (NotConnected) if a capacity is set while the daemon is down.
     """
-    plan.refuse_risk(accepted=force)
+    plan.raise_if_risky(accepted=force)
     if plan.capacity is not None:
-        node = _daemon_for(admin, plan.disk, plan.capacity)
+        node = _daemon_for_capacity_change(admin, plan.disk, plan.capacity)
         capacity = min(plan.capacity, sys.maxsize)
         # Commit first, because the steward applies the capacity in the metadata.
-        if (await admin.space()).level >= Disk.added["capacity"]:
+        if (await admin.read_space()).level >= Disk.added["capacity"]:
             await admin.meta.commit(ChangeDisk(plan.disk.disk_id, capacity=capacity))
-        await node.set_capacity(capacity, deadline=trio.current_time() + COUNT_S)
+        await node.set_capacity(capacity, deadline=trio.current_time() + SET_CAPACITY_TIMEOUT_S)
     if plan.command is not None:
         await admin.meta.commit(plan.command)
 
 
-def first_disk(config: Config, name: str) -> bytes:
+def configured_disk_id(config: Config, name: str) -> bytes:
     """Return the disk id in the configuration of the node `name`, or empty bytes if the node is not configured."""
     return next((bytes.fromhex(node.disk_id) for node in config.chunkd if node.name == name), b"")
 
@@ -97,7 +103,7 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
     An adopted disk may be registered under another name, and is then found by its configured id. Raises Refused if no
     disk matches (UnknownNode) or several do (WhichDisk).
     """
-    found = disks_of_node(info, name, first_disk(config, name))
+    found = disks_of_node(info, name, configured_disk_id(config, name))
     if not found:
         known = ", ".join(sorted(disk.node for disk in disks_in_use(info)))
         raise Refused("UnknownNode", f"no disk in use is named {name}; the disks are: {known}")
@@ -107,13 +113,13 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
     return found[0]
 
 
-async def _emptying(admin: Admin, disk: Disk) -> tuple[Movement, Risk | None]:
-    moved = await leaving(admin, disk.disk_id)
-    reason = await why_needed(admin, disk, moved.bytes)
+async def _plan_emptying(admin: Admin, disk: Disk) -> tuple[DataMovement, Risk | None]:
+    moved = await estimate_drain(admin, disk.disk_id)
+    reason = await why_disk_is_needed(admin, disk, moved.bytes)
     return moved, None if reason is None else Risk("CannotDrain", reason, _ADVICE)
 
 
-def _daemon_for(admin: Admin, disk: Disk, capacity: int) -> ChunkClient:
+def _daemon_for_capacity_change(admin: Admin, disk: Disk, capacity: int) -> ChunkClient:
     """Validate a new capacity, and return the client of the daemon that must store it.
 
     Raises Refused (CapacityTooSmall) if the capacity is below the reserve plus two chunks, and Unavailable

@@ -10,7 +10,7 @@ restored in that case, because it protects nothing, and its removal starts the r
 
 from collections.abc import Callable, Iterable
 
-from api.core.data.chunk_rows import Place, batches, read_rows
+from api.core.data.chunk_rows import ChunkKey, batches_by_scheme, read_chunk_rows
 from api.operator.admin.action import Admin
 from api.operator.admin.check.consistency import Report, check_consistency
 from api.runtime.workers.throttle import throttled
@@ -18,10 +18,10 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.redundancy import chunk_redundancy
 
 
-async def look_elsewhere(admin: Admin, disk_id: bytes, name: str) -> tuple[Report, tuple[bytes, ...]]:
+async def find_chunks_on_other_disks(admin: Admin, disk_id: bytes, name: str) -> tuple[Report, tuple[bytes, ...]]:
     """Search the other disks for the chunks of the disk `disk_id`, whose daemon is `name`.
 
     Return the report, and the ids of the disks that were searched.
@@ -32,18 +32,19 @@ async def look_elsewhere(admin: Admin, disk_id: bytes, name: str) -> tuple[Repor
     return report, others
 
 
-def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
-    """Return the ids of a node's removed and replaced disks. `first` is the disk id in the node's configuration."""
+def removed_disks(info: SpaceInfo, node: str, configured_id: bytes) -> list[bytes]:
+    """Return the ids of a node's removed and replaced disks. `configured_id` is the disk id in the node's
+    configuration."""
     removed = [disk for disk in info.disks if disk.state == "removed"]
-    return [disk.disk_id for disk in removed if disk.disk_id == first or disk.node == node]
+    return [disk.disk_id for disk in removed if disk.disk_id == configured_id or disk.node == node]
 
 
 def has_replica(chunk: ListedChunk) -> bool:
     """Return whether the registered disks store a replica of the chunk, or enough fragments to read it."""
-    return redundancy(chunk.scheme, chunk.file_holders).state != "lost"
+    return chunk_redundancy(chunk.scheme, chunk.file_holders).state != "lost"
 
 
-async def restore_if_needed(
+async def undo_removal_if_needed(
     meta: MetaCalls,
     disks: Iterable[bytes],
     others: tuple[bytes, ...] = (),
@@ -55,28 +56,33 @@ async def restore_if_needed(
     `RemoveDisk`.
     """
     disks = tuple(disks)
-    lost_before: set[Place] = set()
-    while disks and (lost := await _unsafe(meta, disks, is_safe, lost_before)):
+    lost_before: set[ChunkKey] = set()
+    while disks and (lost := await _find_unsafe_chunks(meta, disks, is_safe, lost_before)):
         for disk_id in disks:
             await meta.commit(RemoveDisk(disk_id, restore=True))
-            if await _holds_any(meta, disk_id, lost):
+            if await _stores_any_chunk(meta, disk_id, lost):
                 return disk_id
             await meta.commit(RemoveDisk(disk_id, others))
         lost_before.update(lost)
     return None
 
 
-async def _unsafe(
-    meta: MetaCalls, disks: tuple[bytes, ...], is_safe: Callable[[ListedChunk], bool], but: set[Place]
-) -> list[Place]:
-    """Return the chunks of these disks for which `is_safe` is false, except for the chunks in `but`."""
+async def _find_unsafe_chunks(
+    meta: MetaCalls, disks: tuple[bytes, ...], is_safe: Callable[[ListedChunk], bool], excluded: set[ChunkKey]
+) -> list[ChunkKey]:
+    """Return the chunks of these disks for which `is_safe` is false, except for the chunks in `excluded`."""
     pages = meta.pages(ListChunks(disks=disks), throttled)
-    return [chunk.place async for page in pages for chunk in page.chunks if not (is_safe(chunk) or chunk.place in but)]
+    return [
+        chunk.row_id
+        async for page in pages
+        for chunk in page.chunks
+        if not (is_safe(chunk) or chunk.row_id in excluded)
+    ]
 
 
-async def _holds_any(meta: MetaCalls, disk_id: bytes, chunks: Iterable[Place]) -> bool:
+async def _stores_any_chunk(meta: MetaCalls, disk_id: bytes, chunks: Iterable[ChunkKey]) -> bool:
     """Return whether the metadata lists the disk as storing any of the chunks."""
-    for scheme, chunk_ids in batches(chunks):
-        if any(disk_id in chunk.holders for chunk in await read_rows(meta, scheme, chunk_ids)):
+    for scheme, chunk_ids in batches_by_scheme(chunks):
+        if any(disk_id in chunk.holders for chunk in await read_chunk_rows(meta, scheme, chunk_ids)):
             return True
     return False

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import trio
 
-from api.core.data.layout import capacity_of
+from api.core.data.layout import responding_capacity
 from api.core.data.nodes import Nodes, NodeState
 from api.core.data.space import disks_in_use, host_of_disk
 from api.operator.admin.schema import DiskList, ListedDisk
@@ -15,10 +15,10 @@ from metaraft.protocol.model import Disk, SpaceInfo
 async def list_disks(meta: MetaClient, nodes: Nodes) -> DiskList:
     """List all disks in use, with their total capacity."""
     info = await nodes.space.read(since=trio.current_time())
-    return DiskList(list(listed(info, nodes.status(), meta.state_time_ms)), capacity_of(nodes))
+    return DiskList(list(describe_disks(info, nodes.status(), meta.state_time_ms)), responding_capacity(nodes))
 
 
-def listed(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[ListedDisk]:
+def describe_disks(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[ListedDisk]:
     """Yield every disk in use, sorted by name. `now_ms` is the current state time."""
     by_disk = {state.disk_id: state for state in states if state.connected and not (state.unused or state.silent)}
     draining = {} if info.repair is None else info.repair.draining
@@ -33,7 +33,7 @@ def listed(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[Li
             state=disk.state,
             disk_state=None if status is None else status.state,
             up=state is not None,
-            down_s=_down_s(disk, now_ms) if state is None else None,
+            down_s=_seconds_down(disk, now_ms) if state is None else None,
             chunks_left=draining.get(disk.disk_id) if disk.state == "draining" else None,
             chunks=None if status is None or status.loading else status.chunks,
             bytes_total=None if status is None else status.bytes_total,
@@ -44,5 +44,5 @@ def listed(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[Li
         )
 
 
-def _down_s(disk: Disk, now_ms: int) -> int | None:
+def _seconds_down(disk: Disk, now_ms: int) -> int | None:
     return None if disk.down_since_ms is None else max(0, now_ms - disk.down_since_ms) // 1000

@@ -12,9 +12,14 @@ from msgspec.structs import replace
 from api.core.data.space import disks_of_node
 from api.operator.admin.action import Admin, Plan, Risk
 from api.operator.admin.check.consistency import Report
-from api.operator.admin.disks.change import find_disk, first_disk
-from api.operator.admin.disks.last_replicas import has_replica, look_elsewhere, removed_disks, restore_if_needed
-from api.operator.admin.disks.movement import loses_coding, loses_zone, why_needed
+from api.operator.admin.disks.change import configured_disk_id, find_disk
+from api.operator.admin.disks.last_replicas import (
+    find_chunks_on_other_disks,
+    has_replica,
+    removed_disks,
+    undo_removal_if_needed,
+)
+from api.operator.admin.disks.movement import why_coding_is_unsupported, why_disk_is_needed, why_zone_redundancy_is_lost
 from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.commands.disks import RemoveDisk
@@ -23,7 +28,7 @@ from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.zones import Zones
 
 
-class Removal(Plan, frozen=True):
+class DiskRemovalPlan(Plan, frozen=True):
     """A plan to remove `disk`, which is None if the disk has already been removed.
 
     `report` is the result of searching the disks in `others` for its chunks. `serves` means that the disk works, so it
@@ -50,52 +55,56 @@ class Removal(Plan, frozen=True):
         return f"{plural(report.chunks, 'chunk')} would lose the replica on {name}; {risk}"
 
 
-async def plan_removal(admin: Admin, name: str) -> Removal:
+async def plan_removal(admin: Admin, name: str) -> DiskRemovalPlan:
     """Plan the removal of the disk of the daemon `name`.
 
     Raises Refused if the name matches no disk (UnknownNode) or several (WhichDisk).
     """
-    info, first = await admin.space(), first_disk(admin.config, name)
+    info, first = await admin.read_space(), configured_disk_id(admin.config, name)
     if not disks_of_node(info, name, first) and (first or removed_disks(info, name, first)):
-        return Removal(name, None, Report())
-    return await plan_removal_of(admin, find_disk(info, name, admin.config))
+        return DiskRemovalPlan(name, None, Report())
+    return await plan_removal_of_disk(admin, find_disk(info, name, admin.config))
 
 
-async def plan_removal_of(admin: Admin, disk: Disk) -> Removal:
+async def plan_removal_of_disk(admin: Admin, disk: Disk) -> DiskRemovalPlan:
     """Plan the removal of a disk in use."""
-    report, others = await look_elsewhere(admin, disk.disk_id, disk.node)
-    info, serves = await admin.space(), _serves(admin, disk)
+    report, others = await find_chunks_on_other_disks(admin, disk.disk_id, disk.node)
+    info, serves = await admin.read_space(), _is_serving(admin, disk)
     # For a draining disk or one with weight 0, the command that drained it has already checked the other disks.
-    needed = await why_needed(admin, disk, 0) if serves and disk.state == "active" and disk.weight else None
-    warning = loses_zone(info, disk) or await loses_coding(admin, info.disks, replace(disk, state="removed"))
-    if not warning and not serves and report.chunks and (reason := await why_needed(admin, disk, 0)):
+    needed = await why_disk_is_needed(admin, disk, 0) if serves and disk.state == "active" and disk.weight else None
+    warning = why_zone_redundancy_is_lost(info, disk) or await why_coding_is_unsupported(
+        admin, info.disks, replace(disk, state="removed")
+    )
+    if not warning and not serves and report.chunks and (reason := await why_disk_is_needed(admin, disk, 0)):
         warning = f"its replicas cannot all be recreated until a disk is added: {reason}"
-    plan = Removal(disk.node, disk, report, others, serves, needed, warnings=(warning,) if warning else ())
-    return replace(plan, risk=_risk(plan))
+    plan = DiskRemovalPlan(disk.node, disk, report, others, serves, needed, warnings=(warning,) if warning else ())
+    return replace(plan, risk=_removal_risk(plan))
 
 
-async def apply_removal(admin: Admin, plan: Removal, *, lose_chunks: bool = False) -> None:
+async def apply_removal(admin: Admin, plan: DiskRemovalPlan, *, lose_chunks: bool = False) -> None:
     """Remove the disk, or complete an interrupted removal.
 
     Raises Refused: DisksChanged if the other disks have changed since the plan; and, unless `lose_chunks` is set,
     NotDrained if the disk must be drained first, or LastCopies if it has the last replica of a chunk.
     """
-    plan.refuse_risk(accepted=lose_chunks)
-    info, disk = await admin.space(), plan.disk
-    removed = removed_disks(info, plan.name, first_disk(admin.config, plan.name)) if disk is None else [disk.disk_id]
-    zones = Zones.of(other for other in info.disks if other.disk_id not in removed)
+    plan.raise_if_risky(accepted=lose_chunks)
+    info, disk = await admin.read_space(), plan.disk
+    removed = (
+        removed_disks(info, plan.name, configured_disk_id(admin.config, plan.name)) if disk is None else [disk.disk_id]
+    )
+    zones = Zones.from_disks(other for other in info.disks if other.disk_id not in removed)
 
     def is_durable(chunk: ListedChunk) -> bool:
-        return zones.keeps(chunk.scheme, chunk.file_holders)
+        return zones.is_stored_durably(chunk.scheme, chunk.file_holders)
 
-    is_safe = is_durable if disk is not None and _serves(admin, disk) else has_replica
+    is_safe = is_durable if disk is not None and _is_serving(admin, disk) else has_replica
     if disk is not None:
         await admin.meta.commit(RemoveDisk(disk.disk_id, plan.others))
-    if not lose_chunks and await restore_if_needed(admin.meta, removed, plan.others, is_safe):
-        raise last_replicas(plan.name)
+    if not lose_chunks and await undo_removal_if_needed(admin.meta, removed, plan.others, is_safe):
+        raise last_replicas_error(plan.name)
 
 
-def last_replicas(name: str) -> Refused:
+def last_replicas_error(name: str) -> Refused:
     """Return the error that reports that a disk's removal was undone, because it has the last replicas of chunks."""
     return Refused(
         "LastCopies",
@@ -105,13 +114,13 @@ def last_replicas(name: str) -> Refused:
     )
 
 
-def _serves(admin: Admin, disk: Disk) -> bool:
+def _is_serving(admin: Admin, disk: Disk) -> bool:
     """Return whether the disk's daemon responds and the disk has not failed."""
     states = [state for state in admin.nodes.status() if state.disk_id == disk.disk_id and state.connected]
     return any(state.status is not None and state.status.state != "failed" for state in states)
 
 
-def _risk(plan: Removal) -> Risk | None:
+def _removal_risk(plan: DiskRemovalPlan) -> Risk | None:
     report, name = plan.report, plan.name
     if report.chunks and plan.serves:
         is_draining = plan.disk is not None and plan.disk.state == "draining"

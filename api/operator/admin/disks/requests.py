@@ -6,7 +6,7 @@ import trio
 
 from api.operator.admin.action import Admin, Plan
 from api.operator.admin.disks.change import apply_change, plan_change, plan_drain
-from api.operator.admin.disks.movement import leaving, rebalancing
+from api.operator.admin.disks.movement import estimate_drain, estimate_rebalancing
 from api.operator.admin.disks.remove import apply_removal, plan_removal
 from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
 from cluster.errors import Refused
@@ -15,21 +15,21 @@ from cluster.text import human_bytes
 type OnPlan = Callable[[Plan], Awaitable[None]]
 
 
-async def carry_out(admin: Admin, name: str, request: DiskRequest, on_plan: OnPlan) -> DiskOutcome:
+async def execute_disk_request(admin: Admin, name: str, request: DiskRequest, on_plan: OnPlan) -> DiskOutcome:
     """Plan the request, pass the plan to `on_plan`, and apply the plan unless the request is a dry run.
 
     Raises the errors of the planning function, of `on_plan` and of the applying function.
     """
     match request:
         case DiskSetting():
-            return await _set(admin, name, request, on_plan)
+            return await _execute_setting(admin, name, request, on_plan)
         case DiskDrain():
-            return await _drain(admin, name, request, on_plan)
+            return await _execute_drain(admin, name, request, on_plan)
         case DiskRemoval():
-            return await _remove(admin, name, request, on_plan)
+            return await _execute_removal(admin, name, request, on_plan)
 
 
-async def _set(admin: Admin, name: str, request: DiskSetting, on_plan: OnPlan) -> DiskOutcome:
+async def _execute_setting(admin: Admin, name: str, request: DiskSetting, on_plan: OnPlan) -> DiskOutcome:
     capacity = request.capacity
     if request.weight is None and request.zone is None and capacity is None:
         raise Refused("InvalidArgument", "specify a weight, a zone or a capacity")
@@ -41,23 +41,23 @@ async def _set(admin: Admin, name: str, request: DiskSetting, on_plan: OnPlan) -
     what = f"a capacity of {human_bytes(capacity)}" if capacity else "the full capacity of its drive"
     lines = [] if capacity is None else [f"{name} {has} {what}"]
     if planned.command is not None:
-        moved = f"; {(await rebalancing(admin, disk)).describe(admin.config)}" if request.plan else ""
+        moved = f"; {(await estimate_rebalancing(admin, disk)).describe(admin.config)}" if request.plan else ""
         lines.append(f"{name} {has} weight {disk.weight} and zone {disk.zone}{moved}")
-    return _outcome(planned, *lines)
+    return _build_outcome(planned, *lines)
 
 
-async def _drain(admin: Admin, name: str, request: DiskDrain, on_plan: OnPlan) -> DiskOutcome:
+async def _execute_drain(admin: Admin, name: str, request: DiskDrain, on_plan: OnPlan) -> DiskOutcome:
     planned = await plan_drain(admin, name, cancel=request.cancel)
     await on_plan(planned)
     if not request.plan:
         await apply_change(admin, planned, force=request.force)
     if request.cancel:
-        return _outcome(planned, f"{name} {'would accept' if request.plan else 'accepts'} new chunks again")
+        return _build_outcome(planned, f"{name} {'would accept' if request.plan else 'accepts'} new chunks again")
     moved = planned.moved.describe(admin.config)
-    return _outcome(planned, moved if request.plan else f"{name} is being drained: {moved}")
+    return _build_outcome(planned, moved if request.plan else f"{name} is being drained: {moved}")
 
 
-async def _remove(admin: Admin, name: str, request: DiskRemoval, on_plan: OnPlan) -> DiskOutcome:
+async def _execute_removal(admin: Admin, name: str, request: DiskRemoval, on_plan: OnPlan) -> DiskOutcome:
     planned = await plan_removal(admin, name)
     await on_plan(planned)
     if not request.plan:
@@ -65,13 +65,15 @@ async def _remove(admin: Admin, name: str, request: DiskRemoval, on_plan: OnPlan
         # is bounded, because each call of that search has a deadline.
         with trio.CancelScope(shield=True):
             await apply_removal(admin, planned, lose_chunks=request.lose_chunks)
-        return _outcome(planned, planned.describe() if planned.disk is None else f"{name} was removed")
+        return _build_outcome(planned, planned.describe() if planned.disk is None else f"{name} was removed")
     if planned.disk is None or not planned.report.chunks:
-        return _outcome(planned, planned.describe())
-    return _outcome(planned, planned.describe(), (await leaving(admin, planned.disk.disk_id)).describe(admin.config))
+        return _build_outcome(planned, planned.describe())
+    return _build_outcome(
+        planned, planned.describe(), (await estimate_drain(admin, planned.disk.disk_id)).describe(admin.config)
+    )
 
 
-def _outcome(plan: Plan, *lines: str) -> DiskOutcome:
+def _build_outcome(plan: Plan, *lines: str) -> DiskOutcome:
     return DiskOutcome(lines, risk=plan.risk, warnings=plan.warnings)
 
 

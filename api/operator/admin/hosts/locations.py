@@ -8,13 +8,13 @@ import trio
 
 from api.core.data.nodes import NodeState
 from api.core.data.space import disks_in_use, disks_of_node, host_of_disk
-from cluster.config import MEMBER, Address, Config, TcpAddress, address
+from cluster.config import MEMBER, Address, Config, TcpAddress, parse_address
 from cluster.errors import Refused, Unavailable
 from cluster.node_keys.registry import Registry
-from cluster.ports import host_of
-from metaraft.protocol.addresses import dial_address, with_members
+from cluster.ports import routable_host_of
+from metaraft.protocol.addresses import config_with_membership, dial_address
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.classes import shortage
+from metaraft.protocol.classes import describe_disk_shortage
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.messages import Method, decode_members
@@ -28,7 +28,7 @@ _HOSTS_MIN = 3
 """With fewer hosts than this, one host runs at least half of the members."""
 
 
-class MemberPlace(msgspec.Struct, frozen=True):
+class MemberLocation(msgspec.Struct, frozen=True):
     """The name, address and state of a metadata member.
 
     `up` means that it responds, `votes` that it has caught up, and `joining` that it does not count towards the quorum
@@ -56,7 +56,7 @@ class LostHost(msgspec.Struct, frozen=True):
     chunkds: tuple[str, ...]
 
 
-async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
+async def read_members(meta: MetaClient, config: Config) -> list[MemberLocation]:
     """Return all members according to the leader. Raises Unavailable (NoQuorum) if there is no leader."""
     statuses = {status.slot: status for status in await meta.status()}
     leader = next((slot for slot, status in statuses.items() if status.role == "leader"), None)
@@ -67,7 +67,7 @@ async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
     until = trio.current_time() + _MEMBERSHIP_S
     membership = decode_members(await meta.channel(leader).call(Method.MEMBERS, b"", deadline=until)).in_force
     return [
-        MemberPlace(
+        MemberLocation(
             name=member.name,
             address=dial_address(config, member, membership),
             up=statuses[member.slot].role != "unreachable",
@@ -75,12 +75,12 @@ async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
             joining=membership.assignments[member.slot].joining,
             retired=membership.assignments[member.slot].retired,
         )
-        for member in with_members(config, membership).member
+        for member in config_with_membership(config, membership).member
         if member.slot in statuses and member.slot in membership.assignments
     ]
 
 
-def member_to_move(members: Collection[MemberPlace], moving: Mapping[str, str], wanted: str) -> str | None:
+def member_to_move(members: Collection[MemberLocation], moving: Mapping[str, str], wanted: str) -> str | None:
     """Choose a member to move from the host that runs the most members. Returns None if no host runs more than one.
 
     The member `wanted` is preferred if it is on that host. `moving` maps the members that are about to move to their
@@ -94,7 +94,7 @@ def member_to_move(members: Collection[MemberPlace], moving: Mapping[str, str], 
     return wanted if wanted in there else max(there)
 
 
-def promised_members(registry: Registry, members: Collection[MemberPlace], own_host: str) -> dict[str, str]:
+def invited_members(registry: Registry, members: Collection[MemberLocation], own_host: str) -> dict[str, str]:
     """Map each member that an invitation has assigned to another host to that host.
 
     Such a host already has the key of a member, but does not run a member yet.
@@ -106,11 +106,13 @@ def promised_members(registry: Registry, members: Collection[MemberPlace], own_h
 
 def hosts_of_disks(info: SpaceInfo) -> dict[str, str]:
     """Map each chunk daemon whose disk is in use to its host, if the metadata has the daemon's address."""
-    found = {disk.node: address(disk.address) for disk in disks_in_use(info) if disk.address}
-    return {name: place.host for name, place in found.items() if isinstance(place, TcpAddress)}
+    found = {disk.node: parse_address(disk.address) for disk in disks_in_use(info) if disk.address}
+    return {name: node_address.host for name, node_address in found.items() if isinstance(node_address, TcpAddress)}
 
 
-def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, states: Collection[NodeState]) -> LostHost:
+def find_lost_host(
+    host: str, members: Collection[MemberLocation], info: SpaceInfo, states: Collection[NodeState]
+) -> LostHost:
     """Return the nodes of a lost host, which is specified by its address or by the zone of its disks.
 
     Raises Refused if there is no such host (UnknownHost), or if one of its nodes still responds (HostResponds).
@@ -136,20 +138,22 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
     return lost
 
 
-def weakened_by(
+def why_replacement_is_weaker(
     lost: LostHost, zone: str, count: int, disks: Collection[Disk], buckets: Mapping[Scheme, list[str]]
 ) -> str | None:
     """Return the reason why `count` new disks in `zone` protect a bucket less than the lost host's disks, or None."""
     after = [disk for disk in disks if disk.node not in lost.chunkds]
     after += [Disk(number.to_bytes(2), "", zone, 1) for number in range(count)]
     for scheme, names in buckets.items():
-        if (reason := shortage(scheme, after)) and not shortage(scheme, disks):
+        if (reason := describe_disk_shortage(scheme, after)) and not describe_disk_shortage(scheme, disks):
             subject = f"the bucket {names[0]}" if names else "objects that are waiting to be rewritten"
             return f"{subject} would lose protection: {reason}"
     return None
 
 
-def require_own_keys(register: Registry, members: Collection[MemberPlace], leaving: Collection[str]) -> None:
+def require_unshared_member_keys(
+    register: Registry, members: Collection[MemberLocation], leaving: Collection[str]
+) -> None:
     """Check that revoking the keys of the `leaving` hosts does not lock out a remaining member.
 
     Raises Refused (HostNeeded) if a remaining member has only keys of those hosts, as after a move with a copied key.
@@ -169,13 +173,15 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
     because their cluster.toml has no sections for these daemons."""
     for node in config.chunkd:
         for disk in disks_of_node(info, node.name, bytes.fromhex(node.disk_id)):
-            place = node.dial or node.listen
-            if not disk.address or (host_of(address(place, config.base)) and not host_of_disk(disk)):
-                located = msgspec.structs.replace(disk, address=place)
+            node_address = node.dial or node.listen
+            if not disk.address or (
+                routable_host_of(parse_address(node_address, config.base)) and not host_of_disk(disk)
+            ):
+                located = msgspec.structs.replace(disk, address=node_address)
                 await MetaCalls(meta, config.timings).commit(RegisterDisk(located))
 
 
-def describe_survival(members: Collection[MemberPlace]) -> str:
+def describe_host_fault_tolerance(members: Collection[MemberLocation]) -> str:
     """Describe in a sentence whether the metadata survives the loss of any one host."""
     waiting = sum(member.joining for member in members)
     members = [member for member in members if not member.joining]

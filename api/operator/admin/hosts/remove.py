@@ -16,16 +16,16 @@ import trio
 
 from api.core.data.nodes import NodeState
 from api.operator.admin.action import Admin
-from api.operator.admin.disks.last_replicas import restore_if_needed
-from api.operator.admin.disks.movement import copies_needed, leaving, loses_coding
-from api.operator.admin.disks.remove import apply_removal, last_replicas, plan_removal_of
-from api.operator.admin.hosts.locations import MemberPlace
-from api.operator.admin.hosts.removal_plan import RemovalPlan, plan_removal
-from api.steward.host_sync.registration import read_registry, withdraw_host
+from api.operator.admin.disks.last_replicas import undo_removal_if_needed
+from api.operator.admin.disks.movement import estimate_drain, highest_copy_count, why_coding_is_unsupported
+from api.operator.admin.disks.remove import apply_removal, last_replicas_error, plan_removal_of_disk
+from api.operator.admin.hosts.locations import MemberLocation
+from api.operator.admin.hosts.removal_plan import HostRemovalPlan, plan_removal
+from api.steward.host_sync.registration import read_registry, revoke_host_keys
 from cluster.config import TcpAddress
 from cluster.errors import Refused
 from cluster.text import human_bytes, plural
-from metaraft.protocol.classes import taking_disks
+from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk
 
@@ -40,39 +40,45 @@ type HandOver = Callable[[str, TcpAddress | None], Awaitable[None]]
 """A function that removes the named member, once its successor at the given address has caught up."""
 
 
-async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberPlace]) -> RemovalPlan:
+async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberLocation]) -> HostRemovalPlan:
     """Plan the removal of the host whose address or zone is `host`.
 
     Raises Refused if there is no such host (UnknownHost), or if the cluster needs it (HostNeeded).
     """
-    info = await admin.space()
+    info = await admin.read_space()
     free = {
         state.disk_id: max(0, state.status.bytes_free - admin.config.limits.disk_reserve_bytes)
         for state in admin.nodes.status()
-        if state.status is not None and _works(state)
+        if state.status is not None and _is_working(state)
     }
-    copies, _ = await copies_needed(admin)
+    copies, _ = await highest_copy_count(admin)
     registry = await read_registry(admin.config, admin.meta.client)
     plan = plan_removal(host, members, info.disks, free.keys(), copies, registry)
     disks = list(info.disks)
     for disk in plan.disks:
         closed = msgspec.structs.replace(disk, weight=0)
-        if reason := await loses_coding(admin, disks, closed):
+        if reason := await why_coding_is_unsupported(admin, disks, closed):
             raise Refused("HostNeeded", f"without {plan.host}, {reason}. Add a host first, or replace this one")
         disks[disks.index(disk)] = closed
     for pool in {disk.pool for disk in plan.disks}:
         own = [disk for disk in plan.disks if disk.pool == pool]
-        size = sum([(await leaving(admin, disk.disk_id)).bytes for disk in own])
-        if (room := sum(free.get(disk.disk_id, 0) for disk in taking_disks(disks, pool))) < size:
+        size = sum([(await estimate_drain(admin, disk.disk_id)).bytes for disk in own])
+        if (free_bytes := sum(free.get(disk.disk_id, 0) for disk in writable_disks(disks, pool))) < size:
             reason = (
-                f"the other disks would have to store {human_bytes(size)} more, but have only {human_bytes(room)} free"
+                f"the other disks would have to store {human_bytes(size)} more, "
+                f"but have only {human_bytes(free_bytes)} free"
             )
             raise Refused("HostNeeded", f"without {plan.host}, {reason}. Add a disk or a host first")
     return plan
 
 
 async def apply_host_removal(
-    admin: Admin, plan: RemovalPlan, hand_over: HandOver, report: Callable[[str], object], *, lose_chunks: bool = False
+    admin: Admin,
+    plan: HostRemovalPlan,
+    hand_over: HandOver,
+    report: Callable[[str], object],
+    *,
+    lose_chunks: bool = False,
 ) -> bool:
     """Remove the host, and return whether its keys were revoked. `report` receives the progress lines of the drains.
 
@@ -80,38 +86,41 @@ async def apply_host_removal(
     `hand_over`.
     """
     for disk in plan.disks:
-        if not _serves(admin, disk):
-            (await plan_removal_of(admin, disk)).refuse_risk(accepted=lose_chunks)  # fail before anything is changed
+        if not _is_serving(admin, disk):
+            # Fail before anything is changed.
+            (await plan_removal_of_disk(admin, disk)).raise_if_risky(accepted=lose_chunks)
     for disk in plan.disks:
         if disk.state == "active":
             await admin.meta.commit(ChangeDisk(disk.disk_id, state="draining"))
-    for name, place in plan.members.items():
-        await hand_over(name, place)
+    for name, successor_address in plan.members.items():
+        await hand_over(name, successor_address)
     for disk in plan.disks:
-        await _remove_disk(admin, disk, report, lose_chunks=lose_chunks)
+        await _remove_disk_when_drained(admin, disk, report, lose_chunks=lose_chunks)
     # An earlier run may have been interrupted between the removal of a disk and this check for last replicas.
-    removed = {disk.disk_id: disk.node for disk in (await admin.space()).disks if disk.node in plan.chunkds}
+    removed = {disk.disk_id: disk.node for disk in (await admin.read_space()).disks if disk.node in plan.chunkds}
     earlier = removed.keys() - {disk.disk_id for disk in plan.disks}
-    if not lose_chunks and (restored := await restore_if_needed(admin.meta, sorted(earlier))) is not None:
-        raise last_replicas(removed[restored])
+    if not lose_chunks and (restored := await undo_removal_if_needed(admin.meta, sorted(earlier))) is not None:
+        raise last_replicas_error(removed[restored])
     # Pass only the disks whose keys are still active. That way, the keys of a successor that never finished joining are
     # revoked too.
     counting = {entry.key.name for entry in (await read_registry(admin.config, admin.meta.client)).active}
-    return await withdraw_host(
+    return await revoke_host_keys(
         admin.config, admin.meta.client, [plan.host, *plan.members], counting.intersection(plan.chunkds)
     )
 
 
-async def _remove_disk(admin: Admin, disk: Disk, report: Callable[[str], object], *, lose_chunks: bool) -> None:
+async def _remove_disk_when_drained(
+    admin: Admin, disk: Disk, report: Callable[[str], object], *, lose_chunks: bool
+) -> None:
     """Wait until a disk is drained or does not respond, and remove it."""
     report_at = 0.0
     while True:
-        info = await admin.space()
+        info = await admin.read_space()
         left = None if info.repair is None else info.repair.draining.get(disk.disk_id)
-        serves = _serves(admin, disk)
+        serves = _is_serving(admin, disk)
         if left == 0 or not serves:
             try:
-                removal = await plan_removal_of(admin, msgspec.structs.replace(disk, state="draining"))
+                removal = await plan_removal_of_disk(admin, msgspec.structs.replace(disk, state="draining"))
                 await apply_removal(admin, removal, lose_chunks=lose_chunks and not serves)
             except Refused:
                 if not serves:  # on a working disk, a late upload has added a chunk; keep draining
@@ -125,9 +134,9 @@ async def _remove_disk(admin: Admin, disk: Disk, report: Callable[[str], object]
         await trio.sleep(POLL_S)
 
 
-def _serves(admin: Admin, disk: Disk) -> bool:
-    return any(state.disk_id == disk.disk_id and _works(state) for state in admin.nodes.status())
+def _is_serving(admin: Admin, disk: Disk) -> bool:
+    return any(state.disk_id == disk.disk_id and _is_working(state) for state in admin.nodes.status())
 
 
-def _works(state: NodeState) -> bool:
+def _is_working(state: NodeState) -> bool:
     return state.connected and not state.silent and state.status is not None and state.status.state != "failed"

@@ -23,12 +23,12 @@ import msgspec
 import trio
 
 from api.core.access.bearer import SESSION_HEADER
-from api.core.operations.object_reads import opened
-from api.operator.console.zips.names import Names
-from api.operator.console.zips.writer import Entry, zipped
-from api.protocols.rest.bodies import json_response, read_json, read_whole
+from api.core.operations.object_reads import open_as_stream
+from api.operator.console.zips.names import EntryNames
+from api.operator.console.zips.writer import Entry, stream_zip
+from api.protocols.rest.bodies import json_response, read_json, read_small_body
 from api.protocols.rest.schema import ErrorBody, ObjectEntry, ObjectPage
-from api.runtime.http.messages import NO_BODY, Handler, Notes, ObjectNote, Request, Response, parse_query
+from api.runtime.http.messages import NO_BODY, Handler, ObjectOutcome, Request, RequestLogFields, Response, parse_query
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import MIB, Limits
@@ -40,8 +40,8 @@ NAMES_BYTES_MAX = 16 * MIB
 the end of the file repeats them."""
 
 UNREADABLE_MAX = 1000
-_CHECKS_AT_ONCE = 16
-_PASSED = ("authorization", "host", "user-agent", SESSION_HEADER)
+_CONCURRENT_CHECKS = 16
+_FORWARDED_HEADERS = ("authorization", "host", "user-agent", SESSION_HEADER)
 
 
 class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -55,26 +55,26 @@ class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     without: frozenset[str] = frozenset()
 
 
-class Unreadable(msgspec.Struct):
+class UnreadableObject(msgspec.Struct):
     """An object that is left out of the zip file because it cannot be read, with the error message."""
 
     key: str
     message: str
 
 
-class Plan(msgspec.Struct):
+class ZipPlan(msgspec.Struct):
     """A summary of a zip file before it is downloaded. `renamed` counts the objects whose keys are not safe as file
     names."""
 
     objects: int = 0
     bytes: int = 0
     renamed: int = 0
-    unreadable: list[Unreadable] = []
+    unreadable: list[UnreadableObject] = []
     ticket: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class _Found:
+class _SelectedObject:
     """A selected object, with its key relative to the selected folder and its name in the zip file."""
 
     key: str
@@ -82,16 +82,16 @@ class _Found:
     listed: ObjectEntry
 
 
-class Zips:
+class ZipDownloads:
     """Plans and streams zip files. Requests must carry the session's `authorization` header."""
 
     def __init__(self, rest_api: Handler, limits: Limits, deadline_s: float) -> None:
-        self._reader = partial(_Reader, rest_api, memory_budget.zip_entries_max(limits), deadline_s)
+        self._reader = partial(_SelectionReader, rest_api, memory_budget.zip_entries_max(limits), deadline_s)
         self._most = memory_budget.zips_max(limits)
         self._running = 0
 
     async def plan(self, request: Request) -> Response:
-        """Check that each selected object can be read, and return a `Plan` with the download ticket.
+        """Check that each selected object can be read, and return a `ZipPlan` with the download ticket.
 
         Raises Refused: MalformedJSON for an invalid body, TooManyEntries if the selection is too large, or the error of
         a failed listing.
@@ -101,19 +101,20 @@ class Zips:
         )
         if selection is None:
             raise Refused("MalformedJSON", "the request body must have a bucket, and either keys or prefixes")
-        reader, plan = self._reader(request, selection), Plan()
+        reader, plan = self._reader(request, selection), ZipPlan()
 
-        async def check(found: _Found) -> None:
-            response = await reader.object(found.key)  # reads no content, because the response stream is never opened
+        async def check(found: _SelectedObject) -> None:
+            # Reads no content, because the response stream is never opened.
+            response = await reader.get_object(found.key)
             if response.status == 200:
                 plan.objects += 1
                 plan.bytes += found.listed.size
                 plan.renamed += found.name != found.key
             else:
-                plan.unreadable.append(Unreadable(found.key, _error(response).message))
+                plan.unreadable.append(UnreadableObject(found.key, _error_from_response(response).message))
 
-        with self._admitted():
-            for batch in batched(await reader.find(), _CHECKS_AT_ONCE, strict=False):
+        with self._limit_concurrency():
+            for batch in batched(await reader.find_objects(), _CONCURRENT_CHECKS, strict=False):
                 async with trio.open_nursery() as nursery:
                     for found in batch:
                         nursery.start_soon(check, found)
@@ -123,7 +124,7 @@ class Zips:
         plan.unreadable.sort(key=lambda one: one.key)
         without = selection.without | {one.key for one in plan.unreadable}
         text = msgspec.json.encode(msgspec.structs.replace(selection, without=without)).decode()
-        plan.ticket = f"{_proof(request, text)} {text}"
+        plan.ticket = f"{_sign_ticket(request, text)} {text}"
         return json_response(200, plan)
 
     async def download(self, request: Request) -> Response:
@@ -133,18 +134,18 @@ class Zips:
         too large.
         """
         # percent-encoding enlarges the ticket.
-        form = await read_whole(request, 4 * SELECTION_BYTES_MAX, limit="ticket_bytes_max")
+        form = await read_small_body(request, 4 * SELECTION_BYTES_MAX, limit="ticket_bytes_max")
         proof, _, text = parse_query(form).get("ticket", "").partition(" ")
-        if not hmac.compare_digest(proof.encode(), _proof(request, text).encode()):
+        if not hmac.compare_digest(proof.encode(), _sign_ticket(request, text).encode()):
             raise Refused("AccessDenied", "only pages of the console may send this request")
         selection = msgspec.json.decode(text, type=Selection)
         reader = self._reader(request, selection)
 
         @trio.as_safe_channel
         async def stream() -> AsyncGenerator[bytes]:
-            with self._admitted():
-                entries = reader.entries(await reader.find())
-                async with aclosing(entries), aclosing(zipped(entries)) as pieces:
+            with self._limit_concurrency():
+                entries = reader.entries(await reader.find_objects())
+                async with aclosing(entries), aclosing(stream_zip(entries)) as pieces:
                     async for piece in pieces:
                         yield piece
 
@@ -152,7 +153,7 @@ class Zips:
         return Response(200, (("content-type", "application/zip"), ("content-disposition", disposition)), stream=stream)
 
     @contextmanager
-    def _admitted(self) -> Iterator[None]:
+    def _limit_concurrency(self) -> Iterator[None]:
         if self._running >= self._most:
             message = f"the limit of {self._most} concurrent zip downloads is reached; try again later"
             raise Unavailable("SlowDown", message, limit={"zips_max": self._most})
@@ -164,7 +165,7 @@ class Zips:
 
 
 @dataclass(frozen=True, slots=True)
-class _Reader:
+class _SelectionReader:
     """Reads the selected objects with the permissions of a request. Each call to the REST API has a timeout of
     `deadline_s`."""
 
@@ -174,35 +175,35 @@ class _Reader:
     request: Request
     selection: Selection
 
-    async def find(self) -> list[_Found]:
+    async def find_objects(self) -> list[_SelectedObject]:
         """Return all selected objects.
 
         Raises Refused (TooManyEntries) if the selection is too large, or the error of a failed listing.
         """
         # Each key and each prefix needs a listing request.
         if len(self.selection.keys) + len(self.selection.prefixes) > self.entries_max:
-            raise self._too_many()
-        names, found, names_bytes = Names(), dict[str, _Found](), 0
-        async with aclosing(self._listed()) as objects:
+            raise self._too_many_entries_error()
+        names, found, names_bytes = EntryNames(), dict[str, _SelectedObject](), 0
+        async with aclosing(self._list_selected()) as objects:
             async for listed in objects:
                 key = listed.key.removeprefix(self.selection.folder)
                 if key in found or key in self.selection.without or not (key or listed.size):
                     continue  # skips duplicates, exclusions and the folder's own empty marker object
-                found[key] = _Found(key, names.add(key, is_empty=not listed.size), listed)
+                found[key] = _SelectedObject(key, names.add(key, is_empty=not listed.size), listed)
                 names_bytes += len(listed.key.encode())
                 if names.count > self.entries_max or names_bytes > NAMES_BYTES_MAX:
-                    raise self._too_many()
+                    raise self._too_many_entries_error()
         return [*found.values()]
 
-    def _too_many(self) -> Refused:
+    def _too_many_entries_error(self) -> Refused:
         most = f"{self.entries_max:,} files and folders, whose names total at most {NAMES_BYTES_MAX // MIB} MiB"
         message = f"a zip file can contain up to {most}; select fewer objects, or use an S3 client"
         return Refused("TooManyEntries", message, limit={"zip_entries_max": self.entries_max})
 
-    async def _listed(self) -> AsyncGenerator[ObjectEntry]:
+    async def _list_selected(self) -> AsyncGenerator[ObjectEntry]:
         folder = self.selection.folder
         for key in sorted(self.selection.keys):
-            first = (await self._page(prefix=folder + key, limit="1")).objects
+            first = (await self._list_page(prefix=folder + key, limit="1")).objects
             if not first or first[0].key != folder + key:
                 raise Refused("NoSuchKey", f"the selected object {(folder + key)[:200]!r} does not exist")
             yield first[0]
@@ -213,42 +214,42 @@ class _Reader:
             outer = prefix
             cursor: str | None = ""
             while cursor is not None:
-                page = await self._page(prefix=folder + prefix, **({"cursor": cursor} if cursor else {}))
+                page = await self._list_page(prefix=folder + prefix, **({"cursor": cursor} if cursor else {}))
                 for listed in page.objects:
                     yield listed
                 cursor = page.cursor
 
-    async def entries(self, objects: Sequence[_Found]) -> AsyncGenerator[Entry]:
+    async def entries(self, objects: Sequence[_SelectedObject]) -> AsyncGenerator[Entry]:
         """Yield a zip entry with the current content of each object, and record each read for the audit log. Raises the
         error of the first object that cannot be read."""
         notes = self.request.notes
         notes.action, notes.resource, notes.objects = "s3:GetObject", f"arn:aws:s3:::{self.selection.bucket}", []
         for found in objects:
-            own = Notes()
-            response = await self.object(found.key, own)
-            notes.objects.append(ObjectNote(found.listed.key, "", response.error_code, str(own.decision or "")))
+            own = RequestLogFields()
+            response = await self.get_object(found.key, own)
+            notes.objects.append(ObjectOutcome(found.listed.key, "", response.error_code, str(own.decision or "")))
             if response.status != 200:
-                raise _error(response)
+                raise _error_from_response(response)
             changed_s = (parse_iso_ms(found.listed.created) or 0) // 1000
-            yield Entry(found.name, response.length or 0, changed_s, opened(response.stream or response.body))
+            yield Entry(found.name, response.length or 0, changed_s, open_as_stream(response.stream or response.body))
 
-    async def object(self, key: str, notes: Notes | None = None) -> Response:
+    async def get_object(self, key: str, notes: RequestLogFields | None = None) -> Response:
         """Send a GET request for an object to the REST API, and return the response."""
-        return await self._get(f"/{quote(self.selection.folder + key, safe='')}", "", notes or Notes())
+        return await self._get(f"/{quote(self.selection.folder + key, safe='')}", "", notes or RequestLogFields())
 
-    async def _page(self, **query: str) -> ObjectPage:
-        response = await self._get("", urlencode(query), Notes())
+    async def _list_page(self, **query: str) -> ObjectPage:
+        response = await self._get("", urlencode(query), RequestLogFields())
         if response.status != 200:
-            raise _error(response)
+            raise _error_from_response(response)
         return msgspec.json.decode(response.body, type=ObjectPage)
 
-    async def _get(self, rest: str, query: str, notes: Notes) -> Response:
+    async def _get(self, rest: str, query: str, notes: RequestLogFields) -> Response:
         request = replace(
             self.request,
             method="GET",
             path=f"/buckets/{quote(self.selection.bucket, safe='')}/objects{rest}".encode(),
             query=query.encode(),
-            headers={name: value for name, value in self.request.headers.items() if name in _PASSED},
+            headers={name: value for name, value in self.request.headers.items() if name in _FORWARDED_HEADERS},
             body=NO_BODY,
             length=0,
             deadline=trio.current_time() + self.deadline_s,
@@ -257,12 +258,12 @@ class _Reader:
         return await self.rest_api(request)
 
 
-def _error(response: Response) -> TrilithError:
+def _error_from_response(response: Response) -> TrilithError:
     body = msgspec.json.decode(response.body, type=ErrorBody)
     return (Refused if response.status < 500 else Unavailable)(body.code, body.message)
 
 
-def _proof(request: Request, selection: str) -> str:
+def _sign_ticket(request: Request, selection: str) -> str:
     """Return the HMAC that signs a download ticket. Only the server can compute it, because scripts in the browser do
     not have the session's secret key."""
     return hmac.new(request.headers["authorization"].encode(), f"zip {selection}".encode(), "sha256").hexdigest()

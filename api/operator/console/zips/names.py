@@ -16,15 +16,15 @@ Windows."""
 
 @dataclass(slots=True)
 class _Folder:
-    """A folder in the zip file. `folders` maps a segment of a key to its subfolder. `taken` maps each name in use to
-    the last number that was appended to make a duplicate unique."""
+    """A folder in the zip file. `folders` maps a segment of a key to its subfolder. `used_names` maps each name in use
+    to the last number that was appended to make a duplicate unique."""
 
     path: str
     folders: dict[str, "_Folder"] = field(default_factory=dict)
-    taken: dict[str, int] = field(default_factory=dict)
+    used_names: dict[str, int] = field(default_factory=dict)
 
 
-class Names:
+class EntryNames:
     """Assigns each object key a unique, safe name in the zip file. `count` is the number of files and folders so
     far."""
 
@@ -39,21 +39,21 @@ class Names:
         folder = self._root
         for part in parts:
             if part not in folder.folders:
-                folder.folders[part] = _Folder(f"{self._take(folder, part)}/")
+                folder.folders[part] = _Folder(f"{self._reserve_name(folder, part)}/")
             folder = folder.folders[part]
-        return folder.path if parts and not last and is_empty else self._take(folder, last)
+        return folder.path if parts and not last and is_empty else self._reserve_name(folder, last)
 
-    def _take(self, folder: _Folder, part: str) -> str:
+    def _reserve_name(self, folder: _Folder, part: str) -> str:
         # Windows drops trailing dots and spaces, so replace them with underscores. This also makes `.` and `..` safe.
         name = wanted = _UNSAFE.sub("_", part).rstrip(". ").ljust(len(part) or 1, "_")
         stem, dot, suffix = wanted.rpartition(".")
-        while _folded(name) in folder.taken:
-            number = folder.taken[_folded(wanted)] = folder.taken[_folded(wanted)] + 1
+        while _fold_case(name) in folder.used_names:
+            number = folder.used_names[_fold_case(wanted)] = folder.used_names[_fold_case(wanted)] + 1
             name = f"{stem} ({number}){dot}{suffix}" if stem else f"{wanted} ({number})"
-        folder.taken[_folded(name)] = 1
+        folder.used_names[_fold_case(name)] = 1
         self.count += 1
         return folder.path + name
 
 
-def _folded(name: str) -> str:
+def _fold_case(name: str) -> str:
     return unicodedata.normalize("NFD", name).casefold()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 else:  # imported lazily, because many clusters never send a zip file
     zipfile = import_lazily("zipfile")
 
-_SEARCHED_BYTES = 2**16 + 22
+_END_RECORD_SEARCH_BYTES = 2**16 + 22
 """How far back from the end of a file zip readers search for the end-of-central-directory record."""
 
 _UNIX_TIME = struct.Struct("<HHBI")
@@ -39,7 +39,7 @@ class Entry:
     content: AbstractAsyncContextManager[AsyncIterator[Buffer]]
 
 
-class _Pending:
+class _OutputBuffer:
     """A non-seekable file object that buffers written bytes until `take` removes them."""
 
     def __init__(self) -> None:
@@ -60,26 +60,27 @@ class _Pending:
         return b"".join(pieces)
 
 
-async def zipped(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
+async def stream_zip(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
     """Yield the bytes of a zip file that contains `entries`. After an error the central directory is omitted, so the
     incomplete file cannot be opened."""
-    pending = _Pending()
+    pending = _OutputBuffer()
     try:
         with zipfile.ZipFile(pending, "w") as archive:
             async for entry in entries:
-                with archive.open(_info(entry), "w") as file:
+                with archive.open(_zip_info(entry), "w") as file:
                     async with entry.content as pieces:
                         async for piece in pieces:
                             file.write(piece)
                             if written := pending.take():
                                 yield written
     except TrilithError:
-        yield bytes(_SEARCHED_BYTES)  # padding, so that readers do not mistake a nested zip file's directory for ours
+        # Padding, so that readers do not mistake a nested zip file's directory for ours.
+        yield bytes(_END_RECORD_SEARCH_BYTES)
         raise
     yield pending.take()
 
 
-def _info(entry: Entry) -> "zipfile.ZipInfo":
+def _zip_info(entry: Entry) -> "zipfile.ZipInfo":
     info = zipfile.ZipInfo(entry.name, time.gmtime(entry.changed_s)[:6])
     info.compress_type, info.compress_level, info.file_size = zipfile.ZIP_DEFLATED, 0, entry.size
     info.external_attr = (stat.S_IFDIR | 0o755 if info.is_dir() else stat.S_IFREG | 0o644) << 16

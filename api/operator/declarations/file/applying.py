@@ -9,11 +9,11 @@ from typing import Any
 
 from api.client.endpoint import Access
 from api.client.http import Client, decode
-from api.client.progress import shown
-from api.client.terminal import print_json, print_line, say
+from api.client.progress import escape_for_terminal
+from api.client.terminal import print_json, print_line, print_message
 from api.operator.declarations.file.reading import read_declaration
-from api.operator.declarations.file.writing import one_line
-from api.operator.declarations.schema import APPLY_S_MAX, SECRETS, Applied, Change
+from api.operator.declarations.file.writing import format_inline_toml
+from api.operator.declarations.schema import APPLY_S_MAX, SECRET_FIELDS, ApplyResult, Change
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 
@@ -25,25 +25,27 @@ def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False
     invalid."""
     try:
         declaration, path = read_declaration(file), "/declaration/plan" if plan else "/declaration"
-        with patient_client(find_port()) as client:
+        with long_timeout_client(find_port()) as client:
             try:
-                applied = decode(client.send_json("POST", path, declaration), Applied)
+                applied = decode(client.send_json("POST", path, declaration), ApplyResult)
             except KeyboardInterrupt:
                 if not plan:
-                    say("interrupted, but the cluster may continue to apply the file; --plan shows what is left")
+                    print_message(
+                        "interrupted, but the cluster may continue to apply the file; --plan shows what is left"
+                    )
                 raise
     except Refused as error:
         if error.code != "InvalidDeclaration" or as_json:
             raise
         for problem in error.message.split("\n"):
-            say(f"trilith: {error.code}: {shown(problem)}")
-        say("nothing was changed")
+            print_message(f"trilith: {error.code}: {escape_for_terminal(problem)}")
+        print_message("nothing was changed")
         sys.exit(CommandExit.REFUSED)
-    print_json(applied) if as_json else _print(applied, plan=plan)
+    print_json(applied) if as_json else _print_changes(applied, plan=plan)
 
 
 @contextmanager
-def patient_client(access: Access) -> Iterator[Client]:
+def long_timeout_client(access: Access) -> Iterator[Client]:
     """Open a client of the operator port with a timeout that is long enough for applying a declaration."""
     try:
         with Client(access, timeout_s=_TIMEOUT_S) as client:
@@ -54,22 +56,25 @@ def patient_client(access: Access) -> Iterator[Client]:
         raise
 
 
-def _print(applied: Applied, *, plan: bool) -> None:
+def _print_changes(applied: ApplyResult, *, plan: bool) -> None:
     by_table: dict[str, list[Change]] = {}
     for change in applied.changes:
         by_table.setdefault(f"{change.kind} {change.name}", []).append(change)
     for table, changes in by_table.items():
-        print_line(shown(f"{'change' if changes[0].field else 'add'} {table}"))
-        for line in (line for change in changes if change.field for line in _lines(change)):
-            print_line(shown(f"  {line}"))
+        print_line(escape_for_terminal(f"{'change' if changes[0].field else 'add'} {table}"))
+        for line in (line for change in changes if change.field for line in _describe_change(change)):
+            print_line(escape_for_terminal(f"  {line}"))
     for warning in applied.warnings:
-        say(f"warning: {shown(warning)}")
+        print_message(f"warning: {escape_for_terminal(warning)}")
     if applied.undeclared:
-        say(f"note: these are not in the file, and were left unchanged: {shown(', '.join(applied.undeclared))}")
-    print_line(_summary(applied, plan=plan))
+        print_message(
+            "note: these are not in the file, and were left unchanged: "
+            f"{escape_for_terminal(', '.join(applied.undeclared))}"
+        )
+    print_line(_summary_line(applied, plan=plan))
 
 
-def _summary(applied: Applied, *, plan: bool) -> str:
+def _summary_line(applied: ApplyResult, *, plan: bool) -> str:
     """Return one line with the numbers of added and changed resources."""
     added = sum(not change.field for change in applied.changes)
     changed = len({(change.kind, change.name) for change in applied.changes}) - added
@@ -78,9 +83,9 @@ def _summary(applied: Applied, *, plan: bool) -> str:
     return f"{added} to add, {changed} to change; nothing was changed" if plan else f"{added} added, {changed} changed"
 
 
-def _lines(change: Change) -> Iterator[str]:
+def _describe_change(change: Change) -> Iterator[str]:
     before, after = _as_lines(change.before), _as_lines(change.after)
-    if change.field in SECRETS:
+    if change.field in SECRET_FIELDS:
         yield f"{change.field} = [hidden]"
     elif len(after) == 1 >= len(before):
         yield f"{change.field} = {after[0]}" + (f" (was {before[0]})" if before else "")
@@ -94,5 +99,5 @@ def _as_lines(value: Any) -> list[str]:
     if isinstance(value, str) and "\n" in value:
         return value.splitlines()
     if isinstance(value, list) and len(value) > 1 and isinstance(value[0], dict):
-        return [one_line(rule) for rule in value]
-    return [] if value is None else [one_line(value)]
+        return [format_inline_toml(rule) for rule in value]
+    return [] if value is None else [format_inline_toml(value)]

@@ -9,15 +9,22 @@ from typing import Any
 
 import msgspec
 
-from api.client.progress import shown
-from api.client.terminal import say
-from api.client.value_warnings import has_placeholder, prefix_warning, rights_warning, size_warning, suffix_warning
-from api.operator.declarations.schema import SECRETS, Declaration, Table, TextSource, parse, refuse_problems
+from api.client.progress import escape_for_terminal
+from api.client.terminal import print_message
+from api.client.value_warnings import has_placeholder, permissions_warning, prefix_warning, size_warning, suffix_warning
+from api.operator.declarations.schema import (
+    SECRET_FIELDS,
+    Declaration,
+    Table,
+    TextSource,
+    parse_declaration,
+    raise_if_problems,
+)
 from cluster.errors import Refused
-from cluster.typed_files import name_of, read_required, read_secret, read_text
+from cluster.typed_files import input_file_name, read_required, read_secret, read_text
 
-_SIGNING_IN = SECRETS | {"url", "login"}
-_PLACE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")
+_CREDENTIAL_FIELDS = SECRET_FIELDS | {"url", "login"}
+_SECRET_REFERENCE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")
 """Matches the syntax with which other programs reference a secret, so that it is not mistaken for the secret itself."""
 
 
@@ -30,50 +37,54 @@ def read_declaration(file: str) -> Declaration:
     try:
         values = msgspec.to_builtins(tomllib.loads(text))  # `to_builtins` turns TOML dates into strings
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        raise Refused("InvalidDeclaration", f"{name_of(file)} is not valid TOML: {error}") from None
+        raise Refused("InvalidDeclaration", f"{input_file_name(file)} is not valid TOML: {error}") from None
 
-    def resolved(value: Any, *path: str) -> Any:
+    def resolve_sources(value: Any, *path: str) -> Any:
         if isinstance(value, TextSource) and not value.stored:
             try:
-                return _text_of(value, Path(file).parent, is_line=path[2] in SECRETS - {"certificate"})
+                return _read_text_source(value, Path(file).parent, is_line=path[2] in SECRET_FIELDS - {"certificate"})
             except (OSError, ValueError) as error:
                 problems.append(f"{'.'.join(path)}: {error}")
-        elif isinstance(value, str) and path[2] in _SIGNING_IN and (has_placeholder(value) or _PLACE.match(value)):
+        elif (
+            isinstance(value, str)
+            and path[2] in _CREDENTIAL_FIELDS
+            and (has_placeholder(value) or _SECRET_REFERENCE.match(value))
+        ):
             remedy = 'write { env = "NAME" } or { file = "PATH" }, without quotes around the braces'
             problems.append(
                 f"{'.'.join(path)}: this looks like a reference, but would be used literally as the {path[2]}; {remedy}"
             )
         elif isinstance(value, Table):
-            return msgspec.structs.replace(value, **resolved(value.given(), *path))
+            return msgspec.structs.replace(value, **resolve_sources(value.given_fields(), *path))
         elif isinstance(value, dict):
-            return {name: resolved(inner, *path, name) for name, inner in value.items()}
+            return {name: resolve_sources(inner, *path, name) for name, inner in value.items()}
         return value
 
-    declaration: Declaration = resolved(parse(values))
-    refuse_problems(problems)
-    for warning in _warnings(values):
-        say(f"warning: {shown(warning)}")
+    declaration: Declaration = resolve_sources(parse_declaration(values))
+    raise_if_problems(problems)
+    for warning in _find_value_warnings(values):
+        print_message(f"warning: {escape_for_terminal(warning)}")
     return declaration
 
 
-def _warnings(value: Any, *path: str) -> Iterator[str]:
+def _find_value_warnings(value: Any, *path: str) -> Iterator[str]:
     """Yield warnings about values in a valid file that are probably mistakes."""
     if isinstance(value, dict):
         for name, inner in value.items():
-            yield from _warnings(name if path[2:] == ("rights",) else inner, *path, name)
+            yield from _find_value_warnings(name if path[2:] == ("rights",) else inner, *path, name)
     elif isinstance(value, list):
         for inner in value:
-            yield from _warnings(inner, *path)
-    elif path[2] not in SECRETS and (warning := _warning(str(value), path)):
+            yield from _find_value_warnings(inner, *path)
+    elif path[2] not in SECRET_FIELDS and (warning := _warning_for_value(str(value), path)):
         yield f"{'.'.join(path)}: {warning}"
 
 
-def _warning(text: str, path: tuple[str, ...]) -> str:
+def _warning_for_value(text: str, path: tuple[str, ...]) -> str:
     if has_placeholder(text):
         return "the value contains a variable, but variables are not expanded"
     match path[2:]:
         case ("rights", _):
-            return rights_warning(text)
+            return permissions_warning(text)
         case ("lifecycle" | "replication" | "notification" | "inventory", "prefix"):
             return prefix_warning(text, path[1])
         case ("notification", "suffix"):
@@ -87,7 +98,7 @@ def _warning(text: str, path: tuple[str, ...]) -> str:
     return ""
 
 
-def _text_of(source: TextSource, folder: Path, *, is_line: bool) -> str:
+def _read_text_source(source: TextSource, folder: Path, *, is_line: bool) -> str:
     """Read a text from the file or the environment variable that `source` specifies.
 
     Raises ValueError if the text is empty, because that would remove a password or a policy, and OSError if the file

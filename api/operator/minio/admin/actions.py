@@ -4,8 +4,8 @@ call."""
 import re
 from collections.abc import Mapping
 
-from api.core.access.policies.condition_keys import CALL, CALL_KEY
-from api.core.access.principal import Facts
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY, MINIO_KMS_NAME_KEY
+from api.core.access.principal import ConditionValues
 
 _ACTIONS = {
     "add-canned-policy": "CreatePolicy",
@@ -48,8 +48,8 @@ If a call has several actions, any one of them can allow or deny it.
 """
 
 
-def call_facts(name: str, query: Mapping[str, list[str]]) -> Facts:
+def call_condition_keys(name: str, query: Mapping[str, list[str]]) -> ConditionValues:
     """Return the condition keys that identify which MinIO admin call a request is."""
     names = next((actions for pattern, actions in _ACTIONS.items() if re.fullmatch(pattern, name)), "")
-    key = {CALL_KEY: query["key-id"][0]} if "key-id" in query else {}
-    return {CALL: tuple(one if ":" in one else f"admin:{one}" for one in names.split()), **key}
+    key = {MINIO_KMS_NAME_KEY: query["key-id"][0]} if "key-id" in query else {}
+    return {MINIO_ACTION_KEY: tuple(one if ":" in one else f"admin:{one}" for one in names.split()), **key}

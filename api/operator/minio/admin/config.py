@@ -21,18 +21,18 @@ from api.core.events.notifications.schema import NewTarget, TargetChange
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
 from api.operator.minio.admin.service import restart_apis
 from api.operator.minio.config import sections as lines
-from api.operator.minio.config.guards import given_parity, refuse_less_parity, refuse_unobeyed
+from api.operator.minio.config.guards import check_parity, refuse_unsupported_protections, requested_parity
 from api.operator.minio.config.sections import Sections
-from api.operator.minio.config.settings import given_settings
-from api.operator.minio.config.stored import handed_over, read_stored
-from api.operator.minio.config.targets import Target, given_targets
-from api.operator.minio.config.variables import PREFIX, Variables, parse_switch
+from api.operator.minio.config.settings import settings_from_variables
+from api.operator.minio.config.stored import read_startup_variables, read_stored_variables
+from api.operator.minio.config.targets import TargetFields, targets_from_variables
+from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_switch
 from api.protocols.iam.ldap.directory import Directory
-from api.protocols.iam.sts.web_identity import discover, fetch
-from api.runtime.server.kept_ports import keep_ports
-from api.steward.host_sync.items import SETTING, encode_contents, write_items
+from api.protocols.iam.sts.web_identity import fetch, fetch_discovery_document
+from api.runtime.server.kept_ports import keep_ports_open
+from api.steward.host_sync.items import SETTING_PREFIX, encode_contents, write_items
 from api.steward.host_sync.registration import read_sync_state
-from api.steward.host_sync.sharing import apply_shared, own_recipient, share
+from api.steward.host_sync.sharing import apply_shared_items, own_recipient, share_items
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import MINIO_CONFIG, MINIO_CONFIG_FILE
@@ -40,40 +40,42 @@ from cluster.limits import KIB
 from cluster.local.sections import locked_for_change
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.supervisor import wait_until_stored
-from cluster.node_keys.host_keys import reloaded
+from cluster.node_keys.host_keys import reload_config
 
-APPLIED = (("x-minio-config-applied", "true"),)
+CONFIG_APPLIED_HEADERS = (("x-minio-config-applied", "true"),)
 """The response header that informs `mc` that a change needs no restart."""
 
 _STORED_BYTES_MAX = 64 * KIB  # enough for a few hundred sections
-_SERVICE = re.compile(rf"{PREFIX}((NOTIFY|IDENTITY|LAMBDA|LOGGER)_[A-Z]+_ENABLE.*|IDENTITY_PLUGIN_URL)")
-_FILE_KEY = re.compile(r"client_(tls_)?(cert|key)|cert_authority|user_credentials")
-_PREFIXES = {"site": ("SITE", "REGION"), "region": ("SITE", "REGION"), "compression": ("COMPRESS",)}
-_PREFIXES |= {subsystem: ("NOTIFY",) for subsystem in lines.KEYS if subsystem.startswith("notify_")}
+_SERVICE_SWITCH_PATTERN = re.compile(rf"{PREFIX}((NOTIFY|IDENTITY|LAMBDA|LOGGER)_[A-Z]+_ENABLE.*|IDENTITY_PLUGIN_URL)")
+_FILE_PATH_KEY_PATTERN = re.compile(r"client_(tls_)?(cert|key)|cert_authority|user_credentials")
+_VARIABLE_PREFIXES = {"site": ("SITE", "REGION"), "region": ("SITE", "REGION"), "compression": ("COMPRESS",)}
+_VARIABLE_PREFIXES |= {subsystem: ("NOTIFY",) for subsystem in lines.KEYS if subsystem.startswith("notify_")}
 """The variable prefixes that are translated together with each subsystem.
 
 They include the subsystem's older names and, for notifications, all kinds of targets, because their ids may collide.
 """
 
 
-async def sections(admin: AdminRequest) -> Sections:
+async def read_sections(admin: AdminRequest) -> Sections:
     """Return the configuration sections that are in effect, without their secrets. Raises Refused (AccessDenied)."""
     await _authorize(admin)
-    found = await trio.to_thread.run_sync(read_stored, admin.parts.config) | handed_over().variables
-    return {name: lines.without_secrets(pairs) for name, pairs in lines.sections_of(found).items()}
+    found = (
+        await trio.to_thread.run_sync(read_stored_variables, admin.parts.config) | read_startup_variables().variables
+    )
+    return {name: lines.without_secrets(pairs) for name, pairs in lines.variables_to_sections(found).items()}
 
 
-async def change(admin: AdminRequest, name: str, pairs: Mapping[str, str] | None) -> None:
+async def change_section(admin: AdminRequest, name: str, pairs: Mapping[str, str] | None) -> None:
     """Set keys in a configuration section, or remove the section if `pairs` is None.
 
     Raises Refused (AccessDenied, BadConfig, NoSuchConfig).
     """
     await _authorize(admin)
-    async with _changing(admin, name) as stored:
+    async with _edit_stored_variables(admin, name) as stored:
         if pairs is None:
-            _remove(stored, name, lines.keys_of(name))
+            _remove_keys(stored, name, lines.allowed_keys(name))
         else:
-            stored.update(lines.variables_of(name, pairs))
+            stored.update(lines.section_to_variables(name, pairs))
 
 
 async def _authorize(admin: AdminRequest) -> None:
@@ -81,13 +83,13 @@ async def _authorize(admin: AdminRequest) -> None:
 
     The settings control who can sign in and where the audit log goes. MinIO lets other administrators change them.
     """
-    await admin.administer("trilith:ManageSettings")
+    await admin.authorize_admin_action("trilith:ManageSettings")
     if not admin.parts.config.s3.like_minio:
-        await admin.administer("")
+        await admin.authorize_admin_action("")
 
 
 @asynccontextmanager
-async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str, str]]:
+async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str, str]]:
     """Yield the stored variables for the caller to edit, then store and apply the result.
 
     The sections in `names` are applied even if they are unchanged, because another command may have changed their
@@ -95,35 +97,35 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
     """
     meta, run = admin.parts.iam.meta, trio.to_thread.run_sync
     try:
-        config = await run(reloaded, admin.parts.config)
+        config = await run(reload_config, admin.parts.config)
         with locked_for_change(Path(config.base, f"{MINIO_CONFIG_FILE}.lock")):
             if synced := await read_sync_state(config, meta):
-                await run(apply_shared, config, synced.files, await run(own_recipient, config))
-                config = await run(reloaded, config)
-            before = await run(read_stored, config)
+                await run(apply_shared_items, config, synced.files, await run(own_recipient, config))
+                config = await run(reload_config, config)
+            before = await run(read_stored_variables, config)
             yield (after := dict(before))
             content = msgspec.json.encode(after := {name: value for name, value in after.items() if value})
             if len(content) > _STORED_BYTES_MAX:
                 raise Refused(
                     "BadConfig", f"the stored configuration must not exceed {_STORED_BYTES_MAX} bytes in total"
                 )
-            added = lines.sections_of(dict(after.items() - before.items()))
-            if any(_FILE_KEY.fullmatch(key) for pairs in added.values() for key in pairs):
-                await admin.administer("")  # root only: a file path could expose the cluster's own keys
-            touched = {*names, *lines.sections_of(dict(after.items() ^ before.items()))}
-            values, targets = await run(_translate, config, before, after, touched)
+            added = lines.variables_to_sections(dict(after.items() - before.items()))
+            if any(_FILE_PATH_KEY_PATTERN.fullmatch(key) for pairs in added.values() for key in pairs):
+                await admin.authorize_admin_action("")  # root only: a file path could expose the cluster's own keys
+            touched = {*names, *lines.variables_to_sections(dict(after.items() ^ before.items()))}
+            values, targets = await run(_translate_changes, config, before, after, touched)
             began = trio.current_time()
-            await _try_sign_in(config, await run(partial(change_settings, config, values, write=False)))
-            admin.call.note_answered(began)
+            await _check_sign_in_settings(config, await run(partial(change_settings, config, values, write=False)))
+            admin.call.extend_deadline(began)
             await _store_targets(admin, targets)
-            items = {SETTING + key: msgspec.json.encode(value) for key, value in values.items()}
+            items = {SETTING_PREFIX + key: msgspec.json.encode(value) for key, value in values.items()}
             items[MINIO_CONFIG] = encode_contents([content])
             if values:
-                keep_ports()  # this process may load the new settings before it receives the restart signal
+                keep_ports_open()  # this process may load the new settings before it receives the restart signal
             if synced:
                 recipient = await run(own_recipient, config)
-                files = await share(config, meta, recipient, items, synced.files.versions)
-                if problem := (await run(apply_shared, config, files, recipient)).problem:
+                files = await share_items(config, meta, recipient, items, synced.files.versions)
+                if problem := (await run(apply_shared_items, config, files, recipient)).problem:
                     raise Unavailable("NotStored", problem)
             else:
                 await run(write_items, config, items)
@@ -134,66 +136,72 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
         await restart_apis(config)
 
 
-def _translate(
+def _translate_changes(
     config: Config, before: dict[str, str], after: dict[str, str], names: set[str]
-) -> tuple[dict[str, Any], dict[str, Target | None]]:
+) -> tuple[dict[str, Any], dict[str, TargetFields | None]]:
     """Return the Trilith settings and the targets that change with these sections. A value of None removes the entry.
 
     Raises Refused, OSError.
     """
     subsystems = {name.partition(":")[0] for name in names}
-    prefixes = tuple(PREFIX + prefix for one in subsystems for prefix in _PREFIXES.get(one, (one.upper(),)))
+    prefixes = tuple(PREFIX + prefix for one in subsystems for prefix in _VARIABLE_PREFIXES.get(one, (one.upper(),)))
 
-    def within(variables: dict[str, str]) -> dict[str, str]:
+    def filter_by_prefix(variables: dict[str, str]) -> dict[str, str]:
         return {name: value for name, value in variables.items() if name.startswith(prefixes)}
 
-    given = within(handed_over().variables)
+    given = filter_by_prefix(read_startup_variables().variables)
     # Ignore the file paths of previous targets: the files may be gone, and only the targets' names are needed.
-    without_files = {name: value for name, value in within(before).items() if not _FILE_KEY.search(name.lower())}
-    old, new = Variables(given, without_files), Variables(given, within(after))
-    values: dict[str, Any] = dict.fromkeys(old_values := given_settings(old)) | given_settings(new)
+    without_files = {
+        name: value
+        for name, value in filter_by_prefix(before).items()
+        if not _FILE_PATH_KEY_PATTERN.search(name.lower())
+    }
+    old, new = MinioVariables(given, without_files), MinioVariables(given, filter_by_prefix(after))
+    values: dict[str, Any] = dict.fromkeys(old_values := settings_from_variables(old)) | settings_from_variables(new)
     del values["s3.like_minio"]
     if "oidc" in values:  # keep the issuers that were added with `trilith settings set`
         own = values["oidc"] or []
         issuers = {one["issuer"] for one in (*old_values.get("oidc", ()), *own)}
         values["oidc"] = [*(one for one in setting_value(config, "oidc") if one["issuer"] not in issuers), *own] or None
-    former, ids = given_targets(old), {name.rpartition(":")[2].removeprefix("notify_") for name in names}
-    every = dict.fromkeys(former) | given_targets(new)
-    targets = {name: target for name, target in every.items() if name in ids or target != former.get(name)}
-    refuse_unobeyed(new)
-    refuse_less_parity(given_parity(new), config.copies, config.coded)
-    for name in filter(_SERVICE.fullmatch, new.unused):
+    previous, ids = targets_from_variables(old), {name.rpartition(":")[2].removeprefix("notify_") for name in names}
+    every = dict.fromkeys(previous) | targets_from_variables(new)
+    targets = {name: target for name, target in every.items() if name in ids or target != previous.get(name)}
+    refuse_unsupported_protections(new)
+    check_parity(requested_parity(new), config.copies, config.coded)
+    for name in filter(_SERVICE_SWITCH_PATTERN.fullmatch, new.unused):
         if name in after and parse_switch(after[name]) is not False:
-            raise Refused("NotImplemented", f"This server does not support {', '.join(lines.sections_of({name: ''}))}.")
+            raise Refused(
+                "NotImplemented", f"This server does not support {', '.join(lines.variables_to_sections({name: ''}))}."
+            )
     wanted = change_settings(config, values, write=False)
     return {key: values[key] for key in values if setting_value(wanted, key) != setting_value(config, key)}, targets
 
 
-async def _try_sign_in(old: Config, new: Config) -> None:
+async def _check_sign_in_settings(old: Config, new: Config) -> None:
     """Test a changed LDAP directory or OpenID Connect issuer, so that a mistake does not lock everybody out.
 
     Raises Refused (BadConfig) if it does not work.
     """
     try:
         for url in new.ldap.urls if new.ldap != old.ldap else ():
-            await trio.to_thread.run_sync(Directory(new).check, url)
+            await trio.to_thread.run_sync(Directory(new).check_server, url)
         for issuer in (one for one in new.oidc if one not in old.oidc):
-            await discover(fetch, issuer)
+            await fetch_discovery_document(fetch, issuer)
     except (TrilithError, OSError, ValueError, *UNDECODABLE) as error:
         raise Refused("BadConfig", f"nothing was changed, because sign-in would not work: {error}") from error
 
 
-async def _store_targets(admin: AdminRequest, wanted: Mapping[str, Target | None]) -> None:
+async def _store_targets(admin: AdminRequest, wanted: Mapping[str, TargetFields | None]) -> None:
     targets, call = admin.parts.targets, admin.call
     for name, target in wanted.items():
         with suppress_refused("NoSuchTarget"):
             if target is None:
                 await _remove_target(admin, name)
             else:
-                await targets.change(name, _body(target, TargetChange), call)
+                await targets.change(name, _convert_target(target, TargetChange), call)
             continue
         if target is not None:
-            await targets.add(_body(target | {"name": name}, NewTarget), call)
+            await targets.add(_convert_target(target | {"name": name}, NewTarget), call)
 
 
 async def _remove_target(admin: AdminRequest, name: str) -> None:
@@ -204,20 +212,20 @@ async def _remove_target(admin: AdminRequest, name: str) -> None:
         raise Refused(error.code, error.message + remedy * (error.code == "TargetInUse")) from error
 
 
-def _body[T](target: Target, shape: type[T]) -> T:
+def _convert_target[T](target: TargetFields, shape: type[T]) -> T:
     try:
         return msgspec.convert(target, shape)
     except msgspec.ValidationError as error:
         raise Refused("BadConfig", f"the target is not valid: {error}") from None
 
 
-def _remove(stored: dict[str, str], name: str, keys: tuple[str, ...]) -> None:
-    if name.partition(":")[2] not in ("", "_") and name not in lines.sections_of(stored):
+def _remove_keys(stored: dict[str, str], name: str, keys: tuple[str, ...]) -> None:
+    if name.partition(":")[2] not in ("", "_") and name not in lines.variables_to_sections(stored):
         raise Refused(
             "NoSuchConfig", f"the section {name} was not set with `mc admin config`, so there is nothing to remove"
         )
     for key in keys:
-        stored.pop(lines.variable_of(name, key), None)
+        stored.pop(lines.variable_name(name, key), None)
 
 
 def body_text(admin: AdminRequest) -> str:
@@ -227,28 +235,28 @@ def body_text(admin: AdminRequest) -> str:
         raise Refused("BadConfig", "the configuration in the request is not valid UTF-8") from None
 
 
-async def _set(admin: AdminRequest, *, replaces_all: bool = False) -> None:
+async def _set_config(admin: AdminRequest, *, replaces_all: bool = False) -> None:
     await _authorize(admin)
     given = lines.parse_lines(body_text(admin))
-    async with _changing(admin, *given) as stored:
+    async with _edit_stored_variables(admin, *given) as stored:
         if replaces_all:
             stored.clear()
         for name, pairs in given.items():
-            stored.update(lines.variables_of(name, pairs))
+            stored.update(lines.section_to_variables(name, pairs))
 
 
-async def _reset(admin: AdminRequest) -> None:
+async def _reset_config(admin: AdminRequest) -> None:
     await _authorize(admin)
     name, *keys = body_text(admin).split() or [""]
-    async with _changing(admin) as stored:
-        _remove(stored, name, tuple(keys) or lines.keys_of(name))
+    async with _edit_stored_variables(admin) as stored:
+        _remove_keys(stored, name, tuple(keys) or lines.allowed_keys(name))
 
 
-async def _get(admin: AdminRequest) -> bytes:
+async def _get_config(admin: AdminRequest) -> bytes:
     """Handle `mc admin config get`. Each section lists all its keys, except that an enabled one omits `enable`, as in
     MinIO."""
-    found, (asked, *_) = await sections(admin), admin.text("key").split() or [""]
-    blank = lines.without_secrets(dict.fromkeys(lines.keys_of(asked)[:-1], ""))
+    found, (asked, *_) = await read_sections(admin), admin.required_parameter("key").split() or [""]
+    blank = lines.without_secrets(dict.fromkeys(lines.allowed_keys(asked)[:-1], ""))
     subsystem, colon, own = asked.partition(":")
     if own not in ("", "_"):
         if asked not in found:
@@ -261,30 +269,30 @@ async def _get(admin: AdminRequest) -> bytes:
         pairs = blank | found.get(name, {})
         if "enable" in pairs and not parse_switch(pairs.pop("enable") or ("on" if name in found else "")):
             pairs = {"enable": "off"} | pairs
-        shown.append(lines.line_of(name, pairs))
+        shown.append(lines.format_line(name, pairs))
     return "\n".join(shown).encode()
 
 
-async def _export(admin: AdminRequest) -> bytes:
+async def _export_config(admin: AdminRequest) -> bytes:
     """Handle `mc admin config export`. The output includes the secrets, so that an import can restore the
     configuration."""
     await _authorize(admin)
-    stored = await trio.to_thread.run_sync(read_stored, admin.parts.config)
-    return "\n".join(lines.line_of(*section) for section in lines.sections_of(stored).items()).encode()
+    stored = await trio.to_thread.run_sync(read_stored_variables, admin.parts.config)
+    return "\n".join(lines.format_line(*section) for section in lines.variables_to_sections(stored).items()).encode()
 
 
-async def _help(admin: AdminRequest) -> object:
+async def _get_config_help(admin: AdminRequest) -> object:
     await _authorize(admin)
     name = admin.query.get("subSys", [""])[0].partition(":")[0]
-    keys = [{"key": key, "optional": True} for key in (lines.keys_of(name) if name else lines.KEYS)]
-    return {"subSys": name, "multipleTargets": name.startswith(lines.WITH_IDS), "keysHelp": keys}
+    keys = [{"key": key, "optional": True} for key in (lines.allowed_keys(name) if name else lines.KEYS)]
+    return {"subSys": name, "multipleTargets": name.startswith(lines.MULTI_SECTION_PREFIXES), "keysHelp": keys}
 
 
 ROUTES: Routes = {
-    "PUT set-config-kv": Route(_set, decrypts=True, headers=APPLIED),
-    "DELETE del-config-kv": Route(_reset, decrypts=True, headers=APPLIED),
-    "GET get-config-kv": Route(_get, encrypts=True),
-    "GET help-config-kv": Route(_help),
-    "GET config": Route(_export, encrypts=True),
-    "PUT config": Route(lambda admin: _set(admin, replaces_all=True), decrypts=True),
+    "PUT set-config-kv": Route(_set_config, decrypts=True, headers=CONFIG_APPLIED_HEADERS),
+    "DELETE del-config-kv": Route(_reset_config, decrypts=True, headers=CONFIG_APPLIED_HEADERS),
+    "GET get-config-kv": Route(_get_config, encrypts=True),
+    "GET help-config-kv": Route(_get_config_help),
+    "GET config": Route(_export_config, encrypts=True),
+    "PUT config": Route(lambda admin: _set_config(admin, replaces_all=True), decrypts=True),
 }

@@ -19,16 +19,16 @@ import msgspec
 import trio
 
 from api.core.access.call import Call
-from api.core.access.keyring import KnownKey
-from api.core.access.principal import common_facts
+from api.core.access.keyring import CachedKey
+from api.core.access.principal import common_condition_keys
 from api.core.data.buffers import BufferPool
 from api.operator.metrics.siblings import ReadMetrics
-from api.operator.minio.admin.actions import call_facts
+from api.operator.minio.admin.actions import call_condition_keys
 from api.operator.minio.admin.encryption import Cipher
-from api.operator.minio.admin.request import AdminRequest, Components, Route, Routes
+from api.operator.minio.admin.request import AdminComponents, AdminRequest, Route, Routes
 from api.protocols.iam.dialect import BODY_BYTES_MAX
-from api.protocols.rest.bodies import read_whole
-from api.protocols.s3.auth.authentication import match_key
+from api.protocols.rest.bodies import read_small_body
+from api.protocols.s3.auth.authentication import authenticate_access_key
 from api.protocols.s3.auth.claims import ClaimV4
 from api.protocols.s3.auth.signature import parse, verify
 from api.protocols.s3.auth.signed_body import open_body
@@ -38,14 +38,14 @@ from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, TrilithError, suppress_refused
 
 if TYPE_CHECKING:
-    from api.operator.minio.admin.scrapes import Scrapes
+    from api.operator.minio.admin.scrapes import ScrapeHandler
 
-_PATHS = (b"/minio/admin/", b"/minio/kms/")
-_CALL = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
-_METRICS = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
-_PROVIDER = re.compile(r"(idp-config/\w+)/(.+)")
+_PATH_PREFIXES = (b"/minio/admin/", b"/minio/kms/")
+_CALL_PATH_PATTERN = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
+_METRICS_PATH_PATTERN = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
+_PROVIDER_PATH_PATTERN = re.compile(r"(idp-config/\w+)/(.+)")
 _EMPTY_REGION = "//s3/aws4_request"
-_TRACE_OF_SYSTEM = 1  # MinIO's trace record type that needs no HTTP fields
+_SYSTEM_TRACE_TYPE = 1  # MinIO's trace record type that needs no HTTP fields
 _JSON = ("content-type", "application/json")
 
 _ERRORS = {
@@ -75,7 +75,7 @@ _MESSAGES = {
 """Fixed messages for the errors that clients recognize by their text. The real reason for a refusal goes to the audit
 log."""
 
-_COMMANDS = {
+_REPLACEMENT_COMMANDS = {
     "revoke-tokens": "key remove",  # removing a key revokes its temporary credentials
     "kms": "kms",
     "idp": "user",
@@ -101,25 +101,25 @@ class AdminDialect:
     read_metrics: ReadMetrics
     """The function that reads the metrics. It is set when the operator port is built, which serves the same metrics."""
 
-    def __init__(self, parts: Components, buffers: BufferPool) -> None:
+    def __init__(self, parts: AdminComponents, buffers: BufferPool) -> None:
         self._parts = parts
         self._cipher = Cipher(buffers)
 
-    def serves(self, path: bytes, headers: Mapping[str, str], *, names_bucket: bool) -> bool:
+    def is_admin_request(self, path: bytes, headers: Mapping[str, str], *, names_bucket: bool) -> bool:
         """Return whether a request is meant for this API. `names_bucket` is true if its Host header addresses a
         bucket."""
         config, credentials = self._parts.config, headers.get("authorization", "")
-        if _METRICS.match(path) and not names_bucket:
+        if _METRICS_PATH_PATTERN.match(path) and not names_bucket:
             is_open = config.s3.like_minio or config.metrics.public
             return credentials.lower().startswith("bearer ") or (is_open and not credentials.startswith("AWS"))
-        if config.s3.like_minio and _CALL.match(path) and not names_bucket:
+        if config.s3.like_minio and _CALL_PATH_PATTERN.match(path) and not names_bucket:
             return True
-        return path.startswith(_PATHS) and _EMPTY_REGION in credentials
+        return path.startswith(_PATH_PREFIXES) and _EMPTY_REGION in credentials
 
     async def handle(self, request: Request) -> Response:
         """Handle a request and return its response, which is an error response if the request fails."""
         try:
-            if _METRICS.match(request.path) and request.method in ("GET", "HEAD"):
+            if _METRICS_PATH_PATTERN.match(request.path) and request.method in ("GET", "HEAD"):
                 return await self._scrapes.handle(request)
             return await self._dispatch(request)
         except TrilithError as error:
@@ -133,10 +133,10 @@ class AdminDialect:
         return Response(status, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
 
     @cached_property
-    def _scrapes(self) -> "Scrapes":
-        from api.operator.minio.admin.scrapes import Scrapes
+    def _scrapes(self) -> "ScrapeHandler":
+        from api.operator.minio.admin.scrapes import ScrapeHandler
 
-        return Scrapes(self._parts, self.read_metrics)
+        return ScrapeHandler(self._parts, self.read_metrics)
 
     @cached_property
     def _routes(self) -> Routes:
@@ -168,31 +168,33 @@ class AdminDialect:
 
     async def _dispatch(self, request: Request) -> Response:
         name = request.path.decode("latin-1").removeprefix("/minio/admin/v3/").removeprefix("/minio/admin/v4/")
-        if provider := _PROVIDER.fullmatch(name):
+        if provider := _PROVIDER_PATH_PATTERN.fullmatch(name):
             name = f"{provider[1]}/NAME"
         route = self._routes.get(f"{request.method} {name}")
         if route is None:
-            command = next((command for part, command in _COMMANDS.items() if part in name), "")
+            command = next((command for part, command in _REPLACEMENT_COMMANDS.items() if part in name), "")
             advice = f"Use `trilith {command}` instead; " * bool(command) + "`trilith --help` lists all commands."
             message = f"This server does not support this call of MinIO's admin API. {advice}"
             if name == "trace" and "madmin-go" in request.headers.get("user-agent", ""):
-                return self._refused_trace(message)
+                return self._trace_refusal_response(message)
             raise Refused("NotImplemented", message)
         request.notes.operation = request.notes.action = f"minio:{name}"
         key, request = await self._authenticate(request)
         services = self._parts.iam
         call = Call(key.principal, request.deadline, request.request_id, notes=request.notes)
         if key.principal.name != services.keyring.root:
-            request.notes.refuse(reason := "MinIO's admin API serves only the account of the root key")
+            request.notes.record_denial(reason := "MinIO's admin API serves only the account of the root key")
             raise Refused("AccessDenied", reason)
         began = trio.current_time()
-        body = await read_whole(request, BODY_BYTES_MAX)
+        body = await read_small_body(request, BODY_BYTES_MAX)
         if route.decrypts:
             body = await self._cipher.decrypt(key.secret, body)
-        call.note_answered(began)
-        facts = common_facts(request, services.now()) | {"aws:requestedregion": services.region}
+        call.extend_deadline(began)
+        facts = common_condition_keys(request, services.now()) | {"aws:requestedregion": services.region}
         query = parse_qs(request.query.decode("latin-1")) | ({"name": [provider[2]]} if provider else {})
-        result = await _run(route, AdminRequest(query, body, call, {**facts, **call_facts(name, query)}, self._parts))
+        result = await _run_with_retries(
+            route, AdminRequest(query, body, call, {**facts, **call_condition_keys(name, query)}, self._parts)
+        )
         if result is None:
             return Response(route.status, route.headers, length=0)
         data = result if isinstance(result, bytes) else msgspec.json.encode(result)
@@ -200,17 +202,17 @@ class AdminDialect:
             data = await self._cipher.encrypt(key.secret, data)
         return Response(route.status, (_JSON,), data, length=len(data))
 
-    def _refused_trace(self, message: str) -> Response:
+    def _trace_refusal_response(self, message: str) -> Response:
         """Return a response that shows a refusal to `mc admin trace`, disguised as a trace record.
 
         `mc` discards the body of any error response to this call, even from MinIO. But it prints a record, and then
         fails at the end of the stream.
         """
-        record = {"type": _TRACE_OF_SYSTEM, "time": iso_time(int(self._parts.iam.now() * 1000)), "funcname": message}
+        record = {"type": _SYSTEM_TRACE_TYPE, "time": iso_time(int(self._parts.iam.now() * 1000)), "funcname": message}
         body, code = msgspec.json.encode(record), "NotImplemented"
         return Response(200, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
 
-    async def _authenticate(self, request: Request) -> tuple[KnownKey, Request]:
+    async def _authenticate(self, request: Request) -> tuple[CachedKey, Request]:
         """Verify a request's signature. Return its access key, and the request with a body that is verified as it is
         read."""
         # Hide the empty region and the query from S3's parser, which refuses empty regions and repeated parameters. The
@@ -221,13 +223,13 @@ class AdminDialect:
             raise Refused("AccessDenied", "the admin call must be signed with Signature Version 4")
         region = "" if _EMPTY_REGION in request.headers["authorization"] else parsed.scope.region
         claim, services = replace(parsed, scope=parsed.scope._replace(region=region)), self._parts.iam
-        key, verified = await match_key(
+        key, verified = await authenticate_access_key(
             services.keyring, claim, lambda secret: verify(claim, request, secret, services.now()), request
         )
         return key, replace(request, body=open_body(request, verified.payload, verified.chunk_key))
 
 
-async def _run(route: Route, request: AdminRequest) -> object:
+async def _run_with_retries(route: Route, request: AdminRequest) -> object:
     """Run a route's handler, and retry up to twice if a concurrent call has just created the same entity or key.
 
     Concurrent scripts may both find that a user is missing, and then both find that the user's key is missing.

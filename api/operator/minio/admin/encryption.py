@@ -26,7 +26,7 @@ WAITING_MAX = 32
 """The maximum number of requests that wait for a key derivation. Only one derivation runs at a time, because it needs
 64 MiB."""
 
-_ROOM_WAIT_S = 20.0
+_MEMORY_WAIT_S = 20.0
 _ARGON2_BYTES = 64 * MIB
 _ARGON2_AES, _ARGON2_CHACHA, _PBKDF2_AES = range(3)
 _SALT_BYTES, _NONCE_BYTES, _TAG_BYTES = 32, 8, 16
@@ -47,22 +47,22 @@ class Cipher:
 
     async def encrypt(self, secret: str, plain: bytes) -> bytes:
         """Encrypt the body of a response."""
-        return await self._run(encrypt, secret, plain)
+        return await self._run_in_thread(encrypt, secret, plain)
 
     async def decrypt(self, secret: str, body: bytes) -> bytes:
         """Decrypt the body of a request. Raises Refused (InvalidArgument) if it was not encrypted with this secret."""
-        return await self._run(decrypt, secret, body)
+        return await self._run_in_thread(decrypt, secret, body)
 
-    async def _run(self, function: Callable[[str, bytes], bytes], secret: str, data: bytes) -> bytes:
+    async def _run_in_thread(self, function: Callable[[str, bytes], bytes], secret: str, data: bytes) -> bytes:
         if self._requests > WAITING_MAX:
             raise Unavailable("SlowDown", f"{WAITING_MAX} encrypted admin calls are waiting; try again")
         self._requests += 1
         try:
-            until = trio.current_time() + _ROOM_WAIT_S
+            until = trio.current_time() + _MEMORY_WAIT_S
             while True:
-                async with self._limiter, self._buffers.set_aside(_ARGON2_BYTES):
+                async with self._limiter, self._buffers.reserve_memory(_ARGON2_BYTES):
                     release_memory()
-                    if memory_budget.has_room(_ARGON2_BYTES):
+                    if memory_budget.can_allocate(_ARGON2_BYTES):
                         return await trio.to_thread.run_sync(function, secret, data)
                 if trio.current_time() >= until:
                     raise Unavailable(
@@ -78,7 +78,7 @@ class Cipher:
 def encrypt(secret: str, plain: bytes) -> bytes:
     """Encrypt a body. The key is derived with Argon2id, because not all of MinIO's SDKs support PBKDF2."""
     head = os.urandom(_SALT_BYTES) + bytes([_ARGON2_AES]) + os.urandom(_NONCE_BYTES)
-    return head + _pieces(secret, head, plain, seals=True)
+    return head + _derive_key_and_convert(secret, head, plain, encrypts=True)
 
 
 def decrypt(secret: str, body: bytes) -> bytes:
@@ -89,12 +89,12 @@ def decrypt(secret: str, body: bytes) -> bytes:
     if len(body) < _HEAD_BYTES + _TAG_BYTES or body[_SALT_BYTES] > _PBKDF2_AES:
         raise error
     try:
-        return _pieces(secret, body[:_HEAD_BYTES], body[_HEAD_BYTES:], seals=False)
+        return _derive_key_and_convert(secret, body[:_HEAD_BYTES], body[_HEAD_BYTES:], encrypts=False)
     except InvalidTag:
         raise error from None
 
 
-def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
+def _derive_key_and_convert(secret: str, head: bytes, data: bytes, *, encrypts: bool) -> bytes:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305  # lazy: the import needs 1.4 MiB
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
@@ -105,13 +105,14 @@ def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
         argon2 = Argon2id(salt=salt, length=32, iterations=1, lanes=4, memory_cost=_ARGON2_BYTES // KIB)
         key = argon2.derive(secret.encode())
     aead = ChaCha20Poly1305(key) if algorithms == _ARGON2_CHACHA else AESGCM(key)
-    return convert_pieces(aead, nonce, data, seals=seals)
+    return encrypt_or_decrypt_pieces(aead, nonce, data, encrypts=encrypts)
 
 
-def convert_pieces(aead: "AESGCM | ChaCha20Poly1305", nonce: bytes, data: bytes, *, seals: bool) -> bytes:
-    """Encrypt the pieces of a body if `seals` is set, otherwise decrypt them. Raises InvalidTag if decryption fails."""
+def encrypt_or_decrypt_pieces(aead: "AESGCM | ChaCha20Poly1305", nonce: bytes, data: bytes, *, encrypts: bool) -> bytes:
+    """Encrypt the pieces of a body if `encrypts` is set, otherwise decrypt them. Raises InvalidTag if decryption
+    fails."""
     tag = aead.encrypt(nonce + bytes(4), b"", None)
-    convert, size = (aead.encrypt, _PIECE_BYTES) if seals else (aead.decrypt, _PIECE_BYTES + _TAG_BYTES)
+    convert, size = (aead.encrypt, _PIECE_BYTES) if encrypts else (aead.decrypt, _PIECE_BYTES + _TAG_BYTES)
     pieces = []
     for number, start in enumerate(range(0, len(data) or 1, size), 1):
         flag = b"\x80" if start + size >= len(data) else b"\0"

@@ -2,23 +2,23 @@
 
 from api.core.kms.schema import NewKeyBody
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
-from metaraft.protocol.named_keys import EVERYBODY
+from metaraft.protocol.named_keys import ANY_KEY_USER
 
 
-async def _create(admin: AdminRequest) -> None:
-    await admin.administer("trilith:ManageNamedKeys")
-    await admin.parts.keys.add(NewKeyBody(admin.text("key-id"), (EVERYBODY,)), admin.call)
+async def _create_key(admin: AdminRequest) -> None:
+    await admin.authorize_admin_action("trilith:ManageNamedKeys")
+    await admin.parts.keys.add(NewKeyBody(admin.required_parameter("key-id"), (ANY_KEY_USER,)), admin.call)
 
 
-async def _list(admin: AdminRequest) -> object:
-    await admin.administer("trilith:ReadNamedKeys")
+async def _list_keys(admin: AdminRequest) -> object:
+    await admin.authorize_admin_action("trilith:ReadNamedKeys")
     prefix = admin.query.get("pattern", [""])[0].removesuffix("*")
     keys = (await admin.parts.keys.show_all(admin.call)).keys
     return [{"name": key.name, "createdAt": key.created} for key in keys if key.name.startswith(prefix)]
 
 
-async def _status(admin: AdminRequest) -> object:
-    await admin.administer("trilith:ReadNamedKeys")
+async def _get_key_status(admin: AdminRequest) -> object:
+    await admin.authorize_admin_action("trilith:ReadNamedKeys")
     name = admin.query.get("key-id", ["default"])[0]
     keys = (await admin.parts.keys.show_all(admin.call)).keys
     # The key `default` is always reported as working, because it is created on first use.
@@ -29,7 +29,7 @@ async def _status(admin: AdminRequest) -> object:
 
 
 ROUTES: Routes = {
-    "POST /minio/kms/v1/key/create": Route(_create),
-    "GET /minio/kms/v1/key/list": Route(_list),
-    "GET /minio/kms/v1/key/status": Route(_status),
+    "POST /minio/kms/v1/key/create": Route(_create_key),
+    "GET /minio/kms/v1/key/list": Route(_list_keys),
+    "GET /minio/kms/v1/key/status": Route(_get_key_status),
 }

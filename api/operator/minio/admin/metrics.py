@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import accumulate
 
-from api.operator.metrics.host import ProcessFacts
+from api.operator.metrics.host import ProcessResources
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.schema import ChunkdFacts, StatusFacts
 from api.runtime.http.counters import DURATIONS_S
@@ -26,7 +26,7 @@ type _Sample = tuple[str, str, float | None, Mapping[str, str]]
 A name is empty if that version has no such metric.
 """
 
-type _Samples = Callable[[Reading], Iterator[_Sample]]
+type _SampleGenerator = Callable[[MetricsSnapshot], Iterator[_Sample]]
 
 _V1, _V2, _V3 = "/minio/prometheus/metrics", "/minio/v2/metrics/", "/minio/metrics/v3"
 _V1_NAMES = {
@@ -43,40 +43,40 @@ _V1_NAMES = {
     "node_disk_used_bytes": "disk_storage_used",
 }
 _V3_LABELS = {"api": "name", "pool": "pool_id", "set": "set_id"}
-_WITHOUT_SERIES = re.compile(
+_EMPTY_PATHS_PATTERN = re.compile(
     r"/(audit|bucket|debug|ilm|logger|notification|replication|scanner|cluster/(config|iam)|system/(cpu|memory|network))"
     r"(/.*)?"
 )
 """Metric paths of version 3 that have no series in Trilith. They return an empty response, so that scrape jobs stay
 up."""
 
-_COUNTERS = re.compile(r"s3_(traffic|requests_(?!inflight|waiting))|node_process_cpu")
+_COUNTER_NAME_PATTERN = re.compile(r"s3_(traffic|requests_(?!inflight|waiting))|node_process_cpu")
 
 
 @dataclass(slots=True)
-class Reading:
+class MetricsSnapshot:
     """The cluster data from which the metrics are rendered. `total` and `buckets` are None while the usage is
     unknown."""
 
     status: StatusFacts
     processes: Mapping[str, ProcessMetrics | None]
-    resources: list[ProcessFacts]
+    resources: list[ProcessResources]
     total: UsageFound | None = None
     buckets: Mapping[str, Usage] | None = None
     quotas: Mapping[str, int] = field(default_factory=dict)
 
 
-def shows_buckets(path: str) -> bool:
+def has_bucket_series(path: str) -> bool:
     """Return whether a metrics path has per-bucket series. Raises Refused (NoSuchKey) for an unknown path."""
-    return path != _V1 and _buckets in _groups_at(path)
+    return path != _V1 and _bucket_samples in _groups_for_path(path)
 
 
-def render(path: str, reading: Reading) -> str:
+def render_metrics(path: str, reading: MetricsSnapshot) -> str:
     """Return the metrics for a path in the Prometheus text format. Raises Refused (NoSuchKey) for an unknown path."""
     families: dict[str, list[str]] = {}
     own, is_v3 = reading.status.own_host, path.startswith(_V3)
     server = {"server": (own and own.name) or "localhost"}
-    for samples, group in _groups_at(path).items():
+    for samples, group in _groups_for_path(path).items():
         for old, new, value, given in samples(reading):
             if value is None or not (new if is_v3 else old) or (path == _V1 and old not in _V1_NAMES):
                 continue
@@ -88,21 +88,23 @@ def render(path: str, reading: Reading) -> str:
                 name = _V1_NAMES[old] if path == _V1 else f"minio_{old}"
                 labels = server | {key: text.lower() if key == "api" else text for key, text in given.items()}
                 labels.pop("type", None)
-            lines = families.setdefault(name, [f"# TYPE {name} {'counter' if _COUNTERS.match(old) else 'gauge'}\n"])
-            pairs = ",".join(f'{key}="{_escaped(text)}"' for key, text in sorted(labels.items()))
+            lines = families.setdefault(
+                name, [f"# TYPE {name} {'counter' if _COUNTER_NAME_PATTERN.match(old) else 'gauge'}\n"]
+            )
+            pairs = ",".join(f'{key}="{_escape_label_value(text)}"' for key, text in sorted(labels.items()))
             lines.append(f"{name}{pairs and f'{{{pairs}}}'} {float(value)}\n")
     return "".join(line for lines in families.values() for line in lines)
 
 
-def _groups_at(path: str) -> dict[_Samples, str]:
+def _groups_for_path(path: str) -> dict[_SampleGenerator, str]:
     rest = path.removeprefix(_V1).removeprefix(_V2).removeprefix(_V3).rstrip("/")
     found = {samples: new for samples, old, new in _GROUPS if rest in old.split() or f"{new}/".startswith(f"{rest}/")}
-    if not found and not _WITHOUT_SERIES.fullmatch(rest):
+    if not found and not _EMPTY_PATHS_PATTERN.fullmatch(rest):
         raise Refused("NoSuchKey", f"this path has no metrics; use {_V2}cluster or {_V3}")
     return found
 
 
-def _escaped(text: str) -> str:
+def _escape_label_value(text: str) -> str:
     return text.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")
 
 
@@ -110,7 +112,7 @@ def _is_online(disk: ChunkdFacts) -> bool:
     return disk.up and disk.state in ("ok", "full")
 
 
-def _scheme(status: StatusFacts) -> tuple[int, int, int | None]:
+def _redundancy_scheme(status: StatusFacts) -> tuple[int, int, int | None]:
     """Return an object's number of data disks and parity disks, and the usable free bytes.
 
     The values are for the most common erasure coding, or for replicas if no bucket uses erasure coding.
@@ -119,13 +121,13 @@ def _scheme(status: StatusFacts) -> tuple[int, int, int | None]:
     return (coding.k, coding.m, coding.usable_bytes) if coding else (1, status.copies - 1, status.usable_bytes)
 
 
-def _nodes(reading: Reading) -> Iterator[_Sample]:
+def _node_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     down = sum(host.state == "down" for host in reading.status.hosts)
     yield "cluster_nodes_online_total", "nodes_online_count", len(reading.status.hosts) - down, {}
     yield "cluster_nodes_offline_total", "nodes_offline_count", down, {}
 
 
-def _health(reading: Reading) -> Iterator[_Sample]:
+def _health_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     status = reading.status
     online = sum(map(_is_online, status.chunkds))
     for state, drives in (("online", online), ("offline", len(status.chunkds) - online)):
@@ -135,17 +137,17 @@ def _health(reading: Reading) -> Iterator[_Sample]:
     if (raw := status.capacity) is not None:
         sizes = {"raw_total": raw.bytes_total, "raw_free": raw.bytes_free}
         if {"classes", "codings"}.isdisjoint(status.unknown):
-            data, parity, fitting = _scheme(status)
+            data, parity, fitting = _redundancy_scheme(status)
             sizes["usable_total"] = raw.bytes_total * data // (data + parity)
             sizes["usable_free"] = raw.bytes_free * data // (data + parity) if fitting is None else fitting
         for name, size in sizes.items():
             yield f"cluster_capacity_{name}_bytes", f"capacity_{name}_bytes", size, {}
 
 
-def _erasure_set(reading: Reading) -> Iterator[_Sample]:
+def _erasure_set_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     """Yield the health and quorum samples of the erasure set. Below the read quorum, some objects may be unreadable."""
     status, labels = reading.status, {"pool": "0", "set": "0"}
-    (data, parity, _), online = _scheme(status), sum(map(_is_online, status.chunkds))
+    (data, parity, _), online = _redundancy_scheme(status), sum(map(_is_online, status.chunkds))
     reads = max(data, len(status.chunkds) - parity)
     writes = max(reads, (data + parity) // 2 + 1)
     is_healthy = status.state != "unavailable" and online >= writes
@@ -160,21 +162,21 @@ def _erasure_set(reading: Reading) -> Iterator[_Sample]:
         yield "", f"{kind}_tolerance", online - quorum, labels
 
 
-def _usage(reading: Reading) -> Iterator[_Sample]:
+def _usage_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     if (total := reading.total) is not None:
         yield "cluster_bucket_total", "buckets_count", total.buckets, {}
         yield "cluster_usage_object_total", "count", total.usage.objects, {}
         yield "cluster_usage_total_bytes", "total_bytes", total.usage.bytes, {}
 
 
-def _buckets(reading: Reading) -> Iterator[_Sample]:
+def _bucket_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     for name, usage in (reading.buckets or {}).items():
         yield "bucket_usage_object_total", "objects_count", usage.objects, {"bucket": name}
         yield "bucket_usage_total_bytes", "total_bytes", usage.bytes, {"bucket": name}
         yield "bucket_quota_total_bytes", "quota_total_bytes", reading.quotas.get(name) or None, {"bucket": name}
 
 
-def _drives(reading: Reading) -> Iterator[_Sample]:
+def _drive_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     if (own := reading.status.own_host) is None:
         return
     disks = [disk for disk in reading.status.chunkds if disk.name in own.disks]
@@ -193,7 +195,7 @@ def _drives(reading: Reading) -> Iterator[_Sample]:
                 yield f"node_disk_{name}_bytes", "", size, {"disk": disk.name}
 
 
-def _process(reading: Reading) -> Iterator[_Sample]:
+def _process_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     """Yield the resource samples, summed over this host's processes.
 
     The file descriptor samples are for the process that is closest to its limit.
@@ -210,7 +212,7 @@ def _process(reading: Reading) -> Iterator[_Sample]:
         yield "node_process_resident_memory_bytes", "resident_memory_bytes", resident, {}
 
 
-def _requests(reading: Reading) -> Iterator[_Sample]:
+def _request_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     """Yield the S3 request samples. Each API process has its own series, because a sum would drop when one of them
     restarts."""
     for process in filter(None, reading.processes.values()):
@@ -222,10 +224,10 @@ def _requests(reading: Reading) -> Iterator[_Sample]:
         yield "s3_requests_waiting_total", "waiting_total", port.waiting, labels
         for operation, status, _, count in requests.ended:
             errors = ("errors_total", f"{status // 100}xx_errors_total") if status >= 400 else ()
-            counts.update({(name, operation): count for name in ("total", *errors) if _is_s3(operation)})
+            counts.update({(name, operation): count for name in ("total", *errors) if _is_s3_operation(operation)})
         for (name, operation), count in counts.items():
             yield f"s3_requests_{name}", name, count, labels | {"api": operation}
-        for operation in filter(_is_s3, requests.first_bytes):
+        for operation in filter(_is_s3_operation, requests.first_bytes):
             bounds = [*(f"{bound:.3f}" if bound >= 0.05 else "" for bound in DURATIONS_S), "+Inf"]
             for bound, count in zip(bounds, accumulate(requests.first_bytes[operation].counts), strict=True):
                 if bound:
@@ -233,18 +235,18 @@ def _requests(reading: Reading) -> Iterator[_Sample]:
                     yield f"s3_requests_{name}", name, count, labels | {"api": operation, "le": bound}
 
 
-def _is_s3(operation: str) -> bool:
+def _is_s3_operation(operation: str) -> bool:
     return operation[:1].isupper() and not operation.startswith("Edge")
 
 
-_GROUPS: tuple[tuple[_Samples, str, str], ...] = (
-    (_requests, "cluster node", "/api/requests"),
-    (_erasure_set, "cluster", "/cluster/erasure-set"),
-    (_health, "cluster", "/cluster/health"),
-    (_nodes, "cluster node", "/cluster/health"),
-    (_buckets, "bucket", "/cluster/usage/buckets"),
-    (_usage, "cluster", "/cluster/usage/objects"),
-    (_drives, "node resource", "/system/drive"),
-    (_process, "cluster", "/system/process"),
+_GROUPS: tuple[tuple[_SampleGenerator, str, str], ...] = (
+    (_request_samples, "cluster node", "/api/requests"),
+    (_erasure_set_samples, "cluster", "/cluster/erasure-set"),
+    (_health_samples, "cluster", "/cluster/health"),
+    (_node_samples, "cluster node", "/cluster/health"),
+    (_bucket_samples, "bucket", "/cluster/usage/buckets"),
+    (_usage_samples, "cluster", "/cluster/usage/objects"),
+    (_drive_samples, "node resource", "/system/drive"),
+    (_process_samples, "cluster", "/system/process"),
 )
 """Each sample generator, with the paths that serve it in version 2 (separated by spaces) and its path in version 3."""

@@ -14,14 +14,14 @@ import msgspec
 import trio
 
 from api.core.access.call import Call
-from api.core.access.policies.condition_keys import CALL
-from api.core.access.principal import Context, common_facts
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
+from api.core.access.principal import Context, common_condition_keys
 from api.core.operations.bucket_pages import read_buckets, usage_by_name
 from api.core.operations.quotas import all_quotas
 from api.operator.metrics import host
 from api.operator.metrics.siblings import ReadMetrics
-from api.operator.minio.admin.metrics import Reading, render, shows_buckets
-from api.operator.minio.admin.request import Components
+from api.operator.minio.admin.metrics import MetricsSnapshot, has_bucket_series, render_metrics
+from api.operator.minio.admin.request import AdminComponents
 from api.runtime.admission.request_slots import current_ticket
 from api.runtime.http.messages import Request, Response
 from cluster.errors import Refused, Unavailable
@@ -39,7 +39,7 @@ _HEADERS = (("content-type", "text/plain; version=0.0.4; charset=utf-8"), ("cach
 _DIGESTS = {"HS256": "sha256", "HS384": "sha384", "HS512": "sha512"}
 
 
-class _Token(msgspec.Struct):
+class _JwtFields(msgspec.Struct):
     """The fields that are read from the header and the claims of a scrape's JWT."""
 
     alg: str = ""
@@ -49,13 +49,13 @@ class _Token(msgspec.Struct):
     nbf: float = 0
 
 
-class Scrapes:
+class ScrapeHandler:
     """Handles Prometheus scrapes of MinIO's metrics paths."""
 
-    def __init__(self, parts: Components, read_metrics: ReadMetrics) -> None:
+    def __init__(self, parts: AdminComponents, read_metrics: ReadMetrics) -> None:
         self._parts, self._read_metrics = parts, read_metrics
         self._lock = trio.Lock()
-        self._reading: Reading | None = None
+        self._reading: MetricsSnapshot | None = None
         self._read_at = -math.inf
 
     async def handle(self, request: Request) -> Response:
@@ -69,16 +69,16 @@ class Scrapes:
         path = request.path.decode("latin-1")
         async with self._lock:
             if self._reading is None or trio.current_time() >= self._read_at + CACHE_S:
-                self._reading, self._read_at = await self._read(request.deadline), trio.current_time()
+                self._reading, self._read_at = await self._read_snapshot(request.deadline), trio.current_time()
             reading = self._reading
             # Always reread the process counters: cached values could be lower than those that another process has just
             # returned.
             reading.processes, name = await self._read_metrics(), reading.status.api.name
-            resources = host.processes(self._parts.config, name, reading.processes[name])
+            resources = host.read_process_resources(self._parts.config, name, reading.processes[name])
             reading.resources = await trio.to_thread.run_sync(list, resources)
-            if reading.total is not None and reading.buckets is None and shows_buckets(path):
+            if reading.total is not None and reading.buckets is None and has_bucket_series(path):
                 await self._read_buckets(reading, request.deadline)
-        body = render(path, reading).encode()
+        body = render_metrics(path, reading).encode()
         return Response(200, _HEADERS, body, length=len(body))
 
     async def _authorize(self, request: Request) -> None:
@@ -90,37 +90,39 @@ class Scrapes:
         services, token = self._parts.iam, request.headers.get("authorization", "").partition(" ")[2].strip()
         try:
             head, payload, signature = (urlsafe_b64decode(f"{part}==") for part in token.split("."))
-            digest, claims = _DIGESTS[decode_json(head, _Token).alg], decode_json(payload, _Token)
+            digest, claims = _DIGESTS[decode_json(head, _JwtFields).alg], decode_json(payload, _JwtFields)
         except (ValueError, KeyError):
-            request.notes.refuse(
+            request.notes.record_denial(
                 reason := "a metrics scrape needs the bearer token from `mc admin prometheus generate`"
             )
             raise Refused("AccessDenied", reason) from None
         signed = token.rpartition(".")[0].encode()
 
-        def matches(secret: str) -> bool:
+        def signature_matches(secret: str) -> bool:
             return hmac.compare_digest(hmac.digest(secret.encode(), signed, digest), signature)
 
-        key = await services.keyring.match(claims.sub, matches, deadline=request.deadline, trace_id=request.request_id)
+        key = await services.keyring.verify_secret(
+            claims.sub, signature_matches, deadline=request.deadline, trace_id=request.request_id
+        )
         if key is None or claims.iss != "prometheus" or not claims.nbf <= services.now() < claims.exp:
             raise Refused("SignatureDoesNotMatch", "the token has expired, or is not signed with a valid key")
         request.notes.access_key = claims.sub
         if (ticket := current_ticket.get()) is not None:
-            await ticket.enter(request, key.principal)
+            await ticket.admit(request, key.principal)
         call = Call(key.principal, request.deadline, request.request_id, notes=request.notes)
-        facts = common_facts(request, services.now()) | {CALL: ("admin:Prometheus",)}
-        request.notes.attempt("trilith:ReadStatus", "*")
+        facts = common_condition_keys(request, services.now()) | {MINIO_ACTION_KEY: ("admin:Prometheus",)}
+        request.notes.record_action("trilith:ReadStatus", "*")
         context = Context(request.client, lambda: facts)
         await self._parts.authorizer.administrators.require("trilith:ReadStatus", call, context)
 
-    async def _read(self, deadline: float) -> Reading:
-        reading = Reading(status := await self._parts.status(), {}, [])
+    async def _read_snapshot(self, deadline: float) -> MetricsSnapshot:
+        reading = MetricsSnapshot(status := await self._parts.status(), {}, [])
         if "quotas" not in status.unknown:
             with suppress(Unavailable):
                 reading.total = await self._parts.iam.meta.read(GetUsage(""), deadline=deadline)
         return reading
 
-    async def _read_buckets(self, reading: Reading, deadline: float) -> None:
+    async def _read_buckets(self, reading: MetricsSnapshot, deadline: float) -> None:
         calls = MetaCalls(self._parts.iam.meta, until=deadline)
         buckets = usage_by_name(await read_buckets(calls.read, ListBuckets(limit=BUCKETS_MAX, with_usage=True)))
         reading.quotas = {one.name: one.limit.bytes for one in await all_quotas(calls) if one.kind == "bucket"}

@@ -8,11 +8,11 @@ from pathlib import Path
 import trio
 
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
-from api.operator.minio.config.guards import refuse_unobeyed
-from api.operator.minio.config.settings import given_settings
-from api.operator.minio.config.stored import handed_over
-from api.operator.minio.config.targets import given_targets
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.guards import refuse_unsupported_protections
+from api.operator.minio.config.settings import settings_from_variables
+from api.operator.minio.config.stored import read_startup_variables
+from api.operator.minio.config.targets import targets_from_variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import file_version
@@ -20,7 +20,7 @@ from cluster.local.hosts import is_open_to_hosts
 from cluster.process import find_process
 from cluster.work_folder import PID_FILE, RUN_NAME
 
-_SIGNAL_S = 0.3
+_SIGNAL_WAIT_S = 0.3
 """How long to wait after sending a signal, so that the other processes act on it before the caller's next request."""
 
 
@@ -32,12 +32,12 @@ async def restart_apis(config: Config) -> None:
     for api in config.api:
         if process := find_process(config.path(config.run) / f"{api.name}.pid"):
             process.send_signal(signal.SIGURG)
-    await trio.sleep(_SIGNAL_S)
+    await trio.sleep(_SIGNAL_WAIT_S)
 
 
-async def _service(admin: AdminRequest) -> object:
+async def _handle_service_action(admin: AdminRequest) -> object:
     action, config = admin.query.get("action", [""])[0], admin.parts.config
-    await admin.administer("" if action == "stop" else "trilith:Restart")
+    await admin.authorize_admin_action("" if action == "stop" else "trilith:Restart")
     if action not in ("restart", "stop", "unfreeze") or (action == "stop" and is_open_to_hosts(config)):
         raise Refused(
             "NotImplemented",
@@ -51,7 +51,7 @@ async def _service(admin: AdminRequest) -> object:
     if not is_dry and action != "unfreeze":
         if action == "stop" or _has_changed_files():
             supervisor.send_signal(signal.SIGTERM if action == "stop" else signal.SIGUSR2)
-            await trio.sleep(_SIGNAL_S)
+            await trio.sleep(_SIGNAL_WAIT_S)
         else:
             await restart_apis(config)
     return {"action": action, "dryRun": is_dry, "results": [{"host": socket.gethostname()}]}
@@ -62,18 +62,18 @@ def _has_changed_files() -> bool:
 
     Raises Refused (BadConfig) if the server could not start with the changed file.
     """
-    changed = [file for file, version in handed_over().files.items() if file_version(Path(file)) != version]
+    changed = [file for file, version in read_startup_variables().files.items() if file_version(Path(file)) != version]
     for file in changed:
         if not os.access(file, os.R_OK):
             raise Refused("BadConfig", f"the server cannot reread {file}; restart its service or container instead")
     try:
         if changed:  # validate first: a failed start would leave the server stopped
-            given_settings(variables := Variables(os.environ))
-            given_targets(variables)
-            refuse_unobeyed(variables)
+            settings_from_variables(variables := MinioVariables(os.environ))
+            targets_from_variables(variables)
+            refuse_unsupported_protections(variables)
     except OSError as error:
         raise Refused("BadConfig", f"the server was not restarted, because it would fail to start: {error}") from error
     return bool(changed)
 
 
-ROUTES: Routes = {"POST service": Route(_service)}
+ROUTES: Routes = {"POST service": Route(_handle_service_action)}

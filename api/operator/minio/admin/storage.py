@@ -4,12 +4,12 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from api.core.access.authorizer import DECIDING_SETTINGS
+from api.core.access.authorizer import AUTHORIZATION_SETTINGS
 from api.core.access.policies.minio import merged_policy
 from api.core.events.registry import read_targets
 from api.core.events.targets import minio_arn
 from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
-from api.operator.minio.admin.policies import for_clients
+from api.operator.minio.admin.policies import to_minio_document
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
 from api.operator.schema import ChunkdFacts, RoomFacts
 from api.protocols.iam.entities.aws_policies import DOCUMENTS
@@ -19,7 +19,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.queries.buckets import BucketsFound, GetUsage, ListBuckets
 
-_ERASURE = 2
+_ERASURE_BACKEND_TYPE = 2
 """MinIO's numeric id for the erasure backend, which is its only type of backend."""
 
 type _Bytes = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -37,8 +37,8 @@ class _Quota(msgspec.Struct):
 
 
 async def _set_quota(admin: AdminRequest) -> None:
-    bucket, given = admin.text("bucket"), admin.json(_Quota)
-    await admin.administer("trilith:ManageQuotas", f"arn:aws:s3:::{bucket}")
+    bucket, given = admin.required_parameter("bucket"), admin.decode_body(_Quota)
+    await admin.authorize_admin_action("trilith:ManageQuotas", f"arn:aws:s3:::{bucket}")
     if given.rate or given.requests:
         raise Refused(
             "NotImplemented",
@@ -48,17 +48,17 @@ async def _set_quota(admin: AdminRequest) -> None:
 
 
 async def _get_quota(admin: AdminRequest) -> object:
-    name, operations = admin.text("bucket"), admin.parts.operations
-    await admin.administer("trilith:ReadStatus", f"arn:aws:s3:::{name}")
-    quotas = await operations.quotas.of((await operations.buckets.find(name, admin.call)).bucket, admin.call)
+    name, operations = admin.required_parameter("bucket"), admin.parts.operations
+    await admin.authorize_admin_action("trilith:ReadStatus", f"arn:aws:s3:::{name}")
+    quotas = await operations.quotas.for_bucket((await operations.buckets.find(name, admin.call)).bucket, admin.call)
     size = next((quota.limit.bytes for quota in quotas if quota.kind == "bucket"), 0)
     return _Quota(size, size, "hard" if size else "")
 
 
-async def _usage(admin: AdminRequest) -> object:
-    await admin.administer("trilith:ReadStatus")
+async def _get_data_usage(admin: AdminRequest) -> object:
+    await admin.authorize_admin_action("trilith:ReadStatus")
     await admin.parts.authorizer.require("s3:ListAllMyBuckets", "", "", admin.call, admin.context)
-    usages = usage_by_name(await _buckets(admin))
+    usages = usage_by_name(await _list_buckets_with_usage(admin))
     buckets = {name: {"size": usage.bytes, "objectsCount": usage.objects} for name, usage in usages.items()}
     return {
         "lastUpdate": iso_time(int(admin.parts.iam.now() * 1000)),
@@ -69,48 +69,56 @@ async def _usage(admin: AdminRequest) -> object:
     }
 
 
-async def _account(admin: AdminRequest) -> object:
+async def _get_account_info(admin: AdminRequest) -> object:
     """Return the caller's policies and the buckets that the caller can access. This call requires no permission."""
     call, buckets = admin.call, []
-    principal = await admin.parts.iam.gate.caller(call)
-    listed = await _buckets(admin, DECIDING_SETTINGS)
+    principal = await admin.parts.iam.authorizer.current_principal(call)
+    listed = await _list_buckets_with_usage(admin, AUTHORIZATION_SETTINGS)
     asked = ("s3:ListBucket", ""), ("s3:GetBucketLocation", ""), ("s3:PutObject", "*")
-    rights = await admin.parts.authorizer.allows_in_each(listed, asked, call, admin.context)
-    for bucket, usage, (lists, locates, writes) in zip(listed.buckets, listed.usages, rights, strict=True):
+    permissions = await admin.parts.authorizer.allows_for_buckets(listed, asked, call, admin.context)
+    for bucket, usage, (lists, locates, writes) in zip(listed.buckets, listed.usages, permissions, strict=True):
         if lists or locates or writes:
             access = {"read": lists or locates, "write": writes}
             entry: dict[str, object] = {"name": bucket.name, "created": iso_time(bucket.created_ms), "access": access}
-            if lists or admin.parts.iam.gate.like_minio:
+            if lists or admin.parts.iam.authorizer.like_minio:
                 entry |= {"size": usage.bytes, "objects": usage.objects}
             buckets.append(entry)
     caller, is_root = principal.caller, principal.kind == "root"
-    policies = [one.policy.text for one in caller.limits[-1:] or caller.identity_policies]
-    policy = merged_policy(map(for_clients, [DOCUMENTS["consoleAdmin"][1]] if is_root else policies))
+    policies = [one.policy.text for one in caller.limiting_policies[-1:] or caller.identity_policies]
+    policy = merged_policy(map(to_minio_document, [DOCUMENTS["consoleAdmin"][1]] if is_root else policies))
     name = call.notes.access_key if is_root else principal.display_name
-    return {"AccountName": name, "Server": {"Type": _ERASURE}, "Policy": msgspec.Raw(policy), "Buckets": buckets}
+    return {
+        "AccountName": name,
+        "Server": {"Type": _ERASURE_BACKEND_TYPE},
+        "Policy": msgspec.Raw(policy),
+        "Buckets": buckets,
+    }
 
 
-async def _buckets(admin: AdminRequest, settings: tuple[str, ...] = ()) -> BucketsFound:
-    owner = None if admin.call.principal.kind == "root" else admin.root
+async def _list_buckets_with_usage(admin: AdminRequest, settings: tuple[str, ...] = ()) -> BucketsFound:
+    owner = None if admin.call.principal.kind == "root" else admin.root_account
     return await read_all_buckets(admin.read, ListBuckets(owner=owner, with_usage=True, settings=settings))
 
 
-async def _storage(admin: AdminRequest) -> object:
-    await admin.administer("trilith:ReadStatus")
+async def _get_storage_info(admin: AdminRequest) -> object:
+    await admin.authorize_admin_action("trilith:ReadStatus")
     status = await admin.parts.status()
-    backend = {"Type": _ERASURE, "TotalSets": [1], "DrivesPerSet": [len(status.chunkds)]}
-    return {"Disks": [*map(_drive, status.chunkds)], "Backend": backend | {"StandardSCParity": status.copies - 1}}
+    backend = {"Type": _ERASURE_BACKEND_TYPE, "TotalSets": [1], "DrivesPerSet": [len(status.chunkds)]}
+    return {
+        "Disks": [*map(_describe_drive, status.chunkds)],
+        "Backend": backend | {"StandardSCParity": status.copies - 1},
+    }
 
 
-async def _info(admin: AdminRequest) -> object:
+async def _get_server_info(admin: AdminRequest) -> object:
     """Handle `mc admin info`, in which each host appears as a MinIO server.
 
     The call fails without a quorum, because scripts use it to wait until the cluster is ready.
     """
-    await admin.administer("trilith:ReadStatus")
+    await admin.authorize_admin_action("trilith:ReadStatus")
     total = await admin.read(GetUsage(""))
     status = await admin.parts.status()
-    drives = {disk.name: _drive(disk) for disk in status.chunkds}
+    drives = {disk.name: _describe_drive(disk) for disk in status.chunkds}
     states = {host.name or "localhost": "offline" if host.state == "down" else "online" for host in status.hosts}
     servers = [
         {
@@ -123,7 +131,7 @@ async def _info(admin: AdminRequest) -> object:
         }
         for host, (name, state) in zip(status.hosts, states.items(), strict=True)
     ]
-    coded = await admin.parts.operations.buckets.first_coding(admin.call)
+    coded = await admin.parts.operations.buckets.default_erasure_coding(admin.call)
     targets = await read_targets(MetaCalls(admin.parts.iam.meta, until=admin.call.deadline))
     online = sum(drive["state"] == "ok" for drive in drives.values())
     return {
@@ -148,7 +156,7 @@ async def _info(admin: AdminRequest) -> object:
     }
 
 
-def _drive(disk: ChunkdFacts) -> dict[str, object]:
+def _describe_drive(disk: ChunkdFacts) -> dict[str, object]:
     return {
         "endpoint": disk.name,
         "uuid": disk.disk_id,
@@ -160,10 +168,10 @@ def _drive(disk: ChunkdFacts) -> dict[str, object]:
 
 
 ROUTES: Routes = {
-    "GET info": Route(_info),
-    "GET accountinfo": Route(_account),
-    "GET storageinfo": Route(_storage),
-    "GET datausageinfo": Route(_usage),
+    "GET info": Route(_get_server_info),
+    "GET accountinfo": Route(_get_account_info),
+    "GET storageinfo": Route(_get_storage_info),
+    "GET datausageinfo": Route(_get_data_usage),
     "PUT set-bucket-quota": Route(_set_quota),
     "GET get-bucket-quota": Route(_get_quota),
 }

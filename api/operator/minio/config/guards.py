@@ -3,10 +3,10 @@ set."""
 
 import re
 
-from api.operator.minio.config.variables import PREFIX, Variables, parse_switch
+from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_switch
 from cluster.errors import Refused
 
-_GUARDS = {
+_UNSUPPORTED_PROTECTIONS = {
     r"KMS_(KES_ENDPOINT|VAULT_ENDPOINT|SERVER)": (
         "Trilith does not support this key server; `trilith kms add` supports Vault. "
         "Only a running MinIO can read the objects under this server's keys, so copy them with `trilith import s3`"
@@ -32,24 +32,27 @@ _GUARDS = {
 """The reason why Trilith cannot honor a variable, keyed by a regex for the variable's name."""
 
 
-def unobeyed(variables: Variables) -> dict[str, str]:
+def find_unsupported_protections(variables: MinioVariables) -> dict[str, str]:
     """Return the variables that request a protection which Trilith does not provide, each with the reason."""
     found = {}
     for name in variables.unused:
-        for pattern, reason in _GUARDS.items():
-            if re.fullmatch(PREFIX + pattern, name) and parse_switch(variables.text(name[len(PREFIX) :])) is not False:
+        for pattern, reason in _UNSUPPORTED_PROTECTIONS.items():
+            if (
+                re.fullmatch(PREFIX + pattern, name)
+                and parse_switch(variables.get_text(name[len(PREFIX) :])) is not False
+            ):
                 found[name] = reason
-    if variables.switch("API_ROOT_ACCESS") is False:
+    if variables.get_bool("API_ROOT_ACCESS") is False:
         found[f"{PREFIX}API_ROOT_ACCESS"] = (
             "the root key cannot be disabled; `trilith key rotate-root` replaces its password"
         )
     return found
 
 
-def refuse_unobeyed(variables: Variables) -> None:
+def refuse_unsupported_protections(variables: MinioVariables) -> None:
     """Check that no variable requests a protection that Trilith does not provide. Raises Refused (BadConfig)
     otherwise."""
-    if found := unobeyed(variables):
+    if found := find_unsupported_protections(variables):
         lines = (
             f"{name} cannot be honored: {reason}. Remove the variable to run without this feature"
             for name, reason in found.items()
@@ -57,17 +60,17 @@ def refuse_unobeyed(variables: Variables) -> None:
         raise Refused("BadConfig", "\n".join(lines))
 
 
-def given_parity(variables: Variables) -> int:
+def requested_parity(variables: MinioVariables) -> int:
     """Return the parity in MINIO_STORAGE_CLASS_STANDARD, which is how many lost drives objects must survive.
 
     Raises Refused (BadConfig) if the value is malformed.
     """
-    if found := re.fullmatch(r"EC:([0-9]{1,2})", text := variables.text("STORAGE_CLASS_STANDARD") or "EC:0"):
+    if found := re.fullmatch(r"EC:([0-9]{1,2})", text := variables.get_text("STORAGE_CLASS_STANDARD") or "EC:0"):
         return int(found[1])
     raise Refused("BadConfig", f"{PREFIX}STORAGE_CLASS_STANDARD is {text!r}; it must have the form EC:2")
 
 
-def refuse_less_parity(parity: int, copies: int, coded: str) -> None:
+def check_parity(parity: int, copies: int, coded: str) -> None:
     """Check that new buckets with these settings survive the loss of `parity` drives. Raises Refused (BadConfig)
     otherwise."""
     if parity > (survived := int(coded.partition("+")[2]) if "+" in coded else copies - 1):

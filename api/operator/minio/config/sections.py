@@ -63,13 +63,13 @@ _KEYS = {
 }
 KEYS = {subsystem: (*keys.split(), "comment") for subsystem, keys in _KEYS.items()}
 
-WITH_IDS = ("notify_", "audit_", "logger_", "lambda_", "identity_openid")
+MULTI_SECTION_PREFIXES = ("notify_", "audit_", "logger_", "lambda_", "identity_openid")
 """The name prefixes of the subsystems that can have several sections, each with its own id."""
 
-_SECRET = re.compile(r".*(password|secret|token)|api_key|license|.*_string")
-_LOGIN = re.compile(r"(?<=://)[^/]*@")
+_SECRET_KEY_PATTERN = re.compile(r".*(password|secret|token)|api_key|license|.*_string")
+_URL_CREDENTIALS_PATTERN = re.compile(r"(?<=://)[^/]*@")
 _PAIR = re.compile(r"""(?:^|\s)([a-z0-9_]+)=("[^"]*"(?!\S)|'[^']*'(?!\S))?""")
-_IN_A_DN = ("c", "cn", "dc", "l", "o", "ou", "st", "uid")
+_DN_ATTRIBUTES = ("c", "cn", "dc", "l", "o", "ou", "st", "uid")
 
 
 def parse_pairs(text: str) -> dict[str, str]:
@@ -78,7 +78,7 @@ def parse_pairs(text: str) -> dict[str, str]:
     `mc` joins its arguments without quoting them, so a value extends up to the next key.
     """
     text = text.strip()
-    starts = [found for found in _PAIR.finditer(text) if found[1] not in _IN_A_DN]
+    starts = [found for found in _PAIR.finditer(text) if found[1] not in _DN_ATTRIBUTES]
     if not starts or starts[0].start() or not text.isprintable():
         raise Refused("BadConfig", "the settings must have the form KEY=VALUE KEY=VALUE, on one line")
     pairs = {}
@@ -98,50 +98,58 @@ def parse_lines(text: str) -> Sections:
     return found
 
 
-def line_of(name: str, pairs: Mapping[str, str]) -> str:
+def format_line(name: str, pairs: Mapping[str, str]) -> str:
     """Format a section as a line that `parse_lines` can read back."""
     return " ".join([name, *(f'{key}="{value}"' if " " in value else f"{key}={value}" for key, value in pairs.items())])
 
 
-def keys_of(name: str) -> tuple[str, ...]:
+def allowed_keys(name: str) -> tuple[str, ...]:
     """Return the keys that a section may have. Raises Refused (BadConfig) for an unknown subsystem or an invalid id."""
     subsystem, _, own = name.partition(":")
     if subsystem not in KEYS:
         raise Refused("BadConfig", f"there is no subsystem {subsystem[:80]!r}; the subsystems are: {', '.join(KEYS)}")
-    if own not in ("", "_") and not (subsystem.startswith(WITH_IDS) and re.fullmatch(r"[\w.-]{1,64}", own, re.ASCII)):
+    if own not in ("", "_") and not (
+        subsystem.startswith(MULTI_SECTION_PREFIXES) and re.fullmatch(r"[\w.-]{1,64}", own, re.ASCII)
+    ):
         raise Refused("BadConfig", f"the subsystem {subsystem} cannot have the id {own[:80]!r}")
     return KEYS[subsystem]
 
 
-def variable_of(name: str, key: str) -> str:
+def variable_name(name: str, key: str) -> str:
     """Return the name of the variable that is equivalent to a section's key. Raises Refused (BadConfig) for an unknown
     key."""
     subsystem, _, own = name.partition(":")
-    if key not in (keys := keys_of(name)):
+    if key not in (keys := allowed_keys(name)):
         raise Refused("BadConfig", f"{subsystem} has no key {key[:80]!r}; its keys are: {', '.join(keys)}")
     return f"{PREFIX}{subsystem}_{key}".upper() + ("" if own in ("", "_") else f"_{own}")
 
 
-def variables_of(name: str, pairs: Mapping[str, str]) -> dict[str, str]:
+def section_to_variables(name: str, pairs: Mapping[str, str]) -> dict[str, str]:
     """Convert a section's keys and values to variables. As in MinIO, setting any key also enables the section.
 
     Raises Refused (BadConfig) for an unknown key.
     """
-    enabled = {"enable": pairs.get("enable") or "on"} if "enable" in keys_of(name) else {}
-    return {variable_of(name, key): value for key, value in {**pairs, **enabled}.items()}
+    enabled = {"enable": pairs.get("enable") or "on"} if "enable" in allowed_keys(name) else {}
+    return {variable_name(name, key): value for key, value in {**pairs, **enabled}.items()}
 
 
-def sections_of(variables: Mapping[str, str]) -> Sections:
+def variables_to_sections(variables: Mapping[str, str]) -> Sections:
     """Convert variables to configuration sections. Variables that correspond to no key are ignored."""
     found: Sections = {}
     for subsystem, keys in KEYS.items():
         longest_first = "|".join(sorted(keys, key=len, reverse=True))
         pattern = f"{PREFIX}{subsystem}_({longest_first})(?:_(.+))?".upper()
         for variable, value in variables.items():
-            if (match := re.fullmatch(pattern, variable)) and (not match[2] or subsystem.startswith(WITH_IDS)):
+            if (match := re.fullmatch(pattern, variable)) and (
+                not match[2] or subsystem.startswith(MULTI_SECTION_PREFIXES)
+            ):
                 found.setdefault(f"{subsystem}:{match[2]}" if match[2] else subsystem, {})[match[1].lower()] = value
     return found
 
 
 def without_secrets(pairs: Mapping[str, str]) -> dict[str, str]:
-    return {key: _LOGIN.sub("", value) for key, value in pairs.items() if not _SECRET.fullmatch(key)}
+    return {
+        key: _URL_CREDENTIALS_PATTERN.sub("", value)
+        for key, value in pairs.items()
+        if not _SECRET_KEY_PATTERN.fullmatch(key)
+    }

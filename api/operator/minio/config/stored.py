@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -18,7 +18,7 @@ from cluster.text import decode_json
 _START_VARIABLE = "TRILITH_SERVER_START"
 
 
-class Start(msgspec.Struct, frozen=True):
+class StartupVariables(msgspec.Struct, frozen=True):
     """The variables that `trilith server` read at startup. `files` maps each file of variables or options to its
     version."""
 
@@ -29,21 +29,21 @@ class Start(msgspec.Struct, frozen=True):
         return "StartupVariables([hidden])"
 
 
-def hand_over(variables: Variables) -> None:
+def export_startup_variables(variables: MinioVariables) -> None:
     """Pass the startup variables, without the root credentials and the KMS key, to child processes through the
     environment."""
     keys = dict.fromkeys(("ROOT_USER", "ROOT_PASSWORD", "ACCESS_KEY", "SECRET_KEY", "KMS_SECRET_KEY"), "")
     files = {str(file.absolute()): file_version(file) for file in variables.files}
-    os.environ[_START_VARIABLE] = msgspec.json.encode(Start(variables.with_secrets(keys), files)).decode()
+    os.environ[_START_VARIABLE] = msgspec.json.encode(StartupVariables(variables.with_secrets(keys), files)).decode()
 
 
-def handed_over() -> Start:
+def read_startup_variables() -> StartupVariables:
     """Return the variables that `trilith server` read at startup. The result is empty if another command started this
     host."""
-    return msgspec.json.decode(os.environ.get(_START_VARIABLE, "{}"), type=Start)
+    return msgspec.json.decode(os.environ.get(_START_VARIABLE, "{}"), type=StartupVariables)
 
 
-def read_stored(config: Config) -> dict[str, str]:
+def read_stored_variables(config: Config) -> dict[str, str]:
     """Read the variables that were set with `mc admin config`. Blocks. Raises OSError, and Refused (BadConfig) if
     damaged."""
     try:
@@ -51,9 +51,9 @@ def read_stored(config: Config) -> dict[str, str]:
     except FileNotFoundError:
         return {}
     except ValueError as error:
-        raise Refused("BadConfig", f"{config.shown(MINIO_CONFIG_FILE)} is damaged: {error}") from None
+        raise Refused("BadConfig", f"{config.display_path(MINIO_CONFIG_FILE)} is damaged: {error}") from None
 
 
-def write_stored(config: Config, variables: Mapping[str, str]) -> None:
+def write_stored_variables(config: Config, variables: Mapping[str, str]) -> None:
     """Replace the variables stored by `mc admin config`. Only for a stopped cluster on one machine. Raises OSError."""
     write_file(Path(config.base, MINIO_CONFIG_FILE), msgspec.json.encode(variables), 0o600)

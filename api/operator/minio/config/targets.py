@@ -4,56 +4,56 @@ from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import quote, urlencode
 
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Refused
 from cluster.typed_files import read_text
 
-type Target = dict[str, str]
+type TargetFields = dict[str, str]
 """A target's fields, as the operator API accepts them."""
 
 
-class _Fields:
+class _TargetVariables:
     """Reads the `MINIO_NOTIFY_*` variables of one target."""
 
-    def __init__(self, variables: Variables, kind: str, ending: str) -> None:
-        self._variables, self._prefix, self._ending = variables, f"NOTIFY_{kind}_", ending
+    def __init__(self, variables: MinioVariables, kind: str, suffix: str) -> None:
+        self._variables, self._prefix, self._ending = variables, f"NOTIFY_{kind}_", suffix
 
     def text(self, field: str) -> str:
-        return self._variables.text(self._prefix + field + self._ending)
+        return self._variables.get_text(self._prefix + field + self._ending)
 
     def is_on(self, field: str) -> bool:
-        return bool(self._variables.switch(self._prefix + field + self._ending))
+        return bool(self._variables.get_bool(self._prefix + field + self._ending))
 
-    def files(self, *fields: str) -> str:
+    def read_files(self, *fields: str) -> str:
         """Read the files whose paths are in these fields, and return their joined contents."""
         return "\n".join(read_text(Path(name)) for name in map(self.text, fields) if name)
 
 
-def given_targets(variables: Variables) -> dict[str, Target]:
+def targets_from_variables(variables: MinioVariables) -> dict[str, TargetFields]:
     """Return the enabled targets, keyed by the names that MinIO's ARNs resolve to: `ID`, or `ID-KIND` if kinds share an
     id.
 
     Raises Refused (BadConfig) for an invalid value, and OSError for a file that cannot be read.
     """
     found = [
-        (ending.removeprefix("_") or kind.lower(), kind.lower(), read(fields) | {"format": "minio"})
-        for kind, read in _KINDS.items()
-        for ending in variables.endings(f"NOTIFY_{kind}_ENABLE")
-        if (fields := _Fields(variables, kind, ending)).is_on("ENABLE")
+        (suffix.removeprefix("_") or kind.lower(), kind.lower(), read(fields) | {"format": "minio"})
+        for kind, read in _TRANSLATOR_BY_KIND.items()
+        for suffix in variables.id_suffixes(f"NOTIFY_{kind}_ENABLE")
+        if (fields := _TargetVariables(variables, kind, suffix)).is_on("ENABLE")
     ]
     names = [name for name, _, _ in found]
     return {name if names.count(name) == 1 else f"{name}-{kind}": target for name, kind, target in found}
 
 
-def _webhook(fields: _Fields) -> Target:
+def _webhook_target(fields: _TargetVariables) -> TargetFields:
     return {
         "url": fields.text("ENDPOINT"),
         "secret": fields.text("AUTH_TOKEN"),
-        "certificate": fields.files("CLIENT_CERT", "CLIENT_KEY"),
+        "certificate": fields.read_files("CLIENT_CERT", "CLIENT_KEY"),
     }
 
 
-def _kafka(fields: _Fields) -> Target:
+def _kafka_target(fields: _TargetVariables) -> TargetFields:
     url = f"{'kafkas' if fields.is_on('TLS') else 'kafka'}://{fields.text('BROKERS')}/{fields.text('TOPIC')}"
     signs_in = fields.is_on("SASL")
     if signs_in and (mechanism := fields.text("SASL_MECHANISM").lower()).startswith("sha"):
@@ -62,11 +62,11 @@ def _kafka(fields: _Fields) -> Target:
         "url": url,
         "user": fields.text("SASL_USERNAME") if signs_in else "",
         "secret": fields.text("SASL_PASSWORD") if signs_in else "",
-        "certificate": fields.files("CLIENT_TLS_CERT", "CLIENT_TLS_KEY"),
+        "certificate": fields.read_files("CLIENT_TLS_CERT", "CLIENT_TLS_KEY"),
     }
 
 
-def _nats(fields: _Fields) -> Target:
+def _nats_target(fields: _TargetVariables) -> TargetFields:
     scheme = "natss" if fields.is_on("TLS") or fields.text("CERT_AUTHORITY") or fields.text("CLIENT_CERT") else "nats"
     # Require acknowledgements for the legacy NATS Streaming too, because its consumers would silently miss a plain
     # message.
@@ -74,19 +74,19 @@ def _nats(fields: _Fields) -> Target:
     return {
         "url": f"{scheme}://{fields.text('ADDRESS')}/{quote(fields.text('SUBJECT'))}{query}",
         "user": fields.text("USERNAME"),
-        "secret": fields.files("USER_CREDENTIALS") or fields.text("PASSWORD") or fields.text("TOKEN"),
-        "ca": fields.files("CERT_AUTHORITY"),
-        "certificate": fields.files("CLIENT_CERT", "CLIENT_KEY"),
+        "secret": fields.read_files("USER_CREDENTIALS") or fields.text("PASSWORD") or fields.text("TOKEN"),
+        "ca": fields.read_files("CERT_AUTHORITY"),
+        "certificate": fields.read_files("CLIENT_CERT", "CLIENT_KEY"),
     }
 
 
-def _amqp(fields: _Fields) -> Target:
+def _amqp_target(fields: _TargetVariables) -> TargetFields:
     exchange, key = fields.text("EXCHANGE"), fields.text("ROUTING_KEY")
     query = {"exchange": exchange, "routing_key": key} if exchange else {"queue": key}
     return {"url": f"{fields.text('URL').partition('?')[0]}?{urlencode(query)}"}
 
 
-def _redis(fields: _Fields) -> Target:
+def _redis_target(fields: _TargetVariables) -> TargetFields:
     given = fields.text("FORMAT") or "namespace"
     if (structure := {"namespace": "hash", "access": "list"}.get(given.lower())) is None:
         raise Refused("BadConfig", f"MINIO_NOTIFY_REDIS_FORMAT is {given!r}; it must be namespace or access")
@@ -97,10 +97,10 @@ def _redis(fields: _Fields) -> Target:
     }
 
 
-_KINDS: dict[str, Callable[[_Fields], Target]] = {
-    "WEBHOOK": _webhook,
-    "KAFKA": _kafka,
-    "NATS": _nats,
-    "AMQP": _amqp,
-    "REDIS": _redis,
+_TRANSLATOR_BY_KIND: dict[str, Callable[[_TargetVariables], TargetFields]] = {
+    "WEBHOOK": _webhook_target,
+    "KAFKA": _kafka_target,
+    "NATS": _nats_target,
+    "AMQP": _amqp_target,
+    "REDIS": _redis_target,
 }

@@ -10,18 +10,18 @@ from cluster.typed_files import UnusableFile, read_bytes, read_secret, read_text
 
 PREFIX = "MINIO_"
 
-_SECRETS = Path("/run/secrets")
+_DOCKER_SECRETS_DIRECTORY = Path("/run/secrets")
 _ASSIGNMENT = re.compile(r"""(?:export\s+)?([^#=]+?)\s*=\s*(["']?)(.*)\2""")
-_SWITCH = dict.fromkeys(("on", "true", "t", "yes", "1", "enabled"), True)
-_SWITCH |= dict.fromkeys(("off", "false", "f", "no", "0", "disabled"), False)
-_OF_THE_IMAGE = ("access_key", "secret_key", "kms_master_key", "config.env")
+_BOOLEAN_VALUES = dict.fromkeys(("on", "true", "t", "yes", "1", "enabled"), True)
+_BOOLEAN_VALUES |= dict.fromkeys(("off", "false", "f", "no", "0", "disabled"), False)
+_IMAGE_DEFAULT_FILES = ("access_key", "secret_key", "kms_master_key", "config.env")
 """The file names that MinIO's container image sets by default, and that rarely exist.
 
 Tools that recreate a container copy the variables with these names.
 """
 
 
-class Variables:
+class MinioVariables:
     """The variables that begin with `MINIO_`, accessed by their names without that prefix.
 
     As in MinIO, white space around a value is dropped, and an empty variable counts as absent. The variables in the
@@ -39,13 +39,13 @@ class Variables:
             has_password = any(map(given.get, (f"{PREFIX}ROOT_PASSWORD", f"{PREFIX}SECRET_KEY")))
             # MinIO ignores a missing file. Do the same only if that cannot make the server fall back to the default
             # root key.
-            if not (_is_missing(Path(file)) and (has_password or file in _OF_THE_IMAGE)):
-                assigned = _assignments(Path(file))
+            if not (_is_missing(Path(file)) and (has_password or file in _IMAGE_DEFAULT_FILES)):
+                assigned = _parse_env_file(Path(file))
         self.others = {name: value for name, value in assigned.items() if not name.startswith(PREFIX)}
         """The variables in MINIO_CONFIG_ENV_FILE that do not begin with `MINIO_`, such as HTTPS_PROXY."""
-        self._given = _own(given | assigned)
+        self._given = _minio_variables(given | assigned)
         self._given.pop("CONFIG_ENV_FILE", None)
-        self._values = _own(stored or {}) | self._given
+        self._values = _minio_variables(stored or {}) | self._given
         self._unused = set(self._values)
         self._from_files: dict[str, str] = {}
 
@@ -63,12 +63,12 @@ class Variables:
         kept = {name: value for name, value in self._values.items() if name.removesuffix("_FILE") not in secrets}
         return {PREFIX + name: value for name, value in (kept | dict(secrets)).items() if value}
 
-    def endings(self, name: str) -> list[str]:
+    def id_suffixes(self, name: str) -> list[str]:
         """Return the suffixes with which a variable is set: `_ID` for `NAME_ID`, and the empty string for `NAME`
         itself."""
         return sorted(one.removeprefix(name) for one in self._values if f"{one}_".startswith(f"{name}_"))
 
-    def text(self, *names: str) -> str:
+    def get_text(self, *names: str) -> str:
         """Return the value of the first of these variables that is set, or the empty string."""
         for name in sorted(names, key=lambda one: one not in self._given):
             if value := self._values.get(name):
@@ -76,37 +76,40 @@ class Variables:
                 return value
         return ""
 
-    def items(self, name: str, separators: str = ",") -> list[str]:
+    def get_list(self, name: str, separators: str = ",") -> list[str]:
         """Return the elements of a variable that contains a list."""
-        return [one.strip() for one in re.split(f"[{separators}]", self.text(name)) if one.strip()]
+        return [one.strip() for one in re.split(f"[{separators}]", self.get_text(name)) if one.strip()]
 
-    def switch(self, *names: str) -> bool | None:
+    def get_bool(self, *names: str) -> bool | None:
         """Return whether a boolean variable is on, or None if it is absent."""
-        if (text := self.text(*names)) and parse_switch(text) is None:
+        if (text := self.get_text(*names)) and parse_switch(text) is None:
             raise Refused("BadConfig", f"{PREFIX}{names[0]} is {text!r}; it must be on or off")
         return parse_switch(text)
 
-    def secret(self, *names: str) -> str:
+    def get_secret(self, *names: str) -> str:
         """Return the value of a secret variable. The file in `NAME_FILE` takes precedence over `NAME`.
 
         A relative path may refer to a Docker secret.
         """
         for name in names:
-            if (file := self.text(f"{name}_FILE")) and (value := self._read(name, file)):
+            if (file := self.get_text(f"{name}_FILE")) and (value := self._read_secret_file(name, file)):
                 self._from_files[name] = value
                 return value
-            if value := self.text(name):
+            if value := self.get_text(name):
                 return value
         return ""
 
-    def _read(self, name: str, file: str) -> str:
+    def _read_secret_file(self, name: str, file: str) -> str:
         """Read the secret in the file that `NAME_FILE` specifies.
 
         MinIO ignores a missing or empty file. Trilith does so only if `NAME` itself is set, so that a default is never
         used by accident.
         """
-        path, has_value = _SECRETS / file if (_SECRETS / file).exists() else Path(file), name in self._values
-        if _is_missing(path) and (has_value or file in _OF_THE_IMAGE):
+        path, has_value = (
+            _DOCKER_SECRETS_DIRECTORY / file if (_DOCKER_SECRETS_DIRECTORY / file).exists() else Path(file),
+            name in self._values,
+        )
+        if _is_missing(path) and (has_value or file in _IMAGE_DEFAULT_FILES):
             self._unused.add(f"{name}_FILE")
             return ""
         if not (value := read_secret(path)) and not has_value:
@@ -116,20 +119,20 @@ class Variables:
 
 def parse_switch(text: str) -> bool | None:
     """Parse a boolean value such as `on` or `off`. Returns None if the text is not recognized."""
-    return _SWITCH.get(text.lower())
+    return _BOOLEAN_VALUES.get(text.lower())
 
 
-def docker_secret(name: str) -> str:
+def read_docker_secret(name: str) -> str:
     """Return the value of a Docker secret, or the empty string if there is none. Raises OSError if its file cannot be
     read."""
-    if not os.path.exists(file := _SECRETS / name):
+    if not os.path.exists(file := _DOCKER_SECRETS_DIRECTORY / name):
         return ""
     if not (value := read_secret(file)):
         raise Refused("BadConfig", f"the Docker secret {file} is empty")
     return value
 
 
-def _own(variables: Mapping[str, str]) -> dict[str, str]:
+def _minio_variables(variables: Mapping[str, str]) -> dict[str, str]:
     found = {name.removeprefix(PREFIX): value.strip() for name, value in variables.items() if name.startswith(PREFIX)}
     for name, value in found.items():
         if value != value.encode(errors="replace").decode():
@@ -147,7 +150,7 @@ def _is_missing(file: Path) -> bool:
     return False
 
 
-def _assignments(file: Path) -> dict[str, str]:
+def _parse_env_file(file: Path) -> dict[str, str]:
     found = {}
     try:
         text = read_text(file)

@@ -7,22 +7,28 @@ responses.
 
 from functools import partial
 
-from api.protocols.iam.protocol.request import ANY_PARAMETERS, IamRequest, Operations, more, operation
-from api.protocols.iam.protocol.responses import members
+from api.protocols.iam.protocol.request import (
+    ANY_PARAMETERS,
+    IamRequest,
+    Operations,
+    define_operation,
+    pagination_elements,
+)
+from api.protocols.iam.protocol.responses import member_list
 from cluster.errors import Refused
 from metaraft.protocol.iam.queries import GetEntity
 
 
-async def list_nothing(element: str, request: IamRequest) -> str:
+async def return_empty_list(element: str, request: IamRequest) -> str:
     """Authorize the request and return an empty list in the XML element `element`."""
     await _authorize(request)
-    return members(element, []) + more(None)
+    return member_list(element, []) + pagination_elements(None)
 
 
-async def find_nothing(what: str, request: IamRequest) -> None:
+async def raise_no_such_entity(entity_type: str, request: IamRequest) -> None:
     """Authorize the request, then raise Refused (NoSuchEntity), because no entity of the requested type can exist."""
     await _authorize(request)
-    raise Refused("NoSuchEntity", f"there is no such {what}: Trilith does not support this IAM feature")
+    raise Refused("NoSuchEntity", f"there is no such {entity_type}: Trilith does not support this IAM feature")
 
 
 async def _authorize(request: IamRequest) -> None:
@@ -30,14 +36,14 @@ async def _authorize(request: IamRequest) -> None:
 
     Raises Refused (AccessDenied, NoSuchEntity).
     """
-    if request.given.get("UserName"):
-        await request.authorize(request.entity("user"))
-        await request.read(GetEntity(request.entity("user")))
+    if request.parameters.get("UserName"):
+        await request.authorize(request.entity_parameter("user"))
+        await request.read(GetEntity(request.entity_parameter("user")))
     else:
         await request.authorize_arn()
 
 
-_LISTS = {
+_LIST_ELEMENTS = {
     "ListAccountAliases": "AccountAliases",
     "ListMFADevices": "MFADevices",
     "ListSAMLProviders": "SAMLProviderList",
@@ -73,9 +79,12 @@ _ACTIONS = {
 """The names of the actions on each unsupported type of entity, separated by white space."""
 
 OPERATIONS: Operations = {
-    **{action: operation(partial(list_nothing, element), ANY_PARAMETERS) for action, element in _LISTS.items()},
     **{
-        action: operation(partial(find_nothing, what), ANY_PARAMETERS)
+        action: define_operation(partial(return_empty_list, element), ANY_PARAMETERS)
+        for action, element in _LIST_ELEMENTS.items()
+    },
+    **{
+        action: define_operation(partial(raise_no_such_entity, what), ANY_PARAMETERS)
         for what, actions in _ACTIONS.items()
         for action in actions.split()
     },

@@ -1,6 +1,6 @@
 """The IAM action GetAccountSummary, which reports the entity counts and quotas of an account."""
 
-from api.protocols.iam.protocol.request import IamRequest, Operations, operation
+from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
 from api.protocols.s3.protocol.xml import element, group
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.iam.model import (
@@ -38,13 +38,13 @@ async def get_account_summary(request: IamRequest) -> str:
     """Handle the IAM action GetAccountSummary."""
     await request.authorize_arn()
     kinds: dict[str, EntityKind] = {"Users": "user", "Groups": "group", "Roles": "role", "Policies": "policy"}
-    counts = {name: await _count(request, kind) for name, kind in kinds.items()}
+    counts = {name: await _count_entities(request, kind) for name, kind in kinds.items()}
     entries = sorted({**counts, **_QUOTAS}.items())
     shown = [group("entry", element("key", name), element("value", value)) for name, value in entries]
     return group("SummaryMap", *shown)
 
 
-async def _count(request: IamRequest, kind: EntityKind) -> int:
+async def _count_entities(request: IamRequest, kind: EntityKind) -> int:
     count, after = 0, ""
     while True:
         found = await request.read(ListEntities(kind, request.account, after=after, limit=LIST_LIMIT_MAX))
@@ -54,4 +54,4 @@ async def _count(request: IamRequest, kind: EntityKind) -> int:
         after = found.next_after
 
 
-OPERATIONS: Operations = {"GetAccountSummary": operation(get_account_summary)}
+OPERATIONS: Operations = {"GetAccountSummary": define_operation(get_account_summary)}

@@ -9,11 +9,11 @@ import json
 
 from blake3 import blake3
 
-from api.core.access.identities import compiled
-from api.core.access.new_policies import parse_new
+from api.core.access.identities import compile_stored_policy
+from api.core.access.new_policies import parse_new_policy
 from api.core.access.policies.document import Policy
 from api.protocols.iam.protocol.arns import parse_policy_arn
-from api.protocols.iam.protocol.own_keys import OWN_USER
+from api.protocols.iam.protocol.own_keys import OWN_USER_ARNS
 from api.protocols.iam.protocol.request import IamRequest
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.iam.commands import CreatePolicy
@@ -23,7 +23,7 @@ from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
 _CREATED_MS = 1_767_225_600_000  # 2026-01-01, an arbitrary creation date that is only displayed
 
 
-def _allow(*actions: str, on: str | tuple[str, ...] = "*") -> str:
+def _allow_document(*actions: str, on: str | tuple[str, ...] = "*") -> str:
     statement = {"Effect": "Allow", "Action": actions, "Resource": on}
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
@@ -37,40 +37,43 @@ _POWER_USER = {
     ],
 }
 
-_CLUSTER_READS = ("trilith:ReadNamedKeys", "trilith:ReadStatus", "trilith:ReadTargets", "trilith:ReadUsers")
+_CLUSTER_READ_ACTIONS = ("trilith:ReadNamedKeys", "trilith:ReadStatus", "trilith:ReadTargets", "trilith:ReadUsers")
 
 _BUCKETS = ("arn:aws:s3:::*",)
 
-OF_MINIO = {
-    "consoleAdmin": ("Grants the same permissions as ClusterAdministrator.", _allow("*", "trilith:*")),
-    "diagnostics": ("Allows reading the status and the metrics of the cluster.", _allow("trilith:ReadStatus")),
+MINIO_POLICIES = {
+    "consoleAdmin": ("Grants the same permissions as ClusterAdministrator.", _allow_document("*", "trilith:*")),
+    "diagnostics": ("Allows reading the status and the metrics of the cluster.", _allow_document("trilith:ReadStatus")),
     "readonly": (
         "Allows reading objects, but not listing them.",
-        _allow("s3:GetBucketLocation", "s3:GetObject", "s3:GetObjectVersion", on=_BUCKETS),
+        _allow_document("s3:GetBucketLocation", "s3:GetObject", "s3:GetObjectVersion", on=_BUCKETS),
     ),
-    "readwrite": ("Allows all actions on buckets and objects.", _allow("s3:*", on=_BUCKETS)),
-    "writeonly": ("Allows uploading objects.", _allow("s3:PutObject", on=_BUCKETS)),
+    "readwrite": ("Allows all actions on buckets and objects.", _allow_document("s3:*", on=_BUCKETS)),
+    "writeonly": ("Allows uploading objects.", _allow_document("s3:PutObject", on=_BUCKETS)),
 }
 
-DOCUMENTS: dict[str, tuple[str, str]] = OF_MINIO | {
+DOCUMENTS: dict[str, tuple[str, str]] = MINIO_POLICIES | {
     "AWSDenyAll": ("Denies all actions.", json.dumps(_DENY_ALL)),
-    "AdministratorAccess": ("Allows all actions in the account.", _allow("*")),
-    "AmazonS3FullAccess": ("Allows all actions on buckets and objects.", _allow("s3:*")),
-    "AmazonS3ReadOnlyAccess": ("Allows reading buckets and objects.", _allow("s3:Get*", "s3:List*")),
+    "AdministratorAccess": ("Allows all actions in the account.", _allow_document("*")),
+    "AmazonS3FullAccess": ("Allows all actions on buckets and objects.", _allow_document("s3:*")),
+    "AmazonS3ReadOnlyAccess": ("Allows reading buckets and objects.", _allow_document("s3:Get*", "s3:List*")),
     "ClusterAdministrator": (
         "Allows administering the cluster, and all actions in the account.",
-        _allow("*", "trilith:*"),
+        _allow_document("*", "trilith:*"),
     ),
     "ClusterReadOnly": (
         "Allows viewing the cluster, its users and the names of buckets, but not objects.",
-        _allow(*_CLUSTER_READS, "iam:Get*", "iam:List*", "s3:ListAllMyBuckets"),
+        _allow_document(*_CLUSTER_READ_ACTIONS, "iam:Get*", "iam:List*", "s3:ListAllMyBuckets"),
     ),
-    "IAMFullAccess": ("Allows all actions on users, groups, roles and policies.", _allow("iam:*")),
-    "IAMReadOnlyAccess": ("Allows reading users, groups, roles and policies.", _allow("iam:Get*", "iam:List*")),
-    "IAMUserChangePassword": ("Allows users to change their own password.", _allow("iam:ChangePassword")),
+    "IAMFullAccess": ("Allows all actions on users, groups, roles and policies.", _allow_document("iam:*")),
+    "IAMReadOnlyAccess": (
+        "Allows reading users, groups, roles and policies.",
+        _allow_document("iam:Get*", "iam:List*"),
+    ),
+    "IAMUserChangePassword": ("Allows users to change their own password.", _allow_document("iam:ChangePassword")),
     "ManageOwnKeys": (
         "Allows users to create, change and delete their own access keys.",
-        _allow("iam:*AccessKey*", on=OWN_USER),
+        _allow_document("iam:*AccessKey*", on=OWN_USER_ARNS),
     ),
     "PowerUserAccess": (
         "Allows all actions except changing users, groups, roles and policies.",
@@ -78,16 +81,16 @@ DOCUMENTS: dict[str, tuple[str, str]] = OF_MINIO | {
     ),
     "ReadOnlyAccess": (
         "Allows reading everything in the account.",
-        _allow("s3:Get*", "s3:List*", "iam:Get*", "iam:List*", "sts:GetCallerIdentity"),
+        _allow_document("s3:Get*", "s3:List*", "iam:Get*", "iam:List*", "sts:GetCallerIdentity"),
     ),
 }
 """The description and the document of each built-in policy, by policy name."""
 
 
-def replaces_built_in(name: str) -> bool:
+def overrides_built_in(name: str) -> bool:
     """Return whether an account's policy with this name takes precedence over the built-in policy in commands, as in
     MinIO."""
-    return name.lower() in map(str.lower, OF_MINIO)
+    return name.lower() in map(str.lower, MINIO_POLICIES)
 
 
 def aws_policy(name: str) -> ManagedPolicy | None:
@@ -114,22 +117,22 @@ async def read_policy(request: IamRequest, policy: Entity) -> ManagedPolicy:
     return found
 
 
-async def managed_policy(request: IamRequest, policy: Entity) -> Policy:
+async def read_compiled_policy(request: IamRequest, policy: Entity) -> Policy:
     """Return the compiled default version of a managed policy, for an authorization decision.
 
     Raises Refused (NoSuchEntity) if the policy does not exist.
     """
     if policy.account == AWS_ACCOUNT and policy.name in DOCUMENTS:
-        return compiled(DOCUMENTS[policy.name][1], "identity")
-    return compiled((await request.peek(GetPolicyDocument(policy))).document, "identity")
+        return compile_stored_policy(DOCUMENTS[policy.name][1], "identity")
+    return compile_stored_policy((await request.read_for_decision(GetPolicyDocument(policy))).document, "identity")
 
 
-def own_policy(request: IamRequest) -> Entity:
+def modifiable_policy(request: IamRequest) -> Entity:
     """Return the policy in the parameter `PolicyArn`, for an action that modifies it.
 
     Raises Refused (AccessDenied) if it is a built-in policy.
     """
-    policy = parse_policy_arn(request.text("PolicyArn"), request.account)
+    policy = parse_policy_arn(request.required_parameter("PolicyArn"), request.account)
     if policy.account == AWS_ACCOUNT:
         raise Refused("AccessDenied", f"the policy {policy.name} is built in and cannot be changed")
     return policy
@@ -148,6 +151,6 @@ async def store_aws_policy(request: IamRequest, policy: Entity) -> None:
     except Refused as error:
         if error.code != "NoSuchEntity":
             raise
-        await parse_new(request.services.meta, DOCUMENTS[policy.name][1], "identity")
+        await parse_new_policy(request.services.meta, DOCUMENTS[policy.name][1], "identity")
         with suppress_refused("EntityAlreadyExists"):
             await request.commit(CreatePolicy(found, DOCUMENTS[policy.name][1]))

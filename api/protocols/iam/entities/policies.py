@@ -3,22 +3,28 @@
 import re
 from collections.abc import Sequence
 
-from api.core.access.identities import compiled
+from api.core.access.identities import compile_stored_policy
 from api.core.access.policies.document import Policy
 from api.protocols.iam.entities import shown
-from api.protocols.iam.entities.aws_policies import DOCUMENTS, aws_policy, own_policy, read_policy, replaces_built_in
-from api.protocols.iam.protocol.arns import check_name, check_path, invalid, new_id, parse_policy_arn
-from api.protocols.iam.protocol.permissions import freed_by
-from api.protocols.iam.protocol.request import IamRequest, Operations, more, operation
-from api.protocols.iam.protocol.responses import members
+from api.protocols.iam.entities.aws_policies import (
+    DOCUMENTS,
+    aws_policy,
+    modifiable_policy,
+    overrides_built_in,
+    read_policy,
+)
+from api.protocols.iam.protocol.arns import check_name, check_path, new_id, parse_policy_arn, validation_error
+from api.protocols.iam.protocol.permissions import granted_by_removing
+from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation, pagination_elements
+from api.protocols.iam.protocol.responses import member_list
 from api.protocols.s3.protocol.xml import element, group
 from cluster.errors import Refused
 from metaraft.protocol.iam.commands import ChangePolicyVersion, CreatePolicy, CreatePolicyVersion, DeleteEntity
 from metaraft.protocol.iam.model import AWS_ACCOUNT, Entity, ManagedPolicy
-from metaraft.protocol.iam.queries import EntityFound, GetPolicyDocument, ListEntities, ListMembers
+from metaraft.protocol.iam.queries import EntityFound, GetPolicyDocument, ListEntities, ListEntityMembers
 
 _VERSION = re.compile(r"v([1-9][0-9]{0,8})")
-_AWS_MARKER = ":"
+_BUILT_IN_MARKER_PREFIX = ":"
 """The prefix of a pagination marker that points into the built-in policies, which are listed after the account's
 own."""
 
@@ -27,86 +33,90 @@ _KINDS = ("User", "Group", "Role")
 
 async def create_policy(request: IamRequest) -> str:
     """Handle the IAM action CreatePolicy."""
-    name = check_name("PolicyName", request.text("PolicyName"), "policy")
-    path, document = check_path(request.given.get("Path", "/")), await request.policy("PolicyDocument")
-    given = [document] if replaces_built_in(name) else []  # may later be attached instead of the built-in policy
-    await request.authorize_new(Entity("policy", request.account, name), path, given)
-    description, tags = request.given.get("Description", ""), request.tags()
+    name = check_name("PolicyName", request.required_parameter("PolicyName"), "policy")
+    path, document = check_path(request.parameters.get("Path", "/")), await request.policy_parameter("PolicyDocument")
+    given = [document] if overrides_built_in(name) else []  # may later be attached instead of the built-in policy
+    await request.authorize_creation(Entity("policy", request.account, name), path, given)
+    description, tags = request.parameters.get("Description", ""), request.tags()
     policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)
     await request.commit(CreatePolicy(policy, document.text))
-    return group("Policy", shown.policy(await read_policy(request, Entity("policy", request.account, name))))
+    return group("Policy", shown.render_policy(await read_policy(request, Entity("policy", request.account, name))))
 
 
 async def get_policy(request: IamRequest) -> str:
     """Handle the IAM action GetPolicy."""
-    policy = parse_policy_arn(request.text("PolicyArn"), request.account)
+    policy = parse_policy_arn(request.required_parameter("PolicyArn"), request.account)
     await request.authorize(policy)
-    return group("Policy", shown.policy(await read_policy(request, policy)))
+    return group("Policy", shown.render_policy(await read_policy(request, policy)))
 
 
 async def list_policies(request: IamRequest) -> str:
     """Handle the IAM action ListPolicies. The account's own policies come first, then the built-in policies."""
-    scope, path = request.given.get("Scope", "All"), request.given.get("PathPrefix", "/")
-    usage, most = request.given.get("PolicyUsageFilter"), request.items_max
+    scope, path = request.parameters.get("Scope", "All"), request.parameters.get("PathPrefix", "/")
+    usage, most = request.parameters.get("PolicyUsageFilter"), request.items_max
     if scope not in ("All", "AWS", "Local"):
-        raise invalid(f"Scope is {scope[:40]!r}; it must be All, AWS or Local")
+        raise validation_error(f"Scope is {scope[:40]!r}; it must be All, AWS or Local")
     await request.authorize_arn()
     found: list[ManagedPolicy] = []
     marker = request.marker
-    if scope != "AWS" and not marker.startswith(_AWS_MARKER):
+    if scope != "AWS" and not marker.startswith(_BUILT_IN_MARKER_PREFIX):
         page = await request.read(ListEntities("policy", request.account, path, marker, most))
         found += page.policies
         if page.next_after is not None:
-            return _policies(request, found, usage) + more(page.next_after)
+            return _render_filtered_policies(request, found, usage) + pagination_elements(page.next_after)
     left = (
-        [] if scope == "Local" or path != "/" else [name for name in sorted(DOCUMENTS) if _AWS_MARKER + name > marker]
+        []
+        if scope == "Local" or path != "/"
+        else [name for name in sorted(DOCUMENTS) if _BUILT_IN_MARKER_PREFIX + name > marker]
     )
-    if request.flag("OnlyAttached"):
+    if request.bool_parameter("OnlyAttached"):
         left = []
     names = left[: most - len(found)]
     found += [policy for name in names if (policy := aws_policy(name)) is not None]
-    last = names[-1] if names else marker.removeprefix(_AWS_MARKER)
-    return _policies(request, found, usage) + more(_AWS_MARKER + last if len(names) < len(left) else None)
+    last = names[-1] if names else marker.removeprefix(_BUILT_IN_MARKER_PREFIX)
+    return _render_filtered_policies(request, found, usage) + pagination_elements(
+        _BUILT_IN_MARKER_PREFIX + last if len(names) < len(left) else None
+    )
 
 
-def _policies(request: IamRequest, found: list[ManagedPolicy], usage: str | None) -> str:
-    if request.flag("OnlyAttached"):
+def _render_filtered_policies(request: IamRequest, found: list[ManagedPolicy], usage: str | None) -> str:
+    if request.bool_parameter("OnlyAttached"):
         found = [policy for policy in found if policy.attachments]
     if usage == "PermissionsBoundary":
         found = [policy for policy in found if policy.boundaries]
-    return members("Policies", list(map(shown.policy, found)))
+    return member_list("Policies", list(map(shown.render_policy, found)))
 
 
 async def delete_policy(request: IamRequest) -> None:
     """Handle the IAM action DeletePolicy."""
-    policy = own_policy(request)
+    policy = modifiable_policy(request)
     await request.authorize(policy)
     await request.commit(DeleteEntity(policy))
 
 
 async def list_entities_for_policy(request: IamRequest) -> str:
     """Handle the IAM action ListEntitiesForPolicy. Only entities in the caller's account are listed."""
-    policy = parse_policy_arn(request.text("PolicyArn"), request.account)
-    wanted = request.given.get("EntityFilter", "")
+    policy = parse_policy_arn(request.required_parameter("PolicyArn"), request.account)
+    wanted = request.parameters.get("EntityFilter", "")
     if wanted not in ("", *_KINDS):
-        raise invalid(f"EntityFilter is {wanted[:40]!r}; it must be one of {', '.join(_KINDS)}")
+        raise validation_error(f"EntityFilter is {wanted[:40]!r}; it must be one of {', '.join(_KINDS)}")
     await request.authorize(policy)
-    boundaries = request.given.get("PolicyUsageFilter") == "PermissionsBoundary"
-    query = ListMembers(policy, boundaries, request.marker, request.items_max)
+    boundaries = request.parameters.get("PolicyUsageFilter") == "PermissionsBoundary"
+    query = ListEntityMembers(policy, boundaries, request.marker, request.items_max)
     try:
         found = await request.read(query)
     except Refused as error:
         if error.code != "NoSuchEntity" or policy.account != AWS_ACCOUNT or policy.name not in DOCUMENTS:
             raise
         # A built-in policy that was never attached.
-        return "".join(members(f"Policy{kind}s", []) for kind in _KINDS) + more(None)
+        return "".join(member_list(f"Policy{kind}s", []) for kind in _KINDS) + pagination_elements(None)
     used = {
         "User": [(one.name, one.canonical_id) for one in found.users if one.account == request.account],
         "Group": [(one.name, one.group_id) for one in found.groups if one.account == request.account],
         "Role": [(one.name, one.role_id) for one in found.roles if one.account == request.account],
     }
     listed = [
-        members(
+        member_list(
             f"Policy{kind}s",
             [element(f"{kind}Name", name) + element(f"{kind}Id", each) for name, each in used[kind]]
             if wanted in ("", kind)
@@ -114,7 +124,7 @@ async def list_entities_for_policy(request: IamRequest) -> str:
         )
         for kind in _KINDS
     ]
-    return "".join(listed) + more(found.next_after)
+    return "".join(listed) + pagination_elements(found.next_after)
 
 
 # ---- versions
@@ -122,46 +132,49 @@ async def list_entities_for_policy(request: IamRequest) -> str:
 
 async def create_version(request: IamRequest) -> str:
     """Handle the IAM action CreatePolicyVersion."""
-    policy, document = own_policy(request), await request.policy("PolicyDocument")
-    default = request.flag("SetAsDefault")
+    policy, document = modifiable_policy(request), await request.policy_parameter("PolicyDocument")
+    default = request.bool_parameter("SetAsDefault")
 
-    async def given(_found: EntityFound) -> Sequence[Policy]:
-        return await _replacing(request, policy, document) if default else ()
+    async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
+        return await _granted_by_new_default(request, policy, document) if default else ()
 
-    await request.authorize(policy, given)
+    await request.authorize(policy, granted_policies)
     await request.commit(CreatePolicyVersion(policy, document.text, default))
     found = await read_policy(request, policy)
-    return group("PolicyVersion", shown.version(found, found.versions[-1]))
+    return group("PolicyVersion", shown.render_policy_version(found, found.versions[-1]))
 
 
-async def _replacing(request: IamRequest, policy: Entity, document: Policy) -> list[Policy]:
+async def _granted_by_new_default(request: IamRequest, policy: Entity, document: Policy) -> list[Policy]:
     """Return the permissions that the users of a policy may gain when `document` becomes its default version."""
-    former = compiled((await request.peek(GetPolicyDocument(policy))).document, "identity")
-    return [document, *freed_by(former)]
+    previous = compile_stored_policy((await request.read_for_decision(GetPolicyDocument(policy))).document, "identity")
+    return [document, *granted_by_removing(previous)]
 
 
 async def set_default_version(request: IamRequest) -> None:
     """Handle the IAM action SetDefaultPolicyVersion."""
-    policy, number = own_policy(request), _number(request)
+    policy, number = modifiable_policy(request), _parse_version_number(request)
 
-    async def given(_found: EntityFound) -> Sequence[Policy]:
-        stored = await request.peek(GetPolicyDocument(policy, number=number))
-        return await _replacing(request, policy, compiled(stored.document, "identity"))
+    async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
+        stored = await request.read_for_decision(GetPolicyDocument(policy, number=number))
+        return await _granted_by_new_default(request, policy, compile_stored_policy(stored.document, "identity"))
 
-    await request.authorize(policy, given)
+    await request.authorize(policy, granted_policies)
     await request.commit(ChangePolicyVersion(policy, number))
 
 
 async def delete_version(request: IamRequest) -> None:
     """Handle the IAM action DeletePolicyVersion."""
-    policy, number = own_policy(request), _number(request)
+    policy, number = modifiable_policy(request), _parse_version_number(request)
     await request.authorize(policy)
     await request.commit(ChangePolicyVersion(policy, number, delete=True))
 
 
 async def get_version(request: IamRequest) -> str:
     """Handle the IAM action GetPolicyVersion."""
-    policy, number = parse_policy_arn(request.text("PolicyArn"), request.account), _number(request)
+    policy, number = (
+        parse_policy_arn(request.required_parameter("PolicyArn"), request.account),
+        _parse_version_number(request),
+    )
     await request.authorize(policy)
     found = await read_policy(request, policy)
     version = next((version for version in found.versions if version.number == number), None)
@@ -171,39 +184,42 @@ async def get_version(request: IamRequest) -> str:
         document = DOCUMENTS[policy.name][1]
     else:
         document = (await request.read(GetPolicyDocument(policy, number=number))).document
-    return group("PolicyVersion", shown.version(found, version, document))
+    return group("PolicyVersion", shown.render_policy_version(found, version, document))
 
 
 async def list_versions(request: IamRequest) -> str:
     """Handle the IAM action ListPolicyVersions."""
-    policy = parse_policy_arn(request.text("PolicyArn"), request.account)
+    policy = parse_policy_arn(request.required_parameter("PolicyArn"), request.account)
     await request.authorize(policy)
     found = await read_policy(request, policy)
-    versions = [shown.version(found, version) for version in reversed(found.versions)]
-    return members("Versions", versions) + more(None)  # no pagination: a policy has at most 5 versions
+    versions = [shown.render_policy_version(found, version) for version in reversed(found.versions)]
+    # No pagination: a policy has at most 5 versions.
+    return member_list("Versions", versions) + pagination_elements(None)
 
 
-def _number(request: IamRequest) -> int:
-    text = request.text("VersionId")
+def _parse_version_number(request: IamRequest) -> int:
+    text = request.required_parameter("VersionId")
     found = _VERSION.fullmatch(text)
     if found is None:
-        raise invalid(f"VersionId is {text[:40]!r}; it must be the letter v followed by a number, such as v1")
+        raise validation_error(f"VersionId is {text[:40]!r}; it must be the letter v followed by a number, such as v1")
     return int(found[1])
 
 
-_PAGE = "Marker MaxItems"
+_PAGE_PARAMETERS = "Marker MaxItems"
 
 OPERATIONS: Operations = {
-    "CreatePolicy": operation(create_policy, "PolicyName Path PolicyDocument Description Tags"),
-    "GetPolicy": operation(get_policy, "PolicyArn"),
-    "ListPolicies": operation(list_policies, f"Scope OnlyAttached PathPrefix PolicyUsageFilter {_PAGE}"),
-    "DeletePolicy": operation(delete_policy, "PolicyArn"),
-    "ListEntitiesForPolicy": operation(
-        list_entities_for_policy, f"PolicyArn EntityFilter PathPrefix PolicyUsageFilter {_PAGE}"
+    "CreatePolicy": define_operation(create_policy, "PolicyName Path PolicyDocument Description Tags"),
+    "GetPolicy": define_operation(get_policy, "PolicyArn"),
+    "ListPolicies": define_operation(
+        list_policies, f"Scope OnlyAttached PathPrefix PolicyUsageFilter {_PAGE_PARAMETERS}"
     ),
-    "CreatePolicyVersion": operation(create_version, "PolicyArn PolicyDocument SetAsDefault"),
-    "SetDefaultPolicyVersion": operation(set_default_version, "PolicyArn VersionId"),
-    "DeletePolicyVersion": operation(delete_version, "PolicyArn VersionId"),
-    "GetPolicyVersion": operation(get_version, "PolicyArn VersionId"),
-    "ListPolicyVersions": operation(list_versions, f"PolicyArn {_PAGE}"),
+    "DeletePolicy": define_operation(delete_policy, "PolicyArn"),
+    "ListEntitiesForPolicy": define_operation(
+        list_entities_for_policy, f"PolicyArn EntityFilter PathPrefix PolicyUsageFilter {_PAGE_PARAMETERS}"
+    ),
+    "CreatePolicyVersion": define_operation(create_version, "PolicyArn PolicyDocument SetAsDefault"),
+    "SetDefaultPolicyVersion": define_operation(set_default_version, "PolicyArn VersionId"),
+    "DeletePolicyVersion": define_operation(delete_version, "PolicyArn VersionId"),
+    "GetPolicyVersion": define_operation(get_version, "PolicyArn VersionId"),
+    "ListPolicyVersions": define_operation(list_versions, f"PolicyArn {_PAGE_PARAMETERS}"),
 }

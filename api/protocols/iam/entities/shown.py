@@ -2,9 +2,9 @@
 
 from urllib.parse import quote
 
-from api.core.access.identities import document_of
+from api.core.access.identities import stored_policy_document
 from api.protocols.iam.protocol.arns import arn_of
-from api.protocols.iam.protocol.responses import members, tags, time
+from api.protocols.iam.protocol.responses import member_list, tags_element, time_element
 from api.protocols.s3.protocol.xml import element, group
 from metaraft.protocol.iam.model import (
     AWS_ACCOUNT,
@@ -18,109 +18,113 @@ from metaraft.protocol.iam.model import (
 )
 
 
-def _identity(kind: str, shown: User | Group | Role | InstanceProfile, entity_id: str) -> str:
+def _render_common_elements(kind: str, entity: User | Group | Role | InstanceProfile, entity_id: str) -> str:
     """Return the XML elements that users, groups, roles and instance profiles share: path, name, id, ARN and creation
     date."""
     return (
-        element("Path", shown.path)
-        + element(f"{kind}Name", shown.name)
+        element("Path", entity.path)
+        + element(f"{kind}Name", entity.name)
         + element(f"{kind}Id", entity_id)
-        + element("Arn", arn_of(shown))
-        + time("CreateDate", shown.created_ms)
+        + element("Arn", arn_of(entity))
+        + time_element("CreateDate", entity.created_ms)
     )
 
 
-def user(shown: User, boundary: ManagedPolicy | None = None) -> str:
+def render_user(entity: User, boundary: ManagedPolicy | None = None) -> str:
     """Return the content of the XML element `User`."""
-    return _identity("User", shown, shown.canonical_id) + _boundary(boundary) + (tags(shown.tags) if shown.tags else "")
+    return (
+        _render_common_elements("User", entity, entity.canonical_id)
+        + _render_boundary(boundary)
+        + (tags_element(entity.tags) if entity.tags else "")
+    )
 
 
-def group_(shown: Group) -> str:
+def render_group(entity: Group) -> str:
     """Return the content of the XML element `Group`."""
-    return _identity("Group", shown, shown.group_id)
+    return _render_common_elements("Group", entity, entity.group_id)
 
 
-def role(shown: Role, boundary: ManagedPolicy | None = None) -> str:
+def render_role(entity: Role, boundary: ManagedPolicy | None = None) -> str:
     """Return the content of the XML element `Role`."""
     return (
-        _identity("Role", shown, shown.role_id)
-        + element("AssumeRolePolicyDocument", encoded(document_of(shown.trust_policy)))
-        + (element("Description", shown.description) if shown.description else "")
-        + element("MaxSessionDuration", shown.session_s_max)
-        + _boundary(boundary)
-        + (tags(shown.tags) if shown.tags else "")
+        _render_common_elements("Role", entity, entity.role_id)
+        + element("AssumeRolePolicyDocument", percent_encode(stored_policy_document(entity.trust_policy)))
+        + (element("Description", entity.description) if entity.description else "")
+        + element("MaxSessionDuration", entity.session_s_max)
+        + _render_boundary(boundary)
+        + (tags_element(entity.tags) if entity.tags else "")
     )
 
 
-def profile(shown: InstanceProfile, its_role: Role | None) -> str:
+def render_profile(entity: InstanceProfile, its_role: Role | None) -> str:
     """Return the content of the XML element `InstanceProfile`."""
     return (
-        _identity("InstanceProfile", shown, shown.profile_id)
-        + members("Roles", [] if its_role is None else [role(its_role)])
-        + (tags(shown.tags) if shown.tags else "")
+        _render_common_elements("InstanceProfile", entity, entity.profile_id)
+        + member_list("Roles", [] if its_role is None else [render_role(its_role)])
+        + (tags_element(entity.tags) if entity.tags else "")
     )
 
 
-def policy(shown: ManagedPolicy) -> str:
+def render_policy(entity: ManagedPolicy) -> str:
     """Return the content of the XML element `Policy`.
 
     The attachment counts of a built-in policy are omitted, because they would include attachments in other accounts.
     """
     counts = (
         ""
-        if shown.account == AWS_ACCOUNT
+        if entity.account == AWS_ACCOUNT
         else (
-            element("AttachmentCount", shown.attachments) + element("PermissionsBoundaryUsageCount", shown.boundaries)
+            element("AttachmentCount", entity.attachments) + element("PermissionsBoundaryUsageCount", entity.boundaries)
         )
     )
     return (
-        element("PolicyName", shown.name)
-        + element("PolicyId", shown.policy_id)
-        + element("Arn", arn_of(shown))
-        + element("Path", shown.path)
-        + element("DefaultVersionId", f"v{shown.default}")
+        element("PolicyName", entity.name)
+        + element("PolicyId", entity.policy_id)
+        + element("Arn", arn_of(entity))
+        + element("Path", entity.path)
+        + element("DefaultVersionId", f"v{entity.default}")
         + counts
         + element("IsAttachable", "true")
-        + (element("Description", shown.description) if shown.description else "")
-        + time("CreateDate", shown.created_ms)
-        + time("UpdateDate", shown.changed_ms)
-        + (tags(shown.tags) if shown.tags else "")
+        + (element("Description", entity.description) if entity.description else "")
+        + time_element("CreateDate", entity.created_ms)
+        + time_element("UpdateDate", entity.changed_ms)
+        + (tags_element(entity.tags) if entity.tags else "")
     )
 
 
-def version(of: ManagedPolicy, shown: PolicyVersion, document: str | None = None) -> str:
+def render_policy_version(managed_policy: ManagedPolicy, entity: PolicyVersion, document: str | None = None) -> str:
     """Return the content of the XML element `PolicyVersion`."""
     return (
-        ("" if document is None else element("Document", encoded(document)))
-        + element("VersionId", f"v{shown.number}")
-        + element("IsDefaultVersion", "true" if shown.number == of.default else "false")
-        + time("CreateDate", shown.created_ms)
+        ("" if document is None else element("Document", percent_encode(document)))
+        + element("VersionId", f"v{entity.number}")
+        + element("IsDefaultVersion", "true" if entity.number == managed_policy.default else "false")
+        + time_element("CreateDate", entity.created_ms)
     )
 
 
-def access_key(shown: AccessKey, secret: str | None = None) -> str:
+def render_access_key(entity: AccessKey, secret: str | None = None) -> str:
     """Return the content of the XML element `AccessKey` or `AccessKeyMetadata`."""
     return (
-        element("UserName", shown.user)
-        + element("AccessKeyId", shown.access_key)
-        + element("Status", "Active" if shown.active else "Inactive")
+        element("UserName", entity.user)
+        + element("AccessKeyId", entity.access_key)
+        + element("Status", "Active" if entity.active else "Inactive")
         + ("" if secret is None else element("SecretAccessKey", secret))
-        + time("CreateDate", shown.created_ms)
+        + time_element("CreateDate", entity.created_ms)
     )
 
 
-def attached(shown: ManagedPolicy) -> str:
+def render_attached_policy(entity: ManagedPolicy) -> str:
     """Return the content of one member of the XML list `AttachedPolicies`."""
-    return element("PolicyName", shown.name) + element("PolicyArn", arn_of(shown))
+    return element("PolicyName", entity.name) + element("PolicyArn", arn_of(entity))
 
 
-def encoded(document: str) -> str:
+def percent_encode(document: str) -> str:
     """Percent-encode a policy document (RFC 3986), which is how IAM returns it."""
     return quote(document, safe="")
 
 
-def _boundary(shown: ManagedPolicy | None) -> str:
-    if shown is None:
+def _render_boundary(entity: ManagedPolicy | None) -> str:
+    if entity is None:
         return ""
-    found = element("PermissionsBoundaryType", "Policy") + element("PermissionsBoundaryArn", arn_of(shown))
+    found = element("PermissionsBoundaryType", "Policy") + element("PermissionsBoundaryArn", arn_of(entity))
     return group("PermissionsBoundary", found)

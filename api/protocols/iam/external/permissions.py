@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from api.core.access.identities import compiled
-from api.core.access.policies.decision import Attached
+from api.core.access.identities import compile_stored_policy
+from api.core.access.policies.decision import AttachedPolicy
 from api.core.access.policies.document import Policy
 from api.protocols.iam.entities.aws_policies import DOCUMENTS
 from api.protocols.iam.protocol.request import ITEMS_MAX
@@ -17,7 +17,7 @@ from metaraft.protocol.iam.rates import Rates
 
 
 @dataclass(slots=True)
-class Rights:
+class PermissionCollector:
     """Collects the policies and condition keys (`facts`) of an external user.
 
     The policies are read from `account`, which is the root account. `subjects` identifies the entities that the result
@@ -28,46 +28,48 @@ class Rights:
     meta: Metadata
     account: str
     deadline: float
-    policies: list[Attached] = field(default_factory=list)
+    policies: list[AttachedPolicy] = field(default_factory=list)
     subjects: set[Subject] = field(default_factory=set)
     facts: dict[str, str | tuple[str, ...]] = field(default_factory=dict)
     unknown: set[str] = field(default_factory=set)
     boundary: Policy | None = None
     rates: Rates | None = None
 
-    async def add_named(self, names: Iterable[str], source: str, *, required: bool = True) -> None:
+    async def add_named_policies(self, names: Iterable[str], source: str, *, required: bool = True) -> None:
         """Add the managed policies with these names. `source` describes where the names come from, for messages.
 
         If `required` is set, a missing policy raises Refused (AccessDenied), because the policy might have contained a
         Deny.
         """
         for name in names:
-            self.rest_on("policy", name)
-            if (document := await policy_document(self.meta, self.account, name, self.deadline)) is not None:
-                self.policies.append(Attached(f"policy {name} of {source}", compiled(document, "identity")))
+            self.depend_on("policy", name)
+            if (document := await read_policy_document(self.meta, self.account, name, self.deadline)) is not None:
+                self.policies.append(
+                    AttachedPolicy(f"policy {name} of {source}", compile_stored_policy(document, "identity"))
+                )
             elif required:
                 raise Refused("AccessDenied", f"{source} refers to the policy {name}, which does not exist")
 
     async def add_entity(self, kind: EntityKind, name: str) -> None:
         """Add the policies, boundary, rate limits and groups of a user or group. Does nothing if the entity does not
         exist."""
-        entity, found = self.rest_on(kind, name), None
+        entity, found = self.depend_on(kind, name), None
         with suppress_refused("NoSuchEntity"):
             found = await self.meta.read(GetEntity(entity), deadline=self.deadline)
         if found is None:
             return
         managed = [(Entity("policy", one.account, one.name), "") for one in found.attached]
         for owner, inline in (*managed, *((entity, one) for one in found.inline)):
-            if (policy := await self._document(owner, inline)) is not None:
-                self.policies.append(Attached(f"policy {inline or owner.name} of {kind} {name}", policy))
+            if (policy := await self._read_policy(owner, inline)) is not None:
+                self.policies.append(AttachedPolicy(f"policy {inline or owner.name} of {kind} {name}", policy))
         if found.user is not None:
             self.rates = found.user.rates
         if found.boundary is not None:
-            self.boundary = await self._document(Entity("policy", found.boundary.account, found.boundary.name))
+            self.boundary = await self._read_policy(Entity("policy", found.boundary.account, found.boundary.name))
         for group in found.groups:
             await self.add_entity("group", group.name)
 
-    async def names_of(self, kind: EntityKind) -> set[str]:
+    async def list_names(self, kind: EntityKind) -> set[str]:
         """Return the names of all groups or all policies in the account."""
         names = set[str]()
         after: str | None = ""
@@ -78,12 +80,12 @@ class Rights:
             after = page.next_after
         return names
 
-    def rest_on(self, kind: EntityKind, name: str) -> Entity:
+    def depend_on(self, kind: EntityKind, name: str) -> Entity:
         """Record that creating or changing an entity invalidates these permissions, and return the entity."""
         self.subjects.add(entity_subject(entity := Entity(kind, self.account, name)))
         return entity
 
-    async def _document(self, owner: Entity, inline: str = "") -> Policy | None:
+    async def _read_policy(self, owner: Entity, inline: str = "") -> Policy | None:
         """Read and compile a policy, and record that these permissions depend on it.
 
         Returns None if the policy has just been deleted. The recorded dependency then invalidates these permissions.
@@ -91,11 +93,11 @@ class Rights:
         self.subjects.add(entity_subject(owner))
         with suppress_refused("NoSuchEntity"):
             found = await self.meta.read(GetPolicyDocument(owner, inline), deadline=self.deadline)
-            return compiled(found.document, "identity")
+            return compile_stored_policy(found.document, "identity")
         return None
 
 
-async def policy_document(meta: Metadata, account: str, name: str, deadline: float) -> str | None:
+async def read_policy_document(meta: Metadata, account: str, name: str, deadline: float) -> str | None:
     """Return the document of the account's policy with this name, or else of the built-in policy, or else None."""
     with suppress_refused("NoSuchEntity"):
         return (await meta.read(GetPolicyDocument(Entity("policy", account, name)), deadline=deadline)).document

@@ -4,23 +4,23 @@ from collections.abc import Iterable
 
 import msgspec
 
-from api.core.access.external import WebUser, decode_user, encode_user, stand_in_name, web_user
+from api.core.access.external import WebUser, decode_user, encode_user, stand_in_name, web_user_from_claims
 from api.core.access.policies.condition_keys import Claim
-from api.protocols.iam.entities.aws_policies import OF_MINIO
-from api.protocols.iam.external.permissions import Rights
+from api.protocols.iam.entities.aws_policies import MINIO_POLICIES
+from api.protocols.iam.external.permissions import PermissionCollector
 from cluster.errors import Refused, suppress_refused
 from cluster.oidc import OidcConfig
 from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.queries import ListAccessKeys
 
-_USUAL_BYTES_MAX = 1200
+_UNTRIMMED_CLAIMS_BYTES_MAX = 1200
 """The size of the claims above which a session drops long claims that its policies do not use, to fit into a cookie."""
 
 _USER_BYTES_MAX = 4096
 """The maximum size of an encoded user. It is small because every request carries the user in its session token."""
 
 
-async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
+async def sign_in(permissions: PermissionCollector, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
     """Check that the token's user has policies, and return the user for a new session.
 
     A sign-in is the only way to detect that the issuer has changed a user's permissions. So each sign-in also updates
@@ -29,20 +29,24 @@ async def sign_in(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...])
     Raises Refused (AccessDenied) if the sign-in is refused, and Unavailable.
     """
     try:
-        user = await _admit(rights, config, claims)
+        user = await _build_user(permissions, config, claims)
     except Refused as error:
         if error.code == "AccessDenied" and config.policy_claim:
-            await _update_keys(rights, msgspec.structs.replace(web_user(claims, ()), claims=()))
+            await _update_access_keys(permissions, msgspec.structs.replace(web_user_from_claims(claims, ()), claims=()))
         raise
-    await _update_keys(rights, user)
+    await _update_access_keys(permissions, user)
     return user
 
 
-async def _admit(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
-    user = web_user(claims, await _claimed_policies(rights, config.policy_claim, claims) if config.policy_claim else ())
-    await add_rights(rights, user, [config])
-    if len(msgspec.json.encode(user.claims)) > _USUAL_BYTES_MAX:
-        used = {key.replace("aws:groups", "jwt:groups") for one in rights.policies for key in one.policy.condition_keys}
+async def _build_user(permissions: PermissionCollector, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
+    user = web_user_from_claims(
+        claims, await _claimed_policies(permissions, config.policy_claim, claims) if config.policy_claim else ()
+    )
+    await add_permissions(permissions, user, [config])
+    if len(msgspec.json.encode(user.claims)) > _UNTRIMMED_CLAIMS_BYTES_MAX:
+        used = {
+            key.replace("aws:groups", "jwt:groups") for one in permissions.policies for key in one.policy.condition_keys
+        }
         dropped = tuple(name for name, value in user.claims if len(str(value)) > 100 and f"jwt:{name}" not in used)
         kept = tuple(claim for claim in user.claims if claim[0] not in dropped)
         user = msgspec.structs.replace(user, claims=kept, dropped=dropped)
@@ -54,42 +58,46 @@ async def _admit(rights: Rights, config: OidcConfig, claims: tuple[Claim, ...]) 
     return user
 
 
-async def _update_keys(rights: Rights, user: WebUser) -> None:
-    def lasting(one: WebUser) -> object:
+async def _update_access_keys(permissions: PermissionCollector, user: WebUser) -> None:
+    def comparable_fields(one: WebUser) -> object:
         return one.policies, {claim for claim in one.claims if claim[0] != "jti"}
 
-    meta, query = rights.meta, ListAccessKeys(rights.rest_on("user", stand_in_name(user)))
+    meta, query = permissions.meta, ListAccessKeys(permissions.depend_on("user", stand_in_name(user)))
     with suppress_refused("NoSuchEntity"):
-        for key in (await meta.read(query, deadline=rights.deadline)).keys:
-            if key.external and isinstance(old := decode_user(key.external), WebUser) and lasting(old) != lasting(user):
+        for key in (await meta.read(query, deadline=permissions.deadline)).keys:
+            if (
+                key.external
+                and isinstance(old := decode_user(key.external), WebUser)
+                and comparable_fields(old) != comparable_fields(user)
+            ):
                 with suppress_refused("NoSuchAccessKey"):
                     await meta.commit(
-                        ChangeAccessKey(key.access_key, external=encode_user(user)), deadline=rights.deadline
+                        ChangeAccessKey(key.access_key, external=encode_user(user)), deadline=permissions.deadline
                     )
 
 
-async def add_rights(rights: Rights, user: WebUser, issuers: Iterable[OidcConfig]) -> None:
+async def add_permissions(permissions: PermissionCollector, user: WebUser, issuers: Iterable[OidcConfig]) -> None:
     """Add the policies and the `jwt:` condition keys of an OpenID Connect user to the collector.
 
     Raises Refused: InvalidCredentials if the user's issuer is not configured, and AccessDenied if a configured policy
     is missing or the user's last sign-in was refused. Raises Unavailable if the metadata cannot be read.
     """
-    config = next((one for one in issuers if one.gives_policies and user.audience in one.audiences), None)
+    config = next((one for one in issuers if one.assigns_policies_directly and user.audience in one.audiences), None)
     if config is None or not (config.discovery_url or config.issuer == user.issuer):
         raise Refused("InvalidCredentials", f"the OpenID Connect issuer of the user {user.name} is not configured")
-    await rights.add_named(config.policies, "oidc.policies")
+    await permissions.add_named_policies(config.policies, "oidc.policies")
     if config.policy_claim:
         if not user.policies:
             raise Refused(
                 "AccessDenied", f"the last sign-in of {user.name} was refused, so this access key has no permissions"
             )
-        await rights.add_named(user.policies, f"the claim {config.policy_claim}", required=False)
-    await rights.add_entity("user", stand_in_name(user))
-    rights.facts |= {f"jwt:{name}": value for name, value in user.claims}
-    rights.unknown |= {f"jwt:{name}" for name in user.dropped}
+        await permissions.add_named_policies(user.policies, f"the claim {config.policy_claim}", required=False)
+    await permissions.add_entity("user", stand_in_name(user))
+    permissions.facts |= {f"jwt:{name}": value for name, value in user.claims}
+    permissions.unknown |= {f"jwt:{name}" for name in user.dropped}
 
 
-async def _claimed_policies(rights: Rights, claim: str, claims: tuple[Claim, ...]) -> list[str]:
+async def _claimed_policies(permissions: PermissionCollector, claim: str, claims: tuple[Claim, ...]) -> list[str]:
     """Return the names of the existing policies that a claim lists. Raises Refused (AccessDenied) if there are none.
 
     The claim often lists all groups of a person. So names must match exactly, and AWS's built-in policies are ignored:
@@ -97,9 +105,12 @@ async def _claimed_policies(rights: Rights, claim: str, claims: tuple[Claim, ...
     """
     value = dict(claims).get(claim.lower(), "")
     text = value if isinstance(value, str) else ",".join(value)
-    own = await rights.names_of("policy")
+    own = await permissions.list_names("policy")
     hidden = {name.lower() for name in own}  # IAM ignores case, so readonly would resolve to ReadOnly
-    known = {name.strip() for name in text.split(",")} & {*own, *(one for one in OF_MINIO if one.lower() not in hidden)}
+    known = {name.strip() for name in text.split(",")} & {
+        *own,
+        *(one for one in MINIO_POLICIES if one.lower() not in hidden),
+    }
     if not known:
         found = f"does not list any policy of this cluster: {text[:500]!r}" if text else "is missing"
         raise Refused("AccessDenied", f"the token's claim {claim} {found}")

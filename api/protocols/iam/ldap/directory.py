@@ -15,14 +15,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from api.protocols.iam.ldap.tunnel import tunnel
+from api.protocols.iam.ldap.tunnel import open_tunnel
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
-from cluster.ldap import comparable
-from cluster.outside_tls import outside_context
+from cluster.ldap import normalize_dn
+from cluster.outside_tls import outbound_tls_context
 from cluster.typed_files import read_secret
 
-SILENCE_S = 5.0
+SERVER_TIMEOUT_S = 5.0
 """The timeout for connecting to an LDAP server, and for each request to it."""
 
 NAME_CHARACTERS_MAX = 256
@@ -30,11 +30,11 @@ PASSWORD_CHARACTERS_MAX = 1024
 
 _BASE, _SUBTREE = 0, 2
 _NO_ATTRIBUTES = "1.1"
-_STEP_MS = 5  # poll interval: the first steps of connecting do not make the socket readable
+_POLL_INTERVAL_MS = 5  # poll interval: the first steps of connecting do not make the socket readable
 
 
 @dataclass(frozen=True, slots=True)
-class Person:
+class DirectoryEntry:
     """A user's entry in the directory.
 
     `login` is the name that the entry was found by, and `name` is the directory's spelling of the user name. `groups`
@@ -56,147 +56,159 @@ class Directory:
         self._ldap = config.ldap
         self._base = config.base
         self._like_minio = config.s3.like_minio
-        self._last_good = ""
+        self._last_working_url = ""
 
-    def find(self, login: str) -> Person | None:
+    def find(self, login: str) -> DirectoryEntry | None:
         """Return the user who signs in with this name, or None. Raises Refused (AccessDenied) if several users
         match."""
-        return self._at_any_server(partial(self._find, login))
+        return self._try_each_server(partial(self._find_user, login))
 
-    def find_by_dn(self, dn: str) -> Person | None:
+    def find_by_dn(self, dn: str) -> DirectoryEntry | None:
         """Return the user with this DN, or None if no such user can sign in."""
-        _, values = self._at_any_server(partial(self._entry, dn, self._ldap.user_bases))
+        _, values = self._try_each_server(partial(self._read_entry, dn, self._ldap.user_bases))
         for value in values:
             with suppress(Refused):
-                if (person := self.find(self._ldap.login_in(value))) and comparable(person.dn) == comparable(dn):
+                if (person := self.find(self._ldap.extract_login(value))) and normalize_dn(person.dn) == normalize_dn(
+                    dn
+                ):
                     return person
         return None
 
     def group_dn(self, dn: str) -> str:
         """Return the directory's spelling of a group's DN, or an empty string if the group is not below the search
         bases."""
-        return self._at_any_server(partial(self._entry, dn, self._ldap.group_bases or (dn,)))[0]
+        return self._try_each_server(partial(self._read_entry, dn, self._ldap.group_bases or (dn,)))[0]
 
-    def authenticate(self, login: str, password: str) -> Person | None:
+    def authenticate(self, login: str, password: str) -> DirectoryEntry | None:
         """Return the user with this login name and password, or None if the user is unknown or the password is
         wrong."""
         # An empty password is an anonymous bind, which succeeds (RFC 4513, 5.1.2). libldap truncates a password at a
         # NUL.
         if not 0 < len(password) <= PASSWORD_CHARACTERS_MAX or "\0" in password:
             return None
-        return self._at_any_server(partial(self._authenticate, login, password))
+        return self._try_each_server(partial(self._authenticate, login, password))
 
-    def check(self, url: str) -> None:
+    def check_server(self, url: str) -> None:
         """Check that `bind_dn` can sign in at the server `url`, and can search there for users and for groups."""
-        with self._searching(url) as connection:
+        with self._connect_for_search(url) as connection:
             for base in (*self._ldap.user_bases, *self._ldap.group_bases):  # a wrong base would only give empty results
                 if not connection.search(base, _BASE, attrlist=[_NO_ATTRIBUTES]):
-                    raise unavailable(
+                    raise directory_unavailable_error(
                         f"the LDAP server {url} has no entry {base}, or ldap.bind_dn is not allowed to read it"
                     )
-            _search(connection, self._ldap.user_bases, filled(self._ldap.user_filter, "-"), _NO_ATTRIBUTES)
-            self._groups(connection, "-", "cn=-")
+            _search(connection, self._ldap.user_bases, fill_filter(self._ldap.user_filter, "-"), _NO_ATTRIBUTES)
+            self._search_groups(connection, "-", "cn=-")
 
-    def _at_any_server[T](self, call: Callable[[str], T]) -> T:
+    def _try_each_server[T](self, call: Callable[[str], T]) -> T:
         reasons = []
-        for url in sorted(self._ldap.urls, key=lambda url: url != self._last_good):
+        for url in sorted(self._ldap.urls, key=lambda url: url != self._last_working_url):
             try:
                 found = call(url)
             except Unavailable as error:
                 reasons.append(error.message)
             else:
-                self._last_good = url
+                self._last_working_url = url
                 return found
-        raise unavailable("; ".join(dict.fromkeys(reasons)))
+        raise directory_unavailable_error("; ".join(dict.fromkeys(reasons)))
 
-    def _find(self, login: str, url: str) -> Person | None:
+    def _find_user(self, login: str, url: str) -> DirectoryEntry | None:
         if not 0 < len(login) <= NAME_CHARACTERS_MAX or not login.isprintable():
             return None
         ldap = self._ldap
-        with self._searching(url) as connection:
+        with self._connect_for_search(url) as connection:
             found = _search(
-                connection, ldap.user_bases, filled(ldap.user_filter, login), ldap.name_attribute, "memberOf"
+                connection, ldap.user_bases, fill_filter(ldap.user_filter, login), ldap.name_attribute, "memberOf"
             )
             if not found:
                 return None
             if len(found) > 1:
                 raise Refused("AccessDenied", "ldap.user_filter matches several users with this name")
             [(dn, entry)] = found.items()
-            if not (names := _texts(entry, ldap.name_attribute)):
+            if not (names := _attribute_values(entry, ldap.name_attribute)):
                 raise Refused(
                     "AccessDenied", f"ldap.bind_dn cannot read the attribute {ldap.name_attribute} of this user"
                 )
-            name = self._own_name(connection, login, dn, names)
-            groups = self._groups(connection, name, dn) if ldap.group_filter else _texts(entry, "memberOf")
-        return Person(login, name, dn, tuple(groups), ldap.policies_of([dn, *groups]))
+            name = self._choose_unique_name(connection, login, dn, names)
+            groups = (
+                self._search_groups(connection, name, dn) if ldap.group_filter else _attribute_values(entry, "memberOf")
+            )
+        return DirectoryEntry(login, name, dn, tuple(groups), ldap.policies_of([dn, *groups]))
 
-    def _own_name(self, connection: Any, login: str, dn: str, values: list[str]) -> str:
+    def _choose_unique_name(self, connection: Any, login: str, dn: str, values: list[str]) -> str:
         """Return a name for this user that no other user can get, preferring the name that the user typed.
 
         The name must be unique because policies use it to grant access to per-user folders.
         """
         ldap = self._ldap
-        for value in sorted(values, key=lambda one: ldap.login_in(one).casefold() != login.strip().casefold()):
-            name = ldap.login_in(value) if self._like_minio else value
-            same = "".join(filled(f"({ldap.name_attribute}=%s)", one) for one in (value, name))
-            same += filled(ldap.user_filter, name)
+        for value in sorted(values, key=lambda one: ldap.extract_login(one).casefold() != login.strip().casefold()):
+            name = ldap.extract_login(value) if self._like_minio else value
+            same = "".join(fill_filter(f"({ldap.name_attribute}=%s)", one) for one in (value, name))
+            same += fill_filter(ldap.user_filter, name)
             is_typed = name.lower() == login.strip().lower()  # the search for the login name matched only this user
             if is_typed or _search(connection, ldap.user_bases, f"(|{same})", _NO_ATTRIBUTES).keys() <= {dn}:
                 return name
         raise Refused("AccessDenied", f"another user in the LDAP directory has the same value of {ldap.name_attribute}")
 
-    def _entry(self, dn: str, bases: Iterable[str], url: str) -> tuple[str, list[str]]:
+    def _read_entry(self, dn: str, bases: Iterable[str], url: str) -> tuple[str, list[str]]:
         """Return the DN and the name attribute's values of an entry. Both are empty unless the entry exists below a
         base."""
         attribute = self._ldap.name_attribute
-        if "=" in dn and dn.isprintable() and any(comparable(dn)[-len(one) :] == one for one in map(comparable, bases)):
-            with self._searching(url) as connection:
+        if (
+            "=" in dn
+            and dn.isprintable()
+            and any(normalize_dn(dn)[-len(one) :] == one for one in map(normalize_dn, bases))
+        ):
+            with self._connect_for_search(url) as connection:
                 for entry in connection.search(dn, _BASE, attrlist=[attribute]):
-                    return str(entry.dn), _texts(entry, attribute)
+                    return str(entry.dn), _attribute_values(entry, attribute)
         return "", []
 
-    def _groups(self, connection: Any, name: str, dn: str) -> list[str]:
+    def _search_groups(self, connection: Any, name: str, dn: str) -> list[str]:
         ldap = self._ldap
-        return sorted(_search(connection, ldap.group_bases, filled(ldap.group_filter, name, dn), _NO_ATTRIBUTES))
+        return sorted(_search(connection, ldap.group_bases, fill_filter(ldap.group_filter, name, dn), _NO_ATTRIBUTES))
 
-    def _authenticate(self, login: str, password: str, url: str) -> Person | None:
-        if (person := self._find(login, url)) is None:
+    def _authenticate(self, login: str, password: str, url: str) -> DirectoryEntry | None:
+        if (person := self._find_user(login, url)) is None:
             return None
-        with self._bound(url, person.dn, password) as connection:
+        with self._connect_as(url, person.dn, password) as connection:
             return None if connection is None else person
 
     @contextmanager
-    def _searching(self, url: str) -> Iterator[Any]:
+    def _connect_for_search(self, url: str) -> Iterator[Any]:
         ldap = self._ldap
         try:
             file = ldap.bind_password_file
             password = read_secret(Path(self._base, file)) if file else ldap.bind_password
         except OSError as error:
-            raise unavailable(f"this host cannot read the file in ldap.bind_password_file: {error.strerror}") from None
+            raise directory_unavailable_error(
+                f"this host cannot read the file in ldap.bind_password_file: {error.strerror}"
+            ) from None
         if ldap.bind_dn and not password:
-            raise unavailable("the ldap.bind_password_file of this host is empty")
-        with self._bound(url, ldap.bind_dn, password) as connection:
+            raise directory_unavailable_error("the ldap.bind_password_file of this host is empty")
+        with self._connect_as(url, ldap.bind_dn, password) as connection:
             if connection is None:
-                raise unavailable(f"the LDAP server {url} refuses ldap.bind_dn or its password")
+                raise directory_unavailable_error(f"the LDAP server {url} refuses ldap.bind_dn or its password")
             yield connection
 
     @contextmanager
-    def _bound(self, url: str, dn: str, password: str) -> Iterator[Any]:
+    def _connect_as(self, url: str, dn: str, password: str) -> Iterator[Any]:
         """Yield a connection that is bound as `dn`, or None if the server refuses the password."""
         try:
             import bonsai
         except ImportError:
-            raise unavailable("the LDAP library is not installed on this host: install trilith[ldap]") from None
+            raise directory_unavailable_error(
+                "the LDAP library is not installed on this host: install trilith[ldap]"
+            ) from None
         bonsai.LDAPDN._dnregex = re.compile("")  # bonsai's own pattern rejects valid DNs, such as cn=C#
-        polled = type("Polled", (bonsai.ldapconnection.BaseLDAPConnection,), {"_evaluate": _result})
+        polled = type("Polled", (bonsai.ldapconnection.BaseLDAPConnection,), {"_evaluate": _wait_for_result})
         try:
-            context = outside_context(self._ldap.ca_file and str(Path(self._base, self._ldap.ca_file)))
+            context = outbound_tls_context(self._ldap.ca_file and str(Path(self._base, self._ldap.ca_file)))
         except OSError as error:
-            raise unavailable(f"this host cannot use its ldap.ca_file: {error}") from None
+            raise directory_unavailable_error(f"this host cannot use its ldap.ca_file: {error}") from None
         if self._ldap.tls == "unverified":
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         try:
-            with tunnel(url, None if self._ldap.tls == "off" else context, SILENCE_S) as near_end:
+            with open_tunnel(url, None if self._ldap.tls == "off" else context, SERVER_TIMEOUT_S) as near_end:
                 client = bonsai.LDAPClient(near_end)
                 client.set_server_chase_referrals(False)
                 client.set_raw_attributes([self._ldap.name_attribute])  # otherwise the name 007 becomes the number 7
@@ -209,40 +221,42 @@ class Directory:
                     yield connection if is_bound else None
         except ssl.SSLCertVerificationError as error:
             reason = f"{error.verify_message}; to trust a private CA, set ldap.ca_file"
-            raise unavailable(f"the certificate of the LDAP server {url} is not valid: {reason}") from None
+            raise directory_unavailable_error(
+                f"the certificate of the LDAP server {url} is not valid: {reason}"
+            ) from None
         except OSError as error:
-            raise unavailable(f"the LDAP server {url} cannot be reached: {error}") from None
+            raise directory_unavailable_error(f"the LDAP server {url} cannot be reached: {error}") from None
         except (bonsai.LDAPError, ValueError) as error:
-            raise unavailable(f"the LDAP server {url} failed: {error}") from None
+            raise directory_unavailable_error(f"the LDAP server {url} failed: {error}") from None
 
 
-def filled(template: str, name: str, dn: str = "") -> str:
+def fill_filter(template: str, name: str, dn: str = "") -> str:
     """Fill in an LDAP filter template with a name for `%s` and a DN for `%d`. Both values are escaped (RFC 4515, 3)."""
 
-    def escaped(found: re.Match[str]) -> str:
+    def escape_value(found: re.Match[str]) -> str:
         return re.sub(r"[\\*()\x00]", lambda special: f"\\{ord(special[0]):02x}", name if found[0] == "%s" else dn)
 
-    return re.sub("%[sd]", escaped, template)
+    return re.sub("%[sd]", escape_value, template)
 
 
-def unavailable(reason: str) -> Unavailable:
+def directory_unavailable_error(reason: str) -> Unavailable:
     """Return the error that reports that the LDAP directory cannot be used."""
     return Unavailable("DirectoryUnavailable", reason)
 
 
-def _result(connection: Any, message_id: int, _timeout_s: float | None = None) -> Any:
+def _wait_for_result(connection: Any, message_id: int, _timeout_s: float | None = None) -> Any:
     """Poll for the response to an LDAP request, and return it.
 
     This replaces bonsai's own wait, which holds the GIL during a bind.
     """
-    until = time.monotonic() + SILENCE_S
+    until = time.monotonic() + SERVER_TIMEOUT_S
     while (found := connection.get_result(message_id)) is None:
         if time.monotonic() >= until:
             raise TimeoutError("the request timed out")
         poll = select.poll()
         if (descriptor := connection.fileno()) >= 0:
             poll.register(descriptor, select.POLLIN)
-        poll.poll(_STEP_MS)
+        poll.poll(_POLL_INTERVAL_MS)
     return found
 
 
@@ -252,5 +266,5 @@ def _search(connection: Any, bases: Iterable[str], condition: str, *attributes: 
     return {str(entry.dn): entry for entries in searches for entry in entries}
 
 
-def _texts(entry: Any, attribute: str) -> list[str]:
+def _attribute_values(entry: Any, attribute: str) -> list[str]:
     return sorted(one.decode() if isinstance(one, bytes) else str(one) for one in entry.get(attribute, ()))

@@ -21,7 +21,7 @@ _PIECE_BYTES = 65536  # larger than a TLS record, so that a read leaves no decry
 
 
 @contextmanager
-def tunnel(url: str, context: ssl.SSLContext | None, timeout_s: float) -> Iterator[str]:
+def open_tunnel(url: str, context: ssl.SSLContext | None, timeout_s: float) -> Iterator[str]:
     """Connect to an LDAP server, and yield a loopback URL that forwards one unencrypted connection to it.
 
     If `context` is None, the connection to the server is also unencrypted. Raises OSError if connecting fails.

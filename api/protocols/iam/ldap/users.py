@@ -17,15 +17,15 @@ import trio
 
 from api.core.access.external import LdapUser, stand_in_name
 from api.core.access.keyring import CACHE_MAX
-from api.protocols.iam.external.permissions import Rights
-from api.protocols.iam.ldap.directory import SILENCE_S, Directory, Person, unavailable
-from api.protocols.iam.protocol.request import IamRequest, Operations, operation
-from api.protocols.iam.sts.credentials import DURATION_S_MIN, USER_SESSION_S_MAX, credentials
-from api.protocols.iam.sts.without_role import longest_session_s, own_session_policies
-from api.runtime.http.messages import Notes
+from api.protocols.iam.external.permissions import PermissionCollector
+from api.protocols.iam.ldap.directory import SERVER_TIMEOUT_S, Directory, DirectoryEntry, directory_unavailable_error
+from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
+from api.protocols.iam.sts.credentials import DURATION_S_MIN, USER_SESSION_S_MAX, issue_credentials
+from api.protocols.iam.sts.without_role import max_session_duration_s, session_policies_without_role
+from api.runtime.http.messages import RequestLogFields
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
-from cluster.ldap import comparable
+from cluster.ldap import normalize_dn
 from cluster.log import get_logger
 from metaraft.protocol.client import AccessMetadata
 
@@ -34,32 +34,32 @@ ACTION = "AssumeRoleWithLDAPIdentity"
 RECHECK_S = 300.0
 """How long a user's groups are used before they are read again."""
 
-CALLS_MAX = 8
+CONCURRENT_CALLS_MAX = 8
 """The maximum number of concurrent sign-ins, and also of concurrent lookups.
 
 The two have separate limiters because unauthenticated clients can cause sign-ins.
 """
 
-_SIGN_IN_S = 4 * SILENCE_S
-_LOOK_UP_S = 2.0  # how long a request waits for a lookup; a late result is used by later requests
+_SIGN_IN_TIMEOUT_S = 4 * SERVER_TIMEOUT_S
+_LOOKUP_TIMEOUT_S = 2.0  # how long a request waits for a lookup; a late result is used by later requests
 _RETRY_S = 15.0  # interval between lookups of a user until the first lookup succeeds
 _WATCHED_GROUPS_MAX = 32  # for groups beyond this limit, a new stand-in applies when the keyring's cache expires
-_UNUSABLE = "the LDAP directory is unavailable; see the event ldap_unavailable in the log for the reason"
-_DURATION_S = 3600
+_UNAVAILABLE_MESSAGE = "the LDAP directory is unavailable; see the event ldap_unavailable in the log for the reason"
+_DEFAULT_DURATION_S = 3600
 
 _log = get_logger("access")
 
 
 @dataclass(slots=True)
-class _Known:
+class _CachedLookup:
     """The cached result of looking up a user in the directory.
 
     `has_answered` is false until a lookup succeeds. After that, `person` is None if the user is not in the directory.
     """
 
-    asked_s: float = 0.0
+    looked_up_s: float = 0.0
     has_answered: bool = False
-    person: Person | None = None
+    person: DirectoryEntry | None = None
     lock: trio.Lock = field(default_factory=trio.Lock)
 
 
@@ -73,15 +73,18 @@ class LdapUsers:
         self._meta = meta
         self._account = account
         self._like_minio = config.s3.like_minio
-        self._known: dict[tuple[str, str], _Known] = {}
-        self._sign_ins, self._look_ups = trio.CapacityLimiter(CALLS_MAX), trio.CapacityLimiter(CALLS_MAX)
+        self._lookups: dict[tuple[str, str], _CachedLookup] = {}
+        self._sign_ins, self._look_ups = (
+            trio.CapacityLimiter(CONCURRENT_CALLS_MAX),
+            trio.CapacityLimiter(CONCURRENT_CALLS_MAX),
+        )
 
-    def table(self) -> Operations:
+    def operations(self) -> Operations:
         """Return the STS operation AssumeRoleWithLDAPIdentity, keyed by action name."""
         parameters = "LDAPUsername LDAPPassword DurationSeconds Policy PolicyArns"
-        return {ACTION: operation(self._assume, parameters, "sts", public=True)}
+        return {ACTION: define_operation(self._assume_with_ldap_identity, parameters, "sts", public=True)}
 
-    async def ask[T](self, question: Callable[[Directory], T]) -> T:
+    async def call_directory[T](self, function: Callable[[Directory], T]) -> T:
         """Call a blocking function with the directory in a thread, and return its result.
 
         Raises Refused: AccessDenied if LDAP is not configured, and LevelTooLow. Raises Unavailable if the directory
@@ -91,92 +94,98 @@ class LdapUsers:
             raise Refused("AccessDenied", "this cluster has no LDAP directory: ldap.urls is not set")
         await self._meta.require_level(4, "Sign-in by LDAP")
         try:
-            with trio.fail_after(_SIGN_IN_S):
+            with trio.fail_after(_SIGN_IN_TIMEOUT_S):
                 return await trio.to_thread.run_sync(
-                    question, self._directory, abandon_on_cancel=True, limiter=self._sign_ins
+                    function, self._directory, abandon_on_cancel=True, limiter=self._sign_ins
                 )
         except trio.TooSlowError:
-            raise unavailable("the LDAP directory did not respond in time") from None
+            raise directory_unavailable_error("the LDAP directory did not respond in time") from None
         except Unavailable as error:  # hides server and file names from unauthenticated callers
             _log.warning("ldap_unavailable", reason=error.message)
-            raise unavailable(_UNUSABLE) from None
+            raise directory_unavailable_error(_UNAVAILABLE_MESSAGE) from None
 
-    async def sign_in(self, login: str, password: str, notes: Notes) -> LdapUser:
+    async def sign_in(self, login: str, password: str, notes: RequestLogFields) -> LdapUser:
         """Check a user's password, and return the user for a new session.
 
         Raises Refused (AccessDenied) if the name or password is wrong or the user has no policy, and the errors of
-        `ask`.
+        `call_directory`.
         """
-        person = await self.ask(lambda directory: directory.authenticate(login, password))
+        person = await self.call_directory(lambda directory: directory.authenticate(login, password))
         if person is None:  # the login name is not logged, because people mistakenly type passwords as names
             raise Refused("AccessDenied", "the password is wrong, or the LDAP directory has no such user")
         notes.user = f"ldap:{person.name}"
-        return await self.admit(person)
+        return await self.admit_user(person)
 
-    async def admit(self, person: Person) -> LdapUser:
+    async def admit_user(self, person: DirectoryEntry) -> LdapUser:
         """Check that a directory entry has at least one policy, and return its user for a new session or access key.
 
         Raises Refused (AccessDenied) if there is no policy, and Unavailable if the metadata cannot be read.
         """
-        rights = Rights(self._meta, self._account, trio.current_time() + SILENCE_S)
-        user = await _with_groups(rights, person)
-        await _add_policies(rights, user)
-        if not rights.policies:
+        permissions = PermissionCollector(self._meta, self._account, trio.current_time() + SERVER_TIMEOUT_S)
+        user = await _user_with_groups(permissions, person)
+        await _add_policies(permissions, user)
+        if not permissions.policies:
             groups = "; ".join(person.groups)[:1000] or "none"
             raise Refused("AccessDenied", f"there is no policy for {person.dn} or its groups ({groups})")
-        self._remember(user, _Known(time.time(), has_answered=True, person=person))
+        self._cache_lookup(user, _CachedLookup(time.time(), has_answered=True, person=person))
         return user
 
-    async def add_rights(self, rights: Rights, user: LdapUser, issued_s: int) -> None:
+    async def add_permissions(self, permissions: PermissionCollector, user: LdapUser, issued_s: int) -> None:
         """Add the current policies and `ldap:` condition keys of a user to the collector.
 
         `issued_s` is the time of the sign-in, or 0 for an access key. Raises Refused: InvalidCredentials if the user
         has left the directory, and AccessDenied if a configured policy is missing. Raises Unavailable if the user's
         groups cannot be determined.
         """
-        known = await self._present(user, issued_s) if self.is_configured else _Known(has_answered=True)
-        rights.facts |= {"ldap:username": user.name, "ldap:user": user.dn}
-        if (person := known.person) is not None:
-            rights.facts["ldap:groups"] = tuple(map(_with_lower_attributes, person.groups))
-            user = await _with_groups(rights, person)
-        elif known.has_answered:
+        lookup = await self._current_lookup(user, issued_s) if self.is_configured else _CachedLookup(has_answered=True)
+        permissions.facts |= {"ldap:username": user.name, "ldap:user": user.dn}
+        if (person := lookup.person) is not None:
+            permissions.facts["ldap:groups"] = tuple(map(_lowercase_attribute_names, person.groups))
+            user = await _user_with_groups(permissions, person)
+        elif lookup.has_answered:
             raise Refused("InvalidCredentials", f"{user.name} is not in the LDAP directory")
         elif time.time() < issued_s + USER_SESSION_S_MAX:
-            rights.unknown.add("ldap:groups")
+            permissions.unknown.add("ldap:groups")
         else:
-            raise unavailable(_UNUSABLE)
-        await _add_policies(rights, user)
+            raise directory_unavailable_error(_UNAVAILABLE_MESSAGE)
+        await _add_policies(permissions, user)
 
-    async def _assume(self, request: IamRequest) -> str:
-        most = longest_session_s(like_minio=self._like_minio)
-        duration_s, began = request.number("DurationSeconds", _DURATION_S, DURATION_S_MIN, most), trio.current_time()
-        user = await self.sign_in(request.text("LDAPUsername"), request.text("LDAPPassword"), request.call.notes)
-        request.call.note_answered(began)
-        policies = await own_session_policies(request, self._account, like_minio=self._like_minio)
-        return await credentials(request, duration_s, name=user.name, policies=policies, ldap=user)
+    async def _assume_with_ldap_identity(self, request: IamRequest) -> str:
+        most = max_session_duration_s(like_minio=self._like_minio)
+        duration_s, began = (
+            request.int_parameter("DurationSeconds", _DEFAULT_DURATION_S, DURATION_S_MIN, most),
+            trio.current_time(),
+        )
+        user = await self.sign_in(
+            request.required_parameter("LDAPUsername"), request.required_parameter("LDAPPassword"), request.call.notes
+        )
+        request.call.extend_deadline(began)
+        policies = await session_policies_without_role(request, self._account, like_minio=self._like_minio)
+        return await issue_credentials(request, duration_s, name=user.name, policies=policies, ldap=user)
 
-    def _remember(self, user: LdapUser, known: _Known) -> None:
-        self._known.pop((user.login, user.dn), None)
-        if len(self._known) >= CACHE_MAX:
-            del self._known[next(iter(self._known))]
-        self._known[user.login, user.dn] = known
+    def _cache_lookup(self, user: LdapUser, lookup: _CachedLookup) -> None:
+        self._lookups.pop((user.login, user.dn), None)
+        if len(self._lookups) >= CACHE_MAX:
+            del self._lookups[next(iter(self._lookups))]
+        self._lookups[user.login, user.dn] = lookup
 
-    async def _present(self, user: LdapUser, issued_s: int) -> _Known:
-        known = self._known.get((user.login, user.dn))
-        if known is None or 0 < known.asked_s < issued_s - 1:  # a sign-in at another process is newer than the cache
-            known = _Known()
-        self._remember(user, known)
-        with trio.move_on_after(_LOOK_UP_S):
-            async with known.lock:
-                age_s = time.time() - known.asked_s  # negative after the clock was set back
-                if not 0 <= age_s < (RECHECK_S if known.has_answered else _RETRY_S):
+    async def _current_lookup(self, user: LdapUser, issued_s: int) -> _CachedLookup:
+        lookup = self._lookups.get((user.login, user.dn))
+        # A sign-in at another process is newer than the cache.
+        if lookup is None or 0 < lookup.looked_up_s < issued_s - 1:
+            lookup = _CachedLookup()
+        self._cache_lookup(user, lookup)
+        with trio.move_on_after(_LOOKUP_TIMEOUT_S):
+            async with lookup.lock:
+                age_s = time.time() - lookup.looked_up_s  # negative after the clock was set back
+                if not 0 <= age_s < (RECHECK_S if lookup.has_answered else _RETRY_S):
                     await trio.to_thread.run_sync(
-                        self._look_up, user, known, abandon_on_cancel=True, limiter=self._look_ups
+                        self._refresh_lookup, user, lookup, abandon_on_cancel=True, limiter=self._look_ups
                     )
-        return known
+        return lookup
 
-    def _look_up(self, user: LdapUser, known: _Known) -> None:
-        known.asked_s = time.time()  # set in the thread, so that a lookup that never started is retried
+    def _refresh_lookup(self, user: LdapUser, lookup: _CachedLookup) -> None:
+        lookup.looked_up_s = time.time()  # set in the thread, so that a lookup that never started is retried
         person = None
         try:
             with suppress(Refused):
@@ -184,25 +193,25 @@ class LdapUsers:
         except Unavailable as error:
             _log.warning("ldap_unavailable", reason=error.message)
         else:
-            known.person = person if person and comparable(person.dn) == comparable(user.dn) else None
-            known.has_answered = True
+            lookup.person = person if person and normalize_dn(person.dn) == normalize_dn(user.dn) else None
+            lookup.has_answered = True
 
 
-async def _with_groups(rights: Rights, person: Person) -> LdapUser:
+async def _user_with_groups(permissions: PermissionCollector, person: DirectoryEntry) -> LdapUser:
     names = [*map(stand_in_name, person.groups)]
     for name in names[:_WATCHED_GROUPS_MAX]:
-        rights.rest_on("group", name)
-    stand_ins = tuple(sorted((await rights.names_of("group")).intersection(names)))
+        permissions.depend_on("group", name)
+    stand_ins = tuple(sorted((await permissions.list_names("group")).intersection(names)))
     return LdapUser(person.login, person.dn, person.name, person.policies, stand_ins)
 
 
-async def _add_policies(rights: Rights, user: LdapUser) -> None:
-    await rights.add_named(user.policies, "ldap.policies")
-    await rights.add_entity("user", stand_in_name(user))
+async def _add_policies(permissions: PermissionCollector, user: LdapUser) -> None:
+    await permissions.add_named_policies(user.policies, "ldap.policies")
+    await permissions.add_entity("user", stand_in_name(user))
     for name in user.stand_ins:
-        await rights.add_entity("group", name)
+        await permissions.add_entity("group", name)
 
 
-def _with_lower_attributes(dn: str) -> str:
+def _lowercase_attribute_names(dn: str) -> str:
     """Return a DN with lowercase attribute names. Active Directory writes `CN=`, but policies for MinIO use `cn=`."""
     return re.sub(r"(^|(?<!\\),)[A-Za-z]+=", lambda found: found[0].lower(), dn)

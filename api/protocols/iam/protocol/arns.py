@@ -26,7 +26,7 @@ _PREFIXES = {"user": "AIDA", "group": "AGPA", "role": "AROA", "policy": "ANPA", 
 _ID_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 
 
-def word_for(kind: EntityKind) -> str:
+def api_name_of_kind(kind: EntityKind) -> str:
     """Return an entity kind as it is spelled in the names of IAM actions and parameters, such as `InstanceProfile`."""
     return "InstanceProfile" if kind == "profile" else kind.capitalize()
 
@@ -35,7 +35,7 @@ def check_name(field: str, name: str, kind: EntityKind) -> str:
     """Check that a name is valid in IAM, and return it. Raises Refused (ValidationError) otherwise."""
     most = NAME_CHARACTERS_MAX[kind]
     if len(name) > most or not _NAME.fullmatch(name):
-        raise invalid(
+        raise validation_error(
             f"{field} {name[:140]!r} is not valid: it must consist of 1 to {most} letters, digits and any of _+=,.@-"
         )
     return name
@@ -44,13 +44,13 @@ def check_name(field: str, name: str, kind: EntityKind) -> str:
 def check_path(path: str) -> str:
     """Check that a path is valid in IAM, and return it. Raises Refused (ValidationError) otherwise."""
     if len(path) > PATH_CHARACTERS_MAX or not _PATH.fullmatch(path):
-        raise invalid(
+        raise validation_error(
             f"Path {path[:140]!r} is not valid: it must be / or /NAME/, with at most {PATH_CHARACTERS_MAX} characters"
         )
     return path
 
 
-def invalid(message: str) -> Refused:
+def validation_error(message: str) -> Refused:
     """Return the error for a parameter with an invalid value."""
     return Refused("ValidationError", message)
 
@@ -60,7 +60,7 @@ def new_id(kind: EntityKind) -> str:
     return _PREFIXES[kind] + "".join(secrets.choice(_ID_ALPHABET) for _ in range(17))
 
 
-def arn(kind: EntityKind, account: str, path: str, name: str) -> str:
+def build_arn(kind: EntityKind, account: str, path: str, name: str) -> str:
     """Return the ARN of an entity. `account` is the canonical id of its account."""
     number = AWS_ACCOUNT if account == AWS_ACCOUNT else account_id(account)
     resource = "instance-profile" if kind == "profile" else kind
@@ -73,13 +73,13 @@ def arn_of(entity: User | Group | Role | ManagedPolicy | InstanceProfile) -> str
         case User():
             return user_arn(entity)
         case Group():
-            return arn("group", entity.account, entity.path, entity.name)
+            return build_arn("group", entity.account, entity.path, entity.name)
         case Role():
-            return arn("role", entity.account, entity.path, entity.name)
+            return build_arn("role", entity.account, entity.path, entity.name)
         case ManagedPolicy():
-            return arn("policy", entity.account, entity.path, entity.name)
+            return build_arn("policy", entity.account, entity.path, entity.name)
         case InstanceProfile():
-            return arn("profile", entity.account, entity.path, entity.name)
+            return build_arn("profile", entity.account, entity.path, entity.name)
 
 
 def parse_policy_arn(text: str, account: str) -> Entity:
@@ -90,7 +90,7 @@ def parse_policy_arn(text: str, account: str) -> Entity:
     """
     found = _ARN.fullmatch(text)
     if found is None or found[2] != "policy":
-        raise invalid(f"{text[:200]!r} is not the ARN of a policy")
+        raise validation_error(f"{text[:200]!r} is not the ARN of a policy")
     if found[1] == AWS_ACCOUNT:
         return Entity("policy", AWS_ACCOUNT, found[4])
     if found[1] != account_id(account):
@@ -103,5 +103,5 @@ def parse_role_arn(text: str) -> tuple[str, str]:
     text."""
     found = _ARN.fullmatch(text)
     if found is None or found[2] != "role" or found[1] == AWS_ACCOUNT:
-        raise invalid(f"{text[:200]!r} is not the ARN of a role")
+        raise validation_error(f"{text[:200]!r} is not the ARN of a role")
     return found[1], found[4]

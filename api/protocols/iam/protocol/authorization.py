@@ -10,17 +10,17 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 
 from api.core.access.call import Call
-from api.core.access.identities import compiled
+from api.core.access.identities import compile_stored_policy
 from api.core.access.keyring import Keyring
 from api.core.access.policies.decision import Caller, decide
-from api.core.access.policies.document import EVERYTHING, Policy
-from api.core.access.principal import Facts, Principal
-from api.protocols.iam.protocol.own_keys import with_own_keys
-from api.protocols.iam.protocol.permissions import exceeds
+from api.core.access.policies.document import ALLOW_ALL_POLICY, Policy
+from api.core.access.principal import ConditionValues, Principal
+from api.protocols.iam.protocol.own_keys import add_own_key_permissions
+from api.protocols.iam.protocol.permissions import exceeds_caller_permissions
 from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Query
-from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subject, entity_subject, key_subject
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subject, access_key_subject, entity_subject
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import (
     AccessKeysFound,
@@ -32,7 +32,7 @@ from metaraft.protocol.iam.queries import (
     ListAccessKeys,
 )
 
-BOUNDARY = "iam:permissionsboundary"
+BOUNDARY_CONDITION_KEY = "iam:permissionsboundary"
 """The condition key for the permissions boundary that a request sets, or else for the target's current boundary."""
 
 
@@ -40,20 +40,20 @@ BOUNDARY = "iam:permissionsboundary"
 class Resource:
     """The target of an IAM action: its ARN and its condition keys (`facts`).
 
-    `given` contains the policies whose permissions the action grants to somebody.
+    `granted` contains the policies whose permissions the action grants to somebody.
     """
 
     arn: str
-    facts: Facts
-    given: Iterable[Policy] = ()
+    facts: ConditionValues
+    granted: Iterable[Policy] = ()
 
 
 type FindResource = Callable[[], Awaitable[Resource]]
-"""A callback that reads the current state of a resource with `Gate.read`. It raises Refused if the resource is
+"""A callback that reads the current state of a resource with `IamAuthorizer.read`. It raises Refused if the resource is
 missing."""
 
 
-class Gate:
+class IamAuthorizer:
     """Authorizes IAM and STS actions against the current policies."""
 
     def __init__(self, meta: AccessMetadata, keyring: Keyring, *, like_minio: bool = False) -> None:
@@ -61,7 +61,7 @@ class Gate:
         self._meta = meta
         self._keyring = keyring
 
-    async def require(self, action: str, find: FindResource, call: Call, facts: Facts) -> None:
+    async def authorize(self, action: str, find: FindResource, call: Call, facts: ConditionValues) -> None:
         """Check that the caller may perform an action on the resource that `find` returns.
 
         The check is registered with the call, and is repeated if the policies or the resource change before the call
@@ -71,20 +71,22 @@ class Gate:
         async def decide_again(call: Call) -> int:
             while True:
                 revision = self._meta.access_revision
-                principal = await self.caller(call)
-                caller = with_own_keys(principal, facts) if self.like_minio else principal.caller
+                principal = await self.current_principal(call)
+                caller = add_own_key_permissions(principal, facts) if self.like_minio else principal.caller
                 resource = await find()
                 if call.authority.is_unchanged(self._meta, revision):
-                    _require(caller, action, resource, facts, call)
+                    _check_allowed(caller, action, resource, facts, call)
                     return revision
 
         revision = await decide_again(call)
-        call.authority.add(self._meta, decide_again, revision)
+        call.authority.add_decision(self._meta, decide_again, revision)
 
-    async def caller(self, call: Call) -> Principal:
+    async def current_principal(self, call: Call) -> Principal:
         """Return the principal of a call with its current policies. Raises Refused (InvalidCredentials) if it was
         revoked."""
-        found = await self._keyring.in_force(call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True)
+        found = await self._keyring.refresh_principal(
+            call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True
+        )
         call.authority.subjects.update(found.subjects)
         return found
 
@@ -102,21 +104,21 @@ class Gate:
                 linked += [Entity("policy", one.account, one.name) for one in (*found.attached, found.boundary) if one]
                 subjects.update(map(entity_subject, linked))
             case AccessKeysFound():
-                subjects.update(key_subject(key.access_key) for key in found.keys)
+                subjects.update(access_key_subject(key.access_key) for key in found.keys)
         return found
 
     async def policies_of(self, entity: Entity, call: Call) -> list[Policy]:
         """Return all policies that apply to a user, group or role. The permissions boundary is ignored."""
 
-        async def document(of: Entity, inline: str = "") -> Policy:
+        async def read_document(of: Entity, inline: str = "") -> Policy:
             found = await self.read(GetPolicyDocument(of, inline), call)
-            return compiled(found.document, "identity")
+            return compile_stored_policy(found.document, "identity")
 
         found = await self.read(GetEntity(entity), call)
         if found.user is not None and not found.user.account:
-            return [EVERYTHING]
-        policies = [await document(Entity("policy", policy.account, policy.name)) for policy in found.attached]
-        policies += [await document(entity, name) for name in found.inline]
+            return [ALLOW_ALL_POLICY]
+        policies = [await read_document(Entity("policy", policy.account, policy.name)) for policy in found.attached]
+        policies += [await read_document(entity, name) for name in found.inline]
         for group in found.groups:
             policies += await self.policies_of(Entity("group", group.account, group.name), call)
         return policies
@@ -131,24 +133,26 @@ def _subject_of(query: object) -> Subject:
         case GetEntity(entity) | GetPolicyDocument(entity) | ListAccessKeys(entity):
             return entity_subject(entity)
         case GetIdentity(access_key):
-            return key_subject(access_key)
+            return access_key_subject(access_key)
         case _:
             return EVERY_SUBJECT
 
 
-def _require(caller: Caller, action: str, resource: Resource, facts: Facts, call: Call) -> None:
+def _check_allowed(caller: Caller, action: str, resource: Resource, facts: ConditionValues, call: Call) -> None:
     facts = {**facts, **resource.facts}
     decision = decide(caller, action, resource.arn, facts)
-    call.notes.decide(action, resource.arn, decision, allowed=decision.allowed)
+    call.notes.record_decision(action, resource.arn, decision, allowed=decision.allowed)
     if not decision.allowed:
-        raise refusal(caller, action, resource.arn, str(decision))
-    if exceeds(caller, resource.given, delegated=_is_delegated(caller, action, resource.arn, facts)):
+        raise access_denied_error(caller, action, resource.arn, str(decision))
+    if exceeds_caller_permissions(
+        caller, resource.granted, delegated=_is_delegated(caller, action, resource.arn, facts)
+    ):
         reason = "it would grant permissions that the caller does not have"
-        call.notes.refuse(reason)
-        raise refusal(caller, action, resource.arn, reason)
+        call.notes.record_denial(reason)
+        raise access_denied_error(caller, action, resource.arn, reason)
 
 
-def _is_delegated(caller: Caller, action: str, arn: str, facts: Facts) -> bool:
+def _is_delegated(caller: Caller, action: str, arn: str, facts: ConditionValues) -> bool:
     """Return whether a condition on this exact permissions boundary lets the caller grant permissions to a user or
     role.
 
@@ -156,11 +160,11 @@ def _is_delegated(caller: Caller, action: str, arn: str, facts: Facts) -> bool:
     'Delegating responsibility to others using permissions boundaries'). A condition that also matches similar names is
     not such a limit, because the caller could create a policy with a similar name.
     """
-    boundary = facts.get(BOUNDARY)
+    boundary = facts.get(BOUNDARY_CONDITION_KEY)
     if not isinstance(boundary, str) or (action.startswith("iam:Delete") and action.endswith("PermissionsBoundary")):
         return False
     folder, _, name = boundary.rpartition("/")
-    others = [{**facts, BOUNDARY: f"{folder}/{similar}"} for similar in (f"{name}=", f"={name}")]
+    others = [{**facts, BOUNDARY_CONDITION_KEY: f"{folder}/{similar}"} for similar in (f"{name}=", f"={name}")]
     kind = "Role" if arn.split(":", 5)[5].startswith("role/") else "User"
     return any(
         decide(caller, each, arn, facts).allowed and not any(decide(caller, each, arn, one).allowed for one in others)
@@ -168,7 +172,7 @@ def _is_delegated(caller: Caller, action: str, arn: str, facts: Facts) -> bool:
     )
 
 
-def refusal(caller: Caller, action: str, arn: str, reason: str) -> Refused:
+def access_denied_error(caller: Caller, action: str, arn: str, reason: str) -> Refused:
     """Return an AccessDenied error with the same wording as AWS."""
     return Refused(
         "AccessDenied", f"User: {caller.arn} is not authorized to perform: {action} on resource: {arn} ({reason})"

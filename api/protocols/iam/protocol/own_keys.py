@@ -7,35 +7,35 @@ key still limit them.
 import json
 from dataclasses import replace
 
-from api.core.access.identities import compiled
-from api.core.access.policies.condition_keys import CALL
-from api.core.access.policies.decision import Attached, Caller
-from api.core.access.principal import Facts, Principal
+from api.core.access.identities import compile_stored_policy
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
+from api.core.access.policies.decision import AttachedPolicy, Caller
+from api.core.access.principal import ConditionValues, Principal
 
-OWN_USER = ("arn:aws:iam::*:user/${aws:username}", "arn:aws:iam::*:user/*/${aws:username}")
+OWN_USER_ARNS = ("arn:aws:iam::*:user/${aws:username}", "arn:aws:iam::*:user/*/${aws:username}")
 
 _ACTIONS = ("iam:*AccessKey*", "iam:GetUser", "iam:ListAttachedUserPolicies", "iam:ListGroupsForUser")
 _DOCUMENT = json.dumps(
-    {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": _ACTIONS, "Resource": OWN_USER}}
+    {"Version": "2012-10-17", "Statement": {"Effect": "Allow", "Action": _ACTIONS, "Resource": OWN_USER_ARNS}}
 )
 
-_OF_EVERY_KEY = {"admin:CreateServiceAccount", "admin:ListServiceAccounts", "admin:RemoveServiceAccount"}
-_OF_MAIN_KEY = _OF_EVERY_KEY | {"admin:CreateUser", "admin:GetUser"}
+_ACTIONS_OF_EVERY_KEY = {"admin:CreateServiceAccount", "admin:ListServiceAccounts", "admin:RemoveServiceAccount"}
+_ACTIONS_OF_MAIN_KEY = _ACTIONS_OF_EVERY_KEY | {"admin:CreateUser", "admin:GetUser"}
 """The MinIO admin actions allowed for a user's main key, whose access key id is the user's name.
 
 Unlike other keys, the main key may change its own secret. It also has these permissions in IAM and in the console.
 """
 
 
-def with_own_keys(principal: Principal, facts: Facts) -> Caller:
+def add_own_key_permissions(principal: Principal, facts: ConditionValues) -> Caller:
     """Return the caller with an additional policy for managing their own access keys, if that policy covers the
     request.
 
     As in MinIO, a user without any policy does not get these permissions.
     """
-    caller, calls = principal.caller, {*facts.get(CALL, ())}
+    caller, calls = principal.caller, {*facts.get(MINIO_ACTION_KEY, ())}
     is_main_key = principal.access_key == caller.facts.get("aws:username")
-    is_covered = calls <= _OF_MAIN_KEY if is_main_key else calls & _OF_EVERY_KEY
+    is_covered = calls <= _ACTIONS_OF_MAIN_KEY if is_main_key else calls & _ACTIONS_OF_EVERY_KEY
     # An external user who signed in, for example to the console.
     if principal.external and principal.session and not calls:
         is_covered = True
@@ -45,5 +45,5 @@ def with_own_keys(principal: Principal, facts: Facts) -> Caller:
     if is_evading or not (is_covered and caller.identity_policies):
         return caller
     document = _DOCUMENT.replace("${aws:username}", principal.user_name) if principal.external else _DOCUMENT
-    own = Attached("the default permissions of every user", compiled(document, "identity"))
+    own = AttachedPolicy("the default permissions of every user", compile_stored_policy(document, "identity"))
     return replace(caller, identity_policies=(*caller.identity_policies, own))

@@ -7,9 +7,9 @@ from typing import Literal
 
 from api.protocols.s3.protocol import xml
 from api.runtime.http.messages import Response
-from api.runtime.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Kind, TrilithError
-from metaraft.protocol.iam.model import name_order
+from metaraft.protocol.iam.model import name_sort_key
 
 type Service = Literal["iam", "sts"]
 
@@ -66,7 +66,7 @@ _CODES: dict[str, str] = {
 }
 """The IAM error code for each internal error code, where the two differ."""
 
-_OF_KIND: dict[Kind, str] = {
+_CODE_BY_ERROR_KIND: dict[Kind, str] = {
     "refused": "ValidationError",
     "unavailable": "ServiceUnavailable",
     "outcome_unknown": "OutcomeUnknown",
@@ -78,14 +78,14 @@ def result_response(service: Service, action: str, result: str | None, request_i
     """Return a 200 response with the XML result of an action. `result` is None if the action has no result."""
     inner = "" if result is None else xml.group(f"{action}Result", result)
     metadata = xml.group("ResponseMetadata", xml.element("RequestId", request_id))
-    return _response(200, service, f"{action}Response", inner + metadata, request_id)
+    return _xml_response(200, service, f"{action}Response", inner + metadata, request_id)
 
 
 def error_response(service: Service, error: TrilithError, request_id: str) -> Response:
     """Return the XML error response for an error, with the error code that AWS would use."""
     code = _CODES.get(error.code, error.code)
     if error.kind != "refused" or code not in _STATUS:
-        code = _OF_KIND["unavailable" if code == "WrongClusterKey" else error.kind]
+        code = _CODE_BY_ERROR_KIND["unavailable" if code == "WrongClusterKey" else error.kind]
     status = _STATUS[code]
     described = xml.group(
         "Error",
@@ -93,12 +93,12 @@ def error_response(service: Service, error: TrilithError, request_id: str) -> Re
         xml.element("Code", code),
         xml.element("Message", error.message),
     )
-    return _response(
+    return _xml_response(
         status, service, "ErrorResponse", described + xml.element("RequestId", request_id), request_id, code
     )
 
 
-def _response(status: int, service: Service, root: str, inner: str, request_id: str, code: str = "") -> Response:
+def _xml_response(status: int, service: Service, root: str, inner: str, request_id: str, code: str = "") -> Response:
     namespace = f"https://{service}.amazonaws.com/doc/{VERSIONS[service]}/"
     body = f'<{root} xmlns="{namespace}">{inner}</{root}>\n'.encode()
     headers = [("content-type", "text/xml"), ("x-amzn-requestid", request_id)]
@@ -107,17 +107,17 @@ def _response(status: int, service: Service, root: str, inner: str, request_id: 
     return Response(status, tuple(headers), body, length=len(body), error_code=code)
 
 
-def members(name: str, items: list[str]) -> str:
+def member_list(name: str, items: list[str]) -> str:
     """Return an XML list in which each item is wrapped in a `member` element."""
     return xml.group(name, *(xml.group("member", item) for item in items))
 
 
-def time(name: str, time_ms: int) -> str:
+def time_element(name: str, time_ms: int) -> str:
     """Return an XML element that contains a timestamp in ISO 8601 format."""
-    return xml.element(name, iso_second(time_ms).replace(".000", ""))
+    return xml.element(name, iso_time_in_seconds(time_ms).replace(".000", ""))
 
 
-def tags(given: dict[str, str]) -> str:
+def tags_element(given: dict[str, str]) -> str:
     """Return the XML element `Tags`, sorted by key."""
-    pairs = sorted(given.items(), key=lambda pair: name_order(pair[0]))
-    return members("Tags", [xml.element("Key", key) + xml.element("Value", value) for key, value in pairs])
+    pairs = sorted(given.items(), key=lambda pair: name_sort_key(pair[0]))
+    return member_list("Tags", [xml.element("Key", key) + xml.element("Value", value) for key, value in pairs])

@@ -9,9 +9,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from api.core.access.policies.condition_keys import request_tag_keys
-from api.core.access.principal import Facts
+from api.core.access.principal import ConditionValues
 from api.core.access.sessions import Session
-from api.protocols.iam.protocol.arns import invalid
+from api.protocols.iam.protocol.arns import validation_error
 from cluster.errors import Refused
 
 TAGS_MAX = 50
@@ -28,7 +28,7 @@ _SOURCE_IDENTITY_CLAIM = "https://aws.amazon.com/source_identity"
 
 
 @dataclass(frozen=True, slots=True)
-class Attributes:
+class SessionAttributes:
     """The tags and the source identity of one session. `transitive` lists the keys of the tags that chained sessions
     inherit.
 
@@ -42,36 +42,36 @@ class Attributes:
     def __post_init__(self) -> None:
         keys = {key.lower() for key, _ in self.tags}
         if len(keys) != len(self.tags) or len(keys) > TAGS_MAX:
-            raise invalid(
+            raise validation_error(
                 f"a session can have at most {TAGS_MAX} tags, including inherited tags, "
                 "and their keys must be unique regardless of letter case"
             )
         for key, value in self.tags:
             if not 0 < len(key) <= KEY_CHARACTERS_MAX or len(value) > VALUE_CHARACTERS_MAX:
                 limits = f"1 to {KEY_CHARACTERS_MAX} characters, and its value at most {VALUE_CHARACTERS_MAX}"
-                raise invalid(f"session tag {key[:140]!r}: a key must have {limits}")
+                raise validation_error(f"session tag {key[:140]!r}: a key must have {limits}")
         if (size := sum(len((key + value).encode()) for key, value in self.tags)) > TAGS_BYTES_MAX:
             raise Refused(
                 "PackedPolicyTooLarge", f"the session tags have {size} bytes; the maximum is {TAGS_BYTES_MAX}"
             )
         if len(self.transitive) > TAGS_MAX or not keys >= {key.lower() for key in self.transitive}:
-            raise invalid("each transitive tag key must be the key of a session tag")
+            raise validation_error("each transitive tag key must be the key of a session tag")
         if self.source_identity and not _SOURCE_IDENTITY.fullmatch(self.source_identity):
-            raise invalid("a source identity must consist of 2 to 256 letters, digits and any of _+=,.@-")
+            raise validation_error("a source identity must consist of 2 to 256 letters, digits and any of _+=,.@-")
 
     @property
-    def actions(self) -> list[str]:
+    def required_actions(self) -> list[str]:
         """The STS actions that the caller must be allowed in order to set these attributes."""
         needed = {"sts:TagSession": self.tags, "sts:SetSourceIdentity": self.source_identity}
         return [action for action, given in needed.items() if given]
 
     @property
-    def facts(self) -> Facts:
+    def facts(self) -> ConditionValues:
         """The policy condition keys of a request that sets these attributes."""
-        others: Facts = {"sts:transitivetagkeys": self.transitive, "sts:sourceidentity": self.source_identity}
+        others: ConditionValues = {"sts:transitivetagkeys": self.transitive, "sts:sourceidentity": self.source_identity}
         return request_tag_keys(dict(self.tags)) | {key: value for key, value in others.items() if value}
 
-    def after(self, session: Session | None) -> "Attributes":
+    def inherit_from(self, session: Session | None) -> "SessionAttributes":
         """Return these attributes plus the transitive tags and the source identity inherited from the calling session.
 
         Raises Refused (ValidationError) if these attributes would override an inherited value.
@@ -79,41 +79,41 @@ class Attributes:
         if session is None:
             return self
         if session.source_identity and self.source_identity not in ("", session.source_identity):
-            raise invalid("the source identity of a session cannot be changed")
+            raise validation_error("the source identity of a session cannot be changed")
         passed = {key.lower() for key in session.transitive}
-        return Attributes(
+        return SessionAttributes(
             (*(tag for tag in session.tags if tag[0].lower() in passed), *self.tags),
             (*session.transitive, *self.transitive),
             session.source_identity or self.source_identity,
         )
 
 
-def attributes_in(claims: Mapping[str, object]) -> Attributes:
+def attributes_from_claims(claims: Mapping[str, object]) -> SessionAttributes:
     """Return the session tags and the source identity in a token's claims, which may use the nested or the flat format.
 
     Raises Refused (ValidationError, PackedPolicyTooLarge) if they are invalid or too large.
     """
-    nested = _object(claims.get(_TAGS_CLAIM, {}))
+    nested = _require_object(claims.get(_TAGS_CLAIM, {}))
     flat = f"{_TAGS_CLAIM}/principal_tags/"
-    tags = [*_object(nested.get("principal_tags", {})).items()]
+    tags = [*_require_object(nested.get("principal_tags", {})).items()]
     tags += [(name.removeprefix(flat), value) for name, value in claims.items() if name.startswith(flat)]
     transitive = nested.get("transitive_tag_keys", claims.get(f"{_TAGS_CLAIM}/transitive_tag_keys", []))
-    return Attributes(
-        tuple((key, _text(value)) for key, value in tags),
-        tuple(map(_text, transitive if isinstance(transitive, list) else [transitive])),
-        _text(claims.get(_SOURCE_IDENTITY_CLAIM, "")),
+    return SessionAttributes(
+        tuple((key, _require_string(value)) for key, value in tags),
+        tuple(map(_require_string, transitive if isinstance(transitive, list) else [transitive])),
+        _require_string(claims.get(_SOURCE_IDENTITY_CLAIM, "")),
     )
 
 
-def _object(value: object) -> dict[str, object]:
+def _require_object(value: object) -> dict[str, object]:
     if not isinstance(value, dict):
-        raise invalid(f"the token claim {_TAGS_CLAIM} and its field principal_tags must be JSON objects")
+        raise validation_error(f"the token claim {_TAGS_CLAIM} and its field principal_tags must be JSON objects")
     return value
 
 
-def _text(value: object) -> str:
+def _require_string(value: object) -> str:
     match value:
         case str(text) | [str(text)]:
             return text
         case _:
-            raise invalid("the value of a session tag or source identity must be a single string")
+            raise validation_error("the value of a session tag or source identity must be a single string")

@@ -11,7 +11,7 @@ import msgspec
 
 from api.core.access.policies.condition_keys import Claim, claim_keys
 from api.core.access.policies.document import Policy
-from api.protocols.iam.protocol.arns import invalid
+from api.protocols.iam.protocol.arns import validation_error
 from cluster.errors import Corrupt
 from cluster.sealing import Sealer
 
@@ -23,7 +23,7 @@ def seal_claims(sealer: Sealer, token: str, claims: tuple[Claim, ...]) -> str:
     return base64.urlsafe_b64encode(sealer.seal(msgspec.json.encode(claims).decode(), f"claims {token}")).decode()
 
 
-def open_claims(sealer: Sealer, token: str, sealed: str) -> tuple[Claim, ...]:
+def unseal_claims(sealer: Sealer, token: str, sealed: str) -> tuple[Claim, ...]:
     """Decrypt and return the claims in the parameter `USER_INFO`.
 
     Raises Refused (ValidationError) if this cluster did not seal them for this token.
@@ -31,11 +31,11 @@ def open_claims(sealer: Sealer, token: str, sealed: str) -> tuple[Claim, ...]:
     try:
         text = sealer.unseal(base64.urlsafe_b64decode(sealed), f"claims {token}")
     except (ValueError, Corrupt):
-        raise invalid(f"only the web console can set the parameter {USER_INFO}") from None
+        raise validation_error(f"only the web console can set the parameter {USER_INFO}") from None
     return msgspec.json.decode(text, type=tuple[Claim, ...])
 
 
-def why_not_trusted(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> str:
+def explain_trust_refusal(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> str:
     """Explain which claims fail the conditions of the trust policy's closest matching statement.
 
     Returns an empty string if the claims are not the cause of the refusal.
@@ -43,7 +43,7 @@ def why_not_trusted(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> 
     facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
     unmet = [
         [one.key for one in statement.conditions if one.key.startswith(prefix) and not one.holds(facts)]
-        for statement in trust.allowing("sts:AssumeRoleWithWebIdentity")
+        for statement in trust.statements_allowing("sts:AssumeRoleWithWebIdentity")
         if any(name.endswith(f":oidc-provider/{provider}") for name in statement.principals)
     ]
     if not unmet:
@@ -54,7 +54,7 @@ def why_not_trusted(trust: Policy, provider: str, claims: tuple[Claim, ...]) -> 
     )
 
 
-def restricting_claims(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
+def missing_restricting_claims(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
     """Return the names of the missing claims that could make a policy allow less if they were present."""
     facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
     found = set[str]()

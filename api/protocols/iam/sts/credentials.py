@@ -6,12 +6,12 @@ from api.core.access.external import LdapUser, WebUser
 from api.core.access.policies.condition_keys import Claim
 from api.core.access.policies.decision import decide
 from api.core.access.sessions import Session, new_credentials, seal_session
-from api.protocols.iam.protocol.arns import invalid
-from api.protocols.iam.protocol.authorization import refusal
-from api.protocols.iam.protocol.request import IamRequest, Operations, operation
-from api.protocols.iam.protocol.responses import time
-from api.protocols.iam.sts.attributes import Attributes
-from api.protocols.iam.sts.session_policies import session_policies
+from api.protocols.iam.protocol.arns import validation_error
+from api.protocols.iam.protocol.authorization import access_denied_error
+from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
+from api.protocols.iam.protocol.responses import time_element
+from api.protocols.iam.sts.attributes import SessionAttributes
+from api.protocols.iam.sts.session_policies import merge_session_policies
 from api.protocols.s3.protocol.xml import element, group
 
 DURATION_S_MIN = 900
@@ -19,11 +19,11 @@ USER_SESSION_S_MAX = 129_600
 ROOT_SESSION_S_MAX = 3600
 """The maximum session duration for an account's root user (STS: GetSessionToken)."""
 
-_DURATION_S = 43_200
-_NO_ATTRIBUTES = Attributes()
+_DEFAULT_DURATION_S = 43_200
+_NO_ATTRIBUTES = SessionAttributes()
 _SESSION_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{2,64}")
 
-NOTHING = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
+DENY_ALL_POLICY = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
 
 
 async def get_caller_identity(request: IamRequest) -> str:
@@ -39,9 +39,11 @@ async def get_session_token(request: IamRequest) -> str:
     The action needs no Allow, but a policy can deny it.
     """
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
-    duration_s = request.number("DurationSeconds", min(_DURATION_S, most), DURATION_S_MIN, USER_SESSION_S_MAX)
-    require_own_session(request, "sts:GetSessionToken")
-    return await credentials(request, min(duration_s, most))
+    duration_s = request.int_parameter(
+        "DurationSeconds", min(_DEFAULT_DURATION_S, most), DURATION_S_MIN, USER_SESSION_S_MAX
+    )
+    authorize_own_session(request, "sts:GetSessionToken")
+    return await issue_credentials(request, min(duration_s, most))
 
 
 async def get_federation_token(request: IamRequest) -> str:
@@ -49,63 +51,64 @@ async def get_federation_token(request: IamRequest) -> str:
 
     The credentials have only the permissions that both the request's policies and the caller's policies allow.
     """
-    name = session_name("Name", request.text("Name"))
-    duration_s = request.number("DurationSeconds", _DURATION_S, DURATION_S_MIN, USER_SESSION_S_MAX)
-    _require_long_term(request)
+    name = check_session_name("Name", request.required_parameter("Name"))
+    duration_s = request.int_parameter("DurationSeconds", _DEFAULT_DURATION_S, DURATION_S_MIN, USER_SESSION_S_MAX)
+    _require_long_term_credentials(request)
     number = request.caller.account_id
     arn = f"arn:aws:sts::{number}:federated-user/{name}"
     attributes = await requested_attributes(request)
     await request.authorize_arn(arn, attributes.facts)
     if attributes.tags:
         await request.authorize_arn(arn, attributes.facts, "TagSession")
-    policies = await session_policies(request, request.account) or (NOTHING,)
+    policies = await merge_session_policies(request, request.account) or (DENY_ALL_POLICY,)
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
     user = element("FederatedUserId", f"{number}:{name}") + element("Arn", arn)
-    made = await credentials(request, min(duration_s, most), name=name, policies=policies, attributes=attributes)
+    made = await issue_credentials(request, min(duration_s, most), name=name, policies=policies, attributes=attributes)
     return made + group("FederatedUser", user)
 
 
-def session_name(field: str, name: str) -> str:
+def check_session_name(field: str, name: str) -> str:
     """Check that a session name is valid, and return it. Raises Refused (ValidationError) otherwise."""
     if not _SESSION_NAME.fullmatch(name):
-        raise invalid(
+        raise validation_error(
             f"{field} {name[:80]!r} is not valid: it must consist of 2 to 64 letters, digits and any of _+=,.@-"
         )
     return name
 
 
-async def requested_attributes(request: IamRequest) -> Attributes:
+async def requested_attributes(request: IamRequest) -> SessionAttributes:
     """Return the session tags and the source identity in the request's parameters.
 
     Raises Refused: ValidationError or PackedPolicyTooLarge if they are invalid or too large, and LevelTooLow.
     """
-    tags, transitive = tuple(request.tags().items()), tuple(request.listed("TransitiveTagKeys"))
-    attributes = Attributes(tags, transitive, request.given.get("SourceIdentity", ""))
-    if attributes.actions:  # older API processes would ignore the attributes, and so miss a Deny that tests them
+    tags, transitive = tuple(request.tags().items()), tuple(request.list_parameter("TransitiveTagKeys"))
+    attributes = SessionAttributes(tags, transitive, request.parameters.get("SourceIdentity", ""))
+    # Older API processes would ignore the attributes, and so miss a Deny that tests them.
+    if attributes.required_actions:
         await request.services.meta.require_level(3, "A session with tags or a source identity")
     return attributes
 
 
-def require_own_session(request: IamRequest, *actions: str) -> None:
+def authorize_own_session(request: IamRequest, *actions: str) -> None:
     """Check that the caller may create a session with the caller's own permissions.
 
     Raises Refused (AccessDenied) if the caller has temporary credentials, or if a policy denies one of the actions.
     """
-    _require_long_term(request)
+    _require_long_term_credentials(request)
     for action in actions:
         decision = decide(request.caller, action, "*", request.facts)
         if decision.by == "statement" and not decision.allowed:
-            raise refusal(request.caller, action, "*", str(decision))
+            raise access_denied_error(request.caller, action, "*", str(decision))
 
 
-def _require_long_term(request: IamRequest) -> None:
+def _require_long_term_credentials(request: IamRequest) -> None:
     if request.call.principal.session is not None:
-        raise refusal(
+        raise access_denied_error(
             request.caller, f"sts:{request.action}", "*", "this action cannot be called with session credentials"
         )
 
 
-async def credentials(
+async def issue_credentials(
     request: IamRequest,
     duration_s: int,
     *,
@@ -114,7 +117,7 @@ async def credentials(
     policies: tuple[str, ...] = (),
     provider: str = "",
     claims: tuple[Claim, ...] = (),
-    attributes: Attributes = _NO_ATTRIBUTES,
+    attributes: SessionAttributes = _NO_ATTRIBUTES,
     ldap: LdapUser | None = None,
     web: WebUser | None = None,
 ) -> str:
@@ -122,11 +125,11 @@ async def credentials(
 
     They expire no later than the caller's access key. `Session` describes the arguments.
     """
-    key = await request.key_behind()
+    key = await request.underlying_key()
     made, now = new_credentials(), int(request.services.now())
     parent, mark, expires_s = "", b"", now + duration_s
     if key is not None:
-        parent, mark = request.services.keyring.mark(key.principal)
+        parent, mark = request.services.keyring.secret_fingerprint(key.principal)
         expires_s = int(min(expires_s, key.expires_at))
     about = (claims, attributes.tags, attributes.transitive, attributes.source_identity, ldap, web)
     session = Session(made.secret_key, now, expires_s, parent, mark, role_id, name, policies, provider, *about)
@@ -135,12 +138,12 @@ async def credentials(
         element("AccessKeyId", made.access_key),
         element("SecretAccessKey", made.secret_key),
         element("SessionToken", seal_session(request.services.sealer, made.access_key, session)),
-        time("Expiration", session.expires_s * 1000),
+        time_element("Expiration", session.expires_s * 1000),
     )
 
 
 OPERATIONS: Operations = {
-    "GetCallerIdentity": operation(get_caller_identity, service="sts"),
-    "GetSessionToken": operation(get_session_token, "DurationSeconds", "sts"),
-    "GetFederationToken": operation(get_federation_token, "Name DurationSeconds Policy PolicyArns Tags", "sts"),
+    "GetCallerIdentity": define_operation(get_caller_identity, service="sts"),
+    "GetSessionToken": define_operation(get_session_token, "DurationSeconds", "sts"),
+    "GetFederationToken": define_operation(get_federation_token, "Name DurationSeconds Policy PolicyArns Tags", "sts"),
 }

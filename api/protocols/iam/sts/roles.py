@@ -4,23 +4,32 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
 
-from api.core.access.identities import compiled
+from api.core.access.identities import compile_stored_policy
 from api.core.access.policies.condition_keys import SESSION_CLAIMS, Claim, claim_keys, entity_tag_keys
 from api.core.access.policies.decision import Caller, decide_assume_role
 from api.core.access.policies.decision import Role as Assumed
 from api.core.access.policies.document import Policy
-from api.core.access.principal import Facts, account_id
-from api.protocols.iam.protocol.arns import arn_of, invalid, parse_role_arn
-from api.protocols.iam.protocol.authorization import refusal
-from api.protocols.iam.protocol.request import IamRequest, Operations, operation
+from api.core.access.principal import ConditionValues, account_id
+from api.protocols.iam.protocol.arns import arn_of, parse_role_arn, validation_error
+from api.protocols.iam.protocol.authorization import access_denied_error
+from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
 from api.protocols.iam.sts.accounts import Accounts
-from api.protocols.iam.sts.attributes import Attributes
-from api.protocols.iam.sts.claims import USER_INFO, open_claims, why_not_trusted
-from api.protocols.iam.sts.credentials import DURATION_S_MIN, credentials, requested_attributes, session_name
-from api.protocols.iam.sts.session_policies import session_policies
+from api.protocols.iam.sts.attributes import SessionAttributes
+from api.protocols.iam.sts.claims import USER_INFO, explain_trust_refusal, unseal_claims
+from api.protocols.iam.sts.credentials import (
+    DURATION_S_MIN,
+    check_session_name,
+    issue_credentials,
+    requested_attributes,
+)
+from api.protocols.iam.sts.session_policies import merge_session_policies
 from api.protocols.iam.sts.web_identity import Issuers
-from api.protocols.iam.sts.without_role import assume_own_rights, names_account, names_no_role
-from api.protocols.s3.protocol.xml import element, group, optional
+from api.protocols.iam.sts.without_role import (
+    assume_own_permissions,
+    is_role_missing_or_dummy,
+    role_arn_has_known_account,
+)
+from api.protocols.s3.protocol.xml import element, group, optional_element
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
 from metaraft.protocol.iam.queries import GetEntity
@@ -28,7 +37,7 @@ from metaraft.protocol.iam.queries import GetEntity
 CHAINED_SESSION_S_MAX = 3600
 """The maximum session duration for a role that is assumed by another role (STS: AssumeRole)."""
 
-_COMMON = "RoleArn RoleSessionName DurationSeconds Policy PolicyArns"
+_COMMON_PARAMETERS = "RoleArn RoleSessionName DurationSeconds Policy PolicyArns"
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,41 +48,47 @@ class RoleHandlers:
     issuers: Issuers
     like_minio: bool
 
-    def table(self) -> Operations:
+    def operations(self) -> Operations:
         """Return the operations, keyed by action name."""
-        parameters = f"{_COMMON} WebIdentityToken WebIdentityAccessToken ProviderId {USER_INFO}"
-        web = operation(self.assume_with_web_identity, parameters, "sts", public=True)
+        parameters = f"{_COMMON_PARAMETERS} WebIdentityToken WebIdentityAccessToken ProviderId {USER_INFO}"
+        web = define_operation(self.assume_with_web_identity, parameters, "sts", public=True)
         return {
-            "AssumeRole": operation(self.assume, f"{_COMMON} ExternalId SourceIdentity Tags TransitiveTagKeys", "sts"),
+            "AssumeRole": define_operation(
+                self.assume_role, f"{_COMMON_PARAMETERS} ExternalId SourceIdentity Tags TransitiveTagKeys", "sts"
+            ),
             "AssumeRoleWithWebIdentity": web,
-            "AssumeRoleWithClientGrants": operation(self._assume_policies, f"{_COMMON} Token", "sts", public=True),
+            "AssumeRoleWithClientGrants": define_operation(
+                self._assume_without_role, f"{_COMMON_PARAMETERS} Token", "sts", public=True
+            ),
         }
 
-    async def assume(self, request: IamRequest) -> str:
+    async def assume_role(self, request: IamRequest) -> str:
         """Handle the STS action AssumeRole."""
-        if await names_no_role(request, self.accounts, like_minio=self.like_minio):
-            return await assume_own_rights(request)
-        facts = {"sts:externalid": request.given["ExternalId"]} if "ExternalId" in request.given else {}
-        name = session_name("RoleSessionName", request.text("RoleSessionName"))
+        if await is_role_missing_or_dummy(request, self.accounts, like_minio=self.like_minio):
+            return await assume_own_permissions(request)
+        facts = {"sts:externalid": request.parameters["ExternalId"]} if "ExternalId" in request.parameters else {}
+        name = check_session_name("RoleSessionName", request.required_parameter("RoleSessionName"))
 
         async def caller() -> Caller:
-            return (await request.services.gate.caller(request.call)).caller
+            return (await request.services.authorizer.current_principal(request.call)).caller
 
-        attributes = (await requested_attributes(request)).after(request.call.principal.session)
-        role = await self._permitted(request, caller, {**facts, "sts:rolesessionname": name}, attributes)
-        return await _session(request, role, name, attributes)
+        attributes = (await requested_attributes(request)).inherit_from(request.call.principal.session)
+        role = await self._authorize_assume_role(request, caller, {**facts, "sts:rolesessionname": name}, attributes)
+        return await _create_role_session(request, role, name, attributes)
 
     async def assume_with_web_identity(self, request: IamRequest) -> str:
         """Handle the STS action AssumeRoleWithWebIdentity. A token from a configured issuer replaces the request
         signature."""
-        if self.issuers.giving_policies and not await names_account(request, self.accounts):
-            return await self._assume_policies(request)
-        name = session_name("RoleSessionName", request.text("RoleSessionName"))
-        identity = await self.issuers.verify(token := request.text("WebIdentityToken"), request.services.now())
+        if self.issuers.policy_issuers and not await role_arn_has_known_account(request, self.accounts):
+            return await self._assume_without_role(request)
+        name = check_session_name("RoleSessionName", request.required_parameter("RoleSessionName"))
+        identity = await self.issuers.verify(
+            token := request.required_parameter("WebIdentityToken"), request.services.now()
+        )
         claims = identity.claims
-        if USER_INFO in request.given:
-            claims += open_claims(request.services.sealer, token, request.given[USER_INFO])
-        number, _ = parse_role_arn(request.text("RoleArn"))
+        if USER_INFO in request.parameters:
+            claims += unseal_claims(request.services.sealer, token, request.parameters[USER_INFO])
+        number, _ = parse_role_arn(request.required_parameter("RoleArn"))
         provider = f"arn:aws:iam::{number}:oidc-provider/{identity.provider}"
         found = Caller("federated", provider=provider)
 
@@ -81,27 +96,27 @@ class RoleHandlers:
             return found
 
         facts = claim_keys(identity.provider, claims) | {"sts:rolesessionname": name}
-        explain = partial(why_not_trusted, provider=identity.provider, claims=claims)
-        role = await self._permitted(request, caller, facts, identity.attributes, explain)
+        explain = partial(explain_trust_refusal, provider=identity.provider, claims=claims)
+        role = await self._authorize_assume_role(request, caller, facts, identity.attributes, explain)
         described = (
             element("SubjectFromWebIdentityToken", identity.subject)
             + element("Audience", identity.audience)
             + element("Provider", provider)
         )
         kept = tuple(claim for claim in claims if claim[0] in SESSION_CLAIMS)
-        return await _session(request, role, name, identity.attributes, provider, kept) + described
+        return await _create_role_session(request, role, name, identity.attributes, provider, kept) + described
 
-    async def _assume_policies(self, request: IamRequest) -> str:
-        from api.protocols.iam.sts.by_policies import assume_policies  # imported lazily because it is slow
+    async def _assume_without_role(self, request: IamRequest) -> str:
+        from api.protocols.iam.sts.by_policies import assume_without_role  # imported lazily because it is slow
 
-        return await assume_policies(request, self.issuers, like_minio=self.like_minio)
+        return await assume_without_role(request, self.issuers, like_minio=self.like_minio)
 
-    async def _permitted(
+    async def _authorize_assume_role(
         self,
         request: IamRequest,
         caller: Callable[[], Awaitable[Caller]],
-        facts: Facts,
-        attributes: Attributes,
+        facts: ConditionValues,
+        attributes: SessionAttributes,
         explain: Callable[[Policy], str] | None = None,
     ) -> Role:
         """Check that the caller may assume the requested role with these session attributes, and return the role.
@@ -109,57 +124,61 @@ class RoleHandlers:
         Raises Refused (AccessDenied) otherwise. The error does not reveal whether the role exists, so the reason that
         `explain` finds in the trust policy goes only to the audit log.
         """
-        given = request.text("RoleArn")
+        given = request.required_parameter("RoleArn")
         number, name = parse_role_arn(given)
         meta, action = request.services.meta, f"sts:{request.action}"
-        request.call.notes.attempt(action, given)
+        request.call.notes.record_action(action, given)
         while True:
             revision = meta.access_revision
             sender = await caller()
             try:
                 account = await self.accounts.find(number, request.call)
-                role = (await request.peek(GetEntity(Entity("role", account, name)))).role
+                role = (await request.read_for_decision(GetEntity(Entity("role", account, name)))).role
             except Refused as error:
                 if error.code != "NoSuchEntity":
                     raise
-                raise refusal(sender, action, given, "there is no such role, or it does not trust the caller") from None
+                raise access_denied_error(
+                    sender, action, given, "there is no such role, or it does not trust the caller"
+                ) from None
             assert role is not None, "GetEntity for a role must return a role"
             if request.call.authority.is_unchanged(meta, revision):
                 break
-        trusted = Assumed(arn_of(role), role.account, account_id(role.account), compiled(role.trust_policy, "trust"))
+        trusted = Assumed(
+            arn_of(role), role.account, account_id(role.account), compile_stored_policy(role.trust_policy, "trust")
+        )
         facts = {**request.facts, **facts, **attributes.facts, **entity_tag_keys(role.tags)}
         decision = decide_assume_role(sender, action, trusted, facts)
-        request.call.notes.decide(action, given, decision, allowed=decision.allowed)
+        request.call.notes.record_decision(action, given, decision, allowed=decision.allowed)
         if not decision.allowed and explain is not None and (cause := explain(trusted.trust_policy)):
-            request.call.notes.refuse(cause)
+            request.call.notes.record_denial(cause)
         if not decision.allowed or trusted.arn != given:
-            raise refusal(sender, action, given, "there is no such role, or it does not trust the caller")
-        for needed in attributes.actions:
+            raise access_denied_error(sender, action, given, "there is no such role, or it does not trust the caller")
+        for needed in attributes.required_actions:
             if not (decision := decide_assume_role(sender, needed, trusted, facts)).allowed:
-                request.call.notes.decide(needed, given, decision, allowed=False)
-                raise refusal(sender, needed, given, str(decision))
+                request.call.notes.record_decision(needed, given, decision, allowed=False)
+                raise access_denied_error(sender, needed, given, str(decision))
         return role
 
 
-async def _session(
+async def _create_role_session(
     request: IamRequest,
     role: Role,
     name: str,
-    attributes: Attributes,
+    attributes: SessionAttributes,
     provider: str = "",
     claims: tuple[Claim, ...] = (),
 ) -> str:
     most = min(role.session_s_max, SESSION_S_MAX)
     session = request.call.principal.session
-    if session is not None and session.has_own_rights:
+    if session is not None and session.is_role_or_external_user:
         most = min(most, CHAINED_SESSION_S_MAX)
-    duration_s = request.number("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, SESSION_S_MAX)
+    duration_s = request.int_parameter("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, SESSION_S_MAX)
     if duration_s > most:
-        raise invalid(
+        raise validation_error(
             f"the requested DurationSeconds {duration_s} exceeds {most}, the maximum session duration for this role"
         )
-    policies = await session_policies(request, role.account)
-    made = await credentials(
+    policies = await merge_session_policies(request, role.account)
+    made = await issue_credentials(
         request,
         duration_s,
         role_id=role.role_id,
@@ -171,4 +190,8 @@ async def _session(
     )
     arn = f"arn:aws:sts::{account_id(role.account)}:assumed-role/{role.name}/{name}"
     assumed = element("AssumedRoleId", f"{role.role_id}:{name}") + element("Arn", arn)
-    return made + group("AssumedRoleUser", assumed) + optional("SourceIdentity", attributes.source_identity or None)
+    return (
+        made
+        + group("AssumedRoleUser", assumed)
+        + optional_element("SourceIdentity", attributes.source_identity or None)
+    )

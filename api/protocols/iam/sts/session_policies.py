@@ -2,9 +2,9 @@
 
 import json
 
-from api.core.access.new_policies import parse_new
-from api.protocols.iam.entities.aws_policies import managed_policy
-from api.protocols.iam.protocol.arns import invalid, parse_policy_arn
+from api.core.access.new_policies import parse_new_policy
+from api.protocols.iam.entities.aws_policies import read_compiled_policy
+from api.protocols.iam.protocol.arns import parse_policy_arn, validation_error
 from api.protocols.iam.protocol.request import IamRequest
 from cluster.errors import Refused
 
@@ -18,25 +18,25 @@ carries."""
 _VERSION = "2012-10-17"
 
 
-async def session_policies(request: IamRequest, account: str) -> tuple[str, ...]:
+async def merge_session_policies(request: IamRequest, account: str) -> tuple[str, ...]:
     """Merge the request's session policies into one document, and return it as a tuple that is empty if there are none.
 
     Managed policies are looked up in `account`. Raises Refused (MalformedPolicy, PackedPolicyTooLarge, NoSuchEntity,
     ValidationError, LevelTooLow).
     """
-    arns = request.listed("PolicyArns", "arn")
+    arns = request.list_parameter("PolicyArns", "arn")
     if len(arns) > SESSION_POLICIES_MAX:
-        raise invalid(f"PolicyArns has {len(arns)} policies; the maximum is {SESSION_POLICIES_MAX}")
-    policies = [await request.policy("Policy")] if "Policy" in request.given else []
-    policies += [await managed_policy(request, parse_policy_arn(arn, account)) for arn in arns]
+        raise validation_error(f"PolicyArns has {len(arns)} policies; the maximum is {SESSION_POLICIES_MAX}")
+    policies = [await request.policy_parameter("Policy")] if "Policy" in request.parameters else []
+    policies += [await read_compiled_policy(request, parse_policy_arn(arn, account)) for arn in arns]
     if not policies:
         return ()
     if len(policies) == 1 and policies[0].translation and len(policies[0].text) <= SESSION_CHARACTERS_MAX:
         return (policies[0].text,)  # the translation of a MinIO policy may be much longer
     found = [json.loads(policy.translation or policy.text) for policy in policies]
     if len(found) > 1 and any(each.get("Version") != _VERSION for each in found):
-        raise invalid(f"if a session has several policies, they must all have the Version {_VERSION}")
-    statements = [statement for each in found for statement in _statements(each["Statement"])]
+        raise validation_error(f"if a session has several policies, they must all have the Version {_VERSION}")
+    statements = [statement for each in found for statement in _statements_without_sid(each["Statement"])]
     version = {"Version": found[0]["Version"]} if "Version" in found[0] else {}
     text = json.dumps({**version, "Statement": statements}, separators=(",", ":"), ensure_ascii=False)
     if len(text) > SESSION_CHARACTERS_MAX:
@@ -44,11 +44,12 @@ async def session_policies(request: IamRequest, account: str) -> tuple[str, ...]
             "PackedPolicyTooLarge",
             f"the policies of the session have {len(text)} characters; the maximum is {SESSION_CHARACTERS_MAX}",
         )
-    await parse_new(request.services.meta, text, "identity")  # a built-in policy may be too new for other processes
+    # A built-in policy may be too new for other processes.
+    await parse_new_policy(request.services.meta, text, "identity")
     return (text,)
 
 
-def _statements(given: dict[str, object] | list[dict[str, object]]) -> list[dict[str, object]]:
+def _statements_without_sid(given: dict[str, object] | list[dict[str, object]]) -> list[dict[str, object]]:
     """Return the statements without their `Sid`, because ids must be unique in the merged document."""
     listed = given if isinstance(given, list) else [given]
     return [{name: value for name, value in statement.items() if name != "Sid"} for statement in listed]

@@ -14,8 +14,8 @@ from joserfc.errors import ExpiredTokenError, InvalidKeyIdError, JoseError
 from joserfc.jwk import KeySet
 from joserfc.jws import JWSRegistry
 
-from api.core.access.policies.condition_keys import Claim, provider_of
-from api.protocols.iam.sts.attributes import Attributes, attributes_in
+from api.core.access.policies.condition_keys import Claim, provider_name
+from api.protocols.iam.sts.attributes import SessionAttributes, attributes_from_claims
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 
@@ -28,7 +28,7 @@ _LEEWAY_S = 60
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class TokenIdentity:
     """The user that a verified token identifies.
 
     `provider` is the issuer's URL without its scheme, as used in ARNs and condition keys. `claims` contains the claims
@@ -39,14 +39,14 @@ class Identity:
     subject: str
     audience: str
     claims: tuple[Claim, ...]
-    attributes: Attributes
+    attributes: SessionAttributes
 
 
 class UnknownKeyError(Exception):
     """The token is signed with a key id that is not in the issuer's key set."""
 
 
-def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Identity:
+def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> TokenIdentity:
     """Verify a token, and return the identity in it. `keys` contains the issuer's keys as a JWK Set (RFC 7517).
 
     Raises UnknownKeyError if the token's key is not in `keys`, and Refused (InvalidIdentityToken,
@@ -60,7 +60,7 @@ def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Ide
         exp={"essential": True},
     )
     try:
-        claims = jwt.decode(token, _key_set(keys), registry=_SIGNATURES).claims
+        claims = jwt.decode(token, _parse_key_set(keys), registry=_SIGNATURES).claims
         registry.validate(claims)
         msgspec.json.encode(claims)  # rejects lone surrogates, which a response cannot encode
     except InvalidKeyIdError:
@@ -68,64 +68,64 @@ def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Ide
     except ExpiredTokenError:
         raise Refused("ExpiredTokenException", "the web identity token has expired") from None
     except (JoseError, ValueError, TypeError, RecursionError) as error:
-        raise invalid_token(str(error)) from None
-    return _identity(claims, issuer)
+        raise invalid_token_error(str(error)) from None
+    return _identity_from_claims(claims, issuer)
 
 
-def _identity(claims: dict[str, object], issuer: OidcConfig) -> Identity:
+def _identity_from_claims(claims: dict[str, object], issuer: OidcConfig) -> TokenIdentity:
     """Check the subject and the audience in verified claims, and return the identity.
 
     As in AWS, the condition key `aud` is the client that the token was issued to, and `oaud` is the claim `aud`.
     """
     subject, named = claims["sub"], claims.get("aud")
     if not isinstance(subject, str) or not subject:
-        raise invalid_token("its subject is empty or not a string")
+        raise invalid_token_error("its subject is empty or not a string")
     candidates = [claims.get("azp"), *(named if isinstance(named, list) else [named])]
     accepted = [each for each in issuer.audiences if each in candidates]
     if not accepted:
-        raise invalid_token(f"it is for another audience, {str(named)[:200]}, which is not among oidc.audiences")
+        raise invalid_token_error(f"it is for another audience, {str(named)[:200]}, which is not among oidc.audiences")
     audience = next((each for each in accepted if each == claims.get("azp")), accepted[0])
     try:
-        attributes = attributes_in(claims)
+        attributes = attributes_from_claims(claims)
     except Refused as error:
-        raise invalid_token(error.message) from None
+        raise invalid_token_error(error.message) from None
     testable = testable_claims(claims | {"aud": audience, "oaud": named})
-    return Identity(provider_of(issuer.issuer), subject, audience, testable, attributes)
+    return TokenIdentity(provider_name(issuer.issuer), subject, audience, testable, attributes)
 
 
 def testable_claims(claims: dict[str, object]) -> tuple[Claim, ...]:
     """Return the claims that policy conditions can test, with lowercase names."""
     # A lowercase name takes precedence over other spellings, so that a claim `Email` cannot override `email`.
     values = {name.lower(): claims.get(name.lower(), value) for name, value in claims.items()}
-    return tuple((name, value) for name, each in values.items() if (value := _value(each)) is not None)
+    return tuple((name, value) for name, each in values.items() if (value := _condition_value(each)) is not None)
 
 
-def _value(claim: object) -> str | tuple[str, ...] | None:
+def _condition_value(claim: object) -> str | tuple[str, ...] | None:
     """Convert a claim to the value of a condition key. Returns None for a JSON object."""
     if isinstance(claim, list):
-        return tuple(text for each in claim if (text := _text(each)) is not None)
-    return _text(claim)
+        return tuple(text for each in claim if (text := _scalar_as_string(each)) is not None)
+    return _scalar_as_string(claim)
 
 
-def _text(claim: object) -> str | None:
+def _scalar_as_string(claim: object) -> str | None:
     if isinstance(claim, bool | int | float):
         return str(claim).lower()
     return claim if isinstance(claim, str) else None
 
 
 @lru_cache(maxsize=16)
-def _key_set(keys: bytes) -> KeySet:
+def _parse_key_set(keys: bytes) -> KeySet:
     return KeySet.import_key_set(msgspec.json.decode(keys))
 
 
 def check_keys(keys: bytes) -> None:
     """Check that the bytes are a valid JWK Set. Raises ValueError otherwise."""
     try:
-        _key_set(keys)
+        _parse_key_set(keys)
     except (JoseError, KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"not a valid JSON Web Key Set: {error}") from error
 
 
-def invalid_token(why: str) -> Refused:
+def invalid_token_error(why: str) -> Refused:
     """Return the error for a web identity token that fails verification."""
     return Refused("InvalidIdentityToken", f"the web identity token is not valid: {why}")

@@ -17,16 +17,16 @@ import msgspec
 import trio
 
 from api.core.access.policies.condition_keys import Claim
-from api.runtime.outbound.http import Service
+from api.runtime.outbound.http import ExternalHttpClient
 from cluster.errors import Refused
 from cluster.log import get_logger
 from cluster.oidc import JWKS_URL, OidcConfig
-from cluster.outside_tls import outside_context
+from cluster.outside_tls import outbound_tls_context
 from cluster.text import decode_json
 from cluster.typed_files import read_text
 
 if TYPE_CHECKING:
-    from api.protocols.iam.sts.tokens import Identity
+    from api.protocols.iam.sts.tokens import TokenIdentity
 
 TOKEN_CHARACTERS_MAX = 100_000
 """The maximum length of a web identity token.
@@ -35,13 +35,13 @@ AWS allows 20,000 characters, which is too few for the ids of 400 groups. This l
 groups.
 """
 
-KEYS_S = 3600.0
+KEY_CACHE_S = 3600.0
 """How long an issuer's keys are used before they are read again."""
 
-NEW_KEYS_S = 60.0
+KEY_REFETCH_INTERVAL_S = 60.0
 """The minimum interval between fetches of an issuer's keys after a failure, or for tokens with unknown key ids."""
 
-FETCH_S = 5.0
+FETCH_TIMEOUT_S = 5.0
 """The timeout for a request to an issuer that sends no data."""
 
 _BEARER_TOKEN = re.compile(rb"[!-~]+")
@@ -65,20 +65,24 @@ async def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
         if not _BEARER_TOKEN.fullmatch(token):
             raise ValueError(f"{token_file} must contain exactly one bearer token")
         headers["Authorization"] = f"Bearer {token.decode()}"
-    status, body = await exchange(url, ca_file, headers)
+    status, body = await send_request(url, ca_file, headers)
     if status != 200:
         raise ValueError(f"the response has status {status} ({len(body)} bytes); expected status 200")
     return body
 
 
-async def exchange(url: str, ca_file: str, headers: Mapping[str, str], form: bytes | None = None) -> tuple[int, bytes]:
+async def send_request(
+    url: str, ca_file: str, headers: Mapping[str, str], form: bytes | None = None
+) -> tuple[int, bytes]:
     """Send a GET, or a POST if there is a form, and return the response's status and body. Raises OSError,
     ValueError."""
-    async with Service(FETCH_S, partial(outside_context, ca_file if url.startswith("https:") else "")) as service:
+    async with ExternalHttpClient(
+        FETCH_TIMEOUT_S, partial(outbound_tls_context, ca_file if url.startswith("https:") else "")
+    ) as service:
         return await service.call(url, headers, form)
 
 
-class Discovery(msgspec.Struct, frozen=True):
+class DiscoveryDocument(msgspec.Struct, frozen=True):
     """An issuer's OpenID Connect discovery document. An issuer that only signs tokens, such as Kubernetes, has no
     endpoints."""
 
@@ -91,17 +95,17 @@ class Discovery(msgspec.Struct, frozen=True):
     scopes_supported: tuple[str, ...] | None = None
 
 
-async def discover(get: Fetch, config: OidcConfig) -> Discovery:
+async def fetch_discovery_document(get: Fetch, config: OidcConfig) -> DiscoveryDocument:
     """Fetch and return an issuer's discovery document. Raises OSError if the request fails, and ValueError if it is
     invalid."""
     url = config.discovery_url or f"{config.issuer.rstrip('/')}/.well-known/openid-configuration"
-    found = msgspec.json.decode(await get(url, config.ca_file, config.token_file), type=Discovery)
+    found = msgspec.json.decode(await get(url, config.ca_file, config.token_file), type=DiscoveryDocument)
     if found.issuer != config.issuer and not config.discovery_url:
         raise ValueError(f"the discovery document belongs to a different issuer, {found.issuer[:200]!r}")
     return found
 
 
-def secure_url(config: OidcConfig, field: str, url: str) -> str:
+def require_secure_url(config: OidcConfig, field: str, url: str) -> str:
     """Check that a URL from a discovery document uses TLS, and return it. Raises ValueError otherwise.
 
     Plain HTTP is accepted if the URL and the issuer are both on this host, or if `discovery_url` also uses plain HTTP.
@@ -113,7 +117,9 @@ def secure_url(config: OidcConfig, field: str, url: str) -> str:
     return url
 
 
-async def user_info(config: OidcConfig, found: Discovery, access_token: str, identity: "Identity") -> tuple[Claim, ...]:
+async def fetch_user_info(
+    config: OidcConfig, found: DiscoveryDocument, access_token: str, identity: "TokenIdentity"
+) -> tuple[Claim, ...]:
     """Fetch the UserInfo claims, and return those that the ID token lacks (OpenID Connect Core 1.0, 5.3).
 
     Raises OSError if the request fails, and ValueError if the response is not acceptable.
@@ -122,9 +128,9 @@ async def user_info(config: OidcConfig, found: Discovery, access_token: str, ide
 
     if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
         return ()
-    url = secure_url(config, "userinfo_endpoint", found.userinfo_endpoint)
+    url = require_secure_url(config, "userinfo_endpoint", found.userinfo_endpoint)
     headers = {"Accept": "application/json", "Authorization": f"Bearer {access_token}"}
-    status, body = await exchange(url, config.ca_file, headers)
+    status, body = await send_request(url, config.ca_file, headers)
     if status != 200:
         raise ValueError(f"the UserInfo endpoint responded with status {status}")
     claims, signed = dict(testable_claims(decode_json(body, dict[str, object]))), dict(identity.claims)
@@ -138,16 +144,16 @@ async def user_info(config: OidcConfig, found: Discovery, access_token: str, ide
     return more
 
 
-async def _read_keys(get: Fetch, config: OidcConfig) -> tuple[str, bytes]:
+async def _fetch_keys(get: Fetch, config: OidcConfig) -> tuple[str, bytes]:
     """Fetch an issuer's key set, and return the issuer's published name and the keys. Raises OSError, ValueError."""
     name, url = config.issuer, config.jwks_url
     if not url:
-        found = await discover(get, config)
-        name, url = found.issuer, secure_url(config, "jwks_uri", found.jwks_uri)
+        found = await fetch_discovery_document(get, config)
+        name, url = found.issuer, require_secure_url(config, "jwks_uri", found.jwks_uri)
     return name, await get(url, config.ca_file, config.token_file)
 
 
-def is_named(config: OidcConfig, published: str, named: str) -> bool:
+def matches_issuer(config: OidcConfig, published: str, named: str) -> bool:
     """Return whether the issuer name in a token or response, `named`, refers to the configured issuer.
 
     An issuer with an internal `discovery_url` builds its name from whichever host name it was reached by. In that case
@@ -156,12 +162,12 @@ def is_named(config: OidcConfig, published: str, named: str) -> bool:
     return named.split("/")[3:] == published.split("/")[3:] if config.discovery_url else named == config.issuer
 
 
-class _Claims(msgspec.Struct):
+class _IssuerClaim(msgspec.Struct):
     iss: str = ""
 
 
 @dataclass(slots=True)
-class _Issuer:
+class _IssuerState:
     config: OidcConfig
     name: str = ""
     keys: bytes | None = None
@@ -173,50 +179,52 @@ class Issuers:
     """Verifies web identity tokens with the cached keys of the configured issuers."""
 
     def __init__(self, configs: tuple[OidcConfig, ...], get: Fetch = fetch) -> None:
-        self._issuers = {config: _Issuer(config) for config in configs}
-        self._for_roles = {one.issuer: one for one in sorted(configs, key=lambda one: not one.gives_policies)}
-        self.giving_policies = [one for one in configs if one.gives_policies]
+        self._issuers = {config: _IssuerState(config) for config in configs}
+        self._for_roles = {
+            one.issuer: one for one in sorted(configs, key=lambda one: not one.assigns_policies_directly)
+        }
+        self.policy_issuers = [one for one in configs if one.assigns_policies_directly]
         self._fetch = get
 
-    async def verify(self, token: str, now: float, config: OidcConfig | None = None) -> "Identity":
+    async def verify(self, token: str, now: float, config: OidcConfig | None = None) -> "TokenIdentity":
         """Verify a token and return the identity in it. Without `config`, the token's `iss` claim selects the issuer.
 
         Raises Refused: InvalidIdentityToken, ExpiredTokenException, or IDPCommunicationError if the keys cannot be
         fetched.
         """
-        named = _named_issuer(token)
+        named = _unverified_issuer(token)
         if (config := config or self._for_roles.get(named)) is None:
             message = f"the issuer of the web identity token is not configured: no oidc.issuer is {named[:200]!r}"
             raise Refused("InvalidIdentityToken", message)
         # Imported lazily because it is slow.
-        from api.protocols.iam.sts.tokens import UnknownKeyError, invalid_token, verify_token
+        from api.protocols.iam.sts.tokens import UnknownKeyError, invalid_token_error, verify_token
 
         issuer = self._issuers[config]
-        for age_s in (KEYS_S, NEW_KEYS_S):
-            keys = await self._keys(issuer, age_s)
-            if not named or not is_named(config, issuer.name, named):
-                raise invalid_token(f"it is from another issuer, {named[:200]!r}")
+        for max_age_s in (KEY_CACHE_S, KEY_REFETCH_INTERVAL_S):
+            keys = await self._get_keys(issuer, max_age_s)
+            if not named or not matches_issuer(config, issuer.name, named):
+                raise invalid_token_error(f"it is from another issuer, {named[:200]!r}")
             try:
                 return verify_token(token, keys, msgspec.structs.replace(config, issuer=named), now)
             except UnknownKeyError:
                 continue  # retry with fresher keys: the issuer may have rotated them
-        raise invalid_token("it is signed with a key that its issuer does not publish")
+        raise invalid_token_error("it is signed with a key that its issuer does not publish")
 
-    async def _keys(self, issuer: _Issuer, age_s: float) -> bytes:
-        """Return the issuer's keys, and fetch them first if they are older than `age_s`.
+    async def _get_keys(self, issuer: _IssuerState, max_age_s: float) -> bytes:
+        """Return the issuer's keys, and fetch them first if they are older than `max_age_s`.
 
         Older keys are returned if another request is fetching the keys, or if the fetch fails.
         """
         from api.protocols.iam.sts.tokens import check_keys
 
-        if issuer.keys is not None and issuer.lock.locked() and age_s == KEYS_S:
+        if issuer.keys is not None and issuer.lock.locked() and max_age_s == KEY_CACHE_S:
             return issuer.keys  # a slow issuer delays only the fetching request and tokens with unknown keys
         async with issuer.lock:
             now = trio.current_time()
-            if now - issuer.read_at >= (age_s if issuer.keys else NEW_KEYS_S):
+            if now - issuer.read_at >= (max_age_s if issuer.keys else KEY_REFETCH_INTERVAL_S):
                 issuer.read_at = now
                 try:
-                    name, keys = await _read_keys(self._fetch, issuer.config)
+                    name, keys = await _fetch_keys(self._fetch, issuer.config)
                     check_keys(keys)
                     issuer.name, issuer.keys = name, keys
                 except (OSError, ValueError, msgspec.DecodeError, RecursionError) as error:
@@ -228,7 +236,7 @@ class Issuers:
             return issuer.keys
 
 
-def _named_issuer(token: str) -> str:
+def _unverified_issuer(token: str) -> str:
     """Return the `iss` claim of a token without verifying it. Raises Refused (InvalidIdentityToken) if it is
     malformed."""
     if len(token) > TOKEN_CHARACTERS_MAX:
@@ -236,7 +244,7 @@ def _named_issuer(token: str) -> str:
         raise Refused("InvalidIdentityToken", message)
     try:
         _, claims, _ = token.split(".")
-        return decode_json(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)), _Claims).iss
+        return decode_json(base64.urlsafe_b64decode(claims + "=" * (-len(claims) % 4)), _IssuerClaim).iss
     except ValueError:
         message = "the web identity token is not a signed JWT; opaque and encrypted tokens are not supported"
         raise Refused("InvalidIdentityToken", message) from None

@@ -10,16 +10,16 @@ from collections.abc import Callable, Mapping
 from copy import replace
 from typing import Protocol
 
-from api.core.access.keyring import KnownKey
+from api.core.access.keyring import CachedKey
 from api.core.access.principal import ANONYMOUS
-from api.protocols.s3.auth.claims import IN_QUERY, Claim, ClaimV2, signature_of
-from api.protocols.s3.auth.payload import payload_of
+from api.protocols.s3.auth.claims import IN_QUERY, Claim, ClaimV2, signature_attributes
+from api.protocols.s3.auth.payload import parse_payload_header
 from api.protocols.s3.auth.post_signature import PostClaim
-from api.protocols.s3.auth.presigned import with_hoisted
+from api.protocols.s3.auth.presigned import merge_hoisted_headers
 from api.protocols.s3.auth.signature import parse, verify
 from api.protocols.s3.auth.signed_body import Body, open_body
-from api.protocols.s3.protocol.minio_values import plain_query
-from api.protocols.s3.protocol.request import Authenticated
+from api.protocols.s3.protocol.minio_values import normalize_query
+from api.protocols.s3.protocol.request import AuthenticatedRequest
 from api.runtime.admission.request_slots import current_ticket
 from api.runtime.http.messages import Request, RequestBody
 from cluster.errors import Refused
@@ -28,10 +28,10 @@ from cluster.errors import Refused
 class Keys(Protocol):
     """The interface for looking up access keys. `api.core.access.keyring.Keyring` implements it."""
 
-    async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
+    async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> CachedKey | None:
         """Return the access key with its secret and principal, or None if it does not exist."""
 
-    async def match(
+    async def verify_secret(
         self,
         access_key: str,
         matches: Callable[[str], bool],
@@ -40,10 +40,10 @@ class Keys(Protocol):
         trace_id: str = "",
         service: str = "s3",
         region: str = "",
-    ) -> KnownKey | None:
+    ) -> CachedKey | None:
         """Return the access key if `matches` returns True for its secret, otherwise None."""
 
-    async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> KnownKey:
+    async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> CachedKey:
         """Validate the session token of temporary credentials, and return their secret and principal."""
 
 
@@ -80,7 +80,7 @@ class SignatureAuthentication:
         self._v2 = v2
         self._now = now
 
-    async def authenticate(self, request: Request, bucket: str | None) -> Authenticated:
+    async def authenticate(self, request: Request, bucket: str | None) -> AuthenticatedRequest:
         """Verify the request's signature, and return the authenticated principal together with the request body.
 
         `bucket` is the bucket in the Host header of a virtual-hosted-style request. Raises Refused if the signature or
@@ -91,22 +91,24 @@ class SignatureAuthentication:
         except Refused:
             if not self._like_minio:
                 raise
-            return await self._with_plain_query(request, bucket)
+            return await self._authenticate_ignoring_custom_parameters(request, bucket)
         if self._like_minio and isinstance(claim, ClaimV2):
-            return await self._with_plain_query(request, bucket)
+            return await self._authenticate_ignoring_custom_parameters(request, bucket)
         return await self._verify(claim, request, bucket)
 
-    async def _with_plain_query(self, request: Request, bucket: str | None) -> Authenticated:
+    async def _authenticate_ignoring_custom_parameters(
+        self, request: Request, bucket: str | None
+    ) -> AuthenticatedRequest:
         """Authenticate a request after removing application-specific parameters from its query.
 
         MinIO ignores such parameters, and allows them to be repeated. Signature Version 4 covers them, but Version 2
         does not.
         """
-        plain = replace(request, query=plain_query(request.query))
+        plain = replace(request, query=normalize_query(request.query))
         claim = parse(plain, v2=self._v2, like_minio=True)
         return await self._verify(claim, plain, bucket, None if isinstance(claim, ClaimV2) else request)
 
-    async def authenticate_control(self, request: Request) -> Authenticated:
+    async def authenticate_control(self, request: Request) -> AuthenticatedRequest:
         """Authenticate an S3 Control request.
 
         Unlike `authenticate`, this accepts only Signature Version 4, and allows repeated query parameters if the
@@ -116,33 +118,34 @@ class SignatureAuthentication:
         return await self._verify(parse(signed, like_minio=self._like_minio), request, None)
 
     async def _verify(
-        self, claim: Claim | None, request: Request, bucket: str | None, sent: Request | None = None
-    ) -> Authenticated:
+        self, claim: Claim | None, request: Request, bucket: str | None, signed_request: Request | None = None
+    ) -> AuthenticatedRequest:
         """Verify the parsed signature `claim` and open the request body. Without a claim, the request is anonymous.
 
-        If parameters were removed from the query of `request`, `sent` is the original request, which the client signed.
+        If parameters were removed from the query of `request`, `signed_request` is the original request, which the
+        client signed.
         """
         if claim is None:
             if (ticket := current_ticket.get()) is not None:
-                await ticket.enter(request)
-            body = open_body(request, payload_of(request.headers), None)
-            return Authenticated(ANONYMOUS, SignedPayload(body), request)
-        known, verified = await match_key(
+                await ticket.admit(request)
+            body = open_body(request, parse_payload_header(request.headers), None)
+            return AuthenticatedRequest(ANONYMOUS, SignedPayload(body), request)
+        known, verified = await authenticate_access_key(
             self._keys,
             claim,
-            lambda secret: verify(claim, sent or request, secret, self._now(), virtual_bucket=bucket),
+            lambda secret: verify(claim, signed_request or request, secret, self._now(), virtual_bucket=bucket),
             request,
         )
         body = open_body(request, verified.payload, verified.chunk_key)
-        signature = signature_of(claim)
+        signature = signature_attributes(claim)
         if signature.kind == IN_QUERY:
-            request = replace(request, headers=with_hoisted(request))
-        return Authenticated(known.principal, SignedPayload(body), request, signature)
+            request = replace(request, headers=merge_hoisted_headers(request))
+        return AuthenticatedRequest(known.principal, SignedPayload(body), request, signature)
 
 
-async def match_key[T](
+async def authenticate_access_key[T](
     keys: Keys, claim: Claim | PostClaim, check: Callable[[str], T], request: Request
-) -> tuple[KnownKey, T]:
+) -> tuple[CachedKey, T]:
     """Look up the access key of a parsed signature, and return the key together with the result of `check(secret)`.
 
     `check` may run more than once. The access key is recorded for the logs only if it exists, because an unknown key
@@ -159,7 +162,7 @@ async def match_key[T](
         request.notes.access_key = access_key
         checked = check(found.secret)
         if ticket is not None:
-            await ticket.enter(request, found.principal)
+            await ticket.admit(request, found.principal)
         return found, checked
     passed: list[T] = []
     refused: list[Refused] = []
@@ -173,7 +176,7 @@ async def match_key[T](
         return True
 
     scope = None if isinstance(claim, ClaimV2) else claim.scope
-    known = await keys.match(
+    known = await keys.verify_secret(
         access_key,
         matches,
         deadline=request.deadline,
@@ -184,7 +187,7 @@ async def match_key[T](
     if known is not None:
         request.notes.access_key = access_key
         if ticket is not None:
-            await ticket.enter(request, known.principal)
+            await ticket.admit(request, known.principal)
         return known, passed[-1]
     if await keys.find(access_key, deadline=request.deadline, trace_id=request.request_id) is None:
         text = "The AWS Access Key Id you provided does not exist in our records."

@@ -20,7 +20,14 @@ from collections.abc import Sequence
 from enum import Enum, auto
 
 from api.protocols.s3.auth.payload import Chunked
-from api.protocols.s3.auth.signing_key import EMPTY_SHA256, ChunkKey, does_not_match, new_sha256, same, signature
+from api.protocols.s3.auth.signing_key import (
+    EMPTY_SHA256,
+    ChunkKey,
+    compute_signature,
+    new_sha256,
+    signature_mismatch_error,
+    signatures_equal,
+)
 from cluster.errors import Refused
 from cluster.limits import KIB
 
@@ -42,7 +49,7 @@ TRAILER_SIGNATURE = "x-amz-trailer-signature"
 
 _INCOMPLETE = "The request body terminated unexpectedly"
 _HEADER = re.compile(rb"[ \t]*([0-9a-fA-F]{1,16})[ \t]*(?:;[ \t]*chunk-signature[ \t]*=[ \t]*([!-:<-~]{1,256})[ \t]*)?")
-_USUAL = re.compile(rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n")
+_TYPICAL_CHUNK_HEADER = re.compile(rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n")
 _NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _VALUE = re.compile(rb"[\x20-\x7e\t]*")
 
@@ -75,7 +82,7 @@ class ChunkedDecoder:
         self._line = bytearray()
         self._received = 0
         self._chunks = 0
-        self._left = 0
+        self._chunk_bytes_left = 0
         self._signature = ""
         self._sha256 = new_sha256()
         self._trailer_bytes = 0
@@ -90,20 +97,24 @@ class ChunkedDecoder:
         pieces: list[memoryview] = []
         view, position, stop = memoryview(data), 0, len(data)
         while position < stop:
-            if self._state is _State.HEADER and not self._line and (usual := _USUAL.match(data, position)):
+            if (
+                self._state is _State.HEADER
+                and not self._line
+                and (usual := _TYPICAL_CHUNK_HEADER.match(data, position))
+            ):
                 position = usual.end()
-                self._begin(int(usual[1], 16), usual[2])
+                self._begin_chunk(int(usual[1], 16), usual[2])
             elif self._state is _State.DATA_END and not self._line and data.startswith(b"\r\n", position):
                 position += 2
                 self._state = _State.HEADER
             elif self._state is _State.DATA:
-                taken = min(self._left, stop - position)
+                taken = min(self._chunk_bytes_left, stop - position)
                 piece = view[position : position + taken]
                 self._received += taken
-                self._left -= taken
+                self._chunk_bytes_left -= taken
                 if self._key is not None:
                     self._sha256.update(piece)
-                if not self._left:
+                if not self._chunk_bytes_left:
                     self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{self._sha256.hexdigest()}")
                     self._state = _State.DATA_END
                 if taken == stop:
@@ -111,7 +122,7 @@ class ChunkedDecoder:
                 pieces.append(piece)
                 position += taken
             elif self._state is _State.DONE:
-                self._pad(data[position:])
+                self._consume_padding(data[position:])
                 break
             else:
                 position = self._read_line(data, position)
@@ -120,15 +131,15 @@ class ChunkedDecoder:
     def end(self) -> None:
         """Check that the body is complete and its trailers are valid. Call this after feeding the last byte."""
         if self._state is _State.TRAILER and not self._line:
-            self._finish()
+            self._finish_trailers()
         if self._state is not _State.DONE:
             raise Refused("IncompleteBody", _INCOMPLETE)
 
     # ---- chunks
 
-    def _begin(self, size: int, provided: bytes | None) -> None:
+    def _begin_chunk(self, size: int, provided: bytes | None) -> None:
         if (provided is not None) != self._form.signed:
-            raise _incomplete("an aws-chunked chunk header is invalid")
+            raise _incomplete_body_error("an aws-chunked chunk header is invalid")
         self._signature = "" if provided is None else provided.decode()
         if size > self._size - self._received or (not size and self._received < self._size):
             raise Refused(
@@ -141,7 +152,7 @@ class ChunkedDecoder:
             self._check_signature("PAYLOAD", self._signature, f"{EMPTY_SHA256}\n{EMPTY_SHA256}")
             self._state = _State.TRAILER
             return
-        self._left, self._state = size, _State.DATA
+        self._chunk_bytes_left, self._state = size, _State.DATA
         self._chunks += 1
         if self._chunks - SMALL_CHUNKS_MAX > self._received // CHUNK_BYTES_MEAN_MIN:
             raise Refused(
@@ -154,8 +165,8 @@ class ChunkedDecoder:
     def _check_signature(self, kind: str, provided: str, digests: str) -> None:
         if (key := self._key) is not None:
             to_sign = f"AWS4-HMAC-SHA256-{kind}\n{key.timestamp}\n{key.scope}\n{self._previous}\n{digests}"
-            if not same(provided, signature(key.key, to_sign)):
-                raise does_not_match(key.access_key, provided, to_sign)
+            if not signatures_equal(provided, compute_signature(key.key, to_sign)):
+                raise signature_mismatch_error(key.access_key, provided, to_sign)
             self._previous = provided
 
     # ---- lines
@@ -168,72 +179,72 @@ class ChunkedDecoder:
         if self._state is _State.TRAILER:
             self._trailer_bytes += stop - position
             if self._trailer_bytes > TRAILER_BYTES_MAX:
-                raise _malformed_trailer(f"the trailers are larger than {TRAILER_BYTES_MAX} bytes")
+                raise _malformed_trailer_error(f"the trailers are larger than {TRAILER_BYTES_MAX} bytes")
         elif len(self._line) > (2 if self._state is _State.DATA_END else LINE_BYTES_MAX):
-            raise _incomplete("a line is too long, or a chunk is longer than its header states")
+            raise _incomplete_body_error("a line is too long, or a chunk is longer than its header states")
         if found >= 0:
-            self._end_line()
+            self._process_line()
         return stop
 
-    def _end_line(self) -> None:
+    def _process_line(self) -> None:
         if not self._line.endswith(b"\r\n"):
             if self._state is _State.TRAILER:
                 return  # some clients send a line feed before the CRLF
-            raise _incomplete("a line of the aws-chunked framing does not end in CRLF")
+            raise _incomplete_body_error("a line of the aws-chunked framing does not end in CRLF")
         line = bytes(self._line[:-2])
         self._line.clear()
         match self._state:
             case _State.HEADER:
                 if (header := _HEADER.fullmatch(line)) is None:
-                    raise _incomplete("an aws-chunked chunk header is invalid")
-                self._begin(int(header[1], 16), header[2])
+                    raise _incomplete_body_error("an aws-chunked chunk header is invalid")
+                self._begin_chunk(int(header[1], 16), header[2])
             case _State.DATA_END:
                 self._state = _State.HEADER
             case _ if line:
                 for part in filter(None, line.split(b"\n")):
                     self._add_trailer(part)
             case _:
-                self._finish()
+                self._finish_trailers()
 
     def _add_trailer(self, line: bytes) -> None:
         raw_name, colon, raw_value = line.partition(b":")
         raw_name, raw_value = raw_name.strip(b" \t"), raw_value.strip(b" \t")
         if not colon or not _NAME.fullmatch(raw_name) or not _VALUE.fullmatch(raw_value):
-            raise _malformed_trailer("a trailer line is not in the format NAME:VALUE")
+            raise _malformed_trailer_error("a trailer line is not in the format NAME:VALUE")
         name, value = raw_name.decode().lower(), raw_value.decode()
         if not self._form.trailer or self._trailer_signature is not None:
-            raise _malformed_trailer("a trailer was not announced, or follows the trailer signature")
+            raise _malformed_trailer_error("a trailer was not announced, or follows the trailer signature")
         if self._form.signed and name == TRAILER_SIGNATURE:
             self._trailer_signature = value
             return
         if name in self.trailers or len(self.trailers) == TRAILERS_MAX:
-            raise _malformed_trailer(
+            raise _malformed_trailer_error(
                 f"the trailer {name[:80]} is repeated, or there are more than {TRAILERS_MAX} trailers"
             )
         self.trailers[name] = value
 
-    def _finish(self) -> None:
+    def _finish_trailers(self) -> None:
         if self.trailers.keys() != self._announced:
-            raise _malformed_trailer("the trailers do not match the names in the x-amz-trailer header")
+            raise _malformed_trailer_error("the trailers do not match the names in the x-amz-trailer header")
         if self._key is not None and self._form.trailer:
             if self._trailer_signature is None:
-                raise _incomplete(f"{TRAILER_SIGNATURE} is missing")
+                raise _incomplete_body_error(f"{TRAILER_SIGNATURE} is missing")
             lines = "".join(f"{name}:{value}\n" for name, value in self.trailers.items()) or "\n"
             digest = hashlib.sha256(lines.encode()).hexdigest()
             self._check_signature("TRAILER", self._trailer_signature, digest)
         self._state = _State.DONE
 
-    def _pad(self, data: bytes) -> None:
+    def _consume_padding(self, data: bytes) -> None:
         self._padding += len(data)
         if data.strip(b"\r\n") or self._padding > PADDING_BYTES_MAX:
             raise Refused("IncompleteBody", "There are bytes after the end of the request body")
 
 
-def _incomplete(why: str) -> Refused:
+def _incomplete_body_error(why: str) -> Refused:
     return Refused("IncompleteBody", f"{_INCOMPLETE}: {why}")
 
 
-def _malformed_trailer(why: str) -> Refused:
+def _malformed_trailer_error(why: str) -> Refused:
     return Refused(
         "MalformedTrailerError",
         "The request contained trailing data that was not well-formed or did not conform to our published schema: "

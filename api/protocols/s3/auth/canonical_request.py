@@ -24,7 +24,7 @@ _VISIBLE = bytes(range(0x21, 0x7F))
 
 def canonical_paths(path: bytes) -> tuple[str, ...]:
     """Return the encodings of a path that a client may have signed, starting with the one that AWS documents."""
-    return _forms(quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", as_sent(path) or "/")
+    return _distinct_forms(quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", encode_as_sent(path) or "/")
 
 
 def canonical_queries(query: bytes) -> tuple[str, ...]:
@@ -32,13 +32,14 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
     if not query:
         return ("",)
     items = [item.partition(b"=") for item in query.split(b"&") if item]
-    covered = [(name, value) for name, _, value in items if _decoded(name) != SIGNATURE_PARAMETER]
-    pairs = [(_encoded(name), _encoded(value)) for name, value in covered]
+    covered = [(name, value) for name, _, value in items if _decode_query_component(name) != SIGNATURE_PARAMETER]
+    pairs = [(_canonicalize_query_component(name), _canonicalize_query_component(value)) for name, value in covered]
     sent = b"&".join([b"%s=%s" % item for item in sorted(covered)])
-    forms = _forms(_joined(sorted(pairs)), as_sent(sent))
+    forms = _distinct_forms(_join_parameters(sorted(pairs)), encode_as_sent(sent))
     if len(dict(pairs)) == len(pairs):
         return forms
-    return (*forms, _joined(sorted(pairs, key=itemgetter(0))))  # MinIO's Go client does not sort a repeated parameter
+    # MinIO's Go client does not sort a repeated parameter.
+    return (*forms, _join_parameters(sorted(pairs, key=itemgetter(0))))
 
 
 def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
@@ -47,7 +48,7 @@ def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
     text = "".join([f"{name}:{headers[name]}\n" for name in signed if name in headers])
     if " " not in text and "\t" not in text:
         return text
-    return "".join([f"{name}:{fold(headers[name])}\n" for name in signed if name in headers])
+    return "".join([f"{name}:{normalize_whitespace(headers[name])}\n" for name in signed if name in headers])
 
 
 def canonical_requests(request: Request, signed_headers: Sequence[str], payload_hash: str) -> list[str]:
@@ -61,30 +62,30 @@ def canonical_requests(request: Request, signed_headers: Sequence[str], payload_
     return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
 
 
-def fold(value: str) -> str:
+def normalize_whitespace(value: str) -> str:
     """Return a header value without surrounding whitespace, and with each run of spaces and tabs reduced to one
     space."""
     value = value.strip(" \t")
     return _SPACES.sub(" ", value) if "  " in value or "\t" in value else value
 
 
-def as_sent(raw: bytes) -> str:
+def encode_as_sent(raw: bytes) -> str:
     """Return a path or query as the client sent it. Only bytes outside visible ASCII are percent-encoded, as in
     `api.runtime.server`."""
     return quote_from_bytes(raw, safe=_VISIBLE)
 
 
-def _joined(pairs: list[tuple[str, str]]) -> str:
+def _join_parameters(pairs: list[tuple[str, str]]) -> str:
     return "&".join([f"{name}={value}" for name, value in pairs])
 
 
-def _forms(encoded: str, sent: str) -> tuple[str, ...]:
+def _distinct_forms(encoded: str, sent: str) -> tuple[str, ...]:
     return (encoded,) if sent == encoded else (encoded, sent)
 
 
-def _decoded(raw: bytes) -> bytes:
+def _decode_query_component(raw: bytes) -> bytes:
     return unquote_to_bytes(raw.replace(b"+", b" "))
 
 
-def _encoded(raw: bytes) -> str:
-    return quote_from_bytes(_decoded(raw), safe="-_.~")
+def _canonicalize_query_component(raw: bytes) -> str:
+    return quote_from_bytes(_decode_query_component(raw), safe="-_.~")

@@ -50,7 +50,7 @@ class ClaimV2:
 type Claim = ClaimV4 | ClaimV2
 
 
-def signature_of(claim: Claim) -> Signature:
+def signature_attributes(claim: Claim) -> Signature:
     """Return the attributes of a verified signature that policy conditions can test."""
     if isinstance(claim, ClaimV4):
         return Signature(_IN_HEADER if claim.expires_s is None else IN_QUERY, "AWS4-HMAC-SHA256", claim.signed_at)

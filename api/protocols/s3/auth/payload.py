@@ -23,7 +23,7 @@ class Unsigned:
 
 
 @record
-class Whole:
+class HashedPayload:
     """A request body that is signed in one piece, by its SHA-256."""
 
     sha256: bytes
@@ -38,7 +38,7 @@ class Chunked:
     trailer: bool
 
 
-type Payload = Unsigned | Whole | Chunked
+type Payload = Unsigned | HashedPayload | Chunked
 
 _CHUNKED: Mapping[str, Chunked] = {
     "STREAMING-AWS4-HMAC-SHA256-PAYLOAD": Chunked(signed=True, trailer=False),
@@ -53,14 +53,14 @@ def parse_payload(text: str) -> Payload:
     if text == UNSIGNED_PAYLOAD:
         return Unsigned()
     if _SHA256.fullmatch(text):
-        return Whole(bytes.fromhex(text))
+        return HashedPayload(bytes.fromhex(text))
     if text in _CHUNKED:
         return _CHUNKED[text]
     allowed = f"{UNSIGNED_PAYLOAD}, {', '.join(_CHUNKED)} or a valid sha256 value."
     raise invalid_argument(HEADER, text, f"{HEADER} must be {allowed}")
 
 
-def payload_of(headers: Mapping[str, str]) -> Payload:
+def parse_payload_header(headers: Mapping[str, str]) -> Payload:
     """Parse x-amz-content-sha256 of a request whose signature does not cover the body. The default is an unsigned body.
 
     Raises Refused (InvalidArgument) for an invalid value.

@@ -26,11 +26,11 @@ from datetime import datetime
 from typing import Any, Literal, Never
 
 from api.core.encryption.headers import (
-    without_keys,
+    redact_customer_keys,
 )
 from cluster.errors import Refused
 from cluster.limits import KIB
-from cluster.text import unique_fields
+from cluster.text import reject_repeated_fields
 
 POLICY_BYTES_MAX = 20 * KIB
 """The maximum size of a policy in base64. This is S3's limit for all form fields before the file."""
@@ -43,9 +43,9 @@ _EXEMPT_PREFIXES = ("x-ignore-", "x-amz-checksum-")
 _EXPIRATION = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}T(?!24)[0-9]{2}:[0-9]{2}:[0-9]{2}(\.[0-9]{1,9})?Z")
 """Matches the expiration time of a policy. It rejects hour 24 (midnight in ISO 8601), even if `datetime` accepts it."""
 
-_MEMBERS = ("expiration", "conditions")
+_TOP_LEVEL_FIELDS = ("expiration", "conditions")
 
-_PIECE = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[^][{}:," \t\r\n]+|[][{}:,]', re.DOTALL)
+_JSON_TOKEN = re.compile(r'"[^"\\]*(?:\\.[^"\\]*)*"?|[^][{}:," \t\r\n]+|[][{}:,]', re.DOTALL)
 """Matches one JSON token. Each character other than whitespace is matched exactly once, so tokenizing takes linear
 time. An unterminated string matches the rest of the text."""
 
@@ -62,7 +62,7 @@ class Condition:
     value: str
     text: str
 
-    def holds(self, fields: Mapping[str, str]) -> bool:
+    def is_satisfied_by(self, fields: Mapping[str, str]) -> bool:
         """Return whether the form fields satisfy the condition. An empty `starts-with` prefix allows any value, and
         also a missing field."""
         found = fields.get(self.field)
@@ -78,22 +78,22 @@ class Condition:
 class SizeRange:
     """The allowed sizes of the file in bytes, inclusive."""
 
-    least: int
-    most: int
+    minimum: int
+    maximum: int
 
     def check(self, size: int) -> None:
         """Check that `size` is within the range. Raises Refused (EntityTooSmall, EntityTooLarge) otherwise."""
-        if size < self.least:
+        if size < self.minimum:
             raise Refused(
                 "EntityTooSmall",
                 "Your proposed upload is smaller than the minimum allowed size",
-                detail={"ProposedSize": str(size), "MinSizeAllowed": str(self.least)},
+                detail={"ProposedSize": str(size), "MinSizeAllowed": str(self.minimum)},
             )
-        if size > self.most:
+        if size > self.maximum:
             raise Refused(
                 "EntityTooLarge",
                 "Your proposed upload exceeds the maximum allowed size",
-                detail={"ProposedSize": str(size), "MaxSizeAllowed": str(self.most)},
+                detail={"ProposedSize": str(size), "MaxSizeAllowed": str(self.maximum)},
             )
 
 
@@ -110,7 +110,7 @@ class Policy:
         """The intersection of all `content-length-range` conditions, or None if the policy has none."""
         if not self.sizes:
             return None
-        return SizeRange(max(each.least for each in self.sizes), min(each.most for each in self.sizes))
+        return SizeRange(max(each.minimum for each in self.sizes), min(each.maximum for each in self.sizes))
 
     def check(self, fields: Mapping[str, str], *, bucket: str, now: float) -> None:
         """Check that the policy has not expired and allows these form fields for `bucket`. Raises Refused
@@ -123,8 +123,8 @@ class Policy:
             raise Refused("AccessDenied", "Invalid according to Policy: Policy expired.")
         given = {**fields, "bucket": bucket}
         for condition in self.conditions:
-            if not condition.holds(given):
-                raise _failed(condition.text)
+            if not condition.is_satisfied_by(given):
+                raise _condition_failed_error(condition.text)
         named = {condition.field for condition in self.conditions}
         extra = sorted(name for name in given if name not in named and not _is_exempt(name))
         if extra:
@@ -136,35 +136,35 @@ def parse_policy(policy_b64: str) -> Policy:
 
     Raises Refused: InvalidPolicyDocument; AccessDenied for a condition that no form can meet.
     """
-    document = _decode(policy_b64)
-    unknown = [name for name in document if name not in _MEMBERS]
+    document = _decode_policy(policy_b64)
+    unknown = [name for name in document if name not in _TOP_LEVEL_FIELDS]
     if unknown:
-        raise _invalid(f"Unexpected: '{unknown[0].lower()[:80]}'")
-    for name in _MEMBERS:
+        raise _invalid_policy_error(f"Unexpected: '{unknown[0].lower()[:80]}'")
+    for name in _TOP_LEVEL_FIELDS:
         if name not in document:
-            raise _invalid(f"Policy missing {name}.")
+            raise _invalid_policy_error(f"Policy missing {name}.")
     expires_at = _parse_expiration(document["expiration"])
     listed = document["conditions"]
     if not isinstance(listed, list):
-        raise _invalid("Invalid 'conditions' value: must be a List.")
+        raise _invalid_policy_error("Invalid 'conditions' value: must be a List.")
     parsed = [_parse_condition(each) for each in listed]
     conditions = tuple(each for each in parsed if isinstance(each, Condition))
     return Policy(expires_at, conditions, tuple(each for each in parsed if isinstance(each, SizeRange)))
 
 
-def _decode(policy_b64: str) -> dict[str, Any]:
+def _decode_policy(policy_b64: str) -> dict[str, Any]:
     if len(policy_b64) > POLICY_BYTES_MAX:
-        raise _invalid(f"the policy has {len(policy_b64)} bytes; at most {POLICY_BYTES_MAX} are allowed.")
+        raise _invalid_policy_error(f"the policy has {len(policy_b64)} bytes; at most {POLICY_BYTES_MAX} are allowed.")
     try:
         raw = base64.b64decode("".join(policy_b64.split()), validate=True)
     except (binascii.Error, ValueError):
-        raise _invalid("invalid Base64 encoding.") from None
+        raise _invalid_policy_error("invalid Base64 encoding.") from None
     try:
         document = read_json(raw.decode("utf-8-sig"))
     except ValueError:
-        raise _invalid("Invalid JSON.") from None
+        raise _invalid_policy_error("Invalid JSON.") from None
     if not isinstance(document, dict):
-        raise _invalid("the policy must be a JSON object.")
+        raise _invalid_policy_error("the policy must be a JSON object.")
     return document
 
 
@@ -173,7 +173,7 @@ def read_json(text: str) -> Any:
     invalid."""
     pieces: list[str] = []
     depth = 0
-    for piece in _PIECE.findall(text):
+    for piece in _JSON_TOKEN.findall(text):
         if piece in "[{":
             depth += 1
             if depth > POLICY_DEPTH_MAX:
@@ -183,7 +183,7 @@ def read_json(text: str) -> Any:
             if pieces[-1:] == [","] and pieces[-2:-1] not in (["["], ["{"], [","], [":"]):
                 pieces.pop()
         pieces.append(_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[0]), piece) if piece[0] == '"' else piece)
-    value = json.loads(" ".join(pieces), object_pairs_hook=unique_fields, parse_constant=_refuse_constant)
+    value = json.loads(" ".join(pieces), object_pairs_hook=reject_repeated_fields, parse_constant=_refuse_constant)
     json.dumps(value, ensure_ascii=False).encode()  # raises ValueError if a string contains an unpaired surrogate
     return value
 
@@ -196,55 +196,57 @@ def _parse_expiration(value: Any) -> float:
     with suppress(ValueError):  # an impossible date, such as month 13
         if isinstance(value, str) and _EXPIRATION.fullmatch(value):
             return datetime.fromisoformat(value).timestamp()
-    raise _invalid(f"Invalid 'expiration' value: '{str(value)[:80]}'")
+    raise _invalid_policy_error(f"Invalid 'expiration' value: '{str(value)[:80]}'")
 
 
 def _parse_condition(value: Any) -> Condition | SizeRange:
     match value:
         case dict():
-            return _parse_simple(value)
+            return _parse_exact_match(value)
         case []:
-            raise _invalid("Invalid Condition: missing operation identifier.")
+            raise _invalid_policy_error("Invalid Condition: missing operation identifier.")
         case [str(operator), *operands]:
-            return _parse_operation(value, operator.lower(), operands)
+            return _parse_list_condition(value, operator.lower(), operands)
         case list():
-            raise _invalid("Invalid JSON.")
-    raise _invalid("Invalid condition test: must be a List or Object.")
+            raise _invalid_policy_error("Invalid JSON.")
+    raise _invalid_policy_error("Invalid condition test: must be a List or Object.")
 
 
-def _parse_simple(value: dict[str, Any]) -> Condition:
+def _parse_exact_match(value: dict[str, Any]) -> Condition:
     if len(value) != 1:
-        raise _invalid("Invalid Simple-Condition: Simple-Conditions must have exactly one property specified.")
+        raise _invalid_policy_error(
+            "Invalid Simple-Condition: Simple-Conditions must have exactly one property specified."
+        )
     ((name, wanted),) = value.items()
     if not isinstance(wanted, str):
-        raise _invalid("Invalid Simple-Condition: value must be a string.")
-    return Condition("eq", name.lower(), wanted, _text(["eq", f"${name}", wanted]))
+        raise _invalid_policy_error("Invalid Simple-Condition: value must be a string.")
+    return Condition("eq", name.lower(), wanted, _format_condition(["eq", f"${name}", wanted]))
 
 
-def _parse_operation(value: list[Any], operator: str, operands: Sequence[Any]) -> Condition | SizeRange:
+def _parse_list_condition(value: list[Any], operator: str, operands: Sequence[Any]) -> Condition | SizeRange:
     if operator not in ("eq", "starts-with", "content-length-range"):
-        raise _invalid(f"Invalid Condition: unknown operation '{operator[:80]}'.")
+        raise _invalid_policy_error(f"Invalid Condition: unknown operation '{operator[:80]}'.")
     if len(operands) != 2:
-        raise _invalid(f"Invalid {operator}: wrong number of arguments.")
+        raise _invalid_policy_error(f"Invalid {operator}: wrong number of arguments.")
     first, second = operands
     if operator == "content-length-range":
-        return SizeRange(_size(first, value), _size(second, value))
+        return SizeRange(_parse_size_limit(first, value), _parse_size_limit(second, value))
     if not isinstance(first, str) or not isinstance(second, str):
-        raise _invalid("Invalid JSON.")
+        raise _invalid_policy_error("Invalid JSON.")
     if not first.startswith("$"):
-        raise _failed(_text(value))
-    return Condition("eq" if operator == "eq" else "starts-with", first[1:].lower(), second, _text(value))
+        raise _condition_failed_error(_format_condition(value))
+    return Condition("eq" if operator == "eq" else "starts-with", first[1:].lower(), second, _format_condition(value))
 
 
-def _size(value: Any, condition: list[Any]) -> int:
+def _parse_size_limit(value: Any, condition: list[Any]) -> int:
     """Parse the minimum or maximum of a `content-length-range` condition, which may be a number or a string of
     digits."""
     if isinstance(value, str):
         if not re.fullmatch(r"[0-9]{1,18}", value):
-            raise _failed(_text(condition))
+            raise _condition_failed_error(_format_condition(condition))
         return int(value)
     if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        raise _invalid("Invalid JSON.")
+        raise _invalid_policy_error("Invalid JSON.")
     return value
 
 
@@ -252,13 +254,15 @@ def _is_exempt(name: str) -> bool:
     return name in _EXEMPT or name.startswith(_EXEMPT_PREFIXES)
 
 
-def _text(condition: list[Any]) -> str:
+def _format_condition(condition: list[Any]) -> str:
     return json.dumps(condition, ensure_ascii=False)
 
 
-def _failed(text: str) -> Refused:
-    return Refused("AccessDenied", f"Invalid according to Policy: Policy Condition failed: {without_keys(text[:2000])}")
+def _condition_failed_error(text: str) -> Refused:
+    return Refused(
+        "AccessDenied", f"Invalid according to Policy: Policy Condition failed: {redact_customer_keys(text[:2000])}"
+    )
 
 
-def _invalid(why: str) -> Refused:
+def _invalid_policy_error(why: str) -> Refused:
     return Refused("InvalidPolicyDocument", f"Invalid Policy: {why}")

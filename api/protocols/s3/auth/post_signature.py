@@ -16,14 +16,14 @@ from api.protocols.s3.auth.signing_key import (
     EXPIRES_S_MAX,
     SKEW_S_MAX,
     Scope,
-    does_not_match,
+    compute_signature,
+    derive_signing_key,
     parse_credential,
     parse_timestamp,
-    same,
     session_token,
-    signature,
-    signing_key,
-    unsupported_mechanism,
+    signature_mismatch_error,
+    signatures_equal,
+    unsupported_mechanism_error,
 )
 from api.protocols.s3.protocol.errors import invalid_argument
 from cluster.errors import Refused
@@ -45,7 +45,7 @@ class PostClaim:
     token: str = field(default="", repr=False)
 
 
-def parse_post(fields: Mapping[str, str], *, v2: bool = False) -> PostClaim | None:
+def parse_form_signature(fields: Mapping[str, str], *, v2: bool = False) -> PostClaim | None:
     """Parse the signature fields of a form. Return None for an anonymous form. `v2` also allows Signature Version 2.
 
     Raises Refused (InvalidArgument, InvalidRequest, InvalidToken) if the fields are incomplete or invalid.
@@ -55,7 +55,7 @@ def parse_post(fields: Mapping[str, str], *, v2: bool = False) -> PostClaim | No
     if not is_v4 and not is_v2:
         return None
     if is_v2 and (is_v4 or not v2):
-        raise unsupported_mechanism()
+        raise unsupported_mechanism_error()
     for name in ("Policy", *(_FIELDS_V4 if is_v4 else _FIELDS_V2)):
         if not fields.get(name.lower()):
             hint = "If it is specified, please check the order of the fields."
@@ -65,7 +65,7 @@ def parse_post(fields: Mapping[str, str], *, v2: bool = False) -> PostClaim | No
     return _parse_v4(fields)
 
 
-def verify_post(claim: PostClaim, secret: str, now: float) -> None:
+def verify_form_signature(claim: PostClaim, secret: str, now: float) -> None:
     """Verify a claim with the secret of its access key. `now` is Unix seconds.
 
     Raises Refused: SignatureDoesNotMatch; AccessDenied if a Version 4 signature is over seven days old.
@@ -73,10 +73,10 @@ def verify_post(claim: PostClaim, secret: str, now: float) -> None:
     if claim.scope is None:
         computed = signature_v2.sign(secret, claim.policy)
     else:
-        _check_age(claim.signed_at, now)
-        computed = signature(signing_key(secret, claim.scope), claim.policy)
-    if not same(claim.signature, computed):
-        raise does_not_match(claim.access_key, claim.signature, claim.policy)
+        _check_signature_age(claim.signed_at, now)
+        computed = compute_signature(derive_signing_key(secret, claim.scope), claim.policy)
+    if not signatures_equal(claim.signature, computed):
+        raise signature_mismatch_error(claim.access_key, claim.signature, claim.policy)
 
 
 def _parse_v4(fields: Mapping[str, str]) -> PostClaim:
@@ -94,7 +94,7 @@ def _parse_v4(fields: Mapping[str, str]) -> PostClaim:
     return PostClaim(access_key, fields["policy"], fields["x-amz-signature"], scope, signed_at, session_token(fields))
 
 
-def _check_age(signed_at: float, now: float) -> None:
+def _check_signature_age(signed_at: float, now: float) -> None:
     """Check that the form was signed within the last seven days (the lifetime of a signing key) and not in the future.
     The expiration in the form's policy is checked separately."""
     if now > signed_at + EXPIRES_S_MAX:

@@ -15,11 +15,11 @@ from api.protocols.s3.auth.payload import HEADER, UNSIGNED_PAYLOAD, Chunked, par
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     EXPIRES_S_MAX,
-    S3_ALONE,
+    S3_SERVICES,
     SKEW_S_MAX,
     TOKEN,
     check_scope_date,
-    iso,
+    format_error_time,
     parse_credential,
     parse_signed_headers,
     parse_timestamp,
@@ -31,7 +31,7 @@ from api.runtime.http.messages import Request, parse_query
 from cluster.errors import Refused
 
 _CODE = "AuthorizationQueryParametersError"
-_CREDENTIAL = "Error parsing the X-Amz-Credential parameter; "
+_CREDENTIAL_ERROR_PREFIX = "Error parsing the X-Amz-Credential parameter; "
 _REQUIRED = (
     "X-Amz-Algorithm",
     "X-Amz-Credential",
@@ -40,20 +40,26 @@ _REQUIRED = (
     "X-Amz-SignedHeaders",
     "X-Amz-Expires",
 )
-_OWN = frozenset({name.lower() for name in _REQUIRED} | {TOKEN})
-_SIGNALS = frozenset({"x-amz-algorithm", "x-amz-credential", "x-amz-signature"})
+_SIGNATURE_PARAMETERS = frozenset({name.lower() for name in _REQUIRED} | {TOKEN})
+_PRESIGNED_INDICATORS = frozenset({"x-amz-algorithm", "x-amz-credential", "x-amz-signature"})
 _SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
-_OF_EMPTY_BODY = {algorithm: base64.b64encode(DIGESTS[algorithm].begin().digest()).decode() for algorithm in HEADERS}
+_EMPTY_BODY_CHECKSUMS = {
+    algorithm: base64.b64encode(DIGESTS[algorithm].begin().digest()).decode() for algorithm in HEADERS
+}
 _NUMBER = re.compile(r"-?[0-9]{1,18}")
 
 
 def is_presigned(parameters: Mapping[str, str]) -> bool:
     """Return whether the query has a Signature Version 4 parameter. Names are compared case-insensitively."""
-    return not _SIGNALS.isdisjoint(map(str.lower, parameters))
+    return not _PRESIGNED_INDICATORS.isdisjoint(map(str.lower, parameters))
 
 
 def parse_presigned(
-    request: Request, parameters: Mapping[str, str], services: tuple[str, ...] = S3_ALONE, *, like_minio: bool = False
+    request: Request,
+    parameters: Mapping[str, str],
+    services: tuple[str, ...] = S3_SERVICES,
+    *,
+    like_minio: bool = False,
 ) -> ClaimV4:
     """Parse the signature in a query.
 
@@ -66,15 +72,15 @@ def parse_presigned(
         )
     if parameters["X-Amz-Algorithm"] != ALGORITHM:
         raise Refused(_CODE, f'X-Amz-Algorithm only supports "{ALGORITHM}"')
-    expires_s = _expires(parameters["X-Amz-Expires"])
+    expires_s = _parse_expires(parameters["X-Amz-Expires"])
     timestamp = parameters["X-Amz-Date"]
     signed_at = parse_timestamp(timestamp)
     if signed_at is None:
         raise Refused(_CODE, "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
     access_key, scope = parse_credential(
-        parameters["X-Amz-Credential"], _CODE, _CREDENTIAL, services=services, like_minio=like_minio
+        parameters["X-Amz-Credential"], _CODE, _CREDENTIAL_ERROR_PREFIX, services=services, like_minio=like_minio
     )
-    check_scope_date(scope, timestamp, _CODE, _CREDENTIAL)
+    check_scope_date(scope, timestamp, _CODE, _CREDENTIAL_ERROR_PREFIX)
     in_query = {name.lower(): value for name, value in parameters.items()}.get(HEADER)
     payload_hash = in_query or request.headers.get(HEADER, UNSIGNED_PAYLOAD)
     payload = parse_payload(payload_hash)
@@ -104,14 +110,16 @@ def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
     future.
     """
     expires_at = signed_at + expires_s
-    times = {"Expires": iso(expires_at), "ServerTime": iso(now)}
+    times = {"Expires": format_error_time(expires_at), "ServerTime": format_error_time(now)}
     if now > expires_at or not expires_s:
         raise Refused("AccessDenied", "Request has expired", detail={"X-Amz-Expires": str(expires_s), **times})
     if signed_at - now > SKEW_S_MAX:
-        raise Refused("AccessDenied", "Request is not valid yet", detail={"X-Amz-Date": iso(signed_at), **times})
+        raise Refused(
+            "AccessDenied", "Request is not valid yet", detail={"X-Amz-Date": format_error_time(signed_at), **times}
+        )
 
 
-def with_hoisted(request: Request) -> dict[str, str]:
+def merge_hoisted_headers(request: Request) -> dict[str, str]:
     """Return the request's headers, merged with the headers that its presigned URL contains as query parameters.
 
     A conditional header in the URL overrides a real header, which anyone who has the URL could add without signing it.
@@ -133,21 +141,23 @@ def hoisted_headers(request: Request) -> dict[str, str]:
         return {}
     found = signature_v2.hoisted_headers(parameters)
     found |= {name.lower(): value for name, value in parameters.items() if name.lower() in CONDITION_HEADERS}
-    ignored = (_OWN if is_v4 else frozenset()) | (_of_no_body(found) if request.method == "PUT" else frozenset())
+    ignored = (_SIGNATURE_PARAMETERS if is_v4 else frozenset()) | (
+        _placeholder_checksum_headers(found) if request.method == "PUT" else frozenset()
+    )
     return {name: value.strip(" ") for name, value in found.items() if name not in ignored}
 
 
-def _of_no_body(hoisted: Mapping[str, str]) -> frozenset[str]:
+def _placeholder_checksum_headers(hoisted: Mapping[str, str]) -> frozenset[str]:
     """Return the names of the hoisted checksum headers to ignore in a PUT: checksums of an empty body, and
     x-amz-sdk-checksum-algorithm.
 
     The AWS SDK for JavaScript signs the checksum of an empty body if it has no body when it creates the URL.
     """
-    names = (name for algorithm, name in HEADERS.items() if hoisted.get(name) == _OF_EMPTY_BODY[algorithm])
+    names = (name for algorithm, name in HEADERS.items() if hoisted.get(name) == _EMPTY_BODY_CHECKSUMS[algorithm])
     return frozenset({_SDK_ALGORITHM, *names})
 
 
-def _expires(text: str) -> int:
+def _parse_expires(text: str) -> int:
     if not _NUMBER.fullmatch(text):
         raise Refused(_CODE, "X-Amz-Expires should be a number")
     expires_s = int(text)

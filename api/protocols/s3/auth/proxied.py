@@ -16,7 +16,7 @@ _ATTEMPTS_MAX = 16
 """The maximum number of header combinations to try. Each attempt computes a signature, and anybody can trigger the
 attempts by sending a wrong signature."""
 
-_USUAL = {
+_COMMON_ORIGINAL_VALUES = {
     "accept-encoding": ("identity", "gzip"),  # the AWS SDK for Go signs this header, and Cloudflare replaces it
     "connection": ("keep-alive", "Keep-Alive", "close"),
     "expect": ("100-continue",),
@@ -24,9 +24,9 @@ _USUAL = {
 }
 
 
-def before_proxies(request: Request, signed: Sequence[str]) -> Iterator[Request]:
+def possible_original_requests(request: Request, signed: Sequence[str]) -> Iterator[Request]:
     """Yield the requests that the client may have sent before a proxy changed the signed headers."""
-    choices = {name: values for name in signed if (values := _values(request, name))}
+    choices = {name: values for name in signed if (values := _possible_header_values(request, name))}
     for chosen in islice(product(*choices.values()), _ATTEMPTS_MAX):
         if (headers := {**request.headers, **dict(zip(choices, chosen, strict=True))}) != request.headers:
             yield replace(request, headers=headers)
@@ -48,15 +48,15 @@ def proxy_hint(request: Request, signed: Sequence[str]) -> str:
     )
 
 
-def _values(request: Request, name: str) -> list[str]:
+def _possible_header_values(request: Request, name: str) -> list[str]:
     """Return the current value of a header, followed by the values that it may have had before a proxy changed it."""
-    headers, former = request.headers, _USUAL.get(name, ())
+    headers, previous = request.headers, _COMMON_ORIGINAL_VALUES.get(name, ())
     if name == "content-length" and request.length == 0:  # Caddy and Traefik drop this header from a GET or a DELETE
-        former = ("0",)
+        previous = ("0",)
     elif name == "host" and _is_forwarded(request):
         host, port = host_name(headers.get(name, "")), headers.get("x-forwarded-port", "")
-        former = (host, *(f"{host}:{one}" for one in (port, "443", "80") if one.isdecimal()))
-    return [*dict.fromkeys((headers[name], *former) if name in headers else former)]
+        previous = (host, *(f"{host}:{one}" for one in (port, "443", "80") if one.isdecimal()))
+    return [*dict.fromkeys((headers[name], *previous) if name in headers else previous)]
 
 
 def _is_forwarded(request: Request) -> bool:

@@ -25,30 +25,30 @@ from api.protocols.s3.auth.claims import Claim, ClaimV2, ClaimV4
 from api.protocols.s3.auth.payload import HEADER as PAYLOAD_HEADER
 from api.protocols.s3.auth.payload import UNSIGNED_PAYLOAD, Chunked, Payload, parse_payload
 from api.protocols.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
-from api.protocols.s3.auth.proxied import before_proxies, proxy_hint
+from api.protocols.s3.auth.proxied import possible_original_requests, proxy_hint
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     EMPTY_SHA256,
-    S3_ALONE,
+    S3_SERVICES,
     TOKEN,
     ChunkKey,
     Scope,
-    SigningKeys,
+    SigningKeyCache,
     check_scope_date,
     check_skew,
-    does_not_match,
+    compute_signature,
+    derive_signing_key,
     format_timestamp,
-    missing_date,
+    missing_date_error,
     parse_credential,
     parse_signed_headers,
     parse_time,
     parse_timestamp,
-    same,
     session_token,
-    signature,
-    signing_key,
+    signature_mismatch_error,
+    signatures_equal,
     string_to_sign,
-    unsupported_mechanism,
+    unsupported_mechanism_error,
 )
 from api.runtime.http.messages import Request, parse_query
 from cluster.errors import Refused
@@ -58,10 +58,10 @@ _MALFORMED = "The authorization header is malformed; "
 # CloudFront adds x-amz-cf-id after the client has signed.
 _NEEDS_SIGNATURE = re.compile(r"host|x-amz-(?!cf-id\Z).*|content-md5", re.DOTALL)
 
-_keys = SigningKeys()
+_keys = SigningKeyCache()
 
 
-class Verified(msgspec.Struct, frozen=True):
+class VerifiedSignature(msgspec.Struct, frozen=True):
     """The result of verifying a signature: the access key, how the body is signed, and the key for chunk signatures if
     the body has them."""
 
@@ -80,7 +80,7 @@ def is_signed(authorization: str, query: bytes) -> bool:
 
 
 def parse(
-    request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_ALONE, like_minio: bool = False
+    request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_SERVICES, like_minio: bool = False
 ) -> Claim | None:
     """Parse the signature of a request. Return None for an anonymous request.
 
@@ -114,7 +114,7 @@ def parse(
         token = session_token(parameters, request.headers)
     elif in_v2:
         if not v2:
-            raise unsupported_mechanism()
+            raise unsupported_mechanism_error()
         claim = signature_v2.parse_presigned(request, parameters)
         token = session_token(parameters, request.headers)
     else:
@@ -122,7 +122,9 @@ def parse(
     return replace(claim, token=token) if token else claim
 
 
-def verify(claim: Claim, request: Request, secret: str, now: float, *, virtual_bucket: str | None = None) -> Verified:
+def verify(
+    claim: Claim, request: Request, secret: str, now: float, *, virtual_bucket: str | None = None
+) -> VerifiedSignature:
     """Verify a claim with the secret of its access key. `now` is Unix seconds.
 
     `virtual_bucket` is the bucket in the Host header. Raises Refused: SignatureDoesNotMatch, RequestTimeTooSkewed,
@@ -130,18 +132,18 @@ def verify(claim: Claim, request: Request, secret: str, now: float, *, virtual_b
     """
     if isinstance(claim, ClaimV2):
         signature_v2.verify(claim, request, secret, now, virtual_bucket)
-        return Verified(claim.access_key, claim.payload, None)
+        return VerifiedSignature(claim.access_key, claim.payload, None)
     key, chunk_key = _verify_v4(claim, request, secret, now), None
     if isinstance(claim.payload, Chunked) and claim.payload.signed:
         chunk_key = ChunkKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
-    return Verified(claim.access_key, claim.payload, chunk_key)
+    return VerifiedSignature(claim.access_key, claim.payload, chunk_key)
 
 
 def _parse_v2(request: Request, scheme: str, rest: str, *, v2: bool) -> Claim:
     if scheme == "AWS" and v2:
         return signature_v2.parse_header(request, rest)
     if scheme in ("AWS", "AWS4-ECDSA-P256-SHA256"):
-        raise unsupported_mechanism()
+        raise unsupported_mechanism_error()
     raise Refused("InvalidArgument", "Unsupported Authorization Type", detail={"ArgumentName": "Authorization"})
 
 
@@ -150,8 +152,8 @@ def _parse_v4(request: Request, text: str, services: tuple[str, ...], like_minio
     before, name, after = text.rpartition("Signature=")
     provided, comma, others = after.partition(",")
     if not (provided := provided.rstrip()):
-        raise _incomplete()
-    access_key, scope, signed_headers, timestamp, signed_at = _parse_shared(
+        raise _missing_components_error()
+    access_key, scope, signed_headers, timestamp, signed_at = _parse_authorization_fields(
         f"{before}{name}{comma}{others}", headers.get("x-amz-date"), headers.get("date", ""), services, like_minio
     )
     payload_hash = headers.get(PAYLOAD_HEADER, EMPTY_SHA256 if like_minio and request.length == 0 else None)
@@ -163,7 +165,7 @@ def _parse_v4(request: Request, text: str, services: tuple[str, ...], like_minio
 
 
 @lru_cache(maxsize=64)
-def _parse_shared(
+def _parse_authorization_fields(
     text: str, amz_date: str | None, date: str, services: tuple[str, ...], like_minio: bool
 ) -> tuple[str, Scope, str, str, float]:
     """Parse the Authorization header without the signature's value. The result is cached, because it is the same for
@@ -176,19 +178,19 @@ def _parse_shared(
     items = text.split(",", 3)
     parts = {name: value for name, _, value in (item.strip().partition("=") for item in items)}
     if len(items) != 3 or not parts.get("Credential") or not parts.get("SignedHeaders") or parts.get("Signature") != "":
-        raise _incomplete()
+        raise _missing_components_error()
     access_key, scope = parse_credential(
         parts["Credential"], _CODE, _MALFORMED, services=services, like_minio=like_minio
     )
     signed_at = parse_time(date) if amz_date is None else parse_timestamp(amz_date)
     if signed_at is None:
-        raise missing_date()
+        raise missing_date_error()
     timestamp = amz_date or format_timestamp(signed_at)
     check_scope_date(scope, timestamp, _CODE, _MALFORMED)
     return access_key, scope, parts["SignedHeaders"], timestamp, signed_at
 
 
-def _incomplete() -> Refused:
+def _missing_components_error() -> Refused:
     message = "The authorization header requires three components: Credential, SignedHeaders, and Signature."
     return Refused(_CODE, message)
 
@@ -199,32 +201,36 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
         check_skew(claim.signed_at, claim.timestamp, now)
     else:
         check_lifetime(claim.signed_at, claim.expires_s, now)
-    if names := _unsigned(claim.signed_headers, *request.headers):
-        _check_coverage(claim, request.headers, names)
+    if names := _unsigned_headers(claim.signed_headers, *request.headers):
+        _check_unsigned_headers(claim, request.headers, names)
     cached = _keys.cached(secret, claim.scope)
-    key = cached or signing_key(secret, claim.scope)
+    key = cached or derive_signing_key(secret, claim.scope)
     canonicals = canonical_requests(request, claim.signed_headers, claim.payload_hash)
     for canonical in canonicals:
-        if same(claim.signature, signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))):
+        if signatures_equal(
+            claim.signature, compute_signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))
+        ):
             if cached is None:
-                _keys.keep(secret, claim.scope, key)
+                _keys.store(secret, claim.scope, key)
             return key
-    for former in before_proxies(request, claim.signed_headers):
-        for canonical in canonical_requests(former, claim.signed_headers, claim.payload_hash):
-            if same(claim.signature, signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))):
+    for previous in possible_original_requests(request, claim.signed_headers):
+        for canonical in canonical_requests(previous, claim.signed_headers, claim.payload_hash):
+            if signatures_equal(
+                claim.signature, compute_signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))
+            ):
                 return key
     hint = proxy_hint(request, claim.signed_headers)
     to_sign = string_to_sign(claim.timestamp, claim.scope, canonicals[0])
-    raise does_not_match(claim.access_key, claim.signature, to_sign, canonicals[0], hint)
+    raise signature_mismatch_error(claim.access_key, claim.signature, to_sign, canonicals[0], hint)
 
 
 @lru_cache(maxsize=32)
-def _unsigned(signed: tuple[str, ...], *names: str) -> tuple[str, ...]:
+def _unsigned_headers(signed: tuple[str, ...], *names: str) -> tuple[str, ...]:
     """Return the names of the headers that may require a signature but are not in `signed`."""
     return tuple(filter(_NEEDS_SIGNATURE.fullmatch, {"host", *names}.difference(signed)))
 
 
-def _check_coverage(claim: ClaimV4, headers: Mapping[str, str], names: tuple[str, ...]) -> None:
+def _check_unsigned_headers(claim: ClaimV4, headers: Mapping[str, str], names: tuple[str, ...]) -> None:
     """Check that none of the unsigned headers `names` changes the effect of the request. Raises Refused (AccessDenied)
     otherwise.
 

@@ -12,16 +12,23 @@ import hmac
 import re
 from collections.abc import Mapping
 
-from api.protocols.s3.auth.canonical_request import as_sent
+from api.protocols.s3.auth.canonical_request import encode_as_sent
 from api.protocols.s3.auth.claims import ClaimV2
-from api.protocols.s3.auth.payload import Chunked, Payload, payload_of
-from api.protocols.s3.auth.signing_key import check_skew, does_not_match, iso, missing_date, parse_time, same
+from api.protocols.s3.auth.payload import Chunked, Payload, parse_payload_header
+from api.protocols.s3.auth.signing_key import (
+    check_skew,
+    format_error_time,
+    missing_date_error,
+    parse_time,
+    signature_mismatch_error,
+    signatures_equal,
+)
 from api.protocols.s3.protocol.routing import REPEATED_HEADERS
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import Request, parse_query
 from cluster.errors import Refused
 
-COVERED = frozenset(
+SIGNED_PARAMETERS = frozenset(
     {
         "accelerate",
         "acl",
@@ -71,7 +78,7 @@ COVERED = frozenset(
 """The query parameters that Signature Version 2 covers: the documented list, and the sub-resources that S3 added
 later."""
 
-UNCOVERED = frozenset(
+ALLOWED_UNSIGNED_PARAMETERS = frozenset(
     {
         "AWSAccessKeyId",
         "Expires",
@@ -99,19 +106,19 @@ UNCOVERED = frozenset(
 """The query parameters that are allowed although they are not signed: the parameters of the signature itself, and
 parameters that only affect a listing."""
 
-_HEADERS = REPEATED_HEADERS.union(CONDITION_HEADERS)
+_HEADERS_ALLOWED_IN_QUERY = REPEATED_HEADERS.union(CONDITION_HEADERS)
 """Header names that are also allowed as unsigned query parameters, in upper or lower case. Such a parameter either has
 no effect, or acts like a header that is not signed either."""
 
 _QUERY = ("AWSAccessKeyId", "Expires", "Signature")
-_SIGNALS = frozenset({"awsaccesskeyid", "signature"})
+_PRESIGNED_INDICATORS = frozenset({"awsaccesskeyid", "signature"})
 _SECONDS = re.compile(r"[0-9]{1,15}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 
 
 def is_presigned(parameters: Mapping[str, str]) -> bool:
     """Return whether the query has a Signature Version 2 parameter. Names are compared case-insensitively."""
-    return not _SIGNALS.isdisjoint(map(str.lower, parameters))
+    return not _PRESIGNED_INDICATORS.isdisjoint(map(str.lower, parameters))
 
 
 def sign(secret: str, to_sign: str) -> str:
@@ -128,7 +135,7 @@ def parse_header(request: Request, text: str) -> ClaimV2:
             "AWS authorization header is invalid.  Expected AwsAccessKeyId:signature",
             detail={"ArgumentName": "Authorization"},
         )
-    return ClaimV2(access_key, signature, _payload(request))
+    return ClaimV2(access_key, signature, _parse_unchunked_payload(request))
 
 
 def parse_presigned(request: Request, parameters: Mapping[str, str]) -> ClaimV2:
@@ -142,7 +149,7 @@ def parse_presigned(request: Request, parameters: Mapping[str, str]) -> ClaimV2:
     if not _SECONDS.fullmatch(expires):
         raise Refused("AccessDenied", f"Invalid date (should be seconds since epoch): {expires[:40]}")
     signature = parameters["Signature"].replace(" ", "+")  # some clients do not percent-encode the + of base64
-    return ClaimV2(parameters["AWSAccessKeyId"], signature, _payload(request), int(expires))
+    return ClaimV2(parameters["AWSAccessKeyId"], signature, _parse_unchunked_payload(request), int(expires))
 
 
 def verify(claim: ClaimV2, request: Request, secret: str, now: float, virtual_bucket: str | None) -> None:
@@ -153,8 +160,8 @@ def verify(claim: ClaimV2, request: Request, secret: str, now: float, virtual_bu
     """
     _check_time(claim, request, now)
     strings = strings_to_sign(claim, request, virtual_bucket)
-    if not any(same(claim.signature, sign(secret, to_sign)) for to_sign in strings):
-        raise does_not_match(claim.access_key, claim.signature, strings[0])
+    if not any(signatures_equal(claim.signature, sign(secret, to_sign)) for to_sign in strings):
+        raise signature_mismatch_error(claim.access_key, claim.signature, strings[0])
 
 
 def strings_to_sign(claim: ClaimV2, request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
@@ -175,8 +182,8 @@ def strings_to_sign(claim: ClaimV2, request: Request, virtual_bucket: str | None
     hoisted = {} if claim.expires_at is None else hoisted_headers(parameters)
     amz = {**hoisted, **{name: value for name, value in headers.items() if name.startswith("x-amz-")}}
     lines += [f"{name}:{value.strip()}" for name, value in sorted(amz.items())]
-    covered = _covered({name: value for name, value in parameters.items() if name.lower() not in hoisted})
-    written = {item[:-1] for item in as_sent(request.query).split("&") if item.endswith("=")}
+    covered = _signed_parameters({name: value for name, value in parameters.items() if name.lower() not in hoisted})
+    written = {item[:-1] for item in encode_as_sent(request.query).split("&") if item.endswith("=")}
     forms = [
         "&".join([f"{name}={value}" if value or name in with_equals else name for name, value in covered])
         for with_equals in (set[str](), written)
@@ -184,14 +191,14 @@ def strings_to_sign(claim: ClaimV2, request: Request, virtual_bucket: str | None
     head = "\n".join(lines)
     signed = (
         f"{head}\n{resource}{'?' if form else ''}{form}"
-        for resource in _resources(request, virtual_bucket)
+        for resource in _canonical_resources(request, virtual_bucket)
         for form in forms
     )
     return tuple(dict.fromkeys(signed))
 
 
-def _resources(request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
-    path = as_sent(request.path)
+def _canonical_resources(request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
+    path = encode_as_sent(request.path)
     if virtual_bucket is not None:
         return (f"/{virtual_bucket}{path}",)
     return (path,) if "/" in path[1:] else (path, f"{path}/")
@@ -209,23 +216,27 @@ def hoisted_headers(parameters: Mapping[str, str]) -> dict[str, str]:
     return hoisted
 
 
-def _covered(parameters: Mapping[str, str]) -> list[tuple[str, str]]:
+def _signed_parameters(parameters: Mapping[str, str]) -> list[tuple[str, str]]:
     """Return the signed query parameters, sorted by name.
 
     Their values are signed without encoding, so a value must not contain an `&` followed by the name of a signed
     parameter.
     """
-    unknown = [name for name in parameters.keys() - COVERED - UNCOVERED if name.lower() not in _HEADERS]
+    unknown = [
+        name
+        for name in parameters.keys() - SIGNED_PARAMETERS - ALLOWED_UNSIGNED_PARAMETERS
+        if name.lower() not in _HEADERS_ALLOWED_IN_QUERY
+    ]
     if unknown:
-        raise _not_covered(min(unknown))
-    covered = sorted((name, value) for name, value in parameters.items() if name in COVERED)
+        raise _unsigned_parameter_error(min(unknown))
+    covered = sorted((name, value) for name, value in parameters.items() if name in SIGNED_PARAMETERS)
     for name, value in covered:
-        if not COVERED.isdisjoint(item.partition("=")[0] for item in value.split("&")[1:]):
-            raise _not_covered(name)
+        if not SIGNED_PARAMETERS.isdisjoint(item.partition("=")[0] for item in value.split("&")[1:]):
+            raise _unsigned_parameter_error(name)
     return covered
 
 
-def _not_covered(name: str) -> Refused:
+def _unsigned_parameter_error(name: str) -> Refused:
     return Refused(
         "InvalidRequest", f"Signature Version 2 cannot cover the query parameter {name[:80]!r}; use Version 4"
     )
@@ -234,18 +245,18 @@ def _not_covered(name: str) -> Refused:
 def _check_time(claim: ClaimV2, request: Request, now: float) -> None:
     if claim.expires_at is not None:
         if now > claim.expires_at:
-            detail = {"Expires": iso(claim.expires_at), "ServerTime": iso(now)}
+            detail = {"Expires": format_error_time(claim.expires_at), "ServerTime": format_error_time(now)}
             raise Refused("AccessDenied", "Request has expired", detail=detail)
         return
     sent = request.headers.get("x-amz-date") or request.headers.get("date", "")
     signed_at = parse_time(sent)
     if signed_at is None:
-        raise missing_date()
+        raise missing_date_error()
     check_skew(signed_at, sent, now)
 
 
-def _payload(request: Request) -> Payload:
-    payload = payload_of(request.headers)
+def _parse_unchunked_payload(request: Request) -> Payload:
+    payload = parse_payload_header(request.headers)
     if isinstance(payload, Chunked):
         raise Refused("AccessDenied", "Signature Version 2 cannot be used with a body in aws-chunked framing.")
     return payload

@@ -13,9 +13,9 @@ from typing import Protocol
 import msgspec
 
 from api.protocols.s3.auth.aws_chunked import ChunkedDecoder
-from api.protocols.s3.auth.payload import Chunked, Payload, Whole
+from api.protocols.s3.auth.payload import Chunked, HashedPayload, Payload
 from api.protocols.s3.auth.signing_key import ChunkKey, new_sha256
-from api.protocols.s3.protocol.checksums import HEADERS, multiple_checksums
+from api.protocols.s3.protocol.checksums import HEADERS, multiple_checksums_error
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.runtime.http.messages import Request, RequestBody
 from cluster.errors import Refused
@@ -39,7 +39,7 @@ class Decoder(Protocol):
         signature."""
 
 
-class Unframed(msgspec.Struct):
+class PlainBodyDecoder(msgspec.Struct):
     """Decodes a body without framing, and verifies its SHA-256 if that is signed."""
 
     _signed: bytes | None = None
@@ -89,7 +89,7 @@ class Body(msgspec.Struct):
         before it commits."""
         assert self._packets is None, "hashing can only be turned off before the body is read"
         if self.sha256 is not None:
-            self._decoder = Unframed()
+            self._decoder = PlainBodyDecoder()
 
     def __aiter__(self) -> "Body":
         return self
@@ -121,17 +121,17 @@ def open_body(request: Request, payload: Payload, chunk_key: ChunkKey | None) ->
     Raises Refused: MissingContentLength, InvalidArgument, InvalidRequest or MalformedTrailerError for invalid framing
     headers, and AccessDenied for signed chunks in an unsigned request.
     """
-    announced = _announced(request.headers, payload) if "x-amz-trailer" in request.headers else ()
+    announced = _parse_announced_trailers(request.headers, payload) if "x-amz-trailer" in request.headers else ()
     if not isinstance(payload, Chunked):
-        sha256 = payload.sha256 if isinstance(payload, Whole) else None
-        return Body(request.body, Unframed(sha256), request.length, sha256, announced)
+        sha256 = payload.sha256 if isinstance(payload, HashedPayload) else None
+        return Body(request.body, PlainBodyDecoder(sha256), request.length, sha256, announced)
     if payload.signed and chunk_key is None:
         raise Refused("AccessDenied", "The chunks of the body are signed, but the request is not.")
-    length = _decoded_length(request.headers)
+    length = _parse_decoded_length(request.headers)
     return Body(request.body, ChunkedDecoder(payload, length, announced, chunk_key), length, None, announced)
 
 
-def _decoded_length(headers: Mapping[str, str]) -> int:
+def _parse_decoded_length(headers: Mapping[str, str]) -> int:
     name = "x-amz-decoded-content-length"
     text = headers.get(name)
     if text is None:
@@ -141,7 +141,7 @@ def _decoded_length(headers: Mapping[str, str]) -> int:
     return int(text)
 
 
-def _announced(headers: Mapping[str, str], payload: Payload) -> tuple[str, ...]:
+def _parse_announced_trailers(headers: Mapping[str, str], payload: Payload) -> tuple[str, ...]:
     """Return the trailer names in the x-amz-trailer header. The header is allowed only if the payload format has a
     trailer."""
     text = headers.get("x-amz-trailer", "").rstrip(", ")
@@ -151,7 +151,7 @@ def _announced(headers: Mapping[str, str], payload: Payload) -> tuple[str, ...]:
     if not CHECKSUM_TRAILERS.issuperset(names):
         raise Refused("InvalidRequest", "The value specified in the x-amz-trailer header is not supported")
     if len(names) > 1:
-        raise multiple_checksums()
+        raise multiple_checksums_error()
     if not isinstance(payload, Chunked) or not payload.trailer:
         raise Refused(
             "MalformedTrailerError",

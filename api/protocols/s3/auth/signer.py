@@ -12,17 +12,17 @@ from api.protocols.s3.auth.canonical_request import canonical_headers, canonical
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     Scope,
-    SigningKeys,
+    SigningKeyCache,
+    compute_signature,
+    derive_signing_key,
     format_timestamp,
-    signature,
-    signing_key,
     string_to_sign,
 )
 
 DEFAULT_REGION = "us-east-1"
 """The region to sign for by default. Trilith accepts a signature for any region."""
 
-_keys = SigningKeys(8)
+_keys = SigningKeyCache(8)
 
 
 class Key(Protocol):
@@ -84,5 +84,5 @@ def _sign(
     lines = (method, path, canonical_queries(query.encode())[0], canonical_headers(headers, names), ";".join(names))
     request = "\n".join((*lines, payload_hash))
     if (day_key := _keys.cached(key.secret_key, scope)) is None:
-        _keys.keep(key.secret_key, scope, day_key := signing_key(key.secret_key, scope))
-    return signature(day_key, string_to_sign(timestamp, scope, request))
+        _keys.store(key.secret_key, scope, day_key := derive_signing_key(key.secret_key, scope))
+    return compute_signature(day_key, string_to_sign(timestamp, scope, request))

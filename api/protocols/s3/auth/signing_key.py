@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import NamedTuple
 
-from api.core.encryption.headers import without_keys
+from api.core.encryption.headers import redact_customer_keys
 from api.runtime.http.conditions import parse_date_ms
 from api.runtime.http.records import record
 from cluster.errors import Refused
@@ -67,14 +67,14 @@ class ChunkKey:
     seed: str
 
 
-class SigningKeys:
+class SigningKeyCache:
     """A cache of signing keys, by digest of secret and scope.
 
     A key is only stored after a signature made with it was verified, so unauthenticated clients cannot evict others.
     """
 
-    def __init__(self, most: int = _KEYS_MAX) -> None:
-        self._most = most
+    def __init__(self, capacity: int = _KEYS_MAX) -> None:
+        self._capacity = capacity
         self._keys: OrderedDict[tuple[bytes, Scope], bytes] = OrderedDict()
 
     def __len__(self) -> int:
@@ -84,10 +84,10 @@ class SigningKeys:
         """Return the cached signing key for a secret and scope, or None."""
         return self._keys.get(_cache_key(secret, scope))
 
-    def keep(self, secret: str, scope: Scope, key: bytes) -> None:
+    def store(self, secret: str, scope: Scope, key: bytes) -> None:
         """Store a key, and evict the oldest one if there are too many."""
         self._keys[_cache_key(secret, scope)] = key
-        if len(self._keys) > self._most:
+        if len(self._keys) > self._capacity:
             self._keys.popitem(last=False)
 
 
@@ -96,7 +96,7 @@ def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
     return hashlib.blake2s(secret.encode()).digest(), scope
 
 
-def signing_key(secret: str, scope: Scope) -> bytes:
+def derive_signing_key(secret: str, scope: Scope) -> bytes:
     """Derive the key for a scope from a secret."""
     key = f"AWS4{secret}".encode()
     for part in (scope.date, scope.region, scope.service, "aws4_request"):
@@ -104,9 +104,9 @@ def signing_key(secret: str, scope: Scope) -> bytes:
     return key
 
 
-def signature(key: bytes, string_to_sign: str) -> str:
+def compute_signature(key: bytes, string_to_sign: str) -> str:
     """Return the HMAC-SHA256 of `string_to_sign`, in hex."""
-    inner, outer = _keyed(key)
+    inner, outer = _hmac_initial_states(key)
     inner, outer = inner.copy(), outer.copy()
     inner.update(string_to_sign.encode())
     outer.update(inner.digest())
@@ -114,7 +114,7 @@ def signature(key: bytes, string_to_sign: str) -> str:
 
 
 @lru_cache(maxsize=64)
-def _keyed(key: bytes) -> "list[hashlib._Hash]":
+def _hmac_initial_states(key: bytes) -> "list[hashlib._Hash]":
     """Return HMAC's inner and outer SHA-256 states after they have processed the key (RFC 2104, section 4).
 
     Copying these is faster than the standard library: `hmac.HMAC` copies more state for each signature, and
@@ -131,7 +131,7 @@ def string_to_sign(timestamp: str, scope: Scope, canonical_request: str) -> str:
     return f"{ALGORITHM}\n{timestamp}\n{_scope_text(scope)}\n{digest.hexdigest()}"
 
 
-def same(provided: str, computed: str) -> bool:
+def signatures_equal(provided: str, computed: str) -> bool:
     """Compare two signatures in constant time."""
     return hmac.compare_digest(provided.encode(), computed.encode())
 
@@ -139,7 +139,7 @@ def same(provided: str, computed: str) -> bool:
 # ---- parsing the fields of a signature
 
 
-S3_ALONE = ("s3",)
+S3_SERVICES = ("s3",)
 """The services for which requests of the S3 API may be signed."""
 
 
@@ -148,7 +148,7 @@ def parse_credential(
     code: str,
     prefix: str,
     detail: dict[str, str] | None = None,
-    services: tuple[str, ...] = S3_ALONE,
+    services: tuple[str, ...] = S3_SERVICES,
     *,
     like_minio: bool = False,
 ) -> tuple[str, Scope]:
@@ -172,7 +172,7 @@ def parse_credential(
         raise malformed(
             f'incorrect date format "{date[:40]}". This date in the credential must be in the format "yyyyMMdd".'
         )
-    if not region and service in S3_ALONE and not like_minio:  # clients of MinIO sign for STS without a region
+    if not region and service in S3_SERVICES and not like_minio:  # clients of MinIO sign for STS without a region
         raise malformed("a non-empty region must be provided in the credential.")
     if service not in services:
         raise malformed(f'incorrect service "{service[:40]}". This endpoint belongs to "{services[0]}".')
@@ -249,7 +249,7 @@ def parse_time(text: str) -> float | None:
     return None if milliseconds is None else milliseconds / 1000
 
 
-def iso(seconds: float) -> str:
+def format_error_time(seconds: float) -> str:
     """Format a Unix time in ISO 8601, as in S3's error responses. The time is clamped to the years 1970 to 9999."""
     return datetime.fromtimestamp(min(max(seconds, 0), 253402300799), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
@@ -266,7 +266,7 @@ def check_skew(signed_at: float, sent: str, now: float) -> None:
             "The difference between the request time and the current time is too large.",
             detail={
                 "RequestTime": sent,
-                "ServerTime": iso(now),
+                "ServerTime": format_error_time(now),
                 "MaxAllowedSkewMilliseconds": str(SKEW_S_MAX * 1000),
             },
         )
@@ -275,14 +275,18 @@ def check_skew(signed_at: float, sent: str, now: float) -> None:
 # ---- errors
 
 
-def does_not_match(
+def signature_mismatch_error(
     access_key: str, provided: str, to_sign: str, canonical_request: str = "", hint: str = ""
 ) -> Refused:
     """Return the SignatureDoesNotMatch error with S3's details. They include the string that the server signed, but
     never the correct signature or a customer-provided encryption key."""
-    detail = {"AWSAccessKeyId": access_key, "StringToSign": without_keys(to_sign), "SignatureProvided": provided}
+    detail = {
+        "AWSAccessKeyId": access_key,
+        "StringToSign": redact_customer_keys(to_sign),
+        "SignatureProvided": provided,
+    }
     if canonical_request:
-        detail["CanonicalRequest"] = without_keys(canonical_request)
+        detail["CanonicalRequest"] = redact_customer_keys(canonical_request)
     return Refused(
         "SignatureDoesNotMatch",
         "The request signature we calculated does not match the signature you provided. "
@@ -291,12 +295,12 @@ def does_not_match(
     )
 
 
-def missing_date() -> Refused:
+def missing_date_error() -> Refused:
     """Return the error for a signed request that has no valid Date or x-amz-date header."""
     return Refused("AccessDenied", "AWS authentication requires a valid Date or x-amz-date header")
 
 
-def unsupported_mechanism() -> Refused:
+def unsupported_mechanism_error() -> Refused:
     """Return the error for a signature mechanism that is unknown or disabled."""
     return Refused(
         "InvalidRequest",

@@ -9,20 +9,20 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from operator import and_
 
-from api.core.access.authorizer import DECIDING_SETTINGS
+from api.core.access.authorizer import AUTHORIZATION_SETTINGS
 from api.core.operations.buckets import Buckets
 from api.core.operations.settings.tags import TAGS
 from api.protocols.s3.formats.continuation_tokens import decode_token, encode_token
-from api.protocols.s3.formats.headers import KEEPS_PAST
-from api.protocols.s3.formats.listing_parameters import parse_integer, parse_text
-from api.protocols.s3.formats.locks import parse_flag
+from api.protocols.s3.formats.headers import HAS_HISTORY_HEADER
+from api.protocols.s3.formats.listing_parameters import parse_integer, parse_key_fragment
+from api.protocols.s3.formats.locks import parse_boolean_header
 from api.protocols.s3.formats.originals import KEEPS_ORIGINALS
 from api.protocols.s3.formats.owners import owner_element
 from api.protocols.s3.formats.regions import US_EAST_1, Regions
 from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
 from api.protocols.s3.formats.tagging import parse_tags
-from api.protocols.s3.permissions.new_buckets import NewBuckets
-from api.protocols.s3.permissions.originals import Originals
+from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
+from api.protocols.s3.permissions.originals import ImportHeaders
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import parse_document, read_body, read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
@@ -30,7 +30,7 @@ from api.protocols.s3.protocol.responses import empty_response, no_content, xml_
 from api.protocols.s3.protocol.unsupported_headers import FORCE_CREATE, not_implemented
 from api.runtime.http.messages import Response
 from api.runtime.http.tags import BUCKET_TAGS_MAX
-from api.runtime.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket
@@ -39,9 +39,9 @@ from metaraft.protocol.queries.buckets import BucketsFound
 BUCKETS_LISTED_MAX = 10_000
 """The maximum number of buckets in one response (S3: ListBuckets, max-buckets)."""
 
-_LIST = "s3:ListAllMyBuckets"
-_USES = (("s3:ListBucket", ""), ("s3:GetBucketLocation", ""))
-_CREATION = "CreateBucketConfiguration"
+_LIST_BUCKETS_ACTION = "s3:ListAllMyBuckets"
+_BUCKET_ACCESS_ACTIONS = (("s3:ListBucket", ""), ("s3:GetBucketLocation", ""))
+_CREATE_BUCKET_ROOT = "CreateBucketConfiguration"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,18 +49,18 @@ class BucketHandlers:
     """Handlers for buckets."""
 
     buckets: Buckets
-    new_buckets: NewBuckets
+    new_buckets: NewBucketAuthorizer
     regions: Regions
-    originals: Originals
+    originals: ImportHeaders
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         return {
             "ListBuckets": self.list,
             "CreateBucket": self.create,
             "HeadBucket": self.head,
             "DeleteBucket": self.delete,
-            "GetBucketLocation": self.location,
-            "GetBucketVersioning": self.versioning,
+            "GetBucketLocation": self.get_location,
+            "GetBucketVersioning": self.get_versioning,
             "PutBucketVersioning": self.set_versioning,
         }
 
@@ -70,40 +70,46 @@ class BucketHandlers:
         With `like_minio`, a caller who lacks the permission to list buckets gets the buckets that they may access.
         """
         query, call = request.query, request.call
-        prefix = parse_text(query, "prefix")
+        prefix = parse_key_fragment(query, "prefix")
         limit = parse_integer(query, "max-buckets", BUCKETS_LISTED_MAX, 1, BUCKETS_LISTED_MAX)
         token = query.get("continuation-token", "")
         region = query.get("bucket-region")
         authorizer = self.new_buckets.acls.access.authorizer
-        sees_all = not request.like_minio or await authorizer.allows(_LIST, ObjectName("", ""), call, request.context)
+        sees_all = not request.like_minio or await authorizer.allows(
+            _LIST_BUCKETS_ACTION, ObjectName("", ""), call, request.context
+        )
 
         async def shows(page: BucketsFound) -> Iterable[bool]:
-            in_region = [region in (None, self.regions.of(bucket)) for bucket in page.buckets]
+            in_region = [region in (None, self.regions.region_of(bucket)) for bucket in page.buckets]
             if sees_all:
                 return in_region
-            return map(and_, in_region, map(any, await authorizer.allows_in_each(page, _USES, call, request.context)))
+            return map(
+                and_,
+                in_region,
+                map(any, await authorizer.allows_for_buckets(page, _BUCKET_ACCESS_ACTIONS, call, request.context)),
+            )
 
-        found, after = await self.buckets.page(
+        found, after = await self.buckets.list_visible(
             decode_token(token) if token else "",
             limit,
             call,
             prefix=prefix,
             owner=None if call.principal.kind == "root" else call.principal.name,
             shows=None if sees_all and region is None else shows,
-            settings=() if sees_all else DECIDING_SETTINGS,
+            settings=() if sees_all else AUTHORIZATION_SETTINGS,
         )
         if not (sees_all or found or token):
-            await authorizer.require(_LIST, "", "", call, request.context)
+            await authorizer.require(_LIST_BUCKETS_ACTION, "", "", call, request.context)
         elements = [
-            f"<Bucket><Name>{bucket.name}</Name><CreationDate>{iso_second(bucket.created_ms)}</CreationDate>"
-            f"<BucketRegion>{self.regions.of(bucket)}</BucketRegion></Bucket>"
+            f"<Bucket><Name>{bucket.name}</Name><CreationDate>{iso_time_in_seconds(bucket.created_ms)}</CreationDate>"
+            f"<BucketRegion>{self.regions.region_of(bucket)}</BucketRegion></Bucket>"
             for bucket in found
         ]
         inner = [
             owner_element(call.principal.name, call.principal),
             xml.group("Buckets", *elements),
-            xml.optional("ContinuationToken", None if after is None else encode_token(after)),
-            xml.optional("Prefix", query.get("prefix")),
+            xml.optional_element("ContinuationToken", None if after is None else encode_token(after)),
+            xml.optional_element("Prefix", query.get("prefix")),
         ]
         return xml_response(xml.document("ListAllMyBucketsResult", inner))
 
@@ -114,7 +120,9 @@ class BucketHandlers:
         Raises Refused (AccessDenied, BucketAlreadyExists, BucketAlreadyOwnedByYou, ...).
         """
         body = await read_body(request)
-        constraint, tags = _configuration(parse_document(request, body, _CREATION)) if body else ("", {})
+        constraint, tags = (
+            _parse_create_configuration(parse_document(request, body, _CREATE_BUCKET_ROOT)) if body else ("", {})
+        )
         access = await self.new_buckets.authorize(request, constraint, tags)
         region = self.regions.parse_constraint(constraint)
         try:
@@ -124,13 +132,13 @@ class BucketHandlers:
         except Refused as error:
             if error.code != "BucketAlreadyExists":
                 raise
-            await self._check_existing(request, region, configured=bool(tags or access.lock))
+            await self._check_may_recreate(request, region, configured=bool(tags or access.lock))
         if tags:
             await TAGS.put(self.buckets, request.bucket, tags, request.call)
-        await self.new_buckets.apply(request, access)
+        await self.new_buckets.apply_access_settings(request, access)
         return empty_response(("location", f"/{request.bucket}"))
 
-    async def _check_existing(self, request: S3Request, region: str, *, configured: bool) -> None:
+    async def _check_may_recreate(self, request: S3Request, region: str, *, configured: bool) -> None:
         """Check that CreateBucket may succeed although the bucket already exists. Raises Refused otherwise.
 
         `configured` means that the request has tags or enables object lock, which is allowed only for a new bucket.
@@ -144,49 +152,49 @@ class BucketHandlers:
         if existing.owner != call.principal.name:
             message = "The requested bucket name is not available: it belongs to another user. Select another name."
             raise Refused("BucketAlreadyExists", message, detail=detail)
-        if parse_flag(request.headers, FORCE_CREATE):
-            is_allowed = region in ("", self.regions.of(existing))
+        if parse_boolean_header(request.headers, FORCE_CREATE):
+            is_allowed = region in ("", self.regions.region_of(existing))
         else:
-            is_allowed = not (region or request.like_minio) and self.regions.of(existing) == US_EAST_1
+            is_allowed = not (region or request.like_minio) and self.regions.region_of(existing) == US_EAST_1
         if configured or not is_allowed:
             message = "Your previous request to create the named bucket succeeded and you already own it."
             raise Refused("BucketAlreadyOwnedByYou", message, detail=detail)
 
     async def head(self, request: S3Request) -> Response:
         """Handle HeadBucket: confirm that the bucket exists, and return its region in a header."""
-        bucket = await self._find(request)
+        bucket = await self._find_bucket(request)
         headers = [
             ("content-type", "application/xml"),
             ("x-amz-access-point-alias", "false"),
             (ACCEPTS_REPLICAS, "true"),
         ]
         if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:  # an alias has no snapshots
-            headers.append((KEEPS_PAST, "true"))
+            headers.append((HAS_HISTORY_HEADER, "true"))
         if KEEPS_ORIGINALS in request.headers:
-            headers.append((KEEPS_ORIGINALS, await self.originals.answer(request)))
-        return empty_response(self.regions.header(bucket), *headers)
+            headers.append((KEEPS_ORIGINALS, await self.originals.support_status(request)))
+        return empty_response(self.regions.region_header(bucket), *headers)
 
     async def delete(self, request: S3Request) -> Response:
         """Handle DeleteBucket: delete a bucket that has no objects, and abort its multipart uploads."""
         await self.buckets.delete(request.bucket, request.call, with_uploads=True)
         return no_content()
 
-    async def location(self, request: S3Request) -> Response:
+    async def get_location(self, request: S3Request) -> Response:
         """Handle GetBucketLocation: return the bucket's region, which is empty for `us-east-1`."""
-        constraint = self.regions.constraint(await self._find(request))
+        constraint = self.regions.location_constraint(await self._find_bucket(request))
         return xml_response(xml.document("LocationConstraint", [xml.escape(constraint)]))
 
-    async def _find(self, request: S3Request) -> Bucket:
+    async def _find_bucket(self, request: S3Request) -> Bucket:
         return (await self.buckets.find(request.bucket, request.call)).bucket
 
     # ---- versioning
 
-    async def versioning(self, request: S3Request) -> Response:
+    async def get_versioning(self, request: S3Request) -> Response:
         """Handle GetBucketVersioning. The status is Enabled or Suspended, or is omitted if versioning was never
         enabled."""
-        state = (await self._find(request)).versioning
+        state = (await self._find_bucket(request)).versioning
         status = None if state == "off" else state.capitalize()
-        return xml_response(xml.document("VersioningConfiguration", [xml.optional("Status", status)]))
+        return xml_response(xml.document("VersioningConfiguration", [xml.optional_element("Status", status)]))
 
     async def set_versioning(self, request: S3Request) -> Response:
         """Enable or suspend versioning.
@@ -213,7 +221,7 @@ class BucketHandlers:
         return empty_response()
 
 
-def _configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:
+def _parse_create_configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:
     """Parse a CreateBucketConfiguration, and return its LocationConstraint ('' if absent) and its tags."""
     xml.check_children(configuration, "LocationConstraint", "Location", "Bucket", "Tags")
     if xml.optional_child(configuration, "Location") or xml.optional_child(configuration, "Bucket"):

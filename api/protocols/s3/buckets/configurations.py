@@ -27,24 +27,26 @@ class ConfigurationHandlers:
 
     buckets: Buckets
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         """Return the handlers by operation name. Each setting handles the bucket operations that have its query
         parameter."""
-        table: dict[str, Handler] = {row.name: self.absent for row in OPERATIONS if row.support == "none configured"}
+        table: dict[str, Handler] = {
+            row.name: self.report_not_configured for row in OPERATIONS if row.support == "none configured"
+        }
         for module in iter_modules(settings.__path__, f"{settings.__name__}."):
             setting = import_module(module.name).SETTING
             rows = [row for row in OPERATIONS if row.target == "bucket" and row.query == (setting.query,)]
-            table |= {row.name: partial(self.serve, setting) for row in rows}
+            table |= {row.name: partial(self.handle_setting, setting) for row in rows}
         return table
 
-    async def serve[T](self, setting: XmlSetting[T], request: S3Request) -> Response:
+    async def handle_setting[T](self, setting: XmlSetting[T], request: S3Request) -> Response:
         """Read, replace or delete a setting. Raises Refused (NoSuchBucket, and the errors of the setting)."""
         bucket, call = request.bucket, request.call
         if request.operation.method == "DELETE":
             await setting.stored.put(self.buckets, bucket, None, call)
             return no_content()
         if request.operation.method == "PUT":
-            document = await read_document(request, setting.root, most=setting.bytes_max)
+            document = await read_document(request, setting.root, bytes_max=setting.bytes_max)
             await setting.stored.put(self.buckets, bucket, setting.parse(document), call)
             return no_content() if setting.put_status == 204 and not request.like_minio else empty_response()
         value = await setting.stored.get(self.buckets, bucket, call) or setting.default
@@ -52,7 +54,7 @@ class ConfigurationHandlers:
             raise Refused(setting.absent_code, setting.absent_message, detail={"bucket": bucket})
         return xml_response(setting.write(value))
 
-    async def absent(self, request: S3Request) -> Response:
+    async def report_not_configured(self, request: S3Request) -> Response:
         """Handle a request for an unsupported bucket configuration by reporting it as unset. Deleting it succeeds.
 
         Raises Refused (NoSuchBucket, or S3's error for the missing configuration).
@@ -65,5 +67,5 @@ class ConfigurationHandlers:
             what = operation.name.removeprefix("Get")
             detail = {"bucket": request.bucket}
             raise Refused(operation.none, f"The bucket {request.bucket!r} has no {what}", detail=detail)
-        elements = [xml.flag("IsTruncated", value=False)] if operation.name.startswith("List") else []
+        elements = [xml.boolean_element("IsTruncated", value=False)] if operation.name.startswith("List") else []
         return xml_response(xml.document(operation.none, elements))

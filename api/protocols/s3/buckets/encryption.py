@@ -26,7 +26,7 @@ class EncryptionHandlers:
     buckets: Buckets
     rewrites: Rewrites
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         """Return the handlers by operation name."""
         return {"GetBucketEncryption": self.get, "PutBucketEncryption": self.put, "DeleteBucketEncryption": self.delete}
 
@@ -35,10 +35,12 @@ class EncryptionHandlers:
         if encryption is None:
             message = "The server side encryption configuration was not found"
             raise Refused("ServerSideEncryptionConfigurationNotFoundError", message, detail={"bucket": request.bucket})
-        return xml_response(_write(encryption))
+        return xml_response(_write_configuration(encryption))
 
     async def put(self, request: S3Request) -> Response:
-        await self.rewrites.set_encryption(request.bucket, _parse(await read_document(request, _ROOT)), request.call)
+        await self.rewrites.set_encryption(
+            request.bucket, _parse_configuration(await read_document(request, _ROOT)), request.call
+        )
         return empty_response()
 
     async def delete(self, request: S3Request) -> Response:
@@ -46,7 +48,7 @@ class EncryptionHandlers:
         return no_content()
 
 
-def _parse(document: xml.Node) -> BucketEncryption:
+def _parse_configuration(document: xml.Node) -> BucketEncryption:
     xml.check_children(document, "Rule")
     rule = xml.required_child(document, "Rule")
     xml.check_children(rule, _DEFAULT, "BucketKeyEnabled", _BLOCKED)
@@ -55,7 +57,10 @@ def _parse(document: xml.Node) -> BucketEncryption:
     flag = xml.optional_child(rule, "BucketKeyEnabled")
     if flag is not None and flag.text not in ("true", "false"):
         raise xml.malformed(f"BucketKeyEnabled must be true or false, not {flag.text[:40]!r}")
-    bucket_key, blocks = flag is not None and flag.text == "true", _blocks(xml.optional_child(rule, _BLOCKED))
+    bucket_key, blocks = (
+        flag is not None and flag.text == "true",
+        _parse_blocks_customer_keys(xml.optional_child(rule, _BLOCKED)),
+    )
     default = xml.optional_child(rule, _DEFAULT)
     if default is None:
         return BucketEncryption(None, "", bucket_key, blocks)
@@ -71,7 +76,7 @@ def _parse(document: xml.Node) -> BucketEncryption:
     return BucketEncryption("s3", "", bucket_key, blocks)
 
 
-def _blocks(blocked: xml.Node | None) -> bool | None:
+def _parse_blocks_customer_keys(blocked: xml.Node | None) -> bool | None:
     if blocked is None:
         return None
     xml.check_children(blocked, "EncryptionType")
@@ -81,12 +86,12 @@ def _blocks(blocked: xml.Node | None) -> bool | None:
     return "SSE-C" in types if types else None
 
 
-def _write(encryption: BucketEncryption) -> bytes:
+def _write_configuration(encryption: BucketEncryption) -> bytes:
     rule = []
     if encryption.mode is not None:
         algorithm = xml.element("SSEAlgorithm", ALGORITHMS[encryption.mode])
-        rule.append(xml.group(_DEFAULT, algorithm, xml.optional("KMSMasterKeyID", encryption.key or None)))
-    rule.append(xml.flag("BucketKeyEnabled", encryption.bucket_key))
+        rule.append(xml.group(_DEFAULT, algorithm, xml.optional_element("KMSMasterKeyID", encryption.key or None)))
+    rule.append(xml.boolean_element("BucketKeyEnabled", encryption.bucket_key))
     if (blocks := encryption.blocks_customer_keys) is not None:
         rule.append(xml.group(_BLOCKED, xml.element("EncryptionType", "SSE-C" if blocks else "NONE")))
     return xml.document(_ROOT, [xml.group("Rule", *rule)])

@@ -4,8 +4,8 @@ from dataclasses import dataclass
 
 from api.core.operations.inventory.configuration import decode_configuration
 from api.core.operations.inventory.inventories import Inventories
-from api.core.operations.jobs.actors import Acting
-from api.protocols.s3.formats.inventory import LIST_ROOT, ROOT, elements_of, parse_configuration
+from api.core.operations.jobs.actors import CallWithContext
+from api.protocols.s3.formats.inventory import LIST_ROOT, ROOT, configuration_elements, parse_configuration
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
@@ -21,7 +21,7 @@ class InventoryHandlers:
 
     inventories: Inventories
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         """Return the handlers by operation name."""
         return {
             "GetBucketInventoryConfiguration": self._get,
@@ -33,7 +33,7 @@ class InventoryHandlers:
     async def _get(self, request: S3Request) -> Response:
         with suppress_refused("NoSuchInventory"):
             found = await self.inventories.find(request.bucket, request.query["id"], request.call)
-            return xml_response(xml.document(ROOT, _elements(found)))
+            return xml_response(xml.document(ROOT, _inventory_xml_elements(found)))
         raise Refused(
             "NoSuchConfiguration",
             "The bucket has no inventory configuration with this id",
@@ -41,7 +41,10 @@ class InventoryHandlers:
         )
 
     async def _put(self, request: S3Request) -> Response:
-        given, acting = parse_configuration(await read_document(request, ROOT)), Acting(request.call, request.context)
+        given, acting = (
+            parse_configuration(await read_document(request, ROOT)),
+            CallWithContext(request.call, request.context),
+        )
         await self.inventories.put(request.bucket, request.query.get("id", ""), given, acting)
         return no_content()
 
@@ -52,9 +55,12 @@ class InventoryHandlers:
     async def _list(self, request: S3Request) -> Response:
         """Handle ListBucketInventoryConfigurations. The response is never truncated, because all inventories fit on one
         page."""
-        found = [xml.group(ROOT, *_elements(one)) for one in await self.inventories.all(request.bucket, request.call)]
-        return xml_response(xml.document(LIST_ROOT, [*found, xml.flag("IsTruncated", value=False)]))
+        found = [
+            xml.group(ROOT, *_inventory_xml_elements(one))
+            for one in await self.inventories.list_all(request.bucket, request.call)
+        ]
+        return xml_response(xml.document(LIST_ROOT, [*found, xml.boolean_element("IsTruncated", value=False)]))
 
 
-def _elements(inventory: Inventory) -> list[str]:
-    return elements_of(decode_configuration(inventory.definition.configuration))
+def _inventory_xml_elements(inventory: Inventory) -> list[str]:
+    return configuration_elements(decode_configuration(inventory.definition.configuration))

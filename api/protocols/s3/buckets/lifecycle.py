@@ -19,7 +19,7 @@ class LifecycleHandlers:
 
     lifecycles: Lifecycles
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         """Return the handlers by operation name."""
         return {
             "GetBucketLifecycleConfiguration": self._get,
@@ -36,7 +36,7 @@ class LifecycleHandlers:
         return xml_response(write_configuration(found), (MINIMUM_SIZE, found.transition_default_minimum_object_size))
 
     async def _put(self, request: S3Request) -> Response:
-        document = await read_document(request, ROOT, most=DOCUMENT_BYTES_MAX)
+        document = await read_document(request, ROOT, bytes_max=DOCUMENT_BYTES_MAX)
         new = parse_configuration(document, request.headers.get(MINIMUM_SIZE))
         await self.lifecycles.put(request.bucket, new, request.call)
         return empty_response((MINIMUM_SIZE, new.transition_default_minimum_object_size))

@@ -5,9 +5,9 @@ from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from api.core.events.notifications.buckets import Notifications
-from api.core.events.notifications.rules import Rule, Service, invalid
-from api.core.events.targets import name_in
+from api.core.events.notifications.buckets import BucketNotifications
+from api.core.events.notifications.rules import Rule, Service, invalid_rule_error
+from api.core.events.targets import target_name_from_arn
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
@@ -16,7 +16,7 @@ from api.runtime.http.messages import Response
 from cluster.errors import Refused
 
 _ROOT = "NotificationConfiguration"
-_SKIP_TEST = "x-amz-skip-destination-validation"
+_SKIP_VALIDATION_HEADER = "x-amz-skip-destination-validation"
 _SERVICES: dict[str, Service] = {
     "QueueConfiguration": "Queue",
     "TopicConfiguration": "Topic",
@@ -29,26 +29,26 @@ _ARN_CHARACTERS_MAX = 256
 class NotificationHandlers:
     """Handlers for the notification rules of a bucket."""
 
-    notifications: Notifications
+    notifications: BucketNotifications
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         """Return the handlers by operation name."""
         return {"GetBucketNotificationConfiguration": self._get, "PutBucketNotificationConfiguration": self._put}
 
     async def _get(self, request: S3Request) -> Response:
         rules = await self.notifications.get(request.bucket, request.call)
-        return xml_response(xml.document(_ROOT, map(_element, rules)))
+        return xml_response(xml.document(_ROOT, map(_rule_to_xml, rules)))
 
     async def _put(self, request: S3Request) -> Response:
-        skip = request.headers.get(_SKIP_TEST, "false")
+        skip = request.headers.get(_SKIP_VALIDATION_HEADER, "false")
         if skip.lower() not in ("true", "false"):
-            raise invalid(f"{_SKIP_TEST} must be true or false", _SKIP_TEST, skip)
-        rules = list(_rules(await read_document(request, _ROOT)))
+            raise invalid_rule_error(f"{_SKIP_VALIDATION_HEADER} must be true or false", _SKIP_VALIDATION_HEADER, skip)
+        rules = list(_parse_rules(await read_document(request, _ROOT)))
         await self.notifications.put(request.bucket, rules, request.call, test=skip.lower() == "false")
         return empty_response()
 
 
-def _rules(document: xml.Node) -> Iterator[Rule]:
+def _parse_rules(document: xml.Node) -> Iterator[Rule]:
     if document.find("EventBridgeConfiguration") is not None:
         raise Refused(
             "NotImplemented",
@@ -59,9 +59,9 @@ def _rules(document: xml.Node) -> Iterator[Rule]:
         service = _SERVICES[node.name]
         xml.check_children(node, "Id", service, "Event", "Filter")
         arn = xml.required_child(node, service).text.strip()
-        target = name_in(arn) if len(arn) <= _ARN_CHARACTERS_MAX else None
+        target = target_name_from_arn(arn) if len(arn) <= _ARN_CHARACTERS_MAX else None
         if target is None:
-            raise invalid(
+            raise invalid_rule_error(
                 "The ARN is not well formed; `trilith target list` shows the ARNs of the notification targets",
                 service,
                 arn,
@@ -72,10 +72,10 @@ def _rules(document: xml.Node) -> Iterator[Rule]:
         given = xml.optional_child(node, "Id")
         # A generated id has the same format as in S3.
         rule_id = given.text if given and given.text else b64encode(str(uuid.uuid4()).encode()).decode()
-        yield Rule(rule_id, target, arn, events, tuple(_filters(xml.optional_child(node, "Filter"))), service)
+        yield Rule(rule_id, target, arn, events, tuple(_parse_filters(xml.optional_child(node, "Filter"))), service)
 
 
-def _filters(node: xml.Node | None) -> Iterator[tuple[str, str]]:
+def _parse_filters(node: xml.Node | None) -> Iterator[tuple[str, str]]:
     if node is None:
         return
     xml.check_children(node, "S3Key")
@@ -86,7 +86,7 @@ def _filters(node: xml.Node | None) -> Iterator[tuple[str, str]]:
         yield xml.required_child(rule, "Name").text.strip(), xml.required_child(rule, "Value").text
 
 
-def _element(rule: Rule) -> str:
+def _rule_to_xml(rule: Rule) -> str:
     filters = [
         xml.group("FilterRule", xml.element("Name", name), xml.element("Value", text)) for name, text in rule.filters
     ]

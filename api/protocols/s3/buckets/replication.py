@@ -9,7 +9,7 @@ from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
 from api.runtime.http.messages import Response
-from cluster.errors import Refused, refused_as
+from cluster.errors import Refused, translate_refusal
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +18,7 @@ class ReplicationHandlers:
 
     replications: Replications
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         """Return the handlers by operation name."""
         return {
             "GetBucketReplication": self._get,
@@ -34,8 +34,8 @@ class ReplicationHandlers:
         return xml_response(write_configuration(found.configuration))
 
     async def _put(self, request: S3Request) -> Response:
-        new = parse_configuration(await read_document(request, ROOT, most=DOCUMENT_BYTES_MAX))
-        with refused_as("NoSuchTarget", "InvalidRequest"):
+        new = parse_configuration(await read_document(request, ROOT, bytes_max=DOCUMENT_BYTES_MAX))
+        with translate_refusal("NoSuchTarget", "InvalidRequest"):
             await self.replications.put(request.bucket, new, request.call)
         return empty_response()
 

@@ -27,16 +27,20 @@ _HEADERS: dict[str, Permission] = {f"{GRANT}{each.lower().replace('_', '-')}": e
 
 type GranteeKind = Literal["AmazonCustomerByEmail", "CanonicalUser", "Group"]
 
-_ELEMENTS: dict[str, str] = {"AmazonCustomerByEmail": "EmailAddress", "CanonicalUser": "ID", "Group": "URI"}
+_GRANTEE_ELEMENTS: dict[str, str] = {"AmazonCustomerByEmail": "EmailAddress", "CanonicalUser": "ID", "Group": "URI"}
 """The XML element that identifies a grantee, for each type of grantee."""
 
-_WORDS: dict[str, GranteeKind] = {"emailaddress": "AmazonCustomerByEmail", "id": "CanonicalUser", "uri": "Group"}
+_GRANTEE_KINDS_BY_KEYWORD: dict[str, GranteeKind] = {
+    "emailaddress": "AmazonCustomerByEmail",
+    "id": "CanonicalUser",
+    "uri": "Group",
+}
 """The grantee type for each keyword of an `x-amz-grant-*` header."""
 
 _GRANTEE = re.compile(r'\s*(\w+)\s*=\s*(?:"([^"]*)"|([^",\s]+))\s*(?:,|$)')
 
 
-class NamedGrant(NamedTuple):
+class UnresolvedGrant(NamedTuple):
     """A grant as the request specifies it, before the grantee is resolved."""
 
     kind: GranteeKind
@@ -50,10 +54,10 @@ class RequestedAcl:
     empty."""
 
     canned: str = ""
-    grants: tuple[NamedGrant, ...] = ()
+    grants: tuple[UnresolvedGrant, ...] = ()
 
 
-def acl_in_headers(headers: Mapping[str, str]) -> RequestedAcl | None:
+def parse_acl_headers(headers: Mapping[str, str]) -> RequestedAcl | None:
     """Parse the ACL headers of a request, or return None if there are none.
 
     Raises Refused: InvalidRequest if a canned ACL is combined with grants, InvalidArgument for an invalid value.
@@ -61,7 +65,11 @@ def acl_in_headers(headers: Mapping[str, str]) -> RequestedAcl | None:
     canned = headers.get(CANNED)
     given = [name for name in _HEADERS if name in headers]
     if canned is None:
-        return RequestedAcl(grants=_limited(_in_header(name, headers[name]) for name in given)) if given else None
+        return (
+            RequestedAcl(grants=_join_and_limit_grants(_parse_grant_header(name, headers[name]) for name in given))
+            if given
+            else None
+        )
     if given:
         raise Refused("InvalidRequest", "Specifying both Canned ACLs and Header Grants is not allowed")
     if canned not in CANNED_ACLS:
@@ -69,22 +77,22 @@ def acl_in_headers(headers: Mapping[str, str]) -> RequestedAcl | None:
     return RequestedAcl(canned)
 
 
-def _in_header(name: str, value: str) -> list[NamedGrant]:
+def _parse_grant_header(name: str, value: str) -> list[UnresolvedGrant]:
     grants, end = [], 0
     while end < len(value):
         found = _GRANTEE.match(value, end)
-        kind = None if found is None else _WORDS.get(found[1].lower())
+        kind = None if found is None else _GRANTEE_KINDS_BY_KEYWORD.get(found[1].lower())
         if found is None or kind is None:
             raise invalid_argument(name, value, 'Argument format not recognized; use the form id="...", uri="..."')
-        grants.append(NamedGrant(kind, found[2] or found[3] or "", _HEADERS[name]))
+        grants.append(UnresolvedGrant(kind, found[2] or found[3] or "", _HEADERS[name]))
         end = found.end()
     return grants
 
 
-def _limited(lists: Iterable[list[NamedGrant]]) -> tuple[NamedGrant, ...]:
+def _join_and_limit_grants(lists: Iterable[list[UnresolvedGrant]]) -> tuple[UnresolvedGrant, ...]:
     grants = tuple(grant for each in lists for grant in each)
     if len(grants) > GRANTS_MAX:
-        raise _malformed(f"the ACL has {len(grants)} grants; at most {GRANTS_MAX} are allowed")
+        raise _malformed_acl_error(f"the ACL has {len(grants)} grants; at most {GRANTS_MAX} are allowed")
     return grants
 
 
@@ -97,33 +105,33 @@ def parse_acl(body: bytes) -> tuple[str, RequestedAcl]:
         owner = xml.required_child(xml.required_child(policy, "Owner"), "ID").text
         grants = xml.required_child(policy, "AccessControlList")
         xml.check_children(grants, "Grant")
-        return owner, RequestedAcl(grants=_limited([_grant(grant)] for grant in grants.children))
+        return owner, RequestedAcl(grants=_join_and_limit_grants([_parse_grant(grant)] for grant in grants.children))
     except Refused as error:
         if error.code != "MalformedXML":
             raise
-        raise _malformed(error.message) from None
+        raise _malformed_acl_error(error.message) from None
 
 
-def _grant(grant: xml.Node) -> NamedGrant:
+def _parse_grant(grant: xml.Node) -> UnresolvedGrant:
     xml.check_children(grant, "Grantee", "Permission")
     grantee, permission = xml.required_child(grant, "Grantee"), xml.required_child(grant, "Permission").text
     kind = grantee.attributes.get("type", "")
-    if kind not in _ELEMENTS:
-        raise xml.malformed(f"a Grantee's type must be one of {', '.join(_ELEMENTS)}, not {kind[:40]!r}")
+    if kind not in _GRANTEE_ELEMENTS:
+        raise xml.malformed(f"a Grantee's type must be one of {', '.join(_GRANTEE_ELEMENTS)}, not {kind[:40]!r}")
     if permission not in _PERMISSIONS:
         raise xml.malformed(f"a Permission must be one of {', '.join(_PERMISSIONS)}, not {permission[:40]!r}")
-    name = xml.required_child(grantee, _ELEMENTS[kind]).text
-    return NamedGrant(cast(GranteeKind, kind), name, permission)
+    name = xml.required_child(grantee, _GRANTEE_ELEMENTS[kind]).text
+    return UnresolvedGrant(cast(GranteeKind, kind), name, permission)
 
 
-def _malformed(why: str) -> Refused:
+def _malformed_acl_error(why: str) -> Refused:
     return Refused("MalformedACLError", why)
 
 
 def write_acl(owner_id: str, acl: Acl, caller: Principal) -> bytes:
     """Return the `AccessControlPolicy` XML document of a bucket or object."""
     grants = [
-        xml.group("Grant", _grantee(grant.grantee, caller), xml.element("Permission", grant.permission))
+        xml.group("Grant", _grantee_to_xml(grant.grantee, caller), xml.element("Permission", grant.permission))
         for grant in acl
     ]
     return xml.document(
@@ -131,7 +139,7 @@ def write_acl(owner_id: str, acl: Acl, caller: Principal) -> bytes:
     )
 
 
-def _grantee(name: str, caller: Principal) -> str:
+def _grantee_to_xml(name: str, caller: Principal) -> str:
     if name.startswith("http://"):  # a group URI; canonical ids contain no colon
         kind, inner = "Group", xml.element("URI", name)
     else:

@@ -20,7 +20,7 @@ _PREFIXES = (METADATA, "x-amz-checksum-")
 _NAME = re.compile("|".join((*_NAMES, *CONTENT_HEADERS, *(f"{one}[a-z0-9_.-]*" for one in _PREFIXES))))
 
 
-class Put(msgspec.Struct, frozen=True, array_like=True):
+class BatchedPut(msgspec.Struct, frozen=True, array_like=True):
     """One PUT in a batch. It may only have headers that describe the object, and must have the `ORIGINAL` header."""
 
     key: str
@@ -37,15 +37,17 @@ class Put(msgspec.Struct, frozen=True, array_like=True):
         return is_copy and is_plain and len(text) <= _HEADER_CHARS_MAX and text.isascii() and text.isprintable()
 
 
-type Outcome = dict[str, str] | str
+type BatchedPutResult = dict[str, str] | str
 """The result of one PUT in a batch: the response headers on success, or the error code."""
 
 
-def parse_batch(body: bytes) -> list[Put]:
+def parse_batch(body: bytes) -> list[BatchedPut]:
     """Decode the MessagePack body of a batch. Raises Refused (InvalidRequest) if it is malformed or has a PUT that is
     not allowed."""
     try:
-        puts: list[Put] = msgspec.msgpack.decode(body, type=Annotated[list[Put], msgspec.Meta(max_length=PUTS_MAX)])
+        puts: list[BatchedPut] = msgspec.msgpack.decode(
+            body, type=Annotated[list[BatchedPut], msgspec.Meta(max_length=PUTS_MAX)]
+        )
     except UNDECODABLE as error:
         raise Refused("InvalidRequest", f"The body of the batch upload cannot be decoded: {error}") from None
     for put in puts:

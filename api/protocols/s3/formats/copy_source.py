@@ -14,7 +14,7 @@ from api.core.access.authorizer import Authorizer
 from api.core.operations.buckets import Buckets
 from api.core.operations.names import decode_key
 from api.core.operations.values import ObjectToCopy
-from api.protocols.s3.formats.owners import EXPECTED_SOURCE_OWNER, require_owner
+from api.protocols.s3.formats.owners import EXPECTED_SOURCE_OWNER, check_expected_owner
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.ranges import Span
@@ -31,36 +31,36 @@ _VERSION = "?versionId="
 _RANGE = re.compile(r"bytes=(\d{1,18})-(\d{1,18})", re.ASCII)
 
 
-async def authorized_source(request: S3Request, authorizer: Authorizer, buckets: Buckets) -> ObjectToCopy:
+async def authorize_copy_source(request: S3Request, authorizer: Authorizer, buckets: Buckets) -> ObjectToCopy:
     """Parse the source of a copy, check that the caller may read it, and return it.
 
-    Raises Refused: AccessDenied, NoSuchBucket, and the errors of `parse_source`.
+    Raises Refused: AccessDenied, NoSuchBucket, and the errors of `parse_copy_source`.
     """
-    source = parse_source(request.headers[HEADER])
+    source = parse_copy_source(request.headers[HEADER])
     action = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
     await authorizer.require(action, source.bucket, source.key, request.call, request.context, source.version)
-    await require_owner(buckets, source.bucket, request.headers.get(EXPECTED_SOURCE_OWNER), request.call)
+    await check_expected_owner(buckets, source.bucket, request.headers.get(EXPECTED_SOURCE_OWNER), request.call)
     return source
 
 
-def parse_source(value: str) -> ObjectToCopy:
+def parse_copy_source(value: str) -> ObjectToCopy:
     """Parse the value of `x-amz-copy-source`. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey) if it is
     invalid."""
     name, mark, version_id = value.partition(_VERSION)
-    bucket, _, key = _decode(name).removeprefix(b"/").partition(b"/")
+    bucket, _, key = _percent_decode(name).removeprefix(b"/").partition(b"/")
     if not bucket or not key:
         message = "Copy Source must mention the source bucket and key: sourcebucket/sourcekey"
         raise invalid_argument(HEADER, value, message)
     # boto3 does not encode a + in a version id.
-    which = parse_version(_text(unquote_to_bytes(version_id))) if mark else None
-    return ObjectToCopy(_text(bucket), decode_key(key), which)
+    which = parse_version(_decode_utf8(unquote_to_bytes(version_id))) if mark else None
+    return ObjectToCopy(_decode_utf8(bucket), decode_key(key), which)
 
 
-def _decode(text: str) -> bytes:
+def _percent_decode(text: str) -> bytes:
     return unquote_to_bytes(text.replace("+", " ").encode())
 
 
-def _text(raw: bytes) -> str:
+def _decode_utf8(raw: bytes) -> str:
     try:
         return raw.decode()
     except UnicodeDecodeError:
@@ -68,15 +68,15 @@ def _text(raw: bytes) -> str:
         raise invalid_argument(HEADER, raw.decode(errors="replace"), message) from None
 
 
-def parse_copy_range(header: str | None, size: int, *, most: int) -> Span:
+def parse_copy_range(header: str | None, size: int, *, bytes_max: int) -> Span:
     """Return the byte range to copy from a source of `size` bytes. Without a header, this is the entire source.
 
     Raises Refused: InvalidArgument unless the range has both a first and a last byte, InvalidRange if it is outside the
-    source, InvalidRequest if it is longer than `most` bytes.
+    source, InvalidRequest if it is longer than `bytes_max` bytes.
     """
     span = Span(0, size) if header is None else _parse_range(header, size)
-    if span.stop - span.start > most:
-        raise source_too_large(most)
+    if span.stop - span.start > bytes_max:
+        raise source_too_large_error(bytes_max)
     return span
 
 
@@ -99,10 +99,10 @@ def _parse_range(header: str, size: int) -> Span:
     return Span(first, last + 1)
 
 
-def source_too_large(most: int) -> Refused:
-    """Return the error for a copy source that is larger than `most` bytes."""
+def source_too_large_error(bytes_max: int) -> Refused:
+    """Return the error for a copy source that is larger than `bytes_max` bytes."""
     return Refused(
         "InvalidRequest",
-        f"The specified copy source is larger than the maximum allowable size for a copy source: {most}",
-        limit={"put_bytes_max": most},
+        f"The specified copy source is larger than the maximum allowable size for a copy source: {bytes_max}",
+        limit={"put_bytes_max": bytes_max},
     )

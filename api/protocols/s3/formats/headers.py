@@ -12,10 +12,10 @@ import re
 from collections.abc import Mapping
 
 from api.core.access.principal import Principal
-from api.core.operations.values import Description, Written
+from api.core.operations.values import ObjectDescription, WriteResult
 from api.protocols.s3.protocol.errors import invalid_argument
-from api.runtime.http.conditions import parse_shown_ms
-from api.runtime.http.sandbox import sandbox_for
+from api.runtime.http.conditions import parse_http_or_iso_date_ms
+from api.runtime.http.sandbox import sandbox_headers
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.model import Version
@@ -33,19 +33,19 @@ OVERRIDES = {f"response-{name}": name for name in ("content-type", *CONTENT_HEAD
 REDIRECT_BYTES_MAX = 2048
 """The maximum length of a website redirect location. S3 allows 2 KB ('Configuring a webpage redirect')."""
 
-NEW_BUCKETS = "x-trilith-new-buckets"
+NEW_BUCKET_DEFAULTS_HEADER = "x-trilith-new-buckets"
 """A header of the GetBucketOwnershipControls response that is present if new buckets accept ACLs by default. An import
 uses it to distinguish the cluster's default from an explicit setting."""
 
-KEEPS_PAST = "x-trilith-keeps-past"
+HAS_HISTORY_HEADER = "x-trilith-keeps-past"
 """A header of the HeadBucket response that is present if the bucket has snapshots or a history. An import uses it to
 report that these were not copied."""
 
-_COUNT_IF_EMPTY = frozenset({"content-md5", "x-amz-copy-source"})
+_KEPT_IF_EMPTY = frozenset({"content-md5", "x-amz-copy-source"})
 """The headers that are kept even if they are empty, so that the handler refuses them. If they were dropped, the request
 would store an unverified or an empty body."""
 
-_GUARDS = ("if-match", "x-amz-if-match-", "x-amz-rename-source-if-match")
+_WRITE_CONDITION_PREFIXES = ("if-match", "x-amz-if-match-", "x-amz-rename-source-if-match")
 
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
@@ -53,34 +53,34 @@ _SIZE_DIGITS_MAX = 18
 _REDIRECTS = ("/", "http://", "https://")
 
 
-def without_empty(headers: Mapping[str, str], method: str) -> dict[str, str]:
+def without_empty_headers(headers: Mapping[str, str], method: str) -> dict[str, str]:
     """Return the headers without the empty ones. SDKs send empty headers for unset options, and S3 ignores them.
 
     Empty user metadata is kept. An empty If-Match of a write is kept too, because the write must not become
     unconditional.
     """
-    kept = (METADATA,) if method in ("GET", "HEAD") else (METADATA, *_GUARDS)
-    return {name: value for name, value in headers.items() if value or name in _COUNT_IF_EMPTY or name.startswith(kept)}
+    kept = (METADATA,) if method in ("GET", "HEAD") else (METADATA, *_WRITE_CONDITION_PREFIXES)
+    return {name: value for name, value in headers.items() if value or name in _KEPT_IF_EMPTY or name.startswith(kept)}
 
 
-def parse_description(headers: Mapping[str, str], limits: Limits) -> Description:
+def parse_object_metadata(headers: Mapping[str, str], limits: Limits) -> ObjectDescription:
     """Parse the object metadata in the headers of a request, except for the tags.
 
     Raises Refused (MetadataTooLarge, InvalidArgument, InvalidRedirectLocation) if the metadata is too large or invalid.
     """
-    kept = {name: _clean(name, headers[name]) for name in CONTENT_HEADERS if headers.get(name)}
+    kept = {name: _validate_header_value(name, headers[name]) for name in CONTENT_HEADERS if headers.get(name)}
     if "content-encoding" in kept:
         tokens = [token.strip() for token in kept.pop("content-encoding").split(",")]
         if encoding := ",".join(token for token in tokens if token.lower() != "aws-chunked"):
             kept["content-encoding"] = encoding
-    location = redirect_location(headers)
+    location = parse_redirect_location(headers)
     if location is not None:
         kept[REDIRECT] = location
-    content_type = _clean("content-type", headers.get("content-type") or DEFAULT_CONTENT_TYPE)
-    return Description(content_type, kept, _user_metadata(headers, limits))
+    content_type = _validate_header_value("content-type", headers.get("content-type") or DEFAULT_CONTENT_TYPE)
+    return ObjectDescription(content_type, kept, _parse_user_metadata(headers, limits))
 
 
-def _user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str, str]:
+def _parse_user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str, str]:
     metadata: dict[str, str] = {}
     size = 0
     if METADATA not in " ".join(headers):
@@ -90,7 +90,7 @@ def _user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str, str]
             name = header[len(METADATA) :]
             if _NAME.fullmatch(name) is None:
                 raise Refused("InvalidArgument", f"{header[:80]!r} is not a valid name for user metadata")
-            metadata[name] = _clean(header, value)
+            metadata[name] = _validate_header_value(header, value)
             size += len(name) + len(value.encode())
     most = limits.user_metadata_bytes_max
     if size > most:
@@ -103,7 +103,7 @@ def _user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str, str]
     return metadata
 
 
-def redirect_location(headers: Mapping[str, str]) -> str | None:
+def parse_redirect_location(headers: Mapping[str, str]) -> str | None:
     """Return the website redirect location in the headers, or None. Raises Refused (InvalidRedirectLocation,
     InvalidArgument) if it is invalid."""
     location = headers.get(REDIRECT)
@@ -116,10 +116,10 @@ def redirect_location(headers: Mapping[str, str]) -> str | None:
         raise Refused(
             "InvalidRedirectLocation", f"The website redirect location must have at most {REDIRECT_BYTES_MAX} bytes."
         )
-    return _clean(REDIRECT, location)
+    return _validate_header_value(REDIRECT, location)
 
 
-def _clean(name: str, value: str) -> str:
+def _validate_header_value(name: str, value: str) -> str:
     """Return `value` after checking that it is safe as a header value. Form fields and query parameters can contain
     line breaks."""
     if _CONTROL.search(value) is not None:
@@ -131,17 +131,17 @@ def object_headers(version: Version) -> list[tuple[str, str]]:
     """Return the response headers for the metadata of an object version."""
     headers = [("content-type", version.content_type), *version.headers.items()]
     if version.user_metadata:
-        headers += [(METADATA + name, _encode_word(value)) for name, value in version.user_metadata.items()]
+        headers += [(METADATA + name, _encode_rfc2047(value)) for name, value in version.user_metadata.items()]
     if version.tags:
         headers.append(("x-amz-tagging-count", str(len(version.tags))))
     return headers
 
 
-def _encode_word(value: str) -> str:
+def _encode_rfc2047(value: str) -> str:
     return value if value.isascii() else f"=?UTF-8?B?{base64.b64encode(value.encode()).decode()}?="
 
 
-def override_headers(
+def apply_response_overrides(
     headers: list[tuple[str, str]], query: Mapping[str, str], caller: Principal, *, like_minio: bool = False
 ) -> list[tuple[str, str]]:
     """Return the response headers with the query's `response-*` overrides applied.
@@ -149,14 +149,18 @@ def override_headers(
     Raises Refused: InvalidRequest for an anonymous caller (except with `like_minio`), InvalidArgument for an invalid
     value.
     """
-    overrides = {OVERRIDES[name]: _clean(name, value) for name, value in query.items() if name in OVERRIDES and value}
+    overrides = {
+        OVERRIDES[name]: _validate_header_value(name, value)
+        for name, value in query.items()
+        if name in OVERRIDES and value
+    }
     if not overrides:
         return headers
     if caller.kind == "anonymous" and not like_minio:
         raise Refused("InvalidRequest", "Request specific response headers cannot be used for anonymous GET requests.")
     found = [(name, value) for name, value in headers if name not in overrides] + list(overrides.items())
     # A crafted link could otherwise serve any uploaded file as HTML.
-    return [*found, *sandbox_for(found)] if caller.kind == "anonymous" else found
+    return [*found, *sandbox_headers(found)] if caller.kind == "anonymous" else found
 
 
 def refuse_version_id(query: Mapping[str, str]) -> None:
@@ -170,7 +174,7 @@ def version_headers(version_id: str | None, name: str = "x-amz-version-id") -> l
     return [] if version_id is None else [(name, version_id)]
 
 
-def new_version_headers(written: Written) -> list[tuple[str, str]]:
+def new_version_headers(written: WriteResult) -> list[tuple[str, str]]:
     """Return the version id header for a newly written version. As in S3, it is omitted while versioning is
     suspended."""
     return [] if written.version_id == "null" else version_headers(written.version_id)
@@ -181,7 +185,7 @@ def parse_time_ms(name: str, text: str | None) -> int | None:
     for other text."""
     if text is None:
         return None
-    time_ms = parse_shown_ms(text)
+    time_ms = parse_http_or_iso_date_ms(text)
     if time_ms is None:
         raise invalid_argument(name, text, f"{name} must be an HTTP date or a time in ISO 8601 format")
     return time_ms

@@ -9,8 +9,8 @@ from urllib.parse import quote
 import msgspec
 
 from api.core.operations.lifecycle.configuration import Configuration, parse
-from api.core.operations.lifecycle.rules import Ending
-from api.protocols.s3.formats.structured import Shape
+from api.core.operations.lifecycle.rules import ScheduledAction
+from api.protocols.s3.formats.structured import DocumentShape
 from api.protocols.s3.protocol import xml
 from api.runtime.http.conditions import http_date
 
@@ -20,7 +20,7 @@ MINIMUM_SIZE = "x-amz-transition-default-minimum-object-size"
 
 _TRANSITIONS = ("Transition", "NoncurrentVersionTransition")
 
-_SHAPE = Shape(
+_SHAPE = DocumentShape(
     {(ROOT, "Rule"): "Rules", ("And", "Tag"): "Tags"} | {("Rule", name): f"{name}s" for name in _TRANSITIONS},
     {"Rule", "Filter", "And", "Tag", "Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload"},
 )
@@ -33,7 +33,7 @@ def parse_configuration(document: xml.Node, minimum_size: str | None = None) -> 
 
     Raises Refused: MalformedXML, and the errors of `configuration.parse`.
     """
-    fields = {"Rules": []} | _SHAPE.fields(document)
+    fields = {"Rules": []} | _SHAPE.to_dict(document)
     fields.pop("ExpiryUpdatedAt", None)  # MinIO adds this element to its responses, and clients send it back
     if minimum_size is not None:
         fields["TransitionDefaultMinimumObjectSize"] = minimum_size
@@ -42,15 +42,17 @@ def parse_configuration(document: xml.Node, minimum_size: str | None = None) -> 
 
 def write_configuration(configuration: Configuration) -> bytes:
     """Return the `LifecycleConfiguration` XML document for a configuration."""
-    return xml.document(ROOT, [_SHAPE.element("Rules", msgspec.to_builtins(configuration.rules))])
+    return xml.document(ROOT, [_SHAPE.to_xml("Rules", msgspec.to_builtins(configuration.rules))])
 
 
-def expiration_headers(ending: Ending | None) -> list[tuple[str, str]]:
+def expiration_headers(ending: ScheduledAction | None) -> list[tuple[str, str]]:
     """Return the x-amz-expiration header with the object's expiry date and rule, or no header if the object does not
     expire."""
     if ending is None or ending.due_ms >= _YEAR_10000_MS:
         return []
-    return [("x-amz-expiration", f'expiry-date="{http_date(ending.due_ms)}", rule-id="{_quoted(ending.rule_id)}"')]
+    return [
+        ("x-amz-expiration", f'expiry-date="{http_date(ending.due_ms)}", rule-id="{_quote_rule_id(ending.rule_id)}"')
+    ]
 
 
 def restore_headers(until_ms: int) -> list[tuple[str, str]]:
@@ -58,12 +60,15 @@ def restore_headers(until_ms: int) -> list[tuple[str, str]]:
     return [("x-amz-restore", f'ongoing-request="false", expiry-date="{http_date(until_ms)}"')]
 
 
-def abort_headers(ending: Ending | None) -> list[tuple[str, str]]:
+def abort_headers(ending: ScheduledAction | None) -> list[tuple[str, str]]:
     """Return the headers that state when a lifecycle rule will abort a multipart upload, and which rule."""
     if ending is None or ending.due_ms >= _YEAR_10000_MS:
         return []
-    return [("x-amz-abort-date", http_date(ending.due_ms)), ("x-amz-abort-rule-id", _quoted(ending.rule_id).strip())]
+    return [
+        ("x-amz-abort-date", http_date(ending.due_ms)),
+        ("x-amz-abort-rule-id", _quote_rule_id(ending.rule_id).strip()),
+    ]
 
 
-def _quoted(rule_id: str) -> str:
+def _quote_rule_id(rule_id: str) -> str:
     return quote(rule_id, safe=" /:@")

@@ -40,32 +40,34 @@ class ListParameters:
         """Return an XML element with the text encoded as the client requested, or '' if `text` is None."""
         return "" if text is None else f"<{name}>{self.text(text)}</{name}>"
 
-    def marker(self, name: str, text: str | None) -> str:
+    def marker_element(self, name: str, text: str | None) -> str:
         """Return an XML element for a listing marker, which may contain a NUL. `parse_marker` reads the marker back."""
         if text is not None and "\0" in text and self.encoding is None:
             text = text.replace("\0", "~") + "." * (_PADDED_BYTES - len(text.encode()))
         return self.element(name, text)
 
-    def readable(self) -> "ListParameters":
-        """Return a copy that replaces the characters that XML cannot contain (`xml.readable`), unless URL encoding is
-        requested.
+    def with_xml_safe_text(self) -> "ListParameters":
+        """Return a copy that replaces the characters that XML cannot contain (`xml.replace_invalid_characters`), unless
+        URL encoding is requested.
 
         This is for listings of uploads and parts, which SDKs request without an encoding.
         """
-        return self if self.encoding else replace(self, text=lambda text: xml.escape(xml.readable(text)))
+        return (
+            self if self.encoding else replace(self, text=lambda text: xml.escape(xml.replace_invalid_characters(text)))
+        )
 
 
-def parse_parameters(query: Mapping[str, str], limit_name: str) -> ListParameters:
+def parse_list_parameters(query: Mapping[str, str], limit_name: str) -> ListParameters:
     """Parse the query parameters that all listings share. Raises Refused (InvalidArgument) for an invalid value."""
-    prefix = parse_text(query, "prefix")
+    prefix = parse_key_fragment(query, "prefix")
     if len(prefix.encode()) > KEY_BYTES_MAX:
-        raise _too_long("prefix", prefix)
+        raise _too_long_error("prefix", prefix)
     encoding = query.get("encoding-type")
     if encoding not in (None, "url"):
         raise invalid_argument("encoding-type", encoding or "", "Invalid Encoding Method specified in Request")
     return ListParameters(
         prefix=prefix,
-        delimiter=parse_text(query, "delimiter"),
+        delimiter=parse_key_fragment(query, "delimiter"),
         limit=parse_limit(query, limit_name),
         encoding=encoding,
         text=xml.escape if encoding is None else url_encode,
@@ -83,16 +85,18 @@ def parse_limit(query: Mapping[str, str], name: str) -> int:
     return min(parse_integer(query, name, LIST_LIMIT_MAX), LIST_LIMIT_MAX)
 
 
-def parse_integer(fields: Mapping[str, str], name: str, default: int, least: int = 0, most: int = _INTEGER_MAX) -> int:
+def parse_integer(
+    fields: Mapping[str, str], name: str, default: int, minimum: int = 0, maximum: int = _INTEGER_MAX
+) -> int:
     """Parse the query parameter or header `name` as an integer, or return `default` if it is absent.
 
-    Raises Refused (InvalidArgument) if it is not an integer between `least` and `most`.
+    Raises Refused (InvalidArgument) if it is not an integer between `minimum` and `maximum`.
     """
     text = fields.get(name)
     if text is None:
         return default
-    if not (text.isascii() and text.isdigit() and len(text) <= len(str(most)) and least <= int(text) <= most):
-        raise invalid_argument(name, text, f"Argument {name} must be an integer between {least} and {most}")
+    if not (text.isascii() and text.isdigit() and len(text) <= len(str(maximum)) and minimum <= int(text) <= maximum):
+        raise invalid_argument(name, text, f"Argument {name} must be an integer between {minimum} and {maximum}")
     return int(text)
 
 
@@ -107,25 +111,25 @@ def parse_marker(query: Mapping[str, str], name: str) -> str:
         text = "\0".join(padded.groups())
     key, _, revision = text.partition("\0")
     if len(key.encode()) > KEY_BYTES_MAX + (key == text):
-        raise _too_long(name, text)
+        raise _too_long_error(name, text)
     if not _REVISION.fullmatch(revision):
-        raise _nul(name, text)
+        raise _nul_character_error(name, text)
     return text
 
 
-def parse_text(query: Mapping[str, str], name: str) -> str:
+def parse_key_fragment(query: Mapping[str, str], name: str) -> str:
     """Return a query parameter that holds part of a key, such as a prefix, or '' if it is absent. Raises Refused
     (InvalidArgument) if it contains a NUL."""
     text = query.get(name, "")
     if "\0" in text:
-        raise _nul(name, text)
+        raise _nul_character_error(name, text)
     return text
 
 
-def _nul(name: str, value: str) -> Refused:
+def _nul_character_error(name: str, value: str) -> Refused:
     return invalid_argument(name, value, f"{name} has a NUL character, which is not allowed in keys")
 
 
-def _too_long(name: str, value: str) -> Refused:
+def _too_long_error(name: str, value: str) -> Refused:
     size = len(value.encode())
     return invalid_argument(name, value, f"{name} has {size} bytes; keys have at most {KEY_BYTES_MAX}")

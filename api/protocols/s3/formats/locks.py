@@ -12,7 +12,7 @@ from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.unsupported_headers import not_implemented
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
-from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Mode, Retention
+from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Retention, RetentionMode
 
 MODE = "x-amz-object-lock-mode"
 UNTIL = "x-amz-object-lock-retain-until-date"
@@ -20,13 +20,13 @@ HOLD = "x-amz-object-lock-legal-hold"
 BYPASS = "x-amz-bypass-governance-retention"
 ENABLED = "x-amz-bucket-object-lock-enabled"
 
-_MODES = get_args(Mode.__value__)
+_MODES = get_args(RetentionMode.__value__)
 _STATUS = {"ON": True, "OFF": False}
 
 # ---- headers
 
 
-def parse_flag(headers: Mapping[str, str], name: str) -> bool:
+def parse_boolean_header(headers: Mapping[str, str], name: str) -> bool:
     """Parse a boolean header such as `BYPASS`. A missing header is false. Raises Refused (InvalidArgument) for other
     values."""
     text = headers.get(name, "false")
@@ -53,10 +53,10 @@ def parse_lock_headers(headers: Mapping[str, str], now: float) -> Lock | None:
     until_ms = parse_iso_ms(until)
     if until_ms is None:
         raise invalid_argument(UNTIL, until, "The retain until date must be provided in ISO 8601 format")
-    return Lock(future_retention(cast(Mode, mode), until_ms, now, UNTIL), status)
+    return Lock(build_future_retention(cast(RetentionMode, mode), until_ms, now, UNTIL), status)
 
 
-def future_retention(mode: Mode, until_ms: int, now: float, name: str) -> Retention:
+def build_future_retention(mode: RetentionMode, until_ms: int, now: float, name: str) -> Retention:
     """Return a Retention after checking that its date is in the future. Raises Refused (InvalidArgument) for the
     argument `name` otherwise."""
     if until_ms <= now * 1000:
@@ -99,7 +99,7 @@ def parse_configuration(document: xml.Node) -> BucketLock:
     text = periods[0].text.strip()
     if not (text.isascii() and text.removeprefix("-").isdigit() and len(text) <= 10):
         raise xml.malformed(f"{periods[0].name} {text[:40]!r} is not a number")
-    default = DefaultRetention(_mode(node), **{periods[0].name.lower(): int(text)})
+    default = DefaultRetention(_parse_retention_mode(node), **{periods[0].name.lower(): int(text)})
     if (reason := default.invalid()) is not None:
         raise Refused("InvalidRetentionPeriod", reason)
     return BucketLock(default)
@@ -125,11 +125,11 @@ def parse_retention(document: xml.Node, now: float) -> Retention | None:
     xml.check_children(document, "Mode", "RetainUntilDate", "EventHold")
     if document.find("Mode") is None and document.find("RetainUntilDate") is None:
         return None
-    mode, text = _mode(document), xml.required_child(document, "RetainUntilDate").text
+    mode, text = _parse_retention_mode(document), xml.required_child(document, "RetainUntilDate").text
     until_ms = parse_iso_ms(text)
     if until_ms is None:
         raise xml.malformed(f"RetainUntilDate {text[:40]!r} is not a time in ISO 8601")
-    return future_retention(mode, until_ms, now, "RetainUntilDate")
+    return build_future_retention(mode, until_ms, now, "RetainUntilDate")
 
 
 def write_retention(retention: Retention) -> bytes:
@@ -138,7 +138,7 @@ def write_retention(retention: Retention) -> bytes:
     return xml.document("Retention", [xml.element("Mode", retention.mode), until])
 
 
-def parse_hold(document: xml.Node) -> bool:
+def parse_legal_hold(document: xml.Node) -> bool:
     """Parse a `LegalHold` document, and return whether the hold is on. Raises Refused (MalformedXML) if it is
     invalid."""
     xml.check_children(document, "Status")
@@ -148,13 +148,13 @@ def parse_hold(document: xml.Node) -> bool:
     return _STATUS[status]
 
 
-def write_hold(hold: bool) -> bytes:
+def write_legal_hold(hold: bool) -> bytes:
     """Return the `LegalHold` XML document."""
     return xml.document("LegalHold", [xml.element("Status", "ON" if hold else "OFF")])
 
 
-def _mode(parent: xml.Node) -> Mode:
+def _parse_retention_mode(parent: xml.Node) -> RetentionMode:
     mode = xml.required_child(parent, "Mode").text.strip()
     if mode not in _MODES:
         raise xml.malformed(f"Mode must be GOVERNANCE or COMPLIANCE, not {mode[:40]!r}")
-    return cast(Mode, mode)
+    return cast(RetentionMode, mode)

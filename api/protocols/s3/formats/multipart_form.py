@@ -68,24 +68,24 @@ class FileEnded:
 type Event = FieldRead | FileBegan | FileData | FileEnded
 
 
-def is_form(content_type: str) -> bool:
+def is_multipart_form(content_type: str) -> bool:
     """Return whether a Content-Type is `multipart/form-data`."""
     return content_type.partition(";")[0].strip().lower() == "multipart/form-data"
 
 
-def boundary_of(content_type: str) -> bytes:
+def parse_boundary(content_type: str) -> bytes:
     """Return the multipart boundary in a Content-Type. Raises Refused (MalformedPOSTRequest) if it is missing or
     invalid."""
-    _, parameters = _parse_value(content_type)
+    _, parameters = _parse_header_value(content_type)
     boundary = parameters.get("boundary", "")
     if not _BOUNDARY.fullmatch(boundary):
-        raise _malformed(
+        raise _malformed_form_error(
             f"the boundary {boundary[:80]!r} is invalid; it must have 1 to 70 of the characters that RFC 2046 allows"
         )
     return boundary.encode()
 
 
-class Form:
+class FormParser:
     """An incremental parser for the `multipart/form-data` body of one request."""
 
     def __init__(self, boundary: bytes) -> None:
@@ -112,9 +112,9 @@ class Form:
             if self._state == "content":
                 at = self._read_content(data, at, events)
             elif self._state == "head":
-                at = self._read_head(data, at, events)
+                at = self._read_part_headers(data, at, events)
             else:
-                self._consume(len(data) - at)
+                self._count_non_file_bytes(len(data) - at)
                 at = len(data)
         return events
 
@@ -124,7 +124,7 @@ class Form:
         if self._state == "ended":
             return
         if self._part == "preamble" and self._state == "content":
-            raise _malformed("the body does not contain the boundary that the Content-Type specifies")
+            raise _malformed_form_error("the body does not contain the boundary that the Content-Type specifies")
         raise Refused("IncompleteBody", "the form's closing boundary is missing")
 
     def _read_content(self, data: bytes, at: int, events: list[Event]) -> int:
@@ -135,74 +135,74 @@ class Form:
             if missing.startswith(got):
                 self._matched += len(got)
                 if len(got) == len(missing):
-                    self._end_content(events)
+                    self._end_part(events)
                 return at + len(got)
             # The partial match was not a delimiter. No delimiter can start inside the matched bytes, because a
             # delimiter has a CR only as its first byte.
-            self._take(delimiter[: self._matched], events)
+            self._process_content(delimiter[: self._matched], events)
             self._matched = 0
         found = data.find(delimiter, at)
         if found >= 0:
-            self._take(data[at:found], events)
-            self._end_content(events)
+            self._process_content(data[at:found], events)
+            self._end_part(events)
             return found + len(delimiter)
         begun = data.rfind(b"\r", max(at, len(data) - len(delimiter) + 1))
         if begun >= 0 and delimiter.startswith(data[begun:]):
             self._matched = len(data) - begun
-        self._take(data[at : len(data) - self._matched], events)
+        self._process_content(data[at : len(data) - self._matched], events)
         return len(data)
 
-    def _take(self, data: bytes, events: list[Event]) -> None:
+    def _process_content(self, data: bytes, events: list[Event]) -> None:
         """Process content of the current part: emit it if it belongs to the file, otherwise count it and collect it for
         a field."""
         if self._part != "file":
-            self._consume(len(data))
+            self._count_non_file_bytes(len(data))
         elif data:
             events.append(FileData(data))
         if self._part == "field":
             self._value += data
 
-    def _end_content(self, events: list[Event]) -> None:
+    def _end_part(self, events: list[Event]) -> None:
         if self._part == "field":
-            events.append(FieldRead(self._name, _text(bytes(self._value), f"field {self._name[:80]!r}")))
+            events.append(FieldRead(self._name, _decode_utf8(bytes(self._value), f"field {self._name[:80]!r}")))
         elif self._part == "file":
             events.append(FileEnded())
             self._left = AFTER_FILE_BYTES_MAX
-        self._consume(len(self._delimiter))
+        self._count_non_file_bytes(len(self._delimiter))
         self._matched = 0
         self._head.clear()
         self._state = "head"
 
-    def _read_head(self, data: bytes, at: int, events: list[Event]) -> int:
+    def _read_part_headers(self, data: bytes, at: int, events: list[Event]) -> int:
         had = len(self._head)
         most = min(HEAD_BYTES_MAX, self._left)
         self._head += data[at : at + most - had]
         if self._head.startswith(b"--"):
-            self._consume(2)
+            self._count_non_file_bytes(2)
             if not self._file_seen:
-                raise _wrong_file_count(0)
+                raise _wrong_file_count_error(0)
             self._state = "ended"
             return at + 2 - had
         after = self._head.lstrip(b" \t")[:2]
         if self._head != b"-" and not b"\r\n".startswith(after):
-            raise _malformed("a boundary line has unexpected text after the boundary")
+            raise _malformed_form_error("a boundary line has unexpected text after the boundary")
         end = self._head.find(b"\r\n\r\n", max(0, had - 3))
         if end < 0:
             if len(self._head) >= most:
-                self._consume(most + 1)  # raises if the limit for the entire form is the lower one
-                raise _malformed(f"the headers of a part are larger than {HEAD_BYTES_MAX} bytes")
+                self._count_non_file_bytes(most + 1)  # raises if the limit for the entire form is the lower one
+                raise _malformed_form_error(f"the headers of a part are larger than {HEAD_BYTES_MAX} bytes")
             return at + len(self._head) - had
-        self._consume(end + 4)
-        self._open(bytes(self._head[:end]), events)
+        self._count_non_file_bytes(end + 4)
+        self._begin_part(bytes(self._head[:end]), events)
         return at + end + 4 - had
 
-    def _open(self, head: bytes, events: list[Event]) -> None:
+    def _begin_part(self, head: bytes, events: list[Event]) -> None:
         """Parse the headers of a new part, and prepare to read its content."""
-        name, filename = _disposition(head.partition(b"\r\n")[2])
+        name, filename = _parse_part_headers(head.partition(b"\r\n")[2])
         self._state = "content"
         if name == FILE:
             if self._file_seen:
-                raise _wrong_file_count(2)
+                raise _wrong_file_count_error(2)
             self._file_seen = True
             self._part = "file"
             events.append(FileBegan(re.split(r"[/\\]", filename)[-1]))
@@ -211,11 +211,11 @@ class Form:
         else:
             self._fields += 1
             if self._fields > FIELDS_MAX:
-                raise _malformed(f"the form has more than {FIELDS_MAX} fields")
+                raise _malformed_form_error(f"the form has more than {FIELDS_MAX} fields")
             self._part, self._name = "field", name
             self._value.clear()
 
-    def _consume(self, count: int) -> None:
+    def _count_non_file_bytes(self, count: int) -> None:
         """Count bytes outside the file, and enforce their limit."""
         self._left -= count
         if self._left >= 0:
@@ -233,26 +233,26 @@ class Form:
         )
 
 
-def _disposition(lines: bytes) -> tuple[str, str]:
+def _parse_part_headers(lines: bytes) -> tuple[str, str]:
     """Parse the headers of a part, and return its field name in lower case and its filename."""
     headers: dict[str, str] = {}
     for line in lines.split(b"\r\n"):
         name, colon, value = line.partition(b":")
         if not colon or not _NAME.fullmatch(name) or _CONTROL.search(value):
-            raise _malformed(f"the header line {line[:80]!r} of a part is not in the format NAME: VALUE")
+            raise _malformed_form_error(f"the header line {line[:80]!r} of a part is not in the format NAME: VALUE")
         lower = name.decode().lower()
         if lower in headers:
-            raise _malformed(f"the header {lower[:80]!r} of a part is given more than once")
-        headers[lower] = _text(value, f"header {lower[:80]!r} of a form part").strip()
+            raise _malformed_form_error(f"the header {lower[:80]!r} of a part is given more than once")
+        headers[lower] = _decode_utf8(value, f"header {lower[:80]!r} of a form part").strip()
     if headers.get("content-transfer-encoding", "binary").lower() not in _PLAIN_ENCODINGS:
-        raise _malformed("a part has a Content-Transfer-Encoding, which is not supported")
-    kind, parameters = _parse_value(headers.get("content-disposition", ""))
+        raise _malformed_form_error("a part has a Content-Transfer-Encoding, which is not supported")
+    kind, parameters = _parse_header_value(headers.get("content-disposition", ""))
     if kind != "form-data" or not parameters.get("name"):
-        raise _malformed('a part has no header Content-Disposition: form-data; name="NAME"')
+        raise _malformed_form_error('a part has no header Content-Disposition: form-data; name="NAME"')
     return parameters["name"].lower(), parameters.get("filename", "")
 
 
-def _parse_value(value: str) -> tuple[str, dict[str, str]]:
+def _parse_header_value(value: str) -> tuple[str, dict[str, str]]:
     """Split a header value into its main value and its parameters. The main value and the parameter names are returned
     in lower case.
 
@@ -267,7 +267,7 @@ def _parse_value(value: str) -> tuple[str, dict[str, str]]:
             break
         name = "" if match is None else match[1].lower()
         if match is None or name in parameters:
-            raise _malformed(
+            raise _malformed_form_error(
                 f"the header value {value[:120]!r} must have the format TYPE; NAME=VALUE, without repeated names"
             )
         parameters[name] = match[3] if match[2] is None else match[2].replace('\\"', '"')
@@ -275,20 +275,20 @@ def _parse_value(value: str) -> tuple[str, dict[str, str]]:
     return kind.strip().lower(), parameters
 
 
-def _text(raw: bytes, what: str) -> str:
+def _decode_utf8(raw: bytes, what: str) -> str:
     try:
         return raw.decode()
     except UnicodeDecodeError:
-        raise _malformed(f"{what} is not UTF-8") from None
+        raise _malformed_form_error(f"{what} is not UTF-8") from None
 
 
-def _malformed(why: str) -> Refused:
+def _malformed_form_error(why: str) -> Refused:
     return Refused(
         "MalformedPOSTRequest", f"The body of your POST request is not well-formed multipart/form-data: {why}"
     )
 
 
-def _wrong_file_count(count: int) -> Refused:
+def _wrong_file_count_error(count: int) -> Refused:
     return Refused(
         "IncorrectNumberOfFilesInPostRequest",
         "POST requires exactly one file upload per request.",

@@ -4,11 +4,11 @@ import re
 from urllib.parse import quote, unquote_plus
 
 from api.protocols.s3.protocol.errors import invalid_argument
-from metaraft.protocol.originals import ORIGINALS_LEVEL, Original
+from metaraft.protocol.originals import ORIGINALS_LEVEL, OriginalAttributes
 
 ORIGINAL = "x-trilith-original"
-"""The request header with the original version id, date and ETag (`Original`) for the new version, encoded like a query
-string."""
+"""The request header with the original version id, date and ETag (`OriginalAttributes`) for the new version, encoded
+like a query string."""
 
 QUIET = "x-trilith-quiet"
 """The request header that suppresses event notifications for the request's changes if it is `true`."""
@@ -32,7 +32,7 @@ A response has this header with the revision of a version whose original propert
 request, the header means that `versionId` is a revision in 16 hex digits.
 """
 
-_LACKS = {
+_UNSUPPORTED_REASONS = {
     "yes": "",
     "level": f"the cluster is below feature level {ORIGINALS_LEVEL}; raise the level with `trilith level --raise`",
     "right": "the access key lacks the `import` permission (trilith:ImportVersions) on the bucket",
@@ -41,26 +41,30 @@ _LACKS = {
 _DATE = re.compile(r"[0-9]{1,15}")
 
 
-def original_header(original: Original) -> dict[str, str]:
+def original_header(original: OriginalAttributes) -> dict[str, str]:
     """Return the `ORIGINAL` header that makes a new version keep this id, date and ETag."""
     text = f"id={quote(original.version_id, '')}&date={original.created_ms}&etag={quote(original.etag, '')}"
-    return {ORIGINAL: text + "&anew=true" * original.is_sent_anew}
+    return {ORIGINAL: text + "&anew=true" * original.is_sent_again}
 
 
-def parse_original(text: str) -> Original:
+def parse_original(text: str) -> OriginalAttributes:
     """Parse the value of the `ORIGINAL` header. Raises Refused (InvalidArgument) if it is invalid."""
     pairs = [field.partition("=") for field in text.split("&")]  # three times as fast as `parse_qsl`
     fields = {name: unquote_plus(value) for name, _, value in pairs}
     is_known = len(fields) == len(pairs) and fields.keys() <= {"id", "date", "etag", "anew"}
     if not is_known or not _DATE.fullmatch(fields.get("date", "")):
         raise invalid_argument(ORIGINAL, text, f"{ORIGINAL} must have the form id=ID&date=UNIX_MILLISECONDS&etag=ETAG")
-    original = Original(fields.get("id", ""), int(fields["date"]), fields.get("etag", ""), fields.get("anew") == "true")
+    original = OriginalAttributes(
+        fields.get("id", ""), int(fields["date"]), fields.get("etag", ""), fields.get("anew") == "true"
+    )
     if (reason := original.invalid()) is not None:
         raise invalid_argument(ORIGINAL, text, f"{ORIGINAL} is invalid: {reason}")
     return original
 
 
-def lack_in(answer: str | None) -> str:
+def why_originals_unsupported(answer: str | None) -> str:
     """Return why a cluster cannot preserve version ids, dates and ETags, given its `KEEPS_ORIGINALS` response header.
     Return '' if it can."""
-    return _LACKS.get(answer or "", f"the cluster runs a release that does not support feature level {ORIGINALS_LEVEL}")
+    return _UNSUPPORTED_REASONS.get(
+        answer or "", f"the cluster runs a release that does not support feature level {ORIGINALS_LEVEL}"
+    )

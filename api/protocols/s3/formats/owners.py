@@ -14,7 +14,7 @@ EXPECTED_OWNER = "x-amz-expected-bucket-owner"
 EXPECTED_SOURCE_OWNER = "x-amz-source-expected-bucket-owner"
 
 
-async def require_owner(buckets: Buckets, bucket: str, expected: str | None, call: Call) -> None:
+async def check_expected_owner(buckets: Buckets, bucket: str, expected: str | None, call: Call) -> None:
     """Check that the bucket belongs to `expected`, a 12-digit account id or a canonical id. None skips the check.
 
     Raises Refused: AccessDenied if the bucket has another owner, NoSuchBucket if it does not exist.
@@ -23,7 +23,7 @@ async def require_owner(buckets: Buckets, bucket: str, expected: str | None, cal
         return
     found = await buckets.find(bucket, call)
     if expected not in (found.bucket.owner, account_id(found.bucket.owner)):
-        call.notes.refuse(f"the bucket {bucket} does not belong to the expected owner")
+        call.notes.record_denial(f"the bucket {bucket} does not belong to the expected owner")
         raise Refused(
             "AccessDenied",
             f"The bucket {bucket[:80]!r} does not belong to the expected owner that the request specifies",
@@ -38,4 +38,4 @@ def owner_element(owner_id: str, caller: Principal, element: str = "Owner") -> s
     """
     is_owner = owner_id == caller.name and caller.caller.kind == "root"
     name = caller.display_name if is_owner and caller.display_name else None
-    return xml.group(element, xml.element("ID", owner_id), xml.optional("DisplayName", name))
+    return xml.group(element, xml.element("ID", owner_id), xml.optional_element("DisplayName", name))

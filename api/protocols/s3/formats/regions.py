@@ -30,18 +30,18 @@ class Regions:
 
     configured: str | None = None
 
-    def of(self, bucket: Bucket | None) -> str:
+    def region_of(self, bucket: Bucket | None) -> str:
         """Return the region of a bucket, which clients use in signatures. For None, return the default region."""
         if self.configured is not None:
             return self.configured
         named = bucket.region if bucket is not None else ""
         return _OLD_NAMES.get(named, named) or US_EAST_1
 
-    def header(self, bucket: Bucket | None) -> tuple[str, str]:
+    def region_header(self, bucket: Bucket | None) -> tuple[str, str]:
         """Return the x-amz-bucket-region header for a bucket."""
-        return REGION_HEADER, self.of(bucket)
+        return REGION_HEADER, self.region_of(bucket)
 
-    def constraint(self, bucket: Bucket) -> str:
+    def location_constraint(self, bucket: Bucket) -> str:
         """Return the location constraint for GetBucketLocation, which is empty for `us-east-1`."""
         region = self.configured or bucket.region
         return "" if region == US_EAST_1 else region
@@ -52,16 +52,20 @@ class Regions:
         Raises Refused (InvalidLocationConstraint, IllegalLocationConstraintException) if the name is invalid or differs
         from the cluster's region.
         """
-        if constraint in ("", self.of(None)):
+        if constraint in ("", self.region_of(None)):
             return ""
         if self.configured is None:
             if _NAME.fullmatch(constraint):
                 return constraint
-            raise _invalid(constraint, "a region name may have up to 63 letters, digits, dots, hyphens and underscores")
+            raise _invalid_constraint_error(
+                constraint, "a region name may have up to 63 letters, digits, dots, hyphens and underscores"
+            )
         if _OLD_NAMES.get(constraint) == self.configured:
             return ""
         if self.configured == US_EAST_1:
-            raise _invalid(constraint, f"all buckets of this cluster are in the region {self.configured}")
+            raise _invalid_constraint_error(
+                constraint, f"all buckets of this cluster are in the region {self.configured}"
+            )
         raise Refused(
             "IllegalLocationConstraintException",
             f"The {constraint[:80]} location constraint is incompatible for the region specific endpoint this request "
@@ -69,6 +73,6 @@ class Regions:
         )
 
 
-def _invalid(constraint: str, allowed: str) -> Refused:
+def _invalid_constraint_error(constraint: str, allowed: str) -> Refused:
     message = f"The specified location-constraint is not valid: {constraint[:80]!r}; {allowed}"
     return Refused("InvalidLocationConstraint", message, detail={"LocationConstraint": constraint[:80]})

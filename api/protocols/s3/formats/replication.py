@@ -13,7 +13,7 @@ import msgspec
 from api.core.operations.replication.configuration import Configuration, parse
 from api.core.operations.replication.states import replication_status
 from api.protocols.s3.formats.originals import REVISION
-from api.protocols.s3.formats.structured import Shape
+from api.protocols.s3.formats.structured import DocumentShape
 from api.protocols.s3.protocol import xml
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.replication import VersionOrigin
@@ -25,7 +25,7 @@ ACCEPTS_REPLICAS = "x-trilith-accepts-replicas"
 
 _ORIGIN = re.compile(r"([0-9a-f]{32})\.([0-9]{1,18})\.([0-9]{1,15})", re.ASCII)
 _UNSET = ({"Status": ""}, {"ReplicaModifications": {"Status": ""}})
-_SHAPE = Shape(
+_SHAPE = DocumentShape(
     {(ROOT, "Rule"): "Rules", ("And", "Tag"): "Tags"},
     {"Rule", "Filter", "And", "Tag", "SourceSelectionCriteria", "EncryptionConfiguration", "EventThreshold", "Time"},
 )
@@ -34,11 +34,11 @@ _SHAPE = Shape(
 def parse_configuration(document: xml.Node) -> Configuration:
     """Parse a `ReplicationConfiguration` document. Raises Refused: MalformedXML, and the errors of
     `configuration.parse`."""
-    fields = {"Rules": []} | _SHAPE.fields(document)
-    return parse(fields | {"Rules": [_without_unset(rule) for rule in fields["Rules"]]})
+    fields = {"Rules": []} | _SHAPE.to_dict(document)
+    return parse(fields | {"Rules": [_drop_empty_elements(rule) for rule in fields["Rules"]]})
 
 
-def _without_unset(rule: dict[str, Any]) -> dict[str, Any]:
+def _drop_empty_elements(rule: dict[str, Any]) -> dict[str, Any]:
     """Return a rule without its empty elements. `mc` sends every element of a rule, including the unset ones."""
     conditions = rule.get("Filter")
     if isinstance(conditions, dict) and len(conditions) > 1:
@@ -48,15 +48,15 @@ def _without_unset(rule: dict[str, Any]) -> dict[str, Any]:
 
 def write_configuration(configuration: Configuration) -> bytes:
     """Return the `ReplicationConfiguration` XML document for a configuration."""
-    return xml.document(ROOT, [_SHAPE.element(*field) for field in msgspec.to_builtins(configuration).items()])
+    return xml.document(ROOT, [_SHAPE.to_xml(*field) for field in msgspec.to_builtins(configuration).items()])
 
 
-def origin_text(origin: VersionOrigin) -> str:
+def format_origin(origin: VersionOrigin) -> str:
     """Format the origin of a replicated version as the value of the `REPLICA` header."""
     return f"{origin.source}.{origin.revision}.{origin.order_ms}"
 
 
-def maybe_origin(text: str) -> VersionOrigin | None:
+def maybe_parse_origin(text: str) -> VersionOrigin | None:
     """Parse the value of the `REPLICA` header, or return None if it is invalid."""
     found = _ORIGIN.fullmatch(text)
     return found and VersionOrigin(found[1], int(found[2]), int(found[3]))
@@ -68,4 +68,4 @@ def replication_headers(bucket: Bucket, version: Version) -> list[tuple[str, str
     headers = [] if status is None else [("x-amz-replication-status", status)]
     if status is not None and version.arrived_ms:
         headers.append((REVISION, str(version.revision)))
-    return [*headers, (REPLICA, origin_text(version.origin))] if status == "REPLICA" else headers
+    return [*headers, (REPLICA, format_origin(version.origin))] if status == "REPLICA" else headers

@@ -10,7 +10,7 @@ _VERBATIM = frozenset({"ID", "Prefix", "Key", "Value"})
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class DocumentShape:
     """The structure of a configuration document, as far as it cannot be inferred from the XML alone.
 
     `lists` maps (parent name, element name) of each repeatable element to the name of its list field. `groups` names
@@ -20,7 +20,7 @@ class Shape:
     lists: Mapping[tuple[str, str], str]
     groups: Collection[str]
 
-    def fields(self, node: xml.Node) -> dict[str, Any]:
+    def to_dict(self, node: xml.Node) -> dict[str, Any]:
         """Convert the children of an XML element to a dict. Raises Refused (MalformedXML) if they do not fit this
         structure."""
         if node.text.strip():
@@ -29,7 +29,7 @@ class Shape:
         for child in node.children:
             value: object = child.text if child.name in _VERBATIM else child.text.strip()
             if child.children or child.name in self.groups:
-                value = self.fields(child)
+                value = self.to_dict(child)
             if child.name in self.lists.values():
                 raise xml.malformed(f"the element {child.name} is not allowed")
             if (node.name, child.name) in self.lists:
@@ -40,16 +40,16 @@ class Shape:
                 fields[child.name] = value
         return fields
 
-    def element(self, name: str, value: Any) -> str:
+    def to_xml(self, name: str, value: Any) -> str:
         """Convert a field and its value to XML."""
         match value:
             case list() | tuple():
                 item = next(item for (_, item), field in self.lists.items() if field == name)
-                return "".join(self.element(item, one) for one in value)
+                return "".join(self.to_xml(item, one) for one in value)
             case dict():
                 fields = value | {"Value": value.get("Value", "")} if name == "Tag" else value
-                return xml.group(name, *(self.element(*field) for field in fields.items()))
+                return xml.group(name, *(self.to_xml(*field) for field in fields.items()))
             case bool():
-                return xml.flag(name, value)
+                return xml.boolean_element(name, value)
             case _:
                 return xml.element(name, value)

@@ -30,7 +30,7 @@ _GZIP_STEP_BYTES = 4 * KIB
 at most about 4 MiB."""
 
 
-class Member(NamedTuple):
+class ArchiveMember(NamedTuple):
     """A file or directory in a tar archive. Its content is the `size` bytes at the offset `start`, and `records` has
     its pax extended header."""
 
@@ -46,7 +46,7 @@ def is_compressed(data: bytearray) -> bool:
     return data.startswith((_GZIP, *s2.MAGIC))
 
 
-def decompressed(data: bytearray) -> Iterator[bytes]:
+def decompress(data: bytearray) -> Iterator[bytes]:
     """Decompress an archive, and yield the tar data in pieces, which may be empty.
 
     Raises Refused: InvalidRequest if the data is corrupt, EntityTooLarge if it exceeds the size limit.
@@ -58,14 +58,14 @@ def decompressed(data: bytearray) -> Iterator[bytes]:
             check_size(size)
             yield piece
     except (ValueError, IndexError, zlib.error) as error:
-        raise _unreadable(error) from None
+        raise _invalid_archive_error(error) from None
 
 
 def check_size(size: int) -> None:
     """Check that an archive of `size` bytes is within the limit. Raises Refused (EntityTooLarge) otherwise."""
     # The compressed and the decompressed archive must fit together into the memory budget for archives, and into one
     # caller's share of that budget.
-    if size > (most := memory_budget.size(1 / 9, ARCHIVE_BYTES_MAX, min(ARCHIVE_BYTES_MAX, 4 * MIB))):
+    if size > (most := memory_budget.scaled_bytes(1 / 9, ARCHIVE_BYTES_MAX, min(ARCHIVE_BYTES_MAX, 4 * MIB))):
         message = (
             f"An archive must not exceed {most} bytes, before or after decompression; split it into several archives."
         )
@@ -83,7 +83,7 @@ def _gunzip(data: bytearray) -> Iterator[bytes]:
         raise ValueError("the gzip stream is truncated")
 
 
-def members(tar: bytearray) -> Iterator[Member]:
+def read_members(tar: bytearray) -> Iterator[ArchiveMember]:
     """Yield the members of a tar archive in order. The empty blocks at the end are optional, because MinIO's SDK for Go
     omits them.
 
@@ -98,32 +98,36 @@ def members(tar: bytearray) -> Iterator[Member]:
                     "split it into several archives."
                 )
                 raise Refused("InvalidRequest", message, limit={"archive_members_max": MEMBERS_MAX})
-            member = _member(tar, at)
-            at = _next_block(member.start + member.size)
+            member = _read_member(tar, at)
+            at = _round_up_to_block(member.start + member.size)
             yield member
         if tar.count(0, at) < len(tar) - at:
             raise ValueError("there is data after the end of the archive")
     except (ValueError, tarfile.HeaderError) as error:
-        raise _unreadable(error) from None
+        raise _invalid_archive_error(error) from None
 
 
-def _member(tar: bytearray, at: int) -> Member:
-    header, start = _header(tar, at)
+def _read_member(tar: bytearray, at: int) -> ArchiveMember:
+    header, start = _read_header(tar, at)
     records: dict[str, str] = {}
     if header.type in (tarfile.XHDTYPE, tarfile.GNUTYPE_LONGNAME):
         if header.size > _EXTENDED_BYTES_MAX:
             raise ValueError(f"an extended header has more than {_EXTENDED_BYTES_MAX} bytes")
         extended = tar[start : start + header.size]
-        records = _records(extended) if header.type == tarfile.XHDTYPE else {"path": extended.rstrip(b"\0").decode()}
-        header, start = _header(tar, _next_block(start + header.size))
+        records = (
+            _parse_pax_records(extended)
+            if header.type == tarfile.XHDTYPE
+            else {"path": extended.rstrip(b"\0").decode()}
+        )
+        header, start = _read_header(tar, _round_up_to_block(start + header.size))
     name = records.get("path", header.name).encode().decode()  # raises for a name that is not UTF-8
     is_sparse = header.type == tarfile.GNUTYPE_SPARSE or any(key.startswith("GNU.sparse.") for key in records)
     if not (header.isfile() or header.isdir()) or is_sparse or int(records.get("size", header.size)) != header.size:
         raise ValueError(f"{name[:200]!r} is neither a regular file nor a directory")
-    return Member(name, header.isdir(), start, 0 if header.isdir() else header.size, records)
+    return ArchiveMember(name, header.isdir(), start, 0 if header.isdir() else header.size, records)
 
 
-def _header(tar: bytearray, at: int) -> tuple[tarfile.TarInfo, int]:
+def _read_header(tar: bytearray, at: int) -> tuple[tarfile.TarInfo, int]:
     """Parse the tar header at the offset `at`, and return it with the offset of the member's content."""
     start = at + tarfile.BLOCKSIZE
     header = tarfile.TarInfo.frombuf(bytes(tar[at:start]), "utf-8", "surrogateescape")
@@ -132,7 +136,7 @@ def _header(tar: bytearray, at: int) -> tuple[tarfile.TarInfo, int]:
     return header, start
 
 
-def _records(data: bytearray) -> dict[str, str]:
+def _parse_pax_records(data: bytearray) -> dict[str, str]:
     """Parse the records of a pax extended header, each of which is `LENGTH NAME=VALUE` and a line feed. Extended file
     attributes are skipped, because they may be binary."""
     records: dict[str, str] = {}
@@ -149,11 +153,11 @@ def _records(data: bytearray) -> dict[str, str]:
     raise ValueError(f"an extended header has more than {_RECORDS_MAX} records")
 
 
-def _next_block(at: int) -> int:
+def _round_up_to_block(at: int) -> int:
     return at + -at % tarfile.BLOCKSIZE
 
 
-def _unreadable(error: Exception) -> Refused:
+def _invalid_archive_error(error: Exception) -> Refused:
     return Refused(
         "InvalidRequest", f"The request body is not a valid tar archive (uncompressed, gzip or S2): {str(error)[:300]}"
     )

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
-from api.protocols.s3.permissions.signed_headers import require_signed
+from api.protocols.s3.permissions.signed_headers import require_signed_headers
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.unsupported_headers import not_implemented
 from api.runtime.http.conditions import CONDITION_HEADERS
@@ -13,7 +13,7 @@ type Extension = Callable[[S3Request, Handler], Awaitable[Response]]
 """A handler for a request that has a MinIO extension header. Its second argument is the operation's regular handler."""
 
 
-def admit_extension(request: S3Request, header: str) -> None:
+def check_extension_allowed(request: S3Request, header: str) -> None:
     """Check that MinIO extensions are enabled, that the extension's `header` is signed, and that the request has no
     conditions.
 
@@ -26,6 +26,6 @@ def admit_extension(request: S3Request, header: str) -> None:
             f"The header {header} requires MinIO compatibility; enable it with `trilith settings set "
             "s3.like_minio=true`.",
         )
-    require_signed(request, header)
+    require_signed_headers(request, header)
     if any(name in CONDITION_HEADERS or name.startswith("x-amz-if-") for name in request.headers):
         raise not_implemented(f"a conditional header together with {header}")

@@ -13,21 +13,21 @@ from dataclasses import dataclass
 
 import trio
 
-from api.core.access.authorization_state import Authority
+from api.core.access.authorization_state import AuthorizationState
 from api.core.access.call import Call
-from api.core.access.principal import tag_facts
+from api.core.access.principal import tag_condition_keys
 from api.core.data.buffers import SMALL_BYTES
-from api.core.encryption.headers import parse_choice
+from api.core.encryption.headers import parse_encryption_headers
 from api.core.operations.names import decode_key
-from api.core.operations.values import Description, NewObject
+from api.core.operations.values import NewObject, ObjectDescription
 from api.protocols.s3.formats.headers import CONTENT_HEADERS, METADATA, refuse_version_id
-from api.protocols.s3.formats.locks import parse_flag
+from api.protocols.s3.formats.locks import parse_boolean_header
 from api.protocols.s3.formats.tagging import parse_tagging_header
 from api.protocols.s3.minio import archives
-from api.protocols.s3.minio.extension import admit_extension
-from api.protocols.s3.objects.put import ObjectHandlers, body_size, describe
+from api.protocols.s3.minio.extension import check_extension_allowed
+from api.protocols.s3.objects.put import ObjectHandlers, parse_metadata_and_tags, require_body_size
 from api.protocols.s3.protocol.checksums import DEFAULT, expected_digests
-from api.protocols.s3.protocol.documents import receive
+from api.protocols.s3.protocol.documents import read_into_buffer
 from api.protocols.s3.protocol.errors import logged_code
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import empty_response
@@ -35,7 +35,7 @@ from api.protocols.s3.protocol.unsupported_headers import SNOWBALL, not_implemen
 from api.runtime.admission.documents import DocumentMemory
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.digests import ExpectedDigests
-from api.runtime.http.messages import Notes, ObjectNote, Response
+from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
 from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB
@@ -48,11 +48,11 @@ CONCURRENT_LARGE_PUTS = 16
 """The number of concurrently stored files that may need the buffer of a full chunk. It is low enough not to delay other
 requests."""
 
-_OPTION = "x-amz-meta-minio-snowball-"
-_RECORD = "minio.metadata."
+_OPTION_HEADER_PREFIX = "x-amz-meta-minio-snowball-"
+_METADATA_RECORD_PREFIX = "minio.metadata."
 _TAGGING = "x-amz-tagging"
-_OF_FILE = ("content-type", *CONTENT_HEADERS, METADATA, _TAGGING)
-_OF_ARCHIVE = ("content-type", "content-encoding", SNOWBALL, _OPTION)
+_PER_FILE_HEADERS = ("content-type", *CONTENT_HEADERS, METADATA, _TAGGING)
+_ARCHIVE_ONLY_HEADERS = ("content-type", "content-encoding", SNOWBALL, _OPTION_HEADER_PREFIX)
 _PIECE_BYTES = 256 * KIB
 
 _memory = DocumentMemory(2 * archives.ARCHIVE_BYTES_MAX)
@@ -61,20 +61,20 @@ _memory = DocumentMemory(2 * archives.ARCHIVE_BYTES_MAX)
 async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Handler) -> Response:
     """Handle a PutObject with the snowball header by storing each file of the archive as an object. The response's ETag
     is the MD5 of the archive."""
-    if request.call.replica or request.call.original or not parse_flag(request.headers, SNOWBALL):
+    if request.call.replica or request.call.original or not parse_boolean_header(request.headers, SNOWBALL):
         return await ordinary(request)
-    admit_extension(request, SNOWBALL)
+    check_extension_allowed(request, SNOWBALL)
     refuse_version_id(request.query)
-    archives.check_size(body_size(request.payload, handlers.limits.put_bytes_max))
+    archives.check_size(require_body_size(request.payload, handlers.limits.put_bytes_max))
     expected = expected_digests(request.headers, request.payload, ())
     with _memory.buffer() as sent, _memory.buffer() as unpacked:
-        digests = await receive(request.payload, expected, _memory, sent, archives.ARCHIVE_BYTES_MAX)
+        digests = await read_into_buffer(request.payload, expected, _memory, sent, archives.ARCHIVE_BYTES_MAX)
         if is_compressed := archives.is_compressed(sent):
-            for piece in archives.decompressed(sent):
+            for piece in archives.decompress(sent):
                 _memory.append(unpacked, piece)
                 await trio.lowlevel.checkpoint()
         await _Extraction(handlers, request, unpacked if is_compressed else sent).run()
-    request.call.deadline = handlers.objects.renewed(request.call).deadline
+    request.call.deadline = handlers.objects.with_new_deadline(request.call).deadline
     return empty_response(("etag", f'"{digests.md5.hex()}"'))
 
 
@@ -90,78 +90,87 @@ class _Extraction:
     async def run(self) -> None:
         notes = self.request.call.notes.objects = []
         last: dict[str, int] = {}  # if several files have the same name, the last one wins
-        for member in archives.members(self.tar):
+        for member in archives.read_members(self.tar):
             await trio.lowlevel.checkpoint()
-            if key := _key(member, self.request.headers):
-                await self._put(key, member, notes, is_trial=True)
+            if key := _object_key(member, self.request.headers):
+                await self._store_file(key, member, notes, is_dry_run=True)
                 last[key] = member.start
         keys, errors = {start: key for key, start in last.items()}, list[TrilithError]()
         large = trio.Semaphore(CONCURRENT_LARGE_PUTS)
 
-        async def store(waiting: Iterator[archives.Member]) -> None:
+        async def store(waiting: Iterator[archives.ArchiveMember]) -> None:
             while not errors and (member := next(waiting, None)):
                 await trio.lowlevel.checkpoint()
                 try:
                     async with large if member.size > SMALL_BYTES else nullcontext():
                         if member.start in keys and not errors:
-                            await self._put(keys[member.start], member, notes, is_trial=False)
+                            await self._store_file(keys[member.start], member, notes, is_dry_run=False)
                 except TrilithError as error:
                     errors.append(error)
 
-        waiting = archives.members(self.tar)
+        waiting = archives.read_members(self.tar)
         async with trio.open_nursery() as nursery:
             for _ in range(CONCURRENT_PUTS):
                 nursery.start_soon(store, waiting)
         if errors:
             raise errors[0]
 
-    async def _put(self, key: str, member: archives.Member, notes: list[ObjectNote], *, is_trial: bool) -> None:
-        """Authorize one file, and store it unless `is_trial`. Records the write or the failure for the audit log."""
+    async def _store_file(
+        self, key: str, member: archives.ArchiveMember, notes: list[ObjectOutcome], *, is_dry_run: bool
+    ) -> None:
+        """Authorize one file, and store it unless `is_dry_run`. Records the write or the failure for the audit log."""
         objects = self.handlers.objects
-        call = objects.renewed(replace(self.request.call, authority=Authority(), notes=Notes()))
+        call = objects.with_new_deadline(
+            replace(self.request.call, authority=AuthorizationState(), notes=RequestLogFields())
+        )
         try:
             new = await self._authorize(key, member, call)
-            if is_trial:
+            if is_dry_run:
                 return
             written = await objects.put(
                 self.request.bucket,
                 key,
                 new,
-                _Content(self.tar, member.start, member.start + member.size),
+                _MemberStream(self.tar, member.start, member.start + member.size),
                 size=member.size,
                 expected=ExpectedDigests(algorithms=DEFAULT),
                 condition=NO_CONDITION,
                 call=call,
             )
         except TrilithError as error:
-            notes.append(ObjectNote(key, "", logged_code(error), str(call.notes.decision or "")))
+            notes.append(ObjectOutcome(key, "", logged_code(error), str(call.notes.decision or "")))
             if error.code == "AccessDenied":
-                self.request.call.notes.refuse("the caller may not write one of the files in the archive")
+                self.request.call.notes.record_denial("the caller may not write one of the files in the archive")
                 raise Refused(error.code, error.message, detail={"key": key}) from None
             raise
-        notes.append(ObjectNote(key, written.version_id or "", "", str(call.notes.decision or "")))
+        notes.append(ObjectOutcome(key, written.version_id or "", "", str(call.notes.decision or "")))
 
-    async def _authorize(self, key: str, member: archives.Member, call: Call) -> NewObject[Description]:
+    async def _authorize(self, key: str, member: archives.ArchiveMember, call: Call) -> NewObject[ObjectDescription]:
         request, handlers = self.request, self.handlers
-        description = describe(_headers(key, member, request.headers), handlers.limits)
+        description = parse_metadata_and_tags(_member_headers(key, member, request.headers), handlers.limits)
         # Policies were evaluated with the request's tags, so every object must get those tags.
         tags = check_tags(parse_tagging_header(request.headers.get(_TAGGING, "")) | description.tags, OBJECT_TAGS_MAX)
-        context, target = request.context.with_facts(tag_facts(tags)), (request.bucket, key)
+        context, target = request.context.with_condition_keys(tag_condition_keys(tags)), (request.bucket, key)
         await handlers.authorizer.require("s3:PutObject", *target, call, context)
         return await handlers.new_objects.authorize(
-            request.headers, replace(description, tags=tags), target, call, context, parse_choice(request.request)
+            request.headers,
+            replace(description, tags=tags),
+            target,
+            call,
+            context,
+            parse_encryption_headers(request.request),
         )
 
 
 @dataclass(slots=True)
-class _Content:
+class _MemberStream:
     """An async iterator over the bytes of one archived file, for use as the body of a write."""
 
     tar: bytearray
     at: int
     end: int
 
-    def __aiter__(self) -> "_Content":
+    def __aiter__(self) -> "_MemberStream":
         return self
 
     async def __anext__(self) -> bytes:
@@ -171,16 +180,16 @@ class _Content:
         return bytes(self.tar[start : self.at])
 
 
-def _key(member: archives.Member, headers: Mapping[str, str]) -> str:
+def _object_key(member: archives.ArchiveMember, headers: Mapping[str, str]) -> str:
     """Return the object key for an archive member, or '' if the member is skipped.
 
     Raises Refused: InvalidRequest for an empty name or `..`, and the errors of `decode_key`.
     """
     prefix, parts = (
         [part for part in name.split("/") if part not in ("", ".")]
-        for name in (headers.get(f"{_OPTION}prefix", ""), member.name)
+        for name in (headers.get(f"{_OPTION_HEADER_PREFIX}prefix", ""), member.name)
     )
-    if member.is_folder and (not parts or parse_flag(headers, f"{_OPTION}ignore-dirs")):
+    if member.is_folder and (not parts or parse_boolean_header(headers, f"{_OPTION_HEADER_PREFIX}ignore-dirs")):
         return ""
     if not parts or ".." in prefix + parts:
         raise Refused(
@@ -189,18 +198,18 @@ def _key(member: archives.Member, headers: Mapping[str, str]) -> str:
     return decode_key(("/".join(prefix + parts) + "/" * member.is_folder).encode())
 
 
-def _headers(key: str, member: archives.Member, of_request: Mapping[str, str]) -> dict[str, str]:
+def _member_headers(key: str, member: archives.ArchiveMember, request_headers: Mapping[str, str]) -> dict[str, str]:
     """Return the metadata headers for an archive member. The member's own metadata overrides the request's headers.
 
     Raises Refused (NotImplemented) for MinIO metadata that is not supported on individual files.
     """
-    headers = {name: value for name, value in of_request.items() if not name.startswith(_OF_ARCHIVE)}
+    headers = {name: value for name, value in request_headers.items() if not name.startswith(_ARCHIVE_ONLY_HEADERS)}
     kind, encoding = mimetypes.guess_file_type(key)
     headers["content-type"] = kind if kind and not encoding else "application/octet-stream"
     for record, value in member.records.items():
         if record.startswith("minio."):
-            name = record.removeprefix(_RECORD).lower()
-            if not name.startswith(_OF_FILE):
+            name = record.removeprefix(_METADATA_RECORD_PREFIX).lower()
+            if not name.startswith(_PER_FILE_HEADERS):
                 raise not_implemented(f"the option {record[:80]!r} on an individual file in an archive")
             headers[name] = value
     return headers

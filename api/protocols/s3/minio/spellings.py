@@ -10,10 +10,10 @@ from api.protocols.s3.formats import copy_source
 from api.protocols.s3.formats.locks import MODE
 from api.protocols.s3.formats.replication import REPLICA
 from api.protocols.s3.protocol.checksums import HEADERS
-from api.protocols.s3.protocol.minio_values import plain_number, plain_tag
-from api.protocols.s3.protocol.routing import is_of_application
+from api.protocols.s3.protocol.minio_values import normalize_etag, normalize_number
+from api.protocols.s3.protocol.routing import is_application_parameter
 from api.runtime.http.messages import Request
-from api.runtime.http.version_ids import which_id
+from api.runtime.http.version_ids import selector_version_id
 from cluster.limits import LIST_LIMIT_MAX
 
 _LIMITS = frozenset({"max-keys", "max-parts", "max-uploads"})
@@ -25,38 +25,38 @@ _SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
 _CHECKSUMS = frozenset({"x-amz-trailer", *HEADERS.values()})
 
 
-def as_in_minio(
+def normalize_minio_request(
     request: Request, key: bytes | None, query: dict[str, str]
 ) -> tuple[Request, bytes | None, dict[str, str]]:
     """Return the request, its key and its query parameters in the form that an Amazon S3 client would send.
 
     Leading slashes are removed from the key, except for a replicated object, which could otherwise overwrite another
-    object. Raises the errors of `parse_source` for an invalid copy source.
+    object. Raises the errors of `parse_copy_source` for an invalid copy source.
     """
-    if names := request.headers.keys() & _HEADERS.keys():
-        request = replace(request, headers=_headers(request, names))
+    if names := request.headers.keys() & _HEADER_NORMALIZERS.keys():
+        request = replace(request, headers=_normalize_headers(request, names))
     if _SDK_ALGORITHM in request.headers and request.headers.keys().isdisjoint(_CHECKSUMS):
         request = replace(request, headers={k: v for k, v in request.headers.items() if k != _SDK_ALGORITHM})
     if query:
         unset = _UNSET_IF_EMPTY | {"partNumber"} if request.method in ("GET", "HEAD") else _UNSET_IF_EMPTY
         query = {
-            name: _parameter(name, value) if name in _REWRITTEN else value
+            name: _normalize_parameter(name, value) if name in _REWRITTEN else value
             for name, value in query.items()
-            if name[:2] == "X-" or (not is_of_application(name, request.method) if value else name not in unset)
+            if name[:2] == "X-" or (not is_application_parameter(name, request.method) if value else name not in unset)
         }
     return request, key if key is None or REPLICA in request.headers else key.lstrip(b"/"), query
 
 
-def _parameter(name: str, value: str) -> str:
+def _normalize_parameter(name: str, value: str) -> str:
     if name in _NUMBERS:
-        value = plain_number(value)
+        value = normalize_number(value)
         is_large = name in _LIMITS and value.isascii() and value.isdigit() and len(value) > len(str(LIST_LIMIT_MAX))
         return str(LIST_LIMIT_MAX) if is_large else value
     return value.lower()
 
 
-def _headers(request: Request, names: set[str]) -> dict[str, str]:
-    headers = {**request.headers, **{name: _HEADERS[name](request.headers[name]) for name in names}}
+def _normalize_headers(request: Request, names: set[str]) -> dict[str, str]:
+    headers = {**request.headers, **{name: _HEADER_NORMALIZERS[name](request.headers[name]) for name in names}}
     if headers.get("x-amz-metadata-directive") == "REPLACE" and "x-amz-tagging" in headers:
         headers.setdefault("x-amz-tagging-directive", "REPLACE")
     if request.length and headers.get("content-range") == f"bytes 0-{request.length - 1}/{request.length}":
@@ -64,19 +64,19 @@ def _headers(request: Request, names: set[str]) -> dict[str, str]:
     return headers
 
 
-def _source(value: str) -> str:
+def _normalize_copy_source(value: str) -> str:
     """Normalize `x-amz-copy-source` as MinIO reads it: `+` is not a space, and an empty `versionId` is ignored."""
-    source = copy_source.parse_source(value.removesuffix("?versionId=").replace("+", "%2B"))
-    version = "" if source.version is None else f"?versionId={which_id(source.version)}"
+    source = copy_source.parse_copy_source(value.removesuffix("?versionId=").replace("+", "%2B"))
+    version = "" if source.version is None else f"?versionId={selector_version_id(source.version)}"
     return quote(f"{source.bucket}/{source.key.lstrip('/')}") + version
 
 
-_HEADERS: dict[str, Callable[[str], str]] = {
-    copy_source.HEADER: _source,
+_HEADER_NORMALIZERS: dict[str, Callable[[str], str]] = {
+    copy_source.HEADER: _normalize_copy_source,
     MODE: str.upper,
     SSE: lambda value: "AES256" if value.upper() == "AES256" else value,
     "x-amz-acl": str.lower,
-    **{start + end: plain_tag for start in ("", copy_source.CONDITIONS) for end in ("if-match", "if-none-match")},
+    **{start + end: normalize_etag for start in ("", copy_source.CONDITIONS) for end in ("if-match", "if-none-match")},
     **dict.fromkeys(("x-amz-metadata-directive", "content-range"), str),
 }
 """The function that normalizes each header. The last two headers map to `str`, because their rewriting depends on other

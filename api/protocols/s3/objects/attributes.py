@@ -10,14 +10,14 @@ from api.core.data.segments import parts_count
 from api.core.encryption.headers import (
     parse_customer_key,
 )
-from api.core.operations.object_reads import Need
+from api.core.operations.object_reads import NeededParts
 from api.core.operations.objects import Objects
-from api.core.operations.values import shown_version
+from api.core.operations.values import reported_version_id
 from api.protocols.s3.formats.headers import version_headers
 from api.protocols.s3.formats.listing_parameters import parse_integer, parse_limit
 from api.protocols.s3.formats.listing_xml import part_elements
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.checksums import elements_of
+from api.protocols.s3.protocol.checksums import checksum_elements
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.lookup import find_version
 from api.protocols.s3.protocol.request import S3Request
@@ -25,7 +25,7 @@ from api.protocols.s3.protocol.responses import xml_response
 from api.runtime.http.conditions import http_date
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
-from metaraft.protocol.classes import class_name
+from metaraft.protocol.classes import storage_class_name
 
 ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
 """The attributes that GetObjectAttributes supports, in the order of the response."""
@@ -40,11 +40,11 @@ class AttributesHandler:
     objects: Objects
 
     async def get(self, request: S3Request) -> Response:
-        selected = _selected(request.headers)
+        selected = _parse_selected_attributes(request.headers)
         limit = parse_limit(request.headers, "x-amz-max-parts")
         after = parse_integer(request.headers, "x-amz-part-number-marker", 0)
         found = await find_version(self.objects, request)
-        need: Need = "headers" if selected.isdisjoint(("Checksum", "ObjectParts")) else "checksums"
+        need: NeededParts = "headers" if selected.isdisjoint(("Checksum", "ObjectParts")) else "checksums"
         unlocked = await self.objects.unlock(
             found, request.key, parse_customer_key(request.request), request.call, need
         )
@@ -54,24 +54,24 @@ class AttributesHandler:
         if "ETag" in selected:
             elements.append(xml.element("ETag", version.etag))
         # S3 omits the "-N" suffix of a checksum only in this response.
-        if "Checksum" in selected and (checksum := elements_of(version.checksums)):
+        if "Checksum" in selected and (checksum := checksum_elements(version.checksums)):
             elements.append(xml.group("Checksum", checksum))
         if "ObjectParts" in selected and count is not None:
-            heads, more = await self.objects.part_heads(found, after, limit, request.call, unlocked.key)
+            heads, more = await self.objects.list_parts(found, after, limit, request.call, unlocked.key)
             parts = part_elements(heads, after, limit, with_etag=False, more=more)
             elements.append(xml.group("ObjectParts", xml.element("PartsCount", count), *parts))
         if "StorageClass" in selected:
-            elements.append(xml.element("StorageClass", class_name(version)))
+            elements.append(xml.element("StorageClass", storage_class_name(version)))
         if "ObjectSize" in selected:
             elements.append(xml.element("ObjectSize", version.size))
         return xml_response(
             xml.document("GetObjectAttributesResponse", elements),
             ("last-modified", http_date(version.created_ms)),
-            *version_headers(shown_version(found.bucket, version)),
+            *version_headers(reported_version_id(found.bucket, version)),
         )
 
 
-def _selected(headers: Mapping[str, str]) -> set[str]:
+def _parse_selected_attributes(headers: Mapping[str, str]) -> set[str]:
     selected = {name.strip() for name in headers.get(_HEADER, "").split(",") if name.strip()}
     if not selected:
         raise Refused(

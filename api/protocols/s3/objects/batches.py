@@ -10,49 +10,51 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.protocols.s3.formats.batches import BYTES_MAX, Outcome, Put, parse_batch
+from api.protocols.s3.formats.batches import BYTES_MAX, BatchedPut, BatchedPutResult, parse_batch
 from api.protocols.s3.formats.originals import BATCH, QUIET
-from api.protocols.s3.permissions.signed_headers import require_signed
+from api.protocols.s3.permissions.signed_headers import require_signed_headers
 from api.protocols.s3.protocol.documents import read_body
 from api.protocols.s3.protocol.errors import logged_code
-from api.protocols.s3.protocol.request import Authenticated, EnclosedPayload, S3Request
-from api.runtime.http.messages import Notes, ObjectNote, Response
+from api.protocols.s3.protocol.request import AuthenticatedRequest, InMemoryPayload, S3Request
+from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
 from cluster.errors import Refused, TrilithError
 
 _INHERITED = (QUIET, "referer", "user-agent", "x-amz-content-sha256")
 
 
 async def put_batch(
-    batch: S3Request, sender: Authenticated, dispatch: Callable[[Authenticated], Awaitable[Response]]
+    batch: S3Request, sender: AuthenticatedRequest, dispatch: Callable[[AuthenticatedRequest], Awaitable[Response]]
 ) -> Response:
-    """Run the PUTs of a batch, and return a JSON response with the `Outcome` of each.
+    """Run the PUTs of a batch, and return a JSON response with the `BatchedPutResult` of each.
 
     Raises Refused (InvalidRequest, AccessDenied) if the batch itself is invalid or unsigned, and the errors of
     `read_body`.
     """
-    require_signed(batch, BATCH)
+    require_signed_headers(batch, BATCH)
     if batch.operation.name != "PutObject" or batch.payload.sha256 is None:
         raise Refused(
             "InvalidRequest", f"The header {BATCH} is allowed only in a PutObject whose signature covers the body."
         )
     left_s = batch.call.deadline - trio.current_time()
-    puts = parse_batch(await read_body(batch, most=BYTES_MAX))
+    puts = parse_batch(await read_body(batch, bytes_max=BYTES_MAX))
     outer = replace(batch.request, query=b"", deadline=trio.current_time() + left_s)
     inherited = {name: batch.headers[name] for name in _INHERITED if name in batch.headers}
-    outcomes: list[Outcome] = [""] * len(puts)
+    outcomes: list[BatchedPutResult] = [""] * len(puts)
     notes = batch.call.notes.objects = []
 
-    async def run(index: int, put: Put) -> None:
+    async def run(index: int, put: BatchedPut) -> None:
         path = quote(f"/{batch.bucket}/{put.key}").encode()
-        request = replace(outer, path=path, headers=inherited | put.headers, length=len(put.content), notes=Notes())
+        request = replace(
+            outer, path=path, headers=inherited | put.headers, length=len(put.content), notes=RequestLogFields()
+        )
         version_id = code = ""
         try:
-            response = await dispatch(replace(sender, request=request, payload=EnclosedPayload(put.content)))
+            response = await dispatch(replace(sender, request=request, payload=InMemoryPayload(put.content)))
             outcomes[index] = headers = dict(response.headers)
             version_id = headers.get("x-amz-version-id", "")
         except TrilithError as error:
             outcomes[index] = code = logged_code(error)
-        notes.append(ObjectNote(put.key, version_id, code, str(request.notes.decision or "")))
+        notes.append(ObjectOutcome(put.key, version_id, code, str(request.notes.decision or "")))
 
     async with trio.open_nursery() as nursery:
         for index, put in enumerate(puts):

@@ -10,42 +10,42 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.principal import tag_facts
-from api.core.encryption.choice import chosen
+from api.core.access.principal import tag_condition_keys
+from api.core.encryption.choice import resolve_encryption
 from api.core.encryption.headers import (
     CUSTOMER,
     SOURCE_CUSTOMER,
     SSE,
     encryption_headers,
-    parse_choice,
     parse_customer_key,
+    parse_encryption_headers,
 )
 from api.core.operations.buckets import Buckets
 from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.objects import Objects
-from api.core.operations.values import Changes, NewObject, ObjectToCopy, Written
-from api.protocols.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
+from api.core.operations.values import MetadataChanges, NewObject, ObjectToCopy, WriteResult
+from api.protocols.s3.formats.copy_source import CONDITIONS, authorize_copy_source, source_too_large_error
 from api.protocols.s3.formats.headers import (
     REDIRECT,
     new_version_headers,
-    parse_description,
-    redirect_location,
+    parse_object_metadata,
+    parse_redirect_location,
     refuse_version_id,
     version_headers,
 )
 from api.protocols.s3.formats.lifecycle import expiration_headers
 from api.protocols.s3.formats.tagging import parse_tagging_header
-from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.checksums import elements_of, parse_algorithm
+from api.protocols.s3.protocol.checksums import checksum_elements, parse_algorithm
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.long_responses import LongResponses
-from api.protocols.s3.protocol.lookup import no_such_key, s3_refusal
+from api.protocols.s3.protocol.lookup import add_s3_error_details, translate_if_match_error
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import xml_response
 from api.runtime.http.conditions import parse_conditions
 from api.runtime.http.messages import Response
-from api.runtime.http.timestamps import iso_second
+from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
@@ -57,7 +57,7 @@ _METADATA = "x-amz-metadata-directive"
 _TAGGING = "x-amz-tagging-directive"
 _ALGORITHM = "x-amz-checksum-algorithm"
 
-_CHANGES = (_ALGORITHM, REDIRECT, "x-amz-storage-class", SSE, f"{CUSTOMER}key", f"{SOURCE_CUSTOMER}key")
+_SELF_COPY_HEADERS = (_ALGORITHM, REDIRECT, "x-amz-storage-class", SSE, f"{CUSTOMER}key", f"{SOURCE_CUSTOMER}key")
 """The headers that make it valid to copy an object onto itself. A REPLACE directive or the bucket's default encryption
 also makes such a copy valid."""
 
@@ -69,61 +69,63 @@ class CopyHandler:
     objects: Objects
     buckets: Buckets
     authorizer: Authorizer
-    new_objects: NewObjects
+    new_objects: NewObjectAuthorizer
     limits: Limits
     long_responses: LongResponses
     lifecycles: Lifecycles
 
     async def put(self, request: S3Request) -> Response:
         refuse_version_id(request.query)
-        source = await authorized_source(request, self.authorizer, self.buckets)
-        encryption = parse_choice(request.request)
-        await self._require_change(source, request)
-        tags = await self._check_source(source, request)
-        if _replaces(request.headers, _TAGGING):
+        source = await authorize_copy_source(request, self.authorizer, self.buckets)
+        encryption = parse_encryption_headers(request.request)
+        await self._reject_unchanged_self_copy(source, request)
+        tags = await self._check_source_and_get_tags(source, request)
+        if _is_replace_directive(request.headers, _TAGGING):
             tags = parse_tagging_header(request.headers.get("x-amz-tagging", ""))
         target = (request.bucket, request.key)
-        context = request.context.with_facts(tag_facts(tags))
+        context = request.context.with_condition_keys(tag_condition_keys(tags))
         new = await self.new_objects.authorize(
-            request.headers, Changes(tags=tags), target, request.call, context, encryption
+            request.headers, MetadataChanges(tags=tags), target, request.call, context, encryption
         )
         return await self.long_responses.handle(request, lambda: self._copy(source, request, new))
 
-    async def _copy(self, source: ObjectToCopy, request: S3Request, new: NewObject[Changes]) -> Response:
+    async def _copy(self, source: ObjectToCopy, request: S3Request, new: NewObject[MetadataChanges]) -> Response:
         headers = request.headers
-        metadata = parse_description(headers, self.limits) if _replaces(headers, _METADATA) else None
-        tags = new.description.tags if _replaces(headers, _TAGGING) else None
+        metadata = parse_object_metadata(headers, self.limits) if _is_replace_directive(headers, _METADATA) else None
+        tags = new.description.tags if _is_replace_directive(headers, _TAGGING) else None
         source_condition, condition = parse_conditions(headers, CONDITIONS), parse_conditions(headers)
         algorithm = parse_algorithm(headers[_ALGORITHM]) if _ALGORITHM in headers else None
-        own_headers = {REDIRECT: redirect_location(headers)} if metadata is None else {}
+        own_headers = {REDIRECT: parse_redirect_location(headers)} if metadata is None else {}
         names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
         try:
             written = await self.objects.copy(
                 source,
                 (request.bucket, request.key),
-                replace(new, description=Changes(metadata, tags, own_headers)),
+                replace(new, description=MetadataChanges(metadata, tags, own_headers)),
                 source_condition=source_condition,
                 condition=condition,
                 call=request.call,
                 algorithm=algorithm,
-                require_tags=partial(self.authorizer.require_tags, *names, request.call, request.context),
+                require_tags=partial(self.authorizer.authorize_tag_copy, *names, request.call, request.context),
                 source_key=parse_customer_key(request.request, SOURCE_CUSTOMER),
             )
         except Refused as error:
             if not request.like_minio:
-                await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
-            raise no_such_key(s3_refusal(error, source.key), request.key) from None
-        checksum = elements_of(written.checksums, part_count(written.etag))
+                await self.authorizer.hide_missing_object(
+                    error, source.bucket, source.key, request.call, request.context
+                )
+            raise translate_if_match_error(add_s3_error_details(error, source.key), request.key) from None
+        checksum = checksum_elements(written.checksums, part_count_from_etag(written.etag))
         return xml_response(
-            copy_result("CopyObjectResult", written.created_ms, written.etag, checksum),
+            write_copy_result("CopyObjectResult", written.created_ms, written.etag, checksum),
             *new_version_headers(written),
             *encryption_headers(written.encryption, with_context=True),
-            *expiration_headers(await self.lifecycles.of_written(written, request.call)),
+            *expiration_headers(await self.lifecycles.expiration_of_written(written, request.call)),
             *version_headers(written.source_version_id, SOURCE_VERSION),
-            *etag_of_minio(request, written),
+            *minio_etag_headers(request, written),
         )
 
-    async def _check_source(self, source: ObjectToCopy, request: S3Request) -> dict[str, str]:
+    async def _check_source_and_get_tags(self, source: ObjectToCopy, request: S3Request) -> dict[str, str]:
         """Check the size of the source, and return its tags. Raises Refused (InvalidRequest) if it is too large for one
         request.
 
@@ -135,17 +137,17 @@ class CopyHandler:
         except Refused:
             return {}
         if found.version.size > self.limits.put_bytes_max:
-            raise source_too_large(self.limits.put_bytes_max)
+            raise source_too_large_error(self.limits.put_bytes_max)
         return found.version.tags
 
-    async def _require_change(self, source: ObjectToCopy, request: S3Request) -> None:
+    async def _reject_unchanged_self_copy(self, source: ObjectToCopy, request: S3Request) -> None:
         headers = request.headers
         same = (source.bucket, source.key, source.version) == (request.bucket, request.key, None)
         # A list instead of a generator, so that both directives are validated.
-        replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]
-        if not same or any(replaces) or any(name in headers for name in _CHANGES):
+        replaces = [_is_replace_directive(headers, name) for name in (_METADATA, _TAGGING)]
+        if not same or any(replaces) or any(name in headers for name in _SELF_COPY_HEADERS):
             return
-        if chosen(None, (await self.buckets.find(request.bucket, request.call)).bucket) is None:
+        if resolve_encryption(None, (await self.buckets.find(request.bucket, request.call)).bucket) is None:
             raise Refused(
                 "InvalidRequest",
                 "This copy request is illegal because it is trying to copy an object to itself without changing the"
@@ -153,7 +155,7 @@ class CopyHandler:
             )
 
 
-def _replaces(headers: Mapping[str, str], directive: str) -> bool:
+def _is_replace_directive(headers: Mapping[str, str], directive: str) -> bool:
     """Return whether a directive header is REPLACE instead of the default, COPY. Raises Refused (InvalidArgument) for
     other values."""
     text = headers.get(directive, "COPY")
@@ -163,19 +165,19 @@ def _replaces(headers: Mapping[str, str], directive: str) -> bool:
     return text == "REPLACE"
 
 
-def etag_of_minio(request: S3Request, written: Written) -> list[tuple[str, str]]:
+def minio_etag_headers(request: S3Request, written: WriteResult) -> list[tuple[str, str]]:
     """Return an ETag header in MinIO mode, and no header otherwise. MinIO repeats the result's ETag as a header, and
     scripts rely on it."""
     return [("etag", f'"{written.etag}"')] if request.like_minio else []
 
 
-def copy_result(name: str, created_ms: int, etag: str, checksum: str) -> bytes:
+def write_copy_result(name: str, created_ms: int, etag: str, checksum: str) -> bytes:
     """Return the XML result document for a copied object or part."""
-    modified = xml.element("LastModified", iso_second(created_ms))
+    modified = xml.element("LastModified", iso_time_in_seconds(created_ms))
     return xml.document(name, [modified, xml.element("ETag", f'"{etag}"'), checksum])
 
 
-def part_count(etag: str) -> int | None:
+def part_count_from_etag(etag: str) -> int | None:
     """Return the number of parts that an ETag's `-N` suffix states, or None if the object is not a multipart object."""
     _, dash, count = etag.rpartition("-")
     return int(count) if dash and count.isdecimal() else None

@@ -19,30 +19,30 @@ from dataclasses import dataclass
 import msgspec
 import trio
 
-from api.core.access.authorization_state import Authority
+from api.core.access.authorization_state import AuthorizationState
 from api.core.access.authorizer import Authorizer
-from api.core.access.call import STEPS_S_MAX, Call
-from api.core.access.locks import may_bypass
-from api.core.access.preconditions import condition_needs_read
-from api.core.access.principal import denied
+from api.core.access.call import DEADLINE_EXTENSION_S_MAX, Call
+from api.core.access.locks import may_bypass_governance
+from api.core.access.preconditions import condition_needs_read_permission
+from api.core.access.principal import access_denied_error
 from api.core.operations.names import decode_key
 from api.core.operations.objects import Objects
-from api.core.operations.values import Deleted
+from api.core.operations.values import DeleteResult
 from api.protocols.s3.formats.headers import parse_byte_count, parse_time_ms
-from api.protocols.s3.formats.locks import BYPASS, parse_flag
+from api.protocols.s3.formats.locks import BYPASS, parse_boolean_header
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.errors import logged_code, s3_code, s3_message
-from api.protocols.s3.protocol.lookup import delete_version, refused_delete
+from api.protocols.s3.protocol.lookup import delete_version, translate_refused_delete
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import xml_response
-from api.runtime.http.conditions import parse_tags
-from api.runtime.http.messages import Notes, ObjectNote, Response
-from api.runtime.http.version_ids import parse_version, which_id
+from api.runtime.http.conditions import parse_entity_tags
+from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
+from api.runtime.http.version_ids import parse_version, selector_version_id
 from cluster.errors import Refused, TrilithError, Unavailable
 from metaraft.protocol.commands.objects import DELETIONS_MAX, Condition, Deletion
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 
 KEYS_MAX = 1000
 """The maximum number of entries in one DeleteObjects request, as in S3."""
@@ -53,7 +53,7 @@ requests."""
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class DeleteEntry:
     """One `Object` element of a DeleteObjects request, with the unparsed text of its children."""
 
     key: str
@@ -63,7 +63,7 @@ class Entry:
     size: str | None = None
 
 
-type Outcome = Deleted | Refused
+type DeleteOutcome = DeleteResult | Refused
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,36 +74,38 @@ class DeleteObjectsHandler:
     authorizer: Authorizer
 
     async def post(self, request: S3Request) -> Response:
-        entries, quiet = parse_delete(await read_document(request, "Delete", checked=True, most=xml.BODY_BYTES_MAX))
+        entries, quiet = parse_delete_request(
+            await read_document(request, "Delete", checked=True, bytes_max=xml.BODY_BYTES_MAX)
+        )
         if request.like_minio:
             entries = [replace(one, key=one.key.lstrip("/"), version_id=one.version_id or None) for one in entries]
-        deletions = Deletions(self.objects, self.authorizer, request)
+        deletions = BulkDeleter(self.objects, self.authorizer, request)
         try:
             await deletions.run([*dict.fromkeys(entries)])
         finally:
-            request.call.notes.objects = deletions.notes()
+            request.call.notes.objects = deletions.audit_records()
         if all(isinstance(one, Refused) and one.code == "Unauthorized" for one in deletions.outcomes.values()):
-            raise denied(request.call.principal, "")
+            raise access_denied_error(request.call.principal, "")
         # Each entry was refused under current rules, or rechecked by its commit.
         request.call.authority.confirmed = True
         results = [result_element(entry, deletions.outcomes[entry], quiet=quiet) for entry in entries]
         return xml_response(xml.document("DeleteResult", results))
 
 
-class Deletions:
+class BulkDeleter:
     """Authorizes and deletes the entries of one request, and collects their outcomes."""
 
     def __init__(self, objects: Objects, authorizer: Authorizer, request: S3Request) -> None:
-        self.outcomes: dict[Entry, Outcome] = {}
+        self.outcomes: dict[DeleteEntry, DeleteOutcome] = {}
         self._objects = objects
         self._authorizer = authorizer
         self._request = request
-        self._asks_bypass = parse_flag(request.headers, BYPASS)
-        self._until = trio.current_time() + STEPS_S_MAX
-        self._begun: dict[Entry, Notes] = {}
+        self._is_bypass_requested = parse_boolean_header(request.headers, BYPASS)
+        self._until = trio.current_time() + DEADLINE_EXTENSION_S_MAX
+        self._started_entries: dict[DeleteEntry, RequestLogFields] = {}
         self._failure: TrilithError | None = None
 
-    async def run(self, entries: Sequence[Entry]) -> None:
+    async def run(self, entries: Sequence[DeleteEntry]) -> None:
         """Delete the entries, and record the result of each in `outcomes`.
 
         A refusal becomes the outcome of its entry. NoSuchBucket and all errors other than refusals are raised.
@@ -111,94 +113,108 @@ class Deletions:
         has_command = True
         try:
             for batch in itertools.batched(entries, DELETIONS_MAX, strict=False):
-                has_command = has_command and await self._delete_together(batch)
+                has_command = has_command and await self._delete_in_one_command(batch)
                 left = [entry for entry in batch if entry not in self.outcomes]
-                await self._each(_in_order(left), self._delete_alone)
+                await self._process_groups(_group_dependent_entries(left), self._delete_individually)
         except TrilithError as error:
             self._failure = error
             raise
 
-    def notes(self) -> list[ObjectNote]:
+    def audit_records(self) -> list[ObjectOutcome]:
         """Return an audit log record for each entry that was started. An entry without an outcome is logged as
         OutcomeUnknown, because it may have been deleted."""
-        noted = []
-        for entry, notes in self._begun.items():
+        records = []
+        for entry, notes in self._started_entries.items():
             outcome = self.outcomes.get(entry, self._failure if isinstance(self._failure, Refused) else None)
-            code = "" if isinstance(outcome, Deleted) else "OutcomeUnknown" if outcome is None else logged_code(outcome)
-            noted.append(ObjectNote(entry.key, entry.version_id or "", code, str(notes.decision or "")))
-        return noted
+            code = (
+                ""
+                if isinstance(outcome, DeleteResult)
+                else "OutcomeUnknown"
+                if outcome is None
+                else logged_code(outcome)
+            )
+            records.append(ObjectOutcome(entry.key, entry.version_id or "", code, str(notes.decision or "")))
+        return records
 
-    async def _delete_together(self, batch: Sequence[Entry]) -> bool:
+    async def _delete_in_one_command(self, batch: Sequence[DeleteEntry]) -> bool:
         """Commit the authorized entries in one command. Returns False if the feature level is too low or the command is
         too large."""
         bucket, outcomes = self._request.bucket, None
         while outcomes is None:
-            authority = Authority[Call]()
-            allowed = await self._authorize_all(batch, authority)
+            auth_state = AuthorizationState[Call]()
+            allowed = await self._authorize_all(batch, auth_state)
             if not allowed:
                 return True
-            checked = dict(authority.objects)
+            checked = dict(auth_state.objects)
             for entry, deletion in allowed.items():
                 if (name := ObjectName(bucket, deletion.key, deletion.which)) in checked:
                     allowed[entry] = msgspec.structs.replace(deletion, checks_access=True, access=checked[name])
             try:
                 deletions = [allowed.get(entry) for entry in batch]
-                outcomes = await self._objects.delete_many(bucket, deletions, self._step(authority), batch)
+                outcomes = await self._objects.delete_many(bucket, deletions, self._new_call(auth_state), batch)
             except Refused as error:
                 if error.code not in ("LevelTooLow", "CommandTooLarge"):
                     raise
                 return False
         for number, outcome in outcomes.items():
             entry = batch[number]
-            self.outcomes[entry] = _as_reported(outcome, _deletion(entry))
+            self.outcomes[entry] = _to_s3_outcome(outcome, _parse_deletion(entry))
         return True
 
-    async def _authorize_all(self, batch: Sequence[Entry], authority: Authority[Call]) -> dict[Entry, Deletion]:
+    async def _authorize_all(
+        self, batch: Sequence[DeleteEntry], auth_state: AuthorizationState[Call]
+    ) -> dict[DeleteEntry, Deletion]:
         """Authorize each entry, and return the allowed deletions. Refusals are recorded in `outcomes`."""
-        allowed: dict[Entry, Deletion] = {}
+        allowed: dict[DeleteEntry, Deletion] = {}
 
-        async def authorize(entry: Entry) -> None:
-            allowed[entry], _ = await self._authorize(entry, authority)
+        async def authorize(entry: DeleteEntry) -> None:
+            allowed[entry], _ = await self._authorize(entry, auth_state)
 
-        await self._each([[entry] for entry in batch if entry not in self.outcomes], authorize)
+        await self._process_groups([[entry] for entry in batch if entry not in self.outcomes], authorize)
         return allowed
 
-    async def _delete_alone(self, entry: Entry) -> None:
-        # Each entry gets its own `Authority`. If the entries shared one, a policy change that denies one entry would
-        # deny all of them.
-        deletion, call = await self._authorize(entry, Authority())
+    async def _delete_individually(self, entry: DeleteEntry) -> None:
+        # Each entry gets its own `AuthorizationState`. If the entries shared one, a policy change that denies one entry
+        # would deny all of them.
+        deletion, call = await self._authorize(entry, AuthorizationState())
         request = replace(self._request, call=call)
         self.outcomes[entry] = await delete_version(
             self._objects, request, deletion.key, deletion.condition, deletion.which, bypass=deletion.bypass
         )
 
-    async def _authorize(self, entry: Entry, authority: Authority[Call]) -> tuple[Deletion, Call]:
-        request, call = self._request, self._step(authority)
-        self._begun[entry] = call.notes
-        deletion = _deletion(entry)
+    async def _authorize(self, entry: DeleteEntry, auth_state: AuthorizationState[Call]) -> tuple[Deletion, Call]:
+        request, call = self._request, self._new_call(auth_state)
+        self._started_entries[entry] = call.notes
+        deletion = _parse_deletion(entry)
         action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
         # Use the entry's ETag; the request's If-Match header has no effect.
-        context = request.context.with_facts({"s3:if-match": entry.etag or ()})
+        context = request.context.with_condition_keys({"s3:if-match": entry.etag or ()})
         await self._authorizer.require(action, request.bucket, deletion.key, call, context, deletion.which)
         name = ObjectName(request.bucket, deletion.key, deletion.which)
-        if condition_needs_read(action, deletion.condition):
-            await self._authorizer.require_read(name, call, context)
-        if self._asks_bypass and deletion.which is not None:
-            deletion = msgspec.structs.replace(deletion, bypass=await may_bypass(self._authorizer, name, call, context))
+        if condition_needs_read_permission(action, deletion.condition):
+            await self._authorizer.authorize_read(name, call, context)
+        if self._is_bypass_requested and deletion.which is not None:
+            deletion = msgspec.structs.replace(
+                deletion, bypass=await may_bypass_governance(self._authorizer, name, call, context)
+            )
         return deletion, call
 
-    def _step(self, authority: Authority[Call]) -> Call:
+    def _new_call(self, auth_state: AuthorizationState[Call]) -> Call:
         """Return a new `Call` with a fresh deadline for one entry or command. Raises Unavailable once the request has
-        run for `STEPS_S_MAX`."""
+        run for `DEADLINE_EXTENSION_S_MAX`."""
         if trio.current_time() >= self._until:
             message = (
-                f"only {len(self.outcomes)} objects were processed within {STEPS_S_MAX:g} s; "
+                f"only {len(self.outcomes)} objects were processed within {DEADLINE_EXTENSION_S_MAX:g} s; "
                 "send the delete request again"
             )
             raise Unavailable("Overloaded", message)
-        return self._objects.renewed(replace(self._request.call, authority=authority, notes=Notes()))
+        return self._objects.with_new_deadline(
+            replace(self._request.call, authority=auth_state, notes=RequestLogFields())
+        )
 
-    async def _each(self, groups: Sequence[Sequence[Entry]], work: Callable[[Entry], Awaitable[None]]) -> None:
+    async def _process_groups(
+        self, groups: Sequence[Sequence[DeleteEntry]], work: Callable[[DeleteEntry], Awaitable[None]]
+    ) -> None:
         """Run `work` for every entry: sequentially within a group, and concurrently across groups.
 
         A refusal becomes the outcome of its entry. An error that fails the entire request is raised after the running
@@ -225,10 +241,10 @@ class Deletions:
             raise errors[0]
 
 
-def _in_order(entries: Iterable[Entry]) -> list[list[Entry]]:
+def _group_dependent_entries(entries: Iterable[DeleteEntry]) -> list[list[DeleteEntry]]:
     """Split the entries into groups that must each be processed in order. The entries of one key form a group, unless
     they all specify different versions."""
-    by_key: dict[str, list[Entry]] = {}
+    by_key: dict[str, list[DeleteEntry]] = {}
     for entry in entries:
         by_key.setdefault(entry.key, []).append(entry)
     groups = []
@@ -238,33 +254,33 @@ def _in_order(entries: Iterable[Entry]) -> list[list[Entry]]:
     return groups
 
 
-def _deletion(entry: Entry) -> Deletion:
+def _parse_deletion(entry: DeleteEntry) -> Deletion:
     """Parse an entry into a `Deletion`. Raises Refused if its key, version id or condition is invalid."""
     if not entry.key:
         raise Refused("UserKeyMustBeSpecified", "A key must not be empty.")
     key = decode_key(entry.key.encode())
-    version = None if entry.version_id is None else _version(entry.version_id)
+    version = None if entry.version_id is None else _parse_version_id(entry.version_id)
     condition = Condition(
-        if_match=parse_tags(entry.etag, weak=False),
+        if_match=parse_entity_tags(entry.etag, weak=False),
         if_made_ms=parse_time_ms("LastModifiedTime", entry.last_modified),
         if_size=parse_byte_count("Size", entry.size),
     )
     return Deletion(key, condition, version)
 
 
-def _as_reported(outcome: Outcome, deletion: Deletion) -> Outcome:
+def _to_s3_outcome(outcome: DeleteOutcome, deletion: Deletion) -> DeleteOutcome:
     """Convert the outcome of a batched deletion to the result that a single DeleteObject would report."""
     if isinstance(outcome, Refused):
-        return refused_delete(outcome, deletion.key, deletion.which)
-    return outcome if deletion.which is None else replace(outcome, version_id=which_id(deletion.which))
+        return translate_refused_delete(outcome, deletion.key, deletion.which)
+    return outcome if deletion.which is None else replace(outcome, version_id=selector_version_id(deletion.which))
 
 
-def parse_delete(document: xml.Node) -> tuple[list[Entry], bool]:
+def parse_delete_request(document: xml.Node) -> tuple[list[DeleteEntry], bool]:
     """Parse a `Delete` document. Return its entries, and whether quiet mode (report only errors) is on.
 
     Raises Refused (MalformedXML) if it is invalid.
     """
-    entries = [_entry(node) for node in document.all("Object")]
+    entries = [_parse_entry(node) for node in document.all("Object")]
     if not 1 <= len(entries) <= KEYS_MAX:
         raise xml.malformed(f"the request lists {len(entries)} objects; 1 to {KEYS_MAX} are allowed")
     quiet = document.value("Quiet") or "false"
@@ -273,15 +289,17 @@ def parse_delete(document: xml.Node) -> tuple[list[Entry], bool]:
     return entries, quiet.lower() == "true"
 
 
-def _entry(node: xml.Node) -> Entry:
+def _parse_entry(node: xml.Node) -> DeleteEntry:
     """Parse one `Object` element. Unknown children are refused, because they may be conditions that this release does
     not support."""
     xml.check_children(node, "Key", "VersionId", "ETag", "LastModifiedTime", "Size")
     key = xml.required_child(node, "Key").text
-    return Entry(key, node.value("VersionId"), node.value("ETag"), node.value("LastModifiedTime"), node.value("Size"))
+    return DeleteEntry(
+        key, node.value("VersionId"), node.value("ETag"), node.value("LastModifiedTime"), node.value("Size")
+    )
 
 
-def _version(text: str) -> Which:
+def _parse_version_id(text: str) -> VersionSelector:
     """Parse the version id of an entry. An invalid or empty id is refused, because it must not delete the current
     version."""
     try:
@@ -290,9 +308,9 @@ def _version(text: str) -> Which:
         raise Refused("NoSuchVersion", "The specified version does not exist.") from None
 
 
-def result_element(entry: Entry, outcome: Outcome, *, quiet: bool) -> str:
-    """Return the `Deleted` or `Error` XML element for one entry. In quiet mode, a successful entry returns ''."""
-    named = xml.element("Key", entry.key) + xml.optional("VersionId", entry.version_id)
+def result_element(entry: DeleteEntry, outcome: DeleteOutcome, *, quiet: bool) -> str:
+    """Return the `DeleteResult` or `Error` XML element for one entry. In quiet mode, a successful entry returns ''."""
+    named = xml.element("Key", entry.key) + xml.optional_element("VersionId", entry.version_id)
     if isinstance(outcome, Refused):
         code, message = xml.element("Code", s3_code(outcome)), xml.element("Message", s3_message(outcome))
         return xml.group("Error", named, code, message)
@@ -300,5 +318,7 @@ def result_element(entry: Entry, outcome: Outcome, *, quiet: bool) -> str:
         return ""
     marker = ""
     if outcome.delete_marker:
-        marker = xml.flag("DeleteMarker", True) + xml.optional("DeleteMarkerVersionId", outcome.version_id)
+        marker = xml.boolean_element("DeleteMarker", True) + xml.optional_element(
+            "DeleteMarkerVersionId", outcome.version_id
+        )
     return xml.group("Deleted", named, marker)

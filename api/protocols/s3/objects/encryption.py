@@ -7,7 +7,7 @@ from api.core.operations.rewrites import Rewrites
 from api.protocols.s3.formats.headers import version_headers
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
-from api.protocols.s3.protocol.lookup import requested_version, s3_refusals
+from api.protocols.s3.protocol.lookup import requested_version, with_s3_error_details
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import empty_response
 from api.runtime.http.messages import Response
@@ -16,7 +16,7 @@ from metaraft.protocol.envelope import ObjectName
 
 
 @dataclass(frozen=True, slots=True)
-class ObjectKeyHandler:
+class ObjectEncryptionHandler:
     """The handler of UpdateObjectEncryption."""
 
     objects: Objects
@@ -24,14 +24,14 @@ class ObjectKeyHandler:
 
     async def put(self, request: S3Request) -> Response:
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
-        key_id, bucket_key = _parse(await read_document(request, "ObjectEncryption"))
-        await self.rewrites.require_new_key(name.bucket, request.call)
-        with s3_refusals(name.key):
-            version_id = await self.objects.set_key(name, key_id, request.call, bucket_key=bucket_key)
+        key_id, bucket_key = _parse_object_encryption(await read_document(request, "ObjectEncryption"))
+        await self.rewrites.authorize_key_change(name.bucket, request.call)
+        with with_s3_error_details(name.key):
+            version_id = await self.objects.change_named_key(name, key_id, request.call, bucket_key=bucket_key)
         return empty_response(*version_headers(version_id))
 
 
-def _parse(document: xml.Node) -> tuple[str, bool]:
+def _parse_object_encryption(document: xml.Node) -> tuple[str, bool]:
     """Parse an `ObjectEncryption` document. Return the KMS key id, and whether a bucket key is enabled.
 
     Raises Refused (InvalidRequest, MalformedXML) if it is invalid.

@@ -8,42 +8,48 @@ from dataclasses import dataclass
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.locks import visible_lock
-from api.core.access.sharing import WITH_304, note_for_edges, with_cache_headers
+from api.core.access.sharing import HEADERS_REPEATED_IN_304, record_edge_cache_tags, with_cache_headers
 from api.core.data.segments import part_span, parts_count
-from api.core.encryption.decryption import opened_head
+from api.core.encryption.decryption import decrypt_part_head
 from api.core.encryption.headers import encryption_headers, parse_customer_key
 from api.core.operations.lifecycles import Lifecycles
-from api.core.operations.object_reads import Need, refuse_archived
+from api.core.operations.object_reads import NeededParts, check_not_archived
 from api.core.operations.objects import Objects
-from api.core.operations.values import Unlocked, shown_version
-from api.protocols.s3.formats.headers import OVERRIDES, REDIRECT, object_headers, override_headers, version_headers
+from api.core.operations.values import UnlockedVersion, reported_version_id
+from api.protocols.s3.formats.headers import (
+    OVERRIDES,
+    REDIRECT,
+    apply_response_overrides,
+    object_headers,
+    version_headers,
+)
 from api.protocols.s3.formats.lifecycle import expiration_headers, restore_headers
 from api.protocols.s3.formats.locks import lock_headers
 from api.protocols.s3.formats.replication import replication_headers
-from api.protocols.s3.protocol.checksums import headers_of, primary_checksum
+from api.protocols.s3.protocol.checksums import checksum_headers, primary_checksum
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.lookup import find_version, requested_version
-from api.protocols.s3.protocol.minio_values import plain_range
+from api.protocols.s3.protocol.minio_values import normalize_range
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.conditions import (
     NO_CONDITION,
-    decide_read,
-    decided_by,
+    deciding_header,
+    evaluate_read_conditions,
     http_date,
     parse_conditions,
     precondition_failed,
     range_applies,
 )
-from api.runtime.http.content_check import UNREADABLE, checks_content
+from api.runtime.http.content_check import UNREADABLE, requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.http.ranges import Span, content_range, parse_range, range_hint
-from api.runtime.http.storage_classes import class_headers
+from api.runtime.http.storage_classes import storage_class_headers
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.queries.objects import ObjectFound
 
-_WITH_304 = frozenset({*WITH_304, REDIRECT})
+_NOT_MODIFIED_HEADERS = frozenset({*HEADERS_REPEATED_IN_304, REDIRECT})
 """The stored headers that a 304 response includes. The redirect location is among them, because a website must also
 redirect a conditional request."""
 
@@ -59,7 +65,7 @@ class DownloadHandlers:
     async def get(self, request: S3Request) -> Response:
         """Handle GetObject, or HeadObject, which returns the same headers without a body."""
         given, head = request.request.headers, request.request.method == "HEAD"
-        range_header, part = given.get("range"), _part_of(request) if request.query else None
+        range_header, part = given.get("range"), _requested_part_number(request) if request.query else None
         offset, length = (0, None) if range_header is None else range_hint(range_header)
         found = await find_version(
             self.objects, request, with_holders=not head, offset=offset, length=length, part=part
@@ -67,37 +73,47 @@ class DownloadHandlers:
         checksums = given.get("x-amz-checksum-mode", "").upper() == "ENABLED"
         version = found.version
         if not head and version.storage_class is not None:
-            refuse_archived(found, request.key)
+            check_not_archived(found, request.key)
         if part is None and found.bucket.edge_responses and request.query.keys().isdisjoint(OVERRIDES):
-            note_for_edges(found, request.key, request.call)
-        unlocked, customer_key = Unlocked(found), parse_customer_key(request.request)
+            record_edge_cache_tags(found, request.key, request.call)
+        unlocked, customer_key = UnlockedVersion(found), parse_customer_key(request.request)
         if version.encryption is not None or customer_key is not None:
-            need: Need = ("checksums" if checksums else "headers") if head else ("content" if checksums else "bytes")
+            need: NeededParts = (
+                ("checksums" if checksums else "headers") if head else ("content" if checksums else "bytes")
+            )
             unlocked = await self.objects.unlock(found, request.key, customer_key, request.call, need)
         headers = [("last-modified", http_date(version.created_ms)), ("etag", f'"{version.etag}"')]
         if found.bucket.versioning != "off":
-            headers += version_headers(shown_version(found.bucket, version))
+            headers += version_headers(reported_version_id(found.bucket, version))
         if (condition := parse_conditions(given)) is not NO_CONDITION:
-            verdict = decide_read(condition, version.etag, version.created_ms)
+            verdict = evaluate_read_conditions(condition, version.etag, version.created_ms)
             if verdict == "failed":
-                raise precondition_failed(request.key, decided_by(condition, verdict))
+                raise precondition_failed(request.key, deciding_header(condition, verdict))
             if verdict == "not_modified":
-                kept = [header for header in _content_headers(found, request, part) if header[0] in _WITH_304]
+                kept = [
+                    header for header in _content_headers(found, request, part) if header[0] in _NOT_MODIFIED_HEADERS
+                ]
                 return Response(304, (*headers, *kept))
-        span = None if part is None else _part_span(found, part)
+        span = None if part is None else _byte_range_of_part(found, part)
         if range_header is not None and range_applies(given.get("if-range"), version.etag, version.created_ms):
-            span = _span(range_header, version.size)
+            span = _parse_range_header(range_header, version.size)
             if span is None and request.like_minio:
-                span = _span(plain_range(range_header), version.size)
+                span = _parse_range_header(normalize_range(range_header), version.size)
         headers += _content_headers(found, request, part)
         if checksums:
             headers += _checksum_headers(unlocked, part, span)
         if unlocked.encryption is not None:
             headers += encryption_headers(unlocked.encryption)
-        return await self._response(unlocked, request, headers, span, head=head)
+        return await self._build_response(unlocked, request, headers, span, head=head)
 
-    async def _response(
-        self, unlocked: Unlocked, request: S3Request, headers: list[tuple[str, str]], span: Span | None, *, head: bool
+    async def _build_response(
+        self,
+        unlocked: UnlockedVersion,
+        request: S3Request,
+        headers: list[tuple[str, str]],
+        span: Span | None,
+        *,
+        head: bool,
     ) -> Response:
         found = unlocked.found
         if (lock := found.version.lock) is not None:
@@ -108,26 +124,28 @@ class DownloadHandlers:
         if found.restored_until_ms:
             headers += restore_headers(found.restored_until_ms)
         if found.bucket.lifecycle:
-            headers += expiration_headers(await self.lifecycles.of_found(request.key, found, request.call))
+            headers += expiration_headers(await self.lifecycles.expiration_of_found(request.key, found, request.call))
         size = found.version.size
         status, length = 200, size
         if span is not None and size > 0:
             status, length = 206, span.stop - span.start
             headers.append(("content-range", content_range(span, size)))
         if head:
-            if checks_content(request.headers) and await self.objects.is_unreadable(found, request.key, request.call):
+            if requests_content_check(request.headers) and await self.objects.is_unreadable(
+                found, request.key, request.call
+            ):
                 headers.append((UNREADABLE, "true"))
             return Response(status, tuple(headers), b"", None, length)
-        content = self.objects.content(found, span or Span(0, size), request.call, unlocked.key)
+        content = self.objects.open_content(found, span or Span(0, size), request.call, unlocked.key)
         if isinstance(content, bytes):
             return Response(status, tuple(headers), content, None, length)
         return Response(status, tuple(headers), b"", content, length)
 
 
 def _content_headers(found: ObjectFound, request: S3Request, part: int | None) -> list[tuple[str, str]]:
-    stored = object_headers(found.version) + class_headers(found.version)
+    stored = object_headers(found.version) + storage_class_headers(found.version)
     if request.query:
-        stored = override_headers(stored, request.query, request.call.principal, like_minio=request.like_minio)
+        stored = apply_response_overrides(stored, request.query, request.call.principal, like_minio=request.like_minio)
     stored = with_cache_headers(stored, found, request.request.headers, request.call)
     headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]
     if part is not None and (count := parts_count(found.version)) is not None:
@@ -135,16 +153,16 @@ def _content_headers(found: ObjectFound, request: S3Request, part: int | None) -
     return headers
 
 
-def _part_of(request: S3Request) -> int | None:
+def _requested_part_number(request: S3Request) -> int | None:
     text = request.query.get("partNumber")
     if text is None:
         return None
     if "range" in request.headers:
         raise Refused("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")
-    return part_number(text)
+    return parse_part_number(text)
 
 
-def part_number(text: str) -> int:
+def parse_part_number(text: str) -> int:
     """Parse the `partNumber` parameter. Raises Refused (InvalidArgument) if it is not a valid part number."""
     if not (text.isascii() and text.isdigit() and len(text) <= 9 and 1 <= int(text) <= UPLOAD_PARTS_MAX):
         message = f"Part number must be an integer between 1 and {UPLOAD_PARTS_MAX}, inclusive"
@@ -152,7 +170,7 @@ def part_number(text: str) -> int:
     return int(text)
 
 
-def _span(header: str, size: int) -> Span | None:
+def _parse_range_header(header: str, size: int) -> Span | None:
     try:
         return parse_range(header, size)
     except Refused as error:
@@ -160,7 +178,7 @@ def _span(header: str, size: int) -> Span | None:
         raise Refused("InvalidRange", "The requested range is not satisfiable", detail=detail) from None
 
 
-def _part_span(found: ObjectFound, part: int) -> Span:
+def _byte_range_of_part(found: ObjectFound, part: int) -> Span:
     span = part_span(found.version, part)
     if span is None:
         count = parts_count(found.version) or 1
@@ -176,7 +194,7 @@ def _part_span(found: ObjectFound, part: int) -> Span:
     return span
 
 
-def _checksum_headers(unlocked: Unlocked, part: int | None, span: Span | None) -> list[tuple[str, str]]:
+def _checksum_headers(unlocked: UnlockedVersion, part: int | None, span: Span | None) -> list[tuple[str, str]]:
     """Return the checksum headers for the bytes in the response.
 
     Only an entire object or a single part has a checksum. x-amz-checksum-type is always the type of the object's
@@ -185,10 +203,10 @@ def _checksum_headers(unlocked: Unlocked, part: int | None, span: Span | None) -
     found, version = unlocked.found, unlocked.found.version
     count = parts_count(version)
     if part is not None and count is not None:
-        head = next((opened_head(each, unlocked.key) for each in found.parts if each.head.number == part), None)
-        headers = [] if head is None else headers_of(head.checksums, with_type=False)
-        whole = primary_checksum(version.checksums)
-        return [*headers, ("x-amz-checksum-type", whole[1].type)] if headers and whole else headers
+        head = next((decrypt_part_head(each, unlocked.key) for each in found.parts if each.head.number == part), None)
+        headers = [] if head is None else checksum_headers(head.checksums, with_type=False)
+        object_checksum = primary_checksum(version.checksums)
+        return [*headers, ("x-amz-checksum-type", object_checksum[1].type)] if headers and object_checksum else headers
     if span is None or span == (0, version.size):
-        return headers_of(version.checksums, count)
+        return checksum_headers(version.checksums, count)
     return []

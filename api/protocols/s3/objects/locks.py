@@ -4,13 +4,13 @@ import time
 from dataclasses import dataclass
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.locks import lock_facts, may_bypass
+from api.core.access.locks import lock_condition_keys, may_bypass_governance
 from api.core.operations.buckets import Buckets
 from api.core.operations.objects import Objects
 from api.protocols.s3.formats import locks
 from api.protocols.s3.formats.headers import version_headers
 from api.protocols.s3.protocol.documents import read_document
-from api.protocols.s3.protocol.lookup import find_version, requested_version, s3_refusals
+from api.protocols.s3.protocol.lookup import find_version, requested_version, with_s3_error_details
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import empty_response, xml_response
 from api.runtime.http.messages import Response
@@ -27,15 +27,15 @@ class LockHandlers:
     objects: Objects
     authorizer: Authorizer
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         """Return the handlers by operation name."""
         return {
             "GetObjectLockConfiguration": self._get_configuration,
             "PutObjectLockConfiguration": self._put_configuration,
             "GetObjectRetention": self._get_retention,
             "PutObjectRetention": self._put_retention,
-            "GetObjectLegalHold": self._get_hold,
-            "PutObjectLegalHold": self._put_hold,
+            "GetObjectLegalHold": self._get_legal_hold,
+            "PutObjectLegalHold": self._put_legal_hold,
         }
 
     async def _get_configuration(self, request: S3Request) -> Response:
@@ -51,45 +51,45 @@ class LockHandlers:
         return empty_response()
 
     async def _get_retention(self, request: S3Request) -> Response:
-        retention = (await self._lock_of(request)).retention
+        retention = (await self._read_object_lock(request)).retention
         if retention is None:
-            raise _not_set()
+            raise _no_lock_configuration_error()
         return xml_response(locks.write_retention(retention))
 
-    async def _get_hold(self, request: S3Request) -> Response:
-        hold = (await self._lock_of(request)).hold
+    async def _get_legal_hold(self, request: S3Request) -> Response:
+        hold = (await self._read_object_lock(request)).hold
         if hold is None:
-            raise _not_set()
-        return xml_response(locks.write_hold(hold))
+            raise _no_lock_configuration_error()
+        return xml_response(locks.write_legal_hold(hold))
 
-    async def _lock_of(self, request: S3Request) -> Lock:
+    async def _read_object_lock(self, request: S3Request) -> Lock:
         await self.buckets.require_lock(request.bucket, request.call)
         return (await find_version(self.objects, request)).version.lock or Lock()
 
     async def _put_retention(self, request: S3Request) -> Response:
-        name, call, now = _name(request), request.call, time.time()
+        name, call, now = _requested_object(request), request.call, time.time()
         retention = locks.parse_retention(await read_document(request, "Retention"), now)
-        context = request.context.with_facts(lock_facts(Lock(retention), now))
+        context = request.context.with_condition_keys(lock_condition_keys(Lock(retention), now))
         await self.authorizer.require("s3:PutObjectRetention", name.bucket, name.key, call, context, name.which)
-        asks = locks.parse_flag(request.headers, locks.BYPASS)
-        bypass = asks and await may_bypass(self.authorizer, name, call, context)
-        with s3_refusals(name.key):
+        is_bypass_requested = locks.parse_boolean_header(request.headers, locks.BYPASS)
+        bypass = is_bypass_requested and await may_bypass_governance(self.authorizer, name, call, context)
+        with with_s3_error_details(name.key):
             version_id = await self.objects.set_retention(name, retention, call, bypass=bypass)
         return empty_response(*version_headers(version_id))
 
-    async def _put_hold(self, request: S3Request) -> Response:
-        name, call = _name(request), request.call
-        hold = locks.parse_hold(await read_document(request, "LegalHold"))
-        context = request.context.with_facts(lock_facts(Lock(hold=hold), time.time()))
+    async def _put_legal_hold(self, request: S3Request) -> Response:
+        name, call = _requested_object(request), request.call
+        hold = locks.parse_legal_hold(await read_document(request, "LegalHold"))
+        context = request.context.with_condition_keys(lock_condition_keys(Lock(hold=hold), time.time()))
         await self.authorizer.require("s3:PutObjectLegalHold", name.bucket, name.key, call, context, name.which)
-        with s3_refusals(name.key):
-            version_id = await self.objects.set_hold(name, hold, call)
+        with with_s3_error_details(name.key):
+            version_id = await self.objects.set_legal_hold(name, hold, call)
         return empty_response(*version_headers(version_id))
 
 
-def _name(request: S3Request) -> ObjectName:
+def _requested_object(request: S3Request) -> ObjectName:
     return ObjectName(request.bucket, request.key, requested_version(request.query))
 
 
-def _not_set() -> Refused:
+def _no_lock_configuration_error() -> Refused:
     return Refused("NoSuchObjectLockConfiguration", "The specified object does not have a ObjectLock configuration")

@@ -20,46 +20,54 @@ import trio
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
-from api.core.access.principal import ANONYMOUS, Context, Principal, tag_facts
+from api.core.access.principal import ANONYMOUS, Context, Principal, tag_condition_keys
 from api.core.encryption.headers import (
-    parse_choice,
+    parse_encryption_headers,
 )
 from api.core.operations.buckets import Buckets
 from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.names import decode_key
 from api.core.operations.objects import Objects
-from api.core.operations.values import Description, Written
-from api.protocols.s3.auth.authentication import Keys, match_key
+from api.core.operations.values import ObjectDescription, WriteResult
+from api.protocols.s3.auth.authentication import Keys, authenticate_access_key
 from api.protocols.s3.auth.post_policy import Policy, SizeRange, parse_policy
-from api.protocols.s3.auth.post_signature import PostClaim, parse_post, verify_post
+from api.protocols.s3.auth.post_signature import PostClaim, parse_form_signature, verify_form_signature
 from api.protocols.s3.formats.acl import CANNED
-from api.protocols.s3.formats.headers import METADATA, parse_description, without_empty
+from api.protocols.s3.formats.headers import METADATA, parse_object_metadata, without_empty_headers
 from api.protocols.s3.formats.lifecycle import expiration_headers
-from api.protocols.s3.formats.multipart_form import Event, FieldRead, FileBegan, FileData, FileEnded, Form, boundary_of
-from api.protocols.s3.formats.owners import EXPECTED_OWNER, require_owner
+from api.protocols.s3.formats.multipart_form import (
+    Event,
+    FieldRead,
+    FileBegan,
+    FileData,
+    FileEnded,
+    FormParser,
+    parse_boundary,
+)
+from api.protocols.s3.formats.owners import EXPECTED_OWNER, check_expected_owner
 from api.protocols.s3.formats.tagging import parse_tagging
-from api.protocols.s3.objects.put import written_headers
-from api.protocols.s3.permissions.condition_keys import request_facts
-from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.objects.put import write_result_headers
+from api.protocols.s3.permissions.condition_keys import request_condition_keys
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol import checksums, xml
 from api.protocols.s3.protocol.address import object_url
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.operations import BY_NAME
 from api.protocols.s3.protocol.request import Signature
-from api.protocols.s3.protocol.unsupported_headers import refuse_header
+from api.protocols.s3.protocol.unsupported_headers import check_header_supported
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.messages import Request, RequestBody, Response
 from api.runtime.http.tags import OBJECT_TAGS_MAX
 from cluster.limits import Limits
 
 _FILENAME = "${filename}"
-_OF_OBJECTS = ("x-amz-", "if-")
+_OBJECT_HEADER_PREFIXES = ("x-amz-", "if-")
 _PUT = BY_NAME["PutObject"]
 _URL = re.compile(r"[!-~]+")
 
 
 @dataclass(frozen=True, slots=True)
-class FormPosts:
+class FormUploadHandler:
     """The handler for uploads from HTML forms (PostObject). `v2` also allows Signature Version 2."""
 
     keys: Keys
@@ -67,7 +75,7 @@ class FormPosts:
     buckets: Buckets
     objects: Objects
     lifecycles: Lifecycles
-    new_objects: NewObjects
+    new_objects: NewObjectAuthorizer
     limits: Limits
     v2: bool
     domains: tuple[str, ...]
@@ -76,81 +84,83 @@ class FormPosts:
 
     async def handle(self, request: Request, bucket: str) -> Response:
         """Authenticate and authorize a form upload, and store its file as an object. Raises TrilithError on failure."""
-        form = _FormReader(request.body, boundary_of(request.headers.get("content-type", "")))
+        form = _FormReader(request.body, parse_boundary(request.headers.get("content-type", "")))
         started = trio.current_time()
-        fields, filename = await form.fields()
+        fields, filename = await form.read_fields()
         # The deadline limits the work of the server, not the time that the client took to send the fields.
         request = replace(request, deadline=request.deadline + trio.current_time() - started)
         fields = {name: value.replace(_FILENAME, filename) for name, value in fields.items()}
-        request.notes.attempt("s3:PutObject", f"arn:aws:s3:::{bucket}/{fields.get('key', '')}")
-        principal, policy, signature = await self._sender(fields, request)
+        request.notes.record_action("s3:PutObject", f"arn:aws:s3:::{bucket}/{fields.get('key', '')}")
+        principal, policy, signature = await self._authenticate(fields, request)
         if policy is not None:
             policy.check(fields, bucket=bucket, now=self.now())
-        fields = without_empty(fields, request.method) | ({"key": fields["key"]} if "key" in fields else {})
+        fields = without_empty_headers(fields, request.method) | ({"key": fields["key"]} if "key" in fields else {})
         if self.like_minio and "key" in fields:
             fields["key"] = fields["key"].lstrip("/")
-        request = replace(request, headers=without_empty(request.headers, request.method))
+        request = replace(request, headers=without_empty_headers(request.headers, request.method))
         call = Call(principal, request.deadline, request.request_id, notes=request.notes, post=True)
         as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields
-        given = replace(request, headers=_effective(request.headers, as_headers))
-        facts = partial(request_facts, given, "PostObject", {}, signature, self.now())
-        context = Context(request.client, facts).with_facts(tag_facts(_tags(fields)))
+        given = replace(request, headers=_equivalent_put_headers(request.headers, as_headers))
+        facts = partial(request_condition_keys, given, "PostObject", {}, signature, self.now())
+        context = Context(request.client, facts).with_condition_keys(tag_condition_keys(_parse_form_tags(fields)))
         await self.authorizer.require("s3:PutObject", bucket, fields.get("key", ""), call, context)
-        await require_owner(self.buckets, bucket, request.headers.get(EXPECTED_OWNER), call)
+        await check_expected_owner(self.buckets, bucket, request.headers.get(EXPECTED_OWNER), call)
         for operation, named in ((BY_NAME["PostObject"], request.headers), (_PUT, fields)):
             for name, value in named.items():
-                refuse_header(name, value, operation)
-        key, description = _key(fields), self._description(fields)
+                check_header_supported(name, value, operation)
+        key, description = _parse_form_key(fields), self._parse_metadata(fields)
         new = await self.new_objects.authorize(
-            as_headers, description, (bucket, key), call, context, parse_choice(request, fields)
+            as_headers, description, (bucket, key), call, context, parse_encryption_headers(request, fields)
         )
         written = await self.objects.put(
             bucket,
             key,
             new,
-            form.file(None if policy is None else policy.size_range),
+            form.open_file(None if policy is None else policy.size_range),
             size=None,
             expected=checksums.expected_digests(fields, None, checksums.DEFAULT),
             condition=NO_CONDITION,
             call=call,
         )
-        response = _response(written, fields, object_url(request, self.domains, bucket, key))
-        expires = expiration_headers(await self.lifecycles.of_written(written, call))
+        response = _build_success_response(written, fields, object_url(request, self.domains, bucket, key))
+        expires = expiration_headers(await self.lifecycles.expiration_of_written(written, call))
         return replace(response, headers=(*response.headers, *expires))
 
-    async def _sender(
+    async def _authenticate(
         self, fields: Mapping[str, str], request: Request
     ) -> tuple[Principal, Policy | None, Signature | None]:
-        claim = parse_post(fields, v2=self.v2)
+        claim = parse_form_signature(fields, v2=self.v2)
         if claim is None:
             return ANONYMOUS, None, None
-        signer, _ = await match_key(self.keys, claim, lambda secret: verify_post(claim, secret, self.now()), request)
-        return signer.principal, parse_policy(fields["policy"]), _signature(claim)
+        signer, _ = await authenticate_access_key(
+            self.keys, claim, lambda secret: verify_form_signature(claim, secret, self.now()), request
+        )
+        return signer.principal, parse_policy(fields["policy"]), _signature_attributes(claim)
 
-    def _description(self, fields: Mapping[str, str]) -> Description:
+    def _parse_metadata(self, fields: Mapping[str, str]) -> ObjectDescription:
         """Parse the object's metadata and tags from the form fields."""
         if "x-amz-tagging" in fields:
             text = "A form upload cannot use x-amz-tagging; send the tags as XML in the field 'tagging'."
             raise invalid_argument("x-amz-tagging", fields["x-amz-tagging"], text)
-        return replace(parse_description(fields, self.limits), tags=_tags(fields))
+        return replace(parse_object_metadata(fields, self.limits), tags=_parse_form_tags(fields))
 
 
 class _FormReader:
-    """Reads a form from a request body. Call `fields` first, then iterate to get the file's data."""
+    """Reads a form from a request body. Call `read_fields` first, then iterate to get the file's data."""
 
     def __init__(self, body: RequestBody, boundary: bytes) -> None:
         self._pieces = aiter(body)
-        self._form = Form(boundary)
+        self._form = FormParser(boundary)
         self._events: deque[Event] = deque()
         self._range: SizeRange | None = None
         self._size = 0
 
-    async def fields(self) -> tuple[dict[str, str], str]:
+    async def read_fields(self) -> tuple[dict[str, str], str]:
         """Read the fields before the file, and return them with the file's name. Raises Refused if the form is
         malformed."""
         fields: dict[str, str] = {}
         while True:
-            event = await self._next()
+            event = await self._next_event()
             if isinstance(event, FileBegan):
                 return fields, event.filename
             assert isinstance(event, FieldRead), "the parser should have refused a form without a file"
@@ -163,7 +173,7 @@ class _FormReader:
                 shown = "" if "-customer-key" in event.name else event.value
                 raise invalid_argument(event.name, shown, "This form field is given more than once.")
 
-    def file(self, size_range: SizeRange | None) -> RequestBody:
+    def open_file(self, size_range: SizeRange | None) -> RequestBody:
         """Return the file's data as a stream, which can be read only once.
 
         The stream reads the rest of the form before it ends. It raises Refused if the form is malformed or the file's
@@ -176,10 +186,10 @@ class _FormReader:
         return self
 
     async def __anext__(self) -> bytes:
-        match await self._next():
+        match await self._next_event():
             case FileData(data):
                 self._size += len(data)
-                if self._range is not None and self._size > self._range.most:
+                if self._range is not None and self._size > self._range.maximum:
                     self._range.check(self._size)
                 return data
             case FileEnded() if self._range is not None:
@@ -189,7 +199,7 @@ class _FormReader:
         self._form.end()
         raise StopAsyncIteration
 
-    async def _next(self) -> Event:
+    async def _next_event(self) -> Event:
         while not self._events:
             try:
                 piece = await anext(self._pieces)
@@ -200,30 +210,30 @@ class _FormReader:
         return self._events.popleft()
 
 
-def _effective(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[str, str]:
+def _equivalent_put_headers(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[str, str]:
     """Return the headers of a PutObject that is equivalent to the form upload, for evaluating policy conditions.
 
     For example, a policy that requires `x-amz-acl` must not be satisfied by a header of the POST request, because the
     upload ignores that header. Likewise, a field that only affects copies must not satisfy a condition.
     """
-    general = {name: value for name, value in headers.items() if not name.startswith(_OF_OBJECTS)}
-    stored = {name: value for name, value in fields.items() if _PUT.acts_on(name) and not name.startswith("if-")}
+    general = {name: value for name, value in headers.items() if not name.startswith(_OBJECT_HEADER_PREFIXES)}
+    stored = {name: value for name, value in fields.items() if _PUT.uses_header(name) and not name.startswith("if-")}
     return general | stored
 
 
-def _tags(fields: Mapping[str, str]) -> dict[str, str]:
+def _parse_form_tags(fields: Mapping[str, str]) -> dict[str, str]:
     """Parse the form's `tagging` field. Raises Refused (MalformedXML, InvalidTag) if it is invalid."""
     tags = fields.get("tagging")
     return {} if tags is None else parse_tagging(xml.parse(tags.encode(), "Tagging"), tags_max=OBJECT_TAGS_MAX)
 
 
-def _signature(claim: PostClaim) -> Signature:
+def _signature_attributes(claim: PostClaim) -> Signature:
     if claim.scope is None:
         return Signature("POST", "AWS")
     return Signature("POST", "AWS4-HMAC-SHA256", claim.signed_at)
 
 
-def _key(fields: Mapping[str, str]) -> str:
+def _parse_form_key(fields: Mapping[str, str]) -> str:
     """Return the object key in the form. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey) if it is missing or
     invalid."""
     key = fields.get("key")
@@ -237,9 +247,9 @@ def _key(fields: Mapping[str, str]) -> str:
     return decode_key(key.encode())
 
 
-def _response(written: Written, fields: Mapping[str, str], url: str) -> Response:
-    headers = written_headers(written) + checksums.headers_of(written.checksums)
-    redirect = _redirect(fields, written)
+def _build_success_response(written: WriteResult, fields: Mapping[str, str], url: str) -> Response:
+    headers = write_result_headers(written) + checksums.checksum_headers(written.checksums)
+    redirect = _success_redirect_url(fields, written)
     if redirect is not None:
         return Response(303, (("location", redirect), *headers))
     headers.insert(0, ("location", url))
@@ -247,7 +257,7 @@ def _response(written: Written, fields: Mapping[str, str], url: str) -> Response
         case "200":
             return Response(200, tuple(headers))
         case "201":
-            key = xml.readable(written.key)
+            key = xml.replace_invalid_characters(written.key)
             facts = [("Location", url), ("Bucket", written.bucket), ("Key", key), ("ETag", f'"{written.etag}"')]
             body = xml.document("PostResponse", [xml.element(*fact) for fact in facts], namespace=False)
             return Response(201, (("content-type", "application/xml"), *headers), body)
@@ -255,7 +265,7 @@ def _response(written: Written, fields: Mapping[str, str], url: str) -> Response
             return Response(204, tuple(headers))
 
 
-def _redirect(fields: Mapping[str, str], written: Written) -> str | None:
+def _success_redirect_url(fields: Mapping[str, str], written: WriteResult) -> str | None:
     """Return the URL to redirect the browser to after the upload, or None if the form has no valid redirect. S3 also
     ignores an invalid URL."""
     target = fields.get("success_action_redirect", fields.get("redirect", ""))

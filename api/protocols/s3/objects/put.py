@@ -6,31 +6,31 @@ from dataclasses import dataclass, replace
 import msgspec
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.locks import may_bypass
+from api.core.access.locks import may_bypass_governance
 from api.core.encryption.headers import (
     encryption_headers,
-    parse_choice,
+    parse_encryption_headers,
 )
 from api.core.operations.large_puts import LargePuts
 from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.objects import Objects
-from api.core.operations.values import Description, Written
-from api.protocols.s3.auth.payload import Chunked, payload_of
+from api.core.operations.values import ObjectDescription, WriteResult
+from api.protocols.s3.auth.payload import Chunked, parse_payload_header
 from api.protocols.s3.formats.headers import (
     new_version_headers,
     parse_byte_count,
-    parse_description,
+    parse_object_metadata,
     parse_time_ms,
     refuse_version_id,
     version_headers,
 )
 from api.protocols.s3.formats.lifecycle import expiration_headers
-from api.protocols.s3.formats.locks import BYPASS, parse_flag
+from api.protocols.s3.formats.locks import BYPASS, parse_boolean_header
 from api.protocols.s3.formats.originals import REVISION
 from api.protocols.s3.formats.tagging import parse_tagging_header
-from api.protocols.s3.permissions.new_objects import NewObjects
-from api.protocols.s3.protocol.checksums import DEFAULT, expected_digests, headers_of, is_checked
-from api.protocols.s3.protocol.lookup import delete_version, no_such_key, requested_version
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
+from api.protocols.s3.protocol.checksums import DEFAULT, checksum_headers, expected_digests, has_body_checksum
+from api.protocols.s3.protocol.lookup import delete_version, requested_version, translate_if_match_error
 from api.protocols.s3.protocol.request import Payload, S3Request
 from api.protocols.s3.protocol.responses import empty_response, no_content
 from api.runtime.http.conditions import parse_conditions
@@ -40,7 +40,7 @@ from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.locks import Lock
 
-_IF_MADE = "x-amz-if-match-last-modified-time"
+_IF_LAST_MODIFIED = "x-amz-if-match-last-modified-time"
 _IF_SIZE = "x-amz-if-match-size"
 _NEEDS_CHECKSUM = (
     "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
@@ -53,7 +53,7 @@ class ObjectHandlers:
 
     objects: Objects
     authorizer: Authorizer
-    new_objects: NewObjects
+    new_objects: NewObjectAuthorizer
     limits: Limits
     lifecycles: Lifecycles
     large_puts: LargePuts
@@ -63,13 +63,13 @@ class ObjectHandlers:
         headers, target = request.headers, (request.bucket, request.key)
         refuse_version_id(request.query)
         is_large = request.like_minio and (request.payload.size or 0) > self.limits.put_bytes_max
-        size = body_size(request.payload, self.large_puts.bytes_max if is_large else self.limits.put_bytes_max)
-        description = describe(headers, self.limits)
+        size = require_body_size(request.payload, self.large_puts.bytes_max if is_large else self.limits.put_bytes_max)
+        description = parse_metadata_and_tags(headers, self.limits)
         expected = expected_digests(headers, request.payload, DEFAULT)
         new = await self.new_objects.authorize(
-            headers, description, target, request.call, request.context, parse_choice(request.request)
+            headers, description, target, request.call, request.context, parse_encryption_headers(request.request)
         )
-        if new.lock not in (None, Lock(hold=False)) and not _may_lock(request):
+        if new.lock not in (None, Lock(hold=False)) and not _meets_lock_checksum_rule(request):
             raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
         try:
             written = await (self.large_puts if is_large else self.objects).put(
@@ -82,61 +82,68 @@ class ObjectHandlers:
                 call=request.call,
             )
         except Refused as error:
-            raise no_such_key(error, request.key) from None
-        expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
+            raise translate_if_match_error(error, request.key) from None
+        expires = expiration_headers(await self.lifecycles.expiration_of_written(written, request.call))
         revision = () if request.call.original is None else [(REVISION, str(written.revision))]
-        return empty_response(*written_headers(written), *expires, *revision, *headers_of(written.checksums))
+        return empty_response(*write_result_headers(written), *expires, *revision, *checksum_headers(written.checksums))
 
     async def delete(self, request: S3Request) -> Response:
         """Handle DeleteObject. It returns 204 even if the object does not exist."""
         headers = request.headers
         condition = msgspec.structs.replace(
             parse_conditions(headers),
-            if_made_ms=parse_time_ms(_IF_MADE, headers.get(_IF_MADE)),
+            if_made_ms=parse_time_ms(_IF_LAST_MODIFIED, headers.get(_IF_LAST_MODIFIED)),
             if_size=parse_byte_count(_IF_SIZE, headers.get(_IF_SIZE)),
         )
         version = requested_version(request.query)
-        name, asks = ObjectName(request.bucket, request.key, version), parse_flag(headers, BYPASS)
-        bypass = asks and version is not None and await may_bypass(self.authorizer, name, request.call, request.context)
+        name, is_bypass_requested = (
+            ObjectName(request.bucket, request.key, version),
+            parse_boolean_header(headers, BYPASS),
+        )
+        bypass = (
+            is_bypass_requested
+            and version is not None
+            and await may_bypass_governance(self.authorizer, name, request.call, request.context)
+        )
         deleted = await delete_version(self.objects, request, request.key, condition, version, bypass=bypass)
         marker = [("x-amz-delete-marker", "true")] if deleted.delete_marker else []
         return no_content(*version_headers(deleted.version_id), *marker)
 
 
-def _may_lock(request: S3Request) -> bool:
+def _meets_lock_checksum_rule(request: S3Request) -> bool:
     """Return whether the body may be stored with an object lock, which requires a signature or checksum that would
     reveal corruption. MinIO mode has no such requirement."""
-    payload = payload_of(request.headers)
+    payload = parse_payload_header(request.headers)
     is_signed = request.payload.sha256 is not None or (isinstance(payload, Chunked) and payload.signed)
-    return is_signed or is_checked(request.headers, request.payload) or request.like_minio
+    return is_signed or has_body_checksum(request.headers, request.payload) or request.like_minio
 
 
-def body_size(payload: Payload, most: int) -> int:
+def require_body_size(payload: Payload, bytes_max: int) -> int:
     """Return the declared size of the body, without reading it.
 
-    Raises Refused: MissingContentLength if the size is unknown, EntityTooLarge if it exceeds `most`.
+    Raises Refused: MissingContentLength if the size is unknown, EntityTooLarge if it exceeds `bytes_max`.
     """
     size = payload.size
     if size is None:
         raise Refused("MissingContentLength", "You must provide the Content-Length HTTP header.")
-    if size > most:
+    if size > bytes_max:
         raise Refused(
             "EntityTooLarge",
             "Your proposed upload exceeds the maximum allowed size",
-            limit={"put_bytes_max": most},
-            detail={"ProposedSize": str(size), "MaxSizeAllowed": str(most)},
+            limit={"put_bytes_max": bytes_max},
+            detail={"ProposedSize": str(size), "MaxSizeAllowed": str(bytes_max)},
         )
     return size
 
 
-def describe(headers: Mapping[str, str], limits: Limits) -> Description:
+def parse_metadata_and_tags(headers: Mapping[str, str], limits: Limits) -> ObjectDescription:
     """Parse an object's metadata and tags from the request headers. Raises Refused: InvalidTag, and the errors of
-    `parse_description`."""
-    description, tags = parse_description(headers, limits), headers.get("x-amz-tagging")
+    `parse_object_metadata`."""
+    description, tags = parse_object_metadata(headers, limits), headers.get("x-amz-tagging")
     return description if tags is None else replace(description, tags=parse_tagging_header(tags))
 
 
-def written_headers(written: Written) -> list[tuple[str, str]]:
+def write_result_headers(written: WriteResult) -> list[tuple[str, str]]:
     """Return the response headers for a newly written version: its ETag, version id and encryption."""
     return [
         ("etag", f'"{written.etag}"'),

@@ -10,16 +10,16 @@ from urllib.parse import unquote_to_bytes
 
 from api.core.access.authorizer import Authorizer
 from api.core.operations.names import decode_key
-from api.core.operations.transactions.permissions import Rights
+from api.core.operations.transactions.permissions import StepAuthorizer
 from api.core.operations.transactions.steps import Rename
 from api.core.operations.transactions.transactions import Transactions
-from api.core.operations.values import Written
+from api.core.operations.values import WriteResult
 from api.protocols.s3.formats.headers import new_version_headers, refuse_version_id
 from api.protocols.s3.protocol.errors import invalid_argument
-from api.protocols.s3.protocol.lookup import s3_refusal
+from api.protocols.s3.protocol.lookup import add_s3_error_details
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.conditions import parse_conditions
-from api.runtime.http.messages import ObjectNote, Response
+from api.runtime.http.messages import ObjectOutcome, Response
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.envelope import ObjectName
 
@@ -37,30 +37,30 @@ class RenameHandler:
 
     async def put(self, request: S3Request) -> Response:
         refuse_version_id(request.query)
-        headers, call, source = request.headers, request.call, _source(request)
+        headers, call, source = request.headers, request.call, _parse_rename_source(request)
         if (token := headers.get(_TOKEN)) is not None:
             if not _VALID_TOKEN.fullmatch(token):
                 raise invalid_argument(_TOKEN, token, "A client token must have 1 to 64 visible ASCII characters")
             call.idempotency = token
         name = ObjectName(request.bucket, request.key)
         step = Rename(name, parse_conditions(headers), source, parse_conditions(headers, f"{_SOURCE}-"))
-        rights = Rights(self.authorizer, request.context)
+        permissions = StepAuthorizer(self.authorizer, request.context)
         code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
         try:
-            done = await self.transactions.run([step], rights, call, [call.notes], is_token=token is not None)
+            done = await self.transactions.run([step], permissions, call, [call.notes], is_token=token is not None)
             code = ""
         except TrilithError as error:
             code = error.code
-            raise (s3_refusal(error, source.key) if isinstance(error, Refused) else error) from None
+            raise (add_s3_error_details(error, source.key) if isinstance(error, Refused) else error) from None
         finally:
             # Log the new key; the audit entry's resource is the old key.
-            call.notes.objects = [ObjectNote(name.key, "", code, "")]
+            call.notes.objects = [ObjectOutcome(name.key, "", code, "")]
         call.authority.confirmed = True  # also true for a replayed result, whose first attempt was authorized
-        written = Written.of((name.bucket, name.key), done.results[0])
+        written = WriteResult.from_commit((name.bucket, name.key), done.results[0])
         return Response(200, (("etag", f'"{written.etag}"'), *new_version_headers(written)), length=0)
 
 
-def _source(request: S3Request) -> ObjectName:
+def _parse_rename_source(request: S3Request) -> ObjectName:
     value = request.headers.get(_SOURCE, "")
     key = unquote_to_bytes(value).removeprefix(b"/").removeprefix(f"{request.bucket}/".encode())
     if not key:

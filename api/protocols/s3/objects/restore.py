@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from api.core.operations.lifecycles import Lifecycles
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
-from api.protocols.s3.protocol.lookup import requested_version, s3_refusals
+from api.protocols.s3.protocol.lookup import requested_version, with_s3_error_details
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
 from metaraft.protocol.envelope import ObjectName
 
 _TIERS = ("Standard", "Bulk", "Expedited")
-_OF_SELECT = ("Type", "SelectParameters", "OutputLocation")
+_SELECT_ELEMENTS = ("Type", "SelectParameters", "OutputLocation")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,19 +28,19 @@ class RestoreHandler:
         """Handle RestoreObject. Return 202, or 200 if the object was already restored and only its expiry has
         changed."""
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
-        days = _days(await read_document(request, "RestoreRequest"))
-        with s3_refusals(name.key):
+        days = _parse_restore_days(await read_document(request, "RestoreRequest"))
+        with with_s3_error_details(name.key):
             done = await self.lifecycles.restore(name, days, request.call)
         return Response(200 if done.was_readable else 202, length=0)
 
 
-def _days(document: xml.Node) -> int:
+def _parse_restore_days(document: xml.Node) -> int:
     """Parse a `RestoreRequest` document, and return its number of days.
 
     Raises Refused: MalformedXML if it is invalid, NotImplemented for a SELECT query or an output location.
     """
-    xml.check_children(document, "Days", "GlacierJobParameters", "Tier", "Description", *_OF_SELECT)
-    if any(node.children or node.text.strip() for name in _OF_SELECT for node in document.all(name)):
+    xml.check_children(document, "Days", "GlacierJobParameters", "Tier", "Description", *_SELECT_ELEMENTS)
+    if any(node.children or node.text.strip() for name in _SELECT_ELEMENTS for node in document.all(name)):
         raise Refused("NotImplemented", "A restore with a SELECT query or an output location is not implemented")
     for node in (document, *document.all("GlacierJobParameters")):
         if (tier := node.value("Tier")) and tier not in _TIERS:

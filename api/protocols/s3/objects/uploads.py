@@ -9,35 +9,35 @@ from dataclasses import dataclass
 
 from api.core.encryption.headers import (
     encryption_headers,
-    parse_choice,
     parse_customer_key,
+    parse_encryption_headers,
 )
 from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.upload_reads import UploadReads
 from api.core.operations.uploads import Uploads
-from api.core.operations.values import NamedPart, parse_upload_id, upload_id
+from api.core.operations.values import RequestedPart, format_upload_id, parse_upload_id
 from api.protocols.s3.formats.headers import new_version_headers, parse_byte_count, parse_time_ms
 from api.protocols.s3.formats.lifecycle import abort_headers, expiration_headers
-from api.protocols.s3.formats.listing_parameters import parse_integer, parse_parameters
+from api.protocols.s3.formats.listing_parameters import parse_integer, parse_list_parameters
 from api.protocols.s3.formats.listing_xml import part_elements
 from api.protocols.s3.formats.originals import REVISION
 from api.protocols.s3.formats.owners import owner_element
-from api.protocols.s3.objects.copy import etag_of_minio
-from api.protocols.s3.objects.put import describe
-from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.objects.copy import minio_etag_headers
+from api.protocols.s3.objects.put import parse_metadata_and_tags
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.address import object_url
 from api.protocols.s3.protocol.checksums import (
     ALGORITHMS,
     ELEMENTS,
-    decode,
-    elements_of,
+    checksum_elements,
+    decode_checksum,
     parse_algorithm,
-    stated_for_upload,
+    parse_completion_checksum,
 )
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.long_responses import LongResponses
-from api.protocols.s3.protocol.lookup import no_such_key
+from api.protocols.s3.protocol.lookup import translate_if_match_error
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import no_content, xml_response
 from api.runtime.http.conditions import parse_conditions, precondition_failed
@@ -45,7 +45,7 @@ from api.runtime.http.digests import DIGESTS
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
-from metaraft.protocol.classes import class_name
+from metaraft.protocol.classes import storage_class_name
 from metaraft.protocol.model import ChecksumAlgorithm, ChecksumType
 from metaraft.protocol.queries.uploads import PartsListed
 
@@ -61,7 +61,7 @@ class UploadHandlers:
 
     uploads: Uploads
     reads: UploadReads
-    new_objects: NewObjects
+    new_objects: NewObjectAuthorizer
     limits: Limits
     long_responses: LongResponses
     domains: tuple[str, ...]
@@ -70,32 +70,34 @@ class UploadHandlers:
     async def create(self, request: S3Request) -> Response:
         """Handle CreateMultipartUpload."""
         headers, target = request.headers, (request.bucket, request.key)
-        description = describe(headers, self.limits)
+        description = parse_metadata_and_tags(headers, self.limits)
         new = await self.new_objects.authorize(
-            headers, description, target, request.call, request.context, parse_choice(request.request)
+            headers, description, target, request.call, request.context, parse_encryption_headers(request.request)
         )
-        upload = await self.uploads.create(*target, new, parse_checksum(headers), request.call)
+        upload = await self.uploads.create(*target, new, parse_checksum_choice(headers), request.call)
         elements = [
             xml.element("Bucket", request.bucket),
-            xml.element("Key", xml.readable(request.key)),
-            xml.element("UploadId", upload_id(upload.upload_id)),
+            xml.element("Key", xml.replace_invalid_characters(request.key)),
+            xml.element("UploadId", format_upload_id(upload.upload_id)),
         ]
         checksum = () if upload.checksum is None else zip((_ALGORITHM, _TYPE), upload.checksum, strict=True)
-        aborts = abort_headers(await self.lifecycles.of_new_upload(request.bucket, upload, request.call))
-        encryption = encryption_headers(self.uploads.shown(upload, new.encryption), with_context=True)
+        aborts = abort_headers(await self.lifecycles.expiration_of_new_upload(request.bucket, upload, request.call))
+        encryption = encryption_headers(self.uploads.reported_encryption(upload, new.encryption), with_context=True)
         return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum, *aborts, *encryption)
 
     async def complete(self, request: S3Request) -> Response:
         """Handle CompleteMultipartUpload."""
         upload = parse_upload_id(request.query["uploadId"])
-        document = await read_document(request, "CompleteMultipartUpload", of_object=True, most=xml.BODY_BYTES_MAX)
+        document = await read_document(
+            request, "CompleteMultipartUpload", checksum_is_for_object=True, bytes_max=xml.BODY_BYTES_MAX
+        )
         parts = parse_parts(document)
         del document  # free the parsed XML, which can be large, before the slow completion
         return await self.long_responses.handle(request, lambda: self._complete(request, upload, parts))
 
-    async def _complete(self, request: S3Request, upload: bytes, parts: Sequence[NamedPart]) -> Response:
+    async def _complete(self, request: S3Request, upload: bytes, parts: Sequence[RequestedPart]) -> Response:
         headers = request.headers
-        checksum, kind = stated_for_upload(headers, len(parts))
+        checksum, kind = parse_completion_checksum(headers, len(parts))
         try:
             written = await self.uploads.complete(
                 request.bucket,
@@ -107,24 +109,24 @@ class UploadHandlers:
                 checksum_type=kind,
                 condition=parse_conditions(headers),
                 call=request.call,
-                encryption=parse_choice(request.request),
+                encryption=parse_encryption_headers(request.request),
             )
         except Refused as error:
-            raise no_such_key(error, request.key) from None
+            raise translate_if_match_error(error, request.key) from None
         url = object_url(request.request, self.domains, request.bucket, request.key)
         # MinIO's SDK for Java fails to read the ETag if the result has a checksum that the SDK did not request.
         shows_checksum = not request.like_minio or checksum is not None or any(part.checksums for part in parts)
         elements = [
             xml.element("Location", url),
             xml.element("Bucket", written.bucket),
-            xml.element("Key", xml.readable(written.key)),
+            xml.element("Key", xml.replace_invalid_characters(written.key)),
             xml.element("ETag", f'"{written.etag}"'),
-            elements_of(written.checksums, len(parts)) if shows_checksum else "",
+            checksum_elements(written.checksums, len(parts)) if shows_checksum else "",
         ]
         document = xml.document("CompleteMultipartUploadResult", elements)
-        expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
+        expires = expiration_headers(await self.lifecycles.expiration_of_written(written, request.call))
         revision = () if request.call.original is None else [(REVISION, str(written.revision))]
-        named = *new_version_headers(written), *etag_of_minio(request, written)
+        named = *new_version_headers(written), *minio_etag_headers(request, written)
         return xml_response(document, *named, *expires, *revision, *encryption_headers(written.encryption))
 
     async def abort(self, request: S3Request) -> Response:
@@ -132,18 +134,18 @@ class UploadHandlers:
         upload = parse_upload_id(request.query["uploadId"])
         created_ms = parse_time_ms(_IF_CREATED, request.headers.get(_IF_CREATED))
         if created_ms is not None:
-            await self._check_created(request, upload, created_ms)
+            await self._check_initiated_time(request, upload, created_ms)
         await self.uploads.abort(request.bucket, request.key, upload, request.call)
         return no_content()
 
-    async def _check_created(self, request: S3Request, upload: bytes, created_ms: int) -> None:
+    async def _check_initiated_time(self, request: S3Request, upload: bytes, created_ms: int) -> None:
         """Check that the upload was created in the same second as `created_ms`. Raises Refused (PreconditionFailed)
         otherwise.
 
         The creation time never changes, so this check need not be part of the commit.
         """
         try:
-            found = await self.reads.upload(request.bucket, request.key, upload, request.call)
+            found = await self.reads.find(request.bucket, request.key, upload, request.call)
         except Refused as error:
             if error.code != "NoSuchUpload":
                 raise
@@ -154,20 +156,20 @@ class UploadHandlers:
     async def list_parts(self, request: S3Request) -> Response:
         """Handle ListParts."""
         upload = parse_upload_id(request.query["uploadId"])
-        page = parse_parameters(request.query, "max-parts").readable()
+        page = parse_list_parameters(request.query, "max-parts").with_xml_safe_text()
         after = parse_integer(request.query, "part-number-marker", 0)
         if page.limit:
-            listed = await self.reads.parts(request.bucket, request.key, upload, after, page.limit, request.call)
+            listed = await self.reads.list_parts(request.bucket, request.key, upload, after, page.limit, request.call)
         else:
-            found = await self.reads.upload(request.bucket, request.key, upload, request.call)
+            found = await self.reads.find(request.bucket, request.key, upload, request.call)
             listed = PartsListed(found.bucket, found.upload, (), more=False)
         listed = await self.reads.maybe_unlock(listed, parse_customer_key(request.request), request.call)
-        key = xml.optional("EncodingType", page.encoding) + page.element("Key", request.key)
-        aborts = abort_headers(await self.lifecycles.of_upload(listed.bucket, listed.upload, request.call))
-        return xml_response(_parts_page(request, listed, key, after, page.limit), *aborts)
+        key = xml.optional_element("EncodingType", page.encoding) + page.element("Key", request.key)
+        aborts = abort_headers(await self.lifecycles.expiration_of_upload(listed.bucket, listed.upload, request.call))
+        return xml_response(_write_list_parts_result(request, listed, key, after, page.limit), *aborts)
 
 
-def parse_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
+def parse_checksum_choice(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, ChecksumType] | None:
     """Return the checksum algorithm and type that a new upload requests, or None. Raises Refused (InvalidRequest) for
     an invalid combination."""
     named, kind = headers.get(_ALGORITHM), headers.get(_TYPE)
@@ -188,36 +190,36 @@ def parse_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, Check
     )
 
 
-def parse_parts(document: xml.Node) -> list[NamedPart]:
+def parse_parts(document: xml.Node) -> list[RequestedPart]:
     """Parse the list of parts in a `CompleteMultipartUpload` document. Raises Refused (MalformedXML, InvalidRequest) if
     it is invalid."""
     nodes = document.all("Part")
     if not 1 <= len(nodes) <= UPLOAD_PARTS_MAX:
         raise xml.malformed(f"the request lists {len(nodes)} parts; 1 to {UPLOAD_PARTS_MAX} are allowed")
-    return [_part(node) for node in nodes]
+    return [_parse_part(node) for node in nodes]
 
 
-def _part(node: xml.Node) -> NamedPart:
+def _parse_part(node: xml.Node) -> RequestedPart:
     text = xml.required_child(node, "PartNumber").text.strip()
     if not (text.isascii() and text.isdigit() and len(text) <= _NUMBER_DIGITS_MAX):
         raise xml.malformed(f"PartNumber {text[:40]!r} is not a number")
     values = {algorithm: node.value(ELEMENTS[algorithm]) for algorithm in ALGORITHMS}
-    checksums = {algorithm: decode(algorithm, value) for algorithm, value in values.items() if value}
-    return NamedPart(int(text), xml.required_child(node, "ETag").text, checksums)
+    checksums = {algorithm: decode_checksum(algorithm, value) for algorithm, value in values.items() if value}
+    return RequestedPart(int(text), xml.required_child(node, "ETag").text, checksums)
 
 
-def _parts_page(request: S3Request, listed: PartsListed, key: str, after: int, limit: int) -> bytes:
+def _write_list_parts_result(request: S3Request, listed: PartsListed, key: str, after: int, limit: int) -> bytes:
     upload, caller = listed.upload, request.call.principal
     algorithm, kind = upload.checksum or (None, None)
     elements = [
         xml.element("Bucket", request.bucket),
         key,
-        xml.element("UploadId", upload_id(upload.upload_id)),
+        xml.element("UploadId", format_upload_id(upload.upload_id)),
         owner_element(upload.owner, caller, "Initiator"),
         owner_element(listed.bucket.owner, caller),
-        xml.element("StorageClass", class_name(upload)),
+        xml.element("StorageClass", storage_class_name(upload)),
         *part_elements(listed.parts, after, limit, with_etag=True, more=listed.more),
-        xml.optional("ChecksumAlgorithm", algorithm),
-        xml.optional("ChecksumType", kind),
+        xml.optional_element("ChecksumAlgorithm", algorithm),
+        xml.optional_element("ChecksumType", kind),
     ]
     return xml.document("ListPartsResult", elements)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from api.core.access.call import Call
 from api.core.access.policies.acl import PUBLIC_GROUPS, canned_acl
 from api.core.operations.permissions.bucket_access import BucketAccess
-from api.protocols.s3.formats.acl import CANNED, RequestedAcl, acl_in_headers, parse_acl
+from api.protocols.s3.formats.acl import CANNED, RequestedAcl, parse_acl, parse_acl_headers
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 from cluster.errors import Refused
@@ -17,7 +17,7 @@ ACL_BYTES_MAX = 128 * KIB
 
 
 @dataclass(frozen=True, slots=True)
-class Acls:
+class AclResolver:
     """Resolves the grantees of requested ACLs to canonical ids."""
 
     access: BucketAccess
@@ -33,10 +33,10 @@ class Acls:
         names = {("CanonicalUser", known): known for known in (owner, bucket_owner or owner, call.principal.name)}
         for kind, name, _ in requested.grants:
             if (kind, name) not in names:
-                names[kind, name] = await self._find(kind, name, call)
+                names[kind, name] = await self._resolve_grantee(kind, name, call)
         return tuple(dict.fromkeys(Grant(names[kind, name], permission) for kind, name, permission in requested.grants))
 
-    async def _find(self, kind: str, name: str, call: Call) -> str:
+    async def _resolve_grantee(self, kind: str, name: str, call: Call) -> str:
         accounts = self.access.accounts
         match kind:
             case "Group":
@@ -48,20 +48,20 @@ class Acls:
                     raise invalid_argument("CanonicalUser/ID", name, "Invalid id")
                 return name
             case _:
-                found = await accounts.by_email(name, call)
+                found = await accounts.find_by_email(name, call)
                 if found is None:
                     message = "The e-mail address you provided does not match any account on record."
                     raise Refused("UnresolvableGrantByEmailAddress", message, detail={"EmailAddress": name[:200]})
                 return found
 
 
-def requested_acl(request: S3Request, body: bytes, owner: str) -> RequestedAcl:
+def parse_requested_acl(request: S3Request, body: bytes, owner: str) -> RequestedAcl:
     """Parse the ACL of a PutBucketAcl or PutObjectAcl request, which is either in the headers or in the body.
 
     Raises Refused: UnexpectedContent if it is in both, MissingSecurityHeader if it is in neither, MalformedACLError if
-    it is invalid, AccessDenied if the body specifies another owner than `owner`, and the errors of `acl_in_headers`.
+    it is invalid, AccessDenied if the body specifies another owner than `owner`, and the errors of `parse_acl_headers`.
     """
-    in_headers = acl_in_headers(request.headers)
+    in_headers = parse_acl_headers(request.headers)
     if in_headers is not None:
         if body:
             raise Refused(

@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from typing import get_args
 
 from api.core.access.policies.acl import canned_acl
-from api.core.access.policies.minio import as_given
+from api.core.access.policies.minio import strip_dialect
 from api.core.access.policies.minio_buckets import policy_for_s3
 from api.core.access.policies.public_access import effective_acl, is_public
-from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX
+from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL_HEADER, POLICY_BODY_BYTES_MAX
 from api.protocols.s3.formats.acl import write_acl
-from api.protocols.s3.formats.headers import NEW_BUCKETS
-from api.protocols.s3.permissions.acls import ACL_BYTES_MAX, Acls, requested_acl
+from api.protocols.s3.formats.headers import NEW_BUCKET_DEFAULTS_HEADER
+from api.protocols.s3.permissions.acls import ACL_BYTES_MAX, AclResolver, parse_requested_acl
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_body, read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
@@ -34,42 +34,42 @@ _FLAGS = {
 
 
 @dataclass(frozen=True, slots=True)
-class BucketRuleHandlers:
+class BucketAccessHandlers:
     """Handlers for a bucket's policy, ACL, object ownership and public access block."""
 
-    acls: Acls
+    acls: AclResolver
 
-    def table(self) -> dict[str, Handler]:
+    def by_operation(self) -> dict[str, Handler]:
         return {
-            "GetBucketPolicy": self.policy,
+            "GetBucketPolicy": self.get_policy,
             "PutBucketPolicy": self.set_policy,
             "DeleteBucketPolicy": self.delete_policy,
-            "GetBucketPolicyStatus": self.policy_status,
-            "GetBucketAcl": self.acl,
+            "GetBucketPolicyStatus": self.get_policy_status,
+            "GetBucketAcl": self.get_acl,
             "PutBucketAcl": self.set_acl,
-            "GetBucketOwnershipControls": self.ownership,
+            "GetBucketOwnershipControls": self.get_ownership,
             "PutBucketOwnershipControls": self.set_ownership,
             "DeleteBucketOwnershipControls": self.delete_ownership,
-            "GetPublicAccessBlock": self.block,
-            "PutPublicAccessBlock": self.set_block,
-            "DeletePublicAccessBlock": self.delete_block,
+            "GetPublicAccessBlock": self.get_public_access_block,
+            "PutPublicAccessBlock": self.set_public_access_block,
+            "DeletePublicAccessBlock": self.delete_public_access_block,
         }
 
     # ---- policy
 
-    async def policy(self, request: S3Request) -> Response:
+    async def get_policy(self, request: S3Request) -> Response:
         """Handle GetBucketPolicy: return the policy as it was uploaded. Raises Refused (NoSuchBucketPolicy) if there is
         none."""
-        policy = as_given((await self.acls.access.policy(request.bucket, request.call)).decode()).encode()
+        policy = strip_dialect((await self.acls.access.policy(request.bucket, request.call)).decode()).encode()
         return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
 
     async def set_policy(self, request: S3Request) -> Response:
         """Handle PutBucketPolicy: replace the policy. Raises Refused (MalformedPolicy, AccessDenied)."""
-        sent = await read_body(request, most=POLICY_BODY_BYTES_MAX)
+        sent = await read_body(request, bytes_max=POLICY_BODY_BYTES_MAX)
         document = policy_for_s3(sent, request.bucket) if request.like_minio else sent
         if document is None:
             return await self.delete_policy(request)
-        confirmed = request.headers.get(CONFIRM_REMOVAL, "").lower() == "true"
+        confirmed = request.headers.get(CONFIRM_REMOVAL_HEADER, "").lower() == "true"
         await self.acls.access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
         return no_content()
 
@@ -78,17 +78,17 @@ class BucketRuleHandlers:
         await self.acls.access.delete_policy(request.bucket, request.call)
         return no_content()
 
-    async def policy_status(self, request: S3Request) -> Response:
+    async def get_policy_status(self, request: S3Request) -> Response:
         """Handle GetBucketPolicyStatus: return whether the policy is public. Raises Refused (NoSuchBucketPolicy) if
         there is none."""
         await self.acls.access.policy(request.bucket, request.call)
         policy = (await self.acls.access.rules(request.bucket, request.call)).policy
         public = policy is not None and is_public(policy)
-        return xml_response(xml.document("PolicyStatus", [xml.flag("IsPublic", value=public)]))
+        return xml_response(xml.document("PolicyStatus", [xml.boolean_element("IsPublic", value=public)]))
 
     # ---- ACL
 
-    async def acl(self, request: S3Request) -> Response:
+    async def get_acl(self, request: S3Request) -> Response:
         """Handle GetBucketAcl: return the grants that are in effect."""
         rules = await self.acls.access.rules(request.bucket, request.call)
         acl = () if rules.ownership == "BucketOwnerEnforced" else effective_acl(rules.block, rules.acl)
@@ -96,16 +96,16 @@ class BucketRuleHandlers:
 
     async def set_acl(self, request: S3Request) -> Response:
         """Handle PutBucketAcl: replace the ACL with the ACL in the headers or in the body."""
-        body = await read_body(request, most=ACL_BYTES_MAX)
+        body = await read_body(request, bytes_max=ACL_BYTES_MAX)
         rules = await self.acls.access.rules(request.bucket, request.call)
-        requested = requested_acl(request, body, rules.owner)
+        requested = parse_requested_acl(request, body, rules.owner)
         acl = await self.acls.resolve(requested, rules.owner, "", request.call)
         await self.acls.access.set_acl(request.bucket, acl, request.call)
         return empty_response()
 
     # ---- object ownership
 
-    async def ownership(self, request: S3Request) -> Response:
+    async def get_ownership(self, request: S3Request) -> Response:
         """Handle GetBucketOwnershipControls. Raises Refused (OwnershipControlsNotFoundError) if the bucket has no such
         setting."""
         ownership = await self.acls.access.ownership(request.bucket, request.call)
@@ -113,7 +113,7 @@ class BucketRuleHandlers:
             message = "The bucket ownership controls were not found"
             raise Refused("OwnershipControlsNotFoundError", message, detail={"bucket": request.bucket})
         rule = xml.group("Rule", xml.element("ObjectOwnership", ownership))
-        defaults = [(NEW_BUCKETS, "acls")] if self.acls.access.new_with_acls else []
+        defaults = [(NEW_BUCKET_DEFAULTS_HEADER, "acls")] if self.acls.access.new_with_acls else []
         return xml_response(xml.document("OwnershipControls", [rule]), *defaults)
 
     async def set_ownership(self, request: S3Request) -> Response:
@@ -136,30 +136,30 @@ class BucketRuleHandlers:
 
     # ---- public access block
 
-    async def block(self, request: S3Request) -> Response:
+    async def get_public_access_block(self, request: S3Request) -> Response:
         """Handle GetPublicAccessBlock. Raises Refused (NoSuchPublicAccessBlockConfiguration) if the bucket has none."""
-        block = await self.acls.access.block(request.bucket, request.call)
+        block = await self.acls.access.get_public_access_block(request.bucket, request.call)
         if block is None:
             message = "The public access block configuration was not found"
             raise Refused("NoSuchPublicAccessBlockConfiguration", message, detail={"bucket": request.bucket})
-        flags = [xml.flag(element, value=getattr(block, field)) for element, field in _FLAGS.items()]
+        flags = [xml.boolean_element(element, value=getattr(block, field)) for element, field in _FLAGS.items()]
         return xml_response(xml.document("PublicAccessBlockConfiguration", flags))
 
-    async def set_block(self, request: S3Request) -> Response:
+    async def set_public_access_block(self, request: S3Request) -> Response:
         """Handle PutPublicAccessBlock: replace all four flags. A missing flag is false."""
         document = await read_document(request, "PublicAccessBlockConfiguration")
         xml.check_children(document, *_FLAGS)
-        given = {field: _flag(document, element) for element, field in _FLAGS.items()}
-        await self.acls.access.set_block(request.bucket, PublicAccessBlock(**given), request.call)
+        given = {field: _parse_boolean_element(document, element) for element, field in _FLAGS.items()}
+        await self.acls.access.set_public_access_block(request.bucket, PublicAccessBlock(**given), request.call)
         return empty_response()
 
-    async def delete_block(self, request: S3Request) -> Response:
+    async def delete_public_access_block(self, request: S3Request) -> Response:
         """Handle DeletePublicAccessBlock. Afterwards, no public access is blocked."""
-        await self.acls.access.set_block(request.bucket, None, request.call)
+        await self.acls.access.set_public_access_block(request.bucket, None, request.call)
         return no_content()
 
 
-def _flag(document: xml.Node, name: str) -> bool:
+def _parse_boolean_element(document: xml.Node, name: str) -> bool:
     node = xml.optional_child(document, name)
     text = "false" if node is None else node.text.strip().lower()
     if text not in ("true", "false"):

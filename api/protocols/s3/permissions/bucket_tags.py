@@ -11,7 +11,7 @@ from api.protocols.s3.protocol.request import S3Request
 from cluster.errors import Refused
 
 
-async def require_tagging(
+async def authorize_bucket_tagging(
     authorizer: Authorizer,
     action: str,
     request: S3Request,
@@ -26,7 +26,7 @@ async def require_tagging(
     before it falls back to GetBucketTagging or PutBucketTagging.
     """
     bucket, call = request.bucket, request.call
-    context = request.context.with_facts(request_tag_keys(added, removed))
+    context = request.context.with_condition_keys(request_tag_keys(added, removed))
     try:
         await authorizer.require(action, bucket, "", call, context, new=new)
     except Refused as error:

@@ -7,10 +7,10 @@ keys'. The authorizer keeps only the keys that apply to the action being authori
 from collections.abc import Mapping
 from contextlib import suppress
 
-from api.core.access.locks import lock_facts
-from api.core.access.policies.condition_keys import CALL, SUPPLIED
-from api.core.access.principal import Facts, common_facts, tag_facts
-from api.protocols.s3.formats.copy_source import parse_source
+from api.core.access.locks import lock_condition_keys
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY, SUPPLIED_KEYS
+from api.core.access.principal import ConditionValues, common_condition_keys, tag_condition_keys
+from api.protocols.s3.formats.copy_source import parse_copy_source
 from api.protocols.s3.formats.locks import parse_lock_headers
 from api.protocols.s3.formats.originals import ORIGINAL
 from api.protocols.s3.formats.tagging import parse_tagging_header
@@ -26,7 +26,7 @@ _TAGGING_DIRECTIVE = "x-amz-tagging-directive"
 _PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys"}
 """Maps a query parameter to its condition key, without the `s3:` prefix."""
 
-_HEADERS = frozenset(key.removeprefix("s3:") for key in SUPPLIED if key.startswith("s3:x-amz-")) - {_COPY_SOURCE}
+_HEADERS = frozenset(key.removeprefix("s3:") for key in SUPPLIED_KEYS if key.startswith("s3:x-amz-")) - {_COPY_SOURCE}
 
 _COPIES = ("CopyObject", "UploadPartCopy")
 
@@ -37,12 +37,12 @@ _CREATES_OBJECT = {
 """The value of the condition key `s3:ObjectCreationOperation` for each operation that `s3:PutObject` allows."""
 
 
-def request_facts(
+def request_condition_keys(
     request: Request, operation: str, query: Mapping[str, str], signature: Signature | None, now: float
-) -> Facts:
+) -> ConditionValues:
     """Return the values of the policy condition keys for a request. `now` is the wall clock in Unix seconds."""
     headers = request.headers
-    facts = common_facts(request, now)
+    facts = common_condition_keys(request, now)
     if signature is not None:
         facts["s3:authtype"], facts["s3:signatureversion"] = signature.kind, signature.version
         if signature.kind != "REST-HEADER" and signature.signed_at is not None:
@@ -50,18 +50,18 @@ def request_facts(
     facts |= {f"s3:{key}": query[name] for name, key in _PARAMETERS.items() if name in query}
     facts |= {f"s3:{name}": headers[name] for name in _HEADERS if name in headers}
     if operation in ("DeleteBucketCors", "ListenBucketNotification"):
-        facts[CALL] = f"s3:{operation}"
+        facts[MINIO_ACTION_KEY] = f"s3:{operation}"
     elif operation == "DeleteBucket" and headers.get(FORCE_DELETE, "false").lower() != "false":
-        facts[CALL] = "s3:ForceDeleteBucket"
+        facts[MINIO_ACTION_KEY] = "s3:ForceDeleteBucket"
     if operation in _COPIES:
         with suppress(Refused):  # an invalid copy source is refused later, by the handler
-            source = parse_source(headers[_COPY_SOURCE])
+            source = parse_copy_source(headers[_COPY_SOURCE])
             facts[f"s3:{_COPY_SOURCE}"] = f"{source.bucket}/{source.key}"
     if operation in _CREATES_OBJECT:
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
         with suppress(Refused):  # invalid lock headers are refused later, by the handler
-            facts |= lock_facts(parse_lock_headers(headers, 0 if ORIGINAL in headers else now), now)
-    return facts | tag_facts(_header_tags(operation, headers))
+            facts |= lock_condition_keys(parse_lock_headers(headers, 0 if ORIGINAL in headers else now), now)
+    return facts | tag_condition_keys(_header_tags(operation, headers))
 
 
 def _header_tags(operation: str, headers: Mapping[str, str]) -> Mapping[str, str]:

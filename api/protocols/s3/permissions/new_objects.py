@@ -16,53 +16,57 @@ from api.core.access.call import Call
 from api.core.access.policies.acl import canned_acl, owner_of_new_object
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.principal import Context
-from api.core.encryption.choice import Choice
-from api.core.operations.permissions.bucket_access import accept_acl
-from api.core.operations.values import Changes, Description, NewObject
-from api.protocols.s3.formats.acl import acl_in_headers
+from api.core.encryption.choice import EncryptionChoice
+from api.core.operations.permissions.bucket_access import check_acl_allowed
+from api.core.operations.values import MetadataChanges, NewObject, ObjectDescription
+from api.protocols.s3.formats.acl import parse_acl_headers
 from api.protocols.s3.formats.locks import parse_lock_headers
-from api.protocols.s3.permissions.acls import Acls
-from api.runtime.http.storage_classes import requested_class
+from api.protocols.s3.permissions.acls import AclResolver
+from api.runtime.http.storage_classes import requested_storage_class
 from cluster.errors import Unavailable
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 
-_OF_MINIO = "REDUCED_REDUNDANCY"
+_MINIO_STORAGE_CLASS = "REDUCED_REDUNDANCY"
 """The storage class that every MinIO server supports in addition to STANDARD."""
 
 
 @dataclass(frozen=True, slots=True)
-class NewObjects:
+class NewObjectAuthorizer:
     """Authorizes the tags, ACL and object lock of a write, and builds its `NewObject`."""
 
-    acls: Acls
+    acls: AclResolver
     like_minio: bool = False
 
-    async def authorize[D: (Description, Changes)](
+    async def authorize[D: (ObjectDescription, MetadataChanges)](
         self,
         headers: Mapping[str, str],
         description: D,
         target: tuple[str, str],
         call: Call,
         context: Context,
-        encryption: Choice | None,
+        encryption: EncryptionChoice | None,
     ) -> NewObject[D]:
         """Authorize the tags in `description` and the ACL and lock in `headers`, and return the `NewObject` for
         `target` (bucket, key).
 
-        Raises Refused (AccessDenied, and the errors of `_acl` and `_lock`), and Unavailable if the rules cannot be
-        read.
+        Raises Refused (AccessDenied, and the errors of `_authorize_acl` and `_authorize_lock`), and Unavailable if the
+        rules cannot be read.
         """
         if description.tags and not self.like_minio:
             await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
-        acl = await self._acl(headers, target, call, context)
-        lock = await self._lock(headers, target, call, context)
-        name = requested_class(headers)
-        if name == _OF_MINIO and self.like_minio and not await self.acls.access.buckets.has_class(name, call):
+        acl = await self._authorize_acl(headers, target, call, context)
+        lock = await self._authorize_lock(headers, target, call, context)
+        name = requested_storage_class(headers)
+        if (
+            name == _MINIO_STORAGE_CLASS
+            and self.like_minio
+            and not await self.acls.access.buckets.has_storage_class(name, call)
+        ):
             name = ""
         return NewObject(description, acl, lock, encryption, name)
 
-    async def _lock(
+    async def _authorize_lock(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
     ) -> Lock | None:
         """Parse and authorize the object lock in the headers, and return it or None.
@@ -83,7 +87,7 @@ class NewObjects:
         await access.buckets.require_lock(target[0], call)
         return lock
 
-    async def _acl(
+    async def _authorize_acl(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
     ) -> Acl | None:
         """Parse and authorize the ACL for the new object `target`. Return None if there is none, or if ACLs are
@@ -92,29 +96,29 @@ class NewObjects:
         Records the object's owner in `call`.
 
         Raises Refused: AccessControlListNotSupported; AccessDenied if the caller may not set an ACL or the bucket
-        blocks public ACLs; and the errors of `Acls.resolve` and `acl_in_headers`. Raises Unavailable if the bucket's
-        ownership changes meanwhile or cannot be read.
+        blocks public ACLs; and the errors of `AclResolver.resolve` and `parse_acl_headers`. Raises Unavailable if the
+        bucket's ownership changes meanwhile or cannot be read.
         """
-        requested = acl_in_headers(headers)
+        requested = parse_acl_headers(headers)
         if requested is None:
             return None
         bucket, key = target
         authorizer = self.acls.access.authorizer
-        before = await authorizer.check(bucket, call, lambda _: None)
+        before = await authorizer.check_bucket_rules(bucket, call, lambda _: None)
         if self.like_minio and before.ownership == "BucketOwnerEnforced":
             return None
-        writer = authorizer.writer(call.principal.name, before)
+        writer = authorizer.writer_account(call.principal.name, before)
         acl = await self.acls.resolve(requested, writer, before.owner, call)
         owner = owner_of_new_object(before.ownership, before.owner, writer, acl)
         if requested.canned:
             acl = canned_acl(requested.canned, owner, before.owner)
 
         def accept(rules: Rules) -> None:
-            accept_acl(rules, acl)
+            check_acl_allowed(rules, acl)
             if (rules.ownership, rules.owner) != (before.ownership, before.owner):
                 raise Unavailable("AccessChanged", f"the ownership of {bucket!r} has just been changed; try again")
 
-        await authorizer.check(bucket, call, accept)
+        await authorizer.check_bucket_rules(bucket, call, accept)
         if before.ownership == "BucketOwnerEnforced":
             return None
         if acl != canned_acl("private", owner):

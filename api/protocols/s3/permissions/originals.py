@@ -11,56 +11,56 @@ from dataclasses import dataclass
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.policies.actions import IMPORT_VERSIONS
-from api.protocols.s3.formats.locks import parse_flag
+from api.protocols.s3.formats.locks import parse_boolean_header
 from api.protocols.s3.formats.originals import ORIGINAL, QUIET, parse_original
-from api.protocols.s3.permissions.signed_headers import require_signed
+from api.protocols.s3.permissions.signed_headers import require_signed_headers
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE
-from api.runtime.http.version_ids import id_of
+from api.runtime.http.version_ids import version_id_of
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.model import Which
-from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_in
+from metaraft.protocol.model import VersionSelector
+from metaraft.protocol.originals import ORIGINALS_LEVEL, revision_from_version_id
 from metaraft.protocol.queries.objects import GetObject
 
-_CREATING = ("PutObject", "CreateMultipartUpload", "CompleteMultipartUpload", "DeleteObject")
-_CHANGING = (
-    *_CREATING,
+_VERSION_CREATING_OPERATIONS = ("PutObject", "CreateMultipartUpload", "CompleteMultipartUpload", "DeleteObject")
+_OBJECT_CHANGING_OPERATIONS = (
+    *_VERSION_CREATING_OPERATIONS,
     *("DeleteObjects", "PutObjectTagging", "DeleteObjectTagging", "PutObjectAcl"),
     *("PutObjectRetention", "PutObjectLegalHold"),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Originals:
+class ImportHeaders:
     """Validates and authorizes the import headers (`ORIGINAL`, `QUIET`) before an operation's handler runs."""
 
     meta: AccessMetadata
     authorizer: Authorizer
 
-    async def admit(self, request: S3Request) -> None:
+    async def authorize_and_record(self, request: S3Request) -> None:
         """Authorize the `ORIGINAL` and `QUIET` headers, and record their values in the request's `Call`.
 
         Raises Refused: InvalidArgument for an invalid use, AccessDenied, LevelTooLow.
         """
         headers, call, operation = request.headers, request.call, request.operation.name
         if (text := headers.get(ORIGINAL)) is not None:
-            if operation not in _CREATING or "versionId" in request.query or FORCE_DELETE in headers:
+            if operation not in _VERSION_CREATING_OPERATIONS or "versionId" in request.query or FORCE_DELETE in headers:
                 message = (
                     f"The header {ORIGINAL} is allowed only in PutObject, CreateMultipartUpload, "
                     "CompleteMultipartUpload and a DeleteObject that creates a delete marker"
                 )
                 raise invalid_argument(ORIGINAL, text, message)
             call.original = parse_original(text)
-        call.is_quiet = operation in _CHANGING and parse_flag(headers, QUIET)
+        call.is_quiet = operation in _OBJECT_CHANGING_OPERATIONS and parse_boolean_header(headers, QUIET)
         if used := [ORIGINAL] * (text is not None) + [QUIET] * call.is_quiet:
-            require_signed(request, *used)
+            require_signed_headers(request, *used)
             await self.meta.require_level(ORIGINALS_LEVEL, f"The header {used[0]}")
             await self.authorizer.require(IMPORT_VERSIONS, request.bucket, "", call, request.context)
 
-    async def answer(self, request: S3Request) -> str:
+    async def support_status(self, request: S3Request) -> str:
         """Return the value of the `KEEPS_ORIGINALS` response header, which states whether the caller may import
         versions into the bucket."""
         with suppress_refused("LevelTooLow"):
@@ -70,13 +70,13 @@ class Originals:
             return "yes" if is_allowed else "right"
         return "level"
 
-    async def id_at(self, bucket: str, key: str, revision: str, call: Call) -> str:
+    async def version_id_for_revision(self, bucket: str, key: str, revision: str, call: Call) -> str:
         """Return the version id of the object version with this revision. The request is then authorized for that id.
 
         If there is no such version, return an id that Trilith never generates.
         """
-        query = GetObject(bucket, key, with_holders=False, which=Which(revision_in(revision)))
+        query = GetObject(bucket, key, with_holders=False, which=VersionSelector(revision_from_version_id(revision)))
         try:
-            return id_of((await self.meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).version)
+            return version_id_of((await self.meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).version)
         except Refused:
             return f"{0:016x}"

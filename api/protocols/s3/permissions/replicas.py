@@ -5,24 +5,24 @@ such a request needs a dedicated permission, in addition to the permissions of t
 """
 
 from api.core.access.authorizer import Authorizer
-from api.protocols.s3.formats.replication import REPLICA, maybe_origin
+from api.protocols.s3.formats.replication import REPLICA, maybe_parse_origin
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 
-_CHANGES = ("PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
+_METADATA_OPERATIONS = ("PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
 """The operations that replicate a change to an existing version. Their origin has the version's revision at the sender,
 so that the change is not replicated back."""
 
 
-async def admit_replica(authorizer: Authorizer, request: S3Request) -> None:
+async def authorize_replicated_write(authorizer: Authorizer, request: S3Request) -> None:
     """Authorize a request that has the `REPLICA` header, and record its origin in the request's `Call`.
 
     Raises Refused: InvalidArgument if the header is invalid or not allowed in this operation, AccessDenied.
     """
     text, operation = request.headers[REPLICA], request.operation
-    origin = maybe_origin(text)
-    is_change = operation.name in _CHANGES
-    if origin is None or not operation.acts_on(REPLICA) or ("versionId" in request.query and not is_change):
+    origin = maybe_parse_origin(text)
+    is_change = operation.name in _METADATA_OPERATIONS
+    if origin is None or not operation.uses_header(REPLICA) or ("versionId" in request.query and not is_change):
         raise invalid_argument(
             REPLICA,
             text,

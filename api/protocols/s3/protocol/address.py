@@ -20,7 +20,7 @@ LOCAL_DOMAINS = ("s3.localhost", "localhost")
 local machine (RFC 6761 6.3)."""
 
 _AMAZON = (".amazonaws.com", ".amazonaws.com.cn")
-_ADDRESS = re.compile(r"\d{1,3}(?:\.\d{1,3}){3}")
+_IPV4_ADDRESS = re.compile(r"\d{1,3}(?:\.\d{1,3}){3}")
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -39,7 +39,7 @@ class PathStyleHost(str):
     __slots__ = ()
 
 
-def resolve(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
+def resolve_address(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
     """Return the bucket and key that a Host header and a raw path refer to."""
     bucket = bucket_of_host(host, domains)
     if bucket is not None:
@@ -65,12 +65,12 @@ def bucket_of_host(host: str, domains: tuple[str, ...]) -> str | None:
         if name.endswith("." + domain):
             return name[: -len(domain) - 1]
     labels = name.split(".")
-    if len(labels) > 4 and _ADDRESS.fullmatch(".".join(labels[-4:])):
+    if len(labels) > 4 and _IPV4_ADDRESS.fullmatch(".".join(labels[-4:])):
         return ".".join(labels[:-4])
-    return _before_amazon(labels) if name.endswith(_AMAZON) else None
+    return _bucket_in_amazon_host(labels) if name.endswith(_AMAZON) else None
 
 
-def _before_amazon(labels: list[str]) -> str | None:
+def _bucket_in_amazon_host(labels: list[str]) -> str | None:
     """Return the bucket in an amazonaws.com host name: the labels before the last `s3` or `s3-...` label, or None if
     there are none."""
     last = next((at for at in range(len(labels) - 1, -1, -1) if (labels[at] + "-").startswith("s3-")), 0)
@@ -88,10 +88,10 @@ def object_url(request: Request, domains: tuple[str, ...], bucket: str, key: str
     in S3's upload responses."""
     host = request.headers.get("host", "")
     folder = "" if bucket_of_host(host, domains) is not None else f"/{quote(bucket)}"
-    return f"{scheme_of(request)}://{host}{folder}/{quote(key, safe='')}"
+    return f"{public_scheme(request)}://{host}{folder}/{quote(key, safe='')}"
 
 
-def scheme_of(request: Request) -> str:
+def public_scheme(request: Request) -> str:
     """Return the scheme for URLs in a response, preferring the X-Forwarded-Proto header that a TLS proxy sets.
 
     Trusting the header is harmless: a client that forges it only gets a wrong URL.

@@ -29,7 +29,7 @@ DEFAULT: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME",)
 
 _BY_HEADER = {header: algorithm for algorithm, header in HEADERS.items()}
 _PREFIX = "x-amz-checksum-"
-_NO_VALUES = frozenset({"x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type"})
+_OPTION_HEADERS = frozenset({"x-amz-checksum-algorithm", "x-amz-checksum-mode", "x-amz-checksum-type"})
 _SDK = "x-amz-sdk-checksum-algorithm"
 
 
@@ -42,12 +42,12 @@ def expected_digests(
     `payload` is None for a form, whose body has neither a signed hash nor a trailer. Raises Refused (InvalidDigest,
     InvalidRequest, BadDigest) if the headers are invalid or contradict each other.
     """
-    stated = stated_checksum(headers)
-    trailing = None if payload is None else _announced(payload)
+    stated = parse_checksum_header(headers)
+    trailing = None if payload is None else _trailer_algorithm(payload)
     if stated is not None and trailing is not None:
-        raise multiple_checksums()
+        raise multiple_checksums_error()
     algorithm = trailing if stated is None else stated[0]
-    _check_sdk(headers, algorithm)
+    _check_sdk_algorithm_header(headers, algorithm)
     signed = None if payload is None else payload.sha256
     digests: dict[ChecksumAlgorithm, bytes | None] = {"MD5": content_md5(headers), "SHA256": signed}
     values = {name: value for name, value in digests.items() if value is not None}
@@ -56,16 +56,16 @@ def expected_digests(
     return ExpectedDigests(
         values,
         algorithms=default if algorithm is None else (algorithm,),
-        late=None if payload is None or trailing is None else partial(_trailer, payload, trailing),
+        late=None if payload is None or trailing is None else partial(_read_trailer_checksum, payload, trailing),
         sha256_code="BadDigest" if signed is None else "XAmzContentSHA256Mismatch",
     )
 
 
-def is_checked(headers: Mapping[str, str], payload: Payload) -> bool:
+def has_body_checksum(headers: Mapping[str, str], payload: Payload) -> bool:
     """Return whether the request has a Content-MD5 or a checksum header or trailer. The hash in the signature does not
     count."""
     stated = any(name in headers for name in ("content-md5", *_BY_HEADER))
-    return stated or _announced(payload) is not None
+    return stated or _trailer_algorithm(payload) is not None
 
 
 def content_md5(headers: Mapping[str, str]) -> bytes | None:
@@ -73,19 +73,19 @@ def content_md5(headers: Mapping[str, str]) -> bytes | None:
     text = headers.get("content-md5")
     if text is None:
         return None
-    value = _base64(text, 16)
+    value = _decode_base64(text, 16)
     if value is None:
         raise Refused("InvalidDigest", "The Content-MD5 you specified was invalid.", detail={"Content-MD5": text[:80]})
     return value
 
 
-def is_value_header(name: str) -> bool:
+def is_checksum_header(name: str) -> bool:
     """Return whether the header with this lower-case name carries a checksum value, as opposed to an option such as
     x-amz-checksum-mode."""
-    return name.startswith(_PREFIX) and name not in _NO_VALUES
+    return name.startswith(_PREFIX) and name not in _OPTION_HEADERS
 
 
-def stated_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, bytes] | None:
+def parse_checksum_header(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, bytes] | None:
     """Return the algorithm and value of the request's checksum header, or None.
 
     Raises Refused (InvalidRequest) if the header is invalid or there is more than one.
@@ -94,26 +94,26 @@ def stated_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, byte
     if _PREFIX not in " ".join(headers):
         return None
     for name, text in headers.items():
-        if not is_value_header(name):
+        if not is_checksum_header(name):
             continue
         algorithm = _BY_HEADER.get(name)
         if algorithm is None:
             raise Refused("InvalidRequest", "The algorithm type you specified in x-amz-checksum- header is invalid.")
         if found is not None:
-            raise multiple_checksums()
-        found = algorithm, decode(algorithm, text)
+            raise multiple_checksums_error()
+        found = algorithm, decode_checksum(algorithm, text)
     return found
 
 
-def decode(algorithm: ChecksumAlgorithm, text: str, where: str = "header") -> bytes:
+def decode_checksum(algorithm: ChecksumAlgorithm, text: str, where: str = "header") -> bytes:
     """Decode a base64 checksum. Raises Refused (InvalidRequest) if it is not valid for the algorithm."""
-    value = _base64(text, DIGESTS[algorithm].size)
+    value = _decode_base64(text, DIGESTS[algorithm].size)
     if value is None:
         raise Refused("InvalidRequest", f"Value for {HEADERS[algorithm]} {where} is invalid.")
     return value
 
 
-def stated_for_upload(
+def parse_completion_checksum(
     headers: Mapping[str, str], parts: int
 ) -> tuple[tuple[ChecksumAlgorithm, bytes] | None, ChecksumType | None]:
     """Return the checksum and the checksum type in the headers of a CompleteMultipartUpload with `parts` parts. Each is
@@ -122,22 +122,22 @@ def stated_for_upload(
     A value that ends in `-N` is COMPOSITE, and N must be the number of parts. Raises Refused (InvalidRequest) for
     invalid headers.
     """
-    kind = _type(headers.get("x-amz-checksum-type"))
+    kind = _parse_checksum_type(headers.get("x-amz-checksum-type"))
     found: tuple[ChecksumAlgorithm, bytes] | None = None
     for algorithm, name in HEADERS.items():
         if name not in headers:
             continue
         if found is not None:
-            raise multiple_checksums()
+            raise multiple_checksums_error()
         value, dash, count = headers[name].partition("-")
         if dash and (count != str(parts) or kind == "FULL_OBJECT"):
             raise Refused("InvalidRequest", f"Value for {name} header is invalid.")
         kind = "COMPOSITE" if dash else kind
-        found = algorithm, decode(algorithm, value)
+        found = algorithm, decode_checksum(algorithm, value)
     return found, kind
 
 
-def _type(text: str | None) -> ChecksumType | None:
+def _parse_checksum_type(text: str | None) -> ChecksumType | None:
     match text and text.upper():
         case None:
             return None
@@ -169,13 +169,13 @@ def primary_checksum(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> tuple[C
     return next(((name, one) for name, one in checksums.items() if name in HEADERS and one.value), None)
 
 
-def encode(checksum: Checksum, parts: int | None = None) -> str:
+def encode_checksum(checksum: Checksum, parts: int | None = None) -> str:
     """Format a checksum as base64. A COMPOSITE checksum gets the suffix `-N` with the number of parts."""
     text = base64.b64encode(checksum.value).decode()
     return f"{text}-{parts}" if checksum.type == "COMPOSITE" and parts is not None else text
 
 
-def headers_of(
+def checksum_headers(
     checksums: Mapping[ChecksumAlgorithm, Checksum], parts: int | None = None, *, with_type: bool = True
 ) -> list[tuple[str, str]]:
     """Return the response headers for the checksum of an object, or of a part (`with_type=False`)."""
@@ -183,11 +183,11 @@ def headers_of(
     if found is None:
         return []
     algorithm, checksum = found
-    headers = [(HEADERS[algorithm], encode(checksum, parts))]
+    headers = [(HEADERS[algorithm], encode_checksum(checksum, parts))]
     return [*headers, ("x-amz-checksum-type", checksum.type)] if with_type else headers
 
 
-def elements_of(
+def checksum_elements(
     checksums: Mapping[ChecksumAlgorithm, Checksum], parts: int | None = None, *, with_type: bool = True
 ) -> str:
     """Return the XML elements for the checksum of an object, or of a part (`with_type=False`)."""
@@ -195,14 +195,14 @@ def elements_of(
     if found is None:
         return ""
     algorithm, checksum = found
-    element = xml.element(ELEMENTS[algorithm], encode(checksum, parts))
+    element = xml.element(ELEMENTS[algorithm], encode_checksum(checksum, parts))
     return element + xml.element("ChecksumType", checksum.type) if with_type else element
 
 
 # ---- helpers
 
 
-def _base64(text: str, size: int) -> bytes | None:
+def _decode_base64(text: str, size: int) -> bytes | None:
     try:
         value = base64.b64decode(text, validate=True)
     except (binascii.Error, ValueError):
@@ -210,24 +210,24 @@ def _base64(text: str, size: int) -> bytes | None:
     return value if len(value) == size else None
 
 
-def _announced(payload: Payload) -> ChecksumAlgorithm | None:
+def _trailer_algorithm(payload: Payload) -> ChecksumAlgorithm | None:
     found = [_BY_HEADER[name] for name in payload.announced if name in _BY_HEADER]
     if len(found) > 1:
-        raise multiple_checksums()
+        raise multiple_checksums_error()
     return found[0] if found else None
 
 
-def _trailer(payload: Payload, algorithm: ChecksumAlgorithm) -> ExpectedDigests:
+def _read_trailer_checksum(payload: Payload, algorithm: ChecksumAlgorithm) -> ExpectedDigests:
     """Return the expected checksum from the body's trailer. Call this only after the entire body has been read."""
     text = payload.trailers().get(HEADERS[algorithm])
     if text is None:
         raise Refused(
             "MalformedTrailerError", f"x-amz-trailer announced {HEADERS[algorithm]}, but the body has no such trailer"
         )
-    return ExpectedDigests({algorithm: decode(algorithm, text, "trailing header")}, (algorithm,))
+    return ExpectedDigests({algorithm: decode_checksum(algorithm, text, "trailing header")}, (algorithm,))
 
 
-def _check_sdk(headers: Mapping[str, str], algorithm: ChecksumAlgorithm | None) -> None:
+def _check_sdk_algorithm_header(headers: Mapping[str, str], algorithm: ChecksumAlgorithm | None) -> None:
     named = headers.get(_SDK)
     if named is None:
         return
@@ -240,7 +240,7 @@ def _check_sdk(headers: Mapping[str, str], algorithm: ChecksumAlgorithm | None) 
         raise Refused("InvalidRequest", f"Value for {_SDK} header is invalid.")
 
 
-def multiple_checksums() -> Refused:
+def multiple_checksums_error() -> Refused:
     """Return the error for a request with more than one checksum."""
     return Refused(
         "InvalidRequest", "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed."

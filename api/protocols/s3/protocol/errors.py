@@ -157,11 +157,11 @@ MESSAGES: dict[str, str] = {
 }
 """S3's exact message for each error whose message clients compare. The details go into other XML elements."""
 
-LOCKED = "Access Denied because object protected by object lock"
+OBJECT_LOCKED_MESSAGE = "Access Denied because object protected by object lock"
 """The start of the AccessDenied message for a locked object. As in S3, it distinguishes object lock from a missing
 permission."""
 
-_OF_KIND: dict[Kind, str] = {
+_DEFAULT_CODE_BY_KIND: dict[Kind, str] = {
     "refused": "InvalidRequest",
     "unavailable": "ServiceUnavailable",
     "outcome_unknown": "OutcomeUnknown",
@@ -176,7 +176,7 @@ def s3_code(error: TrilithError) -> str:
     if error.kind == "outcome_unknown":
         return "OutcomeUnknown"
     code = S3_CODES.get(error.code, error.code)
-    return code if code in STATUS else _OF_KIND[error.kind]
+    return code if code in STATUS else _DEFAULT_CODE_BY_KIND[error.kind]
 
 
 def logged_code(error: TrilithError) -> str:
@@ -190,7 +190,7 @@ def s3_message(error: TrilithError) -> str:
     if error.code == "Unauthorized":  # the original message mentions headers of the REST API
         return "Access Denied"
     if error.code == "ObjectLocked":
-        return f"{LOCKED}: {error.message}"
+        return f"{OBJECT_LOCKED_MESSAGE}: {error.message}"
     if error.code == "NoObjectLock":
         return "Bucket is missing Object Lock Configuration"
     return MESSAGES.get(s3_code(error), error.message)
@@ -218,8 +218,8 @@ def error_response(
     named = [(_DETAIL_ELEMENTS.get(name, name), _PREFIXES.get(name, "") + value) for name, value in detail.items()]
     elements = [
         xml.element("Code", code),
-        xml.element("Message", xml.readable(s3_message(error))),
-        *(xml.element(name, xml.readable(value)) for name, value in named if name[:1].isupper()),
+        xml.element("Message", xml.replace_invalid_characters(s3_message(error))),
+        *(xml.element(name, xml.replace_invalid_characters(value)) for name, value in named if name[:1].isupper()),
         xml.element("Resource", resource),
         xml.element("RequestId", request_id),
         xml.element("HostId", host_id),

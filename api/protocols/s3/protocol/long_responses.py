@@ -21,14 +21,14 @@ from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.errors import error_response
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.messages import Headers, Response
-from cluster.containment import contain
+from cluster.containment import contain_error
 from cluster.errors import OutcomeUnknown, TrilithError
 
-BEGIN_S = 10.0
+RESPONSE_DELAY_S_MAX = 10.0
 """How long to wait for an operation before starting a 200 response. Errors within this time keep their HTTP status.
 Clients time out after 60 s or more without data."""
 
-HEAD_S = 45.0
+OPEN_HEADERS_S_MAX = 45.0
 """How long the header section of a slow response may stay open. Some clients limit the total time for the headers even
 while data arrives: 60 s in nginx as a proxy and in minio-go, 300 s in undici."""
 
@@ -65,11 +65,11 @@ class LongResponses:
         client disconnects.
         """
         assert self._nursery is not None, "LongResponses.run must be started before handling requests"
-        head_until = trio.current_time() + HEAD_S
-        running = _Running(work)
+        head_until = trio.current_time() + OPEN_HEADERS_S_MAX
+        running = _RunningOperation(work)
         self._nursery.start_soon(running.run)
         try:
-            ended = await running.wait(BEGIN_S)
+            ended = await running.wait(RESPONSE_DELAY_S_MAX)
         except trio.Cancelled:
             running.scope.cancel()
             raise
@@ -83,19 +83,19 @@ class LongResponses:
         return Response(
             200,
             (_XML,),
-            stream=partial(_stream, running, failed),
-            late_headers=partial(_late_headers, running, head_until),
+            stream=partial(_open_body_stream, running, failed),
+            late_headers=partial(_stream_headers, running, head_until),
         )
 
 
-class _Running:
+class _RunningOperation:
     """A running operation and its outcome."""
 
     def __init__(self, work: Work) -> None:
         self._work = work
         self.scope = trio.CancelScope()
         self.ended = trio.Event()
-        self._found: Response | Exception = OutcomeUnknown(
+        self._result: Response | Exception = OutcomeUnknown(
             "Interrupted",
             "the server stopped while it was processing the request; the operation may or may not have been completed",
         )
@@ -104,37 +104,39 @@ class _Running:
         """Run the operation, and store its response or its exception."""
         try:
             with self.scope:
-                self._found = await self._work()
+                self._result = await self._work()
         except Exception as error:  # noqa: BLE001 - `outcome` raises it: the request fails, not the process
-            self._found = error
+            self._result = error
         except BaseExceptionGroup as errors:  # the operation failed during process shutdown
-            contain(errors, "handler_failed", (TrilithError,))
+            contain_error(errors, "handler_failed", (TrilithError,))
         finally:
             self.ended.set()
 
-    async def wait(self, most_s: float) -> bool:
-        """Wait up to `most_s` seconds for the operation to finish, and return whether it has."""
-        with trio.move_on_after(most_s):
+    async def wait(self, timeout_s: float) -> bool:
+        """Wait up to `timeout_s` seconds for the operation to finish, and return whether it has."""
+        with trio.move_on_after(timeout_s):
             await self.ended.wait()
         return self.ended.is_set()
 
     def outcome(self) -> Response:
         """Return the operation's response, or raise its exception."""
-        if isinstance(self._found, Response):
-            return self._found
-        raise self._found
+        if isinstance(self._result, Response):
+            return self._result
+        raise self._result
 
 
 @asynccontextmanager
-async def _stream(running: _Running, failed: Callable[[TrilithError], Response]) -> AsyncIterator[AsyncIterator[bytes]]:
+async def _open_body_stream(
+    running: _RunningOperation, failed: Callable[[TrilithError], Response]
+) -> AsyncIterator[AsyncIterator[bytes]]:
     try:
-        async with aclosing(_pieces(running, failed)) as pieces:
+        async with aclosing(_stream_body(running, failed)) as pieces:
             yield pieces
     finally:
         running.scope.cancel()
 
 
-async def _late_headers(running: _Running, until: float) -> AsyncGenerator[Headers]:
+async def _stream_headers(running: _RunningOperation, until: float) -> AsyncGenerator[Headers]:
     while not await running.wait(max(0, min(KEEPALIVE_S, until - trio.current_time()))):
         if trio.current_time() >= until:
             return
@@ -146,7 +148,7 @@ async def _late_headers(running: _Running, until: float) -> AsyncGenerator[Heade
     yield tuple(header for header in response.headers if header != _XML)
 
 
-async def _pieces(running: _Running, failed: Callable[[TrilithError], Response]) -> AsyncGenerator[bytes]:
+async def _stream_body(running: _RunningOperation, failed: Callable[[TrilithError], Response]) -> AsyncGenerator[bytes]:
     declaration = b""
     if not running.ended.is_set():
         declaration = xml.DECLARATION.encode()

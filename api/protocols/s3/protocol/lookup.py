@@ -3,21 +3,21 @@
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
-from api.core.access.authorizer import MISSING
-from api.core.operations.object_reads import Reads
+from api.core.access.authorizer import MISSING_OBJECT_CODES
+from api.core.operations.object_reads import ObjectReads
 from api.core.operations.objects import Objects
-from api.core.operations.values import Deleted
+from api.core.operations.values import DeleteResult
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.conditions import http_date
 from api.runtime.http.version_ids import parse_version
 from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.objects import ObjectFound
 
 
-def requested_version(query: Mapping[str, str]) -> Which | None:
+def requested_version(query: Mapping[str, str]) -> VersionSelector | None:
     """Return the version that `versionId` selects, or None for the current version. Raises Refused (InvalidArgument)
     for an invalid id."""
     text = query.get("versionId")
@@ -29,7 +29,7 @@ def requested_version(query: Mapping[str, str]) -> Which | None:
 
 
 async def find_version(
-    objects: Reads,
+    objects: ObjectReads,
     request: S3Request,
     *,
     with_holders: bool = False,
@@ -55,23 +55,29 @@ async def find_version(
             part=part,
         )
     except Refused as error:
-        raise s3_refusal(error, request.key) from None
+        raise add_s3_error_details(error, request.key) from None
 
 
 async def delete_version(
-    objects: Objects, request: S3Request, key: str, condition: Condition, version: Which | None, *, bypass: bool
-) -> Deleted:
+    objects: Objects,
+    request: S3Request,
+    key: str,
+    condition: Condition,
+    version: VersionSelector | None,
+    *,
+    bypass: bool,
+) -> DeleteResult:
     """Delete the given version of a key, or the current object if `version` is None."""
     try:
         return await objects.delete(request.bucket, key, condition, request.call, version=version, bypass=bypass)
     except Refused as error:
-        outcome = refused_delete(error, key, version)
+        outcome = translate_refused_delete(error, key, version)
     if isinstance(outcome, Refused):
         raise outcome
     return outcome
 
 
-def refused_delete(error: Refused, key: str, version: Which | None) -> Deleted | Refused:
+def translate_refused_delete(error: Refused, key: str, version: VersionSelector | None) -> DeleteResult | Refused:
     """Convert a refused delete to the result that S3 reports, which may be a success.
 
     If the object does not exist, S3's DeleteObject treats a condition on the time or size as satisfied, but not
@@ -79,14 +85,14 @@ def refused_delete(error: Refused, key: str, version: Which | None) -> Deleted |
     """
     detail = error.detail or {}
     if "missing" in detail and detail["condition"] != "If-Match":
-        return Deleted(None, delete_marker=False, existed=False)
-    return no_such_key(error, key) if version is None else error
+        return DeleteResult(None, delete_marker=False, existed=False)
+    return translate_if_match_error(error, key) if version is None else error
 
 
-def s3_refusal(error: Refused, key: str) -> Refused:
+def add_s3_error_details(error: Refused, key: str) -> Refused:
     """Add S3's details to an error about a missing version or a delete marker. Return other errors unchanged."""
     detail = dict(error.detail or {})
-    if error.code in MISSING:
+    if error.code in MISSING_OBJECT_CODES:
         return Refused(error.code, error.message, detail={**detail, "key": key})
     if error.code == "MethodNotAllowed" and "delete_marker" in detail:
         made_ms = detail.pop("last_modified_ms", None)
@@ -97,15 +103,15 @@ def s3_refusal(error: Refused, key: str) -> Refused:
 
 
 @contextmanager
-def s3_refusals(key: str) -> Iterator[None]:
-    """Convert any Refused error in the block with `s3_refusal`, which adds S3's details for this key."""
+def with_s3_error_details(key: str) -> Iterator[None]:
+    """Convert any Refused error in the block with `add_s3_error_details`, which adds S3's details for this key."""
     try:
         yield
     except Refused as error:
-        raise s3_refusal(error, key) from None
+        raise add_s3_error_details(error, key) from None
 
 
-def no_such_key(error: Refused, key: str) -> Refused:
+def translate_if_match_error(error: Refused, key: str) -> Refused:
     """Convert a failed If-Match on a missing object to NoSuchKey, as S3 does for writes and deletes. Return other
     errors unchanged."""
     detail = error.detail or {}

@@ -5,7 +5,7 @@ may be a mistyped condition.
 """
 
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.minio_values import plain_number, plain_tag
+from api.protocols.s3.protocol.minio_values import normalize_etag, normalize_number
 
 _OTHER_ROOTS = {
     "Delete": ("DeleteRequest", "DeleteObjects", "DeleteObjectsRequest"),
@@ -19,7 +19,7 @@ _NUMBERS = frozenset(
 _FLAGS = frozenset({"Quiet", "ExpiredObjectDeleteMarker", "BucketKeyEnabled", "ExcludeFolders"})
 _FLAG_VALUES = {"1": "true", "t": "true", "0": "false", "f": "false"}
 
-_OF_LISTINGS = frozenset({"Owner", "StorageClass", "LastModified", "IsLatest"})
+_IGNORED_LISTING_ELEMENTS = frozenset({"Owner", "StorageClass", "LastModified", "IsLatest"})
 """The elements of a listing entry that DeleteObjects ignores. Scripts pass listing entries unchanged to DeleteObjects,
 where these elements have no meaning."""
 
@@ -32,24 +32,24 @@ def parse_as_minio(body: bytes, root: str, other_roots: tuple[str, ...]) -> xml.
     if b"\0" not in body[:4]:  # do not strip UTF-16, whose characters contain NUL bytes
         body = body.lstrip().rstrip(b"\0")
     document = xml.parse(body, root, *other_roots, *_OTHER_ROOTS.get(root, ()), has_namespaces=False)
-    _rewrite(document)
+    _normalize_element(document)
     return document
 
 
-def _rewrite(node: xml.Node) -> None:
+def _normalize_element(node: xml.Node) -> None:
     if node.name in _NUMBERS:
-        node.text = plain_number(node.text.strip())
+        node.text = normalize_number(node.text.strip())
     elif node.name in _FLAGS:
         node.text = _FLAG_VALUES.get(text := node.text.strip().lower(), text)
     elif node.name == "ETag":
-        node.text = plain_tag(node.text)
+        node.text = normalize_etag(node.text)
     elif node.name == "LocationConstraint":
         node.text = node.text.strip()
     elif node.name in ("MFADelete", "MfaDelete"):
         node.name, node.text = "MfaDelete", node.text or "Disabled"
     elif node.name == "Object":
-        node.children = [child for child in node.children if child.name not in _OF_LISTINGS]
+        node.children = [child for child in node.children if child.name not in _IGNORED_LISTING_ELEMENTS]
     elif (needed := _EMPTY_IF_MISSING.get(node.name)) and node.find(needed) is None:
         node.children.append(xml.Node(needed))
     for child in node.children:
-        _rewrite(child)
+        _normalize_element(child)

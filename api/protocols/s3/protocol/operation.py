@@ -32,15 +32,15 @@ class Operation:
     none: str = ""
 
     @property
-    def weight(self) -> int:
+    def specificity(self) -> int:
         """The number of parameters and headers that the operation requires. If several operations match a request, the
         highest number wins."""
         return len(self.query) + len(self.headers) + len(self.values)
 
-    def acts_on(self, header: str) -> bool:
+    def uses_header(self, header: str) -> bool:
         """Return whether the operation acts on the header with this lower-case name."""
-        return self.word_for(header) is not None
+        return self.matching_header_pattern(header) is not None
 
-    def word_for(self, header: str) -> str | None:
+    def matching_header_pattern(self, header: str) -> str | None:
         """Return the pattern in `understood` that matches a header name, or None."""
         return next((word for word in self.understood if fnmatchcase(header, word)), None)

@@ -103,7 +103,7 @@ _LOCK_ERRORS = ("InvalidRequest", "NoSuchObjectLockConfiguration", *_VERSION_ERR
 _DOCUMENT_ERRORS = ("BadDigest", "InvalidDigest", "MalformedXML", "MaxMessageLengthExceeded", "MissingRequestBodyError")
 
 
-def _operation(
+def _define_operation(
     target: Target,
     name: str,
     method: str,
@@ -118,8 +118,8 @@ def _operation(
     return Operation(name, method, target, query, headers, values, parameters, understood, errors)
 
 
-_bucket = partial(_operation, "bucket")
-_object = partial(_operation, "object")
+_bucket = partial(_define_operation, "bucket")
+_object = partial(_define_operation, "object")
 _listing = partial(_bucket, understood=("x-amz-optional-object-attributes",), errors=("InvalidArgument",))
 
 OPERATIONS: tuple[Operation, ...] = (

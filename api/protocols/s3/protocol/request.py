@@ -8,7 +8,7 @@ import msgspec
 from api.core.access.call import Call
 from api.core.access.principal import Context, Principal
 from api.protocols.s3.protocol.operation import Operation
-from api.runtime.http.messages import Request, RequestBody, Response, WholeBody
+from api.runtime.http.messages import InMemoryBody, Request, RequestBody, Response
 
 
 class Payload(Protocol):
@@ -37,7 +37,7 @@ class Payload(Protocol):
         """Return the trailing headers. They are empty until the entire body has been read."""
 
 
-class EnclosedPayload(WholeBody):
+class InMemoryPayload(InMemoryBody):
     """The in-memory body of a PUT inside a batch. It needs no verification, because the batch's signature covers the
     entire PUT."""
 
@@ -90,7 +90,7 @@ class Signature(msgspec.Struct, frozen=True):
     signed_at: float | None = None
 
 
-class Authenticated(msgspec.Struct, frozen=True):
+class AuthenticatedRequest(msgspec.Struct, frozen=True):
     """The result of authentication: the caller, the body, and the request including any headers from the query of a
     presigned URL. `signature` is None for an anonymous request."""
 

@@ -16,12 +16,12 @@ from api.protocols.s3.protocol.operation import Operation, Target
 from api.protocols.s3.protocol.operations import OPERATIONS
 
 _CANDIDATES: dict[tuple[str, str], list[Operation]] = {}
-for _operation in sorted(OPERATIONS, key=lambda operation: -operation.weight):
+for _operation in sorted(OPERATIONS, key=lambda operation: -operation.specificity):
     _CANDIDATES.setdefault((_operation.target, _operation.method), []).append(_operation)
 
 _WITHOUT_QUERY = {
-    place: [operation for operation in candidates if not operation.query and not operation.values]
-    for place, candidates in _CANDIDATES.items()
+    target_and_method: [operation for operation in candidates if not operation.query and not operation.values]
+    for target_and_method, candidates in _CANDIDATES.items()
 }
 
 
@@ -32,8 +32,12 @@ def _subresources(*, served: bool) -> frozenset[str]:
     return frozenset(name for operation in found for name in operation.query) - {"id"}
 
 
-_SERVED = _subresources(served=True)
-_UNSERVED = (_subresources(served=False) - _SERVED) | {"events", "lambdaArn", "replication-metrics"}
+_IMPLEMENTED_SUBRESOURCES = _subresources(served=True)
+_UNIMPLEMENTED_SUBRESOURCES = (_subresources(served=False) - _IMPLEMENTED_SUBRESOURCES) | {
+    "events",
+    "lambdaArn",
+    "replication-metrics",
+}
 """The subresources that are not implemented, including three of MinIO's. `events` is listed because
 `api.protocols.s3.buckets.listening` serves it only for a GET of a bucket."""
 
@@ -62,7 +66,16 @@ _IGNORED = REPEATED_HEADERS | {"", "awsaccesskeyid", "signature"}
 """The lower-case names of the query parameters that routing ignores."""
 
 _KNOWN = _IGNORED | {
-    name.lower() for name in (*_SERVED, *_UNSERVED, *_PARAMETERS, "id", "list-type", "metadata", "version")
+    name.lower()
+    for name in (
+        *_IMPLEMENTED_SUBRESOURCES,
+        *_UNIMPLEMENTED_SUBRESOURCES,
+        *_PARAMETERS,
+        "id",
+        "list-type",
+        "metadata",
+        "version",
+    )
 }
 
 _CONFIGURATION = re.compile(r"[A-Za-z][A-Za-z-]*")
@@ -70,7 +83,7 @@ _CONFIGURATION = re.compile(r"[A-Za-z][A-Za-z-]*")
 
 def route(target: Target, method: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation | None:
     """Return the operation that matches a request, or None. Even with a match, the request may be a newer S3 operation;
-    see `unknown_parameter`."""
+    see `find_unknown_parameter`."""
     for operation in (_CANDIDATES if query else _WITHOUT_QUERY).get((target, method), ()):
         if not query and not operation.headers:
             return operation
@@ -79,22 +92,26 @@ def route(target: Target, method: str, query: Mapping[str, str], headers: Mappin
             and all(name in headers for name in operation.headers)
             and all(query.get(name) == value for name, value in operation.values)
         ):
-            other = any(name in _SERVED for name in query if not _has(operation, name))
+            other = any(name in _IMPLEMENTED_SUBRESOURCES for name in query if not _has_parameter(operation, name))
             return None if other else operation
     return None
 
 
-def unknown_parameter(operation: Operation | None, query: Mapping[str, str]) -> str | None:
+def find_unknown_parameter(operation: Operation | None, query: Mapping[str, str]) -> str | None:
     """Return a query parameter that may select an S3 operation that is missing from the table, or None. `operation` is
     the result of `route`."""
     if operation is None:
-        return next((name for name in query if name not in _SERVED and not _is_ignored(name)), None)
+        return next((name for name in query if name not in _IMPLEMENTED_SUBRESOURCES and not _is_ignored(name)), None)
     if operation.support == "not implemented":  # the operation is refused later, with its name in the error
         return None
     for name, value in query.items():
-        if _has(operation, name) or _is_ignored(name) or (name == "versionId" and operation.target == "object"):
+        if (
+            _has_parameter(operation, name)
+            or _is_ignored(name)
+            or (name == "versionId" and operation.target == "object")
+        ):
             continue  # only objects have versions, and handlers that create one refuse versionId themselves
-        if name in _UNSERVED or operation.method not in ("GET", "HEAD"):
+        if name in _UNIMPLEMENTED_SUBRESOURCES or operation.method not in ("GET", "HEAD"):
             return name
         is_listing = operation.target == "bucket" and operation.method == "GET" and not operation.query
         if is_listing and not value and name not in _PARAMETERS and _CONFIGURATION.fullmatch(name):
@@ -102,7 +119,7 @@ def unknown_parameter(operation: Operation | None, query: Mapping[str, str]) -> 
     return None
 
 
-def is_of_application(name: str, method: str) -> bool:
+def is_application_parameter(name: str, method: str) -> bool:
     """Return whether a query parameter that has a value is application-specific, and so has no effect on the request.
     Case is ignored.
 
@@ -114,12 +131,12 @@ def is_of_application(name: str, method: str) -> bool:
     return lower not in _KNOWN and not lower.startswith(("x-", "if-"))
 
 
-def methods(target: Target) -> list[str]:
+def allowed_methods(target: Target) -> list[str]:
     """Return the HTTP methods of all operations on this kind of target."""
     return sorted({method for kind, method in _CANDIDATES if kind == target})
 
 
-def _has(operation: Operation, name: str) -> bool:
+def _has_parameter(operation: Operation, name: str) -> bool:
     return name in operation.query or name in operation.parameters or any(name == each for each, _ in operation.values)
 
 

@@ -7,7 +7,7 @@ succeeds without doing anything. All other operations are refused with NotImplem
 from api.protocols.s3.protocol.operation import Operation, Target
 
 
-def _unconfigured(
+def _unsupported_configuration(
     noun: str, query: str, *, error: str = "", document: str = "", delete: str | None = None, listed: str = ""
 ) -> list[Operation]:
     """Return the operations for a bucket configuration that is not supported.
@@ -18,17 +18,21 @@ def _unconfigured(
     """
     which = ("id",) if listed else ()
     found = [
-        _none(f"Get{noun}", "GET", query, *which, none=error or document, errors=(error,) if error else ()),
+        _not_configured_operation(
+            f"Get{noun}", "GET", query, *which, none=error or document, errors=(error,) if error else ()
+        ),
         Operation(f"Put{noun}", "PUT", "bucket", (query,), parameters=which, support="not implemented"),
     ]
     if delete != "":
-        found.append(_none(delete or f"Delete{noun}", "DELETE", query, parameters=which))
+        found.append(_not_configured_operation(delete or f"Delete{noun}", "DELETE", query, parameters=which))
     if listed:
-        found.append(_none(f"List{noun}s", "GET", query, none=listed, parameters=("continuation-token",)))
+        found.append(
+            _not_configured_operation(f"List{noun}s", "GET", query, none=listed, parameters=("continuation-token",))
+        )
     return found
 
 
-def _none(
+def _not_configured_operation(
     name: str, method: str, *query: str, none: str = "", parameters: tuple[str, ...] = (), errors: tuple[str, ...] = ()
 ) -> Operation:
     errors = ("NoSuchBucket", *errors)
@@ -37,49 +41,57 @@ def _none(
     )
 
 
-def _unsupported(name: str, method: str, target: Target, *query: str) -> Operation:
+def _not_implemented_operation(name: str, method: str, target: Target, *query: str) -> Operation:
     return Operation(name, method, target, query, support="not implemented")
 
 
 UNIMPLEMENTED: tuple[Operation, ...] = (
     # ---- bucket configurations
-    *_unconfigured("BucketLogging", "logging", document="BucketLoggingStatus", delete=""),
-    *_unconfigured("BucketAccelerateConfiguration", "accelerate", document="AccelerateConfiguration", delete=""),
-    *_unconfigured(
+    *_unsupported_configuration("BucketLogging", "logging", document="BucketLoggingStatus", delete=""),
+    *_unsupported_configuration(
+        "BucketAccelerateConfiguration", "accelerate", document="AccelerateConfiguration", delete=""
+    ),
+    *_unsupported_configuration(
         "BucketAnalyticsConfiguration",
         "analytics",
         error="NoSuchConfiguration",
         listed="ListBucketAnalyticsConfigurationResult",
     ),
-    *_unconfigured(
+    *_unsupported_configuration(
         "BucketIntelligentTieringConfiguration",
         "intelligent-tiering",
         error="NoSuchConfiguration",
         listed="ListBucketIntelligentTieringConfigurationsOutput",
     ),
-    *_unconfigured(
+    *_unsupported_configuration(
         "BucketMetricsConfiguration", "metrics", error="NoSuchConfiguration", listed="ListMetricsConfigurationsResult"
     ),
-    _unsupported("GetBucketDefaultStorageClass", "GET", "bucket", "default-storage-class"),
-    _unsupported("PutBucketDefaultStorageClass", "PUT", "bucket", "default-storage-class"),
-    _unsupported("GetBucketAbac", "GET", "bucket", "abac"),
-    _unsupported("PutBucketAbac", "PUT", "bucket", "abac"),
-    _unsupported("CreateBucketMetadataConfiguration", "POST", "bucket", "metadataConfiguration"),
-    _unsupported("GetBucketMetadataConfiguration", "GET", "bucket", "metadataConfiguration"),
-    _unsupported("DeleteBucketMetadataConfiguration", "DELETE", "bucket", "metadataConfiguration"),
-    _unsupported("CreateBucketMetadataTableConfiguration", "POST", "bucket", "metadataTable"),
-    _unsupported("GetBucketMetadataTableConfiguration", "GET", "bucket", "metadataTable"),
-    _unsupported("DeleteBucketMetadataTableConfiguration", "DELETE", "bucket", "metadataTable"),
-    _unsupported("UpdateBucketMetadataAnnotationTableConfiguration", "PUT", "bucket", "metadataAnnotationTable"),
-    _unsupported("UpdateBucketMetadataInventoryTableConfiguration", "PUT", "bucket", "metadataInventoryTable"),
-    _unsupported("UpdateBucketMetadataJournalTableConfiguration", "PUT", "bucket", "metadataJournalTable"),
+    _not_implemented_operation("GetBucketDefaultStorageClass", "GET", "bucket", "default-storage-class"),
+    _not_implemented_operation("PutBucketDefaultStorageClass", "PUT", "bucket", "default-storage-class"),
+    _not_implemented_operation("GetBucketAbac", "GET", "bucket", "abac"),
+    _not_implemented_operation("PutBucketAbac", "PUT", "bucket", "abac"),
+    _not_implemented_operation("CreateBucketMetadataConfiguration", "POST", "bucket", "metadataConfiguration"),
+    _not_implemented_operation("GetBucketMetadataConfiguration", "GET", "bucket", "metadataConfiguration"),
+    _not_implemented_operation("DeleteBucketMetadataConfiguration", "DELETE", "bucket", "metadataConfiguration"),
+    _not_implemented_operation("CreateBucketMetadataTableConfiguration", "POST", "bucket", "metadataTable"),
+    _not_implemented_operation("GetBucketMetadataTableConfiguration", "GET", "bucket", "metadataTable"),
+    _not_implemented_operation("DeleteBucketMetadataTableConfiguration", "DELETE", "bucket", "metadataTable"),
+    _not_implemented_operation(
+        "UpdateBucketMetadataAnnotationTableConfiguration", "PUT", "bucket", "metadataAnnotationTable"
+    ),
+    _not_implemented_operation(
+        "UpdateBucketMetadataInventoryTableConfiguration", "PUT", "bucket", "metadataInventoryTable"
+    ),
+    _not_implemented_operation(
+        "UpdateBucketMetadataJournalTableConfiguration", "PUT", "bucket", "metadataJournalTable"
+    ),
     # ---- other operations
-    _unsupported("CreateSession", "GET", "bucket", "session"),
-    _unsupported("GetObjectAnnotation", "GET", "object", "annotation", "annotationName"),
-    _unsupported("ListObjectAnnotations", "GET", "object", "annotation"),
-    _unsupported("PutObjectAnnotation", "PUT", "object", "annotation"),
-    _unsupported("DeleteObjectAnnotation", "DELETE", "object", "annotation"),
-    _unsupported("GetObjectTorrent", "GET", "object", "torrent"),
-    _unsupported("GetPart", "GET", "object", "part"),
-    _unsupported("SelectObjectContent", "POST", "object", "select"),
+    _not_implemented_operation("CreateSession", "GET", "bucket", "session"),
+    _not_implemented_operation("GetObjectAnnotation", "GET", "object", "annotation", "annotationName"),
+    _not_implemented_operation("ListObjectAnnotations", "GET", "object", "annotation"),
+    _not_implemented_operation("PutObjectAnnotation", "PUT", "object", "annotation"),
+    _not_implemented_operation("DeleteObjectAnnotation", "DELETE", "object", "annotation"),
+    _not_implemented_operation("GetObjectTorrent", "GET", "object", "torrent"),
+    _not_implemented_operation("GetPart", "GET", "object", "part"),
+    _not_implemented_operation("SelectObjectContent", "POST", "object", "select"),
 )

@@ -14,9 +14,9 @@ SNOWBALL = "x-amz-meta-snowball-auto-extract"
 FORCE_CREATE = "x-minio-force-create"
 FORCE_DELETE = "x-minio-force-delete"
 
-_OF_MINIO = ("x-minio-", SNOWBALL)
-_COPIES = frozenset({"x-trilith-replica", "x-trilith-original"})
-_EXTENDED = {
+_MINIO_HEADER_PREFIXES = ("x-minio-", SNOWBALL)
+_REPLICATION_HEADERS = frozenset({"x-trilith-replica", "x-trilith-original"})
+_OPERATIONS_BY_EXTENSION = {
     SNOWBALL: ("PutObject", "CopyObject"),
     FORCE_CREATE: ("CreateBucket",),
     FORCE_DELETE: ("DeleteBucket", "DeleteObject"),
@@ -24,7 +24,7 @@ _EXTENDED = {
 """The operations that support each MinIO extension header. CopyObject only stores `SNOWBALL` like other user
 metadata."""
 
-_OF_MINIO_READS = ("x-minio-extract", "x-minio-check-replication-ready")
+_MINIO_READ_HEADERS = ("x-minio-extract", "x-minio-check-replication-ready")
 """The MinIO headers that change the response to a read. A read ignores all other MinIO headers."""
 
 _FEATURES: Mapping[str, str] = {
@@ -42,7 +42,7 @@ _PREFIXES = (*_FEATURES, *_ENCRYPTION)
 
 _CONDITION = "x-amz-if-"
 _MFA = "x-amz-mfa"
-_MAY_BE_REFUSED = re.compile("|".join((*_PREFIXES, *_OF_MINIO, _CONDITION, _MFA, STORAGE_CLASS)))
+_MAY_BE_REFUSED = re.compile("|".join((*_PREFIXES, *_MINIO_HEADER_PREFIXES, _CONDITION, _MFA, STORAGE_CLASS)))
 
 _NO_EFFECT: Mapping[str, str] = {
     "x-amz-bucket-namespace": "global",
@@ -59,7 +59,7 @@ def not_implemented(what: str) -> Refused:
     return Refused("NotImplemented", f"Your request needs {what}, which is not implemented.")
 
 
-def refuse_unsupported(operation: Operation, request: Request) -> None:
+def check_request_supported(operation: Operation, request: Request) -> None:
     """Check that the operation is implemented and that no header requests an unsupported feature.
 
     Raises Refused (NotImplemented, InvalidArgument, InvalidRequest, InvalidStorageClass) otherwise.
@@ -68,30 +68,32 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
         raise not_implemented(operation.name)
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object cannot be written partially")
-    for name in _suspects(*request.headers):
-        if operation.name in _EXTENDED.get(name, ()) or (name == SNOWBALL and not _COPIES.isdisjoint(request.headers)):
+    for name in _headers_to_check(*request.headers):
+        if operation.name in _OPERATIONS_BY_EXTENSION.get(name, ()) or (
+            name == SNOWBALL and not _REPLICATION_HEADERS.isdisjoint(request.headers)
+        ):
             continue  # an extension that is supported here, or the metadata of a replicated or imported object
-        refuse_header(name, request.headers[name], operation)
-        if name.startswith(_CONDITION) and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
+        check_header_supported(name, request.headers[name], operation)
+        if name.startswith(_CONDITION) and not operation.uses_header(name) and operation.method not in ("GET", "HEAD"):
             raise not_implemented(f"the conditional header {name[:80]!r} in {operation.name}")
 
 
 @lru_cache(maxsize=32)  # cached because a client sends the same header names with every request
-def _suspects(*names: str) -> tuple[str, ...]:
+def _headers_to_check(*names: str) -> tuple[str, ...]:
     return tuple(filter(_MAY_BE_REFUSED.match, names))
 
 
-def refuse_header(name: str, value: str, operation: Operation) -> None:
+def check_header_supported(name: str, value: str, operation: Operation) -> None:
     """Check that one header, or the form field with that name, requests no unsupported feature. Raises Refused
     otherwise."""
     is_read = operation.method in ("GET", "HEAD")
-    if name.startswith(_OF_MINIO_READS if is_read else _OF_MINIO) and value.lower() != "false":
+    if name.startswith(_MINIO_READ_HEADERS if is_read else _MINIO_HEADER_PREFIXES) and value.lower() != "false":
         raise not_implemented(f"the MinIO header {name[:80]!r} in this operation")
     if name == _MFA:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
-    if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.acts_on(name)):
+    if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.uses_header(name)):
         raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STANDARD}")
-    if not name.startswith(_PREFIXES) or operation.acts_on(name) or value.lower() == _NO_EFFECT.get(name):
+    if not name.startswith(_PREFIXES) or operation.uses_header(name) or value.lower() == _NO_EFFECT.get(name):
         return
     if name.startswith(_ENCRYPTION):
         message = f"{name[:80]} header is not supported for this operation."

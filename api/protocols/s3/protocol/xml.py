@@ -40,10 +40,10 @@ _REFERENCES = {"<": "&lt;", ">": "&gt;", "&": "&amp;", '"': "&quot;"}
 
 def escape(text: str) -> str:
     """Escape text for use as the content of an XML element."""
-    return _SPECIAL.sub(_reference, text)
+    return _SPECIAL.sub(_character_reference, text)
 
 
-def readable(text: str) -> str:
+def replace_invalid_characters(text: str) -> str:
     """Replace each character that XML 1.0 does not allow with U+FFFD, because many clients cannot parse a reference to
     such a character.
 
@@ -52,7 +52,7 @@ def readable(text: str) -> str:
     return _INVALID.sub("\ufffd", text)
 
 
-def _reference(match: re.Match[str]) -> str:
+def _character_reference(match: re.Match[str]) -> str:
     character = match[0]
     return _REFERENCES.get(character) or f"&#x{ord(character):X};"
 
@@ -62,12 +62,12 @@ def element(name: str, text: str | int) -> str:
     return f"<{name}>{escape(text) if isinstance(text, str) else text}</{name}>"
 
 
-def optional(name: str, text: str | int | None) -> str:
+def optional_element(name: str, text: str | int | None) -> str:
     """Return an XML element that contains the text, or '' if `text` is None."""
     return "" if text is None else element(name, text)
 
 
-def flag(name: str, value: bool) -> str:
+def boolean_element(name: str, value: bool) -> str:
     """Return an XML element that contains `true` or `false`."""
     return f"<{name}>{'true' if value else 'false'}</{name}>"
 
@@ -143,10 +143,10 @@ def parse(body: bytes, root: str, *other_roots: str, has_namespaces: bool = True
     """
     separator = "}" if has_namespaces else None
     try:
-        found = _tree(body, expat.ParserCreate(None, separator))
+        found = _build_tree(body, expat.ParserCreate(None, separator))
     except (expat.ExpatError, ValueError, LookupError):  # ValueError and LookupError mean that expat lacks the encoding
         try:
-            found = _tree(body, expat.ParserCreate("UTF-8", separator))
+            found = _build_tree(body, expat.ParserCreate("UTF-8", separator))
         except expat.ExpatError as error:
             raise malformed(str(error)) from None
     if found is None or (found.name != root and found.name not in other_roots):
@@ -155,8 +155,8 @@ def parse(body: bytes, root: str, *other_roots: str, has_namespaces: bool = True
     return found
 
 
-def _tree(body: bytes, parser: expat.XMLParserType) -> Node | None:
-    builder = _Builder()
+def _build_tree(body: bytes, parser: expat.XMLParserType) -> Node | None:
+    builder = _TreeBuilder()
     parser.buffer_text = True
     parser.SetReparseDeferralEnabled(False)  # safe, because the limit of 64 KiB per token bounds the cost of reparsing
     parser.StartElementHandler = builder.start
@@ -171,7 +171,7 @@ def _tree(body: bytes, parser: expat.XMLParserType) -> Node | None:
     return builder.root
 
 
-class _Builder:
+class _TreeBuilder:
     """Builds the element tree from expat's callbacks and enforces its limits. Its exceptions propagate through the
     parser."""
 
@@ -187,7 +187,9 @@ class _Builder:
             raise malformed(f"the document has more than {ELEMENTS_MAX} elements")
         if len(self._open) >= DEPTH_MAX:
             raise malformed(f"the document is nested more than {DEPTH_MAX} elements deep")
-        node = Node(_local(name), attributes={_local(key): value for key, value in attributes.items()})
+        node = Node(
+            _strip_namespace(name), attributes={_strip_namespace(key): value for key, value in attributes.items()}
+        )
         if self._open:
             self._open[-1][0].children.append(node)
         else:
@@ -206,5 +208,5 @@ class _Builder:
         raise malformed("a DOCTYPE is not allowed")
 
 
-def _local(name: str) -> str:
+def _strip_namespace(name: str) -> str:
     return name.rpartition("}")[2].rpartition(":")[2]

@@ -16,7 +16,7 @@ CONFIGURATION_BYTES_MAX = 64 * KIB
 """The maximum size of a CORS configuration in XML (S3: 64 KB)."""
 
 METHODS = ("GET", "PUT", "POST", "DELETE", "HEAD")
-USUALLY_EXPOSED = ("ETag", "Accept-Ranges", "Content-Disposition", "Content-Range", "x-amz-version-id")
+DEFAULT_EXPOSED_HEADERS = ("ETag", "Accept-Ranges", "Content-Disposition", "Content-Range", "x-amz-version-id")
 ID_CHARACTERS_MAX = 255
 
 HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
@@ -32,23 +32,23 @@ def parse_configuration(document: xml.Node) -> CorsRules:
     xml.check_children(document, "CORSRule")
     if not 1 <= len(document.children) <= RULES_MAX:
         raise xml.malformed(f"a CORS configuration must have 1 to {RULES_MAX} rules, not {len(document.children)}")
-    return tuple(_rule(node) for node in document.children)
+    return tuple(_parse_rule(node) for node in document.children)
 
 
-def _rule(node: xml.Node) -> CorsRule:
+def _parse_rule(node: xml.Node) -> CorsRule:
     xml.check_children(node, *_ELEMENTS)
     named = {name: tuple(child.text for child in node.all(name)) for name in _ELEMENTS}
     if not named["AllowedMethod"] or not named["AllowedOrigin"]:
         raise xml.malformed("a CORSRule must have an AllowedMethod and an AllowedOrigin")
     for method in named["AllowedMethod"]:
         if method not in METHODS:
-            raise _invalid(
+            raise _invalid_request_error(
                 f"Found unsupported HTTP method in CORS config. Unsupported method is {method[:40]!r};"
                 f" {', '.join(METHODS)} are supported"
             )
     for name in ("AllowedOrigin", "AllowedHeader", "ExposeHeader"):
         for text in named[name]:
-            _check_text(name, text)
+            _check_origin_or_header(name, text)
     identifier, age = xml.optional_child(node, "ID"), xml.optional_child(node, "MaxAgeSeconds")
     if identifier is not None and len(identifier.text) > ID_CHARACTERS_MAX:
         raise xml.malformed(f"the ID of a CORS rule must not exceed {ID_CHARACTERS_MAX} characters")
@@ -64,17 +64,17 @@ def _rule(node: xml.Node) -> CorsRule:
     )
 
 
-def _check_text(element: str, text: str) -> None:
+def _check_origin_or_header(element: str, text: str) -> None:
     if element == "ExposeHeader" and "*" in text:
         reason = "contains wildcard. We currently do not support wildcard for ExposeHeader."
-        raise _invalid(f'ExposeHeader "{text[:80]}" {reason}')
+        raise _invalid_request_error(f'ExposeHeader "{text[:80]}" {reason}')
     if text.count("*") > 1:
-        raise _invalid(f'{element} "{text[:80]}" can not have more than one wildcard.')
+        raise _invalid_request_error(f'{element} "{text[:80]}" can not have more than one wildcard.')
     if element == "AllowedOrigin" and not text:
-        raise _invalid("AllowedOrigin can not be empty.")
+        raise _invalid_request_error("AllowedOrigin can not be empty.")
     # Empty is allowed, because tools send [""] for no headers.
     if element != "AllowedOrigin" and text and HEADER_NAME.fullmatch(text) is None:
-        raise _invalid(f'{element} "{text[:80]}" contains invalid character.')
+        raise _invalid_request_error(f'{element} "{text[:80]}" contains invalid character.')
 
 
 def write_configuration(rules: CorsRules) -> bytes:
@@ -85,16 +85,16 @@ def write_configuration(rules: CorsRules) -> bytes:
 def _rule_element(rule: CorsRule) -> str:
     return xml.group(
         "CORSRule",
-        xml.optional("ID", rule.id),
+        xml.optional_element("ID", rule.id),
         *[xml.element("AllowedMethod", method) for method in rule.methods],
         *[xml.element("AllowedOrigin", origin) for origin in rule.origins],
         *[xml.element("AllowedHeader", header) for header in rule.headers],
-        xml.optional("MaxAgeSeconds", rule.max_age_s),
+        xml.optional_element("MaxAgeSeconds", rule.max_age_s),
         *[xml.element("ExposeHeader", header) for header in rule.exposed],
     )
 
 
-def _invalid(message: str) -> Refused:
+def _invalid_request_error(message: str) -> Refused:
     return Refused("InvalidRequest", message)
 
 

@@ -8,7 +8,7 @@ from api.protocols.s3.protocol.xml_setting import XmlSetting
 _ROOT = "RequestPaymentConfiguration"
 
 
-def _parse(document: xml.Node) -> str:
+def _parse_payer(document: xml.Node) -> str:
     xml.check_children(document, "Payer")
     payer = xml.required_child(document, "Payer").text
     if payer not in ("BucketOwner", "Requester"):
@@ -16,8 +16,10 @@ def _parse(document: xml.Node) -> str:
     return payer
 
 
-def _write(payer: str) -> bytes:
+def _write_payer(payer: str) -> bytes:
     return xml.document(_ROOT, [xml.element("Payer", payer)])
 
 
-SETTING = XmlSetting(PAYER, query="requestPayment", root=_ROOT, parse=_parse, write=_write, default="BucketOwner")
+SETTING = XmlSetting(
+    PAYER, query="requestPayment", root=_ROOT, parse=_parse_payer, write=_write_payer, default="BucketOwner"
+)

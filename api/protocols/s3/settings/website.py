@@ -3,7 +3,7 @@
 import re
 from typing import Literal
 
-from api.core.operations.settings.website import WEBSITE, Redirect, Rule, Website, checked
+from api.core.operations.settings.website import WEBSITE, Redirect, Rule, Website, validate_website
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.xml_setting import XmlSetting
 from cluster.errors import Refused
@@ -13,7 +13,7 @@ _REDIRECT = ("HostName", "Protocol", "ReplaceKeyWith", "ReplaceKeyPrefixWith", "
 _CONDITION = ("KeyPrefixEquals", "HttpErrorCodeReturnedEquals")
 
 
-def _parse(document: xml.Node) -> Website:
+def _parse_website(document: xml.Node) -> Website:
     names = ("IndexDocument", "ErrorDocument", "RoutingRules", "RedirectAllRequestsTo")
     xml.check_children(document, *names)
     index, error, rules, everything = (xml.optional_child(document, name) for name in names)
@@ -22,63 +22,63 @@ def _parse(document: xml.Node) -> Website:
     website = Website(
         index=None if index is None else xml.required_child(index, "Suffix").text,
         error=None if error is None else xml.required_child(error, "Key").text,
-        rules=() if rules is None else tuple(map(_rule, rules.children)),
-        redirect_all=None if everything is None else _redirect(everything),
+        rules=() if rules is None else tuple(map(_parse_routing_rule, rules.children)),
+        redirect_all=None if everything is None else _parse_redirect(everything),
     )
-    return checked(website)
+    return validate_website(website)
 
 
-def _rule(node: xml.Node) -> Rule:
+def _parse_routing_rule(node: xml.Node) -> Rule:
     xml.check_children(node, "Condition", "Redirect")
     condition = xml.optional_child(node, "Condition")
-    prefix, error = (None, None) if condition is None else _texts(condition, *_CONDITION)
-    return Rule(_redirect(xml.required_child(node, "Redirect")), prefix, _status(error))
+    prefix, error = (None, None) if condition is None else _child_texts(condition, *_CONDITION)
+    return Rule(_parse_redirect(xml.required_child(node, "Redirect")), prefix, _parse_status_code(error))
 
 
-def _redirect(node: xml.Node) -> Redirect:
-    host, protocol, key, prefix, status = _texts(node, *_REDIRECT)
-    return Redirect(host, _protocol(protocol), key, prefix, _status(status))
+def _parse_redirect(node: xml.Node) -> Redirect:
+    host, protocol, key, prefix, status = _child_texts(node, *_REDIRECT)
+    return Redirect(host, _parse_protocol(protocol), key, prefix, _parse_status_code(status))
 
 
-def _texts(node: xml.Node, *names: str) -> list[str | None]:
+def _child_texts(node: xml.Node, *names: str) -> list[str | None]:
     xml.check_children(node, *names)
     return [None if (child := xml.optional_child(node, name)) is None else child.text for name in names]
 
 
-def _protocol(text: str | None) -> Literal["http", "https"] | None:
+def _parse_protocol(text: str | None) -> Literal["http", "https"] | None:
     if text not in (None, "http", "https"):
         raise Refused("InvalidRequest", "Invalid protocol, protocol can be http or https.")
     return None if text is None else "https" if text == "https" else "http"
 
 
-def _status(text: str | None) -> int | None:
+def _parse_status_code(text: str | None) -> int | None:
     if text is not None and not re.fullmatch(r"[0-9]{3}", text.strip()):
         raise Refused("InvalidRequest", f"{text[:40]!r} is not an HTTP status code")
     return None if text is None else int(text)
 
 
-def _write(website: Website) -> bytes:
+def _write_website(website: Website) -> bytes:
     everything = website.redirect_all
     elements = [
         "" if everything is None else _redirect_element("RedirectAllRequestsTo", everything),
-        _unless_empty("IndexDocument", xml.optional("Suffix", website.index)),
-        _unless_empty("ErrorDocument", xml.optional("Key", website.error)),
-        _unless_empty("RoutingRules", *map(_rule_element, website.rules)),
+        _group_unless_empty("IndexDocument", xml.optional_element("Suffix", website.index)),
+        _group_unless_empty("ErrorDocument", xml.optional_element("Key", website.error)),
+        _group_unless_empty("RoutingRules", *map(_rule_element, website.rules)),
     ]
     return xml.document(_ROOT, elements)
 
 
 def _rule_element(rule: Rule) -> str:
-    condition = _unless_empty("Condition", *map(xml.optional, _CONDITION, (rule.prefix, rule.error)))
+    condition = _group_unless_empty("Condition", *map(xml.optional_element, _CONDITION, (rule.prefix, rule.error)))
     return xml.group("RoutingRule", condition, _redirect_element("Redirect", rule.redirect))
 
 
 def _redirect_element(name: str, to: Redirect) -> str:
     values: tuple[str | int | None, ...] = to.host, to.protocol, to.key, to.prefix, to.status
-    return xml.group(name, *map(xml.optional, _REDIRECT, values))
+    return xml.group(name, *map(xml.optional_element, _REDIRECT, values))
 
 
-def _unless_empty(name: str, *inner: str) -> str:
+def _group_unless_empty(name: str, *inner: str) -> str:
     return xml.group(name, *inner) if any(inner) else ""
 
 
@@ -86,8 +86,8 @@ SETTING = XmlSetting(
     WEBSITE,
     query="website",
     root=_ROOT,
-    parse=_parse,
-    write=_write,
+    parse=_parse_website,
+    write=_write_website,
     absent_code="NoSuchWebsiteConfiguration",
     absent_message="The specified bucket does not have a website configuration",
 )

@@ -2,10 +2,10 @@
 
 import pytest
 
-from api.cli.disks.listing import describe
+from api.cli.disks.listing import describe_disk_state
 from api.core.data.nodes import NodeState
 from api.operator.admin.disks.change import find_disk
-from api.operator.admin.disks.listing import listed
+from api.operator.admin.disks.listing import describe_disks
 from chunkd.protocol.messages import DiskState, NodeStatus
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused
@@ -42,15 +42,15 @@ def test_the_state_of_a_node_says_what_to_do(
 ) -> None:
     repair = RepairProgress(b"", "moving", 0, 0, draining=left)
     info = SpaceInfo(1, 1, 0, (disk("gone", "removed"), of), repair=repair)
-    [found] = listed(info, [] if state is None else [state], NOW_MS)
-    assert describe(found) == text
+    [found] = describe_disks(info, [] if state is None else [state], NOW_MS)
+    assert describe_disk_state(found) == text
     assert (found.zone, found.weight) == ("z", 7)
     assert (found.chunks, found.bytes_free) == ((None, None) if state is None else (3, 600))
 
 
 def test_nodes_are_listed_by_name_also_before_the_steward_has_reported() -> None:
     info = SpaceInfo(1, 1, 0, (disk("b", "draining"), disk("a")))
-    found = list(listed(info, [responding("b"), responding("a")], NOW_MS))
+    found = list(describe_disks(info, [responding("b"), responding("a")], NOW_MS))
     assert [(node.name, node.chunks_left) for node in found] == [("a", None), ("b", None)]
 
 

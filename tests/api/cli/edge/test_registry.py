@@ -6,13 +6,19 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.protocols.origin.addresses import Listener, default_origins, own_certificates, own_listener, token_origins
-from api.protocols.origin.facts import SILENT_S, edge_facts
-from api.protocols.origin.registry import Registry
+from api.protocols.origin.addresses import (
+    ObjectPortListener,
+    certificate_to_trust,
+    default_origins,
+    public_listener,
+    token_origins,
+)
+from api.protocols.origin.facts import SILENT_AFTER_S, describe_edges
+from api.protocols.origin.registry import EdgeRegistry
 from api.protocols.origin.token import parse_token
 from cluster.config import FILE_NAME, S3Config, dump
 from cluster.errors import Refused
-from cluster.local.public import AUTHORITY, issue
+from cluster.local.public import CA_CERTIFICATE, add_certificate_names
 from metaraft.protocol.commands.edges import Edge, EdgeReport
 from metaraft.protocol.queries.edges import EdgesFound, ListEdges
 from tests.api.core.events.notifications.site import running_site
@@ -24,19 +30,19 @@ from tests.api.whole_cluster import make_config
 async def test_a_token_works_until_its_edge_is_removed():
     async with running_site(steward=False) as site:
         meta, deadline = site.cluster.apps.meta, trio.current_time() + 120
-        register = Registry(meta, 60)
+        register = EdgeRegistry(meta, 60)
         added = await site.trilith("edge", "add", "lisbon")
         token = parse_token(added.stdout)
         origin = f"http://127.0.0.1:{site.cluster.apps.process.ports['object']}"
         assert (token.origins, "only an edge on this machine" in added.stderr) == ((origin,), True)
         assert token.secret not in repr(await meta.read(ListEdges(), deadline=deadline))
-        assert await register.check(token.credential, deadline) == "lisbon"
+        assert await register.authenticate(token.credential, deadline) == "lisbon"
         for wrong in ("", "lisbon", "lisbon:", f"{token.credential}x", f"other:{token.secret}"):
-            await refusal("InvalidEdgeToken", register.check(wrong, deadline, fresh=False))
+            await refusal("InvalidEdgeToken", register.authenticate(wrong, deadline, fresh=False))
         assert "never" in (await site.trilith("edge", "list")).stdout
 
         for hits in (3, 4):  # the second report comes too soon
-            await register.report("lisbon", EdgeReport(hits=hits, misses=1), deadline)
+            await register.store_report("lisbon", EdgeReport(hits=hits, misses=1), deadline)
             register._reported_at["lisbon"] = deadline
         assert "75.0%" in (await site.trilith("edge", "ls")).stdout
         operator = site.cluster.apps.operator
@@ -51,37 +57,40 @@ async def test_a_token_works_until_its_edge_is_removed():
         again = parse_token((await site.json("edge", "add", "lisbon", "--origin", "https://s3.example.com/"))["token"])
         assert again.origins == ("https://s3.example.com",)
         await site.cluster.get("/objects/any")
-        await refusal("InvalidEdgeToken", register.check(token.credential, deadline, fresh=False))
+        await refusal("InvalidEdgeToken", register.authenticate(token.credential, deadline, fresh=False))
     for text in ("", "secret", added.stdout[:-20], f"x{added.stdout}"):
         with pytest.raises(Refused, match="not a complete edge token"):
             parse_token(text)
 
 
 def test_an_edge_without_recent_reports_is_silent():
-    facts = edge_facts(EdgesFound((Edge("a", b"", 0, 0, EdgeReport()),), 1, int(SILENT_S * 1000)))
+    facts = describe_edges(EdgesFound((Edge("a", b"", 0, 0, EdgeReport()),), 1, int(SILENT_AFTER_S * 1000)))
     assert [one.state for one in facts] == ["silent"]
 
 
 def test_the_origins_are_the_hosts_or_the_names_of_the_certificate(tmp_path):
     chain, hosts = tmp_path / "both.pem", ["10.0.0.1", "", "fd00::2", "10.0.0.1"]
-    assert default_origins(Listener("::", 80, None), hosts) == ("http://10.0.0.1:80", "http://[fd00::2]:80")
-    assert default_origins(Listener("127.0.0.1", 80, None), hosts) == ("http://127.0.0.1:80",)
-    assert default_origins(Listener("10.0.0.7", 80, None), [""]) == ("http://10.0.0.7:80",)
+    assert default_origins(ObjectPortListener("::", 80, None), hosts) == ("http://10.0.0.1:80", "http://[fd00::2]:80")
+    assert default_origins(ObjectPortListener("127.0.0.1", 80, None), hosts) == ("http://127.0.0.1:80",)
+    assert default_origins(ObjectPortListener("10.0.0.7", 80, None), [""]) == ("http://10.0.0.7:80",)
     options = "-x509 -newkey ed25519 -noenc -subj /CN=x -keyout both.pem -out both.pem -addext"
     names = "subjectAltName=DNS:s3.example.com,DNS:*.s3.example.com,IP:10.0.0.9"
     subprocess.run(["openssl", "req", *options.split(), names], cwd=tmp_path, check=True, capture_output=True)
-    assert default_origins(Listener("::", 1, chain), hosts) == ("https://s3.example.com:1", "https://10.0.0.9:1")
-    assert default_origins(Listener("::", 1, chain), ["10.0.0.9", *hosts]) == ("https://10.0.0.9:1",)
-    assert ("PRIVATE" in chain.read_text(), "PRIVATE" in own_certificates(chain)) == (True, False)
+    assert default_origins(ObjectPortListener("::", 1, chain), hosts) == (
+        "https://s3.example.com:1",
+        "https://10.0.0.9:1",
+    )
+    assert default_origins(ObjectPortListener("::", 1, chain), ["10.0.0.9", *hosts]) == ("https://10.0.0.9:1",)
+    assert ("PRIVATE" in chain.read_text(), "PRIVATE" in certificate_to_trust(chain)) == (True, False)
 
 
 def test_a_token_leads_to_the_public_port_and_trusts_the_authority_of_the_cluster(tmp_path):
     config = make_config(tmp_path, s3=S3Config(public_listen="0.0.0.0"))
     (folder := config.path(config.identity.tls)).mkdir(mode=0o700)
-    issue(folder, ["10.0.0.1"])
-    listener = own_listener(config, "api-1", 9000)
+    add_certificate_names(folder, ["10.0.0.1"])
+    listener = public_listener(config, "api-1", 9000)
     assert default_origins(listener, ["10.0.0.1"]) == ("https://10.0.0.1:9000",)
-    assert own_certificates(listener.authority) == (folder / AUTHORITY).read_text()
+    assert certificate_to_trust(listener.ca_certificate) == (folder / CA_CERTIFICATE).read_text()
 
 
 @pytest.mark.parametrize(
@@ -93,6 +102,6 @@ def test_a_public_url_that_is_one_host_does_not_tie_an_edge_to_that_host(tmp_pat
     opened = replace(started, s3=S3Config(public_url=url, public_listen="0.0.0.0"))
     started.path(FILE_NAME).write_text(dump(opened))
     (folder := started.path(started.identity.tls)).mkdir(mode=0o700)
-    issue(folder, ["s3.example.com", *hosts])
+    add_certificate_names(folder, ["s3.example.com", *hosts])
     expected = (url,) if is_fixed else ("https://10.0.0.1:9000", "https://10.0.0.2:9000")
-    assert token_origins(own_listener(started, "api-1", 9000), hosts) == (expected, is_fixed)
+    assert token_origins(public_listener(started, "api-1", 9000), hosts) == (expected, is_fixed)

@@ -13,13 +13,13 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.protocols.origin.token import Token
+from api.protocols.origin.token import EdgeToken
 from chaos.harness.local_cluster import LocalCluster
 from cluster.disk import lock_folder
 from cluster.limits import MIB
 from tests.polling import block_until
 
-TOKEN = Token("near", "secret", ("http://127.0.0.1:1",)).text()
+TOKEN = EdgeToken("near", "secret", ("http://127.0.0.1:1",)).to_text()
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ TOKEN = Token("near", "secret", ("http://127.0.0.1:1",)).text()
     [
         ("", [], "has no token"),
         ("trilith-edge-1.cut", [], "not a complete edge token"),
-        (Token("a", "b", ("https://127.0.0.1:1",), "no PEM").text(), [], "certificates in the edge token"),
+        (EdgeToken("a", "b", ("https://127.0.0.1:1",), "no PEM").to_text(), [], "certificates in the edge token"),
         (TOKEN, ["--size", "100"], "at least 1MiB"),
         (TOKEN, ["--s3-listen", "0.0.0.0"], "--insecure-listen"),
         (TOKEN, ["--origin", "127.0.0.1:1"], "is not http://HOST:PORT"),
@@ -71,7 +71,7 @@ def test_the_cache_outlasts_a_kill_and_a_full_disk(tmp_path):
     data, folder = Random(1).randbytes(12 * MIB), tmp_path / "edge"
     (folder / "chunks").mkdir(parents=True)
     with LocalCluster(tmp_path / "cluster") as cluster:
-        added = cluster.command("edge", "add", "near", "--dir", str(cluster.folder), "--json")
+        added = cluster.run_command("edge", "add", "near", "--dir", str(cluster.folder), "--json")
         (folder / "token").write_text(json.loads(added.stdout)["token"] + "\n")
         with edge_process(folder, cluster.access()) as (_, call):
             call("a", data)

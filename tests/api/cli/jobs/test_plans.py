@@ -8,7 +8,7 @@ import trio
 from api.core.operations import listings
 from metaraft.protocol.commands.quotas import SetQuota
 from tests.api.cli.jobs.running import with_steward
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 KEYS = [f"a/{number}" for number in range(10)]
 
@@ -50,7 +50,7 @@ async def test_a_clone_that_does_not_fit_the_quota_of_its_owner_is_not_begun(mon
         cluster = site.cluster
         user = (await cluster.call("POST", "/users", b'{"name": "ann"}', app=cluster.apps.operator)).json
         key = {"authorization": f"Bearer {user['access_key']}:{user['secret_key']}"}
-        await cluster.apps.meta.commit(SetQuota("user", "ann", None, 5), deadline=trio.current_time() + PATIENCE_S)
+        await cluster.apps.meta.commit(SetQuota("user", "ann", None, 5), deadline=trio.current_time() + TIMEOUT_S)
         for path in ("", "/objects/a", "/objects/b", "/objects/c"):
             await site.done("PUT", f"/buckets/own{path}", key=key)
         answer = await site.send("POST", "/buckets/own/jobs", {"kind": "clone", "into": "new"}, key)

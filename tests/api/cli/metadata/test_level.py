@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 import trio
 
-from api.cli.metadata.level import raise_to
+from api.cli.metadata.level import raise_level_to
 from cluster.errors import OutcomeUnknown, Refused
 from cluster.identity import OPERATOR_NAME
-from cluster.local.create import Shape, create
+from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.restored import RESTORED_FILE
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.command_and_query import Command
@@ -39,7 +39,7 @@ async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
             unsure = Unsure(config, identity(config, OPERATOR_NAME))
             await nursery.start(unsure.run)
             with pytest.raises(OutcomeUnknown, match=f"`trilith level --raise {LEVEL}` to finish"):
-                await raise_to(unsure, LEVEL)
+                await raise_level_to(unsure, LEVEL)
             command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", config.base]
             for named in ([str(LEVEL)], []):
                 options = {"check": False, "capture_stdout": True, "capture_stderr": True}
@@ -58,13 +58,13 @@ async def test_a_refusal_names_the_members_that_are_old_or_down():
     versions = {"meta-1": __version__, "meta-2": "0.3.0", "meta-3": ""}
     members = [SimpleNamespace(name=name, version=version) for name, version in versions.items()]
     with pytest.raises(Refused) as refused:
-        await raise_to(SimpleNamespace(commit=commit), LEVEL, members)
+        await raise_level_to(SimpleNamespace(commit=commit), LEVEL, members)
     assert refused.value.message == "unknown; meta-2 runs 0.3.0; meta-3 does not respond"
 
 
 @pytest.mark.probe
 def test_all_members_of_a_new_cluster_start_at_the_highest_level_with_equal_rows(tmp_path: Path) -> None:
-    config = create(tmp_path / "new", Shape(members=3, chunkds=1))
+    config = initialize_cluster(tmp_path / "new", ClusterOptions(members=3, chunkds=1))
     assert not config.path(RESTORED_FILE).exists()
     facts = []
     for member in config.member:
@@ -73,5 +73,5 @@ def test_all_members_of_a_new_cluster_start_at_the_highest_level_with_equal_rows
             directory, cluster_id=config.cluster_id, limits=config.limits, initial_membership=initial_membership(config)
         )
         with contextlib.closing(store):
-            facts.append((store.facts().level, store.facts().set_hash))
+            facts.append((store.summarize().level, store.summarize().set_hash))
     assert facts == [(LEVEL, facts[0][1])] * 3

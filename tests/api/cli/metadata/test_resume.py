@@ -15,7 +15,7 @@ from tests.replicas import Replica
 @pytest.fixture
 def run(monkeypatch):
     async def run(cluster, *words):
-        monkeypatch.setattr(resume, "config_of", lambda _: cluster.config)
+        monkeypatch.setattr(resume, "load_cluster_config", lambda _: cluster.config)
         return await trio.to_thread.run_sync(CliRunner().invoke, main, ["resume", *words])
 
     return run

@@ -10,13 +10,13 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from chunkd.store.layout import prepare, read_format
-from cluster.config import FILE_NAME, TcpAddress, address, load
+from chunkd.store.layout import format_disk, read_format
+from cluster.config import FILE_NAME, TcpAddress, load, parse_address
 from cluster.disk import lock_folder
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_cluster_key, make_credentials, read_cluster_key, read_credentials
 from cluster.local.restored import RESTORED_FILE
-from cluster.local.supervisor import locked
+from cluster.local.supervisor import hold_supervisor_lock
 from cluster.sealing import Sealer
 from metaraft.backup.backup_file import read_manifest
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser
@@ -125,8 +125,8 @@ def test_a_file_that_is_no_snapshot_is_refused(tmp_path: Path) -> None:
 
 def test_an_adopted_disk_is_added_to_the_configuration_with_its_path(old: Path, tmp_path: Path) -> None:
     restore(old, tmp_path / "new")
-    prepare(tmp_path / "old-1", OLD, disk_id(1).hex())
-    prepare(tmp_path / "new" / "second", OLD, disk_id(2).hex())
+    format_disk(tmp_path / "old-1", OLD, disk_id(1).hex())
+    format_disk(tmp_path / "new" / "second", OLD, disk_id(2).hex())
     found = as_json("adopt", tmp_path / "old-1", "--dir", tmp_path / "new")
     assert (found["name"], found["cluster_id"]) == ("n", OLD)
     refused = as_json("adopt", tmp_path / "new" / "second", "--dir", tmp_path / "new", code=CommandExit.REFUSED)
@@ -152,11 +152,11 @@ def test_an_adopted_disk_is_added_to_the_configuration_with_its_path(old: Path, 
 
 def test_a_disk_unknown_to_the_metadata_is_adopted_only_from_the_old_cluster(old: Path, tmp_path: Path) -> None:
     restore(old, tmp_path / "new")
-    prepare(tmp_path / "unknown", "f" * 16, disk_id(77).hex())
+    format_disk(tmp_path / "unknown", "f" * 16, disk_id(77).hex())
     refused = as_json("adopt", tmp_path / "unknown", "--dir", tmp_path / "new", code=CommandExit.REFUSED)
     assert refused["error"]["code"] == "UnknownDisk"
     assert read_format(tmp_path / "unknown").cluster_id == "f" * 16
-    prepare(tmp_path / "added", OLD, disk_id(78).hex())
+    format_disk(tmp_path / "added", OLD, disk_id(78).hex())
     assert as_json("adopt", tmp_path / "added", "--dir", tmp_path / "new")["name"] == "chunk-1"
     assert read_format(tmp_path / "added").cluster_id == load(tmp_path / "new" / FILE_NAME).cluster_id
 
@@ -164,7 +164,7 @@ def test_a_disk_unknown_to_the_metadata_is_adopted_only_from_the_old_cluster(old
 def test_a_disk_of_another_cluster_is_adopted_only_if_that_cluster_is_named(old: Path, tmp_path: Path) -> None:
     restore(old, tmp_path / "new")
     other = "f" * 16
-    prepare(tmp_path / "disk", other, disk_id(1).hex())
+    format_disk(tmp_path / "disk", other, disk_id(1).hex())
     where = [tmp_path / "disk", "--dir", tmp_path / "new"]
     for options in ([], ["--from", OLD]):
         refused = as_json("adopt", *where, *options, code=CommandExit.REFUSED)
@@ -192,7 +192,7 @@ def test_a_failed_restore_leaves_no_cluster(old: Path, tmp_path: Path) -> None:
 
 def test_a_disk_that_is_in_use_or_absent_is_not_adopted(old: Path, tmp_path: Path) -> None:
     restore(old, tmp_path / "new")
-    prepare(tmp_path / "disk", OLD, disk_id(1).hex())
+    format_disk(tmp_path / "disk", OLD, disk_id(1).hex())
     lock = lock_folder(tmp_path / "disk")
     in_use = as_json("adopt", tmp_path / "disk", "--dir", tmp_path / "new", code=CommandExit.REFUSED)
     os.close(lock)
@@ -204,8 +204,8 @@ def test_a_disk_that_is_in_use_or_absent_is_not_adopted(old: Path, tmp_path: Pat
 
 def test_only_a_stopped_and_restored_cluster_adopts_disks(old: Path, tmp_path: Path) -> None:
     restore(old, tmp_path / "new")
-    prepare(tmp_path / "disk", OLD, disk_id(1).hex())
-    with locked(tmp_path / "new" / "run"):
+    format_disk(tmp_path / "disk", OLD, disk_id(1).hex())
+    with hold_supervisor_lock(tmp_path / "new" / "run"):
         refused = as_json("adopt", tmp_path / "disk", "--dir", tmp_path / "new", code=CommandExit.REFUSED)
     assert refused["error"]["code"] == "AlreadyRunning"
     (tmp_path / "new" / RESTORED_FILE).unlink()
@@ -216,9 +216,9 @@ def test_only_a_stopped_and_restored_cluster_adopts_disks(old: Path, tmp_path: P
 
 def test_with_tcp_an_adopted_daemon_gets_a_certificate_and_new_disks_are_kept(old: Path, tmp_path: Path) -> None:
     restore(old, tmp_path / "new", "--transport", "tcp", "--chunkds", 1)
-    prepare(tmp_path / "disk", OLD, disk_id(1).hex())
+    format_disk(tmp_path / "disk", OLD, disk_id(1).hex())
     run("adopt", tmp_path / "disk", "--dir", tmp_path / "new")
     config = load(tmp_path / "new" / FILE_NAME)
     assert [node.name for node in config.chunkd] == ["chunk-1", "n"]
-    assert isinstance(address(config.chunkd[1].listen), TcpAddress)
+    assert isinstance(parse_address(config.chunkd[1].listen), TcpAddress)
     assert (tmp_path / "new" / "tls" / "n.key").stat().st_mode & 0o777 == 0o600

@@ -10,9 +10,9 @@ from click.testing import CliRunner, Result
 
 from api.cli.main import main
 from api.cli.monitoring import commands
-from api.cli.monitoring.commands import find_targets, unreachable
-from api.host.joining.invitation import config_for
-from api.operator.admin.hosts.locations import MemberPlace
+from api.cli.monitoring.commands import find_scrape_targets, unreachable_targets
+from api.host.joining.invitation import config_for_joining_host
+from api.operator.admin.hosts.locations import MemberLocation
 from api.operator.metrics.token import derived_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
@@ -41,12 +41,14 @@ def second_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
     first = Config(format=1, cluster_id="c", member=members, api=(ApiConfig(name="api-1"),), base=str(tmp_path))
     (tmp_path / "tls").mkdir()
     (tmp_path / "tls" / "api-2.key").touch()
-    return config_for(first, HOSTS[1], 2, [MemberPlace(one.name, TcpAddress(one.host, 9011)) for one in MEMBERS])
+    return config_for_joining_host(
+        first, HOSTS[1], 2, [MemberLocation(one.name, TcpAddress(one.host, 9011)) for one in MEMBERS]
+    )
 
 
 @pytest.mark.parametrize("is_open", [False, True])
 def test_each_host_of_a_member_or_a_disk_is_a_target(second_host: Config, is_open: bool) -> None:
-    found = find_targets(second_host, MEMBERS + CHUNKDS, "127.0.0.1:9001", is_open=is_open)
+    found = find_scrape_targets(second_host, MEMBERS + CHUNKDS, "127.0.0.1:9001", is_open=is_open)
     assert found == ["192.0.2.2:9001", "192.0.2.1:9001", "192.0.2.3:9001", "192.0.2.4:9001"]
 
 
@@ -55,7 +57,7 @@ def test_a_single_host_is_named_by_its_address_if_its_port_is_open(
     second_host: Config, is_open: bool, target: str
 ) -> None:
     alone = [MEMBERS[1], CHUNKDS[1]]
-    assert find_targets(second_host, alone, "127.0.0.1:9001", is_open=is_open) == [target]
+    assert find_scrape_targets(second_host, alone, "127.0.0.1:9001", is_open=is_open) == [target]
 
 
 def test_a_cluster_set_up_by_hand_has_the_configured_apis_and_those_of_joined_hosts(second_host: Config) -> None:
@@ -69,7 +71,7 @@ def test_a_cluster_set_up_by_hand_has_the_configured_apis_and_those_of_joined_ho
         for node in CHUNKDS[:3]
     )
     config = msgspec.structs.replace(second_host, api=apis, chunkd=chunkds)
-    found = find_targets(config, MEMBERS + CHUNKDS, "127.0.0.1:7001", is_open=False)
+    found = find_scrape_targets(config, MEMBERS + CHUNKDS, "127.0.0.1:7001", is_open=False)
     assert found == ["192.0.2.2:7001", "192.0.2.3:9003", "192.0.2.4:7001"]  # the first host has no API
 
 
@@ -78,7 +80,7 @@ def test_it_is_known_where_a_port_listens(host: str, is_open: bool) -> None:
     with socket.create_server((host, 0)) as server:
         port = server.getsockname()[1]
         assert listens_on_all_addresses(port) == is_open
-        assert unreachable([f"127.0.0.1:{port}"]) == []
+        assert unreachable_targets([f"127.0.0.1:{port}"]) == []
 
 
 @pytest.fixture
@@ -112,7 +114,7 @@ def test_the_token_is_created_once_and_obstacles_are_reported(tmp_path: Path, cl
     assert f'credentials_file: "{tmp_path}/metrics.token"' in done.stdout
     for message in (f"created {tmp_path}/metrics.token", "listens on loopback only", "hosts may be missing"):
         assert message in done.stderr
-    assert unreachable([closed_port]) == [closed_port]
+    assert unreachable_targets([closed_port]) == [closed_port]
     token = read_token(tmp_path / "metrics.token")
     again = scrape_config(tmp_path)
     assert again.stdout == done.stdout

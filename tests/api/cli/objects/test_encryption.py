@@ -59,7 +59,7 @@ async def test_sync_compares_sealed_checksums(tmp_path):
 
 
 async def test_an_upload_in_parts_resumes_and_stores_no_key(tmp_path, monkeypatch):
-    data, send = Random(1).randbytes(5 * MIB + 1), parts.Sender._send
+    data, send = Random(1).randbytes(5 * MIB + 1), parts.PartUploader._upload_part
     (tmp_path / "large").write_bytes(data)
     line = ("put", "large", "default/large", "--part-size", "5M", "--jobs", "1", "--customer-key", "raw", "--json")
 
@@ -71,7 +71,7 @@ async def test_an_upload_in_parts_resumes_and_stores_no_key(tmp_path, monkeypatc
     monkeypatch.setattr(multipart, "LARGE_BYTES", MIB)
     async with commands() as (trilith, _):
         with monkeypatch.context() as interrupted:
-            interrupted.setattr(parts.Sender, "_send", only_the_first)
+            interrupted.setattr(parts.PartUploader, "_upload_part", only_the_first)
             await trilith(*line, code=5)
         states = [file.read_text() for file in (tmp_path / "state").rglob("*") if file.is_file()]
         assert [b64(CUSTOMER_KEY) in state for state in states] == [False]

@@ -5,7 +5,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from api.cli.objects.lifecycle import parse_file
+from api.cli.objects.lifecycle import parse_lifecycle_file
 from api.core.operations import lifecycles
 from api.core.operations.lifecycle import scan
 from cluster.errors import Refused
@@ -45,7 +45,7 @@ def test_the_forms_of_a_file_mean_the_same(encoding):
         XML,
         f"\n  {XML}",
     ):
-        assert parse_file(text.encode(encoding)) == parse_file(JSON.encode()), text
+        assert parse_lifecycle_file(text.encode(encoding)) == parse_lifecycle_file(JSON.encode()), text
 
 
 @pytest.mark.parametrize(
@@ -69,7 +69,7 @@ def test_the_forms_of_a_file_mean_the_same(encoding):
 )
 def test_a_file_that_could_be_misread_is_refused(text, message):
     with pytest.raises(Refused) as caught:
-        parse_file(text.encode())
+        parse_lifecycle_file(text.encode())
     assert message in caught.value.message
 
 
@@ -147,7 +147,7 @@ async def test_a_cluster_at_level_2_has_no_rules_and_says_why():
 )
 def test_a_limit_that_a_template_left_without_a_value_is_not_dropped(part):
     with pytest.raises(Refused, match="give it a value, or leave it out"):
-        parse_file(json.dumps(RULE | part).encode())
+        parse_lifecycle_file(json.dumps(RULE | part).encode())
 
 
 async def test_a_date_that_has_passed_gets_a_warning_in_a_file_too(tmp_path):

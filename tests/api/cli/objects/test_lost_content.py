@@ -72,7 +72,7 @@ async def test_an_object_is_unreadable_when_too_few_of_its_disks_respond(scheme,
 
 @pytest.fixture
 def _slow_disks(monkeypatch):
-    monkeypatch.setattr(readability, "_AT_ONCE", 1)
+    monkeypatch.setattr(readability, "_CONCURRENT_OBJECTS", 1)
     monkeypatch.setattr(readability, "_BEGIN_SHARE", -1)
 
 

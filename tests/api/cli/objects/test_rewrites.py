@@ -6,12 +6,12 @@ import trio
 
 from api.core.operations import rewrites
 from cluster.limits import MIB
-from metaraft.protocol.commands.chunks import Convert
-from metaraft.protocol.commands.rewrites import NoteRewriteError
+from metaraft.protocol.commands.chunks import ConvertChunks
+from metaraft.protocol.commands.rewrites import RecordRewriteError
 from metaraft.query import rewrites as queries
 from tests.api.core.kms.keyed_cluster import Keyed
 from tests.api.whole_cluster import CLUSTER_KEY, refused, running_cluster
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.seeded import random_bytes
 from tests.steady import skip_idle_time
 
@@ -29,11 +29,11 @@ async def test_existing_objects_are_encrypted_by_one_command_and_their_progress_
         assert ended.exit_code == 0, ended.output
         assert "such as the MD5, stay readable" in ended.stderr
         for command in (
-            Convert(1000),
-            NoteRewriteError("default", "large", before.revision, "NoGoodCopy", "a chunk is lost"),
-            NoteRewriteError("default", "", 0, "NoClusterKey", "no\nkey"),
+            ConvertChunks(1000),
+            RecordRewriteError("default", "large", before.revision, "NoGoodCopy", "a chunk is lost"),
+            RecordRewriteError("default", "", 0, "NoClusterKey", "no\nkey"),
         ):
-            await cluster.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+            await cluster.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
         assert (await keyed.trilith("bucket", "show", "default")).stdout.splitlines()[2:5] == [
             "  rewriting: 2 versions left, 1.0 MiB; 0 done, 0 B",
             "    waiting: no\\nkey",
@@ -113,7 +113,7 @@ async def test_a_plan_shows_space_time_and_protection_and_changes_nothing():
 
 async def test_the_plan_of_a_large_bucket_is_estimated_from_its_first_versions(monkeypatch):
     monkeypatch.setattr(rewrites, "SURVEY_S", 0.0)
-    monkeypatch.setattr(queries, "SURVEYED_MAX", 2)
+    monkeypatch.setattr(queries, "ESTIMATE_ROWS_MAX", 2)
     async with running_cluster() as cluster:
         for number in range(6):
             await cluster.put(f"/objects/{number}", b"text")

@@ -50,9 +50,9 @@ async def test_an_older_process_never_ignores_a_condition(older, monkeypatch):
         raise Refused("BadQuery", "the query is unknown")
 
     if older == "api":
-        monkeypatch.delitem(routes._IN_BUCKET, b"search")
+        monkeypatch.delitem(routes._BUCKET_SUBPATHS, b"search")
     else:
-        monkeypatch.setitem(dispatch._FUNCTIONS, FindObjects, unknown)
+        monkeypatch.setitem(dispatch._QUERY_FUNCTIONS, FindObjects, unknown)
     async with commands(level=3) as (trilith, cluster):
         await fill(cluster)
         assert (await trilith("find", "default", "--larger", "1")).stdout == "default/b\n"

@@ -28,13 +28,13 @@ def state(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPa
 def compared(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     """The names of the files that are read for a comparison."""
     found: list[str] = []
-    has_bytes_of = module.comparison.has_bytes_of
+    has_bytes_of = module.comparison.has_same_content
 
     def noting(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
         found.append(file.name)
         return has_bytes_of(client, bucket, entry, file)
 
-    monkeypatch.setattr(module.comparison, "has_bytes_of", noting)
+    monkeypatch.setattr(module.comparison, "has_same_content", noting)
     return found
 
 
@@ -236,7 +236,7 @@ async def test_a_file_is_read_again_only_if_it_or_its_object_has_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compared: list[str], state: Path
 ) -> None:
     tree = make_tree(tmp_path / "tree")
-    monkeypatch.setattr(equal_files, "SETTLED_S", -60)  # as if the files had changed minutes ago
+    monkeypatch.setattr(equal_files, "UNCHANGED_S_MIN", -60)  # as if the files had changed minutes ago
     async with commands() as (trilith, cluster):
 
         async def run(*more: str) -> tuple[int, list[str]]:

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.cli.options import Size
+from api.cli.options import SizeType
 from tests.api.cli.objects.scripted import KEYS, json_response, requests, run_on
 from tests.api.client.http_script import answering, error, scripted
 
@@ -147,10 +147,10 @@ def test_removing_a_bucket_recursively_deletes_all_versions_and_uploads_first() 
     ],
 )
 def test_sizes_are_parsed_with_their_units(text: str, size: int) -> None:
-    assert Size().convert(text, None, None) == size
+    assert SizeType().convert(text, None, None) == size
 
 
 @pytest.mark.parametrize("text", ["", "M", "-1", "1.5", "1MM", "1 i", "1X", "٣", "1" * 16])
 def test_an_invalid_size_is_a_usage_error(text: str) -> None:
     with pytest.raises(click.BadParameter, match="not a size"):
-        Size().convert(text, None, None)
+        SizeType().convert(text, None, None)

@@ -5,7 +5,7 @@ import json
 from tests.api.cli.served import commands
 
 
-async def test_a_folder_is_published_updated_and_withdrawn(tmp_path):
+async def test_a_folder_is_published_updated_and_revoked(tmp_path):
     site = tmp_path / "site"
     (site / "about").mkdir(parents=True)
     async with commands() as (trilith, cluster):

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from api.cli.main import main
 from cluster.config import FILE_NAME, ApiConfig, dump, load
-from cluster.identity import self_signed
+from cluster.identity import make_self_signed_certificate
 from tests.chunkd.daemon import make_config
 
 
@@ -22,7 +22,7 @@ def run(folder, *arguments):
 def own(tmp_path):
     """The files of an operator's certificate and key."""
     files = tmp_path / "chain.pem", tmp_path / "key.pem"
-    for file, content in zip(files, self_signed("own.example"), strict=True):
+    for file, content in zip(files, make_self_signed_certificate("own.example"), strict=True):
         file.write_bytes(content)
     return files
 
@@ -55,7 +55,7 @@ def test_an_own_certificate_replaces_that_of_each_api_and_is_not_renewed_by_mist
 
 def test_a_key_that_does_not_fit_changes_nothing(tmp_path, own):
     configure(tmp_path)
-    own[1].write_bytes(self_signed("other")[1])
+    own[1].write_bytes(make_self_signed_certificate("other")[1])
     assert "BadKeys" in run(tmp_path, "set", *own).stderr
     assert not (tmp_path / "tls/public.pem").exists()
     assert not load(tmp_path / FILE_NAME).s3.public_listen

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.cli.shell import completion, names
 from tests.api.cli.served import commands
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 assert completion  # registers the classes of the shells, as a shell's request does
 
@@ -50,7 +50,7 @@ def test_commands_options_and_files_are_completed_without_a_cluster(
 
 
 async def test_buckets_and_keys_are_completed_one_level_at_a_time(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(names, "PATIENCE_S", PATIENCE_S)
+    monkeypatch.setattr(names, "TIMEOUT_S", TIMEOUT_S)
     for name in ("a b", "a:c", "deep/x"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()
@@ -76,8 +76,8 @@ async def test_buckets_and_keys_are_completed_one_level_at_a_time(tmp_path: Path
 
 
 def test_a_cluster_that_does_not_answer_is_not_awaited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(names, "PATIENCE_S", 0.01)
-    monkeypatch.setattr(names, "_search", lambda *_: time.sleep(600))
+    monkeypatch.setattr(names, "TIMEOUT_S", 0.01)
+    monkeypatch.setattr(names, "_list_matching_names", lambda *_: time.sleep(600))
     assert complete("rb", "b") == []
 
 

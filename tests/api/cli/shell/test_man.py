@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.cli.shell.man import WHICH_CLUSTER, _escaped
+from api.cli.shell.man import CLUSTER_SELECTION_ORDER, _escape_roff
 
 COMMANDS_PAGE = Path(__file__).parents[4] / "docs" / "commands.md"
 
@@ -38,10 +38,10 @@ def test_the_manual_page_has_all_commands_and_no_warnings(tmp_path: Path) -> Non
 
 
 def test_text_is_no_request_to_the_formatter() -> None:
-    assert _escaped(r".x \b -") == r"\&.x \eb \-"
-    assert _escaped("'x") == r"\&'x"
+    assert _escape_roff(r".x \b -") == r"\&.x \eb \-"
+    assert _escape_roff("'x") == r"\&'x"
 
 
 def test_the_order_of_clusters_is_that_of_the_documentation() -> None:
     text = " ".join(COMMANDS_PAGE.read_text(encoding="utf-8").replace("`", "").split())
-    assert [choice for choice in WHICH_CLUSTER if choice not in text] == []
+    assert [choice for choice in CLUSTER_SELECTION_ORDER if choice not in text] == []

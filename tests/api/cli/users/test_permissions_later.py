@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.cli.users.iam import Iam
+from api.cli.users.iam import IamClient
 from api.core.access.external import stand_in_name, stand_in_path
 from cluster.config import FILE_NAME, dump
 from cluster.local.endpoints import Endpoints, write_endpoints
@@ -38,20 +38,20 @@ async def host(folder):
         yield trilith, add_user
 
 
-async def test_a_user_gets_rights_later_and_keeps_its_key(tmp_path):
+async def test_a_user_gets_permissions_later_and_keeps_its_key(tmp_path):
     async with host(tmp_path) as (trilith, add_user):
         ann, ben, carl = await add_user("ann"), await add_user("ben"), await add_user("carl", "--no-permissions")
         await ben("bucket", "add", "bens")
         await carl("bucket", "add", "carls", code=4)
-        rights = ("--bucket", "photos", "--permissions", "read")
+        permissions = ("--bucket", "photos", "--permissions", "read")
         for name, user in (("ann", ann), ("carl", carl)):
             await user("cat", "photos/k", code=4)
-            done = await trilith("user", "set", name, *rights)
+            done = await trilith("user", "set", name, *permissions)
             assert ("had an account of its own" in done.stderr) == (name == "ann")
             await user("cp", "photos/k", "-")
             await user("rm", "photos/k", code=4)
             await user("bucket", "add", "more", code=4)
-        assert "its bucket 'bens'" in (await trilith("user", "set", "ben", *rights, code=1)).stderr
+        assert "its bucket 'bens'" in (await trilith("user", "set", "ben", *permissions, code=1)).stderr
         await ben("ls", "bens")
         assert (await trilith("key", "ls", "ann")).stdout.split()[:2] == ["ann", ann.environment["AWS_ACCESS_KEY_ID"]]
         await trilith("key", "list", "nobody", code=3)
@@ -61,7 +61,7 @@ async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
     name, path = stand_in_name(dn := "uid=bob,dc=example"), stand_in_path(dn)
 
     def create():
-        with Iam(str(tmp_path), None) as iam:
+        with IamClient(str(tmp_path), None) as iam:
             iam.call("CreateUser", UserName=name, Path=path)
 
     async with host(tmp_path) as (trilith, _):
@@ -72,13 +72,13 @@ async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
 
 
 @pytest.mark.exhaustive
-async def test_groups_give_their_rights_to_their_users(tmp_path):
+async def test_groups_give_their_permissions_to_their_users(tmp_path):
     async with host(tmp_path) as (trilith, add_user):
         ann, ben = await add_user("ann"), await add_user("ben")
-        rights = ("--bucket", "photos", "--permissions", "read")
-        await trilith("group", "add", "staff", "nobody", *rights, code=3)
+        permissions = ("--bucket", "photos", "--permissions", "read")
+        await trilith("group", "add", "staff", "nobody", *permissions, code=3)
         await trilith("group", "add", "staff", "--bucket", "fotos", "--permissions", "read", code=3)
-        await trilith("group", "add", "staff", "ann", *rights)
+        await trilith("group", "add", "staff", "ann", *permissions)
         await ann("cat", "photos/k")
         await trilith("group", "set", "staff", "--add-user", "ben", "--remove-user", "ann")
         await ann("cat", "photos/k", code=4)

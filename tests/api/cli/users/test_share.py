@@ -74,7 +74,7 @@ def test_a_link_of_a_local_cluster_has_its_public_url(tmp_path: Path) -> None:
 
 
 def test_a_link_with_the_inner_port_of_a_container_comes_with_the_remedy(tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("api.cli.users.share._CONTAINER_MARKS", [tmp_path])
+    monkeypatch.setattr("api.cli.users.share._CONTAINER_MARKER_PATHS", [tmp_path])
     words = ["share", "photos/new", "--put", "--dir", str(make_folder(tmp_path / "data"))]
     assert "inside the container, 127.0.0.1:9000" in CliRunner().invoke(main, words).stderr
     assert "container" not in CliRunner().invoke(main, [*words, "--endpoint", "http://localhost:9101"]).stderr

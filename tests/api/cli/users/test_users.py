@@ -106,14 +106,14 @@ def test_keys_and_users_are_added_and_removed(secret_file: Path) -> None:
         assert script.seen[0].target == target
 
 
-def listed(name: str, rights: list[str] | None, **keys: dict[str, Any]) -> dict[str, Any]:
+def listed(name: str, permissions: list[str] | None, **keys: dict[str, Any]) -> dict[str, Any]:
     """A user in a listing. A key has the facts that are not as usual."""
     usual = {"active": True, "created": "", "expires": None, "used": None, "description": "", "rights": None}
     user = {"name": name, "id": "i", "display_name": name.title(), "email": "", "created": "", "access_keys": [*keys]}
-    return user | {"rights": rights, "keys": [{"access_key": key} | usual | facts for key, facts in keys.items()]}
+    return user | {"rights": permissions, "keys": [{"access_key": key} | usual | facts for key, facts in keys.items()]}
 
 
-def test_all_pages_are_listed_with_rights_and_keys() -> None:
+def test_all_pages_are_listed_with_permissions_and_keys() -> None:
     narrow = {"active": False, "expires": "2030", "used": "2026", "description": "web", "rights": "read on music"}
     bob = listed("Bob", None) | {"arn": "arn:aws:iam::1:user/Bob"}
     pages = (
@@ -136,7 +136,7 @@ def test_all_pages_are_listed_with_rights_and_keys() -> None:
     assert [user["access_keys"] for user in users] == [["AK1", "AK2"], ["AK3"], []]
 
 
-def test_rights_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
+def test_permissions_and_expiry_are_sent_with_a_user_and_with_a_key() -> None:
     options = ["--bucket", "photos", "--bucket", "music/2026/", "--permissions", "read, Write", "--expires", "30d"]
     for arguments in (["user", "add"], ["key", "add"], ["user", "key", "add"]):
         with scripted(created(access_key="a")) as script:
@@ -174,7 +174,7 @@ def test_a_wrong_option_is_refused_with_what_is_allowed(options: list[str], mess
     assert message in done.stderr
 
 
-def test_the_rights_of_a_user_are_replaced() -> None:
+def test_the_permissions_of_a_user_are_replaced() -> None:
     with scripted(answering(204)) as script:
         done = run_on(script, "user", "set", "a/b", "--bucket", "photos", "--permissions", "all")
     assert done.stdout == "changed a/b\n"
@@ -252,7 +252,7 @@ def test_a_warning_about_a_key_goes_to_standard_error() -> None:
         ),
     ],
 )
-def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) -> None:
+def test_permissions_are_paired_with_their_buckets(words: str, body: dict[str, Any]) -> None:
     with scripted(answering(204, headers="x-warning: ann keeps the permissions from policy Wide\r\n")) as script:
         done = run_on(script, "user", "set", "ann", *words.split())
     assert sent(script) == body
@@ -260,7 +260,7 @@ def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) 
 
 
 @pytest.mark.parametrize("command", ["add", "set", "key add"])
-def test_rights_in_an_ambiguous_order_are_refused(command: str) -> None:
+def test_permissions_in_an_ambiguous_order_are_refused(command: str) -> None:
     words = f"{command} ann --bucket a --bucket b --permissions read --bucket c --permissions write --permissions list"
     with scripted() as script:
         done = run_on(script, "user", *words.split())

@@ -275,7 +275,9 @@ def compile_caller(found):
         arn=found["arn"],
         parent_arn=found["parent_arn"],
         superuser=found["superuser"],
-        identity_policies=tuple(decision.Attached(f"{n}", parse(each)) for n, each in enumerate(found["identity"])),
+        identity_policies=tuple(
+            decision.AttachedPolicy(f"{n}", parse(each)) for n, each in enumerate(found["identity"])
+        ),
         boundary=parse(found["boundary"]),
         session_policies=tuple(map(parse, found["sessions"])),
         key_policy=parse(found["key_policy"]),

@@ -13,10 +13,10 @@ from api.core.access import bearer
 from api.core.access.authorizer import Authorizer
 from api.core.access.bearer import Authenticator
 from api.core.access.call import Call
-from api.core.access.keyring import CACHE_MAX, CACHE_S, Keyring, KnownKey
+from api.core.access.keyring import CACHE_MAX, CACHE_S, CachedKey, Keyring
 from api.core.access.principal import ANONYMOUS, Context, Principal
 from api.core.operations.commits import Commits, commit, read
-from api.core.operations.names import may_exist
+from api.core.operations.names import is_possible_bucket_name
 from api.core.operations.users import NewKey, NewUser, Users
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import Credentials
@@ -48,7 +48,9 @@ class Door:
         began = trio.current_time()
         self.keyring = Keyring(self.meta, SEALER, ROOT_KEY, trio.current_time, lambda: trio.current_time() - began)
         self.authenticator = Authenticator(self.keyring)
-        self.users = Users(self.meta, self.keyring, Authorizer(self.meta, self.keyring, may_exist), SEALER)
+        self.users = Users(
+            self.meta, self.keyring, Authorizer(self.meta, self.keyring, is_possible_bucket_name), SEALER
+        )
         self.add("ann", "ANNKEY", SECRET, display_name="Ann")
 
     def add(self, name: str, access_key: str, secret: str, *, sealer: Sealer = SEALER, display_name: str = "") -> None:
@@ -71,13 +73,13 @@ class Door:
         """The principal of a header."""
         return await self.authenticator.authenticate(header, deadline=trio.current_time() + 5, trace_id="t")
 
-    async def find(self, access_key: str) -> KnownKey | None:
+    async def find(self, access_key: str) -> CachedKey | None:
         """The key of that name."""
         return await self.keyring.find(access_key, deadline=trio.current_time() + 5)
 
-    async def match(self, access_key: str, matches: Callable[[str], bool]) -> KnownKey | None:
+    async def match(self, access_key: str, matches: Callable[[str], bool]) -> CachedKey | None:
         """The key of that name if its secret matches."""
-        return await self.keyring.match(access_key, matches, deadline=trio.current_time() + 5)
+        return await self.keyring.verify_secret(access_key, matches, deadline=trio.current_time() + 5)
 
 
 def basic(pair: str) -> str:
@@ -106,9 +108,9 @@ async def test_a_key_is_known_in_both_forms(pair: str, principal: Principal) -> 
 
 
 def test_basic_credentials_have_one_spelling() -> None:
-    assert bearer.pair("Basic YTpiYw==") == "a:bc"
+    assert bearer.parse_credentials("Basic YTpiYw==") == "a:bc"
     with pytest.raises(Refused):
-        bearer.pair("Basic YTpiYx==")
+        bearer.parse_credentials("Basic YTpiYx==")
 
 
 WRONG = [
@@ -171,7 +173,7 @@ async def test_without_a_quorum_root_is_known_and_nobody_is_told_to_be_wrong() -
 async def test_roots_key_costs_no_query_and_a_users_one(autojump_clock: trio.testing.MockClock) -> None:
     door = Door()
     for _ in range(3):
-        assert await door.find("ROOTKEY") == KnownKey(ROOT, "s:e cret")
+        assert await door.find("ROOTKEY") == CachedKey(ROOT, "s:e cret")
     assert door.meta.queries == []
     for _ in range(3):
         known = await door.find("ANNKEY")
@@ -195,7 +197,7 @@ async def test_an_inactive_or_expired_key_is_unknown(autojump_clock: trio.testin
     door = Door()
     assert await door.find("ANNKEY") is not None
     door.meta.state.do(ChangeAccessKey("ANNKEY", active=False))
-    door.keyring.forget()
+    door.keyring.clear_cache()
     assert await door.find("ANNKEY") is None
     door.meta.state.do(ChangeAccessKey("ANNKEY", active=True, expires_ms=10_000))
     assert await door.find("ANNKEY") is not None
@@ -218,7 +220,7 @@ async def test_a_key_removed_through_this_process_is_gone_at_once() -> None:
     assert await door.find("BOBKEY") is None
 
 
-async def test_a_key_works_as_soon_as_it_is_made_also_anew_with_another_secret() -> None:
+async def test_a_key_works_as_soon_as_it_is_made_also_again_with_another_secret() -> None:
     door = Door()
     assert await door.find("BOBKEY") is None
     door.add("bob", "BOBKEY", "first-secret")
@@ -270,7 +272,7 @@ async def test_roots_key_is_roots_also_if_a_user_had_one_of_that_name() -> None:
     door = Door()
     door.add("eve", "ROOTKEY", "eves-secret-key")
     assert await door.authenticate("Bearer ROOTKEY:s:e cret") == ROOT
-    assert await door.find("ROOTKEY") == KnownKey(ROOT, "s:e cret")
+    assert await door.find("ROOTKEY") == CachedKey(ROOT, "s:e cret")
 
 
 async def test_a_secret_sealed_under_another_cluster_key_is_said_and_never_taken_for_a_wrong_one(
@@ -305,7 +307,7 @@ class Gated:
         self.meta = self.door.meta
         for name, owner in (("anns", "ann-id"), ("roots", "ROOTKEY")):
             self.meta.state.do(CreateBucket(name, owner, Replicated(3)))
-        self.authorizer = Authorizer(self.meta, self.door.keyring, may_exist)
+        self.authorizer = Authorizer(self.meta, self.door.keyring, is_possible_bucket_name)
 
     async def ask(self, principal: Principal, action: str, bucket: str = "", key: str = "") -> str:
         """The code of the refusal, or nothing."""
@@ -353,15 +355,15 @@ async def test_a_batch_is_accepted_by_known_rules_and_refused_only_by_those_of_t
     gated = Gated()
     deletions = ("s3:DeleteObject", "s3:DeleteObjectVersion")
     with pytest.raises(Refused, match="needs a key"):
-        await gated.authorizer.require_any(deletions, "anns", call_of(ANONYMOUS))
+        await gated.authorizer.authorize_any(deletions, "anns", call_of(ANONYMOUS))
     gated.share("s3:DeleteObject")
     gated.meta.queries.clear()
     for _ in range(3):
-        await gated.authorizer.require_any(deletions, "anns", call_of(ANONYMOUS))
+        await gated.authorizer.authorize_any(deletions, "anns", call_of(ANONYMOUS))
     assert gated.meta.queries == [GetBucketAccess("anns")]
     gated.share("s3:GetObject")
     with pytest.raises(Refused, match="needs a key"):
-        await gated.authorizer.require_any(deletions, "anns", call_of(ANONYMOUS))
+        await gated.authorizer.authorize_any(deletions, "anns", call_of(ANONYMOUS))
 
 
 async def test_a_bucket_with_another_owner_is_the_new_owners_at_once() -> None:
@@ -403,7 +405,7 @@ async def test_a_change_during_a_long_upload_is_decided_within_the_deadline_of_i
     mock_clock.jump(3600)
     gated.share("s3:PutObject")
     commits = Commits(gated.meta, trio.current_time, 5)
-    await commits.commit(SetVersioning("anns", "enabled"), commits.renewed(ann), None)
+    await commits.commit(SetVersioning("anns", "enabled"), commits.with_new_deadline(ann), None)
     assert ann.authority.confirmed
 
 
@@ -455,7 +457,7 @@ def test_a_commit_key_is_scoped_to_all_that_makes_a_request_what_it_is() -> None
             "key": "k",
             "content": (b"x", {"a": "b"}),
         }
-        return Call(Principal(principal, "root"), 0, "", idempotency).commit_key(**{**facts, **change})  # type: ignore[arg-type]
+        return Call(Principal(principal, "root"), 0, "", idempotency).idempotency_key(**{**facts, **change})  # type: ignore[arg-type]
 
     assert key() == key()
     assert len(key() or b"") == 16
@@ -466,4 +468,4 @@ def test_a_commit_key_is_scoped_to_all_that_makes_a_request_what_it_is() -> None
         key(bucket="bk", key=""),
     ]
     assert len({key(), *others}) == len(others) + 1
-    assert Call(ROOT, 0, "").commit_key("Put", "b", "k", None) is None
+    assert Call(ROOT, 0, "").idempotency_key("Put", "b", "k", None) is None

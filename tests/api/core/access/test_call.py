@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from api.core.access.call import STEPS_S_MAX, Call
+from api.core.access.call import DEADLINE_EXTENSION_S_MAX, Call
 from api.core.access.principal import ANONYMOUS
 from api.core.operations.commits import commit, read
 from cluster.errors import Refused, Unavailable
@@ -34,7 +34,7 @@ async def test_answered_steps_leave_the_time_for_the_next_up_to_a_limit(autojump
         assert call.deadline - trio.current_time() == 5
     for _ in range(30):
         await read(meta, GetSpace(), call)
-    assert call.deadline == 5 + STEPS_S_MAX
+    assert call.deadline == 5 + DEADLINE_EXTENSION_S_MAX
 
 
 async def test_an_unanswered_step_gains_no_time(autojump_clock: MockClock) -> None:

@@ -14,8 +14,8 @@ from api.core.access.keyring import Keyring
 from api.core.access.principal import ANONYMOUS, Context, Principal, account_id
 from api.core.access.sessions import Session
 from api.core.operations.commits import commit, maybe_commit, read
-from api.core.operations.names import may_exist
-from api.protocols.iam.protocol.authorization import Gate, Resource
+from api.core.operations.names import is_possible_bucket_name
+from api.protocols.iam.protocol.authorization import IamAuthorizer, Resource
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
@@ -23,7 +23,7 @@ from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
 from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.iam import commands as iam
-from metaraft.protocol.iam.changes import CHANGES_MAX
+from metaraft.protocol.iam.changes import ACCESS_CHANGES_MAX
 from metaraft.protocol.iam.model import BUCKET_POLICY, AccessKey, Group, Role, User
 from metaraft.protocol.iam.queries import GetEntity, GetIdentity
 from metaraft.protocol.queries.buckets import GetBucketAccess
@@ -57,7 +57,9 @@ def user(name: str) -> Principal:
 
 
 def session(parent: str, role_id: str = "") -> Principal:
-    return Principal(ACCOUNT, "user", session=Session("s", 0, 2**40, parent, SEALER.mark(SECRET), role_id, role_id))
+    return Principal(
+        ACCOUNT, "user", session=Session("s", 0, 2**40, parent, SEALER.keyed_hash(SECRET), role_id, role_id)
+    )
 
 
 PRINCIPALS = (*map(user, USERS), session("AKben"), session("AKcarl", "R-web"), session("", "R-web"), ANONYMOUS)
@@ -69,7 +71,7 @@ class Process:
     def __init__(self, meta: LaggingMetadata) -> None:
         self.meta = meta
         self.keyring = keyring = Keyring(meta, SEALER, Credentials("ROOTKEY", "secret"), trio.current_time)
-        self.authorizer, self.gate = Authorizer(meta, keyring, may_exist), Gate(meta, keyring)
+        self.authorizer, self.gate = Authorizer(meta, keyring, is_possible_bucket_name), IamAuthorizer(meta, keyring)
 
     async def get(self, principal: Principal, bucket: str) -> Call:
         """A call that may read an object. Raises Refused."""
@@ -140,7 +142,7 @@ def random_decision(draw: Random) -> Decide:
         call = await process.get(principal, bucket)
         admitted = dict(call.admitted)
         call.admitted.clear()  # the test is about the subjects alone
-        return call, (admitted, (await process.keyring.in_force(principal, deadline=call.deadline)).caller)
+        return call, (admitted, (await process.keyring.refresh_principal(principal, deadline=call.deadline)).caller)
 
     async def in_iam(process: Process) -> tuple[Call, object]:
         call, seen = Call(principal, trio.current_time() + 5, "t"), []
@@ -153,7 +155,7 @@ def random_decision(draw: Random) -> Decide:
                 seen.clear()
             return Resource("*", {})
 
-        await process.gate.require("iam:GetUser", find, call, {})
+        await process.gate.authorize("iam:GetUser", find, call, {})
         return call, list(seen)
 
     return in_s3 if principal is ANONYMOUS or draw.random() < 0.6 else in_iam
@@ -210,7 +212,7 @@ async def test_a_decision_about_a_missing_user_is_voided_when_a_user_gets_that_n
             await gate.read(GetEntity(entity("user", SPARE)), call)
         return Resource("*", {})
 
-    await gate.require("iam:DeleteUser", find, call, {})
+    await gate.authorize("iam:DeleteUser", find, call, {})
     meta.state.do(iam.RenameEntity(entity("user", "carl"), SPARE.upper()))
     assert await maybe_commit(meta, Touch(), call, None) is None
 
@@ -247,7 +249,7 @@ async def test_unrelated_changes_cost_no_second_commit_and_empty_no_cache() -> N
 
 @pytest.mark.slow
 @pytest.mark.parametrize("level", [2, 3])
-@pytest.mark.parametrize("later", [0, CHANGES_MAX])
+@pytest.mark.parametrize("later", [0, ACCESS_CHANGES_MAX])
 async def test_a_revoked_right_counts_at_once_however_many_changes_follow(level: int, later: int) -> None:
     meta = prepared(level)
     process = Process(meta)
@@ -291,7 +293,7 @@ async def test_1000_buckets_and_1000_users_are_created_beside_uploads_with_one_c
             await process.authorizer.require("s3:CreateBucket", f"bucket-{number}", "", call, Context())
             await commit(meta, CreateBucket(f"bucket-{number}", ACCOUNT, COPIES), call)
             call = Call(user("ben"), trio.current_time() + 5, "t")
-            await process.gate.require("iam:CreateUser", new_user, call, {})
+            await process.gate.authorize("iam:CreateUser", new_user, call, {})
             await commit(meta, iam.CreateUser(User(f"user-{number}", f"U{number}", "", "", account=ACCOUNT)), call)
             await commit(meta, Touch(), await process.get(user("ben"), "photos"))
 

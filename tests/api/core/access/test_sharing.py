@@ -30,7 +30,7 @@ CUSTOMER = {
 
 
 def signed(path):
-    lines = Signer(ACCESS, SECRET, "test").headers("GET", path).splitlines()
+    lines = Signer(ACCESS, SECRET, "test").signature_headers("GET", path).splitlines()
     return {name.lower(): value for name, value in (line.split(": ") for line in lines)}
 
 

@@ -29,7 +29,7 @@ from tests.api.local_metadata import FakeMetadata
 from tests.api.protocols.s3.signed_client import Client, code, session
 from tests.api.users import ANN_SECRET, BOB_SECRET, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster, running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 KEYS = {"root": (ACCESS, SECRET), "ann": ("ANNKEY", ANN_SECRET), "bob": ("BOBKEY", BOB_SECRET)}
 SSE = "x-amz-server-side-encryption"
@@ -60,11 +60,11 @@ class Process(WholeCluster):
         assert answer.status == 200, answer.body
 
     async def read(self, query):
-        return await self.apps.meta.read(query, deadline=trio.current_time() + PATIENCE_S)
+        return await self.apps.meta.read(query, deadline=trio.current_time() + TIMEOUT_S)
 
     async def commit(self, *commands):
         for command in commands:
-            await self.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+            await self.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
     async def replace(self, name, owner=ACCESS, **settings):
         await self.commit(DeleteBucket(name), CreateBucket(name, owner, Replicated(3), **settings))
@@ -73,8 +73,8 @@ class Process(WholeCluster):
 @asynccontextmanager
 async def two_processes() -> AsyncIterator[tuple[Process, Process]]:
     """Neither reads the metadata in the background, and cached rows do not expire."""
-    with patch("api.core.operations.buckets.CACHE_S", PATIENCE_S):
-        async with running_cluster(apis=2, space_age_s=PATIENCE_S) as cluster, trio.open_nursery() as nursery:
+    with patch("api.core.operations.buckets.CACHE_S", TIMEOUT_S):
+        async with running_cluster(apis=2, space_age_s=TIMEOUT_S) as cluster, trio.open_nursery() as nursery:
             config, root = cluster.config, Credentials(ACCESS, SECRET)
             other = compose(config, "api-2", NodeIdentity(config.cluster_id, "api-2"), root, CLUSTER_KEY)
             await nursery.start(other.meta.run)
@@ -147,7 +147,7 @@ async def test_a_bucket_with_an_acl_or_an_ownership_can_be_created_again() -> No
             await here.s3("ann", "DELETE", "/anns")
 
 
-async def test_an_acl_grants_nothing_to_the_owner_of_the_former_bucket() -> None:
+async def test_an_acl_grants_nothing_to_the_owner_of_the_previous_bucket() -> None:
     async with two_processes() as (here, there):
         with_acls = {"x-amz-object-ownership": "ObjectWriter"}
         await there.s3("ann", "PUT", "/shared", "", with_acls)
@@ -206,19 +206,19 @@ async def test_no_process_has_the_old_row_once_a_change_is_acknowledged(change, 
     meta, call = FakeMetadata(), Call(Principal("root", "root"), 100, "")
     here, there = (Buckets(meta, Replicated(1), trio.current_time, "default") for _ in range(2))
     await there.create("bucket", call)
-    await here.for_writing("bucket", call)
+    await here.find_for_write("bucket", call)
     if change == "scheme":
         await there.set_scheme("bucket", Replicated(3), call)
     else:  # the first attempt lost its connection
         meta.state.do(SetBucketEncryption("bucket", None))
         await there.set_encryption("bucket", None, call)
-    assert await here.for_writing("bucket", call) == meta.state.ask(GetBucket("bucket")).bucket
+    assert await here.find_for_write("bucket", call) == meta.state.ask(GetBucket("bucket")).bucket
 
 
 # ---- identities
 
 
-async def test_a_user_has_its_present_account_and_rights() -> None:
+async def test_a_user_has_its_present_account_and_permissions() -> None:
     async with two_processes() as (here, there):
         await there.s3("root", "PUT", "/roots", "", {"x-amz-bucket-object-lock-enabled": "true"})
         await here.s3("bob", "GET", "/")

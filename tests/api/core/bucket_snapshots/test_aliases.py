@@ -9,13 +9,13 @@ import trio
 
 from api.core.access.call import Call
 from api.core.access.principal import ANONYMOUS
-from api.core.operations.object_reads import opened
+from api.core.operations.object_reads import open_as_stream
 from api.protocols.origin import chunks
 from api.protocols.s3.protocol.operations import OPERATIONS
 from api.runtime.http.ranges import Span
 from cluster.errors import Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.commands.bucket_snapshots import RemoveSnapshot, SetHistory, TendSnapshots
+from metaraft.protocol.commands.bucket_snapshots import MaintainSnapshots, RemoveSnapshot, SetHistory
 from metaraft.protocol.commands.buckets import SetVersioning
 from tests.api.core.bucket_snapshots.aliases import commit, snapshot
 from tests.api.edge.running_edge import running_edge
@@ -25,7 +25,7 @@ from tests.api.protocols.s3.example_requests import EXAMPLES
 from tests.api.protocols.s3.local_dialect import completion
 from tests.api.protocols.s3.permissions.users import root_of
 from tests.api.whole_cluster import refused, running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 from tests.seeded import random_bytes
 
 LIMITS = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, part_bytes_min=1000, scan_rows_max=100)
@@ -113,14 +113,14 @@ async def test_a_download_that_loses_its_snapshot_fails_and_never_continues_with
         await upload("old")
         alias = await snapshot(meta, "plain")
         await upload("new")
-        call = Call(ANONYMOUS, trio.current_time() + PATIENCE_S, "")
+        call = Call(ANONYMOUS, trio.current_time() + TIMEOUT_S, "")
         found = await objects.find(alias, "k", call)
-        async with opened(objects.content(found, Span(0, 3), call)) as pieces:
+        async with open_as_stream(objects.open_content(found, Span(0, 3), call)) as pieces:
             assert b"".join([bytes(piece) async for piece in pieces]) == b"old"
         await commit(meta, RemoveSnapshot("plain", "s"))
-        await commit(meta, TendSnapshots("plain"))
+        await commit(meta, MaintainSnapshots("plain"))
         with pytest.raises(Unavailable, match="deleted while it was read"):
-            async with opened(objects.content(found, Span(0, 3), call)) as pieces:
+            async with open_as_stream(objects.open_content(found, Span(0, 3), call)) as pieces:
                 await anext(pieces)
 
 

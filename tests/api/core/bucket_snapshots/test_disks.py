@@ -6,15 +6,15 @@ from api.client.names import Name
 from api.operator.admin.check import replicas
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
-from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import CopyObject
-from metaraft.protocol.model import CODED_BYTES_MIN, Coded, Replicated
+from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded, Replicated
 from tests.api.local_operations import PART_BYTES_MIN
 from tests.api.operator.admin.local_admin import read_and_compare
 from tests.api.steward.local_steward import delete, rows, settled, steward, stop_daemon
@@ -24,7 +24,7 @@ from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.exhaustive
 
-SCHEMES = [Replicated(3), Coded(2, 1)]
+SCHEMES = [Replicated(3), ErasureCoded(2, 1)]
 
 
 @pytest.fixture(autouse=True)
@@ -67,8 +67,8 @@ class Kept(Stripes):
             assert await self.o.content(found, CODED_BYTES_MIN - 5) == content[CODED_BYTES_MIN - 5 :]
 
     async def assert_clean(self):
-        assert (await read_and_compare(self.o)).equal
-        assert compare(self.o.meta.state.rows) == WrongCounters()
+        assert (await read_and_compare(self.o)).has_no_differences
+        assert find_wrong_counters(self.o.meta.state.rows) == WrongCounters()
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
@@ -97,7 +97,7 @@ async def test_check_reads_the_past_below_a_prefix(tmp_path, scheme):
         kept = Kept(o, s)
         await kept.fill(scheme)
         report = await read_and_compare(o, Name("bucket", "whole"))
-        assert (report.read.replicas, report.equal) == (3, True)
+        assert (report.read.replicas, report.has_no_differences) == (3, True)
 
 
 @pytest.mark.parametrize("scheme", SCHEMES)
@@ -124,7 +124,7 @@ async def test_fewer_copies_of_a_copy_leave_the_snapshot_its_replicas(tmp_path):
         for key in kept.contents:
             await kept.commit(CopyObject(kept.alias, key, "other", key))
         await kept.commit(SetScheme("other", Replicated(1)))
-        while (await kept.commit(Convert(1000))).more:
+        while (await kept.commit(ConvertChunks(1000))).more:
             pass
         await kept.collect()
         await kept.repair()

@@ -6,11 +6,11 @@ import trio
 
 from api.core.data.locations import find_replicas
 from metaraft.protocol.commands.classes import AddClass
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject
 from tests.api.whole_cluster import running_cluster
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.steady import skipping_idle_time
 
 FAST, COLD = {1, 2, 3}, {4, 5, 6, 7}
@@ -30,7 +30,7 @@ class TieredCluster:
         await self.cluster.apps.nodes.space.read(since=trio.current_time())
 
     async def add_class(self):
-        await self.commit(AddClass("STANDARD_IA", Coded(2, 1), ids(COLD)))
+        await self.commit(AddClass("STANDARD_IA", ErasureCoded(2, 1), ids(COLD)))
 
     async def defined(self):
         return (await self.read(GetSpace())).space.classes["STANDARD_IA"]
@@ -41,7 +41,7 @@ class TieredCluster:
         files = {one.fragment_id: one.holders for stripe in found.stripes for one in stripe.fragments} or found.holders
         nodes = self.cluster.apps.nodes.responding()
         wanted = {node: [one for one, holders in files.items() if node.disk_id in holders] for node in nodes}
-        there = await find_replicas(wanted, trio.current_time() + PATIENCE_S)
+        there = await find_replicas(wanted, trio.current_time() + TIMEOUT_S)
         return sorted(int.from_bytes(disk_id) for disk_id, some in there.items() for _ in some)
 
     async def settled(self, key, pool, files=3):

@@ -12,14 +12,14 @@ from tests.api.migration.importing.between_clusters import (
     run,
 )
 from tests.api.steward.replication.sites import two_sites
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 CONTENT = bytes(100_000)
 
 
 async def fill(site):
     archive = AddClass("GLACIER", Replicated(2), archive=True)
-    await site.cluster.apps.meta.commit(archive, deadline=trio.current_time() + PATIENCE_S)
+    await site.cluster.apps.meta.commit(archive, deadline=trio.current_time() + TIMEOUT_S)
     await site.put("cold", CONTENT, x_amz_storage_class="GLACIER")
     await site.put("warm", CONTENT)
 

@@ -8,9 +8,9 @@ from msgspec import convert
 
 from api.cli.disks import classes
 from api.host import session
-from api.host.admin.processes import _outage
+from api.host.admin.processes import _outage_reason
 from api.operator.admin.action import Admin
-from api.operator.admin.disks.movement import why_needed
+from api.operator.admin.disks.movement import why_disk_is_needed
 from api.operator.schema import StatusFacts
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.commands.classes import SetClassDisks
@@ -28,8 +28,10 @@ async def test_a_class_is_added_used_changed_and_removed(monkeypatch, tmp_path):
         served(site.cluster, operator=True) as operator,
     ):
         apps = site.cluster.apps
-        monkeypatch.setattr(classes, "config_of", lambda _: site.cluster.config)
-        monkeypatch.setattr(session, "operate", lambda _, act: trio.from_thread.run(act, apps.meta, apps.nodes))
+        monkeypatch.setattr(classes, "load_cluster_config", lambda _: site.cluster.config)
+        monkeypatch.setattr(
+            session, "run_with_cluster", lambda _, act: trio.from_thread.run(act, apps.meta, apps.nodes)
+        )
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         trilith = Trilith(NO_KEYS | keys | {"AWS_ENDPOINT_URL": access.endpoint})
         add = ("class", "add", "GLACIER_IR", "--disks", "chunk-4,chunk-5,chunk-6")
@@ -70,7 +72,7 @@ async def test_no_disk_is_drained_or_stopped_that_a_class_needs():
 
         async def why_not_drained(number):
             disk = (await site.read(GetSpace())).space.disks[number - 1]
-            return await why_needed(Admin(cluster.config, site.meta, cluster.apps.nodes), disk, 0)
+            return await why_disk_is_needed(Admin(cluster.config, site.meta, cluster.apps.nodes), disk, 0)
 
         assert await why_not_drained(4) is None
         assert "2 other disks accept new chunks" in await why_not_drained(1)
@@ -80,6 +82,6 @@ async def test_no_disk_is_drained_or_stopped_that_a_class_needs():
 
         await cluster.stop("chunk-4")
         facts = convert(await until(site.status, lambda found: not found["chunkds"][3]["up"]), StatusFacts)
-        assert "coded 2+1 could not be read" in _outage(cluster.config, "chunk-5", facts)
-        assert _outage(cluster.config, "chunk-1", facts) is None
+        assert "coded 2+1 could not be read" in _outage_reason(cluster.config, "chunk-5", facts)
+        assert _outage_reason(cluster.config, "chunk-1", facts) is None
         assert facts.bucket_copies == [3]

@@ -13,7 +13,7 @@ from tests.api.migration.importing.between_clusters import (
     run,
 )
 from tests.api.steward.replication.sites import two_sites
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 HEADER = "x-amz-storage-class"
 EXPECTED = {"known": "STANDARD_IA", "known-parts": "STANDARD_IA", "unknown": None, "unknown-parts": None}
@@ -21,7 +21,7 @@ EXPECTED = {"known": "STANDARD_IA", "known-parts": "STANDARD_IA", "unknown": Non
 
 async def fill(near, far):
     for site, name in ((near, "STANDARD_IA"), (near, "GLACIER_IR"), (far, "STANDARD_IA")):
-        await site.cluster.apps.meta.commit(AddClass(name, Replicated(2)), deadline=trio.current_time() + PATIENCE_S)
+        await site.cluster.apps.meta.commit(AddClass(name, Replicated(2)), deadline=trio.current_time() + TIMEOUT_S)
     for key, name in (("known", "STANDARD_IA"), ("unknown", "GLACIER_IR")):
         await near.put(key, b"content", **{HEADER: name})
         await near.upload(f"{key}-parts", {1: b"content"}, {HEADER: name})

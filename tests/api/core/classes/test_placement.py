@@ -7,7 +7,7 @@ from cluster.limits import KIB, MIB
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.classes import RemoveClass, SetClassDisks
 from metaraft.protocol.commands.disks import RemoveDisk
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 from tests.api.core.classes.site import COLD, FAST, IA, ids, running_site
 from tests.seeded import random_bytes
 
@@ -84,7 +84,7 @@ async def test_copies_with_equal_fragments_lie_in_two_classes_and_are_independen
     async with running_site() as site:
         cluster = site.cluster
         await site.add_class()
-        await site.commit(SetScheme("default", Coded(2, 1)))
+        await site.commit(SetScheme("default", ErasureCoded(2, 1)))
         await cluster.put(f"{OBJECTS}/cold", LARGE, **IA)
         await cluster.put(f"{OBJECTS}/hot", x_copy_source="default/cold")
         await cluster.start("steward-1")

@@ -6,17 +6,17 @@ from random import Random
 import trio
 
 from api.protocols.s3.protocol import xml
-from chaos.load.contents import json_logs
+from chaos.load.contents import generate_json_logs
 from cluster.limits import MIB, Limits
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.compression import FRAME_BYTES
 from tests.api.core.kms.keyed_cluster import Keyed
 from tests.api.whole_cluster import CLUSTER_KEY
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.steady import skip_idle_time
 
-LOGS = json_logs(Random(1), MIB + 7777)
+LOGS = generate_json_logs(Random(1), MIB + 7777)
 NOISE = Random(1).randbytes(2 * FRAME_BYTES)
 MIXED = LOGS[:300_000] + NOISE + LOGS[300_000:]
 """Its third frame does not shrink."""
@@ -33,7 +33,7 @@ class Compressing(Keyed):
         await self.cluster.put(f"/buckets/default/{setting}", json.dumps(body).encode())
 
     async def commit(self, command):
-        return await self.cluster.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+        return await self.cluster.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
     async def upload(self, key, *parts, headers=None):
         """A part is its content, or the key and the first and last byte of a source."""
@@ -63,7 +63,7 @@ class Compressing(Keyed):
     async def settled(self):
         """Wait for the steward. Returns the bytes that the bucket saves, after a check of all counters."""
         shown = await until(lambda: self.cluster.get("/buckets/default"), lambda answer: not answer.json["converting"])
-        assert compare(self.cluster._memory._rows) == WrongCounters()
+        assert find_wrong_counters(self.cluster._memory._rows) == WrongCounters()
         return shown.json["bytes"] - shown.json.get("compressed_bytes", shown.json["bytes"])
 
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from api.steward.rewrites import version
 from cluster.limits import CHUNK_BYTES
-from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
+from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences
 from tests.api.core.compression.compressing import LOGS, MIXED, NOISE, SMALL_PARTS, Compressing, check_reads
 from tests.api.core.kms.keyed_cluster import under
 from tests.api.edge.running_edge import running_edge
@@ -88,7 +88,7 @@ async def test_sealed_checksums_stay_and_a_disabled_key_stops_only_its_versions(
 @pytest.mark.exhaustive
 async def test_an_edge_follows_a_version_whose_chunks_are_replaced_during_a_download(tmp_path, monkeypatch):
     async with running_cluster(stewards=1) as cluster, running_edge(cluster, tmp_path) as edge:
-        site, ask = Compressing(cluster), edge.forwarder.ask
+        site, ask = Compressing(cluster), edge.forwarder.query_origin
         await cluster.put("/objects/k", MIXED)
 
         async def ask_and_compress(request):
@@ -97,11 +97,11 @@ async def test_an_edge_follows_a_version_whose_chunks_are_replaced_during_a_down
             await site.start_steward()
             await site.settled()
             await cluster.stop("steward-1")
-            await site.commit(Dereference(100))
+            await site.commit(ReleaseChunkReferences(100))
             later = (await cluster.put("/objects/later")).json["revision"]
             assert (await site.commit(MarkGarbage(later, 100))).chunks
             return answer
 
-        monkeypatch.setattr(edge.forwarder, "ask", ask_and_compress)
+        monkeypatch.setattr(edge.forwarder, "query_origin", ask_and_compress)
         assert (await edge.get("/objects/k")).body == MIXED
         assert edge.counters.fetched_bytes < len(MIXED) // 2

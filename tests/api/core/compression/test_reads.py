@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import pytest
 from msgspec.structs import replace
 
-from api.core.encryption.cipher import ObjectKey, PartAttempt
+from api.core.encryption.cipher import ObjectKey, PartWriteAttempt
 from api.edge.upstream import hosts
 from api.protocols.origin.protocol import PREFIX
 from chunkd.protocol.client import ChunkClient
@@ -16,7 +16,7 @@ from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES, KIB, MIB
 from metaraft.protocol.commands.buckets import SetCompression, SetScheme
 from metaraft.protocol.compression import FRAME_BYTES, Compression, Frames
-from metaraft.protocol.model import ChunkRef, Coded
+from metaraft.protocol.model import ChunkRef, ErasureCoded
 from tests.api.chunk_daemons import all_returned
 from tests.api.core.compression.compressing import LOGS, MIXED, NOISE, SMALL_PARTS, Compressing, check_reads
 from tests.api.core.kms.keyed_cluster import SSE
@@ -46,7 +46,7 @@ async def test_logs_take_a_fifth_and_a_small_range_reads_at_most_two_frames(monk
         for start in (FRAME_BYTES, 2 * FRAME_BYTES - 1):
             answer = await cluster.get("/objects/logs", range=f"bytes={start}-{start + 4 * KIB - 1}")
             assert answer.body == LOGS[start : start + 4 * KIB]
-        assert asked == [(ref.frames.start_of(1), ref.frames.start_of(end)) for end in (2, 3)]
+        assert asked == [(ref.frames.frame_start(1), ref.frames.frame_start(end)) for end in (2, 3)]
 
 
 @pytest.mark.parametrize("headers", [{}, {SSE: "aws:kms"}], ids=["plain", "encrypted"])
@@ -75,7 +75,7 @@ async def test_chunks_with_and_without_frames_are_read_also_with_a_disk_down(mod
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         site = Compressing(cluster)
         if coded:
-            await site.commit(SetScheme("default", Coded(2, 1)))
+            await site.commit(SetScheme("default", ErasureCoded(2, 1)))
         await site.set("encryption", mode=mode)
         await site.set(compress=True, encrypted=True)
         assert (await cluster.put("/objects/k", content)).json["etag"] == hashlib.md5(content).hexdigest()
@@ -98,7 +98,7 @@ async def test_a_download_that_pauses_continues_at_its_byte_and_past_damaged_rep
         async with o.disks.reader.open(found, 0, len(MIXED), trace_id="") as download:
             async for piece in download:
                 got += piece[:200_000]
-                download.take_back(max(0, len(piece) - 200_000))
+                download.undo_progress(max(0, len(piece) - 200_000))
         assert got == MIXED
         await all_returned(o.disks)
 
@@ -139,9 +139,9 @@ async def test_a_replica_and_a_zip_file_have_the_content():
 
 def test_a_seal_covers_the_frames():
     key, size = ObjectKey(), FRAME_BYTES + 100
-    ref = ChunkRef(bytes(32), 0, size, Frames.of(size, (70, 30)))
-    _, _, seal = PartAttempt(key, 1).finish(size, [ref], bytes(16), {})
+    ref = ChunkRef(bytes(32), 0, size, Frames.from_lengths(size, (70, 30)))
+    _, _, seal = PartWriteAttempt(key, 1).finish(size, [ref], bytes(16), {})
     assert key.open_part(1, size, [ref], seal).md5 == bytes(16)
-    for stored in (100, Frames.of(size, (71, 29)), Frames.of(size + 1, (70, 30))):
+    for stored in (100, Frames.from_lengths(size, (71, 29)), Frames.from_lengths(size + 1, (70, 30))):
         with pytest.raises(Corrupt):
             key.open_part(1, size, [replace(ref, stored=stored)], seal)

@@ -82,7 +82,7 @@ async def test_new_buckets_compress_by_a_default_that_waits_for_its_level(level,
         assert (b"below feature level 4 are not compressed" in status.body) == (level == 3)
 
 
-async def test_encrypted_and_preserved_objects_need_further_rights():
+async def test_encrypted_and_preserved_objects_need_additional_permissions():
     async with running_cluster() as cluster:
         site, path = Compressing(cluster), "/buckets/default/compression"
         ann = await site.user("ann", **OF_ROOT)

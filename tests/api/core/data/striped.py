@@ -5,17 +5,18 @@ from contextlib import asynccontextmanager, contextmanager
 from structlog.testing import capture_logs
 
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 from metaraft.protocol.queries.stripes import GetStripes
 from tests.api.local_operations import LIMITS, running_operations
 from tests.polling import until
 from tests.replicas import stored_sizes
 
-ZONES = {Coded(2, 1): "abc", Coded(4, 2): "aabbcc", Coded(8, 3): "aaabbbcccdd"}
+ZONES = {ErasureCoded(2, 1): "abc", ErasureCoded(4, 2): "aabbcc", ErasureCoded(8, 3): "aaabbbcccdd"}
 
 
 @asynccontextmanager
-async def coded_operations(root, scheme=Coded(4, 2), zones=None, limits=LIMITS, most_s=120, **timings):  # noqa: B008 - frozen
+# frozen.
+async def coded_operations(root, scheme=ErasureCoded(4, 2), zones=None, limits=LIMITS, most_s=120, **timings):  # noqa: B008
     """The operations with `scheme` on the bucket `bucket`, and a daemon for each letter of `zones`."""
     zones = zones or ZONES[scheme]
     async with running_operations(root, nodes=len(zones), zones=zones, limits=limits, most_s=most_s, **timings) as o:

@@ -63,7 +63,7 @@ async def test_memory_that_is_set_aside_is_not_mapped():
     buffer = await pool.acquire(CHUNK_BYTES)
     buffer.view[0] = 1
     buffer.release()
-    async with pool.set_aside(64 * MIB):
+    async with pool.reserve_memory(64 * MIB):
         assert (pool.lent_bytes, pool._spare_bytes()) == (16 * MIB, 0)
     assert pool.lent_bytes == 0
 
@@ -76,7 +76,7 @@ async def test_a_wait_for_memory_is_bounded(autojump_clock: trio.testing.MockClo
         await pool.acquire(CHUNK_BYTES)
     assert (caught.value.code, trio.current_time() - began) == ("SlowDown", 5)
     assert caught.value.limit == {"transfer_memory_bytes_max": 32 * MIB}
-    assert pool.waiting == 0
+    assert pool.chunk_buffer_waiters == 0
     for buffer in held:
         buffer.release()
     assert pool.lent_bytes == 0
@@ -98,7 +98,7 @@ async def test_waiting_tasks_are_served_in_order_and_cancelled_ones_are_skipped(
     for number in range(4):
         nursery.start_soon(wait, number)
         await trio.testing.wait_all_tasks_blocked()
-    assert (pool.waiting, len(shortages)) == (4, 4)
+    assert (pool.chunk_buffer_waiters, len(shortages)) == (4, 4)
     scopes[1].cancel()
     for buffer in held:
         buffer.release()
@@ -110,7 +110,7 @@ async def test_waiting_tasks_are_served_in_order_and_cancelled_ones_are_skipped(
 async def test_memory_returns_when_its_last_user_has_released_it() -> None:
     pool = BufferPool(LIMITS, wait_s=1)
     buffer = await pool.acquire(CHUNK_BYTES)
-    again = buffer.keep()
+    again = buffer.retain()
     buffer.view[:3] = b"abc"
     buffer.release()
     assert bytes(again.view[:3]) == b"abc"
@@ -152,7 +152,7 @@ async def test_memory_is_reused_unless_its_contents_are_kept() -> None:
         buffer = await pool.acquire(CHUNK_BYTES)
         buffer.view[:5] = b"first"
         if kept:
-            buffer.keep_contents()
+            buffer.prevent_reuse()
         buffer.release()
         again = await pool.acquire(CHUNK_BYTES)
         assert (again.view[:5] == b"first") is not kept
@@ -208,4 +208,4 @@ async def test_memory_that_a_shortage_frees_at_once_is_lent_also_during_a_cancel
     with trio.CancelScope() as scope:
         scope.cancel()
         (await pool.acquire(CHUNK_BYTES)).release()
-    assert (pool.lent_bytes, pool.waiting) == (3 * CHUNK_BYTES, 0)
+    assert (pool.lent_bytes, pool.chunk_buffer_waiters) == (3 * CHUNK_BYTES, 0)

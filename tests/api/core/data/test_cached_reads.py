@@ -11,8 +11,8 @@ import pytest
 from api.core.data.buffers import Buffer
 from api.runtime.http.ranges import Span
 from chunkd.protocol import cached_files
-from chunkd.protocol.cached_files import CachedFiles, offered_folder
-from chunkd.protocol.hash_lists import HashLists
+from chunkd.protocol.cached_files import CachedFiles, folder_for_cached_reads
+from chunkd.protocol.hash_lists import HashListCache
 from chunkd.store.packs import PACKS_LEVEL
 from chunkd.transfers import Transfers
 from cluster.disk import Disk
@@ -30,14 +30,14 @@ SIZE = 2 * MIB + 1234
 @pytest.fixture
 def asked(monkeypatch):
     """The offsets of all gets that reach a daemon. Every file counts as cached, because tmpfs cannot tell."""
-    offsets, original = [], Transfers._open
+    offsets, original = [], Transfers._open_chunk
 
     def note(self, request, body):
         offsets.append(body.offset)
         return original(self, request, body)
 
-    monkeypatch.setattr(Transfers, "_open", note)
-    monkeypatch.setattr("chunkd.store.store.offered_folder", bytes)
+    monkeypatch.setattr(Transfers, "_open_chunk", note)
+    monkeypatch.setattr("chunkd.store.store.folder_for_cached_reads", bytes)
     monkeypatch.setattr(Disk, "open_nowait", lambda _, path: os.open(path, os.O_RDONLY))
     monkeypatch.setattr(Disk, "read_nowait", Disk.read_into)
     return offsets
@@ -48,8 +48,8 @@ async def stored(root, size=SIZE):
     async with running_daemons(root, slow_replica_s=600) as w:
         await until(lambda: all(one.cached_files for one in w.clients))
         for store in w.stores.values():
-            store.packs.note_level(PACKS_LEVEL)
-        w.nodes.for_get = lambda holders, _cached_at=None: [one for one in w.clients if one.disk_id in holders]
+            store.packs.record_feature_level(PACKS_LEVEL)
+        w.nodes.read_candidates = lambda holders, _cached_at=None: [one for one in w.clients if one.disk_id in holders]
         found = await w.store(data := random_bytes(size))
         await all_returned(w)
         yield w, w.found_now(found), data
@@ -58,7 +58,8 @@ async def stored(root, size=SIZE):
 
 async def test_no_range_needs_a_daemon_and_no_file_stays_open(tmp_path, asked, monkeypatch):
     async with stored(tmp_path, CHUNK_BYTES + 300_000) as (w, found, data):
-        monkeypatch.setattr(w.reader.notes, "is_due", lambda _: False)  # a verification would open files too
+        # A verification would open files too.
+        monkeypatch.setattr(w.reader.read_notifier, "should_verify", lambda _: False)
         opened = watch_descriptors()
         for start, stop in ((0, len(data)), (7, 8), (BLOCK_BYTES - 1, MIB + 1), (CHUNK_BYTES - 5, len(data) - 5)):
             assert await w.fetch(found, start, stop) == data[start:stop]
@@ -90,11 +91,11 @@ async def test_a_download_gives_up_its_buffer_for_a_stall_and_for_others(tmp_pat
     async with stored(tmp_path) as (w, found, data):
         async with w.reader.open(found, 9, SIZE, trace_id="") as pieces:
             read = bytes(await anext(pieces)) + bytes(await anext(pieces))[:-100]
-            pieces.take_back(100)
+            pieces.undo_progress(100)
             assert not w.budget.lent_bytes
             assert read + b"".join([bytes(piece) async for piece in pieces]) == data[9:]
-        monkeypatch.setattr("api.core.data.direct_download.HELD_S", 0)
-        monkeypatch.setattr(Buffer, "is_wanted", True)
+        monkeypatch.setattr("api.core.data.direct_download.HOLD_S_MAX", 0)
+        monkeypatch.setattr(Buffer, "has_waiters", True)
         async with w.reader.open(found, 0, SIZE, trace_id="") as pieces:
             assert b"".join([bytes(piece) async for piece in pieces]) == data
             assert pieces._rest is not None
@@ -104,8 +105,8 @@ async def test_a_download_gives_up_its_buffer_for_a_stall_and_for_others(tmp_pat
 async def test_only_the_right_file_yields_bytes_and_encrypted_blocks_are_always_hashed(tmp_path, monkeypatch):
     async with stored(tmp_path) as (w, found, data):
         (chunk_id,), buffer = found.holders, memoryview(bytearray(BLOCK_BYTES))
-        files = CachedFiles(folder := w.clients[0].cached_files._folder, HashLists())
-        monkeypatch.setattr(cached_files, "first_wrong", hashed := Mock(wraps=cached_files.first_wrong))
+        files = CachedFiles(folder := w.clients[0].cached_files._folder, HashListCache())
+        monkeypatch.setattr(cached_files, "first_corrupt_block", hashed := Mock(wraps=cached_files.first_corrupt_block))
         for is_encrypted, count in ((False, 1), (False, 1), (True, 2)):
             assert files.read(1, chunk_id, 5, MIB, buffer, is_encrypted=is_encrypted) == data[5:BLOCK_BYTES]
             assert hashed.call_count == count
@@ -122,7 +123,7 @@ async def test_fragments_need_no_daemon_either(tmp_path, asked):
         await until(lambda: all(one.cached_files for one in o.disks.clients))
         found, [stripe] = await put_whole(o, "k", data := random_bytes(SIZE))
         assert await o.content(found) == data
-        async with o.do.objects.content(found, Span(5, SIZE - 5), o.call())() as pieces:
+        async with o.do.objects.open_content(found, Span(5, SIZE - 5), o.call())() as pieces:
             assert b"".join([bytes(piece) async for piece in pieces]) == data[5:-5]
             assert pieces._rest is None  # no task has taken over
         assert not asked
@@ -131,14 +132,14 @@ async def test_fragments_need_no_daemon_either(tmp_path, asked):
 
 
 def test_a_folder_is_offered_only_if_its_files_open_without_a_wait(tmp_path, monkeypatch):
-    assert offered_folder(Path("/proc")) == b""
+    assert folder_for_cached_reads(Path("/proc")) == b""
     monkeypatch.setattr(cached_files, "has_local_cache", lambda _: True)
-    if folder := offered_folder(tmp_path):  # unless the kernel is old
+    if folder := folder_for_cached_reads(tmp_path):  # unless the kernel is old
         with pytest.raises(BlockingIOError):
             Disk().open_nowait(folder + b"/never-looked-up")
     for number in (errno.ENOSYS, errno.EPERM, errno.EINVAL):  # two sandboxes, and a kernel before 5.12
         monkeypatch.setattr(Disk, "open_nowait", Mock(side_effect=OSError(number, "refused")))
-        assert offered_folder(tmp_path) == b""
+        assert folder_for_cached_reads(tmp_path) == b""
 
 
 async def test_the_daemon_sends_all_if_a_sandbox_refuses_the_call_to_the_reader_alone(tmp_path, asked, monkeypatch):
@@ -163,7 +164,7 @@ def asked_small(asked, monkeypatch):
 
 async def test_a_packed_chunk_needs_its_daemon_only_for_the_first_read(tmp_path, asked_small, monkeypatch):
     async with stored(tmp_path, 200_000) as (w, found, data):
-        monkeypatch.setattr(w.reader.notes, "is_due", lambda _: False)
+        monkeypatch.setattr(w.reader.read_notifier, "should_verify", lambda _: False)
         opened = watch_descriptors()
         for start, stop in ((7, 8), (0, len(data)), (BLOCK_BYTES - 1, BLOCK_BYTES + 1), (len(data) - 5, len(data))):
             assert await w.fetch(found, start, stop) == data[start:stop]

@@ -2,13 +2,13 @@
 
 import trio
 
-from api.core.data.chunk_rows import read_named
+from api.core.data.chunk_rows import find_chunks_by_id
 from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import FindChunks
 from metaraft.query import chunks
 from tests.api.steward.local_stripes import coded
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 async def test_ids_name_their_chunks_over_several_pages_and_with_a_leader_of_an_earlier_release(tmp_path, monkeypatch):
@@ -21,14 +21,14 @@ async def test_ids_name_their_chunks_over_several_pages_and_with_a_leader_of_an_
         async def found():
             return [
                 chunk.chunk_id
-                for chunk in await read_named(MetaCalls(c.o.meta, until=trio.current_time() + PATIENCE_S), ids)
+                for chunk in await find_chunks_by_id(MetaCalls(c.o.meta, until=trio.current_time() + TIMEOUT_S), ids)
             ]
 
         async def refuse(query):
             if isinstance(query, FindChunks):
                 raise Refused("BadQuery", "the query is unknown")
 
-        monkeypatch.setattr(chunks, "CHUNKS_MAX", 2)
+        monkeypatch.setattr(chunks, "CHUNKS_PER_PAGE_MAX", 2)
         assert await found() == [first.chunk_id, second.chunk_id, small]
         c.o.meta.before = refuse
         assert await found() == [small]

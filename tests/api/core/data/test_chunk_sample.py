@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from api.core.data.chunk_sample import STRETCHES, read_sample
+from api.core.data.chunk_sample import SAMPLE_RANGES, read_chunk_sample
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import ListChunks
@@ -25,7 +25,7 @@ async def test_the_weights_add_up_to_the_chunks_of_each_scheme(limit, error):
             return metadata.ask(query)
 
     found = Counter()
-    for chunk, weight in await read_sample(Calls(), ListChunks(limit=limit)):
+    for chunk, weight in await read_chunk_sample(Calls(), ListChunks(limit=limit)):
         found[chunk.scheme.n] += weight
     assert found == {2: 7, 3: pytest.approx(4000, rel=error)}
-    assert len(queries) <= STRETCHES + 2
+    assert len(queries) <= SAMPLE_RANGES + 2

@@ -6,9 +6,9 @@ import pytest
 import zstandard
 
 from api.core.data import frames as module
-from api.core.data.frame_sink import FrameSink
+from api.core.data.frame_sink import DecompressingSink
 from api.core.data.frames import FrameReader, compress, may_shrink
-from chaos.fuzz.damage import cut, damage
+from chaos.fuzz.damage import mutate_bytes, split_randomly
 from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES, MIB
 from metaraft.protocol.compression import FRAME_BYTES, Frames
@@ -23,7 +23,7 @@ def compressed(content):
 
 def read(frames, stored, start, stop, random):
     reader, pieces = FrameReader(frames, start, stop), []
-    for piece in cut(random, stored[slice(*frames.cover(start, stop))]):
+    for piece in split_randomly(random, stored[slice(*frames.stored_range(start, stop))]):
         reader.feed(piece)
         while reader.has_content:
             pieces.append(reader.read_nowait())
@@ -42,7 +42,7 @@ def test_each_range_comes_back_from_its_frames_in_any_pieces(size):
 
 def test_what_does_not_shrink_enough_is_stored_as_it_is():
     frames, stored = compressed(MIXED)
-    assert stored[frames.start_of(2) : frames.start_of(3)] == MIXED[2 * FRAME_BYTES : 3 * FRAME_BYTES]
+    assert stored[frames.frame_start(2) : frames.frame_start(3)] == MIXED[2 * FRAME_BYTES : 3 * FRAME_BYTES]
     for content in (b"x", NOISE, bytes(12_000) + NOISE[:88_000]):
         assert compressed(content) == (None, content)
     assert compressed(bytes(13_000) + NOISE[:87_000])[0] is not None
@@ -74,7 +74,7 @@ def test_a_compressor_that_changes_a_byte_is_caught(monkeypatch):
 def test_a_frame_with_another_size_or_without_a_checksum_is_not_decompressed(size, options):
     stored = zstandard.ZstdCompressor(**{"write_checksum": True} | options).compress(bytes(size))
     with pytest.raises(Corrupt, match="does not declare"):
-        read(Frames.of(5000, [len(stored)]), stored, 0, 5000, Random(1))
+        read(Frames.from_lengths(5000, [len(stored)]), stored, 0, 5000, Random(1))
 
 
 @pytest.mark.parametrize("rounds", [500, pytest.param(100_000, marks=pytest.mark.soak)])
@@ -83,10 +83,12 @@ def test_damaged_frames_and_lengths_give_the_content_or_an_error(rounds):
     (frames, stored), random, refused = compressed(content), Random(rounds), 0
     tokens = (zstandard.FRAME_HEADER, b"\x50\x2a\x4d\x18", b"\xff" * 8, bytes(3), stored)
     for _ in range(rounds):
-        pieces = [stored[: frames.start_of(1)], stored[frames.start_of(1) :], frames.ends]
+        pieces = [stored[: frames.frame_start(1)], stored[frames.frame_start(1) :], frames.ends]
         which = random.randrange(3)
-        pieces[which] = damage(random, pieces[which], tokens)
-        changed = Frames(len(content), pieces[2]) if which == 2 else Frames.of(len(content), map(len, pieces[:2]))
+        pieces[which] = mutate_bytes(random, pieces[which], tokens)
+        changed = (
+            Frames(len(content), pieces[2]) if which == 2 else Frames.from_lengths(len(content), map(len, pieces[:2]))
+        )
         chunk = pieces[0] + pieces[1]
         # A frame of full length is content, and only the hashes of its blocks protect it.
         if changed.invalid() is None and changed.chunk_bytes == len(chunk) and len(pieces[1]) != 5000:
@@ -114,7 +116,7 @@ class Hesitant:
 async def test_a_slow_sink_gets_each_byte_once_in_bounded_pieces_and_nothing_of_a_bad_frame():
     (frames, stored), slow = compressed(MIXED), Hesitant()
     first, rest = memoryview(stored[:-5]), memoryview(bytes(5))
-    sink = FrameSink(FrameReader(frames, 0, len(MIXED)), slow, MIB, None)
+    sink = DecompressingSink(FrameReader(frames, 0, len(MIXED)), slow, MIB, None)
     assert [await sink.take(first, 1), await sink.ready(1), await sink.take(rest, 1)] == [True, False, False]
     assert [await sink.take(rest), await sink.ready()] == [True, True]
     with pytest.raises(Corrupt):

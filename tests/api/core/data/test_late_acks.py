@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from api.core.data import late_acks
-from api.core.data.late_acks import LateAcks
+from api.core.data.late_acks import LateAckReporter
 from cluster.errors import Unavailable
 from metaraft.protocol.command_and_query import Command, Done, Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
@@ -52,8 +52,8 @@ async def later(clock: SteadyClock, seconds: int) -> None:
         await trio.testing.wait_all_tasks_blocked()
 
 
-def start(nursery: trio.Nursery, meta: AckRecorder, numbers: Sequence[int] = ()) -> LateAcks:
-    late = LateAcks(meta, make_config(Path("/nowhere")), meta.dropped.append)
+def start(nursery: trio.Nursery, meta: AckRecorder, numbers: Sequence[int] = ()) -> LateAckReporter:
+    late = LateAckReporter(meta, make_config(Path("/nowhere")), meta.dropped.append)
     nursery.start_soon(late.run)
     for number in numbers:
         late.add(Replicated(3), chunk(number))

@@ -1,28 +1,36 @@
 """Hosts, drives and file systems, compared with zones, replicas and capacities."""
 
-from api.core.data.layout import Layout, Site, WrongZone, capacity, name_order, usable_bytes, usable_coded_bytes
+from api.core.data.layout import (
+    DiskLocation,
+    HardwareLayout,
+    WrongZone,
+    capacity,
+    natural_sort_key,
+    usable_bytes,
+    usable_coded_bytes,
+)
 from chunkd.protocol.messages import NodeStatus
 from cluster.volumes import Capacity, Volume
-from metaraft.protocol.model import Coded, Disk, Replicated
+from metaraft.protocol.model import Disk, ErasureCoded, Replicated
 
 
-def layout(disks: str) -> Layout:
+def layout(disks: str) -> HardwareLayout:
     """Each word is a disk: the letter of its host, the digit of its drive, and its zone."""
     words = enumerate(disks.split(), 1)
-    return Layout(Site(f"chunk-{n}", bytes([n]), word[2], word[0], word[1]) for n, word in words)
+    return HardwareLayout(DiskLocation(f"chunk-{n}", bytes([n]), word[2], word[0], word[1]) for n, word in words)
 
 
-def crowding(found: Layout, *holders: int):
-    return found.crowding(Replicated(3), [bytes([number]) for number in holders])
+def crowding(found: HardwareLayout, *holders: int):
+    return found.find_shared_hardware(Replicated(3), [bytes([number]) for number in holders])
 
 
-def test_replicas_are_crowded_only_if_the_cluster_has_a_further_host_or_drive() -> None:
+def test_replicas_are_crowded_only_if_the_cluster_has_an_additional_host_or_drive() -> None:
     hosts = layout("a1a b2b c3c b4z")
     assert crowding(hosts, 4, 2, 1) == ("host", ("chunk-2", "chunk-4"))
     assert crowding(hosts, 1, 3, 4) is crowding(hosts, 1, 2) is crowding(hosts, 1, 2, 3, 4) is None
     assert crowding(layout("a1x a1y a2z a3w"), 1, 2, 3) == ("drive", ("chunk-1", "chunk-2"))
-    assert not layout("a1x a1y a1z a1w").may_crowd
-    assert not layout("a1a b1b c1c d2d").may_crowd  # containers of one machine
+    assert not layout("a1x a1y a1z a1w").may_share_hardware
+    assert not layout("a1a b1b c1c d2d").may_share_hardware  # containers of one machine
     assert crowding(layout("a1a a2a b3b"), 1, 2, 3) is None
 
 
@@ -41,11 +49,11 @@ def test_a_disk_belongs_into_the_zone_of_its_host_or_drive() -> None:
 
 
 def test_a_missing_disk_is_no_second_drive() -> None:
-    missing = Site("chunk-5", b"\5", "v", "a")
-    found = Layout([*layout("a1x a1y a1z a1w").sites, missing])
+    missing = DiskLocation("chunk-5", b"\5", "v", "a")
+    found = HardwareLayout([*layout("a1x a1y a1z a1w").sites, missing])
     assert not [*found.wrong_zones(3)]
     assert crowding(found, 1, 2, 3) is None
-    found = Layout([*layout("a1x a1y a2z a3w").sites, missing])
+    found = HardwareLayout([*layout("a1x a1y a2z a3w").sites, missing])
     assert [*found.wrong_zones(3)] == [WrongZone("chunk-2", "chunk-1", "drive", "x")]
 
 
@@ -62,7 +70,7 @@ def test_each_file_system_counts_once() -> None:
 
 
 def test_names_are_sorted_by_their_numbers() -> None:
-    assert sorted(["chunk-10", "ssd", "chunk-2", "chunk-1"], key=name_order) == [
+    assert sorted(["chunk-10", "ssd", "chunk-2", "chunk-1"], key=natural_sort_key) == [
         "chunk-1",
         "chunk-2",
         "chunk-10",
@@ -94,7 +102,7 @@ def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> No
 
 def test_usable_space_of_a_coding_is_limited_by_the_fullest_zone_and_disk() -> None:
     def usable(words: str) -> int | None:
-        return usable_coded_bytes(*with_free_space(words), Coded(4, 2), 0)
+        return usable_coded_bytes(*with_free_space(words), ErasureCoded(4, 2), 0)
 
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90") == usable("aa90 ab90 ag90 bc90 bd90 ce90 cf90") == 360
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90 dg90") == 420
@@ -105,6 +113,9 @@ def test_usable_space_of_a_coding_is_limited_by_the_fullest_zone_and_disk() -> N
 
 
 def test_a_stripe_is_crowded_if_it_would_be_lost_with_one_host() -> None:
-    layout = Layout(Site(f"d{n}", bytes([n]), f"zone-{n}", host) for n, host in enumerate("aaabbcc"))
-    assert layout.crowding(Coded(4, 2), *([bytes([n])] for n in range(6))) == ("host", ("d0", "d1", "d2"))
-    assert layout.crowding(Coded(4, 2), *([bytes([n])] for n in range(1, 7))) is None
+    layout = HardwareLayout(DiskLocation(f"d{n}", bytes([n]), f"zone-{n}", host) for n, host in enumerate("aaabbcc"))
+    assert layout.find_shared_hardware(ErasureCoded(4, 2), *([bytes([n])] for n in range(6))) == (
+        "host",
+        ("d0", "d1", "d2"),
+    )
+    assert layout.find_shared_hardware(ErasureCoded(4, 2), *([bytes([n])] for n in range(1, 7))) is None

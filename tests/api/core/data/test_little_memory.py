@@ -47,7 +47,7 @@ async def test_more_copies_than_buffers_do_not_wait_for_each_other(tmp_path):
 
 
 async def test_silent_uploads_give_up_their_first_buffers(tmp_path, monkeypatch):
-    monkeypatch.setattr(receiver, "HELD_S", 0.0)
+    monkeypatch.setattr(receiver, "HOLD_S_MAX", 0.0)
     data, go_on = random_bytes(20_000), trio.Event()
 
     async def body():
@@ -67,7 +67,7 @@ async def test_silent_uploads_give_up_their_first_buffers(tmp_path, monkeypatch)
 
 
 async def test_a_slow_upload_gets_smaller_buffers_while_memory_is_short(tmp_path, monkeypatch):
-    monkeypatch.setattr(receiver, "HELD_S", -1.0)
+    monkeypatch.setattr(receiver, "HOLD_S_MAX", -1.0)
     data = random_bytes(3 * MIB + 5)
     async with running_daemons(tmp_path) as w:
         await w.budget.acquire(16 * MIB)
@@ -77,7 +77,7 @@ async def test_a_slow_upload_gets_smaller_buffers_while_memory_is_short(tmp_path
 
 
 async def test_a_long_download_lets_a_waiting_one_pass(tmp_path, monkeypatch):
-    monkeypatch.setattr(download, "HELD_S", 0.0)
+    monkeypatch.setattr(download, "HOLD_S_MAX", 0.0)
     data, passed = random_bytes(2 * MIB), []
 
     async def other():
@@ -89,6 +89,6 @@ async def test_a_long_download_lets_a_waiting_one_pass(tmp_path, monkeypatch):
         held.pop().release()
         async with w.reader.open(found, 0, len(data), trace_id="") as pieces:
             nursery.start_soon(other)
-            await until(lambda: w.budget.all_waiting)
+            await until(lambda: w.budget.all_waiters)
             assert b"".join([bytes(piece) async for piece in pieces]) == data
             assert passed == [data[:10]]

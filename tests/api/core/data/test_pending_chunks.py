@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from api.core.data.nodes import NodeState
 from api.core.data.pending_chunks import PendingChunks
-from api.steward.horizon import Horizon, period_s
+from api.steward.horizon import Horizon, round_period_s
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.model import Replicated
@@ -75,11 +75,11 @@ async def test_the_horizon_never_passes_an_upload_in_progress(autojump_clock: Mo
         nursery.start_soon(pending.renew_forever)
         while (now := trio.current_time()) < 5000:
             states[0] = full_from_s <= now < 4000
-            if now % period_s(timings, nearly_full=True) == 0:
-                horizon.note(int(now * 1000), int(now), nearly_full=states[0])
+            if now % round_period_s(timings, nearly_full=True) == 0:
+                horizon.add_sample(int(now * 1000), int(now), nearly_full=states[0])
             last_but_one = pending.times[-2] if len(pending.times) > 1 else 0
-            assert horizon.at(int(now * 1000)) <= last_but_one
-            passed = max(passed, horizon.at(int(now * 1000)))
+            assert horizon.revision_at(int(now * 1000)) <= last_but_one
+            passed = max(passed, horizon.revision_at(int(now * 1000)))
             await trio.sleep(1)
         nursery.cancel_scope.cancel()
     assert passed > 3800

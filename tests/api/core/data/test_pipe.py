@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.testing
 
-from api.core.data.pipe import Pipe, filled
+from api.core.data.pipe import Pipe, pipe_from_bytes
 from cluster.errors import Corrupt
 
 
@@ -14,7 +14,7 @@ async def test_pieces_come_in_order_and_then_the_end(nursery: trio.Nursery) -> N
     async def send() -> None:
         for number in range(5):
             await pipe.send(memoryview(bytes([number])))
-        pipe.end()
+        pipe.close()
 
     nursery.start_soon(send)
     await pipe.wait_first()
@@ -30,7 +30,7 @@ async def test_the_writer_sees_when_the_next_piece_is_requested(nursery: trio.Nu
         events.append("sent")
         await pipe.wait_requested()
         events.append("next requested")
-        pipe.end()
+        pipe.close()
 
     nursery.start_soon(send)
     assert bytes(await anext(pipe)) == b"a"
@@ -44,7 +44,7 @@ async def test_a_cancelled_send_passes_nothing_on(autojump_clock: trio.abc.Clock
     pipe = Pipe()
     with trio.move_on_after(1):
         await pipe.send(memoryview(b"lost"))
-    pipe.end()
+    pipe.close()
     assert [piece async for piece in pipe] == []
 
 
@@ -53,7 +53,7 @@ async def test_an_error_follows_the_pieces_before_it(nursery: trio.Nursery) -> N
 
     async def send() -> None:
         await pipe.send(memoryview(b"a"))
-        pipe.end(Corrupt("NoGoodCopy", "none"))
+        pipe.close(Corrupt("NoGoodCopy", "none"))
 
     nursery.start_soon(send)
     await pipe.wait_first()
@@ -65,11 +65,11 @@ async def test_an_error_follows_the_pieces_before_it(nursery: trio.Nursery) -> N
 
 async def test_an_error_before_the_first_piece_is_raised_there() -> None:
     pipe = Pipe()
-    pipe.end(Corrupt("NoGoodCopy", "none"))
+    pipe.close(Corrupt("NoGoodCopy", "none"))
     with pytest.raises(Corrupt):
         await pipe.wait_first()
 
 
 @pytest.mark.parametrize(("data", "pieces"), [(b"", []), (b"abc", [b"abc"])])
 async def test_a_filled_pipe_has_all_bytes_in_one_piece(data: bytes, pieces: list[bytes]) -> None:
-    assert [bytes(piece) async for piece in filled(data)] == pieces
+    assert [bytes(piece) async for piece in pipe_from_bytes(data)] == pieces

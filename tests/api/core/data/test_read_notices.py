@@ -24,10 +24,10 @@ def _short_interval(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.exhaustive
-async def test_all_damaged_files_of_a_disk_are_mended_after_their_objects_were_read(tmp_path: Path) -> None:
+async def test_all_damaged_files_of_a_disk_are_repaired_after_their_objects_were_read(tmp_path: Path) -> None:
     sizes = [5 * KIB] * 22 + [200 * KIB, 300 * KIB, MIB] * 2  # in a call, in a transfer, as a passed file
     async with running_operations(tmp_path, verify_after_read_age_s=0) as o:
-        o.disks.nursery.start_soon(o.disks.reader.notes.run)
+        o.disks.nursery.start_soon(o.disks.reader.read_notifier.run)
         contents = {f"k{number}": random_bytes(size) for number, size in enumerate(sizes)}
         for key, data in contents.items():
             await o.put(key, data)
@@ -62,9 +62,9 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
             sent.append(len(ids))
             await trio.lowlevel.checkpoint()
 
-        monkeypatch.setattr(old, "note_read", refuse)
-        monkeypatch.setattr(new, "note_read", count)
-        notes = o.disks.reader.notes
+        monkeypatch.setattr(old, "report_reads", refuse)
+        monkeypatch.setattr(new, "report_reads", count)
+        notes = o.disks.reader.read_notifier
         o.disks.nursery.start_soon(notes.run)
         for calls in (1, 2):
             for number in range(IDS_MAX + 10):
@@ -77,7 +77,9 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
 async def test_a_version_that_was_just_written_is_not_verified_again(tmp_path, monkeypatch, size):
     async with running_operations(tmp_path) as o:
         noted = []
-        monkeypatch.setattr(o.disks.reader.notes, "add", lambda _space, chunk_id, _holders: noted.append(chunk_id))
+        monkeypatch.setattr(
+            o.disks.reader.read_notifier, "add", lambda _space, chunk_id, _holders: noted.append(chunk_id)
+        )
         await o.put("k", random_bytes(size))
         found = await o.find("k")
         for age_s, is_noted in ((0, False), (400, False), (601, True), (-3600, True)):

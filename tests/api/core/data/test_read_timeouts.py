@@ -10,9 +10,9 @@ import trio
 
 from api.core.data.replica_reader import ReadContext, ReplicaReader
 from api.core.data.segments import Segment
-from api.core.data.stripe_sources import Sources
+from api.core.data.stripe_sources import StripeSources
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB, Timings
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 
 LINK_BYTES_PER_S = 2_500_000
 PIECE = memoryview(bytes(MIB))
@@ -45,16 +45,16 @@ class Holder:
 @pytest.mark.parametrize("odd", [0, 5], ids=["streamed", "prefetched"])
 @pytest.mark.parametrize("wait_s", [0, 1, inf], ids=["healthy", "trickling", "silent"])
 async def test_only_a_holder_that_is_slow_by_itself_is_skipped(autojump_clock, odd, wait_s):
-    link, faults, scheme = trio.Lock(), [], Coded(8, 3)
+    link, faults, scheme = trio.Lock(), [], ErasureCoded(8, 3)
     holders = [Holder(number, link, wait_s if number == odd else 0) for number in range(scheme.k)]
     nodes = MagicMock(for_get=lambda numbers: [holders[number] for number in numbers])
     context = ReadContext(nodes, Timings(), 1, "", lambda _id, node, fault, _reason: faults.append((node.name, fault)))
     fragments = [SimpleNamespace(fragment_id=b"", holders=(one.disk_id,)) for one in holders]
-    sources = Sources(SimpleNamespace(scheme=scheme, size=CHUNK_BYTES, fragments=fragments), context, None)
+    sources = StripeSources(SimpleNamespace(scheme=scheme, size=CHUNK_BYTES, fragments=fragments), context, None)
     streamed = ReplicaReader(Segment(b"", 0, MIB, scheme, MIB), (0,), PIECE, context)
 
     async def prefetch(index):
-        await sources.read(index, 0, MIB, PIECE, patient=False)
+        await sources.read(index, 0, MIB, PIECE, without_timeout=False)
 
     with trio.fail_after(CHUNK_BYTES / LINK_BYTES_PER_S + context.timings.slow_replica_s):
         async with trio.open_nursery() as nursery:

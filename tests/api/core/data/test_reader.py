@@ -16,15 +16,15 @@ from structlog.testing import capture_logs
 from api.core.data import replica_reader
 from api.core.data.buffers import PIECE_BYTES, SMALL_BYTES
 from api.core.data.nodes import Nodes
-from api.core.data.segments import part_ranges, part_span, parts_count, segments
-from api.runtime.http.messages import Returnable
+from api.core.data.segments import part_ranges, part_span, parts_count, segments_of_range
+from api.runtime.http.messages import RewindableBody
 from api.runtime.http.ranges import Span
 from chunkd.protocol import pieces as pieces_module
-from chunkd.protocol.chunk_format import first_wrong
+from chunkd.protocol.chunk_format import first_corrupt_block
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
-from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
+from metaraft.protocol.model import AssembledBody, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
 from metaraft.protocol.queries.objects import ObjectFound
 from tests.api.chunk_daemons import ChunkDaemons, all_returned, replace_put, running_daemons
 from tests.api.refusals import raises_code
@@ -61,14 +61,14 @@ def test_segments_are_the_bytes_of_the_range(shape: list[list[tuple[int, int]]],
         parts.append(Part(sum(ref.length for ref in made), b"", tuple(made), Replicated(3)))
     start = data.draw(st.integers(0, len(content)))
     stop = data.draw(st.integers(start, len(content)))
-    found = segments(Parts(tuple(parts)), start, stop)
+    found = segments_of_range(Parts(tuple(parts)), start, stop)
     assert [(s.chunk_id, s.offset + at) for s in found for at in range(s.length)] == content[start:stop]
     assert all(segment.length > 0 for segment in found)
 
 
 @given(st.lists(st.integers(0, 5), max_size=6), st.data())
 def test_the_ranges_of_parts_are_the_bytes_of_the_range(sizes: list[int], data: st.DataObject) -> None:
-    body = Assembled(b"u" * 16, tuple((3 * place + 1, size) for place, size in enumerate(sizes)))
+    body = AssembledBody(b"u" * 16, tuple((3 * place + 1, size) for place, size in enumerate(sizes)))
     content = [(number, at) for number, size in body.parts for at in range(size)]
     start = data.draw(st.integers(0, len(content)))
     stop = data.draw(st.integers(start, len(content)))
@@ -202,12 +202,12 @@ async def test_a_piece_that_arrives_as_its_replica_is_given_up_is_not_lost(
 ) -> None:
     def late(*args: Any) -> int | None:
         clock.jump(5)  # more than slow_replica_s, while nothing can cancel the read
-        return first_wrong(*args)
+        return first_corrupt_block(*args)
 
     async with running_daemons(tmp_path, most_s=3600) as w:
         data = random_bytes(CHUNK_BYTES + MIB)
         found = await store_everywhere(w, data)
-        monkeypatch.setattr(pieces_module, "first_wrong", late)
+        monkeypatch.setattr(pieces_module, "first_corrupt_block", late)
         assert await w.fetch(found) == data
 
 
@@ -220,12 +220,12 @@ async def test_returned_bytes_come_again(tmp_path: Path) -> None:
         for start in (0, CHUNK_BYTES - 70_001):
             read = bytearray()
             async with w.reader.open(found, start, SIZE, trace_id="") as pieces:
-                assert isinstance(pieces, Returnable)
+                assert isinstance(pieces, RewindableBody)
                 async for piece in pieces:
                     sent = random.choice((0, 1, 70_000, BLOCK_BYTES, len(piece), len(piece), len(piece)))
                     read += piece[:sent]
                     if sent < len(piece):
-                        assert pieces.take_back(len(piece) - sent) < 100_000
+                        assert pieces.undo_progress(len(piece) - sent) < 100_000
                         with pytest.raises(ValueError, match="released"):
                             bytes(piece)
                         await all_returned(w)
@@ -262,9 +262,9 @@ async def test_a_read_after_a_long_pause_is_cut_only_if_the_object_is_gone(tmp_p
         data = random_bytes(SIZE)
         found = await store_everywhere(w, data)
         async with w.reader.open(found, 0, SIZE, trace_id="") as pieces:
-            assert isinstance(pieces, Returnable)
+            assert isinstance(pieces, RewindableBody)
             read = bytes(await anext(pieces))
-            pieces.take_back(0)
+            pieces.undo_progress(0)
             clock.jump(9 * 3600)
             w.meta.gone = True  # as long as an election lasts
 
@@ -276,7 +276,7 @@ async def test_a_read_after_a_long_pause_is_cut_only_if_the_object_is_gone(tmp_p
             skip_idle_time()
             read += bytes(await anext(pieces))
             assert data.startswith(read)
-            pieces.take_back(0)
+            pieces.undo_progress(0)
             clock.jump(9 * 3600)
             w.meta.chunks.clear()
             with raises_code(Unavailable, "ObjectGone"):
@@ -449,14 +449,16 @@ async def test_a_read_that_is_abandoned_leaves_nothing_behind(tmp_path: Path) ->
 async def test_readers_prefer_the_one_replica_of_a_large_chunk_that_was_cached(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    cached, preferred, put, for_get = [], [], ChunkClient.put, Nodes.for_get
+    cached, preferred, put, for_get = [], [], ChunkClient.put, Nodes.read_candidates
 
-    async def note_put(client: ChunkClient, *arguments: Any, **options: Any) -> None:
+    async def record_put(client: ChunkClient, *arguments: Any, **options: Any) -> None:
         cached.extend([client.disk_id] * options["cached"])
         await put(client, *arguments, **options)
 
-    replace_put(monkeypatch, ChunkClient, note_put)
-    monkeypatch.setattr(Nodes, "for_get", lambda nodes, holders, at: preferred.append(at) or for_get(nodes, holders))
+    replace_put(monkeypatch, ChunkClient, record_put)
+    monkeypatch.setattr(
+        Nodes, "read_candidates", lambda nodes, holders, at: preferred.append(at) or for_get(nodes, holders)
+    )
     async with running_daemons(tmp_path) as w:
         await w.fetch(await store_everywhere(w, random_bytes(size)), 5, 10)
     assert (len(cached), set(preferred)) == ((3, {None}) if size < MIB else (1, set(cached)))

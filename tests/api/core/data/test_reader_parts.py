@@ -104,7 +104,7 @@ async def test_a_read_that_has_begun_completes_though_the_object_is_deleted(tmp_
         await many_parts(o, "many", "source", cuts)
         found = await o.find("many")
         assert len(found.parts) < len(cuts) / 10
-        content = o.do.objects.content(found, Span(0, found.version.size), o.call())
+        content = o.do.objects.open_content(found, Span(0, found.version.size), o.call())
         assert not isinstance(content, bytes)
         data = bytearray()
         async with content() as pieces:
@@ -120,13 +120,13 @@ async def test_parts_are_listed_without_their_chunks(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         data = await scattered(o, 1100)
         await o.put("plain", b"data")
-        assert await o.do.objects.part_heads(await o.find("plain"), 0, 1000, o.call()) == ((), False)
+        assert await o.do.objects.list_parts(await o.find("plain"), 0, 1000, o.call()) == ((), False)
         found = await o.find("many")
-        heads, more = await o.do.objects.part_heads(found, 0, 10_000, o.call())
+        heads, more = await o.do.objects.list_parts(found, 0, 10_000, o.call())
         assert (len(heads), more, sum(head.size for head in heads)) == (1100, False, len(data))
-        some, more = await o.do.objects.part_heads(found, heads[9].number, 5, o.call())
+        some, more = await o.do.objects.list_parts(found, heads[9].number, 5, o.call())
         assert (some, more) == (heads[10:15], True)
-        last, more = await o.do.objects.part_heads(found, heads[-3].number, 2, o.call())
+        last, more = await o.do.objects.list_parts(found, heads[-3].number, 2, o.call())
         assert (last, more) == (heads[-2:], False)
         await o.do.objects.delete("bucket", "many", NO_CONDITION, o.call())
-        await refusal("NoSuchKey", o.do.objects.part_heads(found, 0, 10, o.call()))
+        await refusal("NoSuchKey", o.do.objects.list_parts(found, 0, 10, o.call()))

@@ -28,7 +28,7 @@ async def with_one_object(root, **options):
 
 
 def prefer_the_first_disk(w):
-    w.nodes.for_get = lambda holders, _cached_at=None: [one for one in w.clients if one.disk_id in holders]
+    w.nodes.read_candidates = lambda holders, _cached_at=None: [one for one in w.clients if one.disk_id in holders]
 
 
 class Spawns(trio.abc.Instrument):
@@ -132,7 +132,7 @@ async def test_a_stalled_client_holds_no_memory_and_gets_every_byte(tmp_path, se
             async for piece in pieces:
                 read += piece[:sent]
                 assert w.budget.lent_bytes
-                pieces.take_back(max(0, len(piece) - sent))
+                pieces.undo_progress(max(0, len(piece) - sent))
                 assert not w.budget.lent_bytes
                 with pytest.raises(ValueError, match="released"):
                     bytes(piece)
@@ -168,7 +168,7 @@ async def test_other_disks_replace_those_that_fail(tmp_path):
         (holders,) = found.holders.values()
         for files, client in zip(w.files, w.clients, strict=True):
             files.fail = client.disk_id in holders
-        w.nodes.for_put = lambda *_: sorted(w.clients, key=lambda one: one.disk_id not in holders)
+        w.nodes.write_candidates = lambda *_: sorted(w.clients, key=lambda one: one.disk_id not in holders)
         second = await w.store(data[1:])
         assert set(*second.holders.values()).isdisjoint(holders)
         assert await w.fetch(second) == data[1:]

@@ -5,7 +5,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from api.core.data.space import SpaceView, disks_of_node, in_use, may_register
+from api.core.data.space import SpaceView, disks_of_node, is_disk_in_use, may_register
 from cluster.config import FORMAT, Config
 from cluster.errors import Unavailable
 from metaraft.protocol.command_and_query import Command, Query
@@ -86,6 +86,6 @@ def test_a_disk_is_registered_without_an_operator_only_if_it_replaces_none() -> 
 
 def test_a_disk_that_was_replaced_is_not_in_use() -> None:
     known = info(disk(FIRST, removed=True), disk(SECOND))
-    assert not in_use(known, FIRST)
-    assert in_use(known, SECOND)
-    assert not in_use(known, THIRD)
+    assert not is_disk_in_use(known, FIRST)
+    assert is_disk_in_use(known, SECOND)
+    assert not is_disk_in_use(known, THIRD)

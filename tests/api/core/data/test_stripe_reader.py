@@ -8,13 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from api.core.data import stripe_reader
-from api.core.data.coding.fragments import Shape
+from api.core.data.coding.fragments import StripeLayout
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
-from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
+from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import DeleteObject
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.stripes import GetStripes, StripesFound
 from tests.api.chunk_daemons import all_returned
@@ -61,12 +61,12 @@ async def read_until_error(o, found, start, stop):
 @pytest.mark.exhaustive
 async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tmp_path, monkeypatch, scheme, each):
     monkeypatch.setattr("api.core.data.reader._REPORTS_MAX", 0)  # a quarantine would race with the next pattern
-    monkeypatch.setattr("chunkd.verifier.IDLE_S", 3600)  # and so would the scrub
+    monkeypatch.setattr("chunkd.verifier.STEP_WAIT_S_MAX", 3600)  # and so would the scrub
     draw = Random(str(scheme))
     async with coded_operations(tmp_path, scheme, most_s=1800, slow_replica_s=600, reconnect_s=5) as o:
         data = random_bytes(SIZE)
         found, [stripe] = await put_whole(o, "k", data)
-        files, shape = [file_of(o, fragment) for fragment in stripe.fragments], Shape(scheme, SIZE)
+        files, shape = [file_of(o, fragment) for fragment in stripe.fragments], StripeLayout(scheme, SIZE)
         valid = [file.read_bytes() for file in files]
         for count in range(1, scheme.m + 2):
             possible = patterns(scheme, count)
@@ -92,7 +92,7 @@ async def test_only_the_needed_blocks_are_read_and_nothing_is_decoded_without_a_
         data = random_bytes(CHUNK_BYTES)
         found, [stripe] = await put_whole(o, "k", data)
         with monkeypatch.context() as patched:
-            patched.delattr(stripe_reader, "solve")
+            patched.delattr(stripe_reader, "compute_fragments")
             assert await o.content(found, 3 * MIB + 5, 3 * MIB + 105) == data[3 * MIB + 5 :][:100]
         assert fetched == [(stripe.fragments[1].fragment_id, 100)]
         await stop(o, *(daemon_of(o, stripe.holders[index][0]) for index in (1, 3)))
@@ -126,8 +126,8 @@ async def test_a_corrupt_fragment_is_reported_to_its_daemon(tmp_path):
 
 @pytest.mark.parametrize("fault", ["hangs", "stops"])
 async def test_a_fragment_is_replaced_in_mid_stream(tmp_path, monkeypatch, fault):
-    monkeypatch.setattr("api.core.data.stripes_ahead.StripesAhead.expect", lambda *_: None)
-    async with coded_operations(tmp_path, Coded(2, 1), slow_replica_s=0.2) as o:
+    monkeypatch.setattr("api.core.data.stripes_ahead.StripePrefetcher.prefetch_upcoming", lambda *_: None)
+    async with coded_operations(tmp_path, ErasureCoded(2, 1), slow_replica_s=0.2) as o:
         data, read = random_bytes(4 * MIB), bytearray()
         found, [stripe] = await put_whole(o, "k", data)
         number = daemon_of(o, stripe.holders[1][0])
@@ -166,7 +166,7 @@ async def test_too_many_stopped_daemons_are_no_corruption(tmp_path):
 
 
 async def test_fragments_are_read_from_disks_that_their_row_does_not_name(tmp_path, monkeypatch):
-    async with coded_operations(tmp_path, Coded(2, 1)) as o:
+    async with coded_operations(tmp_path, ErasureCoded(2, 1)) as o:
         found, [stripe] = await put_whole(o, "k", data := random_bytes(SIZE))
         shifted = (replace(one, holders=stripe.holders[index - 1]) for index, one in enumerate(stripe.fragments))
         stripes, read = (replace(stripe, fragments=tuple(shifted)),), o.meta.read
@@ -190,7 +190,7 @@ async def test_decoded_bytes_are_verified_against_the_id_of_the_chunk(tmp_path):
 @pytest.mark.parametrize("index", [1, 3])
 @pytest.mark.exhaustive
 async def test_an_encrypted_part_does_not_rely_on_the_fragment_ids_in_the_metadata(tmp_path, monkeypatch, index):
-    monkeypatch.setattr("api.core.data.segments.Pages.is_encrypted", True)
+    monkeypatch.setattr("api.core.data.segments.SegmentPages.is_encrypted", True)
     async with coded_operations(tmp_path) as o:
         data = random_bytes(SIZE)
         found, [stripe] = await put_whole(o, "k", data)
@@ -205,7 +205,11 @@ async def test_an_encrypted_part_does_not_rely_on_the_fragment_ids_in_the_metada
 @pytest.mark.sample(every=3)
 @pytest.mark.parametrize(
     ("before", "after"),
-    [(Coded(4, 2), Replicated(3)), (Replicated(3), Coded(4, 2)), (Coded(4, 2), Coded(2, 1))],
+    [
+        (ErasureCoded(4, 2), Replicated(3)),
+        (Replicated(3), ErasureCoded(4, 2)),
+        (ErasureCoded(4, 2), ErasureCoded(2, 1)),
+    ],
     ids=str,
 )
 async def test_a_read_follows_its_chunk_to_another_scheme_and_ends_if_there_is_none(tmp_path, before, after):
@@ -218,7 +222,7 @@ async def test_a_read_follows_its_chunk_to_another_scheme_and_ends_if_there_is_n
             await all_returned(o.disks)
 
         def collect(bucket):
-            for command in (DeleteObject(bucket, "k"), Dereference(1000), MarkGarbage(0, 1)):
+            for command in (DeleteObject(bucket, "k"), ReleaseChunkReferences(1000), MarkGarbage(0, 1)):
                 o.meta.state.do(command)
             for one in o.meta.state.do(MarkGarbage(o.meta.state.ask(GetSpace()).space.revision, 1000)).chunks:
                 for number in range(6):

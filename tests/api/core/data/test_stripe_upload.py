@@ -3,8 +3,8 @@
 import msgspec
 import pytest
 
-from api.core.data.coding.placement import homes
-from api.core.operations.values import NamedPart, ObjectToCopy
+from api.core.data.coding.placement import home_disks
+from api.core.operations.values import ObjectToCopy, RequestedPart
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.ranges import Span
 from cluster.errors import Unavailable
@@ -12,7 +12,7 @@ from cluster.limits import CHUNK_BYTES, MIB, Limits
 from cluster.placement import Placement
 from metaraft.protocol.commands.chunks import MarkGarbage
 from metaraft.protocol.commands.objects import PutObject
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.chunk_daemons import all_returned
 from tests.api.core.data.striped import coded_operations, file_of, put_whole, stop, stored_bytes, stripes_of
@@ -33,7 +33,9 @@ async def test_a_stripe_lies_on_its_homes_in_half_the_space_of_three_replicas(tm
         _, stripes = await put_whole(o, "k", data)
         disks = o.meta.state.ask(GetSpace()).space.disks
         for stripe in stripes:
-            assert stripe.holders == [(disk_id,) for disk_id in homes(stripe.chunk_id, Coded(4, 2), Placement(disks))]
+            assert stripe.holders == [
+                (disk_id,) for disk_id in home_disks(stripe.chunk_id, ErasureCoded(4, 2), Placement(disks))
+            ]
         assert 1.5 * len(data) < stored_bytes(o) < 1.55 * len(data)
         assert await o.get("k") == data
         await all_returned(o.disks)
@@ -41,7 +43,7 @@ async def test_a_stripe_lies_on_its_homes_in_half_the_space_of_three_replicas(tm
 
 async def test_small_parts_keep_replicas_also_if_their_size_was_not_announced(tmp_path):
     async with coded_operations(tmp_path) as o:
-        for size, scheme in ((5000, Replicated(3)), (MIB - 1, Replicated(3)), (MIB, Coded(4, 2))):
+        for size, scheme in ((5000, Replicated(3)), (MIB - 1, Replicated(3)), (MIB, ErasureCoded(4, 2))):
             for announced in (size, None):
                 data = random_bytes(size)
                 await put_body(o, "k", Body(data), announced)
@@ -80,7 +82,11 @@ async def test_writes_go_on_without_a_zone_and_survive_the_loss_of_another(tmp_p
         assert sorted(map(len, last.holders)) == [1, 1, 1, 1, 2, 2]
 
         async def reported():
-            return [one for node in o.disks.clients[:4] for one in (await node.next_short(deadline=float("inf")))[0]]
+            return [
+                one
+                for node in o.disks.clients[:4]
+                for one in (await node.next_under_replicated(deadline=float("inf")))[0]
+            ]
 
         assert await until(reported, lambda ids: len(ids) > 1) == [last.fragments[0].fragment_id] * 2  # zones a and b
         await stop(o, 0, 1)
@@ -135,7 +141,7 @@ async def test_a_commit_that_the_horizon_overtakes_renews_its_fragments_or_fails
 async def test_copies_between_schemes_share_the_files(tmp_path):
     async with coded_operations(tmp_path) as o:
         await o.do.buckets.create("plain", o.call())
-        await o.do.buckets.create("narrow", o.call(), Coded(2, 1))
+        await o.do.buckets.create("narrow", o.call(), ErasureCoded(2, 1))
         buckets, data = ("bucket", "plain", "narrow"), random_bytes(MIB + 5)
         for bucket in buckets:
             await o.put("k", data, bucket)  # one chunk id under three schemes
@@ -150,7 +156,7 @@ async def test_copies_between_schemes_share_the_files(tmp_path):
                 part = await o.do.upload_parts.copy(
                     ObjectToCopy(source, "k"), lambda size: Span(7, size), into, **conditions
                 )
-                parts.append(NamedPart(number, f'"{part.etag}"'))
+                parts.append(RequestedPart(number, f'"{part.etag}"'))
             await o.complete(upload, *parts, bucket=target)
             assert await o.get("parts", target) == 3 * data[7:]
         assert len(o.chunks_on_disks()) == 10
@@ -169,7 +175,7 @@ async def test_an_object_larger_than_the_transfer_memory_is_written_and_decoded(
 
 @pytest.mark.exhaustive
 async def test_the_largest_put_fits_a_command_with_every_scheme_and_a_zone_down(tmp_path):
-    async with coded_operations(tmp_path, Coded(10, 5), "aaaaabbbbbccccc") as o:
+    async with coded_operations(tmp_path, ErasureCoded(10, 5), "aaaaabbbbbccccc") as o:
         await stop(o, *range(5))
         await o.put("k", random_bytes(MIB))
         [put] = [command for command in o.meta.commits if isinstance(command, PutObject)]

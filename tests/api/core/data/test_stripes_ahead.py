@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from api.core.data import stripes_ahead
 from chunkd.protocol.client import ChunkClient
-from chunkd.protocol.pieces import PassedFile
+from chunkd.protocol.pieces import PassedFileSource
 from chunkd.transfers import Transfers
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
@@ -67,9 +67,9 @@ async def test_two_stripes_are_requested_before_any_fragment_arrives(tmp_path, g
 
 
 async def test_local_fragments_are_requested_together_if_the_page_cache_lacks_them(tmp_path, monkeypatch):
-    monkeypatch.setattr(PassedFile, "_copy_cached", lambda *_: False)
+    monkeypatch.setattr(PassedFileSource, "_copy_cached", lambda *_: False)
     async with coded_operations(tmp_path, slow_replica_s=600) as o:
-        data, asked, original = random_bytes(CHUNK_BYTES + TAIL), set(), Transfers._open
+        data, asked, original = random_bytes(CHUNK_BYTES + TAIL), set(), Transfers._open_chunk
         found, [_, second] = await put_whole(o, "k", data)
         wanted = {one.fragment_id for one in second.fragments[:4]}
 
@@ -78,16 +78,17 @@ async def test_local_fragments_are_requested_together_if_the_page_cache_lacks_th
             await until(lambda: body.chunk_id not in wanted or wanted <= asked)
             return await original(self, request, body)
 
-        monkeypatch.setattr(Transfers, "_open", open_with_the_others)
+        monkeypatch.setattr(Transfers, "_open_chunk", open_with_the_others)
         assert await o.content(found) == data
         assert wanted <= asked
 
 
-async def test_the_bytes_of_all_fragments_count_for_the_patience_of_the_read(tmp_path, monkeypatch):
+async def test_the_bytes_of_all_fragments_count_for_the_timeout_of_the_read(tmp_path, monkeypatch):
     counts = Counter()
-    monkeypatch.setattr("chunkd.protocol.client.READS_CACHE", False)
+    monkeypatch.setattr("chunkd.protocol.client.SUPPORTS_CACHE_ONLY_READS", False)
     monkeypatch.setattr(
-        "api.core.data.read_timeouts.Patience.note_bytes", lambda self, size: counts.update({self: size})
+        "api.core.data.read_timeouts.SharedReadTimeouts.record_received_bytes",
+        lambda self, size: counts.update({self: size}),
     )
     async with stored(tmp_path, CHUNK_BYTES) as (o, data, found, _):
         assert await o.content(found) == data
@@ -160,7 +161,7 @@ async def test_a_read_leaves_scarce_memory_to_others(tmp_path, monkeypatch):
             held += iter(lambda: pool.maybe_acquire_nowait(CHUNK_BYTES), None)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait_for_memory)
-                await until(lambda: pool.waiting)
+                await until(lambda: pool.chunk_buffer_waiters)
                 read = [bytes(await anext(pieces)) for _ in range(3)]
             assert b"".join(read + [bytes(piece) async for piece in pieces]) == data
         while len(held) * CHUNK_BYTES > pool.bytes_max // 2:
@@ -172,7 +173,7 @@ async def test_a_read_leaves_scarce_memory_to_others(tmp_path, monkeypatch):
 
 
 async def test_an_encrypted_part_does_not_rely_on_the_id_of_a_prefetched_fragment(tmp_path, monkeypatch):
-    monkeypatch.setattr("api.core.data.segments.Pages.is_encrypted", True)
+    monkeypatch.setattr("api.core.data.segments.SegmentPages.is_encrypted", True)
     async with stored(tmp_path, TAIL) as (o, data, found, [stripe]):
         _, [other] = await put_whole(o, "other", random_bytes(TAIL))
         assert await o.content(found) == data

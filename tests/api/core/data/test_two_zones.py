@@ -5,20 +5,21 @@ import trio
 
 from api.core.data import chunk_upload
 from cluster.limits import MIB
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.model import ErasureCoded, Replicated
 from tests.api.core.data.striped import coded_operations, stop
 from tests.polling import until
 from tests.seeded import random_bytes
 
 
 @pytest.mark.parametrize(
-    ("scheme", "zones", "size"), [(Replicated(3), "aab", 5000), (Replicated(3), "aab", MIB), (Coded(2, 2), "aabb", MIB)]
+    ("scheme", "zones", "size"),
+    [(Replicated(3), "aab", 5000), (Replicated(3), "aab", MIB), (ErasureCoded(2, 2), "aabb", MIB)],
 )
 async def test_a_write_waits_for_the_slower_zone(tmp_path, monkeypatch, scheme, zones, size):
     uploads, start = [], chunk_upload.ChunkUpload.start
     monkeypatch.setattr(chunk_upload.ChunkUpload, "start", lambda self: uploads.append(self) or start(self))
     async with coded_operations(tmp_path, scheme, zones, slow_replica_s=60) as o, trio.open_nursery() as nursery:
-        await until(lambda: not o.disks.nodes.failing(one.disk_id for one in o.disks.clients))
+        await until(lambda: not o.disks.nodes.failing_disks(one.disk_id for one in o.disks.clients))
         o.disks.files[-1].gate.clear()
         try:
             nursery.start_soon(o.put, "k", random_bytes(size))

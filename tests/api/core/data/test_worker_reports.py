@@ -21,7 +21,7 @@ def succeeded(found, process):
 
 @pytest.mark.exhaustive
 async def test_the_workers_of_the_lease_move_to_the_next_steward_and_are_readable_without_a_quorum(monkeypatch):
-    monkeypatch.setattr("api.steward.lease.RENEW_S", 0.1)
+    monkeypatch.setattr("api.steward.lease.RENEW_INTERVAL_S", 0.1)
     async with running_cluster(stewards=2, metadata_deadline_s=1.0) as cluster:
 
         def read():

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from api.core.data.write_targets import next_target
+from api.core.data.write_targets import next_replica_disk
 from cluster.errors import Unavailable
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import PutObject
@@ -30,7 +30,7 @@ DATA = random_bytes(DATA_BYTES)
     ],
 )
 def test_a_replica_goes_to_another_zone_and_to_a_failing_disk_only_if_needed(chosen, candidates, failing, expected):
-    found = next_target(zones("a1 a2 b1 b2 c1 c2"), Replicated(3), ids(chosen), ids(candidates), {*ids(failing)})
+    found = next_replica_disk(zones("a1 a2 b1 b2 c1 c2"), Replicated(3), ids(chosen), ids(candidates), {*ids(failing)})
     assert found.decode() == expected
 
 

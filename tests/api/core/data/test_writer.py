@@ -11,7 +11,7 @@ import trio
 from blake3 import blake3
 
 from api.core.data import receiver
-from api.core.data.receiver import check_size
+from api.core.data.receiver import check_body_size
 from api.runtime.http.digests import ExpectedDigests
 from chunkd.protocol.client import ChunkClient
 from chunkd.put_groups import PutGroups
@@ -50,8 +50,8 @@ async def test_a_small_body_is_stored_in_the_metadata_without_a_daemon(tmp_path:
             assert stored.etag == hashlib.md5(data).hexdigest()
             assert stored.checksums["SHA256"] == Checksum(hashlib.sha256(data).digest())
             assert stored.digests.blake3 == blake3(data).digest()
-            await stored.put_again()
-            stored.committed()
+            await stored.renew_after_refusal()
+            stored.mark_committed()
 
 
 @pytest.mark.parametrize("size", [4097, 65_536, 300_000, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES + 12_345])
@@ -73,7 +73,7 @@ async def test_what_was_stored_is_read_back(tmp_path: Path, size: int, announced
             assert {ack.seen for chunk in stored.chunks() for ack in chunk.acks} == {w.meta.revision}
             assert stored.digests.blake3 == blake3(data).digest()
             found = w.meta.keep(stored)
-            stored.committed()
+            stored.mark_committed()
         assert await w.fetch(found) == data
         await all_returned(w)
 
@@ -244,7 +244,7 @@ async def test_a_part_of_an_upload_is_stored_in_chunks_however_small(
             assert stored.part.checksums["SHA1"] == Checksum(hashlib.sha1(data).digest())
             assert [ref.length for ref in stored.part.chunks] == ([size] if size else [])
             found = w.meta.keep(stored)
-            stored.committed()
+            stored.mark_committed()
         assert await w.fetch(found) == data
         await all_returned(w)
 
@@ -263,7 +263,7 @@ async def test_a_body_over_the_limit_is_refused_announced_or_not(tmp_path: Path)
         for size in (MIB + 1, None):
             error = await store_fails(w, Body(random_bytes(MIB + 1)), size)
             assert (error.code, error.limit) == ("EntityTooLarge", {"put_bytes_max": MIB})
-    check_size(limits, MIB)
+    check_body_size(limits, MIB)
 
 
 async def test_a_disconnected_client_leaves_no_buffer_in_use(tmp_path: Path) -> None:
@@ -300,7 +300,7 @@ async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path
 async def test_put_again_renews_under_the_present_revision(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w, w.storing(packets(random_bytes(MIB)), MIB) as stored:
         w.meta.revision = 99
-        await stored.put_again()
+        await stored.renew_after_refusal()
         (chunk,) = stored.chunks()
         assert len(chunk.acks) >= 2
         assert {ack.seen for ack in chunk.acks} == {99}
@@ -311,7 +311,7 @@ async def test_put_again_without_the_replicas_is_left_to_the_client(tmp_path: Pa
         await w.stop(0)
         await w.stop(1)
         with raises_code(Unavailable, "PutAgain"):
-            await stored.put_again()
+            await stored.renew_after_refusal()
 
 
 async def test_uncommitted_chunks_are_renewed(tmp_path: Path) -> None:
@@ -351,7 +351,7 @@ async def test_without_the_metadata_a_large_write_is_refused_at_once(tmp_path: P
 
 async def test_daemons_learn_how_many_similar_uploads_are_running(tmp_path, monkeypatch):
     announced = []
-    monkeypatch.setattr(PutGroups, "_wanted", lambda self, peer, uploads: announced.append(uploads) or 1)
+    monkeypatch.setattr(PutGroups, "_target_group_size", lambda self, peer, uploads: announced.append(uploads) or 1)
 
     def store(size):
         return w.storing(packets(random_bytes(size), size), size)
@@ -359,7 +359,7 @@ async def test_daemons_learn_how_many_similar_uploads_are_running(tmp_path, monk
     async with running_daemons(tmp_path) as w:
         async with store(MIB), store(5000) as committed, store(200_000):
             await until(lambda: len(announced) == 9)
-            committed.committed()
+            committed.mark_committed()
         async with store(5000):
             await until(lambda: len(announced) == 12)
     assert sorted(announced) == [1] * 9 + [2] * 3
@@ -368,11 +368,11 @@ async def test_daemons_learn_how_many_similar_uploads_are_running(tmp_path, monk
 async def test_a_bulk_load_is_written_past_the_page_cache(tmp_path, monkeypatch):
     cached, put = [], ChunkClient.put
 
-    async def note_put(client, *arguments, **options):
+    async def record_put(client, *arguments, **options):
         cached.append(options["cached"])
         await put(client, *arguments, **options)
 
-    replace_put(monkeypatch, ChunkClient, note_put)
+    replace_put(monkeypatch, ChunkClient, record_put)
     monkeypatch.setattr(receiver, "_RENEWED_AFTER_S", 3600.0)
     async with running_daemons(tmp_path) as w, AsyncExitStack() as uncommitted:
         for _ in range(4):
@@ -385,15 +385,15 @@ async def test_a_bulk_load_is_written_past_the_page_cache(tmp_path, monkeypatch)
 async def test_no_replica_of_a_large_part_fills_the_page_cache(tmp_path, monkeypatch, size):
     cached, put = [], ChunkClient.put
 
-    async def note_put(client, *arguments, **options):
+    async def record_put(client, *arguments, **options):
         cached.append(options["cached"])
         await put(client, *arguments, **options)
 
-    replace_put(monkeypatch, ChunkClient, note_put)
+    replace_put(monkeypatch, ChunkClient, record_put)
     async with running_daemons(tmp_path) as w:
         data = random_bytes(size)
         async with w.storing(packets(data), size, inline=False) as stored:
             found = w.meta.keep(stored)
-            stored.committed()
+            stored.mark_committed()
         assert await w.fetch(found) == data
     assert cached == [size < MIB] * 3

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from chunkd.protocol.chunk_format import name_chunk
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.chunk_daemons import all_returned, packets, running_daemons
@@ -39,7 +39,7 @@ async def test_memory_that_a_dropped_straggler_still_reads_is_not_used_again(
         second = random_bytes(CHUNK_BYTES)
         async with w.storing(packets(second), CHUNK_BYTES):
             proceed.set()
-            chunk_id = name_chunk(first)[0]
+            chunk_id = compute_id_and_hashes(first)[0]
             await until(lambda: w.chunk_file(2, chunk_id).exists())
         assert w.chunk_file(2, chunk_id).read_bytes() == first
 

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from api.core.operations.object_reads import opened
+from api.core.operations.object_reads import open_as_stream
 from api.runtime.http.ranges import Span
 from cluster.errors import Corrupt
 from tests.api.core.encryption.modes import CUSTOMER_KEY, root_call
@@ -13,7 +13,7 @@ async def read(store, found, customer_key=CUSTOMER_KEY):
     """Read an object as if the metadata had returned these rows. Returns the first piece."""
     objects = store.cluster.apps.operations.objects
     key = (await objects.unlock(found, "k", customer_key, root_call())).key
-    async with opened(objects.content(found, Span(0, found.version.size), root_call(), key)) as pieces:
+    async with open_as_stream(objects.open_content(found, Span(0, found.version.size), root_call(), key)) as pieces:
         return bytes(await anext(pieces))
 
 

@@ -18,7 +18,7 @@ from tests.api.protocols.s3 import browser_forms
 from tests.api.protocols.s3.local_dialect import completion
 from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 SSE = "x-amz-server-side-encryption"
 LIMITS = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, map_bytes=1 << 30, part_bytes_min=1)
@@ -52,7 +52,7 @@ class Mode:
         return customer(self.key, "x-amz-copy-source-server-side-encryption") if self.read else {}
 
     @property
-    def has_md5(self):
+    def has_md5_etag(self):
         return not self.key
 
     def check(self, answer):
@@ -82,7 +82,7 @@ MODES = (PLAIN, *ENCRYPTED)
 
 
 def root_call():
-    return Call(Principal(ACCESS, "root"), trio.current_time() + PATIENCE_S, "")
+    return Call(Principal(ACCESS, "root"), trio.current_time() + TIMEOUT_S, "")
 
 
 def name_of(mode):
@@ -134,7 +134,7 @@ class Store(Client):
 
     async def found(self, key):
         """The rows of an object."""
-        return await self.cluster.apps.meta.read(GetObject("bucket", key), deadline=trio.current_time() + PATIENCE_S)
+        return await self.cluster.apps.meta.read(GetObject("bucket", key), deadline=trio.current_time() + TIMEOUT_S)
 
     async def set_default(self, rule):
         document = f"<ServerSideEncryptionConfiguration><Rule>{rule}</Rule></ServerSideEncryptionConfiguration>"
@@ -154,5 +154,5 @@ async def running_store(**options):
         assert (await store("PUT", "/bucket")).status == 200
         if "level" not in options:
             command = AddNamedKey("one", key_id, new_version(cluster.apps.sealer, key_id, 1))
-            await cluster.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+            await cluster.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
         yield store

@@ -39,9 +39,9 @@ async def test_another_process_has_the_default_once_it_is_acknowledged():
     async with running_store() as store:
         other = Buckets(store.cluster.apps.meta, Replicated(3), trio.current_time)
         call = root_call()
-        assert (await other.for_writing("bucket", call)).encryption is None
+        assert (await other.find_for_write("bucket", call)).encryption is None
         await store.set_default(by_default("AES256"))
-        assert (await other.for_writing("bucket", call)).encryption.mode == "s3"
+        assert (await other.find_for_write("bucket", call)).encryption.mode == "s3"
 
 
 async def test_a_write_that_was_prepared_before_the_default_is_refused():
@@ -50,13 +50,13 @@ async def test_a_write_that_was_prepared_before_the_default_is_refused():
         await store.put("old", b"x", PLAIN)
         before = (await store.found("old")).bucket
         await store.set_default(by_default("AES256") + BLOCKED.format("SSE-C"))
-        buckets.keep(before, inf)
+        buckets.cache_row(before, inf)
         for mode in (PLAIN, CUSTOMER):
             assert (await store("PUT", "/bucket/k", b"x", mode.write)).status == 503
             assert (await store("PUT", "/bucket/k", headers=source | mode.write)).status == 503
             assert (await store("POST", "/bucket/k?uploads", headers=mode.write)).status == 503
         assert (await store("GET", "/bucket/k")).status == 404
-        buckets.forget("bucket")
+        buckets.invalidate("bucket")
         S3.check(await store("PUT", "/bucket/k", b"x"))
 
 

@@ -9,8 +9,8 @@ from unittest.mock import patch
 import pytest
 from cryptography.exceptions import InvalidTag
 
-from api.core.encryption.cipher import ObjectKey, PartKey, PartSecret, list_tag
-from api.core.encryption.sealing import binding, seal
+from api.core.encryption.cipher import ObjectKey, PartKey, PartSecret, part_list_tag
+from api.core.encryption.sealing import seal, wrapped_key_associated_data
 from tests.api.core.encryption import reader
 from tests.api.core.encryption.modes import ENCRYPTED, running_store
 from tests.api.whole_cluster import CLUSTER_KEY
@@ -31,10 +31,10 @@ def test_the_cipher_gives_the_documented_vector():
     with patch("os.urandom", lambda size: b"\4" * size):
         assert vector() == {
             "ciphertext": ciphertext,
-            "wrapped key": seal(b"\1" * 32, "object key", key.secret, binding("customer", "", {})),
+            "wrapped key": seal(b"\1" * 32, "object key", key.secret, wrapped_key_associated_data("customer", "", {})),
             "part seal": key.seal_part(1, len(TEXT), ciphertext, PartSecret(part_key, md5, b"")),
-            "list tag": list_tag(key.list_key, [(1, len(TEXT))]),
-            "ETag": key.shown_md5(1, md5),
+            "list tag": part_list_tag(key.list_key, [(1, len(TEXT))]),
+            "ETag": key.public_md5(1, md5),
         }
 
 

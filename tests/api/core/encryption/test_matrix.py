@@ -12,7 +12,7 @@ from api.core.data.buffers import PIECE_BYTES, SMALL_BYTES
 from api.runtime.http.ranges import Span
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.model import Coded
+from metaraft.protocol.model import ErasureCoded
 from tests.api.core.encryption.modes import (
     CUSTOMER,
     ENCRYPTED,
@@ -61,7 +61,7 @@ async def check_reads(store, key, mode, parts, *, is_multipart):
     md5s = b"".join(hashlib.md5(part).digest() for part in parts)
     md5 = f"{hashlib.md5(md5s).hexdigest()}-{len(parts)}" if is_multipart else md5s.hex()
     etag = whole.headers["etag"].strip('"')
-    assert (etag == md5, len(etag), etag[32:]) == (mode.has_md5, len(md5), md5[32:])
+    assert (etag == md5, len(etag), etag[32:]) == (mode.has_md5_etag, len(md5), md5[32:])
     head = mode.check(await store("HEAD", f"/bucket/{key}", headers=mode.read | with_checksum))
     for name in ("etag", "content-length", "x-amz-checksum-crc64nvme"):
         assert head.headers[name] == whole.headers[name]
@@ -111,7 +111,7 @@ async def test_what_is_copied_is_read(origin, mode, sizes):
 
 
 @pytest.mark.exhaustive
-async def test_the_counter_runs_on_across_chunks_and_starts_anew_with_each_page_of_parts():
+async def test_the_counter_runs_on_across_chunks_and_starts_again_with_each_page_of_parts():
     data = Random(1).randbytes(CHUNK_BYTES + 100)
     parts = [data[at : at + 1001] for at in range(0, 40_040, 1001)]
     async with running_store() as store:
@@ -146,11 +146,11 @@ async def test_bytes_that_a_slow_client_gives_back_are_decrypted_once():
         await store.multipart("k", [data[:700_001], data[700_001:]], S3)
         objects, call = store.cluster.apps.operations.objects, root_call()
         unlocked = await objects.unlock(await store.found("k"), "k", None, call)
-        async with objects.content(unlocked.found, Span(0, len(data)), call, unlocked.key)() as download:
+        async with objects.open_content(unlocked.found, Span(0, len(data)), call, unlocked.key)() as download:
             async for piece in download:
                 taken = min(len(piece), 150_001)
                 received += piece[:taken]
-                download.take_back(len(piece) - taken)
+                download.undo_progress(len(piece) - taken)
     assert received == data
 
 
@@ -158,9 +158,9 @@ async def test_bytes_that_a_slow_client_gives_back_are_decrypted_once():
 async def test_a_coded_object_is_decrypted_with_a_disk_down():
     data = Random(4).randbytes(2 * PIECE_BYTES + 5)
     async with running_store() as store:
-        await store.cluster.apps.meta.commit(SetScheme("bucket", Coded(2, 1)), deadline=root_call().deadline)
+        await store.cluster.apps.meta.commit(SetScheme("bucket", ErasureCoded(2, 1)), deadline=root_call().deadline)
         await store.put("k", data, KMS)
-        assert (await store.found("k")).version.body.parts[0].scheme == Coded(2, 1)
+        assert (await store.found("k")).version.body.parts[0].scheme == ErasureCoded(2, 1)
         await check_reads(store, "k", KMS, [data], is_multipart=False)
         await store.cluster.stop("chunk-1")
         await check_reads(store, "k", KMS, [data], is_multipart=False)

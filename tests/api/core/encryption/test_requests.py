@@ -238,7 +238,7 @@ async def test_the_rest_api_takes_the_same_headers(mode):
         facts = (await call("GET", f"{objects}/k?metadata")).json
         described = {"s3": {"mode": "SSE-S3"}, "kms": {"mode": "SSE-KMS", "key": "one"}, "customer": {"mode": "SSE-C"}}
         assert (facts["encryption"], facts["sha256"]) == (described[mode.name], None if mode.read else sha256)
-        assert (await call("GET", objects)).json["objects"][0]["sha256"] == (sha256 if mode.has_md5 else None)
+        assert (await call("GET", objects)).json["objects"][0]["sha256"] == (sha256 if mode.has_md5_etag else None)
         PLAIN.check(await call("PUT", f"{objects}/copy", b"", {"x-copy-source": "bucket/k", **mode.source}))
         assert (await store.get("copy", PLAIN)).body == DATA
 

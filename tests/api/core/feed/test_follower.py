@@ -8,7 +8,7 @@ import trio
 from api.core.feed import follower
 from api.core.feed.watch import FeedWatch
 from api.runtime.workers.worker import run_workers
-from api.steward.feed_trimming import FeedTrimming, _shares
+from api.steward.feed_trimming import FeedTrimming, _fair_shares
 from api.steward.subscriptions import Subscriptions
 from cluster.errors import Unavailable
 from cluster.limits import Limits, Timings
@@ -19,7 +19,7 @@ from metaraft.protocol.queries.feeds import ListFeeds, ReadChanges
 from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.targets import Target
 from tests.api.whole_cluster import refused, running_cluster
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 HOOK = SubscriptionId(1, "hook")
 
@@ -53,7 +53,7 @@ class Consumer:
 
     @asynccontextmanager
     async def steward(self, *, follows=True, cap=1 << 30):
-        timings = Timings(feed_retention_s=3600, metadata_deadline_s=PATIENCE_S)
+        timings = Timings(feed_retention_s=3600, metadata_deadline_s=TIMEOUT_S)
         workers = [FeedTrimming(self.meta, Limits(feed_bytes_max=cap), timings).worker(0)]
         workers += [Subscriptions(self.meta, timings, self.open).worker(0)] if follows else []
         async with trio.open_nursery() as nursery:
@@ -62,10 +62,10 @@ class Consumer:
             nursery.cancel_scope.cancel()
 
     async def commit(self, command):
-        return await self.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+        return await self.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
     async def feeds(self):
-        return (await self.meta.read(ListFeeds(), deadline=trio.current_time() + PATIENCE_S)).feeds
+        return (await self.meta.read(ListFeeds(), deadline=trio.current_time() + TIMEOUT_S)).feeds
 
     async def reaches(self, accept):
         feeds = await until(self.feeds, lambda feeds: accept(feeds[0].subscriptions[0]))
@@ -78,7 +78,7 @@ class Consumer:
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch):
-    monkeypatch.setattr(follower, "REPORT_S", 0.01)
+    monkeypatch.setattr(follower, "COMMIT_INTERVAL_S", 0.01)
     monkeypatch.setattr("api.steward.feed_trimming.POLL_S", 0.02)
 
 
@@ -113,14 +113,14 @@ async def test_a_rejected_key_shows_in_the_lag_until_it_is_skipped_and_a_replay_
 @pytest.mark.parametrize("changed", ["rules", "target", "removed", "added again"])
 async def test_a_follower_gets_no_write_that_follows_a_change_of_its_subscription(changed, monkeypatch):
     async with subscribed() as consumer:
-        meta, timings = consumer.meta, Timings(metadata_deadline_s=PATIENCE_S)
+        meta, timings = consumer.meta, Timings(metadata_deadline_s=TIMEOUT_S)
         await consumer.commit(SwitchFeed("default", on=True))  # the feed stays on without a subscription
         (state,) = await consumer.feeds()
-        old = follower.Follower(
-            meta, FeedWatch(meta, PATIENCE_S), timings, 0, state.feed, state.subscriptions[0].subscription
+        old = follower.FeedFollower(
+            meta, FeedWatch(meta, TIMEOUT_S), timings, 0, state.feed, state.subscriptions[0].subscription
         )
         if changed == "target":
-            (target,) = (await meta.read(GetTarget("hook"), deadline=trio.current_time() + PATIENCE_S)).targets
+            (target,) = (await meta.read(GetTarget("hook"), deadline=trio.current_time() + TIMEOUT_S)).targets
             await consumer.commit(SetTarget(target))
         if changed in ("removed", "added again"):
             await consumer.commit(SetSubscriptions("default", ()))
@@ -238,6 +238,6 @@ async def test_an_idle_follower_waits_at_a_real_leader_and_does_not_poll(monkeyp
 
 
 def test_only_the_largest_feeds_are_cut_to_fit_the_cap():
-    assert _shares([10, 20, 30], 60) == [10, 20, 30]
-    assert _shares([500, 10, 100, 0], 110) == [50, 10, 50, 0]
-    assert _shares([5, 5], 0) == [0, 0]
+    assert _fair_shares([10, 20, 30], 60) == [10, 20, 30]
+    assert _fair_shares([500, 10, 100, 0], 110) == [50, 10, 50, 0]
+    assert _fair_shares([5, 5], 0) == [0, 0]

@@ -6,7 +6,7 @@ import hashlib
 from contextlib import asynccontextmanager
 
 from api.steward.inventory import InventoryReports
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from tests.api.protocols.rest.jobs.site import JobCluster, running_site
 from tests.api.whole_cluster import KEY
@@ -32,14 +32,14 @@ class InventoryCluster(JobCluster):
     async def turn(self):
         """One step of each inventory, by a new steward."""
         apps = self.cluster.apps
-        return await InventoryReports(self.cluster.config, apps.meta, apps.sealer, apps.writer, apps.reader).take_turns(
-            0
-        )
+        return await InventoryReports(
+            self.cluster.config, apps.meta, apps.sealer, apps.writer, apps.reader
+        ).advance_due_inventories(0)
 
     async def finish(self):
         """The inventory after all steps, which must leave no snapshot and no wrong row."""
         while await self.turn():
-            assert compare(self.cluster._memory.copy_rows()) == WrongCounters()
+            assert find_wrong_counters(self.cluster._memory.copy_rows()) == WrongCounters()
         assert (await self.done("GET", "/snapshots"))["snapshots"] == []
         return await self.done("GET", ONE)
 

@@ -17,7 +17,7 @@ from api.core.operations.objects import Objects
 from api.steward import report_steps
 from chaos.bench.listings import write_objects
 from cluster.errors import OutcomeUnknown
-from metaraft.check.features import wrong_inventory_rows
+from metaraft.check.features import find_inventory_errors
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.rows.schema import Kind
 from metaraft.state import inventory as state
@@ -26,7 +26,7 @@ from tests.api.operator.administrators import policy, root_of, statement
 from tests.api.protocols.s3.example_requests import INVENTORY, LOCK
 from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, SECRET, refused
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 from tests.seeded import random_bytes
 
 EVERYTHING = statement("Allow", "s3:*")
@@ -132,7 +132,7 @@ async def test_a_step_that_ends_after_its_file_is_stored_is_repeated_without_a_d
     ],
     ids=lambda deny: deny["Action"][0],
 )
-async def test_a_withdrawn_right_ends_a_report_until_another_user_stores_the_inventory(deny):
+async def test_a_revoked_right_ends_a_report_until_another_user_stores_the_inventory(deny):
     async with inventory_site() as site:
         root = await root_of(site.cluster)
         ann, fields = await root.add_user("ann", EVERYTHING), ["ObjectLockMode"]
@@ -154,7 +154,7 @@ async def test_an_inventory_outlasts_temporary_credentials_but_not_their_key():
         ann = await root.add_user("ann", EVERYTHING)
         access, _, secret = ann.key["authorization"].removeprefix("Bearer ").partition(":")
         sealer, now = site.cluster.apps.sealer, int(time.time())
-        token = seal_session(sealer, "ASIAANN", Session("temporary", now, now + 900, access, sealer.mark(secret)))
+        token = seal_session(sealer, "ASIAANN", Session("temporary", now, now + 900, access, sealer.keyed_hash(secret)))
         document = INVENTORY.replace("bucket<", "reports<").replace(">1<", ">one<").encode()
         s3 = Client(site.cluster, "ASIAANN", "temporary")
         assert (await s3("PUT", "/photos?inventory&id=one", document, {"x-amz-security-token": token})).status == 204
@@ -176,7 +176,7 @@ async def test_a_removal_during_a_report_leaves_no_row(removed):
         assert [await site.turn(), await site.turn()] == [True, True]
         rows = site.cluster._memory.copy_rows()
         rows.delete(rows.first(bytes([Kind.REPORT_FILE]), b"\xff")[0])
-        assert [line.split()[-1] for line in wrong_inventory_rows(rows, 1)] == ["missing"]
+        assert [line.split()[-1] for line in find_inventory_errors(rows, 1)] == ["missing"]
         await site.delete(*"abc")
         await site.done("DELETE", removed)
         kinds = {key[0] for key, _ in site.cluster._memory.copy_rows().scan(b"\x01", b"\xff")}
@@ -189,7 +189,7 @@ async def test_a_file_ends_at_its_full_size(monkeypatch):
     async with inventory_site() as site:
         meta, noise = site.cluster.apps.meta, base64.urlsafe_b64encode(random_bytes(18_000_000)).decode()
         keys = sorted(noise[start : start + 1000] for start in range(0, len(noise), 1000))
-        found = await meta.read(GetBucket("photos"), deadline=trio.current_time() + PATIENCE_S)
+        found = await meta.read(GetBucket("photos"), deadline=trio.current_time() + TIMEOUT_S)
         await write_objects(meta, found.bucket, iter(keys))
         await site.add()
         done = await site.finish()

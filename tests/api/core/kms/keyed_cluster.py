@@ -84,13 +84,13 @@ class Keyed:
     async def rewrap(self) -> None:
         """One step of the steward's job."""
         apps = self.cluster.apps
-        await Rewrapping(apps.meta, apps.keys, self.cluster.config.timings).step(0)
+        await Rewrapping(apps.meta, apps.keys, self.cluster.config.timings).rewrap_if_due(0)
 
     async def check(self, *scope: str, cluster_key: bytes = CLUSTER_KEY) -> tuple[int, str]:
         """The exit code and output of `trilith check --read`. A member in memory has no database for the counters."""
         self.cluster.write_key(cluster_key)
         with (
-            patch.object(command, "config_of", lambda _: self.cluster.config),
+            patch.object(command, "load_cluster_config", lambda _: self.cluster.config),
             patch.object(check, "compare_counters", lambda _: WrongCounters()),
         ):
             done = await trio.to_thread.run_sync(lambda: invoke("check", "--read", *scope, code=None))

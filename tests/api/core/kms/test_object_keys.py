@@ -23,7 +23,7 @@ async def derivations(store, key, mode):
 
 @pytest.mark.parametrize(("mode", "again"), [(S3, 0), (KMS, 0), (CUSTOMER, 3)], ids=["s3", "kms", "customer"])
 async def test_only_the_last_keys_are_kept_and_none_under_a_clients_key(mode, again, monkeypatch):
-    monkeypatch.setattr(object_keys, "KEPT_KEYS_MAX", 2)
+    monkeypatch.setattr(object_keys, "CACHED_KEYS_MAX", 2)
     async with running_store() as store:
         for key in "abc":
             await store.put(key, DATA, mode)
@@ -49,7 +49,7 @@ async def test_changed_rows_are_refused_after_a_read(mode):
         assert await read(store, found, None) == DATA
 
 
-async def test_a_withdrawn_right_and_a_disabled_or_removed_key_count_after_a_read():
+async def test_a_revoked_right_and_a_disabled_or_removed_key_count_after_a_read():
     async with running_cluster() as cluster:
         keyed = Keyed(cluster)
         ann = await keyed.user("ann", **OF_ROOT)

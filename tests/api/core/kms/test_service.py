@@ -24,7 +24,7 @@ from tests.api.core.kms.keyed_cluster import DATA, KEY_ID, SSE, Keyed, get, put,
 from tests.api.protocols.s3.signed_client import code
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import CLUSTER_KEY, refused, running_cluster
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.steady import skip_idle_time
 
 CUSTOMER = {
@@ -35,7 +35,7 @@ CUSTOMER = {
 
 
 def call() -> Call:
-    return Call(Principal("root", "root"), trio.current_time() + PATIENCE_S, "")
+    return Call(Principal("root", "root"), trio.current_time() + TIMEOUT_S, "")
 
 
 def test_a_key_id_is_a_name_an_alias_or_an_arn() -> None:
@@ -84,7 +84,7 @@ async def test_a_cached_key_costs_no_query_and_yet_a_change_by_another_process_c
 
         async def elsewhere(command) -> None:
             assert await put(root, "k", under("pay")) == await get(root, "k") == ""
-            await other.commit(command, deadline=trio.current_time() + PATIENCE_S)
+            await other.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
         await keyed.add("pay")
         assert await put(root, "k", under("pay")) == ""
@@ -156,7 +156,7 @@ async def test_keys_are_resealed_under_another_cluster_key_and_a_wrong_one_is_re
         assert (await keyed.done("POST", "/kms/pay/rotate"))["problem"]  # as after the loss of the cluster key
         assert await put(keyed.root, "new", under("pay")) == ""
         await keyed.rewrap()
-        apps.sealer.replace(CLUSTER_KEY, newer)
+        apps.sealer.replace_keys(CLUSTER_KEY, newer)
         assert await get(keyed.root, "k") == await get(keyed.root, "new") == ""
         assert (await keyed.done("GET", "/status"))["encryption"]["problems"] == {}
 

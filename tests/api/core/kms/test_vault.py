@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.core.kms.vault import may_follow
+from api.core.kms.vault import may_follow_redirect
 
 
 @pytest.mark.parametrize(
@@ -19,4 +19,4 @@ from api.core.kms.vault import may_follow
     ],
 )
 def test_a_redirect_takes_no_token_to_a_plain_connection_or_another_call(url, location, is_followed):
-    assert may_follow(url, location, "t/decrypt/k") == is_followed
+    assert may_follow_redirect(url, location, "t/decrypt/k") == is_followed

@@ -8,7 +8,7 @@ from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 
 async def test_a_wrong_cluster_key_gives_503_with_the_remedy_until_the_right_key_is_back(monkeypatch):
     errors = []
-    monkeypatch.setattr(key_files, "note_error", lambda error, _: errors.append(error.code))
+    monkeypatch.setattr(key_files, "record_error", lambda error, _: errors.append(error.code))
     async with running_cluster() as cluster:
         apps, root = cluster.apps, Client(cluster, ACCESS, SECRET)
         made = (await cluster.call("POST", "/users", body=b'{"name": "ann"}', app=apps.operator)).json
@@ -19,7 +19,7 @@ async def test_a_wrong_cluster_key_gives_503_with_the_remedy_until_the_right_key
             patched.setattr(apps.sealer, "_derived", [DerivedKey(bytes(32))])
             for answer in (await ann("GET", "/"), await root("GET", "/default/k"), await cluster.get("/objects/k")):
                 assert (answer.status, b"copy the right cluster.key" in answer.body) == (503, True), answer.body
-            await apps.key_updates._try_again(apps.keyring.undecryptable)
-        await apps.key_updates._try_again(apps.keyring.undecryptable)
+            await apps.key_updates._retry_decryption(apps.keyring.undecryptable)
+        await apps.key_updates._retry_decryption(apps.keyring.undecryptable)
         assert (errors, apps.keyring.undecryptable) == (["WrongClusterKey"], "")
         assert ((await ann("GET", "/")).status, (await root("GET", "/default/k")).body) == (200, b"x")

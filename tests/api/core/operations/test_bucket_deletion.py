@@ -21,7 +21,7 @@ from metaraft.protocol.model import Inline, Replicated
 from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 from metaraft.protocol.results import Result
 from metaraft.rows.schema import LEVEL
-from metaraft.state.buckets import UPLOADS_ENDED_MAX
+from metaraft.state.buckets import UPLOADS_ABORTED_MAX
 from tests.api.local_metadata import FakeMetadata
 from tests.api.refusals import raises_code
 from tests.api.whole_cluster import running_cluster
@@ -92,19 +92,19 @@ async def test_a_refused_deletion_keeps_the_uploads(level: int) -> None:
 async def test_more_uploads_than_one_command_can_abort_are_aborted_first() -> None:
     meta = FakeMetadata()
     made = Filled(meta, Buckets(meta, SCHEME, trio.current_time))
-    keys = [f"{number:05}" for number in range(UPLOADS_ENDED_MAX * 2 + 1)]
+    keys = [f"{number:05}" for number in range(UPLOADS_ABORTED_MAX * 2 + 1)]
     await made.do(CreateBucket("spare", "root", SCHEME), *map(begin, keys))
     await made.buckets.delete("spare", call(), with_uploads=True)
     aborts = sum(isinstance(command, AbortUpload) for command in meta.commits)
-    assert UPLOADS_ENDED_MAX < aborts < len(keys)
+    assert UPLOADS_ABORTED_MAX < aborts < len(keys)
     with pytest.raises(Refused):
         await made.uploads()
 
 
 async def test_the_time_to_abort_uploads_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(buckets, "ABORTS_S", 0.0)
+    monkeypatch.setattr(buckets, "ABORT_UPLOADS_S", 0.0)
     meta = FakeMetadata()
     made = Filled(meta, Buckets(meta, SCHEME, trio.current_time))
-    await made.do(CreateBucket("spare", "root", SCHEME), *(begin(str(n)) for n in range(UPLOADS_ENDED_MAX + 1)))
+    await made.do(CreateBucket("spare", "root", SCHEME), *(begin(str(n)) for n in range(UPLOADS_ABORTED_MAX + 1)))
     with pytest.raises(Unavailable, match="try again"):
         await made.buckets.delete("spare", call(), with_uploads=True)

@@ -9,14 +9,14 @@ import pytest
 import trio
 
 from api.core.data.segments import part_span
-from api.core.operations.values import NamedPart, ObjectToCopy, PartStored
+from api.core.operations.values import ObjectToCopy, PartStored, RequestedPart
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.ranges import Span
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.commands.objects import Condition, CopyObject
 from metaraft.protocol.commands.uploads import CopyPart
-from metaraft.protocol.model import Checksum, Replicated, Upload, Which
+from metaraft.protocol.model import Checksum, Replicated, Upload, VersionSelector
 from tests.api.local_operations import PLAIN, LocalOperations, running_operations
 from tests.api.refusals import refusal
 from tests.polling import until
@@ -68,7 +68,7 @@ async def test_any_range_of_any_object_becomes_a_part_without_copying_bytes(o: L
         stored = await copy_part(o, ObjectToCopy("bucket", key), span, upload, number)
         assert stored.etag == hashlib.md5(data).hexdigest()
         assert stored.source_version_id is None
-        named.append(NamedPart(number, stored.etag))
+        named.append(RequestedPart(number, stored.etag))
         whole += data
     assert o.chunks_on_disks() == chunks
     written = await o.complete(upload, *named)
@@ -90,7 +90,7 @@ async def test_inline_bytes_and_empty_ranges_become_parts(o: LocalOperations) ->
     assert (first.etag, list(first.checksums)) == (hashlib.md5(b"234").hexdigest(), ["CRC64NVME", "BLAKE3"])
     empty = await copy_part(o, ObjectToCopy("bucket", "large"), Span(7, 7), upload, 1)
     assert empty.etag == hashlib.md5(b"").hexdigest()
-    await o.complete(upload, NamedPart(1, empty.etag))
+    await o.complete(upload, RequestedPart(1, empty.etag))
     assert await o.get("copy") == b""
 
 
@@ -101,12 +101,12 @@ async def test_a_range_over_two_schemes_is_copied_as_bytes(o: LocalOperations) -
     upload = await o.begin("mixed")
     first = await copy_part(o, ObjectToCopy("double", "source"), Span(0, 20_000), upload, 1)
     own = random_bytes(20_000)
-    await o.complete(upload, NamedPart(1, first.etag), await o.part(upload, 2, own))
+    await o.complete(upload, RequestedPart(1, first.etag), await o.part(upload, 2, own))
     chunks = o.chunks_on_disks()
     again = await o.begin("again")
     mixed = await copy_part(o, ObjectToCopy("bucket", "mixed"), Span(10_000, 30_000), again, 1)
     assert len(o.chunks_on_disks() - chunks) == 1
-    await o.complete(again, NamedPart(1, mixed.etag))
+    await o.complete(again, RequestedPart(1, mixed.etag))
     assert await o.get("again") == data[10_000:] + own[:10_000]
 
 
@@ -120,13 +120,13 @@ async def test_a_part_copy_checks_its_source_and_condition(tmp_path: Path) -> No
         source, span = ObjectToCopy("bucket", "a"), Span(0, 6000)
         await refusal("NoSuchKey", copy_part(o, ObjectToCopy("bucket", "b"), span, upload))
         await refusal("NoSuchBucket", copy_part(o, ObjectToCopy("missing", "a"), span, upload))
-        await refusal("NoSuchVersion", copy_part(o, ObjectToCopy("bucket", "a", Which(12345)), span, upload))
+        await refusal("NoSuchVersion", copy_part(o, ObjectToCopy("bucket", "a", VersionSelector(12345)), span, upload))
         await refusal("BadPartNumber", copy_part(o, source, span, upload, 0))
         for condition in (Condition(if_match=("0" * 32,)), Condition(if_none_match=(etag,))):
             await refusal("PreconditionFailed", copy_part(o, source, span, upload, condition=condition))
         await copy_part(o, source, span, upload, condition=Condition(if_match=(etag,)))
         both = await o.part(upload, 2, data)
-        await o.complete(upload, NamedPart(1, etag), both)
+        await o.complete(upload, RequestedPart(1, etag), both)
         await refusal("EntityTooLarge", copy_part(o, ObjectToCopy("bucket", "copy"), Span(0, 6001), await o.begin("c")))
         await refusal("NoSuchUpload", copy_part(o, source, span, upload))
 
@@ -145,7 +145,7 @@ async def test_a_source_that_changes_during_the_copy_is_read_again(o: LocalOpera
     o.meta.before = change
     if kind is CopyPart:
         stored = await copy_part(o, ObjectToCopy("bucket", "a"), Span(0, 5000), upload)
-        await o.complete(upload, NamedPart(1, stored.etag))
+        await o.complete(upload, RequestedPart(1, stored.etag))
     else:
         await o.copy(ObjectToCopy("bucket", "a"), "copy", algorithm="CRC32")
     assert o.meta.before is None
@@ -159,7 +159,7 @@ async def test_a_copied_part_is_made_once_under_one_idempotency_key(o: LocalOper
     first = await copy_part(o, ObjectToCopy("bucket", "a"), span, upload, idempotency="k")
     await o.part(upload, 1, b"another")
     assert await copy_part(o, ObjectToCopy("bucket", "a"), span, upload, idempotency="k") == first
-    listed = await o.do.upload_reads.parts("bucket", "copy", upload.upload_id, 0, 10, o.call())
+    listed = await o.do.upload_reads.list_parts("bucket", "copy", upload.upload_id, 0, 10, o.call())
     assert listed.parts[0].etag == hashlib.md5(b"another").hexdigest()
 
 

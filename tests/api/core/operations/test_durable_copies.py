@@ -4,10 +4,10 @@ import hashlib
 
 import pytest
 
-from api.core.operations.values import Changes, Description, NamedPart, NewObject, ObjectToCopy
+from api.core.operations.values import MetadataChanges, NewObject, ObjectDescription, ObjectToCopy, RequestedPart
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.ranges import Span
-from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
+from metaraft.protocol.locks import RETAIN_UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Replicated
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon
 from tests.seeded import random_bytes
@@ -28,7 +28,7 @@ async def test_a_copy_survives_the_disk_of_its_source(o, in_parts):
     if in_parts:
         await o.upload("k", DATA[:9000], DATA[9000:], bucket="single")
     else:
-        described = Description("text/csv", {"cache-control": "no-store"}, {"by": "me"}, {"a": "b"})
+        described = ObjectDescription("text/csv", {"cache-control": "no-store"}, {"by": "me"}, {"a": "b"})
         await o.put("k", DATA, "single", NewObject(described))
     first, again = [await o.copy(SOURCE, "k", idempotency="once") for _ in range(2)]
     assert first == again
@@ -41,11 +41,11 @@ async def test_a_copy_survives_the_disk_of_its_source(o, in_parts):
     assert await o.get("k") == DATA
 
 
-async def test_a_copy_that_is_stored_anew_has_the_lock_that_it_asked_for(o):
+async def test_a_copy_that_is_stored_again_has_the_lock_that_it_asked_for(o):
     await o.do.buckets.create("single", o.call(), scheme=Replicated(1))
     await o.do.buckets.create("locked", o.call(), lock=BucketLock())
     await o.put("k", DATA, "single")
-    new = NewObject(Changes(), lock=Lock(Retention("COMPLIANCE", UNTIL_MS_MAX), hold=True))
+    new = NewObject(MetadataChanges(), lock=Lock(Retention("COMPLIANCE", RETAIN_UNTIL_MS_MAX), hold=True))
     await o.copy(SOURCE, "k", "locked", new)
     assert (await o.find("k", "locked")).version.lock == new.lock
 
@@ -58,6 +58,6 @@ async def test_a_copied_part_survives_the_disk_of_its_source(o):
     part = await o.do.upload_parts.copy(
         SOURCE, lambda size: Span(0, size), target, source_condition=NO_CONDITION, call=o.call()
     )
-    await o.complete(upload, NamedPart(1, f'"{part.etag}"'))
+    await o.complete(upload, RequestedPart(1, f'"{part.etag}"'))
     await lose_source(o)
     assert await o.get("k") == DATA

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.dialect import compose_native
+from api.protocols.rest.dialect import compose_rest
 from metaraft.protocol.commands.uploads import CreateUpload
 from tests.api.local_metadata import access_over
 from tests.api.protocols.s3.dialect_client import ROOT
@@ -104,9 +104,7 @@ async def test_requests_have_the_keys_of_earlier_releases(
         meta, operations = client.do.meta, client.do.do
         if vectors is REST:
             access = access_over(meta, operations.buckets)
-            client.dialect = compose_native(
-                client.do.disks.config, operations, access, AlwaysRoot(), Cursors(bytes(32))
-            )
+            client.dialect = compose_rest(client.do.disks.config, operations, access, AlwaysRoot(), Cursors(bytes(32)))
         keys, upload, apply = [], "", meta.apply
 
         def recording(command, key, **more):

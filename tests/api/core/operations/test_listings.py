@@ -45,7 +45,7 @@ async def test_a_page_that_cannot_be_filled_in_time_is_short_and_the_next_contin
     marker = ""
     for _ in range(3):
         call = Call(Principal("root", "root"), trio.current_time() + 4.5, "")
-        page = await listing.page("bucket", "", "", marker, 1000, call)
+        page = await listing.list_objects("bucket", "", "", marker, 1000, call)
         assert page.next_after is not None
         assert page.next_after > marker
         assert call.deadline - trio.current_time() > QUERY_S

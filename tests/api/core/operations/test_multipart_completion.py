@@ -6,7 +6,7 @@ from copy import replace
 import pytest
 import trio
 
-from api.core.operations.values import NamedPart, Written
+from api.core.operations.values import RequestedPart, WriteResult
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.digests import DIGESTS, Digester
 from metaraft.protocol.command_and_query import Command, Query
@@ -22,14 +22,14 @@ DATAS = (b"1" * 2000, b"2" * 2000, b"3")
 
 async def three_parts(
     o: LocalOperations, checksum: tuple[ChecksumAlgorithm, ChecksumType] | None = None
-) -> tuple[Upload, list[NamedPart]]:
+) -> tuple[Upload, list[RequestedPart]]:
     """An upload with the parts DATAS, not completed."""
     upload = await o.do.uploads.create("bucket", "a", PLAIN, checksum, o.call())
     return upload, [await o.part(upload, number, data) for number, data in enumerate(DATAS, 1)]
 
 
-def with_checksums(part: NamedPart, **values: bytes) -> NamedPart:
-    return NamedPart(part.number, part.etag, values)  # type: ignore[arg-type]
+def with_checksums(part: RequestedPart, **values: bytes) -> RequestedPart:
+    return RequestedPart(part.number, part.etag, values)  # type: ignore[arg-type]
 
 
 async def test_parts_that_do_not_match_the_request_are_refused_and_the_upload_is_unchanged(o: LocalOperations) -> None:
@@ -39,17 +39,17 @@ async def test_parts_that_do_not_match_the_request_are_refused_and_the_upload_is
     for code, parts in {
         "InvalidRequest": [],
         "InvalidPartOrder": [two, one],
-        "InvalidPart": [one, NamedPart(2, one.etag)],
-        "BadPartNumber": [NamedPart(0, etag)],
+        "InvalidPart": [one, RequestedPart(2, one.etag)],
+        "BadPartNumber": [RequestedPart(0, etag)],
     }.items():
         await refusal(code, o.complete(upload, *parts))
     await refusal("InvalidPartOrder", o.complete(upload, one, one))
-    await refusal("BadPartNumber", o.complete(upload, one, NamedPart(10_001, etag)))
+    await refusal("BadPartNumber", o.complete(upload, one, RequestedPart(10_001, etag)))
     for wrong in ("", "no etag", '"' + "0" * 31 + '"', "0" * 32 + "-1", hashlib.md5(b"").hexdigest()):
-        await refusal("InvalidPart", o.complete(upload, one, NamedPart(2, wrong)))
-    await refusal("InvalidPart", o.complete(upload, one, NamedPart(9, etag)))
+        await refusal("InvalidPart", o.complete(upload, one, RequestedPart(2, wrong)))
+    await refusal("InvalidPart", o.complete(upload, one, RequestedPart(9, etag)))
     error = await refusal(
-        "EntityTooSmall", o.complete(upload, small, NamedPart(5, (await o.part(upload, 5, b"")).etag))
+        "EntityTooSmall", o.complete(upload, small, RequestedPart(5, (await o.part(upload, 5, b"")).etag))
     )
     assert error.limit == {"part_bytes_min": PART_BYTES_MIN}
     assert error.detail == {
@@ -60,7 +60,7 @@ async def test_parts_that_do_not_match_the_request_are_refused_and_the_upload_is
     await refusal("InvalidPart", o.complete(upload, one, with_checksums(two, CRC64NVME=bytes(8))))
     await refusal("InvalidPart", o.complete(upload, one, with_checksums(two, SHA1=bytes(20))))
     right = with_checksums(one, CRC64NVME=digest("CRC64NVME", DATAS[0]))
-    written = await o.complete(upload, right, two, NamedPart(3, three.etag.strip('"')))
+    written = await o.complete(upload, right, two, RequestedPart(3, three.etag.strip('"')))
     assert written.etag == etag_of(*DATAS)
     assert await o.get("a") == b"".join(DATAS)
 
@@ -82,13 +82,13 @@ async def test_the_object_has_the_checksum_that_its_upload_was_created_with(
 
     async def complete(
         checksum: tuple[ChecksumAlgorithm, bytes] | None, kind: ChecksumType | None, size: int | None = None
-    ) -> Written:
+    ) -> WriteResult:
         return await o.do.uploads.complete(
             "bucket",
             "a",
             upload.upload_id,
             [
-                NamedPart(part.number, part.etag, {algorithm: digest(algorithm, data)})
+                RequestedPart(part.number, part.etag, {algorithm: digest(algorithm, data)})
                 for part, data in zip(parts, DATAS, strict=True)
             ],
             size=size,
@@ -153,7 +153,7 @@ async def test_if_parts_change_during_each_attempt_the_request_fails_at_the_dead
 
 async def parts_by_reference(
     o: LocalOperations, upload: Upload, count: int, data: bytes = random_bytes(7100)
-) -> list[NamedPart]:
+) -> list[RequestedPart]:
     """`count` parts of 1,000 bytes that reference one source object, each a byte further, so no body is sent."""
     revision = (await o.put("source", data)).revision
     named = []
@@ -176,7 +176,7 @@ async def parts_by_reference(
             stop=number + 1000,
         )
         await o.meta.commit(command, deadline=0)
-        named.append(NamedPart(number, command.etag))
+        named.append(RequestedPart(number, command.etag))
     return named
 
 
@@ -185,7 +185,7 @@ async def test_an_upload_with_several_pages_of_parts_is_completed(o: LocalOperat
     upload = await o.begin("a")
     data = random_bytes(7100)
     named = await parts_by_reference(o, upload, 2100, data)
-    await refusal("InvalidPart", o.complete(upload, *named[:-1], NamedPart(2100, named[0].etag)))
+    await refusal("InvalidPart", o.complete(upload, *named[:-1], RequestedPart(2100, named[0].etag)))
     o.meta.queries.clear()
     written = await o.complete(upload, *named)
     assert [query.after for query in o.meta.queries if isinstance(query, ListParts)] == [0, 1000, 2000]

@@ -7,15 +7,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.core.operations.names import check_bucket, decode_key, may_exist
+from api.core.operations.names import check_bucket_name, decode_key, is_possible_bucket_name
 from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.headers import (
     COPY_SOURCE,
     STORED_HEADERS,
-    copy_source,
-    description,
     expected_digests,
-    page_limit,
+    parse_copy_source_header,
+    parse_object_metadata,
+    parse_page_limit,
 )
 from api.protocols.rest.routes import Route, match_path
 from api.protocols.s3.protocol.operations import OPERATIONS
@@ -134,8 +134,8 @@ def test_paths_are_not_normalised(path: bytes, route: Route | None) -> None:
     ],
 )
 def test_valid_bucket_names(name: str) -> None:
-    assert check_bucket(name) == name
-    assert may_exist(name)
+    assert check_bucket_name(name) == name
+    assert is_possible_bucket_name(name)
 
 
 @pytest.mark.parametrize(
@@ -148,7 +148,7 @@ def test_valid_bucket_names(name: str) -> None:
 )
 def test_invalid_bucket_names(name: str) -> None:
     with raises_code(Refused, "InvalidBucketName"):
-        check_bucket(name)
+        check_bucket_name(name)
 
 
 @given(KEYS, KEYS, st.text(st.characters(exclude_categories=["Cs"]), max_size=20))
@@ -254,15 +254,15 @@ def test_invalid_digests_are_refused(headers: dict[str, str]) -> None:
 
 
 def test_user_metadata_has_no_prefix_and_is_limited_in_bytes() -> None:
-    found = description(
+    found = parse_object_metadata(
         {"x-amz-meta-a": "é", "content-type": "text/plain", "cache-control": "no-store", "x": "y"}, LIMITS
     )
     assert found.user_metadata == {"a": "é"}
     assert found.headers == {"cache-control": "no-store"}
     assert found.content_type == "text/plain"
-    assert len(description({"x-amz-meta-a": "x" * 2047}, LIMITS).user_metadata) == 1
+    assert len(parse_object_metadata({"x-amz-meta-a": "x" * 2047}, LIMITS).user_metadata) == 1
     with pytest.raises(Refused) as refused:
-        description({"x-amz-meta-a": "é" * 1024}, LIMITS)
+        parse_object_metadata({"x-amz-meta-a": "é" * 1024}, LIMITS)
     assert refused.value.code == "MetadataTooLarge"
     assert refused.value.limit == {"user_metadata_bytes_max": 2048}
 
@@ -271,16 +271,16 @@ def test_user_metadata_has_no_prefix_and_is_limited_in_bytes() -> None:
     ("value", "source"), [("b/k", ("b", "k")), ("/b/k/l", ("b", "k/l")), ("b/%2e%2e", ("b", ".."))]
 )
 def test_a_copy_source_is_bucket_and_key(value: str, source: tuple[str, str]) -> None:
-    assert copy_source(value) == source
+    assert parse_copy_source_header(value) == source
 
 
 @pytest.mark.parametrize("value", ["", "/", "b", "b/", "//k", "%ff/k", "b/%ff", "b/" + "a" * 1025])
 def test_an_invalid_copy_source_is_refused(value: str) -> None:
     with pytest.raises(Refused):
-        copy_source(value)
+        parse_copy_source_header(value)
 
 
 @pytest.mark.parametrize("text", ["0", "1001", "-1", "+1", "1.0", "", "ten", "٣", "9" * 30])
 def test_a_page_limit_out_of_bounds_is_refused(text: str) -> None:
     with pytest.raises(Refused, match="1 to 1000"):
-        page_limit({"limit": text}, 1000)
+        parse_page_limit({"limit": text}, 1000)

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from api.client.s3 import S3Client
-from api.core.operations.object_reads import Reads
+from api.core.operations.object_reads import ObjectReads
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from tests.api.cli.served import commands
@@ -91,7 +91,7 @@ async def test_a_part_that_cannot_fit_is_not_read_from_its_source(monkeypatch):
         await cluster.put("/objects/a", random_bytes(300_000))
         await cluster.put("/buckets/default/quota", b'{"bytes_max": 400000}')
         upload = (await cluster.call("POST", "/buckets/default/uploads?key=b")).json["upload_id"]
-        monkeypatch.delattr(Reads, "digest")
+        monkeypatch.delattr(ObjectReads, "digest")
         query, headers = {"uploadId": upload, "partNumber": "1"}, {"x-amz-copy-source": "default/a"}
         with S3Client(access) as client, pytest.raises(Refused, match="the request adds 300000"):
             await trio.to_thread.run_sync(lambda: client.call("PUT", "/default/b", query=query, headers=headers))
@@ -105,7 +105,7 @@ async def test_the_command_does_not_take_a_full_quota_for_a_wrong_key(tmp_path):
         assert "QuotaExceeded: the quota of the bucket 'default' is 10 bytes" in done.stderr
 
 
-async def test_a_user_without_rights_learns_that_only_root_sets_quotas():
+async def test_a_user_without_permissions_learns_that_only_root_sets_quotas():
     async with cluster_of_ann_and_bob() as cluster:
         for bucket in ("default", "missing"):
             answer = await cluster.call("PUT", f"/buckets/{bucket}/quota", b'{"bytes_max": 1}', key=BOB)

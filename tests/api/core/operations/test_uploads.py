@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from api.core.data.segments import part_span, parts_count
-from api.core.operations.values import Description, NamedPart, NewObject, ObjectToCopy
+from api.core.operations.values import NewObject, ObjectDescription, ObjectToCopy, RequestedPart
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.digests import ExpectedDigests
 from api.runtime.http.ranges import Span
@@ -66,7 +66,7 @@ async def test_an_object_consists_of_its_parts_in_order_and_all_ranges_can_be_re
 
 
 async def test_an_object_has_the_metadata_of_its_upload(o: LocalOperations) -> None:
-    described = Description("image/png", {"cache-control": "no-store"}, {"a": "b"}, {"tag": "value"})
+    described = ObjectDescription("image/png", {"cache-control": "no-store"}, {"a": "b"}, {"tag": "value"})
     upload = await o.do.uploads.create("bucket", "a", NewObject(described), None, o.call())
     await o.complete(upload, await o.part(upload, 1, b""))
     version = (await o.find("a")).version
@@ -88,7 +88,7 @@ async def test_a_part_has_the_requested_checksum_and_that_of_its_upload(o: Local
     await refusal("InvalidRequest", o.part(sha, 2, b"abc", algorithms=("CRC32",)))
     kept = {}
     for each in (upload, sha):
-        listed = await o.do.upload_reads.parts("bucket", "a", each.upload_id, 0, 10, o.call())
+        listed = await o.do.upload_reads.list_parts("bucket", "a", each.upload_id, 0, 10, o.call())
         assert [part.number for part in listed.parts] == [1]
         kept[each.upload_id] = list(listed.parts[0].checksums.items())
     crc = ("CRC32", Checksum(zlib.crc32(b"abc").to_bytes(4, "big")))
@@ -149,7 +149,7 @@ async def test_a_retry_with_the_same_idempotency_key_has_one_effect(o: LocalOper
     stored = await put(b"one")
     await o.part(first, 1, b"two")
     assert await put(b"one") == stored
-    listed = await o.do.upload_reads.parts("bucket", "a", first.upload_id, 0, 10, o.call())
+    listed = await o.do.upload_reads.list_parts("bucket", "a", first.upload_id, 0, 10, o.call())
     assert listed.parts[0].etag == hashlib.md5(b"two").hexdigest()
     assert await put(b"three") != stored
 
@@ -182,7 +182,7 @@ async def test_an_upload_continues_after_restarts_of_daemons_and_members() -> No
             await cluster.start("meta-1")
             await cluster.stop("meta-2")
             third = await o.part(upload, 3, datas[2] * 20)
-            named = [first, second, third, NamedPart(4, copied.etag)]
+            named = [first, second, third, RequestedPart(4, copied.etag)]
             written = await o.complete(upload, *named)
             assert await o.complete(upload, *named) == written
             content = datas[0] + datas[1] + datas[2] * 20 + b"ld"

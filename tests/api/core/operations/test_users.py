@@ -8,7 +8,7 @@ import trio
 
 from api.core.access.call import Call
 from api.core.access.principal import Principal, account_id
-from api.core.operations.values import Description, NewObject
+from api.core.operations.values import NewObject, ObjectDescription
 from api.runtime.http.digests import ExpectedDigests
 from cluster.errors import Unavailable
 from cluster.limits import Limits
@@ -281,7 +281,7 @@ async def test_an_upload_in_progress_does_not_end_in_a_bucket_of_another_owner()
             await cluster.apps.operations.objects.put(
                 "handed",
                 "k",
-                NewObject(Description("text/plain", {}, {})),
+                NewObject(ObjectDescription("text/plain", {}, {})),
                 body(),
                 size=None,
                 expected=ExpectedDigests(),

@@ -11,7 +11,7 @@ import trio
 
 from api.edge.cache import files, fills
 from api.protocols.origin import chunks
-from api.protocols.origin.protocol import CLIENT, CREDENTIAL, TICKET_S, References, decode
+from api.protocols.origin.protocol import CHUNK_TICKET_S, CLIENT, CREDENTIAL, References, decode
 from api.runtime.http.ranges import Span
 from chunkd.protocol.chunk_format import DATA_OFFSET, hash_blocks
 from chunkd.protocol.fingerprints import Fingerprints
@@ -107,7 +107,7 @@ async def test_a_range_fetches_only_its_blocks_and_a_restart_keeps_them(tmp_path
 
 @pytest.mark.parametrize("verified_by", ["hashes", "fingerprints", "fingerprints without a thread"])
 @pytest.mark.exhaustive
-async def test_damaged_files_give_no_wrong_byte_and_are_mended(tmp_path, monkeypatch, verified_by):
+async def test_damaged_files_give_no_wrong_byte_and_are_repaired(tmp_path, monkeypatch, verified_by):
     has_page_cache = verified_by.endswith("thread")
     monkeypatch.setattr(Disk, "read_nowait", lambda _, file, view, at: has_page_cache and os.preadv(file, [view], at))
     if verified_by == "hashes":
@@ -191,12 +191,12 @@ async def test_a_download_outlasts_pauses_its_tickets_and_its_first_references(t
     async with running_cluster() as cluster, running_edge(cluster, tmp_path) as edge:
         await cluster.put("/objects/a", LONG)
         references, got = await references_of(cluster, edge, "/objects/a"), bytearray()
-        cluster.apps.edge_gate.chunks.tickets.now = lambda: time.time() + 2 * TICKET_S
+        cluster.apps.edge_gate.chunks.tickets.now = lambda: time.time() + 2 * CHUNK_TICKET_S
         async with edge.cache.open(references, Span(CHUNK_BYTES - 2 * MIB - 3, len(LONG) - 3)) as download:
             async for piece in download:
                 got += piece[:300_001]
                 if len(piece) > 300_001:
-                    download.take_back(len(piece) - 300_001)
+                    download.undo_progress(len(piece) - 300_001)
         assert got == LONG[CHUNK_BYTES - 2 * MIB - 3 : -3]
         assert edge.counters.hit_bytes + edge.counters.miss_bytes == len(got)
 

@@ -4,7 +4,7 @@ from api.edge.public.cached import CachedResponse, CachedResponses
 
 
 def keep(cached, key, *tags, evicting=()):
-    with cached.filling() as fill:
+    with cached.track_evictions() as fill:
         cached.evict(evicting)
         cached.maybe_add(key, CachedResponse(None, tags, None, 0.0, 10), fill)
     return cached.get(key) is not None

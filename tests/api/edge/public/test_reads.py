@@ -26,8 +26,8 @@ SITE = "default.s3-website.localhost"
 @pytest.fixture(autouse=True)
 def _patient(monkeypatch):
     """A busy machine must not look like a silent origin."""
-    monkeypatch.setattr(reads, "SILENT_S", 600)
-    monkeypatch.setattr(reads, "BRIDGE_AFTER_S", 600)
+    monkeypatch.setattr(reads, "CURRENT_AFTER_POLL_S", 600)
+    monkeypatch.setattr(reads, "SERVE_STALE_AFTER_S", 600)
 
 
 class Public:
@@ -169,16 +169,16 @@ async def test_what_differs_between_clients_is_never_answered_alone(tmp_path):
 
 async def test_a_response_that_arrives_after_its_eviction_is_not_kept(tmp_path):
     async with public_edge(tmp_path) as public:
-        ask, answered, released = public.edge.forwarder.ask, trio.Event(), trio.Event()
+        ask, answered, released = public.edge.forwarder.query_origin, trio.Event(), trio.Event()
 
         async def ask_slowly(request):
-            public.edge.forwarder.ask = ask
+            public.edge.forwarder.query_origin = ask
             answer = await ask(request)
             answered.set()
             await released.wait()
             return answer
 
-        public.edge.forwarder.ask = ask_slowly
+        public.edge.forwarder.query_origin = ask_slowly
         async with trio.open_nursery() as nursery:
             nursery.start_soon(public.get, "/default/probe?slow")
             await answered.wait()

@@ -35,8 +35,8 @@ def test_an_interrupted_check_lets_its_child_clean_up(tmp_path, monkeypatch):
     waiting.chmod(0o700)
     monkeypatch.setattr(sys, "executable", str(waiting))
     monkeypatch.setattr(subprocess.Popen, "communicate", interrupted)
-    former = signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell cannot trap an ignored signal
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell cannot trap an ignored signal
     with pytest.raises(KeyboardInterrupt):
         compare_counters(SimpleNamespace(base=str(tmp_path)))
-    signal.signal(signal.SIGINT, former)
+    signal.signal(signal.SIGINT, previous)
     assert (tmp_path / "cleaned").exists()

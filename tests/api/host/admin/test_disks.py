@@ -7,11 +7,11 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from api.host.admin.disks import find_unfinished
-from api.host.run import _with_chunkds
+from api.host.admin.disks import find_unfinished_daemon
+from api.host.run import _add_chunk_daemons
 from cluster.config import FILE_NAME, Config, load
-from cluster.local.create import Shape
-from cluster.local.sections import remove_section
+from cluster.local.create import ClusterOptions
+from cluster.local.sections import remove_chunkd_section
 from metaraft.protocol.model import Disk, SpaceInfo
 from tests.api.cli.created import copy_of
 
@@ -19,7 +19,7 @@ from tests.api.cli.created import copy_of
 @pytest.fixture
 def config(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Config:
     """A small cluster that does not run."""
-    return copy_of(Shape(members=1, chunkds=2), tmp_path, tmp_path_factory)
+    return copy_of(ClusterOptions(members=1, chunkds=2), tmp_path, tmp_path_factory)
 
 
 def run(config: Config, *arguments: str) -> Result:
@@ -49,8 +49,8 @@ def test_a_stopped_cluster_does_not_take_the_disk_of_a_removed_node(config: Conf
     run(config)
     folder = Path(config.base, "chunk-3")
     disk = (folder / "format").read_bytes()
-    remove_section(config.base, "chunk-3")
-    assert [node.name for node in _with_chunkds(load(Path(config.base, FILE_NAME)), 4).chunkd] == [
+    remove_chunkd_section(config.base, "chunk-3")
+    assert [node.name for node in _add_chunk_daemons(load(Path(config.base, FILE_NAME)), 4).chunkd] == [
         "chunk-1",
         "chunk-2",
         "chunk-4",
@@ -75,12 +75,12 @@ def test_a_plan_refuses_the_folders_that_the_command_refuses(config: Config) -> 
 def test_an_interrupted_command_is_completed(config: Config) -> None:
     first, second = config.chunkd
     disks = tuple(Disk(bytes.fromhex(node.disk_id), node.name, "z", 1) for node in config.chunkd)
-    assert find_unfinished(config, SpaceInfo(1, 1, 0, disks), None) is None
-    assert find_unfinished(config, SpaceInfo(1, 1, 0, disks[:1]), None) == second
-    assert find_unfinished(config, SpaceInfo(1, 1, 0, disks), "chunk-1") == first
-    assert find_unfinished(config, SpaceInfo(1, 1, 0, disks), None, "chunk-2") == second
-    assert find_unfinished(config, SpaceInfo(1, 1, 0, disks[:1]), None, "chunk-3") is None
+    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks), None) is None
+    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks[:1]), None) == second
+    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks), "chunk-1") == first
+    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks), None, "chunk-2") == second
+    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks[:1]), None, "chunk-3") is None
     replaced = msgspec.structs.replace(disks[1], disk_id=b"another")
-    assert find_unfinished(config, SpaceInfo(1, 1, 0, (disks[0], replaced)), None) is None
+    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, (disks[0], replaced)), None) is None
     removed = msgspec.structs.replace(disks[1], state="removed")
-    assert find_unfinished(config, SpaceInfo(1, 1, 0, (disks[0], removed)), None) is None
+    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, (disks[0], removed)), None) is None

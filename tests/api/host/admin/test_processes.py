@@ -8,15 +8,15 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
-from api.cli.local.status import processes
+from api.cli.local.status import local_process_states
 from api.cli.main import main
 from api.client.endpoint import Access, how_to_start
 from api.host.admin import processes as nodes
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import FILE_NAME, dump
 from cluster.errors import Refused
-from cluster.local.supervisor import locked
-from cluster.process import start_time
+from cluster.local.supervisor import hold_supervisor_lock
+from cluster.process import process_start_time
 from tests.api.cli.local.host_facts import three_hosts
 from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.client.http_script import answering, scripted
@@ -38,9 +38,9 @@ async def test_a_node_is_stopped_started_and_restarted(tmp_path: Path) -> None:
         return await trio.to_thread.run_sync(node, tmp_path, *words)
 
     def states() -> dict[str, str]:
-        return {process["name"]: process["state"] for process in processes(tmp_path)}
+        return {process["name"]: process["state"] for process in local_process_states(tmp_path)}
 
-    with locked(tmp_path / "run"), trio.fail_after(120):
+    with hold_supervisor_lock(tmp_path / "run"), trio.fail_after(120):
         async with made.running():
             await until((tmp_path / "run" / "chunk-1.ready").exists)
             done = await run("stop", "chunk-1", "--force")  # no API says how many others are up
@@ -81,14 +81,14 @@ def test_a_node_that_writes_need_is_not_stopped(name: str, down: str, refused: b
     members = tuple(msgspec.structs.replace(known.member[0], name=f"meta-{number}") for number in (1, 2, 3))
     known = msgspec.structs.replace(known, member=members)
     why = f"without {name}, 1 of 3 {'members' if 'meta' in name else 'chunkds'} would be up, and writes need 2"
-    assert nodes._outage(known, name, status(down)) == (why if refused else None)
+    assert nodes._outage_reason(known, name, status(down)) == (why if refused else None)
 
 
 def test_a_node_that_was_just_stopped_does_not_count(tmp_path: Path) -> None:
-    assert nodes._outage(config(tmp_path), "chunk-1", status("")) is None
+    assert nodes._outage_reason(config(tmp_path), "chunk-1", status("")) is None
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "chunk-3.stopped").touch()  # the API does not know yet
-    assert nodes._outage(config(tmp_path), "chunk-1", status("")) is not None
+    assert nodes._outage_reason(config(tmp_path), "chunk-1", status("")) is not None
 
 
 def status(down: str) -> StatusFacts:
@@ -105,7 +105,7 @@ def test_the_state_of_the_others_is_asked_again_before_a_refusal(
 ) -> None:
     steps = [answering(200, msgspec.json.encode(status(down))) for down in ("chunk-2", "chunk-2", "")]
     with scripted(*steps) as script:
-        monkeypatch.setattr(nodes, "find", lambda *_, **__: Access(script.endpoint, "AK", "SK"))
+        monkeypatch.setattr(nodes, "find_access", lambda *_, **__: Access(script.endpoint, "AK", "SK"))
         nodes._refuse_outage(config(tmp_path), "chunk-1")
     monkeypatch.setattr(nodes, "_SETTLE_S", 0)
     with scripted(*steps[:1]) as script, pytest.raises(Refused, match="add --force"):
@@ -114,15 +114,15 @@ def test_the_state_of_the_others_is_asked_again_before_a_refusal(
 
 def test_a_disk_is_not_stopped_if_only_one_zone_would_take_chunks(tmp_path: Path) -> None:
     why = "without chunk-6, only disks of the zone 10.0.0.1 would take new chunks, and writes need two zones"
-    assert nodes._outage(config(tmp_path), "chunk-6", three_hosts(2, 5, 3)) == why
-    assert nodes._outage(config(tmp_path), "chunk-6", three_hosts(2, 5, full=(3,))) == why
-    assert nodes._outage(config(tmp_path), "chunk-4", three_hosts(2, 5, 3)) is None
-    assert nodes._outage(config(tmp_path), "chunk-6", three_hosts(full=(1, 2, 3, 4, 5, 6))) is None
+    assert nodes._outage_reason(config(tmp_path), "chunk-6", three_hosts(2, 5, 3)) == why
+    assert nodes._outage_reason(config(tmp_path), "chunk-6", three_hosts(2, 5, full=(3,))) == why
+    assert nodes._outage_reason(config(tmp_path), "chunk-4", three_hosts(2, 5, 3)) is None
+    assert nodes._outage_reason(config(tmp_path), "chunk-6", three_hosts(full=(1, 2, 3, 4, 5, 6))) is None
 
 
 def test_the_host_of_another_node_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
-    monkeypatch.setattr(nodes, "_status", lambda _: three_hosts(5))
+    monkeypatch.setattr(nodes, "_fetch_status", lambda _: three_hosts(5))
     assert "chunk-5 is a node of the host 10.0.0.2; run this command there" in node(tmp_path, "start", "chunk-5").stderr
 
 
@@ -130,7 +130,7 @@ def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
     assert how_to_start(tmp_path) == f"`trilith up {tmp_path}` starts it"
     (tmp_path / "run").mkdir()
-    (tmp_path / "run" / "supervisor.pid").write_text(f"{os.getpid()} {start_time(os.getpid())}")
+    (tmp_path / "run" / "supervisor.pid").write_text(f"{os.getpid()} {process_start_time(os.getpid())}")
     assert f"`trilith status {tmp_path}`" in how_to_start(tmp_path)
     (tmp_path / "run" / "api-1.stopped").touch()
     assert f"`trilith process start api-1 --dir {tmp_path}` starts it" in how_to_start(tmp_path)
@@ -151,4 +151,4 @@ def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:
 def test_a_stop_is_judged_by_the_copies_of_all_buckets(copies, down, why, tmp_path):
     facts = three_hosts(*down)
     facts.bucket_copies = copies
-    assert nodes._outage(config(tmp_path), "chunk-1", facts) == why
+    assert nodes._outage_reason(config(tmp_path), "chunk-1", facts) == why

@@ -1,12 +1,12 @@
 import pytest
 
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from api.host.backup import locks
 
 
 @pytest.fixture(autouse=True)
 def no_wait_for_locks(monkeypatch):
-    monkeypatch.setattr(locks, "WAIT_S", 0)
+    monkeypatch.setattr(locks, "ACQUIRE_TIMEOUT_S", 0)
 
 
 @pytest.fixture(autouse=True)
@@ -20,7 +20,7 @@ def progress_within_total(monkeypatch):
             left[meter] = name, total - count
             exceeded.extend([name] * (count > total))
 
-    monkeypatch.setattr(Meter, "start", lambda meter, name, total: left.update({meter: (name, total)}))
-    monkeypatch.setattr(Meter, "add", add)
+    monkeypatch.setattr(ProgressMeter, "start", lambda meter, name, total: left.update({meter: (name, total)}))
+    monkeypatch.setattr(ProgressMeter, "add", add)
     yield
     assert exceeded == []

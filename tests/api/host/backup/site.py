@@ -8,15 +8,15 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.host.backup.add import add_run
+from api.host.backup.add import add_backup_run
 from api.host.backup.opening import open_destination
-from api.operator.admin.action import connected
+from api.operator.admin.action import connect_to_cluster
 from cluster.config import FILE_NAME, dump
-from cluster.local.restored import Restored, Snapshot, write_restored
-from metaraft.backup.restore import prepare_from
-from metaraft.backup.runs import find_record
+from cluster.local.restored import RestoreRecord, SnapshotInfo, write_restore_record
+from metaraft.backup.restore import restore_member_from_backup
+from metaraft.backup.runs import find_backup_record
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.chunks import ReleaseChunkReferences
 from tests.api import whole_cluster
 from tests.api.cli.served import invoke
 from tests.api.whole_cluster import running_cluster
@@ -51,7 +51,7 @@ class BackedUpCluster:
     async def delete(self, *keys):
         for key in keys:
             await self.cluster.done("DELETE", f"/objects/{key}")
-        await self.cluster.commit(Dereference(1000))
+        await self.cluster.commit(ReleaseChunkReferences(1000))
 
     async def assert_readable(self, *keys):
         for key in keys:
@@ -64,14 +64,14 @@ class BackedUpCluster:
                 file.unlink()
 
     async def commit(self, command):
-        async with connected(replace(self.config, chunkd=())) as (meta, _):
+        async with connect_to_cluster(replace(self.config, chunkd=())) as (meta, _):
             return await MetaCalls(meta, self.config.timings).commit(command)
 
     async def record(self):
-        return await find_record(MetaCalls(self.cluster.apps.meta, self.config.timings), str(self.folder))
+        return await find_backup_record(MetaCalls(self.cluster.apps.meta, self.config.timings), str(self.folder))
 
     async def add(self, keep=0, **options):
-        return await blocking(add_run, self.config, str(self.folder), keep, **options)
+        return await blocking(add_backup_run, self.config, str(self.folder), keep, **options)
 
     async def command(self, *words, code=0):
         return await blocking(invoke, *words, "--dir", self.base, code=code)
@@ -92,12 +92,12 @@ async def restored_site(folder, **options):
 
     def prepare(config, member):
         with open_destination(str(folder), Path(config.base)) as destination:
-            run, file = destination.choose(None), destination.scratch / "file"
+            run, file = destination.choose_run(None), destination.scratch / "file"
             destination.fetch_metadata(run, file)
-            write_restored(Path(config.base), Restored(Snapshot("", 0, 0, 0, 0), (), run.name))
-            prepare_from(file, config, member)
+            write_restore_record(Path(config.base), RestoreRecord(SnapshotInfo("", 0, 0, 0, 0), (), run.name))
+            restore_member_from_backup(file, config, member)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(whole_cluster, "prepare", prepare)
+        patch.setattr(whole_cluster, "create_member_files", prepare)
         async with running_site(folder, **options) as site:
             yield site

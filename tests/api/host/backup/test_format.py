@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from api.host.backup import blobs, streams
 from api.host.backup.catalog import Catalog
-from api.host.backup.opening import canonical, open_destination
-from chunkd.protocol.chunk_format import name_chunk
+from api.host.backup.opening import canonical_destination, open_destination
+from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Corrupt, Refused
 from cluster.sealing import key_id
 from tests.api.cli.served import invoke
@@ -53,26 +53,26 @@ def test_a_missing_key_a_plain_blob_in_a_bucket_and_a_later_format_are_refused(m
 def test_records_are_sorted_and_found_as_in_memory(tmp_path_factory, records):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(streams, "RECORDS_IN_MEMORY", 3)
-        patch.setattr(streams, "_MERGED_MAX", 4)
+        patch.setattr(streams, "_MERGE_RUNS_MAX", 4)
         found = streams.SortedRecords(tmp_path_factory.getbasetemp(), records)
         assert [*found] == [*found] == sorted({*records})
-    lookup = streams.Lookup(found)
+    lookup = streams.SortedLookup(found)
     for first in (0, 2, 3):
-        assert lookup.take(bytes([first])) == sorted({one for one in records if one[0] == first})
+        assert lookup.take_with_prefix(bytes([first])) == sorted({one for one in records if one[0] == first})
 
 
 @given(st.lists(st.binary(min_size=1, max_size=50), min_size=1, max_size=5, unique=True), st.binary(), st.data())
 def test_a_cut_pack_without_its_index_yields_exactly_its_whole_chunks(tmp_path_factory, chunks, noise, data):
     folder = tmp_path_factory.mktemp("cut")
     with open_destination(str(folder), folder) as destination:
-        Catalog(destination).write_pack((name_chunk(one)[0], one) for one in chunks)
+        Catalog(destination).write_pack((compute_id_and_hashes(one)[0], one) for one in chunks)
         destination.write("index/noise", noise)
         [pack] = folder.glob("*/packs/*/*")
         size = data.draw(st.integers(0, pack.stat().st_size))
         pack.write_bytes(pack.read_bytes()[:size])
         catalog = Catalog(destination)
-        selection = catalog.select(sorted(name_chunk(one)[0] for one in chunks))
-        read = [content.data for entries in selection.by_pack() for content in catalog.read(entries)]
+        selection = catalog.select(sorted(compute_id_and_hashes(one)[0] for one in chunks))
+        read = [content.data for entries in selection.by_pack() for content in catalog.read_chunks(entries)]
     assert read == chunks[: sum(end <= size for end in accumulate(len(one) + blobs.OVERHEAD_BYTES for one in chunks))]
 
 
@@ -81,7 +81,7 @@ def test_a_cut_pack_without_its_index_yields_exactly_its_whole_chunks(tmp_path_f
 )
 def test_a_text_that_is_no_destination_is_refused_without_quoting_it(text):
     with pytest.raises(Refused) as caught:
-        canonical(text)
+        canonical_destination(text)
     assert caught.value.code == "BadDestination"
     assert "secret" not in caught.value.message
 
@@ -95,7 +95,7 @@ def test_the_stored_sample_of_format_1_is_read_with_its_latest_key(tmp_path, nam
     key = tmp_path / "cluster.key"
     assert "every byte" in invoke("backup", "verify", tmp_path / name, "--read", "--cluster-key-file", key).stdout
     with open_destination(str(tmp_path / name), tmp_path, key_file=key) as destination:
-        catalog, run = Catalog(destination), destination.choose(None)
+        catalog, run = Catalog(destination), destination.choose_run(None)
         packs = catalog.select(destination.chunk_ids(run)).by_pack()
-        assert {one.data for entries in packs for one in catalog.read(entries)} == chunks
-        assert (catalog.indexed, len(destination.keys_of(run).former)) == (len(chunks), 1)
+        assert {one.data for entries in packs for one in catalog.read_chunks(entries)} == chunks
+        assert (catalog.indexed, len(destination.keys_for_run(run).previous)) == (len(chunks), 1)

@@ -12,16 +12,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.cli.slow_requests import post_slow
+from api.cli.slow_requests import post_long_running
 from api.client.encryption import customer_key_headers
 from api.client.names import Name
-from api.client.s3 import S3Client, path_of
+from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_document
 from api.host.backup import version_writer
 from api.host.backup.objects import open_run
 from api.host.backup.opening import open_destination
-from api.host.backup.saved import open_rows
-from api.host.backup.to_bucket import plan_key
+from api.host.backup.saved import open_backup_rows
+from api.host.backup.to_bucket import plan_key_restore
 from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted
 from cluster.errors import Refused
 from cluster.limits import MIB
@@ -30,7 +30,7 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.compression import Compression
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock, DefaultRetention
-from metaraft.protocol.model import Coded, Replicated, Which
+from metaraft.protocol.model import ErasureCoded, Replicated, VersionSelector
 from metaraft.protocol.queries.objects import ListedVersion
 from tests.api.cli.served import invoke
 from tests.api.host.backup.site import blocking, body_of, flip, running_site
@@ -62,20 +62,22 @@ def upload(s3, path, parts, headers):
     own_key = {name: value for name, value in headers.items() if "customer" in name}
     upload_id, elements = begin_upload(s3, path, headers), []
     for number, part in enumerate(parts, 3):
-        (response := s3.send("PUT", path, part, {"uploadId": upload_id, "partNumber": str(number)}, own_key)).body()
+        (
+            response := s3.send_bytes("PUT", path, part, {"uploadId": upload_id, "partNumber": str(number)}, own_key)
+        ).body()
         elements.append(part_element(number, response.headers["etag"].strip('"')))
     complete_upload(s3, path, upload_id, elements, own_key)
 
 
 def history(s3, bucket, own_key=None):
     """All that a client sees of each version."""
-    listed, found = s3.document(f"/{bucket}", {"versions": ""}), []
+    listed, found = s3.get_xml(f"/{bucket}", {"versions": ""}), []
     for one in (*listed.all("Version"), *listed.all("DeleteMarker")):
         found.append([one.value(name) for name in ("Key", "VersionId", "IsLatest", "LastModified", "ETag")])
         if one.value("ETag"):
             headers = {"x-amz-checksum-mode": "ENABLED", **(own_key if "own" in one.value("Key") else {})}
             query = {"versionId": one.value("VersionId")}
-            response = s3.call("GET", path_of(bucket, one.value("Key")), query=query, headers=headers)
+            response = s3.call("GET", s3_path(bucket, one.value("Key")), query=query, headers=headers)
             shown = {
                 name: value
                 for name, value in response.headers.items()
@@ -86,7 +88,7 @@ def history(s3, bucket, own_key=None):
 
 
 async def test_coded_compressed_and_encrypted_objects_come_back_equal(tmp_path, monkeypatch):
-    monkeypatch.setattr(version_writer, "RENEWALS_FULL", 10**9)
+    monkeypatch.setattr(version_writer, "RENEWALS_WHEN_FULL", 10**9)
     (key_file := tmp_path / "key").write_bytes(bytes(32))
     own_key, bodies, noise = customer_key_headers(key_file), {}, random_bytes(70_001)
 
@@ -94,16 +96,16 @@ async def test_coded_compressed_and_encrypted_objects_come_back_equal(tmp_path, 
         for kind, asked in {"plain": {}, "sse": SSE, "kms": KMS, "own": own_key}.items():
             headers = asked | {"x-amz-meta-kind": kind, "x-amz-tagging": "a=b", "cache-control": "no-store"}
             for body in (b"", b"short", noise, noise + bytes(MIB)):
-                s3.send("PUT", f"/all/{kind}/{len(body)}", body, {}, headers).body()
+                s3.send_bytes("PUT", f"/all/{kind}/{len(body)}", body, {}, headers).body()
                 bodies[f"{kind}/{len(body)}"] = body
             parts = [bytes(5 * MIB)] * (kind == "sse") + [noise]
             upload(s3, f"/all/{kind}/parts", parts, headers)
             bodies[f"{kind}/parts"] = b"".join(parts)
         for method in ("PUT", "DELETE", "PUT", "DELETE"):
-            s3.send(method, "/all/gone", b"", {}).body()
+            s3.send_bytes(method, "/all/gone", b"", {}).body()
 
     async with with_s3(tmp_path) as (site, s3):
-        await site.commit(CreateBucket("all", ACCESS, Coded(2, 1), compression=Compression(True, True)))
+        await site.commit(CreateBucket("all", ACCESS, ErasureCoded(2, 1), compression=Compression(True, True)))
         await site.commit(SetVersioning("all", "enabled"))
         await site.commit(CreateBucket("sealed", ACCESS, Replicated(3), encryption=BucketEncryption("s3")))
         await blocking(fill)
@@ -146,7 +148,7 @@ async def test_deleted_and_lost_objects_return_and_newer_ones_stay_unless_told(t
         await site.assert_readable("newer")
 
 
-async def test_no_former_version_goes_above_a_later_one_even_if_the_current_one_fails(tmp_path):
+async def test_no_previous_version_goes_above_a_later_one_even_if_the_current_one_fails(tmp_path):
     async with with_s3(tmp_path) as (site, s3):
         await site.commit(SetVersioning("default", "enabled"))
         await site.cluster.put("/objects/a", b"first")
@@ -154,7 +156,7 @@ async def test_no_former_version_goes_above_a_later_one_even_if_the_current_one_
         await site.put("a", "gone")
         await site.delete("gone")
         await site.add()
-        await blocking(lambda: s3.send("DELETE", "/default/a", b"", {"versionId": first}).body())
+        await blocking(lambda: s3.send_bytes("DELETE", "/default/a", b"", {"versionId": first}).body())
         options, before = ("--into", "default", "--overwrite"), await blocking(history, s3, "default")
         assert (await get(site, "default", *options))["left_out"] == 1
         assert await blocking(history, s3, "default") == before
@@ -180,7 +182,7 @@ async def test_a_served_key_changes_only_to_finish_an_interrupted_restore(tmp_pa
         await site.delete("a")
         await site.add()
         saved = await blocking(history, s3, "default")
-        await site.commit(DeleteObject("default", "a", which=Which.of(saved[1][1])))
+        await site.commit(DeleteObject("default", "a", which=VersionSelector.from_version_id(saved[1][1])))
         assert (await get(site, "default", "--into", "default", code=8))["newer_keys"] == ["a"]
         await site.assert_readable("a")
         with monkeypatch.context() as patch:
@@ -188,7 +190,7 @@ async def test_a_served_key_changes_only_to_finish_an_interrupted_restore(tmp_pa
             await get(site, "default/a", "--into", "new", code=8)
         await get(site, "default/a", "--into", "new")
         assert await blocking(history, s3, "new") == saved
-        await site.commit(DeleteObject("new", "a", which=Which.of(saved[1][1])))
+        await site.commit(DeleteObject("new", "a", which=VersionSelector.from_version_id(saved[1][1])))
         assert (await get(site, "default/a", "--into", "new", code=8))["newer"] == 1
 
 
@@ -221,11 +223,11 @@ async def test_a_version_keeps_its_own_lock_or_the_loss_is_reported(tmp_path, mo
         await site.commit(CreateBucket("vault", "", Replicated(3), lock=BucketLock()))
         for key, hold in (("free", "OFF"), ("held", "ON")):
             headers = {"x-amz-object-lock-legal-hold": hold} | md5_header(hashlib.md5(b"x").digest())
-            await blocking((await blocking(s3.send, "PUT", f"/vault/{key}", b"x", {}, headers)).body)
+            await blocking((await blocking(s3.send_bytes, "PUT", f"/vault/{key}", b"x", {}, headers)).body)
         await site.add()
         await site.commit(CreateBucket("strict", "", Replicated(3), lock=BucketLock(DefaultRetention("COMPLIANCE", 7))))
         with monkeypatch.context() as patch:  # as if the first attempt were killed after each write
-            patch.setattr(version_writer.VersionWriter, "_remove_ended", lambda *_: None)
+            patch.setattr(version_writer.VersionWriter, "_remove_expired_retention", lambda *_: None)
             await get(site, "vault/free", "--into", "strict")
         assert (await get(site, "vault", "--into", "strict"))["notes"] == []
         assert await blocking(history, s3, "strict") == await blocking(history, s3, "vault")
@@ -249,7 +251,7 @@ async def test_a_damaged_file_is_replaced_although_it_has_the_saved_date(tmp_pat
 
 async def test_the_write_of_a_client_during_the_command_stays(tmp_path, monkeypatch):
     def write_first(*arguments, write=version_writer.VersionWriter.write):
-        s3.send("PUT", "/default/a", b"meanwhile", {}).body()
+        s3.send_bytes("PUT", "/default/a", b"meanwhile", {}).body()
         return write(*arguments)
 
     async with with_s3(tmp_path) as (site, s3):
@@ -266,11 +268,13 @@ def test_a_plan_ends_on_the_saved_version_and_hides_nothing_newer_unless_told(ki
         ListedVersion("k", at, False, False, is_marker, at, 0, "", "") for at, (is_marker, _) in enumerate(kinds, 1)
     ]
     saved, live = made[:count], [one for one, (_, is_left) in zip(made, kinds, strict=True) if is_left]
-    plan = plan_key(saved[::-1], live[::-1], overwrite=overwrite)
+    plan = plan_key_restore(saved[::-1], live[::-1], overwrite=overwrite)
     has_newer = any(not one.delete_marker and one not in saved for one in live)
     serves_other = bool(live) and not live[-1].delete_marker and live[-1] != saved[-1]
     assert (plan is None) == (not overwrite and (has_newer or serves_other))
-    assert (plan_key(saved[::-1], live[::-1], overwrite=overwrite, began=0) is None) == (not overwrite and has_newer)
+    assert (plan_key_restore(saved[::-1], live[::-1], overwrite=overwrite, began=0) is None) == (
+        not overwrite and has_newer
+    )
     if plan is not None:
         after = [one for one in live if one not in plan.markers] + plan.writes + saved[-1:] * plan.again
         assert after[-1] == saved[-1] or (after[-1].delete_marker and saved[-1].delete_marker)
@@ -291,7 +295,7 @@ async def test_no_key_writes_outside_the_folder_and_no_damaged_file_gets_its_nam
     async with with_s3(tmp_path) as (site, s3):
         for key in (*sorted(unsafe), "a/b", "file", "damaged"):
             body = body_of(key) if key == "damaged" else key.encode()
-            await blocking(lambda key=key, body=body: s3.send("PUT", path_of("default", key), body, {}).body())
+            await blocking(lambda key=key, body=body: s3.send_bytes("PUT", s3_path("default", key), body, {}).body())
         await site.add()
         flip(*site.files("packs"))
         done = await get(site, "default", out, "--overwrite", code=8)
@@ -320,7 +324,7 @@ def test_the_backups_of_earlier_releases_give_up_their_objects(tmp_path):
         open_run(destination, None) as saved,
     ):
         destination.fetch_metadata(saved.run, tmp_path / "metadata")
-        with open_rows(tmp_path / "metadata") as rows:
+        with open_backup_rows(tmp_path / "metadata") as rows:
             assert [*saved.rows.scan(b"\0", b"\xff")] == [*rows.scan(b"\0", b"\xff")]
             assert all(saved.rows.get(key) == value for key, value in rows.scan(b"\0", b"\xff"))
         recorded, compared = (STORED / "contents-4.json").read_text(), 0
@@ -328,7 +332,7 @@ def test_the_backups_of_earlier_releases_give_up_their_objects(tmp_path):
             for listed in saved.versions(Name(bucket, "")):
                 version = saved.version(bucket, listed)
                 if version.size and version.encryption_mode != "customer" and not version.is_archived:
-                    assert hashlib.sha256(b"".join(saved.content(version))).hexdigest() in recorded, listed
+                    assert hashlib.sha256(b"".join(saved.read_content(version))).hexdigest() in recorded, listed
                     compared += 1
     assert compared > 30
 
@@ -357,7 +361,7 @@ async def test_the_operator_port_opens_only_recorded_destinations(tmp_path):
         await site.delete("in/a")
 
         async def post(verb, request, result):
-            return await blocking(post_slow, access, f"/backups/{verb}", request, result, changes=False)
+            return await blocking(post_long_running, access, f"/backups/{verb}", request, result, changes=False)
 
         listed = await post("ls", BackupLs(str(site.folder), bucket="default"), BackupListing)
         assert [one.key for one in listed.entries] == ["in/"]

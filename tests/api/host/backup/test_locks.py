@@ -31,7 +31,7 @@ def test_only_shared_locks_are_held_together(tmp_path, first, second):
 
 def test_a_lock_ends_with_its_process_on_this_machine_and_otherwise_by_its_age(tmp_path):
     store = FolderStore(tmp_path)
-    store.write(f"locks/exclusive-{locks._machine()}-{os.getpid()}-1-0", [b"held"])
+    store.write(f"locks/exclusive-{locks._pid_namespace_id()}-{os.getpid()}-1-0", [b"held"])
     assert can_lock(tmp_path, False)
     store.write(name := f"locks/exclusive-0-{os.getpid()}-1-0", [b"held"])
     assert not can_lock(tmp_path, False)
@@ -45,12 +45,12 @@ def test_a_lock_ends_with_its_process_on_this_machine_and_otherwise_by_its_age(t
 def test_the_lock_of_another_container_ends_with_its_holder_if_both_have_the_drive(
     tmp_path, monkeypatch, first, second, are_local
 ):
-    monkeypatch.setattr("api.host.backup.stores.is_on_own_drive", lambda _: are_local[0])
+    monkeypatch.setattr("api.host.backup.stores.is_on_local_file_system", lambda _: are_local[0])
     store, are_shared = FolderStore(tmp_path / "new"), not first and not second
     with Lock(store, exclusive=first).held():
         [held] = store.files("locks")
-        monkeypatch.setattr(locks, "_machine", lambda: "0")
-        monkeypatch.setattr("api.host.backup.stores.is_on_own_drive", lambda _: are_local[1])
+        monkeypatch.setattr(locks, "_pid_namespace_id", lambda: "0")
+        monkeypatch.setattr("api.host.backup.stores.is_on_local_file_system", lambda _: are_local[1])
         assert can_lock(tmp_path / "new", second) == are_shared
         assert [*store.files("locks")] == [held]
     store.write(held.name, [b"left by a kill"])
@@ -82,7 +82,7 @@ def test_a_late_renewal_does_not_revive_a_lock(tmp_path, monkeypatch):
         monkeypatch.setattr(locks, "_now", lambda: later)
         lock._renew()
         with pytest.raises(Unavailable, match="not renewed"):
-            lock.require()
+            lock.require_still_held()
 
 
 @pytest.mark.parametrize("deletes", [False, True])
@@ -99,7 +99,7 @@ def test_a_lock_is_renewed_and_released_without_replacing_a_file(tmp_path, monke
                 os.utime(file, (0, file.stat().st_mtime - 0.4 * EXPIRY_S))
             lock._written_at -= 0.4 * EXPIRY_S
             lock._renew()
-        lock.require()
+        lock.require_still_held()
         assert len([*tmp_path.glob("locks/*")]) == (2 if deletes else 6)
         assert not can_lock(tmp_path, False)
     assert can_lock(tmp_path, True)
@@ -119,7 +119,7 @@ def test_a_command_waits_without_its_lock_until_the_other_has_ended(tmp_path, mo
         store.delete(name)
 
     (store := FolderStore(tmp_path)).write(name := "locks/exclusive-0-1-1-0", [b"held"])
-    monkeypatch.setattr(locks, "WAIT_S", 60)
+    monkeypatch.setattr(locks, "ACQUIRE_TIMEOUT_S", 60)
     monkeypatch.setattr(locks, "time", SimpleNamespace(**vars(time) | {"sleep": end_other}))
     assert can_lock(tmp_path, True)
 
@@ -128,6 +128,6 @@ def test_a_pause_of_the_machine_leaves_a_stopped_run_time_to_release_its_lock(mo
     steps = []
     monkeypatch.setattr(termination, "time", SimpleNamespace(sleep=steps.append))
     monkeypatch.setattr(termination, "os", SimpleNamespace(_exit=steps.append))
-    termination._end_late()
+    termination._exit_after_timeout()
     *waits, code = steps
     assert (code, sum(waits), max(waits) <= 1) == (1, pytest.approx(10), True)  # a pause uses up one wait at most

@@ -8,18 +8,18 @@ import pytest
 import trio
 
 from api.client.s3 import S3Client
-from api.client.s3_writes import lock_in, put_document
+from api.client.s3_writes import lock_from_headers, put_document
 from api.host.backup import add, catalog, mounts, repair
 from api.host.backup.catalog import Catalog
 from api.host.backup.destination import Destination
-from api.host.backup.fill import fill_from
+from api.host.backup.fill import restore_lost_chunks
 from api.host.backup.opening import open_destination
-from api.host.backup.saved import referenced
+from api.host.backup.saved import referenced_chunks
 from api.host.backup.stores import FolderStore
 from api.protocols.s3.formats.locks import write_configuration
 from cluster.errors import Refused, Unavailable
 from cluster.identity import write_cluster_keys
-from cluster.sealing import ClusterKeys, FormerKey
+from cluster.sealing import ClusterKeys, PreviousKey
 from metaraft.backup import runs, save
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup, SetBackupSchedule, StartBackup
@@ -32,7 +32,7 @@ from tests.api.whole_cluster import CLUSTER_KEY
 from tests.clients.other_stores import minio
 from tests.polling import until
 
-FORMER = (FormerKey(bytes(32), datetime(2020, 1, 1, tzinfo=UTC)),)
+PREVIOUS = (PreviousKey(bytes(32), datetime(2020, 1, 1, tzinfo=UTC)),)
 
 
 async def scheduled_run(site, keep=0):
@@ -64,9 +64,9 @@ DAMAGE = {
 @pytest.mark.sample(every=24)
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize("kind", ["packs/*/*", "index/*", "runs/*", "states/*.ids.*", "states/*.metadata.*", "keys/*"])
-async def test_the_schedule_alone_mends_each_kind_of_file(tmp_path, monkeypatch, kind, damage):
+async def test_the_schedule_alone_repairs_each_kind_of_file(tmp_path, monkeypatch, kind, damage):
     async with running_site(folder := tmp_path / "backup") as site:
-        write_cluster_keys(site.base / "cluster.key", ClusterKeys(CLUSTER_KEY, None, FORMER))
+        write_cluster_keys(site.base / "cluster.key", ClusterKeys(CLUSTER_KEY, None, PREVIOUS))
         await site.put("a", "b")
         first = (await site.add()).run.name
         write_cluster_keys(site.base / "cluster.key", ClusterKeys(CLUSTER_KEY))
@@ -82,12 +82,12 @@ async def test_the_schedule_alone_mends_each_kind_of_file(tmp_path, monkeypatch,
             )
         assert (await site.record()).failed is None
     async with restored_site(folder) as site:
-        await blocking(fill_from, site.config, str(folder))
+        await blocking(restore_lost_chunks, site.config, str(folder))
         await site.assert_readable("a", "b")
 
 
 async def test_runs_at_any_interval_read_each_pack_once_within_a_month(tmp_path, monkeypatch):
-    monkeypatch.setattr(repair, "SHARE_BYTES_MIN", 1)
+    monkeypatch.setattr(repair, "SCRUB_BYTES_MIN", 1)
     monkeypatch.setattr(catalog, "PACK_CHUNKS_MAX", 1)
     async with running_site(tmp_path) as site:
         await site.put(*"abcdefgh")
@@ -97,15 +97,15 @@ async def test_runs_at_any_interval_read_each_pack_once_within_a_month(tmp_path,
         packs = Catalog(destination)
         for days in (1.01, 7, 20):
             for _ in range(int(30 / days)):
-                state = repair.Mending(destination)
-                state.read_packs(packs, run.metadata.state_time_ms + int(days * DAY_MS), everything=False)
-                destination.write_run(state.mend(packs, run))
+                state = repair.BackupScrubber(destination)
+                state.scrub_packs(packs, run.metadata.state_time_ms + int(days * DAY_MS), everything=False)
+                destination.write_run(state.repair_earlier_runs(packs, run))
             assert len(read) == len({*read}) == 8
             read.clear()
 
 
 async def test_a_verdict_lasts_until_the_chunk_is_sent_again(tmp_path, monkeypatch):
-    monkeypatch.setattr(repair.Mending, "_is_due", lambda self, name: name in self.suspects)
+    monkeypatch.setattr(repair.BackupScrubber, "_is_due_for_scrub", lambda self, name: name in self.suspects)
     async with running_site(tmp_path) as site:
         await site.put("a")
         first = (await site.add()).run.name
@@ -134,11 +134,11 @@ async def test_a_run_that_nothing_can_read_does_not_stop_the_removal_of_others(t
         assert (added.not_removed, len(added.damaged_runs), len(site.files("runs"))) == ("", 1, 2)
 
 
-async def test_a_backup_begins_anew_on_its_emptied_drive_and_never_beneath_that_drive(tmp_path, monkeypatch):
+async def test_a_backup_begins_again_on_its_emptied_drive_and_never_beneath_that_drive(tmp_path, monkeypatch):
     async with running_site(tmp_path / "mount") as site:
         (site.base / site.config.run).mkdir(exist_ok=True)
         with monkeypatch.context() as mounted:
-            mounted.setattr(mounts, "_own_mount", lambda *_: "/ /mount")
+            mounted.setattr(mounts, "_dedicated_mount", lambda *_: "/ /mount")
             for _ in range(2):
                 await site.add()
                 shutil.rmtree(site.folder / "trilith-backup")
@@ -153,14 +153,14 @@ async def test_a_backup_begins_anew_on_its_emptied_drive_and_never_beneath_that_
 
 @pytest.mark.exhaustive
 async def test_a_run_waits_for_a_living_run_and_replaces_a_killed_one(tmp_path, monkeypatch):
-    async def count_looks(*arguments, find=runs.find_record):
+    async def count_looks(*arguments, find=runs.find_backup_record):
         looks.append(await find(*arguments))
         return looks[-1]
 
     async with running_site(tmp_path) as site:
         (tmp_path / "trilith-backup").mkdir()
         looks, meta = [], MetaCalls(site.cluster.apps.meta, site.config.timings)
-        monkeypatch.setattr(runs, "find_record", count_looks)
+        monkeypatch.setattr(runs, "find_backup_record", count_looks)
         async with trio.open_nursery() as nursery:
 
             async def work(first):
@@ -168,13 +168,13 @@ async def test_a_run_waits_for_a_living_run_and_replaces_a_killed_one(tmp_path, 
                 await until(lambda: len(looks) > 1)
                 await first.confirm()
 
-            await runs.record_run(meta, str(tmp_path), work, full=True)
-        monkeypatch.setattr(runs, "REPORT_S", 0.02)
+            await runs.run_recorded_backup(meta, str(tmp_path), work, full=True)
+        monkeypatch.setattr(runs, "PROGRESS_REPORT_INTERVAL_S", 0.02)
         await site.commit(StartBackup(str(tmp_path), "killed", True))
         await site.add()
-        monkeypatch.setattr(runs, "STALLED_S", 0.05)
+        monkeypatch.setattr(runs, "NO_PROGRESS_TIMEOUT_S", 0.05)
         with pytest.raises(Unavailable):
-            await runs.record_run(meta, str(tmp_path), lambda _run: trio.Event().wait(), full=True)
+            await runs.run_recorded_backup(meta, str(tmp_path), lambda _run: trio.Event().wait(), full=True)
         assert (await site.record()).failed.code == "BackupStalled"
 
 
@@ -186,14 +186,14 @@ async def test_saving_and_reading_the_metadata_count_as_steps_of_a_run(tmp_path,
         def counted(*arguments, **options):
             before = len(counts)
             result = function(*arguments, **options)
-            result = [*result] if function is referenced else result
+            result = [*result] if function is referenced_chunks else result
             callers.append((function.__name__, len(counts) > before))
             return result
 
         return counted
 
-    monkeypatch.setattr(Destination, "advance", lambda _destination: counts.append(1))
-    for module, name in ((add, "referenced"), (save, "finish"), (save, "check_bytes")):
+    monkeypatch.setattr(Destination, "count_progress", lambda _destination: counts.append(1))
+    for module, name in ((add, "referenced_chunks"), (save, "finalize_backup_file"), (save, "verify_database_hash")):
         monkeypatch.setattr(module, name, counting(getattr(module, name)))
     async with running_site(tmp_path) as site:
         await site.put("a")
@@ -202,7 +202,7 @@ async def test_saving_and_reading_the_metadata_count_as_steps_of_a_run(tmp_path,
 
 
 @pytest.mark.exhaustive
-async def test_a_schedule_sends_everything_anew_if_the_key_of_the_earlier_runs_is_gone(tmp_path, monkeypatch):
+async def test_a_schedule_sends_everything_again_if_the_key_of_the_earlier_runs_is_gone(tmp_path, monkeypatch):
     async with running_site(tmp_path) as other, served(other.cluster) as access:
         monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", access.access_key)
@@ -214,8 +214,8 @@ async def test_a_schedule_sends_everything_anew_if_the_key_of_the_earlier_runs_i
             added = await scheduled_run(site, keep=1)
             assert (added.run.sent_chunks, "needs the cluster key" in added.not_removed) == (1, True)
             await site.command("backup", "remove", url, first, "--yes")
-            await blocking(add.repeat_upkeep, site.config, url, 1)
-            assert not (await site.record()).needs_upkeep
+            await blocking(add.retry_backup_cleanup, site.config, url, 1)
+            assert not (await site.record()).needs_cleanup_retry
             await site.command("backup", "verify", url, "--read")
 
 
@@ -232,7 +232,7 @@ async def test_a_key_that_cannot_see_whether_its_bucket_is_locked_is_reported(ma
     async with running_site(tmp_path) as other, served(other.cluster) as access:
         with S3Client(access) as s3:
             await blocking(
-                lambda: s3.send("PUT", "/vault", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).body()
+                lambda: s3.send_bytes("PUT", "/vault", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).body()
             )
         key = await user(other.cluster, "backup", {"Effect": "Allow", "Action": actions, "Resource": "*"})
         monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
@@ -252,15 +252,15 @@ async def test_in_a_locked_bucket_old_files_stay_locked_as_long_as_the_newest_ru
         )
 
     def ends_of(kind):
-        listed = s3.document("/vault", {"prefix": f"trilith-backup/{kind}"}).all("Contents")
+        listed = s3.get_xml("/vault", {"prefix": f"trilith-backup/{kind}"}).all("Contents")
         paths = [f"/vault/{one.value('Key')}" for one in listed]
-        return {path: lock_in(s3.headers("HEAD", path)).retention.until_ms for path in paths}
+        return {path: lock_from_headers(s3.call_for_headers("HEAD", path)).retention.until_ms for path in paths}
 
     with minio(tmp_path) as access, S3Client(access) as s3:
         monkeypatch.setattr("tests.api.cli.served.NO_KEYS", {})
         monkeypatch.setenv("AWS_ACCESS_KEY_ID", access.access_key)
         monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", access.secret_key)
-        s3.send("PUT", "/vault", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).body()
+        s3.send_bytes("PUT", "/vault", b"", {}, {"x-amz-bucket-object-lock-enabled": "true"}).body()
         async with running_site(url := f"{access.endpoint}/vault") as site:
             for days, key in ((1, "a"), (40, "b"), (40, "c")):  # a longer default stands for the time that passes
                 lock_for(days)

@@ -11,13 +11,13 @@ import trio
 from api.client.s3 import S3Client
 from api.host.backup import add, catalog
 from api.host.backup.destination import Destination
-from api.host.backup.fill import Filled, fill_from
+from api.host.backup.fill import RestoredChunks, restore_lost_chunks
 from api.host.backup.locks import Lock
 from api.host.backup.stores import FolderStore
-from api.operator.admin.action import Admin, connected
+from api.operator.admin.action import Admin, connect_to_cluster
 from cluster.errors import Refused
 from cluster.identity import write_cluster_keys
-from cluster.sealing import ClusterKeys, FormerKey, Sealer
+from cluster.sealing import ClusterKeys, PreviousKey, Sealer
 from metaraft.protocol.commands.backups import BackupSchedule, StartBackup
 from metaraft.protocol.iam.commands import AddUser
 from metaraft.protocol.iam.model import AccessKey, User
@@ -44,7 +44,7 @@ async def test_replicas_and_stripes_come_back_on_any_number_of_disks(tmp_path, d
         await site.cluster.put("/buckets/coded/objects/only", large[1:])
         assert (await site.add()).run.sent_chunks == 4
     async with restored_site(tmp_path, chunkds=disks) as site:
-        assert (await blocking(fill_from, site.config, str(tmp_path))).chunks == 4
+        assert (await blocking(restore_lost_chunks, site.config, str(tmp_path))).chunks == 4
         await site.assert_readable("a", "b")
         assert (await site.cluster.get("/buckets/coded/objects/large")).body == large
         assert (await site.cluster.get("/buckets/coded/objects/only")).body == large[1:]
@@ -52,7 +52,7 @@ async def test_replicas_and_stripes_come_back_on_any_number_of_disks(tmp_path, d
         chunks = (await ask(site, ListChunks())).chunks
         assert sum(bool(chunk.fragments) for chunk in chunks) == 2
         assert all(len(chunk.holders) >= min(disks, 3) for chunk in chunks)
-        assert await blocking(fill_from, site.config, str(tmp_path)) == Filled()
+        assert await blocking(restore_lost_chunks, site.config, str(tmp_path)) == RestoredChunks()
 
 
 async def test_a_verification_fails_with_the_key_file_of_another_cluster(tmp_path):
@@ -160,10 +160,10 @@ async def test_a_run_that_has_lost_its_hold_writes_no_manifest(tmp_path, monkeyp
 
 
 async def test_a_run_keeps_no_hash_list_of_the_chunks_that_it_has_read(tmp_path):
-    async with running_site(tmp_path) as site, connected(site.config) as (meta, nodes):
+    async with running_site(tmp_path) as site, connect_to_cluster(site.config) as (meta, nodes):
         await site.put("a")
         [chunk] = (await ask(site, ListChunks())).chunks
-        assert await add._read(Admin(site.config, meta, nodes), [chunk]) == body_of("a")
+        assert await add._read_from_any_disk(Admin(site.config, meta, nodes), [chunk]) == body_of("a")
         assert not any(node._hash_lists.get(chunk.chunk_id) for node in nodes.up())
 
 
@@ -221,7 +221,7 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
             await site.add()
             write_cluster_keys(site.base / "cluster.key", ClusterKeys(newer))
             assert "NoClusterKey" in (await site.command("backup", "add", url, "--full", code=1)).stderr
-            rotated = ClusterKeys(newer, None, (FormerKey(CLUSTER_KEY, datetime(2020, 1, 1, tzinfo=UTC)),))
+            rotated = ClusterKeys(newer, None, (PreviousKey(CLUSTER_KEY, datetime(2020, 1, 1, tzinfo=UTC)),))
             write_cluster_keys(site.base / "cluster.key", rotated)
             await site.command("cluster-key", "remove")
             shutil.copy(site.base / "cluster.key", tmp_path)
@@ -230,7 +230,7 @@ async def test_a_bucket_gets_only_encrypted_files_and_the_newest_key_opens_all_r
 
         def stored():
             with S3Client(access) as client:
-                keys = [one.value("Key").replace(" ", "%20") for one in client.document("/default", {}).all("Contents")]
+                keys = [one.value("Key").replace(" ", "%20") for one in client.get_xml("/default", {}).all("Contents")]
                 return [client.call("GET", f"/default/{key}").body() for key in keys]
 
         files = await blocking(stored)

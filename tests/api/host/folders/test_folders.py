@@ -13,20 +13,20 @@ from api.host.background import stop_cluster
 from api.host.folders import folder as folder_module
 from api.host.folders.folder import FolderScan
 from api.host.folders.folder_set import FolderSet
-from api.host.folders.forks import choose, knows, successor
-from api.host.folders.own_files import Copy, is_damaged, read_files
+from api.host.folders.forks import choose_majority_copy, includes_settled_generation, next_generation
+from api.host.folders.own_files import HostFilesCopy, is_damaged, read_host_files
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import COPY_FILE
 from cluster.identity import read_credentials
-from cluster.local.create import Shape, create
+from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.endpoints import Endpoints, read_endpoints, write_endpoints
-from cluster.local.hosts import note_location, refuse_copy
+from cluster.local.hosts import record_folder_location, refuse_copied_folder
 from cluster.local.settings import change_settings
-from cluster.local.supervisor import take_lock
+from cluster.local.supervisor import acquire_supervisor_lock
 from cluster.process import read_pid, write_pid
 from cluster.sealing import ClusterKeys
-from cluster.work_folder import live_folder
+from cluster.work_folder import active_folder
 from tests.seeded import random_bytes
 
 
@@ -34,7 +34,7 @@ from tests.seeded import random_bytes
 def opened(*paths):
     def make():
         disks = tuple(str(path / f"chunk-{n}") for n, path in enumerate(paths, 1))
-        create(paths[0], Shape(members=1, chunkds=len(paths), disks=disks))
+        initialize_cluster(paths[0], ClusterOptions(members=1, chunkds=len(paths), disks=disks))
 
     with FolderSet(paths, is_server=True, check=lambda _: None) as folders:
         folders.open(make)
@@ -47,7 +47,7 @@ def _no_roles(monkeypatch):
         for node in (*config.member, *config.chunkd):
             (config.path(node.directory) / "data").mkdir(parents=True)
 
-    monkeypatch.setattr("cluster.local.create._prepare_all", prepare)
+    monkeypatch.setattr("cluster.local.create._prepare_node_folders", prepare)
 
 
 @pytest.fixture
@@ -61,17 +61,17 @@ def two(tmp_path):
 def test_a_damaged_file_is_made_again(tmp_path, count, name):
     paths = [tmp_path / one for one in "ab"[:count]]
     with opened(*paths):
-        files, good = read_files(paths[0]), (file := paths[0] / name).read_bytes()
+        files, good = read_host_files(paths[0]), (file := paths[0] / name).read_bytes()
     at = len(good) // 2 if name != FILE_NAME else good.index(b"disk_id") + 20
     for bad in (good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :], bytes(len(good)), good[:at], b"", None):
         file.unlink() if bad is None else file.write_bytes(bad)
         with opened(*paths) as folders:
             assert name == COPY_FILE or str(file) in folders.findings()[0].text
-        assert all(read_files(path) == files and (path / COPY_FILE).exists() for path in paths)
+        assert all(read_host_files(path) == files and (path / COPY_FILE).exists() for path in paths)
 
 
 def test_no_flipped_bit_of_an_unwritten_file_counts_as_a_change(two):
-    for name, good in read_files(two[0]).items():
+    for name, good in read_host_files(two[0]).items():
         for at in range(0, len(good), 3):
             bad = good[:at] + bytes([good[at] ^ 1 << at % 8]) + good[at + 1 :]
             assert is_damaged(name, good, bad, was_written=False)
@@ -83,7 +83,7 @@ def test_a_change_in_any_folder_reaches_all(two):
         with opened(*two) as folders:
             assert {load(one / FILE_NAME).s3.region for one in (*two, folders.base)} == {region}
     with opened(*two) as folders:
-        assert live_folder(two[1]) == folders.base
+        assert active_folder(two[1]) == folders.base
         for path, region in ((folders.base, "north"), (two[1], "south")):
             change_settings(load(path / FILE_NAME), {"s3.region": region}, write=True)
             assert not folders.refresh()
@@ -112,10 +112,10 @@ def test_a_mistake_in_the_configuration_is_named_and_not_undone(two):
 
 
 def test_a_replaced_key_is_kept_and_a_linked_key_stays_off_the_drives(two, tmp_path):
-    former = (file := two[0] / "cluster.key").read_bytes()
+    previous = (file := two[0] / "cluster.key").read_bytes()
     file.write_text(new := "ab" * 32)
     with opened(*two):
-        assert [one.read_bytes() for one in two[1].glob("cluster.key.replaced-*")] == [former]
+        assert [one.read_bytes() for one in two[1].glob("cluster.key.replaced-*")] == [previous]
     file.symlink_to(file.rename(tmp_path / "secret"))
     with opened(*two) as folders:
         assert (folders.base / "cluster.key").read_text() == new
@@ -139,7 +139,7 @@ def test_a_drive_that_leaves_during_a_look_makes_its_mount_point_no_drive(two, t
         return 99
 
     with opened(*two) as folders:
-        monkeypatch.setattr(folder_module, "depth_of", depth_of)
+        monkeypatch.setattr(folder_module, "depth_in_file_system", depth_of)
         folders.refresh(), folders.refresh()
         assert "mount point without its drive" in folders.findings()[0].text
     assert not any(two[1].iterdir())
@@ -152,7 +152,7 @@ def test_a_change_that_no_drive_takes_is_not_called_stored(two, monkeypatch):
     with opened(*two) as folders:
         change_settings(load(folders.base / FILE_NAME), {"s3.region": "eu"}, write=True)
         with monkeypatch.context() as full:
-            full.setattr(folder_module, "put_file", fail)
+            full.setattr(folder_module, "write_or_delete_file", fail)
             assert "No space left" in folders.refresh()
         assert not folders.refresh()
     assert load(two[0] / FILE_NAME).s3.region == "eu"
@@ -179,7 +179,7 @@ def tried_copy(tmp_path, count, replaced, *, rotates):
     for number in replaced:
         shutil.rmtree(live[number])
         shutil.copytree(copy[number], live[number])
-    return live, [read_files(one) for one in live]
+    return live, [read_host_files(one) for one in live]
 
 
 @pytest.mark.parametrize("rotates", [False, True])
@@ -190,11 +190,11 @@ def test_the_folder_of_a_fork_is_named_and_neither_used_nor_changed(tmp_path, ro
             [problem] = [one.text for one in folders.findings() if one.severity == "degraded"]
             assert f"{live[1]} has diverged from the other folders" in problem
             assert load(folders.base / FILE_NAME).chunkd[1].directory == "missing/chunk-2"
-    assert (read_files(live[0])["cluster.key"], read_files(live[1])) == (before[0]["cluster.key"], before[1])
+    assert (read_host_files(live[0])["cluster.key"], read_host_files(live[1])) == (before[0]["cluster.key"], before[1])
     shutil.rmtree(live[1])
     live[1].mkdir()
     with opened(*live) as folders:
-        assert len(folders.own) == 4
+        assert len(folders.used_folders) == 4
 
 
 @pytest.mark.parametrize(("count", "replaced"), [(2, [1]), (4, [0, 3])])
@@ -202,7 +202,7 @@ def test_without_a_majority_for_one_history_nothing_starts_or_changes(tmp_path, 
     live, before = tried_copy(tmp_path, count, replaced, rotates=True)
     with pytest.raises(Refused, match="no side has the majority"), opened(*live):
         pass
-    assert [read_files(one) for one in live] == before
+    assert [read_host_files(one) for one in live] == before
 
 
 @pytest.mark.parametrize("has_copy", [False, True])
@@ -216,15 +216,18 @@ def test_an_older_folder_is_used_and_loses_only_a_key_that_was_removed(two, tmp_
     if not has_copy:
         (two[1] / COPY_FILE).unlink()
     with opened(*two) as folders:
-        assert len(folders.own) == 2
+        assert len(folders.used_folders) == 2
     assert (key in [one.read_bytes() for one in two[0].glob("cluster.key*")]) != has_copy
 
 
-@pytest.mark.parametrize("older", [Copy(5), Copy(7, history=(5,), settled=7)], ids=["earlier release", "this release"])
+@pytest.mark.parametrize(
+    "older", [HostFilesCopy(5), HostFilesCopy(7, history=(5,), settled=7)], ids=["earlier release", "this release"]
+)
 def test_a_folder_that_was_absent_is_no_fork_and_does_not_win(older):
-    for newer in (successor(older), successor(successor(Copy()))):  # the second has lost its `cluster.copy`
-        assert choose([FolderScan(copy=older), FolderScan(copy=newer)]) == newer
-        assert knows(newer, older)
+    # The second has lost its `cluster.copy`.
+    for newer in (next_generation(older), next_generation(next_generation(HostFilesCopy()))):
+        assert choose_majority_copy([FolderScan(copy=older), FolderScan(copy=newer)]) == newer
+        assert includes_settled_generation(newer, older)
 
 
 def test_copied_pid_files_and_endpoints_are_not_believed(tmp_path):
@@ -255,23 +258,23 @@ def test_a_new_process_reads_all_folders_at_once_without_a_crash(tmp_path):
 
 
 def test_down_does_not_deny_a_server_whose_process_it_cannot_see(tmp_path, monkeypatch):
-    monkeypatch.setattr("api.host.background.HANG_S", 0.01)
+    monkeypatch.setattr("api.host.background.HANG_TIMEOUT_S", 0.01)
     (tmp_path / "run").mkdir()
-    with open(take_lock(tmp_path / "run"), "rb"), pytest.raises(Unavailable, match="another container"):
+    with open(acquire_supervisor_lock(tmp_path / "run"), "rb"), pytest.raises(Unavailable, match="another container"):
         stop_cluster(tmp_path)
     stop_cluster(tmp_path)
 
 
 @pytest.mark.parametrize("has_outside_disk", [False, True])
 def test_a_copy_of_a_folder_does_not_use_the_disks_of_its_original(tmp_path, has_outside_disk):
-    shape = Shape(members=1, chunkds=1, disks=(str(tmp_path / "disk"),) * has_outside_disk)
-    config = create(original := tmp_path / "original", shape)
+    shape = ClusterOptions(members=1, chunkds=1, disks=(str(tmp_path / "disk"),) * has_outside_disk)
+    config = initialize_cluster(original := tmp_path / "original", shape)
     (original / "run").mkdir(exist_ok=True)
-    note_location(config)
+    record_folder_location(config)
     copy = load(shutil.copytree(original, tmp_path / "copy") / FILE_NAME)
-    refuse_copy(config)
+    refuse_copied_folder(config)
     if has_outside_disk:
         with pytest.raises(Refused, match=f"both use {tmp_path}/disk"):
-            refuse_copy(copy)
+            refuse_copied_folder(copy)
         original.rename(tmp_path / "aside")
-    refuse_copy(copy)
+    refuse_copied_folder(copy)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from api.host.folders.node_locations import Contents, Mount, NodePlace, is_new_drive, place
+from api.host.folders.node_locations import FolderContents, Mount, NodeLocation, is_new_drive, locate_nodes
 from cluster.config import ChunkdConfig, MemberConfig
 
 DRIVE, BELOW = Mount(0, is_point=True), Mount(2, is_point=False)
@@ -15,27 +15,28 @@ NODES = [
     MemberConfig(name="meta-1", slot=1, incarnation="", listen="", directory="/d1/meta-1"),
     ChunkdConfig(name="chunk-3", disk_id="", listen="", directory="/added"),
 ]
-FIRST, SECOND = (Contents({one: one for one in names}, DRIVE) for names in (("chunk-1", "meta-1"), ("chunk-2",)))
+FIRST, SECOND = (FolderContents({one: one for one in names}, DRIVE) for names in (("chunk-1", "meta-1"), ("chunk-2",)))
 
 
-@pytest.mark.parametrize("recorded", [{}, {"chunk-2": NodePlace("/d2", "chunk-2", DRIVE)}])
+@pytest.mark.parametrize("recorded", [{}, {"chunk-2": NodeLocation("/d2", "chunk-2", DRIVE)}])
 @pytest.mark.parametrize(
     ("given", "directories", "own"),
     [
         ({"/d2": SECOND}, {}, {"/d2"}),
-        ({"/d2": Contents(mount=DRIVE)}, {}, {"/d2"}),
-        ({"/d2": Contents(mount=BELOW)}, {}, set()),
-        ({"/d2": Contents(mount=Mount(2, is_point=True))}, {}, set()),  # an empty mount point, bound into a container
-        ({"/d2": Contents()}, {}, set()),
-        ({"/d2": Contents(is_closed=True)}, {"chunk-2": "missing/chunk-2"}, set()),
+        ({"/d2": FolderContents(mount=DRIVE)}, {}, {"/d2"}),
+        ({"/d2": FolderContents(mount=BELOW)}, {}, set()),
+        # An empty mount point, bound into a container.
+        ({"/d2": FolderContents(mount=Mount(2, is_point=True))}, {}, set()),
+        ({"/d2": FolderContents()}, {}, set()),
+        ({"/d2": FolderContents(is_closed=True)}, {"chunk-2": "missing/chunk-2"}, set()),
         ({}, {"chunk-2": "missing/chunk-2"}, set()),
-        ({"/new": Contents(mount=DRIVE)}, {"chunk-2": "/new/chunk-2"}, {"/new"}),
-        ({"/home": Contents(mount=DRIVE, is_empty=False)}, {"chunk-2": "missing/chunk-2"}, set()),
+        ({"/new": FolderContents(mount=DRIVE)}, {"chunk-2": "/new/chunk-2"}, {"/new"}),
+        ({"/home": FolderContents(mount=DRIVE, is_empty=False)}, {"chunk-2": "missing/chunk-2"}, set()),
         ({"/copy": SECOND}, {"chunk-2": "/copy/chunk-2", "chunk-3": "missing/chunk-3"}, {"/copy"}),
     ],
 )
 def test_a_node_is_in_a_given_folder_or_missing(recorded, given, directories, own):
-    found = place(NODES, recorded, given | {"/d1": FIRST})
+    found = locate_nodes(NODES, recorded, given | {"/d1": FIRST})
     assert (found.directories, found.own) == (directories, {"/d1", *own})
 
 
@@ -50,7 +51,7 @@ def test_a_node_is_in_a_given_folder_or_missing(recorded, given, directories, ow
         ({"/home/me/data": (3, False), "/mnt/a": (0, True), "/mnt/b": (2, False)}, False),
     ],
 )
-def test_a_further_folder_is_a_drive_only_if_it_is_mounted_like_the_others(mounts, is_new):
+def test_an_additional_folder_is_a_drive_only_if_it_is_mounted_like_the_others(mounts, is_new):
     given = {Path(path): Mount(*mount) for path, mount in mounts.items()}
     first, *_, last = given
     assert is_new_drive(last, given, [first]) == is_new

@@ -9,28 +9,28 @@ import pytest
 import trio
 
 from api.host.joining import exchange
-from api.host.joining.exchange import InvitationServer, connected, fingerprint, make_context
+from api.host.joining.exchange import InvitationServer, connect_to_invitation, fingerprint, make_tls_context
 from api.host.joining.protocol import (
     NONCE_BYTES,
     REQUEST_BYTES_MAX,
-    Joined,
-    Noted,
+    Acknowledged,
+    JoinCompleted,
+    JoinToken,
     Request,
     Response,
-    Token,
     decode_token,
     encode_token,
-    open_request,
-    seal,
+    sign_request,
+    verify_request,
 )
 from cluster.errors import Refused, Unavailable
-from cluster.identity import self_signed
-from cluster.ports import free_ports
+from cluster.identity import make_self_signed_certificate
+from cluster.ports import free_loopback_ports
 from tests.api.refusals import raises_code
 from tests.polling import until
 from tests.seeded import random_bytes
 
-TOKEN = Token("10.0.0.1", 9014, b"c" * 32, b"s" * 16, 2_000_000_000)
+TOKEN = JoinToken("10.0.0.1", 9014, b"c" * 32, b"s" * 16, 2_000_000_000)
 NONCE = b"n" * NONCE_BYTES
 
 
@@ -59,8 +59,8 @@ def test_a_mistyped_token_is_refused(change: object) -> None:
 
 
 def test_a_request_is_accepted_once_and_unchanged() -> None:
-    sealed = seal(TOKEN, NONCE, Joined("10.0.0.2"))
-    assert open_request(TOKEN, NONCE, sealed) == Joined("10.0.0.2")
+    sealed = sign_request(TOKEN, NONCE, JoinCompleted("10.0.0.2"))
+    assert verify_request(TOKEN, NONCE, sealed) == JoinCompleted("10.0.0.2")
     other_secret = msgspec.structs.replace(TOKEN, secret=b"t" * 16)
     other_invitation = msgspec.structs.replace(TOKEN, certificate=b"d" * 32)
     for token, nonce, message in (
@@ -71,25 +71,25 @@ def test_a_request_is_accepted_once_and_unchanged() -> None:
         (other_invitation, NONCE, sealed),
     ):
         with raises_code(Refused, "BadToken"):
-            open_request(token, nonce, message)
+            verify_request(token, nonce, message)
 
 
 class Invited:
     """An invitation that notes the requests."""
 
     def __init__(self) -> None:
-        certificate, key = self_signed("invitation")
-        context = make_context(certificate, key)
-        self.token = Token("127.0.0.1", 0, fingerprint(certificate), random_bytes(16), int(time.time()) + 3600)
+        certificate, key = make_self_signed_certificate("invitation")
+        context = make_tls_context(certificate, key)
+        self.token = JoinToken("127.0.0.1", 0, fingerprint(certificate), random_bytes(16), int(time.time()) + 3600)
         self.requests: list[Request] = []
         self.complete = trio.Event()
         self.server = InvitationServer(self.token, context, self.respond)
 
     async def respond(self, request: Request) -> Response:
         self.requests.append(request)
-        if request == Joined("refused"):
+        if request == JoinCompleted("refused"):
             raise Refused("HostKnown", "it is known")
-        return Noted()
+        return Acknowledged()
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -101,19 +101,19 @@ class Invited:
             nursery.cancel_scope.cancel()
 
 
-async def ask(token: Token, host: str = "10.0.0.2") -> Response:
-    async with connected(token) as connection:
+async def ask(token: JoinToken, host: str = "10.0.0.2") -> Response:
+    async with connect_to_invitation(token) as connection:
         assert connection.address == "127.0.0.1"
-        return await connection.request(Joined(host))
+        return await connection.request(JoinCompleted(host))
 
 
 async def test_a_host_with_the_token_is_served_and_learns_why_it_is_refused() -> None:
     invited = Invited()
     async with invited.running():
-        assert await ask(invited.token) == Noted()
+        assert await ask(invited.token) == Acknowledged()
         with pytest.raises(Refused, match="it is known"):
             await ask(invited.token, "refused")
-    assert invited.requests == [Joined("10.0.0.2"), Joined("refused")]
+    assert invited.requests == [JoinCompleted("10.0.0.2"), JoinCompleted("refused")]
 
 
 async def test_nothing_is_sent_to_a_server_with_another_certificate() -> None:
@@ -148,16 +148,16 @@ async def test_the_last_response_arrives_before_the_invitation_ends() -> None:
 
     async def respond(_request: Request) -> Response:
         invited.complete.set()
-        return Noted()
+        return Acknowledged()
 
     invited.server._respond = respond  # type: ignore[method-assign]
     async with invited.running():
-        assert await ask(invited.token) == Noted()
+        assert await ask(invited.token) == Acknowledged()
 
 
 @pytest.mark.parametrize(("age_s", "text"), [(-3600, "ConnectionRefusedError|OSError"), (60, "has expired")])
 async def test_a_host_learns_that_there_is_no_invitation_any_more(age_s: int, text: str) -> None:
-    [port] = free_ports(1)
+    [port] = free_loopback_ports(1)
     token = msgspec.structs.replace(TOKEN, host="127.0.0.1", port=port, expires_s=int(time.time()) - age_s)
     with raises_code(Unavailable, "NoInvitation", match=text):
         await ask(token)
@@ -176,19 +176,19 @@ async def test_clients_that_send_too_much_or_something_else_are_disconnected() -
         async with await trio.open_tcp_stream("127.0.0.1", invited.token.port) as plain:
             await plain.send_all(b"GET / HTTP/1.1\r\n\r\n")
             await drain(plain)
-        async with connected(invited.token) as connection:
+        async with connect_to_invitation(invited.token) as connection:
             await connection._stream.send_all((REQUEST_BYTES_MAX + 33).to_bytes(4, "big"))
             with pytest.raises(trio.BrokenResourceError):
                 await drain(connection._stream)
-        assert await ask(invited.token) == Noted()
+        assert await ask(invited.token) == Acknowledged()
 
 
 async def test_connections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exchange, "CONNECTIONS_MAX", 1)
     invited = Invited()
     async with invited.running():
-        async with connected(invited.token):
+        async with connect_to_invitation(invited.token):
             with pytest.raises(Unavailable):
                 await ask(invited.token)
-        await until(lambda: not invited.server._connections, timeout_s=exchange.REQUEST_S / 2)
-        assert await ask(invited.token) == Noted()
+        await until(lambda: not invited.server._connections, timeout_s=exchange.REQUEST_TIMEOUT_S / 2)
+        assert await ask(invited.token) == Acknowledged()

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from api.host.joining.join import State, _store
-from api.host.joining.protocol import Grant, Token, encode_token
+from api.host.joining.join import JoinState, _save_state
+from api.host.joining.protocol import JoinGrant, JoinToken, encode_token
 from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
 from cluster.local.restored import JOINING_FILE
-from cluster.process import start_time
+from cluster.process import process_start_time
 from tests.ports import own_address
 
 pytestmark = pytest.mark.probe
@@ -45,7 +45,7 @@ def child_of(process: subprocess.Popen[bytes]) -> int:
 
 
 def token_for(port: int) -> str:
-    return encode_token(Token("127.0.0.1", port, b"c" * 32, b"s" * 16, 0))
+    return encode_token(JoinToken("127.0.0.1", port, b"c" * 32, b"s" * 16, 0))
 
 
 def test_ctrl_c_while_join_waits_for_the_invitation_leaves_only_the_file_to_resume_from(tmp_path: Path) -> None:
@@ -58,12 +58,12 @@ def test_ctrl_c_while_join_waits_for_the_invitation_leaves_only_the_file_to_resu
 
 @pytest.mark.real_starts
 def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: Path) -> None:
-    _store(tmp_path, State({}, "127.0.0.1", "zone", (1,), Grant("", "", {}, "", "", "chunk-2", (), ())))
+    _save_state(tmp_path, JoinState({}, "127.0.0.1", "zone", (1,), JoinGrant("", "", {}, "", "", "chunk-2", (), ())))
     os.mkfifo(tmp_path / FILE_NAME)  # the supervisor blocks while it reads its configuration
     with started("join", token_for(1), str(tmp_path)) as join, (tmp_path / FILE_NAME).open("wb"):
         supervisor = child_of(join)
         assert exit_code_after(join, signal.SIGINT) == CommandExit.INTERRUPTED
-        assert start_time(supervisor) is None
+        assert process_start_time(supervisor) is None
     assert (tmp_path / JOINING_FILE).exists()
 
 
@@ -76,7 +76,7 @@ def test_a_signal_ends_host_and_its_supervisor_without_an_error(tmp_path: Path, 
     with started("host", str(tmp_path), *options) as host, (tmp_path / FILE_NAME).open("wb"):
         supervisor = child_of(host)
         assert exit_code_after(host, number) == CommandExit.OK
-        assert start_time(supervisor) is None
+        assert process_start_time(supervisor) is None
 
 
 def test_no_command_makes_a_second_cluster_on_a_host_that_waits(tmp_path: Path) -> None:

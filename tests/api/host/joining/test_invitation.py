@@ -11,23 +11,23 @@ import pytest
 
 from api.host.joining import invitation as module
 from api.host.joining import join as joining
-from api.host.joining.copies import gains_copies
+from api.host.joining.copies import should_raise_copies
 from api.host.joining.invitation import Invitation
-from api.host.joining.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
-from api.operator.admin.hosts.locations import LostHost, MemberPlace
-from api.steward.host_sync.registration import own_gate
+from api.host.joining.protocol import BASE_PORT_COUNT, ROLES, Acknowledged, JoinCompleted, JoinGrant, JoinRequest
+from api.operator.admin.hosts.locations import LostHost, MemberLocation
+from api.steward.host_sync.registration import own_peer_check
 from cluster.config import FILE_NAME, MEMBER, Config, TcpAddress, dump, load
 from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE
-from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key, peer_role
+from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key_pair, peer_role
 from cluster.limits import HOST_DISKS_MAX, Limits
 from cluster.local import public
-from cluster.local.create import Shape, _plan
-from cluster.local.first_layout import note_first_layout
+from cluster.local.create import ClusterOptions, _build_config
+from cluster.local.first_layout import record_first_layout
 from cluster.local.settings import change_settings
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
-from cluster.ports import host_ports
-from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo
+from cluster.ports import free_node_ports
+from metaraft.protocol.model import Disk, ErasureCoded, Replicated, SpaceInfo
 from tests.ports import own_address
 
 HOST, SECOND, THIRD = map(own_address, (1, 2, 3))  # they join a cluster whose other nodes these tests do not reach
@@ -38,7 +38,7 @@ def config(tmp_path: Path) -> Config:
     """The configuration and the keys of a cluster whose first host is 10.0.0.1."""
     folder = tmp_path / "first"
     folder.mkdir()
-    planned = _plan(folder, Shape(chunkds=1, transport="tcp", address=HOST), None)
+    planned = _build_config(folder, ClusterOptions(chunkds=1, transport="tcp", address=HOST), None)
     (folder / FILE_NAME).write_text(dump(planned).replace(f"tcp:{HOST}", "tcp:10.0.0.1"))
     make_ca(folder / "tls", planned.cluster_id)
     make_credentials(folder / "credentials.json")
@@ -59,11 +59,11 @@ class World:
         members: int = 0,
         force: bool = False,
     ):
-        self.members = [MemberPlace(f"meta-{slot}", TcpAddress("10.0.0.1", 9009 + slot)) for slot in (1, 2, 3)]
+        self.members = [MemberLocation(f"meta-{slot}", TcpAddress("10.0.0.1", 9009 + slot)) for slot in (1, 2, 3)]
         self.disks = [Disk(b"1" * 16, "chunk-1", "10.0.0.1", 100, address="tcp:10.0.0.1:9013")]
         self.reports: list[str] = []
 
-        async def read_members(*_: object) -> list[MemberPlace]:
+        async def read_members(*_: object) -> list[MemberLocation]:
             return self.members
 
         async def read_sync_state(*_: object, **__: object) -> None:
@@ -84,22 +84,22 @@ class World:
             config, meta, nodes, hosts=hosts, lost=lost, report=self.reports.append, members=members, force=force
         )
 
-    async def refusal(self, request: Join) -> str:
+    async def refusal(self, request: JoinRequest) -> str:
         with pytest.raises(Refused) as refused:
             await self.invitation.respond(request)
         return refused.value.code
 
 
 @asynccontextmanager
-async def host(address: str = HOST) -> AsyncGenerator[tuple[joining.State, Join]]:
+async def host(address: str = HOST) -> AsyncGenerator[tuple[joining.JoinState, JoinRequest]]:
     """A host that listens on its ports: what it knows, and its request."""
-    keys = {role: tuple(key.decode() for key in make_key()) for role in ROLES}
-    ports = tuple(host_ports(address, PORTS))
-    with joining.listening(address, ports):
+    keys = {role: tuple(key.decode() for key in make_key_pair()) for role in ROLES}
+    ports = tuple(free_node_ports(address, BASE_PORT_COUNT))
+    with joining.listening_on_ports(address, ports):
         public_keys = {role: key[1] for role, key in keys.items()}
         yield (
-            msgspec.convert({"keys": keys, "address": address, "ports": ports}, joining.State),
-            Join(address, "west", ports, public_keys),
+            msgspec.convert({"keys": keys, "address": address, "ports": ports}, joining.JoinState),
+            JoinRequest(address, "west", ports, public_keys),
         )
 
 
@@ -109,10 +109,10 @@ async def test_a_host_gets_files_with_which_its_nodes_can_run(
     world = World(config, monkeypatch)
     async with host() as (state, request):
         grant = await world.invitation.respond(request)
-        assert isinstance(grant, Grant)
+        assert isinstance(grant, JoinGrant)
         assert (grant.chunkd, grant.members, grant.removed) == ("chunk-2", ("meta-2",), ())
         again = await world.invitation.respond(request)
-        assert isinstance(again, Grant)
+        assert isinstance(again, JoinGrant)
         assert again.certificates.keys() == grant.certificates.keys()
     folder = tmp_path / "second"
     folder.mkdir()
@@ -133,7 +133,7 @@ async def test_a_host_gets_files_with_which_its_nodes_can_run(
 
 @pytest.mark.parametrize("is_server", [False, True])
 async def test_a_host_that_joins_a_server_also_raises_the_copies(config, tmp_path, monkeypatch, is_server):
-    note_first_layout(config)
+    record_first_layout(config)
     if is_server:
         config.host_file(APPLIED_VARIABLES_FILE).touch()
     config = change_settings(config, {"copies": 1, "s3.like_minio": not is_server}, write=True)
@@ -141,15 +141,15 @@ async def test_a_host_that_joins_a_server_also_raises_the_copies(config, tmp_pat
         grant = await World(config, monkeypatch).invitation.respond(request)
     (folder := tmp_path / "second").mkdir()
     joining._write_files(folder, state, grant)
-    assert gains_copies(load(folder / FILE_NAME)) == is_server
+    assert should_raise_copies(load(folder / FILE_NAME)) == is_server
 
 
 async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(config, monkeypatch, hosts=2)
     async with host() as (_, first), host(SECOND) as (_, second), host(THIRD) as (_, third):
         one, two = await world.invitation.respond(first), await world.invitation.respond(second)
-        assert isinstance(one, Grant)
-        assert isinstance(two, Grant)
+        assert isinstance(one, JoinGrant)
+        assert isinstance(two, JoinGrant)
         assert (one.members, two.members) == (("meta-2",), ("meta-3",))
         assert (one.chunkd, two.chunkd) == ("chunk-2", "chunk-3")
         assert await world.refusal(third) == "InvitationUsed"
@@ -157,7 +157,7 @@ async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: p
         assert world.invitation.describe().startswith(f"0 of 2 hosts have joined; {HOST}, {SECOND} can finish joining")
         for request in (first, first, second):
             assert not world.invitation.complete.is_set()
-            assert await world.invitation.respond(Joined(request.address)) == Noted()
+            assert await world.invitation.respond(JoinCompleted(request.address)) == Acknowledged()
     assert world.invitation.complete.is_set()
     assert world.reports[-1] == f"{SECOND} has joined"
 
@@ -168,7 +168,7 @@ async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: p
 )
 async def test_a_member_that_another_invitation_has_promised_is_given_last(config, monkeypatch, promised, given):
     entries = tuple(KeyEntry(NodeKey(name, MEMBER, b""), to, 1, b"", b"") for name, to in promised.items())
-    await own_gate(config).adopt(Registry(config.cluster_id, 1, entries=entries))
+    await own_peer_check(config).adopt(Registry(config.cluster_id, 1, entries=entries))
     async with host() as (_, request):
         assert (await World(config, monkeypatch).invitation.respond(request)).members == (given,)
 
@@ -184,7 +184,7 @@ async def test_a_host_with_nodes_of_the_cluster_only_returns_in_place_of_itself(
         returned = World(config, monkeypatch, lost=lost)
         returned.disks = world.disks
         grant = await returned.invitation.respond(request)
-    assert isinstance(grant, Grant)
+    assert isinstance(grant, JoinGrant)
     assert (grant.chunkd, grant.members, grant.removed) == ("chunk-3", ("meta-3",), ("chunk-2",))
 
 
@@ -242,7 +242,7 @@ async def test_a_host_gets_its_api_processes_as_far_as_the_daemons_have_connecti
 
 async def test_hosts_get_new_members_until_there_are_enough(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(config, monkeypatch, hosts=3, members=5)
-    world.members = [MemberPlace(f"meta-{slot}", TcpAddress(f"10.0.0.{slot}", 9010)) for slot in (1, 2, 3)]
+    world.members = [MemberLocation(f"meta-{slot}", TcpAddress(f"10.0.0.{slot}", 9010)) for slot in (1, 2, 3)]
     async with host() as (_, first), host(SECOND) as (_, second), host(THIRD) as (_, third):
         grants = [await world.invitation.respond(request) for request in (first, second, first, third)]
     assert [grant.new_member for grant in grants] == ["meta-4", "meta-5", "meta-4", ""]
@@ -253,18 +253,23 @@ async def test_hosts_get_new_members_until_there_are_enough(config: Config, monk
 async def test_a_host_gets_the_certificate_for_clients_with_its_address(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    public.issue(config.path("tls"), ["s3.example.com"])
+    public.add_certificate_names(config.path("tls"), ["s3.example.com"])
     async with host() as (state, request):
         grant = await World(config, monkeypatch).invitation.respond(request)
-    joining._write_files(tmp_path, state, msgspec.json.decode(msgspec.json.encode(grant), type=Grant))
-    assert public.names_of(tmp_path / "tls") == ["s3.example.com", HOST]
+    joining._write_files(tmp_path, state, msgspec.json.decode(msgspec.json.encode(grant), type=JoinGrant))
+    assert public.certificate_names(tmp_path / "tls") == ["s3.example.com", HOST]
     assert public.key_pin(tmp_path / "tls") == public.key_pin(config.path("tls"))
-    assert (tmp_path / "tls" / public.AUTHORITY_KEY).stat().st_mode & 0o777 == 0o600
+    assert (tmp_path / "tls" / public.CA_KEY).stat().st_mode & 0o777 == 0o600
 
 
 @pytest.mark.parametrize(
     ("scheme", "force", "is_refused"),
-    [(Coded(4, 2), False, True), (Replicated(6), False, True), (Coded(4, 2), True, False), (Coded(3, 2), False, False)],
+    [
+        (ErasureCoded(4, 2), False, True),
+        (Replicated(6), False, True),
+        (ErasureCoded(4, 2), True, False),
+        (ErasureCoded(3, 2), False, False),
+    ],
 )
 async def test_a_replacement_needs_the_disks_that_all_buckets_need(scheme, force, is_refused, config, monkeypatch):
     world = World(config, monkeypatch, lost=LostHost(frozenset({"10.0.0.3"}), (), ("chunk-3", "chunk-6")), force=force)
@@ -274,5 +279,5 @@ async def test_a_replacement_needs_the_disks_that_all_buckets_need(scheme, force
         if is_refused:
             assert await world.refusal(request) == "HostNeeded"
         else:
-            assert isinstance(await world.invitation.respond(request), Grant)
+            assert isinstance(await world.invitation.respond(request), JoinGrant)
     assert ("the bucket wide would lose protection" in world.reports[0]) == (is_refused or force)

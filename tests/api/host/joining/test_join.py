@@ -7,14 +7,14 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.host.joining import join as module
-from api.host.joining.join import _read_state, _retried
-from api.host.joining.protocol import Token, encode_token
+from api.host.joining.join import _read_state, _retry_transient
+from api.host.joining.protocol import JoinToken, encode_token
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.restored import JOINING_FILE
 
-NOBODY = encode_token(Token("127.0.0.1", 1, b"c" * 32, b"s" * 16, 0))
+NOBODY = encode_token(JoinToken("127.0.0.1", 1, b"c" * 32, b"s" * 16, 0))
 
 
 def test_an_interrupted_host_keeps_its_keys(tmp_path: Path) -> None:
@@ -59,8 +59,8 @@ def test_a_step_is_repeated_while_its_error_may_pass(monkeypatch: pytest.MonkeyP
         raise errors.pop(0)
 
     with pytest.raises(Refused, match="c"):
-        _retried(step)
+        _retry_transient(step)
     errors = [Unavailable("NoQuorum", "a")]
-    monkeypatch.setattr(module, "RETRIED_S", -1.0)
+    monkeypatch.setattr(module, "RETRY_TIMEOUT_S", -1.0)
     with pytest.raises(Unavailable, match="a"):
-        _retried(step)
+        _retry_transient(step)

@@ -10,14 +10,14 @@ import trio
 
 from api.host.joining import autojoin, newcomer
 from api.host.joining.autojoin import WaitingPort
-from api.host.joining.newcomer import Arrival, is_empty
-from api.host.joining.peers import Peers, why_not_founder
-from api.host.joining.protocol import Newcomer, Noted
+from api.host.joining.newcomer import JoiningHost, has_no_cluster_data
+from api.host.joining.peers import Peers, reason_to_wait
+from api.host.joining.protocol import Acknowledged, Newcomer
 from api.host.spec import HostSpec
 from cluster.errors import Refused
 from cluster.local.create import DRAFT_NAME
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from metaraft.protocol.model import Disk, SpaceInfo
 from tests.chunkd.daemon import make_config
 from tests.polling import until
@@ -28,7 +28,7 @@ def founders(*hosts):
     return [
         own.name
         for own in hosts
-        if not why_not_founder(own, {one.name: one for one in hosts if one.name in own.hosts}, {})
+        if not reason_to_wait(own, {one.name: one for one in hosts if one.name in own.hosts}, {})
     ]
 
 
@@ -48,11 +48,11 @@ def test_a_host_that_is_silent_has_another_list_or_has_data_prevents_a_new_clust
 
 
 def test_data_counts_unless_an_interrupted_creation_has_left_it(tmp_path):
-    assert is_empty(tmp_path, ())
+    assert has_no_cluster_data(tmp_path, ())
     (tmp_path / "meta-1/journal").mkdir(parents=True)
-    assert not is_empty(tmp_path, ())
+    assert not has_no_cluster_data(tmp_path, ())
     (tmp_path / DRAFT_NAME).touch()
-    assert is_empty(tmp_path, ())
+    assert has_no_cluster_data(tmp_path, ())
 
 
 @pytest.fixture
@@ -65,9 +65,9 @@ def peers(tmp_path, monkeypatch):
 
 def arrive(nursery, peers, said):
     spec = HostSpec(folders=(peers.secret_file.with_name(peers.own),))
-    arrival, joined = Arrival(spec, peers, said.append), trio.Event()
-    nursery.start_soon(arrival.announce, joined)
-    nursery.start_soon(arrival.obtain_files)
+    arrival, joined = JoiningHost(spec, peers, said.append), trio.Event()
+    nursery.start_soon(arrival.answer_polls, joined)
+    nursery.start_soon(arrival.create_or_join_cluster)
     return joined
 
 
@@ -87,18 +87,20 @@ async def test_the_cluster_is_created_when_the_last_host_has_said_that_it_is_emp
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("is_former_release", [False, True])
-async def test_newcomers_join_one_at_a_time_at_any_host(peers, monkeypatch, is_former_release):
+@pytest.mark.parametrize("is_previous_release", [False, True])
+async def test_newcomers_join_one_at_a_time_at_any_host(peers, monkeypatch, is_previous_release):
     async def invite(_request):
-        if is_former_release:
+        if is_previous_release:
             raise Refused("BadRequest", "the request cannot be read")
-        return Noted()
+        return Acknowledged()
 
     joins, said = [], []
-    monkeypatch.setattr(newcomer, "write_host", lambda token, folder, *_: joins.append((folder.name, token.host)))
+    monkeypatch.setattr(
+        newcomer, "fetch_and_write_host_files", lambda token, folder, *_: joins.append((folder.name, token.host))
+    )
     async with trio.open_nursery() as nursery:
         joined = {one.own: arrive(nursery, one, said) for one in peers[:2]}
-        await until(peers[2].survey, lambda answers: len(answers.newcomers) == 2)
+        await until(peers[2].poll_hosts, lambda answers: len(answers.newcomers) == 2)
         nursery.start_soon(peers[2].serve, invite, trio.Event())
         await until(lambda: joins and f"waiting until {joins[0][0]} has joined" in said)
         [(first, _)] = joins
@@ -115,8 +117,8 @@ async def test_a_host_counts_as_removed_if_it_has_neither_keys_nor_nodes(monkeyp
 
         return call
 
-    withdrawn = {"removed": True, "half-replaced": True, "joining": False}
-    entries = [KeyEntry(NodeKey("api", "api", one.encode()), one, 1, b"", b"", withdrawn[one]) for one in withdrawn]
+    revoked = {"removed": True, "half-replaced": True, "joining": False}
+    entries = [KeyEntry(NodeKey("api", "api", one.encode()), one, 1, b"", b"", revoked[one]) for one in revoked]
     space = SpaceInfo(1, 1, 0, (Disk(b"1" * 16, "chunk-1", "zone", 100, address="tcp:half-replaced:9010"),))
     nodes = SimpleNamespace(space=SimpleNamespace(read=returns(space)))
     monkeypatch.setattr(autojoin, "read_members", returns([]))
@@ -125,7 +127,7 @@ async def test_a_host_counts_as_removed_if_it_has_neither_keys_nor_nodes(monkeyp
 
 
 async def test_a_waiting_host_is_live_and_refuses_all_else_with_its_reason():
-    port, [number] = WaitingPort(), free_ports(1)
+    port, [number] = WaitingPort(), free_loopback_ports(1)
 
     def request(method, path, body=None):
         with closing(http.client.HTTPConnection("127.0.0.1", number)) as connection:

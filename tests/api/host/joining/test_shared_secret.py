@@ -9,9 +9,9 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.host.joining.exchange import InvitationServer, connected, make_context
-from api.host.joining.protocol import Joined, Noted, Request, Response, Token
-from api.host.joining.shared_secret import read_secret, shared_token
+from api.host.joining.exchange import InvitationServer, connect_to_invitation, make_tls_context
+from api.host.joining.protocol import Acknowledged, JoinCompleted, JoinToken, Request, Response
+from api.host.joining.shared_secret import derive_shared_token, read_secret
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.local.listed_hosts import read_hosts
@@ -22,13 +22,13 @@ SECRET = b"0123456789abcdef0123456789abcdef"
 
 
 def test_both_sides_derive_the_same_token() -> None:
-    token, certificate, key = shared_token(SECRET, "host-1")
-    assert (token, certificate, key) == shared_token(SECRET, "host-1")
+    token, certificate, key = derive_shared_token(SECRET, "host-1")
+    assert (token, certificate, key) == derive_shared_token(SECRET, "host-1")
     assert (token.host, token.port) == ("host-1", INVITATION_PORT)
-    other, *_ = shared_token(SECRET[:-1] + b"0", "host-1")
+    other, *_ = derive_shared_token(SECRET[:-1] + b"0", "host-1")
     assert token.certificate != other.certificate
     assert token.secret != other.secret
-    assert isinstance(make_context(certificate, key), ssl.SSLContext)
+    assert isinstance(make_tls_context(certificate, key), ssl.SSLContext)
 
 
 @pytest.mark.parametrize(
@@ -46,30 +46,30 @@ def test_a_secret_is_read_as_editors_save_it(tmp_path: Path, content: bytes, exp
 
 
 async def test_a_host_with_the_secret_is_served() -> None:
-    token, certificate, key = shared_token(SECRET, "127.0.0.1")
+    token, certificate, key = derive_shared_token(SECRET, "127.0.0.1")
     requests: list[Request] = []
 
     async def respond(request: Request) -> Response:
         requests.append(request)
-        return Noted()
+        return Acknowledged()
 
-    server = InvitationServer(token, make_context(certificate, key), respond)
+    server = InvitationServer(token, make_tls_context(certificate, key), respond)
     [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
     port = listener.socket.getsockname()[1]
     async with listener, trio.open_nursery() as nursery:
         nursery.start_soon(server.run, listener, trio.Event())
-        known, *_ = shared_token(SECRET, "127.0.0.1")
-        async with connected(_at(known, port)) as connection:
-            assert await connection.request(Joined("10.0.0.2")) == Noted()
-        guessed, *_ = shared_token(SECRET[::-1], "127.0.0.1")
+        known, *_ = derive_shared_token(SECRET, "127.0.0.1")
+        async with connect_to_invitation(_at(known, port)) as connection:
+            assert await connection.request(JoinCompleted("10.0.0.2")) == Acknowledged()
+        guessed, *_ = derive_shared_token(SECRET[::-1], "127.0.0.1")
         with raises_code(Refused, "OtherInvitation"):
-            async with connected(_at(guessed, port)):
+            async with connect_to_invitation(_at(guessed, port)):
                 pass
         nursery.cancel_scope.cancel()
-    assert requests == [Joined("10.0.0.2")]
+    assert requests == [JoinCompleted("10.0.0.2")]
 
 
-def _at(token: Token, port: int) -> Token:
+def _at(token: JoinToken, port: int) -> JoinToken:
     return msgspec.structs.replace(token, port=port)
 
 

@@ -15,18 +15,18 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.cli.metadata import recover as command
 from api.host.member_dirs import spread_members
-from chunkd.store.contents import replicas
-from chunkd.store.layout import Layout, flat, prepare, read_format
-from chunkd.store.pack_format import Fate, Mark, PackId, Record, encode_entry, encode_index, encode_mark
+from chunkd.store.contents import list_replicas
+from chunkd.store.layout import Layout, flat_file_name, format_disk, read_format
+from chunkd.store.pack_format import Mark, MarkKind, PackId, Record, encode_entry, encode_index, encode_mark
 from cluster.config import FILE_NAME, load
 from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE, RETIRED_FILE
 from cluster.local import create as creating
-from cluster.local.first_layout import began_as_server, note_first_layout
-from cluster.local.hosts import note_location
+from cluster.local.first_layout import record_first_layout, was_created_as_server
+from cluster.local.hosts import record_folder_location
 from cluster.local.key_files import replace_root_secret
 from cluster.local.settings import change_settings
 from cluster.local.setup import pack_setup, unpack_setup
-from metaraft.backup.restore import prepare_from
+from metaraft.backup.restore import restore_member_from_backup
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk
 from metaraft.storage import member_folder
@@ -46,26 +46,28 @@ LOG = log_of(
 def no_processes(monkeypatch):
     def prepare_all(_draft, config, origin, **_):
         for node in config.member:
-            member_folder.prepare(config, node) if origin is None else prepare_from(origin.snapshot, config, node)
+            member_folder.create_member_files(config, node) if origin is None else restore_member_from_backup(
+                origin.snapshot, config, node
+            )
 
-    monkeypatch.setattr(creating, "_prepare_all", prepare_all)
+    monkeypatch.setattr(creating, "_prepare_node_folders", prepare_all)
     monkeypatch.setattr(command, "start_and_report", lambda *_: 0)
 
 
 def remains(root, members=1):
     """A cluster's folder `c` with this many of its three members, and two of its three disks."""
-    config = creating.create(root / "c", creating.Shape(chunkds=0, port=7001))
+    config = creating.initialize_cluster(root / "c", creating.ClusterOptions(chunkds=0, port=7001))
     values = {"s3.region": "north", "audit.webhook": "https://user:hidden@localhost/", "limits.free_bytes_min": 0}
     config = change_settings(config, values | {"limits.journal_segment_bytes": 65536}, write=True)
     for slot in (1, 2, 3):
         write_member(config, slot, LOG) if slot <= members else shutil.rmtree(root / "c" / f"meta-{slot}")
     for number in (1, 2):
-        prepare(root / f"d{number}", config.cluster_id, disk_id(number).hex())
+        format_disk(root / f"d{number}", config.cluster_id, disk_id(number).hex())
     layout = Layout(root / "d1")
     (layout.trash / "1").mkdir()
     for file in (
-        *(layout.chunk((1, chunk_id(key))) for key in ("here", "unlisted")),
-        layout.trash / "1" / flat((1, chunk_id("deleted"))),
+        *(layout.chunk_path((1, chunk_id(key))) for key in ("here", "unlisted")),
+        layout.trash / "1" / flat_file_name((1, chunk_id("deleted"))),
     ):
         file.touch()
     return config
@@ -123,25 +125,31 @@ def test_the_setup_of_an_earlier_release_has_only_the_dialect_to_show_a_server(t
 def test_only_a_folder_of_an_earlier_release_takes_its_first_layout_from_the_dialect(tmp_path, like_minio):
     config = change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)
     config.host_file(FIRST_LAYOUT_FILE).unlink(missing_ok=True)
-    assert began_as_server(config) == like_minio
-    note_first_layout(config)
-    assert began_as_server(change_settings(config, {"s3.like_minio": not like_minio}, write=True)) == like_minio
+    assert was_created_as_server(config) == like_minio
+    record_first_layout(config)
+    assert was_created_as_server(change_settings(config, {"s3.like_minio": not like_minio}, write=True)) == like_minio
 
 
 def move_into_a_pack(layout):
     """Replace the files by the index and the log of a pack, beside a pack that cannot be opened."""
-    for replica in [*replicas(layout.root)]:
+    for replica in [*list_replicas(layout.root)]:
         replica.path.unlink()
-    fates = {"here": None, "unlisted": None, "deleted": Fate.TRASHED, "elsewhere": Fate.DROPPED, "lost": Fate.CORRUPT}
+    fates = {
+        "here": None,
+        "unlisted": None,
+        "deleted": MarkKind.TRASHED,
+        "elsewhere": MarkKind.DROPPED,
+        "lost": MarkKind.CORRUPT,
+    }
     pack = PackId(2, bytes(8))
     marks = [Mark(Record(2, 100 * n, 1, (1, chunk_id(key))), fates[key], 0) for n, key in enumerate(fates)]
     layout.packs.mkdir()
-    layout.pack(PackId(1, bytes(8))).symlink_to(layout.format)
-    layout.pack(pack).write_bytes(bytes(500))
-    layout.pack(pack, ".index").write_bytes(
+    layout.pack_path(PackId(1, bytes(8))).symlink_to(layout.format)
+    layout.pack_path(pack).write_bytes(bytes(500))
+    layout.pack_path(pack, ".index").write_bytes(
         encode_index(pack, 500, b"".join(encode_entry(one.record) for one in marks))
     )
-    layout.pack(pack, ".log").write_bytes(b"".join(encode_mark(pack, mark) for mark in marks if mark.fate))
+    layout.pack_path(pack, ".log").write_bytes(b"".join(encode_mark(pack, mark) for mark in marks if mark.fate))
 
 
 @pytest.mark.slow
@@ -171,7 +179,7 @@ def test_the_secret_settings_of_a_setup_are_sealed(tmp_path):
     )
     setup = unpack_setup(packed := pack_setup(config))
     assert b"s3cret" not in packed
-    assert setup.secrets(config.path("cluster.key")).added_to(setup.config) == config
+    assert setup.decrypt_secrets(config.path("cluster.key")).apply_to(setup.config) == config
 
 
 def test_damage_and_the_files_of_later_writes_are_among_the_warnings(tmp_path):
@@ -180,7 +188,7 @@ def test_damage_and_the_files_of_later_writes_are_among_the_warnings(tmp_path):
     assert unpack_setup(packed.replace(b"north", b"south")) is None
     [segment] = tmp_path.glob("c/meta-1/journal/*.segment")
     segment.write_bytes(segment.read_bytes().replace(b"small", b"large"))
-    Layout(tmp_path / "d2").chunk((1, chunk_id("later"))).touch()
+    Layout(tmp_path / "d2").chunk_path((1, chunk_id("later"))).touch()
     damage, later, *_ = json.loads(recover(tmp_path, "--plan", "--json").stdout)["warnings"]
     assert "meta-1 is damaged" in damage
     assert later.startswith("1 file on the disks belongs to no object")
@@ -196,9 +204,9 @@ def test_settings_and_keys_come_back_and_the_old_files_stay(tmp_path):
 
 @pytest.mark.slow
 def test_a_disk_that_goes_after_the_report_is_named_and_makes_the_recovery_incomplete(tmp_path, monkeypatch):
-    prepare(third := tmp_path / "d3", remains(tmp_path).cluster_id, disk_id(3).hex())
+    format_disk(third := tmp_path / "d3", remains(tmp_path).cluster_id, disk_id(3).hex())
     for key in HOLDERS:
-        Layout(third).chunk((1, chunk_id(key))).touch()
+        Layout(third).chunk_path((1, chunk_id(key))).touch()
     recover(tmp_path, "--disk", third, "--plan", code=0)
     monkeypatch.setattr(command, "confirm", lambda: [file.unlink() for file in third.glob("format*")])
     assert f"{third} has disappeared" in recover(tmp_path, "--disk", third, code=8).stderr
@@ -208,7 +216,7 @@ def test_a_disk_that_goes_after_the_report_is_named_and_makes_the_recovery_incom
 def test_an_intact_majority_and_the_disk_of_another_cluster_are_refused(tmp_path):
     remains(tmp_path, members=2)
     assert "trilith up" in recover(tmp_path, "--yes", code=1).stderr
-    prepare(tmp_path / "other", "f" * 32, disk_id(9).hex())
+    format_disk(tmp_path / "other", "f" * 32, disk_id(9).hex())
     assert "OtherCluster" in recover(tmp_path, "--yes", "--force", "--disk", tmp_path / "other", code=1).stderr
 
 
@@ -225,8 +233,8 @@ def test_damaged_members_do_not_look_intact_and_a_whole_journal_brings_all_back(
 @pytest.mark.slow
 def test_a_second_recovery_takes_a_newer_source_and_a_later_disk(tmp_path):
     old = remains(tmp_path)
-    member_folder.prepare(old, old.member[1])
-    prepare(late := tmp_path / "late", old.cluster_id, disk_id(4).hex())
+    member_folder.create_member_files(old, old.member[1])
+    format_disk(late := tmp_path / "late", old.cluster_id, disk_id(4).hex())
     write_member(old, 2, log_of(put("newer"), after=LOG))[0].rename(late / "meta-2")
     recover(tmp_path, "--yes")
     refusal = run("disk", "add", late, "--dir", tmp_path / "c", code=1).stderr
@@ -242,7 +250,7 @@ def test_a_copy_of_the_folder_does_not_take_the_disks_of_its_original(tmp_path, 
     remains(tmp_path)
     recover(tmp_path, "--yes")  # the configuration names the disks from here on
     (tmp_path / "c" / "run").mkdir(exist_ok=True)
-    note_location(load(tmp_path / "c" / FILE_NAME))
+    record_folder_location(load(tmp_path / "c" / FILE_NAME))
     if state == "interrupted":
         with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
             patch.setattr(command.steps, "adopt_disk", lambda *_: 1 / 0)
@@ -256,7 +264,7 @@ def test_a_copy_of_the_folder_does_not_take_the_disks_of_its_original(tmp_path, 
 
 
 def test_no_cluster_is_created_over_a_disk_with_data(tmp_path):
-    prepare(tmp_path / "d", "f" * 32, disk_id(1).hex())
+    format_disk(tmp_path / "d", "f" * 32, disk_id(1).hex())
     refusal = run("init", tmp_path / "c", "--disk", tmp_path / "d", code=1).stderr
     assert f"recover {tmp_path / 'c'} --disk {tmp_path / 'd'}`" in refusal
     assert not (tmp_path / "c" / "cluster.key").exists()

@@ -1,6 +1,6 @@
 """The ids and dates that versions get in MinIO."""
 
-from api.migration.exporting.difference import differ, minio_id
+from api.migration.exporting.difference import compare_key_versions, to_minio_version_id
 from api.migration.importing.listing import Version
 from api.runtime.http.timestamps import iso_time
 
@@ -10,17 +10,20 @@ def version(name, date_ms):
 
 
 def test_each_id_becomes_a_uuid_with_the_same_digits_if_it_has_32():
-    assert minio_id("0123456789abcdef" * 2) == "01234567-89ab-cdef-0123-456789abcdef"
-    assert minio_id("null") == "null"
-    assert len({minio_id(name) for name in ("00000000000000a1", "00000000000000a2", "of.another+store/16")}) == 3
+    assert to_minio_version_id("0123456789abcdef" * 2) == "01234567-89ab-cdef-0123-456789abcdef"
+    assert to_minio_version_id("null") == "null"
+    assert (
+        len({to_minio_version_id(name) for name in ("00000000000000a1", "00000000000000a2", "of.another+store/16")})
+        == 3
+    )
 
 
 def test_versions_keep_their_order_in_minio_whatever_their_dates_are():
     source = (version("a" * 32, 5000), version("b" * 32, 5000), version("c" * 32, 1000), version("d" * 32, 9000))
-    missing = differ(source, (), {}, "minio", versioned=True).missing
+    missing = compare_key_versions(source, (), {}, "minio", versioned=True).missing
     assert [one[1:] for one in missing.values()] == [(5000, 0), (5000, 1), (5001, 0), (9000, 0)]
     copies = tuple(version(one.version_id, one.date_ms) for one in missing.values())
-    assert not differ(source, copies, {}, "minio", versioned=True).missing
-    assert [*differ(source, copies[1:], {}, "minio", versioned=True).missing] == [source[0]]
-    swapped = differ(source, (copies[1], copies[0], *copies[2:]), {}, "minio", versioned=True)
+    assert not compare_key_versions(source, copies, {}, "minio", versioned=True).missing
+    assert [*compare_key_versions(source, copies[1:], {}, "minio", versioned=True).missing] == [source[0]]
+    swapped = compare_key_versions(source, (copies[1], copies[0], *copies[2:]), {}, "minio", versioned=True)
     assert (len(swapped.replaced), swapped.surplus) == (4, ())

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.client.s3 import S3Client
-from api.migration.importing.listing import keys
+from api.migration.importing.listing import list_keys_with_versions
 from api.migration.importing.settings import set_versioning
 from tests.api.migration.importing.between_clusters import _environment, in_thread, read  # noqa: F401 - a fixture
 from tests.api.migration.importing.buckets import content, put, put_parts
@@ -44,14 +44,16 @@ def follow_changes(run, here, there, facts):
         put(here, "box", "key", body, x_amz_meta_a="b", x_amz_tagging="k=v", content_type="text/plain")
     put_parts(here, "box", "parts", b"x", x_amz_server_side_encryption="AES256")
     here.call("DELETE", "/box/null").body()
-    here.send("PUT", "/box", PUBLIC, {"policy": ""}).body()
-    here.send("PUT", "/box", TAGS, {"tagging": ""}).body()
+    here.send_bytes("PUT", "/box", PUBLIC, {"policy": ""}).body()
+    here.send_bytes("PUT", "/box", TAGS, {"tagging": ""}).body()
     assert run("--plan")["buckets"][0]["objects"] == run()["sent"] == 6
     assert facts(there) == facts(here)
     assert [read(there, name) for name in ("policy", "tagging")] == [read(here, name) for name in ("policy", "tagging")]
 
-    here.call("DELETE", "/box/key", query={"versionId": dict(keys(here, "box"))["key"][1].version_id}).body()
-    here.send("PUT", "/box/key", TAGS, {"tagging": ""}).body()
+    here.call(
+        "DELETE", "/box/key", query={"versionId": dict(list_keys_with_versions(here, "box"))["key"][1].version_id}
+    ).body()
+    here.send_bytes("PUT", "/box/key", TAGS, {"tagging": ""}).body()
     for name in ("policy", "tagging"):
         here.call("DELETE", "/box", query={name: ""}).body()
     report = run(code=8)

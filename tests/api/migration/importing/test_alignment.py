@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.migration.importing.alignment import compare, mark_of_copy, mark_of_source
+from api.migration.importing.alignment import compare_versions, copy_record_id, source_record_id
 from api.migration.importing.listing import Version, Versions
 
 LATER = "2030-01-01T00:00:00Z"
@@ -30,10 +30,10 @@ class Target:
         stored = copy_of(version, self._count)
         self.versions += (stored,)
         if recorded:
-            self.copied[mark_of_copy(stored.version_id, stored.etag)] = mark_of_source(version)
+            self.copied[copy_record_id(stored.version_id, stored.etag)] = source_record_id(version)
 
     def import_from(self, source: Versions, *, record_lost: bool = False, killed_after: int | None = None) -> bool:
-        found = compare(source, self.versions, self.copied, versioned=True)
+        found = compare_versions(source, self.versions, self.copied, versioned=True)
         self.copied |= dict(found.found)
         if found.conflict:
             return False
@@ -54,7 +54,7 @@ def test_imports_of_a_changing_key_end_equal(changes: list[tuple[str, int, bool,
     for number, (body, expired, record_lost, killed_after) in enumerate(changes):
         source += (at_source(number, body),)
         target.import_from(source, record_lost=record_lost and not expired, killed_after=killed_after)
-        if all(mark_of_copy(each.version_id, each.etag) in target.copied for each in target.versions):
+        if all(copy_record_id(each.version_id, each.etag) in target.copied for each in target.versions):
             source = source[expired:]
     assert target.import_from(source)
     assert [(each.etag, each.marker) for each in target.versions] == [(each.etag, each.marker) for each in source]
@@ -64,18 +64,18 @@ def test_a_version_that_a_client_has_stored_here_stays_the_current_one() -> None
     target = Target()
     target.import_from((at_source(1),))
     target.add(at_source(99, "of a client"), recorded=False)
-    found = compare((at_source(1), at_source(2)), target.versions, target.copied, versioned=True)
+    found = compare_versions((at_source(1), at_source(2)), target.versions, target.copied, versioned=True)
     assert found.conflict
     assert found.foreign == target.versions[1:]
-    assert not compare((at_source(1),), target.versions, target.copied, versioned=True).conflict
+    assert not compare_versions((at_source(1),), target.versions, target.copied, versioned=True).conflict
 
 
 def test_an_object_without_versions_is_copied_again_if_only_its_metadata_may_have_changed() -> None:
     before, after = (Version("k", "null", f"2026-01-01T0{hour}:00:00Z", "etag", 1) for hour in (1, 2))
     copy = Version("k", "null", "2026-01-01T01:30:00Z", "etag", 1)
-    recorded = {mark_of_copy("null", "etag"): mark_of_source(before)}
-    assert not compare((before,), (copy,), recorded, versioned=False).missing
-    assert not compare((before,), (copy,), {}, versioned=False).missing
+    recorded = {copy_record_id("null", "etag"): source_record_id(before)}
+    assert not compare_versions((before,), (copy,), recorded, versioned=False).missing
+    assert not compare_versions((before,), (copy,), {}, versioned=False).missing
     for copied in (recorded, {}):
-        found = compare((after,), (copy,), copied, versioned=False)
+        found = compare_versions((after,), (copy,), copied, versioned=False)
         assert (found.missing, found.conflict) == ((after,), False)

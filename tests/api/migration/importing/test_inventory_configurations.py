@@ -3,7 +3,7 @@
 import json
 
 from api.client.http import Client
-from api.client.inventory import inventories, inventory_path
+from api.client.inventory import inventory_path, list_inventories
 from api.core.access.principal import account_id
 from tests.api.core.inventory.site import configuration
 from tests.api.migration.importing.between_clusters import _environment, blocking, run  # noqa: F401 - a fixture
@@ -21,7 +21,7 @@ def test_an_inventory_is_copied_after_its_destination(source, target):
         there.send_json("PUT", path, configuration({"AccountId": account_id(source.access_key)})).body()
         [line] = imported()
         assert "`trilith inventory set box one --frequency daily` turns it on" in line
-        [copy] = inventories(here, "box")
+        [copy] = list_inventories(here, "box")
         assert (copy.next, copy.configuration.target.account_id) == (None, "")
         here.send_json("PUT", path, configuration()).body()
         assert imported() == []
@@ -29,4 +29,4 @@ def test_an_inventory_is_copied_after_its_destination(source, target):
         assert imported() == [
             "box: inventory configuration one: it was set or removed in this cluster, so it is not overwritten"
         ]
-        assert inventories(here, "box") == []
+        assert list_inventories(here, "box") == []

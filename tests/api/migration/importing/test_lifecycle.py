@@ -6,11 +6,13 @@ import pytest
 import trio
 
 from api.client.s3 import S3Client
-from api.migration.importing.lifecycle import copyable
+from api.migration.importing.lifecycle import filter_supported_rules
 from api.protocols.s3.protocol import xml
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import Replicated
-from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401 - a fixture
+
+# A fixture.
+from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401
 from tests.api.migration.importing.buckets import put
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
@@ -25,7 +27,7 @@ def document(*rules, more=""):
 
 
 def test_actions_that_this_cluster_lacks_are_left_out_and_named():
-    copy, lines = copyable(
+    copy, lines = filter_supported_rules(
         document(
             f"<ID>both</ID>{ON}<Filter><Prefix>a/</Prefix></Filter>{TRANSITION}{ALL_VERSIONS.format('true')}",
             f"<ID>cold</ID>{ON}<Filter/>{TRANSITION}",
@@ -58,13 +60,13 @@ def test_an_action_that_is_refused_does_not_take_the_others_with_it():
     abort = (
         "<AbortIncompleteMultipartUpload><DaysAfterInitiation>1</DaysAfterInitiation></AbortIncompleteMultipartUpload>"
     )
-    copy, [line] = copyable(document(f"<ID>both</ID>{ON}{tag}{abort}{days}"))
+    copy, [line] = filter_supported_rules(document(f"<ID>both</ID>{ON}{tag}{abort}{days}"))
     assert copy == document(f"<ID>both</ID>{tag}{ON}{days}")
     assert line.startswith("lifecycle rule 'both': its AbortIncompleteMultipartUpload: ")
 
 
 def test_nothing_is_set_if_no_rule_is_left():
-    assert copyable(document(f"<Filter/>{ON}{TRANSITION}"))[0] == b""
+    assert filter_supported_rules(document(f"<Filter/>{ON}{TRANSITION}"))[0] == b""
 
 
 @pytest.mark.exhaustive
@@ -75,7 +77,7 @@ async def test_transitions_are_copied_once_their_class_is_defined():
         def fill():
             with S3Client(source) as old:
                 old.call("PUT", "/box").body()
-                old.send("PUT", "/box", document(f"<Filter/>{ON}{days}{glacier}"), {"lifecycle": ""}).body()
+                old.send_bytes("PUT", "/box", document(f"<Filter/>{ON}{days}{glacier}"), {"lifecycle": ""}).body()
 
         def imported():
             not_copied = json.loads(run(source, target, "--json").stdout)["not_copied"]
@@ -97,7 +99,7 @@ async def test_transitions_are_copied_once_their_class_is_defined():
 def test_objects_that_were_not_imported_keep_a_bucket_from_getting_its_first_rules(source, target, old, new):
     def imported(days):
         rules = document(f"<ID>all</ID>{ON}<Filter/><Expiration><Days>{days}</Days></Expiration>")
-        old.send("PUT", "/box", rules, {"lifecycle": ""}).body()
+        old.send_bytes("PUT", "/box", rules, {"lifecycle": ""}).body()
         return json.loads(run(source, target, "--json").stdout)["not_copied"]
 
     for client, key in ((old, "theirs"), (new, "ours")):

@@ -8,8 +8,8 @@ import pytest
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from api.migration.importing.buckets import Import
-from api.migration.importing.listing import versions_of
-from api.migration.importing.record import Record
+from api.migration.importing.listing import list_key_versions
+from api.migration.importing.record import ImportRecord
 from api.migration.importing.report import Report
 from api.migration.importing.run import Options, run_import
 from api.migration.importing.source import SourceStore
@@ -38,21 +38,21 @@ def test_the_default_each_retention_and_each_hold_are_copied_and_never_weakened(
     put(old, "box", "held", b"x", content_md5=md5(b"x"), **{HELD: "ON"})
     put_parts(old, "box", "parts", b"x", **retained("GOVERNANCE"))
     document = default("<Mode>COMPLIANCE</Mode><Days>9</Days>")
-    old.send("PUT", "/box", document.encode(), {"object-lock": ""}).body()
+    old.send_bytes("PUT", "/box", document.encode(), {"object-lock": ""}).body()
     put(old, "box", "by default", b"x")
     assert json.loads(run(source, target, "--json").stdout)["not_copied"] == []
     assert list(content(new, "box")) == list(content(old, "box"))
     assert read(new, "object-lock") == read(old, "object-lock")
 
     stronger = RETENTION.format("COMPLIANCE", LATE).encode()
-    old.send("PUT", "/box/parts", stronger, {"retention": ""}, {BYPASS: "true"}).body()
-    old.send("PUT", "/box/free", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
+    old.send_bytes("PUT", "/box/parts", stronger, {"retention": ""}, {BYPASS: "true"}).body()
+    old.send_bytes("PUT", "/box/free", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
     put(old, "box", "later", b"x")
     assert set(json.loads(run(source, target, "--json").stdout)["errors"]) == {"box/parts", "box/free"}
     assert json.loads(run(source, target, "--tags", "--json").stdout)["retagged"] == 2
     assert list(content(new, "box")) == list(content(old, "box"))
 
-    old.send("PUT", "/box/held", HOLD.format("OFF").encode(), {"legal-hold": ""}).body()
+    old.send_bytes("PUT", "/box/held", HOLD.format("OFF").encode(), {"legal-hold": ""}).body()
     assert "weaker lock" in json.loads(run(source, target, "--tags", "--json").stdout)["errors"]["box/held"]
     assert b"ON" in new.call("GET", "/box/held", query={"legal-hold": ""}).body()
 
@@ -62,7 +62,7 @@ def test_the_default_each_retention_and_each_hold_are_copied_and_never_weakened(
 def test_a_locked_copy_stays_when_its_source_is_deleted_and_the_others_go(
     source: Access, target: Access, old: S3Client, new: S3Client
 ) -> None:
-    with Record("a", "b") as record:
+    with ImportRecord("a", "b") as record:
         old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
         put(old, "box", "key", b"x", content_md5=md5(b"x"), **retained("GOVERNANCE"))
         for key in ("key", "other"):
@@ -70,10 +70,10 @@ def test_a_locked_copy_stays_when_its_source_is_deleted_and_the_others_go(
         report, workers = Report(), Workers(2, lambda: S3Client(source), lambda: S3Client(target))
         following = Import(old, new, workers, record, report, deletes=True)
         following.run(["box"])
-        for one in versions_of(old, "box", "key"):
+        for one in list_key_versions(old, "box", "key"):
             old.call("DELETE", "/box/key", query={"versionId": one.version_id}, headers={BYPASS: "true"}).body()
         following.run(["box"])
-        [kept] = versions_of(new, "box", "key")
+        [kept] = list_key_versions(new, "box", "key")
         assert report.deleted == 1
         assert "under governance retention" in report.failed.first[f"box/key version {kept.version_id}"]
 
@@ -106,7 +106,7 @@ async def test_the_report_names_locks_that_the_source_hides_from_the_key() -> No
                 S3Client(source) as root,
                 S3Client(weak) as old,
                 S3Client(target) as new,
-                Record("a", "b") as record,
+                ImportRecord("a", "b") as record,
             ):
                 root.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
                 put(root, "box", "key", b"x", content_md5=md5(b"x"), **retained("COMPLIANCE"))
@@ -130,7 +130,9 @@ async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shor
                 old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
                 put(old, "box", "key", b"x", content_md5=md5(b"x"), **retained("GOVERNANCE"))
                 run(source, target)
-                new.send("PUT", "/box/key", RETENTION.format("GOVERNANCE", LATE).encode(), {"retention": ""}).body()
+                new.send_bytes(
+                    "PUT", "/box/key", RETENTION.format("GOVERNANCE", LATE).encode(), {"retention": ""}
+                ).body()
                 report = run_import(SourceStore("old", lambda: S3Client(source)), weak, ["box"], Options(tags=True))
                 assert "object lock" in report.failed.first["box/key"]
                 assert LATE.encode() in new.call("GET", "/box/key", query={"retention": ""}).body()
@@ -142,7 +144,7 @@ async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shor
 @blocking
 def test_a_later_copy_of_an_unlocked_version_does_not_get_the_default_retention(source, target, old, new):
     def set_default(document):
-        old.send("PUT", "/box", document.encode(), {"object-lock": ""}).body()
+        old.send_bytes("PUT", "/box", document.encode(), {"object-lock": ""}).body()
 
     old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
     set_default(strict := default("<Mode>COMPLIANCE</Mode><Days>9</Days>"))

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
-from api.migration.importing.listing import keys
+from api.migration.importing.listing import list_keys_with_versions
 from tests.api.core.kms.keyed_cluster import KEY_ID, SSE, Keyed, under
 from tests.api.migration.importing.between_clusters import blocking
 from tests.api.migration.importing.odd_import import _environment, md5, run  # noqa: F401 - a fixture
@@ -86,7 +86,7 @@ def test_each_object_is_verified(target: Access) -> None:
         assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
         assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, ["the sizes of parts (1 object)"])
         assert found["read_twice"] == 2
-        stored = {key: versions[0] for key, versions in keys(client, "odd")}
+        stored = {key: versions[0] for key, versions in list_keys_with_versions(client, "odd")}
         assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
         assert stored["parts"].etag == of_parts
         for key in stored:
@@ -118,7 +118,7 @@ def test_parts_that_are_damaged_at_the_source_are_not_stored(target: Access) -> 
         found = json.loads(done.stdout)
         assert (done.exit_code, found["read_twice"], set(found["errors"])) == (8, 2, {"odd/damaged", "odd/whole"})
         assert found["errors"]["odd/damaged"].startswith("ChecksumMismatch")
-        assert [key for key, _ in keys(client, "odd")] == ["encrypted", "good", "other count"]
+        assert [key for key, _ in list_keys_with_versions(client, "odd")] == ["encrypted", "good", "other count"]
         assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
         done = run(source, target, "--opaque-etags")
         assert (done.exit_code, json.loads(done.stdout)["read_twice"]) == (0, 2)

@@ -10,9 +10,9 @@ from functools import partial
 import pytest
 
 from api.client.s3 import S3Client
-from api.migration.importing.buckets import NEW_IDS, WITHOUT_ORIGINALS
-from api.migration.importing.listing import versions_of
-from api.migration.importing.run import Options, Sizes, disk_bytes, plan_import, run_import
+from api.migration.importing.buckets import LOST_IDS_FEATURE, NEW_IDS_NOTICE
+from api.migration.importing.listing import list_key_versions
+from api.migration.importing.run import BucketSizes, Options, plan_import, required_disk_bytes, run_import
 from api.migration.importing.settings import set_versioning
 from api.migration.importing.source import SourceStore
 from api.migration.importing.transfer import Transfer
@@ -38,12 +38,12 @@ def imported(source, target, **options):
 @pytest.fixture
 async def run(source, target, old):
     """Imports the bucket `box`, which the source has."""
-    await in_thread(old.headers, "PUT", "/box")
+    await in_thread(old.call_for_headers, "PUT", "/box")
     return partial(imported, source, target)
 
 
 def assert_equal(old, new, report):
-    assert report.verdict(kept_buckets=0) == "equal to the source", vars(report)
+    assert report.summarize_state(kept_buckets=0) == "equal to the source", vars(report)
     assert list(content(new, "box")) == list(content(old, "box"))
 
 
@@ -62,8 +62,8 @@ def test_ids_and_checksums_stay_while_the_null_version_moves_and_no_write_sends_
     put(old, "box", "b", b"b", x_amz_tagging="a=b", x_amz_server_side_encryption="aws:kms")
     assert_equal(old, new, run())
     set_versioning(old, "box", "Suspended")
-    old.headers("DELETE", "/box/a")
-    old.headers("DELETE", "/box/b", query={"tagging": ""})
+    old.call_for_headers("DELETE", "/box/a")
+    old.call_for_headers("DELETE", "/box/b", query={"tagging": ""})
     assert_equal(old, new, run(follows=True))
 
 
@@ -72,15 +72,15 @@ def test_ids_and_checksums_stay_while_the_null_version_moves_and_no_write_sends_
 def test_an_older_version_gets_its_place_back_unless_a_newer_copy_is_locked(old, new, run):
     set_versioning(old, "box", "Enabled")
     lock = b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>"
-    old.send("PUT", "/box", lock, {"object-lock": ""}).body()
+    old.send_bytes("PUT", "/box", lock, {"object-lock": ""}).body()
     for body in (b"1", b"2", b"3"):
         put(old, "box", "a", body)
-    oldest = {"versionId": versions_of(old, "box", "a")[0].version_id}
+    oldest = {"versionId": list_key_versions(old, "box", "a")[0].version_id}
     run()
     new.headers("DELETE", "/box/a", query=oldest)
     assert_equal(old, new, run())
     new.headers("DELETE", "/box/a", query=oldest)
-    new.send("PUT", "/box/a", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
+    new.send_bytes("PUT", "/box/a", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
     assert "protected by object lock in this cluster" in run().failed.first["box/a"]
     assert new.call("GET", "/box/a").body() == b"3"
 
@@ -106,13 +106,15 @@ def test_an_import_with_new_ids_continues_and_names_its_earlier_copies(old, new,
     set_versioning(old, "box", "Enabled")
     put(old, "box", "a", b"1")
     with monkeypatch.context() as patch:
-        patch.setattr("api.migration.importing.buckets.why_no_originals", lambda *_: "an earlier release")
+        patch.setattr(
+            "api.migration.importing.buckets.why_original_headers_unsupported", lambda *_: "an earlier release"
+        )
         run()
     put(old, "box", "a", b"2")
     report = run()
     assert (report.is_complete, report.copied, report.equal) == (True, 1, 0)
-    assert report.not_copied == [f"{NEW_IDS} (1 object)"]
-    assert versions_of(new, "box", "a")[1:] == versions_of(old, "box", "a")[1:]
+    assert report.not_copied == [f"{LOST_IDS_FEATURE} (1 object)"]
+    assert list_key_versions(new, "box", "a")[1:] == list_key_versions(old, "box", "a")[1:]
 
 
 @pytest.mark.parametrize(("level", "reason"), [(4, "level"), (5, "trilith:ImportVersions")])
@@ -126,8 +128,8 @@ async def test_a_low_level_and_a_missing_right_are_named(level, reason):
             await in_thread(imported, source, target)
             report = await in_thread(imported, source, target)
     assert (report.is_complete, report.equal, report.count.altered) == (True, 0, 1)
-    assert any(WITHOUT_ORIGINALS in line and reason in line for line in report.not_copied)
-    assert "equal" not in report.verdict(kept_buckets=0)
+    assert any(NEW_IDS_NOTICE in line and reason in line for line in report.not_copied)
+    assert "equal" not in report.summarize_state(kept_buckets=0)
 
 
 async def test_a_wrong_checksum_is_named_in_every_run_and_fails_an_object_that_has_no_md5(target):
@@ -155,8 +157,8 @@ async def test_a_plan_refuses_what_exceeds_the_free_space_or_a_quota(cluster, ta
 
 
 def test_the_space_counts_replicas_and_parity():
-    sizes = Sizes("box", bytes=410, small_bytes=10)
-    assert (disk_bytes(sizes, 3, ""), disk_bytes(sizes, 3, "4+2")) == (1230, 630)
+    sizes = BucketSizes("box", bytes=410, small_bytes=10)
+    assert (required_disk_bytes(sizes, 3, ""), required_disk_bytes(sizes, 3, "4+2")) == (1230, 630)
 
 
 async def test_an_object_that_is_too_large_for_one_request_is_verified_and_keeps_its_etag(monkeypatch):

@@ -7,7 +7,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from api.migration.importing import record as module
-from api.migration.importing.record import Record
+from api.migration.importing.record import ImportRecord
 from cluster.errors import Refused
 
 KEYS = st.sampled_from(["a", "a!", "a/", "b", "ü", "\U0001f600", "\uffff", "z"])
@@ -20,21 +20,25 @@ def test_a_scan_finds_the_same_as_single_reads(
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr(module, "SCAN_ROWS", scanned)
-    with Record("source", "target") as record:
-        record.forget("box")
+    with ImportRecord("source", "target") as record:
+        record.forget_bucket("box")
         for key, number in rows:
             record.add("box", key, [(f"copy {number}", f"source {number}")])
         copies = record.scan("box")
         for key in sorted(asked):
-            assert copies(key) == record.copies("box", key) == {f"copy {n}": f"source {n}" for k, n in rows if k == key}
+            assert (
+                copies(key)
+                == record.get_copies("box", key)
+                == {f"copy {n}": f"source {n}" for k, n in rows if k == key}
+            )
 
 
 def test_only_one_process_imports_from_a_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
-    with Record("source", "target"):
+    with ImportRecord("source", "target"):
         with pytest.raises(Refused, match="another process"):
-            Record("source", "target")
-        with Record("source", "other"):
+            ImportRecord("source", "target")
+        with ImportRecord("source", "other"):
             pass
-    with Record("source", "target"):
+    with ImportRecord("source", "target"):
         pass

@@ -13,11 +13,11 @@ from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from api.migration.importing.buckets import Import
 from api.migration.importing.inventory import Inventory
-from api.migration.importing.listing import keys, versions_of
-from api.migration.importing.record import Record
+from api.migration.importing.listing import list_key_versions, list_keys_with_versions
+from api.migration.importing.record import ImportRecord
 from api.migration.importing.report import Report
-from api.migration.importing.settings import Settings, set_versioning, versioning
-from api.migration.importing.transfer import Stores, Transfer
+from api.migration.importing.settings import SettingsCopier, get_versioning, set_versioning
+from api.migration.importing.transfer import Transfer, WorkerClients
 from api.migration.importing.workers import Workers
 from cluster.errors import Refused, Unavailable
 from tests.api.migration.importing.between_clusters import _environment, blocking, run  # noqa: F401 - a fixture
@@ -83,18 +83,18 @@ def test_versions_and_delete_markers_keep_their_order_also_when_the_record_is_lo
     assert run(source, target, "history").output.startswith("11 objects copied")
     assert list(content(new, "history")) == list(content(old, "history"))
     put(old, "history", "a", b"new")
-    client_of_target = tuple(keys(new, "history"))
+    client_of_target = tuple(list_keys_with_versions(new, "history"))
     shutil.rmtree(tmp_path / "trilith")
     assert run(source, target, "history").output.startswith("1 object copied (3 B), 11 already identical")
     assert list(content(new, "history")) == list(content(old, "history"))
-    assert client_of_target[1:] == tuple(keys(new, "history"))[1:]
+    assert client_of_target[1:] == tuple(list_keys_with_versions(new, "history"))[1:]
     set_versioning(old, "history", "Suspended")
     # The lost record showed who had enabled versioning.
     assert "remains Enabled in this cluster" in run(source, target, "history").output
     set_versioning(new, "history", "Suspended")
     put(old, "history", "a", b"replaces the null version")
     assert run(source, target, "history").exit_code == 0
-    assert versioning(new, "history") == "Suspended"
+    assert get_versioning(new, "history") == "Suspended"
     newest = [[each for each in content(client, "history") if each[0] == "a"][-1] for client in (old, new)]
     assert newest[0] == newest[1]
 
@@ -114,11 +114,11 @@ def test_what_clients_have_stored_here_is_never_replaced_or_deleted(
     assert (done.exit_code, found["copied"], list(found["errors"])) == (8, 1, ["box/both"])
     put(new, "box", "changed later", b"2")
     old.call("DELETE", "/box/changed%20later").body()
-    with S3Client(source) as reader, S3Client(target) as writer, Record("a", "b") as record:
+    with S3Client(source) as reader, S3Client(target) as writer, ImportRecord("a", "b") as record:
         report = Report()
         workers = Workers(2, lambda: S3Client(source), lambda: S3Client(target))
         Import(reader, writer, workers, record, report, deletes=True).run(["box"])
-    assert {key: versions[0].size for key, versions in keys(new, "box")} == {
+    assert {key: versions[0].size for key, versions in list_keys_with_versions(new, "box")} == {
         "both": 4,
         "changed later": 1,
         "only here": 1,
@@ -130,7 +130,7 @@ def test_what_clients_have_stored_here_is_never_replaced_or_deleted(
 def test_following_copies_what_is_stored_changed_and_deleted(
     source: Access, target: Access, old: S3Client, new: S3Client
 ) -> None:
-    with S3Client(source) as reader, S3Client(target) as writer, Record("a", "b") as record:
+    with S3Client(source) as reader, S3Client(target) as writer, ImportRecord("a", "b") as record:
         versioned(old)
         old.call("PUT", "/box").body()
         for key in "abc":
@@ -142,7 +142,7 @@ def test_following_copies_what_is_stored_changed_and_deleted(
         old.call("DELETE", "/box/a").body()
         put(old, "box", "b", b"2")
         put(old, "box", "d", b"1")
-        oldest = versions_of(old, "history", "b")[0]
+        oldest = list_key_versions(old, "history", "b")[0]
         old.call("DELETE", "/history/b", query={"versionId": oldest.version_id}).body()
         following.run(["box", "history"])
         assert report.deleted == 2
@@ -151,7 +151,7 @@ def test_following_copies_what_is_stored_changed_and_deleted(
         for key in "bcd":
             old.call("DELETE", f"/box/{key}").body()
         following.run(["box", "history"])
-        assert len(list(keys(new, "box"))) == 3
+        assert len(list(list_keys_with_versions(new, "box"))) == 3
         assert "nothing is deleted" in report.settings[0]
 
 
@@ -164,7 +164,7 @@ def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: p
         return Inventory(client, bucket, only)
 
     monkeypatch.setattr("api.migration.importing.buckets.Inventory", listing)
-    monkeypatch.setattr("api.migration.importing.follow._FOLLOW_S", 0)
+    monkeypatch.setattr("api.migration.importing.follow._PASS_PAUSE_S", 0)
     return run(source, target, "--follow", "--json")
 
 
@@ -199,15 +199,15 @@ def test_ctrl_c_within_a_pass_keeps_the_report_and_suspended_versioning(
     set_versioning(old, "box", "Suspended")
     done = follow(source, target, iter([None]), monkeypatch)
     assert (done.exit_code, list(json.loads(done.stdout)["errors"])) == (8, ["box/both"])
-    assert versioning(new, "box") == "Suspended"
+    assert get_versioning(new, "box") == "Suspended"
 
 
 @blocking
 def test_the_pass_after_an_outage_copies_again(source: Access, target: Access, old: S3Client, new: S3Client) -> None:
-    def away(_: Stores) -> None:
+    def away(_: WorkerClients) -> None:
         raise Unavailable("CannotConnect", "the source is away")
 
-    with Record("a", "b") as record:
+    with ImportRecord("a", "b") as record:
         old.call("PUT", "/box").body()
         put(old, "box", "x", b"1")
         workers = Workers(1, lambda: S3Client(source), lambda: S3Client(target))
@@ -234,7 +234,7 @@ def test_settings_are_copied_and_others_are_named(source: Access, target: Access
     old.call("DELETE", "/box", query={"publicAccessBlock": ""}).body()
     old.call("PUT", "/box", query={"acl": ""}, headers={"x-amz-acl": "public-read"}).body()
     for name, document in {"cors": cors, "tagging": tags, "policy": json.dumps(policy).encode()}.items():
-        old.send("PUT", "/box", document, {name: ""}).body()
+        old.send_bytes("PUT", "/box", document, {name: ""}).body()
     done = run(source, target)
     assert done.exit_code == 0, done.output
     assert "not copied" not in done.output
@@ -248,11 +248,11 @@ def test_settings_are_copied_and_others_are_named(source: Access, target: Access
 def test_an_interrupted_object_continues_with_its_next_part(
     source: Access, target: Access, old: S3Client, new: S3Client
 ) -> None:
-    with Record("a", "b") as record:
+    with ImportRecord("a", "b") as record:
         old.call("PUT", "/box").body()
         new.call("PUT", "/box").body()
         put_parts(old, "box", "x", *(random_bytes(5 << 20) for _ in range(3)))
-        (version,) = versions_of(old, "box", "x")
+        (version,) = list_key_versions(old, "box", "x")
         sizes: list[int] = []
 
         def stop(size: int) -> None:
@@ -263,28 +263,28 @@ def test_an_interrupted_object_continues_with_its_next_part(
         for on_bytes in (stop, sizes.append):
             sizes.clear()
             with S3Client(source) as reader, S3Client(source) as extra, S3Client(target) as writer:
-                stores = Stores(reader, extra, writer)
+                stores = WorkerClients(reader, extra, writer)
                 transfer = Transfer(stores, record, "box", version, versioned=False, condition={}, on_bytes=on_bytes)
                 with contextlib.suppress(InterruptedError, Refused):
                     transfer.run()
         assert sum(sizes) == 5 << 20
-        assert versions_of(new, "box", "x")[0].etag == version.etag
+        assert list_key_versions(new, "box", "x")[0].etag == version.etag
         assert b"<Upload>" not in new.call("GET", "/box", query={"uploads": ""}).body()
 
 
 @pytest.mark.exhaustive
 @blocking
 def test_what_a_client_stores_here_during_a_copy_is_not_replaced(source: Access, old: S3Client, new: S3Client) -> None:
-    with S3Client(source) as extra, Record("a", "b") as record:
+    with S3Client(source) as extra, ImportRecord("a", "b") as record:
         for client in (old, new):
             client.call("PUT", "/box").body()
         put(old, "box", "whole", b"of the source")
         put_parts(old, "box", "parts", b"of the source")
         for key in ("whole", "parts"):
-            (version,) = versions_of(old, "box", key)
+            (version,) = list_key_versions(old, "box", key)
             put(new, "box", key, b"of a client")
             transfer = Transfer(
-                Stores(old, extra, new),
+                WorkerClients(old, extra, new),
                 record,
                 "box",
                 version,
@@ -306,13 +306,13 @@ def test_public_access_ends_here_when_it_ends_at_the_source_and_a_block_here_sta
     inner = b"<RestrictPublicBuckets>true</RestrictPublicBuckets>"
     block = b"<PublicAccessBlockConfiguration>%b</PublicAccessBlockConfiguration>" % inner
 
-    with Record("a", "b") as record:
+    with ImportRecord("a", "b") as record:
         old.call("PUT", "/box", headers={"x-amz-object-ownership": "ObjectWriter"}).body()
         new.call("PUT", "/box").body()
         old.call("DELETE", "/box", query={"publicAccessBlock": ""}).body()
         old.call("PUT", "/box", query={"acl": ""}, headers={"x-amz-acl": "public-read"}).body()
-        old.send("PUT", "/box", policy, {"policy": ""}).body()
-        settings = Settings(old, new, record)
+        old.send_bytes("PUT", "/box", policy, {"policy": ""}).body()
+        settings = SettingsCopier(old, new, record)
         assert list(settings.copy("box", lambda: None)) == []
         assert b"AllUsers" in new.call("GET", "/box", query={"acl": ""}).body()
         old.call("PUT", "/box", query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
@@ -322,9 +322,9 @@ def test_public_access_ends_here_when_it_ends_at_the_source_and_a_block_here_sta
         with raises_code(Refused, "NoSuchBucketPolicy"):
             new.call("GET", "/box", query={"policy": ""})
 
-        new.send("PUT", "/box", block, {"publicAccessBlock": ""}).body()
+        new.send_bytes("PUT", "/box", block, {"publicAccessBlock": ""}).body()
         old.call("PUT", "/box", query={"acl": ""}, headers={"x-amz-acl": "public-read"}).body()
-        (left,) = Settings(old, new, record).copy("box", lambda: None)
+        (left,) = SettingsCopier(old, new, record).copy("box", lambda: None)
         assert "blocks public access" in left
         assert b"AllUsers" not in new.call("GET", "/box", query={"acl": ""}).body()
 
@@ -336,7 +336,7 @@ def test_changed_tags_are_copied_on_request_to_copies_only(
 ) -> None:
     def tag(client: S3Client, path: str, **query: str) -> None:
         document = b"<Tagging><TagSet><Tag><Key>new</Key><Value>a b</Value></Tag></TagSet></Tagging>"
-        client.send("PUT", path, document, query | {"tagging": ""}).body()
+        client.send_bytes("PUT", path, document, query | {"tagging": ""}).body()
 
     for path in ("/box", "/history"):
         old.call("PUT", path).body()
@@ -348,7 +348,7 @@ def test_changed_tags_are_copied_on_request_to_copies_only(
     old.call("DELETE", "/history/a").body()
     assert run(source, target, "box", "history").exit_code == 0
     tag(old, "/box/changed")
-    tag(old, "/history/a", versionId=versions_of(old, "history", "a")[0].version_id)
+    tag(old, "/history/a", versionId=list_key_versions(old, "history", "a")[0].version_id)
     old.call("DELETE", "/box/removed", query={"tagging": ""}).body()
     put(new, "box", "replaced here", b"2", x_amz_tagging="mine=1")
     found = json.loads(run(source, target, "box", "history", "--tags", "--json").stdout)

@@ -8,7 +8,7 @@ import pytest
 
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
-from api.migration.importing.settings import set_versioning, versioning
+from api.migration.importing.settings import get_versioning, set_versioning
 
 # A fixture.
 from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401
@@ -32,7 +32,7 @@ async def stores(source: Access, target: Access, old: S3Client, new: S3Client) -
         return dict(line.split(": ", 2)[1:] for line in json.loads(done.stdout)["not_copied"])
 
     for client in (old, new):
-        await in_thread(client.headers, "PUT", "/box")
+        await in_thread(client.call_for_headers, "PUT", "/box")
     return Stores(old, new, imported)
 
 
@@ -45,7 +45,7 @@ def set_all(client: S3Client, word: str) -> None:
         "cors": f"<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>",
         "tagging": f"<Tagging><TagSet><Tag><Key>a</Key><Value>{word}</Value></Tag></TagSet></Tagging>",
     }.items():
-        client.send("PUT", "/box", document.encode(), {name: ""}).body()
+        client.send_bytes("PUT", "/box", document.encode(), {name: ""}).body()
 
 
 def delete_all(client: S3Client) -> None:
@@ -74,7 +74,7 @@ def test_settings_that_exist_here_stay_and_are_named(stores: Stores) -> None:
     set_versioning(stores.source, "box", "Suspended")
     set_versioning(stores.here, "box", "Enabled")
     assert set(stores.imported()) == {*ALL, "versioning"}
-    assert (count(stores.here, "mine"), versioning(stores.here, "box")) == (3, "Enabled")
+    assert (count(stores.here, "mine"), get_versioning(stores.here, "box")) == (3, "Enabled")
     set_all(stores.here, "theirs")
     assert set(stores.imported()) == {"versioning"}
     delete_all(stores.source)
@@ -84,13 +84,13 @@ def test_settings_that_exist_here_stay_and_are_named(stores: Stores) -> None:
 
 @pytest.mark.exhaustive
 @blocking
-def test_later_runs_change_and_withdraw_what_an_import_has_set(stores: Stores) -> None:
+def test_later_runs_change_and_revoke_what_an_import_has_set(stores: Stores) -> None:
     put(stores.source, "box", "x", b"1")
     set_acl(stores.source, "public-read")
     for word, state in (("first", "Enabled"), ("second", "Suspended")):
         set_all(stores.source, word)
         set_versioning(stores.source, "box", state)
-        assert (stores.imported(), count(stores.here, word), versioning(stores.here, "box")) == ({}, 3, state)
+        assert (stores.imported(), count(stores.here, word), get_versioning(stores.here, "box")) == ({}, 3, state)
     assert "AllUsers" in read(stores.here, "acl")
     delete_all(stores.source)
     set_acl(stores.source, "private")
@@ -110,7 +110,7 @@ def test_what_was_corrected_or_removed_here_is_not_reverted(stores: Stores) -> N
     set_versioning(stores.here, "box", "Suspended")
     put(stores.source, "box", "x", b"1")
     assert set(stores.imported()) == {*ALL, "its access control list", "versioning"}
-    assert (count(stores.here, "mine"), versioning(stores.here, "box")) == (3, "Suspended")
+    assert (count(stores.here, "mine"), get_versioning(stores.here, "box")) == (3, "Suspended")
     assert "AllUsers" not in read(stores.here, "acl")
     delete_all(stores.here)
     assert set(stores.imported()) >= ALL
@@ -125,7 +125,7 @@ def test_objects_from_elsewhere_do_not_become_public(stores: Stores) -> None:
     set_acl(stores.source, "public-read")
     flag = b"<BlockPublicAcls>false</BlockPublicAcls>"
     block = b"<PublicAccessBlockConfiguration>%b</PublicAccessBlockConfiguration>" % flag
-    stores.source.send("PUT", "/box", block, {"publicAccessBlock": ""}).body()
+    stores.source.send_bytes("PUT", "/box", block, {"publicAccessBlock": ""}).body()
     named = stores.imported()
     assert set(named) == {"the policy", "its access control list", "the public access block"}
     assert all("such as 'secret'" in why for why in named.values())

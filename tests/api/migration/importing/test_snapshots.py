@@ -12,7 +12,7 @@ from tests.api.migration.importing.buckets import content, put
 def test_the_snapshots_of_the_source_are_named_in_the_report(
     source: Access, target: Access, old: S3Client, new: S3Client
 ) -> None:
-    with old.rest() as rest:
+    with old.rest_client() as rest:
         old.call("PUT", "/box").body()
         put(old, "box", "key", b"old")
         rest.send_json("POST", "/buckets/box/snapshots", b'{"label": "monday"}').body()

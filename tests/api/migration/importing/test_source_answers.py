@@ -10,9 +10,9 @@ from click.testing import CliRunner
 
 from api.cli.importing import s3_command
 from api.cli.main import main
-from api.migration.importing.listing import keys
+from api.migration.importing.listing import list_keys_with_versions
 from api.migration.importing.source import SourceClient
-from api.migration.importing.transfer import Copied, Transfer
+from api.migration.importing.transfer import CopyResult, Transfer
 from api.protocols.s3.protocol import xml
 from tests.api.migration.importing.between_clusters import blocking
 from tests.api.migration.importing.buckets import put
@@ -46,13 +46,13 @@ def followed(source, here, monkeypatch):
         lines.append(line)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(s3_command, "say", say)
+    monkeypatch.setattr(s3_command, "print_message", say)
     run(source, here._access, "--follow")
     return lines[0]
 
 
 def bodies(here, bucket="odd"):
-    return {key: here.call("GET", f"/{bucket}/{key}").body() for key, _ in keys(here, bucket)}
+    return {key: here.call("GET", f"/{bucket}/{key}").body() for key, _ in list_keys_with_versions(here, bucket)}
 
 
 def is_listing(asked):
@@ -133,7 +133,7 @@ def test_equal_is_said_only_if_the_final_count_shows_it(here, monkeypatch):
     objects = {"a": stored(b"1")}
     with odd_source(objects) as source:
         with monkeypatch.context() as patch:
-            patch.setattr(Transfer, "run", lambda _: Copied("null lost"))
+            patch.setattr(Transfer, "run", lambda _: CopyResult("null lost"))
             found = imported(source, here, exit_code=8)
             assert (found["at_source"], found["present"], list(found["errors"])) == (1, 0, ["odd/a"])
         put(here, "odd", "mine", b"1")
@@ -286,7 +286,7 @@ def test_a_throttled_request_waits_as_long_as_the_source_asks(status, code):
 @pytest.mark.exhaustive
 @blocking
 def test_parts_under_5_mib_are_joined_and_verified_by_the_etag_below_level_5(here, monkeypatch):
-    monkeypatch.setattr("api.migration.importing.buckets.why_no_originals", lambda *_: "level 4")
+    monkeypatch.setattr("api.migration.importing.buckets.why_original_headers_unsupported", lambda *_: "level 4")
     parts = (random_bytes(5 << 20), random_bytes(100), random_bytes(1 << 20), b"end")
     etag = md5(b"".join(hashlib.md5(part).digest() for part in parts)) + "-4"
     small = md5(hashlib.md5(b"a").digest() * 2) + "-2"
@@ -323,7 +323,7 @@ def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
     with odd_source({"a": stored(b"1")}, instead=instead) as source:
         assert imported(source, here, "--plan")["buckets"][0]["not_supported"] == named
         assert imported(source, here)["not_copied"] == [*named, "access control lists of objects (1 object)"]
-    with here.rest() as rest:
+    with here.rest_client() as rest:
         assert b'"bytes":1,"bytes_max":1073741824' in rest.call("GET", "/buckets/odd/quota").body()
 
 
@@ -364,7 +364,7 @@ def test_delete_markers_that_are_listed_after_all_versions_get_their_places(here
 
     with odd_source({key: stored(b"1") for key in "ab"}, instead=instead) as source:
         assert imported(source, here)["copied"] == 5
-    markers = {key: [version.marker for version in versions] for key, versions in keys(here, "odd")}
+    markers = {key: [version.marker for version in versions] for key, versions in list_keys_with_versions(here, "odd")}
     assert markers == {"a": [False, True], "b": [False, True, False]}
 
 
@@ -391,6 +391,6 @@ def test_follow_that_is_stopped_in_its_first_pass_is_incomplete(here, monkeypatc
     def interrupt(*_):
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("api.migration.importing.buckets.compared", interrupt)
+    monkeypatch.setattr("api.migration.importing.buckets.compare_listings", interrupt)
     with odd_source({"a": stored(b"1")}) as source:
         assert "first pass" in str(imported(source, here, "--follow", exit_code=8)["errors"])

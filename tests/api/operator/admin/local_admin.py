@@ -4,11 +4,11 @@ from pathlib import Path
 
 import trio
 
-from api.client.progress import Meter
+from api.client.progress import ProgressMeter
 from api.operator.admin.action import Admin
 from api.operator.admin.check.comparison import Comparison
 from api.operator.admin.check.consistency import check_consistency
-from api.operator.admin.check.reading import Reading
+from api.operator.admin.check.reading import Verification
 from api.operator.admin.disks.remove import plan_removal
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.chunks import DropHolder
@@ -18,7 +18,7 @@ from tests.api.local_operations import LocalOperations
 from tests.replicas import Replica, replicas_below
 
 
-class Counting(Meter):
+class Counting(ProgressMeter):
     """Remembers the progress."""
 
     def __init__(self):
@@ -40,7 +40,7 @@ async def compare(o, counters=None, *, repair=False):
 
 async def read_and_compare(o, scope=None, *, repair=False):
     """As `trilith check --read`."""
-    reading = Reading(admin_of(o), scope)
+    reading = Verification(admin_of(o), scope)
     await reading.run()
     return (await Comparison(admin_of(o), WrongCounters(), reading).run(repair=repair)).report
 

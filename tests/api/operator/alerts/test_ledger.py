@@ -5,8 +5,15 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from api.operator.alerts.ledger import ENDED_MAX, OPEN_MAX, PASSING_S, Ledger, News, identity
-from api.operator.alerts.webhook import post
+from api.operator.alerts.ledger import (
+    ENDED_MAX,
+    OPEN_MAX,
+    TEMPORARY_ALERT_DELAY_S,
+    AlertChanges,
+    AlertLedger,
+    problem_id,
+)
+from api.operator.alerts.webhook import post_alert
 from api.operator.schema import Finding
 from chaos.harness.webhook import Webhook
 from cluster.config import AlertsConfig, Config
@@ -17,7 +24,7 @@ DOWN = Finding("degraded", "chunk-2 is down", "disks", "h2")
 
 class Hosts:
     def __init__(self):
-        self.ledgers, self.now = {name: Ledger(name, {}) for name in "abc"}, 0
+        self.ledgers, self.now = {name: AlertLedger(name, {}) for name in "abc"}, 0
 
     def run(self, seconds, *findings, up="abc", seeing="abc", failing="", **state):
         """The senders of all messages, with + for a begin and - for an end."""
@@ -26,11 +33,11 @@ class Hosts:
             self.now += 5
             for name in reversed(up):
                 ledger, facts = self.ledgers[name], SimpleNamespace(findings=findings * (name in seeing), **state)
-                news = ledger.decide(facts, {one: self.ledgers[one].own for one in up}, self.now)
+                news = ledger.decide_alerts(facts, {one: self.ledgers[one].own for one in up}, self.now)
                 if (news.begun or news.ended) and name in failing:
                     ledger.own.failures += 1
                 elif news.begun or news.ended:
-                    ledger.note_sent(news, -ord(name))  # the clocks are wrong
+                    ledger.record_sent(news, -ord(name))  # the clocks are wrong
                     sent += [f"{name}+"] * len(news.begun) + [f"{name}-"] * len(news.ended)
         return sent
 
@@ -54,7 +61,7 @@ def test_a_problem_that_cannot_be_seen_has_not_ended(state):
 
 def test_a_passing_problem_is_announced_if_it_stays_and_advice_never():
     hosts, findings = Hosts(), (Finding("degraded", "a", passing=True), Finding("advice", "b"))
-    assert (hosts.run(PASSING_S, *findings), hosts.run(5, *findings)) == ([], ["a+"])
+    assert (hosts.run(TEMPORARY_ALERT_DELAY_S, *findings), hosts.run(5, *findings)) == ([], ["a+"])
 
 
 def test_a_message_waits_for_the_webhook_and_takes_any_host_that_reaches_it():
@@ -83,7 +90,7 @@ def test_counts_and_errors_do_not_change_the_identity_of_a_problem():
         ("chunk-2 is down",),
         *((f"the host {name} is down: start it",) for name in ("10.0.0.1", "10.0.0.2", "fd00::1", "fd00::2")),
     ]
-    found = [{identity(Finding("degraded", text)) for text in texts} for texts in problems]
+    found = [{problem_id(Finding("degraded", text)) for text in texts} for texts in problems]
     assert sum(map(len, found)) == len(set().union(*found)) == len(problems)
 
 
@@ -93,7 +100,7 @@ async def test_a_key_mentions_nobody_in_a_chat_and_an_error_has_no_secret():
         await nursery.start((hook := Webhook(lambda one: posted.append(one.json) or 404)).run)
         config = Config(format=1, cluster_id="c", alerts=AlertsConfig(webhook=f"{hook.url}/s3cret"))
         with pytest.raises(Unavailable, match="404") as raised:
-            await post(config, "degraded", News({"id": Finding("degraded", text)}, {}))
+            await post_alert(config, "degraded", AlertChanges({"id": Finding("degraded", text)}, {}))
         nursery.cancel_scope.cancel()
     assert "s3cret" not in raised.value.message
     assert not any(markup in posted[0]["text"] for markup in ("<!", "@e", "](", "\n["))
@@ -105,10 +112,10 @@ def test_a_failed_drive_has_one_alert_at_its_start_and_one_when_the_repair_has_e
         nonlocal now
         facts = SimpleNamespace(findings=[finding] * bool(finding), state="degraded", hosts=[], leader="a", unknown=[])
         for now in range(now, now + seconds, 5):  # noqa: B020 - the clock goes on
-            ledger.note_sent(news := ledger.decide(facts, {}, now), now)
+            ledger.record_sent(news := ledger.decide_alerts(facts, {}, now), now)
             yield from ["begun"] * len(news.begun) + ["ended"] * len(news.ended)
 
-    ledger, now = Ledger("api-1", {}), 0
+    ledger, now = AlertLedger("api-1", {}), 0
     assert [*announced(Finding("degraded", "the drive of /a has failed", "folders", cause="chunk-1"), 60)] == ["begun"]
     assert not [*announced(Finding("degraded", "chunk-1 is down", "disks", cause="chunk-1"), 60)]
     assert not [*announced(Finding("degraded", "7 chunks have too few replicas", passing=True, progress=True), 3600)]

@@ -200,12 +200,12 @@ async def test_an_upload_stores_no_header_that_the_browser_adds() -> None:
 async def test_requests_become_samples() -> None:
     async with signed_in() as (cluster, browser):
         traffic = cluster.apps.traffic
-        traffic.sample(1.0)
+        traffic.record_sample(1.0)
         await cluster.put("/objects/a", b"x" * 1000)
         await cluster.get("/objects/a")
         await cluster.get("/objects/a")
         await browser.call("GET", "/operator/status")  # is not one of them
-        traffic.sample(2.0)
+        traffic.record_sample(2.0)
         found = (await browser.call("GET", "/operator/traffic?since=0")).json
         first, sample = found["samples"]
         assert (sample["requests"], sample["errors"]) == (1.5, 0.0)

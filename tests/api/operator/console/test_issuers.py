@@ -13,7 +13,7 @@ import trio
 
 from api.app import compose
 from api.operator.console import issuers, sessions
-from api.protocols.iam.sts.claims import open_claims, seal_claims
+from api.protocols.iam.sts.claims import seal_claims, unseal_claims
 from api.runtime.server.audit_log import AuditLog
 from cluster.errors import Refused
 from cluster.identity import Credentials, NodeIdentity
@@ -44,7 +44,7 @@ def failure(answer):
     return refused(answer, 400, "SignInFailed")["message"]
 
 
-async def test_a_user_gets_the_first_role_that_trusts_him_and_its_rights_in_all_apis(issuer) -> None:
+async def test_a_user_gets_the_first_role_that_trusts_him_and_its_permissions_in_all_apis(issuer) -> None:
     async with cluster_with(issuer, label="Staff") as cluster:
         ann, bob = Person(cluster), Person(cluster)
         assert (await ann.call("GET", "/issuers")).json == {"issuers": [{"issuer": issuer.url, "label": "Staff"}]}
@@ -141,10 +141,10 @@ async def test_a_failure_of_user_info_lifts_no_restriction(issuer) -> None:
 def test_the_claims_of_user_info_are_bound_to_their_token() -> None:
     sealer, claims = Sealer(CLUSTER_KEY), (("groups", ("admins",)),)
     sealed = seal_claims(sealer, "token", claims)
-    assert open_claims(sealer, "token", sealed) == claims
+    assert unseal_claims(sealer, "token", sealed) == claims
     for token, given in (("other", sealed), ("token", ""), ("token", "ä")):
         with pytest.raises(Refused, match="only the web console"):
-            open_claims(sealer, token, given)
+            unseal_claims(sealer, token, given)
 
 
 async def test_each_request_may_go_to_another_process(issuer) -> None:
@@ -188,7 +188,7 @@ async def test_a_response_or_token_for_something_else_is_refused(issuer, monkeyp
         assert (await ann.call("POST", "/issuers/finish", once)).status == 200
         assert "used already" in failure(await ann.call("POST", "/issuers/finish", once))
         refused(await ann.visit("POST", "/console/api/issuers/finish", json.dumps(late).encode()), 403, "AccessDenied")
-        monkeypatch.setattr(issuers, "time", SimpleNamespace(time=lambda: time.time() + issuers.ATTEMPT_S))
+        monkeypatch.setattr(issuers, "time", SimpleNamespace(time=lambda: time.time() + issuers.SIGN_IN_TIMEOUT_S))
         assert "15 minutes" in failure(await ann.call("POST", "/issuers/finish", late))
 
 
@@ -251,7 +251,7 @@ def test_an_incomplete_section_is_refused_with_the_key_that_is_wrong(change, tex
 
 async def test_the_logs_name_the_user_also_of_calls_that_the_console_answers_itself(issuer, monkeypatch) -> None:
     noted = []
-    monkeypatch.setattr(AuditLog, "note", lambda _log, request, *_rest, **_named: noted.append(request.notes))
+    monkeypatch.setattr(AuditLog, "record_request", lambda _log, request, *_rest, **_named: noted.append(request.notes))
     async with cluster_with(issuer) as cluster:
         ann = Person(cluster)
         access_key = (await sign_in(ann, issuer)).json["access_key"]

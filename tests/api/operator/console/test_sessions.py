@@ -29,7 +29,8 @@ async def test_a_key_gives_a_cookie_that_scripts_and_other_sites_cannot_use() ->
 async def test_wrong_keys_are_refused_and_slowed_down(monkeypatch: pytest.MonkeyPatch) -> None:
     failures: list[str] = []
     monkeypatch.setattr(
-        "api.runtime.server.failed_logins.FailedLogins.failed", lambda _self, client, _now: failures.append(client) or 0
+        "api.runtime.server.failed_logins.FailedLogins.record_failure",
+        lambda _self, client, _now: failures.append(client) or 0,
     )
     async with running_cluster() as cluster:
         for access_key, secret_key in ((ACCESS, "wrong"), ("NOBODY", SECRET), ("", "")):
@@ -81,7 +82,7 @@ async def test_a_token_of_temporary_credentials_is_no_session() -> None:
         browser, sealer = Browser(cluster), Sealer(CLUSTER_KEY)
         await browser.sign_in()
         name = browser.cookie.partition("=")[0]
-        session = Session("secret", 0, 1 << 40, ACCESS, sealer.mark(SECRET))
+        session = Session("secret", 0, 1 << 40, ACCESS, sealer.keyed_hash(SECRET))
         for access_key, status in (("ASIA0123456789ABCDEF", 401), (ACCESS, 401), ("console cookie", 200)):
             browser.cookie = f"{name}={seal_session(sealer, access_key, session)}"
             assert (await browser.call("GET", "/session")).status == status, access_key
@@ -89,11 +90,11 @@ async def test_a_token_of_temporary_credentials_is_no_session() -> None:
         assert (await browser.call("GET", "/session")).status == 401
 
 
-async def test_the_session_names_the_places_that_the_rights_are_for() -> None:
+async def test_the_session_names_the_places_that_the_permissions_are_for() -> None:
     async with running_cluster() as cluster:
         secret = "a-secret-of-an-app-1"
-        rights = {"buckets": ["default/a/", "default/b/"], "rights": ["read", "list"]}
-        await add(cluster, "app", access_key="APPKEY", secret_key=secret, **rights)  # type: ignore[arg-type]
+        permissions = {"buckets": ["default/a/", "default/b/"], "rights": ["read", "list"]}
+        await add(cluster, "app", access_key="APPKEY", secret_key=secret, **permissions)  # type: ignore[arg-type]
         await add(cluster, "ann", access_key="ANNKEY", secret_key=ANN_SECRET)
         assert (await Browser(cluster).sign_in("APPKEY", secret)).json["places"] == ["default/a/", "default/b/"]
         assert (await Browser(cluster).sign_in("ANNKEY", ANN_SECRET)).json["places"] is None
@@ -124,8 +125,8 @@ async def test_without_metadata_a_session_only_shows_the_outage():
 
 async def test_a_user_signs_in_by_its_name_with_the_secret_of_a_key() -> None:
     async with running_cluster() as cluster:
-        rights = {"buckets": ["default"], "rights": ["read"]}
-        await add(cluster, "app", access_key="APPKEY", secret_key=ANN_SECRET, **rights)
+        permissions = {"buckets": ["default"], "rights": ["read"]}
+        await add(cluster, "app", access_key="APPKEY", secret_key=ANN_SECRET, **permissions)
         await add(cluster, "ann", access_key="ANNKEY", secret_key=ANN_SECRET + "2")
         for name, secret, key in (("app", ANN_SECRET, "APPKEY"), ("ann", ANN_SECRET + "2", "ANNKEY")):
             browser = Browser(cluster)

@@ -215,7 +215,7 @@ async def test_an_interrupted_command_says_that_the_cluster_may_go_on(tmp_path, 
         assert "may continue" not in (await site.apply("[bucket.photos]", "--plan", code=130)).stderr
 
 
-async def test_refusals_name_the_valid_rights_and_the_needed_key(tmp_path):
+async def test_refusals_name_the_valid_permissions_and_the_needed_key(tmp_path):
     async with running_site(tmp_path) as site:
         assert "read, write, delete" in (await site.apply(APP.replace("read", "raed"), code=1)).stderr
         await site.apply(APP, SECRET="first-secret")

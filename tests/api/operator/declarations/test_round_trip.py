@@ -10,12 +10,12 @@ import pytest
 import trio
 
 from api.client.s3 import S3Client
-from api.host.joining.shared_secret import shared_token
+from api.host.joining.shared_secret import derive_shared_token
 from api.operator.declarations import schema
 from api.operator.declarations.export import export
-from api.operator.declarations.file.writing import toml_of, with_secrets_in
-from api.operator.declarations.site import Site
-from api.protocols.rest.routes import path_of
+from api.operator.declarations.file.writing import format_toml, write_secret_files
+from api.operator.declarations.site import TargetCluster
+from api.protocols.rest.routes import path_template
 from api.protocols.s3.protocol.operations import OPERATIONS
 from cluster.errors import Refused
 from metaraft.protocol.iam.queries import GetIdentity
@@ -30,7 +30,7 @@ from tests.api.whole_cluster import ACCESS
 @pytest.fixture
 def everything(tmp_path):
     """The file with every key. Its targets refuse connections."""
-    _, certificate, key = shared_token(b"any", "localhost")
+    _, certificate, key = derive_shared_token(b"any", "localhost")
     (tmp_path / "ca.pem").write_bytes(certificate)
     (tmp_path / "client.pem").write_bytes(certificate + key)
     with socket.socket() as deaf:
@@ -40,7 +40,7 @@ def everything(tmp_path):
 
 def inside(site):
     apps = site.cluster.apps
-    return Site(apps.meta, site.cluster.config, apps.sealer, ACCESS)
+    return TargetCluster(apps.meta, site.cluster.config, apps.sealer, ACCESS)
 
 
 def unset_fields(*rows):
@@ -68,7 +68,7 @@ async def s3_settings(cluster, bucket):
 async def rest_settings(cluster, bucket):
     """The same for the REST API."""
     table = cluster.apps.router.native.table
-    paths = [path_of(target) for target, methods in table.items() if {"GET", "PUT"} <= methods.keys()]
+    paths = [path_template(target) for target, methods in table.items() if {"GET", "PUT"} <= methods.keys()]
     return {
         path: re.sub(
             rb'"request_id":"\w+"|' + bucket.encode(), b"", (await cluster.get(path.format(bucket=bucket))).body
@@ -90,7 +90,7 @@ async def test_an_export_carries_every_setting_to_a_new_cluster(tmp_path, everyt
 
         found = await export(inside(first), with_secrets=True)
         assert found.warnings == ["another cluster first needs the class GLACIER; see `trilith class add`"]
-        with_secrets = toml_of(with_secrets_in(tmp_path / "secrets", found.declaration))
+        with_secrets = format_toml(write_secret_files(tmp_path / "secrets", found.declaration))
         assert {file.stat().st_mode & 0o777 for file in (tmp_path / "secrets").iterdir()} == {0o600}
         await second.apply(with_secrets)
         assert await second.export() == exported
@@ -106,7 +106,7 @@ async def test_an_export_carries_every_setting_to_a_new_cluster(tmp_path, everyt
             full, blank = await read(second.cluster, "full"), await read(second.cluster, "default")
             assert len(full) > 10
             assert [name for name in full if full[name] == blank[name]] == []
-        assert unset_fields(await inside(second).bucket("full")) == {"snapshot", "busy"}  # these are no settings
+        assert unset_fields(await inside(second).get_bucket("full")) == {"snapshot", "busy"}  # these are no settings
         identities = [await inside(second).read(GetIdentity(key)) for key in ("app-key", "old-key")]
         assert unset_fields(identities[0].user) == set()
         assert unset_fields(identities[1].key) == {"used", "external"}  # no file describes a person of LDAP
@@ -123,7 +123,9 @@ def test_the_manual_names_every_key():
 
 @pytest.mark.parametrize("text", ['a"b\\', "it's\n", "\n'", "a\n'''b", "\x1b[2J\x7f\u202e\r\n\t", "é😀 = [x] # y", ""])
 def test_any_text_is_written_as_valid_toml(text):
-    declaration = schema.parse({"user": {text: {"tags": {text: text}, "email": text, "inline": {text: text}}}})
-    written = toml_of(declaration)
-    assert schema.parse(tomllib.loads(written)) == declaration
+    declaration = schema.parse_declaration(
+        {"user": {text: {"tags": {text: text}, "email": text, "inline": {text: text}}}}
+    )
+    written = format_toml(declaration)
+    assert schema.parse_declaration(tomllib.loads(written)) == declaration
     assert written.replace("\n", "").isprintable()

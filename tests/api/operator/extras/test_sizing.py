@@ -4,7 +4,14 @@ from math import inf
 
 import pytest
 
-from api.operator.extras.sizing import CALM_ROUNDS, PROCESS_BYTES, Demand, budget_of_each, processes_max, surpluses
+from api.operator.extras.sizing import (
+    PROCESS_BYTES,
+    ROUNDS_BEFORE_RETIRING,
+    ProcessDemand,
+    budget_per_process,
+    connections_to_shed,
+    processes_max,
+)
 from cluster import machine
 from cluster.limits import GIB, MIB, Limits
 
@@ -25,10 +32,10 @@ from cluster.limits import GIB, MIB, Limits
     ],
 )
 def test_the_processes_stay_within_the_limits(monkeypatch, cores, memory, budget, limits, most):
-    monkeypatch.setattr(machine, "cores", lambda: cores)
+    monkeypatch.setattr(machine, "available_cores", lambda: cores)
     monkeypatch.setattr(machine, "memory_bytes", lambda: memory)
     assert processes_max(Limits(**limits), budget) == most
-    assert most * budget_of_each(budget, most) + (most - 1) * PROCESS_BYTES <= budget
+    assert most * budget_per_process(budget, most) + (most - 1) * PROCESS_BYTES <= budget
 
 
 @pytest.mark.parametrize(
@@ -36,13 +43,15 @@ def test_the_processes_stay_within_the_limits(monkeypatch, cores, memory, budget
     [(1, 0.6, 50, 1), (1, 1.1, 50, 2), (1, 1.0, 1, 1), (4, 4.0, 50, 8), (4, 4.0, 5, 5), (4, 2.4, 50, 4)],
 )
 def test_processes_start_only_if_the_present_ones_are_busy_with_more_connections(serving, cores, active, wanted):
-    assert Demand().wanted(serving, cores, active) == wanted
+    assert ProcessDemand().processes_wanted(serving, cores, active) == wanted
 
 
 def test_processes_outlast_a_pause_of_the_load():
-    demand = Demand()
-    assert demand.wanted(2, 2.0, 50) == 4
-    assert [demand.wanted(4, 0.1, 50) for _ in range(CALM_ROUNDS)] == [4] * (CALM_ROUNDS - 1) + [1]
+    demand = ProcessDemand()
+    assert demand.processes_wanted(2, 2.0, 50) == 4
+    assert [demand.processes_wanted(4, 0.1, 50) for _ in range(ROUNDS_BEFORE_RETIRING)] == [4] * (
+        ROUNDS_BEFORE_RETIRING - 1
+    ) + [1]
 
 
 @pytest.mark.parametrize(
@@ -50,4 +59,4 @@ def test_processes_outlast_a_pause_of_the_load():
     [([9], [0]), ([16, 0], [8, 0]), ([2, 0], [1, 0]), ([1, 0], [0, 0]), ([2, 1], [0, 0]), ([140, 116], [0, 0])],
 )
 def test_only_a_clear_surplus_of_connections_is_shed(active, shed):
-    assert surpluses(active) == shed
+    assert connections_to_shed(active) == shed

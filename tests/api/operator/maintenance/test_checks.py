@@ -9,7 +9,7 @@ import trio
 from api.cli.check import command as check_command
 from api.operator.admin import requested_checks as checks
 from api.operator.admin import requested_work
-from api.operator.admin.requested_work import CHECK, RequestedWork
+from api.operator.admin.requested_work import CHECK, BackgroundProcess
 from api.operator.admin.schema import CheckOutcome, CheckRequest
 from api.operator.maintenance import slow_work
 from cluster.disk import lock_file
@@ -22,14 +22,14 @@ from tests.polling import until
 
 def with_program(monkeypatch, folder, script):
     """The configuration of a cluster whose check is this script."""
-    monkeypatch.setattr(checks, "_command", lambda *_: ["sh", "-c", script])
+    monkeypatch.setattr(checks, "_check_command", lambda *_: ["sh", "-c", script])
     monkeypatch.setattr(requested_work, "POLL_S", 0.01)
     return make_config(folder)
 
 
 def is_unlocked(config) -> bool:
     try:
-        os.close(lock_file(RequestedWork(config, CHECK).file(".lock")))
+        os.close(lock_file(BackgroundProcess(config, CHECK).state_file(".lock")))
     except BlockingIOError:
         return False
     return True
@@ -52,22 +52,22 @@ async def test_a_stopped_check_leaves_no_process_that_holds_the_lock(monkeypatch
         await until((tmp_path / "began").exists)
         assert not is_unlocked(config)
         nursery.cancel_scope.cancel()
-    RequestedWork(config, CHECK).stop()
+    BackgroundProcess(config, CHECK).stop()
     await until(lambda: is_unlocked(config))
     assert checks.latest_check(config).error == "the check was stopped before it finished"
 
 
 async def test_a_check_outlives_its_connection_and_the_command_gets_its_result(monkeypatch, tmp_path) -> None:
-    starts, gate, pieces = tmp_path / "starts", tmp_path / "gate", slow_work._Run.pieces
+    starts, gate, pieces = tmp_path / "starts", tmp_path / "gate", slow_work._RunningWork.stream_body
     with_program(monkeypatch, tmp_path, f"echo >>{starts}; until [ -e {gate} ]; do sleep 0.02; done; echo lost; exit 8")
 
     async def cut_once(_run):
-        monkeypatch.setattr(slow_work._Run, "pieces", lambda run: gate.touch() or pieces(run))
+        monkeypatch.setattr(slow_work._RunningWork, "stream_body", lambda run: gate.touch() or pieces(run))
         yield b" "
         await until(starts.exists)
         raise Unavailable("ConnectionLost", "cut")
 
-    monkeypatch.setattr(slow_work._Run, "pieces", cut_once)
+    monkeypatch.setattr(slow_work._RunningWork, "stream_body", cut_once)
     monkeypatch.setattr(check_command, "POLL_S", 0)
     async with commands() as (trilith, cluster), served(cluster, operator=True) as port:
         check = partial(trilith, "check", "--endpoint", port.endpoint)

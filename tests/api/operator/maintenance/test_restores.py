@@ -26,7 +26,7 @@ async def admin(monkeypatch, tmp_path):
     async def command(*_):
         return ["sh", "-c", f"cd {tmp_path}; {script}"]
 
-    monkeypatch.setattr(backups, "_command", command)
+    monkeypatch.setattr(backups, "_backup_command", command)
     monkeypatch.setattr(requested_work, "POLL_S", 0.01)
     admin = SimpleNamespace(config=make_config(tmp_path))
     async with trio.open_nursery() as nursery:
@@ -41,9 +41,9 @@ async def test_a_restore_outlives_its_request_and_a_repetition_waits_for_it(admi
     assert latest_restore(admin.config).running
     with pytest.raises(Refused, match="another restore is already running"):
         await run_restore(admin, BackupGet("/saved", bucket="other"), "b")
-    wait = requested_work.RequestedWork.wait
+    wait = requested_work.BackgroundProcess.wait
     monkeypatch.setattr(
-        requested_work.RequestedWork, "wait", lambda *given: (tmp_path / "gate").touch() or wait(*given)
+        requested_work.BackgroundProcess, "wait", lambda *given: (tmp_path / "gate").touch() or wait(*given)
     )
     assert await run_restore(admin, REQUEST, "c") == latest_restore(admin.config).outcome == Extracted("r", 1)
     assert (tmp_path / "starts").read_text() == "\n"

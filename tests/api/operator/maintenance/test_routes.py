@@ -8,11 +8,11 @@ import pytest
 import trio
 
 from api.operator.admin.disks import requests
-from api.operator.admin.requested_work import CHECK, RequestedWork
+from api.operator.admin.requested_work import CHECK, BackgroundProcess
 from api.operator.maintenance import slow_work
 from cluster.config import FILE_NAME, dump
 from cluster.disk import lock_file
-from cluster.local.sections import remove_section
+from cluster.local.sections import remove_chunkd_section
 from tests.api.cli.served import NO_KEYS, Trilith
 from tests.api.operator.administrators import root_of, statement
 from tests.api.served_cluster import served
@@ -58,7 +58,7 @@ async def test_the_server_itself_refuses_risks_bad_requests_and_readers() -> Non
         refused(await root.operate("POST", "/disks/chunk-1/drain?plan=true"), 400, "InvalidArgument")
         refused(await root.operate("POST", "/disks/chunk-1/set", {"weight": -1}), 400, "MalformedJSON")
         refused(await root.operate("POST", "/checks", {"read": "a\0"}), 400, "MalformedJSON")
-        held = lock_file(RequestedWork(cluster.config, CHECK).file(".lock"))
+        held = lock_file(BackgroundProcess(cluster.config, CHECK).state_file(".lock"))
         refused(await root.operate("POST", "/checks"), 409, "CheckRunning")
         os.close(held)
         reader = await root.add_user("reader", "ClusterReadOnly")
@@ -67,23 +67,23 @@ async def test_the_server_itself_refuses_risks_bad_requests_and_readers() -> Non
             refused(await reader.operate("POST", path), 403, "AccessDenied")
 
 
-async def test_a_right_that_is_withdrawn_during_the_plan_has_no_effect(monkeypatch) -> None:
+async def test_a_right_that_is_revoked_during_the_plan_has_no_effect(monkeypatch) -> None:
     async with running_cluster(chunkds=4) as cluster:
         root, plan_drain = await root_of(cluster), requests.plan_drain
         ann = await root.add_user("ann", statement("Allow", "trilith:ManageDisks"))
 
-        async def withdrawing(*arguments, **options):
+        async def revoking(*arguments, **options):
             await root.done("DeleteUserPolicy", UserName="ann", PolicyName="p0")
             return await plan_drain(*arguments, **options)
 
-        monkeypatch.setattr(requests, "plan_drain", withdrawing)
+        monkeypatch.setattr(requests, "plan_drain", revoking)
         refused(await ann.operate("POST", "/disks/chunk-1/drain"), 403, "AccessDenied")
         assert {one["state"] for one in (await root.operate("GET", "/disks")).json["disks"]} == {"active"}
 
 
 @pytest.mark.slow
 async def test_a_failure_after_the_status_200_reaches_the_command_and_the_audit_log(monkeypatch) -> None:
-    monkeypatch.setattr(slow_work, "SPACE_S", 0)
+    monkeypatch.setattr(slow_work, "KEEPALIVE_INTERVAL_S", 0)
     async with remote_commands() as (trilith, cluster):
         assert "is being drained" in (await trilith("disk", "drain", "chunk-1", "--yes")).stdout
         assert "UnknownNode" in (await trilith("disk", "drain", "other", code=3)).stderr
@@ -104,7 +104,7 @@ async def test_work_is_limited_and_ends_when_its_client_goes_away(monkeypatch) -
             ended.set()
 
     monkeypatch.setattr(requests, "plan_drain", endless)
-    monkeypatch.setattr(slow_work, "SPACE_S", 0.01)
+    monkeypatch.setattr(slow_work, "KEEPALIVE_INTERVAL_S", 0.01)
     monkeypatch.setattr(slow_work, "RUNNING_MAX", 1)
     async with running_cluster(chunkds=1) as cluster, served(cluster, operator=True):
         async with await trio.open_tcp_stream("127.0.0.1", cluster.apps.process.ports["operator"]) as stream:
@@ -126,7 +126,7 @@ async def test_a_client_that_goes_away_while_the_server_stops_does_not_fail_the_
             server.cancel()  # ClientGone is on its way through the nursery of the work
 
     monkeypatch.setattr(requests, "plan_drain", endless)
-    monkeypatch.setattr(slow_work, "SPACE_S", 0.01)
+    monkeypatch.setattr(slow_work, "KEEPALIVE_INTERVAL_S", 0.01)
     async with running_cluster(chunkds=1) as cluster:
         with server:
             async with served(cluster, operator=True):
@@ -149,5 +149,5 @@ async def test_the_status_names_a_removed_disk_until_its_host_has_dropped_it() -
         await trilith("disk", "remove", "chunk-1", "--yes")
         (command,) = await until(commands)
         assert command.endswith(f"disk remove chunk-1 --dir {cluster.config.base}")
-        remove_section(cluster.config.base, "chunk-1")
+        remove_chunkd_section(cluster.config.base, "chunk-1")
         await until(commands, lambda found: not found)

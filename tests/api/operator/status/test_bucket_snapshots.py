@@ -5,11 +5,11 @@ import time
 import trio
 
 from api.operator.status.bucket_snapshots import snapshot_facts
-from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
+from metaraft.protocol.commands.bucket_snapshots import MaintainSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from tests.api.protocols.rest.bucket_snapshots.snapshot_calls import B, send, take
 from tests.api.whole_cluster import running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 HOUR_MS = 3_600_000
 
@@ -32,14 +32,14 @@ async def test_the_status_and_the_metrics_have_what_the_past_keeps_and_a_late_sc
 
         async def pasts():
             return (
-                await cluster.apps.meta.read(ListSnapshotSummaries(), deadline=trio.current_time() + PATIENCE_S)
+                await cluster.apps.meta.read(ListSnapshotSummaries(), deadline=trio.current_time() + TIMEOUT_S)
             ).pasts
 
         waiting, now_ms = await pasts(), int(time.time() * 1000)
         late = snapshot_facts(waiting, waiting[-1].next_ms + HOUR_MS)
         assert (late.late_bucket, late.late_s) == ("photos", 3600), "the first snapshot counts too"
         assert abs(waiting[-1].next_ms - now_ms) < HOUR_MS / 2
-        await cluster.apps.meta.commit(TendSnapshots("photos"), deadline=trio.current_time() + PATIENCE_S)
+        await cluster.apps.meta.commit(MaintainSnapshots("photos"), deadline=trio.current_time() + TIMEOUT_S)
         taken = await pasts()
     next_ms = taken[-1].next_ms
     assert (next_ms % HOUR_MS, next_ms > waiting[-1].next_ms) == (0, True)

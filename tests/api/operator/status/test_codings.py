@@ -5,12 +5,12 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from api.cli.local.status import _layout
+from api.cli.local.status import _layout_lines
 from api.operator.schema import CodingFacts
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.commands.disks import ChangeDisk
-from metaraft.protocol.model import CODED_BYTES_MIN, Coded, Replicated
+from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded, Replicated
 from tests.api.operator.status.watched import disk_id, watched
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -18,7 +18,7 @@ from tests.seeded import random_bytes
 
 async def test_the_status_shows_room_protection_and_what_cannot_be_read():
     async with watched() as seen:
-        await seen.commit(SetScheme("default", Coded(2, 1)))
+        await seen.commit(SetScheme("default", ErasureCoded(2, 1)))
         await seen.shows(
             "ok", 0, "for new objects erasure-coded 2+1, which take 1.5 times their size", "the loss of any one disk"
         )
@@ -36,13 +36,13 @@ async def test_the_status_shows_room_protection_and_what_cannot_be_read():
         await seen.shows("unavailable", 8, "1 chunk cannot be read until a disk that has it is back")
 
 
-async def test_a_former_coding_is_shown_until_its_objects_are_rewritten():
+async def test_a_previous_coding_is_shown_until_its_objects_are_rewritten():
     async with watched() as seen:
-        await seen.commit(SetScheme("default", Coded(2, 1)))
+        await seen.commit(SetScheme("default", ErasureCoded(2, 1)))
         await seen.cluster.put("/objects/k", random_bytes(CODED_BYTES_MIN))
         await seen.commit(SetScheme("default", Replicated(3)))
         await seen.shows("ok", 0, "objects keep their previous protection until they are converted")
-        await seen.commit(Convert(1000))
+        await seen.commit(ConvertChunks(1000))
         texts = (
             "objects that still have erasure coding 2+1 survive",
             "previous protection until they are rewritten: default",
@@ -56,5 +56,5 @@ async def test_a_former_coding_is_shown_until_its_objects_are_rewritten():
 def test_less_room_for_coded_objects_than_for_copies_is_explained(coded_bytes):
     codings = [CodingFacts(2, 2, 1, carried=True, usable_bytes=coded_bytes)]
     facts = MagicMock(capacity=None, growth=None, usable_bytes=1000, copies=3, codings=codings)
-    _, line = islice(_layout(facts), 2)
+    _, line = islice(_layout_lines(facts), 2)
     assert line.endswith("but need free space on 4 disks at the same time") == (coded_bytes < 1000)

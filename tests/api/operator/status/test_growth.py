@@ -4,7 +4,7 @@ import time
 
 import msgspec
 
-from api.operator.growth import Sample, growth_between, kept_after
+from api.operator.growth import UsageSample, growth_between, samples_to_retain
 from api.operator.schema import GrowthFacts
 from tests.api.operator.status.watched import watched
 
@@ -15,22 +15,24 @@ def test_the_rate_is_that_of_about_the_last_day_on_the_same_drives():
     kept = []
     for hour in range(101):
         used = 10 * max(0, hour - 48)
-        kept = kept_after(kept, last := Sample(3600 * hour, 10_000, used, {"logs": used // 2, "old": 999 - hour}))
+        kept = samples_to_retain(
+            kept, last := UsageSample(3600 * hour, 10_000, used, {"logs": used // 2, "old": 999 - hour})
+        )
     assert growth_between(kept[0], last, 480) == GrowthFacts(28 * 3600, 240, 2 * DAY_S, {"logs": 120})
-    assert growth_between(last, Sample(last.at_s + DAY_S, 10_000, 0, {}), 480).full_in_s is None
-    assert growth_between(last, Sample(last.at_s + 3600, 10_000, 9000, {}), 480).full_in_s is None
+    assert growth_between(last, UsageSample(last.at_s + DAY_S, 10_000, 0, {}), 480).full_in_s is None
+    assert growth_between(last, UsageSample(last.at_s + 3600, 10_000, 9000, {}), 480).full_in_s is None
     assert growth_between(last, last, 480) is None
-    for other in (Sample(0, 10_000, 0, {}), Sample(last.at_s, 20_000, 0, {})):
-        assert kept_after(kept, other) == [other]
+    for other in (UsageSample(0, 10_000, 0, {}), UsageSample(last.at_s, 20_000, 0, {})):
+        assert samples_to_retain(kept, other) == [other]
 
 
 async def test_the_status_continues_the_samples_of_an_earlier_process():
     async with watched(2) as w:
         space, run = (await w.facts())["capacity"], w.cluster.config.path("run")
         run.mkdir(exist_ok=True)
-        earlier = Sample(time.time() - DAY_S, space["bytes_total"], -space["bytes_total"], {})
+        earlier = UsageSample(time.time() - DAY_S, space["bytes_total"], -space["bytes_total"], {})
         (run / "api-1.growth.json").write_bytes(msgspec.json.encode([earlier]))
-        await w.cluster.apps.status.sample()
+        await w.cluster.apps.status.poll()
         await w.shows(
             "ok", 0, "the drives will be full in about", "a day in the last 24 hours", "default: 9.8 KiB of objects"
         )

@@ -6,7 +6,7 @@ import pytest
 
 from api.core.data.nodes import NodeState
 from api.operator.schema import ChunkdFacts
-from api.operator.status.disks import chunkd_facts, too_few_disks
+from api.operator.status.disks import chunkd_facts, disk_shortage_finding
 from chunkd.protocol import failure_detector
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Unavailable
@@ -38,7 +38,7 @@ def test_disks_of_a_single_zone_accept_no_writes() -> None:
 
     def blocked(*up: int):
         found = [facts_of(ChunkdFacts, up=True, disk_id=f"{n:02x}", zone=disks[n].zone, state="ok") for n in up]
-        return too_few_disks(found, SpaceInfo(1, 1, 0, tuple(disks)), 3)
+        return disk_shortage_finding(found, SpaceInfo(1, 1, 0, tuple(disks)), 3)
 
     assert blocked(0, 1) == ("unavailable", "only disks of the zone a accept new chunks; a write needs two zones")
     assert blocked(0, 2) is None
@@ -63,4 +63,7 @@ async def test_a_daemon_with_a_failed_disk_is_up_and_keeps_its_reason(
         found = [chunkd_facts(node, None, w.config, 0) for node in w.nodes.status()]
         assert (found[0].up, found[0].state, found[0].errors) == (True, "failed", 1)
         assert "the disk is broken" in found[0].reason
-        assert too_few_disks(found, None, 3) == ("unavailable", "1 chunk daemon has a working disk; a write needs 2")
+        assert disk_shortage_finding(found, None, 3) == (
+            "unavailable",
+            "1 chunk daemon has a working disk; a write needs 2",
+        )

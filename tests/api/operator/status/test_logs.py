@@ -12,10 +12,10 @@ from api.cli.main import main
 from cluster.config import Config
 from cluster.local import log_search
 from cluster.local.log_search import HostLog, LogFilter, search_logs
-from cluster.local.role_logs import set_aside
+from cluster.local.role_logs import rotate_if_large
 from metaraft.protocol.messages import Method
 from tests.api.operator.status.watched import watched
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 def log(base, process, second, event, level="info", **fields):
@@ -38,7 +38,7 @@ def test_lines_are_merged_filtered_and_followed_over_a_rotation(tmp_path, monkey
     ends = search_logs(config, LogFilter()).ends
     log(tmp_path, "api-1", 4, b"crash\xff", None)
     log(tmp_path, "api-1", 5, "c")
-    set_aside(tmp_path / "run/api-1.log", 0)
+    rotate_if_large(tmp_path / "run/api-1.log", 0)
     log(tmp_path, "api-1", 6, "d", "critical")
     assert events() == "a b crash\ufffd c d"
     assert events(after=ends, requests=True) == events(since="2026-03-01T09:30:04.000") == "crash\ufffd c d"
@@ -54,7 +54,7 @@ def test_lines_are_merged_filtered_and_followed_over_a_rotation(tmp_path, monkey
 
 async def test_the_command_gets_the_logs_and_each_node_passes_them_on():
     async with watched(members=1, chunkds=1) as w:
-        apps, deadline = w.cluster.apps, trio.current_time() + PATIENCE_S
+        apps, deadline = w.cluster.apps, trio.current_time() + TIMEOUT_S
         assert await w.run("logs") == (8, "")
         log(w.cluster.config.base, "chunk-1", 1, "odd\x1b", reason="a\nb")
         line = '2026-03-01T09:30:01.000000Z chunk-1    info    odd\\x1b reason="a\\nb"\n'

@@ -9,13 +9,13 @@ from tests.replicas import OPEN_STORES
 from tests.seeded import random_bytes
 
 
-@pytest.mark.parametrize("listed", [scanner.REMEMBERED_MAX, pytest.param(1, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("listed", [scanner.REMEMBERED_IDS_MAX, pytest.param(1, marks=pytest.mark.exhaustive)])
 @pytest.mark.slow
 async def test_lost_objects_are_named_until_they_are_gone(monkeypatch, listed):
     monkeypatch.setattr(reconciler, "SETTLE_S", 0.01)
     monkeypatch.setattr(reconciler, "POLL_S", 0.2)
-    monkeypatch.setattr(lost_objects, "REST_PER_SEARCH", 0)
-    monkeypatch.setattr(scanner, "REMEMBERED_MAX", listed)
+    monkeypatch.setattr(lost_objects, "PAUSE_PER_SEARCH", 0)
+    monkeypatch.setattr(scanner, "REMEMBERED_IDS_MAX", listed)
     bodies = {key: random_bytes(5000) for key in ("flipped", "missing", "trashed")} | {"cut": random_bytes(300_000)}
     async with watched(stewards=1) as w:
 

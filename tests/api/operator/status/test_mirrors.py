@@ -33,9 +33,9 @@ async def test_a_cluster_on_one_drive_is_ok_and_says_what_follows():
         await shows_fact(w, "no mirror of the metadata (there is no disk on another drive): only a backup")
 
 
-async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_mending_is_shown(monkeypatch):
-    run, mended = keeper.MirrorKeeper.run, Mended(int(1000 * time.time()), "a bad row", ("its journal",))
-    monkeypatch.setattr(keeper.MirrorKeeper, "run", lambda self: self.serve_mending(mended) or run(self))
+async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_repair_is_shown(monkeypatch):
+    run, repaired = keeper.MirrorKeeper.run, Mended(int(1000 * time.time()), "a bad row", ("its journal",))
+    monkeypatch.setattr(keeper.MirrorKeeper, "run", lambda self: self.enable_repair_support(repaired) or run(self))
     async with watched(members=1) as w:
         _, shown = await until(
             lambda: w.status("--all"), lambda shown: "only a backup survives the loss of that drive" in shown[1]
@@ -78,12 +78,12 @@ async def test_a_check_that_reads_finds_a_damaged_mirror(monkeypatch):
 async def test_the_steward_removes_unused_mirrors_only_from_a_host_without_a_member(monkeypatch):
     Drives(monkeypatch)
     monkeypatch.setattr(keeper.MirrorKeeper, "_is_stale", lambda *_: False)
-    monkeypatch.setattr(stale_mirrors, "reloaded", lambda config: config)
+    monkeypatch.setattr(stale_mirrors, "reload_config", lambda config: config)
     async with watched(members=1) as w:
         used, config, apps = await mirror_folder(w), w.cluster.config, w.cluster.apps
         (stale := MirrorFolder(used.parents[1], config.cluster_id, 2, "0" * 16, is_partial=False).path).mkdir()
-        await stale_mirrors.remove_once(config, apps.meta, apps.nodes)
+        await stale_mirrors.remove_stale_mirrors_once(config, apps.meta, apps.nodes)
         assert stale.exists()
-        monkeypatch.setattr(stale_mirrors, "local_slots", lambda *_: set())
-        await stale_mirrors.remove_once(config, apps.meta, apps.nodes)
+        monkeypatch.setattr(stale_mirrors, "local_member_slots", lambda *_: set())
+        await stale_mirrors.remove_stale_mirrors_once(config, apps.meta, apps.nodes)
         assert (stale.exists(), used.exists()) == (False, True)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.operator.status.public_url import weakness
+from api.operator.status.public_url import describe_url_weakness
 
 HOSTS = {"a": {"10.0.0.1", "fd::1"}, "b": {"10.0.0.2"}, "gone": {"10.0.0.3"}, "renamed": {"10.0.0.2"}, "lost": set()}
 
@@ -20,5 +20,5 @@ HOSTS = {"a": {"10.0.0.1", "fd::1"}, "b": {"10.0.0.2"}, "gone": {"10.0.0.3"}, "r
     ],
 )
 def test_a_url_is_weak_if_it_leads_to_one_host_or_to_a_removed_one(name, found, text):
-    said = weakness(f"https://{name}:9000", ["a", "b"], ["gone", "renamed", "lost"], HOSTS | {name: found})
+    said = describe_url_weakness(f"https://{name}:9000", ["a", "b"], ["gone", "renamed", "lost"], HOSTS | {name: found})
     assert text in said if text else not said

@@ -4,15 +4,15 @@ import pytest
 import trio
 
 from api.operator.status import replicas
-from api.operator.status.repair import SILENT_MS
-from api.steward.repair.progress import Progress
+from api.operator.status.repair import PROGRESS_TIMEOUT_MS
+from api.steward.repair.progress import RepairProgressTracker
 from metaraft.protocol.commands.chunks import DropHolder
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
+from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair
 from metaraft.protocol.model import RepairProgress, Replicated
 from metaraft.protocol.queries.chunks import ListChunks
 from tests.api.operator.status.watched import disk_id, spread, watched
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.seeded import random_bytes
 
 
@@ -59,7 +59,9 @@ async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported
         await w.commit(DropHolder(Replicated(3), bytes.fromhex(file.name), disk_id(int(file.disk.name[-1]))))
         await w.shows("ok", 0)
         [node, *_] = w.cluster.apps.nodes.up()
-        await node.note_short([bytes.fromhex(file.name)], dropped=False, deadline=trio.current_time() + PATIENCE_S)
+        await node.report_under_replicated(
+            [bytes.fromhex(file.name)], dropped=False, deadline=trio.current_time() + TIMEOUT_S
+        )
         await w.shows("degraded", 8, "  1 chunk has too few replicas")
 
 
@@ -70,7 +72,8 @@ async def test_a_replica_may_be_on_its_way_while_a_disk_is_down_unless_no_disk_i
     async with watched(chunkds=chunkds) as w:
         await w.cluster.stop("chunk-1")
         await until(lambda: len(w.cluster.apps.nodes.up()) == chunkds - 1)
-        w.cluster.apps.writer._shared.short.add = lambda _chunk_id: None  # as if the steward had taken the report
+        # As if the steward had taken the report.
+        w.cluster.apps.writer._shared.repair_reports.add = lambda _chunk_id: None
         await w.cluster.put("/objects/k", random_bytes(5000))
         await w.cluster.wait_for_copies("k", chunkds - 1)
         await w.commit(DropHolder(Replicated(3), bytes.fromhex(w.files()[0].name), disk_id(4)))
@@ -99,7 +102,7 @@ async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
         await w.fill(3)
         await w.cluster.start("steward-1")
         await until(
-            lambda: w.cluster.apps.nodes.space.read(deadline=trio.current_time() + PATIENCE_S),
+            lambda: w.cluster.apps.nodes.space.read(deadline=trio.current_time() + TIMEOUT_S),
             lambda space: space.repair is not None and space.repair.step == "done",
         )
         await w.shows(
@@ -136,9 +139,9 @@ async def test_repair_has_no_empty_backlog_while_chunks_lack_replicas_or_await_a
 async def test_the_backlog_is_unknown_once_a_repair_has_outrun_its_estimate():
     async with watched() as w:
         for sizes in ([10, 10, 10], [100]):
-            progress = Progress(None, None, None, 0, None)
+            progress = RepairProgressTracker(None, None, None, 0, None)
             progress.change(left=2, left_bytes=90)
-            await progress.note_made(sizes)
+            await progress.record_created_files(sizes)
             progress.change(step="restoring", changed_ms=1000)
             await w.commit(ReportRepair(progress.now))
             await w.shows(
@@ -154,7 +157,7 @@ async def test_a_repair_is_advised_only_while_none_runs():
         now_ms = w.cluster.apps.meta.state_time_ms
         for step, changed_ms, checked, advised in (
             ("restoring", now_ms, 0, 0),
-            ("restoring", now_ms - 2 * SILENT_MS, 0, 2),
+            ("restoring", now_ms - 2 * PROGRESS_TIMEOUT_MS, 0, 2),
             ("counting", now_ms, 7, 0),
             ("counting", now_ms, 0, 1),
         ):
@@ -162,7 +165,7 @@ async def test_a_repair_is_advised_only_while_none_runs():
             assert sum("check --repair" in one["command"] for one in (await w.facts())["findings"]) == advised
 
 
-async def test_a_further_disk_is_advised_if_the_replicas_have_no_place():
+async def test_an_additional_disk_is_advised_if_the_replicas_have_no_place():
     async with watched(1) as w:
         await w.cluster.stop("chunk-3")
         await w.commit(RemoveDisk(disk_id(3)))
@@ -172,5 +175,5 @@ async def test_a_further_disk_is_advised_if_the_replicas_have_no_place():
 async def test_a_disk_of_weight_0_is_no_place_for_a_missing_replica():
     async with watched(1) as w:
         await w.commit(ChangeDisk(disk_id(3), weight=0))
-        await w.commit(CountUnderReplicated(revision=0, chunks=1, lost=0))
+        await w.commit(RecordUnderReplicated(revision=0, chunks=1, lost=0))
         assert "--repair" not in await w.shows("degraded", 8, "too few replicas", "disk add NEW_FOLDER")

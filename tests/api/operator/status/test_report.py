@@ -8,7 +8,7 @@ import msgspec
 import pytest
 import trio
 
-from api.cli.commands import SECTIONS
+from api.cli.commands import HELP_SECTIONS
 from api.cli.local.status import _print_status
 from api.operator.schema import ChunkdFacts, HostFacts, StatusFacts
 from api.operator.status import report
@@ -34,7 +34,7 @@ async def test_a_process_that_has_just_started_judges_a_failure_by_the_age_of_th
 
 def commands_in(source):
     """The commands in texts, in tuples and in the arguments of `add`. What is not a constant becomes `1`."""
-    names = {name for section in SECTIONS.values() for name in section}
+    names = {name for section in HELP_SECTIONS.values() for name in section}
     yield from re.findall(r"`(trilith [^`]+)`", source)
     for node in ast.walk(ast.parse(source)):
         is_add = isinstance(node, ast.Call) and ast.unparse(node.func).endswith("add")

@@ -14,14 +14,14 @@ from chunkd.protocol import failure_detector
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits
-from metaraft.members.operator import connected
+from metaraft.members.operator import connect_to_members
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
-from metaraft.storage.member_folder import prepare
+from metaraft.storage.member_folder import create_member_files
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import disk_id, spread, watched
 from tests.api.steward.replication.sites import two_sites
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.steady import skip_idle_time
 
 HEADINGS = re.findall(r"^## (.+)$", (Path(__file__).parents[4] / "docs" / "runbook.md").read_text(), re.MULTILINE)
@@ -121,18 +121,18 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_a_member_whose_replacement_was_interrupted_is_named_until_it_votes() -> None:
     async with watched(members=3) as w:
         config, successor = w.cluster.config, "ab" * 16
-        async with connected(config, NodeIdentity(config.cluster_id, "meta-1")) as operator:
+        async with connect_to_members(config, NodeIdentity(config.cluster_id, "meta-1")) as operator:
 
             async def is_done(change: Change, *, voter: bool) -> bool:
                 with suppress(TrilithError):
-                    await operator.change(change)
-                assigned = (await operator.leader(PATIENCE_S)).in_force.assignments[2]
+                    await operator.change_membership(change)
+                assigned = (await operator.wait_for_leader(TIMEOUT_S)).in_force.assignments[2]
                 return (assigned.incarnation, assigned.voter) == (successor, voter)
 
             await w.cluster.stop("meta-2")
             await until(lambda: is_done(ReplaceVoter(2, successor), voter=False))
             shutil.rmtree(config.path("meta-2"))
-            prepare(config, config.member[1], incarnation=successor)
+            create_member_files(config, config.member[1], incarnation=successor)
             await w.cluster.start("meta-2")
             await w.shows("degraded", 0, "meta-2 does not vote yet")
             await until(lambda: is_done(PromoteLearner(2, successor), voter=True))
@@ -152,9 +152,9 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0)
     async with watched(1, limits=limits) as w:
         first, second, _ = w.cluster.apps.nodes.up()
-        await first.set_capacity(1 << 20, deadline=trio.current_time() + PATIENCE_S)
+        await first.set_capacity(1 << 20, deadline=trio.current_time() + TIMEOUT_S)
         await w.shows("degraded", 0, "chunk-1 is full: ")
-        await second.set_capacity(1 << 20, deadline=trio.current_time() + PATIENCE_S)
+        await second.set_capacity(1 << 20, deadline=trio.current_time() + TIMEOUT_S)
         await w.shows("unavailable", 8, "1 disk is neither full nor read-only; a write needs 2")
 
 
@@ -162,7 +162,7 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
 async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(1, chunkds=4) as w:
         nodes = w.cluster.apps.nodes
-        with nodes.reading(nodes.node(disk_id(2))) as latency:
+        with nodes.track_read(nodes.node(disk_id(2))) as latency:
             latency.add(5.0)
         assert "chunk-2" not in await w.shows("ok", 0, "up: 1 of 1 member, 4 of 4 disks\n")
         assert re.search(r"chunk-2    ok .* \d[\d.]* ms", (await w.status("--all"))[1])
@@ -176,7 +176,9 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
         for number, file in enumerate(w.files()[:3]):
             file.flip(-1)
             node = w.cluster.apps.nodes.node(disk_id(int(file.disk.name[-1])))
-            assert await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S) == "bad"
+            assert (
+                await node.report_corrupt(bytes.fromhex(file.name), deadline=trio.current_time() + TIMEOUT_S) == "bad"
+            )
             await w.shows("degraded", 8, "1 chunk has no replica; " if number == 2 else "1 chunk has too few")
         assert value(await scrape(w.cluster), "trilith_lost_chunks") == 1
 
@@ -225,7 +227,7 @@ async def replication_note(site) -> str:
 @state("Switch to the second site")
 async def the_other_site_is_down(_: pytest.MonkeyPatch) -> None:
     async with two_sites() as (near, far):
-        far.wire.is_cut = True
+        far.wire.is_truncated = True
         await near.replicate()
         await near.put("k", b"12345")
         await until(lambda: replication_note(near), lambda note: "1 version" in note and "behind" in note)

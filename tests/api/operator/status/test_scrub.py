@@ -7,11 +7,11 @@ from api.operator.status import members
 from chunkd.protocol.messages import VerifierStatus
 from chunkd.verifier import Verifier
 from metaraft.protocol.commands.steward import ReportRepair
-from metaraft.protocol.model import RepairProgress, Scan
+from metaraft.protocol.model import RepairProgress, RepairScan
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.operator.scraping import scrape, value
 from tests.api.operator.status.watched import watched
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.steady import skip_idle_time
 
 DAY_S = 86_400
@@ -32,8 +32,8 @@ async def test_the_time_left_follows_the_rate_of_a_late_scrub(monkeypatch):
 
 async def test_the_status_shows_the_real_periods_of_long_passes(monkeypatch):
     async def slow_count():
-        found = await w.cluster.apps.meta.read(GetSpace(), deadline=trio.current_time() + PATIENCE_S)
-        scan = Scan("counting", disks=(found.space.disks[0].disk_id,))
+        found = await w.cluster.apps.meta.read(GetSpace(), deadline=trio.current_time() + TIMEOUT_S)
+        scan = RepairScan("counting", disks=(found.space.disks[0].disk_id,))
         return RepairProgress(b"", "done", 0, 0, chunks=10**8, checked=7, scan=scan, count_ms=6 * 3_600_000)
 
     skip_idle_time()

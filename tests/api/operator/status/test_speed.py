@@ -17,8 +17,8 @@ def usual_sync(*rounds):
         patch.setattr(waits, "time", SimpleNamespace(perf_counter=lambda: sum(map(sum, spent))))
         patch.setattr(waits, "_processor_times", lambda: (0.0, sum(queued for _, queued in spent)))
         for one in 40 * rounds:
-            times.timed(lambda one=one: spent.append(one))
-        return times.usual()
+            times.time_sync(lambda one=one: spent.append(one))
+        return times.typical()
 
 
 async def test_the_advice_names_the_cause(monkeypatch):
@@ -31,7 +31,7 @@ async def test_the_advice_names_the_cause(monkeypatch):
     ]
     async with watched(members=1, chunkds=1) as w:
         for sync, w.cluster.apps.nodes.workers.pressure, expected in table:
-            monkeypatch.setattr(ReadyLoop, "usual_sync", sync)
+            monkeypatch.setattr(ReadyLoop, "typical_sync_time", sync)
             texts = [one["text"] for one in (await w.facts())["findings"] if one["subject"] == "speed"]
             assert all(part in text for part, text in zip(expected, texts, strict=True))
 
@@ -40,5 +40,5 @@ async def test_a_large_database_needs_advice_only_on_a_slow_drive(monkeypatch):
     monkeypatch.setattr("metaraft.rows.lmdb.memory_bytes", lambda: 0)
     async with watched(members=1, chunkds=1) as w:
         for page_s, is_advised in ((0.0005, False), (0.008, True)):
-            monkeypatch.setattr("metaraft.rows.cold_pages.ColdPages.page_s", page_s)
+            monkeypatch.setattr("metaraft.rows.cold_pages.PageFaultTracker.page_read_s", page_s)
             assert any("does not fit into memory" in one["text"] for one in (await w.facts())["findings"]) == is_advised

@@ -8,7 +8,7 @@ from api.host import readiness
 from api.operator.schema import ServiceFacts
 from api.operator.status import host_checks, services
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.model import ErasureCoded, Replicated
 from tests.api.operator.status.watched import spread, watched
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -22,7 +22,7 @@ async def three_hosts(monkeypatch, **options):
     """The real API process is on the first host, and has started last."""
     spread(monkeypatch, {})
     apis = [ServiceFacts(f"api-{number}", "api", "up", f"10.0.0.{number}") for number in (1, 2, 3)]
-    monkeypatch.setattr(services, "services", lambda *_: apis)
+    monkeypatch.setattr(services, "list_services", lambda *_: apis)
     monkeypatch.setattr(host_checks, "CACHE_S", 0.0)
     async with watched(members=3, **options) as seen:
         seen.cluster.apps.nodes.workers.started_s = 1.0
@@ -56,7 +56,7 @@ async def test_a_host_is_needed_for_the_quorum_for_clients_and_for_each_scheme(m
     async with three_hosts(monkeypatch) as (seen, apis):
         await seen.commit(SetScheme("default", Replicated(1)))
         await needs(seen, *["only one copy"] * 3)
-        await seen.commit(SetScheme("default", Coded(2, 1)))
+        await seen.commit(SetScheme("default", ErasureCoded(2, 1)))
         await needs(seen, "", "", "")
         apis[1].state = apis[2].state = "down"
         await needs(seen, "no other host serves", "", "")
@@ -90,11 +90,11 @@ async def test_after_a_return_no_host_may_stop_and_one_is_unready_until_the_repa
 async def test_a_closed_port_for_clients_shows_at_its_first_error():
     async with watched() as seen:
         port = seen.cluster.apps.nodes.workers.add("object_public_port")
-        port.note_error("BadKeys: public.key cannot be read")
+        port.record_error("BadKeys: public.key cannot be read")
         checks = ("live", "ready", "cluster", "cluster/read")
         assert [await probe(seen, check) for check in checks] == [200, 503, 503, 503]
         facts = await seen.facts()
         assert (facts["state"], "closed to other machines" in facts["reasons"][0]) == ("degraded", True)
-        assert "public.key" in readiness.missing(facts, ["api-1"], {}).nodes["api-1"]
-        port.note_success()
+        assert "public.key" in readiness.find_missing(facts, ["api-1"], {}).nodes["api-1"]
+        port.record_success()
         assert await probe(seen, "ready") == 200

@@ -18,12 +18,12 @@ from msgspec.structs import replace
 from api.app import compose
 from api.core.kms.registry import reseal_named_keys
 from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, report
-from api.operator.status.handler import FINDINGS_MAX, OF_METADATA, SUBJECTS
+from api.operator.status.handler import FINDINGS_MAX, METADATA_SECTIONS, SUBJECTS
 from api.protocols.origin import facts as edge_facts
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from api.runtime.server import audit_log
 from api.runtime.workers import states
-from api.steward.host_sync.items import SETTING
+from api.steward.host_sync.items import SETTING_PREFIX
 from api.steward.lease import StewardLease
 from chunkd import pollers
 from cluster.config import S3Config, TakeoverConfig
@@ -39,7 +39,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
     BackupProgress,
     BackupSchedule,
-    NoteOldRuns,
+    RecordBackupCleanupError,
     ReportBackup,
     SetBackupSchedule,
     StartBackup,
@@ -48,7 +48,7 @@ from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.edges import EdgeReport
 from metaraft.protocol.commands.lifecycle import SetLifecycle
-from metaraft.protocol.model import CODED_BYTES_MIN, Coded
+from metaraft.protocol.model import CODED_BYTES_MIN, ErasureCoded
 from metaraft.protocol.queries.edges import ListEdges
 from metaraft.protocol.queries.replication import ListLinks
 from tests.api.core.inventory.site import configuration
@@ -60,7 +60,7 @@ from tests.api.steward.replication.sites import document, rule, two_sites
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, WholeCluster
 from tests.folders import short_folder
 from tests.metaraft.mirror.drives import Drives
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.replicas import OPEN_STORES
 from tests.steady import skip_idle_time
 
@@ -209,7 +209,7 @@ async def a_replica_rots(_patch):
         file = w.files()[0]
         file.zero()
         node = w.cluster.apps.nodes.node(disk_id(int(file.disk.name[-1])))
-        await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S)
+        await node.report_corrupt(bytes.fromhex(file.name), deadline=trio.current_time() + TIMEOUT_S)
         yield w
 
 
@@ -234,7 +234,7 @@ async def a_disk_is_in_a_wrong_zone(patch):
 @breaks("codings", "too few disks for 1 bucket with erasure coding", "disk add NEW_FOLDER")
 async def a_coding_lacks_a_disk(_patch):
     async with watched() as w:
-        await w.commit(SetScheme("default", Coded(2, 1)))
+        await w.commit(SetScheme("default", ErasureCoded(2, 1)))
         await w.commit(ChangeDisk(disk_id(1), weight=0))
         yield w
 
@@ -259,18 +259,18 @@ async def a_key_is_sealed_by_another_cluster_key(_patch):
 
 @breaks("replication", "replication of data to far: 1 version", "target test far", is_dated=True)
 async def a_replication_never_copies_a_byte(patch):
-    patch.setattr(report, "FAILING_S", PATIENCE_S)
+    patch.setattr(report, "FAILING_S", TIMEOUT_S)
     async with two_sites() as (near, far), watching(near.cluster) as w:
-        far.wire.is_cut = True
+        far.wire.is_truncated = True
         await near.put("k", b"12345")
         await near.replicate()
         await until(near.link, lambda link: link["error"])
         await w.shows("ok", 0, "advice:\n", "replication of data to far")  # the first retries are no problem
         patch.setattr(report, "FAILING_S", 0.0)
         yield w
-        [(_, since_ms)] = (await w.cluster.apps.meta.read(ListLinks(), deadline=trio.current_time() + PATIENCE_S)).links
+        [(_, since_ms)] = (await w.cluster.apps.meta.read(ListLinks(), deadline=trio.current_time() + TIMEOUT_S)).links
         assert (await w.facts())["findings"][0]["since"] == iso_time(since_ms)
-        far.wire.is_cut = False
+        far.wire.is_truncated = False
         await near.caught_up()
         assert "replication of" not in await w.shows("ok", 0, "1 fact that needs no action")
         assert "facts:\n  replication of data to far: up to date\n" in (await w.status("--all"))[1]
@@ -373,7 +373,7 @@ async def a_host_cannot_apply_a_setting(_patch):
     with short_folder() as folder:
         async with three_hosts(folder) as (first, second, third):
             await settle(first, second, third)
-            await first.share({SETTING + "s3.of_a_later_release": b"1"})
+            await first.share({SETTING_PREFIX + "s3.of_a_later_release": b"1"})
             await third.follow()
             apps = compose(first.config, first.name, first.me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
             for part in (apps.meta, apps.nodes):
@@ -387,8 +387,8 @@ async def an_edge_falls_silent(patch):
     async with watched() as w:
         await send(w, "POST", "/edges", {"name": "near"})
         await w.shows("ok", 0, "the edge near has never reported")
-        await w.cluster.apps.edges.report("near", EdgeReport(), trio.current_time() + PATIENCE_S)
-        patch.setattr(edge_facts, "SILENT_S", 0)
+        await w.cluster.apps.edges.store_report("near", EdgeReport(), trio.current_time() + TIMEOUT_S)
+        patch.setattr(edge_facts, "SILENT_AFTER_S", 0)
         yield w
 
 
@@ -416,10 +416,10 @@ async def a_scheduled_backup_fails(_patch):
 @breaks("backups", "did not finish: busy", "backup add /mnt/b --full --keep 3", is_dated=True)
 async def old_runs_stay(_patch):
     async with watched() as w:
-        await record_backup(w, BackupProgress(mended_files=2, damaged_runs=1), ended=True)
+        await record_backup(w, BackupProgress(repaired_files=2, damaged_runs=1), ended=True)
         await w.commit(SetBackupSchedule("/mnt/b", BackupSchedule(86400, 3)))
         await w.shows("ok", 0, "repaired 2 damaged files", "1 earlier run incomplete")
-        await w.commit(NoteOldRuns("/mnt/b", "busy"))
+        await w.commit(RecordBackupCleanupError("/mnt/b", "busy"))
         yield w
 
 
@@ -445,7 +445,7 @@ async def a_rewrite_outdates_a_backup_of_the_metadata(_patch):
     async with watched(stewards=1) as w:
         await w.cluster.put("/objects/large", bytes(CODED_BYTES_MIN))
         await record_backup(w, BackupProgress(), full=False, ended=True)
-        await w.commit(SetScheme("default", Coded(2, 1)))
+        await w.commit(SetScheme("default", ErasureCoded(2, 1)))
         await w.cluster.start("steward-1")
         yield w
 
@@ -498,7 +498,7 @@ async def a_restored_cluster_fills_its_disks(patch):
 @breaks("garbage", "garbage collection is behind: 1 chunk is due", "disk list", "advice")
 async def a_daemon_keeps_its_garbage(patch):
     patch.setattr("api.operator.status.garbage.BEHIND_S", -1.0)
-    patch.setattr("chunkd.store.seen_revisions.Seen.of", lambda *_: 2**62)
+    patch.setattr("chunkd.store.seen_revisions.SeenRevisions.upper_bound", lambda *_: 2**62)
     async with watched(objects=1, stewards=1, horizon_s=1.0) as w:
         await w.cluster.call("DELETE", "/objects/k0")
         await w.cluster.start("steward-1")
@@ -569,16 +569,16 @@ async def test_without_a_quorum_nothing_counts_as_zero():
         known = await w.facts()
         await w.cluster.stop("meta-1")
         skip_idle_time()
-        await w.shows("unavailable", 8, f"not known: {', '.join(OF_METADATA)} (the metadata has no quorum)")
+        await w.shows("unavailable", 8, f"not known: {', '.join(METADATA_SECTIONS)} (the metadata has no quorum)")
         facts, found = json.loads((await w.status("--json"))[1]), await scrape(w.cluster)
-    assert (known["unknown"], facts["unknown"]) == ([], [*OF_METADATA])
+    assert (known["unknown"], facts["unknown"]) == ([], [*METADATA_SECTIONS])
     assert facts["under_replicated"] == {"chunks": None, "lost": None, "unreachable": None, "at_least": True}
     for field in ("crowded", "wrong_zones", "notifications", "edges", "replication", "jobs", "clock_unconfirmed_s"):
         assert (known[field] in (0, []), facts.get(field)) == (True, None)
-    assert {value(found, "trilith_subject_known", subject=name) for name in OF_METADATA} == {0}
+    assert {value(found, "trilith_subject_known", subject=name) for name in METADATA_SECTIONS} == {0}
     missing = ("lost_chunks", "under_replicated_chunks", "crowded_chunks", "clock_unconfirmed_seconds", "feature_level")
     assert not {name for name, _ in found} & {f"trilith_{name}" for name in missing}
-    assert not {dict(labels)["subject"] for name, labels in found if name == "trilith_findings"} & {*OF_METADATA}
+    assert not {dict(labels)["subject"] for name, labels in found if name == "trilith_findings"} & {*METADATA_SECTIONS}
     assert value(found, "trilith_cluster_state", state="unavailable") == 1
     assert value(found, "trilith_member_up", member="meta-1") == 0
     assert not {name for name, _ in found} & {"trilith_objects", "trilith_member_term", "trilith_leader_term"}
@@ -611,13 +611,13 @@ async def test_the_errors_of_an_outage_that_has_ended_are_no_problem(monkeypatch
         worker = w.cluster.apps.nodes.workers.add("sweep")
         skip_idle_time()
         await w.cluster.stop("meta-1")
-        worker.note_error("NoQuorum")
+        worker.record_error("NoQuorum")
         assert await severities() == []
         await w.cluster.start("meta-1")
         assert await until(severities) == ["advice"]
 
         async def after_another_error():
-            worker.note_error("NoSpace")
+            worker.record_error("NoSpace")
             return await severities()
 
         await until(after_another_error, lambda found: found == ["degraded"])
@@ -637,5 +637,5 @@ async def test_many_findings_are_counted_and_keep_the_time_when_they_were_first_
 
 async def test_a_port_that_waits_for_https_is_not_called_a_failed_worker():
     async with watched() as w:
-        w.cluster.apps.nodes.workers.add("object_https").note_error("port 9000 serves plain HTTP")
+        w.cluster.apps.nodes.workers.add("object_https").record_error("port 9000 serves plain HTTP")
         await until(w.status, lambda shown: "api-1: port 9000 serves plain HTTP" in shown[1])

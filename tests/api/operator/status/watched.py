@@ -16,7 +16,7 @@ from api.operator.status import disks, members, protection
 from tests.api.cli.served import as_root
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, running_cluster
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.replicas import Replica, replicas_below
 from tests.seeded import random_bytes
 
@@ -57,7 +57,7 @@ class Watched:
             await self.cluster.wait_for_copies(f"k{number}", 3)
 
     async def commit(self, command: object) -> None:
-        await self.cluster.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+        await self.cluster.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
 
     def files(self) -> list[Replica]:
         """All replicas, sorted by chunk."""
@@ -72,7 +72,7 @@ def disk_id(number: int) -> bytes:
 async def watched(objects: int = 0, **options: object) -> AsyncIterator[Watched]:
     """A cluster with some objects, once all its daemons have reported."""
     async with running_cluster(**options) as cluster, watching(cluster) as found:
-        await cluster.apps.nodes.wait_answered()
+        await cluster.apps.nodes.wait_for_first_status()
         await found.fill(objects)
         yield found
 

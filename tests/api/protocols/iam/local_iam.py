@@ -10,7 +10,7 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as Signer
 
-from api.core.access.key_uses import KeyUses
+from api.core.access.key_uses import KeyUseReporter
 from api.core.access.keyring import Keyring
 from api.protocols.iam.composition import compose_iam
 from api.protocols.iam.protocol.responses import VERSIONS, Service
@@ -36,7 +36,7 @@ class LocalIam:
         self.skipped_s = 0.0
         sealer = Sealer(bytes(32))
         root = Credentials(ROOT.access_key, ROOT.secret_key)
-        self.uses = KeyUses(self.meta, 5, self.now)
+        self.uses = KeyUseReporter(self.meta, 5, self.now)
         self.keyring = Keyring(self.meta, sealer, root, trio.current_time, self.now, self.uses)
         self.dialect = compose_iam(self.meta, self.keyring, sealer, issuers, self.now, get)
 

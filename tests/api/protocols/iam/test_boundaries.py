@@ -31,7 +31,7 @@ async def delegate(operator: str = "StringEquals", pattern: str = "ARN") -> tupl
     return iam, admin, staff
 
 
-async def test_the_delegate_gives_rights_that_it_lacks_to_users_with_the_boundary() -> None:
+async def test_the_delegate_gives_permissions_that_it_lacks_to_users_with_the_boundary() -> None:
     iam, admin, staff = await delegate()
     assert (await iam("CreateUser", admin, UserName="new")).code == "AccessDenied"
     await iam.done("CreateUser", admin, UserName="new", PermissionsBoundary=staff)

@@ -9,8 +9,8 @@ from xml.etree import ElementTree as ET
 import msgspec
 import pytest
 
-from api.operator.minio.config.settings import given_settings
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.settings import settings_from_variables
+from api.operator.minio.config.variables import MinioVariables
 from cluster.config import S3Config
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig, invalid_oidc
@@ -32,8 +32,8 @@ def sections(url, **given):
     url += ".well-known/openid-configuration"
     usual = {"CONFIG_URL": url, "CLIENT_ID": "files"}
     usual |= {"CONFIG_URL_CI": url, "CLIENT_ID_CI": "ci", "ROLE_POLICY_CI": "readonly"}
-    variables = Variables({f"MINIO_IDENTITY_OPENID_{name}": value for name, value in (usual | given).items()})
-    return msgspec.convert(given_settings(variables)["oidc"], tuple[OidcConfig, ...])
+    variables = MinioVariables({f"MINIO_IDENTITY_OPENID_{name}": value for name, value in (usual | given).items()})
+    return msgspec.convert(settings_from_variables(variables)["oidc"], tuple[OidcConfig, ...])
 
 
 @asynccontextmanager
@@ -58,7 +58,7 @@ async def assume(cluster, token, **more):
     return made
 
 
-async def rights(client, key="k"):
+async def permissions(client, key="k"):
     if isinstance(client, str):
         return client
     return " ".join([way for way in ("GET", "PUT") if (await client(way, f"/default/{key}")).status == 200])
@@ -81,9 +81,11 @@ async def test_a_token_gives_the_known_policies_of_its_claim_or_of_its_client(is
             (all_ | {"iss": "https://public.example/staff/"}, {}, "GET PUT"),
             (all_ | {"iss": issuer.url.replace("staff", "guests")}, {}, "InvalidIdentityToken"),
         ):
-            assert await rights(await assume(cluster, token_of(issuer.url, **claims), **more)) == expected, claims
+            assert await permissions(await assume(cluster, token_of(issuer.url, **claims), **more)) == expected, claims
         good = token_of(issuer.url, **all_)
-        assert await rights(await assume(cluster, "", Action="AssumeRoleWithClientGrants", Token=good)) == "GET PUT"
+        assert (
+            await permissions(await assume(cluster, "", Action="AssumeRoleWithClientGrants", Token=good)) == "GET PUT"
+        )
         unsigned = f"{good.rpartition('.')[0]}.{token_of(issuer.url).rpartition('.')[2]}"
         assert await assume(cluster, unsigned) == "InvalidIdentityToken"
 
@@ -99,11 +101,11 @@ async def test_claims_are_text_in_policies_and_no_deny_misses_one(issuer):
             await assume(cluster, token_of(issuer.url, preferred_username=name, groups=["home", *groups]))
             for name, groups in (("*", []), ("ann", []), ("ann", ["guests"]), ("ann", many))
         ]
-        assert [await rights(one, "ann/k") for one in clients] == ["", "PUT", "PUT", "PUT"]
+        assert [await permissions(one, "ann/k") for one in clients] == ["", "PUT", "PUT", "PUT"]
         await root.done(
             "CreatePolicyVersion", PolicyArn=arn, PolicyDocument=policy(own, no_guests), SetAsDefault="true"
         )
-        assert [await rights(one, "ann/k") for one in clients] == ["", "PUT", "", ""]
+        assert [await permissions(one, "ann/k") for one in clients] == ["", "PUT", "", ""]
 
 
 async def test_the_console_signs_in_at_minios_address_with_claims_of_user_info(issuer):
@@ -123,29 +125,29 @@ async def test_the_console_signs_in_at_minios_address_with_claims_of_user_info(i
             refused(await sign_in(ann, issuer, first["issuer"]), status, code)
         issuer.user_info = {"sub": "ann", "policy": "readonly"}
         assert (await sign_in(ann, issuer, first["issuer"])).json["issuer"] == issuer.url
-        assert await rights(Client(cluster, *(await ann.call("GET", "/credentials")).json.values())) == "GET"
-        assert await rights(await assume(cluster, token_of(issuer.url), WebIdentityAccessToken="access")) == "GET"
+        assert await permissions(Client(cluster, *(await ann.call("GET", "/credentials")).json.values())) == "GET"
+        assert await permissions(await assume(cluster, token_of(issuer.url), WebIdentityAccessToken="access")) == "GET"
 
 
-async def test_an_access_key_has_the_rights_of_the_last_sign_in_until_its_user_is_removed(issuer, monkeypatch):
+async def test_an_access_key_has_the_permissions_of_the_last_sign_in_until_its_user_is_removed(issuer, monkeypatch):
     monkeypatch.setattr("api.operator.minio.admin.encryption.encrypt", lambda _, data: data)
     issuer.claims["policy"] = "readwrite"
     async with cluster_for(issuer) as cluster:
         await sign_in(ann := Person(cluster), issuer, issuer.url.rstrip("/"))
         await ann.done("ListAccessKeys")
         made = (await ann.done("CreateAccessKey"))["AccessKey"]
-        assert await rights(key := Client(cluster, made["AccessKeyId"], made["SecretAccessKey"])) == "GET PUT"
+        assert await permissions(key := Client(cluster, made["AccessKeyId"], made["SecretAccessKey"])) == "GET PUT"
         for claim, left in (({"policy": "staff"}, ""), ({"policy": "readwrite"}, "GET PUT"), ({}, "")):
             await assume(cluster, token_of(issuer.url, **claim))
-            assert await rights(key) == left
+            assert await permissions(key) == left
         await assume(cluster, token_of(issuer.url, policy="readonly"))
-        assert await rights(key) == "GET"
+        assert await permissions(key) == "GET"
         [listed] = (await Admin(cluster)("GET idp/openid/list-access-keys-bulk", users="ann"))[0]["users"]
         await cluster.call("DELETE", f"/users/{listed['minioAccessKey']}", app=cluster.apps.operator)
-        assert await rights(key) == ""
+        assert await permissions(key) == ""
 
 
-def test_settings_that_leave_the_rights_in_doubt_are_refused():
+def test_settings_that_leave_the_permissions_in_doubt_are_refused():
     url = "http://login_1:8080/"
     assert invalid_oidc(found := sections(url, CLIENT_SECRET="hush")) is None
     assert "hush" not in repr(found)

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from api.cli.main import main
 from api.core.access.external import LdapUser
-from api.core.access.policies.minio import from_minio
+from api.core.access.policies.minio import validate_minio_policy
 from api.protocols.iam.ldap import users
-from api.protocols.iam.ldap.directory import Directory, filled, unavailable
+from api.protocols.iam.ldap.directory import Directory, directory_unavailable_error, fill_filter
 from cluster.config import FILE_NAME, Config, S3Config, dump, invalid, load
 from cluster.ldap import LdapConfig
 from cluster.local.settings import change_settings, setting_keys, setting_value
@@ -63,11 +63,11 @@ def test_a_dn_matches_in_each_spelling_and_no_other_dn_does():
 
 def test_a_policy_for_minio_keeps_the_name_of_the_user():
     own = "arn:aws:s3:::home/${ldap:username}/*"
-    assert own in from_minio(policy(statement("Allow", "s3:GetObject", Resource=own)).encode())
+    assert own in validate_minio_policy(policy(statement("Allow", "s3:GetObject", Resource=own)).encode())
 
 
 def test_names_stay_text_in_a_filter():
-    assert filled("(|(a=%s)(b=%d))", "*)(%d\0", "cn=a\\,%s") == r"(|(a=\2a\29\28%d\00)(b=cn=a\5c,%s))"
+    assert fill_filter("(|(a=%s)(b=%d))", "*)(%d\0", "cn=a\\,%s") == r"(|(a=\2a\29\28%d\00)(b=cn=a\5c,%s))"
 
 
 @pytest.mark.parametrize("password", ["", "\0", "\0more"])
@@ -98,7 +98,7 @@ async def test_sign_in_needs_a_directory_and_level_4(ldap, status, code):
 
 async def test_a_failed_sign_in_names_no_server(monkeypatch):
     def fail(*_):
-        raise unavailable(f"the LDAP server {LDAP.urls[0]} failed")
+        raise directory_unavailable_error(f"the LDAP server {LDAP.urls[0]} failed")
 
     monkeypatch.setattr(Directory, "authenticate", fail)
     async with running_cluster(chunkds=1, ldap=LDAP) as cluster:
@@ -112,10 +112,10 @@ async def test_a_recheck_that_gets_no_thread_stays_due(monkeypatch):
     ldap = users.LdapUsers(Config(format=1, cluster_id="", ldap=LDAP), None, "root")
     ann = LdapUser("ann", "uid=ann", "ann", ("all",))
     ldap._look_ups.total_tokens = 1
-    monkeypatch.setattr(users, "_LOOK_UP_S", 0.05)
+    monkeypatch.setattr(users, "_LOOKUP_TIMEOUT_S", 0.05)
     ldap._look_ups.acquire_on_behalf_of_nowait("another")
-    assert not (await ldap._present(ann, 0)).has_answered
+    assert not (await ldap._current_lookup(ann, 0)).has_answered
     ldap._look_ups.release_on_behalf_of("another")
-    monkeypatch.setattr(users, "_LOOK_UP_S", 600)
+    monkeypatch.setattr(users, "_LOOKUP_TIMEOUT_S", 600)
     for _ in range(2):
-        assert ((await ldap._present(ann, 0)).has_answered, asked) == (True, ["ann"])
+        assert ((await ldap._current_lookup(ann, 0)).has_answered, asked) == (True, ["ann"])

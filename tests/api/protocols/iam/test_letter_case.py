@@ -2,7 +2,7 @@
 
 import pytest
 
-from metaraft.check.iam import wrong_access_rows
+from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.commands.steward import RaiseLevel
 from tests.api.protocols.iam.local_iam import LocalIam
 from tests.api.protocols.iam.sdk import document, trust
@@ -66,7 +66,7 @@ async def test_another_spelling_means_the_same_user_and_inline_policy():
     assert (await iam("UpdateUser", UserName="ann", NewUserName="BOB")).code == "EntityAlreadyExists"
     await iam.done("UpdateUser", UserName="ann", NewUserName="ANN")
     assert await listed(iam, "ListAccessKeys", "UserName", UserName="ann") == ["ANN", "ANN"]
-    assert list(wrong_access_rows(iam.meta.state.rows)) == []
+    assert list(find_iam_errors(iam.meta.state.rows)) == []
 
 
 async def test_another_spelling_does_not_get_past_a_deny():

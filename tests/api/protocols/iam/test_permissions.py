@@ -6,9 +6,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from api.core.access.policies.decision import Attached, Caller, decide
+from api.core.access.policies.decision import AttachedPolicy, Caller, decide
 from api.core.access.policies.document import Policy, parse
-from api.protocols.iam.protocol.permissions import exceeds
+from api.protocols.iam.protocol.permissions import exceeds_caller_permissions
 from cluster.errors import Refused
 from tests.api.protocols.iam.local_iam import LocalIam, Signer
 from tests.api.protocols.iam.sdk import document, running_sdk, trust
@@ -61,7 +61,7 @@ def policies(draw: st.DrawFn) -> Policy:
 
 
 def caller(name: str, *own: Policy, limit: Policy | None = None) -> Caller:
-    attached = tuple(Attached("p", policy) for policy in own)
+    attached = tuple(AttachedPolicy("p", policy) for policy in own)
     return Caller(
         "user",
         "a",
@@ -81,7 +81,7 @@ def test_what_does_not_exceed_allows_nothing_new(
     first: Policy, second: Policy, limit: Policy | None, new: Policy
 ) -> None:
     ann, bob = caller("ann", first, second, limit=limit), caller("bob", new)
-    if not exceeds(ann, [new]):
+    if not exceeds_caller_permissions(ann, [new]):
         for action, arn in TARGETS:
             assert not decide(bob, action, arn, {}).allowed or decide(ann, action, arn, {}).allowed
 
@@ -98,8 +98,8 @@ def test_what_does_not_exceed_allows_nothing_new(
         (document("s3:Get*", "s3:PutObject"), document("s3:GetObject", "s3:PutObject", resource="arn:aws:s3:::b/*")),
     ],
 )
-def test_lesser_rights_can_be_given(own: str, new: str) -> None:
-    assert not exceeds(caller("ann", parse(own, "identity")), [parse(new, "identity")])
+def test_lesser_permissions_can_be_given(own: str, new: str) -> None:
+    assert not exceeds_caller_permissions(caller("ann", parse(own, "identity")), [parse(new, "identity")])
 
 
 DELEGATE = document("iam:*")

@@ -5,7 +5,7 @@ import pytest
 
 from api.protocols.iam.entities import absent
 from cluster.oidc import OidcConfig
-from metaraft.check.iam import wrong_access_rows
+from metaraft.check.iam import find_iam_errors
 from tests.api.protocols.iam.local_iam import LocalIam
 from tests.api.protocols.iam.sdk import document, running_sdk, trust
 
@@ -88,4 +88,4 @@ async def test_adding_a_role_to_a_profile_needs_the_right_to_pass_it(passed, cod
     assert (await iam("CreateInstanceProfile", ann, InstanceProfileName="other")).code == "AccessDenied"
     await iam.done("CreateInstanceProfile", ann, InstanceProfileName="web")
     assert (await iam("AddRoleToInstanceProfile", ann, InstanceProfileName="web", RoleName="web")).code == code
-    assert list(wrong_access_rows(iam.meta.state.rows)) == []
+    assert list(find_iam_errors(iam.meta.state.rows)) == []

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.core.access.identities import compiled, stored_policy
+from api.core.access.identities import compile_stored_policy, encode_stored_policy
 from api.core.access.policies.decision import Caller
 from tests.api.protocols.iam.local_iam import LocalIam
 from tests.api.protocols.iam.sdk import document, running_sdk, trust
@@ -31,9 +31,11 @@ def readable_by(arn: str) -> str:
 def test_a_name_passes_on_only_its_restrictions(effect: str, element: str, meant: set[str]) -> None:
     named = [ARN, NUMBER] if (effect, element) == ("Deny", "NotPrincipal") else [ARN]
     written = {"Effect": effect, element: {"AWS": named}, "Action": "s3:*", "Resource": "arn:aws:s3:::b"}
-    (statement,) = compiled(stored_policy(json.dumps({"Statement": written}), ("old",)), "bucket", "b").statements
+    (statement,) = compile_stored_policy(
+        encode_stored_policy(json.dumps({"Statement": written}), ("old",)), "bucket", "b"
+    ).statements
     callers = [Caller("user", "id", NUMBER, ARN, incarnation=each) for each in ("old", "new")]
-    assert {caller.incarnation for caller in callers if statement.means(caller.names)} == meant
+    assert {caller.incarnation for caller in callers if statement.covers_principal(caller.principal_names)} == meant
 
 
 async def test_a_new_user_has_a_grant_only_after_the_policy_is_set_again() -> None:
@@ -64,7 +66,7 @@ async def test_a_new_user_has_a_grant_only_after_the_policy_is_set_again() -> No
 
 
 @pytest.mark.exhaustive
-async def test_a_new_role_has_no_grant_of_the_former_one_or_its_sessions() -> None:
+async def test_a_new_role_has_no_grant_of_the_previous_one_or_its_sessions() -> None:
     async with running_sdk() as sdk:
         iam, s3, sts = sdk.client("iam"), sdk.client("s3"), sdk.client("sts", await sdk.user("ann"))
         trusted = trust((await sts.get_caller_identity())["Arn"])

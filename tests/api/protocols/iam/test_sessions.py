@@ -45,7 +45,7 @@ async def photos(sdk: Sdk) -> None:
     await sdk.client("s3").put_object(Bucket="photos", Key="a", Body=b"1")
 
 
-async def test_a_session_of_a_user_has_its_rights_as_long_as_it_has_them() -> None:
+async def test_a_session_of_a_user_has_its_permissions_as_long_as_it_has_them() -> None:
     async with running_sdk() as sdk:
         await photos(sdk)
         iam, key = sdk.client("iam"), await sdk.user("ann", document("s3:GetObject"))

@@ -7,7 +7,7 @@ import trio
 from tests.api.protocols.iam.sdk import document, running_sdk, trust
 
 
-async def test_a_user_has_exactly_the_rights_of_its_policies() -> None:
+async def test_a_user_has_exactly_the_permissions_of_its_policies() -> None:
     async with running_sdk() as sdk:
         iam, s3 = sdk.client("iam"), sdk.client("s3")
         await s3.create_bucket(Bucket="photos")
@@ -42,7 +42,7 @@ async def test_a_user_has_exactly_the_rights_of_its_policies() -> None:
 
 
 @pytest.mark.exhaustive
-async def test_groups_and_managed_policies_give_rights() -> None:
+async def test_groups_and_managed_policies_give_permissions() -> None:
     async with running_sdk() as sdk:
         iam, s3 = sdk.client("iam"), sdk.client("s3")
         await s3.create_bucket(Bucket="photos")

@@ -18,7 +18,7 @@ from joserfc.jwk import ECKey, RSAKey
 
 from api.core.access.policies.decision import decide
 from api.core.access.policies.document import parse
-from api.protocols.iam.sts.web_identity import KEYS_S, NEW_KEYS_S, Issuers, fetch
+from api.protocols.iam.sts.web_identity import KEY_CACHE_S, KEY_REFETCH_INTERVAL_S, Issuers, fetch
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 from tests.api.protocols.iam.local_iam import LocalIam
@@ -176,11 +176,11 @@ async def test_new_keys_of_the_issuer_are_found_and_missing_ones_asked_for_rarel
     assert (await assume(iam, role, token())).code == "IDPCommunicationError"
     get.keys = (STRANGER,)
     assert (await assume(iam, role, token())).code == "IDPCommunicationError"
-    await trio.sleep(NEW_KEYS_S)
+    await trio.sleep(KEY_REFETCH_INTERVAL_S)
     assert (await assume(iam, role, token(EC, "ES256", "2"))).code == "InvalidIdentityToken"
     get.keys = (EC,)
     assert (await assume(iam, role, token(EC, "ES256", "2"))).code == "InvalidIdentityToken"
-    await trio.sleep(NEW_KEYS_S)
+    await trio.sleep(KEY_REFETCH_INTERVAL_S)
     assert (await assume(iam, role, token(EC, "ES256", "2"))).status == 200
     get.keys = ()
     await trio.sleep(4000)
@@ -211,7 +211,7 @@ async def test_a_hanging_issuer_does_not_delay_other_tokens_with_known_keys(mock
     responding.set()
     await issuers.verify(token(), time.time())
     responding = trio.Event()
-    mock_clock.jump(KEYS_S)
+    mock_clock.jump(KEY_CACHE_S)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(issuers.verify, token(), time.time())
         try:

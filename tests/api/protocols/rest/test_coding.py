@@ -7,7 +7,7 @@ import pytest
 
 from cluster.errors import Refused
 from cluster.limits import MIB
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.rows.schema import LEVEL
 from tests.api.local_operations import running_operations
 from tests.api.whole_cluster import refused, running_cluster
@@ -43,8 +43,8 @@ async def test_a_bucket_is_coded_when_it_is_made_or_later():
 @pytest.mark.parametrize(
     ("coded", "nodes", "level", "outcome"),
     [
-        ("2+1", 3, LEVEL, Coded(2, 1)),
-        ("auto", 4, LEVEL, Coded(2, 2)),
+        ("2+1", 3, LEVEL, ErasureCoded(2, 1)),
+        ("auto", 4, LEVEL, ErasureCoded(2, 2)),
         ("auto", 2, LEVEL, Replicated(3)),
         ("auto", 3, 2, Replicated(3)),
         ("4+2", 3, LEVEL, "InvalidArgument"),

@@ -11,7 +11,7 @@ from cluster.config import S3Config
 from cluster.limits import Limits
 from metaraft.protocol.commands.feeds import TrimFeed
 from tests.api.whole_cluster import ACCESS, SECRET, refused, running_cluster
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 CHANGES = "/buckets/box/changes"
 
@@ -83,7 +83,7 @@ async def test_a_cursor_that_the_feed_does_not_cover_gets_410():
         async def trim(_):
             await cluster.put("/buckets/box/objects/a")
             await cluster.call("DELETE", "/buckets/box/objects/a")
-            await cluster.apps.meta.commit(TrimFeed(2, 0, 1), deadline=trio.current_time() + PATIENCE_S)
+            await cluster.apps.meta.commit(TrimFeed(2, 0, 1), deadline=trio.current_time() + TIMEOUT_S)
 
         async def recreate(_):
             await cluster.call("DELETE", "/buckets/box")
@@ -111,10 +111,10 @@ async def test_requests_wait_for_their_prefix_take_no_place_of_others_and_end_wi
         async def wait_for(prefix):
             found[prefix] = [one["key"] for one in (await page(cluster, f"prefix={prefix}&wait=50"))["changes"]]
 
-        nursery.start_soon(feeds.end_waits, stopping)
+        nursery.start_soon(feeds.cancel_waits_on_stop, stopping)
         for prefix in "ab":
             nursery.start_soon(wait_for, prefix)
-        await until(lambda: feeds.waiting == 2)
+        await until(lambda: feeds.waiting_requests == 2)
         assert refused(await cluster.get(CHANGES), 503, "SlowDown")["limit"] == {"watchers_max": 2}
         await cluster.put("/buckets/box/objects/b1")
         await until(lambda: found == {"b": ["b1"]})
@@ -138,15 +138,15 @@ async def test_a_reader_needs_the_right_to_list_its_prefix_also_while_it_waits()
             refused(await cluster.call("GET", f"{CHANGES}?prefix=open/&wait=50", key=key), 403, "AccessDenied")
 
         nursery.start_soon(wait)
-        await until(lambda: cluster.apps.operations.feeds.waiting)
+        await until(lambda: cluster.apps.operations.feeds.waiting_requests)
         await cluster.call("DELETE", "/buckets/box/policy")
         await cluster.put("/buckets/box/objects/open/b")
 
 
 async def listen(cluster, query, key=(ACCESS, SECRET)):
-    lines = Signer(*key, "test").headers("GET", f"/box/?{query}").splitlines()
+    lines = Signer(*key, "test").signature_headers("GET", f"/box/?{query}").splitlines()
     headers = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)} | {"host": "test"}
-    deadline = trio.current_time() + PATIENCE_S
+    deadline = trio.current_time() + TIMEOUT_S
     request = Request("GET", b"/box/", query.encode(), headers, NO_BODY, 0, "127.0.0.1", "0" * 16, deadline)
     return await cluster.apps.router.handle(request)
 

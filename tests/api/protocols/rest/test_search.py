@@ -142,7 +142,7 @@ async def test_the_owner_of_a_bucket_finds_no_metadata_of_another_accounts_objec
         assert (keys(found), denied(found)) == (["bucket-owner-read"], 1)
 
 
-async def test_a_right_that_is_withdrawn_during_the_search_reveals_nothing():
+async def test_a_right_that_is_revoked_during_the_search_reveals_nothing():
     async with filled() as cluster:
         ann = await (await root_of(cluster)).add_user("ann", EVERYTHING)
         assert keys(await pages(cluster, key=ann.key, tags="secret=1")) == [DOG]

@@ -15,11 +15,11 @@ import trio
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.keyring import Keyring
-from api.core.events.notifications.buckets import Notifications
-from api.core.operations.names import may_exist
+from api.core.events.notifications.buckets import BucketNotifications
+from api.core.operations.names import is_possible_bucket_name
 from api.core.operations.permissions.accounts import Accounts
 from api.core.operations.permissions.bucket_access import BucketAccess
-from api.protocols.s3.composition import s3_components
+from api.protocols.s3.composition import build_s3_components
 from api.protocols.s3.dialect import S3Dialect
 from api.protocols.s3.protocol.long_responses import LongResponses
 from api.protocols.s3.protocol.request import Handler, S3Request
@@ -44,12 +44,20 @@ class Composed(LocalDialect):
     def __init__(self, do: LocalOperations, limits: Limits, answers: LongResponses) -> None:
         super().__init__(do, limits, answers)
         self.read: dict[str, set[str]] = defaultdict(set)
-        self._limits, self._answers = limits, answers
+        self._limits, self._is_successor_responding = limits, answers
         self.words: dict[str, str] = {}
         keyring = Keyring(do.meta, Sealer(CLUSTER_KEY), Credentials(ACCESS, SECRET), trio.current_time)
-        access = BucketAccess(do.do.buckets, Authorizer(do.meta, keyring, may_exist), Accounts(do.meta, keyring.root))
-        parts = s3_components(
-            do.disks.config, "host-1", do.do, keyring, access, Notifications(do.meta, Sealer(CLUSTER_KEY)), answers
+        access = BucketAccess(
+            do.do.buckets, Authorizer(do.meta, keyring, is_possible_bucket_name), Accounts(do.meta, keyring.root)
+        )
+        parts = build_s3_components(
+            do.disks.config,
+            "host-1",
+            do.do,
+            keyring,
+            access,
+            BucketNotifications(do.meta, Sealer(CLUSTER_KEY)),
+            answers,
         )
         handlers = {name: self._recording(handler) for name, handler in parts.handlers.items()}
         self.dialect = S3Dialect(replace(parts, authentication=self._authentication, handlers=handlers))
@@ -58,7 +66,7 @@ class Composed(LocalDialect):
         """The dialect of an additional API process of the cluster. It learns of changes only from its own reads."""
         meta = LaggingMetadata()
         meta.state = self.do.meta.state
-        return Composed(LocalOperations(self.do.disks, meta), self._limits, self._answers)
+        return Composed(LocalOperations(self.do.disks, meta), self._limits, self._is_successor_responding)
 
     def _recording(self, handler: Handler) -> Handler:
         async def recording(exchange: S3Request) -> Response:

@@ -8,19 +8,19 @@ from api.core.access.principal import ANONYMOUS, Principal
 from api.core.operations.buckets import Buckets
 from api.core.operations.listings import Listing
 from api.protocols.s3.auth.authentication import SignedPayload
-from api.protocols.s3.auth.payload import payload_of
+from api.protocols.s3.auth.payload import parse_payload_header
 from api.protocols.s3.auth.signed_body import open_body
 from api.protocols.s3.buckets.buckets import BucketHandlers
 from api.protocols.s3.buckets.configurations import ConfigurationHandlers
 from api.protocols.s3.buckets.listings import ListingHandlers
 from api.protocols.s3.cross_origin import CorsHandlers
-from api.protocols.s3.dialect import Components, S3Dialect
+from api.protocols.s3.dialect import S3Components, S3Dialect
 from api.protocols.s3.formats.regions import Regions
-from api.protocols.s3.permissions.acls import Acls
-from api.protocols.s3.permissions.bucket_rules import BucketRuleHandlers
-from api.protocols.s3.permissions.new_buckets import NewBuckets
-from api.protocols.s3.permissions.originals import Originals
-from api.protocols.s3.protocol.request import Authenticated, Handler
+from api.protocols.s3.permissions.acls import AclResolver
+from api.protocols.s3.permissions.bucket_rules import BucketAccessHandlers
+from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
+from api.protocols.s3.permissions.originals import ImportHeaders
+from api.protocols.s3.protocol.request import AuthenticatedRequest, Handler
 from api.runtime.http.messages import Request, Response, parse_headers
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.command_and_query import Command
@@ -57,12 +57,12 @@ class FixedPrincipal:
     def __init__(self) -> None:
         self.principal = ANONYMOUS
 
-    async def authenticate(self, request: Request, bucket: str | None) -> Authenticated:
+    async def authenticate(self, request: Request, bucket: str | None) -> AuthenticatedRequest:
         """The principal that the test has set."""
         del bucket
         await trio.lowlevel.checkpoint()
-        body = open_body(request, payload_of(request.headers), None)
-        return Authenticated(self.principal, SignedPayload(body), request)
+        body = open_body(request, parse_payload_header(request.headers), None)
+        return AuthenticatedRequest(self.principal, SignedPayload(body), request)
 
 
 class NoPosts:
@@ -84,15 +84,17 @@ class Dialect:
         region: str | None = None,
     ) -> None:
         self._authentication = FixedPrincipal()
-        regions, acls = Regions(region), Acls(access_over(meta, buckets))
+        regions, acls = Regions(region), AclResolver(access_over(meta, buckets))
         cors = CorsHandlers(buckets)
         self.handlers: dict[str, Handler] = {
-            **BucketHandlers(buckets, NewBuckets(acls), regions, Originals(meta, acls.access.authorizer)).table(),
-            **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, listing, regions, acls.access.authorizer).table(),
-            **ConfigurationHandlers(buckets).table(),
+            **BucketHandlers(
+                buckets, NewBucketAuthorizer(acls), regions, ImportHeaders(meta, acls.access.authorizer)
+            ).by_operation(),
+            **BucketAccessHandlers(acls).by_operation(),
+            **ListingHandlers(buckets, listing, regions, acls.access.authorizer).by_operation(),
+            **ConfigurationHandlers(buckets).by_operation(),
         }
-        parts = Components(
+        parts = S3Components(
             self._authentication,
             acls.access.authorizer,
             buckets,
@@ -103,7 +105,7 @@ class Dialect:
             ("s3.test",),
             "host-1",
             regions,
-            Originals(meta, acls.access.authorizer),
+            ImportHeaders(meta, acls.access.authorizer),
         )
         self._dialect = S3Dialect(parts)
 

@@ -71,8 +71,8 @@ async def prepare(s3: Caller) -> dict[str, str]:
     for name in ("PutObjectLockConfiguration", "PutObjectRetention", "PutObjectLegalHold"):
         ask = EXAMPLES[name]
         assert (await s3.call(ask.method, ask.target, ask.body)).status == 200
-    former = await s3.call("PUT", "/bucket/gone", "content", {"x-amz-server-side-encryption": "AES256"})
-    words["FORMER"] = former.headers["x-amz-version-id"]
+    previous = await s3.call("PUT", "/bucket/gone", "content", {"x-amz-server-side-encryption": "AES256"})
+    words["FORMER"] = previous.headers["x-amz-version-id"]
     words["MARKER"] = (await s3.delete("gone")).headers["x-amz-version-id"]
     words["UPLOAD"], words["OTHER"] = await s3.begin("key"), await s3.begin("gone")
     for number in (1, 2):

@@ -16,15 +16,15 @@ from api.protocols.s3.buckets.buckets import BucketHandlers
 from api.protocols.s3.buckets.configurations import ConfigurationHandlers
 from api.protocols.s3.buckets.lifecycle import LifecycleHandlers
 from api.protocols.s3.buckets.listings import ListingHandlers
-from api.protocols.s3.composition import object_handlers
+from api.protocols.s3.composition import build_object_handlers
 from api.protocols.s3.cross_origin import CorsHandlers
-from api.protocols.s3.dialect import Components, S3Dialect
+from api.protocols.s3.dialect import S3Components, S3Dialect
 from api.protocols.s3.formats.regions import Regions
-from api.protocols.s3.permissions.acls import Acls
-from api.protocols.s3.permissions.bucket_rules import BucketRuleHandlers
-from api.protocols.s3.permissions.new_buckets import NewBuckets
-from api.protocols.s3.permissions.new_objects import NewObjects
-from api.protocols.s3.permissions.originals import Originals
+from api.protocols.s3.permissions.acls import AclResolver
+from api.protocols.s3.permissions.bucket_rules import BucketAccessHandlers
+from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
+from api.protocols.s3.permissions.originals import ImportHeaders
 from api.protocols.s3.protocol.long_responses import LongResponses
 from api.runtime.http.messages import Request, parse_headers
 from cluster.limits import Limits
@@ -46,17 +46,19 @@ class Caller:
     def __init__(self, meta: AccessMetadata, operations: Operations, limits: Limits, answers: LongResponses) -> None:
         buckets = operations.buckets
         access, cors = access_over(meta, buckets), CorsHandlers(buckets)
-        acls = Acls(access)
+        acls = AclResolver(access)
         handlers = {
-            **BucketHandlers(buckets, NewBuckets(acls), Regions(), Originals(meta, acls.access.authorizer)).table(),
-            **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).table(),
-            **ConfigurationHandlers(buckets).table(),
-            **LifecycleHandlers(operations.lifecycles).table(),
-            **object_handlers(operations, NewObjects(acls), limits, answers, DOMAINS),
+            **BucketHandlers(
+                buckets, NewBucketAuthorizer(acls), Regions(), ImportHeaders(meta, acls.access.authorizer)
+            ).by_operation(),
+            **BucketAccessHandlers(acls).by_operation(),
+            **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).by_operation(),
+            **ConfigurationHandlers(buckets).by_operation(),
+            **LifecycleHandlers(operations.lifecycles).by_operation(),
+            **build_object_handlers(operations, NewObjectAuthorizer(acls), limits, answers, DOMAINS),
         }
         self._authentication = FixedPrincipal()
-        parts = Components(
+        parts = S3Components(
             self._authentication,
             access.authorizer,
             buckets,
@@ -67,7 +69,7 @@ class Caller:
             DOMAINS,
             "host-1",
             Regions(),
-            Originals(meta, acls.access.authorizer),
+            ImportHeaders(meta, acls.access.authorizer),
         )
         self.dialect = S3Dialect(parts)
 

@@ -18,7 +18,7 @@ def signature(
     method: str, target: str, body: bytes | None, access: str, secret: str, host: str = "test"
 ) -> dict[str, str]:
     """The headers that sign a request."""
-    lines = Signer(access, secret, host).headers(method, target, body).splitlines()
+    lines = Signer(access, secret, host).signature_headers(method, target, body).splitlines()
     return {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
 
 

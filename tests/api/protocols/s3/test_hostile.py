@@ -211,7 +211,7 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
     assert await answered(s3, ask) < 300, operation.name
     again = await answered(s3, ask)
     for name in UNDERSTOOD:
-        if not operation.acts_on(name) and name not in (*REFUSED, "x-amz-copy-source"):
+        if not operation.uses_header(name) and name not in (*REFUSED, "x-amz-copy-source"):
             writes = operation.method not in ("GET", "HEAD") and operation.name != "PostObject"  # has fields
             is_condition = writes and name.startswith("x-amz-if-")
             is_condition = is_condition or name.startswith("x-amz-rename-source-")
@@ -225,7 +225,7 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
     for name in understood(operation):
         # A handler that iterates over all headers reads none by name, but its response depends on their values.
         assert await with_damaged(name) != again or name in read, (operation.name, name)
-    assert {name for name in read if not operation.acts_on(name)} <= {*COMMON_HEADERS}, operation.name
+    assert {name for name in read if not operation.uses_header(name)} <= {*COMMON_HEADERS}, operation.name
 
 
 @pytest.mark.exhaustive

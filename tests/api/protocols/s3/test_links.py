@@ -81,7 +81,7 @@ async def test_a_link_gives_nothing_outside_its_object_or_folder(like_minio, cap
     assert query[-24:] not in logs
 
 
-async def test_a_link_ends_with_its_time_and_with_the_rights_of_its_owner():
+async def test_a_link_ends_with_its_time_and_with_the_permissions_of_its_owner():
     async with filled() as box:
         ann = await user(box.cluster, "ann", allow("GetObject", "box/a/b/*"), allow("ListBucket", "box"))
         assert (await box.link(ann, "secret"))["code"] == "AccessDenied"
@@ -97,8 +97,8 @@ async def test_a_link_ends_with_its_time_and_with_the_rights_of_its_owner():
         assert [one["key"] for one in (await box.rest(box.root, "GET", "links"))["links"]] == [""]
 
 
-async def test_owners_list_and_withdraw_their_links_one_by_one(monkeypatch):
-    monkeypatch.setattr(links, "OWN_LINKS_MAX", 2)
+async def test_owners_list_and_revoke_their_links_one_by_one(monkeypatch):
+    monkeypatch.setattr(links, "LINKS_PER_USER_MAX", 2)
     async with filled() as box:
         ann, bob = [await user(box.cluster, name, *READER) for name in ("ann", "bob")]
         new, retry = {"key": "a/1", "expires_s": 0}, {"idempotency-key": "1"}

@@ -36,7 +36,7 @@ def operations_with(**what: str) -> list[str]:
     return [
         operation.name
         for operation in FULL
-        if operation.acts_on(header) or parameter in operation.parameters or error in operation.errors
+        if operation.uses_header(header) or parameter in operation.parameters or error in operation.errors
     ]
 
 
@@ -78,7 +78,7 @@ async def test_missing_invalid_and_damaged_documents_are_refused(s3: Composed) -
         assert await code("", length=1 << 30) == "MaxMessageLengthExceeded", name
 
 
-async def test_a_refused_configuration_leaves_the_former_one(s3: Composed) -> None:
+async def test_a_refused_configuration_leaves_the_previous_one(s3: Composed) -> None:
     timed = "<ReplicationTime><Status>Enabled</Status></ReplicationTime></Destination>"
     for name, right, wrong, code in (
         ("PutBucketWebsite", "index.html", "a/index.html", "InvalidArgument"),
@@ -86,9 +86,9 @@ async def test_a_refused_configuration_leaves_the_former_one(s3: Composed) -> No
         ("PutBucketReplication", "</Destination>", timed, "NotImplemented"),
     ):
         ask = EXAMPLES[name]
-        former = await s3.call("GET", ask.target)
+        previous = await s3.call("GET", ask.target)
         assert (await s3.ask(replace(ask, body=ask.body.replace(right, wrong)))).code == code, wrong
-        assert (former.status, former.body) == (200, (await s3.call("GET", ask.target)).body)
+        assert (previous.status, previous.body) == (200, (await s3.call("GET", ask.target)).body)
 
 
 @pytest.mark.parametrize("name", operations_with(header="x-amz-sdk-checksum-algorithm"))

@@ -30,7 +30,7 @@ from tests.api.protocols.s3.signed_client import Client
 from tests.api.protocols.s3.supported import FULL, success
 from tests.api.users import BOB_SECRET, add_ann_and_bob
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 ALICE_DATA = b"data of Alice"
 BOB_DATA = b"data of Bob that nobody else can see or change"
@@ -176,23 +176,23 @@ async def test_a_request_never_affects_a_replacement_of_its_bucket(tmp_path: Pat
 
 
 @pytest.mark.exhaustive
-@pytest.mark.parametrize("row_s", [0, PATIENCE_S], ids=["rules", "rules and row"])
+@pytest.mark.parametrize("row_s", [0, TIMEOUT_S], ids=["rules", "rules and row"])
 async def test_each_operation_finds_the_bucket_that_replaced_a_cached_one(tmp_path: Path, row_s: float) -> None:
     async with composed(tmp_path, is_empty=True, most_s=600) as s3:
 
-        async def create_anew():
+        async def create_again():
             for path in ("/bucket", "/spare"):
                 await s3.call("DELETE", path)
                 assert (await s3.call("PUT", path)).status == 200
 
-        await create_anew()
+        await create_again()
         await s3.ask(EXAMPLES["PutBucketEncryption"])  # as the new one; otherwise a write is told to try again
         processes = {operation.name: s3.another_process() for operation in FULL}
         with patch("api.core.operations.buckets.CACHE_S", row_s):
             for process, bucket in product(processes.values(), ("bucket", "spare")):
                 assert (await process.call("HEAD", f"/{bucket}")).status == 200
-                await process.do.do.buckets.for_writing(bucket, process.do.call())
-        await create_anew()
+                await process.do.do.buckets.find_for_write(bucket, process.do.call())
+        await create_again()
         failed = []
         for name, process in processes.items():
             await s3.prepare()
@@ -204,7 +204,7 @@ async def test_each_operation_finds_the_bucket_that_replaced_a_cached_one(tmp_pa
 
 async def _replace_unnoticed(cluster, owner=None):
     """Replace the bucket `shared` once the API process has it in its cache. Commits do not tell it of the change."""
-    meta, deadline = cluster.apps.meta, trio.current_time() + PATIENCE_S
+    meta, deadline = cluster.apps.meta, trio.current_time() + TIMEOUT_S
     for _ in range(2):
         assert (await Client(cluster, ACCESS, SECRET)("HEAD", "/shared")).status == 200
     old = (await meta.read(GetBucket("shared"), deadline=deadline)).bucket
@@ -230,7 +230,7 @@ async def test_a_request_finds_a_bucket_that_was_replaced_before_it_began() -> N
 
 async def test_the_owner_of_a_replaced_bucket_gets_no_object_of_the_new_one() -> None:
     async with running_cluster() as cluster:
-        meta, deadline = cluster.apps.meta, trio.current_time() + PATIENCE_S
+        meta, deadline = cluster.apps.meta, trio.current_time() + TIMEOUT_S
         await Client(cluster, ACCESS, SECRET)("PUT", "/shared")
         await add_ann_and_bob(cluster)
         bob = Client(cluster, "BOBKEY", BOB_SECRET)

@@ -57,7 +57,7 @@ async def _begun(on: TwoUsers, client: Client, bucket: str, headers: dict[str, s
     return xml.parse(answer.body, "InitiateMultipartUploadResult").value("UploadId") or ""
 
 
-async def test_all_rights_on_a_bucket_are_none_on_the_cluster() -> None:
+async def test_all_permissions_on_a_bucket_are_none_on_the_cluster() -> None:
     async with two_users() as on:
         await allow(on, BOB, "s3:*", "", "/*")
         assert (await on.bob("GET", "/anns/k")).body == ANN_DATA

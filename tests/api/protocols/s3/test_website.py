@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.core.operations.settings.website import hosts_of
+from api.core.operations.settings.website import website_hosts
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.settings.website import SETTING
 from api.protocols.s3.website import website_bucket
@@ -106,7 +106,7 @@ def test_host_names():
     assert website_bucket("www.example.com.", websites) == "www.example.com"
     assert website_bucket("example.com", websites) is None
     assert website_bucket("notexample.com", websites) is None
-    assert hosts_of("blog", websites) == ["blog.example.com", "blog.sites.example.com"]
+    assert website_hosts("blog", websites) == ["blog.example.com", "blog.sites.example.com"]
 
 
 INDEX = "<IndexDocument><Suffix>index.html</Suffix></IndexDocument>"

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.runtime.admission.rates import RateLimiter
-from api.runtime.admission.request_slots import Places, Ticket
+from api.runtime.admission.request_slots import AdmissionTicket, RequestSlots
 from cluster.errors import Unavailable
 from cluster.limits import KIB, MIB, Limits
 from metaraft.protocol.iam.rates import Rates
@@ -52,13 +52,13 @@ async def test_the_limit_holds_for_the_sum_of_all_processes_which_then_fall_sile
 
 
 async def test_a_transfer_is_slowed_and_only_a_new_one_is_refused(autojump_clock):
-    ticket = Ticket(Places(Limits()), began := trio.current_time(), lambda _caller: None)
-    ticket.limit(USER, Rates(bytes_per_s=MIB))
-    await ticket.pace(20 * MIB, 0, may_refuse=True, may_wait=False)
+    ticket = AdmissionTicket(RequestSlots(Limits()), began := trio.current_time(), lambda _caller: None)
+    ticket.apply_rate_limit(USER, Rates(bytes_per_s=MIB))
+    await ticket.throttle(20 * MIB, 0, may_refuse=True, may_wait=False)
     with pytest.raises(Unavailable) as caught:
-        await ticket.pace(1, 0, may_refuse=True)
+        await ticket.throttle(1, 0, may_refuse=True)
     assert (caught.value.limit, caught.value.retry_after_s) == ({"bytes_per_s": MIB}, 9)
-    await ticket.pace(MIB, 20 * MIB, may_refuse=True)
+    await ticket.throttle(MIB, 20 * MIB, may_refuse=True)
     assert trio.current_time() - began == pytest.approx(20)
 
 

@@ -7,7 +7,7 @@ import trio
 from trio.testing import wait_all_tasks_blocked
 
 from api.core.data.buffers import SMALL_BYTES, BufferPool
-from api.runtime.admission.request_slots import Places, Ticket
+from api.runtime.admission.request_slots import AdmissionTicket, RequestSlots
 from api.runtime.admission.time_sharing import TURNS_PER_ROUND
 from chaos.harness.http_client import Connection
 from cluster.fairness import current_caller
@@ -20,13 +20,13 @@ from tests.steady import skipping_idle_time
 
 
 def fill(slots, caller):
-    while slots.take_nowait(caller):
+    while slots.acquire_nowait(caller):
         pass
 
 
 async def test_only_the_user_with_most_places_waits_and_its_wait_ends():
     async with cluster_of_ann_and_bob(chunkds=1) as cluster:
-        places = cluster.apps.object.port.places
+        places = cluster.apps.object.port.request_slots
         fill(places.slots, "user ann")
         cluster.apps.request_limit.requests_max = 32  # as after an overload
         assert (await cluster.call("GET", "/buckets", key=BOB)).status == 200
@@ -39,7 +39,7 @@ async def test_only_the_user_with_most_places_waits_and_its_wait_ends():
 async def test_naming_the_key_of_a_user_takes_a_place_of_the_address(s3, path):
     async with running_cluster(chunkds=1) as cluster, served(cluster) as root, trio.open_nursery() as nursery:
         await add_ann_and_bob(cluster)
-        places, statuses = cluster.apps.object.port.places, []
+        places, statuses = cluster.apps.object.port.request_slots, []
         places.wait_s = 600
         fill(places.slots, "127.0.0.1")
 
@@ -59,7 +59,7 @@ async def test_look_ups_of_unknown_keys_are_limited_and_known_users_pass(monkeyp
     monkeypatch.setattr("api.runtime.admission.request_slots.LOOK_UP_WAIT_S", 0)
     async with running_cluster(chunkds=1) as cluster, served(cluster) as root:
         await add_ann_and_bob(cluster)
-        slots = cluster.apps.object.port.places.look_ups
+        slots = cluster.apps.object.port.request_slots.lookup_slots
 
         async def statuses(key, secret):
             found = []
@@ -118,15 +118,15 @@ async def test_buffers_stay_free_for_others_and_go_first_to_who_holds_least(size
 
 @pytest.mark.parametrize("moves_bodies", [False, True])
 async def test_a_caller_with_many_tasks_gets_few_turns_in_each_round(moves_bodies):
-    places, done = Places(Limits()), []
+    places, done = RequestSlots(Limits()), []
 
     async def enter(client):
-        ticket = Ticket(places, trio.current_time(), lambda _caller: None, client)
-        await ticket.enter()
+        ticket = AdmissionTicket(places, trio.current_time(), lambda _caller: None, client)
+        await ticket.admit()
         return ticket
 
     async def step():
-        await (busy.pace(MIB, 0, may_refuse=False) if moves_bodies else enter("busy"))
+        await (busy.throttle(MIB, 0, may_refuse=False) if moves_bodies else enter("busy"))
         done.append(1)
 
     busy = await enter("busy")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.runtime.http.cache_control import check_cache_control, made_private, shared_lifetime
+from api.runtime.http.cache_control import check_cache_control, make_private, shared_cache_lifetime
 from cluster.errors import Refused
 
 
@@ -25,18 +25,18 @@ from cluster.errors import Refused
     ids=lambda value: str(value)[:40],
 )
 def test_the_lifetime_in_a_shared_cache(value, lifetime):
-    assert shared_lifetime({"cache-control": value}, 0) == lifetime
+    assert shared_cache_lifetime({"cache-control": value}, 0) == lifetime
 
 
 def test_expires_counts_only_without_a_max_age():
     expires = {"expires": "Thu, 01 Jan 1970 00:01:00 GMT"}
-    assert shared_lifetime(expires, 20) == (40, 0)
-    assert shared_lifetime(expires, 70) is shared_lifetime({"expires": "0"}, 0) is None
-    assert shared_lifetime(expires | {"cache-control": "max-age=1"}, 20) == (1, 0)
+    assert shared_cache_lifetime(expires, 20) == (40, 0)
+    assert shared_cache_lifetime(expires, 70) is shared_cache_lifetime({"expires": "0"}, 0) is None
+    assert shared_cache_lifetime(expires | {"cache-control": "max-age=1"}, 20) == (1, 0)
 
 
 def test_a_private_response_keeps_only_the_directives_for_browsers():
-    assert made_private("public,S-MaxAge=9, max-age=5, immutable") == "private, max-age=5, immutable"
+    assert make_private("public,S-MaxAge=9, max-age=5, immutable") == "private, max-age=5, immutable"
 
 
 @pytest.mark.parametrize("value", ["max-age", "max-age=1h", "public max-age=5", "a\r\nb: c", "é", "a,"])

@@ -5,18 +5,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.runtime.http.conditions import (
-    decide_read,
+    add_failed_condition_header,
+    evaluate_read_conditions,
+    failing_write_condition,
     http_date,
     parse_conditions,
     parse_date_ms,
-    parse_tags,
+    parse_entity_tags,
     range_applies,
-    with_header,
-    write_must_fail,
 )
 from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
-from metaraft.protocol.conditions import Present, unmet
+from metaraft.protocol.conditions import ConditionTarget, check_condition
 
 AT = 784111777_000  # Sun, 06 Nov 1994 08:49:37 GMT
 OLD, SAME, NEW = "Sun, 06 Nov 1994 08:49:36 GMT", "Sun, 06 Nov 1994 08:49:37 GMT", "Sun, 06 Nov 1994 08:49:38 GMT"
@@ -50,7 +50,7 @@ OLD, SAME, NEW = "Sun, 06 Nov 1994 08:49:36 GMT", "Sun, 06 Nov 1994 08:49:37 GMT
     ],
 )
 def test_conditions_of_a_read_are_decided_in_the_rfcs_order(headers: dict[str, str], verdict: str) -> None:
-    assert decide_read(parse_conditions(headers), "a", AT + 250) == verdict
+    assert evaluate_read_conditions(parse_conditions(headers), "a", AT + 250) == verdict
 
 
 @pytest.mark.parametrize(
@@ -73,10 +73,10 @@ def test_conditions_of_a_read_are_decided_in_the_rfcs_order(headers: dict[str, s
 def test_a_write_that_cannot_succeed_is_known_before_its_body(
     headers: dict[str, str], version: tuple[str, int] | None, header: str | None
 ) -> None:
-    assert write_must_fail(parse_conditions(headers), version) == header
+    assert failing_write_condition(parse_conditions(headers), version) == header
 
 
-PRESENT = Present("a", AT, 1)
+PRESENT = ConditionTarget("a", AT, 1)
 
 
 @pytest.mark.parametrize(
@@ -94,11 +94,11 @@ PRESENT = Present("a", AT, 1)
     ],
 )
 def test_the_words_of_the_log_say_which_header_did_not_hold(
-    condition: Condition, present: Present | None, header: str
+    condition: Condition, present: ConditionTarget | None, header: str
 ) -> None:
-    refusal = unmet(condition, present, "it has If-None-Match")
+    refusal = check_condition(condition, present, "it has If-None-Match")
     assert refusal is not None
-    told = with_header(Refused(refusal.code, refusal.message))
+    told = add_failed_condition_header(Refused(refusal.code, refusal.message))
     assert told.detail == {"condition": header} | ({} if present else {"missing": "true"})
 
 
@@ -112,7 +112,7 @@ def test_the_words_of_the_log_say_which_header_did_not_hold(
     ],
 )
 def test_a_malformed_tag_matches_nothing(value: str, tags: tuple[str, ...]) -> None:
-    assert parse_tags(value, weak=False) == tags
+    assert parse_entity_tags(value, weak=False) == tags
 
 
 def test_all_three_forms_of_dates_are_read() -> None:
@@ -128,7 +128,7 @@ def test_a_date_written_is_read_back(seconds: int) -> None:
 
 @given(st.text(max_size=60))
 def test_no_value_breaks_the_parsers(text: str) -> None:
-    parse_tags(text, weak=True)
+    parse_entity_tags(text, weak=True)
     parse_date_ms(text)
     range_applies(text, "a", AT)
 

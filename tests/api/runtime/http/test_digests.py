@@ -8,7 +8,14 @@ from blake3 import blake3
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.runtime.http.digests import DIGESTS, NATIVE, Digester, ExpectedDigests, composite, whole_crc
+from api.runtime.http.digests import (
+    DEFAULT_CHECKSUMS,
+    DIGESTS,
+    Digester,
+    ExpectedDigests,
+    composite_checksum,
+    full_object_crc,
+)
 from cluster.errors import Refused
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm
 from tests.api.refusals import raises_code
@@ -67,14 +74,14 @@ def test_checksums_are_kept_in_the_order_asked_for_and_blake3_is_always_one() ->
         ("CRC32", Checksum(zlib.crc32(b"content").to_bytes(4, "big"))),
         ("BLAKE3", Checksum(blake3(b"content").digest())),
     ]
-    assert list(Digester().digests().checksums(NATIVE)) == ["CRC64NVME", "SHA256", "BLAKE3"]
+    assert list(Digester().digests().checksums(DEFAULT_CHECKSUMS)) == ["CRC64NVME", "SHA256", "BLAKE3"]
 
 
 @pytest.mark.parametrize("algorithm", DIGESTS)
 def test_an_expected_digest_must_be_the_contents(algorithm: ChecksumAlgorithm) -> None:
     right = ExpectedDigests({algorithm: digest(algorithm, b"content")}, algorithms=())
     wrong = ExpectedDigests({algorithm: bytes(DIGESTS[algorithm].size)}, algorithms=())
-    digester = Digester(right.needed())
+    digester = Digester(right.required_algorithms())
     digester.update(b"content")
     digests = digester.digests()
     digests.check(ExpectedDigests())
@@ -92,7 +99,7 @@ def test_a_wrong_sha256_has_the_code_that_was_asked_for() -> None:
 @pytest.mark.parametrize("algorithm", CRCS)
 @given(parts=st.lists(st.binary(max_size=300), max_size=8))
 def test_the_crcs_of_parts_make_the_crc_of_the_whole(algorithm: ChecksumAlgorithm, parts: list[bytes]) -> None:
-    assert whole_crc(algorithm, [(digest(algorithm, part), len(part)) for part in parts]) == digest(
+    assert full_object_crc(algorithm, [(digest(algorithm, part), len(part)) for part in parts]) == digest(
         algorithm, b"".join(parts)
     )
 
@@ -100,7 +107,7 @@ def test_the_crcs_of_parts_make_the_crc_of_the_whole(algorithm: ChecksumAlgorith
 @pytest.mark.parametrize("algorithm", [name for name, known in DIGESTS.items() if "COMPOSITE" in known.types])
 def test_a_composite_checksum_is_the_checksum_of_the_parts_checksums(algorithm: ChecksumAlgorithm) -> None:
     values = [digest(algorithm, part) for part in (b"one", b"", b"three")]
-    assert composite(algorithm, values) == digest(algorithm, b"".join(values))
+    assert composite_checksum(algorithm, values) == digest(algorithm, b"".join(values))
 
 
 def test_an_object_made_of_parts_has_the_types_that_s3_documents() -> None:

@@ -2,15 +2,15 @@
 
 import pytest
 
-from api.runtime.http.conditions import parse_shown_ms
-from api.runtime.http.timestamps import iso_second, iso_time
+from api.runtime.http.conditions import parse_http_or_iso_date_ms
+from api.runtime.http.timestamps import iso_time, iso_time_in_seconds
 
 AT_MS = 1_700_000_000_789
 
 
 def test_a_time_has_milliseconds_where_it_is_not_s3s() -> None:
     assert iso_time(AT_MS) == "2023-11-14T22:13:20.789Z"
-    assert iso_second(AT_MS) == "2023-11-14T22:13:20.000Z"
+    assert iso_time_in_seconds(AT_MS) == "2023-11-14T22:13:20.000Z"
 
 
 @pytest.mark.parametrize(
@@ -26,4 +26,4 @@ def test_a_time_has_milliseconds_where_it_is_not_s3s() -> None:
     ],
 )
 def test_a_time_is_read_as_headers_and_bodies_show_it(text: str, time_ms: int | None) -> None:
-    assert parse_shown_ms(text) == time_ms
+    assert parse_http_or_iso_date_ms(text) == time_ms

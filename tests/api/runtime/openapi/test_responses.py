@@ -6,7 +6,7 @@ from urllib.parse import urlencode
 import pytest
 from jsonschema import Draft202012Validator
 
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.api.whole_cluster import running_cluster
 
 POLICY = {
@@ -71,7 +71,7 @@ async def test_the_rest_api_does_what_its_document_says() -> None:
         call = await described(cluster, cluster.apps.object, bucket="box", key="a/b", part=1)
         target = {
             "name": "far",
-            "url": f"s3+http://127.0.0.1:{free_ports(1)[0]}/far",
+            "url": f"s3+http://127.0.0.1:{free_loopback_ports(1)[0]}/far",
             "user": "KEY",
             "secret": "secret",
         }

@@ -11,12 +11,12 @@ import trio
 
 from api.protocols.iam.sts.web_identity import fetch
 from api.runtime.outbound import http
-from api.runtime.outbound.http import RESPONSE_BYTES_MAX, Service
-from api.runtime.server.audit_log import _post
+from api.runtime.outbound.http import RESPONSE_BYTES_MAX, ExternalHttpClient
+from api.runtime.server.audit_log import _post_to_webhook
 from cluster.errors import Unavailable
 from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import answering, listening_on, scripted
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 @pytest.fixture(autouse=True)
@@ -34,8 +34,8 @@ def closed():
         yield f"http://127.0.0.1:{bound.getsockname()[1]}"
 
 
-async def get(url, silence_s=PATIENCE_S, **headers):
-    async with Service(silence_s) as service:
+async def get(url, silence_s=TIMEOUT_S, **headers):
+    async with ExternalHttpClient(silence_s) as service:
         return await service.call(url, headers)
 
 
@@ -50,7 +50,7 @@ async def test_a_response_is_limited_unless_its_body_is_not_needed():
         assert await get(server.endpoint) == (200, largest)
         with pytest.raises(OSError, match="more than 262144 bytes"):
             await get(server.endpoint)
-        await _post(server.endpoint, b"{}\n")
+        await _post_to_webhook(server.endpoint, b"{}\n")
 
 
 @pytest.mark.parametrize(("silence_s", "call_s"), [(100, 10**6), (10**6, 100)])
@@ -86,7 +86,7 @@ async def test_an_error_names_its_cause_and_no_secret(closed, tmp_path):
 async def test_the_audit_webhook_goes_through_the_proxy(monkeypatch, closed, scheme):
     with scripted(answering(204)) as proxy:
         monkeypatch.setenv("HTTP_PROXY", f"{scheme}a%40b:c@127.0.0.1:{proxy.port}")
-        await _post(closed.replace("//", "//a@") + "/in?x=%2F", b"{}\n")
+        await _post_to_webhook(closed.replace("//", "//a@") + "/in?x=%2F", b"{}\n")
     [seen] = proxy.seen
     assert (seen.target, seen.body) == (f"{closed}/in?x=%2F", b"{}\n")
     assert (seen.header("Proxy-Authorization"), seen.header("Authorization")) == ("Basic YUBiOmM=", "Basic YTo=")
@@ -104,9 +104,9 @@ async def test_a_secure_audit_webhook_goes_through_a_tunnel(monkeypatch, tmp_pat
     with scripted(tunnel, answering(407)) as proxy:
         monkeypatch.setenv("https_proxy", proxy.endpoint)
         monkeypatch.setenv("SSL_CERT_FILE", str(authority))
-        await _post(f"https://localhost:{proxy.port}/in", b"{}\n")
+        await _post_to_webhook(f"https://localhost:{proxy.port}/in", b"{}\n")
         with pytest.raises(Unavailable, match="the proxy has refused the connection: 407"):
-            await _post(f"https://localhost:{proxy.port}/in", b"{}\n")
+            await _post_to_webhook(f"https://localhost:{proxy.port}/in", b"{}\n")
     assert proxy.seen[0].head.startswith(b"CONNECT localhost:")
     assert proxy.seen[0].body.startswith(b"POST /in ")
 
@@ -117,7 +117,7 @@ async def test_an_issuer_and_an_exempt_webhook_are_reached_directly(monkeypatch,
     with scripted(answering(200), answering(200)) as server:
         await fetch(f"{server.endpoint}/keys")
         monkeypatch.setenv("no_proxy", "fd00::/8, 127.0.0.1")
-        await _post(f"{server.endpoint}/in", b"{}\n")
+        await _post_to_webhook(f"{server.endpoint}/in", b"{}\n")
     assert [seen.target for seen in server.seen] == ["/keys", "/in"]
 
 

@@ -4,14 +4,14 @@ import pytest
 import trio
 
 from api.core.events.senders import Destination, Message, webhook
-from api.runtime.outbound.http import Service
+from api.runtime.outbound.http import ExternalHttpClient
 from api.runtime.outbound.tunnel import HEAD_BYTES_MAX, open_stream
-from api.runtime.server.audit_log import _post
+from api.runtime.server.audit_log import _post_to_webhook
 from cluster import outside_proxy
 from cluster.outside_proxy import OutboundConfig
-from cluster.tracing.exporter import _session
+from cluster.tracing.exporter import _make_session
 from tests.api.client.http_script import answering, scripted
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 @pytest.fixture
@@ -24,12 +24,12 @@ def use(monkeypatch):
 
 
 async def vault_or_issuer(url):
-    async with Service(PATIENCE_S) as service:
+    async with ExternalHttpClient(TIMEOUT_S) as service:
         await service.call(url, {})
 
 
 async def audit(url):
-    await _post(url, b"{}\n")
+    await _post_to_webhook(url, b"{}\n")
 
 
 async def event(url):
@@ -38,7 +38,7 @@ async def event(url):
 
 
 async def trace(url):
-    with _session() as session:
+    with _make_session() as session:
         await trio.to_thread.run_sync(session.post, url, b"span")
 
 

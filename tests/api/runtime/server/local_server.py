@@ -11,12 +11,12 @@ import trio
 from hypercorn.typing import HTTPScope
 
 from api.protocols.rest.errors import error_response
-from api.runtime.admission.request_slots import Places
+from api.runtime.admission.request_slots import RequestSlots
 from api.runtime.http.messages import Request, Response
 from api.runtime.server.connection_limits import Connections, ErrorResponse
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_log import request_ids
-from api.runtime.server.server import Server, serve
+from api.runtime.server.server import ServerKind, serve
 from api.runtime.server.sockets import Listener, bind
 from cluster.errors import TrilithError
 from cluster.limits import Limits
@@ -108,7 +108,7 @@ async def read_answer(stream: trio.SocketStream) -> HttpResponse:
 async def edge(
     handler: Handler = echo,
     *,
-    server: Server = "own",
+    server: ServerKind = "own",
     graceful_s: float = 5,
     tls: ssl.SSLContext | None = None,
     error_answer: ErrorResponse = in_json,
@@ -125,7 +125,7 @@ async def edge(
     ids = request_ids()
     connections = Connections(values, error_answer)
     app = ObjectPort(
-        answer, error_answer, values, ids, deadline_s=5, places=Places(values, idle=connections.stalls.__len__)
+        answer, error_answer, values, ids, deadline_s=5, places=RequestSlots(values, idle=connections.stalls.__len__)
     )
     bound = bind("127.0.0.1:0", shared=False)
     stopping = trio.Event()

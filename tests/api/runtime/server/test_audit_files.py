@@ -45,17 +45,17 @@ def server(tmp_path):
 
 
 @pytest.mark.parametrize("bytes_max", [100, 10_000])
-def test_a_new_drive_and_one_that_was_away_get_all_lines_without_a_further_request(server, monkeypatch, bytes_max):
+def test_a_new_drive_and_one_that_was_away_get_all_lines_without_an_additional_request(server, monkeypatch, bytes_max):
     monkeypatch.setattr(audit_files, "FILE_BYTES_MAX", bytes_max)
     server.write(4)
     server.use("c")
     server.write(6)
-    assert not server.files.is_due
+    assert not server.files.needs_catch_up
     server.mount(server.folders[0])
     server.use("abc")
-    assert server.files.is_due
+    assert server.files.needs_catch_up
     server.files.append(b"")
-    assert not server.files.is_due
+    assert not server.files.needs_catch_up
     assert {*map(server.read, server.folders)} == {b"".join(server.lines)}
 
 

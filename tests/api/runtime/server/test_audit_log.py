@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from api.runtime.http.messages import Notes, ObjectNote, Request
+from api.runtime.http.messages import ObjectOutcome, Request, RequestLogFields
 from api.runtime.server import audit_files, audit_log
 from api.runtime.server.audit_log import AuditLog
 from chaos.harness.webhook import Webhook
@@ -35,7 +35,9 @@ class NoBody:
 
 
 def request(method: str = "PUT", user: str = "ann") -> Request:
-    notes = Notes(user, "ANNKEY", "ann-id", "s3:PutObject", "arn:aws:s3:::b/k", "allowed: the caller is the owner")
+    notes = RequestLogFields(
+        user, "ANNKEY", "ann-id", "s3:PutObject", "arn:aws:s3:::b/k", "allowed: the caller is the owner"
+    )
     return Request(method, b"/b/k", b"X-Amz-Signature=secret", {}, NoBody(), 0, "10.0.0.1", "ab", 0, notes=notes)
 
 
@@ -59,7 +61,7 @@ async def test_reads_are_logged_on_request_and_leave_room_for_changes(tmp_path, 
     log, poll = AuditLog(AuditConfig(reads=True), tmp_path, "api-1"), request("GET")
     poll.notes.operation = "operator:status"
     for one in (poll, *map(request, ("HEAD", "GET", "GET", "GET", "PUT"))):
-        log.note(one, 200, "")
+        log.record_request(one, 200, "")
     await written(log)
     found = [(line["method"], line.get("dropped")) for line in lines(tmp_path / "api-1.jsonl")]
     assert found == [("HEAD", None), ("GET", None), ("PUT", 2)]
@@ -68,7 +70,7 @@ async def test_reads_are_logged_on_request_and_leave_room_for_changes(tmp_path, 
 async def test_refused_and_changing_requests_have_a_line(tmp_path: Path) -> None:
     log = AuditLog(AuditConfig(), tmp_path / "audit", "api-1", lambda: 1.5)
     for method, status, code in (("GET", 200, ""), ("GET", 403, "AccessDenied"), ("PUT", 200, ""), ("HEAD", 404, "")):
-        log.note(request(method), status, code)
+        log.record_request(request(method), status, code)
     await written(log)
     file = tmp_path / "audit" / "api-1.jsonl"
     refused, stored = lines(file)
@@ -93,16 +95,16 @@ async def test_lines_beyond_the_queue_are_counted(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(audit_log, "QUEUE_MAX", 2)
     log = AuditLog(AuditConfig(), tmp_path, "api-1")
     for _ in range(5):
-        log.note(request(), 200, "")
+        log.record_request(request(), 200, "")
     await written(log)
-    log.note(request(), 200, "")
+    log.record_request(request(), 200, "")
     await written(log)
     assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None, None, 3]
 
 
 async def test_a_name_cannot_control_a_terminal_or_end_a_line(tmp_path: Path) -> None:
     log, name = AuditLog(AuditConfig(), tmp_path, "api-1"), "a\x9b\x85\u2028\u202e"
-    log.note(request(user=name), 200, "")
+    log.record_request(request(user=name), 200, "")
     await written(log)
     assert (tmp_path / "api-1.jsonl").read_bytes().isascii()
     assert lines(tmp_path / "api-1.jsonl")[0]["user"] == name
@@ -112,9 +114,9 @@ async def test_a_short_write_leaves_no_half_line(tmp_path: Path, monkeypatch: py
     log, write = AuditLog(AuditConfig(), tmp_path, "api-1"), audit_files.os.write
     with monkeypatch.context() as patch:
         patch.setattr(audit_files.os, "write", lambda fd, data: write(fd, data[:20]))
-        log.note(request(), 200, "")
+        log.record_request(request(), 200, "")
         await written(log)
-    log.note(request(), 200, "")
+    log.record_request(request(), 200, "")
     await written(log)
     assert [line["dropped"] for line in lines(tmp_path / "api-1.jsonl")] == [1]
 
@@ -123,7 +125,7 @@ async def test_a_few_files_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(audit_files, "FILE_BYTES_MAX", 1)
     log = AuditLog(AuditConfig(), tmp_path, "api-1")
     for number in range(7):
-        log.note(request(user=str(number)), 200, "")
+        log.record_request(request(user=str(number)), 200, "")
         await written(log)
     kept = {file.name: lines(file)[0]["user"] for file in files(tmp_path)}
     assert kept == {"api-1.jsonl.1": "6", "api-1.jsonl.2": "5", "api-1.jsonl.3": "4", "api-1.jsonl.4": "3"}
@@ -173,7 +175,7 @@ def receiver() -> Iterator[Receiver]:
 
 async def post(log: AuditLog) -> None:
     """Write one line, and wait for its post however long that takes."""
-    log.note(request(), 200, "")
+    log.record_request(request(), 200, "")
     for destination in log._destinations:
         await destination._flush()
 
@@ -214,7 +216,7 @@ async def test_the_stop_logs_the_lines_that_a_webhook_has_not_taken(tmp_path, ca
         log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(log.run)
-            log.note(request(), 200, "")
+            log.record_request(request(), 200, "")
             await until(lambda: hook.bodies)
             nursery.cancel_scope.cancel()
     assert "1 line of the audit log may be lost because the process is stopping" in capsys.readouterr().err
@@ -224,7 +226,7 @@ async def test_the_lines_for_the_webhook_wait_until_the_cluster_is_resumed(tmp_p
     resumed = trio.Event()
     with receiver() as hook:
         log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1", wait_resumed=resumed.wait)
-        log.note(request(), 200, "")
+        log.record_request(request(), 200, "")
         await written(log)
         assert (len(lines(tmp_path / "api-1.jsonl")), hook.bodies) == (1, [])
         resumed.set()
@@ -233,7 +235,7 @@ async def test_the_lines_for_the_webhook_wait_until_the_cluster_is_resumed(tmp_p
     assert b"".join(hook.bodies) == (tmp_path / "api-1.jsonl").read_bytes()
 
 
-async def test_a_post_is_repeated_without_a_further_request_and_only_a_rejected_line_is_lost(tmp_path, nursery):
+async def test_a_post_is_repeated_without_an_additional_request_and_only_a_rejected_line_is_lost(tmp_path, nursery):
     outage, taken = [503, 429], []
 
     def respond(posted):
@@ -246,7 +248,7 @@ async def test_a_post_is_repeated_without_a_further_request_and_only_a_rejected_
     await nursery.start((hook := Webhook(respond)).run)
     log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1")
     for user in ("ann", "poison", "bob"):
-        log.note(request(user=user), 200, "")
+        log.record_request(request(user=user), 200, "")
     nursery.start_soon(log.run)
     await until(lambda: "has lost 1 line" in log.workers[1].error)
     assert [(line["user"], line.get("dropped")) for line in taken] == [("ann", None), ("bob", 1)]
@@ -256,7 +258,7 @@ async def test_a_post_is_repeated_without_a_further_request_and_only_a_rejected_
 async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, value in (("BATCH_S", 0), ("WEBHOOK_S", 600), ("QUEUE_MAX", 2)):
+    for name, value in (("BATCH_S", 0), ("WEBHOOK_IDLE_TIMEOUT_S", 600), ("QUEUE_MAX", 2)):
         monkeypatch.setattr(audit_log, name, value)
     file = tmp_path / "api-1.jsonl"
     file.touch()
@@ -266,11 +268,11 @@ async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue
         async with trio.open_nursery() as nursery:
             nursery.start_soon(log.run)
             for count in range(1, 6):
-                log.note(request(), 200, "")
+                log.record_request(request(), 200, "")
                 await until(lambda count=count: hook.bodies and file.read_bytes().count(b"\n") >= count)
             hook.responding.set()
             await until(lambda: len(hook.bodies) >= 2)
-            log.note(request(), 200, "")
+            log.record_request(request(), 200, "")
             await until(lambda: len(hook.bodies) >= 3)
             nursery.cancel_scope.cancel()
     assert [json.loads(line).get("dropped") for line in b"".join(hook.bodies).splitlines()] == [None, None, None, 2]
@@ -318,7 +320,7 @@ async def test_changes_of_users_and_keys_have_action_and_resource() -> None:
         ]
 
 
-async def test_further_checks_do_not_replace_the_action_but_explain_a_refusal() -> None:
+async def test_additional_checks_do_not_replace_the_action_but_explain_a_refusal() -> None:
     async with two_users() as users:
         sent = (
             {"x-amz-tagging": "a=b"},
@@ -379,8 +381,8 @@ async def test_delete_objects_has_the_outcome_of_each_key() -> None:
 async def test_the_objects_in_the_queue_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit_log, "QUEUED_OBJECTS_MAX", 3)
     log, many = AuditLog(AuditConfig(), tmp_path, "api-1"), request()
-    many.notes.objects = [ObjectNote("k", "", "", "")] * 2
+    many.notes.objects = [ObjectOutcome("k", "", "", "")] * 2
     for each in (many, many, request()):
-        log.note(each, 200, "")
+        log.record_request(each, 200, "")
     await written(log)
     assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None, 1]

@@ -6,19 +6,21 @@ import pytest
 import trio
 import trio.testing
 
-from api.runtime.admission.request_slots import Places, Ticket
+from api.runtime.admission.request_slots import AdmissionTicket, RequestSlots
 from api.runtime.http.counters import RequestCounters
 from api.runtime.server.exchanges import AsgiExchange
-from api.runtime.server.http1 import outline
+from api.runtime.server.http1 import approximate_scope
 from api.runtime.server.port import TimedBody
 from cluster.errors import Refused
 from cluster.limits import Limits
 
 
 def timed(receive: Any, limits: Limits) -> TimedBody:
-    scope = outline(b"PUT / HTTP/1.1") | {"client": None, "scheme": "http", "extensions": {}}
+    scope = approximate_scope(b"PUT / HTTP/1.1") | {"client": None, "scheme": "http", "extensions": {}}
     exchange = AsgiExchange(scope, receive, None)
-    return TimedBody(exchange, limits, RequestCounters(), Ticket(Places(limits), 0, exchange.claim))
+    return TimedBody(
+        exchange, limits, RequestCounters(), AdmissionTicket(RequestSlots(limits), 0, exchange.claim_connection)
+    )
 
 
 def body(pieces: list[tuple[float, bytes]], **limits: Any) -> TimedBody:

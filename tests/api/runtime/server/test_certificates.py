@@ -5,7 +5,7 @@ from pathlib import Path
 
 from api.runtime.server.certificates import Certificate
 from cluster.identity import make_ca, make_node_certificate
-from cluster.local.public import CERTIFICATE, KEY, renew
+from cluster.local.public import CERTIFICATE, KEY, replace_ca_and_certificate
 
 
 def shown(certificate: Certificate, name: str | None = None) -> bytes:
@@ -49,7 +49,7 @@ def test_a_renewed_certificate_is_shown_once_its_key_is_there_too(tmp_path: Path
 def test_a_subfolder_of_minios_certificates_serves_its_names(tmp_path: Path) -> None:
     for folder, name in ((tmp_path, "main.test"), (tmp_path / "other", "*.other.test")):
         folder.mkdir(exist_ok=True)
-        renew(folder, [name])
+        replace_ca_and_certificate(folder, [name])
         (folder / CERTIFICATE).rename(folder / "public.crt")
         (folder / KEY).rename(folder / "private.key")
     certificate = Certificate(str(tmp_path / "public.crt"), str(tmp_path / "private.key"))

@@ -8,7 +8,7 @@ import trio
 from msgspec.structs import replace
 from trio.testing import wait_all_tasks_blocked
 
-from api.runtime.server.public_port import closed_port, open_public_port
+from api.runtime.server.public_port import open_public_port, public_port_error
 from api.runtime.workers.states import WorkerStates
 from cluster.config import S3Config
 from cluster.host_files import COPY_FILE
@@ -29,4 +29,4 @@ async def test_plain_http_in_place_of_https_is_reported_and_blocks_no_restart(tm
         await wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
     assert any("plain HTTP" in state.error for state in workers.states) != has_tls
-    assert not closed_port(workers)
+    assert not public_port_error(workers)

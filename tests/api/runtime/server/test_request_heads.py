@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from api.runtime.http.messages import Request, Response
-from api.runtime.server.server import Server
+from api.runtime.server.server import ServerKind
 from cluster.limits import Limits
 from tests.api.runtime.server.local_server import BOTH, GET, chunked, edge, read_answer
 
@@ -37,7 +37,9 @@ TAKEN = {
 @pytest.mark.slow
 @BOTH
 @pytest.mark.parametrize("name", TAKEN)
-async def test_what_a_client_may_send_is_answered_in_http_1_1_and_the_connection_goes_on(name: str, by: Server) -> None:
+async def test_what_a_client_may_send_is_answered_in_http_1_1_and_the_connection_goes_on(
+    name: str, by: ServerKind
+) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         for _ in range(2):
             await stream.send_all(TAKEN[name])
@@ -49,7 +51,7 @@ async def test_what_a_client_may_send_is_answered_in_http_1_1_and_the_connection
 
 
 @BOTH
-async def test_an_absolute_target_says_which_host_is_meant(by: Server) -> None:
+async def test_an_absolute_target_says_which_host_is_meant(by: ServerKind) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         for target, host, path, query in (
             (b"http://b.example:80/k?a=b", "b.example:80", b"/k", b"a=b"),
@@ -73,7 +75,7 @@ async def test_an_absolute_target_says_which_host_is_meant(by: Server) -> None:
     ],
 )
 async def test_what_follows_the_last_request_is_no_request_and_does_not_reset_its_answer(
-    last: bytes, by: Server
+    last: bytes, by: ServerKind
 ) -> None:
     async with edge(server=by) as server:
         answer = await server.say(last + GET + b"\r\n" + bytes(100_000))
@@ -149,7 +151,7 @@ REFUSED = {
 @pytest.mark.parametrize("name", REFUSED)
 @pytest.mark.exhaustive
 async def test_what_two_parsers_may_read_differently_is_refused_and_the_connection_closed(
-    name: str, by: Server
+    name: str, by: ServerKind
 ) -> None:
     raw, status = REFUSED[name]
     async with edge(server=by) as server:
@@ -168,7 +170,7 @@ async def test_what_two_parsers_may_read_differently_is_refused_and_the_connecti
 
 
 @BOTH
-async def test_a_refused_head_request_gets_no_body(by: Server) -> None:
+async def test_a_refused_head_request_gets_no_body(by: ServerKind) -> None:
     async with edge(server=by) as server:
         answer = await server.say(b"HEAD /objects/a HTTP/1.1\r\nHost: x\r\nHost: y\r\n\r\n")
     assert answer.startswith(b"HTTP/1.1 400 ")
@@ -176,14 +178,14 @@ async def test_a_refused_head_request_gets_no_body(by: Server) -> None:
 
 
 @BOTH
-async def test_a_message_about_a_bad_line_does_not_repeat_it(by: Server) -> None:
+async def test_a_message_about_a_bad_line_does_not_repeat_it(by: ServerKind) -> None:
     async with edge(server=by) as server:
         answer = await server.say(GET + b"Authorization Bearer SECRET\r\n\r\n")
     assert b"SECRET" not in answer
 
 
 @BOTH
-async def test_a_refusal_while_the_application_reads_the_body_is_the_only_answer(by: Server) -> None:
+async def test_a_refusal_while_the_application_reads_the_body_is_the_only_answer(by: ServerKind) -> None:
     async def handler(request: Request) -> Response:
         return Response(200, body=b"".join([piece async for piece in request.body]))
 

@@ -16,7 +16,7 @@ from api.runtime.server.connection import Connection
 from api.runtime.server.connection_limits import Connections
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_log import request_ids
-from api.runtime.server.server import Server
+from api.runtime.server.server import ServerKind
 from cluster.errors import Corrupt, Refused
 from cluster.limits import Limits
 from cluster.rpc import streams
@@ -25,7 +25,7 @@ from tests.polling import until
 
 
 @BOTH
-async def test_a_good_request_is_answered_and_the_connection_goes_on(by: Server) -> None:
+async def test_a_good_request_is_answered_and_the_connection_goes_on(by: ServerKind) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         for number in range(3):
             await stream.send_all(b"PUT /objects/%d HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhello" % number)
@@ -37,7 +37,7 @@ async def test_a_good_request_is_answered_and_the_connection_goes_on(by: Server)
 
 
 @BOTH
-async def test_pipelined_requests_are_answered_in_order_and_each_head_is_checked(by: Server) -> None:
+async def test_pipelined_requests_are_answered_in_order_and_each_head_is_checked(by: ServerKind) -> None:
     async with edge(server=by) as server:
         answer = await server.say(GET + b"\r\n" + GET.replace(b"/a", b"/b") + b"\r\n" + GET + b"X: b\r\n c\r\n\r\n")
     assert answer.count(b"HTTP/1.1 200") == 2
@@ -46,7 +46,7 @@ async def test_pipelined_requests_are_answered_in_order_and_each_head_is_checked
 
 
 @BOTH
-async def test_a_refusal_ends_although_many_pieces_of_the_body_are_unread(by: Server) -> None:
+async def test_a_refusal_ends_although_many_pieces_of_the_body_are_unread(by: ServerKind) -> None:
     async def refuse(_request: Request) -> Response:
         await trio.testing.wait_all_tasks_blocked()  # until the server can queue no more pieces
         raise Refused("Unauthorized", "no key")
@@ -58,7 +58,7 @@ async def test_a_refusal_ends_although_many_pieces_of_the_body_are_unread(by: Se
 
 @pytest.mark.exhaustive
 @BOTH
-async def test_a_connection_carries_more_than_a_thousand_requests(by: Server) -> None:
+async def test_a_connection_carries_more_than_a_thousand_requests(by: ServerKind) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         for _ in range(1_050):
             await stream.send_all(GET + b"\r\n")
@@ -68,7 +68,7 @@ async def test_a_connection_carries_more_than_a_thousand_requests(by: Server) ->
 
 
 @BOTH
-async def test_a_name_with_raw_bytes_above_ascii_is_taken_as_if_encoded(by: Server) -> None:
+async def test_a_name_with_raw_bytes_above_ascii_is_taken_as_if_encoded(by: ServerKind) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         await stream.send_all("GET /objects/é/../😀 HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         status, _, body = await read_answer(stream)
@@ -76,14 +76,14 @@ async def test_a_name_with_raw_bytes_above_ascii_is_taken_as_if_encoded(by: Serv
 
 
 @BOTH
-async def test_a_chunked_body_arrives_whole_and_trailers_are_dropped(by: Server) -> None:
+async def test_a_chunked_body_arrives_whole_and_trailers_are_dropped(by: ServerKind) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         await stream.send_all(chunked(b"5;ext=1\r\nhello\r\n3\r\nabc\r\n0\r\nX-Trailer: a\r\n\r\n"))
         assert (await read_answer(stream))[2] == b"/objects/a 8"
 
 
 @BOTH
-async def test_continue_is_said_only_when_the_handler_wants_the_body(by: Server) -> None:
+async def test_continue_is_said_only_when_the_handler_wants_the_body(by: ServerKind) -> None:
     async def handler(request: Request) -> Response:
         if "authorization" not in request.headers:
             raise Refused("Unauthorized", "no key")
@@ -114,7 +114,7 @@ async def test_who_expects_continue_before_an_empty_body_gets_it_before_the_answ
 
 
 @BOTH
-async def test_an_answer_before_the_body_reaches_a_client_that_is_still_sending(by: Server) -> None:
+async def test_an_answer_before_the_body_reaches_a_client_that_is_still_sending(by: ServerKind) -> None:
     async def handler(request: Request) -> Response:
         raise Refused("PreconditionFailed", "no")
 
@@ -146,7 +146,7 @@ async def test_an_answer_before_the_body_reaches_a_client_that_is_still_sending(
     ],
     ids=range(5),
 )
-async def test_a_body_that_stands_still_anywhere_is_ended(by: Server, begun: bytes) -> None:
+async def test_a_body_that_stands_still_anywhere_is_ended(by: ServerKind, begun: bytes) -> None:
     async with edge(server=by, body_idle_s=0.05) as server:
         answer = await server.say(begun)
     assert answer.startswith(b"HTTP/1.1 408 ")
@@ -155,7 +155,9 @@ async def test_a_body_that_stands_still_anywhere_is_ended(by: Server, begun: byt
 
 @BOTH
 @pytest.mark.parametrize("reset", [False, True], ids=["closed", "reset"])
-async def test_a_client_that_goes_away_in_its_body_is_told_apart_from_one_that_ended(by: Server, reset: bool) -> None:
+async def test_a_client_that_goes_away_in_its_body_is_told_apart_from_one_that_ended(
+    by: ServerKind, reset: bool
+) -> None:
     ended: list[str] = []
 
     async def handler(request: Request) -> Response:
@@ -179,7 +181,7 @@ async def test_a_client_that_goes_away_in_its_body_is_told_apart_from_one_that_e
 
 
 @BOTH
-async def test_connections_over_the_cap_get_503(by: Server, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_connections_over_the_cap_get_503(by: ServerKind, capsys: pytest.CaptureFixture[str]) -> None:
     async with (
         edge(server=by, connections_max=2) as server,
         await server.connect() as one,
@@ -199,7 +201,7 @@ async def test_connections_over_the_cap_get_503(by: Server, capsys: pytest.Captu
 
 
 @BOTH
-async def test_connections_of_one_address_over_its_cap_get_503_and_others_are_served(by: Server) -> None:
+async def test_connections_of_one_address_over_its_cap_get_503_and_others_are_served(by: ServerKind) -> None:
     async with edge(server=by, connections_per_address_max=1) as server, await server.connect() as one:
         await one.send_all(GET + b"\r\n")
         await read_answer(one)
@@ -210,7 +212,7 @@ async def test_connections_of_one_address_over_its_cap_get_503_and_others_are_se
 
 
 @BOTH
-async def test_requests_over_the_cap_get_503_slow_down(by: Server) -> None:
+async def test_requests_over_the_cap_get_503_slow_down(by: ServerKind) -> None:
     inside, go_on = trio.Event(), trio.Event()
 
     async def handler(request: Request) -> Response:
@@ -255,7 +257,7 @@ class EndlessAnswer:
 
 
 @BOTH
-async def test_a_client_that_never_reads_is_dropped_and_holds_little(by: Server) -> None:
+async def test_a_client_that_never_reads_is_dropped_and_holds_little(by: ServerKind) -> None:
     answer = EndlessAnswer()
     async with edge(answer.handle, server=by, send_idle_s=0.2) as server, await server.connect() as stream:
         await stream.send_all(GET + b"\r\n")
@@ -265,7 +267,7 @@ async def test_a_client_that_never_reads_is_dropped_and_holds_little(by: Server)
 
 
 @BOTH
-async def test_a_body_broken_in_the_middle_breaks_the_connection_before_its_end(by: Server) -> None:
+async def test_a_body_broken_in_the_middle_breaks_the_connection_before_its_end(by: ServerKind) -> None:
     async def handler(request: Request) -> Response:
         @asynccontextmanager
         async def stream() -> AsyncIterator[AsyncIterator[bytes]]:
@@ -288,7 +290,7 @@ async def test_a_body_broken_in_the_middle_breaks_the_connection_before_its_end(
 
 
 @BOTH
-async def test_idle_connections_end_at_once_when_the_server_stops(by: Server) -> None:
+async def test_idle_connections_end_at_once_when_the_server_stops(by: ServerKind) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         await stream.send_all(GET + b"\r\n")
         await read_answer(stream)
@@ -298,7 +300,7 @@ async def test_idle_connections_end_at_once_when_the_server_stops(by: Server) ->
 
 
 @BOTH
-async def test_a_client_that_never_reads_does_not_hold_up_the_end(by: Server) -> None:
+async def test_a_client_that_never_reads_does_not_hold_up_the_end(by: ServerKind) -> None:
     answer = EndlessAnswer()
     async with edge(answer.handle, server=by, graceful_s=0.2) as server, await server.connect() as stream:
         await stream.send_all(GET + b"\r\n")
@@ -328,7 +330,7 @@ async def test_slow_heads_and_idle_connections_are_ended(autojump_clock: trio.te
         client.sendall(sent)
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(connections.watch)
+            nursery.start_soon(connections.enforce_timeouts)
             await Connection(stream, app.serve, connections, request_ids(), stopping).run()
             stream.close()
             nursery.cancel_scope.cancel()
@@ -338,7 +340,7 @@ async def test_slow_heads_and_idle_connections_are_ended(autojump_clock: trio.te
 
 
 @BOTH
-async def test_head_has_no_body_and_the_length_of_a_get(by: Server) -> None:
+async def test_head_has_no_body_and_the_length_of_a_get(by: ServerKind) -> None:
     async def handler(request: Request) -> Response:
         return Response(200, length=5) if request.method == "HEAD" else Response(200, body=b"hello", length=5)
 
@@ -368,7 +370,7 @@ def in_pieces(*pieces: bytes) -> Response:
 
 
 @BOTH
-async def test_an_answer_of_unknown_length_is_sent_in_chunks_and_the_connection_goes_on(by: Server) -> None:
+async def test_an_answer_of_unknown_length_is_sent_in_chunks_and_the_connection_goes_on(by: ServerKind) -> None:
     big = bytes(100_000)
 
     async def handler(request: Request) -> Response:
@@ -388,7 +390,7 @@ async def test_an_answer_of_unknown_length_is_sent_in_chunks_and_the_connection_
 
 
 @BOTH
-async def test_an_answer_of_unknown_length_to_http_1_0_ends_with_its_connection(by: Server) -> None:
+async def test_an_answer_of_unknown_length_to_http_1_0_ends_with_its_connection(by: ServerKind) -> None:
     async def handler(_request: Request) -> Response:
         return in_pieces(b"one", b"two")
 
@@ -400,7 +402,7 @@ async def test_an_answer_of_unknown_length_to_http_1_0_ends_with_its_connection(
 
 
 @BOTH
-async def test_head_of_an_answer_of_unknown_length_has_no_body(by: Server) -> None:
+async def test_head_of_an_answer_of_unknown_length_has_no_body(by: ServerKind) -> None:
     async def handler(_request: Request) -> Response:
         return in_pieces(b"one")
 

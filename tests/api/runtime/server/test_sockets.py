@@ -12,7 +12,7 @@ import pytest
 import trio
 import trio.testing
 
-from api.core.access.principal import common_facts
+from api.core.access.principal import common_condition_keys
 from api.runtime.http.messages import Response
 from api.runtime.server import connection, kept_ports
 from api.runtime.server.connection_limits import Connections, tls_context
@@ -24,7 +24,7 @@ from cluster.config import ApiConfig
 from cluster.errors import Refused
 from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import Limits
-from cluster.ports import check_exposure, parse_listen
+from cluster.ports import parse_listen, refuse_insecure_listen
 from tests.api.runtime.server.local_server import echo, in_json
 from tests.polling import until
 from tests.steady import skip_idle_time
@@ -32,15 +32,15 @@ from tests.steady import skip_idle_time
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "127.9.9.9:9000", "[::1]:9000", "localhost:9000"])
 def test_loopback_needs_no_word(listen: str) -> None:
-    check_exposure(ApiConfig(name="a"), listen)
+    refuse_insecure_listen(ApiConfig(name="a"), listen)
 
 
 @pytest.mark.parametrize("listen", ["0.0.0.0:9000", "[::]:9000", "192.0.2.1:9000", "example.org:9000"])
 def test_another_address_needs_tls_or_an_explicit_word(listen: str) -> None:
     with pytest.raises(Refused, match="insecure_listen"):
-        check_exposure(ApiConfig(name="a"), listen)
-    check_exposure(ApiConfig(name="a", insecure_listen=True), listen)
-    check_exposure(ApiConfig(name="a", tls_cert="c", tls_key="k"), listen)
+        refuse_insecure_listen(ApiConfig(name="a"), listen)
+    refuse_insecure_listen(ApiConfig(name="a", insecure_listen=True), listen)
+    refuse_insecure_listen(ApiConfig(name="a", tls_cert="c", tls_key="k"), listen)
 
 
 @pytest.mark.parametrize("listen", ["", "9000", ":9000", "127.0.0.1", "127.0.0.1:x", "127.0.0.1:70000"])
@@ -69,7 +69,7 @@ async def test_tls_serves_and_offers_no_http2(tmp_path: Path) -> None:
     facts = {}
 
     async def answer_with_facts(request):
-        facts.update(common_facts(request, 0))
+        facts.update(common_condition_keys(request, 0))
         return await echo(request)
 
     app = ObjectPort(answer_with_facts, in_json, limits, ids, deadline_s=5)
@@ -125,7 +125,7 @@ def test_connections_that_wait_are_accepted_in_batches() -> None:
     with bind("127.0.0.1:0", shared=False) as bound, ExitStack() as clients:
         for _ in range(10):
             clients.enter_context(socket.create_connection(bound.getsockname()))
-        batches = [[clients.enter_context(one) for one, _ in Listener(bound).arrivals(8)] for _ in range(3)]
+        batches = [[clients.enter_context(one) for one, _ in Listener(bound).accept_pending(8)] for _ in range(3)]
     assert [*map(len, batches)] == [8, 2, 0]
 
 
@@ -133,7 +133,7 @@ def test_connections_that_wait_are_accepted_in_batches() -> None:
 async def test_requests_that_arrive_together_are_handled_as_a_batch_within_half_of_the_places(
     monkeypatch, places, batch
 ) -> None:
-    monkeypatch.setattr(connection, "_STEP_S", math.inf)
+    monkeypatch.setattr(connection, "_BUSY_GAP_S", math.inf)
     ids, limits, stopping, in_flight = request_ids(), Limits(requests_in_flight_max=places), trio.Event(), []
 
     async def handle(_request):
@@ -160,6 +160,6 @@ def test_a_port_that_was_kept_for_a_restart_refuses_connections_if_the_new_setti
     address = kept.getsockname()
     monkeypatch.setenv("TRILITH_KEPT_PORTS", json.dumps({f"127.0.0.1:{address[1]}": kept.detach()}))
     socket.create_connection(address).close()
-    kept_ports.close_unused()
+    kept_ports.close_unused_inherited_sockets()
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(address)

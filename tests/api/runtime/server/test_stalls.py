@@ -77,7 +77,7 @@ def content_of(o: LocalOperations) -> Handler:
     async def handler(request: Request) -> Response:
         found = await o.find(request.path[1:].decode())
         size = found.version.size
-        content = o.do.objects.content(found, Span(0, size), o.call())
+        content = o.do.objects.open_content(found, Span(0, size), o.call())
         if isinstance(content, bytes):
             return Response(200, body=content)
         return Response(200, stream=content, length=size)

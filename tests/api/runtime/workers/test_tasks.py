@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from api.runtime.workers.tasks import ReplaceNode, run_task
+from api.runtime.workers.tasks import ReplaceNode, run_task_in_subprocess
 from cluster.errors import Refused, Unavailable
 from tests.api.refusals import raises_code
 
@@ -13,7 +13,7 @@ from tests.api.refusals import raises_code
 @pytest.mark.slow
 async def test_the_error_of_a_task_keeps_its_code(tmp_path):
     with raises_code(Refused, "BadConfig"):
-        await run_task(SimpleNamespace(base=str(tmp_path)), ReplaceNode("chunk-1"))
+        await run_task_in_subprocess(SimpleNamespace(base=str(tmp_path)), ReplaceNode("chunk-1"))
 
 
 async def test_a_crash_of_a_task_is_reported_with_its_output(tmp_path, monkeypatch):
@@ -21,4 +21,4 @@ async def test_a_crash_of_a_task_is_reported_with_its_output(tmp_path, monkeypat
     crashing.chmod(0o700)
     monkeypatch.setattr(sys, "executable", str(crashing))
     with pytest.raises(Unavailable, match="code -9: out of memory"):
-        await run_task(SimpleNamespace(base=str(tmp_path)), ReplaceNode("chunk-1"))
+        await run_task_in_subprocess(SimpleNamespace(base=str(tmp_path)), ReplaceNode("chunk-1"))

@@ -10,8 +10,15 @@ from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from api.runtime.workers.states import STUCK_S, WorkerStates
-from api.runtime.workers.throttle import Pace, throttled
-from api.runtime.workers.worker import Worker, note_error, note_postponed, note_progress, note_round, run_workers
+from api.runtime.workers.throttle import BandwidthLimiter, throttled
+from api.runtime.workers.worker import (
+    Worker,
+    record_error,
+    record_postponed,
+    record_progress,
+    record_round_completed,
+    run_workers,
+)
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon
 from cluster.errors import Refused, Unavailable
@@ -72,11 +79,11 @@ async def test_garbage_is_collected_each_minute_and_sooner_when_a_disk_is_nearly
 ) -> None:
     horizon = Horizon(3_600_000, 180_000)
     collector = GarbageCollector(None, SimpleNamespace(workers=WorkerStates()), horizon, TIMINGS)
-    collector.round = rounds = Script(0, DOWN, 0, 0, 0, REPLACED, REPLACED)
+    collector.run_round = rounds = Script(0, DOWN, 0, 0, 0, REPLACED, REPLACED)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run_workers, [collector.worker(1)], TIMINGS)
         await trio.sleep(125)
-        horizon.note(0, 0, nearly_full=True)
+        horizon.add_sample(0, 0, nearly_full=True)
     await run_workers([collector.worker(2)], TIMINGS)
     assert rounds.times == [0, 60, 61, 121, 136, 151, 151]
 
@@ -112,7 +119,7 @@ async def test_the_state_has_the_last_success_the_last_error_and_the_first_of_a_
 
 async def test_a_step_is_stuck_only_when_it_has_stopped_making_progress(autojump_clock):
     async def step():
-        pace = Pace()
+        pace = BandwidthLimiter()
         for _ in range(2):
             await pace.wait(1000, 1)
         async with throttled():
@@ -126,9 +133,9 @@ async def test_a_step_is_stuck_only_when_it_has_stopped_making_progress(autojump
 async def test_an_error_that_a_step_survives_counts_until_a_retry_succeeds(autojump_clock):
     async def step():
         if trio.current_time() % 60:
-            note_postponed()
+            record_postponed()
         elif trio.current_time() < 120:
-            note_error(BUSY, "chunk-2")
+            record_error(BUSY, "chunk-2")
         return 15
 
     assert await conditions(step, 50, 110, 121) == ["retrying", "failing", "ok"]
@@ -138,7 +145,7 @@ async def test_progress_ends_a_failure_only_when_the_step_outlasts_the_failed_on
     async def step():
         for _ in range(100 if trio.current_time() < 300 else 1000):
             await trio.sleep(1)
-            note_progress()
+            record_progress()
         raise BUSY
 
     assert await conditions(step, 190, 290, 390, 600) == ["retrying", "failing", "failing", "ok"]
@@ -148,13 +155,13 @@ async def test_an_endless_step_fails_while_one_of_its_tasks_does(autojump_clock)
     async def task():
         for _ in range(5):
             await trio.sleep(10)
-            note_error(BUSY, "bucket a")
+            record_error(BUSY, "bucket a")
 
     async def step():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(task)
             while True:
-                note_round()
+                record_round_completed()
                 await trio.sleep(3)
 
     assert await conditions(step, 5, 49, 2 * STUCK_S) == ["ok", "failing", "ok"]

@@ -8,11 +8,11 @@ import trio
 from msgspec.structs import replace
 
 from api.operator.status.host_sync import report_hosts
-from api.operator.status.report import Memory, Report
+from api.operator.status.report import Report, StatusMemory
 from api.steward.host_sync.follower import HostSync
 from api.steward.host_sync.items import read_item
 from api.steward.host_sync.registration import read_sync_state
-from api.steward.host_sync.sharing import own_recipient, share
+from api.steward.host_sync.sharing import own_recipient, share_items
 from chunkd.server import ChunkServer
 from cluster.config import FILE_NAME, ApiConfig, dump, load
 from cluster.host_files import ROOT_KEY
@@ -25,12 +25,12 @@ from cluster.identity import (
     read_credentials,
     write_credentials,
 )
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk
 from metaraft.server.member import Member
-from metaraft.storage.member_folder import prepare
+from metaraft.storage.member_folder import create_member_files
 from tests.api.cli.status_facts import status_of
 from tests.chunkd.daemon import make_config, node_store
 from tests.chunkd.sparse_disk import SparseDisk
@@ -47,10 +47,10 @@ class Host:
 
     async def follow(self, rounds=1):
         for _ in range(rounds):
-            await HostSync(self.config, self.meta, self.me).round()
+            await HostSync(self.config, self.meta, self.me).sync_once()
 
     async def share(self, changes, known=None):
-        return await share(self.config, self.meta, own_recipient(self.config), changes, known)
+        return await share_items(self.config, self.meta, own_recipient(self.config), changes, known)
 
     async def replace_root(self):
         write_credentials(self.folder / "credentials.json", Credentials("ROOT", SECRET))
@@ -61,7 +61,9 @@ class Host:
         return read_credentials(self.folder / "credentials.json").secret_key
 
     async def notes(self):
-        report = Report("host_sync", SimpleNamespace(config=self.config, facts=status_of([], []), memory=Memory()), {})
+        report = Report(
+            "host_sync", SimpleNamespace(config=self.config, facts=status_of([], []), memory=StatusMemory()), {}
+        )
         report_hosts(await read_sync_state(self.config, self.meta), NODES, report)
         return [finding.text for finding in report.findings]
 
@@ -69,7 +71,7 @@ class Host:
 @asynccontextmanager
 async def three_hosts(root, level=3, *, has_disk=True):
     """As a cluster that was set up by hand: all have the same file, and only the first has the CA's key."""
-    made, ports = make_config(root), free_ports(2)
+    made, ports = make_config(root), free_loopback_ports(2)
     made = replace(
         made,
         founding_level=level,
@@ -96,7 +98,7 @@ async def three_hosts(root, level=3, *, has_disk=True):
         hosts.append(Host(load(folder / FILE_NAME), name))
     config = hosts[0].config
     [member], [daemon] = config.member, config.chunkd
-    prepare(config, member)
+    create_member_files(config, member)
     with (
         node_store(config, daemon, SparseDisk()) as store,
         closing(Member(config, member, load_identity(config, member.name))) as served,

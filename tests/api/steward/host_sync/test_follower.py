@@ -6,10 +6,10 @@ import trio
 from msgspec.structs import replace
 
 from api.host import sharing
-from api.host.joining.invitation import certificate_for
+from api.host.joining.invitation import public_certificate_files
 from api.steward.host_sync.follower import HostSync
-from api.steward.host_sync.items import CERTIFICATE_USE, SETTING, read_item
-from api.steward.host_sync.registration import own_gate, read_sync_state, register_keys, withdraw_host
+from api.steward.host_sync.items import CERTIFICATE_USE, SETTING_PREFIX, read_item
+from api.steward.host_sync.registration import own_peer_check, read_sync_state, register_keys, revoke_host_keys
 from api.steward.host_sync.sharing import APPLIED_FILE, own_recipient
 from cluster.config import FILE_NAME, dump, load
 from cluster.errors import Refused, Unavailable
@@ -17,12 +17,12 @@ from cluster.host_files import CERTIFICATE, CLUSTER_KEY, ROOT_KEY
 from cluster.identity import Credentials, load_identity, make_cluster_key, make_node_certificate, write_credentials
 from cluster.local import public
 from cluster.node_keys.registry import Registry
-from metaraft.backup.restore import reset
+from metaraft.backup.restore import reset_rows_for_restore
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetRegistry, SetSharedFiles
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.node_keys import TRUST
+from metaraft.rows.node_keys import TRUST_PREFIX
 from tests.api.steward.host_sync.hosts import NODES, SECRET, settle, three_hosts
 from tests.polling import until
 
@@ -30,7 +30,7 @@ from tests.polling import until
 async def test_a_registry_that_begins_before_the_disks_are_in_the_log_has_their_keys(tmp_path):
     async with three_hosts(tmp_path, has_disk=False) as (_, second, third):
         await settle(second, third)
-        registry = own_gate(third.config).current()
+        registry = own_peer_check(third.config).current()
         assert registry.enforced
         assert {entry.key.name for entry in registry.active} >= set(NODES)
 
@@ -49,7 +49,7 @@ async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(
         assert "not locked out until the keys of api-3 are registered" in note
         await settle(third, first, second)
         assert await first.notes() == []
-        assert own_gate(third.config).current().enforced
+        assert own_peer_check(third.config).current().enforced
         assert (third.folder / "tls/ca.key").read_bytes() == (first.folder / "tls/ca.key").read_bytes()
 
         make_node_certificate(third.folder / "tls", "n2", "chunkd")
@@ -60,11 +60,11 @@ async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(
 
 
 @pytest.mark.exhaustive
-async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no_file_in_clear(tmp_path):
+async def test_s32_a_change_reaches_a_returning_host_but_no_revoked_one_and_no_file_in_clear(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
         before = (await read_sync_state(first.config, first.meta)).files
-        assert await withdraw_host(second.config, second.meta, ["api-3"], [])
+        assert await revoke_host_keys(second.config, second.meta, ["api-3"], [])
         with pytest.raises(Refused, match="have just been changed"):  # still sealed for the third host
             await second.meta.commit(
                 SetSharedFiles(replace(before, revision=before.revision + 1)),
@@ -88,11 +88,11 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
             assert SECRET.encode() not in content
             assert authority not in content
 
-        registry = own_gate(second.config).current()
-        await own_gate(second.config).adopt(replace(registry, revision=1000, signature=b"forged"))
+        registry = own_peer_check(second.config).current()
+        await own_peer_check(second.config).adopt(replace(registry, revision=1000, signature=b"forged"))
         await second.follow()
-        assert own_gate(second.config).current() == registry
-        revived = tuple(replace(entry, withdrawn=False) for entry in registry.entries)
+        assert own_peer_check(second.config).current() == registry
+        revived = tuple(replace(entry, revoked=False) for entry in registry.entries)
         for change in ({"entries": revived}, {"enforced": False}):
             with pytest.raises(Refused) as refused:
                 await second.meta.commit(
@@ -108,21 +108,21 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
 
         restored = MemoryRows()
         with first.store.reader() as rows:
-            for key, value in rows.scan(TRUST, b"\x61"):
+            for key, value in rows.scan(TRUST_PREFIX, b"\x61"):
                 restored.put(key, bytes(value))
-        assert list(restored.scan(TRUST, b"\x61"))
-        reset(restored)
-        assert list(restored.scan(TRUST, b"\x61")) == []
+        assert list(restored.scan(TRUST_PREFIX, b"\x61"))
+        reset_rows_for_restore(restored)
+        assert list(restored.scan(TRUST_PREFIX, b"\x61")) == []
 
 
 @pytest.mark.exhaustive
 async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_are_refused(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
-        files = await first.share({SETTING + "s3.region": msgspec.json.encode("eu-1")})
+        files = await first.share({SETTING_PREFIX + "s3.region": msgspec.json.encode("eu-1")})
         with pytest.raises(Unavailable, match=r"another host has just changed the setting s3\.region"):
-            await second.share({SETTING + "s3.region": b'"eu-2"'}, {})
-        await second.share({SETTING + "copies": b"2"}, files.versions)
+            await second.share({SETTING_PREFIX + "s3.region": b'"eu-2"'}, {})
+        await second.share({SETTING_PREFIX + "copies": b"2"}, files.versions)
         await settle(first, second, third)
         file = third.folder / FILE_NAME
         assert (load(file).s3.region, load(file).copies) == ("eu-1", 2)
@@ -137,7 +137,7 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         await third.follow()
         assert load(file).s3.region == "eu-1"
 
-        await first.share({SETTING + "s3.of_a_later_release": b"1"})
+        await first.share({SETTING_PREFIX + "s3.of_a_later_release": b"1"})
         await third.follow()
         assert any(note.startswith("api-3 cannot apply the setting s3.of_a_later") for note in await first.notes())
 
@@ -172,18 +172,18 @@ async def test_a_host_from_a_fork_takes_the_keys_of_the_others_and_keeps_its_own
 async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_replaces_that_of_an_operator(tmp_path):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
-        public.issue(first.folder / "tls", ["s3.example"])
+        public.add_certificate_names(first.folder / "tls", ["s3.example"])
         await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
         await second.follow()
-        public.renew(first.folder / "tls", ["s3.example"])
+        public.replace_ca_and_certificate(first.folder / "tls", ["s3.example"])
         await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
         authority, file = (first.folder / "tls/public-ca.pem").read_bytes(), third.folder / FILE_NAME
         own = [replace(api, tls_cert="/etc/own.pem", tls_key="/etc/own.key") for api in third.config.api]
         file.write_text(dump(replace(third.config, api=tuple(own))))
 
-        assert (await certificate_for(second.config, second.meta, ["10.0.0.4"]))["public-ca.pem"] == authority
+        assert (await public_certificate_files(second.config, second.meta, ["10.0.0.4"]))["public-ca.pem"] == authority
         await third.follow()
-        assert public.names_of(third.folder / "tls") == ["s3.example", "10.0.0.4"]
+        assert public.certificate_names(third.folder / "tls") == ["s3.example", "10.0.0.4"]
         assert load(file).api[2].tls_cert == "/etc/own.pem"
         await first.share({CERTIFICATE_USE: b""})
         await third.follow()
@@ -199,12 +199,12 @@ async def test_a_host_that_is_up_to_date_reads_nothing_more_until_something_chan
         synced = await read_sync_state(second.config, second.meta)
         assert await read_sync_state(second.config, second.meta, synced) is synced
         follower = HostSync(second.config, second.meta, second.me)
-        await follower.round(skips_settled=True)
+        await follower.sync_once(skips_settled=True)
         with monkeypatch.context() as patched:
-            patched.delattr("api.steward.host_sync.follower.apply_shared")
-            await follower.round(skips_settled=True)
+            patched.delattr("api.steward.host_sync.follower.apply_shared_items")
+            await follower.sync_once(skips_settled=True)
         await first.replace_root()
-        await follower.round(skips_settled=True)
+        await follower.sync_once(skips_settled=True)
         assert second.secret == SECRET
 
 
@@ -212,17 +212,17 @@ async def test_a_change_without_a_leader_reaches_all_hosts_later(tmp_path, monke
     def no_leader(*_):
         raise Unavailable("NoLeader", "there is no leader")
 
-    monkeypatch.setattr(sharing, "operate", no_leader)
+    monkeypatch.setattr(sharing, "run_with_cluster", no_leader)
     async with three_hosts(tmp_path) as hosts:
         _, second, third = hosts
         await settle(*hosts)
         write_credentials(third.folder / "credentials.json", Credentials("ROOT", SECRET))
-        sharing.Sharing(third.config).spread(ROOT_KEY)
+        sharing.ChangePublisher(third.config).publish_local_files(ROOT_KEY)
         for host, region in ((third, b'"late"'), (second, b'"early"')):
-            sharing.Sharing(host.config).publish({f"{SETTING}s3.region": region})
+            sharing.ChangePublisher(host.config).publish({f"{SETTING_PREFIX}s3.region": region})
         assert load(third.folder / FILE_NAME).s3.region == "late"
         with pytest.raises(Unavailable):  # the steps of a new cluster key must keep their order on all hosts
-            sharing.Sharing(third.config, needs_all=True)
+            sharing.ChangePublisher(third.config, needs_all=True)
         await settle(*hosts)
         assert {(host.secret, load(host.folder / FILE_NAME).s3.region) for host in hosts} == {(SECRET, "early")}
         assert all("needs a restart" in note for note in await second.notes())

@@ -5,11 +5,11 @@ from datetime import timedelta
 
 from api.client.endpoint import Access
 from api.client.http import Client
-from api.steward.host_sync.items import has_item, read_item, write_items
+from api.steward.host_sync.items import item_has_content, read_item, write_items
 from api.steward.host_sync.sharing import renew_certificate
 from cluster.config import Config
 from cluster.host_files import CERTIFICATE
-from cluster.identity import self_signed
+from cluster.identity import make_self_signed_certificate
 from cluster.local import public
 from tests.api.client.http_script import answering, scripted
 
@@ -18,25 +18,25 @@ async def test_a_renewed_copy_of_an_earlier_certificate_is_no_difference_between
     config, folder = Config(format=1, cluster_id="c", base=str(tmp_path)), tmp_path / "tls"
     with monkeypatch.context() as patch:
         patch.setattr(public, "LIFETIME_MAX", timedelta(days=20 * 365))
-        public.provide(folder, public.PublicAccess("https://s3.example.com"), [])
+        public.provide_certificate(folder, public.PublicAccess("https://s3.example.com"), [])
     shared = read_item(config, CERTIFICATE)
     await renew_certificate(config)
     assert read_item(config, CERTIFICATE) != shared
     write_items(config, {CERTIFICATE: shared})
     assert read_item(config, CERTIFICATE) != shared
-    assert has_item(config, CERTIFICATE, shared)
-    public.issue(folder, ["10.0.0.9"])
-    assert not has_item(config, CERTIFICATE, shared)
+    assert item_has_content(config, CERTIFICATE, shared)
+    public.add_certificate_names(folder, ["10.0.0.9"])
+    assert not item_has_content(config, CERTIFICATE, shared)
 
-    (folder / public.CERTIFICATE).write_bytes(foreign := self_signed("own.example")[0])
+    (folder / public.CERTIFICATE).write_bytes(foreign := make_self_signed_certificate("own.example")[0])
     await renew_certificate(config)
     assert (folder / public.CERTIFICATE).read_bytes() == foreign
 
 
 def test_a_running_command_accepts_the_renewed_certificate(tmp_path):
-    public.issue(tmp_path, ["s3.example.com"])
+    public.add_certificate_names(tmp_path, ["s3.example.com"])
     known = ssl.PEM_cert_to_DER_cert((tmp_path / public.CERTIFICATE).read_text())
-    public.extend(tmp_path)
+    public.extend_validity(tmp_path)
     (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(
         tmp_path / public.CERTIFICATE, tmp_path / public.KEY
     )

@@ -38,13 +38,17 @@ def changed(monkeypatch, tmp_path, reports):
             await trio.sleep(delay_s)
             nodes = SimpleNamespace(workers=WorkerStates(phase=phases[name]), me=SimpleNamespace(name=name))
             reports[name] = nodes.workers
-            await restart_order.wait_for_turn(config, nodes)
+            await restart_order.wait_for_restart_turn(config, nodes)
             del phases[name]
             left.append(name)
 
         config = Config(format=1, cluster_id="c", base=str(tmp_path), api=tuple(ApiConfig(name=one) for one in NAMES))
         phases, hosted, left = dict.fromkeys(NAMES[: len(delays_s)], "serving") | {"api-1": first}, {*NAMES}, []
-        for name, function in (("read_workers", read), ("publish_workers", publish), ("_hosted", lambda _: {*hosted})):
+        for name, function in (
+            ("read_workers", read),
+            ("publish_workers", publish),
+            ("_apis_on_live_hosts", lambda _: {*hosted}),
+        ):
             monkeypatch.setattr(restart_order, name, function)
         async with trio.open_nursery() as nursery:
             for name, delay_s in zip(NAMES, delays_s, strict=False):

@@ -38,7 +38,7 @@ async def fill(o):
 
 
 async def assert_served_by_the_first_disk_alone(o, contents):
-    assert (await read_and_compare(o)).equal
+    assert (await read_and_compare(o)).has_no_differences
     for number in (1, 2):
         await stop_daemon(o, number)
     assert {key: await o.get(key) for key in contents} == contents

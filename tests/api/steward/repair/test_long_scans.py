@@ -6,7 +6,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from api.runtime.workers.scan_period import routine_pause_s
+from api.runtime.workers.scan_period import routine_scan_pause_s
 from api.runtime.workers.worker import run_workers
 from api.steward.repair import reconciler, scan_triggers, scanner, shared_scans
 from api.steward.repair.reconciler import Reconciler
@@ -29,7 +29,7 @@ HOUR_S = 3600
 )
 def test_routine_counts_take_a_twentieth_of_the_time_at_most(chunks, count_s, pause_s):
     last = RepairProgress(b"", "done", 0, 0, chunks=chunks, count_ms=1000 * count_s)
-    assert routine_pause_s(last, Timings()) == pause_s
+    assert routine_scan_pause_s(last, Timings()) == pause_s
 
 
 def progress_of(o):
@@ -40,7 +40,7 @@ def progress_of(o):
 async def large(tmp_path, monkeypatch):
     """A cluster that counts as large, and a function that runs its steward."""
     for module, name, value in (
-        *((scanner, "PAGE_MAX", 1), (scanner, "SAMPLED_MAX", 1), (shared_scans, "SAVE_S", 0.0)),
+        *((scanner, "PAGE_MAX", 1), (scanner, "SAMPLED_MAX", 1), (shared_scans, "SAVE_INTERVAL_S", 0.0)),
         *((reconciler, "SETTLE_S", 0.0), (scan_triggers, "SLEEP_PER_STEP", 0.0)),
     ):
         monkeypatch.setattr(module, name, value)
@@ -58,8 +58,10 @@ async def large(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 async def test_after_a_restart_only_that_disk_is_counted_unless_it_lacks_a_file(tmp_path, monkeypatch):
-    asked, have = set(), ChunkClient.have
-    monkeypatch.setattr(ChunkClient, "have", lambda node, *ids, **at: asked.add(node.name) or have(node, *ids, **at))
+    asked, have = set(), ChunkClient.has_chunks
+    monkeypatch.setattr(
+        ChunkClient, "has_chunks", lambda node, *ids, **at: asked.add(node.name) or have(node, *ids, **at)
+    )
     async with large(tmp_path, monkeypatch) as (o, nursery, run):
         nursery.start_soon(run)
         before = await until(lambda: progress_of(o), lambda found: found and found.step == "done")
@@ -108,7 +110,7 @@ async def test_a_count_continues_after_a_restart_and_a_long_one_puts_off_the_nex
 
 
 @pytest.mark.slow
-async def test_one_short_chunk_costs_no_further_pass(tmp_path, monkeypatch):
+async def test_one_short_chunk_costs_no_additional_pass(tmp_path, monkeypatch):
     async with large(tmp_path, monkeypatch) as (o, nursery, run):
         o.disks.chunk_file(1, bytes.fromhex(max(rows(o)))).unlink()
         nursery.start_soon(run)
@@ -121,7 +123,7 @@ async def test_one_short_chunk_costs_no_further_pass(tmp_path, monkeypatch):
 
 @pytest.mark.slow
 async def test_a_short_chunk_is_not_taken_for_whole_when_its_daemon_stops_answering(tmp_path, monkeypatch):
-    have, restore = ChunkClient.have, Reconciler._restore_found
+    have, restore = ChunkClient.has_chunks, Reconciler._restore_scan_findings
 
     async def refuse(node, *ids, **at):
         if node.name == "n2":
@@ -129,10 +131,10 @@ async def test_a_short_chunk_is_not_taken_for_whole_when_its_daemon_stops_answer
         return await have(node, *ids, **at)
 
     def restore_unanswered(*given):
-        monkeypatch.setattr(ChunkClient, "have", refuse)
+        monkeypatch.setattr(ChunkClient, "has_chunks", refuse)
         return restore(*given)
 
-    monkeypatch.setattr(Reconciler, "_restore_found", restore_unanswered)
+    monkeypatch.setattr(Reconciler, "_restore_scan_findings", restore_unanswered)
     async with large(tmp_path, monkeypatch) as (o, nursery, run):
         o.disks.chunk_file(1, bytes.fromhex(max(rows(o)))).unlink()
         nursery.start_soon(run)

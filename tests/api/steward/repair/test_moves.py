@@ -8,9 +8,9 @@ import trio
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.commands.chunks import DropSurplus
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
+from metaraft.protocol.commands.chunks import DropSurplusReplicas
+from metaraft.protocol.commands.disks import ChangeDisk, RecordDiskDown
+from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import (
     assert_whole,
@@ -36,7 +36,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
         deadline = trio.current_time() + 50
         repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         await o.disks.stop(0)
-        await o.meta.commit(NoteDown(gone, o.meta.state.now_ms), deadline=deadline)
+        await o.meta.commit(RecordDiskDown(gone, o.meta.state.now_ms), deadline=deadline)
         assert await repair.repair_all(s.epoch)
         assert holders(o) == before  # it may come back
         o.meta.state.now_ms += 901_000
@@ -50,7 +50,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
         repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=surplus.extend)
         await o.disks.start(0)
         await until(lambda: o.disks.nodes.status()[0].status is not None)
-        await o.meta.commit(NoteDown(gone, None), deadline=deadline)
+        await o.meta.commit(RecordDiskDown(gone, None), deadline=deadline)
         assert await repair.repair_all(s.epoch)
         assert holders(o) == before
         assert len({one.chunk_id for one in surplus}) == len(affected)
@@ -70,7 +70,7 @@ async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues
         await o.meta.commit(ChangeDisk(drained, state="draining"), deadline=trio.current_time() + 50)
 
         async def fail(command: object) -> None:
-            if isinstance(command, DropSurplus):
+            if isinstance(command, DropSurplusReplicas):
                 raise Unavailable("NoQuorum", "the steward's process ends here")
 
         o.meta.before = fail
@@ -94,7 +94,7 @@ async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path) -> None:
     """There, surplus ones could not be dropped."""
 
     async def refuse(command: object) -> None:
-        if isinstance(command, CountUnderReplicated | ReportRepair | DropSurplus):
+        if isinstance(command, RecordUnderReplicated | ReportRepair | DropSurplusReplicas):
             raise Refused("LevelTooLow", "the cluster is at level 1")
 
     async with steward(tmp_path, nodes=4) as (o, s):

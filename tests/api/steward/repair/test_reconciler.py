@@ -22,8 +22,8 @@ from cluster.limits import Timings
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, ReportSlices
-from metaraft.protocol.levels import version_needed
+from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair, ReportSlices
+from metaraft.protocol.levels import required_level
 from metaraft.protocol.model import STEWARD_LEASE_MS, Disk, Replicated, UnderReplicated
 from metaraft.protocol.queries.chunks import GetSliceScans, ListChunks, ListedChunk
 from metaraft.protocol.slices import Share
@@ -65,16 +65,16 @@ async def counted(o: LocalOperations) -> UnderReplicated | None:
 
 async def test_under_replicated_chunks_are_counted_until_there_are_none(tmp_path: Path) -> None:
     async with replaced(tmp_path) as (o, count, epoch):
-        await refusal("StaleSteward", count.count(epoch + 1))
+        await refusal("StaleSteward", count.scan_replicas(epoch + 1))
         before = await counted(o)
         assert before is not None
         assert before.chunks is None
-        await count.count(epoch)
+        await count.scan_replicas(epoch)
         assert await counted(o) == UnderReplicated(before.since, 1, 0)
         chunk_id = bytes.fromhex(next(iter(rows(o))))
         late = StoredChunk(chunk_id, rows(o)[chunk_id.hex()].size, (Ack(NEW.disk_id, before.since),))
         await o.meta.commit(AddHolders(Replicated(3), (late,)), deadline=trio.current_time() + 5)
-        await count.count(epoch)
+        await count.scan_replicas(epoch)
         assert await counted(o) is None
 
 
@@ -84,7 +84,7 @@ async def test_a_late_acknowledgement_is_found_by_the_second_check(tmp_path: Pat
 
         async def add_holder(command: object) -> None:
             """Between the two checks."""
-            if isinstance(command, CountUnderReplicated):
+            if isinstance(command, RecordUnderReplicated):
                 reported.append(command.chunks)
                 if len(reported) == 1:
                     chunk_id = bytes.fromhex(next(iter(rows(o))))
@@ -92,7 +92,7 @@ async def test_a_late_acknowledgement_is_found_by_the_second_check(tmp_path: Pat
                     o.meta.state.do(AddHolders(Replicated(3), (late,)))
 
         o.meta.after = add_holder
-        await count.count(epoch)
+        await count.scan_replicas(epoch)
         assert reported == [1, 0]
         assert await counted(o) is None
 
@@ -102,7 +102,7 @@ async def test_a_replica_that_is_not_on_its_disk_does_not_count(tmp_path: Path) 
         chunk_id = bytes.fromhex(next(iter(rows(o))))
         for number in (1, 2):
             o.disks.chunk_file(number, chunk_id).unlink()
-            await count.count(epoch)
+            await count.scan_replicas(epoch)
             found = await counted(o)
             assert found is not None
             assert (found.chunks, found.lost) == (1, number - 1)
@@ -111,7 +111,7 @@ async def test_a_replica_that_is_not_on_its_disk_does_not_count(tmp_path: Path) 
 @pytest.mark.parametrize("has_count", [True, False], ids=["present level", "level 1"])
 async def test_a_deleted_replica_is_made_again(tmp_path: Path, has_count: bool) -> None:
     async def refuse(command: object) -> None:
-        if isinstance(command, CountUnderReplicated) and not has_count:
+        if isinstance(command, RecordUnderReplicated) and not has_count:
             raise Refused("LevelTooLow", "the cluster is at level 1")
 
     async with steward(tmp_path) as (o, s):
@@ -133,7 +133,7 @@ async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known_by_name: bool
 ) -> None:
     monkeypatch.setattr(scanner, "PAGE_MAX", 3)
-    monkeypatch.setattr(scanner, "REMEMBERED_MAX", 2 if known_by_name else 1)
+    monkeypatch.setattr(scanner, "REMEMBERED_IDS_MAX", 2 if known_by_name else 1)
     async with steward(tmp_path) as (o, s):
         for key in "abcdefg":
             await stored(o, key)
@@ -163,13 +163,13 @@ async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path:
         else:
             o.disks.chunk_file(1, chunk_id).unlink()
         node = o.disks.clients[1]
-        assert await node.report(chunk_id, deadline=trio.current_time() + 5) != "good"
+        assert await node.report_corrupt(chunk_id, deadline=trio.current_time() + 5) != "good"
         repair = reconciler_of(o)
         await until(lambda: (found := o.disks.nodes.status()[1].status) and (found.bad or found.missing))
         assert await repair.repair_reported() == 1
         status = await node.status(deadline=trio.current_time() + 5)
         assert (status.bad, status.missing) == ((), ())
-        assert await node.report(chunk_id, deadline=trio.current_time() + 5) == "good"
+        assert await node.report_corrupt(chunk_id, deadline=trio.current_time() + 5) == "good"
         assert o.disks.chunk_file(1, chunk_id).read_bytes() == o.disks.chunk_file(0, chunk_id).read_bytes()
         await assert_whole(o, "k", data)
 
@@ -207,7 +207,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
         repaired = trio.Event()
 
         async def notice(command: object) -> None:
-            if isinstance(command, CountUnderReplicated) and not command.chunks:
+            if isinstance(command, RecordUnderReplicated) and not command.chunks:
                 repaired.set()
 
         o.meta.after = notice
@@ -256,7 +256,7 @@ async def test_a_corrupt_orphan_in_quarantine_is_deleted(tmp_path: Path) -> None
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         o.disks.flip(0, chunk_id, 100)
         node = o.disks.clients[0]
-        assert await node.report(chunk_id, deadline=trio.current_time() + 5) == "bad"
+        assert await node.report_corrupt(chunk_id, deadline=trio.current_time() + 5) == "bad"
         await delete(o, "k")
         await until(lambda: any(state.status and state.status.bad for state in o.disks.nodes.status()))
         await s.rounds(4)
@@ -269,7 +269,7 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
 ) -> None:
     for name in ("SETTLE_S", "POLL_S"):
         monkeypatch.setattr(reconciler, name, 0.01)
-    monkeypatch.setattr(reconciler, "PAUSE_S", 3600.0)
+    monkeypatch.setattr(reconciler, "RETRY_PAUSE_S", 3600.0)
     copy_many = ChunkClient.copy_many
     held: list[bytes] = []
 
@@ -280,7 +280,7 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
         ]
 
     async def notice(command: object) -> None:
-        if isinstance(command, CountUnderReplicated) and command.chunks == 2:
+        if isinstance(command, RecordUnderReplicated) and command.chunks == 2:
             held.clear()  # the first pass is over, and has left two
 
     monkeypatch.setattr(ChunkClient, "copy_many", copy)
@@ -305,7 +305,7 @@ async def test_repairs_keep_their_rate(tmp_path: Path) -> None:
         for chunk_id in rows(o):
             chunk = bytes.fromhex(chunk_id)
             o.disks.chunk_file(0, chunk).unlink()
-            await o.disks.clients[0].report(chunk, deadline=trio.current_time() + 5)
+            await o.disks.clients[0].report_corrupt(chunk, deadline=trio.current_time() + 5)
         repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, bytes_per_s=10 * DATA_BYTES)
         await until(lambda: (status := o.disks.nodes.status()[0].status) and len(status.missing) >= 4)
         began = trio.current_time()
@@ -318,15 +318,15 @@ async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path) -> No
         await stored(o, "k")
         (chunk_id,) = map(bytes.fromhex, rows(o))
         repair = Reconciler(o.meta, o.disks.nodes, Timings())  # its next count is in four hours
-        await repair.count(s.epoch)
+        await repair.scan_replicas(s.epoch)
         assert await counted(o) is None
         for number, client in enumerate(o.disks.clients):
             o.disks.chunk_file(number, chunk_id).unlink()
-            await client.report(chunk_id, deadline=trio.current_time() + 30)
+            await client.report_corrupt(chunk_id, deadline=trio.current_time() + 30)
         lost = trio.Event()
 
         async def notice(command: object) -> None:
-            if isinstance(command, CountUnderReplicated) and command.lost == 1:
+            if isinstance(command, RecordUnderReplicated) and command.lost == 1:
                 lost.set()
 
         o.meta.after = notice
@@ -339,7 +339,7 @@ async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path) -> No
 async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(progress, "REPORT_S", 0.0)
+    monkeypatch.setattr(progress, "SAVE_INTERVAL_S", 0.0)
 
     async def fail(command: object) -> None:
         if isinstance(command, ReportRepair) and command.progress.step == "restoring":
@@ -356,37 +356,37 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
         o.meta.before = None
         o.meta.state.now_ms += STEWARD_LEASE_MS
         repair.workers(await acquire_lease(o, "s"))
-        await o.disks.clients[0].report(chunk_id, deadline=trio.current_time() + 30)
+        await o.disks.clients[0].report_corrupt(chunk_id, deadline=trio.current_time() + 30)
         await until(lambda: any(node.status and node.status.missing for node in o.disks.nodes.status()))
         assert await repair.repair_reported() == 1
 
 
-async def test_the_repair_ends_at_once_when_a_check_finds_the_damage_mended(
+async def test_the_repair_ends_at_once_when_a_check_finds_the_damage_repaired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with replaced(tmp_path) as (o, count, epoch):
-        tried = reconciler._Attempt()
+        tried = reconciler._RepairAttempt()
 
         async def step() -> str:
             await o.disks.nodes.space.read(since=trio.current_time())
             await count._repair_if_due(epoch, tried)
             return (await o.disks.nodes.space.read(since=trio.current_time())).repair.step
 
-        monkeypatch.setattr(reconciler, "PAUSE_S", 3600.0)
+        monkeypatch.setattr(reconciler, "RETRY_PAUSE_S", 3600.0)
         assert [await step(), await step()] == ["counting"] * 2
         chunk_id, since = bytes.fromhex(next(iter(rows(o)))), (await counted(o)).since
         late = StoredChunk(chunk_id, rows(o)[chunk_id.hex()].size, (Ack(NEW.disk_id, since),))
         await o.meta.commit(AddHolders(Replicated(3), (late,)), deadline=trio.current_time() + 5)
         assert await step() == "counting"
         revision = (await o.disks.nodes.space.read(since=trio.current_time())).revision
-        await o.meta.commit(CountUnderReplicated(revision, 0, 0), deadline=trio.current_time() + 5)
+        await o.meta.commit(RecordUnderReplicated(revision, 0, 0), deadline=trio.current_time() + 5)
         assert await step() == "done"
 
 
 async def test_a_routine_count_places_only_its_sample_and_the_faulty_chunks(tmp_path, monkeypatch):
     monkeypatch.setattr(scanner, "SAMPLED_MAX", 1)
-    placed, order = set(), DiskSet.order
-    monkeypatch.setattr(DiskSet, "order", lambda *given: placed.add(given[1].chunk_id) or order(*given))
+    placed, order = set(), DiskSet.placement_order
+    monkeypatch.setattr(DiskSet, "placement_order", lambda *given: placed.add(given[1].chunk_id) or order(*given))
     async with steward(tmp_path) as (o, s):
         for key in "abcd":
             await stored(o, key)
@@ -414,7 +414,7 @@ async def test_the_holder_of_the_lease_repairs_alone_with_members_of_level_3(tmp
             return await read(ListChunks(query.cursor, 1) if isinstance(query, ListChunks) else query, **options)
 
         async def refuse(command):
-            if isinstance(command, ReportRepair) and version_needed(command) > 3:
+            if isinstance(command, ReportRepair) and required_level(command) > 3:
                 raise Refused("LevelTooLow", "the cluster is at level 3")
 
         monkeypatch.setattr(o.meta, "read", read_as_released)
@@ -426,7 +426,7 @@ async def test_the_holder_of_the_lease_repairs_alone_with_members_of_level_3(tmp
         assert await counted(o) is None
 
 
-async def test_a_shared_count_that_a_later_count_has_overtaken_begins_anew(tmp_path, monkeypatch):
+async def test_a_shared_count_that_a_later_count_has_overtaken_begins_again(tmp_path, monkeypatch):
     monkeypatch.setattr(scanner, "PAGE_MAX", 1)
     async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
         for key in "ab":
@@ -434,7 +434,7 @@ async def test_a_shared_count_that_a_later_count_has_overtaken_begins_anew(tmp_p
 
         async def lose_and_check():
             o.disks.chunk_file(0, bytes.fromhex(min(rows(o)))).unlink()
-            o.meta.state.do(CountUnderReplicated(o.meta.state.machine.revision(), 1, 0))
+            o.meta.state.do(RecordUnderReplicated(o.meta.state.machine.revision(), 1, 0))
 
         o.meta.before = once(ReportSlices, lose_and_check)
         repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, is_shared=True)

@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from api.steward.repair.located import Located
+from api.steward.repair.located import LocatedChunk
 from api.steward.repair.repair import CALLS_PER_DISK, CopyTask, Repair
 from cluster.errors import Unavailable
 from cluster.limits import MIB, Timings
@@ -58,7 +58,7 @@ async def test_a_new_replica_is_made_in_a_zone_without_one(there: tuple[str, ...
     scheme = Replicated(len(there) + 1)
     disks = {name.encode() for name in there}
     chunks = [ListedChunk(scheme, bytes([number]) * 32, 1000, tuple(disks)) for number in range(50)]
-    located = [Located.of(chunk, {disk: {chunk.chunk_id} for disk in disks}) for chunk in chunks]
+    located = [LocatedChunk.of(chunk, {disk: {chunk.chunk_id} for disk in disks}) for chunk in chunks]
     assert await Repair(metadata, Timings()).restore(located, daemons) == 50
     used = {ZONES[disk.decode()] for one in located for disk in one.files[0].made}
     assert used == {"a", "b", "c"} - {ZONES[name] for name in there}
@@ -68,7 +68,7 @@ async def test_a_replica_waits_if_its_only_source_has_stopped_responding_since_i
     daemons: Any = [Daemon(name) for name in ZONES if name != "a1"]
     metadata: Any = Metadata()
     chunk = ListedChunk(Replicated(3), bytes(32), 1000, (b"a1",))
-    assert await Repair(metadata, Timings()).restore([Located.of(chunk, {b"a1": {chunk.chunk_id}})], daemons) == 0
+    assert await Repair(metadata, Timings()).restore([LocatedChunk.of(chunk, {b"a1": {chunk.chunk_id}})], daemons) == 0
 
 
 async def make(*, stalling: str = "", size: int = MIB) -> tuple[Counter[bytes], dict[bytes, Any]]:
@@ -78,7 +78,7 @@ async def make(*, stalling: str = "", size: int = MIB) -> tuple[Counter[bytes], 
     sources = (b"a1", b"a2")
     chunks = [ListedChunk(Replicated(3), number.to_bytes(32), size, sources) for number in range(100)]
     tasks = [CopyTask(chunk, frozenset(sources), (b"b1", b"b2"), 1) for chunk in chunks]
-    made = await Repair(metadata, Timings()).make(tasks, daemons)
+    made = await Repair(metadata, Timings()).create_files(tasks, daemons)
     return Counter(disk for new in made.values() for disk in new), daemons
 
 

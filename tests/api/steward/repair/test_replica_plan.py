@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from api.steward.repair.replica_plan import DiskSet, ReplicaPlan, plan_replicas
-from cluster.placement import place
+from cluster.placement import rank_disks
 from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.chunks import ListedChunk
 
@@ -31,7 +31,7 @@ def chunk(number: int, *holders: str, copies: int = 3) -> ListedChunk:
 
 def home(one: ListedChunk, disks: DiskSet) -> list[str]:
     """The names of the disks to which a chunk belongs."""
-    return [found.node for found in place(one.chunk_id, disks.places)][: one.scheme.disks]
+    return [found.node for found in rank_disks(one.chunk_id, disks.placeable)][: one.scheme.disks]
 
 
 def plan(one: ListedChunk, there: str, disks: DiskSet, able: str = "abcde") -> ReplicaPlan:
@@ -101,7 +101,7 @@ def test_replicas_of_an_absent_disk_are_made_elsewhere_and_count_again_when_it_r
 def test_a_disk_that_is_down_for_a_short_time_keeps_its_replicas() -> None:
     disks = disks_of(*(msgspec.structs.replace(d, down_since_ms=HOUR_MS - 899_000) for d in FIVE))
     assert disks.absent == frozenset()
-    assert len(disks.places) == 5
+    assert len(disks.placeable) == 5
 
 
 def test_all_replicas_leave_a_draining_disk() -> None:

@@ -17,9 +17,9 @@ from tests.api.steward.local_steward import replicas, rows, steward, stored
 async def test_single_replicas_come_first_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interrupted: bool
 ) -> None:
-    monkeypatch.setattr(progress, "REPORT_S", 0.0)
+    monkeypatch.setattr(progress, "SAVE_INTERVAL_S", 0.0)
     monkeypatch.setattr(scanner, "PAGE_MAX", 2)
-    monkeypatch.setattr(scanner, "REMEMBERED_MAX", 1)
+    monkeypatch.setattr(scanner, "REMEMBERED_IDS_MAX", 1)
     async with steward(tmp_path) as (o, s):
         for key in "abcdefg":
             await stored(o, key)

@@ -7,16 +7,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.core.data.coding.placement import homes
+from api.core.data.coding.placement import home_disks
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.stripe_plan import plan_stripe
 from cluster.placement import Placement
-from metaraft.protocol.classes import taking_disks
-from metaraft.protocol.model import Coded, Disk
+from metaraft.protocol.classes import writable_disks
+from metaraft.protocol.model import Disk, ErasureCoded
 from metaraft.protocol.queries.chunks import ListedChunk
-from metaraft.protocol.redundancy import redundancy
+from metaraft.protocol.redundancy import chunk_redundancy
 
-SCHEME = Coded(4, 2)
+SCHEME = ErasureCoded(4, 2)
 SIX = "a1 a2 b1 b2 c1 c2"
 
 
@@ -63,12 +63,12 @@ def settle(layout, disks, number=0, **options):
             made += step.targets
         if found.surplus:
             assert zones.is_stripe_durable(SCHEME, layout)
-            assert redundancy(SCHEME, layout).state == "whole"
+            assert chunk_redundancy(SCHEME, layout).state == "whole"
     raise AssertionError(f"the plans do not end: {layout}")
 
 
 def test_fragments_stay_on_their_disks_in_any_order():
-    assert not any(plan(layout_of("c2 a1 b2 a2 c1 b1"), disks_of(SIX), number).to_do for number in range(20))
+    assert not any(plan(layout_of("c2 a1 b2 a2 c1 b1"), disks_of(SIX), number).needs_work for number in range(20))
 
 
 def test_a_disk_gets_the_fragment_again_that_it_lost():
@@ -109,7 +109,7 @@ def test_a_draining_disk_keeps_the_fragment_that_no_other_disk_of_its_zone_can_t
 
 
 def test_a_disk_that_is_full_keeps_its_fragment():
-    assert not plan(layout_of(SIX), disks_of(SIX), full=SIX).to_do
+    assert not plan(layout_of(SIX), disks_of(SIX), full=SIX).needs_work
 
 
 @pytest.mark.parametrize(("new", "share"), [("a3", 1 / 9), ("d1", 1 / 6)])
@@ -131,8 +131,8 @@ EIGHT = f"{SIX} a3 d1"
     st.sampled_from(["", "a1", "d1"]),
 )
 def test_every_readable_stripe_ends_with_one_fragment_on_each_disk_of_its_home(layout, number, draining):
-    if redundancy(SCHEME, layout).state != "lost":
+    if chunk_redundancy(SCHEME, layout).state != "lost":
         disks = disks_of(EIGHT, draining=draining)
         after, _ = settle(layout, disks, number)
-        home = homes(sha256(number.to_bytes(4)).digest(), SCHEME, Placement(taking_disks(disks, 0)))
+        home = home_disks(sha256(number.to_bytes(4)).digest(), SCHEME, Placement(writable_disks(disks, 0)))
         assert sorted(disk for some in after for disk in some) == sorted(home)

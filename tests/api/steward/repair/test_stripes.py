@@ -8,15 +8,15 @@ import trio
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import progress, repair, scanner
 from api.steward.repair.decoding import decode_fragments
-from api.steward.repair.located import Located
+from api.steward.repair.located import LocatedChunk
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.commands.chunks import AddHolders
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown
+from metaraft.protocol.commands.disks import ChangeDisk, RecordDiskDown
 from metaraft.protocol.queries.chunks import ListChunks
 from metaraft.rows.schema import Kind
 from tests.api.steward.local_steward import delete, replicas, stop_daemon
 from tests.api.steward.local_stripes import coded
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 
 
 async def start_daemons(c, *numbers):
@@ -38,7 +38,7 @@ async def test_any_two_fragments_are_decoded_from_the_others(tmp_path):
         disks = {node.disk_id: node for node in c.o.disks.clients}
         for lost in combinations(range(6), 2):
             silent = {stripe.fragments[index].holders[0] for index in lost}
-            made = await decode_fragments(Located.of(stripe, {}), disks, c.o.disks.config.timings, silent, lost)
+            made = await decode_fragments(LocatedChunk.of(stripe, {}), disks, c.o.disks.config.timings, silent, lost)
             for index in lost:
                 assert c.file(stripe, index).read_bytes().endswith(bytes(made[index].blocks) + made[index].tail)
 
@@ -46,7 +46,7 @@ async def test_any_two_fragments_are_decoded_from_the_others(tmp_path):
 @pytest.mark.parametrize("remembered", [pytest.param(1, marks=pytest.mark.exhaustive), 100])
 @pytest.mark.exhaustive
 async def test_the_stripes_closest_to_loss_are_restored_first(tmp_path, monkeypatch, remembered):
-    monkeypatch.setattr(scanner, "REMEMBERED_MAX", remembered)
+    monkeypatch.setattr(scanner, "REMEMBERED_IDS_MAX", remembered)
     async with coded(tmp_path) as c:
         stripes = [await c.put(key) for key in "abcde"]
         lost = {0: [1], 1: [0, 5], 2: [4], 3: [2, 3], 4: [0, 1, 2]}
@@ -79,7 +79,8 @@ async def test_fragments_in_quarantine_are_made_again_from_all_valid_blocks(tmp_
             c.flip(stripe, index, index // 2 * BLOCK_BYTES)
             node = c.o.disks.nodes.node(stripe.fragments[index].holders[0])
             assert (
-                await node.report(stripe.fragments[index].chunk_id, deadline=trio.current_time() + PATIENCE_S) == "bad"
+                await node.report_corrupt(stripe.fragments[index].chunk_id, deadline=trio.current_time() + TIMEOUT_S)
+                == "bad"
             )
         await until(lambda: sum(state.status.bad_count for state in c.o.disks.nodes.status()) == len(corrupt))
         await c.reconciler().repair_reported()
@@ -117,9 +118,9 @@ async def test_a_second_zone_may_be_lost_once_the_first_is_absent(tmp_path):
         await c.put("k")
         for number in (2, 5):
             await stop_daemon(c.o, number)
-            await c.commit(NoteDown(c.ids[number], c.o.meta.state.now_ms))
+            await c.commit(RecordDiskDown(c.ids[number], c.o.meta.state.now_ms))
         c.o.meta.state.now_ms += 901_000
-        assert (await c.reconciler().count(c.steward.epoch)).fragile == 1
+        assert (await c.reconciler().scan_replicas(c.steward.epoch)).fragile == 1
         await c.repair()
         assert (await c.o.disks.nodes.space.read(since=trio.current_time())).repair.fragile == 0
         for number in (0, 3):
@@ -133,11 +134,11 @@ async def test_fragile_stripes_stay_known_during_the_next_count(tmp_path, monkey
             await c.put(key)
         for disk_id in c.ids[:3]:
             await c.commit(ChangeDisk(disk_id, zone="crowded"))
-        assert (await c.reconciler().count(c.steward.epoch)).fragile == 2
+        assert (await c.reconciler().scan_replicas(c.steward.epoch)).fragile == 2
         stored, report = [], progress.ReportRepair
         monkeypatch.setattr(progress, "ReportRepair", lambda now, epoch: stored.append(now) or report(now, epoch))
         monkeypatch.setattr(scanner, "PAGE_MAX", 1)
-        await c.reconciler().count(c.steward.epoch)
+        await c.reconciler().scan_replicas(c.steward.epoch)
         assert len(stored) > 1
         assert {one.fragile for one in stored} == {2}
 
@@ -165,7 +166,7 @@ async def test_a_fragment_is_not_dropped_for_a_corrupt_one(tmp_path):
         await c.put("k", files=8)
         await start_daemons(c, 2, 5)
         found = c.reconciler()
-        await found._restore_named([(await c.stripe("k")).chunk_id])
+        await found._restore_chunks_by_id([(await c.stripe("k")).chunk_id])
         stripe = await c.stripe("k")
         moved = [(file, disk) for file in stripe.files for disk in (2, 5) if c.ids[disk] in file.holders]
         good = [c.o.disks.chunk_file(disk, file.chunk_id).read_bytes() for file, disk in moved]
@@ -185,7 +186,7 @@ async def test_the_sweep_keeps_fragments_and_garbage_collection_leaves_nothing(t
         await c.assert_whole()
         await delete(c.o, "k")
         await c.steward.round()
-        assert (await c.reconciler().count(c.steward.epoch)).garbage_bytes == stripe.size
+        assert (await c.reconciler().scan_replicas(c.steward.epoch)).garbage_bytes == stripe.size
         await sweep(c)
         assert not replicas(c.o)
         assert not [key for key, _ in c.o.meta.state.rows.items() if key[0] in (Kind.CHUNK, Kind.STRIPE, Kind.ZERO)]

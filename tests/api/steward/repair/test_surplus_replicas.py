@@ -11,12 +11,12 @@ from api.runtime.workers.worker import run_workers
 from api.steward.down_disks import DownDisks
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
-from api.steward.repair.replicas import Replicas
+from api.steward.repair.replicas import ReplicaManager
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
-from cluster.placement import place
+from cluster.placement import rank_disks
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk
+from metaraft.protocol.commands.disks import ChangeDisk, RecordDiskDown, RegisterDisk
 from metaraft.protocol.commands.steward import ReportRepair
 from metaraft.protocol.model import Disk, Replicated
 from tests.api.local_operations import LocalOperations
@@ -37,7 +37,7 @@ async def crowded(root: Path) -> AsyncGenerator[tuple[LocalOperations, Steward, 
         chunk_id = bytes.fromhex(name)
         space = await o.disks.nodes.space.read(since=trio.current_time())
         numbers = {client.disk_id: number for number, client in enumerate(o.disks.clients)}
-        order = [numbers[disk.disk_id] for disk in place(chunk_id, space.disks)]
+        order = [numbers[disk.disk_id] for disk in rank_disks(chunk_id, space.disks)]
         new = o.disks.clients[order[3]]
         deadline = trio.current_time() + 30
         await new.copy_from(chunk_id, o.disks.clients[order[0]], space.revision, deadline=deadline)
@@ -72,21 +72,21 @@ async def test_a_surplus_replica_stays_while_the_others_are_corrupt(tmp_path: Pa
 async def is_good(o: LocalOperations, order: list[int], chunk_id: bytes) -> bool:
     """Whether one of the first replicas is good."""
     deadline = trio.current_time() + 30
-    return "good" in [await o.disks.clients[number].report(chunk_id, deadline=deadline) for number in order[:3]]
+    return "good" in [await o.disks.clients[number].report_corrupt(chunk_id, deadline=deadline) for number in order[:3]]
 
 
 async def test_a_surplus_replica_stays_if_another_one_vanishes_during_the_work(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    make = Replicas._make
+    make = ReplicaManager._create_files
     async with crowded(tmp_path) as (o, s, chunk_id, order, _):
 
-        async def make_slowly(self: Replicas, *arguments: object) -> object:
+        async def make_slowly(self: ReplicaManager, *arguments: object) -> object:
             done = await make(self, *arguments)
             o.disks.chunk_file(order[0], chunk_id).unlink(missing_ok=True)
             return done
 
-        monkeypatch.setattr(Replicas, "_make", make_slowly)
+        monkeypatch.setattr(ReplicaManager, "_create_files", make_slowly)
         await repair(o).repair_all(s.epoch)
         assert order[3] in holders(o, chunk_id)
 
@@ -95,7 +95,7 @@ async def test_a_draining_disk_that_has_lost_its_replica_is_dropped(tmp_path: Pa
     async with crowded(tmp_path) as (o, s, chunk_id, order, _):
         client = o.disks.clients[order[0]]
         o.disks.flip(order[0], chunk_id, 100)
-        assert await client.report(chunk_id, deadline=trio.current_time() + 30) == "bad"
+        assert await client.report_corrupt(chunk_id, deadline=trio.current_time() + 30) == "bad"
         await o.meta.commit(ChangeDisk(client.disk_id, state="draining"), deadline=trio.current_time() + 30)
         assert await repair(o).repair_all(s.epoch)
         assert holders(o, chunk_id) == {*order[1:]}
@@ -126,8 +126,10 @@ async def test_a_disk_without_a_daemon_is_noted_as_down(tmp_path: Path, monkeypa
         await o.meta.commit(RegisterDisk(nobodys), deadline=trio.current_time() + 30)
         await o.disks.nodes.space.read(since=trio.current_time())
         down = DownDisks(o.meta, o.disks.nodes, o.disks.config.timings)
-        await down.note(s.epoch)
-        assert [command.disk_id for command in o.meta.commits if isinstance(command, NoteDown)] == [nobodys.disk_id]
+        await down.record_state_changes(s.epoch)
+        assert [command.disk_id for command in o.meta.commits if isinstance(command, RecordDiskDown)] == [
+            nobodys.disk_id
+        ]
         space = await o.disks.nodes.space.read(since=trio.current_time())
         assert [disk.node for disk in space.disks if disk.down_since_ms is not None] == ["gone"]
 
@@ -136,7 +138,7 @@ async def test_chunks_are_counted_again_while_a_disk_is_draining(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An upload that began before the drain may store chunks there after it."""
-    monkeypatch.setattr(reconciler, "DRAINING_S", 0.0)
+    monkeypatch.setattr(reconciler, "DRAINING_CHECK_INTERVAL_S", 0.0)
     monkeypatch.setattr(reconciler, "POLL_S", 0.01)
     async with steward(tmp_path, nodes=4) as (o, s):
         await o.meta.commit(ChangeDisk(o.disks.clients[0].disk_id, state="draining"), deadline=trio.current_time() + 30)

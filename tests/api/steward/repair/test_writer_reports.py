@@ -11,16 +11,16 @@ import trio
 from api.core.data import late_acks
 from api.runtime.workers.worker import run_workers
 from api.steward.repair import reconciler
-from api.steward.repair.progress import Progress
+from api.steward.repair.progress import RepairProgressTracker
 from api.steward.repair.reconciler import Reconciler
 from chunkd.store import under_replicated
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from cluster.lost_reports import SHORT_NAME, flag_disks
-from metaraft.protocol.commands.steward import CountUnderReplicated
+from cluster.lost_reports import UNDER_REPLICATED_FLAG_NAME, flag_disks_under_replicated
+from metaraft.protocol.commands.steward import RecordUnderReplicated
 from tests.api.chunk_daemons import replace_put
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, replicas, rows, settled, steward, stop_daemon
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.seeded import random_bytes
 
 
@@ -29,12 +29,12 @@ async def repairing(
     root: Path, monkeypatch: pytest.MonkeyPatch, **shape: Any
 ) -> AsyncGenerator[tuple[LocalOperations, list[int]]]:
     """A store whose steward has done its first count, and the results of additional counts."""
-    for name, value in {"SETTLE_S": 0.0, "POLL_S": 0.02, "PAUSE_S": 3600.0}.items():
+    for name, value in {"SETTLE_S": 0.0, "POLL_S": 0.02, "RETRY_PAUSE_S": 3600.0}.items():
         monkeypatch.setattr(reconciler, name, value)
     counts: list[int] = []
 
     async def note(command: object) -> None:
-        if isinstance(command, CountUnderReplicated):
+        if isinstance(command, RecordUnderReplicated):
             counts.append(command.chunks)
 
     async with steward(root, **shape) as (o, s), trio.open_nursery() as nursery:
@@ -122,7 +122,9 @@ async def test_a_commit_that_is_refused_is_not_reported(tmp_path: Path, monkeypa
             await put(*arguments, **options)
 
         deleted, put = trio.Event(), o.disks.clients[1].put
-        monkeypatch.setattr(late_acks.ShortReports, "add", lambda _self, chunk_id: reported.append(chunk_id))
+        monkeypatch.setattr(
+            late_acks.UnderReplicationReporter, "add", lambda _self, chunk_id: reported.append(chunk_id)
+        )
         replace_put(monkeypatch, o.disks.clients[0], delete_bucket_and_hang)
         replace_put(monkeypatch, o.disks.clients[1], put_later)
         with pytest.raises(Refused, match="bucket"):
@@ -132,7 +134,7 @@ async def test_a_commit_that_is_refused_is_not_reported(tmp_path: Path, monkeypa
 
 
 @pytest.mark.parametrize(
-    "limit", [(late_acks, "_QUEUE_MAX"), (under_replicated, "SHORT_MAX")], ids=["writer", "daemon"]
+    "limit", [(late_acks, "_QUEUE_MAX"), (under_replicated, "UNDER_REPLICATED_MAX")], ids=["writer", "daemon"]
 )
 async def test_all_chunks_are_counted_if_reports_overflow(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str]
@@ -174,7 +176,7 @@ async def test_a_report_is_kept_in_two_zones(tmp_path, monkeypatch):
 
 
 async def test_a_chunk_that_stays_short_is_known_at_once_and_outlasts_an_earlier_count(tmp_path, monkeypatch):
-    scan, scanned, may_end = Progress.scan, trio.Event(), trio.Event()
+    scan, scanned, may_end = RepairProgressTracker.scan, trio.Event(), trio.Event()
 
     async def long_scan(*arguments):
         found = await scan(*arguments)
@@ -183,8 +185,8 @@ async def test_a_chunk_that_stays_short_is_known_at_once_and_outlasts_an_earlier
         return found
 
     async with repairing(tmp_path, monkeypatch) as (o, counts):
-        monkeypatch.setattr(Progress, "scan", long_scan)
-        await o.disks.clients[1].note_short([], dropped=True, deadline=trio.current_time() + PATIENCE_S)
+        monkeypatch.setattr(RepairProgressTracker, "scan", long_scan)
+        await o.disks.clients[1].report_under_replicated([], dropped=True, deadline=trio.current_time() + TIMEOUT_S)
         await scanned.wait()
         await stop_daemon(o, 0)
         await o.put("k", random_bytes(DATA_BYTES))
@@ -200,8 +202,12 @@ async def test_a_chunk_that_stays_short_is_known_at_once_and_outlasts_an_earlier
 @pytest.mark.parametrize("gets_report", [False, True])
 async def test_a_running_daemon_finds_the_flag_of_a_writer_that_has_stopped(tmp_path, monkeypatch, gets_report):
     async with repairing(tmp_path, monkeypatch) as (o, counts):
-        await flag_disks(config := o.disks.config, PATIENCE_S)
+        await flag_disks_under_replicated(config := o.disks.config, TIMEOUT_S)
         for client in o.disks.clients * gets_report:
-            await client.note_short([bytes(32)], dropped=False, deadline=trio.current_time() + PATIENCE_S)
+            await client.report_under_replicated([bytes(32)], dropped=False, deadline=trio.current_time() + TIMEOUT_S)
         await until(lambda: counts)
-        await until(lambda: not any((config.path(node.directory) / SHORT_NAME).exists() for node in config.chunkd))
+        await until(
+            lambda: (
+                not any((config.path(node.directory) / UNDER_REPLICATED_FLAG_NAME).exists() for node in config.chunkd)
+            )
+        )

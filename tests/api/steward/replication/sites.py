@@ -56,7 +56,7 @@ class Wire:
 
     port: int
     is_foreign: bool = False
-    is_cut: bool = False
+    is_truncated: bool = False
     drops: Callable = _never
     drops_response: Callable = _never
     responses: int = 0
@@ -71,7 +71,7 @@ class Wire:
                 if found := _REQUEST.match(data):
                     line = found[0].decode().removesuffix(" HTTP/1.1")
                     self.requests.append(line)
-                if self.is_cut or (found and await self.drops(line)):
+                if self.is_truncated or (found and await self.drops(line)):
                     return
                 await far.send_all(data)
             await trio.sleep_forever()  # a request is delivered even if its sender has gone

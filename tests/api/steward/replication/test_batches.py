@@ -3,12 +3,12 @@
 import pytest
 import trio
 
-from api.steward.replication.batches import SIZE, WAIT_S, Batches
+from api.steward.replication.batches import BATCH_ITEMS_MAX, BATCH_WAIT_S, CommitBatcher
 from cluster.errors import Refused
 
 
 async def test_a_batch_is_committed_when_it_is_full_or_no_item_follows(autojump_clock):
-    step_s, committed, steps = WAIT_S / 2, [], []
+    step_s, committed, steps = BATCH_WAIT_S / 2, [], []
 
     async def commit(items):
         committed.append(items)
@@ -18,12 +18,12 @@ async def test_a_batch_is_committed_when_it_is_full_or_no_item_follows(autojump_
         await batches.add(number)
         steps.append(round(trio.current_time() / step_s))
 
-    batches = Batches(commit)
+    batches = CommitBatcher(commit)
     async with trio.open_nursery() as nursery:
-        for number in range(1, SIZE + 3):
+        for number in range(1, BATCH_ITEMS_MAX + 3):
             nursery.start_soon(add, number)
-    assert steps == [SIZE] * SIZE + [SIZE + 4] * 2
-    assert committed == [tuple(range(1, SIZE + 1)), (SIZE + 1, SIZE + 2)]
+    assert steps == [BATCH_ITEMS_MAX] * BATCH_ITEMS_MAX + [BATCH_ITEMS_MAX + 4] * 2
+    assert committed == [tuple(range(1, BATCH_ITEMS_MAX + 1)), (BATCH_ITEMS_MAX + 1, BATCH_ITEMS_MAX + 2)]
 
 
 async def test_each_task_gets_the_error_of_its_own_batch(autojump_clock):
@@ -37,7 +37,7 @@ async def test_each_task_gets_the_error_of_its_own_batch(autojump_clock):
             await batches.add(item)
         assert raised.value.message == batch
 
-    batches = Batches(refuse)
+    batches = CommitBatcher(refuse)
     async with trio.open_nursery() as nursery:
         for case in (("a", 0, "ab"), ("b", 0, "ab"), ("c", 5, "c")):
             nursery.start_soon(add, *case)

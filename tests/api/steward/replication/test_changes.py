@@ -14,7 +14,7 @@ from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.targets import GetTarget
 from tests.api.steward.replication.sites import ENABLED, document, rule, two_sites
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 NEW_VERSIONS = rule(existing="Disabled")
 """A search for existing versions would hide the backlog from the sender."""
@@ -66,7 +66,7 @@ async def test_a_write_after_a_change_of_the_target_goes_to_the_new_address():
         await far.ok("PUT", "/moved")
         await far.ok("PUT", "/moved?versioning", ENABLED)
         async with while_sending(near, far):
-            meta, deadline = near.cluster.apps.meta, trio.current_time() + PATIENCE_S
+            meta, deadline = near.cluster.apps.meta, trio.current_time() + TIMEOUT_S
             (target,) = (await meta.read(GetTarget("far"), deadline=deadline)).targets
             await meta.commit(SetTarget(replace(target, bucket="moved")), deadline=deadline)
             await near.put("k", b"after")
@@ -77,7 +77,7 @@ async def test_a_write_after_a_change_of_the_target_goes_to_the_new_address():
 async def test_a_write_after_a_change_of_the_rules_gets_the_new_storage_class():
     async with two_sites() as (near, far):
         new_class = AddClass("STANDARD_IA", Replicated(2))
-        await far.cluster.apps.meta.commit(new_class, deadline=trio.current_time() + PATIENCE_S)
+        await far.cluster.apps.meta.commit(new_class, deadline=trio.current_time() + TIMEOUT_S)
         async with while_sending(near, far):
             with_class = NEW_VERSIONS.replace("</Bucket>", "</Bucket><StorageClass>STANDARD_IA</StorageClass>")
             await near.ok("PUT", "/data?replication", document(with_class))

@@ -35,12 +35,12 @@ async def test_the_wait_judges_by_a_new_attempt_and_an_idle_target_is_checked(mo
         assert "QuotaExceeded" in await near.wait(code=1)
         await far.cluster.put("/buckets/data/quota", b'{"bytes_max": 10000}')
         assert "up to date" in await near.wait()
-        far.wire.is_cut = True
+        far.wire.is_truncated = True
         assert "up to date" not in await near.wait(code=1)
-        far.wire.is_cut = False
+        far.wire.is_truncated = False
         await near.wait()
         monkeypatch.setattr(link, "IDLE_PROBE_S", 0.0)
-        far.wire.is_cut = True
+        far.wire.is_truncated = True
         await until(near.link, lambda one: one["error"])
 
 
@@ -90,11 +90,11 @@ async def test_changes_of_a_replica_reach_its_original_and_do_not_return():
         await near.put("k", b"1")
         await near.caught_up()
         for here, there, status in ((near, far, "ON"), (far, near, "OFF"), (far, near, "ON"), (near, far, "OFF")):
-            here.wire.is_cut, there.wire.is_cut = True, False
+            here.wire.is_truncated, there.wire.is_truncated = True, False
             await here.hold("k", status)
             await here.wait()
             assert (await there.is_held("k"), (await there.link())["waiting"]) == (status == "ON", 0)
-        near.wire.is_cut = False
+        near.wire.is_truncated = False
         await near.ok("DELETE", "/data/k")
         await near.caught_up()
         marker = (await far.s3("HEAD", "/data/k")).headers["x-amz-version-id"]
@@ -131,8 +131,8 @@ async def test_a_version_that_is_encrypted_later_gets_an_encrypted_replica():
 
 
 async def test_a_new_write_does_not_wait_for_the_first_copy(monkeypatch):
-    monkeypatch.setattr(target, "PARALLEL", 2)
-    monkeypatch.setattr(target, "SILENCE_S", 3600.0)
+    monkeypatch.setattr(target, "PARALLEL_KEYS_MAX", 2)
+    monkeypatch.setattr(target, "CONNECTION_TIMEOUT_S", 3600.0)
     async with two_sites() as (near, far):
 
         async def hold_existing(line):

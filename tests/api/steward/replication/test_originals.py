@@ -24,9 +24,9 @@ async def has_tags(one, version):
     return b"<Tag>" in (await one.ok("GET", f"/data/k?tagging&versionId={version}")).body
 
 
-async def key_with(one, rights):
-    name = rights.replace(",", "-")
-    made = await add(one.cluster, name, buckets=["data"], rights=rights.split(","))
+async def key_with(one, permissions):
+    name = permissions.replace(",", "-")
+    made = await add(one.cluster, name, buckets=["data"], rights=permissions.split(","))
     return made["access_key"], made["secret_key"]
 
 
@@ -65,11 +65,11 @@ async def test_a_replica_neither_doubles_an_imported_version_nor_replaces_a_vers
         assert [await far.body(name) for name in ("k", "k?versionId=null")] == [b"near", b"far"]
 
 
-@pytest.mark.parametrize("rights", ["all", "all,import"])
+@pytest.mark.parametrize("permissions", ["all", "all,import"])
 @pytest.mark.sample("all")
-async def test_keeping_needs_its_own_right_and_a_change_finds_its_original_either_way(rights):
+async def test_keeping_needs_its_own_right_and_a_change_finds_its_original_either_way(permissions):
     async with site() as near, site() as far:
-        key, keeps = await key_with(far, rights), "import" in rights
+        key, keeps = await key_with(far, permissions), "import" in permissions
         user = Client(far.cluster, *key)
         allow = {"Effect": "Allow", "Principal": {"AWS": "*"}, "Action": "*", "Resource": "arn:aws:s3:::data"}
         await user("DELETE", "/data?publicAccessBlock")
@@ -101,7 +101,7 @@ async def test_a_change_of_one_replica_reaches_another_with_the_same_id_and_does
             await far.ok("PUT", f"/default/{number}")
         version = await near.put("k", b"1")
         await near.wait()
-        far.wire.is_cut = True
+        far.wire.is_truncated = True
         await far.ok("PUT", "/data/k?tagging", TAGS)
         await until(lambda: has_tags(third, version))
         assert (await near.link())["waiting"] == 0

@@ -8,8 +8,8 @@ import trio
 from api.core.events.senders import Destination
 from api.runtime.outbound.tls import tls_context
 from api.steward.replication import client
-from api.steward.replication.abilities import NAME
-from api.steward.replication.target import RETRY_AFTER_S_MAX, Remote
+from api.steward.replication.abilities import TRIAL_NAME
+from api.steward.replication.target import RETRY_AFTER_S_MAX, RemoteTarget
 from cluster import outside_proxy
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
@@ -107,7 +107,7 @@ async def test_the_commands_find_out_what_a_target_lacks_and_leave_nothing_there
         await target(near, "set", "far", "--allow-loss", "lock,encryption")
         assert "warning: the target far does not support tags, odd keys," in (await Trilith(KEYS)(*add)).stderr
         assert await store.far.history() == {}
-        assert NAME.encode() not in (await store.far.ok("GET", "/data?uploads")).body
+        assert TRIAL_NAME.encode() not in (await store.far.ok("GET", "/data?uploads")).body
         store.quirks = read_only
         assert "refuses an upload" in (await target(near, "test", "far", code=CommandExit.UNAVAILABLE)).stderr
 
@@ -130,7 +130,7 @@ async def test_trials_pass_a_policy_that_demands_a_prefix_and_encryption_and_kms
 
 @pytest.mark.parametrize(("quirks", "uploads"), [(gcs, 1), (r2, 2), (b2, 1), (ceph, 1)])
 @pytest.mark.exhaustive
-async def test_a_quirk_costs_at_most_one_further_upload_and_only_once(quirks, uploads):
+async def test_a_quirk_costs_at_most_one_additional_upload_and_only_once(quirks, uploads):
     async with mock_store(quirks) as store, site() as near:
         await near.add_target(store)
         await near.replicate()
@@ -188,7 +188,7 @@ async def test_a_missing_key_costs_no_connection_and_a_connection_no_tls_context
     monkeypatch.setattr(client, "tls_context", lambda ca, _: made.append(ca) or tls_context(ca, ""))
     async with mock_store(s3, context) as store:
         destination = Destination(store.url, "key", "secret", authority.read_text())
-        remote = Remote(Target("far", "s3", store.url, bucket="data"), destination)
+        remote = RemoteTarget(Target("far", "s3", store.url, bucket="data"), destination)
         for _ in range(2):
             for key in range(3):
                 with pytest.raises(Refused, match="404"):
@@ -200,7 +200,9 @@ async def test_a_missing_key_costs_no_connection_and_a_connection_no_tls_context
 @pytest.mark.parametrize(("status", "after", "pause_s"), [(429, 90, 90), (503, 10**9, RETRY_AFTER_S_MAX)])
 async def test_retry_after_pauses_all_requests(autojump_clock, status, after, pause_s):
     with scripted(answering(status, headers=f"Retry-After: {after}\r\n"), answering(200)) as server:
-        remote = Remote(Target("far", "s3", server.endpoint, bucket="data"), Destination(server.endpoint, "a", "b"))
+        remote = RemoteTarget(
+            Target("far", "s3", server.endpoint, bucket="data"), Destination(server.endpoint, "a", "b")
+        )
         with pytest.raises(Unavailable):
             await remote.request("HEAD", "/data/one")
         await remote.request("HEAD", "/data/other")
@@ -263,8 +265,8 @@ async def test_the_upgrade_to_level_4_finds_a_replica_that_an_earlier_release_ha
         await near.add_target(store)
         await near.put("secret", b"text", x_amz_server_side_encryption="aws:kms")
         with monkeypatch.context() as earlier:
-            earlier.setattr("api.steward.replication.writer.keeps", trusts)
-            earlier.setattr("api.steward.replication.transfer.differences", finds_nothing)
+            earlier.setattr("api.steward.replication.writer.target_preserves", trusts)
+            earlier.setattr("api.steward.replication.transfer.find_differences", finds_nothing)
             await near.replicate()
             await near.caught_up()
         assert "level 4" in (await target(near, "set", "far", "--allow-loss", "tags", code=1)).stderr

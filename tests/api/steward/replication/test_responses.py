@@ -6,9 +6,9 @@ from functools import partial
 import pytest
 import trio
 
-from api.client.s3_writes import stored_parts
+from api.client.s3_writes import list_stored_parts
 from api.core.events.senders import Destination
-from api.steward.replication.target import RESPONSE_BYTES_MAX, Remote
+from api.steward.replication.target import RESPONSE_BYTES_MAX, RemoteTarget
 from cluster.errors import Unavailable
 from metaraft.protocol.targets import Target
 
@@ -36,7 +36,7 @@ async def test_a_response_beyond_its_limit_is_an_error(header, body, reason):
     async with trio.open_nursery() as nursery:
         (listener,) = await nursery.start(partial(trio.serve_tcp, until_closed, 0, host="127.0.0.1"))
         url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}"
-        remote = Remote(Target("far", "s3", url, bucket="data"), Destination(url, "key", "secret"))
+        remote = RemoteTarget(Target("far", "s3", url, bucket="data"), Destination(url, "key", "secret"))
         with pytest.raises(Unavailable, match=reason):
-            await remote.run(lambda client: list(stored_parts(client, "/data/k", "upload")))
+            await remote.run(lambda client: list(list_stored_parts(client, "/data/k", "upload")))
         nursery.cancel_scope.cancel()

@@ -6,13 +6,13 @@ import pytest
 from api.client.s3_writes import tagging_document
 from api.protocols.s3.formats.locks import write_retention
 from api.steward.replication import worker
-from api.steward.replication.source import Cluster
-from metaraft.backup.restore import reset
+from api.steward.replication.source import SourceCluster
+from metaraft.backup.restore import reset_rows_for_restore
 from metaraft.protocol.calls import MetaCalls
-from metaraft.protocol.commands.steward import Resume
+from metaraft.protocol.commands.steward import ResumeCluster
 from metaraft.protocol.locks import Retention
 from metaraft.rows.schema import SCHEMA
-from metaraft.storage.inspect import FORMAT_KEY, Format
+from metaraft.storage.inspect import FORMAT_KEY, DatabaseFormat
 from tests.api.steward.replication.sites import BOTH, LOCK, rule, site, two_sites
 from tests.polling import until
 
@@ -27,11 +27,11 @@ async def restore(one, backup, *, keeps_id=True, resumes=True):
     """Without `keeps_id` the old id is forgotten, as in a restore by a release of level 3."""
     rows = backup.copy()
     if keeps_id:
-        rows.put(FORMAT_KEY, msgspec.msgpack.encode(Format(SCHEMA, one.cluster.config.cluster_id)))
-    reset(rows)
+        rows.put(FORMAT_KEY, msgspec.msgpack.encode(DatabaseFormat(SCHEMA, one.cluster.config.cluster_id)))
+    reset_rows_for_restore(rows)
     one.cluster._memory.replace_rows(rows)
     if resumes:
-        await MetaCalls(one.cluster.apps.meta, one.cluster.config.timings).commit(Resume())
+        await MetaCalls(one.cluster.apps.meta, one.cluster.config.timings).commit(ResumeCluster())
 
 
 @pytest.fixture
@@ -39,7 +39,7 @@ def restore_source(monkeypatch):
     async def run(near, backup, new_id="restored", **options):
         await near.cluster.stop("steward-1")
         await restore(near, backup, **options)
-        monkeypatch.setattr(worker, "Cluster", lambda _id, *others: Cluster(new_id, *others))
+        monkeypatch.setattr(worker, "SourceCluster", lambda _id, *others: SourceCluster(new_id, *others))
         await near.cluster.start("steward-1")
 
     return run
@@ -83,12 +83,12 @@ async def test_a_restored_cluster_destroys_newer_replicas_only_when_it_is_asked_
             return [one.body if one.status == 200 else None for one in responses]
 
         await far.ok("PUT", "/flat")
-        far.wire.is_cut = True
+        far.wire.is_truncated = True
         await near.replicate()
         for key in "abcd":
             await near.put(key, b"old")
         await near.ok("DELETE", "/data/b")
-        backup, far.wire.is_cut = back_up(near), False
+        backup, far.wire.is_truncated = back_up(near), False
         for key in "abcde":
             await near.put(key, b"newer")
         await near.caught_up()

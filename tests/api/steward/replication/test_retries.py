@@ -5,16 +5,19 @@ import pytest
 from api.steward.replication import retries
 from api.steward.replication.link import RETRY_S_MAX
 from cluster.backoff import Backoff
-from metaraft.protocol.replication import Waiting
+from metaraft.protocol.replication import BacklogEntry
 
 
 def attempts_of_an_hour(*, has_uploaded, hastens=False, failed=False):
-    found, waiting = retries.Retries(Backoff(0.25, RETRY_S_MAX)), Waiting("k", 1, False, 1, 0, 1, "error", failed)
+    found, waiting = (
+        retries.RetrySchedule(Backoff(0.25, RETRY_S_MAX)),
+        BacklogEntry("k", 1, False, 1, 0, 1, "error", failed),
+    )
     for now in range(3600):
         if hastens:
-            found.hasten(now)
+            found.retry_early(now)
         if found.is_due(waiting, now, with_others=now >= found.others_at):
-            found.note_failure(waiting, now, uploads=int(has_uploaded))
+            found.record_failure(waiting, now, uploads=int(has_uploaded))
             yield now
 
 

@@ -113,7 +113,7 @@ async def test_encrypted_objects_arrive_encrypted_and_a_clients_key_holds_back_n
 @pytest.mark.exhaustive
 async def test_a_cut_link_loses_nothing_and_lost_responses_add_no_version(foreign):
     async with two_sites(foreign=foreign) as (near, far):
-        far.wire.is_cut = True
+        far.wire.is_truncated = True
         await near.replicate()
         for body in (b"1", b"2", b"1"):
             await near.put("k", body)
@@ -129,7 +129,7 @@ async def test_a_cut_link_loses_nothing_and_lost_responses_add_no_version(foreig
             seen.append(line)
             return not line.startswith(("HEAD", "GET")) and "partNumber=1" not in line and seen.count(line) % 2
 
-        far.wire.is_cut, far.wire.drops_response = False, every_other_write
+        far.wire.is_truncated, far.wire.drops_response = False, every_other_write
         assert (await near.caught_up())["error"] == ""
         assert await far.history() == await near.history()
         assert sum("parts?partNumber=1" in line for line in far.wire.requests) == 1  # the upload was continued
@@ -157,7 +157,7 @@ async def test_a_key_that_the_target_refuses_holds_back_only_itself():
 async def test_two_sites_that_replicate_to_each_other_end_on_the_same_version_without_a_loop():
     async with two_sites() as (near, far):
         await far.add_target(near, "near")
-        near.wire.is_cut = far.wire.is_cut = True
+        near.wire.is_truncated = far.wire.is_truncated = True
         await near.replicate(rule(existing="Disabled"))
         await far.replicate(rule("near", existing="Disabled"))
         for key in ("both", "here"):
@@ -166,7 +166,7 @@ async def test_two_sites_that_replicate_to_each_other_end_on_the_same_version_wi
         await until(far.clock, lambda date: date > written)  # the clocks of two clusters differ
         for key in ("there", "both"):
             await far.put(key, far.url.encode())
-        near.wire.is_cut = far.wire.is_cut = False
+        near.wire.is_truncated = far.wire.is_truncated = False
         await near.caught_up()
         await far.caught_up()
         here, there = await near.history(), await far.history()

@@ -13,9 +13,9 @@ from api.steward.replication.link import LinkSender
 from api.steward.rewrites import worker
 from cluster.errors import Unavailable
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands.replication import NoteDeliveries, NoteDelivery
+from metaraft.protocol.commands.replication import RecordDeliveries, RecordDelivery
 from metaraft.protocol.commands.rewrites import Rewrite
-from metaraft.protocol.commands.steward import RenewShare, ReserveTime
+from metaraft.protocol.commands.steward import RenewShare, ReserveRateLimitTime
 from metaraft.protocol.queries.rewrites import ListRewrites
 from metaraft.state import lease as lease_rows
 from tests.api.steward.replication.sites import BOTH, document, rule, site
@@ -26,10 +26,10 @@ from tests.polling import until
 @pytest.fixture(autouse=True)
 def commits(monkeypatch):
     """The commands that were applied, with their results. Stewards renew often, and no share expires by itself."""
-    monkeypatch.setattr(lease, "RENEW_S", 0.1)
+    monkeypatch.setattr(lease, "RENEW_INTERVAL_S", 0.1)
     monkeypatch.setattr(worker, "POLL_S", 0.05)
     monkeypatch.setattr(lease_rows, "STEWARD_LEASE_MS", 10**9)
-    monkeypatch.setattr(target, "SILENCE_S", 3600.0)
+    monkeypatch.setattr(target, "CONNECTION_TIMEOUT_S", 3600.0)
     applied, commit = [], MetaClient.commit
 
     async def record(client, command, **options):
@@ -75,8 +75,8 @@ async def test_each_steward_does_its_part_of_a_replication_and_of_a_rewrite(comm
             await near.put(key, b"x")
         await near.wait()
         assert await far.history() == await near.history()
-        sent = Counter(one.epoch for one, _ in commits if isinstance(one, NoteDelivery))
-        sent.update(one.epoch for one, _ in commits if isinstance(one, NoteDeliveries) for _ in one.notes)
+        sent = Counter(one.epoch for one, _ in commits if isinstance(one, RecordDelivery))
+        sent.update(one.epoch for one, _ in commits if isinstance(one, RecordDeliveries) for _ in one.notes)
         assert_divided("replication", {name: sent[share.epoch] for name, share in shares.items()})
 
         await near.ok("DELETE", "/data?replication")
@@ -109,7 +109,7 @@ async def test_a_steward_keeps_its_slices_while_its_requests_are_in_flight(commi
 async def test_the_late_requests_of_a_killed_steward_change_no_order(foreign, monkeypatch):
     async with replicating(1, foreign=foreign) as (near, far, _):
         released = await hold_first_versions(near, far, 6)
-        monkeypatch.setattr(LinkSender, "_recheck", AsyncMock())  # a killed process reports nothing
+        monkeypatch.setattr(LinkSender, "_request_recheck", AsyncMock())  # a killed process reports nothing
         await near.cluster.stop("steward-1")
         monkeypatch.setattr(lease_rows, "STEWARD_LEASE_MS", 2000)
         for name in ("steward-2", "steward-3"):
@@ -117,10 +117,10 @@ async def test_the_late_requests_of_a_killed_steward_change_no_order(foreign, mo
         await near.caught_up()
         late = set()
 
-        async def note_response(line):
+        async def record_response(line):
             late.update([line] if line.startswith("PUT") else [])
 
-        far.wire.drops_response = note_response
+        far.wire.drops_response = record_response
         released.set()
         await until(lambda: len(late) == 6)
         assert await far.history() == await near.history()
@@ -129,16 +129,16 @@ async def test_the_late_requests_of_a_killed_steward_change_no_order(foreign, mo
 @pytest.mark.exhaustive
 async def test_the_wait_fails_and_names_the_one_steward_that_cannot_reach_the_target(monkeypatch):
     async with replicating(3) as (near, _, shares):
-        probe = target.Remote.probe
+        probe = target.RemoteTarget.probe
 
         async def fail_on_one(remote):
             if remote._pace._share == shares["steward-2"]:
                 raise Unavailable("CannotConnect", "no route")
             await probe(remote)
 
-        monkeypatch.setattr(target.Remote, "probe", fail_on_one)
+        monkeypatch.setattr(target.RemoteTarget, "probe", fail_on_one)
         assert "no route (on steward-2)" in await near.wait(code=1)
-        monkeypatch.setattr(target.Remote, "probe", probe)
+        monkeypatch.setattr(target.RemoteTarget, "probe", probe)
         assert "up to date" in await near.wait()
 
 
@@ -148,7 +148,7 @@ async def test_all_bytes_to_a_limited_target_are_reserved_and_an_unfinished_body
         for key in range(8):
             await near.put(key, bytes(5000))
         await near.caught_up()
-        reserved = [one for one, _ in commits if isinstance(one, ReserveTime)]
+        reserved = [one for one, _ in commits if isinstance(one, ReserveRateLimitTime)]
         assert (len({one.rate for one in reserved}), len({one.epoch for one in reserved})) == (1, 2)
         assert 2000 <= sum(one.span_ms for one in reserved) <= 2500
         await near.put("large", bytes(5_000_000))

@@ -18,7 +18,7 @@ async def delete_current(far, key):
 @BOTH
 @pytest.mark.slow
 async def test_each_difference_is_named_and_repaired(foreign, monkeypatch):
-    monkeypatch.setattr(verifier, "PAGE", 3)
+    monkeypatch.setattr(verifier, "STEP_ITEMS_MAX", 3)
     async with two_sites(foreign=foreign) as (near, far):
         await near.replicate()
         for key in ("equal", "hidden", "lost", "older", "replaced", "tags", "undeleted"):
@@ -119,8 +119,8 @@ async def test_only_a_read_finds_other_bytes_behind_equal_headers():
 
 @pytest.mark.exhaustive
 async def test_another_steward_continues_and_the_named_findings_are_bounded(monkeypatch):
-    monkeypatch.setattr(verifier, "PAGE", 2)
-    monkeypatch.setattr(replication_verification, "NAMED_MAX", 2)
+    monkeypatch.setattr(verifier, "STEP_ITEMS_MAX", 2)
+    monkeypatch.setattr(replication_verification, "DIFFERENCES_LISTED_MAX", 2)
     async with two_sites() as (near, far):
         await near.replicate()
         for key in "abcde":

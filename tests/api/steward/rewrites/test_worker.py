@@ -17,24 +17,24 @@ from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
 from cluster.sealing import Sealer
 from cluster.volumes import Capacity
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme
 from metaraft.protocol.commands.objects import CopyObject
-from metaraft.protocol.commands.rewrites import EncryptExisting, NoteRewriteError, Rewrite, StagePart
+from metaraft.protocol.commands.rewrites import EncryptExisting, RecordRewriteError, Rewrite, StagePart
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.encryption import BucketEncryption
-from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.slices import Share
-from metaraft.rows.rewrites import heads_of
+from metaraft.rows.rewrites import iter_part_heads
 from metaraft.rows.schema import Kind
 from tests.api.steward.local_steward import delete, once, replicas, rows, steward, stop_daemon
 from tests.polling import until
 from tests.replicas import replicas_below
 from tests.seeded import random_bytes
 
-CODED, COPIES = Coded(4, 2), Replicated(3)
+CODED, COPIES = ErasureCoded(4, 2), Replicated(3)
 ENCRYPT = (SetBucketEncryption("bucket", BucketEncryption("s3")), EncryptExisting("bucket"))
 RECODE = (SetScheme("bucket", CODED),)
 
@@ -52,7 +52,7 @@ class Bucket:
         """Change the bucket, and queue its versions."""
         for command in commands:
             self.o.meta.state.do(command)
-        self.o.do.buckets.forget_all()
+        self.o.do.buckets.invalidate_all()
         conversion = BucketConversion(self.o.meta, self.o.disks.nodes, self.config.timings, lambda: None)
         await conversion.convert(self.collector.epoch)
 
@@ -61,7 +61,7 @@ class Bucket:
         step = worker.rewriting_worker(self.o.meta, self.o.disks.nodes, self.content, self.config, Share(0)).step
         while not await step():
             pass
-        assert compare(self.o.meta.state.rows) == WrongCounters()
+        assert find_wrong_counters(self.o.meta.state.rows) == WrongCounters()
 
     async def rewrite_until(self, is_last):
         """Work until a command has been applied, and die then."""
@@ -89,13 +89,13 @@ class Bucket:
 
     async def schemes(self, key):
         body = (await self.o.find(key)).version.body
-        return [head.scheme for head in heads_of(self.o.meta.state.rows, 1, body)]
+        return [head.scheme for head in iter_part_heads(self.o.meta.state.rows, 1, body)]
 
     async def stream(self, key, bucket="bucket"):
         """The content as a GET gets it."""
         objects, call = self.o.do.objects, self.o.call()
         opened = await objects.unlock(await self.o.find(key, bucket), key, None, call)
-        return objects.content(opened.found, Span(0, opened.found.version.size), call, opened.key)
+        return objects.open_content(opened.found, Span(0, opened.found.version.size), call, opened.key)
 
     async def get(self, key, bucket="bucket"):
         content = await self.stream(key, bucket)
@@ -149,7 +149,7 @@ async def test_an_encrypted_bucket_changes_to_a_coding_and_back_without_a_key(tm
     large, parts = random_bytes(CHUNK_BYTES + 5), (random_bytes(MIB), random_bytes(2 * KIB))
     async with bucket(tmp_path) as (b, o):
         await b.change(ENCRYPT[0])
-        o.do.buckets.forget_all()
+        o.do.buckets.invalidate_all()
         await o.put("large", large)
         await o.upload("parts", *parts)
         b.content._keys = None
@@ -233,14 +233,14 @@ async def test_a_download_outlasts_the_rewrite_and_the_deletion_of_the_old_files
         found, not_begun = await o.find("key"), await b.stream("key")
         async with (await b.stream("key"))() as download:
             first = bytes(await anext(download))
-            download.take_back(len(first) - 1000)
+            download.undo_progress(len(first) - 1000)
             await b.change(*change)
             await b.rewrite()
             await b.collect()
             assert first[:1000] + b"".join([bytes(piece) async for piece in download]) == b"".join(parts)
         async with not_begun() as download:
             assert b"".join([bytes(piece) async for piece in download]) == b"".join(parts)
-        heads, _ = await o.do.objects.part_heads(found, 0, 10, o.call())
+        heads, _ = await o.do.objects.list_parts(found, 0, 10, o.call())
         assert [head.size for head in heads] == [*map(len, parts)]
         await o.put("key", b"another version")
         await b.collect()
@@ -261,7 +261,7 @@ async def test_a_lost_chunk_fails_its_version_alone(tmp_path):
         await b.rewrite()
         assert (b.progress.left, b.progress.failed, b.progress.done, b.progress.obstacle) == (1, 1, 1, "")
         assert b.progress.failure.startswith("a-lost: ")
-        o.meta.state.do(NoteRewriteError("bucket", "", 0, "DisksDown", "an obstacle that has gone"))
+        o.meta.state.do(RecordRewriteError("bucket", "", 0, "DisksDown", "an obstacle that has gone"))
         await b.rewrite()
         assert (b.progress.failed, b.progress.obstacle) == (1, "")
         await delete(o, "a-lost")
@@ -316,7 +316,7 @@ async def test_a_version_that_would_fill_the_disks_is_left_as_it_is(tmp_path, mo
         await o.put("fits", random_bytes(MIB))
         await o.put("too-large", random_bytes(2 * MIB))
         await b.change(*RECODE)
-        monkeypatch.setattr(free_space, "capacity_of", lambda *_: Capacity(GIB, 4 * MIB, 1))
+        monkeypatch.setattr(free_space, "responding_capacity", lambda *_: Capacity(GIB, 4 * MIB, 1))
         await b.rewrite()
         assert (await b.schemes("fits"), await b.schemes("too-large")) == ([CODED], [COPIES])
         assert b.progress.failure.startswith("too-large: rewriting the object needs 3145728 bytes")

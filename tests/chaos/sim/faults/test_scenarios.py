@@ -29,7 +29,7 @@ SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot,
 def test_a_scenario_succeeds_on_a_prepared_cluster_and_violates_nothing(scenario: type[Scenario], seeds: int) -> None:
     first = int(os.environ[SIM_SEED])
     for seed in range(first, first + seeds):
-        assert play(scenario, seed)[scenario.succeeded] == 1, seed
+        assert play(scenario, seed)[scenario.success_counter] == 1, seed
 
 
 @pytest.mark.slow
@@ -45,7 +45,7 @@ def test_each_scenario_succeeds_in_some_scripted_seed() -> None:
         outcome = simulate(seed)
         assert not outcome.broken
         counts.update(outcome.counts)
-        if all(counts[scenario.succeeded] for scenario in SCENARIOS):
+        if all(counts[scenario.success_counter] for scenario in SCENARIOS):
             return
     raise AssertionError(f"in {len(seeds)} seeds some scenario never succeeded: {counts}")
 

@@ -397,7 +397,7 @@ def _errors():
 def _answers():
     """A header of Amazon's own is in lower case there, and MinIO capitalizes most of them, so they are left out."""
     standard = "etag|last-modified|content-(?:length|type|range)|date|location|x-amz-meta-[a-z]+"
-    further = {
+    additional = {
         "ListBuckets": Sent("GET", "/"),
         "CreateBucket": Sent("PUT", "/{bucket}-2"),
         "range": GET.but({"Range": "bytes=0-1"}),
@@ -406,6 +406,6 @@ def _answers():
         "folders of V1": LIST.but(query="delimiter=%2F&max-keys=3"),
         "GetObjectAcl": Sent("GET", "/{bucket}/a?acl"),
     }
-    for name, sent in (OPERATIONS | further).items():
+    for name, sent in (OPERATIONS | additional).items():
         yield "header names", name, sent.but(then=None, shows=f"(?im)^({standard}):")
         yield "elements", name, sent.but(then=None, shows=r"<(\?xml|\w+)")

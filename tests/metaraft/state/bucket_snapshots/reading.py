@@ -2,18 +2,18 @@
 
 import msgspec
 
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.check import WrongCounters
-from metaraft.protocol.commands.bucket_snapshots import TendSnapshots
-from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.commands.bucket_snapshots import MaintainSnapshots
+from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.results import Failed
 from metaraft.rows.bucket_snapshots.timeline import revision_at
-from metaraft.rows.bucket_snapshots.versions import as_it_was
+from metaraft.rows.bucket_snapshots.versions import version_as_of
 from metaraft.rows.lookups import find_bucket
-from metaraft.rows.schema import Kind, bucket_key, object_key_of, successor
+from metaraft.rows.schema import Kind, bucket_key, object_key_of, prefix_range_end
 from tests.metaraft.versions import dereference
 
 PAST_KINDS = range(Kind.PAST, Kind.TIMELINE + 1)
@@ -22,7 +22,9 @@ PAST_KINDS = range(Kind.PAST, Kind.TIMELINE + 1)
 def stored(meta, kind):
     """The VERSION rows or PAST rows of the bucket `b`."""
     start = bucket_key(1, 1, kind)
-    return [(key, msgspec.msgpack.decode(row, type=Version)) for key, row in meta.rows.scan(start, successor(start))]
+    return [
+        (key, msgspec.msgpack.decode(row, type=Version)) for key, row in meta.rows.scan(start, prefix_range_end(start))
+    ]
 
 
 def state_at(meta, point):
@@ -31,7 +33,7 @@ def state_at(meta, point):
     if isinstance(revision, Failed):
         return revision.code
     return {
-        (object_key_of(key), one.revision): as_it_was(meta.rows, key, one, revision)
+        (object_key_of(key), one.revision): version_as_of(meta.rows, key, one, revision)
         for key, one in stored(meta, Kind.VERSION) + stored(meta, Kind.PAST)
         if one.revision <= revision and (not one.ended or revision < one.ended)
     }
@@ -49,12 +51,12 @@ def labels(meta):
 
 def settle(meta):
     """Do the steward's work, and check all counters."""
-    meta.do(Convert(1))  # an entry, which carries the time
+    meta.do(ConvertChunks(1))  # an entry, which carries the time
     while meta.ask(GetSnapshots("b")).past.due:
-        meta.do(TendSnapshots("b"))
-    while meta.do(Convert(1000)).more or dereference(meta)[1]:
+        meta.do(MaintainSnapshots("b"))
+    while meta.do(ConvertChunks(1000)).more or dereference(meta)[1]:
         pass
-    assert compare(meta.rows) == WrongCounters()
+    assert find_wrong_counters(meta.rows) == WrongCounters()
 
 
 def past_rows(meta):

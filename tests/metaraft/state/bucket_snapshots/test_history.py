@@ -1,8 +1,8 @@
 """The history under a wrong clock: a time is answered rightly or refused, and nothing is freed early."""
 
 from metaraft.protocol.bucket_snapshots import HISTORY_MS_MAX, Schedule
-from metaraft.protocol.clock import Reading
-from metaraft.protocol.commands.bucket_snapshots import SetHistory, SetSchedules, TendSnapshots
+from metaraft.protocol.clock import ClockReading
+from metaraft.protocol.commands.bucket_snapshots import MaintainSnapshots, SetHistory, SetSchedules
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
@@ -27,7 +27,7 @@ class Clocked(Metadata):
             self.do(command)
 
     def do(self, command):
-        reading = Reading(self.real_ms + self.ahead_ms, self.real_ms - self._read_ms)
+        reading = ClockReading(self.real_ms + self.ahead_ms, self.real_ms - self._read_ms)
         self._read_ms, self.now_ms = self.real_ms, max(self.now_ms, reading.wall_ms)
         applied = self.machine.apply(
             encode(Batch(self.now_ms, (envelope(command, self.next_key(), self.now_ms),), reading))
@@ -82,10 +82,10 @@ def test_a_small_step_back_of_the_date_keeps_the_order_of_the_changes():
 
 def test_a_schedule_goes_on_after_a_clock_was_ahead():
     meta = with_bucket(Clocked())
-    meta.at(0, SetSchedules("b", (Schedule(60 * MINUTE_MS, 10),)), TendSnapshots("b"))
-    meta.at(0, TendSnapshots("b"), TendSnapshots("b"), ahead_ms=YEAR_MS)
-    meta.at(0, TendSnapshots("b"), TendSnapshots("b"))
-    meta.at(60, TendSnapshots("b"))
+    meta.at(0, SetSchedules("b", (Schedule(60 * MINUTE_MS, 10),)), MaintainSnapshots("b"))
+    meta.at(0, MaintainSnapshots("b"), MaintainSnapshots("b"), ahead_ms=YEAR_MS)
+    meta.at(0, MaintainSnapshots("b"), MaintainSnapshots("b"))
+    meta.at(60, MaintainSnapshots("b"))
     assert len(set(labels(meta))) == 4
 
 

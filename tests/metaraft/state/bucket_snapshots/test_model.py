@@ -6,33 +6,33 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.bucket_snapshots import Point, Schedule
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import (
     AddSnapshot,
     EraseKey,
+    MaintainSnapshots,
     RemoveSnapshot,
     SetHistory,
     SetSchedules,
-    TendSnapshots,
 )
 from metaraft.protocol.commands.buckets import DeleteBucket, SetScheme, SetVersioning
-from metaraft.protocol.commands.chunks import Convert, Dereference
+from metaraft.protocol.commands.chunks import ConvertChunks, ReleaseChunkReferences
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetAcl, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.commands.transactions import RenameObject, Transact
-from metaraft.protocol.model import Assembled, Inline, Parts, Replicated, Usage, Which
+from metaraft.protocol.model import AssembledBody, Inline, Parts, Replicated, Usage, VersionSelector
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.results import Failed
 from metaraft.rows.bucket_snapshots.timeline import revision_at
-from metaraft.rows.bucket_snapshots.versions import revision_of
-from metaraft.rows.bucket_snapshots.view import View
+from metaraft.rows.bucket_snapshots.versions import revision_from_row_key
+from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.lookups import find_bucket
 from metaraft.rows.schema import Kind, object_key_of
 from metaraft.state.bucket_snapshots import trimming
-from metaraft.state.objects import parts_of
+from metaraft.state.objects import iter_body_parts
 from tests.metaraft.metadata import acks, put, put_chunks, with_bucket
 from tests.metaraft.state.bucket_snapshots.reading import labels, past_rows, settle, state_at, stored
 from tests.metaraft.versions import assembled, chunk_rows
@@ -57,8 +57,8 @@ class World:
     def content(self, version):
         """A version without what a client cannot see."""
         body = version.body
-        if isinstance(body, Parts | Assembled):
-            parts = parts_of(self.meta.machine._counters, 1, body)
+        if isinstance(body, Parts | AssembledBody):
+            parts = iter_body_parts(self.meta.machine._counters, 1, body)
             body = Inline(b"".join(ref.chunk_id for one in parts for ref in one.chunks))
         return replace(version, body=body, ended=0)
 
@@ -67,7 +67,7 @@ class World:
 
     def command(self, step):
         draw, key, other = self.draw, self.draw.choice("xyz"), self.draw.choice("xyz")
-        known = [Which(None if one.null else one.revision) for _, one in stored(self.meta, Kind.VERSION)]
+        known = [VersionSelector(None if one.null else one.revision) for _, one in stored(self.meta, Kind.VERSION)]
         which, small = draw.choice([None, *known]), put(key, b"%d" % step)
         large = put_chunks(key, draw.choices("abcdef", k=2), acks(1, 2, 3))
         choices = [
@@ -82,13 +82,13 @@ class World:
             (1, SetAcl("b", key, draw.choice([None, ()]))),
             (self.versioned * (step > 30), SetVersioning("b", draw.choice(["enabled", "suspended"]))),
             (0.3, SetScheme("b", Replicated(draw.choice([2, 3])))),
-            (1, Convert(draw.randint(1, 4))),
-            (1, Dereference(3)),
+            (1, ConvertChunks(draw.randint(1, 4))),
+            (1, ReleaseChunkReferences(3)),
             (3, AddSnapshot("b", f"s{draw.randrange(6)}")),
             (2, RemoveSnapshot("b", draw.choice(["none", *self.snapshots]))),
             (0.7, SetHistory("b", draw.choice([0, 0, 2000, 6000]))),
             (0.3, SetSchedules("b", draw.choice([(), (Schedule(3000, 2),)]))),
-            (3, TendSnapshots("b")),
+            (3, MaintainSnapshots("b")),
             (0.4, EraseKey("b", key)),
         ]
         return draw.choices([one for _, one in choices], [weight for weight, _ in choices])[0]
@@ -115,21 +115,24 @@ class World:
         self.snapshots = {label: self.snapshots.get(label, dict(present)) for label in labels(meta)}
         self.times[meta.now_ms] = present
 
-    def look_up(self, point, copy):
+    def refresh_key(self, point, copy):
         """A view must find the current version and the null version of each key."""
         bucket = find_bucket(self.meta.rows, "b")
-        view = View(self.meta.rows, bucket, revision_at(self.meta.rows, bucket, point))
+        view = BucketView(self.meta.rows, bucket, revision_at(self.meta.rows, bucket, point))
         for key in "xyz":
             versions = [one for name, one in sorted(copy.items()) if name[0] == key]
             nulls = [one for one in versions if one.null]
-            for row, expected in ((view.current(key.encode()), versions), (view.named(key.encode(), Which()), nulls)):
-                assert (row and revision_of(row[0])) == (expected[-1].revision if expected else None)
+            for row, expected in (
+                (view.current_version_row(key.encode()), versions),
+                (view.specified_version_row(key.encode(), VersionSelector()), nulls),
+            ):
+                assert (row and revision_from_row_key(row[0])) == (expected[-1].revision if expected else None)
 
     def compare(self):
         meta = self.meta
         for label, copy in self.snapshots.items():
             assert {name: self.content(one) for name, one in state_at(meta, Point(label=label)).items()} == copy
-            self.look_up(Point(label=label), copy)
+            self.refresh_key(Point(label=label), copy)
         oldest_ms = max(self.since_ms, meta.now_ms - self.history_ms)
         for time_ms in [*list(self.times)[-8::2], oldest_ms - 1, oldest_ms]:
             state = state_at(meta, Point(time_ms=time_ms))
@@ -140,7 +143,7 @@ class World:
             else:
                 copy = self.times[max(one for one in self.times if one <= time_ms)]
                 assert {name: self.content(one) for name, one in state.items()} == copy
-                self.look_up(Point(time_ms=time_ms), copy)
+                self.refresh_key(Point(time_ms=time_ms), copy)
                 self.seen["time"] += 1
         present = self.times[meta.now_ms]
         shown = Counter(name for copy in self.snapshots.values() for name in copy if name not in present)
@@ -148,7 +151,7 @@ class World:
             copy = self.snapshots[listed.snapshot.label]
             assert listed.held == usage_of(one for name, one in copy.items() if shown[name] == 1)
             self.seen["held"] += listed.held.objects
-        assert compare(meta.rows) == WrongCounters()
+        assert find_wrong_counters(meta.rows) == WrongCounters()
 
 
 @pytest.mark.sample(every=4)
@@ -171,7 +174,7 @@ def test_the_past_equals_plain_copies_and_leaves_nothing_behind(seed, monkeypatc
     for label in world.snapshots:
         meta.do(RemoveSnapshot("b", label))
     for key, one in stored(meta, Kind.VERSION):
-        meta.do(DeleteObject("b", object_key_of(key), which=Which(None if one.null else one.revision)))
+        meta.do(DeleteObject("b", object_key_of(key), which=VersionSelector(None if one.null else one.revision)))
     settle(meta)
     assert past_rows(meta) == []
     assert not any(chunk.count for chunk in chunk_rows(meta).values())

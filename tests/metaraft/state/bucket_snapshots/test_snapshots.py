@@ -3,16 +3,16 @@
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.references import compare
+from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.bucket_snapshots import SNAPSHOTS_MAX, Point, Schedule
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.bucket_snapshots import (
     AddSnapshot,
     EraseKey,
+    MaintainSnapshots,
     RemoveSnapshot,
     SetHistory,
     SetSchedules,
-    TendSnapshots,
 )
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
@@ -20,10 +20,10 @@ from metaraft.protocol.commands.objects import DeleteObject, SetTags
 from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.commands.transactions import RenameObject
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import Usage, Which
+from metaraft.protocol.model import Usage, VersionSelector
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots, ListSnapshotSummaries
-from metaraft.protocol.queries.quotas import CheckRoom, GetQuotas
-from metaraft.protocol.results import Erased
+from metaraft.protocol.queries.quotas import CheckQuota, GetQuotas
+from metaraft.protocol.results import KeyErased
 from metaraft.rows.schema import Kind
 from metaraft.state.bucket_snapshots import trimming
 from tests.metaraft.metadata import COPIES, START_MS, Metadata, envelope, put, with_bucket
@@ -54,7 +54,7 @@ def test_only_the_first_overwrite_after_a_snapshot_keeps_anything():
         meta.do(SetTags("b", "k", {"n": str(number)}))
     for _ in range(5):
         meta.do(put("k", b"newer"))
-    assert past_rows(meta).count(Kind.PAST) == past_rows(meta).count(Kind.FORMER) == 1
+    assert past_rows(meta).count(Kind.PAST) == past_rows(meta).count(Kind.PREVIOUS) == 1
     found = meta.ask(GetSnapshots("b"))
     assert (found.past.kept, {one.held for one in found.snapshots}) == (Usage(3, 1), {Usage()})
 
@@ -69,7 +69,7 @@ def test_a_snapshot_counts_what_its_own_log_entry_wrote_before_it():
 def test_the_rows_do_not_depend_on_how_many_commands_a_transaction_has():
     first, second = with_bucket(), with_bucket()
     commands = [put("x"), put("y"), AddSnapshot("b", "1"), put("x"), AddSnapshot("b", "2"), AddSnapshot("b", "3")]
-    commands += [put("x"), put("y"), RemoveSnapshot("b", "3"), RemoveSnapshot("b", "1"), TendSnapshots("b")]
+    commands += [put("x"), put("y"), RemoveSnapshot("b", "3"), RemoveSnapshot("b", "1"), MaintainSnapshots("b")]
     commands += [SetQuota("bucket", "b", 100)]
     first.enter([envelope(one, first.next_key(), first.now_ms) for one in commands])
     for command in commands:
@@ -101,10 +101,10 @@ def test_a_schedule_takes_one_snapshot_a_period_without_catching_up_and_removes_
     meta.do(SetSchedules("b", (Schedule(24 * HOUR_MS, 5), Schedule(HOUR_MS, 2))))
     for hours in (0, 0.1, 1, 1, 100):
         meta.now_ms = START_MS + int(hours * HOUR_MS)
-        meta.do(TendSnapshots("b"))
+        meta.do(MaintainSnapshots("b"))
         meta.restart()
         meta.do(SetSchedules("b", (Schedule(HOUR_MS, 2), Schedule(24 * HOUR_MS, int(hours) + 6))))
-        meta.do(TendSnapshots("b"))
+        meta.do(MaintainSnapshots("b"))
     kept = ["1d-20231114-221320", "1h-20231114-231320", "1h-20231119-021320", "1d-20231119-021320"]
     assert labels(meta) == ["mine", *(f"auto-{one}" for one in kept)]
     meta.do(SetSchedules("b", ()))
@@ -139,7 +139,7 @@ def test_what_the_past_keeps_counts_against_a_quota_until_it_is_freed():
     meta.do(DeleteObject("b", "gone"))
     meta.do(SetQuota("bucket", "b", 10))
     assert meta.code(put("k", b"123")) == meta.code(RenameObject("b", "k", "other")) == "QuotaExceeded"
-    assert "snapshots" in meta.ask(CheckRoom("b", "k", 3)).message
+    assert "snapshots" in meta.ask(CheckQuota("b", "k", 3)).message
     meta.do(DeleteObject("b", "k"))
     found = meta.ask(GetQuotas("b"))
     assert (found.quotas[0].used, found.upload_bytes) == (Usage(8, 2), (0,))
@@ -159,30 +159,30 @@ def test_a_bucket_is_deleted_only_when_nothing_covers_its_past(monkeypatch):
         assert meta.code(DeleteBucket("b")) == "BucketNotEmpty"
         meta.do(command)
     assert meta.code(DeleteBucket("b")) == "PastNotFreed"
-    assert meta.do(TendSnapshots("b")).more
+    assert meta.do(MaintainSnapshots("b")).more
     assert isinstance(meta.do(DeleteBucket("b")), Done)
     assert past_rows(meta) == []
-    assert compare(meta.rows).usage == []
+    assert find_wrong_counters(meta.rows).usage == []
 
 
 def test_a_key_is_erased_only_after_its_versions_are_deleted_which_a_lock_forbids():
     meta = with_bucket()
     meta.do(SetVersioning("b", "enabled"))
     meta.do(SetBucketLock("b", BucketLock()))
-    old, new, _ = (Which(meta.do(put(key)).revision) for key in ("k", "k", "k2"))
+    old, new, _ = (VersionSelector(meta.do(put(key)).revision) for key in ("k", "k", "k2"))
     meta.do(SetLegalHold("b", "k", hold=True, which=old))
     meta.do(AddSnapshot("b", "one"))
     meta.do(DeleteObject("b", "k", which=new))
     assert meta.code(EraseKey("b", "k")) == "KeyInUse"
     assert meta.code(DeleteObject("b", "k", which=old, bypass=True)) == "ObjectLocked"
-    assert meta.do(EraseKey("b", "k", old.revision)) == Erased(0, more=False)
+    assert meta.do(EraseKey("b", "k", old.revision)) == KeyErased(0, more=False)
     meta.do(SetLegalHold("b", "k", hold=False, which=old))
     meta.do(DeleteObject("b", "k", which=old))
     assert state_at(meta, Point(label="one"))["k", old.revision].lock.hold
     meta.do(put("k", b"clean"))
-    assert meta.do(EraseKey("b", "k")) == Erased(2, more=False)
+    assert meta.do(EraseKey("b", "k")) == KeyErased(2, more=False)
     assert data_at(meta, label="one") == {"k2": b"data"}
-    assert Kind.FORMER not in past_rows(meta)
+    assert Kind.PREVIOUS not in past_rows(meta)
     assert meta.code(EraseKey("b", "")) == "InvalidKey"
 
 
@@ -219,11 +219,11 @@ def test_the_buckets_with_a_past_are_listed_in_pages():
 
 
 @pytest.mark.parametrize(
-    "kind", [Kind.PAST, Kind.FORMER, Kind.ENDED, Kind.SNAPSHOT, Kind.LABEL, Kind.KEPT, Kind.TIMELINE]
+    "kind", [Kind.PAST, Kind.PREVIOUS, Kind.ENDED, Kind.SNAPSHOT, Kind.LABEL, Kind.KEPT, Kind.TIMELINE]
 )
 def test_the_check_finds_a_missing_row(kind):
     meta = with_bucket()
     for command in (put("k"), AddSnapshot("b", "one"), SetTags("b", "k", {"a": "b"}), replace(put("k"), owner="x")):
         meta.do(command)
     meta.rows.delete(next(key for key, _ in meta.rows.items() if key[0] == kind))
-    assert compare(meta.rows).past
+    assert find_wrong_counters(meta.rows).past

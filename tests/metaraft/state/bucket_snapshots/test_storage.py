@@ -5,7 +5,7 @@ from msgspec.structs import replace
 from metaraft.protocol.bucket_snapshots import Point
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot
 from metaraft.protocol.commands.buckets import SetScheme
-from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.commands.classes import AddClass, RemoveClass
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.named_keys import RemoveNamedKey
@@ -13,7 +13,7 @@ from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.rewrites import Rewrite
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.protocol.queries.chunks import ListReferences
-from metaraft.protocol.queries.rewrites import GetQueued, ListRewrites, SurveyBucket
+from metaraft.protocol.queries.rewrites import EstimateRewrite, GetQueuedVersion, ListRewrites
 from metaraft.protocol.results import Failed
 from metaraft.rows.schema import Kind, scheme_bytes
 from tests.metaraft.metadata import acks, disk_id, put, put_chunks, with_bucket
@@ -41,7 +41,7 @@ def test_ended_versions_get_a_new_number_of_copies_also_if_they_end_during_the_c
         meta.do(put_chunks(key, key, acks(1, 2, 3)))
     end(meta, "a")
     meta.do(SetScheme("b", Replicated(2)))
-    meta.do(Convert(4))
+    meta.do(ConvertChunks(4))
     meta.do(DeleteObject("b", "d"))
     settle(meta)
     assert [scheme for (scheme, _), one in chunk_rows(meta).items() if one.count] == [scheme_bytes(Replicated(2))] * 4
@@ -53,7 +53,7 @@ def test_an_ended_version_stays_queued_and_is_coded():
     rewriting.change(meta, SetScheme("b", rewriting.CODED))
     stage, swap = rewriting.stage(meta, refs), rewriting.swap(meta)
     end(meta, "k")
-    assert meta.ask(GetQueued("b", "k", swap.revision)).version.ended
+    assert meta.ask(GetQueuedVersion("b", "k", swap.revision)).version.ended
     rewriting.done(meta, stage, swap)
     assert shown(meta)[0].body.parts[0].scheme == rewriting.CODED
 
@@ -64,7 +64,7 @@ def test_ended_versions_are_encrypted_with_their_bucket_and_leave_the_queue_when
     end(meta, "x", "y")
     cursor, surveyed = b"", 0
     while cursor is not None:
-        page = meta.ask(SurveyBucket("b", Replicated(3), encrypt=True, cursor=cursor), rows_max=1)
+        page = meta.ask(EstimateRewrite("b", Replicated(3), encrypt=True, cursor=cursor), rows_max=1)
         cursor, surveyed = page.cursor, surveyed + page.rewritten
     rewriting.encrypt(meta)
     assert (surveyed, rewriting.queued(meta)) == (3, ["x", "y", "z"])
@@ -73,7 +73,7 @@ def test_ended_versions_are_encrypted_with_their_bucket_and_leave_the_queue_when
     meta.do(RemoveSnapshot("b", "one"))
     settle(meta)
     assert meta.ask(ListRewrites()).buckets["b"].left == 1
-    assert meta.ask(GetQueued("b", "x", revision)).code == "NotQueued"
+    assert meta.ask(GetQueuedVersion("b", "x", revision)).code == "NotQueued"
 
 
 def test_an_ended_version_is_rewrapped_and_keeps_its_named_key_in_use():

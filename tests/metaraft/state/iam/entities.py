@@ -1,6 +1,6 @@
 """An account with users, groups, roles and policies, for tests."""
 
-from metaraft.check.iam import wrong_access_rows
+from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, CreateGroup, CreatePolicy, CreateRole, CreateUser
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
@@ -19,7 +19,7 @@ def done(metadata: Metadata, *commands: Command) -> None:
     for command in commands:
         result = metadata.do(command)
         assert isinstance(result, Done), (command, result)
-    assert list(wrong_access_rows(metadata.rows)) == []
+    assert list(find_iam_errors(metadata.rows)) == []
 
 
 def policy(name: str, document: str = "", account: str = ACCOUNT) -> CreatePolicy:

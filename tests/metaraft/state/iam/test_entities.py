@@ -29,7 +29,7 @@ from metaraft.protocol.iam.queries import (
     GetEntity,
     ListAccessKeys,
     ListEntities,
-    ListMembers,
+    ListEntityMembers,
 )
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
 from tests.metaraft.metadata import START_MS, Metadata, error_code
@@ -91,7 +91,7 @@ def test_a_user_keeps_keys_groups_and_policies_when_it_is_renamed() -> None:
     assert (after.user.path, after.user.created_ms) == ("/eu/", START_MS)
     assert ([one.name for one in after.groups], [one.name for one in after.attached]) == (["dev"], ["read"])
     assert after.inline == ("own",)
-    assert listed(metadata, ListMembers(entity("group", "dev"))) == (["bert"], None)
+    assert listed(metadata, ListEntityMembers(entity("group", "dev"))) == (["bert"], None)
     key = metadata.ask(GetAccessKey("AKben"))
     assert isinstance(key, AccessKeyFound)
     assert (key.key.user, key.user.name) == ("bert", "bert")
@@ -111,8 +111,8 @@ def test_a_group_keeps_its_members_when_it_is_renamed() -> None:
     metadata = with_account()
     done(metadata, SetMembership(ACCOUNT, "dev", "carl"), SetMembership(ACCOUNT, "dev", "ben"))
     done(metadata, RenameEntity(entity("group", "dev"), name="team"))
-    assert listed(metadata, ListMembers(entity("group", "team"), limit=1)) == (["ben"], "U-ben")
-    assert listed(metadata, ListMembers(entity("group", "team"), after="U-ben")) == (["carl"], None)
+    assert listed(metadata, ListEntityMembers(entity("group", "team"), limit=1)) == (["ben"], "U-ben")
+    assert listed(metadata, ListEntityMembers(entity("group", "team"), after="U-ben")) == (["carl"], None)
     assert metadata.code(RenameEntity(entity("group", "team"), name="ops")) == "EntityAlreadyExists"
     assert metadata.code(RenameEntity(entity("role", "web"), name="x")) == "BadEntity"
 

@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metaraft.check.iam import wrong_access_rows
+from metaraft.check.iam import find_iam_errors
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
@@ -187,7 +187,7 @@ class World(RuleBasedStateMachine):
 
     @invariant()
     def rows_match_each_other(self) -> None:
-        assert list(wrong_access_rows(self.metadata.rows)) == []
+        assert list(find_iam_errors(self.metadata.rows)) == []
 
     @invariant()
     def each_key_has_the_policies_of_its_user_and_groups(self) -> None:

@@ -25,7 +25,7 @@ from metaraft.protocol.iam.queries import (
     GetPolicyDocument,
     GetRoleIdentity,
     IdentityFound,
-    ListMembers,
+    ListEntityMembers,
     PolicyDocumentFound,
     RoleIdentityFound,
 )
@@ -73,7 +73,7 @@ def test_one_read_has_all_policies_that_apply_to_an_access_key() -> None:
         AppliedPolicy("read", "document of read", DEV, READ),
     )
     assert found.boundary == AppliedPolicy("write", "document of write", BEN, WRITE)
-    assert (found.key.policy, found.user.owner) == ("narrow", BEN.account)
+    assert (found.key.policy, found.user.account_id) == ("narrow", BEN.account)
     assert identity(metadata, "AKann").policies == ()
 
 
@@ -122,16 +122,16 @@ def test_a_policy_has_at_most_five_versions_and_numbers_are_not_reused() -> None
 def test_a_policy_knows_what_it_is_attached_to() -> None:
     metadata = with_account()
     done(metadata, AttachPolicy(BEN, READ), AttachPolicy(DEV, READ), AttachPolicy(WEB, READ), SetBoundary(WEB, READ))
-    found = metadata.ask(ListMembers(READ))
+    found = metadata.ask(ListEntityMembers(READ))
     assert isinstance(found, EntitiesFound)
     assert [one.name for one in (*found.users, *found.groups, *found.roles)] == ["ben", "dev", "web"]
-    first = metadata.ask(ListMembers(READ, limit=1))
+    first = metadata.ask(ListEntityMembers(READ, limit=1))
     assert isinstance(first, EntitiesFound)
     assert [one.name for one in first.groups] == ["dev"]
-    rest = metadata.ask(ListMembers(READ, after=first.next_after))
+    rest = metadata.ask(ListEntityMembers(READ, after=first.next_after))
     assert isinstance(rest, EntitiesFound)
     assert ([one.name for one in (*rest.users, *rest.roles)], rest.next_after) == (["ben", "web"], None)
-    boundaries = metadata.ask(ListMembers(READ, boundaries=True))
+    boundaries = metadata.ask(ListEntityMembers(READ, boundaries=True))
     assert isinstance(boundaries, EntitiesFound)
     assert [one.name for one in (*boundaries.users, *boundaries.roles)] == ["web"]
 

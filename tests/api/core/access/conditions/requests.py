@@ -6,7 +6,7 @@ The requests name what `scene` creates. `{NAME}` in them stands for a word of th
 from collections import defaultdict
 from dataclasses import dataclass, field, replace
 
-from api.core.access.policies.actions import ACTIONS, action_of
+from api.core.access.policies.actions import ACTIONS, action_for_operation
 from api.protocols.iam.protocol.request import ANY_PARAMETERS
 from api.protocols.iam.protocol.responses import VERSIONS
 from api.protocols.s3.protocol.operations import OPERATIONS
@@ -72,8 +72,10 @@ def _of_s3() -> list[tuple[str, Ask]]:
         if operation.support != "not implemented":
             example = EXAMPLES[operation.name]
             ask = Ask(operation.name, "s3", example.method, example.target, example.body, example.headers)
-            found.append((action_of(ask.name), ask))
-            if (of_version := action_of(ask.name, version=True)) != action_of(ask.name) and ask.method != "POST":
+            found.append((action_for_operation(ask.name), ask))
+            if (of_version := action_for_operation(ask.name, version=True)) != action_for_operation(
+                ask.name
+            ) and ask.method != "POST":
                 found.append((of_version, ask.with_query("versionId=null")))
     tags, account = "/v20180820/tags/arn%3Aaws%3As3%3A%3A%3Abucket", {"x-amz-account-id": "{account}"}
     control = [

@@ -25,7 +25,7 @@ from tests.api.protocols.s3.local_dialect import md5
 from tests.api.protocols.s3.signed_client import HOST, Client
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 CLAIMS = {
     "aud": "gateway",
@@ -102,7 +102,7 @@ class Scene:
         action, name = ("PutRolePolicy", {"RoleName": "web"}) if caller == "session" else ("PutUserPolicy", _ANN)
         await self.call(action, PolicyName="own", PolicyDocument=policy, **name)
         if ask.service == "s3":  # a request that fails before its first read is decided by the cached rules
-            await self.cluster.apps.meta.read(GetSpace(), deadline=trio.current_time() + PATIENCE_S)
+            await self.cluster.apps.meta.read(GetSpace(), deadline=trio.current_time() + TIMEOUT_S)
 
     async def _create(self, issuer: str) -> None:
         account = (await self.call("GetCallerIdentity")).value("GetCallerIdentityResult", "Account")

@@ -1,16 +1,16 @@
 """Each condition key, with each action to which AWS gives it: a Deny that rests on it denies a real request.
 
-To add a key, enter it in `SUPPLIED` and in a row of `TABLE`. A new operation gets its request by itself (`requests`).
-The conditions of a row are in one Deny, which applies only if each of them holds.
-Source of the actions: Service Authorization Reference, for S3, IAM and STS.
+To add a key, enter it in `SUPPLIED_KEYS` and in a row of `TABLE`. A new operation gets its request by itself
+(`requests`). The conditions of a row are in one Deny, which applies only if each of them holds. Source of the actions:
+Service Authorization Reference, for S3, IAM and STS.
 """
 
 from dataclasses import dataclass, field, replace
 
 import pytest
 
-from api.core.access.policies.actions import ACTIONS, actions_of
-from api.core.access.policies.condition_keys import CALL, SESSION_CLAIMS, SUPPLIED
+from api.core.access.policies.actions import ACTIONS, expand_action_pattern
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY, SESSION_CLAIMS, SUPPLIED_KEYS
 from api.core.access.policies.document import Policy
 from api.core.access.principal import account_id
 from tests.api.core.access.conditions.requests import BOUNDARY_ARN, POLICY_ARN, REQUESTS, Ask
@@ -45,7 +45,7 @@ class Row:
 
 def named(*patterns: str) -> set[str]:
     """The served actions that match. Each pattern must have one."""
-    found = [actions_of(pattern) & REQUESTS.keys() for line in patterns for pattern in line.split()]
+    found = [expand_action_pattern(pattern) & REQUESTS.keys() for line in patterns for pattern in line.split()]
     assert all(found), patterns
     return set().union(*found)
 
@@ -55,7 +55,7 @@ def on(*types: str) -> set[str]:
     return {action for action in REQUESTS if ACTIONS[action] in types}
 
 
-OF_REQUESTS = {key for key in SUPPLIED if not key.startswith("kms:")}
+OF_REQUESTS = {key for key in SUPPLIED_KEYS if not key.startswith("kms:")}
 """No request has an action of KMS as its own. `tests/api/core/kms/test_permissions.py` has those keys."""
 
 ALL, S3 = named("*"), named("s3:*")
@@ -265,7 +265,7 @@ TABLE: dict[str, Row] = {
 
 
 def family(key: str) -> str:
-    """A key as `SUPPLIED` has it."""
+    """A key as `SUPPLIED_KEYS` has it."""
     name, slash, _ = key.lower().partition("/")
     return name + slash
 
@@ -292,13 +292,13 @@ async def denies(scene: Scene, row: Row, action: str, ask: Ask, keys: Keys) -> b
 @pytest.mark.parametrize("step", [16, 1], ids=["some", "all"])
 @pytest.mark.slow
 async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: pytest.MonkeyPatch, step: int) -> None:
-    seen, deny = set(), Policy.deny
+    seen, deny = set(), Policy.find_deny
 
     def noting(policy, action, arn, context, names=None):
-        seen.update({*context} - {CALL})  # only translated policies of MinIO name it
+        seen.update({*context} - {MINIO_ACTION_KEY})  # only translated policies of MinIO name it
         return deny(policy, action, arn, context, names)
 
-    monkeypatch.setattr(Policy, "deny", noting)
+    monkeypatch.setattr(Policy, "find_deny", noting)
     cells = [(name, row, action, ask) for name, row in TABLE.items() for action, ask in row.asks()[::step]]
     async with running_scene() as scene:
         for name, row, action, ask in cells:
@@ -326,5 +326,5 @@ def test_each_supplied_key_has_a_row_and_no_warning_for_its_actions() -> None:
     assert {f"{{provider}}:{claim}" for claim in SESSION_CLAIMS} <= TABLE["session"].keys.keys()
     for name, row in TABLE.items():
         assert row.asks(), name
-        for key in filter(SUPPLIED.__contains__, map(family, row.keys)):
-            assert row.actions <= frozenset().union(*map(actions_of, SUPPLIED[key])), (name, key)
+        for key in filter(SUPPLIED_KEYS.__contains__, map(family, row.keys)):
+            assert row.actions <= frozenset().union(*map(expand_action_pattern, SUPPLIED_KEYS[key])), (name, key)

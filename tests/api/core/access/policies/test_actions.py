@@ -2,8 +2,8 @@
 
 import pytest
 
-from api.core.access.policies.acl import DELETIONS, GRANTED
-from api.core.access.policies.actions import ACTIONS, action_of, matching_actions
+from api.core.access.policies.acl import ACL_ACTIONS, DELETE_ACTIONS
+from api.core.access.policies.actions import ACTIONS, action_for_operation, expand_action_pattern_strictly
 from api.protocols.s3.protocol.operations import OPERATIONS
 
 
@@ -12,15 +12,19 @@ def test_each_operation_of_s3_needs_an_action_on_its_resource() -> None:
     others = {
         operation.name
         for operation in OPERATIONS
-        if ACTIONS[action_of(operation.name)] != by_resource[operation.target]
+        if ACTIONS[action_for_operation(operation.name)] != by_resource[operation.target]
     }
     assert others == {"DeleteObjects", "PostObject"}  # requests to a bucket that name objects in their body
 
 
 def test_a_version_has_actions_of_its_own() -> None:
-    assert action_of("GetObject", version=True) == action_of("HeadObject", version=True) == "s3:GetObjectVersion"
-    assert action_of("PutObjectTagging", version=True) == "s3:PutObjectVersionTagging"
-    assert action_of("PutObject", version=True) == "s3:PutObject"
+    assert (
+        action_for_operation("GetObject", version=True)
+        == action_for_operation("HeadObject", version=True)
+        == "s3:GetObjectVersion"
+    )
+    assert action_for_operation("PutObjectTagging", version=True) == "s3:PutObjectVersionTagging"
+    assert action_for_operation("PutObject", version=True) == "s3:PutObject"
 
 
 @pytest.mark.parametrize(
@@ -36,8 +40,8 @@ def test_a_version_has_actions_of_its_own() -> None:
     ],
 )
 def test_a_pattern_stands_for_all_actions_that_it_matches(pattern: str, found: set[str]) -> None:
-    assert matching_actions(pattern) == found
+    assert expand_action_pattern_strictly(pattern) == found
 
 
 def test_acls_are_about_known_actions() -> None:
-    assert {*GRANTED, *DELETIONS} <= ACTIONS.keys()
+    assert {*ACL_ACTIONS, *DELETE_ACTIONS} <= ACTIONS.keys()

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.core.access.policies.decision import (
-    Attached,
+    AttachedPolicy,
     Bucket,
     Caller,
     Decision,
@@ -38,12 +38,12 @@ OPERATOR = Caller("root", "operator", "0" * 12, f"arn:aws:iam::{'0' * 12}:root",
 
 def user(*identity: Policy, account: str = "home", **limits: object) -> Caller:
     number = HOME if account == "home" else AWAY
-    attached = tuple(Attached("policy Work", each) for each in identity)
+    attached = tuple(AttachedPolicy("policy Work", each) for each in identity)
     return Caller("user", account, number, USER.replace(HOME, number), identity_policies=attached, **limits)
 
 
 def session(*identity: Policy, **limits: object) -> Caller:
-    attached = tuple(Attached("policy Backup", each) for each in identity)
+    attached = tuple(AttachedPolicy("policy Backup", each) for each in identity)
     return Caller("session", "home", HOME, SESSION, ROLE, identity_policies=attached, **limits)
 
 
@@ -376,7 +376,7 @@ def test_a_limit_never_allows_more(
     allowed = decide(build(identity), "s3:GetObject", OBJECT, context, rules).allowed
     for limits in ({"boundary": limit}, {"session_policies": (limit,)}, {"key_policy": limit}):
         assert allowed or not decide(build(identity, **limits), "s3:GetObject", OBJECT, context, rules).allowed
-    within = limit.allow("s3:GetObject", OBJECT, context) and not limit.deny("s3:GetObject", OBJECT, context)
+    within = limit.find_allow("s3:GetObject", OBJECT, context) and not limit.find_deny("s3:GetObject", OBJECT, context)
     limited = decide(build(identity, key_policy=limit), "s3:GetObject", OBJECT, context, rules).allowed
     assert limited is (allowed and bool(within))
 

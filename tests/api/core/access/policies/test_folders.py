@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from api.core.access.policies.decision import Attached, Bucket, Caller
+from api.core.access.policies.decision import AttachedPolicy, Bucket, Caller
 from api.core.access.policies.document import parse
-from api.core.access.policies.folders import decide_folder
+from api.core.access.policies.folders import decide_for_prefix
 
 ARN = "arn:aws:s3:::photos/"
 TAGGED = {"StringEquals": {"s3:ExistingObjectTag/keep": "yes"}}
@@ -21,10 +21,10 @@ def policy(kind, *statements):
 
 
 def allowed(*statements, of_bucket=None):
-    attached = Attached("policy", policy("identity", *statements))
+    attached = AttachedPolicy("policy", policy("identity", *statements))
     ann = Caller("user", "id", "1" * 12, "arn:ann", identity_policies=(attached,), facts={"aws:username": "ann"})
     bucket = Bucket("id", "1" * 12, of_bucket and policy("bucket", of_bucket))
-    return decide_folder(ann, "s3:DeleteObject", f"{ARN}ann/a/", {"aws:securetransport": "true"}, bucket).allowed
+    return decide_for_prefix(ann, "s3:DeleteObject", f"{ARN}ann/a/", {"aws:securetransport": "true"}, bucket).allowed
 
 
 ALL = statement("Allow", "*")

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from api.core.access.policies.actions import actions_of
+from api.core.access.policies.actions import expand_action_pattern
 from api.core.access.policies.document import parse
 from api.core.access.policies.public_access import is_public
 from cluster.errors import Refused
@@ -85,8 +85,8 @@ def check(seeds):
             else:
                 valid += 1
                 context = {"aws:username": "amy", "s3:prefix": "", "aws:sourceip": "10.0.0.1"}
-                found.allow("s3:GetObject", "arn:aws:s3:::photos/a", context)
-                found.deny("s3:GetObject", "arn:aws:s3:::photos/a", context)
+                found.find_allow("s3:GetObject", "arn:aws:s3:::photos/a", context)
+                found.find_deny("s3:GetObject", "arn:aws:s3:::photos/a", context)
                 assert kind != "bucket" or is_public(found) in (True, False)
     return valid
 
@@ -106,6 +106,6 @@ def test_a_list_of_costly_action_patterns_is_cheap():
     random = Random(1)
     patterns = ["s3:" + "".join(random.choices("?*", k=12)) + random.choice("etaob") + "*" for _ in range(900)]
     statement = {"Effect": "Allow", "Action": patterns, "Resource": "*"}
-    actions_of.cache_clear()
+    expand_action_pattern.cache_clear()
     with cpu_limit(CPU_S_MAX):  # 0.03 s; it takes 3 s to match each pattern with each name
-        assert parse(json.dumps({"Statement": [statement]}), "identity").allowing("s3:GetObject")
+        assert parse(json.dumps({"Statement": [statement]}), "identity").statements_allowing("s3:GetObject")

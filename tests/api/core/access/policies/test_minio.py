@@ -4,13 +4,13 @@ import json
 
 import pytest
 
-from api.core.access.policies.condition_keys import CALL, CALL_KEY
-from api.core.access.policies.decision import Attached, Bucket, Caller, decide
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY, MINIO_KMS_NAME_KEY
+from api.core.access.policies.decision import AttachedPolicy, Bucket, Caller, decide
 from api.core.access.policies.document import parse
-from api.core.access.policies.minio import as_given, from_minio
-from api.core.access.policies.minio_actions import OWN
+from api.core.access.policies.minio import strip_dialect, validate_minio_policy
+from api.core.access.policies.minio_actions import MINIO_ONLY_ACTIONS
 from api.core.access.policies.minio_buckets import policy_for_s3
-from api.core.access.policies.minio_imports import differences, imported_policy, narrowed
+from api.core.access.policies.minio_imports import describe_differences, drop_ignored_actions, import_bucket_policy
 from cluster.errors import Refused
 
 ARN = "arn:aws:s3:::"
@@ -19,15 +19,15 @@ REQUESTS = {
     "version": ("s3:GetObjectVersion", "x-logs/ann/k", {"s3:versionid": "1"}),
     "other": ("s3:GetObject", "other/x-logs", {}),
     "list": ("s3:ListBucket", "x-logs", {}),
-    "listen": ("s3:ListBucket", "x-logs", {CALL: "s3:ListenBucketNotification"}),
+    "listen": ("s3:ListBucket", "x-logs", {MINIO_ACTION_KEY: "s3:ListenBucketNotification"}),
     "acl": ("s3:GetBucketAcl", "x-logs", {}),
     "remove": ("s3:DeleteBucket", "x-logs", {}),
-    "force": ("s3:DeleteBucket", "x-logs", {CALL: "s3:ForceDeleteBucket"}),
+    "force": ("s3:DeleteBucket", "x-logs", {MINIO_ACTION_KEY: "s3:ForceDeleteBucket"}),
     "cors": ("s3:PutBucketCORS", "x-logs", {}),
-    "uncors": ("s3:PutBucketCORS", "x-logs", {CALL: "s3:DeleteBucketCors"}),
-    "info": ("trilith:ReadStatus", "", {CALL: ("admin:ServerInfo",)}),
+    "uncors": ("s3:PutBucketCORS", "x-logs", {MINIO_ACTION_KEY: "s3:DeleteBucketCors"}),
+    "info": ("trilith:ReadStatus", "", {MINIO_ACTION_KEY: ("admin:ServerInfo",)}),
     "status": ("trilith:ReadStatus", "", {}),
-    "key": ("trilith:ManageNamedKeys", "", {CALL: ("kms:CreateKey",), CALL_KEY: "app-1"}),
+    "key": ("trilith:ManageNamedKeys", "", {MINIO_ACTION_KEY: ("kms:CreateKey",), MINIO_KMS_NAME_KEY: "app-1"}),
 }
 
 
@@ -40,7 +40,7 @@ def text(*statements):
 
 
 def user(*documents):
-    policies = tuple(Attached("", parse(one, "identity")) for one in documents)
+    policies = tuple(AttachedPolicy("", parse(one, "identity")) for one in documents)
     return Caller("user", "root", "1", identity_policies=policies, facts={"aws:username": "ann", "jwt:upn": "ann"})
 
 
@@ -81,10 +81,10 @@ def allowed(caller, bucket=None):
     ],
 )
 def test_a_statement_allows_and_denies_the_same_as_in_minio(statement, covered):
-    stored = from_minio(text(statement))
-    assert json.loads(as_given(stored))["Statement"] == [statement]
+    stored = validate_minio_policy(text(statement))
+    assert json.loads(strip_dialect(stored))["Statement"] == [statement]
     assert allowed(user(stored)) == allowed(user(parse(stored, "identity").translation)) == {*covered.split()}
-    denying = user(from_minio(text(rule("*"))), from_minio(text(statement | {"Effect": "Deny"})))
+    denying = user(validate_minio_policy(text(rule("*"))), validate_minio_policy(text(statement | {"Effect": "Deny"})))
     assert REQUESTS.keys() - allowed(denying) == {*covered.split()}
 
 
@@ -102,7 +102,7 @@ def test_a_statement_allows_and_denies_the_same_as_in_minio(statement, covered):
 )
 def test_the_acls_of_objects_follow_the_right_on_the_policy_of_their_bucket(verb, element, resource, allows, denies):
     def may(*statements):
-        caller = user(from_minio(text(*statements)))
+        caller = user(validate_minio_policy(text(*statements)))
         actions = (f"s3:{verb}ObjectAcl", f"s3:{verb}ObjectVersionAcl")
         return {decide(caller, action, f"{ARN}box/k-logs/k", {}, None).allowed for action in actions}
 
@@ -113,24 +113,24 @@ def test_the_acls_of_objects_follow_the_right_on_the_policy_of_their_bucket(verb
 
 def test_a_deny_of_all_other_actions_on_a_bucket_covers_the_acls_of_its_objects():
     others = {"Effect": "Deny", "NotAction": "s3:ListBucket", "Resource": ARN + "box"}
-    caller = user(from_minio(text(rule("s3:GetBucketPolicy"), others)))
+    caller = user(validate_minio_policy(text(rule("s3:GetBucketPolicy"), others)))
     assert not decide(caller, "s3:GetObjectAcl", f"{ARN}box/k", {}, None).allowed
 
 
 def test_actions_on_versions_and_acls_keep_their_meaning_in_aws():
-    caller = user(from_minio(text(rule("s3:DeleteObjectVersion s3:Get*", "box/k*"))))
+    caller = user(validate_minio_policy(text(rule("s3:DeleteObjectVersion s3:Get*", "box/k*"))))
     actions = ("s3:DeleteObjectVersion", "s3:GetObjectAcl", "s3:DeleteObject")
     assert [decide(caller, one, f"{ARN}box/k", {}, None).allowed for one in actions] == [True, True, False]
 
 
 def test_a_forced_delete_can_be_denied_alone():
-    stored = from_minio(text(rule("s3:DeleteBucket"), rule("s3:ForceDeleteBucket", Effect="Deny")))
+    stored = validate_minio_policy(text(rule("s3:DeleteBucket"), rule("s3:ForceDeleteBucket", Effect="Deny")))
     assert allowed(user(stored)) == {"remove"}
 
 
 def test_not_action_denies_administration_and_never_allows_it():
     others = {"Effect": "Allow", "NotAction": "s3:GetObject", "Resource": ARN + "*"}
-    assert REQUESTS.keys() - allowed(user(from_minio(text(others)))) == {
+    assert REQUESTS.keys() - allowed(user(validate_minio_policy(text(others)))) == {
         "get",
         "version",
         "other",
@@ -138,12 +138,18 @@ def test_not_action_denies_administration_and_never_allows_it():
         "status",
         "key",
     }
-    assert allowed(user(from_minio(text(rule("*"), others | {"Effect": "Deny"})))) == {"get", "version", "other"}
+    assert allowed(user(validate_minio_policy(text(rule("*"), others | {"Effect": "Deny"})))) == {
+        "get",
+        "version",
+        "other",
+    }
 
 
 def test_all_actions_of_minio_and_its_loose_spellings_are_stored():
     loose = {"effect": "Allow", "action": "s3:GetObject", "resource": ARN + "other/*", "Sid": "a b", "Comment": "c"}
-    assert allowed(user(from_minio(text(loose, loose, rule(" ".join(OWN), Effect="Deny"))))) == {"other"}
+    assert allowed(
+        user(validate_minio_policy(text(loose, loose, rule(" ".join(MINIO_ONLY_ACTIONS), Effect="Deny"))))
+    ) == {"other"}
 
 
 @pytest.mark.parametrize(
@@ -159,7 +165,7 @@ def test_all_actions_of_minio_and_its_loose_spellings_are_stored():
 )
 def test_a_mistyped_deny_is_refused(fault):
     with pytest.raises(Refused) as refused:
-        user(from_minio(text(rule("admin:*"), rule("s3:*", Effect="Deny") | fault)))
+        user(validate_minio_policy(text(rule("admin:*"), rule("s3:*", Effect="Deny") | fault)))
     assert refused.value.code == "MalformedPolicy"
 
 
@@ -170,13 +176,15 @@ def bucket_with(document):
 def test_a_bucket_policy_of_minio_reads_back_as_given():
     given = text(rule("s3:GetObject", "x-*/*", Principal="*"), rule("s3:HeadBucket", Principal="*"))
     stored = policy_for_s3(given, "x-logs")
-    assert json.loads(as_given(stored.decode())) == json.loads(given)
+    assert json.loads(strip_dialect(stored.decode())) == json.loads(given)
     assert allowed(Caller(), bucket_with(stored)) == {"get"}
 
 
 def test_an_imported_bucket_policy_with_a_deny_neither_gives_nor_takes_a_right_of_a_user():
     denial = rule("s3:GetObject", "x-logs/ann/*", Principal="*", Effect="Deny")
-    bucket = bucket_with(imported_policy(text(rule("s3:Get* s3:List*", "x-logs*", Principal="*"), denial), "x-logs")[0])
+    bucket = bucket_with(
+        import_bucket_policy(text(rule("s3:Get* s3:List*", "x-logs*", Principal="*"), denial), "x-logs")[0]
+    )
     assert allowed(Caller(), bucket) == {"list", "listen", "acl"}
     assert allowed(user(), bucket) == set()
     assert allowed(user(text(rule("s3:GetObject", "x-logs/*"))), bucket) == {"get"}
@@ -194,19 +202,19 @@ def test_an_imported_bucket_policy_with_a_deny_neither_gives_nor_takes_a_right_o
     ],
 )
 def test_a_statement_of_a_bucket_that_is_idle_in_minio_stays_idle(idle):
-    document, _ = imported_policy(text(rule("s3:GetObject", "x-logs/*", Principal="*") | idle), "x-logs")
+    document, _ = import_bucket_policy(text(rule("s3:GetObject", "x-logs/*", Principal="*") | idle), "x-logs")
     assert not document or allowed(user(), bucket_with(document)) == allowed(Caller(), bucket_with(document)) == set()
 
 
 def test_a_public_folder_stays_as_mc_wrote_it_and_the_difference_is_named():
     given = text(rule("s3:GetObject", "x-logs/*", Principal={"AWS": ["*"]}))
-    document, lines = imported_policy(given, "x-logs")
+    document, lines = import_bucket_policy(given, "x-logs")
     assert document == given
     assert "users get with their access keys what the policy makes public" in " ".join(lines)
 
 
 def test_an_import_removes_an_action_on_versions_that_minio_ignores():
     alone, both = (json.loads(text(rule(one))) for one in ("s3:DeleteObjectVersion", "s3:DeleteObject*"))
-    assert "s3:DeleteObjectVersion" not in json.dumps(narrowed(alone))
-    assert [*differences(alone)] == ["s3:DeleteObjectVersion is left out, because MinIO ignores it"]
-    assert (narrowed(both), [*differences(both)]) == (both, [])
+    assert "s3:DeleteObjectVersion" not in json.dumps(drop_ignored_actions(alone))
+    assert [*describe_differences(alone)] == ["s3:DeleteObjectVersion is left out, because MinIO ignores it"]
+    assert (drop_ignored_actions(both), [*describe_differences(both)]) == (both, [])

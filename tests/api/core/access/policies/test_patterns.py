@@ -8,12 +8,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.core.access.policies.faults import PolicyFault
-from api.core.access.policies.patterns import ArnPatterns, Context, PatternSet, split_arn, tokens
+from api.core.access.policies.patterns import ArnPatterns, Context, PatternSet, split_arn, tokenize_pattern
 from tests.cpu_time import cpu_limit
 
 
 def matches(pattern: str, text: str, context: Context | None = None, *, variables: bool = True) -> bool:
-    return PatternSet([tokens(pattern, variables=variables)]).matches(text, context or {})
+    return PatternSet([tokenize_pattern(pattern, variables=variables)]).matches(text, context or {})
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_all_patterns_match_as_a_regular_expression(pattern: str, text: str) -> 
     "pattern", ["*a" * 1023 + "*b", "*a?" * 680 + "*b", "*" + "a?" * 500 + "b*", "?*" * 1024 + "b"]
 )
 def test_no_pattern_of_2_kb_takes_10_ms(pattern: str) -> None:
-    compiled = PatternSet([tokens(pattern)])
+    compiled = PatternSet([tokenize_pattern(pattern)])
     text = "a" * 2048
     durations = []
     for _ in range(20):  # the shortest: the processor time of others' work counts in the rest
@@ -59,7 +59,7 @@ def test_no_pattern_of_2_kb_takes_10_ms(pattern: str) -> None:
 
 
 def test_a_policy_of_patterns_takes_no_longer_for_a_long_header() -> None:
-    compiled = PatternSet([tokens("*a?b*")] * 2500)
+    compiled = PatternSet([tokenize_pattern("*a?b*")] * 2500)
     with cpu_limit(0.2):  # 2 s if each pattern looked at each character
         assert not compiled.matches("ab" * 4096, {})
 
@@ -101,7 +101,7 @@ def test_without_variables_they_are_text() -> None:
 @pytest.mark.parametrize("pattern", ["${", "${}", "${aws:username", "${aws:username,x}", "${a b}"])
 def test_a_malformed_variable_is_refused(pattern: str) -> None:
     with pytest.raises(PolicyFault):
-        tokens(pattern)
+        tokenize_pattern(pattern)
 
 
 @pytest.mark.parametrize(
@@ -115,4 +115,4 @@ def test_a_malformed_variable_is_refused(pattern: str) -> None:
     ],
 )
 def test_components_of_an_arn_match_one_by_one(pattern: str, arn: str, expected: bool) -> None:
-    assert ArnPatterns([map(tokens, split_arn(pattern))]).matches(arn, USER) is expected
+    assert ArnPatterns([map(tokenize_pattern, split_arn(pattern))]).matches(arn, USER) is expected

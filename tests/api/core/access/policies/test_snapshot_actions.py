@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.core.access.permissions import Grant, policy_of, rights_in, rights_of
+from api.core.access.permissions import Grant, build_permissions_policy, merge_grants, parse_permissions_policy
 from api.core.access.policies.actions import IMPORT_VERSIONS, PAST_ACTIONS
 from api.core.access.policies.document import parse
 from api.protocols.iam.entities.aws_policies import DOCUMENTS
@@ -53,15 +53,17 @@ def test_older_programs_get_no_policy_that_names_these_actions(kind):
 
 
 def test_of_the_named_policies_only_those_of_administrators_read_the_past():
-    reading = {name for name, (_, text) in DOCUMENTS.items() if parse(text, "identity").allowing(READ)}
+    reading = {name for name, (_, text) in DOCUMENTS.items() if parse(text, "identity").statements_allowing(READ)}
     assert reading == {"AdministratorAccess", "ClusterAdministrator", "consoleAdmin"}
 
 
-def test_the_right_past_extends_other_rights_and_is_no_part_of_all():
-    rights = rights_of(Grant(("photos/2026/", "logs"), ("read", "past")))
-    policy = parse(policy_of(rights), "identity")
-    assert rights_in(policy.text) == rights
-    assert all(policy.allow(READ, f"arn:aws:s3:::{name}", {}) for name in ("photos", "logs"))
-    assert not parse(policy_of(rights_of(Grant(("photos",), ("all",)))), "identity").allowing(READ)
+def test_the_right_past_extends_other_permissions_and_is_no_part_of_all():
+    permissions = merge_grants(Grant(("photos/2026/", "logs"), ("read", "past")))
+    policy = parse(build_permissions_policy(permissions), "identity")
+    assert parse_permissions_policy(policy.text) == permissions
+    assert all(policy.find_allow(READ, f"arn:aws:s3:::{name}", {}) for name in ("photos", "logs"))
+    assert not parse(
+        build_permissions_policy(merge_grants(Grant(("photos",), ("all",)))), "identity"
+    ).statements_allowing(READ)
     with pytest.raises(Refused, match="only extend the other permissions"):
-        rights_of(Grant(("photos",), ("past",)))
+        merge_grants(Grant(("photos",), ("past",)))

@@ -11,12 +11,12 @@ import pytest
 import trio
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
-from api.cli.users.cluster_key import encrypt_again
+from api.cli.users.cluster_key import reencrypt_secrets
 from api.protocols.s3.formats.originals import QUIET, original_header
 from cluster.identity import write_cluster_keys
 from cluster.limits import Limits
 from cluster.sealing import ClusterKeys
-from metaraft.protocol.originals import Original
+from metaraft.protocol.originals import OriginalAttributes
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.api.protocols.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
@@ -193,7 +193,7 @@ async def test_the_steward_names_a_wrong_cluster_key_and_follows_a_rotation():
         assert "cluster key does not decrypt" in (await site.delivery(lambda one: one["failing"]))["error"]
 
         rotation = ClusterKeys(new, next=CLUSTER_KEY)
-        assert [await encrypt_again(site.cluster.apps.meta, rotation, config) for _ in range(2)] == [1, 0]
+        assert [await reencrypt_secrets(site.cluster.apps.meta, rotation, config) for _ in range(2)] == [1, 0]
         await site.until(lambda: site.inbox.keys == ["key"])
         assert is_signed(site.inbox.taken[-1], secret)
 
@@ -239,7 +239,7 @@ async def test_a_quiet_request_sends_nothing_and_an_event_has_the_given_id():
         await site.s3("PUT", "/default?versioning", VERSIONING)
         await site.s3("PUT", "/default?notification", configuration(rule(events=ALL)))
         s3, quiet = Client(site.cluster, ACCESS, SECRET), {QUIET: "true"}
-        await s3("PUT", "/default/k", b"", quiet | original_header(Original(given := "of-another-store", 1)))
+        await s3("PUT", "/default/k", b"", quiet | original_header(OriginalAttributes(given := "of-another-store", 1)))
         assert (await s3("PUT", "/default/k?tagging", TAGS.encode(), quiet)).status == 200
         assert (await s3("DELETE", "/default/k", b"", quiet)).status == 204
         await s3("DELETE", f"/default/k?versionId={given}")

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from api.core.events.notifications.rules import Rule, Selector
+from api.core.events.notifications.rules import Rule, RuleMatcher
 from metaraft.protocol.feed import Change
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.api.protocols.s3.signed_client import Client
@@ -13,7 +13,7 @@ CREATED = "s3:ObjectCreated:*"
 
 
 def selected(rules, key, kind="put", format_="aws"):
-    return Selector(msgspec.msgpack.encode(rules), format_).rule_for(Change(1, 1, kind, key, 1))
+    return RuleMatcher(msgspec.msgpack.encode(rules), format_).matching_rule_id(Change(1, 1, kind, key, 1))
 
 
 @pytest.mark.parametrize(

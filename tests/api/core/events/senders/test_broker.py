@@ -6,17 +6,17 @@ import sys
 import pytest
 import trio
 
-from api.core.events.senders import KINDS, Destination, Message, broker, load
+from api.core.events.senders import KIND_BY_SCHEME, Destination, Message, broker, load_sender_module
 from api.runtime.outbound.tls import tls_context
 from cluster.errors import Refused, Unavailable
-from cluster.ports import free_ports
+from cluster.ports import free_loopback_ports
 from tests.polling import until
 
 MESSAGE = Message("1", "bucket/key", b"{}")
 
 
 def kind_of(url):
-    return load(KINDS[url.partition(":")[0]])
+    return load_sender_module(KIND_BY_SCHEME[url.partition(":")[0]])
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_a_missing_library_names_its_extra(monkeypatch, kind, module):
     for name in [module, *(name for name in sys.modules if name.startswith(f"{module}."))]:
         monkeypatch.setitem(sys.modules, name, None)
     with pytest.raises(Refused, match=rf"install trilith\[{kind}\]"):
-        load(kind)
+        load_sender_module(kind)
 
 
 @pytest.mark.parametrize("field", ["ca", "certificate"])
@@ -68,7 +68,7 @@ def test_text_that_is_no_pem_is_refused(field):
     "form", ["nats://127.0.0.1:{}/a", "amqp://127.0.0.1:{}?queue=a", "redis://127.0.0.1:{}?list=a"]
 )
 async def test_a_closed_port_is_the_reason(form):
-    url = form.format(*free_ports(1))
+    url = form.format(*free_loopback_ports(1))
     async with kind_of(url).connect(Destination(url)) as sender:
         with pytest.raises(Unavailable, match=r"no connection .*(refused|Connect call failed)"):
             await sender.send(MESSAGE)
@@ -99,7 +99,7 @@ class Scripted:
 
 async def test_many_messages_share_a_connection_and_a_cancelled_one_is_given_up():
     made = []
-    async with broker.in_thread(lambda: Scripted(made)) as sender:
+    async with broker.open_threaded_sender(lambda: Scripted(made)) as sender:
         async with trio.open_nursery() as nursery:
             for _ in range(20):
                 nursery.start_soon(sender.send, MESSAGE)
@@ -113,7 +113,7 @@ async def test_many_messages_share_a_connection_and_a_cancelled_one_is_given_up(
 
 async def test_a_connection_that_falls_silent_is_replaced_by_one_to_the_next_server(monkeypatch):
     first, second = [], []
-    async with broker.in_thread(lambda: Scripted(first), lambda: Scripted(second)) as sender:
+    async with broker.open_threaded_sender(lambda: Scripted(first), lambda: Scripted(second)) as sender:
         await sender.send(MESSAGE)
         with monkeypatch.context() as patch:
             patch.setattr(broker, "BROKER_WAIT_S", 0.01)

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.core.events.senders import Destination, Message, webhook
-from api.core.feed.window import Window
+from api.core.feed.window import DeliveryWindow
 from cluster.errors import Unavailable
 
 
@@ -16,7 +16,7 @@ def deliver(monkeypatch):
     """Delivers events to `respond`, which gets a key and returns the head of a response. Returns the calls' times."""
 
     async def run(respond, events=100, until_s=3600):
-        calls, errors, window, ended = [], set(), Window(0, 32), trio.lowlevel.ParkingLot()
+        calls, errors, window, ended = [], set(), DeliveryWindow(0, 32), trio.lowlevel.ParkingLot()
         window.add([SimpleNamespace(revision=n, number=n, key=str(n)) for n in range(1, events + 1)], bool)
 
         async def post(_, request):
@@ -40,11 +40,11 @@ def deliver(monkeypatch):
         with trio.move_on_after(until_s):
             async with webhook.connect(destination) as sender, trio.open_nursery() as nursery:
                 while window.cursor < events:
-                    while change := window.take(trio.current_time()):
+                    while change := window.take_next(trio.current_time()):
                         nursery.start_soon(attempt, change)
                     with trio.move_on_at(window.next_attempt_at):
                         await ended.park()
-        return SimpleNamespace(calls=calls, errors=errors, delivered=window.cursor + window.ahead)
+        return SimpleNamespace(calls=calls, errors=errors, delivered=window.cursor + window.finished_ahead)
 
     return run
 

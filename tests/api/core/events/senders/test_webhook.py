@@ -99,7 +99,7 @@ async def test_anything_else_is_a_failure_with_its_reason(pieces, reason):
 
 
 async def test_a_silent_webhook_times_out(monkeypatch):
-    monkeypatch.setattr(webhook, "RESPONSE_S", 0.05)
+    monkeypatch.setattr(webhook, "RESPONSE_TIMEOUT_S", 0.05)
     async with scripted() as (destination, _):
         assert "did not respond" in await failure(destination)
 

@@ -8,9 +8,9 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.client.s3 import S3Client
 from api.migration.importing.batches import send_batch
-from api.migration.minio.drives.files import state_of_files
+from api.migration.minio.drives.files import hash_file_metadata
 from cluster.errors import Refused
-from cluster.local.create import Shape, create
+from cluster.local.create import ClusterOptions, initialize_cluster
 from tests.minio_volumes.importing import with_target
 from tests.minio_volumes.plain_files import BUCKETS, IMPOSSIBLE, write_plain_files
 from tests.minio_volumes.volumes import VARIABLES, facts_in, flip, unpack
@@ -139,7 +139,7 @@ def test_a_plan_needs_no_cluster(tmp_path, monkeypatch):
     assert done.exit_code == 0, done.output
     assert "locked: 3 objects to copy" in done.output
     assert "no running cluster was found, so" in done.output
-    create(tmp_path / "stopped", Shape())
+    initialize_cluster(tmp_path / "stopped", ClusterOptions())
     done = CliRunner().invoke(main, ["import", "minio", "d1", "--plan"], env=VARIABLES | {"TRILITH_DIR": "stopped"})
     assert "stopped is not running, so this is the plan for `trilith server`" in done.output
 
@@ -166,11 +166,11 @@ async def test_batches_store_each_plain_object_and_a_lost_response_changes_nothi
 
 def test_the_state_of_files_changes_with_each_file_of_minio_and_with_none_of_the_cluster(tmp_path):
     [drive] = drives = unpack("one-drive", tmp_path)
-    seen = [state_of_files(drives)]
+    seen = [hash_file_metadata(drives)]
     (drive / ".trilith").mkdir()
-    assert [state_of_files(drives)] == seen
+    assert [hash_file_metadata(drives)] == seen
     file = drive / "plain/a/xl.meta"
     for change in (lambda: flip(file, -2), file.unlink, (drive / "new").mkdir):
         change()
-        seen.append(state_of_files(drives))
+        seen.append(hash_file_metadata(drives))
     assert len({*seen}) == 4

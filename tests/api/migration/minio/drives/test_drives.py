@@ -13,9 +13,9 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from api.migration.minio.drives import files
 from api.migration.minio.drives.client import DriveClient
 from api.migration.minio.drives.encryption import decrypt
-from api.migration.minio.drives.shards import interpolate
-from api.migration.minio.drives.survey import fingerprint, survey
-from api.migration.minio.drives.system_files import config_variables
+from api.migration.minio.drives.shards import reconstruct_shard
+from api.migration.minio.drives.survey import compute_fingerprint, survey_volume
+from api.migration.minio.drives.system_files import parse_config_as_variables
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
 from api.operator.minio.admin.encryption import encrypt
@@ -88,9 +88,9 @@ def test_any_two_of_four_drives_have_what_minio_showed(four, kept):
 
 def test_any_shards_give_the_others():
     data = {number: random_bytes(9) for number in range(5)}
-    shards = [(number, interpolate(data, number)) for number in range(8)]
+    shards = [(number, reconstruct_shard(data, number)) for number in range(8)]
     for known in combinations(shards, 5):
-        assert {number: interpolate(dict(known), number) for number in data} == data
+        assert {number: reconstruct_shard(dict(known), number) for number in data} == data
 
 
 @pytest.mark.parametrize(
@@ -130,7 +130,7 @@ def test_drives_that_disagree(drives, states, expected):
             write(drive / ".minio.sys/buckets/.healing.bin", b"")
     if expected is None:
         assert read(drives) == {}
-        assert "most drives lack" in survey(Volume(drives, {})).notes[-1]
+        assert "most drives lack" in survey_volume(Volume(drives, {})).notes[-1]
     else:
         assert expected in read(drives)["a"]
 
@@ -138,7 +138,7 @@ def test_drives_that_disagree(drives, states, expected):
 def test_a_bucket_that_most_drives_lack_is_named(drives):
     for drive in drives[1:]:
         shutil.rmtree(drive / "plain")
-    found = survey(Volume(drives, {}))
+    found = survey_volume(Volume(drives, {}))
     assert not found.buckets
     assert "plain" in found.notes[0]
 
@@ -159,7 +159,7 @@ def test_a_bucket_that_most_drives_lack_is_named(drives):
 )
 def test_an_unknown_version_is_refused_by_name(drives, fields, named):
     edit(drives, **fields)
-    assert named in survey(Volume(drives, VARIABLES)).losses.first["plain/a"]
+    assert named in survey_volume(Volume(drives, VARIABLES)).losses.first["plain/a"]
 
 
 @pytest.mark.parametrize(
@@ -204,10 +204,10 @@ def test_the_hashes_verify_a_version_with_a_random_etag(drives):
 
 def test_ranges_in_any_order(four):
     client = DriveClient(Volume(four, VARIABLES))
-    whole = b"".join(client.call("GET", "/secret/parts.log").pieces())
+    whole = b"".join(client.call("GET", "/secret/parts.log").iter_pieces())
     for first, last in ((0, 6), (7, MIB), (5 * MIB - 3, 6 * MIB), (3, 3)):
         answer = client.call("GET", "/secret/parts.log", headers={"Range": f"bytes={first}-{last}"})
-        assert b"".join(answer.pieces()) == whole[first : last + 1]
+        assert b"".join(answer.iter_pieces()) == whole[first : last + 1]
 
 
 def test_packages_of_chacha20_must_be_complete_and_in_order():
@@ -246,7 +246,7 @@ def test_links_pipes_and_impossible_names_are_named_and_not_read(four, plain_fil
         (drive / "linked").symlink_to(original / "plain")
         write(drive / "plain/\udcff/xl.meta", b"")
         write(drive / "plain" / "/".join(["n" * 200] * 7) / "xl.meta", b"")
-    found = survey(Volume(drives, {}))
+    found = survey_volume(Volume(drives, {}))
     assert (found.objects, found.losses.count) == (0, 5), found.losses
 
 
@@ -263,13 +263,13 @@ def test_a_lack_of_permission_is_no_loss(drives, monkeypatch):
     volume = Volume(drives, {})
     monkeypatch.setattr(files.Drive, "open", refuse)
     with pytest.raises(Refused, match="cannot read"):
-        survey(volume)
+        survey_volume(volume)
 
 
 def test_the_names_of_a_large_folder_are_not_kept_in_memory():
     tracemalloc.start()
     try:
-        assert sum(1 for _ in files.distinct(f"{number % 5000:0200}" for number in range(6000))) == 5000
+        assert sum(1 for _ in files.sort_unique_names(f"{number % 5000:0200}" for number in range(6000))) == 5000
         assert tracemalloc.get_traced_memory()[1] < 600 * KIB
     finally:
         tracemalloc.stop()
@@ -278,15 +278,15 @@ def test_the_names_of_a_large_folder_are_not_kept_in_memory():
 def test_only_a_change_by_a_client_changes_the_fingerprint(four, tmp_path):
     user = ".minio.sys/config/iam/users/admin"
     drives = copied(four, tmp_path, "plain/a/xl.meta", "secret/kms/*", f"{user}/*/*")
-    seen = [survey(Volume(drives, VARIABLES)).fingerprint]
+    seen = [survey_volume(Volume(drives, VARIABLES)).fingerprint]
     edit(drives, MetaSys={"x-minio-internal-healing": b"true"})
-    assert [fingerprint(Volume(drives[:1:-1], {}))] == seen
+    assert [compute_fingerprint(Volume(drives[:1:-1], {}))] == seen
     edit(drives, MetaUsr={"x-amz-object-lock-legal-hold": "ON"})
     for gone in (user, "secret/kms", "secret"):
-        seen.append(fingerprint(Volume(drives, {})))
+        seen.append(compute_fingerprint(Volume(drives, {})))
         for drive in drives:
             shutil.rmtree(drive / gone)
-    assert len({*seen, fingerprint(Volume(drives, {}))}) == 5
+    assert len({*seen, compute_fingerprint(Volume(drives, {}))}) == 5
 
 
 @pytest.mark.parametrize(
@@ -299,7 +299,7 @@ def test_only_a_change_by_a_client_changes_the_fingerprint(four, tmp_path):
         ("service-accounts/narrow-of-root/identity.json", {"narrow-of-root"}),
     ],
 )
-def test_an_unreadable_file_about_users_gives_nobody_more_rights(plain_files, tmp_path, file, withheld):
+def test_an_unreadable_file_about_users_gives_nobody_more_permissions(plain_files, tmp_path, file, withheld):
     volume = Volume(copied([plain_files], tmp_path, ".minio.sys/config/iam/**/*"), VARIABLES)
     before = plan_users(volume, "")
     (tmp_path / "fs/.minio.sys/config/iam" / file).write_text("{")
@@ -317,9 +317,9 @@ def test_users_that_are_encrypted_with_the_root_password(plain_files, tmp_path):
 
 
 def test_the_configuration_becomes_variables(four):
-    assert Volume(four, VARIABLES).config() == {"MINIO_API_CORS_ALLOW_ORIGIN": "https://app.example"}
+    assert Volume(four, VARIABLES).read_config() == {"MINIO_API_CORS_ALLOW_ORIGIN": "https://app.example"}
     config = {"notify_webhook": {"Main": [{"key": "endpoint", "value": "http://hook.example"}]}}
-    assert config_variables(json.dumps(config).encode()) == {
+    assert parse_config_as_variables(json.dumps(config).encode()) == {
         "MINIO_NOTIFY_WEBHOOK_ENABLE_Main": "on",
         "MINIO_NOTIFY_WEBHOOK_ENDPOINT_Main": "http://hook.example",
     }
@@ -338,5 +338,5 @@ async def test_damage_never_changes_a_result_unreported(four, plain_files, layou
     drives = {"fs": [plain_files], "one": [plain_files.with_name("d1")], "four": four}[layout]
     fuzzer = DriveFuzzer(drives, VARIABLES, 1)
     report = await run(fuzzer, fuzzer, cases=cases, seed=1)
-    assert not report.fault, report.text()
+    assert not report.fault, report.format_text()
     assert report.responses["reported"]

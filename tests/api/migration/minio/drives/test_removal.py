@@ -3,8 +3,14 @@
 import msgspec
 import pytest
 
-from api.migration.minio.drives.removal import Journal, close_drives, finish_removal, open_drives, remove_batch
-from api.migration.minio.drives.survey import fingerprint, survey
+from api.migration.minio.drives.removal import (
+    MoveJournal,
+    close_drives_to_minio,
+    remove_batch,
+    reopen_drives_to_minio,
+    replay_removal_journals,
+)
+from api.migration.minio.drives.survey import compute_fingerprint, survey_volume
 from api.migration.minio.drives.volume import Volume
 from cluster.local.takeover import JOURNAL_FILE
 from tests.minio_volumes.plain_files import write_plain_files
@@ -15,7 +21,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(params=["four-drives", "plain files"])
 def drives(request, tmp_path, monkeypatch):
-    monkeypatch.setattr("api.migration.minio.drives.removal._NOTICED_S", 0)
+    monkeypatch.setattr("api.migration.minio.drives.removal._MINIO_REREAD_WAIT_S", 0)
     if request.param == "four-drives":
         return unpack(request.param, tmp_path)
     drive = write_plain_files(tmp_path)
@@ -24,12 +30,12 @@ def drives(request, tmp_path, monkeypatch):
 
 
 def names(drives):
-    return {key.name for key in Volume(drives, VARIABLES).drives.keys("plain")}
+    return {key.name for key in Volume(drives, VARIABLES).drives.walk_keys("plain")}
 
 
 def journal_for(drives, name, versions):
     reader = Volume(drives, VARIABLES).drives
-    return Journal(*reader.paths("plain", reader.key("plain", name)), versions)
+    return MoveJournal(*reader.paths_of_key("plain", reader.read_key("plain", name)), versions)
 
 
 def test_each_key_goes_alone_and_nothing_is_left(drives):
@@ -43,31 +49,31 @@ def test_each_key_goes_alone_and_nothing_is_left(drives):
 
 def test_a_key_that_a_kill_has_left_on_some_drives_is_no_loss(drives):
     before = names(drives)
-    assert finish_removal(drives) is None
+    assert replay_removal_journals(drives) is None
     first, second = journal_for(drives, "parts", 1), journal_for(drives, "a", 2)
-    close_drives(drives)
+    close_drives_to_minio(drives)
     for drive in drives[1:]:
         (drive / JOURNAL_FILE).write_bytes(msgspec.json.encode(first))
     (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(second if drives[1:] else first))
-    assert finish_removal(drives).versions == (2 if drives[1:] else 1)
+    assert replay_removal_journals(drives).versions == (2 if drives[1:] else 1)
     assert before - names(drives) == ({"a", "parts"} if drives[1:] else {"parts"})
-    assert not survey(Volume(drives, VARIABLES)).losses.count
+    assert not survey_volume(Volume(drives, VARIABLES)).losses.count
 
 
 def test_nothing_is_removed_again_that_minio_may_have_written_since(drives):
     before, journal = names(drives), journal_for(drives, "a", 1)
     (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(journal))
-    assert (finish_removal(drives), names(drives)) == (journal, before)
-    close_drives(drives)
+    assert (replay_removal_journals(drives), names(drives)) == (journal, before)
+    close_drives_to_minio(drives)
     remove_batch(drives, journal)
-    assert finish_removal(drives) == Journal(versions=1)
+    assert replay_removal_journals(drives) == MoveJournal(versions=1)
 
 
 def test_closed_drives_can_be_read_and_opened_again(drives):
-    before, format_file = fingerprint(Volume(drives, VARIABLES)), drives[0] / ".minio.sys/format.json"
+    before, format_file = compute_fingerprint(Volume(drives, VARIABLES)), drives[0] / ".minio.sys/format.json"
     content = format_file.read_bytes()
-    close_drives(drives[:1])
-    close_drives(drives)
-    assert (format_file.read_bytes() != content, fingerprint(Volume(drives, VARIABLES))) == (True, before)
-    open_drives(drives)
+    close_drives_to_minio(drives[:1])
+    close_drives_to_minio(drives)
+    assert (format_file.read_bytes() != content, compute_fingerprint(Volume(drives, VARIABLES))) == (True, before)
+    reopen_drives_to_minio(drives)
     assert format_file.read_bytes() == content

@@ -7,8 +7,8 @@ from base64 import urlsafe_b64encode
 import msgspec
 import pytest
 
-from api.migration.minio.drives.survey import survey
-from api.migration.minio.drives.system_files import bucket_settings
+from api.migration.minio.drives.survey import survey_volume
+from api.migration.minio.drives.system_files import parse_bucket_settings
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
 from api.migration.minio.takeover.plan import refuse_partial_volume
@@ -99,7 +99,7 @@ def test_an_unknown_field_without_a_value_changes_nothing(volume):
 
 def test_unknown_fields_of_a_drive_and_of_a_bucket_are_named(tmp_path):
     fields = {"Name": "a", "CorsConfigXML": b"<CORSConfiguration/>", "CorsConfigUpdatedAt": 1, "Closed": True, "Off": 0}
-    found = bucket_settings(lambda _: b"\1\0\1\0" + msgspec.msgpack.encode(fields))
+    found = parse_bucket_settings(lambda _: b"\1\0\1\0" + msgspec.msgpack.encode(fields))
     assert found == ({"cors": b"<CORSConfiguration/>"}, ("Closed",))
     write(tmp_path / ".minio.sys/format.json", json.dumps(FORMAT | {"escaping": "v2"}).encode())
     with pytest.raises(Refused, match="unknown field 'escaping'"):
@@ -129,14 +129,14 @@ def test_a_replaced_built_in_policy_is_kept_or_barred(volume):
     unknown = {"Statement": [READING["Statement"][0] | {"Condition": {"Bool": {"s3:unknown": "true"}}}]}
     files = {"policies/readwrite/policy.json": {"Policy": READING}, "policies/readonly/policy.json": unknown}
     plan = plan_users(volume(files), "root")
-    assert ({*plan.policies}, plan.barred) == ({"readwrite"}, ["readonly"])
+    assert ({*plan.policies}, plan.policies_needing_placeholder) == ({"readwrite"}, ["readonly"])
 
 
 @pytest.mark.parametrize("name", ["Team", "AdministratorAccess"])
 def test_a_role_policy_that_only_this_cluster_would_find_is_a_loss(volume, name):
     values = {"CONFIG_URL": "https://login/.well-known/openid-configuration", "CLIENT_ID": "a", "ROLE_POLICY": name}
     variables = {f"MINIO_IDENTITY_OPENID_{one}": value for one, value in values.items()}
-    found = survey(volume({"policies/team/policy.json": READING}, variables))
+    found = survey_volume(volume({"policies/team/policy.json": READING}, variables))
     assert [*found.losses.first] == [f"the role policy {name} of https://login"]
 
 

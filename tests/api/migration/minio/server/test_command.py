@@ -10,8 +10,8 @@ from api.cli.main import main
 from api.host import first_start
 from api.host import run as up
 from api.migration.minio import run_server as command
-from api.migration.minio.server.folders import expand, foreign_folders
-from api.operator.minio.config.stored import write_stored
+from api.migration.minio.server.folders import expand_folder_arguments, find_unmanaged_subfolders
+from api.operator.minio.config.stored import write_stored_variables
 from cluster.config import FILE_NAME, load
 from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
@@ -27,9 +27,9 @@ def started(monkeypatch, tmp_path):
     """The options with which the host would have run."""
     options = {}
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(command, "hand_over", lambda _variables: None)
+    monkeypatch.setattr(command, "export_startup_variables", lambda _variables: None)
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
+    monkeypatch.setattr(create, "_prepare_node_folders", lambda *_, **__: None)
     monkeypatch.setattr(create, "prepare_forks", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
     monkeypatch.setattr(up, "_run_with_restarts", lambda spec, *_: options.update(asdict(spec)))
@@ -60,7 +60,7 @@ def root():
     ],
 )
 def test_ranges_are_expanded(word, names):
-    assert [folder.name for folder in expand([word])] == names.split()
+    assert [folder.name for folder in expand_folder_arguments([word])] == names.split()
 
 
 @pytest.mark.parametrize(("folders", "shape"), [("d1", (1, 1, 1)), ("d1 d2", (1, 2, 2)), ("d{1...4}", (3, 4, 3))])
@@ -195,7 +195,7 @@ def test_protecting_variables_are_obeyed():
 
 def test_a_variable_wins_over_a_stored_key_for_as_long_as_it_is_set():
     run()
-    write_stored(config(), {"MINIO_SITE_REGION": "stored"})
+    write_stored_variables(config(), {"MINIO_SITE_REGION": "stored"})
     change_settings(config(), {"s3.region": "by-hand"}, write=True)
     for variables, region in (({}, "by-hand"), ({"REGION": "given"}, "given"), ({}, "stored")):
         run(**variables)
@@ -240,7 +240,7 @@ def test_only_empty_folders_of_the_user_become_buckets():
     for name in ("photos", "Bad_Name", "full/of", ".cache", "lost+found"):
         Path("d", name).mkdir(parents=True)
     run()
-    found = foreign_folders(config(), expand(["d"]))
+    found = find_unmanaged_subfolders(config(), expand_folder_arguments(["d"]))
     assert [[one.name for one in folders] for folders in found] == [["photos"], ["Bad_Name", "full"]]
 
 

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.migration.minio import run_server as command
-from api.migration.minio.drives.volume_import import Outcome
+from api.migration.minio.drives.volume_import import VolumeImportResult
 from api.migration.minio.takeover import steps
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
@@ -47,16 +47,16 @@ def volume(monkeypatch, tmp_path):
     def copy(takeover, _folders):
         made.copies += 1
         made.meanwhile()
-        return Outcome(takeover._survey.losses, [], 0, {})
+        return VolumeImportResult(takeover._survey.losses, [], 0, {})
 
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr(create, "_prepare_all", lambda *_, **__: None)
+    monkeypatch.setattr(create, "_prepare_node_folders", lambda *_, **__: None)
     monkeypatch.setattr(create, "prepare_forks", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
-    monkeypatch.setattr(command, "run", lambda *_: None)
+    monkeypatch.setattr(command, "run_host", lambda *_: None)
     monkeypatch.setattr(command, "_take_over", lambda *arguments: steps.Takeover(*arguments).run())
-    monkeypatch.setattr(steps, "closed_ports", lambda *_: nullcontext())
-    monkeypatch.setattr(steps.Takeover, "_run_privately", copy)
+    monkeypatch.setattr(steps, "hold_ports_with_503", lambda *_: nullcontext())
+    monkeypatch.setattr(steps.Takeover, "_copy_on_private_ports", copy)
     return made
 
 
@@ -78,7 +78,7 @@ def test_the_copy_is_repeated_unless_the_drives_are_full(monkeypatch, status, at
     monkeypatch.setattr(steps, "_RETRY_S", 0)
     monkeypatch.setattr(steps.Takeover, "_copy_once", fail)
     with pytest.raises(Unavailable):
-        steps.Takeover(None, [], {}, None, None)._copy(None, None)
+        steps.Takeover(None, [], {}, None, None)._copy_with_retries(None, None)
     assert len(errors) == attempts
 
 

@@ -14,8 +14,8 @@ from api.cli.main import main
 from api.client.endpoint import Access
 from api.client.s3 import S3Client, call_iam
 from api.core.access.external import decode_user
-from api.core.access.policies.minio import ADMINISTRATOR
-from api.migration.minio.users.export import Export, ExportedKey, read_export
+from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN
+from api.migration.minio.users.export import ExportedKey, IamExport, read_iam_export
 from api.migration.minio.users.plan import UserPlan
 from cluster.errors import Refused
 from tests.api.migration.importing.between_clusters import blocking
@@ -133,7 +133,7 @@ def allowed(access: Access, key: str, secret: str, method: str, path: str) -> bo
 
 @pytest.mark.slow
 @blocking
-def test_users_keep_their_keys_and_rights(
+def test_users_keep_their_keys_and_permissions(
     target: Access, operator: Access, export: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MINIO_ROOT_USER", "minioadmin")
@@ -166,7 +166,7 @@ def test_users_keep_their_keys_and_rights(
 
 
 @blocking
-def test_what_is_left_out_gives_nobody_more_rights(target: Access, operator: Access, tmp_path: Path) -> None:
+def test_what_is_left_out_gives_nobody_more_permissions(target: Access, operator: Access, tmp_path: Path) -> None:
     deny = {"Effect": "Deny", "Action": ["s3:GetObject", "s3:ListenNotification"], "Resource": "arn:aws:s3:::a/*"}
     names, secret = ["jürgen", "fine", "direct", "member", "odd-member", "off"], "the-secret"
     assets = {
@@ -200,7 +200,7 @@ def test_what_is_left_out_gives_nobody_more_rights(target: Access, operator: Acc
 
 
 @blocking
-def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_otherwise(target, operator, tmp_path):
+def test_a_user_or_group_does_not_get_the_permissions_of_one_that_is_spelt_otherwise(target, operator, tmp_path):
     assets = {
         "policies": {"lister": {"Statement": [LISTING]}},
         "users": {name: {"secretKey": "the-secret", "status": "enabled"} for name in ("ann", "Ann")},
@@ -220,7 +220,7 @@ def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_otherwise(
 
 
 @pytest.mark.slow
-async def test_a_name_that_this_cluster_uses_otherwise_gives_no_rights(tmp_path):
+async def test_a_name_that_this_cluster_uses_otherwise_gives_no_permissions(tmp_path):
     assets = {
         "policies": {"mine": {"Statement": [LISTING | {"Action": "s3:GetObject"}]}},
         "users": {name: {"secretKey": "the-secret"} for name in ("ann", "bob")},
@@ -234,7 +234,7 @@ async def test_a_name_that_this_cluster_uses_otherwise_gives_no_rights(tmp_path)
             call_iam(client, "CreatePolicy", PolicyName="mine", PolicyDocument=document)
             for kind, name in (("User", "ann"), ("Group", "ops")):
                 call_iam(client, f"Create{kind}", **{f"{kind}Name": name})
-                call_iam(client, f"Attach{kind}Policy", **{f"{kind}Name": name}, PolicyArn=ADMINISTRATOR)
+                call_iam(client, f"Attach{kind}Policy", **{f"{kind}Name": name}, PolicyArn=ADMINISTRATOR_POLICY_ARN)
         code, report = target.run("iam", write_export(tmp_path / "x.zip", assets), "--json")
         assert (code, {*report["left_out"]}) == (8, {"user ann", "group ops", "policy mine", "policy mine of user bob"})
         assert not allowed(target.access, "bob", "the-secret", "GET", "/")
@@ -256,7 +256,7 @@ async def test_a_name_that_this_cluster_uses_otherwise_gives_no_rights(tmp_path)
     ],
 )
 def test_a_key_that_is_dead_or_in_doubt_is_left_out(root, fields, is_loss):
-    plan = UserPlan(Export(keys={"app": ExportedKey("root", "the-secret", **fields)}), root, datetime.now(UTC))
+    plan = UserPlan(IamExport(keys={"app": ExportedKey("root", "the-secret", **fields)}), root, datetime.now(UTC))
     assert (plan.keys, [*(plan.losses if is_loss else plan.notes)]) == ({}, ["key app"])
 
 
@@ -264,7 +264,7 @@ def test_other_files_are_refused_without_showing_their_content(tmp_path: Path) -
     path = tmp_path / "x.zip"
     path.write_bytes(b"PK secret")
     with pytest.raises(Refused, match="not a readable ZIP"):
-        read_export(path)
+        read_iam_export(path)
     for name, content in (
         ("a.json", "{}"),
         ("users.json", '{"a": {"secretKey": 987654321}}'),
@@ -273,14 +273,14 @@ def test_other_files_are_refused_without_showing_their_content(tmp_path: Path) -
         with zipfile.ZipFile(path, "w") as archive:
             archive.writestr(name, content)
         with pytest.raises(Refused) as refused:
-            read_export(path)
+            read_iam_export(path)
         assert "987654321" not in refused.value.message
         assert "secret" not in refused.value.message.replace("secretKey", "")
 
 
 def test_dns_keep_their_policies_and_keys_of_an_issuer_keep_their_claims():
     claims = {"iss": "https://login", "sub": "17", "aud": ["account"], "azp": "files", "email": "a@x"}
-    export = Export(
+    export = IamExport(
         keys={"app": ExportedKey("hash", "the-secret", claims=claims)},
         group_policies={"cn=ä,dc=x": ("readonly",), "CN=\\c3\\a4, dc=x": ("writeonly",)},
         external={"hash": ("readonly",)},

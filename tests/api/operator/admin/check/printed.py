@@ -2,9 +2,9 @@
 
 import sys
 
-from api.operator.admin.check.text import Note, describe_report
+from api.operator.admin.check.text import Notice, describe_report
 
 
 def print_report(report, folder):
     for line in describe_report(report, folder):
-        print(line, file=sys.stderr if isinstance(line, Note) else sys.stdout)
+        print(line, file=sys.stderr if isinstance(line, Notice) else sys.stdout)

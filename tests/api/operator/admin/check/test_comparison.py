@@ -9,20 +9,27 @@ import pytest
 import trio
 
 from api.core.data import layout
-from api.operator.admin.check.comparison import Affected, Comparison, Report
+from api.operator.admin.check.comparison import AffectedObject, Comparison, Report
 from api.operator.admin.check.lost import apply_deletion, plan_deletion
-from api.operator.admin.check.orphans import INTERVALS, Orphans, Searched, find_old_orphans
-from api.operator.admin.check.replicas import Fault, ReplicaCheck
+from api.operator.admin.check.orphans import OVERDUE_SWEEP_INTERVALS, Orphans, OrphanSearchProgress, find_old_orphans
+from api.operator.admin.check.replicas import ChunkFault, ReplicaCheck
 from api.operator.admin.check.text import describe_report
-from api.steward.orphans import HORIZONS
+from api.steward.orphans import SWEEP_INTERVAL_HORIZONS
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
-from metaraft.protocol.check import ChunkCount, KeyFindings, UsageCount, WrongCounters
+from metaraft.protocol.check import ChunkRefcountMismatch, NamedKeyFindings, UsageMismatch, WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot
 from metaraft.protocol.commands.buckets import SetVersioning
-from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, DropSurplus, StoredChunk, SurplusReplica
+from metaraft.protocol.commands.chunks import (
+    Ack,
+    AddHolders,
+    DropHolder,
+    DropSurplusReplicas,
+    StoredChunk,
+    SurplusReplica,
+)
 from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
 from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
@@ -48,7 +55,7 @@ async def lose(o: LocalOperations, key: str) -> str:
 
 
 async def old_orphans(o, node, timings):
-    searched = Searched(Orphans(node.name))
+    searched = OrphanSearchProgress(Orphans(node.name))
     await find_old_orphans(admin_of(o).meta, node, timings, 1, searched, lambda _: None)
     return searched.found
 
@@ -80,17 +87,17 @@ async def test_each_chunk_is_named_with_the_daemons_that_lack_it(o: LocalOperati
     files_of(o, missing)[1].unlink()
     o.disks.flip(2, bytes.fromhex(corrupt), 0)
     deadline = trio.current_time() + 10
-    assert await o.disks.clients[2].report(bytes.fromhex(corrupt), deadline=deadline) == "bad"
+    assert await o.disks.clients[2].report_corrupt(bytes.fromhex(corrupt), deadline=deadline) == "bad"
     lost = await lose(o, "lost")
     disk = o.disks.clients[0].disk_id
     await o.meta.commit(DropHolder(COPIES, bytes.fromhex(few), disk), deadline=deadline)
     report = (await compare(o)).report
     assert sorted(report.faults, key=lambda fault: fault.chunk_id) == sorted(
         [
-            Fault(missing, 2, 3, missing=(names[1],)),
-            Fault(corrupt, 2, 3, corrupt=(names[2],)),
-            Fault(lost, 0, 3, missing=tuple(names), lost=True),
-            Fault(few, 2, 3, unregistered=(names[0],)),
+            ChunkFault(missing, 2, 3, missing=(names[1],)),
+            ChunkFault(corrupt, 2, 3, corrupt=(names[2],)),
+            ChunkFault(lost, 0, 3, missing=tuple(names), lost=True),
+            ChunkFault(few, 2, 3, unregistered=(names[0],)),
         ],
         key=lambda fault: fault.chunk_id,
     )
@@ -100,7 +107,7 @@ async def test_each_chunk_is_named_with_the_daemons_that_lack_it(o: LocalOperati
         ("lost", 1, (lost,)),
         ("missing", 0, (missing,)),
     ]
-    assert (report.faulty, report.lost, report.objects_lost, report.equal) == (4, 1, 1, False)
+    assert (report.faulty, report.lost, report.objects_lost, report.has_no_differences) == (4, 1, 1, False)
     found = under_replicated(o)
     assert found is not None
     assert (found.chunks, found.lost) == (4, 1)
@@ -115,12 +122,14 @@ async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
         await stored(o, "crowded")
         [holders] = (await o.find("crowded")).holders.values()
         first, second, _ = [client for client in o.disks.clients if client.disk_id in holders]
-        monkeypatch.setattr(layout, "host_of", lambda place: str(first.address if place == second.address else place))
+        monkeypatch.setattr(
+            layout, "routable_host_of", lambda place: str(first.address if place == second.address else place)
+        )
         await o.meta.commit(ChangeDisk(second.disk_id, zone="own"), deadline=trio.current_time() + 10)
         report = (await compare(o, repair=True)).report
         chunk = await chunk_of(o, "crowded")
-        assert report.faults == [Fault(chunk, 3, 3, crowded=(first.name, second.name), shared="host")]
-        assert (report.crowded, report.faulty, report.equal, under_replicated(o)) == (1, 0, False, None)
+        assert report.faults == [ChunkFault(chunk, 3, 3, crowded=(first.name, second.name), shared="host")]
+        assert (report.crowded, report.faulty, report.has_no_differences, under_replicated(o)) == (1, 0, False, None)
         capsys.readouterr()
         print_report(report, "/srv/t")
         named, remedy, *_, summary = capsys.readouterr().out.splitlines()
@@ -146,7 +155,7 @@ async def test_a_chunk_of_deleted_versions_only_is_no_difference(o: LocalOperati
     await lose(o, "gone")
     await delete(o, "gone")
     report = (await compare(o)).report
-    assert report.equal
+    assert report.has_no_differences
     assert under_replicated(o) is None
 
 
@@ -154,9 +163,9 @@ async def test_a_daemon_that_does_not_respond_is_named_and_no_difference(o: Loca
     await stored(o, "k")
     await stop_daemon(o, 1)
     report = (await compare(o)).report
-    assert (report.silent, report.equal, report.complete) == ([o.disks.clients[1].name], True, False)
+    assert (report.silent, report.has_no_differences, report.is_complete) == ([o.disks.clients[1].name], True, False)
     check = ReplicaCheck(admin_of(o))
-    await check.space()
+    await check.read_space()
     await stop_daemon(o, 2)  # after the check began
     assert await check.run() == {}
     assert check.silent == {client.name for client in o.disks.clients[1:]}
@@ -175,10 +184,10 @@ async def test_only_old_orphans_are_counted(o: LocalOperations) -> None:
     o.disks.chunk_file(1, b"o" * 32).write_bytes(bytes(100))
     timings, node = o.disks.config.timings, o.disks.clients[1]
     assert await old_orphans(o, node, timings) == Orphans(node.name)
-    (file,) = await node.files([b"o" * 32], deadline=trio.current_time() + 10)
+    (file,) = await node.replica_files([b"o" * 32], deadline=trio.current_time() + 10)
     assert file is not None
     assert file.age_s < 60
-    at_once = msgspec.structs.replace(timings, horizon_s=-1 / HORIZONS / INTERVALS)
+    at_once = msgspec.structs.replace(timings, horizon_s=-1 / SWEEP_INTERVAL_HORIZONS / OVERDUE_SWEEP_INTERVALS)
     assert await old_orphans(o, node, at_once) == Orphans(node.name, 1, DATA_OFFSET + 100, [(b"o" * 32).hex()])
 
 
@@ -187,7 +196,9 @@ async def test_a_surplus_replica_is_no_orphan(o: LocalOperations) -> None:
     node = o.disks.clients[1]
     drop = DropHolder(COPIES, bytes.fromhex(await chunk_of(o, "k")), node.disk_id)
     await o.meta.commit(drop, deadline=trio.current_time() + 10)
-    at_once = msgspec.structs.replace(o.disks.config.timings, horizon_s=-1 / HORIZONS / INTERVALS)
+    at_once = msgspec.structs.replace(
+        o.disks.config.timings, horizon_s=-1 / SWEEP_INTERVAL_HORIZONS / OVERDUE_SWEEP_INTERVALS
+    )
     assert await old_orphans(o, node, at_once) == Orphans(node.name)
 
 
@@ -223,7 +234,7 @@ async def test_a_repair_removes_the_right_disk_if_the_metadata_names_the_daemons
         one = disks[min(good)]
         for disk, node in ((one, other.name), (disks[other.disk_id], one.node)):
             await o.meta.commit(RegisterDisk(msgspec.structs.replace(disk, node=node)), deadline=math.inf)
-        assert (await compare(o, repair=True)).report.equal
+        assert (await compare(o, repair=True)).report.has_no_differences
         assert set(rows(o)[chunk].holders) == good
 
 
@@ -238,10 +249,10 @@ async def test_a_repair_leaves_a_row_alone_that_the_steward_has_changed_meanwhil
             """Make the missing replica, and drop another one."""
             await other.copy_from(chunk_id, source, 10**6, deadline=trio.current_time() + 10)
             surplus = SurplusReplica(chunk_id, first, tuple(kept))
-            await o.meta.commit(DropSurplus(COPIES, (surplus,)), deadline=math.inf)
+            await o.meta.commit(DropSurplusReplicas(COPIES, (surplus,)), deadline=math.inf)
 
-        o.meta.before = once(DropSurplus | DropHolder, move)
-        assert (await compare(o, repair=True)).report.equal
+        o.meta.before = once(DropSurplusReplicas | DropHolder, move)
+        assert (await compare(o, repair=True)).report.has_no_differences
         assert set(rows(o)[chunk].holders) == {*kept}
 
 
@@ -256,7 +267,7 @@ async def test_a_repair_keeps_a_corrupt_replica_while_no_other_is_verified(tmp_p
         await add_holder(o, chunk.hex(), other)
         for corrupt in range(4):
             o.disks.flip(corrupt, chunk, (corrupt == number) * BLOCK_BYTES)
-        assert await other.report(chunk, deadline=trio.current_time() + 10) == "bad"
+        assert await other.report_corrupt(chunk, deadline=trio.current_time() + 10) == "bad"
         await compare(o, repair=True)  # the others count as good until they are read
         assert other.disk_id in rows(o)[chunk.hex()].holders
         assert await o.get("k") == data
@@ -264,20 +275,22 @@ async def test_a_repair_keeps_a_corrupt_replica_while_no_other_is_verified(tmp_p
 
 async def test_wrong_counters_are_traced_to_objects(o: LocalOperations) -> None:
     await stored(o, "k")
-    counters = WrongCounters(1, [ChunkCount(COPIES, await chunk_of(o, "k"), 1, 2)])
+    counters = WrongCounters(1, [ChunkRefcountMismatch(COPIES, await chunk_of(o, "k"), 1, 2)])
     report = (await compare(o, counters)).report
     assert [(one.key, one.chunks, one.lost) for one in report.objects] == [("k", 1, 0)]
-    assert (report.faulty, report.equal) == (0, False)
+    assert (report.faulty, report.has_no_differences) == (0, False)
 
 
 # ---- lost objects
 
 
-async def accept(o: LocalOperations, comparison: Comparison, locked: dict[str, str] | None = None) -> list[Affected]:
+async def accept(
+    o: LocalOperations, comparison: Comparison, locked: dict[str, str] | None = None
+) -> list[AffectedObject]:
     """Delete what the comparison has named as lost. `locked` gets the reason for each key that stays."""
-    deleted: list[Affected] = []
+    deleted: list[AffectedObject] = []
 
-    def on_locked(one: Affected, reason: str) -> None:
+    def on_locked(one: AffectedObject, reason: str) -> None:
         locked[one.key] = reason
 
     await apply_deletion(admin_of(o), plan_deletion(comparison), deleted.append, on_locked)
@@ -374,7 +387,7 @@ async def corrupt_each(o: LocalOperations, key: str, blocks: Sequence[int]) -> s
     chunk = await chunk_of(o, key)
     for number, block in enumerate(blocks):
         o.disks.flip(number, bytes.fromhex(chunk), block * BLOCK_BYTES)
-        verdict = await o.disks.clients[number].report(bytes.fromhex(chunk), deadline=trio.current_time() + 10)
+        verdict = await o.disks.clients[number].report_corrupt(bytes.fromhex(chunk), deadline=trio.current_time() + 10)
         assert verdict == "bad"
     return chunk
 
@@ -385,17 +398,17 @@ async def test_a_chunk_with_different_corrupt_blocks_is_not_lost_and_a_repair_re
     readable = await corrupt_each(o, "readable", (0, 1, 5))
     lost = await corrupt_each(o, "lost", (3, 3, 3))
     comparison = await compare(o)
-    assert comparison.lost == {(COPIES, bytes.fromhex(lost))}
+    assert comparison.lost_chunks == {(COPIES, bytes.fromhex(lost))}
     names = tuple(client.name for client in o.disks.clients)
-    assert Fault(readable, 0, 3, corrupt=names, readable=True) in comparison.report.faults
+    assert ChunkFault(readable, 0, 3, corrupt=names, readable=True) in comparison.report.faults
     assert [one.key for one in await accept(o, comparison)] == ["lost"]
     assert await o.get("readable") == data["readable"]
 
     report = (await compare(o, repair=True)).report
-    assert (report.made, report.equal) == (3, True)
+    assert (report.made, report.has_no_differences) == (3, True)
     assert len(files_of(o, readable)) == 3
     for client in o.disks.clients:
-        assert await client.report(bytes.fromhex(readable), deadline=trio.current_time() + 10) == "good"
+        assert await client.report_corrupt(bytes.fromhex(readable), deadline=trio.current_time() + 10) == "good"
 
 
 async def test_a_chunk_that_becomes_readable_after_it_was_named_is_not_deleted(o: LocalOperations) -> None:
@@ -431,12 +444,12 @@ async def test_nothing_is_deleted_while_a_daemon_does_not_respond(tmp_path: Path
 
 @pytest.mark.parametrize("kind", WrongCounters.__struct_fields__)
 def test_each_kind_of_wrong_counter_is_a_difference(kind):
-    wrong = {"wrong_chunks": 1, "named_keys": KeyFindings(["wrong"])}.get(kind, ["wrong"])
-    assert not Report(counters=WrongCounters(**{kind: wrong})).equal
+    wrong = {"wrong_chunks": 1, "named_keys": NamedKeyFindings(["wrong"])}.get(kind, ["wrong"])
+    assert not Report(counters=WrongCounters(**{kind: wrong})).has_no_differences
 
 
 def test_a_chunk_with_all_its_replicas_is_not_said_to_have_too_few(capsys):
-    faults = [Fault("aa", 3, 3, corrupt=("chunk-4",)), Fault("bb", 2, 3, missing=("chunk-1",))]
+    faults = [ChunkFault("aa", 3, 3, corrupt=("chunk-4",)), ChunkFault("bb", 2, 3, missing=("chunk-1",))]
     print_report(Report(chunks=9, faulty=2, faults=faults), "data")
     assert "1 with too few replicas, 1 with a surplus replica that is missing or corrupt;" in capsys.readouterr().out
 
@@ -444,21 +457,21 @@ def test_a_chunk_with_all_its_replicas_is_not_said_to_have_too_few(capsys):
 def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]) -> None:
     counters = WrongCounters(
         2,
-        [ChunkCount(COPIES, "aa", 2, 1), ChunkCount(COPIES, "bb", 0, 3)],
-        [UsageCount("b", "", Usage(10, 2), Usage(9, 2)), UsageCount("", "ann", Usage(), Usage(5, 1))],
+        [ChunkRefcountMismatch(COPIES, "aa", 2, 1), ChunkRefcountMismatch(COPIES, "bb", 0, 3)],
+        [UsageMismatch("b", "", Usage(10, 2), Usage(9, 2)), UsageMismatch("", "ann", Usage(), Usage(5, 1))],
         ["the row MEMBER 47 is missing"],
     )
     objects = [
-        Affected("b", "k\n", 7, "null", "", 5, 0, ("aa", "cc", "dd", "ee")),
-        Affected("b", "u", 0, "", "1f", 1, 0, ("aa",)),
-        Affected("b", "v", 8, "null", "", 1, 0, ("ff",)),
+        AffectedObject("b", "k\n", 7, "null", "", 5, 0, ("aa", "cc", "dd", "ee")),
+        AffectedObject("b", "u", 0, "", "1f", 1, 0, ("aa",)),
+        AffectedObject("b", "v", 8, "null", "", 1, 0, ("ff",)),
     ]
     report = Report(
         chunks=9,
         faulty=2,
         faults=[
-            Fault("cc", 1, 3, missing=("chunk-1",), corrupt=("chunk-2",)),
-            Fault("ff", 0, 2, corrupt=("chunk-1", "chunk-2"), readable=True),
+            ChunkFault("cc", 1, 3, missing=("chunk-1",), corrupt=("chunk-2",)),
+            ChunkFault("ff", 0, 2, corrupt=("chunk-1", "chunk-2"), readable=True),
         ],
         objects=objects,
         objects_affected=3,

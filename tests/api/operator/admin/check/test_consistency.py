@@ -24,7 +24,7 @@ async def test_an_intact_store_has_an_empty_report(o: LocalOperations) -> None:
     await stored(o, "one")
     await o.put("small", b"inline")
     assert await check(o) == Report(chunks=1)
-    assert (await check(o)).whole
+    assert (await check(o)).is_intact
 
 
 async def test_missing_and_thin_chunks_are_reported_with_their_objects_and_repaired(o: LocalOperations) -> None:
@@ -39,8 +39,8 @@ async def test_missing_and_thin_chunks_are_reported_with_their_objects_and_repai
         Affected("bucket", "lost", "null", "", missing=1, thin=0),
         Affected("bucket", "thin", "null", "", missing=0, thin=1),
     ]
-    assert (found.objects_missing, found.objects_thin, found.whole) == (1, 1, False)
-    assert (found.under_replicated, found.lacking, found.made) == (1, 3, 0)
+    assert (found.objects_missing, found.objects_thin, found.is_intact) == (1, 1, False)
+    assert (found.under_replicated, found.chunks_lacking_replicas, found.made) == (1, 3, 0)
 
     found = await check(o, repair=True)
     assert (found.missing, found.thin, found.under_replicated, found.made) == (1, 0, 0, 3)
@@ -54,7 +54,7 @@ async def test_a_missing_chunk_of_deleted_versions_only_is_no_loss(o: LocalOpera
         file.unlink()
     await delete(o, "gone")
     found = await check(o)
-    assert (found.missing, found.objects, found.whole) == (1, [], True)
+    assert (found.missing, found.objects, found.is_intact) == (1, [], True)
 
 
 @pytest.mark.exhaustive
@@ -80,7 +80,7 @@ async def test_unknown_replicas_are_added_to_the_metadata_only_by_a_repair(o: Lo
     assert (found.thin, found.untold, found.told, found.objects_thin) == (1, 2, 0, 1)
     assert len(rows(o)[chunk].holders) == 1
     found = await check(o, repair=True)
-    assert (found.thin, found.untold, found.told, found.whole) == (0, 0, 2, True)
+    assert (found.thin, found.untold, found.told, found.is_intact) == (0, 0, 2, True)
     assert set(rows(o)[chunk].holders) == set(holders)
     assert await check(o) == Report(chunks=1)
     assert await o.get("k") == data
@@ -118,7 +118,7 @@ async def test_replicas_are_made_for_disks_that_are_missing_since_a_restore(o: L
     await leave_on(o, 0, chunk)
     assert len(rows(o)[chunk].holders) == 3
     found = await check(o, repair=True)
-    assert (found.made, found.whole, found.silent) == (2, True, ["lost-1", "lost-2"])
+    assert (found.made, found.is_intact, found.silent) == (2, True, ["lost-1", "lost-2"])
     assert len(files_of(o, chunk)) == 3
 
 
@@ -173,10 +173,10 @@ async def test_a_silent_daemon_is_reported_and_its_replicas_do_not_count(o: Loca
     await stored(o, "k")
     await stop_daemon(o, 0)
     found = await check(o, disks=2)
-    assert (found.silent, found.whole) == ([o.disks.clients[0].name], True)
+    assert (found.silent, found.is_intact) == ([o.disks.clients[0].name], True)
     await stop_daemon(o, 1)
     found = await check(o, disks=1)
-    assert (found.thin, found.whole) == (1, False)
+    assert (found.thin, found.is_intact) == (1, False)
 
 
 async def test_a_daemon_that_stops_during_the_check_counts_as_silent(o: LocalOperations) -> None:
@@ -184,7 +184,7 @@ async def test_a_daemon_that_stops_during_the_check_counts_as_silent(o: LocalOpe
     clients = o.disks.clients
     o.meta.before = once(ListChunks, lambda: stop_daemon(o, 2))
     found = await check(o, repair=True)
-    assert (found.silent, found.chunks, found.whole) == ([clients[2].name], 1, True)
+    assert (found.silent, found.chunks, found.is_intact) == ([clients[2].name], 1, True)
 
 
 async def test_reported_objects_and_traced_chunks_are_bounded_and_all_are_counted(
@@ -195,11 +195,11 @@ async def test_reported_objects_and_traced_chunks_are_bounded_and_all_are_counte
     for chunk in replicas(o):
         for file in files_of(o, chunk):
             file.unlink()
-    monkeypatch.setattr(consistency, "NAMED_MAX", 3)
+    monkeypatch.setattr(consistency, "LISTED_MAX", 3)
     found = await check(o)
     assert (len(found.objects), found.objects_missing) == (3, 4)
     assert msgspec.json.decode(msgspec.json.encode(found), type=Report) == found
 
-    monkeypatch.setattr(consistency, "LACKING_MAX", 3)
+    monkeypatch.setattr(consistency, "TRACED_CHUNKS_MAX", 3)
     found = await check(o)
-    assert (found.missing, found.objects_missing, found.untraced, found.whole) == (4, 3, 1, False)
+    assert (found.missing, found.objects_missing, found.untraced, found.is_intact) == (4, 3, 1, False)

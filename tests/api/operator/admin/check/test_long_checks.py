@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from api.host.admin import check, check_meter
-from api.operator.admin.action import UNOBSERVED
+from api.operator.admin.action import SILENT_OBSERVER
 from api.operator.admin.check import bookmarks
 from api.operator.admin.check.bookmarks import open_bookmarks
 from api.operator.admin.check.comparison import Comparison, Report
-from api.operator.admin.check.reading import Reading
+from api.operator.admin.check.reading import Verification
 from api.operator.admin.check.text import describe_report
 from api.operator.admin.schema import CheckRequest
 from cluster.work_folder import FINDINGS_FILE, FolderFinding
@@ -29,9 +29,9 @@ from tests.polling import until
 @pytest.fixture
 async def large(o, monkeypatch):
     """Six objects, whose rows and files take a page each."""
-    monkeypatch.setattr("metaraft.query.chunks.CHUNKS_MAX", 1)
-    monkeypatch.setattr("api.operator.admin.check.orphans.PAGE", 1)
-    monkeypatch.setattr(bookmarks, "SAVE_S", 0.0)
+    monkeypatch.setattr("metaraft.query.chunks.CHUNKS_PER_PAGE_MAX", 1)
+    monkeypatch.setattr("api.operator.admin.check.orphans.PAGE_CHUNKS", 1)
+    monkeypatch.setattr(bookmarks, "SAVE_INTERVAL_S", 0.0)
     for key in "abcdef":
         await stored(o, key)
     return o
@@ -48,7 +48,7 @@ async def run_check(o, folder, *, reads=False, restart=False, queries_max=None, 
     o.meta.before = interrupt
     try:
         with open_bookmarks(folder, b"options", restart=restart) as marks:
-            reading = Reading(admin_of(o), None, marks) if reads else None
+            reading = Verification(admin_of(o), None, marks) if reads else None
             if reading:
                 await reading.run()
             return (await Comparison(admin_of(o), WrongCounters(), reading, marks).run(repair=False)).report
@@ -71,7 +71,7 @@ async def test_a_check_that_is_interrupted_again_and_again_finds_each_difference
     while (report := await run_check(o, tmp_path, reads=True, queries_max=9)) is None:
         assert (runs := runs + 1) < 60
     assert runs > 8
-    assert (report.chunks, report.read.replicas, report.read.corrupt, report.complete) == (6, 17, 1, True)
+    assert (report.chunks, report.read.replicas, report.read.corrupt, report.is_complete) == (6, 17, 1, True)
     assert [(one.chunk_id, one.missing, one.corrupt) for one in report.faults] == [
         (first, ("n1",), ()),
         (last, (), ("n2",)),
@@ -82,7 +82,7 @@ async def test_a_check_that_is_interrupted_again_and_again_finds_each_difference
 
 @pytest.mark.slow
 async def test_the_search_for_affected_objects_continues(large, tmp_path, monkeypatch):
-    monkeypatch.setattr("metaraft.query.chunks.REFERENCES_MAX", 1)
+    monkeypatch.setattr("metaraft.query.chunks.REFERENCES_PER_PAGE_MAX", 1)
     for key in "af":
         large.disks.chunk_file(0, bytes.fromhex(await chunk_of(large, key))).unlink()
     for _ in range(9):  # each run reads fewer pages than the search has
@@ -93,7 +93,7 @@ async def test_the_search_for_affected_objects_continues(large, tmp_path, monkey
 
 @pytest.mark.slow
 async def test_a_continued_search_finds_a_reference_that_has_moved_before_its_cursor(large, tmp_path, monkeypatch):
-    monkeypatch.setattr("metaraft.query.chunks.REFERENCES_MAX", 1)
+    monkeypatch.setattr("metaraft.query.chunks.REFERENCES_PER_PAGE_MAX", 1)
     content = await large.content(await large.do.objects.find("bucket", "f", large.call()))
     replica = large.disks.chunk_file(0, bytes.fromhex(await chunk_of(large, "f")))
     replica.unlink()
@@ -108,7 +108,7 @@ async def test_a_continued_search_finds_a_reference_that_has_moved_before_its_cu
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", ["restart", "age", "disks", "daemon"])
-async def test_a_check_begins_anew_if_its_findings_may_be_outdated(large, tmp_path, monkeypatch, cause):
+async def test_a_check_begins_again_if_its_findings_may_be_outdated(large, tmp_path, monkeypatch, cause):
     o = large
     if cause == "daemon":
         await stop_daemon(o, 0)
@@ -123,7 +123,7 @@ async def test_a_check_begins_anew_if_its_findings_may_be_outdated(large, tmp_pa
     o.meta.queries.clear()
     report = await run_check(o, tmp_path, restart=cause == "restart")
     slices = Counter(one.slice_number for one in o.meta.queries if isinstance(one, ListChunks))
-    assert (report.chunks, report.complete, len(slices)) == (6, True, 1 + 64)
+    assert (report.chunks, report.is_complete, len(slices)) == (6, True, 1 + 64)
 
 
 @pytest.mark.parametrize("known_to", ["daemon", "supervisor"])
@@ -135,7 +135,7 @@ async def test_a_failed_disk_that_serves_an_only_copy_is_a_difference(o, known_t
         o.disks.stores[0].health.mark_failed(OSError(errno.EIO, "I/O error"), "a write")
         await until(lambda: any(node.status and node.status.state == "failed" for node in o.disks.nodes.status()))
     else:
-        (run := Path(o.disks.config.place(o.disks.config.run))).mkdir(exist_ok=True)
+        (run := Path(o.disks.config.unresolved_path(o.disks.config.run))).mkdir(exist_ok=True)
         finding = FolderFinding("degraded", "", nodes=("n1", "meta-1"), failure="a write: I/O error")
         (run / FINDINGS_FILE).write_bytes(msgspec.json.encode([finding]))
     report = (await compare(o)).report
@@ -152,19 +152,19 @@ async def test_a_failed_disk_that_serves_an_only_copy_is_a_difference(o, known_t
     [(Report(), 0), (Report(silent=["n"]), 5), (Report(silent=["n"], faulty=1), 8), (Report(failed={"n": "EIO"}), 8)],
 )
 def test_differences_decide_the_exit_code_also_if_a_daemon_is_silent(monkeypatch, report, code):
-    monkeypatch.setattr(check, "operate", lambda *_: ([], []))
-    assert check.finish(None, CheckRequest(format="json"), report, UNOBSERVED) == code
+    monkeypatch.setattr(check, "run_with_cluster", lambda *_: ([], []))
+    assert check.report_check_result(None, CheckRequest(format="json"), report, SILENT_OBSERVER) == code
 
 
 def test_without_a_terminal_the_progress_is_a_line_from_time_to_time(monkeypatch):
     lines = []
-    with check_meter.check_meter(lines.append) as progress:
+    with check_meter.open_check_meter(lines.append) as progress:
         progress.start("chunks", 5000)
         progress.add(1000)
-        monkeypatch.setattr(check_meter, "LINES_S", 0.0)
+        monkeypatch.setattr(check_meter, "PROGRESS_LINE_INTERVAL_S", 0.0)
         progress.add(1000)
         progress.add(4000)
-    with check_meter.check_meter(lines.append, in_bytes=True) as progress:
+    with check_meter.open_check_meter(lines.append, in_bytes=True) as progress:
         progress.start("from meta-1", 4096)
         progress.add(2048)
     assert lines == ["chunks: 2,000 of about 5,000", "chunks: 6,000", "from meta-1: 2.0 KiB of about 4.0 KiB"]

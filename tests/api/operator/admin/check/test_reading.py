@@ -10,7 +10,7 @@ from api.cli.check import command
 from api.cli.main import main
 from api.client.names import Name
 from api.host.admin import check
-from api.operator.admin.check.reading import Read, Unread
+from api.operator.admin.check.reading import UnverifiedReplicas, VerificationTotals
 from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
 from tests.api.local_operations import running_operations
@@ -30,9 +30,9 @@ async def test_damaged_and_lost_objects_are_named_and_repaired(
         for number, chunk in ((1, damaged), (0, lost), (1, lost), (2, lost)):
             o.disks.flip(number, bytes.fromhex(chunk), 0)
         report = await read_and_compare(o)
-        assert report.read == Read(replicas=9, bytes=9 * DATA_BYTES, corrupt=4)
+        assert report.read == VerificationTotals(replicas=9, bytes=9 * DATA_BYTES, corrupt=4)
         assert [(one.key, one.lost) for one in report.objects] == [("damaged", 0), ("lost", 1)]
-        assert (report.faulty, report.lost, report.complete) == (2, 1, True)
+        assert (report.faulty, report.lost, report.is_complete) == (2, 1, True)
         capsys.readouterr()
         report = await read_and_compare(o, repair=True)
         capsys.readouterr()
@@ -52,8 +52,10 @@ async def test_a_prefix_limits_what_is_read_and_a_shared_chunk_is_read_once(tmp_
         await stored(o, "b")
         o.disks.flip(0, bytes.fromhex(await chunk_of(o, "b")), 0)
         report = await read_and_compare(o, Name("bucket", "a/"))
-        assert (report.read, report.equal) == (Read("bucket/a/", 3, 3 * DATA_BYTES), True)
-        assert (await read_and_compare(o, Name("bucket", ""))).read == Read("bucket/", 6, 6 * DATA_BYTES, corrupt=1)
+        assert (report.read, report.has_no_differences) == (VerificationTotals("bucket/a/", 3, 3 * DATA_BYTES), True)
+        assert (await read_and_compare(o, Name("bucket", ""))).read == VerificationTotals(
+            "bucket/", 6, 6 * DATA_BYTES, corrupt=1
+        )
         for scope, code in ((Name("other", ""), "NoSuchBucket"), (Name("bucket", "k" * 2000), "BadQuery")):
             with pytest.raises(Refused) as refused:
                 await read_and_compare(o, scope)
@@ -80,11 +82,13 @@ async def test_replicas_of_a_stopped_or_older_daemon_are_counted_as_unread(
         )
         monkeypatch.setattr(restarting, "verify", fail_once)
         report = await read_and_compare(o)
-        assert not report.complete
+        assert not report.is_complete
         assert report.read.replicas == 2
         assert report.read.unread == [
-            Unread("n1", "the chunk daemon did not respond", 2),
-            Unread("n2", "the chunk daemon runs an older release, which cannot verify on request; upgrade its host", 2),
+            UnverifiedReplicas("n1", "the chunk daemon did not respond", 2),
+            UnverifiedReplicas(
+                "n2", "the chunk daemon runs an older release, which cannot verify on request; upgrade its host", 2
+            ),
         ]
 
 
@@ -92,6 +96,8 @@ def test_a_missing_bucket_has_the_exit_code_for_not_found(monkeypatch: pytest.Mo
     def operate(*_):
         raise Refused("NoSuchBucket", "no bucket 'nosuch'")
 
-    monkeypatch.setattr(check, "operate", operate)
-    monkeypatch.setattr(command, "config_of", lambda _: SimpleNamespace(cluster_id="", run="", path=tmp_path.joinpath))
+    monkeypatch.setattr(check, "run_with_cluster", operate)
+    monkeypatch.setattr(
+        command, "load_cluster_config", lambda _: SimpleNamespace(cluster_id="", run="", path=tmp_path.joinpath)
+    )
     assert CliRunner().invoke(main, ["check", "--read", "nosuch"]).exit_code == 3

@@ -46,7 +46,7 @@ async def test_short_stripes_are_repaired_and_lost_objects_are_named_and_deleted
         await apply_deletion(admin_of(o), plan_deletion(comparison), deleted.append, None)
         assert [one.key for one in deleted] == ["lost"]
         del c.contents["lost"]
-        assert (await compare(o)).report.equal
+        assert (await compare(o)).report.has_no_differences
         await c.assert_whole()
 
 
@@ -63,18 +63,18 @@ async def test_reading_finds_corrupt_fragments_and_their_valid_blocks_count(tmp_
         report = await read_and_compare(c.o, Name("bucket", "k"))
         assert (report.read.replicas, report.read.corrupt, report.faulty, report.lost) == (6, 3, 1, 0)
         assert "has 3 of 6 fragments, but can be read: corrupt on n" in printed(report, capsys)
-        assert (await read_and_compare(c.o, repair=True)).equal
+        assert (await read_and_compare(c.o, repair=True)).has_no_differences
         await c.assert_whole()
 
 
 async def test_reading_finds_parity_that_was_computed_wrongly(tmp_path, monkeypatch, capsys):
     async with coded(tmp_path) as c:
         with monkeypatch.context() as patched:
-            patched.setattr(fragments, "solve", lambda *_: None)
+            patched.setattr(fragments, "compute_fragments", lambda *_: None)
             await c.put("k")
-        assert (await compare(c.o)).report.equal
+        assert (await compare(c.o)).report.has_no_differences
         report = await read_and_compare(c.o)
-        assert not report.equal
+        assert not report.has_no_differences
         assert "bucket/k version null" in printed(report, capsys)
         assert "has inconsistent fragments" in printed(report, capsys)
 
@@ -91,8 +91,8 @@ async def test_fragments_that_have_moved_since_a_backup_are_found(tmp_path):
         report = (await compare(c.o)).report
         assert (report.faulty, report.lost) == (1, 0)
         found = await check(c.o, repair=True, disks=6)
-        assert (found.told, found.made, found.lacking) == (3, 0, 0)
-        assert (await compare(c.o, repair=True)).report.equal
+        assert (found.told, found.made, found.chunks_lacking_replicas) == (3, 0, 0)
+        assert (await compare(c.o, repair=True)).report.has_no_differences
         await c.assert_whole()
 
 
@@ -115,8 +115,8 @@ async def test_the_counts_of_stripes_and_fragments_are_compared(tmp_path):
         await delete(c.o, "deleted")
         await c.steward.round()
         stripe, rows = await c.put("k"), c.o.meta.state.rows
-        assert references.compare(rows) == WrongCounters()
+        assert references.find_wrong_counters(rows) == WrongCounters()
         [(key, row)] = [item for item in rows.items() if item[0][0] == Kind.STRIPE and stripe.chunk_id in item[0]]
         rows.put(key, encode_row(msgspec.structs.replace(decode_stripe(row), count=0)))
-        wrong = {one.chunk_id: (one.found, one.stored) for one in references.compare(rows).chunks}
+        wrong = {one.chunk_id: (one.found, one.stored) for one in references.find_wrong_counters(rows).chunks}
         assert wrong == {stripe.chunk_id.hex(): (1, 0)} | {file.chunk_id.hex(): (0, 1) for file in stripe.files}

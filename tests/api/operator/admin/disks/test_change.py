@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from api.operator.admin.disks.change import apply_change, plan_change, plan_drain
-from api.operator.admin.disks.movement import Movement
+from api.operator.admin.disks.movement import DataMovement
 from cluster.errors import Refused, Unavailable
 from tests.api.local_operations import running_operations
 from tests.api.operator.admin.local_admin import admin_of, disks_of
@@ -18,7 +18,7 @@ async def test_a_disk_that_is_needed_is_emptied_only_by_force(tmp_path):
         for planning in (plan_drain, partial(plan_change, weight=0)):
             before = await disks_of(o)
             plan = await planning(admin, "n1")
-            assert (plan.risk.refusal_code, plan.moved) == ("CannotDrain", Movement(1, size))
+            assert (plan.risk.refusal_code, plan.moved) == ("CannotDrain", DataMovement(1, size))
             with pytest.raises(Refused, match=r"needs 3 copies of each chunk\. Add a disk first, or use --force"):
                 await apply_change(admin, plan)
             assert await disks_of(o) == before

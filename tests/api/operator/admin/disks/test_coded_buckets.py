@@ -5,8 +5,8 @@ import pytest
 
 from api.host.admin import processes as process
 from api.operator.admin.disks.change import plan_change
-from api.operator.admin.disks.last_replicas import restore_if_needed
-from api.operator.admin.disks.movement import leaving, loses_coding, why_needed
+from api.operator.admin.disks.last_replicas import undo_removal_if_needed
+from api.operator.admin.disks.movement import estimate_drain, why_coding_is_unsupported, why_disk_is_needed
 from api.operator.admin.disks.remove import apply_removal
 from api.operator.schema import CodingFacts, RepairFacts
 from cluster.errors import Refused
@@ -24,47 +24,47 @@ from tests.cluster.local.supervised import config
 @pytest.mark.parametrize(("down", "is_refused"), [((), False), ((4,), False), ((2,), False), ((2, 4), True)])
 def test_a_disk_is_not_stopped_if_coded_objects_could_not_be_read(tmp_path, down, is_refused):
     facts = three_hosts(*down)
-    assert process._outage(config(tmp_path), "chunk-1", facts) is None
+    assert process._outage_reason(config(tmp_path), "chunk-1", facts) is None
     facts.codings = [CodingFacts(4, 2, 1, True, None)]
     why = "without chunk-1, chunk-2, chunk-4, some objects with erasure coding 4+2 could not be read"
-    assert process._outage(config(tmp_path), "chunk-1", facts) == (why if is_refused else None)
+    assert process._outage_reason(config(tmp_path), "chunk-1", facts) == (why if is_refused else None)
 
 
 def test_only_a_disk_that_is_down_is_stopped_while_stripes_are_fragile(tmp_path):
     facts = three_hosts(2)
     facts.repair = facts_of(RepairFacts, seconds_left=None, fragile=3)
-    assert "3 coded chunks may need this disk" in process._outage(config(tmp_path), "chunk-1", facts)
-    assert process._outage(config(tmp_path), "chunk-2", facts) is None
+    assert "3 coded chunks may need this disk" in process._outage_reason(config(tmp_path), "chunk-1", facts)
+    assert process._outage_reason(config(tmp_path), "chunk-2", facts) is None
 
 
 async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(tmp_path):
     async with coded(tmp_path, "abcabca") as c:
         o, disks = c.o, await disks_of(c.o)
         first, second = (next(disk for disk in disks if disk.zone.endswith(zone)) for zone in "ab")
-        assert await why_needed(admin_of(o), first, 0) is None
-        assert await why_needed(admin_of(o), second, 0) == (
+        assert await why_disk_is_needed(admin_of(o), first, 0) is None
+        assert await why_disk_is_needed(admin_of(o), second, 0) == (
             "bucket bucket would lose its protection: 4+2 needs 6 disks, at most 2 of them in a zone; "
             "6 disks in 3 zones can support 2+1, 2+2 to 3+2, 3+3"
         )
-        assert await loses_coding(admin_of(o), disks, msgspec.structs.replace(second, zone=first.zone))
-        assert not await loses_coding(admin_of(o), disks, msgspec.structs.replace(first, zone=second.zone))
+        assert await why_coding_is_unsupported(admin_of(o), disks, msgspec.structs.replace(second, zone=first.zone))
+        assert not await why_coding_is_unsupported(admin_of(o), disks, msgspec.structs.replace(first, zone=second.zone))
         assert (await plan_change(admin_of(o), second.node, zone=first.zone)).risk.refusal_code == "CodingNotCarried"
         await c.put("k")
         await c.commit(SetScheme("bucket", Replicated(3)))
-        assert "are waiting to be rewritten" in await why_needed(admin_of(o), second, 0)
+        assert "are waiting to be rewritten" in await why_disk_is_needed(admin_of(o), second, 0)
 
 
 async def test_a_lost_disk_is_removed_unless_a_stripe_needs_its_fragment(tmp_path):
     async with coded(tmp_path) as c:
         o, stripe = c.o, await c.put("k")
-        assert (await leaving(admin_of(o), c.ids[0])).bytes == stripe.fragments[0].size
+        assert (await estimate_drain(admin_of(o), c.ids[0])).bytes == stripe.fragments[0].size
         for number in (0, 1):
             await stop_daemon(o, number)
             made = await removal(o, number)
-            made.refuse_risk()
+            made.raise_if_risky()
             await apply_removal(admin_of(o), made, lose_chunks=False)
         await stop_daemon(o, 2)
         with pytest.raises(Refused, match="1 object or upload has chunks"):
-            (await removal(o, 2)).refuse_risk()
+            (await removal(o, 2)).raise_if_risky()
         await c.commit(RemoveDisk(c.ids[2]))
-        assert await restore_if_needed(admin_of(o).meta, [c.ids[2]]) == c.ids[2]
+        assert await undo_removal_if_needed(admin_of(o).meta, [c.ids[2]]) == c.ids[2]

@@ -8,7 +8,12 @@ import trio
 from msgspec.structs import replace
 
 from api.operator.admin.action import Admin
-from api.operator.admin.disks.movement import copies_needed, leaving, rebalancing, why_needed
+from api.operator.admin.disks.movement import (
+    estimate_drain,
+    estimate_rebalancing,
+    highest_copy_count,
+    why_disk_is_needed,
+)
 from api.operator.admin.disks.remove import apply_removal, plan_removal
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
@@ -44,7 +49,7 @@ async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: P
         await stored(o, "k")
         (chunk,) = rows(o)
         await stop_daemon(o, 0)
-        (made := await removal(o)).refuse_risk()
+        (made := await removal(o)).raise_if_risky()
         assert "until a disk is added: only 2 other disks accept new chunks" in made.warnings[0]
         await leave_on(o, 0, chunk)
         made = await removal(o)
@@ -108,16 +113,16 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
         first, *others = await disks_of(o)
         admin = admin_of(o)
         config = o.disks.config
-        found = await leaving(admin, first.disk_id)
+        found = await estimate_drain(admin, first.disk_id)
         assert (found.replicas, found.bytes, admin.progress.counts) == (1, size, [1])
         assert found.describe(config) == "1 replica with 19.5 KiB is copied"
         assert "in about 60 seconds at" in found.describe(replace(config, limits=Limits(repair_bytes_per_s=MIB)))
-        unchanged = await rebalancing(admin, first, *others)
+        unchanged = await estimate_rebalancing(admin, first, *others)
         assert unchanged.describe(config) == "no replicas are copied"
         added = [Disk(bytes([number]) * 16, f"m{number}", f"z{number}", 10**6) for number in range(100, 103)]
-        found = await rebalancing(admin, *added)
+        found = await estimate_rebalancing(admin, *added)
         assert (found.replicas, found.bytes) == (3, 3 * size)
-        assert await copies_needed(admin) == (3, "bucket")
+        assert await highest_copy_count(admin) == (3, "bucket")
 
 
 async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path: Path) -> None:
@@ -130,7 +135,7 @@ async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path
             await apply_removal(admin_of(o), made)
         drain = ChangeDisk(o.disks.clients[0].disk_id, state="draining")
         await o.meta.commit(drain, deadline=trio.current_time() + 5)
-        (await removal(o)).refuse_risk()
+        (await removal(o)).raise_if_risky()
 
 
 async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> None:
@@ -138,9 +143,9 @@ async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> Non
         disks = {disk.node: disk for disk in await disks_of(o)}
 
         async def why(name: str) -> str | None:
-            return await why_needed(admin_of(o), disks[name], 0)
+            return await why_disk_is_needed(admin_of(o), disks[name], 0)
 
-        await o.disks.nodes.wait_answered()
+        await o.disks.nodes.wait_for_first_status()
         await stop_daemon(o, 3)
         assert await why("n1") is None
         await stop_daemon(o, 2)
@@ -156,9 +161,9 @@ async def test_a_node_is_needed_as_the_third_zone_or_as_the_second_that_works(tm
         disks = {disk.node: disk for disk in await disks_of(o)}
 
         async def why(name: str) -> str:
-            return await why_needed(admin_of(o), disks[name], 0) or ""
+            return await why_disk_is_needed(admin_of(o), disks[name], 0) or ""
 
-        await o.disks.nodes.wait_answered()
+        await o.disks.nodes.wait_for_first_status()
         assert await why("n3") == ""
         assert "no other disk in zone c accepts new chunks" in await why("n5")
         await stop_daemon(o, 3)
@@ -173,7 +178,7 @@ async def test_a_disk_returns_if_an_upload_that_ended_meanwhile_has_no_other_sec
     async with running_operations(tmp_path, nodes=5, zones="aabbc") as o:
         await stop_daemon(o, 3)
         await stop_daemon(o, 4)
-        await o.disks.nodes.wait_answered("n3")
+        await o.disks.nodes.wait_for_first_status("n3")
         made = await removal(o, 2)
         o.meta.before = once(RemoveDisk, lambda: stored(o, "late"))
         with pytest.raises(Refused, match="an upload finished during the removal"):

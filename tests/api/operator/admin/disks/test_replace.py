@@ -7,7 +7,12 @@ import trio
 
 from api.operator.admin.check.consistency import Report
 from api.operator.admin.disks.last_replicas import removed_disks
-from api.operator.admin.disks.replace import Replacement, apply_replacement, complete_replacement, plan_replacement
+from api.operator.admin.disks.replace import (
+    DiskReplacementPlan,
+    apply_replacement,
+    complete_replacement,
+    plan_replacement,
+)
 from cluster.errors import Refused
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, StoredChunk
 from metaraft.protocol.model import Replicated
@@ -33,7 +38,7 @@ async def test_a_replaced_disk_counts_again_if_it_has_the_last_replica(tmp_path:
         await leave_on(o, 0, chunk)
         old, other, _ = await disks_of(o)
         await name_holder(o, chunk, other.disk_id)
-        plan = Replacement(
+        plan = DiskReplacementPlan(
             "n1", old, None, Report(), (other.disk_id,)
         )  # the check has found the chunk on the other disk
 
@@ -58,7 +63,7 @@ async def test_an_interrupted_replacement_is_completed(tmp_path: Path) -> None:
         (chunk,) = rows(o)
         await leave_on(o, 0, chunk)
         old = (await disks_of(o))[0]
-        await apply_replacement(admin_of(o), Replacement("n1", old, None, Report(), ()), NEW, lose_chunks=True)
+        await apply_replacement(admin_of(o), DiskReplacementPlan("n1", old, None, Report(), ()), NEW, lose_chunks=True)
         replaced = removed_disks(await space_of(o), "n1", old.disk_id)
         assert replaced == [old.disk_id]
         with pytest.raises(Refused, match="is registered again"):
@@ -69,7 +74,7 @@ async def test_a_replacement_is_refused_for_a_disk_in_use_and_for_the_last_repli
     async with running_operations(tmp_path) as o:
         await stored(o, "k")
         admin, node, before = admin_of(o), o.disks.config.chunkd[0], await disks_of(o)
-        await o.disks.nodes.wait_answered()
+        await o.disks.nodes.wait_for_first_status()
         plan = await plan_replacement(admin, node)
         with pytest.raises(Refused, match="n1 is still using its registered disk"):
             await apply_replacement(admin, plan, plan.found)

@@ -7,11 +7,11 @@ import msgspec
 import pytest
 
 from api.core.data.nodes import NodeState
-from api.host.joining.invite import follow_members
+from api.host.joining.invite import update_members_in_config
 from api.operator.admin.hosts.locations import (
-    MemberPlace,
-    describe_survival,
-    find_lost,
+    MemberLocation,
+    describe_host_fault_tolerance,
+    find_lost_host,
     member_to_move,
     publish_addresses,
 )
@@ -23,10 +23,10 @@ from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.local_metadata import FakeMetadata
 
 
-def members(*hosts: int, down: int = 0) -> list[MemberPlace]:
+def members(*hosts: int, down: int = 0) -> list[MemberLocation]:
     """Members 1, 2, ... on these hosts."""
     return [
-        MemberPlace(f"meta-{slot}", TcpAddress(f"10.0.0.{host}", 9010), up=host != down)
+        MemberLocation(f"meta-{slot}", TcpAddress(f"10.0.0.{host}", 9010), up=host != down)
         for slot, host in enumerate(hosts, 1)
     ]
 
@@ -66,13 +66,15 @@ def test_members_move_until_no_host_has_more_than_one(
     ],
 )
 def test_the_operator_learns_whether_a_host_may_fail(hosts: tuple[int, ...], text: str) -> None:
-    assert describe_survival(members(*hosts)) == text
+    assert describe_host_fault_tolerance(members(*hosts)) == text
 
 
-def test_the_third_host_does_not_ask_for_a_further_one_while_its_member_lacks_a_vote() -> None:
+def test_the_third_host_does_not_ask_for_an_additional_one_while_its_member_lacks_a_vote() -> None:
     first, *added = members(1, 2, 3)
     joining = [msgspec.structs.replace(one, joining=True) for one in added]
-    assert describe_survival([first, *joining]).endswith("until the new members are all up and have caught up")
+    assert describe_host_fault_tolerance([first, *joining]).endswith(
+        "until the new members are all up and have caught up"
+    )
 
 
 def test_a_lost_host_is_found_by_its_address_or_the_name_of_its_disks() -> None:
@@ -82,12 +84,12 @@ def test_a_lost_host_is_found_by_its_address_or_the_name_of_its_disks() -> None:
             NodeState(other.node, other.disk_id, other.zone, f"10.0.0.{host}:" not in other.address, True, False, None)
             for other in info.disks
         ]
-        lost = find_lost(name, members(1, 2, 3, down=host), info, states)
+        lost = find_lost_host(name, members(1, 2, 3, down=host), info, states)
         assert lost.members == (f"meta-{host}",)
         assert lost.chunkds == (("chunk-3", "chunk-4") if host == 3 else ("chunk-2",))
     for name, code in (("10.0.0.1", "HostResponds"), ("10.0.0.9", "UnknownHost")):
         with pytest.raises(Refused) as refused:
-            find_lost(name, members(1, 2, 3), info, [])
+            find_lost_host(name, members(1, 2, 3), info, [])
         assert refused.value.code == code
 
 
@@ -112,7 +114,7 @@ def test_the_configuration_follows_members_that_have_moved(tmp_path: Path) -> No
     )
     (tmp_path / FILE_NAME).write_text(dump(Config(format=1, cluster_id="c", member=sections)))
     config = load(tmp_path / FILE_NAME)
-    assert follow_members(config, members(1, 2, 1)) == [config.member[1]]
+    assert update_members_in_config(config, members(1, 2, 1)) == [config.member[1]]
     found = load(tmp_path / FILE_NAME)
     assert [member.listen for member in found.member] == [f"tcp:10.0.0.{host}:9010" for host in (1, 2, 1)]
-    assert follow_members(found, members(1, 2, 1)) == []
+    assert update_members_in_config(found, members(1, 2, 1)) == []

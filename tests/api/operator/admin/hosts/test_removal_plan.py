@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from api.operator.admin.hosts.locations import MemberPlace
+from api.operator.admin.hosts.locations import MemberLocation
 from api.operator.admin.hosts.removal_plan import plan_removal
 from cluster.config import TcpAddress
 from cluster.errors import Refused
@@ -11,9 +11,9 @@ from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from metaraft.protocol.model import Disk
 
 
-def members(*hosts: int, joining: tuple[int, ...] = (), down: tuple[int, ...] = ()) -> list[MemberPlace]:
+def members(*hosts: int, joining: tuple[int, ...] = (), down: tuple[int, ...] = ()) -> list[MemberLocation]:
     return [
-        MemberPlace(f"meta-{host}", at(host, 9011), host not in down, host not in joining, host in joining)
+        MemberLocation(f"meta-{host}", at(host, 9011), host not in down, host not in joining, host in joining)
         for host in hosts
     ]
 
@@ -96,7 +96,7 @@ def test_a_host_that_has_only_keys_can_be_removed(node: str, host: str) -> None:
 
 
 @pytest.mark.parametrize(("node", "host"), [("chunk-2", "second.example"), ("meta-2", "meta-2")])
-def test_the_keys_of_a_disk_or_a_member_are_not_withdrawn_under_another_name(node: str, host: str) -> None:
+def test_the_keys_of_a_disk_or_a_member_are_not_revoked_under_another_name(node: str, host: str) -> None:
     with pytest.raises(Refused, match="there is no host named"):
         plan(host, members(1, 2, 3), disks(4), keys=[(node, host)])
 

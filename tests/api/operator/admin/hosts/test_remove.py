@@ -3,7 +3,7 @@
 import pytest
 
 from api.operator.admin.hosts import removal_plan
-from api.operator.admin.hosts.locations import MemberPlace
+from api.operator.admin.hosts.locations import MemberLocation
 from api.operator.admin.hosts.remove import apply_host_removal, plan_host_removal
 from cluster.config import TcpAddress
 from cluster.errors import Refused
@@ -25,10 +25,10 @@ async def test_a_lost_host_with_a_last_replica_leaves_only_if_the_loss_is_accept
         number = [client.disk_id for client in o.disks.clients].index(row.holders[0])
         for file in files_of(o, chunk):
             file.unlink()
-        await o.disks.nodes.wait_answered()
+        await o.disks.nodes.wait_for_first_status()
         await stop_daemon(o, number)
         before = await disks_of(o)
-        members = [MemberPlace(f"meta-{index}", TcpAddress(disk.node, 9011)) for index, disk in enumerate(before)]
+        members = [MemberLocation(f"meta-{index}", TcpAddress(disk.node, 9011)) for index, disk in enumerate(before)]
         plan = await plan_host_removal(admin, before[number].node, members)
         assert (plan.disks, plan.members) == ((before[number],), {f"meta-{number}": None})
         with pytest.raises(Refused, match="last good replica"):

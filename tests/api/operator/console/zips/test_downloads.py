@@ -49,7 +49,7 @@ async def test_a_zip_file_has_the_selected_objects_and_folders() -> None:
         refused(await root.call("POST", "/zip", b""), 400, "MalformedJSON")
 
 
-async def test_each_object_is_read_with_the_rights_that_the_session_has_then() -> None:
+async def test_each_object_is_read_with_the_permissions_that_the_session_has_then() -> None:
     async with cluster_of_ann_and_bob() as cluster:
         root, ann = Browser(cluster), Browser(cluster)
         await root.sign_in()
@@ -93,13 +93,13 @@ async def test_a_selection_past_the_limit_is_refused_and_gives_its_place_back() 
 
 
 async def test_a_selection_causes_few_listings_however_many_prefixes_it_has(monkeypatch) -> None:
-    listed, page = [], downloads._Reader._page
+    listed, page = [], downloads._SelectionReader._list_page
 
     async def counted(self, **query):
         listed.append(query["prefix"])
         return await page(self, **query)
 
-    monkeypatch.setattr(downloads._Reader, "_page", counted)
+    monkeypatch.setattr(downloads._SelectionReader, "_list_page", counted)
     async with signed_in(limits=Limits(zip_entries_max=4)) as (_, root):
         await store(root, "default", {"a/1": b"", "b": b""})
         refused(await root.call("POST", "/zip", {"bucket": "default", "prefixes": [*"cdefg"]}), 400, "TooManyEntries")

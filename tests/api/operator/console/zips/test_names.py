@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.operator.console.zips.names import Names
+from api.operator.console.zips.names import EntryNames
 
 
 @pytest.mark.parametrize(
@@ -22,17 +22,17 @@ from api.operator.console.zips.names import Names
     ],
 )
 def test_only_unsafe_or_taken_names_change(keys, expected) -> None:
-    names = Names()
+    names = EntryNames()
     assert [names.add(key, is_empty=True) for key in keys] == expected
 
 
 def test_an_object_with_content_is_a_file_although_its_key_ends_with_a_slash() -> None:
-    assert Names().add("a/", is_empty=False) == "a/_"
+    assert EntryNames().add("a/", is_empty=False) == "a/_"
 
 
 @given(st.lists(st.text("aA./\\: _(2)", min_size=1, max_size=7), unique=True, max_size=20))
 def test_each_file_has_a_place_of_its_own_inside_the_folder(keys) -> None:
-    names = Names()
+    names = EntryNames()
     found = [names.add(key, is_empty=False) for key in keys]
     for system, folder in ((posixpath, "/to"), (ntpath, "D:\\to")):
         paths = [system.normpath(system.join(folder, name)).lower() + system.sep for name in found]

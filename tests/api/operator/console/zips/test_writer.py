@@ -6,7 +6,7 @@ from contextlib import aclosing, nullcontext
 
 import pytest
 
-from api.operator.console.zips.writer import Entry, zipped
+from api.operator.console.zips.writer import Entry, stream_zip
 from cluster.errors import Corrupt
 
 NOON_S = 1_800_014_400
@@ -25,7 +25,7 @@ def entry(name: str, *pieces) -> Entry:
 
 
 async def written(*entries: Entry) -> bytes:
-    return b"".join([piece async for piece in zipped(each(*entries))])
+    return b"".join([piece async for piece in stream_zip(each(*entries))])
 
 
 async def test_content_leaves_as_it_arrives() -> None:
@@ -38,7 +38,7 @@ async def test_content_leaves_as_it_arrives() -> None:
             read += len(piece)
             yield piece
 
-    async for out in zipped(each(Entry("large", 32 * len(piece), NOON_S, nullcontext(content())))):
+    async for out in stream_zip(each(Entry("large", 32 * len(piece), NOON_S, nullcontext(content())))):
         sent += len(out)
     assert read < sent < 1.001 * read
 
@@ -60,7 +60,7 @@ async def test_what_was_sent_before_a_failure_does_not_open_even_if_it_ends_with
     async def download() -> None:
         entries = each(entry("a.zip", inner), entry("b", b"half", Corrupt("BadBlock", "damaged")))
         async with aclosing(entries):
-            async for piece in zipped(entries):
+            async for piece in stream_zip(entries):
                 sent.write(piece)
 
     with pytest.raises(Corrupt):

@@ -7,8 +7,8 @@ import time
 import pytest
 import trio
 
-from api.core.access.policies.condition_keys import CALL
-from api.operator.minio.admin.actions import call_facts
+from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
+from api.operator.minio.admin.actions import call_condition_keys
 from api.protocols.s3.auth.signer import sign_headers
 from api.runtime.http.timestamps import iso_time
 from api.runtime.server.audit_log import AuditLog
@@ -64,9 +64,9 @@ async def test_a_policy_has_minios_meaning_and_replaces_a_built_in_one():
         for members, status in (([], 400), (["app"], 200), (["app"], 200), ([], 200), ([], 404)):
             await root("PUT update-group-members", {"group": "team", "members": members, "isRemove": True}, status)
         await root("DELETE remove-canned-policy", name="readwrite")
-        for name, rights in (("writeonly", [True, False]), ("readonly", [False, True])):
+        for name, permissions in (("writeonly", [True, False]), ("readonly", [False, True])):
             await root("PUT set-user-or-group-policy", policyName=name, userOrGroup="app", isGroup="false")
-            assert [await app.may("PUT"), await app.may("GET")] == rights
+            assert [await app.may("PUT"), await app.may("GET")] == permissions
         await root("PUT add-canned-policy", document("s3:ListBucket", resource="arn:aws:s3:::a/b/*"), name="idle")
         for bad in ("[]", '{"Statement": [1]}', document("s3:GetObject", "s3:Typo"), document("s3:*", resource=[{}])):
             await root("PUT add-canned-policy", bad, 400, name="bad")
@@ -90,7 +90,7 @@ async def test_a_service_account_of_root_is_limited_by_its_policy():
 
 async def test_every_call_needs_a_right_and_a_refusal_is_audited(monkeypatch):
     notes = []
-    monkeypatch.setattr(AuditLog, "note", lambda _log, request, *_: notes.append(request.notes))
+    monkeypatch.setattr(AuditLog, "record_request", lambda _log, request, *_: notes.append(request.notes))
     async with running_cluster() as cluster:
         root = Admin(cluster)
         app = await root.user("app", "readwrite")
@@ -107,7 +107,7 @@ async def test_every_call_needs_a_right_and_a_refusal_is_audited(monkeypatch):
                 assert str(notes[-1].decision).startswith("denied"), route
 
 
-async def test_nobody_gives_or_takes_over_more_rights_than_it_has():
+async def test_nobody_gives_or_takes_over_more_permissions_than_it_has():
     async with running_cluster() as cluster:
         root = Admin(cluster)
         await root("PUT add-canned-policy", {"Statement": {"Effect": "Allow", "Action": "admin:*"}}, name="staff")
@@ -193,7 +193,9 @@ async def test_an_action_of_minio_decides_its_own_calls_and_no_others():
     async with running_cluster() as cluster:
         root = Admin(cluster)
         routes = cluster.apps.router.admin._routes
-        assert [one for one in routes if not call_facts(one.split()[1], {})[CALL]] == ["GET accountinfo"]
+        assert [one for one in routes if not call_condition_keys(one.split()[1], {})[MINIO_ACTION_KEY]] == [
+            "GET accountinfo"
+        ]
         await root("PUT add-canned-policy", minio_policy("admin:*", "admin:DeleteUser admin:ServerInfo"), name="most")
         await root("PUT add-canned-policy", minio_policy("admin:CreateServiceAccount admin:EnableUser"), name="few")
         most, few, _ = await root.user("most", "most"), await root.user("few", "few"), await root.user("app")

@@ -6,8 +6,14 @@ from pathlib import Path
 import pytest
 
 from api.operator.minio.admin import config, encryption, service
-from api.operator.minio.config.sections import line_of, parse_lines, parse_pairs, sections_of, variables_of
-from api.operator.minio.config.stored import Start
+from api.operator.minio.config.sections import (
+    format_line,
+    parse_lines,
+    parse_pairs,
+    section_to_variables,
+    variables_to_sections,
+)
+from api.operator.minio.config.stored import StartupVariables
 from cluster.config import FILE_NAME, dump, load
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -22,16 +28,16 @@ SET, RESET = "PUT set-config-kv", "DELETE del-config-kv"
 def test_a_line_means_variables_and_reads_back():
     pairs = parse_pairs('enable=on tls=on tls_skip_verify=off topic=cn=a b, dc=c sasl_password="x y=z"')
     assert (pairs["topic"], pairs["sasl_password"]) == ("cn=a b, dc=c", "x y=z")
-    variables = variables_of(name := "notify_kafka:My_id", pairs)
+    variables = section_to_variables(name := "notify_kafka:My_id", pairs)
     assert variables["MINIO_NOTIFY_KAFKA_TLS_My_id"] == "on"
-    assert sections_of(variables) == parse_lines(line_of(name, pairs)) == {name: pairs}
+    assert variables_to_sections(variables) == parse_lines(format_line(name, pairs)) == {name: pairs}
 
 
 @pytest.mark.usefixtures("derivations")
 async def test_keys_are_applied_or_refused(monkeypatch):
     monkeypatch.delenv("TRILITH_SERVER_START", raising=False)  # from a test that has run `server` in this process
-    monkeypatch.setattr(config, "keep_ports", lambda: None)
-    monkeypatch.setattr("api.operator.minio.admin.service._SIGNAL_S", 0)
+    monkeypatch.setattr(config, "keep_ports_open", lambda: None)
+    monkeypatch.setattr("api.operator.minio.admin.service._SIGNAL_WAIT_S", 0)
     monkeypatch.setattr(encryption, "encrypt", lambda _secret, data: json.dumps(data.decode()).encode())
     async with running_cluster(chunkds=1) as cluster:
 
@@ -64,7 +70,7 @@ async def test_keys_are_applied_or_refused(monkeypatch):
 
 def test_a_restart_is_refused_if_the_changed_variables_would_stop_the_start(tmp_path, monkeypatch):
     monkeypatch.setenv("MINIO_CONFIG_ENV_FILE", str(file := tmp_path / "variables"))
-    monkeypatch.setattr(service, "handed_over", lambda: Start(files={str(file): None}))
+    monkeypatch.setattr(service, "read_startup_variables", lambda: StartupVariables(files={str(file): None}))
     file.write_text("MINIO_REGION=lab")
     assert service._has_changed_files()
     file.write_text("MINIO_API_ROOT_ACCESS=off")

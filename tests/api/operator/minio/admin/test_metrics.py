@@ -8,7 +8,7 @@ from copy import replace
 import pytest
 
 from api.operator.minio.admin import scrapes
-from api.operator.minio.admin.metrics import Reading, render
+from api.operator.minio.admin.metrics import MetricsSnapshot, render_metrics
 from cluster.config import MetricsConfig, S3Config
 from tests.api.operator.minio.admin.client import PASSWORD, Admin
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
@@ -84,4 +84,6 @@ async def test_without_a_quorum_the_job_stays_up_and_shows_no_health_and_no_usag
         assert b"_usage_" not in response.body
         status = await cluster.apps.status.read()
         status.hosts.append(replace(status.hosts[0], name="other", state="down"))
-        assert "minio_cluster_health_nodes_offline_count 1.0\n" in render("/minio/metrics/v3", Reading(status, {}, []))
+        assert "minio_cluster_health_nodes_offline_count 1.0\n" in render_metrics(
+            "/minio/metrics/v3", MetricsSnapshot(status, {}, [])
+        )

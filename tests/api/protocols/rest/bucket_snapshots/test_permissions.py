@@ -49,11 +49,13 @@ async def test_each_route_needs_its_action():
         root = await root_of(cluster)
         for number, (policies, expected) in enumerate(table):
             assert await allowed(cluster, (await root.add_user(f"u{number}", *policies)).key) == expected, policies
-        for number, (rights, expected) in enumerate([("all", []), ("list past", READS), ("write snapshot", TAKES)]):
-            body = {"name": f"r{number}", "buckets": ["photos"], "rights": rights.split()}
+        for number, (permissions, expected) in enumerate(
+            [("all", []), ("list past", READS), ("write snapshot", TAKES)]
+        ):
+            body = {"name": f"r{number}", "buckets": ["photos"], "rights": permissions.split()}
             made = (await root.operate("POST", "/users", body)).json
             key = {"authorization": f"Bearer {made['access_key']}:{made['secret_key']}"}
-            assert await allowed(cluster, key) == expected, rights
+            assert await allowed(cluster, key) == expected, permissions
         part = {"name": "part", "buckets": ["photos/a/"], "rights": ["write", "snapshot"]}
         refused(await root.operate("POST", "/users", part), 400, "InvalidArgument")
         await send(cluster, "PUT", "/access", {"access": "public-read"})

@@ -6,11 +6,11 @@ from contextlib import asynccontextmanager
 import trio
 
 from api.core.operations.jobs.running import running_jobs
-from api.steward.job_batches import JobTurns
+from api.steward.job_batches import JobBatchRunner
 from cluster.identity import Credentials, write_credentials
 from metaraft.protocol.calls import MetaCalls
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 B = "/buckets/photos"
 RESTORE = {"kind": "restore", "to": "good"}
@@ -45,14 +45,14 @@ class JobCluster:
 
     def new_steward(self):
         apps = self.cluster.apps
-        return JobTurns(self.cluster.config, apps.meta, apps.sealer, apps.reader.readability)
+        return JobBatchRunner(self.cluster.config, apps.meta, apps.sealer, apps.reader.readability)
 
     async def turn(self, turns=None):
         """One batch of each job, by default by a new steward. Returns whether any can go on."""
         apps, turns = self.cluster.apps, turns or self.new_steward()
-        jobs = await running_jobs(MetaCalls(apps.meta, until=trio.current_time() + PATIENCE_S))
+        jobs = await running_jobs(MetaCalls(apps.meta, until=trio.current_time() + TIMEOUT_S))
         assert not any(job.error for job in jobs), jobs
-        return any([await turns.turn(job, 0) for job in jobs])
+        return any([await turns.run_next_batch(job, 0) for job in jobs])
 
     async def finish(self, job, turns=None):
         while await self.turn(turns):

@@ -13,7 +13,7 @@ from tests.api.core.kms import keyed_cluster
 from tests.api.protocols.rest.bucket_snapshots.snapshot_calls import now
 from tests.api.protocols.rest.jobs.site import RENAME, RESTORE, B, counted, running_site
 from tests.api.whole_cluster import refused
-from tests.polling import PATIENCE_S, until
+from tests.polling import TIMEOUT_S, until
 from tests.seeded import random_bytes
 from tests.steady import skipping_idle_time
 
@@ -56,7 +56,7 @@ async def test_a_clone_of_a_time_shares_encrypted_coded_and_archived_objects_and
     async with running_site(chunkds=3) as site:
         cluster = site.cluster
         archive = AddClass("GLACIER", Replicated(2), archive=True)
-        await cluster.apps.meta.commit(archive, deadline=trio.current_time() + PATIENCE_S)
+        await cluster.apps.meta.commit(archive, deadline=trio.current_time() + TIMEOUT_S)
         await site.done("PUT", "/copies", {"coded": "2+1"})
         await site.done("PUT", "/history", {"window_s": 3600})
         await site.done("PUT", "/access", {"access": "public-read"})

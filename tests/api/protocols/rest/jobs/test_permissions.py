@@ -72,7 +72,7 @@ async def test_a_restore_skips_the_keys_that_its_starter_may_not_change():
         assert (await site.cluster.call("GET", f"{B}/objects/public", key=None)).status == 200
 
 
-async def test_starting_seeing_and_cancelling_need_their_rights():
+async def test_starting_seeing_and_cancelling_need_their_permissions():
     clone = {"kind": "clone", "into": "copy"}
     async with running_site() as site:
         root = await root_of(site.cluster)

@@ -5,7 +5,7 @@ import json
 import pytest
 import trio
 
-from api.core.operations.put_command import storing
+from api.core.operations.put_command import store_object_body
 from api.core.operations.transactions import plan
 from api.steward.replication import worker
 from cluster.errors import OutcomeUnknown
@@ -118,7 +118,7 @@ async def test_the_audit_log_names_each_changed_key_and_the_metrics_count_the_ou
         assert [sum(label in one for one in counts) for label in ('status="200"', '"PreconditionFailed"')] == [1, 1]
 
 
-async def test_copies_store_their_bytes_anew_if_shared_chunks_would_not_be_durable():
+async def test_copies_store_their_bytes_again_if_shared_chunks_would_not_be_durable():
     async with running_cluster() as cluster:
         await cluster.put("/buckets/single", b'{"copies": 1}')
         await cluster.put("/buckets/single/objects/k", LARGE)
@@ -164,10 +164,10 @@ async def test_a_slow_content_does_not_use_up_the_time_of_the_next(monkeypatch):
     async def slowly(*arguments):
         with skipping_idle_time():
             await trio.sleep(TIMINGS["metadata_deadline_s"] + 1)
-        return await storing(*arguments)
+        return await store_object_body(*arguments)
 
     monkeypatch.setattr(plan, "CONCURRENT_STORES", 1)
-    monkeypatch.setattr(plan, "storing", slowly)
+    monkeypatch.setattr(plan, "store_object_body", slowly)
     async with running_cluster(chunkds=1) as cluster:
         await committed(cluster, *(op("put", f"default/{key}", text=key) for key in "ab"))
         assert await contents(cluster) == {"a": b"a", "b": b"b"}

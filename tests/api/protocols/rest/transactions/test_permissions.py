@@ -71,12 +71,12 @@ NEEDS = [
 
 
 @pytest.mark.exhaustive
-async def test_each_operation_needs_exactly_the_rights_that_it_needs_alone():
+async def test_each_operation_needs_exactly_the_permissions_that_it_needs_alone():
     async with two_users() as on:
         own = op("check", "bobs/k")
-        for operation, rights in NEEDS:
-            for lacking in (*rights, None):
-                await allow(on, ("GetObjectAcl", "*"), *(right.split() for right in rights if right != lacking))
+        for operation, permissions in NEEDS:
+            for lacking in (*permissions, None):
+                await allow(on, ("GetObjectAcl", "*"), *(right.split() for right in permissions if right != lacking))
                 answer = await on.bob("POST", PATH, body(own, operation))
                 assert answer.status == 200 if lacking is None else failure(answer) == (403, "AccessDenied", 1), lacking
         await allow(on, ("GetObject PutObject", "*"))

@@ -21,7 +21,7 @@ from tests.api.protocols.rest.transactions.calls import (
     transact,
 )
 from tests.api.whole_cluster import running_cluster
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 
 async def stage(cluster, key, data):
@@ -126,7 +126,7 @@ async def test_what_changes_before_the_commit_is_taken_into_account(monkeypatch)
         async def raise_horizon():
             await cluster.put("/objects/later", b"")
             revision = (await cluster.get("/objects/later")).headers["x-revision"]
-            await cluster.apps.meta.commit(MarkGarbage(int(revision), 1), deadline=trio.current_time() + PATIENCE_S)
+            await cluster.apps.meta.commit(MarkGarbage(int(revision), 1), deadline=trio.current_time() + TIMEOUT_S)
 
         before_commit(monkeypatch, cluster, raise_horizon)
         await committed(cluster, op("put", "bucket/c", base64=BASE64))
@@ -138,7 +138,7 @@ async def test_what_changes_before_the_commit_is_taken_into_account(monkeypatch)
         assert (await store.get("d", S3)).body == b"secret"
 
 
-async def test_encryption_is_kept_by_a_rename_and_chosen_anew_by_a_copy():
+async def test_encryption_is_kept_by_a_rename_and_chosen_again_by_a_copy():
     async with running_store() as store:
         cluster = store.cluster
         for mode in MODES:
@@ -188,7 +188,7 @@ async def test_locks_quotas_and_classes_apply():
         cold = op("put", "default/cold", base64=BASE64, storage_class="GLACIER")
         assert failure(await transact(cluster, cold)) == (400, "InvalidStorageClass", 0)
         archive = AddClass("GLACIER", Replicated(2), archive=True)
-        await cluster.apps.meta.commit(archive, deadline=trio.current_time() + PATIENCE_S)
+        await cluster.apps.meta.commit(archive, deadline=trio.current_time() + TIMEOUT_S)
         (first,) = await committed(cluster, cold)
         assert failure(await transact(cluster, op("copy", "default/warm", "cold"))) == (403, "InvalidObjectState", 0)
         await committed(cluster, op("rename", "default/moved", "cold"))

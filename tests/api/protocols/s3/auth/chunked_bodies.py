@@ -4,7 +4,7 @@ import hashlib
 from collections.abc import Mapping, Sequence
 
 from api.protocols.s3.auth.payload import Chunked
-from api.protocols.s3.auth.signing_key import EMPTY_SHA256, ChunkKey, Scope, signature, signing_key
+from api.protocols.s3.auth.signing_key import EMPTY_SHA256, ChunkKey, Scope, compute_signature, derive_signing_key
 from tests.api.protocols.s3.messages import ACCESS_KEY, SECRET
 
 SCOPE = Scope("20130524", "us-east-1")
@@ -18,7 +18,7 @@ FORMS = {"signed": SIGNED, "signed trailer": SIGNED_TRAILER, "unsigned trailer":
 
 
 def chunk_key(seed: str = "5" * 64) -> ChunkKey:
-    return ChunkKey(ACCESS_KEY, signing_key(SECRET, SCOPE), TIMESTAMP, str(SCOPE), seed)
+    return ChunkKey(ACCESS_KEY, derive_signing_key(SECRET, SCOPE), TIMESTAMP, str(SCOPE), seed)
 
 
 def key_of(form: Chunked) -> ChunkKey | None:
@@ -47,9 +47,11 @@ def frame(
 
 def sign_chunk(key: ChunkKey, previous: str, chunk: bytes) -> str:
     digest = hashlib.sha256(chunk).hexdigest()
-    return signature(key.key, f"AWS4-HMAC-SHA256-PAYLOAD\n{TIMESTAMP}\n{SCOPE}\n{previous}\n{EMPTY_SHA256}\n{digest}")
+    return compute_signature(
+        key.key, f"AWS4-HMAC-SHA256-PAYLOAD\n{TIMESTAMP}\n{SCOPE}\n{previous}\n{EMPTY_SHA256}\n{digest}"
+    )
 
 
 def sign_trailers(key: ChunkKey, previous: str, lines: str) -> str:
     digest = hashlib.sha256((lines or "\n").encode()).hexdigest()
-    return signature(key.key, f"AWS4-HMAC-SHA256-TRAILER\n{TIMESTAMP}\n{SCOPE}\n{previous}\n{digest}")
+    return compute_signature(key.key, f"AWS4-HMAC-SHA256-TRAILER\n{TIMESTAMP}\n{SCOPE}\n{previous}\n{digest}")

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from api.protocols.s3.auth.signature import Verified, parse, verify
-from api.protocols.s3.auth.signing_key import Scope, signature, signing_key, string_to_sign
+from api.protocols.s3.auth.signature import VerifiedSignature, parse, verify
+from api.protocols.s3.auth.signing_key import Scope, compute_signature, derive_signing_key, string_to_sign
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
 from tests.api.protocols.s3.messages import ACCESS_KEY, SECRET, message
@@ -127,7 +127,7 @@ EXAMPLES = {
 """The signed examples of the S3 API Reference."""
 
 
-def check(request: Request, *, secret: str = SECRET, now: float = NOW, v2: bool = False) -> Verified:
+def check(request: Request, *, secret: str = SECRET, now: float = NOW, v2: bool = False) -> VerifiedSignature:
     claim = parse(request, v2=v2)
     assert claim is not None
     assert claim.access_key == ACCESS_KEY
@@ -160,5 +160,5 @@ def signed(request: Request, signed_headers: str, payload: str = "UNSIGNED-PAYLO
         f"{request.method}\n{request.path.decode()}\n{request.query.decode()}\n{lines}\n{signed_headers}\n{payload}"
     )
     scope = Scope("20130524", "us-east-1")
-    value = signature(signing_key(SECRET, scope), string_to_sign("20130524T000000Z", scope, canonical))
+    value = compute_signature(derive_signing_key(SECRET, scope), string_to_sign("20130524T000000Z", scope, canonical))
     return replace(request, headers={**headers, **authorization(signed_headers, value)})

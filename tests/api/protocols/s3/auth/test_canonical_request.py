@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.protocols.s3.auth.canonical_request import canonical_paths, canonical_queries, fold
+from api.protocols.s3.auth.canonical_request import canonical_paths, canonical_queries, normalize_whitespace
 
 ODD = b"%+&=/?#~.-_ aZ09'\"\\\x00\x7f\x80\xe9\n"
 raw = st.lists(st.sampled_from([bytes([byte]) for byte in ODD] + [b"%2f", b"%2B", b"%25", b"%c3%a9"])).map(b"".join)
@@ -65,7 +65,7 @@ def test_a_query_is_encoded_and_sorted(query: bytes, form: str) -> None:
     ("value", "folded"), [("", ""), (" a ", "a"), ("a  b", "a b"), ("\ta\t b", "a b"), ("a\u00a0 b", "a\u00a0 b")]
 )
 def test_the_value_of_a_header_is_trimmed_and_folded(value: str, folded: str) -> None:
-    assert fold(value) == folded
+    assert normalize_whitespace(value) == folded
 
 
 def test_a_repeated_parameter_may_be_signed_sorted_or_in_the_order_in_which_it_is_sent():

@@ -12,7 +12,7 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from api.protocols.s3.auth.post_policy import parse_policy
-from api.protocols.s3.auth.post_signature import PostClaim, parse_post, verify_post
+from api.protocols.s3.auth.post_signature import PostClaim, parse_form_signature, verify_form_signature
 from cluster.errors import Refused
 from tests.api.protocols.s3.messages import ACCESS_KEY, SECRET
 from tests.api.refusals import raises_code
@@ -56,14 +56,14 @@ FORM_V2 = {"key": "k", "policy": "e30=", "awsaccesskeyid": ACCESS_KEY, "signatur
 
 
 def claim_of(fields: Mapping[str, str], *, v2: bool = False) -> PostClaim:
-    claim = parse_post(fields, v2=v2)
+    claim = parse_form_signature(fields, v2=v2)
     assert claim is not None
     return claim
 
 
 def code(fields: Mapping[str, str], *, now: float = NOW, v2: bool = False, secret: str = SECRET) -> str:
     with pytest.raises(Refused) as caught:
-        verify_post(claim_of(fields, v2=v2), secret, now)
+        verify_form_signature(claim_of(fields, v2=v2), secret, now)
     return caught.value.code
 
 
@@ -79,7 +79,7 @@ def botocores(signer: Any, fields: dict[str, str], conditions: list[Any]) -> dic
 
 
 def test_the_documented_form_is_accepted() -> None:
-    verify_post(claim_of(FORM), SECRET, NOW)
+    verify_form_signature(claim_of(FORM), SECRET, NOW)
     parse_policy(FORM["policy"]).check(FORM, bucket="sigv4examplebucket", now=NOW)
 
 
@@ -90,7 +90,7 @@ def test_forms_signed_by_botocore_are_accepted(version: int) -> None:
     fields = botocores(signer, {"key": "k", "acl": "private"}, [{"bucket": "b"}, {"key": "k"}, {"acl": "private"}])
     now = time.time()
     claim = claim_of(fields, v2=version == 2)
-    verify_post(claim, SECRET, now)
+    verify_form_signature(claim, SECRET, now)
     parse_policy(claim.policy).check(fields, bucket="b", now=now)
     assert code(fields, now=now, v2=version == 2, secret="other") == "SignatureDoesNotMatch"
 
@@ -108,7 +108,7 @@ def test_forms_signed_by_botocore_are_accepted(version: int) -> None:
 def test_the_error_for_a_changed_form_has_the_signed_text(name: str, value: str) -> None:
     changed = {**FORM, name: value}
     with pytest.raises(Refused) as caught:
-        verify_post(claim_of(changed), SECRET, NOW)
+        verify_form_signature(claim_of(changed), SECRET, NOW)
     assert caught.value.code == "SignatureDoesNotMatch"
     assert caught.value.detail == {
         "AWSAccessKeyId": ACCESS_KEY,
@@ -118,8 +118,8 @@ def test_the_error_for_a_changed_form_has_the_signed_text(name: str, value: str)
 
 
 def test_a_form_without_a_signature_is_anonymous() -> None:
-    assert parse_post({"key": "k", "acl": "public-read"}) is None
-    assert parse_post({"key": "k", "policy": FORM["policy"]}) is None
+    assert parse_form_signature({"key": "k", "acl": "public-read"}) is None
+    assert parse_form_signature({"key": "k", "policy": FORM["policy"]}) is None
 
 
 @pytest.mark.parametrize("change", [None, ""])
@@ -129,7 +129,7 @@ def test_a_form_with_a_part_of_a_signature_is_refused(name: str, change: str | N
     if change is not None:
         fields[name.lower()] = change
     with pytest.raises(Refused, match=f"'{name}'") as caught:
-        parse_post(fields)
+        parse_form_signature(fields)
     assert caught.value.code == "InvalidArgument"
     assert caught.value.detail == {"ArgumentName": name, "ArgumentValue": ""}
 
@@ -138,7 +138,7 @@ def test_a_form_with_a_part_of_a_signature_is_refused(name: str, change: str | N
 def test_a_form_with_a_part_of_a_version_2_signature_is_refused(name: str) -> None:
     fields = {each: value for each, value in FORM_V2.items() if each != name.lower()}
     with raises_code(Refused, "InvalidArgument", match=f"'{name}'"):
-        parse_post(fields, v2=True)
+        parse_form_signature(fields, v2=True)
 
 
 @pytest.mark.parametrize(
@@ -156,17 +156,17 @@ def test_a_form_with_a_part_of_a_version_2_signature_is_refused(name: str) -> No
 )
 def test_invalid_signature_fields_are_refused(changes: dict[str, str], refused: str) -> None:
     with raises_code(Refused, refused):
-        parse_post({**FORM, **changes}, v2=True)
+        parse_form_signature({**FORM, **changes}, v2=True)
 
 
 def test_version_2_is_refused_by_default() -> None:
     with raises_code(Refused, "InvalidRequest"):
-        parse_post(FORM_V2)
+        parse_form_signature(FORM_V2)
     assert claim_of(FORM_V2, v2=True) == PostClaim(ACCESS_KEY, "e30=", "s")
 
 
 def test_the_signature_of_a_form_is_valid_for_seven_days() -> None:
-    verify_post(claim_of(FORM), SECRET, NOW + 604_800)
-    verify_post(claim_of(FORM), SECRET, NOW - 900)
+    verify_form_signature(claim_of(FORM), SECRET, NOW + 604_800)
+    verify_form_signature(claim_of(FORM), SECRET, NOW - 900)
     assert code(FORM, now=NOW + 604_801) == "AccessDenied"
     assert code(FORM, now=NOW - 901) == "AccessDenied"

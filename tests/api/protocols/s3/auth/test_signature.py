@@ -6,9 +6,9 @@ from copy import replace
 import pytest
 
 from api.protocols.s3.auth.claims import ClaimV4
-from api.protocols.s3.auth.payload import Chunked, Unsigned, Whole
+from api.protocols.s3.auth.payload import Chunked, HashedPayload, Unsigned
 from api.protocols.s3.auth.signature import parse
-from api.protocols.s3.auth.signing_key import Scope, SigningKeys, signature, signing_key
+from api.protocols.s3.auth.signing_key import Scope, SigningKeyCache, compute_signature, derive_signing_key
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
 from tests.api.protocols.s3.auth.signature_examples import (
@@ -49,7 +49,7 @@ def test_the_error_for_a_wrong_secret_has_the_signed_text(name: str) -> None:
     )
     assert error.detail["CanonicalRequest"].startswith(EXAMPLES[name].method)
     scope = Scope("20130524", "us-east-1")
-    right = signature(signing_key(SECRET.lower(), scope), error.detail["StringToSign"])
+    right = compute_signature(derive_signing_key(SECRET.lower(), scope), error.detail["StringToSign"])
     assert right not in repr(error.detail) + error.message
 
 
@@ -61,7 +61,7 @@ def test_a_request_without_a_signature_is_anonymous() -> None:
 @pytest.mark.parametrize(
     ("request_", "payload"),
     [
-        (GET_OBJECT, Whole(hashlib.sha256().digest())),
+        (GET_OBJECT, HashedPayload(hashlib.sha256().digest())),
         (PRESIGNED, Unsigned()),
         (CHUNKED, Chunked(signed=True, trailer=False)),
         (TRAILER, Chunked(signed=True, trailer=True)),
@@ -85,7 +85,7 @@ def test_the_first_chunk_signature_covers_that_of_the_headers(request_: Request)
     assert key is not None
     assert request_.headers["authorization"].endswith(key.seed)
     assert (key.timestamp, key.scope) == ("20130524T000000Z", "20130524/us-east-1/s3/aws4_request")
-    assert key.key == signing_key(SECRET, Scope("20130524", "us-east-1"))
+    assert key.key == derive_signing_key(SECRET, Scope("20130524", "us-east-1"))
 
 
 @pytest.mark.parametrize("request_", [GET_OBJECT, PRESIGNED], ids=["header", "query"])
@@ -290,12 +290,12 @@ def test_an_access_key_may_contain_slashes() -> None:
 
 
 def test_the_cache_evicts_the_oldest_key() -> None:
-    keys = SigningKeys(2)
+    keys = SigningKeyCache(2)
     scopes = [Scope("20130524", region) for region in "abc"]
     for scope in scopes[:2]:
-        keys.keep(SECRET, scope, signing_key(SECRET, scope))
-    keys.keep(SECRET, scopes[1], b"known")
-    keys.keep(SECRET, scopes[2], b"new")
+        keys.store(SECRET, scope, derive_signing_key(SECRET, scope))
+    keys.store(SECRET, scopes[1], b"known")
+    keys.store(SECRET, scopes[2], b"new")
     assert len(keys) == 2
     assert keys.cached(SECRET, scopes[1]) == b"known"
     assert keys.cached(SECRET, scopes[0]) is None

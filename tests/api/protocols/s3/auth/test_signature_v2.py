@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from api.protocols.s3.auth.presigned import hoisted_headers
-from api.protocols.s3.auth.signature import Verified, parse, verify
-from api.protocols.s3.auth.signature_v2 import COVERED, UNCOVERED
+from api.protocols.s3.auth.signature import VerifiedSignature, parse, verify
+from api.protocols.s3.auth.signature_v2 import ALLOWED_UNSIGNED_PARAMETERS, SIGNED_PARAMETERS
 from api.protocols.s3.protocol.operations import OPERATIONS
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
@@ -23,7 +23,9 @@ NOW = datetime(2007, 3, 27, 19, 36, 42, tzinfo=UTC).timestamp()
 DATE = "Tue, 27 Mar 2007 19:36:42 +0000"
 
 
-def check(request: Request, bucket: str | None = BUCKET, *, now: float | None = None, secret: str = SECRET) -> Verified:
+def check(
+    request: Request, bucket: str | None = BUCKET, *, now: float | None = None, secret: str = SECRET
+) -> VerifiedSignature:
     claim = parse(request, v2=True)
     assert claim is not None
     assert claim.access_key == ACCESS_KEY
@@ -172,8 +174,8 @@ def test_an_unknown_parameter_is_refused(query: str) -> None:
 
 def test_parameters_that_select_an_operation_are_covered() -> None:
     chosen = {name for operation in OPERATIONS for name in operation.query}
-    assert not UNCOVERED & chosen
-    assert not UNCOVERED & COVERED
+    assert not ALLOWED_UNSIGNED_PARAMETERS & chosen
+    assert not ALLOWED_UNSIGNED_PARAMETERS & SIGNED_PARAMETERS
 
 
 @pytest.mark.parametrize("written", ["acl", "acl=", "acl=&prefix=x", "&acl"])

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 
 import pytest
 
-from api.protocols.s3.auth.payload import Payload, Unsigned, Whole, payload_of
+from api.protocols.s3.auth.payload import HashedPayload, Payload, Unsigned, parse_payload_header
 from api.protocols.s3.auth.signed_body import Body, open_body
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
@@ -45,7 +45,7 @@ async def test_an_unsigned_body_is_returned_as_it_is() -> None:
 
 @pytest.mark.parametrize("is_skipped", [True, False])
 async def test_a_body_with_the_signed_hash_is_accepted(is_skipped: bool) -> None:
-    body = open_body(put([b"abc", b"def"]), Whole(SHA256), None)
+    body = open_body(put([b"abc", b"def"]), HashedPayload(SHA256), None)
     if is_skipped:
         body.skip_hash()
     assert (body.length, body.sha256) == (6, SHA256)
@@ -53,7 +53,7 @@ async def test_a_body_with_the_signed_hash_is_accepted(is_skipped: bool) -> None
 
 
 async def test_a_body_with_another_hash_is_refused_at_its_end() -> None:
-    body = open_body(put([b"abc", b"deg"]), Whole(SHA256), None)
+    body = open_body(put([b"abc", b"deg"]), HashedPayload(SHA256), None)
     assert [await anext(body), await anext(body)] == [b"abc", b"deg"]
     with pytest.raises(Refused) as caught:
         await anext(body)
@@ -65,7 +65,7 @@ async def test_a_body_with_another_hash_is_refused_at_its_end() -> None:
 
 
 async def test_a_skipped_hash_is_not_checked() -> None:
-    body = open_body(put([b"abcdeg"]), Whole(SHA256), None)
+    body = open_body(put([b"abcdeg"]), HashedPayload(SHA256), None)
     body.skip_hash()
     assert await read(body) == b"abcdeg"
     assert body.sha256 == SHA256
@@ -148,7 +148,7 @@ def test_a_list_of_trailers_may_end_in_commas(text: str) -> None:
     assert body.announced == ((CRC,) if text.strip(", ") else ())
 
 
-@pytest.mark.parametrize("payload", [Unsigned(), Whole(SHA256), SIGNED])
+@pytest.mark.parametrize("payload", [Unsigned(), HashedPayload(SHA256), SIGNED])
 def test_a_trailer_may_be_announced_only_for_a_payload_with_one(payload: Payload) -> None:
     assert refused(put([], {"x-amz-trailer": CRC}), payload) == "MalformedTrailerError"
 
@@ -158,9 +158,9 @@ def test_a_trailer_may_be_announced_only_for_a_payload_with_one(payload: Payload
     [
         ({}, Unsigned()),
         ({"x-amz-content-sha256": "UNSIGNED-PAYLOAD"}, Unsigned()),
-        ({"x-amz-content-sha256": SHA256.hex().upper()}, Whole(SHA256)),
+        ({"x-amz-content-sha256": SHA256.hex().upper()}, HashedPayload(SHA256)),
         ({"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER"}, UNSIGNED_TRAILER),
     ],
 )
 def test_the_payload_of_an_anonymous_request_is_parsed(headers: dict[str, str], payload: Payload) -> None:
-    assert payload_of(headers) == payload
+    assert parse_payload_header(headers) == payload

@@ -17,11 +17,11 @@ from botocore.auth import HmacV1Auth, HmacV1QueryAuth, S3SigV4Auth, S3SigV4Query
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.protocols.s3.auth.canonical_request import canonical_queries, fold
+from api.protocols.s3.auth.canonical_request import canonical_queries, normalize_whitespace
 from api.protocols.s3.auth.claims import ClaimV2, ClaimV4
 from api.protocols.s3.auth.presigned import hoisted_headers
 from api.protocols.s3.auth.signature import parse, verify
-from api.protocols.s3.auth.signature_v2 import UNCOVERED
+from api.protocols.s3.auth.signature_v2 import ALLOWED_UNSIGNED_PARAMETERS
 from api.protocols.s3.protocol.routing import REPEATED_HEADERS
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
@@ -138,7 +138,7 @@ def meaning(request: Request) -> object:
     query: object = None
     match claim:
         case ClaimV4():
-            covered = {name: fold(headers[name]) for name in claim.signed_headers if name in headers}
+            covered = {name: normalize_whitespace(headers[name]) for name in claim.signed_headers if name in headers}
             query = canonical_queries(request.query)[0]
         case ClaimV2():
             date = [] if claim.expires_at is not None or "x-amz-date" in headers else ["date"]
@@ -148,7 +148,7 @@ def meaning(request: Request) -> object:
             covered = {**plain, **hoisted, **amz}
             items = [item.partition("=") for item in canonical_queries(request.query)[0].split("&")]
             of_headers = hoisted.keys() | REPEATED_HEADERS
-            unsigned = UNCOVERED | {name for name, _, _ in items if name.lower() in of_headers}
+            unsigned = ALLOWED_UNSIGNED_PARAMETERS | {name for name, _, _ in items if name.lower() in of_headers}
             query = sorted((name, value) for name, _, value in items if name not in unsigned)
     path = unquote_to_bytes(request.path) if isinstance(claim, ClaimV4) else request.path
     return request.method, path, query, covered, claim

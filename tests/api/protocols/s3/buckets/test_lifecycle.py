@@ -24,7 +24,9 @@ SIZES = "<ObjectSizeGreaterThan>{}</ObjectSizeGreaterThan><ObjectSizeLessThan>{}
 
 
 def noncurrent(days="", newer=""):
-    inner = xml.optional("NoncurrentDays", days or None) + xml.optional("NewerNoncurrentVersions", newer or None)
+    inner = xml.optional_element("NoncurrentDays", days or None) + xml.optional_element(
+        "NewerNoncurrentVersions", newer or None
+    )
     return xml.group("NoncurrentVersionExpiration", inner)
 
 

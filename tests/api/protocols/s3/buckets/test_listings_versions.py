@@ -6,11 +6,11 @@ from urllib.parse import quote, unquote
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from api.runtime.http.version_ids import id_of, parse_version
+from api.runtime.http.version_ids import parse_version, version_id_of
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import CreateUpload
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import VersionSelector
 from metaraft.protocol.queries.objects import ListVersions, VersionsFound
 from metaraft.protocol.results import ObjectDone, UploadDone
 from tests.api.protocols.s3.dialect_client import ALICE, ROOT, MemoryDialect
@@ -78,9 +78,9 @@ async def test_versions_and_delete_markers_are_listed_newest_first() -> None:
         '<ListVersionsResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Name>bucket</Name><Prefix></Prefix>'
         "<KeyMarker></KeyMarker><VersionIdMarker></VersionIdMarker><MaxKeys>1000</MaxKeys>"
         "<IsTruncated>false</IsTruncated>"
-        f"<DeleteMarker><Key>a</Key><VersionId>{id_of(marker)}</VersionId><IsLatest>true</IsLatest>{at}{owner}"
+        f"<DeleteMarker><Key>a</Key><VersionId>{version_id_of(marker)}</VersionId><IsLatest>true</IsLatest>{at}{owner}"
         "</DeleteMarker>"
-        f"<Version><Key>a</Key><VersionId>{id_of(second)}</VersionId><IsLatest>false</IsLatest>{at}"
+        f"<Version><Key>a</Key><VersionId>{version_id_of(second)}</VersionId><IsLatest>false</IsLatest>{at}"
         f"<ETag>&quot;{etag(b'more data')}&quot;</ETag><Size>9</Size>{owner}<StorageClass>STANDARD</StorageClass>"
         "</Version>"
         f"<Version><Key>a</Key><VersionId>null</VersionId><IsLatest>false</IsLatest>{at}"
@@ -168,7 +168,7 @@ def revisions(s3: MemoryDialect) -> dict[tuple[str, str], int]:
     """The revision of each version, by its key and id."""
     listed = s3.meta.state.ask(ListVersions("bucket"))
     assert isinstance(listed, VersionsFound)
-    return {(one.key, id_of(one)): one.revision for one in listed.versions}
+    return {(one.key, version_id_of(one)): one.revision for one in listed.versions}
 
 
 def do(s3: MemoryDialect, step: str, key: str) -> None:
@@ -178,7 +178,7 @@ def do(s3: MemoryDialect, step: str, key: str) -> None:
         case "delete":
             s3.do(DeleteObject("bucket", key))
         case "delete null":
-            s3.do(DeleteObject("bucket", key, which=Which(None)))
+            s3.do(DeleteObject("bucket", key, which=VersionSelector(None)))
         case "enabled" | "suspended":
             s3.do(SetVersioning("bucket", step))
 
@@ -195,7 +195,7 @@ async def test_a_null_version_can_be_a_marker_by_its_revision() -> None:
     assert isinstance(null, ObjectDone)
     for marker in ("null", f"{null.revision:016x}"):
         page = await s3.call("GET", f"/bucket?versions&key-marker=a&version-id-marker={marker}")
-        assert entries(page) == [("a", id_of(oldest))]
+        assert entries(page) == [("a", version_id_of(oldest))]
 
 
 async def test_the_oldest_null_version_can_be_a_marker() -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from api.core.access.policies.decision import Caller
 from api.core.access.principal import Principal
-from api.protocols.s3.formats.acl import NamedGrant, RequestedAcl, acl_in_headers, parse_acl, write_acl
+from api.protocols.s3.formats.acl import RequestedAcl, UnresolvedGrant, parse_acl, parse_acl_headers, write_acl
 from api.protocols.s3.formats.owners import owner_element
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import GRANTS_MAX, Grant
@@ -87,9 +87,9 @@ HEADERS: list[tuple[dict[str, str], RequestedAcl | None]] = [
         RequestedAcl(
             "",
             (
-                NamedGrant("CanonicalUser", "a1", "FULL_CONTROL"),
-                NamedGrant("AmazonCustomerByEmail", "a@b.example", "FULL_CONTROL"),
-                NamedGrant("Group", GROUP, "READ_ACP"),
+                UnresolvedGrant("CanonicalUser", "a1", "FULL_CONTROL"),
+                UnresolvedGrant("AmazonCustomerByEmail", "a@b.example", "FULL_CONTROL"),
+                UnresolvedGrant("Group", GROUP, "READ_ACP"),
             ),
         ),
     ),
@@ -98,7 +98,7 @@ HEADERS: list[tuple[dict[str, str], RequestedAcl | None]] = [
 
 @pytest.mark.parametrize(("headers", "requested"), HEADERS)
 def test_headers_have_a_canned_list_or_grants(headers: dict[str, str], requested: RequestedAcl | None) -> None:
-    assert acl_in_headers(headers) == requested
+    assert parse_acl_headers(headers) == requested
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_headers_have_a_canned_list_or_grants(headers: dict[str, str], requested
 )
 def test_invalid_headers_are_refused(headers: dict[str, str], code: str) -> None:
     with raises_code(Refused, code):
-        acl_in_headers(headers)
+        parse_acl_headers(headers)
 
 
 def test_an_owner_does_not_get_the_name_of_a_user_in_its_account() -> None:

@@ -7,40 +7,40 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.core.access.principal import ANONYMOUS, Principal
-from api.core.operations.values import Description
+from api.core.operations.values import ObjectDescription
 from api.protocols.s3.formats.headers import (
     REDIRECT,
+    apply_response_overrides,
     object_headers,
-    override_headers,
-    parse_description,
+    parse_object_metadata,
     refuse_version_id,
 )
 from api.protocols.s3.protocol.lookup import requested_version
 from cluster.errors import Refused
 from cluster.limits import Limits
-from metaraft.protocol.model import Inline, Version, Which
+from metaraft.protocol.model import Inline, Version, VersionSelector
 from tests.api.refusals import raises_code
 
 LIMITS = Limits()
 ROOT = Principal("root", "root")
 
 
-def described(**headers: str) -> Description:
-    return parse_description({name.replace("_", "-"): value for name, value in headers.items()}, LIMITS)
+def described(**headers: str) -> ObjectDescription:
+    return parse_object_metadata({name.replace("_", "-"): value for name, value in headers.items()}, LIMITS)
 
 
 def code_of(headers: dict[str, str]) -> str:
     with pytest.raises(Refused) as caught:
-        parse_description(headers, LIMITS)
+        parse_object_metadata(headers, LIMITS)
     return caught.value.code
 
 
-def version(found: Description, tags: dict[str, str] | None = None) -> Version:
+def version(found: ObjectDescription, tags: dict[str, str] | None = None) -> Version:
     return Version(1, 0, 0, "e", found.content_type, Inline(b""), found.headers, found.user_metadata, tags=tags or {})
 
 
 def test_the_default_content_type_is_that_of_s3() -> None:
-    assert parse_description({}, LIMITS) == Description("binary/octet-stream", {}, {})
+    assert parse_object_metadata({}, LIMITS) == ObjectDescription("binary/octet-stream", {}, {})
     assert described(content_type="").content_type == "binary/octet-stream"
 
 
@@ -58,7 +58,7 @@ def test_only_content_headers_and_metadata_are_stored() -> None:
         "content-length": "5",
         "authorization": "secret",
     }
-    found = parse_description(headers, LIMITS)
+    found = parse_object_metadata(headers, LIMITS)
     assert found.content_type == "text/plain"
     assert set(found.headers) == {
         "cache-control",
@@ -102,7 +102,7 @@ def test_encoded_metadata_is_returned_unchanged() -> None:
 
 def test_metadata_is_limited_to_2_kib_of_names_and_values() -> None:
     described(x_amz_meta_a="x" * 2047)
-    parse_description({"x-amz-meta-aa": "x" * 1000, "x-amz-meta-bb": "é" * 522}, LIMITS)
+    parse_object_metadata({"x-amz-meta-aa": "x" * 1000, "x-amz-meta-bb": "é" * 522}, LIMITS)
     assert code_of({"x-amz-meta-a": "x" * 2048}) == "MetadataTooLarge"
     assert code_of({"x-amz-meta-aa": "x" * 1000, "x-amz-meta-bb": "é" * 523}) == "MetadataTooLarge"
 
@@ -139,7 +139,7 @@ def test_the_number_of_tags_is_returned_if_there_are_any() -> None:
 @given(st.dictionaries(st.from_regex(r"[a-z0-9-]{1,8}", fullmatch=True), st.text(max_size=40), max_size=4))
 def test_all_stored_metadata_is_valid_in_headers(metadata: dict[str, str]) -> None:
     try:
-        found = parse_description({"x-amz-meta-" + name: value for name, value in metadata.items()}, LIMITS)
+        found = parse_object_metadata({"x-amz-meta-" + name: value for name, value in metadata.items()}, LIMITS)
     except Refused:
         return
     for name, value in object_headers(version(found)):
@@ -155,23 +155,23 @@ def test_all_stored_metadata_is_valid_in_headers(metadata: dict[str, str]) -> No
 def test_a_query_can_override_response_headers() -> None:
     shown = [("content-type", "a/b"), ("cache-control", "x"), ("x-amz-meta-a", "1")]
     query = {"response-content-type": "text/html", "response-expires": "never", "response-nothing": "x"}
-    assert override_headers(shown, query, ROOT) == [
+    assert apply_response_overrides(shown, query, ROOT) == [
         ("cache-control", "x"),
         ("x-amz-meta-a", "1"),
         ("content-type", "text/html"),
         ("expires", "never"),
     ]
-    assert override_headers(shown, {}, ANONYMOUS) == shown
+    assert apply_response_overrides(shown, {}, ANONYMOUS) == shown
 
 
 def test_anonymous_requests_cannot_override_response_headers() -> None:
     with raises_code(Refused, "InvalidRequest"):
-        override_headers([], {"response-content-type": "text/html"}, ANONYMOUS)
+        apply_response_overrides([], {"response-content-type": "text/html"}, ANONYMOUS)
 
 
 def test_an_override_cannot_inject_a_header() -> None:
     with raises_code(Refused, "InvalidArgument"):
-        override_headers([], {"response-content-type": "text/html\r\nSet-Cookie: x"}, ROOT)
+        apply_response_overrides([], {"response-content-type": "text/html\r\nSet-Cookie: x"}, ROOT)
 
 
 # ---- versions
@@ -179,8 +179,8 @@ def test_an_override_cannot_inject_a_header() -> None:
 
 def test_a_version_is_selected_by_its_id() -> None:
     assert requested_version({}) is None
-    assert requested_version({"versionId": "null"}) == Which(None)
-    assert requested_version({"versionId": "00000000000000ff"}) == Which(255, "00000000000000ff")
+    assert requested_version({"versionId": "null"}) == VersionSelector(None)
+    assert requested_version({"versionId": "00000000000000ff"}) == VersionSelector(255, "00000000000000ff")
 
 
 @pytest.mark.parametrize("text", ["", "1", "x" * 8192, "00000000000000<>", "\0", "é"])

@@ -14,9 +14,9 @@ from api.protocols.s3.formats.multipart_form import (
     FileBegan,
     FileData,
     FileEnded,
-    Form,
-    boundary_of,
-    is_form,
+    FormParser,
+    is_multipart_form,
+    parse_boundary,
 )
 from cluster.errors import Refused
 
@@ -41,7 +41,7 @@ def form(*parts: bytes) -> bytes:
 
 def read(raw: bytes, step: int | None = None) -> list[Event]:
     """The events of a form that is fed in pieces of `step` bytes. Adjacent data is joined."""
-    machine = Form(BOUNDARY)
+    machine = FormParser(BOUNDARY)
     events: list[Event] = []
     step = step or len(raw) + 1
     for start in range(0, len(raw), step):
@@ -127,7 +127,7 @@ def test_data_can_contain_the_start_of_a_boundary(near: bytes) -> None:
 
 
 def test_data_within_the_file_is_not_copied() -> None:
-    machine = Form(BOUNDARY)
+    machine = FormParser(BOUNDARY)
     machine.feed(b"--" + BOUNDARY + b"\r\nContent-Disposition: form-data; name=file\r\n\r\n")
     piece = bytes(100_000)
     [event] = machine.feed(piece)
@@ -148,7 +148,7 @@ def test_the_events_do_not_depend_on_how_the_body_is_split(
     raw = form(*(part(name, value) for name, value in fields), part("file", content), part("z", after)) + after
     expected: list[Event] = [FieldRead(name.lower(), value.decode()) for name, value in fields]
     expected += [FileBegan(""), *([FileData(content)] if content else []), FileEnded()]
-    machine, at, got = Form(BOUNDARY), 0, list[Event]()
+    machine, at, got = FormParser(BOUNDARY), 0, list[Event]()
     for step in [*steps, len(raw)]:
         got += machine.feed(raw[at : at + step])
         at += step
@@ -281,8 +281,8 @@ def test_everything_after_the_file_is_limited() -> None:
     ],
 )
 def test_a_boundary_can_be_quoted(content_type: str, boundary: bytes) -> None:
-    assert is_form(content_type)
-    assert boundary_of(content_type) == boundary
+    assert is_multipart_form(content_type)
+    assert parse_boundary(content_type) == boundary
 
 
 @pytest.mark.parametrize(
@@ -300,10 +300,10 @@ def test_a_boundary_can_be_quoted(content_type: str, boundary: bytes) -> None:
 )
 def test_an_invalid_boundary_is_refused(content_type: str) -> None:
     with pytest.raises(Refused) as caught:
-        boundary_of(content_type)
+        parse_boundary(content_type)
     assert caught.value.code == "MalformedPOSTRequest"
 
 
 def test_other_content_types_are_not_forms() -> None:
-    assert not is_form("multipart/form-data-x; boundary=a")
-    assert not is_form("application/x-www-form-urlencoded")
+    assert not is_multipart_form("multipart/form-data-x; boundary=a")
+    assert not is_multipart_form("application/x-www-form-urlencoded")

@@ -28,8 +28,8 @@ def zeros(size):
 
 
 def files(sent):
-    tar = b"".join(archives.decompressed(sent)) if archives.is_compressed(sent) else sent
-    return {one.name: tar[one.start :][: one.size] for one in archives.members(tar)}
+    tar = b"".join(archives.decompress(sent)) if archives.is_compressed(sent) else sent
+    return {one.name: tar[one.start :][: one.size] for one in archives.read_members(tar)}
 
 
 TAR = packed("a", "ü" * 90)
@@ -52,7 +52,7 @@ def test_each_form_gives_the_same_files():
     gnu = packed("a", "ü" * 90, form=tarfile.GNU_FORMAT)
     for sent in (TAR, TAR[:3072], gnu, gzip.compress(TAR), halves, s2.MAGIC[0] + frame(TAR)):
         assert files(sent) == {"a": b"x", "ü" * 90: b"x"}
-    assert b"".join(archives.decompressed(STREAM)) == CONTENT
+    assert b"".join(archives.decompress(STREAM)) == CONTENT
 
 
 def test_what_cannot_be_stored_whole_is_refused(monkeypatch):
@@ -81,10 +81,10 @@ def test_s25_decompression_takes_small_steps_and_ends_at_the_limit(monkeypatch):
     for sent in (gzip.compress(bytes(8 * MIB)) * 99, s2.MAGIC[0] + zeros(4 * MIB) * 999):
         sizes = []
         with raises_code(Refused, "EntityTooLarge"):
-            sizes.extend(map(len, archives.decompressed(sent)))
+            sizes.extend(map(len, archives.decompress(sent)))
         assert max(sizes) < 5 * MIB < sum(sizes) <= 9 * MIB
     tiny_elements = s2.MAGIC[0] + frame(bytes(20_000), bytes(40_000))
-    assert len([*archives.decompressed(tiny_elements)]) >= 20
+    assert len([*archives.decompress(tiny_elements)]) >= 20
 
 
 def test_damage_causes_no_other_error_than_a_refusal():

@@ -100,8 +100,8 @@ async def test_a_forced_delete_removes_a_key_with_its_versions_and_its_folder(mo
 
 async def test_s22_a_forced_delete_gives_no_right_and_breaks_no_lock():
     async with box("a/secret", "b") as root:
-        rights = allow("DeleteObject", "box/?"), allow("DeleteBucket", "box")
-        ann = await user(root.cluster, "ann", *rights)
+        permissions = allow("DeleteObject", "box/?"), allow("DeleteBucket", "box")
+        ann = await user(root.cluster, "ann", *permissions)
         for target in ("/box/a", "/box/a/"):
             refusal = await ann("DELETE", target, headers=FORCE)
             assert (code(refusal), b"secret" in refusal.body) == ("AccessDenied", False)

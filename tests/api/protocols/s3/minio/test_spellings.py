@@ -5,7 +5,7 @@ from hashlib import sha256
 
 import pytest
 
-from api.operator.minio.config.variables import Variables
+from api.operator.minio.config.variables import MinioVariables
 from api.runtime.server.http1 import header_lines
 from cluster.config import S3Config
 from cluster.errors import Refused
@@ -30,10 +30,10 @@ def test_only_s3_capitalizes_the_names_of_headers():
 def test_a_file_of_variables_may_have_comments_in_a_code_page(tmp_path):
     environment = {"MINIO_CONFIG_ENV_FILE": str(file := tmp_path / "config.env")}
     file.write_bytes("# geändert\r\nexport MINIO_A_my-app=on\r\n".encode("cp1252"))
-    assert Variables(environment).text("A_my-app") == "on"
+    assert MinioVariables(environment).get_text("A_my-app") == "on"
     file.write_bytes("MINIO_ROOT_PASSWORD=geändert".encode("cp1252"))
     with pytest.raises(Refused, match=r"line 1 of .* is not UTF-8"):
-        Variables(environment)
+        MinioVariables(environment)
 
 
 async def test_every_cluster_answers_as_amazon_s3():

@@ -4,7 +4,7 @@ import json
 
 import msgspec
 
-from api.protocols.s3.formats.batches import PUTS_MAX, Put
+from api.protocols.s3.formats.batches import PUTS_MAX, BatchedPut
 from api.protocols.s3.formats.originals import BATCH
 from tests.api.originals import given
 from tests.api.protocols.s3.local_dialect import md5
@@ -14,7 +14,7 @@ from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 
 
 def copy(key, headers=None):
-    return Put(key, given("null") | (headers or {}), b"1")
+    return BatchedPut(key, given("null") | (headers or {}), b"1")
 
 
 async def send(s3, *puts):
@@ -34,11 +34,11 @@ async def test_each_put_has_its_own_outcome_and_the_path_of_the_batch_gets_no_ob
         assert [one["key"] for one in listed] == ["a/../ä %2F?", "taken"]
         for headers in ({"x-amz-copy-source": "default/taken"}, {"content-type": "a\r\nb: c"}, {"host": "other"}):
             assert await send(s3, copy("b", headers)) == "InvalidRequest"
-        for odd in ([copy("")], [Put("b", {}, b"")], [copy("b")] * (PUTS_MAX + 1), [1]):
+        for odd in ([copy("")], [BatchedPut("b", {}, b"")], [copy("b")] * (PUTS_MAX + 1), [1]):
             assert await send(s3, *odd) == "InvalidRequest"
 
 
-async def test_a_batch_gives_no_further_right():
+async def test_a_batch_gives_no_additional_right():
     async with running_cluster() as cluster:
         writing = allow("PutObject", "default/ok*")
         writer = await user(cluster, "writer", writing)

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from api.core.access.call import STEPS_S_MAX
+from api.core.access.call import DEADLINE_EXTENSION_S_MAX
 from api.core.access.principal import ANONYMOUS, Principal
 from api.protocols.s3.protocol import xml
 from cluster.errors import OutcomeUnknown, Unavailable
@@ -314,7 +314,9 @@ async def test_entries_that_are_too_large_for_one_command_are_deleted_one_by_one
     assert deletes(s3) == [DeleteObjects, *[DeleteObject] * 250]
 
 
-@pytest.mark.parametrize(("commit_s", "code"), [(STEPS_S_MAX / 20, ""), (STEPS_S_MAX / 5, "SlowDown")])
+@pytest.mark.parametrize(
+    ("commit_s", "code"), [(DEADLINE_EXTENSION_S_MAX / 20, ""), (DEADLINE_EXTENSION_S_MAX / 5, "SlowDown")]
+)
 async def test_slow_single_commits_outlast_the_deadline_up_to_a_limit(
     tmp_path: Path, mock_clock: trio.testing.MockClock, commit_s: float, code: str
 ) -> None:

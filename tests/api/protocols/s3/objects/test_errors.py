@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from api.protocols.s3.composition import object_handlers
-from api.protocols.s3.permissions.acls import Acls
-from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.composition import build_object_handlers
+from api.protocols.s3.permissions.acls import AclResolver
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol.errors import STATUS
 from api.protocols.s3.protocol.long_responses import LongResponses
 from api.protocols.s3.protocol.operations import BY_NAME, Operation
@@ -286,8 +286,10 @@ async def test_each_documented_error_occurs(tmp_path: Path, name: str) -> None:
 
 async def test_all_operations_on_objects_and_uploads_are_covered(tmp_path: Path) -> None:
     async with running_dialect(tmp_path) as s3:
-        acls = Acls(access_over(s3.do.meta, s3.do.do.buckets))
+        acls = AclResolver(access_over(s3.do.meta, s3.do.do.buckets))
         assert (
             EXAMPLES.keys()
-            == object_handlers(s3.do.do, NewObjects(acls), LIMITS, LongResponses("host-1"), DOMAINS).keys()
+            == build_object_handlers(
+                s3.do.do, NewObjectAuthorizer(acls), LIMITS, LongResponses("host-1"), DOMAINS
+            ).keys()
         )

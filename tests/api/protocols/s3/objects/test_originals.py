@@ -7,7 +7,7 @@ from api.client.s3_writes import tagging_document
 from api.core.operations.values import ObjectToCopy
 from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, ORIGINAL, QUIET
 from api.protocols.s3.protocol import xml
-from api.runtime.http.version_ids import in_commit_key, parse_version
+from api.runtime.http.version_ids import normalize_for_idempotency_key, parse_version
 from tests.api.originals import DATE, KMS, UUID, given
 from tests.api.protocols.s3.local_dialect import completion, crc32, md5
 from tests.api.protocols.s3.signed_client import Client, code
@@ -110,5 +110,7 @@ async def test_a_cluster_of_level_4_refuses_and_keeps_its_form_of_ids():
 
 
 def test_an_id_of_level_4_gives_the_idempotency_key_of_that_release():
-    assert in_commit_key(ObjectToCopy("b", "k", parse_version(OF_LEVEL_4))) == ObjectToCopy("b", "k", (5,))
-    assert in_commit_key(parse_version(UUID)) != in_commit_key(parse_version(OF_AWS))
+    assert normalize_for_idempotency_key(ObjectToCopy("b", "k", parse_version(OF_LEVEL_4))) == ObjectToCopy(
+        "b", "k", (5,)
+    )
+    assert normalize_for_idempotency_key(parse_version(UUID)) != normalize_for_idempotency_key(parse_version(OF_AWS))

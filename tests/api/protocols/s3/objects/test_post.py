@@ -12,11 +12,11 @@ import pytest
 import trio
 
 from api.core.access.call import Call
-from api.core.access.keyring import KnownKey
+from api.core.access.keyring import CachedKey
 from api.core.access.principal import Principal
-from api.protocols.s3.objects.post import FormPosts
-from api.protocols.s3.permissions.acls import Acls
-from api.protocols.s3.permissions.new_objects import NewObjects
+from api.protocols.s3.objects.post import FormUploadHandler
+from api.protocols.s3.permissions.acls import AclResolver
+from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol.address import object_url
 from api.protocols.s3.protocol.errors import STATUS
 from api.runtime.http.messages import Request
@@ -52,7 +52,7 @@ async def stored(cluster: WholeCluster, key: str, bucket: str = "default") -> tu
     """The current version and its data."""
     objects = cluster.apps.operations.objects
     found = await objects.find(bucket, key, call(), with_holders=True)
-    content = objects.content(found, Span(0, found.version.size), call())
+    content = objects.open_content(found, Span(0, found.version.size), call())
     if isinstance(content, bytes):
         return found.version, content
     async with content() as pieces:
@@ -61,7 +61,7 @@ async def stored(cluster: WholeCluster, key: str, bucket: str = "default") -> tu
 
 async def nothing_stored(cluster: WholeCluster, bucket: str = "default") -> bool:
     """Whether a bucket is empty."""
-    return not (await cluster.apps.operations.listing.page(bucket, "", "", "", 10, call())).objects
+    return not (await cluster.apps.operations.listing.list_objects(bucket, "", "", "", 10, call())).objects
 
 
 def refused(answer: HttpResponse, status: int, code: str) -> dict[str, str]:
@@ -346,28 +346,28 @@ class OneKey:
     """A keyring with one key."""
 
     def __init__(self, principal: Principal) -> None:
-        self._principal = principal
+        self._current_principal = principal
 
-    async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
-        return KnownKey(self._principal, SECRET) if access_key == ACCESS else None
+    async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> CachedKey | None:
+        return CachedKey(self._current_principal, SECRET) if access_key == ACCESS else None
 
-    async def match(
+    async def verify_secret(
         self, access_key: str, matches: Callable[[str], bool], *, deadline: float, trace_id: str = "", **_scope: str
-    ) -> KnownKey | None:
+    ) -> CachedKey | None:
         known = await self.find(access_key, deadline=deadline, trace_id=trace_id)
         return known if known is not None and matches(known.secret) else None
 
 
-def posts(cluster: WholeCluster, principal: Principal = ROOT, *, v2: bool = False) -> FormPosts:
+def posts(cluster: WholeCluster, principal: Principal = ROOT, *, v2: bool = False) -> FormUploadHandler:
     operations = cluster.apps.operations
     access = access_over(cluster.apps.meta, operations.buckets)
-    return FormPosts(
+    return FormUploadHandler(
         OneKey(principal),
         access.authorizer,
         operations.buckets,
         operations.objects,
         operations.lifecycles,
-        NewObjects(Acls(access)),
+        NewObjectAuthorizer(AclResolver(access)),
         cluster.config.limits,
         v2=v2,
         domains=("s3.localhost",),

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from api.core.access.policies.decision import Attached, Caller
+from api.core.access.policies.decision import AttachedPolicy, Caller
 from api.core.access.policies.document import parse
 from api.core.access.principal import ANONYMOUS, Principal, account_id
 from metaraft.protocol.iam.commands import AddUser
@@ -194,7 +194,7 @@ async def test_creating_a_bucket_again_does_not_evade_its_policy() -> None:
     s3 = dialect()
     await allow_acls(s3)
     number, allow_all = account_id(ALICE.name), '{"Statement": {"Effect": "Allow", "Action": "*", "Resource": "*"}}'
-    own = Attached("own", parse(allow_all, "identity"))
+    own = AttachedPolicy("own", parse(allow_all, "identity"))
     user = Caller("user", ALICE.name, number, f"arn:aws:iam::{number}:user/carl", identity_policies=(own,))
     carl = Principal(ALICE.name, "user", "Carl", identity=user)
     deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutBucketAcl", "Resource": "arn:aws:s3:::bucket"}

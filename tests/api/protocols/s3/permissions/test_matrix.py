@@ -56,7 +56,7 @@ ALL = L + V + U + G + P + D + S + K + X
 READER, WRITER = L + G, P + D
 """Two users of the owner's account, whose own policies allow this much."""
 
-RIGHTS: dict[str, dict[str, str]] = {
+PERMISSIONS: dict[str, dict[str, str]] = {
     "private": {"anonymous": "", "other": S + K, "reader": READER, "writer": WRITER},
     "public-read": {"anonymous": L + G, "other": S + K + L + G, "reader": READER, "writer": WRITER + L + G},
     "authenticated-read": {"anonymous": "", "other": S + K + L + G, "reader": READER, "writer": WRITER + L + G},
@@ -181,7 +181,7 @@ def is_denied(answer: HttpResponse) -> bool:
 
 
 @pytest.mark.sample("policy grant")
-@pytest.mark.parametrize("setting", RIGHTS)
+@pytest.mark.parametrize("setting", PERMISSIONS)
 @pytest.mark.slow
 async def test_each_operation_is_allowed_to_exactly_those_with_the_right(setting: str) -> None:
     wrong = []
@@ -192,10 +192,10 @@ async def test_each_operation_is_allowed_to_exactly_those_with_the_right(setting
         for caller in ("anonymous", *KEYS):
             if caller == "root":
                 await apply(on, setting)
-            rights = RIGHTS[setting].get(caller, ALL)
+            permissions = PERMISSIONS[setting].get(caller, ALL)
             for operation in last:
                 answer = await send(on, caller, operation)
-                allowed = set(NEEDED.get(operation.name, X)) <= set(rights)
+                allowed = set(NEEDED.get(operation.name, X)) <= set(permissions)
                 if is_denied(answer) == allowed or answer.status in (500, 503):
                     wrong.append((caller, operation.name, answer.status, code(answer), allowed))
     assert wrong == []

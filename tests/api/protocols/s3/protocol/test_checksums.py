@@ -11,13 +11,13 @@ from api.protocols.s3.protocol.checksums import (
     ALGORITHMS,
     DEFAULT,
     HEADERS,
-    elements_of,
+    checksum_elements,
+    checksum_headers,
     expected_digests,
-    headers_of,
-    is_checked,
+    has_body_checksum,
     parse_algorithm,
+    parse_completion_checksum,
     primary_checksum,
-    stated_for_upload,
 )
 from api.runtime.http.digests import DIGESTS, ExpectedDigests
 from api.runtime.http.messages import RequestBody
@@ -149,10 +149,10 @@ def test_headers_that_select_checksums_are_not_checksums() -> None:
 
 
 def test_a_body_is_checked_if_the_request_states_any_digest() -> None:
-    assert not is_checked({}, Trailing(sha256=bytes(32)))
-    assert is_checked({"content-md5": "x"}, Trailing())
-    assert is_checked({"x-amz-checksum-sha1": "x"}, Trailing())
-    assert is_checked({}, Trailing("x-amz-checksum-crc32"))
+    assert not has_body_checksum({}, Trailing(sha256=bytes(32)))
+    assert has_body_checksum({"content-md5": "x"}, Trailing())
+    assert has_body_checksum({"x-amz-checksum-sha1": "x"}, Trailing())
+    assert has_body_checksum({}, Trailing("x-amz-checksum-crc32"))
 
 
 def test_algorithm_names_are_case_insensitive() -> None:
@@ -168,11 +168,11 @@ def test_algorithm_names_are_case_insensitive() -> None:
 def test_the_checksum_of_an_upload_may_end_in_its_number_of_parts() -> None:
     value = hashlib.sha1(b"x").digest()
     text = b64(value)
-    assert stated_for_upload({}, 3) == (None, None)
-    assert stated_for_upload({"x-amz-checksum-sha1": text}, 3) == (("SHA1", value), None)
-    assert stated_for_upload({"x-amz-checksum-sha1": f"{text}-3"}, 3) == (("SHA1", value), "COMPOSITE")
+    assert parse_completion_checksum({}, 3) == (None, None)
+    assert parse_completion_checksum({"x-amz-checksum-sha1": text}, 3) == (("SHA1", value), None)
+    assert parse_completion_checksum({"x-amz-checksum-sha1": f"{text}-3"}, 3) == (("SHA1", value), "COMPOSITE")
     both = {"x-amz-checksum-crc32": CRC32, "x-amz-checksum-type": "full_object"}
-    assert stated_for_upload(both, 3)[1] == "FULL_OBJECT"
+    assert parse_completion_checksum(both, 3)[1] == "FULL_OBJECT"
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_the_checksum_of_an_upload_may_end_in_its_number_of_parts() -> None:
 )
 def test_an_invalid_checksum_of_an_upload_is_refused(headers: dict[str, str]) -> None:
     with raises_code(Refused, "InvalidRequest"):
-        stated_for_upload(headers, 3)
+        parse_completion_checksum(headers, 3)
 
 
 # ---- responses
@@ -202,28 +202,28 @@ def test_the_first_checksum_that_s3_knows_is_shown() -> None:
         "SHA256": Checksum(bytes(32)),
     }
     assert primary_checksum(checksums) == ("CRC32", Checksum(b"\1\2\3\4"))
-    assert headers_of(checksums) == [("x-amz-checksum-crc32", "AQIDBA=="), ("x-amz-checksum-type", "FULL_OBJECT")]
-    assert headers_of(checksums, with_type=False) == [("x-amz-checksum-crc32", "AQIDBA==")]
+    assert checksum_headers(checksums) == [("x-amz-checksum-crc32", "AQIDBA=="), ("x-amz-checksum-type", "FULL_OBJECT")]
+    assert checksum_headers(checksums, with_type=False) == [("x-amz-checksum-crc32", "AQIDBA==")]
     element = "<ChecksumCRC32>AQIDBA==</ChecksumCRC32>"
-    assert elements_of(checksums) == element + "<ChecksumType>FULL_OBJECT</ChecksumType>"
-    assert elements_of(checksums, with_type=False) == element
-    assert (primary_checksum({}), headers_of({}), elements_of({})) == (None, [], "")
+    assert checksum_elements(checksums) == element + "<ChecksumType>FULL_OBJECT</ChecksumType>"
+    assert checksum_elements(checksums, with_type=False) == element
+    assert (primary_checksum({}), checksum_headers({}), checksum_elements({})) == (None, [], "")
 
 
 def test_a_composite_checksum_ends_in_its_number_of_parts() -> None:
     checksums: dict[ChecksumAlgorithm, Checksum] = {"SHA1": Checksum(bytes(20), "COMPOSITE")}
-    assert headers_of(checksums, 12) == [
+    assert checksum_headers(checksums, 12) == [
         ("x-amz-checksum-sha1", b64(bytes(20)) + "-12"),
         ("x-amz-checksum-type", "COMPOSITE"),
     ]
-    assert f"{b64(bytes(20))}-12<" in elements_of(checksums, 12)
+    assert f"{b64(bytes(20))}-12<" in checksum_elements(checksums, 12)
 
 
 @given(st.sampled_from(ALGORITHMS), st.data())
 def test_a_checksum_in_a_response_is_accepted_in_a_request(algorithm: ChecksumAlgorithm, data: st.DataObject) -> None:
     size = DIGESTS[algorithm].size
     value = data.draw(st.binary(min_size=size, max_size=size))
-    header = dict(headers_of({algorithm: Checksum(value)}, with_type=False))
+    header = dict(checksum_headers({algorithm: Checksum(value)}, with_type=False))
     assert expected_digests(header, None, ()).values == {algorithm: value}
 
 

@@ -11,19 +11,24 @@ import trio.testing
 from api.core.access.call import Call
 from api.core.access.principal import ANONYMOUS
 from api.protocols.s3.auth.authentication import SignedPayload
-from api.protocols.s3.auth.payload import payload_of
+from api.protocols.s3.auth.payload import parse_payload_header
 from api.protocols.s3.auth.signed_body import open_body
 from api.protocols.s3.protocol import long_responses
-from api.protocols.s3.protocol.long_responses import BEGIN_S, HEAD_S, KEEPALIVE_S, LongResponses
+from api.protocols.s3.protocol.long_responses import (
+    KEEPALIVE_S,
+    OPEN_HEADERS_S_MAX,
+    RESPONSE_DELAY_S_MAX,
+    LongResponses,
+)
 from api.protocols.s3.protocol.operations import BY_NAME
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.xml import DECLARATION, document
 from api.runtime.http.messages import Headers, Request, Response
-from api.runtime.server.server import Server
+from api.runtime.server.server import ServerKind
 from cluster.errors import OutcomeUnknown, Refused
 from tests.api.protocols.s3.messages import Pieces
 from tests.api.runtime.server.local_server import edge
-from tests.polling import PATIENCE_S
+from tests.polling import TIMEOUT_S
 
 RESULT = Response(200, (("etag", '"x"'),), document("Result", ["done"]))
 
@@ -32,7 +37,7 @@ def exchange() -> S3Request:
     """A request for a slow operation."""
     request = Request("POST", b"/b/k", b"", {}, Pieces([]), 0, "", "id-1", 0.0)
     call = Call(ANONYMOUS, 0.0, "id-1")
-    payload = SignedPayload(open_body(request, payload_of({}), None))
+    payload = SignedPayload(open_body(request, parse_payload_header({}), None))
     return S3Request(request, BY_NAME["CompleteMultipartUpload"], "b", "k", {}, call, payload)
 
 
@@ -64,13 +69,15 @@ async def pieces_of(response: Response) -> list[tuple[float, bytes]]:
 
 async def test_a_quick_operation_has_an_ordinary_response(autojump_clock: trio.testing.MockClock) -> None:
     async with answering() as answers:
-        assert await answers.handle(exchange(), taking(BEGIN_S - 1)) == RESULT
+        assert await answers.handle(exchange(), taking(RESPONSE_DELAY_S_MAX - 1)) == RESULT
 
 
 async def test_an_early_error_keeps_its_status(autojump_clock: trio.testing.MockClock) -> None:
     async with answering() as answers:
         with pytest.raises(Refused, match="no such"):
-            await answers.handle(exchange(), taking(BEGIN_S - 1, Refused("NoSuchUpload", "no such upload")))
+            await answers.handle(
+                exchange(), taking(RESPONSE_DELAY_S_MAX - 1, Refused("NoSuchUpload", "no such upload"))
+            )
 
 
 async def test_the_body_of_a_slow_operation_is_white_space_and_then_the_result(
@@ -78,12 +85,17 @@ async def test_the_body_of_a_slow_operation_is_white_space_and_then_the_result(
 ) -> None:
     async with answering() as answers:
         began = trio.current_time()
-        response = await answers.handle(exchange(), taking(BEGIN_S + 2.5 * KEEPALIVE_S))
+        response = await answers.handle(exchange(), taking(RESPONSE_DELAY_S_MAX + 2.5 * KEEPALIVE_S))
         assert (response.status, response.length) == (200, None)
         found = await pieces_of(response)
     times = [time - began for time, _ in found]
     assert times == pytest.approx(
-        [BEGIN_S, BEGIN_S + KEEPALIVE_S, BEGIN_S + 2 * KEEPALIVE_S, BEGIN_S + 2.5 * KEEPALIVE_S]
+        [
+            RESPONSE_DELAY_S_MAX,
+            RESPONSE_DELAY_S_MAX + KEEPALIVE_S,
+            RESPONSE_DELAY_S_MAX + 2 * KEEPALIVE_S,
+            RESPONSE_DELAY_S_MAX + 2.5 * KEEPALIVE_S,
+        ]
     )
     body = b"".join(piece for _, piece in found)
     assert body == DECLARATION.encode() + b"  " + RESULT.body.removeprefix(DECLARATION.encode())
@@ -98,10 +110,12 @@ async def late_headers_of(response: Response) -> list[tuple[float, Headers]]:
 async def test_the_headers_of_the_result_follow_the_first_ones(autojump_clock: trio.testing.MockClock) -> None:
     async with answering() as answers:
         began = trio.current_time()
-        response = await answers.handle(exchange(), taking(BEGIN_S + 2.5 * KEEPALIVE_S))
+        response = await answers.handle(exchange(), taking(RESPONSE_DELAY_S_MAX + 2.5 * KEEPALIVE_S))
         found = await late_headers_of(response)
         body = await pieces_of(response)
-    assert [time - began for time, _ in found] == pytest.approx([BEGIN_S + n * KEEPALIVE_S for n in (1, 2, 2.5)])
+    assert [time - began for time, _ in found] == pytest.approx(
+        [RESPONSE_DELAY_S_MAX + n * KEEPALIVE_S for n in (1, 2, 2.5)]
+    )
     assert found[0][1] == found[1][1] == (("x-in-progress", "1"),)
     assert found[2][1] == (("etag", '"x"'),)
     assert [piece for _, piece in body] == [RESULT.body]
@@ -110,9 +124,9 @@ async def test_the_headers_of_the_result_follow_the_first_ones(autojump_clock: t
 async def test_the_headers_end_before_clients_time_out(autojump_clock: trio.testing.MockClock) -> None:
     async with answering() as answers:
         began = trio.current_time()
-        response = await answers.handle(exchange(), taking(2 * HEAD_S))
+        response = await answers.handle(exchange(), taking(2 * OPEN_HEADERS_S_MAX))
         found = await late_headers_of(response)
-        assert trio.current_time() - began == pytest.approx(HEAD_S)
+        assert trio.current_time() - began == pytest.approx(OPEN_HEADERS_S_MAX)
         assert {headers for _, headers in found} == {(("x-in-progress", "1"),)}
         assert len(found) < 20
         body = b"".join(piece for _, piece in await pieces_of(response))
@@ -122,7 +136,9 @@ async def test_the_headers_end_before_clients_time_out(autojump_clock: trio.test
 
 async def test_a_late_error_adds_no_headers(autojump_clock: trio.testing.MockClock) -> None:
     async with answering() as answers:
-        response = await answers.handle(exchange(), taking(BEGIN_S + 1, Refused("InvalidPart", "part 3 is not there")))
+        response = await answers.handle(
+            exchange(), taking(RESPONSE_DELAY_S_MAX + 1, Refused("InvalidPart", "part 3 is not there"))
+        )
         assert await late_headers_of(response) == []
         (piece,) = await pieces_of(response)
     assert piece[1].startswith(DECLARATION.encode() + b"<Error><Code>InvalidPart</Code>")
@@ -131,7 +147,7 @@ async def test_a_late_error_adds_no_headers(autojump_clock: trio.testing.MockClo
 @pytest.fixture
 def at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """Responses start at once, and send keep-alives all the time."""
-    monkeypatch.setattr(long_responses, "BEGIN_S", 0.0)
+    monkeypatch.setattr(long_responses, "RESPONSE_DELAY_S_MAX", 0.0)
     monkeypatch.setattr(long_responses, "KEEPALIVE_S", 0.002)
 
 
@@ -165,7 +181,7 @@ async def test_headers_and_body_are_sent_in_pieces() -> None:
 
 @pytest.mark.usefixtures("at_once")
 @pytest.mark.parametrize(("by", "version"), [("own", b"1.0"), ("hypercorn", b"1.1")])
-async def test_without_late_headers_white_space_is_sent(by: Server, version: bytes) -> None:
+async def test_without_late_headers_white_space_is_sent(by: ServerKind, version: bytes) -> None:
     asked = b"POST /a HTTP/%b\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % version
     async with answering() as answers, edge(lambda _: answers.handle(exchange(), taking(0.05)), server=by) as server:
         answer = await server.say(asked)
@@ -176,7 +192,7 @@ async def test_without_late_headers_white_space_is_sent(by: Server, version: byt
 @pytest.mark.usefixtures("at_once")
 async def test_the_client_of_python_gets_the_headers_of_the_result() -> None:
     def ask(port: int) -> tuple[int, str | None, bytes]:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
             connection.request("POST", "/a")
             answer = connection.getresponse()
             return answer.status, answer.headers["etag"], answer.read()
@@ -188,7 +204,7 @@ async def test_the_client_of_python_gets_the_headers_of_the_result() -> None:
 @pytest.mark.usefixtures("at_once")
 async def test_truncated_headers_are_an_error_for_the_client() -> None:
     def ask(port: int) -> None:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)) as connection:
             connection.request("POST", "/a")
             with pytest.raises(HTTPException):
                 connection.getresponse().read()
@@ -202,7 +218,9 @@ async def test_a_late_error_is_a_document_after_the_white_space(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     async with answering() as answers:
-        response = await answers.handle(exchange(), taking(BEGIN_S + 1, Refused("InvalidPart", "part 3 is not there")))
+        response = await answers.handle(
+            exchange(), taking(RESPONSE_DELAY_S_MAX + 1, Refused("InvalidPart", "part 3 is not there"))
+        )
         body = b"".join(piece for _, piece in await pieces_of(response))
     assert body.startswith(DECLARATION.encode() + b"<Error><Code>InvalidPart</Code><Message>part 3 is not there<")
     assert b"<Resource>/b/k</Resource><RequestId>id-1</RequestId><HostId>host-1</HostId></Error>" in body
@@ -211,7 +229,7 @@ async def test_a_late_error_is_a_document_after_the_white_space(
 
 async def test_an_unexpected_exception_truncates_the_response(autojump_clock: trio.testing.MockClock) -> None:
     async with answering() as answers:
-        response = await answers.handle(exchange(), taking(BEGIN_S + 1, KeyError("ours")))
+        response = await answers.handle(exchange(), taking(RESPONSE_DELAY_S_MAX + 1, KeyError("ours")))
         with pytest.raises(KeyError):
             await pieces_of(response)
 

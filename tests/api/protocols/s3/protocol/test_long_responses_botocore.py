@@ -68,7 +68,7 @@ async def test_late_responses_have_the_same_headers_as_quick_ones(monkeypatch: p
 
         s3 = await run(prepare)
         quick = await run(lambda: calls(s3))
-        monkeypatch.setattr(long_responses, "BEGIN_S", 0.0)
+        monkeypatch.setattr(long_responses, "RESPONSE_DELAY_S_MAX", 0.0)
         monkeypatch.setattr(long_responses, "KEEPALIVE_S", 0.0001)
         monkeypatch.setattr("http.client._MAXHEADERS", sys.maxsize)  # at this rate, a slow disk exceeds the limit
         late = await run(lambda: calls(s3))
@@ -76,7 +76,7 @@ async def test_late_responses_have_the_same_headers_as_quick_ones(monkeypatch: p
             assert headers(late[name]) - ONLY_LATE == headers(answer) - ONLY_QUICK
             assert late[name].keys() == answer.keys()
         assert {"VersionId", "CopySourceVersionId"} <= late["CopyObject"].keys()
-        monkeypatch.setattr(long_responses, "HEAD_S", 0.0)
+        monkeypatch.setattr(long_responses, "OPEN_HEADERS_S_MAX", 0.0)
         last = await run(lambda: calls(s3))
         assert last["CopyObject"]["CopyObjectResult"]["ETag"] == quick["CopyObject"]["CopyObjectResult"]["ETag"]
         assert last["CompleteMultipartUpload"]["ETag"] == quick["CompleteMultipartUpload"]["ETag"]

@@ -6,7 +6,13 @@ from hypothesis import strategies as st
 
 from api.core.access.principal import ANONYMOUS
 from api.core.operations.settings.cors import CorsRule
-from api.protocols.s3.cross_origin import REQUESTED_HEADERS_MAX, CorsRequest, cors_headers, matches, requested_headers
+from api.protocols.s3.cross_origin import (
+    REQUESTED_HEADERS_MAX,
+    CorsRequest,
+    cors_headers,
+    matches_wildcard,
+    parse_requested_headers,
+)
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.settings.cors import CONFIGURATION_BYTES_MAX, RULES_MAX, parse_configuration, write_configuration
 from cluster.errors import Refused
@@ -187,7 +193,7 @@ def test_a_response_lists_exposed_headers_and_the_maximum_age() -> None:
 def test_a_wildcard_matches_any_characters(pattern: str, text: str) -> None:
     before, star, after = pattern.partition("*")
     expanded = {before + middle + after for middle in _texts()} if star else {pattern}
-    assert matches(pattern, text) == (text in expanded)
+    assert matches_wildcard(pattern, text) == (text in expanded)
 
 
 def _texts() -> list[str]:
@@ -199,8 +205,8 @@ def _texts() -> list[str]:
 
 
 def test_requested_headers_are_distinct_lower_case_names() -> None:
-    assert requested_headers(None) == ()
-    assert requested_headers(" Content-Type,x-amz-date ,, CONTENT-TYPE") == ("content-type", "x-amz-date")
+    assert parse_requested_headers(None) == ()
+    assert parse_requested_headers(" Content-Type,x-amz-date ,, CONTENT-TYPE") == ("content-type", "x-amz-date")
 
 
 def test_too_many_requested_headers_are_not_allowed() -> None:
